@@ -4,12 +4,12 @@ package examples
 
 import _ "embed"
 
-// Cluster is a file for `holdfast config apply` with every key, and comments.
+// Cluster is a file for `holdfast config apply` with the common keys, and comments.
 //
 //go:embed cluster.yaml
 var Cluster string
 
-// Node is a node's own file with every key, and comments.
+// Node is a node's own file with the common keys, and comments.
 //
 //go:embed node.yaml
 var Node string

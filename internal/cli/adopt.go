@@ -78,7 +78,8 @@ something that would be refused, 1 otherwise.`,
 			if o.node != "" {
 				return usagef("adopt works on local files: run it on the node that has them, without --node")
 			}
-			a, err := o.newAdoption(cmd, args[0], flags.group, flags.disk)
+			place := flags.settings.value()
+			a, err := o.newAdoption(cmd, args[0], place.Group, place.Disk)
 			if err != nil {
 				return err
 			}
@@ -112,12 +113,10 @@ something that would be refused, 1 otherwise.`,
 			return a.print(res, func() error { a.describe(res); return nil })
 		},
 	}
-	flags.register(o, cmd)
-	flags.storageFlags(o, cmd)
-	cmd.Flags().Lookup("copies").DefValue = "1"
+	flags.register(o, cmd, placeFlags...)
 	cmd.Flags().StringVar(&name, "name", "", "`name` of the volume (default: the name of the directory)")
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` that clients mount (default: the path of the directory)")
-	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
+	clientFlag(cmd, &flags.clients, "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
 	cmd.Flags().BoolVar(&lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be refused or lost, without changing anything")
 	cmd.Flags().BoolVar(&undo, "undo", false, "undo an earlier command that did not finish")

@@ -56,7 +56,7 @@ func TestAdviceParses(t *testing.T) {
 		t.Errorf("only %d commands were found", len(commands))
 	}
 	for command := range commands {
-		cmd, rest, err := Command("test").Find(strings.Fields(command))
+		cmd, rest, err := Command("test").Find(regexp.MustCompile(`'.*?'|\S+`).FindAllString(command, -1))
 		if err == nil {
 			cmd.InheritedFlags() // adds them to Flags
 			err = cmd.Flags().ParseAll(rest, func(*pflag.Flag, string) error { return nil })
@@ -252,7 +252,7 @@ func TestSpaceAdvice(t *testing.T) {
 		deleteAdvised("nearly-full", "s3")
 		leave(900 << 20)
 		hold("s4")
-		a(ExitOK, "volume", "resize", "v", "11MiB")
+		a(ExitOK, "volume", "set", "v", "--size", "11MiB")
 		time.Sleep(5 * time.Second)
 		deleteAdvised("size-limit", "s4")
 		a(ExitOK, "volume", "set", "v", "--reserve", "1GiB")

@@ -49,7 +49,7 @@ func (o *options) editChannels(cmd *cobra.Command, edit func(cfg *api.Config) er
 }
 
 func newAlertAdd(o *options) *cobra.Command {
-	var ch config.Channel
+	var settings settingFlags[config.Channel]
 	cmd := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a channel for alerts",
@@ -66,6 +66,7 @@ Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwi
   holdfast alert add pager --command /etc/holdfast/notify/page --severity down`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			ch := settings.value()
 			ch.Name = args[0]
 			if err := (&config.Spec{Notify: []config.Channel{ch}}).Validate(); err != nil {
 				return usagef("%w\nsee `holdfast alert add --help`", err)
@@ -88,20 +89,7 @@ Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwi
 			})
 		},
 	}
-	f := cmd.Flags()
-	f.StringVar(&ch.Severity, "severity", "", "least `severity` to send: attention (the default), reduced, 'at risk' or down")
-	f.StringSliceVar(&ch.Mail.To, "to", nil, "send mail to this `address`; can be repeated")
-	f.StringVar(&ch.Mail.From, "from", "", "the sender's `address`")
-	f.StringVar(&ch.Mail.Server, "server", "", "the mail server, as `host:port`")
-	f.StringVar(&ch.Mail.TLS, "tls", "", "encryption `mode`: starttls, implicit or none (default: implicit for port 465, otherwise starttls)")
-	f.StringVar(&ch.Mail.User, "user", "", "`name` for the login at the mail server")
-	f.StringVar(&ch.Mail.PasswordFile, "password-file", "", "`file` on the data nodes with the password for that login")
-	f.StringVar(&ch.Webhook.URLFile, "webhook-file", "", "post JSON to the URL in this `file` on the data nodes")
-	f.StringVar(&ch.Command, "command", "", "run this `program` on a data node, with the message as JSON on standard input")
-	for flag, values := range map[string][]string{"severity": config.ChannelSeverities, "tls": {config.TLSStart, config.TLSImplicit, config.TLSNone}} {
-		// This fails only for a nonexistent flag.
-		_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
-	}
+	settings.register(o, cmd)
 	return cmd
 }
 

@@ -318,7 +318,7 @@ func newConfigShow(o *options) *cobra.Command {
 		Short: "Print the configuration as a file",
 		Long: `Print the configuration as a file for ` + "`holdfast config apply`" + `, omitting default values.
 
-With --example, print a commented file with all keys instead. This works without a node.
+With --example, print a commented file with the common keys instead. This works without a node.
 
 Exit code: 0 if the file was printed, 1 if the node did not respond.`,
 		Example: `  holdfast config show > cluster.yaml
@@ -340,6 +340,6 @@ Exit code: 0 if the file was printed, 1 if the node did not respond.`,
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&example, "example", false, "print a file with all keys and comments")
+	cmd.Flags().BoolVar(&example, "example", false, "print a file with the common keys and comments")
 	return cmd
 }

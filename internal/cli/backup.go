@@ -8,13 +8,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"holdfast/client"
 	"holdfast/client/api"
@@ -56,40 +54,9 @@ func optionalArg(args []string, i int) string {
 	return ""
 }
 
-func repositoryFlags(f *pflag.FlagSet, r *config.Repository) {
-	f.StringVar(&r.Location, "repository", "", "`location` of the backups: s3://BUCKET/PREFIX, or a directory")
-	f.StringVar(&r.Endpoint, "endpoint", "", "`URL` of the S3 server (default: Amazon's)")
-	f.StringVar(&r.Region, "region", "", "`name` of the bucket's region (default: ask the server)")
-	f.StringVar(&r.CredentialsFile, "credentials-file", "", "`file` in /etc/holdfast/secrets with the S3 access key (default: the machine's IAM role)")
-	f.StringVar(&r.KeyFile, "key-file", "", "`file` in /etc/holdfast/secrets with the encryption key")
-}
-
-// setIfGiven copies the value of a flag that is on the command line.
-func setIfGiven[T any](cmd *cobra.Command, flag string, to *T, value T) {
-	if cmd.Flags().Changed(flag) {
-		*to = value
-	}
-}
-
-func parseRetention(text string) (r config.Retention, err error) {
-	unset := map[string]*uint16{"last": &r.Last, "daily": &r.Daily, "weekly": &r.Weekly, "monthly": &r.Monthly}
-	for part := range strings.SplitSeq(text, ",") {
-		rule, number, _ := strings.Cut(part, "=")
-		n, err := strconv.ParseUint(number, 10, 16)
-		if err != nil || unset[rule] == nil {
-			return r, usagef("--keep: write how many backups to keep, such as last=3,daily=7,weekly=4,monthly=12")
-		}
-		*unset[rule] = uint16(n)
-		delete(unset, rule)
-	}
-	return r, nil
-}
-
 func newBackupSet(o *options) *cobra.Command {
-	var given config.Backup
-	var keep string
+	var settings settingFlags[config.Backup]
 	var force, takeOver, yes bool
-	var every, maxAge time.Duration
 	cmd := &cobra.Command{
 		Use:   "set VOLUME JOB --repository LOCATION",
 		Short: "Add or change a backup job",
@@ -110,11 +77,9 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
     --credentials-file minio --key-file main.key --every 1h --keep last=24,daily=7,monthly=12`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
+		RunE: func(cmd *cobra.Command, args []string) error {
+			given := settings.value()
 			if cmd.Flags().Changed("keep") {
-				if given.Keep, err = parseRetention(keep); err != nil {
-					return err
-				}
 				if err := o.confirmLoss(cmd, args[0], func(spec *config.VolumeSpec) {
 					if b := spec.Backup(args[1]); b != nil {
 						b.Keep = given.Keep
@@ -129,20 +94,12 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 					if given.Repository.Location == "" {
 						return api.Change{}, usagef("a new job needs --repository")
 					}
-					spec.Backups = append(spec.Backups, config.Backup{Name: args[1]})
+					given.Name = args[1]
+					spec.Backups = append(spec.Backups, given)
 				}
 				b := spec.Backup(args[1])
-				r, from := &b.Repository, &given.Repository
-				setIfGiven(cmd, "repository", &r.Location, from.Location)
-				setIfGiven(cmd, "endpoint", &r.Endpoint, from.Endpoint)
-				setIfGiven(cmd, "region", &r.Region, from.Region)
-				setIfGiven(cmd, "credentials-file", &r.CredentialsFile, from.CredentialsFile)
-				setIfGiven(cmd, "key-file", &r.KeyFile, from.KeyFile)
-				setIfGiven(cmd, "export", &b.Exports, namesOf(words(given.Exports), cleanPath))
-				setIfGiven(cmd, "every", &b.Every, config.Duration(every))
-				setIfGiven(cmd, "at", &b.At, given.At)
-				setIfGiven(cmd, "max-age", &b.MaxAge, config.Duration(maxAge))
-				setIfGiven(cmd, "keep", &b.Keep, given.Keep)
+				settings.apply(b)
+				b.Exports = namesOf(b.Exports, cleanPath)
 				if err := checkVolume(spec); err != nil {
 					return api.Change{}, err
 				}
@@ -168,16 +125,10 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 		},
 	}
 	f := cmd.Flags()
-	repositoryFlags(f, &given.Repository)
-	f.StringArrayVar(&given.Exports, "export", nil, "`path` of an export to back up; can be repeated (default: all except mirrors)")
-	durationVar(f, &every, "every", 24*time.Hour, time.Minute, maxDuration, "interval between backups")
-	f.StringVar(&given.At, "at", "", "`time` of day from which the intervals count, as HH:MM in UTC (default 00:00)")
-	durationVar(f, &maxAge, "max-age", 0, 0, 2*maxDuration, "age of the newest backup that raises an alert; 0 means twice the interval")
-	f.StringVar(&keep, "keep", "", "`rules` for the backups to keep (default last=3,daily=7,weekly=4)")
+	settings.register(o, cmd)
 	f.BoolVar(&takeOver, "take-over", false, "continue the repository of another job, volume or cluster")
 	f.BoolVar(&force, "force", false, "do not try out the repository; with --take-over, accept an empty volume")
 	f.BoolVarP(&yes, "yes", "y", false, "confirm that a lower --keep or a take-over deletes backups")
-	o.completeFlag(cmd, "export", exportPaths)
 	return cmd
 }
 
@@ -337,7 +288,7 @@ func (o *options) listBackupJobs(cmd *cobra.Command) error {
 }
 
 func newBackupList(o *options) *cobra.Command {
-	var where config.Repository
+	var location settingFlags[config.Repository]
 	cmd := &cobra.Command{
 		Use:   "list [VOLUME [JOB] | --repository LOCATION]",
 		Short: "List the backup jobs, or the backups of one",
@@ -353,6 +304,7 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var all []api.Backup
+			where := location.value()
 			err := checkSource(args, &where)
 			switch {
 			case err != nil:
@@ -378,13 +330,15 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 			})
 		},
 	}
-	repositoryFlags(cmd.Flags(), &where)
+	location.register(o, cmd)
 	return cmd
 }
 
-func sourceFlags(f *pflag.FlagSet, from *api.BackupSource, otherwise string) {
-	repositoryFlags(f, &from.Repository)
-	f.StringVar(&from.Backup, "backup", "", "`name` of the backup (default: "+otherwise+")")
+func sourceFlags(o *options, cmd *cobra.Command, from *api.BackupSource, otherwise string) {
+	var location settingFlags[config.Repository]
+	location.register(o, cmd)
+	cmd.PreRun = func(*cobra.Command, []string) { from.Repository = location.value() }
+	cmd.Flags().StringVar(&from.Backup, "backup", "", "`name` of the backup (default: "+otherwise+")")
 }
 
 func (o *options) sayOmitted(b *api.Backup) {
@@ -475,7 +429,7 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 			return o.printVerification(&v, args, from.Backup == "")
 		},
 	}
-	sourceFlags(cmd.Flags(), &from, "all")
+	sourceFlags(o, cmd, &from, "all")
 	return cmd
 }
 
@@ -531,7 +485,7 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 			return err
 		},
 	}
-	sourceFlags(cmd.Flags(), &q.BackupSource, "the newest")
+	sourceFlags(o, cmd, &q.BackupSource, "the newest")
 	cmd.Flags().StringVar(&q.Path, "path", "", "`path` in the volume of what to restore (default: all exports)")
 	cmd.Flags().StringVar(&q.To, "to", "", "`path` to restore it to (default: the same)")
 	return cmd

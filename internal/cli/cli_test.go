@@ -122,12 +122,9 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"node", "roll", "--run", "true", "--timeout", "0"}, ExitUsage, "", "must be at least 1s"},
 		{[]string{"standby", "a", "--timeout", "-1s"}, ExitUsage, "", "must be at least 0s"},
 		{[]string{"node", "maintenance", "on", "--for", "-1s"}, ExitUsage, "", "must be at least 0s"},
-		{[]string{"volume", "set", "v", "--failback-after", "0s"}, ExitUsage, "", "must be at least 1s"},
-		{[]string{"volume", "set", "v", "--address-lifetime", "2h"}, ExitUsage, "", "must be at most 1h"},
 		{[]string{"init", "--tick", "-20ms", "--data", dir}, ExitUsage, "", "must be at least 0s"},
-		{[]string{"init", "--tick", "1m", "--data", dir}, ExitUsage, "", "a tick must be at most"},
-		{[]string{"init", "--election", "-3", "--data", dir}, ExitUsage, "", "must be at least 0"},
-		{[]string{"init", "--tick", "1ns", "--data", dir}, ExitUsage, "", "a tick must be at least"},
+		{[]string{"init", "--tick", "1m", "--data", dir}, ExitUsage, "", "a tick must be between"},
+		{[]string{"init", "--tick", "1ns", "--data", dir}, ExitUsage, "", "a tick must be between"},
 	} {
 		t.Run(strings.Join(tt.args, " "), func(t *testing.T) {
 			code, out, errOut := run(tt.args...)

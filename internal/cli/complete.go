@@ -60,6 +60,12 @@ func (o *options) completeFlag(cmd *cobra.Command, flag string, of func(*api.Con
 	})
 }
 
+// completeValues completes the value of a flag from a fixed list.
+func completeValues(cmd *cobra.Command, flag string, values ...string) {
+	// This fails only for a nonexistent flag.
+	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+}
+
 // namesOf returns the names of the elements, omitting empty names.
 func namesOf[T any](all []T, name func(T) string) []string {
 	var names []string
@@ -99,7 +105,7 @@ func dataNodeNames(c *api.Config) []string { return slices.Sorted(maps.Keys(data
 func exportPaths(c *api.Config) []string {
 	var all []string
 	for i := range c.Spec.Volumes {
-		all = append(all, paths(&c.Spec.Volumes[i])...)
+		all = append(all, c.Spec.Volumes[i].ExportPaths()...)
 	}
 	return all
 }

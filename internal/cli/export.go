@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -42,62 +41,12 @@ The options are as in exports(5): ` + strings.Join(exportfs.OptionNames, ", ") +
 By default, access is read-only (ro), root is mapped to nobody (root_squash), requests must come from a port below 1024 (secure), and the
 node looks up the Unix groups of users in more than 16 (manage_gids). no_snapdir takes .snapshot away from the clients of that entry.`
 
-// dirFlags are the initial attributes of an export's directory.
-type dirFlags struct {
-	owner, group uint32
-	mode         string
-}
-
-func (f *dirFlags) register(cmd *cobra.Command) {
-	cmd.Flags().Uint32Var(&f.owner, "uid", 0, "owner of the directory if it is created, as a user `ID`")
-	cmd.Flags().Uint32Var(&f.group, "gid", 0, "Unix group of the directory if it is created, as a numeric `ID`")
-	cmd.Flags().StringVar(&f.mode, "mode", "0755", "`permissions` of the directory if it is created, in octal: with 0777 all users can create files in it, with 0755 only its owner can")
-}
-
-func (f *dirFlags) apply(cmd *cobra.Command, e *config.Export) error {
-	given := cmd.Flags().Changed
-	if given("uid") {
-		e.Owner = f.owner
-	}
-	if given("gid") {
-		e.Group = f.group
-	}
-	if given("mode") {
-		if err := e.Mode.UnmarshalText([]byte(f.mode)); err != nil {
-			return usagef("--mode: %v", err)
-		}
-	}
-	return nil
-}
-
 // cleanPath removes the trailing slash from an export path.
 func cleanPath(path string) string {
 	if path == "/" {
 		return path
 	}
 	return strings.TrimSuffix(path, "/")
-}
-
-// dataFlags are an export's quota and snapshot schedule.
-type dataFlags struct{ quota, snapshots string }
-
-func (f *dataFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.quota, "quota", "", "`size` that the export may store, such as 500GiB, or none; see also holdfast quota")
-	cmd.Flags().StringVar(&f.snapshots, "snapshots", "", "`schedule` with the numbers of snapshots to keep, such as hourly=24,daily=7,weekly=4, or none")
-}
-
-func (f *dataFlags) apply(cmd *cobra.Command, e *config.Export) (err error) {
-	if cmd.Flags().Changed("quota") {
-		if err := parseQuotaSize("quota", f.quota, &e.Quota.Size); err != nil {
-			return err
-		}
-	}
-	if cmd.Flags().Changed("snapshots") {
-		if e.Snapshots, err = config.ParseSnapshotSchedule(f.snapshots); err != nil {
-			return usagef("--snapshots: %v", err)
-		}
-	}
-	return nil
 }
 
 // changeExport modifies an export's configuration.
@@ -115,9 +64,8 @@ func (o *options) changeExport(cmd *cobra.Command, name, path string, change fun
 }
 
 func newExportAdd(o *options) *cobra.Command {
-	var flags volumeFlags
-	var dir dirFlags
-	var data dataFlags
+	var entries []string
+	var settings settingFlags[config.Export]
 	cmd := &cobra.Command{
 		Use:   "add VOLUME PATH --client CLIENT:OPTIONS...",
 		Short: "Export a directory",
@@ -134,7 +82,7 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			args[1] = cleanPath(args[1])
-			clients, err := parseClients(cmd, "client", flags.clients)
+			clients, err := parseClients(cmd, "client", entries)
 			if err != nil {
 				return err
 			}
@@ -143,9 +91,7 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			}
 			e := config.NewExport(args[1])
 			e.Clients = clients
-			if err := cmp.Or(dir.apply(cmd, &e), data.apply(cmd, &e)); err != nil {
-				return err
-			}
+			settings.apply(&e)
 			if given := cmd.Flags().Changed; e.Path == "/" && (given("uid") || given("gid") || given("mode")) {
 				return usagef("the root of volume %s already exists, so --uid, --gid and --mode do not apply: omit them, and use chown or chmod on a client", args[0])
 			}
@@ -160,16 +106,14 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			})
 		},
 	}
-	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS`; can be repeated")
-	dir.register(cmd)
-	data.register(cmd)
+	clientFlag(cmd, &entries, "clients that may use the export, as `CLIENT:OPTIONS`; can be repeated")
+	settings.register(o, cmd)
 	return cmd
 }
 
 func newExportSet(o *options) *cobra.Command {
-	var flags volumeFlags
-	var dir dirFlags
-	var data dataFlags
+	var entries []string
+	var settings settingFlags[config.Export]
 	var more, less []string
 	cmd := &cobra.Command{
 		Use:   "set VOLUME PATH FLAGS...",
@@ -188,7 +132,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			args[1] = cleanPath(args[1])
-			replace, err := parseClients(cmd, "client", flags.clients)
+			replace, err := parseClients(cmd, "client", entries)
 			if err != nil {
 				return err
 			}
@@ -196,10 +140,10 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 			if err != nil {
 				return err
 			}
-			if schedule, err := config.ParseSnapshotSchedule(data.snapshots); err == nil && cmd.Flags().Changed("snapshots") {
+			if cmd.Flags().Changed("snapshots") {
 				if err := o.confirmLoss(cmd, args[0], func(spec *config.VolumeSpec) {
 					if e := spec.Export(args[1]); e != nil {
-						e.Snapshots = schedule
+						e.Snapshots = settings.value().Snapshots
 					}
 				}); err != nil {
 					return err
@@ -212,10 +156,8 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 				if cmd.Flags().Changed("client") {
 					e.Clients = replace
 				}
-				if err := editClients(e, add, less); err != nil {
-					return err
-				}
-				return cmp.Or(dir.apply(cmd, e), data.apply(cmd, e))
+				settings.apply(e)
+				return editClients(e, add, less)
 			})
 			if err != nil {
 				return err
@@ -228,12 +170,11 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 			return printChanges(o, args[0], c)
 		},
 	}
-	flags.clientFlag(cmd, "client", "replace the whole client list with `CLIENT:OPTIONS`; can be repeated")
+	clientFlag(cmd, &entries, "replace the whole client list with `CLIENT:OPTIONS`; can be repeated")
 	cmd.Flags().StringArrayVar(&more, "add-client", nil, "add the entry `CLIENT:OPTIONS`, or replace the entry for CLIENT; can be repeated")
 	cmd.Flags().StringArrayVar(&less, "remove-client", nil, "remove the entry for `CLIENT`; can be repeated")
 	cmd.Flags().BoolP("yes", "y", false, "confirm that a lower --snapshots deletes snapshots")
-	dir.register(cmd)
-	data.register(cmd)
+	settings.register(o, cmd)
 	return cmd
 }
 

@@ -245,7 +245,7 @@ func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus 
 	}
 	vs := api.VolumeStatus{
 		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Role: "leader", Leader: leader, Safety: api.SafetyFull, Term: 7, Commit: 1200, Applied: 1199,
-		First: 100, Last: 1201, Serving: true, LeaseMS: 150, Copies: v.Spec.Copies, Exports: paths(&v.Spec), Prefer: v.Spec.Prefer, SizeBytes: uint64(v.Spec.Size), UsedBytes: 3 << 30,
+		First: 100, Last: 1201, Serving: true, LeaseMS: 150, Copies: v.Spec.Copies, Exports: v.Spec.ExportPaths(), Prefer: v.Spec.Prefer, SizeBytes: uint64(v.Spec.Size), UsedBytes: 3 << 30,
 		Space: api.SpaceStatus{FreeBytes: 10 << 30, TotalBytes: 100 << 30}, Log: api.LogStatus{Segments: 3, Bytes: 192 << 20, LastSyncUS: 850},
 	}
 	vs.ExportCount = len(vs.Exports)

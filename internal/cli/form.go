@@ -13,6 +13,7 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/cli/forming"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 )
@@ -32,7 +33,7 @@ type formOptions struct {
 	serve                     bool
 	initial, tokenFile        string
 	timeout                   time.Duration
-	timing                    timingFlags
+	timing                    config.Timing
 }
 
 func newForm(o *options) *cobra.Command {
@@ -51,7 +52,7 @@ The machines recognize each other by a random secret of at least 32 characters, 
 or $` + secretVariable + `. The cluster does not store it, so later runs may use another one.
 
 If holdfast.service is installed, the command starts it. Otherwise it waits until you start the
-node. Zones apply when a node joins, and timing flags when the cluster is created.
+node. Zones apply when a node joins, and --tick when the cluster is created.
 
 With --serve, the command is a container's main process. It waits without a time limit, runs the
 node as ` + "`holdfast serve`" + ` does and with its exit codes, and keeps inviting the machines that the
@@ -88,7 +89,7 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 	cmd.Flags().StringVar(&f.initial, "initial", "", "with --serve: apply this `file` if the cluster has no configuration yet")
 	cmd.Flags().StringVar(&f.tokenFile, "provisioner-token", "", "with --initial: let the token in this `file` provision the first volume")
 	cmd.MarkFlagsMutuallyExclusive("serve", "timeout")
-	f.timing.register(cmd)
+	tickFlag(cmd, &f.timing)
 	return cmd
 }
 
@@ -124,7 +125,7 @@ func (o *options) prepareForm(ctx context.Context, f *formOptions, machines []st
 	if run.Key, err = forming.NewKey(f.cluster, secret); err != nil {
 		return nil, opts, err
 	}
-	opts = join.Options{Data: o.dataDir(), Release: o.release, Timing: f.timing.timing()}
+	opts = join.Options{Data: o.dataDir(), Release: o.release, Timing: f.timing}
 	return run, opts, opts.Timing.Validate()
 }
 

@@ -61,7 +61,7 @@ Exit code: 0 if the group was changed, 2 if the command line is wrong, 1 otherwi
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var await api.GroupState
 			if err := o.changeGroup(cmd, args[0], func(g *config.GroupSpec) error {
-				await = managedState(cmd, g, flags.unmanaged)
+				await = managedState(cmd, g, flags.settings.value().Unmanaged)
 				return flags.apply(cmd, g)
 			}); err != nil {
 				return err

@@ -4,25 +4,17 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"holdfast/internal/cluster/config"
 )
 
 // groupFlags are the flags that configure a failover group.
 type groupFlags struct {
-	resources     []config.GroupResource
-	nodes, prefer []string
-	monitors      []string
-	storage       string
-	mayRunTwice   bool
-	unmanaged     bool
-	holdTime      time.Duration
-	failback      string
-	failbackAfter time.Duration
+	resources []config.GroupResource
+	monitors  []string
+	settings  settingFlags[config.GroupSpec]
 }
 
 // resourceFlag appends a resource to a shared list, so that resources keep their command-line
@@ -91,16 +83,7 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 		return config.GroupResource{Exec: config.ExecResource{Start: text + " start", Stop: text + " stop", Check: text + " status"}}, nil
 	})
 	flags.StringArrayVar(&f.monitors, "monitor", nil, "additional health check, as `'[always] [every=TIME] [timeout=TIME] KIND WHAT'`: write FILE, process NAME or PIDFILE, port [HOST:]PORT, nfs HOST[:PORT][:/EXPORT], or command COMMAND. With always, it runs on all nodes, and the group starts only where it succeeds. Can be repeated; replaces all monitors; '' for none")
-	flags.StringSliceVar(&f.nodes, "nodes", nil, "`nodes` that may run the group (default: all data nodes)")
-	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should run the group, best first")
-	flags.StringVar(&f.failback, "failback", config.FailbackManual, "failback `policy`: with auto, the group returns to a preferred node automatically; with manual, it does not")
-	durationVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the group returns")
-	flags.StringVar(&f.storage, "storage", config.StorageExclusive, "`kind` of storage: exclusive if use by two machines at a time would damage it; shared if it supports several machines, such as a NAS")
-	flags.BoolVar(&f.mayRunTwice, "may-run-twice", false, "start the group elsewhere when its node stops responding, even if it may still be running there; two machines can then damage the data")
-	durationVar(flags, &f.holdTime, "hold-time", config.DefaultHoldTime, config.MinHoldTime, config.MaxHoldTime, "longest stall or silence of the group's node that restarts nothing; a failover takes that much longer")
-	flags.BoolVar(&f.unmanaged, "unmanaged", false, "leave the resources as they are, for maintenance: no monitoring, restart or failover until --unmanaged=false")
-	o.completeFlag(cmd, "nodes", dataNodeNames)
-	o.completeFlag(cmd, "prefer", dataNodeNames)
+	f.settings.register(o, cmd)
 }
 
 func parseMount(text string) (config.GroupResource, error) {
@@ -114,26 +97,7 @@ func parseMount(text string) (config.GroupResource, error) {
 
 // apply updates spec from the given flags and validates it.
 func (f *groupFlags) apply(cmd *cobra.Command, spec *config.GroupSpec) error {
-	cmd.Flags().Visit(func(flag *pflag.Flag) {
-		switch flag.Name {
-		case "nodes":
-			spec.Nodes = words(f.nodes)
-		case "prefer":
-			spec.Prefer = words(f.prefer)
-		case "failback":
-			spec.Failback.Policy = f.failback
-		case "failback-after":
-			spec.Failback.After = config.Duration(f.failbackAfter)
-		case "storage":
-			spec.Storage = f.storage
-		case "hold-time":
-			spec.HoldTime = config.Duration(f.holdTime)
-		case "unmanaged":
-			spec.Unmanaged = f.unmanaged
-		case "may-run-twice":
-			spec.MayRunTwice = f.mayRunTwice
-		}
-	})
+	f.settings.apply(spec)
 	if cmd.Flags().Changed("monitor") {
 		spec.Monitors = nil
 	}

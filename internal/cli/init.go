@@ -33,26 +33,14 @@ func (f *formFlags) register(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.noStart, "no-start", false, "do not start the service")
 }
 
-// timingFlags set the timing of a new cluster.
-type timingFlags struct {
-	tick, lease time.Duration
-	election    int
-}
-
-func (f *timingFlags) register(cmd *cobra.Command) {
-	durationVar(cmd.Flags(), &f.tick, "tick", 0, 0, time.Minute, "heartbeat interval between nodes (default 20ms); increase it on a slow network")
-	countVar(cmd.Flags(), &f.election, "election", "", 0, 0, 1000, "missed heartbeats after which another node takes over (default 10)")
-	durationVar(cmd.Flags(), &f.lease, "lease", 0, 0, time.Hour, "how long a leader may serve without a response from a majority (default: one tick less than --election)")
-}
-
-func (f *timingFlags) timing() config.Timing {
-	return config.Timing{Tick: config.Duration(f.tick), Election: f.election, Lease: config.Duration(f.lease)}
+// tickFlag adds the flag that sets the timing of a new cluster.
+func tickFlag(cmd *cobra.Command, t *config.Timing) {
+	durationVar(cmd.Flags(), (*time.Duration)(&t.Tick), "tick", 0, 0, time.Minute, "heartbeat interval between nodes (default 20ms); a failover begins after ten. Increase it on a slow network")
 }
 
 func newInit(o *options) *cobra.Command {
 	var flags formFlags
 	opts := join.Options{}
-	var timing timingFlags
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Create a cluster with this machine as its first node",
@@ -68,7 +56,6 @@ wrong; 1 otherwise.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			opts.Data, opts.Name, opts.Peer, opts.Zone, opts.Release = o.dataDir(), flags.name, o.peer(flags.peer), flags.zone, o.release
-			opts.Timing = timing.timing()
 			if err := opts.Timing.Validate(); err != nil {
 				return withCode(ExitUsage, err)
 			}
@@ -89,7 +76,7 @@ wrong; 1 otherwise.`,
 	}
 	flags.register(cmd)
 	cmd.Flags().StringVar(&opts.Cluster, "cluster", "", "`name` of the cluster (default: holdfast)")
-	timing.register(cmd)
+	tickFlag(cmd, &opts.Timing)
 	return cmd
 }
 

@@ -103,7 +103,7 @@ Exit code: 0 if the keys were changed, 1 otherwise.`,
 	flags.StringVar(&key, "key", "", "PEM `file` with the certificate's private key, unless the certificate's file has it")
 	flags.StringVar(&clientCA, "client-ca", "", "PEM `file` with authorities whose certificates are accepted for xprtsec=mtls, besides the cluster's")
 	flags.StringSliceVar(&q.Remove, "remove", nil, "`keys` to remove: keytab, certificate or client-ca")
-	_ = cmd.RegisterFlagCompletionFunc("remove", cobra.FixedCompletions([]string{api.KeyKeytab, api.KeyCertificate, api.KeyClientCA}, cobra.ShellCompDirectiveNoFileComp))
+	completeValues(cmd, "remove", api.KeyKeytab, api.KeyCertificate, api.KeyClientCA)
 	return cmd
 }
 

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -56,8 +55,7 @@ func mirroredExports(c *api.Config) (paths []string) {
 }
 
 func newMirrorSet(o *options) *cobra.Command {
-	var given config.Mirror
-	var every, maxLag time.Duration
+	var settings settingFlags[config.Mirror]
 	cmd := &cobra.Command{
 		Use:   "set VOLUME EXPORT FLAGS...",
 		Short: "Add or change this cluster's side of a mirror",
@@ -73,16 +71,11 @@ Exit code: 0 if the mirror is configured, 2 if the command line is wrong, 1 othe
 			export := cleanPath(args[1])
 			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
 				if spec.Mirror(export) == nil {
-					spec.Mirrors = append(spec.Mirrors, config.Mirror{Export: export})
+					m := config.Default[config.Mirror]()
+					m.Export = export
+					spec.Mirrors = append(spec.Mirrors, m)
 				}
-				m := spec.Mirror(export)
-				setIfGiven(cmd, "accept", &m.Accept, given.Accept)
-				setIfGiven(cmd, "to", &m.To, words(given.To))
-				setIfGiven(cmd, "certificate-file", &m.CertificateFile, given.CertificateFile)
-				setIfGiven(cmd, "to-volume", &m.ToVolume, given.ToVolume)
-				setIfGiven(cmd, "to-export", &m.ToExport, cleanPath(given.ToExport))
-				setIfGiven(cmd, "every", &m.Every, config.Duration(every))
-				setIfGiven(cmd, "max-lag", &m.MaxLag, config.Duration(maxLag))
+				settings.apply(spec.Mirror(export))
 				return nil
 			})
 			if err != nil {
@@ -91,14 +84,7 @@ Exit code: 0 if the mirror is configured, 2 if the command line is wrong, 1 othe
 			return printChanges(o, args[0], c)
 		},
 	}
-	f := cmd.Flags()
-	f.StringVar(&given.Accept, "accept", "", "`name` of the certificate with which the other cluster may send changes")
-	f.StringSliceVar(&given.To, "to", nil, "all data `nodes` of the other cluster, as HOST or HOST:PORT")
-	f.StringVar(&given.CertificateFile, "certificate-file", "", "`file` in /etc/holdfast/secrets with the certificate from the other cluster")
-	f.StringVar(&given.ToVolume, "to-volume", "", "`name` of the volume in the other cluster (default: the same)")
-	f.StringVar(&given.ToExport, "to-export", "", "`path` of the export in the other cluster (default: the same)")
-	durationVar(f, &every, "every", 5*time.Minute, time.Second, maxDuration, "interval between transfers")
-	durationVar(f, &maxLag, "max-lag", 0, 0, 3*maxDuration, "lag that raises an alert; 0 means three intervals, and at least 5m")
+	settings.register(o, cmd)
 	return cmd
 }
 

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -11,31 +12,51 @@ import (
 )
 
 func newNodeSet(o *options) *cobra.Command {
-	var zone, second string
+	var settings settingFlags[config.NodeSpec]
+	var fence string
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change a node's zone or second address",
+		Short: "Change a node's zone, second address or fencing device",
 		Long: `Change the settings of a node.
 
 If two nodes have a second network between them, give each its address there with --second-peer.
 They then use that link while the first is down, and status reports the loss of either.
 
+--fence sets the device that can power off the node's machine: a program from the fence-agents
+package, followed by its parameters. It is used if the node stops responding while it has a failover
+group with exclusive storage, and the machine is then powered on again. The other nodes that run
+holdfast-groups.service test it every ten minutes. For a password, install a program that prints it on
+the machines, and pass password_script=/PROGRAM.
+
+In a two-node cluster, give both nodes a device so that the survivor can continue alone. A shared SCSI
+disk also works, as the agent "reservation".
+
 Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwise.`,
-		Example:           "  holdfast node set a --zone rack2\n  holdfast node set a --second-peer 10.1.0.11",
+		Example: `  holdfast node set a --zone rack2 --second-peer 10.1.0.11
+  holdfast node set a --fence 'fence_ipmilan ip=10.0.9.1 username=holdfast password_script=/etc/holdfast/ipmi-password lanplus=1'
+  holdfast node set a --fence 'reservation device=/dev/disk/by-id/wwn-0x60014051f2a3'`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			n := settings.value()
+			n.Name = args[0]
+			if words := strings.Fields(fence); len(words) > 0 && fence != config.Off {
+				n.Fence = config.Fence{Agent: words[0], With: words[1:]}
+			}
 			var q api.NodeSettings
 			if cmd.Flags().Changed("zone") {
-				q.Zone = &zone
+				q.Zone = &n.Zone
 			}
 			if cmd.Flags().Changed("second-peer") {
-				q.SecondPeer = &second
+				q.SecondPeer = &n.SecondPeer
+			}
+			if cmd.Flags().Changed("fence") {
+				q.Fence = &n.Fence
 			}
 			if q == (api.NodeSettings{}) {
-				return usagef("specify --zone or --second-peer")
+				return usagef("specify --zone, --second-peer or --fence")
 			}
-			spec := config.Spec{Nodes: []config.NodeSpec{{Name: args[0], Zone: zone, SecondPeer: second}}}
+			spec := config.Spec{Nodes: []config.NodeSpec{n}}
 			if err := spec.Validate(); err != nil {
 				return withCode(ExitUsage, err)
 			}
@@ -48,7 +69,7 @@ Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwis
 			return o.print(res, func() error { o.sayf("node %s was updated", args[0]); return nil })
 		},
 	}
-	cmd.Flags().StringVar(&zone, "zone", "", "the node's failure domain, such as a rack, as a `name`; '' for none")
-	cmd.Flags().StringVar(&second, "second-peer", "", "the node's address on a second network, as `HOST[:PORT]`; '' for none")
+	settings.register(o, cmd)
+	cmd.Flags().StringVar(&fence, "fence", "", "the node's fencing device, as `'AGENT [NAME=VALUE...]'`, or none")
 	return cmd
 }

@@ -253,9 +253,8 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 		},
 	}
 	flags.register(o, cmd)
-	flags.storageFlags(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a directory to export")
-	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
+	clientFlag(cmd, &flags.clients, "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
 	cmd.Flags().StringVar(&from, "from", "", "`name` of the backed-up volume in DIR (default: the same name)")
 	cmd.Flags().Uint64Var(&index, "index", 0, "log index of the backup in DIR (default: the newest)")
 	cmd.Flags().BoolVar(&restore.TakeOver, "take-over", false, "replace the original volume so that clients keep their mounts; use only if it is permanently lost")

@@ -365,7 +365,7 @@ Exit code: 0 if the rollback is complete, 2 if it was not confirmed, 1 otherwise
 }
 
 func newSnapshotClone(o *options) *cobra.Command {
-	var flags volumeFlags
+	var entries []string
 	cmd := &cobra.Command{
 		Use:   "clone VOLUME PATH NAME NEW-PATH",
 		Short: "Create a writable export from a snapshot",
@@ -380,7 +380,7 @@ Exit code: 0 if clients can use the clone, 2 if the command line is wrong, 1 oth
 		Args:              cobra.ExactArgs(4),
 		ValidArgsFunction: o.completeSnapshot(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			clients, err := parseClients(cmd, "client", flags.clients)
+			clients, err := parseClients(cmd, "client", entries)
 			if err != nil {
 				return err
 			}
@@ -399,7 +399,7 @@ Exit code: 0 if clients can use the clone, 2 if the command line is wrong, 1 oth
 			})
 		},
 	}
-	flags.clientFlag(cmd, "client", "clients that may use the clone, as `CLIENT:OPTIONS`; can be repeated")
+	clientFlag(cmd, &entries, "clients that may use the clone, as `CLIENT:OPTIONS`; can be repeated")
 	return cmd
 }
 

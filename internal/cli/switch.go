@@ -34,7 +34,7 @@ be stopped first, and how long the outage will be.
 
 Then unmount the export on the clients, stop the old server and cluster manager on all machines, and
 run the command without --dry-run. It repeats the checks, starts the failover groups, and turns each
-directory that the file names with ` + "`volume adopt`" + ` into its volume. Nothing is copied. If the command is
+directory that the file names with ` + "`adopt`" + ` into its volume. Nothing is copied. If the command is
 interrupted, run it again.
 
 The way back is ` + "`holdfast volume release`" + `.

@@ -182,7 +182,7 @@ func (s *switchover) checkCluster() *api.Config {
 		return !slices.ContainsFunc(fenced, func(n config.NodeSpec) bool { return n.Name == m.Name })
 	}) {
 		s.found("majority", "cluster", api.FindingWarning, "The cluster has two nodes that cannot fence each other, so the loss of either stops the service.",
-			"Add a witness with `holdfast node add --role witness`, or fencing devices with `holdfast node fence`.")
+			"Add a witness with `holdfast node add --role witness`, or fencing devices with `holdfast node set --fence`.")
 	}
 	return cfg
 }

@@ -24,8 +24,7 @@ const defaultTokenLifetime = time.Hour
 
 func (f *tokenFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.role, "role", string(cluster.RoleData), "`role` of the node: data, or witness for a node that votes but holds no data")
-	// This fails only for a nonexistent flag.
-	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{string(cluster.RoleData), string(cluster.RoleWitness)}, cobra.ShellCompDirectiveNoFileComp))
+	completeValues(cmd, "role", string(cluster.RoleData), string(cluster.RoleWitness))
 	f.registerLifetime(cmd)
 }
 

@@ -76,8 +76,7 @@ the node did not respond or the volume is unknown.`,
 	cmd.Flags().StringSliceVar(&lists, "by", topLists, "`lists` to show, separated by commas")
 	countVar(cmd.Flags(), &lines, "lines", "n", api.DefaultTopRows, 1, api.MaxTopRows, "most rows in each list; a terminal shows as many as fit")
 	for flag, values := range map[string][]string{"sort": topOrders, "by": topLists} {
-		// This fails only for a nonexistent flag.
-		_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+		completeValues(cmd, flag, values...)
 	}
 	return cmd
 }

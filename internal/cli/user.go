@@ -61,8 +61,7 @@ Exit code: 0 if the link was printed or the sessions were ended, 1 otherwise.`,
 func roleFlag(cmd *cobra.Command, role *string, note string, more ...string) {
 	roles := append([]string{string(cluster.UserViewer), string(cluster.UserAdministrator)}, more...)
 	cmd.Flags().StringVar(role, "role", "", strings.TrimSpace("`role`: "+strings.Join(roles, ", ")+" "+note))
-	// This fails only for a nonexistent flag.
-	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp))
+	completeValues(cmd, "role", roles...)
 }
 
 func newUser(o *options) *cobra.Command {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,14 +29,14 @@ Exit code: 2 without a subcommand.`,
   holdfast volume list
   holdfast volume show main`,
 	}
-	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeSave(o), newVolumeResize(o), newVolumeReplicate(o), newVolumeRelease(o), newVolumeDelete(o))
+	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeSave(o), newVolumeReplicate(o), newVolumeRelease(o), newVolumeDelete(o))
 	cmd.AddCommand(newAdopt(o), newCheck(o), newKeys(o), newLocks(o))
 	return cmd
 }
 
 func newVolumeCreate(o *options) *cobra.Command {
 	var flags volumeFlags
-	var dir dirFlags
+	var dir settingFlags[config.Export]
 	var noWait, force bool
 	cmd := &cobra.Command{
 		Use:   "create NAME (--address IP/LENGTH | --listen IP:PORT)",
@@ -65,9 +66,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 				return usagef("--uid, --gid and --mode apply to the directory of an export: specify the export with --export")
 			}
 			for i := range spec.Exports {
-				if err := dir.apply(cmd, &spec.Exports[i]); err != nil {
-					return err
-				}
+				dir.apply(&spec.Exports[i])
 			}
 			if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 				return c.CreateVolume(ctx, api.VolumeRequest{Spec: spec, Force: force})
@@ -85,10 +84,9 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 		},
 	}
 	flags.register(o, cmd)
-	flags.storageFlags(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a directory to export")
-	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
-	dir.register(cmd)
+	clientFlag(cmd, &flags.clients, "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
+	dir.register(o, cmd, "uid", "gid", "mode")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the volume is served")
 	forceFlag(cmd, &force)
 	return cmd
@@ -131,7 +129,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 				if v.Spec.Group != "" {
 					members = "group " + v.Spec.Group
 				}
-				return []any{v.Spec.Name, strings.Join(mounts(&v.Spec), " "), state, leader, v.Spec.Copies, members, sizeText(v.Spec.Size), strings.Join(paths(&v.Spec), " ")}
+				return []any{v.Spec.Name, strings.Join(mounts(&v.Spec), " "), state, leader, v.Spec.Copies, members, sizeText(v.Spec.Size), strings.Join(v.Spec.ExportPaths(), " ")}
 			})
 		},
 	}
@@ -149,14 +147,6 @@ func mounts(spec *config.VolumeSpec) []string {
 	var all []string
 	for _, at := range spec.MountAddrs() {
 		all = append(all, at.String())
-	}
-	return all
-}
-
-func paths(spec *config.VolumeSpec) []string {
-	var all []string
-	for _, e := range spec.Exports {
-		all = append(all, e.Path)
 	}
 	return all
 }
@@ -226,9 +216,6 @@ func printVolume(o *options, v *api.Volume) error {
 		}
 	}
 	addressLines(v, line)
-	if spec.NodePort != 0 {
-		line("node port", spec.NodePort)
-	}
 	copies := fmt.Sprint(spec.Copies)
 	if len(spec.Nodes) > 0 {
 		copies += ", on " + strings.Join(spec.Nodes, ", ")
@@ -237,29 +224,20 @@ func printVolume(o *options, v *api.Volume) error {
 		line("copies", "1, on the storage of group "+spec.Group)
 	} else {
 		line("copies", copies)
-		if spec.Disk != "" {
-			line("disk", spec.Disk)
-		}
 		line("failback", failbackText(spec))
 	}
-	line("client state", fmt.Sprintf("at most %v of memory", spec.ClientMemory()))
 	if v.Status != nil {
 		line("durability", durabilityText(v.Status))
 	} else {
-		line("durability", spec.DurabilityMode())
+		line("durability", spec.Durability)
 	}
-	line("delegations", spec.DelegationMode())
-	if len(spec.Hostnames) > 0 {
-		line("host names", strings.Join(spec.Hostnames, ", "))
-	}
-	if spec.OwnerDomain != "" {
-		line("owner domain", spec.OwnerDomain)
-	}
-	if len(spec.Principals) > 0 {
-		line("principals", strings.Join(spec.Principals, ", "))
+	described := strings.Fields("name group adopt copies nodes address listen size reserve durability prefer failback")
+	for _, s := range config.Settings[config.VolumeSpec]() {
+		if section, _, _ := strings.Cut(s.Key, "."); !slices.Contains(described, section) && s.Get(spec) != "" {
+			line(s.Key, s.Get(spec))
+		}
 	}
 	line("size", fmt.Sprintf("%s, every node keeps %v free", sizeText(spec.Size), spec.Reserve))
-	line("rates", ratesText(spec))
 	if s := v.Status; s != nil {
 		line("used", humanize.IBytes(s.UsedBytes))
 		if d := s.Datasets; d != nil && d.Snapshots > 0 {
@@ -304,17 +282,6 @@ func durabilityText(v *api.VolumeStatus) string {
 		text += fmt.Sprintf("; power failures that may have cost writes so far: %d", v.Losses)
 	}
 	return text
-}
-
-func ratesText(spec *config.VolumeSpec) string {
-	scrub, rebuild := "no scrub", "rebuilds at full speed"
-	if spec.ScrubRate > 0 {
-		scrub = fmt.Sprintf("scrub at %v/s", spec.ScrubRate)
-	}
-	if spec.RebuildRate > 0 {
-		rebuild = fmt.Sprintf("rebuilds at %v/s", spec.RebuildRate)
-	}
-	return scrub + ", " + rebuild
 }
 
 // scrubText describes the scrub of one replica.

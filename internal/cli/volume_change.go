@@ -3,8 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"regexp"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -78,7 +76,8 @@ func newVolumeSet(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME FLAGS...",
 		Short: "Change the settings of a volume",
-		Long: `Change only the settings given as flags, and print the changes and any harm that they can do.
+		Long: `Change only the settings given as flags, and print the changes and any harm that they can do. The
+cluster file has a few more; see ` + "`holdfast config`" + `.
 
 --address replaces the whole address list, so give every address that the volume should have. Clients
 of retained addresses are unaffected. The command returns when new addresses respond. An address is
@@ -86,7 +85,7 @@ refused if no node could serve it or another machine has it.
 
 Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast volume set main --prefer a,b --failback auto
-  holdfast volume set main --copies 3
+  holdfast volume set main --copies 3 --size 2TiB
   holdfast volume set main --nodes ""       # the cluster chooses`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
@@ -102,68 +101,10 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 		},
 	}
 	flags.register(o, cmd)
+	cmd.Flag("group").Hidden, cmd.Flag("disk").Hidden = true, true // the cluster says what to do instead
 	forceFlag(cmd, &force)
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for a new address to respond")
 	return cmd
-}
-
-// negativeArgPattern matches pflag's error for an argument such as -1GiB, which it parses as
-// shorthand flags.
-var negativeArgPattern = regexp.MustCompile(`^unknown shorthand flag: '[0-9.]' in (-\S+)`)
-
-func newVolumeResize(o *options) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "resize NAME SIZE",
-		Short: "Change how much clients can store",
-		Long: `Change how much clients can store in a volume. SIZE is a number with a unit, such as 500GiB. +100GiB
-adds to the current size, and "none" removes the limit.
-
-If the new size is below the volume's usage, clients cannot store anything until they delete enough.
-
-Exit code: 0 if the size was changed, 2 if the size is invalid, 1 otherwise.`,
-		Example:           "  holdfast volume resize main 2TiB\n  holdfast volume resize main +100GiB\n  holdfast volume resize main none",
-		Args:              cobra.ExactArgs(2),
-		ValidArgsFunction: o.complete(volumeNames),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
-				var size config.Size
-				more, add := strings.CutPrefix(args[1], "+")
-				if strings.HasPrefix(args[1], "-") {
-					return negativeSizeError(args[1])
-				}
-				if err := parseSize(more, &size); err != nil {
-					return withCode(ExitUsage, err)
-				}
-				if size == 0 && args[1] != "none" {
-					return usagef("%s: a size of zero is not allowed; to remove the limit, use none", args[1])
-				}
-				if add && spec.Size == 0 {
-					return usagef("volume %s has no limit to raise", spec.Name)
-				}
-				if add {
-					size += spec.Size
-				}
-				spec.Size = size
-				return nil
-			})
-			if err != nil {
-				return err
-			}
-			return printChanges(o, args[0], c)
-		},
-	}
-	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error {
-		if m := negativeArgPattern.FindStringSubmatch(err.Error()); m != nil {
-			return negativeSizeError(m[1])
-		}
-		return err
-	})
-	return cmd
-}
-
-// negativeSizeError returns a usage error that explains how to shrink a volume.
-func negativeSizeError(size string) error {
-	return usagef("%s: a size cannot be negative; to shrink the volume, specify its new size, such as 500GiB", size)
 }
 
 func newVolumeDelete(o *options) *cobra.Command {

@@ -2,19 +2,22 @@ package cluster
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"os"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
 )
 
-// TestStoredState reads a state that an earlier build stored and checks that it encodes to the same
-// bytes, because nodes of both builds read it.
+// TestStoredState reads a state that an earlier build stored and checks that it keeps all its
+// values, because nodes of both builds read it.
 func TestStoredState(t *testing.T) {
 	stored, err := os.ReadFile("testdata/state.json")
 	if err != nil {
@@ -33,7 +36,15 @@ func TestStoredState(t *testing.T) {
 	if err == nil {
 		_, err = s.WriteTo(&again)
 	}
-	if err != nil || !bytes.Equal(again.Bytes(), stored) {
+	// A new setting adds its default, but nothing that was stored may change.
+	var was, is struct{ State any }
+	err = errors.Join(err, json.Unmarshal(stored, &was), json.Unmarshal(again.Bytes(), &is))
+	added := cmp.FilterPath(func(p cmp.Path) bool {
+		old, _ := p.Last().Values()
+		_, isKey := p.Last().(cmp.MapIndex)
+		return isKey && !old.IsValid()
+	}, cmp.Ignore())
+	if err != nil || !cmp.Equal(was, is, added) {
 		t.Errorf("it is written as\n%s\nand was\n%s\n%v", again.Bytes(), stored, err)
 	}
 	v := m.State().Volume("main")

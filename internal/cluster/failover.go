@@ -284,8 +284,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	}
 	same := g.Spec.Same(spec)
 	sameMonitors := slices.Equal(g.Spec.Monitors, spec.Monitors)
-	if same && sameMonitors && slices.Equal(g.Spec.Nodes, spec.Nodes) && slices.Equal(g.Spec.Prefer, spec.Prefer) && g.Spec.Failback == spec.Failback &&
-		g.Spec.Stopped == spec.Stopped && g.Spec.MayRunTwice == spec.MayRunTwice && g.Spec.HoldTime == spec.HoldTime && g.Spec.Unmanaged == spec.Unmanaged {
+	if g.Spec.Equal(spec) {
 		return nil
 	}
 	c.Revision++

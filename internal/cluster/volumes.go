@@ -32,7 +32,7 @@ func (c *change) createVolume(a *AddVolume) error {
 		return refuse(CodeConflict, "a failover group named %s already exists; choose a different name for the volume", a.Spec.Name)
 	}
 	if a.Spec.Adopt != "" {
-		return refuse(CodeConflict, "volume %s is to be made of the files in %s; run `holdfast switch -f FILE` on the machine that has them, or remove `volume adopt` to create an empty volume", a.Spec.Name, a.Spec.Adopt)
+		return refuse(CodeConflict, "volume %s is to be made of the files in %s; run `holdfast switch -f FILE` on the machine that has them, or remove `adopt` to create an empty volume", a.Spec.Name, a.Spec.Adopt)
 	}
 	if len(c.Volumes) >= maxVolumes {
 		return refuse(CodeConflict, "the cluster already has the maximum of %d volumes", len(c.Volumes))

@@ -18,6 +18,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/internal/cli/demo"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/lab"
@@ -151,7 +153,7 @@ func (r *storageRun) run() {
 	r.add("p99 of one client, ms", r.p99(random, after(10*time.Second)))
 	if r.restart(true) {
 		r.add("the same during a scrub, ms", r.p99(random, after(10*time.Second)))
-		r.holdfast("volume", "set", demo.Volume, "--scrub-rate", "0", "--force")
+		r.do(r.stopScrub)
 	}
 	r.rebuild(random)
 }
@@ -189,6 +191,19 @@ func (r *storageRun) written() (total int64) {
 
 func (r *storageRun) holdfast(args ...string) {
 	r.do(func() error { return r.cluster.Holdfast(r.ctx, r.cluster.Nodes[0], args...) })
+}
+
+func (r *storageRun) stopScrub() error {
+	c := client.Local(r.cluster.Nodes[0].Dir)
+	defer c.Close()
+	cfg, err := c.Config(r.ctx)
+	if err != nil {
+		return err
+	}
+	spec := cfg.Spec.Volume(demo.Volume)
+	spec.ScrubRate = 0
+	_, err = c.UpdateVolume(r.ctx, demo.Volume, api.VolumeRequest{Spec: *spec, Base: cfg.Revision, Force: true})
+	return err
 }
 
 // dropCaches drops the nodes' files from the page cache.

@@ -356,3 +356,14 @@ func releases(t *testing.T, n *Node) (all map[string]string, version uint32) {
 
 // versions lists the NFS versions that the tests mount. Linux clients use 4.2 by default.
 var versions = []string{"4.2", "4.1", "3"}
+
+// failBackSoon makes everything that has automatic failback return after a second.
+func failBackSoon(t *testing.T, n *Node) {
+	t.Helper()
+	spec := strings.ReplaceAll(command(t, n, "config", "show"), "policy: auto\n", "policy: auto\n      after: 1s\n")
+	file := filepath.Join(t.TempDir(), "cluster.yaml")
+	if err := os.WriteFile(file, []byte(spec), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	command(t, n, "config", "apply", "--force", "-f", file)
+}

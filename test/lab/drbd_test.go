@@ -129,8 +129,9 @@ func (p *drbdPair) awaitAble(name string) {
 // and waits until it runs on d1.
 func (p *drbdPair) createGroup(resources ...string) {
 	p.t.Helper()
-	command(p.t, p.third, append([]string{"group", "create", "disk", "--nodes", "d1,d2", "--prefer", "d1", "--failback", "auto", "--failback-after", "1s", "--no-wait",
+	command(p.t, p.third, append([]string{"group", "create", "disk", "--nodes", "d1,d2", "--prefer", "d1", "--failback", "auto", "--no-wait",
 		"--drbd", "r0", "--mount", "/dev/drbd0 /srv/data ext4"}, resources...)...)
+	failBackSoon(p.t, p.third)
 	p.awaitRuns("d1")
 	command(p.t, p.third, "group", "set", "disk", "--failback", "manual")
 	p.awaitAble("d2")
@@ -174,7 +175,7 @@ func TestDRBDPair(t *testing.T) {
 	p.options = map[string]string{"d1": "ubd1=" + p.image("d1.drbd", "512M"), "d2": "ubd1=" + p.image("d2.drbd", "512M")}
 	p.share("drbd.conf", strings.Replace(fmt.Sprintf(drbdConfig, kernelAddrs["d1"], kernelAddrs["d2"]), "ubda", "ubdb", 1))
 	p.form(drbdMachine+p.startHypervisor(), softWatchdog)
-	p.shell("d1", `for name in d1 d2; do holdfast node fence $name `+virshDevice+`$name; done
+	p.shell("d1", `for name in d1 d2; do holdfast node set $name --fence "`+virshDevice+`$name"; done
 		holdfast group create disk --nodes d1,d2 --prefer d1 --drbd r0 --mount '/dev/drbd0 /srv/data ext4' --volumes /srv/data/holdfast
 		holdfast volume create files --group disk --export /srv/data --address `+clusterAddr+`/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash`)
 	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))

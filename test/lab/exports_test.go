@@ -54,7 +54,7 @@ func TestExportsAtRunTime(t *testing.T) {
 			t.Helper()
 			return fileStep(t, g, work.FileStep{Path: "/mnt", Do: "space"}, "")
 		}
-		command(t, on, "volume", "resize", clusterVolume, "20MiB")
+		command(t, on, "volume", "set", clusterVolume, "--size", "20MiB")
 		if s := space(); s.Total != 20<<20 || s.Free > s.Total {
 			t.Errorf("df shows %+v", s)
 		}
@@ -64,7 +64,7 @@ func TestExportsAtRunTime(t *testing.T) {
 		if full.Free > 1<<20 {
 			t.Errorf("refused although %d bytes are free", full.Free)
 		}
-		command(t, on, "volume", "resize", clusterVolume, "+30MiB")
+		command(t, on, "volume", "set", clusterVolume, "--size", "50MiB")
 		if s := space(); s.Total != 50<<20 {
 			t.Errorf("df shows %+v", s)
 		}
@@ -74,7 +74,7 @@ func TestExportsAtRunTime(t *testing.T) {
 		if freed.Free < 40<<20 {
 			t.Errorf("after removal df shows %+v", freed)
 		}
-		command(t, on, "volume", "resize", clusterVolume, "none")
+		command(t, on, "volume", "set", clusterVolume, "--size", "none")
 		t.Logf("refused after %d bytes of the client's, %d free; after removal %d free", o.Size, full.Free, freed.Free)
 	})
 	t.Run("second volume", func(t *testing.T) {

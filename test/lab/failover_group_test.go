@@ -326,7 +326,7 @@ func TestFencedGroup(t *testing.T) {
 	m := newGroupMachines(t, 3, powerSwitch)
 	c := m.c
 	for _, n := range c.Nodes {
-		command(t, c.Nodes[0], "node", "fence", n.Name, "fence_lab", "netns="+n.netns, "plug="+n.Name)
+		command(t, c.Nodes[0], "node", "set", n.Name, "--fence", "fence_lab netns="+n.netns+" plug="+n.Name)
 	}
 	command(t, c.Nodes[0], "group", "create", "app", "--mount", filepath.Join(m.shared, "files")+" /srv none bind", "--exec", "/opt/app", "--address", groupAddr+"/24")
 	holder := m.await(c.Nodes[0], nil)

@@ -46,7 +46,7 @@ func newSharedDisk(t *testing.T) kernelPair {
 	p := newKernelPair(t, "lvm", "mkfs.xfs", "sg_persist", "tgtd", "iscsistart")
 	p.service(iscsiTarget, p.image("shared.disk", "4G"))
 	p.form(lvmMachine+iscsiMachine, softWatchdog)
-	p.shell("d1", "for name in d1 d2; do holdfast node fence $name reservation device="+bookDisk+"; done")
+	p.shell("d1", "for name in d1 d2; do holdfast node set $name --fence 'reservation device="+bookDisk+"'; done")
 	p.serveFiles(bookDisk, "--reservation "+bookDisk)
 	return p
 }
@@ -105,7 +105,7 @@ func newVirshDisk(t *testing.T) kernelPair {
 	disk := "ubd1c=" + p.image("shared.disk", "4G")
 	p.options = map[string]string{"d1": disk, "d2": disk}
 	p.form(lvmMachine+p.startHypervisor(), noWatchdog)
-	p.shell("d1", "for name in d1 d2; do holdfast node fence $name "+virshDevice+"$name; done")
+	p.shell("d1", "for name in d1 d2; do holdfast node set $name --fence \""+virshDevice+"$name\"; done")
 	p.serveFiles("/dev/ubdb", "")
 	return p
 }

@@ -40,7 +40,7 @@ func (m *groupMachines) createApplication(flags ...string) {
 func (m *groupMachines) makePair() {
 	t, c := m.t, m.c
 	for _, n := range c.Nodes {
-		command(t, c.Nodes[0], "node", "fence", n.Name, "fence_lab", "netns="+n.netns, "plug="+n.Name)
+		command(t, c.Nodes[0], "node", "set", n.Name, "--fence", "fence_lab netns="+n.netns+" plug="+n.Name)
 	}
 	command(t, c.Nodes[0], "volume", "create", clusterVolume, "--address", clusterAddr+"/24", "--export", "/data", "--client", "10.94.0.0/24:rw,no_root_squash")
 }

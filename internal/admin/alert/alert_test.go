@@ -277,7 +277,7 @@ var examples = []struct {
 	{"volume-full", func(s *api.Status) {
 		s.Volumes[0].Space = api.SpaceStatus{Full: true, LowNodes: []string{"b", "c"}, FewInodes: []string{"c"}}
 	}, nil, "node c is low on inodes"},
-	{"size-limit", usedOf(90, nil), usedOf(89, nil), "`holdfast volume resize main SIZE`"},
+	{"size-limit", usedOf(90, nil), usedOf(89, nil), "`holdfast volume set main --size SIZE`"},
 	{"size-limit", usedOf(100, &api.Reclaim{Path: "/my home", Name: "old", Older: 2, Bytes: 11 << 30}), nil, "Free 11 GiB or more with `holdfast snapshot delete main '/my home' old --older`, which deletes 3 snapshots"},
 	{"size-limit", usedOf(100, &api.Reclaim{Path: "/home", Name: "old", Bytes: 9 << 30}), nil, "GiB. Remove files"},
 	{"volume-full", func(s *api.Status) {

@@ -382,7 +382,7 @@ var rules = []Rule{
 		Code: "size-limit", Severity: api.SeverityAttention, find: sizeLimit, Benign: true,
 		Message: "volume V: it has used N % of its size",
 		Meaning: "files and snapshots take 90 % or more of the volume's `size`. At 100 %, clients cannot write",
-		Action:  "delete the snapshot that the alert names, remove files, or run `holdfast volume resize VOLUME SIZE`",
+		Action:  "delete the snapshot that the alert names, remove files, or run `holdfast volume set VOLUME --size SIZE`",
 	},
 	{
 		Code: "export-stalled", Severity: api.SeverityAttention, find: exportStalled,
@@ -490,7 +490,7 @@ var rules = []Rule{
 		Code: "group-fence", Severity: api.SeverityAttention, find: groupFence,
 		Message: "no other node can use the fencing device of node X",
 		Meaning: "if that machine fails, its failover groups start elsewhere only after its watchdog is certain to have reset it, or an administrator confirms that it is off",
-		Action:  "check the reported cause, or reconfigure the device with `holdfast node fence a AGENT NAME=VALUE...`. The device is retried every minute",
+		Action:  "check the reported cause, or reconfigure the device with `holdfast node set a --fence 'AGENT NAME=VALUE...'`. The device is retried every minute",
 	},
 	{
 		Code: "address-unverified", Severity: api.SeverityAttention, After: retryGrace, find: addressUnverified,
@@ -568,7 +568,7 @@ var rules = []Rule{
 		Code: "clients-refused", Severity: api.SeverityAttention, find: clientsRefused,
 		Message: "volume V: clients at X were refused N times",
 		Meaning: "they have reached the per-volume or per-address limit on the named resource (connections, sessions, opens or locks)",
-		Action:  "check what is running on those clients. `holdfast volume set main --client-state SIZE` allows more state, and [`limits.connections`](limits.md#clients) allows more connections",
+		Action:  "check what is running on those clients. [`client_state`](configuration.md#volumes) in the cluster file allows more state, and [`limits.connections`](limits.md#clients) allows more connections",
 	},
 	{
 		Code: "duplicate-client-name", Severity: api.SeverityAttention, find: duplicateClientOwners,

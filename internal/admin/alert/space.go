@@ -133,7 +133,7 @@ var sizeLimit = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Ale
 	if excess := api.OverWarning(v.UsedBytes, v.SizeBytes); v.Serving && excess > 0 {
 		found(withReclaim(api.Alert{
 			Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*api.Usage{Bytes: v.UsedBytes}.Fraction(api.Usage{Bytes: v.SizeBytes})), humanize.IBytes(v.SizeBytes)),
-			Remedy: "Remove files, or raise the limit with `holdfast volume resize " + v.Name + " SIZE`",
+			Remedy: "Remove files, or raise the limit with `holdfast volume set " + v.Name + " --size SIZE`",
 		}, excess, v))
 	}
 })

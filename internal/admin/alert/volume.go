@@ -634,7 +634,7 @@ var clientsRefused = eachVolume(func(s *view, v *api.VolumeStatus, found func(ap
 		}
 		a := api.Alert{
 			Text:   fmt.Sprintf("clients at %s were refused %d times because they reached the limit on %s", r.Address, r.Times, r.Limit),
-			Remedy: "Check what is running there, or raise the limit with `holdfast volume set " + v.Name + " --client-state SIZE`",
+			Remedy: "Check what is running there, or raise the volume's client_state in the file that `holdfast config show` prints",
 		}
 		switch r.Setting {
 		case "":

@@ -14,7 +14,7 @@ package clusterversion
 
 const (
 	// Oldest is the oldest version that this program supports, and that of a new volume.
-	Oldest = 13
+	Oldest = 14
 	// Newest is the newest version that this program supports.
 	Newest = Oldest
 )

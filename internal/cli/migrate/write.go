@@ -103,7 +103,7 @@ var commandOrWord = regexp.MustCompile("(?:`[^`]*`|\\S)+")
 // steps returns the instructions for putting the file into effect.
 func (s *Setup) steps() []string {
 	const (
-		form   = "Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need either a small third one as a witness, or fencing devices (`holdfast node fence`). The node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the machines that run groups."
+		form   = "Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need either a small third one as a witness, or fencing devices (`holdfast node set --fence`). The node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the machines that run groups."
 		merge  = " If the cluster already has volumes or groups, add these entries to the output of `holdfast config show`, and use that file instead."
 		check  = "Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is still running. It changes nothing, and reports what would stop or change."
 		outage = "This step starts an outage. Unmount the exports on the clients, because the file handles will change. "
@@ -359,7 +359,7 @@ func (w *writer) group(g *Group) {
 	if spec.Storage == config.StorageShared {
 		add("storage", spec.Storage)
 	}
-	if spec.HoldTime != 0 {
+	if spec.Hold() != config.DefaultHoldTime {
 		add("hold_time", spec.HoldTime.String())
 	}
 	if spec.Unmanaged {

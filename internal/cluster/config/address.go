@@ -3,6 +3,7 @@ package config
 import (
 	"net/netip"
 	"slices"
+	"strings"
 )
 
 // Mount is an address that clients mount.
@@ -87,15 +88,7 @@ func (a *Address) Equal(b *Address) bool {
 // short implements shorthand.
 func (*ExtraAddress) short() string { return "ip" }
 
-// texts formats the additional addresses for display.
-func (a *Address) texts() []string {
-	var all []string
-	for _, m := range a.Also {
-		text := m.IP.String()
-		if m.Device != "" {
-			text += " on " + m.Device
-		}
-		all = append(all, text)
-	}
-	return all
+// String formats the address for display.
+func (a ExtraAddress) String() string {
+	return strings.TrimSuffix(a.IP.String()+" on "+a.Device, " on ")
 }

@@ -1,13 +1,16 @@
 package config
 
 import (
+	"errors"
 	"fmt"
+	"net"
+	"net/mail"
 	"net/netip"
+	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"holdfast/internal/wire/exportfs"
 )
@@ -16,11 +19,86 @@ const (
 	// maxNameBytes limits the names of nodes, zones, volumes and clusters to the length of a DNS
 	// label.
 	maxNameBytes   = 63
-	maxDeviceBytes = 15          // IFNAMSIZ without its NUL
-	minLifetime    = time.Second // the kernel counts address lifetimes in whole seconds
-	maxLifetime    = time.Hour
-	maxFailback    = 30 * 24 * time.Hour
+	maxDeviceBytes = 15 // IFNAMSIZ without its NUL
 )
+
+var errRequired = errors.New("this key is required")
+
+// checks are the values of the check tag.
+var checks = map[string]func(text string) error{
+	"agent": expect("a resource agent as PROVIDER:TYPE, such as heartbeat:Filesystem", func(s string) bool {
+		provider, agent, _ := strings.Cut(s, ":")
+		return isPlainFileName(provider) && isPlainFileName(agent)
+	}),
+	"client": func(s string) error { _, err := exportfs.ParseMatch(s); return err },
+	"device": expect("the name of a network device, such as eth0", func(s string) bool {
+		return len(s) <= maxDeviceBytes && isWord(s) && !strings.Contains(s, "/")
+	}),
+	"directory": expect("the absolute path of a directory other than /", func(s string) bool {
+		return path.IsAbs(s) && path.Clean(s) == s && s != "/"
+	}),
+	"export":   checkExportPath,
+	"filename": expect("a plain name", isPlainFileName),
+	"hostname": expect("a DNS name, such as example.com", isDNSName),
+	"mail": expect("a plain mail address, such as ops@example.com", func(s string) bool {
+		a, err := mail.ParseAddress(s)
+		return err == nil && a.Address == s && isWord(s)
+	}),
+	"name":   checkName,
+	"option": checkExportOption,
+	"parameter": expect("a parameter; write name=value", func(s string) bool {
+		name, _, ok := strings.Cut(s, "=")
+		return ok && isParameterName(name) && !strings.ContainsRune(s, 0)
+	}),
+	"path":      expect("an absolute path", path.IsAbs),
+	"peer":      expect("a host with an optional port, such as 10.1.0.11", isPeer),
+	"principal": func(s string) error { _, err := exportfs.ParsePrincipal(s); return err },
+	"time":      expect("a time of day, such as 02:30", func(s string) bool { _, err := time.Parse(timeOfDay, s); return err == nil }),
+	"word":      expect("a name without spaces", isWord),
+}
+
+// expect returns a check whose error says what a valid value is.
+func expect(what string, valid func(string) bool) func(string) error {
+	return func(text string) error {
+		if !valid(text) {
+			return fmt.Errorf("%q is not %s", text, what)
+		}
+		return nil
+	}
+}
+
+// oneOf returns an error if value is not one of the known values.
+func oneOf(value string, known []string) error {
+	if slices.Contains(known, value) {
+		return nil
+	}
+	if meant := nearest(value, known); meant != "" {
+		return fmt.Errorf("unknown value %q; did you mean %q?", value, meant)
+	}
+	return fmt.Errorf("unknown value %q; valid values are %s", value, strings.Join(known, ", "))
+}
+
+// checkName validates a name that is used in file names, metrics and messages.
+func checkName(name string) error {
+	if name == "" || len(name) > maxNameBytes {
+		return fmt.Errorf("invalid name %q: a name must have 1 to %d characters", name, maxNameBytes)
+	}
+	if !isParameterName(strings.ReplaceAll(name, ".", "-")) || !isPlainFileName(name) {
+		return fmt.Errorf("invalid name %q: a name may contain only letters, digits, hyphens, underscores and periods, and must start with a letter, digit or underscore", name)
+	}
+	return nil
+}
+
+// isPeer reports whether peer is a machine's address or name, with or without a port.
+func isPeer(peer string) bool {
+	host, port, err := net.SplitHostPort(peer)
+	if err != nil {
+		host, port = peer, "1"
+	}
+	ip, notIP := netip.ParseAddr(host)
+	isName := len(host) <= maxHostName && isParameterName(strings.ReplaceAll(host, ".", "-"))
+	return (notIP == nil || isName) && isWord(host) && !ip.IsUnspecified() && !ip.IsMulticast() && validPort(port) && port[0] != '0'
+}
 
 // required reports whether a key is present. If not, it records an error, unless the key's parent
 // is already invalid.
@@ -28,56 +106,19 @@ func (d *decoder) required(key string) bool {
 	if d.has(key) {
 		return true
 	}
-	if d.bad[parentOf(key)] {
+	if d.bad[key] || d.bad[parentOf(key)] {
 		return false
 	}
-	d.failAt(key, "this key is required")
+	d.failAt(key, "%v", errRequired)
 	return false
 }
 
 // parentOf returns the key of the mapping that contains key, or "" for the top level.
 func parentOf(key string) string { return key[:max(0, strings.LastIndexByte(key, '.'))] }
 
-// oneOf records an error if value is not one of the known values.
-func (d *decoder) oneOf(key, value string, known ...string) {
-	if !d.usable(key) {
-		return
-	}
-	for _, k := range known {
-		if value == k {
-			return
-		}
-	}
-	if meant := nearest(value, known); meant != "" {
-		d.failAt(key, "unknown value %q; did you mean %q?", value, meant)
-		return
-	}
-	d.failAt(key, "unknown value %q; valid values are %s", value, strings.Join(known, ", "))
-}
-
-// name validates a name that is used in file names, metrics and messages.
-func (d *decoder) name(key, name string) {
-	if !d.usable(key) {
-		return
-	}
-	if name == "" || len(name) > maxNameBytes {
-		d.failAt(key, "invalid name %q: a name must have 1 to %d characters", name, maxNameBytes)
-		return
-	}
-	for i, r := range name {
-		switch {
-		case r >= 'a' && r <= 'z', r >= 'A' && r <= 'Z', r >= '0' && r <= '9', r == '_':
-		case (r == '-' || r == '.') && i > 0:
-		default:
-			d.failAt(key, "invalid name %q: a name may contain only letters, digits, hyphens, underscores and periods, and must start with a letter, digit or underscore", name)
-			return
-		}
-	}
-}
-
 // unique records an error if an earlier key has the same value.
 func unique[T comparable](d *decoder, seen map[T]string, key string, value T, label string) {
-	if d.bad[key] {
+	if !d.usable(key) {
 		return
 	}
 	if first, twice := seen[value]; twice {
@@ -167,25 +208,4 @@ func (d *decoder) listen(text, key, example string) netip.AddrPort {
 		return netip.AddrPort{}
 	}
 	return listen
-}
-
-// device checks the name of a network device.
-func (d *decoder) device(key, name string) {
-	odd := func(r rune) bool {
-		return r == '/' || r == utf8.RuneError || unicode.IsSpace(r) || unicode.IsControl(r)
-	}
-	if d.usable(key) && (name == "" || len(name) > maxDeviceBytes || strings.ContainsFunc(name, odd)) {
-		d.failAt(key, "%q is not the name of a network device, such as eth0", name)
-	}
-}
-
-// lifetime validates how long the kernel keeps an address.
-func (d *decoder) lifetime(key string, l Duration) {
-	switch {
-	case !d.usable(key):
-	case time.Duration(l) < minLifetime:
-		d.failAt(key, "the kernel counts in seconds; use at least %v", minLifetime)
-	case time.Duration(l) > maxLifetime:
-		d.failAt(key, "a hung node would keep the address for %v after another node has taken over; use at most %v", l, Duration(maxLifetime))
-	}
 }

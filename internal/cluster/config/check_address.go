@@ -164,7 +164,6 @@ func (d *decoder) addressAgent(a *Address, key string) {
 	case a.Kind == AddressIP && a.Agent != "":
 		d.failAt(key+".agent", "an address of kind ip moves without an agent; use kind agent")
 	case a.Agent != "":
-		d.agentCall(a.Agent, a.With, key+".agent", key+".with")
 		// These agents would publish another address successfully, and no client would be served.
 		if a.Kind == AddressAgent && (a.Agent == "holdfast:aws-route" || a.Agent == "holdfast:aws-address") {
 			for i, p := range a.With {
@@ -180,22 +179,5 @@ func (d *decoder) addressAgent(a *Address, key string) {
 		}
 	case len(a.With) > 0:
 		d.failAt(key+".with", "these parameters need an agent")
-	}
-}
-
-// agentCall validates the name of a resource agent, which may be empty, and its parameters.
-func (d *decoder) agentCall(name string, with []string, nameKey, withKey string) {
-	if provider, agent, ok := strings.Cut(name, ":"); name != "" && (!ok || !isPlainFileName(provider) || !isPlainFileName(agent)) {
-		d.failAt(nameKey, "invalid resource agent %q; write PROVIDER:TYPE, such as heartbeat:Filesystem", name)
-	}
-	for i, p := range with {
-		at := fmt.Sprintf("%s[%d]", withKey, i)
-		name, _, ok := strings.Cut(p, "=")
-		if !ok || !isParameterName(name) {
-			d.failAt(at, "invalid parameter %q; write name=value", p)
-		}
-		if strings.ContainsRune(p, 0) {
-			d.failAt(at, "a parameter must not contain a NUL byte")
-		}
 	}
 }

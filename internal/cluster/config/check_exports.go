@@ -15,20 +15,21 @@ func (d *decoder) exports(exports []Export, key string) {
 	seen := make(map[string]string, len(exports))
 	for i := range exports {
 		e, at := &exports[i], fmt.Sprintf("%s[%d]", key, i)
-		if d.required(at + ".path") {
-			d.exportPath(e.Path, at+".path", seen)
+		if key := at + ".path"; d.usable(key) && seen[e.Path] != "" {
+			d.failAt(key, "%s is already exported (%s); an export can have only one client list", e.Path, d.where(seen[e.Path]))
+		} else if d.usable(key) {
+			seen[e.Path] = key
 		}
 		d.quota(&e.Quota, at+".quota")
 		d.claim(e.Claim, at+".claim")
 		d.snapshotSchedule(e.Snapshots, at+".snapshots")
-		if !d.required(at+".clients") || d.bad[at+".clients"] {
+		if !d.usable(at + ".clients") {
 			continue
 		}
 		if len(e.Clients) == 0 {
 			d.failAt(at+".clients", `no client could use this export; to allow all clients, write {match: "*", options: [ro]}`)
 		}
 		for j := range e.Clients {
-			d.client(&e.Clients[j], fmt.Sprintf("%s.clients[%d]", at, j))
 			if k := HiddenBy(e.Clients[:j], e.Clients[j]); k >= 0 {
 				d.failAt(fmt.Sprintf("%s.clients[%d].match", at, j), "the entry for %s would never apply, because the earlier entry for %s matches all of its clients; move it up or remove it", e.Clients[j].Match, e.Clients[k].Match)
 			}
@@ -76,40 +77,22 @@ func CheckExportTable(exports []Export) error {
 	return exportfs.CheckPaths(pathsOf(exports))
 }
 
-// exportPath validates a path, and adds it to seen with its key if it is valid.
-func (d *decoder) exportPath(path, key string, seen map[string]string) {
-	switch err := exportfs.CheckPath(path); {
-	case d.bad[key]:
-	case err != nil:
-		d.failAt(key, "%s", err)
-	case strings.ContainsRune(path, utf8.RuneError) || strings.ContainsFunc(path, unicode.IsControl):
-		d.failAt(key, "export path %q must be valid UTF-8 without control characters", path)
-	case seen[path] != "":
-		d.failAt(key, "%s is already exported (%s); an export can have only one client list", path, d.where(seen[path]))
-	default:
-		seen[path] = key
+func checkExportPath(path string) error {
+	err := exportfs.CheckPath(path)
+	if err == nil && (strings.ContainsRune(path, utf8.RuneError) || strings.ContainsFunc(path, unicode.IsControl)) {
+		return fmt.Errorf("export path %q must be valid UTF-8 without control characters", path)
 	}
+	return err
 }
 
-func (d *decoder) client(c *Client, key string) {
-	if d.required(key+".match") && !d.bad[key+".match"] {
-		if _, err := exportfs.ParseMatch(c.Match); err != nil {
-			d.failAt(key+".match", "%s", err)
+func checkExportOption(option string) error {
+	_, err := exportfs.ParseOptions([]string{option})
+	if errors.Is(err, exportfs.ErrUnknownOption) {
+		if meant := nearest(option, exportfs.OptionNames); meant != "" {
+			return fmt.Errorf("unknown export option %q; did you mean %q?", option, meant)
 		}
 	}
-	for i, opt := range c.Options {
-		at := fmt.Sprintf("%s.options[%d]", key, i)
-		if d.bad[at] {
-			continue
-		}
-		if _, err := exportfs.ParseOptions([]string{opt}); err != nil {
-			if meant := nearest(opt, exportfs.OptionNames); meant != "" && errors.Is(err, exportfs.ErrUnknownOption) {
-				d.failAt(at, "unknown export option %q; did you mean %q?", opt, meant)
-			} else {
-				d.failAt(at, "%s", err)
-			}
-		}
-	}
+	return err
 }
 
 // Validate validates an export that does not come from a file. The keys of its Errors are relative

@@ -10,9 +10,9 @@ import (
 // PersistentVolumeClaim. With it, the provisioner needs no state of its own.
 type Claim struct {
 	// Name tells administrators what the export is for, such as NAMESPACE/CLAIM.
-	Name string `yaml:"name" json:"name"`
+	Name string `json:"name"`
 	// Source is the export or snapshot from which the export was cloned.
-	Source string `yaml:"source" json:"source,omitempty"`
+	Source string `json:"source,omitempty"`
 }
 
 // maxClaimBytes limits the texts of a Claim together.
@@ -52,11 +52,5 @@ func (s *Spec) WithClaimsOf(current *Spec) *Spec {
 func (d *decoder) claim(c Claim, key string) {
 	if text := c.Name + c.Source; len(text) > maxClaimBytes || strings.ContainsFunc(text, unicode.IsControl) {
 		d.failAt(key, "the name and the source must have at most %d bytes, and no control characters", maxClaimBytes)
-	}
-}
-
-func (w *yamlWriter) claim(c Claim) {
-	if c != (Claim{}) {
-		w.line(4, "claim: {name: %s, source: %s}", Quote(c.Name), Quote(c.Source))
 	}
 }

@@ -37,3 +37,8 @@ func ParseClient(text string) (Client, error) {
 	}
 	return c, nil
 }
+
+// String returns the entry in the syntax of exports(5).
+func (c Client) String() string {
+	return strings.TrimSuffix(c.Match+"("+strings.Join(c.Options, ",")+")", "()")
+}

@@ -13,9 +13,6 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// defaulter is a struct that sets default values before its keys are decoded.
-type defaulter interface{ setDefaults() }
-
 // hinter is implemented by structs that offer advice about keys that users often put in the wrong
 // place.
 type hinter interface {
@@ -145,15 +142,12 @@ func (d *decoder) parse(text []byte, v any) {
 		}
 	}
 	if body == nil {
-		if s, ok := v.(defaulter); ok {
-			s.setDefaults()
-		}
 		if !d.optional {
 			d.fail(position{}, "", "the file is empty")
 		}
 		return
 	}
-	d.value(body, reflect.ValueOf(v).Elem(), "")
+	d.value(body, reflect.ValueOf(v).Elem(), "", nil)
 }
 
 func positionOf(t *token.Token) position {
@@ -177,8 +171,8 @@ func positionOfNode(n ast.Node) position {
 	return positionOf(n.GetToken())
 }
 
-// value decodes a node into v; key names it in messages.
-func (d *decoder) value(n ast.Node, v reflect.Value, key string) {
+// value decodes a node into v; key names it in messages. f declares v, or the list that v is in.
+func (d *decoder) value(n ast.Node, v reflect.Value, key string, f *field) {
 	if d.depth++; d.depth > maxDepth {
 		d.fail(positionOfNode(n), key, "nested too deeply")
 		d.depth--
@@ -194,7 +188,7 @@ func (d *decoder) value(n ast.Node, v reflect.Value, key string) {
 	switch t := n.(type) {
 	case *ast.AnchorNode:
 		d.anchors[t.Name.GetToken().Value] = t.Value
-		d.value(t.Value, v, key)
+		d.value(t.Value, v, key, f)
 		return
 	case *ast.AliasNode:
 		name := t.Value.GetToken().Value
@@ -204,28 +198,22 @@ func (d *decoder) value(n ast.Node, v reflect.Value, key string) {
 			d.fail(positionOfNode(n), key, "anchor &%s is not defined before this alias", name)
 			return
 		}
-		d.value(target, v, key)
+		d.value(target, v, key, f)
 		return
 	case *ast.TagNode:
-		d.value(t.Value, v, key)
+		d.value(t.Value, v, key, f)
 		return
 	}
 	d.positions[key] = positionOfNode(n)
-	if v.CanAddr() {
-		if s, ok := v.Addr().Interface().(scalar); ok {
-			d.scalar(n, key, s.parse)
-			return
-		}
-	}
-	switch v.Kind() {
-	case reflect.Struct:
+	switch {
+	case isStruct(v.Type()):
 		d.structure(n, v, key)
-	case reflect.Slice:
-		d.list(n, v, key)
-	case reflect.Map:
-		d.stringMap(n, v, key)
+	case v.Kind() == reflect.Slice:
+		d.list(n, v, key, f)
+	case v.Kind() == reflect.Map:
+		d.stringMap(n, v, key, f)
 	default:
-		d.scalar(n, key, func(text string) error { return setBasic(v, text) })
+		d.scalar(n, key, func(text string) error { return f.set(v, text) })
 	}
 }
 
@@ -278,9 +266,14 @@ func describe(n ast.Node) string {
 	return "this"
 }
 
-// setBasic sets a string, number or boolean.
-func setBasic(v reflect.Value, text string) error {
+// parseValue sets v from its text in a file, a flag or a tag.
+func parseValue(v reflect.Value, text string) error {
+	if s, ok := v.Addr().Interface().(scalar); ok {
+		return s.parse(text)
+	}
 	switch v.Kind() {
+	case reflect.Struct:
+		return parsePairs(v, text)
 	case reflect.String:
 		v.SetString(text)
 		return nil
@@ -310,23 +303,25 @@ func setBasic(v reflect.Value, text string) error {
 }
 
 // list decodes a sequence.
-func (d *decoder) list(n ast.Node, v reflect.Value, key string) {
+func (d *decoder) list(n ast.Node, v reflect.Value, key string, f *field) {
 	seq, ok := n.(*ast.SequenceNode)
 	if !ok {
 		d.fail(positionOfNode(n), key, "expected a list, got %s", describe(n))
 		return
 	}
+	if f.max.IsValid() && int64(len(seq.Values)) > f.max.Int() {
+		d.fail(positionOfNode(n), key, "at most %v entries are allowed", f.max)
+	}
 	v.Set(reflect.MakeSlice(v.Type(), len(seq.Values), len(seq.Values)))
 	for i, elem := range seq.Values {
-		d.value(elem, v.Index(i), fmt.Sprintf("%s[%d]", key, i))
+		d.value(elem, v.Index(i), fmt.Sprintf("%s[%d]", key, i), f)
 	}
 }
 
 // structure decodes a mapping.
 func (d *decoder) structure(n ast.Node, v reflect.Value, key string) {
-	if s, ok := v.Addr().Interface().(defaulter); ok {
-		s.setDefaults()
-	}
+	in := schemaOf(v.Type())
+	v.Set(in.defaults)
 	var pairs []*ast.MappingValueNode
 	switch n := n.(type) {
 	case *ast.MappingNode:
@@ -336,28 +331,31 @@ func (d *decoder) structure(n ast.Node, v reflect.Value, key string) {
 	default:
 		s, ok := v.Addr().Interface().(shorthand)
 		if _, plain := textOf(n); ok && plain {
-			d.value(n, fieldOf(v, s.short()), key+"."+s.short())
+			f := in.field(s.short())
+			d.value(n, f.of(v), joinKey(key, f.key), f)
 			return
 		}
-		d.fail(positionOfNode(n), key, "expected a mapping (keys: %s), got %s", strings.Join(keysOf(v.Type()), ", "), describe(n))
+		d.fail(positionOfNode(n), key, "expected a mapping (keys: %s), got %s", strings.Join(in.keys(), ", "), describe(n))
 		return
 	}
 	seen := make(map[string]position)
 	for _, pair := range pairs {
 		d.pair(pair, v, key, seen)
 	}
+	for _, f := range in.fields {
+		if f.required && d.values <= maxValues {
+			d.required(joinKey(key, f.key))
+		}
+	}
 }
 
 // pair decodes one key of a mapping.
 func (d *decoder) pair(pair *ast.MappingValueNode, v reflect.Value, parent string, seen map[string]position) {
 	name, at := pair.Key.GetToken().Value, positionOf(pair.Key.GetToken())
-	key := name
-	if parent != "" {
-		key = parent + "." + name
-	}
-	field := fieldOf(v, name)
-	if !field.IsValid() {
-		known := keysOf(v.Type())
+	key, in := joinKey(parent, name), schemaOf(v.Type())
+	f := in.field(name)
+	if f == nil {
+		known := in.keys()
 		if h, ok := v.Addr().Interface().(hinter); ok && h.hint(name) != "" {
 			d.fail(at, key, "unknown key; %s", h.hint(name))
 		} else if meant := nearest(name, known); meant != "" {
@@ -378,38 +376,18 @@ func (d *decoder) pair(pair *ast.MappingValueNode, v reflect.Value, parent strin
 		d.positions[key] = at
 		return
 	}
-	d.value(pair.Value, field, key)
+	d.value(pair.Value, f.of(v), key, f)
 }
 
 // recordMistyped records that a key is present under a misspelled name, so that it is not also
 // reported as missing.
 func (d *decoder) recordMistyped(parent, meant string, at position) {
-	key := meant
-	if parent != "" {
-		key = parent + "." + meant
-	}
+	key := joinKey(parent, meant)
 	if !d.has(key) {
 		d.positions[key] = at
 		d.bad[key] = true
 	}
 }
 
-// keysOf returns the keys of a struct in the order of its fields.
-func keysOf(t reflect.Type) []string {
-	var keys []string
-	for f := range t.NumField() {
-		if tag := t.Field(f).Tag.Get("yaml"); tag != "" {
-			keys = append(keys, tag)
-		}
-	}
-	return keys
-}
-
-func fieldOf(v reflect.Value, key string) reflect.Value {
-	for f := range v.NumField() {
-		if field := v.Type().Field(f); field.IsExported() && field.Tag.Get("yaml") == key {
-			return v.Field(f)
-		}
-	}
-	return reflect.Value{}
-}
+// joinKey returns the path of a key in a mapping, whose own path is "" at the top level.
+func joinKey(parent, key string) string { return strings.TrimPrefix(parent+"."+key, ".") }

@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"reflect"
 	"slices"
 	"strings"
@@ -59,36 +60,19 @@ func (c Change) String() string {
 
 // Diff returns the changes that turn old into next. It matches volumes, exports and nodes by name,
 // so their order in a file does not matter. The result lists changes to the cluster name, the
-// nodes, the removed, changed and added volumes, the failover groups and the channels, in that
+// nodes, the volumes, the failover groups and the channels, in that
 // order and sorted by name. Nodes that are absent from next are unchanged, as is the cluster name
 // if next omits it.
 func Diff(old, next *Spec) []Change {
+	was, is := *old, *next
+	is.Cluster, was.Nodes = cmp.Or(is.Cluster, was.Cluster), nil
+	for _, p := range byName(old.Nodes, next.Nodes, func(n *NodeSpec) string { return n.Name }) {
+		if p.next != nil {
+			was.Nodes = append(was.Nodes, *cmp.Or(p.old, &NodeSpec{Name: p.name}))
+		}
+	}
 	d := new(differ)
-	if next.Cluster != "" {
-		d.value("cluster", old.Cluster, next.Cluster, "")
-	}
-	d.nodes(old.Nodes, next.Nodes)
-	volumes := byName(old.Volumes, next.Volumes, func(v *VolumeSpec) string { return v.Name })
-	for _, p := range volumes {
-		if p.next == nil {
-			d.add(Change{Op: OpRemove, Key: volumeKey(p.name), Old: p.old.summary(), Danger: "the volume's data will be deleted"})
-		}
-	}
-	for _, p := range volumes {
-		if p.old != nil && p.next != nil {
-			d.volume(p.old, p.next)
-			d.offsite(p.old, p.next)
-		}
-	}
-	for _, p := range volumes {
-		if p.old == nil {
-			d.add(Change{Op: OpAdd, Key: volumeKey(p.name), New: p.next.summary()})
-			d.exports(p.name, nil, p.next.Exports)
-			d.offsite(&VolumeSpec{}, p.next)
-		}
-	}
-	d.groups(old.Groups, next.Groups)
-	d.channels(old.Notify, next.Notify)
+	d.settings("", reflect.ValueOf(&was).Elem(), reflect.ValueOf(&is).Elem())
 	return d.changes
 }
 
@@ -151,26 +135,125 @@ func byName[T any](old, next []T, name func(*T) string) []pair[T] {
 	return pairs
 }
 
-func (d *differ) nodes(old, next []NodeSpec) {
-	for _, p := range byName(old, next, func(n *NodeSpec) string { return n.Name }) {
-		if p.next == nil {
-			continue
+// warner is implemented by structs that have warnings which a warn tag cannot express.
+type warner interface {
+	// warning returns the harm of a change to key, or "". old has the receiver's type.
+	warning(key string, old any) string
+}
+
+// summarizer is implemented by elements of lists that are added and removed as one change.
+type summarizer interface{ summary() string }
+
+// settings compares two structs, which must be addressable.
+func (d *differ) settings(parent string, old, next reflect.Value) {
+	first := len(d.changes)
+	for _, f := range schemaOf(old.Type()).fields {
+		d.field(joinKey(parent, f.key), f, old, next)
+	}
+	if w, ok := next.Addr().Interface().(warner); ok {
+		for i := first; i < len(d.changes); i++ {
+			c := &d.changes[i]
+			c.Danger = cmp.Or(c.Danger, w.warning(strings.TrimPrefix(c.Key, parent+"."), old.Addr().Interface()))
 		}
-		var was NodeSpec
-		if p.old != nil {
-			was = *p.old
-		}
-		d.value("nodes["+p.name+"].zone", was.Zone, p.next.Zone, "")
-		d.value("nodes["+p.name+"].second_peer", was.SecondPeer, p.next.SecondPeer, "")
-		danger := ""
-		if p.next.Fence.IsZero() {
-			danger = "the node can no longer be fenced if it stops responding while it holds a failover group"
-		}
-		d.value("nodes["+p.name+"].fence", was.Fence.String(), p.next.Fence.String(), danger)
 	}
 }
 
-func volumeKey(name string) string { return "volumes[" + name + "]" }
+// field compares one field of two structs.
+func (d *differ) field(key string, f *field, old, next reflect.Value) {
+	switch was, is := f.effective(old), f.effective(next); {
+	case f.Tag.Get("diff") == "-":
+	case f.Type == reflect.TypeFor[[]Export]():
+		d.exports(key, was.Interface().([]Export), is.Interface().([]Export))
+	case f.Type == reflect.TypeFor[Quota]():
+		d.quota(key, was.Addr().Interface().(*Quota), is.Addr().Interface().(*Quota))
+	case f.isSection():
+		d.settings(key, was, is)
+	case f.inner != nil && !f.flow:
+		d.list(key, f, was, is)
+	case f.warn != nil && f.warn(was, is):
+		d.value(key, f.text(old), f.text(next), f.warning)
+	default:
+		d.value(key, f.text(old), f.text(next), "")
+	}
+}
+
+// list compares two lists of structs whose first field is a name.
+func (d *differ) list(parent string, f *field, old, next reflect.Value) {
+	summary := func(v *reflect.Value) string {
+		if s, ok := v.Addr().Interface().(summarizer); ok {
+			return s.summary()
+		}
+		return flowYAML(*v)
+	}
+	for _, p := range byName(elements(old), elements(next), func(v *reflect.Value) string { return v.Field(0).String() }) {
+		switch key := parent + "[" + p.name + "]"; {
+		case p.next == nil:
+			d.add(Change{Op: OpRemove, Key: key, Old: summary(p.old), Danger: f.warning})
+		case p.old != nil:
+			d.settings(key, *p.old, *p.next)
+		default:
+			d.add(Change{Op: OpAdd, Key: key, New: summary(p.next)})
+			for _, below := range f.inner.fields {
+				if below.isList() && below.inner != nil && !below.flow {
+					d.field(joinKey(key, below.key), below, f.inner.defaults, *p.next)
+				}
+			}
+		}
+	}
+}
+
+func elements(list reflect.Value) (all []reflect.Value) {
+	for _, element := range list.Seq2() {
+		all = append(all, element)
+	}
+	return all
+}
+
+// text formats the field of a struct for display, or returns "" if it is not set.
+func (f *field) text(parent reflect.Value) string {
+	values := []reflect.Value{f.effective(parent)}
+	if f.isList() {
+		values = elements(values[0])
+	} else if f.zero != "" && !f.def.IsValid() && values[0].IsZero() {
+		return ""
+	}
+	var texts []string
+	for _, v := range values {
+		// The String methods of resources and monitors abbreviate, and have pointer receivers.
+		if _, ok := v.Interface().(fmt.Stringer); ok || f.inner == nil {
+			texts = append(texts, fmt.Sprint(v))
+		} else {
+			texts = append(texts, flowYAML(v))
+		}
+	}
+	return join(texts)
+}
+
+// condition returns the test for the condition of a warn tag, or nil if it is unknown. The test
+// may assume that the values differ.
+func (f *field) condition(name string) func(old, next reflect.Value) bool {
+	if value, ok := strings.CutPrefix(name, "="); ok {
+		return func(_, next reflect.Value) bool { return fmt.Sprint(next) == value }
+	}
+	lower := func(old, next reflect.Value) bool {
+		if f.zero != "" && (old.IsZero() || next.IsZero()) {
+			return old.IsZero() // no limit
+		}
+		return less(next, old)
+	}
+	return map[string]func(old, next reflect.Value) bool{
+		"change":  func(_, _ reflect.Value) bool { return true },
+		"lower":   lower,
+		"higher":  func(old, next reflect.Value) bool { return lower(next, old) },
+		"removal": func(_, next reflect.Value) bool { return next.IsZero() },
+		"loss": func(old, next reflect.Value) bool {
+			if !f.isList() {
+				return !old.IsZero()
+			}
+			return slices.ContainsFunc(elements(old), func(v reflect.Value) bool { return !slices.ContainsFunc(elements(next), v.Equal) })
+		},
+	}[name]
+}
 
 // summary returns the distinguishing properties of a volume.
 func (v *VolumeSpec) summary() string {
@@ -196,114 +279,30 @@ func (v *VolumeSpec) summary() string {
 	return fmt.Sprintf("%s, %d %s, %d %s", at, v.Copies, copies, len(v.Exports), exports)
 }
 
-func (d *differ) volume(old, next *VolumeSpec) {
-	key := volumeKey(old.Name)
-	d.value(key+".group", old.Group, next.Group, "")
-	d.value(key+".disk", old.Disk, next.Disk, "the cluster refuses this change; save the volume and restore it with --disk")
-	d.value(key+".copies", fmt.Sprint(old.Copies), fmt.Sprint(next.Copies), copiesDanger(old.Copies, next.Copies))
-	d.value(key+".nodes", join(old.Nodes), join(next.Nodes), "")
-	moved := ""
-	if !slices.Contains(next.MountAddrs(), old.MountAddr()) {
-		moved = "clients must mount the new address"
-	}
-	d.value(key+".address.kind", old.Address.Kind, next.Address.Kind, moved)
-	d.value(key+".address.ip", old.Address.IP.String(), next.Address.IP.String(), moved)
-	d.value(key+".address.device", old.Address.Device, next.Address.Device, "")
-	d.value(key+".address.agent", old.Address.Agent, next.Address.Agent, "")
-	d.value(key+".address.with", join(old.Address.With), join(next.Address.With), "")
-	d.value(key+".address.lifetime", durationText(old.Address.Lifetime), durationText(next.Address.Lifetime), "")
-	danger := ""
-	for _, at := range old.MountAddrs()[1:] {
-		if !slices.Contains(next.MountAddrs(), at) {
-			danger = "clients that mounted " + at.String() + " must mount another address"
+func (v *VolumeSpec) warning(key string, before any) string {
+	old := before.(*VolumeSpec)
+	gone := func(at netip.AddrPort) bool { return !slices.Contains(v.MountAddrs(), at) }
+	switch {
+	case key == "copies" && v.Copies == 1:
+		return "a single node failure will make the volume unavailable, and a single disk failure will lose its data"
+	case key == "copies" && v.Copies < old.Copies:
+		return "the volume will tolerate fewer failures"
+	case key == "durability" && v.Durability == DurabilityMemory:
+		return MemoryRisk
+	case (key == "address.kind" || key == "address.ip" || key == "listen") && gone(old.MountAddr()):
+		return "clients must mount the new address"
+	case key == "address.also":
+		if i := slices.IndexFunc(old.MountAddrs()[1:], gone); i >= 0 {
+			return "clients that mounted " + old.MountAddrs()[i+1].String() + " must mount another address"
 		}
 	}
-	d.value(key+".address.also", join(old.Address.texts()), join(next.Address.texts()), danger)
-	d.value(key+".listen", old.Listen, next.Listen, moved)
-	danger = ""
-	if old.NodePort != 0 {
-		danger = "clients that mounted a node's own address will lose access"
-	}
-	d.value(key+".node_port", portText(old.NodePort), portText(next.NodePort), danger)
-	danger = ""
-	if next.Size != 0 && (old.Size == 0 || next.Size < old.Size) {
-		danger = "writes will fail if the volume holds more than this"
-	}
-	d.value(key+".size", sizeText(old.Size), sizeText(next.Size), danger)
-	danger = ""
-	if next.Reserve > old.Reserve {
-		danger = "writes will fail while a node has less free space than this"
-	}
-	d.value(key+".reserve", old.Reserve.String(), next.Reserve.String(), danger)
-	danger = ""
-	if next.ScrubRate == 0 {
-		danger = "damage will be found only when clients read it"
-	}
-	d.value(key+".scrub_rate", old.ScrubRate.String(), next.ScrubRate.String(), danger)
-	d.value(key+".rebuild_rate", sizeText(old.RebuildRate), sizeText(next.RebuildRate), "")
-	danger = ""
-	if next.ClientMemory() < old.ClientMemory() {
-		danger = "opens and locks will be refused if client state exceeds this"
-	}
-	d.value(key+".client_state", old.ClientMemory().String(), next.ClientMemory().String(), danger)
-	danger = ""
-	if next.Durability == DurabilityMemory {
-		danger = MemoryRisk
-	}
-	d.value(key+".durability", old.DurabilityMode(), next.DurabilityMode(), danger)
-	d.value(key+".delegations", old.DelegationMode(), next.DelegationMode(), "")
-	d.value(key+".nfs4_root", old.NFS4Root, next.NFS4Root, "NFSv4 clients will have to use different paths the next time they mount")
-	danger = ""
-	if slices.ContainsFunc(old.Hostnames, func(name string) bool { return !slices.Contains(next.Hostnames, name) }) {
-		danger = "clients that mounted a removed name with TLS will fail to reconnect"
-	}
-	d.value(key+".hostnames", join(old.Hostnames), join(next.Hostnames), danger)
-	d.value(key+".principals", join(old.Principals), join(next.Principals), "")
-	d.value(key+".owner_domain", old.OwnerDomain, next.OwnerDomain, "")
-	d.value(key+".must_answer", join(old.MustAnswer), join(next.MustAnswer), "")
-	d.value(key+".prefer", join(old.Prefer), join(next.Prefer), "")
-	d.value(key+".failback.policy", old.Failback.Policy, next.Failback.Policy, "")
-	d.value(key+".failback.after", old.Failback.After.String(), next.Failback.After.String(), "")
-	d.exports(old.Name, old.Exports, next.Exports)
-}
-
-func copiesDanger(old, next int) string {
-	switch {
-	case next >= old:
-		return ""
-	case next == 1:
-		return "a single node failure will make the volume unavailable, and a single disk failure will lose its data"
-	}
-	return "the volume will tolerate fewer failures"
+	return ""
 }
 
 // join joins words with commas.
 func join(words []string) string { return strings.Join(words, ", ") }
 
-func portText(port uint16) string {
-	if port == 0 {
-		return ""
-	}
-	return fmt.Sprint(port)
-}
-
-// durationText formats a duration, or returns "" for zero.
-func durationText(d Duration) string {
-	if d == 0 {
-		return ""
-	}
-	return d.String()
-}
-
-// sizeText formats a size limit, or returns "" for zero.
-func sizeText(s Size) string {
-	if s == 0 {
-		return ""
-	}
-	return s.String()
-}
-
-func (d *differ) exports(volume string, old, next []Export) {
+func (d *differ) exports(key string, old, next []Export) {
 	paths := pathsOf(old)
 	slices.Sort(paths)
 	for _, p := range byName(old, next, func(e *Export) string { return e.Path }) {
@@ -311,7 +310,7 @@ func (d *differ) exports(volume string, old, next []Export) {
 		if p.old == nil {
 			outer = enclosingExport(paths, p.name)
 		}
-		d.anyExport(volume, p, outer)
+		d.anyExport(key, p, outer)
 	}
 }
 
@@ -324,58 +323,72 @@ func (v *VolumeSpec) DiffExport(path string, next *Export) []Change {
 		}
 	}
 	d := new(differ)
-	d.anyExport(v.Name, pair[Export]{path, v.Export(path), next}, outer)
+	d.anyExport("volumes["+v.Name+"].exports", pair[Export]{path, v.Export(path), next}, outer)
 	return d.changes
 }
 
 // anyExport compares two states of an export. outer is the export that a new one lies in, if any.
-func (d *differ) anyExport(volume string, p pair[Export], outer string) {
+func (d *differ) anyExport(parent string, p pair[Export], outer string) {
 	if reflect.DeepEqual(p.old, p.next) {
 		return
 	}
-	key := volumeKey(volume) + ".exports[" + p.name + "]"
+	key := parent + "[" + p.name + "]"
 	switch {
 	case p.next == nil:
-		d.add(Change{Op: OpRemove, Key: key, Old: join(p.old.entries()), Danger: "clients will lose access; the files remain in the volume"})
+		d.add(Change{Op: OpRemove, Key: key, Old: p.old.summary(), Danger: "clients will lose access; the files remain in the volume"})
 	case p.old == nil:
 		danger := ""
 		if outer != "" {
 			danger = "clients of " + outer + " will have access to this directory only if its own client list allows them"
 		}
-		d.add(Change{Op: OpAdd, Key: key, New: join(p.next.entries()), Danger: danger})
+		d.add(Change{Op: OpAdd, Key: key, New: p.next.summary(), Danger: danger})
 		first := len(d.changes)
 		d.quota(key+".quota", &Quota{}, &p.next.Quota)
 		for i := first; i < len(d.changes) && outer == ""; i++ {
 			d.changes[i].Danger = "" // no client is writing there yet
 		}
-		d.snapshotSchedule(key+".snapshots", SnapshotSchedule{}, p.next.Snapshots)
+		d.value(key+".snapshots", "", p.next.Snapshots.String(), "")
 	default:
-		d.export(key, p.old, p.next)
-		d.quota(key+".quota", &p.old.Quota, &p.next.Quota)
-		d.snapshotSchedule(key+".snapshots", p.old.Snapshots, p.next.Snapshots)
+		d.settings(key, reflect.ValueOf(p.old).Elem(), reflect.ValueOf(p.next).Elem())
 	}
 }
 
-func (d *differ) export(key string, old, next *Export) {
-	was, is := old.entries(), next.entries()
-	var lost []string
-	for i, e := range was {
-		if !slices.Contains(is, e) && !next.covers(&old.Clients[i]) {
-			lost = append(lost, e)
+func (e *Export) summary() string { return declared[Export]("clients").text(reflect.ValueOf(*e)) }
+
+func (e *Export) warning(key string, before any) string {
+	switch old := before.(*Export); key {
+	case "clients":
+		return e.clientsWarning(old)
+	case "uid":
+		return existingDirWarning("owner", "chown", e.Owner)
+	case "gid":
+		return existingDirWarning("Unix group", "chgrp", e.Group)
+	case "mode":
+		return existingDirWarning("mode", "chmod", e.Mode)
+	case "snapshots":
+		for i, keep := range e.Snapshots.Keeps() {
+			if keep != 0 && keep < old.Snapshots.Keeps()[i] {
+				return "the oldest scheduled snapshots will be deleted"
+			}
 		}
 	}
-	danger := ""
+	return ""
+}
+
+func (e *Export) clientsWarning(old *Export) string {
+	var lost, warnings []string
+	for _, c := range old.Clients {
+		if !slices.ContainsFunc(e.Clients, c.equal) && !e.covers(&c) {
+			lost = append(lost, c.String())
+		}
+	}
+	if old.isProtected() && len(e.Clients) > 0 && !e.isProtected() {
+		warnings = append(warnings, "clients will need neither Kerberos nor TLS")
+	}
 	if len(lost) > 0 {
-		danger = "clients will lose the access granted by " + join(lost) + ""
+		warnings = append(warnings, "clients will lose the access granted by "+join(lost))
 	}
-	if old.isProtected() && len(next.Clients) > 0 && !next.isProtected() {
-		danger = strings.TrimSuffix("clients will need neither Kerberos nor TLS; "+danger, "; ")
-	}
-	d.value(key+".clients", join(was), join(is), danger)
-	d.value(key+".claim", old.Claim.String(), next.Claim.String(), "")
-	d.value(key+".uid", fmt.Sprint(old.Owner), fmt.Sprint(next.Owner), existingDirWarning("owner", "chown", next.Owner))
-	d.value(key+".gid", fmt.Sprint(old.Group), fmt.Sprint(next.Group), existingDirWarning("Unix group", "chgrp", next.Group))
-	d.value(key+".mode", old.Mode.String(), next.Mode.String(), existingDirWarning("mode", "chmod", next.Mode))
+	return strings.Join(warnings, "; ")
 }
 
 // existingDirWarning returns a warning that changing an export's owner, group or mode has no effect
@@ -403,17 +416,4 @@ func (e *Export) covers(old *Client) bool {
 	is, err := exportfs.ParseOptions(e.Clients[at].Options)
 	was, wasErr := exportfs.ParseOptions(old.Options)
 	return err == nil && wasErr == nil && is.Covers(was)
-}
-
-// entries returns the client list in exports(5) syntax.
-func (e *Export) entries() []string {
-	var out []string
-	for _, c := range e.Clients {
-		text := c.Match
-		if len(c.Options) > 0 {
-			text += "(" + strings.Join(c.Options, ",") + ")"
-		}
-		out = append(out, text)
-	}
-	return out
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -12,7 +13,7 @@ import (
 )
 
 // stringMap decodes a mapping whose keys are chosen by the user.
-func (d *decoder) stringMap(n ast.Node, v reflect.Value, key string) {
+func (d *decoder) stringMap(n ast.Node, v reflect.Value, key string, f *field) {
 	var pairs []*ast.MappingValueNode
 	switch n := n.(type) {
 	case *ast.MappingNode:
@@ -31,7 +32,7 @@ func (d *decoder) stringMap(n ast.Node, v reflect.Value, key string) {
 			continue
 		}
 		var text string
-		d.value(pair.Value, reflect.ValueOf(&text).Elem(), key+"."+name)
+		d.value(pair.Value, reflect.ValueOf(&text).Elem(), key+"."+name, f)
 		all[name] = text
 	}
 	v.Set(reflect.ValueOf(all))
@@ -44,10 +45,7 @@ func (l *Local) DiskNames() []string { return slices.Sorted(maps.Keys(l.Disks)) 
 func (d *decoder) disks(l *Local) {
 	for _, name := range l.DiskNames() {
 		key := "disks." + name
-		if d.name(key, name); !d.usable(key) {
-			continue
-		}
-		if err := l.checkDisk(name); err != nil {
+		if err := cmp.Or(checkName(name), l.checkDisk(name)); err != nil && d.usable(key) {
 			d.failAt(key, "%v", err)
 		}
 	}

@@ -12,6 +12,24 @@
 // with a suggestion for a misspelled key or value. Errors about values that come from no file
 // (Validate, CheckAgainst) have only keys; Locate adds the lines if a file is available.
 //
-// decode.go converts a syntax tree into structs and records the position of each value. check.go,
-// check_exports.go and spec_check.go validate the values and report errors at those positions.
+// # Declaring a setting
+//
+// A setting is one field of a struct. Parsing, defaults, checks, copying, printing, Diff, its flag
+// and its row in the reference page all follow from the field's doc comment and tags:
+//
+//	json      The key in files and in the API. With omitempty, zero stands for the default.
+//	default   The value if the key is absent.
+//	min, max  The bounds of a number, Size or Duration. A list's max is its length.
+//	zero      What 0 or "none" means. That value is then exempt from min.
+//	enum      The valid strings, separated by commas.
+//	check     A check of a string, or of each string in a list; see checks in check.go.
+//	required  "true" if the key must be present.
+//	flag      "NAME" or "NAME ARGUMENT". Without this tag, only the file has the setting.
+//	warn      "CONDITION: TEXT" marks a change as harmful. CONDITION is change, lower, higher,
+//	          removal (it becomes zero), loss (a former value is gone) or =VALUE.
+//	flow      "true" if a struct, or each struct in a list, is one value on one line.
+//	diff      "-" if a change has no effect.
+//
+// Rules that involve several settings are code, starting at checkSpec. So are the warnings that
+// do, which are methods named warning.
 package config

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
-	"path"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -13,29 +13,32 @@ import (
 // GroupSpec is a failover group: resources that run together on one node at a time. They are
 // started in order and stopped in reverse order.
 type GroupSpec struct {
-	Name string `yaml:"name" json:"name"`
-	// Nodes lists the nodes that may run the group. Empty means all data nodes.
-	Nodes []string `yaml:"nodes" json:"nodes,omitempty"`
-	// Prefer lists the preferred nodes, best first.
-	Prefer   []string `yaml:"prefer" json:"prefer,omitempty"`
-	Failback Failback `yaml:"failback" json:"failback"`
-	// Storage specifies whether two nodes may use the group's storage at the same time:
-	// StorageExclusive or StorageShared.
-	Storage string `yaml:"storage" json:"storage"`
-	// MayRunTwice lets the group fail over from an unresponsive node even if no watchdog has
-	// stopped it there.
-	MayRunTwice bool `yaml:"may_run_twice" json:"may_run_twice,omitempty"`
-	// HoldTime is the longest stall or silence of the holder that the group survives without a
-	// restart. 0 means DefaultHoldTime.
-	HoldTime Duration `yaml:"hold_time" json:"hold_time,omitempty"`
-	// Unmanaged means that the cluster leaves the resources as they are: it neither starts, stops,
-	// monitors nor moves them.
-	Unmanaged bool `yaml:"unmanaged" json:"unmanaged,omitempty"`
-	// Stopped means that the group must not run on any node.
-	Stopped   bool            `yaml:"stopped" json:"stopped,omitempty"`
-	Resources []GroupResource `yaml:"resources" json:"resources"`
-	// Monitors may be changed while the group is running.
-	Monitors []Monitor `yaml:"monitors" json:"monitors,omitempty"`
+	// Name is the name by which commands refer to the group.
+	Name string `json:"name" required:"true" check:"name"`
+	// Nodes are the nodes that may run the group. The default is all data nodes.
+	Nodes []string `json:"nodes,omitempty" check:"name" flag:"nodes nodes"`
+	// Prefer are the nodes that should run the group, best first.
+	Prefer []string `json:"prefer,omitempty" check:"name" flag:"prefer nodes"`
+	// Failback is when the group returns to a preferred node.
+	Failback Failback `json:"failback"`
+	// Storage is exclusive if use by two machines at a time would damage the storage, and shared
+	// if it supports that, as a NAS does.
+	Storage string `json:"storage,omitempty" default:"exclusive" enum:"exclusive,shared" flag:"storage kind" warn:"=shared: two nodes will no longer be prevented from using the storage at the same time; this is safe only for storage that is designed for it"`
+	// MayRunTwice lets the group fail over from an unresponsive node even if it may still be
+	// running there. Two machines can then damage the data.
+	MayRunTwice bool `json:"may_run_twice,omitempty" flag:"may-run-twice" warn:"=true: two nodes may run the group at the same time, which corrupts any data that both write"`
+	// HoldTime is the longest stall or silence of the group's node that restarts nothing. A
+	// failover takes that much longer.
+	HoldTime Duration `json:"hold_time,omitempty" default:"5s" min:"2s" max:"10m" flag:"hold-time"`
+	// Unmanaged leaves the resources as they are, for maintenance: the cluster neither starts,
+	// stops, monitors nor moves them.
+	Unmanaged bool `json:"unmanaged,omitempty" flag:"unmanaged" warn:"=true: the group will be neither restarted nor failed over"`
+	// Stopped keeps the group from running on any node.
+	Stopped bool `json:"stopped,omitempty" warn:"=true: the group's resources will be stopped"`
+	// Resources are started in this order, and stopped in reverse order.
+	Resources []GroupResource `json:"resources" required:"true" max:"64" flow:"true" warn:"change: the group will be restarted"`
+	// Monitors are additional health checks. They may be changed while the group is running.
+	Monitors []Monitor `json:"monitors,omitempty" max:"16" flow:"true"`
 }
 
 // Kinds of storage.
@@ -53,51 +56,51 @@ const (
 // fields that select the resource type is set; see Kinds.
 type GroupResource struct {
 	// OCF is a resource agent, as PROVIDER:TYPE. With holds its parameters, each as name=value.
-	OCF  string   `yaml:"ocf" json:"ocf,omitempty"`
-	With []string `yaml:"with" json:"with,omitempty"`
+	OCF  string   `json:"ocf,omitempty" check:"agent"`
+	With []string `json:"with,omitempty" check:"parameter"`
 	// Promotable means that the agent runs on all nodes of the group and is promoted on the holder.
-	Promotable bool `yaml:"promotable" json:"promotable,omitempty"`
+	Promotable bool `json:"promotable,omitempty"`
 	// DRBD is a DRBD resource, which is promoted to primary on the group's holder.
-	DRBD string `yaml:"drbd" json:"drbd,omitempty"`
+	DRBD string `json:"drbd,omitempty" check:"filename"`
 	// Systemd is the name of a systemd unit.
-	Systemd string `yaml:"systemd" json:"systemd,omitempty"`
+	Systemd string `json:"systemd,omitempty"`
 	// Exec is a custom program.
-	Exec ExecResource `yaml:"exec" json:"exec,omitzero"`
+	Exec ExecResource `json:"exec,omitzero"`
 	// Mount is a file system.
-	Mount MountResource `yaml:"mount" json:"mount,omitzero"`
+	Mount MountResource `json:"mount,omitzero"`
 	// Reservation is a SCSI disk to reserve, so that it rejects writes from all other machines.
-	Reservation string `yaml:"reservation" json:"reservation,omitempty"`
+	Reservation string `json:"reservation,omitempty"`
 	// LVM is a volume group whose system ID determines which node may use it.
-	LVM string `yaml:"lvm" json:"lvm,omitempty"`
+	LVM string `json:"lvm,omitempty" check:"filename"`
 	// Volumes is a directory on the group's storage. It holds the volumes whose VolumeSpec.Group is
 	// this group.
-	Volumes string `yaml:"volumes" json:"volumes,omitempty"`
+	Volumes string `json:"volumes,omitempty" check:"directory"`
 	// Address is an IP address that moves with the group.
-	Address Prefix `yaml:"address" json:"address,omitzero"`
+	Address Prefix `json:"address,omitzero"`
 	// Device is the network interface that gets Address. The default is the interface in the
 	// address's network.
-	Device string `yaml:"device" json:"device,omitempty"`
+	Device string `json:"device,omitempty" check:"device"`
 	// Every is the monitor interval.
-	Every Duration `yaml:"every" json:"every,omitempty"`
+	Every Duration `json:"every,omitempty" min:"1s" max:"24h"`
 	// Timeout limits the start and stop operations. 0 means the agent's own timeout, or
 	// DefaultResourceTimeout.
-	Timeout Duration `yaml:"timeout" json:"timeout,omitempty"`
+	Timeout Duration `json:"timeout,omitempty" min:"1s" max:"24h"`
 }
 
 // ExecResource holds the commands that start, stop and monitor a resource. /bin/sh runs them. Check
 // exits with status 0 if the resource is running, and nonzero otherwise.
 type ExecResource struct {
-	Start string `yaml:"start" json:"start"`
-	Stop  string `yaml:"stop" json:"stop"`
-	Check string `yaml:"check" json:"check"`
+	Start string `json:"start" required:"true"`
+	Stop  string `json:"stop" required:"true"`
+	Check string `json:"check" required:"true"`
 }
 
 // MountResource is a file system to mount.
 type MountResource struct {
-	Device  string `yaml:"device" json:"device"`
-	At      string `yaml:"at" json:"at"`
-	Type    string `yaml:"type" json:"type,omitempty"`
-	Options string `yaml:"options" json:"options,omitempty"`
+	Device  string `json:"device" required:"true"`
+	At      string `json:"at" required:"true" check:"directory"`
+	Type    string `json:"type,omitempty"`
+	Options string `json:"options,omitempty"`
 }
 
 // Defaults and limits for failover groups.
@@ -105,36 +108,32 @@ const (
 	DefaultResourceEvery   = 10 * time.Second
 	DefaultResourceTimeout = time.Minute
 
-	// DefaultHoldTime, MinHoldTime and MaxHoldTime apply to GroupSpec.HoldTime.
-	DefaultHoldTime = 5 * time.Second
-	MinHoldTime     = 2 * time.Second
-	MaxHoldTime     = 10 * time.Minute
-
-	// MaxGroups is the maximum number of failover groups.
-	MaxGroups = 64
-
-	maxResources      = 64
 	maxResourceBytes  = 8 << 10
-	maxResourceTime   = 24 * time.Hour
 	resourceKindsText = "drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec"
+)
+
+// These follow from the declarations of GroupSpec.HoldTime and Spec.Groups.
+var (
+	DefaultHoldTime = time.Duration(Default[GroupSpec]().HoldTime)
+	MinHoldTime     = time.Duration(declared[GroupSpec]("hold_time").min.Int())
+	MaxHoldTime     = time.Duration(declared[GroupSpec]("hold_time").max.Int())
+	MaxGroups       = int(declared[Spec]("groups").max.Int())
 )
 
 // NewGroup returns a failover group with default settings and no resources.
 func NewGroup(name string) GroupSpec {
-	g := GroupSpec{Name: name}
-	g.setDefaults()
+	g := Default[GroupSpec]()
+	g.Name = name
 	return g
 }
 
-func (g *GroupSpec) setDefaults() {
-	g.Storage = StorageExclusive
-	g.Failback.setDefaults()
-}
-
 // Complete sets empty fields to their defaults.
-func (g *GroupSpec) Complete() {
-	g.Storage = cmp.Or(g.Storage, StorageExclusive)
-	g.Failback.Policy, g.Failback.After = cmp.Or(g.Failback.Policy, FailbackManual), cmp.Or(g.Failback.After, Duration(defaultFailbackAfter))
+func (g *GroupSpec) Complete() { complete(g) }
+
+// UnmarshalJSON sets omitted fields to their defaults.
+func (g *GroupSpec) UnmarshalJSON(text []byte) error {
+	type plain GroupSpec
+	return unmarshal(text, (*plain)(g))
 }
 
 // Allows reports whether Nodes lets the named data node run the group.
@@ -209,76 +208,18 @@ func (r *GroupResource) String() string {
 }
 
 // Text returns the whole resource as one line of YAML.
-func (r *GroupResource) Text() string {
-	var parts []string
-	add := func(key, value string) {
-		if value != "" {
-			parts = append(parts, key+": "+value)
-		}
-	}
-	inner := func(pairs ...string) string {
-		var in []string
-		for i := 0; i < len(pairs); i += 2 {
-			if pairs[i+1] != "" {
-				in = append(in, pairs[i]+": "+Quote(pairs[i+1]))
-			}
-		}
-		return "{" + strings.Join(in, ", ") + "}"
-	}
-	quoted := func(s string) string {
-		if s == "" {
-			return ""
-		}
-		return Quote(s)
-	}
-	add("ocf", quoted(r.OCF))
-	if len(r.With) > 0 {
-		add("with", flow(r.With))
-	}
-	if r.Promotable {
-		add("promotable", "true")
-	}
-	add("drbd", quoted(r.DRBD))
-	add("systemd", quoted(r.Systemd))
-	if r.Exec != (ExecResource{}) {
-		add("exec", inner("start", r.Exec.Start, "stop", r.Exec.Stop, "check", r.Exec.Check))
-	}
-	if m := r.Mount; m != (MountResource{}) {
-		add("mount", inner("device", m.Device, "at", m.At, "type", m.Type, "options", m.Options))
-	}
-	add("reservation", quoted(r.Reservation))
-	add("lvm", quoted(r.LVM))
-	add("volumes", quoted(r.Volumes))
-	add("address", quoted(r.Address.String()))
-	add("device", quoted(r.Device))
-	add("every", durationText(r.Every))
-	add("timeout", durationText(r.Timeout))
-	return "{" + strings.Join(parts, ", ") + "}"
-}
+func (r *GroupResource) Text() string { return flowYAML(reflect.ValueOf(*r)) }
 
 // Clone returns a copy that shares nothing with g.
-func (g *GroupSpec) Clone() GroupSpec {
-	c := *g
-	c.Nodes, c.Prefer, c.Resources = slices.Clone(g.Nodes), slices.Clone(g.Prefer), slices.Clone(g.Resources)
-	c.Monitors = slices.Clone(g.Monitors)
-	for i := range c.Resources {
-		c.Resources[i].With = slices.Clone(g.Resources[i].With)
-	}
-	return c
-}
+func (g *GroupSpec) Clone() GroupSpec { return clone(*g) }
+
+// Equal reports whether two groups have the same settings.
+func (g *GroupSpec) Equal(o *GroupSpec) bool { return equal(g, o) }
 
 // Same reports whether two groups have the same resources and storage type, so that a running group
 // need not be restarted.
 func (g *GroupSpec) Same(o *GroupSpec) bool {
-	return g.Storage == o.Storage && slices.Equal(g.texts(), o.texts())
-}
-
-func (g *GroupSpec) texts() []string {
-	texts := make([]string, len(g.Resources))
-	for i := range g.Resources {
-		texts[i] = g.Resources[i].Text()
-	}
-	return texts
+	return g.Storage == o.Storage && equal(&g.Resources, &o.Resources)
 }
 
 // Group returns the failover group with the given name, or nil.
@@ -290,9 +231,6 @@ func (s *Spec) Group(name string) *GroupSpec {
 }
 
 func (d *decoder) groups(s *Spec, names map[string]string) {
-	if len(s.Groups) > MaxGroups {
-		d.failAt("groups", "at most %d groups are allowed", MaxGroups)
-	}
 	addresses := map[netip.Addr]string{}
 	for i := range s.Volumes {
 		for _, m := range s.Volumes[i].FloatingMounts() {
@@ -305,22 +243,12 @@ func (d *decoder) groups(s *Spec, names map[string]string) {
 }
 
 func (d *decoder) groupSpec(g *GroupSpec, key string, names map[string]string, addresses map[netip.Addr]string) {
-	if d.required(key + ".name") {
-		d.name(key+".name", g.Name)
-		unique(d, names, key+".name", g.Name, "the name")
-	}
+	unique(d, names, key+".name", g.Name, "the name")
 	d.nodeNames(key+".nodes", g.Nodes)
 	d.placement(key, g.Nodes, g.Prefer, g.Failback, "the group")
-	d.oneOf(key+".storage", g.Storage, StorageExclusive, StorageShared)
-	if hold := time.Duration(g.HoldTime); d.usable(key+".hold_time") && (hold < MinHoldTime || hold > MaxHoldTime) {
-		d.failAt(key+".hold_time", "the hold time must be between %v and %v", Duration(MinHoldTime), Duration(MaxHoldTime))
-	}
 	d.monitors(g, key+".monitors")
-	if !d.required(key+".resources") || d.bad[key+".resources"] {
-		return
-	}
-	if len(g.Resources) == 0 || len(g.Resources) > maxResources {
-		d.failAt(key+".resources", "a group must have 1 to %d resources", maxResources)
+	if d.usable(key+".resources") && len(g.Resources) == 0 {
+		d.failAt(key+".resources", "a group must have at least one resource")
 	}
 	for i := range g.Resources {
 		d.resource(&g.Resources[i], fmt.Sprintf("%s.resources[%d]", key, i), addresses)
@@ -341,12 +269,8 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 	if len(r.Text()) > maxResourceBytes {
 		d.failAt(key, "this resource is longer than %d bytes; move it into a script", maxResourceBytes)
 	}
-	d.agentCall(r.OCF, r.With, key+".ocf", key+".with")
 	if r.Promotable && r.OCF == "" {
 		d.failAt(key+".promotable", "only resource agents (ocf) can be promoted")
-	}
-	if r.DRBD != "" && !isPlainFileName(r.DRBD) {
-		d.failAt(key+".drbd", "invalid DRBD resource name %q", r.DRBD)
 	}
 	if len(r.With) > 0 && r.OCF == "" {
 		d.failAt(key+".with", "only resource agents (ocf) have parameters")
@@ -354,46 +278,15 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 	if u := r.Systemd; u != "" && (!isPlainFileName(u) || !strings.ContainsRune(u, '.')) {
 		d.failAt(key+".systemd", "invalid unit name %q; write the full name, such as minio.service", u)
 	}
-	if r.Exec != (ExecResource{}) {
-		for _, k := range []string{"start", "stop", "check"} {
-			d.required(key + ".exec." + k)
-		}
-	}
-	if m := r.Mount; m != (MountResource{}) {
-		d.required(key + ".mount.device")
-		if d.required(key+".mount.at") && (!path.IsAbs(m.At) || path.Clean(m.At) != m.At || m.At == "/") {
-			d.failAt(key+".mount.at", "invalid mount point %q; write the absolute path of a directory other than /", m.At)
-		}
-	}
 	if r.Reservation != "" && !strings.HasPrefix(r.Reservation, "/") {
 		d.failAt(key+".reservation", "invalid disk %q; write a path that is the same on all nodes, such as /dev/disk/by-id/NAME", r.Reservation)
-	}
-	if r.LVM != "" && !isPlainFileName(r.LVM) {
-		d.failAt(key+".lvm", "invalid volume group name %q", r.LVM)
 	}
 	if r.Address != (Prefix{}) && d.usable(key+".address") {
 		d.checkMovable(key+".address", netip.Prefix(r.Address))
 		unique(d, addresses, key+".address", netip.Prefix(r.Address).Addr(), "the address")
 	}
-	switch {
-	case !d.has(key + ".device"):
-	case d.has(key + ".address"):
-		d.device(key+".device", r.Device)
-	default:
+	if d.has(key+".device") && !d.has(key+".address") {
 		d.failAt(key+".device", "only an address has a network interface; a file system's device belongs inside mount")
-	}
-	d.checkTimes(key, r.Every, r.Timeout)
-}
-
-// checkTimes validates the interval and timeout of a resource or monitor.
-func (d *decoder) checkTimes(key string, every, timeout Duration) {
-	for _, t := range []struct {
-		key   string
-		value Duration
-	}{{"every", every}, {"timeout", timeout}} {
-		if d.usable(key+"."+t.key) && (time.Duration(t.value) > maxResourceTime || time.Duration(t.value) < time.Second) {
-			d.failAt(key+"."+t.key, "the value must be between %v and %v", Duration(time.Second), Duration(maxResourceTime))
-		}
 	}
 }
 
@@ -403,44 +296,6 @@ func isPlainFileName(name string) bool {
 	return name != "" && name[0] != '.' && name[0] != '-' && !strings.ContainsAny(name, "/\x00 \t\n")
 }
 
-func (w *yamlWriter) group(g *GroupSpec) {
-	w.line(1, "- name: %s", Quote(g.Name))
-	w.list(2, "nodes", g.Nodes)
-	w.list(2, "prefer", g.Prefer)
-	w.failback(g.Failback)
-	writeNonDefault(w, StorageExclusive, g.Storage, 2, "storage", "%s")
-	writeNonDefault(w, false, g.MayRunTwice, 2, "may_run_twice", "%v")
-	writeNonDefault(w, 0, g.HoldTime, 2, "hold_time", "%v")
-	writeNonDefault(w, false, g.Unmanaged, 2, "unmanaged", "%v")
-	writeNonDefault(w, false, g.Stopped, 2, "stopped", "%v")
-	w.line(2, "resources:")
-	for _, text := range g.texts() {
-		w.line(3, "- %s", text)
-	}
-	if len(g.Monitors) > 0 {
-		w.line(2, "monitors:")
-	}
-	for _, text := range g.monitorTexts() {
-		w.line(3, "- %s", text)
-	}
-}
-
-func groupKey(name string) string { return "groups[" + name + "]" }
-
-func (d *differ) groups(old, next []GroupSpec) {
-	for _, p := range byName(old, next, func(g *GroupSpec) string { return g.Name }) {
-		key := groupKey(p.name)
-		switch {
-		case p.next == nil:
-			d.add(Change{Op: OpRemove, Key: key, Old: p.old.summary(), Danger: "the group's resources will be stopped"})
-		case p.old == nil:
-			d.add(Change{Op: OpAdd, Key: key, New: p.next.summary()})
-		default:
-			d.group(key, p.old, p.next)
-		}
-	}
-}
-
 // summary names the group's resources.
 func (g *GroupSpec) summary() string {
 	names := make([]string, len(g.Resources))
@@ -448,34 +303,4 @@ func (g *GroupSpec) summary() string {
 		names[i] = g.Resources[i].String()
 	}
 	return join(names)
-}
-
-func (d *differ) group(key string, old, next *GroupSpec) {
-	d.value(key+".nodes", join(old.Nodes), join(next.Nodes), "")
-	d.value(key+".prefer", join(old.Prefer), join(next.Prefer), "")
-	d.value(key+".failback.policy", old.Failback.Policy, next.Failback.Policy, "")
-	d.value(key+".failback.after", old.Failback.After.String(), next.Failback.After.String(), "")
-	danger := ""
-	if next.Storage == StorageShared {
-		danger = "two nodes will no longer be prevented from using the storage at the same time; this is safe only for storage that is designed for it"
-	}
-	d.value(key+".storage", old.Storage, next.Storage, danger)
-	twice := ""
-	if next.MayRunTwice {
-		twice = "two nodes may run the group at the same time, which corrupts any data that both write"
-	}
-	d.value(key+".may_run_twice", fmt.Sprint(old.MayRunTwice), fmt.Sprint(next.MayRunTwice), twice)
-	d.value(key+".hold_time", Duration(old.Hold()).String(), Duration(next.Hold()).String(), "")
-	unwatched := ""
-	if next.Unmanaged {
-		unwatched = "the group will be neither restarted nor failed over"
-	}
-	d.value(key+".unmanaged", fmt.Sprint(old.Unmanaged), fmt.Sprint(next.Unmanaged), unwatched)
-	stops := ""
-	if next.Stopped {
-		stops = "the group's resources will be stopped"
-	}
-	d.value(key+".stopped", fmt.Sprint(old.Stopped), fmt.Sprint(next.Stopped), stops)
-	d.value(key+".resources", join(old.texts()), join(next.texts()), "the group will be restarted")
-	d.value(key+".monitors", join(old.monitorTexts()), join(next.monitorTexts()), "")
 }

@@ -10,8 +10,8 @@ import (
 // fence-agents package and its parameters, each as name=value. A two-node cluster can use a shared
 // disk instead (FenceByDisk).
 type Fence struct {
-	Agent string   `yaml:"agent" json:"agent"`
-	With  []string `yaml:"with" json:"with,omitempty"`
+	Agent string   `json:"agent" required:"true"`
+	With  []string `json:"with,omitempty"`
 }
 
 // FenceByDisk is the pseudo-agent for fencing by SCSI reservation. Its "device" parameter names the
@@ -50,7 +50,7 @@ func (f Fence) String() string {
 }
 
 func (d *decoder) fence(f Fence, key string) {
-	if f.IsZero() && !d.has(key) || d.bad[key] || !d.required(key+".agent") {
+	if !d.usable(key + ".agent") {
 		return
 	}
 	switch {

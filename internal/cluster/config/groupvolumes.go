@@ -2,7 +2,6 @@ package config
 
 import (
 	"fmt"
-	"path"
 	"slices"
 
 	"holdfast/internal/wire/exportfs"
@@ -25,12 +24,10 @@ func (d *decoder) volumesDir(g *GroupSpec, key string) {
 	for i := range g.Resources {
 		dir, at := g.Resources[i].Volumes, fmt.Sprintf("%s.resources[%d].volumes", key, i)
 		switch {
-		case dir == "":
+		case dir == "" || d.bad[at]:
 			continue
 		case seen:
 			d.failAt(at, "a group can have only one volumes directory")
-		case !path.IsAbs(dir) || path.Clean(dir) != dir || dir == "/":
-			d.failAt(at, "%q is not an absolute directory path, such as /srv/data/holdfast", dir)
 		case g.Storage == StorageShared:
 			d.failAt(at, "concurrent access by two nodes would corrupt a volume, so the group's storage must be %s", StorageExclusive)
 		case !slices.ContainsFunc(g.Resources[:i], func(r GroupResource) bool { return r.mayMount(dir) }):
@@ -52,7 +49,6 @@ func (d *decoder) volumeOnGroup(v *VolumeSpec, key string) {
 	if v.Group == "" {
 		return
 	}
-	d.name(key+".group", v.Group)
 	if d.usable(key+".copies") && v.Copies != 1 {
 		d.failAt(key+".copies", "the volume has a single copy on the storage of group %s, so remove this setting. After the volume is created, `holdfast volume replicate %s` moves it to the nodes' local disks", v.Group, v.Name)
 	}

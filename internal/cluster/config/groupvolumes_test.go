@@ -20,7 +20,7 @@ func TestGroupVolumes(t *testing.T) {
 		{"", "[{volumes: /srv/h}, " + mount + "]", "would not move"},
 		{"", "[" + mount + ", {volumes: /srv2/h}]", "would not move"},
 		{"", "[" + mount + ", {volumes: /srv}]", "would not move"},
-		{"", "[" + mount + ", {volumes: /srv/../etc}]", "not an absolute directory path"},
+		{"", "[" + mount + ", {volumes: /srv/../etc}]", "not the absolute path"},
 		{"", "[" + mount + ", {volumes: /srv/a}, {volumes: /srv/b}]", "only one volumes directory"},
 	} {
 		spec, err := ParseSpec("f", fmt.Appendf(nil, file, c.volume, c.resources))

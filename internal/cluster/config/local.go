@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 )
@@ -16,40 +15,46 @@ import (
 // the cluster state. Every setting has a default.
 type Local struct {
 	// Data is the directory that holds the node's own state and, by default, its volumes.
-	Data string `yaml:"data" json:"data"`
-	// Disks maps the names of additional disks for volumes to their directories.
-	Disks map[string]string `yaml:"disks" json:"disks,omitempty"`
-	// Listen is the host and port of the node's single cluster port. An empty host means all of the
-	// node's addresses.
-	Listen string `yaml:"listen" json:"listen"`
-	// Health is the host and port of the plain HTTP endpoint for load balancers and monitoring.
-	// Empty disables it.
-	Health string `yaml:"health" json:"health,omitempty"`
-	// Metrics is the host and port of the Prometheus endpoint. Off disables it.
-	Metrics string `yaml:"metrics" json:"metrics,omitempty"`
-	Web     Web    `yaml:"web" json:"web"`
-	// Balancers lists the trusted TCP load balancers. They start each connection to a volume's node
-	// port with a PROXY header that identifies the client. PROXY headers from other sources are not
-	// trusted.
-	Balancers []Network `yaml:"balancers" json:"balancers,omitempty"`
-	Log       Logging   `yaml:"log" json:"log"`
-	Limits    Limits    `yaml:"limits" json:"limits"`
-	// Cache is the total memory that the node's volumes may use to cache on-disk data.
-	Cache Size `yaml:"cache" json:"cache"`
-	// LogSegment is the size of a segment of the replicated logs on disk.
-	LogSegment Size `yaml:"log_segment" json:"log_segment"`
+	Data string `json:"data" default:"/var/lib/holdfast" check:"path"`
+	// Disks are additional disks for volumes, as a mapping from name to directory.
+	Disks map[string]string `json:"disks,omitempty"`
+	// Listen is the host and port for other nodes and remote commands. An empty host means all of
+	// the node's addresses.
+	Listen string `json:"listen" default:":7420"`
+	// Health is the host and port of the plain HTTP endpoint for load balancers and monitoring. By
+	// default there is none.
+	Health string `json:"health,omitempty"`
+	// Metrics is the host and port of the Prometheus endpoint, or "none".
+	Metrics string `json:"metrics,omitempty" default:"127.0.0.1:7422"`
+	// Web is a data node's web page.
+	Web Web `json:"web"`
+	// Balancers are the addresses or networks of trusted TCP load balancers. They start each
+	// connection to a volume's node port with a PROXY header that identifies the client. PROXY
+	// headers from other sources are not trusted.
+	Balancers []Network `json:"balancers,omitempty"`
+	// Log is what the node prints.
+	Log Logging `json:"log"`
+	// Limits protect the node from being overloaded by clients.
+	Limits Limits `json:"limits"`
+	// Cache is the memory that the node's volumes share to cache everything except file contents.
+	Cache Size `json:"cache" default:"96MiB" min:"32MiB"`
+	// LogSegment is the largest size of a segment of the replicated logs. An entry holds up to a
+	// little more than 1 MiB.
+	LogSegment Size `json:"log_segment" default:"64MiB" min:"4MiB"`
 
 	file *localFile // nil unless created by LoadLocal
 }
 
 // Web configures a data node's web page.
 type Web struct {
-	// Listen is the host and port of the page. The default is DefaultWebPort on the host of
-	// Local.Listen, and Off disables the page.
-	Listen string `yaml:"listen" json:"listen,omitempty"`
-	// Certificate and Key are PEM files that replace the certificate from the cluster's authority.
-	Certificate string `yaml:"certificate" json:"certificate,omitempty"`
-	Key         string `yaml:"key" json:"key,omitempty"`
+	// Listen is the host and port of a data node's web page, or "none". The default is port 7423
+	// on the host that the node listens on.
+	Listen string `json:"listen,omitempty"`
+	// Certificate is a PEM file that replaces the certificate from the cluster's authority. Its
+	// content can change without a restart.
+	Certificate string `json:"certificate,omitempty" check:"path"`
+	// Key is a PEM file with that certificate's key.
+	Key string `json:"key,omitempty" check:"path"`
 }
 
 // WebAddress returns the host and port of the web page, or "" if it is disabled.
@@ -66,59 +71,44 @@ func (l *Local) WebAddress() string {
 
 // Logging is the format and level of the messages that the daemon prints.
 type Logging struct {
-	Format string `yaml:"format" json:"format"` // text or json
-	Level  string `yaml:"level" json:"level"`   // debug, info, warn or error
+	// Format is the format of the log.
+	Format string `json:"format" default:"text" enum:"text,json"`
+	// Level is the least severity to log.
+	Level string `json:"level" default:"info" enum:"debug,info,warn,error"`
 }
 
 // Limits protect a node from being overloaded by clients.
 type Limits struct {
-	// Connections is the maximum number of client connections per volume. 0 derives the limit from
+	// Connections is the maximum number of client connections per volume. The default depends on
 	// the machine's memory.
-	Connections int `yaml:"connections" json:"connections"`
-	// InflightBytes limits the memory used by requests in flight.
-	InflightBytes Size `yaml:"inflight_bytes" json:"inflight_bytes"`
+	Connections int `json:"connections" min:"1"`
+	// InflightBytes is the memory for a volume's requests in progress.
+	InflightBytes Size `json:"inflight_bytes" default:"256MiB" min:"8MiB"`
 }
 
 const (
 	// DefaultLocalPath is the default path of a node's own configuration file, which is optional.
 	DefaultLocalPath = "/etc/holdfast/holdfast.yaml"
-	// DefaultData is the default data directory.
-	DefaultData = "/var/lib/holdfast"
 	// DefaultPort is the default cluster port.
 	DefaultPort = 7420
-	// DefaultMetrics is the default address of the Prometheus endpoint.
-	DefaultMetrics = "127.0.0.1:7422"
 	// DefaultWebPort is the default port of the web page.
 	DefaultWebPort = 7423
-	// Off disables the Prometheus endpoint or the web page.
+	// Off is the value that turns a setting off.
 	Off = "none"
-
-	defaultInflightBytes = 256 << 20
-	defaultSegmentBytes  = 64 << 20
-	defaultCacheBytes    = 96 << 20
-
-	minSegmentBytes = 4 << 20 // an entry holds up to a little more than 1 MiB
-	minInflight     = 8 << 20
-	minCacheBytes   = 32 << 20
 )
 
-func (l *Local) setDefaults() {
-	l.Data, l.Listen, l.LogSegment = DefaultData, fmt.Sprintf(":%d", DefaultPort), defaultSegmentBytes
-	l.Metrics, l.Cache = DefaultMetrics, defaultCacheBytes
-	l.Log.setDefaults()
-	l.Limits.setDefaults()
-}
-
-func (l *Logging) setDefaults() { l.Format, l.Level = "text", "info" }
-
-func (l *Limits) setDefaults() {
-	l.InflightBytes = defaultInflightBytes
-}
+var (
+	// DefaultData is the default data directory.
+	DefaultData = Default[Local]().Data
+	// DefaultMetrics is the default address of the Prometheus endpoint.
+	DefaultMetrics = Default[Local]().Metrics
+)
 
 func (*Local) hint(key string) string {
-	switch key {
-	case "volumes", "nodes", "cluster":
+	if declared[Spec](key) != nil {
 		return "it belongs in the cluster configuration, which you load with `holdfast config apply`"
+	}
+	switch key {
 	case "timing":
 		return "timing is a cluster setting that is chosen with `holdfast init`"
 	case "balancer", "proxy", "send_proxy", "proxy_protocol", "trusted_proxies":
@@ -164,7 +154,7 @@ func LoadLocal(path string) (*Local, error) {
 func ParseLocal(file string, text []byte) (*Local, error) {
 	d := newDecoder(file, text)
 	d.optional = true
-	l := new(Local)
+	l := new(Default[Local]())
 	d.parse(text, l)
 	d.local(l)
 	if err := d.result(); err != nil {
@@ -174,9 +164,6 @@ func ParseLocal(file string, text []byte) (*Local, error) {
 }
 
 func (d *decoder) local(l *Local) {
-	if d.usable("data") && !filepath.IsAbs(l.Data) {
-		d.failAt("data", "%q must be an absolute path", l.Data)
-	}
 	d.disks(l)
 	d.bind("listen", l.Listen, ":7420")
 	d.bind("health", l.Health, ":7421")
@@ -190,15 +177,6 @@ func (d *decoder) local(l *Local) {
 	d.distinctPort("metrics", l.Metrics, "health", l.Health)
 	d.web(l)
 	d.balancers(l.Balancers)
-	d.oneOf("log.format", l.Log.Format, "text", "json")
-	d.oneOf("log.level", l.Log.Level, "debug", "info", "warn", "error")
-	d.limits(&l.Limits)
-	if d.usable("cache") && l.Cache < minCacheBytes {
-		d.failAt("cache", "the value must be at least %v", Size(minCacheBytes))
-	}
-	if d.usable("log_segment") && l.LogSegment < minSegmentBytes {
-		d.failAt("log_segment", "a segment must be at least %v", Size(minSegmentBytes))
-	}
 }
 
 func (d *decoder) web(l *Local) {
@@ -209,14 +187,8 @@ func (d *decoder) web(l *Local) {
 		d.distinctPort("web.listen", w.Listen, "health", l.Health)
 		d.distinctPort("web.listen", w.Listen, "metrics", l.Metrics)
 	}
-	for _, f := range []struct{ key, path, other string }{{"web.certificate", w.Certificate, w.Key}, {"web.key", w.Key, w.Certificate}} {
-		switch {
-		case !d.usable(f.key):
-		case !filepath.IsAbs(f.path):
-			d.failAt(f.key, "%q must be an absolute path", f.path)
-		case f.other == "":
-			d.failAt(f.key, "set both web.certificate and web.key; they may be the same file")
-		}
+	if (w.Certificate == "") != (w.Key == "") {
+		d.failAt("web.key", "set both web.certificate and web.key; they may be the same file")
 	}
 }
 
@@ -262,15 +234,6 @@ func (d *decoder) balancers(networks []Network) {
 func portOf(s string) string {
 	_, port, _ := net.SplitHostPort(s) // bind has validated it
 	return port
-}
-
-func (d *decoder) limits(l *Limits) {
-	if d.usable("limits.connections") && l.Connections < 1 {
-		d.failAt("limits.connections", "at least one client must be able to connect")
-	}
-	if d.usable("limits.inflight_bytes") && l.InflightBytes < minInflight {
-		d.failAt("limits.inflight_bytes", "the value must be at least %v", Size(minInflight))
-	}
 }
 
 // WithPort adds the default node port to an address that has no port.

@@ -16,32 +16,29 @@ import (
 // its resources. Exactly one of Write, Process, Port, NFS and Command is set.
 type Monitor struct {
 	// Write is the path of a one-byte file that the monitor writes and syncs.
-	Write string `yaml:"write" json:"write,omitempty"`
+	Write string `json:"write,omitempty"`
 	// Process is a process name or the path of a PID file.
-	Process string `yaml:"process" json:"process,omitempty"`
+	Process string `json:"process,omitempty"`
 	// Port is a TCP port that must accept connections: [HOST:]PORT.
-	Port string `yaml:"port" json:"port,omitempty"`
+	Port string `json:"port,omitempty"`
 	// NFS is an NFS server that must respond: HOST[:PORT][:/EXPORT].
-	NFS string `yaml:"nfs" json:"nfs,omitempty"`
+	NFS string `json:"nfs,omitempty"`
 	// Command is run by /bin/sh and must exit with status 0.
-	Command string `yaml:"command" json:"command,omitempty"`
+	Command string `json:"command,omitempty"`
 	// Always means that the monitor checks a prerequisite of the group rather than its service. It
 	// runs on all nodes of the group, and the group starts only where it succeeds.
-	Always bool `yaml:"always" json:"always,omitempty"`
+	Always bool `json:"always,omitempty"`
 	// Every is the monitor interval. 0 means DefaultResourceEvery.
-	Every Duration `yaml:"every" json:"every,omitempty"`
+	Every Duration `json:"every,omitempty" min:"1s" max:"24h"`
 	// Timeout is how long the monitor is retried before it counts as failed. 0 means
 	// DefaultMonitorTimeout.
-	Timeout Duration `yaml:"timeout" json:"timeout,omitempty"`
+	Timeout Duration `json:"timeout,omitempty" min:"1s" max:"24h"`
 }
 
 // DefaultMonitorTimeout is the default Timeout of a monitor.
 const DefaultMonitorTimeout = 20 * time.Second
 
-const (
-	maxMonitors      = 16
-	monitorKindsText = "write, process, port, nfs or command"
-)
+const monitorKindsText = "write, process, port, nfs or command"
 
 // monitorKind is a kind of monitor and the field that holds its target.
 type monitorKind struct {
@@ -99,32 +96,6 @@ func (m *Monitor) String() string {
 	return strings.Join(words, " ")
 }
 
-// text returns the whole monitor as one line of YAML.
-func (m *Monitor) text() string {
-	var parts []string
-	for _, k := range m.configuredKinds() {
-		parts = append(parts, k.name+": "+Quote(*k.target))
-	}
-	if m.Always {
-		parts = append(parts, "always: true")
-	}
-	if m.Every != 0 {
-		parts = append(parts, "every: "+m.Every.String())
-	}
-	if m.Timeout != 0 {
-		parts = append(parts, "timeout: "+m.Timeout.String())
-	}
-	return "{" + strings.Join(parts, ", ") + "}"
-}
-
-func (g *GroupSpec) monitorTexts() []string {
-	texts := make([]string, len(g.Monitors))
-	for i := range g.Monitors {
-		texts[i] = g.Monitors[i].text()
-	}
-	return texts
-}
-
 // Server returns the host:port that a port or NFS monitor connects to, and the export that it
 // names, if any.
 func (m *Monitor) Server() (address, export string) {
@@ -142,9 +113,6 @@ func (m *Monitor) Server() (address, export string) {
 }
 
 func (d *decoder) monitors(g *GroupSpec, key string) {
-	if len(g.Monitors) > maxMonitors {
-		d.failAt(key, "a group can have at most %d monitors", maxMonitors)
-	}
 	for i := range g.Monitors {
 		if at := fmt.Sprintf("%s[%d]", key, i); !d.bad[at] {
 			d.monitor(g, &g.Monitors[i], at)
@@ -158,7 +126,6 @@ func (d *decoder) monitor(g *GroupSpec, m *Monitor, key string) {
 		d.failAt(key, "a monitor must have exactly one of %s", monitorKindsText)
 		return
 	}
-	d.checkTimes(key, m.Every, m.Timeout)
 	at, target := key+"."+given[0].name, *given[0].target
 	own := false // the target exists only on the group's holder
 	switch {

@@ -23,7 +23,7 @@ func TestMonitors(t *testing.T) {
 		{text: "port 70000", wrong: "invalid server"},
 		{text: "nfs nas/a", wrong: "invalid server"},
 		{text: "write monitor", wrong: "not an absolute file path"},
-		{text: "every=1ms port 80", wrong: "must be between"},
+		{text: "every=1ms port 80", wrong: "too small"},
 		{text: "always write /srv/web/monitor", wrong: "never start"},
 		{text: "always port 10.0.0.60:80", wrong: "never start"},
 	} {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"net"
-	"net/mail"
 	"path"
 	"path/filepath"
 	"slices"
@@ -15,34 +14,40 @@ import (
 // Channel is a destination for notifications. Exactly one of Mail, Webhook and Command is set.
 // Readers and the witness see the configuration, so it only names the files that hold secrets.
 type Channel struct {
-	Name string `yaml:"name" json:"name"`
-	// Severity is the least severity of the alerts to send: attention (the default), reduced,
-	// "at risk" or down.
-	Severity string  `yaml:"severity" json:"severity,omitempty"`
-	Mail     Mail    `yaml:"mail" json:"mail,omitzero"`
-	Webhook  Webhook `yaml:"webhook" json:"webhook,omitzero"`
-	// Command is the absolute path of a program on the data nodes. It gets no arguments.
-	Command string `yaml:"command" json:"command,omitempty"`
+	// Name is the name by which commands refer to the channel.
+	Name string `json:"name" required:"true" check:"name"`
+	// Severity is the least severity to send. An alert that falls below it counts as over.
+	Severity string `json:"severity,omitempty" default:"attention" enum:"attention,reduced,at risk,down" flag:"severity severity"`
+	// Mail sends notifications by SMTP.
+	Mail Mail `json:"mail,omitzero"`
+	// Webhook posts notifications as JSON.
+	Webhook Webhook `json:"webhook,omitzero"`
+	// Command is the absolute path of a program on the data nodes. It gets no arguments, and the
+	// message as JSON on standard input. Only exit code 0 counts as success.
+	Command string `json:"command,omitempty" flag:"command program"`
 }
 
 // Mail sends notifications by SMTP.
 type Mail struct {
-	To   []string `yaml:"to" json:"to"`
-	From string   `yaml:"from" json:"from"`
-	// Server is the mail server, as HOST:PORT.
-	Server string `yaml:"server" json:"server"`
-	// TLS is starttls, implicit or none. The default is implicit for port 465, and otherwise
-	// starttls.
-	TLS  string `yaml:"tls" json:"tls,omitempty"`
-	User string `yaml:"user" json:"user,omitempty"`
-	// PasswordFile is a file on each data node that holds the user's password.
-	PasswordFile string `yaml:"password_file" json:"password_file,omitempty"`
+	// To are the recipients of mail.
+	To []string `json:"to" required:"true" max:"32" check:"mail" flag:"to addresses"`
+	// From is the sender of mail.
+	From string `json:"from" required:"true" check:"mail" flag:"from address"`
+	// Server is the mail server, with its port.
+	Server string `json:"server" required:"true" flag:"server HOST:PORT"`
+	// TLS is how mail is encrypted. The default is implicit for port 465, and otherwise starttls.
+	TLS string `json:"tls,omitempty" enum:"starttls,implicit,none" flag:"tls mode"`
+	// User is the login at the mail server, by PLAIN or LOGIN. It needs encryption.
+	User string `json:"user,omitempty" check:"word" flag:"user name"`
+	// PasswordFile is a file on each data node that holds the user's password on one line.
+	PasswordFile string `json:"password_file,omitempty" flag:"password-file file"`
 }
 
 // Webhook posts notifications as JSON.
 type Webhook struct {
-	// URLFile is a file on each data node that holds the URL, which usually contains a token.
-	URLFile string `yaml:"url_file" json:"url_file"`
+	// URLFile is a file on each data node that holds the URL to post JSON to, which usually
+	// contains a token. Only a 2xx response counts as success.
+	URLFile string `json:"url_file" required:"true" flag:"webhook-file file"`
 }
 
 // Values of Mail.TLS.
@@ -53,16 +58,12 @@ const (
 )
 
 // ChannelSeverities lists the values of Channel.Severity, least severe first.
-var ChannelSeverities = []string{"attention", "reduced", "at risk", "down"}
+var ChannelSeverities = declared[Channel]("severity").values
 
-const (
-	maxChannels     = 8
-	maxRecipients   = 32
-	maxChannelValue = 255 // bytes of an address, a user name or a path
-)
+const maxChannelValue = 255 // bytes of an address, a user name or a path
 
 // LeastSeverity returns Severity, or its default.
-func (c *Channel) LeastSeverity() string { return cmp.Or(c.Severity, ChannelSeverities[0]) }
+func (c *Channel) LeastSeverity() string { return cmp.Or(c.Severity, Default[Channel]().Severity) }
 
 // IsZero reports whether no key is set.
 func (m Mail) IsZero() bool {
@@ -93,30 +94,25 @@ func (c *Channel) Destination() string {
 	}
 }
 
-// Equal reports whether c and o have the same effect.
-func (c *Channel) Equal(o *Channel) bool {
-	return c.Name == o.Name && c.LeastSeverity() == o.LeastSeverity() && c.Destination() == o.Destination()
-}
+func (c *Channel) summary() string { return c.Destination() + ", from severity " + c.LeastSeverity() }
+
+// Equal reports whether c and o have the same settings.
+func (c *Channel) Equal(o *Channel) bool { return equal(c, o) }
 
 // Clone returns a copy that shares nothing with c.
-func (c *Channel) Clone() Channel {
-	d := *c
-	d.Mail.To = slices.Clone(c.Mail.To)
-	return d
+func (c *Channel) Clone() Channel { return clone(*c) }
+
+// UnmarshalJSON sets omitted fields to their defaults.
+func (c *Channel) UnmarshalJSON(text []byte) error {
+	type plain Channel
+	return unmarshal(text, (*plain)(c))
 }
 
 func (d *decoder) channels(all []Channel) {
-	if len(all) > maxChannels {
-		d.failAt("notify", "at most %d channels are allowed", maxChannels)
-	}
 	names := map[string]string{}
 	for i := range all {
 		c, key := &all[i], fmt.Sprintf("notify[%d]", i)
-		if d.required(key + ".name") {
-			d.name(key+".name", c.Name)
-			unique(d, names, key+".name", c.Name, "the name")
-		}
-		d.oneOf(key+".severity", c.Severity, ChannelSeverities...)
+		unique(d, names, key+".name", c.Name, "the name")
 		kinds := slices.DeleteFunc([]string{"mail", "webhook", "command"}, func(kind string) bool { return !d.has(key + "." + kind) })
 		switch {
 		case d.bad[key]:
@@ -133,36 +129,21 @@ func (d *decoder) channels(all []Channel) {
 }
 
 func (d *decoder) mail(m *Mail, key string) {
-	if d.required(key+".to") && d.usable(key+".to") && (len(m.To) == 0 || len(m.To) > maxRecipients) {
-		d.failAt(key+".to", "list 1 to %d addresses", maxRecipients)
+	if d.usable(key+".to") && len(m.To) == 0 {
+		d.failAt(key+".to", "list at least one address")
 	}
-	for i, to := range m.To {
-		d.mailAddress(fmt.Sprintf("%s.to[%d]", key, i), to)
-	}
-	if d.required(key + ".from") {
-		d.mailAddress(key+".from", m.From)
-	}
-	if d.required(key+".server") && d.usable(key+".server") {
+	if d.usable(key + ".server") {
 		if host, port, err := net.SplitHostPort(m.Server); err != nil || !isWord(m.Server) || !validHost(host) || !validPort(port) {
 			d.failAt(key+".server", "%q is not a host with a port, such as smtp.example.com:587", m.Server)
 		}
 	}
-	d.oneOf(key+".tls", m.TLS, TLSStart, TLSImplicit, TLSNone)
 	if !d.has(key+".user") && !d.has(key+".password_file") {
 		return
 	}
-	if d.required(key+".user") && d.usable(key+".user") && !isWord(m.User) {
-		d.failAt(key+".user", "invalid user name %q", m.User)
-	}
+	d.required(key + ".user")
 	d.nodeFile(key+".password_file", m.PasswordFile, "a file that holds the password")
 	if m.TLS == TLSNone {
 		d.failAt(key+".tls", "the password would be sent unencrypted; use %s or %s", TLSStart, TLSImplicit)
-	}
-}
-
-func (d *decoder) mailAddress(key, text string) {
-	if a, err := mail.ParseAddress(text); d.usable(key) && (err != nil || a.Address != text || !isWord(text)) {
-		d.failAt(key, "%q is not a plain mail address, such as ops@example.com", text)
 	}
 }
 
@@ -192,52 +173,6 @@ func (*Webhook) hint(key string) string {
 		return "all users who can read the configuration would see its token; put the URL in a file on each data node, and name that file in url_file"
 	}
 	return ""
-}
-
-func (w *yamlWriter) channels(all []Channel) {
-	if len(all) > 0 {
-		w.WriteByte('\n')
-		w.line(0, "notify:")
-	}
-	text := func(level int, key, value string) {
-		if value != "" {
-			w.line(level, "%s: %s", key, Quote(value))
-		}
-	}
-	for i := range all {
-		c := &all[i]
-		w.line(1, "- name: %s", Quote(c.Name))
-		text(2, "severity", c.Severity)
-		if m := &c.Mail; !m.IsZero() {
-			w.line(2, "mail:")
-			w.line(3, "to: %s", flow(m.To))
-			text(3, "from", m.From)
-			text(3, "server", m.Server)
-			text(3, "tls", m.TLS)
-			text(3, "user", m.User)
-			text(3, "password_file", m.PasswordFile)
-		}
-		if c.Webhook.URLFile != "" {
-			w.line(2, "webhook:")
-			text(3, "url_file", c.Webhook.URLFile)
-		}
-		text(2, "command", c.Command)
-	}
-}
-
-func (d *differ) channels(old, next []Channel) {
-	for _, p := range byName(old, next, func(c *Channel) string { return c.Name }) {
-		switch key := "notify[" + p.name + "]"; {
-		case p.next == nil:
-			d.value(key, p.old.Destination(), "", "alerts will no longer be sent there")
-		case p.old == nil:
-			d.value(key, "", p.next.Destination(), "")
-			d.value(key+".severity", "", p.next.LeastSeverity(), "")
-		default:
-			d.value(key, p.old.Destination(), p.next.Destination(), "")
-			d.value(key+".severity", p.old.LeastSeverity(), p.next.LeastSeverity(), "")
-		}
-	}
 }
 
 // NotifyDir returns the directory for the secrets and programs of channels, which is next to the

@@ -3,7 +3,6 @@ package config
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"net/url"
 	"path"
 	"path/filepath"
@@ -14,72 +13,100 @@ import (
 
 // Backup is a job that saves snapshots of a volume's exports in a repository.
 type Backup struct {
-	Name       string     `yaml:"name" json:"name"`
-	Repository Repository `yaml:"repository" json:"repository"`
-	// Exports lists the exports to back up. The default is all exports except mirrors.
-	Exports []string `yaml:"exports" json:"exports,omitempty"`
-	// Every is the interval between backups. The default is 24h.
-	Every Duration `yaml:"every" json:"every,omitzero"`
-	// At is the time of day from which the intervals count, as HH:MM in UTC. The default is 00:00.
-	At string `yaml:"at" json:"at,omitempty"`
-	// MaxAge is the age of the newest backup that raises an alert. The default is twice Every.
-	MaxAge Duration `yaml:"max_age" json:"max_age,omitzero"`
-	// Keep selects the backups to keep. The default is the last 3, 7 daily and 4 weekly ones.
-	Keep Retention `yaml:"keep" json:"keep,omitzero"`
+	// Name is the name by which commands refer to the job.
+	Name string `json:"name" required:"true" check:"name"`
+	// Repository is where the backups are stored.
+	Repository Repository `json:"repository" required:"true"`
+	// Exports are the exports to back up. The default is all, except read-only mirrors and exports
+	// that are being restored.
+	Exports []string `json:"exports,omitempty" flag:"export paths"`
+	// Every is the interval between backups. A missed backup is made as soon as possible.
+	Every Duration `json:"every,omitzero" default:"24h" min:"1m" max:"8760h" flag:"every"`
+	// At is the time of day in UTC from which the intervals count.
+	At string `json:"at,omitempty" default:"00:00" check:"time" flag:"at HH:MM"`
+	// MaxAge is the age of the newest backup that raises an alert.
+	MaxAge Duration `json:"max_age,omitzero" zero:"twice the interval" flag:"max-age"`
+	// Keep is how many backups to keep: the last ones, and the newest of so many days, weeks and
+	// months that have one.
+	Keep Retention `json:"keep,omitzero" default:"last=3,daily=7,weekly=4" flow:"true" flag:"keep rules"`
 }
 
 // Repository is a place for backups. Readers and the witness see the configuration, so it only
 // names the files that hold secrets. They are in /etc/holdfast/secrets on each data node.
 type Repository struct {
-	// Location is s3://BUCKET/PREFIX, or a directory that all data nodes share.
-	Location string `yaml:"location" json:"location"`
+	// Location is either s3://BUCKET/PREFIX, or a directory that all data nodes share.
+	Location string `json:"location" required:"true" flag:"repository location"`
 	// Endpoint is the URL of the S3 server. The default is Amazon's.
-	Endpoint string `yaml:"endpoint" json:"endpoint,omitempty"`
+	Endpoint string `json:"endpoint,omitempty" flag:"endpoint URL"`
 	// Region is the bucket's region. The default is to ask the server.
-	Region string `yaml:"region" json:"region,omitempty"`
-	// CredentialsFile holds the S3 access key. The default is the machine's IAM role.
-	CredentialsFile string `yaml:"credentials_file" json:"credentials_file,omitempty"`
-	// KeyFile holds the key with which the backups are encrypted. Without it, they are not.
-	KeyFile string `yaml:"key_file" json:"key_file,omitempty"`
+	Region string `json:"region,omitempty" flag:"region name"`
+	// CredentialsFile is a file in /etc/holdfast/secrets with the lines aws_access_key_id= and
+	// aws_secret_access_key=. The default is the machine's IAM role.
+	CredentialsFile string `json:"credentials_file,omitempty" flag:"credentials-file file"`
+	// KeyFile is a file in /etc/holdfast/secrets with at least 32 random characters, with which
+	// the backups are encrypted. It cannot be added or changed later.
+	KeyFile string `json:"key_file,omitempty" flag:"key-file file"`
 }
 
 // Retention keeps the Last newest backups, and the newest one of each of so many days, weeks and
 // months that have a backup.
 type Retention struct {
-	Last    uint16 `yaml:"last" json:"last,omitempty"`
-	Daily   uint16 `yaml:"daily" json:"daily,omitempty"`
-	Weekly  uint16 `yaml:"weekly" json:"weekly,omitempty"`
-	Monthly uint16 `yaml:"monthly" json:"monthly,omitempty"`
+	Last    uint16 `json:"last,omitempty"`
+	Daily   uint16 `json:"daily,omitempty"`
+	Weekly  uint16 `json:"weekly,omitempty"`
+	Monthly uint16 `json:"monthly,omitempty"`
 }
 
 // Mirror pairs an export with one in another cluster. Both clusters have such an entry. The side
 // that is writable sends its changes, and `holdfast mirror promote` and `demote` choose that side.
 type Mirror struct {
-	Export string `yaml:"export" json:"export"`
+	// Export is the export in this cluster. Exports that are nested in it are not part of the
+	// mirror.
+	Export string `json:"export" required:"true"`
 	// Accept is the name of the certificate with which the other cluster may send changes here.
-	Accept string `yaml:"accept" json:"accept,omitempty"`
-	// To lists the data nodes of the other cluster, as HOST or HOST:PORT.
-	To []string `yaml:"to" json:"to,omitempty"`
-	// CertificateFile, in /etc/holdfast/secrets, was issued by the other cluster.
-	CertificateFile string `yaml:"certificate_file" json:"certificate_file,omitempty"`
-	// ToVolume and ToExport name the export in the other cluster. The defaults are the names here.
-	ToVolume string `yaml:"to_volume" json:"to_volume,omitempty"`
-	ToExport string `yaml:"to_export" json:"to_export,omitempty"`
-	// Every is the interval between transfers. The default is 5m.
-	Every Duration `yaml:"every" json:"every,omitzero"`
-	// MaxLag is the lag that raises an alert. The default is three times Every, and at least 5m.
-	MaxLag Duration `yaml:"max_lag" json:"max_lag,omitzero"`
+	Accept string `json:"accept,omitempty" check:"word" flag:"accept name"`
+	// To are all data nodes of the other cluster, as HOST or HOST:PORT.
+	To []string `json:"to,omitempty" check:"peer" flag:"to hosts"`
+	// CertificateFile is a file in /etc/holdfast/secrets with the certificate that the other
+	// cluster issued.
+	CertificateFile string `json:"certificate_file,omitempty" flag:"certificate-file file"`
+	// ToVolume is the volume in the other cluster, if its name differs.
+	ToVolume string `json:"to_volume,omitempty" check:"name" flag:"to-volume name"`
+	// ToExport is the export in the other cluster, if its path differs.
+	ToExport string `json:"to_export,omitempty" check:"export" flag:"to-export path"`
+	// Every is the interval between transfers.
+	Every Duration `json:"every,omitzero" default:"5m" min:"1s" max:"8760h" flag:"every"`
+	// MaxLag is the lag that raises an alert.
+	MaxLag Duration `json:"max_lag,omitzero" zero:"three intervals, and at least 5m" flag:"max-lag"`
 }
 
-const (
-	maxBackups, maxMirrors = 8, 256 // of a volume
-	minBackupInterval      = Duration(time.Minute)
-	minMirrorInterval      = Duration(time.Second)
-	timeOfDay              = "15:04"
-)
+const timeOfDay = "15:04"
+
+// String returns the rules as a flag takes them.
+func (r Retention) String() string { return pairsText(r) }
+
+// UnmarshalJSON sets omitted fields to zero, rather than leaving those of the default.
+func (r *Retention) UnmarshalJSON(text []byte) error {
+	type plain Retention
+	return unmarshal(text, (*plain)(r))
+}
+
+// UnmarshalJSON sets omitted fields to their defaults.
+func (b *Backup) UnmarshalJSON(text []byte) error {
+	type plain Backup
+	return unmarshal(text, (*plain)(b))
+}
+
+// UnmarshalJSON sets omitted fields to their defaults.
+func (m *Mirror) UnmarshalJSON(text []byte) error {
+	type plain Mirror
+	return unmarshal(text, (*plain)(m))
+}
 
 // Interval returns Every, or its default.
-func (b *Backup) Interval() time.Duration { return cmp.Or(time.Duration(b.Every), 24*time.Hour) }
+func (b *Backup) Interval() time.Duration {
+	return time.Duration(cmp.Or(b.Every, Default[Backup]().Every))
+}
 
 // Offset returns At as the time since midnight.
 func (b *Backup) Offset() time.Duration {
@@ -92,11 +119,13 @@ func (b *Backup) AgeLimit() time.Duration { return cmp.Or(time.Duration(b.MaxAge
 
 // Retention returns Keep, or its default.
 func (b *Backup) Retention() Retention {
-	return cmp.Or(b.Keep, Retention{Last: 3, Daily: 7, Weekly: 4})
+	return cmp.Or(b.Keep, Default[Backup]().Keep)
 }
 
 // Interval returns Every, or its default.
-func (m *Mirror) Interval() time.Duration { return cmp.Or(time.Duration(m.Every), 5*time.Minute) }
+func (m *Mirror) Interval() time.Duration {
+	return time.Duration(cmp.Or(m.Every, Default[Mirror]().Every))
+}
 
 // LagLimit returns MaxLag, or its default.
 func (m *Mirror) LagLimit() time.Duration {
@@ -122,17 +151,6 @@ func (v *VolumeSpec) Mirror(export string) *Mirror {
 	return nil
 }
 
-// cloneOffsite makes the backups and mirrors of a copied volume its own.
-func (v *VolumeSpec) cloneOffsite() {
-	v.Backups, v.Mirrors = slices.Clone(v.Backups), slices.Clone(v.Mirrors)
-	for i := range v.Backups {
-		v.Backups[i].Exports = slices.Clone(v.Backups[i].Exports)
-	}
-	for i := range v.Mirrors {
-		v.Mirrors[i].To = slices.Clone(v.Mirrors[i].To)
-	}
-}
-
 // SecretsDir returns the directory for the secrets of backups and mirrors, which is next to the
 // node's configuration file.
 func (l *Local) SecretsDir() string { return filepath.Join(filepath.Dir(l.NotifyDir()), "secrets") }
@@ -145,12 +163,6 @@ func (r *Repository) Validate() error {
 }
 
 func (d *decoder) offsite(v *VolumeSpec, key string, locations map[string]string) {
-	if len(v.Backups) > maxBackups {
-		d.failAt(key+".backups", "at most %d backup jobs are allowed", maxBackups)
-	}
-	if len(v.Mirrors) > maxMirrors {
-		d.failAt(key+".mirrors", "at most %d mirrors are allowed", maxMirrors)
-	}
 	exported := func(key, path string, seen map[string]string) {
 		if unique(d, seen, key, path, "the export"); !slices.ContainsFunc(v.Exports, func(e Export) bool { return e.Path == path }) {
 			d.failAt(key, "the volume does not export %q; export it, or remove it from this backup job or mirror first", path)
@@ -159,11 +171,8 @@ func (d *decoder) offsite(v *VolumeSpec, key string, locations map[string]string
 	names, mirrored := map[string]string{}, map[string]string{}
 	for i := range v.Backups {
 		b, key := &v.Backups[i], fmt.Sprintf("%s.backups[%d]", key, i)
-		if d.required(key + ".name") {
-			d.name(key+".name", b.Name)
-			unique(d, names, key+".name", b.Name, "the name")
-		}
-		if at := key + ".repository"; d.required(at) && d.usable(at) && d.required(at+".location") {
+		unique(d, names, key+".name", b.Name, "the name")
+		if at := key + ".repository"; d.usable(at + ".location") {
 			d.repository(&b.Repository, at)
 			unique(d, locations, at+".location", strings.TrimSpace(strings.TrimSuffix(b.Repository.Location, "/")+" "+b.Repository.Endpoint), "the location")
 		}
@@ -171,25 +180,20 @@ func (d *decoder) offsite(v *VolumeSpec, key string, locations map[string]string
 		for j, path := range b.Exports {
 			exported(fmt.Sprintf("%s.exports[%d]", key, j), path, listed)
 		}
-		if _, err := time.Parse(timeOfDay, b.At); err != nil && b.At != "" {
-			d.failAt(key+".at", "%q is not a time of day, such as 02:30", b.At)
-		}
-		d.interval(key, Duration(b.Interval()), minBackupInterval, ".max_age", Duration(b.AgeLimit()))
+		d.interval(key+".max_age", b.Every, b.MaxAge)
 	}
 	for i := range v.Mirrors {
 		m, key := &v.Mirrors[i], fmt.Sprintf("%s.mirrors[%d]", key, i)
-		if d.required(key + ".export") {
+		if d.usable(key + ".export") {
 			exported(key+".export", m.Export, mirrored)
 		}
 		d.mirror(m, key)
 	}
 }
 
-func (d *decoder) interval(key string, every, least Duration, limitKey string, limit Duration) {
-	if every < least {
-		d.failAt(key+".every", "%v is too short; the minimum is %v", every, least)
-	} else if limit <= every {
-		d.failAt(key+limitKey, "%v would always raise the alert; it must be longer than the interval, %v", limit, every)
+func (d *decoder) interval(key string, every, limit Duration) {
+	if limit != 0 && limit <= every {
+		d.failAt(key, "%v would always raise the alert; it must be longer than the interval, %v", limit, every)
 	}
 }
 
@@ -226,22 +230,8 @@ func (d *decoder) mirror(m *Mirror, key string) {
 	case (len(m.To) == 0) != (m.CertificateFile == ""):
 		d.failAt(key, "`to` and `certificate_file` are needed together")
 	}
-	for i, peer := range m.To {
-		if host, port, err := net.SplitHostPort(WithPort(peer)); err != nil || !isWord(peer) || !validHost(host) || !validPort(port) {
-			d.failAt(fmt.Sprintf("%s.to[%d]", key, i), "%q is not a host with an optional port", peer)
-		}
-	}
 	d.secretFile(key+".certificate_file", m.CertificateFile)
-	if m.Accept != "" && !isWord(m.Accept) {
-		d.failAt(key+".accept", "%q is not the name of a certificate", m.Accept)
-	}
-	if m.ToVolume != "" {
-		d.name(key+".to_volume", m.ToVolume)
-	}
-	if m.ToExport != "" && (!path.IsAbs(m.ToExport) || path.Clean(m.ToExport) != m.ToExport) {
-		d.failAt(key+".to_export", "%q is not the path of an export", m.ToExport)
-	}
-	d.interval(key, Duration(m.Interval()), minMirrorInterval, ".max_lag", Duration(m.LagLimit()))
+	d.interval(key+".max_lag", m.Every, m.MaxLag)
 }
 
 func (*Repository) hint(key string) string {
@@ -252,96 +242,10 @@ func (*Repository) hint(key string) string {
 	return ""
 }
 
-// setting is a key with its value in YAML, which is empty if it is not set.
-type setting struct{ key, value string }
-
-func quoted(key, value string) setting {
-	if value == "" {
-		return setting{key, ""}
+func (b *Backup) warning(key string, old any) string {
+	was, is := old.(*Backup).Retention(), b.Retention()
+	if key == "keep" && (is.Last < was.Last || is.Daily < was.Daily || is.Weekly < was.Weekly || is.Monthly < was.Monthly) {
+		return "older backups will be deleted"
 	}
-	return setting{key, Quote(value)}
-}
-
-func listed(key string, values []string) setting {
-	if len(values) == 0 {
-		return setting{key, ""}
-	}
-	return setting{key, flow(values)}
-}
-
-func nested(key string, all ...setting) setting {
-	var parts []string
-	for _, s := range all {
-		if s.value != "" {
-			parts = append(parts, s.key+": "+s.value)
-		}
-	}
-	if parts == nil {
-		return setting{key, ""}
-	}
-	return setting{key, "{" + join(parts) + "}"}
-}
-
-func (b *Backup) settings() []setting {
-	r, k := &b.Repository, b.Keep
-	return []setting{
-		nested("repository", quoted("location", r.Location), quoted("endpoint", r.Endpoint), quoted("region", r.Region), quoted("credentials_file", r.CredentialsFile), quoted("key_file", r.KeyFile)),
-		listed("exports", b.Exports), {"every", durationText(b.Every)}, quoted("at", b.At), {"max_age", durationText(b.MaxAge)},
-		nested("keep", setting{"last", portText(k.Last)}, setting{"daily", portText(k.Daily)}, setting{"weekly", portText(k.Weekly)}, setting{"monthly", portText(k.Monthly)}),
-	}
-}
-
-func (m *Mirror) settings() []setting {
-	return []setting{
-		quoted("accept", m.Accept), listed("to", m.To), quoted("certificate_file", m.CertificateFile), quoted("to_volume", m.ToVolume), quoted("to_export", m.ToExport),
-		{"every", durationText(m.Every)}, {"max_lag", durationText(m.MaxLag)},
-	}
-}
-
-func (w *yamlWriter) offsite(v *VolumeSpec) {
-	item := func(i int, list, key, name string, all []setting) {
-		if i == 0 {
-			w.line(2, "%s:", list)
-		}
-		w.line(3, "- %s: %s", key, Quote(name))
-		for _, s := range all {
-			writeNonDefault(w, "", s.value, 4, s.key, "%s")
-		}
-	}
-	for i := range v.Backups {
-		item(i, "backups", "name", v.Backups[i].Name, v.Backups[i].settings())
-	}
-	for i := range v.Mirrors {
-		item(i, "mirrors", "export", v.Mirrors[i].Export, v.Mirrors[i].settings())
-	}
-}
-
-func (d *differ) offsite(old, next *VolumeSpec) {
-	for _, p := range byName(old.Backups, next.Backups, func(b *Backup) string { return b.Name }) {
-		key := volumeKey(next.Name) + ".backups[" + p.name + "]"
-		if p.next == nil {
-			d.add(Change{Op: OpRemove, Key: key, Old: p.old.Repository.Location, Danger: "no more backups will be made; the existing ones remain"})
-			continue
-		}
-		dangers := map[string]string{}
-		if p.old != nil {
-			if was, is := p.old.Retention(), p.next.Retention(); is.Last < was.Last || is.Daily < was.Daily || is.Weekly < was.Weekly || is.Monthly < was.Monthly {
-				dangers["keep"] = "older backups will be deleted"
-			}
-		}
-		d.settings(key, cmp.Or(p.old, &Backup{}).settings(), p.next.settings(), dangers)
-	}
-	for _, p := range byName(old.Mirrors, next.Mirrors, func(m *Mirror) string { return m.Export }) {
-		if key := volumeKey(next.Name) + ".mirrors[" + p.name + "]"; p.next == nil {
-			d.add(Change{Op: OpRemove, Key: key, Danger: "the mirror's snapshots will be deleted, so it cannot be continued without a full copy"})
-		} else {
-			d.settings(key, cmp.Or(p.old, &Mirror{}).settings(), p.next.settings(), nil)
-		}
-	}
-}
-
-func (d *differ) settings(key string, old, next []setting, dangers map[string]string) {
-	for i, s := range next {
-		d.value(key+"."+s.key, old[i].value, s.value, dangers[s.key])
-	}
+	return ""
 }

@@ -52,7 +52,7 @@ func TestOffsiteErrors(t *testing.T) {
 		`backups: [{name: a, repository: {location: /b}}, {name: b, repository: {location: /b/}}]`: "the location",
 		`backups: [{name: a, repository: {location: /b}, exports: [/none]}]`:                       "does not export",
 		`backups: [{name: a, repository: {location: /b}, at: noon}]`:                               "time of day",
-		`backups: [{name: a, repository: {location: /b}, every: 1s}]`:                              "too short",
+		`backups: [{name: a, repository: {location: /b}, every: 1s}]`:                              "too small",
 		`backups: [{name: a, repository: {location: /b}, max_age: 1h}]`:                            "always raise",
 		`mirrors: [{export: /data}]`:                                                               "or both",
 		`mirrors: [{export: /data, to: [a]}]`:                                                      "together",

@@ -5,43 +5,48 @@ import (
 	"fmt"
 	"math/bits"
 	"slices"
-	"strings"
 
 	"holdfast/internal/wire/exportfs"
 )
 
 // Quota limits what an export, and each user and group in it, may store. Zero means no limit.
 type Quota struct {
-	// Size and Files limit the whole export. Snapshots do not count.
-	Size  Size   `yaml:"size" json:"size,omitempty"`
-	Files uint64 `yaml:"files" json:"files,omitempty"`
-	// EachUser and EachGroup apply to every ID other than 0 that Users or Groups does not list.
-	EachUser  Limit        `yaml:"each_user" json:"each_user,omitzero"`
-	EachGroup Limit        `yaml:"each_group" json:"each_group,omitzero"`
-	Users     []OwnerLimit `yaml:"users" json:"users,omitempty"`
-	Groups    []OwnerLimit `yaml:"groups" json:"groups,omitempty"`
+	// Size is the most data that the whole export may store, such as 500GiB. Snapshots do not
+	// count.
+	Size Size `json:"size,omitempty" min:"64KiB" zero:"no limit" flag:"quota"`
+	// Files is the largest number of files and directories in the whole export.
+	Files uint64 `json:"files,omitempty" zero:"no limit"`
+	// EachUser is the limit of every user other than root that is not listed.
+	EachUser Limit `json:"each_user,omitzero" flow:"true"`
+	// EachGroup is the limit of every Unix group other than 0 that is not listed.
+	EachGroup Limit `json:"each_group,omitzero" flow:"true"`
+	// Users are the limits of single users.
+	Users []OwnerLimit `json:"users,omitempty" flow:"true"`
+	// Groups are the limits of single Unix groups.
+	Groups []OwnerLimit `json:"groups,omitempty" flow:"true"`
 }
 
 // Limit is a number of bytes and of files. Zero means no limit.
 type Limit struct {
-	Size  Size   `yaml:"size" json:"size,omitempty"`
-	Files uint64 `yaml:"files" json:"files,omitempty"`
+	// Size is the most data.
+	Size Size `json:"size,omitempty" min:"64KiB" zero:"no limit"`
+	// Files is the largest number of files and directories.
+	Files uint64 `json:"files,omitempty" zero:"no limit"`
 }
 
 // OwnerLimit is the limit of one user or Unix group. An entry without limits exempts the ID from
 // the default.
 type OwnerLimit struct {
-	ID    uint32 `yaml:"id" json:"id"`
-	Size  Size   `yaml:"size" json:"size,omitempty"`
-	Files uint64 `yaml:"files" json:"files,omitempty"`
+	// ID is the numeric ID of the user or group.
+	ID uint32 `json:"id" required:"true"`
+	// Size is the most data.
+	Size Size `json:"size,omitempty" min:"64KiB" zero:"no limit"`
+	// Files is the largest number of files and directories.
+	Files uint64 `json:"files,omitempty" zero:"no limit"`
 }
 
-const (
-	// minQuotaBytes catches sizes that were mistakenly written without a unit.
-	minQuotaBytes Size = 64 << 10
-	// maxOwnerLimits bounds the limits of single users and groups in a volume.
-	maxOwnerLimits = 50_000
-)
+// maxOwnerLimits bounds the limits of single users and groups in a volume.
+const maxOwnerLimits = 50_000
 
 // Total returns the limit of the whole export.
 func (q *Quota) Total() Limit { return Limit{q.Size, q.Files} }
@@ -104,56 +109,14 @@ func (d *decoder) quota(q *Quota, key string) {
 	if !d.has(key) {
 		return
 	}
-	size := func(s Size, key string) {
-		if key += ".size"; d.usable(key) && s != 0 && s < minQuotaBytes {
-			d.failAt(key, "%v is too small for a quota; the minimum is %v. Write a size with a unit, such as 50GiB", s, minQuotaBytes)
-		}
-	}
-	size(q.Size, key)
-	size(q.EachUser.Size, key+".each_user")
-	size(q.EachGroup.Size, key+".each_group")
 	owners := func(list []OwnerLimit, key string) {
 		seen := map[uint32]string{}
 		for i, o := range list {
-			at := fmt.Sprintf("%s[%d]", key, i)
-			if d.required(at + ".id") {
-				unique(d, seen, at+".id", o.ID, "the ID")
-			}
-			size(o.Size, at)
+			unique(d, seen, fmt.Sprintf("%s[%d].id", key, i), o.ID, "the ID")
 		}
 	}
 	owners(q.Users, key+".users")
 	owners(q.Groups, key+".groups")
-}
-
-func (w *yamlWriter) quota(q *Quota) {
-	if q.IsZero() {
-		return
-	}
-	flow := func(l Limit, parts ...string) string {
-		if l.Size != 0 {
-			parts = append(parts, "size: "+l.Size.String())
-		}
-		if l.Files != 0 {
-			parts = append(parts, fmt.Sprint("files: ", l.Files))
-		}
-		return "{" + strings.Join(parts, ", ") + "}"
-	}
-	w.line(4, "quota:")
-	writeNonDefault(w, 0, q.Size, 5, "size", "%v")
-	writeNonDefault(w, 0, q.Files, 5, "files", "%d")
-	writeNonDefault(w, "{}", flow(q.EachUser), 5, "each_user", "%s")
-	writeNonDefault(w, "{}", flow(q.EachGroup), 5, "each_group", "%s")
-	owners := func(key string, list []OwnerLimit) {
-		if len(list) > 0 {
-			w.line(5, "%s:", key)
-		}
-		for _, o := range list {
-			w.line(6, "- %s", flow(o.Limit(), fmt.Sprint("id: ", o.ID)))
-		}
-	}
-	owners("users", q.Users)
-	owners("groups", q.Groups)
 }
 
 func (d *differ) quota(key string, old, next *Quota) {

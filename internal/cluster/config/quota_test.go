@@ -1,6 +1,7 @@
 package config
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -28,11 +29,11 @@ func TestQuotaAndSchedule(t *testing.T) {
 		t.Errorf("the table is %+v, %v", table, err)
 	}
 	schedule := s.Volumes[0].Exports[0].Snapshots
-	if again, err := ParseSnapshotSchedule(schedule.String()); err != nil || again != (SnapshotSchedule{Hourly: 24, Weekly: 4}) {
+	if again, err := parseSchedule(schedule.String()); err != nil || again != (SnapshotSchedule{Hourly: 24, Weekly: 4}) {
 		t.Errorf("%v is parsed as %v, %v", schedule, again, err)
 	}
 	for _, text := range []string{"", "hourly", "monthly=1", "daily=-1", "daily=1,daily=2"} {
-		if _, err := ParseSnapshotSchedule(text); err == nil {
+		if _, err := parseSchedule(text); err == nil {
 			t.Errorf("the schedule %q was accepted", text)
 		}
 	}
@@ -71,4 +72,9 @@ func TestDiffOfQuotaAndSchedule(t *testing.T) {
 			t.Errorf("DiffExport returns %v, and Diff %v", alone, changes)
 		}
 	}
+}
+
+func parseSchedule(text string) (s SnapshotSchedule, err error) {
+	err = declared[Export]("snapshots").set(reflect.ValueOf(&s).Elem(), text)
+	return s, err
 }

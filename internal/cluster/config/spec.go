@@ -10,105 +10,114 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"holdfast/internal/wire/exportfs"
 )
 
 // Spec is the declarative part of the cluster state. "holdfast config apply" reads it and "holdfast
-// export-config" prints it as YAML; the cluster stores it and the API returns it as JSON.
+// config show" prints it as YAML; the cluster stores it and the API returns it as JSON.
 type Spec struct {
-	// Cluster is the cluster's name, which guards against applying a file to the wrong cluster. It
-	// is optional in a file.
-	Cluster string `yaml:"cluster" json:"cluster,omitempty"`
-	// Nodes holds attributes of nodes that have joined. Nodes that are not listed keep their
-	// attributes.
-	Nodes   []NodeSpec   `yaml:"nodes" json:"nodes,omitempty"`
-	Volumes []VolumeSpec `yaml:"volumes" json:"volumes"`
-	// Groups are failover groups: storage and services that are not volumes.
-	Groups []GroupSpec `yaml:"groups" json:"groups,omitempty"`
-	// Notify lists the channels to which alerts are sent.
-	Notify []Channel `yaml:"notify" json:"notify,omitempty"`
+	// Cluster is the cluster's name, which guards against applying a file to the wrong cluster.
+	Cluster string `json:"cluster,omitempty" check:"name"`
+	// Nodes are the settings of nodes that have joined. Nodes that are not listed keep theirs.
+	Nodes []NodeSpec `json:"nodes,omitempty"`
+	// Volumes are the file systems that clients mount.
+	Volumes []VolumeSpec `json:"volumes" required:"true" warn:"removal: the volume's data will be deleted"`
+	// Groups are the failover groups: storage and services that are not volumes.
+	Groups []GroupSpec `json:"groups,omitempty" max:"64" warn:"removal: the group's resources will be stopped"`
+	// Notify is the list of channels to which alerts are sent.
+	Notify []Channel `json:"notify,omitempty" max:"8" warn:"removal: alerts will no longer be sent there"`
 }
 
 // NodeSpec holds the administrator's settings for a node that has joined.
 type NodeSpec struct {
-	Name string `yaml:"name" json:"name"`
-	// Zone is the node's failure domain, such as a rack or a building. A volume's replicas are
+	// Name is the name with which the node joined.
+	Name string `json:"name" required:"true" check:"name"`
+	// Zone is the node's failure domain, such as a rack or a building. A volume's copies are
 	// spread across zones.
-	Zone string `yaml:"zone" json:"zone,omitempty"`
-	// SecondPeer is the node's address on a second network, as HOST or HOST:PORT. Other nodes use
-	// it while they cannot reach the node's peer address. The default port is that of the peer
-	// address.
-	SecondPeer string `yaml:"second_peer" json:"second_peer,omitempty"`
-	// Fence powers off the node if it stops responding while it holds a failover group.
-	Fence Fence `yaml:"fence" json:"fence,omitzero"`
+	Zone string `json:"zone,omitempty" check:"name" flag:"zone name"`
+	// SecondPeer is the node's address on a second network. Other nodes use it while they cannot
+	// reach the node's peer address. The default port is that of the peer address.
+	SecondPeer string `json:"second_peer,omitempty" check:"peer" flag:"second-peer HOST[:PORT]"`
+	// Fence is the device that powers off the node if it stops responding while it holds a
+	// failover group.
+	Fence Fence `json:"fence,omitzero" flow:"true" warn:"removal: the node can no longer be fenced if it stops responding while it holds a failover group"`
 }
 
 // VolumeSpec is a replicated volume: a virtual NFS server with exports. NewVolume returns one with
 // default settings, and keys that are missing from JSON also get their defaults.
 type VolumeSpec struct {
-	Name string `yaml:"name" json:"name"`
-	// Group, if set, is the failover group whose storage holds the volume. The volume then has one
-	// copy and is served by the node that runs the group.
-	Group string `yaml:"group" json:"group,omitempty"`
-	// Disk, if set, names the disk that holds the volume on each node. The default is the data
+	// Name is the name by which commands refer to the volume.
+	Name string `json:"name" required:"true" check:"name"`
+	// Group is the failover group whose storage, such as DRBD or a shared disk, holds the volume.
+	// The volume then has one copy and is served by the node that runs the group.
+	Group string `json:"group,omitempty" check:"name" flag:"group group"`
+	// Disk is the named disk that holds the volume on each node. The default is the data
 	// directory. It cannot be changed.
-	Disk string `yaml:"disk" json:"disk,omitempty"`
+	Disk string `json:"disk,omitempty" check:"name" flag:"disk name" warn:"change: the cluster refuses this change; restore a backup to a new volume with --disk"`
 	// Adopt is a directory whose files `holdfast switch` turns into the volume. Clients find them
 	// at the same path. It has no effect once the volume exists.
-	Adopt string `yaml:"adopt" json:"adopt,omitempty"`
+	Adopt string `json:"adopt,omitempty" check:"directory" diff:"-"`
 	// Copies is the number of data nodes that hold the volume, if that many exist: 1, 2, 3 or 5.
-	Copies int `yaml:"copies" json:"copies"`
-	// Nodes, if set, pins the volume to these data nodes. Its length equals Copies.
-	Nodes   []string `yaml:"nodes" json:"nodes,omitempty"`
-	Address Address  `yaml:"address" json:"address"`
+	Copies int `json:"copies" default:"3" min:"1" flag:"copies number"`
+	// Nodes are the data nodes that hold a copy. By default, the cluster chooses.
+	Nodes []string `json:"nodes,omitempty" check:"name" flag:"nodes nodes"`
+	// Address is how clients find the leader.
+	Address Address `json:"address" required:"true"`
 	// Listen is the IP address and port on which NFS is served. The default is port 2049 on the
-	// volume's address.
-	Listen string `yaml:"listen" json:"listen"`
-	// NodePort, if nonzero, is a port on which every node serves the volume on its own addresses by
+	// volume's address. A volume without an address that moves is mounted here.
+	Listen string `json:"listen" flag:"listen IP:PORT"`
+	// NodePort is a port on which every data node serves the volume on its own addresses by
 	// forwarding to the leader.
-	NodePort uint16 `yaml:"node_port" json:"node_port,omitempty"`
-	// Size is the number of bytes that clients may store. 0 means that only the disks limit it.
-	Size Size `yaml:"size" json:"size"`
-	// Reserve is the number of bytes that every replica keeps free on its disk. While less than
-	// this is free, writes that need space are rejected.
-	Reserve Size `yaml:"reserve" json:"reserve"`
-	// ScrubRate is the number of bytes per second at which each replica reads and verifies its data
-	// in the background. 0 turns that off.
-	ScrubRate Size `yaml:"scrub_rate" json:"scrub_rate"`
-	// RebuildRate limits the bytes per second that a replica receives while it is being rebuilt, or
-	// reads during a check. 0 means no limit.
-	RebuildRate Size `yaml:"rebuild_rate" json:"rebuild_rate,omitempty"`
-	// ClientState limits the memory, in bytes, that NFSv4 client state may use on each node:
-	// sessions, opens, locks and cached replies. 0 means DefaultClientState.
-	ClientState Size `yaml:"client_state" json:"client_state,omitempty"`
-	// Durability says where a majority of the copies must have a change before it is acknowledged:
-	// disk or memory. Empty means disk.
-	Durability string `yaml:"durability" json:"durability,omitempty"`
-	// Delegations selects the delegations that NFSv4 clients get: read or none. Empty means
-	// none.
-	Delegations string `yaml:"delegations" json:"delegations,omitempty"`
-	// NFS4Root, if set, is the path of the export that NFSv4 clients see as /, like fsid=0 in
-	// exports(5). NFSv3 clients mount full paths regardless.
-	NFS4Root string `yaml:"nfs4_root" json:"nfs4_root,omitempty"`
-	// Hostnames lists the DNS names by which clients mount the volume, for its TLS certificate.
-	Hostnames []string `yaml:"hostnames" json:"hostnames,omitempty"`
-	// Principals maps Kerberos principals to users, each as PATTERN=USER; see
-	// exportfs.ParsePrincipal.
-	Principals []string `yaml:"principals" json:"principals,omitempty"`
-	// OwnerDomain is the domain of the owners' names that NFSv4 clients with Kerberos get. The
-	// default is the realm in lower case, and "none" gives them numbers.
-	OwnerDomain string `yaml:"owner_domain" json:"owner_domain,omitempty"`
-	// MustAnswer lists addresses in the clients' network, such as a gateway, that the leader must
-	// be able to reach. If the leader cannot reach them but another node can, that node takes over.
-	MustAnswer []string `yaml:"must_answer" json:"must_answer,omitempty"`
-	// Prefer names the nodes that should lead the volume, best first.
-	Prefer   []string `yaml:"prefer" json:"prefer,omitempty"`
-	Failback Failback `yaml:"failback" json:"failback"`
-	Exports  []Export `yaml:"exports" json:"exports"`
-	Backups  []Backup `yaml:"backups" json:"backups,omitempty"`
-	Mirrors  []Mirror `yaml:"mirrors" json:"mirrors,omitempty"`
+	NodePort uint16 `json:"node_port,omitempty" zero:"no such port" flag:"node-port port" warn:"loss: clients that mounted a node's own address will lose access"`
+	// Size is the amount of data that clients may store, such as 500GiB.
+	Size Size `json:"size" min:"1MiB" zero:"no limit" flag:"size" warn:"lower: writes will fail if the volume holds more than this"`
+	// Reserve is the space that every copy keeps free on its disk, so that the log keeps working.
+	// While less than this is free, writes that need space are refused.
+	Reserve Size `json:"reserve" default:"1GiB" min:"64MiB" flag:"reserve" warn:"higher: writes will fail while a node has less free space than this"`
+	// ScrubRate is the amount of data per second that each copy reads and verifies in the
+	// background.
+	ScrubRate Size `json:"scrub_rate" default:"20MiB" min:"1MiB" zero:"no scrub" warn:"removal: damage will be found only when clients read it"`
+	// RebuildRate is the amount of data per second that a copy may receive while it is being
+	// rebuilt, or read during a check.
+	RebuildRate Size `json:"rebuild_rate,omitempty" min:"1MiB" zero:"no limit" flag:"rebuild-rate"`
+	// ClientState is the memory on each node for the clients' sessions, opens, locks and cached
+	// replies. One client address may use a quarter of it.
+	ClientState Size `json:"client_state,omitempty" default:"512MiB" min:"16MiB" warn:"lower: opens and locks will be refused if client state exceeds this"`
+	// Durability is where a majority of the copies must have a change before it is acknowledged.
+	// Memory is faster, but the last moments of acknowledged writes can be lost if most copies
+	// lose power at once.
+	Durability string `json:"durability,omitempty" default:"disk" enum:"disk,memory" flag:"durability where"`
+	// Delegations are the delegations that NFSv4 clients get. They save requests, but other
+	// clients may wait for an idle or dead holder.
+	Delegations string `json:"delegations,omitempty" default:"none" enum:"none,read" flag:"delegations which"`
+	// NFS4Root is the export that NFSv4 clients see as /, like fsid=0 in exports(5). NFSv3 clients
+	// mount full paths regardless.
+	NFS4Root string `json:"nfs4_root,omitempty" flag:"nfs4-root path" warn:"change: NFSv4 clients will have to use different paths the next time they mount"`
+	// Hostnames are the DNS names by which clients mount the volume, for its TLS certificate. The
+	// volume's addresses need not be listed.
+	Hostnames []string `json:"hostnames,omitempty" max:"64" check:"hostname" flag:"hostnames names" warn:"loss: clients that mounted a removed name with TLS will fail to reconnect"`
+	// Principals are rules that map Kerberos principals to users, such as
+	// host/*@EXAMPLE.COM=backup. Every Kerberos request is compared with them.
+	Principals []string `json:"principals,omitempty" max:"256" check:"principal" flag:"principals rules"`
+	// OwnerDomain is the domain of the owners' names that NFSv4 clients with Kerberos get, as
+	// `nfsidmap -d` prints it there. The default is the realm in lower case, and "none" gives them
+	// numbers.
+	OwnerDomain string `json:"owner_domain,omitempty" check:"hostname" flag:"owner-domain domain"`
+	// MustAnswer are addresses in the clients' network, such as a gateway, that every node probes
+	// several times a second. If the leader cannot reach them but another node can, that node
+	// takes over.
+	MustAnswer []string `json:"must_answer,omitempty" max:"4" flag:"must-answer addresses"`
+	// Prefer are the nodes that should lead the volume, best first.
+	Prefer []string `json:"prefer,omitempty" check:"name" flag:"prefer nodes"`
+	// Failback is when the volume returns to a preferred node.
+	Failback Failback `json:"failback"`
+	// Exports are the directories that clients can mount.
+	Exports []Export `json:"exports" required:"true"`
+	// Backups are the backup jobs, each with its own repository.
+	Backups []Backup `json:"backups,omitempty" max:"8" warn:"removal: no more backups will be made; the existing ones remain"`
+	// Mirrors are the exports that are paired with one in another cluster.
+	Mirrors []Mirror `json:"mirrors,omitempty" max:"256" warn:"removal: the mirror's snapshots will be deleted, so it cannot be continued without a full copy"`
 }
 
 // Values of VolumeSpec.Durability.
@@ -137,9 +146,10 @@ const (
 
 // Failback specifies whether a volume returns to its preferred node automatically.
 type Failback struct {
-	Policy string `yaml:"policy" json:"policy"`
+	// Policy is whether to return to a preferred node automatically.
+	Policy string `json:"policy,omitempty" default:"manual" enum:"manual,auto" flag:"failback policy"`
 	// After is how long a preferred node must have been stable.
-	After Duration `yaml:"after" json:"after"`
+	After Duration `json:"after,omitempty" default:"5m" max:"720h"`
 }
 
 // The kinds of address.
@@ -155,87 +165,80 @@ const (
 
 // Address specifies how clients find the leader.
 type Address struct {
-	// Kind is required: "ip" for an address that moves with the leader, "agent" for one that also
-	// needs a resource agent to move, or "listen" for none.
-	Kind string `yaml:"kind" json:"kind"`
+	// Kind is "ip" for an address that moves with the leader, "agent" for one that also needs a
+	// resource agent to move, or "listen" for none.
+	Kind string `json:"kind" required:"true" enum:"agent,ip,listen"`
 	// IP is the address with its prefix length.
-	IP Prefix `yaml:"ip" json:"ip,omitzero"`
+	IP Prefix `json:"ip,omitzero"`
 	// Device is the network interface that gets the address. The default is the interface in the
 	// address's network.
-	Device string `yaml:"device" json:"device,omitempty"`
-	// Lifetime is how long the kernel keeps the IP address unless it is renewed.
-	Lifetime Duration `yaml:"lifetime" json:"lifetime,omitzero"`
-	// Also lists additional addresses of the volume, for example in another network.
-	Also []ExtraAddress `yaml:"also" json:"also,omitempty"`
-	// Agent is a resource agent, as PROVIDER:TYPE, that directs clients to the leader. With holds
-	// its parameters, each as name=value. With kind "listen", the agent publishes the leader's own
-	// address, for example in DNS.
-	Agent string   `yaml:"agent" json:"agent,omitempty"`
-	With  []string `yaml:"with" json:"with,omitempty"`
+	Device string `json:"device,omitempty" check:"device"`
+	// Lifetime is how long a hung node keeps the address. The kernel counts it in whole seconds.
+	Lifetime Duration `json:"lifetime,omitzero" default:"3s" min:"1s" max:"1h"`
+	// Agent is a resource agent, as PROVIDER:TYPE, that directs clients to the leader. With kind
+	// "listen", the agent publishes the leader's own address, for example in DNS.
+	Agent string `json:"agent,omitempty" check:"agent"`
+	// With are the agent's parameters, each as name=value.
+	With []string `json:"with,omitempty" check:"parameter"`
+	// Also are additional addresses of the volume, for example in another network.
+	Also []ExtraAddress `json:"also,omitempty" flow:"true"`
 }
 
 // ExtraAddress is an additional IP address of a volume. In a file, it may be abbreviated to the IP
 // alone.
 type ExtraAddress struct {
-	IP     Prefix `yaml:"ip" json:"ip,omitzero"`
-	Device string `yaml:"device" json:"device,omitempty"`
+	// IP is the address with its prefix length.
+	IP Prefix `json:"ip,omitzero" required:"true"`
+	// Device is the network interface that gets the address.
+	Device string `json:"device,omitempty" check:"device"`
 }
 
 // Export is a directory that clients can mount.
 type Export struct {
-	Path    string   `yaml:"path" json:"path"`
-	Clients []Client `yaml:"clients" json:"clients"`
-	// Owner, Group and Mode are applied to the directory when it is created.
-	Owner uint32 `yaml:"uid" json:"uid"`
-	Group uint32 `yaml:"gid" json:"gid"`
-	Mode  Mode   `yaml:"mode" json:"mode"`
-
-	Quota     Quota            `yaml:"quota" json:"quota,omitzero"`
-	Snapshots SnapshotSchedule `yaml:"snapshots" json:"snapshots,omitzero"`
-
+	// Path is the directory's path in the volume.
+	Path string `json:"path" required:"true" check:"export"`
+	// Clients are the clients that may mount it. The most specific match applies.
+	Clients []Client `json:"clients" required:"true" flow:"true"`
+	// Owner is the owner of the directory if it is created.
+	Owner uint32 `json:"uid" flag:"uid ID"`
+	// Group is the Unix group of the directory if it is created.
+	Group uint32 `json:"gid" flag:"gid ID"`
+	// Mode is the mode of the directory if it is created, in octal. With 0777 all users can create
+	// files in it, and with 0755 only its owner can.
+	Mode Mode `json:"mode" default:"0755" flag:"mode"`
+	// Quota is what the export, and each user and group in it, may store.
+	Quota Quota `json:"quota,omitzero"`
+	// Snapshots are the numbers of scheduled snapshots to keep, such as
+	// hourly=24,daily=7,weekly=4.
+	Snapshots SnapshotSchedule `json:"snapshots,omitzero" flow:"true" zero:"no schedule" flag:"snapshots schedule"`
 	// Claim is set if a provisioner manages the export.
-	Claim Claim `yaml:"claim" json:"claim,omitzero"`
+	Claim Claim `json:"claim,omitzero" flow:"true"`
 }
 
 // Client is an entry in an export's client list.
 type Client struct {
-	// Match selects the clients: an address, a network, a host name, a host name pattern, or * for
-	// all clients.
-	Match string `yaml:"match" json:"match"`
+	// Match is an address, a network, a host name, a host name pattern, a netgroup, or * for all
+	// clients.
+	Match string `json:"match" required:"true" check:"client"`
 	// Options are the export options; see exports(5).
-	Options []string `yaml:"options" json:"options,omitempty"`
+	Options []string `json:"options,omitempty" check:"option"`
 }
 
-// Defaults for settings that a specification omits.
-const (
-	DefaultNFSPort   = 2049
-	defaultListen    = "0.0.0.0:2049"
-	defaultCopies    = 3
-	defaultLifetime  = 3 * time.Second
-	defaultReserve   = 1 << 30
-	defaultScrubRate = 20 << 20
-	// minRate is the least ScrubRate and RebuildRate other than 0.
-	minRate Size = 1 << 20
-	// DefaultClientState is the default of VolumeSpec.ClientState.
-	DefaultClientState   Size = 512 << 20
-	minClientState       Size = 16 << 20
-	defaultDirMode            = 0o755
-	defaultFailbackAfter      = 5 * time.Minute
-)
+// DefaultNFSPort is the port of a volume without Listen.
+const DefaultNFSPort = 2049
 
 // NewVolume returns a volume with default settings, except for Listen, which depends on the
 // address; see Complete.
 func NewVolume(name string) VolumeSpec {
-	v := VolumeSpec{Copies: defaultCopies}
-	v.setDefaults()
+	v := Default[VolumeSpec]()
 	v.Name = name
 	return v
 }
 
 // NewExport returns an export with default settings and no clients.
 func NewExport(path string) Export {
-	e := Export{Path: path}
-	e.setDefaults()
+	e := Default[Export]()
+	e.Path = path
 	return e
 }
 
@@ -248,17 +251,8 @@ func (v *VolumeSpec) Complete() {
 	if v.Listen == "" {
 		v.Listen = v.defaultListen()
 	}
-	switch {
-	case v.Address.fixed():
+	if complete(v); v.Address.fixed() {
 		v.Address.Lifetime = 0
-	case v.Address.Lifetime == 0:
-		v.Address.Lifetime = Duration(defaultLifetime)
-	}
-	if v.Failback.Policy == "" {
-		v.Failback.Policy = FailbackManual
-	}
-	if v.Failback.After == 0 {
-		v.Failback.After = Duration(defaultFailbackAfter)
 	}
 }
 
@@ -267,7 +261,7 @@ func (v *VolumeSpec) impliedCopies() int {
 	if v.Group != "" {
 		return 1
 	}
-	return cmp.Or(len(v.Nodes), defaultCopies)
+	return cmp.Or(len(v.Nodes), Default[VolumeSpec]().Copies)
 }
 
 // defaultListen returns the volume's address with the NFS port, or the wildcard address if the
@@ -276,99 +270,39 @@ func (v *VolumeSpec) defaultListen() string {
 	if ip := netip.Prefix(v.Address.IP); v.Address.Floats() && ip.IsValid() {
 		return netip.AddrPortFrom(ip.Addr(), DefaultNFSPort).String()
 	}
-	return defaultListen
+	return netip.AddrPortFrom(netip.IPv4Unspecified(), DefaultNFSPort).String()
 }
 
-// The decoder calls setDefaults before it reads keys.
-
-func (s *Spec) setDefaults() { s.Volumes = []VolumeSpec{} }
-
-func (v *VolumeSpec) setDefaults() {
-	v.Reserve, v.ScrubRate, v.Exports = defaultReserve, defaultScrubRate, []Export{}
-	v.Address.setDefaults()
-	v.Failback.setDefaults()
+// unmarshal decodes JSON on top of the defaults. T must not have an UnmarshalJSON method.
+func unmarshal[T any](text []byte, to *T) error {
+	*to = Default[T]()
+	return json.Unmarshal(text, to)
 }
-
-func (f *Failback) setDefaults() {
-	f.Policy, f.After = FailbackManual, Duration(defaultFailbackAfter)
-}
-
-func (a *Address) setDefaults() { a.Lifetime = Duration(defaultLifetime) }
-
-func (e *Export) setDefaults() { e.Mode = defaultDirMode }
 
 // UnmarshalJSON sets omitted fields to their defaults.
 func (v *VolumeSpec) UnmarshalJSON(text []byte) error {
 	type plain VolumeSpec
-	v.setDefaults()
-	if err := json.Unmarshal(text, (*plain)(v)); err != nil {
-		return err
-	}
+	*v = Default[VolumeSpec]()
+	v.Copies = 0 // its default depends on other settings
+	err := json.Unmarshal(text, (*plain)(v))
 	v.Complete()
-	return nil
-}
-
-// UnmarshalJSON sets omitted fields to their defaults.
-func (f *Failback) UnmarshalJSON(text []byte) error {
-	type plain Failback
-	f.setDefaults()
-	return json.Unmarshal(text, (*plain)(f))
-}
-
-// UnmarshalJSON sets omitted fields to their defaults.
-func (a *Address) UnmarshalJSON(text []byte) error {
-	type plain Address
-	a.setDefaults()
-	return json.Unmarshal(text, (*plain)(a))
+	return err
 }
 
 // UnmarshalJSON sets omitted fields to their defaults.
 func (e *Export) UnmarshalJSON(text []byte) error {
 	type plain Export
-	e.setDefaults()
-	return json.Unmarshal(text, (*plain)(e))
+	return unmarshal(text, (*plain)(e))
 }
 
 // Clone returns a copy that shares nothing with s.
-func (s *Spec) Clone() *Spec {
-	c := *s
-	c.Nodes, c.Volumes = slices.Clone(s.Nodes), slices.Clone(s.Volumes)
-	for i := range c.Volumes {
-		c.Volumes[i] = s.Volumes[i].Clone()
-	}
-	c.Groups = slices.Clone(s.Groups)
-	for i := range c.Groups {
-		c.Groups[i] = s.Groups[i].Clone()
-	}
-	c.Notify = slices.Clone(s.Notify)
-	for i := range c.Notify {
-		c.Notify[i] = s.Notify[i].Clone()
-	}
-	return &c
-}
+func (s *Spec) Clone() *Spec { return new(clone(*s)) }
 
 // Clone returns a copy that shares nothing with v.
-func (v *VolumeSpec) Clone() VolumeSpec {
-	c := *v
-	c.Hostnames, c.Principals = slices.Clone(v.Hostnames), slices.Clone(v.Principals)
-	c.Nodes, c.Prefer, c.MustAnswer, c.Exports = slices.Clone(v.Nodes), slices.Clone(v.Prefer), slices.Clone(v.MustAnswer), slices.Clone(v.Exports)
-	c.cloneOffsite()
-	c.Address.Also, c.Address.With = slices.Clone(v.Address.Also), slices.Clone(v.Address.With)
-	for i := range c.Exports {
-		c.Exports[i] = v.Exports[i].Clone()
-	}
-	return c
-}
+func (v *VolumeSpec) Clone() VolumeSpec { return clone(*v) }
 
 // Clone returns a copy that shares nothing with e.
-func (e *Export) Clone() Export {
-	c := *e
-	c.Clients, c.Quota.Users, c.Quota.Groups = slices.Clone(e.Clients), slices.Clone(e.Quota.Users), slices.Clone(e.Quota.Groups)
-	for i := range c.Clients {
-		c.Clients[i].Options = slices.Clone(e.Clients[i].Options)
-	}
-	return c
-}
+func (e *Export) Clone() Export { return clone(*e) }
 
 // Volume returns the volume with the given name, or nil.
 func (s *Spec) Volume(name string) *VolumeSpec {
@@ -397,13 +331,6 @@ func pathsOf(exports []Export) []string {
 		paths[i] = exports[i].Path
 	}
 	return paths
-}
-
-// HasNestedExports reports whether any export is inside another.
-func (v *VolumeSpec) HasNestedExports() bool {
-	paths := v.ExportPaths()
-	slices.Sort(paths)
-	return slices.ContainsFunc(paths, func(p string) bool { return enclosingExport(paths, p) != "" })
 }
 
 // enclosingExport returns the innermost of the sorted paths that strictly contains dir, or "".
@@ -488,17 +415,8 @@ func (v *VolumeSpec) KerberosExport() string {
 	return ""
 }
 
-// DurabilityMode returns Durability, or its default.
-func (v *VolumeSpec) DurabilityMode() string { return cmp.Or(v.Durability, DurabilityDisk) }
-
-// DelegationMode returns Delegations, or its default.
-func (v *VolumeSpec) DelegationMode() string { return cmp.Or(v.Delegations, DelegationsNone) }
-
 // Delegates reports whether clients get delegations.
 func (v *VolumeSpec) Delegates() bool { return v.Delegations == DelegationsRead }
-
-// ClientMemory returns ClientState, or its default.
-func (v *VolumeSpec) ClientMemory() Size { return cmp.Or(v.ClientState, DefaultClientState) }
 
 // NFS4Path returns the path by which NFSv4 clients mount a directory of the volume, or "" if the
 // directory is outside NFS4Root.
@@ -515,4 +433,4 @@ func (v *VolumeSpec) NFS4Path(dir string) string {
 }
 
 // MinReserve is the smallest VolumeSpec.Reserve.
-const MinReserve Size = 64 << 20
+var MinReserve = Size(declared[VolumeSpec]("reserve").min.Uint())

@@ -2,20 +2,12 @@ package config
 
 import (
 	"fmt"
-	"net"
 	"net/netip"
-	"path"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"holdfast/internal/wire/exportfs"
 )
-
-// minVolumeBytes is the minimum volume size. It catches sizes that were mistakenly written without
-// a unit.
-const minVolumeBytes = 1 << 20
 
 // validCopyCounts lists the useful numbers of copies. Four copies tolerate no more failures than
 // three.
@@ -29,23 +21,17 @@ type usedValues struct {
 	listeners []listener
 }
 
-// checkSpec validates the values of a specification and fills in defaults.
+// checkSpec checks the settings against each other. Decoding has checked each one alone.
 func (d *decoder) checkSpec(s *Spec) {
-	d.name("cluster", s.Cluster)
 	nodes, secondPeers := map[string]string{}, map[string]string{}
 	for i := range s.Nodes {
 		key := fmt.Sprintf("nodes[%d]", i)
-		if d.required(key + ".name") {
-			d.name(key+".name", s.Nodes[i].Name)
-			unique(d, nodes, key+".name", s.Nodes[i].Name, "the name")
+		unique(d, nodes, key+".name", s.Nodes[i].Name, "the name")
+		if peer := s.Nodes[i].SecondPeer; peer != "" {
+			unique(d, secondPeers, key+".second_peer", peer, "the address")
 		}
-		if s.Nodes[i].Zone != "" {
-			d.name(key+".zone", s.Nodes[i].Zone)
-		}
-		d.secondPeer(s.Nodes[i].SecondPeer, key+".second_peer", secondPeers)
 		d.fence(s.Nodes[i].Fence, key+".fence")
 	}
-	d.required("volumes")
 	seen := usedValues{names: map[string]string{}, addresses: map[netip.Addr]string{}}
 	locations := map[string]string{}
 	for i := range s.Volumes {
@@ -58,24 +44,15 @@ func (d *decoder) checkSpec(s *Spec) {
 }
 
 func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
-	if d.required(key + ".name") {
-		d.name(key+".name", v.Name)
-		unique(d, seen.names, key+".name", v.Name, "the name")
-	}
+	unique(d, seen.names, key+".name", v.Name, "the name")
 	d.nodeNames(key+".nodes", v.Nodes)
-	if v.Disk != "" {
-		d.name(key+".disk", v.Disk)
-	}
-	if dir := v.Adopt; dir != "" && (!path.IsAbs(dir) || path.Clean(dir) != dir || dir == "/") {
-		d.failAt(key+".adopt", "invalid directory %q; write the absolute path of a directory other than /", dir)
-	}
 	d.volumeOnGroup(v, key)
 	d.copies(v, key)
 	if !d.has(key + ".listen") {
 		v.Listen = v.defaultListen()
 	}
 	listen := d.listen(v.Listen, key+".listen", v.defaultListen())
-	if d.required(key+".address") && !d.bad[key+".address"] {
+	if d.usable(key + ".address") {
 		d.address(v, key, listen, seen)
 	}
 	if listen.IsValid() && !d.bad[key+".address.ip"] {
@@ -89,32 +66,12 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 		every := netip.AddrPortFrom(netip.IPv6Unspecified(), v.NodePort)
 		seen.listeners = d.checkCollision(seen.listeners, listener{addr: every, key: key + ".node_port", node: true})
 	}
-	if d.usable(key+".size") && v.Size != 0 && v.Size < minVolumeBytes {
-		d.failAt(key+".size", "%v is too small for a volume; the minimum is %v. Write a size with a unit, such as 500GiB, or 0 for no limit", v.Size, Size(minVolumeBytes))
-	}
-	d.oneOf(key+".durability", v.DurabilityMode(), DurabilityDisk, DurabilityMemory)
 	if v.Durability == DurabilityMemory && (v.Copies == 1 || len(v.Nodes) == 1 || v.Group != "") {
 		d.failAt(key+".durability", "a volume with one copy would lose acknowledged writes whenever its node loses power; use disk, or keep more copies")
 	}
-	d.oneOf(key+".delegations", v.DelegationMode(), DelegationsRead, DelegationsNone)
-	if d.usable(key+".reserve") && v.Reserve < MinReserve {
-		d.failAt(key+".reserve", "%v is too small for the log, which must keep working on a full disk; the minimum is %v, and the default is %v", v.Reserve, MinReserve, Size(defaultReserve))
-	}
-	if d.usable(key+".client_state") && v.ClientState != 0 && v.ClientState < minClientState {
-		d.failAt(key+".client_state", "%v is too small; the minimum is %v, and %v is enough for thousands of clients", v.ClientState, minClientState, DefaultClientState)
-	}
-	for _, rate := range []struct {
-		key   string
-		bytes Size
-	}{{key + ".scrub_rate", v.ScrubRate}, {key + ".rebuild_rate", v.RebuildRate}} {
-		if d.usable(rate.key) && rate.bytes != 0 && rate.bytes < minRate {
-			d.failAt(rate.key, "%v per second is too slow; the minimum is %v. Write a size with a unit, such as 100MiB", rate.bytes, minRate)
-		}
-	}
-	d.security(v, key)
 	d.mustAnswer(v, key)
-	d.preference(v, key)
-	if d.required(key+".exports") && !d.bad[key+".exports"] {
+	d.placement(key, v.Nodes, v.Prefer, v.Failback, "the volume")
+	if d.usable(key + ".exports") {
 		d.exports(v.Exports, key+".exports")
 		if v.NFS4Root != "" && !slices.ContainsFunc(v.Exports, func(e Export) bool { return e.Path == v.NFS4Root }) {
 			d.failAt(key+".nfs4_root", "the NFSv4 root %q must be one of the volume's exports; export it, or remove the setting (--nfs4-root '')", v.NFS4Root)
@@ -122,33 +79,14 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 	}
 }
 
-// secondPeer validates a node's address on the second network.
-func (d *decoder) secondPeer(peer, key string, seen map[string]string) {
-	if peer == "" {
-		return
-	}
-	host, port, err := net.SplitHostPort(peer)
-	if err != nil {
-		host, port = peer, "1"
-	}
-	ip, notIP := netip.ParseAddr(host)
-	number, _ := strconv.ParseUint(port, 10, 16)
-	isName := host != "" && len(host) <= maxHostName && isParameterName(strings.ReplaceAll(host, ".", "-"))
-	if notIP != nil && !isName || ip.IsUnspecified() || ip.IsMulticast() || strconv.FormatUint(max(number, 1), 10) != port {
-		d.failAt(key, "invalid address %q; write the node's IP address or host name on the second network, such as 10.1.0.11", peer)
-	}
-	unique(d, seen, key, peer, "the address")
-}
-
 // maxHostName is the longest name in the DNS (RFC 1035, section 2.3.4).
 const maxHostName = 253
 
-// nodeNames validates a list of node names.
+// nodeNames rejects a list that has a node twice.
 func (d *decoder) nodeNames(key string, names []string) {
 	seen := map[string]string{}
 	for i, name := range names {
 		at := fmt.Sprintf("%s[%d]", key, i)
-		d.name(at, name)
 		unique(d, seen, at, name, "the name")
 	}
 }
@@ -169,16 +107,9 @@ func (d *decoder) copies(v *VolumeSpec, key string) {
 	}
 }
 
-// maxMustAnswer limits the length of VolumeSpec.MustAnswer, because every node probes each address
-// several times a second.
-const maxMustAnswer = 4
-
 // mustAnswer validates the addresses that the leader must reach. They are probed with ARP or
 // neighbor discovery, so they must be in the clients' network.
 func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
-	if len(v.MustAnswer) > maxMustAnswer {
-		d.failAt(key+".must_answer", "at most %d addresses are allowed", maxMustAnswer)
-	}
 	if kind := v.Address.Kind; len(v.MustAnswer) > 0 && (kind == AddressAgent || kind == AddressListen) {
 		d.failAt(key+".must_answer", "this setting requires a floating address of kind ip, not an address of kind %s", kind)
 	}
@@ -195,11 +126,6 @@ func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
 	}
 }
 
-// preference validates a volume's preferred nodes and failback policy.
-func (d *decoder) preference(v *VolumeSpec, key string) {
-	d.placement(key, v.Nodes, v.Prefer, v.Failback, "the volume")
-}
-
 // placement validates the preferred nodes and failback policy of a volume or group. The last
 // argument is "the volume" or "the group", for use in messages.
 func (d *decoder) placement(key string, nodes, prefer []string, back Failback, label string) {
@@ -210,10 +136,6 @@ func (d *decoder) placement(key string, nodes, prefer []string, back Failback, l
 				d.unknownNode(at, name, nodes, label+" is not allowed on node %q", fmt.Sprintf("%s lists", d.where(key+".nodes")))
 			}
 		}
-	}
-	d.oneOf(key+".failback.policy", back.Policy, FailbackManual, FailbackAuto)
-	if d.usable(key+".failback.after") && time.Duration(back.After) > maxFailback {
-		d.failAt(key+".failback.after", "use at most %v, or the policy %s to disable automatic failback", Duration(maxFailback), FailbackManual)
 	}
 	if back.Policy == FailbackAuto && d.usable(key+".failback.policy") && len(prefer) == 0 && !d.bad[key+".prefer"] {
 		d.failAt(key+".failback.policy", "there is no node to fail back to; list one in prefer")
@@ -234,11 +156,7 @@ func (d *decoder) unknownNode(key, name string, known []string, label, where str
 
 func (d *decoder) address(v *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	a, at := &v.Address, key+".address"
-	if !d.required(at + ".kind") {
-		return
-	}
-	d.oneOf(at+".kind", a.Kind, AddressAgent, AddressIP, AddressListen)
-	if d.bad[at+".kind"] {
+	if !d.usable(at + ".kind") {
 		return
 	}
 	d.addressAgent(a, at)
@@ -268,10 +186,6 @@ func (d *decoder) ipAddress(v *VolumeSpec, key string, listen netip.AddrPort, se
 			d.failAt(key+".listen", "clients mount %s, but the volume would not listen there; remove listen, or use %s", ip, netip.AddrPortFrom(ip, listen.Port()))
 		}
 	}
-	if d.has(at + ".device") {
-		d.device(at+".device", v.Address.Device)
-	}
-	d.lifetime(at+".lifetime", v.Address.Lifetime)
 	d.extraAddresses(v, key, listen, seen)
 }
 
@@ -281,7 +195,7 @@ func (d *decoder) extraAddresses(v *VolumeSpec, key string, listen netip.AddrPor
 	for i, a := range v.Address.Also {
 		at := fmt.Sprintf("%s.address.also[%d]", key, i)
 		ip := netip.Prefix(a.IP).Addr()
-		if d.required(at+".ip") && d.usable(at+".ip") {
+		if d.usable(at + ".ip") {
 			if moves {
 				d.checkMovable(at+".ip", netip.Prefix(a.IP))
 				unique(d, seen.addresses, at+".ip", ip, "the address")
@@ -290,11 +204,7 @@ func (d *decoder) extraAddresses(v *VolumeSpec, key string, listen netip.AddrPor
 				d.failAt(at+".ip", "the volume would not listen on %s, because listen covers only IPv4; remove listen, or use [::]:%d", ip, listen.Port())
 			}
 		}
-		switch {
-		case !d.has(at + ".device"):
-		case moves:
-			d.device(at+".device", a.Device)
-		default:
+		if d.has(at+".device") && !moves {
 			d.failAt(at+".device", "an address of kind %s has no device, because the machine already has the address", v.Address.Kind)
 		}
 	}
@@ -311,37 +221,10 @@ func (d *decoder) extraListeners(v *VolumeSpec, key string, seen *usedValues) {
 	}
 }
 
-// The limits of VolumeSpec.Hostnames and Principals. Every Kerberos request is compared with the
-// latter.
-const maxHostnames, maxPrincipals = 64, 256
-
 // NoOwnerDomain is the VolumeSpec.OwnerDomain with which owners are numbers.
 const NoOwnerDomain = "none"
 
 func isDNSName(name string) bool {
 	m, err := exportfs.ParseMatch(name)
 	return err == nil && m.Kind == exportfs.MatchHost && m.Name != "" && !strings.HasSuffix(name, ".")
-}
-
-// security validates the settings for TLS and Kerberos.
-func (d *decoder) security(v *VolumeSpec, key string) {
-	if len(v.Hostnames) > maxHostnames {
-		d.failAt(key+".hostnames", "at most %d names are allowed", maxHostnames)
-	}
-	for i, name := range v.Hostnames {
-		if !isDNSName(name) {
-			d.failAt(fmt.Sprintf("%s.hostnames[%d]", key, i), "%q is not a host name such as files.example.com; the volume's addresses need not be listed", name)
-		}
-	}
-	if v.OwnerDomain != "" && !isDNSName(v.OwnerDomain) {
-		d.failAt(key+".owner_domain", "%q is not a domain such as example.com; use what `nfsidmap -d` prints on the clients, or %s", v.OwnerDomain, NoOwnerDomain)
-	}
-	if len(v.Principals) > maxPrincipals {
-		d.failAt(key+".principals", "at most %d rules are allowed; use patterns, or the name service", maxPrincipals)
-	}
-	for i, rule := range v.Principals {
-		if _, err := exportfs.ParsePrincipal(rule); err != nil {
-			d.failAt(fmt.Sprintf("%s.principals[%d]", key, i), "%s", err)
-		}
-	}
 }

@@ -26,9 +26,6 @@ func parseSpec(d *decoder, text []byte) (*Spec, error) {
 	for i := range s.Volumes {
 		s.Volumes[i].Complete()
 	}
-	for i := range s.Groups {
-		s.Groups[i].Complete()
-	}
 	return s, d.result()
 }
 
@@ -104,9 +101,10 @@ func (s *Spec) CheckCluster(name string) error {
 // Hints for keys that users may expect here but that belong elsewhere or have another name.
 
 func (*Spec) hint(key string) string {
-	switch key {
-	case "data", "listen", "health", "log", "limits", "cache", "log_segment":
+	if declared[Local](key) != nil {
 		return "it belongs in the node's own configuration file, " + DefaultLocalPath
+	}
+	switch key {
 	case "timing":
 		return "timing is chosen with `holdfast init`"
 	case "node":

@@ -83,7 +83,7 @@ func TestExampleSpec(t *testing.T) {
 		Cluster: "holdfast",
 		Nodes:   []NodeSpec{{Name: "a", Zone: "rack1"}, {Name: "b", Zone: "rack2"}, {Name: "c", Zone: "rack3"}},
 		Volumes: []VolumeSpec{{
-			Name: "main", Copies: 3, Listen: "10.94.0.100:2049", NodePort: 12049, Size: 500 << 30, Reserve: 1 << 30, ScrubRate: 20 << 20,
+			Name: "main", Copies: 3, Listen: "10.94.0.100:2049", NodePort: 12049, Size: 500 << 30, Reserve: 1 << 30, ClientState: 512 << 20, Durability: DurabilityDisk, Delegations: DelegationsNone, ScrubRate: 20 << 20,
 			Address:  Address{Kind: AddressIP, IP: Prefix(netip.MustParsePrefix("10.94.0.100/24")), Device: "eth0", Lifetime: Duration(3 * time.Second)},
 			Prefer:   []string{"a", "b"},
 			Failback: Failback{Policy: FailbackManual, After: Duration(5 * time.Minute)},
@@ -172,7 +172,7 @@ func TestJSON(t *testing.T) {
 	}
 	encoded, err := json.Marshal(mustParseSpec(t, minimalSpec).Volumes[1])
 	want := `{"name":"w","copies":1,"nodes":["a"],"address":{"kind":"ip","ip":"fd00::1/64","lifetime":"3s"},"listen":"[fd00::1]:2049",` +
-		`"node_port":2049,"size":"0","reserve":"64MiB","scrub_rate":"20MiB","failback":{"policy":"manual","after":"5m"},"exports":[]}`
+		`"node_port":2049,"size":"0","reserve":"64MiB","scrub_rate":"20MiB","client_state":"512MiB","durability":"disk","delegations":"none","failback":{"policy":"manual","after":"5m"},"exports":[]}`
 	if string(encoded) != want || err != nil {
 		t.Errorf("%s, %v", encoded, err)
 	}
@@ -205,24 +205,24 @@ func TestValidate(t *testing.T) {
 		spoil func(s *Spec, v *VolumeSpec)
 		want  string
 	}{
-		"copies":         {func(_ *Spec, v *VolumeSpec) { v.Copies = 0 }, `volumes[0].copies: the number of copies must be 1, 2, 3 or 5, not 0`},
+		"copies":         {func(_ *Spec, v *VolumeSpec) { v.Copies = 0 }, `volumes[0].copies: 0 is too small; the minimum is 1`},
 		"pins":           {func(_ *Spec, v *VolumeSpec) { v.Nodes = []string{"a"} }, `volumes[0].nodes: 3 copies (volumes[0].copies) require the same number of nodes, not 1; to place one copy on each listed node, remove copies`},
 		"listen":         {func(_ *Spec, v *VolumeSpec) { v.Listen = "" }, `volumes[0].listen: "" is not an IP address with a port, such as 10.94.0.100:2049`},
-		"name":           {func(_ *Spec, v *VolumeSpec) { v.Name = "" }, `volumes[0].name: invalid name "": a name must have 1 to 63 characters`},
+		"name":           {func(_ *Spec, v *VolumeSpec) { v.Name = "" }, `volumes[0].name: this key is required`},
 		"injection":      {func(_ *Spec, v *VolumeSpec) { v.Address.Device = "x\"\nlisten: y" }, `volumes[0].address.device: "x\"\nlisten: y" is not the name of a network device, such as eth0`},
 		"not UTF-8":      {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Path = "/\xff" }, `volumes[0].exports[0].path: export path "/�" must be valid UTF-8 without control characters`},
-		"lifetime":       {func(_ *Spec, v *VolumeSpec) { v.Address.Lifetime = 0 }, `volumes[0].address.lifetime: "0s": the duration must be positive`},
+		"lifetime":       {func(_ *Spec, v *VolumeSpec) { v.Address.Lifetime = -1 }, `volumes[0].address.lifetime: "-1ns": the duration must be positive`},
 		"mode":           {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Mode = 0o10000 }, `volumes[0].exports[0].mode: "10000" is not a mode; write it in octal, such as "0755"`},
 		"option":         {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Clients[0].Options = []string{"rw", "no_root_squahs"} }, `volumes[0].exports[0].clients[0].options[1]: unknown export option "no_root_squahs"; did you mean "no_root_squash"?`},
 		"name of node":   {func(s *Spec, _ *VolumeSpec) { s.Nodes[1].Name = "a" }, `nodes[1].name: the name a is already used by nodes[0].name`},
-		"two at once":    {func(_ *Spec, v *VolumeSpec) { v.Copies, v.Size = 7, 3 }, "volumes[0].copies: the number of copies must be 1, 2, 3 or 5, not 7\nvolumes[0].size: 3 is too small for a volume; the minimum is 1MiB. Write a size with a unit, such as 500GiB, or 0 for no limit"},
-		"no kind at all": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = "" }, `volumes[0].address.kind: unknown value ""; valid values are agent, ip, listen`},
+		"two at once":    {func(_ *Spec, v *VolumeSpec) { v.Copies, v.Size = 7, 3 }, "volumes[0].copies: the number of copies must be 1, 2, 3 or 5, not 7\nvolumes[0].size: 3 is too small; the minimum is 1MiB. Write a size with a unit, such as 500MiB"},
+		"no kind at all": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = "" }, `volumes[0].address.kind: this key is required`},
 		"an agent for another address": {func(_ *Spec, v *VolumeSpec) {
 			v.Address.Kind, v.Address.Agent, v.Address.With = AddressAgent, "holdfast:aws-route", []string{"ip=172.16.0.2"}
 		}, "volumes[0].address.with[0]: the agent must publish the volume's address; write ip=10.94.0.100"},
 		"kind agent without one":                 {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = AddressAgent }, "volumes[0].address.agent: an address of kind agent needs a resource agent, such as holdfast:aws-route"},
 		"kind ip with an agent":                  {func(_ *Spec, v *VolumeSpec) { v.Address.Agent = "a:b" }, "volumes[0].address.agent: an address of kind ip moves without an agent; use kind agent"},
-		"an agent outside the agents' directory": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind, v.Address.Agent = AddressAgent, "..:sh" }, `volumes[0].address.agent: invalid resource agent "..:sh"; write PROVIDER:TYPE, such as heartbeat:Filesystem`},
+		"an agent outside the agents' directory": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind, v.Address.Agent = AddressAgent, "..:sh" }, `volumes[0].address.agent: "..:sh" is not a resource agent as PROVIDER:TYPE, such as heartbeat:Filesystem`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := mustParseSpec(t, examples.Cluster)

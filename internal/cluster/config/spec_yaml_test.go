@@ -8,8 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"reflect"
-	"strings"
 	"testing"
 
 	"github.com/goccy/go-yaml"
@@ -197,33 +195,6 @@ func checkForeign(t *testing.T, s *Spec, text []byte) {
 				t.Fatalf("path %q is read as %v", e.Path, foreign.Volumes[i].Exports[j].Path)
 			}
 		}
-	}
-}
-
-// TestKeysOfYAMLAndJSON checks that each field has the same name in both formats.
-func TestKeysOfYAMLAndJSON(t *testing.T) {
-	var check func(typ reflect.Type)
-	check = func(typ reflect.Type) {
-		for typ.Kind() == reflect.Slice {
-			typ = typ.Elem()
-		}
-		if _, ok := reflect.New(typ).Interface().(scalar); ok || typ.Kind() != reflect.Struct {
-			return
-		}
-		for i := range typ.NumField() {
-			f := typ.Field(i)
-			if !f.IsExported() {
-				continue
-			}
-			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-			if name == "" || name != f.Tag.Get("yaml") {
-				t.Errorf("%v.%s is %q in YAML and %q in JSON", typ, f.Name, f.Tag.Get("yaml"), name)
-			}
-			check(f.Type)
-		}
-	}
-	for _, v := range []any{Spec{}, Local{}, Timing{}} {
-		check(reflect.TypeOf(v))
 	}
 }
 

@@ -28,13 +28,11 @@ func TestTiming(t *testing.T) {
 		{Timing{}, ""},
 		{timing, ""},
 		{Timing{Tick: ms(5)}, ""},
-		{Timing{Tick: ms(0.5)}, "timing.tick: a tick must be at least 1ms"},
-		{Timing{Tick: -1}, `timing.tick: "-1ns": the duration must be positive`},
-		{Timing{Election: 3}, "timing.election: the election timeout must be 4 to 1000 ticks"},
-		{Timing{Election: -1}, "timing.election: the election timeout must be 4 to 1000 ticks"},
-		{Timing{Lease: ms(200)}, "timing.lease: the lease (200ms) must be shorter than the election timeout (10 ticks of 20ms = 200ms)"},
-		{Timing{Lease: ms(180), Drift: ms(190)}, "timing.drift: the drift (190ms) must be shorter than the lease (180ms)"},
-		{Timing{Tick: ms(0.5), Election: 1 << 20}, "timing.tick: a tick must be at least 1ms\ntiming.election: the election timeout must be 4 to 1000 ticks"},
+		{Timing{Tick: ms(0.5)}, "a tick must be between 1ms and 10s"},
+		{Timing{Tick: -1}, "a tick must be between 1ms and 10s"},
+		{Timing{Election: 3}, "the election timeout must be 4 to 1000 ticks"},
+		{Timing{Lease: ms(199)}, "the lease (199ms) plus the drift (1.99ms) must be shorter than the election timeout (200ms)"},
+		{Timing{Lease: ms(70), Drift: ms(20)}, "the lease (70ms) minus the drift (20ms) must be at least 3 ticks of 20ms"},
 	} {
 		before := c.timing
 		err := c.timing.Validate()

@@ -129,7 +129,7 @@ func (rc *reconciler) publishLimit() error {
 
 // publishBudget sets the replicated limit on client state to the configured value.
 func (rc *reconciler) publishBudget() error {
-	want := uint64(rc.spec.Load().ClientMemory())
+	want := uint64(rc.spec.Load().ClientState)
 	if rc.nfs4.Budget(rc.volume) == want {
 		return nil
 	}

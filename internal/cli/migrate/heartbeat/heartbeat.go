@@ -123,7 +123,7 @@ func (c *cluster) read(s *migrate.Setup, file, text string) {
 			}
 		case "stonith", "stonith_host":
 			t.Value = strings.Join(args[:min(len(args), 2)], " ") // the rest may be a password
-			t.Ask("configure fencing for each node with `holdfast node fence`")
+			t.Ask("configure fencing for each node with `holdfast node set --fence`")
 		case "ping", "ping_group":
 			t.Ask("to move a group when its node cannot reach an address, add a monitor to the group; see `holdfast group set --help`")
 		case "serial":

@@ -120,7 +120,7 @@ func (t *translation) fences() {
 			p.Ask("Holdfast does not use SBD, but needs the same watchdog; run `systemctl disable sbd` on all machines so that the watchdog becomes free")
 			continue
 		case !(config.Fence{Agent: p.kind}).PowersOff():
-			p.Ask("%s does not power off the node and was omitted. For a SCSI disk, make `reservation: DISK` the first resource of the group; in a two-node cluster, also run `holdfast node fence NODE reservation device=DISK`", p.kind)
+			p.Ask("%s does not power off the node and was omitted. For a SCSI disk, make `reservation: DISK` the first resource of the group; in a two-node cluster, also run `holdfast node set NODE --fence 'reservation device=DISK'`", p.kind)
 			continue
 		}
 		names, plugs := strings.FieldsFunc(p.params.Use("pcmk_host_list"), func(c rune) bool { return c == ' ' || c == ',' }), map[string]string{}
@@ -134,7 +134,7 @@ func (t *translation) fences() {
 			}
 		}
 		if len(names) == 0 {
-			p.Ask("this device does not list the nodes that it fences (pcmk_host_list); configure them with `holdfast node fence`")
+			p.Ask("this device does not list the nodes that it fences (pcmk_host_list); configure them with `holdfast node set --fence`")
 		}
 		for _, name := range names {
 			t.s.Nodes = append(t.s.Nodes, fence(p, name, plugs[name]))

@@ -3,9 +3,9 @@
 #    Holdfast. Entries that need a decision are commented out; until you uncomment a client, any
 #    broader entry applies to it.
 # 2. Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need
-#    either a small third one as a witness, or fencing devices (`holdfast node fence`). The node
-#    names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the
-#    machines that run groups.
+#    either a small third one as a witness, or fencing devices (`holdfast node set --fence`). The
+#    node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on
+#    the machines that run groups.
 # 3. Check the file with `holdfast config diff -f FILE`. If the cluster already has volumes or
 #    groups, add these entries to the output of `holdfast config show`, and use that file instead.
 # 4. Stop Pacemaker but leave its resources running: run

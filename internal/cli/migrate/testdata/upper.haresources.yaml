@@ -3,9 +3,9 @@
 #    Holdfast. Entries that need a decision are commented out; until you uncomment a client, any
 #    broader entry applies to it.
 # 2. Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need
-#    either a small third one as a witness, or fencing devices (`holdfast node fence`). The node
-#    names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the
-#    machines that run groups.
+#    either a small third one as a witness, or fencing devices (`holdfast node set --fence`). The
+#    node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on
+#    the machines that run groups.
 # 3. Check the file with `holdfast config diff -f FILE`. If the cluster already has volumes or
 #    groups, add these entries to the output of `holdfast config show`, and use that file instead.
 # 4. This step starts an outage. Run `systemctl disable --now heartbeat` on all machines, starting
@@ -22,7 +22,6 @@ groups:
   #   nodes: [a, b]
   #   prefer: [a]
   #   failback: {policy: auto}
-  #   hold_time: 5s
   #   resources:
       # - {systemd: drbdupper.service} # testdata/upper.haresources:2
       # - {mount: {device: /dev/drbd0, at: /srv/web, type: ext4}} # testdata/upper.haresources:2
@@ -32,7 +31,6 @@ groups:
   #   nodes: [a, b]
   #   prefer: [b]
   #   failback: {policy: auto}
-  #   hold_time: 5s
   #   resources:
       # # testdata/upper.haresources:3: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
       # # ! testdata/upper.haresources:3: specify the resource type: drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec

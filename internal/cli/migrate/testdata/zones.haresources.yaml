@@ -3,9 +3,9 @@
 #    Holdfast. Entries that need a decision are commented out; until you uncomment a client, any
 #    broader entry applies to it.
 # 2. Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need
-#    either a small third one as a witness, or fencing devices (`holdfast node fence`). The node
-#    names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the
-#    machines that run groups.
+#    either a small third one as a witness, or fencing devices (`holdfast node set --fence`). The
+#    node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on
+#    the machines that run groups.
 # 3. Check the file with `holdfast config diff -f FILE`. If the cluster already has volumes or
 #    groups, add these entries to the output of `holdfast config show`, and use that file instead.
 # 4. This step starts an outage. Run `systemctl disable --now heartbeat` on all machines, starting
@@ -23,7 +23,6 @@ groups:
     nodes: [a, b]
     prefer: [a]
     failback: {policy: auto}
-    hold_time: 5s
     resources:
       # ! testdata/zones.haresources:2: /24 is a guess, because the old cluster manager detected the prefix length; check it, and import again with --address 10.20.0.60/24
       - {address: 10.20.0.60/24, device: eth0} # testdata/zones.haresources:2
@@ -35,7 +34,6 @@ groups:
   #   nodes: [a, b]
   #   prefer: [b]
   #   failback: {policy: auto}
-  #   hold_time: 5s
   #   resources:
       # - {address: 10.20.0.61/24} # testdata/zones.haresources:3
       # - {systemd: apache2.service} # testdata/zones.haresources:3

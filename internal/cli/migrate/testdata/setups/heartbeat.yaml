@@ -2,9 +2,9 @@
 # 1. Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is
 #    still running. It changes nothing, and reports what would stop or change.
 # 2. Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need
-#    either a small third one as a witness, or fencing devices (`holdfast node fence`). The node
-#    names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the
-#    machines that run groups.
+#    either a small third one as a witness, or fencing devices (`holdfast node set --fence`). The
+#    node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on
+#    the machines that run groups.
 # 3. This step starts an outage. Unmount the exports on the clients, because the file handles will
 #    change. Run `systemctl disable --now heartbeat` on all machines, starting with those that run
 #    no resources. This stops the resources too. Stop the NFS server permanently, for example with
@@ -29,7 +29,6 @@ groups:
     nodes: [ecs-nfs-master, ecs-nfs-slave]
     prefer: [ecs-nfs-master]
     failback: {policy: auto}
-    hold_time: 5s
     resources:
       # haresources:1: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
       - {drbd: r0} # haresources:1

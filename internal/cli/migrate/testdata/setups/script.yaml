@@ -5,9 +5,9 @@
 # 2. Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is
 #    still running. It changes nothing, and reports what would stop or change.
 # 3. Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need
-#    either a small third one as a witness, or fencing devices (`holdfast node fence`). The node
-#    names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the
-#    machines that run groups.
+#    either a small third one as a witness, or fencing devices (`holdfast node set --fence`). The
+#    node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on
+#    the machines that run groups.
 # 4. This step starts an outage. Unmount the exports on the clients, because the file handles will
 #    change. Run `systemctl disable --now pacemaker corosync` on all machines, starting with those
 #    that run no resources. This stops the resources too. Stop the NFS server permanently, for

@@ -1,0 +1,70 @@
+package cli
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+)
+
+// settingFlags are the flags that package config declares for the settings of a T.
+type settingFlags[T any] []*settingFlag[T]
+
+// settingFlag is a pflag.Value that keeps its texts until there is a T to apply them to.
+type settingFlag[T any] struct {
+	config.Setting[T]
+	texts []string
+}
+
+// argumentNames completes the values of flags, by the name of their argument.
+var argumentNames = map[string]func(*api.Config) []string{"nodes": dataNodeNames, "group": groupNames, "paths": exportPaths}
+
+// register adds the named flags to cmd, or all flags if none is named.
+func (f *settingFlags[T]) register(o *options, cmd *cobra.Command, only ...string) {
+	for _, s := range config.Settings[T]() {
+		if s.Flag == "" || only != nil && !slices.Contains(only, s.Flag) {
+			continue
+		}
+		value := &settingFlag[T]{Setting: s}
+		*f = append(*f, value)
+		switch flag := cmd.Flags().VarPF(value, s.Flag, "", s.Help); {
+		case s.Argument == "":
+			flag.NoOptDefVal = "true"
+		case s.Values != nil:
+			completeValues(cmd, s.Flag, s.Values...)
+		case argumentNames[s.Argument] != nil:
+			o.completeFlag(cmd, s.Flag, argumentNames[s.Argument])
+		}
+	}
+}
+
+// apply changes the settings in v whose flags were given.
+func (f settingFlags[T]) apply(v *T) {
+	for _, flag := range f {
+		if flag.texts != nil {
+			_ = flag.Setting.Set(v, flag.texts...) // Set has checked them
+		}
+	}
+}
+
+// value returns the default T with the flags applied.
+func (f settingFlags[T]) value() T {
+	v := config.Default[T]()
+	f.apply(&v)
+	return v
+}
+
+// Set implements pflag.Value.
+func (f *settingFlag[T]) Set(text string) error {
+	f.texts = append(f.texts, text)
+	return f.Setting.Set(new(T), text)
+}
+
+// String implements pflag.Value. It returns the default.
+func (f *settingFlag[T]) String() string { return f.Get(new(config.Default[T]())) }
+
+// Type implements pflag.Value.
+func (f *settingFlag[T]) Type() string { return cmp.Or(f.Argument, "bool") }
