@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"holdfast/internal/wire/rpc"
 )
 
 var (
@@ -138,7 +136,7 @@ func (o Options) AdmitsUnprotected() bool { return o.MountOptions() == nil }
 
 // MountOptions returns the options without which a client cannot mount.
 func (o Options) MountOptions() (options []string) {
-	if _, ok := o.Rule(0).For(rpc.AuthSys); !ok {
+	if _, ok := o.Rule(0).For(FlavorSys.Number()); !ok {
 		options = append(options, "sec="+flavorNames[o.Security.Grants[0].Flavor])
 	}
 	switch refused := o.Security.Refused; {
