@@ -616,3 +616,16 @@ type RestoreOptions struct {
 	// Force skips the check that some node could serve the volume.
 	Force bool `json:"force,omitempty"`
 }
+
+// The values of NodeStatus.Role.
+const (
+	RoleData    = "data"
+	RoleWitness = "witness"
+)
+
+// WitnessBit is set in the NodeStatus.ID of a witness.
+const WitnessBit = 1 << 32
+
+// AlertCrowded is the alert code for a node with too many volumes. This alert is shown immediately
+// when an administrator creates a volume.
+const AlertCrowded = "crowded"

@@ -67,3 +67,6 @@ type DiagnosticRequest struct {
 type Diagnostic struct {
 	Content []byte `json:"content"`
 }
+
+// DeliveryTimeout limits one delivery of a notification.
+const DeliveryTimeout = 20 * time.Second

@@ -198,3 +198,9 @@ type MirrorResult struct {
 	// Note says what the operation means for the data.
 	Note string `json:"note,omitempty"`
 }
+
+// The values of BackupLoss.Kind for a partial loss.
+const (
+	LostEntries = "entries"
+	LostData    = "data"
+)

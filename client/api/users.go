@@ -69,3 +69,10 @@ type Link struct {
 	// Fingerprint is the SHA-256 of the certificate that the browser receives, in hex.
 	Fingerprint string `json:"fingerprint"`
 }
+
+// The values of User.Role.
+const (
+	UserViewer        = "viewer"
+	UserAdministrator = "administrator"
+	UserProvisioner   = "provisioner"
+)

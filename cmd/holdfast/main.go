@@ -4,24 +4,17 @@ package main
 import (
 	"os"
 	"runtime/debug"
-	"slices"
 
 	"holdfast/internal/cli"
-	"holdfast/internal/failover/grouprunner"
 )
 
 // version is set by release builds with -ldflags "-X main.version=...".
 var version = ""
 
 func main() {
-	if code, is := grouprunner.StandIn(os.Args); is {
-		os.Exit(code)
-	}
+	prepareProcess()
 	if version == "" {
 		version = buildVersion()
-	}
-	if slices.Contains(os.Args[1:], "serve") || slices.Contains(os.Args[1:], "--serve") {
-		prepareThreads()
 	}
 	os.Exit(cli.Main(version, os.Args[1:], os.Stdout, os.Stderr))
 }

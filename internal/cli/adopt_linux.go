@@ -33,7 +33,7 @@ type adoptResult struct {
 	Seconds float64 `json:"seconds,omitempty"`
 }
 
-func newAdopt(o *options) *cobra.Command {
+func newAdopt(m *machine) *cobra.Command {
 	var flags volumeFlags
 	var name string
 	var lossy, dryRun, undo, force bool
@@ -75,11 +75,8 @@ something that would be refused, 1 otherwise.`,
 			return nil, cobra.ShellCompDirectiveFilterDirs
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if o.node != "" {
-				return usagef("adopt works on local files: run it on the node that has them, without --node")
-			}
 			place := flags.settings.value()
-			a, err := o.newAdoption(cmd, args[0], place.Group, place.Disk)
+			a, err := m.newAdoption(cmd, args[0], place.Group, place.Disk)
 			if err != nil {
 				return err
 			}
@@ -110,10 +107,10 @@ something that would be refused, 1 otherwise.`,
 			if res == nil {
 				return err
 			}
-			return a.print(res, func() error { a.describe(res); return nil })
+			return a.o.print(res, func() error { a.describe(res); return nil })
 		},
 	}
-	flags.register(o, cmd, placeFlags...)
+	flags.register(m.o, cmd, placeFlags...)
 	cmd.Flags().StringVar(&name, "name", "", "`name` of the volume (default: the name of the directory)")
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` that clients mount (default: the path of the directory)")
 	clientFlag(cmd, &flags.clients, "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
@@ -126,7 +123,7 @@ something that would be refused, 1 otherwise.`,
 
 // adoption is one run of `volume adopt`.
 type adoption struct {
-	*options
+	o     *options
 	cmd   *cobra.Command
 	c     *peerapi.Client
 	files adopt.Options
@@ -134,27 +131,27 @@ type adoption struct {
 	group string // failover group whose storage holds the files, if any
 }
 
-func (o *options) newAdoption(cmd *cobra.Command, dir, group, disk string) (*adoption, error) {
-	a := &adoption{options: o, cmd: cmd, c: o.machineClient(), group: group}
+func (m *machine) newAdoption(cmd *cobra.Command, dir, group, disk string) (*adoption, error) {
+	a := &adoption{o: m.o, cmd: cmd, c: m.internalClient(), group: group}
 	var err error
-	if a.files.Data, err = o.volumesDir(cmd, group, disk); err != nil {
+	if a.files.Data, err = m.volumesDir(cmd, group, disk); err != nil {
 		return nil, err
 	}
 	if a.files.Dir, err = adopt.Resolve(dir); err != nil {
 		return nil, usagef("resolve the directory: %w", err)
 	}
-	a.files.Warn = func(text string) { fmt.Fprintln(o.errOut, "warning:", text) }
+	a.files.Warn = func(text string) { fmt.Fprintln(m.o.errOut, "warning:", text) }
 	return a, nil
 }
 
 // localDisks returns the directories of this node's named disks. It asks the node, which knows
 // about its flags and omits failed disks, and falls back on the configuration file.
-func (o *options) localDisks(ctx context.Context) map[string]string {
-	c := o.machineClient()
+func (m *machine) localDisks(ctx context.Context) map[string]string {
+	c := m.internalClient()
 	defer c.Close()
 	s, err := c.Status(ctx, true)
 	if err != nil || s.NodeNamed(s.Node) == nil {
-		return o.local().Disks
+		return m.o.local().Disks
 	}
 	disks := make(map[string]string)
 	for _, d := range s.NodeNamed(s.Node).Disks {
@@ -166,8 +163,8 @@ func (o *options) localDisks(ctx context.Context) map[string]string {
 }
 
 // diskDir returns the directory of one of this node's named disks.
-func (o *options) diskDir(ctx context.Context, name string) (string, error) {
-	dir := o.localDisks(ctx)[name]
+func (m *machine) diskDir(ctx context.Context, name string) (string, error) {
+	dir := m.localDisks(ctx)[name]
 	if dir == "" {
 		return "", fmt.Errorf("this node has no working disk named %s: `holdfast status` lists the disks", name)
 	}
@@ -184,18 +181,18 @@ func (o *options) diskDir(ctx context.Context, name string) (string, error) {
 
 // volumesDir returns the local volumes directory of a failover group, the directory of a named
 // disk, or the node's data directory if both names are empty.
-func (o *options) volumesDir(cmd *cobra.Command, group, disk string) (string, error) {
+func (m *machine) volumesDir(cmd *cobra.Command, group, disk string) (string, error) {
 	if group == "" && disk != "" {
-		return o.diskDir(cmd.Context(), disk)
+		return m.diskDir(cmd.Context(), disk)
 	}
 	if group == "" {
-		data, err := adopt.Resolve(o.dataDir())
+		data, err := adopt.Resolve(m.o.dataDir())
 		if err != nil {
 			return "", fmt.Errorf("resolve the node's data directory: %w", err)
 		}
 		return data, nil
 	}
-	state, err := o.state(cmd.Context())
+	state, err := m.state(cmd.Context())
 	if err != nil {
 		return "", err
 	}
@@ -203,7 +200,7 @@ func (o *options) volumesDir(cmd *cobra.Command, group, disk string) (string, er
 	if g == nil {
 		return "", api.NotFound("failover group", group, groupNames(&api.Config{Spec: *state.Spec()}))
 	}
-	c := o.machineClient()
+	c := m.internalClient()
 	defer c.Close()
 	switch storage, err := failoverapi.OpStorage.CallNamed(cmd.Context(), c.Conn, group, api.StorageOrder{}); {
 	case err != nil:
@@ -257,7 +254,7 @@ func (a *adoption) scan() (*adopt.Survey, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := a.progress()
+	p := a.o.progress()
 	defer p.end()
 	a.files.Say = p.say
 	s, err := a.files.Scan(a.cmd.Context())
@@ -292,10 +289,10 @@ func (a *adoption) dryRun(lossy bool) error {
 	if err != nil {
 		return err
 	}
-	err = a.print(adoptResult{Survey: *s}, func() error {
-		a.sayf("%s: %s, %s", a.files.Dir, count(int(s.Files), "file", "files"), humanize.IBytes(s.Bytes))
+	err = a.o.print(adoptResult{Survey: *s}, func() error {
+		a.o.sayf("%s: %s, %s", a.files.Dir, count(int(s.Files), "file", "files"), humanize.IBytes(s.Bytes))
 		for _, text := range s.Obstacles {
-			a.sayf("! %s", text)
+			a.o.sayf("! %s", text)
 		}
 		return nil
 	})
@@ -307,7 +304,7 @@ func (a *adoption) dryRun(lossy bool) error {
 
 // volumeExists reports whether the cluster has a volume that was created by attempt t.
 func (a *adoption) volumeExists(t *adopt.Attempt) (bool, error) {
-	state, err := a.state(a.cmd.Context())
+	state, err := a.o.machine.state(a.cmd.Context())
 	if err != nil {
 		return false, err
 	}
@@ -340,7 +337,7 @@ func (a *adoption) resolvePrevious() (volume string, err error) {
 			return "", err
 		}
 		if !made {
-			a.sayf("undoing the earlier attempt")
+			a.o.sayf("undoing the earlier attempt")
 			return "", t.Undo()
 		}
 	}
@@ -353,7 +350,7 @@ func (a *adoption) resolvePrevious() (volume string, err error) {
 // finish waits until the volume is being served, then unlinks the files from their original
 // directory.
 func (a *adoption) finish(t *adopt.Attempt) error {
-	if err := a.awaitServed(a.cmd, t.Volume, "the volume was created"); err != nil {
+	if err := a.o.awaitServed(a.cmd, t.Volume, "the volume was created"); err != nil {
 		return fmt.Errorf("%w. Then run this command again to remove the old names of the files", err)
 	}
 	return t.Forget()
@@ -376,7 +373,7 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) (*adoptResult
 	if volume, err := a.resolvePrevious(); err != nil {
 		return nil, err
 	} else if volume != "" {
-		a.sayf("the files have already been adopted into volume %s", volume)
+		a.o.sayf("the files have already been adopted into volume %s", volume)
 		return nil, nil
 	}
 	ctx := a.cmd.Context()
@@ -384,14 +381,14 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) (*adoptResult
 	if err != nil {
 		return nil, err
 	}
-	state, err := a.state(ctx)
+	state, err := a.o.machine.state(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if state.Volume(spec.Name) != nil {
 		return nil, fmt.Errorf("volume %s already exists: choose another --name", spec.Name)
 	}
-	if err := a.checkServe(a.cmd, spec, force); err != nil {
+	if err := a.o.checkServe(a.cmd, spec, force); err != nil {
 		return nil, err
 	}
 	s, err := a.survey(lossy)
@@ -403,7 +400,7 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) (*adoptResult
 	}
 	a.files.Volume, a.files.Handle = spec.Name, state.FreeHandle(state.NextVolume)
 	a.files.Epoch = volume.Epoch{Now: begin.UnixNano(), Random: platform.From(ctx).Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
-	p := a.progress()
+	p := a.o.progress()
 	a.files.Say = p.say
 	t, err := a.site.Begin(ctx, &a.files)
 	p.end()
@@ -416,17 +413,17 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) (*adoptResult
 	if err := a.finish(t); err != nil {
 		return nil, err
 	}
-	a.warn(s.Lost)
+	a.o.warn(s.Lost)
 	return &adoptResult{Volume: spec, Survey: *s, Seconds: time.Since(begin).Seconds()}, nil
 }
 
 // describe prints the result of run.
 func (a *adoption) describe(res *adoptResult) {
-	printCreated(a.options, res.Volume, "")
+	printCreated(a.o, res.Volume, "")
 	took := time.Duration(res.Seconds * float64(time.Second))
-	a.sayf("%s, %s, in %s; %s is now empty", count(int(res.Files), "file", "files"), humanize.IBytes(res.Bytes), durationText(took), a.files.Dir)
+	a.o.sayf("%s, %s, in %s; %s is now empty", count(int(res.Files), "file", "files"), humanize.IBytes(res.Bytes), durationText(took), a.files.Dir)
 	if free, _, err := a.space(&res.Survey); err == nil && free < uint64(res.Volume.Reserve) {
-		fmt.Fprintf(a.errOut, "warning: clients cannot write until more than %v is free on the disk\n", res.Volume.Reserve)
+		fmt.Fprintf(a.o.errOut, "warning: clients cannot write until more than %v is free on the disk\n", res.Volume.Reserve)
 	}
 }
 

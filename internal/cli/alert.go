@@ -10,7 +10,6 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/admin/notify"
 	"holdfast/internal/cluster/config"
 )
 
@@ -155,7 +154,7 @@ Exit code: 0 if every message was accepted, 1 otherwise.`,
 		ValidArgsFunction: o.complete(channelNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			all, err := askSaying(cmd, o, "the nodes are sending", func(ctx context.Context, c *client.Client) ([]api.Delivery, error) {
-				ctx, cancel := context.WithTimeout(ctx, notify.SendTimeout+askTimeout)
+				ctx, cancel := context.WithTimeout(ctx, api.DeliveryTimeout+askTimeout)
 				defer cancel()
 				return c.TestAlerts(ctx, strings.Join(args, ""))
 			})

@@ -343,3 +343,12 @@ Exit code: 0 if the file was printed, 1 if the node did not respond.`,
 	cmd.Flags().BoolVar(&example, "example", false, "print a file with the common keys and comments")
 	return cmd
 }
+
+func fileExists(name string) bool {
+	_, err := os.Stat(name)
+	return err == nil
+}
+
+func hasStatus(findings []api.Finding, statuses ...api.FindingStatus) bool {
+	return slices.ContainsFunc(findings, func(f api.Finding) bool { return slices.Contains(statuses, f.Status) })
+}

@@ -5,11 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
@@ -17,8 +14,6 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/offsite"
-	"holdfast/internal/volume/repository"
 )
 
 func newBackup(o *options) *cobra.Command {
@@ -191,40 +186,6 @@ Exit code: 0 if the backup is complete, 1 otherwise.`,
 const withoutClusterHelp = `With --repository instead of a volume, the command reads the repository itself and needs no cluster.
 A key or credentials file may then also be a path.`
 
-// readRepository opens a repository in this process, and calls f.
-func readRepository[T any](cmd *cobra.Command, o *options, where config.Repository, f func(ctx context.Context, r *repository.Repository, say func(string)) (T, error)) (none T, err error) {
-	if !where.IsS3() {
-		if where.Location, err = filepath.Abs(where.Location); err != nil {
-			return none, err
-		}
-	}
-	checked := where
-	checked.KeyFile, checked.CredentialsFile = "", ""
-	if err := checked.Validate(); err != nil {
-		return none, withCode(ExitUsage, err)
-	}
-	p := o.progress()
-	defer p.end()
-	r, err := offsite.Open(cmd.Context(), &where, func(name string) ([]byte, error) {
-		if name == "" {
-			return nil, nil
-		} else if !fileExists(name) && !strings.Contains(name, "/") {
-			name = filepath.Join(cmp.Or(o.local(), &config.Local{}).SecretsDir(), name)
-		}
-		return os.ReadFile(name)
-	})
-	if err != nil {
-		return none, err
-	}
-	var last time.Time
-	return f(cmd.Context(), r, func(text string) {
-		if time.Since(last) > defaultPoll {
-			last = time.Now()
-			p.say(text)
-		}
-	})
-}
-
 func checkSource(args []string, where *config.Repository) error {
 	if *where != (config.Repository{}) && (len(args) > 0 || where.Location == "") {
 		return usagef("specify either a volume, or --repository with the flags that it needs")
@@ -309,9 +270,7 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 			switch {
 			case err != nil:
 			case where.Location != "":
-				all, err = readRepository(cmd, o, where, func(ctx context.Context, r *repository.Repository, _ func(string)) ([]api.Backup, error) {
-					return offsite.List(ctx, r)
-				})
+				all, err = o.machine.listRepository(cmd, where)
 			case len(args) == 0:
 				return o.listBackupJobs(cmd)
 			default:
@@ -349,10 +308,10 @@ func (o *options) sayOmitted(b *api.Backup) {
 
 func (o *options) sayLosses(all *api.BackupLosses) {
 	for _, l := range all.Lost {
-		switch repository.LossKind(l.Kind) {
-		case repository.LostData:
+		switch l.Kind {
+		case api.LostData:
 			o.sayf("  lost: %s at offset %d of %s", count(int(l.Bytes), "byte", "bytes"), l.Offset, sanitize(l.Path))
-		case repository.LostEntries:
+		case api.LostEntries:
 			o.sayf("  lost: some of the names in %s", sanitize(l.Path))
 		default:
 			o.sayf("  lost: all of %s", sanitize(l.Path))
@@ -413,9 +372,7 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 			switch from.Job = optionalArg(args, 1); {
 			case err != nil:
 			case from.Repository.Location != "":
-				v, err = readRepository(cmd, o, from.Repository, func(ctx context.Context, r *repository.Repository, say func(string)) (api.Verification, error) {
-					return offsite.Verify(ctx, r, from.Backup, say)
-				})
+				v, err = o.machine.verifyRepository(cmd, from)
 			case len(args) == 0:
 				err = usagef("specify a volume or --repository")
 			default:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"time"
@@ -97,7 +98,7 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 // outputCert prints a certificate or writes it to a file.
 func (o *options) outputCert(file, bundle string, res *api.CertificateResult) error {
 	if file != "" {
-		if err := writeSecret(file, bundle); err != nil {
+		if err := o.writeNew(file, func(w io.Writer) error { _, err := io.WriteString(w, bundle); return err }); err != nil {
 			return err
 		}
 	}
@@ -118,22 +119,6 @@ func (o *options) outputCert(file, bundle string, res *api.CertificateResult) er
 		}
 	}
 	fmt.Fprintf(o.errOut, "certificate %s, valid until %s; to revoke it: holdfast cert revoke %s\n", res.Serial, timeText(res.Expires), res.Serial)
-	return nil
-}
-
-// writeSecret creates a file that only its owner can read. It does not overwrite an existing file.
-func writeSecret(name, text string) error {
-	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return fmt.Errorf("write the certificate: %w", err)
-	}
-	_, err = f.WriteString(text)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		return errors.Join(fmt.Errorf("write the certificate: %w", err), os.Remove(name))
-	}
 	return nil
 }
 
@@ -220,4 +205,21 @@ serial number, 1 otherwise.`,
 	}
 	cmd.Flags().StringVar(&why, "why", "", "reason, as `text` for the events")
 	return cmd
+}
+
+// writeNew fills a new file, or standard output for "-". Messages then go to standard error.
+func (o *options) writeNew(name string, write func(io.Writer) error) error {
+	if out := o.out; name == "-" {
+		o.out = o.errOut
+		return write(out)
+	}
+	// An existing file might be readable by others, or be a link that another user has set.
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return fmt.Errorf("%w: name a new file in a directory that you can write to, or - for standard output", err)
+	}
+	if err = errors.Join(write(f), f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, os.Remove(name))
+	}
+	return nil
 }

@@ -10,7 +10,6 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
@@ -93,7 +92,7 @@ func nodeNames(c *api.Config) []string {
 func dataPeers(c *api.Config) map[string]string {
 	peers := map[string]string{}
 	for _, m := range c.Members {
-		if m.Role == string(cluster.RoleData) {
+		if m.Role == api.RoleData {
 			peers[m.Name] = m.Peer
 		}
 	}

@@ -20,25 +20,29 @@ func (o *options) prompt(ctx context.Context, question string) (word string, ok 
 		return "", false, nil
 	}
 	fmt.Fprint(o.errOut, question)
-	type outcome struct {
-		line string
-		err  error
+	line, err := interruptible(ctx, func() (string, error) { return bufio.NewReader(o.in).ReadString('\n') })
+	if err != nil && !errors.Is(err, io.EOF) {
+		fmt.Fprintln(o.errOut)
+		return "", false, fmt.Errorf("read the answer: %w", err)
 	}
-	// The read cannot be interrupted. After a signal the process exits, which also ends the read.
-	done := make(chan outcome, 1)
+	return strings.TrimSpace(line), true, nil
+}
+
+// interruptible waits for a read from the terminal, or until ctx is done. The read itself cannot be
+// interrupted. After a signal the process exits, which also ends the read.
+func interruptible[T any](ctx context.Context, read func() (T, error)) (none T, _ error) {
+	var v T
+	done := make(chan error, 1)
 	go func() {
-		line, err := bufio.NewReader(o.in).ReadString('\n')
-		done <- outcome{line, err}
+		var err error
+		v, err = read()
+		done <- err
 	}()
 	select {
+	case err := <-done:
+		return v, err
 	case <-ctx.Done():
-		fmt.Fprintln(o.errOut)
-		return "", false, ctx.Err()
-	case r := <-done:
-		if r.err != nil && !errors.Is(r.err, io.EOF) {
-			return "", false, fmt.Errorf("read the answer: %w", r.err)
-		}
-		return strings.TrimSpace(r.line), true, nil
+		return none, ctx.Err()
 	}
 }
 

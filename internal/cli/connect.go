@@ -6,19 +6,21 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/cluster"
 )
 
 // client returns a client for the node that the flags select.
 func (o *options) client() (*client.Client, error) {
 	if o.node == "" {
+		if runtime.GOOS != "linux" {
+			return nil, usagef("no node runs on this system: specify one with --node and --cert")
+		}
 		if o.cert != "" {
 			return nil, usagef("--cert is for a remote node: specify the node with --node")
 		}
@@ -45,12 +47,6 @@ func (o *options) client() (*client.Client, error) {
 	return c, nil
 }
 
-// machineClient returns a client for the internal API of the local node. It is for commands that
-// work on this machine's files or devices.
-func (o *options) machineClient() *peerapi.Client {
-	return peerapi.NewClient(o.dataDir())
-}
-
 // askTimeout limits requests that a node can answer on its own.
 const askTimeout = 15 * time.Second
 
@@ -70,51 +66,36 @@ func askSaying[T any](cmd *cobra.Command, o *options, doing string, f func(ctx c
 	return withProgress(cmd.Context(), o, cmp.Or(doing, "waiting for the node to respond"), func(ctx context.Context) (T, error) { return f(ctx, c) })
 }
 
-// status fetches the cluster's status.
-func (o *options) status(ctx context.Context, c *client.Client) (api.Status, error) {
+// promptly limits a request that the node can answer without waiting.
+func promptly[T any](ctx context.Context, request func(context.Context) (T, error)) (T, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
 	defer cancel()
-	s, err := c.Status(ctx, false)
-	return s, withCause(ctx, err)
+	v, err := request(ctx)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("%w (%w)", context.Cause(ctx), err)
+	}
+	return v, err
+}
+
+// status fetches the cluster's status.
+func (o *options) status(ctx context.Context, c *client.Client) (api.Status, error) {
+	return promptly(ctx, func(ctx context.Context) (api.Status, error) { return c.Status(ctx, false) })
 }
 
 // config fetches the configuration.
 func (o *options) config(ctx context.Context, c *client.Client) (*api.Config, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
-	defer cancel()
-	cfg, err := c.Config(ctx)
-	return &cfg, withCause(ctx, err)
-}
-
-// state fetches the cluster's internal state from the local node.
-func (o *options) state(ctx context.Context) (*cluster.State, error) {
-	c := o.machineClient()
-	defer c.Close()
-	ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
-	defer cancel()
-	s, err := c.State(ctx)
-	return s, withCause(ctx, err)
+	cfg, err := promptly(ctx, c.Config)
+	return &cfg, err
 }
 
 // query is like ask for a request that the node can answer without waiting.
 func query[T any](cmd *cobra.Command, o *options, f func(c *client.Client, ctx context.Context) (T, error)) (T, error) {
 	return ask(cmd, o, func(ctx context.Context, c *client.Client) (T, error) {
-		ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
-		defer cancel()
-		v, err := f(c, ctx)
-		return v, withCause(ctx, err)
+		return promptly(ctx, func(ctx context.Context) (T, error) { return f(c, ctx) })
 	})
 }
 
 var errNoAnswer = fmt.Errorf("the node did not respond within %v: check its log", askTimeout)
-
-// withCause adds the context's cause to the error of a request that timed out.
-func withCause(ctx context.Context, err error) error {
-	if err != nil && errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("%w (%w)", context.Cause(ctx), err)
-	}
-	return err
-}
 
 // change sends a change to the configuration, and prints the node's warnings.
 func (o *options) change(cmd *cobra.Command, f func(ctx context.Context, c *client.Client) (api.Change, error)) (api.Change, error) {

@@ -17,7 +17,7 @@ import (
 	"holdfast/internal/cli/loadgen"
 )
 
-func newDemo(o *options) *cobra.Command {
+func newDemo(m *machine) *cobra.Command {
 	var keep, witness bool
 	opts := demo.Options{}
 	cmd := &cobra.Command{
@@ -41,7 +41,7 @@ Exit code: 0 if nothing was lost, 1 otherwise.`,
   holdfast demo -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return withCode(ExitFailed, runDemo(cmd.Context(), o, opts, witness, keep))
+			return withCode(ExitFailed, runDemo(cmd.Context(), m.o, opts, witness, keep))
 		},
 	}
 	cmd.Flags().BoolVar(&witness, "witness", false, "use two data nodes and a witness instead of three data nodes")

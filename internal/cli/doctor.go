@@ -3,17 +3,11 @@ package cli
 import (
 	"context"
 	"fmt"
-	"os"
-	"os/user"
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/admin/doctor"
-	"holdfast/internal/cluster/config"
+	"holdfast/client/api"
 )
-
-// serviceUser is the user that the systemd unit runs a node as.
-const serviceUser = "holdfast"
 
 func newDoctor(o *options) *cobra.Command {
 	var all bool
@@ -37,7 +31,7 @@ Exit code: 0 if there is no problem, 3 if something needs attention, 1 if the ch
 				return err
 			}
 			for _, r := range results {
-				if r.Status == doctor.Warning || r.Status == doctor.Problem {
+				if r.Status == api.FindingWarning || r.Status == api.FindingProblem {
 					return withCode(ExitAttention, errSilent)
 				}
 			}
@@ -49,7 +43,7 @@ Exit code: 0 if there is no problem, 3 if something needs attention, 1 if the ch
 }
 
 // examine asks the node to run the checks, or runs them itself if no node is running.
-func (o *options) examine(cmd *cobra.Command) ([]doctor.Result, error) {
+func (o *options) examine(cmd *cobra.Command) ([]api.Finding, error) {
 	c, err := o.client()
 	if err != nil {
 		return nil, err
@@ -59,12 +53,10 @@ func (o *options) examine(cmd *cobra.Command) ([]doctor.Result, error) {
 		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout)
 		defer cancel()
 		if _, err := c.Status(ctx, true); err != nil {
-			return withProgress(cmd.Context(), o, "checking the machine", func(ctx context.Context) ([]doctor.Result, error) {
-				return doctor.Run(ctx, o.machine()), nil
-			})
+			return withProgress(cmd.Context(), o, "checking the machine", o.machine.examine)
 		}
 	}
-	return withProgress(cmd.Context(), o, "the node is checking its machine", func(ctx context.Context) ([]doctor.Result, error) {
+	return withProgress(cmd.Context(), o, "the node is checking its machine", func(ctx context.Context) ([]api.Finding, error) {
 		results, err := c.Doctor(ctx)
 		if err != nil {
 			return nil, err
@@ -74,27 +66,15 @@ func (o *options) examine(cmd *cobra.Command) ([]doctor.Result, error) {
 	})
 }
 
-// machine returns the doctor configuration for a machine with no running node.
-func (o *options) machine() doctor.Config {
-	var as *user.User
-	if os.Geteuid() == 0 {
-		as, _ = user.Lookup(serviceUser) // the user exists if the package is installed
-	}
-	return doctor.Config{
-		User: as, Data: o.dataDir(), Disks: o.local().Disks, Reserve: uint64(config.NewVolume("").Reserve),
-		Listen: o.local().Listen, NFS: []string{fmt.Sprintf(":%d", config.DefaultNFSPort)}, Portmap: true, Cache: uint64(o.local().Cache),
-	}
-}
-
-func printDoctor(o *options, results []doctor.Result, all bool) error {
+func printDoctor(o *options, results []api.Finding, all bool) error {
 	p := o.painter()
-	counts := map[doctor.Status]int{}
+	counts := map[api.FindingStatus]int{}
 	for _, r := range results {
 		counts[r.Status]++
-		mark := map[doctor.Status]cell{
-			doctor.OK: {"ok       ", good}, doctor.Warning: {"WARNING  ", warn}, doctor.Problem: {"PROBLEM  ", bad}, doctor.Skipped: {"skipped  ", plain},
+		mark := map[api.FindingStatus]cell{
+			api.FindingOK: {"ok       ", good}, api.FindingWarning: {"WARNING  ", warn}, api.FindingProblem: {"PROBLEM  ", bad}, api.FindingSkipped: {"skipped  ", plain},
 		}[r.Status]
-		if (r.Status == doctor.OK || r.Status == doctor.Skipped) && !all {
+		if (r.Status == api.FindingOK || r.Status == api.FindingSkipped) && !all {
 			continue
 		}
 		fmt.Fprintf(o.out, "%s%s: %s\n", p.paint(mark.style, mark.text), r.Name, r.Found)
@@ -103,11 +83,11 @@ func printDoctor(o *options, results []doctor.Result, all bool) error {
 		}
 	}
 	which := ""
-	if counts[doctor.Skipped] > 0 && !all {
+	if counts[api.FindingSkipped] > 0 && !all {
 		which = " (--all lists them)"
 	}
 	_, err := fmt.Fprintf(o.out, "%s, %s; %d checks passed, %d were skipped%s\n",
-		count(counts[doctor.Problem], "problem", "problems"), count(counts[doctor.Warning], "warning", "warnings"), counts[doctor.OK], counts[doctor.Skipped], which)
+		count(counts[api.FindingProblem], "problem", "problems"), count(counts[api.FindingWarning], "warning", "warnings"), counts[api.FindingOK], counts[api.FindingSkipped], which)
 	if err != nil {
 		return fmt.Errorf("print: %w", err)
 	}

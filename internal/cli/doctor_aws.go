@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"holdfast/client"
-	"holdfast/internal/admin/doctor"
+	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 )
@@ -32,27 +32,27 @@ func usesAWS(s *config.Spec) bool {
 
 // examineAWS checks this machine's AWS permissions if the configuration needs any. This command
 // runs the check, because the node's process must not use the machine's credentials.
-func (o *options) examineAWS(ctx context.Context, c *client.Client) ([]doctor.Result, error) {
+func (o *options) examineAWS(ctx context.Context, c *client.Client) ([]api.Finding, error) {
 	cfg, err := c.Config(ctx)
 	if err != nil || !usesAWS(&cfg.Spec) {
 		return nil, err
 	}
-	only := func(status doctor.Status, found, advice string) ([]doctor.Result, error) {
-		return []doctor.Result{{ID: "aws", Name: "AWS permissions", Status: status, Found: found, Advice: advice}}, nil
+	only := func(status api.FindingStatus, found, advice string) ([]api.Finding, error) {
+		return []api.Finding{{ID: "aws", Name: "AWS permissions", Status: status, Found: found, Advice: advice}}, nil
 	}
 	if o.node != "" {
-		return only(doctor.Skipped, "they can be checked only on the node itself", "run `holdfast doctor` there")
+		return only(api.FindingSkipped, "they can be checked only on the node itself", "run `holdfast doctor` there")
 	}
 	cmd := platform.Command(ctx, awsProgram, "check", "--data", o.dataDir(), "--output", "json")
 	var complaint bytes.Buffer
 	cmd.Stderr = &complaint
 	out, err := cmd.Output()
-	var results []doctor.Result
+	var results []api.Finding
 	switch {
 	case errors.Is(err, exec.ErrNotFound), errors.Is(err, os.ErrNotExist):
-		return only(doctor.Problem, "the configuration uses AWS, but "+awsProgram+" is not installed", "install the package "+awsProgram)
+		return only(api.FindingProblem, "the configuration uses AWS, but "+awsProgram+" is not installed", "install the package "+awsProgram)
 	case json.Unmarshal(out, &results) != nil:
-		return only(doctor.Problem, fmt.Sprintf("%s check failed (%v): %s", awsProgram, err, bytes.TrimSpace(complaint.Bytes())), "")
+		return only(api.FindingProblem, fmt.Sprintf("%s check failed (%v): %s", awsProgram, err, bytes.TrimSpace(complaint.Bytes())), "")
 	}
 	return results, nil
 }

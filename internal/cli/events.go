@@ -13,13 +13,13 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 )
 
 // eventFilter selects the events to show.
 type eventFilter struct{ volume, group, node string }
 
-func (f *eventFilter) wants(e cluster.Event) bool {
+func (f *eventFilter) wants(e event.Event) bool {
 	return (f.volume == "" || e.Volume == f.volume) && (f.group == "" || e.Group == f.group) && (f.node == "" || e.Node == f.node)
 }
 
@@ -43,17 +43,12 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
   holdfast events -o json -n 0 | jq -r 'select(.kind == "move") | .text'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, err := o.client()
-			if err != nil {
-				return err
-			}
-			defer c.Close()
-			all, err := withProgress(cmd.Context(), o, "waiting for the node to respond", func(ctx context.Context) ([]cluster.Event, error) { return o.events(ctx, c) })
+			all, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]event.Event, error) { return c.Events(ctx, 0, false) })
 			if err != nil {
 				return err
 			}
 			var last uint64
-			var shown []cluster.Event
+			var shown []event.Event
 			for _, e := range all {
 				last = max(last, e.Seq)
 				if filter.wants(e) {
@@ -71,7 +66,7 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 			if err := o.printEvents(shown); err != nil || !follow {
 				return err
 			}
-			return o.followEvents(cmd.Context(), c, last, &filter)
+			return o.followEvents(cmd.Context(), last, &filter)
 		},
 	}
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep showing new events until you press Ctrl-C; --watch is a synonym")
@@ -89,7 +84,7 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 
 // checkFilter returns an error if a name in the filter is unknown. Names in events count as known,
 // because events also mention deleted nodes and volumes.
-func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []cluster.Event) error {
+func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []event.Event) error {
 	cfg, err := ask(cmd, o, o.config)
 	if err != nil {
 		return err
@@ -110,16 +105,14 @@ func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []cluster.
 	return nil
 }
 
-func (o *options) events(ctx context.Context, c *client.Client) ([]cluster.Event, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
-	defer cancel()
-	list, err := c.Events(ctx, 0, false)
-	return list, withCause(ctx, err)
-}
-
 // followEvents prints events as they happen until ctx is done. If the node restarts, the missed
 // events are printed once it is back.
-func (o *options) followEvents(ctx context.Context, c *client.Client, last uint64, filter *eventFilter) error {
+func (o *options) followEvents(ctx context.Context, last uint64, filter *eventFilter) error {
+	c, err := o.client()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
 	failing := false
 	for {
 		list, err := c.Events(ctx, last, true)
@@ -135,7 +128,7 @@ func (o *options) followEvents(ctx context.Context, c *client.Client, last uint6
 			}
 			continue
 		}
-		var shown []cluster.Event
+		var shown []event.Event
 		for _, e := range list {
 			last = max(last, e.Seq)
 			if filter.wants(e) {
@@ -148,7 +141,7 @@ func (o *options) followEvents(ctx context.Context, c *client.Client, last uint6
 	}
 }
 
-func (o *options) printEvents(events []cluster.Event) error {
+func (o *options) printEvents(events []event.Event) error {
 	for _, e := range events {
 		if !o.json() {
 			if _, err := fmt.Fprintln(o.out, eventText(e)); err != nil {
@@ -163,7 +156,7 @@ func (o *options) printEvents(events []cluster.Event) error {
 	return nil
 }
 
-func eventText(e cluster.Event) string {
+func eventText(e event.Event) string {
 	var about []string
 	if e.Volume != "" {
 		about = append(about, "volume "+e.Volume)

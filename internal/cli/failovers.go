@@ -42,12 +42,7 @@ Exit code: 0 if the node responded, 1 if it did not or if the name or the report
 			if id == 0 {
 				q.Limit = uint64(most)
 			}
-			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Failover, error) {
-				ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
-				defer cancel()
-				all, err := c.Failovers(ctx, q)
-				return all, withCause(ctx, err)
-			})
+			all, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]api.Failover, error) { return c.Failovers(ctx, q) })
 			if err != nil {
 				return err
 			}

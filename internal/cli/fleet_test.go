@@ -61,14 +61,14 @@ func (f *fleet) run(name, input string, args ...string) outcome {
 	m := f.machines[name]
 	code := execute(m.Machine.Context(f.T.Context()), &options{
 		release: "test", in: strings.NewReader(input), out: &out, errOut: &errOut, progressDelay: time.Hour, poll: defaultPoll, localFile: m.File,
-		systemctl: func(_ context.Context, args ...string) (string, error) {
+		machine: machine{systemctl: func(_ context.Context, args ...string) (string, error) {
 			f.booting.Lock()
 			defer f.booting.Unlock()
 			if (slices.Contains(args, "--now") || args[0] == "restart") && !m.Running() {
 				f.Start(m)
 			}
 			return "loaded", nil
-		},
+		}},
 	}, args)
 	return outcome{code, out.String(), errOut.String()}
 }

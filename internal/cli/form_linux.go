@@ -36,7 +36,7 @@ type formOptions struct {
 	timing                    config.Timing
 }
 
-func newForm(o *options) *cobra.Command {
+func newForm(m *machine) *cobra.Command {
 	var f formOptions
 	cmd := &cobra.Command{
 		Use:   "form NAME=HOST[:PORT][,zone=ZONE][,witness]...",
@@ -68,16 +68,16 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
   holdfast node form --serve --initial cluster.yaml a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace a,b,c`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			run, opts, err := o.prepareForm(cmd.Context(), &f, args)
+			run, opts, err := m.prepareForm(cmd.Context(), &f, args)
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
 			if f.serve {
-				return o.formAndServe(cmd.Context(), run, opts, &f)
+				return m.formAndServe(cmd.Context(), run, opts, &f)
 			}
 			ctx, cancel := context.WithTimeoutCause(cmd.Context(), f.timeout, fmt.Errorf("timed out after %v", f.timeout))
 			defer cancel()
-			return o.form(ctx, run, opts, f.replace)
+			return m.form(ctx, run, opts, f.replace)
 		},
 	}
 	cmd.Flags().StringVar(&f.secretFile, "secret-file", "", "`file` that holds the secret, or - for standard input (default: $"+secretVariable+")")
@@ -94,14 +94,11 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 }
 
 // prepareForm validates the command line and the secret.
-func (o *options) prepareForm(ctx context.Context, f *formOptions, machines []string) (run *forming.Run, opts join.Options, err error) {
-	if o.node != "" || o.cert != "" {
-		return nil, opts, errors.New("--node and --cert are for talking to a remote node; run this command on each machine")
-	}
+func (m *machine) prepareForm(ctx context.Context, f *formOptions, machines []string) (run *forming.Run, opts join.Options, err error) {
 	if f.initial != "" && !f.serve || f.tokenFile != "" && f.initial == "" {
 		return nil, opts, errors.New("--provisioner-token requires --initial, which requires --serve; otherwise use `holdfast config apply` and `holdfast user add`")
 	}
-	run = &forming.Run{Poll: max(formPolls*o.poll, minFormPoll)}
+	run = &forming.Run{Poll: max(formPolls*m.o.poll, minFormPoll)}
 	if run.Plan, err = forming.ParsePlan(f.cluster, machines); err != nil {
 		return nil, opts, err
 	}
@@ -118,20 +115,20 @@ func (o *options) prepareForm(ctx context.Context, f *formOptions, machines []st
 	if err != nil {
 		return nil, opts, err
 	}
-	secret, err := o.readSecret(f.secretFile)
+	secret, err := m.readSecret(f.secretFile)
 	if err != nil {
 		return nil, opts, err
 	}
 	if run.Key, err = forming.NewKey(f.cluster, secret); err != nil {
 		return nil, opts, err
 	}
-	opts = join.Options{Data: o.dataDir(), Release: o.release, Timing: f.timing}
+	opts = join.Options{Data: m.o.dataDir(), Release: m.o.release, Timing: f.timing}
 	return run, opts, opts.Timing.Validate()
 }
 
 // readSecret returns the secret from a file, from standard input for "-", or from the environment.
-func (o *options) readSecret(file string) (string, error) {
-	in := o.in
+func (m *machine) readSecret(file string) (string, error) {
+	in := m.o.in
 	switch file {
 	case "":
 		if secret := os.Getenv(secretVariable); secret != "" {
@@ -167,11 +164,11 @@ type formOutput struct {
 	Changed bool `json:"changed"`
 }
 
-func (o *options) form(ctx context.Context, run *forming.Run, opts join.Options, replace []string) (err error) {
-	if err := o.checkPeer(ctx, &formFlags{peer: run.Self.Peer}); err != nil {
+func (m *machine) form(ctx context.Context, run *forming.Run, opts join.Options, replace []string) (err error) {
+	if err := m.checkPeer(ctx, &formFlags{peer: run.Self.Peer}); err != nil {
 		return err
 	}
-	p := o.progress()
+	p := m.o.progress()
 	defer p.end()
 	run.Progress = p.say
 	var res formOutput
@@ -179,14 +176,14 @@ func (o *options) form(ctx context.Context, run *forming.Run, opts join.Options,
 		return err
 	}
 	p.end()
-	o.sayf("this machine %s node %s of cluster %s", map[forming.Action]string{
+	m.o.sayf("this machine %s node %s of cluster %s", map[forming.Action]string{
 		forming.ActionNone: "is already", forming.ActionCreated: "created the cluster, and is", forming.ActionJoined: "joined, and is",
 	}[res.Action], res.Name, res.ClusterName)
 	c := client.Local(opts.Data)
 	defer c.Close()
 	// An earlier run may have been interrupted before it started the node.
 	if _, err := c.Status(ctx, true); err != nil {
-		if res.Started, err = o.startFormed(ctx, res.PeerAddress); err != nil {
+		if res.Started, err = m.startFormed(ctx, res.PeerAddress); err != nil {
 			return err
 		}
 	}
@@ -195,28 +192,28 @@ func (o *options) form(ctx context.Context, run *forming.Run, opts join.Options,
 	}
 	p.end()
 	res.Changed = res.Action != forming.ActionNone || res.Started || len(res.Invited) > 0
-	return o.print(res, func() error {
+	return m.o.print(res, func() error {
 		if len(res.Invited) > 0 {
-			o.sayf("invited %s", api.List(res.Invited))
+			m.o.sayf("invited %s", api.List(res.Invited))
 		}
-		o.sayf("all listed machines are nodes")
+		m.o.sayf("all listed machines are nodes")
 		if len(res.Down) > 0 {
-			o.sayf("not responding: %s; see `holdfast status`", api.List(res.Down))
+			m.o.sayf("not responding: %s; see `holdfast status`", api.List(res.Down))
 		}
 		return nil
 	})
 }
 
 // startFormed starts the node, or prints how to start it.
-func (o *options) startFormed(ctx context.Context, peer string) (started bool, err error) {
-	if err := chownDataDir(o.dataDir()); err != nil {
+func (m *machine) startFormed(ctx context.Context, peer string) (started bool, err error) {
+	if err := chownDataDir(m.o.dataDir()); err != nil {
 		return false, err
 	}
-	if !o.serviceInstalled(ctx) {
-		o.sayf("start the node, and leave this command running: %s", o.serveCommand(peer))
+	if !m.serviceInstalled(ctx) {
+		m.o.sayf("start the node, and leave this command running: %s", m.serveCommand(peer))
 		return false, nil
 	}
-	if _, err := o.systemctl(ctx, "enable", "--now", unit); err != nil {
+	if _, err := m.systemctl(ctx, "enable", "--now", unit); err != nil {
 		return false, fmt.Errorf("start %s: %w; see its log: journalctl -u holdfast", unit, err)
 	}
 	return true, nil

@@ -12,15 +12,15 @@ import (
 )
 
 // formAndServe implements form --serve.
-func (o *options) formAndServe(ctx context.Context, run *forming.Run, opts join.Options, f *formOptions) error {
-	local, err := o.loadLocal(o.localFile)
+func (m *machine) formAndServe(ctx context.Context, run *forming.Run, opts join.Options, f *formOptions) error {
+	local, err := m.loadLocal(m.o.localFile)
 	if err != nil {
 		return err
 	}
 	if !listensAt(local.Listen, run.Self.Peer) {
 		local.Listen = run.Self.ListenAddress()
 	}
-	setup, err := o.readInitial(f)
+	setup, err := m.readInitial(f)
 	if err != nil {
 		return withCode(ExitUsage, err)
 	}
@@ -46,16 +46,16 @@ func (o *options) formAndServe(ctx context.Context, run *forming.Run, opts join.
 	if run.Self.Role == cluster.RoleData {
 		maintaining.Go(func() { run.Maintain(ctx, c, f.replace, setup, log) })
 	}
-	return o.serve(ctx, local, log)
+	return m.serve(ctx, local, log)
 }
 
 // readInitial validates the files of --initial and --provisioner-token.
-func (o *options) readInitial(f *formOptions) (forming.Setup, error) {
+func (m *machine) readInitial(f *formOptions) (forming.Setup, error) {
 	setup := forming.Setup{TokenFile: f.tokenFile}
 	if f.initial == "" {
 		return setup, nil
 	}
-	file, err := o.readSpec(f.initial)
+	file, err := m.o.readSpec(f.initial)
 	if err != nil {
 		return setup, err
 	}

@@ -29,7 +29,7 @@ Exit code: 2 without a subcommand.`,
   holdfast group list
   holdfast move web --to b`,
 	}
-	cmd.AddCommand(newGroupCreate(o), newGroupList(o), newGroupSet(o), newGroupStart(o), newGroupStop(o), newGroupRetry(o), newGroupFencePeer(o), newGroupDelete(o))
+	cmd.AddCommand(newGroupCreate(o), newGroupList(o), newGroupSet(o), newGroupStart(o), newGroupStop(o), newGroupRetry(o), newGroupDelete(o))
 	return cmd
 }
 

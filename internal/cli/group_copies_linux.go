@@ -27,7 +27,7 @@ const (
 // fenceRetry is the delay before retrying when the cluster does not respond.
 const fenceRetry = 500 * time.Millisecond
 
-func newGroupFencePeer(o *options) *cobra.Command {
+func newGroupFencePeer(m *machine) *cobra.Command {
 	return &cobra.Command{
 		Use:   "fence-peer",
 		Short: "Tell DRBD whether this node may write alone",
@@ -44,17 +44,14 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 		Example: "  DRBD_RESOURCE=r0 holdfast group fence-peer",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if o.node != "" || o.cert != "" {
-				return usagef("--node and --cert are for talking to a remote node; DRBD runs on the same machine as its node")
-			}
 			name := os.Getenv("DRBD_RESOURCE")
 			if name == "" {
 				return usagef("DRBD_RESOURCE is not set: this command is meant to be run by DRBD")
 			}
-			c := o.machineClient()
+			c := m.internalClient()
 			defer c.Close()
 			for {
-				_, err := o.fencePeer(cmd.Context(), c, name)
+				_, err := m.fencePeer(cmd.Context(), c, name)
 				var refused *api.Error
 				switch {
 				case err == nil:
@@ -72,14 +69,14 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 var errNotOurs = errors.New("this node does not have the failover group")
 
 // fencePeer marks the other copy of a DRBD resource as behind.
-func (o *options) fencePeer(ctx context.Context, c *peerapi.Client, resource string) (cluster.Result, error) {
+func (m *machine) fencePeer(ctx context.Context, c *peerapi.Client, resource string) (cluster.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	status, err := c.Status(limited, true) // the cluster-wide status would wait for the lost node
 	if err != nil {
 		return cluster.Result{}, err
 	}
-	s, err := o.state(ctx)
+	s, err := m.state(ctx)
 	if err != nil {
 		return cluster.Result{}, err
 	}

@@ -38,7 +38,7 @@ func tickFlag(cmd *cobra.Command, t *config.Timing) {
 	durationVar(cmd.Flags(), (*time.Duration)(&t.Tick), "tick", 0, 0, time.Minute, "heartbeat interval between nodes (default 20ms); a failover begins after ten. Increase it on a slow network")
 }
 
-func newInit(o *options) *cobra.Command {
+func newInit(m *machine) *cobra.Command {
 	var flags formFlags
 	opts := join.Options{}
 	cmd := &cobra.Command{
@@ -55,23 +55,23 @@ wrong; 1 otherwise.`,
   holdfast init --cluster office --name a --peer 10.0.0.11:7420 --zone rack1`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			opts.Data, opts.Name, opts.Peer, opts.Zone, opts.Release = o.dataDir(), flags.name, o.peer(flags.peer), flags.zone, o.release
+			opts.Data, opts.Name, opts.Peer, opts.Zone, opts.Release = m.o.dataDir(), flags.name, m.peer(flags.peer), flags.zone, m.o.release
 			if err := opts.Timing.Validate(); err != nil {
 				return withCode(ExitUsage, err)
 			}
-			if err := o.checkPeer(cmd.Context(), &flags); err != nil {
+			if err := m.checkPeer(cmd.Context(), &flags); err != nil {
 				return err
 			}
 			id, err := join.Init(cmd.Context(), opts)
 			if err != nil {
 				return err
 			}
-			o.sayf("cluster %s was created; this machine is its first node, %s, reachable at %s", id.ClusterName, id.Name, id.PeerAddress)
+			m.o.sayf("cluster %s was created; this machine is its first node, %s, reachable at %s", id.ClusterName, id.Name, id.PeerAddress)
 			next := []string{
-				"add other machines:  holdfast node add" + o.dataFlag() + "   (prints the command to run there; three nodes, or two and a witness, survive the loss of any one)",
-				"create a volume:     holdfast volume create main --address IP/LENGTH --export /data --mode 0777 --client 'NETWORK:rw'" + o.dataFlag(),
+				"add other machines:  holdfast node add" + m.dataFlag() + "   (prints the command to run there; three nodes, or two and a witness, survive the loss of any one)",
+				"create a volume:     holdfast volume create main --address IP/LENGTH --export /data --mode 0777 --client 'NETWORK:rw'" + m.dataFlag(),
 			}
-			return o.startNode(cmd, id, &flags, next)
+			return m.startNode(cmd, id, &flags, next)
 		},
 	}
 	flags.register(cmd)
@@ -80,7 +80,7 @@ wrong; 1 otherwise.`,
 	return cmd
 }
 
-func newJoin(o *options) *cobra.Command {
+func newJoin(m *machine) *cobra.Command {
 	var flags formFlags
 	var token string
 	var witness bool
@@ -103,25 +103,25 @@ otherwise.`,
   holdfast join 10.0.0.11 --token /run/token --witness`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			secret, err := o.readToken(token)
+			secret, err := m.readToken(token)
 			if err != nil {
 				return err
 			}
-			opts := join.Options{Data: o.dataDir(), Name: flags.name, Peer: o.peer(flags.peer), Zone: flags.zone, Release: o.release}
+			opts := join.Options{Data: m.o.dataDir(), Name: flags.name, Peer: m.peer(flags.peer), Zone: flags.zone, Release: m.o.release}
 			if witness {
 				opts.Role = cluster.RoleWitness
 			}
-			if err := o.checkPeer(cmd.Context(), &flags); err != nil {
+			if err := m.checkPeer(cmd.Context(), &flags); err != nil {
 				return err
 			}
-			id, err := withProgress(cmd.Context(), o, "asking the cluster to admit this machine", func(ctx context.Context) (*identity.Identity, error) {
+			id, err := withProgress(cmd.Context(), m.o, "asking the cluster to admit this machine", func(ctx context.Context) (*identity.Identity, error) {
 				return join.Join(ctx, config.WithPort(args[0]), secret, opts)
 			})
 			if err != nil {
 				return err
 			}
-			o.sayf("this machine is node %s of cluster %s, a %s node, reachable at %s", id.Name, id.ClusterName, id.Role, id.PeerAddress)
-			return o.startNode(cmd, id, &flags, nil)
+			m.o.sayf("this machine is node %s of cluster %s, a %s node, reachable at %s", id.Name, id.ClusterName, id.Role, id.PeerAddress)
+			return m.startNode(cmd, id, &flags, nil)
 		},
 	}
 	cmd.Flags().StringVar(&token, "token", "", "the `token`, a file that holds it, or - for standard input")
@@ -135,16 +135,16 @@ const maxTokenBytes = 4096
 
 // readToken returns the join token. The flag's value is the token itself, the name of a file that
 // holds it, or "-" for standard input.
-func (o *options) readToken(flag string) (string, error) {
+func (m *machine) readToken(flag string) (string, error) {
 	text := flag
 	switch {
 	case flag == "":
 		return "", usagef("joining requires a token: create one with `holdfast node add` on a node of the cluster, and pass it with --token")
 	case flag == "-":
-		if isTerminal(o.in) {
-			fmt.Fprint(o.errOut, "Token: ")
+		if isTerminal(m.o.in) {
+			fmt.Fprint(m.o.errOut, "Token: ")
 		}
-		line, err := io.ReadAll(io.LimitReader(singleLineReader{o.in}, maxTokenBytes))
+		line, err := io.ReadAll(io.LimitReader(singleLineReader{m.o.in}, maxTokenBytes))
 		if err != nil {
 			return "", fmt.Errorf("read the token: %w", err)
 		}
@@ -163,26 +163,6 @@ func (o *options) readToken(flag string) (string, error) {
 	return text, nil
 }
 
-func fileExists(name string) bool {
-	_, err := os.Stat(name)
-	return err == nil
-}
-
-// singleLineReader reports EOF at the end of the line, so that a user at a terminal need not press
-// Ctrl-D.
-type singleLineReader struct{ r io.Reader }
-
-func (u singleLineReader) Read(p []byte) (int, error) {
-	if len(p) > 1 {
-		p = p[:1]
-	}
-	n, err := u.r.Read(p)
-	if n == 1 && p[0] == '\n' {
-		return 0, io.EOF
-	}
-	return n, err
-}
-
 // formResult is the JSON output of init and join.
 type formResult struct {
 	*identity.Identity
@@ -191,43 +171,43 @@ type formResult struct {
 }
 
 // startNode starts the newly created node, or prints how to start it.
-func (o *options) startNode(cmd *cobra.Command, id *identity.Identity, flags *formFlags, next []string) error {
-	if err := chownDataDir(o.dataDir()); err != nil {
+func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *formFlags, next []string) error {
+	if err := chownDataDir(m.o.dataDir()); err != nil {
 		return err
 	}
 	started := false
-	if !flags.noStart && o.serviceInstalled(cmd.Context()) {
-		if err := o.startService(cmd.Context()); err != nil {
+	if !flags.noStart && m.serviceInstalled(cmd.Context()) {
+		if err := m.startService(cmd.Context()); err != nil {
 			return err
 		}
 		started = true
-		o.sayf("holdfast.service was started, and the node is responding")
+		m.o.sayf("holdfast.service was started, and the node is responding")
 	} else {
-		next = append([]string{"start the node:      " + o.serveCommand(id.PeerAddress)}, next...)
+		next = append([]string{"start the node:      " + m.serveCommand(id.PeerAddress)}, next...)
 	}
-	if o.json() {
-		return o.printJSON(formResult{id, o.dataDir(), started})
+	if m.o.json() {
+		return m.o.printJSON(formResult{id, m.o.dataDir(), started})
 	}
-	next = append(next, "check the status:    holdfast status"+o.dataFlag())
-	o.sayf("\nNext:")
+	next = append(next, "check the status:    holdfast status"+m.dataFlag())
+	m.o.sayf("\nNext:")
 	for _, n := range next {
-		o.sayf("  %s", n)
+		m.o.sayf("  %s", n)
 	}
 	return nil
 }
 
 // dataFlag returns the --data flag if the data directory is not the configured default.
-func (o *options) dataFlag() string {
-	if filepath.Clean(o.dataDir()) == filepath.Clean(o.local().Data) {
+func (m *machine) dataFlag() string {
+	if filepath.Clean(m.o.dataDir()) == filepath.Clean(m.o.local().Data) {
 		return ""
 	}
-	return " --data " + o.dataDir()
+	return " --data " + m.o.dataDir()
 }
 
 // serveCommand returns the command line that runs the node.
-func (o *options) serveCommand(peer string) string {
-	text := "holdfast serve" + o.dataFlag()
-	_, listens, _ := net.SplitHostPort(o.local().Listen)
+func (m *machine) serveCommand(peer string) string {
+	text := "holdfast serve" + m.dataFlag()
+	_, listens, _ := net.SplitHostPort(m.o.local().Listen)
 	if _, port, err := net.SplitHostPort(peer); err == nil && port != listens {
 		text += " --listen :" + port
 	}

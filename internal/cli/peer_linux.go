@@ -12,11 +12,11 @@ import (
 
 // peer returns this node's peer address, filling in a missing host or port from the node's
 // configuration file.
-func (o *options) peer(given string) string {
+func (m *machine) peer(given string) string {
 	if _, _, err := net.SplitHostPort(given); err == nil {
 		return given
 	}
-	host, port, _ := net.SplitHostPort(o.local().Listen)
+	host, port, _ := net.SplitHostPort(m.o.local().Listen)
 	if ip, err := netip.ParseAddr(host); given != "" || err == nil && ip.IsUnspecified() {
 		host = strings.Trim(given, "[]")
 	}
@@ -25,13 +25,13 @@ func (o *options) peer(given string) string {
 
 // checkPeer returns an error if the service is about to be started and would not listen on the peer
 // address.
-func (o *options) checkPeer(ctx context.Context, flags *formFlags) error {
-	peer, listen := o.peer(flags.peer), o.local().Listen
-	if flags.noStart || listensAt(listen, peer) || !o.serviceInstalled(ctx) {
+func (m *machine) checkPeer(ctx context.Context, flags *formFlags) error {
+	peer, listen := m.peer(flags.peer), m.o.local().Listen
+	if flags.noStart || listensAt(listen, peer) || !m.serviceInstalled(ctx) {
 		return nil
 	}
 	return usagef("the other nodes would contact this node at %s, but the service listens on %s: set it to the same address and port (`listen` in %s), or add --no-start if that address reaches it another way",
-		peer, listen, cmp.Or(o.localFile, config.DefaultLocalPath))
+		peer, listen, cmp.Or(m.o.localFile, config.DefaultLocalPath))
 }
 
 // listensAt reports whether a process bound to the listen address is reachable at the peer address.

@@ -30,15 +30,15 @@ func TestPeer(t *testing.T) {
 			if err := os.WriteFile(file, []byte("data: "+dir+"\nlisten: '"+tt.listen+"'\nmetrics: none\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			o := &options{localFile: file, systemctl: func(context.Context, ...string) (string, error) { return "loaded", nil }}
-			if got := o.peer(tt.given); got != tt.want {
+			m := &machine{o: &options{localFile: file}, systemctl: func(context.Context, ...string) (string, error) { return "loaded", nil }}
+			if got := m.peer(tt.given); got != tt.want {
 				t.Errorf("%s, want %s", got, tt.want)
 			}
-			err := o.checkPeer(t.Context(), &formFlags{peer: tt.given})
+			err := m.checkPeer(t.Context(), &formFlags{peer: tt.given})
 			if (err != nil) != tt.refused || err != nil && !strings.Contains(err.Error(), file) {
 				t.Errorf("error %v", err)
 			}
-			if err := o.checkPeer(t.Context(), &formFlags{peer: tt.given, noStart: true}); err != nil {
+			if err := m.checkPeer(t.Context(), &formFlags{peer: tt.given, noStart: true}); err != nil {
 				t.Errorf("with --no-start: %v", err)
 			}
 		})

@@ -22,7 +22,7 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-func newVolumeRelease(o *options) *cobra.Command {
+func newVolumeRelease(m *machine) *cobra.Command {
 	var yes, from, privileged string
 	var lossy bool
 	cmd := &cobra.Command{
@@ -53,16 +53,13 @@ To confirm, retype the name on a terminal, or add --yes=NAME.
 Exit code: 0 if the directory is complete, 2 if the command was not confirmed, 1 otherwise.`,
 		Example:           "  holdfast volume check projects\n  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/projects --yes=projects",
 		Args:              cobra.ExactArgs(2),
-		ValidArgsFunction: o.complete(volumeNames),
+		ValidArgsFunction: m.o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if o.node != "" {
-				return usagef("the directory is created on this machine: run this on the node that has the volume, without --node")
-			}
 			p := adopt.Privileged(privileged)
 			if p != "" && p != adopt.KeepPrivileged && p != adopt.DropPrivileged {
 				return usagef("--privileged must be keep or drop, not %q", privileged)
 			}
-			return o.releaseVolume(cmd, args[0], args[1], yes, from, p, lossy)
+			return m.releaseVolume(cmd, args[0], args[1], yes, from, p, lossy)
 		},
 	}
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the volume's `name`")
@@ -82,8 +79,8 @@ type releaseResult struct {
 	Exports []string `json:"exports,omitempty"` // lines for exports(5)
 }
 
-func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string, privileged adopt.Privileged, lossy bool) error {
-	data, err := o.releaseFrom(cmd, name, from)
+func (m *machine) releaseVolume(cmd *cobra.Command, name, dir, yes, from string, privileged adopt.Privileged, lossy bool) error {
+	data, err := m.releaseFrom(cmd, name, from)
 	if err != nil {
 		return err
 	}
@@ -100,9 +97,9 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 	switch {
 	case err != nil:
 	case r == nil && from != "":
-		r, err = site.ReleaseOrphan(name, to, func() error { return o.confirmRelease(cmd, name, to, yes) })
+		r, err = site.ReleaseOrphan(name, to, func() error { return m.confirmRelease(cmd, name, to, yes) })
 	case r == nil:
-		r, err = o.endVolume(cmd, site, data, name, to, yes, lossy)
+		r, err = m.endVolume(cmd, site, data, name, to, yes, lossy)
 	case r.To != to:
 		err = fmt.Errorf("an earlier command started to release a volume %s into %s: specify that directory to resume", name, r.To)
 	}
@@ -114,23 +111,23 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 			return err
 		}
 	}
-	r.Warn = func(text string) { fmt.Fprintln(o.errOut, "warning:", text) }
+	r.Warn = func(text string) { fmt.Fprintln(m.o.errOut, "warning:", text) }
 	if lossy {
-		r.Lose = func(what error) { fmt.Fprintln(o.errOut, "warning:", what) }
+		r.Lose = func(what error) { fmt.Fprintln(m.o.errOut, "warning:", what) }
 	}
-	p := o.progress()
+	p := m.o.progress()
 	err = r.Finish(cmd.Context(), func(dir string) adopt.Copy {
-		return &volumeserver.StoredCopy{Handle: r.Handle, Volume: r.Volume, Dir: dir, SegmentBytes: int64(o.local().LogSegment), Log: slog.New(slog.DiscardHandler), Fold: true}
+		return &volumeserver.StoredCopy{Handle: r.Handle, Volume: r.Volume, Dir: dir, SegmentBytes: int64(m.o.local().LogSegment), Log: slog.New(slog.DiscardHandler), Fold: true}
 	}, privileged, p.say)
 	p.end()
 	if err != nil {
 		return fmt.Errorf("%w. No file is lost: run this command again to resume", err)
 	}
 	exports := exportLines(r)
-	return o.print(releaseResult{r.Volume, r.To, exports}, func() error {
-		o.sayf("the files of volume %s are in %s", r.Volume, r.To)
+	return m.o.print(releaseResult{r.Volume, r.To, exports}, func() error {
+		m.o.sayf("the files of volume %s are in %s", r.Volume, r.To)
 		if len(exports) > 0 {
-			o.sayf("for /etc/exports:\n  %s", strings.Join(exports, "\n  "))
+			m.o.sayf("for /etc/exports:\n  %s", strings.Join(exports, "\n  "))
 		}
 		return nil
 	})
@@ -138,7 +135,7 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 
 // releaseFrom returns the directory that holds the volume, or the files left by an interrupted
 // release of the volume.
-func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, error) {
+func (m *machine) releaseFrom(cmd *cobra.Command, name, from string) (string, error) {
 	if from != "" {
 		data, err := groupDir(from)
 		if err != nil {
@@ -146,30 +143,30 @@ func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, er
 		}
 		return data, nil
 	}
-	state, err := o.state(cmd.Context())
+	state, err := m.state(cmd.Context())
 	if err != nil {
-		return o.releasingDisk(cmd, name) // a release that has already started can be resumed without a running node
+		return m.releasingDisk(cmd, name) // a release that has already started can be resumed without a running node
 	}
 	if v := state.Volume(name); v != nil {
-		return o.volumesDir(cmd, v.Spec.Group, v.Spec.Disk)
+		return m.volumesDir(cmd, v.Spec.Group, v.Spec.Disk)
 	}
 	for i := range state.Failover {
 		if g := &state.Failover[i].Spec; g.VolumesDir() != "" && adopt.Releasing(g.VolumesDir(), name) {
-			return o.volumesDir(cmd, g.Name, "")
+			return m.volumesDir(cmd, g.Name, "")
 		}
 	}
-	return o.releasingDisk(cmd, name)
+	return m.releasingDisk(cmd, name)
 }
 
 // releasingDisk returns the named disk on which a release of the volume was interrupted, or else
 // the data directory.
-func (o *options) releasingDisk(cmd *cobra.Command, name string) (string, error) {
-	for disk, dir := range o.localDisks(cmd.Context()) {
+func (m *machine) releasingDisk(cmd *cobra.Command, name string) (string, error) {
+	for disk, dir := range m.localDisks(cmd.Context()) {
 		if adopt.Releasing(dir, name) {
-			return o.volumesDir(cmd, "", disk)
+			return m.volumesDir(cmd, "", disk)
 		}
 	}
-	return o.volumesDir(cmd, "", "")
+	return m.volumesDir(cmd, "", "")
 }
 
 // newDirPath is adopt.Resolve for a directory that may not exist yet.
@@ -184,18 +181,18 @@ func newDirPath(dir string) (string, error) {
 	return filepath.Join(above, filepath.Base(dir)), nil
 }
 
-func (o *options) confirmRelease(cmd *cobra.Command, name, to, yes string) error {
-	return o.confirmByName(cmd, name, yes, fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to continue: ", name, to),
+func (m *machine) confirmRelease(cmd *cobra.Command, name, to, yes string) error {
+	return m.o.confirmByName(cmd, name, yes, fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to continue: ", name, to),
 		fmt.Sprintf("clients would lose volume %s", name))
 }
 
 // endVolume deletes a volume whose only replica is on this node, and returns the pending release of
 // that replica.
-func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to, yes string, lossy bool) (*adopt.Release, error) {
-	c := client.Local(o.dataDir())
+func (m *machine) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to, yes string, lossy bool) (*adopt.Release, error) {
+	c := client.Local(m.o.dataDir())
 	defer c.Close()
 	ctx := cmd.Context()
-	v, err := o.onlyCopy(ctx, c, name)
+	v, err := m.onlyCopy(ctx, c, name)
 	if err != nil {
 		return nil, err
 	}
@@ -212,11 +209,11 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 	} else if err != nil {
 		return nil, err
 	}
-	if err := o.confirmRelease(cmd, name, to, yes); err != nil {
+	if err := m.confirmRelease(cmd, name, to, yes); err != nil {
 		return nil, err
 	}
 	if !lossy {
-		if err := o.refuseLostFiles(ctx, name); err != nil {
+		if err := m.refuseLostFiles(ctx, name); err != nil {
 			return nil, err
 		}
 	}
@@ -229,7 +226,7 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 	limited, cancel := context.WithTimeoutCause(ctx, releaseTimeout, errors.New("the volume is deleted, but the node has not released its files yet: run this command again later"))
 	defer cancel()
 	var kept *adopt.Release
-	err = o.await(limited, func(ctx context.Context) (string, bool, error) {
+	err = m.o.await(limited, func(ctx context.Context) (string, bool, error) {
 		var err error
 		kept, err = site.FindRelease(name)
 		return "waiting for the node to release the files" + leftoverReason(ctx, c), kept != nil, err
@@ -240,8 +237,8 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 // refuseLostFiles verifies a volume while its damaged files can still be restored through it. A
 // volume that cannot be checked is not refused, because releasing it may be the way to rescue its
 // files.
-func (o *options) refuseLostFiles(ctx context.Context, name string) error {
-	done, _ := o.compare(ctx, name, func(ctx context.Context, c *client.Client) (done api.Repair, err error) {
+func (m *machine) refuseLostFiles(ctx context.Context, name string) error {
+	done, _ := m.o.compare(ctx, name, func(ctx context.Context, c *client.Client) (done api.Repair, err error) {
 		done.Check, err = c.Check(ctx, name)
 		return done, err
 	})
@@ -270,15 +267,15 @@ func leftoverReason(ctx context.Context, c *client.Client) string {
 
 // onlyCopy returns the named volume after checking that its only replica is on this node. If other
 // replicas are being removed, it waits until they are gone.
-func (o *options) onlyCopy(ctx context.Context, c *client.Client, name string) (v *cluster.Volume, err error) {
+func (m *machine) onlyCopy(ctx context.Context, c *client.Client, name string) (v *cluster.Volume, err error) {
 	status, err := c.Status(ctx, true)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, releaseTimeout, fmt.Errorf("volume %s still has other copies: see `holdfast volume show %s`", name, name))
 	defer cancel()
-	err = o.await(ctx, func(ctx context.Context) (string, bool, error) {
-		state, err := o.state(ctx)
+	err = m.o.await(ctx, func(ctx context.Context) (string, bool, error) {
+		state, err := m.state(ctx)
 		if err != nil {
 			return "", false, err
 		}

@@ -264,7 +264,7 @@ func TestService(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := &options{release: "v1", in: strings.NewReader(""), out: &out, errOut: &out, progressDelay: time.Hour, poll: time.Millisecond, localFile: file}
-	o.systemctl = func(_ context.Context, args ...string) (string, error) {
+	o.machine.systemctl = func(_ context.Context, args ...string) (string, error) {
 		calls = append(calls, strings.Join(args, " "))
 		if args[0] == "show" {
 			return "loaded", nil

@@ -2,10 +2,7 @@ package cli
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"io"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,8 +12,8 @@ import (
 	"holdfast/internal/cli/bugreport"
 )
 
-func newReport(o *options) *cobra.Command {
-	opts := bugreport.Options{Release: o.release}
+func newReport(m *machine) *cobra.Command {
+	opts := bugreport.Options{Release: m.o.release}
 	cmd := &cobra.Command{
 		Use:   "report [FILE]",
 		Short: "Write an archive for a bug report",
@@ -41,12 +38,12 @@ was not written.`,
 			if len(args) > 0 {
 				name = args[0]
 			}
-			if o.node == "" {
-				opts.Data = o.dataDir()
+			if m.o.node == "" {
+				opts.Data = m.o.dataDir()
 			}
 			var r *bugreport.Report
-			err := o.writeNew(name, func(w io.Writer) (err error) {
-				r, err = askSaying(cmd, o, "collecting from the nodes", func(ctx context.Context, c *client.Client) (*bugreport.Report, error) {
+			err := m.o.writeNew(name, func(w io.Writer) (err error) {
+				r, err = askSaying(cmd, m.o, "collecting from the nodes", func(ctx context.Context, c *client.Client) (*bugreport.Report, error) {
 					opts.Client = c
 					return bugreport.Collect(ctx, opts)
 				})
@@ -58,14 +55,14 @@ was not written.`,
 			if err != nil {
 				return err
 			}
-			err = o.print(struct {
+			err = m.o.print(struct {
 				File    string            `json:"file"`
 				Missing map[string]string `json:"missing,omitempty"`
 			}{name, r.Missing}, func() error {
 				for _, line := range r.MissingText() {
-					o.sayf("missing: %s", sanitize(line))
+					m.o.sayf("missing: %s", sanitize(line))
 				}
-				o.sayf("wrote %s with %s", name, count(len(r.Files), "file", "files"))
+				m.o.sayf("wrote %s with %s", name, count(len(r.Files), "file", "files"))
 				return nil
 			})
 			if err == nil && len(r.Missing) > 0 {
@@ -77,21 +74,4 @@ was not written.`,
 	durationVar(cmd.Flags(), &opts.Profile, "profile", 5*time.Second, 0, diagnostics.MaxProfile, "how long to profile the nodes' use of the CPU; 0 leaves that out")
 	durationVar(cmd.Flags(), &opts.Timeout, "timeout", askTimeout, time.Second, maxDuration, "how long to wait for a node")
 	return cmd
-}
-
-// writeNew fills a new file, or standard output for "-". Messages then go to standard error.
-func (o *options) writeNew(name string, write func(io.Writer) error) error {
-	if out := o.out; name == "-" {
-		o.out = o.errOut
-		return write(out)
-	}
-	// An existing file might be readable by others, or be a link that another user has set.
-	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return fmt.Errorf("%w: name a new file in a directory that you can write to, or - for standard output", err)
-	}
-	if err = errors.Join(write(f), f.Close()); err != nil {
-		return errors.Join(err, os.Remove(name))
-	}
-	return nil
 }

@@ -18,7 +18,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
-	"holdfast/internal/cluster"
 )
 
 func newRoll(o *options) *cobra.Command {
@@ -252,11 +251,15 @@ func (r *roller) persist(ctx context.Context, request func(ctx context.Context) 
 	}
 }
 
+// shellSafe matches names and addresses that a shell takes as one word, and no program as an
+// option.
+var shellSafe = regexp.MustCompile(`^[\w[][\w.:%\]-]*$`)
+
 // run runs the command for a node.
 func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
 	// The cluster has validated both values, but check again because they go into a shell command.
-	if err := errors.Join(cluster.CheckName("node", n.Name), cluster.CheckPeer(n.Peer)); err != nil {
-		return withCode(ExitFailed, err)
+	if !shellSafe.MatchString(n.Name) || !shellSafe.MatchString(n.Peer) {
+		return fmt.Errorf("refusing to pass the name %q and the address %q to a shell", n.Name, n.Peer)
 	}
 	host, _, _ := net.SplitHostPort(n.Peer)
 	text := strings.NewReplacer("{node}", n.Name, "{host}", host, "{peer}", n.Peer).Replace(r.command)

@@ -20,7 +20,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
@@ -72,8 +71,7 @@ type options struct {
 	// progressDelay is how long a command waits before it shows progress, and poll is its polling
 	// interval.
 	progressDelay, poll time.Duration
-	// systemctl runs systemctl. It is nil if systemd is not running.
-	systemctl func(ctx context.Context, args ...string) (string, error)
+	machine             machine
 	// localFile is the node's configuration file. Empty means the default file, if it exists.
 	localFile string
 }
@@ -122,7 +120,7 @@ func Main(version string, args []string, out, errOut io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	return execute(ctx, &options{
-		release: version, in: os.Stdin, out: out, errOut: errOut, progressDelay: defaultProgressDelay, poll: defaultPoll, systemctl: findSystemctl(),
+		release: version, in: os.Stdin, out: out, errOut: errOut, progressDelay: defaultProgressDelay, poll: defaultPoll, machine: thisMachine(),
 	}, args)
 }
 
@@ -147,13 +145,12 @@ func execute(ctx context.Context, o *options, args []string) int {
 func withDefaultCode(err error) error {
 	var ee *exitError
 	var answer *api.Error
-	var refused *cluster.Error
 	switch {
 	case err == nil, errors.As(err, &ee):
 		return err
 	case errors.Is(err, context.Canceled):
 		return withCode(ExitFailed, errors.New("interrupted"))
-	case errors.As(err, &answer) && answer.Status == http.StatusBadRequest, errors.As(err, &refused) && refused.Code == cluster.CodeInvalid:
+	case errors.As(err, &answer) && answer.Status == http.StatusBadRequest:
 		return withCode(ExitUsage, err)
 	}
 	return withCode(ExitFailed, err)
@@ -197,19 +194,23 @@ Exit code: see the help of each command.`,
 		&cobra.Group{ID: "configure", Title: "Configure:"},
 		&cobra.Group{ID: "operate", Title: "Operate:"},
 	)
-	add := func(group string, commands ...*cobra.Command) {
-		for _, c := range commands {
-			c.GroupID = group
-			root.AddCommand(c)
-		}
-	}
-	add("begin", newInit(o), newJoin(o), newServe(o), newDemo(o), newDoctor(o))
-	add("look", newStatus(o), newWeb(o), newEvents(o), newVersion(o), newExplain(o), newClients(o), newTop(o))
-	add("configure", newVolume(o), newExport(o), newQuota(o), newGroup(o), newNode(o), newConfig(o), newAlert(o), newSwitch(o), newCert(o), newUser(o))
-	add("operate", newMove(o), newStandby(o), newUnstandby(o), newDrill(o), newSnapshot(o), newBackup(o), newMirror(o), newRestore(o), newRecover(o), newReport(o))
+	addToGroup(root, "begin", newDoctor(o))
+	addToGroup(root, "look", newStatus(o), newWeb(o), newEvents(o), newVersion(o), newExplain(o), newClients(o), newTop(o))
+	addToGroup(root, "configure", newVolume(o), newExport(o), newQuota(o), newGroup(o), newNode(o), newConfig(o), newAlert(o), newCert(o), newUser(o))
+	addToGroup(root, "operate", newMove(o), newStandby(o), newUnstandby(o), newDrill(o), newSnapshot(o), newBackup(o), newMirror(o), newRecover(o))
+	o.machine.o = o
+	o.machine.addCommands(root)
 	walk(root, finish)
 	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", fmt.Sprintf(".FlagUsagesWrapped %d", helpWidth)))
 	return root
+}
+
+// addToGroup adds commands under a heading of the help.
+func addToGroup(root *cobra.Command, group string, commands ...*cobra.Command) {
+	for _, c := range commands {
+		c.GroupID = group
+		root.AddCommand(c)
+	}
 }
 
 func walk(c *cobra.Command, f func(*cobra.Command)) {

@@ -20,7 +20,7 @@ const (
 	defaultWatchdog = "/dev/watchdog"
 )
 
-func newRunGroups(o *options) *cobra.Command {
+func newRunGroups(m *machine) *cobra.Command {
 	var dir, watchdog string
 	cmd := &cobra.Command{
 		Use:   "run-groups",
@@ -40,20 +40,17 @@ Exit code: 0 after a signal, 1 on failure (see the log).`,
 		Example: "  holdfast node run-groups\n  holdfast node run-groups --watchdog /dev/watchdog1",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if o.node != "" || o.cert != "" {
-				return usagef("--node and --cert are for talking to a remote node; groups run on the same machine as their node")
-			}
 			if os.Geteuid() != 0 {
 				return errors.New("only root can mount file systems and start services: run this as root")
 			}
-			local, err := config.LoadLocal(o.localFile)
+			local, err := config.LoadLocal(m.o.localFile)
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
 			if err := os.MkdirAll(dir, 0o700); err != nil {
 				return err
 			}
-			c := o.machineClient()
+			c := m.internalClient()
 			defer c.Close()
 			r, err := grouprunner.New(grouprunner.Config{
 				Dir: dir, Ask: failoverapi.OpLease.At(c.Conn), Pair: failoverapi.OpFence.At(c.Conn), Publish: failoverapi.OpPublish.At(c.Conn), Log: newLogger(local.Log),

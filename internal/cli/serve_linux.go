@@ -18,7 +18,7 @@ import (
 	"holdfast/internal/node"
 )
 
-func newServe(o *options) *cobra.Command {
+func newServe(m *machine) *cobra.Command {
 	var file, listen string
 	var check bool
 	var disks []string
@@ -38,10 +38,7 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
   holdfast serve --config /etc/holdfast/holdfast.yaml --check   # check the file only`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if o.node != "" || o.cert != "" {
-				return usagef("--node and --cert are for talking to a remote node; this command runs a node")
-			}
-			local, err := o.loadLocal(cmp.Or(file, o.localFile))
+			local, err := m.loadLocal(cmp.Or(file, m.o.localFile))
 			if err != nil {
 				return err
 			}
@@ -52,12 +49,12 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 				return err
 			}
 			if check {
-				return o.print(local, func() error {
-					o.sayf("no errors found; the data directory is %s", local.Data)
+				return m.o.print(local, func() error {
+					m.o.sayf("no errors found; the data directory is %s", local.Data)
 					return nil
 				})
 			}
-			return o.serve(cmd.Context(), local, newLogger(local.Log))
+			return m.serve(cmd.Context(), local, newLogger(local.Log))
 		},
 	}
 	cmd.Flags().StringVarP(&file, "config", "c", "", "configuration `file` of this machine (default: "+config.DefaultLocalPath+", if it exists)")
@@ -68,19 +65,19 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 }
 
 // loadLocal reads this machine's settings. --data and $HOLDFAST_DATA override the file.
-func (o *options) loadLocal(file string) (*config.Local, error) {
+func (m *machine) loadLocal(file string) (*config.Local, error) {
 	local, err := config.LoadLocal(file)
 	if err != nil {
 		return nil, withCode(ExitUsage, err)
 	}
-	if o.data != "" || os.Getenv("HOLDFAST_DATA") != "" {
-		local.Data = o.dataDir()
+	if m.o.data != "" || os.Getenv("HOLDFAST_DATA") != "" {
+		local.Data = m.o.dataDir()
 	}
 	return local, nil
 }
 
 // serve runs the node until ctx is done.
-func (o *options) serve(ctx context.Context, local *config.Local, log *slog.Logger) error {
+func (m *machine) serve(ctx context.Context, local *config.Local, log *slog.Logger) error {
 	warnOwner(log, local.Data)
 	for _, name := range local.DiskNames() {
 		warnOwner(log, local.Disks[name])
@@ -88,7 +85,7 @@ func (o *options) serve(ctx context.Context, local *config.Local, log *slog.Logg
 	if !isFlusher() {
 		log.Info("heavy writes from this machine to its own volumes may hang it when memory is short; preventing that requires Linux 5.6 and CAP_SYS_RESOURCE")
 	}
-	return node.Run(ctx, local, o.release, log, node.Tuning{})
+	return node.Run(ctx, local, m.o.release, log, node.Tuning{})
 }
 
 // addDisks adds the disks from --disk flags to the settings.

@@ -9,7 +9,6 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/admin/alert"
 	"holdfast/internal/cluster/config"
 )
 
@@ -35,7 +34,7 @@ func (o *options) warnOfLimits(cmd *cobra.Command) {
 		return // the requested change has been made regardless
 	}
 	for _, a := range s.Alerts {
-		if a.Code == alert.CodeCrowded {
+		if a.Code == api.AlertCrowded {
 			fmt.Fprintf(o.errOut, "warning: %s\n", a.Text)
 		}
 	}

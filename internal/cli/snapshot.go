@@ -13,7 +13,6 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/volume"
 )
 
 func newSnapshot(o *options) *cobra.Command {
@@ -261,7 +260,7 @@ Exit code: 0 if the snapshot was deleted, 2 if it was not confirmed, 1 otherwise
 			if slices.ContainsFunc(doomed, func(name string) bool { return strings.HasPrefix(name, "backup-") }) {
 				o.warn([]string{"if a backup job loses its snapshot, its next backup copies the whole export"})
 			}
-			if strings.HasPrefix(r.name, volume.MirrorOwner+"-") {
+			if strings.HasPrefix(r.name, "mirror-") {
 				o.warn([]string{"if this is the only snapshot that both sides of a mirror have, the mirror must start again with an empty export and copy everything; `holdfast mirror sync` replaces it safely"})
 			}
 			if err := o.confirmByName(cmd, r.name, yes, "Snapshot "+what+" will be permanently deleted. Type its name to delete it: ", "snapshot "+what+" would be deleted"); err != nil {

@@ -59,10 +59,6 @@ const (
 	adoptionPerFile = 60 * time.Microsecond
 )
 
-func hasStatus(findings []api.Finding, statuses ...api.FindingStatus) bool {
-	return slices.ContainsFunc(findings, func(f api.Finding) bool { return slices.Contains(statuses, f.Status) })
-}
-
 func (s *switchover) found(id, name string, status api.FindingStatus, found, advice string) {
 	s.report.Findings = append(s.report.Findings, api.Finding{ID: id, Name: name, Status: status, Found: found, Advice: advice})
 }
@@ -78,8 +74,8 @@ func (s *switchover) check() error {
 		todo.Volumes = slices.DeleteFunc(todo.Volumes, func(v config.VolumeSpec) bool { return cfg.Spec.Volume(v.Name) != nil })
 		inspector.Watchdog = "" // only the runner knows which device it uses
 	}
-	local, err := withProgress(s.cmd.Context(), s.options, "checking this machine", func(ctx context.Context) ([]api.Finding, error) {
-		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.node, Spec: *todo})
+	local, err := withProgress(s.cmd.Context(), s.o, "checking this machine", func(ctx context.Context) ([]api.Finding, error) {
+		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.o.node, Spec: *todo})
 		return append(found, s.checkPorts(ctx, todo, found)...), ctx.Err()
 	})
 	if err != nil {
@@ -133,14 +129,14 @@ func keyFindings(v *config.VolumeSpec) (found []api.Finding) {
 // checkCluster checks the file against this machine's cluster, and asks the other nodes about their
 // machines. It returns the cluster's configuration, or nil if there is no cluster.
 func (s *switchover) checkCluster() *api.Config {
-	c := client.Local(s.dataDir())
+	c := client.Local(s.o.dataDir())
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(s.cmd.Context(), askTimeout)
 	defer cancel()
 	status, err := c.Status(ctx, false) // only the leader knows whether a group is running
 	var cfg *api.Config
 	if err == nil {
-		cfg, err = s.config(ctx, c)
+		cfg, err = s.o.config(ctx, c)
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) && !errors.Is(err, syscall.ECONNREFUSED) {
 		s.found(findingCluster, "cluster", api.FindingProblem, sentence(err.Error()), "")
@@ -154,15 +150,15 @@ func (s *switchover) checkCluster() *api.Config {
 	if s.file.spec.Notify == nil { // an imported file has no channels, and a switch only adds
 		s.file.spec.Notify = cfg.Spec.Notify
 	}
-	p, err := s.planFor(ctx, c, s.file)
+	p, err := s.o.planFor(ctx, c, s.file)
 	if err == nil {
-		err = p.inspect(s.cmd, s.options)
+		err = p.inspect(s.cmd, s.o)
 	}
 	if err != nil {
 		s.found(findingCluster, "cluster", api.FindingProblem, err.Error(), "")
 		return cfg
 	}
-	s.node, s.plan = status.Node, p
+	s.o.node, s.plan = status.Node, p
 	for _, change := range p.Changes {
 		if touchesService(&cfg.Spec, &status, change) {
 			s.found(findingCluster, "cluster", api.FindingProblem, "The file changes what the cluster already has: "+change.String()+".",
@@ -172,7 +168,7 @@ func (s *switchover) checkCluster() *api.Config {
 	for _, f := range p.Findings {
 		if f.Status == api.FindingSkipped {
 			f.Status = api.FindingPending // the old cluster manager may be running there
-		} else if f.Node == s.node && f.ID != grouprunner.FindingWatchdog {
+		} else if f.Node == s.o.node && f.ID != grouprunner.FindingWatchdog {
 			continue // check reports it
 		}
 		s.report.Findings = append(s.report.Findings, f)
@@ -209,7 +205,7 @@ func touchesService(old *config.Spec, status *api.Status, c config.Change) bool 
 
 // checkPorts checks the ports that the node and the volumes need. machine holds the other findings.
 func (s *switchover) checkPorts(ctx context.Context, spec *config.Spec, machine []api.Finding) (found []api.Finding) {
-	cfg := doctor.Config{Listen: s.local().Listen, Portmap: len(spec.Volumes) > 0}
+	cfg := doctor.Config{Listen: s.o.local().Listen, Portmap: len(spec.Volumes) > 0}
 	for i := range spec.Volumes {
 		v := &spec.Volumes[i]
 		if cfg.NFS = append(cfg.NFS, v.Listen); v.NodePort != 0 {
@@ -231,21 +227,21 @@ func (s *switchover) checkPorts(ctx context.Context, spec *config.Spec, machine 
 // checkFiles scans the directory of a volume, and returns how long its adoption will take.
 func (s *switchover) checkFiles(v *config.VolumeSpec) time.Duration {
 	name := "files in " + v.Adopt
-	a := &adoption{options: s.options, cmd: s.cmd, group: v.Group}
+	a := &adoption{o: s.o, cmd: s.cmd, group: v.Group}
 	exists := s.existing.Volume(v.Name) != nil
 	problem := func(text string) time.Duration {
 		s.found(findingFiles, name, api.FindingProblem, sentence(text), "")
 		return 0
 	}
 	var err error
-	a.files.Data = s.dataDir()
+	a.files.Data = s.o.dataDir()
 	if g := s.file.spec.Group(v.Group); g != nil {
 		if a.files.Data = g.VolumesDir(); !isMounted(g, v.Adopt) {
 			s.found(findingFiles, name, api.FindingSkipped, "Their file system is not mounted on this machine.", "Run this check on the machine that serves them, too.")
 			return 0
 		}
 	} else if v.Disk != "" {
-		if a.files.Data = s.localDisks(s.cmd.Context())[v.Disk]; a.files.Data == "" {
+		if a.files.Data = s.o.machine.localDisks(s.cmd.Context())[v.Disk]; a.files.Data == "" {
 			return problem("this node has no working disk named " + v.Disk)
 		}
 	}
@@ -372,7 +368,7 @@ func connectedClients() (clients []netip.Addr) {
 
 // printFindings prints the findings, worst first.
 func (s *switchover) printFindings() {
-	p := s.painter()
+	p := s.o.painter()
 	for _, kind := range []struct {
 		status api.FindingStatus
 		title  cell
@@ -385,16 +381,16 @@ func (s *switchover) printFindings() {
 		if !hasStatus(s.report.Findings, kind.status) {
 			continue
 		}
-		fmt.Fprintln(s.out, p.paint(kind.title.style, kind.title.text))
+		fmt.Fprintln(s.o.out, p.paint(kind.title.style, kind.title.text))
 		for _, f := range s.report.Findings {
 			if f.Status != kind.status {
 				continue
 			}
 			advice := f.Advice
-			f.Advice, f.Node = "", cmp.Or(f.Node, s.node)
-			fmt.Fprintf(s.out, "  %s\n", f.String())
+			f.Advice, f.Node = "", cmp.Or(f.Node, s.o.node)
+			fmt.Fprintf(s.o.out, "  %s\n", f.String())
 			if advice != "" {
-				fmt.Fprintf(s.out, "    -> %s\n", advice)
+				fmt.Fprintf(s.o.out, "    -> %s\n", advice)
 			}
 		}
 	}
@@ -411,14 +407,14 @@ const maxClientsShown = 10
 func (s *switchover) printReport() error {
 	s.printFindings()
 	if len(s.report.Findings) == 0 {
-		s.sayf("Nothing stands in the way.")
+		s.o.sayf("Nothing stands in the way.")
 	}
 	adopts := false
 	for i := range s.file.spec.Volumes {
 		v := &s.file.spec.Volumes[i]
 		adopts = adopts || s.adopts(v)
 		if f := s.report.Files[v.Name]; f != nil {
-			s.sayf("Volume %s will have the %s in %s (%s).", v.Name, count(int(f.Files), "file", "files"), v.Adopt, humanize.IBytes(f.Bytes))
+			s.o.sayf("Volume %s will have the %s in %s (%s).", v.Name, count(int(f.Files), "file", "files"), v.Adopt, humanize.IBytes(f.Bytes))
 		}
 	}
 	if clients := s.report.Clients; adopts {
@@ -429,12 +425,12 @@ func (s *switchover) printReport() error {
 		if more := len(clients) - maxClientsShown; more > 0 {
 			connected += fmt.Sprintf(" and %d more", more)
 		}
-		s.sayf("Clients must unmount before the switch and mount again afterward, because their file handles change.%s", connected)
+		s.o.sayf("Clients must unmount before the switch and mount again afterward, because their file handles change.%s", connected)
 	}
 	files := ""
 	if slices.ContainsFunc(s.file.spec.Volumes, func(v config.VolumeSpec) bool { return s.adopts(&v) && s.report.Files[v.Name] == nil }) {
 		files = " and to adopt the files that were not checked"
 	}
-	s.sayf("Expect an outage of about %s, plus the time to stop the old server%s.", durationText(time.Duration(s.report.OutageSeconds)*time.Second), files)
+	s.o.sayf("Expect an outage of about %s, plus the time to stop the old server%s.", durationText(time.Duration(s.report.OutageSeconds)*time.Second), files)
 	return nil
 }

@@ -18,10 +18,10 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-func newSwitch(o *options) *cobra.Command {
+func newSwitch(m *machine) *cobra.Command {
 	var file string
 	var dryRun bool
-	s := &switchover{options: o}
+	s := &switchover{o: m.o}
 	cmd := &cobra.Command{
 		Use:   "switch -f FILE",
 		Short: "Take over from another NFS server or cluster manager",
@@ -47,10 +47,7 @@ warning, or something that was not checked.`,
   holdfast switch -f cluster.yaml`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if o.node != "" {
-				return usagef("switch works on this machine's files and services: run it there, without --node")
-			}
-			if s.file, err = o.readSpec(file); err != nil {
+			if s.file, err = m.o.readSpec(file); err != nil {
 				return err
 			}
 			if os.Geteuid() != 0 && len(s.file.spec.Groups) > 0 {
@@ -72,7 +69,7 @@ warning, or something that was not checked.`,
 
 // switchover is one run of `switch`.
 type switchover struct {
-	*options
+	o            *options
 	cmd          *cobra.Command
 	file         specFile
 	lossy, force bool
@@ -89,7 +86,7 @@ func (s *switchover) dryRun() error {
 	if err := s.check(); err != nil {
 		return err
 	}
-	if err := s.print(s.report, s.printReport); err != nil {
+	if err := s.o.print(s.report, s.printReport); err != nil {
 		return err
 	}
 	if hasStatus(s.report.Findings, api.FindingProblem, api.FindingWarning, api.FindingSkipped) {
@@ -106,23 +103,23 @@ func (s *switchover) run() error {
 		return (f.Status == api.FindingProblem || f.Status == api.FindingPending) && (!s.force || f.ID == findingCluster || f.ID == findingFiles)
 	}
 	if slices.ContainsFunc(s.report.Findings, blocks) {
-		if err := s.print(s.report, func() error { s.printFindings(); return nil }); err != nil {
+		if err := s.o.print(s.report, func() error { s.printFindings(); return nil }); err != nil {
 			return err
 		}
 		return withCode(ExitAttention, errors.New("nothing was changed: first resolve any problems, and do what is still to do"))
 	}
-	s.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID == findingFiles || f.Status == api.FindingSkipped }))
+	s.o.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID == findingFiles || f.Status == api.FindingSkipped }))
 	err := s.takeOver()
 	if err != nil {
 		// An interruption replaces the error's text, so the advice is not part of it.
-		fmt.Fprintf(s.errOut, "The switch is not complete. Run this command again to continue. To return to the old server instead, first run those of these commands that apply:\n  %s\n", strings.Join(s.wayBack(), "\n  "))
+		fmt.Fprintf(s.o.errOut, "The switch is not complete. Run this command again to continue. To return to the old server instead, first run those of these commands that apply:\n  %s\n", strings.Join(s.wayBack(), "\n  "))
 	}
-	if err != nil && !s.json() {
+	if err != nil && !s.o.json() {
 		return err
 	}
-	return cmp.Or(s.print(s.report, func() error {
-		s.sayf("the switch is complete")
-		s.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID != findingKeys }))
+	return cmp.Or(s.o.print(s.report, func() error {
+		s.o.sayf("the switch is complete")
+		s.o.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID != findingKeys }))
 		return nil
 	}), err)
 }
@@ -166,7 +163,7 @@ func (s *switchover) wayBack() (commands []string) {
 func (s *switchover) startGroups() error {
 	spec := s.file.spec.Clone()
 	spec.Volumes = slices.DeleteFunc(spec.Volumes, func(v config.VolumeSpec) bool { return slices.Contains(s.plan.adopted, v.Name) })
-	res, err := s.change(s.cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+	res, err := s.o.change(s.cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 		// The machines have just been checked, and check refuses changes to what is in use.
 		return c.Apply(ctx, api.ApplyRequest{Base: s.plan.Revision, Spec: *spec, Force: true, Confirm: true})
 	})
@@ -178,18 +175,18 @@ func (s *switchover) startGroups() error {
 		if g.Stopped || g.Unmanaged {
 			continue
 		}
-		status, err := ask(s.cmd, s.options, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
+		status, err := ask(s.cmd, s.o, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
 			return c.Group(ctx, g.Name, api.GroupOptions{Wait: api.GroupRunning})
 		})
 		if err != nil {
 			return err
 		}
-		if !s.json() {
-			s.sayf("group %s is running on node %s", g.Name, status.Node)
+		if !s.o.json() {
+			s.o.sayf("group %s is running on node %s", g.Name, status.Node)
 		}
 	}
 	for _, name := range res.NewAddresses {
-		if err := s.awaitServed(s.cmd, name, fmt.Sprintf("volume %s is configured", name)); err != nil {
+		if err := s.o.awaitServed(s.cmd, name, fmt.Sprintf("volume %s is configured", name)); err != nil {
 			return err
 		}
 	}
@@ -203,13 +200,13 @@ const copyTimeout = time.Minute
 // this node's DRBD copy counts as outdated until that node's next check. Errors are left to the
 // move, which explains them.
 func (s *switchover) awaitCopy(group string) {
-	c := client.Local(s.dataDir())
+	c := client.Local(s.o.dataDir())
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(s.cmd.Context(), copyTimeout)
 	defer cancel()
-	_ = s.await(ctx, func(ctx context.Context) (string, bool, error) {
+	_ = s.o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		g, err := c.Group(ctx, group, api.GroupOptions{})
-		return "waiting until the DRBD copies have been compared", len(g.DRBD) == 0 || g.Node == s.node || slices.Contains(g.EligibleNodes, s.node), err
+		return "waiting until the DRBD copies have been compared", len(g.DRBD) == 0 || g.Node == s.o.node || slices.Contains(g.EligibleNodes, s.o.node), err
 	})
 }
 
@@ -220,22 +217,22 @@ func (s *switchover) adopt(v *config.VolumeSpec) error {
 		if !exists {
 			s.awaitCopy(v.Group)
 		}
-		g, err := ask(s.cmd, s.options, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
+		g, err := ask(s.cmd, s.o, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
 			if exists {
 				return c.Group(ctx, v.Group, api.GroupOptions{})
 			}
-			return c.MoveGroup(ctx, v.Group, s.node)
+			return c.MoveGroup(ctx, v.Group, s.o.node)
 		})
 		if err != nil {
 			return fmt.Errorf("run group %s on this node: %w", v.Group, err)
 		}
-		if g.Node != s.node {
+		if g.Node != s.o.node {
 			return fmt.Errorf("it exists already, but only node %s can tell whether its adoption was finished: run this command there", g.Node)
 		}
 	}
-	a, err := s.newAdoption(s.cmd, v.Adopt, v.Group, v.Disk)
+	a, err := s.o.machine.newAdoption(s.cmd, v.Adopt, v.Group, v.Disk)
 	if exists && errors.Is(err, os.ErrNotExist) {
-		return s.awaitServed(s.cmd, v.Name, "the volume exists") // its directory has been removed, or is on another machine
+		return s.o.awaitServed(s.cmd, v.Name, "the volume exists") // its directory has been removed, or is on another machine
 	}
 	if err != nil {
 		return err
@@ -253,7 +250,7 @@ func (s *switchover) adopt(v *config.VolumeSpec) error {
 		return errors.New(problem)
 	}
 	if exists {
-		return s.awaitServed(s.cmd, v.Name, "the volume exists")
+		return s.o.awaitServed(s.cmd, v.Name, "the volume exists")
 	}
 	spec := v.Clone()
 	a.files.At, spec.Adopt = v.Adopt, ""
@@ -262,7 +259,7 @@ func (s *switchover) adopt(v *config.VolumeSpec) error {
 		return err
 	}
 	s.report.Files[v.Name], s.report.Adopted = &res.Survey, append(s.report.Adopted, v.Name)
-	if !s.json() {
+	if !s.o.json() {
 		a.describe(res)
 	}
 	return nil

@@ -10,8 +10,6 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
 )
 
 // tokenFlags are the flags that configure a join token.
@@ -23,8 +21,8 @@ type tokenFlags struct {
 const defaultTokenLifetime = time.Hour
 
 func (f *tokenFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.role, "role", string(cluster.RoleData), "`role` of the node: data, or witness for a node that votes but holds no data")
-	completeValues(cmd, "role", string(cluster.RoleData), string(cluster.RoleWitness))
+	cmd.Flags().StringVar(&f.role, "role", api.RoleData, "`role` of the node: data, or witness for a node that votes but holds no data")
+	completeValues(cmd, "role", api.RoleData, api.RoleWitness)
 	f.registerLifetime(cmd)
 }
 
@@ -57,7 +55,7 @@ func createToken(cmd *cobra.Command, o *options, req api.TokenRequest) error {
 	o.warn(res.Warnings)
 	return o.print(res, func() error {
 		what, name := "will become a data node", ""
-		if req.Role == string(cluster.RoleWitness) {
+		if req.Role == api.RoleWitness {
 			what = "will become a witness"
 		}
 		if req.Replaces != "" {
@@ -115,4 +113,4 @@ Exit code: 0 if the token can no longer be used, 1 otherwise.`,
 }
 
 // number formats a node's ID for display, without the witness bit.
-func number(id uint64) string { return fmt.Sprint(id &^ replica.WitnessBit) }
+func number(id uint64) string { return fmt.Sprint(id &^ api.WitnessBit) }

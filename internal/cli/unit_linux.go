@@ -40,30 +40,30 @@ func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
 
 // serviceInstalled reports whether systemd can run this node. That requires the data directory from
 // the node's configuration file, because the unit uses that directory.
-func (o *options) serviceInstalled(ctx context.Context) bool {
-	if o.systemctl == nil || filepath.Clean(o.dataDir()) != filepath.Clean(o.local().Data) {
+func (m *machine) serviceInstalled(ctx context.Context) bool {
+	if m.systemctl == nil || filepath.Clean(m.o.dataDir()) != filepath.Clean(m.o.local().Data) {
 		return false
 	}
-	state, err := o.systemctl(ctx, "show", "--property=LoadState", "--value", unit)
+	state, err := m.systemctl(ctx, "show", "--property=LoadState", "--value", unit)
 	return err == nil && state == "loaded"
 }
 
 // startService enables and starts the node, and waits until it responds.
-func (o *options) startService(ctx context.Context) error {
-	if _, err := o.systemctl(ctx, "enable", unit); err != nil {
+func (m *machine) startService(ctx context.Context) error {
+	if _, err := m.systemctl(ctx, "enable", unit); err != nil {
 		return fmt.Errorf("enable %s: %w", unit, err)
 	}
 	// Restart, because a start would do nothing if the service were already running with another
 	// identity.
-	_, err := withProgress(ctx, o, "starting "+unit, func(ctx context.Context) (string, error) { return o.systemctl(ctx, "restart", unit) })
+	_, err := withProgress(ctx, m.o, "starting "+unit, func(ctx context.Context) (string, error) { return m.systemctl(ctx, "restart", unit) })
 	if err != nil {
 		return fmt.Errorf("start %s: %w; see its log: journalctl -u holdfast", unit, err)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, fmt.Errorf("%s was started, but after %v the node is not responding or has not found the cluster's leader; see its log: journalctl -u holdfast", unit, startTimeout))
 	defer cancel()
-	c := client.Local(o.dataDir())
+	c := client.Local(m.o.dataDir())
 	defer c.Close()
-	return o.await(ctx, func(ctx context.Context) (string, bool, error) {
+	return m.o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		s, err := c.Status(ctx, true)
 		if err != nil {
 			return "waiting for the node to respond", false, nil

@@ -13,7 +13,6 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
 )
 
 func newWeb(o *options) *cobra.Command {
@@ -59,7 +58,7 @@ Exit code: 0 if the link was printed or the sessions were ended, 1 otherwise.`,
 }
 
 func roleFlag(cmd *cobra.Command, role *string, note string, more ...string) {
-	roles := append([]string{string(cluster.UserViewer), string(cluster.UserAdministrator)}, more...)
+	roles := append([]string{api.UserViewer, api.UserAdministrator}, more...)
 	cmd.Flags().StringVar(role, "role", "", strings.TrimSpace("`role`: "+strings.Join(roles, ", ")+" "+note))
 	completeValues(cmd, "role", roles...)
 }
@@ -106,7 +105,7 @@ Exit code: 0 if the user was added, 2 if the name, role or password is unsuitabl
 			return o.setUser(cmd, q, !q.Token, (*client.Client).AddUser)
 		},
 	}
-	roleFlag(cmd, &q.Role, "(default: viewer)", string(cluster.UserProvisioner))
+	roleFlag(cmd, &q.Role, "(default: viewer)", api.UserProvisioner)
 	tokenFlagsOfUser(cmd, &q, "create an API token for a program, instead of asking for a password")
 	return cmd
 }
@@ -131,7 +130,7 @@ otherwise.`,
 			})
 		},
 	}
-	roleFlag(cmd, &q.Role, "", string(cluster.UserProvisioner))
+	roleFlag(cmd, &q.Role, "", api.UserProvisioner)
 	cmd.Flags().BoolVar(&password, "password", false, "ask for a new password, or read it from standard input")
 	tokenFlagsOfUser(cmd, &q, "create a new API token; the old one stops working")
 	cmd.MarkFlagsMutuallyExclusive("password", "token")
@@ -195,21 +194,11 @@ func (o *options) readHidden(ctx context.Context, f *os.File, question string) (
 	}
 	fmt.Fprint(o.errOut, question)
 	defer fmt.Fprintln(o.errOut)
-	// The read cannot be interrupted. After a signal the process exits, which also ends the read.
-	var line []byte
-	done := make(chan error, 1)
-	go func() {
-		var err error
-		line, err = term.ReadPassword(fd)
-		done <- err
-	}()
-	select {
-	case err := <-done:
-		return string(line), err
-	case <-ctx.Done():
+	line, err := interruptible(ctx, func() ([]byte, error) { return term.ReadPassword(fd) })
+	if ctx.Err() != nil {
 		_ = term.Restore(fd, state) // nothing else could turn the echo back on
-		return "", ctx.Err()
 	}
+	return string(line), err
 }
 
 func newUserList(o *options) *cobra.Command {
@@ -272,4 +261,19 @@ func (o *options) completeUsers(cmd *cobra.Command, _ []string, _ string) ([]str
 	return completeFrom(cmd, o, (*client.Client).Users, func(all []api.User) []string {
 		return namesOf(all, func(u api.User) string { return u.Name })
 	})
+}
+
+// singleLineReader reports EOF at the end of the line, so that a user at a terminal need not press
+// Ctrl-D.
+type singleLineReader struct{ r io.Reader }
+
+func (u singleLineReader) Read(p []byte) (int, error) {
+	if len(p) > 1 {
+		p = p[:1]
+	}
+	n, err := u.r.Read(p)
+	if n == 1 && p[0] == '\n' {
+		return 0, io.EOF
+	}
+	return n, err
 }

@@ -29,8 +29,8 @@ Exit code: 2 without a subcommand.`,
   holdfast volume list
   holdfast volume show main`,
 	}
-	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeSave(o), newVolumeReplicate(o), newVolumeRelease(o), newVolumeDelete(o))
-	cmd.AddCommand(newAdopt(o), newCheck(o), newKeys(o), newLocks(o))
+	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeReplicate(o), newVolumeDelete(o))
+	cmd.AddCommand(newCheck(o), newKeys(o), newLocks(o))
 	return cmd
 }
 

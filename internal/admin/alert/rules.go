@@ -39,10 +39,6 @@ const (
 	codeUnanswered   = "address-unanswered"
 )
 
-// CodeCrowded is the alert code for a node with too many volumes. This alert is shown immediately
-// when an administrator creates a volume.
-const CodeCrowded = "crowded"
-
 // rules lists every kind of alert. Alerts of equal severity are reported in this order.
 var rules = []Rule{
 	{
@@ -288,7 +284,7 @@ var rules = []Rule{
 		Action:  "check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
 	},
 	{
-		Code: CodeCrowded, Severity: api.SeverityAttention, find: tooManyVolumes, Benign: true,
+		Code: api.AlertCrowded, Severity: api.SeverityAttention, find: tooManyVolumes, Benign: true,
 		Message: "node X has N volumes, but can handle only M",
 		Meaning: "each volume uses some CPU time even when idle, and a failure creates work for all volumes at the same time, so clients may then wait a long time",
 		Action:  "spread the volumes over more nodes, or merge some of them into one volume with several exports",

@@ -11,7 +11,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
@@ -65,7 +64,7 @@ const plainOnly = "the drill uses sec=sys without TLS: choose or add an export t
 func demandsProtection(e *config.Export) bool {
 	for _, c := range e.Clients {
 		o, _ := exportfs.ParseOptions(c.Options) // the cluster has validated them
-		if _, ok := (volume.Rule{Security: o.Security}).For(rpc.AuthSys); ok && !o.Security.Refused.Has(exportfs.TransportPlain) {
+		if _, ok := (exportfs.Rule{Security: o.Security}).For(rpc.AuthSys); ok && !o.Security.Refused.Has(exportfs.TransportPlain) {
 			return false
 		}
 	}

@@ -24,7 +24,7 @@ import (
 
 const (
 	// SendTimeout limits one delivery.
-	SendTimeout = 20 * time.Second
+	SendTimeout = api.DeliveryTimeout
 	// maxSecret limits the file of a password or URL, and maxOutput what is kept of a command's
 	// output and of an error.
 	maxSecret, maxOutput = 8 << 10, 500

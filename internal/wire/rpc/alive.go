@@ -10,6 +10,8 @@ import (
 type Progress struct {
 	// Silence is the time since anything arrived from the peer, including acknowledgments.
 	Silence time.Duration
+	// Idle is the time since data arrived from the peer.
+	Idle time.Duration
 	// Acknowledged is the number of bytes that the peer has acknowledged. AllAcknowledged reports
 	// whether that is everything that was sent.
 	Acknowledged    uint64
@@ -18,37 +20,10 @@ type Progress struct {
 	Unanswered bool
 }
 
-// Progress returns the connection's progress, or false if the kernel does not provide it.
-func (c *Conn) Progress() (Progress, bool) {
-	info := c.info()
-	if info == nil {
-		return Progress{}, false
-	}
-	return Progress{
-		Silence:      time.Duration(min(info.Last_data_recv, info.Last_ack_recv)) * time.Millisecond,
-		Acknowledged: info.Bytes_acked, AllAcknowledged: info.Unacked == 0,
-		Unanswered: info.Probes > 0 || info.Retransmits > 0,
-	}, true
-}
-
 // Silence returns the time since anything arrived from the peer; see Progress.Silence.
 func (c *Conn) Silence() (time.Duration, bool) {
 	p, ok := c.Progress()
 	return p.Silence, ok
-}
-
-// info returns the kernel's TCP information for the connection, or nil if it is unavailable.
-func (c *Conn) info() *unix.TCPInfo {
-	var info *unix.TCPInfo
-	ok := c.control(func(fd int) error {
-		var err error
-		info, err = unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-		return err
-	})
-	if !ok {
-		return nil
-	}
-	return info
 }
 
 // While Probe is on, the kernel sends a keepalive probe every second on an idle connection
@@ -66,7 +41,7 @@ func (c *Conn) Probe(on bool) {
 		idle, interval, count = quickProbeInterval, quickProbeInterval, quickProbeCount
 	}
 	c.control(func(fd int) error {
-		for _, o := range []struct{ name, value int }{{unix.TCP_KEEPCNT, count}, {unix.TCP_KEEPINTVL, int(interval.Seconds())}, {unix.TCP_KEEPIDLE, int(idle.Seconds())}} {
+		for _, o := range []struct{ name, value int }{{unix.TCP_KEEPCNT, count}, {unix.TCP_KEEPINTVL, int(interval.Seconds())}, {tcpKeepIdle, int(idle.Seconds())}} {
 			if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, o.name, o.value); err != nil {
 				return err
 			}

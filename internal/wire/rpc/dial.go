@@ -49,7 +49,7 @@ func Tune(nc net.Conn) error {
 	}
 	var optErr error
 	err = raw.Control(func(fd uintptr) {
-		optErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout/time.Millisecond))
+		optErr = setUserTimeout(int(fd), userTimeout)
 	})
 	if err == nil {
 		err = optErr

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // Limits on each address's share of the common resources, and on unauthorized peers (see
@@ -151,16 +149,9 @@ func (s *Server) findIdleLocked() *Conn {
 }
 
 // silence returns the time since data last arrived from the peer, or 0 if the kernel does not know.
-func (c *Conn) silence() (d time.Duration) {
-	if c.raw == nil {
-		return 0
-	}
-	_ = c.raw.Control(func(fd uintptr) {
-		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			d = time.Duration(info.Last_data_recv) * time.Millisecond
-		}
-	})
-	return d
+func (c *Conn) silence() time.Duration {
+	p, _ := c.Progress()
+	return p.Idle
 }
 
 // recordRefusalLocked records that an address reached a limit, and reports whether to log it. s.mu

@@ -3,11 +3,25 @@ package main
 import (
 	"os"
 	"runtime"
+	"slices"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/failover/grouprunner"
 )
+
+// prepareProcess runs before anything else. It does not return if the program was called under the
+// name of one of Pacemaker's tools.
+func prepareProcess() {
+	if code, is := grouprunner.StandIn(os.Args); is {
+		os.Exit(code)
+	}
+	if slices.Contains(os.Args[1:], "serve") || slices.Contains(os.Args[1:], "--serve") {
+		prepareThreads()
+	}
+}
 
 // timerSlack is how late the kernel may wake a node's sleeping threads. A node needs no finer
 // timing: its shortest interval is the 20 ms Raft tick, and no guarantee depends on a punctual

@@ -1,0 +1,89 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/user"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/client/api"
+	"holdfast/internal/admin/doctor"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+)
+
+// machine runs the commands that work on this machine's node, files or devices. They exist only on
+// Linux, so that the other commands build wherever administrators work.
+type machine struct {
+	o *options
+	// systemctl runs systemctl. It is nil if systemd is not running.
+	systemctl func(ctx context.Context, args ...string) (string, error)
+}
+
+func thisMachine() machine { return machine{systemctl: findSystemctl()} }
+
+// addCommands adds the machine's commands to the tree.
+func (m *machine) addCommands(root *cobra.Command) {
+	under := func(name string) *cobra.Command {
+		parent, _, _ := root.Find([]string{name}) // newRoot has added it
+		return parent
+	}
+	addToGroup(root, "begin", m.localOnly(newInit(m), newJoin(m), newServe(m), newDemo(m))...)
+	addToGroup(root, "configure", m.localOnly(newSwitch(m))...)
+	addToGroup(root, "operate", newReport(m), newRestore(m.o))
+	under("volume").AddCommand(newVolumeSave(m.o))
+	under("volume").AddCommand(m.localOnly(newAdopt(m), newVolumeRelease(m))...)
+	under("node").AddCommand(m.localOnly(newForm(m), newRunGroups(m))...)
+	under("group").AddCommand(m.localOnly(newGroupFencePeer(m))...)
+}
+
+// localOnly makes commands refuse the flags for a remote node, and returns them. These commands
+// check requests in their own process, so it also gives those refusals their exit code.
+func (m *machine) localOnly(commands ...*cobra.Command) []*cobra.Command {
+	for _, c := range commands {
+		run := c.RunE
+		c.RunE = func(cmd *cobra.Command, args []string) error {
+			if m.o.node != "" || m.o.cert != "" {
+				return usagef("`%s` works on the machine that it runs on: run it there, without --node and --cert", cmd.CommandPath())
+			}
+			err := run(cmd, args)
+			if refused, ok := errors.AsType[*cluster.Error](err); ok && refused.Code == cluster.CodeInvalid {
+				return withCode(ExitUsage, err)
+			}
+			return err
+		}
+	}
+	return commands
+}
+
+// internalClient returns a client for the internal API of the local node. It is for commands that
+// work on this machine's files or devices.
+func (m *machine) internalClient() *peerapi.Client {
+	return peerapi.NewClient(m.o.dataDir())
+}
+
+// state fetches the cluster's internal state from the local node.
+func (m *machine) state(ctx context.Context) (*cluster.State, error) {
+	c := m.internalClient()
+	defer c.Close()
+	return promptly(ctx, c.State)
+}
+
+// serviceUser is the user that the systemd unit runs a node as.
+const serviceUser = "holdfast"
+
+// examine checks this machine while no node is running on it.
+func (m *machine) examine(ctx context.Context) ([]api.Finding, error) {
+	var as *user.User
+	if os.Geteuid() == 0 {
+		as, _ = user.Lookup(serviceUser) // the user exists if the package is installed
+	}
+	return doctor.Run(ctx, doctor.Config{
+		User: as, Data: m.o.dataDir(), Disks: m.o.local().Disks, Reserve: uint64(config.NewVolume("").Reserve),
+		Listen: m.o.local().Listen, NFS: []string{fmt.Sprintf(":%d", config.DefaultNFSPort)}, Portmap: true, Cache: uint64(m.o.local().Cache),
+	}), nil
+}

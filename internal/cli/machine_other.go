@@ -1,0 +1,33 @@
+//go:build !linux
+
+package cli
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+)
+
+// machine is a machine that cannot be a node.
+type machine struct{ o *options }
+
+var errNeedsLinux = usagef("this works only on Linux: run the command on a node, or ask one with --node and --cert")
+
+func thisMachine() machine { return machine{} }
+
+func (*machine) addCommands(root *cobra.Command) {
+	root.Long += "\n\nThe commands that run a node or read its files, such as init, serve, switch and report, exist only on Linux."
+}
+
+func (*machine) examine(context.Context) ([]api.Finding, error) { return nil, errNeedsLinux }
+
+func (*machine) listRepository(*cobra.Command, config.Repository) ([]api.Backup, error) {
+	return nil, errNeedsLinux
+}
+
+func (*machine) verifyRepository(*cobra.Command, api.BackupSource) (api.Verification, error) {
+	return api.Verification{}, errNeedsLinux
+}

@@ -1,0 +1,139 @@
+package policy
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"holdfast/internal/cli"
+)
+
+const (
+	maxMethods     = 100
+	maxTopCommands = 32
+)
+
+// clientImports lists what a program gets with the client, besides the standard library.
+var clientImports = []string{
+	"holdfast/client", "holdfast/client/api",
+	"holdfast/internal/base/clock", "holdfast/internal/base/platform", "holdfast/internal/base/wait",
+	"holdfast/internal/cluster/config", "holdfast/internal/cluster/event", "holdfast/internal/cluster/right",
+	"holdfast/internal/network/identity", "holdfast/internal/wire/exportfs",
+	"github.com/goccy/go-yaml", "golang.org/x/sys",
+}
+
+// listed is a package as `go list` prints it.
+type listed struct {
+	ImportPath, Dir string
+	GoFiles         []string
+	ImportMap       map[string]string
+	Standard        bool
+	Module          struct{ Path string }
+}
+
+func (p listed) isOurs() bool { return p.Module.Path == "holdfast" }
+
+// list returns a package and its dependencies on a system, each after those that it imports.
+func list(t *testing.T, system, pkg string) (all []listed) {
+	cmd := exec.Command("go", "list", "-deps", "-json=ImportPath,Dir,GoFiles,ImportMap,Standard,Module", pkg)
+	cmd.Env, cmd.Stderr = append(os.Environ(), "GOOS="+system, "CGO_ENABLED=0"), t.Output()
+	out, err := cmd.Output()
+	for d := json.NewDecoder(bytes.NewReader(out)); err == nil && d.More(); {
+		var p listed
+		err = d.Decode(&p)
+		all = append(all, p)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+type importer func(path string) *types.Package
+
+func (f importer) Import(path string) (*types.Package, error) {
+	if p := f(path); p != nil {
+		return p, nil
+	}
+	return nil, os.ErrNotExist
+}
+
+// typeCheck checks packages from their source, which takes a fraction of the time of compiling
+// them. It skips the function bodies of other modules.
+func typeCheck(packages []listed, report func(error)) map[string]*types.Package {
+	files, checked := token.NewFileSet(), map[string]*types.Package{}
+	for _, p := range packages {
+		var syntax []*ast.File
+		for _, name := range p.GoFiles {
+			f, err := parser.ParseFile(files, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution)
+			if syntax = append(syntax, f); err != nil {
+				report(err)
+			}
+		}
+		c := types.Config{IgnoreFuncBodies: !p.isOurs(), Error: report}
+		c.Importer = importer(func(path string) *types.Package { return checked[cmp.Or(p.ImportMap[path], path)] })
+		if checked[p.ImportPath] = types.Unsafe; p.ImportPath != "unsafe" {
+			checked[p.ImportPath], _ = c.Check(p.ImportPath, files, syntax, nil)
+		}
+	}
+	return checked
+}
+
+func TestClientIsLight(t *testing.T) {
+	for _, p := range list(t, "linux", "holdfast/client") {
+		if !p.Standard && !slices.Contains(clientImports, p.ImportPath) && !slices.Contains(clientImports, p.Module.Path) {
+			t.Errorf("the client depends on %s", p.ImportPath)
+		}
+	}
+}
+
+func TestOtherSystems(t *testing.T) {
+	for system, pkg := range map[string]string{"windows": "holdfast/client", "darwin": "holdfast/cmd/holdfast"} {
+		typeCheck(list(t, system, pkg), func(err error) { t.Errorf("GOOS=%s go build %s: %v", system, pkg, err) })
+	}
+}
+
+// TestMethods counts the methods of each type, including those that it gets by embedding one of our
+// own.
+func TestMethods(t *testing.T) {
+	ours := slices.DeleteFunc(list(t, "linux", "holdfast/cmd/holdfast"), func(p listed) bool { return !p.isOurs() })
+	most := 0
+	for path, p := range typeCheck(ours, func(error) {}) { // the other modules are missing
+		for _, name := range p.Scope().Names() {
+			if declared, ok := p.Scope().Lookup(name).(*types.TypeName); ok {
+				n := types.NewMethodSet(types.NewPointer(declared.Type())).Len()
+				if most = max(most, n); n > maxMethods {
+					t.Errorf("%s.%s has %d methods; give a part of it its own state and name", path, name, n)
+				}
+			}
+		}
+	}
+	if most < maxMethods/2 {
+		t.Errorf("no type has more than %d methods, so the count is wrong", most)
+	}
+}
+
+func TestTopCommands(t *testing.T) {
+	names := []string{"help", "completion"} // cobra adds these when it runs
+	for _, c := range cli.Command("test").Commands() {
+		names = append(names, c.Name())
+	}
+	if len(names) > maxTopCommands {
+		t.Errorf("there are %d commands at the top, but at most %d are allowed: %s", len(names), maxTopCommands, strings.Join(names, " "))
+	}
+	for _, name := range []string{"status", "move", "standby", "drill"} {
+		if !slices.Contains(names, name) {
+			t.Errorf("%s is a command for every day, and must stay at the top", name)
+		}
+	}
+}
