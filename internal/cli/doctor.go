@@ -13,7 +13,7 @@ func newDoctor(o *options) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Check this machine for problems",
+		Short: "Check this machine for problems, or write a bug report",
 		Long: `Check the machine's disk, clock, memory, kernel, ports, firewall, host names and connections to
 other nodes. Run it before ` + "`holdfast init`" + ` or ` + "`holdfast join`" + ` to see whether the machine is fit to be
 a node. On a node, it also uses the cluster's information, and checks any AWS permissions that the

@@ -26,7 +26,7 @@ nodes, clients and some files, so look through it before you publish it.
 
 Exit code: 0 if the archive is complete, 3 if it was written but lists something as missing, 1 if it
 was not written.`,
-		Example: "  holdfast report\n  holdfast report /tmp/slow.tar.gz --profile 30s\n  kubectl exec holdfast-0 -- holdfast report - > report.tar.gz",
+		Example: "  holdfast doctor report\n  holdfast doctor report /tmp/slow.tar.gz --profile 30s\n  kubectl exec holdfast-0 -- holdfast doctor report - > report.tar.gz",
 		Args:    cobra.MaximumNArgs(1),
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return nil, cobra.ShellCompDirectiveDefault

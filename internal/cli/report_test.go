@@ -67,7 +67,7 @@ groups:
 		contents := make(map[string][]byte)
 		collect := func(name string, want []string, flags ...string) {
 			t.Helper()
-			if r := machines.run("a", "", append([]string{"report", in(name)}, flags...)...); r.code != ExitOK && r.code != ExitAttention {
+			if r := machines.run("a", "", append([]string{"doctor", "report", in(name)}, flags...)...); r.code != ExitOK && r.code != ExitAttention {
 				t.Fatalf("%+v", r)
 			}
 			f, err := os.Open(in(name))

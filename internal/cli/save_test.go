@@ -66,32 +66,32 @@ func TestSave(t *testing.T) {
 	s.run(ExitFailed, "volume", "save", "main", dir)
 	f.err = nil
 	f.setChecks(api.ServeCheck{Node: "a", Problems: []api.ServeProblem{{Kind: api.ServePortTaken, Detail: "ganesha.nfsd on node a has port 2049: stop it there"}}})
-	s.run(ExitFailed, "restore", "main", dir, "--address", "10.9.0.50/24")
+	s.run(ExitFailed, "volume", "restore", "main", dir, "--address", "10.9.0.50/24")
 	f.setChecks()
 	if f.restored != nil {
 		t.Error("a volume was restored that no node can serve")
 	}
 	full, more := filepath.Join(dir, "main-20260102T030405Z-100-full.holdfast"), filepath.Join(dir, "main-20260102T030405Z-250-since-100.holdfast")
-	s.run(ExitOK, "restore", "main", dir, "--address", "10.0.0.50/24", "--export", "/data", "--client", "*")
+	s.run(ExitOK, "volume", "restore", "main", dir, "--address", "10.0.0.50/24", "--export", "/data", "--client", "*")
 	if string(f.restored) != string(f.saved)+string(incremental) {
 		t.Errorf("%d bytes were restored", len(f.restored))
 	}
-	s.run(ExitOK, "restore", "lab", dir, "--from", "main", "--index", "100", "--address", "10.0.0.51/24")
+	s.run(ExitOK, "volume", "restore", "lab", dir, "--from", "main", "--index", "100", "--address", "10.0.0.51/24")
 	if string(f.restored) != string(f.saved) {
 		t.Errorf("%d bytes were restored", len(f.restored))
 	}
 	if f.how.TakeOver {
 		t.Error("a restored volume takes over unasked")
 	}
-	s.run(ExitOK, "restore", "third", full, more, "--take-over", "--address", "10.0.0.52/24", "-o", "json")
+	s.run(ExitOK, "volume", "restore", "third", full, more, "--take-over", "--address", "10.0.0.52/24", "-o", "json")
 	if !f.how.TakeOver {
 		t.Error("--take-over was not passed on")
 	}
-	s.run(ExitUsage, "restore", "x", more, "--address", "10.0.0.53/24")
-	s.run(ExitUsage, "restore", "x", full, full, "--address", "10.0.0.53/24")
-	s.run(ExitUsage, "restore", "x", dir, "--address", "10.0.0.53/24")
-	s.run(ExitUsage, "restore", "x", filepath.Join(dir, "none"), "--address", "10.0.0.53/24")
-	s.run(ExitUsage, "restore", "main", dir)
+	s.run(ExitUsage, "volume", "restore", "x", more, "--address", "10.0.0.53/24")
+	s.run(ExitUsage, "volume", "restore", "x", full, full, "--address", "10.0.0.53/24")
+	s.run(ExitUsage, "volume", "restore", "x", dir, "--address", "10.0.0.53/24")
+	s.run(ExitUsage, "volume", "restore", "x", filepath.Join(dir, "none"), "--address", "10.0.0.53/24")
+	s.run(ExitUsage, "volume", "restore", "main", dir)
 	golden(t, "save.txt", s.text.String())
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 3 {

@@ -75,7 +75,7 @@ func (s *switchover) check() error {
 		inspector.Watchdog = "" // only the runner knows which device it uses
 	}
 	local, err := withProgress(s.cmd.Context(), s.o, "checking this machine", func(ctx context.Context) ([]api.Finding, error) {
-		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.o.node, Spec: *todo})
+		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.node, Spec: *todo})
 		return append(found, s.checkPorts(ctx, todo, found)...), ctx.Err()
 	})
 	if err != nil {
@@ -158,7 +158,7 @@ func (s *switchover) checkCluster() *api.Config {
 		s.found(findingCluster, "cluster", api.FindingProblem, err.Error(), "")
 		return cfg
 	}
-	s.o.node, s.plan = status.Node, p
+	s.node, s.plan = status.Node, p
 	for _, change := range p.Changes {
 		if touchesService(&cfg.Spec, &status, change) {
 			s.found(findingCluster, "cluster", api.FindingProblem, "The file changes what the cluster already has: "+change.String()+".",
@@ -168,7 +168,7 @@ func (s *switchover) checkCluster() *api.Config {
 	for _, f := range p.Findings {
 		if f.Status == api.FindingSkipped {
 			f.Status = api.FindingPending // the old cluster manager may be running there
-		} else if f.Node == s.o.node && f.ID != grouprunner.FindingWatchdog {
+		} else if f.Node == s.node && f.ID != grouprunner.FindingWatchdog {
 			continue // check reports it
 		}
 		s.report.Findings = append(s.report.Findings, f)
@@ -387,7 +387,7 @@ func (s *switchover) printFindings() {
 				continue
 			}
 			advice := f.Advice
-			f.Advice, f.Node = "", cmp.Or(f.Node, s.o.node)
+			f.Advice, f.Node = "", cmp.Or(f.Node, s.node)
 			fmt.Fprintf(s.o.out, "  %s\n", f.String())
 			if advice != "" {
 				fmt.Fprintf(s.o.out, "    -> %s\n", advice)

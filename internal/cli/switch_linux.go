@@ -206,7 +206,7 @@ func (s *switchover) awaitCopy(group string) {
 	defer cancel()
 	_ = s.o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		g, err := c.Group(ctx, group, api.GroupOptions{})
-		return "waiting until the DRBD copies have been compared", len(g.DRBD) == 0 || g.Node == s.o.node || slices.Contains(g.EligibleNodes, s.o.node), err
+		return "waiting until the DRBD copies have been compared", len(g.DRBD) == 0 || g.Node == s.node || slices.Contains(g.EligibleNodes, s.node), err
 	})
 }
 
@@ -221,12 +221,12 @@ func (s *switchover) adopt(v *config.VolumeSpec) error {
 			if exists {
 				return c.Group(ctx, v.Group, api.GroupOptions{})
 			}
-			return c.MoveGroup(ctx, v.Group, s.o.node)
+			return c.MoveGroup(ctx, v.Group, s.node)
 		})
 		if err != nil {
 			return fmt.Errorf("run group %s on this node: %w", v.Group, err)
 		}
-		if g.Node != s.o.node {
+		if g.Node != s.node {
 			return fmt.Errorf("it exists already, but only node %s can tell whether its adoption was finished: run this command there", g.Node)
 		}
 	}

@@ -131,7 +131,7 @@ func testGuide(c cluster) {
 		kubectl rollout status deployment/shared --timeout 5m`
 	c.sh(start)
 	c.expect("deployment/shared", "grep -c hello file", "2")
-	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast report - --profile 0 | tar -tz | grep status")
+	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast doctor report - --profile 0 | tar -tz | grep status")
 	c.sh("kubectl -n holdfast get podmonitor/holdfast prometheusrule/holdfast")
 	c.sh("kubectl get --raw /api/v1/namespaces/holdfast/pods/holdfast-0:7422/proxy/metrics | grep '^holdfast_clients_served.* 1'")
 	c.sh("kubectl get --raw /api/v1/namespaces/holdfast/services/https:holdfast-web:web/proxy/ | grep Holdfast")
