@@ -17,7 +17,7 @@ const (
 
 // change is one command being applied to a copy of the state.
 type change struct {
-	*State
+	state  *State
 	cmd    *Command
 	result Result
 }
@@ -26,7 +26,7 @@ type change struct {
 // command is reported in the Result. An error is fatal and means that this release cannot execute
 // the command.
 func (s *State) apply(cmd *Command) (*State, Result, error) {
-	c := &change{State: s.clone(), cmd: cmd}
+	c := &change{state: s.clone(), cmd: cmd}
 	err := c.run()
 	if err == nil {
 		err = c.checkGroupVolumes(s)
@@ -42,13 +42,13 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 		return s, Result{}, err
 	}
 	c.recordDeleted(s)
-	c.result.Revision = c.Revision
-	return c.State, c.result, nil
+	c.result.Revision = c.state.Revision
+	return c.state, c.result, nil
 }
 
 func (c *change) run() error {
 	cmd := c.cmd
-	if (c.ID == "") != (cmd.Init != nil) {
+	if (c.state.ID == "") != (cmd.Init != nil) {
 		return refuse(CodeConflict, "the first command, and no other, must initialize the cluster")
 	}
 	switch {
@@ -131,26 +131,26 @@ func (c *change) run() error {
 func (c *change) note(e *Event) {
 	c.event(e.Kind, e.Node, e.Volume, "%s", e.Text)
 	if e.Kind == EventAlert {
-		last := &c.Events[len(c.Events)-1]
+		last := &c.state.Events[len(c.state.Events)-1]
 		last.Alert, last.Over, last.Group = e.Alert, e.Over, e.Group
 		about := OpenAlert{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group, Since: c.cmd.Time}
-		open := slices.DeleteFunc(slices.Clone(c.Alerts), about.Same)
+		open := slices.DeleteFunc(slices.Clone(c.state.Alerts), about.Same)
 		if !e.Over {
 			open = append(open, about)
 		}
-		c.Alerts = open
+		c.state.Alerts = open
 	}
 }
 
 // event records an event for administrators.
 func (c *change) event(kind EventKind, node, volume, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	c.NextEvent++
-	events := append(c.Events, Event{Seq: c.NextEvent, Time: c.cmd.Time, Kind: kind, Node: node, Volume: volume, By: c.cmd.By, Text: text})
+	c.state.NextEvent++
+	events := append(c.state.Events, Event{Seq: c.state.NextEvent, Time: c.cmd.Time, Kind: kind, Node: node, Volume: volume, By: c.cmd.By, Text: text})
 	if len(events) > maxEvents {
 		events = slices.Clone(events[len(events)-maxEvents:])
 	}
-	c.Events = events
+	c.state.Events = events
 }
 
 func (c *change) init(in *Init) error {
@@ -160,12 +160,12 @@ func (c *change) init(in *Init) error {
 	if in.Node.MaxVersion < clusterversion.Oldest {
 		return errTooOld(in.Node.MaxVersion)
 	}
-	c.ID, c.Name, c.CA, c.SealedKey, c.Timing = in.ID, in.Name, in.CA, in.SealedKey, in.Timing
-	c.Version, c.Created = min(in.Node.MaxVersion, clusterversion.Newest), c.cmd.Time
+	c.state.ID, c.state.Name, c.state.CA, c.state.SealedKey, c.state.Timing = in.ID, in.Name, in.CA, in.SealedKey, in.Timing
+	c.state.Version, c.state.Created = min(in.Node.MaxVersion, clusterversion.Newest), c.cmd.Time
 	n := in.Node
 	n.Role, n.Joined = RoleData, c.cmd.Time
-	c.Nodes = []Node{n}
-	c.NextNode, c.NextVolume, c.Revision = 2, 1, 1
+	c.state.Nodes = []Node{n}
+	c.state.NextNode, c.state.NextVolume, c.state.Revision = 2, 1, 1
 	c.event(EventCluster, n.Name, "", "cluster %s was created", in.Name)
 	return nil
 }
@@ -181,69 +181,69 @@ func (c *change) addToken(t *Token) error {
 		return refuse(CodeInvalid, "the token's expiration time is in the past")
 	case c.issuerRevoked(t.Issuer):
 		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", t.Issuer)
-	case c.Token(t.ID) != nil:
+	case c.state.Token(t.ID) != nil:
 		return refuse(CodeConflict, "token %s already exists", t.ID)
-	case len(c.Tokens) >= maxTokens:
-		return refuse(CodeConflict, "there are already %d unexpired tokens; remove some with `holdfast node token remove`", len(c.Tokens))
+	case len(c.state.Tokens) >= maxTokens:
+		return refuse(CodeConflict, "there are already %d unexpired tokens; remove some with `holdfast node token remove`", len(c.state.Tokens))
 	}
 	if t.Replaces != "" {
-		n := c.NodeNamed(t.Replaces)
+		n := c.state.NodeNamed(t.Replaces)
 		if n == nil {
-			return refuse(CodeNotFound, "cannot replace node %q: not found; the nodes are %s", t.Replaces, c.nodeList())
+			return refuse(CodeNotFound, "cannot replace node %q: not found; the nodes are %s", t.Replaces, c.state.nodeList())
 		}
 		if n.Role != t.Role {
 			return refuse(CodeInvalid, "node %s has the role %s; its replacement must have the same role", n.Name, n.Role)
 		}
 	}
-	c.Tokens = append(c.Tokens, *t)
+	c.state.Tokens = append(c.state.Tokens, *t)
 	c.event(EventConfig, "", "", "token %s allows one %s node to join until %s", t.ID, t.Role, t.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
 
 func (c *change) dropTokens() {
-	c.Tokens = slices.DeleteFunc(c.Tokens, func(t Token) bool { return !t.Expires.After(c.cmd.Time) })
+	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return !t.Expires.After(c.cmd.Time) })
 }
 
 func (c *change) removeToken(r *RemoveToken) error {
-	if c.Token(r.ID) == nil {
+	if c.state.Token(r.ID) == nil {
 		return refuse(CodeNotFound, "token %s not found: it was used, has expired, or never existed", r.ID)
 	}
-	c.Tokens = slices.DeleteFunc(c.Tokens, func(t Token) bool { return t.ID == r.ID })
+	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return t.ID == r.ID })
 	c.event(EventConfig, "", "", "token %s was removed", r.ID)
 	return nil
 }
 
 func (c *change) setMaintenance(m *SetMaintenance) error {
 	if !m.On {
-		if c.Maintenance == nil {
+		if c.state.Maintenance == nil {
 			return nil
 		}
-		c.Maintenance = nil
+		c.state.Maintenance = nil
 		c.event(EventConfig, "", "", "maintenance mode ended: volumes move automatically again")
 		return nil
 	}
 	if !m.Until.IsZero() && !m.Until.After(c.cmd.Time) {
 		return refuse(CodeInvalid, "the end time of the maintenance is in the past")
 	}
-	c.Maintenance = &Maintenance{Since: c.cmd.Time, Until: m.Until, Why: m.Why}
+	c.state.Maintenance = &Maintenance{Since: c.cmd.Time, Until: m.Until, Why: m.Why}
 	c.event(EventConfig, "", "", "maintenance mode started: volumes move only on request or when their leader fails")
 	return nil
 }
 
 func (c *change) raiseVersion(r *RaiseVersion) error {
-	if r.To <= c.Version {
-		return refuse(CodeConflict, "the cluster version is already %d", c.Version)
+	if r.To <= c.state.Version {
+		return refuse(CodeConflict, "the cluster version is already %d", c.state.Version)
 	}
-	for i := range c.Nodes {
-		if c.Nodes[i].MaxVersion < r.To {
-			return refuse(CodeConflict, "node %s only supports cluster versions up to %d", c.Nodes[i].Name, c.Nodes[i].MaxVersion)
+	for i := range c.state.Nodes {
+		if c.state.Nodes[i].MaxVersion < r.To {
+			return refuse(CodeConflict, "node %s only supports cluster versions up to %d", c.state.Nodes[i].Name, c.state.Nodes[i].MaxVersion)
 		}
 	}
 	if r.To > clusterversion.Newest {
 		// This cannot happen as long as this node reported its own version correctly.
 		return fmt.Errorf("%w: cluster version %d", errUnknownCommand, r.To)
 	}
-	c.Version = r.To
+	c.state.Version = r.To
 	c.event(EventCluster, "", "", "the cluster version was raised to %d because all nodes support it", r.To)
 	return nil
 }
@@ -252,14 +252,14 @@ func (c *change) revoke(r Revocation) error {
 	if r.Node == 0 && r.Serial == "" {
 		return refuse(CodeInvalid, "specify a node or a certificate serial number")
 	}
-	if r.Node != 0 && c.State.Node(r.Node) != nil {
-		return refuse(CodeConflict, "node %s is a cluster member; remove it with `holdfast node remove`", c.NodeName(r.Node))
+	if r.Node != 0 && c.state.Node(r.Node) != nil {
+		return refuse(CodeConflict, "node %s is a cluster member; remove it with `holdfast node remove`", c.state.NodeName(r.Node))
 	}
-	for i := range c.Nodes {
+	for i := range c.state.Nodes {
 		// A witness may have reported the serial number of a stolen certificate.
-		believed := c.Nodes[i].Role != RoleWitness
-		if r.Serial != "" && c.Nodes[i].Serial == r.Serial && believed {
-			return refuse(CodeConflict, "that certificate belongs to node %s; remove the node with `holdfast node remove`", c.Nodes[i].Name)
+		believed := c.state.Nodes[i].Role != RoleWitness
+		if r.Serial != "" && c.state.Nodes[i].Serial == r.Serial && believed {
+			return refuse(CodeConflict, "that certificate belongs to node %s; remove the node with `holdfast node remove`", c.state.Nodes[i].Name)
 		}
 	}
 	r.Time = c.cmd.Time
@@ -269,8 +269,8 @@ func (c *change) revoke(r Revocation) error {
 }
 
 func (c *change) addRevoked(r Revocation) {
-	c.Revoked = append(c.Revoked, r)
-	if len(c.Revoked) > maxRevoked {
-		c.Revoked = c.Revoked[len(c.Revoked)-maxRevoked:]
+	c.state.Revoked = append(c.state.Revoked, r)
+	if len(c.state.Revoked) > maxRevoked {
+		c.state.Revoked = c.state.Revoked[len(c.state.Revoked)-maxRevoked:]
 	}
 }

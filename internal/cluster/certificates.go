@@ -64,14 +64,14 @@ func (c *change) addCertificate(cert Certificate) error {
 	switch {
 	case cert.Serial == "" || cert.Name == "":
 		return refuse(CodeInvalid, "a certificate requires a serial number and a name")
-	case c.Certificate(cert.Serial) != nil:
+	case c.state.Certificate(cert.Serial) != nil:
 		return refuse(CodeConflict, "certificate %s already exists", cert.Serial)
 	case c.issuerRevoked(cert.Issuer):
 		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", cert.Issuer)
-	case len(c.Certificates) >= maxCertificates:
-		return refuse(CodeConflict, "there are already %d unexpired certificates; revoke the unused ones (`holdfast cert list`), and issue new ones with a shorter --lifetime", len(c.Certificates))
+	case len(c.state.Certificates) >= maxCertificates:
+		return refuse(CodeConflict, "there are already %d unexpired certificates; revoke the unused ones (`holdfast cert list`), and issue new ones with a shorter --lifetime", len(c.state.Certificates))
 	}
-	c.Certificates = append(c.Certificates, cert)
+	c.state.Certificates = append(c.state.Certificates, cert)
 	bearer := "administrator"
 	if cert.NFS {
 		bearer = "NFS client"
@@ -80,19 +80,21 @@ func (c *change) addCertificate(cert Certificate) error {
 	return nil
 }
 
-func (c *change) issuerRevoked(serial string) bool { return serial != "" && c.IsRevoked(0, serial) }
+func (c *change) issuerRevoked(serial string) bool {
+	return serial != "" && c.state.IsRevoked(0, serial)
+}
 
 // dropCertificates removes expired certificates and, if the list is full, revoked ones. It keeps
 // any certificate that is the issuer of another listed certificate, because Descendants needs it to
 // follow the chain.
 func (c *change) dropCertificates() {
 	leads := map[string]bool{}
-	for _, cert := range c.Certificates {
+	for _, cert := range c.state.Certificates {
 		leads[cert.Issuer] = true
 	}
-	full := len(c.Certificates) >= maxCertificates
-	c.Certificates = slices.DeleteFunc(c.Certificates, func(cert Certificate) bool {
-		return !leads[cert.Serial] && (!cert.Expires.After(c.cmd.Time) || full && c.IsRevoked(0, cert.Serial))
+	full := len(c.state.Certificates) >= maxCertificates
+	c.state.Certificates = slices.DeleteFunc(c.state.Certificates, func(cert Certificate) bool {
+		return !leads[cert.Serial] && (!cert.Expires.After(c.cmd.Time) || full && c.state.IsRevoked(0, cert.Serial))
 	})
 }
 
@@ -104,20 +106,20 @@ func (c *change) revokeIssued(r Revocation) string {
 		return ""
 	}
 	serials, with := []string{r.Serial}, []string(nil)
-	for _, cert := range c.Descendants(r.Serial) {
+	for _, cert := range c.state.Descendants(r.Serial) {
 		c.addRevoked(Revocation{Serial: cert.Serial, Why: "issued with " + r.Serial + ": " + r.Why, Time: r.Time})
 		serials = append(serials, cert.Serial)
 		with = append(with, fmt.Sprintf("certificate %s (%s)", cert.Serial, cert.Name))
 	}
-	c.Tokens = slices.DeleteFunc(c.Tokens, func(t Token) bool {
+	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool {
 		made := t.Issuer != "" && slices.Contains(serials, t.Issuer)
 		if made {
 			with = append(with, "token "+t.ID)
 		}
 		return made
 	})
-	for _, name := range c.UsersOf(serials) {
-		c.Users = slices.DeleteFunc(c.Users, func(u User) bool { return u.Name == name })
+	for _, name := range c.state.UsersOf(serials) {
+		c.state.Users = slices.DeleteFunc(c.state.Users, func(u User) bool { return u.Name == name })
 		with = append(with, "user "+name)
 	}
 	c.result.AlsoRevoked = with

@@ -26,8 +26,8 @@ func (c *change) setDisks(n *Node, disks []string) error {
 // checkDisks rejects any change that moves a volume to another disk, or that places a replica on a
 // node without the volume's disk.
 func (c *change) checkDisks(before *State) error {
-	for i := range c.Volumes {
-		v := &c.Volumes[i]
+	for i := range c.state.Volumes {
+		v := &c.state.Volumes[i]
 		was := before.VolumeByID(v.ID)
 		switch {
 		case was != nil && was.Spec.Disk != v.Spec.Disk:
@@ -36,7 +36,7 @@ func (c *change) checkDisks(before *State) error {
 			continue // a replacement node inherits its place in Nodes before it reports its disks
 		}
 		for _, name := range v.Spec.Nodes {
-			n := c.NodeNamed(name)
+			n := c.state.NodeNamed(name)
 			if n == nil || was != nil && (slices.Contains(was.Spec.Nodes, name) || slices.Contains(was.Members, n.Number)) {
 				continue
 			}

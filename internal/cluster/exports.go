@@ -32,19 +32,19 @@ func (set *SetExport) check() error {
 }
 
 func (c *change) setExport(set *SetExport) error {
-	if set.Base != 0 && set.Base != c.Revision {
+	if set.Base != 0 && set.Base != c.state.Revision {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
 	}
-	v := c.Volume(set.Volume)
+	v := c.state.Volume(set.Volume)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", set.Volume, c.volumeList())
+		return refuse(CodeNotFound, "volume %q not found%s", set.Volume, c.state.volumeList())
 	}
 	exports, err := set.Result(&v.Spec)
 	if err != nil || reflect.DeepEqual(v.Spec.Export(set.Path), set.Export) {
 		return err
 	}
 	v.Spec.Exports = exports
-	c.Revision++
+	c.state.Revision++
 	c.event(EventConfig, "", set.Volume, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
 	return nil
 }

@@ -239,7 +239,7 @@ func (c *change) failover() error {
 
 // group looks up the failover group that a command names.
 func (c *change) group(name string) (*FailoverGroup, error) {
-	if g := c.FailoverGroup(name); g != nil {
+	if g := c.state.FailoverGroup(name); g != nil {
 		return g, nil
 	}
 	return nil, refuse(CodeNotFound, "failover group %q not found; `holdfast group list` shows the existing groups", name)
@@ -247,14 +247,14 @@ func (c *change) group(name string) (*FailoverGroup, error) {
 
 func (c *change) groupEvent(kind EventKind, node string, g *FailoverGroup, format string, args ...any) {
 	c.event(kind, node, "", format, args...)
-	c.Events[len(c.Events)-1].Group = g.Spec.Name
+	c.state.Events[len(c.state.Events)-1].Group = g.Spec.Name
 }
 
 func (c *change) setGroup(set *SetGroup) error {
-	if set.Base != 0 && set.Base != c.Revision {
+	if set.Base != 0 && set.Base != c.state.Revision {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
 	}
-	g := c.FailoverGroup(set.Spec.Name)
+	g := c.state.FailoverGroup(set.Spec.Name)
 	switch {
 	case set.New && g != nil:
 		return refuse(CodeConflict, "failover group %s already exists", set.Spec.Name)
@@ -267,17 +267,17 @@ func (c *change) setGroup(set *SetGroup) error {
 
 // putGroup creates or updates a failover group.
 func (c *change) putGroup(spec *config.GroupSpec) error {
-	if err := c.checkGroup(spec); err != nil {
+	if err := c.state.checkGroup(spec); err != nil {
 		return err
 	}
-	g := c.FailoverGroup(spec.Name)
+	g := c.state.FailoverGroup(spec.Name)
 	switch {
-	case g == nil && len(c.Failover) >= config.MaxGroups:
-		return refuse(CodeConflict, "the cluster already has the maximum of %d failover groups", len(c.Failover))
+	case g == nil && len(c.state.Failover) >= config.MaxGroups:
+		return refuse(CodeConflict, "the cluster already has the maximum of %d failover groups", len(c.state.Failover))
 	case g == nil:
-		c.Revision++
-		c.Failover = append(c.Failover, FailoverGroup{Spec: *spec, ListRevision: c.Revision, Unmanaged: spec.Unmanaged})
-		c.groupEvent(EventConfig, "", &c.Failover[len(c.Failover)-1], "was created")
+		c.state.Revision++
+		c.state.Failover = append(c.state.Failover, FailoverGroup{Spec: *spec, ListRevision: c.state.Revision, Unmanaged: spec.Unmanaged})
+		c.groupEvent(EventConfig, "", &c.state.Failover[len(c.state.Failover)-1], "was created")
 		return nil
 	case g.Deleted:
 		return refuse(CodeConflict, "failover group %s is being deleted; try again after it has stopped", spec.Name)
@@ -287,9 +287,9 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	if g.Spec.Equal(spec) {
 		return nil
 	}
-	c.Revision++
+	c.state.Revision++
 	if g.Spec.Unmanaged != spec.Unmanaged {
-		g.ListRevision, g.Unmanaged = c.Revision, true
+		g.ListRevision, g.Unmanaged = c.state.Revision, true
 	}
 	g.Spec, g.HoldTime = *spec, max(g.HoldTime, spec.Hold())
 	if spec.Stopped || spec.Unmanaged {
@@ -306,7 +306,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	if same {
 		return nil
 	}
-	g.ListRevision, g.Failures = c.Revision, nil // the new resources may not fail
+	g.ListRevision, g.Failures = c.state.Revision, nil // the new resources may not fail
 	if g.Holder != 0 && !g.Ending {
 		g.Ending, g.Next = true, g.Holder
 		c.planDeparture(g, "its resources were changed")
@@ -384,7 +384,7 @@ func (c *change) removeGroup(name string) error {
 	if g.Unmanaged && g.Holder != 0 {
 		return errUnmanaged(g)
 	}
-	c.Revision++
+	c.state.Revision++
 	c.groupEvent(EventConfig, "", g, "was deleted")
 	g.Deleted, g.Ending = true, true
 	c.dropGroups()
@@ -405,8 +405,8 @@ func (c *change) manageGroup(m *ManageGroup) error {
 	case g.Holder != 0:
 		g.Found, g.AssignedRevision = true, g.ListRevision
 	default: // the nodes must probe again, now that they may start cloned resources
-		c.Revision++
-		g.ListRevision = c.Revision
+		c.state.Revision++
+		g.ListRevision = c.state.Revision
 	}
 	g.Unmanaged = false
 	c.groupEvent(EventMember, "", g, "is managed again")
@@ -415,12 +415,12 @@ func (c *change) manageGroup(m *ManageGroup) error {
 
 // dropGroups removes the deleted failover groups that have no holder.
 func (c *change) dropGroups() {
-	c.Failover = slices.DeleteFunc(c.Failover, func(g FailoverGroup) bool { return g.Deleted && g.Holder == 0 })
+	c.state.Failover = slices.DeleteFunc(c.state.Failover, func(g FailoverGroup) bool { return g.Deleted && g.Holder == 0 })
 }
 
 // applyGroups updates the failover groups to match a specification.
 func (c *change) applyGroups(a *ApplySpec) error {
-	for _, g := range slices.Clone(c.Failover) {
+	for _, g := range slices.Clone(c.state.Failover) {
 		if g.Deleted || a.Spec.Group(g.Spec.Name) != nil {
 			continue
 		}
@@ -455,20 +455,20 @@ func (c *change) assignGroup(a *AssignGroup) error {
 		return nil
 	case g.Holder != 0 || g.Epoch != a.Epoch || g.ListRevision != a.List || g.Deleted || g.Unmanaged:
 		return refuse(CodeConflict, "failover group %s was assigned or changed concurrently", a.Name)
-	case c.State.Node(a.Node) == nil:
+	case c.state.Node(a.Node) == nil:
 		return refuse(CodeNotFound, "node %s not found", formatNumber(a.Node))
 	case g.isBehind(a.Node) && !a.Found: // the copy was marked after the plan was made
-		return refuse(CodeConflict, "node %s has outdated data of failover group %s", c.NodeName(a.Node), a.Name)
+		return refuse(CodeConflict, "node %s has outdated data of failover group %s", c.state.NodeName(a.Node), a.Name)
 	}
 	if g.Unproven() {
 		// The holder may fail before it has compared the copies.
 		g.Behind = c.otherCopies(g, a.Node)
 	}
-	c.Epochs++
-	g.Epoch, g.AssignedRevision, g.Shared = c.Epochs, g.ListRevision, g.Spec.Storage == config.StorageShared
+	c.state.Epochs++
+	g.Epoch, g.AssignedRevision, g.Shared = c.state.Epochs, g.ListRevision, g.Spec.Storage == config.StorageShared
 	g.Found, g.HoldTime = a.Found, g.Spec.Hold()
 	g.Holder, g.Since, g.WatchdogTimeout, g.Ending, g.Next = a.Node, c.cmd.Time, a.WatchdogTimeout, false, 0
-	c.groupEvent(EventMove, c.NodeName(a.Node), g, "was assigned to node %s%s", c.NodeName(a.Node), because(a.Why))
+	c.groupEvent(EventMove, c.state.NodeName(a.Node), g, "was assigned to node %s%s", c.state.NodeName(a.Node), because(a.Why))
 	c.arrive(g, a.Waited)
 	return nil
 }
@@ -488,7 +488,7 @@ func (c *change) endGroup(e *EndGroup) error {
 		return err
 	case e.Epoch != 0 && e.Epoch != g.Epoch:
 		return refuse(CodeConflict, "failover group %s has since been assigned to another node", e.Name)
-	case e.Next != 0 && c.State.Node(e.Next) == nil:
+	case e.Next != 0 && c.state.Node(e.Next) == nil:
 		return refuse(CodeNotFound, "node %s not found", formatNumber(e.Next))
 	case g.Deleted:
 		return refuse(CodeConflict, "failover group %s is being deleted", e.Name)
@@ -508,7 +508,7 @@ func (c *change) endGroup(e *EndGroup) error {
 	} else {
 		c.planDeparture(g, e.Why)
 	}
-	c.groupEvent(EventMember, c.NodeName(g.Holder), g, "is stopping on node %s%s", c.NodeName(g.Holder), because(e.Why))
+	c.groupEvent(EventMember, c.state.NodeName(g.Holder), g, "is stopping on node %s%s", c.state.NodeName(g.Holder), because(e.Why))
 	return nil
 }
 
@@ -522,22 +522,22 @@ func (c *change) setCopies(s *SetCopies) error {
 	case s.RolledBack && g.Holder != 0:
 		return refuse(CodeConflict, "failover group %s is running; stop it first with `holdfast group stop %[1]s`", s.Name)
 	case s.Behind != 0 && (g.Holder != s.By || g.Holder == 0 || s.Behind == s.By):
-		return refuse(CodeDenied, "node %s does not hold failover group %s and must not write", c.NodeName(s.By), s.Name)
+		return refuse(CodeDenied, "node %s does not hold failover group %s and must not write", c.state.NodeName(s.By), s.Name)
 	case s.Behind != 0 && g.isBehind(s.By):
-		return refuse(CodeDenied, "node %s has outdated data for failover group %s", c.NodeName(s.By), s.Name)
+		return refuse(CodeDenied, "node %s has outdated data for failover group %s", c.state.NodeName(s.By), s.Name)
 	}
 	behind := slices.DeleteFunc(slices.Clone(g.Behind), func(b OutdatedCopy) bool { return b.Node == s.Behind || b.Node == s.Accept || b.Mark <= s.CaughtUp })
 	switch {
 	case s.Behind != 0:
-		c.Epochs++
-		behind = append(behind, OutdatedCopy{Node: s.Behind, Mark: c.Epochs})
-		c.groupEvent(EventMember, c.NodeName(s.Behind), g, "has outdated data on node %s, which no longer receives the writes of node %s", c.NodeName(s.Behind), c.NodeName(s.By))
+		c.state.Epochs++
+		behind = append(behind, OutdatedCopy{Node: s.Behind, Mark: c.state.Epochs})
+		c.groupEvent(EventMember, c.state.NodeName(s.Behind), g, "has outdated data on node %s, which no longer receives the writes of node %s", c.state.NodeName(s.Behind), c.state.NodeName(s.By))
 	case s.Accept != 0 && g.isBehind(s.Accept):
-		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may start on node %s even though the data there is outdated", c.NodeName(s.Accept))
+		c.groupEvent(EventMember, c.state.NodeName(s.Accept), g, "may start on node %s even though the data there is outdated", c.state.NodeName(s.Accept))
 		c.markRolledBack(g)
 	case s.Accept != 0 && g.Unproven():
 		behind = c.otherCopies(g, s.Accept)
-		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may start on node %s, whose data an administrator has chosen", c.NodeName(s.Accept))
+		c.groupEvent(EventMember, c.state.NodeName(s.Accept), g, "may start on node %s, whose data an administrator has chosen", c.state.NodeName(s.Accept))
 	case s.RolledBack:
 		c.groupEvent(EventMember, "", g, "had its storage rolled back")
 		c.markRolledBack(g)
@@ -550,10 +550,10 @@ func (c *change) setCopies(s *SetCopies) error {
 
 // otherCopies returns marks for all copies of a group's data except the one on the given node.
 func (c *change) otherCopies(g *FailoverGroup, except uint64) (marks []OutdatedCopy) {
-	for _, node := range c.groupResource(g).Members {
+	for _, node := range c.state.groupResource(g).Members {
 		if node != except {
-			c.Epochs++
-			marks = append(marks, OutdatedCopy{Node: node, Mark: c.Epochs})
+			c.state.Epochs++
+			marks = append(marks, OutdatedCopy{Node: node, Mark: c.state.Epochs})
 		}
 	}
 	return marks
@@ -567,7 +567,7 @@ func (c *change) groupEnded(e *GroupEnded) error {
 	case g.Holder == 0 || g.Epoch != e.Epoch:
 		return refuse(CodeConflict, "failover group %s has already stopped", e.Name)
 	}
-	node := c.NodeName(g.Holder)
+	node := c.state.NodeName(g.Holder)
 	text := map[Ending]string{
 		EndingStopped:   "has stopped on node " + node,
 		EndingExpired:   "is no longer running on node " + node + " (the node's lease expired)",

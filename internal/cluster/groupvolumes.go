@@ -51,11 +51,11 @@ func (s *State) GroupNodes(name string) []uint64 {
 // heldVolume returns the volume with the given ID. It fails unless the volume's failover group has
 // a holder and is still in the given epoch.
 func (c *change) heldVolume(id uint32, epoch uint64) (*Volume, error) {
-	v := c.VolumeByID(id)
+	v := c.state.VolumeByID(id)
 	if v == nil {
 		return nil, refuse(CodeNotFound, "volume %d no longer exists", id)
 	}
-	if g := c.FailoverGroup(v.Spec.Group); g == nil || g.Holder == 0 || g.Epoch != epoch {
+	if g := c.state.FailoverGroup(v.Spec.Group); g == nil || g.Holder == 0 || g.Epoch != epoch {
 		return nil, refuse(CodeConflict, "the group of volume %s has moved in the meantime", v.Spec.Name)
 	}
 	return v, nil
@@ -79,16 +79,16 @@ func (c *change) volumeLeft(l *VolumeLeft) error {
 	if v.Beginnings != l.Beginnings {
 		return refuse(CodeConflict, "volume %s has been served again in the meantime", v.Spec.Name)
 	}
-	if c.groupAt(v.Spec.MountAddrs()) != "" {
+	if c.state.groupAt(v.Spec.MountAddrs()) != "" {
 		return refuse(CodeConflict, "volume %s listens on an address of its group, which would not follow a replicated volume; give it its own address first", v.Spec.Name)
 	}
-	g := c.FailoverGroup(v.Spec.Group)
-	*v = Volume{ID: c.NextVolume, Handle: v.Handle, Spec: v.Spec, Created: v.Created, Restored: l.Restored, FormerStamp: v.Stamp()}
+	g := c.state.FailoverGroup(v.Spec.Group)
+	*v = Volume{ID: c.state.NextVolume, Handle: v.Handle, Spec: v.Spec, Created: v.Created, Restored: l.Restored, FormerStamp: v.Stamp()}
 	v.Spec.Group, v.Spec.Copies, v.Members = "", l.Copies, []uint64{g.Holder}
 	v.First = v.MemberIDs()
-	c.NextVolume++
-	c.Revision++
-	c.event(EventConfig, c.NodeName(g.Holder), v.Spec.Name, "was moved from the storage of group %s to the local disk of node %s", g.Spec.Name, c.NodeName(g.Holder))
+	c.state.NextVolume++
+	c.state.Revision++
+	c.event(EventConfig, c.state.NodeName(g.Holder), v.Spec.Name, "was moved from the storage of group %s to the local disk of node %s", g.Spec.Name, c.state.NodeName(g.Holder))
 	return nil
 }
 
@@ -97,25 +97,25 @@ func (c *change) markRolledBack(g *FailoverGroup) {
 	if g.Spec.VolumesDir() == "" {
 		return
 	}
-	c.Epochs++
-	for i := range c.Volumes {
-		if v := &c.Volumes[i]; v.Spec.Group == g.Spec.Name && v.Begun {
-			v.RollbackMark = c.Epochs
+	c.state.Epochs++
+	for i := range c.state.Volumes {
+		if v := &c.state.Volumes[i]; v.Spec.Group == g.Spec.Name && v.Begun {
+			v.RollbackMark = c.state.Epochs
 			c.event(EventMember, "", v.Spec.Name, "may be missing the most recent writes, so clients must reopen their files")
 		}
 	}
 	// Forget the deleted volumes so that their files are not cleaned up. The rollback may have
 	// restored the files of a released volume and removed the plain directory that it was released
 	// to.
-	c.Deleted = nil
+	c.state.Deleted = nil
 }
 
 // checkGroupVolumes rejects any change that would leave a volume without its storage.
 func (c *change) checkGroupVolumes(before *State) error {
-	for i := range c.Volumes {
-		v := &c.Volumes[i]
+	for i := range c.state.Volumes {
+		v := &c.state.Volumes[i]
 		name, group := v.Spec.Name, v.Spec.Group
-		was, g := before.VolumeByID(v.ID), c.FailoverGroup(group)
+		was, g := before.VolumeByID(v.ID), c.state.FailoverGroup(group)
 		switch {
 		case was != nil && was.OnGroup() && group == "":
 			return refuse(CodeInvalid, "volume %s is on the storage of group %s; use `holdfast volume replicate %[1]s` to move it to the nodes' local disks", name, was.Spec.Group)
@@ -150,9 +150,9 @@ const maxDeleted = 256
 func (c *change) recordDeleted(before *State) {
 	for i := range before.Volumes {
 		v := &before.Volumes[i]
-		if v.OnGroup() && c.VolumeByID(v.ID) == nil && c.cmd.VolumeLeft == nil {
-			c.Deleted = append(slices.Clip(c.Deleted), v.Stamp())
+		if v.OnGroup() && c.state.VolumeByID(v.ID) == nil && c.cmd.VolumeLeft == nil {
+			c.state.Deleted = append(slices.Clip(c.state.Deleted), v.Stamp())
 		}
 	}
-	c.Deleted = c.Deleted[max(0, len(c.Deleted)-maxDeleted):]
+	c.state.Deleted = c.state.Deleted[max(0, len(c.state.Deleted)-maxDeleted):]
 }

@@ -29,9 +29,9 @@ type SetKeys struct {
 }
 
 func (c *change) setKeys(set *SetKeys) error {
-	v := c.Volume(set.Volume)
+	v := c.state.Volume(set.Volume)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", set.Volume, c.volumeList())
+		return refuse(CodeNotFound, "volume %q not found%s", set.Volume, c.state.volumeList())
 	}
 	var changes []string
 	note := func(what string, removed bool) {
@@ -56,8 +56,8 @@ func (c *change) setKeys(set *SetKeys) error {
 	if changes == nil {
 		return refuse(CodeInvalid, "the request changes no key")
 	}
-	c.Revision++
-	v.Keys.Revision = c.Revision
+	c.state.Revision++
+	v.Keys.Revision = c.state.Revision
 	c.event(EventConfig, "", set.Volume, "has %s", strings.Join(changes, " and "))
 	return nil
 }

@@ -21,7 +21,7 @@ func (s *State) nodeList() string {
 }
 
 func (c *change) addNode(a *AddNode) error {
-	t := c.Token(a.Token)
+	t := c.state.Token(a.Token)
 	if t == nil {
 		return refuse(CodeDenied, "unknown token: it was already used, was removed, or belongs to another cluster. Create a new token with `holdfast node add` on a cluster node")
 	}
@@ -35,36 +35,36 @@ func (c *change) addNode(a *AddNode) error {
 	if err := CheckName("node", n.Name); err != nil {
 		return err
 	}
-	old := c.NodeNamed(n.Name)
+	old := c.state.NodeNamed(n.Name)
 	if t.Replaces != "" && (old == nil || old.Name == t.Replaces) {
 		old = nil // a replacement may reuse the name of the node that it replaces
 	}
 	if old != nil {
 		return refuse(CodeConflict, "node %s already exists; join under another name (--name), or with a token from `holdfast node replace %s`", n.Name, n.Name)
 	}
-	if other := c.nodeAt(n.Peer); other != nil && other.Name != t.Replaces {
+	if other := c.state.nodeAt(n.Peer); other != nil && other.Name != t.Replaces {
 		return refuse(CodeConflict, "node %s already uses the address %s", other.Name, n.Peer)
 	}
 	switch {
-	case len(c.Nodes) >= MaxNodes:
-		return refuse(CodeConflict, "the cluster already has the maximum of %d nodes", len(c.Nodes))
-	case n.MaxVersion < c.Version:
-		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; install the release that the other nodes run", c.Version, n.MaxVersion)
-	case t.Role == RoleWitness && t.Replaces == "" && c.witness() != nil:
-		return refuse(CodeConflict, "node %s is already the witness; a cluster can have only one", c.witness().Name)
+	case len(c.state.Nodes) >= MaxNodes:
+		return refuse(CodeConflict, "the cluster already has the maximum of %d nodes", len(c.state.Nodes))
+	case n.MaxVersion < c.state.Version:
+		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; install the release that the other nodes run", c.state.Version, n.MaxVersion)
+	case t.Role == RoleWitness && t.Replaces == "" && c.state.witness() != nil:
+		return refuse(CodeConflict, "node %s is already the witness; a cluster can have only one", c.state.witness().Name)
 	}
-	n.Number, n.Role, n.Joined = c.NextNode, t.Role, c.cmd.Time
+	n.Number, n.Role, n.Joined = c.state.NextNode, t.Role, c.cmd.Time
 	n.Standby, n.Leaving, n.Lost, n.ReplacedBy = false, false, false, 0
-	c.NextNode++
+	c.state.NextNode++
 	if n.Role == RoleWitness {
 		n.Number |= replica.WitnessBit
 	}
 	if t.Replaces != "" {
 		c.replaceNode(t.Replaces, &n)
 	}
-	c.Nodes = append(c.Nodes, n)
-	c.Tokens = slices.DeleteFunc(c.Tokens, func(t Token) bool { return t.ID == a.Token })
-	c.Revision++
+	c.state.Nodes = append(c.state.Nodes, n)
+	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return t.ID == a.Token })
+	c.state.Revision++
 	c.result.Number = n.Number
 	c.event(EventNode, n.Name, "", "joined as node %s (%s) at %s", formatNumber(n.Number), n.Role, n.Peer)
 	return nil
@@ -72,7 +72,7 @@ func (c *change) addNode(a *AddNode) error {
 
 // replaceNode makes n the replacement of the named node.
 func (c *change) replaceNode(name string, n *Node) {
-	old := c.NodeNamed(name)
+	old := c.state.NodeNamed(name)
 	if old == nil {
 		return // it was removed in the meantime
 	}
@@ -108,16 +108,16 @@ func (s *State) witness() *Node {
 }
 
 func (c *change) reportNode(r *ReportNode) error {
-	n := c.State.Node(r.Number)
+	n := c.state.Node(r.Number)
 	if n == nil {
 		return refuse(CodeNotFound, "node %s no longer exists", formatNumber(r.Number))
 	}
-	if r.MaxVersion != 0 && r.MaxVersion < c.Version {
-		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; a node cannot be downgraded to this release", c.Version, r.MaxVersion)
+	if r.MaxVersion != 0 && r.MaxVersion < c.state.Version {
+		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; a node cannot be downgraded to this release", c.state.Version, r.MaxVersion)
 	}
 	// Reject the address of a volume or group. If a node claimed such an address, every later
 	// change to that volume or group would fail the collision check.
-	if at, err := netip.ParseAddrPort(r.Peer); err == nil && (c.HasFloatingAddress(at.Addr()) || c.groupAt([]netip.AddrPort{at}) != "") {
+	if at, err := netip.ParseAddrPort(r.Peer); err == nil && (c.state.HasFloatingAddress(at.Addr()) || c.state.groupAt([]netip.AddrPort{at}) != "") {
 		return refuse(CodeConflict, "%s belongs to a volume or a failover group; node %s needs its own address", at.Addr(), n.Name)
 	}
 	if r.Peer != "" && r.Peer != n.Peer {
@@ -143,13 +143,13 @@ func (c *change) reportNode(r *ReportNode) error {
 }
 
 func (c *change) setNode(set *SetNode) error {
-	n := c.NodeNamed(set.Name)
+	n := c.state.NodeNamed(set.Name)
 	if n == nil {
-		return refuse(CodeNotFound, "node %q not found; the nodes are %s", set.Name, c.nodeList())
+		return refuse(CodeNotFound, "node %q not found; the nodes are %s", set.Name, c.state.nodeList())
 	}
 	if set.Standby != nil && *set.Standby != n.Standby {
 		n.Standby, n.StandbyBy = *set.Standby, ""
-		c.Revision++
+		c.state.Revision++
 		if n.Standby {
 			n.StandbyBy = c.cmd.By
 			c.event(EventNode, n.Name, "", "is in standby: it keeps its copies, but leads only when no other node can")
@@ -159,12 +159,12 @@ func (c *change) setNode(set *SetNode) error {
 	}
 	if set.Zone != nil && *set.Zone != n.Zone {
 		n.Zone = *set.Zone
-		c.Revision++
+		c.state.Revision++
 		c.event(EventConfig, n.Name, "", "is now in zone %q", n.Zone)
 	}
 	if set.SecondPeer != nil && *set.SecondPeer != n.SecondPeer {
 		n.SecondPeer = *set.SecondPeer
-		c.Revision++
+		c.state.Revision++
 		if n.SecondPeer == "" {
 			c.event(EventConfig, n.Name, "", "no longer has a second address")
 		} else {
@@ -173,7 +173,7 @@ func (c *change) setNode(set *SetNode) error {
 	}
 	if set.Fence != nil && !set.Fence.Equal(n.Fence) {
 		n.Fence = *set.Fence
-		c.Revision++
+		c.state.Revision++
 		if n.Fence.IsZero() {
 			c.event(EventConfig, n.Name, "", "no longer has a fencing device")
 		} else {
@@ -184,18 +184,18 @@ func (c *change) setNode(set *SetNode) error {
 }
 
 func (c *change) removeNode(r *RemoveNode) error {
-	n := c.NodeNamed(r.Name)
+	n := c.state.NodeNamed(r.Name)
 	if n == nil {
-		return refuse(CodeNotFound, "node %q not found; the nodes are %s", r.Name, c.nodeList())
+		return refuse(CodeNotFound, "node %q not found; the nodes are %s", r.Name, c.state.nodeList())
 	}
 	if r.Lost && !n.Lost {
 		n.Lost = true
-		c.Revision++
+		c.state.Revision++
 	}
 	if n.Leaving {
 		return nil
 	}
-	if c.dataNodes() == 1 && n.Role == RoleData {
+	if c.state.dataNodes() == 1 && n.Role == RoleData {
 		return refuse(CodeConflict, "node %s is the only data node; to destroy the cluster, stop the node and delete its data directory", n.Name)
 	}
 	n.Leaving = true
@@ -208,7 +208,7 @@ func (c *change) removeNode(r *RemoveNode) error {
 		}
 	}
 	c.rename(n.Name, "")
-	c.Revision++
+	c.state.Revision++
 	c.event(EventNode, n.Name, "", "is being removed")
 	return nil
 }
@@ -217,18 +217,18 @@ func (c *change) removeNode(r *RemoveNode) error {
 // or run a failover group, because the removal could then never finish. It also returns an error if
 // a volume would be left with an unsupported number of replicas.
 func (c *change) checkStranded(n *Node) error {
-	for i := range c.Failover {
-		if g := &c.Failover[i]; len(g.Spec.Nodes) == 1 && g.Spec.Nodes[0] == n.Name && !g.Deleted {
+	for i := range c.state.Failover {
+		if g := &c.state.Failover[i]; len(g.Spec.Nodes) == 1 && g.Spec.Nodes[0] == n.Name && !g.Deleted {
 			return refuse(CodeConflict, "failover group %s is restricted to node %s, so the node cannot be removed; first allow other nodes to run the group (`holdfast group set %s --nodes NAMES`), or delete it", g.Spec.Name, n.Name, g.Spec.Name)
 		}
 	}
-	for i := range c.Volumes {
-		v := &c.Volumes[i]
+	for i := range c.state.Volumes {
+		v := &c.state.Volumes[i]
 		if left := len(v.Spec.Nodes) - 1; left == 4 && slices.Contains(v.Spec.Nodes, n.Name) {
 			return refuse(CodeConflict, "volume %s is restricted to five nodes (%s), and four copies are not supported; first choose the nodes that should hold it without node %s (`holdfast volume set %s --nodes NAMES`, or `--nodes ''` for any)",
 				v.Spec.Name, strings.Join(v.Spec.Nodes, ", "), n.Name, v.Spec.Name)
 		}
-		if !slices.Contains(v.Members, n.Number) || replica.IsWitness(n.Number) || len(c.wantMembers(v.Resource())) > 0 {
+		if !slices.Contains(v.Members, n.Number) || replica.IsWitness(n.Number) || len(c.state.wantMembers(v.Resource())) > 0 {
 			continue
 		}
 		name := v.Spec.Name
@@ -246,8 +246,8 @@ func (c *change) checkStranded(n *Node) error {
 // because an empty list means all nodes. For a volume with such a list, it also sets Copies to the
 // list's length.
 func (c *change) rename(from, to string) {
-	for i := range c.Volumes {
-		spec := &c.Volumes[i].Spec
+	for i := range c.state.Volumes {
+		spec := &c.state.Volumes[i].Spec
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
 			spec.Nodes, spec.Copies = left, len(left)
 		}
@@ -255,8 +255,8 @@ func (c *change) rename(from, to string) {
 			spec.Failback.Policy = config.FailbackManual // no preferred node is left to fail back to
 		}
 	}
-	for i := range c.Failover {
-		spec := &c.Failover[i].Spec
+	for i := range c.state.Failover {
+		spec := &c.state.Failover[i].Spec
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
 			spec.Nodes = left
 		}
@@ -288,12 +288,12 @@ func replaceName(names []string, from, to string) []string {
 func (c *change) checkRedundancy(n *Node) error {
 	var hurt []string
 	var pinned *config.VolumeSpec
-	for i := range c.Volumes {
-		v := &c.Volumes[i]
+	for i := range c.state.Volumes {
+		v := &c.state.Volumes[i]
 		if !slices.Contains(v.Members, n.Number) {
 			continue
 		}
-		if want := c.wantMembers(v.Resource()); len(want) < len(v.Members) {
+		if want := c.state.wantMembers(v.Resource()); len(want) < len(v.Members) {
 			hurt = append(hurt, v.Spec.Name)
 			if slices.Contains(v.Spec.Nodes, n.Name) && pinned == nil {
 				pinned = &v.Spec
@@ -323,27 +323,27 @@ func (s *State) dataNodes() int {
 }
 
 func (c *change) forgetNode(f *ForgetNode) error {
-	n := c.State.Node(f.Number)
+	n := c.state.Node(f.Number)
 	if n == nil {
 		return nil
 	}
 	if !n.Leaving {
 		return refuse(CodeConflict, "node %s is not being removed", n.Name)
 	}
-	for i := range c.Volumes {
-		if slices.Contains(c.Volumes[i].ReplicaNodes(), f.Number) {
-			return refuse(CodeConflict, "node %s still holds a copy of volume %s", n.Name, c.Volumes[i].Spec.Name)
+	for i := range c.state.Volumes {
+		if slices.Contains(c.state.Volumes[i].ReplicaNodes(), f.Number) {
+			return refuse(CodeConflict, "node %s still holds a copy of volume %s", n.Name, c.state.Volumes[i].Spec.Name)
 		}
 	}
-	for i := range c.Failover {
-		if g := &c.Failover[i]; g.Holder == f.Number {
+	for i := range c.state.Failover {
+		if g := &c.state.Failover[i]; g.Holder == f.Number {
 			return refuse(CodeConflict, "node %s still holds failover group %s", n.Name, g.Spec.Name)
 		}
 	}
 	name := n.Name
 	c.addRevoked(Revocation{Node: f.Number, Why: "node " + name + " was removed", Time: c.cmd.Time})
-	c.Nodes = slices.DeleteFunc(c.Nodes, func(n Node) bool { return n.Number == f.Number })
-	c.Revision++
+	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number == f.Number })
+	c.state.Revision++
 	c.event(EventNode, name, "", "was removed; its certificate is no longer accepted")
 	return nil
 }

@@ -84,34 +84,34 @@ func (s *State) Channel(name string) *Channel {
 
 // notified ignores a channel that was removed after the delivery.
 func (c *change) notified(n *Notified) {
-	if ch := c.Channel(n.Channel); ch != nil {
+	if ch := c.state.Channel(n.Channel); ch != nil {
 		*ch = ch.After(n)
 	}
 }
 
 // applyChannels replaces the channels. A channel that keeps its name keeps its open alerts.
 func (c *change) applyChannels(specs []config.Channel) {
-	if len(config.Diff(&config.Spec{Notify: c.Spec().Notify}, &config.Spec{Notify: specs})) == 0 {
+	if len(config.Diff(&config.Spec{Notify: c.state.Spec().Notify}, &config.Spec{Notify: specs})) == 0 {
 		return
 	}
 	var next []Channel
 	for i := range specs {
-		ch := Channel{Failover: c.NextReport}
-		if was := c.Channel(specs[i].Name); was != nil {
+		ch := Channel{Failover: c.state.NextReport}
+		if was := c.state.Channel(specs[i].Name); was != nil {
 			ch = *was
 		}
 		ch.Spec = specs[i].Clone()
 		next = append(next, ch)
-		if was := c.Channel(ch.Spec.Name); was == nil || !was.Spec.Equal(&ch.Spec) {
+		if was := c.state.Channel(ch.Spec.Name); was == nil || !was.Spec.Equal(&ch.Spec) {
 			c.event(EventConfig, "", "", "channel %s sends alerts from severity %q: %s", ch.Spec.Name, ch.Spec.LeastSeverity(), ch.Spec.Destination())
 		}
 	}
-	old := c.Channels
-	c.Channels = next
+	old := c.state.Channels
+	c.state.Channels = next
 	for i := range old {
-		if name := old[i].Spec.Name; c.Channel(name) == nil {
+		if name := old[i].Spec.Name; c.state.Channel(name) == nil {
 			c.event(EventConfig, "", "", "channel %s was removed", name)
 		}
 	}
-	c.Revision++
+	c.state.Revision++
 }

@@ -23,20 +23,20 @@ type Recover struct {
 }
 
 func (c *change) recover(r *Recover) error {
-	n := c.State.Node(r.On)
+	n := c.state.Node(r.On)
 	switch {
 	case n == nil || n.Role != RoleData:
 		return refuse(CodeConflict, "data node %s not found", formatNumber(r.On))
 	}
 	for _, id := range r.Volumes {
-		v := c.VolumeByID(id)
+		v := c.state.VolumeByID(id)
 		if v == nil || !slices.Contains(v.ReplicaNodes(), r.On) {
 			return refuse(CodeConflict, "node %s no longer holds a copy of volume %d; check `holdfast status` and try again", n.Name, id)
 		}
 	}
-	c.Revision++
+	c.state.Revision++
 	for _, id := range r.Volumes {
-		c.recoverVolume(c.VolumeByID(id), r.On, slices.Contains(r.Whole, id))
+		c.recoverVolume(c.state.VolumeByID(id), r.On, slices.Contains(r.Whole, id))
 	}
 	if r.Alone {
 		c.abandonOthers(r.On)
@@ -47,26 +47,26 @@ func (c *change) recover(r *Recover) error {
 // recoverVolume gives a volume a new Raft group that starts from one node's replica. whole means
 // that the replica is known to be complete.
 func (c *change) recoverVolume(v *Volume, on uint64, whole bool) {
-	from := c.names(v.Members)
-	v.Excluded = slices.DeleteFunc(append(slices.Clone(v.Excluded), v.ReplicaNodes()...), func(n uint64) bool { return n == on || replica.IsWitness(n) || c.State.Node(n) == nil })
+	from := c.state.names(v.Members)
+	v.Excluded = slices.DeleteFunc(append(slices.Clone(v.Excluded), v.ReplicaNodes()...), func(n uint64) bool { return n == on || replica.IsWitness(n) || c.state.Node(n) == nil })
 	v.FormerGroups, v.Whole = append(slices.Clone(v.FormerGroups), v.ID), whole
-	v.ID = c.NextVolume
-	c.NextVolume++
+	v.ID = c.state.NextVolume
+	c.state.NextVolume++
 	v.First, v.Members, v.Former = []replica.MemberID{replica.MemberID(on)}, []uint64{on}, nil
 	v.Generations, v.Changes, v.Rebuild, v.Restored, v.LastTerm = nil, 0, nil, "", 0
 	has := "changes that only other nodes had are lost, and clients must reopen their files"
 	if whole {
 		has = "the copy contains all acknowledged changes"
 	}
-	c.event(EventMember, c.NodeName(on), v.Spec.Name, "was recovered from the copy on node %s alone (was on %s): %s", c.NodeName(on), from, has)
+	c.event(EventMember, c.state.NodeName(on), v.Spec.Name, "was recovered from the copy on node %s alone (was on %s): %s", c.state.NodeName(on), from, has)
 }
 
 // abandonOthers removes all other nodes from the cluster, along with the volumes that only they
 // hold.
 func (c *change) abandonOthers(on uint64) {
-	self := c.NodeName(on)
+	self := c.state.NodeName(on)
 	var names []string
-	for _, n := range slices.Clone(c.Nodes) {
+	for _, n := range slices.Clone(c.state.Nodes) {
 		if n.Number == on {
 			continue
 		}
@@ -76,19 +76,19 @@ func (c *change) abandonOthers(on uint64) {
 			Node: n.Number, Name: n.Name, Peer: n.Peer, Why: "the cluster was recovered on node " + self + ", without node " + n.Name, Time: c.cmd.Time,
 		})
 	}
-	c.Nodes = slices.DeleteFunc(c.Nodes, func(n Node) bool { return n.Number != on })
-	survivor := c.State.Node(on)
+	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number != on })
+	survivor := c.state.Node(on)
 	survivor.Leaving, survivor.Lost, survivor.ReplacedBy = false, false, 0
-	c.Tokens = nil
+	c.state.Tokens = nil
 	c.event(EventCluster, self, "", "the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data directories: %s", self, strings.Join(names, ", "))
-	for i := range c.Volumes {
-		c.Volumes[i].Excluded = nil
+	for i := range c.state.Volumes {
+		c.state.Volumes[i].Excluded = nil
 	}
 	// If the other nodes are only partitioned away, they still have a majority and keep granting
 	// each other leases, so no watchdog stops their failover groups. Clear the watchdog timeout so
 	// that an administrator must confirm that these groups have stopped.
-	for i := range c.Failover {
-		g := &c.Failover[i]
+	for i := range c.state.Failover {
+		g := &c.state.Failover[i]
 		if g.Holder != on {
 			g.WatchdogTimeout = 0
 		}
@@ -97,12 +97,12 @@ func (c *change) abandonOthers(on uint64) {
 			c.markRolledBack(g)
 		}
 	}
-	for _, v := range slices.Clone(c.Volumes) {
+	for _, v := range slices.Clone(c.state.Volumes) {
 		if v.OnGroup() || slices.Equal(v.ReplicaNodes(), []uint64{on}) {
 			continue
 		}
-		c.Volumes = slices.DeleteFunc(c.Volumes, func(o Volume) bool { return o.ID == v.ID })
-		c.Abandoned = append(slices.Clone(c.Abandoned), v.ID)
+		c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(o Volume) bool { return o.ID == v.ID })
+		c.state.Abandoned = append(slices.Clone(c.state.Abandoned), v.ID)
 		c.event(EventConfig, "", v.Spec.Name, "was abandoned: node %s has no usable copy", self)
 	}
 }

@@ -74,55 +74,55 @@ func (c *change) putReport(i int, r Report) {
 	r.Clients = r.Clients[:min(len(r.Clients), event.MaxClients)]
 	r.Phases = r.Phases[:min(len(r.Phases), maxPhases)]
 	if i >= 0 {
-		r.ID = c.Reports[i].ID
-		c.Reports[i] = r
+		r.ID = c.state.Reports[i].ID
+		c.state.Reports[i] = r
 		return
 	}
-	c.NextReport++
-	r.ID = c.NextReport
+	c.state.NextReport++
+	r.ID = c.state.NextReport
 	// A leader's report may arrive after that of its successor.
-	at := slices.IndexFunc(c.Reports, func(o Report) bool { return r.Epoch == 0 && o.VolumeID == r.VolumeID && o.Term > r.Term })
+	at := slices.IndexFunc(c.state.Reports, func(o Report) bool { return r.Epoch == 0 && o.VolumeID == r.VolumeID && o.Term > r.Term })
 	if at < 0 {
-		at = len(c.Reports)
+		at = len(c.state.Reports)
 	}
-	c.Reports = slices.Insert(c.Reports, at, r)
+	c.state.Reports = slices.Insert(c.state.Reports, at, r)
 	c.trimReports()
 }
 
 // trimReports drops the oldest report of the subject that has the most. It never drops the only
 // report of a subject that still exists.
 func (c *change) trimReports() {
-	for len(c.Reports) > maxReports {
+	for len(c.state.Reports) > maxReports {
 		counts, most := make(map[string]int), 0
-		for i := range c.Reports {
-			name := c.Reports[i].subject()
+		for i := range c.state.Reports {
+			name := c.state.Reports[i].subject()
 			counts[name]++
 			most = max(most, counts[name])
 		}
-		i := slices.IndexFunc(c.Reports, func(r Report) bool {
+		i := slices.IndexFunc(c.state.Reports, func(r Report) bool {
 			name := r.subject()
-			return counts[name] == most && (most > 1 || c.Volume(name) == nil && c.FailoverGroup(name) == nil)
+			return counts[name] == most && (most > 1 || c.state.Volume(name) == nil && c.state.FailoverGroup(name) == nil)
 		})
 		if i < 0 {
 			return
 		}
-		c.Reports = slices.Delete(c.Reports, i, i+1)
+		c.state.Reports = slices.Delete(c.state.Reports, i, i+1)
 	}
 }
 
 func (c *change) takeovers(t *Takeovers) {
 	for _, r := range t.Reports {
-		v := c.VolumeByID(r.VolumeID)
+		v := c.state.VolumeByID(r.VolumeID)
 		if v == nil {
 			continue
 		}
-		r.Volume, r.To = v.Spec.Name, c.NodeName(t.Node)
-		i := slices.IndexFunc(c.Reports, func(o Report) bool {
+		r.Volume, r.To = v.Spec.Name, c.state.NodeName(t.Node)
+		i := slices.IndexFunc(c.state.Reports, func(o Report) bool {
 			return o.VolumeID == r.VolumeID && o.Epoch == r.Epoch && (r.Epoch != 0 || o.Term == r.Term)
 		})
 		switch {
 		case i >= 0:
-			r.From = c.Reports[i].From
+			r.From = c.state.Reports[i].From
 			c.putReport(i, r)
 		case r.Epoch == 0:
 			c.newLeader(v, t.Node, r)
@@ -133,7 +133,7 @@ func (c *change) takeovers(t *Takeovers) {
 // newLeader records the first report of a replicated volume's leader.
 func (c *change) newLeader(v *Volume, node uint64, r Report) {
 	if r.Term > v.LastTerm {
-		r.From = cmp.Or(r.From, c.NodeName(v.LastLeader))
+		r.From = cmp.Or(r.From, c.state.NodeName(v.LastLeader))
 		v.LastLeader, v.LastTerm = node, r.Term
 	}
 	if r.From == "" {
@@ -157,7 +157,7 @@ func (c *change) newLeader(v *Volume, node uint64, r Report) {
 // attribute names a user, if there is one, as the author of the last event.
 func (c *change) attribute(by string) {
 	if by != "" {
-		c.Events[len(c.Events)-1].By = clip(by)
+		c.state.Events[len(c.state.Events)-1].By = clip(by)
 	}
 }
 
@@ -183,7 +183,7 @@ func (c *change) planDeparture(g *FailoverGroup, why string) {
 	by := c.cmd.By
 	if by == ByCluster {
 		by = ""
-		if n := c.State.Node(g.Holder); n != nil {
+		if n := c.state.Node(g.Holder); n != nil {
 			by = n.StandbyBy
 		}
 	}
@@ -192,7 +192,7 @@ func (c *change) planDeparture(g *FailoverGroup, why string) {
 
 // depart records that a group has stopped on its holder.
 func (c *change) depart(g *FailoverGroup, e *GroupEnded) {
-	node := c.NodeName(g.Holder)
+	node := c.state.NodeName(g.Holder)
 	var d Departure
 	switch {
 	case g.Spec.Stopped || g.Deleted || g.Unmanaged:
@@ -226,7 +226,7 @@ func (c *change) depart(g *FailoverGroup, e *GroupEnded) {
 	if e.How == EndingExpired && !g.Shared && g.WatchdogTimeout != 0 {
 		last = event.PhaseWatchdog
 	}
-	if lease := c.Lease(g); last != event.PhaseStop && last != event.PhaseLease && e.Down > lease {
+	if lease := c.state.Lease(g); last != event.PhaseStop && last != event.PhaseLease && e.Down > lease {
 		r.Extend(event.PhaseLease, lease)
 	}
 	r.Extend(last, e.Down-r.Outage)
@@ -255,18 +255,18 @@ func (c *change) arrive(g *FailoverGroup, waited time.Duration) {
 		return
 	}
 	failed, d := g.Departure.Epoch, Departure{Report: g.Departure.Report, Epoch: g.Epoch}
-	d.Report.To = c.NodeName(g.Holder)
+	d.Report.To = c.state.NodeName(g.Holder)
 	d.Report.Extend(event.PhaseAssignment, waited)
 	g.Departure = &d
 	c.attribute(d.Report.By)
 	put := func(id uint32, name string) {
 		r := Report{Failover: d.Report, VolumeID: id, Epoch: g.Epoch}
 		r.Volume = name
-		c.putReport(slices.IndexFunc(c.Reports, func(o Report) bool { return failed != 0 && o.Epoch == failed && o.VolumeID == id }), r)
+		c.putReport(slices.IndexFunc(c.state.Reports, func(o Report) bool { return failed != 0 && o.Epoch == failed && o.VolumeID == id }), r)
 	}
 	alone := true
-	for i := range c.Volumes {
-		if v := &c.Volumes[i]; v.Spec.Group == g.Spec.Name && v.Begun {
+	for i := range c.state.Volumes {
+		if v := &c.state.Volumes[i]; v.Spec.Group == g.Spec.Name && v.Begun {
 			put(v.ID, v.Spec.Name)
 			alone = false
 		}
@@ -282,9 +282,9 @@ func (c *change) groupStarted(s *GroupStarted) error {
 		return err
 	}
 	g.Departure = nil
-	if i := slices.IndexFunc(c.Reports, func(r Report) bool { return r.Epoch == s.Epoch && r.VolumeID == 0 }); i >= 0 {
-		c.Reports[i].Extend(event.PhaseStart, s.Took)
-		c.Reports[i].Unfinished = false
+	if i := slices.IndexFunc(c.state.Reports, func(r Report) bool { return r.Epoch == s.Epoch && r.VolumeID == 0 }); i >= 0 {
+		c.state.Reports[i].Extend(event.PhaseStart, s.Took)
+		c.state.Reports[i].Unfinished = false
 	}
 	return nil
 }

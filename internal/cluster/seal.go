@@ -80,9 +80,9 @@ func (c *change) setSeal(set *SetSeal) error {
 	if len(set.By) != ed25519.PublicKeySize {
 		return refuse(CodeInvalid, "the seal's public key must have %d bytes, not %d", ed25519.PublicKeySize, len(set.By))
 	}
-	if len(c.SealedBy) > 0 {
+	if len(c.state.SealedBy) > 0 {
 		return refuse(CodeConflict, "commands are already sealed")
 	}
-	c.SealedBy, c.Count = set.By, c.cmd.Count
+	c.state.SealedBy, c.state.Count = set.By, c.cmd.Count
 	return nil
 }

@@ -94,7 +94,7 @@ func (s *State) User(name string) *User {
 }
 
 func (c *change) setUser(set *SetUser) error {
-	next, old := set.User, c.User(set.User.Name)
+	next, old := set.User, c.state.User(set.User.Name)
 	switch {
 	case c.issuerRevoked(set.Issuer):
 		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", set.Issuer)
@@ -102,12 +102,12 @@ func (c *change) setUser(set *SetUser) error {
 		return refuse(CodeConflict, "user %s already exists; change it with `holdfast user set`", next.Name)
 	case set.New && next.Hash == "":
 		return refuse(CodeInvalid, "a new user requires a password or a token")
-	case set.New && len(c.Users) >= maxUsers:
-		return refuse(CodeConflict, "there are already %d users; remove some with `holdfast user remove`", len(c.Users))
+	case set.New && len(c.state.Users) >= maxUsers:
+		return refuse(CodeConflict, "there are already %d users; remove some with `holdfast user remove`", len(c.state.Users))
 	case !set.New && old == nil:
 		return errNoUser(next.Name)
-	case next.Volume != "" && c.Volume(next.Volume) == nil:
-		return refuse(CodeNotFound, "volume %.80q not found%s", next.Volume, c.volumeList())
+	case next.Volume != "" && c.state.Volume(next.Volume) == nil:
+		return refuse(CodeNotFound, "volume %.80q not found%s", next.Volume, c.state.volumeList())
 	}
 	what := "was added"
 	next.Issuers, next.Changed = nil, c.cmd.Time
@@ -138,7 +138,7 @@ func (c *change) setUser(set *SetUser) error {
 	if old != nil {
 		*old = next
 	} else {
-		c.Users = append(c.Users, next)
+		c.state.Users = append(c.state.Users, next)
 	}
 	c.event(EventConfig, "", "", "user %s %s; its role is %s", next.Name, what, next.Role)
 	return nil
@@ -149,10 +149,10 @@ func errNoUser(name string) error {
 }
 
 func (c *change) removeUser(r *RemoveUser) error {
-	if c.User(r.Name) == nil {
+	if c.state.User(r.Name) == nil {
 		return errNoUser(r.Name)
 	}
-	c.Users = slices.DeleteFunc(c.Users, func(u User) bool { return u.Name == r.Name })
+	c.state.Users = slices.DeleteFunc(c.state.Users, func(u User) bool { return u.Name == r.Name })
 	c.event(EventConfig, "", "", "user %s was removed", r.Name)
 	return nil
 }
@@ -170,13 +170,13 @@ func (s *State) UsersOf(serials []string) (names []string) {
 
 func (c *change) endSessions(e *EndSessions) error {
 	if e.Session == nil {
-		c.SessionEpoch++
-		c.EndedSessions = nil
+		c.state.SessionEpoch++
+		c.state.EndedSessions = nil
 		c.event(EventConfig, "", "", "all sessions of the web page were ended")
 		return nil
 	}
 	ended, own := []EndedSession{*e.Session}, 1
-	for _, s := range slices.Backward(c.EndedSessions) {
+	for _, s := range slices.Backward(c.state.EndedSessions) {
 		if s.User == e.Session.User {
 			own++
 		}
@@ -185,6 +185,6 @@ func (c *change) endSessions(e *EndSessions) error {
 		}
 	}
 	slices.Reverse(ended)
-	c.EndedSessions = ended[max(0, len(ended)-maxEndedSessions):]
+	c.state.EndedSessions = ended[max(0, len(ended)-maxEndedSessions):]
 	return nil
 }

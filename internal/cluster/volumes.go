@@ -17,10 +17,10 @@ import (
 const maxVolumes = 256
 
 func (c *change) addVolume(a *AddVolume) error {
-	if c.Volume(a.Spec.Name) != nil {
+	if c.state.Volume(a.Spec.Name) != nil {
 		return refuse(CodeConflict, "volume %s already exists", a.Spec.Name)
 	}
-	if err := c.checkVolume(&a.Spec); err != nil {
+	if err := c.state.checkVolume(&a.Spec); err != nil {
 		return err
 	}
 	return c.createVolume(a)
@@ -28,27 +28,27 @@ func (c *change) addVolume(a *AddVolume) error {
 
 // createVolume adds a volume whose configuration has been validated.
 func (c *change) createVolume(a *AddVolume) error {
-	if c.FailoverGroup(a.Spec.Name) != nil {
+	if c.state.FailoverGroup(a.Spec.Name) != nil {
 		return refuse(CodeConflict, "a failover group named %s already exists; choose a different name for the volume", a.Spec.Name)
 	}
 	if a.Spec.Adopt != "" {
 		return refuse(CodeConflict, "volume %s is to be made of the files in %s; run `holdfast switch -f FILE` on the machine that has them, or remove `adopt` to create an empty volume", a.Spec.Name, a.Spec.Adopt)
 	}
-	if len(c.Volumes) >= maxVolumes {
-		return refuse(CodeConflict, "the cluster already has the maximum of %d volumes", len(c.Volumes))
+	if len(c.state.Volumes) >= maxVolumes {
+		return refuse(CodeConflict, "the cluster already has the maximum of %d volumes", len(c.state.Volumes))
 	}
-	v := Volume{ID: c.NextVolume, Handle: c.NextVolume, Spec: a.Spec, Created: c.cmd.Time, Restored: a.Restored}
-	v.Members = c.wantMembers(v.Resource())
+	v := Volume{ID: c.state.NextVolume, Handle: c.state.NextVolume, Spec: a.Spec, Created: c.cmd.Time, Restored: a.Restored}
+	v.Members = c.state.wantMembers(v.Resource())
 	if a.Restored != "" {
-		if c.handleTaken(a.Handle) {
+		if c.state.handleTaken(a.Handle) {
 			return refuse(CodeConflict, "another volume has taken file handle number %d in the meantime; run the restore again", a.Handle)
 		}
-		if n := c.State.Node(a.On); n != nil && !n.HasDisk(v.Spec.Disk) {
+		if n := c.state.Node(a.On); n != nil && !n.HasDisk(v.Spec.Disk) {
 			return errNoDisk(&v, "node "+n.Name+" has no")
 		}
 		v.Handle, v.Members = a.Handle, []uint64{a.On}
 	}
-	where := c.names(v.Members)
+	where := c.state.names(v.Members)
 	if v.OnGroup() {
 		v.Members, where = []uint64{}, "the storage of group "+v.Spec.Group
 	} else if len(v.Members) == 0 && v.Spec.Disk != "" {
@@ -57,9 +57,9 @@ func (c *change) createVolume(a *AddVolume) error {
 		return refuse(CodeConflict, "no data node is available to hold volume %s", a.Spec.Name)
 	}
 	v.First = v.MemberIDs()
-	c.NextVolume = max(c.NextVolume, v.Handle) + 1
-	c.Revision++
-	c.Volumes = append(c.Volumes, v)
+	c.state.NextVolume = max(c.state.NextVolume, v.Handle) + 1
+	c.state.Revision++
+	c.state.Volumes = append(c.state.Volumes, v)
 	c.result.Number = uint64(v.ID)
 	c.event(EventConfig, "", v.Spec.Name, "was created on %s", where)
 	return nil
@@ -145,14 +145,14 @@ func (s *State) checkCollisions(spec *config.VolumeSpec) error {
 }
 
 func (c *change) setVolume(set *SetVolume) error {
-	if set.Base != 0 && set.Base != c.Revision {
+	if set.Base != 0 && set.Base != c.state.Revision {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
 	}
-	v := c.Volume(set.Spec.Name)
+	v := c.state.Volume(set.Spec.Name)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", set.Spec.Name, c.volumeList())
+		return refuse(CodeNotFound, "volume %q not found%s", set.Spec.Name, c.state.volumeList())
 	}
-	if err := c.checkVolume(&set.Spec); err != nil {
+	if err := c.state.checkVolume(&set.Spec); err != nil {
 		return err
 	}
 	return c.changeVolume(v, &set.Spec, set.Best)
@@ -180,15 +180,15 @@ func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec, best Rankings)
 		return err
 	}
 	v.Spec = next
-	c.Revision++
+	c.state.Revision++
 	text := c.cmd.Description
 	if text == "" {
 		text = "was reconfigured"
 	}
 	c.event(EventConfig, "", spec.Name, "%s", text)
 	if ranked := best[spec.Name]; len(ranked) > 0 {
-		if want := c.MembersKeeping(v, ranked); len(want) > 0 && !slices.Equal(want, v.Members) {
-			return c.setMembers(&SetMembers{Volume: v.ID, Was: v.Members, Members: want, Why: c.membershipReason(v.Resource(), want)})
+		if want := c.state.MembersKeeping(v, ranked); len(want) > 0 && !slices.Equal(want, v.Members) {
+			return c.setMembers(&SetMembers{Volume: v.ID, Was: v.Members, Members: want, Why: c.state.membershipReason(v.Resource(), want)})
 		}
 	}
 	return nil
@@ -208,22 +208,22 @@ func equalSpecs(a, b *config.VolumeSpec) (bool, error) {
 }
 
 func (c *change) removeVolume(name string) error {
-	v := c.Volume(name)
+	v := c.state.Volume(name)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", name, c.volumeList())
+		return refuse(CodeNotFound, "volume %q not found%s", name, c.state.volumeList())
 	}
-	c.Volumes = slices.DeleteFunc(c.Volumes, func(v Volume) bool { return v.Spec.Name == name })
-	c.Revision++
+	c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(v Volume) bool { return v.Spec.Name == name })
+	c.state.Revision++
 	c.event(EventConfig, "", name, "was deleted along with its data")
 	return nil
 }
 
 func (c *change) applySpec(a *ApplySpec) error {
-	if a.Base != c.Revision {
+	if a.Base != c.state.Revision {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review `holdfast config diff` and apply again")
 	}
-	if a.Spec.Cluster != "" && a.Spec.Cluster != c.Name {
-		return refuse(CodeConflict, "the file is for cluster %q, but this cluster is %q", a.Spec.Cluster, c.Name)
+	if a.Spec.Cluster != "" && a.Spec.Cluster != c.state.Name {
+		return refuse(CodeConflict, "the file is for cluster %q, but this cluster is %q", a.Spec.Cluster, c.state.Name)
 	}
 	for _, n := range a.Spec.Nodes {
 		if err := c.setNode(&SetNode{Name: n.Name, Zone: &n.Zone, SecondPeer: &n.SecondPeer, Fence: &n.Fence}); err != nil {
@@ -234,7 +234,7 @@ func (c *change) applySpec(a *ApplySpec) error {
 	for i := range a.Spec.Volumes {
 		wanted[a.Spec.Volumes[i].Name] = true
 	}
-	for _, v := range slices.Clone(c.Volumes) {
+	for _, v := range slices.Clone(c.state.Volumes) {
 		if wanted[v.Spec.Name] {
 			continue
 		}
@@ -251,8 +251,8 @@ func (c *change) applySpec(a *ApplySpec) error {
 		}
 	}
 	// Volumes may have swapped addresses, so collisions can only be checked now.
-	for i := range c.Volumes {
-		if err := c.checkVolume(&c.Volumes[i].Spec); err != nil {
+	for i := range c.state.Volumes {
+		if err := c.state.checkVolume(&c.state.Volumes[i].Spec); err != nil {
 			return err
 		}
 	}
@@ -262,17 +262,17 @@ func (c *change) applySpec(a *ApplySpec) error {
 
 // applyVolume creates or updates a volume for applySpec, which checks for collisions afterward.
 func (c *change) applyVolume(spec *config.VolumeSpec, best Rankings) error {
-	if v := c.Volume(spec.Name); v != nil {
+	if v := c.state.Volume(spec.Name); v != nil {
 		return c.changeVolume(v, spec, best)
 	}
-	if err := c.checkNames(spec); err != nil {
+	if err := c.state.checkNames(spec); err != nil {
 		return err
 	}
 	return c.createVolume(&AddVolume{Spec: *spec})
 }
 
 func (c *change) setMembers(set *SetMembers) error {
-	v := c.VolumeByID(set.Volume)
+	v := c.state.VolumeByID(set.Volume)
 	if v == nil {
 		return refuse(CodeNotFound, "volume %d no longer exists", set.Volume)
 	}
@@ -286,29 +286,29 @@ func (c *change) setMembers(set *SetMembers) error {
 		return refuse(CodeInvalid, "a volume requires at least one member")
 	}
 	for _, n := range set.Members {
-		if c.State.Node(n) == nil {
+		if c.state.Node(n) == nil {
 			return refuse(CodeNotFound, "node %s not found", formatNumber(n))
 		}
 	}
-	from := c.names(v.Members)
+	from := c.state.names(v.Members)
 	v.setMembers(set.Members)
 	why := set.Why
 	if why != "" {
 		why = ": " + why
 	}
-	c.event(EventMember, "", v.Spec.Name, "is moving to %s (was on %s)%s", c.names(v.Members), from, why)
+	c.event(EventMember, "", v.Spec.Name, "is moving to %s (was on %s)%s", c.state.names(v.Members), from, why)
 	return nil
 }
 
 func (c *change) membersDone(d *MembersDone) error {
-	v := c.VolumeByID(d.Volume)
+	v := c.state.VolumeByID(d.Volume)
 	if v == nil || !slices.Equal(v.Members, d.Members) || v.Changes != d.Changes {
 		return refuse(CodeConflict, "the members have changed in the meantime")
 	}
 	if len(v.Former) == 0 {
 		return nil
 	}
-	c.event(EventMember, "", v.Spec.Name, "%s", fmt.Sprintf("is now on %s; its copy on %s can be dropped", c.names(v.Members), c.names(v.Former)))
+	c.event(EventMember, "", v.Spec.Name, "%s", fmt.Sprintf("is now on %s; its copy on %s can be dropped", c.state.names(v.Members), c.state.names(v.Former)))
 	parts := maps.Clone(v.Generations)
 	for _, n := range v.Former {
 		delete(parts, n)
@@ -318,18 +318,18 @@ func (c *change) membersDone(d *MembersDone) error {
 }
 
 func (c *change) rebuildCopy(r *RebuildCopy) error {
-	v := c.Volume(r.Volume)
+	v := c.state.Volume(r.Volume)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", r.Volume, c.volumeList())
+		return refuse(CodeNotFound, "volume %q not found%s", r.Volume, c.state.volumeList())
 	}
-	n := c.NodeNamed(r.Node)
+	n := c.state.NodeNamed(r.Node)
 	switch {
 	case n == nil:
-		return refuse(CodeNotFound, "node %q not found; the nodes are %s", r.Node, c.nodeList())
+		return refuse(CodeNotFound, "node %q not found; the nodes are %s", r.Node, c.state.nodeList())
 	case v.OnGroup():
 		return refuse(CodeConflict, "the storage of group %s holds the only copy of volume %s", v.Spec.Group, v.Spec.Name)
 	case n.Role != RoleData || !slices.Contains(v.ReplicaNodes(), n.Number):
-		return refuse(CodeConflict, "node %s has no copy of volume %s, which is on %s", n.Name, v.Spec.Name, c.names(v.DataMembers()))
+		return refuse(CodeConflict, "node %s has no copy of volume %s, which is on %s", n.Name, v.Spec.Name, c.state.names(v.DataMembers()))
 	case slices.Equal(v.DataMembers(), []uint64{n.Number}):
 		return refuse(CodeConflict, "node %s holds the only copy of volume %s", n.Name, v.Spec.Name)
 	case r.Automatic && len(v.Former) > 0 || len(v.Rebuild) > 0: // a wrong copy holds up a move
@@ -357,9 +357,9 @@ func (c *change) rebuildCopy(r *RebuildCopy) error {
 }
 
 func (c *change) copyDropped(d *CopyDropped) error {
-	v := c.VolumeByID(d.Volume)
+	v := c.state.VolumeByID(d.Volume)
 	if v == nil || slices.Contains(v.ReplicaNodes(), d.Node) {
-		return refuse(CodeConflict, "node %s has not released the volume", c.NodeName(d.Node))
+		return refuse(CodeConflict, "node %s has not released the volume", c.state.NodeName(d.Node))
 	}
 	returned := func(n uint64) bool { return n == d.Node }
 	v.Rebuild, v.Excluded = slices.DeleteFunc(slices.Clone(v.Rebuild), returned), slices.DeleteFunc(slices.Clone(v.Excluded), returned)

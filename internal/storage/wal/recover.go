@@ -12,7 +12,7 @@ import (
 // recovery rebuilds a Log from its directory. The package documentation explains what it may
 // conclude.
 type recovery struct {
-	*Log
+	log       *Log
 	ends      []int64     // for each segment, the offset at which its intact frames end
 	tail      int         // position in segs of the last non-empty segment, or -1
 	last      frameHeader // header of the last intact frame
@@ -43,7 +43,7 @@ func (l *Log) recover() error {
 	if err := l.openDir(); err != nil {
 		return err
 	}
-	r := recovery{Log: l, tail: -1, lastKnown: len(l.segs) == 0 || l.segs[0].seq == 1}
+	r := recovery{log: l, tail: -1, lastKnown: len(l.segs) == 0 || l.segs[0].seq == 1}
 	for i := range l.segs {
 		if err := r.scan(i); err != nil {
 			return err
@@ -162,8 +162,8 @@ func (l *Log) scannerOf(s *segment) *scanner {
 
 // scan applies the intact frames of segment i.
 func (r *recovery) scan(i int) error {
-	seg := r.segs[i]
-	sc := r.scannerOf(seg)
+	seg := r.log.segs[i]
+	sc := r.log.scannerOf(seg)
 	off := int64(segmentHeaderBytes)
 	for {
 		h, ds, ok, err := sc.frame(off)
@@ -197,18 +197,18 @@ func (r *recovery) checkChain(i int, h *frameHeader) error {
 	if i == 0 || h.prevEnd == r.ends[i-1] {
 		return nil
 	}
-	return &CorruptError{r.segs[i-1].name, r.ends[i-1],
+	return &CorruptError{r.log.segs[i-1].name, r.ends[i-1],
 		fmt.Sprintf("no intact frame found, but the next segment records that frames continue to %d", h.prevEnd)}
 }
 
 // apply replays a frame.
 func (r *recovery) apply(seg *segment, h *frameHeader, ds []descriptor) error {
-	if h.trunc.index < r.trunc.index {
-		return &CorruptError{seg.name, h.offset, fmt.Sprintf("a truncation at %d follows one at %d", h.trunc.index, r.trunc.index)}
+	if h.trunc.index < r.log.trunc.index {
+		return &CorruptError{seg.name, h.offset, fmt.Sprintf("a truncation at %d follows one at %d", h.trunc.index, r.log.trunc.index)}
 	}
-	r.hard, r.trunc = h.hard, h.trunc
+	r.log.hard, r.log.trunc = h.hard, h.trunc
 	if h.flags&flagReset != 0 {
-		r.resetLocked(h.trunc)
+		r.log.resetLocked(h.trunc)
 		r.lastKnown = true
 	}
 	if h.count > 0 {
@@ -216,34 +216,34 @@ func (r *recovery) apply(seg *segment, h *frameHeader, ds []descriptor) error {
 			return err
 		}
 	}
-	if r.lastKnown && h.trunc.index > r.Log.last {
-		return &CorruptError{seg.name, h.offset, fmt.Sprintf("the log was truncated at %d, but its last entry is %d", h.trunc.index, r.Log.last)}
+	if r.lastKnown && h.trunc.index > r.log.last {
+		return &CorruptError{seg.name, h.offset, fmt.Sprintf("the log was truncated at %d, but its last entry is %d", h.trunc.index, r.log.last)}
 	}
 	return nil
 }
 
 func (r *recovery) applyEntries(seg *segment, h *frameHeader, ds []descriptor) error {
 	if !r.lastKnown {
-		r.Log.last = h.first - 1
+		r.log.last = h.first - 1
 		r.lastKnown = true
 	}
-	if h.first > r.Log.last+1 || h.first <= h.trunc.index {
-		return &CorruptError{seg.name, h.offset, fmt.Sprintf("entry %d follows entry %d", h.first, r.Log.last)}
+	if h.first > r.log.last+1 || h.first <= h.trunc.index {
+		return &CorruptError{seg.name, h.offset, fmt.Sprintf("entry %d follows entry %d", h.first, r.log.last)}
 	}
-	if h.first <= r.Log.last {
-		r.truncateLocked(h.first)
+	if h.first <= r.log.last {
+		r.log.truncateLocked(h.first)
 	}
 	locs := make([]loc, len(ds))
 	off := h.offset + h.dataOffset()
 	for i, d := range ds {
 		locs[i] = d.locAt(off)
 		if d.pages > 0 {
-			r.addBulkLocked(bulk{h.first + uint64(i), d.ref.pack, d.ref.off, d.pages})
+			r.log.addBulkLocked(bulk{h.first + uint64(i), d.ref.pack, d.ref.off, d.pages})
 		}
 		off += int64(d.length)
-		r.terms.add(h.first+uint64(i), d.term)
+		r.log.terms.add(h.first+uint64(i), d.term)
 	}
-	r.indexLocked(seg, h.first, locs)
+	r.log.indexLocked(seg, h.first, locs)
 	return nil
 }
 
@@ -251,16 +251,16 @@ func (r *recovery) applyEntries(seg *segment, h *frameHeader, ds []descriptor) e
 // that the bad frame at the end was once durable. Otherwise it reports whether stale frames remain
 // in the last non-empty segment.
 func (r *recovery) checkTail() (leftovers bool, err error) {
-	if r.tail < 0 && len(r.segs) > 0 && r.segs[0].seq > 1 {
-		return false, &CorruptError{r.segs[0].name, segmentHeaderBytes, "no intact frame found, but earlier segments have been released"}
+	if r.tail < 0 && len(r.log.segs) > 0 && r.log.segs[0].seq > 1 {
+		return false, &CorruptError{r.log.segs[0].name, segmentHeaderBytes, "no intact frame found, but earlier segments have been released"}
 	}
-	for i := max(r.tail, 0); i < len(r.segs); i++ {
-		sc := r.scannerOf(r.segs[i])
+	for i := max(r.tail, 0); i < len(r.log.segs); i++ {
+		sc := r.log.scannerOf(r.log.segs[i])
 		// Skip the bad frame at the end itself; the next frame written there replaces it.
 		for off := r.ends[i] + frameAlign; ; off += frameAlign {
 			h, ok, err := sc.find(off)
 			if err != nil {
-				return false, fmt.Errorf("wal: scan %s: %w", r.segs[i].name, err)
+				return false, fmt.Errorf("wal: scan %s: %w", r.log.segs[i].name, err)
 			}
 			if !ok {
 				break
@@ -278,11 +278,11 @@ func (r *recovery) checkTail() (leftovers bool, err error) {
 // checkLeftover checks whether a frame header past the end of the log, in segment i, proves damage.
 func (r *recovery) checkLeftover(i int, h *frameHeader) error {
 	if h.synced > r.ends[i] {
-		return &CorruptError{r.segs[i].name, r.ends[i],
+		return &CorruptError{r.log.segs[i].name, r.ends[i],
 			fmt.Sprintf("no intact frame found, but the frame at %d was written when everything before %d was durable", h.offset, h.synced)}
 	}
 	if i > r.tail+1 {
-		return &CorruptError{r.segs[i-1].name, segmentHeaderBytes, "no intact frame found, but the next segment has frames"}
+		return &CorruptError{r.log.segs[i-1].name, segmentHeaderBytes, "no intact frame found, but the next segment has frames"}
 	}
 	if i > r.tail && i > 0 {
 		return r.checkChain(i, h)
@@ -292,27 +292,27 @@ func (r *recovery) checkLeftover(i int, h *frameHeader) error {
 
 // checkState checks that the recovered frames form a valid log.
 func (r *recovery) checkState() error {
-	name := r.dir
+	name := r.log.dir
 	if r.tail >= 0 {
-		name = r.segs[r.tail].name
+		name = r.log.segs[r.tail].name
 	}
-	r.Log.last = max(r.Log.last, r.trunc.index)
-	if r.hard.Commit > r.Log.last {
+	r.log.last = max(r.log.last, r.log.trunc.index)
+	if r.log.hard.Commit > r.log.last {
 		return &CorruptError{name, r.last.offset,
-			fmt.Sprintf("the commit index is %d, but the last entry found is %d", r.hard.Commit, r.Log.last)}
+			fmt.Sprintf("the commit index is %d, but the last entry found is %d", r.log.hard.Commit, r.log.last)}
 	}
-	r.terms.forget(r.trunc.index)
-	r.forgetBulksLocked(r.trunc.index)
-	if r.Log.last == r.trunc.index {
+	r.log.terms.forget(r.log.trunc.index)
+	r.log.forgetBulksLocked(r.log.trunc.index)
+	if r.log.last == r.log.trunc.index {
 		return nil
 	}
-	for _, s := range r.segs {
+	for _, s := range r.log.segs {
 		if len(s.locs) == 0 {
 			continue
 		}
-		if s.first > r.trunc.index+1 {
+		if s.first > r.log.trunc.index+1 {
 			return &CorruptError{s.name, segmentHeaderBytes,
-				fmt.Sprintf("the log starts with entry %d, but should start with %d", s.first, r.trunc.index+1)}
+				fmt.Sprintf("the log starts with entry %d, but should start with %d", s.first, r.log.trunc.index+1)}
 		}
 		break
 	}
@@ -322,17 +322,17 @@ func (r *recovery) checkState() error {
 // checkPayloads verifies the payloads that no frame proves durable, and makes them durable. A frame
 // whose payload is incomplete is torn. checkPayloads erases it and returns errCut.
 func (r *recovery) checkPayloads() error {
-	if r.tail < 0 || len(r.segs[r.tail].locs) == 0 {
+	if r.tail < 0 || len(r.log.segs[r.tail].locs) == 0 {
 		return nil
 	}
-	seg := r.segs[r.tail]
+	seg := r.log.segs[r.tail]
 	var unproven bulks
-	for _, b := range r.bulks[r.bulks.search(seg.first):] {
+	for _, b := range r.log.bulks[r.log.bulks.search(seg.first):] {
 		off := int64(seg.locs[b.index-seg.first].off)
 		if off < r.last.synced {
 			continue
 		}
-		_, err := r.Entries(b.index, b.index+1, 0)
+		_, err := r.log.Entries(b.index, b.index+1, 0)
 		if bad, ok := errors.AsType[*PayloadError](err); ok && !bad.Unreadable {
 			next, _ := slices.BinarySearch(r.packed, off)
 			if _, err := seg.file.WriteVSync([][]byte{zeros[:frameHeaderBytes]}, r.packed[next-1]); err != nil {
@@ -347,7 +347,7 @@ func (r *recovery) checkPayloads() error {
 	}
 	for i, b := range unproven {
 		if err := r.rewritePayload(b, i+1 == len(unproven) || unproven[i+1].pack != b.pack); err != nil {
-			return fmt.Errorf("wal: rewrite the end of %s: %w", r.PackPath(b.pack), err)
+			return fmt.Errorf("wal: rewrite the end of %s: %w", r.log.PackPath(b.pack), err)
 		}
 	}
 	return nil
@@ -355,7 +355,7 @@ func (r *recovery) checkPayloads() error {
 
 // rewritePayload rewrites a payload for the same reason as rewrite, and syncs its pack on request.
 func (r *recovery) rewritePayload(b bulk, sync bool) error {
-	f, err := r.fs.Open(r.PackPath(b.pack))
+	f, err := r.log.fs.Open(r.log.PackPath(b.pack))
 	if err != nil {
 		return err
 	}
@@ -374,33 +374,33 @@ func (r *recovery) rewritePayload(b bulk, sync bool) error {
 // segments become spares, because the remains of a torn write in them must never follow a new
 // frame.
 func (r *recovery) startWriting() error {
-	r.dirMu.Lock()
-	unused := slices.Clone(r.segs[r.tail+1:])
+	r.log.dirMu.Lock()
+	unused := slices.Clone(r.log.segs[r.tail+1:])
 	slices.Reverse(unused) // retire the newest first, so that a crash leaves no gap in the numbering
-	r.segs = r.segs[:r.tail+1]
+	r.log.segs = r.log.segs[:r.tail+1]
 	if r.tail >= 0 {
-		r.grown.Store(min(r.segs[r.tail].size, r.opts.SegmentBytes))
+		r.log.grown.Store(min(r.log.segs[r.tail].size, r.log.opts.SegmentBytes))
 	}
-	err := r.retire(unused)
-	r.dirMu.Unlock()
+	err := r.log.retire(unused)
+	r.log.dirMu.Unlock()
 	if err != nil {
 		return fmt.Errorf("wal: release unused segments: %w", err)
 	}
 	if r.tail < 0 {
-		seg, err := r.prepare(1)
+		seg, err := r.log.prepare(1)
 		if err != nil {
 			return fmt.Errorf("wal: prepare the first segment: %w", err)
 		}
-		r.segs = []*segment{seg}
-		r.active, r.end, r.synced = seg, segmentHeaderBytes, segmentHeaderBytes
+		r.log.segs = []*segment{seg}
+		r.log.active, r.log.end, r.log.synced = seg, segmentHeaderBytes, segmentHeaderBytes
 		return nil
 	}
-	r.active, r.end, r.prevEnd = r.segs[r.tail], r.ends[r.tail], r.last.prevEnd
-	r.closed = r.last.flags&flagClosed != 0
-	if err := r.rewrite(r.active, r.last.synced, r.end); err != nil {
-		return fmt.Errorf("wal: rewrite the end of %s: %w", r.active.name, err)
+	r.log.active, r.log.end, r.log.prevEnd = r.log.segs[r.tail], r.ends[r.tail], r.last.prevEnd
+	r.log.closed = r.last.flags&flagClosed != 0
+	if err := r.rewrite(r.log.active, r.last.synced, r.log.end); err != nil {
+		return fmt.Errorf("wal: rewrite the end of %s: %w", r.log.active.name, err)
 	}
-	r.synced = r.end
+	r.log.synced = r.log.end
 	return nil
 }
 
@@ -408,7 +408,7 @@ func (r *recovery) startWriting() error {
 // pages that are readable and marked clean but are not on disk. Only a new write makes the next
 // fdatasync effective.
 func (r *recovery) rewrite(s *segment, off, end int64) error {
-	sc := r.scannerOf(s)
+	sc := r.log.scannerOf(s)
 	for off < end {
 		b, err := sc.bytes(off, min(end-off, windowBytes))
 		if err != nil {
