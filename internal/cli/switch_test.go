@@ -81,7 +81,7 @@ volumes:
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, _, err = c.Lookup(t.Context(), c.Root(), "doctor", "report")
+		_, _, err = c.Lookup(t.Context(), c.Root(), "report")
 		if err := errors.Join(err, c.Close(t.Context())); err != nil {
 			t.Fatal(err)
 		}
