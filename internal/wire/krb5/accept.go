@@ -9,12 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jcmturner/gokrb5/v8/crypto"
-	"github.com/jcmturner/gokrb5/v8/iana/flags"
-	"github.com/jcmturner/gokrb5/v8/iana/keyusage"
-	"github.com/jcmturner/gokrb5/v8/iana/msgtype"
-	"github.com/jcmturner/gokrb5/v8/messages"
-	"github.com/jcmturner/gokrb5/v8/types"
+	"github.com/oiweiwei/gokrb5.fork/v9/iana/flags"
+	"github.com/oiweiwei/gokrb5.fork/v9/messages"
+	"github.com/oiweiwei/gokrb5.fork/v9/types"
 )
 
 // MaxSkew is the largest difference between the clocks of a client and the acceptor. It is the
@@ -149,22 +146,14 @@ func principalName(name types.PrincipalName, realm string) string {
 	return strings.Join(parts, "/") + "@" + escaper.Replace(realm)
 }
 
-// reply returns the token with the KRB_AP_REP (RFC 4120 section 5.5.2), which gokrb5 cannot encode.
+// reply returns the token with the KRB_AP_REP (RFC 4120 section 5.5.2).
 func reply(req *messages.APReq, seq uint32) ([]byte, error) {
-	part, err := asn1.MarshalWithParams(struct {
-		Time         time.Time `asn1:"generalized,explicit,tag:0"`
-		Microseconds int       `asn1:"explicit,tag:1"`
-		Sequence     int64     `asn1:"explicit,tag:3"`
-	}{req.Authenticator.CTime.UTC(), req.Authenticator.Cusec, int64(seq)}, "application,explicit,tag:27")
-	if err != nil {
-		return nil, fmt.Errorf("encode the reply: %w", err)
-	}
-	encrypted, err := crypto.GetEncryptedData(part, req.Ticket.DecryptedEncPart.Key, keyusage.AP_REP_ENCPART, 0)
+	auth := &req.Authenticator
+	rep, err := messages.NewAPRep(req.Ticket.DecryptedEncPart.Key, messages.EncAPRepPart{CTime: auth.CTime.UTC(), Cusec: auth.Cusec, SequenceNumber: int64(seq)})
 	if err != nil {
 		return nil, fmt.Errorf("encrypt the reply: %w", err)
 	}
-	const version = 5
-	message, err := asn1.MarshalWithParams(messages.APRep{PVNO: version, MsgType: msgtype.KRB_AP_REP, EncPart: encrypted}, "application,explicit,tag:15")
+	message, err := rep.Marshal()
 	if err != nil {
 		return nil, fmt.Errorf("encode the reply: %w", err)
 	}

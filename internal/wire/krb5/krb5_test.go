@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jcmturner/gokrb5/v8/crypto"
-	"github.com/jcmturner/gokrb5/v8/gssapi"
-	"github.com/jcmturner/gokrb5/v8/iana/keyusage"
-	"github.com/jcmturner/gokrb5/v8/messages"
-	"github.com/jcmturner/gokrb5/v8/types"
+	"github.com/oiweiwei/gokrb5.fork/v9/crypto"
+	"github.com/oiweiwei/gokrb5.fork/v9/gssapi"
+	"github.com/oiweiwei/gokrb5.fork/v9/iana/keyusage"
+	"github.com/oiweiwei/gokrb5.fork/v9/messages"
+	"github.com/oiweiwei/gokrb5.fork/v9/types"
 
 	"holdfast/internal/wire/krb5"
 	"holdfast/internal/wire/krb5/krb5test"
@@ -163,6 +163,31 @@ func FuzzEstablish(f *testing.F) {
 	f.Add(token)
 	f.Fuzz(func(t *testing.T, token []byte) {
 		if s, err := keytab.Establish(token, time.Now()); err == nil && s.Client != "alice@EXAMPLE.COM" {
+			t.Errorf("a forged ticket of %s", s.Client)
+		}
+	})
+}
+
+// FuzzEncryptedParts reaches the parsers behind the checksums, which FuzzEstablish cannot. Every
+// user who has a ticket chooses the authenticator.
+func FuzzEncryptedParts(f *testing.F) {
+	kdc := krb5test.New(f)
+	keytab := must(krb5.ParseKeytab(kdc.Keytab()))
+	f.Add(false, uint16(0), uint8(0), []byte{})
+	f.Add(false, uint16(40), uint8(255), []byte{0x30, 0x84})
+	f.Add(true, uint16(20), uint8(1), []byte{0})
+	f.Fuzz(func(t *testing.T, inTicket bool, at uint16, cut uint8, with []byte) {
+		token, _ := kdc.For(t).Token(krb5test.Request{Client: "alice", Mutual: true, Edit: func(ticket, part *[]byte) {
+			if inTicket {
+				part = ticket
+			}
+			from := int(at) % len(*part)
+			*part = slices.Replace(*part, from, min(from+int(cut), len(*part)), with...)
+		}})
+		switch s, err := keytab.Establish(token, time.Now()); {
+		case err != nil && cut == 0 && len(with) == 0:
+			t.Errorf("an intact token was refused: %v", err)
+		case err == nil && s.Client != "alice@EXAMPLE.COM":
 			t.Errorf("a forged ticket of %s", s.Client)
 		}
 	})

@@ -6,13 +6,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jcmturner/gokrb5/v8/crypto"
-	"github.com/jcmturner/gokrb5/v8/iana/etypeID"
-	"github.com/jcmturner/gokrb5/v8/iana/flags"
-	"github.com/jcmturner/gokrb5/v8/iana/nametype"
-	"github.com/jcmturner/gokrb5/v8/keytab"
-	"github.com/jcmturner/gokrb5/v8/messages"
-	"github.com/jcmturner/gokrb5/v8/types"
+	"github.com/oiweiwei/gokrb5.fork/v9/crypto"
+	"github.com/oiweiwei/gokrb5.fork/v9/iana/etypeID"
+	"github.com/oiweiwei/gokrb5.fork/v9/iana/flags"
+	"github.com/oiweiwei/gokrb5.fork/v9/iana/keyusage"
+	"github.com/oiweiwei/gokrb5.fork/v9/iana/nametype"
+	"github.com/oiweiwei/gokrb5.fork/v9/keytab"
+	"github.com/oiweiwei/gokrb5.fork/v9/messages"
+	"github.com/oiweiwei/gokrb5.fork/v9/types"
 
 	"holdfast/internal/wire/krb5"
 )
@@ -44,6 +45,12 @@ func (k *KDC) must(err error) {
 	}
 }
 
+// For returns the same KDC for another test.
+func (k KDC) For(t testing.TB) *KDC {
+	k.t = t
+	return &k
+}
+
 // Keytab returns the service's keytab file.
 func (k *KDC) Keytab() []byte {
 	b, err := k.keytab.Marshal()
@@ -57,6 +64,8 @@ type Request struct {
 	Lifetime      time.Duration // of the ticket, from now; the default is an hour
 	Ahead         time.Duration // how far the client's clock is ahead
 	Mutual        bool
+	// Edit changes the plain text of the ticket and of the authenticator, as their key's owner can.
+	Edit func(ticket, authenticator *[]byte)
 }
 
 // Token returns a client's first token, and the client's end of the context.
@@ -79,6 +88,18 @@ func (k *KDC) Token(r Request) ([]byte, *krb5.Context) {
 	auth.CTime = auth.CTime.Add(r.Ahead)
 	req, err := messages.NewAPReq(ticket, key, auth)
 	k.must(err)
+	if r.Edit != nil {
+		serviceKey := k.keytab.Entries[0].Key
+		plainTicket, err := crypto.DecryptEncPart(req.Ticket.EncPart, serviceKey, keyusage.KDC_REP_TICKET)
+		k.must(err)
+		plainAuth, err := auth.Marshal()
+		k.must(err)
+		r.Edit(&plainTicket, &plainAuth)
+		req.Ticket.EncPart, err = crypto.GetEncryptedData(plainTicket, serviceKey, keyusage.KDC_REP_TICKET, k.version)
+		k.must(err)
+		req.EncryptedAuthenticator, err = crypto.GetEncryptedData(plainAuth, key, keyusage.AP_REQ_AUTHENTICATOR, 0)
+		k.must(err)
+	}
 	if r.Mutual {
 		types.SetFlag(&req.APOptions, flags.APOptionMutualRequired)
 	}
