@@ -16,7 +16,7 @@ import (
 // waitNames names each wait in the log. docs/how-to/troubleshoot.md explains the names.
 var waitNames = [waitKinds]string{
 	awaitOwnName: "DNS", awaitHostNames: "DNS", gateway.AwaitIdentities: "user lookup", awaitPrincipal: "user lookup",
-	gateway.AwaitOpens: "commit", gateway.AwaitSlots: "earlier reads",
+	gateway.AwaitDelegations: "delegations", gateway.AwaitOpens: "commit", gateway.AwaitSlots: "earlier reads",
 	gateway.AwaitRepair: "repair", gateway.AwaitSource: "repair",
 	gateway.AwaitSuccessor: "leadership", gateway.AwaitRetry: "leadership", gateway.AwaitLease: "leadership",
 	gateway.AwaitLog: "disk space",
