@@ -379,27 +379,6 @@ func (o *objects) allocate(id uint64, off, length int64, leave uint64) error {
 	return nil
 }
 
-// seekChunk seeks within one chunk. It returns -1 if nothing is found.
-func (o *objects) seekChunk(k fileKey, at int64, whence int) (int64, error) {
-	f, err := o.open(k, false)
-	if err != nil {
-		return 0, store.Unreadable("open an object", err)
-	}
-	if f == nil {
-		return -1, nil
-	}
-	defer o.files.put(f)
-	// lseek moves the file position, which nothing else uses.
-	found, err := unix.Seek(f.fd, at, whence)
-	if err == unix.ENXIO {
-		return -1, nil
-	}
-	if err != nil {
-		return 0, store.Unreadable(fmt.Sprintf("seek in object %x", k.id), err)
-	}
-	return found, nil
-}
-
 // extraChunks returns an object's existing chunks other than the first, in order.
 func (o *objects) extraChunks(id uint64) ([]uint32, error) {
 	entries, err := readDir(o.base(id) + chunkSuffix)
