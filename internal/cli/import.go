@@ -17,7 +17,6 @@ import (
 	"holdfast/internal/cli/migrate/ganesha"
 	"holdfast/internal/cli/migrate/heartbeat"
 	"holdfast/internal/cli/migrate/pacemaker"
-	"holdfast/internal/cli/migrate/reactor"
 	"holdfast/internal/cluster/config"
 )
 
@@ -32,7 +31,6 @@ var importSources = []struct {
 	{"ganesha", ganesha.Source{}},
 	{"heartbeat", heartbeat.Source{}},
 	{"pacemaker", pacemaker.Source{}},
-	{"drbd-reactor", reactor.Source{}},
 }
 
 // sourceOf returns the source for a file with the given content. from is the value of --from.
@@ -49,9 +47,6 @@ func sourceOf(file string, text []byte, from string) (migrate.Source, error) {
 	}
 	if corosync.Detect(text) {
 		return corosync.Source{}, nil
-	}
-	if reactor.Detect(text) {
-		return reactor.Source{}, nil
 	}
 	if pacemaker.Detect(text) {
 		return pacemaker.Source{}, nil
@@ -91,9 +86,8 @@ It can read:
     with the nfs.conf next to them
   - NFS-Ganesha: ganesha.conf
   - Heartbeat: haresources, with the ha.cf next to it
-  - Pacemaker: the output of cibadmin --query, pcs cluster cib, pcs config or crm configure show,
-    or the pcs or crm commands that built the cluster; and corosync.conf
-  - drbd-reactor: the files in /etc/drbd-reactor.d
+  - Pacemaker: the output of cibadmin --query, pcs cluster cib or crm configure show; and
+    corosync.conf
 
 Exports become a volume. Resources that always run together become a failover group, in the same
 order. Every setting is translated, listed at the end as having no effect, or marked with "!".
@@ -154,7 +148,7 @@ or the command line is wrong.`,
 	cmd.Flags().StringVar(&volume, "volume", "main", "`name` of the volume")
 	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients will mount, as `IP/LENGTH`, such as 10.0.0.50/24; can be repeated. It also supplies the prefix length of a group's address")
 	cmd.Flags().BoolVar(&ownServer, "own-server", false, "replace the old NFS server with Holdfast's on the same storage, without copying the files")
-	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker, corosync or drbd-reactor")
+	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker or corosync")
 	return cmd
 }
 

@@ -28,7 +28,7 @@ order o inf: m:promote fs:start
 		{name: "a ban that leaves a copy", asks: true, has: "kept replicating", files: map[string]string{"p.crm": drbd + "location l fs -inf: b"}},
 		{name: "a ban of the promoted role", asks: true, has: "kept replicating", files: map[string]string{"p.crm": drbd + "location l m role=Master -inf: b"}},
 		{name: "a ban of the copy", files: map[string]string{"p.crm": drbd + "location l m -inf: b"}},
-		{name: "pcs adds the agent's timeouts", lacks: "timeout:", files: map[string]string{
+		{name: "the commands of pcs", asks: true, has: "pcs cluster cib", files: map[string]string{
 			"p.pcs": "pcs cluster setup c a b\npcs resource create fs Filesystem device=/dev/sdb directory=/d fstype=xfs op monitor interval=20s timeout=10s"}},
 		{name: "a hidden entry", asks: true, has: "\n      - path: /d", files: map[string]string{
 			"exports": "/d 10.0.0.0/16(rw) 10.0.2.0/24(ro)"}},

@@ -26,7 +26,6 @@ import (
 	"holdfast/internal/cli/migrate/ganesha"
 	"holdfast/internal/cli/migrate/heartbeat"
 	"holdfast/internal/cli/migrate/pacemaker"
-	"holdfast/internal/cli/migrate/reactor"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/vfs/simdisk"
@@ -37,7 +36,7 @@ var update = flag.Bool("update", false, "write the golden files anew")
 // sources maps the file names in testdata, or their suffixes, to their sources.
 var sources = map[string]migrate.Source{
 	".exports": exports.Source{}, ".conf": ganesha.Source{}, ".haresources": heartbeat.Source{}, ".crm": pacemaker.Source{}, ".cib": pacemaker.Source{},
-	".pcs": pacemaker.Source{}, ".toml": reactor.Source{}, "exports": exports.Source{}, "haresources": heartbeat.Source{}, "corosync.conf": corosync.Source{},
+	".pcs": pacemaker.Source{}, "exports": exports.Source{}, "haresources": heartbeat.Source{}, "corosync.conf": corosync.Source{},
 }
 
 func sourceOf(name string) migrate.Source {
@@ -126,7 +125,7 @@ func inputs(t testing.TB) map[string]input {
 		}
 		return err
 	})
-	if err != nil || len(all) < 30 {
+	if err != nil || len(all) < 25 {
 		t.Fatalf("%d inputs, %v", len(all), err)
 	}
 	return all
@@ -215,12 +214,8 @@ func TestSetups(t *testing.T) {
 		"heartbeat-placeholder": {1, ""},
 		"drbd-typed":            {0, "[drbd r0, mount /srv, volumes /srv/holdfast] /srv at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure,no_manage_gids)"},
 		"drbd-shown":            {1, "[drbd r0, mount /srv/drbd, volumes /srv/drbd/holdfast] /srv/drbd at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure,no_manage_gids)"},
-		"shared-disk":           {0, sharedDisk},
 		"shared-disk-cib":       {0, sharedDisk},
-		"shared-disk-config":    {0, sharedDisk},
 		"state-disk":            {0, "[drbd nfs, mount /var/lib/nfs, mount /srv/nfs/share, volumes /srv/nfs/share/holdfast] /srv/nfs/share at 192.168.1.10:2049, root : /srv/nfs/share 192.168.1.0/24(rw,root_squash,no_manage_gids)"},
-		"gateway": {1, "[drbd shares, heartbeat:Filesystem, heartbeat:Filesystem, volumes /srv/gateway-exports/shares/holdfast] /srv/gateway-exports/shares at 10.20.117.254:2049, root : " +
-			"/srv/gateway-exports/shares 10.20.117.0/24(rw,all_squash,anonuid=0,anongid=0,no_manage_gids)"},
 	} {
 		spec, text, asks := all["testdata/setups/"+name+".yaml"].parse(t)
 		var got string
@@ -293,30 +288,6 @@ func TestAddress(t *testing.T) {
 	}
 }
 
-// TestNotations checks that a configuration yields the same groups in every notation. office.pcs is
-// the output of pcs 0.11.5 for office.cib; the other two use the formats of earlier and later
-// releases.
-func TestNotations(t *testing.T) {
-	read := func(name string) *config.Spec {
-		text, err := os.ReadFile("testdata/" + name)
-		if err != nil || !pacemaker.Detect(text) {
-			t.Fatalf("%s is not recognized: %v", name, err)
-		}
-		spec := single(name, string(text)).run(t).Spec()
-		for _, g := range spec.Groups {
-			for _, r := range g.Resources {
-				slices.Sort(r.With) // as pcs does
-			}
-		}
-		return spec
-	}
-	for a, b := range map[string]string{"office.cib": "office.pcs", "old.pcs": "new.pcs"} {
-		if changes := config.Diff(read(a), read(b)); len(changes) > 0 {
-			t.Errorf("%s and %s differ: %v", a, b, changes)
-		}
-	}
-}
-
 // TestDecided uncomments the entries that are waiting for a decision.
 func TestDecided(t *testing.T) {
 	const text = "/srv/a *(rw,sec=krb5p)\n/srv/b alpha(ro,sec=krb5) beta(rw)\n"
@@ -346,10 +317,6 @@ func FuzzHeartbeat(f *testing.F) { fuzz(f, ".haresources") }
 func FuzzCRM(f *testing.F) { fuzz(f, ".crm") }
 
 func FuzzCIB(f *testing.F) { fuzz(f, ".cib") }
-
-func FuzzPCS(f *testing.F) { fuzz(f, ".pcs") }
-
-func FuzzReactor(f *testing.F) { fuzz(f, ".toml") }
 
 func FuzzCorosync(f *testing.F) { fuzz(f, "corosync.conf") }
 

@@ -24,18 +24,10 @@ var inert = map[string]*regexp.Regexp{
 	"ha.cf":         regexp.MustCompile(`#.*`),
 	"corosync.conf": regexp.MustCompile(`#.*|(?ms:^logging \{.*?^\})`),
 	"conf":          regexp.MustCompile(`#.*|(?m:^LOG .*)`),
-	"toml":          regexp.MustCompile(`#.*|"ocf:\S+ \w+`),
 	"cib":           regexp.MustCompile(` id="[^"]*"|<status/>`),
 	"crm": regexp.MustCompile(`crm\(live\)configure|(?m:^node \d+:)|cib-bootstrap-options|` +
 		`\b(order|colocation|location) \S+`),
-	"pcs": regexp.MustCompile(`(?m)^#!.*|\(id: ?[^)]*\)|\([\w-]+\)$|^Cluster Name:.*|^ *Options:|-f cfg|` +
-		`^ *(Attributes|Meta Attr\w+|Cluster Properties|Resource Set|Set Constraint|[a-z]+): [\w-]+-[\w-]+$|Set Constraint: \w+|` +
-		`Resource: \S+ \(|stonith create \w+|nfsnotify .* --group \w+|^Cluster Properties:|` +
-		`^.*(pcs (status|(host|cluster) (auth|enable|cib))|systemctl).*|^\[\w+@[^]]*`),
 }
-
-// output matches the lines of a terminal session that have no prompt.
-var output = regexp.MustCompile(`\n[^#$\[].*`)
 
 // inertBytes returns the offsets in a file that the mutations leave alone.
 func inertBytes(name, text string) map[int]bool {
@@ -44,9 +36,6 @@ func inertBytes(name, text string) map[int]bool {
 		pattern = inert[filepath.Ext(name)[1:]]
 	}
 	spans := pattern.FindAllStringIndex(text, -1)
-	if filepath.Base(name) == "session.pcs" {
-		spans = append(spans, output.FindAllStringIndex(text, -1)...)
-	}
 	all := map[int]bool{}
 	for _, span := range spans {
 		for i := span[0]; i <= span[1]; i++ {
@@ -95,12 +84,6 @@ func mutations(name, text string) []mutation {
 		inLine, ownLine = []string{` @="1"`}, []string{"\n<@/>"}
 	case ".conf":
 		ownLine = append(ownLine, "\n@ = 1;", "\n@ {\n}")
-	case ".pcs":
-		if filepath.Base(name) == "session.pcs" {
-			ownLine = []string{"\n# @"} // a line without a prompt would be output
-		}
-	case ".toml":
-		ownLine = []string{"\n@ = 1"}
 	}
 	for _, at := range boundary.FindAllStringIndex(text, -1) {
 		forms := inLine

@@ -46,9 +46,6 @@ type primitive struct {
 	class, provider, kind string
 	params, meta          migrate.Tokens
 	ops                   []operation
-	// agentOps means that the operations that are not listed have the timeouts that the agent
-	// suggests.
-	agentOps bool
 }
 
 // otherProviders lists the well-known agents whose provider is not heartbeat.

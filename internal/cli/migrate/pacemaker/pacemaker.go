@@ -1,6 +1,5 @@
 // Package pacemaker reads the configuration of a Pacemaker cluster: a CIB, as printed by
-// `cibadmin --query` and `pcs cluster cib`; the output of `crm configure show` or `pcs config`; or
-// the crm and pcs commands that build a configuration.
+// `cibadmin --query` and `pcs cluster cib`; or the statements of `crm configure show`.
 package pacemaker
 
 import (
@@ -15,7 +14,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Source reads all of these formats.
+// Source reads both formats.
 type Source struct{}
 
 // Recognizes implements migrate.Source.
@@ -23,9 +22,12 @@ func (Source) Recognizes(name string) bool {
 	return slices.Contains([]string{".crm", ".cib", ".xml", ".pcs"}, filepath.Ext(name))
 }
 
+// pcsText matches the commands of pcs and its output for people, which changes with each release.
+var pcsText = regexp.MustCompile(`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=|[ \t]*(?:` + prompt + `)?(?:sudo +)?pcs )`)
+
 // Detect reports whether text is in one of these formats, regardless of the file name.
 func Detect(text []byte) bool {
-	return strings.HasPrefix(strings.TrimSpace(string(text)), "<") || pcsOutput.Match(text) || anyCommand.Match(text)
+	return strings.HasPrefix(strings.TrimSpace(string(text)), "<") || pcsText.Match(text) || anyCommand.Match(text)
 }
 
 // Read implements migrate.Source.
@@ -35,12 +37,8 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 	switch {
 	case strings.HasPrefix(strings.TrimSpace(string(text)), "<"):
 		err = c.readXML(string(text))
-	case pcsConfig.Match(text):
-		c.readPCS(string(text))
-	case pcsOutput.Match(text) && !pcsCreate.Match(text):
-		// Partial output may be missing the constraints, and without them a file system could be
-		// mounted on a node that does not have its disk.
-		err = errors.New("this is only part of the configuration; import the complete output of `pcs config`")
+	case pcsText.Match(text):
+		err = errors.New("the commands and reports of pcs cannot be read; import the output of `pcs cluster cib`, or /var/lib/pacemaker/cib/cib.xml")
 	default:
 		c.readCommands(string(text))
 	}

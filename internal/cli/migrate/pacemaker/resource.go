@@ -79,7 +79,7 @@ func (t *translation) resource(u *unit) migrate.Resource {
 		r.Held, r.Optional = true, true
 		r.Ask("%s is a clone that runs on all nodes; start it on each node outside of the groups, for example with `systemctl enable`", u.id)
 	}
-	t.operations(&r, u.ops, u.agentOps)
+	t.operations(&r, u.ops)
 	return r
 }
 
@@ -95,8 +95,8 @@ func (p *primitive) pingAdvice() string {
 const defaultTimeout = 20 * time.Second
 
 // operations sets a resource's monitor interval, and a timeout that is long enough for all of its
-// operations. agentOps is primitive.agentOps.
-func (t *translation) operations(r *migrate.Resource, ops []operation, agentOps bool) {
+// operations.
+func (t *translation) operations(r *migrate.Resource, ops []operation) {
 	checkOperation("", t.opDefaults)
 	var every, limit time.Duration
 	timed := map[string]bool{}
@@ -123,10 +123,6 @@ func (t *translation) operations(r *migrate.Resource, ops []operation, agentOps 
 	}
 	switch def := duration(t.opDefaults.Find("timeout")); {
 	case timed["start"] && timed["stop"]:
-	case agentOps && (timed["start"] || timed["stop"]):
-		limit = max(limit, config.DefaultResourceTimeout) // what most agents suggest for the other one
-	case agentOps:
-		limit = 0 // Holdfast uses the agent's suggestions too
 	case limit+def > 0:
 		limit = max(limit, cmp.Or(def, defaultTimeout))
 	}
