@@ -17,14 +17,14 @@ import (
 )
 
 // restoredHere reports whether this node must still initialize the volume from a restored backup.
-func (n *Node) restoredHere(v *cluster.Volume) bool {
-	_, begun := n.ledger.Get(uint64(v.ID))
-	return v.Restored != "" && !begun && slices.Equal(v.First, []replica.MemberID{v.MemberID(n.id.Node)})
+func (rs *replicas) restoredHere(v *cluster.Volume) bool {
+	_, begun := rs.ledger.Get(uint64(v.ID))
+	return v.Restored != "" && !begun && slices.Equal(v.First, []replica.MemberID{v.MemberID(rs.id.Node)})
 }
 
 // fetchRestored moves the restored data to the volume's state directory.
-func (n *Node) fetchRestored(v *cluster.Volume, d *dataDisk, dir string) error {
-	if !n.restoredHere(v) {
+func (rs *replicas) fetchRestored(v *cluster.Volume, d *dataDisk, dir string) error {
+	if !rs.restoredHere(v) {
 		return nil
 	}
 	if _, err := os.Stat(dir); err == nil {
@@ -42,17 +42,17 @@ func (n *Node) fetchRestored(v *cluster.Volume, d *dataDisk, dir string) error {
 
 // initRestored creates the Raft log and membership for a volume that was restored from a backup. It
 // runs again if a crash interrupts it.
-func (n *Node) initRestored(v *cluster.Volume, f *volumeserver.CopyFiles) error {
-	if !n.restoredHere(v) {
+func (rs *replicas) initRestored(v *cluster.Volume, f *volumeserver.CopyFiles) error {
+	if !rs.restoredHere(v) {
 		return nil
 	}
 	if f.Volume.Applied() == 0 {
 		return errors.New("the data restored from the backup is incomplete: delete the volume and restore it again")
 	}
-	if err := f.InitLog(v.First, n.groupFiles(v)); err != nil {
+	if err := f.InitLog(v.First, rs.groupFiles(v)); err != nil {
 		return err
 	}
-	return n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Disk: v.Spec.Disk})
+	return rs.ledger.Add(uint64(v.ID), ledger.Entry{Since: rs.cluster.Applied(), Disk: v.Spec.Disk})
 }
 
 // A recovered volume (cluster.Recover) gets a new Raft group, which starts from the files that one
@@ -60,26 +60,25 @@ func (n *Node) initRestored(v *cluster.Volume, f *volumeserver.CopyFiles) error 
 
 // formerGroup returns the ID of a recovered volume's former Raft group. ok is true only if this
 // node must still initialize the volume from that group's local files.
-func (n *Node) formerGroup(v *cluster.Volume) (group uint32, ok bool) {
-	_, begun := n.ledger.Get(uint64(v.ID))
-	if begun || len(v.FormerGroups) == 0 || !slices.Equal(v.First, []replica.MemberID{v.MemberID(n.id.Node)}) {
+func (rs *replicas) formerGroup(v *cluster.Volume) (group uint32, ok bool) {
+	_, begun := rs.ledger.Get(uint64(v.ID))
+	if begun || len(v.FormerGroups) == 0 || !slices.Equal(v.First, []replica.MemberID{v.MemberID(rs.id.Node)}) {
 		return 0, false
 	}
 	return v.FormerGroups[len(v.FormerGroups)-1], true
 }
 
 // fetchFormer moves the files of a volume's former group to the new group's directory.
-func (n *Node) fetchFormer(v *cluster.Volume, d *dataDisk, dir string) error {
-	group, ok := n.formerGroup(v)
+func (rs *replicas) fetchFormer(v *cluster.Volume, d *dataDisk, dir string) error {
+	group, ok := rs.formerGroup(v)
 	if !ok {
 		return nil
 	}
-	n.mu.Lock()
-	g := n.groups[group]
-	delete(n.groups, group)
-	delete(n.openErrors, group)
-	delete(n.spaceProblems, group)
-	n.mu.Unlock()
+	rs.mu.Lock()
+	g := rs.groups[group]
+	delete(rs.groups, group)
+	delete(rs.openErrors, group)
+	rs.mu.Unlock()
 	if g != nil {
 		if err := g.Close(); err != nil {
 			return fmt.Errorf("close the copy to recover from: %w", err)
@@ -103,36 +102,36 @@ func (n *Node) fetchFormer(v *cluster.Volume, d *dataDisk, dir string) error {
 
 // initFromFormer makes this node the only member of a recovered volume's new Raft group. It runs
 // again if a crash interrupts it.
-func (n *Node) initFromFormer(v *cluster.Volume, f *volumeserver.CopyFiles) error {
-	group, ok := n.formerGroup(v)
+func (rs *replicas) initFromFormer(v *cluster.Volume, f *volumeserver.CopyFiles) error {
+	group, ok := rs.formerGroup(v)
 	if !ok {
 		return nil
 	}
-	n.log.Warn("volume is continuing with this copy alone", "volume", v.Spec.Name, "complete_until", volumeserver.CompleteUntil(f.Log), "entries", f.Log.LastIndex(), "whole", v.Whole)
+	rs.log.Warn("volume is continuing with this copy alone", "volume", v.Spec.Name, "complete_until", volumeserver.CompleteUntil(f.Log), "entries", f.Log.LastIndex(), "whole", v.Whole)
 	var err error
-	if files := n.groupFiles(v); v.Whole {
+	if files := rs.groupFiles(v); v.Whole {
 		err = f.ContinueIntact(files)
 	} else {
-		err = f.ContinueInNewEpoch(v.First, files, n.newEpoch(true))
+		err = f.ContinueInNewEpoch(v.First, files, rs.newEpoch(true))
 	}
 	if err != nil {
 		return err
 	}
-	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Disk: v.Spec.Disk}); err != nil {
+	if err := rs.ledger.Add(uint64(v.ID), ledger.Entry{Since: rs.cluster.Applied(), Disk: v.Spec.Disk}); err != nil {
 		return err
 	}
-	return n.ledger.Remove(uint64(group))
+	return rs.ledger.Remove(uint64(group))
 }
 
 // groupFiles returns the identity with which this node's replica files for a volume are labeled.
-func (n *Node) groupFiles(v *cluster.Volume) durable.Files {
-	return durable.Files{Group: n.state().RaftName(v), Member: v.MemberID(n.id.Node)}
+func (rs *replicas) groupFiles(v *cluster.Volume) durable.Files {
+	return durable.Files{Group: rs.cluster.State().RaftName(v), Member: v.MemberID(rs.id.Node)}
 }
 
 // newEpoch returns a new epoch for a volume whose state may be missing changes that clients have
 // seen.
-func (n *Node) newEpoch(takeOver bool) volume.Epoch {
+func (rs *replicas) newEpoch(takeOver bool) volume.Epoch {
 	return volume.Epoch{
-		Now: n.platform.Now().UnixNano(), Random: n.platform.Random(), Version: n.state().Version, Secret: volumeserver.NewSecret(), TakeOver: takeOver,
+		Now: rs.clock.Now().UnixNano(), Random: rs.clock.Random(), Version: rs.cluster.State().Version, Secret: volumeserver.NewSecret(), TakeOver: takeOver,
 	}
 }

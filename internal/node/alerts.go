@@ -2,15 +2,19 @@ package node
 
 import (
 	"context"
+	"log/slog"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/notify"
+	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/clustergroup"
 )
 
 const (
@@ -20,30 +24,42 @@ const (
 	alertsTimeout = 5 * time.Second
 )
 
-// watchAlerts sends notifications, records an event whenever an alert is raised or cleared, and
+// alerts acts on the cluster's alerts.
+type alerts struct {
+	id       *identity.Identity
+	cluster  *clustergroup.Member
+	peers    *peers.Peers
+	status   func(ctx context.Context, local bool) api.Status
+	notifier *notify.Notifier
+	dir      string // see config.Local.NotifyDir
+	log      *slog.Logger
+	ctx      context.Context // canceled when the node stops
+}
+
+// watch sends notifications, records an event whenever an alert is raised or cleared, and
 // rebuilds damaged replicas, until the node stops. It runs on every node but acts only on the
 // cluster leader, so that each event is recorded once. Only notifications also work without one.
-func (n *Node) watchAlerts() {
+func (a *alerts) watch() {
 	var last []cluster.OpenAlert // alerts at the previous check
-	for n.ctx.Err() == nil {
-		wait.Pause(n.ctx, alertsInterval)
-		state, leads := n.state(), n.cluster.Leads()
-		if !leads && (len(state.Channels) == 0 || n.id.Role != identity.RoleData || n.cluster.Leaderless() == 0) {
-			n.notifier.Observe(n.ctx, nil, nil)
+	for a.ctx.Err() == nil {
+		wait.Pause(a.ctx, alertsInterval)
+		state, leads := a.cluster.State(), a.cluster.Leads()
+		if !leads && (len(state.Channels) == 0 || a.id.Role != identity.RoleData || a.cluster.Leaderless() == 0) {
+			a.notifier.Observe(a.ctx, nil, nil)
 			last = nil
 			continue
 		}
-		ctx, cancel := context.WithTimeout(n.ctx, alertsTimeout)
-		s := n.Status(ctx, false)
-		if n.ctx.Err() == nil { // otherwise the status is incomplete
-			n.notifier.Observe(n.ctx, &s, n.recentFailovers())
+		ctx, cancel := context.WithTimeout(a.ctx, alertsTimeout)
+		s := a.status(ctx, false)
+		if a.ctx.Err() == nil { // otherwise the status is incomplete
+			a.notifier.Observe(a.ctx, &s, a.recentFailovers())
 		}
 		var now []cluster.OpenAlert
 		if leads {
-			n.rebuildDamaged(ctx, state, &s)
+			a.rebuildDamaged(ctx, state, &s)
 			now = report.EventAlerts(&s)
-			if err := n.recordAlerts(ctx, report.Events(n.state(), last, now, &s)); err != nil && n.ctx.Err() == nil {
-				n.log.Info("failed to record an alert; retrying", "err", err)
+			if err := a.record(ctx, report.Events(a.cluster.State(), last, now, &s)); err != nil && a.ctx.Err() == nil {
+				a.log.Info("failed to record an alert; retrying", "err", err)
 			}
 		}
 		cancel()
@@ -52,21 +68,21 @@ func (n *Node) watchAlerts() {
 }
 
 // rebuildDamaged starts the rebuilds that need no administrator.
-func (n *Node) rebuildDamaged(ctx context.Context, state *cluster.State, s *api.Status) {
+func (a *alerts) rebuildDamaged(ctx context.Context, state *cluster.State, s *api.Status) {
 	for _, r := range workflow.AutomaticRebuilds(state, s, capacity.KeptFree) {
-		result, err := n.cluster.Do(ctx, n.id.Name, cluster.Command{RebuildCopy: &r})
+		result, err := a.cluster.Do(ctx, a.id.Name, cluster.Command{RebuildCopy: &r})
 		if err == nil {
 			err = result.Err()
 		}
-		if err != nil && n.ctx.Err() == nil {
-			n.log.Info("failed to start the rebuild of a damaged copy; retrying", "volume", r.Volume, "node", r.Node, "err", err)
+		if err != nil && a.ctx.Err() == nil {
+			a.log.Info("failed to start the rebuild of a damaged copy; retrying", "volume", r.Volume, "node", r.Node, "err", err)
 		}
 	}
 }
 
-func (n *Node) recordAlerts(ctx context.Context, events []cluster.Event) error {
+func (a *alerts) record(ctx context.Context, events []cluster.Event) error {
 	for i := range events {
-		if _, err := n.cluster.Do(ctx, n.id.Name, cluster.Command{Note: &events[i]}); err != nil {
+		if _, err := a.cluster.Do(ctx, a.id.Name, cluster.Command{Note: &events[i]}); err != nil {
 			return err
 		}
 	}

@@ -32,7 +32,7 @@ func (n *Node) routes() []apiserver.Route {
 	own := []apiserver.Route{
 		apiserver.Handle(api.OpEvents, n.events),
 		apiserver.Handle(api.OpDoctor, n.doctor),
-		apiserver.Handle(api.OpTestAlerts, n.testAlerts),
+		apiserver.Handle(api.OpTestAlerts, n.alerts.test),
 		apiserver.Handle(api.OpDiagnostic, n.diagnostic),
 		apiserver.HandleStream(api.OpRecover, n.recover),
 		leader.Handle(leaders, api.OpReplicate, n.replicate),
@@ -44,11 +44,11 @@ func (n *Node) routes() []apiserver.Route {
 			return n.joinService.NodeCertificate(ctx, apiserver.CallerOf(ctx).Node, request)
 		}),
 		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
-		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) { return n.lastCopies(), nil }),
+		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) { return n.replicas.lastCopies(), nil }),
 		apiserver.HandleNamed(peerapi.OpLeader, n.leaderOf),
 		apiserver.HandleStream(peerapi.OpBlocks, n.blocks),
 		apiserver.HandleNamed(peerapi.OpDeliver, func(ctx context.Context, channel string, m api.Notification) (api.Delivery, error) {
-			return n.deliver(ctx, channel, &m), nil
+			return n.alerts.deliver(ctx, channel, &m), nil
 		}),
 		apiserver.Handle(peerapi.OpCheckRepository, n.checkRepository),
 		apiserver.Handle(failoverapi.OpPublish, n.publish),
@@ -155,9 +155,9 @@ func (n *Node) blocks(w http.ResponseWriter, r *http.Request, o peerapi.BlocksOp
 }
 
 // lastCopies implements peerapi.OpCopies.
-func (n *Node) lastCopies() []api.LastCopy {
+func (rs *replicas) lastCopies() []api.LastCopy {
 	copies := []api.LastCopy{}
-	for _, s := range n.ownServers() {
+	for _, s := range rs.servers() {
 		copies = append(copies, s.LastCopy())
 	}
 	return copies

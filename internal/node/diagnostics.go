@@ -23,7 +23,7 @@ func (n *Node) diagnostic(ctx context.Context, q api.DiagnosticRequest) (api.Dia
 		source := diagnostics.Source{
 			Release: n.release, Local: n.local, Log: n.tail, State: n.state, Status: n.Status,
 			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },
-			Failovers: func(context.Context) ([]api.Failover, error) { return n.recentFailovers(), nil },
+			Failovers: func(context.Context) ([]api.Failover, error) { return n.alerts.recentFailovers(), nil },
 			Metrics:   func(w io.Writer) error { return metrics.Write(w, n.clients, &metrics.Status{Of: n.Status}) },
 		}
 		return source.File(ctx, q)

@@ -1,8 +1,10 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"slices"
 	"sync/atomic"
@@ -12,6 +14,8 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/identity"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
@@ -48,29 +52,37 @@ func (d *dataDisk) failed() error {
 	return nil
 }
 
-func (n *Node) newDisk(name, path string) *dataDisk {
-	log := n.log
+// disks holds a node's disks.
+type disks struct {
+	id   *identity.Identity
+	data *dataDisk   // the data directory
+	all  []*dataDisk // data, followed by the named disks
+	// onFailure is called once for each named disk that fails while in use. It must not block.
+	onFailure func(*dataDisk)
+}
+
+func newDisk(name, path string, t Tuning, log *slog.Logger) *dataDisk {
 	if name != "" {
 		log = log.With("disk", name)
 	}
 	d := &dataDisk{name: name, dir: &datadir.Dir{Path: path, Log: log}}
-	d.space.Data, d.space.Log, d.space.FS = path, log, n.tuning.Ballast
-	d.space.MeasureSpace, d.space.MeasureInodes = n.tuning.Space, n.tuning.Files
+	d.space.Data, d.space.Log, d.space.FS = path, log, t.Ballast
+	d.space.MeasureSpace, d.space.MeasureInodes = t.Space, t.Files
 	return d
 }
 
-// openDisks opens the named disks, and returns a function that unlocks them. A disk that cannot be
+// open opens the named disks, and returns a function that unlocks them. A disk that cannot be
 // opened counts as failed.
-func (n *Node) openDisks() (unlock func()) {
+func (ds *disks) open(local *config.Local, t Tuning, log *slog.Logger) (unlock func()) {
 	var unlocks []func()
-	for _, name := range n.local.DiskNames() {
-		if replica.IsWitness(n.id.Node) {
-			n.log.Warn("a witness stores no data, so it does not use this disk", "disk", name)
+	for _, name := range local.DiskNames() {
+		if replica.IsWitness(ds.id.Node) {
+			log.Warn("a witness stores no data, so it does not use this disk", "disk", name)
 			continue
 		}
-		d := n.newDisk(name, n.local.Disks[name])
-		n.disks = append(n.disks, d)
-		unlock, err := n.openDisk(d)
+		d := newDisk(name, local.Disks[name], t, log)
+		ds.all = append(ds.all, d)
+		unlock, err := ds.openOne(d)
 		if err != nil {
 			d.failure.Store(&err)
 			d.dir.Log.Error("this disk cannot be used; the node is starting without its copies", "err", err)
@@ -85,9 +97,9 @@ func (n *Node) openDisks() (unlock func()) {
 	}
 }
 
-func (n *Node) openDisk(d *dataDisk) (unlock func(), err error) {
+func (ds *disks) openOne(d *dataDisk) (unlock func(), err error) {
 	// Claim comes first, so that not even a lock file is left in a bare mount point.
-	if d.mark, err = d.dir.Claim(n.data.dir, fmt.Sprintf("%s/%d", n.id.ClusterID, n.id.Node), d.name); err != nil {
+	if d.mark, err = d.dir.Claim(ds.data.dir, fmt.Sprintf("%s/%d", ds.id.ClusterID, ds.id.Node), d.name); err != nil {
 		return nil, err
 	}
 	if unlock, err = d.dir.Lock(); err != nil {
@@ -100,96 +112,91 @@ func (n *Node) openDisk(d *dataDisk) (unlock func(), err error) {
 	return unlock, nil
 }
 
-// diskNamed returns a disk even if it has failed, or nil if none has that name.
-func (n *Node) diskNamed(name string) *dataDisk {
-	if at := slices.IndexFunc(n.disks, func(d *dataDisk) bool { return d.name == name }); at >= 0 {
-		return n.disks[at]
+// named returns a disk even if it has failed, or nil if none has that name.
+func (ds *disks) named(name string) *dataDisk {
+	if at := slices.IndexFunc(ds.all, func(d *dataDisk) bool { return d.name == name }); at >= 0 {
+		return ds.all[at]
 	}
 	return nil
 }
 
-// diskName returns the name of the disk that holds this node's member of a volume.
-func (n *Node) diskName(v *cluster.Volume) string {
-	if replica.IsWitness(n.id.Node) {
+// nameFor returns the name of the disk that holds this node's member of a volume.
+func (ds *disks) nameFor(v *cluster.Volume) string {
+	if replica.IsWitness(ds.id.Node) {
 		return ""
 	}
 	return v.Spec.Disk
 }
 
-// usableDisk returns a disk to which files may be written.
-func (n *Node) usableDisk(name string) (*dataDisk, error) {
-	d := n.diskNamed(name)
+// usable returns a disk to which files may be written.
+func (ds *disks) usable(name string) (*dataDisk, error) {
+	d := ds.named(name)
 	if d == nil {
-		return nil, fmt.Errorf("%w: node %s has no disk named %s", errDiskUnusable, n.id.Name, name)
+		return nil, fmt.Errorf("%w: node %s has no disk named %s", errDiskUnusable, ds.id.Name, name)
 	}
-	n.checkMounted(d)
+	ds.checkMounted(d)
 	if err := d.failed(); err != nil {
-		return nil, fmt.Errorf("%w: disk %s of node %s has failed: %w", errDiskUnusable, name, n.id.Name, err)
+		return nil, fmt.Errorf("%w: disk %s of node %s has failed: %w", errDiskUnusable, name, ds.id.Name, err)
 	}
 	return d, nil
 }
 
-// diskDir implements backupserver.Config.Disk.
-func (n *Node) diskDir(name string) (*datadir.Dir, error) {
-	d, err := n.usableDisk(name)
+// dir implements backupserver.Config.Disk.
+func (ds *disks) dir(name string) (*datadir.Dir, error) {
+	d, err := ds.usable(name)
 	if err != nil {
 		return nil, api.Errorf(http.StatusConflict, "%v: use a node on which `holdfast status` shows that disk", err)
 	}
 	return d.dir, nil
 }
 
-// workingDisks returns the disks that have not failed, starting with the data directory.
-func (n *Node) workingDisks() []*dataDisk {
-	return slices.DeleteFunc(slices.Clone(n.disks), func(d *dataDisk) bool { return d.failed() != nil })
+// working returns the disks that have not failed, starting with the data directory.
+func (ds *disks) working() []*dataDisk {
+	return slices.DeleteFunc(slices.Clone(ds.all), func(d *dataDisk) bool { return d.failed() != nil })
 }
 
-// workingDiskNames returns the names of the named disks that have not failed. It never returns nil,
+// workingNames returns the names of the named disks that have not failed. It never returns nil,
 // which cluster.ReportNode would take for no change.
-func (n *Node) workingDiskNames() []string {
+func (ds *disks) workingNames() []string {
 	names := []string{}
-	for _, d := range n.workingDisks()[1:] {
+	for _, d := range ds.working()[1:] {
 		names = append(names, d.name)
 	}
 	return names
 }
 
-// diskOf returns the disk that holds an open member.
-func (n *Node) diskOf(g group) *dataDisk {
+// holding returns the disk that holds an open member.
+func (ds *disks) holding(g group) *dataDisk {
 	if s, ok := g.(*volumeserver.Server); ok {
-		for _, d := range n.disks {
+		for _, d := range ds.all {
 			if s.Disk() == &d.space {
 				return d
 			}
 		}
 	}
-	return n.data
-}
-
-// serversOn returns the open replicas on a disk.
-func (n *Node) serversOn(d *dataDisk) []*volumeserver.Server {
-	return slices.DeleteFunc(n.ownServers(), func(s *volumeserver.Server) bool { return n.diskOf(s) != d })
+	return ds.data
 }
 
 // checkMounted fails a named disk whose mark is gone.
-func (n *Node) checkMounted(d *dataDisk) {
+func (ds *disks) checkMounted(d *dataDisk) {
 	if d.name == "" || d.failed() != nil {
 		return
 	}
 	if err := d.dir.CheckMark(d.mark); err != nil && !vfs.Exhausted(err) {
-		n.failDisk(d, err)
+		ds.fail(d, err)
 	}
 }
 
-// watchDisk looks after a named disk until it fails or the node stops. Each disk has its own
+// watch looks after a named disk until it fails or the node stops. Each disk has its own
 // goroutine, so that one that hangs does not delay the others.
-func (n *Node) watchDisk(d *dataDisk) {
-	for n.checkMounted(d); n.ctx.Err() == nil && d.failed() == nil; n.checkMounted(d) {
+func (ds *disks) watch(ctx context.Context, d *dataDisk) {
+	for ds.checkMounted(d); ctx.Err() == nil && d.failed() == nil; ds.checkMounted(d) {
 		if err := d.space.KeepBallast(); breaksDisk(err) {
-			n.failDisk(d, err)
+			ds.fail(d, err)
 		} else if err != nil {
 			d.dir.Log.Info("failed to create the ballast; retrying", "err", err)
 		}
-		wait.Pause(n.ctx, wait.UntilBeat(diskInterval))
+		wait.Pause(ctx, wait.UntilBeat(diskInterval))
 	}
 }
 
@@ -199,17 +206,24 @@ func breaksDisk(err error) bool {
 	return volumeserver.SyncFailed(err) || !errors.Is(err, store.ErrUnreadable) && (errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS))
 }
 
-// failDisk takes a named disk out of use and stops its replicas. It does not block.
-func (n *Node) failDisk(d *dataDisk, cause error) {
+// fail takes a named disk out of use and stops its replicas. It does not block.
+func (ds *disks) fail(d *dataDisk, cause error) {
 	if !d.failure.CompareAndSwap(nil, &cause) {
 		return
 	}
 	d.dir.Log.Error("this disk has failed, and its copies are stopping. Repair or replace it, and restart the node", "err", cause)
-	n.work.Go(func() {
-		for _, s := range n.serversOn(d) {
-			d.stop(s)
+	ds.onFailure(d)
+}
+
+// stopOn stops the replicas on a disk that has failed. It does not block.
+func (rs *replicas) stopOn(d *dataDisk) {
+	rs.work.Go(func() {
+		for _, s := range rs.servers() {
+			if rs.disks.holding(s) == d {
+				d.stop(s)
+			}
 		}
-		n.cluster.Changes.Signal()
+		rs.cluster.Changes.Signal()
 	})
 }
 
@@ -222,7 +236,7 @@ func (d *dataDisk) stop(g group) {
 
 // contain returns an error from the data directory, where it must stop the node. An error from a
 // named disk fails that disk instead, unless it can pass without a repair.
-func (n *Node) contain(d *dataDisk, err error) error {
+func (ds *disks) contain(d *dataDisk, err error) error {
 	switch {
 	case err == nil, d.name == "", vfs.Exhausted(err):
 		return err
@@ -231,24 +245,24 @@ func (n *Node) contain(d *dataDisk, err error) error {
 		_, err = d.space.DropBallast()
 	}
 	if err != nil {
-		n.failDisk(d, err)
+		ds.fail(d, err)
 	}
 	return nil
 }
 
 // emptyTrash empties the trash of all disks in the background.
-func (n *Node) emptyTrash() error {
-	for _, d := range n.workingDisks() {
-		if err := n.contain(d, d.dir.EmptyTrash(n.ctx, n.work.Go)); err != nil {
+func (rs *replicas) emptyTrash() error {
+	for _, d := range rs.disks.working() {
+		if err := rs.disks.contain(d, d.dir.EmptyTrash(rs.ctx, rs.work.Go)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// diskStatus describes this node's disks.
-func (n *Node) diskStatus() (all []api.DiskStatus) {
-	for _, d := range n.disks {
+// status describes this node's disks.
+func (ds *disks) status() (all []api.DiskStatus) {
+	for _, d := range ds.all {
 		s := api.DiskStatus{Name: d.name, Path: d.dir.Path, Failed: d.failed() != nil}
 		if !s.Failed {
 			s.FreeBytes, s.TotalBytes, _ = d.space.Space() // zero stands for unknown
@@ -258,21 +272,21 @@ func (n *Node) diskStatus() (all []api.DiskStatus) {
 	return all
 }
 
-// failedDiskFaults reports the disks that have failed, and those that were removed from the
+// faults reports the disks that have failed, and those that were removed from the
 // configuration although replicas are assigned to them.
-func (n *Node) failedDiskFaults(state *cluster.State) (all []api.Fault) {
+func (ds *disks) faults(state *cluster.State) (all []api.Fault) {
 	add := func(name, why string) {
 		if !slices.ContainsFunc(all, func(f api.Fault) bool { return f.Setting == name }) {
-			all = append(all, api.Fault{Kind: api.FaultDiskFailed, Node: n.id.Name, Setting: name, Detail: why})
+			all = append(all, api.Fault{Kind: api.FaultDiskFailed, Node: ds.id.Name, Setting: name, Detail: why})
 		}
 	}
-	for _, d := range n.disks {
+	for _, d := range ds.all {
 		if err := d.failed(); err != nil {
 			add(d.name, err.Error())
 		}
 	}
 	for i := range state.Volumes {
-		if v := &state.Volumes[i]; slices.Contains(v.Members, n.id.Node) && n.diskNamed(n.diskName(v)) == nil {
+		if v := &state.Volumes[i]; slices.Contains(v.Members, ds.id.Node) && ds.named(ds.nameFor(v)) == nil {
 			add(v.Spec.Disk, "it is not listed under `disks` in the node's configuration file")
 		}
 	}

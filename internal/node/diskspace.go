@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -44,15 +43,15 @@ func (d *dataDisk) freeSpace() error {
 
 // checkSpaceToOpen refuses to open a replica on a full disk, where doing so would bring the node
 // down. It also refuses to create a new replica if there is not even space for its log.
-func (n *Node) checkSpaceToOpen(v *cluster.Volume, d *dataDisk) error {
+func (rs *replicas) checkSpaceToOpen(v *cluster.Volume, d *dataDisk, segmentBytes int64) error {
 	free, err := d.space.SpaceToOpen()
 	if err != nil {
 		return err
 	}
-	if _, begun := n.ledger.Get(uint64(v.ID)); begun || replica.IsWitness(n.id.Node) {
+	if _, begun := rs.ledger.Get(uint64(v.ID)); begun || replica.IsWitness(rs.id.Node) {
 		return nil
 	}
-	log := uint64(volumeserver.EmptyLogBytes(cmp.Or(n.tuning.SegmentBytes, int64(n.local.LogSegment))))
+	log := uint64(volumeserver.EmptyLogBytes(segmentBytes))
 	if need := log + d.space.Kept(); free < need {
 		return fmt.Errorf("%w: %s is free, and even an empty copy needs %s", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))
 	}
@@ -61,18 +60,18 @@ func (n *Node) checkSpaceToOpen(v *cluster.Volume, d *dataDisk) error {
 
 // closeIfOutOfSpace closes a replica that ran out of space while receiving a copy. Reconciliation
 // then reopens it without the received data.
-func (n *Node) closeIfOutOfSpace(v *cluster.Volume) {
-	if d := n.diskNamed(n.diskName(v)); d == nil || !d.space.Shortages.TakeDiscard(v.ID) {
+func (rs *replicas) closeIfOutOfSpace(v *cluster.Volume) {
+	if d := rs.disks.named(rs.disks.nameFor(v)); d == nil || !d.space.Shortages.TakeDiscard(v.ID) {
 		return
 	}
-	n.mu.Lock()
-	g := n.groups[v.ID]
-	delete(n.groups, v.ID)
-	n.mu.Unlock()
+	rs.mu.Lock()
+	g := rs.groups[v.ID]
+	delete(rs.groups, v.ID)
+	rs.mu.Unlock()
 	if g == nil {
 		return
 	}
 	if err := g.Close(); err != nil {
-		n.log.Info("failed to close a replica that ran out of space", "volume", v.Spec.Name, "err", err)
+		rs.log.Info("failed to close a replica that ran out of space", "volume", v.Spec.Name, "err", err)
 	}
 }

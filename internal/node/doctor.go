@@ -18,7 +18,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]doctor.Result, error) 
 	s := n.state()
 	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress, Prober: prober{n}, Volumes: n.volumesHere(s)}
 	cfg.Cache, cfg.Disks = uint64(n.local.Cache), make(map[string]string)
-	for _, d := range n.workingDisks()[1:] {
+	for _, d := range n.disks.working()[1:] {
 		cfg.Disks[d.name] = d.dir.Path
 	}
 	cfg.MetricsProblem = n.metricsPort.problem()

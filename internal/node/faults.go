@@ -20,8 +20,8 @@ import (
 
 // faults returns this node's faults, excluding the faults of its volumes.
 func (n *Node) faults(state *cluster.State) []api.Fault {
-	return slices.Concat(n.linkFaults(state), n.peers.LinkFaults(), n.diskFaults(), n.failedDiskFaults(state), n.exhaustionFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
-		n.groupVolumes.Faults(n.id.Name), n.settingFaults(state), n.notifier.Faults(n.id.Name))
+	return slices.Concat(n.linkFaults(state), n.peers.LinkFaults(), n.diskFaults(), n.disks.faults(state), n.replicas.exhaustionFaults(), n.crowdFaults(state), n.disks.keptFaults(), n.returned.faults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
+		n.groupVolumes.Faults(n.id.Name), n.settingFaults(state), n.alerts.notifier.Faults(n.id.Name))
 }
 
 // fault returns a fault of this node.
@@ -64,14 +64,14 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 // replica has made no progress for replica.DefaultDiskTimeout, the time after which a leader
 // transfers leadership.
 func (n *Node) diskFaults() []api.Fault {
-	for _, d := range n.disks {
+	for _, d := range n.disks.all {
 		if d.space.Refuses() {
 			return []api.Fault{n.fault(api.FaultDiskFull, d.dir.Path)}
 		}
 	}
 	of := n.cluster.Status()
 	hangs, takes := of.DiskHangsNS, of.DiskLatencyNS
-	for _, g := range n.allGroups() {
+	for _, g := range n.replicas.all() {
 		s := g.Raft().Status()
 		hangs, takes = max(hangs, s.DiskHangsNS), max(takes, s.DiskLatencyNS)
 	}
@@ -91,11 +91,11 @@ func (n *Node) diskFaults() []api.Fault {
 
 // exhaustionFaults reports that storage is waiting for file descriptors or memory, or that a volume
 // failed to open for lack of them.
-func (n *Node) exhaustionFaults() []api.Fault {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if vfs.Awaiting() || slices.ContainsFunc(slices.Collect(maps.Values(n.openErrors)), vfs.Exhausted) {
-		return []api.Fault{n.fault(api.FaultExhausted, "")}
+func (rs *replicas) exhaustionFaults() []api.Fault {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if vfs.Awaiting() || slices.ContainsFunc(slices.Collect(maps.Values(rs.openErrors)), vfs.Exhausted) {
+		return []api.Fault{{Kind: api.FaultExhausted, Node: rs.id.Name}}
 	}
 	return nil
 }

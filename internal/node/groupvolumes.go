@@ -42,7 +42,7 @@ func (n *Node) replicate(s *volumeserver.Server, ctx context.Context, q api.Repl
 // group must be on this node.
 func (n *Node) receiveVolume(ctx context.Context, spec *config.VolumeSpec, r io.Reader, store backupserver.StoreFunc) error {
 	if spec.Group == "" {
-		dir, err := n.diskDir(spec.Disk)
+		dir, err := n.disks.dir(spec.Disk)
 		if err != nil {
 			return err
 		}

@@ -3,14 +3,20 @@ package node
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/clock"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/node/admission"
+	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/ledger"
 )
 
 const (
@@ -21,60 +27,74 @@ const (
 	housekeepingTimeout = 15 * time.Second
 )
 
-// housekeeping reports this node's release and disks to the cluster and renews its certificate,
-// until the node stops.
-func (n *Node) housekeeping() {
+// housekeeper keeps the cluster's record of this node, and the node's certificate, up to date.
+type housekeeper struct {
+	id          *identity.Identity
+	creds       *identity.Credentials
+	release     string
+	cluster     *clustergroup.Member
+	peers       *peers.Peers
+	joinService *admission.Service
+	ledger      *ledger.Ledger
+	disks       *disks
+	clock       clock.Clock
+	log         *slog.Logger
+}
+
+// run reports this node's release and disks to the cluster and renews its certificate, until the
+// node stops.
+func (h *housekeeper) run(ctx context.Context) {
 	t := time.NewTicker(housekeepingInterval)
 	defer t.Stop()
-	for n.ctx.Err() == nil {
-		changed := n.cluster.Changes.Next()
-		ctx, cancel := context.WithTimeout(n.ctx, housekeepingTimeout)
-		if err := n.housekeepingOnce(ctx); err != nil && n.ctx.Err() == nil {
-			n.log.Info("failed to update the cluster's record of this node; retrying", "err", err)
+	for ctx.Err() == nil {
+		changed := h.cluster.Changes.Next()
+		limited, cancel := context.WithTimeout(ctx, housekeepingTimeout)
+		if err := h.once(limited); err != nil && ctx.Err() == nil {
+			h.log.Info("failed to update the cluster's record of this node; retrying", "err", err)
 		}
 		cancel()
-		if !replica.IsWitness(n.id.Node) { // a witness holds no data and should stay small
-			if err := n.data.space.KeepBallast(); err != nil {
-				n.log.Info("failed to create the ballast; retrying", "err", err)
+		if !replica.IsWitness(h.id.Node) { // a witness holds no data and should stay small
+			if err := h.disks.data.space.KeepBallast(); err != nil {
+				h.log.Info("failed to create the ballast; retrying", "err", err)
 			}
 		}
 		select {
 		case <-changed:
 		case <-t.C:
-		case <-n.ctx.Done():
+		case <-ctx.Done():
 		}
 	}
 }
 
-func (n *Node) housekeepingOnce(ctx context.Context) error {
-	self := n.state().Node(n.id.Node)
+func (h *housekeeper) once(ctx context.Context) error {
+	self := h.cluster.State().Node(h.id.Node)
 	if self == nil {
 		return nil // there is no state yet, or this node was removed
 	}
-	n.peers.Resolve(ctx)
-	if err := n.reportDropped(ctx); err != nil {
+	h.peers.Resolve(ctx)
+	if err := h.reportDropped(ctx); err != nil {
 		return err
 	}
-	if n.platform.Now().After(identity.RenewAt(n.creds.Certificate())) {
-		if err := n.renew(ctx); err != nil {
+	if h.clock.Now().After(identity.RenewAt(h.creds.Certificate())) {
+		if err := h.renew(ctx); err != nil {
 			return err
 		}
 	}
-	cert, disks := n.creds.Self(), n.workingDiskNames()
+	cert, disks := h.creds.Self(), h.disks.workingNames()
 	report := cluster.ReportNode{
-		Number: n.id.Node, Peer: n.id.PeerAddress, Release: n.release, MaxVersion: clusterversion.Newest,
-		Serial: cert.Serial, Expires: n.creds.Certificate().NotAfter, Disks: &disks,
+		Number: h.id.Node, Peer: h.id.PeerAddress, Release: h.release, MaxVersion: clusterversion.Newest,
+		Serial: cert.Serial, Expires: h.creds.Certificate().NotAfter, Disks: &disks,
 	}
 	if self.Peer == report.Peer && self.Release == report.Release && self.MaxVersion == report.MaxVersion && self.Serial == report.Serial && slices.Equal(self.Disks, disks) {
 		return nil
 	}
 	cmd := cluster.Command{ReportNode: &report}
-	if self.Peer != report.Peer && n.cluster.Leader() == 0 {
-		if n.doOnAnyPeer(ctx, cmd) {
+	if self.Peer != report.Peer && h.cluster.Leader() == 0 {
+		if h.doOnAnyPeer(ctx, cmd) {
 			return nil
 		}
 	}
-	r, err := n.cluster.Do(ctx, self.Name, cmd)
+	r, err := h.cluster.Do(ctx, self.Name, cmd)
 	if err != nil {
 		return err
 	}
@@ -83,13 +103,13 @@ func (n *Node) housekeepingOnce(ctx context.Context) error {
 
 // doOnAnyPeer executes a command on any other reachable node. It is needed when this node's address
 // has changed: no peer can reach this node, so it cannot learn which node is the leader.
-func (n *Node) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool {
-	s := n.state()
+func (h *housekeeper) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool {
+	s := h.cluster.State()
 	for i := range s.Nodes {
-		if s.Nodes[i].Number == n.id.Node {
+		if s.Nodes[i].Number == h.id.Node {
 			continue
 		}
-		c, err := n.peers.Client(s.Nodes[i].Number, "")
+		c, err := h.peers.Client(s.Nodes[i].Number, "")
 		if err != nil {
 			continue
 		}
@@ -102,14 +122,14 @@ func (n *Node) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool {
 
 // reportDropped notifies the cluster of replicas that this node has discarded so that they can be
 // rebuilt.
-func (n *Node) reportDropped(ctx context.Context) error {
-	s := n.state()
+func (h *housekeeper) reportDropped(ctx context.Context) error {
+	s := h.cluster.State()
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		if _, has := n.ledger.Get(uint64(v.ID)); has || !slices.Contains(v.Rebuild, n.id.Node) && !slices.Contains(v.Excluded, n.id.Node) || slices.Contains(v.ReplicaNodes(), n.id.Node) {
+		if _, has := h.ledger.Get(uint64(v.ID)); has || !slices.Contains(v.Rebuild, h.id.Node) && !slices.Contains(v.Excluded, h.id.Node) || slices.Contains(v.ReplicaNodes(), h.id.Node) {
 			continue
 		}
-		r, err := n.cluster.Do(ctx, n.id.Name, cluster.Command{CopyDropped: &cluster.CopyDropped{Volume: v.ID, Node: n.id.Node}})
+		r, err := h.cluster.Do(ctx, h.id.Name, cluster.Command{CopyDropped: &cluster.CopyDropped{Volume: v.ID, Node: h.id.Node}})
 		if err == nil {
 			err = r.Err()
 		}
@@ -135,25 +155,25 @@ func checkRenewed(creds *identity.Credentials, r api.CertificateResult) error {
 }
 
 // renew obtains a new certificate for this node from a data node.
-func (n *Node) renew(ctx context.Context) error {
-	request, err := identity.NewRequest(n.creds.Key(), n.id.Name)
+func (h *housekeeper) renew(ctx context.Context) error {
+	request, err := identity.NewRequest(h.creds.Key(), h.id.Name)
 	if err != nil {
 		return err
 	}
-	r, err := n.joinService.NodeCertificate(ctx, n.id.Node, string(request))
+	r, err := h.joinService.NodeCertificate(ctx, h.id.Node, string(request))
 	if err != nil {
 		return err
 	}
-	if err := checkRenewed(n.creds, r); err != nil {
+	if err := checkRenewed(h.creds, r); err != nil {
 		return err
 	}
-	n.id.Certificate, n.id.CA = []byte(r.Certificate), []byte(r.CA)
-	if err := n.id.Save(identity.Dir(n.local.Data)); err != nil {
+	h.id.Certificate, h.id.CA = []byte(r.Certificate), []byte(r.CA)
+	if err := h.id.Save(identity.Dir(h.disks.data.dir.Path)); err != nil {
 		return err
 	}
-	if err := n.creds.Update(n.id.Certificate, n.id.CA); err != nil {
+	if err := h.creds.Update(h.id.Certificate, h.id.CA); err != nil {
 		return err
 	}
-	n.log.Info("this node has a new certificate", "expires", r.Expires)
+	h.log.Info("this node has a new certificate", "expires", r.Expires)
 	return nil
 }

@@ -19,24 +19,24 @@ import (
 
 // setAside preserves the files of a replica that this node no longer holds, and reports their
 // location.
-func (n *Node) setAside(d *dataDisk, dir, volume, why string) error {
-	to, err := d.dir.Keep(dir, n.platform.Now())
+func (rs *replicas) setAside(d *dataDisk, dir, volume, why string) error {
+	to, err := d.dir.Keep(dir, rs.clock.Now())
 	if err != nil {
 		return err
 	}
-	n.log.Warn("kept a copy that is no longer in use; delete it when it is no longer needed", "volume", volume, "directory", to, "why", why)
-	n.recordEvent(cluster.Event{
-		Kind: cluster.EventMember, Volume: volume, Node: n.id.Name,
+	rs.log.Warn("kept a copy that is no longer in use; delete it when it is no longer needed", "volume", volume, "directory", to, "why", why)
+	rs.recordEvent(cluster.Event{
+		Kind: cluster.EventMember, Volume: volume, Node: rs.id.Name,
 		Text: fmt.Sprintf("the former copy on node %s is kept in %s because %s. Run `holdfast volume save %s FILE --kept %s` on that node to save it; delete the directory once `holdfast volume check %[4]s` has passed and no file is missing",
-			n.id.Name, to, why, volume, filepath.Base(to)),
+			rs.id.Name, to, why, volume, filepath.Base(to)),
 	})
 	return nil
 }
 
 // keptFaults reports the copies that were set aside.
-func (n *Node) keptFaults() []api.Fault {
+func (ds *disks) keptFaults() []api.Fault {
 	var dirs []string
-	for _, d := range n.workingDisks() {
+	for _, d := range ds.working() {
 		if entries, err := os.ReadDir(d.dir.Join(datadir.Kept)); err == nil && len(entries) > 0 {
 			dirs = append(dirs, d.dir.Join(datadir.Kept))
 		}
@@ -44,7 +44,7 @@ func (n *Node) keptFaults() []api.Fault {
 	if len(dirs) == 0 {
 		return nil // the usual case
 	}
-	return []api.Fault{n.fault(api.FaultKept, api.List(dirs))}
+	return []api.Fault{{Kind: api.FaultKept, Node: ds.id.Name, Detail: api.List(dirs)}}
 }
 
 // checkSpaceToKeep refuses to rebuild a replica if there is not enough space for both the old and

@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"holdfast/client/api"
@@ -18,7 +17,6 @@ import (
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/admin/login"
 	"holdfast/internal/admin/metrics"
-	"holdfast/internal/admin/notify"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/web"
@@ -80,38 +78,28 @@ type Node struct {
 	peers           *peers.Peers
 	portmap         *portmap.Server
 	keyring         *keyring.Ring
-	stateSaved      time.Time // owned by reconcile
-	// reportedPeers holds nodes that may not be in the cluster state yet. See setPeers.
-	reportedPeers map[uint64]string
-	nodePorts     *nodeport.Ports
-	problems      *report.Problems
-	asker         *report.Asker
-	notifier      *notify.Notifier
-	checker       *servecheck.Checker
-	backups       *backupserver.Server
-	offsite       *offsite.Host
-	recoverer     *recovery.Recoverer
-	platform      platform.Platform
-	ticks         replica.Ticks // shared by all groups
-	// groupVolumes manages the volumes on the storage of failover groups. They are not in the
-	// groups map.
+	raftPeers       *raftPeers
+	nodePorts       *nodeport.Ports
+	problems        *report.Problems
+	asker           *report.Asker
+	alerts          *alerts
+	returned        *returnedNodes
+	checker         *servecheck.Checker
+	backups         *backupserver.Server
+	offsite         *offsite.Host
+	recoverer       *recovery.Recoverer
+	platform        platform.Platform
+	ticks           replica.Ticks // shared by all groups
+	// groupVolumes manages the volumes on the storage of failover groups. They are not in
+	// replicas.
 	groupVolumes *groupvolumes.Manager
 
 	ctx  context.Context // canceled when the node stops
 	work sync.WaitGroup  // the node's own goroutines
 
-	mu     sync.Mutex
-	groups map[uint32]group // the volumes of which this node is a member; nil once the node is stopping
-	// openErrors holds the error of each replica that failed to open. spaceProblems holds the error
-	// message of each replica that could not be created for lack of space.
-	openErrors    map[uint32]error
-	spaceProblems map[uint32]string
-
-	data   *dataDisk            // the data directory
-	disks  []*dataDisk          // data, followed by the named disks
-	caches *volumeserver.Caches // shared by all volumes
-
-	returnedNodeFaults atomic.Pointer[[]api.Fault]
+	disks    *disks
+	replicas *replicas
+	caches   *volumeserver.Caches // shared by all volumes
 
 	meters      *activity.Recorder
 	activity    *activity.Service
@@ -186,14 +174,12 @@ func Run(ctx context.Context, local *config.Local, release string, log *slog.Log
 func runOnce(ctx context.Context, local *config.Local, release string, log *slog.Logger, tail *diagnostics.Tail, t Tuning) error {
 	n := &Node{
 		local: local, release: release, log: log, tail: tail, started: time.Now(), tuning: t,
-		groups: make(map[uint32]group), openErrors: make(map[uint32]error), spaceProblems: make(map[uint32]string), fatal: make(chan error, 1),
+		fatal:    make(chan error, 1),
 		platform: platform.From(ctx), network: address.NewHost(platform.From(ctx), log), clients: metrics.NewClients(volumeserver.OperationName),
 	}
 	n.offsite = offsite.NewHost(local.SecretsDir())
 	n.meters = activity.NewRecorder(log)
 	n.neighbors = monitor.NewNeighbors(n.platform, volumeHost{n}.Run, log)
-	n.data = n.newDisk("", local.Data)
-	n.disks = []*dataDisk{n.data}
 	n.caches = volumeserver.NewCaches(int64(local.Cache))
 	logCacheSize(log, local.Cache)
 	defer func() {
@@ -208,7 +194,9 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	case err != nil:
 		return err
 	}
-	unlock, err := n.data.dir.Lock()
+	data := newDisk("", local.Data, t, log)
+	n.disks = &disks{id: n.id, data: data, all: []*dataDisk{data}}
+	unlock, err := data.dir.Lock()
 	if err != nil {
 		return err
 	}
@@ -218,10 +206,10 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	if _, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(local.Data)), nil); errors.Is(err, cluster.ErrTooOld) {
 		return err
 	}
-	if err := n.data.freeSpace(); err != nil {
+	if err := n.disks.data.freeSpace(); err != nil {
 		return err
 	}
-	unlockDisks := n.openDisks()
+	unlockDisks := n.disks.open(local, t, log)
 	defer unlockDisks()
 	// The servers outlive ctx until the leadership transfers finish.
 	work, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -302,7 +290,7 @@ func (n *Node) open() error {
 		return err
 	}
 	if n.cluster, err = clustergroup.Open(n.ctx, clustergroup.Config{
-		Identity: n.id, Data: n.local.Data, Disk: &n.data.space, Ledger: n.ledger, Clock: n.platform, Ticks: &n.ticks, Log: n.log,
+		Identity: n.id, Data: n.local.Data, Disk: &n.disks.data.space, Ledger: n.ledger, Clock: n.platform, Ticks: &n.ticks, Log: n.log,
 		Peers: n.peers, Fail: n.fail, Note: n.recordEvent, MayConfirm: func(e *cluster.GroupEnded) error { return n.groupController.MayConfirm(e) },
 	}); err != nil {
 		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. If its disk cannot be repaired, replace the node by running `holdfast node replace %s` on another node", err, n.id.Name)
@@ -322,7 +310,8 @@ func (n *Node) open() error {
 		return err
 	}
 	n.mux = link.Listen(ln, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
-	cfg := transport.Config{ID: n.id.Node, Peers: n.withoutSelf(hints.Peers), Dial: n.dialRaft, DialFullSize: n.dialRaftUsual, Paths: paths, Logger: n.log}
+	delete(hints.Peers, n.id.Node)
+	cfg := transport.Config{ID: n.id.Node, Peers: hints.Peers, Dial: n.dialRaft, DialFullSize: n.dialRaftUsual, Paths: paths, Logger: n.log}
 	if _, virtual := n.platform.(address.Virtual); !virtual {
 		cfg.HalfOpenSources = link.HalfOpenSources
 	}
@@ -330,7 +319,7 @@ func (n *Node) open() error {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
 	n.ticks.Together = n.transport.Together
-	n.reportedPeers = hints.Peers
+	n.raftPeers = &raftPeers{self: n.id.Node, transport: n.transport, cluster: n.cluster, peers: n.peers, reported: hints.Peers}
 	if err := n.cluster.Join(n.transport, hints); err != nil {
 		return fmt.Errorf("the cluster's Raft group: %w", err)
 	}
@@ -339,9 +328,15 @@ func (n *Node) open() error {
 
 // assemble creates the components that depend on the cluster state and on other nodes.
 func (n *Node) assemble() {
+	n.replicas = &replicas{
+		id: n.id, cluster: n.cluster, ledger: n.ledger, disks: n.disks, clock: n.platform, log: n.log, ctx: n.ctx, work: &n.work,
+		configure: n.volumeConfig, recordEvent: n.recordEvent, fail: n.fail, groups: map[uint32]group{}, openErrors: map[uint32]error{},
+	}
+	n.disks.onFailure = n.replicas.stopOn
 	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.platform.Now)
 	n.problems = report.NewProblems(n.log)
-	n.notifier = n.newNotifier()
+	n.alerts = n.newAlerts()
+	n.returned = &returnedNodes{id: n.id, cluster: n.cluster, dialer: n.dialer, log: n.log}
 	n.keyring = keyring.New(n.id.ClusterKey, n.id.CA, n.state, n.platform.Now)
 	n.login = login.New(n.id.ClusterKey, n.state)
 	n.preparePage()
@@ -361,20 +356,20 @@ func (n *Node) assemble() {
 	n.outages = n.newRecorder()
 	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Timeline: timeline{n.cluster, n.outages}, Dependents: n.dependents, Clock: n.platform, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
-		Self: n.id.Node, Host: diskHost{volumeHost{n}, n.data}, Changes: n.cluster.Changes, Server: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.data) }, Data: n.data.dir, NewEpoch: n.newEpoch,
+		Self: n.id.Node, Host: diskHost{volumeHost{n}, n.disks.data}, Changes: n.cluster.Changes, Server: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.disks.data) }, Data: n.disks.data.dir, NewEpoch: n.replicas.newEpoch,
 		CacheBytes: int64(n.local.Cache), Log: n.log,
 	})
 	n.pair = paircontrol.New(paircontrol.Config{
-		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.groupController.TurnedOff, Note: n.recordEvent,
+		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.replicas.members, Off: n.groupController.TurnedOff, Note: n.recordEvent,
 		Mute: sync.OnceFunc(n.mute), Fail: n.fail, Clock: n.platform, Log: n.log,
 	})
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
 	n.recoverer = recovery.New(recovery.Config{
-		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.lastCopies, ContinueAlone: n.continueAlone,
+		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.replicas.lastCopies, ContinueAlone: n.continueAlone,
 	})
 	n.backups = backupserver.New(backupserver.Config{
-		Identity: n.id, Disk: n.diskDir, Disks: n.local.DiskNames(), SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
-		Status: status, Copy: n.server, Receive: n.receiveVolume, CheckListeners: n.checkListeners, NewEpoch: n.newEpoch,
+		Identity: n.id, Disk: n.disks.dir, Disks: n.local.DiskNames(), SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
+		Status: status, Copy: n.server, Receive: n.receiveVolume, CheckListeners: n.checkListeners, NewEpoch: n.replicas.newEpoch,
 	})
 }
 
@@ -405,19 +400,22 @@ func (n *Node) serve() error {
 	n.work.Go(func() { n.fail(n.mux.Serve(n.ctx)) })
 	n.cluster.Start()
 	n.work.Go(n.follow)
-	n.work.Go(n.housekeeping)
-	for _, d := range n.disks[1:] {
-		n.work.Go(func() { n.watchDisk(d) })
+	keeper := &housekeeper{
+		id: n.id, creds: n.creds, release: n.release, cluster: n.cluster, peers: n.peers, joinService: n.joinService, ledger: n.ledger, disks: n.disks, clock: n.platform, log: n.log,
+	}
+	n.work.Go(func() { keeper.run(n.ctx) })
+	for _, d := range n.disks.all[1:] {
+		n.work.Go(func() { n.disks.watch(n.ctx, d) })
 	}
 	if !replica.IsWitness(n.id.Node) {
 		n.work.Go(func() { n.activity.Run(n.ctx) })
 	}
 	n.work.Go(n.watchRequests)
 	n.work.Go(n.watch)
-	n.work.Go(n.watchAlerts)
-	n.work.Go(func() { n.notifier.Run(n.ctx) })
+	n.work.Go(n.alerts.watch)
+	n.work.Go(func() { n.alerts.notifier.Run(n.ctx) })
 	n.work.Go(n.watchFile)
-	n.work.Go(n.watchReturned)
+	n.work.Go(func() { n.returned.watch(n.ctx) })
 	n.work.Go(func() { n.peers.WatchLinks(n.ctx) })
 	n.work.Go(func() { n.cluster.FindLeader(n.ctx) })
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })
@@ -471,12 +469,6 @@ func (n *Node) dialRaftUsual(ctx context.Context, node uint64, addr string) (*li
 	return n.dialer.DialFullSize(platform.With(ctx, n.platform), addr, node, link.ProtoRaft)
 }
 
-// withoutSelf removes this node's address from peers and returns the map.
-func (n *Node) withoutSelf(peers map[uint64]string) map[uint64]string {
-	delete(peers, n.id.Node)
-	return peers
-}
-
 // listenPeers opens the port that the other nodes connect to.
 func listenPeers(ctx context.Context, addr string) (net.Listener, error) {
 	lc := net.ListenConfig{Control: address.ReuseAddr}
@@ -515,7 +507,7 @@ func (n *Node) checkAlive() error {
 	go func() {
 		defer close(done)
 		n.cluster.Status()
-		for _, g := range n.allGroups() {
+		for _, g := range n.replicas.all() {
 			g.Raft().Status()
 		}
 	}()
@@ -527,12 +519,12 @@ func (n *Node) checkAlive() error {
 	}
 }
 
-// allGroups returns this node's members of all volumes.
-func (n *Node) allGroups() []group {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	all := make([]group, 0, len(n.groups))
-	for _, g := range n.groups {
+// all returns this node's members of all volumes.
+func (rs *replicas) all() []group {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	all := make([]group, 0, len(rs.groups))
+	for _, g := range rs.groups {
 		all = append(all, g)
 	}
 	return all
@@ -540,13 +532,13 @@ func (n *Node) allGroups() []group {
 
 // servers returns the volume replicas on this node, wherever their files are stored.
 func (n *Node) servers() []*volumeserver.Server {
-	return append(n.ownServers(), n.groupVolumes.Servers()...)
+	return append(n.replicas.servers(), n.groupVolumes.Servers()...)
 }
 
-// ownServers returns the volume replicas on this node's own disks.
-func (n *Node) ownServers() []*volumeserver.Server {
+// servers returns the volume replicas on this node's own disks.
+func (rs *replicas) servers() []*volumeserver.Server {
 	var all []*volumeserver.Server
-	for _, g := range n.allGroups() {
+	for _, g := range rs.all() {
 		if s, ok := g.(*volumeserver.Server); ok {
 			all = append(all, s)
 		}
@@ -559,7 +551,7 @@ func (n *Node) handOver() {
 	ctx, cancel := context.WithTimeout(n.ctx, handOverTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	for _, g := range n.allGroups() {
+	for _, g := range n.replicas.all() {
 		wg.Go(func() { g.HandOver(ctx) })
 	}
 	wg.Go(func() { n.cluster.HandOver(ctx) })
@@ -568,20 +560,8 @@ func (n *Node) handOver() {
 
 func (n *Node) close() error {
 	var errs []error
-	n.mu.Lock()
-	groups := n.groups
-	n.groups = nil // reconcile starts nothing from here on
-	n.mu.Unlock()
-	// Release all addresses first, because the remaining steps wait for the disk.
-	var leaving sync.WaitGroup
-	for _, g := range groups {
-		if s, ok := g.(*volumeserver.Server); ok {
-			leaving.Go(s.Leave)
-		}
-	}
-	leaving.Wait()
 	closed := make(chan error, 1)
-	go func() { closed <- n.closeGroups(groups) }()
+	go func() { closed <- n.closeGroups() }()
 	select {
 	case err := <-closed:
 		errs = append(errs, err)
@@ -612,27 +592,51 @@ func (n *Node) close() error {
 const closeTimeout = 30 * time.Second
 
 // closeGroups closes this node's members of the volumes and of the cluster's Raft group.
-func (n *Node) closeGroups(groups map[uint32]group) error {
+func (n *Node) closeGroups() error {
+	if n.cluster == nil {
+		return nil
+	}
+	defer n.groupVolumes.Wait()
+	return errors.Join(n.replicas.close(), n.cluster.Close())
+}
+
+// close closes all members, for good.
+func (rs *replicas) close() error {
+	rs.mu.Lock()
+	groups := rs.groups
+	rs.groups = nil // reconcile starts nothing from here on
+	rs.mu.Unlock()
+	// Release all addresses first, because the remaining steps wait for the disk.
+	var leaving sync.WaitGroup
+	for _, g := range groups {
+		if s, ok := g.(*volumeserver.Server); ok {
+			leaving.Go(s.Leave)
+		}
+	}
+	leaving.Wait()
 	var errs []error
 	for _, g := range groups {
 		// A replica that has just failed does not count as a node failure.
-		if err := g.Close(); g.Raft().Failure() == nil || n.isFatal(n.diskOf(g), err) {
+		if err := g.Close(); g.Raft().Failure() == nil || rs.isFatal(rs.disks.holding(g), err) {
 			errs = append(errs, err)
 		}
 	}
-	if n.cluster != nil {
-		errs = append(errs, n.cluster.Close())
-		n.groupVolumes.Wait()
-	}
 	return errors.Join(errs...)
+}
+
+// lookup returns this node's member of a volume, or the error with which it failed to open.
+func (rs *replicas) lookup(id uint32) (group, error) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	return rs.groups[id], rs.openErrors[id]
 }
 
 // wait waits for the node's goroutines, unless they are blocked on a hung disk.
 func (n *Node) wait() {
 	if !n.hung {
 		n.work.Wait()
-		if n.notifier != nil {
-			n.notifier.Close()
+		if n.alerts != nil {
+			n.alerts.notifier.Close()
 		}
 		if n.nodePorts != nil {
 			n.nodePorts.Wait()
@@ -645,9 +649,8 @@ func (n *Node) server(id uint32) *volumeserver.Server {
 	if s, _ := n.groupVolumes.Server(id); s != nil {
 		return s
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	s, _ := n.groups[id].(*volumeserver.Server)
+	g, _ := n.replicas.lookup(id)
+	s, _ := g.(*volumeserver.Server)
 	return s
 }
 

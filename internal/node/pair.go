@@ -6,11 +6,11 @@ import (
 )
 
 // members returns this node's members of all Raft groups.
-func (n *Node) members() map[uint32]pair.Member {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	all := map[uint32]pair.Member{cluster.OwnGroup: n.cluster.Member()}
-	for id, g := range n.groups {
+func (rs *replicas) members() map[uint32]pair.Member {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	all := map[uint32]pair.Member{cluster.OwnGroup: rs.cluster.Member()}
+	for id, g := range rs.groups {
 		all[id] = g.Raft()
 	}
 	return all

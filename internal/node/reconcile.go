@@ -2,21 +2,26 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clock"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/nfs/portmap"
-	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/wire/rpc"
 )
@@ -46,22 +51,13 @@ func (n *Node) follow() {
 // An error stops the node.
 func (n *Node) reconcile() error {
 	s := n.state()
-	n.setPeers(s)
+	n.raftPeers.set(n.ctx, s)
 	if s.ID == "" {
 		return nil
 	}
 	n.applyMembership(s)
 	n.nodePorts.CloseStale(s)
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		if p, begun := n.ledger.Get(uint64(v.ID)); !slices.Contains(v.ReplicaNodes(), n.id.Node) || begun && p.Generation != v.Generations[n.id.Node] {
-			continue // either an earlier generation's replica must be removed first, or the cluster state is older than the replica
-		}
-		n.closeIfOutOfSpace(v)
-		n.stopFailed(v)
-		n.recordOpenError(v, n.ensureReplica(v))
-	}
-	if err := n.saveAndDrop(s); err != nil {
+	if err := n.replicas.match(s); err != nil {
 		return err
 	}
 	n.nodePorts.OpenMissing(n.ctx, s)
@@ -69,95 +65,123 @@ func (n *Node) reconcile() error {
 	return nil
 }
 
+// replicas holds this node's members of the volumes' Raft groups, and keeps them in line with the
+// cluster state.
+type replicas struct {
+	id      *identity.Identity
+	cluster *clustergroup.Member
+	ledger  *ledger.Ledger
+	disks   *disks
+	clock   clock.Clock
+	log     *slog.Logger
+	ctx     context.Context // canceled when the node stops
+	work    *sync.WaitGroup
+
+	configure   func(*cluster.Volume, *dataDisk) *volumeserver.Config
+	recordEvent func(cluster.Event)
+	fail        func(error) // stops the node
+
+	stateSaved time.Time // owned by match
+
+	mu     sync.Mutex
+	groups map[uint32]group // nil once the node is stopping
+	// openErrors holds the error of each replica that failed to open, also for lack of space.
+	openErrors map[uint32]error
+}
+
+// match opens the replicas that the state assigns to this node, and deletes the others.
+func (rs *replicas) match(s *cluster.State) error {
+	for i := range s.Volumes {
+		v := &s.Volumes[i]
+		if p, begun := rs.ledger.Get(uint64(v.ID)); !slices.Contains(v.ReplicaNodes(), rs.id.Node) || begun && p.Generation != v.Generations[rs.id.Node] {
+			continue // either an earlier generation's replica must be removed first, or the cluster state is older than the replica
+		}
+		rs.closeIfOutOfSpace(v)
+		rs.stopFailed(v)
+		rs.recordOpenError(v, rs.ensureReplica(v))
+	}
+	return rs.saveAndDrop(s)
+}
+
 // manyExports is the number of exports from which saving the cluster state takes milliseconds.
 const manyExports = 1000
 
 // saveAndDrop saves the cluster state, and deletes the replicas that it does not assign to this
 // node.
-func (n *Node) saveAndDrop(s *cluster.State) error {
+func (rs *replicas) saveAndDrop(s *cluster.State) error {
 	exports := 0
 	for i := range s.Volumes {
 		exports += len(s.Volumes[i].Spec.Exports)
 	}
 	// In a series of changes, a large state is not saved after each. The log has them all.
-	if exports >= manyExports && time.Since(n.stateSaved) < reconcileRetry/2 && len(n.unassignedVolumes(s)) == 0 {
+	if exports >= manyExports && time.Since(rs.stateSaved) < reconcileRetry/2 && len(rs.unassignedVolumes(s)) == 0 {
 		return nil
 	}
-	n.stateSaved = time.Now()
+	rs.stateSaved = time.Now()
 	// Checkpoint before deleting anything, so that after a crash this node knows that it no longer
 	// holds the replica.
-	saved, err := n.cluster.Checkpoint(n.ctx)
-	if err == nil && saved == 0 && len(n.unassignedVolumes(s)) > 0 { // the disk is full, but the deletion will free space
-		if err = n.data.space.DropStart(); err == nil {
-			saved, err = n.cluster.Checkpoint(n.ctx)
+	saved, err := rs.cluster.Checkpoint(rs.ctx)
+	if err == nil && saved == 0 && len(rs.unassignedVolumes(s)) > 0 { // the disk is full, but the deletion will free space
+		if err = rs.disks.data.space.DropStart(); err == nil {
+			saved, err = rs.cluster.Checkpoint(rs.ctx)
 		}
 	}
 	if err != nil {
 		return err
 	}
 	if saved == 0 {
-		return n.emptyTrash() // the disk is full
+		return rs.emptyTrash() // the disk is full
 	}
-	return n.dropUnassigned(s)
+	return rs.dropUnassigned(s)
 }
 
 // isFatal reports whether the failure of a volume's replica must stop the process. In a pair, every
 // disk fault is fatal, because the other node can continue alone only once this node is down.
-func (n *Node) isFatal(d *dataDisk, err error) bool {
-	if n.state().IsPair() && (volumeserver.DiskFailed(err) || errors.Is(err, errDiskUnusable)) {
+func (rs *replicas) isFatal(d *dataDisk, err error) bool {
+	if rs.cluster.State().IsPair() && (volumeserver.DiskFailed(err) || errors.Is(err, errDiskUnusable)) {
 		return true
 	}
-	return d == n.data && volumeserver.SyncFailed(err)
+	return d == rs.disks.data && volumeserver.SyncFailed(err)
 }
 
-// replicaFailed handles the failure of a volume's replica.
-func (n *Node) replicaFailed(d *dataDisk, err error) {
-	if n.isFatal(d, err) {
-		n.fail(err)
+// failed handles the failure of a volume's replica.
+func (rs *replicas) failed(d *dataDisk, err error) {
+	if rs.isFatal(d, err) {
+		rs.fail(err)
 		return
 	}
-	if d != n.data && breaksDisk(err) {
-		n.failDisk(d, err)
+	if d != rs.disks.data && breaksDisk(err) {
+		rs.disks.fail(d, err)
 	}
-	n.cluster.Changes.Signal() // triggers reconcile, which calls stopFailed
+	rs.cluster.Changes.Signal() // triggers reconcile, which calls stopFailed
 }
 
 // stopFailed closes this node's replica of a volume if it has failed. ensureReplica reopens it
 // later.
-func (n *Node) stopFailed(v *cluster.Volume) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	g := n.groups[v.ID]
+func (rs *replicas) stopFailed(v *cluster.Volume) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	g := rs.groups[v.ID]
 	if g == nil {
 		return
 	}
-	if err := g.Raft().Failure(); err != nil && !n.isFatal(n.diskOf(g), err) {
-		delete(n.groups, v.ID)
-		n.openErrors[v.ID] = volumeserver.Stop(g, err, n.log.With("volume", v.Spec.Name), n.work.Go)
+	if err := g.Raft().Failure(); err != nil && !rs.isFatal(rs.disks.holding(g), err) {
+		delete(rs.groups, v.ID)
+		rs.openErrors[v.ID] = volumeserver.Stop(g, err, rs.log.With("volume", v.Spec.Name), rs.work.Go)
 	}
 }
 
 // recordOpenError records why this node's replica of a volume failed to open, so that the failure
 // does not affect other volumes. The open is retried later.
-func (n *Node) recordOpenError(v *cluster.Volume, err error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	was := n.spaceProblems[v.ID]
-	if n.openErrors[v.ID] != nil {
-		was = n.openErrors[v.ID].Error()
-	}
-	delete(n.openErrors, v.ID)
-	delete(n.spaceProblems, v.ID)
-	if err == nil {
+func (rs *replicas) recordOpenError(v *cluster.Volume, err error) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	was := rs.openErrors[v.ID]
+	if delete(rs.openErrors, v.ID); err == nil {
 		return
 	}
-	if errors.Is(err, capacity.ErrNoSpace) {
-		n.spaceProblems[v.ID] = err.Error()
-	} else {
-		n.openErrors[v.ID] = err
-	}
-	if was != err.Error() {
-		n.log.Error("failed to open this node's replica of a volume; retrying", "volume", v.Spec.Name, "err", err)
+	if rs.openErrors[v.ID] = err; was == nil || was.Error() != err.Error() {
+		rs.log.Error("failed to open this node's replica of a volume; retrying", "volume", v.Spec.Name, "err", err)
 	}
 }
 
@@ -195,7 +219,7 @@ func (n *Node) applyMembership(s *cluster.State) {
 	if self == nil {
 		return
 	}
-	for _, g := range n.allGroups() {
+	for _, g := range n.replicas.all() {
 		r := g.Raft()
 		if r.Status().Leader == 0 && !self.Standby && !self.Leaving {
 			continue // keep the low priority that ensureReplica gives to nodes other than the volume's home until a leader is elected
@@ -206,10 +230,10 @@ func (n *Node) applyMembership(s *cluster.State) {
 
 // ensureReplica starts this node's member of a volume, or passes it the new configuration if it is
 // running.
-func (n *Node) ensureReplica(v *cluster.Volume) error {
-	n.mu.Lock()
-	g, open, broken := n.groups[v.ID], n.groups != nil, n.openErrors[v.ID]
-	n.mu.Unlock()
+func (rs *replicas) ensureReplica(v *cluster.Volume) error {
+	rs.mu.Lock()
+	g, open, broken := rs.groups[v.ID], rs.groups != nil, rs.openErrors[v.ID]
+	rs.mu.Unlock()
 	switch {
 	case !open:
 		return nil
@@ -219,68 +243,72 @@ func (n *Node) ensureReplica(v *cluster.Volume) error {
 		g.Configure(v)
 		return nil
 	}
-	_, begun := n.ledger.Get(uint64(v.ID))
-	g, err := n.openGroup(v)
+	_, begun := rs.ledger.Get(uint64(v.ID))
+	g, err := rs.openGroup(v)
 	if err != nil {
 		return err
 	}
-	n.mu.Lock()
-	open = n.groups != nil
+	rs.mu.Lock()
+	open = rs.groups != nil
 	if open {
-		n.groups[v.ID] = g
+		rs.groups[v.ID] = g
 	}
-	n.mu.Unlock()
+	rs.mu.Unlock()
 	if !open {
 		return g.Close()
 	}
 	g.Start()
-	n.diskOf(g).stop(g) // the disk may have failed while the replica was being opened
-	state := n.state()
+	rs.disks.holding(g).stop(g) // the disk may have failed while the replica was being opened
+	state := rs.cluster.State()
 	// The first leader of a new volume is its home node, if that node is up.
-	away := !begun && state.Home(v.Resource()) != n.id.Node
+	away := !begun && state.Home(v.Resource()) != rs.id.Node
 	g.Raft().SetLowPriority(away || g.LowPriority())
-	n.log.Info("this node holds the volume", "volume", v.Spec.Name, "id", v.ID)
-	n.cluster.Changes.Signal()
+	rs.log.Info("this node holds the volume", "volume", v.Spec.Name, "id", v.ID)
+	rs.cluster.Changes.Signal()
 	return nil
 }
 
-func (n *Node) openGroup(v *cluster.Volume) (group, error) {
-	d, err := n.usableDisk(n.diskName(v))
+func (rs *replicas) openGroup(v *cluster.Volume) (group, error) {
+	d, err := rs.disks.usable(rs.disks.nameFor(v))
 	if err != nil {
 		return nil, err
 	}
-	g, err := n.openGroupOn(v, d)
-	if d != n.data && breaksDisk(err) {
-		n.failDisk(d, err)
+	g, err := rs.openGroupOn(v, d)
+	if d != rs.disks.data && breaksDisk(err) {
+		rs.disks.fail(d, err)
 	}
 	return g, err
 }
 
-func (n *Node) openGroupOn(v *cluster.Volume, d *dataDisk) (group, error) {
-	c := n.volumeConfig(v, d)
-	if replica.IsWitness(n.id.Node) {
-		return volumeserver.OpenWitness(n.ctx, v, c)
+func (rs *replicas) openGroupOn(v *cluster.Volume, d *dataDisk) (group, error) {
+	c := rs.configure(v, d)
+	_, c.PreviousErr = rs.lookup(v.ID)
+	c.Begin = func(f *volumeserver.CopyFiles) error {
+		return errors.Join(rs.initRestored(v, f), rs.initFromFormer(v, f))
 	}
-	if err := n.checkSpaceToOpen(v, d); err != nil {
+	if replica.IsWitness(rs.id.Node) {
+		return volumeserver.OpenWitness(rs.ctx, v, c)
+	}
+	if err := rs.checkSpaceToOpen(v, d, c.SegmentBytes); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(n.fetchRestored(v, d, c.Dir), n.fetchFormer(v, d, c.Dir)); err != nil {
+	if err := errors.Join(rs.fetchRestored(v, d, c.Dir), rs.fetchFormer(v, d, c.Dir)); err != nil {
 		return nil, err
 	}
-	return volumeserver.Open(n.ctx, v, c)
+	return volumeserver.Open(rs.ctx, v, c)
 }
 
 // unassignedVolumes returns the IDs of the volumes that have a replica on this node but are no
 // longer assigned to it.
-func (n *Node) unassignedVolumes(s *cluster.State) (ids []uint32) {
-	index := n.cluster.Applied()
-	for _, id := range n.ledger.List() {
-		p, _ := n.ledger.Get(id)
+func (rs *replicas) unassignedVolumes(s *cluster.State) (ids []uint32) {
+	index := rs.cluster.Applied()
+	for _, id := range rs.ledger.List() {
+		p, _ := rs.ledger.Get(id)
 		if id == cluster.OwnGroup || index < p.Since {
 			continue // the state predates this node's membership in the group
 		}
 		v := s.VolumeByID(uint32(id))
-		if v == nil || !slices.Contains(v.ReplicaNodes(), n.id.Node) || v.Generations[n.id.Node] != p.Generation {
+		if v == nil || !slices.Contains(v.ReplicaNodes(), rs.id.Node) || v.Generations[rs.id.Node] != p.Generation {
 			ids = append(ids, uint32(id))
 		}
 	}
@@ -289,23 +317,23 @@ func (n *Node) unassignedVolumes(s *cluster.State) (ids []uint32) {
 
 // dropUnassigned stops the replicas that the state does not assign to this node, and deletes their
 // files.
-func (n *Node) dropUnassigned(s *cluster.State) error {
-	for _, id := range n.unassignedVolumes(s) {
-		if err := n.drop(id, whyKept(s, s.VolumeByID(id), id, n.id.Node)); err != nil {
+func (rs *replicas) dropUnassigned(s *cluster.State) error {
+	for _, id := range rs.unassignedVolumes(s) {
+		if err := rs.drop(id, whyKept(s, s.VolumeByID(id), id, rs.id.Node)); err != nil {
 			return fmt.Errorf("drop this node's replica of volume %d: %w", id, err)
 		}
 	}
-	return n.emptyTrash()
+	return rs.emptyTrash()
 }
 
 // drop stops this node's replica of a volume and deletes it, unless there is a reason to preserve
 // the files.
-func (n *Node) drop(id uint32, kept keepReason) error {
-	n.mu.Lock()
-	g, open, broken := n.groups[id], n.groups != nil, n.openErrors[id]
-	delete(n.groups, id)
-	delete(n.openErrors, id)
-	n.mu.Unlock()
+func (rs *replicas) drop(id uint32, kept keepReason) error {
+	rs.mu.Lock()
+	g, open, broken := rs.groups[id], rs.groups != nil, rs.openErrors[id]
+	delete(rs.groups, id)
+	delete(rs.openErrors, id)
+	rs.mu.Unlock()
 	if !open {
 		return nil
 	}
@@ -321,26 +349,26 @@ func (n *Node) drop(id uint32, kept keepReason) error {
 	}
 	if g != nil {
 		if err := g.Close(); err != nil {
-			n.log.Warn("failed to close a replica that is being deleted", "id", id, "err", err)
+			rs.log.Warn("failed to close a replica that is being deleted", "id", id, "err", err)
 		}
 	}
 	// The ledger entry stays while the disk is out of use, so that the files are removed when it
 	// returns. A disk that is no longer configured is not expected back.
-	entry, _ := n.ledger.Get(uint64(id))
-	if d := n.diskNamed(entry.Disk); d != nil {
-		if n.checkMounted(d); d.failed() != nil {
+	entry, _ := rs.ledger.Get(uint64(id))
+	if d := rs.disks.named(entry.Disk); d != nil {
+		if rs.disks.checkMounted(d); d.failed() != nil {
 			return nil
 		}
-		if err := n.removeFiles(d, id, kept); err != nil {
-			return n.contain(d, err)
+		if err := rs.removeFiles(d, id, kept); err != nil {
+			return rs.disks.contain(d, err)
 		}
 	}
-	defer n.cluster.Changes.Signal() // housekeeping may need to report the drop
-	return n.ledger.Remove(uint64(id))
+	defer rs.cluster.Changes.Signal() // housekeeping may need to report the drop
+	return rs.ledger.Remove(uint64(id))
 }
 
 // removeFiles releases, sets aside or deletes the files of a closed replica.
-func (n *Node) removeFiles(d *dataDisk, id uint32, kept keepReason) error {
+func (rs *replicas) removeFiles(d *dataDisk, id uint32, kept keepReason) error {
 	dir, name, err := d.dir.FindVolume(id)
 	if err != nil || dir == "" {
 		return err
@@ -349,12 +377,12 @@ func (n *Node) removeFiles(d *dataDisk, id uint32, kept keepReason) error {
 	switch {
 	case released || err != nil:
 	case kept.why != "":
-		err = n.setAside(d, dir, cmp.Or(kept.volume, name), kept.why)
+		err = rs.setAside(d, dir, cmp.Or(kept.volume, name), kept.why)
 	default:
 		err = d.dir.ToTrash(dir, filepath.Base(dir))
 	}
 	if err == nil {
-		n.log.Info("this node no longer holds the volume", "directory", filepath.Base(dir))
+		rs.log.Info("this node no longer holds the volume", "directory", filepath.Base(dir))
 	}
 	return err
 }

@@ -3,7 +3,9 @@ package node
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"holdfast/client/api"
@@ -12,6 +14,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
+	"holdfast/internal/node/clustergroup"
 )
 
 // returnedInterval is how often a node checks whether abandoned nodes are up again. This cluster
@@ -19,40 +22,49 @@ import (
 // could reach both.
 const returnedInterval = 5 * time.Second
 
-// watchReturned checks for abandoned nodes that are up again, until the node stops.
-func (n *Node) watchReturned() {
-	for n.ctx.Err() == nil {
+// returnedNodes looks out for abandoned nodes.
+type returnedNodes struct {
+	id      *identity.Identity
+	cluster *clustergroup.Member
+	dialer  *link.Dialer
+	log     *slog.Logger
+	found   atomic.Pointer[[]api.Fault]
+}
+
+// watch checks for abandoned nodes that are up again, until the node stops.
+func (rn *returnedNodes) watch(ctx context.Context) {
+	for ctx.Err() == nil {
 		var found []api.Fault
-		s := n.state()
+		s := rn.cluster.State()
 		for _, r := range s.Revoked {
 			joined := slices.ContainsFunc(s.Nodes, func(m cluster.Node) bool { return m.Peer == r.Peer }) // rejoined
-			if r.Peer != "" && !joined && n.isUp(r.Node, r.Peer) {
-				f := n.fault(api.FaultReturned, r.Peer)
+			if r.Peer != "" && !joined && rn.isUp(ctx, r.Node, r.Peer) {
+				f := api.Fault{Kind: api.FaultReturned, Node: rn.id.Name, Detail: r.Peer}
 				f.Peer = r.Name
 				found = append(found, f)
 			}
 		}
-		if before := n.returnedNodeFaults.Swap(&found); len(found) > 0 && (before == nil || len(*before) < len(found)) {
-			n.log.Error("an abandoned node is up again: stop it, because clients could reach both clusters", "node", found[0].Peer, "address", found[0].Detail)
+		if before := rn.found.Swap(&found); len(found) > 0 && (before == nil || len(*before) < len(found)) {
+			rn.log.Error("an abandoned node is up again: stop it, because clients could reach both clusters", "node", found[0].Peer, "address", found[0].Detail)
 		}
-		wait.Pause(n.ctx, returnedInterval)
+		wait.Pause(ctx, returnedInterval)
 	}
 }
 
 // isUp reports whether a revoked node responds at an address.
-func (n *Node) isUp(number uint64, addr string) bool {
-	ctx, cancel := context.WithTimeout(n.ctx, peers.AnswerTimeout)
+func (rn *returnedNodes) isUp(ctx context.Context, number uint64, addr string) bool {
+	ctx, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
-	conn, err := n.dialer.Dial(ctx, addr, number, link.ProtoAPI)
+	conn, err := rn.dialer.Dial(ctx, addr, number, link.ProtoAPI)
 	if err == nil {
 		conn.Close()
 	}
 	return errors.Is(err, identity.ErrRevoked)
 }
 
-// returnedFaults returns the faults for the nodes that watchReturned found.
-func (n *Node) returnedFaults() []api.Fault {
-	if f := n.returnedNodeFaults.Load(); f != nil {
+// faults returns the faults for the nodes that watch found.
+func (rn *returnedNodes) faults() []api.Fault {
+	if f := rn.found.Load(); f != nil {
 		return *f
 	}
 	return nil

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/backing"
+	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
@@ -49,7 +50,7 @@ func (n *Node) Status(ctx context.Context, local bool) api.Status {
 // localStatus returns the status as this node sees it, without querying other nodes.
 func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status {
 	members := []report.Member{n.cluster}
-	for _, g := range n.allGroups() {
+	for _, g := range n.replicas.all() {
 		members = append(members, g.Raft())
 	}
 	q := report.Inquire(ctx, state.Timing, members)
@@ -63,7 +64,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	if len(state.Events) > 0 {
 		s.NewestEvent = state.Events[len(state.Events)-1].Time
 	}
-	disks := n.diskStatus()
+	disks := n.disks.status()
 	s.DiskFreeBytes, s.DiskTotalBytes = disks[0].FreeBytes, disks[0].TotalBytes
 	if m := state.Maintenance; m != nil && (m.Until.IsZero() || time.Now().Before(m.Until)) {
 		s.Maintenance = cmp.Or(m.Why, "no reason was given")
@@ -98,7 +99,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	return s
 }
 
-// volumeStatus returns this node's view of a volume. disks describes n.disks.
+// volumeStatus returns this node's view of a volume. disks describes n.disks.all.
 func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.Inquiry, disks []api.DiskStatus) api.VolumeStatus {
 	vs := api.VolumeStatus{
 		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Copies: v.Spec.Copies, Prefer: v.Spec.Prefer,
@@ -120,19 +121,21 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	for _, u := range state.UnmetSettings(v) {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Setting: u.Setting, Detail: u.Why})
 	}
-	n.mu.Lock()
-	g, broken, cramped := n.groups[v.ID], n.openErrors[v.ID], n.spaceProblems[v.ID]
-	n.mu.Unlock()
+	g, broken := n.replicas.lookup(v.ID)
+	var cramped string
+	if errors.Is(broken, capacity.ErrNoSpace) {
+		cramped, broken = broken.Error(), nil
+	}
 	switch s, err := n.groupVolumes.Server(v.ID); {
 	case s != nil:
 		g = s
 	case err != nil:
 		broken = err
 	}
-	at := slices.Index(n.disks, n.diskNamed(n.diskName(v)))
+	at := slices.Index(n.disks.all, n.disks.named(n.disks.nameFor(v)))
 	usable := at >= 0 && !disks[at].Failed
 	if usable && cramped == "" {
-		cramped = n.disks[at].space.Shortages.WaitReason(v.ID, disks[at].TotalBytes)
+		cramped = n.disks.all[at].space.Shortages.WaitReason(v.ID, disks[at].TotalBytes)
 	}
 	if cramped != "" {
 		vs.Faults = append(vs.Faults, n.fault(api.FaultNoSpace, cramped))
@@ -140,7 +143,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	if g == nil {
 		vs.Role = "none"
 		switch {
-		case !usable: // failedDiskFaults reports it
+		case !usable: // disks.faults reports it
 		case errors.Is(broken, core.ErrFilesGone):
 			vs.Faults = append(vs.Faults, n.fault(api.FaultFilesGone, ""))
 		case vfs.Exhausted(broken): // exhaustionFaults reports it

@@ -3,7 +3,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -72,7 +71,7 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 	// Add the ledger entry between creating the member and starting it. It must not be added
 	// earlier, because a new member must first have durable state, or later, because a running
 	// member has state that it could lose.
-	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Generation: v.Generations[n.id.Node], Disk: n.diskName(v)}); err != nil {
+	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Generation: v.Generations[n.id.Node], Disk: n.disks.nameFor(v)}); err != nil {
 		return nil, fmt.Errorf("record the new replica: %w", err)
 	}
 	return r, nil
@@ -80,20 +79,14 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 
 // volumeConfig returns the configuration for this node's member of a volume.
 func (n *Node) volumeConfig(v *cluster.Volume, d *dataDisk) *volumeserver.Config {
-	n.mu.Lock()
-	failed := n.openErrors[v.ID]
-	n.mu.Unlock()
 	c := &volumeserver.Config{
 		Host: diskHost{volumeHost{n}, d}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: d.dir.Volume(v.Spec.Name, v.ID), Log: n.log,
-		Disk: &d.space, Transport: n.transport, Fail: func(err error) { n.replicaFailed(d, err) }, Network: n.network, Neighbors: n.neighbors, Offsite: n.offsite,
+		Disk: &d.space, Transport: n.transport, Fail: func(err error) { n.replicas.failed(d, err) }, Network: n.network, Neighbors: n.neighbors, Offsite: n.offsite,
 		MaxConns: n.maxConns(), InflightBytes: int(n.local.Limits.InflightBytes),
 		Caches: n.caches, Keyring: n.keyring, Platform: n.platform,
 		SegmentBytes:    cmp.Or(n.tuning.SegmentBytes, int64(n.local.LogSegment)),
 		CheckpointBytes: n.tuning.CheckpointBytes, RetainBytes: n.tuning.RetainBytes, RetainMaxBytes: n.tuning.RetainMaxBytes,
-		PreviousErr: failed, Metrics: n.clients, Meters: n.meters,
-		Begin: func(f *volumeserver.CopyFiles) error {
-			return errors.Join(n.initRestored(v, f), n.initFromFormer(v, f))
-		},
+		Metrics: n.clients, Meters: n.meters,
 	}
 	if wrap := n.tuning.Store; wrap != nil {
 		c.Wrap = func(st store.Store) store.Store { return wrap(d.dir.Path, st) }
