@@ -154,15 +154,6 @@ func (n *Node) blocks(w http.ResponseWriter, r *http.Request, o peerapi.BlocksOp
 	})
 }
 
-// lastCopies implements peerapi.OpCopies.
-func (rs *replicas) lastCopies() []api.LastCopy {
-	copies := []api.LastCopy{}
-	for _, s := range rs.servers() {
-		copies = append(copies, s.LastCopy())
-	}
-	return copies
-}
-
 // clusterView is the join service's view of the cluster.
 type clusterView struct{ volumeHost }
 

@@ -215,18 +215,6 @@ func (ds *disks) fail(d *dataDisk, cause error) {
 	ds.onFailure(d)
 }
 
-// stopOn stops the replicas on a disk that has failed. It does not block.
-func (rs *replicas) stopOn(d *dataDisk) {
-	rs.work.Go(func() {
-		for _, s := range rs.servers() {
-			if rs.disks.holding(s) == d {
-				d.stop(s)
-			}
-		}
-		rs.cluster.Changes.Signal()
-	})
-}
-
 // stop stops a replica if the disk has failed. The replica is closed without a checkpoint.
 func (d *dataDisk) stop(g group) {
 	if err := d.failed(); err != nil {
@@ -246,16 +234,6 @@ func (ds *disks) contain(d *dataDisk, err error) error {
 	}
 	if err != nil {
 		ds.fail(d, err)
-	}
-	return nil
-}
-
-// emptyTrash empties the trash of all disks in the background.
-func (rs *replicas) emptyTrash() error {
-	for _, d := range rs.disks.working() {
-		if err := rs.disks.contain(d, d.dir.EmptyTrash(rs.ctx, rs.work.Go)); err != nil {
-			return err
-		}
 	}
 	return nil
 }

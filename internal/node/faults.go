@@ -1,7 +1,6 @@
 package node
 
 import (
-	"maps"
 	"math"
 	"runtime"
 	"slices"
@@ -87,17 +86,6 @@ func (n *Node) diskFaults() []api.Fault {
 		return nil
 	}
 	return []api.Fault{f}
-}
-
-// exhaustionFaults reports that storage is waiting for file descriptors or memory, or that a volume
-// failed to open for lack of them.
-func (rs *replicas) exhaustionFaults() []api.Fault {
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
-	if vfs.Awaiting() || slices.ContainsFunc(slices.Collect(maps.Values(rs.openErrors)), vfs.Exhausted) {
-		return []api.Fault{{Kind: api.FaultExhausted, Node: rs.id.Name}}
-	}
-	return nil
 }
 
 // crowdFaults reports a fault if this node holds too many volumes.

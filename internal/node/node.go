@@ -120,23 +120,6 @@ type Node struct {
 	fatal chan error
 }
 
-// group is this node's member of a volume's Raft group: either a replica with its server, or a
-// witness.
-type group interface {
-	// Start starts the member.
-	Start()
-	// Configure applies a change to the volume's configuration.
-	Configure(v *cluster.Volume)
-	// HandOver transfers leadership away if this node is the leader.
-	HandOver(ctx context.Context)
-	// Close stops the member and leaves its files in place.
-	Close() error
-	// Raft returns this node's member of the volume's group.
-	Raft() volumeserver.Member
-	// LowPriority reports whether this node should have low election priority in the group.
-	LowPriority() bool
-}
-
 // Tuning holds settings that only tests need to change. Zero values select the defaults.
 type Tuning struct {
 	SegmentBytes    int64 // log segment size; defaults to the configured value
@@ -519,31 +502,9 @@ func (n *Node) checkAlive() error {
 	}
 }
 
-// all returns this node's members of all volumes.
-func (rs *replicas) all() []group {
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
-	all := make([]group, 0, len(rs.groups))
-	for _, g := range rs.groups {
-		all = append(all, g)
-	}
-	return all
-}
-
 // servers returns the volume replicas on this node, wherever their files are stored.
 func (n *Node) servers() []*volumeserver.Server {
 	return append(n.replicas.servers(), n.groupVolumes.Servers()...)
-}
-
-// servers returns the volume replicas on this node's own disks.
-func (rs *replicas) servers() []*volumeserver.Server {
-	var all []*volumeserver.Server
-	for _, g := range rs.all() {
-		if s, ok := g.(*volumeserver.Server); ok {
-			all = append(all, s)
-		}
-	}
-	return all
 }
 
 // handOver transfers the leadership of every group that this node leads.
@@ -600,37 +561,6 @@ func (n *Node) closeGroups() error {
 	return errors.Join(n.replicas.close(), n.cluster.Close())
 }
 
-// close closes all members, for good.
-func (rs *replicas) close() error {
-	rs.mu.Lock()
-	groups := rs.groups
-	rs.groups = nil // reconcile starts nothing from here on
-	rs.mu.Unlock()
-	// Release all addresses first, because the remaining steps wait for the disk.
-	var leaving sync.WaitGroup
-	for _, g := range groups {
-		if s, ok := g.(*volumeserver.Server); ok {
-			leaving.Go(s.Leave)
-		}
-	}
-	leaving.Wait()
-	var errs []error
-	for _, g := range groups {
-		// A replica that has just failed does not count as a node failure.
-		if err := g.Close(); g.Raft().Failure() == nil || rs.isFatal(rs.disks.holding(g), err) {
-			errs = append(errs, err)
-		}
-	}
-	return errors.Join(errs...)
-}
-
-// lookup returns this node's member of a volume, or the error with which it failed to open.
-func (rs *replicas) lookup(id uint32) (group, error) {
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
-	return rs.groups[id], rs.openErrors[id]
-}
-
 // wait waits for the node's goroutines, unless they are blocked on a hung disk.
 func (n *Node) wait() {
 	if !n.hung {
@@ -658,4 +588,11 @@ func (n *Node) server(id uint32) *volumeserver.Server {
 // In the second case the volume itself reports any failure to listen.
 func (n *Node) listensAt(at netip.AddrPort) bool {
 	return slices.ContainsFunc(n.servers(), func(s *volumeserver.Server) bool { return s.ListensAt(at) })
+}
+
+// mute permanently stops all communication of this node's Raft groups.
+func (n *Node) mute() {
+	if err := n.transport.Close(); err != nil {
+		n.log.Warn("failed to close the connections to other nodes", "err", err)
+	}
 }
