@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
@@ -139,7 +140,7 @@ func (r *serverRequest) await(next gateway.Wait) {
 	case gateway.AwaitRetry:
 		l.after(int64(serving.RetryPause), r.resume)
 	case gateway.AwaitLog:
-		l.after(int64(serving.LogPause), func() {
+		l.after(int64(10*time.Millisecond), func() { // stands for the wait for the next report
 			l.decideSpace()
 			r.resume()
 		})

@@ -4,31 +4,55 @@ package wait
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
-// Changes lets goroutines wait for the next change to some state.
+// Changes lets goroutines wait for the next change to some state. The zero value is ready.
 type Changes struct {
-	mu      sync.Mutex
-	changed chan struct{}
+	next atomic.Pointer[chan struct{}] // nil unless Next was called since the last Signal
 }
 
 // NewChanges returns a Changes that has not been signaled.
-func NewChanges() *Changes { return &Changes{changed: make(chan struct{})} }
+func NewChanges() *Changes { return new(Changes) }
 
 // Next returns a channel that is closed at the next change.
 func (c *Changes) Next() <-chan struct{} {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.changed
+	for {
+		if next := c.next.Load(); next != nil {
+			return *next
+		}
+		c.next.CompareAndSwap(nil, new(make(chan struct{})))
+	}
 }
 
-// Signal wakes all waiters.
+// Signal wakes all waiters. Without any, it costs one atomic load.
 func (c *Changes) Signal() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	close(c.changed)
-	c.changed = make(chan struct{})
+	if c.next.Load() == nil {
+		return
+	}
+	if next := c.next.Swap(nil); next != nil {
+		close(*next)
+	}
+}
+
+// Until calls done now and after each change, until it returns true. It fails if ctx ends first.
+func (c *Changes) Until(ctx context.Context, done func() bool) error {
+	for next := c.Next(); !done(); next = c.Next() {
+		if err := For(ctx, next); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// For waits for a signal. It fails if ctx has ended.
+func For(ctx context.Context, signal <-chan struct{}) error {
+	select {
+	case <-signal:
+	case <-ctx.Done():
+	}
+	return ctx.Err()
 }
 
 // Pause waits for d or until ctx ends.

@@ -16,7 +16,7 @@ const (
 	AwaitSource                  // wait for serving.SourcePause
 	AwaitSuccessor               // start a transfer of leadership, or set Stranded if there is no successor
 	AwaitRetry                   // wait for serving.RetryPause
-	AwaitLog                     // wait for serving.LogPause, and bring the gateway's budget up to date
+	AwaitLog                     // wait for newer reports, and bring the gateway's budget up to date
 	AwaitLease                   // wait until the phase is not Pausing (serving.Host.PhaseChanged)
 	DriverWaits                  // the first value that a driver may use for waits of its own
 )

@@ -54,8 +54,6 @@ const (
 	// Serving. This can happen because Raft detects an expired lease or a transfer slightly before
 	// Event is called.
 	RetryPause = time.Millisecond
-	// LogPause is the delay before retrying after gateway.AwaitLog.
-	LogPause = 10 * time.Millisecond
 	// SourcePause is the delay before a request asks again for blocks that only a silent node has.
 	SourcePause = 500 * time.Millisecond
 	// maxRepairs is the number of repairs after which a request's failure is blamed on the whole

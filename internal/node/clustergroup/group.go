@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -373,11 +374,12 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 	}
 	// A leader that hangs or has lost its power never closes the connection.
 	known := g.Leader()
-	asking, stop := wait.While(ctx, LeaderPoll, func(context.Context) bool {
-		now := g.Leader()
-		return now == 0 || now == known || now == leader
-	})
+	asking, stop := context.WithCancel(ctx)
 	defer stop()
+	go func() {
+		defer stop()
+		_ = g.Changes.Until(asking, func() bool { return !slices.Contains([]uint64{0, known, leader}, g.Leader()) })
+	}()
 	r, err := c.Do(asking, cmd)
 	if lost := errors.Is(err, context.Canceled) || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET); lost && ctx.Err() == nil {
 		err = ErrUnknownOutcome
@@ -390,17 +392,10 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 func (g *Member) AwaitState(ctx context.Context) (*cluster.State, error) {
 	limited, cancel := context.WithTimeout(ctx, LeaderTimeout)
 	defer cancel()
-	for {
-		changed := g.Changes.Next()
-		if s := g.State(); s.ID != "" {
-			return s, nil
-		}
-		select {
-		case <-changed:
-		case <-limited.Done():
-			return nil, api.Errorf(http.StatusServiceUnavailable, "this node has not received the cluster state yet: it must reach most of the other nodes; try again in a moment")
-		}
+	if g.Changes.Until(limited, func() bool { return g.State().ID != "" }) != nil {
+		return nil, api.Errorf(http.StatusServiceUnavailable, "this node has not received the cluster state yet: it must reach most of the other nodes; try again in a moment")
 	}
+	return g.State(), nil
 }
 
 // Leader returns the number of the node that leads the cluster, or 0.

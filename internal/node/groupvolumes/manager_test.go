@@ -186,9 +186,9 @@ func TestBegunTwice(t *testing.T) {
 func TestLogIsKept(t *testing.T) {
 	dir := newDir(t)
 	s := newSite(t, clusterversion.Newest)
-	first := s.move(1, dir, "").LogStats().FirstIndex
+	first := s.move(1, dir, "").Raft().Status().First
 	s.change(func(st *cluster.State) { st.Volumes[0].Begun, st.Volumes[0].Restored = false, "backup" })
-	if now := s.move(1, dir, "").LogStats().FirstIndex; now != first {
+	if now := s.move(1, dir, "").Raft().Status().First; now != first {
 		t.Errorf("the log began at %d, and begins at %d", first, now)
 	}
 }

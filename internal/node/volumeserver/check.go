@@ -29,11 +29,6 @@ import (
 // the volume stays in use, and reports the results to the leader with its heartbeats.
 
 const (
-	// checkPoll is how often the leader checks whether the digests have arrived. They come with
-	// heartbeats, so they cannot arrive sooner than a tick.
-	checkPoll = 20 * time.Millisecond
-	// checkPause is the delay before a mark is proposed again.
-	checkPause = 300 * time.Millisecond
 	// checkSilence is how long a member may be silent before a check continues without it.
 	checkSilence = 3 * time.Second
 	// leaverStall is how long a check waits for a leaving member that makes no progress. A disk
@@ -177,9 +172,9 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 	}()
 	floor := ch.replica.Status().Last
 	// The lease may lapse briefly, which can happen repeatedly on an overloaded machine.
-	for ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markStart)) != nil && ch.isLeader() && ctx.Err() == nil {
-		wait.Pause(ctx, checkPause)
-	}
+	_ = ch.replica.News().Until(ctx, func() bool { // await reports the end of ctx
+		return ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markStart)) == nil || !ch.isLeader()
+	})
 	return ch.await(ctx, floor)
 }
 
@@ -190,7 +185,8 @@ func (in *instance) isLeader() bool { return in.replica.Status().Role == replica
 func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult, err error) {
 	var skipped silentMembers
 	progress := checkProgress{}
-	for began, term := time.Now(), ch.replica.Status().Term; ; {
+	for term := ch.replica.Status().Term; ; {
+		news := ch.replica.News().Next()
 		own, ok, err := ch.digests.after(floor)
 		if err != nil {
 			return res, fmt.Errorf("volume %s: verify this node's copy: %w", ch.name, err)
@@ -209,7 +205,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult
 			return res, api.Errorf(leader.StatusNotLeader, "volume %s: this node stopped leading during the check", ch.name)
 		}
 		ch.showProgress(own, st.Peers)
-		if wait.Pause(ctx, min(max(time.Since(began)/20, checkPoll), time.Second)); ctx.Err() != nil {
+		if wait.For(ctx, news) != nil {
 			return res, fmt.Errorf("volume %s: check: %w", ch.name, context.Cause(ctx))
 		}
 	}

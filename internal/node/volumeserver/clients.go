@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
@@ -26,7 +25,6 @@ const (
 	pathSearch = 2 * time.Second
 	// releaseTimeout is how long the release of a client may take to be applied.
 	releaseTimeout = 5 * time.Second
-	releasePoll    = 20 * time.Millisecond
 )
 
 // clientsTimeout is how long a status request waits for the client list. Reading the list needs the
@@ -161,10 +159,8 @@ func (cl *clientState) release(ctx context.Context, by, which string) ([]api.Cli
 	defer cancel()
 	var released []api.ClientStatus
 	for _, c := range found {
-		for cl.knows(c.ID) {
-			if wait.Pause(limited, releasePoll); limited.Err() != nil {
-				return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: check `holdfast status` and try again", which, releaseTimeout)
-			}
+		if cl.changes.Until(limited, func() bool { return !cl.knows(c.ID) }) != nil {
+			return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: check `holdfast status` and try again", which, releaseTimeout)
 		}
 		note := cluster.Event{
 			Kind: cluster.EventClient, Volume: cl.name, Node: cl.node.Name,

@@ -32,10 +32,8 @@ const (
 	// attempt counts as failed. spacePoll is how often the leader checks.
 	spaceTimeout = 30 * time.Second
 	spacePoll    = 500 * time.Millisecond
-	// reportTimeout is how long to wait for a member's first report. reportPoll is how often the
-	// leader checks.
+	// reportTimeout is how long to wait for a member's first report.
 	reportTimeout = 2 * time.Second
-	reportPoll    = 20 * time.Millisecond
 )
 
 // fullNodes is the leader's record of the nodes that are due to receive a replica but have no space
@@ -259,6 +257,7 @@ func (ps *peerSpace) await(ctx context.Context, to replica.MemberID) error {
 	}
 	end, waiting := time.Now().Add(spaceTimeout), false
 	for {
+		news := ps.replica.News().Next()
 		st := ps.replica.Status()
 		at := slices.IndexFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID == to })
 		if at < 0 {
@@ -267,7 +266,7 @@ func (ps *peerSpace) await(ctx context.Context, to replica.MemberID) error {
 		p := st.Peers[at]
 		if len(p.Report) == 0 && time.Until(end) > spaceTimeout-reportTimeout {
 			// The member has just started, and its report has not arrived yet.
-			if wait.Pause(ctx, reportPoll); ctx.Err() != nil {
+			if wait.For(ctx, news) != nil {
 				return ctx.Err()
 			}
 			continue

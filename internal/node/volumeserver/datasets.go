@@ -51,9 +51,9 @@ func (s *Server) checkExports(ctx context.Context, c peerapi.ExportsChange) (api
 func (s *Server) awaitExport(ctx context.Context, q peerapi.ExportRevision) (problem string, err error) {
 	for done := false; !done && err == nil; {
 		err = s.readAsLeader(ctx, func(ctx context.Context, _ *volume.Volume) error {
+			changed := s.changes.Next()
 			if problem, done = s.exportInEffect(q); !done {
-				wait.Pause(ctx, publishPoll)
-				return ctx.Err()
+				return wait.For(ctx, changed)
 			}
 			return nil
 		})

@@ -52,6 +52,9 @@ type instance struct {
 	worker  *worker
 	keeper  *datasets.Keeper
 
+	// changes is signaled by applied entries, Raft events and changes of the configuration.
+	changes wait.Changes
+
 	offsiteHost *offsite.Host
 	offsite     atomic.Pointer[offsite.Jobs] // nil unless this node leads
 

@@ -13,7 +13,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/clusterversion"
-	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
@@ -21,12 +20,9 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-const (
-	// publishTimeout is how long a new leader waits for its export table, and publishPoll is how
-	// often it checks. The table is usually already correct.
-	publishTimeout = 5 * time.Second
-	publishPoll    = time.Millisecond
-)
+// publishTimeout is how long a new leader waits for its export table, which is usually correct
+// already.
+const publishTimeout = 5 * time.Second
 
 // exportTable returns the desired replicated export table: the configured exports, except for any
 // that the volume would reject. It records the rejected exports for the status.
@@ -45,6 +41,7 @@ func (rc *reconciler) exportTable() []volume.ExportSpec {
 		want = append(want, volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode, NFS4Root: e.NFS4Root, Quota: e.Quota})
 	}
 	rc.unexported.Store(&faults)
+	rc.changes.Signal()
 	slices.SortFunc(want, func(a, b volume.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
 	return want
 }
@@ -85,29 +82,23 @@ func (rc *reconciler) publishExports(term uint64) error {
 	}
 	limited, cancel := context.WithTimeout(rc.ctx, publishTimeout)
 	defer cancel()
-	for proposed := false; ; {
-		if !proposed {
-			// The version entry comes first, because it gives a new volume the secret that seals
-			// its file handles. Proposals fail while the lease is interrupted.
-			err := rc.publishVersion()
-			if err == nil {
-				err = rc.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(want))
-			}
-			if err != nil && !errors.Is(err, gateway.ErrNotServing) {
-				return fmt.Errorf("propose the export table: %w", err)
-			}
-			proposed = err == nil
+	// Proposals fail while the lease is interrupted.
+	var err error
+	_ = rc.replica.News().Until(limited, func() bool { // err has the outcome
+		// The version entry comes first, because it gives a new volume the secret that seals its
+		// file handles.
+		if err = rc.publishVersion(); err == nil {
+			err = rc.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(want))
 		}
-		wait.Pause(limited, publishPoll)
-		switch {
-		case rc.published(want):
-			return nil
-		case limited.Err() != nil:
-			return fmt.Errorf("wait for the export table: %w", limited.Err())
-		case !rc.leads(term):
-			return fmt.Errorf("publish the export table: %w", gateway.ErrNotServing)
-		}
+		return !errors.Is(err, gateway.ErrNotServing) || !rc.leads(term)
+	})
+	if err != nil {
+		return fmt.Errorf("propose the export table: %w", err)
 	}
+	if err = rc.changes.Until(limited, func() bool { return rc.published(want) || !rc.leads(term) }); !rc.published(want) {
+		return fmt.Errorf("wait for the export table: %w", cmp.Or(err, gateway.ErrNotServing))
+	}
+	return nil
 }
 
 // published reports whether the replicated export table has exactly the paths, the quotas and the

@@ -72,6 +72,7 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	s.gate.Applied(entry, reply, more)
 	if !more {
 		s.worker.applied()
+		s.changes.Signal()
 	}
 }
 

@@ -245,9 +245,6 @@ func (s *Server) Volume() *volume.Volume { return s.volume }
 // Disk returns the disk that holds this replica.
 func (s *Server) Disk() *capacity.Disk { return s.disk }
 
-// LogStats returns the statistics of this replica's log.
-func (s *Server) LogStats() wal.Stats { return s.wal.Stats() }
-
 // FloatingMounts returns the volume's addresses that follow the leader.
 func (s *Server) FloatingMounts() []config.Mount { return s.spec.Load().FloatingMounts() }
 
@@ -312,6 +309,7 @@ func sameSpec(a, b *config.VolumeSpec) bool {
 
 // kick wakes the leader's loops.
 func (s *Server) kick() {
+	s.changes.Signal()
 	s.mover.placer.wake()
 	select {
 	case s.reconciler.changed <- struct{}{}:
@@ -360,6 +358,7 @@ func (s *Server) Close() error {
 // event handles this replica's Raft events.
 func (s *Server) event(e replica.Event) {
 	s.leadership.handleEvent(e)
+	s.changes.Signal()
 	s.mover.placer.wake()
 	s.host.Changed()
 }

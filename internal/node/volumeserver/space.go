@@ -14,7 +14,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
-	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
@@ -52,7 +51,8 @@ type space struct {
 
 	own       atomic.Pointer[peerreport.Space]
 	verdict   atomic.Pointer[capacity.Verdict]
-	decidedAt atomic.Int64
+	decided   wait.Changes // signaled by each verdict
+	listening atomic.Bool  // a request in awaitLog is waiting for reports
 	// checkpointAt is when the running checkpoint began, or nil.
 	checkpointAt atomic.Pointer[time.Time]
 
@@ -139,18 +139,23 @@ func (sp *space) decide(st replica.Status) *capacity.Verdict {
 			Inodes: v.Inodes.Free - min(v.Inodes.Free, v.Inodes.Reserved()), FewInodes: v.Inodes.Total > 0,
 		})
 	}
+	sp.decided.Signal()
 	return &v
 }
 
 // budget implements gateway.Config.Budget.
 func (sp *space) budget() gateway.Budget { return sp.verdict.Load().Budget }
 
-// awaitLog waits after gateway.AwaitLog. One of the waiting requests looks for newer reports.
+// awaitLog waits for the next verdict, after gateway.AwaitLog. One of the waiting requests looks
+// for newer reports.
 func (sp *space) awaitLog(ctx context.Context) {
-	wait.Pause(ctx, serving.LogPause)
-	if round := time.Now().UnixNano() / int64(serving.LogPause); sp.decidedAt.Swap(round) != round {
-		sp.decide(sp.replica.Status())
+	if decided := sp.decided.Next(); !sp.listening.CompareAndSwap(false, true) {
+		_ = wait.For(ctx, decided) // the callers check ctx
+		return
 	}
+	_ = wait.For(ctx, sp.replica.News().Next())
+	sp.listening.Store(false)
+	sp.decide(sp.replica.Status())
 }
 
 func (sp *space) checkpointHangs() bool {

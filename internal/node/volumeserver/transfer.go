@@ -152,24 +152,23 @@ func transferLeadership(ctx context.Context, r transferrer, self, to uint64, any
 	}
 }
 
-const (
-	// electionTimeout is how long to wait for a leader, and electionPoll is how often to check.
-	electionTimeout = 10 * time.Second
-	electionPoll    = 20 * time.Millisecond
-)
+// electionTimeout is how long to wait for a leader.
+const electionTimeout = 10 * time.Second
 
 // awaitElection waits for a leader and returns it, or 0 on timeout. If the leader is self, it also
 // waits until self is ready to transfer.
 func awaitElection(ctx context.Context, r transferrer, self uint64) uint64 {
 	limited, cancel := context.WithTimeout(ctx, electionTimeout)
 	defer cancel()
-	for ; limited.Err() == nil; wait.Pause(limited, electionPoll) {
-		leader := r.Status().Leader.Node()
-		if leader != 0 && (leader != self || r.Serving()) {
-			return leader
-		}
+	var leader uint64
+	elected := func() bool {
+		leader = r.Status().Leader.Node()
+		return leader != 0 && (leader != self || r.Serving())
 	}
-	return 0
+	if r.News().Until(limited, elected) != nil {
+		return 0
+	}
+	return leader
 }
 
 // moveTries is the number of attempts for a move whose successor is too slow, as on a busy machine.
@@ -181,6 +180,7 @@ type transferrer interface {
 	Transfer(ctx context.Context, node uint64, h outage.Handover) error
 	Status() replica.Status
 	Serving() bool
+	News() *wait.Changes
 }
 
 // portOwner names the program that is using the volume's port on another node, formatted as the end

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/node/outage"
 	"holdfast/internal/raft/replica"
 )
@@ -17,6 +18,7 @@ type election struct {
 	tries  int
 	leader uint64
 	quiet  int // number of Status calls that report no leader
+	news   *wait.Changes
 }
 
 func (e *election) Transfer(context.Context, uint64, outage.Handover) error {
@@ -33,9 +35,15 @@ func (e *election) Transfer(context.Context, uint64, outage.Handover) error {
 func (e *election) Status() replica.Status {
 	if e.quiet > 0 {
 		e.quiet--
+		e.news.Signal()
 		return replica.Status{}
 	}
 	return replica.Status{Leader: replica.MemberID(e.leader)}
+}
+
+func (e *election) News() *wait.Changes {
+	e.news = wait.NewChanges()
+	return e.news
 }
 
 func (e *election) Serving() bool { return e.leader == 1 }

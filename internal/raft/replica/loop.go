@@ -180,7 +180,9 @@ func (r *Replica) processInbox() {
 		}
 		r.core.ApplyDone(now, &t.applied[i])
 	}
+	news := t.tick
 	for i := range t.messages {
+		news = news || t.messages[i].Type == raftpb.MsgHeartbeatResp
 		r.core.Step(now, t.messages[i])
 	}
 	r.spare = resetForReuse(t.messages)
@@ -194,7 +196,9 @@ func (r *Replica) processInbox() {
 		f(now)
 	}
 	r.propose(now)
-	r.dispatch(now)
+	if r.dispatch(now); news {
+		r.news.Signal()
+	}
 }
 
 // call schedules f to run in a loop iteration. It does not wait for f.
@@ -236,6 +240,7 @@ func (r *Replica) dispatch(now int64) {
 			r.queued.Store(false)
 		}
 		r.cfg.Logger.Debug("raft", "event", e.Kind.String(), "term", e.Term, "leader", e.Leader)
+		r.news.Signal()
 	}
 	r.events.put(out.Events)
 	for i := range out.Appends {

@@ -231,6 +231,7 @@ type Replica struct {
 	quiescent   atomic.Bool  // Core.Quiescent as of the last iteration
 	diskLatency atomic.Int64 // see DiskLatency
 	lastStatus  atomic.Pointer[Status]
+	news        wait.Changes
 	// voters holds the configuration's voters as of the last iteration. It is never nil and never
 	// modified in place.
 	voters atomic.Pointer[[]MemberID]
@@ -463,7 +464,12 @@ func (r *Replica) onProposal(waiting int64) {
 func (r *Replica) SetReport(report []byte) {
 	report = slices.Clone(report)
 	r.call(func(int64) { r.core.SetReport(report) })
+	r.news.Signal()
 }
+
+// News is signaled by each event, report and tick, after which Status may differ. Entries do not
+// signal it, so it costs a busy group no more than an idle one.
+func (r *Replica) News() *wait.Changes { return &r.news }
 
 // SetLowPriority sets whether this replica has low election priority because its node is in
 // standby. It then campaigns later than the others, and Transfer picks it only if it is named. A

@@ -34,7 +34,6 @@ const (
 	opOverhead = 64
 	// minGarbage is the least that is worth a compaction by Collect.
 	minGarbage = 256 << 10
-	spacePoll  = 10 * time.Millisecond
 )
 
 // errStarved ends a compaction for which there is no space.
@@ -47,19 +46,33 @@ type footprint struct {
 	output                       atomic.Uint64 // bytes that the running compaction has written
 	waiting                      atomic.Int32  // writes that are waiting
 	starvedAt                    atomic.Pointer[time.Time]
-	changedAt                    atomic.Int64 // when the tables last changed, in Unix nanoseconds
-	garbage                      uint64       // owned by Collect
+	changedAt                    atomic.Int64  // when the tables last changed, in Unix nanoseconds
+	garbage                      uint64        // owned by Collect
+	begun, ended                 atomic.Uint64 // compactions
+	changes                      wait.Changes  // signaled when a flush, a compaction or a wait ends
+}
+
+func (f *footprint) stopWaiting() {
+	f.waiting.Add(-1)
+	f.changes.Signal()
 }
 
 func (f *footprint) listen(l *pebble.EventListener) {
 	changed := func() { f.changedAt.Store(time.Now().UnixNano()) }
 	changed()
 	l.TableStatsLoaded = func(pebble.TableStatsInfo) { changed() }
-	l.CompactionEnd = func(pebble.CompactionInfo) { f.output.Store(0); changed() }
+	l.CompactionBegin = func(pebble.CompactionInfo) { f.begun.Add(1) }
+	l.CompactionEnd = func(pebble.CompactionInfo) {
+		f.output.Store(0)
+		changed()
+		f.ended.Add(1)
+		f.changes.Signal()
+	}
 	l.FlushBegin = func(pebble.FlushInfo) { f.flushing.Store(f.committed.Load()) }
 	l.FlushEnd = func(i pebble.FlushInfo) {
 		if changed(); !IsFull(i.Err) {
 			f.flushed.Store(f.flushing.Load())
+			f.changes.Signal()
 		}
 		for _, t := range i.Output {
 			f.tables.Add(t.Size)
@@ -86,9 +99,7 @@ func (d *Disk) Needs() (flush, compaction uint64) {
 // commits under a lock calls it first, so that readers can go on.
 func (d *Disk) AwaitFlush(ctx context.Context) {
 	f := &d.db.space
-	for f.waiting.Load() > 0 && f.unflushed() > stallMemTables/2*d.opt.MemTableBytes && ctx.Err() == nil {
-		wait.Pause(ctx, spacePoll)
-	}
+	_ = f.changes.Until(ctx, func() bool { return f.waiting.Load() == 0 || f.unflushed() <= stallMemTables/2*d.opt.MemTableBytes })
 }
 
 // Collect does one step toward freeing the space of deleted and overwritten metadata, if that may
@@ -150,7 +161,7 @@ func (s spaceFS) retry(fn func() error) error {
 	err := fn()
 	if IsFull(err) {
 		s.d.space.waiting.Add(1)
-		defer s.d.space.waiting.Add(-1)
+		defer s.d.space.stopWaiting()
 		err = s.m.opt.retryIfFull(fn)
 		s.m.opt.abandoned.Store(IsFull(err))
 	}
@@ -183,10 +194,9 @@ func (s spaceFS) yield() {
 		return
 	}
 	s.d.space.waiting.Add(1)
-	defer s.d.space.waiting.Add(-1)
-	for done := m.Compact.Count; m.Compact.NumInProgress > 0 && m.Compact.Count == done; m = s.d.Metrics() {
-		time.Sleep(spacePoll)
-	}
+	defer s.d.space.stopWaiting()
+	f, ended := &s.d.space, s.d.space.ended.Load()
+	_ = f.changes.Until(context.Background(), func() bool { return f.begun.Load() == ended || f.ended.Load() > ended })
 }
 
 func (s spaceFS) below(bytes uint64) bool {
