@@ -52,6 +52,11 @@ type (
 	Webhook          = config.Webhook
 )
 
+// TestAlerts sends a test message to the channels from every data node, and returns each outcome.
+func (c *Client) TestAlerts(ctx context.Context, options api.AlertTestRequest) ([]api.Delivery, error) {
+	return api.OpTestAlerts.Call(ctx, c.conn(), options)
+}
+
 // Certificates lists the certificates of administrators and NFS clients.
 func (c *Client) Certificates(ctx context.Context) ([]api.Certificate, error) {
 	return api.OpCertificates.Call(ctx, c.conn(), api.None{})
@@ -120,6 +125,11 @@ func (c *Client) UpdateGroup(ctx context.Context, group string, options api.Grou
 // DeleteGroup stops a failover group, and deletes it once it has stopped.
 func (c *Client) DeleteGroup(ctx context.Context, group string) (api.Change, error) {
 	return api.OpDeleteGroup.CallNamed(ctx, c.conn(), group, api.None{})
+}
+
+// MoveGroup moves a failover group to another node, and waits until it is running.
+func (c *Client) MoveGroup(ctx context.Context, group string, options api.MoveRequest) (api.GroupStatus, error) {
+	return api.OpMoveGroup.CallNamed(ctx, c.conn(), group, options)
 }
 
 // RecoverGroup lets a failover group start with incomplete data.
@@ -293,6 +303,11 @@ func (c *Client) Explain(ctx context.Context, volume string) (api.Explanation, e
 	return api.OpExplain.CallNamed(ctx, c.conn(), volume, api.None{})
 }
 
+// Export returns one export, as a request that would leave it unchanged.
+func (c *Client) Export(ctx context.Context, volume string, options api.PathOptions) (api.ExportRequest, error) {
+	return api.OpExport.CallNamed(ctx, c.conn(), volume, options)
+}
+
 // Exports lists a volume's exports.
 func (c *Client) Exports(ctx context.Context, volume string) ([]Export, error) {
 	return api.OpExports.CallNamed(ctx, c.conn(), volume, api.None{})
@@ -336,6 +351,11 @@ func (c *Client) Locks(ctx context.Context, volume string) ([]api.LockStatus, er
 // Mirror sends a mirror's changes now, or makes this side writable or read-only.
 func (c *Client) Mirror(ctx context.Context, volume string, options api.MirrorRequest) (api.MirrorResult, error) {
 	return api.OpMirror.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// Release drops a client, or all clients of a machine, along with all their state.
+func (c *Client) Release(ctx context.Context, volume string, options api.ReleaseRequest) ([]api.ClientStatus, error) {
+	return api.OpRelease.CallNamed(ctx, c.conn(), volume, options)
 }
 
 // Repair compares the copies of a volume and rebuilds the wrong ones.
@@ -386,4 +406,9 @@ func (c *Client) Rollback(ctx context.Context, volume string, options api.Rollba
 // Usage returns the usage and the quota of each user and group in an export.
 func (c *Client) Usage(ctx context.Context, volume string, options api.UsageOptions) ([]api.OwnerUsage, error) {
 	return api.OpUsage.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// WhatIf predicts what the loss of nodes would do to each volume and failover group.
+func (c *Client) WhatIf(ctx context.Context, options api.WhatIfOptions) (api.WhatIf, error) {
+	return api.OpWhatIf.Call(ctx, c.conn(), options)
 }

@@ -18,26 +18,10 @@ func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
 	return api.OpStatus.Call(ctx, c.conn(), api.StatusOptions{Local: local})
 }
 
-// WhatIf predicts what the loss of the given nodes would do to each volume and failover group.
-func (c *Client) WhatIf(ctx context.Context, without []string) (api.WhatIf, error) {
-	return api.OpWhatIf.Call(ctx, c.conn(), api.ExplainOptions{Without: without})
-}
-
 // Events returns the events after a sequence number. If wait is set and there are none, it waits
 // for one.
 func (c *Client) Events(ctx context.Context, after uint64, wait bool) ([]Event, error) {
 	return api.OpEvents.Call(ctx, c.conn(), api.EventOptions{After: after, Wait: wait})
-}
-
-// TestAlerts sends a test message to a channel, or to all if the name is empty, from every data
-// node. Failed deliveries are in the result, and are no error.
-func (c *Client) TestAlerts(ctx context.Context, channel string) ([]api.Delivery, error) {
-	return api.OpTestAlerts.Call(ctx, c.conn(), api.AlertTestRequest{Channel: channel})
-}
-
-// Export returns one export, as a request that would leave it unchanged.
-func (c *Client) Export(ctx context.Context, volume, path string) (api.ExportRequest, error) {
-	return api.OpExport.CallNamed(ctx, c.conn(), volume, api.PathOptions{Path: path})
 }
 
 // DeleteExport removes an export. Its files stay in the volume.
@@ -49,22 +33,6 @@ func (c *Client) DeleteExport(ctx context.Context, volume, path string) (api.Cha
 // selects the best node.
 func (c *Client) MoveVolume(ctx context.Context, volume, to string) (api.TransferResult, error) {
 	return api.OpMoveVolume.CallNamed(ctx, c.conn(), volume, api.MoveRequest{To: to})
-}
-
-// Release drops a client, or all clients of a machine, along with all their state.
-func (c *Client) Release(ctx context.Context, volume, client string) ([]api.ClientStatus, error) {
-	return api.OpRelease.CallNamed(ctx, c.conn(), volume, api.ReleaseRequest{Client: client})
-}
-
-// MoveGroup moves a failover group to another node, and waits until it is running. An empty to
-// selects the best node.
-func (c *Client) MoveGroup(ctx context.Context, group, to string) (api.GroupStatus, error) {
-	return api.OpMoveGroup.CallNamed(ctx, c.conn(), group, api.MoveRequest{To: to})
-}
-
-// ExplainGroup explains why a failover group is on its node, and simulates the loss of nodes.
-func (c *Client) ExplainGroup(ctx context.Context, group string, without []string) (api.GroupExplanation, error) {
-	return api.OpExplainGroup.CallNamed(ctx, c.conn(), group, api.ExplainOptions{Without: without})
 }
 
 // DestroyExport removes an export if it still exists, and deletes its files and snapshots.

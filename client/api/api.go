@@ -8,6 +8,7 @@ package api
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"holdfast/internal/cluster/config"
@@ -43,9 +44,6 @@ type Status struct {
 	Groups []GroupStatus `json:"groups,omitempty"`
 	// RSSBytes is the resident memory of the responding process.
 	RSSBytes uint64 `json:"rss_bytes"`
-	// RemovalNotice tells the administrator what to do if the responding node believes that it is
-	// no longer a cluster member. Its information about the other nodes is then stale.
-	RemovalNotice string `json:"removed,omitempty"`
 	// DiskFreeBytes and DiskTotalBytes describe the file system that holds the responding node's
 	// data directory.
 	DiskFreeBytes  uint64 `json:"disk_free_bytes,omitempty"`
@@ -62,8 +60,14 @@ type Status struct {
 	Alerts  []Alert `json:"alerts,omitempty"`
 	// Tolerance is omitted if nothing is running, or if something is down or in an unknown state.
 	Tolerance *Tolerance `json:"tolerance,omitempty"`
-	// Warnings are the alerts as text, each followed by its detail.
-	Warnings []string `json:"warnings,omitempty"`
+}
+
+// Warnings returns the alerts as text, each followed by its detail.
+func (s *Status) Warnings() (all []string) {
+	for _, a := range s.Alerts {
+		all = append(all, strings.TrimSuffix(a.String()+". "+a.Detail, ". "))
+	}
+	return all
 }
 
 // CutOff reports whether no other node responds and at least one is unreachable because of a
@@ -198,10 +202,6 @@ type VolumeStatus struct {
 	Leader  string `json:"leader"`            // name of the leader, empty if none is known
 	Safety  Safety `json:"safety"`
 	Term    uint64 `json:"term"`
-	Commit  uint64 `json:"commit_index"`
-	Applied uint64 `json:"applied_index"`
-	First   uint64 `json:"first_index"`
-	Last    uint64 `json:"last_index"`
 	// Serving reports whether the leader is serving clients, which requires that it holds the lease
 	// and has applied an entry of its own term.
 	Serving bool `json:"serving"`
@@ -228,17 +228,13 @@ type VolumeStatus struct {
 	// WaitingFor is the age of the oldest request at a stalled leader, or 0 if the leader responds
 	// normally; leader only.
 	WaitingFor time.Duration `json:"waiting_ns,omitempty"`
-	// WaitingRequests is the number of requests waiting at a stalled leader.
-	WaitingRequests int `json:"waiting_requests,omitempty"`
 	// Probes are the results of the probes that nodes send to Address to check that clients can
 	// reach it.
 	Probes []Answer `json:"answers,omitempty"`
 	// Faults are the replicas' problems, by node.
 	Faults []Fault `json:"faults,omitempty"`
 	// Changing is set during a membership change, when both the old and the new members must agree.
-	Changing bool `json:"changing,omitempty"`
-	// LeaseMS is the remaining lease time in milliseconds; leader only.
-	LeaseMS  int64           `json:"lease_ms"`
+	Changing bool            `json:"changing,omitempty"`
 	Copies   int             `json:"copies"` // configured number
 	Members  []string        `json:"members"`
 	Replicas []ReplicaStatus `json:"replicas,omitempty"` // as the leader sees them; leader only
@@ -261,13 +257,6 @@ type VolumeStatus struct {
 	Prefer   []string        `json:"prefer,omitempty"`
 	// Placement explains why the leader is on its current node.
 	Placement string `json:"placement,omitempty"`
-	// Problems lists the nodes whose replica is damaged or could not be opened, with the reasons.
-	Problems []string `json:"problems,omitempty"`
-	// Gone lists the nodes whose replica files were missing at startup and have not been restored.
-	FilesMissingOn []string `json:"gone,omitempty"`
-	// NoSpace lists the nodes that have too little space for their planned replica, with the
-	// shortfall.
-	NoSpace []string `json:"no_space,omitempty"`
 	// Scrubs describes the background verification of each replica whose node responds.
 	Scrubs []ScrubStatus `json:"scrubs,omitempty"`
 	// LostFiles lists files with blocks that no replica has intact, up to MaxLostFiles.
@@ -281,17 +270,34 @@ type VolumeStatus struct {
 	Addresses []AddressStatus `json:"addresses,omitempty"`
 	// Publication is set if a resource agent publishes Address.
 	Publication *Publication `json:"publication,omitempty"`
-	// AddressProblem explains why Address is missing from the node that should have it.
-	AddressProblem string `json:"address_problem,omitempty"`
-	// AddressGoneFor is how long AddressProblem has lasted.
-	AddressGoneFor time.Duration `json:"address_gone_ns,omitempty"`
-	SizeBytes      uint64        `json:"size_bytes,omitempty"` // the limit; 0 means unlimited
-	UsedBytes      uint64        `json:"used_bytes"`
-	Space          SpaceStatus   `json:"space"`
-	Log            LogStatus     `json:"log"`
+	SizeBytes   uint64       `json:"size_bytes,omitempty"` // the limit; 0 means unlimited
+	UsedBytes   uint64       `json:"used_bytes"`
+	Space       SpaceStatus  `json:"space"`
+	Raft        RaftStatus   `json:"raft"`
+}
+
+// RaftStatus holds details of the reporting node's replication, for diagnosis.
+type RaftStatus struct {
+	Commit  uint64 `json:"commit_index"`
+	Applied uint64 `json:"applied_index"`
+	First   uint64 `json:"first_index"`
+	Last    uint64 `json:"last_index"`
+	// LeaseMS is the remaining lease time in milliseconds; leader only.
+	LeaseMS int64 `json:"lease_ms"`
 	// MissedTicks counts late ticks since the node started. They indicate an overloaded or paused
 	// machine.
-	MissedTicks uint64 `json:"missed_ticks"`
+	MissedTicks uint64    `json:"missed_ticks"`
+	Log         LogStatus `json:"log"`
+}
+
+// FaultTexts describes the volume's faults of one kind.
+func (v *VolumeStatus) FaultTexts(kind FaultKind) (all []string) {
+	for _, f := range v.Faults {
+		if f.Kind == kind {
+			all = append(all, "node "+f.Node+": "+f.Detail)
+		}
+	}
+	return all
 }
 
 // ReplicaStatus is the leader's view of one replica of a volume.

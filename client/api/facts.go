@@ -201,17 +201,13 @@ type AddressStatus struct {
 	Rival string `json:"rival,omitempty"`
 }
 
-// Lost lists the addresses at which clients cannot reach the leader. For older releases, which
-// support only one address, it falls back to AddressProblem.
+// Lost lists the addresses at which clients cannot reach the leader.
 func (v *VolumeStatus) Lost() []AddressStatus {
 	var all []AddressStatus
 	for _, a := range v.Addresses {
 		if a.Problem != "" {
 			all = append(all, a)
 		}
-	}
-	if len(all) == 0 && v.AddressProblem != "" {
-		all = append(all, AddressStatus{Address: v.Address, Problem: v.AddressProblem, GoneFor: v.AddressGoneFor})
 	}
 	if p := v.Publication; len(all) == 0 && p != nil && !p.Published {
 		all = append(all, AddressStatus{Address: v.Address, Problem: p.String(), GoneFor: p.For})
@@ -254,8 +250,6 @@ type Answer struct {
 	// NeverResponded is set if there has been no response since the node started probing. The
 	// outage may then have lasted longer than the For field indicates.
 	NeverResponded bool `json:"never,omitempty"`
-	// Ago is the time since the last probe.
-	Ago time.Duration `json:"ago_ns"`
 	// Detail is the human-readable reason why there was no response.
 	Detail string `json:"detail,omitempty"`
 }

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/right"
 )
 
@@ -25,9 +24,6 @@ var (
 	OpRetryGroup = public[None, Change]("POST /v1/groups/{group}/retry", right.Change)
 	// OpRecoverGroup lets a failover group start with incomplete data.
 	OpRecoverGroup = public[GroupRecoverRequest, Change]("POST /v1/groups/{group}/recover", right.Change)
-	// OpExplainGroup explains why a failover group is on its node, and simulates the loss of
-	// nodes.
-	OpExplainGroup = public[ExplainOptions, GroupExplanation]("GET /v1/groups/{group}/explain", right.Read)
 )
 
 // GroupState is the state of a failover group.
@@ -124,13 +120,3 @@ const (
 	GuardManual   Guard = "manual confirmation"  // there is no watchdog
 	GuardNone     Guard = "NONE (may run twice)" // as configured
 )
-
-// GroupExplanation describes where a failover group is placed and why.
-type GroupExplanation struct {
-	Status GroupStatus `json:"status"`
-	// Without lists the nodes whose loss is simulated.
-	Without []string `json:"without,omitempty"`
-	// Then describes what would happen without those nodes.
-	Then   []string      `json:"then,omitempty"`
-	Events []event.Event `json:"events"`
-}

@@ -241,8 +241,8 @@ type GroupOptions struct {
 	Wait GroupState `json:"wait,omitempty"`
 }
 
-// ExplainOptions select the failures to simulate.
-type ExplainOptions struct {
+// WhatIfOptions select the failures to simulate.
+type WhatIfOptions struct {
 	Without []string `json:"without,omitempty"` // the nodes whose loss to simulate
 }
 

@@ -3,7 +3,7 @@ package api
 import "holdfast/internal/cluster/right"
 
 // OpWhatIf predicts what the loss of nodes would do to each volume and failover group.
-var OpWhatIf = public[ExplainOptions, WhatIf]("GET /v1/what-if", right.Read)
+var OpWhatIf = public[WhatIfOptions, WhatIf]("GET /v1/what-if", right.Read)
 
 // Tolerance is the number of further failures that a cluster can take.
 type Tolerance struct {

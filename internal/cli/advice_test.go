@@ -79,7 +79,7 @@ func (f *fleet) awaitAlerts(codes ...string) []api.Alert {
 		s, _ = f.machines["a"].API().Status(f.Context(), false)
 		return s.Node != "" && slices.Equal(namesOf(s.Alerts, func(a api.Alert) string { return a.Code }), codes)
 	}, func() string {
-		return "want the alerts " + api.List(codes) + ", got:\n" + strings.Join(s.Warnings, "\n")
+		return "want the alerts " + api.List(codes) + ", got:\n" + strings.Join(s.Warnings(), "\n")
 	})
 	return s.Alerts
 }

@@ -156,7 +156,7 @@ Exit code: 0 if every message was accepted, 1 otherwise.`,
 			all, err := askSaying(cmd, o, "the nodes are sending", func(ctx context.Context, c *client.Client) ([]api.Delivery, error) {
 				ctx, cancel := context.WithTimeout(ctx, api.DeliveryTimeout+askTimeout)
 				defer cancel()
-				return c.TestAlerts(ctx, strings.Join(args, ""))
+				return c.TestAlerts(ctx, api.AlertTestRequest{Channel: strings.Join(args, "")})
 			})
 			if err != nil {
 				return err

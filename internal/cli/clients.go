@@ -93,7 +93,7 @@ Exit code: 0 if the client was released, 1 otherwise.`,
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.ClientStatus, error) {
-				return c.Release(ctx, args[0], args[1])
+				return c.Release(ctx, args[0], api.ReleaseRequest{Client: args[1]})
 			})
 			if err != nil {
 				return err

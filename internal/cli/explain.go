@@ -54,14 +54,14 @@ func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []str
 	switch {
 	case err != nil:
 		return err
+	case len(without) > 0 && (v != nil || s.GroupNamed(name) != nil):
+		return o.whatIf(cmd, name, without)
 	case s.GroupNamed(name) != nil:
-		return o.explainGroup(cmd, s, name, without)
+		return o.explainGroup(cmd, s, s.GroupNamed(name))
 	case v == nil && s.NodeNamed(name) == nil:
 		return api.NotFound("name", name, slices.Concat(volumes, groups, namesOf(s.Nodes, func(n api.NodeStatus) string { return n.Name })))
-	case v != nil && v.Group != "" && (len(without) > 0 || v.Leader == ""):
-		return o.explainGroup(cmd, s, v.Group, without)
-	case len(without) > 0 && v != nil:
-		return o.whatIf(cmd, name, without)
+	case v != nil && v.Leader == "" && s.GroupOf(v) != nil:
+		return o.explainGroup(cmd, s, s.GroupOf(v))
 	case len(without) > 0:
 		return usagef("%s is a node: to simulate the failure of several nodes, separate them with commas, as in --without a,b", name)
 	case v == nil:
@@ -79,16 +79,17 @@ func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []str
 	return o.print(x, func() error { printExplanation(o, x, alertsAbout(s, name)); return nil })
 }
 
-// whatIf prints what the loss of nodes would do to the named volume, or to everything if the name
-// is empty.
-func (o *options) whatIf(cmd *cobra.Command, volume string, without []string) error {
-	w, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.WhatIf, error) { return c.WhatIf(ctx, without) })
+// whatIf prints what the loss of nodes would do to the named volume or group, or to everything if
+// the name is empty.
+func (o *options) whatIf(cmd *cobra.Command, name string, without []string) error {
+	w, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.WhatIf, error) {
+		return c.WhatIf(ctx, api.WhatIfOptions{Without: without})
+	})
 	if err != nil {
 		return err
 	}
-	if volume != "" {
-		w.Volumes, w.Groups = slices.DeleteFunc(w.Volumes, func(x api.Outcome) bool { return x.Name != volume }), nil
-	}
+	other := func(x api.Outcome) bool { return name != "" && x.Name != name }
+	w.Volumes, w.Groups = slices.DeleteFunc(w.Volumes, other), slices.DeleteFunc(w.Groups, other)
 	return o.print(w, func() error {
 		o.sayf("without %s:", api.List(without))
 		for _, x := range w.Volumes {
@@ -178,30 +179,25 @@ func printExplanation(o *options, x api.Explanation, alerts []api.Alert) {
 		fmt.Fprintf(o.out, "next:       %s\n", x.Plan)
 	}
 	printAlerts(o, alerts)
-	if len(x.Events) > 0 {
+	printRecent(o, x.Events)
+}
+
+func printRecent(o *options, events []client.Event) {
+	if len(events) > 0 {
 		fmt.Fprintln(o.out, "\nrecent events:")
 	}
-	for _, e := range x.Events {
+	for _, e := range events {
 		fmt.Fprintln(o.out, "  "+eventText(e))
 	}
 }
 
-func (o *options) explainGroup(cmd *cobra.Command, s *api.Status, name string, without []string) error {
-	x, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.GroupExplanation, error) {
-		return c.ExplainGroup(ctx, name, without)
-	})
+func (o *options) explainGroup(cmd *cobra.Command, s *api.Status, g *api.GroupStatus) error {
+	events, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]client.Event, error) { return c.Events(ctx, 0, false) })
 	if err != nil {
-		return o.explainWithoutLeader(s, name, err)
+		return err
 	}
-	return o.print(x, func() error {
-		if len(without) > 0 {
-			fmt.Fprintf(o.out, "group %s without %s:\n", name, api.List(without))
-			for _, step := range x.Then {
-				fmt.Fprintln(o.out, "  "+step)
-			}
-			return nil
-		}
-		g := &x.Status
+	events = slices.DeleteFunc(events, func(e client.Event) bool { return e.Group != g.Name })
+	return o.print(map[string]any{"status": g, "events": events}, func() error {
 		t := &table{}
 		t.row(cell{"group", header}, g.Name)
 		t.row(cell{"state", header}, groupCells(*g)[1])
@@ -223,13 +219,8 @@ func (o *options) explainGroup(cmd *cobra.Command, s *api.Status, name string, w
 		if err := errors.Join(t.print(o.out, o.painter()), printDRBD(o, []api.GroupStatus{*g})); err != nil {
 			return err
 		}
-		printAlerts(o, alertsAbout(s, name))
-		if len(x.Events) > 0 {
-			fmt.Fprintln(o.out, "\nrecent events:")
-		}
-		for _, e := range x.Events {
-			fmt.Fprintln(o.out, "  "+eventText(e))
-		}
+		printAlerts(o, alertsAbout(s, g.Name))
+		printRecent(o, events)
 		return nil
 	})
 }

@@ -244,9 +244,10 @@ func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus 
 		leader = candidates[0]
 	}
 	vs := api.VolumeStatus{
-		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Role: "leader", Leader: leader, Safety: api.SafetyFull, Term: 7, Commit: 1200, Applied: 1199,
-		First: 100, Last: 1201, Serving: true, LeaseMS: 150, Copies: v.Spec.Copies, Exports: v.Spec.ExportPaths(), Prefer: v.Spec.Prefer, SizeBytes: uint64(v.Spec.Size), UsedBytes: 3 << 30,
-		Space: api.SpaceStatus{FreeBytes: 10 << 30, TotalBytes: 100 << 30}, Log: api.LogStatus{Segments: 3, Bytes: 192 << 20, LastSyncUS: 850},
+		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Role: "leader", Leader: leader, Safety: api.SafetyFull, Term: 7,
+		Serving: true, Copies: v.Spec.Copies, Exports: v.Spec.ExportPaths(), Prefer: v.Spec.Prefer, SizeBytes: uint64(v.Spec.Size), UsedBytes: 3 << 30,
+		Space: api.SpaceStatus{FreeBytes: 10 << 30, TotalBytes: 100 << 30},
+		Raft:  api.RaftStatus{Commit: 1200, Applied: 1199, First: 100, Last: 1201, LeaseMS: 150, Log: api.LogStatus{Segments: 3, Bytes: 192 << 20, LastSyncUS: 850}},
 	}
 	vs.ExportCount = len(vs.Exports)
 	for _, e := range v.Spec.Exports {
@@ -436,7 +437,6 @@ func (f *fakeNode) routes() []apiserver.Route {
 		apiserver.HandleNamed(api.OpLocks, f.Locks),
 		apiserver.HandleNamed(api.OpRelease, f.Release),
 		apiserver.HandleNamed(api.OpExplain, f.Explain),
-		apiserver.HandleNamed(api.OpExplainGroup, f.ExplainGroup),
 	)
 }
 
@@ -529,10 +529,6 @@ func runContext(ctx context.Context, in io.Reader, args ...string) (code int, ou
 	var o, e bytes.Buffer
 	code = execute(ctx, &options{release: "v1.2.3", in: in, out: &o, errOut: &e, progressDelay: time.Hour, poll: time.Millisecond}, args)
 	return code, o.String(), e.String()
-}
-
-func (f *fakeNode) ExplainGroup(_ context.Context, name string, o api.ExplainOptions) (api.GroupExplanation, error) {
-	return api.GroupExplanation{Status: api.GroupStatus{Name: name}, Without: o.Without}, f.err
 }
 
 func (f *fakeNode) Recover(context.Context, api.RecoverRequest) (api.Recovery, error) {

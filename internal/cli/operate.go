@@ -75,7 +75,7 @@ Exit code: 0 if the other node serves the volume or runs the group, 1 otherwise.
 				return api.NotFound("name", name, volumeAndGroupNames(cfg))
 			default:
 				return o.awaitGroup(cmd, "has moved and", func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
-					return c.MoveGroup(ctx, name, to)
+					return c.MoveGroup(ctx, name, api.MoveRequest{To: to})
 				})
 			}
 		},

@@ -131,7 +131,7 @@ func TestVolumes(t *testing.T) {
 	s.run(ExitUsage, "volume", "set", "main", "--copies", "4")
 	f.tweakWith(func(s *api.Status) {
 		v := &s.Volumes[0]
-		v.Safety, v.Space.Full, v.Space.LowNodes, v.AddressProblem = api.SafetyReduced, true, []string{"b"}, "no device is in the network 10.0.0.0/24"
+		v.Safety, v.Space.Full, v.Space.LowNodes, v.Addresses[0].Problem = api.SafetyReduced, true, []string{"b"}, "no device is in the network 10.0.0.0/24"
 		v.Replicas[1].InSync, v.Replicas[1].Active = false, false
 		r := &v.Replicas[2]
 		r.InSync, r.Learner, r.FullCopy, r.SentBytes, r.Rate, r.Remaining, r.Lag = false, true, true, 3<<30, 110<<20, 75, 1201
@@ -145,7 +145,7 @@ func TestVolumes(t *testing.T) {
 	s.run(ExitOK, "volume", "delete", "db", "--yes=db")
 	s.run(ExitFailed, "volume", "delete", "db", "--yes=db")
 	f.tweakWith(func(s *api.Status) {
-		s.Volumes[len(s.Volumes)-1].AddressProblem = "no device is in the network 10.9.0.0/24"
+		s.Volumes[len(s.Volumes)-1].Addresses[0].Problem = "no device is in the network 10.9.0.0/24"
 	})
 	s.run(ExitFailed, "volume", "create", "lost", "--address", "10.9.0.1/24")
 	f.tweakWith(func(s *api.Status) {

@@ -221,7 +221,7 @@ func (s *switchover) adopt(v *config.VolumeSpec) error {
 			if exists {
 				return c.Group(ctx, v.Group, api.GroupOptions{})
 			}
-			return c.MoveGroup(ctx, v.Group, s.node)
+			return c.MoveGroup(ctx, v.Group, api.MoveRequest{To: s.node})
 		})
 		if err != nil {
 			return fmt.Errorf("run group %s on this node: %w", v.Group, err)

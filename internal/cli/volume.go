@@ -261,7 +261,7 @@ func printVolume(o *options, v *api.Volume) error {
 		}
 		line("disk", fmt.Sprintf("%s free of %s on %s%s", humanize.IBytes(s.Space.FreeBytes), humanize.IBytes(s.Space.TotalBytes), cmp.Or(s.Space.Node, leaderText(*s)), full))
 		line("log", fmt.Sprintf("entries %d to %d, committed %d, applied %d; %s, %s; last sync %d us",
-			s.First, s.Last, s.Commit, s.Applied, count(int(s.Log.Segments), "segment", "segments"), humanize.IBytes(s.Log.Bytes), s.Log.LastSyncUS))
+			s.Raft.First, s.Raft.Last, s.Raft.Commit, s.Raft.Applied, count(int(s.Raft.Log.Segments), "segment", "segments"), humanize.IBytes(s.Raft.Log.Bytes), s.Raft.Log.LastSyncUS))
 	}
 	if err := t.print(o.out, p); err != nil {
 		return err

@@ -379,23 +379,3 @@ func TestRunnersNotReporting(t *testing.T) {
 		t.Error(p.Why)
 	}
 }
-
-// TestSimulateFencing checks that a simulation relies on a fencing device only while another node
-// can use it.
-func TestSimulateFencing(t *testing.T) {
-	b := newBench(t)
-	b.join("b", RoleData)
-	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
-	give(b, 1, 10*time.Second)
-	s := b.m.State()
-	s.Node(1).Fence = config.Fence{Agent: "fence_virsh"}
-	r := seen(b)
-	if steps := strings.Join(s.Simulate("x", r, []string{"a"}), "\n"); !strings.Contains(steps, "another node fences") {
-		t.Error(steps)
-	}
-	r.FenceProblems = map[uint64]string{1: "no route to host"}
-	steps := strings.Join(s.Simulate("x", r, []string{"a"}), "\n")
-	if strings.Contains(steps, "another node fences") || !strings.Contains(steps, "no route to host") || !strings.Contains(steps, "known to have stopped") {
-		t.Error(steps)
-	}
-}

@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -386,62 +385,3 @@ func (s *State) groupResource(g *FailoverGroup) *Resource {
 
 // SilentFor returns a lower bound on the time since a node's lease was last renewed.
 func (r *Runners) SilentFor(number uint64) time.Duration { return r.node(number).Silence }
-
-// hasOtherRunner reports whether any node except the given node can run groups.
-func (s *State) hasOtherRunner(r *Runners, but uint64) bool {
-	for number, n := range r.Nodes {
-		if number != but && n.Silence <= s.BaseLease()/2 && n.Problem == "" {
-			return true
-		}
-	}
-	return false
-}
-
-// Simulate describes, step by step, what would happen to a failover group if the given nodes failed
-// now. It follows the leader's plans and assumes that each holder obeys them.
-func (s *State) Simulate(name string, r *Runners, without []string) []string {
-	next := s.clone()
-	seen := Runners{Now: r.Now, UnknownSilence: r.UnknownSilence, Nodes: maps.Clone(r.Nodes)}
-	var steps []string
-	g := next.FailoverGroup(name)
-	for _, w := range without {
-		lost := next.NodeNamed(w)
-		if lost == nil {
-			continue
-		}
-		n := seen.Nodes[lost.Number]
-		n.Silence, n.Problem = next.Lease(g)+holdMargin, ""
-		wait, sure := next.Expiry(g)
-		if why := r.FenceProblems[lost.Number]; why != "" && lost.Fence.PowersOff() && g.Holder == lost.Number && !g.Shared {
-			steps = append(steps, fmt.Sprintf("no other node can use the fencing device of node %s: %s", w, why))
-		}
-		switch {
-		case g.Holder != lost.Number, g.Unmanaged:
-		case lost.Fence.PowersOff() && !g.Shared && r.FenceProblems[lost.Number] == "" && next.hasOtherRunner(&seen, lost.Number):
-			steps = append(steps, fmt.Sprintf("after %v without a response, another node fences node %s", next.Lease(g), w))
-			seen.Off = map[uint64]bool{lost.Number: true}
-		case sure:
-			steps = append(steps, fmt.Sprintf("after %v without a response, the group is known to have stopped on node %s", wait.Round(time.Second), w))
-			n.Silence = wait + holdMargin
-		}
-		seen.Nodes[lost.Number] = n
-	}
-	const most = 8 // more steps than any failover takes
-	for range most {
-		p := next.planGroup(g, &seen)
-		if p.Command == nil {
-			return append(steps, p.Why)
-		}
-		switch cmd := p.Command; {
-		case cmd.AssignGroup != nil:
-			steps = append(steps, fmt.Sprintf("the group starts on node %s (%s)", next.NodeName(cmd.AssignGroup.Node), cmd.AssignGroup.Why))
-			return steps
-		case cmd.EndGroup != nil:
-			steps = append(steps, "the group stops on node "+next.NodeName(g.Holder)+": "+p.Why)
-			g.Holder, g.Next = 0, cmd.EndGroup.Next
-		default:
-			g.Holder = 0
-		}
-	}
-	return steps
-}

@@ -3,8 +3,6 @@ package cluster
 import (
 	"fmt"
 	"slices"
-
-	"holdfast/internal/wire/exportfs"
 )
 
 // UnmetSetting is a setting that the cluster cannot currently honor.
@@ -19,20 +17,6 @@ func (s *State) UnmetSettings(v *Volume) []UnmetSetting {
 	all := append(s.unmetPlacement(v), s.unmetDisk(v)...)
 	if path := v.Spec.KerberosExport(); path != "" && v.Keys.Keytab.Public == "" {
 		all = append(all, UnmetSetting{"Kerberos for export " + path, "the volume has no keytab; give it one with `holdfast volume keys set " + v.Spec.Name + " --keytab FILE`"})
-	}
-	valid := ""
-	for i := range v.Spec.Exports {
-		e := &v.Spec.Exports[i]
-		for _, c := range e.Clients {
-			if c.Match == valid && valid != "" {
-				continue // thousands of exports often have the same clients
-			}
-			if _, err := exportfs.ParseMatch(c.Match); err != nil { // an earlier release accepted it
-				all = append(all, UnmetSetting{"the client entry " + c.Match + " of export " + e.Path, err.Error()})
-			} else {
-				valid = c.Match
-			}
-		}
 	}
 	return all
 }

@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"holdfast/internal/base/clusterversion"
-	"holdfast/internal/cluster/config"
 )
 
 func TestUnmet(t *testing.T) {
@@ -28,17 +27,5 @@ func TestUnmet(t *testing.T) {
 		if got := append(s.UnmetSettings(v), UnmetSetting{})[0]; got.Setting != tt.want {
 			t.Errorf("%s: %+v, want %q", tt.name, got, tt.want)
 		}
-	}
-}
-
-// TestStoredEntryThatMatchesNoClient checks that such an entry, which earlier releases accepted, is
-// reported and does not keep the volume from being served.
-func TestStoredEntryThatMatchesNoClient(t *testing.T) {
-	v := &Volume{Spec: config.VolumeSpec{Exports: []config.Export{{Path: "/data", Clients: []config.Client{{Match: "10.0.1.*"}, {Match: "*"}}}}}}
-	if table, err := v.Spec.Table(); err != nil || len(table[0].Clients) != 1 {
-		t.Errorf("the table is %+v: %v", table, err)
-	}
-	if unmet := new(State).UnmetSettings(v); len(unmet) != 1 {
-		t.Errorf("unmet: %+v", unmet)
 	}
 }

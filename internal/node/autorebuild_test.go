@@ -89,7 +89,7 @@ func TestAutomaticRebuildAtStart(t *testing.T) {
 			awaitFiles(t, tt.kept, bad.Dir, datadir.Kept, "*")
 			damage()
 			c.awaitStatus(c.Nodes[0], func(s *api.Status) bool {
-				return slices.ContainsFunc(s.Warnings, func(w string) bool {
+				return slices.ContainsFunc(s.Warnings(), func(w string) bool {
 					return strings.Contains(w, "at most once a week") && strings.Contains(w, "--repair --wrong c")
 				})
 			})

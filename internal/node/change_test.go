@@ -404,7 +404,7 @@ func TestWrongAddress(t *testing.T) {
 			if err != nil || len(s.Volumes) != 1 {
 				t.Fatalf("status: %v", err)
 			}
-			return s.Volumes[0].AddressProblem
+			return s.Volumes[0].Addresses[0].Problem
 		}
 		right := c.Spec()
 		bad := right

@@ -30,7 +30,7 @@ func TestCheckDuringRebuild(t *testing.T) {
 		}
 		nodetest.Await(t, func() bool {
 			_, v, err := c.View(c.Leader())
-			return err == nil && v.First > before.Last+1
+			return err == nil && v.Raft.First > before.Raft.Last+1
 		}, func() string { return "the log does not go" })
 		c.Start(away)
 		ctx, cancel := context.WithTimeout(c.Context(), nodetest.Timeout)

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
@@ -34,10 +35,10 @@ func TestRelease(t *testing.T) {
 		if l.Kind != "lock" || l.Path != "/data/counter" || !l.Write || l.Offset != 8 || l.Length != 16 || l.Owner == "" || l.Address == "" || !l.SilentSince.IsZero() {
 			t.Errorf("lock %+v", l)
 		}
-		if _, err := asked.Release(ctx, "v", "nobody"); err == nil {
+		if _, err := asked.Release(ctx, "v", api.ReleaseRequest{Client: "nobody"}); err == nil {
 			t.Error("a client was released that is not there")
 		}
-		if r, err := asked.Release(ctx, "v", l.Client); err != nil || len(r) != 1 || r[0].Locks != 1 || r[0].Owner != l.Owner {
+		if r, err := asked.Release(ctx, "v", api.ReleaseRequest{Client: l.Client}); err != nil || len(r) != 1 || r[0].Locks != 1 || r[0].Owner != l.Owner {
 			t.Fatalf("released %+v, %v", r, err)
 		}
 		if err := lock(other); err != nil {

@@ -19,7 +19,7 @@ func (c *testCluster) awaitStatus(n *nodetest.Node, ok func(s *api.Status) bool)
 	nodetest.Await(c.T, func() bool {
 		s, err = n.API().Status(c.Context(), false)
 		return err == nil && ok(&s)
-	}, func() string { return strings.Join(s.Warnings, "\n") })
+	}, func() string { return strings.Join(s.Warnings(), "\n") })
 	return s
 }
 
@@ -32,16 +32,16 @@ func TestClocksDiffer(t *testing.T) {
 			return len(s.Nodes) == 3 && !slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.ID != s.ID && n.ClockOffset == nil })
 		}
 		for _, n := range c.Nodes {
-			if s := c.awaitStatus(n, allAnswer); strings.Contains(strings.Join(s.Warnings, "\n"), "clock") || s.Time.IsZero() {
-				t.Errorf("node %s: %v %q", n.Name, s.Time, s.Warnings)
+			if s := c.awaitStatus(n, allAnswer); strings.Contains(strings.Join(s.Warnings(), "\n"), "clock") || s.Time.IsZero() {
+				t.Errorf("node %s: %v %q", n.Name, s.Time, s.Warnings())
 			}
 		}
 		const ahead = 30 * time.Second
 		odd.Machine.SetSkew(ahead)
 		for _, n := range c.Nodes {
 			s := c.awaitStatus(n, allAnswer)
-			if text := strings.Join(s.Warnings, "\n"); !strings.Contains(text, "the clock of node c is ") || !strings.Contains(text, " s ahead, compared with most nodes") {
-				t.Errorf("node %s: %q", n.Name, s.Warnings)
+			if text := strings.Join(s.Warnings(), "\n"); !strings.Contains(text, "the clock of node c is ") || !strings.Contains(text, " s ahead, compared with most nodes") {
+				t.Errorf("node %s: %q", n.Name, s.Warnings())
 			}
 			if other := s.Nodes[2]; n == a && (*other.ClockOffset-ahead).Abs() > other.ClockUncertainty {
 				t.Errorf("c is %v ahead, +-%v", *other.ClockOffset, other.ClockUncertainty)

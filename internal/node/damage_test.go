@@ -174,7 +174,7 @@ func (r *damagedCluster) warned(what string) {
 	var got []string
 	nodetest.Await(r.T, func() bool {
 		s, err := r.Other(r.bad).API().Status(r.Context(), false)
-		got = s.Warnings
+		got = s.Warnings()
 		text := strings.Join(got, "\n")
 		return err == nil && strings.Contains(text, what) && strings.Contains(text, "the copy on node "+r.bad.Name+" is damaged or cannot be opened") && strings.Contains(text, "holdfast volume check v --repair")
 	}, func() string { return fmt.Sprintf("status does not warn: %q", got) })
@@ -193,7 +193,7 @@ func (r *damagedCluster) rebuild() {
 	}
 	nodetest.Await(r.T, func() bool {
 		s, err := r.Leader().API().Status(r.Context(), false)
-		return err == nil && !strings.Contains(strings.Join(s.Warnings, "\n"), "damaged")
+		return err == nil && !strings.Contains(strings.Join(s.Warnings(), "\n"), "damaged")
 	}, func() string { return "status warns of a copy that was made anew" })
 }
 
@@ -320,7 +320,7 @@ func TestDamagedSender(t *testing.T) {
 			for _, n := range []*nodetest.Node{r.bad, r.Other(r.bad)} {
 				nodetest.Await(t, func() bool {
 					_, v, err := r.View(n)
-					return err == nil && v.First > before.Last+1
+					return err == nil && v.Raft.First > before.Raft.Last+1
 				}, func() string { return "the log does not go" })
 			}
 		})
@@ -418,7 +418,7 @@ func TestRebuildFromGoodCopy(t *testing.T) {
 		nodetest.Await(t, func() bool {
 			c.MustWrite(cl, "g", make([]byte, 256<<10))
 			_, v, err := c.View(bad)
-			return err == nil && v.First > 1
+			return err == nil && v.Raft.First > 1
 		}, func() string { return "the log does not go" })
 		flip(t, objects[0], 100<<10)
 		state := c.remake(bad)

@@ -170,8 +170,8 @@ func TestFailedDisk(t *testing.T) {
 			moved := func(v *api.VolumeStatus) bool { return v.Serving && v.Leader != bad.Name && v.Safety == api.SafetyNone }
 			return moved(s.Volume("v")) && moved(s.Volume("idle")) && s.Volume("home").Serving
 		})
-		if !s.NodeNamed(bad.Name).Disk("fast").Failed || strings.Contains(strings.Join(s.Warnings, "\n"), "--repair") {
-			t.Errorf("disks %+v, warnings %q", s.NodeNamed(bad.Name).Disks, s.Warnings)
+		if !s.NodeNamed(bad.Name).Disk("fast").Failed || strings.Contains(strings.Join(s.Warnings(), "\n"), "--repair") {
+			t.Errorf("disks %+v, warnings %q", s.NodeNamed(bad.Name).Disks, s.Warnings())
 		}
 
 		// The files of a volume that is deleted meanwhile are removed when the disk is back.

@@ -43,7 +43,7 @@ func (c *testCluster) awaitNoSpace(what string) {
 	nodetest.Await(c.T, func() bool {
 		_, v, err := c.View(c.Nodes[0])
 		said = c.Alerts(c.Nodes[0], "no-space")
-		return err == nil && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], what) && len(said) == 1 && strings.Contains(said[0].Text, "node b has too little disk space for a copy")
+		return err == nil && len(v.FaultTexts(api.FaultNoSpace)) == 1 && strings.Contains(v.FaultTexts(api.FaultNoSpace)[0], what) && len(said) == 1 && strings.Contains(said[0].Text, "node b has too little disk space for a copy")
 	}, func() string { return fmt.Sprintf("status does not say that there is no room: %v", said) })
 }
 
@@ -68,8 +68,8 @@ func TestNoSpace(t *testing.T) {
 		}
 		d.Resize(1 << 30)
 		c.Equal()
-		if _, v, err := c.View(c.Leader()); err != nil || len(v.NoSpace) != 0 {
-			t.Errorf("there is room now: %v, %v", v.NoSpace, err)
+		if _, v, err := c.View(c.Leader()); err != nil || len(v.FaultTexts(api.FaultNoSpace)) != 0 {
+			t.Errorf("there is room now: %v, %v", v.FaultTexts(api.FaultNoSpace), err)
 		}
 	})
 }
@@ -84,7 +84,7 @@ func TestNoLogSpace(t *testing.T) {
 		var err error
 		nodetest.Await(t, func() bool { // the leader knows before node b has learned of the volume
 			_, v, err = c.View(c.Nodes[1])
-			return err == nil && v.Role == "none" && len(v.Problems) == 0 && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], "even an empty copy needs 34 MiB")
+			return err == nil && v.Role == "none" && len(v.FaultTexts(api.FaultDamaged)) == 0 && len(v.FaultTexts(api.FaultNoSpace)) == 1 && strings.Contains(v.FaultTexts(api.FaultNoSpace)[0], "even an empty copy needs 34 MiB")
 		}, func() string { return fmt.Sprintf("node b says %+v, %v", v, err) })
 		d.Resize(1 << 30)
 		c.Equal()
@@ -130,7 +130,7 @@ func TestFullDisk(t *testing.T) {
 		d.Resize(1)
 		c.Start(a)
 		c.Logged(a, "the disk is full, 0 B is free")
-		if _, v, err := c.View(a); err != nil || len(v.NoSpace) != 1 || !strings.Contains(v.NoSpace[0], "node a: ") {
+		if _, v, err := c.View(a); err != nil || len(v.FaultTexts(api.FaultNoSpace)) != 1 || !strings.Contains(v.FaultTexts(api.FaultNoSpace)[0], "node a: ") {
 			t.Errorf("node a says %+v, %v", v, err)
 		}
 		d.Resize(1 << 30)

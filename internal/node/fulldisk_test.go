@@ -196,7 +196,7 @@ func (c *testCluster) awaitOnly(codes ...string) (s api.Status) {
 		s, _ = c.Nodes[0].API().Status(c.Context(), false)
 		return s.Node != "" && slices.EqualFunc(s.Alerts, codes, func(a api.Alert, code string) bool { return a.Code == code })
 	}, func() string {
-		return fmt.Sprintf("want the alerts %v, got:\n%s", codes, strings.Join(s.Warnings, "\n"))
+		return fmt.Sprintf("want the alerts %v, got:\n%s", codes, strings.Join(s.Warnings(), "\n"))
 	})
 	return s
 }
@@ -288,7 +288,7 @@ func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
 				state, err := c.Leader().API().State(c.Context())
 				s, _ = admin.Status(c.Context(), false)
 				return err == nil && len(state.Volume("v").Rebuild)+len(state.Volume("v").Former) == 0 && s.Volumes[0].Safety == api.SafetyFull
-			}, func() string { return fmt.Sprint("the rebuild does not end: ", s.Warnings) })
+			}, func() string { return fmt.Sprint("the rebuild does not end: ", s.Warnings()) })
 		},
 	}
 	round := func(job func()) {

@@ -209,7 +209,7 @@ func (c *testCluster) outrunLog(cl nfsclient.Client) {
 		c.MustWrite(cl, "filler", make([]byte, 256<<10))
 		return !slices.ContainsFunc(c.Nodes, func(n *nodetest.Node) bool {
 			_, v, err := c.View(n)
-			return n.Running() && (err != nil || v.First <= before.Last+1)
+			return n.Running() && (err != nil || v.Raft.First <= before.Raft.Last+1)
 		})
 	}, func() string { return "the logs are not truncated" })
 }
@@ -338,7 +338,7 @@ func TestIncompleteLeader(t *testing.T) {
 		nodetest.Await(t, func() bool {
 			c.MustWrite(cl, "filler", make([]byte, 256<<10))
 			_, v, err := c.View(whole)
-			return err == nil && v.First > replicaOf(&v, away).Match+10
+			return err == nil && v.Raft.First > replicaOf(&v, away).Match+10
 		}, func() string { return "the log is not truncated" })
 		c.Start(away)
 		c.awaitVolume("an incomplete voter", func(v *api.VolumeStatus) bool { return replicaOf(v, away).MissingBytes > 0 && !v.OneCopy })

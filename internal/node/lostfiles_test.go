@@ -52,7 +52,7 @@ func (c *testCluster) awaitFilesGone(nodes string) {
 		var text string
 		nodetest.Await(c.T, func() bool {
 			s, err := n.API().Status(c.Context(), false)
-			text = strings.Join(s.Warnings, "\n")
+			text = strings.Join(s.Warnings(), "\n")
 			if err == nil && len(s.Volumes) == 1 && s.Volumes[0].Leader != "" {
 				c.T.Fatalf("node %s leads a volume most of whose copies are gone", s.Volumes[0].Leader)
 			}
@@ -101,8 +101,8 @@ func TestFilesGone(t *testing.T) {
 			c.MustRead(cl, "f", []byte("acknowledged"))
 			c.Equal()
 			s, err := c.Leader().API().Status(c.Context(), false)
-			if err != nil || strings.Contains(strings.Join(s.Warnings, "\n"), "most copies are missing") {
-				t.Errorf("status warns still: %q, %v", s.Warnings, err)
+			if err != nil || strings.Contains(strings.Join(s.Warnings(), "\n"), "most copies are missing") {
+				t.Errorf("status warns still: %q, %v", s.Warnings(), err)
 			}
 		})
 	}
@@ -128,7 +128,7 @@ func TestFilesOfFirstGone(t *testing.T) {
 		var text string
 		nodetest.Await(t, func() bool {
 			s, err := first.API().Status(c.Context(), false)
-			text = strings.Join(s.Warnings, "\n")
+			text = strings.Join(s.Warnings(), "\n")
 			return err == nil && strings.Contains(text, warned) && strings.Contains(text, "`holdfast volume check v --repair --wrong a`")
 		}, func() string { return "status does not say it: " + text })
 		for _, n := range c.Nodes {
@@ -141,8 +141,8 @@ func TestFilesOfFirstGone(t *testing.T) {
 		c.Equal()
 		c.MustRead(cl, "f", []byte("acknowledged"))
 		s, err := first.API().Status(c.Context(), false)
-		if err != nil || strings.Contains(strings.Join(s.Warnings, "\n"), warned) {
-			t.Errorf("status warns still: %q, %v", s.Warnings, err)
+		if err != nil || strings.Contains(strings.Join(s.Warnings(), "\n"), warned) {
+			t.Errorf("status warns still: %q, %v", s.Warnings(), err)
 		}
 	})
 }

@@ -34,7 +34,7 @@ func (c *testCluster) refusesFiles(n *nodetest.Node, why string) {
 	var text string
 	nodetest.Await(c.T, func() bool {
 		s, err := n.API().Status(c.Context(), false)
-		text = strings.Join(s.Warnings, "\n")
+		text = strings.Join(s.Warnings(), "\n")
 		return err == nil && strings.Contains(text, why) && strings.Contains(text, "`holdfast volume check v --repair --wrong "+n.Name+"`")
 	}, func() string { return "status does not say it: " + text })
 }

@@ -57,7 +57,7 @@ func (c *testCluster) awaitReport(n *nodetest.Node, is func(s *api.Status) bool)
 		var err error
 		s, err = n.API().Status(c.Context(), false)
 		return err == nil && is(&s)
-	}, func() string { return fmt.Sprintf("node %s says %v: %q", n.Name, s.Verdict, s.Warnings) })
+	}, func() string { return fmt.Sprintf("node %s says %v: %q", n.Name, s.Verdict, s.Warnings()) })
 }
 
 func noRisk(s *api.Status) bool {
@@ -65,7 +65,7 @@ func noRisk(s *api.Status) bool {
 }
 
 func warning(text string) func(s *api.Status) bool {
-	return func(s *api.Status) bool { return strings.Contains(strings.Join(s.Warnings, "\n"), text) }
+	return func(s *api.Status) bool { return strings.Contains(strings.Join(s.Warnings(), "\n"), text) }
 }
 
 // TestPairReplaces gives a lone node a new partner.

@@ -77,11 +77,11 @@ func TestRecoverAlone(t *testing.T) {
 		c.Start(lost[0])
 		nodetest.Await(t, func() bool {
 			s, err := lost[0].API().Status(c.Context(), false)
-			return err == nil && strings.Contains(strings.Join(s.Warnings, "\n"), "rejects this node's certificate")
+			return err == nil && strings.Contains(strings.Join(s.Warnings(), "\n"), "rejects this node's certificate")
 		}, func() string { return "a lost node that comes back is not told" })
 		nodetest.Await(t, func() bool {
 			s, err := last.API().Status(c.Context(), false)
-			return err == nil && strings.Contains(strings.Join(s.Warnings, "\n"), "node b, which was removed by `holdfast recover`, is running again")
+			return err == nil && strings.Contains(strings.Join(s.Warnings(), "\n"), "node b, which was removed by `holdfast recover`, is running again")
 		}, func() string { return "the return of a lost node is not reported" })
 		c.MustStop(lost[0])
 

@@ -29,18 +29,18 @@ func TestRemoved(t *testing.T) {
 		nodetest.Await(t, func() bool {
 			var err error
 			s, err = gone.API().Status(c.Context(), false)
-			return err == nil && s.RemovalNotice != ""
-		}, func() string { return strings.Join(s.Warnings, "\n") })
-		if len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings[0], "delete its data directory "+gone.Dir) {
-			t.Errorf("warnings: %q", s.Warnings)
+			return err == nil && s.Verdict.Severity == api.SeverityRemoved
+		}, func() string { return strings.Join(s.Warnings(), "\n") })
+		if len(s.Warnings()) != 1 || !strings.Contains(s.Warnings()[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings()[0], "delete its data directory "+gone.Dir) {
+			t.Errorf("warnings: %q", s.Warnings())
 		}
 		for _, n := range s.Nodes {
 			if n.Name != gone.Name && n.State != api.NodeRefuses {
 				t.Errorf("node %s: %s", n.Name, n.State)
 			}
 		}
-		if s, err := c.Nodes[0].API().Status(c.Context(), false); err != nil || s.RemovalNotice != "" {
-			t.Errorf("node a says %q, %v", s.RemovalNotice, err)
+		if s, err := c.Nodes[0].API().Status(c.Context(), false); err != nil || s.Verdict.Severity == api.SeverityRemoved {
+			t.Errorf("node a says %q, %v", s.Verdict, err)
 		}
 	})
 }

@@ -47,7 +47,7 @@ func TestNodeRolledBack(t *testing.T) {
 		var text string
 		nodetest.Await(t, func() bool {
 			s, err := b.API().Status(c.Context(), false)
-			text = strings.Join(s.Warnings, "\n")
+			text = strings.Join(s.Warnings(), "\n")
 			if err == nil && s.Volumes[0].Serving {
 				t.Fatal("the volume is served without what was acknowledged")
 			}

@@ -83,7 +83,7 @@ func TestAdmin(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(s.Nodes) != 3 || v.Leader == "" || len(v.Clients) != 1 || v.Clients[0].Sessions != 1 || v.Space.FreeBytes == 0 || v.LeaseMS <= 0 || len(v.Exports) != 1 || s.RSSBytes == 0 {
+		if len(s.Nodes) != 3 || v.Leader == "" || len(v.Clients) != 1 || v.Clients[0].Sessions != 1 || v.Space.FreeBytes == 0 || v.Raft.LeaseMS <= 0 || len(v.Exports) != 1 || s.RSSBytes == 0 {
 			t.Errorf("status %+v, volume %+v", s, v)
 		}
 	})
@@ -117,7 +117,7 @@ func TestCatchUp(t *testing.T) {
 			if tt.snapshot {
 				nodetest.Await(t, func() bool {
 					_, v, err := c.View(c.Leader())
-					return err == nil && v.First > before.Last+1
+					return err == nil && v.Raft.First > before.Raft.Last+1
 				}, func() string { return "the log does not go" })
 			}
 			c.Start(away)

@@ -92,9 +92,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	}
 	s.Groups = n.groupController.Status(state)
 	for i := range state.Volumes {
-		v := n.volumeStatus(state, &state.Volumes[i], q, disks)
-		report.FillFaultLists(&v)
-		s.Volumes = append(s.Volumes, v)
+		s.Volumes = append(s.Volumes, n.volumeStatus(state, &state.Volumes[i], q, disks))
 	}
 	return s
 }
@@ -157,7 +155,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	}
 	st := q.Known(g.Raft())
 	vs.Role, vs.Leader, vs.Term = st.Role.String(), state.NodeName(st.Leader.Node()), st.Term
-	vs.Commit, vs.Applied, vs.First, vs.Last, vs.MissedTicks = st.Commit, st.Applied, st.First, st.Last, st.MissedTicks
+	vs.Raft.Commit, vs.Raft.Applied, vs.Raft.First, vs.Raft.Last, vs.Raft.MissedTicks = st.Commit, st.Applied, st.First, st.Last, st.MissedTicks
 	vs.Faults = append(vs.Faults, n.dataLossFaults(&st)...)
 	if s, ok := g.(*volumeserver.Server); ok {
 		s.Describe(&vs, state, v, &st)

@@ -23,14 +23,14 @@ func TestClockMonthsAhead(t *testing.T) {
 		s := c.awaitStatus(odd, func(s *api.Status) bool {
 			return len(s.Nodes) == 3 && s.Nodes[0].State == api.NodeExpired && s.Nodes[1].State == api.NodeExpired
 		})
-		if len(s.Warnings) == 0 || !strings.Contains(s.Warnings[0], "this node's clock is probably wrong") || s.RemovalNotice != "" {
-			t.Errorf("node c says %q, %q", s.Warnings, s.RemovalNotice)
+		if len(s.Warnings()) == 0 || !strings.Contains(s.Warnings()[0], "this node's clock is probably wrong") || s.Verdict.Severity == api.SeverityRemoved {
+			t.Errorf("node c says %q, %q", s.Warnings(), s.Verdict)
 		}
 		s = c.awaitStatus(c.Nodes[0], func(s *api.Status) bool {
 			return s.Nodes[2].State == api.NodeRefuses && s.Nodes[1].State == api.NodeAnswers
 		})
-		if text := strings.Join(s.Warnings, "\n"); !strings.Contains(text, "node c rejects this node's certificate") || !strings.Contains(text, "compare the two clocks") || strings.Contains(text, "node c is not responding at") || s.RemovalNotice != "" {
-			t.Errorf("node a says %q, %q", s.Warnings, s.RemovalNotice)
+		if text := strings.Join(s.Warnings(), "\n"); !strings.Contains(text, "node c rejects this node's certificate") || !strings.Contains(text, "compare the two clocks") || strings.Contains(text, "node c is not responding at") || s.Verdict.Severity == api.SeverityRemoved {
+			t.Errorf("node a says %q, %q", s.Warnings(), s.Verdict)
 		}
 		// Correct the clock.
 		odd.Machine.SetSkew(0)

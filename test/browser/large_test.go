@@ -94,7 +94,7 @@ func largeRoutes() []apiserver.Route {
 		constant(api.OpVolume, api.Volume{Status: &crowded}),
 		constant(api.OpDatasets, datasets),
 		constant(api.OpHistory, history),
-		apiserver.Handle(api.OpWhatIf, func(_ context.Context, o api.ExplainOptions) (api.WhatIf, error) {
+		apiserver.Handle(api.OpWhatIf, func(_ context.Context, o api.WhatIfOptions) (api.WhatIf, error) {
 			return report.WhatIf(&s, o.Without), nil
 		}),
 	}

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/internal/cli/demo"
 	"holdfast/internal/wire/nfsclient"
 )

@@ -231,7 +231,7 @@ func pidsOf(c *Cluster) (pids Processes) {
 func committed(t *testing.T, c *Cluster) (index uint64) {
 	t.Helper()
 	_, err := c.AwaitStatus(t.Context(), "a leader", func(s *api.VolumeStatus) bool {
-		index = s.Commit
+		index = s.Raft.Commit
 		return true
 	})
 	if err != nil {
@@ -255,12 +255,12 @@ func awaitWarning(ctx context.Context, t *testing.T, n *Node, of ...string) {
 	t.Helper()
 	for {
 		s, err := n.api.Status(ctx, false)
-		text := strings.Join(s.Warnings, "\n")
+		text := strings.Join(s.Warnings(), "\n")
 		if err == nil && slices.ContainsFunc(of, func(part string) bool { return strings.Contains(text, part) }) {
 			return
 		}
 		if stopped := n.Process.pause(ctx, pollEvery); stopped != nil {
-			t.Fatalf("node %s does not warn of %q, but of %q, %v: %v", n.Name, of, s.Warnings, err, stopped)
+			t.Fatalf("node %s does not warn of %q, but of %q, %v: %v", n.Name, of, s.Warnings(), err, stopped)
 		}
 	}
 }

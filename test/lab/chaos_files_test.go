@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"holdfast/client/api"
 )
 
 // filesGone kills a node and restarts it without its replica's files, as if a file system were not
@@ -92,11 +94,11 @@ func (f copyFiles) outdated() (bool, error) {
 func (f copyFiles) awaitRefusal(ctx context.Context) error {
 	for {
 		v, err := f.n.volume(ctx, clusterVolume)
-		if err == nil && strings.Contains(strings.Join(v.Problems, "\n"), "its files are older than the promises it has made since") {
+		if err == nil && strings.Contains(strings.Join(v.FaultTexts(api.FaultDamaged), "\n"), "its files are older than the promises it has made since") {
 			return nil
 		}
 		if paused := f.n.Process.pause(ctx, pollEvery); paused != nil {
-			return fmt.Errorf("node %s does not say that its files are old: %w; %v, %v; its log:\n%s", f.n.Name, paused, v.Problems, err, f.n.Log(40))
+			return fmt.Errorf("node %s does not say that its files are old: %w; %v, %v; its log:\n%s", f.n.Name, paused, v.FaultTexts(api.FaultDamaged), err, f.n.Log(40))
 		}
 	}
 }

@@ -73,7 +73,7 @@ func TestSharedDisk(t *testing.T) {
 	p.shell("d1", refusesWrites)
 
 	p.survives("d2", "d2", "the network between the two is cut", loads, func() { mustAll(t, p.l.Net.Separate(true, "d1", "d2")) })
-	p.awaitStatus("d1", "the loser waits", func(s *api.Status) bool { return strings.Contains(fmt.Sprint(s.Warnings), "may have newer data") })
+	p.awaitStatus("d1", "the loser waits", func(s *api.Status) bool { return strings.Contains(fmt.Sprint(s.Warnings()), "may have newer data") })
 	p.shell("d1", "! holdfast node confirm-off d2")
 	mustAll(t, p.l.Net.Separate(false, "d1", "d2"))
 	check()

@@ -23,7 +23,7 @@ func TestLargeWritesSurvive(t *testing.T) {
 		var writer sync.WaitGroup
 		defer writer.Wait()
 		writer.Go(func() { sh(t, g, "dd if=/tmp/data of=/mnt/data bs=3000001 oflag=direct conv=notrunc") })
-		leader, err := c.AwaitStatus(t.Context(), "a part to be written", func(s *api.VolumeStatus) bool { return s.Commit > begun+20 })
+		leader, err := c.AwaitStatus(t.Context(), "a part to be written", func(s *api.VolumeStatus) bool { return s.Raft.Commit > begun+20 })
 		if err != nil {
 			t.Fatal(err)
 		}

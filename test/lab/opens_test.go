@@ -22,7 +22,7 @@ func TestUnloggedOpens(t *testing.T) {
 	mount(t, reader, c.Export(), "4.2", "/mnt")
 	mount(t, writer, c.Export(), "3", "/mnt")
 	applied := func() (index uint64) {
-		if _, err := c.AwaitStatus(t.Context(), "a leader", func(s *api.VolumeStatus) bool { index = s.Applied; return true }); err != nil {
+		if _, err := c.AwaitStatus(t.Context(), "a leader", func(s *api.VolumeStatus) bool { index = s.Raft.Applied; return true }); err != nil {
 			t.Fatal(err)
 		}
 		return index
@@ -56,7 +56,7 @@ func TestUnloggedOpens(t *testing.T) {
 	for range rounds(20) {
 		leader := awaitHealthy(t, c)
 		from := applied()
-		if _, err := c.AwaitStatus(t.Context(), "progress", func(s *api.VolumeStatus) bool { return s.Applied > from+100 }); err != nil {
+		if _, err := c.AwaitStatus(t.Context(), "progress", func(s *api.VolumeStatus) bool { return s.Raft.Applied > from+100 }); err != nil {
 			t.Fatal(err)
 		}
 		heal, err := c.Lose(t.Context(), leader, LossKill)

@@ -122,7 +122,7 @@ func (p kernelPair) awaitStatus(name, what string, is func(s *api.Status) bool) 
 		var s api.Status
 		p.shell(name, "sleep 2; nice holdfast status -o json >/mnt/status 2>/dev/null || true")
 		err := p.read("status", &s)
-		return err == nil && is(&s), fmt.Sprintf("%q %+v %v", s.Warnings, s.Groups, err)
+		return err == nil && is(&s), fmt.Sprintf("%q %+v %v", s.Warnings(), s.Groups, err)
 	})
 }
 

@@ -196,7 +196,7 @@ func TestPowerCuts(t *testing.T) {
 			for range rounds(8) {
 				_, before := c.await("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
 				more := uint64(100 + seed.Rand(t).IntN(2000))
-				c.await("more writes", func(v *api.VolumeStatus) bool { return v.Commit > before.Commit+more })
+				c.await("more writes", func(v *api.VolumeStatus) bool { return v.Raft.Commit > before.Raft.Commit+more })
 				for _, d := range c.disks {
 					mustAll(t, d.CutPower())
 				}
@@ -240,7 +240,7 @@ func TestLargeRebuild(t *testing.T) {
 	var missing, mostLog uint64
 	below := func(limit uint64) func(v *api.VolumeStatus) bool {
 		return func(v *api.VolumeStatus) bool {
-			mostLog = max(mostLog, v.Log.Bytes)
+			mostLog = max(mostLog, v.Raft.Log.Bytes)
 			i := slices.IndexFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Node == fresh.Name })
 			if i < 0 || !v.Replicas[i].Active || v.Replicas[i].MissingBytes == 0 {
 				return v.Safety == api.SafetyFull && len(v.Replicas) == 3

@@ -49,7 +49,7 @@ func TestSnapshotsAcrossFailovers(t *testing.T) {
 		var running errgroup.Group
 		var done atomic.Bool
 		running.Go(func() error { defer done.Store(true); _, err := other.Holdfast(t.Context(), args...); return err })
-		for v := before; v.Commit < before.Commit+entries && !done.Load(); {
+		for v := before; v.Raft.Commit < before.Raft.Commit+entries && !done.Load(); {
 			v, err = leader.volume(t.Context(), clusterVolume)
 			mustAll(t, err)
 		}

@@ -70,7 +70,7 @@ func (m *groupMachines) until(is func(s *api.Status) bool) (s api.Status) {
 			}
 		}
 	}
-	m.t.Fatalf("node %s still says %q, %+v", s.Node, s.Warnings, s.Groups)
+	m.t.Fatalf("node %s still says %q, %+v", s.Node, s.Warnings(), s.Groups)
 	return s
 }
 

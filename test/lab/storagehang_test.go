@@ -70,7 +70,7 @@ func TestUnmountHangs(t *testing.T) {
 		if s.Groups[0].Node != "d1" {
 			t.Fatal("the group has left a machine that still writes to its disk")
 		}
-		return strings.Contains(strings.Join(s.Warnings, " "), "storage is hung on node d1. The node will not be reset")
+		return strings.Contains(strings.Join(s.Warnings(), " "), "storage is hung on node d1. The node will not be reset")
 	})
 	p.shell("d1", "dmsetup resume --noudevsync shared-nfs")
 	p.awaitStatus("d1", "it has moved", runsOn("d2"))

@@ -87,7 +87,7 @@ func (c *Cluster) InSync(count int) {
 		last = v
 		n := 0
 		for _, r := range v.Replicas {
-			if r.InSync && r.Match >= v.Commit && !r.Learner {
+			if r.InSync && r.Match >= v.Raft.Commit && !r.Learner {
 				n++
 			}
 		}

@@ -60,7 +60,7 @@ func (v volume) lookup(ctx context.Context, id string) (c claim, err error) {
 	if len(datasets) > 0 {
 		c.dataset = &datasets[0]
 	}
-	switch config, err := v.api.Export(ctx, v.name, id); {
+	switch config, err := v.api.Export(ctx, v.name, api.PathOptions{Path: id}); {
 	case err == nil:
 		c.config = &config
 	case backend.HTTPStatus(err) != http.StatusNotFound:

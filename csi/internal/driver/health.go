@@ -53,7 +53,7 @@ func (c *Controller) ControllerGetVolumeHealth(ctx context.Context, req *csi.Con
 		return nil, missing("a volume ID")
 	}
 	return call(ctx, c, func(ctx context.Context, v volume) (*csi.ControllerGetVolumeHealthResponse, error) {
-		if _, err := v.api.Export(ctx, v.name, req.GetVolumeId()); err != nil { // it needs no leader
+		if _, err := v.api.Export(ctx, v.name, api.PathOptions{Path: req.GetVolumeId()}); err != nil { // it needs no leader
 			return nil, err
 		}
 		of, err := v.health(ctx)

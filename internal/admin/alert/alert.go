@@ -16,7 +16,6 @@ package alert
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"holdfast/client/api"
@@ -52,7 +51,7 @@ type view struct {
 	isolated bool
 	// alerts holds the alerts raised by earlier rules.
 	alerts []api.Alert
-	// symptoms holds the alerts that foldSymptoms and foldOutages have removed.
+	// symptoms holds the alerts that fold has removed.
 	symptoms []api.Alert
 }
 
@@ -81,7 +80,7 @@ func evaluate(s *api.Status) *view {
 			v.alerts = append(v.alerts, a)
 		})
 	}
-	v.foldSymptoms()
+	v.fold(v.causeOf, explainFullDisk)
 	v.foldOutages()
 	if i := slices.IndexFunc(v.alerts, func(a api.Alert) bool { return a.Severity == api.SeverityRemoved }); i >= 0 {
 		// To a removed node the other nodes appear unresponsive. That is only a symptom, so report
@@ -99,13 +98,6 @@ func Fill(s *api.Status) {
 	down := v.volumesWith(api.SeverityDown)
 	for i := range s.Volumes {
 		s.Volumes[i].Down = slices.Contains(down, s.Volumes[i].Name)
-	}
-	s.Warnings, s.RemovalNotice = nil, ""
-	for i := range s.Alerts {
-		s.Warnings = append(s.Warnings, strings.TrimSuffix(s.Alerts[i].String()+". "+s.Alerts[i].Detail, ". "))
-	}
-	if s.Verdict.Severity == api.SeverityRemoved {
-		s.RemovalNotice = s.Warnings[0]
 	}
 }
 

@@ -153,9 +153,11 @@ var examples = []struct {
 		func(s *api.Status) { s.Volumes[0].Leader = "c" }, "between nodes a and c"},
 	{"requests-wait", func(s *api.Status) { s.Volumes[0].WaitingFor = time.Minute }, func(s *api.Status) { s.Volumes[0].WaitingFor = 900 * time.Millisecond }, "1 min"},
 	{"address-lost",
-		func(s *api.Status) { s.Volumes[0].AddressProblem = "eth1 is down" },
 		func(s *api.Status) {
-			s.Volumes[0].AddressProblem, s.Volumes[0].AddressGoneFor = "it is about to be taken", time.Second
+			s.Volumes[0].Addresses = []api.AddressStatus{{Address: s.Volumes[0].Address, Problem: "eth1 is down"}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Addresses = []api.AddressStatus{{Problem: "it is about to be taken", GoneFor: time.Second}}
 		}, "eth1 is down"},
 	{"address-unanswered",
 		func(s *api.Status) {
@@ -520,7 +522,7 @@ func TestHolderWithoutMajority(t *testing.T) {
 	s.Volumes[0].Group, s.Groups = "web", []api.GroupStatus{{Name: "web", Node: "a", Nodes: []string{"a", "b"}, State: api.GroupUnknown}}
 	silence(s, "b", "c", "w")
 	Fill(s)
-	if text := s.Verdict.Text + strings.Join(s.Warnings, " "); strings.Contains(text, "served") {
+	if text := s.Verdict.Text + strings.Join(s.Warnings(), " "); strings.Contains(text, "served") {
 		t.Error(text)
 	}
 }
@@ -712,7 +714,9 @@ func withLongReasons(s *api.Status) {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
 		faults(v.Faults)
-		long(&v.AddressProblem)
+		for k := range v.Addresses {
+			long(&v.Addresses[k].Problem)
+		}
 		for k := range v.Probes {
 			long(&v.Probes[k].Detail)
 		}

@@ -27,34 +27,47 @@ func (s *view) outageOf(a *api.Alert) int {
 	})
 }
 
-// foldOutages removes the alerts that outageOf explains. A cause takes on the severity of its
-// symptoms, and names their volumes.
-func (s *view) foldOutages() {
-	all, alone := slices.Clone(s.alerts), map[int][]string{}
-	for i, a := range s.alerts {
-		if at := s.outageOf(&a); at >= 0 {
-			s.symptoms = append(s.symptoms, a)
-			c := &all[at]
-			if all[i].Code = ""; rank(a.Severity) > rank(c.Severity) {
-				c.Severity = a.Severity
-			}
-			if c.Volume == "" && !slices.Contains(c.Affects, a.Volume) {
-				c.Affects = append(c.Affects, a.Volume)
-			}
-			if a.Code == "one-copy" {
-				alone[at] = append(alone[at], a.Volume)
-			}
+// fold removes the alerts that another explains, because their remedies would send the reader
+// elsewhere. causeOf returns the index of that other alert, or -1. The cause is passed to note, and
+// then takes on the symptom's severity and volume.
+func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.Alert)) {
+	var kept []*api.Alert
+	for i := range s.alerts {
+		a := &s.alerts[i]
+		at := causeOf(a)
+		if at < 0 || at == i {
+			kept = append(kept, a)
+			continue
 		}
+		cause := &s.alerts[at]
+		if note(cause, a); rank(a.Severity) > rank(cause.Severity) {
+			cause.Severity = a.Severity
+		}
+		if cause.Volume == "" && a.Volume != "" && !slices.Contains(cause.Affects, a.Volume) {
+			cause.Affects = append(cause.Affects, a.Volume)
+		}
+		s.symptoms = append(s.symptoms, *a)
 	}
 	s.alerts = nil
-	for i, a := range all {
-		if len(alone[i]) > 0 {
-			a.Text += ", and the latest data of " + volumesText(alone[i]) + " is on only one disk"
+	for _, a := range kept {
+		s.alerts = append(s.alerts, *a)
+	}
+}
+
+// foldOutages folds the alerts that outageOf explains, and names their volumes in the cause.
+func (s *view) foldOutages() {
+	alone := map[string][]string{}
+	s.fold(s.outageOf, func(cause, a *api.Alert) {
+		if a.Code == "one-copy" {
+			alone[cause.String()] = append(alone[cause.String()], a.Volume)
+		}
+	})
+	for i := range s.alerts {
+		a := &s.alerts[i]
+		if volumes := alone[a.String()]; len(volumes) > 0 {
+			a.Text += ", and the latest data of " + volumesText(volumes) + " is on only one disk"
 		} else if len(a.Affects) > 0 && a.Node != "" { // an alert about volumes names them already
 			a.Text += ", which affects " + volumesText(a.Affects)
-		}
-		if a.Code != "" {
-			s.alerts = append(s.alerts, a)
 		}
 	}
 }

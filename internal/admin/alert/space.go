@@ -182,29 +182,12 @@ func blamesDisk(detail string, v *api.VolumeStatus) bool {
 	return strings.Contains(detail, "a disk of volume "+v.Name+" is full") && !strings.Contains(detail, "the other cluster")
 }
 
-// foldSymptoms leaves one alert for a full disk. That takes the severity of the alerts that it
-// explains, whose remedies would send the reader elsewhere.
-func (s *view) foldSymptoms() {
-	folded := make([]bool, len(s.alerts))
-	for i := range s.alerts {
-		a := &s.alerts[i]
-		at := s.causeOf(a)
-		if at < 0 || at == i {
-			continue
-		}
-		folded[i] = true
-		if cause := &s.alerts[at]; rank(a.Severity) > rank(cause.Severity) {
-			cause.Severity, cause.Detail = a.Severity, strings.TrimPrefix(cause.Detail+". As a result, "+a.Text, ". ")
-		} else if blamesDisk(a.Detail, &api.VolumeStatus{Name: a.Volume}) { // nobody would guess it
-			cause.Detail = strings.TrimPrefix(cause.Detail+". As a result, "+a.Text, ". ")
-		}
-		if cause := &s.alerts[at]; cause.Volume == "" && a.Volume != "" && !slices.Contains(cause.Affects, a.Volume) {
-			cause.Affects = append(cause.Affects, a.Volume)
-		}
-		s.symptoms = append(s.symptoms, *a)
+// explainFullDisk names a symptom in the alert about a full disk if it is worse than that alert, or
+// if nobody would guess it.
+func explainFullDisk(cause, a *api.Alert) {
+	if rank(a.Severity) > rank(cause.Severity) || blamesDisk(a.Detail, &api.VolumeStatus{Name: a.Volume}) {
+		cause.Detail = strings.TrimPrefix(cause.Detail+". As a result, "+a.Text, ". ")
 	}
-	i := -1
-	s.alerts = slices.DeleteFunc(s.alerts, func(api.Alert) bool { i++; return folded[i] })
 }
 
 // causeOf returns the position of the alert about a full disk that explains a, or -1.

@@ -129,10 +129,10 @@ func emitAlerts(emit func(g gauge, value float64, labels ...string), all api.Sta
 
 func emitVolume(emit func(g gauge, value float64, labels ...string), v *api.VolumeStatus) {
 	emit(serving, boolValue(v.Serving), v.Name)
-	emit(applied, float64(v.Applied), v.Name)
-	emit(backlog, float64(v.Commit-min(v.Commit, v.Applied)), v.Name)
-	emit(logBytes, float64(v.Log.Bytes), v.Name)
-	emit(logSync, float64(v.Log.LastSyncUS)/1e6, v.Name)
+	emit(applied, float64(v.Raft.Applied), v.Name)
+	emit(backlog, float64(v.Raft.Commit-min(v.Raft.Commit, v.Raft.Applied)), v.Name)
+	emit(logBytes, float64(v.Raft.Log.Bytes), v.Name)
+	emit(logSync, float64(v.Raft.Log.LastSyncUS)/1e6, v.Name)
 	for _, s := range v.Scrubs {
 		emit(repaired, float64(s.RepairedBytes), v.Name)
 		if !s.Finished.IsZero() {
@@ -143,7 +143,7 @@ func emitVolume(emit func(g gauge, value float64, labels ...string), v *api.Volu
 		return
 	}
 	emitOffsite(emit, v)
-	emit(lease, float64(v.LeaseMS)/1e3, v.Name)
+	emit(lease, float64(v.Raft.LeaseMS)/1e3, v.Name)
 	emit(waiting, v.WaitingFor.Seconds(), v.Name)
 	emit(used, float64(v.UsedBytes), v.Name)
 	emit(limit, float64(v.SizeBytes), v.Name)

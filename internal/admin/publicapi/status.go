@@ -58,14 +58,14 @@ func (b *sharedStatus) status(ctx context.Context, o api.StatusOptions) (api.Sta
 }
 
 func withoutClients(s api.Status) api.Status {
-	s.Volumes, s.Warnings = slices.Clone(s.Volumes), nil
+	s.Volumes = slices.Clone(s.Volumes)
 	for i := range s.Volumes {
 		s.Volumes[i].Clients = nil
 	}
 	return s
 }
 
-func (b *sharedStatus) whatIf(ctx context.Context, o api.ExplainOptions) (api.WhatIf, error) {
+func (b *sharedStatus) whatIf(ctx context.Context, o api.WhatIfOptions) (api.WhatIf, error) {
 	s := b.get(ctx)
 	var names []string
 	for _, n := range s.Nodes {

@@ -97,7 +97,6 @@ func (a *Answers) Merge(s *api.Status) {
 		if g := s.GroupOf(v); g != nil {
 			applyGroupStatus(v, g)
 		}
-		FillFaultLists(v)
 	}
 	downgradeWithoutSuccessor(s)
 }

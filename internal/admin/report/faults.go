@@ -37,20 +37,3 @@ func FaultAt(v *api.VolumeStatus, kind api.FaultKind, node string) *api.Fault {
 	}
 	return &v.Faults[at]
 }
-
-// FillFaultLists also lists a volume's faults by kind, as text.
-func FillFaultLists(v *api.VolumeStatus) {
-	v.Problems, v.FilesMissingOn, v.NoSpace = nil, nil, nil
-	for i := range v.Faults {
-		f := &v.Faults[i]
-		text := "node " + f.Node + ": " + f.Detail
-		switch f.Kind {
-		case api.FaultFilesGone:
-			v.FilesMissingOn = append(v.FilesMissingOn, f.Node)
-		case api.FaultDamaged:
-			v.Problems = append(v.Problems, text)
-		case api.FaultNoSpace:
-			v.NoSpace = append(v.NoSpace, text)
-		}
-	}
-}

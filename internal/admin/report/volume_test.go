@@ -33,9 +33,9 @@ func TestFollowersApart(t *testing.T) {
 		}}
 		(&Answers{Nodes: map[uint64]api.Status{2: {}, 3: {}}}).Merge(&s)
 		alert.Fill(&s)
-		told := strings.Contains(strings.Join(s.Warnings, "\n"), "stops if node a fails")
+		told := strings.Contains(strings.Join(s.Warnings(), "\n"), "stops if node a fails")
 		if got := s.Volumes[0].Safety; got != tt.want || told != (got == api.SafetyNone) {
-			t.Errorf("%+v: %s, %q", tt, got, s.Warnings)
+			t.Errorf("%+v: %s, %q", tt, got, s.Warnings())
 		}
 	}
 }

@@ -73,8 +73,8 @@ func (r Replicas) moveWithGroup(ctx context.Context, spec *config.VolumeSpec, q 
 		case len(g.Obstacles) > 0 && time.Since(asked) < successorTimeout:
 			return "waiting until another node can run group " + g.Name, nil
 		}
-		return "", conflict("volume %s moves with group %s, which cannot move to %s now: %s. See `holdfast explain %[2]s --without %[5]s`",
-			spec.Name, g.Name, cmp.Or(q.To, "another node"), cmp.Or(strings.Join(g.Obstacles, "; "), "it is in standby, or not among the group's nodes"), g.Node)
+		return "", conflict("volume %s moves with group %s, which cannot move to %s now: %s. See `holdfast explain %[2]s`",
+			spec.Name, g.Name, cmp.Or(q.To, "another node"), cmp.Or(strings.Join(g.Obstacles, "; "), "it is in standby, or not among the group's nodes"))
 	})
 	if err != nil || res.To == res.From {
 		return res, err

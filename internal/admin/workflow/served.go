@@ -129,8 +129,8 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 			return "waiting until volume " + name + " is served", nil
 		}
 		if what := v.Pending(&want.Spec); what != "" {
-			if len(v.NoSpace) > 0 {
-				what += " (" + v.NoSpace[0] + ")"
+			if short := v.FaultTexts(api.FaultNoSpace); len(short) > 0 {
+				what += " (" + short[0] + ")"
 			}
 			return "waiting until volume " + name + " is served: " + what, nil
 		}

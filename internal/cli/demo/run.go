@@ -248,7 +248,7 @@ func (c *Cluster) AwaitInSync(ctx context.Context, limit time.Duration) (*Node, 
 			applied = 0
 		} else {
 			if applied == 0 {
-				applied = v.Commit
+				applied = v.Raft.Commit
 			}
 			if c.minApplied(ctx) >= applied {
 				return n, nil
@@ -270,7 +270,7 @@ func (c *Cluster) minApplied(ctx context.Context) uint64 {
 		if err != nil || v == nil {
 			return 0
 		}
-		least = min(least, v.Applied)
+		least = min(least, v.Raft.Applied)
 	}
 	return least
 }

@@ -130,7 +130,6 @@ func (c *Controller) TurnedOff(node uint64) {
 // Routes returns the routes of the controller.
 func (c *Controller) Routes() []apiserver.Route {
 	return []apiserver.Route{
-		apiserver.HandleNamed(api.OpExplainGroup, c.ExplainGroup),
 		apiserver.Handle(failoverapi.OpLease, func(ctx context.Context, r failover.Report) (failover.Answer, error) {
 			return c.RunGroups(ctx, apiserver.CallerOf(ctx).Node, r)
 		}),
@@ -408,45 +407,4 @@ func groupState(g *cluster.FailoverGroup, silent bool, said failover.GroupReport
 		return api.GroupRunning
 	}
 	return api.GroupStarting
-}
-
-// ExplainGroup implements api.OpExplainGroup.
-func (c *Controller) ExplainGroup(ctx context.Context, name string, o api.ExplainOptions) (api.GroupExplanation, error) {
-	without := o.Without
-	x := api.GroupExplanation{Without: without, Events: []cluster.Event{}}
-	state := c.cfg.Cluster.State()
-	g := state.FailoverGroup(name)
-	if g == nil {
-		return x, api.Errorf(http.StatusNotFound, "failover group %q not found; `holdfast group list` shows the existing groups", name)
-	}
-	for _, w := range without {
-		if state.NodeNamed(w) == nil {
-			return x, api.Errorf(http.StatusNotFound, "node %q not found", w)
-		}
-	}
-	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
-		if len(without) > 0 {
-			x.Then = s.Simulate(name, a.Observe(s, now, time.Now()), without)
-		}
-	})
-	if leader := c.cfg.Cluster.Leader(); err != nil && leader != 0 && leader != c.cfg.Self && !apiserver.Forwarded(ctx) {
-		peer, err := c.cfg.Peers.Client(leader, c.cfg.Name)
-		if err != nil {
-			return x, err
-		}
-		return peer.ExplainGroup(ctx, name, without)
-	}
-	if err != nil {
-		return x, err
-	}
-	all := c.Status(state)
-	if i := slices.IndexFunc(all, func(s api.GroupStatus) bool { return s.Name == name }); i >= 0 {
-		x.Status = all[i]
-	}
-	for _, e := range state.Events {
-		if e.Group == name {
-			x.Events = append(x.Events, e)
-		}
-	}
-	return x, nil
 }

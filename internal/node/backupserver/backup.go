@@ -109,7 +109,7 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.SaveOptions,
 	}
 	if s := b.cfg.Copy(v.ID); s != nil && (s.Name() == leader.Name) && (o.Here || b.bestForBackup(leader) == b.cfg.Identity.Node) {
 		return b.backupCopy(ctx, v, s, w, backup.Options{
-			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), NFS4Root: v.Spec.NFS4Root, After: leader.Commit,
+			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), NFS4Root: v.Spec.NFS4Root, After: leader.Raft.Commit,
 		})
 	}
 	if o.Here {

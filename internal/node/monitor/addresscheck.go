@@ -93,7 +93,7 @@ func (q *addressCheck) status(by, address string) api.Answer {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return api.Answer{
-		By: by, Address: address, OK: q.answered, For: time.Since(q.since), NeverResponded: !q.ever, Ago: time.Since(q.last), Detail: q.problem,
+		By: by, Address: address, OK: q.answered, For: time.Since(q.since), NeverResponded: !q.ever, Detail: q.problem,
 	}
 }
 

@@ -155,7 +155,7 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 	if at >= 0 && st.Volumes[at].Role != "none" && lacks != "" {
 		return lacks
 	}
-	if at >= 0 && st.Volumes[at].Applied > 0 {
+	if at >= 0 && st.Volumes[at].Raft.Applied > 0 {
 		return "" // it has been a member
 	}
 	// A node that has just joined does not list itself yet.

@@ -28,7 +28,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	if m := s.damage.mark.Load(); m != nil {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultDamaged, m.errStopped().Error()))
 	}
-	vs.Serving, vs.LeaseMS, vs.UnservedFor = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Observe(s.servesNone(st))
+	vs.Serving, vs.Raft.LeaseMS, vs.UnservedFor = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Observe(s.servesNone(st))
 	vs.Faults, vs.Probes = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
 	vs.Faults = append(vs.Faults, s.problems.Faults(s.node.Name)...)
 	if since, silent := s.access.exports.Silent(); silent {
@@ -44,7 +44,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	}
 	vs.Space = s.space.status(st)
 	l := s.wal.Stats()
-	vs.Log = api.LogStatus{Segments: l.Segments, Bytes: uint64(l.DiskBytes() + l.NextBytes), LastSyncUS: l.LastSync.Microseconds()}
+	vs.Raft.Log = api.LogStatus{Segments: l.Segments, Bytes: uint64(l.DiskBytes() + l.NextBytes), LastSyncUS: l.LastSync.Microseconds()}
 	if st.Role != replica.RoleLeader {
 		if st.Leader != 0 {
 			vs.Safety = api.SafetyUnknown
@@ -66,7 +66,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	vs.Faults = append(vs.Faults, s.monitor.RequiredFaults()...)
 	vs.Faults = append(vs.Faults, s.monitor.PathFaults()...)
 	if moving := s.listeners.addresses(); len(moving) > 0 {
-		vs.Addresses, vs.AddressProblem, vs.AddressGoneFor = moving, moving[0].Problem, moving[0].GoneFor
+		vs.Addresses = moving
 	}
 	if agent := v.Spec.Address.Agent; agent != "" {
 		vs.Publication = s.publication.status(time.Now(), agent, s.Claim())
@@ -79,7 +79,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.Check = *text
 	}
 	if stall := s.requests.stalls.current.Load(); stall != nil {
-		vs.WaitingFor, vs.WaitingRequests = stall.StalledFor(), stall.Waiting
+		vs.WaitingFor = stall.StalledFor()
 	} else if kept := time.Duration(s.requests.stalls.total.Load()); kept >= serving.OldestTimeout && st.Role == replica.RoleLeader {
 		vs.WaitingFor = kept
 	}
@@ -136,7 +136,7 @@ func (s *Server) health(ctx context.Context, _ api.None) (h api.Health, err erro
 func (s *Server) replicaStatus(state *cluster.State, p *replica.PeerStatus, vs *api.VolumeStatus) api.ReplicaStatus {
 	r := api.ReplicaStatus{
 		Node: state.NodeName(p.ID.Node()), ID: p.ID.Node(), Role: "follower", Match: p.Match, Lag: p.Lag, Active: p.Active, InSync: p.InSync,
-		Learner: p.Learner, Witness: replica.IsWitness(p.ID.Node()), FullCopy: p.Snapshot, Behind: s.recency.behind(p, vs.Commit),
+		Learner: p.Learner, Witness: replica.IsWitness(p.ID.Node()), FullCopy: p.Snapshot, Behind: s.recency.behind(p, vs.Raft.Commit),
 	}
 	switch {
 	case r.Witness:
