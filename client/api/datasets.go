@@ -299,3 +299,11 @@ type Reclaim struct {
 	Older int    `json:"older,omitempty"`
 	Bytes uint64 `json:"bytes"`
 }
+
+// ExportOptions control the removal of an export.
+type ExportOptions struct {
+	Path string `json:"path"`
+	// DeleteData also deletes the files and snapshots at and below Path. The export may have been
+	// removed earlier.
+	DeleteData bool `json:"delete_data,omitempty"`
+}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/right"
 )
 
@@ -120,3 +121,25 @@ const (
 	GuardManual   Guard = "manual confirmation"  // there is no watchdog
 	GuardNone     Guard = "NONE (may run twice)" // as configured
 )
+
+// GroupRequest creates a failover group or replaces its configuration.
+type GroupRequest struct {
+	Spec config.GroupSpec `json:"spec"`
+	// Base is the revision that a replacement is based on. 0 means any.
+	Base uint64 `json:"base,omitempty"`
+}
+
+// GroupOptions control how a failover group is read.
+type GroupOptions struct {
+	// Wait, if set, waits up to ten minutes until the group is running or off. A deleted group
+	// counts as off.
+	Wait GroupState `json:"wait,omitempty"`
+}
+
+// GroupRecoverRequest lets a failover group start with incomplete data. Exactly one field is set.
+type GroupRecoverRequest struct {
+	// On is the node whose outdated copy is used.
+	On string `json:"on,omitempty"`
+	// RolledBack declares that an administrator has rolled the storage back to an earlier state.
+	RolledBack bool `json:"rolled_back,omitempty"`
+}

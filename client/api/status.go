@@ -2,7 +2,11 @@ package api
 
 import (
 	"encoding/json"
+	"slices"
+	"strings"
+	"time"
 
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/right"
 )
@@ -15,3 +19,443 @@ var (
 	// OpEvents returns the cluster's events, oldest first.
 	OpEvents = public[EventOptions, []event.Event]("GET /v1/events", right.Read)
 )
+
+// Status is one node's view of the cluster: its own state plus the replies of the other nodes.
+type Status struct {
+	Cluster   string    `json:"cluster"`
+	ClusterID string    `json:"cluster_id"`
+	Node      string    `json:"node"` // the responding node
+	ID        uint64    `json:"id"`
+	Role      string    `json:"role"`
+	Release   string    `json:"release"`
+	Started   time.Time `json:"started"`
+	// Time is the responding node's clock when it responded.
+	Time time.Time `json:"time,omitzero"`
+	// ClusterVersion is the version that all nodes have agreed on; see package cluster.
+	ClusterVersion uint32 `json:"cluster_version"`
+	// Revision counts configuration changes.
+	Revision uint64 `json:"revision"`
+	// ClusterLeader is the leader of the cluster's Raft group. Without a leader the configuration
+	// cannot change, but volumes are still served.
+	ClusterLeader string         `json:"cluster_leader"`
+	Quorum        Quorum         `json:"quorum"`
+	Maintenance   string         `json:"maintenance,omitempty"` // reason and end time; empty outside maintenance
+	Nodes         []NodeStatus   `json:"nodes"`
+	Volumes       []VolumeStatus `json:"volumes"`
+	// Groups are the failover groups.
+	Groups []GroupStatus `json:"groups,omitempty"`
+	// RSSBytes is the resident memory of the responding process.
+	RSSBytes uint64 `json:"rss_bytes"`
+	// DiskFreeBytes and DiskTotalBytes describe the file system that holds the responding node's
+	// data directory.
+	DiskFreeBytes  uint64 `json:"disk_free_bytes,omitempty"`
+	DiskTotalBytes uint64 `json:"disk_total_bytes,omitempty"`
+	// Revoked is set if the responding node knows that its certificate was revoked.
+	Revoked bool `json:"revoked,omitempty"`
+	// Data is the responding node's data directory.
+	Data string `json:"data,omitempty"`
+	// NewestEvent is the time of the newest event known to the responding node.
+	NewestEvent time.Time `json:"newest_event,omitzero"`
+	// Verdict summarizes the cluster's health, and Alerts lists the problems that need attention,
+	// worst first. Both are derived from the other fields; see package alert.
+	Verdict Verdict `json:"verdict,omitzero"`
+	Alerts  []Alert `json:"alerts,omitempty"`
+	// Tolerance is omitted if nothing is running, or if something is down or in an unknown state.
+	Tolerance *Tolerance `json:"tolerance,omitempty"`
+}
+
+// Warnings returns the alerts as text, each followed by its detail.
+func (s *Status) Warnings() (all []string) {
+	for _, a := range s.Alerts {
+		all = append(all, strings.TrimSuffix(a.String()+". "+a.Detail, ". "))
+	}
+	return all
+}
+
+// CutOff reports whether no other node responds and at least one is unreachable because of a
+// certificate problem.
+func (s *Status) CutOff() bool {
+	apart := false
+	for i := range s.Nodes {
+		switch s.Nodes[i].State {
+		case NodeAnswers:
+			return false
+		case NodeRefuses, NodeExpired:
+			apart = true
+		}
+	}
+	return apart
+}
+
+// Quorum describes the nodes that vote on the configuration. It is the
+// leader's view if the leader was reachable, and otherwise the responding node's.
+type Quorum struct {
+	// Pair is set for a two-node cluster in which either node can continue alone after fencing the
+	// other.
+	Pair    bool   `json:"pair,omitempty"`
+	Role    string `json:"role"` // Raft role of the reporting node
+	Term    uint64 `json:"term"`
+	Serving bool   `json:"serving"` // the node is the leader and has a majority
+	// Changing is set during a membership change, when both the old and the new members must agree.
+	Changing bool          `json:"changing,omitempty"`
+	Voters   []VoterStatus `json:"voters"`
+	// Majority is the number of voters that must be up and connected to each other.
+	Majority int `json:"majority"`
+	// Leaderless is how long there has been no known leader with a majority.
+	Leaderless time.Duration `json:"leaderless_ns,omitempty"`
+}
+
+// VoterStatus describes a voter in the cluster's Raft group.
+type VoterStatus struct {
+	Node string `json:"node"`
+	ID   uint64 `json:"id"`
+	// State reports whether the leader is in contact with the voter or, if there is no leader,
+	// whether the voter responded.
+	State NodeState `json:"state"`
+}
+
+// NodeStatus is one member of the cluster.
+type NodeStatus struct {
+	Name    string    `json:"name"`
+	ID      uint64    `json:"id"`
+	Role    string    `json:"role"` // data or witness
+	Peer    string    `json:"peer"`
+	Zone    string    `json:"zone,omitempty"`
+	State   NodeState `json:"state"`
+	Release string    `json:"release,omitempty"`
+	Started time.Time `json:"started,omitzero"` // set if the node was reachable
+	Standby bool      `json:"standby,omitempty"`
+	Leaving bool      `json:"leaving,omitempty"` // being removed or replaced
+	// Unaware is set if the node has not noticed that the cluster has no leader, or has an older
+	// configuration than the responding node. It is only for that node's own use.
+	Unaware bool `json:"-"`
+	// Page is the URL of the node's web page, if the node was reachable and serves one.
+	Page string `json:"page,omitempty"`
+	// Expires is when the node's certificate expires. Nodes renew their certificates automatically.
+	Expires time.Time `json:"certificate_expires,omitzero"`
+	// Disks are the data directory and the named disks of a data node that was reachable.
+	Disks []DiskStatus `json:"disks,omitempty"`
+	// Faults are the machine's problems, as reported by the node itself and by other nodes.
+	Faults []Fault `json:"faults,omitempty"`
+	// ClockOffset is how far the node's clock is ahead of the responding node's, in nanoseconds; it
+	// is negative if the clock is behind. It is an estimate with a maximum error of
+	// ClockUncertainty (nanoseconds). It is absent for the responding node and for nodes that did
+	// not report their time.
+	ClockOffset      *time.Duration `json:"clock_offset_ns,omitempty"`
+	ClockUncertainty time.Duration  `json:"clock_uncertainty_ns,omitempty"`
+}
+
+// Disk returns the node's disk with the given name, or nil. The empty name stands for the data
+// directory.
+func (n *NodeStatus) Disk(name string) *DiskStatus {
+	return find(n.Disks, func(d DiskStatus) bool { return d.Name == name })
+}
+
+// DiskStatus describes a directory in which a node stores volumes, and its file system.
+type DiskStatus struct {
+	Name       string `json:"name,omitempty"` // empty for the data directory
+	Path       string `json:"path"`
+	FreeBytes  uint64 `json:"free_bytes"`
+	TotalBytes uint64 `json:"total_bytes"` // 0 if unknown
+	// Failed is set if the disk is out of use until the node restarts.
+	Failed bool `json:"failed,omitempty"`
+}
+
+// NodeState is a node's reachability as seen by the responding node.
+type NodeState string
+
+// The values of NodeState.
+const (
+	NodeSelf    NodeState = "self"
+	NodeAnswers NodeState = "up"
+	NodeSilent  NodeState = "unresponsive"
+	NodeUnknown NodeState = "unknown" // not queried yet
+	NodeRefuses NodeState = "refuses" // rejects the querying node's certificate
+	NodeExpired NodeState = "expired" // its certificate has expired by the querying node's clock
+)
+
+// Safety summarizes how many more failures a volume can survive.
+type Safety string
+
+// The values of Safety.
+const (
+	// SafetyFull means that all configured replicas are in sync.
+	SafetyFull Safety = "safe"
+	// SafetyReduced means that a replica is missing or behind, but the volume survives another
+	// failure.
+	SafetyReduced Safety = "reduced"
+	// SafetyNone means that the next failure stops the volume, or loses the newest data if only one
+	// disk has it.
+	SafetyNone Safety = "at risk"
+	// SafetyDown means that no node serves the volume.
+	SafetyDown Safety = "down"
+	// SafetyUnknown means that the volume has a leader according to other nodes, but that leader
+	// cannot be queried.
+	SafetyUnknown Safety = "unknown"
+)
+
+// VolumeStatus describes one volume. It is the leader's view if the leader was reachable, and
+// otherwise the responding node's.
+type VolumeStatus struct {
+	Name    string `json:"name"`
+	ID      uint32 `json:"id"`
+	Address string `json:"address,omitempty"` // the address that clients mount
+	Role    string `json:"role"`              // of the reporting node: leader, follower, candidate, ...
+	Leader  string `json:"leader"`            // name of the leader, empty if none is known
+	Safety  Safety `json:"safety"`
+	Term    uint64 `json:"term"`
+	// Serving reports whether the leader is serving clients, which requires that it holds the lease
+	// and has applied an entry of its own term.
+	Serving bool `json:"serving"`
+	// Group is the failover group whose storage holds the volume. If it is set, Members are the
+	// nodes that may run that group.
+	Group string `json:"group,omitempty"`
+	// Disk names the disk that holds the volume on each node. It is empty for the data directory.
+	Disk string `json:"disk,omitempty"`
+	// Down is set if an alert reports that the volume's clients get no response.
+	Down bool `json:"down,omitempty"`
+	// OneCopy is set if one of two data nodes is lost and only the other has the newest data.
+	OneCopy bool `json:"one_copy,omitempty"`
+	// Durability is memory if the volume is configured so, or if changes that were acknowledged
+	// from memory are not on disk yet. Otherwise it is empty.
+	Durability string `json:"durability,omitempty"`
+	// Buffering is set while the leader acknowledges changes from memory. With durability memory it
+	// still waits for the disks while a copy is missing or the members change.
+	Buffering bool `json:"buffering,omitempty"`
+	// Losses counts the times that the volume continued after most copies had lost power, each of
+	// which may have cost acknowledged changes.
+	Losses uint32 `json:"losses,omitempty"`
+	// UnservedFor is how long the volume has been without a known serving node.
+	UnservedFor time.Duration `json:"unserved_ns,omitempty"`
+	// WaitingFor is the age of the oldest request at a stalled leader, or 0 if the leader responds
+	// normally; leader only.
+	WaitingFor time.Duration `json:"waiting_ns,omitempty"`
+	// Probes are the results of the probes that nodes send to Address to check that clients can
+	// reach it.
+	Probes []Answer `json:"answers,omitempty"`
+	// Faults are the replicas' problems, by node.
+	Faults []Fault `json:"faults,omitempty"`
+	// Changing is set during a membership change, when both the old and the new members must agree.
+	Changing bool            `json:"changing,omitempty"`
+	Copies   int             `json:"copies"` // configured number
+	Members  []string        `json:"members"`
+	Replicas []ReplicaStatus `json:"replicas,omitempty"` // as the leader sees them; leader only
+	Clients  []ClientStatus  `json:"clients,omitempty"`  // leader only
+	Refusals []Refusal       `json:"refused,omitempty"`  // clients that hit a limit; leader only
+	// ClientCount is the number of Clients, which a brief status omits; leader only.
+	ClientCount int `json:"client_count,omitempty"`
+	// DuplicateOwners are clients that share an owner name and evict each other; leader only.
+	DuplicateOwners []DuplicateOwners `json:"duplicate_owners,omitempty"`
+	// Exports lists the first MaxStatusExports of the ExportCount exports.
+	Exports     []string `json:"exports"`
+	ExportCount int      `json:"export_count"`
+	// Published is a digest of the exports and quotas that this node's replica has. It can briefly
+	// lag behind the configuration.
+	Published config.ExportsDigest `json:"published,omitempty"`
+	// KeysRevision is the revision of the configuration that set the keys in effect.
+	KeysRevision uint64 `json:"keys_revision,omitempty"`
+	// Datasets describes usage, quotas and snapshots; leader only.
+	Datasets *DatasetSummary `json:"datasets,omitempty"`
+	Prefer   []string        `json:"prefer,omitempty"`
+	// Placement explains why the leader is on its current node.
+	Placement string `json:"placement,omitempty"`
+	// Scrubs describes the background verification of each replica whose node responds.
+	Scrubs []ScrubStatus `json:"scrubs,omitempty"`
+	// LostFiles lists files with blocks that no replica has intact, up to MaxLostFiles.
+	LostFiles []LostFile `json:"lost_files,omitempty"`
+	// Backups and Mirrors describe the copies outside the cluster; leader only.
+	Backups []BackupStatus `json:"backups,omitempty"`
+	Mirrors []MirrorStatus `json:"mirrors,omitempty"`
+	// Check is the progress of a running replica comparison.
+	Check string `json:"check,omitempty"`
+	// Addresses are all addresses that clients can mount, starting with Address.
+	Addresses []AddressStatus `json:"addresses,omitempty"`
+	// Publication is set if a resource agent publishes Address.
+	Publication *Publication `json:"publication,omitempty"`
+	SizeBytes   uint64       `json:"size_bytes,omitempty"` // the limit; 0 means unlimited
+	UsedBytes   uint64       `json:"used_bytes"`
+	Space       SpaceStatus  `json:"space"`
+	Raft        RaftStatus   `json:"raft"`
+}
+
+// RaftStatus holds details of the reporting node's replication, for diagnosis.
+type RaftStatus struct {
+	Commit  uint64 `json:"commit_index"`
+	Applied uint64 `json:"applied_index"`
+	First   uint64 `json:"first_index"`
+	Last    uint64 `json:"last_index"`
+	// LeaseMS is the remaining lease time in milliseconds; leader only.
+	LeaseMS int64 `json:"lease_ms"`
+	// MissedTicks counts late ticks since the node started. They indicate an overloaded or paused
+	// machine.
+	MissedTicks uint64    `json:"missed_ticks"`
+	Log         LogStatus `json:"log"`
+}
+
+// FaultTexts describes the volume's faults of one kind.
+func (v *VolumeStatus) FaultTexts(kind FaultKind) (all []string) {
+	for _, f := range v.Faults {
+		if f.Kind == kind {
+			all = append(all, "node "+f.Node+": "+f.Detail)
+		}
+	}
+	return all
+}
+
+// ReplicaStatus is the leader's view of one replica of a volume.
+type ReplicaStatus struct {
+	Node   string `json:"node"`
+	ID     uint64 `json:"id"`
+	Role   string `json:"role"`
+	Match  uint64 `json:"match_index"`
+	Lag    uint64 `json:"lag_entries"`
+	Active bool   `json:"active"`
+	InSync bool   `json:"in_sync"`
+	// Behind is the age of the replica's newest data, if newer data has been committed since.
+	Behind time.Duration `json:"behind_ns,omitempty"`
+	// A Learner is catching up and has no vote yet. A Witness votes but stores no data.
+	Learner bool `json:"learner,omitempty"`
+	Witness bool `json:"witness,omitempty"`
+	// Ahead is set if the replica has data that the others are missing (FaultAhead).
+	Ahead bool `json:"ahead,omitempty"`
+	// FullCopy is set while the replica is receiving a copy of the volume. SentBytes have been sent
+	// so far, at Rate bytes per second.
+	FullCopy  bool    `json:"full_copy,omitempty"`
+	SentBytes int64   `json:"sent_bytes,omitempty"`
+	Rate      float64 `json:"rate,omitempty"`
+	// MissingBytes is the file data that the replica has yet to receive.
+	MissingBytes uint64 `json:"missing_bytes,omitempty"`
+	// Remaining is the estimated time until the copy is complete, in seconds, or 0 if unknown.
+	Remaining float64 `json:"remaining_seconds,omitempty"`
+	// Reasons explains why the replica should not become the next leader, most serious reason
+	// first.
+	Reasons []Reason `json:"reasons,omitempty"`
+}
+
+// Counts reports whether the member votes, responds and is in sync.
+func (r *ReplicaStatus) Counts() bool { return r.Active && r.InSync && !r.Learner }
+
+// Eligible reports whether the leader would choose the replica's node in a planned transfer.
+func (r *ReplicaStatus) Eligible() bool {
+	follows := r.Role != "leader" && r.Counts() && !r.Witness
+	return follows && !slices.ContainsFunc(r.Reasons, func(x Reason) bool { return x.Effect != EffectAvoided })
+}
+
+// Reason explains why a node should not become the leader of a volume.
+type Reason struct {
+	Code   string `json:"code"` // for programs, such as "damaged"
+	Effect Effect `json:"effect"`
+	Text   string `json:"text"`
+}
+
+// These values of Reason.Code get special treatment in the CLI.
+const (
+	ReasonStandby    = "standby"
+	ReasonCatchingUp = "catching-up"
+)
+
+// Effect is the consequence of a Reason.
+type Effect string
+
+// The values of Effect.
+const (
+	// EffectAvoided means that the node takes over only if no better node can.
+	EffectAvoided Effect = "avoided"
+	// EffectLastResort means that the node takes over only from a leader that is lost or is failing
+	// its clients.
+	EffectLastResort Effect = "last resort"
+	// EffectUnable means that the node could not serve the volume's clients.
+	EffectUnable Effect = "unable"
+)
+
+// ClientStatus describes an NFSv4 client, or an NFSv3 client that holds locks.
+type ClientStatus struct {
+	ID       string `json:"id"`
+	Owner    string `json:"owner"`
+	Address  string `json:"address"`
+	Sessions int    `json:"sessions"`
+	Opens    int    `json:"opens"`
+	Locks    int    `json:"locks"`
+	// Delegations is the number of files delegated to the client.
+	Delegations int `json:"delegations"`
+	// SilentSince is when the client's lease expired. The client keeps its state until a
+	// conflicting request arrives from another client or a day has passed. NFSv3 clients have no
+	// lease. They keep their state, and may be healthy even after more than a minute of silence.
+	SilentSince time.Time `json:"silent_since,omitzero"`
+	// V3 is set for an NFSv3 client.
+	V3 bool `json:"v3,omitempty"`
+}
+
+// SpaceStatus describes the space on the file system that holds the volume. The leader reports the
+// replica with the least space.
+type SpaceStatus struct {
+	Node       string `json:"node,omitempty"` // the node with that file system
+	FreeBytes  uint64 `json:"free_bytes"`
+	TotalBytes uint64 `json:"total_bytes"`
+	// ReserveBytes is the space that must stay free. The volume cannot grow while less than this is
+	// free. It exceeds the volume's setting if the volumes on that disk need more.
+	ReserveBytes uint64 `json:"reserve_bytes,omitempty"`
+	Full         bool   `json:"full"` // growth is refused: a replica is below its reserve
+	// Exhausted means that overwriting is refused too, because the reserve is used up.
+	Exhausted bool `json:"exhausted,omitempty"`
+	// LowNodes lists the nodes that are below their reserve, as far as the leader knows.
+	LowNodes []string `json:"low,omitempty"`
+	// FewInodes lists the nodes in Low whose file systems have too few free inodes.
+	FewInodes []string `json:"few_inodes,omitempty"`
+}
+
+// Lacks returns the bytes that must be freed to end the alert about a full or nearly full disk,
+// with a margin, or 0. A disk is nearly full if less than the reserve is left above the reserve.
+func (s *SpaceStatus) Lacks() uint64 {
+	const margin = 4 << 20
+	switch {
+	case s.Full:
+		return s.ReserveBytes - min(s.ReserveBytes, s.FreeBytes) + margin
+	case s.FreeBytes/2 < s.ReserveBytes:
+		return 2*s.ReserveBytes - s.FreeBytes + margin
+	}
+	return 0
+}
+
+// LogStatus describes the size of the local Raft log.
+type LogStatus struct {
+	Segments   int    `json:"segments"`
+	Bytes      uint64 `json:"bytes"`
+	LastSyncUS int64  `json:"last_sync_us"`
+}
+
+// StatusOptions select a status.
+type StatusOptions struct {
+	// Local returns only the responding node's view, without querying other nodes.
+	Local bool `json:"local,omitempty"`
+	// Brief omits the lists of clients. It is for frequent polling, and may be half a second old.
+	Brief bool `json:"brief,omitempty"`
+}
+
+// EventOptions select events.
+type EventOptions struct {
+	After uint64 `json:"after,omitempty"` // the number of the last event already seen
+	Wait  bool   `json:"wait,omitempty"`  // wait until there is an event
+}
+
+// Volume returns the status of the named volume, or nil.
+func (s *Status) Volume(name string) *VolumeStatus {
+	return find(s.Volumes, func(v VolumeStatus) bool { return v.Name == name })
+}
+
+// NodeNamed returns the status of the named node, or nil.
+func (s *Status) NodeNamed(name string) *NodeStatus {
+	return find(s.Nodes, func(n NodeStatus) bool { return n.Name == name })
+}
+
+// GroupNamed returns the status of the named failover group, or nil.
+func (s *Status) GroupNamed(name string) *GroupStatus {
+	return find(s.Groups, func(g GroupStatus) bool { return g.Name == name })
+}
+
+func find[T any](all []T, match func(T) bool) *T {
+	if i := slices.IndexFunc(all, match); i >= 0 {
+		return &all[i]
+	}
+	return nil
+}

@@ -41,3 +41,8 @@ const (
 	FateStops      Fate = "stops"
 	FateUnknown    Fate = "unknown" // it is not known to be running now
 )
+
+// WhatIfOptions select the failures to simulate.
+type WhatIfOptions struct {
+	Without []string `json:"without,omitempty"` // the nodes whose loss to simulate
+}
