@@ -395,7 +395,7 @@ func (rs *replicas) servers() []*volumeserver.Server {
 	return all
 }
 
-// close closes all members, for good.
+// close closes all members permanently.
 func (rs *replicas) close() error {
 	rs.mu.Lock()
 	groups := rs.groups
