@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/wire/nfsclient"
@@ -52,17 +53,7 @@ func TestCheckDuringRebuild(t *testing.T) {
 func TestCheckContinues(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl := c.Mount("4.1", "/data")
-		// The file is large enough for the test to observe the check reading it.
-		large, err := cl.Open(c.Context(), cl.Root(), "large", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
-		if err != nil {
-			t.Fatal(err)
-		}
-		for i := range 24 {
-			if err := large.Write(c.Context(), make([]byte, 1<<20), uint64(i)<<20); err != nil {
-				t.Fatal(err)
-			}
-		}
+		c.MustWrite(c.Mount("4.1", "/data"), "file", []byte("data"))
 		for _, tt := range []struct {
 			name      string
 			ask       func(leader *nodetest.Node) *nodetest.Node
@@ -80,19 +71,15 @@ func TestCheckContinues(t *testing.T) {
 				res api.CheckResult
 				err error
 			}
-			var done chan outcome
-			nodetest.Await(t, func() bool {
-				if done == nil || len(done) > 0 { // or the check finished before it was observed
-					asked := make(chan outcome, 1)
-					done = asked
-					go func() {
-						res, err := tt.ask(leader).API().Check(c.Context(), "v")
-						asked <- outcome{res, err}
-					}()
-				}
-				_, v, err := c.View(leader)
-				return err == nil && v.Check != ""
-			}, func() string { return "the check does not begin" })
+			done := make(chan outcome, 1)
+			go func() {
+				res, err := tt.ask(leader).API().Check(c.Context(), "v")
+				done <- outcome{res, err}
+			}()
+			// The request has arrived by then, but the digests come only with the next heartbeats.
+			if time.Sleep(5 * time.Millisecond); len(done) > 0 {
+				t.Fatalf("the check has ended already: %+v", <-done)
+			}
 			tt.take(leader)
 			o := <-done
 			if o.err != nil || len(o.res.Replicas) != 3 || o.res.Equal == tt.restarted || (len(o.res.Missing) > 0) != tt.restarted {
