@@ -121,9 +121,6 @@ const (
 	// FaultReturned means that Peer was abandoned in a cluster recovery and is up again. Detail is
 	// its address.
 	FaultReturned FaultKind = "returned"
-	// FaultOneWay means that traffic from Peer reaches Node, but traffic from Node does not reach
-	// Peer.
-	FaultOneWay FaultKind = "one-way"
 	// FaultNoLink means that Node receives nothing from Peer, which may be off.
 	FaultNoLink FaultKind = "no-link"
 	// FaultOneLink means that Node reaches Peer at only one of its two addresses. Detail is the

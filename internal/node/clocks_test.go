@@ -51,8 +51,8 @@ func TestClocksDiffer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		at := slices.IndexFunc(results, func(r doctor.Result) bool { return r.ID == "clock" })
-		if at < 0 || results[at].Status != doctor.Warning || !strings.Contains(results[at].Found, "The clock of c is ") || strings.Contains(results[at].Found, "The clock of b is ") {
+		at := slices.IndexFunc(results, func(r doctor.Result) bool { return r.ID == "alerts" })
+		if at < 0 || results[at].Status != doctor.Warning || !strings.Contains(results[at].Found, "clock of node c") {
 			t.Errorf("doctor: %+v", results[at])
 		}
 	})

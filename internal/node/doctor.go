@@ -2,8 +2,6 @@ package node
 
 import (
 	"context"
-	"fmt"
-	"net/netip"
 	"time"
 
 	"holdfast/client/api"
@@ -16,20 +14,16 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]doctor.Result, error) 
 	limited, cancel := context.WithTimeout(ctx, 2*doctor.Limit+time.Second)
 	defer cancel()
 	s := n.state()
-	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress, Prober: prober{n}, Volumes: n.volumesHere(s)}
+	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress}
 	cfg.Cache, cfg.Disks = uint64(n.local.Cache), make(map[string]string)
 	for _, d := range n.disks.working()[1:] {
 		cfg.Disks[d.name] = d.dir.Path
 	}
 	cfg.MetricsProblem = n.metricsPort.problem()
-	others := n.asker.Ask(limited, s)
-	status := n.localStatus(limited, s)
-	others.Merge(&status)
-	cfg.Links, cfg.LinksKnown = doctor.LinksOf(&status), true
+	cfg.Alerts = n.Status(limited, false).Alerts
 	for i := range s.Nodes {
 		if m := &s.Nodes[i]; m.Number != n.id.Node {
-			r, known := others.Clocks[m.Number]
-			cfg.Peers = append(cfg.Peers, doctor.Peer{Name: m.Name, Address: m.Peer, ClockOffset: r.Offset, ClockUncertainty: r.Uncertainty, ClockKnown: known})
+			cfg.Peers = append(cfg.Peers, doctor.Peer{Name: m.Name, Address: m.Peer})
 		}
 	}
 	for i := range s.Volumes {
@@ -42,7 +36,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]doctor.Result, error) 
 		}
 		cfg.Reserve = max(cfg.Reserve, uint64(spec.Reserve))
 		for _, m := range spec.FloatingMounts() {
-			cfg.Addresses = append(cfg.Addresses, doctor.Address{Prefix: m.Prefix, Device: m.Device, Held: true, Rival: rivalOf(&status, m.Addr)})
+			cfg.Addresses = append(cfg.Addresses, m.Prefix.Addr())
 		}
 	}
 	return doctor.Run(limited, cfg), nil
@@ -63,33 +57,4 @@ func (n *Node) kerberosFacts(v *cluster.Volume) doctor.KerberosVolume {
 		facts.ClientAhead = s.KerberosClockAhead()
 	}
 	return facts
-}
-
-// rivalOf returns the hardware address of a machine that is using a volume's address at the same
-// time as the node that holds it, or "" if that node reports no conflict.
-func rivalOf(s *api.Status, at netip.AddrPort) string {
-	for i := range s.Volumes {
-		for _, a := range s.Volumes[i].Addresses {
-			if a.Address == at.String() && a.Rival != "" {
-				return a.Rival
-			}
-		}
-	}
-	return ""
-}
-
-// prober detects machines outside the cluster that use a volume's address.
-type prober struct{ n *Node }
-
-// Probe implements doctor.Prober. The cluster's own nodes do not count.
-func (p prober) Probe(ctx context.Context, addr netip.Addr, device string) (hardware string, err error) {
-	s := p.n.state()
-	for i := range s.Volumes {
-		for _, m := range s.Volumes[i].Spec.FloatingMounts() {
-			if m.Prefix.Addr() == addr {
-				return p.n.checker.FindConflict(ctx, m.Prefix, device)
-			}
-		}
-	}
-	return "", fmt.Errorf("no volume has the address %s", addr)
 }

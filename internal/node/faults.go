@@ -1,13 +1,13 @@
 package node
 
 import (
+	"fmt"
 	"math"
 	"runtime"
 	"slices"
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/node/monitor"
@@ -48,7 +48,7 @@ func (n *Node) dataLossFaults(st *replica.Status) []api.Fault {
 // is not running is not a link fault.
 func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 	kinds := map[transport.LinkCode]api.FaultKind{
-		transport.LinkLossy: api.FaultLossy, transport.LinkSmall: api.FaultLargeLost, transport.LinkOneWay: api.FaultOneWay, transport.LinkSilent: api.FaultNoLink,
+		transport.LinkLossy: api.FaultLossy, transport.LinkSmall: api.FaultLargeLost, transport.LinkSilent: api.FaultNoLink,
 	}
 	var all []api.Fault
 	for _, l := range n.transport.Links() {
@@ -90,7 +90,7 @@ func (n *Node) diskFaults() []api.Fault {
 
 // crowdFaults reports a fault if this node holds too many volumes.
 func (n *Node) crowdFaults(state *cluster.State) []api.Fault {
-	if crowd := doctor.Overload(n.volumesHere(state), runtime.NumCPU()); crowd != "" {
+	if crowd := overload(n.volumesHere(state), runtime.NumCPU()); crowd != "" {
 		return []api.Fault{n.fault(api.FaultCrowded, crowd)}
 	}
 	return nil
@@ -113,4 +113,18 @@ func (n *Node) addressFaults() []api.Fault {
 		return nil
 	}
 	return []api.Fault{n.fault(api.FaultForeign, n.id.PeerAddress)}
+}
+
+// volumesPerCPU is how many volumes one processor can handle. Even an idle volume uses CPU time for
+// heartbeats and for disk and network checks, and a failure creates work for all volumes at the
+// same time.
+const volumesPerCPU = 75
+
+// overload describes the overload if a node holds more volumes than its processors can handle.
+// Otherwise it returns "".
+func overload(volumes, cpus int) string {
+	if volumes <= cpus*volumesPerCPU {
+		return ""
+	}
+	return fmt.Sprintf("%d volumes, but can handle only %d (%d for each processor)", volumes, cpus*volumesPerCPU, volumesPerCPU)
 }

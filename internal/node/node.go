@@ -295,9 +295,6 @@ func (n *Node) open() error {
 	n.mux = link.Listen(ln, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
 	delete(hints.Peers, n.id.Node)
 	cfg := transport.Config{ID: n.id.Node, Peers: hints.Peers, Dial: n.dialRaft, DialFullSize: n.dialRaftUsual, Paths: paths, Logger: n.log}
-	if _, virtual := n.platform.(address.Virtual); !virtual {
-		cfg.HalfOpenSources = link.HalfOpenSources
-	}
 	if n.transport, err = transport.New(cfg, n.mux.Listener(link.ProtoRaft)); err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
 	}

@@ -31,11 +31,11 @@ func TestLinks(t *testing.T) {
 		says  string // L and F stand for the names of the leader and a follower
 		moves bool   // the third node takes over
 	}{
-		{"large packets", func(s *scene) []Drop { return between(s, Drop{Above: 1400}) }, "arge packets are lost between L and F: MTU", false},
-		{"large packets of all", func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}, s.next.PeerPort) }, "arge packets are lost between L and F: MTU", false},
-		{"chance", func(s *scene) []Drop { return between(s, Drop{Percent: 20}) }, "% of packets are lost between L and F", false},
-		{"one way", func(s *scene) []Drop { return between(s, Drop{})[:1] }, "ackets from L do not reach F", true},
-		{"two of three", func(s *scene) []Drop { return between(s, Drop{}) }, "o traffic passes between L and F", true},
+		{"large packets", func(s *scene) []Drop { return between(s, Drop{Above: 1400}) }, "large packets are being lost between nodes L and F", false},
+		{"large packets of all", func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}, s.next.PeerPort) }, "large packets are being lost between nodes L and F", false},
+		{"chance", func(s *scene) []Drop { return between(s, Drop{Percent: 20}) }, "% of packets are being lost between nodes L and F", false},
+		{"one way", func(s *scene) []Drop { return between(s, Drop{})[:1] }, "nodes L and F cannot reach each other", true},
+		{"two of three", func(s *scene) []Drop { return between(s, Drop{}) }, "nodes L and F cannot reach each other", true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			s := setScene(t, c)
@@ -76,12 +76,12 @@ func awaitDoctor(t *testing.T, n *Node, any ...string) {
 		if err := json.Unmarshal([]byte(out), &results); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		at := slices.IndexFunc(results, func(r doctor.Result) bool { return r.ID == "links" })
+		at := slices.IndexFunc(results, func(r doctor.Result) bool { return r.ID == "alerts" })
 		if at < 0 {
 			t.Fatalf("nothing about links: %s", out)
 		}
 		for _, text := range any {
-			if text == "" && results[at].Status == doctor.OK || text != "" && strings.Contains(results[at].Found, text) {
+			if text == "" && !strings.Contains(results[at].Found, "nodes ") || text != "" && strings.Contains(results[at].Found, text) {
 				t.Logf("after %v the doctor at %s says: %s", round(time.Since(began)), n.Name, results[at].Found)
 				return
 			}

@@ -257,9 +257,10 @@ var examples = []struct {
 	{"packets-lost", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLossy, Node: "b", Peer: "c", Percent: 20}}
 	}, nil, "20% of packets"},
-	{"one-way", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultOneWay, Node: "b", Peer: "c"}} }, nil, "packets from node b do not reach node c"},
-	{"no-link", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c"}} }, func(s *api.Status) {
-		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c"}}
+	{"no-link", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c", For: time.Minute}}
+	}, func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c", For: time.Minute}}
 		silence(s, "c")
 	}, "nodes b and c"},
 	{"one-link", func(s *api.Status) {

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/doctor"
 )
 
 // wallClock is a node's clock relative to the queried node's clock.
@@ -60,7 +59,7 @@ func majorityClock(all []wallClock) (right wallClock, wrong []wallClock, ok bool
 func differingClocks(all []wallClock, from wallClock) []wallClock {
 	var differ []wallClock
 	for _, c := range all {
-		if c.differs(from, doctor.ClockWarning) {
+		if c.differs(from, clockWarning) {
 			differ = append(differ, c)
 		}
 	}
@@ -94,3 +93,7 @@ func clocksDiffer(s *view, found func(api.Alert)) {
 		})
 	}
 }
+
+// clockWarning is the difference between clocks that raises an alert. Leases do not depend on
+// synchronized clocks, but file times, log timestamps and certificate expiry do.
+const clockWarning = time.Second

@@ -203,16 +203,16 @@ var leftoverFiles = eachNodeFault(api.FaultLeftover, func(f *api.Fault) api.Aler
 	}
 })
 
-// eachLink builds a rule for one kind of fault between two nodes. If both is set, the two nodes'
-// reports about each other yield a single alert.
-func eachLink(kind api.FaultKind, both bool, one func(f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
+// eachLink returns a rule for a kind of fault between two nodes. If both report it, there is one
+// alert.
+func eachLink(kind api.FaultKind, one func(f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
 	return func(s *view, found func(api.Alert)) {
 		type pair struct{ node, peer string }
 		told := map[pair]bool{}
 		for i := range s.Nodes {
 			for k := range s.Nodes[i].Faults {
 				f := &s.Nodes[i].Faults[k]
-				if f.Kind != kind || both && told[pair{f.Peer, f.Node}] {
+				if f.Kind != kind || told[pair{f.Peer, f.Node}] {
 					continue
 				}
 				told[pair{f.Node, f.Peer}] = true
@@ -224,49 +224,38 @@ func eachLink(kind api.FaultKind, both bool, one func(f *api.Fault) api.Alert) f
 	}
 }
 
-var largeLost = eachLink(api.FaultLargeLost, true, func(f *api.Fault) api.Alert {
+var largeLost = eachLink(api.FaultLargeLost, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "large packets are being lost between nodes " + f.Node + " and " + f.Peer,
-		Remedy: "Set the same MTU on their interfaces and on the switch between them (see `holdfast doctor`)",
+		Remedy: "Set the same MTU on their interfaces and on the switch between them",
 	}
 })
 
-var lossy = eachLink(api.FaultLossy, true, func(f *api.Fault) api.Alert {
+var lossy = eachLink(api.FaultLossy, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   fmt.Sprintf("%d%% of packets are being lost between nodes %s and %s", f.Percent, f.Node, f.Peer),
 		Remedy: "Check the cable and the port counters (`ip -s link`)",
 	}
 })
 
-var oneWay = eachLink(api.FaultOneWay, false, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "packets from node " + f.Node + " do not reach node " + f.Peer + ", although the reverse direction works",
-		Remedy: "Compare the routes and firewall rules of both nodes",
-	}
-})
-
-var oneLink = eachLink(api.FaultOneLink, true, func(f *api.Fault) api.Alert {
+var oneLink = eachLink(api.FaultOneLink, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "node " + f.Node + " reaches node " + f.Peer + " over only one of two links",
 		Remedy: "Check both networks between them", Detail: "no response at " + f.Detail,
 	}
 })
 
-// noLink reports a broken link between two nodes that both respond. An unresponsive node has its
+// noLink reports a broken link between two nodes that are both up. An unresponsive node has its
 // own alert.
 func noLink(s *view, found func(api.Alert)) {
-	answers := func(name string) bool {
-		return slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool {
-			return n.Name == name && (n.State == api.NodeAnswers || n.State == api.NodeSelf)
-		})
-	}
-	eachLink(api.FaultNoLink, true, func(f *api.Fault) api.Alert {
-		if !answers(f.Node) || !answers(f.Peer) {
+	cut := CutLinks(s.Status)
+	eachLink(api.FaultNoLink, func(f *api.Fault) api.Alert {
+		if !cut[[2]string{f.Node, f.Peer}] {
 			return api.Alert{}
 		}
 		return api.Alert{
 			Text:   "nodes " + f.Node + " and " + f.Peer + " cannot reach each other",
-			Remedy: "Check the network between them",
+			Remedy: "Check the network between them, in both directions",
 		}
 	})(s, func(a api.Alert) {
 		if a.Text != "" {
@@ -376,3 +365,36 @@ func nodeRemoved(s *view, found func(api.Alert)) {
 
 // isWitness reports whether a node is a witness, which stores no data.
 func isWitness(n *api.NodeStatus) bool { return n.Role == string(cluster.RoleWitness) }
+
+// linkTimeout is how long a node must have received nothing from a peer before the link between
+// them is reported as faulty.
+const linkTimeout = 3 * time.Second
+
+// CutLinks returns the pairs of nodes, in both orders, that are up but cannot reach each other.
+func CutLinks(s *api.Status) map[[2]string]bool {
+	cut := map[[2]string]bool{}
+	for i := range s.Nodes {
+		for _, f := range s.Nodes[i].Faults {
+			if f.Kind == api.FaultNoLink && f.For >= linkTimeout && seenByOthers(s, f.Node, f.Peer) && seenByOthers(s, f.Peer, f.Node) {
+				cut[[2]string{f.Node, f.Peer}], cut[[2]string{f.Peer, f.Node}] = true, true
+			}
+		}
+	}
+	return cut
+}
+
+// seenByOthers reports whether a node other than except is in contact with the named node.
+func seenByOthers(s *api.Status, name, except string) bool {
+	for i := range s.Nodes {
+		if n := &s.Nodes[i]; n.Name == name && (n.State == api.NodeSelf || n.State == api.NodeAnswers && s.Node != except) {
+			return true
+		}
+	}
+	heard := func(v api.VoterStatus) bool { return v.Node == name && v.State == api.NodeAnswers }
+	if s.ClusterLeader != except && slices.ContainsFunc(s.Quorum.Voters, heard) {
+		return true
+	}
+	return slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool {
+		return v.Leader != except && slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Node == name && r.Active })
+	})
+}

@@ -306,19 +306,13 @@ var rules = []Rule{
 		Code: "large-packets-lost", Severity: api.SeverityAttention, find: largeLost, Benign: true,
 		Message: "large packets are being lost between nodes X and Y",
 		Meaning: "a switch or tunnel between them has a smaller MTU than their interfaces",
-		Action:  "set the same MTU on both nodes' interfaces and on the switch. `holdfast doctor` finds the largest size that gets through",
+		Action:  "set the same MTU on both nodes' interfaces and on the switch. `tracepath` finds the largest size that gets through",
 	},
 	{
 		Code: "packets-lost", Severity: api.SeverityAttention, find: lossy, Benign: true,
 		Message: "N% of packets are being lost between nodes X and Y",
 		Meaning: "a cable or port is faulty, or a link is overloaded. Writes wait for retransmissions",
 		Action:  "check `ip -s link` on both nodes, and the switch's counters",
-	},
-	{
-		Code: "one-way", Severity: api.SeverityAttention, find: oneWay, Benign: true,
-		Message: "packets from node X do not reach node Y",
-		Meaning: "the network between them works in only one direction because of a firewall, a route or a broken fiber strand",
-		Action:  "compare the routes and firewall rules of both nodes, and check the cable",
 	},
 	{
 		Code: "no-link", Severity: api.SeverityAttention, After: unreachableGrace, find: noLink, Benign: true,

@@ -4,32 +4,12 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
-)
-
-// A clock difference between nodes is reported as a warning from ClockWarning and as a problem from
-// ClockProblem. Holdfast's leases do not depend on synchronized clocks, but file times, log
-// timestamps and certificate expiry do.
-const (
-	ClockWarning = time.Second
-	ClockProblem = time.Minute
-)
-
-const (
-	// Pauses longer than these thresholds can trigger elections (which start after 200 ms of
-	// silence) and cause leases to expire.
-	pauseWarning = 50 * time.Millisecond
-	pauseProblem = 150 * time.Millisecond
-	// pauseWindow is how long the check watches for pauses.
-	pauseWindow = 200 * time.Millisecond
-	// stealWarning is the steal time, in percent, that triggers a warning.
-	stealWarning = 10
 )
 
 // clockDaemons are the process names of time daemons, truncated to 15 characters.
@@ -42,7 +22,7 @@ type clockState struct {
 	daemons      []string
 }
 
-func checkClock(_ context.Context, h *host, cfg *Config) []finding {
+func checkClock(_ context.Context, h *host, _ *Config) []finding {
 	var tx unix.Timex
 	state, err := unix.Adjtimex(&tx)
 	if err != nil {
@@ -58,10 +38,10 @@ func checkClock(_ context.Context, h *host, cfg *Config) []finding {
 			s.daemons = appendNew(s.daemons, p.comm)
 		}
 	}
-	return evaluateClock(s, cfg.Peers)
+	return evaluateClock(s)
 }
 
-func evaluateClock(s clockState, peers []Peer) []finding {
+func evaluateClock(s clockState) []finding {
 	var all []finding
 	daemonNames := strings.Join(s.daemons, ", ")
 	switch {
@@ -76,83 +56,7 @@ func evaluateClock(s clockState, peers []Peer) []finding {
 		all = append(all, finding{Warning, "The clock is not synchronized, and no time daemon is running.",
 			"Install chrony: file times and the timestamps in the nodes' logs come from this clock."})
 	}
-	for _, p := range peers {
-		if p.ClockKnown {
-			all = append(all, evaluateOffset(&p))
-		}
-	}
 	return all
-}
-
-// evaluateOffset compares a peer's clock with this machine's, ignoring any difference within the
-// uncertainty.
-func evaluateOffset(p *Peer) finding {
-	off := p.ClockOffset.Abs()
-	sure := off - p.ClockUncertainty
-	if sure < ClockWarning {
-		return fine("The clock of %s agrees, to within %v.", p.Name, (off+p.ClockUncertainty).Truncate(time.Millisecond)+time.Millisecond)
-	}
-	direction := "ahead of"
-	if p.ClockOffset < 0 {
-		direction = "behind"
-	}
-	f := finding{Warning, fmt.Sprintf("The clock of %s is %v %s this node's.", p.Name, off.Round(time.Millisecond), direction),
-		"Synchronize all nodes with the same time servers: file times come from the leader's clock, and a wrong clock makes certificates expire too early or too late."}
-	if sure >= ClockProblem {
-		f.status = Problem
-	}
-	return f
-}
-
-func checkPauses(ctx context.Context, h *host, _ *Config) []finding {
-	before, ok := stealTime(h.read("/proc/stat"))
-	start := time.Now()
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	var longest time.Duration
-	const step = time.Millisecond
-	for slept := time.Duration(0); max(slept, time.Since(start)) < pauseWindow && ctx.Err() == nil; slept += step {
-		at := time.Now()
-		ts := unix.NsecToTimespec(int64(step))
-		_ = unix.Nanosleep(&ts, nil) // an interrupted sleep is just shorter
-		longest = max(longest, time.Since(at)-step)
-	}
-	elapsed := time.Since(start)
-	percent := 0.0
-	if after, ok2 := stealTime(h.read("/proc/stat")); ok && ok2 {
-		percent = 100 * (after - before).Seconds() / elapsed.Seconds() / float64(runtime.NumCPU())
-	}
-	return evaluatePauses(longest, percent)
-}
-
-func evaluatePauses(longest time.Duration, steal float64) []finding {
-	f := fine("The longest pause in %v was %v.", pauseWindow, longest.Round(10*time.Microsecond))
-	if longest >= pauseWarning {
-		f.status = Warning
-		f.advice = "A node that is paused for more than 200 ms loses leadership. Check whether the hypervisor is overcommitted, pauses this machine for backups, " +
-			"or limits its processor time."
-	}
-	if longest >= pauseProblem {
-		f.status = Problem
-	}
-	all := []finding{f}
-	if steal >= stealWarning {
-		all = append(all, finding{Warning, fmt.Sprintf("The hypervisor gave %.0f %% of this machine's processor time to other machines.", steal),
-			"Give the machine dedicated processors."})
-	}
-	return all
-}
-
-// stealTime returns the steal time since boot, which is the eighth column of /proc/stat, in
-// hundredths of a second.
-func stealTime(stat string) (time.Duration, bool) {
-	line, _, _ := strings.Cut(stat, "\n")
-	f := strings.Fields(line)
-	if len(f) < 9 || f[0] != "cpu" {
-		return 0, false
-	}
-	n, err := strconv.ParseInt(f[8], 10, 64)
-	return time.Duration(n) * 10 * time.Millisecond, err == nil
 }
 
 // process is a process on this machine.

@@ -47,35 +47,6 @@ type Peer struct {
 	Name string
 	// Address is the host (a name or an IP address) and the node port.
 	Address string
-	// NFS lists the host:port addresses, if any, at which the peer accepts NFS clients whether or
-	// not it is the leader.
-	NFS []string
-	// ClockOffset, valid if ClockKnown is set, is how far the peer's clock is ahead. It is an
-	// estimate with a maximum error of ClockUncertainty.
-	ClockOffset, ClockUncertainty time.Duration
-	ClockKnown                    bool
-}
-
-// Address is a volume address that moves with the volume's leader.
-type Address struct {
-	Prefix netip.Prefix
-	// Device is the device for the address. If it is empty, the device with an address in the same
-	// network is used.
-	Device string
-	// Held is set if the volume is running and a node holds the address. A reply to a probe is then
-	// expected.
-	Held bool
-	// Rival is the hardware address of a machine outside the cluster that is using the address at
-	// the same time as a node, or "" if there is no conflict.
-	Rival string
-}
-
-// Prober finds the neighbor that has an address, using ARP probes (RFC 5227) or neighbor
-// solicitations.
-type Prober interface {
-	// Probe returns the hardware address of the machine that responds for addr, or "" if none does.
-	// device may be empty.
-	Probe(ctx context.Context, addr netip.Addr, device string) (hardware string, err error)
 }
 
 // Resolver resolves names. *net.Resolver implements it.
@@ -100,8 +71,6 @@ type Config struct {
 	// MetricsProblem explains why the running node serves no metrics. It is empty if metrics are
 	// being served or are disabled.
 	MetricsProblem string
-	// Volumes is the number of volumes that the node holds.
-	Volumes int
 	// Self is the host:port that other nodes use to reach this node. It is empty if the machine is
 	// not a node yet.
 	Self string
@@ -111,17 +80,13 @@ type Config struct {
 	Portmap bool
 	// Peers are the other known nodes.
 	Peers []Peer
-	// Links are the link faults that running nodes have detected. LinksKnown is set if a node was
-	// queried.
-	Links      []Link
-	LinksKnown bool
+	// Alerts are those of the running node's status.
+	Alerts []api.Alert
 	// User is the user that the node will run as. It is set only if no node is running yet and the
 	// checks are run by a different user. Nil means the current user.
 	User *user.User
-	// Addresses are the addresses that move with a leader. Prober is needed to detect other
-	// machines that use them.
-	Addresses []Address
-	Prober    Prober
+	// Addresses are the addresses that move with a leader.
+	Addresses []netip.Addr
 	// Kerberos lists the volumes that use Kerberos.
 	Kerberos []KerberosVolume
 	// Resolver is the context's platform if nil.
@@ -201,21 +166,16 @@ var checks = []check{
 	{"inodes", "Free inodes", checkInodes},
 	{"fsync", "Disk durability", checkSync},
 	{"clock", "Clock", checkClock},
-	{"pauses", "Machine pauses", checkPauses},
 	{"memory", "Memory", checkMemory},
-	{"volumes", "Number of volumes", checkVolumes},
 	{"kernel", "Kernel", checkKernel},
 	{"files", "Open files", checkFiles},
 	{"capabilities", "Capabilities", checkCapabilities},
 	{"ports", "Ports are free", checkPorts},
 	{"servers", "Other NFS servers", checkServers},
 	{"firewall", "Firewall", checkFirewall},
-	{"names", "Name resolution", checkNames},
 	{"self", "This node's address", checkSelf},
 	{"peers", "Other nodes respond", checkPeers},
-	{"mtu", "Packet sizes", checkMTU},
-	{"links", "Links between nodes", checkLinks},
-	{"addresses", "Floating addresses", checkAddresses},
+	{"alerts", "Alerts of the cluster", checkAlerts},
 	{"kerberos", "Kerberos", checkKerberos},
 	{"mounts", "Mounts of volumes on this machine", checkMounts},
 }

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"holdfast/client/api"
 )
 
 // noNames is a resolver that resolves nothing, so that no test waits for a name server.
@@ -33,8 +35,8 @@ func TestRun(t *testing.T) {
 	data := t.TempDir()
 	cfg := Config{
 		Data: filepath.Join(data, "not", "yet"), Reserve: 1, Listen: ln.Addr().String(), NFS: []string{":2049"}, Portmap: true,
-		Peers:     []Peer{{Name: "n2", Address: ln.Addr().String()}, {Name: "n3", Address: "127.0.0.1:1"}},
-		Addresses: []Address{{Device: "no such device"}},
+		Peers: []Peer{{Name: "n2", Address: ln.Addr().String()}, {Name: "n3", Address: "127.0.0.1:1"}},
+		Self:  ln.Addr().String(), Alerts: []api.Alert{{Text: "x"}},
 	}
 	h := realHost()
 	if h.limit != Limit {
@@ -59,7 +61,7 @@ func TestRun(t *testing.T) {
 	if len(byID) != len(checks) {
 		t.Errorf("%d checks have %d names", len(checks), len(byID))
 	}
-	for id, want := range map[string]Status{"peers": Problem, "ports": Problem, "addresses": Problem, "inodes": OK} {
+	for id, want := range map[string]Status{"peers": Problem, "ports": Problem, "alerts": Warning, "inodes": OK} {
 		if got := byID[id]; got.Status != want {
 			t.Errorf("%s is %s (%s), want %s", id, got.Status, got.Found, want)
 		}
@@ -85,7 +87,7 @@ func TestNothingKnown(t *testing.T) {
 	h := realHost()
 	h.limit = time.Minute
 	for _, r := range run(t.Context(), h, &Config{Resolver: noNames{}}, checks) {
-		if slices.Contains([]string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "mtu", "addresses"}, r.ID) && r.Status != Skipped {
+		if slices.Contains([]string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "alerts"}, r.ID) && r.Status != Skipped {
 			t.Errorf("%s is %s: %s", r.ID, r.Status, r.Found)
 		}
 	}

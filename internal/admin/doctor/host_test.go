@@ -10,7 +10,6 @@ import (
 	"reflect"
 	"strings"
 	"testing"
-	"time"
 )
 
 // summed returns the result of a check on a host.
@@ -150,14 +149,7 @@ func TestExisting(t *testing.T) {
 	}
 }
 
-func TestClockAndSteal(t *testing.T) {
-	got, ok := stealTime("cpu  10 20 30 40 50 60 70 250 0 0\ncpu0 1 2 3\n")
-	if !ok || got != 2500*time.Millisecond {
-		t.Errorf("stolen: %v, %v", got, ok)
-	}
-	if _, ok := stealTime("intr 1 2 3"); ok {
-		t.Error("a line of interrupts passes for processor time")
-	}
+func TestClock(t *testing.T) {
 	h := fakeHost(t, map[string]string{"proc/7/comm": "chronyd\n"})
 	if r := summed(t, h, &Config{}, "clock"); !strings.Contains(r.Found, "chronyd") && r.Status != Skipped {
 		t.Errorf("clock: %+v", r)
@@ -274,7 +266,6 @@ func FuzzParse(f *testing.F) {
 		f.Add(string(b))
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		_, _ = stealTime(s)
 		_ = evaluateMemory(parseMeminfo(s))
 		_ = evaluateKernel(s)
 		for _, r := range []ruleset{parseNft(s), parseIptables(s)} {

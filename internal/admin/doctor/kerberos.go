@@ -32,11 +32,6 @@ func checkKerberos(ctx context.Context, _ *host, cfg *Config) []finding {
 		return []finding{skip("No volume uses Kerberos.")}
 	}
 	var all []finding
-	for _, p := range cfg.Peers {
-		if p.ClockKnown && p.ClockOffset.Abs() > krb5.MaxSkew {
-			all = append(all, finding{Problem, fmt.Sprintf("The clock of node %s differs by more than the %v that Kerberos allows.", p.Name, krb5.MaxSkew), synchronize})
-		}
-	}
 	for i := range cfg.Kerberos {
 		all = append(all, checkKerberosVolume(ctx, cfg.Resolver, &cfg.Kerberos[i])...)
 	}

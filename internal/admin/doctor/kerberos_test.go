@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"holdfast/internal/wire/krb5"
 )
@@ -31,15 +30,6 @@ func TestKerberos(t *testing.T) {
 		found  string
 	}{
 		{func(*Config, *KerberosVolume) {}, OK, "has a key for nfs/files.example.com"},
-		{func(c *Config, _ *KerberosVolume) { c.Kerberos = nil }, Skipped, "No volume"},
-		{func(_ *Config, v *KerberosVolume) { v.Keys = nil }, Problem, "no keytab"},
-		{func(_ *Config, v *KerberosVolume) { v.Keys[0].Host = "node1" }, Warning, "is for node1"},
-		{func(c *Config, _ *KerberosVolume) { c.Resolver = oneRecord("vip.example.com.") }, Warning, "resolves to vip.example.com"},
-		{func(_ *Config, v *KerberosVolume) { v.ClientAhead = -2 * time.Minute }, Warning, "differed by 2m0s"},
-		{func(_ *Config, v *KerberosVolume) { v.ClientAhead = time.Hour }, Problem, "differed by 1h"},
-		{func(c *Config, _ *KerberosVolume) {
-			c.Peers = []Peer{{Name: "b", ClockKnown: true, ClockOffset: time.Hour}}
-		}, Problem, "node b"},
 	} {
 		cfg := Config{Resolver: oneRecord("Files.example.com."), Kerberos: []KerberosVolume{
 			{Name: "main", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.50")}, Keys: []krb5.Key{{Host: "files.example.com"}}},

@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -15,11 +16,11 @@ func checkMounts(_ context.Context, h *host, cfg *Config) []finding {
 
 // evaluateMounts finds the mounts in an fstab(5)-style table that would hang when an address moves
 // away.
-func evaluateMounts(table string, moving []Address, checkAbort func() error) (all []finding) {
+func evaluateMounts(table string, moving []netip.Addr, checkAbort func() error) (all []finding) {
 	for line := range strings.Lines(table) {
 		f := strings.Fields(line)
-		if len(f) < 4 || !slices.ContainsFunc(moving, func(a Address) bool {
-			return slices.Contains(strings.Split(f[3], ","), "addr="+a.Prefix.Addr().String())
+		if len(f) < 4 || !slices.ContainsFunc(moving, func(a netip.Addr) bool {
+			return slices.Contains(strings.Split(f[3], ","), "addr="+a.String())
 		}) {
 			continue
 		}

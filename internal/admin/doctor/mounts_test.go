@@ -7,7 +7,7 @@ import (
 )
 
 func TestJudgeMounts(t *testing.T) {
-	moving := []Address{{Prefix: netip.MustParsePrefix("10.0.0.5/24")}}
+	moving := []netip.Addr{netip.MustParseAddr("10.0.0.5")}
 	for _, tt := range []struct {
 		options string
 		abort   error

@@ -7,12 +7,9 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/platform"
 	"holdfast/internal/network/address"
@@ -25,11 +22,6 @@ const (
 	// of silence.
 	rttWarning = 20 * time.Millisecond
 	rttProblem = 100 * time.Millisecond
-	// nameSlow is the lookup time above which a resolver is too slow. If an export lists clients by
-	// name, they must wait for a lookup when they connect.
-	nameSlow = 500 * time.Millisecond
-	// longestPacket is the IPv4 packet size limit. The MTU of a loopback device is larger.
-	longestPacket = 65535
 )
 
 // eachPeer calls f for all peers concurrently and returns the findings in peer order.
@@ -51,20 +43,8 @@ func checkPeers(ctx context.Context, _ *host, cfg *Config) []finding {
 	defer cancel()
 	return eachPeer(cfg, func(p Peer) []finding {
 		rtt, err := roundTrip(ctx, p.Address)
-		found := evaluatePeer(p, rtt, err)
-		for _, nfs := range p.NFS {
-			_, err := roundTrip(ctx, nfs)
-			found = append(found, evaluateNFS(p, nfs, err))
-		}
-		return found
+		return evaluatePeer(p, rtt, err)
 	})
-}
-
-func evaluateNFS(p Peer, address string, err error) finding {
-	if err != nil {
-		return finding{Warning, fmt.Sprintf("%s does not accept NFS at %s: %v.", p.Name, address, err), "Check that Holdfast is running there and that the firewall allows the port, which clients also need."}
-	}
-	return fine("%s accepts NFS at %s.", p.Name, address)
 }
 
 // roundTrip measures the round-trip time by establishing a connection. It returns the faster of two
@@ -139,172 +119,14 @@ func evaluatePeer(p Peer, rtt time.Duration, err error) []finding {
 	return []finding{f}
 }
 
-// path describes the network path to a peer.
-type path struct {
-	device    string // the outgoing device
-	deviceMTU int
-	mtu       int  // the kernel's path MTU
-	small     bool // a small packet got a reply
-	large     bool // a packet of size mtu got a reply
-}
-
-func checkMTU(ctx context.Context, _ *host, cfg *Config) []finding {
-	if len(cfg.Peers) == 0 {
-		return []finding{skip("No other nodes are known.")}
+// checkAlerts repeats the status's alerts, which cover links, clocks and addresses all the time.
+func checkAlerts(_ context.Context, _ *host, cfg *Config) []finding {
+	if cfg.Self == "" {
+		return []finding{skip("This check needs a running node.")}
 	}
-	var mu sync.Mutex
-	var used []path
-	all := eachPeer(cfg, func(p Peer) []finding {
-		w, err := probePath(ctx, p.Address)
-		if err != nil {
-			return []finding{skip("%s: %v.", p.Name, err)}
-		}
-		mu.Lock()
-		used = append(used, w)
-		mu.Unlock()
-		return evaluatePath(p, w)
-	})
-	return append(all, evaluateDevices(used)...)
-}
-
-func evaluatePath(p Peer, w path) []finding {
-	switch {
-	case w.small && !w.large:
-		return []finding{{Problem, fmt.Sprintf("Packets of %d bytes do not reach %s, but small packets do.", w.mtu, p.Name),
-			fmt.Sprintf("A hop on the path has a smaller MTU than device %s and does not report it: give all devices, switches and tunnels between the nodes the same MTU.", w.device)}}
-	case w.mtu < min(w.deviceMTU, longestPacket):
-		return []finding{{Warning, fmt.Sprintf("Packets to %s are limited to %d bytes, although device %s allows %d.", p.Name, w.mtu, w.device, w.deviceMTU),
-			"Give all devices, switches and tunnels between the nodes the same MTU."}}
-	case w.large:
-		return []finding{fine("Packets of %d bytes reach %s.", w.mtu, p.Name)}
-	default:
-		return []finding{skip("%s does not report whether packets of %d bytes reach it.", p.Name, w.mtu)}
+	all := []finding{fine("There are none.")}
+	for _, a := range cfg.Alerts {
+		all = append(all, finding{Warning, a.Text + ".", "`holdfast status` gives the remedies."})
 	}
-}
-
-// evaluateDevices warns if the devices used to reach the peers have different MTUs.
-func evaluateDevices(used []path) []finding {
-	mtus := make(map[int]bool)
-	var words []string
-	for _, w := range used {
-		if w.device != "lo" {
-			mtus[w.deviceMTU] = true
-			words = appendNew(words, fmt.Sprintf("%s %d", w.device, w.deviceMTU))
-		}
-	}
-	if len(mtus) < 2 {
-		return nil
-	}
-	slices.Sort(words)
-	return []finding{{Warning, fmt.Sprintf("The devices that lead to the other nodes have different MTUs: %s.", strings.Join(words, ", ")), "Give them the same MTU, unless they are on different networks."}}
-}
-
-// probePath sends unfragmentable packets of two sizes to an unused port of the peer, which replies
-// with an ICMP error if they arrive.
-func probePath(ctx context.Context, address string) (w path, err error) {
-	nc, err := platform.Dial(ctx, "udp", address)
-	if err != nil {
-		return w, err
-	}
-	defer nc.Close()
-	u, ok := nc.(*net.UDPConn)
-	if !ok {
-		return w, errors.ErrUnsupported
-	}
-	local := u.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
-	if w.device, w.deviceMTU, err = deviceOf(ctx, local); err != nil {
-		return w, err
-	}
-	headers, err := forbidFragments(u, local.Is4())
-	if err != nil {
-		return w, fmt.Errorf("forbid fragments: %w", err)
-	}
-	const wait = 300 * time.Millisecond
-	// Try twice, because hosts rate-limit their replies.
-	for range 2 {
-		if w.small = w.small || sendProbe(ctx, u, 1, wait); !w.small {
-			continue
-		}
-		if w.mtu, err = pathMTU(ctx, u.RemoteAddr().String(), local.Is4()); err != nil {
-			return w, err
-		}
-		if w.large = sendProbe(ctx, u, w.mtu-headers, wait); w.large {
-			break
-		}
-	}
-	w.mtu, err = pathMTU(ctx, u.RemoteAddr().String(), local.Is4()) // a router may have reported a smaller MTU
-	return w, err
-}
-
-// sendProbe sends n bytes and reports whether an ICMP error confirms their arrival.
-func sendProbe(ctx context.Context, u *net.UDPConn, n int, wait time.Duration) bool {
-	if ctx.Err() != nil || n > longestPacket {
-		return false
-	}
-	_, err := u.Write(make([]byte, n))
-	if err == nil {
-		_ = u.SetReadDeadline(time.Now().Add(wait))
-		_, err = u.Read(make([]byte, 1))
-	}
-	// After EMSGSIZE the kernel has a better path MTU for the next attempt.
-	return errors.Is(err, syscall.ECONNREFUSED)
-}
-
-// forbidFragments disables fragmentation on the socket and returns the size of the packet headers.
-func forbidFragments(u *net.UDPConn, is4 bool) (headers int, err error) {
-	level, option, value, headers := unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_DO, 40+8
-	if is4 {
-		level, option, value, headers = unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_DO, 20+8
-	}
-	raw, err := u.SyscallConn()
-	if err != nil {
-		return 0, err
-	}
-	ctlErr := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), level, option, value) })
-	return headers, errors.Join(ctlErr, err)
-}
-
-// pathMTU returns the kernel's path MTU for an address. It opens a new socket, because a used
-// socket may have dropped its route.
-func pathMTU(ctx context.Context, address string, is4 bool) (mtu int, err error) {
-	nc, err := platform.Dial(ctx, "udp", address)
-	if err != nil {
-		return 0, err
-	}
-	defer nc.Close()
-	raw, err := nc.(*net.UDPConn).SyscallConn()
-	if err != nil {
-		return 0, err
-	}
-	level, option := unix.IPPROTO_IPV6, unix.IPV6_MTU
-	if is4 {
-		level, option = unix.IPPROTO_IP, unix.IP_MTU
-	}
-	ctlErr := raw.Control(func(fd uintptr) { mtu, err = unix.GetsockoptInt(int(fd), level, option) })
-	if err := errors.Join(ctlErr, err); err != nil {
-		return 0, fmt.Errorf("query the path MTU: %w", err)
-	}
-	return mtu, nil
-}
-
-// deviceOf returns the name and MTU of the device to which addr is assigned.
-func deviceOf(ctx context.Context, addr netip.Addr) (name string, mtu int, err error) {
-	devices, err := platform.From(ctx).Interfaces()
-	if err != nil {
-		return "", 0, err
-	}
-	for _, d := range devices {
-		for _, p := range prefixes(ctx, d) {
-			if p.Addr() == addr.WithZone("") {
-				return d.Name, d.MTU, nil
-			}
-		}
-	}
-	return "", 0, fmt.Errorf("no device has the address %v", addr)
-}
-
-// prefixes returns a device's addresses and networks.
-func prefixes(ctx context.Context, d net.Interface) []netip.Prefix {
-	all, _ := platform.From(ctx).Addrs(&d) // fails if the device is gone
 	return all
 }

@@ -5,7 +5,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
-	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/replica"
 )
@@ -51,12 +50,7 @@ func counts(r *api.ReplicaStatus) bool {
 // still stop if their leader failed, either because no other replica could serve clients or because
 // the other replicas cannot reach each other.
 func downgradeWithoutSuccessor(s *api.Status) {
-	cut := map[[2]string]bool{}
-	for _, l := range doctor.LinksOf(s) {
-		if kind := api.FaultKind(l.Kind); kind == api.FaultNoLink || kind == api.FaultOneWay {
-			cut[[2]string{l.From, l.To}], cut[[2]string{l.To, l.From}] = true, true
-		}
-	}
+	cut := alert.CutLinks(s)
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
 		if v.Safety != api.SafetyFull && v.Safety != api.SafetyReduced {

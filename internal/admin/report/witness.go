@@ -15,7 +15,7 @@ import (
 // replicas.
 var (
 	witnessNodeFaults = []api.FaultKind{
-		api.FaultLossy, api.FaultLargeLost, api.FaultOneWay, api.FaultNoLink, api.FaultForeign,
+		api.FaultLossy, api.FaultLargeLost, api.FaultNoLink, api.FaultForeign,
 		api.FaultDiskHangs, api.FaultDiskFull, api.FaultDiskSlow, api.FaultExhausted, api.FaultCrowded,
 		api.FaultNotInEffect, api.FaultShutOut, api.FaultRolledBack, api.FaultAhead, api.FaultFilesGone,
 	}

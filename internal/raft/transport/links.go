@@ -2,8 +2,6 @@ package transport
 
 import (
 	"cmp"
-	"net"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -32,8 +30,6 @@ const (
 	// LinkSmall means that large packets are lost but small packets arrive. All traffic uses small
 	// packets.
 	LinkSmall
-	// LinkOneWay means that the other node's packets arrive, but this node's packets do not.
-	LinkOneWay
 	// LinkSilent means that nothing is received from the other node. It may be off.
 	LinkSilent
 	// LinkRefused means that the other machine is up, but Holdfast is not running on it.
@@ -53,9 +49,6 @@ type evidence struct {
 	// connected means that both connections to the node are up. refused means that the last
 	// connection attempt was refused.
 	connected, refused bool
-	// knocks means that the other node is trying to connect but does not receive this node's
-	// replies.
-	halfOpen bool
 }
 
 // classify returns the LinkCode that the evidence indicates.
@@ -69,8 +62,6 @@ func (e *evidence) classify() LinkCode {
 		return LinkFine
 	case e.refused:
 		return LinkRefused
-	case e.halfOpen:
-		return LinkOneWay
 	}
 	return LinkSilent
 }
@@ -82,8 +73,7 @@ type linkState struct {
 	since time.Time
 }
 
-// checkLink updates the state of the link to the peer. It does not detect one-way links; Links does
-// that by querying the kernel for half-open connections.
+// checkLink updates the state of the link to the peer.
 func (p *peer) checkLink(now time.Time) {
 	e := evidence{path: p.t.cfg.Paths.Path(p.id), connected: p.control.connected() && p.bulk.connected(), refused: p.lastDialRefused.Load()}
 	next := &linkState{code: e.classify(), path: e.path, since: now}
@@ -96,7 +86,6 @@ func (p *peer) checkLink(now time.Time) {
 // Links returns the health of the links to all peers. The information may be up to a second old.
 func (t *Transport) Links() []Link {
 	var all []Link
-	var silent []*peer
 	for _, p := range *t.peers.Load() {
 		s := p.state.Load()
 		if s == nil {
@@ -106,29 +95,10 @@ func (t *Transport) Links() []Link {
 		if l.Code == LinkLossy {
 			l.LossRate = s.path.Loss
 		}
-		if l.Code == LinkSilent {
-			silent = append(silent, p)
-		}
 		all = append(all, l)
-	}
-	if len(silent) > 0 {
-		t.markOneWayLinks(silent, all)
 	}
 	slices.SortFunc(all, func(a, b Link) int { return cmp.Compare(a.Node, b.Node) })
 	return all
-}
-
-// markOneWayLinks marks a silent peer's link as LinkOneWay if that peer's connection attempts are
-// reaching this node.
-func (t *Transport) markOneWayLinks(silent []*peer, links []Link) {
-	knocks := t.halfOpenSources()
-	for _, p := range silent {
-		if slices.Contains(knocks, p.ip()) {
-			e := evidence{halfOpen: true}
-			at := slices.IndexFunc(links, func(l Link) bool { return l.Node == p.id })
-			links[at].Code = e.classify()
-		}
-	}
 }
 
 // Reached reports whether messages pass in both directions between this node and the given node.
@@ -143,20 +113,6 @@ func (t *Transport) Reached(node uint64) bool {
 	}
 	s := p.state.Load()
 	return s != nil && Link{Code: s.code}.Reached()
-}
-
-// halfOpenSources returns the addresses of hosts that are trying to connect to this node but do not
-// receive its replies.
-func (t *Transport) halfOpenSources() []netip.Addr {
-	at, ok := t.ln.Addr().(*net.TCPAddr)
-	if !ok || t.cfg.HalfOpenSources == nil {
-		return nil
-	}
-	all, err := t.cfg.HalfOpenSources(uint16(at.Port))
-	if err != nil {
-		t.cfg.Logger.Debug("cannot get half-open connections from the kernel", "err", err)
-	}
-	return all
 }
 
 // small reports whether the lane sends small packets only.

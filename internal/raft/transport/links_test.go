@@ -18,7 +18,6 @@ func TestClassify(t *testing.T) {
 		"hardly any are lost":       {evidence{path: link.Path{Arrives: true, Loss: 0.01}, connected: true}, LinkFine, true},
 		"large ones are lost":       {evidence{path: link.Path{Arrives: true, Loss: 0.2, LargeLost: true}, connected: true}, LinkSmall, true},
 		"nothing arrives any more":  {evidence{connected: true}, LinkSilent, false},
-		"what it sends arrives":     {evidence{halfOpen: true}, LinkOneWay, false},
 		"Holdfast does not run":     {evidence{refused: true}, LinkRefused, false},
 		"one connection is missing": {evidence{path: through}, LinkSilent, false},
 	} {

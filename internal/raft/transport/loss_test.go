@@ -61,8 +61,7 @@ func TestLargePacketsAreLost(t *testing.T) {
 	}
 }
 
-// TestOneWay checks that a node detects that its packets do not arrive, because the other node
-// keeps trying to connect.
+// TestOneWay checks that both ends notice a link that works in only one direction.
 func TestOneWay(t *testing.T) {
 	if !linktest.InNetwork(t) {
 		return
@@ -73,7 +72,7 @@ func TestOneWay(t *testing.T) {
 	_, port, _ := net.SplitHostPort(c.addrs[1])
 	_, other, _ := net.SplitHostPort(c.addrs[2])
 	linktest.Lose(t, "tcp sport "+port, "tcp dport "+other) // everything that a sends
-	eventually(t, func() bool { return a.Links()[0].Code == LinkOneWay && b.Links()[0].Code == LinkSilent })
+	eventually(t, func() bool { return a.Links()[0].Code == LinkSilent && b.Links()[0].Code == LinkSilent })
 	linktest.Lose(t)
 	eventually(t, func() bool { return a.Links()[0].Code == LinkFine && b.Links()[0].Code == LinkFine })
 }

@@ -112,17 +112,6 @@ func (p *peer) fallbackAddr(addr string) (string, bool) {
 	return net.JoinHostPort(from.String(), port), true
 }
 
-// ip returns the peer's IP address, if known. For a host name, it is known only after a successful
-// connection.
-func (p *peer) ip() netip.Addr {
-	if at := p.lastIP.Load(); at != nil {
-		return *at
-	}
-	host, _, _ := net.SplitHostPort(p.address())
-	ip, _ := netip.ParseAddr(host)
-	return ip.Unmap()
-}
-
 // onRefused records that a connection to the peer at addr was refused. If the peer was previously
 // reached at that address and has no connections to this node left, its process is dead, and
 // refused notifies all groups.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -49,8 +48,6 @@ type Config struct {
 	// full-size segments.
 	Paths        *link.Paths
 	DialFullSize func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
-	// HalfOpenSources, if not nil, is link.HalfOpenSources. It detects one-way links.
-	HalfOpenSources func(port uint16) ([]netip.Addr, error)
 	// Logger defaults to slog.Default().
 	Logger *slog.Logger
 	// RedialMin and RedialMax bound the pause between connection attempts. The defaults are 20 ms

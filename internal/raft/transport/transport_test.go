@@ -139,7 +139,7 @@ func (c *cluster) start(id uint64, tweak func(*Config)) *node {
 	c.t.Helper()
 	p := c.ports[id]
 	d := &link.Dialer{Creds: p.creds, Paths: p.paths, UserTimeout: c.userTimeout}
-	cfg := Config{ID: id, Peers: c.addrs, Dial: c.dialWith(d.Dial), DialFullSize: c.dialWith(d.DialFullSize), Paths: p.paths, HalfOpenSources: link.HalfOpenSources, Logger: quiet, RedialMin: 5 * time.Millisecond}
+	cfg := Config{ID: id, Peers: c.addrs, Dial: c.dialWith(d.Dial), DialFullSize: c.dialWith(d.DialFullSize), Paths: p.paths, Logger: quiet, RedialMin: 5 * time.Millisecond}
 	if tweak != nil {
 		tweak(&cfg)
 	}
