@@ -131,7 +131,7 @@ func TestGroupVolume(t *testing.T) {
 	command(t, p.b, "backup", "verify", clusterVolume)
 	backups := t.TempDir()
 	command(t, p.a, "volume", "save", clusterVolume, backups)
-	command(t, p.b, "restore", "again", backups, "--from", clusterVolume, "--group", "disk", "--address", groupAddr+"/24")
+	command(t, p.b, "volume", "restore", "again", backups, "--from", clusterVolume, "--group", "disk", "--address", groupAddr+"/24")
 	refused(t, p.a, "group", "delete", "disk")
 	p.shell(p.b, "holdfast volume release again $D/again --yes=again; holdfast volume release "+clusterVolume+" $D/plain --yes="+clusterVolume)
 	if after := p.shell(p.b, "cd $D/plain/data; cmp old $D/again/data/old;"+describe); after != before {
