@@ -262,6 +262,7 @@ var examples = []struct {
 	}, func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c", For: time.Minute}}
 		silence(s, "c")
+		s.Volumes = nil // no leader hears from c either
 	}, "nodes b and c"},
 	{"one-link", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultOneLink, Node: "b", Peer: "c", Detail: "10.1.0.13:7420"}}
