@@ -74,6 +74,7 @@ func TestFirstAssignment(t *testing.T) {
 
 func TestVolumeLeft(t *testing.T) {
 	b, two, begun := begunOnDRBD(t)
+	b.must(Command{SetKeys: &SetKeys{Volume: "v", ClientCA: new("pem")}})
 	was := b.m.State().Volume("v")
 	left := VolumeLeft{Volume: was.ID, Epoch: begun.Epoch, Beginnings: was.Beginnings, Restored: "copy", Copies: 2}
 	b.must(Command{VolumeBegun: &begun}) // it overtakes the other command
@@ -83,7 +84,7 @@ func TestVolumeLeft(t *testing.T) {
 	b.refused(CodeNotFound, Command{VolumeBegun: &begun})
 	b.settle()
 	s := b.m.State()
-	if v := s.Volume("v"); v.Handle != was.Handle || !slices.Equal(v.Members, []uint64{1, two}) || len(s.Deleted) > 0 {
+	if v := s.Volume("v"); v.Handle != was.Handle || v.Keys.ClientCA != "pem" || !slices.Equal(v.Members, []uint64{1, two}) || len(s.Deleted) > 0 {
 		t.Errorf("%+v; deleted: %q", v, s.Deleted)
 	}
 }
