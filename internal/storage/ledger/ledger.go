@@ -6,9 +6,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"sync"
 
 	"holdfast/internal/storage/vfs"
@@ -23,7 +24,7 @@ type Ledger struct {
 	Missing bool
 
 	mu     sync.Mutex
-	groups map[string]Entry // by group ID
+	groups map[uint64]Entry // by group ID
 }
 
 // Entry describes this node's membership in a group.
@@ -41,7 +42,7 @@ type Entry struct {
 
 // Load reads the ledger from a node's data directory.
 func Load(data string) (*Ledger, error) {
-	b := &Ledger{file: filepath.Join(data, "groups.json"), groups: map[string]Entry{}}
+	b := &Ledger{file: filepath.Join(data, "groups.json"), groups: map[uint64]Entry{}}
 	text, err := os.ReadFile(b.file)
 	if errors.Is(err, os.ErrNotExist) {
 		b.Missing = true
@@ -68,7 +69,7 @@ func (b *Ledger) ErrMissing() error {
 func (b *Ledger) Get(group uint64) (p Entry, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	p, ok = b.groups[strconv.FormatUint(group, 10)]
+	p, ok = b.groups[group]
 	return p, ok
 }
 
@@ -77,7 +78,7 @@ func (b *Ledger) Add(group uint64, p Entry) error {
 	if _, ok := b.Get(group); ok {
 		return nil
 	}
-	return b.change(func() { b.groups[strconv.FormatUint(group, 10)] = p })
+	return b.change(func(groups map[uint64]Entry) { groups[group] = p })
 }
 
 // Incarnations returns the replica.IncarnationStore of a group.
@@ -103,7 +104,7 @@ func (i Incarnations) SetIncarnation(n uint64) error {
 		return nil
 	}
 	p.Incarnation = n
-	return i.ledger.change(func() { i.ledger.groups[strconv.FormatUint(i.group, 10)] = p })
+	return i.ledger.change(func(groups map[uint64]Entry) { groups[i.group] = p })
 }
 
 // Remove removes a group whose files have been permanently deleted.
@@ -111,32 +112,29 @@ func (b *Ledger) Remove(group uint64) error {
 	if _, ok := b.Get(group); !ok {
 		return nil
 	}
-	return b.change(func() { delete(b.groups, strconv.FormatUint(group, 10)) })
+	return b.change(func(groups map[uint64]Entry) { delete(groups, group) })
 }
 
 // List returns the IDs of all groups.
 func (b *Ledger) List() []uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	var all []uint64
-	for text := range b.groups {
-		if n, err := strconv.ParseUint(text, 10, 64); err == nil {
-			all = append(all, n)
-		}
-	}
-	return all
+	return slices.Collect(maps.Keys(b.groups))
 }
 
-func (b *Ledger) change(f func()) error {
+// change edits the entries. They stay as they were if the file cannot be written.
+func (b *Ledger) change(edit func(map[uint64]Entry)) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	f()
-	text, err := json.Marshal(b.groups)
+	next := maps.Clone(b.groups)
+	edit(next)
+	text, err := json.Marshal(next)
 	if err == nil {
 		err = vfs.WriteFile(vfs.OS(), b.file, append(text, '\n'))
 	}
 	if err != nil {
 		return fmt.Errorf("record this node's volumes: %w", err)
 	}
+	b.groups = next
 	return nil
 }

@@ -40,3 +40,14 @@ func TestGroupLedger(t *testing.T) {
 		t.Errorf("a damaged file: %v", err)
 	}
 }
+
+// TestFailedWrite checks that an entry that could not be written does not pass for a durable one.
+func TestFailedWrite(t *testing.T) {
+	b, err := Load(filepath.Join(t.TempDir(), "gone"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if first, second := b.Add(3, Entry{}), b.Add(3, Entry{}); first == nil || second == nil {
+		t.Errorf("the errors are %v and %v", first, second)
+	}
+}
