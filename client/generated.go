@@ -272,10 +272,21 @@ func (c *Client) RunBackup(ctx context.Context, volume string, options api.Backu
 	return api.OpRunBackup.CallNamed(ctx, c.conn(), volume, options)
 }
 
+// BackUpCopy makes a full backup of the responding node's copy, without a job.
+func (c *Client) BackUpCopy(ctx context.Context, volume string, options api.CopyBackupRequest) (api.CopyBackup, error) {
+	return api.OpBackUpCopy.CallNamed(ctx, c.conn(), volume, options)
+}
+
 // RestoreBackup restores exports, a directory or a file from a backup, without replacing any file.
 // The result lists what damage has cost.
 func (c *Client) RestoreBackup(ctx context.Context, volume string, options api.BackupRestoreRequest) (api.RestoredBackup, error) {
 	return api.OpRestoreBackup.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// TakeOver creates a volume from a backup, in place of the permanently lost original, whose clients
+// keep their mounts.
+func (c *Client) TakeOver(ctx context.Context, volume string, options api.TakeOverRequest) (api.RestoredBackup, error) {
+	return api.OpTakeOver.CallNamed(ctx, c.conn(), volume, options)
 }
 
 // VerifyBackup reads and checks a repository, or one backup in it. The result lists any damage.

@@ -2,10 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
-	"io"
-	"net/http"
 
 	"holdfast/client/api"
 )
@@ -44,26 +40,4 @@ func (c *Client) DestroyExport(ctx context.Context, volume, path string) (api.Ch
 // xprtsec=mtls. It needs a provisioner's token. To follow the leader, call it on every data node.
 func (c *Client) Tunnel(ctx context.Context, volume string) (*api.Tunnel, error) {
 	return c.conn().Tunnel(ctx, volume)
-}
-
-// SaveVolume streams a whole volume for Restore. The caller must read the stream to its end to find
-// out whether it is complete, and must then close it.
-func (c *Client) SaveVolume(ctx context.Context, volume string, o api.SaveOptions) (io.ReadCloser, error) {
-	return api.OpSaveVolume.Open(ctx, c.conn(), volume, o, nil, nil)
-}
-
-// Restore creates a volume from a full backup and its incremental backups, which r yields in order.
-func (c *Client) Restore(ctx context.Context, spec VolumeSpec, o api.RestoreOptions, r io.Reader) (api.Change, error) {
-	var change api.Change
-	header, err := json.Marshal(spec)
-	if err != nil {
-		return change, fmt.Errorf("encode the volume's specification: %w", err)
-	}
-	body, err := api.OpRestore.Open(ctx, c.conn(), "", o, io.NopCloser(r), http.Header{api.HeaderVolume: {string(header)}})
-	if err != nil {
-		return change, err
-	}
-	defer body.Close()
-	err = c.conn().Decode(body, &change)
-	return change, err
 }

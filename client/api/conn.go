@@ -30,8 +30,6 @@ const (
 
 	// HeaderBy names the original caller when one node forwards a request to another.
 	HeaderBy = "Holdfast-By"
-	// HeaderVolume holds the JSON specification of the volume that a restore creates.
-	HeaderVolume = "Holdfast-Volume"
 	// HeaderProgress, in a request, asks for interim responses (102 Processing) while the node
 	// waits. In those responses it holds the percent-encoded progress message.
 	HeaderProgress = "Holdfast-Progress"
@@ -102,7 +100,7 @@ func (c *Conn) Call(ctx context.Context, op *Operation, name string, options, re
 		body = bytes.NewReader(b)
 	}
 	method, path := op.target(name, options)
-	r, err := c.Send(ctx, method, path, body, nil)
+	r, err := c.Send(ctx, method, path, body)
 	if err != nil {
 		return err
 	}
@@ -125,7 +123,7 @@ func (c *Conn) Decode(r io.ReadCloser, v any) error {
 
 // Send sends a request and returns the response's body, which the caller must close. A refusal
 // yields an *Error.
-func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader, header http.Header) (io.ReadCloser, error) {
+func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
 	progress, _ := ctx.Value(progressKey{}).(func(string))
 	if progress != nil {
 		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(_ int, h textproto.MIMEHeader) error {
@@ -139,7 +137,6 @@ func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader, he
 	if err != nil {
 		return nil, fmt.Errorf("build request: %w", err)
 	}
-	maps.Copy(req.Header, header)
 	maps.Copy(req.Header, c.header)
 	if progress != nil {
 		req.Header.Set(HeaderProgress, "true")

@@ -18,6 +18,11 @@ var (
 	// OpRestoreBackup restores exports, a directory or a file from a backup, without replacing any
 	// file. The result lists what damage has cost.
 	OpRestoreBackup = public[BackupRestoreRequest, RestoredBackup]("POST /v1/volumes/{volume}/backups/restore", right.Data)
+	// OpBackUpCopy makes a full backup of the responding node's copy, without a job.
+	OpBackUpCopy = public[CopyBackupRequest, CopyBackup]("POST /v1/volumes/{volume}/backups/copy", right.Data)
+	// OpTakeOver creates a volume from a backup, in place of the permanently lost original, whose
+	// clients keep their mounts.
+	OpTakeOver = public[TakeOverRequest, RestoredBackup]("POST /v1/volumes/{volume}/backups/take-over", right.Data)
 	// OpMirror sends a mirror's changes now, or makes this side writable or read-only.
 	OpMirror = public[MirrorRequest, MirrorResult]("POST /v1/volumes/{volume}/mirror", right.Change)
 )
@@ -70,6 +75,36 @@ type Backup struct {
 	Omitted []string `json:"omitted,omitempty"`
 	// Damaged means that its job has found it damaged, and has not verified it as intact since.
 	Damaged bool `json:"damaged,omitempty"`
+	// AsIs means that it was made from a copy that may have been out of date. It has all data that
+	// was acknowledged before Time.
+	AsIs bool `json:"as_is,omitempty"`
+}
+
+// CopyBackupRequest asks a node for a backup of its copy.
+type CopyBackupRequest struct {
+	Repository config.Repository `json:"repository"`
+	// AsIs reads the copy without a leader, although it may be out of date.
+	AsIs bool `json:"as_is,omitempty"`
+	// Kept is the directory of a replaced copy to read instead.
+	Kept string `json:"kept,omitempty"`
+}
+
+// CopyBackup is the backup of one node's copy.
+type CopyBackup struct {
+	Backup
+	// LostBytes is the file data that was unreadable. A verification lists the files.
+	LostBytes uint64 `json:"lost_bytes,omitempty"`
+}
+
+// TakeOverRequest asks for a volume that replaces the one in a backup.
+type TakeOverRequest struct {
+	Repository config.Repository `json:"repository"`
+	// Backup is the backup's name. The default is the newest.
+	Backup string `json:"backup,omitempty"`
+	// Spec replaces the settings in the backup. Backup jobs and mirrors are left out of either.
+	Spec *config.VolumeSpec `json:"spec,omitempty"`
+	// Force creates the volume even if no node could serve it now.
+	Force bool `json:"force,omitempty"`
 }
 
 // BackupListOptions select a backup job.

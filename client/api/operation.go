@@ -101,9 +101,9 @@ func (op Op[In, Out]) CallNamed(ctx context.Context, c *Conn, name string, optio
 }
 
 // Open is like CallNamed for an Upload or a Stream. The caller must close the response.
-func (op Op[In, Out]) Open(ctx context.Context, c *Conn, name string, options In, body io.Reader, header http.Header) (io.ReadCloser, error) {
+func (op Op[In, Out]) Open(ctx context.Context, c *Conn, name string, options In, body io.Reader) (io.ReadCloser, error) {
 	method, path := op.target(name, options)
-	return c.Send(ctx, method, path, body, header)
+	return c.Send(ctx, method, path, body)
 }
 
 // At returns a function that calls the operation on a node.

@@ -34,11 +34,6 @@ var (
 	OpLocks = public[None, []LockStatus]("GET /v1/volumes/{volume}/locks", right.Read, Costly, Prompt)
 	// OpRelease drops a client, or all clients of a machine, along with all their state.
 	OpRelease = public[ReleaseRequest, []ClientStatus]("POST /v1/volumes/{volume}/release", right.Change, Once)
-	// OpSaveVolume streams a whole volume as one file.
-	OpSaveVolume = public[SaveOptions, Stream]("GET /v1/volumes/{volume}/save", right.Data)
-	// OpRestore creates a volume from a saved one in the body. The header Holdfast-Volume holds
-	// its VolumeSpec.
-	OpRestore = public[RestoreOptions, Change]("POST /v1/restore", right.Data, Upload)
 )
 
 // Values of LockStatus.Kind.
@@ -161,26 +156,6 @@ type Explanation struct {
 type Successor struct {
 	Node    string   `json:"node"`
 	Reasons []Reason `json:"reasons,omitempty"` // empty if the node is eligible to lead
-}
-
-// SaveOptions select the copy of a volume that is saved.
-type SaveOptions struct {
-	// Here restricts the backup to the queried node's own replica.
-	Here bool `json:"here,omitempty"`
-	// AsIs reads the queried node's own replica even if it is not known to be up to date.
-	AsIs bool `json:"as_is,omitempty"`
-	// KeptDir, if set, is the directory of an old replica that the queried node has set aside. The
-	// backup then reads that replica.
-	KeptDir string `json:"kept,omitempty"`
-}
-
-// RestoreOptions control how a restored volume appears to clients.
-type RestoreOptions struct {
-	// TakeOver makes the restored volume replace the original, which must be permanently lost, so
-	// that existing mounts keep working. Otherwise clients see a new volume.
-	TakeOver bool `json:"take_over,omitempty"`
-	// Force skips the check that some node could serve the volume.
-	Force bool `json:"force,omitempty"`
 }
 
 // Volume combines a volume's configuration and status.

@@ -78,7 +78,7 @@ func TestAdopt(t *testing.T) {
 		}
 		node(ExitOK, "volume", "check", "projects")
 		node(ExitOK, "status")
-		node(ExitOK, "volume", "save", "projects", filepath.Join(dir, "backups"), "--mkdir")
+		node(ExitOK, "backup", "run", "projects", "--repository", t.TempDir())
 		err = filepath.WalkDir(filepath.Join(data, "adopt"), func(path string, e fs.DirEntry, err error) error {
 			if err == nil && !e.IsDir() {
 				t.Errorf("%s is left", path)

@@ -155,31 +155,61 @@ Exit code: 0 if the job was removed, 1 otherwise.`,
 
 func newBackupRun(o *options) *cobra.Command {
 	var full bool
+	var q api.CopyBackupRequest
+	var location settingFlags[config.Repository]
 	cmd := &cobra.Command{
-		Use:   "run VOLUME [JOB]",
+		Use:   "run VOLUME [JOB | --repository LOCATION]",
 		Short: "Make a backup now",
 		Long: `Make a backup of the current files, and wait until it is complete. If the command is interrupted, the
 backup continues.
 
-Exit code: 0 if the backup is complete, 1 otherwise.`,
-		Example:           "  holdfast backup run main",
+With --repository, no job is needed: the node that you ask writes a full backup of its copy, until the
+command ends. A directory must exist on that node, and be writable by it. Such backups never expire.
+Unreadable blocks are left out, and the exit code is then 1.
+
+--as-is needs neither a leader nor free space on the data disk, and does not change the copy. That may
+be out of date; the command prints the time up to which it is complete. --kept reads a replaced copy
+instead. ` + "`holdfast events`" + ` shows its directory.
+
+Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast backup run main
+  holdfast backup run main --repository /srv/backups/last --as-is   # the last surviving copy`,
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			b, err := askSaying(cmd, o, "backing up volume "+args[0], func(ctx context.Context, c *client.Client) (api.Backup, error) {
-				return c.RunBackup(ctx, args[0], api.BackupRequest{Job: optionalArg(args, 1), Full: full})
+			q.Repository = location.value()
+			if q != (api.CopyBackupRequest{}) && (q.Repository.Location == "" || len(args) > 1) {
+				return usagef("specify either a job or --repository; --as-is and --kept need --repository")
+			}
+			b, err := askSaying(cmd, o, "backing up volume "+args[0], func(ctx context.Context, c *client.Client) (api.CopyBackup, error) {
+				if q.Repository.Location != "" {
+					return c.BackUpCopy(ctx, args[0], q)
+				}
+				b, err := c.RunBackup(ctx, args[0], api.BackupRequest{Job: optionalArg(args, 1), Full: full})
+				return api.CopyBackup{Backup: b}, err
 			})
 			if err != nil {
 				return err
 			}
-			return o.print(b, func() error {
-				o.sayf("backup %s is complete: %s, %s; it added %s to the repository", b.Name, count(int(b.Files), "file", "files"), humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes))
-				o.sayOmitted(&b)
+			err = o.print(b, func() error {
+				state := "is complete"
+				if b.LostBytes > 0 {
+					state = "has all that is readable"
+				}
+				o.sayf("backup %s %s: %s, %s; it added %s to the repository", b.Name, state, count(int(b.Files), "file", "files"), humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes))
+				o.sayOmitted(&b.Backup)
 				return nil
 			})
+			if err == nil && b.LostBytes > 0 {
+				return fmt.Errorf("the backup lacks %s that this copy cannot read: `holdfast backup verify --repository %s` lists the files", humanize.IBytes(b.LostBytes), q.Repository.Location)
+			}
+			return err
 		},
 	}
+	location.register(o, cmd)
 	cmd.Flags().BoolVar(&full, "full", false, "send everything again, for example because an earlier backup is damaged")
+	cmd.Flags().BoolVar(&q.AsIs, "as-is", false, "back up this node's copy, even though it may be out of date")
+	cmd.Flags().StringVar(&q.Kept, "kept", "", "back up the replaced copy that this node keeps in `directory`")
 	return cmd
 }
 
@@ -301,6 +331,9 @@ func sourceFlags(o *options, cmd *cobra.Command, from *api.BackupSource, otherwi
 }
 
 func (o *options) sayOmitted(b *api.Backup) {
+	if b.AsIs {
+		o.sayf("note: the backup is of a copy that may have been out of date. %s", completeText(b.Time))
+	}
 	if len(b.Omitted) > 0 {
 		o.sayf("note: the backup does not include the export %s", sanitize(strings.Join(b.Omitted, ", nor ")))
 	}
@@ -357,7 +390,8 @@ func newBackupVerify(o *options) *cobra.Command {
 		Use:   "verify (VOLUME [JOB] | --repository LOCATION)",
 		Short: "Check the backups without restoring them",
 		Long: `Read the whole repository, or what one backup needs, and check the checksums and the structure. List
-the damaged objects, and what a restore of each backup would lose.
+the damaged objects, and what a restore of each backup would lose. If nothing could be checked, as
+with a wrong key, the JSON output has the reason in "error".
 
 ` + withoutClusterHelp + `
 
@@ -380,7 +414,9 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 					return c.VerifyBackup(ctx, args[0], from)
 				})
 			}
-			if err != nil {
+			if err != nil && o.json() { // a program must be able to tell a wrong key from damage
+				return cmp.Or(o.printJSON(map[string]any{"intact": false, "error": err.Error()}), err)
+			} else if err != nil {
 				return err
 			}
 			return o.printVerification(&v, args, from.Backup == "")
@@ -392,6 +428,8 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 
 func newBackupRestore(o *options) *cobra.Command {
 	var q api.BackupRestoreRequest
+	var takeOver, force bool
+	var file string
 	cmd := &cobra.Command{
 		Use:   "restore VOLUME [JOB | --repository LOCATION]",
 		Short: "Restore exports, a directory or a file from a backup",
@@ -402,13 +440,19 @@ export. Repeat the command to continue an interrupted restore from the same back
 --repository selects the backups of another volume or cluster. The volume's leader reads them, so a
 key or credentials file must be in /etc/holdfast/secrets on the data nodes.
 
+--take-over creates the volume, in place of the one that was backed up. Clients keep their mounts, but
+programs must reopen their files. Use it only if the original is permanently lost: if both exist,
+clients mix up their files. The volume gets the settings in the backup or in --file, except for backup
+jobs and mirrors. The node that you ask reads the repository, and starts over after an interruption.
+
 If the backup is damaged, everything intact is restored, and the rest is listed. The lost parts of a
 file read as zeros.
 
 Exit code: 0 if the files are restored completely, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast backup restore main --path /data/report.txt
   holdfast backup restore main --backup 2026-03-01T02:30:00Z --path /data/project --to /data/project.march
-  holdfast backup restore main --repository s3://backups/main --key-file main.key   # in a new cluster`,
+  holdfast backup restore main --repository s3://backups/main --key-file main.key   # in a new cluster
+  holdfast backup restore main --repository /mnt/backups/main --take-over`,
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -417,8 +461,19 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 				return usagef("specify either a job or --repository")
 			} else if q.To != "" && q.Path == "" {
 				return usagef("--to needs --path")
+			} else if takeOver && (q.Repository.Location == "" || q.Path != "") {
+				return usagef("--take-over restores a whole volume: specify --repository, and no --path")
+			} else if !takeOver && (file != "" || force) {
+				return usagef("--file and --force need --take-over")
+			}
+			spec, err := o.volumeIn(file, args[0])
+			if err != nil {
+				return err
 			}
 			res, err := askSaying(cmd, o, "restoring", func(ctx context.Context, c *client.Client) (api.RestoredBackup, error) {
+				if takeOver {
+					return c.TakeOver(ctx, args[0], api.TakeOverRequest{Repository: q.Repository, Backup: q.Backup, Spec: spec, Force: force})
+				}
 				return c.RestoreBackup(ctx, args[0], q)
 			})
 			if err != nil {
@@ -436,6 +491,9 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 				}
 				return nil
 			})
+			if err == nil && takeOver {
+				err = o.awaitServed(cmd, args[0], "the volume was created")
+			}
 			if err == nil && !res.Complete {
 				return errors.New("the backup is damaged, so the restore is incomplete, and lost data reads as zeros: `holdfast backup verify` shows whether another backup has it")
 			}
@@ -445,5 +503,23 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 	sourceFlags(o, cmd, &q.BackupSource, "the newest")
 	cmd.Flags().StringVar(&q.Path, "path", "", "`path` in the volume of what to restore (default: all exports)")
 	cmd.Flags().StringVar(&q.To, "to", "", "`path` to restore it to (default: the same)")
+	cmd.Flags().BoolVar(&takeOver, "take-over", false, "replace a permanently lost volume, so that its clients keep their mounts")
+	cmd.Flags().StringVarP(&file, "file", "f", "", "cluster `file` with the volume's settings (default: those in the backup)")
+	forceFlag(cmd, &force)
 	return cmd
+}
+
+// volumeIn returns a volume's settings from a cluster file, or nil if no file is named.
+func (o *options) volumeIn(file, name string) (*config.VolumeSpec, error) {
+	if file == "" {
+		return nil, nil
+	}
+	f, err := o.readSpec(file)
+	if err != nil {
+		return nil, err
+	}
+	if i := slices.IndexFunc(f.spec.Volumes, func(v config.VolumeSpec) bool { return v.Name == name }); i >= 0 {
+		return &f.spec.Volumes[i], nil
+	}
+	return nil, usagef("%s has no volume %s: add it, or use the name that the file has", file, name)
 }

@@ -59,9 +59,6 @@ type fakeNode struct {
 	check    api.CheckResult
 	results  []doctor.Result
 	checks   []api.ServeCheck
-	saved    []byte
-	restored []byte
-	how      api.RestoreOptions // of the last restore
 	locks    []api.LockStatus
 	top      api.Top
 	recovery api.Recovery
@@ -383,27 +380,6 @@ func (f *fakeNode) Explain(_ context.Context, volume string, _ api.None) (api.Ex
 	return x, nil
 }
 
-func (f *fakeNode) Backup(_ context.Context, _, _ string, _ api.SaveOptions, w io.Writer) error {
-	b := f.saved
-	if f.err != nil {
-		b = b[:len(b)-1]
-	}
-	if _, err := w.Write(b); err != nil {
-		return err
-	}
-	return f.err
-}
-
-func (f *fakeNode) Restore(_ context.Context, by string, spec config.VolumeSpec, o api.RestoreOptions, r io.Reader) error {
-	b, err := io.ReadAll(r)
-	if err != nil {
-		return err
-	}
-	f.restored, f.how = b, o
-	res := f.apply(by, cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
-	return res.Err()
-}
-
 func (f *fakeNode) CanServe(context.Context, config.VolumeSpec) ([]api.ServeCheck, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -424,7 +400,7 @@ func (f *fakeNode) Doctor(context.Context, api.None) ([]doctor.Result, error) {
 // routes returns the routes, with the real workflows.
 func (f *fakeNode) routes() []apiserver.Route {
 	env := workflow.Env{Cluster: f, Poll: time.Millisecond, OnLeader: f.onLeader}
-	return append(publicapi.Routes(publicapi.Backend{Env: env, Issuer: f, Checker: f, Backups: f, Repositories: fakeOffsite{}}),
+	return append(publicapi.Routes(publicapi.Backend{Env: env, Issuer: f, Checker: f, Repositories: fakeOffsite{}}),
 		apiserver.Handle(peerapi.OpState, func(ctx context.Context, _ api.None) (*cluster.State, error) { return f.State(ctx) }),
 		apiserver.Handle(peerapi.OpCommand, func(ctx context.Context, cmd cluster.Command) (cluster.Result, error) { return f.Do(ctx, "root", cmd) }),
 		apiserver.HandleNamed(api.OpSnapshots, func(context.Context, string, api.SnapshotOptions) ([]api.Snapshot, error) { return nil, nil }),

@@ -35,7 +35,6 @@ func (m *machine) addCommands(root *cobra.Command) {
 	addToGroup(root, "begin", m.localOnly(newInit(m), newJoin(m), newServe(m), newDemo(m))...)
 	addToGroup(root, "configure", m.localOnly(newSwitch(m))...)
 	under("doctor").AddCommand(newReport(m))
-	under("volume").AddCommand(newVolumeSave(m.o), newRestore(m.o))
 	under("volume").AddCommand(m.localOnly(newAdopt(m), newVolumeRelease(m))...)
 	under("node").AddCommand(m.localOnly(newForm(m), newRunGroups(m))...)
 	under("group").AddCommand(m.localOnly(newGroupFencePeer(m))...)

@@ -53,7 +53,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 		Example: `  holdfast recover
   holdfast recover main --yes
   holdfast recover web --on b
-  holdfast volume save main /srv/backups/ --as-is   # first, if there is space: save this node's copy`,
+  holdfast backup run main --repository /srv/backups/last --as-is   # first, back up this node's copy`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeAndGroupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {

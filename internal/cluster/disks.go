@@ -31,7 +31,7 @@ func (c *change) checkDisks(before *State) error {
 		was := before.VolumeByID(v.ID)
 		switch {
 		case was != nil && was.Spec.Disk != v.Spec.Disk:
-			return refuse(CodeInvalid, "the disk of volume %s cannot be changed; to move the volume, back it up and restore it with --disk", v.Spec.Name)
+			return refuse(CodeInvalid, "the disk of volume %s cannot be changed; to move the volume, back it up and restore it on the other disk", v.Spec.Name)
 		case v.Spec.Disk == "", c.cmd.AddVolume == nil && c.cmd.SetVolume == nil && c.cmd.ApplySpec == nil:
 			continue // a replacement node inherits its place in Nodes before it reports its disks
 		}

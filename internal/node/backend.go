@@ -24,16 +24,19 @@ import (
 // routes returns the routes of all operations.
 func (n *Node) routes() []apiserver.Route {
 	leaders := &leader.Router[*volumeserver.Server]{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.server}
+	env := workflow.Env{Cluster: n, Poll: workflow.DefaultPoll, OnLeader: leaders.Do, Record: n.recordEvent}
+	backups := &backups{n: n, volumes: workflow.Volumes{Env: env, Checker: n.checker}}
 	workflows := publicapi.Routes(publicapi.Backend{
-		Env:     workflow.Env{Cluster: n, Poll: workflow.DefaultPoll, OnLeader: leaders.Do, Record: n.recordEvent},
-		Secrets: n.login, Keyring: n.keyring, Page: &n.page, NotifyDir: n.local.NotifyDir(),
-		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Backups: n.backups, Repositories: n,
+		Env: env, Secrets: n.login, Keyring: n.keyring, Page: &n.page, NotifyDir: n.local.NotifyDir(),
+		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Repositories: n,
 	})
 	own := []apiserver.Route{
 		apiserver.Handle(api.OpEvents, n.events),
 		apiserver.Handle(api.OpDoctor, n.doctor),
 		apiserver.Handle(api.OpTestAlerts, n.alerts.test),
 		apiserver.Handle(api.OpDiagnostic, n.diagnostic),
+		apiserver.HandleNamed(api.OpBackUpCopy, backups.backUpCopy),
+		apiserver.HandleNamed(api.OpTakeOver, backups.takeOver),
 		apiserver.HandleStream(api.OpRecover, n.recover),
 		leader.Handle(leaders, api.OpReplicate, n.replicate),
 		{Operation: api.OpTunnel.Operation, Serve: tunnel.Handler(n.id.Name, n.maxConns(), n.tunnelServer)},

@@ -29,7 +29,6 @@ import (
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
-	"holdfast/test/seed"
 )
 
 var twoAndWitness = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}
@@ -454,98 +453,6 @@ func TestNodePort(t *testing.T) {
 				t.Error(err)
 			}
 			cancel()
-		}
-	})
-}
-
-// TestSave saves a volume that has a snapshot under load, and restores it as a second volume.
-func TestSave(t *testing.T) {
-	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{}).startAll()
-		// Use stateless clients, or the restored volume would wait for them to reclaim their state.
-		cl := c.Mount("3", "/data")
-		content := bytes.Repeat([]byte("0123456789abcdef"), 32<<10)
-		c.MustWrite(cl, "f", content)
-		old := seed.Bytes(t, 40<<10)
-		c.MustWrite(cl, "9", old)
-		if _, err := c.Nodes[0].API().CreateSnapshot(c.Context(), "v", api.SnapshotRequest{Name: "s"}); err != nil {
-			t.Fatal(err)
-		}
-		c.MustWrite(cl, "9", content[:9000])
-		done, stop := make(chan error, 1), make(chan struct{})
-		go func() {
-			for i := 0; ; i++ {
-				select {
-				case <-stop:
-					done <- nil
-					return
-				default:
-				}
-				if err := c.Write(cl, fmt.Sprint(i%10), content[:1000*(i%50)]); err != nil {
-					done <- err
-					return
-				}
-			}
-		}()
-		read := func(o api.SaveOptions) []byte {
-			t.Helper()
-			r, err := c.Nodes[0].API().SaveVolume(c.Context(), "v", o)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer r.Close()
-			var b bytes.Buffer
-			if _, err := b.ReadFrom(r); err != nil {
-				t.Fatal(err)
-			}
-			return b.Bytes()
-		}
-		full := read(api.SaveOptions{})
-		close(stop)
-		if err := <-done; err != nil {
-			t.Fatal(err)
-		}
-		spec := c.SpecAt("w", c.Network+".102:2049")
-		// Use a node other than the leader.
-		other := c.Other(c.Leader())
-		if _, err := other.API().Restore(c.Context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err != nil {
-			t.Fatal(err)
-		}
-		var restored nfsclient.Client
-		nodetest.Await(t, func() bool {
-			ctx, cancel := context.WithTimeout(c.Context(), time.Second)
-			defer cancel()
-			var err error
-			restored, err = c.TryMount(ctx, nfsclient.Config{Address: spec.Listen, Export: "/data"})
-			return err == nil
-		}, func() string { return "the restored volume is not served" })
-		defer restored.Close(c.Context())
-		c.MustRead(restored, "f", content)
-		c.MustWrite(restored, "g", content)
-		if _, err := c.Nodes[0].API().Rollback(c.Context(), "w", api.RollbackRequest{Name: "s"}); err != nil {
-			t.Fatal(err)
-		}
-		c.MustRead(restored, "9", old)
-		nodetest.Await(t, func() bool {
-			s, err := c.Nodes[0].API().Status(c.Context(), false)
-			if err != nil {
-				return false
-			}
-			i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return v.Name == "w" })
-			return i >= 0 && s.Volumes[i].Safety == api.SafetyFull && len(s.Volumes[i].Replicas) == 3
-		}, func() string { return "the restored volume does not get three copies" })
-		if r, err := c.Nodes[0].API().Check(c.Context(), "w"); err != nil || !r.Equal {
-			t.Errorf("the copies of the restored volume: %+v, %v", r, err)
-		}
-		if _, err := other.API().Restore(c.Context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume w already exists") {
-			t.Errorf("a restore over a volume: %v", err)
-		}
-		spec.Name = "x"
-		if _, err := other.API().Restore(c.Context(), spec, api.RestoreOptions{TakeOver: true}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume v has the number") {
-			t.Errorf("a restore that takes the place of a volume that is there: %v", err)
-		}
-		if _, err := other.API().Restore(c.Context(), spec, api.RestoreOptions{}, bytes.NewReader(full[:len(full)/2])); err == nil || !strings.Contains(err.Error(), "truncated") {
-			t.Errorf("half a backup: %v", err)
 		}
 	})
 }

@@ -141,7 +141,7 @@ func (ds *disks) usable(name string) (*dataDisk, error) {
 	return d, nil
 }
 
-// dir implements backupserver.Config.Disk.
+// dir returns the directory of a working disk. The empty name stands for the data directory.
 func (ds *disks) dir(name string) (*datadir.Dir, error) {
 	d, err := ds.usable(name)
 	if err != nil {

@@ -1,11 +1,8 @@
 package node_test
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -98,14 +95,7 @@ func TestNamedDisk(t *testing.T) {
 		c.remake(late)
 		c.InSync(3)
 		kept := awaitFiles(t, 1, fast(late), datadir.Kept, "v-*")
-		r, err := late.API().SaveVolume(c.Context(), "v", api.SaveOptions{KeptDir: filepath.Base(kept[0])})
-		if err != nil {
-			t.Fatal(err)
-		}
-		archive, err := io.ReadAll(r)
-		if err := errors.Join(err, r.Close()); err != nil {
-			t.Fatal(err)
-		}
+		where, _ := c.backUpCopy(late, "v", api.CopyBackupRequest{Kept: filepath.Base(kept[0])})
 
 		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
 		for _, n := range c.Nodes {
@@ -114,7 +104,7 @@ func TestNamedDisk(t *testing.T) {
 		}
 		admin := client.Local(a.Dir)
 		defer admin.Close()
-		if _, err := admin.Restore(c.Context(), c.Spec(), api.RestoreOptions{}, bytes.NewReader(archive)); err != nil {
+		if _, err := admin.TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: where}); err != nil {
 			t.Fatal(err)
 		}
 		c.InSync(3)

@@ -411,15 +411,36 @@ func TestCopiesLeaveRoom(t *testing.T) {
 		c := newCluster(t, o).startAll()
 		n, cl := c.Nodes[0], c.Mount("3", "/data")
 		c.MustWrite(cl, "f", seed.Bytes(t, 80<<20))
-		saved, err := n.API().SaveVolume(c.Context(), "v", api.SaveOptions{})
-		c.Must(err)
-		_, err = n.API().Restore(c.Context(), c.SpecAt("w", c.Network+".101:2049"), api.RestoreOptions{}, saved)
-		wantRefusal(t, "the restore", err, "must stay free")
-		c.Must(saved.Close(), os.Mkdir(n.Dir+"/backups", 0o700))
+		where, _ := c.backUpCopy(n, "v", api.CopyBackupRequest{})
+		c.Must(os.Mkdir(n.Dir+"/backups", 0o700), os.Mkdir(n.Dir+"/manual", 0o700))
+		_, err := n.API().BackUpCopy(c.Context(), "v", api.CopyBackupRequest{Repository: config.Repository{Location: n.Dir + "/manual"}, AsIs: true})
+		wantRefusal(t, "the backup of the copy", err, "must stay free")
+		c.Must(os.RemoveAll(n.Dir + "/manual"))
 		c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: n.Dir + "/backups"}}}, nil)
 		_, err = n.API().RunBackup(c.Context(), "v", api.BackupRequest{})
 		wantRefusal(t, "the backup", err, "must stay free")
 		c.Must(cl.Remove(c.Context(), cl.Root(), "f"))
+		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
+		spec := c.Spec()
+		spec.Reserve = 300 << 20
+		_, err = n.API().TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: where, Spec: &spec, Force: true})
+		wantRefusal(t, "the restore", err, "must stay free")
+		awaitFiles(t, 0, n.Dir, datadir.Restored, "*")
+	})
+}
+
+// TestBackUpFullLastCopy backs up a copy that has neither a leader nor a free byte.
+func TestBackUpFullLastCopy(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, fullOptions()).startAll()
+		c.MustWrite(c.Mount("3", "/data"), "f", seed.Bytes(t, 1<<20))
+		c.Equal()
+		c.MustStop(c.Nodes[1:]...)
+		c.takeAll("stolen")
+		if _, b := c.backUpCopy(c.Nodes[0], "v", api.CopyBackupRequest{AsIs: true}); b.LostBytes != 0 || b.AddedBytes < 1<<20 {
+			t.Errorf("the backup is %+v", b)
+		}
+		give(t, c.Nodes[0].Dir)
 	})
 }
 

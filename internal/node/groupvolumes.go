@@ -2,16 +2,12 @@ package node
 
 import (
 	"context"
-	"io"
 	"net/http"
 	"path"
-	"sync"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/backupserver"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"
 )
@@ -36,29 +32,4 @@ func (n *Node) replicate(s *volumeserver.Server, ctx context.Context, q api.Repl
 	}
 	kept := path.Join(g.Spec.VolumesDir(), datadir.Kept)
 	return api.ReplicateResult{Volume: v.Spec.Name, Node: n.id.Name, Kept: kept}, n.groupVolumes.Leave(ctx, apiserver.CallerOf(ctx).Name, v, q.Copies)
-}
-
-// receiveVolume implements backupserver.Config.Receive. For a volume on a group's storage, the
-// group must be on this node.
-func (n *Node) receiveVolume(ctx context.Context, spec *config.VolumeSpec, r io.Reader, store backupserver.StoreFunc) error {
-	if spec.Group == "" {
-		dir, err := n.disks.dir(spec.Disk)
-		if err != nil {
-			return err
-		}
-		return store(ctx, dir, r)
-	}
-	// With a pipe in between, a slow sender cannot keep the group from leaving.
-	from, to := io.Pipe()
-	var receiving sync.WaitGroup
-	defer receiving.Wait()
-	defer from.Close()
-	return n.groupVolumes.Use(ctx, spec.Group, func(ctx context.Context, dir *datadir.Dir) error {
-		receiving.Go(func() {
-			_, err := io.Copy(to, r)
-			to.CloseWithError(err)
-		})
-		defer context.AfterFunc(ctx, func() { from.Close() })()
-		return store(ctx, dir, from)
-	})
 }

@@ -16,7 +16,6 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
 	"holdfast/internal/storage/datadir"
-	"holdfast/internal/volume/backup"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
@@ -171,13 +170,13 @@ func TestLostBlock(t *testing.T) {
 		if want := (api.LostFile{Path: "/data/f", Offset: 8192, Bytes: 4096}); err != nil || res.Equal || len(res.LostFiles) != 1 || res.LostFiles[0].Path != want.Path || res.LostFiles[0].Offset != want.Offset || res.LostFiles[0].Bytes != want.Bytes {
 			t.Errorf("check: %+v, %v", res, err)
 		}
-		stream, err := c.Leader().API().SaveVolume(ctx, "v", api.SaveOptions{})
-		if err == nil {
-			defer stream.Close()
-			_, err = backup.Verify(stream)
-		}
-		if err == nil {
-			t.Error("a saved volume has a damaged block")
+		for _, asIs := range []bool{true, false} {
+			where, b := c.backUpCopy(c.Leader(), "v", api.CopyBackupRequest{AsIs: asIs})
+			v, err := c.Leader().API().VerifyBackup(ctx, "v", api.BackupSource{Repository: where})
+			want := []api.BackupLoss{{Path: "/data/f", Kind: api.LostData, Offset: 8192, Bytes: 4096}}
+			if err != nil || b.LostBytes != 4096 || v.Intact || !slices.Equal(v.Backups[0].Lost, want) {
+				t.Errorf("a backup of the copy: %+v, %+v, %v", b, v, err)
+			}
 		}
 		c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
 		_, err = c.Leader().API().RunBackup(ctx, "v", api.BackupRequest{})

@@ -33,7 +33,6 @@ import (
 	"holdfast/internal/network/link"
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/node/admission"
-	"holdfast/internal/node/backupserver"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/groupvolumes"
 	"holdfast/internal/node/keyring"
@@ -85,7 +84,6 @@ type Node struct {
 	alerts          *alerts
 	returned        *returnedNodes
 	checker         *servecheck.Checker
-	backups         *backupserver.Server
 	offsite         *offsite.Host
 	recoverer       *recovery.Recoverer
 	platform        platform.Platform
@@ -346,10 +344,6 @@ func (n *Node) assemble() {
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
 	n.recoverer = recovery.New(recovery.Config{
 		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.replicas.lastCopies, ContinueAlone: n.continueAlone,
-	})
-	n.backups = backupserver.New(backupserver.Config{
-		Identity: n.id, Disk: n.disks.dir, Disks: n.local.DiskNames(), SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
-		Status: status, Copy: n.server, Receive: n.receiveVolume, CheckListeners: n.checkListeners, NewEpoch: n.replicas.newEpoch,
 	})
 }
 

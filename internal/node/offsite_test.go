@@ -473,7 +473,7 @@ func BenchmarkIncrementalBackup(b *testing.B) {
 	must(err)
 	s, err := r.Claim(ctx)
 	must(err)
-	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]transfer.Change, []byte) error) (err error) {
+	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, nil, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]transfer.Change, []byte) error) (err error) {
 		dir, id := transfer.FileAttr{Type: volume.TypeDir, Mode: 0o777}, volume.RootID
 		changes := []transfer.Change{{Kind: transfer.ChangeInode, ID: id, Attr: dir}}
 		add := func(parent volume.FileID, name int, attr transfer.FileAttr) volume.FileID {

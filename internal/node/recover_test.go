@@ -12,7 +12,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/storage/datadir"
-	"holdfast/internal/volume/backup"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
 )
@@ -48,13 +47,8 @@ func TestRecoverAlone(t *testing.T) {
 		c.MustStop(lost...)
 
 		// The backup may not be the newest state, and is marked accordingly.
-		stream, err := last.API().SaveVolume(c.Context(), "v", api.SaveOptions{AsIs: true})
-		if err != nil {
-			t.Fatal(err)
-		}
-		saved, err := backup.Verify(stream)
-		if err := errors.Join(err, stream.Close()); err != nil || saved.AsIs.Before(before.Add(-time.Second)) {
-			t.Errorf("a backup of the last copy: %+v, %v", saved, err)
+		if _, b := c.backUpCopy(last, "v", api.CopyBackupRequest{AsIs: true}); !b.AsIs || b.Time.Before(before.Add(-time.Second)) {
+			t.Errorf("a backup of the last copy: %+v", b)
 		}
 
 		plan := c.mustRecover(last, api.RecoverRequest{})
@@ -90,14 +84,10 @@ func TestRecoverAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		copyDir(t, volumeDir(t, lost[1]), filepath.Join(last.Dir, datadir.Kept, "found-1"))
-		stream, err = last.API().SaveVolume(c.Context(), "found", api.SaveOptions{KeptDir: "found-1"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		saved, err = backup.Verify(stream)
-		if err := errors.Join(err, stream.Close()); err != nil || saved.VolumeID != 1 || saved.Pieces == 0 {
-			t.Errorf("a backup of a directory that was found: %+v, %v", saved, err)
-		}
+		where, _ := c.backUpCopy(last, "found", api.CopyBackupRequest{Kept: "found-1"})
+		_, err = last.API().RestoreBackup(c.Context(), "v", api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: where}, Path: "/data/f", To: "/data/found"})
+		c.Must(err)
+		c.MustRead(cl, "found", []byte("acknowledged"))
 
 		// Grow the cluster again.
 		c.Join(c.NewNode("d"), cluster.RoleData, "")
@@ -169,14 +159,9 @@ func TestRecoverVolume(t *testing.T) {
 		if err != nil || len(dirs) != 1 {
 			t.Fatalf("%v, %v", dirs, err)
 		}
-		for range 2 { // repeat, as an administrator would after losing the file
-			stream, err := lost.API().SaveVolume(c.Context(), "v", api.SaveOptions{KeptDir: dirs[0]})
-			if err != nil {
-				t.Fatal(err)
-			}
-			saved, err := backup.Verify(stream)
-			if err := errors.Join(err, stream.Close()); err != nil || saved.AsIs.IsZero() || saved.Pieces == 0 {
-				t.Errorf("a backup of the copy that is kept: %+v, %v", saved, err)
+		for range 2 { // repeat, as an administrator would after losing the backup
+			if _, b := c.backUpCopy(lost, "v", api.CopyBackupRequest{Kept: dirs[0]}); !b.AsIs || b.Files < 2 {
+				t.Errorf("a backup of the copy that is kept: %+v", b)
 			}
 		}
 	})

@@ -64,10 +64,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 				return err
 			},
 			"a backup": func() error {
-				r, err := thief.SaveVolume(c.Context(), "v", api.SaveOptions{})
-				if err == nil {
-					r.Close()
-				}
+				_, err := thief.BackUpCopy(c.Context(), "v", api.CopyBackupRequest{})
 				return err
 			},
 		} {

@@ -96,7 +96,7 @@ func TestCertificatesStayPublic(t *testing.T) {
 		if internal {
 			check(t, admin, rt.Pattern, "{}", http.StatusForbidden)
 		}
-		if internal || !strings.HasPrefix(rt.Pattern, "GET ") || rt.Operation == api.OpSaveVolume.Operation {
+		if internal || !strings.HasPrefix(rt.Pattern, "GET ") {
 			check(t, reader, rt.Pattern, "{}", http.StatusForbidden)
 		}
 	}

@@ -1,10 +1,12 @@
 package volume
 
 import (
+	"context"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/dataset"
@@ -43,8 +45,6 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 	defer func() { // runs after a panic too
 		if !applied {
 			v.base.Failed.Store(true) // set before any reader can see the partial changes
-			// A copy has watched writes that the metadata will never describe.
-			v.abortCopy(fmt.Errorf("entry %d could not be applied", index))
 		}
 		v.base.Changing = false
 	}()
@@ -268,4 +268,42 @@ func (tx *Tx) applyCommand(payload []byte) *schema.Refusal {
 		return tx.datasets.Graft(c.Graft)
 	}
 	return schema.Refuse(ErrBadCommand, "the command is empty")
+}
+
+// applyWaiter is a pending WaitApplied call.
+type applyWaiter struct {
+	index uint64
+	done  chan struct{}
+}
+
+// WaitApplied returns when this replica has applied the entry at index.
+func (v *Volume) WaitApplied(ctx context.Context, index uint64) error {
+	v.base.Mu.Lock()
+	if v.base.State.Applied >= index {
+		v.base.Mu.Unlock()
+		return nil
+	}
+	w := applyWaiter{index, make(chan struct{})}
+	v.waiters = append(v.waiters, w)
+	v.base.Mu.Unlock()
+	select {
+	case <-w.done:
+		return nil
+	case <-ctx.Done():
+		v.base.Mu.Lock()
+		v.waiters = slices.DeleteFunc(v.waiters, func(o applyWaiter) bool { return o == w })
+		v.base.Mu.Unlock()
+		return fmt.Errorf("volume %s: wait until entry %d is applied (the last applied entry is %d): %w", v.base.Name, index, v.Applied(), context.Cause(ctx))
+	}
+}
+
+// wakeWaiters wakes the waiters whose index has been applied. Mu must be held.
+func (v *Volume) wakeWaiters() {
+	v.waiters = slices.DeleteFunc(v.waiters, func(w applyWaiter) bool {
+		if w.index > v.base.State.Applied {
+			return false
+		}
+		close(w.done)
+		return true
+	})
 }

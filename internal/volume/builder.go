@@ -2,6 +2,7 @@ package volume
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,17 +11,20 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/audit"
+	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 )
 
 // Builder builds a volume's state from existing files. The caller must store the content of each
-// nonempty regular file as an object, which is not read. As with a Restorer, the state is invalid
-// until Finish has returned.
+// nonempty regular file as an object, which is not read. The state is invalid until
+// Finish has returned.
 type Builder struct {
-	r     *Restorer
-	epoch Epoch
-	state schema.State
-	hash  func(name string) uint64 // see Volume
+	metaWriter
+	epoch    Epoch
+	state    schema.State
+	hash     func(name string) uint64 // see Volume
+	unsealed bool                     // KeyUnsealed has been set
 }
 
 // DataRange is a part of a file that holds data.
@@ -29,13 +33,42 @@ type DataRange struct{ From, To uint64 }
 // builtIndex is the index of the state that a Builder creates, the lowest possible.
 const builtIndex = 1
 
+// ErrOccupied is returned by NewBuilder for a store that holds a volume.
+var ErrOccupied = errors.New("volume: a volume already exists")
+
 // NewBuilder returns a Builder for a new, empty volume. The store must not already hold a volume.
 func NewBuilder(s store.Store, epoch Epoch) (*Builder, error) {
-	r, err := NewRestorer(s)
+	valid, err := schema.Get(s, schema.KeyValid)
 	if err != nil {
+		return nil, fmt.Errorf("build a volume: %w", err)
+	}
+	if len(valid) != 1 || valid[0] != 0 {
+		some, err := schema.Get(s, schema.KeyState)
+		if err != nil {
+			return nil, fmt.Errorf("build a volume: %w", err)
+		}
+		if some != nil {
+			return nil, fmt.Errorf("%w: use an empty directory", ErrOccupied)
+		}
+	}
+	b := &Builder{metaWriter: metaWriter{store: s}, epoch: epoch, state: schema.State{Applied: builtIndex, NextIno: RootIno + 1, Version: clusterversion.Oldest}, hash: schema.HashName}
+	b.batch.DeleteRange([]byte{0}, []byte{0xff})
+	b.batch.Set(schema.KeyValid, []byte{0})
+	if err := b.commit(); err != nil {
 		return nil, err
 	}
-	return &Builder{r: r, epoch: epoch, state: schema.State{Applied: builtIndex, NextIno: RootIno + 1, Version: clusterversion.Oldest}, hash: schema.HashName}, nil
+	if err := s.FlushMeta(context.Background()); err != nil {
+		return nil, fmt.Errorf("build a volume: %w", err)
+	}
+	var failed error
+	err = s.ListObjects(func(id uint64) bool {
+		failed = s.RemoveObject(id)
+		return failed == nil
+	})
+	if err = errors.Join(failed, err); err != nil {
+		return nil, fmt.Errorf("build a volume: remove the remains of another attempt: %w", err)
+	}
+	return b, nil
 }
 
 // Next allocates an inode number.
@@ -60,7 +93,7 @@ func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) erro
 		if data == nil {
 			data = []DataRange{{0, m.Size}}
 		}
-		if err := b.r.adopt(&m, data); err != nil {
+		if err := b.adopt(&m, data); err != nil {
 			return err
 		}
 	}
@@ -73,11 +106,11 @@ func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) erro
 		if m.Xattrs.Bytes > schema.MaxXattrsBytes || m.Xattrs.List > schema.MaxXattrList {
 			return errors.New("it has too many extended attributes")
 		}
-		if err := b.r.set(schema.XattrKey(m.Ino, name), value); err != nil {
+		if err := b.set(schema.XattrKey(m.Ino, name), value); err != nil {
 			return err
 		}
 	}
-	return b.r.set(schema.InodeKey(m.Ino), schema.EncodeInode(&m))
+	return b.set(schema.InodeKey(m.Ino), schema.EncodeInode(&m))
 }
 
 // PutNames adds all entries of a directory. Their cookies are ignored.
@@ -99,7 +132,7 @@ func (b *Builder) PutNames(dir Ino, entries []DirEntry) error {
 		}
 		same := i+1 < len(byCookie) && byCookie[i+1].Cookie == e.Cookie
 		d := schema.Dirent{Ino: e.Ino, Typ: e.Type, Name: e.Name, More: same && ordinal == 0}
-		if err := b.r.set(schema.DirentKey(dir, e.Cookie+ordinal), d.Encode()); err != nil {
+		if err := b.set(schema.DirentKey(dir, e.Cookie+ordinal), d.Encode()); err != nil {
 			return err
 		}
 		if ordinal++; !same {
@@ -109,14 +142,70 @@ func (b *Builder) PutNames(dir Ino, entries []DirEntry) error {
 	return nil
 }
 
-// Finish makes the state valid and durable, as Restorer.Finish does.
+// adoptStep is the amount of data whose records are committed together.
+const adoptStep = 256 << 20
+
+// adopt records that the object of n holds data in the given ranges, which must be sorted.
+func (b *Builder) adopt(n *Inode, data []DataRange) error {
+	f := content.File{ID: uint64(n.Ino), Size: n.Size}
+	var t content.Txn
+	t.Begin(b.store, content.NoPacks{}, builtIndex, 0)
+	publish := func() error {
+		before := len(b.batch.Ops)
+		t.Publish(&b.batch)
+		for _, op := range b.batch.Ops[before:] {
+			b.bytes += len(op.Key) + len(op.Value)
+		}
+		return t.Err()
+	}
+	for _, d := range data {
+		for from, to := d.From, min(d.To, n.Size); from < to; from += adoptStep {
+			if t.Adopt(&f, from, min(from+adoptStep, to)); t.Changes() < installChanges {
+				continue
+			}
+			if err := cmp.Or(publish(), b.commit()); err != nil {
+				return err
+			}
+			t.Begin(b.store, content.NoPacks{}, builtIndex, 0)
+		}
+	}
+	n.SetFile(&f)
+	if !b.unsealed && f.Blocks > 0 {
+		b.unsealed = true
+		b.batch.Set(schema.KeyUnsealed, []byte{1})
+	}
+	return publish()
+}
+
+// Finish makes the state valid and durable, and returns the volume. The log of its replicas must
+// start at Applied. Finish fails with audit.ErrBadStructure unless the state is a consistent file
+// system.
 func (b *Builder) Finish(cfg Config) (*Volume, error) {
-	if err := b.r.set(schema.KeyState, b.state.Encode()); err != nil {
+	if err := b.countUsage(); err != nil {
+		return nil, fmt.Errorf("build volume %s: %w", cfg.Name, err)
+	}
+	cfg.Store = b.store
+	v, err := open(cfg, true)
+	if err == nil {
+		err = v.StartEpoch(builtIndex, b.epoch)
+	}
+	if err != nil {
 		return nil, err
 	}
-	if err := b.r.EndPart(builtIndex); err != nil {
-		return nil, err
+	return v, v.validate(v.Applied())
+}
+
+// countUsage checks the records, and stores their totals.
+func (b *Builder) countUsage() error {
+	if err := cmp.Or(b.set(schema.KeyState, b.state.Encode()), b.commit()); err != nil {
+		return err
 	}
-	b.r.hash = b.hash
-	return b.r.finish(cfg, b.epoch, nil)
+	checked, err := audit.Structure(b.store, b.hash)
+	if err != nil {
+		return err
+	}
+	for key, u := range checked.Counters {
+		key.Set(&b.batch, u)
+	}
+	return cmp.Or(b.set(schema.KeyState, checked.State.Encode()), b.commit())
 }

@@ -3,13 +3,47 @@ package volume
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 )
 
+// PieceKind is the type of a Piece.
+type PieceKind uint8
+
+// The kinds of Piece. These values are part of the format of an Image.
+const (
+	PieceSet    PieceKind = 5 // metadata Key is Data
+	PieceDelete PieceKind = 6 // there are no metadata keys in [Key, Data)
+	PieceGone   PieceKind = 7 // the Length inodes starting at Ino do not exist
+)
+
+// Piece is one change to a copy of the metadata.
+type Piece struct {
+	Kind      PieceKind
+	Ino       Ino
+	Length    uint64
+	Key, Data []byte
+}
+
+// replicatedPrefixes lists the prefixes of the keys that are the same on all replicas.
+var replicatedPrefixes = []byte{
+	schema.PrefixXattr, content.PrefixChunk, schema.PrefixClient, schema.PrefixDirent, schema.PrefixInline, content.PrefixAllocated, content.PrefixPatch,
+	schema.PrefixInode, schema.PrefixJob, schema.PrefixOrigin, schema.PrefixDataset, schema.PrefixMeta, schema.PrefixSnapshot, schema.PrefixOrphan, schema.PrefixProgram, schema.PrefixVersion, schema.PrefixChanged, schema.PrefixCounter,
+}
+
+func isReplicatedKey(key []byte) bool {
+	return len(key) > 0 && slices.Contains(replicatedPrefixes, key[0])
+}
+
+// isPrefixRange reports whether all keys in [lo, hi) start with the same byte as lo.
+func isPrefixRange(lo, hi []byte) bool {
+	return len(hi) > 0 && (hi[0] <= lo[0] || hi[0] == lo[0]+1 && len(hi) == 1)
+}
+
 // changes yields the pieces that take a copy of the metadata from an earlier state to that of a
-// snapshot. Images and incremental backups consist of them.
+// snapshot. Images consist of them.
 type changes struct {
 	ctx   context.Context
 	meta  content.Scanner

@@ -157,22 +157,6 @@ func TestReadDamaged(t *testing.T) {
 	var damage damageReports
 	h.v.base.OnDamage = damage.note
 	ctx := context.Background()
-	copying := func(n int) error {
-		c, err := h.v.BeginCopy(0, func(*Piece) {})
-		if err != nil {
-			return err
-		}
-		defer func() { check(t, c.Close()) }()
-		s.left = n
-		nothing := func(*Piece) error { return nil }
-		if err := c.Objects(ctx, nothing); err != nil {
-			return err
-		}
-		if _, err := c.Finish(); err != nil {
-			return err
-		}
-		return c.Metadata(ctx, nothing)
-	}
 	var e xdr.Encoder
 	gone := errors.New("the receiver is gone")
 	for _, tt := range []struct {
@@ -196,7 +180,6 @@ func TestReadDamaged(t *testing.T) {
 			return store.ErrUnreadable
 		}},
 		{"checksum", func(int) error { _, _, err := h.v.Checksum(ctx); return err }},
-		{"copy", copying},
 		{"snapshot", func(int) error {
 			img, err := h.v.Image(0)
 			if err != nil {

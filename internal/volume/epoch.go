@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 )
 
@@ -139,9 +140,6 @@ func (v *Volume) persistEpoch() error {
 // hole. The affected files are unknown, so the handles of all regular files are made stale. Other
 // handles stay valid, so that mounts and working directories keep working, but clients see those
 // inodes as changed.
-//
-// Regular files keep their change attributes, so the next backup can skip the data that it already
-// has.
 func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 	meta, err := v.base.Store.SnapshotMeta()
 	if err != nil {
@@ -174,4 +172,27 @@ const epochBits = 24
 // clock is wrong, it is also far beyond applied.
 func restoredIndex(applied uint64, now int64) uint64 {
 	return max(uint64(max(now, 0))/1e9, applied>>epochBits+2) << epochBits
+}
+
+// removeStrayObjects removes the objects that the metadata does not reference. No entry may be
+// applied meanwhile.
+func (v *Volume) removeStrayObjects() error {
+	var failed error
+	err := v.base.Store.ListObjects(func(id uint64) bool {
+		var used bool
+		if pack, ok := content.IsPack(id); ok {
+			var t content.Txn
+			t.Begin(v.base.Store, v.base.Packs, 0, 0)
+			used, failed = t.UsesPack(pack), t.Err()
+		} else {
+			var n *Inode
+			n, failed = schema.LoadInode(v.base.Store, Ino(id))
+			used = n != nil && n.HasBlocks()
+		}
+		if failed == nil && !used {
+			failed = v.base.Store.RemoveObject(id)
+		}
+		return failed == nil
+	})
+	return errors.Join(failed, err)
 }

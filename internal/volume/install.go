@@ -109,7 +109,7 @@ func (in *installer) put(key, value []byte) (err error) {
 }
 
 func (in *installer) full() bool {
-	return in.bytes >= restoreBatchBytes || in.blocks.Changes()+len(in.blocks.Ops) >= installChanges
+	return in.bytes >= metaBatchBytes || in.blocks.Changes()+len(in.blocks.Ops) >= installChanges
 }
 
 // begin checks the header, and marks the state as invalid.
@@ -240,7 +240,6 @@ func (in *installer) commit() error {
 func (v *Volume) invalidate(point resumePoint) error {
 	v.base.ApplyMu.Lock()
 	defer v.base.ApplyMu.Unlock()
-	v.abortCopy(ErrCopyLost)
 	v.Blocks.ForgetReceived()
 	// The blocks that the image leaves alone must be durable, because the log will not be replayed.
 	if err := v.base.Store.SyncObjects(context.Background()); err != nil {

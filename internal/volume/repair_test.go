@@ -2,7 +2,6 @@ package volume
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -298,84 +297,6 @@ func TestLostAdoptedFile(t *testing.T) {
 			other.wantData(f, 0, data[:90*content.BlockBytes])
 			h.wantData(f, 0, data[:90*content.BlockBytes])
 		})
-	}
-}
-
-func TestCopyOfDamagedFile(t *testing.T) {
-	s, good, f, data := twoSites(t)
-	s.mem.FlipObject(uint64(f), content.BlockBytes, 0)
-	var got []byte
-	keep := func(p *Piece) error { got = append(got, p.Data...); return nil }
-	for _, repairs := range []bool{false, true} {
-		c, err := s.v.BeginCopy(0, nil)
-		check(t, err)
-		if repairs {
-			c.Repair = func(_ context.Context, e *filedata.BlockError) error {
-				repair(t, s.v, good.v, e.Ranges()...)
-				return nil
-			}
-		}
-		var bad *filedata.BlockError
-		if err := c.Objects(t.Context(), keep); repairs && (err != nil || !bytes.HasPrefix(got, data)) || !repairs && (!errors.As(err, &bad) || got != nil) {
-			t.Errorf("with repairs %t: %d bytes, %v", repairs, len(got), err)
-		}
-		check(t, c.Close())
-	}
-}
-
-func TestIncrementalCopyOfBlocks(t *testing.T) {
-	s := newSite(t)
-	f := s.create("f")
-	s.ok(s.write(f, 0, noise(1, 200*content.BlockBytes), true))
-	pieces := func(since uint64) (all []Piece) {
-		c, err := s.v.BeginCopy(since, nil)
-		check(t, err)
-		keep := func(p *Piece) error {
-			all = append(all, Piece{p.Kind, p.Ino, p.Off, p.Length, bytes.Clone(p.Key), bytes.Clone(p.Data)})
-			return nil
-		}
-		check(t, c.Objects(t.Context(), keep))
-		_, err = c.Finish()
-		check(t, errors.Join(err, c.Metadata(t.Context(), keep), c.Close()))
-		return all
-	}
-	full, since := pieces(0), s.v.Applied()
-	s.ok(s.write(f, 70*content.BlockBytes, noise(2, content.BlockBytes), false))
-	s.ok(s.write(f, 10, []byte("patch"), false))
-	s.ok(s.punch(f, 100*content.BlockBytes, 50*content.BlockBytes))
-	s.ok(s.allocate(f, 300*content.BlockBytes, content.BlockBytes))
-	next := pieces(since)
-	if p := next[0]; p.Kind != PieceData || p.Off != 70*content.BlockBytes || len(p.Data) != content.BlockBytes || next[1].Kind == PieceData {
-		t.Fatalf("the copy starts with %d bytes at %d, and a piece of kind %d", len(p.Data), p.Off, next[1].Kind)
-	}
-	wrong := slices.Clone(next)
-	wrong[0].Data = noise(3, content.BlockBytes)
-	for _, tt := range []struct {
-		name       string
-		full, next []Piece
-		want       error
-	}{
-		{"whole", full, next, nil},
-		{"missing data", full[1:], next, audit.ErrBadStructure},
-		{"old data", full, next[1:], audit.ErrBadStructure},
-		{"wrong data", full, wrong, audit.ErrBadStructure},
-	} {
-		to := newSite(t)
-		to.mem.Mem = store.NewMem()
-		r, err := NewRestorer(to.mem)
-		check(t, err)
-		putAll(t, r, tt.full, since)
-		putAll(t, r, tt.next, s.v.Applied())
-		if to.v, err = r.Finish(t.Context(), Config{ID: 7}, Epoch{Now: 1e18}); !errors.Is(err, tt.want) {
-			t.Fatalf("%s: %v", tt.name, err)
-		}
-		if err == nil {
-			want, _, _ := s.read(f, 0, 2<<20)
-			to.wantData(f, 0, want)
-			if to.hostBytes() != 150*content.BlockBytes || !to.mem.reserved[blockID{uint64(f), 300}] {
-				t.Errorf("%d bytes are stored, and %v is reserved", to.hostBytes(), to.mem.reserved)
-			}
-		}
 	}
 }
 

@@ -134,7 +134,7 @@ func BenchmarkLargeFile(b *testing.B) {
 		d := newDiskSite(b, func(vb *Builder) []DirEntry {
 			n := &Inode{Ino: vb.Next(), Type: TypeFile, Nlink: 1, Size: 100e9}
 			check(b, vb.Put(n, nil, nil))
-			check(b, vb.r.store.TruncateObject(uint64(n.Ino), int64(n.Size)))
+			check(b, vb.store.TruncateObject(uint64(n.Ino), int64(n.Size)))
 			return []DirEntry{{Name: "f", Ino: n.Ino, Type: TypeFile}}
 		})
 		d.snapshot("s")

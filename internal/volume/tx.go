@@ -62,7 +62,7 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	tx.connect(v)
 	tx.meta.BeginApply(&v.base, index, e.Time, entry)
 	tx.meta.Internal, tx.meta.Random, tx.meta.Space.Room = e.Kind != EntryCall && e.Kind != EntryCommand, e.Random, e.Room
-	tx.meta.Clients, tx.meta.Blocks.OnWrite = programClients{tx}, v.onWrite
+	tx.meta.Clients = programClients{tx}
 	tx.Files.Bulk, tx.Files.Omitted = e.Call.Args[e.Bulk.Off:][:e.Bulk.Len], e.Omitted.Len > 0
 	tx.notes, tx.space, tx.clientID = e.Notes, nil, 0
 }

@@ -59,9 +59,6 @@ type Volume struct {
 	programs []registeredProgram
 	guard    Guard // the program that is a Guard, or nil
 
-	copy    *Copy                               // the copy in progress, or nil; guarded by ApplyMu
-	onWrite func(file, off uint64, data []byte) // copy.observe, or nil; guarded by ApplyMu
-
 	checkpointed atomic.Uint64 // see Footprint
 
 	// checkpointMu serializes Checkpoint and Install.

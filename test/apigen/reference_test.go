@@ -151,9 +151,6 @@ func describe(t *testing.T) *document {
 		default:
 			op.Body = bodyOf("The options.", rt.Options)
 		}
-		if rt.Is(api.Upload) {
-			op.Body, op.Parameters = bodyOf("The saved volume.", reflect.TypeFor[api.Stream]()), append(op.Parameters, parameter{api.HeaderVolume, "header", true, text})
-		}
 		if doc.Paths[path] == nil {
 			doc.Paths[path] = map[string]operation{}
 		}

@@ -85,12 +85,13 @@ func TestTakeOver(t *testing.T) {
 	g, e := guests[0], c.Export()
 	logs := writeLogs(t, g, e)
 	dir := filepath.Join(l.Dir, "backups")
-	command(t, c.Nodes[0], "volume", "save", clusterVolume, dir+"/", "--mkdir")
+	mustAll(t, os.Mkdir(dir, 0o700))
+	command(t, c.Nodes[0], "backup", "set", clusterVolume, "job", "--repository", dir)
+	command(t, c.Nodes[0], "backup", "run", clusterVolume)
 	logs.grow(t, g)
 	command(t, c.Nodes[0], "volume", "delete", clusterVolume, "--yes="+clusterVolume)
 	start := time.Now()
-	command(t, c.Nodes[0], "restore", clusterVolume, dir, "--take-over", "--address", e.Addr+"/24", "--reserve", "64MiB", "--copies", "1",
-		"--export", e.Path, "--client", "10.94.0.0/24:rw,no_root_squash")
+	command(t, c.Nodes[0], "backup", "restore", clusterVolume, "--repository", dir, "--take-over")
 	logs.checkRolledBack(t, g, start)
 }
 

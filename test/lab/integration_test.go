@@ -100,9 +100,6 @@ func TestGroupVolume(t *testing.T) {
 	lockStep(t, g, "/mnt/old", "fcntl")
 	load, err := g.StartLoad(t.Context(), work.LoadArgs{Dir: "/mnt", ProbeOnly: true})
 	mustAll(t, err)
-	unread, err := p.a.api.SaveVolume(t.Context(), clusterVolume, api.SaveOptions{})
-	mustAll(t, err)
-	defer unread.Close()
 	began := time.Now()
 	command(t, p.a, "move", clusterVolume)
 	took := time.Since(began)
@@ -118,9 +115,6 @@ func TestGroupVolume(t *testing.T) {
 	if r, err := load.Stop(); err != nil || r.ErrorCount > 0 {
 		t.Errorf("the client saw %q, %v", r.Errors, err)
 	}
-	if n, _ := io.Copy(io.Discard, unread); n > 20<<20 {
-		t.Error("the backup was not under way during the move")
-	}
 	lockStep(t, g, "/mnt/old", "close")
 	unmount(t, g, "/mnt")
 
@@ -129,11 +123,10 @@ func TestGroupVolume(t *testing.T) {
 	command(t, p.a, "backup", "set", clusterVolume, "job", "--repository", repository, "--force") // only the user of node b may use it
 	command(t, p.a, "backup", "run", clusterVolume)
 	command(t, p.b, "backup", "verify", clusterVolume)
-	backups := t.TempDir()
-	command(t, p.a, "volume", "save", clusterVolume, backups)
-	command(t, p.b, "volume", "restore", "again", backups, "--from", clusterVolume, "--group", "disk", "--address", groupAddr+"/24")
 	refused(t, p.a, "group", "delete", "disk")
-	p.shell(p.b, "holdfast volume release again $D/again --yes=again; holdfast volume release "+clusterVolume+" $D/plain --yes="+clusterVolume)
+	p.shell(p.b, "holdfast volume release "+clusterVolume+" $D/plain --yes="+clusterVolume)
+	command(t, p.b, "backup", "restore", "again", "--repository", repository, "--take-over")
+	p.shell(p.b, "holdfast volume release again $D/again --yes=again")
 	if after := p.shell(p.b, "cd $D/plain/data; cmp old $D/again/data/old;"+describe); after != before {
 		t.Errorf("a file was %q and is %q", before, after)
 	}

@@ -26,7 +26,6 @@ import (
 	"holdfast/internal/cli/demo"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume"
-	"holdfast/internal/volume/backup"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/seed"
 )
@@ -288,7 +287,7 @@ func backUpEmptyFiles(t *testing.T, path string, dirs int) {
 	s, err := diskstore.Open(t.TempDir(), diskstore.Options{})
 	mustAll(t, err)
 	defer s.Close()
-	b, err := volume.NewBuilder(s, volume.Epoch{Now: time.Now().UnixNano(), Version: clusterversion.Newest})
+	b, err := volume.NewBuilder(s, volume.Epoch{Now: time.Now().UnixNano(), Version: clusterversion.Newest, Secret: volume.Secret{1}})
 	mustAll(t, err)
 	putDir := func(ino, parent volume.Ino, entries []volume.DirEntry, subdirs int) {
 		n := volume.Inode{Ino: ino, Type: volume.TypeDir, Mode: 0o777, Nlink: uint32(2 + subdirs), Parent: parent, Entries: uint64(len(entries))}
@@ -308,20 +307,25 @@ func backUpEmptyFiles(t *testing.T, path string, dirs int) {
 	putDir(volume.RootIno, volume.RootIno, []volume.DirEntry{{Name: filepath.Base(demo.Export), Ino: export, Type: volume.TypeDir}}, 1)
 	v, err := b.Finish(volume.Config{ID: 1, Name: demo.Volume})
 	mustAll(t, err)
-	f, err := os.Create(path)
+	e := volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports([]volume.ExportSpec{{Path: demo.Export}})}
+	_, err = v.Apply(v.Applied()+1, e.Encode())
 	mustAll(t, err)
-	_, err = backup.Write(t.Context(), v, f, backup.Options{Cluster: "other"})
-	mustAll(t, err, f.Close())
+	_, err = offsite.NewHost("").BackUp(t.Context(), &offsite.Copy{Volume: v}, &config.Repository{Location: path}, func(string) {})
+	mustAll(t, err)
 }
 
 // TestMemoryOfLargeVolume measures a node that holds ten million files and a sparse image of 1 TB.
 // -rounds gives the number of files in millions.
 func TestMemoryOfLargeVolume(t *testing.T) {
 	const extents, imageBytes = 100_000, 1 << 40
-	dirs, saved := rounds(10)*1000, filepath.Join(t.TempDir(), "backup")
+	dirs, saved := rounds(10)*1000, t.TempDir()
 	backUpEmptyFiles(t, saved, dirs)
 	c, ctx := startLocal(t, 1, "", 0), t.Context()
-	c.holdfast("restore", demo.Volume, saved, "--listen", c.Addr, "--copies", "1", "--export", demo.Export, "--client", "127.0.0.0/8:rw,no_root_squash,insecure")
+	c.holdfast("volume", "create", demo.Volume, "--listen", c.Addr, "--copies", "1", "--export", demo.Export, "--client", "127.0.0.0/8:rw,no_root_squash,insecure")
+	file := filepath.Join(t.TempDir(), "cluster.yaml")
+	mustAll(t, os.WriteFile(file, []byte(c.holdfast("config", "show")), 0o600))
+	c.holdfast("volume", "delete", demo.Volume, "--yes="+demo.Volume)
+	c.holdfast("backup", "restore", demo.Volume, "--repository", saved, "--take-over", "-f", file)
 	cl := c.mount()
 	image, err := cl.Open(ctx, cl.Root(), "image", createNew)
 	mustAll(t, err)

@@ -168,7 +168,7 @@ var removedNodeReturned = eachNodeFault(api.FaultReturned, func(f *api.Fault) ap
 	return api.Alert{
 		Text:   "node " + f.Peer + ", which was removed by `holdfast recover`, is running again at " + f.Detail,
 		Remedy: "Stop holdfast there immediately, because it may be serving clients",
-		Detail: "Save any data that only it has (`holdfast volume save VOLUME FILE --as-is`), and rejoin it with an empty data directory",
+		Detail: "Back up any data that only it has (`holdfast backup run VOLUME --repository DIR --as-is`), and rejoin it with an empty data directory",
 	}
 })
 

@@ -87,7 +87,7 @@ var rules = []Rule{
 		Code: "pair-split", Severity: api.SeverityDown, find: pairSplit,
 		Message: "nodes X and Y have both continued alone",
 		Meaning: "a fencing device or an administrator wrongly confirmed that a machine was off. Each node may now have data that the other is missing",
-		Action:  "choose one node and save the other node's volumes (see [two machines](../how-to/recover.md#if-both-nodes-continued-alone))",
+		Action:  "choose one node and back up the other node's volumes (see [two machines](../how-to/recover.md#if-both-nodes-continued-alone))",
 	},
 	{
 		Code: "pair-waits", Severity: api.SeverityDown, find: pairWaits,
@@ -219,7 +219,7 @@ var rules = []Rule{
 		Code: "replica-ahead", Severity: api.SeverityRisk, find: replicaAhead,
 		Message: "volume V: the copy on node X has acknowledged data that the other copies are missing",
 		Meaning: "so many other nodes were rolled back, from machine images or copies of their directories, that they continued without noticing the missing data. This copy is left untouched and does not participate",
-		Action:  "back it up on that node (`holdfast volume save main FILE --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with `holdfast volume check main --repair --wrong NODE`",
+		Action:  "back it up on that node (`holdfast backup run main --repository DIR --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with `holdfast volume check main --repair --wrong NODE`",
 	},
 	{
 		Code: "replica-rolled-back", Severity: api.SeverityReduced, find: rolledBack,

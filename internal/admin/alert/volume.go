@@ -470,7 +470,7 @@ func replicaAhead(s *view, found func(api.Alert)) {
 	eachFault(api.FaultAhead, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 		return api.Alert{
 			Text:   "the copy on node " + f.Node + " has acknowledged data that the other copies are missing",
-			Remedy: "Save it with `holdfast volume save " + v.Name + " FILE --as-is` on that node",
+			Remedy: "Back it up with `holdfast backup run " + v.Name + " --repository DIR --as-is` on that node",
 			Detail: "The other copies were rolled back. Restore that backup as another volume, copy over the missing data, and then run " + repair(v, f.Node),
 		}
 	})(s, found)

@@ -41,7 +41,7 @@ const (
 	// certificate name, with the Unix socket counting as one caller. A node keeps one connection
 	// open for each volume whose leader it watches.
 	maxConns, maxPerCaller = 8192, 1024
-	// maxHeaderBytes is large enough for api.HeaderVolume.
+	// maxHeaderBytes limits the headers of a request, including its query.
 	maxHeaderBytes = 256 << 10
 )
 

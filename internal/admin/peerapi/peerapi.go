@@ -124,5 +124,5 @@ func (c *Client) Do(ctx context.Context, cmd cluster.Command) (cluster.Result, e
 
 // Blocks calls OpBlocks. The caller must close the result.
 func (c *Client) Blocks(ctx context.Context, volume uint32, request []byte) (io.ReadCloser, error) {
-	return OpBlocks.Open(ctx, c.Conn, "", BlocksOptions{uint64(volume)}, bytes.NewReader(request), nil)
+	return OpBlocks.Open(ctx, c.Conn, "", BlocksOptions{uint64(volume)}, bytes.NewReader(request))
 }

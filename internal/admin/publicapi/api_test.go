@@ -23,7 +23,6 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
 )
 
 // fakeNode echoes requests in its responses.
@@ -43,7 +42,7 @@ func (f fakeNode) Check(_ context.Context, volume string, _ api.None) (api.Check
 }
 
 func (f fakeNode) Transfer(ctx context.Context, volume string, q api.MoveRequest) (api.TransferResult, error) {
-	return api.TransferResult{Volume: volume, From: by(ctx), To: q.To, Seconds: 0.5}, f.err
+	return api.TransferResult{Volume: volume, From: apiserver.CallerOf(ctx).Name, To: q.To, Seconds: 0.5}, f.err
 }
 
 func (f fakeNode) Do(_ context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
@@ -53,28 +52,10 @@ func (f fakeNode) Do(_ context.Context, by string, cmd cluster.Command) (cluster
 	return cluster.Result{Revision: 5, Number: uint64(len(by))}, f.err
 }
 
-func (f fakeNode) Backup(_ context.Context, _, volume string, o api.SaveOptions, w io.Writer) error {
-	if volume == "none" {
-		return api.Errorf(http.StatusNotFound, "there is no such volume")
-	}
-	if _, err := fmt.Fprintf(w, "%s kept %s here %t", volume, o.KeptDir, o.Here); err != nil {
-		return err
-	}
-	return f.err
-}
-
-func (f fakeNode) Restore(_ context.Context, _ string, spec config.VolumeSpec, o api.RestoreOptions, r io.Reader) error {
-	b, err := io.ReadAll(r)
-	if err == nil && string(b) != spec.Name {
-		err = fmt.Errorf("%q is restored as %s, taking over: %t", b, spec.Name, o.TakeOver)
-	}
-	return err
-}
-
 func (fakeNode) State(context.Context) (*cluster.State, error) { return &cluster.State{}, nil }
 
 func (f fakeNode) routes() []apiserver.Route {
-	routes := Routes(Backend{Env: workflow.Env{Cluster: f}, Backups: f})
+	routes := Routes(Backend{Env: workflow.Env{Cluster: f}})
 	routes = slices.DeleteFunc(routes, func(rt apiserver.Route) bool { return rt.Operation == api.OpMoveVolume.Operation })
 	return append(routes, apiserver.HandleNamed(api.OpCheck, f.Check), apiserver.HandleNamed(api.OpMoveVolume, f.Transfer))
 }
@@ -153,38 +134,6 @@ func TestRequests(t *testing.T) {
 	var e *api.Error
 	if _, err := c.EndMaintenance(ctx); !errors.As(err, &e) || e.Status != http.StatusConflict {
 		t.Errorf("a refused change: %v", err)
-	}
-	r, err := c.SaveVolume(ctx, "v", api.SaveOptions{KeptDir: "7", Here: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer r.Close()
-	if b, err := io.ReadAll(r); err != nil || string(b) != "v kept 7 here true" {
-		t.Errorf("backup %q, %v", b, err)
-	}
-	if _, err := c.SaveVolume(ctx, "none", api.SaveOptions{}); !errors.As(err, &e) || e.Status != http.StatusNotFound {
-		t.Errorf("backup of nothing: %v", err)
-	}
-	spec := config.NewVolume("w")
-	spec.Address.Kind, spec.Listen = config.AddressListen, "127.0.0.1:2049"
-	if _, err := c.Restore(ctx, spec, api.RestoreOptions{Force: true}, strings.NewReader("w")); err != nil {
-		t.Error(err)
-	}
-	if _, err := c.Restore(ctx, spec, api.RestoreOptions{Force: true, TakeOver: true}, strings.NewReader("x")); err == nil || !strings.Contains(err.Error(), "restored as w, taking over: true") {
-		t.Errorf("a restore that fails: %v", err)
-	}
-}
-
-// TestBackupBreaks checks that a backup that fails midway cannot be mistaken for a complete backup.
-func TestBackupBreaks(t *testing.T) {
-	dir, _ := serve(t, fakeNode{err: errors.New("disk on fire")})
-	r, err := client.Local(dir).SaveVolume(context.Background(), "v", api.SaveOptions{})
-	if err != nil {
-		return // the error was reported before the first byte
-	}
-	defer r.Close()
-	if b, err := io.ReadAll(r); err == nil {
-		t.Errorf("a backup that broke off reads as whole: %q", b)
 	}
 }
 

@@ -6,20 +6,17 @@ import (
 	"context"
 	_ "embed"
 	"encoding/json"
-	"io"
-	"net/http"
 	"slices"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/workflow"
-	"holdfast/internal/cluster/config"
 )
 
 //go:embed openapi.json
 var description []byte
 
-// Backend holds the parts of a node that the routes call. In all of them, by names the caller.
+// Backend holds the parts of a node that the routes call.
 type Backend struct {
 	Env          workflow.Env
 	Pair         workflow.Pair
@@ -27,20 +24,11 @@ type Backend struct {
 	Checker      workflow.Checker
 	Inspector    workflow.Inspector
 	Repositories workflow.Repositories
-	Backups      Backups
 	Secrets      workflow.Secrets
 	Keyring      workflow.Keyring
 	Page         workflow.Page
 	NotifyDir    string // see config.Local.NotifyDir
 }
-
-// Backups streams whole volumes.
-type Backups interface {
-	Backup(ctx context.Context, by, volume string, o api.SaveOptions, w io.Writer) error
-	Restore(ctx context.Context, by string, spec config.VolumeSpec, o api.RestoreOptions, r io.Reader) error
-}
-
-func by(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
 
 // Routes returns the routes.
 func Routes(b Backend) []apiserver.Route {
@@ -59,33 +47,6 @@ func Routes(b Backend) []apiserver.Route {
 			apiserver.Handle(api.OpOpenAPI, func(context.Context, api.None) (json.RawMessage, error) { return description, nil }),
 			apiserver.Handle(api.OpStatus, shared.status),
 			apiserver.Handle(api.OpWhatIf, shared.whatIf),
-			apiserver.HandleStream(api.OpSaveVolume, func(w http.ResponseWriter, r *http.Request, o api.SaveOptions) {
-				apiserver.AnswerStream(w, func(out io.Writer) error {
-					return b.Backups.Backup(r.Context(), by(r.Context()), r.PathValue("volume"), o, out)
-				})
-			}),
-			apiserver.HandleStream(api.OpRestore, func(w http.ResponseWriter, r *http.Request, o api.RestoreOptions) {
-				c, err := b.restore(r, o, volumes)
-				apiserver.Answer(w, c, err)
-			}),
 		},
 	)
-}
-
-func (b Backend) restore(r *http.Request, o api.RestoreOptions, volumes workflow.Volumes) (api.Change, error) {
-	var spec config.VolumeSpec
-	if err := apiserver.UnmarshalStrict([]byte(r.Header.Get(api.HeaderVolume)), &spec); err != nil {
-		return api.Change{}, api.Errorf(http.StatusBadRequest, "read the volume's specification: %v", err)
-	}
-	ctx := r.Context()
-	c, err := volumes.Create(ctx, api.VolumeRequest{Spec: spec, Force: o.Force, DryRun: true})
-	if err != nil {
-		return c, err
-	}
-	if err := b.Backups.Restore(ctx, by(ctx), spec, o, r.Body); err != nil {
-		return c, err
-	}
-	now, err := volumes.Config(ctx, api.None{})
-	c.Revision = now.Revision
-	return c, err
 }

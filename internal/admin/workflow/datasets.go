@@ -23,8 +23,8 @@ const (
 	stallTimeout = 30 * time.Second
 )
 
-// exec executes a command on a volume, and waits while the volume is too busy for it.
-func (w Volumes) exec(ctx context.Context, name string, cmd dataset.Command) error {
+// Exec executes a command on a volume, and waits while the volume is too busy for it.
+func (w Volumes) Exec(ctx context.Context, name string, cmd dataset.Command) error {
 	for began, pause := time.Now(), firstPoll; ; pause = min(2*pause, w.Poll) {
 		_, err := onLeader(ctx, w.Env, peerapi.OpExec, name, cmd.Encode())
 		switch {

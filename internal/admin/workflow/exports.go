@@ -187,7 +187,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 	ctx = context.WithoutCancel(ctx)
 	c := api.Change{Revision: state.Revision}
 	if exported && slices.ContainsFunc(v.Spec.ExportPaths(), func(outer string) bool { return exportfs.IsBelow(path, outer) }) {
-		if err := w.exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path, Prepare: true}}); err != nil {
+		if err := w.Exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path, Prepare: true}}); err != nil {
 			return c, fmt.Errorf("nothing was deleted: %w", err)
 		}
 	}
@@ -199,7 +199,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 	limited, cancel := context.WithTimeout(ctx, serveTimeout)
 	defer cancel()
 	if _, err = onLeader(limited, w.Env, peerapi.OpAwaitExport, name, peerapi.ExportRevision{Path: path, Revision: c.Revision}); err == nil {
-		err = unlessGone(w.exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path}}))
+		err = unlessGone(w.Exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path}}))
 	}
 	if err != nil {
 		return c, fmt.Errorf("%s is not exported, but its files may remain, so repeat the command: %w", path, err)

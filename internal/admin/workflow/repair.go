@@ -103,7 +103,7 @@ func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest
 	}
 	good := slices.IndexFunc(before.Replicas, func(d api.ReplicaDigest) bool { return d.Digest != "" && !slices.Contains(wrong, d.Node) })
 	if err == nil && good < 0 {
-		err = conflict("volume %s: there is no good copy to rebuild from: restore a backup (`holdfast restore`)", volume)
+		err = conflict("volume %s: there is no good copy to rebuild from: restore a backup (`holdfast backup restore --take-over`)", volume)
 	}
 	if err != nil {
 		return res, &api.Error{Status: apiserver.StatusOf(err), Message: err.Error(), Check: &before}

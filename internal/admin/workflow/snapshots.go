@@ -69,7 +69,7 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 		}
 		create.LockedUntil, lock = q.LockedUntil.UnixNano(), ", locked until "+lockText(q.LockedUntil)
 	}
-	if err := w.exec(ctx, name, dataset.Command{CreateSnapshot: create}); err != nil {
+	if err := w.Exec(ctx, name, dataset.Command{CreateSnapshot: create}); err != nil {
 		return nil, err
 	}
 	where := q.Path
@@ -176,7 +176,7 @@ func (w Volumes) DeleteSnapshots(ctx context.Context, name string, o api.DeleteS
 		return nil, err
 	}
 	done, err := w.each(ctx, name, "the deletion", doomed, func(s api.Snapshot) error {
-		return unlessGone(w.exec(ctx, name, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: s.Path, Name: s.Name}}))
+		return unlessGone(w.Exec(ctx, name, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: s.Path, Name: s.Name}}))
 	})
 	switch {
 	case len(done) > 0 && len(doomed) > len(found):
@@ -211,7 +211,7 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, q api.LockReques
 		found[i].LockedUntil = q.Until.UTC()
 	}
 	done, err := w.each(ctx, name, "the locking", found, func(s api.Snapshot) error {
-		return w.exec(ctx, name, dataset.Command{LockSnapshot: &dataset.LockSnapshot{Path: s.Path, Name: s.Name, Until: q.Until.UnixNano()}})
+		return w.Exec(ctx, name, dataset.Command{LockSnapshot: &dataset.LockSnapshot{Path: s.Path, Name: s.Name, Until: q.Until.UnixNano()}})
 	})
 	if len(done) > 0 {
 		w.record(ctx, name, "snapshot %s of %s was locked until %s", q.Name, exportsText(done), lockText(q.Until))
@@ -239,7 +239,7 @@ func (w Volumes) Rollback(ctx context.Context, name string, q api.RollbackReques
 		if s.Path != found[0].Path {
 			ctx = context.WithoutCancel(ctx)
 		}
-		return w.exec(ctx, name, dataset.Command{Rollback: &dataset.Rollback{Path: s.Path, Name: s.Name, Undo: undo}})
+		return w.Exec(ctx, name, dataset.Command{Rollback: &dataset.Rollback{Path: s.Path, Name: s.Name, Undo: undo}})
 	})
 	if len(begun) > 0 {
 		w.record(ctx, name, "the rollback of %s to snapshot %s was started; snapshot %s has the previous state", exportsText(begun), q.Name, undo.Name)
@@ -282,7 +282,7 @@ func (w Volumes) Clone(ctx context.Context, name string, q api.CloneRequest) (ap
 	}
 	// The files come first, so that no client can write to the directory while it is empty.
 	id := rand.Text()
-	if err := w.exec(ctx, name, dataset.Command{Clone: &dataset.Clone{Path: q.Path, Name: q.Name, To: q.To, ID: id}}); err != nil {
+	if err := w.Exec(ctx, name, dataset.Command{Clone: &dataset.Clone{Path: q.Path, Name: q.Name, To: q.To, ID: id}}); err != nil {
 		if left, _ := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: q.To}); len(left) > 0 && !left[0].Exported {
 			err = fmt.Errorf("%w. Export what is at %s with `holdfast export add`, or delete it with `holdfast export remove %s %[2]s --delete-data`", err, q.To, name)
 		}

@@ -171,7 +171,7 @@ func (o *Options) sameMount() error {
 func isOwn(below string) bool {
 	first, _, _ := strings.Cut(below, "/")
 	switch first {
-	case datadir.Volumes, datadir.Trash, datadir.Restored, datadir.Spool, datadir.Kept, datadir.Adopted, datadir.Released, "identity", "cluster":
+	case datadir.Volumes, datadir.Trash, datadir.Restored, datadir.Kept, datadir.Adopted, datadir.Released, "identity", "cluster":
 		return true
 	}
 	return strings.HasPrefix(first, "ballast")

@@ -54,7 +54,7 @@ type VolumeSpec struct {
 	Group string `json:"group,omitempty" check:"name" flag:"group group"`
 	// Disk is the named disk that holds the volume on each node. The default is the data
 	// directory. It cannot be changed.
-	Disk string `json:"disk,omitempty" check:"name" flag:"disk name" warn:"change: the cluster refuses this change; restore a backup to a new volume with --disk"`
+	Disk string `json:"disk,omitempty" check:"name" flag:"disk name" warn:"change: the cluster refuses this change; back the volume up, and restore it on the other disk"`
 	// Adopt is a directory whose files `holdfast switch` turns into the volume. Clients find them
 	// at the same path. It has no effect once the volume exists.
 	Adopt string `json:"adopt,omitempty" check:"directory" diff:"-"`

@@ -190,3 +190,12 @@ func (g *Guard) Write(b []byte) (int, error) {
 	}
 	return len(b), nil
 }
+
+// AdmitIn is like Admit for a backup to a directory, which may be on another disk.
+func (g *Guard) AdmitIn(dir string, bytes int) error {
+	var own, other unix.Stat_t
+	if err := g.Admit(bytes); err != nil && unix.Stat(g.Disk.Data, &own) == nil && unix.Stat(dir, &other) == nil && own.Dev == other.Dev {
+		return fmt.Errorf("%s is on the volume's own disk, so back up to another: %w", dir, err)
+	}
+	return nil
+}

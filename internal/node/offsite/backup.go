@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -61,6 +62,15 @@ func Locate(r *config.Repository, secret func(name string) ([]byte, error)) (b b
 	return b, key, err
 }
 
+// locate is Locate for a writer on this node. See Config.Admit.
+func (h *Host) locate(r *config.Repository, admit func(dir string, bytes int) error) (bucket.Bucket, []byte, error) {
+	place, key, err := Locate(r, h.secret)
+	if dir, ok := place.(bucket.Dir); ok && admit != nil {
+		place = admittedDir{dir, admit}
+	}
+	return place, key, err
+}
+
 // admittedDir is a directory that may be on the volume's own disk.
 type admittedDir struct {
 	bucket.Dir
@@ -106,10 +116,7 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 	if err != nil {
 		return newest, err
 	}
-	place, key, err := Locate(&b.spec.Repository, b.Host.secret)
-	if dir, ok := place.(bucket.Dir); ok && b.Admit != nil {
-		place = admittedDir{dir, b.Admit}
-	}
+	place, key, err := b.Host.locate(&b.spec.Repository, b.Admit)
 	if err != nil {
 		return newest, err
 	}
@@ -255,17 +262,32 @@ func (b *backupJob) keepOnly(ctx context.Context, id string) error {
 	return err
 }
 
+// newBackup returns a backup that is named after the current second, once that name is free.
+func newBackup(ctx context.Context, s *repository.Session) repository.Backup {
+	now := time.Now().UTC()
+	for slices.ContainsFunc(s.Backups(), func(b repository.Backup) bool { return b.Name == timeText(now) }) && ctx.Err() == nil {
+		wait.Pause(ctx, time.Until(now.Truncate(time.Second).Add(time.Second)))
+		now = time.Now().UTC()
+	}
+	return repository.Backup{ID: rand.Text(), Name: timeText(now), Time: now}
+}
+
+// sourceOf describes a volume after its snapshots have been taken. spec may be nil.
+func sourceOf(identity func() (volume.Identity, error), spec *config.VolumeSpec) (s *repository.Source, err error) {
+	s = new(repository.Source)
+	if s.Identity, err = identity(); err == nil && spec != nil {
+		s.Settings, err = json.Marshal(spec)
+	}
+	return s, err
+}
+
 // saveNew takes snapshots and saves them. base is the ID of the newest backup.
 func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, base string, full bool) (next repository.Backup, err error) {
 	if err := b.keepOnly(ctx, base); err != nil {
 		return next, err
 	}
-	next.ID, next.Time = rand.Text()+b.idSuffix(), time.Now().UTC()
-	for slices.ContainsFunc(s.Backups(), func(b repository.Backup) bool { return b.Name == timeText(next.Time) }) && ctx.Err() == nil {
-		wait.Pause(ctx, time.Until(next.Time.Truncate(time.Second).Add(time.Second)))
-		next.Time = time.Now().UTC()
-	}
-	next.Name = timeText(next.Time)
+	next = newBackup(ctx, s)
+	next.ID += b.idSuffix()
 	own, err := b.snapshots()
 	if err != nil {
 		return next, err
@@ -364,12 +386,16 @@ func (b *backupJob) save(ctx context.Context, s *repository.Session, next reposi
 	case <-ctx.Done():
 		return next, context.Cause(ctx)
 	}
+	source, err := sourceOf(b.Volume.Identity, b.Spec())
+	if err != nil {
+		return next, err
+	}
 	var sent tally
 	begin := time.Now()
 	err = b.withRemaining(paths, next.ID, func(paths []string) error {
 		exports, err := b.sources(ctx, paths, base, next.ID, &sent)
 		if err == nil {
-			made, err = s.Save(ctx, next, exports)
+			made, err = s.Save(ctx, next, source, exports)
 		}
 		return err
 	})
@@ -474,7 +500,7 @@ func (js *Jobs) Backup(ctx context.Context, q api.BackupRequest, say func(string
 }
 
 func describe(b repository.Backup) api.Backup {
-	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes, Omitted: b.Omitted, Damaged: b.Damaged}
+	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes, Omitted: b.Omitted, Damaged: b.Damaged, AsIs: b.AsIs}
 }
 
 // read calls f with an open repository, whose backups this node does not delete meanwhile. f passes

@@ -27,8 +27,10 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+	"golang.org/x/time/rate"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
@@ -44,6 +46,7 @@ type Volume interface {
 	Dataset(path string) (dataset.Info, error)
 	Snapshots(path string) ([]dataset.Snapshot, error)
 	CheckVacant(path string) error
+	Identity() (volume.Identity, error)
 	Diff(ctx context.Context, path, from, to string, limit int) ([]transfer.Difference, bool, error)
 	Send(ctx context.Context, o transfer.SendOptions, yield func(changes []transfer.Change, cursor []byte) error) error
 	Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error
@@ -530,6 +533,12 @@ func findSnapshot(all []dataset.Snapshot, id string) *dataset.Snapshot {
 func timeOf(s *dataset.Snapshot) time.Time { return time.Unix(0, s.Time).UTC() }
 
 func timeText(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+// Progress returns a function that reports the progress of a request, at most twice a second.
+func Progress(ctx context.Context) func(string) {
+	sometimes := rate.Sometimes{Interval: time.Second / 2}
+	return func(text string) { sometimes.Do(func() { apiserver.Progress(ctx, text) }) }
+}
 
 // Explain gives an error its HTTP status.
 func Explain(err error) error {

@@ -240,7 +240,7 @@ func (p *peer) stream(ctx context.Context, target volume.SnapshotSpec, produce f
 	answer := make(chan error, 1)
 	go func() {
 		o := streamOptions{p.export, target.ID, target.Name, uint64(target.Time)}
-		body, err := opStream.Open(ctx, p.conn, p.volume, o, from, nil)
+		body, err := opStream.Open(ctx, p.conn, p.volume, o, from)
 		if err == nil {
 			body.Close()
 		}

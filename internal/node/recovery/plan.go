@@ -146,7 +146,7 @@ func (p *plan) continueAlone() {
 		if s := p.status.Volume(name); s != nil && report.IsServed(s) {
 			p.addObjection("volume %s is served by node %s, which would be abandoned: instead, start enough nodes for the cluster to elect a leader", name, s.Leader)
 		} else if best != nil && best != own && best.Problem == "" {
-			p.addObjection("node %s has a newer or more complete copy of volume %s than this node: run this command there, or first back up that copy there with `holdfast volume save %s FILE --as-is`", best.Node, name, name)
+			p.addObjection("node %s has a newer or more complete copy of volume %s than this node: run this command there, or first back up that copy there with `holdfast backup run %s --repository DIR --as-is`", best.Node, name, name)
 		}
 	}
 }

@@ -4,12 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"path/filepath"
 	"sync/atomic"
 
-	"holdfast/client/api"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
@@ -18,7 +15,6 @@ import (
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
-	"holdfast/internal/volume/backup"
 )
 
 // CopyFiles holds the open files of a volume's replica.
@@ -140,22 +136,22 @@ func (f *CopyFiles) ContinueInNewEpoch(voters []replica.MemberID, files durable.
 	return f.InitLog(voters, files)
 }
 
-// Restore creates a replica's store in dir from backups. handle is the volume number used in file
-// handles.
-func Restore(ctx context.Context, dir string, handle uint32, name string, epoch volume.Epoch, r io.Reader) (summary backup.Summary, err error) {
+// Restore creates a replica's store in dir, and calls fill to populate it from a backup.
+func Restore(dir, name string, former *volume.Identity, epoch volume.Epoch, fill func(r *volume.Restorer) error) (err error) {
 	st, err := openStore(dir, diskstore.Options{})
 	if err != nil {
-		return summary, fmt.Errorf("restore the data: %w", err)
+		return fmt.Errorf("restore the data: %w", err)
 	}
 	defer func() { err = errors.Join(err, st.Close()) }()
-	_, summary, err = backup.Restore(ctx, backup.Target{
-		Config: offlineVolume(handle, name, st),
-		Epoch:  epoch,
-	}, r)
+	r, err := volume.NewRestorer(offlineVolume(former.ID, name, st), former, epoch)
 	if err != nil {
-		return summary, api.Errorf(http.StatusBadRequest, "%v", err)
+		return err
 	}
-	return summary, nil
+	if err := fill(r); err != nil {
+		return err
+	}
+	_, err = r.Finish()
+	return err
 }
 
 // Build creates a replica's store in dir and calls fill to populate it from existing files. handle

@@ -2,12 +2,15 @@ package volumeserver
 
 import (
 	"context"
+	"errors"
 	"io"
 	"maps"
 	"net/netip"
 	"slices"
+	"sync"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/node/heal"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
@@ -120,4 +123,35 @@ func lostFiles(lost []heal.LostFile) (files []api.LostFile) {
 		files = append(files, api.LostFile{Path: f.Path, Inode: uint64(f.Ino), Offset: f.Offset, Bytes: f.Bytes})
 	}
 	return files
+}
+
+// passBytes is how many bytes whileOpen passes on at a time.
+const passBytes = 1 << 20
+
+var passBuffers = sync.Pool{New: func() any { return new([passBytes]byte) }}
+
+// errInterrupted is returned if a panic interrupts a full read of the replica.
+var errInterrupted = errors.New("this node's copy has stopped")
+
+// whileOpen calls write, which reads the replica, and passes its output to w. Close interrupts
+// write without waiting for w, because a slow reader must not keep a disk from being unmounted.
+func (s *Server) whileOpen(ctx context.Context, w io.Writer, write func(ctx context.Context, w io.Writer) error) error {
+	from, to := io.Pipe()
+	var reading sync.WaitGroup
+	failed := errInterrupted
+	wait.Go(s.ctx, &reading, func() {
+		defer to.Close()
+		failed = s.users.Do(ctx, func(ctx context.Context) error {
+			defer context.AfterFunc(ctx, func() { to.Close() })()
+			return write(ctx, to)
+		})
+	})
+	buf := passBuffers.Get().(*[passBytes]byte)
+	defer passBuffers.Put(buf)
+	_, err := io.CopyBuffer(struct{ io.Writer }{w}, from, buf[:]) // without ReadFrom, so that buf is used
+	from.Close()
+	if reading.Wait(); err != nil {
+		return err
+	}
+	return failed
 }

@@ -32,12 +32,26 @@ func (in *instance) runOffsite(ctx context.Context) {
 	}
 	jobs := offsite.New(ctx, offsite.Config{
 		Host: in.offsiteHost, Volume: openVolume{in}, Spec: in.spec.Load, Log: in.log,
-		ID: offsite.VolumeID(state, v), Cluster: state.Name, Admit: in.space.admitIn,
+		ID: offsite.VolumeID(state, v), Cluster: state.Name, Admit: func(dir string, bytes int) error { return in.space.guard().AdmitIn(dir, bytes) },
 		Note: func(text string) { in.host.Note(cluster.Event{Kind: cluster.EventConfig, Volume: in.name, Text: text}) },
 	})
 	in.offsite.Store(jobs)
 	defer in.offsite.CompareAndSwap(jobs, nil)
 	jobs.Run()
+}
+
+// ReadCopy makes c describe this replica, and calls f while the replica is open.
+func (s *Server) ReadCopy(ctx context.Context, c *offsite.Copy, f func(ctx context.Context) error) error {
+	return s.users.Do(ctx, func(ctx context.Context) error {
+		last := s.LastCopy()
+		if last.Problem != "" {
+			return fmt.Errorf("the copy of volume %s on node %s cannot be read: %s", s.name, last.Node, last.Problem)
+		}
+		if c.Volume, c.Until, c.Admit = s.volume, last.Until, s.space.guard().AdmitIn; c.Exec != nil {
+			c.Repair = s.healer.Repair
+		}
+		return f(ctx)
+	})
 }
 
 // openVolume implements offsite.Volume. It keeps the replica open during each call.
@@ -61,6 +75,10 @@ func (o openVolume) Dataset(path string) (dataset.Info, error) {
 
 func (o openVolume) Snapshots(path string) ([]dataset.Snapshot, error) {
 	return whileOpen(o.in, o.in.volume.Snapshots, path)
+}
+
+func (o openVolume) Identity() (volume.Identity, error) {
+	return whileOpen(o.in, func(string) (volume.Identity, error) { return o.in.volume.Identity() }, "")
 }
 
 func (o openVolume) CheckVacant(path string) error {

@@ -2,9 +2,6 @@ package volumeserver
 
 import (
 	"context"
-	"time"
-
-	"golang.org/x/time/rate"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
@@ -58,16 +55,14 @@ func reading[O, T any](read func(context.Context, datasets.Volume, O) (T, error)
 	}
 }
 
-// onJobs adapts an operation on the backup jobs or mirrors. It reports their progress twice a
-// second.
+// onJobs adapts an operation on the backup jobs or mirrors.
 func onJobs[O, T any](f func(*offsite.Jobs, context.Context, O, func(string)) (T, error)) func(*Server, context.Context, O) (T, error) {
 	return func(s *Server, ctx context.Context, o O) (result T, err error) {
 		jobs, err := s.Offsite()
 		if err != nil {
 			return result, err
 		}
-		sometimes := rate.Sometimes{Interval: time.Second / 2}
-		result, err = f(jobs, ctx, o, func(text string) { sometimes.Do(func() { apiserver.Progress(ctx, text) }) })
+		result, err = f(jobs, ctx, o, offsite.Progress(ctx))
 		return result, offsite.Explain(err)
 	}
 }

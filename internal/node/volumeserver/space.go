@@ -3,13 +3,10 @@ package volumeserver
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"net/netip"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
@@ -226,15 +223,6 @@ func (sp *space) publish() {
 // reserve, because a full volume needs backups too.
 func (sp *space) guard() *capacity.Guard {
 	return &capacity.Guard{Disk: sp.disk, Reserve: sp.own.Load().Reserve / 2}
-}
-
-// admitIn implements offsite.Config.Admit.
-func (sp *space) admitIn(dir string, bytes int) error {
-	var own, other unix.Stat_t
-	if err := sp.guard().Admit(bytes); err != nil && unix.Stat(sp.disk.Data, &own) == nil && unix.Stat(dir, &other) == nil && own.Dev == other.Dev {
-		return fmt.Errorf("%s is on the volume's own disk, so back up to another: %w", dir, err)
-	}
-	return nil
 }
 
 // lacks implements datasets.Config.Lacks.

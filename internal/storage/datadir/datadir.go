@@ -25,7 +25,6 @@ const (
 	Volumes  = "volumes" // one directory per volume
 	Trash    = "trash"   // directories being deleted
 	Restored = "restore" // volumes being restored
-	Spool    = "spool"   // data that a running backup has yet to add to its archive
 	Adopted  = "adopt"   // user files being converted to a volume
 	Released = "release" // replicas that become plain directories when their volume is deleted
 	// Kept holds replicas that were replaced. They are not deleted, because the decision to replace

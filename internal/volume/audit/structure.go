@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// ErrBadStructure is returned by a Restorer whose records do not form a consistent file system.
+// ErrBadStructure means that records do not form a consistent file system.
 // Checksums cannot detect this, because they prove only that the records are unchanged since they
 // were written.
 var ErrBadStructure = errors.New("volume: the records do not form a file system")
@@ -60,7 +60,7 @@ type dirSummary struct {
 }
 
 // Structure verifies the metadata in s. It recomputes the totals in the state record and the
-// counters, because a wrong total is no reason to reject the only backup of a volume.
+// counters.
 func Structure(s store.Store, hash func(string) uint64) (*Checker, error) {
 	c := &Checker{store: s, hash: hash, Counters: map[schema.CounterKey]exportfs.Usage{}, dirs: map[schema.Ino]*dirSummary{}, xattrs: map[schema.Ino]schema.XattrSummary{}}
 	for _, check := range []func() error{c.checkState, c.checkInodes, c.checkContents, c.checkBlocks, c.checkXattrs, c.checkEntries, c.checkOrphans, c.checkLoose, c.checkCounts, c.checkTree, c.checkExports} {

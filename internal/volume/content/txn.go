@@ -39,8 +39,6 @@ type Txn struct {
 	Missing uint64
 	// Patched is set if a patch was stored.
 	Patched bool
-	// OnWrite, if not nil, is called for each change to the bytes of a block, not counting patches.
-	OnWrite func(file, off uint64, data []byte)
 
 	records store.Overlay
 	packs   Packs

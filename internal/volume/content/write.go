@@ -22,7 +22,6 @@ func (t *Txn) writeBlocks(f *File, first uint64, data, bulk []byte) {
 	r := Range{f.ID, first, first + uint64(len(data))/BlockBytes}
 	had := t.renew(f, r, func(block uint64) uint32 { return sumAt(0, data[(block-first)*BlockBytes:][:BlockBytes]) })
 	f.Size = max(f.Size, r.End*BlockBytes)
-	t.wrote(f, first*BlockBytes, data)
 
 	if at, ok := OffsetIn(bulk, data); ok && at%BlockBytes == 0 {
 		wasPacked := f.Packed
@@ -56,7 +55,6 @@ func (t *Txn) writePart(f *File, off uint64, data []byte) {
 		t.putChunk(f.ID, n, &c)
 		p := t.places(f.Packed, Range{f.ID, block, block + 1})[0]
 		t.write(p.object, p.off+at, data)
-		t.wrote(f, off, data)
 	default:
 		t.patch(f, off, data, max(f.Size, end))
 	}
@@ -72,15 +70,6 @@ func (t *Txn) replaceBlock(f *File, block, at uint64, data []byte) {
 	t.op(opZero, p.object, p.off, at)
 	t.write(p.object, p.off+at, data)
 	t.op(opZero, p.object, p.off+end, rest)
-	t.wrote(f, block*BlockBytes, zeros[:at])
-	t.wrote(f, block*BlockBytes+at, data)
-	t.wrote(f, block*BlockBytes+end, zeros[:rest])
-}
-
-func (t *Txn) wrote(f *File, off uint64, data []byte) {
-	if t.OnWrite != nil && len(data) > 0 {
-		t.OnWrite(f.ID, off, data)
-	}
 }
 
 // renew gives the blocks of r new checksums and versions, and counts the space that they take. It

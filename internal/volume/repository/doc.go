@@ -6,7 +6,7 @@
 //	format, -b            the format's version, the owner, and a check of the key; plain JSON
 //	sessions/S            an empty object by which the writer S claims the repository
 //	catalogs/S-N-a, -b    two copies of the list of backups, and an unfinished one's progress
-//	manifests/S-N, -b     one backup: the tables of each export
+//	manifests/S-N, -b     one backup: the tables of each export, and the Source
 //	packs/S-N             about 16 MiB of frames, which hold either file data or a table
 //
 // Everything but file data has a spare copy, whose name ends in -b, so that one damaged object

@@ -16,8 +16,10 @@ import (
 // Reader reads one backup. It is not safe for concurrent use.
 type Reader struct {
 	Backup
-	trees []tree
-	f     *frameReader
+	// Source is nil in the backups of early builds.
+	Source *Source
+	trees  []tree
+	f      *frameReader
 	// intact holds the sizes of the packs that Verify has checked. Their data is not read again,
 	// and is missing from the changes.
 	intact map[string]int
@@ -35,7 +37,7 @@ func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
 	for _, b := range slices.Backward(all) {
 		if name == "" || b.Name == name {
 			m, err := r.readManifest(ctx, b.Manifest)
-			return &Reader{Backup: b, trees: m.Exports, f: r.newFrameReader()}, err
+			return &Reader{Backup: b, Source: m.Source, trees: m.Exports, f: r.newFrameReader()}, err
 		}
 	}
 	return nil, r.errNoBackup(name)
@@ -74,6 +76,8 @@ type Position struct{ Changes, Losses uint64 }
 
 // ErrDamageChanged means that the changes up to Selection.After are no longer the same.
 var ErrDamageChanged = errors.New("the repository was damaged or repaired while the restore was interrupted")
+
+var errLostInVolume = damaged("some data was unreadable in the volume when the backup was made")
 
 // LossKind says what is lost of a path.
 type LossKind string
@@ -247,7 +251,9 @@ func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string
 		} else if r.kind != kindExtent || r.end() > n.attr.Size {
 			return damaged("the file has a stray record")
 		}
-		end = r.end()
+		if end = r.end(); r.skip == skipLost {
+			return loseData(r.off, end, errLostInVolume)
+		}
 		return loseData(r.off, end, w.emit(ctx, transfer.Change{Kind: transfer.ChangeData, ID: id + w.shift, Off: r.off, Len: r.len}, r))
 	})
 	return loseData(end, n.attr.Size, err)

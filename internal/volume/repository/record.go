@@ -48,17 +48,23 @@ type record struct {
 	// child is 0 for a removed entry.
 	child volume.FileID
 
-	// An extent's len bytes follow the first skip bytes of a frame. A hole has no frame.
+	// An extent's len bytes follow the first skip bytes of a frame. A hole has no frame. Neither
+	// has data that was unreadable in the volume, whose skip is skipLost.
 	len  uint64
 	at   place
 	skip uint32
 }
 
+// skipLost marks an extent as lost.
+const skipLost = math.MaxUint32
+
 // recordBytes is roughly the memory that a record takes without its strings.
 const recordBytes = 128
 
 // isTombstone reports whether a record does nothing but hide older ones.
-func (r *record) isTombstone() bool { return r.attr == nil && r.child == 0 && r.at == place{} }
+func (r *record) isTombstone() bool {
+	return r.attr == nil && r.child == 0 && r.at == place{} && r.skip != skipLost
+}
 
 func (r *record) end() uint64 { return r.off + r.len }
 
@@ -129,12 +135,15 @@ func (r *record) encode(e *xdr.Encoder) {
 	}
 }
 
-// withACLs is added to the type of a file whose attributes end with ACLs.
-const withACLs = 1 << 8
+// These flags are added to the type of a file whose attributes end with the optional parts.
+const (
+	withACLs   = 1 << 8
+	withNumber = 1 << 9
+)
 
 // encodeAttr does not share its code with transfer.Batch, whose format may change.
 func encodeAttr(e *xdr.Encoder, a *transfer.FileAttr) {
-	typ := uint32(a.Type)
+	typ := uint32(a.Type) | withNumber
 	if a.ACL != "" || a.DefaultACL != "" {
 		typ |= withACLs
 	}
@@ -154,12 +163,14 @@ func encodeAttr(e *xdr.Encoder, a *transfer.FileAttr) {
 		e.String(string(a.ACL))
 		e.String(string(a.DefaultACL))
 	}
+	e.Uint64(uint64(a.Ino))
+	e.Uint32(a.Gen)
 }
 
 func decodeAttr(d *xdr.Decoder) *transfer.FileAttr {
 	typ := d.Uint32()
 	a := &transfer.FileAttr{
-		Type: volume.FileType(typ &^ withACLs), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
+		Type: volume.FileType(typ &^ (withACLs | withNumber)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
 		Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(), Target: d.String(volume.MaxSymlinkBytes),
 	}
 	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
@@ -167,6 +178,9 @@ func decodeAttr(d *xdr.Decoder) *transfer.FileAttr {
 	}
 	if typ&withACLs != 0 {
 		a.ACL, a.DefaultACL = acl.ACL(d.String(acl.MaxBytes)), acl.ACL(d.String(acl.MaxBytes))
+	}
+	if typ&withNumber != 0 {
+		a.Ino, a.Gen = volume.Ino(d.Uint64()), d.Uint32()
 	}
 	return a
 }

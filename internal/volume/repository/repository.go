@@ -20,6 +20,7 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 
 	"holdfast/internal/storage/bucket"
+	"holdfast/internal/volume"
 )
 
 const (
@@ -283,6 +284,16 @@ type Backup struct {
 	Omitted []string `json:"omitted,omitempty"`
 	// Damaged means that it was found damaged, and has not been verified as intact since.
 	Damaged bool `json:"damaged,omitempty"`
+	// AsIs means that it was made from a copy that may have been out of date. Time is then the time
+	// up to which that copy was complete.
+	AsIs bool `json:"as_is,omitempty"`
+}
+
+// Source describes the volume of a backup, so that a restored volume can take its place.
+type Source struct {
+	Identity volume.Identity `json:"identity"`
+	// Settings is the volume's configuration, if it is known.
+	Settings json.RawMessage `json:"settings,omitempty"`
 }
 
 // catalog is the root of a repository.
@@ -301,8 +312,9 @@ type catalog struct {
 
 // progress is an unfinished backup.
 type progress struct {
-	Backup  Backup `json:"backup"`
-	Exports []tree `json:"exports"`
+	Backup  Backup  `json:"backup"`
+	Exports []tree  `json:"exports"`
+	Source  *Source `json:"source,omitempty"` // only in a manifest
 }
 
 // manifest is a complete backup. Early builds wrote only the list of exports, and no spare copy.

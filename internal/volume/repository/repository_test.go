@@ -271,7 +271,7 @@ func (h *history) save(ctx context.Context, b bucket.Bucket, key []byte, id stri
 		}
 	}
 	if all := s.Backups(); !slices.ContainsFunc(all, func(b Backup) bool { return h.ends[b.ID] >= h.ends[id] }) {
-		if _, err := s.Save(ctx, Backup{Name: id, ID: id}, []Export{h.export(id)}); err != nil {
+		if _, err := s.Save(ctx, Backup{Name: id, ID: id}, new(Source), []Export{h.export(id)}); err != nil {
 			return err
 		}
 	}
@@ -372,7 +372,7 @@ func TestResumesWhereItStopped(t *testing.T) {
 		})
 	}
 	s := ok(ok(openSmall(t.Context(), b, nil))(t).Claim(t.Context()))(t)
-	if _, err := s.Save(t.Context(), Backup{Name: id, ID: id}, []Export{x}); !errors.Is(err, errAway) || h.checkAll(t, b, nil) != 0 {
+	if _, err := s.Save(t.Context(), Backup{Name: id, ID: id}, new(Source), []Export{x}); !errors.Is(err, errAway) || h.checkAll(t, b, nil) != 0 {
 		t.Fatalf("an interrupted backup: %v", err)
 	}
 	h.sent = 0
@@ -534,7 +534,7 @@ func TestDeepTree(t *testing.T) {
 	}
 	h.ends["b"] = len(h.changes)
 	r, m := ok(OpenAs(t.Context(), b, nil, testOwner))(t), model{}
-	ok(ok(r.Claim(t.Context()))(t).Save(t.Context(), Backup{ID: "b"}, []Export{h.export("b")}))(t)
+	ok(ok(r.Claim(t.Context()))(t).Save(t.Context(), Backup{ID: "b"}, new(Source), []Export{h.export("b")}))(t)
 	if check(t, restore(t.Context(), r, "", Selection{Export: "/x"}, m)); len(m) != depth+1 {
 		t.Errorf("%d directories were restored", len(m))
 	}
@@ -613,7 +613,7 @@ func TestFormat1(t *testing.T) {
 		h.churn(steps)
 		if id := h.snapshot(); *update {
 			s := ok(ok(OpenAs(t.Context(), dir, testKey, testOwner))(t).Claim(t.Context()))(t)
-			ok(s.Save(t.Context(), Backup{Name: id, ID: id}, []Export{h.export(id)}))(t)
+			ok(s.Save(t.Context(), Backup{Name: id, ID: id}, new(Source), []Export{h.export(id)}))(t)
 		}
 	}
 	if n := h.checkAll(t, dir, testKey); n != 2 {

@@ -199,16 +199,19 @@ type Export struct {
 
 // Save adds a backup, of which b gives the name, the ID and the time. If the unfinished backup has
 // this ID, Save continues it.
-func (s *Session) Save(ctx context.Context, b Backup, exports []Export) (Backup, error) {
+func (s *Session) Save(ctx context.Context, b Backup, source *Source, exports []Export) (Backup, error) {
 	c := &s.catalog
 	var base string
 	var before []tree
 	if n := len(c.Backups); n > 0 && c.Damage == "" && slices.ContainsFunc(exports, func(x Export) bool { return x.HasBase }) {
 		base = c.Backups[n-1].ID
-		// If the manifest is damaged, all exports start from nothing.
+		// If the manifest is damaged, or so old that its files lack their numbers, all exports
+		// start from nothing.
 		m, err := s.r.readManifest(ctx, c.Backups[n-1].Manifest)
-		if before = m.Exports; err != nil && !errors.Is(err, ErrDamaged) {
+		if err != nil && !errors.Is(err, ErrDamaged) {
 			return b, err
+		} else if m.Source != nil {
+			before = m.Exports
 		}
 	}
 	if c.Pending == nil || c.Pending.Backup.ID != b.ID {
@@ -235,7 +238,7 @@ func (s *Session) Save(ctx context.Context, b Backup, exports []Export) (Backup,
 	}
 	b.Manifest, b.AddedBytes, s.added = s.newID().in(manifestsDir), c.Pending.Backup.AddedBytes+s.added, 0
 	for _, name := range []string{b.Manifest, b.Manifest + spareSuffix} {
-		if err := s.r.putJSON(ctx, name, &manifest{b, trees}); err != nil {
+		if err := s.r.putJSON(ctx, name, &manifest{b, trees, source}); err != nil {
 			return b, err
 		}
 	}
@@ -292,6 +295,8 @@ func (w *treeWriter) add(ctx context.Context, changes []transfer.Change, cursor 
 			w.records.setEntry(c.ID, c.Name, 0)
 		case transfer.ChangeZero:
 			err = w.records.setExtent(record{key: extent, len: c.Len})
+		case transfer.ChangeLost:
+			err = w.records.setExtent(record{key: extent, len: c.Len, skip: skipLost})
 		case transfer.ChangeData:
 			err = w.data.write(ctx, extent, c.Data, w.records.setExtent)
 		default:

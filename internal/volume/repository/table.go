@@ -188,7 +188,7 @@ func (s *Session) merge(ctx context.Context, t *tree, from int, move func(object
 			switch {
 			case from == 0 && r.isTombstone():
 				return nil
-			case move == nil || !move(r.at.Pack):
+			case move == nil || r.skip == skipLost || !move(r.at.Pack):
 				return add(r)
 			}
 			b, err := f.data(ctx, r)

@@ -84,7 +84,7 @@ type Inode struct {
 	Packed    bool
 	Xattrs    XattrSummary
 	// QuietIndex is the index of the last entry that changed the inode or its records but not
-	// Change: an access time, a fold or a seal. Images and incremental backups use it.
+	// Change: an access time, a fold or a seal. Images use it.
 	QuietIndex uint64
 
 	Dataset Ino // the root of the dataset that the inode belongs to

@@ -31,6 +31,8 @@ const (
 	// ChangeGone says that the file ID no longer exists. Its names, and its entries if it is a
 	// directory, are removed by other changes. A transfer drops all files without a name anyway.
 	ChangeGone ChangeKind = 6
+	// ChangeLost says that the Len bytes at Off are unreadable. Only SendOptions.Salvage yields it.
+	ChangeLost ChangeKind = 7
 )
 
 // Change is one step from one state of a dataset to another. Link counts follow from the names, and
@@ -60,6 +62,9 @@ type FileAttr struct {
 	Target                     string
 	Xattrs                     []schema.Xattr // sorted by name
 	ACL, DefaultACL            acl.ACL
+	// Ino and Gen are only for Runner.Restore. An encoded Batch leaves them out.
+	Ino schema.Ino
+	Gen uint32
 }
 
 // Bytes returns the size of the attributes whose length varies.

@@ -32,6 +32,7 @@ type differ struct {
 	// the files with several names that need not be sent again.
 	sent    map[schema.Ino]bool
 	refused *schema.Refusal
+	live    uint64 // SendOptions.Live
 }
 
 // cursor is the position of a differ.
@@ -106,6 +107,9 @@ func (d *differ) version(ino schema.Ino, s *schema.Snapshot) *schema.Inode {
 	if s == nil {
 		return nil
 	}
+	if d.live != 0 {
+		return d.liveInode(ino)
+	}
 	return d.tx.VersionOf(d.ds.Root, ino, s)
 }
 
@@ -172,10 +176,10 @@ func (d *differ) nextEntries() bool {
 	top := &at.stack[len(at.stack)-1]
 	dir := d.version(top.Dir, d.target)
 	if dir == nil || dir.Type != schema.TypeDir || at.ino != 0 && top.Cookie >= schema.EndCookie {
-		d.refused = schema.Refuse(schema.ErrConflict, "the position in the snapshot of %s is invalid", d.ds.Path)
+		d.refused = cmp.Or(d.refused, schema.Refuse(schema.ErrConflict, "the position in the snapshot of %s is invalid", d.ds.Path))
 		return false
 	}
-	entries, next := d.tx.EntryPage(dir, top.Cookie, schema.EndCookie, differPage)
+	entries, next := d.walkPage(dir, top.Cookie)
 	if at.ino != 0 {
 		top.Cookie = next
 		if i := slices.IndexFunc(entries, func(e schema.DirEntry) bool { return e.Ino.Real() == at.ino }); i >= 0 {
@@ -220,7 +224,7 @@ func (d *differ) file(a, b *schema.Inode) (done bool) {
 	if a == nil && b == nil {
 		return true
 	}
-	id := d.ds.FileID(cmp.Or(b, a))
+	id := d.fileID(cmp.Or(b, a))
 	isFile := b != nil && b.Type == schema.TypeFile
 	var inline []byte
 	fresh := isFile && (a == nil || a.Nlink == 0 || a.Inline != b.Inline)
@@ -261,7 +265,7 @@ func (d *differ) link(kind ChangeKind, dir *schema.Inode, e schema.DirEntry) boo
 	if errno != nfsstatus.OK {
 		return d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(dir.Ino.Real(), e.Cookie)) == nfsstatus.OK
 	}
-	return d.emit(&Change{Kind: kind, ID: d.ds.FileID(dir), Name: e.Name, Child: d.ds.FileID(child), before: dir, after: child})
+	return d.emit(&Change{Kind: kind, ID: d.fileID(dir), Name: e.Name, Child: d.fileID(child), before: dir, after: child})
 }
 
 // entries emits a change for each entry of dir that other lacks. other may be nil.

@@ -267,6 +267,7 @@ func (d *differ) attributes(n *schema.Inode) FileAttr {
 	a := FileAttr{
 		Type: n.Type, Mode: n.Mode, UID: n.UID, GID: n.GID, Rdev: n.Rdev, Target: n.Target, ACL: n.ACL, DefaultACL: n.DefaultACL,
 		Atime: n.Atime, Mtime: n.Mtime, Ctime: n.Ctime, Btime: n.Btime, Xattrs: d.tx.AllXattrs(n),
+		Ino: n.Ino.Real(), Gen: n.Gen,
 	}
 	if slices.Contains([]schema.FileType{schema.TypeFile, schema.TypeSymlink}, n.Type) {
 		a.Size = n.Size

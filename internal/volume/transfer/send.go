@@ -2,7 +2,9 @@ package transfer
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
@@ -17,6 +19,12 @@ type SendOptions struct {
 	// Base and Target are the IDs of two snapshots, in any order of age. Without a Base, the
 	// changes start from nothing.
 	Base, Target string
+	// Live, if not 0, replaces both by the current files. It is the replica's applied index. If one
+	// of them has changed since, the error wraps ErrBusy.
+	Live uint64
+	// Salvage yields a ChangeLost instead of failing at unreadable blocks. A batch may then exceed
+	// MaxBatchChanges.
+	Salvage bool
 	// Cursor is that of an earlier batch for the same snapshots, from any replica, or nil.
 	Cursor []byte
 	// Repair is called for blocks that this replica cannot deliver. If it returns nil, they are
@@ -33,7 +41,7 @@ type SendOptions struct {
 // first, and a file with several names may be sent again after a resumption.
 func Send(ctx context.Context, base *txn.Base, o SendOptions, yield func(changes []Change, cursor []byte) error) error {
 	s := sender{base: base, SendOptions: &o, buf: make([]byte, MaxBatchData)}
-	d := differ{sent: map[schema.Ino]bool{}, emit: s.add}
+	d := differ{sent: map[schema.Ino]bool{}, emit: s.add, live: o.Live}
 	if !d.at.decode(o.Cursor) {
 		return schema.Refuse(schema.ErrBadCommand, "the position in the snapshot is malformed")
 	}
@@ -42,6 +50,9 @@ func Send(ctx context.Context, base *txn.Base, o SendOptions, yield func(changes
 		for !done && !s.full {
 			var err error
 			done, err = differStep(ctx, base, &d, o.Path, func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool) {
+				if o.Live != 0 {
+					return nil, liveTarget, true
+				}
 				base, target = ds.WithID(o.Base), ds.WithID(o.Target)
 				return base, target, target != nil && (base != nil || o.Base == "")
 			})
@@ -107,20 +118,30 @@ func (s *sender) add(c *Change) bool {
 // read fills in the data of the batch.
 func (s *sender) read(ctx context.Context) error {
 	buf := s.buf
-	for i := range s.changes {
-		if c := &s.changes[i]; c.source != nil {
-			c.Data, buf = buf[:c.Len:c.Len], buf[c.Len:]
-			if err := s.readFull(ctx, c.source.Ino, c.Off, c.Data); err != nil {
-				return err
-			}
-			c.source = nil
+	for i := 0; i < len(s.changes); i++ {
+		c := &s.changes[i]
+		if c.source == nil {
+			continue
+		}
+		count, err := s.readFull(ctx, c.source.Ino, c.Off, buf[:c.Len])
+		if _, damaged := errors.AsType[*filedata.BlockError](err); err != nil && !(damaged && s.Salvage) {
+			return err
+		}
+		rest := *c
+		if c.source = nil; count == 0 {
+			c.Kind, c.Len = ChangeLost, min(c.Len, content.BlockBytes)
+		} else {
+			c.Len, c.Data, buf = count, buf[:count:count], buf[count:]
+		}
+		if rest.Off, rest.Len = rest.Off+c.Len, rest.Len-c.Len; rest.Len > 0 {
+			s.changes = slices.Insert(s.changes, i+1, rest)
 		}
 	}
 	return nil
 }
 
 // readFull fills buf from a file in a snapshot, and has its blocks repaired if necessary.
-func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf []byte) error {
+func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf []byte) (total uint64, _ error) {
 	for tries := 0; len(buf) > 0; {
 		var count int
 		var damage *filedata.BlockError
@@ -129,12 +150,17 @@ func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf [
 			if errno == nfsstatus.OK {
 				count, _, errno = files.Read(n, off, buf)
 			}
+			if s.Live != 0 {
+				if r := checkUnchanged(tx, ino, s.Live); r != nil {
+					return r
+				}
+			}
 			if damage = files.Damage; damage == nil && (errno != nfsstatus.OK || count == 0) {
 				return schema.Refuse(schema.ErrNotFound, "the snapshot of %s has been deleted", s.Path)
 			}
 			return ctx.Err()
 		})
-		if off, buf = off+uint64(count), buf[count:]; count > 0 {
+		if off, total, buf = off+uint64(count), total+uint64(count), buf[count:]; count > 0 {
 			tries = 0
 		}
 		switch tries++; {
@@ -145,8 +171,8 @@ func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf [
 			err = s.Repair(ctx, damage)
 		}
 		if err != nil {
-			return fmt.Errorf("read inode %d in a snapshot of %s: %w", ino.Real(), s.Path, err)
+			return total, fmt.Errorf("read inode %d of %s: %w", ino.Real(), s.Path, err)
 		}
 	}
-	return nil
+	return total, nil
 }

@@ -1,4 +1,4 @@
-package backupserver
+package node
 
 import (
 	"context"
@@ -11,16 +11,6 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
 )
-
-// answering is a fake cluster that gives the same response to every command.
-type answering struct {
-	Cluster
-	err error
-}
-
-func (c answering) Do(context.Context, string, cluster.Command) (cluster.Result, error) {
-	return cluster.Result{}, c.err
-}
 
 func TestRestoredFilesStayUnlessRefused(t *testing.T) {
 	for _, tt := range []struct {
@@ -35,7 +25,7 @@ func TestRestoredFilesStayUnlessRefused(t *testing.T) {
 		{"interrupted", context.Canceled, true},
 	} {
 		dir := t.TempDir()
-		err := New(Config{Cluster: answering{err: tt.err}}).propose(t.Context(), "root", &cluster.AddVolume{}, dir)
+		err := settleRestored(dir, tt.err)
 		if _, gone := os.Stat(dir); !errors.Is(err, tt.err) || tt.stay != (gone == nil) {
 			t.Errorf("%s: %v; the directory: %v", tt.name, err, gone)
 		}

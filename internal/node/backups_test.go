@@ -1,0 +1,101 @@
+package node_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+)
+
+// backUpCopy backs up a node's copy to a new repository.
+func (c *testCluster) backUpCopy(n *nodetest.Node, volume string, q api.CopyBackupRequest) (config.Repository, api.CopyBackup) {
+	c.T.Helper()
+	q.Repository.Location = c.T.TempDir()
+	b, err := n.API().BackUpCopy(c.Context(), volume, q)
+	c.Must(err)
+	return q.Repository, b
+}
+
+// TestTakeOverFromBackup replaces a volume with each kind of backup. Its client does not remount.
+func TestTakeOverFromBackup(t *testing.T) {
+	for name, backUp := range map[string]func(c *testCluster) config.Repository{
+		"incremental": func(c *testCluster) config.Repository {
+			where := config.Repository{Location: c.T.TempDir()}
+			c.setOffsite([]config.Backup{{Name: "job", Repository: where}}, nil)
+			for i := range 2 {
+				c.MustWrite(c.Mount("3", "/data"), fmt.Sprint(i), nil)
+				_, err := c.Nodes[0].API().RunBackup(c.Context(), "v", api.BackupRequest{})
+				c.Must(err)
+			}
+			return where
+		},
+		"follower": func(c *testCluster) config.Repository {
+			where, _ := c.backUpCopy(c.Other(c.Leader()), "v", api.CopyBackupRequest{})
+			if left, err := c.Leader().API().Snapshots(c.Context(), "v", api.SnapshotOptions{}); err != nil || len(left) > 0 {
+				c.T.Errorf("the snapshots are %+v, %v", left, err)
+			}
+			return where
+		},
+		"leaderless": func(c *testCluster) config.Repository {
+			c.Equal()
+			c.MustStop(c.Nodes[1:]...)
+			_, err := c.Nodes[0].API().BackUpCopy(c.Context(), "v", api.CopyBackupRequest{Repository: config.Repository{Location: c.T.TempDir()}})
+			if err == nil || !strings.Contains(err.Error(), "add --as-is") {
+				c.T.Errorf("a backup without a leader: %v", err)
+			}
+			where, _ := c.backUpCopy(c.Nodes[0], "v", api.CopyBackupRequest{AsIs: true})
+			c.Start(c.Nodes[1])
+			c.Start(c.Nodes[2])
+			return where
+		},
+	} {
+		nodetest.Subtest(t, name, func(t *testing.T) {
+			c, content := newCluster(t, nodetest.Options{}).startAll(), seed.Bytes(t, 3<<19+5)
+			ctx, cl := c.Context(), c.Mount("3", "/data")
+			lookup := func(name string) (nfsclient.Handle, uint64) {
+				h, attr, err := cl.Lookup(ctx, cl.Root(), name)
+				c.Must(err)
+				return h, attr.FileID
+			}
+			c.MustWrite(cl, "f", content)
+			dir, err := cl.Mkdir(ctx, cl.Root(), "dir", 0o777)
+			c.Must(err)
+			file, number := lookup("f")
+			q := api.TakeOverRequest{Repository: backUp(c)}
+			c.MustWrite(cl, "late", content[:10])
+			late, _ := lookup("late")
+
+			admin := c.Nodes[1].API()
+			_, err = admin.TakeOver(ctx, "v", q)
+			wantRefusal(t, "a restore over the volume", err, "already exists")
+			_, err = admin.TakeOver(ctx, "w", q)
+			wantRefusal(t, "a restore beside the volume", err, "volume v has the number")
+			_, err = admin.DeleteVolume(ctx, "v")
+			c.Must(err)
+			if res, err := admin.TakeOver(ctx, "v", q); err != nil || !res.Complete {
+				t.Fatalf("%+v, %v", res, err)
+			}
+			c.InSync(3)
+
+			c.MustRead(cl, "f", content)
+			c.MustWrite(cl, "new", content[:20]) // it may get the number of the late file
+			_, err = cl.Mkdir(ctx, dir, "inner", 0o777)
+			c.Must(err)
+			if _, now := lookup("f"); now != number {
+				t.Errorf("the inode number was %d and is %d", number, now)
+			}
+			for _, h := range []nfsclient.Handle{file, late} {
+				if attr, err := cl.GetAttr(ctx, h); !errors.Is(err, nfsclient.ErrStale) {
+					t.Errorf("the handle of a file opens %+v, %v", attr, err)
+				}
+			}
+			c.Equal()
+		})
+	}
+}

@@ -1,0 +1,109 @@
+package volume
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/audit"
+	"holdfast/internal/volume/schema"
+)
+
+// metaWriter writes metadata in batches of a bounded size.
+type metaWriter struct {
+	store store.Store
+	batch store.Batch
+	bytes int
+}
+
+// metaBatchBytes is the amount of metadata per commit.
+const metaBatchBytes = 256 << 10
+
+// set adds a pair to the batch. It retains key and value until the batch is committed.
+func (w *metaWriter) set(key, value []byte) error {
+	w.batch.Set(key, value)
+	return w.commitIfFull(len(key) + len(value))
+}
+
+// commitIfFull adds bytes to the size of the batch, and commits the batch once it is large enough.
+func (w *metaWriter) commitIfFull(bytes int) error {
+	if w.bytes += bytes; w.bytes < metaBatchBytes {
+		return nil
+	}
+	return w.commit()
+}
+
+func (w *metaWriter) commit() error {
+	if err := w.store.Commit(&w.batch); err != nil {
+		return fmt.Errorf("write metadata: %w", err)
+	}
+	w.batch.Reset()
+	w.bytes = 0
+	return nil
+}
+
+// deleteRange deletes the committed keys in [lo, hi). Most ranges are empty or short, and a range
+// deletion slows down all reads until it is compacted away.
+func (w *metaWriter) deleteRange(lo, hi []byte) error {
+	const few = 64
+	if bytes.Compare(lo, hi) >= 0 {
+		return nil
+	}
+	before := len(w.batch.Ops)
+	err := w.store.Scan(lo, hi, func(key, _ []byte) bool {
+		w.batch.Delete(bytes.Clone(key))
+		w.bytes += len(key)
+		return len(w.batch.Ops)-before <= few
+	})
+	if len(w.batch.Ops)-before > few {
+		w.batch.Ops = w.batch.Ops[:before]
+		w.batch.DeleteRange(lo, hi)
+	}
+	return err
+}
+
+// deleteInode deletes an inode and its records with the given prefixes.
+func (w *metaWriter) deleteInode(ino Ino, prefixes ...byte) error {
+	w.batch.Delete(schema.InodeKey(ino))
+	w.bytes += schema.InodeFixedBytes
+	for _, prefix := range prefixes {
+		if err := w.deleteRange(schema.NumberKey(prefix, uint64(ino)), schema.NumberKey(prefix, uint64(ino)+1)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// inodePage is the number of inodes that eachInode reads at once.
+const inodePage = 512
+
+// eachInode calls fn for the inodes in [first, end), until fn fails. fn may change the store.
+func eachInode(s store.Store, first, end Ino, fn func(n *Inode) error) error {
+	for first < end {
+		var page []*Inode
+		var bad error
+		err := s.Scan(schema.InodeKey(first), schema.InodeKey(end), func(key, value []byte) bool {
+			var n *Inode
+			if len(key) != 9 {
+				bad = audit.BadStructure("the key %.32x has %d bytes", key, len(key))
+			} else if n, bad = schema.DecodeInode(schema.InoOfKey(key), value); bad == nil {
+				page = append(page, n)
+			}
+			return bad == nil && len(page) < inodePage
+		})
+		if err := errors.Join(bad, err); err != nil {
+			return err
+		}
+		for _, n := range page {
+			if err := fn(n); err != nil {
+				return err
+			}
+		}
+		if len(page) < inodePage {
+			break
+		}
+		first = page[inodePage-1].Ino + 1
+	}
+	return nil
+}
