@@ -398,7 +398,7 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) (*adoptResult
 	if len(s.Obstacles) > 0 {
 		return nil, fmt.Errorf("nothing was changed:\n  %s", strings.Join(s.Obstacles, "\n  "))
 	}
-	a.files.Volume, a.files.Handle = spec.Name, state.FreeHandle(state.NextVolume)
+	a.files.Volume, a.files.Handle = spec.Name, state.NextVolume
 	a.files.Epoch = volume.Epoch{Now: begin.UnixNano(), Random: platform.From(ctx).Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
 	p := a.o.progress()
 	a.files.Say = p.say

@@ -169,7 +169,8 @@ Unreadable blocks are left out, and the exit code is then 1.
 
 --as-is needs neither a leader nor free space on the data disk, and does not change the copy. That may
 be out of date; the command prints the time up to which it is complete. --kept reads a replaced copy
-instead. ` + "`holdfast events`" + ` shows its directory.
+instead, after applying its log, which takes some space.
+` + "`holdfast events`" + ` shows its directory.
 
 Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast backup run main

@@ -27,7 +27,7 @@ func TestReadersSeeNoSecret(t *testing.T) {
 		f.Must(err)
 		defer reader.Close()
 		ask := func(method, url string) string {
-			body, err := (*api.Conn)(reader).Send(f.Context(), method, url, nil, nil)
+			body, err := (*api.Conn)(reader).Send(f.Context(), method, url, nil)
 			if err != nil {
 				return err.Error()
 			}

@@ -70,15 +70,6 @@ func (s *State) handleTaken(handle uint32) bool {
 	return handle == 0 || slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.Handle == handle })
 }
 
-// FreeHandle returns the file handle number for a restored volume: the requested number if it is
-// free, and the next volume ID otherwise.
-func (s *State) FreeHandle(wanted uint32) uint32 {
-	if s.handleTaken(wanted) {
-		return s.NextVolume
-	}
-	return wanted
-}
-
 // names lists nodes for messages.
 func (s *State) names(numbers []uint64) string {
 	var names []string

@@ -97,15 +97,11 @@ func (v *Volume) StartEpoch(last uint64, epoch Epoch) error {
 // dropProtocolState deletes the state of all clients, which have to start over in a new epoch.
 func (v *Volume) dropProtocolState() error {
 	w := metaWriter{store: v.base.Store}
-	w.deleteProtocolState()
+	w.batch.DeleteRange([]byte{schema.PrefixProgram}, []byte{schema.PrefixProgram + 1})
 	if err := w.commit(); err != nil {
 		return err
 	}
 	return v.loadPrograms()
-}
-
-func (w *metaWriter) deleteProtocolState() {
-	w.batch.DeleteRange([]byte{schema.PrefixProgram}, []byte{schema.PrefixProgram + 1})
 }
 
 // beginEpoch starts a new epoch. Clients and backups may have seen entries of the previous epoch up

@@ -3,14 +3,12 @@
 package lab
 
 import (
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"holdfast/client/api"
 	"holdfast/test/lab/work"
 )
 

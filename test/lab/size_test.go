@@ -24,8 +24,11 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cli/demo"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/offsite"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/seed"
 )
@@ -321,10 +324,9 @@ func TestMemoryOfLargeVolume(t *testing.T) {
 	dirs, saved := rounds(10)*1000, t.TempDir()
 	backUpEmptyFiles(t, saved, dirs)
 	c, ctx := startLocal(t, 1, "", 0), t.Context()
-	c.holdfast("volume", "create", demo.Volume, "--listen", c.Addr, "--copies", "1", "--export", demo.Export, "--client", "127.0.0.0/8:rw,no_root_squash,insecure")
 	file := filepath.Join(t.TempDir(), "cluster.yaml")
-	mustAll(t, os.WriteFile(file, []byte(c.holdfast("config", "show")), 0o600))
-	c.holdfast("volume", "delete", demo.Volume, "--yes="+demo.Volume)
+	const spec = `volumes: [{name: %s, address: {kind: listen}, listen: %q, copies: 1, exports: [{path: %s, clients: ["127.0.0.0/8:rw,no_root_squash,insecure"]}]}]`
+	mustAll(t, os.WriteFile(file, fmt.Appendf(nil, spec, demo.Volume, c.Addr, demo.Export), 0o600))
 	c.holdfast("backup", "restore", demo.Volume, "--repository", saved, "--take-over", "-f", file)
 	cl := c.mount()
 	image, err := cl.Open(ctx, cl.Root(), "image", createNew)

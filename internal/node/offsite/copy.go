@@ -112,7 +112,7 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 	}
 	limited, cancel := context.WithTimeoutCause(ctx, busyTimeout, errors.New("this node's copy is behind"))
 	defer cancel()
-	return poll(limited, func() (bool, error) {
+	return watch(limited, c.Volume, func() (bool, error) {
 		have, err := c.Volume.Snapshots(create.Paths[0])
 		return findSnapshot(have, id) != nil, err
 	})

@@ -12,6 +12,7 @@
 package offsite
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,6 +43,7 @@ import (
 
 // Volume is a volume on its leader. The methods are those of volume.Volume and volumeserver.Server.
 type Volume interface {
+	applier
 	Datasets() ([]dataset.Info, error)
 	Dataset(path string) (dataset.Info, error)
 	Snapshots(path string) ([]dataset.Snapshot, error)
@@ -442,12 +444,31 @@ func (j *job) count(doing string, t *tally, changes []transfer.Change) {
 	j.update(func() { j.sent, j.progress = j.sent+n, doing+": "+t.String() })
 }
 
-// busyPoll is how often the end of a volume's background work is checked for.
-const busyPoll = 20 * time.Millisecond
+// applier is a replica that applies log entries.
+type applier interface {
+	Applied() uint64
+	WaitApplied(ctx context.Context, index uint64) error
+}
 
-// poll calls f, less and less often, until it is done or fails.
-func poll(ctx context.Context, f func() (done bool, err error)) error {
-	for pause := busyPoll / 4; ; pause = min(2*pause, 25*busyPoll) {
+// watch calls f now and whenever more entries have been applied, until it is done or fails.
+func watch(ctx context.Context, v applier, f func() (done bool, err error)) error {
+	for {
+		next := v.Applied() + 1
+		if done, err := f(); done || err != nil {
+			return err
+		}
+		if err := v.WaitApplied(ctx, next); err != nil {
+			return cmp.Or(context.Cause(ctx), err)
+		}
+	}
+}
+
+// retryPause scales the pauses between the attempts at a refused request.
+const retryPause = 20 * time.Millisecond
+
+// retry calls f, less and less often, until it is done or fails.
+func retry(ctx context.Context, f func() (done bool, err error)) error {
+	for pause := retryPause / 4; ; pause = min(2*pause, 25*retryPause) {
 		if done, err := f(); done || err != nil {
 			return err
 		}
@@ -464,7 +485,7 @@ const busyTimeout = time.Minute
 // so that a stopped job cannot take a snapshot after its snapshots were deleted.
 func (js *Jobs) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	begin := time.Now()
-	return poll(ctx, func() (bool, error) {
+	return retry(ctx, func() (bool, error) {
 		if ctx.Err() != nil {
 			return true, context.Cause(ctx)
 		}
@@ -482,7 +503,7 @@ func (js *Jobs) command(ctx context.Context, c dataset.Command) error {
 
 // settled returns a dataset once it has no transfer, or one that waits for more changes.
 func (js *Jobs) settled(ctx context.Context, path string) (d dataset.Info, err error) {
-	err = poll(ctx, func() (_ bool, err error) {
+	err = watch(ctx, js.Volume, func() (_ bool, err error) {
 		d, err = js.Volume.Dataset(path)
 		t := d.Transfer
 		if err == nil && t != nil && t.Stalled != "" {

@@ -156,7 +156,7 @@ func findLeader(ctx context.Context, peers []peer) (leader *peer, _ error) {
 	for i := range peers {
 		asking.Go(func() {
 			p := &peers[i]
-			_ = poll(ctx, func() (_ bool, err error) { // errs has the outcome
+			_ = retry(ctx, func() (_ bool, err error) { // errs has the outcome
 				p.state, err = opState.CallNamed(ctx, p.conn, p.volume, stateOptions{p.export})
 				if errs[i] == nil || ctx.Err() == nil {
 					errs[i] = err

@@ -31,6 +31,7 @@ func (v *testVolume) image(path, snapshot string) image {
 		for _, c := range changes {
 			switch c.Kind {
 			case transfer.ChangeInode:
+				c.Attr.Ino, c.Attr.Gen = 0, 0 // only a take-over keeps them
 				m.attrs[c.ID], m.data[c.ID] = c.Attr, make([]byte, c.Attr.Size)
 			case transfer.ChangeData:
 				copy(m.data[c.ID][c.Off:], c.Data)

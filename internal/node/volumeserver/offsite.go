@@ -77,6 +77,12 @@ func (o openVolume) Snapshots(path string) ([]dataset.Snapshot, error) {
 	return whileOpen(o.in, o.in.volume.Snapshots, path)
 }
 
+func (o openVolume) Applied() uint64 { return o.in.volume.Applied() }
+
+func (o openVolume) WaitApplied(ctx context.Context, index uint64) error {
+	return o.in.users.Do(ctx, func(ctx context.Context) error { return o.in.volume.WaitApplied(ctx, index) })
+}
+
 func (o openVolume) Identity() (volume.Identity, error) {
 	return whileOpen(o.in, func(string) (volume.Identity, error) { return o.in.volume.Identity() }, "")
 }
