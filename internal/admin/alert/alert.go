@@ -1,8 +1,8 @@
 // Package alert reports the conditions that need an administrator's attention and summarizes the
 // cluster's health.
 //
-// It consists of a list of rules and a pure function. Judge reads the facts in an api.Status and
-// returns the resulting alerts and the verdict, which has the severity of the worst alert. The
+// It consists of a list of rules and a pure function. Fill reads the facts in an api.Status and
+// adds the resulting alerts and the verdict, which has the severity of the worst alert. The
 // facts include durations, so that a brief condition raises no alert (Rule.After).
 //
 // An alert is one short sentence of fact and one of remedy. Causes that other code has put into
@@ -15,6 +15,9 @@
 package alert
 
 import (
+	"cmp"
+	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -39,8 +42,51 @@ type Rule struct {
 	// substring of the alert's text, with placeholders such as X and N for names and numbers.
 	Message, Meaning, Action string
 
-	// find calls found for each alert that the status implies. Judge fills in Code and Severity.
+	// Fault is set if each fault of that kind, of a volume or a node, raises an alert. Text, Remedy
+	// and Detail are then the alert's, with the variables that findFaults lists.
+	Fault                api.FaultKind
+	Text, Remedy, Detail string
+	// Link is set if both ends of a link may report the fault, which raises one alert.
+	Link bool
+	// OfLeader is set if a volume's leader detects the fault. The alert omits the node, so it stays
+	// the same when the leader changes.
+	OfLeader bool
+
+	// find calls found for each alert of a rule without a Fault. The caller fills in Code and
+	// Severity.
 	find func(s *view, found func(api.Alert))
+}
+
+// findFaults is the find function of a rule that has a Fault.
+func (r *Rule) findFaults(s *view, found func(api.Alert)) {
+	told := map[[2]string]bool{}
+	raise := func(volume string, faults []api.Fault) {
+		for _, f := range faults {
+			if f.Kind != r.Fault || r.Link && told[[2]string{f.Peer, f.Node}] {
+				continue
+			}
+			told[[2]string{f.Node, f.Peer}] = true
+			variables := map[string]string{
+				"name": cmp.Or(volume, f.Node), "node": f.Node, "peer": f.Peer,
+				"setting": f.Setting, "detail": f.Detail, "percent": fmt.Sprint(f.Percent),
+			}
+			if f.Node != "" {
+				variables["where"] = " on node " + f.Node
+			}
+			value := func(name string) string { return variables[name] }
+			a := api.Alert{Volume: volume, For: f.For, Text: os.Expand(r.Text, value), Remedy: os.Expand(r.Remedy, value), Detail: os.Expand(r.Detail, value)}
+			if !r.OfLeader {
+				a.Node = f.Node
+			}
+			found(a)
+		}
+	}
+	for i := range s.Volumes {
+		raise(s.Volumes[i].Name, s.Volumes[i].Faults)
+	}
+	for i := range s.Nodes {
+		raise("", s.Nodes[i].Faults)
+	}
 }
 
 // view is the status as seen by the rules.
@@ -55,18 +101,15 @@ type view struct {
 	symptoms []api.Alert
 }
 
-// Evaluate returns the alerts, worst first, and the verdict. It depends only on the status and
-// ignores the status's Alerts and Verdict fields.
-func Evaluate(s *api.Status) ([]api.Alert, api.Verdict) {
-	v := evaluate(s)
-	return v.alerts, v.verdict()
-}
-
 func evaluate(s *api.Status) *view {
 	v := &view{Status: s, isolated: isIsolated(s)}
 	for i := range rules {
 		r := &rules[i]
-		r.find(v, func(a api.Alert) {
+		find := r.find
+		if find == nil {
+			find = r.findFaults
+		}
+		find(v, func(a api.Alert) {
 			if a.For > 0 && a.For < r.After {
 				return
 			}
@@ -91,7 +134,7 @@ func evaluate(s *api.Status) *view {
 	return v
 }
 
-// Fill stores the result of Evaluate in the status.
+// Fill derives the alerts, worst first, and the verdict from the other fields of the status.
 func Fill(s *api.Status) {
 	v := evaluate(s)
 	s.Alerts, s.Verdict = v.alerts, v.verdict()

@@ -506,7 +506,7 @@ func TestVerdictDoesNotOverstate(t *testing.T) {
 	for _, e := range examples {
 		s := healthy()
 		e.is(s)
-		alerts, verdict := Evaluate(s)
+		alerts, verdict := judged(s)
 		benign := !slices.ContainsFunc(alerts, func(a api.Alert) bool {
 			return !rules[slices.IndexFunc(rules, func(r Rule) bool { return r.Code == a.Code })].Benign
 		})
@@ -533,7 +533,7 @@ func ptr[T any](v T) *T { return &v }
 
 // TestRules checks that every rule has an example and that the table's message matches the alert.
 func TestRules(t *testing.T) {
-	if alerts, verdict := Evaluate(healthy()); len(alerts) > 0 || verdict.Severity != api.SeverityOK {
+	if alerts, verdict := judged(healthy()); len(alerts) > 0 || verdict.Severity != api.SeverityOK {
 		t.Fatalf("nothing is wrong: %+v, %v", alerts, verdict)
 	}
 	left := map[string]*Rule{} // rules without an example
@@ -550,7 +550,7 @@ func TestRules(t *testing.T) {
 			find := func(change func(s *api.Status)) *api.Alert {
 				s := healthy()
 				change(s)
-				alerts, verdict := Evaluate(s)
+				alerts, verdict := judged(s)
 				if len(alerts) > 0 && verdict.Severity != alerts[0].Severity {
 					t.Errorf("the verdict is %v, and the worst alert %+v", verdict, alerts[0])
 				}
@@ -596,11 +596,11 @@ func TestFullDisks(t *testing.T) {
 		v := volume("main", len(tt.members), tt.members...)
 		v.Space = api.SpaceStatus{Full: true, LowNodes: tt.low}
 		s.Volumes = []api.VolumeStatus{v}
-		alerts, verdict := Evaluate(s)
+		alerts, verdict := judged(s)
 		if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull }); i < 0 || strings.Contains(alerts[i].Detail, "stop holdfast") != tt.stop {
 			t.Errorf("%v of %v: %+v", tt.low, tt.members, alerts)
 		}
-		if !strings.Contains(verdict.Text, "clients cannot write to volume main") {
+		if !strings.Contains(verdict.Text, "clients volume main: clients cannot write") {
 			t.Errorf("the verdict is %q", verdict.Text)
 		}
 	}
@@ -612,7 +612,7 @@ func TestDuplicateReports(t *testing.T) {
 	for i := range 2 {
 		s.Nodes[i].Faults = []api.Fault{{Kind: api.FaultReturned, Node: s.Nodes[i].Name, Peer: "x", Detail: "10.0.0.19:7420"}}
 	}
-	if alerts, _ := Evaluate(s); len(alerts) != 1 {
+	if alerts, _ := judged(s); len(alerts) != 1 {
 		t.Errorf("%+v", alerts)
 	}
 }
@@ -636,7 +636,7 @@ func TestSeveralAddresses(t *testing.T) {
 		s.Volumes[0].Addresses = []api.AddressStatus{{Address: one}, {Address: two}}
 		change(&s.Volumes[0])
 		var texts []string
-		alerts, _ := Evaluate(s)
+		alerts, _ := judged(s)
 		for i := range alerts {
 			texts = append(texts, alerts[i].String()+". "+alerts[i].Detail)
 		}
@@ -743,7 +743,7 @@ func TestAlertsAreShort(t *testing.T) {
 		s := healthy()
 		e.is(s)
 		withLongReasons(s)
-		alerts, _ := Evaluate(s)
+		alerts, _ := judged(s)
 		for _, a := range alerts {
 			for _, sentence := range []string{a.Text, a.Remedy} {
 				if sentence == "" || len(sentence) > most || chain.MatchString(sentence) {
@@ -765,9 +765,14 @@ func TestOneAlertForFullDisk(t *testing.T) {
 	}
 	s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSpace, Node: "a"}}
 	s.Volumes[1].Datasets = &api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/copy", Detail: "the clone cannot continue: a disk of volume two is full"}}}
-	alerts, _ := Evaluate(s)
+	alerts, _ := judged(s)
 	if len(alerts) != 1 || strings.Count(alerts[0].Text, "main") != 1 || !strings.Contains(alerts[0].Remedy, "`holdfast export remove two /copy --delete-data`") ||
 		!strings.Contains(alerts[0].Detail, "/copy is unfinished") {
 		t.Errorf("%+v", alerts)
 	}
+}
+
+func judged(s *api.Status) ([]api.Alert, api.Verdict) {
+	v := evaluate(s)
+	return v.alerts, v.verdict()
 }

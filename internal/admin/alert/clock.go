@@ -57,13 +57,7 @@ func majorityClock(all []wallClock) (right wallClock, wrong []wallClock, ok bool
 
 // differingClocks returns the clocks that differ from the given clock.
 func differingClocks(all []wallClock, from wallClock) []wallClock {
-	var differ []wallClock
-	for _, c := range all {
-		if c.differs(from, clockWarning) {
-			differ = append(differ, c)
-		}
-	}
-	return differ
+	return slices.DeleteFunc(slices.Clone(all), func(c wallClock) bool { return !c.differs(from, clockWarning) })
 }
 
 // likelyTime returns the time of status s according to the majority of the nodes' clocks. Without a

@@ -66,7 +66,7 @@ func TestClockWarning(t *testing.T) {
 // texts returns the texts of the alerts with the given code, or of all alerts if code is "".
 func texts(s *api.Status, code string) []string {
 	var all []string
-	alerts, _ := Evaluate(s)
+	alerts, _ := judged(s)
 	for i := range alerts {
 		if code == "" || alerts[i].Code == code {
 			all = append(all, alerts[i].Text)

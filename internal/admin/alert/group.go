@@ -7,6 +7,20 @@ import (
 	"holdfast/client/api"
 )
 
+// eachGroup builds a rule that applies a check to every failover group. An alert is about the
+// group's node unless it names another.
+func eachGroup(one func(s *view, g *api.GroupStatus, found func(api.Alert))) func(s *view, found func(api.Alert)) {
+	return func(s *view, found func(api.Alert)) {
+		for i := range s.Groups {
+			g := &s.Groups[i]
+			one(s, g, func(a api.Alert) {
+				a.Group, a.Node = g.Name, cmp.Or(a.Node, g.Node)
+				found(a)
+			})
+		}
+	}
+}
+
 // explain returns the remedy for an alert whose cause is in its detail.
 func explain(name string) string { return "Fix the cause that `holdfast explain " + name + "` shows" }
 
@@ -52,116 +66,96 @@ func groupCause(g *api.GroupStatus) string {
 }
 
 // groupStopped reports failover groups that should be running but are not.
-func groupStopped(s *view, found func(api.Alert)) {
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		a := api.Alert{Group: g.Name, Node: g.Node, For: g.DownFor, Text: "failover group " + g.Name + " is not running", Remedy: s.groupRemedy(g), Detail: groupCause(g)}
-		switch {
-		case g.State == api.GroupUnknown && g.Node != "" && s.Quorum.Leaderless > 0 && !s.isolated:
-			a.For, a.Text = s.Quorum.Leaderless, a.Text+" because the cluster has no leader"
-		case g.DownFor == 0, g.State == api.GroupStarting && inTransition(g) && g.DownFor < groupStartGrace:
-			continue
-		case g.Stuck:
-			a.For, a.Detail = 0, cmp.Or(g.Problem, g.Plan) // it will not recover automatically
-		case inTransition(g):
-			a.Text += " because it is still " + string(g.State) + " on node " + g.Node
-		}
-		found(a)
+var groupStopped = eachGroup(func(s *view, g *api.GroupStatus, found func(api.Alert)) {
+	a := api.Alert{For: g.DownFor, Text: "failover group " + g.Name + " is not running", Remedy: s.groupRemedy(g), Detail: groupCause(g)}
+	switch {
+	case g.State == api.GroupUnknown && g.Node != "" && s.Quorum.Leaderless > 0 && !s.isolated:
+		a.For, a.Text = s.Quorum.Leaderless, a.Text+" because the cluster has no leader"
+	case g.DownFor == 0, g.State == api.GroupStarting && inTransition(g) && g.DownFor < groupStartGrace:
+		return
+	case g.Stuck:
+		a.For, a.Detail = 0, cmp.Or(g.Problem, g.Plan) // it will not recover automatically
+	case inTransition(g):
+		a.Text += " because it is still " + string(g.State) + " on node " + g.Node
 	}
-}
+	found(a)
+})
 
 // groupUnsettled reports failover groups that may not be running although they should be. If the
 // condition persists, groupStopped reports it instead.
-func groupUnsettled(s *view, found func(api.Alert)) {
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		text := map[api.GroupState]string{
-			api.GroupStarting: "is starting on node " + g.Node,
-			api.GroupStopping: "is stopping on node " + g.Node,
-			api.GroupWaiting:  "is waiting for a node",
-			api.GroupSilent:   "is on node " + g.Node + ", which is not responding",
-			api.GroupUnknown:  "is in an unknown state because the cluster's leader is unreachable",
-		}[g.State]
-		stopped := slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Group == g.Name && a.Severity == api.SeverityDown })
-		if text != "" && !stopped && !s.isolated {
-			found(api.Alert{Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " " + text, Remedy: "Check again shortly"})
-		}
+var groupUnsettled = eachGroup(func(s *view, g *api.GroupStatus, found func(api.Alert)) {
+	text := map[api.GroupState]string{
+		api.GroupStarting: "is starting on node " + g.Node,
+		api.GroupStopping: "is stopping on node " + g.Node,
+		api.GroupWaiting:  "is waiting for a node",
+		api.GroupSilent:   "is on node " + g.Node + ", which is not responding",
+		api.GroupUnknown:  "is in an unknown state because the cluster's leader is unreachable",
+	}[g.State]
+	stopped := slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Group == g.Name && a.Severity == api.SeverityDown })
+	if text != "" && !stopped && !s.isolated {
+		found(api.Alert{Text: "failover group " + g.Name + " " + text, Remedy: "Check again shortly"})
 	}
-}
+})
 
 // groupUnmanaged reports failover groups that the cluster leaves alone.
-func groupUnmanaged(s *view, found func(api.Alert)) {
-	for i := range s.Groups {
-		if g := &s.Groups[i]; g.State == api.GroupUnmanaged {
-			found(api.Alert{
-				Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " is unmanaged, so it is neither monitored nor failed over",
-				Remedy: "Run `holdfast group set " + g.Name + " --unmanaged=false` when you have finished", Detail: g.Plan,
-			})
-		}
+var groupUnmanaged = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
+	if g.State == api.GroupUnmanaged {
+		found(api.Alert{
+			Text:   "failover group " + g.Name + " is unmanaged, so it is neither monitored nor failed over",
+			Remedy: "Run `holdfast group set " + g.Name + " --unmanaged=false` when you have finished", Detail: g.Plan,
+		})
 	}
-}
+})
 
 // groupUnguarded reports failover groups that have no watchdog and therefore cannot fail over until
 // an administrator confirms that the failed machine is off.
-func groupUnguarded(s *view, found func(api.Alert)) {
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		if g.Guard != api.GuardManual {
-			continue
-		}
-		found(api.Alert{
-			Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " has no watchdog on node " + g.Node + ", so it cannot fail over automatically",
-			Remedy: "Run `modprobe softdog` there, then restart the group with `holdfast move " + g.Name + "`", Detail: g.WatchdogProblem,
-		})
+var groupUnguarded = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
+	if g.Guard != api.GuardManual {
+		return
 	}
-}
+	found(api.Alert{
+		Text:   "failover group " + g.Name + " has no watchdog on node " + g.Node + ", so it cannot fail over automatically",
+		Remedy: "Run `modprobe softdog` there, then restart the group with `holdfast move " + g.Name + "`", Detail: g.WatchdogProblem,
+	})
+})
 
 // groupFence reports fencing devices that would be unable to power off their machines.
-func groupFence(s *view, found func(api.Alert)) {
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		for _, f := range g.UnfenceableNodes {
-			found(api.Alert{Group: g.Name, Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", a candidate for failover group " + g.Name, Remedy: explain(f.Node), Detail: f.Why})
-		}
-		if g.FencingProblem != "" {
-			found(api.Alert{Group: g.Name, Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name, Remedy: explain(g.Node), Detail: g.FencingProblem})
-		}
+var groupFence = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
+	for _, f := range g.UnfenceableNodes {
+		found(api.Alert{Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", a candidate for failover group " + g.Name, Remedy: explain(f.Node), Detail: f.Why})
 	}
-}
+	if g.FencingProblem != "" {
+		found(api.Alert{Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name, Remedy: explain(g.Node), Detail: g.FencingProblem})
+	}
+})
 
 // groupSingleNode reports failover groups that would not survive the loss of their node.
-func groupSingleNode(s *view, found func(api.Alert)) {
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		if g.Alone() {
-			found(api.Alert{
-				Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " can run only on node " + g.Node,
-				Remedy: "Run `holdfast explain " + g.Name + "` to see why",
-			})
-		}
+var groupSingleNode = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
+	if g.Alone() {
+		found(api.Alert{
+			Text:   "failover group " + g.Name + " can run only on node " + g.Node,
+			Remedy: "Run `holdfast explain " + g.Name + "` to see why",
+		})
 	}
-}
+})
 
 // groupFailed reports recent failures from which a failover group has recovered. Each failure is
 // reported until it expires.
-func groupFailed(s *view, found func(api.Alert)) {
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		if g.Stuck || g.State == api.GroupOff {
-			continue
-		}
-		for _, f := range g.Failures {
-			then := ""
-			if f.Node == g.Node {
-				then = " and was restarted"
-			}
-			found(api.Alert{
-				Group: g.Name, Node: f.Node, Text: "failover group " + g.Name + " failed on node " + f.Node + then, Detail: f.Why,
-				Remedy: explain(g.Name) + ", then run `holdfast group retry " + g.Name + "`",
-			})
-		}
+var groupFailed = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
+	if g.Stuck || g.State == api.GroupOff {
+		return
 	}
-}
+	for _, f := range g.Failures {
+		then := ""
+		if f.Node == g.Node {
+			then = " and was restarted"
+		}
+		found(api.Alert{
+			Node: f.Node, Text: "failover group " + g.Name + " failed on node " + f.Node + then, Detail: f.Why,
+			Remedy: explain(g.Name) + ", then run `holdfast group retry " + g.Name + "`",
+		})
+	}
+})
 
 // groupVolumeDown describes the group of a volume that is not being served.
 func groupVolumeDown(g *api.GroupStatus) string {

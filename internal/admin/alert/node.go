@@ -97,14 +97,6 @@ var nodeSilent = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)
 	found(a)
 })
 
-var foreignAddress = eachNodeFault(api.FaultForeign, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "other nodes expect node " + f.Node + " at " + f.Detail + ", but its machine does not have that address",
-		Remedy: "Assign that address to the machine, or correct the node's `peer_address`",
-		Detail: "To correct it, stop holdfast there and edit `identity/node.json` in its data directory",
-	}
-})
-
 // diskHangs reports unresponsive disks. The alert is more severe for a witness, which then cannot
 // vote and has no lagging replica that would reveal the problem.
 func diskHangs(s *view, found func(api.Alert)) {
@@ -135,133 +127,22 @@ var diskFailed = eachNodeFault(api.FaultDiskFailed, func(f *api.Fault) api.Alert
 	}
 })
 
-var diskSlow = eachNodeFault(api.FaultDiskSlow, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "the disk of node " + f.Node + " is slow (a write takes " + f.Detail + ")",
-		Remedy: "Check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
-	}
-})
-
-var resourcesExhausted = eachNodeFault(api.FaultExhausted, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " is out of file descriptors or kernel memory, so its storage is stalled",
-		Remedy: "Raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
-	}
-})
-
-var tooManyVolumes = eachNodeFault(api.FaultCrowded, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " has " + f.Detail + ", so failover may be slow",
-		Remedy: "Spread the volumes over more nodes, or merge them into one volume with several exports",
-	}
-})
-
-var kernelLockServices = eachNodeFault(api.FaultLockers, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "the kernel of node " + f.Node + " runs its own copy of " + f.Detail + " for NFSv3, which breaks NFSv3 locking",
-		Remedy: "Stop that machine's own NFSv3 mounts, NFS server and `rpc-statd`",
-		Detail: "Locking is affected while this node is the leader. Mounts with `nolock` or version 4 are harmless",
-	}
-})
-
-var removedNodeReturned = eachNodeFault(api.FaultReturned, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Peer + ", which was removed by `holdfast recover`, is running again at " + f.Detail,
-		Remedy: "Stop holdfast there immediately, because it may be serving clients",
-		Detail: "Back up any data that only it has (`holdfast backup run VOLUME --repository DIR --as-is`), and rejoin it with an empty data directory",
-	}
-})
-
-var copyKept = eachNodeFault(api.FaultKept, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " has unused old copies in " + f.Detail,
-		Remedy: "Delete the contents of that directory once `holdfast volume check VOLUME` has passed and no file is missing",
-	}
-})
-
-var notifyFailed = eachNodeFault(api.FaultNotify, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "notifications cannot be delivered to channel " + f.Setting,
-		Remedy: "Run `holdfast alert test " + f.Setting + "` to see why",
-		Detail: f.Detail,
-	}
-})
-
-var strayVolumes = eachNodeFault(api.FaultStray, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "unknown volumes were found on a failover group's storage on node " + f.Node,
-		Remedy: "Retrieve their files with `holdfast volume release NAME TO --from DIR`, or delete them",
-		Detail: f.Detail + ". To retrieve their files, stop the group, mount its disk, and run `holdfast volume release NAME TO --from DIR` for each, where DIR is the group's volume directory",
-	}
-})
-
-var leftoverFiles = eachNodeFault(api.FaultLeftover, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " cannot clean up the files of a deleted or released volume",
-		Detail: f.Detail,
-		Remedy: explain(f.Node) + ", then repeat any pending `holdfast volume release VOLUME DIR`",
-	}
-})
-
-// eachLink returns a rule for a kind of fault between two nodes. If both report it, there is one
-// alert.
-func eachLink(kind api.FaultKind, one func(f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
-	return func(s *view, found func(api.Alert)) {
-		type pair struct{ node, peer string }
-		told := map[pair]bool{}
-		for i := range s.Nodes {
-			for k := range s.Nodes[i].Faults {
-				f := &s.Nodes[i].Faults[k]
-				if f.Kind != kind || told[pair{f.Peer, f.Node}] {
-					continue
-				}
-				told[pair{f.Node, f.Peer}] = true
-				a := one(f)
-				a.Node, a.For = f.Node, f.For
-				found(a)
-			}
-		}
-	}
-}
-
-var largeLost = eachLink(api.FaultLargeLost, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "large packets are being lost between nodes " + f.Node + " and " + f.Peer,
-		Remedy: "Set the same MTU on their interfaces and on the switch between them",
-	}
-})
-
-var lossy = eachLink(api.FaultLossy, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   fmt.Sprintf("%d%% of packets are being lost between nodes %s and %s", f.Percent, f.Node, f.Peer),
-		Remedy: "Check the cable and the port counters (`ip -s link`)",
-	}
-})
-
-var oneLink = eachLink(api.FaultOneLink, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " reaches node " + f.Peer + " over only one of two links",
-		Remedy: "Check both networks between them", Detail: "no response at " + f.Detail,
-	}
-})
-
 // noLink reports a broken link between two nodes that are both up. An unresponsive node has its
 // own alert.
 func noLink(s *view, found func(api.Alert)) {
 	cut := CutLinks(s.Status)
-	eachLink(api.FaultNoLink, func(f *api.Fault) api.Alert {
-		if !cut[[2]string{f.Node, f.Peer}] {
-			return api.Alert{}
+	for i := range s.Nodes {
+		for _, f := range s.Nodes[i].Faults {
+			if f.Kind == api.FaultNoLink && cut[[2]string{f.Node, f.Peer}] {
+				delete(cut, [2]string{f.Peer, f.Node}) // one alert for both ends
+				found(api.Alert{
+					Node: f.Node, For: f.For,
+					Text:   "nodes " + f.Node + " and " + f.Peer + " cannot reach each other",
+					Remedy: "Check the network between them, in both directions",
+				})
+			}
 		}
-		return api.Alert{
-			Text:   "nodes " + f.Node + " and " + f.Peer + " cannot reach each other",
-			Remedy: "Check the network between them, in both directions",
-		}
-	})(s, func(a api.Alert) {
-		if a.Text != "" {
-			found(a)
-		}
-	})
+	}
 }
 
 var standby = eachNode(func(_ *view, n *api.NodeStatus, found func(api.Alert)) {

@@ -10,29 +10,6 @@ var pairSplit = eachNodeFault(api.FaultPairSplit, func(f *api.Fault) api.Alert {
 	}
 })
 
-var pairWaits = eachNodeFault(api.FaultPairWaits, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " was alone before it restarted and is waiting for node " + f.Peer,
-		Remedy: startOrConfirm(f.Peer),
-	}
-})
-
-var pairBehind = eachNodeFault(api.FaultPairBehind, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " cannot continue alone because node " + f.Peer + " may have newer data",
-		Detail: "It may have newer data for " + f.Detail,
-		Remedy: "Start node " + f.Peer + " or repair the network to it, and run `holdfast recover` only if it is permanently lost",
-	}
-})
-
-var pairStuck = eachNodeFault(api.FaultPairStuck, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " cannot fence node " + f.Peer + ", which is not responding",
-		Detail: f.Detail,
-		Remedy: "Wait for a retry or, if you are sure that the machine is powered off, run `holdfast node confirm-off " + f.Peer + "`",
-	}
-})
-
 const codeFencing = "pair-fencing"
 
 func pairFencing(s *view, found func(api.Alert)) {
@@ -47,14 +24,3 @@ func pairFencing(s *view, found func(api.Alert)) {
 		}
 	})(s, found)
 }
-
-var pairAlone = eachNodeFault(api.FaultPairAlone, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " is running without node " + f.Peer,
-		Remedy: "Bring node " + f.Peer + " back and let it catch up before you restart node " + f.Node,
-	}
-})
-
-var pairUnready = eachNodeFault(api.FaultPairUnready, func(f *api.Fault) api.Alert {
-	return api.Alert{Text: "node " + f.Node + " could not continue if node " + f.Peer + " failed", Remedy: explain(f.Node), Detail: f.Detail}
-})

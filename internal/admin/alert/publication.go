@@ -3,20 +3,17 @@ package alert
 import "holdfast/client/api"
 
 // groupUnpublished reports running failover groups whose address does not lead to their node.
-func groupUnpublished(s *view, found func(api.Alert)) {
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		for _, p := range g.Publications {
-			if g.State == api.GroupRunning && !p.Published {
-				found(api.Alert{
-					Group: g.Name, Node: g.Node, For: p.For,
-					Text: "clients cannot reach failover group " + g.Name + " on node " + g.Node + ", because its address is not published", Detail: p.String(),
-					Remedy: explain(g.Name) + ", or try another node with `holdfast move " + g.Name + "`",
-				})
-			}
+var groupUnpublished = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
+	for _, p := range g.Publications {
+		if g.State == api.GroupRunning && !p.Published {
+			found(api.Alert{
+				For:  p.For,
+				Text: "clients cannot reach failover group " + g.Name + " on node " + g.Node + ", because its address is not published", Detail: p.String(),
+				Remedy: explain(g.Name) + ", or try another node with `holdfast move " + g.Name + "`",
+			})
 		}
 	}
-}
+})
 
 // addressUnverified reports published addresses whose agent is failing.
 func addressUnverified(s *view, found func(api.Alert)) {

@@ -17,22 +17,6 @@ const (
 	codeDiskFull = "disk-full"
 )
 
-var noSpace = eachFault(api.FaultNoSpace, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " has too little disk space for a copy",
-		Detail: f.Detail,
-		Remedy: "Free space there, enlarge its disk, or place the copy on another node (`holdfast volume set " + v.Name + " --nodes NAMES`)",
-	}
-})
-
-var diskFull = eachNodeFault(api.FaultDiskFull, func(f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "the disk of node " + f.Node + " is full, and its writes are waiting",
-		Remedy: "Free space on it, or enlarge it",
-		Detail: "It holds " + f.Detail,
-	}
-})
-
 // eachDisk builds a rule with one alert for all volumes that are short of space on the same disks.
 // short returns those nodes. one gets the volume that lacks the most.
 func eachDisk(short func(v *api.VolumeStatus) []string, one func(v *api.VolumeStatus, nodes []string) api.Alert) func(s *view, found func(api.Alert)) {
@@ -53,11 +37,11 @@ func eachDisk(short func(v *api.VolumeStatus) []string, one func(v *api.VolumeSt
 			for _, v := range volumes {
 				names, nodes = append(names, v.Name), append(nodes, short(v)...)
 			}
-			diskFull(s, func(a api.Alert) { // the leader does not count a copy that has fallen behind
-				if slices.Contains(volumes[0].Members, a.Node) {
-					nodes = append(nodes, a.Node)
+			for _, n := range s.Nodes { // the leader does not count a copy that has fallen behind
+				if slices.Contains(volumes[0].Members, n.Name) && slices.ContainsFunc(n.Faults, func(f api.Fault) bool { return f.Kind == api.FaultDiskFull }) {
+					nodes = append(nodes, n.Name)
 				}
-			})
+			}
 			slices.Sort(nodes)
 			worst := slices.MaxFunc(volumes, func(a, b *api.VolumeStatus) int { return cmp.Compare(a.Space.Lacks(), b.Space.Lacks()) })
 			a := one(worst, slices.Compact(nodes))
@@ -109,8 +93,10 @@ var volumeFull = eachDisk(fullNodes, func(v *api.VolumeStatus, low []string) api
 	if v.Space.Exhausted {
 		a.Detail += ". The reserve is used up, so overwriting is refused too"
 	}
-	// Stopping a node gains little if the others are about to be full too.
-	if survivesWithout(v, low) && v.Space.FreeBytes <= v.Space.ReserveBytes/2 {
+	// The other copies must be a majority. Stopping a node gains little if they are about to be full
+	// too.
+	others := count(v.Replicas, func(r *api.ReplicaStatus) bool { return isCurrent(r) && !slices.Contains(low, r.Node) })
+	if others > 1 && 2*others > len(v.Replicas) && v.Space.FreeBytes <= v.Space.ReserveBytes/2 {
 		a.Detail += ". Until there is space, `systemctl stop holdfast` there lets clients write again immediately"
 	}
 	return a
@@ -217,10 +203,7 @@ func (s *view) causeOf(a *api.Alert) int {
 		}
 		return at
 	}
-	var v api.VolumeStatus
-	if i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return v.Name == a.Volume }); i >= 0 {
-		v = s.Volumes[i]
-	}
+	v := cmp.Or(s.Volume(a.Volume), &api.VolumeStatus{})
 	switch a.Code {
 	case codeDiskFull, codeNoSpace, "replica-behind", "replica-silent", "replica-coming":
 		return stuck(a.Node)
@@ -237,8 +220,8 @@ func (s *view) causeOf(a *api.Alert) int {
 		}
 		return at
 	case "snapshots-failing", "export-stalled", "backup-failed", "mirror-failed":
-		if blamesDisk(a.Detail, &v) {
-			return fullAlert(&v)
+		if blamesDisk(a.Detail, v) {
+			return fullAlert(v)
 		}
 	}
 	return -1

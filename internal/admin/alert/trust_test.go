@@ -56,7 +56,7 @@ func TestTrustWarnings(t *testing.T) {
 				s.Nodes = append(s.Nodes, n)
 			}
 			s.NewestEvent = now.Add(tt.newest)
-			alerts, verdict := Evaluate(s)
+			alerts, verdict := judged(s)
 			if removed := verdict.Severity == api.SeverityRemoved; removed != tt.removed {
 				t.Errorf("the verdict is %v", verdict)
 			}
@@ -86,7 +86,7 @@ func TestIsolatedByCertificates(t *testing.T) {
 		{Name: "w", ID: 3, Role: string(cluster.RoleWitness), State: api.NodeAnswers},
 	}}
 	got := texts(s, "")
-	alerts, _ := Evaluate(s)
+	alerts, _ := judged(s)
 	if want := "only node d may have the latest data"; len(got) == 0 || !strings.Contains(got[0], want) || !strings.Contains(alerts[0].Remedy, "certificate problem") {
 		t.Errorf("%q, want %q first", got, want)
 	}
@@ -115,7 +115,7 @@ func TestRemovedByRecover(t *testing.T) {
 			s := healthy()
 			s.Nodes[2].State = api.NodeRefuses
 			change(s)
-			_, verdict := Evaluate(s)
+			_, verdict := judged(s)
 			const want = "node a may have been removed (for example by `holdfast recover`) and, if so, must be stopped: node c rejects it. The status below may be out of date, so query node c."
 			if verdict.Text != want || verdict.Severity == api.SeverityOK {
 				t.Errorf("the verdict is %+v", verdict)

@@ -21,7 +21,7 @@ func (s *view) summary(worst api.Severity) string {
 	if text := s.rejectedVerdict(); text != "" && worst != api.SeverityRemoved {
 		return text
 	}
-	volumes := s.volumes(worst)
+	volumes := volumesText(s.volumesWith(worst))
 	if volumes == "" && worst != api.SeverityOK && rank(worst) <= rank(api.SeverityDown) && worst != api.SeverityAttention {
 		return s.alerts[0].Text + "." + s.unresponsiveText()
 	}
@@ -81,28 +81,13 @@ func (s *view) summary(worst api.Severity) string {
 // onTwoDisks reports whether every volume at risk has its latest data on two disks.
 func (s *view) onTwoDisks() bool {
 	return !slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool {
-		copies := 0
-		for i := range v.Replicas {
-			if r := &v.Replicas[i]; r.InSync && r.Active && !r.Witness && !r.Learner {
-				copies++
-			}
-		}
-		return v.Safety == api.SafetyNone && (v.OneCopy || copies < 2)
+		return v.Safety == api.SafetyNone && (v.OneCopy || count(v.Replicas, isCurrent) < 2)
 	})
 }
 
 // attentionSummary returns the summary for the case in which no volume is degraded.
 func (s *view) attentionSummary() string {
-	moving := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeTakeover || a.Code == codeLeaderUnseen })
 	switch {
-	case moving >= 0 && s.alerts[moving].Code == codeTakeover:
-		return "volume " + s.alerts[moving].Volume + " is being taken over. Check again shortly." + s.unresponsiveText()
-	case moving >= 0:
-		return "node " + s.Node + " cannot see the whole cluster. Query another node." + s.unresponsiveText()
-	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeShared }):
-		return "all volumes are served, but another machine is using a volume's address, so clients may stall." + s.unresponsiveText()
-	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFull }):
-		return "all volumes are served, but clients cannot write to " + s.fullVolumesText() + " because a disk is full." + s.unresponsiveText()
 	case s.firstNonBenign() != nil:
 		a := *s.firstNonBenign()
 		a.Remedy = ""
@@ -113,17 +98,6 @@ func (s *view) attentionSummary() string {
 		return "all volumes are safe and served." + s.unresponsiveText()
 	}
 	return "all volumes are safe and served, but something needs your attention."
-}
-
-// fullVolumesText returns a phrase that names the volumes that are full.
-func (s *view) fullVolumesText() string {
-	var names []string
-	for i := range s.Volumes {
-		if s.Volumes[i].Space.Full {
-			names = append(names, s.Volumes[i].Name)
-		}
-	}
-	return volumesText(names)
 }
 
 // unresponsiveText returns a sentence that names the nodes that are not responding, or "".
@@ -146,11 +120,6 @@ func (s *view) volumesWith(severity api.Severity) []string {
 		}
 	}
 	return names
-}
-
-// volumes formats the result of volumesWith as a phrase.
-func (s *view) volumes(severity api.Severity) string {
-	return volumesText(s.volumesWith(severity))
 }
 
 // maxNamed is the number of volumes up to which a verdict names them. The alerts name them all.

@@ -27,7 +27,7 @@ func TestNextLoss(t *testing.T) {
 				v.Replicas[i].InSync = false
 			}
 			v.Replicas[2].Active = false
-			alerts, verdict := Evaluate(s)
+			alerts, verdict := judged(s)
 			if verdict.Text != tt.want {
 				t.Errorf("got %q, want %q; alerts: %+v", verdict.Text, tt.want, alerts)
 			}

@@ -37,18 +37,6 @@ func eachFault(kind api.FaultKind, one func(v *api.VolumeStatus, f *api.Fault) a
 	})
 }
 
-// leaderFault is like eachFault for faults that the leader detects. The alert omits the node, so it
-// stays the same when the leader changes.
-func leaderFault(kind api.FaultKind, one func(v *api.VolumeStatus, f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
-	rule := eachFault(kind, one)
-	return func(s *view, found func(api.Alert)) {
-		rule(s, func(a api.Alert) {
-			a.Node = ""
-			found(a)
-		})
-	}
-}
-
 // at lists the nodes whose replicas of v have the given kind of fault.
 func at(v *api.VolumeStatus, kind api.FaultKind) []string {
 	var nodes []string
@@ -159,21 +147,18 @@ func awaitedDataNode(s *view, v *api.VolumeStatus) *api.NodeStatus {
 
 var latestDataUnreachable = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	alone := awaitedDataNode(s, v)
-	switch {
-	case !unserved(v) || alone == nil || s.hasAlert(v.Name, api.SeverityDown):
-	case alone.State == api.NodeSilent:
-		found(api.Alert{
-			Node: alone.Name, For: v.UnservedFor,
-			Text:   "it is not being served because only node " + alone.Name + " may have the latest data",
-			Remedy: "Start node " + alone.Name, Detail: recovery(s, v),
-		})
-	default:
-		found(api.Alert{
-			Node: alone.Name, For: v.UnservedFor,
-			Text:   "it is not being served because only node " + alone.Name + " may have the latest data",
-			Remedy: "Fix the certificate problem that makes that node unreachable",
-		})
+	if !unserved(v) || alone == nil || s.hasAlert(v.Name, api.SeverityDown) {
+		return
 	}
+	a := api.Alert{
+		Node: alone.Name, For: v.UnservedFor,
+		Text:   "it is not being served because only node " + alone.Name + " may have the latest data",
+		Remedy: "Fix the certificate problem that makes that node unreachable",
+	}
+	if alone.State == api.NodeSilent {
+		a.Remedy, a.Detail = "Start node "+alone.Name, recovery(s, v)
+	}
+	found(a)
 })
 
 var volumeDown = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
@@ -316,36 +301,33 @@ var oneCopy = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert
 	}
 })
 
-// dataReplicas returns the number of replicas that hold data.
-func dataReplicas(v *api.VolumeStatus) int {
-	n := 0
-	for i := range v.Replicas {
-		if !v.Replicas[i].Witness {
+func count[T any](all []T, match func(*T) bool) (n int) {
+	for i := range all {
+		if match(&all[i]) {
 			n++
 		}
 	}
 	return n
 }
 
+func holdsData(r *api.ReplicaStatus) bool { return !r.Witness }
+
+// isCurrent reports whether a replica has the latest data.
+func isCurrent(r *api.ReplicaStatus) bool { return r.Counts() && !r.Witness }
+
 var singleCopy = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if len(v.Replicas) != 1 || v.Copies == 1 {
 		return
 	}
-	data := 0
-	for i := range s.Nodes {
-		if !isWitness(&s.Nodes[i]) {
-			data++
-		}
-	}
 	remedy := "Add a node with `holdfast node add`"
-	if data > 1 {
+	if len(s.Nodes)-count(s.Nodes, isWitness) > 1 {
 		remedy = "Wait for another node to receive a copy (`holdfast volume show " + v.Name + "` shows the progress)"
 	}
 	found(api.Alert{Node: v.Leader, Text: fmt.Sprintf("it has one copy instead of %d, so a disk failure would lose the data", v.Copies), Remedy: remedy})
 })
 
 var noWitness = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if len(v.Replicas) == 2 && dataReplicas(v) == 2 && !s.Quorum.Pair {
+	if len(v.Replicas) == 2 && count(v.Replicas, holdsData) == 2 && !s.Quorum.Pair {
 		found(api.Alert{
 			Text:   "it has two copies and no witness, so it stops if either node fails",
 			Remedy: "Add a witness (`holdfast node add --role witness`) or a third data node",
@@ -362,7 +344,7 @@ func withDisk(v *api.VolumeStatus) string {
 }
 
 var fewCopies = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	data := dataReplicas(v)
+	data := count(v.Replicas, holdsData)
 	if data > 1 && data < v.Copies && len(v.Replicas) != 2 && !(data == 2 && len(v.Replicas) == 3) {
 		found(api.Alert{Text: fmt.Sprintf("it has %d copies instead of %d", data, v.Copies), Remedy: "Add a data node" + withDisk(v)})
 	}
@@ -492,13 +474,6 @@ var cannotServe = eachFault(api.FaultCannotServe, func(v *api.VolumeStatus, f *a
 	return a
 })
 
-var namesUnanswered = eachFault(api.FaultNames, func(_ *api.VolumeStatus, f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "the name server of node " + f.Node + " is not responding, so clients allowed by a new host name must wait",
-		Remedy: "Check the name server, or allow clients by address",
-	}
-})
-
 // dirOf describes where a volume's files are stored.
 func dirOf(v *api.VolumeStatus) string {
 	if v.Group != "" {
@@ -509,60 +484,6 @@ func dirOf(v *api.VolumeStatus) string {
 	}
 	return "the data directory"
 }
-
-// survivesWithout reports whether a volume would still be served if the given nodes stopped. The
-// remaining nodes must form a majority and hold two copies, so that the latest data is not on a
-// single disk.
-func survivesWithout(v *api.VolumeStatus, nodes []string) bool {
-	voters, left, copies := 0, 0, 0
-	for i := range v.Replicas {
-		r := &v.Replicas[i]
-		if r.Learner {
-			continue
-		}
-		voters++
-		if !r.Active || slices.Contains(nodes, r.Node) {
-			continue
-		}
-		if r.Witness {
-			left++
-		} else if r.InSync {
-			left++
-			copies++
-		}
-	}
-	return 2*left > voters && copies > 1
-}
-
-var tlsExpiry = leaderFault(api.FaultTLSExpiry, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   f.Detail,
-		Detail: "Clients cannot reconnect with an expired certificate, so they would hang at the next failover",
-		Remedy: "Renew it with `holdfast volume keys set " + v.Name + "` or, for a client, `holdfast cert create NAME --nfs`",
-	}
-})
-
-var unknownNames = leaderFault(api.FaultUnknownHosts, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "its exports allow " + f.Detail + ", but node " + f.Node + " cannot resolve that name",
-		Remedy: "Check the client lists (`holdfast export list " + v.Name + "`) and the name server",
-	}
-})
-
-var mustAnswer = leaderFault(api.FaultMustAnswer, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "its leader, node " + f.Node + ", cannot reach " + f.Detail + " (`--must-answer`), and neither can any other node",
-		Remedy: "Check that the host is up, or choose another with `holdfast volume set " + v.Name + " --must-answer IP`",
-	}
-})
-
-var clientPath = leaderFault(api.FaultClientPath, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "clients may stall because their traffic to node " + f.Node + " is being lost",
-		Detail: f.Detail,
-		Remedy: explain(v.Name) + ", or try another node with `holdfast move " + v.Name + "`",
-	}
-})
 
 var replicaReceiving = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
