@@ -26,7 +26,8 @@ type Load struct {
 	MaxLatency time.Duration `json:"max_latency_ns"`
 }
 
-// History is a volume's load during the last hour, whichever nodes served it.
+// History is a volume's load during the last hour, as far as the nodes that served it have kept
+// running.
 type History struct {
 	// Step is the period that each point covers.
 	Step time.Duration `json:"step_ns"`

@@ -223,8 +223,8 @@ func (r remote) LocalTop(ctx context.Context, o api.TopOptions) (api.Top, error)
 	return call(ctx, r, func(n *testNode) (api.Top, error) { return n.LocalTop(ctx, o) })
 }
 
-func (r remote) Steps(ctx context.Context, c Cursor) (Batch, error) {
-	return call(ctx, r, func(n *testNode) (Batch, error) { return n.Steps(ctx, c) })
+func (r remote) Steps(ctx context.Context, volume uint32) ([]Step, error) {
+	return call(ctx, r, func(n *testNode) ([]Step, error) { return n.Steps(ctx, volume) })
 }
 
 // serve answers rate requests in the middle of each second.
@@ -269,7 +269,7 @@ func TestTopOfTheCluster(t *testing.T) {
 	})
 }
 
-// TestHistory follows a volume through a failover and a restart of all nodes, whose clocks differ.
+// TestHistory follows a volume through a move and the loss of a node. The clocks differ.
 func TestHistory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, began := newTestCluster(t), time.Now()
@@ -291,47 +291,23 @@ func TestHistory(t *testing.T) {
 		a.serve(20, 5)
 		a.serve(10, 0)
 		a.serve(15, 7)
-		c.kill(1)
+		a.meter.Lead(false)
 		time.Sleep(21 * time.Second)
 		b.meter.Lead(true)
 		b.serve(14, 3)
 		b.meter.Lead(false)
 		time.Sleep(2 * StepLength)
-		const want = "10:5 20:5 30:0 40:7 70:3 80:3"
+		const want = "10:5 20:5 30:0 40:7 50:7 70:3 80:3"
 		check(2, want)
 		check(3, want)
-		for number := uint64(1); number <= 3; number++ {
-			if number > 1 {
-				c.kill(number)
-			}
-			c.start(number, offsets[number], nil)
-			time.Sleep(time.Second)
-			check(number, want)
-		}
 		time.Sleep(time.Until(began.Add(retention + 45*time.Second)))
-		check(1, "70:3 80:3")
+		check(1, "50:7 70:3 80:3")
+		c.kill(1)
+		check(3, "70:3 80:3")
 		time.Sleep(time.Minute)
-		if left := c.nodes[2].history.cursor(); len(left) != 0 {
-			t.Errorf("sources are left after an hour: %v", left)
-		}
-	})
-}
-
-func TestHistoryArrivesInBatches(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newTestCluster(t)
-		a, e := c.start(1, 0, nil), Excerpt{Source: 1, Age: retention}
-		for number := range int64(retention / StepLength) {
-			e.Steps = append(e.Steps, Step{Number: number, Idle: append(make([]uint32, 99), 7)})
-		}
-		a.history.add(e)
-		if b := a.history.after(nil); !b.More || len(b.Sources[0].Steps) > 50 {
-			t.Errorf("a batch has %d steps", len(b.Sources[0].Steps))
-		}
-		b := c.start(2, 0, nil)
 		synctest.Wait()
-		if h, err := b.History(t.Context(), "main", api.None{}); err != nil || len(h.Points) != len(e.Steps) {
-			t.Errorf("%d points, %v", len(h.Points), err)
+		if left := b.history.steps; len(left) != 0 {
+			t.Errorf("volumes are left after an hour: %v", left)
 		}
 	})
 }
@@ -366,14 +342,14 @@ func BenchmarkTop(b *testing.B) {
 	}
 }
 
-// countedNames counts the calls of FilePaths.
+// countedNames counts the files whose paths are sought.
 type countedNames struct {
 	fakeNames
 	calls atomic.Int32
 }
 
 func (c *countedNames) FilePaths(_ context.Context, files []uint64) map[uint64]string {
-	c.calls.Add(1)
+	c.calls.Add(int32(len(files)))
 	paths := map[uint64]string{}
 	for _, f := range files {
 		paths[f] = fmt.Sprint("/", f)
@@ -404,7 +380,7 @@ func TestQueriesShareTheirWork(t *testing.T) {
 				}
 			}
 			all.Wait()
-			if got := named.calls.Load(); got != 2*(second+1) {
+			if got := named.calls.Load(); got > 300*(second+1) {
 				t.Fatalf("paths were sought %d times in %d s", got, second+1)
 			}
 			time.Sleep(time.Second)

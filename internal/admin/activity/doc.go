@@ -11,9 +11,8 @@
 //
 // # The history
 //
-// Each run of a node's process is a source of numbered steps, which hold the totals of the volumes
-// that it served. After each step, every data node pulls the steps that it lacks from the others,
-// including those that they have from third nodes. The history therefore outlives any one node, and
-// a rolling restart. Nodes exchange the age of a source, never a time of day, so their clocks need
-// not agree.
+// Each node keeps the totals of the volumes that it has served, in steps of ten seconds. A query
+// adds up the steps of all data nodes, so the history follows a volume that moves, but has a gap
+// for a node that is down or was restarted. Nodes exchange the age of a step, never a time of day,
+// so their clocks need not agree.
 package activity

@@ -184,17 +184,15 @@ func (p *period) release(b *budget) {
 }
 
 // endStep returns the totals of the periods since its last call, and drops closed meters.
-func (r *Recorder) endStep() (s Step) {
+func (r *Recorder) endStep() map[uint32]Step {
+	s := map[uint32]Step{}
 	r.mu.Lock()
 	r.meters = slices.DeleteFunc(r.meters, func(m *Meter) bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.lead(time.Now(), !m.leading.IsZero())
-		switch {
-		case m.step.Ops == 0 && m.led.Round(StepLength/10) == StepLength:
-			s.Idle = append(s.Idle, m.id)
-		case m.step.Ops > 0 || m.led > 0:
-			s.Totals = append(s.Totals, Total{Volume: m.id, Led: m.led, Counts: m.step})
+		if m.step.Ops > 0 || m.led > 0 {
+			s[m.id] = s[m.id].plus(Step{Led: m.led, Counts: m.step}) // a reopened volume has two meters
 		}
 		m.step, m.led = Counts{}, 0
 		if m.closed {

@@ -11,7 +11,7 @@ import (
 
 var (
 	opTop   = api.Declare[api.TopOptions, api.Top]("GET "+peerapi.Prefix+"/top", right.Command)
-	opSteps = api.Declare[Cursor, Batch]("POST "+peerapi.Prefix+"/steps", right.Command)
+	opSteps = api.Declare[uint32, []Step]("POST "+peerapi.Prefix+"/steps", right.Command)
 )
 
 // Routes returns the public routes, and those that a Client calls.
@@ -33,6 +33,6 @@ func (c Client) LocalTop(ctx context.Context, o api.TopOptions) (api.Top, error)
 }
 
 // Steps implements Peer.
-func (c Client) Steps(ctx context.Context, after Cursor) (Batch, error) {
-	return opSteps.Call(ctx, c.Conn, after)
+func (c Client) Steps(ctx context.Context, volume uint32) ([]Step, error) {
+	return opSteps.Call(ctx, c.Conn, volume)
 }

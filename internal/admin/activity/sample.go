@@ -1,7 +1,6 @@
 package activity
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -18,7 +17,7 @@ const (
 	maxLookups = 10 * api.MaxTopRows
 )
 
-// sample holds the answers to all possible queries at one moment. It serves one query at a time.
+// sample holds the load at one moment. It serves one query at a time.
 type sample struct {
 	taken   time.Time
 	window  time.Duration
@@ -30,7 +29,7 @@ type volumeSample struct {
 	name  string
 	names Names
 	load  api.Load
-	best  map[string]*[lists][]entry // the longest lists that a query may ask for, in each order
+	lists [lists][]entry
 
 	sought map[uint64]bool // the files whose paths were sought
 	paths  map[uint64]string
@@ -53,31 +52,23 @@ func (r *Recorder) takeSample() *sample {
 	s := &sample{window: max(time.Since(r.previous), time.Second)}
 	for _, m := range r.meters {
 		if both, open := m.snapshot(); open && both[0].total.Ops+both[1].total.Ops > 0 {
-			v := &volumeSample{name: m.volume, names: m.names, best: map[string]*[lists][]entry{}, sought: map[uint64]bool{}, paths: map[uint64]string{}}
+			v := &volumeSample{name: m.volume, names: m.names, sought: map[uint64]bool{}, paths: map[uint64]string{}}
 			s.volumes, periods = append(s.volumes, v), append(periods, both)
 		}
 	}
 	r.mu.Unlock()
 
 	sums := map[key]Counts{}
-	var all []entry
 	for i, v := range s.volumes {
 		previous, current := &periods[i][0], &periods[i][1]
 		current.total.add(&previous.total)
 		v.load = current.total.load(s.window)
-		for sort := range orders {
-			v.best[sort] = new([lists][]entry)
-		}
 		for list := range lists {
 			clear(sums)
 			previous.tables[list].sum(sums)
 			current.tables[list].sum(sums)
-			all = all[:0]
 			for k, c := range sums {
-				all = append(all, entry{v, k, c.load(s.window)})
-			}
-			for sort, best := range v.best {
-				best[list] = busiest(all, orders[sort])
+				v.lists[list] = append(v.lists[list], entry{v, k, c.load(s.window)})
 			}
 		}
 	}
@@ -85,60 +76,18 @@ func (r *Recorder) takeSample() *sample {
 	return s
 }
 
-// busiest returns the first api.MaxTopRows entries of a volume, in the order of query.insert.
-func busiest(all []entry, measure func(*api.Load) float64) []entry {
-	type rank struct {
-		measure float64
-		*entry
-	}
-	compare := func(a, b rank) int {
-		switch {
-		case a.measure != b.measure:
-			return cmp.Compare(b.measure, a.measure)
-		case a.load.Ops != b.load.Ops:
-			return cmp.Compare(b.load.Ops, a.load.Ops)
-		}
-		return slices.Compare(a.key[:], b.key[:])
-	}
-	ranks := make([]rank, 0, api.MaxTopRows+1)
-	for i := range all {
-		r := rank{measure(&all[i].load), &all[i]}
-		if len(ranks) < api.MaxTopRows || compare(r, ranks[len(ranks)-1]) < 0 {
-			at, _ := slices.BinarySearchFunc(ranks, r, compare)
-			ranks = slices.Insert(ranks, at, r)[:min(len(ranks)+1, api.MaxTopRows)]
-		}
-	}
-	best := make([]entry, len(ranks))
-	for i, r := range ranks {
-		best[i] = *r.entry
-	}
-	return best
-}
-
 // findPaths seeks the paths that have not been sought yet. It asks the volumes concurrently,
 // because each may wait for its disk.
-func (s *sample) findPaths(ctx context.Context, entries []entry) {
-	wanted := map[*volumeSample][]entry{}
+func (s *sample) findPaths(ctx context.Context, entries []*entry) {
+	wanted := map[*volumeSample][]uint64{}
 	for _, e := range entries {
-		if !e.volume.sought[e.key[1]] && s.lookups < maxLookups {
-			wanted[e.volume] = append(wanted[e.volume], e)
+		if v, inode := e.volume, e.key[1]; !v.sought[inode] && s.lookups < maxLookups {
+			v.sought[inode], wanted[v] = true, append(wanted[v], inode)
+			s.lookups++
 		}
 	}
 	var all sync.WaitGroup
-	for v, entries := range wanted {
-		if len(v.sought) > 0 && s.lookups < maxLookups {
-			// A volume's second lookup covers all queries, so that there is no third.
-			for _, best := range v.best {
-				entries = append(entries, best[files]...)
-			}
-		}
-		var inodes []uint64
-		for _, e := range entries {
-			if inode := e.key[1]; !v.sought[inode] {
-				v.sought[inode], inodes = true, append(inodes, inode)
-			}
-		}
-		s.lookups += len(inodes)
+	for v, inodes := range wanted {
 		all.Go(func() { maps.Copy(v.paths, v.names.FilePaths(ctx, inodes)) })
 	}
 	all.Wait()

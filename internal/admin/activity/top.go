@@ -21,21 +21,19 @@ var orders = map[string]func(*api.Load) float64{
 // query is a valid api.TopOptions.
 type query struct {
 	volume  string
-	sort    string
 	measure func(*api.Load) float64
 	limit   int
 }
 
 func newQuery(o api.TopOptions) (query, error) {
-	sort := cmp.Or(o.Sort, api.SortOps)
-	measure := orders[sort]
+	measure := orders[cmp.Or(o.Sort, api.SortOps)]
 	switch {
 	case measure == nil:
 		return query{}, api.Errorf(http.StatusBadRequest, "cannot sort by %.40q: use ops, bytes or latency", o.Sort)
 	case o.Limit > api.MaxTopRows:
 		return query{}, api.Errorf(http.StatusBadRequest, "the limit must be at most %d", api.MaxTopRows)
 	}
-	return query{o.Volume, sort, measure, int(cmp.Or(o.Limit, api.DefaultTopRows))}, nil
+	return query{o.Volume, measure, int(cmp.Or(o.Limit, api.DefaultTopRows))}, nil
 }
 
 // compare puts the busier load first.
@@ -51,8 +49,8 @@ type entry struct {
 }
 
 // insert adds e to a sorted list, unless the list is full of busier entries.
-func (q query) insert(list []entry, e entry) []entry {
-	compare := func(a, b entry) int {
+func (q query) insert(list []*entry, e *entry) []*entry {
+	compare := func(a, b *entry) int {
 		return cmp.Or(q.compare(&a.load, &b.load), cmp.Compare(a.volume.name, b.volume.name), slices.Compare(a.key[:], b.key[:]))
 	}
 	if len(list) == q.limit {
@@ -80,15 +78,15 @@ func (r *Recorder) top(ctx context.Context, q query) (api.Top, error) {
 		r.sample.Store(s)
 	}
 	top := api.Top{Window: s.window}
-	var best [lists][]entry
+	var best [lists][]*entry
 	for _, v := range s.volumes {
 		if q.volume != "" && q.volume != v.name {
 			continue
 		}
 		top.Volumes = append(top.Volumes, api.TopRow{Volume: v.name, Name: v.name, Load: v.load})
-		for list, entries := range v.best[q.sort] {
-			for _, e := range entries[:min(len(entries), q.limit)] {
-				best[list] = q.insert(best[list], e)
+		for list, entries := range v.lists {
+			for i := range entries {
+				best[list] = q.insert(best[list], &entries[i])
 			}
 		}
 	}
