@@ -75,7 +75,7 @@ type clientPathState struct {
 	questions   reach.ProbeHistory
 	history     placement.History
 	observation *reach.Observation // nil while not serving
-	obstacles   peerreport.Obstacles
+	obstacles   placement.Reasons
 	since       int64 // when it started serving; 0 while not serving
 	doubtful    int64 // since when the clients' presence has been uncertain; 0 if it is certain
 	lowPriority bool
@@ -121,9 +121,9 @@ func (l *serverProcess) probeClientNetwork() {
 	l.view = reach.View{Up: self.Up, Answer: l.askAddress(), Own: self.Own, Reached: self.Reached}
 	a.obstacles = a.history.Obstacles(l.monotonic())
 	if !self.Up {
-		a.obstacles |= peerreport.ObstacleCarrier
+		a.obstacles |= placement.NoCarrier
 	} else if len(self.Reached)+len(self.Doubtful) == 0 {
-		a.obstacles |= peerreport.ObstacleAlone
+		a.obstacles |= placement.Isolated
 	}
 	lowPriority := a.obstacles != 0
 	l.sendReport()

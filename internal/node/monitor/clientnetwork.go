@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/reach"
-	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
 )
 
 // clientNetwork is this node's view of the network through which clients reach one of the volume's
@@ -64,15 +64,15 @@ func (n *clientNetwork) close() {
 
 // assess determines this node's connectivity on the network. The returned channel is closed when
 // the interfaces may have changed.
-func (n *clientNetwork) assess() (l reach.Leader, o peerreport.Obstacles, changed <-chan struct{}) {
+func (n *clientNetwork) assess() (l reach.Leader, o placement.Reasons, changed <-chan struct{}) {
 	link, changed, err := n.m.Host.Interface(n.at.Prefix, n.at.Device)
 	l.Up = true
 	var none *address.DeviceError
 	switch {
 	case errors.As(err, &none):
-		o, l.Up = peerreport.ObstacleNetwork, false
+		o, l.Up = placement.NoNetwork, false
 	case err == nil && !link.Up:
-		o, l.Up = peerreport.ObstacleCarrier, false
+		o, l.Up = placement.NoCarrier, false
 	case err == nil:
 		n.survey(link.Name, &l)
 	}
@@ -83,7 +83,7 @@ func (n *clientNetwork) assess() (l reach.Leader, o peerreport.Obstacles, change
 	n.met = l.Up && (n.met || len(l.Reached) > 0)
 	n.wakeClients(len(l.Reached) > 0)
 	if n.met && len(l.Reached)+len(l.Doubtful) == 0 && !n.onlyPartner {
-		o |= peerreport.ObstacleAlone
+		o |= placement.Isolated
 	}
 	n.obstacles.Store(uint64(o))
 	return l, o, changed

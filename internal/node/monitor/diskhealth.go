@@ -3,7 +3,7 @@ package monitor
 import (
 	"time"
 
-	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
 )
 
 const (
@@ -21,15 +21,15 @@ const (
 type diskHealth struct{ slow, full bool }
 
 // update takes the write latency, the free bytes and the reserve, and returns the disk's obstacles.
-func (d *diskHealth) update(takes time.Duration, free, reserve uint64) peerreport.Obstacles {
+func (d *diskHealth) update(takes time.Duration, free, reserve uint64) placement.Reasons {
 	d.slow = takes >= DiskSlow || d.slow && takes > diskFast
 	d.full = free < reserve || d.full && free < reserve+reserve/reserveShare
-	var o peerreport.Obstacles
+	var o placement.Reasons
 	if d.slow {
-		o |= peerreport.ObstacleSlow
+		o |= placement.SlowDisk
 	}
 	if d.full {
-		o |= peerreport.ObstacleFull
+		o |= placement.FullDisk
 	}
 	return o
 }

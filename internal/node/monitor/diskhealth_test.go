@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
 )
 
 // TestDiskObstacles degrades a disk and lets it recover. Values near a threshold change nothing.
@@ -14,12 +14,12 @@ func TestDiskObstacles(t *testing.T) {
 	for i, tt := range []struct {
 		takes time.Duration
 		free  uint64
-		want  peerreport.Obstacles
+		want  placement.Reasons
 	}{
 		{time.Millisecond, 5000, 0},
 		{199 * time.Millisecond, 1000, 0},
-		{200 * time.Millisecond, 999, peerreport.ObstacleSlow | peerreport.ObstacleFull},
-		{60 * time.Millisecond, 1249, peerreport.ObstacleSlow | peerreport.ObstacleFull},
+		{200 * time.Millisecond, 999, placement.SlowDisk | placement.FullDisk},
+		{60 * time.Millisecond, 1249, placement.SlowDisk | placement.FullDisk},
 		{50 * time.Millisecond, 1250, 0},
 		{60 * time.Millisecond, 1249, 0},
 	} {

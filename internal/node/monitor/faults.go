@@ -15,17 +15,17 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
-	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
 )
 
 // describe returns a description of this node's obstacles.
-func (m *Monitor) describe(o peerreport.Obstacles) string {
+func (m *Monitor) describe(o placement.Reasons) string {
 	name, mounts := m.Name, m.server.Configured().Mounts()
 	var all []string
 	for _, at := range mounts[1:] {
 		if text := m.Unreachable(at); text != "" {
 			all = append(all, text)
-			o &^= peerreport.ObstaclePart
+			o &^= placement.Partial
 		}
 	}
 	if o != 0 {
@@ -36,11 +36,11 @@ func (m *Monitor) describe(o peerreport.Obstacles) string {
 
 // Faults returns this replica's faults, for the status.
 func (m *Monitor) Faults() []api.Fault {
-	o := m.Obstacles() &^ peerreport.ObstaclesDisk
+	o := m.Obstacles() &^ placement.Minor
 	if m.server.IsServing() {
-		o &^= peerreport.ObstaclesMild // the status of each address covers the additional networks
+		o &^= placement.Mild // the status of each address covers the additional networks
 		if m.clientsHeard.Load() || len(m.server.Clients()) == 0 {
-			o &^= peerreport.ObstacleAlone // without clients, silence is not a fault
+			o &^= placement.Isolated // without clients, silence is not a fault
 		}
 	}
 	if o == 0 {
@@ -48,7 +48,7 @@ func (m *Monitor) Faults() []api.Fault {
 	}
 	name := m.Name
 	f := api.Fault{Kind: api.FaultCannotServe, Node: name, Detail: m.describe(o), For: time.Duration(m.Clock.MonotonicNS() - m.since.Load())}
-	if o&peerreport.ObstaclePort != 0 {
+	if o&placement.PortTaken != 0 {
 		f.Detail = m.portOwner.get(f.Detail, func() string { return PortTaken(name, m.server.Configured().MountAddr()) })
 	}
 	return []api.Fault{f}

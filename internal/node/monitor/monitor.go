@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/node/backing"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/wire/rpc"
 )
@@ -61,7 +62,7 @@ type Server interface {
 	// Contested reports whether another machine also has the volume's first address.
 	Contested() bool
 	// PastObstacles returns the obstacles that result from this node's recent failures as a leader.
-	PastObstacles() peerreport.Obstacles
+	PastObstacles() placement.Reasons
 	// Suspect is called when this node is the leader and its Observation suggests that clients
 	// cannot reach it.
 	Suspect()
@@ -141,13 +142,13 @@ func (m *Monitor) Observation() *reach.Observation { return m.observation.Load()
 
 // Obstacles returns the conditions that make this node less able than others to serve the volume's
 // clients.
-func (m *Monitor) Obstacles() peerreport.Obstacles { return peerreport.Obstacles(m.obstacles.Load()) }
+func (m *Monitor) Obstacles() placement.Reasons { return placement.Reasons(m.obstacles.Load()) }
 
 // Hindered reports whether other nodes should be preferred as the leader.
-func (m *Monitor) Hindered() bool { return m.Obstacles()&^peerreport.ObstaclePart != 0 }
+func (m *Monitor) Hindered() bool { return m.Obstacles()&^placement.Partial != 0 }
 
 // PortUnavailable reports whether another program is using the volume's port.
-func (m *Monitor) PortUnavailable() bool { return m.Obstacles()&peerreport.ObstaclePort != 0 }
+func (m *Monitor) PortUnavailable() bool { return m.Obstacles()&placement.PortTaken != 0 }
 
 // Wake makes Run check immediately.
 func (m *Monitor) Wake() {
@@ -192,7 +193,7 @@ func (m *Monitor) Run(ctx context.Context) {
 func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 	spec := m.server.Configured()
 	l := reach.Leader{Up: true}
-	var o peerreport.Obstacles
+	var o placement.Reasons
 	var changed <-chan struct{}
 	for i, n := range m.follow(ctx, spec) {
 		seen, lacks, next := n.assess()
@@ -205,16 +206,16 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 		// Report the obstacle before acting on it. Other nodes do the same, so leadership does not
 		// move to a node that has lost the same network.
 		if lacks != 0 || n.met && len(seen.Reached) == 0 {
-			o |= peerreport.ObstaclePart
+			o |= placement.Partial
 		}
 		l.Partial = l.Partial || lacks != 0
 	}
 	if m.missingListenAddress(ctx, spec) {
-		o |= peerreport.ObstacleNetwork
+		o |= placement.NoNetwork
 		l.Up = false
 	}
 	if m.portTaken(ctx, spec) {
-		o |= peerreport.ObstaclePort
+		o |= placement.PortTaken
 		l.CannotServe = true
 	}
 	o |= m.server.PastObstacles()
@@ -277,7 +278,7 @@ func (m *Monitor) networkOf(c *rpc.Conn) *clientNetwork {
 // that address makes another node take over if possible.
 func (m *Monitor) Unreachable(at config.Mount) string {
 	for i, n := range *m.networks.Load() {
-		if o := peerreport.Obstacles(n.obstacles.Load()); i > 0 && n.at == at && o != 0 {
+		if o := placement.Reasons(n.obstacles.Load()); i > 0 && n.at == at && o != 0 {
 			return o.Describe(m.Name, at)
 		}
 	}
@@ -309,7 +310,7 @@ func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
 }
 
 // publish reports this node's obstacles and view if they have changed.
-func (m *Monitor) publish(o peerreport.Obstacles, v *reach.View) {
+func (m *Monitor) publish(o placement.Reasons, v *reach.View) {
 	was, old := m.Obstacles(), m.view.Load()
 	if o == was && string(old.Encode()) == string(v.Encode()) {
 		return
@@ -321,7 +322,7 @@ func (m *Monitor) publish(o peerreport.Obstacles, v *reach.View) {
 	}
 	if o != was {
 		switch why := m.describe(o); {
-		case o&^peerreport.ObstaclesMild != 0:
+		case o&^placement.Mild != 0:
 			m.Log.Warn("this node cannot serve the volume's clients", "why", why)
 		case o != 0:
 			m.Log.Warn("other nodes are preferred over this node to serve the volume", "why", why)
@@ -334,7 +335,7 @@ func (m *Monitor) publish(o peerreport.Obstacles, v *reach.View) {
 
 // observe adds the facts that only the leader can know, if this node leads, and publishes the
 // result.
-func (m *Monitor) observe(l *reach.Leader, o peerreport.Obstacles) {
+func (m *Monitor) observe(l *reach.Leader, o placement.Reasons) {
 	if !m.server.IsServing() {
 		m.observation.Store(nil)
 		m.servingSince = time.Time{}

@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/network/reach"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/wire/rpc"
 )
@@ -25,7 +26,7 @@ type facts struct {
 	serving, contested bool
 	takes              time.Duration
 	free               uint64
-	past               peerreport.Obstacles
+	past               placement.Reasons
 	peer               *reach.View // another member's report
 }
 
@@ -77,16 +78,16 @@ func (s *fakeServer) set(change func(*facts)) (doubted, placed bool) {
 	return s.suspect > 0, s.placed > 0
 }
 
-func (s *fakeServer) MonotonicNS() int64                  { return int64(time.Since(s.boot)) }
-func (s *fakeServer) Configured() *config.VolumeSpec      { return s.spec }
-func (s *fakeServer) State() *cluster.State               { return &cluster.State{} }
-func (s *fakeServer) DiskTakes() time.Duration            { return s.get().takes }
-func (s *fakeServer) Leader() (uint64, <-chan struct{})   { return 0, nil }
-func (s *fakeServer) IsServing() bool                     { return s.get().serving }
-func (s *fakeServer) Conns() []*rpc.Conn                  { return nil }
-func (s *fakeServer) Clients() []netip.AddrPort           { return nil }
-func (s *fakeServer) Contested() bool                     { return s.get().contested }
-func (s *fakeServer) PastObstacles() peerreport.Obstacles { return s.get().past }
+func (s *fakeServer) MonotonicNS() int64                { return int64(time.Since(s.boot)) }
+func (s *fakeServer) Configured() *config.VolumeSpec    { return s.spec }
+func (s *fakeServer) State() *cluster.State             { return &cluster.State{} }
+func (s *fakeServer) DiskTakes() time.Duration          { return s.get().takes }
+func (s *fakeServer) Leader() (uint64, <-chan struct{}) { return 0, nil }
+func (s *fakeServer) IsServing() bool                   { return s.get().serving }
+func (s *fakeServer) Conns() []*rpc.Conn                { return nil }
+func (s *fakeServer) Clients() []netip.AddrPort         { return nil }
+func (s *fakeServer) Contested() bool                   { return s.get().contested }
+func (s *fakeServer) PastObstacles() placement.Reasons  { return s.get().past }
 
 func (s *fakeServer) Status() (st replica.Status) {
 	if view := s.get().peer; view != nil {
@@ -116,13 +117,13 @@ func TestReports(t *testing.T) {
 	for _, tt := range []struct {
 		name      string
 		change    func(*facts)
-		obstacles peerreport.Obstacles
+		obstacles placement.Reasons
 		uncertain bool
 	}{
 		{"all is well", func(*facts) {}, 0, false},
-		{"slow disk", func(f *facts) { f.takes = DiskSlow }, peerreport.ObstacleSlow, true},
-		{"full disk", func(f *facts) { f.free = reserve - 1 }, peerreport.ObstacleFull, true},
-		{"past failure", func(f *facts) { f.past = peerreport.ObstacleAlone }, peerreport.ObstacleAlone, true},
+		{"slow disk", func(f *facts) { f.takes = DiskSlow }, placement.SlowDisk, true},
+		{"full disk", func(f *facts) { f.free = reserve - 1 }, placement.FullDisk, true},
+		{"past failure", func(f *facts) { f.past = placement.Isolated }, placement.Isolated, true},
 		{"a member gets answers", func(f *facts) { f.peer = &reach.View{Up: true, Answer: reach.Answered} }, 0, false},
 		{"a member gets no answer", func(f *facts) { f.peer = &reach.View{Up: true, Answer: reach.Silent} }, 0, true},
 	} {
@@ -172,7 +173,7 @@ func TestEachLeadershipSettles(t *testing.T) {
 }
 
 func TestMissingListenAddress(t *testing.T) {
-	for listen, want := range map[string]peerreport.Obstacles{"127.0.0.1:2049": 0, "192.0.2.77:2049": peerreport.ObstacleNetwork} {
+	for listen, want := range map[string]placement.Reasons{"127.0.0.1:2049": 0, "192.0.2.77:2049": placement.NoNetwork} {
 		synctest.Test(t, func(t *testing.T) {
 			if got := runMonitor(t, listen).Obstacles(); got != want {
 				t.Errorf("a follower that is to listen at %s has obstacles %v, want %v", listen, got, want)

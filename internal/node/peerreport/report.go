@@ -41,7 +41,7 @@ type Report struct {
 	// yet.
 	NoSpace bool
 
-	// Obstacles is a bit set of the reasons why this node could not serve the volume's clients.
+	// Obstacles holds the placement.Reasons why this node could not serve the volume's clients.
 	Obstacles uint64
 	// View is the node's view of the client network, as encoded by reach.View.Encode.
 	View string
@@ -53,119 +53,56 @@ type Report struct {
 	Missing, Fetched, Rate uint64
 }
 
-const (
-	fixedBytes            = 8 + 8 + 1 + 8 + 32
-	reportBelow      byte = 1
-	reportExhausted  byte = 2
-	reportDigesting  byte = 4
-	reportUnreadable byte = 8
-	reportDamaged    byte = 16
-	reportNoSpace    byte = 32
-)
-
-// Each field after the first fixedBytes consists of a type byte, a length byte, and the value. A
-// reader skips unknown fields. Field numbers are never reused. A field with its zero value is
-// omitted. The whole report must fit in replica.MaxReportBytes.
-const fieldView byte = 2
-
-// numbers returns the fields that hold a number, by field number.
+// numbers and flags list the fields in the order of the encoding. A later release may only append
+// to them: a reader ignores what it does not know, and takes what is missing as zero.
 func (r *Report) numbers() [18]*uint64 {
 	return [...]*uint64{
-		1: &r.Obstacles, 3: &r.Reaches, 4: &r.Files, 5: &r.AllFiles,
-		7: &r.Missing, 8: &r.Fetched, 9: &r.Rate, 10: &r.Checked, 11: &r.Repaired, 12: &r.Lost,
-		13: &r.Reserve, 14: &r.Ceiling, 15: &r.Brim, 16: &r.LogEnd, 17: &r.Share,
+		&r.Free, &r.Total, &r.Reserve, &r.Files, &r.AllFiles, &r.Ceiling, &r.Brim, &r.Share, &r.LogEnd,
+		&r.DigestIndex, &r.Checked, &r.Repaired, &r.Lost, &r.Obstacles, &r.Reaches, &r.Missing, &r.Fetched, &r.Rate,
 	}
 }
 
-// Encode serializes the report.
+func (r *Report) flags() [6]*bool {
+	return [...]*bool{&r.Below, &r.Exhausted, &r.Digesting, &r.Unreadable, &r.Damaged, &r.NoSpace}
+}
+
+// Encode serializes the report: the digest, the view after a byte with its length, and then the
+// flags and each number as varints. The result must fit in replica.MaxReportBytes.
 func (r *Report) Encode() []byte {
-	b := make([]byte, 0, 2*fixedBytes)
-	b = binary.BigEndian.AppendUint64(b, r.Free)
-	b = binary.BigEndian.AppendUint64(b, r.Total)
-	var flags byte
-	if r.Below {
-		flags |= reportBelow
-	}
-	if r.Exhausted {
-		flags |= reportExhausted
-	}
-	if r.Digesting {
-		flags |= reportDigesting
-	}
-	if r.Unreadable {
-		flags |= reportUnreadable
-	}
-	if r.Damaged {
-		flags |= reportDamaged
-	}
-	if r.NoSpace {
-		flags |= reportNoSpace
-	}
-	b = append(b, flags)
-	b = binary.BigEndian.AppendUint64(b, r.DigestIndex)
-	b = append(b, r.Digest[:]...)
-	return r.fields(b)
-}
-
-// fields appends the fields that follow the fixed part.
-func (r *Report) fields(b []byte) []byte {
-	for field, n := range r.numbers() {
-		if n != nil {
-			b = appendNumber(b, byte(field), *n)
+	b := append(make([]byte, 0, 128), r.Digest[:]...)
+	b = append(append(b, byte(len(r.View))), r.View...)
+	var flags uint64
+	for i, set := range r.flags() {
+		if *set {
+			flags |= 1 << i
 		}
 	}
-	return appendField(b, fieldView, []byte(r.View))
-}
-
-// decodeField decodes the value of one field.
-func (r *Report) decodeField(field byte, value []byte) {
-	switch numbers := r.numbers(); {
-	case field == fieldView:
-		r.View = string(value)
-	case int(field) < len(numbers) && numbers[field] != nil:
-		*numbers[field] = fieldNumber(value)
+	b = binary.AppendUvarint(b, flags)
+	for _, n := range r.numbers() {
+		b = binary.AppendUvarint(b, *n)
 	}
-}
-
-// appendField appends a field, unless it is empty.
-func appendField(b []byte, field byte, value []byte) []byte {
-	if len(value) == 0 {
-		return b
-	}
-	return append(append(b, field, byte(len(value))), value...)
-}
-
-// appendNumber appends a field that holds a number, unless that is 0.
-func appendNumber(b []byte, field byte, n uint64) []byte {
-	if n == 0 {
-		return b
-	}
-	return appendField(b, field, binary.AppendUvarint(nil, n))
-}
-
-// fieldNumber reads the value of a field that holds a number.
-func fieldNumber(value []byte) uint64 {
-	n, _ := binary.Uvarint(value)
-	return n
+	return b
 }
 
 // Decode decodes a peer's report. ok is false if b is not a report.
 func Decode(b []byte) (r Report, ok bool) {
-	if len(b) < fixedBytes {
-		return r, false
+	b = b[copy(r.Digest[:], b):]
+	if len(b) == 0 || len(b) <= int(b[0]) {
+		return Report{}, false
 	}
-	r.Free = binary.BigEndian.Uint64(b)
-	r.Total = binary.BigEndian.Uint64(b[8:])
-	r.Below = b[16]&reportBelow != 0
-	r.Exhausted = b[16]&reportExhausted != 0
-	r.Digesting = b[16]&reportDigesting != 0
-	r.Unreadable = b[16]&reportUnreadable != 0
-	r.Damaged = b[16]&reportDamaged != 0
-	r.NoSpace = b[16]&reportNoSpace != 0
-	r.DigestIndex = binary.BigEndian.Uint64(b[17:])
-	copy(r.Digest[:], b[25:])
-	for b = b[fixedBytes:]; len(b) >= 2 && len(b) >= 2+int(b[1]); b = b[2+int(b[1]):] {
-		r.decodeField(b[0], b[2:2+int(b[1])])
+	end := 1 + int(b[0])
+	r.View, b = string(b[1:end]), b[end:]
+	next := func() uint64 {
+		n, size := binary.Uvarint(b)
+		b = b[max(size, 0):]
+		return n
+	}
+	flags := next()
+	for i, set := range r.flags() {
+		*set = flags&(1<<i) != 0
+	}
+	for _, n := range r.numbers() {
+		*n = next()
 	}
 	return r, true
 }

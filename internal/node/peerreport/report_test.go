@@ -1,7 +1,6 @@
 package peerreport
 
 import (
-	"bytes"
 	"testing"
 
 	"holdfast/internal/raft/core"
@@ -10,7 +9,7 @@ import (
 
 func TestReport(t *testing.T) {
 	want := Report{Space: Space{1 << 40, 1 << 41, 3, 4, 5, true, true, 6, 7, 8, 9}, DigestIndex: 77, Digest: volume.Digest{1, 2, 3}, Missing: 2, Fetched: 3, Rate: 4, Checked: 5, Repaired: 6, Lost: 7, Digesting: true}
-	for _, want := range []Report{want, {DigestIndex: 5, Unreadable: true}, {Damaged: true}, {Obstacles: 1 << 40}} {
+	for _, want := range []Report{want, {DigestIndex: 5, Unreadable: true}, {Damaged: true, NoSpace: true, View: "view", Reaches: 2}, {Obstacles: 1 << 40}} {
 		if got, ok := Decode(want.Encode()); !ok || got != want {
 			t.Errorf("%+v, %t", got, ok)
 		}
@@ -20,7 +19,7 @@ func TestReport(t *testing.T) {
 	if len(b) > core.MaxReportBytes {
 		t.Errorf("a report has %d bytes, at most %d are carried", len(b), core.MaxReportBytes)
 	}
-	later := append(appendField(bytes.Clone(b[:fixedBytes]), 255, []byte("of a later release")), b[fixedBytes:]...)
+	later := append(b, "of a later release"...)
 	if got, ok := Decode(later); !ok || got != want {
 		t.Errorf("with a field that is not known: %+v, %t", got, ok)
 	}

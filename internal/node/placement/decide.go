@@ -61,11 +61,11 @@ var policies = [causes]struct {
 	Suspect:      {overridable, afterSuspicion},
 	Unsound:      {lastResort, never},
 	Rebuild:      {lastResort, never},
-	Publication:  {minor, afterSuspicion},
-	Evacuation:   {minor, never},
+	Publication:  {Minor, afterSuspicion},
+	Evacuation:   {Minor, never},
 	Failback:     {0, never},
 	Connectivity: {0, afterSuspicion},
-	Requested:    {minor, never},
+	Requested:    {Minor, never},
 	// Exclude successors that would themselves want to step down, because they would transfer
 	// leadership back before the process has exited.
 	Shutdown: {overridable | Lagging, never},
@@ -277,5 +277,5 @@ func (f *Facts) objections(tolerated Reasons) string {
 }
 
 func (f *Facts) describe(node uint64, r Reasons) string {
-	return r.describe(f.State.NodeName(node), f.Volume.Spec.Mounts()[0])
+	return r.Describe(f.State.NodeName(node), f.Volume.Spec.Mounts()[0])
 }

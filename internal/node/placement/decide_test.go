@@ -67,27 +67,27 @@ func (w *world) moved(d Decision) {
 	w.term++
 }
 
-func obstacle(o peerreport.Obstacles) func(*world, uint64) {
+func obstacle(o Reasons) func(*world, uint64) {
 	return func(w *world, node uint64) { w.reports[node].Obstacles |= uint64(o) }
 }
 
 // faults maps each reason to a function that causes it on a node.
 var faults = map[Reasons]func(w *world, node uint64){
-	FullDisk:    obstacle(peerreport.ObstacleFull),
-	SlowDisk:    obstacle(peerreport.ObstacleSlow),
+	FullDisk:    obstacle(FullDisk),
+	SlowDisk:    obstacle(SlowDisk),
 	Standby:     func(w *world, node uint64) { w.state.Node(node).Standby = true },
 	Leaving:     func(w *world, node uint64) { w.state.Node(node).Leaving = true },
-	Partial:     obstacle(peerreport.ObstaclePart),
-	Stalled:     obstacle(peerreport.ObstacleStalled),
-	Shunned:     obstacle(peerreport.ObstacleShunned),
-	Unpublished: obstacle(peerreport.ObstacleAgent),
+	Partial:     obstacle(Partial),
+	Stalled:     obstacle(Stalled),
+	Shunned:     obstacle(Shunned),
+	Unpublished: obstacle(Unpublished),
 	Lagging:     func(w *world, node uint64) { w.peers[node].InSync = false },
-	Isolated:    obstacle(peerreport.ObstacleAlone),
+	Isolated:    obstacle(Isolated),
 	Incomplete:  func(w *world, node uint64) { w.reports[node].Missing = 1 },
 	Damaged:     func(w *world, node uint64) { w.reports[node].Damaged = true },
-	NoCarrier:   obstacle(peerreport.ObstacleCarrier),
-	NoNetwork:   obstacle(peerreport.ObstacleNetwork),
-	PortTaken:   obstacle(peerreport.ObstaclePort),
+	NoCarrier:   obstacle(NoCarrier),
+	NoNetwork:   obstacle(NoNetwork),
+	PortTaken:   obstacle(PortTaken),
 	Rebuilding:  func(w *world, node uint64) { w.volume.Rebuild = append(w.volume.Rebuild, node) },
 	DiskHangs:   func(w *world, node uint64) { w.peers[node].DiskHangs = true },
 	CatchingUp:  func(w *world, node uint64) { w.peers[node].Ready = false },
@@ -328,12 +328,12 @@ func TestObstacles(t *testing.T) {
 	}
 	for name, tt := range map[string]struct {
 		fault func(*world)
-		want  peerreport.Obstacles
+		want  Reasons
 		lasts time.Duration
 	}{
 		"a member sees its own carrier": {unplug, 0, time.Minute},
-		"cut off":                       {cutOff, peerreport.ObstacleShunned, whileShunned.first},
-		"no answers":                    {freeze, peerreport.ObstacleStalled, whileStalled.first},
+		"cut off":                       {cutOff, Shunned, whileShunned.first},
+		"no answers":                    {freeze, Stalled, whileStalled.first},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld()

@@ -60,7 +60,7 @@ func Gather(now time.Time, state *cluster.State, v *cluster.Volume, own *peerrep
 
 // member assesses a node by its configuration and by its own report.
 func (f *Facts) member(node uint64, r *peerreport.Report) Member {
-	m := Member{Node: node, Reasons: fromObstacles(peerreport.Obstacles(r.Obstacles)), Links: int(r.Reaches) - 1}
+	m := Member{Node: node, Reasons: Reasons(r.Obstacles) & obstacles, Links: int(r.Reaches) - 1}
 	n := f.State.Node(node)
 	if n == nil || n.Leaving || !slices.Contains(f.Volume.Members, node) {
 		m.Reasons |= Leaving

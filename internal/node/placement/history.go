@@ -3,8 +3,6 @@ package placement
 import (
 	"slices"
 	"time"
-
-	"holdfast/internal/node/peerreport"
 )
 
 // History holds a member's state between decisions. It is kept across leadership terms, so that a
@@ -141,12 +139,12 @@ func (h *History) pause(now time.Time, cause Cause) time.Duration {
 }
 
 // Obstacles returns the obstacles that the member reports because it recently failed its clients.
-func (h *History) Obstacles(now time.Time) (o peerreport.Obstacles) {
+func (h *History) Obstacles(now time.Time) (o Reasons) {
 	if now.Before(h.shunned.until) {
-		o |= peerreport.ObstacleShunned
+		o |= Shunned
 	}
 	if now.Before(h.stalled.until) {
-		o |= peerreport.ObstacleStalled
+		o |= Stalled
 	}
 	return o
 }

@@ -6,7 +6,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/peerreport"
 )
 
 // Reasons is a set of reasons why a member should not be the leader. The empty set means that the
@@ -14,7 +13,7 @@ import (
 type Reasons uint32
 
 // The reasons are ordered from mildest to worst, so the member with the numerically smaller set is
-// the better choice.
+// the better choice. Nodes exchange these values, so changing them needs a new cluster version.
 const (
 	// FullDisk means that the member's disk has less free space than the volume's reserve.
 	FullDisk Reasons = 1 << iota
@@ -62,59 +61,52 @@ const (
 
 // Classes of reasons. Each includes the ones before it.
 const (
-	// minor reasons do not keep a member from taking over in a planned transfer.
-	minor = FullDisk | SlowDisk
+	// Minor reasons do not keep a member from taking over in a planned transfer.
+	Minor = FullDisk | SlowDisk
 	// overridable reasons are based on past events, and the member cannot detect whether they have
 	// cleared. If an administrator names the member explicitly, they are assumed to have cleared.
-	overridable = minor | Stalled | Shunned | Unpublished
+	overridable = Minor | Stalled | Shunned | Unpublished
 	// A member with only lastResort reasons is still better than a leader that is failing its
 	// clients.
 	lastResort = overridable | Standby | Leaving | Partial
 	// A member with only desperate reasons is still better than having no leader.
 	desperate = lastResort | Lagging | Isolated | Incomplete | Damaged
 
+	// Mild are the obstacles despite which a node serves clients if no other node can.
+	Mild = overridable | Partial
+	// obstacles are the reasons that a member finds out and reports itself.
+	obstacles = Mild | Isolated | NoCarrier | NoNetwork | PortTaken
+
 	// Transient reasons often clear within moments, so a request to move waits for them briefly.
 	Transient = Lagging | Incomplete | CatchingUp | Silent
 )
 
-// reasons describes each reason. A reason that a member reports as an obstacle uses that obstacle's
-// text.
+// reasons describes each reason.
 var reasons = []struct {
-	reason   Reasons
-	code     string
-	obstacle peerreport.Obstacles
-	text     string
+	reason Reasons
+	code   string
+	text   string
 }{
-	{Witness, "witness", 0, "node %s is a witness and holds no data"},
-	{Silent, "silent", 0, "node %s is not responding"},
-	{CatchingUp, api.ReasonCatchingUp, 0, "the copy on node %s is not in sync"},
-	{DiskHangs, "disk-hangs", 0, "the disk of node %s is hung"},
-	{Rebuilding, "rebuilding", 0, "the copy on node %s is being rebuilt"},
-	{PortTaken, "port-taken", peerreport.ObstaclePort, ""},
-	{NoNetwork, "no-network", peerreport.ObstacleNetwork, ""},
-	{NoCarrier, "no-carrier", peerreport.ObstacleCarrier, ""},
-	{Damaged, "damaged", 0, "the copy on node %s is damaged"},
-	{Incomplete, "incomplete", 0, "the copy on node %s is still receiving file data"},
-	{Isolated, "isolated", peerreport.ObstacleAlone, ""},
-	{Lagging, "lagging", 0, "the copy on node %s is behind"},
-	{Unpublished, "unpublished", peerreport.ObstacleAgent, ""},
-	{Shunned, "shunned", peerreport.ObstacleShunned, ""},
-	{Stalled, "stalled", peerreport.ObstacleStalled, ""},
-	{Partial, "partial", peerreport.ObstaclePart, ""},
-	{Leaving, "leaving", 0, "node %s is being removed from the volume"},
-	{Standby, api.ReasonStandby, 0, "node %s is in standby"},
-	{SlowDisk, "slow-disk", peerreport.ObstacleSlow, ""},
-	{FullDisk, "full-disk", peerreport.ObstacleFull, ""},
-}
-
-// fromObstacles returns the reasons that a member reports about itself.
-func fromObstacles(o peerreport.Obstacles) (r Reasons) {
-	for _, d := range reasons {
-		if o&d.obstacle != 0 {
-			r |= d.reason
-		}
-	}
-	return r
+	{Witness, "witness", "node $node is a witness and holds no data"},
+	{Silent, "silent", "node $node is not responding"},
+	{CatchingUp, api.ReasonCatchingUp, "the copy on node $node is not in sync"},
+	{DiskHangs, "disk-hangs", "the disk of node $node is hung"},
+	{Rebuilding, "rebuilding", "the copy on node $node is being rebuilt"},
+	{PortTaken, "port-taken", "another program on node $node is using port $port"},
+	{NoNetwork, "no-network", "node $node has no interface in $network"},
+	{NoCarrier, "no-carrier", "the interface of node $node to $network is down or has no carrier"},
+	{Damaged, "damaged", "the copy on node $node is damaged"},
+	{Incomplete, "incomplete", "the copy on node $node is still receiving file data"},
+	{Isolated, "isolated", "node $node cannot reach any host in $network"},
+	{Lagging, "lagging", "the copy on node $node is behind"},
+	{Unpublished, "unpublished", "node $node cannot publish the address: check holdfast-groups.service and `holdfast doctor` there"},
+	{Shunned, "shunned", "clients recently could not reach node $node"},
+	{Stalled, "stalled", "node $node recently kept clients waiting: check its disks"},
+	{Partial, "partial", "node $node cannot reach all networks in which the volume has addresses"},
+	{Leaving, "leaving", "node $node is being removed from the volume"},
+	{Standby, api.ReasonStandby, "node $node is in standby"},
+	{SlowDisk, "slow-disk", "the disk of node $node is slow"},
+	{FullDisk, "full-disk", "the disk of node $node is full or nearly full"},
 }
 
 // Explain lists the reasons for the status, the worst first. node names the member, and at is the
@@ -125,13 +117,16 @@ func (r Reasons) Explain(node string, at config.Mount) []api.Reason {
 		if r&d.reason == 0 {
 			continue
 		}
-		text := d.obstacle.Describe(node, at)
-		if d.text != "" {
-			text = fmt.Sprintf(d.text, node)
+		text, network := d.text, "the clients' network"
+		if at.Prefix.IsValid() {
+			network = "the network " + at.Prefix.Masked().String()
+		} else if d.reason == NoNetwork {
+			text = "node $node does not have the address " + at.Addr.Addr().String()
 		}
 		if d.reason == DiskHangs && r&FullDisk != 0 {
-			text = "the writes of node " + node + " are waiting"
+			text = "the writes of node $node are waiting"
 		}
+		text = strings.NewReplacer("$node", node, "$network", network, "$port", fmt.Sprint(at.Addr.Port())).Replace(text)
 		all = append(all, api.Reason{Code: d.code, Effect: d.reason.effect(), Text: text})
 	}
 	return all
@@ -139,7 +134,7 @@ func (r Reasons) Explain(node string, at config.Mount) []api.Reason {
 
 func (r Reasons) effect() api.Effect {
 	switch {
-	case r&^minor == 0:
+	case r&^Minor == 0:
 		return api.EffectAvoided
 	case r&^(lastResort|Lagging|Isolated) == 0:
 		return api.EffectLastResort
@@ -147,8 +142,8 @@ func (r Reasons) effect() api.Effect {
 	return api.EffectUnable
 }
 
-// describe joins the texts of the reasons.
-func (r Reasons) describe(node string, at config.Mount) string {
+// Describe joins the texts of the reasons.
+func (r Reasons) Describe(node string, at config.Mount) string {
 	var texts []string
 	for _, reason := range r.Explain(node, at) {
 		texts = append(texts, reason.Text)

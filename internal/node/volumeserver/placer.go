@@ -9,7 +9,6 @@ import (
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/node/backing"
-	"holdfast/internal/node/peerreport"
 	"holdfast/internal/node/placement"
 	"holdfast/internal/raft/replica"
 )
@@ -179,7 +178,7 @@ func (p *placer) explain(f *placement.Facts) string {
 }
 
 // obstacles returns the obstacles that this node reports because it recently failed its clients.
-func (p *placer) obstacles() peerreport.Obstacles {
+func (p *placer) obstacles() placement.Reasons {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.history.Obstacles(time.Now())

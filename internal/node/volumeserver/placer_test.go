@@ -12,7 +12,6 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/node/peerreport"
 	"holdfast/internal/node/placement"
 	"holdfast/internal/raft/replica"
 )
@@ -101,7 +100,7 @@ func TestPlacerActsWhenWoken(t *testing.T) {
 		if n := l.after(0, func() { l.stall = frozen; l.wake() }); n != 1 {
 			t.Fatalf("%d moves", n)
 		}
-		if o := l.obstacles(); o != peerreport.ObstacleStalled {
+		if o := l.obstacles(); o != placement.Stalled {
 			t.Errorf("obstacles %b after a stall", o)
 		}
 	})

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
 )
 
 const (
@@ -123,9 +123,9 @@ func (s *Server) NotePublication(claim string, r api.Publication) {
 }
 
 // agentObstacles returns the obstacles that stem from the address's agent.
-func (s *Server) agentObstacles() peerreport.Obstacles {
+func (s *Server) agentObstacles() placement.Reasons {
 	if s.spec.Load().Address.Agent != "" && s.publication.unfit(time.Now()) {
-		return peerreport.ObstacleAgent
+		return placement.Unpublished
 	}
 	return 0
 }

@@ -6,7 +6,7 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/placement"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/wire/rpc"
 )
@@ -32,7 +32,7 @@ func (r monitorAdapter) Clients() []netip.AddrPort { return r.s.volume.Clients()
 
 func (r monitorAdapter) Contested() bool { return r.s.listeners.contested() }
 
-func (r monitorAdapter) PastObstacles() peerreport.Obstacles {
+func (r monitorAdapter) PastObstacles() placement.Reasons {
 	return r.s.mover.placer.obstacles() | r.s.agentObstacles()
 }
 
