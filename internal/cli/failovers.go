@@ -76,18 +76,15 @@ func failoverRow(f api.Failover) []any {
 		clients = strconv.Itoa(f.ClientCount)
 	}
 	if len(f.Clients) > 0 {
-		longest = waitText(&f, f.Clients[0])
+		longest = waitText(&f, f.Clients[0].Waited)
 	}
 	return []any{f.ID, timeText(f.Time), cmp.Or(f.Volume, f.Group), f.From, f.To, outageText(&f), clients, longest, causeText(&f)}
 }
 
 func (o *options) printFailover(f *api.Failover) error {
 	subject, kind := "Volume "+f.Volume, "failed over"
-	switch {
-	case f.Volume == "":
+	if f.Volume == "" {
 		subject = "Group " + f.Group
-	case f.Group != "":
-		subject += " in group " + f.Group
 	}
 	if f.Planned {
 		kind = "moved"
@@ -98,23 +95,30 @@ func (o *options) printFailover(f *api.Failover) error {
 		o.sayf("%s %s from node %s to node %s at %s.", subject, kind, f.From, f.To, timeText(f.Time))
 	}
 	o.sayf("Cause:  %s\nOutage: %s\n", causeText(f), outageText(f))
+	if f.Volume == "" {
+		o.sayf("`holdfast explain %s` lists the steps.", f.Group)
+		return nil
+	}
 	t := newTable("PHASE", "TOOK", "ENDED AFTER")
 	var sum time.Duration
 	for _, p := range f.Phases {
 		sum += p.Took
 		t.row(p.Name, spanText(p.Took), spanText(sum))
 	}
-	if err := t.print(o.out, o.painter()); err != nil || f.Volume == "" {
+	if err := t.print(o.out, o.painter()); err != nil {
 		return err
+	}
+	if f.LateClients > 0 {
+		o.sayf("\n%s, idle or held up, returned later; the last after %s.", count(f.LateClients, "client", "clients"), spanText(f.LastReturn))
 	}
 	if f.ClientCount == 0 {
 		o.sayf("\nNo client is known to have waited.")
 		return nil
 	}
-	o.sayf("\n%s waited; the median is %s.\n", count(f.ClientCount, "client", "clients"), waitText(f, api.ClientWait{Waited: f.MedianWait, AtMost: true}))
+	o.sayf("\n%s waited; the median is %s.\n", count(f.ClientCount, "client", "clients"), waitText(f, f.MedianWait))
 	t = newTable("CLIENT", "WAITED")
 	for _, c := range f.Clients {
-		t.row(c.Address, waitText(f, c))
+		t.row(c.Address, waitText(f, c.Waited))
 	}
 	if err := t.print(o.out, o.painter()); err != nil {
 		return err
@@ -142,16 +146,11 @@ func outageText(f *api.Failover) string {
 	return spanText(f.Outage)
 }
 
-func waitText(f *api.Failover, c api.ClientWait) string {
-	switch {
-	case f.AtLeast && c.AtMost:
+func waitText(f *api.Failover, waited time.Duration) string {
+	if f.AtLeast {
 		return "unknown"
-	case f.AtLeast:
-		return "at least " + spanText(c.Waited)
-	case c.AtMost:
-		return "at most " + spanText(c.Waited)
 	}
-	return spanText(c.Waited)
+	return "at most " + spanText(waited)
 }
 
 // spanText formats a duration that may be as short as a millisecond.

@@ -15,8 +15,8 @@ func TestFailovers(t *testing.T) {
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
 	s.run(ExitOK, "events", "failovers", "main")
 	lost := event.Failover{
-		From: "a", Cause: "node a stopped responding", ClientCount: 3, MedianWait: 262 * ms,
-		Clients: []event.ClientWait{{Address: "10.0.0.21", Waited: 1270 * ms}, {Address: "10.0.0.22", Waited: 262 * ms, AtMost: true}},
+		From: "a", Cause: "node a stopped responding", ClientCount: 3, LateClients: 2, LastReturn: 21 * time.Second, MedianWait: 262 * ms,
+		Clients: []event.ClientWait{{Address: "10.0.0.21", Waited: 1270 * ms}, {Address: "10.0.0.22", Waited: 262 * ms}},
 	}
 	lost.Extend(event.PhaseDetection, 240*ms)
 	lost.Extend(event.PhaseElection, 12*ms)

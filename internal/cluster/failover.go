@@ -45,8 +45,9 @@ type FailoverGroup struct {
 	// afterward, or 0 for the best node.
 	Ending bool   `json:"ending,omitempty"`
 	Next   uint64 `json:"next,omitempty"`
-	// Departure describes the move in progress, for its report.
-	Departure *Departure `json:"departure,omitempty"`
+	// Departure is the report of a move whose next holder has not started the group yet. Its Epoch
+	// is 0 until there is such a holder. It is immutable.
+	Departure *Report `json:"departure,omitempty"`
 	// Failures holds the most recent failure on each node.
 	Failures []GroupFailure `json:"failures,omitempty"`
 	// Retries is the number of times that an administrator has cleared the failures. A change
@@ -120,8 +121,6 @@ type AssignGroup struct {
 	// the assignment identified by Epoch and List.
 	Found        bool `json:"found,omitempty"`
 	Acknowledged bool `json:"heard,omitempty"`
-	// Waited is how long the group has been unassigned.
-	Waited time.Duration `json:"waited_ns,omitempty"`
 }
 
 // ManageGroup returns an unmanaged group to its holder's control, after all other nodes have found
@@ -150,10 +149,8 @@ type GroupEnded struct {
 	// to stop.
 	Failure string `json:"failure,omitempty"`
 	// Down is the time since the group was last known to run, or a lower bound if AtLeast is set.
-	// Held is the time since it was assigned.
 	Down    time.Duration `json:"down_ns,omitempty"`
 	AtLeast bool          `json:"at_least,omitempty"`
-	Held    time.Duration `json:"held_ns,omitempty"`
 }
 
 // Ending specifies how the cluster knows that a holder no longer runs its group.
@@ -469,7 +466,7 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	g.Found, g.HoldTime = a.Found, g.Spec.Hold()
 	g.Holder, g.Since, g.WatchdogTimeout, g.Ending, g.Next = a.Node, c.cmd.Time, a.WatchdogTimeout, false, 0
 	c.groupEvent(EventMove, c.state.NodeName(a.Node), g, "was assigned to node %s%s", c.state.NodeName(a.Node), because(a.Why))
-	c.arrive(g, a.Waited)
+	c.arrive(g)
 	return nil
 }
 
@@ -504,7 +501,7 @@ func (c *change) endGroup(e *EndGroup) error {
 	}
 	g.Ending = true
 	if e.Failing {
-		g.Departure = &Departure{Report: event.Failover{Cause: clip(e.Why), AtLeast: true}}
+		g.Departure = &Report{Failover: event.Failover{Cause: clip(e.Why), AtLeast: true}}
 	} else {
 		c.planDeparture(g, e.Why)
 	}

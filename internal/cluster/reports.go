@@ -11,15 +11,14 @@ import (
 )
 
 // This file keeps the reports of failovers and moves. A replicated volume's new leader measures its
-// own takeover. A failover group's report grows with the commands that move the group, and the
-// group's volumes then complete their copies of it. All durations arrive in commands, because the
-// nodes' wall clocks differ.
+// own takeover. A failover group's report grows with the commands that move the group, and takes
+// its length from their times.
 
 // Report is a stored failover report.
 type Report struct {
 	event.Failover
 	VolumeID uint32 `json:"volume_id,omitempty"`
-	// Term is the term of the volume's new leader, or 0 if that has not reported yet.
+	// Term is the term of the volume's new leader.
 	Term uint64 `json:"term,omitempty"`
 	// Epoch is the epoch in which the new node holds the failover group.
 	Epoch uint64 `json:"epoch,omitempty"`
@@ -31,19 +30,10 @@ type Takeovers struct {
 	Reports []Report `json:"reports"`
 }
 
-// Departure is a move of a failover group that has begun, and whose next holder has not started the
-// group yet. It is immutable.
-type Departure struct {
-	Report event.Failover `json:"report"`
-	// Epoch is the epoch of the group's latest assignment since the move began, or 0.
-	Epoch uint64 `json:"epoch,omitempty"`
-}
-
-// GroupStarted reports that a failover group is running again after a Departure.
+// GroupStarted reports that a failover group is running again after a move.
 type GroupStarted struct {
-	Name  string        `json:"name"`
-	Epoch uint64        `json:"epoch"`
-	Took  time.Duration `json:"took_ns"` // since the assignment
+	Name  string `json:"name"`
+	Epoch uint64 `json:"epoch"`
 }
 
 // ByCluster is the Command.By of the commands with which the cluster moves failover groups.
@@ -81,7 +71,7 @@ func (c *change) putReport(i int, r Report) {
 	c.state.NextReport++
 	r.ID = c.state.NextReport
 	// A leader's report may arrive after that of its successor.
-	at := slices.IndexFunc(c.state.Reports, func(o Report) bool { return r.Epoch == 0 && o.VolumeID == r.VolumeID && o.Term > r.Term })
+	at := slices.IndexFunc(c.state.Reports, func(o Report) bool { return o.VolumeID == r.VolumeID && o.Term > r.Term })
 	if at < 0 {
 		at = len(c.state.Reports)
 	}
@@ -117,14 +107,10 @@ func (c *change) takeovers(t *Takeovers) {
 			continue
 		}
 		r.Volume, r.To = v.Spec.Name, c.state.NodeName(t.Node)
-		i := slices.IndexFunc(c.state.Reports, func(o Report) bool {
-			return o.VolumeID == r.VolumeID && o.Epoch == r.Epoch && (r.Epoch != 0 || o.Term == r.Term)
-		})
-		switch {
-		case i >= 0:
+		if i := slices.IndexFunc(c.state.Reports, func(o Report) bool { return o.VolumeID == r.VolumeID && o.Term == r.Term }); i >= 0 {
 			r.From = c.state.Reports[i].From
 			c.putReport(i, r)
-		case r.Epoch == 0:
+		} else {
 			c.newLeader(v, t.Node, r)
 		}
 	}
@@ -161,18 +147,6 @@ func (c *change) attribute(by string) {
 	}
 }
 
-// AwaitedReport returns the report that a volume on a failover group's storage is to complete on
-// the group's holder, or nil if there is none.
-func (s *State) AwaitedReport(v *Volume) *Report {
-	g := s.FailoverGroup(v.Spec.Group)
-	for i := range s.Reports {
-		if r := &s.Reports[i]; g != nil && r.VolumeID == v.ID && r.Epoch == g.Epoch && r.Term == 0 {
-			return r
-		}
-	}
-	return nil
-}
-
 // Arriving reports whether the group has moved to its holder, and is not known to run there yet.
 func (g *FailoverGroup) Arriving() bool {
 	return g.Holder != 0 && g.Departure != nil && g.Departure.Epoch == g.Epoch
@@ -187,50 +161,37 @@ func (c *change) planDeparture(g *FailoverGroup, why string) {
 			by = n.StandbyBy
 		}
 	}
-	g.Departure = &Departure{Report: event.Failover{Planned: true, Cause: clip(why), By: by}}
+	g.Departure = &Report{Failover: event.Failover{Planned: true, Cause: clip(why), By: by}}
 }
 
 // depart records that a group has stopped on its holder.
 func (c *change) depart(g *FailoverGroup, e *GroupEnded) {
 	node := c.state.NodeName(g.Holder)
-	var d Departure
+	var r Report
 	switch {
 	case g.Spec.Stopped || g.Deleted || g.Unmanaged:
 		g.Departure = nil
 		return
 	case g.Arriving():
-		// The outage continues. Further failed starts are added to the first.
-		d = *g.Departure
-		took := e.Held
-		if i := slices.IndexFunc(d.Report.Phases, func(p event.FailoverPhase) bool { return p.Name == event.PhaseFailedStart }); i >= 0 {
-			for _, p := range d.Report.Phases[i:] {
-				d.Report.Outage -= p.Took
-				took += p.Took
-			}
-			d.Report.Phases = d.Report.Phases[:i]
-		} else {
-			d.Report.Cause = clip(d.Report.Cause + "; then " + e.cause(node))
+		// The outage continues. Only the first failed start is named.
+		const then = "; then "
+		if r = *g.Departure; !strings.Contains(r.Cause, then) {
+			r.Cause = clip(r.Cause + then + e.cause(node))
 		}
-		d.Report.Extend(event.PhaseFailedStart, took)
-		g.Departure = &d
+		g.Departure = &r
 		return
-	case g.Departure != nil && g.Ending && (!g.Departure.Report.Planned || e.How == EndingStopped && e.Failure == ""):
+	case g.Departure != nil && g.Ending && (!g.Departure.Planned || e.How == EndingStopped && e.Failure == ""):
 		// A failure remains the cause, however the group was then ended.
-		d = *g.Departure
+		r = *g.Departure
 	default:
-		d.Report.Cause = clip(e.cause(node))
+		r.Cause = clip(e.cause(node))
 	}
-	r := &d.Report
-	r.Group, r.From, r.Time, r.AtLeast, r.Unfinished = g.Spec.Name, node, c.cmd.Time.Add(-e.Down), r.AtLeast || e.AtLeast, true
-	last := map[Ending]string{EndingStopped: event.PhaseStop, EndingExpired: event.PhaseLease, EndingFenced: event.PhaseFencing, EndingConfirmed: event.PhaseConfirmation}[e.How]
-	if e.How == EndingExpired && !g.Shared && g.WatchdogTimeout != 0 {
-		last = event.PhaseWatchdog
+	// A new leader may date the outage before the assignment, which cannot be.
+	if r.Outage = e.Down; c.cmd.Time.After(g.Since) {
+		r.Outage = min(e.Down, c.cmd.Time.Sub(g.Since))
 	}
-	if lease := c.state.Lease(g); last != event.PhaseStop && last != event.PhaseLease && e.Down > lease {
-		r.Extend(event.PhaseLease, lease)
-	}
-	r.Extend(last, e.Down-r.Outage)
-	g.Departure = &d
+	r.Group, r.From, r.Time, r.AtLeast = g.Spec.Name, node, c.cmd.Time.Add(-r.Outage), r.AtLeast || e.AtLeast
+	g.Departure = &r
 }
 
 // cause describes why a group has stopped on a node that was not asked to stop it.
@@ -248,32 +209,22 @@ func (e *GroupEnded) cause(node string) string {
 	return fmt.Sprintf("node %s stopped responding", node)
 }
 
-// arrive adds the reports for a group that has been assigned after a departure: one for each of its
-// volumes, or one for the group if it has none. They replace the reports of a failed start.
-func (c *change) arrive(g *FailoverGroup, waited time.Duration) {
-	if g.Departure == nil {
-		return
+// arrive adds the report for a group that has been assigned after a departure.
+func (c *change) arrive(g *FailoverGroup) {
+	if g.Departure != nil {
+		c.attribute(g.Departure.By)
+		g.Departure = c.reportMove(g, true)
 	}
-	failed, d := g.Departure.Epoch, Departure{Report: g.Departure.Report, Epoch: g.Epoch}
-	d.Report.To = c.state.NodeName(g.Holder)
-	d.Report.Extend(event.PhaseAssignment, waited)
-	g.Departure = &d
-	c.attribute(d.Report.By)
-	put := func(id uint32, name string) {
-		r := Report{Failover: d.Report, VolumeID: id, Epoch: g.Epoch}
-		r.Volume = name
-		c.putReport(slices.IndexFunc(c.state.Reports, func(o Report) bool { return failed != 0 && o.Epoch == failed && o.VolumeID == id }), r)
-	}
-	alone := true
-	for i := range c.state.Volumes {
-		if v := &c.state.Volumes[i]; v.Spec.Group == g.Spec.Name && v.Begun {
-			put(v.ID, v.Spec.Name)
-			alone = false
-		}
-	}
-	if alone {
-		put(0, "")
-	}
+}
+
+// reportMove stores the report of a group's move up to now, in place of any earlier version.
+func (c *change) reportMove(g *FailoverGroup, unfinished bool) *Report {
+	r := *g.Departure
+	i := slices.IndexFunc(c.state.Reports, func(o Report) bool { return r.Epoch != 0 && o.Epoch == r.Epoch })
+	r.To, r.Epoch, r.Unfinished = c.state.NodeName(g.Holder), g.Epoch, unfinished
+	r.Outage = max(r.Outage, c.cmd.Time.Sub(r.Time)) // the clock may have been set back
+	c.putReport(i, r)
+	return &r
 }
 
 func (c *change) groupStarted(s *GroupStarted) error {
@@ -281,10 +232,7 @@ func (c *change) groupStarted(s *GroupStarted) error {
 	if err != nil || g.Epoch != s.Epoch || !g.Arriving() {
 		return err
 	}
+	c.reportMove(g, false)
 	g.Departure = nil
-	if i := slices.IndexFunc(c.state.Reports, func(r Report) bool { return r.Epoch == s.Epoch && r.VolumeID == 0 }); i >= 0 {
-		c.state.Reports[i].Extend(event.PhaseStart, s.Took)
-		c.state.Reports[i].Unfinished = false
-	}
 	return nil
 }

@@ -8,7 +8,6 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/node/outage"
 )
 
 // recordEvent records an event in the background, as soon as the cluster can accept it.
@@ -29,17 +28,3 @@ func (n *Node) recordEvent(e cluster.Event) {
 
 // eventRetry is the delay between attempts to record an event.
 const eventRetry = 2 * time.Second
-
-// newRecorder returns the recorder of this node's failover reports.
-func (n *Node) newRecorder() *outage.Recorder {
-	do := func(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
-		return n.cluster.Do(ctx, n.id.Name, cmd)
-	}
-	return outage.NewRecorder(outage.Config{Self: n.id.Node, State: n.state, Changes: n.cluster.Changes, Do: do, Log: n.log})
-}
-
-// timeline implements groupcontrol.Timeline.
-type timeline struct {
-	*clustergroup.Member
-	*outage.Recorder
-}

@@ -331,8 +331,8 @@ func (n *Node) assemble() {
 		return activity.Client{Client: c}, err
 	}})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
-	n.outages = n.newRecorder()
-	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Timeline: timeline{n.cluster, n.outages}, Dependents: n.dependents, Clock: n.platform, Log: n.log})
+	n.outages = outage.NewRecorder(outage.Config{Self: n.id.Node, Name: n.id.Name, Do: n.cluster.Do, Log: n.log})
+	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Timeline: n.cluster, Dependents: n.dependents, Clock: n.platform, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
 		Self: n.id.Node, Host: diskHost{volumeHost{n}, n.disks.data}, Changes: n.cluster.Changes, Server: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.disks.data) }, Data: n.disks.data.dir, NewEpoch: n.replicas.newEpoch,
 		CacheBytes: int64(n.local.Cache), Log: n.log,

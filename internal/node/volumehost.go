@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"time"
 
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
@@ -25,10 +24,6 @@ func (h volumeHost) State() *cluster.State { return h.n.state() }
 func (h volumeHost) Note(e cluster.Event) { h.n.recordEvent(e) }
 
 func (h volumeHost) Report(r cluster.Report) { h.n.outages.Record(r) }
-
-func (h volumeHost) SinceAssignment(group string) time.Duration {
-	return h.n.outages.SinceAssignment(group)
-}
 
 func (h volumeHost) Changed() { h.n.cluster.Changes.Signal() }
 

@@ -364,12 +364,3 @@ func BulkIn(entry []byte) (off, n int) {
 	}
 	return header + word(first+4), word(first + 8)
 }
-
-// CallerIn returns the client and the time of an encoded entry without decoding the rest. It
-// returns false unless the entry is an EntryCall.
-func CallerIn(b []byte) (client netip.Addr, time int64, ok bool) {
-	if len(b) < entryFixedBytes || EntryKind(b[0]) != EntryCall {
-		return netip.Addr{}, 0, false
-	}
-	return netip.AddrFrom16([16]byte(b[40:])).Unmap(), int64(binary.BigEndian.Uint64(b[16:])), true
-}

@@ -13,9 +13,13 @@ func (e Env) Failovers(ctx context.Context, o api.FailoverOptions) ([]api.Failov
 	if err != nil {
 		return nil, err
 	}
+	group := o.Name
+	if v := s.Volume(o.Name); v != nil && v.OnGroup() {
+		group = v.Spec.Group
+	}
 	all := []api.Failover{}
 	for _, r := range slices.Backward(s.Reports) {
-		if (o.Name == "" || o.Name == r.Volume || o.Name == r.Group) && (o.Limit == 0 || uint64(len(all)) < o.Limit) {
+		if (o.Name == "" || o.Name == r.Volume || group == r.Group) && (o.Limit == 0 || uint64(len(all)) < o.Limit) {
 			all = append(all, r.Failover)
 		}
 	}

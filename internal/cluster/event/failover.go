@@ -8,7 +8,7 @@ type Failover struct {
 	ID uint64 `json:"id"`
 	// Time is when the outage began.
 	Time time.Time `json:"time"`
-	// Volume is empty if the report is about a failover group alone.
+	// Volume is empty if the report is about a failover group, which includes its volumes.
 	Volume string `json:"volume,omitempty"`
 	Group  string `json:"group,omitempty"`
 	// From equals To if the same node resumed after an outage.
@@ -25,13 +25,17 @@ type Failover struct {
 	AtLeast bool `json:"at_least,omitempty"`
 	// Unfinished is set if the service was not yet available when the report was last updated.
 	Unfinished bool `json:"unfinished,omitempty"`
-	// Phases are consecutive, and start at Time.
-	Phases []FailoverPhase `json:"phases"`
+	// Phases are consecutive, and start at Time. A failover group has none.
+	Phases []FailoverPhase `json:"phases,omitempty"`
 	// Clients lists the clients that waited longest, longest first. ClientCount and MedianWait
-	// cover all clients that had to wait. MedianWait is an upper bound.
+	// cover all clients that returned at once. MedianWait is an upper bound.
 	Clients     []ClientWait  `json:"clients,omitempty"`
 	ClientCount int           `json:"client_count"`
 	MedianWait  time.Duration `json:"median_wait_ns,omitempty"`
+	// LateClients counts the others that returned within 30 seconds. They were idle or held up.
+	LateClients int `json:"late_clients,omitempty"`
+	// LastReturn is the time from the start of the outage until the last of them got a reply.
+	LastReturn time.Duration `json:"last_return_ns,omitempty"`
 }
 
 // MaxClients limits the length of Failover.Clients.
@@ -45,28 +49,19 @@ type FailoverPhase struct {
 
 // The names of the phases. docs/how-to/run-a-drill.md defines them.
 const (
-	PhaseDetection    = "detection"
-	PhaseElection     = "election"
-	PhaseCatchUp      = "catch-up"
-	PhaseAddress      = "address"
-	PhaseFirstReply   = "first reply"
-	PhaseStop         = "stop"
-	PhaseLease        = "lease"
-	PhaseWatchdog     = "watchdog"
-	PhaseFencing      = "fencing"
-	PhaseConfirmation = "confirmation"
-	PhaseAssignment   = "assignment"
-	PhaseStart        = "start"
-	PhaseFailedStart  = "failed start"
+	PhaseDetection  = "detection"
+	PhaseElection   = "election"
+	PhaseCatchUp    = "catch-up"
+	PhaseAddress    = "address"
+	PhaseFirstReply = "first reply"
 )
 
 // ClientWait is how long one client waited during a failover.
 type ClientWait struct {
 	Address string `json:"address"`
-	// Waited is the time from the start of the outage to the first reply that the client got.
+	// Waited is the time from the start of the outage to the first reply that the client got. It
+	// is an upper bound, because the client may have sent its request later.
 	Waited time.Duration `json:"waited_ns"`
-	// AtMost is set if the client may have sent its request well after the outage began.
-	AtMost bool `json:"at_most,omitempty"`
 }
 
 // Extend adds a phase to the outage. It does not modify the array of f.Phases, which other copies

@@ -221,7 +221,9 @@ func (c *Controller) Run(ctx context.Context) {
 		}
 		for _, cmd := range commands {
 			cmd.By = cluster.ByCluster
-			c.measure(&cmd)
+			if cmd.GroupEnded != nil {
+				c.measureEnd(cmd.GroupEnded)
+			}
 			limited, cancel := context.WithTimeout(ctx, commandTimeout)
 			r, err := c.cfg.Cluster.Propose(limited, cmd)
 			cancel()

@@ -9,8 +9,6 @@ import (
 
 // Timeline tells the ages of past events on this node's monotonic clock, for failover reports.
 type Timeline interface {
-	// SinceAssignment returns the time since a group last got or lost a holder.
-	SinceAssignment(group string) time.Duration
 	// FormerLeader returns the cluster's previous leader, or 0 if it is unknown, and the time since
 	// it last served.
 	FormerLeader() (node uint64, since time.Duration)
@@ -54,18 +52,6 @@ func (c *Controller) arrivals(s *cluster.State) (commands []cluster.Command) {
 	return commands
 }
 
-// measure adds the durations that a failover report needs to a command.
-func (c *Controller) measure(cmd *cluster.Command) {
-	switch {
-	case cmd.GroupEnded != nil:
-		c.measureEnd(cmd.GroupEnded)
-	case cmd.AssignGroup != nil:
-		cmd.AssignGroup.Waited = c.cfg.Timeline.SinceAssignment(cmd.AssignGroup.Name)
-	case cmd.GroupStarted != nil:
-		cmd.GroupStarted.Took = c.cfg.Timeline.SinceAssignment(cmd.GroupStarted.Name)
-	}
-}
-
 // measureEnd determines how long a group has been down.
 func (c *Controller) measureEnd(e *cluster.GroupEnded) {
 	s := c.cfg.Cluster.State()
@@ -76,12 +62,11 @@ func (c *Controller) measureEnd(e *cluster.GroupEnded) {
 	c.mu.Lock()
 	last, term := c.running[e.Name], c.term
 	c.mu.Unlock()
-	e.Held = c.cfg.Timeline.SinceAssignment(e.Name)
 	if last.term != term || last.epoch != e.Epoch {
 		// The group has not run under this leader. If the holder's loss caused the election, both
 		// outages began together.
 		former, since := c.cfg.Timeline.FormerLeader()
-		e.Down = min(since, e.Held)
+		e.Down = since
 		e.AtLeast = former == 0 || former != g.Holder && len(s.Nodes) > 2
 		return
 	}

@@ -14,7 +14,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/replica"
@@ -25,10 +24,10 @@ const ms = time.Millisecond
 func client(i int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}) }
 
 // track runs a Tracker after an outage of a second while clients returns, and returns its reports.
-func track(busy Busy, available func() bool, clients func(t *Tracker)) (all []cluster.Report) {
+func track(available func() bool, clients func(t *Tracker)) (all []cluster.Report) {
 	var head cluster.Report
 	head.Extend(event.PhaseElection, time.Second)
-	t := NewTracker(head, busy)
+	t := NewTracker(head)
 	var running sync.WaitGroup
 	running.Go(func() { t.Run(context.Background(), available, func(r cluster.Report) { all = append(all, r) }) })
 	clients(t)
@@ -38,65 +37,29 @@ func track(busy Busy, available func() bool, clients func(t *Tracker)) (all []cl
 
 func always() bool { return true }
 
-// TestWaits checks which clients count as waiting in an outage of a second, and how precisely.
+// TestWaits checks which clients count as waiting in an outage of a second.
 func TestWaits(t *testing.T) {
-	const never, late = -1, 20 * time.Second
-	for _, tt := range []struct {
-		name string
-		// The client writes at an interval, until it falls silent some time before the outage.
-		every, silent time.Duration
-		// It returns some time after the outage, and changes a file some time after that.
-		returns, changes time.Duration
-		want             string
-	}{
-		{"steady writer", 10 * ms, 0, 20 * ms, 0, "1.02s"},
-		{"writer that thinks", 120 * ms, 0, 20 * ms, 0, "at most 1.02s"},
-		{"writer that may have paused", 10 * ms, 0, 200 * ms, 0, "at most 1.2s"},
-		{"hung writer", 10 * ms, 0, late, 0, "at most 21s"},
-		{"hung in a lookup", 10 * ms, 0, late, 5 * ms, "at most 21s"},
-		{"copy that ended before", 10 * ms, 200 * ms, late, never, ""},
-		{"two copies", 10 * ms, 200 * ms, late, 0, ""},
-		{"copy that ended just then", 10 * ms, 0, late, time.Second, ""},
-		{"last client of an idle volume", 200 * ms, time.Minute, late, 0, ""},
-		{"occasional writer", time.Second, 0, late, 0, ""},
-		{"reader", never, 0, 20 * ms, never, "at most 1.02s"},
-		{"idle", never, 0, late, 0, ""},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			var w Writers
-			// This is long enough to forget idle clients once.
-			for began := time.Now(); tt.every != never && time.Since(began) < 15*time.Second; {
-				time.Sleep(tt.every)
-				w.Applied(client(1), time.Now().UnixNano())
-			}
-			time.Sleep(tt.silent)
-			all := track(w.Take(time.Now()), always, func(tr *Tracker) {
-				time.Sleep(tt.returns)
-				tr.Replied(Reply{Client: client(1), Asked: time.Now(), AtAddress: true})
-				if tt.changes != never {
-					time.Sleep(tt.changes)
-					tr.Replied(Reply{Client: client(1), Asked: time.Now(), AtAddress: true, Change: true})
-				}
-			})
-			r, got := all[len(all)-1], ""
-			for _, c := range r.Clients {
-				got += map[bool]string{true: "at most "}[c.AtMost] + c.Waited.String()
-				if phases := fmt.Sprint(r.Phases); phases != fmt.Sprintf("[{election 1s} {address 0s} {first reply %v}]", tt.returns) {
-					t.Errorf("%s: %s", tt.name, phases)
-				}
-			}
-			if got != tt.want || r.Outage != time.Second {
-				t.Errorf("%s: got %q in an outage of %v, want %q", tt.name, got, r.Outage, tt.want)
+	synctest.Test(t, func(t *testing.T) {
+		all := track(always, func(tr *Tracker) {
+			for i, pause := range []time.Duration{20 * ms, 180 * ms, time.Second, 20 * time.Second} {
+				time.Sleep(pause)
+				tr.Replied(Reply{Client: client(i), Asked: time.Now(), AtAddress: true})
+				tr.Replied(Reply{Client: client(0), Asked: time.Now(), AtAddress: true})
 			}
 		})
-	}
+		r := all[len(all)-1]
+		const want = "1s [{election 1s} {address 0s} {first reply 20ms}] [{10.0.0.1 1.2s} {10.0.0.0 1.02s}] 2 22.2s"
+		if got := fmt.Sprint(r.Outage, r.Phases, r.Clients, r.LateClients, r.LastReturn); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	})
 }
 
 // TestCrowd lets 10,000 clients reconnect within two seconds, after a late address.
 func TestCrowd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		all := track(NoneBusy, func() bool { return time.Since(began) >= 3*time.Second }, func(tr *Tracker) {
+		all := track(func() bool { return time.Since(began) >= 3*time.Second }, func(tr *Tracker) {
 			time.Sleep(3 * time.Second)
 			for i := range 10000 {
 				tr.Replied(Reply{Client: client(i), Asked: time.Now(), AtAddress: true})
@@ -116,8 +79,8 @@ func TestRecorder(t *testing.T) {
 		var majority atomic.Bool
 		sent := make(chan []cluster.Report, 10)
 		r := NewRecorder(Config{
-			State: func() *cluster.State { return &cluster.State{} }, Changes: wait.NewChanges(), Log: slog.New(slog.DiscardHandler),
-			Do: func(_ context.Context, cmd cluster.Command) (cluster.Result, error) {
+			Log: slog.New(slog.DiscardHandler),
+			Do: func(_ context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
 				if !majority.Load() {
 					return cluster.Result{}, errors.New("no leader")
 				}
@@ -168,25 +131,18 @@ func TestDescribe(t *testing.T) {
 	}
 }
 
-func BenchmarkWriters(b *testing.B) {
-	var w Writers
-	for i := 0; b.Loop(); i++ {
-		w.Applied(client(i%10000), int64(i)*1000)
-	}
-}
-
 // TestReplyElsewhere checks that a reply through a node's own port does not end the outage.
 func TestReplyElsewhere(t *testing.T) {
 	for _, tt := range []struct {
 		atAddress bool
 		want      string
 	}{
-		{false, "21s [{10.0.0.1 1.01s true}]"},
-		{true, "6s [{10.0.0.2 6s true} {10.0.0.1 1.01s true}]"},
+		{false, "21s [{10.0.0.1 1.01s}]"},
+		{true, "6s [{10.0.0.2 6s} {10.0.0.1 1.01s}]"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			all := track(NoneBusy, func() bool { return time.Since(began) >= 20*time.Second }, func(tr *Tracker) {
+			all := track(func() bool { return time.Since(began) >= 20*time.Second }, func(tr *Tracker) {
 				time.Sleep(10 * ms)
 				tr.Replied(Reply{Client: client(1), Asked: time.Now()})
 				time.Sleep(4990 * ms)

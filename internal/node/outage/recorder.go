@@ -21,36 +21,26 @@ const (
 
 // Config configures a Recorder.
 type Config struct {
-	Self  uint64 // this node's number
-	State func() *cluster.State
-	// Changes is signaled when the state changes.
-	Changes *wait.Changes
+	Self uint64 // this node's number
+	Name string // this node's name
 	// Do executes a cluster command.
-	Do  func(ctx context.Context, cmd cluster.Command) (cluster.Result, error)
+	Do  func(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
 	Log *slog.Logger
 }
 
-// Recorder sends a node's reports to the cluster as soon as it can accept them. It also notes when
-// failover groups change hands, which links a group's timeline to this node's clock. It is safe for
+// Recorder sends a node's reports to the cluster as soon as it can accept them. It is safe for
 // concurrent use.
 type Recorder struct {
 	cfg Config
 	due chan struct{}
 
-	mu          sync.Mutex
-	pending     []*cluster.Report
-	assignments map[string]assignment
-}
-
-// assignment is a failover group's holder and epoch, and when this node first saw them.
-type assignment struct {
-	holder, epoch uint64
-	since         time.Time
+	mu      sync.Mutex
+	pending []*cluster.Report
 }
 
 // NewRecorder returns a Recorder, which does nothing until Run is called.
 func NewRecorder(c Config) *Recorder {
-	return &Recorder{cfg: c, due: make(chan struct{}, 1), assignments: make(map[string]assignment)}
+	return &Recorder{cfg: c, due: make(chan struct{}, 1)}
 }
 
 // Record queues a report, in place of any earlier version of it. It does not block.
@@ -77,15 +67,7 @@ func (r *Recorder) wake() {
 
 // Run works until ctx is done.
 func (r *Recorder) Run(ctx context.Context) {
-	var watching sync.WaitGroup
-	watching.Go(func() { r.watch(ctx) })
-	defer watching.Wait()
-	for {
-		select {
-		case <-r.due:
-		case <-ctx.Done():
-			return
-		}
+	for wait.For(ctx, r.due) == nil {
 		wait.Pause(ctx, batchDelay)
 		if err := r.send(ctx); err != nil && ctx.Err() == nil {
 			r.cfg.Log.Info("failed to record a failover; retrying", "err", err)
@@ -107,46 +89,11 @@ func (r *Recorder) send(ctx context.Context) error {
 	for _, report := range batch {
 		t.Reports = append(t.Reports, *report)
 	}
-	if _, err := r.cfg.Do(ctx, cluster.Command{Takeovers: t}); err != nil {
+	if _, err := r.cfg.Do(ctx, r.cfg.Name, cluster.Command{Takeovers: t}); err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.pending = slices.DeleteFunc(r.pending, func(o *cluster.Report) bool { return slices.Contains(batch, o) })
 	return nil
-}
-
-func (r *Recorder) watch(ctx context.Context) {
-	for {
-		changed := r.cfg.Changes.Next()
-		r.SinceAssignment("")
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-// SinceAssignment returns the time since a failover group last got or lost a holder, or since this
-// node started if that is shorter.
-func (r *Recorder) SinceAssignment(group string) time.Duration {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	s, now := r.cfg.State(), time.Now()
-	for name := range r.assignments {
-		if s.FailoverGroup(name) == nil {
-			delete(r.assignments, name)
-		}
-	}
-	for i := range s.Failover {
-		g := &s.Failover[i]
-		if a, ok := r.assignments[g.Spec.Name]; !ok || a.holder != g.Holder || a.epoch != g.Epoch {
-			r.assignments[g.Spec.Name] = assignment{g.Holder, g.Epoch, now}
-		}
-	}
-	if a, ok := r.assignments[group]; ok {
-		return now.Sub(a.since)
-	}
-	return 0
 }

@@ -7,9 +7,8 @@
 // awaited by the takeover or by a request.
 //
 // A server cannot see when a client sent a request that never arrived. A client therefore counts as
-// having waited only on evidence: its request arrived as soon as the volume was available, or it
-// was writing steadily when the outage began (Writers) and went on writing when it returned. Its
-// wait is an upper bound, unless the evidence also shows when it began to wait.
+// having waited only if its request arrived as soon as the volume was available, and its wait is an
+// upper bound. Clients that return later are counted apart, because they may have been idle.
 package outage
 
 import (
@@ -40,8 +39,6 @@ const (
 	firstUnfinished = 2 * time.Second
 	// maxPoll is the longest interval between two checks of whether the volume is available.
 	maxPoll = 100 * time.Millisecond
-	// A wait counts as exact if at most one part in precision may have been the client's own pause.
-	precision = 10
 	// maxClients limits the number of clients that are tracked.
 	maxClients = 1 << 16
 )
@@ -51,7 +48,6 @@ const (
 type Tracker struct {
 	head     cluster.Report // the phases before admitted
 	admitted time.Time
-	busy     Busy
 
 	mu      sync.Mutex
 	visits  map[netip.Addr]visit
@@ -62,7 +58,6 @@ type Tracker struct {
 type visit struct {
 	client          netip.Addr
 	asked, answered time.Time
-	resumed         bool // the client changed a file with that request, or right after it
 }
 
 // Reply describes a request that has just been answered.
@@ -71,15 +66,14 @@ type Reply struct {
 	Asked  time.Time // when it arrived
 	// AtAddress is set if it came through the address whose availability ends the outage.
 	AtAddress bool
-	Change    bool // it changes a file or directory
 }
 
 // NewTracker continues a report whose phases end now.
-func NewTracker(head cluster.Report, busy Busy) *Tracker {
-	return &Tracker{head: head, admitted: time.Now(), busy: busy, visits: make(map[netip.Addr]visit)}
+func NewTracker(head cluster.Report) *Tracker {
+	return &Tracker{head: head, admitted: time.Now(), visits: make(map[netip.Addr]visit)}
 }
 
-// Replied records a reply. Only each connection's first reply and first change matter.
+// Replied records a reply. Only each connection's first reply matters.
 func (t *Tracker) Replied(r Reply) {
 	client, now := r.Client.Unmap(), time.Now()
 	t.mu.Lock()
@@ -87,15 +81,9 @@ func (t *Tracker) Replied(r Reply) {
 	if r.AtAddress && (t.reached.IsZero() || r.Asked.Before(t.reached)) {
 		t.reached = r.Asked
 	}
-	v, known := t.visits[client]
-	if !known {
-		if len(t.visits) >= maxClients {
-			return
-		}
-		v = visit{client: client, asked: r.Asked, answered: now}
+	if _, known := t.visits[client]; !known && len(t.visits) < maxClients {
+		t.visits[client] = visit{client, r.Asked, now}
 	}
-	v.resumed = v.resumed || r.Change && r.Asked.Sub(v.answered) <= busyGap
-	t.visits[client] = v
 }
 
 func (t *Tracker) wasReached() bool {
@@ -105,7 +93,9 @@ func (t *Tracker) wasReached() bool {
 }
 
 // Run passes the report to record, and again when it has changed, until no more clients are
-// expected or ctx is done. available reports whether clients can reach the volume.
+// expected or ctx is done. available reports whether clients can reach the volume. It is polled,
+// because the address, its agent and the listeners share no signal. Under load, the first request
+// dates the end of the outage exactly.
 func (t *Tracker) Run(ctx context.Context, available func() bool, record func(cluster.Report)) {
 	due := firstUnfinished
 	for !t.wasReached() && !available() {
@@ -125,7 +115,7 @@ func (t *Tracker) Run(ctx context.Context, available func() bool, record func(cl
 	var last cluster.Report
 	for due = firstReport; ; due = min(2*due, window) {
 		wait.Pause(ctx, time.Until(end.Add(due)))
-		if r := t.report(end); due == firstReport || r.ClientCount != last.ClientCount || !slices.Equal(r.Clients, last.Clients) {
+		if r := t.report(end); due == firstReport || r.ClientCount != last.ClientCount || r.LateClients != last.LateClients {
 			last = r
 			record(r)
 		}
@@ -148,7 +138,6 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 	t.mu.Unlock()
 	slices.SortFunc(visits, func(a, b visit) int { return a.asked.Compare(b.asked) })
 	r := t.head
-	r.Unfinished = false
 	r.Extend(event.PhaseAddress, end.Sub(t.admitted))
 
 	var waits []event.ClientWait
@@ -158,16 +147,14 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 		if opened.Before(end) && !v.asked.Before(end) {
 			opened, pendingUntil = end, end.Add(prompt)
 		}
-		pending := !v.asked.After(pendingUntil)
-		if next := v.asked.Add(burstGap); pending && next.After(pendingUntil) {
-			pendingUntil = next
+		waited := t.head.Outage + v.answered.Sub(t.admitted)
+		if v.asked.After(pendingUntil) {
+			r.LateClients, r.LastReturn = r.LateClients+1, max(r.LastReturn, waited)
+			continue
 		}
-		pause, busy := t.busy(v.client)
-		if interrupted := busy && v.resumed; pending || interrupted {
-			waited := t.head.Outage + v.answered.Sub(t.admitted)
-			// The client may have paused at the start of the outage, and again after its end.
-			doubt := pause + max(v.asked.Sub(opened), 0)
-			waits = append(waits, event.ClientWait{Address: v.client.String(), Waited: waited, AtMost: !interrupted || doubt > waited/precision})
+		waits = append(waits, event.ClientWait{Address: v.client.String(), Waited: waited})
+		if next := v.asked.Add(burstGap); next.After(pendingUntil) {
+			pendingUntil = next
 		}
 	}
 	if len(waits) == 0 {

@@ -24,9 +24,9 @@ type clientConn struct {
 	// as probes and any host may send them. Only the connection's reader uses this field.
 	noted       bool
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
-	// answered and changed are set once the report of a takeover has the first reply and change.
-	answered, changed atomic.Bool
-	slowness          atomic.Int32 // see noteRead
+	// answered is set once the report of a takeover has the first reply.
+	answered atomic.Bool
+	slowness atomic.Int32 // see noteRead
 }
 
 // Each slow read raises a connection's slowness by slowStep, and each fast one lowers it by one.

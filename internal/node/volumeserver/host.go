@@ -21,7 +21,6 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
-	"time"
 
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
@@ -49,8 +48,6 @@ type Host interface {
 	Note(e cluster.Event)
 	// Report records a failover report in the background, as soon as the cluster can accept it.
 	Report(r cluster.Report)
-	// SinceAssignment returns the time since a failover group was assigned to its holder.
-	SinceAssignment(group string) time.Duration
 	// Changed notifies watchers that this node's activity has changed.
 	Changed()
 	// Run runs f in the background. The server does not wait for it. ctx is done when the node

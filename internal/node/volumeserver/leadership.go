@@ -9,7 +9,6 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/monitor"
-	"holdfast/internal/node/outage"
 	"holdfast/internal/raft/replica"
 )
 
@@ -24,8 +23,7 @@ type leadership struct {
 	monitor    *monitor.Monitor
 	published  func() bool // Server.published
 	reopened   bool        // the replica existed before this server opened it
-	writers    outage.Writers
-	frontMu    wait.Mutex // serializes newFront, which may wait for the disk and so cannot hold mu
+	frontMu    wait.Mutex  // serializes newFront, which may wait for the disk and so cannot hold mu
 
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.

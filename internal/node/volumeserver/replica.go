@@ -66,9 +66,6 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 		s.checker.marked(index, entry)
 	}
 	s.requests.applying.Store(index)
-	if client, at, ok := volume.CallerIn(entry); ok {
-		s.leadership.writers.Applied(client, at)
-	}
 	s.gate.Applied(entry, reply, more)
 	if !more {
 		s.worker.applied()

@@ -8,7 +8,6 @@ import (
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/outage"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
@@ -33,7 +32,7 @@ func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
 }
 
 // newTracker starts the report of a takeover, just before clients are admitted. It returns nil if
-// the volume is on a failover group's storage and the group has not moved.
+// the volume is on a failover group's storage, because the group has a report.
 func (ld *leadership) newTracker(l *tenure) *outage.Tracker {
 	state, s := ld.host.State(), l.succession
 	v := state.VolumeByID(ld.number)
@@ -52,19 +51,10 @@ func (ld *leadership) newTracker(l *tenure) *outage.Tracker {
 		ld.volumeMetrics.Takeovers.Observe(r.Outage)
 	}
 	if v.OnGroup() {
-		awaited := state.AwaitedReport(v)
-		if awaited == nil {
-			return nil
-		}
-		r = *awaited
-		r.Extend(event.PhaseStart, ld.host.SinceAssignment(v.Spec.Group))
+		return nil
 	}
 	r.Term = l.term
-	busy := ld.writers.Take(time.Now().Add(-r.Outage))
-	if s.From == 0 || v.OnGroup() {
-		busy = outage.NoneBusy // the entries were replayed, and may be old
-	}
-	return outage.NewTracker(r, busy)
+	return outage.NewTracker(r)
 }
 
 // track completes the report of a takeover.
@@ -82,9 +72,7 @@ func (ld *leadership) available() bool {
 	case len(floating) > 0:
 		return floating[0].holder != nil && floating[0].holder.Describe().Held
 	}
-	// The address may be one of the group's resources, which start after the volume.
-	g := ld.host.State().FailoverGroup(spec.Group)
-	return ld.listeners.listening.Load() > 0 && (g == nil || !g.Arriving())
+	return ld.listeners.listening.Load() > 0
 }
 
 // published reports whether the address's agent has directed the address to this leader.
@@ -95,19 +83,10 @@ func (s *Server) published() bool {
 // replied records a reply for the report of a takeover. It costs one atomic load at other times.
 func (cs *connections) replied(r *request, reply []byte) {
 	t, c := cs.tracker.Load(), r.conn
-	if t == nil || reply == nil || r.began.probe {
+	if t == nil || reply == nil || r.began.probe || c.answered.Swap(true) {
 		return
 	}
-	// Requests that only manage a session or a lease have no export.
-	change := r.Mutates && !r.Bypass && r.Target.Export != 0
-	if change && c.changed.Load() || !change && c.answered.Load() {
-		return
-	}
-	c.answered.Store(true)
-	if change {
-		c.changed.Store(true)
-	}
-	t.Replied(outage.Reply{Client: c.RemoteAddr().Addr(), Asked: r.began.at, AtAddress: connectsTo(c.LocalAddr(), cs.spec.Load().MountAddr()), Change: change})
+	t.Replied(outage.Reply{Client: c.RemoteAddr().Addr(), Asked: r.began.at, AtAddress: connectsTo(c.LocalAddr(), cs.spec.Load().MountAddr())})
 }
 
 // connectsTo reports whether a connection's local address is at, which may be a wildcard.

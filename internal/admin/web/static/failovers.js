@@ -8,9 +8,8 @@ import { Badge, Bar, Link, Polled, Prose, Section, Table, usePages } from "./par
 /** useFailovers polls the reports of a volume or group, or of all. A `limit` of 0 means none. */
 export const useFailovers = (name = "", limit = 0) => usePoll(url`/v1/failovers?name=${name}&limit=${limit}`, 4);
 
-// Phases with similar meanings share a color.
-const phaseColors = [["detection", "stop"], ["election", "lease", "watchdog", "fencing", "confirmation"], ["catch-up", "assignment"], ["address", "start"]];
-const colorOf = (phase) => (phaseColors.findIndex((names) => names.includes(phase.name)) + 5) % 5;
+const phaseColors = ["detection", "election", "catch-up", "address"];
+const colorOf = (phase) => (phaseColors.indexOf(phase.name) + 5) % 5;
 
 function Timeline({ phases }) {
   return html`
@@ -27,13 +26,14 @@ function Details({ failover: f }) {
   const clients = f.clients ?? [];
   const columns = [
     ["Client", (c) => html`${c.address}<${Bar} fraction=${c.waited_ns / clients[0].waited_ns} />`, "grow"],
-    ["Waited", (c) => (c.at_most ? "at most " : "") + duration(c.waited_ns), "number"],
+    ["Waited", (c) => "at most " + duration(c.waited_ns), "number"],
   ];
   return html`
     <p><${Prose} text=${f.cause + (f.by ? ` (${f.by})` : "")} /> See <${Link} kind=${f.volume ? "volumes" : "groups"} name=${f.volume || f.group} />.</p>
-    <${Timeline} phases=${f.phases ?? []} />
+    ${f.phases && html`<${Timeline} phases=${f.phases} />`}
     ${f.client_count > 0 && html`<p>${count(f.client_count, "client")} waited; the median is at most ${duration(f.median_wait_ns)}.${f.client_count > clients.length && " The longest waits follow."}</p>`}
-    <${Table} label="Clients' waits" columns=${columns} rows=${clients} first=${5} none="No client is known to have waited." />
+    ${f.volume && html`<${Table} label="Clients' waits" columns=${columns} rows=${clients} first=${5} none="No client is known to have waited." />`}
+    ${f.late_clients > 0 && html`<p>${count(f.late_clients, "client")}, idle or held up, returned later; the last after ${duration(f.last_return_ns)}.</p>`}
   `;
 }
 
