@@ -165,7 +165,8 @@ func bearer(r *http.Request) (token string, ok bool) {
 	return token, strings.EqualFold(scheme, "Bearer")
 }
 
-// tokenCheck is how long a tunnel may outlive its token.
+// tokenCheck is how long a tunnel may outlive its token. The token is polled because it also
+// expires by the wall clock, whose steps no timer follows.
 const tokenCheck = 2 * time.Second
 
 // whileValid ends a request when its token stops working, or its user gets other rights.

@@ -35,7 +35,8 @@ func (f *Leader) startOffers(waiters []locks.Waiter) {
 	}
 }
 
-// offerPollInterval is how often WatchOffers checks while an offer is outstanding.
+// offerPollInterval is how often WatchOffers checks while an offer is outstanding. It waits for
+// time to pass, and counts checks so that a pause of this process does not use up an offer.
 const offerPollInterval = locks.OfferTimeout / 10
 
 // WatchOffers runs until ctx is done, skipping waiters that do not claim an offered lock within

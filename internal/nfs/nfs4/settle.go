@@ -271,7 +271,8 @@ func (f *Leader) RunSettle(ctx context.Context, settle func()) {
 		u.mu.Lock()
 		busy, backlog := len(u.byID) > 0, len(u.orphans) > 0 || !u.granting
 		u.mu.Unlock()
-		// Each open signals work. While opens come and go, they are served in bulk instead.
+		// Each open signals work. While opens come and go, they are served in bulk instead:
+		// they become due by their age, and a wakeup for each would slow down every OPEN.
 		if busy && !backlog {
 			wait.Pause(ctx, SettleInterval)
 		} else {

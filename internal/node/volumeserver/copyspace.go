@@ -29,9 +29,8 @@ const (
 	// askTimeout is the timeout for a query of a node's free space.
 	askTimeout = 800 * time.Millisecond
 	// spaceTimeout is how long the leader waits for a node to have space for a snapshot before the
-	// attempt counts as failed. spacePoll is how often the leader checks.
+	// attempt counts as failed.
 	spaceTimeout = 30 * time.Second
-	spacePoll    = 500 * time.Millisecond
 	// reportTimeout is how long to wait for a member's first report.
 	reportTimeout = 2 * time.Second
 )
@@ -276,7 +275,9 @@ func (ps *peerSpace) await(ctx context.Context, to replica.MemberID) error {
 		if why == "" {
 			return nil
 		}
-		ps.kick() // a member without a vote can be removed in the meantime
+		if !waiting {
+			ps.kick() // a member without a vote can be removed in the meantime
+		}
 		if !waiting && !ps.fullNodes.waitMu.TryLock() || st.Role != replica.RoleLeader || time.Now().After(end) {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 		}
@@ -284,7 +285,7 @@ func (ps *peerSpace) await(ctx context.Context, to replica.MemberID) error {
 			waiting = true
 			defer ps.fullNodes.waitMu.Unlock()
 		}
-		if wait.Pause(ctx, spacePoll); ctx.Err() != nil {
+		if wait.For(ctx, news) != nil {
 			return ctx.Err()
 		}
 	}

@@ -16,8 +16,7 @@ import (
 const (
 	// placeInterval is how often a leader reevaluates its placement if nothing wakes it sooner.
 	placeInterval = 500 * time.Millisecond
-	// placeRetry is the pause after a failed transfer, and between checks of a successor that is
-	// slightly behind.
+	// placeRetry is the pause after a failed transfer.
 	placeRetry = 50 * time.Millisecond
 	// requestTimeout is how long a request to move waits for a successor that is slightly behind.
 	requestTimeout = 2 * time.Second
@@ -148,11 +147,12 @@ func (p *placer) stranded(ctx context.Context) bool {
 }
 
 // request decides on an administrator's request to move to a node, or to the best node if node is
-// 0.
-func (p *placer) request(ctx context.Context, node uint64) (placement.Decision, error) {
+// 0. news is signaled when the facts may have changed.
+func (p *placer) request(ctx context.Context, news *wait.Changes, node uint64) (placement.Decision, error) {
 	limited, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for {
+		changed := news.Next()
 		f := p.ops.facts()
 		if f == nil {
 			return placement.Decision{}, replica.ErrNotLeader
@@ -161,7 +161,7 @@ func (p *placer) request(ctx context.Context, node uint64) (placement.Decision, 
 		if !waitable || limited.Err() != nil {
 			return d, nil
 		}
-		wait.Pause(limited, placeRetry)
+		_ = wait.For(limited, changed) // after the timeout, the next decision is final
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/placement"
@@ -160,23 +161,25 @@ func TestMoveRequest(t *testing.T) {
 	}{
 		{"fit", 0, 0, 2, 0},
 		{"damaged", placement.Damaged, 0, 0, 0},
-		{"a moment behind", placement.Lagging, 0, 2, 11 * placeRetry},
+		{"a moment behind", placement.Lagging, 0, 2, 10*placeRetry + time.Millisecond},
 		{"far behind", placement.Lagging, placement.Lagging, 0, requestTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l := startPlacer(t)
 			l.after(0, func() { l.other = tt.first })
+			news := wait.NewChanges()
 			defer time.AfterFunc(10*placeRetry+time.Millisecond, func() {
 				l.mu.Lock()
 				defer l.mu.Unlock()
 				l.other = tt.later
+				news.Signal()
 			}).Stop()
 			began := time.Now()
-			if d, err := l.request(t.Context(), 2); err != nil || d.To != tt.to || time.Since(began) != tt.took {
+			if d, err := l.request(t.Context(), news, 2); err != nil || d.To != tt.to || time.Since(began) != tt.took {
 				t.Errorf("%s: %+v, %v after %v", tt.name, d, err, time.Since(began))
 			}
 			l.after(0, func() { l.follows = true })
-			if _, err := l.request(t.Context(), 2); !errors.Is(err, replica.ErrNotLeader) {
+			if _, err := l.request(t.Context(), news, 2); !errors.Is(err, replica.ErrNotLeader) {
 				t.Errorf("at a follower: %v", err)
 			}
 		})

@@ -27,6 +27,9 @@ import (
 	"holdfast/internal/volume/filedata"
 )
 
+// spacePoll is how often a waiting copy measures the free space, of which the kernel sends no news.
+const spacePoll = 500 * time.Millisecond
+
 // spaceCheckBytes is how many bytes of a copy are received between checks of the free space.
 const spaceCheckBytes = 1 << 20
 

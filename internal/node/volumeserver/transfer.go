@@ -52,7 +52,7 @@ func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResul
 		}
 		number = target.Number
 	}
-	d, err := mv.placer.request(ctx, number)
+	d, err := mv.placer.request(ctx, mv.replica.News(), number)
 	if err != nil {
 		return none, fmt.Errorf("volume %s: %w", mv.name, err)
 	}
