@@ -102,11 +102,6 @@ func (c *Client) Failovers(ctx context.Context, options api.FailoverOptions) ([]
 	return api.OpFailovers.Call(ctx, c.conn(), options)
 }
 
-// Groups lists the failover groups.
-func (c *Client) Groups(ctx context.Context) ([]api.GroupStatus, error) {
-	return api.OpGroups.Call(ctx, c.conn(), api.None{})
-}
-
 // CreateGroup creates a failover group.
 func (c *Client) CreateGroup(ctx context.Context, options api.GroupRequest) (api.Change, error) {
 	return api.OpCreateGroup.Call(ctx, c.conn(), options)
@@ -155,11 +150,6 @@ func (c *Client) StartMaintenance(ctx context.Context, options api.MaintenanceRe
 // EndMaintenance ends maintenance.
 func (c *Client) EndMaintenance(ctx context.Context) (api.Change, error) {
 	return api.OpEndMaintenance.Call(ctx, c.conn(), api.None{})
-}
-
-// Nodes lists the nodes.
-func (c *Client) Nodes(ctx context.Context) ([]api.NodeStatus, error) {
-	return api.OpNodes.Call(ctx, c.conn(), api.None{})
 }
 
 // SetNode changes a node's settings.
@@ -307,11 +297,6 @@ func (c *Client) Datasets(ctx context.Context, volume string, options api.Datase
 // Drill moves a volume while the node writes to it as a client, and measures the outage.
 func (c *Client) Drill(ctx context.Context, volume string, options api.DrillRequest) (api.DrillResult, error) {
 	return api.OpDrill.CallNamed(ctx, c.conn(), volume, options)
-}
-
-// Explain explains why a volume is on its node.
-func (c *Client) Explain(ctx context.Context, volume string) (api.Explanation, error) {
-	return api.OpExplain.CallNamed(ctx, c.conn(), volume, api.None{})
 }
 
 // Export returns one export, as a request that would leave it unchanged.

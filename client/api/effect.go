@@ -9,30 +9,18 @@ import (
 
 // ServeCheck reports whether a node could serve a volume's clients.
 type ServeCheck struct {
-	Node string `json:"node"`
-	// Interface is the network interface that would carry the address.
-	Interface string         `json:"interface,omitempty"`
-	Problems  []ServeProblem `json:"problems"`
+	Node     string         `json:"node"`
+	Problems []ServeProblem `json:"problems"`
 }
 
 // ServeProblem is a reason why a node could not serve a volume's clients.
 type ServeProblem struct {
-	Kind ServeProblemKind `json:"kind"`
 	// Detail is a human-readable description of the problem and its remedy.
 	Detail string `json:"detail"`
+	// InUse is set if another machine has the volume's address, and Own if the node itself does.
+	InUse bool `json:"in_use,omitempty"`
+	Own   bool `json:"own,omitempty"`
 }
-
-// ServeProblemKind classifies a ServeProblem.
-type ServeProblemKind string
-
-// The values of ServeProblemKind.
-const (
-	ServePortTaken    ServeProblemKind = "port-taken"     // another program is listening on the port
-	ServeNoNetwork    ServeProblemKind = "no-network"     // no interface is in the address's network
-	ServeNoCarrier    ServeProblemKind = "no-carrier"     // the interface is down
-	ServeAddressInUse ServeProblemKind = "address-in-use" // a machine outside the cluster has the address
-	ServeAddressOwn   ServeProblemKind = "address-own"    // the address is one of the machine's own
-)
 
 // ExportSetting returns the Fault.Setting value for the export with the given path.
 func ExportSetting(path string) string { return "export " + path }

@@ -9,8 +9,6 @@ import (
 )
 
 var (
-	// OpGroups lists the failover groups.
-	OpGroups = public[None, []GroupStatus]("GET /v1/groups", right.Read)
 	// OpCreateGroup creates a failover group.
 	OpCreateGroup = public[GroupRequest, Change]("POST /v1/groups", right.Change)
 	// OpGroup returns a failover group's status.

@@ -9,8 +9,6 @@ import (
 )
 
 var (
-	// OpNodes lists the nodes.
-	OpNodes = public[None, []NodeStatus]("GET /v1/nodes", right.Read)
 	// OpSetNode changes a node's settings.
 	OpSetNode = public[NodeSettings, Change]("PATCH /v1/nodes/{node}", right.Change)
 	// OpRemoveNode moves the copies off a node and removes it from the cluster.

@@ -44,8 +44,6 @@ type Status struct {
 	Volumes       []VolumeStatus `json:"volumes"`
 	// Groups are the failover groups.
 	Groups []GroupStatus `json:"groups,omitempty"`
-	// RSSBytes is the resident memory of the responding process.
-	RSSBytes uint64 `json:"rss_bytes"`
 	// DiskFreeBytes and DiskTotalBytes describe the file system that holds the responding node's
 	// data directory.
 	DiskFreeBytes  uint64 `json:"disk_free_bytes,omitempty"`
@@ -292,6 +290,11 @@ type RaftStatus struct {
 	Log         LogStatus `json:"log"`
 }
 
+// FaultAt returns the fault of the given kind of the replica on a node, or nil.
+func (v *VolumeStatus) FaultAt(kind FaultKind, node string) *Fault {
+	return find(v.Faults, func(f Fault) bool { return f.Kind == kind && f.Node == node })
+}
+
 // FaultTexts describes the volume's faults of one kind.
 func (v *VolumeStatus) FaultTexts(kind FaultKind) (all []string) {
 	for _, f := range v.Faults {
@@ -316,8 +319,6 @@ type ReplicaStatus struct {
 	// A Learner is catching up and has no vote yet. A Witness votes but stores no data.
 	Learner bool `json:"learner,omitempty"`
 	Witness bool `json:"witness,omitempty"`
-	// Ahead is set if the replica has data that the others are missing (FaultAhead).
-	Ahead bool `json:"ahead,omitempty"`
 	// FullCopy is set while the replica is receiving a copy of the volume. SentBytes have been sent
 	// so far, at Rate bytes per second.
 	FullCopy  bool    `json:"full_copy,omitempty"`

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/right"
 )
 
@@ -28,8 +27,6 @@ var (
 	OpRepair = public[RepairRequest, Repair]("POST /v1/volumes/{volume}/repair", right.Change)
 	// OpReplicate moves a volume from a failover group's storage to the nodes' own disks.
 	OpReplicate = public[ReplicateRequest, ReplicateResult]("POST /v1/volumes/{volume}/replicate", right.Change, Once)
-	// OpExplain explains why a volume is on its node.
-	OpExplain = public[None, Explanation]("GET /v1/volumes/{volume}/explain", right.Read, Prompt)
 	// OpLocks lists the locks, share reservations and delegations in a volume.
 	OpLocks = public[None, []LockStatus]("GET /v1/volumes/{volume}/locks", right.Read, Costly, Prompt)
 	// OpRelease drops a client, or all clients of a machine, along with all their state.
@@ -136,26 +133,6 @@ type TransferResult struct {
 	From    string  `json:"from"`
 	To      string  `json:"to"`
 	Seconds float64 `json:"seconds"`
-}
-
-// Explanation describes where a volume is placed and why.
-type Explanation struct {
-	Volume    string    `json:"volume"`
-	Leader    string    `json:"leader"`
-	Since     time.Time `json:"since,omitzero"` // when this leader took over
-	Placement string    `json:"placement"`      // why this node is the leader
-	Members   []string  `json:"members"`
-	// Successors lists the other data nodes, each with any reasons why it should not become the
-	// next leader.
-	Successors []Successor   `json:"successors,omitempty"`
-	Plan       string        `json:"plan,omitempty"` // the cluster's next action for the volume
-	Events     []event.Event `json:"events"`         // the volume's events, newest last
-}
-
-// Successor is a node that holds a replica of a volume but is not its leader.
-type Successor struct {
-	Node    string   `json:"node"`
-	Reasons []Reason `json:"reasons,omitempty"` // empty if the node is eligible to lead
 }
 
 // Volume combines a volume's configuration and status.

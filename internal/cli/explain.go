@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -13,6 +12,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/cluster/event"
 )
 
 func newExplain(o *options) *cobra.Command {
@@ -72,11 +72,7 @@ func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []str
 			return nil
 		})
 	}
-	x, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Explanation, error) { return c.Explain(ctx, name) })
-	if err != nil {
-		return o.explainWithoutLeader(s, name, err)
-	}
-	return o.print(x, func() error { printExplanation(o, x, alertsAbout(s, name)); return nil })
+	return o.explainVolume(cmd, s, v)
 }
 
 // whatIf prints what the loss of nodes would do to the named volume or group, or to everything if
@@ -100,18 +96,6 @@ func (o *options) whatIf(cmd *cobra.Command, name string, without []string) erro
 		}
 		return nil
 	})
-}
-
-// explainWithoutLeader prints the alerts, which are all that is known if a leader could not be
-// asked.
-func (o *options) explainWithoutLeader(s *api.Status, name string, err error) error {
-	alerts := alertsAbout(s, name)
-	if refusal, ok := errors.AsType[*api.Error](err); o.json() || len(alerts) == 0 || ok && refusal.Status == http.StatusNotFound {
-		return err
-	}
-	o.sayf("%v", err)
-	printAlerts(o, alerts)
-	return nil
 }
 
 // alertsAbout returns the alerts about a volume, a node, or a failover group and its volumes.
@@ -159,27 +143,47 @@ func successorText(node string, reasons []api.Reason) string {
 	return node + verdict + strings.Join(texts, ", and ")
 }
 
-func printExplanation(o *options, x api.Explanation, alerts []api.Alert) {
-	leader := "no node is serving it"
-	if x.Leader != "" {
-		leader = "served by " + x.Leader
+// eventsOf returns the events of a volume and of a failover group. Either name may be empty.
+func (o *options) eventsOf(cmd *cobra.Command, volume, group string) ([]client.Event, error) {
+	events, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]client.Event, error) { return c.Events(ctx, 0, false) })
+	return slices.DeleteFunc(events, func(e client.Event) bool {
+		return (volume == "" || e.Volume != volume) && (group == "" || e.Group != group)
+	}), err
+}
+
+func (o *options) explainVolume(cmd *cobra.Command, s *api.Status, v *api.VolumeStatus) error {
+	events, err := o.eventsOf(cmd, v.Name, v.Group)
+	if err != nil {
+		return err
 	}
-	if !x.Since.IsZero() {
-		leader += " since " + timeText(x.Since)
-	}
-	fmt.Fprintf(o.out, "volume %s: %s\n", x.Volume, leader)
-	if x.Placement != "" {
-		fmt.Fprintf(o.out, "reason:     %s\n", x.Placement)
-	}
-	fmt.Fprintf(o.out, "copies on:  %s\n", strings.Join(x.Members, ", "))
-	for _, s := range x.Successors {
-		fmt.Fprintf(o.out, "successor:  %s\n", successorText(s.Node, s.Reasons))
-	}
-	if x.Plan != "" {
-		fmt.Fprintf(o.out, "next:       %s\n", x.Plan)
-	}
-	printAlerts(o, alerts)
-	printRecent(o, x.Events)
+	return o.print(map[string]any{"status": v, "events": events}, func() error {
+		since := ""
+		for _, e := range events {
+			if e.Kind == event.Move && e.Node == v.Leader {
+				since = " since " + timeText(e.Time)
+			}
+		}
+		if v.Serving {
+			o.sayf("volume %s: served by %s%s", v.Name, v.Leader, since)
+		} else {
+			o.sayf("volume %s: no node is known to be serving it", v.Name)
+		}
+		if v.Placement != "" {
+			o.sayf("reason:     %s", v.Placement)
+		}
+		o.sayf("nodes:      %s", strings.Join(v.Members, ", "))
+		for _, r := range v.Replicas {
+			if r.Node != v.Leader && !r.Witness {
+				o.sayf("successor:  %s", successorText(r.Node, r.Reasons))
+			}
+		}
+		if v.Changing {
+			o.sayf("next:       its copies are moving")
+		}
+		printAlerts(o, alertsAbout(s, v.Name))
+		printRecent(o, events)
+		return nil
+	})
 }
 
 func printRecent(o *options, events []client.Event) {
@@ -192,11 +196,10 @@ func printRecent(o *options, events []client.Event) {
 }
 
 func (o *options) explainGroup(cmd *cobra.Command, s *api.Status, g *api.GroupStatus) error {
-	events, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]client.Event, error) { return c.Events(ctx, 0, false) })
+	events, err := o.eventsOf(cmd, "", g.Name)
 	if err != nil {
 		return err
 	}
-	events = slices.DeleteFunc(events, func(e client.Event) bool { return e.Group != g.Name })
 	return o.print(map[string]any{"status": g, "events": events}, func() error {
 		t := &table{}
 		t.row(cell{"group", header}, g.Name)

@@ -167,7 +167,7 @@ func (f *fakeNode) Status(_ context.Context, local bool) api.Status {
 	s := f.machine.State()
 	status := api.Status{
 		Cluster: s.Name, ClusterID: s.ID, Node: "a", ID: 1, Role: "data", Release: "v1.2.3", Started: time.Now().Add(-26 * time.Hour), ClusterVersion: s.Version,
-		Revision: s.Revision, ClusterLeader: "a", RSSBytes: 61 << 20, Nodes: []api.NodeStatus{}, Volumes: []api.VolumeStatus{},
+		Revision: s.Revision, ClusterLeader: "a", Nodes: []api.NodeStatus{}, Volumes: []api.VolumeStatus{},
 	}
 	status.Quorum = api.Quorum{Role: "leader", Term: 3, Serving: true, Majority: len(s.Voters())/2 + 1}
 	for _, v := range s.Voters() {
@@ -365,21 +365,6 @@ func (f *fakeNode) Release(_ context.Context, _ string, q api.ReleaseRequest) ([
 	}, nil
 }
 
-func (f *fakeNode) Explain(_ context.Context, volume string, _ api.None) (api.Explanation, error) {
-	s := f.machine.State()
-	v := s.Volume(volume)
-	if v == nil {
-		return api.Explanation{}, api.Errorf(http.StatusNotFound, "there is no volume %q", volume)
-	}
-	x := api.Explanation{Volume: volume, Leader: "a", Since: began, Placement: "no available node has a higher preference", Members: f.volume(s, v).Members, Plan: "nothing"}
-	for _, e := range s.Events {
-		if e.Volume == volume {
-			x.Events = append(x.Events, e)
-		}
-	}
-	return x, nil
-}
-
 func (f *fakeNode) CanServe(context.Context, config.VolumeSpec) ([]api.ServeCheck, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -412,7 +397,6 @@ func (f *fakeNode) routes() []apiserver.Route {
 		apiserver.HandleNamed(api.OpCheck, f.Check),
 		apiserver.HandleNamed(api.OpLocks, f.Locks),
 		apiserver.HandleNamed(api.OpRelease, f.Release),
-		apiserver.HandleNamed(api.OpExplain, f.Explain),
 	)
 }
 

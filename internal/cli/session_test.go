@@ -154,18 +154,18 @@ func TestVolumes(t *testing.T) {
 	})
 	s.run(ExitFailed, "volume", "create", "silent", "--address", "10.9.0.2/24")
 	f.tweakWith(nil)
-	taken := api.ServeProblem{Kind: api.ServePortTaken, Detail: "ganesha.nfsd on node a has port 2049: stop it there"}
+	taken := api.ServeProblem{Detail: "ganesha.nfsd on node a has port 2049: stop it there"}
 	f.setChecks(api.ServeCheck{Node: "a", Problems: []api.ServeProblem{taken}}, api.ServeCheck{Node: "b"})
 	s.run(ExitOK, "volume", "create", "half", "--address", "10.9.0.3/24")
 	f.setChecks(api.ServeCheck{Node: "a", Problems: []api.ServeProblem{taken}})
 	s.run(ExitFailed, "volume", "create", "none", "--address", "10.9.0.4/24")
 	s.run(ExitOK, "volume", "set", "half", "--copies", "2") // does not change the client addresses
 	s.run(ExitFailed, "volume", "set", "half", "--address", "10.9.0.4/24")
-	f.setChecks(api.ServeCheck{Node: "a", Problems: []api.ServeProblem{{Kind: api.ServeAddressInUse, Detail: "10.9.0.4 is in use by another machine, whose link address is 02:00:00:00:00:07"}}}, api.ServeCheck{Node: "b"})
+	f.setChecks(api.ServeCheck{Node: "a", Problems: []api.ServeProblem{{InUse: true, Detail: "10.9.0.4 is in use by another machine, whose link address is 02:00:00:00:00:07"}}}, api.ServeCheck{Node: "b"})
 	s.run(ExitFailed, "volume", "set", "half", "--address", "10.9.0.4/24")
 	f.setChecks(
-		api.ServeCheck{Node: "a", Problems: []api.ServeProblem{{Kind: api.ServeAddressInUse, Detail: "10.9.0.4 is in use by another machine, whose link address is 02:00:00:00:00:07"}}},
-		api.ServeCheck{Node: "b", Problems: []api.ServeProblem{{Kind: api.ServeAddressOwn, Detail: "10.9.0.4 is an address of node b itself"}}})
+		api.ServeCheck{Node: "a", Problems: []api.ServeProblem{{InUse: true, Detail: "10.9.0.4 is in use by another machine, whose link address is 02:00:00:00:00:07"}}},
+		api.ServeCheck{Node: "b", Problems: []api.ServeProblem{{Own: true, Detail: "10.9.0.4 is an address of node b itself"}}})
 	s.run(ExitFailed, "volume", "set", "half", "--address", "10.9.0.4/24")
 	s.run(ExitOK, "volume", "set", "half", "--address", "10.9.0.4/24", "--force")
 	golden(t, "volumes.txt", s.text.String())

@@ -189,8 +189,8 @@ func printStatus(o *options, s api.Status) error {
 	if leads == "" {
 		leads = p.paint(bad, "no node")
 	}
-	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s, %s of memory\n",
-		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Quorum), s.Node, durationText(time.Since(s.Started)), humanize.IBytes(s.RSSBytes))
+	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s\n",
+		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Quorum), s.Node, durationText(time.Since(s.Started)))
 	return err
 }
 
@@ -312,7 +312,7 @@ func copiesText(v api.VolumeStatus, pair bool) string {
 		case r.InSync && r.Active:
 			insync++
 		default:
-			notes = append(notes, r.Node+" "+replicaState(r))
+			notes = append(notes, r.Node+" "+replicaState(&v, r))
 		}
 	}
 	if v.Copies > 0 && insync > v.Copies {
@@ -329,10 +329,10 @@ func copiesText(v api.VolumeStatus, pair bool) string {
 }
 
 // replicaState describes the state of a replica.
-func replicaState(r api.ReplicaStatus) string {
+func replicaState(v *api.VolumeStatus, r api.ReplicaStatus) string {
 	var text string
 	switch {
-	case r.Ahead:
+	case v.FaultAt(api.FaultAhead, r.Node) != nil:
 		return "has data that the others are missing"
 	case !r.Active:
 		return "is not responding"

@@ -353,7 +353,7 @@ func printParts(o *options, v *api.Volume) error {
 	if s := v.Status; s != nil {
 		copies := newTable("COPY", "STATE", "LOG INDEX", "BEHIND")
 		for _, r := range s.Replicas {
-			state := cell{replicaState(r), good}
+			state := cell{replicaState(s, r), good}
 			if !r.Active {
 				state.style = bad
 			} else if !r.InSync && !r.Witness {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"slices"
@@ -111,8 +112,6 @@ func (c *change) run() error {
 	case cmd.Notified != nil:
 		c.notified(cmd.Notified)
 		return nil
-	case cmd.SetSeal != nil:
-		return c.setSeal(cmd.SetSeal)
 	case cmd.SetGroup != nil, cmd.RemoveGroup != nil, cmd.AssignGroup != nil, cmd.ManageGroup != nil, cmd.EndGroup != nil, cmd.GroupEnded != nil, cmd.SetCopies != nil, cmd.ClearGroupFailures != nil:
 		return c.failover()
 	case cmd.GroupStarted != nil:
@@ -133,8 +132,8 @@ func (c *change) note(e *Event) {
 	if e.Kind == EventAlert {
 		last := &c.state.Events[len(c.state.Events)-1]
 		last.Alert, last.Over, last.Group = e.Alert, e.Over, e.Group
-		about := OpenAlert{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group, Since: c.cmd.Time}
-		open := slices.DeleteFunc(slices.Clone(c.state.Alerts), about.Same)
+		about := AlertKey{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group}
+		open := slices.DeleteFunc(slices.Clone(c.state.Alerts), func(a AlertKey) bool { return a == about })
 		if !e.Over {
 			open = append(open, about)
 		}
@@ -160,6 +159,10 @@ func (c *change) init(in *Init) error {
 	if in.Node.MaxVersion < clusterversion.Oldest {
 		return errTooOld(in.Node.MaxVersion)
 	}
+	if n := len(in.SealedBy); n != 0 && n != ed25519.PublicKeySize {
+		return refuse(CodeInvalid, "the seal's public key must have %d bytes, not %d", ed25519.PublicKeySize, n)
+	}
+	c.state.SealedBy, c.state.Count = in.SealedBy, c.cmd.Count
 	c.state.ID, c.state.Name, c.state.CA, c.state.SealedKey, c.state.Timing = in.ID, in.Name, in.CA, in.SealedKey, in.Timing
 	c.state.Version, c.state.Created = min(in.Node.MaxVersion, clusterversion.Newest), c.cmd.Time
 	n := in.Node

@@ -474,7 +474,7 @@ func TestNotes(t *testing.T) {
 	b.must(Command{Note: &full})
 	b.must(Command{Note: &full})
 	s := b.m.State()
-	if len(s.Alerts) != 1 || s.Alerts[0].Code != "volume-full" || s.Alerts[0].Since.IsZero() {
+	if len(s.Alerts) != 1 || s.Alerts[0].Code != "volume-full" {
 		t.Errorf("alerts %+v", s.Alerts)
 	}
 	b.must(Command{Note: &over})

@@ -53,7 +53,6 @@ type Command struct {
 	Recover        *Recover        `json:"recover,omitempty"`
 	RaiseVersion   *RaiseVersion   `json:"raise_version,omitempty"`
 	Notified       *Notified       `json:"notified,omitempty"`
-	SetSeal        *SetSeal        `json:"set_seal,omitempty"`
 	Note           *Event          `json:"note,omitempty"`
 	Takeovers      *Takeovers      `json:"takeovers,omitempty"`
 
@@ -77,6 +76,9 @@ type Init struct {
 	SealedKey []byte        `json:"sealed_key"`
 	Timing    config.Timing `json:"timing"`
 	Node      Node          `json:"node"` // its number is 1
+	// SealedBy is the key that verifies the seals of all later commands (Sealer.Public). Without
+	// one, they need none.
+	SealedBy []byte `json:"sealed_by,omitempty"`
 }
 
 // RemoveToken removes a join token.

@@ -22,13 +22,19 @@ type bench struct {
 // newBench returns a bench whose cluster has node a.
 func newBench(t *testing.T) *bench {
 	t.Helper()
+	b := emptyBench(t)
+	b.must(Command{Init: &Init{ID: "cid", Name: "c", Node: Node{Number: 1, Name: "a", Peer: "10.0.0.1:7420", MaxVersion: clusterversion.Newest}}})
+	return b
+}
+
+// emptyBench returns a bench whose cluster has not been created.
+func emptyBench(t *testing.T) *bench {
+	t.Helper()
 	m, err := OpenMachine(simdisk.New(1), "state.json", func(*State) {})
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &bench{t: t, m: m, now: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
-	b.must(Command{Init: &Init{ID: "cid", Name: "c", Node: Node{Number: 1, Name: "a", Peer: "10.0.0.1:7420", MaxVersion: clusterversion.Newest}}})
-	return b
+	return &bench{t: t, m: m, now: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
 }
 
 // do applies a command.

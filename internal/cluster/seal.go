@@ -70,19 +70,3 @@ func (s *State) applyEntry(entry []byte) (*State, Result, error) {
 	next.Count = cmd.Count
 	return next, result, nil
 }
-
-// SetSeal sets the key that verifies seals. From then on, all commands must be sealed.
-type SetSeal struct {
-	By []byte `json:"by"` // Sealer.Public
-}
-
-func (c *change) setSeal(set *SetSeal) error {
-	if len(set.By) != ed25519.PublicKeySize {
-		return refuse(CodeInvalid, "the seal's public key must have %d bytes, not %d", ed25519.PublicKeySize, len(set.By))
-	}
-	if len(c.state.SealedBy) > 0 {
-		return refuse(CodeConflict, "commands are already sealed")
-	}
-	c.state.SealedBy, c.state.Count = set.By, c.cmd.Count
-	return nil
-}

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"testing"
+
+	"holdfast/internal/base/clusterversion"
 )
 
 // enter applies a raw log entry.
@@ -24,8 +26,7 @@ func (b *bench) enter(entry []byte) Result {
 // TestSealedCommands appends entries that any leader of the cluster's Raft group could forge. Only
 // commands sealed by a data node may take effect, and only once.
 func TestSealedCommands(t *testing.T) {
-	b := newBench(t)
-	b.join("b", RoleData)
+	b := emptyBench(t)
 	sealer, thief := NewSealer(bytes.Repeat([]byte{1}, 32)), NewSealer(bytes.Repeat([]byte{2}, 32))
 	entry := func(s *Sealer, count uint64, cmd Command) []byte {
 		t.Helper()
@@ -40,7 +41,7 @@ func TestSealedCommands(t *testing.T) {
 		return s.Seal(text)
 	}
 	on, off := Command{SetMaintenance: &SetMaintenance{On: true}}, Command{SetMaintenance: &SetMaintenance{}}
-	if r := b.enter(entry(sealer, 5, Command{SetSeal: &SetSeal{By: sealer.Public()}})); r.Error != "" {
+	if r := b.enter(entry(sealer, 5, Command{Init: &Init{ID: "cid", Node: Node{Number: 1, MaxVersion: clusterversion.Newest}, SealedBy: sealer.Public()}})); r.Error != "" {
 		t.Fatal(r.Error)
 	}
 	begin, end := entry(sealer, 7, on), entry(sealer, 8, off)
@@ -54,7 +55,7 @@ func TestSealedCommands(t *testing.T) {
 	}{
 		{"not sealed", entry(nil, 6, on), CodeDenied, false},
 		{"sealed by another", entry(thief, 6, on), CodeDenied, false},
-		{"another seal", entry(thief, 6, Command{SetSeal: &SetSeal{By: thief.Public()}}), CodeDenied, false},
+		{"another seal", entry(thief, 6, Command{Init: &Init{ID: "cid", Node: Node{Number: 1, MaxVersion: clusterversion.Newest}, SealedBy: thief.Public()}}), CodeDenied, false},
 		{"from before the seal", entry(sealer, 5, on), CodeDenied, false},
 		{"sealed", begin, "", true},
 		{"sealed, too", end, "", false},

@@ -57,7 +57,7 @@ type State struct {
 	// Reports describes the newest failovers and moves, oldest first; see reports.go.
 	Reports []Report `json:"reports,omitempty"`
 	// Alerts lists the active alerts.
-	Alerts []OpenAlert `json:"alerts,omitempty"`
+	Alerts []AlertKey `json:"alerts,omitempty"`
 	// Channels are the destinations for notifications.
 	Channels []Channel `json:"channels,omitempty"`
 
@@ -219,20 +219,6 @@ type Volume struct {
 	// part in the recovery. Such a node can get a new replica only after it has returned and set
 	// its old replica aside.
 	Excluded []uint64 `json:"without,omitempty"`
-}
-
-// OpenAlert is an alert that, according to the events, was raised and not yet cleared.
-type OpenAlert struct {
-	Code   string    `json:"code"`
-	Node   string    `json:"node,omitempty"`
-	Volume string    `json:"volume,omitempty"`
-	Group  string    `json:"group,omitempty"`
-	Since  time.Time `json:"since"`
-}
-
-// Same reports whether two alerts have the same code and subject.
-func (a OpenAlert) Same(b OpenAlert) bool {
-	return a.Code == b.Code && a.Node == b.Node && a.Volume == b.Volume && a.Group == b.Group
 }
 
 // maxEvents is how many events are kept.

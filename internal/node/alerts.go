@@ -40,7 +40,7 @@ type alerts struct {
 // rebuilds damaged replicas, until the node stops. It runs on every node but acts only on the
 // cluster leader, so that each event is recorded once. Only notifications also work without one.
 func (a *alerts) watch() {
-	var last []cluster.OpenAlert // alerts at the previous check
+	var last []cluster.AlertKey // alerts at the previous check
 	for a.ctx.Err() == nil {
 		wait.Pause(a.ctx, alertsInterval)
 		state, leads := a.cluster.State(), a.cluster.Leads()
@@ -54,7 +54,7 @@ func (a *alerts) watch() {
 		if a.ctx.Err() == nil { // otherwise the status is incomplete
 			a.notifier.Observe(a.ctx, &s, a.recentFailovers())
 		}
-		var now []cluster.OpenAlert
+		var now []cluster.AlertKey
 		if leads {
 			a.rebuildDamaged(ctx, state, &s)
 			now = report.EventAlerts(&s)

@@ -279,14 +279,14 @@ func TestStandby(t *testing.T) {
 		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &on}})
 		nodetest.Await(t, func() bool { return c.Leader().Name != "b" }, func() string { return "node b leads on" })
 		c.Busy(w, 100)
-		var e api.Explanation
+		var e []cluster.Event
 		nodetest.Await(t, func() bool {
 			var err error
-			e, err = c.Nodes[0].API().Explain(c.Context(), "v")
-			return err == nil && e.Leader != "b" && slices.ContainsFunc(e.Events, func(e cluster.Event) bool {
+			e, err = c.Nodes[0].API().Events(c.Context(), 0, false)
+			return err == nil && slices.ContainsFunc(e, func(e cluster.Event) bool {
 				return e.Kind == cluster.EventMove && strings.Contains(e.Text, "standby")
 			})
-		}, func() string { return fmt.Sprintf("explanation %+v", e) })
+		}, func() string { return fmt.Sprintf("events %+v", e) })
 		c.reported(c.Nodes[0], func(f api.Failover) bool { return f.Planned && f.Cause == "node b is in standby" && f.By != "" })
 		c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true}})
 		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &off}})

@@ -44,9 +44,9 @@ func TestRelease(t *testing.T) {
 		if err := lock(other); err != nil {
 			t.Errorf("the lock of a client that was released: %v", err)
 		}
-		x, err := asked.Explain(ctx, "v")
-		if err != nil || !slices.ContainsFunc(x.Events, func(e cluster.Event) bool { return e.Kind == cluster.EventClient }) {
-			t.Errorf("no event tells of the release: %+v, %v", x.Events, err)
+		x, err := asked.Events(ctx, 0, false)
+		if err != nil || !slices.ContainsFunc(x, func(e cluster.Event) bool { return e.Kind == cluster.EventClient }) {
+			t.Errorf("no event tells of the release: %+v, %v", x, err)
 		}
 	})
 }

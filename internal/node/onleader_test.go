@@ -20,8 +20,8 @@ func TestOnLeader(t *testing.T) {
 		leader := c.Leader()
 		asked := c.Other(leader)
 		c.MustStop(leader)
-		r, err := asked.API().Explain(c.Context(), "v")
-		if err != nil || r.Leader == leader.Name {
+		r, err := asked.API().Health(c.Context(), "v")
+		if err != nil || r.Complete == 0 {
 			t.Errorf("%+v, %v", r, err)
 		}
 		// If there is no leader, the request fails after a while.
@@ -35,7 +35,7 @@ func TestOnLeader(t *testing.T) {
 			return err == nil && v.Leader == ""
 		}, func() string { return "it knows of a leader" })
 		var e *api.Error
-		if _, err := asked.API().Explain(c.Context(), "v"); !errors.As(err, &e) || e.Status != http.StatusServiceUnavailable || !strings.Contains(e.Message, "has no leader") {
+		if _, err := asked.API().Health(c.Context(), "v"); !errors.As(err, &e) || e.Status != http.StatusServiceUnavailable || !strings.Contains(e.Message, "has no leader") {
 			t.Errorf("without a leader: %v", err)
 		}
 	})
@@ -65,7 +65,6 @@ func testFrozenLeader(t *testing.T, hasCopy bool) {
 	}{
 		{api.OpLocks.Operation, api.None{}, true},
 		{api.OpCheck.Operation, api.None{}, true},
-		{api.OpExplain.Operation, api.None{}, true},
 		{api.OpHealth.Operation, api.None{}, true},
 		{api.OpCreateSnapshot.Operation, api.SnapshotRequest{Name: "s"}, true},
 		{api.OpMoveVolume.Operation, api.MoveRequest{}, false},

@@ -83,7 +83,7 @@ func TestAdmin(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(s.Nodes) != 3 || v.Leader == "" || len(v.Clients) != 1 || v.Clients[0].Sessions != 1 || v.Space.FreeBytes == 0 || v.Raft.LeaseMS <= 0 || len(v.Exports) != 1 || s.RSSBytes == 0 {
+		if len(s.Nodes) != 3 || v.Leader == "" || len(v.Clients) != 1 || v.Clients[0].Sessions != 1 || v.Space.FreeBytes == 0 || v.Raft.LeaseMS <= 0 || len(v.Exports) != 1 {
 			t.Errorf("status %+v, volume %+v", s, v)
 		}
 	})

@@ -1,13 +1,10 @@
 package node
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
-	"os"
 	"slices"
-	"strconv"
 	"time"
 
 	"holdfast/client/api"
@@ -38,7 +35,6 @@ func (n *Node) Status(ctx context.Context, local bool) api.Status {
 	if !local {
 		others.Merge(&s)
 	}
-	report.MarkAhead(&s)
 	s.Time = n.platform.Now()
 	if !local {
 		alert.Fill(&s)
@@ -57,7 +53,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	group := q.Known(n.cluster)
 	s := api.Status{
 		Cluster: n.id.ClusterName, ClusterID: n.id.ClusterID, Node: n.id.Name, ID: n.id.Node, Role: string(n.id.Role), Release: n.release, Started: n.started,
-		ClusterVersion: state.Version, Revision: state.Revision, ClusterLeader: state.NodeName(group.Leader.Node()), Quorum: n.votes(state, &group), RSSBytes: residentBytes(),
+		ClusterVersion: state.Version, Revision: state.Revision, ClusterLeader: state.NodeName(group.Leader.Node()), Quorum: n.votes(state, &group),
 		Revoked: state.ID != "" && state.IsRevoked(n.id.Node, n.creds.Self().Serial), Data: n.local.Data,
 	}
 	s.Quorum.Leaderless, s.Quorum.Pair = n.cluster.Leaderless(), state.IsPair()
@@ -171,30 +167,13 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 
 // markCorrupt flags the damage to this node's replica as a case for an automatic rebuild.
 func (n *Node) markCorrupt(vs *api.VolumeStatus, v *cluster.Volume) {
-	if f := report.FaultAt(vs, api.FaultDamaged, n.id.Name); f != nil {
+	if f := vs.FaultAt(api.FaultDamaged, n.id.Name); f != nil {
 		f.Corrupt, f.Rebuilt = true, v.RecentRebuild(n.id.Node, n.platform.Now())
 	}
 }
 
 // nodeName returns a member's name, or "" for 0.
 func (n *Node) nodeName(number uint64) string { return n.state().NodeName(number) }
-
-// residentBytes returns the resident memory of the process, or 0 if the kernel does not report it.
-func residentBytes() uint64 {
-	b, err := os.ReadFile("/proc/self/statm")
-	if err != nil {
-		return 0
-	}
-	fields := bytes.Fields(b)
-	if len(fields) < 2 {
-		return 0
-	}
-	pages, err := strconv.ParseUint(string(fields[1]), 10, 64)
-	if err != nil {
-		return 0
-	}
-	return pages * uint64(os.Getpagesize())
-}
 
 // votes returns this node's view of the voters in the cluster's Raft group. Only the leader knows
 // which voters are up.

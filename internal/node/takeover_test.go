@@ -27,17 +27,14 @@ func TestTakeover(t *testing.T) {
 			c.MustStop(was)
 			c.Nodes = slices.DeleteFunc(c.Nodes, func(n *nodetest.Node) bool { return n == was })
 			want := "node " + was.Name + " is stopping"
-			var e api.Explanation
+			var e []cluster.Event
 			nodetest.Await(t, func() bool {
 				var err error
-				e, err = c.Nodes[0].API().Explain(c.Context(), "v")
-				return err == nil && slices.ContainsFunc(e.Events, func(ev cluster.Event) bool {
-					return ev.Kind == cluster.EventMove && ev.Node == e.Leader && strings.Contains(ev.Text, want)
+				e, err = c.Nodes[0].API().Events(c.Context(), 0, false)
+				return err == nil && slices.ContainsFunc(e, func(ev cluster.Event) bool {
+					return ev.Kind == cluster.EventMove && ev.Node == c.Leader().Name && strings.Contains(ev.Text, want)
 				})
 			}, func() string { return fmt.Sprintf("%q is not in %+v", want, e) })
-			if e.Since.IsZero() {
-				t.Error("the start time of the current leadership is not reported")
-			}
 			c.Nodes = append(c.Nodes, was)
 			c.Start(was)
 			c.InSync(3)
@@ -91,8 +88,8 @@ func TestMoveToDamagedCopy(t *testing.T) {
 				t.Errorf("a move to %q: %+v", to, r)
 			}
 		}
-		if e, err := a.API().Explain(c.Context(), "v"); err != nil || len(e.Successors) != 1 || len(e.Successors[0].Reasons) == 0 {
-			t.Errorf("explain: %+v, %v", e, err)
+		if _, v, err := c.View(a); err != nil || report.Objections(&v) == "" {
+			t.Errorf("no reason is given: %+v, %v", v, err)
 		}
 	})
 }

@@ -600,7 +600,7 @@ func TestFullDisks(t *testing.T) {
 		if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull }); i < 0 || strings.Contains(alerts[i].Detail, "stop holdfast") != tt.stop {
 			t.Errorf("%v of %v: %+v", tt.low, tt.members, alerts)
 		}
-		if !strings.Contains(verdict.Text, "clients volume main: clients cannot write") {
+		if !strings.Contains(verdict.Text, "clients cannot write because the disk") {
 			t.Errorf("the verdict is %q", verdict.Text)
 		}
 	}

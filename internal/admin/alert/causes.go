@@ -75,18 +75,18 @@ func (s *view) foldOutages() {
 // MayLast returns a function that reports whether the condition of an alert may still hold,
 // although the status does not list the alert: another alert covers it, or the volume's leader has
 // yet to say. It must not be announced as over then.
-func MayLast(s *api.Status) func(cluster.OpenAlert) bool {
+func MayLast(s *api.Status) func(cluster.AlertKey) bool {
 	all := sync.OnceValue(func() []api.Alert {
 		v := evaluate(s)
 		return append(v.alerts, v.symptoms...)
 	})
-	return func(o cluster.OpenAlert) bool {
+	return func(o cluster.AlertKey) bool {
 		if slices.ContainsFunc(all(), func(a api.Alert) bool {
 			if (o.Code == codeFull || o.Code == "nearly-full") && (a.Code == o.Code || a.Code == codeFull) {
 				// The disk has only become fuller, or full for other volumes too.
 				return o.Volume == "" || o.Volume == a.Volume || slices.Contains(a.Affects, o.Volume)
 			}
-			return o.Same(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group})
+			return o == cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
 		}) {
 			return true
 		}

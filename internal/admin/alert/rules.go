@@ -229,7 +229,7 @@ var rules = []Rule{
 		Code: "node-returned", Severity: api.SeverityRisk, Fault: api.FaultReturned,
 		Text:    "node $peer, which was removed by `holdfast recover`, is running again at $detail",
 		Remedy:  "Stop holdfast there immediately, because it may be serving clients",
-		Detail:  "Save any data that only it has (`holdfast volume save VOLUME FILE --as-is`), and rejoin it with an empty data directory",
+		Detail:  "Back up any data that only it has (`holdfast backup run VOLUME --repository DIR --as-is`), and rejoin it with an empty data directory",
 		Message: "node X, which was removed by `holdfast recover`, is running again",
 		Meaning: "it still has the old cluster configuration. If most of the removed nodes are up, they serve clients at the same addresses",
 		Action:  "stop holdfast there immediately. Save any data that only it has, and rejoin it as a new node (see [recovery](../how-to/recover.md#the-majority-is-lost))",

@@ -93,8 +93,8 @@ var volumeFull = eachDisk(fullNodes, func(v *api.VolumeStatus, low []string) api
 	if v.Space.Exhausted {
 		a.Detail += ". The reserve is used up, so overwriting is refused too"
 	}
-	// The other copies must be a majority. Stopping a node gains little if they are about to be full
-	// too.
+	// The other copies must be a majority. Stopping a node gains little if they are about to be
+	// full too.
 	others := count(v.Replicas, func(r *api.ReplicaStatus) bool { return isCurrent(r) && !slices.Contains(low, r.Node) })
 	if others > 1 && 2*others > len(v.Replicas) && v.Space.FreeBytes <= v.Space.ReserveBytes/2 {
 		a.Detail += ". Until there is space, `systemctl stop holdfast` there lets clients write again immediately"

@@ -501,7 +501,7 @@ var replicaReceiving = eachVolume(func(_ *view, v *api.VolumeStatus, found func(
 
 var replicaSilent = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
-		if r := &v.Replicas[i]; !r.Active && !r.Ahead {
+		if r := &v.Replicas[i]; !r.Active && v.FaultAt(api.FaultAhead, r.Node) == nil {
 			text := "node " + r.Node + " is not responding to the leader, so its copy is falling behind"
 			if r.Witness {
 				text = "node " + r.Node + " is not responding to the leader, so its vote is missing"
@@ -514,7 +514,7 @@ var replicaSilent = eachVolume(func(s *view, v *api.VolumeStatus, found func(api
 var replicaBehind = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
 		r := &v.Replicas[i]
-		if r.InSync || r.Witness || !r.Active || r.Learner || r.FullCopy || r.Ahead {
+		if r.InSync || r.Witness || !r.Active || r.Learner || r.FullCopy || v.FaultAt(api.FaultAhead, r.Node) != nil {
 			continue
 		}
 		behind := fmt.Sprintf("%d entries", r.Lag)

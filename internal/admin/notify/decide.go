@@ -146,7 +146,7 @@ func decide(ch *cluster.Channel, last, now check, past attempts) (*api.Notificat
 	known, worstBefore, worstAfter := make(map[cluster.AlertKey]int), 0, 0
 	for _, a := range ch.Open {
 		known[a.AlertKey], worstBefore = rank(a.Severity), max(worstBefore, rank(a.Severity))
-		if is[a.AlertKey] > 0 || was[a.AlertKey] > 0 || !now.wouldShow(a.AlertKey) || mayLast(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}) && !listed(a.AlertKey) {
+		if is[a.AlertKey] > 0 || was[a.AlertKey] > 0 || !now.wouldShow(a.AlertKey) || mayLast(a.AlertKey) && !listed(a.AlertKey) {
 			worstAfter = max(worstAfter, rank(a.Severity))
 			continue
 		}

@@ -36,7 +36,7 @@ func Routes(b Backend) []apiserver.Route {
 	b.Env.Cluster = shared
 	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker, Inspector: b.Inspector, Repositories: b.Repositories, NotifyDir: b.NotifyDir}
 	return slices.Concat(
-		volumes.Routes(), volumes.ExportRoutes(), volumes.SnapshotRoutes(),
+		volumes.Routes(),
 		workflow.Nodes{Env: b.Env, Pair: b.Pair}.Routes(),
 		workflow.Replicas{Env: b.Env}.Routes(),
 		workflow.Groups{Env: b.Env}.Routes(),

@@ -9,11 +9,11 @@ import (
 )
 
 // EventAlerts lists the open alerts that should be recorded as events.
-func EventAlerts(s *api.Status) []cluster.OpenAlert {
-	open := []cluster.OpenAlert{} // non-nil, because Events treats nil as "not checked yet"
+func EventAlerts(s *api.Status) []cluster.AlertKey {
+	open := []cluster.AlertKey{} // non-nil, because Events treats nil as "not checked yet"
 	for i := range s.Alerts {
 		a := &s.Alerts[i]
-		if o := (cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}); alert.IsEvent(a.Code) && !slices.ContainsFunc(open, o.Same) {
+		if o := (cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}); alert.IsEvent(a.Code) && !slices.Contains(open, o) {
 			open = append(open, o)
 		}
 	}
@@ -22,15 +22,15 @@ func EventAlerts(s *api.Status) []cluster.OpenAlert {
 
 // Events returns the events that bring the recorded alerts up to date. An alert is raised or
 // cleared when two consecutive checks agree on it. last is nil on the first check.
-func Events(state *cluster.State, last, now []cluster.OpenAlert, s *api.Status) []cluster.Event {
+func Events(state *cluster.State, last, now []cluster.AlertKey, s *api.Status) []cluster.Event {
 	written, alerts, mayLast := state.Alerts, s.Alerts, alert.MayLast(s)
 	var events []cluster.Event
 	for _, o := range now {
-		if slices.ContainsFunc(written, o.Same) || !slices.ContainsFunc(last, o.Same) {
+		if slices.Contains(written, o) || !slices.Contains(last, o) {
 			continue
 		}
 		at := slices.IndexFunc(alerts, func(a api.Alert) bool {
-			return o.Same(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group})
+			return o == cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
 		})
 		text := alerts[at].Text
 		if detail := alerts[at].Detail; detail != "" {
@@ -39,7 +39,7 @@ func Events(state *cluster.State, last, now []cluster.OpenAlert, s *api.Status) 
 		events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: text})
 	}
 	for _, o := range written {
-		if last != nil && !slices.ContainsFunc(now, o.Same) && !slices.ContainsFunc(last, o.Same) && !mayLast(o) {
+		if last != nil && !slices.Contains(now, o) && !slices.Contains(last, o) && !mayLast(o) {
 			events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + raisedText(state, o)})
 		}
 	}
@@ -48,9 +48,9 @@ func Events(state *cluster.State, last, now []cluster.OpenAlert, s *api.Status) 
 
 // raisedText returns the text of the event that raised an alert, or the alert's code if that event
 // is no longer stored.
-func raisedText(state *cluster.State, o cluster.OpenAlert) string {
+func raisedText(state *cluster.State, o cluster.AlertKey) string {
 	for _, e := range slices.Backward(state.Events) {
-		if !e.Over && o.Same(cluster.OpenAlert{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group}) {
+		if !e.Over && o == (cluster.AlertKey{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group}) {
 			return e.Text
 		}
 	}

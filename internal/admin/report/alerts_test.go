@@ -9,8 +9,8 @@ import (
 
 // TestAlertEvents checks that an alert is recorded once and that a flapping alert is not recorded.
 func TestAlertEvents(t *testing.T) {
-	type open = []cluster.OpenAlert
-	silent, full := cluster.OpenAlert{Code: "node-silent", Node: "b"}, cluster.OpenAlert{Code: "volume-full", Volume: "main"}
+	type open = []cluster.AlertKey
+	silent, full := cluster.AlertKey{Code: "node-silent", Node: "b"}, cluster.AlertKey{Code: "volume-full", Volume: "main"}
 	alerts := []api.Alert{{Code: "node-silent", Node: "b", Text: "node b does not answer"}, {Code: "volume-full", Volume: "main", Text: "it is full"}}
 	said := []cluster.Event{{Kind: cluster.EventAlert, Node: "b", Alert: "node-silent", Text: "node b does not answer at 10.0.0.12:7420"}}
 	for _, tt := range []struct {
@@ -59,10 +59,10 @@ func TestHiddenAlertIsNotOver(t *testing.T) {
 		"mirror-lag":    {Leader: "a", Mirrors: []api.MirrorStatus{{JobState: failing}}},
 		"mirror-failed": {Leader: "a", Mirrors: []api.MirrorStatus{{JobState: api.JobState{Error: "away", FailingFor: 1}}}},
 	} {
-		state := &cluster.State{Alerts: []cluster.OpenAlert{{Code: code, Volume: "main"}}}
+		state := &cluster.State{Alerts: []cluster.AlertKey{{Code: code, Volume: "main"}}}
 		for want, v := range []api.VolumeStatus{v, {Leader: "a"}} {
 			v.Name = "main"
-			if got := Events(state, []cluster.OpenAlert{}, nil, &api.Status{Volumes: []api.VolumeStatus{v}}); len(got) != want {
+			if got := Events(state, []cluster.AlertKey{}, nil, &api.Status{Volumes: []api.VolumeStatus{v}}); len(got) != want {
 				t.Errorf("%s: %+v, want %d events", code, got, want)
 			}
 		}

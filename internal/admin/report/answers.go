@@ -16,10 +16,10 @@ import (
 // Answers holds the results of querying the other nodes, by node number. A node that appears in no
 // field did not respond.
 type Answers struct {
-	Nodes   map[uint64]api.Status
-	Clocks  map[uint64]ClockReading // for the nodes that reported their time
-	Refused []uint64                // nodes that reject this node's certificate
-	Expired []uint64                // nodes whose certificates have expired according to this node's clock
+	Nodes  map[uint64]api.Status
+	Clocks map[uint64]ClockReading // for the nodes that reported their time
+	// Untrusted holds api.NodeRefuses or api.NodeExpired for nodes with a certificate problem.
+	Untrusted map[uint64]api.NodeState
 }
 
 // mergeFaults adds to s the faults that other nodes have reported about themselves and about the
@@ -42,20 +42,13 @@ func (a *Answers) Merge(s *api.Status) {
 		if ns.ID == s.ID {
 			continue
 		}
-		o, answers := a.Nodes[ns.ID]
-		switch {
-		case answers:
+		ns.State = cmp.Or(a.Untrusted[ns.ID], api.NodeSilent)
+		if o, answers := a.Nodes[ns.ID]; answers {
 			ns.State, ns.Release, ns.Started = api.NodeAnswers, o.Release, o.Started
 			ns.Unaware = s.Quorum.Leaderless > 0 && o.Quorum.Leaderless == 0 || o.Revision < s.Revision
 			if at := slices.IndexFunc(o.Nodes, func(o api.NodeStatus) bool { return o.ID == ns.ID }); at >= 0 {
 				ns.Disks, ns.Page = o.Nodes[at].Disks, o.Nodes[at].Page
 			}
-		case slices.Contains(a.Refused, ns.ID):
-			ns.State = api.NodeRefuses
-		case slices.Contains(a.Expired, ns.ID):
-			ns.State = api.NodeExpired
-		default:
-			ns.State = api.NodeSilent
 		}
 		if r, ok := a.Clocks[ns.ID]; ok {
 			ns.ClockOffset, ns.ClockUncertainty = &r.Offset, r.Uncertainty
@@ -143,7 +136,7 @@ type refusers struct {
 	by map[uint64]bool
 }
 
-// remember records the results of a round of queries. It adds to a.Refused the nodes that refused
+// remember records the results of a round of queries. It adds to a.Untrusted the nodes that refused
 // earlier and did not respond this time.
 func (r *refusers) remember(a *Answers) {
 	r.mu.Lock()
@@ -154,13 +147,13 @@ func (r *refusers) remember(a *Answers) {
 	for number := range a.Nodes {
 		delete(r.by, number)
 	}
-	for _, number := range a.Refused {
-		r.by[number] = true
+	for number, state := range a.Untrusted {
+		if state == api.NodeRefuses {
+			r.by[number] = true
+		}
 	}
 	for number := range r.by {
-		if !slices.Contains(a.Refused, number) && !slices.Contains(a.Expired, number) {
-			a.Refused = append(a.Refused, number)
-		}
+		a.Untrusted[number] = cmp.Or(a.Untrusted[number], api.NodeRefuses)
 	}
 }
 
@@ -192,18 +185,6 @@ func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
 		v.State = api.NodeSilent
 		if _, ok := answers[v.ID]; ok {
 			v.State = api.NodeAnswers
-		}
-	}
-}
-
-// MarkAhead flags each replica that has more data than the volume's other replicas. The volume's
-// leader cannot detect this itself.
-func MarkAhead(s *api.Status) {
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		for k := range v.Replicas {
-			r := &v.Replicas[k]
-			r.Ahead = slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultAhead && f.Node == r.Node })
 		}
 	}
 }

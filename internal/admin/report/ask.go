@@ -34,7 +34,7 @@ type Asker struct {
 // Ask queries all other nodes concurrently. If a node times out, Ask queries the rest again,
 // because they may have taken over its volumes in the meantime.
 func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
-	all := &Answers{Nodes: make(map[uint64]api.Status), Clocks: make(map[uint64]ClockReading)}
+	all := &Answers{Nodes: make(map[uint64]api.Status), Clocks: make(map[uint64]ClockReading), Untrusted: make(map[uint64]api.NodeState)}
 	var others []uint64
 	for i := range state.Nodes {
 		if number := state.Nodes[i].Number; number != a.Self {
@@ -74,9 +74,9 @@ func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, 
 					all.Clocks[number] = ReadClock(sent, received, s.Time)
 				}
 			case errors.Is(err, identity.ErrCertificate):
-				all.Refused = append(all.Refused, number)
+				all.Untrusted[number] = api.NodeRefuses
 			case errors.Is(err, identity.ErrExpired):
-				all.Expired = append(all.Expired, number)
+				all.Untrusted[number] = api.NodeExpired
 			}
 		})
 	}

@@ -27,13 +27,3 @@ func MergeFaults(list, more []api.Fault) []api.Fault {
 	})
 	return list
 }
-
-// FaultAt returns the fault of the given kind for a volume's replica on a node, or nil if there is
-// none.
-func FaultAt(v *api.VolumeStatus, kind api.FaultKind, node string) *api.Fault {
-	at := slices.IndexFunc(v.Faults, func(f api.Fault) bool { return f.Kind == kind && f.Node == node })
-	if at < 0 {
-		return nil
-	}
-	return &v.Faults[at]
-}

@@ -3,6 +3,7 @@ package report
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"holdfast/client/api"
 )
@@ -132,7 +133,7 @@ func (l loss) volume(v *api.VolumeStatus) api.Outcome {
 	case !l.has(v.Leader):
 		return outcome(api.FateContinues, "continues on node "+v.Leader+copiesLeft(copies))
 	}
-	if f := FaultAt(v, api.FaultNoSuccessor, v.Leader); f != nil || len(successors) == 0 {
+	if f := v.FaultAt(api.FaultNoSuccessor, v.Leader); f != nil || len(successors) == 0 {
 		why := Objections(v)
 		if f != nil {
 			why = f.Detail
@@ -155,14 +156,7 @@ func copiesLeft(nodes []string) string {
 
 // either joins alternatives: "a", "a or b", "a, b or c".
 func either(names []string) string {
-	text := names[0]
-	for i, name := range names[1:] {
-		if i == len(names)-2 {
-			return text + " or " + name
-		}
-		text += ", " + name
-	}
-	return text
+	return strings.Replace(api.List(names), " and ", " or ", 1) // node names have no spaces
 }
 
 func (l loss) group(g *api.GroupStatus) api.Outcome {

@@ -16,17 +16,6 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-// ExportRoutes returns the routes of the operations on exports.
-func (w Volumes) ExportRoutes() []apiserver.Route {
-	return []apiserver.Route{
-		apiserver.HandleNamed(api.OpExports, w.Exports),
-		apiserver.HandleNamed(api.OpExport, w.Export),
-		apiserver.HandleNamed(api.OpAddExport, w.AddExport),
-		apiserver.HandleNamed(api.OpDeleteExport, w.DeleteExport),
-		apiserver.HandleNamed(api.OpUpdateExport, w.UpdateExport),
-	}
-}
-
 // Exports returns a volume's exports.
 func (w Volumes) Exports(ctx context.Context, name string, _ api.None) ([]config.Export, error) {
 	_, v, err := w.volume(ctx, name)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"holdfast/client/api"
@@ -27,7 +28,6 @@ type Groups struct{ Env }
 // Routes returns the routes of the operations.
 func (w Groups) Routes() []apiserver.Route {
 	return []apiserver.Route{
-		apiserver.Handle(api.OpGroups, w.List),
 		apiserver.Handle(api.OpCreateGroup, w.Create),
 		apiserver.HandleNamed(api.OpGroup, w.Get),
 		apiserver.HandleNamed(api.OpUpdateGroup, w.Update),
@@ -36,11 +36,6 @@ func (w Groups) Routes() []apiserver.Route {
 		apiserver.HandleNamed(api.OpRetryGroup, w.Retry),
 		apiserver.HandleNamed(api.OpRecoverGroup, w.Recover),
 	}
-}
-
-// List returns the failover groups.
-func (w Groups) List(ctx context.Context, _ api.None) ([]api.GroupStatus, error) {
-	return append([]api.GroupStatus{}, w.status(ctx).Groups...), nil
 }
 
 // Get returns a group's status, optionally after waiting until it is running, off or unmanaged.
@@ -159,22 +154,27 @@ func checkTarget(s *api.Status, g *cluster.FailoverGroup, to *cluster.Node) erro
 	return nil
 }
 
-// awaitRunning waits until a group is running, on the node on if that is set.
-func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupStatus, error) {
-	ctx, cancel := withTimeout(ctx, groupTimeout, "group %s is not running after %v", name, groupTimeout)
+// awaitGroup is Env.await for a group that is to reach a state. It returns the last status.
+func (w Groups) awaitGroup(ctx context.Context, name string, want api.GroupState, poll func(g *api.GroupStatus) (string, error)) (last api.GroupStatus, err error) {
+	ctx, cancel := withTimeout(ctx, groupTimeout, "group %s is not %s after %v", name, want, groupTimeout)
 	defer cancel()
-	var running api.GroupStatus
-	began := time.Now()
-	err := w.await(ctx, func(s *api.Status) (string, error) {
+	err = w.await(ctx, func(s *api.Status) (string, error) {
 		g := s.GroupNamed(name)
-		if g == nil {
+		if g == nil && want != api.GroupOff {
 			return "", api.Errorf(http.StatusNotFound, "failover group %q not found", name)
 		}
+		last = *cmp.Or(g, &api.GroupStatus{Name: name, State: api.GroupOff})
+		return poll(g)
+	})
+	return last, err
+}
+
+// awaitRunning waits until a group is running, on the node on if that is set.
+func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupStatus, error) {
+	began, running := time.Now(), sync.OnceValue(time.Now)
+	return w.awaitGroup(ctx, name, api.GroupRunning, func(g *api.GroupStatus) (string, error) {
 		if g.State == api.GroupRunning && (on == "" || g.Node == on) {
-			if running.State == "" {
-				began = time.Now()
-			}
-			running = *g
+			began = running()
 			return awaitPublished("group "+name+" is running on node "+g.Node, began, g.Publications...)
 		}
 		for _, f := range g.Failures { // a move clears earlier failures
@@ -193,27 +193,19 @@ func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupSta
 		}
 		return groupProgress(g), nil
 	})
-	return running, err
 }
 
 // awaitUnmanaged waits until a group's holder has stopped monitoring it.
 func (w Groups) awaitUnmanaged(ctx context.Context, name string) (api.GroupStatus, error) {
-	ctx, cancel := withTimeout(ctx, groupTimeout, "group %s is still managed after %v", name, groupTimeout)
-	defer cancel()
-	var status api.GroupStatus
-	err := w.await(ctx, func(s *api.Status) (string, error) {
-		switch g := s.GroupNamed(name); {
-		case g == nil:
-			return "", api.Errorf(http.StatusNotFound, "failover group %q not found", name)
+	return w.awaitGroup(ctx, name, api.GroupUnmanaged, func(g *api.GroupStatus) (string, error) {
+		switch {
 		case g.State == api.GroupSilent:
 			return "", conflict("node %s is not responding, so it may still manage group %s", g.Node, name)
 		case g.State == api.GroupUnmanaged:
-			status = *g
 			return "", nil
 		}
 		return "waiting until group " + name + " is no longer monitored", nil
 	})
-	return status, err
 }
 
 // groupProgress describes the progress of a group that an operation is waiting for. The group's
@@ -221,10 +213,8 @@ func (w Groups) awaitUnmanaged(ctx context.Context, name string) (api.GroupStatu
 func groupProgress(g *api.GroupStatus) string {
 	switch {
 	case g.Problem != "" || g.Stuck:
-	case g.State == api.GroupStarting:
-		return fmt.Sprintf("group %s is starting on node %s", g.Name, g.Node)
-	case g.State == api.GroupStopping:
-		return fmt.Sprintf("group %s is stopping on node %s", g.Name, g.Node)
+	case g.State == api.GroupStarting, g.State == api.GroupStopping:
+		return fmt.Sprintf("group %s is %s on node %s", g.Name, g.State, g.Node)
 	case g.State == api.GroupRunning:
 		return fmt.Sprintf("group %s is still running on node %s", g.Name, g.Node)
 	}
@@ -233,11 +223,9 @@ func groupProgress(g *api.GroupStatus) string {
 
 // awaitOff waits until a group that is being stopped or deleted is not running on any node.
 func (w Groups) awaitOff(ctx context.Context, name string) (api.GroupStatus, error) {
-	ctx, cancel := withTimeout(ctx, groupTimeout, "group %s has not stopped after %v", name, groupTimeout)
-	defer cancel()
 	began := time.Now()
-	return api.GroupStatus{Name: name, State: api.GroupOff}, w.await(ctx, func(s *api.Status) (string, error) {
-		return groupEnded(s.GroupNamed(name), time.Since(began) > stuckAfter)
+	return w.awaitGroup(ctx, name, api.GroupOff, func(g *api.GroupStatus) (string, error) {
+		return groupEnded(g, time.Since(began) > stuckAfter)
 	})
 }
 

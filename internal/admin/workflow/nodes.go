@@ -27,18 +27,12 @@ type Nodes struct {
 // Routes returns the routes of the operations.
 func (n Nodes) Routes() []apiserver.Route {
 	return []apiserver.Route{
-		apiserver.Handle(api.OpNodes, n.List),
 		apiserver.HandleNamed(api.OpSetNode, n.Set),
 		apiserver.HandleNamed(api.OpRemoveNode, n.Remove),
 		apiserver.HandleNamed(api.OpStandby, n.Standby),
 		apiserver.HandleNamed(api.OpResume, n.Resume),
 		apiserver.HandleNamed(api.OpConfirmOff, n.ConfirmOff),
 	}
-}
-
-// List returns the nodes.
-func (n Nodes) List(ctx context.Context, _ api.None) ([]api.NodeStatus, error) {
-	return n.status(ctx).Nodes, nil
 }
 
 // Set changes a node's settings.

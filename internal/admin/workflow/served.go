@@ -51,10 +51,10 @@ func (w Volumes) askServe(ctx context.Context, spec *config.VolumeSpec) (warning
 	for _, n := range all {
 		able = able || len(n.Problems) == 0
 		for _, p := range n.Problems {
-			switch p.Kind {
-			case api.ServeAddressOwn: // check this first, because the other nodes report the same conflict as ServeAddressInUse
+			switch {
+			case p.Own: // check this first, because the other nodes report the same conflict as InUse
 				return nil, conflict("nothing was changed: %s", p.Detail)
-			case api.ServeAddressInUse:
+			case p.InUse:
 				inUse = cmp.Or(inUse, conflict("nothing was changed, because clients would reach another machine: %s. If that is about to change, add --force", p.Detail))
 			}
 			texts = append(texts, p.Detail)

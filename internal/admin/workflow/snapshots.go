@@ -25,17 +25,6 @@ const (
 	maxLockYears = 30
 )
 
-// SnapshotRoutes returns the routes of the operations on snapshots.
-func (w Volumes) SnapshotRoutes() []apiserver.Route {
-	return []apiserver.Route{
-		apiserver.HandleNamed(api.OpCreateSnapshot, w.CreateSnapshot),
-		apiserver.HandleNamed(api.OpDeleteSnapshots, w.DeleteSnapshots),
-		apiserver.HandleNamed(api.OpLockSnapshot, w.LockSnapshot),
-		apiserver.HandleNamed(api.OpRollback, w.Rollback),
-		apiserver.HandleNamed(api.OpClone, w.Clone),
-	}
-}
-
 // CreateSnapshot takes a snapshot of one export, or of all at one instant.
 func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.SnapshotRequest) ([]api.Snapshot, error) {
 	create := &dataset.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: q.Name, ID: rand.Text()}}

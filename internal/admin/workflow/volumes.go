@@ -51,6 +51,16 @@ func (w Volumes) Routes() []apiserver.Route {
 		apiserver.HandleNamed(api.OpVolume, w.Get),
 		apiserver.HandleNamed(api.OpUpdateVolume, w.Update),
 		apiserver.HandleNamed(api.OpDeleteVolume, w.Delete),
+		apiserver.HandleNamed(api.OpExports, w.Exports),
+		apiserver.HandleNamed(api.OpExport, w.Export),
+		apiserver.HandleNamed(api.OpAddExport, w.AddExport),
+		apiserver.HandleNamed(api.OpDeleteExport, w.DeleteExport),
+		apiserver.HandleNamed(api.OpUpdateExport, w.UpdateExport),
+		apiserver.HandleNamed(api.OpCreateSnapshot, w.CreateSnapshot),
+		apiserver.HandleNamed(api.OpDeleteSnapshots, w.DeleteSnapshots),
+		apiserver.HandleNamed(api.OpLockSnapshot, w.LockSnapshot),
+		apiserver.HandleNamed(api.OpRollback, w.Rollback),
+		apiserver.HandleNamed(api.OpClone, w.Clone),
 	}
 }
 

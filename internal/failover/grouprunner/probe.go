@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"sync"
 
+	"github.com/prometheus/procfs"
+
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
@@ -56,9 +58,9 @@ func probe(ctx context.Context, m *config.Monitor, children programTracker) erro
 		if err != nil {
 			return errors.New("the file does not start with a process ID")
 		}
-		return probeProcess(func(p process) bool { return p.pid == pid })
+		return probeProcess(func(p procfs.ProcStat) bool { return p.PID == pid })
 	case m.Process != "":
-		return probeProcess(func(p process) bool { return p.name == m.Process[:min(len(m.Process), maxProcessName)] })
+		return probeProcess(func(p procfs.ProcStat) bool { return p.Comm == m.Process[:min(len(m.Process), maxProcessName)] })
 	case m.Port != "":
 		address, _ := m.Server()
 		c, err := platform.Dial(ctx, "tcp", address)
@@ -72,9 +74,9 @@ func probe(ctx context.Context, m *config.Monitor, children programTracker) erro
 	return errUnknown
 }
 
-func probeProcess(is func(process) bool) error {
+func probeProcess(is func(procfs.ProcStat) bool) error {
 	all, err := processes()
-	if err == nil && !slices.ContainsFunc(all, func(p process) bool { return is(p) && !p.stopped }) {
+	if err == nil && !slices.ContainsFunc(all, func(p procfs.ProcStat) bool { return is(p) && p.State != "T" }) { // T is stopped by a signal
 		return errors.New("the process is not running")
 	}
 	return err

@@ -109,8 +109,8 @@ func (s programTracker) end(ctx context.Context) error {
 func member(group, session int) (int, error) {
 	all, err := processes()
 	for _, p := range all {
-		if p.group == group && p.session == session {
-			return p.pid, nil
+		if p.PGRP == group && p.Session == session {
+			return p.PID, nil
 		}
 	}
 	return 0, err

@@ -52,7 +52,7 @@ type Driver interface {
 const (
 	// RetryPause is the delay before retrying a request that was rejected while the phase is still
 	// Serving. This can happen because Raft detects an expired lease or a transfer slightly before
-	// Event is called. A lease that is renewed in time causes no event, so there is none to wait for.
+	// Event is called. A lease that is renewed in time causes no event to wait for.
 	RetryPause = time.Millisecond
 	// SourcePause is the delay before a request asks again for blocks that only a silent node has.
 	// Only asking shows whether that node serves blocks again.

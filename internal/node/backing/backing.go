@@ -23,8 +23,6 @@ type Kind interface {
 	// SuppliesAddress reports whether a machine may get the volume's fixed address together with
 	// its data, so that it need not have the address beforehand.
 	SuppliesAddress() bool
-	// Concerns reports whether an event belongs in the volume's history.
-	Concerns(e *cluster.Event) bool
 	// WhyPlaced explains what decides where the volume is served, or returns "" if package
 	// placement does.
 	WhyPlaced() string
@@ -69,9 +67,6 @@ func (k Replicas) Candidates(s *cluster.State) []uint64 {
 // SuppliesAddress implements Kind.
 func (Replicas) SuppliesAddress() bool { return false }
 
-// Concerns implements Kind.
-func (k Replicas) Concerns(e *cluster.Event) bool { return e.Volume == k.spec.Name }
-
 // WhyPlaced implements Kind.
 func (Replicas) WhyPlaced() string { return "" }
 
@@ -105,11 +100,6 @@ func (k OnGroup) Candidates(s *cluster.State) []uint64 {
 
 // SuppliesAddress implements Kind. The address may be one of the group's resources.
 func (OnGroup) SuppliesAddress() bool { return true }
-
-// Concerns implements Kind.
-func (k OnGroup) Concerns(e *cluster.Event) bool {
-	return e.Volume == k.spec.Name || e.Group == k.spec.Group
-}
 
 // WhyPlaced implements Kind.
 func (k OnGroup) WhyPlaced() string {

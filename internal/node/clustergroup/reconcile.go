@@ -47,9 +47,6 @@ func (g *Member) reconcileOnce(ctx context.Context) error {
 	if a := g.aloneDecision.Load(); a != nil {
 		return g.finishAlone(ctx, a)
 	}
-	if err := g.requireSeals(ctx); err != nil {
-		return err
-	}
 	if err := g.reconcileMembers(ctx, s); err != nil {
 		g.cfg.Log.Info("not all nodes are voting in the cluster yet", "err", err)
 	}
@@ -75,6 +72,7 @@ func (g *Member) createCluster(ctx context.Context) error {
 	if first == nil {
 		return errors.New("this node leads an empty cluster that it did not create: its data directory is incomplete")
 	}
+	first.SealedBy = cluster.NewSealer(g.cfg.Identity.ClusterKey).Public()
 	r, err := g.Propose(ctx, cluster.Command{By: "init", Init: first})
 	if err != nil {
 		return err

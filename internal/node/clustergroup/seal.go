@@ -37,16 +37,3 @@ func (g *Member) submit(ctx context.Context, cmd cluster.Command) error {
 	}
 	return g.replica.Propose(ctx, entry)
 }
-
-// requireSeals makes the cluster reject all future commands that are not sealed by a data node.
-func (g *Member) requireSeals(ctx context.Context) error {
-	if s := g.State(); len(s.SealedBy) > 0 {
-		return nil
-	}
-	by := cluster.NewSealer(g.cfg.Identity.ClusterKey).Public()
-	r, err := g.Propose(ctx, cluster.Command{By: "cluster", SetSeal: &cluster.SetSeal{By: by}})
-	if err != nil {
-		return err
-	}
-	return r.Err()
-}

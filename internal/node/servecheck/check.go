@@ -57,94 +57,71 @@ func New(c Config) *Checker { return &Checker{cfg: c} }
 
 // canServe checks whether this node could serve a volume with the given configuration.
 func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.ServeCheck {
-	found := api.ServeCheck{Node: c.cfg.Name, Problems: []api.ServeProblem{}}
-	add := func(kind api.ServeProblemKind, format string, arg ...any) {
-		found.Problems = append(found.Problems, api.ServeProblem{Kind: kind, Detail: fmt.Sprintf(format, arg...)})
+	var problems []api.ServeProblem
+	ports := slices.Clone(spec.MountAddrs())
+	if spec.NodePort != 0 && !slices.ContainsFunc(c.cfg.State().Volumes, func(v cluster.Volume) bool { return v.Spec.NodePort == spec.NodePort }) {
+		for _, ip := range c.cfg.NodePortAddrs(ctx, spec) {
+			ports = append(ports, netip.AddrPortFrom(ip, spec.NodePort))
+		}
 	}
-	for _, at := range spec.MountAddrs() {
+	for _, at := range ports {
 		if persists(ctx, func() bool {
 			return !c.cfg.ListensAt(at) && errors.Is(platform.From(ctx).CheckPort(at), syscall.EADDRINUSE)
 		}) {
-			add(api.ServePortTaken, "%s", monitor.PortTaken(c.cfg.Name, at))
+			problems = append(problems, problem("%s", monitor.PortTaken(c.cfg.Name, at)))
 			break // the port is probably taken at all addresses
 		}
 	}
 	if !backing.Of(spec).SuppliesAddress() {
 		for _, at := range monitor.ForeignAddrs(ctx, spec) {
-			add(api.ServeNoNetwork, "node %s does not have the address %s: use --address for a moving address, or --node-port", c.cfg.Name, at.Addr())
+			problems = append(problems, problem("node %s does not have the address %s: use --address for a moving address, or --node-port", c.cfg.Name, at.Addr()))
 		}
-	}
-	if at, taken := c.nodePortTaken(ctx, spec); taken {
-		add(api.ServePortTaken, "%s", monitor.PortTaken(c.cfg.Name, at))
 	}
 	moving := spec.FloatingMounts()
-	devices, problems := make([]string, len(moving)), make([]*api.ServeProblem, len(moving))
+	found := make([]api.ServeProblem, len(moving))
 	var all sync.WaitGroup
 	for i, m := range moving {
-		all.Go(func() { devices[i], problems[i] = c.canHave(ctx, spec.Address.OnLink(), m) })
+		all.Go(func() { found[i] = c.canHave(ctx, spec.Address.OnLink(), m) })
 	}
 	all.Wait()
-	for i, p := range problems {
-		if i == 0 {
-			found.Interface = devices[i]
-		}
-		if p != nil {
-			found.Problems = append(found.Problems, *p)
-		}
-	}
-	return found
+	found = slices.DeleteFunc(found, func(p api.ServeProblem) bool { return p.Detail == "" })
+	return api.ServeCheck{Node: c.cfg.Name, Problems: append(problems, found...)}
 }
 
-// nodePortTaken reports whether spec adds a node port that another program is already using.
-func (c *Checker) nodePortTaken(ctx context.Context, spec *config.VolumeSpec) (at netip.AddrPort, taken bool) {
-	if spec.NodePort == 0 || slices.ContainsFunc(c.cfg.State().Volumes, func(v cluster.Volume) bool { return v.Spec.NodePort == spec.NodePort }) {
-		return at, false
-	}
-	for _, ip := range c.cfg.NodePortAddrs(ctx, spec) {
-		at = netip.AddrPortFrom(ip, spec.NodePort)
-		if persists(ctx, func() bool {
-			return !c.cfg.ListensAt(at) && errors.Is(platform.From(ctx).CheckPort(at), syscall.EADDRINUSE)
-		}) {
-			return at, true
-		}
-	}
-	return at, false
+func problem(format string, arg ...any) api.ServeProblem {
+	return api.ServeProblem{Detail: fmt.Sprintf(format, arg...)}
 }
 
-// canHave returns the interface on which this node would hold an address, and any problem with
-// holding it.
-func (c *Checker) canHave(ctx context.Context, onLink bool, m config.Mount) (device string, problem *api.ServeProblem) {
-	because := func(k api.ServeProblemKind, format string, arg ...any) *api.ServeProblem {
-		return &api.ServeProblem{Kind: k, Detail: fmt.Sprintf(format, arg...)}
-	}
+// canHave returns the problem that this node would have with holding an address, or the zero value.
+func (c *Checker) canHave(ctx context.Context, onLink bool, m config.Mount) api.ServeProblem {
 	if c.isOwnAddress(ctx, m) {
-		return "", because(api.ServeAddressOwn, "%s is an address of node %s itself: a volume needs an address that no machine has and that can move", m.Prefix.Addr(), c.cfg.Name)
+		return api.ServeProblem{Own: true, Detail: fmt.Sprintf("%s is an address of node %s itself: a volume needs an address that no machine has and that can move", m.Prefix.Addr(), c.cfg.Name)}
 	}
 	if !onLink {
 		if d, err := c.check(ctx, false, m.Prefix, m.Device); err == nil && d.Err != nil {
-			return "", because(api.ServeNoNetwork, "node %s: %v", c.cfg.Name, d.Err)
+			return problem("node %s: %v", c.cfg.Name, d.Err)
 		}
-		return "", nil
+		return api.ServeProblem{}
 	}
 	link, _, err := c.cfg.Network.Interface(m.Prefix, m.Device)
 	var none *address.DeviceError
 	switch {
 	case errors.As(err, &none):
-		return "", because(api.ServeNoNetwork, "node %s: %v", c.cfg.Name, err)
+		return problem("node %s: %v", c.cfg.Name, err)
 	case err != nil:
-		return "", nil // the machine's interfaces are unknown
+		return api.ServeProblem{} // the machine's interfaces are unknown
 	case !link.Up:
-		return "", because(api.ServeNoCarrier, "interface %s of node %s is down or has no carrier: check its cable and switch", link.Name, c.cfg.Name)
+		return problem("interface %s of node %s is down or has no carrier: check its cable and switch", link.Name, c.cfg.Name)
 	}
 	mac, err := c.FindConflict(ctx, m.Prefix, m.Device)
 	switch {
 	case err != nil:
 		c.cfg.Log.Info("failed to check whether another machine has the address", "address", m.Prefix, "err", err)
 	case mac != "":
-		return link.Name, because(api.ServeAddressInUse, "%s is in use by another machine (link address %s) on the network of node %s, interface %s: remove it from that machine, or use another address",
-			m.Prefix.Addr(), mac, c.cfg.Name, link.Name)
+		return api.ServeProblem{InUse: true, Detail: fmt.Sprintf("%s is in use by another machine (link address %s) on the network of node %s, interface %s: remove it from that machine, or use another address",
+			m.Prefix.Addr(), mac, c.cfg.Name, link.Name)}
 	}
-	return link.Name, nil
+	return api.ServeProblem{}
 }
 
 // releasedWithin is how long a node may still hold the address and port of a volume that was just

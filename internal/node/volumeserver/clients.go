@@ -228,3 +228,16 @@ func hostName(owner string) string {
 	}
 	return last
 }
+
+// duplicateOwners lists the machines that use the same client owner.
+func (cl *clientState) duplicateOwners() []api.DuplicateOwners {
+	var out []api.DuplicateOwners
+	for _, n := range cl.nfs4.DuplicateOwners() {
+		same := api.DuplicateOwners{Name: n.Owner, Reconnects: n.Returns, Last: n.Last.UTC()}
+		for _, a := range n.Addresses {
+			same.Addresses = append(same.Addresses, a.String())
+		}
+		out = append(out, same)
+	}
+	return out
+}

@@ -11,7 +11,6 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/report"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/capacity"
@@ -147,7 +146,7 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 	at := slices.IndexFunc(st.Volumes, func(v api.VolumeStatus) bool { return v.ID == ps.number })
 	lacks := ""
 	if at >= 0 {
-		if f := report.FaultAt(&st.Volumes[at], api.FaultNoSpace, st.Node); f != nil {
+		if f := st.Volumes[at].FaultAt(api.FaultNoSpace, st.Node); f != nil {
 			lacks = f.Detail
 		}
 	}

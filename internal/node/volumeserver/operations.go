@@ -24,7 +24,6 @@ func Routes(r *leader.Router[*Server]) []apiserver.Route {
 		leader.Handle(r, api.OpLocks, func(s *Server, ctx context.Context, _ api.None) ([]api.LockStatus, error) {
 			return s.clients.locks(ctx)
 		}),
-		leader.Handle(r, api.OpExplain, func(s *Server, _ context.Context, _ api.None) (api.Explanation, error) { return s.mover.explain() }),
 		leader.Handle(r, api.OpCheck, func(s *Server, ctx context.Context, _ api.None) (api.CheckResult, error) { return s.checker.check(ctx) }),
 		leader.Handle(r, api.OpHealth, (*Server).health),
 

@@ -75,7 +75,6 @@ type Server struct {
 	// These fields track conditions over time for the status.
 	unserved clock.Condition
 	recency  recency
-	progress progress
 
 	stop     context.CancelFunc
 	left     bool  // guarded by leadership.mu
@@ -367,7 +366,6 @@ func (s *Server) event(e replica.Event) {
 func (s *Server) tick() {
 	t := time.NewTimer(wait.UntilBeat(tickInterval))
 	defer t.Stop()
-	var duplicateOwners []string
 	for {
 		select {
 		case <-s.ctx.Done():
@@ -379,7 +377,6 @@ func (s *Server) tick() {
 			s.intake.recheck()
 			s.clients.reportLosses()
 			s.space.freePacks()
-			duplicateOwners = s.clients.logDuplicateOwners(duplicateOwners)
 			if s.replica.Serving() {
 				s.space.publish()
 				s.keeper.Tick()

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"strings"
-	"sync"
 	"time"
 
 	"holdfast/client/api"
@@ -145,7 +144,7 @@ func (s *Server) replicaStatus(state *cluster.State, p *replica.PeerStatus, vs *
 		r.Role = "learner"
 	}
 	if p.Snapshot { // the size of the metadata is not known, so there is no estimate yet
-		r.SentBytes, r.Rate = p.SnapshotBytes, s.progress.update(p.ID.Node(), p.SnapshotBytes)
+		r.SentBytes = p.SnapshotBytes
 	} else if report, _ := peerreport.Decode(p.Report); p.Incomplete {
 		describeFetching(&r, report.Missing, report.Fetched, report.Rate)
 	}
@@ -159,37 +158,4 @@ func describeFetching(r *api.ReplicaStatus, missing, fetched, rate uint64) {
 	if rate > 0 {
 		r.Remaining = float64(missing) / float64(rate)
 	}
-}
-
-// progress measures the transfer rate of snapshots.
-type progress struct {
-	mu    sync.Mutex
-	peers map[uint64]sample
-}
-
-// update records the number of snapshot bytes sent to a member. It returns the average rate in
-// bytes per second.
-func (p *progress) update(id uint64, sent int64) (rate float64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	now := time.Now()
-	s, ok := p.peers[id]
-	if !ok || sent < s.last {
-		s = sample{began: now, first: sent}
-	}
-	s.last = sent
-	if p.peers == nil {
-		p.peers = map[uint64]sample{}
-	}
-	p.peers[id] = s
-	if d := now.Sub(s.began).Seconds(); d > 0 {
-		rate = float64(sent-s.first) / d
-	}
-	return rate
-}
-
-type sample struct {
-	began time.Time
-	first int64
-	last  int64
 }

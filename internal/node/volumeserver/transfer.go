@@ -9,14 +9,12 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/node/outage"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/node/placement"
-	"holdfast/internal/node/servecheck"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/store"
 )
@@ -57,7 +55,7 @@ func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResul
 		return none, fmt.Errorf("volume %s: %w", mv.name, err)
 	}
 	if d.To == 0 {
-		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s%s", mv.name, mv.node.Name, d.Why, mv.portOwner(ctx, number))
+		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s; see `holdfast explain %[1]s`", mv.name, mv.node.Name, d.Why)
 	}
 	mv.clients.prepareHandover(ctx)
 	began := time.Now()
@@ -181,30 +179,6 @@ type transferrer interface {
 	Status() replica.Status
 	Serving() bool
 	News() *wait.Changes
-}
-
-// portOwner names the program that is using the volume's port on another node, formatted as the end
-// of a sentence. It returns "" if the port is free or the node is not responding.
-func (mv *mover) portOwner(ctx context.Context, node uint64) string {
-	f := mv.facts()
-	if f == nil || f.Other(node) == nil || f.Other(node).Reasons&placement.PortTaken == 0 {
-		return ""
-	}
-	c, err := mv.host.Peer(node)
-	if err != nil {
-		return ""
-	}
-	limited, cancel := context.WithTimeout(ctx, servecheck.Timeout)
-	defer cancel()
-	checks, _ := peerapi.OpCanServe.Call(limited, c.Conn, *mv.spec.Load()) // ignore errors, because the result only adds detail to the refusal
-	for _, check := range checks {
-		for _, p := range check.Problems {
-			if p.Kind == api.ServePortTaken {
-				return "; " + p.Detail
-			}
-		}
-	}
-	return ""
 }
 
 // escape handles a request that failed with err because the replica is damaged. It waits until this
