@@ -190,6 +190,13 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 	if _, err = onLeader(limited, w.Env, peerapi.OpAwaitExport, name, peerapi.ExportRevision{Path: path, Revision: c.Revision}); err == nil {
 		err = unlessGone(w.Exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path}}))
 	}
+	if err != nil && !exported {
+		// A node that has just started may not have known of the export.
+		w.AwaitEffect(ctx)
+		if _, v, stateErr := w.volume(ctx, name); stateErr == nil && v.Spec.Export(path) != nil {
+			return w.destroy(ctx, name, path)
+		}
+	}
 	if err != nil {
 		return c, fmt.Errorf("%s is not exported, but its files may remain, so repeat the command: %w", path, err)
 	}
