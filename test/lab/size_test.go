@@ -325,7 +325,7 @@ func TestMemoryOfLargeVolume(t *testing.T) {
 	backUpEmptyFiles(t, saved, dirs)
 	c, ctx := startLocal(t, 1, "", 0), t.Context()
 	file := filepath.Join(t.TempDir(), "cluster.yaml")
-	const spec = `volumes: [{name: %s, address: {kind: listen}, listen: %q, copies: 1, exports: [{path: %s, clients: ["127.0.0.0/8:rw,no_root_squash,insecure"]}]}]`
+	const spec = `volumes: [{name: %s, address: {kind: listen}, listen: %q, copies: 1, exports: [{path: %s, clients: [{match: 127.0.0.0/8, options: [rw, no_root_squash, insecure]}]}]}]`
 	mustAll(t, os.WriteFile(file, fmt.Appendf(nil, spec, demo.Volume, c.Addr, demo.Export), 0o600))
 	c.holdfast("backup", "restore", demo.Volume, "--repository", saved, "--take-over", "-f", file)
 	cl := c.mount()
