@@ -198,7 +198,7 @@ func TestIndex(t *testing.T) {
 
 // TestLinks checks that the documentation's internal links resolve.
 func TestLinks(t *testing.T) {
-	link := regexp.MustCompile(`(?m)(?:\]\(|^\[\w+\]: )([^)\s]+)`)
+	link := regexp.MustCompile(`(?m)(?:\]\(|^\[\w+\]: )([^)\s"]+)`)
 	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
 	anchors := map[string]map[string]bool{}
 	all := documents(t)
