@@ -226,7 +226,7 @@ func act(t *testing.T, s *site, b *Browser) {
 	b.Click("Remove /iso")
 	confirm("export remove projects /iso", "Remove", "no longer exports")
 	exports, err := s.api.Exports(t.Context(), "projects")
-	if err != nil || len(exports) != 1 || fmt.Sprint(exports[0].Clients) != "[{127.0.0.0/8 [ro]}]" {
+	if err != nil || len(exports) != 1 || fmt.Sprint(exports[0].Clients) != "[127.0.0.0/8(ro)]" {
 		t.Errorf("the exports are %+v, %v", exports, err)
 	}
 
