@@ -1,13 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"context"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/cli/migrate"
 	"holdfast/internal/cluster/config"
 )
 
@@ -17,13 +18,13 @@ func newNodeSet(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change a node's zone, second address or fencing device",
-		Long: `Change the settings of a node.
+		Long: `Change the settings of a node. An empty value, as in --zone '', clears a setting.
 
 If two nodes have a second network between them, give each its address there with --second-peer.
 They then use that link while the first is down, and status reports the loss of either.
 
 --fence sets the device that can power off the node's machine: a program from the fence-agents
-package, followed by its parameters. It is used if the node stops responding while it has a failover
+package, followed by its parameters, with quotes around values that have spaces. It is used if the node stops responding while it has a failover
 group with exclusive storage, and the machine is then powered on again. The other nodes that run
 holdfast-groups.service test it every ten minutes. For a password, install a program that prints it on
 the machines, and pass password_script=/PROGRAM.
@@ -40,8 +41,10 @@ Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwis
 		RunE: func(cmd *cobra.Command, args []string) error {
 			n := settings.value()
 			n.Name = args[0]
-			if words := strings.Fields(fence); len(words) > 0 && fence != config.Off {
+			if words := migrate.Split(fence); len(words) > 0 && fence != config.Off {
 				n.Fence = config.Fence{Agent: words[0], With: words[1:]}
+			} else if cmd.Flags().Changed("fence") && fence != config.Off {
+				return usagef("--fence is empty: specify an agent, or none to remove the device")
 			}
 			var q api.NodeSettings
 			if cmd.Flags().Changed("zone") {
@@ -66,7 +69,11 @@ Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwis
 			if err != nil {
 				return err
 			}
-			return o.print(res, func() error { o.sayf("node %s was updated", args[0]); return nil })
+			done := "was updated"
+			if q.Fence != nil {
+				done = "has the fencing device " + cmp.Or(n.Fence.String(), config.Off)
+			}
+			return o.print(res, func() error { o.sayf("node %s %s", args[0], done); return nil })
 		},
 	}
 	settings.register(o, cmd)

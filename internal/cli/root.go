@@ -28,7 +28,7 @@ const (
 	ExitOK        = 0
 	ExitFailed    = 1 // the operation was attempted and failed
 	ExitUsage     = 2 // the command line or the configuration is wrong; nothing was attempted
-	ExitAttention = 3 // `status`, `doctor`, `config import`, `switch`, `doctor report`: something needs attention; `check`: replicas differ
+	ExitAttention = 3 // `status`, `doctor`, `config import`, `switch`, `doctor report`: something needs attention; `volume check`: replicas differ
 	ExitDown      = 4 // `status`: clients of a volume get no response
 	ExitUnknown   = 5 // `status`: the state is unknown because the queried node cannot reach any other node
 )

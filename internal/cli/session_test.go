@@ -744,3 +744,11 @@ func TestMisplacedCommands(t *testing.T) {
 		}
 	}
 }
+
+func TestFenceFlag(t *testing.T) {
+	s := newSession(newFake(t, "a", "b", "c"))
+	s.run(ExitOK, "node", "set", "a", "--fence", `fence_virsh plug="NFS 1"`)
+	s.run(ExitUsage, "node", "set", "a", "--fence", "") // as from an unset variable
+	mentions(t, s.run(ExitOK, "config", "show"), `with: ["plug=NFS 1"]`)
+	mentions(t, s.run(ExitOK, "node", "set", "a", "--fence", "none"), "device none")
+}

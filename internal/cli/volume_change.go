@@ -76,7 +76,8 @@ func newVolumeSet(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME FLAGS...",
 		Short: "Change the settings of a volume",
-		Long: `Change only the settings given as flags, and print the changes and any harm that they can do. The
+		Long: `Change only the settings given as flags, and print the changes and any harm that they can do. An
+empty value, as in --prefer '', clears a name or a list. The
 cluster file has a few more; see ` + "`holdfast config`" + `.
 
 --address replaces the whole address list, so give every address that the volume should have. Clients

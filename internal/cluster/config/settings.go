@@ -91,7 +91,7 @@ func (s Setting[T]) Set(v *T, texts ...string) error {
 
 // set parses and validates a value, or an element of a list.
 func (f *field) set(to reflect.Value, text string) error {
-	if f.zero != "" && text == Off {
+	if f.zero != "" && (text == Off || text == "0") {
 		to.SetZero()
 		return nil
 	}

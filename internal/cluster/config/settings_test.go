@@ -100,6 +100,7 @@ func TestSet(t *testing.T) {
 		{"every", "1h 2h", "2h"},
 		{"every", "1s", "1s is too small; the minimum is 1m"},
 		{"max-age", "none", ""},
+		{"max-age", "0", ""},
 		{"export", "/a,/b /c", "/a, /b, /c"},
 		{"export", "", ""},
 		{"repository", "/b", "/b"},

@@ -104,7 +104,7 @@ var (
 	shareBits = [...]string{"none", "read", "write", "both"}
 )
 
-// locks implements Server.Locks.
+// locks implements api.OpLocks.
 func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	holders := map[locks.ClientID]state.ClientView{}
 	for _, c := range cl.nfs4.Clients(cl.volume) {
