@@ -40,7 +40,7 @@ type simStore struct {
 	cutting bool
 	// log is the log of the process that uses the store, or nil.
 	log *wal.Log
-	// repairing and settling are set during Volume.Take and Volume.Settle. applying is the index
+	// repairing and settling are set during Blocks.Take and Blocks.Settle. applying is the index
 	// of the entry that is being applied, or 0.
 	repairing, settling bool
 	applying            uint64

@@ -33,7 +33,6 @@ type oracle struct {
 	// These fields record the clients' observations.
 	stamp     int64
 	values    uint64 // the last value written to a block; values are unique
-	sizes     uint64 // the last size of the file that acts as a register
 	keys      []string
 	histories map[string][]*record
 	holders   map[string]*holder            // lock holders, by file handle

@@ -110,7 +110,7 @@ var DefaultLimits = Limits{
 // DropResult describes the side effects of removing state.
 type DropResult struct {
 	// Closed lists, in ascending order, the inodes whose last open was removed. They are candidates
-	// for Tx.ReleaseOrphan.
+	// for Tree.ReleaseOrphan.
 	Closed []volume.Ino
 	// Notify lists the waiters whose locks may now be granted.
 	Notify []Waiter
