@@ -22,7 +22,7 @@ func newFailovers(o *options) *cobra.Command {
 		Short: "Show what each failover and move cost",
 		Long: `List the failovers and moves of all volumes and failover groups, or of one, newest first: the cause,
 the length of the outage, and the longest wait of a client. With --id, show one report with its
-timeline and its clients.
+timeline and its clients. The longest wait leaves out late clients, which may have been idle.
 
 A report appears within seconds, and clients are added to it for half a minute. The cluster keeps 256
 reports, and always the newest of each volume and group. Reading them needs no majority.
@@ -77,6 +77,9 @@ func failoverRow(f api.Failover) []any {
 	}
 	if len(f.Clients) > 0 {
 		longest = waitText(&f, f.Clients[0].Waited)
+	}
+	if f.LateClients > 0 { // they may have been held up for all that time
+		clients += fmt.Sprintf(" (+%d late)", f.LateClients)
 	}
 	return []any{f.ID, timeText(f.Time), cmp.Or(f.Volume, f.Group), f.From, f.To, outageText(&f), clients, longest, causeText(&f)}
 }
