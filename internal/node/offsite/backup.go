@@ -276,7 +276,9 @@ func newBackup(ctx context.Context, s *repository.Session) repository.Backup {
 func sourceOf(identity func() (volume.Identity, error), spec *config.VolumeSpec) (s *repository.Source, err error) {
 	s = new(repository.Source)
 	if s.Identity, err = identity(); err == nil && spec != nil {
-		s.Settings, err = json.Marshal(spec)
+		public := *spec
+		public.Address.With = nil // an agent's parameters may be passwords
+		s.Settings, err = json.Marshal(&public)
 	}
 	return s, err
 }

@@ -38,6 +38,8 @@ func (h *Host) Successor(ctx context.Context, name string, q *api.TakeOverReques
 		s.Spec = *q.Spec
 	} else if json.Unmarshal(rd.Source.Settings, &s.Spec) != nil {
 		return nil, conflict("backup %s has no usable settings of its volume: specify them with --file", rd.Name)
+	} else if s.Spec.Address.Agent != "" {
+		return nil, conflict("the volume's address needs an agent, which runs as root and is never taken from a backup: specify the volume's settings with --file")
 	}
 	// The repositories belong to the former volume, and the mirrors need its snapshots.
 	s.Spec.Name, s.Spec.Backups, s.Spec.Mirrors, s.Spec.Adopt = name, nil, nil, ""
