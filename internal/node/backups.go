@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"holdfast/client/api"
@@ -46,6 +47,16 @@ func (b *backups) check(where *config.Repository) error {
 	return nil
 }
 
+// adviseAccess explains the errors that the service's sandbox causes in a directory that the
+// administrator can use.
+func adviseAccess(err error, where *config.Repository) error {
+	e, ok := errors.AsType[*os.PathError](err)
+	if !ok || !strings.HasPrefix(e.Path, filepath.Clean(where.Location)) || !os.IsPermission(e) && !errors.Is(e, syscall.EROFS) {
+		return err
+	}
+	return fmt.Errorf("%w. The directory must be outside /home and /root, and belong to the user holdfast, like its files. Then run `systemctl bind --mkdir holdfast %s` to let the service use it until it restarts", err, where.Location)
+}
+
 // backUpCopy implements api.OpBackUpCopy.
 func (b *backups) backUpCopy(ctx context.Context, name string, q api.CopyBackupRequest) (res api.CopyBackup, err error) {
 	if err := b.check(&q.Repository); err != nil {
@@ -55,7 +66,7 @@ func (b *backups) backUpCopy(ctx context.Context, name string, q api.CopyBackupR
 	defer c.CleanUp(ctx)
 	backUp := func(ctx context.Context) (err error) {
 		res, err = b.n.offsite.BackUp(ctx, &c, &q.Repository, offsite.Progress(ctx))
-		return err
+		return adviseAccess(err, &q.Repository)
 	}
 	var s *volumeserver.Server
 	v, err := b.n.cluster.Volume(name)
@@ -131,7 +142,7 @@ func (b *backups) takeOver(ctx context.Context, name string, q api.TakeOverReque
 	}
 	s, err := b.n.offsite.Successor(ctx, name, &q)
 	if err != nil {
-		return res, offsite.Explain(err)
+		return res, offsite.Explain(adviseAccess(err, &q.Repository))
 	}
 	add := &cluster.AddVolume{Spec: s.Spec, Restored: clock.ID(), On: b.n.id.Node, Handle: s.Identity.ID}
 	if err := b.checkTakeOver(ctx, add, q.Force); err != nil {

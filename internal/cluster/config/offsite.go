@@ -201,6 +201,8 @@ func (d *decoder) repository(r *Repository, key string) {
 	switch name, _, _ := strings.Cut(strings.TrimPrefix(r.Location, "s3://"), "/"); {
 	case !isWord(r.Location), r.IsS3() && !validHost(name), !r.IsS3() && (!path.IsAbs(r.Location) || path.Clean(r.Location) == "/"):
 		d.failAt(key+".location", "write s3://BUCKET/PREFIX, or the absolute path of a directory, without spaces")
+	case path.Clean(r.Location) == "/tmp", path.Clean(r.Location) == "/var/tmp":
+		d.failAt(key+".location", "the service has its own %s, which is deleted when it stops; use another directory", r.Location)
 	case !r.IsS3() && r.Endpoint+r.Region+r.CredentialsFile != "":
 		d.failAt(key, "endpoint, region and credentials_file apply only to a location in S3")
 	}

@@ -370,3 +370,11 @@ func TestProtectedExports(t *testing.T) {
 		}
 	}
 }
+
+func TestRepositoryInPrivateTmp(t *testing.T) {
+	for dir, valid := range map[string]bool{"/tmp": false, "/var/tmp/": false, "/var/tmp/last": true} {
+		if err := (&Repository{Location: dir}).Validate(); (err == nil) != valid {
+			t.Errorf("%s: %v", dir, err)
+		}
+	}
+}

@@ -146,7 +146,7 @@ func (d Dir) List(ctx context.Context, dir string) ([]string, error) {
 		entries, err := os.ReadDir(d.path(dir))
 		if errors.Is(err, fs.ErrNotExist) {
 			if _, err = os.Stat(string(d)); errors.Is(err, fs.ErrNotExist) {
-				return nil, fmt.Errorf("directory %s does not exist: mount its disk, or create it for the node's user", d)
+				return nil, fmt.Errorf("directory %s does not exist: mount its disk, or create it for the node's user, outside /tmp and /var/tmp", d)
 			}
 		}
 		for _, e := range entries {
