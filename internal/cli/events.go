@@ -13,6 +13,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/event"
 )
 
@@ -123,7 +124,7 @@ func (o *options) followEvents(ctx context.Context, last uint64, filter *eventFi
 			fmt.Fprintln(o.errOut, "holdfast:", err, "(retrying)")
 		}
 		if failing = err != nil; failing {
-			if !pause(ctx, time.Second) {
+			if !wait.Pause(ctx, time.Second) {
 				return nil
 			}
 			continue

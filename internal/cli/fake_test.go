@@ -284,7 +284,7 @@ func (f *fakeNode) Events(ctx context.Context, o api.EventOptions) ([]cluster.Ev
 				list = append(list, e)
 			}
 		}
-		if len(list) > 0 || !o.Wait || !pause(ctx, time.Millisecond) {
+		if len(list) > 0 || !o.Wait || !wait.Pause(ctx, time.Millisecond) {
 			return list, nil
 		}
 	}

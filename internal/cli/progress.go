@@ -11,6 +11,7 @@ import (
 	"golang.org/x/term"
 
 	"holdfast/client"
+	"holdfast/internal/base/wait"
 )
 
 // isTerminal reports whether w is a terminal.
@@ -113,20 +114,8 @@ func (o *options) await(ctx context.Context, poll func(ctx context.Context) (wai
 		} else if ctx.Err() == nil {
 			return err
 		}
-		if !pause(ctx, o.poll) {
+		if !wait.Pause(ctx, o.poll) {
 			return fmt.Errorf("%w: %s", context.Cause(ctx), what)
 		}
-	}
-}
-
-// pause waits for d. It returns false if ctx is done first.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
 	}
 }

@@ -18,6 +18,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 )
 
 func newRoll(o *options) *cobra.Command {
@@ -245,7 +246,7 @@ func (r *roller) persist(ctx context.Context, request func(ctx context.Context) 
 		if err == nil || refused && refusal.Status != http.StatusServiceUnavailable || time.Now().After(end) {
 			return err
 		}
-		if !pause(ctx, r.o.poll) {
+		if !wait.Pause(ctx, r.o.poll) {
 			return context.Cause(ctx)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 )
 
 func newStatus(o *options) *cobra.Command {
@@ -100,7 +101,7 @@ func watchStatus(ctx context.Context, o *options, c *client.Client) error {
 				return err
 			}
 		}
-		if !pause(ctx, watchInterval) {
+		if !wait.Pause(ctx, watchInterval) {
 			return nil
 		}
 		if !screen && !o.json() {

@@ -14,6 +14,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 )
 
 const topInterval = 2 * time.Second
@@ -112,7 +113,7 @@ func (o *options) watchTop(ctx context.Context, top api.Top, q api.TopOptions, l
 			}
 		}
 		fmt.Fprint(o.out, "\x1b[H\x1b[2J", screen.String())
-		if !pause(ctx, topInterval) {
+		if !wait.Pause(ctx, topInterval) {
 			return nil
 		}
 		limited, cancel := context.WithTimeout(ctx, 2*topInterval)

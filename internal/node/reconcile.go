@@ -27,11 +27,7 @@ func (n *Node) follow() {
 			n.fail(err)
 			return
 		}
-		select {
-		case <-changed:
-		case <-wait.Beat(reconcileRetry):
-		case <-n.ctx.Done():
-		}
+		wait.AtMost(n.ctx, wait.UntilBeat(reconcileRetry), changed)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"holdfast/internal/base/wait"
 )
 
 // maxAcks bounds the number of recorded acknowledgements. A normal drill stays far below it.
@@ -14,7 +16,7 @@ type ackLog struct {
 	mu        sync.Mutex // guards the fields below
 	times     []time.Time
 	latencies []time.Duration
-	more      chan struct{} // closed by the next acknowledgement; nil if there is no waiter
+	more      wait.Changes
 }
 
 // add records a write that started at begin and was acknowledged at end.
@@ -25,26 +27,13 @@ func (l *ackLog) add(begin, end time.Time) {
 		l.times, l.latencies = slices.Delete(l.times, 0, maxAcks/2), slices.Delete(l.latencies, 0, maxAcks/2)
 	}
 	l.times, l.latencies = append(l.times, end), append(l.latencies, end.Sub(begin))
-	if l.more != nil {
-		close(l.more)
-		l.more = nil
-	}
+	l.more.Signal()
 }
 
 func (l *ackLog) count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.times)
-}
-
-// wait returns a channel that is closed by the next acknowledgement.
-func (l *ackLog) wait() <-chan struct{} {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.more == nil {
-		l.more = make(chan struct{})
-	}
-	return l.more
 }
 
 // gap returns the longest pause between consecutive acknowledgements, considering only pauses that

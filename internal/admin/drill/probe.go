@@ -176,7 +176,7 @@ func (p *probe) runFor(ctx context.Context, d time.Duration) (stopped bool) {
 		select {
 		case <-p.stopped:
 			return true
-		case <-p.acks.wait():
+		case <-p.acks.more.Next():
 		}
 	}
 	t := time.NewTimer(d)

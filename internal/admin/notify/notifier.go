@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/vfs"
@@ -142,10 +143,7 @@ func (n *Notifier) sentLocked(record *cluster.Notified) {
 		record = earlier.Then(record)
 	}
 	n.unrecorded[record.Channel] = record
-	select {
-	case n.wake <- struct{}{}:
-	default:
-	}
+	wait.Notify(n.wake)
 }
 
 // Run records deliveries in the cluster state until ctx is done. Deliveries do not wait for it,

@@ -107,11 +107,7 @@ func (c *Conn) serve(ctx context.Context, volume string, lookup Lookup) {
 		if !c.send(api.TunnelWaits) {
 			return
 		}
-		select {
-		case <-changed:
-		case <-wait.Beat(api.TunnelHeartbeat):
-		case <-ctx.Done():
-		}
+		wait.AtMost(ctx, wait.UntilBeat(api.TunnelHeartbeat), changed)
 	}
 }
 

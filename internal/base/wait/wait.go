@@ -13,9 +13,6 @@ type Changes struct {
 	next atomic.Pointer[chan struct{}] // nil unless Next was called since the last Signal
 }
 
-// NewChanges returns a Changes that has not been signaled.
-func NewChanges() *Changes { return new(Changes) }
-
 // Next returns a channel that is closed at the next change.
 func (c *Changes) Next() <-chan struct{} {
 	for {
@@ -55,14 +52,27 @@ func For(ctx context.Context, signal <-chan struct{}) error {
 	return ctx.Err()
 }
 
-// Pause waits for d or until ctx ends.
-func Pause(ctx context.Context, d time.Duration) {
+// Notify signals c, which must be buffered, unless a signal is already pending. It never blocks.
+func Notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// Pause waits for d. It returns false if ctx has ended.
+func Pause(ctx context.Context, d time.Duration) bool { return AtMost(ctx, d, nil) }
+
+// AtMost waits for a signal, but no longer than d. It returns false if ctx has ended.
+func AtMost(ctx context.Context, d time.Duration, signal <-chan struct{}) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
-	case <-ctx.Done():
+	case <-signal:
 	case <-t.C:
+	case <-ctx.Done():
 	}
+	return ctx.Err() == nil
 }
 
 // origin is the time from which this process counts beats.

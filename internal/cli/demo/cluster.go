@@ -17,6 +17,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 )
 
 // Node is one process of the demo's cluster.
@@ -172,7 +173,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, api.VolumeStatus, error) {
 				return n, *v, nil
 			}
 		}
-		if !pause(ctx, 10*time.Millisecond) {
+		if !wait.Pause(ctx, 10*time.Millisecond) {
 			return nil, api.VolumeStatus{}, fmt.Errorf("wait for a leader: %w", context.Cause(ctx))
 		}
 	}
@@ -208,18 +209,6 @@ func tail(path string) string {
 		b = b[len(b)-most:]
 	}
 	return string(b)
-}
-
-// pause waits for d. It returns false if ctx is done first.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
 }
 
 // Port returns the port of Addr.

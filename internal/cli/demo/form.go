@@ -16,6 +16,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
@@ -127,7 +128,7 @@ func (c *Cluster) retry(ctx context.Context, n *Node, ask func(a *client.Client)
 		if err := n.checkAlive(); err != nil {
 			return err
 		}
-		if !pause(ctx, 10*time.Millisecond) {
+		if !wait.Pause(ctx, 10*time.Millisecond) {
 			return errors.Join(context.Cause(ctx), err)
 		}
 	}

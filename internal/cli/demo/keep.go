@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
 )
@@ -74,7 +75,7 @@ func (p program) run(ctx context.Context, cfg nfsclient.Config) error {
 		}
 		// Each program's rate swells and ebbs with its own period.
 		swell := 1 + 0.5*math.Sin(time.Since(began).Seconds()/float64(7+p.uid%11))
-		if !pause(ctx, time.Duration(float64(p.interval)*swell)) {
+		if !wait.Pause(ctx, time.Duration(float64(p.interval)*swell)) {
 			return ctx.Err()
 		}
 	}

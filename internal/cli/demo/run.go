@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/wire/nfsclient"
 )
@@ -141,7 +142,7 @@ func watch(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, d
 		}
 		cancel()
 		obs.Live(name, w.Live())
-		if !pause(ctx, frame) {
+		if !wait.Pause(ctx, frame) {
 			return context.Cause(ctx)
 		}
 	}
@@ -254,7 +255,7 @@ func (c *Cluster) AwaitInSync(ctx context.Context, limit time.Duration) (*Node, 
 				return n, nil
 			}
 		}
-		if !pause(ctx, 20*time.Millisecond) {
+		if !wait.Pause(ctx, 20*time.Millisecond) {
 			return nil, context.Cause(ctx)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/base/wait"
 )
 
 // WorkloadConfig configures StartWorkload. Zero values select the defaults.
@@ -175,7 +176,7 @@ func (w *Workload) run(ctx context.Context, wk worker) {
 }
 
 // pause waits for d, or until the workload stops.
-func (w *Workload) pause(ctx context.Context, d time.Duration) {
+func (w *Workload) wait.Pause(ctx context.Context, d time.Duration) {
 	if d <= 0 {
 		return
 	}

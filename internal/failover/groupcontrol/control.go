@@ -85,12 +85,7 @@ func New(c Config) *Controller {
 	return &Controller{cfg: c, running: make(map[string]sighting), due: make(chan struct{}, 1), hanging: make(chan uint64, 1), inspections: make(chan failover.Inspection), inspected: make(map[uint64]chan []api.Finding)}
 }
 
-func (c *Controller) wake() {
-	select {
-	case c.due <- struct{}{}:
-	default:
-	}
-}
+func (c *Controller) wake() { wait.Notify(c.due) }
 
 // errNotLeader means that this node is not the cluster's leader.
 var errNotLeader = api.Errorf(http.StatusServiceUnavailable, "the cluster currently has no leader to decide where groups may run")
@@ -204,10 +199,7 @@ func (c *Controller) Run(ctx context.Context) {
 	assessing.Go(func() { c.assessResets(ctx) })
 	defer assessing.Wait()
 	for ctx.Err() == nil {
-		select {
-		case <-wait.Beat(interval):
-		case <-c.due:
-		case <-ctx.Done():
+		if !wait.AtMost(ctx, wait.UntilBeat(interval), c.due) {
 			return
 		}
 		if s := c.cfg.Cluster.State(); len(s.Failover) == 0 {

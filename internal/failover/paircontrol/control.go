@@ -207,10 +207,7 @@ func (c *Controller) Answer(q pair.Question) (w pair.Response) {
 		return 0
 	})
 	if w.Leaving {
-		select {
-		case c.leaveNotices <- struct{}{}:
-		default:
-		}
+		wait.Notify(c.leaveNotices)
 	}
 	return w
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/wait"
 )
 
 const (
@@ -141,12 +143,7 @@ func (m *monitor) close() error {
 	return err
 }
 
-func (m *monitor) markDirty() {
-	select {
-	case m.dirty <- struct{}{}:
-	default:
-	}
-}
+func (m *monitor) markDirty() { wait.Notify(m.dirty) }
 
 // pause waits for d and reports whether the monitor is still running.
 func (m *monitor) pause(d time.Duration) bool {
@@ -202,10 +199,7 @@ func (m *monitor) replace(links []iface, err error) {
 
 func (m *monitor) notifyLocked(ip netip.Addr) {
 	for c := range m.watched[ip] {
-		select {
-		case c <- struct{}{}:
-		default: // a notification is already pending
-		}
+		wait.Notify(c)
 	}
 }
 

@@ -1,22 +1,23 @@
 package forward
 
-import "sync"
+import (
+	"sync"
+
+	"holdfast/internal/base/wait"
+)
 
 // Leader tracks this node's view of a volume's leader, for the proxies that forward clients to it.
 type Leader struct {
 	mu      sync.Mutex
 	node    uint64
-	changed chan struct{} // closed at the next change
+	changed wait.Changes
 }
 
 // Get returns the leader, 0 if none is known, and a channel that is closed when that changes.
 func (l *Leader) Get() (uint64, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.changed == nil {
-		l.changed = make(chan struct{})
-	}
-	return l.node, l.changed
+	return l.node, l.changed.Next()
 }
 
 // Set records the leader. 0 means that no leader is known.
@@ -24,7 +25,8 @@ func (l *Leader) Set(node uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.node != node {
-		l.change(node)
+		l.node = node
+		l.changed.Signal()
 	}
 }
 
@@ -33,13 +35,6 @@ func (l *Leader) Set(node uint64) {
 func (l *Leader) Announce(node uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.change(node)
-}
-
-func (l *Leader) change(node uint64) {
 	l.node = node
-	if l.changed != nil {
-		close(l.changed)
-	}
-	l.changed = make(chan struct{})
+	l.changed.Signal()
 }

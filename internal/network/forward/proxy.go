@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -182,7 +183,7 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 	retry := retryMin
 	for {
 		t := p.cfg.Target()
-		wait := p.cfg.Timeout
+		delay := p.cfg.Timeout
 		switch {
 		case t.Local:
 			return nil, t, nil
@@ -192,9 +193,9 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 				return stream, t, nil
 			}
 			last = err
-			wait, retry = retry, min(2*retry, retryMax)
+			delay, retry = retry, min(2*retry, retryMax)
 		}
-		if !pause(ctx, t.Changed, wait) {
+		if !wait.AtMost(ctx, delay, t.Changed) {
 			return nil, t, fmt.Errorf("timed out after %v: %w", p.cfg.Timeout, last)
 		}
 	}
@@ -242,20 +243,6 @@ func (p *Proxy) openStream(ctx context.Context, t Target, header []byte) (_ net.
 	}
 	setLinger(stream, 0)
 	return stream, nil
-}
-
-// pause waits for d or until changed is closed, whichever comes first. It returns false if ctx is
-// canceled before then.
-func pause(ctx context.Context, changed <-chan struct{}, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-changed:
-	case <-ctx.Done():
-		return false
-	}
-	return true
 }
 
 // logLimiter allows one log line every ten seconds.

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/wait"
 )
 
 // sample holds the kernel's statistics for one connection at one point in time.
@@ -94,9 +96,7 @@ func (c *Conn) AwaitArrival(ctx context.Context) error {
 		if !l.waiting && !l.unsent {
 			return nil
 		}
-		select {
-		case <-time.After(arrivalPoll):
-		case <-ctx.Done():
+		if !wait.Pause(ctx, arrivalPoll) {
 			return ctx.Err()
 		}
 	}

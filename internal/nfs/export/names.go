@@ -166,12 +166,7 @@ func timedOut(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) || errors.As(err, &timeout) && timeout.Timeout()
 }
 
-func (s *names) poke() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *names) poke() { wait.Notify(s.wake) }
 
 // client returns the current information about an address, and schedules a lookup of its names if
 // they matter and are unknown.

@@ -41,9 +41,9 @@ type Leader struct {
 	// probeQueue holds the clients to probe for liveness.
 	probeQueue chan locks.ClientID
 	// returns is signaled when delegations are returned or revoked.
-	returns *wait.Changes
+	returns wait.Changes
 	// leasesEnded is signaled when the expiry of a lease may have been completed.
-	leasesEnded *wait.Changes
+	leasesEnded wait.Changes
 	openHistory openHistory
 	opens       *unloggedOpens
 	// holdUntil is the monotonic time before which no delegation is granted; see RecallAll.
@@ -119,8 +119,6 @@ func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
 		offerStarted:     make(chan struct{}, 1),
 		probeQueue:       make(chan locks.ClientID, maxProbes),
 		probes:           make(map[locks.ClientID]*probeState),
-		returns:          wait.NewChanges(),
-		leasesEnded:      wait.NewChanges(),
 		lastOverdueCheck: nowNS,
 		sessions:         make(map[state.SessionID]*leaderSession),
 		pendingSessions:  make(map[locks.ClientID]pendingSession),

@@ -29,10 +29,7 @@ func (f *Leader) startOffers(waiters []locks.Waiter) {
 	}
 	f.mu.Unlock()
 	f.enqueue(waiters)
-	select {
-	case f.offerStarted <- struct{}{}:
-	default:
-	}
+	wait.Notify(f.offerStarted)
 }
 
 // offerPollInterval is how often WatchOffers checks while an offer is outstanding. It waits for
@@ -47,10 +44,7 @@ func (f *Leader) WatchOffers(ctx context.Context, propose func(command []byte) e
 	var seen map[uint64]time.Duration
 	for ctx.Err() == nil {
 		if len(seen) == 0 {
-			select {
-			case <-f.offerStarted:
-			case <-ctx.Done():
-			}
+			_ = wait.For(ctx, f.offerStarted)
 		}
 		wait.Pause(ctx, offerPollInterval)
 		var turns []locks.Waiter

@@ -34,12 +34,7 @@ const (
 )
 
 // signalRecalls makes Run check for delegations to recall. It is called in apply.
-func (f *Leader) signalRecalls() {
-	select {
-	case f.recalls <- struct{}{}:
-	default:
-	}
-}
+func (f *Leader) signalRecalls() { wait.Notify(f.recalls) }
 
 // runRecalls sends recalls to clients until ctx is done. It repeats an earlier leader's recalls,
 // because there is no record of which were delivered. Each client with pending recalls gets its own

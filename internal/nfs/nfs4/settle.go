@@ -288,10 +288,7 @@ func (u *unloggedOpens) awaitWork(ctx context.Context, timed bool) {
 		ctx, cancel = context.WithTimeout(ctx, SettleInterval)
 		defer cancel()
 	}
-	select {
-	case <-u.work:
-	case <-ctx.Done():
-	}
+	_ = wait.For(ctx, u.work)
 }
 
 // handoverTime is how long all opens are logged after LogOpens, in case the transfer fails.

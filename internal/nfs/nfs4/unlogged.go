@@ -37,7 +37,7 @@ type unloggedOpens struct {
 	// work is signaled when Leader.Settle has something to do, and changed when a request that
 	// Leader.Prepare has held back may be able to proceed.
 	work    chan struct{}
-	changed *wait.Changes
+	changed wait.Changes
 
 	// mu guards the following fields. It is acquired after the volume's lock.
 	mu sync.Mutex
@@ -100,7 +100,6 @@ func newUnloggedOpens(p *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 		firstGeneration: generation + 1,
 		firstIno:        tx.NextIno(),
 		work:            make(chan struct{}, 1),
-		changed:         wait.NewChanges(),
 		strictUntil:     nowNS,
 		inherited:       inherited,
 		inheritedUntil:  nowNS + int64(p.cfg.Lease),
@@ -114,12 +113,7 @@ func newUnloggedOpens(p *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 	}
 }
 
-func (u *unloggedOpens) wake() {
-	select {
-	case u.work <- struct{}{}:
-	default:
-	}
-}
+func (u *unloggedOpens) wake() { wait.Notify(u.work) }
 
 func (u *unloggedOpens) add(o *unloggedOpen) {
 	u.byID[clientOpen{o.Client, o.ID}] = o

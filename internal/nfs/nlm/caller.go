@@ -117,12 +117,7 @@ func NewCaller(p *Program, cfg CallerConfig) *Caller {
 }
 
 // signal reports that there are new grants to deliver.
-func (c *Caller) signal() {
-	select {
-	case c.newGrants <- struct{}{}:
-	default:
-	}
-}
+func (c *Caller) signal() { wait.Notify(c.newGrants) }
 
 // answer queues the results of a _MSG call, unless the queue is full.
 func (c *Caller) answer(m message) {
@@ -270,10 +265,8 @@ func (c *Caller) deliver(ctx context.Context, g *locks.V3Grant, maybeDelivered b
 // propose retries a command until the log accepts it.
 func (c *Caller) propose(ctx context.Context, kind byte, id uint64) {
 	for c.cfg.Propose(encodeCommand(kind, id)) != nil {
-		select {
-		case <-ctx.Done():
+		if !wait.Pause(ctx, minBackoff) {
 			return
-		case <-time.After(minBackoff):
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/network/address"
 	"holdfast/internal/wire/rpc"
 )
@@ -177,10 +178,7 @@ func (s *Server) Set(mappings []Mapping) {
 	s.mu.Lock()
 	s.mappings = set
 	s.mu.Unlock()
-	select {
-	case s.changed <- struct{}{}:
-	default:
-	}
+	wait.Notify(s.changed)
 }
 
 // Status reports which program answers queries for each address, sorted by address.
@@ -215,10 +213,7 @@ func (s *Server) Run(ctx context.Context) error {
 		if !s.reconcile(ctx) {
 			again = retryEvery
 		}
-		select {
-		case <-s.changed:
-		case <-time.After(again):
-		case <-ctx.Done():
+		if !wait.AtMost(ctx, again, s.changed) {
 			for _, ep := range s.endpoints {
 				ep.close()
 			}

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
@@ -98,12 +99,7 @@ func (a *Account) Close() {
 }
 
 // Wake signals Due.
-func (a *Account) Wake() {
-	select {
-	case a.Due <- struct{}{}:
-	default:
-	}
-}
+func (a *Account) Wake() { wait.Notify(a.Due) }
 
 // Applied counts an applied entry of the given size, after which the volume's usage is used.
 func (a *Account) Applied(bytes int, used uint64) {

@@ -106,7 +106,7 @@ type Member struct {
 // participates in the group only after Join.
 func Open(ctx context.Context, c Config) (*Member, error) {
 	dir := join.Dir(c.Data)
-	g := &Member{cfg: c, Changes: wait.NewChanges(), waiter: capacity.NewWaiter(ctx, c.Disk, c.Fail)}
+	g := &Member{cfg: c, Changes: new(wait.Changes), waiter: capacity.NewWaiter(ctx, c.Disk, c.Fail)}
 	var err error
 	if g.machine, err = cluster.OpenMachine(vfs.OS(), cluster.Name(dir), func(*cluster.State) { g.Changes.Signal() }); err != nil {
 		return nil, err

@@ -27,11 +27,7 @@ func (g *Member) Reconcile(ctx context.Context) {
 				g.cfg.Log.Warn("failed to apply the cluster configuration; retrying", "err", err)
 			}
 		}
-		select {
-		case <-changed:
-		case <-wait.Beat(reconcileInterval):
-		case <-ctx.Done():
-		}
+		wait.AtMost(ctx, wait.UntilBeat(reconcileInterval), changed)
 	}
 }
 

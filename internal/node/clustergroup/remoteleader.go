@@ -27,10 +27,7 @@ func (g *Member) FindLeader(ctx context.Context) {
 		s := g.State()
 		if len(s.Failover) == 0 {
 			g.remoteLeader.Store(0)
-			select {
-			case <-changed:
-			case <-ctx.Done():
-			}
+			_ = wait.For(ctx, changed)
 			continue
 		}
 		if leader := g.Leader(); leader != 0 {

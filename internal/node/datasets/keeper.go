@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
@@ -63,12 +64,7 @@ func NewKeeper(cfg Config) *Keeper { return &Keeper{cfg: cfg, tick: make(chan st
 func (k *Keeper) Summary() *api.DatasetSummary { return k.summary.Load() }
 
 // Tick makes Run check whether anything is due. The leader calls it every second.
-func (k *Keeper) Tick() {
-	select {
-	case k.tick <- struct{}{}:
-	default:
-	}
-}
+func (k *Keeper) Tick() { wait.Notify(k.tick) }
 
 // Run works until ctx is done, which must happen when this node stops leading.
 func (k *Keeper) Run(ctx context.Context) {

@@ -90,7 +90,7 @@ func newSite(t *testing.T, version uint32) *site {
 	defer ln.Close()
 	spec := config.NewVolume("v")
 	spec.Group, spec.Address.Kind, spec.Listen, spec.Exports = "disk", config.AddressListen, ln.Addr().String(), []config.Export{config.NewExport("/data")}
-	s := &site{t: t, changes: wait.NewChanges(), nodes: map[uint64]*Manager{}, state: &cluster.State{
+	s := &site{t: t, changes: new(wait.Changes), nodes: map[uint64]*Manager{}, state: &cluster.State{
 		ID: "ours", Version: version, NextVolume: 2, Volumes: []cluster.Volume{{ID: 1, Handle: 1, Spec: spec}}, Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("disk")}},
 	}}
 	s.data.Path = t.TempDir()

@@ -161,16 +161,7 @@ func (s *storage) lost(g *cluster.FailoverGroup) bool {
 
 // await waits until the group satisfies a condition or the storage must close.
 func (s *storage) await(is func(g *cluster.FailoverGroup) bool) {
-	for s.ctx.Err() == nil {
-		changed := s.cfg.Changes.Next()
-		if is(s.cfg.Host.State().FailoverGroup(s.group)) {
-			return
-		}
-		select {
-		case <-changed:
-		case <-s.ctx.Done():
-		}
-	}
+	_ = s.cfg.Changes.Until(s.ctx, func() bool { return is(s.cfg.Host.State().FailoverGroup(s.group)) })
 }
 
 // leaveAtEnd releases addresses and clients when the storage must close, even if run is blocked on

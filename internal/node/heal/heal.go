@@ -125,12 +125,7 @@ type Healer struct {
 // signal wakes a goroutine.
 type signal chan struct{}
 
-func (s signal) send() {
-	select {
-	case s <- struct{}{}:
-	default:
-	}
-}
+func (s signal) send() { wait.Notify(s) }
 
 // New returns the healer of a replica. Nothing happens in the background until Run is called.
 func New(c Config) *Healer {

@@ -205,11 +205,7 @@ func (r *Router[S]) find(ctx context.Context, v *cluster.Volume) (uint64, <-chan
 
 // pause waits for a change of the leader, or until it is time to ask other nodes again.
 func pause(ctx context.Context, changed <-chan struct{}) {
-	select {
-	case <-changed:
-	case <-time.After(askInterval):
-	case <-ctx.Done():
-	}
+	wait.AtMost(ctx, askInterval, changed)
 }
 
 // withStatus gives the error of a volume its HTTP status.

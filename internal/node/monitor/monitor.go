@@ -151,12 +151,7 @@ func (m *Monitor) Hindered() bool { return m.Obstacles()&^placement.Partial != 0
 func (m *Monitor) PortUnavailable() bool { return m.Obstacles()&placement.PortTaken != 0 }
 
 // Wake makes Run check immediately.
-func (m *Monitor) Wake() {
-	select {
-	case m.woken <- struct{}{}:
-	default:
-	}
-}
+func (m *Monitor) Wake() { wait.Notify(m.woken) }
 
 // Bound records the result of binding the volume's port.
 func (m *Monitor) Bound(err error) {

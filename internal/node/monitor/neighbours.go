@@ -83,10 +83,8 @@ func (c *Neighbors) askNeighbors(ctx context.Context, device string, network *re
 		for _, ip := range network.NextProbes() {
 			neighbors.Ask(ip)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Pause(ctx, untilNextRound()) {
 			return
-		case <-time.After(untilNextRound()):
 		}
 		if time.Since(looked) > neighborsRetry {
 			c.pings.forget(neighborsRetry)

@@ -110,18 +110,13 @@ type Jobs struct {
 // New returns the jobs for a leadership that lasts as long as ctx.
 func New(ctx context.Context, c Config) *Jobs {
 	return &Jobs{
-		Config: c, ctx: ctx, changed: make(chan struct{}, 1), started: wait.NewChanges(),
+		Config: c, ctx: ctx, changed: make(chan struct{}, 1), started: new(wait.Changes),
 		backups: map[string]*backupJob{}, mirrors: map[string]*mirrorJob{}, restoring: map[string]bool{}, reading: map[string]int{},
 	}
 }
 
 // Configure is called after the configuration has changed. It does not block.
-func (js *Jobs) Configure() {
-	select {
-	case js.changed <- struct{}{}:
-	default:
-	}
-}
+func (js *Jobs) Configure() { wait.Notify(js.changed) }
 
 // Run runs the jobs until the leadership ends.
 func (js *Jobs) Run() {
@@ -239,10 +234,7 @@ func await[T any](ctx context.Context, js *Jobs, find func() (T, error)) (T, err
 		if err == nil || ctx.Err() != nil {
 			return v, err
 		}
-		select {
-		case <-next:
-		case <-ctx.Done():
-		}
+		_ = wait.For(ctx, next)
 	}
 }
 
@@ -316,12 +308,7 @@ func (j *job) start(step func(ctx context.Context) (time.Duration, error)) {
 	})
 }
 
-func (j *job) wakeUp() {
-	select {
-	case j.wake <- struct{}{}:
-	default:
-	}
-}
+func (j *job) wakeUp() { wait.Notify(j.wake) }
 
 func (j *job) stop() {
 	j.update(j.cancel) // orders it with request

@@ -58,12 +58,7 @@ func (r *Recorder) Record(report cluster.Report) {
 	r.wake()
 }
 
-func (r *Recorder) wake() {
-	select {
-	case r.due <- struct{}{}:
-	default:
-	}
-}
+func (r *Recorder) wake() { wait.Notify(r.due) }
 
 // Run works until ctx is done.
 func (r *Recorder) Run(ctx context.Context) {

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
@@ -52,12 +53,7 @@ func newDamage(in *instance, dir string) *damage {
 func (d *damage) marked() bool { return d.mark.Load() != nil }
 
 // signal wakes watch.
-func (d *damage) signal() {
-	select {
-	case d.found <- struct{}{}:
-	default:
-	}
-}
+func (d *damage) signal() { wait.Notify(d.found) }
 
 // load reads the mark.
 func (d *damage) load() error {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
@@ -31,10 +32,7 @@ func (cl *clientState) prepareHandover(ctx context.Context) {
 			cl.log.Info("not all delegations were returned before the move; clients that need these files may wait for the holders", "err", err)
 		}
 	})
-	select {
-	case <-done:
-	case <-ctx.Done():
-	}
+	_ = wait.For(ctx, done)
 }
 
 // reportLosses records events for the client locks and delegations that this node has revoked since

@@ -191,10 +191,7 @@ func (s *udpServer) execute(ctx context.Context, d *datagram, req *gateway.Reque
 	}
 	if errors.Is(err, gateway.AwaitOpens) {
 		s.after(ctx, d, req, func() {
-			select {
-			case <-req.OpensLogged:
-			case <-ctx.Done():
-			}
+			_ = wait.For(ctx, req.OpensLogged)
 		})
 	}
 }

@@ -61,12 +61,7 @@ func newPlacer(ops leaderOps, log *slog.Logger, obstaclesChanged func()) *placer
 }
 
 // wake makes the loop decide again immediately.
-func (p *placer) wake() {
-	select {
-	case p.woken <- struct{}{}:
-	default:
-	}
-}
+func (p *placer) wake() { wait.Notify(p.woken) }
 
 // run makes decisions until ctx is done. On a follower it sleeps until it is woken.
 func (p *placer) run(ctx context.Context) {

@@ -167,7 +167,7 @@ func TestMoveRequest(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			l := startPlacer(t)
 			l.after(0, func() { l.other = tt.first })
-			news := wait.NewChanges()
+			news := new(wait.Changes)
 			defer time.AfterFunc(10*placeRetry+time.Millisecond, func() {
 				l.mu.Lock()
 				defer l.mu.Unlock()

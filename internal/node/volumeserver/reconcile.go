@@ -52,11 +52,7 @@ func (rc *reconciler) run(ctx context.Context, term uint64) {
 				rc.log.Info("failed to apply the volume's configuration; retrying", "err", err)
 			}
 		}
-		select {
-		case <-rc.changed:
-		case <-wait.Beat(reconcileInterval):
-		case <-ctx.Done():
-		}
+		wait.AtMost(ctx, wait.UntilBeat(reconcileInterval), rc.changed)
 	}
 }
 

@@ -126,21 +126,14 @@ func (q *requests) await(r *request, next gateway.Wait) {
 		q.access.prepare(r.conn.Conn)
 		r.namesUntil = time.Now().Add(nameTimeout)
 	case awaitHostNames:
-		select {
-		case <-r.answered:
-		case <-time.After(time.Until(r.namesUntil)):
-		case <-q.ctx.Done():
-		}
+		wait.AtMost(q.ctx, time.Until(r.namesUntil), r.answered)
 	case awaitPrincipal, gateway.AwaitIdentities:
 		defer q.excuse(r)()
 		idmap.Wait(q.ctx, r.PendingLookup)
 	case gateway.AwaitDelegations:
 		r.Conflict.Wait(q.ctx)
 	case gateway.AwaitOpens:
-		select {
-		case <-r.OpensLogged:
-		case <-q.ctx.Done():
-		}
+		_ = wait.For(q.ctx, r.OpensLogged)
 	case gateway.AwaitSlots:
 		q.serving.AcquireSlots(q.ctx, &r.Request)
 	case gateway.AwaitRepair:
@@ -159,10 +152,7 @@ func (q *requests) await(r *request, next gateway.Wait) {
 		q.space.awaitLog(q.ctx)
 	case gateway.AwaitLease:
 		if changed := q.phases.Next(); q.serving.Phase() == serving.Pausing {
-			select {
-			case <-changed:
-			case <-q.ctx.Done():
-			}
+			_ = wait.For(q.ctx, changed)
 		}
 	}
 	if q.ctx.Err() != nil {

@@ -157,7 +157,7 @@ func (s *Server) connect(c *Config) {
 	s.conns = &connections{instance: in, network: c.Network, tls: s.tls}
 	s.requests = &requests{
 		instance: in, access: s.access, kerberos: s.kerberos, conns: s.conns, metrics: c.Metrics, namer: newNamer(in, &c.Caches.searches),
-		phases: wait.NewChanges(), aside: tasks{ctx: s.ctx},
+		phases: new(wait.Changes), aside: tasks{ctx: s.ctx},
 	}
 	s.conns.server = rpc.NewServer(rpc.ServerConfig{
 		Conn:     rpc.ConnConfig{Headroom: volume.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s.requests, TLS: s.tls.config, Log: s.log},
@@ -310,10 +310,7 @@ func sameSpec(a, b *config.VolumeSpec) bool {
 func (s *Server) kick() {
 	s.changes.Signal()
 	s.mover.placer.wake()
-	select {
-	case s.reconciler.changed <- struct{}{}:
-	default:
-	}
+	wait.Notify(s.reconciler.changed)
 }
 
 // Leave stops serving. When it returns, the address is released, the listeners are closed and no

@@ -42,7 +42,7 @@ func (e *election) Status() replica.Status {
 }
 
 func (e *election) News() *wait.Changes {
-	e.news = wait.NewChanges()
+	e.news = new(wait.Changes)
 	return e.news
 }
 

@@ -38,10 +38,7 @@ func newWorker(in *instance) *worker {
 // applied is called after entries were applied, which is the only way in which work arises.
 func (w *worker) applied() {
 	if w.idle.Load() && w.hasWork() {
-		select {
-		case w.wake <- struct{}{}:
-		default:
-		}
+		wait.Notify(w.wake)
 	}
 }
 
@@ -68,10 +65,7 @@ func (w *worker) awaitWork(ctx context.Context) bool {
 		if w.idle.Store(true); w.hasWork() {
 			return true
 		}
-		select {
-		case <-w.wake:
-		case <-ctx.Done():
-		}
+		_ = wait.For(ctx, w.wake)
 	}
 	return false
 }

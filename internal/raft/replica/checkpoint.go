@@ -190,10 +190,7 @@ func (b *burst) add(entries []raftpb.Entry) {
 		return
 	}
 	if b.total.Add(bytes); b.pending() {
-		select {
-		case b.began <- struct{}{}:
-		default:
-		}
+		wait.Notify(b.began)
 	}
 }
 
@@ -247,12 +244,7 @@ func (r *Replica) checkpointWorker() {
 func (r *Replica) LimitLog(bytes int64) { r.logLimit.Store(bytes) }
 
 // RequestCheckpoint schedules a checkpoint so that log entries can be dropped.
-func (r *Replica) RequestCheckpoint() {
-	select {
-	case r.checkpointNow <- struct{}{}:
-	default:
-	}
-}
+func (r *Replica) RequestCheckpoint() { wait.Notify(r.checkpointNow) }
 
 // TrimLog is like RequestCheckpoint, and also drops the entries that are kept only in case another
 // member needs them after a failover. It is for a quiet group, whose members have them all.

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/core"
 )
 
@@ -39,10 +40,7 @@ const maxInboxBytes = 128 << 20
 // signal wakes the run loop.
 func (b *inbox) signal() {
 	b.puts.Add(1)
-	select {
-	case b.wake <- struct{}{}:
-	default:
-	}
+	wait.Notify(b.wake)
 }
 
 func (b *inbox) call(f func(now int64)) {

@@ -1,6 +1,10 @@
 package replica
 
-import "sync"
+import (
+	"sync"
+
+	"holdfast/internal/base/wait"
+)
 
 // queue passes work to a worker in order. The worker takes all queued items in one batch.
 type queue[T any] struct {
@@ -28,12 +32,7 @@ func (q *queue[T]) add(items []T) {
 }
 
 // signal wakes the worker.
-func (q *queue[T]) signal() {
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
-}
+func (q *queue[T]) signal() { wait.Notify(q.wake) }
 
 // serve runs the worker until do fails, or until done is closed and the items queued by then are
 // processed.

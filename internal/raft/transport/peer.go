@@ -9,10 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/network/link"
-
 	"go.etcd.io/raft/v3/raftpb"
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/network/link"
 )
 
 // peer is another node.
@@ -221,12 +222,7 @@ func (l *lane) flush() {
 	}
 }
 
-func (l *lane) signal() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
-}
+func (l *lane) signal() { wait.Notify(l.wake) }
 
 // begin takes the queued messages for writing. It returns false if there is nothing to write or
 // another goroutine is writing.
@@ -296,10 +292,7 @@ func (l *lane) run() {
 			said[why] = true
 			t.cfg.Logger.Warn("cannot connect to a peer", "peer", l.p.id, "kind", l.kind.String(), "err", err)
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
+		wait.Pause(ctx, pause)
 		// Back off even if the peer was reachable a moment ago. If this node was removed, the peer
 		// rejects it forever, and a dead process is still detected soon enough.
 		pause = min(pause*3/2, t.cfg.RedialMax)

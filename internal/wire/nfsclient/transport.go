@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -108,10 +109,10 @@ func (t *transport) connect(ctx context.Context) (*rpc.Conn, error) {
 		}
 		done := make(chan struct{})
 		t.dialing = done
-		wait := t.backoffLocked()
+		delay := t.backoffLocked()
 		t.mu.Unlock()
 
-		err := t.dial(ctx, wait)
+		err := t.dial(ctx, delay)
 		t.mu.Lock()
 		t.dialing = nil
 		if end, ends := ctx.Deadline(); ctx.Err() == nil && (!ends || time.Now().Before(end)) {
@@ -136,9 +137,9 @@ func (t *transport) backoffLocked() time.Duration {
 }
 
 // dial waits and then makes one connection attempt.
-func (t *transport) dial(ctx context.Context, wait time.Duration) error {
-	if err := pause(ctx, wait); err != nil {
-		return err
+func (t *transport) dial(ctx context.Context, delay time.Duration) error {
+	if !wait.Pause(ctx, delay) {
+		return ctx.Err()
 	}
 	attempt, cancel := context.WithTimeout(platform.With(ctx, t.platform), t.cfg.DialTimeout)
 	defer cancel()
@@ -175,20 +176,6 @@ func (t *transport) resetBackoff() {
 	t.mu.Lock()
 	t.dials = 0
 	t.mu.Unlock()
-}
-
-func pause(ctx context.Context, d time.Duration) error {
-	if d <= 0 {
-		return ctx.Err()
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // inflightCall is a request in flight: its record and the connection on which it was last sent.

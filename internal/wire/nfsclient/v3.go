@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -91,8 +92,8 @@ func (v *V3) call(ctx context.Context, proc uint32, bytes int, args func(e *xdr.
 		default:
 			return err
 		}
-		if err := pause(ctx, retryDelay); err != nil {
-			return err
+		if !wait.Pause(ctx, retryDelay) {
+			return ctx.Err()
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -109,8 +110,8 @@ func (s *session) doSessionless(ctx context.Context, build func(c *compound), pa
 			return s.countLostState(err)
 		}
 		s.delays.Add(1)
-		if err := pause(ctx, retryDelay); err != nil {
-			return err
+		if !wait.Pause(ctx, retryDelay) {
+			return ctx.Err()
 		}
 	}
 }
@@ -227,8 +228,8 @@ func (s *session) do(ctx context.Context, req request) error {
 		if !again {
 			return s.countLostState(err)
 		}
-		if err := pause(ctx, retryDelay); err != nil {
-			return err
+		if !wait.Pause(ctx, retryDelay) {
+			return ctx.Err()
 		}
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/wait"
 )
 
 // trash deletes files in the background, because deleting a large file is slow.
@@ -52,10 +54,7 @@ func (t *trash) take(path string) error {
 	} else if err != nil {
 		return err
 	}
-	select {
-	case t.wake <- struct{}{}:
-	default:
-	}
+	wait.Notify(t.wake)
 	return nil
 }
 
