@@ -17,11 +17,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 )
 
 // Limit is the time limit for a check. A check that takes longer, for example on a hung file
@@ -218,13 +218,7 @@ func diskChecks(disks map[string]string) (all []check) {
 }
 
 func run(ctx context.Context, h *host, cfg *Config, checks []check) []Result {
-	results := make([]Result, len(checks))
-	var wg sync.WaitGroup
-	for i, c := range checks {
-		wg.Go(func() { results[i] = c.result(ctx, h, cfg) })
-	}
-	wg.Wait()
-	return results
+	return wait.Each(checks, func(c check) Result { return c.result(ctx, h, cfg) })
 }
 
 // grace is how long a check may take to return after its deadline.

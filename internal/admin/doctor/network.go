@@ -7,11 +7,11 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"sync"
 	"syscall"
 	"time"
 
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/network/address"
 )
 
@@ -26,13 +26,7 @@ const (
 
 // eachPeer calls f for all peers concurrently and returns the findings in peer order.
 func eachPeer(cfg *Config, f func(p Peer) []finding) []finding {
-	found := make([][]finding, len(cfg.Peers))
-	var wg sync.WaitGroup
-	for i, p := range cfg.Peers {
-		wg.Go(func() { found[i] = f(p) })
-	}
-	wg.Wait()
-	return slices.Concat(found...)
+	return slices.Concat(wait.Each(cfg.Peers, f)...)
 }
 
 func checkPeers(ctx context.Context, _ *host, cfg *Config) []finding {

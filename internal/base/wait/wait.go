@@ -134,3 +134,14 @@ func While(ctx context.Context, interval time.Duration, holds func(ctx context.C
 	})
 	return ctx, func() { cancel(); watcher.Wait() }
 }
+
+// Each calls f for all items concurrently, and returns the results in the order of the items.
+func Each[T, R any](items []T, f func(T) R) []R {
+	results := make([]R, len(items))
+	var calls sync.WaitGroup
+	for i, item := range items {
+		calls.Go(func() { results[i] = f(item) })
+	}
+	calls.Wait()
+	return results
+}

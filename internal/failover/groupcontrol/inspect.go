@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
@@ -24,21 +24,15 @@ const (
 
 // Inspect implements workflow.Inspector.
 func (c *Controller) Inspect(ctx context.Context, spec *config.Spec) []api.Finding {
-	s := c.cfg.Cluster.State()
-	found := make([][]api.Finding, len(s.Nodes))
-	var asking sync.WaitGroup
-	for i := range s.Nodes {
-		if n := &s.Nodes[i]; n.Role == cluster.RoleData && !n.Leaving {
-			asking.Go(func() {
-				found[i] = c.inspectNode(ctx, n, spec)
-				for j := range found[i] {
-					found[i][j].Node = n.Name
-				}
-			})
+	return slices.Concat(wait.Each(c.cfg.Cluster.State().Nodes, func(n cluster.Node) (found []api.Finding) {
+		if n.Role == cluster.RoleData && !n.Leaving {
+			found = c.inspectNode(ctx, &n, spec)
 		}
-	}
-	asking.Wait()
-	return slices.Concat(found...)
+		for i := range found {
+			found[i].Node = n.Name
+		}
+		return found
+	})...)
 }
 
 func (c *Controller) inspectNode(ctx context.Context, n *cluster.Node, spec *config.Spec) []api.Finding {

@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"sync"
 	"syscall"
 	"time"
 
@@ -77,13 +76,7 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 			problems = append(problems, problem("node %s does not have the address %s: use --address for a moving address, or --node-port", c.cfg.Name, at.Addr()))
 		}
 	}
-	moving := spec.FloatingMounts()
-	found := make([]api.ServeProblem, len(moving))
-	var all sync.WaitGroup
-	for i, m := range moving {
-		all.Go(func() { found[i] = c.canHave(ctx, spec.Address.OnLink(), m) })
-	}
-	all.Wait()
+	found := wait.Each(spec.FloatingMounts(), func(m config.Mount) api.ServeProblem { return c.canHave(ctx, spec.Address.OnLink(), m) })
 	found = slices.DeleteFunc(found, func(p api.ServeProblem) bool { return p.Detail == "" })
 	return api.ServeCheck{Node: c.cfg.Name, Problems: append(problems, found...)}
 }
@@ -184,24 +177,15 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec) ([]api.S
 	}
 	limited, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
-	var all []api.ServeCheck
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for _, number := range backing.Of(&spec).Candidates(c.cfg.State()) {
-		wg.Go(func() {
-			found := []api.ServeCheck{}
-			if number == c.cfg.Self {
-				found = append(found, c.canServe(limited, &spec))
-			} else if peer, err := c.cfg.Peers.Client(number, ""); err == nil {
-				// A node that is not responding contributes no result.
-				found, _ = peerapi.OpCanServe.Call(limited, peer.Conn, spec)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			all = append(all, found...)
-		})
-	}
-	wg.Wait()
+	all := slices.Concat(wait.Each(backing.Of(&spec).Candidates(c.cfg.State()), func(number uint64) (found []api.ServeCheck) {
+		if number == c.cfg.Self {
+			found = append(found, c.canServe(limited, &spec))
+		} else if peer, err := c.cfg.Peers.Client(number, ""); err == nil {
+			// A node that is not responding contributes no result.
+			found, _ = peerapi.OpCanServe.Call(limited, peer.Conn, spec)
+		}
+		return found
+	})...)
 	slices.SortFunc(all, func(a, b api.ServeCheck) int { return cmp.Compare(a.Node, b.Node) })
 	return all, nil
 }
