@@ -2,6 +2,8 @@ package api
 
 import (
 	"time"
+
+	"holdfast/internal/base/lists"
 )
 
 // StorageOrder tells a node what to do with the volumes on the storage of a failover group.
@@ -42,10 +44,5 @@ type StorageStatus struct {
 
 // GroupOf returns the failover group whose storage holds the volume, or nil.
 func (s *Status) GroupOf(v *VolumeStatus) *GroupStatus {
-	for i := range s.Groups {
-		if s.Groups[i].Name == v.Group {
-			return &s.Groups[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Groups, func(g *GroupStatus) bool { return g.Name == v.Group })
 }

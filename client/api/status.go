@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/right"
@@ -146,7 +147,7 @@ type NodeStatus struct {
 // Disk returns the node's disk with the given name, or nil. The empty name stands for the data
 // directory.
 func (n *NodeStatus) Disk(name string) *DiskStatus {
-	return find(n.Disks, func(d DiskStatus) bool { return d.Name == name })
+	return lists.Find(n.Disks, func(d *DiskStatus) bool { return d.Name == name })
 }
 
 // DiskStatus describes a directory in which a node stores volumes, and its file system.
@@ -292,7 +293,7 @@ type RaftStatus struct {
 
 // FaultAt returns the fault of the given kind of the replica on a node, or nil.
 func (v *VolumeStatus) FaultAt(kind FaultKind, node string) *Fault {
-	return find(v.Faults, func(f Fault) bool { return f.Kind == kind && f.Node == node })
+	return lists.Find(v.Faults, func(f *Fault) bool { return f.Kind == kind && f.Node == node })
 }
 
 // FaultTexts describes the volume's faults of one kind.
@@ -441,22 +442,15 @@ type EventOptions struct {
 
 // Volume returns the status of the named volume, or nil.
 func (s *Status) Volume(name string) *VolumeStatus {
-	return find(s.Volumes, func(v VolumeStatus) bool { return v.Name == name })
+	return lists.Find(s.Volumes, func(v *VolumeStatus) bool { return v.Name == name })
 }
 
 // NodeNamed returns the status of the named node, or nil.
 func (s *Status) NodeNamed(name string) *NodeStatus {
-	return find(s.Nodes, func(n NodeStatus) bool { return n.Name == name })
+	return lists.Find(s.Nodes, func(n *NodeStatus) bool { return n.Name == name })
 }
 
 // GroupNamed returns the status of the named failover group, or nil.
 func (s *Status) GroupNamed(name string) *GroupStatus {
-	return find(s.Groups, func(g GroupStatus) bool { return g.Name == name })
-}
-
-func find[T any](all []T, match func(T) bool) *T {
-	if i := slices.IndexFunc(all, match); i >= 0 {
-		return &all[i]
-	}
-	return nil
+	return lists.Find(s.Groups, func(g *GroupStatus) bool { return g.Name == name })
 }

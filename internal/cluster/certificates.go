@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"holdfast/internal/base/lists"
 )
 
 // maxCertificates limits the number of administrator certificates in use at one time.
@@ -32,12 +34,7 @@ type Certificate struct {
 
 // Certificate returns the administrator certificate with the given serial number, or nil.
 func (s *State) Certificate(serial string) *Certificate {
-	for i := range s.Certificates {
-		if s.Certificates[i].Serial == serial {
-			return &s.Certificates[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Certificates, func(c *Certificate) bool { return c.Serial == serial })
 }
 
 // Descendants returns the unrevoked certificates that were issued, directly or indirectly, using

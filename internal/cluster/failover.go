@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
@@ -198,12 +199,7 @@ const (
 
 // FailoverGroup returns the failover group with the given name, or nil.
 func (s *State) FailoverGroup(name string) *FailoverGroup {
-	for i := range s.Failover {
-		if s.Failover[i].Spec.Name == name {
-			return &s.Failover[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Failover, func(g *FailoverGroup) bool { return g.Spec.Name == name })
 }
 
 // failover executes the failover group commands.

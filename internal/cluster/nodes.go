@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
 )
@@ -89,22 +90,12 @@ func (c *change) replaceNode(name string, n *Node) {
 
 // nodeAt returns the node with the given peer address, or nil.
 func (s *State) nodeAt(peer string) *Node {
-	for i := range s.Nodes {
-		if s.Nodes[i].Peer == peer && !s.Nodes[i].Leaving {
-			return &s.Nodes[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Nodes, func(n *Node) bool { return n.Peer == peer && !n.Leaving })
 }
 
 // witness returns the witness that is not being removed, or nil.
 func (s *State) witness() *Node {
-	for i := range s.Nodes {
-		if s.Nodes[i].Role == RoleWitness && !s.Nodes[i].Leaving {
-			return &s.Nodes[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Nodes, func(n *Node) bool { return n.Role == RoleWitness && !n.Leaving })
 }
 
 func (c *change) reportNode(r *ReportNode) error {

@@ -3,6 +3,7 @@ package cluster
 import (
 	"slices"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 )
 
@@ -76,10 +77,7 @@ func (n *Notified) update(open []SentAlert) []SentAlert {
 
 // Channel returns the channel with the given name, or nil.
 func (s *State) Channel(name string) *Channel {
-	if i := slices.IndexFunc(s.Channels, func(c Channel) bool { return c.Spec.Name == name }); i >= 0 {
-		return &s.Channels[i]
-	}
-	return nil
+	return lists.Find(s.Channels, func(c *Channel) bool { return c.Spec.Name == name })
 }
 
 // notified ignores a channel that was removed after the delivery.

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
 )
@@ -109,10 +110,5 @@ func (c *change) abandonOthers(on uint64) {
 
 // RecoveredFrom returns the volume that was recovered from the given former Raft group, or nil.
 func (s *State) RecoveredFrom(group uint32) *Volume {
-	for i := range s.Volumes {
-		if slices.Contains(s.Volumes[i].FormerGroups, group) {
-			return &s.Volumes[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Volumes, func(v *Volume) bool { return slices.Contains(v.FormerGroups, group) })
 }

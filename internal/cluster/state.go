@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/replica"
@@ -244,22 +245,12 @@ func (s *State) clone() *State {
 
 // Node returns the node with the given number, or nil.
 func (s *State) Node(number uint64) *Node {
-	for i := range s.Nodes {
-		if s.Nodes[i].Number == number {
-			return &s.Nodes[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Nodes, func(n *Node) bool { return n.Number == number })
 }
 
 // NodeNamed returns the node with the given name, or nil.
 func (s *State) NodeNamed(name string) *Node {
-	for i := range s.Nodes {
-		if s.Nodes[i].Name == name {
-			return &s.Nodes[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Nodes, func(n *Node) bool { return n.Name == name })
 }
 
 // NodeName returns a node's name. A node that no longer exists is named by its number.
@@ -307,22 +298,12 @@ func (s *State) HasFloatingAddress(ip netip.Addr) bool {
 
 // Volume returns the volume with the given name, or nil.
 func (s *State) Volume(name string) *Volume {
-	for i := range s.Volumes {
-		if s.Volumes[i].Spec.Name == name {
-			return &s.Volumes[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Volumes, func(v *Volume) bool { return v.Spec.Name == name })
 }
 
 // VolumeByID returns the volume with the given ID, or nil.
 func (s *State) VolumeByID(id uint32) *Volume {
-	for i := range s.Volumes {
-		if s.Volumes[i].ID == id {
-			return &s.Volumes[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Volumes, func(v *Volume) bool { return v.ID == id })
 }
 
 // RaftName returns a name for the volume's Raft group that is unique across clusters.
@@ -330,12 +311,7 @@ func (s *State) RaftName(v *Volume) string { return fmt.Sprintf("%s/%d", s.ID, v
 
 // Token returns the token with the given ID, or nil.
 func (s *State) Token(id string) *Token {
-	for i := range s.Tokens {
-		if s.Tokens[i].ID == id {
-			return &s.Tokens[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Tokens, func(t *Token) bool { return t.ID == id })
 }
 
 // IsRevoked reports whether a node number or a certificate serial number is revoked.

@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 	"time"
+
+	"holdfast/internal/base/lists"
 )
 
 const (
@@ -85,12 +87,7 @@ type EndSessions struct {
 
 // User returns the user with the given name, or nil.
 func (s *State) User(name string) *User {
-	for i := range s.Users {
-		if s.Users[i].Name == name {
-			return &s.Users[i]
-		}
-	}
-	return nil
+	return lists.Find(s.Users, func(u *User) bool { return u.Name == name })
 }
 
 func (c *change) setUser(set *SetUser) error {

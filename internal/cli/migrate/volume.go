@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 )
 
@@ -64,10 +65,7 @@ func (e *Export) omitHidden() {
 
 // nfs4Root returns the export that NFSv4 clients mounted as /, or nil.
 func (v *importedVolume) nfs4Root() *Export {
-	if i := slices.IndexFunc(v.exports, func(e Export) bool { return e.NFS4Root }); i >= 0 {
-		return &v.exports[i]
-	}
-	return nil
+	return lists.Find(v.exports, func(e *Export) bool { return e.NFS4Root })
 }
 
 // wasAsync reports whether the old server acknowledged any client's writes from memory.

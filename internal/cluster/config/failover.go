@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"holdfast/internal/base/lists"
 )
 
 // GroupSpec is a failover group: resources that run together on one node at a time. They are
@@ -224,10 +226,7 @@ func (g *GroupSpec) Same(o *GroupSpec) bool {
 
 // Group returns the failover group with the given name, or nil.
 func (s *Spec) Group(name string) *GroupSpec {
-	if i := slices.IndexFunc(s.Groups, func(g GroupSpec) bool { return g.Name == name }); i >= 0 {
-		return &s.Groups[i]
-	}
-	return nil
+	return lists.Find(s.Groups, func(g *GroupSpec) bool { return g.Name == name })
 }
 
 func (d *decoder) groups(s *Spec, names map[string]string) {

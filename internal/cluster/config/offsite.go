@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"holdfast/internal/base/lists"
 )
 
 // Backup is a job that saves snapshots of a volume's exports in a repository.
@@ -137,18 +139,12 @@ func (r *Repository) IsS3() bool { return strings.HasPrefix(r.Location, "s3://")
 
 // Backup returns the backup job with the given name, or nil.
 func (v *VolumeSpec) Backup(name string) *Backup {
-	if i := slices.IndexFunc(v.Backups, func(b Backup) bool { return b.Name == name }); i >= 0 {
-		return &v.Backups[i]
-	}
-	return nil
+	return lists.Find(v.Backups, func(b *Backup) bool { return b.Name == name })
 }
 
 // Mirror returns the mirror of an export, or nil.
 func (v *VolumeSpec) Mirror(export string) *Mirror {
-	if i := slices.IndexFunc(v.Mirrors, func(m Mirror) bool { return m.Export == export }); i >= 0 {
-		return &v.Mirrors[i]
-	}
-	return nil
+	return lists.Find(v.Mirrors, func(m *Mirror) bool { return m.Export == export })
 }
 
 // SecretsDir returns the directory for the secrets of backups and mirrors, which is next to the

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -306,20 +307,12 @@ func (e *Export) Clone() Export { return clone(*e) }
 
 // Volume returns the volume with the given name, or nil.
 func (s *Spec) Volume(name string) *VolumeSpec {
-	if i := slices.IndexFunc(s.Volumes, func(v VolumeSpec) bool { return v.Name == name }); i >= 0 {
-		return &s.Volumes[i]
-	}
-	return nil
+	return lists.Find(s.Volumes, func(v *VolumeSpec) bool { return v.Name == name })
 }
 
 // Export returns the export with the given path, or nil.
 func (v *VolumeSpec) Export(path string) *Export {
-	for i := range v.Exports {
-		if v.Exports[i].Path == path {
-			return &v.Exports[i]
-		}
-	}
-	return nil
+	return lists.Find(v.Exports, func(e *Export) bool { return e.Path == path })
 }
 
 // ExportPaths returns the paths of the exports.

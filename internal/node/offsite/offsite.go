@@ -32,6 +32,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/lists"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
@@ -532,10 +533,7 @@ func (js *Jobs) dropEmptySnapshots(ctx context.Context, path string) error {
 }
 
 func findSnapshot(all []dataset.Snapshot, id string) *dataset.Snapshot {
-	if i := slices.IndexFunc(all, func(s dataset.Snapshot) bool { return s.ID == id }); i >= 0 {
-		return &all[i]
-	}
-	return nil
+	return lists.Find(all, func(s *dataset.Snapshot) bool { return s.ID == id })
 }
 
 func timeOf(s *dataset.Snapshot) time.Time { return time.Unix(0, s.Time).UTC() }

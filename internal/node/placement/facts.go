@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/reach"
 	"holdfast/internal/nfs/serving"
@@ -112,10 +113,7 @@ func (f *Facts) peer(p *replica.PeerStatus) Member {
 
 // Other returns the member on the given node, or nil if there is none or it is the leader.
 func (f *Facts) Other(node uint64) *Member {
-	if i := slices.IndexFunc(f.Others, func(m Member) bool { return m.Node == node }); i >= 0 {
-		return &f.Others[i]
-	}
-	return nil
+	return lists.Find(f.Others, func(m *Member) bool { return m.Node == node })
 }
 
 // candidates returns the other members whose reasons are all tolerated.

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/transfer"
 )
@@ -247,10 +248,7 @@ func (s *Session) Save(ctx context.Context, b Backup, source *Source, exports []
 }
 
 func findTree(all []tree, path string) *tree {
-	if i := slices.IndexFunc(all, func(t tree) bool { return t.Path == path }); i >= 0 {
-		return &all[i]
-	}
-	return nil
+	return lists.Find(all, func(t *tree) bool { return t.Path == path })
 }
 
 func (s *Session) checkpointDue() bool { return time.Since(s.saved) >= s.r.limits.checkpoint }
