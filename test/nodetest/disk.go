@@ -82,14 +82,15 @@ func (b lightBallast) Create(name string) (vfs.File, error) {
 
 type unreserved struct{ vfs.File }
 
-func (unreserved) Preallocate(_, _ int64, _ bool) error { return nil }
+func (unreserved) Preallocate(_, _ int64) error { return nil }
 
 // makeDir creates the cluster's directory. In virtual time, each sync stops the whole cluster and
 // proves nothing, so the directory is in memory if there is room and TMPDIR is not set.
 func (c *Cluster) makeDir() {
 	const memory, room = "/dev/shm", 2 << 30
 	parent := os.Getenv("TMPDIR")
-	if free, _, _ := vfs.OS().Space(memory); parent == "" && wait.Virtual() && free >= room && unix.Access(memory, unix.W_OK) == nil {
+	var space unix.Statfs_t
+	if parent == "" && wait.Virtual() && unix.Statfs(memory, &space) == nil && space.Bavail*uint64(space.Bsize) >= room && unix.Access(memory, unix.W_OK) == nil {
 		parent = memory
 	}
 	dir, err := os.MkdirTemp(parent, "holdfast-test-")
@@ -155,7 +156,7 @@ func CopyDir(from, to string) error {
 }
 
 func copyFile(from, to string, stat *syscall.Stat_t) error {
-	src, err := vfs.OS().Open(from)
+	src, err := os.Open(from)
 	if err != nil {
 		return err
 	}
@@ -166,13 +167,13 @@ func copyFile(from, to string, stat *syscall.Stat_t) error {
 	}
 	defer dst.Close()
 	if err = dst.Truncate(stat.Size); err == nil && stat.Size > 0 && stat.Blocks*512 >= stat.Size {
-		err = dst.Preallocate(0, stat.Size, true)
+		err = dst.Preallocate(0, stat.Size)
 	}
 	for start, end := int64(0), int64(0); err == nil; {
-		if start, err = src.SeekData(end); errors.Is(err, vfs.ErrNoData) {
+		if start, err = src.Seek(end, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
 			return nil
 		} else if err == nil {
-			end, err = src.SeekHole(start)
+			end, err = src.Seek(start, unix.SEEK_HOLE)
 		}
 		if err == nil {
 			_, err = io.Copy(io.NewOffsetWriter(dst, start), io.NewSectionReader(src, start, end-start))

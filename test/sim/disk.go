@@ -240,9 +240,6 @@ func (fs simFS) wrap(f vfs.File, err error) (vfs.File, error) {
 
 func (fs simFS) Open(name string) (vfs.File, error)   { return fs.wrap(fs.Disk.Open(name)) }
 func (fs simFS) Create(name string) (vfs.File, error) { return fs.wrap(fs.Disk.Create(name)) }
-func (fs simFS) OpenOrCreate(name string) (vfs.File, error) {
-	return fs.wrap(fs.Disk.OpenOrCreate(name))
-}
 
 // lazyFile skips every other Sync.
 type lazyFile struct {

@@ -171,7 +171,7 @@ func (n *node) cutLog(err error) bool {
 	}
 	defer f.Close()
 	size, err := f.Size()
-	if err != nil || f.PunchHole(damage.Offset, size-damage.Offset) != nil || f.Sync() != nil {
+	if err != nil || f.Truncate(damage.Offset) != nil || f.Truncate(size) != nil || f.Sync() != nil {
 		return false
 	}
 	names, _ := n.disk.List(path.Dir(damage.File))

@@ -106,8 +106,8 @@ func (fs scaledFS) Create(name string) (vfs.File, error) {
 	return scaledFile{f}, nil
 }
 
-func (f scaledFile) Preallocate(off, length int64, keepSize bool) error {
-	return f.File.Preallocate(off/diskScale, length/diskScale, keepSize)
+func (f scaledFile) Preallocate(off, length int64) error {
+	return f.File.Preallocate(off/diskScale, length/diskScale)
 }
 
 // processes returns the volumes' processes on the machine, which are one process in reality.

@@ -176,7 +176,7 @@ func (d *Disk) reserve(name string, bytes int64) error {
 	if err != nil {
 		return err
 	}
-	err = f.Preallocate(0, bytes, false)
+	err = f.Preallocate(0, bytes)
 	if err == nil {
 		err = f.Sync()
 	}

@@ -113,7 +113,7 @@ func (f MetaFile) keepSpare() {
 	if err != nil {
 		return
 	}
-	if err := errors.Join(file.Preallocate(0, spareBytes, false), file.Close()); err != nil {
+	if err := errors.Join(file.Preallocate(0, spareBytes), file.Close()); err != nil {
 		_ = f.FS.Remove(f.spare()) // an empty spare file is useless but harmless
 	}
 }

@@ -57,11 +57,11 @@ func (f *cloudFile) transfer(n int64) {
 	}
 }
 
-func (f *cloudFile) Preallocate(off, length int64, keepSize bool) error {
+func (f *cloudFile) Preallocate(off, length int64) error {
 	if f.pack {
 		return nil
 	}
-	return f.File.Preallocate(off, length, keepSize)
+	return f.File.Preallocate(off, length)
 }
 
 func (f *cloudFile) WriteAt(b []byte, off int64) (int, error) {

@@ -83,7 +83,7 @@ func (d *Direct) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := ignoringEINTR(func() error { return unix.Fdatasync(d.fd) }); err != nil {
+	if err := IgnoringEINTR(func() error { return unix.Fdatasync(d.fd) }); err != nil {
 		return 0, fmt.Errorf("fdatasync: %w", err)
 	}
 	return n, nil

@@ -2,7 +2,6 @@ package vfs
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -18,11 +17,8 @@ func OS() FS { return osFS{} }
 
 type osFS struct{}
 
-func (osFS) Open(name string) (File, error)   { return openOS(name, os.O_RDWR) }
-func (osFS) Create(name string) (File, error) { return openOS(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC) }
-func (osFS) OpenOrCreate(name string) (File, error) {
-	return openOS(name, os.O_RDWR|os.O_CREATE)
-}
+func (osFS) Open(name string) (File, error)       { return openOS(name, os.O_RDWR) }
+func (osFS) Create(name string) (File, error)     { return openOS(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC) }
 func (osFS) Rename(oldName, newName string) error { return os.Rename(oldName, newName) }
 func (osFS) Remove(name string) error             { return os.Remove(name) }
 func (osFS) MkdirAll(dir string) error            { return os.MkdirAll(dir, 0o700) }
@@ -45,11 +41,7 @@ func (osFS) Stat(name string) (Info, error) {
 	if err != nil {
 		return Info{}, err
 	}
-	info := Info{Dir: fi.IsDir(), Size: fi.Size()}
-	if st, ok := fi.Sys().(*syscall.Stat_t); ok {
-		info.Allocated = st.Blocks * 512
-	}
-	return info, nil
+	return Info{Dir: fi.IsDir(), Size: fi.Size(), Allocated: fi.Sys().(*syscall.Stat_t).Blocks * 512}, nil
 }
 
 func (osFS) SyncDir(dir string) error {
@@ -58,14 +50,6 @@ func (osFS) SyncDir(dir string) error {
 		return err
 	}
 	return errors.Join(d.Sync(), d.Close())
-}
-
-func (osFS) Space(dir string) (free, total uint64, err error) {
-	var st unix.Statfs_t
-	if err := ignoringEINTR(func() error { return unix.Statfs(dir, &st) }); err != nil {
-		return 0, 0, &fs.PathError{Op: "statfs", Path: dir, Err: err}
-	}
-	return st.Bavail * uint64(st.Bsize), st.Blocks * uint64(st.Bsize), nil
 }
 
 // osFile implements File. It accesses the descriptor only through os.File or its raw connection, so
@@ -95,7 +79,7 @@ func openOS(name string, flag int) (File, error) {
 func (f *osFile) control(op string, fn func(fd int) error) error {
 	var inner error
 	err := f.raw.Control(func(fd uintptr) {
-		inner = ignoringEINTR(func() error { return fn(int(fd)) })
+		inner = IgnoringEINTR(func() error { return fn(int(fd)) })
 	})
 	if err != nil {
 		err = fs.ErrClosed // the only reason for Control itself to fail
@@ -108,7 +92,8 @@ func (f *osFile) control(op string, fn func(fd int) error) error {
 	return nil
 }
 
-func ignoringEINTR(fn func() error) error {
+// IgnoringEINTR repeats a system call for as long as signals interrupt it.
+func IgnoringEINTR(fn func() error) error {
 	for {
 		if err := fn(); !errors.Is(err, unix.EINTR) {
 			return err
@@ -191,71 +176,16 @@ func skip(bufs [][]byte, n int64) [][]byte {
 
 func (f *osFile) Sync() error { return f.control("fdatasync", unix.Fdatasync) }
 
-func (f *osFile) Preallocate(off, length int64, keepSize bool) error {
-	var mode uint32
-	if keepSize {
-		mode = unix.FALLOC_FL_KEEP_SIZE
-	}
-	err := f.control("fallocate", func(fd int) error { return unix.Fallocate(fd, mode, off, length) })
-	if !errors.Is(err, unix.EOPNOTSUPP) || keepSize {
-		return ignoreUnsupported(err)
+func (f *osFile) Preallocate(off, length int64) error {
+	err := f.control("fallocate", func(fd int) error { return unix.Fallocate(fd, 0, off, length) })
+	if !errors.Is(err, unix.EOPNOTSUPP) {
+		return err
 	}
 	size, err := f.Size()
 	if err != nil || size >= off+length {
 		return err
 	}
 	return f.Truncate(off + length)
-}
-
-// ignoreUnsupported tolerates file systems without fallocate, since reserving space is best effort.
-func ignoreUnsupported(err error) error {
-	if errors.Is(err, unix.EOPNOTSUPP) {
-		return nil
-	}
-	return err
-}
-
-func (f *osFile) PunchHole(off, length int64) error {
-	err := f.control("fallocate", func(fd int) error {
-		return unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, length)
-	})
-	if !errors.Is(err, unix.EOPNOTSUPP) {
-		return err
-	}
-	return f.zero(off, length)
-}
-
-// zero overwrites the range with zeros, up to the end of the file.
-func (f *osFile) zero(off, length int64) error {
-	size, err := f.Size()
-	if err != nil {
-		return err
-	}
-	zeros := make([]byte, 64<<10)
-	for end := min(off+length, size); off < end; {
-		n, err := f.WriteAt(zeros[:min(int64(len(zeros)), end-off)], off)
-		if err != nil {
-			return err
-		}
-		off += int64(n)
-	}
-	return nil
-}
-
-func (f *osFile) SeekData(off int64) (int64, error) { return f.seek(off, unix.SEEK_DATA) }
-func (f *osFile) SeekHole(off int64) (int64, error) { return f.seek(off, unix.SEEK_HOLE) }
-
-// seek moves the descriptor's file position, which is otherwise unused.
-func (f *osFile) seek(off int64, whence int) (int64, error) {
-	var at int64
-	err := f.control("lseek", func(fd int) (err error) {
-		at, err = unix.Seek(fd, off, whence)
-		return err
-	})
-	if errors.Is(err, unix.ENXIO) {
-		return 0, fmt.Errorf("%s: %w", f.Name(), ErrNoData)
-	}
-	return at, err
 }
 
 func (f *osFile) Size() (int64, error) {

@@ -17,10 +17,6 @@ import (
 	"syscall"
 )
 
-// ErrNoData is returned by SeekData and SeekHole when there is no data or hole, respectively, at or
-// after the offset.
-var ErrNoData = errors.New("vfs: no data beyond this offset")
-
 // FS is a file system. Names are slash-separated paths. Errors can be tested with errors.Is against
 // the errors of package io/fs and against syscall errors such as ENOSPC and EIO. All methods may be
 // called concurrently.
@@ -29,8 +25,6 @@ type FS interface {
 	Open(name string) (File, error)
 	// Create creates or truncates a file and opens it for reading and writing.
 	Create(name string) (File, error)
-	// OpenOrCreate opens a file for reading and writing, creating it if necessary.
-	OpenOrCreate(name string) (File, error)
 	// Rename renames a file, replacing any existing file with the new name.
 	Rename(oldName, newName string) error
 	// Remove removes a file or an empty directory.
@@ -43,9 +37,6 @@ type FS interface {
 	Stat(name string) (Info, error)
 	// SyncDir makes the names in a directory durable.
 	SyncDir(dir string) error
-	// Space returns the free (to unprivileged users) and total bytes of the file system that holds
-	// dir.
-	Space(dir string) (free, total uint64, err error)
 }
 
 // Info is the result of Stat.
@@ -74,17 +65,8 @@ type File interface {
 	// Truncate sets the length.
 	Truncate(size int64) error
 	// Preallocate reserves disk space for [off, off+length), if the file system supports it,
-	// without changing content. It extends the length to off+length unless keepSize is set.
-	Preallocate(off, length int64, keepSize bool) error
-	// PunchHole makes [off, off+length) read as zeros and frees the space if the file system
-	// supports it. The length is unchanged.
-	PunchHole(off, length int64) error
-	// SeekData returns the first offset >= off that may hold data, or ErrNoData if only a hole
-	// follows.
-	SeekData(off int64) (int64, error)
-	// SeekHole returns the first offset >= off that is in a hole. The end of the file counts as a
-	// hole. It returns ErrNoData if off is beyond the end.
-	SeekHole(off int64) (int64, error)
+	// without changing content. It extends the length to off+length.
+	Preallocate(off, length int64) error
 	// Size returns the length in bytes.
 	Size() (int64, error)
 	// Close releases the file. It makes nothing durable.

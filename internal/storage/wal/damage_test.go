@@ -2,6 +2,7 @@ package wal
 
 import (
 	"errors"
+	"os"
 	"path"
 	"strings"
 	"testing"
@@ -145,7 +146,10 @@ func TestDamagedDir(t *testing.T) {
 }
 
 func withFile(fsys vfs.FS, name string, fn func(vfs.File) error) error {
-	f, err := fsys.OpenOrCreate(name)
+	f, err := fsys.Open(name)
+	if errors.Is(err, os.ErrNotExist) {
+		f, err = fsys.Create(name)
+	}
 	if err != nil {
 		return err
 	}

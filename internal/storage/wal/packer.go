@@ -193,7 +193,7 @@ func (p *packer) allocate(limit int64) error {
 	}
 	from := max(p.allocated, p.written)
 	to := min(p.end+roundUp(min(p.written/aheadShare, maxAheadBytes), pageBytes), limit)
-	switch err := p.file.Preallocate(from, to-from, false); {
+	switch err := p.file.Preallocate(from, to-from); {
 	case err == nil:
 		p.allocated = to
 	case !isFull(err): // the payloads alone may still fit

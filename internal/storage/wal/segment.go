@@ -250,7 +250,7 @@ func (l *Log) newSpare() (spare, error) {
 	if s.file, err = l.fs.Create(s.name); err != nil {
 		return spare{}, err
 	}
-	if err := s.file.Preallocate(0, size, false); err != nil {
+	if err := s.file.Preallocate(0, size); err != nil {
 		// On a full disk, freeing the space matters more than keeping it for the next attempt.
 		return spare{}, errors.Join(err, s.file.Close(), l.fs.Remove(s.name))
 	}

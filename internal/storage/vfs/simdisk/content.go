@@ -238,40 +238,4 @@ func (c *content) flip(off int64, bit uint) {
 	}
 }
 
-// seek returns the first offset >= off that holds data if data is true, or that lies in a hole if
-// data is false. It works in whole pages, and returns -1 if there is no such offset.
-func (c *content) seek(off int64, data bool) int64 {
-	if off >= c.size {
-		return -1
-	}
-	for n := off / pageBytes; n*pageBytes < c.size; n++ {
-		if (c.pages[n] != nil) == data {
-			return max(off, n*pageBytes)
-		}
-		if data && c.pages[n] == nil {
-			next := c.nextPage(n)
-			if next < 0 {
-				return -1
-			}
-			n = next - 1
-		}
-	}
-	if data {
-		return -1
-	}
-	return c.size
-}
-
-// nextPage returns the number of the first written page after n, or -1. Holes may be too long to
-// walk page by page.
-func (c *content) nextPage(n int64) int64 {
-	next := int64(-1)
-	for i, p := range c.pages {
-		if p != nil && i > n && (next < 0 || i < next) {
-			next = i
-		}
-	}
-	return next
-}
-
 func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }

@@ -151,7 +151,7 @@ func (s *Disk) Open(name string) (vfs.File, error) { return s.open("open", name,
 // Create implements FS.
 func (s *Disk) Create(name string) (vfs.File, error) { return s.open("create", name, true, true) }
 
-// OpenOrCreate implements FS.
+// OpenOrCreate opens a file, creating it if necessary.
 func (s *Disk) OpenOrCreate(name string) (vfs.File, error) { return s.open("open", name, true, false) }
 
 func (s *Disk) open(op, name string, create, empty bool) (vfs.File, error) {
@@ -357,7 +357,7 @@ func (op dirOp) settle() {
 	}
 }
 
-// Space implements FS. A Disk without a limit reports a total of 1 TiB.
+// Space returns the free and total bytes. A Disk without a limit reports a total of 1 TiB.
 func (s *Disk) Space(dir string) (free, total uint64, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

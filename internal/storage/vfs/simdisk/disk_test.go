@@ -8,8 +8,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"holdfast/internal/storage/vfs"
 )
 
 func TestCrashKeepsWhatWasSynced(t *testing.T) {
@@ -244,7 +242,7 @@ func TestFullDisk(t *testing.T) {
 		t.Errorf("write on a full disk: %d, %v", n, err)
 	}
 	mustWrite(t, f, "over", 0)
-	if err := f.Preallocate(12<<10, 1, true); !errors.Is(err, syscall.ENOSPC) {
+	if err := f.Preallocate(12<<10, 1); !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("Preallocate on a full disk: %v", err)
 	}
 	g := mustCreate(t, s, "g")
@@ -273,7 +271,7 @@ func TestFlipBit(t *testing.T) {
 	if got := readAll(t, s, "f"); got != "aaca" {
 		t.Errorf("content after a crash %q", got)
 	}
-	if err := s.FlipBit("f", 4, 0); !errors.Is(err, vfs.ErrNoData) {
+	if err := s.FlipBit("f", 4, 0); !errors.Is(err, syscall.ENXIO) {
 		t.Errorf("flip beyond the end: %v", err)
 	}
 	if err := s.FlipBit("g", 0, 0); !errors.Is(err, fs.ErrNotExist) {

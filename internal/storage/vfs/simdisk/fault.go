@@ -8,8 +8,6 @@ import (
 	"path"
 	"slices"
 	"syscall"
-
-	"holdfast/internal/storage/vfs"
 )
 
 // ErrCrashed is returned by a file that was open when Crash was called.
@@ -25,8 +23,8 @@ type Op uint8
 // The kinds of operation.
 const (
 	OpOpen    Op = 1 << iota // Open, Create, OpenOrCreate, List, Stat, Space
-	OpRead                   // ReadAt, SeekData, SeekHole, Size
-	OpWrite                  // WriteAt, WriteVAt, Truncate, Preallocate, PunchHole
+	OpRead                   // ReadAt, Size
+	OpWrite                  // WriteAt, WriteVAt, Truncate, Preallocate
 	OpSync                   // vfs.File.Sync
 	OpSyncDir                // SyncDir
 	OpNames                  // the creation of a name by Create, OpenOrCreate or MkdirAll; Rename, Remove
@@ -186,7 +184,7 @@ func (s *Disk) FlipBit(name string, off int64, bit uint) error {
 		return pathError("flip", name, fs.ErrNotExist)
 	}
 	if off < 0 || off >= n.size || n.sector(off/sectorBytes) == nil {
-		return fmt.Errorf("%s: offset %d: %w", name, off, vfs.ErrNoData)
+		return fmt.Errorf("%s: offset %d: %w", name, off, syscall.ENXIO)
 	}
 	n.flip(off, bit)
 	return nil

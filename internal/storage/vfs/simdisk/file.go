@@ -1,12 +1,9 @@
 package simdisk
 
 import (
-	"fmt"
 	"io"
 	"io/fs"
 	"syscall"
-
-	"holdfast/internal/storage/vfs"
 )
 
 // simFile is an open file of a Disk.
@@ -173,7 +170,7 @@ func (f *simFile) Truncate(size int64) error {
 }
 
 // Preallocate implements File.
-func (f *simFile) Preallocate(off, length int64, keepSize bool) error {
+func (f *simFile) Preallocate(off, length int64) error {
 	return f.mutate("fallocate", func() error {
 		if off < 0 || length <= 0 {
 			return syscall.EINVAL
@@ -181,41 +178,9 @@ func (f *simFile) Preallocate(off, length int64, keepSize bool) error {
 		if !f.node.reserve(f.sim, off, length) {
 			return syscall.ENOSPC
 		}
-		if !keepSize {
-			f.node.setSize(max(f.node.size, off+length))
-		}
+		f.node.setSize(max(f.node.size, off+length))
 		return nil
 	})
-}
-
-// PunchHole implements File.
-func (f *simFile) PunchHole(off, length int64) error {
-	return f.mutate("punch", func() error {
-		if off < 0 || length <= 0 {
-			return syscall.EINVAL
-		}
-		f.node.clearRange(f.sim, off, off+length)
-		return nil
-	})
-}
-
-// SeekData implements File.
-func (f *simFile) SeekData(off int64) (int64, error) { return f.seek(off, true) }
-
-// SeekHole implements File.
-func (f *simFile) SeekHole(off int64) (int64, error) { return f.seek(off, false) }
-
-func (f *simFile) seek(off int64, data bool) (int64, error) {
-	f.sim.mu.Lock()
-	defer f.sim.mu.Unlock()
-	if err := f.begin(OpRead, "seek"); err != nil {
-		return 0, err
-	}
-	at := f.node.seek(off, data)
-	if at < 0 {
-		return 0, fmt.Errorf("%s: %w", f.name, vfs.ErrNoData)
-	}
-	return at, nil
 }
 
 // Size implements File.

@@ -139,44 +139,15 @@ func TestNames(t *testing.T) {
 		if info, err := fsys.Stat(path.Join(dir, "w")); err != nil || info.Size != 3 || info.Dir {
 			t.Errorf("Stat: %+v, %v", info, err)
 		}
-		if free, all, err := fsys.Space(dir); err != nil || free > all || all == 0 {
-			t.Errorf("Space: %d of %d, %v", free, all, err)
-		}
 	})
 }
 
-func TestHoles(t *testing.T) {
+func TestPreallocate(t *testing.T) {
 	each(t, func(t *testing.T, fsys vfs.FS, dir string) {
 		f := mustCreate(t, fsys, path.Join(dir, "f"))
-		must(t, f.Preallocate(0, 8<<10, false))
+		must(t, f.Preallocate(0, 8<<10))
 		if size, err := f.Size(); size != 8<<10 || err != nil {
 			t.Fatalf("Size: %d, %v", size, err)
-		}
-		must(t, f.Preallocate(0, 16<<10, true))
-		if size, err := f.Size(); size != 8<<10 || err != nil {
-			t.Fatalf("Size after keepSize: %d, %v", size, err)
-		}
-		must(t, f.Truncate(64<<10))
-		mustWrite(t, f, string(bytes.Repeat([]byte("x"), 12<<10)), 32<<10)
-		must(t, f.PunchHole(36<<10, 4<<10))
-		b := make([]byte, 12<<10)
-		if _, err := f.ReadAt(b, 32<<10); err != nil {
-			t.Fatal(err)
-		}
-		if bytes.Count(b[:4<<10], []byte("x")) != 4<<10 || bytes.Count(b[4<<10:8<<10], []byte{0}) != 4<<10 {
-			t.Error("PunchHole hit the wrong bytes")
-		}
-		if at, err := f.SeekData(40 << 10); at != 40<<10 || err != nil {
-			t.Errorf("SeekData: %d, %v", at, err)
-		}
-		if at, err := f.SeekHole(44<<10 - 1); at != 44<<10 || err != nil {
-			t.Errorf("SeekHole: %d, %v", at, err)
-		}
-		if _, err := f.SeekData(44 << 10); !errors.Is(err, vfs.ErrNoData) {
-			t.Errorf("SeekData behind the last data: %v", err)
-		}
-		if _, err := f.SeekHole(64 << 10); !errors.Is(err, vfs.ErrNoData) {
-			t.Errorf("SeekHole behind the end: %v", err)
 		}
 	})
 }
