@@ -2,9 +2,6 @@ package notify
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"io/fs"
 	"log/slog"
 	"maps"
 	"net/http"
@@ -60,11 +57,7 @@ type outlet struct {
 func New(c Config) *Notifier {
 	n := &Notifier{cfg: c, wake: make(chan struct{}, 1), outlets: make(map[string]*outlet), unrecorded: make(map[string]*cluster.Notified)}
 	var saved []cluster.Notified
-	b, err := vfs.ReadFile(c.FS, c.File)
-	if err == nil {
-		err = json.Unmarshal(b, &saved)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if _, err := vfs.ReadJSON(c.FS, c.File, &saved); err != nil {
 		c.Log.Warn("failed to read which notifications were sent; some may be repeated", "err", err)
 		return n
 	}
@@ -189,11 +182,7 @@ func (n *Notifier) pending() []*cluster.Notified {
 }
 
 func (n *Notifier) save() {
-	b, err := json.Marshal(n.pending())
-	if err == nil {
-		err = vfs.WriteFile(n.cfg.FS, n.cfg.File, b)
-	}
-	if err != nil {
+	if err := vfs.WriteJSON(n.cfg.FS, n.cfg.File, n.pending()); err != nil {
 		n.cfg.Log.Warn("failed to save which notifications were sent; a restart may repeat some", "err", err)
 	}
 }

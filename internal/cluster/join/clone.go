@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
+	"holdfast/internal/storage/vfs"
 )
 
 // A copy of a data directory would vote under the same node number as its original. Nothing in the
@@ -82,7 +83,7 @@ func checkOriginal(data string, id *identity.Identity, alone bool, h host) error
 	}
 	switch now := (home{id.PeerAddress, hardware}); {
 	case own && now != last:
-		_ = saveJSON(filepath.Join(Dir(data), homeFile), now)
+		_ = vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(data), homeFile), now)
 	case !own && !alone && last.Peer == id.PeerAddress && last.Hardware != "" && !h.hasHardware(last.Hardware):
 		return fmt.Errorf("%s belongs to node %s, but this machine has neither that node's address (%s) nor its network interface (%s). %s. If the node has moved here permanently, give this machine that address, or change peer_address in %s",
 			data, id.Name, id.PeerAddress, last.Hardware, CloneRemedy(data), filepath.Join(identity.Dir(data), "node.json"))
@@ -93,7 +94,7 @@ func checkOriginal(data string, id *identity.Identity, alone bool, h host) error
 // saveHome records a new node's machine, which may be cloned before the node first runs.
 func saveHome(ctx context.Context, o *Options) error {
 	hardware, _ := holder(ctx, o.Peer)
-	return saveJSON(filepath.Join(Dir(o.Data), homeFile), home{o.Peer, hardware})
+	return vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(o.Data), homeFile), home{o.Peer, hardware})
 }
 
 // holder implements host.holder.

@@ -106,10 +106,10 @@ func Init(ctx context.Context, o Options) (*identity.Identity, error) {
 		ID: id.ClusterID, Name: o.Cluster, CA: string(id.CA), SealedKey: sealed, Timing: o.Timing,
 		Node: cluster.Node{Number: 1, Name: o.Name, Peer: o.Peer, Zone: o.Zone, Release: o.Release, MaxVersion: clusterversion.Newest},
 	}
-	if err := saveJSON(filepath.Join(Dir(o.Data), initFile), first); err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(o.Data), initFile), first); err != nil {
 		return nil, err
 	}
-	if err := saveJSON(filepath.Join(Dir(o.Data), hintsFile), Hints{Timing: o.Timing}); err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(o.Data), hintsFile), Hints{Timing: o.Timing}); err != nil {
 		return nil, err
 	}
 	if err := saveHome(ctx, &o); err != nil {
@@ -214,17 +214,6 @@ func makeDir(data string) error {
 	}
 	if err := errors.Join(f.Close(), os.Remove(f.Name())); err != nil {
 		return fmt.Errorf("write to the data directory: %w", err)
-	}
-	return nil
-}
-
-func saveJSON(name string, v any) error {
-	b, err := json.MarshalIndent(v, "", "  ")
-	if err != nil {
-		return fmt.Errorf("encode %s: %w", name, err)
-	}
-	if err := vfs.WriteFile(vfs.OS(), name, append(b, '\n')); err != nil {
-		return fmt.Errorf("write %s: %w", name, err)
 	}
 	return nil
 }

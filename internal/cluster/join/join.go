@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
+	"holdfast/internal/storage/vfs"
 )
 
 // Request is a machine's request to join.
@@ -104,7 +105,7 @@ func Join(ctx context.Context, address, token string, o Options) (*identity.Iden
 		ClusterID: resp.ClusterID, ClusterName: resp.ClusterName, Node: resp.Number, Name: o.Name, Role: identity.Role(resp.Role), PeerAddress: o.Peer,
 		Key: key, Certificate: []byte(resp.Certificate), CA: []byte(resp.CA), ClusterKey: resp.ClusterKey,
 	}
-	if err := saveJSON(filepath.Join(Dir(o.Data), hintsFile), resp.Hints); err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(o.Data), hintsFile), resp.Hints); err != nil {
 		return nil, err
 	}
 	if err := saveHome(ctx, &o); err != nil {

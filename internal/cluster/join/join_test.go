@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
+	"holdfast/internal/storage/vfs"
 )
 
 // member serves join requests with the credentials of a node that Init created.
@@ -201,7 +202,7 @@ func TestLeftover(t *testing.T) {
 	if err := makeDir(data); err != nil {
 		t.Fatal(err)
 	}
-	if err := saveJSON(filepath.Join(data, clusterDir, hintsFile), Hints{}); err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(data, clusterDir, hintsFile), Hints{}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Init(t.Context(), Options{Data: data, Name: "a", Peer: "127.0.0.1:1"}); err != nil {

@@ -161,15 +161,9 @@ func (r *Runner) load() error {
 	if err != nil {
 		return fmt.Errorf("read the boot ID: %w", err)
 	}
-	text, err := os.ReadFile(r.file())
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("read the group state: %w", err)
-	}
 	var last savedState
-	if err == nil {
-		if err := json.Unmarshal(text, &last); err != nil {
-			return fmt.Errorf("read the group state from %s: %w", r.file(), err)
-		}
+	if _, err := vfs.ReadJSON(vfs.OS(), r.file(), &last); err != nil {
+		return fmt.Errorf("read the group state from %s: %w", r.file(), err)
 	}
 	if last.Kernel == string(bytes.TrimSpace(kernel)) {
 		r.savedState = last
@@ -192,11 +186,7 @@ func (r *Runner) save() error {
 		return err
 	}
 	r.savedState.Runs = runs
-	text, err := json.Marshal(&r.savedState)
-	if err != nil {
-		return fmt.Errorf("encode the group state: %w", err)
-	}
-	if err := vfs.WriteFile(vfs.OS(), r.file(), text); err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), r.file(), &r.savedState); err != nil {
 		return fmt.Errorf("save the group state: %w", err)
 	}
 	r.saved = runs

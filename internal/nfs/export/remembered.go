@@ -1,10 +1,7 @@
 package export
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -36,15 +33,8 @@ type savedAnswers struct {
 func (t *Table) Remember(file string, log *slog.Logger) error {
 	s := t.names
 	s.file, s.log = file, log
-	b, err := vfs.ReadFile(vfs.OS(), file)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	var r savedAnswers
-	if err == nil {
-		err = json.Unmarshal(b, &r)
-	}
-	if err != nil {
+	if _, err := vfs.ReadJSON(vfs.OS(), file, &r); err != nil {
 		return fmt.Errorf("read the saved addresses of client host names: %w", err)
 	}
 	s.mu.Lock()
@@ -93,10 +83,7 @@ func (t *Table) save(wait bool) time.Duration {
 	}
 	s.mu.Unlock()
 	s.saves.Go(func() { // the disk may hang, and lookups must continue
-		b, err := json.Marshal(&r)
-		if err == nil {
-			err = vfs.WriteFile(vfs.OS(), s.file, b)
-		}
+		err := vfs.WriteJSON(vfs.OS(), s.file, &r)
 		s.mu.Lock()
 		first := err != nil && !s.failed
 		s.saving, s.failed, s.unsaved = false, err != nil, s.unsaved || err != nil

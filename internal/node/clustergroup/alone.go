@@ -2,7 +2,6 @@ package clustergroup
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -42,10 +41,7 @@ type aloneDecision struct {
 // replicas of the given volumes. whole lists the replicas that are complete. The decision is
 // carried out when the node restarts.
 func (g *Member) ContinueAlone(by string, now time.Time, volumes, whole []uint32) error {
-	b, err := json.Marshal(aloneDecision{ID: "alone-" + clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole})
-	if err == nil {
-		err = vfs.WriteFile(vfs.OS(), g.aloneName(), append(b, '\n'))
-	}
+	err := vfs.WriteJSON(vfs.OS(), g.aloneName(), aloneDecision{ID: "alone-" + clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole})
 	if err != nil {
 		return fmt.Errorf("record the decision to continue alone: %w", err)
 	}
@@ -56,18 +52,14 @@ func (g *Member) aloneName() string { return filepath.Join(join.Dir(g.cfg.Data),
 
 // loadAlone reads the pending decision, if there is one.
 func (g *Member) loadAlone() error {
-	b, err := os.ReadFile(g.aloneName())
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
 	var a aloneDecision
-	if err == nil {
-		err = json.Unmarshal(b, &a)
-	}
+	found, err := vfs.ReadJSON(vfs.OS(), g.aloneName(), &a)
 	if err != nil {
 		return fmt.Errorf("read the decision to continue alone: %w", err)
 	}
-	g.aloneDecision.Store(&a)
+	if found {
+		g.aloneDecision.Store(&a)
+	}
 	return nil
 }
 

@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
 	"time"
 
@@ -72,11 +70,7 @@ func (s *state) lostFiles() (files []LostFile) {
 }
 
 func (h *Healer) load() {
-	b, err := vfs.ReadFile(h.FS, h.File)
-	if err == nil {
-		err = json.Unmarshal(b, &h.state)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if _, err := vfs.ReadJSON(h.FS, h.File, &h.state); err != nil {
 		h.Log.Warn("failed to read the progress of the scrub; starting a new pass", "err", err)
 		h.state = state{}
 	}

@@ -84,11 +84,7 @@ func (d *damage) save(m *damageMark) error {
 		}
 		return nil
 	}
-	b, err := json.Marshal(m)
-	if err == nil {
-		err = vfs.WriteFile(vfs.OS(), d.file, append(b, '\n'))
-	}
-	if err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), d.file, m); err != nil {
 		return fmt.Errorf("record that the copy is damaged: %w", err)
 	}
 	return nil

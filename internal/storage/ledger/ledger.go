@@ -128,11 +128,7 @@ func (b *Ledger) change(edit func(map[uint64]Entry)) error {
 	defer b.mu.Unlock()
 	next := maps.Clone(b.groups)
 	edit(next)
-	text, err := json.Marshal(next)
-	if err == nil {
-		err = vfs.WriteFile(vfs.OS(), b.file, append(text, '\n'))
-	}
-	if err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), b.file, next); err != nil {
 		return fmt.Errorf("record this node's volumes: %w", err)
 	}
 	b.groups = next

@@ -9,6 +9,7 @@
 package vfs
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -102,6 +103,27 @@ func WriteFile(fsys FS, name string, data []byte) error {
 		return err
 	}
 	return fsys.SyncDir(path.Dir(name))
+}
+
+// ReadJSON decodes a file into v. It is no error if the file does not exist.
+func ReadJSON(fsys FS, name string, v any) (found bool, err error) {
+	b, err := ReadFile(fsys, name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(b, v)
+	}
+	return err == nil, err
+}
+
+// WriteJSON is like WriteFile for the JSON encoding of v.
+func WriteJSON(fsys FS, name string, v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return WriteFile(fsys, name, append(b, '\n'))
 }
 
 func writeNew(fsys FS, name string, data []byte) error {
