@@ -39,10 +39,8 @@ func (a awaitFS) Lock(name string) (io.Closer, error) {
 
 func (a awaitFS) Unwrap() pebblefs.FS { return a.FS }
 
-func openDir(dir string) (*os.File, error) {
-	return vfs.Await(func() (*os.File, error) { return os.Open(dir) })
-}
-
 func readDir(dir string) ([]os.DirEntry, error) {
 	return vfs.Await(func() ([]os.DirEntry, error) { return os.ReadDir(dir) })
 }
+
+func syncDir(dir string) error { return vfs.OS().SyncDir(dir) }

@@ -3,13 +3,14 @@ package diskstore
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/vfs"
 )
 
 // Clients may write at any offset up to MaxFileBytes, and every replica must accept the write.
@@ -27,21 +28,21 @@ const (
 // chunk returns the chunk size in bytes.
 func (o *objects) chunk() int64 { return 1 << o.bits }
 
-// chooseChunkBits returns log2 of a store's chunk size. It keeps the previous size, unless the host
-// cannot hold files that large and no object depends on that size yet.
+// chooseChunkBits returns log2 of a store's chunk size. The size is fitted to the host while the
+// store is empty, and recorded, because an object read with another chunk size returns wrong data.
 func chooseChunkBits(dir, root string) (uint, error) {
 	bits, err := readChunkBits(dir)
 	if err != nil {
 		return 0, err
 	}
+	if shards, err := vfs.OS().List(root); err != nil || len(shards) > 0 {
+		return bits, err
+	}
 	most, err := hostBits(dir, bits)
 	if err != nil || most == bits {
 		return bits, err
 	}
-	if large, err := anyBeyond(root, 1<<most); err != nil || large {
-		return bits, err
-	}
-	return most, writeChunkBits(dir, most)
+	return most, vfs.WriteFile(vfs.OS(), filepath.Join(dir, chunksFile), fmt.Appendln(nil, most))
 }
 
 func readChunkBits(dir string) (uint, error) {
@@ -57,24 +58,6 @@ func readChunkBits(dir string) (uint, error) {
 		return 0, fmt.Errorf("store: %s contains %q, which is not a valid chunk size", filepath.Join(dir, chunksFile), b)
 	}
 	return uint(bits), nil
-}
-
-// writeChunkBits records the chunk size durably, because an object read with the wrong chunk size
-// returns wrong data.
-func writeChunkBits(dir string, bits uint) error {
-	name := filepath.Join(dir, chunksFile)
-	f, err := os.Create(name + ".new")
-	if err == nil {
-		_, err = fmt.Fprintln(f, bits)
-		err = errors.Join(err, f.Sync(), f.Close())
-	}
-	if err == nil {
-		err = os.Rename(name+".new", name)
-	}
-	if err != nil {
-		return fmt.Errorf("store: %w", err)
-	}
-	return syncDir(dir)
 }
 
 // hostBits returns log2 of the host's maximum file size, capped at bits.
@@ -97,34 +80,4 @@ func hostBits(dir string, bits uint) (uint, error) {
 		return 0, fmt.Errorf("store: probe the maximum file size: %w", err)
 	}
 	return bits, nil
-}
-
-// errBeyond stops the walk in anyBeyond.
-var errBeyond = errors.New("found")
-
-// anyBeyond reports whether any object has more than one chunk, or a chunk larger than size.
-func anyBeyond(root string, size int64) (bool, error) {
-	err := filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		if e.IsDir() {
-			if strings.HasSuffix(path, chunkSuffix) {
-				return errBeyond
-			}
-			return nil
-		}
-		info, err := e.Info()
-		if err == nil && info.Size() > size {
-			err = errBeyond
-		}
-		return err
-	})
-	if errors.Is(err, errBeyond) {
-		return true, nil
-	}
-	if err != nil {
-		return false, fmt.Errorf("store: check object sizes: %w", err)
-	}
-	return false, nil
 }

@@ -128,15 +128,3 @@ func space(dir string) (free, total uint64, err error) {
 // Close flushes the metadata and closes the store. All snapshots must be closed first. It does not
 // sync the objects; a preceding checkpoint must do that.
 func (d *Disk) Close() error { return errors.Join(d.metadata.close(), d.objects.close()) }
-
-func syncDir(dir string) error {
-	f, err := openDir(dir)
-	if err != nil {
-		return fmt.Errorf("store: %w", err)
-	}
-	defer f.Close()
-	if err := f.Sync(); err != nil {
-		return fmt.Errorf("store: sync %s: %w", dir, err)
-	}
-	return nil
-}

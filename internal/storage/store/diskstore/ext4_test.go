@@ -47,31 +47,28 @@ func TestReservedIsFreed(t *testing.T) {
 	}
 }
 
-// TestChunksStay moves a store to a host whose file size limit an object already exceeds.
+// TestChunksStay moves a store that holds an object to a host with a lower file size limit.
 func TestChunksStay(t *testing.T) {
-	for _, tt := range []struct {
-		off  int64
-		file bool // the store switches to another chunk size
-	}{{4 << 30, true}, {9 << 30, false}, {chunkBytes, false}} {
+	for _, off := range []int64{4 << 30, 9 << 30, chunkBytes} {
 		dir := vfstest.Ext4(t)
 		d, err := Open(dir, Options{})
 		check(t, err)
 		if d.bits != chunkBits {
 			t.Fatal("this directory's file system ends before 8 TiB itself")
 		}
-		check(t, d.WriteObject(1, tt.off, []byte("x")))
+		check(t, d.WriteObject(1, off, []byte("x")))
 		check(t, d.Close())
 		lift := limitFiles(t)
 		d, err = Open(dir, Options{})
 		check(t, err)
 		got := []byte{0}
-		if err := d.ReadObject(1, tt.off, got); err != nil || got[0] != 'x' {
-			t.Errorf("at %d: %q, %v", tt.off, got, err)
+		if err := d.ReadObject(1, off, got); err != nil || got[0] != 'x' {
+			t.Errorf("at %d: %q, %v", off, got, err)
 		}
 		check(t, d.Close())
 		lift()
-		if _, err := os.Stat(filepath.Join(dir, chunksFile)); (err == nil) != tt.file {
-			t.Errorf("at %d: the size of chunks is written down: %v, want %v", tt.off, err, tt.file)
+		if _, err := os.Stat(filepath.Join(dir, chunksFile)); err == nil {
+			t.Errorf("at %d: the size of chunks has changed", off)
 		}
 	}
 }

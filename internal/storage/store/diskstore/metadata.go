@@ -5,11 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"runtime"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,8 +18,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// metadata is the part of Disk that is stored in Pebble. Its directory holds a database directory
-// db-N and the file CURRENT, which names it and is written once the database exists.
+// metadata is the part of Disk that is stored in Pebble.
 type metadata struct {
 	fs  vfs.FS
 	dir string
@@ -30,8 +26,8 @@ type metadata struct {
 	db  *database
 }
 
-// currentFile names the database directory in use.
-const currentFile = "CURRENT"
+// databaseDir is the directory of the database, within that of the metadata.
+const databaseDir = "db-1"
 
 // formatVersion is the format of Pebble's files. Raising it is irreversible, so a release that
 // supports the newer format must ship first.
@@ -41,7 +37,6 @@ const formatVersion = pebble.FormatFlushableIngestExcises
 // reference, and the last release closes it.
 type database struct {
 	*pebble.DB
-	name string
 	refs atomic.Int64
 
 	commitBuffer commitBuffer
@@ -176,32 +171,17 @@ func (silentLogger) Fatalf(format string, args ...any) {
 
 func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 	m := &metadata{fs: fs, dir: dir, opt: opt}
-	if err := fs.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("store: %w", err)
-	}
-	name, err := m.current()
+	db, err := m.openDatabase()
 	if err != nil {
 		return nil, err
-	}
-	fresh := name == ""
-	if fresh {
-		name = "db-1"
-	}
-	db, err := m.openDatabase(name)
-	if err != nil {
-		return nil, err
-	}
-	if fresh {
-		if err := m.setCurrent(name); err != nil {
-			return nil, errors.Join(err, db.release())
-		}
 	}
 	m.db = db
 	return m, nil
 }
 
-func (m *metadata) openDatabase(name string) (*database, error) {
-	d := &database{name: name, failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
+// openDatabase opens or creates the database. Pebble creates missing directories durably.
+func (m *metadata) openDatabase() (*database, error) {
+	d := &database{failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
 	d.refs.Store(1)
 	cache := m.opt.Cache
 	if cache == nil {
@@ -236,70 +216,16 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 		// created.
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
-	db, err := pebble.Open(m.fs.PathJoin(m.dir, name), o)
+	db, err := pebble.Open(m.fs.PathJoin(m.dir, databaseDir), o)
 	if err == nil && d.check() != nil {
 		err = errors.Join(d.check(), db.Close())
 	}
 	if err != nil {
-		return nil, fmt.Errorf("store: open metadata %s: %w", name, err)
+		return nil, fmt.Errorf("store: open metadata: %w", err)
 	}
 	d.DB = db
 	d.scheduler.start()
 	return d, nil
-}
-
-// current returns the name in CURRENT, or "" if there is none.
-func (m *metadata) current() (string, error) {
-	f, err := m.fs.Open(m.fs.PathJoin(m.dir, currentFile))
-	if err != nil {
-		if isNotExist(err) {
-			return "", nil
-		}
-		return "", fmt.Errorf("store: %w", err)
-	}
-	defer f.Close()
-	b, err := io.ReadAll(f)
-	if err != nil {
-		return "", fmt.Errorf("store: read %s: %w", currentFile, err)
-	}
-	name := strings.TrimSuffix(string(b), "\n")
-	if _, err := databaseNumber(name); err != nil {
-		return "", fmt.Errorf("store: %s contains %q, which is not a database name", currentFile, b)
-	}
-	return name, nil
-}
-
-func databaseNumber(name string) (int, error) {
-	return strconv.Atoi(strings.TrimPrefix(name, "db-"))
-}
-
-// setCurrent points CURRENT to name, atomically and durably.
-func (m *metadata) setCurrent(name string) error {
-	path := m.fs.PathJoin(m.dir, currentFile)
-	err := func() error {
-		f, err := m.fs.Create(path+".new", vfs.WriteCategoryUnspecified)
-		if err != nil {
-			return err
-		}
-		if _, err := f.Write([]byte(name + "\n")); err != nil {
-			return errors.Join(err, f.Close())
-		}
-		if err := errors.Join(f.Sync(), f.Close()); err != nil {
-			return err
-		}
-		if err := m.fs.Rename(path+".new", path); err != nil {
-			return err
-		}
-		dir, err := m.fs.OpenDir(m.dir)
-		if err != nil {
-			return err
-		}
-		return errors.Join(dir.Sync(), dir.Close())
-	}()
-	if err != nil {
-		return fmt.Errorf("store: write %s: %w", currentFile, err)
-	}
-	return nil
 }
 
 // Get implements Store.

@@ -276,19 +276,11 @@ func truncate(f *file, size int64) error {
 		return err
 	}
 	set := func() error { return unix.Ftruncate(f.fd, size) }
-	err := ignoringEINTR(set)
+	err := vfs.IgnoringEINTR(set)
 	if err == nil && st.Size < size && st.Blocks > 0 {
-		err = ignoringEINTR(set)
+		err = vfs.IgnoringEINTR(set)
 	}
 	return err
-}
-
-func ignoringEINTR(fn func() error) error {
-	for {
-		if err := fn(); err != unix.EINTR {
-			return err
-		}
-	}
 }
 
 // PunchObject implements Store. It visits only existing chunks, because a sparse file may span a
@@ -317,10 +309,10 @@ func punch(f *file, at, n int64) error {
 	var st unix.Stat_t
 	err := unix.Fstat(f.fd, &st)
 	if err == nil && at+n > st.Size && st.Blocks > 0 {
-		err = ignoringEINTR(func() error { return unix.Ftruncate(f.fd, at+n) })
+		err = vfs.IgnoringEINTR(func() error { return unix.Ftruncate(f.fd, at+n) })
 	}
 	if err == nil {
-		err = ignoringEINTR(func() error {
+		err = vfs.IgnoringEINTR(func() error {
 			return unix.Fallocate(f.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, n)
 		})
 	}
@@ -364,7 +356,7 @@ func (o *objects) allocate(id uint64, off, length int64, leave uint64) error {
 		}
 		step := min(length, int64(free-leave))
 		err = o.change(id, off, step, true, func(f *file, at, n int64) error {
-			return ignoringEINTR(func() error { return unix.Fallocate(f.fd, unix.FALLOC_FL_KEEP_SIZE, at, n) })
+			return vfs.IgnoringEINTR(func() error { return unix.Fallocate(f.fd, unix.FALLOC_FL_KEEP_SIZE, at, n) })
 		})
 		switch {
 		case errors.Is(err, unix.EOPNOTSUPP):

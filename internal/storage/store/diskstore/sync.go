@@ -2,10 +2,13 @@ package diskstore
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"maps"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/vfs"
 )
 
 // SyncObjects implements Store.
@@ -21,43 +24,22 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 	o.dirty, o.dirtyDirs = map[fileKey]struct{}{}, map[string]struct{}{}
 	o.mu.Unlock()
 
-	type outcome struct{ failed, canceled error }
-	jobs := make(chan func() error)
-	outcomes := make(chan outcome, syncWorkers)
-	for range syncWorkers {
-		go func() {
-			var out outcome
-			for job := range jobs {
-				if out.failed != nil {
-					continue
-				}
-				if err := job(); errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-					out.canceled = err
-				} else {
-					out.failed = err
-				}
-			}
-			outcomes <- out
-		}()
-	}
+	var syncs errgroup.Group
+	syncs.SetLimit(syncWorkers)
 	for k := range files {
-		jobs <- func() error { return o.syncFile(ctx, k) }
-	}
-	for dir := range dirs {
-		jobs <- func() error {
-			err := syncDir(dir)
-			if isNotExist(err) { // the chunk directory was removed
-				return nil
-			}
-			return err
+		if ctx.Err() == nil {
+			syncs.Go(func() error { return o.syncFile(k) })
 		}
 	}
-	close(jobs)
-	var failed, canceled error
-	for range syncWorkers {
-		out := <-outcomes
-		failed, canceled = errors.Join(failed, out.failed), errors.Join(canceled, out.canceled)
+	for dir := range dirs {
+		syncs.Go(func() error {
+			if err := syncDir(dir); !isNotExist(err) { // a chunk directory may have been removed
+				return err
+			}
+			return nil
+		})
 	}
+	failed, canceled := syncs.Wait(), ctx.Err()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if failed != nil { // a failure takes precedence over cancellation, because a retried sync might falsely succeed
@@ -65,26 +47,19 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 		return failed
 	}
 	if canceled != nil { // the next sync must redo everything
-		for k := range files {
-			o.dirty[k] = struct{}{}
-		}
-		for dir := range dirs {
-			o.dirtyDirs[dir] = struct{}{}
-		}
+		maps.Copy(o.dirty, files)
+		maps.Copy(o.dirtyDirs, dirs)
 	}
 	return canceled
 }
 
-func (o *objects) syncFile(ctx context.Context, k fileKey) error {
-	if err := ctx.Err(); err != nil {
-		return fmt.Errorf("store: sync objects: %w", err)
-	}
+func (o *objects) syncFile(k fileKey) error {
 	f, err := o.open(k, false)
 	if err != nil || f == nil { // removed in the meantime
 		return err
 	}
 	defer o.files.put(f)
-	if err := ignoringEINTR(func() error { return unix.Fdatasync(f.fd) }); err != nil {
+	if err := vfs.IgnoringEINTR(func() error { return unix.Fdatasync(f.fd) }); err != nil {
 		return fmt.Errorf("store: sync object %x: %w", k.id, err)
 	}
 	return nil
