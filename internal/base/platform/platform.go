@@ -115,3 +115,12 @@ func Addrs(ctx context.Context) ([]netip.Prefix, error) { return From(ctx).Addrs
 func Command(ctx context.Context, name string, args ...string) *exec.Cmd {
 	return From(ctx).Command(ctx, name, args...)
 }
+
+// AddrPort converts a TCP address, unmapped and without its zone. Others yield the zero value.
+func AddrPort(a net.Addr) netip.AddrPort {
+	if t, ok := a.(*net.TCPAddr); ok {
+		ap := t.AddrPort()
+		return netip.AddrPortFrom(ap.Addr().Unmap().WithZone(""), ap.Port())
+	}
+	return netip.AddrPort{}
+}

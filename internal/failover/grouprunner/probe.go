@@ -7,7 +7,6 @@ import (
 	"path"
 	"slices"
 	"strconv"
-	"sync"
 
 	"github.com/prometheus/procfs"
 
@@ -98,10 +97,8 @@ func probeNFS(ctx context.Context, m *config.Monitor) error {
 	if err != nil {
 		return err
 	}
-	var reading sync.WaitGroup
-	reading.Go(func() { _ = c.Run() }) // the call reports any error
-	defer reading.Wait()
-	defer c.Close()
+	stop := c.Go()
+	defer stop()
 	const null = 0
 	for _, version := range []uint32{4, 3} {
 		if _, err = c.Call(ctx, rpc.ProgNFS, version, null, &rpc.Auth{}, nil); err == nil {

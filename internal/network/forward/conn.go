@@ -2,7 +2,6 @@ package forward
 
 import (
 	"net"
-	"net/netip"
 	"sync/atomic"
 )
 
@@ -89,14 +88,4 @@ func resetConn(nc net.Conn) {
 	setLinger(nc, 0)
 	_ = socket(nc).Close()
 	_ = nc.Close()
-}
-
-// addrPort converts a TCP address. It returns the zero value for any other address.
-func addrPort(a net.Addr) netip.AddrPort {
-	t, ok := a.(*net.TCPAddr)
-	if !ok {
-		return netip.AddrPort{}
-	}
-	ap := t.AddrPort()
-	return netip.AddrPortFrom(ap.Addr().Unmap().WithZone(""), ap.Port())
 }

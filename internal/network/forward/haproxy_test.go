@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/health"
 	"holdfast/internal/network/link/linktest"
 	"holdfast/internal/wire/rpc"
@@ -102,7 +103,7 @@ func TestHaproxy(t *testing.T) {
 					if err == nil && got.node != leader {
 						t.Fatalf("node %d served while %d leads", got.node, leader)
 					}
-					if err == nil && tt.known && got.client != addrPort(nc.LocalAddr()) {
+					if err == nil && tt.known && got.client != platform.AddrPort(nc.LocalAddr()) {
 						t.Fatalf("the server saw client %v, it is %v", got.client, nc.LocalAddr())
 					}
 					if err == nil && here.Stats().Conns > 0 && elsewhere.Stats().Conns == 0 {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/rpc"
 )
@@ -144,7 +145,7 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	client, err := p.identify(ctx, client)
 	if err != nil {
 		if errors.Is(err, errNoProxyHeader) {
-			p.lastHeaderless.Store(&refusal{addrPort(client.RemoteAddr()).Addr(), time.Now()})
+			p.lastHeaderless.Store(&refusal{platform.AddrPort(client.RemoteAddr()).Addr(), time.Now()})
 		}
 		resetConn(client)
 		if ctx.Err() == nil && p.badHeaderLog.allow() {
@@ -173,7 +174,7 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target, error) {
 	p.waiting.Add(1)
 	defer p.waiting.Add(-1)
-	header, err := Header{Volume: p.cfg.Volume, Client: addrPort(client.RemoteAddr()), Local: addrPort(client.LocalAddr())}.AppendBinary(nil)
+	header, err := Header{Volume: p.cfg.Volume, Client: platform.AddrPort(client.RemoteAddr()), Local: platform.AddrPort(client.LocalAddr())}.AppendBinary(nil)
 	if err != nil {
 		return nil, Target{}, err
 	}

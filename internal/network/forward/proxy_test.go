@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -35,7 +36,7 @@ func TestForward(t *testing.T) {
 					switch {
 					case err != nil:
 						t.Error(err)
-					case got.node != 2 || got.client != addrPort(nc.LocalAddr()) || got.server != addrPort(nc.RemoteAddr()):
+					case got.node != 2 || got.client != platform.AddrPort(nc.LocalAddr()) || got.server != platform.AddrPort(nc.RemoteAddr()):
 						t.Errorf("node %d served client %v at %v, want node 2, client %v at %v", got.node, got.client, got.server, nc.LocalAddr(), nc.RemoteAddr())
 					case !bytes.Equal(got.args, args):
 						t.Errorf("%d bytes came back as %d", len(args), len(got.args))

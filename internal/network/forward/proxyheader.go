@@ -57,7 +57,7 @@ func (s balancedSocket) NetConn() net.Conn    { return s.TCPConn }
 // unchanged.
 func (p *Proxy) identify(ctx context.Context, nc net.Conn) (net.Conn, error) {
 	t, ok := nc.(platform.TCPConn)
-	if !ok || !p.isBalancer(addrPort(nc.RemoteAddr()).Addr()) {
+	if !ok || !p.isBalancer(platform.AddrPort(nc.RemoteAddr()).Addr()) {
 		return nc, nil
 	}
 	stop := context.AfterFunc(ctx, func() { resetConn(nc) })

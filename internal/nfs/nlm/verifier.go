@@ -140,12 +140,8 @@ func (a *NotifyVerifier) queryStateFrom(ctx context.Context, r route) (number in
 	if err != nil {
 		return 0, err
 	}
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		_ = conn.Run() // the call returns the error
-	}()
-	defer func() { conn.Close(); <-done }()
+	stop := conn.Go()
+	defer stop()
 	e := xdr.NewEncoder(nil)
 	e.String("localhost") // the monitor resolves the name before it answers, which is instant for localhost
 	results, err := conn.Call(ctx, rpc.ProgNSM, MonitorVersion, procStat, &rpc.Auth{}, e.Bytes())

@@ -22,13 +22,8 @@ func Lookup(ctx context.Context, from netip.Addr, at netip.AddrPort, prog, vers 
 	if err != nil {
 		return 0, fmt.Errorf("connect to the port mapper: %w", err)
 	}
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		_ = c.Run() // the call receives any error
-	}()
-	defer func() { <-done }()
-	defer c.Close()
+	stop := c.Go()
+	defer stop()
 	return lookup(at.Addr(), prog, vers, protoTCP, func(by uint32, args []byte) ([]byte, error) {
 		return c.Call(ctx, rpc.ProgPortmap, by, procGet, &rpc.Auth{}, args)
 	})

@@ -1,6 +1,7 @@
 package portmap
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -95,13 +96,7 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 }
 
 func compareRegistrations(a, b registration) int {
-	if a.prog != b.prog {
-		return int(int64(a.prog) - int64(b.prog))
-	}
-	if a.vers != b.vers {
-		return int(int64(a.vers) - int64(b.vers))
-	}
-	return strings.Compare(a.netID, b.netID)
+	return cmp.Or(cmp.Compare(a.prog, b.prog), cmp.Compare(a.vers, b.vers), cmp.Compare(a.netID, b.netID))
 }
 
 // desiredRegistrations returns the registrations for the given services. The error lists the
@@ -127,7 +122,7 @@ func desiredRegistrations(services map[netip.Addr][]Service) (map[registration]u
 type bindConn struct {
 	rpc   *rpc.Conn
 	useV2 bool // connected over TCP, using version 2
-	done  chan struct{}
+	close func()
 }
 
 // dial connects to rpcbind through its socket or, if there is no socket, over TCP from a privileged
@@ -141,17 +136,9 @@ func (r *registrar) dial(ctx context.Context) (*bindConn, error) {
 			return nil, fmt.Errorf("connect to rpcbind: %w; and over TCP: %w", err, tcpErr)
 		}
 	}
-	c := &bindConn{rpc: rpc.NewConn(nc, rpc.ConnConfig{MaxRecord: maxRecord}), useV2: old, done: make(chan struct{})}
-	go func() {
-		defer close(c.done)
-		_ = c.rpc.Run() // the calls receive any error
-	}()
+	c := &bindConn{rpc: rpc.NewConn(nc, rpc.ConnConfig{MaxRecord: maxRecord}), useV2: old}
+	c.close = c.rpc.Go()
 	return c, nil
-}
-
-func (c *bindConn) close() {
-	c.rpc.Close()
-	<-c.done
 }
 
 // dialReserved connects to this machine from a port below 1024.

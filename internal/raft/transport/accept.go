@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/link"
 )
 
@@ -92,7 +93,7 @@ func (t *Transport) serve(conn *link.Conn) {
 	if !t.admit(conn, p) {
 		return
 	}
-	if from := hostOf(conn.RemoteAddr()); from.IsValid() {
+	if from := platform.AddrPort(conn.RemoteAddr()).Addr(); from.IsValid() {
 		p.source.Store(&from)
 	}
 	p.inbound.Add(1)

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/network/link"
 )
@@ -84,17 +85,9 @@ func (p *peer) send(g *Group, m *raftpb.Message) {
 
 // recordAddr records the address at which the peer was reached.
 func (p *peer) recordAddr(where net.Addr) {
-	if ip := hostOf(where); ip.IsValid() {
+	if ip := platform.AddrPort(where).Addr(); ip.IsValid() {
 		p.lastIP.Store(&ip)
 	}
-}
-
-// hostOf returns the IP address of a connection endpoint, or the zero Addr if it has none.
-func hostOf(end net.Addr) netip.Addr {
-	if tcp, ok := end.(*net.TCPAddr); ok {
-		return tcp.AddrPort().Addr().Unmap().WithZone("")
-	}
-	return netip.Addr{}
 }
 
 // fallbackAddr returns the address to try when a peer cannot be reached at addr: the source address

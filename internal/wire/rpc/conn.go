@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"holdfast/internal/base/platform"
 )
 
 // Defaults of ConnConfig.
@@ -179,8 +181,8 @@ func newConn(nc net.Conn, cfg ConnConfig, sh *shared) *Conn {
 		cfg:    cfg,
 		nc:     nc,
 		id:     connIDs.Add(1),
-		local:  addrPort(nc.LocalAddr()),
-		remote: addrPort(nc.RemoteAddr()),
+		local:  platform.AddrPort(nc.LocalAddr()),
+		remote: platform.AddrPort(nc.RemoteAddr()),
 		shared: sh,
 		done:   make(chan struct{}),
 	}
@@ -196,14 +198,6 @@ func newConn(nc net.Conn, cfg ConnConfig, sh *shared) *Conn {
 	// traces of different connections differ.
 	c.xid.Store(uint32(c.id)*2654435761 + uint32(time.Now().UnixNano()))
 	return c
-}
-
-func addrPort(a net.Addr) netip.AddrPort {
-	if t, ok := a.(*net.TCPAddr); ok {
-		ap := t.AddrPort()
-		return netip.AddrPortFrom(ap.Addr().Unmap().WithZone(""), ap.Port())
-	}
-	return netip.AddrPort{}
 }
 
 // LocalAddr returns the local address, or the zero value if the connection is not TCP.
@@ -419,4 +413,12 @@ func (c *Conn) releaseBudget(n int) {
 	if c.host != nil {
 		c.shared.budget.release(c.host, n)
 	}
+}
+
+// Go runs the connection in the background, for a client, whose calls report any failure. stop
+// closes the connection and waits for Run to return.
+func (c *Conn) Go() (stop func()) {
+	var running sync.WaitGroup
+	running.Go(func() { _ = c.Run() })
+	return func() { c.Close(); running.Wait() }
 }
