@@ -2,13 +2,15 @@ package node
 
 import (
 	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
 	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/nfs/portmap"
 )
 
 // settingFaults lists the settings that are not in effect on this node, and the ports to which new
@@ -21,9 +23,10 @@ func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 	if why := inbound.Shortage(); why != "" {
 		add(api.FaultShutOut, "the ports", "%s", why)
 	}
-	for _, st := range n.portmap.Status() {
-		if st.By == portmap.ByNone && st.Err != nil {
-			add(api.FaultShutOut, "the NFSv3 port mapper at "+st.Addr.String(), "%v", st.Err)
+	mapped := n.portmap.Status()
+	for _, ip := range slices.SortedFunc(maps.Keys(mapped), netip.Addr.Compare) {
+		if err := mapped[ip]; err != nil {
+			add(api.FaultShutOut, "the NFSv3 port mapper at "+ip.String(), "%v", err)
 		}
 	}
 	if want, have := uint64(n.local.Limits.Connections), inbound.DescriptorsForConns(); want > have {

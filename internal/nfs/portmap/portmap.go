@@ -94,23 +94,6 @@ type Config struct {
 	Log *slog.Logger
 }
 
-// By identifies the program that answers queries for an address.
-type By string
-
-// The values of By.
-const (
-	ByHoldfast By = "holdfast" // this Server
-	ByRPCBind  By = "rpcbind"  // rpcbind, with which the services are registered
-	ByNone     By = "nobody"
-)
-
-// Status reports which program answers queries for an address.
-type Status struct {
-	Addr netip.Addr
-	By   By
-	Err  error // explains why By is ByNone; nil otherwise, and before the first attempt
-}
-
 // Server answers port mapper queries on a set of addresses, which changes as the node gains and
 // loses leadership of volumes. It is safe for concurrent use.
 type Server struct {
@@ -122,7 +105,7 @@ type Server struct {
 
 	mu       sync.Mutex
 	mappings map[netip.Addr][]Service
-	status   map[netip.Addr]Status
+	status   map[netip.Addr]error // never modified, only replaced
 	occupied []uint32
 
 	// Owned by Run.
@@ -181,20 +164,12 @@ func (s *Server) Set(mappings []Mapping) {
 	wait.Notify(s.changed)
 }
 
-// Status reports which program answers queries for each address, sorted by address.
-func (s *Server) Status() []Status {
+// Status returns, for each address that Run has dealt with, why its queries go unanswered, or nil
+// if this Server or rpcbind answers them. The caller must not modify the map.
+func (s *Server) Status() map[netip.Addr]error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var all []Status
-	for ip := range s.mappings {
-		st, ok := s.status[ip]
-		if !ok {
-			st = Status{Addr: ip, By: ByNone}
-		}
-		all = append(all, st)
-	}
-	slices.SortFunc(all, func(a, b Status) int { return a.Addr.Compare(b.Addr) })
-	return all
+	return s.status
 }
 
 // Occupied returns the NFSv3 locking programs that the host already provides, for which rpcbind
@@ -238,32 +213,30 @@ func (s *Server) reconcile(ctx context.Context) (done bool) {
 			delete(s.endpoints, ip)
 		}
 	}
-	status := make(map[netip.Addr]Status)
+	done = true
+	status := make(map[netip.Addr]error)
 	taken := make(map[netip.Addr][]Service)
 	for _, ip := range slices.SortedFunc(maps.Keys(mappings), netip.Addr.Compare) {
-		if coveredByWildcard(mappings, ip) {
+		if coveredByWildcard(mappings, ip) { // which sorts first
+			status[ip] = status[unspecified(ip)]
+			if taken[unspecified(ip)] != nil {
+				taken[ip] = mappings[ip]
+			}
 			continue
 		}
 		var err error
 		if s.endpoints[ip] == nil {
 			err = s.open(ctx, ip)
 		}
-		st := Status{Addr: ip, By: ByHoldfast}
-		switch {
-		case errors.Is(err, syscall.EADDRINUSE):
+		if errors.Is(err, syscall.EADDRINUSE) {
 			taken[ip] = mappings[ip]
-		case err != nil:
-			st = Status{Addr: ip, By: ByNone, Err: fmt.Errorf("listen for port mapper queries: %w", err)}
-			s.logTransition(ip.String(), st.Err)
-		default:
-			s.logTransition(ip.String(), nil)
+			continue
 		}
-		status[ip] = st
-	}
-	for ip := range mappings {
-		if coveredByWildcard(mappings, ip) && taken[unspecified(ip)] != nil {
-			taken[ip] = mappings[ip]
+		if err != nil {
+			done, err = false, fmt.Errorf("listen for port mapper queries: %w", err)
 		}
+		status[ip] = err
+		s.logTransition(ip.String(), err)
 	}
 	err := s.registrar.set(ctx, taken)
 	if err != nil {
@@ -273,25 +246,12 @@ func (s *Server) reconcile(ctx context.Context) (done bool) {
 		s.logTransition("rpcbind", err)
 	}
 	for ip := range taken {
-		status[ip] = Status{Addr: ip, By: ByRPCBind}
-		if err != nil {
-			status[ip] = Status{Addr: ip, By: ByNone, Err: err}
-		}
-	}
-	done = err == nil
-	for ip := range mappings {
-		st, ok := status[ip]
-		if !ok {
-			st = status[unspecified(ip)]
-			st.Addr = ip
-			status[ip] = st
-		}
-		done = done && st.By != ByNone
+		status[ip] = err
 	}
 	s.mu.Lock()
 	s.status, s.occupied = status, s.registrar.occupied
 	s.mu.Unlock()
-	return done
+	return done && err == nil
 }
 
 // unspecified returns the unspecified address of ip's family.

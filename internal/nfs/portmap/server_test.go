@@ -51,19 +51,14 @@ func until(t *testing.T, subject func() string, holds func() bool) {
 	}
 }
 
-// await waits until the expected program answers for an address.
-func await(t *testing.T, s *Server, ip string, want By) (found Status) {
+// await waits until the status says that queries for an address are answered, or why they are not.
+func await(t *testing.T, s *Server, ip string, answered bool) (why error) {
 	t.Helper()
-	until(t, func() string { return fmt.Sprintf("%s by %s: the status is %+v", ip, want, s.Status()) }, func() bool {
-		for _, st := range s.Status() {
-			if st.Addr == netip.MustParseAddr(ip) && st.By == want && (want != ByNone || st.Err != nil) {
-				found = st
-				return true
-			}
-		}
-		return false
+	until(t, func() string { return fmt.Sprintf("%s: the status is %v", ip, s.Status()) }, func() (known bool) {
+		why, known = s.Status()[netip.MustParseAddr(ip)]
+		return known && answered == (why == nil)
 	})
-	return found
+	return why
 }
 
 // askUDP sends a request over UDP. It returns 0 if there is no reply.
@@ -121,7 +116,7 @@ func TestServer(t *testing.T) {
 	request := getPort(rpc.ProgNFS, 3, protoTCP)
 	check := func(ip string, want uint32) {
 		t.Helper()
-		await(t, s, ip, ByHoldfast)
+		await(t, s, ip, true)
 		if got := askUDP(t, at(ip), request); got != want {
 			t.Errorf("%s by UDP: port %d, want %d", ip, got, want)
 		}
@@ -146,8 +141,8 @@ func TestServer(t *testing.T) {
 		{Addr: netip.IPv6Unspecified(), Services: NFS(2052, 2052)},
 		{Addr: netip.MustParseAddr("127.0.5.2"), Services: NFS(2053, 2053)},
 	})
-	await(t, s, "0.0.0.0", ByHoldfast)
-	await(t, s, "::", ByHoldfast)
+	await(t, s, "0.0.0.0", true)
+	await(t, s, "::", true)
 	check("127.0.5.2", 2053)
 	if got := askUDP(t, at("127.0.5.3"), request); got != 2052 {
 		t.Errorf("any IPv4 address: port %d", got)
@@ -170,13 +165,13 @@ func TestPortTaken(t *testing.T) {
 	port := l.Addr().(*net.TCPAddr).AddrPort().Port()
 	s := start(t, Config{Port: port, Socket: t.TempDir() + "/none"})
 	s.Set([]Mapping{{Addr: netip.MustParseAddr("127.0.5.4"), Services: NFS(2049, 2049)}})
-	if st := await(t, s, "127.0.5.4", ByNone); !strings.Contains(st.Err.Error(), fmt.Sprintf("port %d is in use", port)) {
-		t.Errorf("got %v", st.Err)
+	if err := await(t, s, "127.0.5.4", false); !strings.Contains(err.Error(), fmt.Sprintf("port %d is in use", port)) {
+		t.Errorf("got %v", err)
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	await(t, s, "127.0.5.4", ByHoldfast) // without another call to Set
+	await(t, s, "127.0.5.4", true) // without another call to Set
 }
 
 const insideVar = "HOLDFAST_TEST_INSIDE"
@@ -271,8 +266,8 @@ func TestRPCInfo(t *testing.T) {
 		{Addr: netip.MustParseAddr("127.0.0.1"), Services: NFS(2049, 2049)},
 		{Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 2049)},
 	})
-	await(t, s, "127.0.0.1", ByHoldfast)
-	await(t, s, "::1", ByHoldfast)
+	await(t, s, "127.0.0.1", true)
+	await(t, s, "::1", true)
 	if out := run(t, "rpcinfo", "-p", "127.0.0.1"); !hasLine(out, "100003 3 tcp 2049 nfs") || !hasLine(out, "100005 3 tcp 2049 mountd") {
 		t.Errorf("rpcinfo -p:\n%s", out)
 	}
@@ -302,7 +297,7 @@ func TestMountNFS(t *testing.T) {
 		serveNull(t, host+":2049")
 		s := start(t, Config{})
 		s.Set([]Mapping{{Addr: netip.MustParseAddr(ip), Services: NFS(2049, 2049)}})
-		await(t, s, ip, ByHoldfast)
+		await(t, s, ip, true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		// The mount fails because there is no export. A successful mount would be harmless in this
 		// private mount namespace.
@@ -346,7 +341,7 @@ func TestRegister(t *testing.T) {
 			s := start(t, Config{Socket: c.socket})
 			s.Set(c.services)
 			for _, m := range c.services {
-				await(t, s, m.Addr.String(), ByRPCBind)
+				await(t, s, m.Addr.String(), true)
 			}
 			out := run(t, "rpcinfo", "-p", "127.0.0.1")
 			if !hasLine(out, "100003 3 tcp 2049 nfs") || !hasLine(out, "100005 3 tcp 20048 mountd") {
@@ -361,7 +356,7 @@ func TestRegister(t *testing.T) {
 			})
 			s.Set([]Mapping{{Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 20048)}})
 			if c.socket != DefaultSocket {
-				await(t, s, "::1", ByNone) // version 2 does not support IPv6
+				await(t, s, "::1", false) // version 2 does not support IPv6
 			}
 			s.Set(nil)
 			until(t, said, func() bool {
@@ -369,10 +364,13 @@ func TestRegister(t *testing.T) {
 				return !strings.Contains(out, "100003")
 			})
 			s.Set(c.services)
-			await(t, s, "127.0.0.1", ByRPCBind)
+			await(t, s, "127.0.0.1", true)
 			stop()
 			s.Set(c.services)
-			await(t, s, "127.0.0.1", ByHoldfast)
+			until(t, func() string { return "the port is free, and not taken" }, func() bool {
+				port, _ := askTCP(t, netip.MustParseAddrPort("127.0.0.1:111"))
+				return port == 2049
+			})
 		})
 	}
 }
@@ -392,7 +390,7 @@ func TestOccupied(t *testing.T) {
 	}
 	s := start(t, Config{})
 	s.Set([]Mapping{{Addr: at, Services: NFS(2049, 2049)}})
-	await(t, s, at.String(), ByRPCBind)
+	await(t, s, at.String(), true)
 	if got := s.Occupied(); !slices.Equal(got, []uint32{rpc.ProgNLM}) {
 		t.Errorf("occupied: %v", got)
 	}
