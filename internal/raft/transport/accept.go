@@ -8,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -32,65 +31,38 @@ func (t *Transport) acceptLoop() {
 	gate := inbound.NewGate(inbound.Limits{Name: "raft", Conns: maxConns, PerSource: maxPeerConns, Essential: true}, t.cfg.Logger)
 	// An error means that the node's port was closed, which its owner reports.
 	_ = gate.Serve(t.ctx, t.ln, func(_ context.Context, accepted net.Conn) {
+		defer accepted.Close()
 		conn, ok := accepted.(*link.Conn)
 		if !ok {
 			t.cfg.Logger.Error("the transport's listener is not from package link", "type", fmt.Sprintf("%T", accepted))
-		}
-		if !ok || !t.track(conn) {
-			_ = accepted.Close()
 			return
 		}
-		defer t.untrack(conn)
 		t.serve(conn)
 	})
-}
-
-func (t *Transport) track(conn *link.Conn) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.closed {
-		return false
-	}
-	t.conns[conn] = nil
-	return true
-}
-
-func (t *Transport) untrack(conn *link.Conn) {
-	_ = conn.Close()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.conns, conn)
-}
-
-// admit associates a connection with its peer. It returns false if the node is no longer a peer.
-func (t *Transport) admit(conn *link.Conn, p *peer) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.peer(p.id) != p {
-		return false
-	}
-	t.conns[conn] = p
-	return true
 }
 
 // recordBytes is the size of the read buffer, and the most that one TLS read returns. A larger
 // buffer would only cause more of a long frame to be copied twice.
 const recordBytes = 16 << 10
 
-// serve handles one accepted connection.
+// serve handles one accepted connection, until its peer is removed or the transport closes.
 func (t *Transport) serve(conn *link.Conn) {
-	h, p, err := t.welcome(conn)
+	ctx, p := t.ctx, t.peer(conn.Peer().Node)
+	if p != nil {
+		ctx = p.ctx
+	} else {
+		t.rejectedUnknown.Store(true)
+	}
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	k, err := welcome(conn, p != nil)
 	if err != nil {
 		level := slog.LevelWarn
 		if errors.Is(err, refusedUnknown) || errors.Is(err, io.EOF) {
 			level = slog.LevelDebug // expected: the node keeps retrying until this node learns that it is a peer
 		}
-		if t.ctx.Err() == nil {
-			t.cfg.Logger.Log(t.ctx, level, "rejected a Raft connection", "from", conn.RemoteAddr().String(), "node", h.from, "err", err)
+		if ctx.Err() == nil {
+			t.cfg.Logger.Log(t.ctx, level, "rejected a Raft connection", "from", conn.RemoteAddr().String(), "node", conn.Peer().Node, "err", err)
 		}
-		return
-	}
-	if !t.admit(conn, p) {
 		return
 	}
 	if from := platform.AddrPort(conn.RemoteAddr()).Addr(); from.IsValid() {
@@ -99,44 +71,23 @@ func (t *Transport) serve(conn *link.Conn) {
 	p.inbound.Add(1)
 	defer p.inbound.Add(-1)
 	r := bufio.NewReaderSize(conn, recordBytes)
-	if h.kind == kindSnapshot {
-		err = t.serveSnapshot(conn, r, h.from)
+	if k == kindSnapshot {
+		err = t.serveSnapshot(conn, r, p.id)
 	} else {
 		defer p.acceptedLanes.Add(-1)
 		if p.acceptedLanes.Add(1) > maxPeerLanes {
 			return
 		}
-		err = t.serveMessages(r, h)
+		err = t.serveMessages(r, p, k)
 	}
 	if err != nil && !errors.Is(err, io.EOF) && p.ctx.Err() == nil {
-		t.cfg.Logger.Info("connection from a peer closed", "peer", h.from, "kind", h.kind.String(), "err", err)
+		t.cfg.Logger.Info("connection from a peer closed", "peer", p.id, "kind", k.String(), "err", err)
 	}
 }
 
 // RejectedUnknown reports whether a connection from an unknown node has been rejected since the
 // last call.
 func (t *Transport) RejectedUnknown() bool { return t.rejectedUnknown.Swap(false) }
-
-// welcome reads the hello and identifies the peer.
-func (t *Transport) welcome(conn *link.Conn) (h hello, p *peer, err error) {
-	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
-		return h, nil, err
-	}
-	h, err = welcome(conn, func(h hello) refusal {
-		if h.to != t.cfg.ID || h.from == t.cfg.ID {
-			return refusedIdentity
-		}
-		if p = t.peer(h.from); p == nil {
-			t.rejectedUnknown.Store(true)
-			return refusedUnknown
-		}
-		return accepted
-	})
-	if err != nil {
-		return h, nil, err
-	}
-	return h, p, conn.SetDeadline(time.Time{})
-}
 
 // maxBatch bounds the number of messages that are delivered together.
 const maxBatch = 256
@@ -148,11 +99,14 @@ type batch struct {
 }
 
 // serveMessages delivers a peer's messages until the connection closes.
-func (t *Transport) serveMessages(r *bufio.Reader, h hello) error {
+func (t *Transport) serveMessages(r *bufio.Reader, p *peer, k kind) error {
 	var b batch
 	for {
-		err := t.readBatch(r, h.from, &b)
-		if h.kind == kindControl {
+		err := t.readBatch(r, p.id, &b)
+		if p.ctx.Err() != nil { // the connection is about to be closed
+			return nil
+		}
+		if k == kindControl {
 			t.Together(func() { t.deliver(&b) })
 		} else {
 			t.deliver(&b)

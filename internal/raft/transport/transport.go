@@ -60,7 +60,7 @@ func (c Config) withDefaults() (Config, error) {
 		return c, errors.New("transport: Config.ID and Config.Dial are required")
 	}
 	if c.Paths != nil && c.DialFullSize == nil {
-		return c, errors.New("transport: Config.DialUsual is required when Config.Paths is set")
+		return c, errors.New("transport: Config.DialFullSize is required when Config.Paths is set")
 	}
 	if c.Logger == nil {
 		c.Logger = slog.Default()
@@ -89,7 +89,6 @@ type Transport struct {
 
 	mu     sync.Mutex
 	groups map[uint64]*Group
-	conns  map[*link.Conn]*peer // accepted connections and their peers; the peer is nil before the hello
 	closed bool
 }
 
@@ -109,14 +108,13 @@ func New(cfg Config, ln net.Listener) (*Transport, error) {
 	t := &Transport{
 		cfg: cfg, ln: ln,
 		groups: make(map[uint64]*Group),
-		conns:  make(map[*link.Conn]*peer),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.peers.Store(&map[uint64]*peer{})
 	t.SetPeers(cfg.Peers)
-	t.goRun(t.acceptLoop)
+	t.wg.Go(t.acceptLoop)
 	if cfg.Paths != nil {
-		t.goRun(t.watch)
+		t.wg.Go(t.watch)
 	}
 	return t, nil
 }
@@ -125,10 +123,9 @@ func New(cfg Config, ln net.Listener) (*Transport, error) {
 // to new nodes, closes the connections from and to removed nodes, and reconnects to nodes whose
 // address has changed.
 func (t *Transport) SetPeers(addrs map[uint64]string) {
-	var closing []*link.Conn
 	t.mu.Lock()
+	defer t.mu.Unlock()
 	if t.closed {
-		t.mu.Unlock()
 		return
 	}
 	old, next := *t.peers.Load(), make(map[uint64]*peer, len(addrs))
@@ -139,8 +136,8 @@ func (t *Transport) SetPeers(addrs map[uint64]string) {
 		p := old[id]
 		if p == nil {
 			p = newPeer(t, id, addr)
-			t.goRun(p.control.run)
-			t.goRun(p.bulk.run)
+			t.wg.Go(p.control.run)
+			t.wg.Go(p.bulk.run)
 		} else {
 			p.move(addr)
 		}
@@ -155,27 +152,10 @@ func (t *Transport) SetPeers(addrs map[uint64]string) {
 			}
 		}
 	}
-	for conn, p := range t.conns {
-		if p != nil && next[p.id] != p {
-			closing = append(closing, conn)
-		}
-	}
-	t.mu.Unlock()
-	for _, conn := range closing {
-		_ = conn.Close()
-	}
 }
 
 // peer returns the peer with the given ID, or nil.
 func (t *Transport) peer(id uint64) *peer { return (*t.peers.Load())[id] }
-
-func (t *Transport) goRun(f func()) {
-	t.wg.Add(1)
-	go func() {
-		defer t.wg.Done()
-		f()
-	}()
-}
 
 // Close closes all connections and waits for all goroutines, including those that receive
 // snapshots.
@@ -184,9 +164,6 @@ func (t *Transport) Close() error {
 	err := t.ln.Close()
 	t.mu.Lock()
 	t.closed = true
-	for c := range t.conns {
-		_ = c.Close()
-	}
 	t.mu.Unlock()
 	t.wg.Wait()
 	return err
@@ -308,7 +285,7 @@ func (t *Transport) dial(ctx context.Context, p *peer, connect dialFunc, addr st
 	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	if err := greet(conn, hello{kind: k, from: t.cfg.ID, to: p.id}); err != nil {
+	if err := greet(conn, k); err != nil {
 		return nil, errors.Join(fmt.Errorf("greet node %d at %s: %w", p.id, addr, err), conn.Close())
 	}
 	if err := conn.SetDeadline(time.Time{}); err != nil {

@@ -248,7 +248,7 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 		want  error
 	}{
 		"another cluster": {func(c *cluster, cfg *Config) { cfg.Dial = c.dialer(identitytest.New(c.t).Node(1)) }, identity.ErrForeign},
-		"another number":  {func(c *cluster, cfg *Config) { cfg.ID = 3 }, refusedIdentity},
+		"another number":  {func(c *cluster, cfg *Config) { cfg.ID = 3 }, nil}, // it connects, but cannot speak for node 3
 		"no peer":         {func(c *cluster, cfg *Config) { cfg.ID = 4; cfg.Dial = c.dialer(c.Node(4)) }, refusedUnknown},
 		"administrator":   {func(c *cluster, cfg *Config) { cfg.Dial = c.dialer(c.Admin("ada")) }, identity.ErrRefused},
 	}
@@ -258,10 +258,13 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 				c := newCluster(t, 1, 2, 3)
 				b := c.start(2, nil)
 				a := c.start(1, func(cfg *Config) { test.tweak(c, cfg) })
+				a.group.member = MemberID(a.group.t.cfg.ID)
 				if _, err := a.group.OpenSnapshot(context.Background(), 2); !errors.Is(err, test.want) {
 					t.Errorf("dialing fails with %v", err)
 				}
-				a.group.Send([]raftpb.Message{beat})
+				own := beat
+				own.From = a.group.t.cfg.ID
+				a.group.Send([]raftpb.Message{own})
 				select {
 				case m := <-b.received:
 					t.Errorf("got %v", m)
@@ -610,22 +613,30 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 }
 
-func FuzzHello(f *testing.F) {
-	f.Add(hello{kind: kindBulk, from: 1, to: 2}.encode())
-	f.Add([]byte("HFT\x63"))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		if len(b) < helloBytes {
-			return
+func TestWelcome(t *testing.T) {
+	for _, c := range []struct {
+		in    hello
+		known bool
+		want  refusal
+	}{
+		{hello{protocolVersion, byte(kindBulk), 1, 2}, true, accepted},
+		{hello{protocolVersion, byte(kindBulk)}, false, refusedUnknown},
+		{hello{protocolVersion + 1, byte(kindBulk)}, true, refusedVersion},
+		{hello{protocolVersion, 9}, true, refusedVersion},
+	} {
+		a, b := net.Pipe()
+		var answer hello
+		var dialer sync.WaitGroup
+		dialer.Go(func() {
+			_, _ = a.Write(c.in[:])
+			_, _ = a.Read(answer[:])
+		})
+		_, err := welcome(b, c.known)
+		dialer.Wait()
+		if refusal(answer[1]) != c.want || (err == nil) != (c.want == accepted) {
+			t.Errorf("%+v: answered %v, %v", c, answer, err)
 		}
-		h, err := decodeHello(b[:helloBytes])
-		if err != nil {
-			return
-		}
-		again, err := decodeHello(h.encode())
-		if err != nil || again != h {
-			t.Errorf("%+v is decoded as %+v, %v", h, again, err)
-		}
-	})
+	}
 }
 
 // TestGenerations checks that messages from or to an earlier generation of a member do not reach

@@ -36,10 +36,10 @@ func (t *Transport) watch() {
 		for _, p := range *t.peers.Load() {
 			p.checkLink(now)
 			if t.cfg.Paths.TrialDue(p.id) {
-				t.goRun(p.runTrial)
+				t.wg.Go(p.runTrial)
 			}
 			if t.cfg.Paths.ProbeDue(p.id) {
-				t.goRun(p.probe)
+				t.wg.Go(p.probe)
 			}
 		}
 	}
