@@ -106,7 +106,7 @@ func TestHaproxy(t *testing.T) {
 					if err == nil && tt.known && got.client != platform.AddrPort(nc.LocalAddr()) {
 						t.Fatalf("the server saw client %v, it is %v", got.client, nc.LocalAddr())
 					}
-					if err == nil && here.Stats().Conns > 0 && elsewhere.Stats().Conns == 0 {
+					if err == nil && here.gate.Open() > 0 && elsewhere.gate.Open() == 0 {
 						break
 					}
 					if time.Now().After(deadline) {

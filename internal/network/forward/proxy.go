@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
@@ -20,12 +22,16 @@ import (
 
 // Defaults of ProxyConfig.
 const (
-	DefaultTimeout     = 10 * time.Second
-	DefaultMaxConns    = 4096
-	DefaultMaxBuffered = 64 << 20
+	DefaultTimeout  = 10 * time.Second
+	DefaultMaxConns = 4096
 )
 
 const (
+	// maxBuffered limits the total bytes that all connections may buffer on their way to the
+	// leader. Each connection may also use 16 KiB in each direction.
+	maxBuffered = 64 << 20
+	// logInterval is the least time between two log lines of one kind.
+	logInterval = 10 * time.Second
 	// openTimeout bounds one attempt to open a stream, because the node may have just died without
 	// being detected yet.
 	openTimeout = 3 * time.Second
@@ -66,10 +72,6 @@ type ProxyConfig struct {
 	// MaxConns limits the number of open connections. Further connections are reset. The default is
 	// DefaultMaxConns.
 	MaxConns int
-	// MaxBuffered limits the total bytes that all connections may buffer on their way to the
-	// leader. Each connection may also use 16 KiB in each direction. The default is
-	// DefaultMaxBuffered.
-	MaxBuffered int
 	// Log receives errors. If nil, slog.Default is used.
 	Log *slog.Logger
 }
@@ -82,26 +84,18 @@ type Proxy struct {
 
 	gate *inbound.Gate
 
-	waiting, forwarded       atomic.Int64
-	failureLog, badHeaderLog logLimiter
+	failureLog, badHeaderLog rate.Sometimes
 	lastHeaderless           atomic.Pointer[refusal] // the last balancer connection that had no header
-}
-
-// ProxyStats holds a Proxy's connection counts.
-type ProxyStats struct {
-	Conns     int64 `json:"conns"`     // open connections, including locally served connections
-	Waiting   int64 `json:"waiting"`   // connections waiting for a serving node
-	Forwarded int64 `json:"forwarded"` // connections served by another node
 }
 
 // NewProxy creates a Proxy. cfg.Target, Dial and Serve must be set.
 func NewProxy(cfg ProxyConfig) *Proxy {
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
-	cfg.MaxBuffered = cmp.Or(cfg.MaxBuffered, DefaultMaxBuffered)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	p := &Proxy{cfg: cfg, gate: rpc.NewGate("a node port", cfg.MaxConns, cfg.Log)}
-	p.buffers.limit = int64(cfg.MaxBuffered)
+	p.buffers.limit = maxBuffered
+	p.failureLog.Interval, p.badHeaderLog.Interval = logInterval, logInterval
 	return p
 }
 
@@ -110,11 +104,6 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 // permanently.
 func (p *Proxy) Serve(ctx context.Context, ln net.Listener) error {
 	return p.gate.Serve(ctx, ln, p.serveConn)
-}
-
-// Stats returns the current connection counts.
-func (p *Proxy) Stats() ProxyStats {
-	return ProxyStats{Conns: int64(p.gate.Open()), Waiting: p.waiting.Load(), Forwarded: p.forwarded.Load()}
 }
 
 // refusal is a connection that was reset.
@@ -148,9 +137,11 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 			p.lastHeaderless.Store(&refusal{platform.AddrPort(client.RemoteAddr()).Addr(), time.Now()})
 		}
 		resetConn(client)
-		if ctx.Err() == nil && p.badHeaderLog.allow() {
-			p.cfg.Log.Warn("reset an NFS connection from a balancer address without a valid PROXY header; "+
-				"add send-proxy-v2 to haproxy's server line, or remove the address from the list", "peer", client.RemoteAddr().String(), "err", err)
+		if ctx.Err() == nil {
+			p.badHeaderLog.Do(func() {
+				p.cfg.Log.Warn("reset an NFS connection from a balancer address without a valid PROXY header; "+
+					"add send-proxy-v2 to haproxy's server line, or remove the address from the list", "peer", client.RemoteAddr().String(), "err", err)
+			})
 		}
 		return
 	}
@@ -158,22 +149,20 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	switch {
 	case err != nil:
 		resetConn(client)
-		if ctx.Err() == nil && p.failureLog.allow() {
-			p.cfg.Log.Warn("reset an NFS connection: found no node that serves the volume", "peer", client.RemoteAddr().String(), "err", err)
+		if ctx.Err() == nil {
+			p.failureLog.Do(func() {
+				p.cfg.Log.Warn("reset an NFS connection: found no node that serves the volume", "peer", client.RemoteAddr().String(), "err", err)
+			})
 		}
 	case target.Local:
 		p.cfg.Serve(ctx, client)
 	default:
-		p.forwarded.Add(1)
 		p.relay(ctx, client, stream, target)
-		p.forwarded.Add(-1)
 	}
 }
 
 // connect finds the serving node and, unless it is this node, opens a stream to it.
 func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target, error) {
-	p.waiting.Add(1)
-	defer p.waiting.Add(-1)
 	header, err := Header{Volume: p.cfg.Volume, Client: platform.AddrPort(client.RemoteAddr()), Local: platform.AddrPort(client.LocalAddr())}.AppendBinary(nil)
 	if err != nil {
 		return nil, Target{}, err
@@ -244,12 +233,4 @@ func (p *Proxy) openStream(ctx context.Context, t Target, header []byte) (_ net.
 	}
 	setLinger(stream, 0)
 	return stream, nil
-}
-
-// logLimiter allows one log line every ten seconds.
-type logLimiter struct{ next atomic.Int64 }
-
-func (s *logLimiter) allow() bool {
-	now, next := time.Now().UnixNano(), s.next.Load()
-	return now >= next && s.next.CompareAndSwap(next, now+int64(10*time.Second))
 }

@@ -44,16 +44,9 @@ func TestForward(t *testing.T) {
 				})
 			}
 			calls.Wait()
-			want := ProxyStats{Conns: 1, Forwarded: 1}
-			if self == 2 {
-				want.Forwarded = 0
-			}
-			if got := p.Stats(); got != want {
-				t.Errorf("stats are %+v, want %+v", got, want)
-			}
 			p.stop()
-			if got := p.Stats(); got != (ProxyStats{}) {
-				t.Errorf("after the end stats are %+v", got)
+			if got := p.gate.Open(); got != 0 {
+				t.Errorf("%d connections are left", got)
 			}
 			if err := awaitEnd(t, conn); self != 2 && !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the client's connection ended with %v, want a reset", err)
@@ -206,7 +199,7 @@ func TestNoLeader(t *testing.T) {
 		}
 		answered <- err
 	}()
-	until(t, "the connection waits", func() bool { return p.Stats().Waiting > 0 })
+	until(t, "the connection waits", func() bool { return p.gate.Open() > 0 })
 	c.leader.set(2)
 	if err := <-answered; err != nil {
 		t.Error(err)

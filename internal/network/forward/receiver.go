@@ -6,19 +6,15 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"sync/atomic"
 	"time"
+
+	"golang.org/x/time/rate"
 
 	"holdfast/internal/wire/rpc"
 )
 
-// DefaultHeaderTimeout is the time allowed for reading a stream's header, and again for writing the
-// reply.
+// DefaultHeaderTimeout is the time allowed for reading a stream's header.
 const DefaultHeaderTimeout = 5 * time.Second
-
-// maxRefusalStreams is the number of streams beyond MaxConns that are accepted so that they can be
-// sent a refusal.
-const maxRefusalStreams = 256
 
 // ReceiverConfig configures a Receiver's servers and limits. Zero values select the defaults.
 type ReceiverConfig struct {
@@ -38,9 +34,7 @@ type ReceiverConfig struct {
 // Receiver accepts the streams that other nodes' Proxies open to this node.
 type Receiver struct {
 	cfg          ReceiverConfig
-	open         atomic.Int64
-	fullLog      logLimiter
-	badHeaderLog logLimiter
+	badHeaderLog rate.Sometimes
 }
 
 // NewReceiver creates a Receiver. cfg.Server must be set.
@@ -48,78 +42,43 @@ func NewReceiver(cfg ReceiverConfig) *Receiver {
 	cfg.HeaderTimeout = cmp.Or(cfg.HeaderTimeout, DefaultHeaderTimeout)
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
-	return &Receiver{cfg: cfg}
+	return &Receiver{cfg: cfg, badHeaderLog: rate.Sometimes{Interval: logInterval}}
 }
 
 // Serve accepts streams from ln until ctx is canceled. It then closes ln, waits for the connections
 // to close and returns nil. It returns an error if ln fails permanently.
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
-	// Streams beyond MaxConns are accepted only to be told that this node is full.
-	return rpc.NewGate("forwarded clients", r.cfg.MaxConns+maxRefusalStreams, r.cfg.Log).Serve(ctx, ln, r.ServeConn)
+	return rpc.NewGate("forwarded clients", r.cfg.MaxConns, r.cfg.Log).Serve(ctx, ln, r.ServeConn)
 }
 
 // ServeConn serves one stream and returns when the stream is closed.
 func (r *Receiver) ServeConn(ctx context.Context, stream net.Conn) {
-	serve, c, err := r.admit(ctx, stream)
-	defer r.open.Add(-1)
-	if err != nil {
-		_ = stream.Close()
-		if ctx.Err() == nil && r.badHeaderLog.allow() {
+	serve, h, err := r.admit(ctx, stream)
+	if err == nil && serve != nil {
+		serve(ctx, newConn(stream, h))
+		return
+	}
+	_ = stream.Close()
+	if err != nil && ctx.Err() == nil {
+		r.badHeaderLog.Do(func() {
 			r.cfg.Log.Warn("rejected a forwarded NFS connection", "from", stream.RemoteAddr().String(), "err", err)
-		}
-		return
+		})
 	}
-	if serve == nil {
-		_ = stream.Close()
-		return
-	}
-	serve(ctx, c)
 }
 
-// admit reads the header and replies to it. If both serve and err are nil, the stream was refused
-// because this node is full or does not serve the volume. admit always increments r.open, so the
-// caller must always decrement it.
-func (r *Receiver) admit(ctx context.Context, stream net.Conn) (serve func(context.Context, net.Conn), _ net.Conn, err error) {
-	tooMany := r.open.Add(1) > int64(r.cfg.MaxConns)
+// admit reads the header and replies to it. serve is nil if this node does not serve the volume.
+func (r *Receiver) admit(ctx context.Context, stream net.Conn) (serve func(context.Context, net.Conn), h Header, err error) {
 	stop := context.AfterFunc(ctx, func() { resetConn(stream) })
 	defer stop()
-	if err := rpc.Tune(stream); err != nil {
-		return nil, nil, fmt.Errorf("set socket options: %w", err)
+	if err := cmp.Or(rpc.Tune(stream), stream.SetReadDeadline(time.Now().Add(r.cfg.HeaderTimeout))); err != nil {
+		return nil, h, fmt.Errorf("set socket options: %w", err)
 	}
-	if err := stream.SetDeadline(time.Now().Add(r.cfg.HeaderTimeout)); err != nil {
-		return nil, nil, err
-	}
-	h, headerErr := readHeader(stream)
 	answer := statusServing
-	switch {
-	case headerErr != nil:
+	if h, err = readHeader(stream); err != nil {
 		answer = statusBadHeader
-	case tooMany:
-		answer = statusFull
-	default:
-		if serve = r.cfg.Server(h.Volume); serve == nil {
-			answer = statusNotServing
-		}
+	} else if serve = r.cfg.Server(h.Volume); serve == nil {
+		answer = statusNotServing
 	}
-	if err := stream.SetDeadline(time.Now().Add(r.cfg.HeaderTimeout)); err != nil {
-		return nil, nil, err
-	}
-	if _, err := stream.Write([]byte{byte(answer)}); err != nil && headerErr == nil {
-		return nil, nil, fmt.Errorf("send reply: %w", err)
-	}
-	switch {
-	case headerErr != nil:
-		return nil, nil, headerErr
-	case tooMany:
-		if r.fullLog.allow() {
-			r.cfg.Log.Warn("too many forwarded NFS connections: refusing new ones", "limit", r.cfg.MaxConns)
-		}
-		return nil, nil, nil
-	case serve == nil:
-		return nil, nil, nil
-	}
-	if err := stream.SetDeadline(time.Time{}); err != nil {
-		return nil, nil, err
-	}
-	return serve, newConn(stream, h), nil
+	_, sendErr := stream.Write([]byte{byte(answer)})
+	return serve, h, cmp.Or(err, sendErr, stream.SetReadDeadline(time.Time{}))
 }

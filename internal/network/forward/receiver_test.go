@@ -43,7 +43,8 @@ func TestHeader(t *testing.T) {
 		}
 	}
 	// Other releases rely on this format.
-	const want = "68666e66" + "01" + "0016" + "0000000000000007" + "04c000020103ff" + "04c00002020801"
+	const want = "02" + "0000000000000007" + "0d0a0d0a000d0a515549540a" + "21210024" +
+		"00000000000000000000ffffc0000201" + "00000000000000000000ffffc0000202" + "03ff0801"
 	if got := hex.EncodeToString(encode(t, header4)); got != want {
 		t.Errorf("encoded as %s, want %s", got, want)
 	}
@@ -57,7 +58,7 @@ func TestHeader(t *testing.T) {
 	}
 	// Later releases may append fields.
 	longer := append(encode(t, header4), 1, 2, 3)
-	longer[len(magic)+2] += 3
+	longer[9+len(signatureV2)+3] += 3
 	if got, err := readHeader(bytes.NewReader(longer)); err != nil || got != header4 {
 		t.Errorf("with more behind it: %+v, %v", got, err)
 	}
@@ -82,24 +83,25 @@ func TestReceiverRefuses(t *testing.T) {
 	other := header4
 	other.Volume++
 	badVersion := encode(t, header4)
-	badVersion[len(magic)] = 2
+	badVersion[0]++
+	noClient := encode(t, header4)
+	noClient[9+len(signatureV2)] = 0x20 // LOCAL
 	tests := []struct {
 		name string
 		in   []byte
-		max  int
 		want status
 	}{
-		{"not serving", encode(t, other), 1, statusNotServing},
-		{"rubbish", []byte("GET / HTTP/1.1\r\n"), 1, statusBadHeader},
-		{"version", badVersion, 1, statusBadHeader},
-		{"silence", []byte(magic), 1, statusBadHeader},
-		{"full", encode(t, header4), -1, statusFull},
+		{"not serving", encode(t, other), statusNotServing},
+		{"rubbish", []byte("GET / HTTP/1.1\r\n"), statusBadHeader},
+		{"version", badVersion, statusBadHeader},
+		{"silence", []byte{headerVersion}, statusBadHeader},
+		{"no client", noClient, statusBadHeader},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := NewReceiver(ReceiverConfig{
-					MaxConns: tt.max, HeaderTimeout: 50 * time.Millisecond, Log: quiet(),
+					HeaderTimeout: 50 * time.Millisecond, Log: quiet(),
 					Server: func(volume uint64) func(context.Context, net.Conn) {
 						if volume == testVolume {
 							return func(context.Context, net.Conn) { t.Error("it was taken") }
@@ -124,7 +126,7 @@ func TestReceiverShutdown(t *testing.T) {
 	r := NewReceiver(ReceiverConfig{HeaderTimeout: time.Hour, Log: quiet()})
 	a, b := net.Pipe()
 	stop := run(t, func(ctx context.Context) error { r.ServeConn(ctx, b); return nil })
-	if _, err := a.Write([]byte(magic)); err != nil {
+	if _, err := a.Write([]byte{headerVersion}); err != nil {
 		t.Fatal(err)
 	}
 	stop()
