@@ -9,6 +9,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )
@@ -91,7 +92,7 @@ func TestTakeOverFromBackup(t *testing.T) {
 				t.Errorf("the inode number was %d and is %d", number, now)
 			}
 			for _, h := range []nfsclient.Handle{file, late} {
-				if attr, err := cl.GetAttr(ctx, h); !errors.Is(err, nfsclient.ErrStale) {
+				if attr, err := cl.GetAttr(ctx, h); !errors.Is(err, nfsstatus.ErrStale) {
 					t.Errorf("the handle of a file opens %+v, %v", attr, err)
 				}
 			}

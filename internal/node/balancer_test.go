@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/test/nodetest"
 )
@@ -125,7 +126,7 @@ func TestBalancer(t *testing.T) {
 			}{
 				{"listed", ".90", "/far", client, nil},
 				{"in a listed network", ".98", "/far", client, nil},
-				{"listed, for a client that may not", ".90", "/data", client, nfsclient.ErrNoEnt},
+				{"listed, for a client that may not", ".90", "/data", client, nfsstatus.ErrNoEnt},
 				{"listed, for another client", ".90", "/far", netip.MustParseAddrPort("198.51.100.7:812"), &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}},
 				{"listed, without a header", ".90", "/data", netip.AddrPort{}, context.DeadlineExceeded},
 				{"not listed", ".91", "/far", client, context.DeadlineExceeded},

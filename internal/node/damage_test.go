@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/node"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )
@@ -349,7 +350,7 @@ func TestDamagedAlone(t *testing.T) {
 		c.Leader()
 		ctx := c.Context()
 		_, _, err := cl.Lookup(ctx, cl.Root(), names[10])
-		var status nfsclient.Status
+		var status nfsstatus.Status
 		if !errors.As(err, &status) || status != 5 {
 			t.Fatalf("a lookup that needs what cannot be read: %v", err)
 		}

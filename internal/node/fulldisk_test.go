@@ -26,6 +26,7 @@ import (
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
@@ -143,7 +144,7 @@ func (g *glutton) step() error {
 		}},
 		{"setxattr", false, func() error { return g.setXattr(h, xattr) }},
 		{"removexattr", false, func() error {
-			const noXattr = nfsclient.Status(10095)
+			const noXattr = nfsstatus.Status(10095)
 			if err := g.cl.Do(ctx, h, h, opRemoveXattr, func(e *xdr.Encoder) { e.String(xattr) }); !errors.Is(err, noXattr) {
 				return err
 			}
@@ -170,7 +171,7 @@ func (g *glutton) step() error {
 	switch err := op.do(); {
 	case err == nil:
 		g.done[op.name]++
-	case errors.Is(err, nfsclient.ErrNoSpc) && !op.always:
+	case errors.Is(err, nfsstatus.ErrNoSpace) && !op.always:
 		g.refused[op.name]++
 	default:
 		return fmt.Errorf("%s: %w", op.name, err)
@@ -319,7 +320,7 @@ func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
 			}
 			c.Must(errOf(admin.CreateSnapshot(c.Context(), "w", api.SnapshotRequest{Path: "/data", Name: fmt.Sprint("s", r.Uint32())})))
 			for _, h := range heavy {
-				if err := gluttons[3].setXattr(h, "0"); !errors.Is(err, nfsclient.ErrNoSpc) {
+				if err := gluttons[3].setXattr(h, "0"); !errors.Is(err, nfsstatus.ErrNoSpace) {
 					c.Must(err)
 				}
 			}
@@ -369,7 +370,7 @@ func testLastByte(t *testing.T, o nodetest.Options) {
 		cl := c.Mount("3", "/data")
 		writers.Go(func() {
 			for k := range 100 {
-				if err := c.Write(cl, fmt.Sprint(i, "-", k), noise[:5000+k%2*300_000]); err != nil && !errors.Is(err, nfsclient.ErrNoSpc) {
+				if err := c.Write(cl, fmt.Sprint(i, "-", k), noise[:5000+k%2*300_000]); err != nil && !errors.Is(err, nfsstatus.ErrNoSpace) {
 					t.Error(err)
 					return
 				}
@@ -491,7 +492,7 @@ func TestAllocateOnSharedDisk(t *testing.T) {
 		try := func(allocate func() error) {
 			if err := allocate(); err == nil {
 				granted.Add(1)
-			} else if !errors.Is(err, nfsclient.ErrNoSpc) {
+			} else if !errors.Is(err, nfsstatus.ErrNoSpace) {
 				t.Error(err)
 			}
 		}

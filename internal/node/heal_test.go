@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/node"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )
@@ -158,7 +159,7 @@ func TestLostBlock(t *testing.T) {
 		for off := 0; off < len(data); off += 4096 {
 			got := make([]byte, 4096)
 			_, _, err := f.Read(ctx, got, uint64(off))
-			if status, _ := errors.AsType[nfsclient.Status](err); off == 8192 && status != 5 || off != 8192 && (err != nil || !bytes.Equal(got, data[off:off+4096])) {
+			if status, _ := errors.AsType[nfsstatus.Status](err); off == 8192 && status != 5 || off != 8192 && (err != nil || !bytes.Equal(got, data[off:off+4096])) {
 				t.Errorf("read at %d: %v", off, err)
 			}
 		}

@@ -28,6 +28,7 @@ import (
 	"holdfast/internal/volume/repository"
 	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/miniotest"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
@@ -342,7 +343,7 @@ func TestMirror(t *testing.T) {
 		onA = a.Mount("3", "/data")
 		a.MustRead(onA, "f", []byte("3"))
 		a.MustRead(onA, "large", large)
-		if _, _, err := onA.Lookup(a.Context(), onA.Root(), "unsent"); !errors.Is(err, nfsclient.ErrNoEnt) {
+		if _, _, err := onA.Lookup(a.Context(), onA.Root(), "unsent"); !errors.Is(err, nfsstatus.ErrNoEnt) {
 			t.Errorf("a file that only the former source had: %v", err)
 		}
 		if snapshots := a.snapshotDirs(onA); !slices.ContainsFunc(snapshots, func(name string) bool { return strings.HasPrefix(name, "unsent-") }) || len(snapshots) > 1 {
@@ -402,7 +403,7 @@ func TestMirrorStartsOver(t *testing.T) {
 			toB.budget.Store(unlimited)
 			a.mustMirror(api.MirrorSync)
 			b.MustRead(onB, "renamed", content)
-			if _, _, err := onB.Lookup(b.Context(), onB.Root(), name); !errors.Is(err, nfsclient.ErrNoEnt) {
+			if _, _, err := onB.Lookup(b.Context(), onB.Root(), name); !errors.Is(err, nfsstatus.ErrNoEnt) {
 				t.Errorf("a file of the abandoned transfer: %v", err)
 			}
 		}

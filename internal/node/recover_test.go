@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
 )
 
@@ -226,7 +227,7 @@ func TestRecoverWithoutNewest(t *testing.T) {
 		if now := c.changeOfRoot(); now <= seen {
 			t.Errorf("the change attribute of the root is %d, and was %d before the loss", now, seen)
 		}
-		if err := log.Write(c.Context(), []byte("."), 26); !errors.Is(err, nfsclient.ErrStale) {
+		if err := log.Write(c.Context(), []byte("."), 26); !errors.Is(err, nfsstatus.ErrStale) {
 			t.Errorf("a program that appends goes on behind a hole: %v", err)
 		}
 		if _, err := cl.Mkdir(c.Context(), dir, "new", 0o755); err != nil {

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/test/nodetest"
 )
@@ -156,7 +157,7 @@ func TestExports(t *testing.T) {
 		for _, version := range []string{"4.1", "3"} {
 			t.Log(version)
 			name := "f" + version
-			if err := c.Write(c.Mount(version, "/ro"), name, []byte("x")); !errors.Is(err, nfsclient.ErrROFS) {
+			if err := c.Write(c.Mount(version, "/ro"), name, []byte("x")); !errors.Is(err, nfsstatus.ErrROFS) {
 				t.Errorf("write to a read-only export: %v", err)
 			}
 			for export, owner := range map[string]uint32{"/data": 0, "/squashed": 99} {
@@ -170,7 +171,7 @@ func TestExports(t *testing.T) {
 			ctx, cancel := context.WithTimeout(c.Context(), nodetest.Timeout)
 			defer cancel()
 			_, err := c.TryMount(ctx, nfsclient.Config{Export: "/private", Version: version})
-			if !errors.Is(err, nfsclient.ErrAccess) && !errors.Is(err, nfsclient.ErrNoEnt) {
+			if !errors.Is(err, nfsstatus.ErrAccess) && !errors.Is(err, nfsstatus.ErrNoEnt) {
 				t.Errorf("mount of an export for others: %v", err)
 			}
 			user := &rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000, Machine: "test"}
@@ -179,7 +180,7 @@ func TestExports(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer cl.Close(ctx)
-			if err := c.Write(cl, name, []byte("y")); !errors.Is(err, nfsclient.ErrAccess) {
+			if err := c.Write(cl, name, []byte("y")); !errors.Is(err, nfsstatus.ErrAccess) {
 				t.Errorf("write to another's file: %v", err)
 			}
 		}

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/node"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
 )
 
@@ -32,7 +33,7 @@ func (c *testCluster) fill(size, clients int) (names []string) {
 			for k := 0; ; k++ {
 				name := fmt.Sprintf("%d-%d", i, k)
 				err := c.Write(cl, name, make([]byte, size))
-				if errors.Is(err, nfsclient.ErrNoSpc) {
+				if errors.Is(err, nfsstatus.ErrNoSpace) {
 					return
 				}
 				if err != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
 )
 
@@ -60,7 +61,7 @@ func TestNamesUnknown(t *testing.T) {
 		c.Net.SilenceNames(false)
 		for range len(versions) + 1 {
 			switch o := <-ended; {
-			case o.what == "write" && !errors.Is(o.err, nfsclient.ErrROFS):
+			case o.what == "write" && !errors.Is(o.err, nfsstatus.ErrROFS):
 				t.Errorf("a client that its name lets only read has written: %v", o.err)
 			case o.what != "write" && o.err != nil:
 				t.Errorf("%s: %v", o.what, o.err)

@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // Environment of commands on machines.
@@ -157,7 +158,7 @@ func mount(args []string) error {
 func try(ctx context.Context, cl nfsclient.Client) error {
 	f, err := cl.Open(ctx, cl.Root(), "greeting", nfsclient.OpenOptions{Create: nfsclient.Unchecked, Mode: 0o644})
 	switch {
-	case errors.Is(err, nfsclient.ErrAccess):
+	case errors.Is(err, nfsstatus.ErrAccess):
 		_, err := cl.GetAttr(ctx, cl.Root())
 		return err
 	case err != nil:

@@ -12,6 +12,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -31,9 +32,9 @@ type Client interface {
 type File interface {
 	nfsclient.File
 	// Lock takes a byte-range lock for owner, a name local to this client. It returns
-	// nfsclient.ErrDenied if another owner holds a conflicting lock.
+	// nfsstatus.ErrDenied if another owner holds a conflicting lock.
 	Lock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
-	// TestLock returns nil if owner could take the lock, and nfsclient.ErrDenied if not. It changes
+	// TestLock returns nil if owner could take the lock, and nfsstatus.ErrDenied if not. It changes
 	// nothing.
 	TestLock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
 	// Unlock releases a range.
@@ -191,12 +192,12 @@ func sourceAddr(ctx context.Context, cfg *Config) string {
 
 // explainMount adds advice for the administrator to a mount error.
 func explainMount(ctx context.Context, cfg *Config, err error) error {
-	var status nfsclient.Status
+	var status nfsstatus.Status
 	var reply *rpc.ReplyError
 	switch {
-	case errors.As(err, &status) && status == nfsclient.ErrWrongSec:
+	case errors.As(err, &status) && status == nfsstatus.ErrWrongSec:
 		return fmt.Errorf("export %s demands Kerberos or TLS of %s, but %s (%w)", cfg.Export, sourceAddr(ctx, cfg), plainOnly, err)
-	case errors.As(err, &reply) && reply.Denied, errors.As(err, &status) && (status == nfsclient.ErrNoEnt || status == nfsclient.ErrAccess || status == nfsclient.ErrPerm):
+	case errors.As(err, &reply) && reply.Denied, errors.As(err, &status) && (status == nfsstatus.ErrNoEnt || status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm):
 		root := ""
 		if os.Geteuid() != 0 {
 			root = " An export without the option insecure admits only root."

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -95,14 +96,14 @@ func (c *client) OpenFile(ctx context.Context, _ nfsclient.Handle, name string, 
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
 	if c.uid != c.s.rootUID {
-		return nil, nfsclient.ErrAccess
+		return nil, nfsstatus.ErrAccess
 	}
 	if c.s.refuse != nil {
 		return nil, c.s.refuse
 	}
 	if _, ok := c.s.files[name]; !ok {
 		if o.Create == nfsclient.NoCreate {
-			return nil, nfsclient.ErrNoEnt
+			return nil, nfsstatus.ErrNoEnt
 		}
 		c.s.files[name] = make([]byte, slots*RecordBytes)
 	}
@@ -145,7 +146,7 @@ func (f *file) Write(ctx context.Context, p []byte, off uint64) error {
 	case f.c.s.drop:
 		return nil
 	case f.c.s.fail:
-		return nfsclient.ErrIO
+		return nfsstatus.ErrIO
 	}
 	copy(f.c.s.files[f.name][off:], p)
 	return nil
@@ -171,7 +172,7 @@ func (f *file) TestLock(ctx context.Context, _ string, _ nfsclient.LockType, _, 
 	f.c.s.mu.Lock()
 	defer f.c.s.mu.Unlock()
 	if f.c.s.locked != "" && f.c.s.locked != f.c.name {
-		return nfsclient.ErrDenied
+		return nfsstatus.ErrDenied
 	}
 	return ctx.Err()
 }
@@ -180,7 +181,7 @@ func (f *file) Unlock(context.Context, string, uint64, uint64) error {
 	f.c.s.mu.Lock()
 	defer f.c.s.mu.Unlock()
 	if f.c.s.locked != f.c.name {
-		return nfsclient.ErrBadStateID
+		return nfsstatus.ErrBadStateID
 	}
 	f.c.s.locked = ""
 	return nil
@@ -256,10 +257,10 @@ func TestCannotStart(t *testing.T) {
 		move   error
 		want   string
 	}{
-		{"not allowed", &server{deny: nfsclient.ErrNoEnt}, nil, "--add-client '10.0.0.11:rw'"},
+		{"not allowed", &server{deny: nfsstatus.ErrNoEnt}, nil, "--add-client '10.0.0.11:rw'"},
 		{"not let in", &server{deny: &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}}, nil, "the drill connects from 10.0.0.11, which may not mount /data"},
-		{"read only", &server{refuse: nfsclient.ErrROFS}, nil, "the option rw"},
-		{"squashed", &server{refuse: nfsclient.ErrAccess}, nil, "no_root_squash"},
+		{"read only", &server{refuse: nfsstatus.ErrROFS}, nil, "the option rw"},
+		{"squashed", &server{refuse: nfsstatus.ErrAccess}, nil, "no_root_squash"},
 		{"server does not respond", &server{away: hangs}, nil, "the NFS server at h:1 is not responding"},
 		{"no node to move to", &server{}, errors.New("no node is able"), "no node is able"},
 	} {

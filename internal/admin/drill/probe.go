@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -97,14 +98,14 @@ func (p *probe) credentials(ctx context.Context, cfg *Config) (*rpc.Auth, error)
 }
 
 func explainOpen(cfg *Config, auth *rpc.Auth, err error) error {
-	var status nfsclient.Status
+	var status nfsstatus.Status
 	if !errors.As(err, &status) {
 		return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
 	}
 	switch status {
-	case nfsclient.ErrROFS:
+	case nfsstatus.ErrROFS:
 		return fmt.Errorf("%s is read-only for this machine: give its address the option rw in the export's clients, or choose another export with --export: %w", cfg.Export, err)
-	case nfsclient.ErrAccess, nfsclient.ErrPerm:
+	case nfsstatus.ErrAccess, nfsstatus.ErrPerm:
 		return fmt.Errorf("this machine may not write to %s as user %d, the owner of its directory: the export rules map that user to another (root_squash, all_squash). Give this machine no_root_squash, or choose another export with --export: %w",
 			cfg.Export, auth.UID, err)
 	}
@@ -219,7 +220,7 @@ func (p *probe) testLock(ctx context.Context) {
 	switch {
 	case err == nil:
 		p.fail("a lock was lost: another client could take it")
-	case !errors.Is(err, nfsclient.ErrDenied):
+	case !errors.Is(err, nfsstatus.ErrDenied):
 		p.fail("test the lock: %v", err)
 	}
 }

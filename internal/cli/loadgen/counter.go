@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // denyPause is the delay before retrying a denied lock.
@@ -73,7 +74,7 @@ func (c *counter) step(ctx context.Context) error {
 func (c *counter) increment(ctx context.Context, s *counterSide) error {
 	for !s.locked {
 		err := s.file.Lock(ctx, s.owner, nfsclient.WriteLock, 0, 8)
-		if err != nil && !isStatus(err, nfsclient.ErrDenied) {
+		if err != nil && !isStatus(err, nfsstatus.ErrDenied) {
 			return err
 		}
 		if s.locked = err == nil; !s.locked {

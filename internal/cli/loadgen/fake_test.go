@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // fakeServer is an in-memory NFS server with fault injection and no network.
@@ -72,7 +73,7 @@ func (s *fakeServer) call(ctx context.Context, op, name string, fn func() error)
 	case twice:
 		_ = fn()
 	case fail:
-		return &nfsclient.Error{Op: op, Status: nfsclient.ErrIO}
+		return &nfsclient.Error{Op: op, Status: nfsstatus.ErrIO}
 	case forget:
 		for _, n := range s.nodes {
 			clear(n.locks)
@@ -106,7 +107,7 @@ func (c *fakeClient) Lookup(ctx context.Context, dir nfsclient.Handle, name stri
 	err = c.s.call(ctx, "LOOKUP", name, func() error {
 		found, ok := c.s.nodes[dir].entries[name]
 		if !ok {
-			return &nfsclient.Error{Op: "LOOKUP", Status: nfsclient.ErrNoEnt}
+			return &nfsclient.Error{Op: "LOOKUP", Status: nfsstatus.ErrNoEnt}
 		}
 		h, a = found, nfsclient.Attr{Type: c.s.nodes[found].typ}
 		return nil
@@ -119,12 +120,12 @@ func (c *fakeClient) create(ctx context.Context, op string, dir nfsclient.Handle
 		found, ok := c.s.nodes[dir].entries[name]
 		switch {
 		case ok && mode != nfsclient.NoCreate && mode != nfsclient.Unchecked:
-			return &nfsclient.Error{Op: op, Status: nfsclient.ErrExist}
+			return &nfsclient.Error{Op: op, Status: nfsstatus.ErrExist}
 		case ok:
 			h = found
 			return nil
 		case mode == nfsclient.NoCreate:
-			return &nfsclient.Error{Op: op, Status: nfsclient.ErrNoEnt}
+			return &nfsclient.Error{Op: op, Status: nfsstatus.ErrNoEnt}
 		}
 		h = nfsclient.Handle(fmt.Sprint("h", len(c.s.nodes)))
 		c.s.nodes[h] = &fakeNode{typ: typ, name: name, entries: make(map[string]nfsclient.Handle), locks: make(map[uint64]string)}
@@ -153,7 +154,7 @@ func (c *fakeClient) Mkdir(ctx context.Context, dir nfsclient.Handle, name strin
 func (c *fakeClient) Remove(ctx context.Context, dir nfsclient.Handle, name string) error {
 	return c.s.call(ctx, "REMOVE", name, func() error {
 		if _, ok := c.s.nodes[dir].entries[name]; !ok {
-			return &nfsclient.Error{Op: "REMOVE", Status: nfsclient.ErrNoEnt}
+			return &nfsclient.Error{Op: "REMOVE", Status: nfsstatus.ErrNoEnt}
 		}
 		delete(c.s.nodes[dir].entries, name)
 		return nil
@@ -168,7 +169,7 @@ func (c *fakeClient) Rename(ctx context.Context, from nfsclient.Handle, oldName 
 	return c.s.call(ctx, "RENAME", newName, func() error {
 		h, ok := c.s.nodes[from].entries[oldName]
 		if !ok {
-			return &nfsclient.Error{Op: "RENAME", Status: nfsclient.ErrNoEnt}
+			return &nfsclient.Error{Op: "RENAME", Status: nfsstatus.ErrNoEnt}
 		}
 		delete(c.s.nodes[from].entries, oldName)
 		c.s.nodes[to].entries[newName] = h
@@ -253,7 +254,7 @@ func (f *fakeFile) heldByOther(owner string, off, length uint64) bool {
 func (f *fakeFile) Lock(ctx context.Context, owner string, _ nfsclient.LockType, off, length uint64) error {
 	return f.c.s.call(ctx, "LOCK", f.name(), func() error {
 		if f.heldByOther(owner, off, length) {
-			return &nfsclient.Error{Op: "LOCK", Status: nfsclient.ErrDenied}
+			return &nfsclient.Error{Op: "LOCK", Status: nfsstatus.ErrDenied}
 		}
 		f.node().locks[off] = f.owner(owner)
 		return nil
@@ -263,7 +264,7 @@ func (f *fakeFile) Lock(ctx context.Context, owner string, _ nfsclient.LockType,
 func (f *fakeFile) TestLock(ctx context.Context, owner string, _ nfsclient.LockType, off, length uint64) error {
 	return f.c.s.call(ctx, "LOCKT", f.name(), func() error {
 		if f.heldByOther(owner, off, length) {
-			return &nfsclient.Error{Op: "LOCKT", Status: nfsclient.ErrDenied}
+			return &nfsclient.Error{Op: "LOCKT", Status: nfsstatus.ErrDenied}
 		}
 		return nil
 	})

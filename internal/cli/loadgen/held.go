@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 const (
@@ -63,7 +64,7 @@ func (h *lockWorker) try(ctx context.Context, i int) error {
 	switch {
 	case err == nil:
 		h.w.findings.addLostLock("bytes %d to %d of %s are locked, but another client could lock them", at, at+heldBytes-1, heldName)
-	case !isStatus(err, nfsclient.ErrDenied):
+	case !isStatus(err, nfsstatus.ErrDenied):
 		return fmt.Errorf("testing a lock on %s: %w", heldName, err)
 	}
 	err = h.other.TestLock(ctx, tester, nfsclient.WriteLock, at+heldBytes, heldStride-heldBytes)

@@ -21,9 +21,9 @@ type Client interface {
 type Locker interface {
 	nfsclient.File
 	// Lock takes a byte-range lock for owner, a name local to this client. It returns
-	// nfsclient.ErrDenied if another owner holds a conflicting lock.
+	// nfsstatus.ErrDenied if another owner holds a conflicting lock.
 	Lock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
-	// TestLock returns nil if owner could take the lock and nfsclient.ErrDenied if not. It changes
+	// TestLock returns nil if owner could take the lock and nfsstatus.ErrDenied if not. It changes
 	// nothing.
 	TestLock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
 	// Unlock releases a range.

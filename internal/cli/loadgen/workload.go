@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"holdfast/internal/wire/nfsclient"
-	"holdfast/internal/base/wait"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // WorkloadConfig configures StartWorkload. Zero values select the defaults.
@@ -176,7 +176,7 @@ func (w *Workload) run(ctx context.Context, wk worker) {
 }
 
 // pause waits for d, or until the workload stops.
-func (w *Workload) wait.Pause(ctx context.Context, d time.Duration) {
+func (w *Workload) pause(ctx context.Context, d time.Duration) {
 	if d <= 0 {
 		return
 	}
@@ -258,7 +258,7 @@ func (w *Workload) Close(ctx context.Context) {
 }
 
 // isStatus reports whether err is one of the statuses.
-func isStatus(err error, statuses ...nfsclient.Status) bool {
+func isStatus(err error, statuses ...nfsstatus.Status) bool {
 	for _, s := range statuses {
 		if errors.Is(err, s) {
 			return true

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // A record consists of its length, the writer ID, the record number, a checksum of the payload, and
@@ -137,7 +138,7 @@ func (wr *writer) check(ctx context.Context, c Client, f *recordFile) error {
 		return nil
 	}
 	file, err := c.Open(ctx, wr.w.dir, f.name, nfsclient.OpenOptions{Read: true})
-	if isStatus(err, nfsclient.ErrNoEnt) {
+	if isStatus(err, nfsstatus.ErrNoEnt) {
 		wr.w.findings.addLost(uint64(f.acked), "%s is missing (%d acknowledged bytes)", f.name, f.acked)
 		return nil
 	}

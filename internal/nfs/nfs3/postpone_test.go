@@ -8,7 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv3"
 
 	"holdfast/internal/volume"
-	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -41,7 +41,7 @@ func TestPostpone(t *testing.T) {
 			t.Errorf("%s has no answer", ProcedureNames[proc])
 		}
 		st, n, err := read(bytes.NewReader(e.Bytes()))
-		if err != nil || nfsclient.Status(st) != nfsclient.ErrDelay || n != int64(e.Len()) {
+		if err != nil || nfsstatus.Status(st) != nfsstatus.ErrDelay || n != int64(e.Len()) {
 			t.Errorf("%s: status %d in %d bytes of %d, %v", ProcedureNames[proc], st, n, e.Len(), err)
 		}
 	}

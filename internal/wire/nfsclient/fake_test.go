@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -140,7 +141,7 @@ func (s *fakeServer) compound(d *xdr.Decoder, e *xdr.Encoder, ops uint32, f faul
 			continue
 		}
 		if f == delayOp && (op == opWrite || op == opGetAttr) {
-			e.Uint32(uint32(ErrDelay))
+			e.Uint32(uint32(nfsstatus.ErrDelay))
 			break
 		}
 		s.op(op, d, e)
@@ -162,20 +163,20 @@ func (s *fakeServer) sequence(d *xdr.Decoder, e *xdr.Encoder, f fault) (slot *fa
 		slot = &fakeSlot{}
 		s.slots[n] = slot
 	}
-	status := OK
+	status := nfsstatus.OK
 	switch {
 	case f == badSession:
-		status = ErrBadSession
+		status = nfsstatus.ErrBadSession
 	case f == delaySeq:
-		status = ErrDelay
+		status = nfsstatus.ErrDelay
 	case seq == slot.seq+1:
 		slot.seq, slot.reply = seq, nil
 	case seq != slot.seq:
 		s.misorders++
-		status = ErrSeqMisordered
+		status = nfsstatus.ErrSeqMisordered
 	}
 	e.Uint32(uint32(status))
-	if status != OK {
+	if status != nfsstatus.OK {
 		return slot, true
 	}
 	e.Fixed(id)
@@ -192,7 +193,7 @@ func (s *fakeServer) sequence(d *xdr.Decoder, e *xdr.Encoder, f fault) (slot *fa
 }
 
 func (s *fakeServer) op(op uint32, d *xdr.Decoder, e *xdr.Encoder) {
-	e.Uint32(uint32(OK))
+	e.Uint32(uint32(nfsstatus.OK))
 	switch op {
 	case opExchangeID:
 		e.Uint64(1)
@@ -236,7 +237,7 @@ func (s *fakeServer) version3(call *rpc.Call, d *xdr.Decoder, e *xdr.Encoder, f 
 		return
 	}
 	if f == delayOp {
-		e.Uint32(uint32(ErrDelay))
+		e.Uint32(uint32(nfsstatus.ErrDelay))
 		return
 	}
 	e.Uint32(0)

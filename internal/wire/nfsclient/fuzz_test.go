@@ -16,24 +16,23 @@ func FuzzResults(f *testing.F) {
 	e.Uint32(0)
 	e.Uint32(opGetAttr)
 	e.Uint32(0)
-	mode, size, mtime := uint32(0o644), uint64(5), int64(-1)
+	mode, size := uint32(0o644), uint64(5)
 	encodeSetAttr(e, &SetAttr{Mode: &mode, Size: &size})
 	f.Add(e.Bytes())
 	e = xdr.NewEncoder(nil)
-	encodeSetAttr(e, &SetAttr{Mode: &mode, UID: &mode, Mtime: &mtime})
+	encodeSetAttr(e, &SetAttr{Mode: &mode})
 	f.Add(e.Bytes())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var a Attr
 		r := parseCompound(b)
-		if r.skip(opPutFH) == nil {
-			_ = r.getAttr(&a)
-		}
+		r.expect(opPutFH)
+		r.getAttr(&a)
 		decodeAttr(xdr.NewDecoder(b), &a, nil)
 		_, _ = decodeEntries(xdr.NewDecoder(b))
 		decodeFattr3(xdr.NewDecoder(b), &a)
 		skipWCC(xdr.NewDecoder(b))
 		file := V4File{}
-		_ = file.parseOpen(parseCompound(b))
+		file.parseOpen(parseCompound(b))
 		s := session{slots: make([]slot, 1), transport: &transport{}}
 		_, _ = s.parseSequence(&s.slots[0], parseCompound(b), true)
 	})

@@ -54,3 +54,28 @@ func writeAll(p []byte, off uint64, size int, write func(part []byte, off uint64
 	}
 	return nil
 }
+
+// listAll calls fn for the entries that read returns batch by batch, except "." and "..".
+func listAll(fn func(DirEntry) error, read func(cookie uint64) (batch []DirEntry, eof bool, err error)) error {
+	for cookie := uint64(0); ; {
+		batch, eof, err := read(cookie)
+		if err != nil {
+			return err
+		}
+		for _, e := range batch {
+			cookie = e.Cookie
+			if e.Name == "." || e.Name == ".." {
+				continue
+			}
+			if err := fn(e); err != nil {
+				return err
+			}
+		}
+		if eof {
+			return nil
+		}
+		if len(batch) == 0 {
+			return errors.New("nfsclient: READDIR returned no entries and no end of directory")
+		}
+	}
+}

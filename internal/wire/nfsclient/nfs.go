@@ -53,9 +53,8 @@ type Attr struct {
 
 // SetAttr specifies the attributes to change. A nil field leaves the attribute unchanged.
 type SetAttr struct {
-	Mode, UID, GID *uint32
-	Size           *uint64
-	Atime, Mtime   *int64 // nanoseconds since the epoch
+	Mode *uint32
+	Size *uint64
 }
 
 // DirEntry is one entry of a directory.
@@ -74,25 +73,20 @@ const (
 	NoCreate  CreateMode = iota // the file must exist
 	Unchecked                   // create the file unless it exists
 	Guarded                     // the file must not exist
-	Exclusive                   // the file must not exist, unless this same call created it (according to the verifier)
 )
 
-// OpenOptions are the options of Open. Version 3 has no opens and uses only Create, Mode and
-// Truncate.
+// OpenOptions are the options of Open. Version 3 has no opens and uses only Create and Mode.
 type OpenOptions struct {
-	Create   CreateMode
-	Mode     uint32 // mode of a new file; 0 means 0644
-	Truncate bool   // with Unchecked, truncate an existing file to zero length
-	Read     bool   // access mode; setting neither Read nor Write means both
-	Write    bool
+	Create CreateMode
+	Mode   uint32 // mode of a new file; 0 means 0644
+	Read   bool   // access mode; setting neither Read nor Write means both
+	Write  bool
 }
 
 // Client is a mounted export. All methods are safe for concurrent use, and wait for an unreachable
 // server until ctx is done. If ctx is done while a call is in flight, it is unknown whether the
 // call was executed.
 type Client interface {
-	// Version returns "3" or "4.1".
-	Version() string
 	// Root is the handle of the export.
 	Root() Handle
 	// GetAttr returns the attributes of an object.
@@ -107,8 +101,6 @@ type Client interface {
 	Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (Handle, error)
 	// Remove removes a file.
 	Remove(ctx context.Context, dir Handle, name string) error
-	// Rmdir removes an empty directory.
-	Rmdir(ctx context.Context, dir Handle, name string) error
 	// Rename renames an entry, replacing any existing target.
 	Rename(ctx context.Context, from Handle, oldName string, to Handle, newName string) error
 	// ReadDir calls fn for each entry except "." and "..". If fn returns an error, ReadDir stops

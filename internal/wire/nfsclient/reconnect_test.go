@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // TestExactlyOnce writes from many goroutines while the connection is cut every few requests,
@@ -81,7 +82,7 @@ func TestServerAway(t *testing.T) {
 func TestLostStateIsReturned(t *testing.T) {
 	s := newFakeServer(t)
 	c := mountFake(t, s, "4.1", func(int) fault { return badSession })
-	if _, err := c.GetAttr(t.Context(), c.Root()); !errors.Is(err, ErrBadSession) {
+	if _, err := c.GetAttr(t.Context(), c.Root()); !errors.Is(err, nfsstatus.ErrBadSession) {
 		t.Errorf("error %v", err)
 	}
 	if n := c.Stats().LostState; n != 1 {

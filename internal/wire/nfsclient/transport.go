@@ -2,15 +2,15 @@ package nfsclient
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/rpc"
@@ -24,22 +24,20 @@ const (
 
 // Stats counts a client's events since it was mounted.
 type Stats struct {
-	Calls      uint64 // requests, not counting retransmissions
 	Reconnects uint64 // connections established after the first
 	Retries    uint64 // requests sent again after a lost connection
-	Delays     uint64 // DELAY or JUKEBOX replies, which are retried later
-	Grace      uint64 // GRACE replies, which are retried later
+	Delays     uint64 // DELAY, JUKEBOX or GRACE replies, which are retried later
 	LostState  uint64 // replies and flags that indicate lost server state
 }
 
 type counters struct {
-	calls, reconnects, retries, delays, grace, lostState atomic.Uint64
+	reconnects, retries, delays, lostState atomic.Uint64
 }
 
 func (c *counters) snapshot() Stats {
 	return Stats{
-		Calls: c.calls.Load(), Reconnects: c.reconnects.Load(), Retries: c.retries.Load(),
-		Delays: c.delays.Load(), Grace: c.grace.Load(), LostState: c.lostState.Load(),
+		Reconnects: c.reconnects.Load(), Retries: c.retries.Load(),
+		Delays: c.delays.Load(), LostState: c.lostState.Load(),
 	}
 }
 
@@ -47,11 +45,7 @@ func (c *counters) snapshot() Stats {
 // 3 server tells clients apart only by their IP address, which is the same for all of them.
 var xids atomic.Uint32
 
-func init() {
-	var b [4]byte
-	_, _ = rand.Read(b[:]) // never fails
-	xids.Store(binary.BigEndian.Uint32(b[:]))
-}
+func init() { xids.Store(rand.Uint32()) }
 
 // transport is a connection to one address that is reestablished whenever it is lost.
 type transport struct {
@@ -61,13 +55,12 @@ type transport struct {
 	address  string
 	readers  sync.WaitGroup // readers of connections
 
-	mu        sync.Mutex // guards the fields below
-	conn      *rpc.Conn  // nil before the first connection; may be closed
-	dialing   chan struct{}
-	closed    bool
-	dials     int   // attempts since the last reply
-	dialErr   error // of the last attempt
-	connCount int   // number of connections established
+	mu      sync.Mutex // guards the fields below
+	conn    *rpc.Conn  // nil before the first connection; may be closed
+	dialing chan struct{}
+	closed  bool
+	dials   int   // attempts since the last reply
+	dialErr error // of the last attempt
 }
 
 func newTransport(ctx context.Context, cfg Config, address string) *transport {
@@ -143,7 +136,7 @@ func (t *transport) dial(ctx context.Context, delay time.Duration) error {
 	}
 	attempt, cancel := context.WithTimeout(platform.With(ctx, t.platform), t.cfg.DialTimeout)
 	defer cancel()
-	conn, err := rpc.DialReserved(attempt, t.cfg.From, t.address, rpc.ConnConfig{Alloc: buffers.get, Free: buffers.put, Log: t.cfg.Log, MaxRecord: t.cfg.IOBytes + 256<<10})
+	conn, err := rpc.DialReserved(attempt, t.cfg.From, t.address, rpc.ConnConfig{Alloc: buffers.Get, Free: buffers.Put, Log: t.cfg.Log, MaxRecord: t.cfg.IOBytes + 256<<10})
 	if err == nil && t.cfg.TLS != nil {
 		if err = conn.UseTLS(rpc.ProgNFS, 4, t.cfg.TLS, t.cfg.ReplyTimeout); err != nil {
 			conn.Close()
@@ -159,10 +152,10 @@ func (t *transport) dial(ctx context.Context, delay time.Duration) error {
 		conn.Close()
 		return ErrClosed
 	}
-	if t.conn = conn; t.connCount > 0 {
+	if t.conn != nil {
 		t.reconnects.Add(1)
 	}
-	t.connCount++
+	t.conn = conn
 	t.readers.Go(func() {
 		err := conn.Run()
 		t.cfg.Log.Debug("connection closed", "addr", t.address, "err", err)
@@ -189,7 +182,6 @@ type inflightCall struct {
 }
 
 func (t *transport) newInflightCall(xid uint32, record []byte) *inflightCall {
-	t.calls.Add(1)
 	return &inflightCall{t: t, xid: xid, record: record}
 }
 
@@ -251,32 +243,7 @@ func (f *inflightCall) done() {
 	// If the request was resent, an earlier connection may still be reading the record, so its
 	// buffer cannot be reused.
 	if f.sent == 1 {
-		buffers.put(f.record)
+		buffers.Put(f.record)
 	}
 	f.record = nil
-}
-
-// bufferPool recycles large record buffers. Allocating 1 MiB per READ and WRITE would keep the
-// garbage collector busy.
-type bufferPool struct{ large sync.Pool }
-
-var buffers bufferPool
-
-// pooledBytes is the minimum capacity worth pooling.
-const pooledBytes = 64 << 10
-
-func (p *bufferPool) get(n int) []byte {
-	if n < pooledBytes {
-		return make([]byte, n)
-	}
-	if b, ok := p.large.Get().(*[]byte); ok && cap(*b) >= n {
-		return (*b)[:n]
-	}
-	return make([]byte, n, max(n, DefaultIOBytes+4<<10))
-}
-
-func (p *bufferPool) put(b []byte) {
-	if cap(b) >= pooledBytes {
-		p.large.Put(&b)
-	}
 }

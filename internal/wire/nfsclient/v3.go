@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 
+	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -47,7 +49,7 @@ func (v *V3) mount(ctx context.Context) error {
 		return err
 	}
 	d := xdr.NewDecoder(res)
-	if status := Status(d.Uint32()); d.Err() == nil && status != OK {
+	if status := nfsstatus.Status(d.Uint32()); d.Err() == nil && status != nfsstatus.OK {
 		return &Error{Op: "MNT", Status: status}
 	}
 	if v.root = decodeHandle3(d); d.Err() != nil {
@@ -84,9 +86,9 @@ func (v *V3) call(ctx context.Context, proc uint32, bytes int, args func(e *xdr.
 	for {
 		err := v.callOnce(ctx, proc, bytes, args, results)
 		switch {
-		case errors.Is(err, ErrDelay):
+		case errors.Is(err, nfsstatus.ErrDelay):
 			v.delays.Add(1)
-		case errors.Is(err, ErrStale):
+		case errors.Is(err, nfsstatus.ErrStale):
 			v.lostState.Add(1)
 			return err
 		default:
@@ -100,7 +102,7 @@ func (v *V3) call(ctx context.Context, proc uint32, bytes int, args func(e *xdr.
 
 func (v *V3) callOnce(ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder)) error {
 	xid := xids.Add(1)
-	e := xdr.NewEncoder(buffers.get(512 + bytes)[:0])
+	e := xdr.NewEncoder(buffers.Get(512 + bytes)[:0])
 	rpc.AppendCall(e, xid, rpc.ProgNFS, 3, proc, v.cfg.Auth)
 	args(e)
 	f := v.newInflightCall(xid, e.Bytes())
@@ -113,8 +115,8 @@ func (v *V3) callOnce(ctx context.Context, proc uint32, bytes int, args func(e *
 	}
 	defer f.done()
 	d := xdr.NewDecoder(res)
-	status := Status(d.Uint32())
-	if d.Err() == nil && status != OK {
+	status := nfsstatus.Status(d.Uint32())
+	if d.Err() == nil && status != nfsstatus.OK {
 		return &Error{Op: procNames[proc], Status: status}
 	}
 	results(d)
@@ -123,9 +125,6 @@ func (v *V3) callOnce(ctx context.Context, proc uint32, bytes int, args func(e *
 	}
 	return nil
 }
-
-// Version returns "3".
-func (v *V3) Version() string { return "3" }
 
 // Root returns the handle of the export.
 func (v *V3) Root() Handle { return v.root }
@@ -182,39 +181,15 @@ func (v *V3) Open(ctx context.Context, dir Handle, name string, o OpenOptions) (
 	if o.Create == NoCreate {
 		h, _, err = v.Lookup(ctx, dir, name)
 	} else {
-		h, err = v.create(ctx, dir, name, &o)
+		h, err = v.createEntry(ctx, proc3Create, dir, name, func(e *xdr.Encoder) {
+			e.Bool(o.Create == Guarded) // UNCHECKED is 0, GUARDED is 1
+			encodeSattr3(e, o.attributes())
+		})
 	}
 	if err != nil {
 		return nil, err
 	}
 	return &v3File{v: v, handle: h}, nil
-}
-
-func (v *V3) create(ctx context.Context, dir Handle, name string, o *OpenOptions) (Handle, error) {
-	verifier := newVerifier()
-	h, err := v.createEntry(ctx, proc3Create, dir, name, func(e *xdr.Encoder) {
-		set := SetAttr{Mode: o.mode()}
-		switch o.Create {
-		case Exclusive:
-			e.Uint32(2)
-			e.Fixed(verifier[:])
-			return
-		case Guarded:
-			e.Uint32(1)
-		default:
-			e.Uint32(0)
-			if o.Truncate {
-				set.Size = new(uint64)
-			}
-		}
-		encodeSattr3(e, &set)
-	})
-	if err == nil && o.Create == Exclusive {
-		// An exclusive create carries no attributes (RFC 1813 section 3.3.8), and the server may
-		// store the verifier in some of them.
-		err = v.SetAttr(ctx, h, SetAttr{Mode: o.mode()})
-	}
-	return h, err
 }
 
 // createEntry creates a file or directory. how encodes the arguments after the name.
@@ -245,11 +220,6 @@ func (v *V3) Remove(ctx context.Context, dir Handle, name string) error {
 	return v.call(ctx, proc3Remove, 0, dirOp(dir, name), skipWCC)
 }
 
-// Rmdir removes an empty directory.
-func (v *V3) Rmdir(ctx context.Context, dir Handle, name string) error {
-	return v.call(ctx, proc3Rmdir, 0, dirOp(dir, name), skipWCC)
-}
-
 // Rename renames an entry, replacing any existing target.
 func (v *V3) Rename(ctx context.Context, from Handle, oldName string, to Handle, newName string) error {
 	return v.call(ctx, proc3Rename, 0, func(e *xdr.Encoder) {
@@ -263,28 +233,10 @@ func (v *V3) Rename(ctx context.Context, from Handle, oldName string, to Handle,
 
 // ReadDir lists a directory.
 func (v *V3) ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEntry) error) error {
-	var cookie uint64
 	var verifier [verifierBytes]byte
-	for eof := false; !eof; {
-		var batch []DirEntry
-		var err error
-		if batch, eof, err = v.readDirOnce(ctx, dir, attrs, cookie, &verifier); err != nil {
-			return err
-		}
-		if len(batch) == 0 && !eof {
-			return errors.New("nfsclient: READDIR returned no entries and no end of directory")
-		}
-		for _, e := range batch {
-			cookie = e.Cookie
-			if e.Name == "." || e.Name == ".." {
-				continue
-			}
-			if err := fn(e); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
+	return listAll(fn, func(cookie uint64) ([]DirEntry, bool, error) {
+		return v.readDirOnce(ctx, dir, attrs, cookie, &verifier)
+	})
 }
 
 func (v *V3) readDirOnce(ctx context.Context, dir Handle, attrs bool, cookie uint64, verifier *[verifierBytes]byte) (batch []DirEntry, eof bool, err error) {

@@ -14,7 +14,6 @@ const (
 	proc3Create      = 8
 	proc3Mkdir       = 9
 	proc3Remove      = 12
-	proc3Rmdir       = 13
 	proc3Rename      = 14
 	proc3ReadDir     = 16
 	proc3ReadDirPlus = 17
@@ -26,7 +25,7 @@ const (
 
 var procNames = map[uint32]string{
 	proc3GetAttr: "GETATTR", proc3SetAttr: "SETATTR", proc3Lookup: "LOOKUP", proc3Read: "READ", proc3Write: "WRITE", proc3Create: "CREATE",
-	proc3Mkdir: "MKDIR", proc3Remove: "REMOVE", proc3Rmdir: "RMDIR", proc3Rename: "RENAME", proc3ReadDir: "READDIR",
+	proc3Mkdir: "MKDIR", proc3Remove: "REMOVE", proc3Rename: "RENAME", proc3ReadDir: "READDIR",
 	proc3ReadDirPlus: "READDIRPLUS", proc3FSInfo: "FSINFO",
 }
 
@@ -73,23 +72,14 @@ func skipWCC(d *xdr.Decoder) {
 
 // encodeSattr3 appends a sattr3.
 func encodeSattr3(e *xdr.Encoder, s *SetAttr) {
-	for _, v := range []*uint32{s.Mode, s.UID, s.GID} {
-		e.Bool(v != nil)
-		if v != nil {
-			e.Uint32(*v)
-		}
+	e.Bool(s.Mode != nil)
+	if s.Mode != nil {
+		e.Uint32(*s.Mode)
 	}
+	e.Uint64(0) // neither owner nor group
 	e.Bool(s.Size != nil)
 	if s.Size != nil {
 		e.Uint64(*s.Size)
 	}
-	for _, v := range []*int64{s.Atime, s.Mtime} {
-		if v == nil {
-			e.Uint32(0) // DONT_CHANGE
-			continue
-		}
-		e.Uint32(2) // SET_TO_CLIENT_TIME
-		e.Uint32(uint32(*v / 1e9))
-		e.Uint32(uint32(*v % 1e9))
-	}
+	e.Uint64(0) // neither of the times
 }

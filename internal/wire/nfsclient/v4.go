@@ -2,7 +2,6 @@ package nfsclient
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"strings"
 	"sync"
@@ -49,7 +48,7 @@ func mountV4(ctx context.Context, t *transport) (*V4, error) {
 	err = s.do(ctx, request{mutates: true, build: func(c *compound) {
 		c.mainOp(opReclaimComplete)
 		c.Bool(false)
-	}, parse: func(r *results) error { return r.op(opReclaimComplete) }})
+	}, parse: func(r *results) { r.expect(opReclaimComplete) }})
 	if err != nil {
 		return nil, err
 	}
@@ -81,12 +80,9 @@ func (v *V4) walk(ctx context.Context, path string) (h Handle, limits serverLimi
 	err = v.session.do(ctx, request{build: func(c *compound) {
 		c.op(opPutRootFH)
 		c.op(opGetFH)
-	}, parse: func(r *results) (err error) {
-		if err := r.skip(opPutRootFH); err != nil {
-			return err
-		}
-		h, err = r.getFH()
-		return err
+	}, parse: func(r *results) {
+		r.expect(opPutRootFH)
+		h = r.getFH()
 	}})
 	if err != nil {
 		return "", limits, err
@@ -102,18 +98,12 @@ func (v *V4) walk(ctx context.Context, path string) (h Handle, limits serverLimi
 	err = v.session.do(ctx, request{build: func(c *compound) {
 		c.putFH(h)
 		c.getAttr(attrsServer)
-	}, parse: func(r *results) error {
-		if err := r.skip(opPutFH, opGetAttr); err != nil {
-			return err
-		}
+	}, parse: func(r *results) {
+		r.expect(opPutFH, opGetAttr)
 		decodeAttr(r.Decoder, new(Attr), &limits)
-		return r.check()
 	}})
 	return h, limits, err
 }
-
-// Version returns "4.1".
-func (v *V4) Version() string { return "4.1" }
 
 // Root returns the handle of the export.
 func (v *V4) Root() Handle { return v.root }
@@ -135,11 +125,9 @@ func (v *V4) GetAttr(ctx context.Context, h Handle) (a Attr, err error) {
 	err = v.session.do(ctx, request{build: func(c *compound) {
 		c.putFH(h)
 		c.getAttr(attrsFull)
-	}, parse: func(r *results) error {
-		if err := r.skip(opPutFH); err != nil {
-			return err
-		}
-		return r.getAttr(&a)
+	}, parse: func(r *results) {
+		r.expect(opPutFH)
+		r.getAttr(&a)
 	}})
 	return a, err
 }
@@ -151,7 +139,7 @@ func (v *V4) SetAttr(ctx context.Context, h Handle, set SetAttr) error {
 		c.mainOp(opSetAttr)
 		stateID{}.encode(c.Encoder)
 		encodeSetAttr(c.Encoder, &set)
-	}, parse: func(r *results) error { return r.skip(opPutFH, opSetAttr) }})
+	}, parse: func(r *results) { r.expect(opPutFH, opSetAttr) }})
 }
 
 // Do sends a mutating operation of NFSv4.2 for which there is no method, with the given saved and
@@ -164,7 +152,7 @@ func (v *V4) Do(ctx context.Context, saved, current Handle, op uint32, args func
 		c.putFH(current)
 		c.mainOp(op)
 		args(c.Encoder)
-	}, parse: func(r *results) error { return r.skip(opPutFH, opSaveFH, opPutFH, op) }})
+	}, parse: func(r *results) { r.expect(opPutFH, opSaveFH, opPutFH, op) }})
 }
 
 // Lookup finds a name in a directory.
@@ -175,14 +163,10 @@ func (v *V4) Lookup(ctx context.Context, dir Handle, name string) (h Handle, a A
 		c.String(name)
 		c.op(opGetFH)
 		c.getAttr(attrsFull)
-	}, parse: func(r *results) (err error) {
-		if err := r.skip(opPutFH, opLookup); err != nil {
-			return err
-		}
-		if h, err = r.getFH(); err != nil {
-			return err
-		}
-		return r.getAttr(&a)
+	}, parse: func(r *results) {
+		r.expect(opPutFH, opLookup)
+		h = r.getFH()
+		r.getAttr(&a)
 	}})
 	return h, a, err
 }
@@ -196,14 +180,11 @@ func (v *V4) Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (h
 		c.String(name)
 		encodeSetAttr(c.Encoder, &SetAttr{Mode: &mode})
 		c.op(opGetFH)
-	}, parse: func(r *results) (err error) {
-		if err := r.skip(opPutFH, opCreate); err != nil {
-			return err
-		}
+	}, parse: func(r *results) {
+		r.expect(opPutFH, opCreate)
 		r.changeInfo()
 		decodeBitmap(r.Decoder)
-		h, err = r.getFH()
-		return err
+		h = r.getFH()
 	}})
 	return h, err
 }
@@ -214,12 +195,7 @@ func (v *V4) Remove(ctx context.Context, dir Handle, name string) error {
 		c.putFH(dir)
 		c.mainOp(opRemove)
 		c.String(name)
-	}, parse: func(r *results) error { return r.skip(opPutFH, opRemove) }})
-}
-
-// Rmdir is the same as Remove.
-func (v *V4) Rmdir(ctx context.Context, dir Handle, name string) error {
-	return v.Remove(ctx, dir, name)
+	}, parse: func(r *results) { r.expect(opPutFH, opRemove) }})
 }
 
 // Rename renames an entry, replacing any existing target.
@@ -231,20 +207,18 @@ func (v *V4) Rename(ctx context.Context, from Handle, oldName string, to Handle,
 		c.mainOp(opRename)
 		c.String(oldName)
 		c.String(newName)
-	}, parse: func(r *results) error { return r.skip(opPutFH, opSaveFH, opPutFH, opRename) }})
+	}, parse: func(r *results) { r.expect(opPutFH, opSaveFH, opPutFH, opRename) }})
 }
 
 // ReadDir lists a directory.
 func (v *V4) ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEntry) error) error {
-	var cookie uint64
 	var verifier [verifierBytes]byte
 	mask := attrsName
 	if attrs {
 		mask = attrsList
 	}
-	for eof := false; !eof; {
-		var batch []DirEntry
-		err := v.session.do(ctx, request{build: func(c *compound) {
+	return listAll(fn, func(cookie uint64) (batch []DirEntry, eof bool, err error) {
+		err = v.session.do(ctx, request{build: func(c *compound) {
 			size := uint32(min(readDirBytes, v.readSize))
 			c.putFH(dir)
 			c.op(opReadDir)
@@ -253,28 +227,13 @@ func (v *V4) ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEnt
 			c.Uint32(size)
 			c.Uint32(size)
 			mask.encode(c.Encoder)
-		}, parse: func(r *results) (err error) {
-			if err := r.skip(opPutFH, opReadDir); err != nil {
-				return err
-			}
+		}, parse: func(r *results) {
+			r.expect(opPutFH, opReadDir)
 			copy(verifier[:], r.Fixed(verifierBytes))
 			batch, eof = decodeEntries(r.Decoder)
-			return r.check()
 		}})
-		if err != nil {
-			return err
-		}
-		if len(batch) == 0 && !eof {
-			return fmt.Errorf("nfsclient: READDIR returned no entries and no end of directory")
-		}
-		for _, e := range batch {
-			if err := fn(e); err != nil {
-				return err
-			}
-			cookie = e.Cookie
-		}
-	}
-	return nil
+		return batch, eof, err
+	})
 }
 
 func decodeEntries(d *xdr.Decoder) (batch []DirEntry, eof bool) {
@@ -288,10 +247,4 @@ func decodeEntries(d *xdr.Decoder) (batch []DirEntry, eof bool) {
 		batch = append(batch, e)
 	}
 	return batch, d.Bool()
-}
-
-// newVerifier returns the verifier of an exclusive create.
-func newVerifier() (v [verifierBytes]byte) {
-	_, _ = rand.Read(v[:]) // never fails
-	return v
 }

@@ -1,6 +1,7 @@
 package nfsclient
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -45,7 +46,6 @@ func (v *V4) Open(ctx context.Context, dir Handle, name string, o OpenOptions) (
 func (v *V4) OpenFile(ctx context.Context, dir Handle, name string, o OpenOptions) (*V4File, error) {
 	f := &V4File{v: v, locks: make(map[string]stateID)}
 	owner := binary.BigEndian.AppendUint64([]byte("open"), v.owners.Add(1))
-	verifier := newVerifier()
 	err := v.session.do(ctx, request{mutates: true, build: func(c *compound) {
 		c.putFH(dir)
 		c.mainOp(opOpen)
@@ -54,7 +54,11 @@ func (v *V4) OpenFile(ctx context.Context, dir Handle, name string, o OpenOption
 		c.Uint32(0) // deny nothing
 		c.Uint64(v.session.clientID)
 		c.Opaque(owner)
-		o.encodeHow(c, verifier)
+		c.Bool(o.Create != NoCreate)
+		if o.Create != NoCreate {
+			c.Bool(o.Create == Guarded) // UNCHECKED4 is 0, GUARDED4 is 1
+			encodeSetAttr(c.Encoder, o.attributes())
+		}
 		c.Uint32(claimNull)
 		c.String(name)
 		c.op(opGetFH)
@@ -75,41 +79,11 @@ func (o *OpenOptions) access() uint32 {
 	return accessWrite
 }
 
-func (o *OpenOptions) mode() *uint32 {
-	if o.Mode != 0 {
-		return &o.Mode
-	}
-	mode := uint32(0o644)
-	return &mode
-}
+// attributes returns those of a new file.
+func (o *OpenOptions) attributes() *SetAttr { return &SetAttr{Mode: new(cmp.Or(o.Mode, 0o644))} }
 
-// encodeHow appends openflag4.
-func (o *OpenOptions) encodeHow(c *compound, verifier [verifierBytes]byte) {
-	if o.Create == NoCreate {
-		c.Uint32(0)
-		return
-	}
-	c.Uint32(1)
-	set := SetAttr{Mode: o.mode()}
-	switch o.Create {
-	case Guarded:
-		c.Uint32(1) // GUARDED4
-	case Exclusive:
-		c.Uint32(3) // EXCLUSIVE4_1
-		c.Fixed(verifier[:])
-	default:
-		c.Uint32(0) // UNCHECKED4
-		if o.Truncate {
-			set.Size = new(uint64)
-		}
-	}
-	encodeSetAttr(c.Encoder, &set)
-}
-
-func (f *V4File) parseOpen(r *results) (err error) {
-	if err := r.skip(opPutFH, opOpen); err != nil {
-		return err
-	}
+func (f *V4File) parseOpen(r *results) {
+	r.expect(opPutFH, opOpen)
 	f.open = decodeStateID(r.Decoder)
 	r.changeInfo()
 	r.Uint32() // rflags
@@ -121,10 +95,9 @@ func (f *V4File) parseOpen(r *results) (err error) {
 			r.Bool()
 		}
 	default:
-		return fmt.Errorf("nfsclient: OPEN: the server granted an unwanted delegation (type %d)", kind)
+		r.Fail(fmt.Errorf("OPEN granted an unwanted delegation (type %d)", kind))
 	}
-	f.handle, err = r.getFH()
-	return err
+	f.handle = r.getFH()
 }
 
 // Handle returns the file's handle.
@@ -137,7 +110,7 @@ func (f *V4File) Close(ctx context.Context) error {
 		c.mainOp(opClose)
 		c.Uint32(0)
 		f.open.encode(c.Encoder)
-	}, parse: func(r *results) error { return r.skip(opPutFH, opClose) }})
+	}, parse: func(r *results) { r.expect(opPutFH, opClose) }})
 }
 
 // Read reads from the file.
@@ -149,13 +122,10 @@ func (f *V4File) Read(ctx context.Context, p []byte, off uint64) (n int, eof boo
 			f.open.encode(c.Encoder)
 			c.Uint64(off)
 			c.Uint32(uint32(len(part)))
-		}, parse: func(r *results) error {
-			if err := r.skip(opPutFH, opRead); err != nil {
-				return err
-			}
+		}, parse: func(r *results) {
+			r.expect(opPutFH, opRead)
 			eof = r.Bool()
 			n = copy(part, r.Opaque(uint32(len(part))))
-			return r.check()
 		}})
 		return n, eof, err
 	})
@@ -171,12 +141,9 @@ func (f *V4File) Write(ctx context.Context, p []byte, off uint64) error {
 			c.Uint64(off)
 			c.Uint32(fileSync)
 			c.Opaque(part)
-		}, parse: func(r *results) error {
-			if err := r.skip(opPutFH, opWrite); err != nil {
-				return err
-			}
+		}, parse: func(r *results) {
+			r.expect(opPutFH, opWrite)
 			w.decode(r.Decoder)
-			return r.check()
 		}})
 		return w, err
 	})
@@ -219,12 +186,9 @@ func (f *V4File) Lock(ctx context.Context, owner string, typ LockType, off, leng
 		c.Uint32(0)
 		c.Uint64(f.v.session.clientID)
 		c.String(owner)
-	}, parse: func(r *results) error {
-		if err := r.skip(opPutFH, opLock); err != nil {
-			return err
-		}
+	}, parse: func(r *results) {
+		r.expect(opPutFH, opLock)
 		got = decodeStateID(r.Decoder)
-		return r.check()
 	}})
 	if err == nil {
 		f.locks[owner] = got
@@ -243,7 +207,7 @@ func (f *V4File) TestLock(ctx context.Context, owner string, typ LockType, off, 
 		c.Uint64(length)
 		c.Uint64(f.v.session.clientID)
 		c.String(owner)
-	}, parse: func(r *results) error { return r.skip(opPutFH, opLockT) }})
+	}, parse: func(r *results) { r.expect(opPutFH, opLockT) }})
 }
 
 // Unlock releases a range.
@@ -262,5 +226,5 @@ func (f *V4File) Unlock(ctx context.Context, owner string, off, length uint64) e
 		held.encode(c.Encoder)
 		c.Uint64(off)
 		c.Uint64(length)
-	}, parse: func(r *results) error { return r.skip(opPutFH, opLockU) }})
+	}, parse: func(r *results) { r.expect(opPutFH, opLockU) }})
 }

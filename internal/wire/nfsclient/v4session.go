@@ -5,12 +5,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"math/bits"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
+	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -42,9 +44,9 @@ type session struct {
 	clientID uint64
 
 	free  chan struct{} // one token for each free slot
-	mu    sync.Mutex    // guards slots and bits
+	mu    sync.Mutex    // guards busy
 	slots []slot
-	bits  []uint64 // free slots
+	busy  []bool // by slot
 
 	lostStateOnce sync.Once // counts a lost-state flag only once
 }
@@ -65,8 +67,8 @@ func newSession(ctx context.Context, t *transport) (*session, serverChannel, err
 	var ch serverChannel
 	// An EXCHANGE_ID that was sent twice replaces its own client ID if the first copy arrives late
 	// (RFC 8881 section 18.35.4, case 4). The client must then start over.
-	var err error = ErrStaleClientID
-	for try := 0; try < 3 && errors.Is(err, ErrStaleClientID); try++ {
+	var err error = nfsstatus.ErrStaleClientID
+	for try := 0; try < 3 && errors.Is(err, nfsstatus.ErrStaleClientID); try++ {
 		var seq uint32
 		if seq, err = s.exchangeID(ctx); err == nil {
 			ch, err = s.createSession(ctx, seq)
@@ -81,10 +83,9 @@ func newSession(ctx context.Context, t *transport) (*session, serverChannel, err
 	}
 	s.slots = make([]slot, n)
 	s.free = make(chan struct{}, n)
-	s.bits = make([]uint64, (n+63)/64)
+	s.busy = make([]bool, n)
 	for i := range s.slots {
 		s.slots[i].id = uint32(i)
-		s.bits[i/64] |= 1 << (i % 64)
 		s.free <- struct{}{}
 	}
 	return s, ch, nil
@@ -96,7 +97,7 @@ type serverChannel struct {
 }
 
 // doSessionless sends a COMPOUND without SEQUENCE. The request must be safe to execute twice.
-func (s *session) doSessionless(ctx context.Context, build func(c *compound), parse func(r *results) error) error {
+func (s *session) doSessionless(ctx context.Context, build func(c *compound), parse func(r *results)) error {
 	for {
 		xid := xids.Add(1)
 		e := xdr.NewEncoder(make([]byte, 0, 512))
@@ -106,7 +107,9 @@ func (s *session) doSessionless(ctx context.Context, build func(c *compound), pa
 		if err != nil {
 			return err
 		}
-		if err = parse(parseCompound(res)); !errors.Is(err, ErrDelay) {
+		r := parseCompound(res)
+		parse(r)
+		if err = r.check(); !errors.Is(err, nfsstatus.ErrDelay) {
 			return s.countLostState(err)
 		}
 		s.delays.Add(1)
@@ -131,13 +134,10 @@ func (s *session) exchangeID(ctx context.Context) (seq uint32, err error) {
 		c.Uint32(exchangeNonPNFS)
 		c.Uint32(0) // SP4_NONE
 		c.Uint32(0) // no implementation id
-	}, func(r *results) error {
-		if err := r.op(opExchangeID); err != nil {
-			return err
-		}
+	}, func(r *results) {
+		r.expect(opExchangeID)
 		s.clientID = r.Uint64()
 		seq = r.Uint32()
-		return r.check()
 	})
 	return seq, err
 }
@@ -154,10 +154,8 @@ func (s *session) createSession(ctx context.Context, seq uint32) (ch serverChann
 		c.Uint32(0x40000000) // a callback program number, from the transient range
 		c.Uint32(1)
 		c.Uint32(rpc.AuthNone)
-	}, func(r *results) error {
-		if err := r.op(opCreateSession); err != nil {
-			return err
-		}
+	}, func(r *results) {
+		r.expect(opCreateSession)
 		copy(s.id[:], r.Fixed(sessionIDBytes))
 		r.Uint32() // sequence
 		r.Uint32() // flags
@@ -166,7 +164,6 @@ func (s *session) createSession(ctx context.Context, seq uint32) (ch serverChann
 		r.Uint32() // cached reply bytes
 		r.Uint32() // operations
 		ch.maxRequests = r.Uint32()
-		return r.check()
 	})
 	return ch, err
 }
@@ -190,19 +187,14 @@ func (s *session) acquire(ctx context.Context) (*slot, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for i, w := range s.bits {
-		if w != 0 {
-			n := bits.TrailingZeros64(w)
-			s.bits[i] &^= 1 << n
-			return &s.slots[i*64+n], nil
-		}
-	}
-	panic("nfsclient: a token without a free slot")
+	i := slices.Index(s.busy, false)
+	s.busy[i] = true
+	return &s.slots[i], nil
 }
 
 func (s *session) release(sl *slot) {
 	s.mu.Lock()
-	s.bits[sl.id/64] |= 1 << (sl.id % 64)
+	s.busy[sl.id] = false
 	s.mu.Unlock()
 	s.free <- struct{}{}
 }
@@ -212,11 +204,10 @@ type request struct {
 	mutates bool // ask the server to cache the reply
 	bytes   int  // payload size, used to size the record
 	build   func(c *compound)
-	parse   func(r *results) error // parses the results after SEQUENCE; must not retain them
+	parse   func(r *results) // parses the results after SEQUENCE; must not retain them
 }
 
-// do executes a request and returns the error from parse. It resends the request if the server asks
-// for a retry.
+// do executes a request. It resends the request if the server asks for a retry.
 func (s *session) do(ctx context.Context, req request) error {
 	for {
 		sl, err := s.acquire(ctx)
@@ -236,8 +227,8 @@ func (s *session) do(ctx context.Context, req request) error {
 
 // countLostState counts err if it indicates lost state, and returns it.
 func (s *session) countLostState(err error) error {
-	var status Status
-	if errors.As(err, &status) && status.lostState() {
+	var status nfsstatus.Status
+	if errors.As(err, &status) && isLostState(status) {
 		s.lostState.Add(1)
 	}
 	return err
@@ -249,7 +240,7 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 		return false, err
 	}
 	xid := xids.Add(1)
-	e := xdr.NewEncoder(buffers.get(512 + req.bytes)[:0])
+	e := xdr.NewEncoder(buffers.Get(512 + req.bytes)[:0])
 	rpc.AppendCall(e, xid, rpc.ProgNFS, 4, 1, s.cfg.Auth)
 	c := newCompound(e)
 	c.op(opSequence)
@@ -272,17 +263,12 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 	if again, err := s.parseSequence(sl, r, !req.mutates); err != nil || again {
 		return again, err
 	}
-	err = req.parse(r)
-	var failed *Error
-	if errors.As(err, &failed) && failed.index <= c.main {
-		switch failed.Status {
-		case ErrDelay:
-			s.delays.Add(1)
-			return true, nil
-		case ErrGrace:
-			s.grace.Add(1)
-			return true, nil
-		}
+	req.parse(r)
+	err = r.check()
+	failed, ok := errors.AsType[*Error](err)
+	if ok && (failed.Status == nfsstatus.ErrDelay || failed.Status == nfsstatus.ErrGrace) && failed.index <= c.main {
+		s.delays.Add(1)
+		return true, nil
 	}
 	return false, err
 }
@@ -290,12 +276,13 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 // parseSequence reads the result of SEQUENCE and advances the slot. again means that the request
 // was not executed, or that its reply was lost and it is safe to repeat.
 func (s *session) parseSequence(sl *slot, r *results, repeatable bool) (again bool, err error) {
-	err = r.op(opSequence)
+	r.expect(opSequence)
+	err = r.check()
 	switch {
-	case errors.Is(err, ErrDelay):
+	case errors.Is(err, nfsstatus.ErrDelay):
 		s.delays.Add(1)
 		return true, nil
-	case errors.Is(err, ErrRetryUncached) && repeatable:
+	case errors.Is(err, nfsstatus.ErrRetryUncachedRep) && repeatable:
 		sl.seq++
 		return true, nil
 	case err != nil:
@@ -340,15 +327,8 @@ func (s *session) resolve(ctx context.Context, sl *slot) error {
 
 // renew renews the lease of an idle client until ctx is done.
 func (s *session) renew(ctx context.Context, lease time.Duration) {
-	ticker := time.NewTicker(max(lease/3, 100*time.Millisecond))
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
-		err := s.do(ctx, request{build: func(*compound) {}, parse: func(*results) error { return nil }})
+	for wait.Pause(ctx, max(lease/3, 100*time.Millisecond)) {
+		err := s.do(ctx, request{build: func(*compound) {}, parse: func(*results) {}})
 		if err != nil && ctx.Err() == nil {
 			s.cfg.Log.Error("failed to renew the lease", "err", err)
 		}
@@ -361,11 +341,11 @@ func (s *session) destroy(ctx context.Context) error {
 		return s.doSessionless(ctx, func(c *compound) {
 			c.op(opDestroySession)
 			c.Fixed(s.id[:])
-		}, func(r *results) error { return r.op(opDestroySession) })
+		}, func(r *results) { r.expect(opDestroySession) })
 	}
 	err := end()
-	if errors.Is(err, ErrConnNotBound) { // the connection is new; any request with SEQUENCE binds it to the session
-		if err = s.do(ctx, request{build: func(*compound) {}, parse: func(*results) error { return nil }}); err == nil {
+	if errors.Is(err, nfsstatus.ErrConnNotBound) { // the connection is new; any request with SEQUENCE binds it to the session
+		if err = s.do(ctx, request{build: func(*compound) {}, parse: func(*results) {}}); err == nil {
 			err = end()
 		}
 	}
@@ -375,8 +355,8 @@ func (s *session) destroy(ctx context.Context) error {
 	err = s.doSessionless(ctx, func(c *compound) {
 		c.op(opDestroyClientID)
 		c.Uint64(s.clientID)
-	}, func(r *results) error { return r.op(opDestroyClientID) })
-	if errors.Is(err, ErrClientIDBusy) {
+	}, func(r *results) { r.expect(opDestroyClientID) })
+	if errors.Is(err, nfsstatus.ErrClientIDBusy) {
 		return nil
 	}
 	return err

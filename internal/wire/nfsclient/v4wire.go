@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -114,58 +115,40 @@ func parseCompound(b []byte) *results {
 	return r
 }
 
-// op reads the opcode and status of the next result, which must belong to operation n. If the
-// status is not OK, it returns an *Error.
-func (r *results) op(n uint32) error {
-	if r.Err() == nil && r.left == 0 {
-		return fmt.Errorf("nfsclient: the reply ends before %s", opNames[n])
-	}
-	got, status := r.Uint32(), Status(r.Uint32())
-	if err := r.Err(); err != nil {
-		return fmt.Errorf("nfsclient: reply to %s: %w", opNames[n], err)
-	}
-	if got != n {
-		return fmt.Errorf("nfsclient: the reply to %s is for operation %d", opNames[n], got)
-	}
-	r.left--
-	r.index++
-	if status != OK {
-		return &Error{Op: opNames[n], Status: status, index: r.index}
-	}
-	return nil
-}
-
-// skip reads operations whose results are empty.
-func (r *results) skip(ops ...uint32) error {
+// expect reads the opcodes and statuses of the next results, of which all but the last must be
+// empty. Any failure, including a status other than OK, stops the decoder; check reports it.
+func (r *results) expect(ops ...uint32) {
 	for _, n := range ops {
-		if err := r.op(n); err != nil {
-			return err
+		if r.left == 0 {
+			r.Fail(fmt.Errorf("it ends before %s", opNames[n]))
+		}
+		got, status := r.Uint32(), nfsstatus.Status(r.Uint32())
+		r.left--
+		r.index++
+		if got != n {
+			r.Fail(fmt.Errorf("operation %d instead of %s", got, opNames[n]))
+		} else if status != nfsstatus.OK {
+			r.Fail(&Error{Op: opNames[n], Status: status, index: r.index})
 		}
 	}
-	return nil
 }
 
-// check wraps a decoding error.
+// check returns the first failure: an *Error, or what is wrong with the reply.
 func (r *results) check() error {
-	if err := r.Err(); err != nil {
-		return fmt.Errorf("nfsclient: malformed reply: %w", err)
+	if _, failed := r.Err().(*Error); failed || r.Err() == nil {
+		return r.Err()
 	}
-	return nil
+	return fmt.Errorf("nfsclient: malformed reply: %w", r.Err())
 }
 
-func (r *results) getFH() (Handle, error) {
-	if err := r.op(opGetFH); err != nil {
-		return "", err
-	}
-	return Handle(r.Opaque(maxHandleBytes)), r.check()
+func (r *results) getFH() Handle {
+	r.expect(opGetFH)
+	return Handle(r.Opaque(maxHandleBytes))
 }
 
-func (r *results) getAttr(a *Attr) error {
-	if err := r.op(opGetAttr); err != nil {
-		return err
-	}
+func (r *results) getAttr(a *Attr) {
+	r.expect(opGetAttr)
 	decodeAttr(r.Decoder, a, nil)
-	return r.check()
 }
 
 // changeInfo skips change_info4.
@@ -206,25 +189,22 @@ func decodeBitmap(d *xdr.Decoder) bitmap {
 
 // Attributes (RFC 8881 section 5.8).
 const (
-	attrType        = 1
-	attrChange      = 3
-	attrSize        = 4
-	attrLeaseTime   = 10
-	attrRDError     = 11
-	attrFileID      = 20
-	attrMaxRead     = 30
-	attrMaxWrite    = 31
-	attrMode        = 33
-	attrNumLinks    = 35
-	attrOwner       = 36
-	attrGroup       = 37
-	attrSpaceUsed   = 45
-	attrAccess      = 47
-	attrAccessSet   = 48
-	attrMetadata    = 52
-	attrModify      = 53
-	attrModifySet   = 54
-	setToClientTime = 1 // SET_TO_CLIENT_TIME4: a time follows
+	attrType      = 1
+	attrChange    = 3
+	attrSize      = 4
+	attrLeaseTime = 10
+	attrRDError   = 11
+	attrFileID    = 20
+	attrMaxRead   = 30
+	attrMaxWrite  = 31
+	attrMode      = 33
+	attrNumLinks  = 35
+	attrOwner     = 36
+	attrGroup     = 37
+	attrSpaceUsed = 45
+	attrAccess    = 47
+	attrMetadata  = 52
+	attrModify    = 53
 )
 
 var (
@@ -324,43 +304,16 @@ func decodeOwner(d *xdr.Decoder) uint32 {
 func encodeSetAttr(e *xdr.Encoder, s *SetAttr) {
 	var bits []uint32
 	values := xdr.NewEncoder(make([]byte, 0, 64))
-	add := func(bit uint32) { bits = append(bits, bit) }
 	if s.Size != nil {
-		add(attrSize)
+		bits = append(bits, attrSize)
 		values.Uint64(*s.Size)
 	}
 	if s.Mode != nil {
-		add(attrMode)
+		bits = append(bits, attrMode)
 		values.Uint32(*s.Mode)
-	}
-	if s.UID != nil {
-		add(attrOwner)
-		values.String(strconv.FormatUint(uint64(*s.UID), 10))
-	}
-	if s.GID != nil {
-		add(attrGroup)
-		values.String(strconv.FormatUint(uint64(*s.GID), 10))
-	}
-	if s.Atime != nil {
-		add(attrAccessSet)
-		encodeSetTime(values, *s.Atime)
-	}
-	if s.Mtime != nil {
-		add(attrModifySet)
-		encodeSetTime(values, *s.Mtime)
 	}
 	makeBitmap(bits...).encode(e)
 	e.Opaque(values.Bytes())
-}
-
-func encodeSetTime(e *xdr.Encoder, ns int64) {
-	e.Uint32(setToClientTime)
-	s := ns / 1e9
-	if ns%1e9 < 0 {
-		s--
-	}
-	e.Int64(s)
-	e.Uint32(uint32(ns - s*1e9))
 }
 
 // stateID is a stateid4 without its sequence number. The client always sends sequence number 0,

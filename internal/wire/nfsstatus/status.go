@@ -1,4 +1,4 @@
-// Package nfsstatus defines the status codes that all parts of the server share.
+// Package nfsstatus defines the status codes that the server and the client share.
 package nfsstatus
 
 import "strconv"
@@ -88,6 +88,7 @@ const (
 	ErrClientIDBusy      Status = 10074
 	ErrSeqFalseRetry     Status = 10076
 	ErrBadHighSlot       Status = 10077
+	ErrDeadSession       Status = 10078
 	ErrEncrAlgUnsupp     Status = 10079
 	ErrNotOnlyOp         Status = 10081
 	ErrWrongCred         Status = 10082
@@ -179,6 +180,7 @@ var names = map[Status]string{
 	ErrClientIDBusy:      "CLIENTID_BUSY",
 	ErrSeqFalseRetry:     "SEQ_FALSE_RETRY",
 	ErrBadHighSlot:       "BAD_HIGH_SLOT",
+	ErrDeadSession:       "DEADSESSION",
 	ErrEncrAlgUnsupp:     "ENCR_ALG_UNSUPP",
 	ErrNotOnlyOp:         "NOT_ONLY_OP",
 	ErrWrongCred:         "WRONG_CRED",
