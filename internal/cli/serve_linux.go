@@ -158,5 +158,5 @@ func newLogger(c config.Logging) *slog.Logger {
 		}
 		return a
 	}
-	return slog.New(systemd.JournalHandler(os.Stderr, handler))
+	return slog.New(handler(systemd.Journal{W: os.Stderr}))
 }

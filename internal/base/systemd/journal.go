@@ -1,10 +1,9 @@
 package systemd
 
 import (
-	"context"
+	"bytes"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"syscall"
 )
@@ -23,70 +22,19 @@ func ToJournal(f *os.File) bool {
 	return ok && stat.Dev == device && stat.Ino == inode
 }
 
-// priorities lists the sd-daemon(3) priority prefixes, which the journal parses from the start of a
-// line.
-var priorities = []struct {
-	level  slog.Level // applies to this level and above
-	prefix string
-}{{slog.LevelError, "<3>"}, {slog.LevelWarn, "<4>"}, {slog.LevelInfo, "<6>"}}
+// Journal prefixes each log record with its sd-daemon(3) priority, so that `journalctl -p warning`
+// works. Each write must be one record of slog's text or JSON handler, without the time, which
+// makes the level its first field.
+type Journal struct{ W io.Writer }
 
-const debugPrefix = "<7>"
+var priorities = map[string]string{"ERROR": "<3>", "WARN": "<4>", "INFO": "<6>", "DEBUG": "<7>"}
 
-func prefix(level slog.Level) string {
-	for _, p := range priorities {
-		if level >= p.level {
-			return p.prefix
-		}
-	}
-	return debugPrefix
-}
-
-// JournalHandler returns a handler that prefixes each line with its priority, so that `journalctl
-// -p warning` works. It calls make to create one underlying handler per priority.
-func JournalHandler(w io.Writer, make func(w io.Writer) slog.Handler) slog.Handler {
-	h := &journalHandler{by: map[string]slog.Handler{debugPrefix: make(&prefixWriter{w, debugPrefix})}}
-	for _, p := range priorities {
-		h.by[p.prefix] = make(&prefixWriter{w, p.prefix})
-	}
-	return h
-}
-
-type journalHandler struct{ by map[string]slog.Handler }
-
-func (h *journalHandler) Enabled(ctx context.Context, level slog.Level) bool {
-	return h.by[prefix(level)].Enabled(ctx, level)
-}
-
-func (h *journalHandler) Handle(ctx context.Context, r slog.Record) error {
-	return h.by[prefix(r.Level)].Handle(ctx, r)
-}
-
-func (h *journalHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return h.with(func(by slog.Handler) slog.Handler { return by.WithAttrs(attrs) })
-}
-
-func (h *journalHandler) WithGroup(name string) slog.Handler {
-	return h.with(func(by slog.Handler) slog.Handler { return by.WithGroup(name) })
-}
-
-func (h *journalHandler) with(change func(slog.Handler) slog.Handler) slog.Handler {
-	changed := &journalHandler{by: make(map[string]slog.Handler, len(h.by))}
-	for p, by := range h.by {
-		changed.by[p] = change(by)
-	}
-	return changed
-}
-
-// prefixWriter prepends a prefix to each write. The slog handlers emit each record in a single
-// write.
-type prefixWriter struct {
-	w      io.Writer
-	prefix string
-}
-
-func (p *prefixWriter) Write(b []byte) (int, error) {
-	if _, err := p.w.Write(append([]byte(p.prefix), b...)); err != nil {
+// Write implements io.Writer.
+func (j Journal) Write(record []byte) (int, error) {
+	level := bytes.TrimPrefix(bytes.TrimPrefix(record, []byte("level=")), []byte(`{"level":"`))
+	level = level[:max(0, bytes.IndexAny(level, ` "`))]
+	if _, err := j.W.Write(append([]byte(priorities[string(level)]), record...)); err != nil {
 		return 0, err
 	}
-	return len(b), nil
+	return len(record), nil
 }

@@ -3,7 +3,6 @@ package systemd
 import (
 	"bytes"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -11,21 +10,22 @@ import (
 	"testing"
 )
 
-func TestJournalHandler(t *testing.T) {
+func TestJournal(t *testing.T) {
 	var out bytes.Buffer
-	log := slog.New(JournalHandler(&out, func(w io.Writer) slog.Handler {
-		return slog.NewTextHandler(w, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
-			if a.Key == slog.TimeKey {
-				return slog.Attr{}
-			}
-			return a
-		}})
-	}))
+	options := &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.TimeKey {
+			return slog.Attr{}
+		}
+		return a
+	}}
+	log := slog.New(slog.NewTextHandler(Journal{&out}, options))
 	log.Debug("not wanted")
 	log.Info("one")
 	log.With("volume", "main").WithGroup("disk").Warn("two", "free", 3)
 	log.Error("three")
-	const want = "<6>level=INFO msg=one\n<4>level=WARN msg=two volume=main disk.free=3\n<3>level=ERROR msg=three\n"
+	slog.New(slog.NewJSONHandler(Journal{&out}, options)).Warn("ERROR")
+	const want = "<6>level=INFO msg=one\n<4>level=WARN msg=two volume=main disk.free=3\n<3>level=ERROR msg=three\n" +
+		`<4>{"level":"WARN","msg":"ERROR"}` + "\n"
 	if out.String() != want {
 		t.Errorf("got %q, want %q", out.String(), want)
 	}
