@@ -98,11 +98,7 @@ func (ca *CA) Seal(clusterKey []byte) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode the CA's key: %w", err)
 	}
-	aead, err := sealer(clusterKey)
-	if err != nil {
-		return nil, err
-	}
-	return aead.Seal([]byte{sealVersion}, nil, der, sealAAD(ca.Certificate)), nil
+	return SealSecret(clusterKey, keyPurpose(ca.Certificate), der)
 }
 
 // OpenCA reconstructs a CA from its certificate and the output of Seal.
@@ -111,16 +107,9 @@ func OpenCA(certPEM, sealed, clusterKey []byte) (*CA, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the CA's certificate: %w", err)
 	}
-	if len(sealed) == 0 || sealed[0] != sealVersion {
-		return nil, errors.New("the CA's sealed key is in a format that this release does not support")
-	}
-	aead, err := sealer(clusterKey)
+	der, err := OpenSecret(clusterKey, keyPurpose(cert), sealed)
 	if err != nil {
 		return nil, err
-	}
-	der, err := aead.Open(nil, nil, sealed[1:], sealAAD(cert))
-	if err != nil {
-		return nil, errors.New("cannot unseal the CA's key: it was not sealed with this node's cluster key (cluster.key)")
 	}
 	key, err := parsePKCS8(der)
 	if err != nil {
@@ -129,8 +118,8 @@ func OpenCA(certPEM, sealed, clusterKey []byte) (*CA, error) {
 	return newCA(cert.Raw, key)
 }
 
-// A sealed key consists of a version byte, a 12-byte nonce, the ciphertext and a 16-byte tag. The
-// hash of the CA's certificate is the additional authenticated data.
+// A sealed secret consists of a version byte, a 12-byte nonce, the ciphertext and a 16-byte tag.
+// The purpose is the additional authenticated data.
 const sealVersion = 1
 
 func sealer(clusterKey []byte) (cipher.AEAD, error) {
@@ -168,9 +157,9 @@ func OpenSecret(clusterKey []byte, purpose string, sealed []byte) ([]byte, error
 	return nil, fmt.Errorf("cannot decrypt the %s with this node's cluster key (cluster.key)", purpose)
 }
 
-func sealAAD(cert *x509.Certificate) []byte {
-	sum := sha256.Sum256(cert.Raw)
-	return append([]byte("holdfast CA key "), sum[:]...)
+// keyPurpose binds a sealed key to its certificate.
+func keyPurpose(cert *x509.Certificate) string {
+	return fmt.Sprintf("key of the CA %x", sha256.Sum256(cert.Raw))
 }
 
 // NodeInfo is the identity stated in a node's certificate.

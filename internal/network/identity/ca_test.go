@@ -66,7 +66,7 @@ func TestCertificatesIdentifyOwner(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p.Kind != KindNode || p.Node != 1<<32+7 || p.Name != "kiln" || p.Cluster != ca.ClusterID() || len(p.Serial) != 32 || len(p.Fingerprint) != 64 {
+	if p.Kind != KindNode || p.Node != 1<<32+7 || p.Name != "kiln" || p.Cluster != ca.ClusterID() || len(p.Serial) != 32 {
 		t.Errorf("the node is %+v", p)
 	}
 	if !cert.NotBefore.Equal(now.Add(-time.Hour)) || !cert.NotAfter.Equal(now.Add(NodeValidity)) {

@@ -2,11 +2,9 @@ package identity
 
 import (
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base32"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"net/url"
@@ -50,8 +48,6 @@ type Peer struct {
 	Node    uint64 // the node's number; 0 if the peer is not a node
 	Name    string
 	Serial  string // the certificate's serial number, in hexadecimal
-	// Fingerprint is the SHA-256 of the certificate, in hexadecimal.
-	Fingerprint string
 }
 
 // String describes the peer for logs and events.
@@ -59,12 +55,8 @@ func (p Peer) String() string {
 	switch p.Kind {
 	case KindNode:
 		return fmt.Sprintf("node %d (%s)", p.Node, p.Name)
-	case KindAdmin:
-		return "administrator " + p.Name
-	case KindReader:
-		return "reader " + p.Name
-	case KindMirror:
-		return "mirror " + p.Name
+	case KindAdmin, KindReader, KindMirror:
+		return p.Kind.String() + " " + p.Name
 	}
 	return "an unauthenticated peer"
 }
@@ -83,8 +75,7 @@ func PeerOf(s tls.ConnectionState) (Peer, error) {
 
 // PeerOfCertificate returns the peer that a certificate names. It verifies nothing.
 func PeerOfCertificate(cert *x509.Certificate) (Peer, error) {
-	sum := sha256.Sum256(cert.Raw)
-	p := Peer{Name: cert.Subject.CommonName, Serial: cert.SerialNumber.Text(16), Fingerprint: hex.EncodeToString(sum[:])}
+	p := Peer{Name: cert.Subject.CommonName, Serial: cert.SerialNumber.Text(16)}
 	cluster, kind, rest, err := parseURIs(cert.URIs)
 	if err != nil {
 		return Peer{}, err
