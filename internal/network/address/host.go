@@ -52,7 +52,8 @@ func (h *Host) Close() error {
 	h.sweeper.work.Wait()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	errs := []error{h.monitor.close(), h.closeCarrierLocked(), h.net.Close()}
+	h.monitor.close()
+	errs := []error{h.closeCarrierLocked(), h.net.Close()}
 	for _, s := range h.sentries {
 		s.close()
 	}

@@ -198,7 +198,7 @@ func (m *Manager) Release() error {
 	if err := m.register(p); err != nil {
 		m.cfg.Logger.Debug("cannot check for address conflicts", "address", m.cfg.Prefix, "err", err) // Acquire logs a warning
 	}
-	// Earlier versions put the address on the interface with its full network prefix.
+	// Pacemaker or an administrator may have left the address with its full network prefix.
 	return errors.Join(m.removeAddress(p), m.host.net.remove(p.announce, m.cfg.Prefix), m.host.net.remove(p.announce, hostPrefix(m.cfg.Prefix)))
 }
 

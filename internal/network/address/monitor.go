@@ -1,8 +1,10 @@
 package address
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/netip"
 	"reflect"
@@ -57,14 +59,14 @@ type event struct {
 type monitor struct {
 	kernel tables
 	log    *slog.Logger
+	ctx    context.Context // ends at close
+	cancel context.CancelFunc
 
 	mu      sync.Mutex
 	running bool
-	ended   chan struct{}
-	events  events
 	links   []iface
 	err     error                                   // why the interfaces could not be listed
-	changed chan struct{}                           // closed at the next change of links
+	changed wait.Changes                            // of links
 	watched map[netip.Addr]map[chan<- struct{}]bool // channels to notify when an address is removed
 
 	dirty chan struct{} // something has changed since the last listing
@@ -72,8 +74,9 @@ type monitor struct {
 }
 
 func newMonitor(kernel tables, log *slog.Logger) *monitor {
+	ctx, cancel := context.WithCancel(context.Background())
 	return &monitor{
-		kernel: kernel, log: log, ended: make(chan struct{}), changed: make(chan struct{}),
+		kernel: kernel, log: log, ctx: ctx, cancel: cancel,
 		watched: make(map[netip.Addr]map[chan<- struct{}]bool), dirty: make(chan struct{}, 1),
 	}
 }
@@ -84,7 +87,7 @@ func (m *monitor) view() ([]iface, <-chan struct{}, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.startLocked()
-	return m.links, m.changed, m.err
+	return m.links, m.changed.Next(), m.err
 }
 
 // startLocked starts the monitor on first use, because a node whose volumes have no addresses does
@@ -99,13 +102,12 @@ func (m *monitor) startLocked() {
 	if err != nil {
 		m.log.Warn("cannot subscribe to network changes; polling every second", "err", err)
 	}
-	m.events = events
 	m.links, m.err = m.kernel.interfaces()
 	if m.err != nil {
 		m.markDirty()
 	}
 	m.work.Go(m.refresh)
-	m.work.Go(m.listen)
+	m.work.Go(func() { m.listen(events) })
 }
 
 // watch sends to tell, without blocking, whenever ip is or may have been removed from an interface.
@@ -129,42 +131,19 @@ func (m *monitor) watch(ip netip.Addr, tell chan<- struct{}) (stop func()) {
 }
 
 // close stops the monitor.
-func (m *monitor) close() error {
+func (m *monitor) close() {
 	m.mu.Lock()
-	running, events := m.running, m.events
-	m.running, m.events = true, nil // prevent a later start
-	close(m.ended)
+	m.running = true // prevent a later start
 	m.mu.Unlock()
-	var err error
-	if running && events != nil {
-		err = events.Close()
-	}
+	m.cancel()
 	m.work.Wait()
-	return err
 }
 
 func (m *monitor) markDirty() { wait.Notify(m.dirty) }
 
-// pause waits for d and reports whether the monitor is still running.
-func (m *monitor) pause(d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-m.ended:
-		return false
-	case <-t.C:
-		return true
-	}
-}
-
 // refresh lists the interfaces again when something has changed.
 func (m *monitor) refresh() {
-	for {
-		select {
-		case <-m.ended:
-			return
-		case <-m.dirty:
-		}
+	for wait.For(m.ctx, m.dirty) == nil {
 		start := time.Now()
 		links, err := m.kernel.interfaces()
 		m.replace(links, err)
@@ -173,9 +152,7 @@ func (m *monitor) refresh() {
 			m.markDirty()
 			again = resubscribeDelay
 		}
-		if !m.pause(again) {
-			return
-		}
+		wait.Pause(m.ctx, again)
 	}
 }
 
@@ -193,8 +170,7 @@ func (m *monitor) replace(links []iface, err error) {
 		return
 	}
 	m.links = links
-	close(m.changed)
-	m.changed = make(chan struct{})
+	m.changed.Signal()
 }
 
 func (m *monitor) notifyLocked(ip netip.Addr) {
@@ -203,53 +179,36 @@ func (m *monitor) notifyLocked(ip netip.Addr) {
 	}
 }
 
-// listen processes events until the monitor is closed.
-func (m *monitor) listen() {
+// listen processes events until the monitor is closed. While it has no subscription, from is nil,
+// and it polls.
+func (m *monitor) listen(from events) {
 	for {
-		m.mu.Lock()
-		from := m.events
-		m.mu.Unlock()
-		if from == nil {
-			if !m.pause(resubscribeDelay) {
-				return
-			}
-			m.resubscribe()
-			continue
+		if from != nil {
+			m.follow(from)
 		}
-		all, err := from.next()
-		switch {
+		if !wait.Pause(m.ctx, resubscribeDelay) {
+			return
+		}
+		from, _ = m.kernel.subscribe() // the first failure was logged
+		m.resync()
+	}
+}
+
+// follow processes the events of one subscription, and closes it.
+func (m *monitor) follow(from events) {
+	stop := context.AfterFunc(m.ctx, func() { _ = from.Close() })
+	for {
+		switch all, err := from.next(); {
 		case err == nil:
 			m.handleEvents(all)
 		case errors.Is(err, errOverrun):
 			m.resync()
 		default:
-			m.mu.Lock()
-			m.events = nil
-			m.mu.Unlock()
-			select {
-			case <-m.ended:
-				return
-			default:
+			if stop() {
 				m.log.Warn("the kernel stopped reporting network changes", "err", errors.Join(err, from.Close()))
 			}
+			return
 		}
-	}
-}
-
-// resubscribe tries to subscribe again, and resynchronizes because changes may have been missed.
-func (m *monitor) resubscribe() {
-	events, err := m.kernel.subscribe()
-	m.resync()
-	if err != nil {
-		return
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	select {
-	case <-m.ended:
-		events.Close()
-	default:
-		m.events = events
 	}
 }
 
@@ -293,11 +252,8 @@ func (m *monitor) mattersLocked(e *event) bool {
 
 // netlinkEvents implements events with a netlink socket.
 type netlinkEvents struct {
-	file interface {
-		Read([]byte) (int, error)
-		Close() error
-	}
-	buf []byte
+	file io.ReadCloser
+	buf  []byte
 }
 
 func (e *netlinkEvents) Close() error { return e.file.Close() }

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -55,23 +54,15 @@ func OpenNeighbors(name string, heard func(netip.Addr)) (*Neighbors, error) {
 	for _, t := range []uint16{etherTypeARP, etherTypeIPv6} {
 		port, err := n.net.listen(n.dev, t)
 		if err == nil {
-			if err = port.filter(anyAddress, nil); err != nil {
-				err = joinClose(err, port)
-			}
+			n.ports = append(n.ports, port)
+			err = port.filter(anyAddress, nil)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("probe neighbors: %w", joinClose(err, n))
+			return nil, fmt.Errorf("probe neighbors: %w", errors.Join(err, n.Close()))
 		}
-		n.ports = append(n.ports, port)
-		n.work.Go(func() { n.read(port) })
+		n.work.Go(func() { readFrames(port, n.ended, n.handleClaim) })
 	}
 	return n, nil
-}
-
-// joinClose closes c and returns err, which takes precedence over any error from Close.
-func joinClose(err error, c io.Closer) error {
-	_ = c.Close()
-	return err
 }
 
 // Ask sends a query for one address. A failure to send is treated like a missing reply.
@@ -94,26 +85,10 @@ func (n *Neighbors) Ask(ip netip.Addr) {
 	_ = n.net.send(n.dev, f)
 }
 
-// read processes the frames from one port until the port is closed.
-func (n *Neighbors) read(port io.Reader) {
-	buf := make([]byte, maxFrame)
-	for {
-		size, err := port.Read(buf)
-		if err == nil {
-			if m, ok := parseFrame(buf[:size]); ok && m.claim.IsValid() && string(m.mac[:]) != string(n.dev.mac) {
-				n.handleClaim(&m)
-			}
-			continue
-		}
-		select { // a device that goes down causes a single error
-		case <-n.ended:
-			return
-		case <-time.After(readPause):
-		}
-	}
-}
-
 func (n *Neighbors) handleClaim(m *message) {
+	if !m.claim.IsValid() || string(m.mac[:]) == string(n.dev.mac) {
+		return
+	}
 	n.mu.Lock()
 	if _, ok := n.macs[m.claim]; ok || len(n.macs) < maxKnown {
 		n.macs[m.claim] = knownNeighbor{mac: m.mac}
@@ -127,15 +102,10 @@ func (n *Neighbors) Close() error {
 	close(n.ended)
 	var err error
 	for _, p := range n.ports {
-		if cErr := p.Close(); err == nil {
-			err = cErr
-		}
+		err = errors.Join(err, p.Close())
 	}
 	n.work.Wait()
-	if cErr := n.net.Close(); err == nil {
-		err = cErr
-	}
-	return err
+	return errors.Join(err, n.net.Close())
 }
 
 // ForgetNeighbor deletes an address from the kernel's neighbor cache, so that the kernel resolves

@@ -158,7 +158,7 @@ func (s *sentry) filterLocked() error {
 				return err
 			}
 			s.ports[t] = p
-			s.work.Go(func() { s.read(p) })
+			s.work.Go(func() { readFrames(p, s.ended, s.handleMessage) })
 		}
 		if err := p.filter(claimed[t], asked[t]); err != nil {
 			return fmt.Errorf("listen on %s: %w", s.dev.name, err)
@@ -208,27 +208,6 @@ func (s *sentry) send(frame []byte) {
 	}
 }
 
-// read processes the frames from one port until the port is closed.
-func (s *sentry) read(from io.Reader) {
-	buf := make([]byte, maxFrame)
-	for {
-		n, err := from.Read(buf)
-		if err == nil {
-			if m, ok := parseFrame(buf[:n]); ok {
-				s.handleMessage(&m)
-			}
-			continue
-		}
-		// A device that goes down causes a single error. Reading resumes when it is up again.
-		select {
-		case <-s.ended:
-			return
-		case <-time.After(readPause):
-			s.log.Debug("cannot receive from neighbors", "device", s.dev.name, "err", err)
-		}
-	}
-}
-
 func (s *sentry) handleMessage(m *message) {
 	if slices.ContainsFunc(s.own, func(mac net.HardwareAddr) bool { return string(mac) == string(m.mac[:]) }) {
 		return
@@ -266,4 +245,24 @@ func (s *sentry) close() {
 		s.log.Debug("cannot close a port", "device", s.dev.name, "err", err)
 	}
 	s.work.Wait()
+}
+
+// readFrames processes the frames from one port until the port is closed.
+func readFrames(from io.Reader, ended <-chan struct{}, handle func(*message)) {
+	buf := make([]byte, maxFrame)
+	for {
+		n, err := from.Read(buf)
+		if err == nil {
+			if m, ok := parseFrame(buf[:n]); ok {
+				handle(&m)
+			}
+			continue
+		}
+		// A device that goes down causes a single error. Reading resumes when it is up again.
+		select {
+		case <-ended:
+			return
+		case <-time.After(readPause):
+		}
+	}
 }
