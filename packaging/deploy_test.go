@@ -21,6 +21,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/test/seed"
 )
 
@@ -292,7 +293,7 @@ func TestAnsible(t *testing.T) {
 			t.Fatal(err)
 		}
 		for text, step := range map[string]string{"is in standby:": "out", "now runs release": "upgraded", "is no longer in standby": "back"} {
-			if e.Kind == cluster.EventNode && strings.HasPrefix(e.Text, text) {
+			if e.Kind == event.Node && strings.HasPrefix(e.Text, text) {
 				steps = append(steps, e.Node+" "+step)
 			}
 		}

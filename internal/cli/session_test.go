@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/placement"
 )
 
@@ -471,7 +472,7 @@ func TestOperate(t *testing.T) {
 		s.run(ExitFailed, "events", "--volume", "nope")
 		s.run(ExitFailed, "events", "--about-node", "zz", "--volume", "main", "-o", "json")
 		s.run(ExitFailed, "events", "--about-node", "zz", "--follow")
-		f.must(cluster.Command{Note: &cluster.Event{Kind: cluster.EventNode, Node: "gone", Volume: "old", Text: "was there"}})
+		f.must(cluster.Command{Note: &cluster.Event{Kind: event.Node, Node: "gone", Volume: "old", Text: "was there"}})
 		s.run(ExitOK, "events", "--about-node", "gone")
 		s.run(ExitOK, "events", "--volume", "old")
 		s.run(ExitOK, "events", "--volume", "old", "--about-node", "a") // both names are known

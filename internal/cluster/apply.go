@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/event"
 )
 
 // maxRevoked and maxTokens limit lists that administrators could otherwise grow without bound.
@@ -112,8 +113,22 @@ func (c *change) run() error {
 	case cmd.Notified != nil:
 		c.notified(cmd.Notified)
 		return nil
-	case cmd.SetGroup != nil, cmd.RemoveGroup != nil, cmd.AssignGroup != nil, cmd.ManageGroup != nil, cmd.EndGroup != nil, cmd.GroupEnded != nil, cmd.SetCopies != nil, cmd.ClearGroupFailures != nil:
-		return c.failover()
+	case cmd.SetGroup != nil:
+		return c.setGroup(cmd.SetGroup)
+	case cmd.RemoveGroup != nil:
+		return c.removeGroup(cmd.RemoveGroup.Name)
+	case cmd.AssignGroup != nil:
+		return c.assignGroup(cmd.AssignGroup)
+	case cmd.ManageGroup != nil:
+		return c.manageGroup(cmd.ManageGroup)
+	case cmd.EndGroup != nil:
+		return c.endGroup(cmd.EndGroup)
+	case cmd.GroupEnded != nil:
+		return c.groupEnded(cmd.GroupEnded)
+	case cmd.SetCopies != nil:
+		return c.setCopies(cmd.SetCopies)
+	case cmd.ClearGroupFailures != nil:
+		return c.clearGroupFailures(cmd.ClearGroupFailures.Name)
 	case cmd.GroupStarted != nil:
 		return c.groupStarted(cmd.GroupStarted)
 	case cmd.Takeovers != nil:
@@ -129,7 +144,7 @@ func (c *change) run() error {
 // note records an event that a node reported.
 func (c *change) note(e *Event) {
 	c.event(e.Kind, e.Node, e.Volume, "%s", e.Text)
-	if e.Kind == EventAlert {
+	if e.Kind == event.Alert {
 		last := &c.state.Events[len(c.state.Events)-1]
 		last.Alert, last.Over, last.Group = e.Alert, e.Over, e.Group
 		about := AlertKey{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group}
@@ -142,7 +157,7 @@ func (c *change) note(e *Event) {
 }
 
 // event records an event for administrators.
-func (c *change) event(kind EventKind, node, volume, format string, args ...any) {
+func (c *change) event(kind event.Kind, node, volume, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	c.state.NextEvent++
 	events := append(c.state.Events, Event{Seq: c.state.NextEvent, Time: c.cmd.Time, Kind: kind, Node: node, Volume: volume, By: c.cmd.By, Text: text})
@@ -169,7 +184,7 @@ func (c *change) init(in *Init) error {
 	n.Role, n.Joined = RoleData, c.cmd.Time
 	c.state.Nodes = []Node{n}
 	c.state.NextNode, c.state.NextVolume, c.state.Revision = 2, 1, 1
-	c.event(EventCluster, n.Name, "", "cluster %s was created", in.Name)
+	c.event(event.Cluster, n.Name, "", "cluster %s was created", in.Name)
 	return nil
 }
 
@@ -199,7 +214,7 @@ func (c *change) addToken(t *Token) error {
 		}
 	}
 	c.state.Tokens = append(c.state.Tokens, *t)
-	c.event(EventConfig, "", "", "token %s allows one %s node to join until %s", t.ID, t.Role, t.Expires.UTC().Format(time.RFC3339))
+	c.event(event.Config, "", "", "token %s allows one %s node to join until %s", t.ID, t.Role, t.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
 
@@ -212,7 +227,7 @@ func (c *change) removeToken(r *RemoveToken) error {
 		return refuse(CodeNotFound, "token %s not found: it was used, has expired, or never existed", r.ID)
 	}
 	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return t.ID == r.ID })
-	c.event(EventConfig, "", "", "token %s was removed", r.ID)
+	c.event(event.Config, "", "", "token %s was removed", r.ID)
 	return nil
 }
 
@@ -222,14 +237,14 @@ func (c *change) setMaintenance(m *SetMaintenance) error {
 			return nil
 		}
 		c.state.Maintenance = nil
-		c.event(EventConfig, "", "", "maintenance mode ended: volumes move automatically again")
+		c.event(event.Config, "", "", "maintenance mode ended: volumes move automatically again")
 		return nil
 	}
 	if !m.Until.IsZero() && !m.Until.After(c.cmd.Time) {
 		return refuse(CodeInvalid, "the end time of the maintenance is in the past")
 	}
 	c.state.Maintenance = &Maintenance{Since: c.cmd.Time, Until: m.Until, Why: m.Why}
-	c.event(EventConfig, "", "", "maintenance mode started: volumes move only on request or when their leader fails")
+	c.event(event.Config, "", "", "maintenance mode started: volumes move only on request or when their leader fails")
 	return nil
 }
 
@@ -247,7 +262,7 @@ func (c *change) raiseVersion(r *RaiseVersion) error {
 		return fmt.Errorf("%w: cluster version %d", errUnknownCommand, r.To)
 	}
 	c.state.Version = r.To
-	c.event(EventCluster, "", "", "the cluster version was raised to %d because all nodes support it", r.To)
+	c.event(event.Cluster, "", "", "the cluster version was raised to %d because all nodes support it", r.To)
 	return nil
 }
 
@@ -267,7 +282,7 @@ func (c *change) revoke(r Revocation) error {
 	}
 	r.Time = c.cmd.Time
 	c.addRevoked(r)
-	c.event(EventConfig, "", "", "a certificate was revoked: %s%s", r.Why, c.revokeIssued(r))
+	c.event(event.Config, "", "", "a certificate was revoked: %s%s", r.Why, c.revokeIssued(r))
 	return nil
 }
 

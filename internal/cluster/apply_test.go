@@ -468,7 +468,7 @@ func TestApplyOrder(t *testing.T) {
 func TestNotes(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
-	full := Event{Kind: EventAlert, Volume: "v", Alert: "volume-full", Text: "it is full"}
+	full := Event{Kind: event.Alert, Volume: "v", Alert: "volume-full", Text: "it is full"}
 	over := full
 	over.Over = true
 	b.must(Command{Note: &full})

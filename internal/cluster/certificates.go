@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/lists"
+	"holdfast/internal/cluster/event"
 )
 
 // maxCertificates limits the number of administrator certificates in use at one time.
@@ -73,7 +74,7 @@ func (c *change) addCertificate(cert Certificate) error {
 	if cert.NFS {
 		bearer = "NFS client"
 	}
-	c.event(EventConfig, "", "", "certificate %s was issued to %s %s, valid until %s", cert.Serial, bearer, cert.Name, cert.Expires.UTC().Format(time.RFC3339))
+	c.event(event.Config, "", "", "certificate %s was issued to %s %s, valid until %s", cert.Serial, bearer, cert.Name, cert.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
 

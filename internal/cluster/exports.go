@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 )
 
 // SetExport adds, replaces or removes one export. Unlike SetVolume, it stays small however many
@@ -45,7 +46,7 @@ func (c *change) setExport(set *SetExport) error {
 	}
 	v.Spec.Exports = exports
 	c.state.Revision++
-	c.event(EventConfig, "", set.Volume, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
+	c.event(event.Config, "", set.Volume, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
 	return nil
 }
 

@@ -202,31 +202,14 @@ func (s *State) FailoverGroup(name string) *FailoverGroup {
 	return lists.Find(s.Failover, func(g *FailoverGroup) bool { return g.Spec.Name == name })
 }
 
-// failover executes the failover group commands.
-func (c *change) failover() error {
-	switch cmd := c.cmd; {
-	case cmd.SetGroup != nil:
-		return c.setGroup(cmd.SetGroup)
-	case cmd.RemoveGroup != nil:
-		return c.removeGroup(cmd.RemoveGroup.Name)
-	case cmd.AssignGroup != nil:
-		return c.assignGroup(cmd.AssignGroup)
-	case cmd.ManageGroup != nil:
-		return c.manageGroup(cmd.ManageGroup)
-	case cmd.EndGroup != nil:
-		return c.endGroup(cmd.EndGroup)
-	case cmd.GroupEnded != nil:
-		return c.groupEnded(cmd.GroupEnded)
-	case cmd.SetCopies != nil:
-		return c.setCopies(cmd.SetCopies)
-	}
-	g, err := c.group(c.cmd.ClearGroupFailures.Name)
+func (c *change) clearGroupFailures(name string) error {
+	g, err := c.group(name)
 	if err != nil {
 		return err
 	}
 	g.Failures = nil
 	g.Retries++
-	c.groupEvent(EventConfig, "", g, "had its failures cleared and may run on any of its nodes again")
+	c.groupEvent(event.Config, "", g, "had its failures cleared and may run on any of its nodes again")
 	return nil
 }
 
@@ -238,7 +221,7 @@ func (c *change) group(name string) (*FailoverGroup, error) {
 	return nil, refuse(CodeNotFound, "failover group %q not found; `holdfast group list` shows the existing groups", name)
 }
 
-func (c *change) groupEvent(kind EventKind, node string, g *FailoverGroup, format string, args ...any) {
+func (c *change) groupEvent(kind event.Kind, node string, g *FailoverGroup, format string, args ...any) {
 	c.event(kind, node, "", format, args...)
 	c.state.Events[len(c.state.Events)-1].Group = g.Spec.Name
 }
@@ -270,7 +253,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	case g == nil:
 		c.state.Revision++
 		c.state.Failover = append(c.state.Failover, FailoverGroup{Spec: *spec, ListRevision: c.state.Revision, Unmanaged: spec.Unmanaged})
-		c.groupEvent(EventConfig, "", &c.state.Failover[len(c.state.Failover)-1], "was created")
+		c.groupEvent(event.Config, "", &c.state.Failover[len(c.state.Failover)-1], "was created")
 		return nil
 	case g.Deleted:
 		return refuse(CodeConflict, "failover group %s is being deleted; try again after it has stopped", spec.Name)
@@ -292,7 +275,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	if text == "" {
 		text = "was reconfigured"
 	}
-	c.groupEvent(EventConfig, "", g, "%s", text)
+	c.groupEvent(event.Config, "", g, "%s", text)
 	if !sameMonitors {
 		g.Failures = nil // a monitor may have been misconfigured
 	}
@@ -378,7 +361,7 @@ func (c *change) removeGroup(name string) error {
 		return errUnmanaged(g)
 	}
 	c.state.Revision++
-	c.groupEvent(EventConfig, "", g, "was deleted")
+	c.groupEvent(event.Config, "", g, "was deleted")
 	g.Deleted, g.Ending = true, true
 	c.dropGroups()
 	return nil
@@ -402,7 +385,7 @@ func (c *change) manageGroup(m *ManageGroup) error {
 		g.ListRevision = c.state.Revision
 	}
 	g.Unmanaged = false
-	c.groupEvent(EventMember, "", g, "is managed again")
+	c.groupEvent(event.Member, "", g, "is managed again")
 	return nil
 }
 
@@ -461,7 +444,7 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	g.Epoch, g.AssignedRevision, g.Shared = c.state.Epochs, g.ListRevision, g.Spec.Storage == config.StorageShared
 	g.Found, g.HoldTime = a.Found, g.Spec.Hold()
 	g.Holder, g.Since, g.WatchdogTimeout, g.Ending, g.Next = a.Node, c.cmd.Time, a.WatchdogTimeout, false, 0
-	c.groupEvent(EventMove, c.state.NodeName(a.Node), g, "was assigned to node %s%s", c.state.NodeName(a.Node), because(a.Why))
+	c.groupEvent(event.Move, c.state.NodeName(a.Node), g, "was assigned to node %s%s", c.state.NodeName(a.Node), because(a.Why))
 	c.arrive(g)
 	return nil
 }
@@ -501,7 +484,7 @@ func (c *change) endGroup(e *EndGroup) error {
 	} else {
 		c.planDeparture(g, e.Why)
 	}
-	c.groupEvent(EventMember, c.state.NodeName(g.Holder), g, "is stopping on node %s%s", c.state.NodeName(g.Holder), because(e.Why))
+	c.groupEvent(event.Member, c.state.NodeName(g.Holder), g, "is stopping on node %s%s", c.state.NodeName(g.Holder), because(e.Why))
 	return nil
 }
 
@@ -524,18 +507,18 @@ func (c *change) setCopies(s *SetCopies) error {
 	case s.Behind != 0:
 		c.state.Epochs++
 		behind = append(behind, OutdatedCopy{Node: s.Behind, Mark: c.state.Epochs})
-		c.groupEvent(EventMember, c.state.NodeName(s.Behind), g, "has outdated data on node %s, which no longer receives the writes of node %s", c.state.NodeName(s.Behind), c.state.NodeName(s.By))
+		c.groupEvent(event.Member, c.state.NodeName(s.Behind), g, "has outdated data on node %s, which no longer receives the writes of node %s", c.state.NodeName(s.Behind), c.state.NodeName(s.By))
 	case s.Accept != 0 && g.isBehind(s.Accept):
-		c.groupEvent(EventMember, c.state.NodeName(s.Accept), g, "may start on node %s even though the data there is outdated", c.state.NodeName(s.Accept))
+		c.groupEvent(event.Member, c.state.NodeName(s.Accept), g, "may start on node %s even though the data there is outdated", c.state.NodeName(s.Accept))
 		c.markRolledBack(g)
 	case s.Accept != 0 && g.Unproven():
 		behind = c.otherCopies(g, s.Accept)
-		c.groupEvent(EventMember, c.state.NodeName(s.Accept), g, "may start on node %s, whose data an administrator has chosen", c.state.NodeName(s.Accept))
+		c.groupEvent(event.Member, c.state.NodeName(s.Accept), g, "may start on node %s, whose data an administrator has chosen", c.state.NodeName(s.Accept))
 	case s.RolledBack:
-		c.groupEvent(EventMember, "", g, "had its storage rolled back")
+		c.groupEvent(event.Member, "", g, "had its storage rolled back")
 		c.markRolledBack(g)
 	case s.CaughtUp != 0 && len(behind) < len(g.Behind):
-		c.groupEvent(EventMember, "", g, "has up-to-date data on all nodes again")
+		c.groupEvent(event.Member, "", g, "has up-to-date data on all nodes again")
 	}
 	g.Behind = behind
 	return nil
@@ -578,7 +561,7 @@ func (c *change) groupEnded(e *GroupEnded) error {
 		failures := slices.DeleteFunc(slices.Clone(g.Failures), func(f GroupFailure) bool { return f.Node == g.Holder })
 		g.Failures = append(failures, GroupFailure{Node: g.Holder, Time: c.cmd.Time, Why: e.Failure[:min(len(e.Failure), maxFailureBytes)]})
 	}
-	c.groupEvent(EventMember, node, g, "%s", text)
+	c.groupEvent(event.Member, node, g, "%s", text)
 	c.depart(g, e)
 	g.Holder, g.Since, g.WatchdogTimeout, g.Ending = 0, time.Time{}, 0, false
 	c.dropGroups()

@@ -3,6 +3,8 @@ package cluster
 import (
 	"fmt"
 	"slices"
+
+	"holdfast/internal/cluster/event"
 )
 
 // A volume on the storage of a failover group (config.VolumeSpec.Group) has no members, because no
@@ -88,7 +90,7 @@ func (c *change) volumeLeft(l *VolumeLeft) error {
 	v.First = v.MemberIDs()
 	c.state.NextVolume++
 	c.state.Revision++
-	c.event(EventConfig, c.state.NodeName(g.Holder), v.Spec.Name, "was moved from the storage of group %s to the local disk of node %s", g.Spec.Name, c.state.NodeName(g.Holder))
+	c.event(event.Config, c.state.NodeName(g.Holder), v.Spec.Name, "was moved from the storage of group %s to the local disk of node %s", g.Spec.Name, c.state.NodeName(g.Holder))
 	return nil
 }
 
@@ -101,7 +103,7 @@ func (c *change) markRolledBack(g *FailoverGroup) {
 	for i := range c.state.Volumes {
 		if v := &c.state.Volumes[i]; v.Spec.Group == g.Spec.Name && v.Begun {
 			v.RollbackMark = c.state.Epochs
-			c.event(EventMember, "", v.Spec.Name, "may be missing the most recent writes, so clients must reopen their files")
+			c.event(event.Member, "", v.Spec.Name, "may be missing the most recent writes, so clients must reopen their files")
 		}
 	}
 	// Forget the deleted volumes so that their files are not cleaned up. The rollback may have

@@ -1,6 +1,10 @@
 package cluster
 
-import "strings"
+import (
+	"strings"
+
+	"holdfast/internal/cluster/event"
+)
 
 // Keys holds what a volume needs for Kerberos, and for TLS with the administrator's certificates.
 // The secrets are encrypted with the cluster key, which a witness does not have.
@@ -58,6 +62,6 @@ func (c *change) setKeys(set *SetKeys) error {
 	}
 	c.state.Revision++
 	v.Keys.Revision = c.state.Revision
-	c.event(EventConfig, "", set.Volume, "has %s", strings.Join(changes, " and "))
+	c.event(event.Config, "", set.Volume, "has %s", strings.Join(changes, " and "))
 	return nil
 }

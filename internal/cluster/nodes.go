@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/replica"
 )
 
@@ -67,7 +68,7 @@ func (c *change) addNode(a *AddNode) error {
 	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return t.ID == a.Token })
 	c.state.Revision++
 	c.result.Number = n.Number
-	c.event(EventNode, n.Name, "", "joined as node %s (%s) at %s", formatNumber(n.Number), n.Role, n.Peer)
+	c.event(event.Node, n.Name, "", "joined as node %s (%s) at %s", formatNumber(n.Number), n.Role, n.Peer)
 	return nil
 }
 
@@ -85,7 +86,7 @@ func (c *change) replaceNode(name string, n *Node) {
 		old.Name += "-" + formatNumber(old.Number)
 	}
 	c.rename(name, n.Name)
-	c.event(EventNode, old.Name, "", "is being replaced by %s", n.Name)
+	c.event(event.Node, old.Name, "", "is being replaced by %s", n.Name)
 }
 
 // nodeAt returns the node with the given peer address, or nil.
@@ -112,12 +113,12 @@ func (c *change) reportNode(r *ReportNode) error {
 		return refuse(CodeConflict, "%s belongs to a volume or a failover group; node %s needs its own address", at.Addr(), n.Name)
 	}
 	if r.Peer != "" && r.Peer != n.Peer {
-		c.event(EventNode, n.Name, "", "changed its address to %s (was %s)", r.Peer, n.Peer)
+		c.event(event.Node, n.Name, "", "changed its address to %s (was %s)", r.Peer, n.Peer)
 		n.Peer = r.Peer
 	}
 	if r.Release != "" && r.Release != n.Release {
 		if n.Release != "" {
-			c.event(EventNode, n.Name, "", "now runs release %s (was %s)", r.Release, n.Release)
+			c.event(event.Node, n.Name, "", "now runs release %s (was %s)", r.Release, n.Release)
 		}
 		n.Release = r.Release
 	}
@@ -143,32 +144,32 @@ func (c *change) setNode(set *SetNode) error {
 		c.state.Revision++
 		if n.Standby {
 			n.StandbyBy = c.cmd.By
-			c.event(EventNode, n.Name, "", "is in standby: it keeps its copies, but leads only when no other node can")
+			c.event(event.Node, n.Name, "", "is in standby: it keeps its copies, but leads only when no other node can")
 		} else {
-			c.event(EventNode, n.Name, "", "is no longer in standby")
+			c.event(event.Node, n.Name, "", "is no longer in standby")
 		}
 	}
 	if set.Zone != nil && *set.Zone != n.Zone {
 		n.Zone = *set.Zone
 		c.state.Revision++
-		c.event(EventConfig, n.Name, "", "is now in zone %q", n.Zone)
+		c.event(event.Config, n.Name, "", "is now in zone %q", n.Zone)
 	}
 	if set.SecondPeer != nil && *set.SecondPeer != n.SecondPeer {
 		n.SecondPeer = *set.SecondPeer
 		c.state.Revision++
 		if n.SecondPeer == "" {
-			c.event(EventConfig, n.Name, "", "no longer has a second address")
+			c.event(event.Config, n.Name, "", "no longer has a second address")
 		} else {
-			c.event(EventConfig, n.Name, "", "can also be reached at %s", n.SecondAddress())
+			c.event(event.Config, n.Name, "", "can also be reached at %s", n.SecondAddress())
 		}
 	}
 	if set.Fence != nil && !set.Fence.Equal(n.Fence) {
 		n.Fence = *set.Fence
 		c.state.Revision++
 		if n.Fence.IsZero() {
-			c.event(EventConfig, n.Name, "", "no longer has a fencing device")
+			c.event(event.Config, n.Name, "", "no longer has a fencing device")
 		} else {
-			c.event(EventConfig, n.Name, "", "can be fenced by %s", n.Fence)
+			c.event(event.Config, n.Name, "", "can be fenced by %s", n.Fence)
 		}
 	}
 	return nil
@@ -200,7 +201,7 @@ func (c *change) removeNode(r *RemoveNode) error {
 	}
 	c.rename(n.Name, "")
 	c.state.Revision++
-	c.event(EventNode, n.Name, "", "is being removed")
+	c.event(event.Node, n.Name, "", "is being removed")
 	return nil
 }
 
@@ -335,7 +336,7 @@ func (c *change) forgetNode(f *ForgetNode) error {
 	c.addRevoked(Revocation{Node: f.Number, Why: "node " + name + " was removed", Time: c.cmd.Time})
 	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number == f.Number })
 	c.state.Revision++
-	c.event(EventNode, name, "", "was removed; its certificate is no longer accepted")
+	c.event(event.Node, name, "", "was removed; its certificate is no longer accepted")
 	return nil
 }
 

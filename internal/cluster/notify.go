@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 )
 
 // Channel is a destination for notifications, and what has been sent to it; see package notify.
@@ -101,14 +102,14 @@ func (c *change) applyChannels(specs []config.Channel) {
 		ch.Spec = specs[i].Clone()
 		next = append(next, ch)
 		if was := c.state.Channel(ch.Spec.Name); was == nil || !was.Spec.Equal(&ch.Spec) {
-			c.event(EventConfig, "", "", "channel %s sends alerts from severity %q: %s", ch.Spec.Name, ch.Spec.LeastSeverity(), ch.Spec.Destination())
+			c.event(event.Config, "", "", "channel %s sends alerts from severity %q: %s", ch.Spec.Name, ch.Spec.LeastSeverity(), ch.Spec.Destination())
 		}
 	}
 	old := c.state.Channels
 	c.state.Channels = next
 	for i := range old {
 		if name := old[i].Spec.Name; c.state.Channel(name) == nil {
-			c.event(EventConfig, "", "", "channel %s was removed", name)
+			c.event(event.Config, "", "", "channel %s was removed", name)
 		}
 	}
 	c.state.Revision++

@@ -6,6 +6,7 @@ import (
 
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/replica"
 )
 
@@ -59,7 +60,7 @@ func (c *change) recoverVolume(v *Volume, on uint64, whole bool) {
 	if whole {
 		has = "the copy contains all acknowledged changes"
 	}
-	c.event(EventMember, c.state.NodeName(on), v.Spec.Name, "was recovered from the copy on node %s alone (was on %s): %s", c.state.NodeName(on), from, has)
+	c.event(event.Member, c.state.NodeName(on), v.Spec.Name, "was recovered from the copy on node %s alone (was on %s): %s", c.state.NodeName(on), from, has)
 }
 
 // abandonOthers removes all other nodes from the cluster, along with the volumes that only they
@@ -81,7 +82,7 @@ func (c *change) abandonOthers(on uint64) {
 	survivor := c.state.Node(on)
 	survivor.Leaving, survivor.Lost, survivor.ReplacedBy = false, false, 0
 	c.state.Tokens = nil
-	c.event(EventCluster, self, "", "the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data directories: %s", self, strings.Join(names, ", "))
+	c.event(event.Cluster, self, "", "the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data directories: %s", self, strings.Join(names, ", "))
 	for i := range c.state.Volumes {
 		c.state.Volumes[i].Excluded = nil
 	}
@@ -104,7 +105,7 @@ func (c *change) abandonOthers(on uint64) {
 		}
 		c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(o Volume) bool { return o.ID == v.ID })
 		c.state.Abandoned = append(slices.Clone(c.state.Abandoned), v.ID)
-		c.event(EventConfig, "", v.Spec.Name, "was abandoned: node %s has no usable copy", self)
+		c.event(event.Config, "", v.Spec.Name, "was abandoned: node %s has no usable copy", self)
 	}
 }
 

@@ -129,14 +129,14 @@ func (c *change) newLeader(v *Volume, node uint64, r Report) {
 	switch cause := clip(r.Cause); {
 	case r.From == r.To:
 	case r.Planned:
-		c.event(EventMove, r.To, r.Volume, "moved here from %s in %v: %s", r.From, r.Outage.Round(time.Millisecond), cause)
+		c.event(event.Move, r.To, r.Volume, "moved here from %s in %v: %s", r.From, r.Outage.Round(time.Millisecond), cause)
 		c.attribute(r.By)
 	default:
-		c.event(EventMove, r.To, r.Volume, "took over from %s: %s", r.From, cause)
+		c.event(event.Move, r.To, r.Volume, "took over from %s: %s", r.From, cause)
 		c.attribute(r.By)
 	}
 	if r.Outage >= longOutage {
-		c.event(EventMember, r.To, r.Volume, "is serving the volume, which had no leader for at least %v", r.Outage.Truncate(time.Second))
+		c.event(event.Member, r.To, r.Volume, "is serving the volume, which had no leader for at least %v", r.Outage.Truncate(time.Second))
 	}
 }
 

@@ -44,7 +44,7 @@ func TestTakeoverReports(t *testing.T) {
 	if got := summary(s); got != "2 v a>2 0s []; 1 v 2>a 0s []" || s.Reports[1].ClientCount != 1 || before.Reports[0].ClientCount != 0 || s.Volume("v").LastLeader != 1 {
 		t.Errorf("%s, led by %d", got, s.Volume("v").LastLeader)
 	}
-	if e := s.Events[len(s.Events)-2]; s.NextEvent != events+2 || e.Kind != EventMove || e.By != "alice" {
+	if e := s.Events[len(s.Events)-2]; s.NextEvent != events+2 || e.Kind != event.Move || e.By != "alice" {
 		t.Errorf("%d events, with %+v", s.NextEvent-events, e)
 	}
 	b.must(takeover(two, 1, 4, event.Failover{AtLeast: true})) // after a restart

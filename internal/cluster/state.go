@@ -421,18 +421,3 @@ func (s *State) Public() *State {
 
 // Event is an entry in State.Events.
 type Event = event.Event
-
-// EventKind classifies events.
-type EventKind = event.Kind
-
-// The kinds of event.
-const (
-	EventConfig  = event.Config
-	EventNode    = event.Node
-	EventMove    = event.Move
-	EventMember  = event.Member
-	EventCluster = event.Cluster
-	EventClient  = event.Client
-	EventData    = event.Data
-	EventAlert   = event.Alert
-)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/lists"
+	"holdfast/internal/cluster/event"
 )
 
 const (
@@ -137,7 +138,7 @@ func (c *change) setUser(set *SetUser) error {
 	} else {
 		c.state.Users = append(c.state.Users, next)
 	}
-	c.event(EventConfig, "", "", "user %s %s; its role is %s", next.Name, what, next.Role)
+	c.event(event.Config, "", "", "user %s %s; its role is %s", next.Name, what, next.Role)
 	return nil
 }
 
@@ -150,7 +151,7 @@ func (c *change) removeUser(r *RemoveUser) error {
 		return errNoUser(r.Name)
 	}
 	c.state.Users = slices.DeleteFunc(c.state.Users, func(u User) bool { return u.Name == r.Name })
-	c.event(EventConfig, "", "", "user %s was removed", r.Name)
+	c.event(event.Config, "", "", "user %s was removed", r.Name)
 	return nil
 }
 
@@ -169,7 +170,7 @@ func (c *change) endSessions(e *EndSessions) error {
 	if e.Session == nil {
 		c.state.SessionEpoch++
 		c.state.EndedSessions = nil
-		c.event(EventConfig, "", "", "all sessions of the web page were ended")
+		c.event(event.Config, "", "", "all sessions of the web page were ended")
 		return nil
 	}
 	ended, own := []EndedSession{*e.Session}, 1

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 )
 
 // maxVolumes limits the number of Raft groups in a cluster.
@@ -61,7 +62,7 @@ func (c *change) createVolume(a *AddVolume) error {
 	c.state.Revision++
 	c.state.Volumes = append(c.state.Volumes, v)
 	c.result.Number = uint64(v.ID)
-	c.event(EventConfig, "", v.Spec.Name, "was created on %s", where)
+	c.event(event.Config, "", v.Spec.Name, "was created on %s", where)
 	return nil
 }
 
@@ -176,7 +177,7 @@ func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec, best Rankings)
 	if text == "" {
 		text = "was reconfigured"
 	}
-	c.event(EventConfig, "", spec.Name, "%s", text)
+	c.event(event.Config, "", spec.Name, "%s", text)
 	if ranked := best[spec.Name]; len(ranked) > 0 {
 		if want := c.state.MembersKeeping(v, ranked); len(want) > 0 && !slices.Equal(want, v.Members) {
 			return c.setMembers(&SetMembers{Volume: v.ID, Was: v.Members, Members: want, Why: c.state.membershipReason(v.Resource(), want)})
@@ -205,7 +206,7 @@ func (c *change) removeVolume(name string) error {
 	}
 	c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(v Volume) bool { return v.Spec.Name == name })
 	c.state.Revision++
-	c.event(EventConfig, "", name, "was deleted along with its data")
+	c.event(event.Config, "", name, "was deleted along with its data")
 	return nil
 }
 
@@ -287,7 +288,7 @@ func (c *change) setMembers(set *SetMembers) error {
 	if why != "" {
 		why = ": " + why
 	}
-	c.event(EventMember, "", v.Spec.Name, "is moving to %s (was on %s)%s", c.state.names(v.Members), from, why)
+	c.event(event.Member, "", v.Spec.Name, "is moving to %s (was on %s)%s", c.state.names(v.Members), from, why)
 	return nil
 }
 
@@ -299,7 +300,7 @@ func (c *change) membersDone(d *MembersDone) error {
 	if len(v.Former) == 0 {
 		return nil
 	}
-	c.event(EventMember, "", v.Spec.Name, "%s", fmt.Sprintf("is now on %s; its copy on %s can be dropped", c.state.names(v.Members), c.state.names(v.Former)))
+	c.event(event.Member, "", v.Spec.Name, "%s", fmt.Sprintf("is now on %s; its copy on %s can be dropped", c.state.names(v.Members), c.state.names(v.Former)))
 	parts := maps.Clone(v.Generations)
 	for _, n := range v.Former {
 		delete(parts, n)
@@ -343,7 +344,7 @@ func (c *change) rebuildCopy(r *RebuildCopy) error {
 	if why == "" {
 		why = "requested by an administrator"
 	}
-	c.event(EventMember, n.Name, v.Spec.Name, "is rebuilding its copy on node %s: %s", n.Name, why)
+	c.event(event.Member, n.Name, v.Spec.Name, "is rebuilding its copy on node %s: %s", n.Name, why)
 	return nil
 }
 

@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
@@ -284,7 +285,7 @@ func TestStandby(t *testing.T) {
 			var err error
 			e, err = c.Nodes[0].API().Events(c.Context(), 0, false)
 			return err == nil && slices.ContainsFunc(e, func(e cluster.Event) bool {
-				return e.Kind == cluster.EventMove && strings.Contains(e.Text, "standby")
+				return e.Kind == event.Move && strings.Contains(e.Text, "standby")
 			})
 		}, func() string { return fmt.Sprintf("events %+v", e) })
 		c.reported(c.Nodes[0], func(f api.Failover) bool { return f.Planned && f.Cause == "node b is in standby" && f.By != "" })

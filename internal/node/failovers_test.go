@@ -9,6 +9,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/test/nodetest"
 )
 
@@ -74,7 +75,7 @@ func TestFailoverReports(t *testing.T) {
 			}
 			nodetest.Await(t, func() bool {
 				events, _ = c.Leader().API().Events(c.Context(), 0, false)
-				return slices.ContainsFunc(events, func(e cluster.Event) bool { return e.Kind == cluster.EventMove && e.By == user })
+				return slices.ContainsFunc(events, func(e cluster.Event) bool { return e.Kind == event.Move && e.By == user })
 			}, func() string { return fmt.Sprintf("no move by %q in %+v", user, events) })
 		}
 		c.Verify(w)

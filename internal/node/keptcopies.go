@@ -13,6 +13,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/storage/datadir"
 )
@@ -26,7 +27,7 @@ func (rs *replicas) setAside(d *dataDisk, dir, volume, why string) error {
 	}
 	rs.log.Warn("kept a copy that is no longer in use; delete it when it is no longer needed", "volume", volume, "directory", to, "why", why)
 	rs.recordEvent(cluster.Event{
-		Kind: cluster.EventMember, Volume: volume, Node: rs.id.Name,
+		Kind: event.Member, Volume: volume, Node: rs.id.Name,
 		Text: fmt.Sprintf("the former copy on node %s is kept in %s because %s. Run `holdfast backup run %s --repository DIR --kept %s` on that node to back it up; delete the directory once `holdfast volume check %[4]s` has passed and no file is missing",
 			rs.id.Name, to, why, volume, filepath.Base(to)),
 	})

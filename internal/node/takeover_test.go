@@ -14,6 +14,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/identity"
 	"holdfast/test/nodetest"
 )
@@ -32,7 +33,7 @@ func TestTakeover(t *testing.T) {
 				var err error
 				e, err = c.Nodes[0].API().Events(c.Context(), 0, false)
 				return err == nil && slices.ContainsFunc(e, func(ev cluster.Event) bool {
-					return ev.Kind == cluster.EventMove && ev.Node == c.Leader().Name && strings.Contains(ev.Text, want)
+					return ev.Kind == event.Move && ev.Node == c.Leader().Name && strings.Contains(ev.Text, want)
 				})
 			}, func() string { return fmt.Sprintf("%q is not in %+v", want, e) })
 			c.Nodes = append(c.Nodes, was)

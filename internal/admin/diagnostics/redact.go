@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 )
 
 const hidden = "[hidden]"
@@ -77,7 +78,7 @@ func NewRedactor(s *cluster.State, secrets ...string) *Redactor {
 		}
 	}
 	for _, e := range s.Events { // for former secrets, which the logs may still have
-		if e.Kind == cluster.EventConfig {
+		if e.Kind == event.Config {
 			k.assignments(e.Text)
 		}
 		if cut := cutDefinitions(&e); cut != e.Text {
@@ -203,7 +204,7 @@ func Public(s *cluster.State) *cluster.State {
 
 // cutDefinitions returns an event's text up to the first parameter or command that it quotes.
 func cutDefinitions(e *cluster.Event) string {
-	if at := definition.FindStringIndex(e.Text); at != nil && (e.Kind == cluster.EventConfig || e.Kind == cluster.EventNode) {
+	if at := definition.FindStringIndex(e.Text); at != nil && (e.Kind == event.Config || e.Kind == event.Node) {
 		return e.Text[:at[1]] + " " + hidden
 	}
 	return e.Text

@@ -6,6 +6,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 )
 
 // EventAlerts lists the open alerts that should be recorded as events.
@@ -36,11 +37,11 @@ func Events(state *cluster.State, last, now []cluster.AlertKey, s *api.Status) [
 		if detail := alerts[at].Detail; detail != "" {
 			text += " (" + detail + ")" // the status no longer has it once the alert has cleared
 		}
-		events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: text})
+		events = append(events, cluster.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: text})
 	}
 	for _, o := range written {
 		if last != nil && !slices.Contains(now, o) && !slices.Contains(last, o) && !mayLast(o) {
-			events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + raisedText(state, o)})
+			events = append(events, cluster.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + raisedText(state, o)})
 		}
 	}
 	return events

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 )
 
 // TestAlertEvents checks that an alert is recorded once and that a flapping alert is not recorded.
@@ -12,7 +13,7 @@ func TestAlertEvents(t *testing.T) {
 	type open = []cluster.AlertKey
 	silent, full := cluster.AlertKey{Code: "node-silent", Node: "b"}, cluster.AlertKey{Code: "volume-full", Volume: "main"}
 	alerts := []api.Alert{{Code: "node-silent", Node: "b", Text: "node b does not answer"}, {Code: "volume-full", Volume: "main", Text: "it is full"}}
-	said := []cluster.Event{{Kind: cluster.EventAlert, Node: "b", Alert: "node-silent", Text: "node b does not answer at 10.0.0.12:7420"}}
+	said := []cluster.Event{{Kind: event.Alert, Node: "b", Alert: "node-silent", Text: "node b does not answer at 10.0.0.12:7420"}}
 	for _, tt := range []struct {
 		name               string
 		written, last, now open
@@ -39,7 +40,7 @@ func TestAlertEvents(t *testing.T) {
 				} else {
 					begins += e.Alert
 				}
-				if e.Kind != cluster.EventAlert || e.Text == "" {
+				if e.Kind != event.Alert || e.Text == "" {
 					t.Errorf("%+v", e)
 				}
 			}

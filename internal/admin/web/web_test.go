@@ -26,6 +26,7 @@ import (
 	"holdfast/internal/admin/login"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
 )
@@ -142,9 +143,9 @@ func TestViewersSeeNoPasswords(t *testing.T) {
 	s := newSite(t)
 	s.state.Nodes = []cluster.Node{{Name: "a", Fence: config.Fence{Agent: "fence_ipmilan", With: []string{"ip=10.0.9.1", "password=name", `community=<"SECRET">`}}}}
 	s.state.Events = []cluster.Event{
-		{Kind: cluster.EventConfig, Text: "monitors: command mysqladmin -pSECRET ping -> command /bin/ping-db"},
-		{Kind: cluster.EventMember, Text: "failed on node a: exec /opt/mnt -p SECRET: exit status 1"},
-		{Kind: cluster.EventMember, Text: `failed on node a: monitor "command mysqladmin -pSECRET ping": exit status 1`},
+		{Kind: event.Config, Text: "monitors: command mysqladmin -pSECRET ping -> command /bin/ping-db"},
+		{Kind: event.Member, Text: "failed on node a: exec /opt/mnt -p SECRET: exit status 1"},
+		{Kind: event.Member, Text: `failed on node a: monitor "command mysqladmin -pSECRET ping": exit status 1`},
 	}
 	s.handler = s.server.Handler([]apiserver.Route{
 		apiserver.Handle(api.Declare[api.None, api.None]("GET /v1/groups", right.Read), func(ctx context.Context, none api.None) (api.None, error) {

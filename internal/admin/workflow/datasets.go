@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/volume/dataset"
 )
 
@@ -68,5 +69,5 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 
 // record records what the caller did to a volume's data.
 func (w Volumes) record(ctx context.Context, name, format string, args ...any) {
-	w.Record(cluster.Event{Kind: cluster.EventData, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
+	w.Record(cluster.Event{Kind: event.Data, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
 }

@@ -19,6 +19,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/failover/pair"
 	"holdfast/internal/raft/core"
@@ -132,7 +133,7 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	}
 	text := fmt.Sprintf("is continuing alone: node %s %s", other.Name, reasons[went])
 	c.cfg.Log.Warn("this node " + text)
-	c.cfg.Note(cluster.Event{Kind: cluster.EventNode, Node: c.cfg.Name, Text: text})
+	c.cfg.Note(cluster.Event{Kind: event.Node, Node: c.cfg.Name, Text: text})
 }
 
 // ErrDiskHangs is the error that stops a node of a pair when its disk hangs.

@@ -24,6 +24,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/capacity"
@@ -252,7 +253,7 @@ func (g *Member) event(e replica.Event) {
 		g.commands.abandon()
 	}
 	if text := report.RollbackText(e.Kind, g.cfg.Identity.Name, func() time.Time { return time.Time{} }); text != "" {
-		g.cfg.Note(cluster.Event{Kind: cluster.EventMember, Node: g.cfg.Identity.Name, Text: text})
+		g.cfg.Note(cluster.Event{Kind: event.Member, Node: g.cfg.Identity.Name, Text: text})
 	}
 	g.Changes.Signal()
 }

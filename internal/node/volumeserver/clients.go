@@ -14,6 +14,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nfs4/state"
@@ -163,7 +164,7 @@ func (cl *clientState) release(ctx context.Context, by, which string) ([]api.Cli
 			return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: check `holdfast status` and try again", which, releaseTimeout)
 		}
 		note := cluster.Event{
-			Kind: cluster.EventClient, Volume: cl.name, Node: cl.node.Name,
+			Kind: event.Client, Volume: cl.name, Node: cl.node.Name,
 			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", c.Owner, c.Addr, c.Opens, c.Locks, c.Delegations),
 		}
 		if _, err := cl.host.Do(limited, by, cluster.Command{Note: &note}); err != nil {

@@ -13,6 +13,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/durable"
@@ -176,7 +177,7 @@ func (ps *peerSpace) note(node uint64, why string) {
 		return
 	}
 	ps.log.Warn("a node has too little space for its copy and will not receive it until it has enough", "node", ps.nodeName(node), "why", why)
-	ps.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: ps.name, Node: ps.nodeName(node), Text: "not starting a copy on node " + ps.nodeName(node) + ": " + why})
+	ps.host.Note(cluster.Event{Kind: event.Member, Volume: ps.name, Node: ps.nodeName(node), Text: "not starting a copy on node " + ps.nodeName(node) + ": " + why})
 }
 
 // membersWithSpace returns the membership that the group can change to now. That is want, unless

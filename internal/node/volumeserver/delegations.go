@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
@@ -53,7 +54,7 @@ func (cl *clientState) reportLosses() {
 		for _, l := range losses {
 			text := lossText(&l, paths[l.Ino])
 			cl.log.Warn(text)
-			cl.host.Note(cluster.Event{Kind: cluster.EventClient, Volume: cl.name, Node: cl.node.Name, Text: text})
+			cl.host.Note(cluster.Event{Kind: event.Client, Volume: cl.name, Node: cl.node.Name, Text: text})
 		}
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
@@ -97,7 +98,7 @@ func (in *instance) names(members []replica.MemberID) []string {
 
 // recordEvent records an event about this replica in the background.
 func (in *instance) recordEvent(text string) {
-	in.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: in.name, Node: in.node.Name, Text: text})
+	in.host.Note(cluster.Event{Kind: event.Member, Volume: in.name, Node: in.node.Name, Text: text})
 }
 
 // paths finds a name for as many of the given files as it can within pathSearch.

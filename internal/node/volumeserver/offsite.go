@@ -7,6 +7,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/leader"
 	"holdfast/internal/node/offsite"
 	"holdfast/internal/volume"
@@ -33,7 +34,7 @@ func (in *instance) runOffsite(ctx context.Context) {
 	jobs := offsite.New(ctx, offsite.Config{
 		Host: in.offsiteHost, Volume: openVolume{in}, Spec: in.spec.Load, Log: in.log,
 		ID: offsite.VolumeID(state, v), Cluster: state.Name, Admit: func(dir string, bytes int) error { return in.space.guard().AdmitIn(dir, bytes) },
-		Note: func(text string) { in.host.Note(cluster.Event{Kind: cluster.EventConfig, Volume: in.name, Text: text}) },
+		Note: func(text string) { in.host.Note(cluster.Event{Kind: event.Config, Volume: in.name, Text: text}) },
 	})
 	in.offsite.Store(jobs)
 	defer in.offsite.CompareAndSwap(jobs, nil)
