@@ -4,6 +4,7 @@
 package inbound
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -72,9 +73,7 @@ func NewGate(l Limits, log *slog.Logger) *Gate {
 	if l.Conns <= 0 {
 		panic("inbound: " + l.Name + " has no connection limit")
 	}
-	if l.PerSource == 0 {
-		l.PerSource = l.Conns
-	}
+	l.PerSource = cmp.Or(l.PerSource, l.Conns)
 	g := &Gate{
 		limits: l, log: log, rejections: limit.NewRejectionLog(log, nil), sources: make(map[string]int),
 		errFull: fmt.Errorf("too many connections for %s: the limit is %d in total and %d per source", l.Name, l.Conns, l.PerSource),

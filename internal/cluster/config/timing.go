@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -42,15 +43,11 @@ func (t *Timing) Complete() {
 	if t.Tick == 0 {
 		t.Tick = Duration(defaultTick)
 	}
-	if t.Election == 0 {
-		t.Election = defaultElection
-	}
+	t.Election = cmp.Or(t.Election, defaultElection)
 	if t.Lease == 0 {
 		t.Lease = t.Tick * Duration(t.Election-leaseMarginTicks)
 	}
-	if t.Drift == 0 {
-		t.Drift = t.Lease / driftDivisor
-	}
+	t.Drift = cmp.Or(t.Drift, t.Lease/driftDivisor)
 }
 
 // Validate returns an error if the timing is unsafe. Zero fields count as their defaults.

@@ -1,6 +1,7 @@
 package join
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -62,9 +63,7 @@ func Init(ctx context.Context, o Options) (*identity.Identity, error) {
 	if err := o.complete(ctx, ""); err != nil {
 		return nil, err
 	}
-	if o.Cluster == "" {
-		o.Cluster = "holdfast"
-	}
+	o.Cluster = cmp.Or(o.Cluster, "holdfast")
 	if err := cluster.CheckName("cluster", o.Cluster); err != nil {
 		return nil, err
 	}

@@ -1,6 +1,7 @@
 package address
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,15 +93,11 @@ func New(cfg Config) (*Manager, error) {
 	if cfg.Routed {
 		cfg.Peers = nil
 	}
-	if cfg.Lifetime == 0 {
-		cfg.Lifetime = DefaultLifetime
-	}
+	cfg.Lifetime = cmp.Or(cfg.Lifetime, DefaultLifetime)
 	if cfg.Lifetime < MinLifetime || cfg.Lifetime%time.Second != 0 {
 		return nil, fmt.Errorf("invalid lifetime %v: must be a positive number of whole seconds", cfg.Lifetime)
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.Default()
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
 	return &Manager{cfg: cfg, host: cfg.Host, wait: probeWait}, nil
 }
 

@@ -1,6 +1,7 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -43,27 +44,13 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
-	if o.HandshakeTimeout == 0 {
-		o.HandshakeTimeout = 5 * time.Second
-	}
-	if o.MaxHandshakes == 0 {
-		o.MaxHandshakes = 256
-	}
-	if o.MaxPerSource == 0 {
-		o.MaxPerSource = 64
-	}
-	if o.MaxPerSecond == 0 {
-		o.MaxPerSecond = 50
-	}
-	if o.MaxUnauthenticated == 0 {
-		o.MaxUnauthenticated = 64
-	}
-	if o.MaxUnauthenticatedPerSource == 0 {
-		o.MaxUnauthenticatedPerSource = 4
-	}
+	o.Logger = cmp.Or(o.Logger, slog.Default())
+	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, 5*time.Second)
+	o.MaxHandshakes = cmp.Or(o.MaxHandshakes, 256)
+	o.MaxPerSource = cmp.Or(o.MaxPerSource, 64)
+	o.MaxPerSecond = cmp.Or(o.MaxPerSecond, 50)
+	o.MaxUnauthenticated = cmp.Or(o.MaxUnauthenticated, 64)
+	o.MaxUnauthenticatedPerSource = cmp.Or(o.MaxUnauthenticatedPerSource, 4)
 	return o
 }
 

@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"net/netip"
@@ -60,9 +61,7 @@ type Program struct {
 
 // New returns the program with empty protocol state; Load fills it.
 func New(cfg Config) *Program {
-	if cfg.Lease == 0 {
-		cfg.Lease = DefaultLease
-	}
+	cfg.Lease = cmp.Or(cfg.Lease, DefaultLease)
 	if cfg.Limits == (state.Limits{}) {
 		cfg.Limits = state.DefaultLimits
 	}

@@ -1,6 +1,7 @@
 package nlm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -102,9 +103,7 @@ func (p *peer) release() { <-p.busy }
 // running. The node must already be the leader. Grants that exist at this point are delivered
 // again, although an earlier leader may already have delivered them.
 func NewCaller(p *Program, cfg CallerConfig) *Caller {
-	if cfg.MapperPort == 0 {
-		cfg.MapperPort = portmap.DefaultPort
-	}
+	cfg.MapperPort = cmp.Or(cfg.MapperPort, portmap.DefaultPort)
 	c := &Caller{
 		cfg: cfg, p: p, newGrants: make(chan struct{}, 1), messages: make(chan message, maxMessages),
 		inFlight: make(chan struct{}, maxMessages), calls: limit.NewSemaphores(maxCalls), answers: limit.NewSemaphores(maxAnswers),

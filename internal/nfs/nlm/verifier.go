@@ -1,6 +1,7 @@
 package nlm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -51,9 +52,7 @@ type NotifyVerifier struct {
 // NewNotifyVerifier returns a verifier for the notifications that m receives. It does not use
 // cfg.Propose.
 func NewNotifyVerifier(m *Monitor, cfg CallerConfig) *NotifyVerifier {
-	if cfg.MapperPort == 0 {
-		cfg.MapperPort = portmap.DefaultPort
-	}
+	cfg.MapperPort = cmp.Or(cfg.MapperPort, portmap.DefaultPort)
 	return &NotifyVerifier{cfg: cfg, m: m, checkedAt: make(map[netip.Addr]time.Time)}
 }
 

@@ -1,6 +1,7 @@
 package portmap
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -122,15 +123,9 @@ type endpoint struct {
 
 // New creates a Server, which answers queries while Run is running.
 func New(cfg Config) *Server {
-	if cfg.Port == 0 {
-		cfg.Port = DefaultPort
-	}
-	if cfg.Socket == "" {
-		cfg.Socket = DefaultSocket
-	}
-	if cfg.Log == nil {
-		cfg.Log = slog.Default()
-	}
+	cfg.Port = cmp.Or(cfg.Port, DefaultPort)
+	cfg.Socket = cmp.Or(cfg.Socket, DefaultSocket)
+	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	s := &Server{
 		cfg: cfg, log: cfg.Log, changed: make(chan struct{}, 1), endpoints: make(map[netip.Addr]*endpoint),
 		registrar: registrar{socket: cfg.Socket, port: cfg.Port, registered: make(map[registration]uint16)}, failing: make(map[string]bool),
@@ -217,7 +212,7 @@ func (s *Server) reconcile(ctx context.Context) (done bool) {
 	status := make(map[netip.Addr]error)
 	taken := make(map[netip.Addr][]Service)
 	for _, ip := range slices.SortedFunc(maps.Keys(mappings), netip.Addr.Compare) {
-		if coveredByWildcard(mappings, ip) { // which sorts first
+		if coveredByWildcard(mappings, ip) { // the wildcard sorts first, so it has been dealt with
 			status[ip] = status[unspecified(ip)]
 			if taken[unspecified(ip)] != nil {
 				taken[ip] = mappings[ip]

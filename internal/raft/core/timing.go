@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -32,18 +33,12 @@ func DefaultTiming() Timing {
 // WithDefaults replaces zero fields with defaults.
 func (t Timing) WithDefaults() Timing {
 	d := DefaultTiming()
-	if t.Tick == 0 {
-		t.Tick = d.Tick
-	}
-	if t.ElectionTicks == 0 {
-		t.ElectionTicks = d.ElectionTicks
-	}
+	t.Tick = cmp.Or(t.Tick, d.Tick)
+	t.ElectionTicks = cmp.Or(t.ElectionTicks, d.ElectionTicks)
 	if t.Lease == 0 {
 		t.Lease = t.Tick * time.Duration(t.ElectionTicks) * 8 / 10
 	}
-	if t.Drift == 0 {
-		t.Drift = t.Lease / 16
-	}
+	t.Drift = cmp.Or(t.Drift, t.Lease/16)
 	return t
 }
 

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -62,15 +63,9 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Paths != nil && c.DialFullSize == nil {
 		return c, errors.New("transport: Config.DialFullSize is required when Config.Paths is set")
 	}
-	if c.Logger == nil {
-		c.Logger = slog.Default()
-	}
-	if c.RedialMin == 0 {
-		c.RedialMin = 20 * time.Millisecond
-	}
-	if c.RedialMax == 0 {
-		c.RedialMax = 500 * time.Millisecond
-	}
+	c.Logger = cmp.Or(c.Logger, slog.Default())
+	c.RedialMin = cmp.Or(c.RedialMin, 20*time.Millisecond)
+	c.RedialMax = cmp.Or(c.RedialMax, 500*time.Millisecond)
 	return c, nil
 }
 

@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -55,23 +56,15 @@ type Options struct {
 }
 
 func (o *Options) setDefaults() error {
-	if o.SegmentBytes == 0 {
-		o.SegmentBytes = DefaultSegmentBytes
-	}
+	o.SegmentBytes = cmp.Or(o.SegmentBytes, DefaultSegmentBytes)
 	o.SegmentBytes = roundUp(o.SegmentBytes, pageBytes)
 	if o.SegmentBytes < MinSegmentBytes || o.SegmentBytes > MaxSegmentBytes {
 		return fmt.Errorf("wal: segments of %d bytes: must be %d to %d", o.SegmentBytes, MinSegmentBytes, int64(MaxSegmentBytes))
 	}
-	if o.FirstBytes == 0 {
-		o.FirstBytes = o.SegmentBytes
-	}
+	o.FirstBytes = cmp.Or(o.FirstBytes, o.SegmentBytes)
 	o.FirstBytes = min(roundUp(max(o.FirstBytes, MinSegmentBytes), pageBytes), o.SegmentBytes)
-	if o.CacheBytes == 0 {
-		o.CacheBytes = DefaultCacheBytes
-	}
-	if o.Spares == 0 {
-		o.Spares = DefaultSpares
-	}
+	o.CacheBytes = cmp.Or(o.CacheBytes, DefaultCacheBytes)
+	o.Spares = cmp.Or(o.Spares, DefaultSpares)
 	if o.Rand == nil {
 		o.Rand = rand.Uint64
 	}

@@ -10,6 +10,7 @@
 package nfsclient
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -173,27 +174,13 @@ const (
 )
 
 func (cfg *Config) setDefaults() {
-	if cfg.MountAddress == "" {
-		cfg.MountAddress = cfg.Address
-	}
-	if cfg.Auth == nil {
-		cfg.Auth = &rpc.Auth{Flavor: rpc.AuthSys, Machine: "holdfast"}
-	}
-	if cfg.Slots <= 0 {
-		cfg.Slots = DefaultSlots
-	}
-	if cfg.IOBytes <= 0 {
-		cfg.IOBytes = DefaultIOBytes
-	}
-	if cfg.DialTimeout <= 0 {
-		cfg.DialTimeout = DefaultDialTimeout
-	}
-	if cfg.ReplyTimeout <= 0 {
-		cfg.ReplyTimeout = DefaultReplyTimeout
-	}
-	if cfg.Log == nil {
-		cfg.Log = slog.New(slog.DiscardHandler)
-	}
+	cfg.MountAddress = cmp.Or(cfg.MountAddress, cfg.Address)
+	cfg.Auth = cmp.Or(cfg.Auth, &rpc.Auth{Flavor: rpc.AuthSys, Machine: "holdfast"})
+	cfg.Slots = cmp.Or(cfg.Slots, DefaultSlots)
+	cfg.IOBytes = cmp.Or(cfg.IOBytes, DefaultIOBytes)
+	cfg.DialTimeout = cmp.Or(cfg.DialTimeout, DefaultDialTimeout)
+	cfg.ReplyTimeout = cmp.Or(cfg.ReplyTimeout, DefaultReplyTimeout)
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 }
 
 // ParseTarget splits "host:/export" or "host:port:/export" (IPv6 hosts in brackets) into an address

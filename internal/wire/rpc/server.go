@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -76,9 +77,7 @@ func NewServer(cfg ServerConfig) *Server {
 	setDefault(&cfg.MaxConns, DefaultMaxConns)
 	setDefault(&cfg.MaxInflightBytes, DefaultMaxInflightBytes)
 	setDefault(&cfg.MaxOutputBytes, DefaultMaxOutputBytes)
-	if cfg.Log == nil {
-		cfg.Log = slog.Default()
-	}
+	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	if cfg.Conn.Log == nil {
 		cfg.Conn.Log = cfg.Log
 	}

@@ -126,9 +126,7 @@ const maxBackConns = 16
 // Sessions with that counter or a higher one are new, so they are tracked from their first request.
 // now is monotonic time in nanoseconds. All leases restart.
 func NewSessionTracker[C comparable](cfg TrackerConfig, next uint64, now int64) *SessionTracker[C] {
-	if cfg.Lease == 0 {
-		cfg.Lease = DefaultLease
-	}
+	cfg.Lease = cmp.Or(cfg.Lease, DefaultLease)
 	return &SessionTracker[C]{
 		lease:           cfg.Lease,
 		courtesyTimeout: cmp.Or(cfg.Courtesy, DefaultCourtesy),

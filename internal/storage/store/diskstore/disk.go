@@ -1,6 +1,7 @@
 package diskstore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -45,15 +46,9 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.CacheBytes == 0 {
-		o.CacheBytes = 32 << 20
-	}
-	if o.MemTableBytes == 0 {
-		o.MemTableBytes = 16 << 20
-	}
-	if o.OpenFiles == 0 {
-		o.OpenFiles = 512
-	}
+	o.CacheBytes = cmp.Or(o.CacheBytes, 32<<20)
+	o.MemTableBytes = cmp.Or(o.MemTableBytes, 16<<20)
+	o.OpenFiles = cmp.Or(o.OpenFiles, 512)
 	if o.Caches == nil {
 		o.Caches = func() bool { return true }
 	}

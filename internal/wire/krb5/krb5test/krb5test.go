@@ -2,6 +2,7 @@
 package krb5test
 
 import (
+	"cmp"
 	"encoding/asn1"
 	"testing"
 	"time"
@@ -73,9 +74,7 @@ func (k *KDC) Token(r Request) ([]byte, *krb5.Context) {
 	if r.Realm == "" {
 		r.Realm = Realm
 	}
-	if r.Lifetime == 0 {
-		r.Lifetime = time.Hour
-	}
+	r.Lifetime = cmp.Or(r.Lifetime, time.Hour)
 	now, client := time.Now().UTC(), types.NewPrincipalName(nametype.KRB_NT_PRINCIPAL, r.Client)
 	server := types.PrincipalName{NameType: nametype.KRB_NT_SRV_HST, NameString: k.keytab.Entries[0].Principal.Components}
 	ticket, key, err := messages.NewTicket(client, r.Realm, server, Realm, types.NewKrbFlags(), k.keytab, k.enctype, k.version, now, now, now.Add(r.Lifetime), now)
