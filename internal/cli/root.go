@@ -134,8 +134,7 @@ func execute(ctx context.Context, o *options, args []string) int {
 	if !errors.Is(err, errSilent) {
 		fmt.Fprintln(o.errOut, "holdfast:", err)
 	}
-	var ee *exitError
-	if errors.As(err, &ee) {
+	if ee, ok := errors.AsType[*exitError](err); ok {
 		return ee.code
 	}
 	return ExitUsage

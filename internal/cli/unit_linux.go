@@ -30,8 +30,7 @@ func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
 	}
 	return func(ctx context.Context, args ...string) (string, error) {
 		out, err := platform.Command(ctx, "systemctl", args...).Output()
-		var exit *exec.ExitError
-		if errors.As(err, &exit) && len(exit.Stderr) > 0 {
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok && len(exit.Stderr) > 0 {
 			err = fmt.Errorf("%w: %s", err, strings.TrimSpace(string(exit.Stderr)))
 		}
 		return strings.TrimSpace(string(out)), err

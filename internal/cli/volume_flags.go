@@ -172,8 +172,7 @@ func checkVolume(spec *config.VolumeSpec) error {
 // volumeUsageError converts validation errors into a usage error, for a single volume that was
 // specified with flags rather than in a file.
 func volumeUsageError(name string, err error) error {
-	var errs config.Errors
-	if errors.As(err, &errs) {
+	if errs, ok := errors.AsType[config.Errors](err); ok {
 		for _, e := range errs {
 			// Drop the volumes[0] prefix, which is meaningless without a file.
 			e.Key = strings.TrimPrefix(strings.TrimPrefix(e.Key, "volumes[0]"), ".")

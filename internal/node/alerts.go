@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -71,10 +72,7 @@ func (a *alerts) watch() {
 func (a *alerts) rebuildDamaged(ctx context.Context, state *cluster.State, s *api.Status) {
 	for _, r := range workflow.AutomaticRebuilds(state, s, capacity.KeptFree) {
 		result, err := a.cluster.Do(ctx, a.id.Name, cluster.Command{RebuildCopy: &r})
-		if err == nil {
-			err = result.Err()
-		}
-		if err != nil && a.ctx.Err() == nil {
+		if err = cmp.Or(err, result.Err()); err != nil && a.ctx.Err() == nil {
 			a.log.Info("failed to start the rebuild of a damaged copy; retrying", "volume", r.Volume, "node", r.Node, "err", err)
 		}
 	}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -95,10 +96,7 @@ func (h *housekeeper) once(ctx context.Context) error {
 		}
 	}
 	r, err := h.cluster.Do(ctx, self.Name, cmd)
-	if err != nil {
-		return err
-	}
-	return r.Err()
+	return cmp.Or(err, r.Err())
 }
 
 // doOnAnyPeer executes a command on any other reachable node. It is needed when this node's address
@@ -130,10 +128,7 @@ func (h *housekeeper) reportDropped(ctx context.Context) error {
 			continue
 		}
 		r, err := h.cluster.Do(ctx, h.id.Name, cluster.Command{CopyDropped: &cluster.CopyDropped{Volume: v.ID, Node: h.id.Node}})
-		if err == nil {
-			err = r.Err()
-		}
-		if err != nil {
+		if err = cmp.Or(err, r.Err()); err != nil {
 			return err
 		}
 	}

@@ -188,12 +188,10 @@ func (s *streamWriter) Write(p []byte) (int, error) {
 
 // StatusOf returns the HTTP status for an error.
 func StatusOf(err error) int {
-	var e *api.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*api.Error](err); ok {
 		return e.Status
 	}
-	var refused *cluster.Error
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*cluster.Error](err); ok {
 		switch refused.Code {
 		case cluster.CodeInvalid:
 			return http.StatusBadRequest

@@ -8,6 +8,7 @@ package peerapi
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -116,10 +117,7 @@ func (c *Client) State(ctx context.Context) (*cluster.State, error) {
 // machine rejects yields a *cluster.Error.
 func (c *Client) Do(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
 	r, err := OpCommand.Call(ctx, c.Conn, cmd)
-	if err == nil {
-		err = r.Err()
-	}
-	return r, err
+	return r, cmp.Or(err, r.Err())
 }
 
 // Blocks calls OpBlocks. The caller must close the result.

@@ -116,8 +116,7 @@ func (d *decoder) usable(key string) bool { return d.has(key) && !d.bad[key] }
 func (d *decoder) parse(text []byte, v any) {
 	f, err := parser.ParseBytes(text, 0, parser.AllowDuplicateMapKey())
 	if err != nil {
-		var syntax yaml.Error
-		if errors.As(err, &syntax) && syntax.GetToken() != nil {
+		if syntax, ok := errors.AsType[yaml.Error](err); ok && syntax.GetToken() != nil {
 			at, message := positionOf(syntax.GetToken()), syntax.GetMessage()
 			if at.line > 0 && at.line <= len(d.lines) && strings.HasPrefix(d.lines[at.line-1], "\t") {
 				message += "; YAML must be indented with spaces"

@@ -95,10 +95,7 @@ func (o *Service) AdminCertificate(ctx context.Context, by string, r api.Certifi
 	// Never hand out a certificate that the cluster has not recorded.
 	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Mirror: r.Mirror, NFS: r.NFS, Issuer: r.Issuer, SignedBy: o.id.Name, Expires: result.Expires}}
 	done, err := o.cluster.Do(ctx, by, cmd)
-	if err == nil {
-		err = done.Err()
-	}
-	return result, err
+	return result, cmp.Or(err, done.Err())
 }
 
 // certificate describes a newly issued certificate.

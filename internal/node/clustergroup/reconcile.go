@@ -1,6 +1,7 @@
 package clustergroup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -49,10 +50,7 @@ func (g *Member) reconcileOnce(ctx context.Context) error {
 	for _, cmd := range g.State().Plan(durable.NodesOf(g.replica.Voters())) {
 		cmd.By = "cluster"
 		r, err := g.Propose(ctx, cmd)
-		if err == nil {
-			err = r.Err()
-		}
-		if err != nil {
+		if err = cmp.Or(err, r.Err()); err != nil {
 			return err
 		}
 	}
@@ -70,10 +68,7 @@ func (g *Member) createCluster(ctx context.Context) error {
 	}
 	first.SealedBy = cluster.NewSealer(g.cfg.Identity.ClusterKey).Public()
 	r, err := g.Propose(ctx, cluster.Command{By: "init", Init: first})
-	if err != nil {
-		return err
-	}
-	return r.Err()
+	return cmp.Or(err, r.Err())
 }
 
 // reconcileMembers adjusts the group's voters to match the state. New nodes that are not responding

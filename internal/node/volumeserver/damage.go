@@ -119,8 +119,7 @@ func (d *damage) open(dir string, failed error) error {
 	if m == nil || !m.StoppedError {
 		return nil
 	}
-	var stopped *stoppedError
-	if errors.As(failed, &stopped) && stopped.mark.Since.Equal(m.Since) { // already tried
+	if stopped, ok := errors.AsType[*stoppedError](failed); ok && stopped.mark.Since.Equal(m.Since) { // already tried
 		return m.errStopped()
 	}
 	d.log.Info("this copy was stopped by damage; reading all of its metadata", "since", m.Since)

@@ -241,8 +241,7 @@ func (l *Log) explain(seg *segment, err error) error {
 	if seg.detached {
 		return ErrCompacted
 	}
-	var bad *checksumError
-	if errors.As(err, &bad) {
+	if bad, ok := errors.AsType[*checksumError](err); ok {
 		return &CorruptError{File: seg.name, Offset: bad.off, Reason: bad.Error()}
 	}
 	return fmt.Errorf("wal: read %s: %w", seg.name, err)

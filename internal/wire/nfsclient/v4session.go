@@ -227,8 +227,7 @@ func (s *session) do(ctx context.Context, req request) error {
 
 // countLostState counts err if it indicates lost state, and returns it.
 func (s *session) countLostState(err error) error {
-	var status nfsstatus.Status
-	if errors.As(err, &status) && isLostState(status) {
+	if status, ok := errors.AsType[nfsstatus.Status](err); ok && isLostState(status) {
 		s.lostState.Add(1)
 	}
 	return err
