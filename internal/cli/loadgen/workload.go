@@ -1,6 +1,7 @@
 package loadgen
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,17 +37,11 @@ func (cfg *WorkloadConfig) setDefaults() {
 	if cfg.Dir == "" {
 		cfg.Dir = fmt.Sprintf("workload-%d", time.Now().UnixNano())
 	}
-	setDefault(&cfg.Writers, 2)
-	setDefault(&cfg.FileBytes, 8<<20)
-	setDefault(&cfg.Files, 8)
-	setDefault(&cfg.Names, 200)
-	setDefault(&cfg.LockInterval, 20*time.Millisecond)
-}
-
-func setDefault[T int | time.Duration](v *T, def T) {
-	if *v == 0 {
-		*v = def
-	}
+	cfg.Writers = cmp.Or(cfg.Writers, 2)
+	cfg.FileBytes = cmp.Or(cfg.FileBytes, 8<<20)
+	cfg.Files = cmp.Or(cfg.Files, 8)
+	cfg.Names = cmp.Or(cfg.Names, 200)
+	cfg.LockInterval = cmp.Or(cfg.LockInterval, 20*time.Millisecond)
 }
 
 // errorPause keeps a worker whose calls fail from spinning.

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -147,13 +148,6 @@ const (
 	DefaultMaxEntryBytes      = 8 << 20
 )
 
-func orDefault[T comparable](v *T, d T) {
-	var zero T
-	if *v == zero {
-		*v = d
-	}
-}
-
 func (c Config) withDefaults() (Config, error) {
 	c.Timing = c.Timing.WithDefaults()
 	if c.Ticks == nil {
@@ -163,9 +157,9 @@ func (c Config) withDefaults() (Config, error) {
 		if c.StateMachine == nil {
 			c.StateMachine = durable.NewWitnessStateMachine(c.Log)
 		}
-		orDefault(&c.CheckpointBytes, witnessCheckpointBytes)
-		orDefault(&c.RetainBytes, witnessRetainBytes)
-		orDefault(&c.RetainMaxBytes, witnessRetainMaxBytes)
+		c.CheckpointBytes = cmp.Or(c.CheckpointBytes, witnessCheckpointBytes)
+		c.RetainBytes = cmp.Or(c.RetainBytes, witnessRetainBytes)
+		c.RetainMaxBytes = cmp.Or(c.RetainMaxBytes, witnessRetainMaxBytes)
 	}
 	if c.Log == nil || c.Meta == nil || c.StateMachine == nil || c.Transport == nil || c.Clock == nil || c.Fatal == nil {
 		return c, errors.New("replica: configuration is incomplete")
@@ -176,17 +170,17 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Event == nil {
 		c.Event = func(Event) {}
 	}
-	orDefault(&c.Logger, slog.Default())
+	c.Logger = cmp.Or(c.Logger, slog.Default())
 	if c.Name == nil {
 		c.Name = func(member MemberID) string { return strconv.FormatUint(uint64(member), 10) }
 	}
-	orDefault(&c.CheckpointBytes, DefaultCheckpointBytes)
-	orDefault(&c.CheckpointInterval, DefaultCheckpointInterval)
-	orDefault(&c.BurstPause, DefaultBurstPause)
-	orDefault(&c.RetainBytes, DefaultRetainBytes)
-	orDefault(&c.RetainMaxBytes, DefaultRetainMaxBytes)
-	orDefault(&c.QueueBytes, DefaultQueueBytes)
-	orDefault(&c.MaxEntryBytes, DefaultMaxEntryBytes)
+	c.CheckpointBytes = cmp.Or(c.CheckpointBytes, DefaultCheckpointBytes)
+	c.CheckpointInterval = cmp.Or(c.CheckpointInterval, DefaultCheckpointInterval)
+	c.BurstPause = cmp.Or(c.BurstPause, DefaultBurstPause)
+	c.RetainBytes = cmp.Or(c.RetainBytes, DefaultRetainBytes)
+	c.RetainMaxBytes = cmp.Or(c.RetainMaxBytes, DefaultRetainMaxBytes)
+	c.QueueBytes = cmp.Or(c.QueueBytes, DefaultQueueBytes)
+	c.MaxEntryBytes = cmp.Or(c.MaxEntryBytes, DefaultMaxEntryBytes)
 	return c, c.Timing.Validate()
 }
 

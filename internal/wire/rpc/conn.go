@@ -114,21 +114,15 @@ type ConnConfig struct {
 }
 
 func (cfg *ConnConfig) setDefaults() {
-	setDefault(&cfg.MaxRecord, DefaultMaxRecord)
-	setDefault(&cfg.MaxInflight, DefaultMaxInflight)
-	setDefault(&cfg.MaxQueued, DefaultMaxQueued)
-	setDefault(&cfg.WriteTimeout, DefaultWriteTimeout)
-	setDefault(&cfg.ReadTimeout, DefaultReadTimeout)
+	cfg.MaxRecord = cmp.Or(cfg.MaxRecord, DefaultMaxRecord)
+	cfg.MaxInflight = cmp.Or(cfg.MaxInflight, DefaultMaxInflight)
+	cfg.MaxQueued = cmp.Or(cfg.MaxQueued, DefaultMaxQueued)
+	cfg.WriteTimeout = cmp.Or(cfg.WriteTimeout, DefaultWriteTimeout)
+	cfg.ReadTimeout = cmp.Or(cfg.ReadTimeout, DefaultReadTimeout)
 	if cfg.Alloc == nil {
 		cfg.Alloc = func(n int) []byte { return make([]byte, n) }
 	}
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
-}
-
-func setDefault[T int | int64 | time.Duration](v *T, def T) {
-	if *v == 0 {
-		*v = def
-	}
 }
 
 // Conn is a connection on which both ends may make calls. All methods are safe for concurrent use.

@@ -74,9 +74,9 @@ func NewGate(name string, conns int, log *slog.Logger) *inbound.Gate {
 
 // NewServer creates a server. cfg.Conn.Handler must be set.
 func NewServer(cfg ServerConfig) *Server {
-	setDefault(&cfg.MaxConns, DefaultMaxConns)
-	setDefault(&cfg.MaxInflightBytes, DefaultMaxInflightBytes)
-	setDefault(&cfg.MaxOutputBytes, DefaultMaxOutputBytes)
+	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
+	cfg.MaxInflightBytes = cmp.Or(cfg.MaxInflightBytes, DefaultMaxInflightBytes)
+	cfg.MaxOutputBytes = cmp.Or(cfg.MaxOutputBytes, DefaultMaxOutputBytes)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	if cfg.Conn.Log == nil {
 		cfg.Conn.Log = cfg.Log
