@@ -11,16 +11,16 @@ import (
 // maxAcks bounds the number of recorded acknowledgements. A normal drill stays far below it.
 const maxAcks = 1 << 20
 
-// ackLog records when writes were acknowledged. The zero value is ready for use.
-type ackLog struct {
+// AckLog records when writes were acknowledged. The zero value is ready for use.
+type AckLog struct {
 	mu        sync.Mutex // guards the fields below
 	times     []time.Time
 	latencies []time.Duration
 	more      wait.Changes
 }
 
-// add records a write that started at begin and was acknowledged at end.
-func (l *ackLog) add(begin, end time.Time) {
+// Add records a write that started at begin and was acknowledged at end.
+func (l *AckLog) Add(begin, end time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.times) == maxAcks {
@@ -30,16 +30,16 @@ func (l *ackLog) add(begin, end time.Time) {
 	l.more.Signal()
 }
 
-func (l *ackLog) count() int {
+func (l *AckLog) count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.times)
 }
 
-// gap returns the longest pause between consecutive acknowledgements, considering only pauses that
+// Gap returns the longest pause between consecutive acknowledgements, considering only pauses that
 // overlap the window [from, to]. A pause that is still in progress counts until the end of the
 // window.
-func (l *ackLog) gap(from, to time.Time) time.Duration {
+func (l *AckLog) Gap(from, to time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var longest time.Duration
@@ -58,7 +58,7 @@ func (l *ackLog) gap(from, to time.Time) time.Duration {
 }
 
 // median returns the median write latency.
-func (l *ackLog) median() time.Duration {
+func (l *AckLog) median() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.latencies) == 0 {

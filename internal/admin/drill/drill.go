@@ -132,7 +132,7 @@ func rehearse(ctx context.Context, cfg *Config, p *probe, res *api.DrillResult) 
 		}
 		cfg.Note(fmt.Sprintf("%s is the leader, continuing to write", to))
 		stopped = p.runFor(ctx, cfg.SteadyTime)
-		res.Outages = append(res.Outages, api.DrillOutage{From: from, To: to, MoveMS: millis(took), OutageMS: millis(p.acks.gap(begin, time.Now()))})
+		res.Outages = append(res.Outages, api.DrillOutage{From: from, To: to, MoveMS: millis(took), OutageMS: millis(p.acks.Gap(begin, time.Now()))})
 		if !stopped {
 			p.testLock(ctx)
 		}

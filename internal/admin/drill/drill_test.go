@@ -204,7 +204,7 @@ func TestRun(t *testing.T) {
 	}{
 		{"nothing is lost", &server{rootUID: 1000}, nil, ""},
 		{"write lost", &server{drop: 20}, nil, "write number 19 was acknowledged but is missing"},
-		{"write fails", &server{fail: 20}, nil, "NFS status IO"},
+		{"write fails", &server{fail: 20}, nil, "status IO"},
 		{"lock lost", &server{}, func(s *server) error { s.locked = ""; return nil }, "another client could take it"},
 		{"never comes back", &server{}, func(s *server) error { s.away = make(chan struct{}); return nil }, "not acknowledged within 1m0s"},
 	} {
@@ -301,9 +301,9 @@ func TestInterrupt(t *testing.T) {
 func TestGap(t *testing.T) {
 	start := time.Unix(1000, 0)
 	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
-	var l ackLog
+	var l AckLog
 	for _, ms := range []int{0, 10, 20, 120, 130, 400} {
-		l.add(at(ms-2), at(ms))
+		l.Add(at(ms-2), at(ms))
 	}
 	for _, tt := range []struct{ from, to, want int }{
 		{0, 30, 100},    // the gap extends beyond the window
@@ -311,11 +311,57 @@ func TestGap(t *testing.T) {
 		{125, 500, 270}, // from 130 to 400
 		{401, 450, 50},  // nothing since 400
 	} {
-		if got := l.gap(at(tt.from), at(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
+		if got := l.Gap(at(tt.from), at(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
 			t.Errorf("%d to %d: %v, want %d ms", tt.from, tt.to, got, tt.want)
 		}
 	}
 	if l.median() != 2*time.Millisecond {
 		t.Errorf("median %v", l.median())
+	}
+}
+
+func TestGapWindows(t *testing.T) {
+	base := time.Unix(1000, 0)
+	ms := func(n int) time.Time { return base.Add(time.Duration(n) * time.Millisecond) }
+	tests := []struct {
+		name     string
+		acks     []int
+		from, to int
+		want     int
+	}{
+		{"nothing", nil, 0, 100, 100},
+		{"inside", []int{0, 10, 20, 300, 310}, 5, 400, 280},
+		{"outside before", []int{0, 500, 510, 520}, 505, 520, 10},
+		{"outside after", []int{0, 10, 20, 500}, 0, 15, 10},
+		{"reaches in", []int{0, 300, 310}, 200, 310, 300},
+		{"reaches out", []int{0, 10, 300}, 5, 100, 290},
+		{"not ended", []int{0, 10}, 5, 250, 240},
+		{"begins with the window", []int{150, 160}, 100, 165, 50},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			var l AckLog
+			for _, a := range tt.acks {
+				l.Add(base, ms(a))
+			}
+			if got := l.Gap(ms(tt.from), ms(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
+				t.Errorf("gap %v, want %d ms", got, tt.want)
+			}
+		})
+	}
+}
+
+func TestGapForgetsOldest(t *testing.T) {
+	var l AckLog
+	base := time.Unix(1000, 0)
+	for i := range maxAcks + 10 {
+		l.Add(base, base.Add(time.Duration(i)*time.Second))
+	}
+	if l.count() > maxAcks {
+		t.Errorf("%d acknowledgements are kept", l.count())
+	}
+	end := base.Add((maxAcks + 9) * time.Second)
+	if got := l.Gap(end.Add(-time.Hour), end); got != time.Second {
+		t.Errorf("gap %v", got)
 	}
 }

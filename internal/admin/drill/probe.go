@@ -32,7 +32,7 @@ type probe struct {
 	client, other   Client
 	file, otherFile File
 	name            string
-	acks            ackLog
+	acks            AckLog
 
 	quit    chan struct{} // closed by stop
 	stopped chan struct{} // closed when the writer has exited
@@ -142,7 +142,7 @@ func (p *probe) start(ctx context.Context, timeout time.Duration) {
 				p.mu.Unlock()
 				return
 			}
-			p.acks.add(begin, time.Now())
+			p.acks.Add(begin, time.Now())
 		}
 	}()
 }

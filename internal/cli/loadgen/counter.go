@@ -3,6 +3,7 @@ package loadgen
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -74,7 +75,7 @@ func (c *counter) step(ctx context.Context) error {
 func (c *counter) increment(ctx context.Context, s *counterSide) error {
 	for !s.locked {
 		err := s.file.Lock(ctx, s.owner, nfsclient.WriteLock, 0, 8)
-		if err != nil && !isStatus(err, nfsstatus.ErrDenied) {
+		if err != nil && !errors.Is(err, nfsstatus.ErrDenied) {
 			return err
 		}
 		if s.locked = err == nil; !s.locked {

@@ -2,6 +2,7 @@ package loadgen
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"holdfast/internal/wire/nfsclient"
@@ -64,7 +65,7 @@ func (h *lockWorker) try(ctx context.Context, i int) error {
 	switch {
 	case err == nil:
 		h.w.findings.addLostLock("bytes %d to %d of %s are locked, but another client could lock them", at, at+heldBytes-1, heldName)
-	case !isStatus(err, nfsstatus.ErrDenied):
+	case !errors.Is(err, nfsstatus.ErrDenied):
 		return fmt.Errorf("testing a lock on %s: %w", heldName, err)
 	}
 	err = h.other.TestLock(ctx, tester, nfsclient.WriteLock, at+heldBytes, heldStride-heldBytes)

@@ -2,6 +2,7 @@ package loadgen
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"holdfast/internal/wire/nfsclient"
@@ -40,7 +41,7 @@ func (n *names) step(ctx context.Context) error {
 	name, renamed := fmt.Sprintf("new-%08d", id), fmt.Sprintf("name-%08d", id)
 	f, err := n.client.Open(ctx, n.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 	switch {
-	case isStatus(err, nfsstatus.ErrExist):
+	case errors.Is(err, nfsstatus.ErrExist):
 		n.w.findings.addDuplicate(1, "creation of %s: file already exists", name)
 		n.record(name) // the file must exist now
 		return nil
@@ -52,7 +53,7 @@ func (n *names) step(ctx context.Context) error {
 	}
 	err = n.client.Rename(ctx, n.dir, name, n.dir, renamed)
 	switch {
-	case isStatus(err, nfsstatus.ErrNoEnt):
+	case errors.Is(err, nfsstatus.ErrNoEnt):
 		n.w.findings.addDuplicate(1, "rename of %s: file does not exist", name)
 	case err != nil:
 		return fmt.Errorf("renaming %s: %w", name, err)
@@ -74,7 +75,7 @@ func (n *names) removeOldest(ctx context.Context) error {
 	name := n.order[0]
 	err := n.client.Remove(ctx, n.dir, name)
 	switch {
-	case isStatus(err, nfsstatus.ErrNoEnt):
+	case errors.Is(err, nfsstatus.ErrNoEnt):
 		n.w.findings.addDuplicate(1, "removal of %s: file does not exist", name)
 	case err != nil:
 		return fmt.Errorf("removing %s: %w", name, err)

@@ -3,14 +3,13 @@ package loadgen
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/admin/drill"
 	"holdfast/internal/wire/nfsclient"
-	"holdfast/internal/wire/nfsstatus"
 )
 
 // WorkloadConfig configures StartWorkload. Zero values select the defaults.
@@ -61,7 +60,7 @@ type worker interface {
 type Workload struct {
 	cfg        WorkloadConfig
 	dir        nfsclient.Handle
-	acks       ackLog // of the first writer
+	acks       drill.AckLog // of the first writer
 	lockWorker *lockWorker
 	workers    []worker
 
@@ -207,7 +206,7 @@ func (w *Workload) Live() Live {
 // Gap returns the longest time that a writer went without an acknowledged write in the window
 // [from, to]. A gap that extends beyond the window counts in full. A gap that is still open counts
 // until the end of the window.
-func (w *Workload) Gap(from, to time.Time) time.Duration { return w.acks.gap(from, to) }
+func (w *Workload) Gap(from, to time.Time) time.Duration { return w.acks.Gap(from, to) }
 
 // Stop waits for every worker to finish its current step and exit. The locks stay held. Stop may be
 // called more than once.
@@ -250,14 +249,4 @@ func (w *Workload) report() Report {
 func (w *Workload) Close(ctx context.Context) {
 	w.Stop()
 	w.closeClients(ctx)
-}
-
-// isStatus reports whether err is one of the statuses.
-func isStatus(err error, statuses ...nfsstatus.Status) bool {
-	for _, s := range statuses {
-		if errors.Is(err, s) {
-			return true
-		}
-	}
-	return false
 }

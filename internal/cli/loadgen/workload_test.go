@@ -41,12 +41,6 @@ func until(t *testing.T, w *Workload, enough func() bool) {
 	}
 }
 
-func (l *ackLog) count() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.times)
-}
-
 func TestWorkloadHealthy(t *testing.T) {
 	r := runWorkload(t, newFakeServer())
 	if !r.OK() || len(r.Problems) != 0 {
@@ -90,52 +84,6 @@ func TestWorkloadDetectsFaults(t *testing.T) {
 				t.Errorf("not found, or something else: %+v", r)
 			}
 		})
-	}
-}
-
-func TestGap(t *testing.T) {
-	base := time.Unix(1000, 0)
-	ms := func(n int) time.Time { return base.Add(time.Duration(n) * time.Millisecond) }
-	tests := []struct {
-		name     string
-		acks     []int
-		from, to int
-		want     int
-	}{
-		{"nothing", nil, 0, 100, 100},
-		{"inside", []int{0, 10, 20, 300, 310}, 5, 400, 280},
-		{"outside before", []int{0, 500, 510, 520}, 505, 520, 10},
-		{"outside after", []int{0, 10, 20, 500}, 0, 15, 10},
-		{"reaches in", []int{0, 300, 310}, 200, 310, 300},
-		{"reaches out", []int{0, 10, 300}, 5, 100, 290},
-		{"not ended", []int{0, 10}, 5, 250, 240},
-		{"begins with the window", []int{150, 160}, 100, 165, 50},
-	}
-	for _, tt := range tests {
-		t.Run(tt.name, func(t *testing.T) {
-			var l ackLog
-			for _, a := range tt.acks {
-				l.add(ms(a))
-			}
-			if got := l.gap(ms(tt.from), ms(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
-				t.Errorf("gap %v, want %d ms", got, tt.want)
-			}
-		})
-	}
-}
-
-func TestGapForgetsOldest(t *testing.T) {
-	var l ackLog
-	base := time.Unix(1000, 0)
-	for i := range ackHistory + 10 {
-		l.add(base.Add(time.Duration(i) * time.Second))
-	}
-	if l.count() != ackHistory {
-		t.Errorf("%d acknowledgements are kept", l.count())
-	}
-	end := base.Add((ackHistory + 9) * time.Second)
-	if got := l.gap(base.Add(100*time.Second), end); got != time.Second {
-		t.Errorf("gap %v", got)
 	}
 }
 

@@ -3,6 +3,7 @@ package loadgen
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"time"
@@ -89,13 +90,14 @@ func (wr *writer) step(ctx context.Context) error {
 		return wr.rotate(ctx, f)
 	}
 	wr.buf = appendRecord(wr.buf[:0], wr.id, wr.next)
+	began := time.Now()
 	if err := f.file.Write(ctx, wr.buf, uint64(f.acked)); err != nil {
 		return fmt.Errorf("appending to %s at %d: %w", f.name, f.acked, err)
 	}
 	f.acked += len(wr.buf)
 	wr.next++
 	if wr.id == 0 {
-		wr.w.acks.add(time.Now())
+		wr.w.acks.Add(began, time.Now())
 	}
 	wr.w.recordOps(1, len(wr.buf))
 	return nil
@@ -138,7 +140,7 @@ func (wr *writer) check(ctx context.Context, c Client, f *recordFile) error {
 		return nil
 	}
 	file, err := c.Open(ctx, wr.w.dir, f.name, nfsclient.OpenOptions{Read: true})
-	if isStatus(err, nfsstatus.ErrNoEnt) {
+	if errors.Is(err, nfsstatus.ErrNoEnt) {
 		wr.w.findings.addLost(uint64(f.acked), "%s is missing (%d acknowledged bytes)", f.name, f.acked)
 		return nil
 	}
