@@ -6,11 +6,13 @@
 package api
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // SocketName is the name of the admin socket in a node's data directory.
@@ -30,6 +32,14 @@ func (e *Error) Error() string { return e.Message }
 // Errorf returns an Error with the given HTTP status.
 func Errorf(status int, format string, args ...any) *Error {
 	return &Error{Status: status, Message: fmt.Sprintf(format, args...)}
+}
+
+// HTTPStatus returns the status with which a node has refused a request, or 0 for any other error.
+func HTTPStatus(err error) int {
+	if refused, ok := errors.AsType[*Error](err); ok {
+		return refused.Status
+	}
+	return 0
 }
 
 // None is the options of a request that has none.
@@ -70,3 +80,13 @@ const WitnessBit = 1 << 32
 // AlertCrowded is the alert code for a node with too many volumes. This alert is shown immediately
 // when an administrator creates a volume.
 const AlertCrowded = "crowded"
+
+// Printable replaces line breaks, other control characters and invalid UTF-8.
+func Printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return '?'
+		}
+		return r
+	}, text)
+}

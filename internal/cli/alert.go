@@ -167,7 +167,7 @@ Exit code: 0 if every message was accepted, 1 otherwise.`,
 					if d.Error != "" {
 						result = "FAILED: " + strings.TrimSuffix(d.Error+": "+d.Output, ": ")
 					}
-					o.sayf("channel %s from node %s: %s", d.Channel, d.Node, sanitize(result))
+					o.sayf("channel %s from node %s: %s", d.Channel, d.Node, api.Printable(result))
 				}
 				return nil
 			})

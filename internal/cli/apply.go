@@ -291,8 +291,7 @@ node lacks something.`,
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
-			var refused *api.Error
-			if err := p.inspect(cmd, o); err != nil && !(errors.As(err, &refused) && refused.Status == http.StatusForbidden) {
+			if err := p.inspect(cmd, o); err != nil && api.HTTPStatus(err) != http.StatusForbidden {
 				return withCode(ExitUsage, err)
 			}
 			if err := o.showPlan(p, true); err != nil {

@@ -228,9 +228,9 @@ func checkSource(args []string, where *config.Repository) error {
 func jobText(s *api.JobState) string {
 	switch {
 	case s.Error != "":
-		return "failed: " + sanitize(s.Error)
+		return "failed: " + api.Printable(s.Error)
 	case s.Progress != "":
-		return sanitize(s.Progress)
+		return api.Printable(s.Progress)
 	case s.Age > s.MaxAge:
 		return "late"
 	case s.Newest.IsZero():
@@ -316,7 +316,7 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 				if b.Damaged {
 					b.Name += " (damaged)"
 				}
-				return []any{sanitize(b.Name), b.Files, humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes)}
+				return []any{api.Printable(b.Name), b.Files, humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes)}
 			})
 		},
 	}
@@ -336,7 +336,7 @@ func (o *options) sayOmitted(b *api.Backup) {
 		o.sayf("note: the backup is of a copy that may have been out of date. %s", completeText(b.Time))
 	}
 	if len(b.Omitted) > 0 {
-		o.sayf("note: the backup does not include the export %s", sanitize(strings.Join(b.Omitted, ", nor ")))
+		o.sayf("note: the backup does not include the export %s", api.Printable(strings.Join(b.Omitted, ", nor ")))
 	}
 }
 
@@ -344,11 +344,11 @@ func (o *options) sayLosses(all *api.BackupLosses) {
 	for _, l := range all.Lost {
 		switch l.Kind {
 		case api.LostData:
-			o.sayf("  lost: %s at offset %d of %s", count(int(l.Bytes), "byte", "bytes"), l.Offset, sanitize(l.Path))
+			o.sayf("  lost: %s at offset %d of %s", count(int(l.Bytes), "byte", "bytes"), l.Offset, api.Printable(l.Path))
 		case api.LostEntries:
-			o.sayf("  lost: some of the names in %s", sanitize(l.Path))
+			o.sayf("  lost: some of the names in %s", api.Printable(l.Path))
 		default:
-			o.sayf("  lost: all of %s", sanitize(l.Path))
+			o.sayf("  lost: all of %s", api.Printable(l.Path))
 		}
 	}
 	if all.Unlisted > 0 {
@@ -360,14 +360,14 @@ func (o *options) printVerification(v *api.Verification, args []string, all bool
 	err := o.print(v, func() error {
 		for _, b := range v.Backups {
 			if b.Complete {
-				o.sayf("backup %s can be restored: %s and %s of data in %s", sanitize(b.Name), count(int(b.ReadNames), "name", "names"), humanize.IBytes(b.ReadBytes), sanitize(api.List(b.Exports)))
+				o.sayf("backup %s can be restored: %s and %s of data in %s", api.Printable(b.Name), count(int(b.ReadNames), "name", "names"), humanize.IBytes(b.ReadBytes), api.Printable(api.List(b.Exports)))
 			} else {
-				o.sayf("backup %s is damaged:", sanitize(b.Name))
+				o.sayf("backup %s is damaged:", api.Printable(b.Name))
 				o.sayLosses(&b.BackupLosses)
 			}
 		}
 		for _, text := range v.Damage {
-			o.sayf("damaged: %s", sanitize(text))
+			o.sayf("damaged: %s", api.Printable(text))
 		}
 		if v.Intact {
 			o.sayf("all %d objects (%s) are intact", v.Objects, humanize.IBytes(v.Bytes))
@@ -481,14 +481,14 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 				return err
 			}
 			err = o.print(res, func() error {
-				o.sayf("restored %s from backup %s", cmp.Or(sanitize(api.List(res.Paths)), "nothing"), sanitize(res.Name))
+				o.sayf("restored %s from backup %s", cmp.Or(api.Printable(api.List(res.Paths)), "nothing"), api.Printable(res.Name))
 				o.sayLosses(&res.BackupLosses)
 				o.sayOmitted(&res.Backup)
 				for _, path := range res.Missing {
-					o.sayf("warning: the export %s is not in this backup, so nothing was restored to it", sanitize(path))
+					o.sayf("warning: the export %s is not in this backup, so nothing was restored to it", api.Printable(path))
 				}
 				for _, path := range res.Unexported {
-					o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS", sanitize(path), args[0])
+					o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS", api.Printable(path), args[0])
 				}
 				return nil
 			})

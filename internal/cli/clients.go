@@ -140,7 +140,7 @@ func lockedFile(l *api.LockStatus) string {
 	if l.Path == "" {
 		return fmt.Sprintf("inode %d", l.Inode)
 	}
-	return sanitize(l.Path)
+	return api.Printable(l.Path)
 }
 
 func lockedBytes(l *api.LockStatus) string {

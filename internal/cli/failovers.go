@@ -134,9 +134,9 @@ func (o *options) printFailover(f *api.Failover) error {
 
 func causeText(f *api.Failover) string {
 	if f.By != "" {
-		return sanitize(f.Cause + " (" + f.By + ")")
+		return api.Printable(f.Cause + " (" + f.By + ")")
 	}
-	return sanitize(f.Cause)
+	return api.Printable(f.Cause)
 }
 
 func outageText(f *api.Failover) string {

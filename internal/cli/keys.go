@@ -138,7 +138,7 @@ func (o *options) printKeys(keys *api.Keys) error {
 	}
 	return o.print(keys, func() error {
 		line := func(name, format string, args ...any) {
-			o.sayf("%-12s %s", name, sanitize(fmt.Sprintf(format, args...)))
+			o.sayf("%-12s %s", name, api.Printable(fmt.Sprintf(format, args...)))
 		}
 		if len(keys.Keytab) == 0 {
 			line("keytab", "none")

@@ -152,7 +152,7 @@ func offsiteSummary(v *api.VolumeStatus) (lines []string) {
 		return lines
 	}
 	m := slices.MaxFunc(v.Mirrors, func(a, b api.MirrorStatus) int { return cmp.Compare(a.Age, b.Age) })
-	text := "mirror of " + sanitize(m.Export) + " in " + v.Name + ": " + sideText(&m) + " here, lag " + durationText(m.Age)
+	text := "mirror of " + api.Printable(m.Export) + " in " + v.Name + ": " + sideText(&m) + " here, lag " + durationText(m.Age)
 	if m.Newest.IsZero() {
 		text += " (no complete transfer is known)"
 	}
@@ -189,9 +189,9 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			}
 			return printList(o, rows, "no mirrors found: add one with `holdfast mirror set`", []string{"VOLUME", "EXPORT", "SIDE", "LAG", "STATE"}, func(r mirrorRow) []any {
 				if r.Status == nil {
-					return []any{r.Volume, sanitize(r.Spec.Export), "", "", "unknown"}
+					return []any{r.Volume, api.Printable(r.Spec.Export), "", "", "unknown"}
 				}
-				return []any{r.Volume, sanitize(r.Spec.Export), sideText(r.Status), durationText(r.Status.Age), jobText(&r.Status.JobState)}
+				return []any{r.Volume, api.Printable(r.Spec.Export), sideText(r.Status), durationText(r.Status.Age), jobText(&r.Status.JobState)}
 			})
 		},
 	}
@@ -212,7 +212,7 @@ func newMirrorAction(o *options, action api.MirrorAction, short, long, forceHelp
 				return err
 			}
 			return o.print(res, func() error {
-				o.sayf("%s is %s; %s", sanitize(res.Export), sideText(&res.MirrorStatus), sanitize(cmp.Or(res.Note, "the other cluster has its changes up to "+timeText(res.Newest))))
+				o.sayf("%s is %s; %s", api.Printable(res.Export), sideText(&res.MirrorStatus), api.Printable(cmp.Or(res.Note, "the other cluster has its changes up to "+timeText(res.Newest))))
 				return nil
 			})
 		},

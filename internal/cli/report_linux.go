@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/cli/bugreport"
 )
@@ -60,7 +61,7 @@ was not written.`,
 				Missing map[string]string `json:"missing,omitempty"`
 			}{name, r.Missing}, func() error {
 				for _, line := range r.MissingText() {
-					m.o.sayf("missing: %s", sanitize(line))
+					m.o.sayf("missing: %s", api.Printable(line))
 				}
 				m.o.sayf("wrote %s with %s", name, count(len(r.Files), "file", "files"))
 				return nil

@@ -143,13 +143,12 @@ func execute(ctx context.Context, o *options, args []string) int {
 // withDefaultCode attaches an exit code to a command's error if it has none.
 func withDefaultCode(err error) error {
 	var ee *exitError
-	var answer *api.Error
 	switch {
 	case err == nil, errors.As(err, &ee):
 		return err
 	case errors.Is(err, context.Canceled):
 		return withCode(ExitFailed, errors.New("interrupted"))
-	case errors.As(err, &answer) && answer.Status == http.StatusBadRequest:
+	case api.HTTPStatus(err) == http.StatusBadRequest:
 		return withCode(ExitUsage, err)
 	}
 	return withCode(ExitFailed, err)

@@ -201,7 +201,7 @@ Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 					if s.LockedUntil.After(time.Now()) {
 						locked = timeText(s.LockedUntil)
 					}
-					return []any{s.Path, s.Name, timeText(s.Time), humanize.IBytes(s.Used.Bytes), humanize.IBytes(s.UniqueBytes), humanize.IBytes(s.CumulativeBytes), sanitize(s.Owner), locked}
+					return []any{s.Path, s.Name, timeText(s.Time), humanize.IBytes(s.Used.Bytes), humanize.IBytes(s.UniqueBytes), humanize.IBytes(s.CumulativeBytes), api.Printable(s.Owner), locked}
 				})
 		},
 	}
@@ -254,7 +254,7 @@ Exit code: 0 if the snapshot was deleted, 2 if it was not confirmed, 1 otherwise
 					if len(shown) > 10 {
 						shown = slices.Concat(doomed[:8], []string{"...", r.name})
 					}
-					what += fmt.Sprintf(", and all older ones (%d snapshots in all: %s),", len(doomed), sanitize(strings.Join(shown, ", ")))
+					what += fmt.Sprintf(", and all older ones (%d snapshots in all: %s),", len(doomed), api.Printable(strings.Join(shown, ", ")))
 				}
 			}
 			if slices.ContainsFunc(doomed, func(name string) bool { return strings.HasPrefix(name, "backup-") }) {
@@ -432,7 +432,7 @@ Exit code: 0 if the list is complete, 3 if --limit cut it short, 1 otherwise.`,
 					if d.OldPath != "" {
 						path = d.OldPath + " -> " + path
 					}
-					o.sayf("%-8s  %s", d.Kind, sanitize(path))
+					o.sayf("%-8s  %s", d.Kind, api.Printable(path))
 				}
 				return nil
 			})

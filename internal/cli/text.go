@@ -6,8 +6,9 @@ import (
 	"os"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
+
+	"holdfast/client/api"
 )
 
 // style is the appearance of a cell on a terminal.
@@ -118,20 +119,10 @@ func printList[T any](o *options, all []T, none string, columns []string, cells 
 	})
 }
 
-// sanitize replaces unprintable characters in a name that a client chose.
-func sanitize(s string) string {
-	return strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) {
-			return '?'
-		}
-		return r
-	}, s)
-}
-
 // printable sanitizes s and truncates it to fit in a table.
 func printable(s string) string {
 	const most = 40
-	clean := sanitize(s)
+	clean := api.Printable(s)
 	if r := []rune(clean); len(r) > most {
 		clean = string(r[:most-1]) + "…"
 	}

@@ -165,7 +165,7 @@ func printTop(w io.Writer, p painter, top *api.Top, lists []string, most, width 
 			if name == "" {
 				r.Name = ""
 			}
-			t.row(numberText(r.Ops), rateText(r.ReadBytes), rateText(r.WrittenBytes), latencyText(r.Latency), latencyText(r.MaxLatency), r.Volume, sanitize(r.Name))
+			t.row(numberText(r.Ops), rateText(r.ReadBytes), rateText(r.WrittenBytes), latencyText(r.Latency), latencyText(r.MaxLatency), r.Volume, api.Printable(r.Name))
 		}
 	}
 	if t.rows == nil {

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
@@ -232,13 +233,13 @@ func (a *Arbiter) WatchdogProblem(node uint64) string {
 }
 
 // DRBD returns what a node last reported about a DRBD resource.
-func (a *Arbiter) DRBD(node uint64, resource string) (DRBDReport, bool) {
+func (a *Arbiter) DRBD(node uint64, resource string) (api.DRBDStatus, bool) {
 	if n := a.nodes[node]; n != nil {
-		if i := slices.IndexFunc(n.report.DRBD, func(d DRBDReport) bool { return d.Resource == resource }); i >= 0 {
+		if i := slices.IndexFunc(n.report.DRBD, func(d api.DRBDStatus) bool { return d.Resource == resource }); i >= 0 {
 			return n.report.DRBD[i], true
 		}
 	}
-	return DRBDReport{}, false
+	return api.DRBDStatus{}, false
 }
 
 // Report returns a node's last report on a group, if it has reported on that epoch.

@@ -30,20 +30,7 @@ type Report struct {
 	Up     time.Duration `json:"up_ns,omitempty"`
 	Fences []FenceReport `json:"fences,omitempty"`
 	// DRBD describes the machine's copies of the DRBD resources of all groups that it may run.
-	DRBD []DRBDReport `json:"drbd,omitempty"`
-}
-
-// DRBDReport describes a machine's copy of a DRBD resource in DRBD's own terms.
-type DRBDReport struct {
-	Resource string `json:"resource"`
-	// Role is Primary, Secondary, or Unconfigured if the resource is down. Disk is the state of the
-	// local disk, such as UpToDate.
-	Role string `json:"role"`
-	Disk string `json:"disk,omitempty"`
-	// Replication is the state of the connection to the other copy, such as Established, Connecting
-	// or SyncTarget. Percent is the progress of a resynchronization.
-	Replication string  `json:"replication,omitempty"`
-	Percent     float64 `json:"percent,omitempty"`
+	DRBD []api.DRBDStatus `json:"drbd,omitempty"`
 }
 
 // ProbeReport describes the resources of a group that are active on a machine that does not hold

@@ -127,7 +127,7 @@ func refusal(err error) error {
 	if _, final := status.FromError(err); final {
 		return err
 	}
-	if code, final := finalCodes[HTTPStatus(err)]; final {
+	if code, final := finalCodes[api.HTTPStatus(err)]; final {
 		return status.Error(code, err.Error())
 	}
 	return nil
@@ -145,18 +145,18 @@ var finalCodes = map[int]codes.Code{
 
 // repeat runs an operation until it no longer asks to be repeated, or ctx is done.
 func (n *node) repeat(ctx context.Context, op func(context.Context, *client.Client) error) error {
-	api, err := n.client()
+	c, err := n.client()
 	if err != nil {
 		return err
 	}
 	var progress atomic.Pointer[string]
 	ctx = client.WithProgress(ctx, func(text string) { progress.Store(&text) })
 	for pause, conflicts := firstPause, 0; ; pause = min(2*pause, maxPause) {
-		switch err = op(ctx, api); {
-		case HTTPStatus(err) == http.StatusConflict && conflicts < maxConflicts:
+		switch err = op(ctx, c); {
+		case api.HTTPStatus(err) == http.StatusConflict && conflicts < maxConflicts:
 			conflicts++
 			fallthrough
-		case HTTPStatus(err) == http.StatusPreconditionFailed:
+		case api.HTTPStatus(err) == http.StatusPreconditionFailed:
 			err = fmt.Errorf("%w: %v", ErrAgain, err)
 		case errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil && progress.Load() != nil:
 			return fmt.Errorf("%w: %s", ErrAgain, *progress.Load())
@@ -169,12 +169,4 @@ func (n *node) repeat(ctx context.Context, op func(context.Context, *client.Clie
 			return err
 		}
 	}
-}
-
-// HTTPStatus returns the status with which a node has refused a request, or 0 for any other error.
-func HTTPStatus(err error) int {
-	if refused, ok := errors.AsType[*api.Error](err); ok {
-		return refused.Status
-	}
-	return 0
 }

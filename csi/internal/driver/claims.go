@@ -39,7 +39,7 @@ func again(format string, args ...any) error {
 
 // unless ignores a refusal with the given HTTP status.
 func unless(code int, err error) error {
-	if backend.HTTPStatus(err) == code {
+	if api.HTTPStatus(err) == code {
 		return nil
 	}
 	return err
@@ -63,7 +63,7 @@ func (v volume) lookup(ctx context.Context, id string) (c claim, err error) {
 	switch config, err := v.api.Export(ctx, v.name, api.PathOptions{Path: id}); {
 	case err == nil:
 		c.config = &config
-	case backend.HTTPStatus(err) != http.StatusNotFound:
+	case api.HTTPStatus(err) != http.StatusNotFound:
 		return c, err
 	case c.dataset != nil && c.dataset.Exported:
 		return c, again("the export %s is being added or removed", id)

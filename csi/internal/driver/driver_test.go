@@ -172,7 +172,7 @@ func testAccess(f *fixture) {
 	if _, err := tunnel.Read(make([]byte, 1)); err == nil || os.IsTimeout(err) {
 		f.t.Errorf("the tunnel has outlived its right: %v", err)
 	}
-	if _, err := open(f.ctx); backend.HTTPStatus(err) != http.StatusForbidden {
+	if _, err := open(f.ctx); api.HTTPStatus(err) != http.StatusForbidden {
 		f.t.Errorf("the tunnel of another role: %v", err)
 	}
 }

@@ -10,13 +10,12 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
 	"holdfast/client/api"
-	"holdfast/csi/internal/backend"
 )
 
 // health returns a function that assesses the claim with an ID.
 func (v volume) health(ctx context.Context) (func(id string) *csi.VolumeHealth, error) {
 	h, err := v.api.Health(ctx, v.name)
-	if backend.HTTPStatus(err) == http.StatusServiceUnavailable {
+	if api.HTTPStatus(err) == http.StatusServiceUnavailable {
 		return func(id string) *csi.VolumeHealth { return inaccessible(id, "NotServed", err) }, nil
 	}
 	return func(id string) *csi.VolumeHealth { return assess(id, &h) }, err

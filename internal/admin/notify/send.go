@@ -63,7 +63,7 @@ func (s Sender) Send(ctx context.Context, ch *config.Channel, m *api.Notificatio
 	for _, part := range partsOf(secret) {
 		d.Error = strings.ReplaceAll(d.Error, part, "[hidden]")
 	}
-	d.Error = shorten(printable(d.Error), maxOutput)
+	d.Error = shorten(api.Printable(d.Error), maxOutput)
 	return d
 }
 
@@ -171,7 +171,7 @@ func runCommand(ctx context.Context, program string, m *api.Notification) (strin
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second // a child in the background may keep the pipes open
 	if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-		return printable(strings.Join(strings.Fields(string(out)), " ")), fmt.Errorf("%s: %w", program, err)
+		return api.Printable(strings.Join(strings.Fields(string(out)), " ")), fmt.Errorf("%s: %w", program, err)
 	}
 	return "", nil
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"holdfast/client/api"
 )
@@ -20,13 +19,13 @@ const (
 func compose(m *api.Notification) {
 	var b strings.Builder
 	// Texts contain the names of files and clients, which must not be able to forge a line.
-	line := func(indent, text string) { b.WriteString(indent + shorten(printable(text), maxLine) + "\n") }
+	line := func(indent, text string) { b.WriteString(indent + shorten(api.Printable(text), maxLine) + "\n") }
 	test := ""
 	if m.Test {
 		test = "Test: "
 		line("", "This is a test of the notifications. The cluster's current state is:")
 	}
-	m.Subject = shorten(printable("["+m.Cluster+"] "+test+m.Verdict.String()), maxSubject)
+	m.Subject = shorten(api.Printable("["+m.Cluster+"] "+test+m.Verdict.String()), maxSubject)
 	line("", m.Verdict.String())
 	if len(m.Begun) > 0 {
 		b.WriteString("\nNew alerts:\n")
@@ -88,16 +87,6 @@ func merge(alerts []api.Alert) []api.Alert {
 		}
 	}
 	return merged
-}
-
-// printable replaces line breaks, other control characters and invalid UTF-8.
-func printable(text string) string {
-	return strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) {
-			return '?'
-		}
-		return r
-	}, text)
 }
 
 // shorten cuts text to at most the given number of bytes.

@@ -120,8 +120,7 @@ func (n *Node) role() cluster.Role {
 func (c *Cluster) retry(ctx context.Context, n *Node, ask func(a *client.Client) error) error {
 	for {
 		err := ask(n.api)
-		var answer *api.Error
-		notYet := errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) || errors.As(err, &answer) && answer.Status == http.StatusServiceUnavailable
+		notYet := errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) || api.HTTPStatus(err) == http.StatusServiceUnavailable
 		if !notYet {
 			return err
 		}

@@ -6,8 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode"
 
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 )
 
@@ -55,17 +55,7 @@ func (w *writer) line(format string, args ...any) {
 // comment writes one comment line. It sanitizes the text, which may quote arbitrary input from the
 // source file.
 func (w *writer) comment(indent, format string, args ...any) {
-	w.line("%s# %s", indent, printable(fmt.Sprintf(format, args...)))
-}
-
-// printable replaces characters that could end a comment or are unsafe to send to a terminal.
-func printable(s string) string {
-	return strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) {
-			return '?'
-		}
-		return r
-	}, s)
+	w.line("%s# %s", indent, api.Printable(fmt.Sprintf(format, args...)))
 }
 
 // copyCommand copies files with everything that a volume preserves. rsync needs NFSv3 for ACLs.
@@ -273,9 +263,9 @@ func (w *writer) entry(indent, text string, at Position, without []Omission) {
 		origin += ", without " + strings.Join(names, ", ")
 	}
 	if strings.Contains(indent, "#") {
-		text = printable(text)
+		text = api.Printable(text)
 	}
-	w.line("%s%s # %s", indent, text, printable(origin))
+	w.line("%s%s # %s", indent, text, api.Printable(origin))
 }
 
 // omissions writes a comment that lists the omitted settings by reason.
@@ -338,7 +328,7 @@ func (w *writer) group(g *Group) {
 	w.entry("  "+off, "- name: "+config.Quote(spec.Name), g.Position, g.Omitted)
 	add := func(key, value string) {
 		if value != "" {
-			w.line("  %s  %s: %s", off, key, printable(value))
+			w.line("  %s  %s: %s", off, key, api.Printable(value))
 		}
 	}
 	list := func(names []string) string {
@@ -397,7 +387,7 @@ func (w *writer) nodes(s *Setup) {
 		}
 		w.entry("  "+off, "- name: "+config.Quote(n.Spec.Name), n.Position, nil)
 		if n.Spec.SecondPeer != "" {
-			w.line("  %s  second_peer: %s", off, printable(config.Quote(n.Spec.SecondPeer)))
+			w.line("  %s  second_peer: %s", off, api.Printable(config.Quote(n.Spec.SecondPeer)))
 		}
 		if f := n.Spec.Fence; !f.IsZero() {
 			with := make([]string, len(f.With))
@@ -406,7 +396,7 @@ func (w *writer) nodes(s *Setup) {
 			}
 			line := fmt.Sprintf("fence: {agent: %s, with: [%s]}", config.Quote(f.Agent), strings.Join(with, ", "))
 			if off != "" {
-				line = printable(line)
+				line = api.Printable(line)
 			}
 			w.line("  %s  %s", off, line)
 		}

@@ -317,7 +317,8 @@ func drbdStatus(a *failover.Arbiter, s *cluster.State, g *cluster.FailoverGroup,
 	for _, name := range g.Spec.DRBDResources() {
 		for _, node := range s.GroupNodes(g.Spec.Name) {
 			if d, ok := a.DRBD(node, name); ok && seen.SilentFor(node) <= s.BaseLease()/2 {
-				all = append(all, api.DRBDStatus{Resource: name, Node: s.NodeName(node), Role: d.Role, Disk: d.Disk, Replication: d.Replication, Percent: d.Percent})
+				d.Node = s.NodeName(node)
+				all = append(all, d)
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
@@ -21,7 +22,7 @@ const drbdStatusEvery = 3 * time.Second
 type drbdWatcher struct {
 	mu        sync.Mutex
 	resources []string
-	latest    []failover.DRBDReport
+	latest    []api.DRBDStatus
 }
 
 // follow selects the DRBD resources of the groups in an answer.
@@ -39,7 +40,7 @@ func (w *drbdWatcher) follow(a *failover.Answer) {
 	w.resources = names
 }
 
-func (w *drbdWatcher) reports() []failover.DRBDReport {
+func (w *drbdWatcher) reports() []api.DRBDStatus {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.latest
@@ -51,7 +52,7 @@ func (w *drbdWatcher) run(ctx context.Context) {
 		w.mu.Lock()
 		names := w.resources
 		w.mu.Unlock()
-		var all []failover.DRBDReport
+		var all []api.DRBDStatus
 		for _, name := range names {
 			limited, cancel := context.WithTimeout(ctx, drbdStatusEvery)
 			out, err := output(limited, agentEnv, "drbdsetup", "status", "--verbose", name)
@@ -68,9 +69,9 @@ func (w *drbdWatcher) run(ctx context.Context) {
 
 // parseDRBDStatus parses the output of `drbdsetup status --verbose` of DRBD 8.4 or 9. If there are
 // several volumes or peers, it reports those that are in the worst state.
-func parseDRBDStatus(resource, status string) failover.DRBDReport {
+func parseDRBDStatus(resource, status string) api.DRBDStatus {
 	const unconfigured, upToDate, established = "Unconfigured", "UpToDate", "Established"
-	r := failover.DRBDReport{Resource: resource, Role: unconfigured}
+	r := api.DRBDStatus{Resource: resource, Role: unconfigured}
 	for field := range strings.FieldsSeq(status) {
 		key, value, _ := strings.Cut(field, ":")
 		switch {

@@ -321,7 +321,6 @@ func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluste
 	for {
 		changed := g.Changes.Next()
 		r, err := g.try(limited, by, cmd)
-		var refused *api.Error
 		var unreached *peers.UnreachableError
 		switch {
 		case err == nil && cmd.SetCopies != nil && g.Leader() == 0:
@@ -331,7 +330,7 @@ func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluste
 		case errors.Is(err, replica.ErrNotLeader), errors.Is(err, replica.ErrTransferring):
 		case errors.As(err, &unreached): // there will be another leader
 		case errors.Is(err, ErrUnknownOutcome) && limited.Err() == nil: // the next leader knows the outcome
-		case errors.As(err, &refused) && refused.Status == http.StatusServiceUnavailable:
+		case api.HTTPStatus(err) == http.StatusServiceUnavailable:
 		default:
 			return r, err
 		}

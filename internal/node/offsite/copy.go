@@ -38,7 +38,7 @@ type Copy struct {
 func (c *Copy) CleanUp(ctx context.Context) {
 	for _, path := range c.taken.Paths {
 		err := c.Exec(context.WithoutCancel(ctx), c.Spec.Name, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: c.taken.Name}})
-		if statusOf(err) == http.StatusServiceUnavailable {
+		if api.HTTPStatus(err) == http.StatusServiceUnavailable {
 			return // the next leader deletes them, because no job owns them
 		}
 	}

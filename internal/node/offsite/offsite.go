@@ -550,7 +550,7 @@ func Progress(ctx context.Context) func(string) {
 func Explain(err error) error {
 	status := http.StatusConflict
 	switch {
-	case err == nil || statusOf(err) != 0:
+	case err == nil || api.HTTPStatus(err) != 0:
 		return err
 	case errors.Is(err, gateway.ErrNotServing):
 		return ErrInterrupted

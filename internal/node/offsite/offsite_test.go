@@ -815,7 +815,7 @@ func FuzzReadBatches(f *testing.F) {
 		f.Fatal("a batch that may not fit the log is accepted")
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if _, err := count(b); err != nil && statusOf(err) == 0 {
+		if _, err := count(b); err != nil && api.HTTPStatus(err) == 0 {
 			t.Error(err)
 		}
 	})

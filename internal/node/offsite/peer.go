@@ -165,7 +165,7 @@ func findLeader(ctx context.Context, peers []peer) (leader *peer, _ error) {
 					found.Do(func() { leader = p })
 					cancel()
 				}
-				return statusOf(err) != http.StatusMisdirectedRequest, nil
+				return api.HTTPStatus(err) != http.StatusMisdirectedRequest, nil
 			})
 		})
 	}
@@ -176,7 +176,7 @@ func findLeader(ctx context.Context, peers []peer) (leader *peer, _ error) {
 		}
 	}
 	for _, err := range errs {
-		if statusOf(err) != 0 {
+		if api.HTTPStatus(err) != 0 {
 			return nil, fmt.Errorf("the other cluster responds, but no leader of its volume does: %v; check that `to` lists all its data nodes", err)
 		} else if !isSilence(err) {
 			return nil, remote(err)
@@ -197,16 +197,9 @@ func isSilence(err error) bool {
 	return ok || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
-func statusOf(err error) int {
-	if e, ok := errors.AsType[*api.Error](err); ok {
-		return e.Status
-	}
-	return 0
-}
-
 // refusal returns an error if err is the other side's last word.
 func refusal(err error) error {
-	if s := statusOf(err); s == 0 || s == http.StatusMisdirectedRequest || s == http.StatusServiceUnavailable {
+	if s := api.HTTPStatus(err); s == 0 || s == http.StatusMisdirectedRequest || s == http.StatusServiceUnavailable {
 		return nil
 	}
 	return remote(err)
@@ -224,7 +217,7 @@ func (p *peer) begin(ctx context.Context, base string, target *dataset.Snapshot)
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
 	res, err := opBegin.CallNamed(ctx, p.conn, p.volume, beginRequest{p.export, base, target.ID, target.Usage.Bytes, target.Usage.Files})
-	if statusOf(err) == http.StatusInsufficientStorage {
+	if api.HTTPStatus(err) == http.StatusInsufficientStorage {
 		return res, fmt.Errorf("%w: %v", errOverQuota, err)
 	}
 	return res, remote(err)
@@ -256,7 +249,7 @@ func (p *peer) stream(ctx context.Context, target volume.SnapshotSpec, produce f
 	})
 	to.CloseWithError(err)
 	if refused := <-answer; err == nil || errors.Is(err, io.ErrClosedPipe) {
-		if statusOf(refused) == http.StatusInsufficientStorage {
+		if api.HTTPStatus(refused) == http.StatusInsufficientStorage {
 			return fmt.Errorf("%w: %v", errFull, refused)
 		}
 		return cmp.Or(remote(refused), err)

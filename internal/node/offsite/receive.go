@@ -137,7 +137,7 @@ func (m *mirrorJob) checkQuota(d *dataset.Info, next volume.Usage) error {
 
 // noteRoom shows a lack of room in this side's status, until a transfer succeeds. It returns err.
 func (m *mirrorJob) noteRoom(err error) error {
-	if err == nil || errors.Is(err, volume.ErrFull) || statusOf(err) == http.StatusInsufficientStorage {
+	if err == nil || errors.Is(err, volume.ErrFull) || api.HTTPStatus(err) == http.StatusInsufficientStorage {
 		m.update(func() { m.refused = err })
 		return m.report(err)
 	}
