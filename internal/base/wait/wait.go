@@ -145,3 +145,13 @@ func Each[T, R any](items []T, f func(T) R) []R {
 	calls.Wait()
 	return results
 }
+
+// Ended reports whether done is closed. It never blocks.
+func Ended(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}

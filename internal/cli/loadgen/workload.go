@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/drill"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/nfsclient"
 )
 
@@ -174,13 +175,7 @@ func (w *Workload) pause(ctx context.Context, d time.Duration) {
 	if d <= 0 {
 		return
 	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-w.stopping:
-	case <-ctx.Done():
-	}
+	wait.AtMost(ctx, d, w.stopping)
 }
 
 // recordOps counts successful operations and the bytes that they made stable.

@@ -21,6 +21,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/failover"
 	"holdfast/internal/failover/pair"
@@ -301,7 +302,7 @@ func (r *Runner) step() error {
 	for name, w := range r.work {
 		w.group.until.Store(int64(r.leaseHolder.Until(name, w.group.order.Epoch)))
 		w.group.behind.Store(r.leaseHolder.Behind(name, w.group.order.Epoch))
-		if !r.leaseHolder.Has(name) && ended(w.done) {
+		if !r.leaseHolder.Has(name) && wait.Ended(w.done) {
 			w.stop()
 			w.group.close()
 			delete(r.work, name)
@@ -485,15 +486,6 @@ func (r *Runner) call(ctx context.Context, f func()) {
 	select {
 	case r.calls <- f:
 	case <-ctx.Done():
-	}
-}
-
-func ended(done <-chan struct{}) bool {
-	select {
-	case <-done:
-		return true
-	default:
-		return false
 	}
 }
 

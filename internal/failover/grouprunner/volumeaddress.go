@@ -88,7 +88,7 @@ func (v *volumeAddresses) follow(orders []failover.PublishOrder) {
 	for name, a := range v.all {
 		switch {
 		case slices.ContainsFunc(orders, func(o failover.PublishOrder) bool { return o.Volume == name }):
-		case a.order.Agent == "" && ended(a.done):
+		case a.order.Agent == "" && wait.Ended(a.done):
 			delete(v.all, name)
 		default:
 			orders = append(slices.Clip(orders), failover.PublishOrder{Volume: name})

@@ -53,20 +53,11 @@ type hold struct {
 	err       error // why the address is absent
 }
 
-func (h *hold) ended() bool {
-	select {
-	case <-h.done:
-		return true
-	default:
-		return false
-	}
-}
-
 // state returns the address's placement, whether it is present, and if not, why.
 func (h *hold) state() (p placement, up bool, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.placement, h.up && !h.ended(), h.err
+	return h.placement, h.up && !wait.Ended(h.done), h.err
 }
 
 func (h *hold) where() placement {

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"holdfast/internal/base/wait"
 )
 
 const (
@@ -110,7 +112,7 @@ func (m *Manager) Address() netip.Prefix { return m.cfg.Prefix }
 func (m *Manager) Probe() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.hold != nil && !m.hold.ended() || m.cfg.Peers == nil {
+	if m.hold != nil && !wait.Ended(m.hold.done) || m.cfg.Peers == nil {
 		return
 	}
 	// Any error here recurs in Acquire, which reports it.

@@ -70,7 +70,7 @@ type names struct {
 	// field is the time of the first of these timeouts.
 	unanswered int
 	since      time.Time
-	next       chan struct{} // closed and replaced whenever a lookup finishes
+	finished   wait.Changes // signaled whenever a lookup finishes
 }
 
 // lookup is a name server query and its last answer.
@@ -91,7 +91,6 @@ func newNames(r Resolver, changed func()) *names {
 		groups:   make(map[string]*netgroup),
 		changed:  changed,
 		wake:     make(chan struct{}, 1),
-		next:     make(chan struct{}),
 		hosts:    make(map[string]*lookup[netip.Addr]),
 		clients:  make(map[netip.Addr]*lookup[string]),
 	}
@@ -244,7 +243,7 @@ var ErrSilent = errors.New("export: the name server is not responding")
 func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 	addr = exportfs.Canonical(addr)
 	for {
-		ended := t.names.nextLookupDone()
+		ended := t.names.finished.Next()
 		hosts, name, entitled := t.nameDependencies(addr)
 		asked, open := t.names.unsettled(addr, hosts, name)
 		if !open {
@@ -404,14 +403,7 @@ func (s *names) unsettled(addr netip.Addr, hosts []string, name bool) (asked tim
 }
 
 // NextLookupDone returns a channel that is closed when the next lookup finishes.
-func (t *Table) NextLookupDone() <-chan struct{} { return t.names.nextLookupDone() }
-
-// nextLookupDone returns a channel that is closed when the next lookup finishes.
-func (s *names) nextLookupDone() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.next
-}
+func (t *Table) NextLookupDone() <-chan struct{} { return t.names.finished.Next() }
 
 // Run resolves names until ctx is done. Exactly one Run must be running for host names in client
 // lists to take effect.
@@ -518,8 +510,7 @@ func finish[T comparable](s *names, l *lookup[T], refresh time.Duration, ask fun
 	// Do this last, so that waiting callers see the rules that follow from the answer.
 	s.mu.Lock()
 	l.settled = true
-	close(s.next)
-	s.next = make(chan struct{})
+	s.finished.Signal()
 	s.mu.Unlock()
 	s.poke()
 }

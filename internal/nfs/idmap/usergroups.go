@@ -139,15 +139,7 @@ func (t *Table) answerLocked(client netip.Addr, q query) (numbers []uint32, sett
 
 // Wait blocks until settled, a channel returned by Groups, is closed, the lookup timeout elapses,
 // or ctx is done.
-func Wait(ctx context.Context, settled <-chan struct{}) {
-	late := time.NewTimer(timeout)
-	defer late.Stop()
-	select {
-	case <-settled:
-	case <-late.C:
-	case <-ctx.Done():
-	}
-}
+func Wait(ctx context.Context, settled <-chan struct{}) { wait.AtMost(ctx, timeout, settled) }
 
 // evict first drops the users unknown to the name service, which any client can make up. If that is
 // not enough, it drops the users that are due for a refresh, and then all users without a pending

@@ -3,6 +3,7 @@ package clustergroup
 import (
 	"sync"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 )
 
@@ -55,7 +56,7 @@ func (c *commands) applied(id string, result cluster.Result, known bool) {
 	if !ok {
 		cmd = c.addLocked(id)
 	}
-	if cmd.ended() {
+	if wait.Ended(cmd.done) {
 		return
 	}
 	cmd.result, cmd.known = result, known
@@ -67,15 +68,6 @@ func (c *commands) applied(id string, result cluster.Result, known bool) {
 	}
 }
 
-func (cmd *command) ended() bool {
-	select {
-	case <-cmd.done:
-		return true
-	default:
-		return false
-	}
-}
-
 // drop forgets a command that was not proposed.
 func (c *commands) drop(id string) {
 	c.mu.Lock()
@@ -84,7 +76,7 @@ func (c *commands) drop(id string) {
 }
 
 func (c *commands) dropLocked(id string) {
-	if cmd, ok := c.byID[id]; ok && !cmd.ended() {
+	if cmd, ok := c.byID[id]; ok && !wait.Ended(cmd.done) {
 		close(cmd.done)
 		delete(c.byID, id)
 	}

@@ -112,7 +112,7 @@ func (r *Router[S]) Do(ctx context.Context, op *api.Operation, volume string, op
 		if deadline.IsZero() || leader != 0 && (leader != former || time.Since(began) > timeout) {
 			deadline, former, interruptions = time.Now().Add(timeout), leader, interruptions+1
 		}
-		if pause(ctx, changed); ctx.Err() != nil || time.Now().After(deadline) || interruptions > maxInterruptions {
+		if !wait.AtMost(ctx, askInterval, changed) || time.Now().After(deadline) || interruptions > maxInterruptions {
 			return api.Errorf(http.StatusServiceUnavailable, "volume %s is not being served (see `holdfast status`): %v", volume, err)
 		}
 		apiserver.Progress(ctx, "waiting until volume "+volume+" is served")
@@ -178,7 +178,7 @@ func (r *Router[S]) awaitLoss(ctx context.Context, op *api.Operation, v *cluster
 		case time.Since(heard) > silenceTimeout:
 			return
 		}
-		pause(ctx, changed)
+		wait.AtMost(ctx, askInterval, changed)
 	}
 }
 
@@ -201,11 +201,6 @@ func (r *Router[S]) find(ctx context.Context, v *cluster.Volume) (uint64, <-chan
 		}
 	}
 	return 0, nil
-}
-
-// pause waits for a change of the leader, or until it is time to ask other nodes again.
-func pause(ctx context.Context, changed <-chan struct{}) {
-	wait.AtMost(ctx, askInterval, changed)
 }
 
 // withStatus gives the error of a volume its HTTP status.
