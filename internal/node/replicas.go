@@ -377,11 +377,7 @@ func (rs *replicas) exhaustionFaults() []api.Fault {
 func (rs *replicas) all() []group {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	all := make([]group, 0, len(rs.groups))
-	for _, g := range rs.groups {
-		all = append(all, g)
-	}
-	return all
+	return slices.Collect(maps.Values(rs.groups))
 }
 
 // servers returns the volume replicas on this node's own disks.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"strings"
@@ -90,11 +91,7 @@ func (c *RejectionLog) take(key rejectionKey) (suppressed int, ok bool) {
 	defer c.mu.Unlock()
 	now := c.now()
 	if len(c.seen) >= maxRejectionKeys && c.seen[key] == nil {
-		for k, v := range c.seen {
-			if now.Sub(v.at) >= logInterval {
-				delete(c.seen, k)
-			}
-		}
+		maps.DeleteFunc(c.seen, func(_ rejectionKey, v *rejectionState) bool { return now.Sub(v.at) >= logInterval })
 		if len(c.seen) >= maxRejectionKeys {
 			return 0, false
 		}

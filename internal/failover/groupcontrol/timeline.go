@@ -1,6 +1,7 @@
 package groupcontrol
 
 import (
+	"maps"
 	"time"
 
 	"holdfast/internal/cluster"
@@ -39,11 +40,7 @@ func (c *Controller) noteRunning(s *cluster.State, node uint64, r *failover.Repo
 
 // arrivals returns the commands that complete the reports of moves. c.mu must be held.
 func (c *Controller) arrivals(s *cluster.State) (commands []cluster.Command) {
-	for name := range c.running {
-		if s.FailoverGroup(name) == nil {
-			delete(c.running, name)
-		}
-	}
+	maps.DeleteFunc(c.running, func(name string, _ sighting) bool { return s.FailoverGroup(name) == nil })
 	for i := range s.Failover {
 		if g := &s.Failover[i]; g.Arriving() && c.running[g.Spec.Name].epoch == g.Epoch {
 			commands = append(commands, cluster.Command{GroupStarted: &cluster.GroupStarted{Name: g.Spec.Name, Epoch: g.Epoch}})

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -83,12 +84,7 @@ func (p *Proxy) identify(ctx context.Context, nc net.Conn) (net.Conn, error) {
 }
 
 func (p *Proxy) isBalancer(a netip.Addr) bool {
-	for _, n := range p.cfg.Balancers {
-		if n.Contains(a) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(p.cfg.Balancers, func(n netip.Prefix) bool { return n.Contains(a) })
 }
 
 // readProxyHeader reads a header of either version, and nothing beyond it. It returns invalid

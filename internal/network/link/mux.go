@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -140,10 +142,7 @@ func (m *Mux) Close() error {
 		err = nil
 	}
 	m.mu.Lock()
-	var ls []*listener
-	for _, l := range m.listeners {
-		ls = append(ls, l)
-	}
+	ls := slices.Collect(maps.Values(m.listeners))
 	m.mu.Unlock()
 	for _, l := range ls {
 		_ = l.Close()

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -151,11 +152,7 @@ func (t *Table) evict() {
 		func(u *user) bool { return now.After(u.due) },
 		func(*user) bool { return true },
 	} {
-		for q, u := range t.users {
-			if !u.inProgress && goes(u) {
-				delete(t.users, q)
-			}
-		}
+		maps.DeleteFunc(t.users, func(_ query, u *user) bool { return !u.inProgress && goes(u) })
 		if len(t.users) < maxUsers {
 			return
 		}

@@ -2,6 +2,7 @@ package locks
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -110,11 +111,7 @@ func (t *Table) drop(kv KV, c *Client) DropResult {
 		c.protocol.Forget(kv, c.id)
 	}
 	d := t.Delegations.dropDelegations(kv, c)
-	opens := make([]*open, 0, len(c.opens))
-	for _, o := range c.opens {
-		opens = append(opens, o)
-	}
-	slices.SortFunc(opens, func(a, b *open) int { return cmp.Compare(a.id, b.id) })
+	opens := slices.SortedFunc(maps.Values(c.opens), func(a, b *open) int { return cmp.Compare(a.id, b.id) })
 	for _, o := range opens {
 		t.Opens.dropOpen(kv, o)
 	}
@@ -156,10 +153,5 @@ func (t *Table) ExpireClient(kv KV, id ClientID) (DropResult, bool) {
 func allOwners(*lockOwner) bool { return true }
 
 func (t *index) sortedClients() []*Client {
-	out := make([]*Client, 0, len(t.clients))
-	for _, c := range t.clients {
-		out = append(out, c)
-	}
-	slices.SortFunc(out, func(a, b *Client) int { return cmp.Compare(a.id, b.id) })
-	return out
+	return slices.SortedFunc(maps.Values(t.clients), func(a, b *Client) int { return cmp.Compare(a.id, b.id) })
 }

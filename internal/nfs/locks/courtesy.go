@@ -2,6 +2,7 @@ package locks
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -63,12 +64,7 @@ func (t *Table) CourtesyClientIDs() []ClientID {
 
 // courtesyClients returns the courtesy clients, in the order in which their leases expired.
 func (t *Table) courtesyClients() []*Client {
-	out := make([]*Client, 0, len(t.courtesy))
-	for _, c := range t.courtesy {
-		out = append(out, c)
-	}
-	slices.SortFunc(out, func(a, b *Client) int { return cmp.Or(cmp.Compare(a.lapsedAt, b.lapsedAt), cmp.Compare(a.id, b.id)) })
-	return out
+	return slices.SortedFunc(maps.Values(t.courtesy), func(a, b *Client) int { return cmp.Or(cmp.Compare(a.lapsedAt, b.lapsedAt), cmp.Compare(a.id, b.id)) })
 }
 
 // opensOf returns a client's opens of a file, sorted by ID.

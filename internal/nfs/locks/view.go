@@ -68,12 +68,7 @@ type LockView struct {
 }
 
 func (t *index) sortedFiles() []*file {
-	out := make([]*file, 0, len(t.files))
-	for _, f := range t.files {
-		out = append(out, f)
-	}
-	slices.SortFunc(out, func(a, b *file) int { return cmp.Compare(a.ino, b.ino) })
-	return out
+	return slices.SortedFunc(maps.Values(t.files), func(a, b *file) int { return cmp.Compare(a.ino, b.ino) })
 }
 
 // Locks returns all locks, sorted by inode and offset. Each file's locks are followed by its

@@ -3,6 +3,7 @@ package nfs4
 import (
 	"context"
 	"encoding/binary"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -356,11 +357,7 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 				delete(f.sessions, id)
 			}
 		}
-		for id, a := range f.probes {
-			if !a.pending && nowNS-a.at >= probeFailureTTL {
-				delete(f.probes, id)
-			}
-		}
+		maps.DeleteFunc(f.probes, func(_ locks.ClientID, a *probeState) bool { return !a.pending && nowNS-a.at >= probeFailureTTL })
 	})
 	return out
 }
@@ -370,9 +367,5 @@ func (f *Leader) ConnClosed(conn BackChannel) {
 	f.leases.Unbind(conn)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for id, c := range f.pendingSessions {
-		if c.conn == conn {
-			delete(f.pendingSessions, id)
-		}
-	}
+	maps.DeleteFunc(f.pendingSessions, func(_ locks.ClientID, c pendingSession) bool { return c.conn == conn })
 }

@@ -208,11 +208,7 @@ func (u *unloggedOpens) advance(nowNS int64) {
 	for _, o := range u.byID {
 		o.due = cmp.Or(o.due, nowNS+unloggedTime)
 	}
-	for k, f := range u.fences {
-		if f.holders == 0 && nowNS >= f.until {
-			delete(u.fences, k)
-		}
-	}
+	maps.DeleteFunc(u.fences, func(_ fenceKey, f fence) bool { return f.holders == 0 && nowNS >= f.until })
 }
 
 // takeDue adds the opens that are due to s, the urgent ones first, and returns them.

@@ -14,6 +14,7 @@ package outage
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -128,10 +129,7 @@ func (t *Tracker) Run(ctx context.Context, available func() bool, record func(cl
 // report returns the report for a volume that was found available at end.
 func (t *Tracker) report(end time.Time) cluster.Report {
 	t.mu.Lock()
-	visits := make([]visit, 0, len(t.visits))
-	for _, v := range t.visits {
-		visits = append(visits, v)
-	}
+	visits := slices.Collect(maps.Values(t.visits))
 	if !t.reached.IsZero() && t.reached.Before(end) {
 		end = t.reached
 	}

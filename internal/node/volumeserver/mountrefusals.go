@@ -2,6 +2,7 @@ package volumeserver
 
 import (
 	"log/slog"
+	"maps"
 	"net/netip"
 	"sync"
 	"time"
@@ -46,11 +47,7 @@ func (r *mountRefusals) fresh(key refusal, now time.Time) bool {
 	if now.Sub(r.last[key]) < refusalPause {
 		return false
 	}
-	for a, last := range r.last {
-		if now.Sub(last) >= refusalPause {
-			delete(r.last, a)
-		}
-	}
+	maps.DeleteFunc(r.last, func(_ refusal, last time.Time) bool { return now.Sub(last) >= refusalPause })
 	if len(r.last) >= maxRefusals {
 		return false
 	}

@@ -333,12 +333,10 @@ func (r *Replica) Start() {
 
 // goRun runs f in a goroutine that Close waits for. A panic in f fails the replica.
 func (r *Replica) goRun(f func()) {
-	r.wg.Add(1)
-	go func() {
-		defer r.wg.Done()
+	r.wg.Go(func() {
 		defer r.catch()
 		f()
-	}()
+	})
 }
 
 // enter registers an external goroutine that works for the replica, so that Close waits for it. The

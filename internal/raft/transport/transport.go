@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -200,11 +202,7 @@ func (t *Transport) group(id uint64) *Group {
 func (t *Transport) allGroups() []*Group {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	all := make([]*Group, 0, len(t.groups))
-	for _, g := range t.groups {
-		all = append(all, g)
-	}
-	return all
+	return slices.Collect(maps.Values(t.groups))
 }
 
 // Send queues messages for the nodes that host their destination members. It never blocks.

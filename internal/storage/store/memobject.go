@@ -1,5 +1,7 @@
 package store
 
+import "maps"
+
 // pageBytes is the allocation unit of a memory object. Ranges that were never written have no page
 // and are holes.
 const pageBytes = 4096
@@ -13,10 +15,7 @@ type memObject struct {
 func newMemObject() *memObject { return &memObject{pages: map[int64]*[pageBytes]byte{}} }
 
 func (o *memObject) clone() *memObject {
-	c := &memObject{size: o.size, pages: make(map[int64]*[pageBytes]byte, len(o.pages))}
-	for i, p := range o.pages {
-		c.pages[i] = p
-	}
+	c := &memObject{size: o.size, pages: maps.Clone(o.pages)}
 	return c
 }
 
@@ -79,11 +78,7 @@ func (o *memObject) truncate(size int64) {
 	if size < o.size {
 		o.zero(size, 1<<63-1)
 		first := (size + pageBytes - 1) / pageBytes
-		for i := range o.pages {
-			if i >= first {
-				delete(o.pages, i)
-			}
-		}
+		maps.DeleteFunc(o.pages, func(i int64, _ *[pageBytes]byte) bool { return i >= first })
 	}
 	o.size = size
 }

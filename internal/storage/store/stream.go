@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"slices"
 )
 
 // A stream of pairs starts with the magic string. Each frame that follows
@@ -138,12 +139,7 @@ func readFrame(r io.Reader, buf []byte, n int) ([]byte, error) {
 	for len(buf) < n {
 		part := min(n-len(buf), 1<<20)
 		at := len(buf)
-		if cap(buf) < at+part {
-			grown := make([]byte, at, at+part)
-			copy(grown, buf)
-			buf = grown
-		}
-		buf = buf[:at+part]
+		buf = slices.Grow(buf, part)[:at+part]
 		if _, err := io.ReadFull(r, buf[at:]); err != nil {
 			return buf, err
 		}

@@ -1,6 +1,10 @@
 package schema
 
-import "holdfast/internal/volume/acl"
+import (
+	"slices"
+
+	"holdfast/internal/volume/acl"
+)
 
 // Permission bits of a mode.
 const (
@@ -41,10 +45,5 @@ func (c *Cred) InGroup(gid uint32) bool {
 	if c.GID == gid {
 		return true
 	}
-	for _, g := range c.Groups {
-		if g == gid {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(c.Groups, gid)
 }
