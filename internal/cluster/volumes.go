@@ -1,8 +1,6 @@
 package cluster
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -167,9 +165,8 @@ func (s *State) volumeList() string {
 func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec, best Rankings) error {
 	next := *spec
 	next.Adopt = "" // it has no effect on an existing volume
-	same, err := equalSpecs(&v.Spec, &next)
-	if err != nil || same {
-		return err
+	if config.Same(&v.Spec, &next) {
+		return nil
 	}
 	v.Spec = next
 	c.state.Revision++
@@ -184,19 +181,6 @@ func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec, best Rankings)
 		}
 	}
 	return nil
-}
-
-// equalSpecs reports whether two configurations have the same stored form.
-func equalSpecs(a, b *config.VolumeSpec) (bool, error) {
-	x, err := json.Marshal(a)
-	if err != nil {
-		return false, fmt.Errorf("encode the configuration of volume %s: %w", a.Name, err)
-	}
-	y, err := json.Marshal(b)
-	if err != nil {
-		return false, fmt.Errorf("encode the configuration of volume %s: %w", b.Name, err)
-	}
-	return bytes.Equal(x, y), nil
 }
 
 func (c *change) removeVolume(name string) error {

@@ -1,7 +1,9 @@
 package config
 
 import (
+	"bytes"
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"net/netip"
 	"reflect"
@@ -416,4 +418,11 @@ func (e *Export) covers(old *Client) bool {
 	is, err := exportfs.ParseOptions(e.Clients[at].Options)
 	was, wasErr := exportfs.ParseOptions(old.Options)
 	return err == nil && wasErr == nil && is.Covers(was)
+}
+
+// Same reports whether two definitions have the same JSON encoding.
+func Same[T VolumeSpec | GroupSpec](a, b *T) bool {
+	x, errX := json.Marshal(a)
+	y, errY := json.Marshal(b)
+	return errX == nil && errY == nil && bytes.Equal(x, y)
 }

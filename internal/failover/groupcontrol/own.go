@@ -1,8 +1,6 @@
 package groupcontrol
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -25,7 +23,7 @@ func ownDefinitions(s *cluster.State, report *failover.Report, a failover.Answer
 		g := s.FailoverGroup(o.Spec.Name)
 		has := slices.ContainsFunc(report.Groups, func(r failover.GroupReport) bool { return r.Name == o.Spec.Name && r.Epoch == o.Epoch })
 		switch {
-		case g != nil && (has || sameSpec(&g.Spec, &o.Spec)):
+		case g != nil && (has || config.Same(&g.Spec, &o.Spec)):
 			o.Spec = g.Spec
 			own.Groups = append(own.Groups, o)
 		case has:
@@ -33,7 +31,7 @@ func ownDefinitions(s *cluster.State, report *failover.Report, a failover.Answer
 		}
 	}
 	for _, o := range a.Others {
-		if g := s.FailoverGroup(o.Spec.Name); g != nil && sameSpec(&g.Spec, &o.Spec) {
+		if g := s.FailoverGroup(o.Spec.Name); g != nil && config.Same(&g.Spec, &o.Spec) {
 			o.Spec = g.Spec
 			own.Others = append(own.Others, o)
 		}
@@ -45,11 +43,4 @@ func ownDefinitions(s *cluster.State, report *failover.Report, a failover.Answer
 		}
 	}
 	return own, nil
-}
-
-// sameSpec reports whether two definitions have the same JSON encoding.
-func sameSpec(a, b *config.GroupSpec) bool {
-	x, errX := json.Marshal(a)
-	y, errY := json.Marshal(b)
-	return errX == nil && errY == nil && bytes.Equal(x, y)
 }
