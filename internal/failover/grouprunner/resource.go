@@ -177,16 +177,12 @@ func outcome(code int, out string) error {
 	return exited("the command", code, out)
 }
 
-func (p program) start(ctx context.Context) error {
-	code, out, err := p.programTracker.run(ctx, agentEnv, "/bin/sh", "-c", p.Start)
-	if err != nil {
-		return err
-	}
-	return outcome(code, out)
-}
+func (p program) start(ctx context.Context) error { return p.shell(ctx, p.Start) }
 
-func (p program) stop(ctx context.Context) error {
-	code, out, err := p.programTracker.run(ctx, agentEnv, "/bin/sh", "-c", p.Stop)
+func (p program) stop(ctx context.Context) error { return p.shell(ctx, p.Stop) }
+
+func (p program) shell(ctx context.Context, command string) error {
+	code, out, err := p.programTracker.run(ctx, agentEnv, "/bin/sh", "-c", command)
 	if err != nil {
 		return err
 	}
