@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -219,4 +220,27 @@ func TestParseTarget(t *testing.T) {
 			t.Errorf("%q: %q, %q, %v", tt.in, address, export, err)
 		}
 	}
+}
+
+func TestDelayedReadIsRetried(t *testing.T) {
+	c := mountFake(t, newFakeServer(t), "4.1", func(n int) fault { return map[int]fault{0: delayOp}[n] })
+	if _, err := c.GetAttr(t.Context(), c.Root()); err != nil || c.Stats().Delays != 1 {
+		t.Errorf("got %v, %+v", err, c.Stats())
+	}
+}
+
+func TestLostConnectionIsNoTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newFakeServer(t)
+		s.fault = func(n int) fault { return map[int]fault{0: cutBefore}[n] }
+		var log strings.Builder
+		c, err := Mount(s.ctx, Config{Address: s.addr, Export: "/", Version: "3", Log: slog.New(slog.NewTextHandler(&log, nil))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close(s.ctx)
+		if c.Stats().Retries != 1 || log.Len() > 0 {
+			t.Errorf("%+v, logged %q", c.Stats(), &log)
+		}
+	})
 }

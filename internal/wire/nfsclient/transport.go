@@ -199,15 +199,16 @@ func (f *inflightCall) await(ctx context.Context) ([]byte, error) {
 		}
 		limited, cancel := context.WithTimeout(ctx, f.t.cfg.ReplyTimeout)
 		results, err := f.pending.Wait(limited)
+		timedOut := limited.Err() != nil
 		cancel()
-		var rejected *rpc.ReplyError
+		_, rejected := errors.AsType[*rpc.ReplyError](err)
 		switch {
-		case err == nil, errors.As(err, &rejected):
+		case err == nil, rejected:
 			f.t.resetBackoff()
 			return results, err
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case limited.Err() != nil:
+		case timedOut:
 			f.t.cfg.Log.Warn("timed out waiting for a reply; closing the connection", "addr", f.t.address, "after", f.t.cfg.ReplyTimeout)
 			f.conn.Close()
 		case f.conn.Err() == nil:

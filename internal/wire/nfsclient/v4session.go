@@ -265,7 +265,7 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 	req.parse(r)
 	err = r.check()
 	failed, ok := errors.AsType[*Error](err)
-	if ok && (failed.Status == nfsstatus.ErrDelay || failed.Status == nfsstatus.ErrGrace) && failed.index <= c.main {
+	if ok && (failed.Status == nfsstatus.ErrDelay || failed.Status == nfsstatus.ErrGrace) && (!req.mutates || failed.index <= c.main) {
 		s.delays.Add(1)
 		return true, nil
 	}
