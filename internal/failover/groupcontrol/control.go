@@ -85,8 +85,6 @@ func New(c Config) *Controller {
 	return &Controller{cfg: c, running: make(map[string]sighting), due: make(chan struct{}, 1), hanging: make(chan uint64, 1), inspections: make(chan failover.Inspection), inspected: make(map[uint64]chan []api.Finding)}
 }
 
-func (c *Controller) wake() { wait.Notify(c.due) }
-
 // errNotLeader means that this node is not the cluster's leader.
 var errNotLeader = api.Errorf(http.StatusServiceUnavailable, "the cluster currently has no leader to decide where groups may run")
 
@@ -150,11 +148,11 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 		}
 		answer = a.Ask(s, from, now, report)
 		if c.noteRunning(s, from, &report, now) {
-			c.wake()
+			wait.Notify(c.due)
 		}
 	})
 	if err == nil && slices.ContainsFunc(report.Groups, func(g failover.GroupReport) bool { return g.State == failover.Ended }) {
-		c.wake()
+		wait.Notify(c.due)
 	}
 	if err == nil && report.Hangs() {
 		select {
@@ -223,7 +221,7 @@ func (c *Controller) Run(ctx context.Context) {
 				c.cfg.Log.Info("failed to update a failover group's assignment; retrying", "err", err)
 			}
 			if err == nil && cmd.GroupEnded != nil {
-				c.wake()
+				wait.Notify(c.due)
 			}
 		}
 	}

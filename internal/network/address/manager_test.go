@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 )
 
 // fakeNetwork is a network with one interface that expires addresses as the kernel does.
@@ -289,7 +290,7 @@ func TestPluggedIn(t *testing.T) {
 		}
 		for _, unplugged := range []bool{true, false} {
 			f.unplugged.Store(unplugged)
-			m.host.monitor.markDirty()
+			wait.Notify(m.host.monitor.dirty)
 			<-time.After(10 * time.Second)
 			if _, tickles := f.counts(); !unplugged && tickles != 2*(1+len(announceAfter)) {
 				t.Errorf("%d tickles, want those of the beginning and as many again", tickles)

@@ -104,7 +104,7 @@ func (m *monitor) startLocked() {
 	}
 	m.links, m.err = m.kernel.interfaces()
 	if m.err != nil {
-		m.markDirty()
+		wait.Notify(m.dirty)
 	}
 	m.work.Go(m.refresh)
 	m.work.Go(func() { m.listen(events) })
@@ -139,8 +139,6 @@ func (m *monitor) close() {
 	m.work.Wait()
 }
 
-func (m *monitor) markDirty() { wait.Notify(m.dirty) }
-
 // refresh lists the interfaces again when something has changed.
 func (m *monitor) refresh() {
 	for wait.For(m.ctx, m.dirty) == nil {
@@ -149,7 +147,7 @@ func (m *monitor) refresh() {
 		m.replace(links, err)
 		again := min(max(minRefreshPause, pauseFactor*time.Since(start)), maxRefreshPause)
 		if err != nil {
-			m.markDirty()
+			wait.Notify(m.dirty)
 			again = resubscribeDelay
 		}
 		wait.Pause(m.ctx, again)
@@ -214,7 +212,7 @@ func (m *monitor) follow(from events) {
 
 // resync triggers a new listing and a check of every watched address.
 func (m *monitor) resync() {
-	m.markDirty()
+	wait.Notify(m.dirty)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for ip := range m.watched {
@@ -230,7 +228,7 @@ func (m *monitor) handleEvents(all []event) {
 			m.notifyLocked(e.removed.Addr())
 		}
 		if m.mattersLocked(&e) {
-			m.markDirty()
+			wait.Notify(m.dirty)
 		}
 	}
 }

@@ -130,7 +130,7 @@ func (s *names) setNames(exports []exportfs.Export) {
 	if !s.clientNamesMatter() {
 		clear(s.clients)
 	}
-	s.poke()
+	wait.Notify(s.wake)
 }
 
 // clientNamesMatter reports whether clients need reverse lookups. s.mu must be held.
@@ -164,8 +164,6 @@ func timedOut(err error) bool {
 	timeout := (net.Error)(nil)
 	return errors.Is(err, context.DeadlineExceeded) || errors.As(err, &timeout) && timeout.Timeout()
 }
-
-func (s *names) poke() { wait.Notify(s.wake) }
 
 // client returns the current information about an address, and schedules a lookup of its names if
 // they matter and are unknown.
@@ -225,7 +223,7 @@ func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
 		}
 		l = &lookup[string]{}
 		s.clients[addr] = l
-		s.poke()
+		wait.Notify(s.wake)
 	}
 	return l
 }
@@ -512,7 +510,7 @@ func finish[T comparable](s *names, l *lookup[T], refresh time.Duration, ask fun
 	l.settled = true
 	s.finished.Signal()
 	s.mu.Unlock()
-	s.poke()
+	wait.Notify(s.wake)
 }
 
 // isNotFound reports whether a name server has answered that there is no such name.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/wire/exportfs"
 )
@@ -52,15 +53,15 @@ func (t *Table) Remember(file string, log *slog.Logger) error {
 }
 
 // save writes the file if an answer has changed. It returns the delay until the next write is
-// allowed, or 0 if no write is pending. If wait is false, the minimum interval is ignored.
-func (t *Table) save(wait bool) time.Duration {
+// allowed, or 0 if no write is pending. If spaced is false, the minimum interval is ignored.
+func (t *Table) save(spaced bool) time.Duration {
 	s := t.names
 	s.mu.Lock()
 	if s.file == "" || !s.unsaved || s.saving {
 		s.mu.Unlock()
 		return 0
 	}
-	if left := saveEvery - time.Since(s.lastSave); wait && left > 0 {
+	if left := saveEvery - time.Since(s.lastSave); spaced && left > 0 {
 		s.mu.Unlock()
 		return left
 	}
@@ -91,7 +92,7 @@ func (t *Table) save(wait bool) time.Duration {
 		if first {
 			s.log.Warn("failed to save the addresses of client host names; after a restart, clients that are admitted only by name will wait for the name server", "err", err)
 		}
-		s.poke()
+		wait.Notify(s.wake)
 	})
 	return 0
 }

@@ -55,10 +55,8 @@ func (r *Recorder) Record(report cluster.Report) {
 		}
 	}
 	r.pending = append(r.pending, &report)
-	r.wake()
+	wait.Notify(r.due)
 }
-
-func (r *Recorder) wake() { wait.Notify(r.due) }
 
 // Run works until ctx is done.
 func (r *Recorder) Run(ctx context.Context) {
@@ -67,7 +65,7 @@ func (r *Recorder) Run(ctx context.Context) {
 		if err := r.send(ctx); err != nil && ctx.Err() == nil {
 			r.cfg.Log.Info("failed to record a failover; retrying", "err", err)
 			wait.Pause(ctx, retryDelay)
-			r.wake()
+			wait.Notify(r.due)
 		}
 	}
 }

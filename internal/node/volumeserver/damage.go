@@ -52,9 +52,6 @@ func newDamage(in *instance, dir string) *damage {
 // marked reports whether the replica is known to be damaged.
 func (d *damage) marked() bool { return d.mark.Load() != nil }
 
-// signal wakes watch.
-func (d *damage) signal() { wait.Notify(d.found) }
-
 // load reads the mark.
 func (d *damage) load() error {
 	b, err := os.ReadFile(d.file)
@@ -147,7 +144,7 @@ func (d *damage) record(err error, stops bool) {
 		d.mark.Store(m)
 	}
 	if !stops {
-		d.signal()
+		wait.Notify(d.found)
 		return
 	}
 	d.log.Error("this copy is damaged and is stopping: its disk returned bad data or no data. The other copies continue. Check the disk; "+rebuildAdvice, "err", err)
@@ -199,6 +196,6 @@ func (d *damage) report(changed func()) {
 // longer applies.
 func (d *damage) clear(began time.Time) {
 	if m := d.mark.Load(); m != nil && m.Since.Before(began) && d.mark.CompareAndSwap(m, nil) {
-		d.signal()
+		wait.Notify(d.found)
 	}
 }

@@ -256,7 +256,7 @@ func (s *Server) Start() {
 	s.work.Go(s.tick)
 	s.work.Go(func() { s.damage.watch(s.reporter.fitnessChanged, s.mover.placer.wake) })
 	if s.damage.marked() {
-		s.damage.signal()
+		wait.Notify(s.damage.found)
 	}
 	s.listeners.start()
 	s.intake.waiter.Begin()

@@ -189,7 +189,7 @@ func (l *lane) flush() {
 	}
 	if l.held || l.bytes > inlineBytes {
 		l.mu.Unlock()
-		l.signal()
+		wait.Notify(l.wake)
 		return
 	}
 	conn, msgs := l.conn, l.queue
@@ -211,11 +211,9 @@ func (l *lane) flush() {
 	more := l.conn != nil && (l.held || len(l.queue) > 0)
 	l.mu.Unlock()
 	if more {
-		l.signal()
+		wait.Notify(l.wake)
 	}
 }
-
-func (l *lane) signal() { wait.Notify(l.wake) }
 
 // begin takes the queued messages for writing. It returns false if there is nothing to write or
 // another goroutine is writing.
