@@ -33,16 +33,6 @@ func Notify(states ...string) error {
 	return nil
 }
 
-// Watchdog returns how long the service manager waits for a keep-alive before it kills this process
-// (WatchdogSec=). ok is false if the watchdog is disabled.
-func Watchdog() (interval time.Duration, ok bool, err error) {
-	interval, err = daemon.SdWatchdogEnabled(false)
-	if err != nil {
-		return 0, false, fmt.Errorf("read the watchdog's interval from the environment: %w", err)
-	}
-	return interval, interval > 0, nil
-}
-
 // Run sends the watchdog a keep-alive three times per interval while alive returns nil, until ctx
 // is done. Without a watchdog it returns immediately.
 //
@@ -51,12 +41,12 @@ func Watchdog() (interval time.Duration, ok bool, err error) {
 // process, such as a quorum or a fast disk. ctx may be canceled as soon as shutdown starts, because
 // systemd then applies TimeoutStopSec= instead of the watchdog.
 func Run(ctx context.Context, log *slog.Logger, alive func() error) {
-	interval, ok, err := Watchdog()
+	interval, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
 		log.Error("cannot send watchdog keep-alives; systemd will restart this process", "err", err)
 		return
 	}
-	if !ok {
+	if interval == 0 {
 		return
 	}
 	tick := time.NewTicker(interval / 3)

@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -87,29 +86,6 @@ func TestNotifyWithoutManager(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", filepath.Join(t.TempDir(), "gone"))
 	if err := Notify(Ready); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("with a socket that is gone: %v", err)
-	}
-}
-
-func TestWatchdog(t *testing.T) {
-	self := strconv.Itoa(os.Getpid())
-	for _, tt := range []struct {
-		usec, pid string
-		want      time.Duration
-		wantErr   bool
-	}{
-		{usec: "", pid: ""},
-		{usec: "30000000", pid: self, want: 30 * time.Second},
-		{usec: "30000000", pid: "", want: 30 * time.Second},
-		{usec: "30000000", pid: "1"}, // the watchdog is meant for the parent process
-		{usec: "soon", pid: self, wantErr: true},
-		{usec: "-1", pid: self, wantErr: true},
-	} {
-		t.Setenv("WATCHDOG_USEC", tt.usec)
-		t.Setenv("WATCHDOG_PID", tt.pid)
-		got, ok, err := Watchdog()
-		if got != tt.want || ok != (tt.want > 0) || (err != nil) != tt.wantErr {
-			t.Errorf("WATCHDOG_USEC=%q WATCHDOG_PID=%q: %v, %v, %v; want %v", tt.usec, tt.pid, got, ok, err, tt.want)
-		}
 	}
 }
 
