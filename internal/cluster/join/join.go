@@ -15,6 +15,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
 	"holdfast/internal/storage/vfs"
@@ -79,9 +80,7 @@ func Join(ctx context.Context, address, token string, o Options) (*identity.Iden
 	if err != nil {
 		return nil, err
 	}
-	if _, _, err := net.SplitHostPort(address); err != nil {
-		address = net.JoinHostPort(address, DefaultPort)
-	}
+	address = config.WithPort(address)
 	if host, _, err := net.SplitHostPort(address); err != nil || host == "" {
 		return nil, fmt.Errorf("%q is not the address of a node, such as 10.0.0.11:%s", address, DefaultPort)
 	}
