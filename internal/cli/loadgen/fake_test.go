@@ -87,7 +87,6 @@ type fakeClient struct {
 	id int
 }
 
-func (c *fakeClient) Version() string             { return "4.1" }
 func (c *fakeClient) Root() nfsclient.Handle      { return "root" }
 func (c *fakeClient) Stats() nfsclient.Stats      { return nfsclient.Stats{} }
 func (c *fakeClient) Close(context.Context) error { return nil }
@@ -159,10 +158,6 @@ func (c *fakeClient) Remove(ctx context.Context, dir nfsclient.Handle, name stri
 		delete(c.s.nodes[dir].entries, name)
 		return nil
 	})
-}
-
-func (c *fakeClient) Rmdir(ctx context.Context, dir nfsclient.Handle, name string) error {
-	return c.Remove(ctx, dir, name)
 }
 
 func (c *fakeClient) Rename(ctx context.Context, from nfsclient.Handle, oldName string, to nfsclient.Handle, newName string) error {

@@ -190,7 +190,7 @@ func TestAnswers(t *testing.T) {
 		if err := m.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if d := m.Describe(); !d.Vanishes || d.Carrier != "holdfast0" || d.Device != "eth0" || !f.isGuarded() {
+		if d := m.Describe(); d.Carrier != "holdfast0" || d.Device != "eth0" || !f.isGuarded() {
 			t.Errorf("%+v, guarded %v", d, f.isGuarded())
 		}
 		time.Sleep(5 * time.Second)
@@ -222,7 +222,7 @@ func TestPlainWithoutSentry(t *testing.T) {
 	if err := m.Acquire(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if f.where != "eth0 fd00::64/64" || m.Describe().Vanishes {
+	if f.where != "eth0 fd00::64/64" || m.Describe().Carrier != "eth0" {
 		t.Errorf("on %s", f.where)
 	}
 }
@@ -233,7 +233,7 @@ func TestCheck(t *testing.T) {
 		m, f := newPeerManager(t, "10.94.0.100/24")
 		f.answer = neighbors(map[netip.Addr]net.HardwareAddr{m.cfg.Prefix.Addr(): foreignMAC})
 		d, err := m.Check(t.Context())
-		if err != nil || d.Conflict == nil || d.Held || f.present() || d.Device != "eth0" || !d.Vanishes {
+		if err != nil || d.Conflict == nil || d.Held || f.present() || d.Device != "eth0" {
 			t.Errorf("%v, %+v", err, d)
 		}
 		if d.Carrier != "" {

@@ -18,10 +18,6 @@ type Description struct {
 	// Carrier is the interface that has, or would have, the address: either Device or a dedicated
 	// device that disappears with the process. It is empty until that device is created.
 	Carrier string
-	// Vanishes reports whether the address disappears the instant the process dies. If not, the
-	// kernel keeps the address until its lifetime expires, and clients that connect in the meantime
-	// are refused and have to wait.
-	Vanishes bool
 	// Held reports whether this node currently holds the address.
 	Held bool
 	// Conflict describes a machine outside the cluster that also has the address. It is nil if none
@@ -53,7 +49,7 @@ func (m *Manager) Describe() Description {
 		}
 	}
 	return Description{
-		Address: m.cfg.Prefix, Device: p.announce.name, MAC: p.announce.mac, Carrier: p.carrier.name, Vanishes: p.carrier.isCarrier, Held: held,
+		Address: m.cfg.Prefix, Device: p.announce.name, MAC: p.announce.mac, Carrier: p.carrier.name, Held: held,
 		Conflict: m.currentConflict(), Err: err,
 	}
 }

@@ -154,7 +154,7 @@ func TestCourtesyEnds(t *testing.T) {
 	t.Run("after a day", func(t *testing.T) {
 		h := newSilentHolder(t)
 		h.pass(25 * time.Hour)
-		if st := status(h.silent.do(putrootfh()).Status); st != errBadSession {
+		if st := status(h.silent.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
 			t.Errorf("status %d, want NFS4ERR_BADSESSION", st)
 		}
 	})
@@ -172,5 +172,5 @@ func TestSilentClientOfAnotherUser(t *testing.T) {
 	s.auth.UID = 1000
 	s.newClient("a")
 	s.auth = rootAuth
-	s.newClient("b").want(errStale, putfh(fh))
+	s.newClient("b").want(nfsstatus.ErrStale, putfh(fh))
 }

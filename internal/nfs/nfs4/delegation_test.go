@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func delegReturn(sid nfsv4.Stateid4) nfsv4.NfsArgop4 {
@@ -194,7 +195,7 @@ func TestRemovedFileLivesUntilReturn(t *testing.T) {
 	a.ok(putfh(dir), remove("f"))
 	a.ok(putfh(fh), read(sid, 0, 10))
 	a.ok(putfh(fh), delegReturn(sid))
-	a.want(errStale, putfh(fh))
+	a.want(nfsstatus.ErrStale, putfh(fh))
 }
 
 // If the holder is a courtesy client, the file is deleted when another client tries to change it.
@@ -206,9 +207,9 @@ func TestRemovedFileOfASilentClient(t *testing.T) {
 	a.ok(putfh(dir), remove("f"))
 	s.apply(commandEntry(clientCommand(commandLapse, locks.ClientID(a.id))))
 	for range 2 {
-		b.want(errStale, putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
+		b.want(nfsstatus.ErrStale, putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	}
-	b.want(errStale, putfh(fh))
+	b.want(nfsstatus.ErrStale, putfh(fh))
 }
 
 // run lets the Leader send callbacks until stop is called.
@@ -298,7 +299,7 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 	renew(0)
 	b.ok(putfh(b.data()), remove("f"))
 	renew(locks.StatusRevoked)
-	c.want(errStale, putfh(fh))
+	c.want(nfsstatus.ErrStale, putfh(fh))
 	res := c.ok(&nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{sid}}})
 	if got := res[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; status(got) != locks.ErrDelegRevoked {
 		t.Errorf("TEST_STATEID: %d", got)

@@ -13,6 +13,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // TestDuplicateOwners connects machines that share a client owner. Each word describes one
@@ -114,7 +115,7 @@ func TestOwnerInUse(t *testing.T) {
 	if st := status(s.through(other, createSession(id, seq)).Status); st != statusOK {
 		t.Errorf("CREATE_SESSION: status %d", st)
 	}
-	s.want(errBadSession, 0, s.through(conn, web.sequence(), putrootfh()))
+	s.want(nfsstatus.ErrBadSession, 0, s.through(conn, web.sequence(), putrootfh()))
 }
 
 // await waits for the Leader's goroutines to make a condition true.

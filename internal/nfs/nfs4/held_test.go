@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // TestHeldFiles invalidates the handle of a file on which a client holds a lock. The client can
@@ -16,7 +17,7 @@ func TestHeldFiles(t *testing.T) {
 		end  func(s *server)
 		want status
 	}{
-		{"the export is taken away", func(s *server) { s.setExports(both[1]) }, errStale},
+		{"the export is taken away", func(s *server) { s.setExports(both[1]) }, nfsstatus.ErrStale},
 		{"the client has no right to it any more", func(s *server) { s.rules = s.rules[1:] }, volume.ErrAccess},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -150,7 +151,7 @@ func TestLeaderAdmitsInOrder(t *testing.T) {
 	c.seq += 5
 	s.want(errSeqMisordered, 0, s.through(conn, c.sequence(), putrootfh()))
 	unknown := &nfsv4.NfsArgop4_OP_SEQUENCE{Opsequence: nfsv4.Sequence4args{SaSequenceid: 1}}
-	s.want(errBadSession, 0, s.through(conn, unknown))
+	s.want(nfsstatus.ErrBadSession, 0, s.through(conn, unknown))
 
 	// A new leader accepts the first sequence number that it sees on each slot.
 	s.f = NewLeader(s.p, s.v, 0)

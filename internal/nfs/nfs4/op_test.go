@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -121,7 +122,7 @@ func TestRestored(t *testing.T) {
 	if err := s.v.StartEpoch(s.v.Applied(), volume.Epoch{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}); err != nil {
 		t.Fatal(err)
 	}
-	if st := status(c.do(putrootfh()).Status); st != errBadSession {
+	if st := status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
 		t.Fatalf("old session: status %d, want NFS4ERR_BADSESSION", st)
 	}
 	again, other := s.reclaimer("a"), s.reclaimer("b")

@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -112,11 +113,11 @@ func TestOpenClaims(t *testing.T) {
 	if got, _ := dataOf(res[2]); got != "content" {
 		t.Errorf("read %q under the current stateid", got)
 	}
-	c.want(errNoGrace, putfh(fh), claim(&nfsv4.OpenClaim4_CLAIM_PREVIOUS{}))
+	c.want(nfsstatus.ErrNoGrace, putfh(fh), claim(&nfsv4.OpenClaim4_CLAIM_PREVIOUS{}))
 	c.want(errBadStateid, putfh(fh), claim(&nfsv4.OpenClaim4_CLAIM_DELEG_CUR_FH{}))
-	c.want(errNotSupp, putfh(fh), claim(&nfsv4.OpenClaim4_CLAIM_DELEG_PREV_FH{}))
+	c.want(nfsstatus.ErrNotSupp, putfh(fh), claim(&nfsv4.OpenClaim4_CLAIM_DELEG_PREV_FH{}))
 	c.want(errBadStateid, putfh(c.data()), claim(&nfsv4.OpenClaim4_CLAIM_DELEGATE_CUR{DelegateCurInfo: nfsv4.OpenClaimDelegateCur4{File: "f"}}))
-	c.want(errNotSupp, putfh(c.data()), claim(&nfsv4.OpenClaim4_CLAIM_DELEGATE_PREV{FileDelegatePrev: "f"}))
+	c.want(nfsstatus.ErrNotSupp, putfh(c.data()), claim(&nfsv4.OpenClaim4_CLAIM_DELEGATE_PREV{FileDelegatePrev: "f"}))
 	c.want(volume.ErrIsDir, putfh(c.data()), claim(&nfsv4.OpenClaim4_CLAIM_FH{}))
 	c.want(errBadStateid, putfh(fh), read(nfsv4.Stateid4{Seqid: 1}, 0, 100)) // no current stateid
 }
@@ -154,7 +155,7 @@ func TestShareReservations(t *testing.T) {
 	res := a.ok(putfh(fh), &nfsv4.NfsArgop4_OP_OPEN_DOWNGRADE{OpopenDowngrade: nfsv4.OpenDowngrade4args{OpenStateid: sid, ShareAccess: 1}})
 	down := res[1].(*nfsv4.NfsResop4_OP_OPEN_DOWNGRADE).OpopenDowngrade.(*nfsv4.OpenDowngrade4res_NFS4_OK).Resok4.OpenStateid
 	a.want(errOpenMode, putfh(fh), write(down, 0, "x"))
-	a.want(errOldStateid, putfh(fh), write(sid, 0, "x"))
+	a.want(nfsstatus.ErrOldStateID, putfh(fh), write(sid, 0, "x"))
 	a.ok(putfh(fh), closeOp(down))
 	b.ok(putfh(dir), open("o", "f", 2, 0, noCreate()))
 }
@@ -190,7 +191,7 @@ func TestUnlinkedFileLivesUntilClose(t *testing.T) {
 		t.Errorf("read %q", got)
 	}
 	c.ok(putfh(fh), closeOp(sid))
-	c.want(errStale, putfh(fh))
+	c.want(nfsstatus.ErrStale, putfh(fh))
 }
 
 func TestModeUmask(t *testing.T) {

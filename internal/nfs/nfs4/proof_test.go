@@ -9,6 +9,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -47,7 +48,7 @@ func TestSessionsCannotBeGuessed(t *testing.T) {
 		n := binary.BigEndian.Uint64(id[8:]) - uint64(i) - 1
 		binary.BigEndian.PutUint64(id[8:], n)
 		res := s.compound(2, &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: id}})
-		if status(res.Status) != errBadSession {
+		if status(res.Status) != nfsstatus.ErrBadSession {
 			t.Fatalf("destroyed session %x", id)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -119,7 +120,7 @@ func TestPseudoHandlesSurviveOtherExports(t *testing.T) {
 		t.Error("the root lists something else, but its change attribute is the same")
 	}
 	s.setExports(exportAt("/c"))
-	c.want(errStale, putfh(fh))
+	c.want(nfsstatus.ErrStale, putfh(fh))
 }
 
 func TestExportOfTheWholeVolume(t *testing.T) {
@@ -146,12 +147,12 @@ func TestHandleChecks(t *testing.T) {
 		change(&v)
 		return s.v.Handles().Append(nil, v)
 	}
-	c.want(errStale, putfh([]byte("nonsense")))
+	c.want(nfsstatus.ErrStale, putfh([]byte("nonsense")))
 	c.want(volume.ErrBadHandle, putfh(nil))
-	c.want(errStale, putfh(variant(func(h *volume.Handle) { h.Ino += 1000 })))
-	c.want(errStale, putfh(variant(func(h *volume.Handle) { h.Gen++ })))
-	c.want(errStale, putfh(variant(func(h *volume.Handle) { h.Export++ })))
-	c.want(errStale, putfh(variant(func(h *volume.Handle) { h.Export = 0 })))
+	c.want(nfsstatus.ErrStale, putfh(variant(func(h *volume.Handle) { h.Ino += 1000 })))
+	c.want(nfsstatus.ErrStale, putfh(variant(func(h *volume.Handle) { h.Gen++ })))
+	c.want(nfsstatus.ErrStale, putfh(variant(func(h *volume.Handle) { h.Export++ })))
+	c.want(nfsstatus.ErrStale, putfh(variant(func(h *volume.Handle) { h.Export = 0 })))
 	s.rules = s.rules[1:] // no longer /data
 	c.want(volume.ErrAccess, putfh(fh))
 }
@@ -221,7 +222,7 @@ func TestNestedExport(t *testing.T) {
 	all := s.rules
 	s.rules = []volume.Rule{all[0], {Export: all[1].Export, ReadOnly: true}}
 	c.want(volume.ErrROFS, append(in, mkdir("new", 0o700))...)
-	c.want(errStale, putfh(before))
+	c.want(nfsstatus.ErrStale, putfh(before))
 	c.want(volume.ErrAccess, putrootfh(), lookup("data"), savefh(), rename("way", "gone"))
 
 	s.rules = all[:1] // the client has no rule for the inner export
@@ -229,7 +230,7 @@ func TestNestedExport(t *testing.T) {
 	if got := c.list(putrootfh(), lookup("data"), lookup("way")); !slices.Equal(got, []string{"in"}) {
 		t.Errorf("above it, %q is listed", got)
 	}
-	c.want(errStale, putfh(before))
+	c.want(nfsstatus.ErrStale, putfh(before))
 	c.want(volume.ErrIsDir, putrootfh(), lookup("data"), lookup("way"), open("o", "in", 1, 0, noCreate()))
 
 	// A deeper export admits the client, which then sees only the path to that export.

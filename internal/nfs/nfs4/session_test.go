@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func TestMountLikeLinux(t *testing.T) {
@@ -84,12 +85,12 @@ func TestCompoundRules(t *testing.T) {
 		{"DESTROY_SESSION of its own not last", 2, []nfsv4.NfsArgop4{seq(), destroy, putrootfh()}, errNotOnlyOp, 2},
 		{"BIND_CONN_TO_SESSION after SEQUENCE", 2, []nfsv4.NfsArgop4{seq(), bind}, errNotOnlyOp, 2},
 		{"BIND_CONN_TO_SESSION", 2, []nfsv4.NfsArgop4{bind}, statusOK, 1},
-		{"unknown session", 2, []nfsv4.NfsArgop4{badSession, putrootfh()}, errBadSession, 1},
+		{"unknown session", 2, []nfsv4.NfsArgop4{badSession, putrootfh()}, nfsstatus.ErrBadSession, 1},
 		{"slot out of range", 2, []nfsv4.NfsArgop4{badSlot, putrootfh()}, errBadSlot, 1},
 		{"too many operations", 2, many, errTooManyOps, 1},
 		{"4.2 operation in 4.1", 1, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_SEEK{}}, errOpIllegal, 2},
-		{"operation of 4.0", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_RENEW{}}, errNotSupp, 2},
-		{"offload", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_OFFLOAD_STATUS{}}, errNotSupp, 2},
+		{"operation of 4.0", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_RENEW{}}, nfsstatus.ErrNotSupp, 2},
+		{"offload", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_OFFLOAD_STATUS{}}, nfsstatus.ErrNotSupp, 2},
 		{"layout", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_LAYOUTGET{Oplayoutget: nfsv4.Layoutget4args{LogaIomode: 1, LogaLayoutType: 1}}}, errLayoutUnavailable, 2},
 		{"illegal", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_ILLEGAL{}}, errOpIllegal, 2},
 		{"no filehandle", 2, []nfsv4.NfsArgop4{seq(), getfh()}, errNoFileHandle, 2},
@@ -179,7 +180,7 @@ func TestDestroy(t *testing.T) {
 		t.Errorf("DESTROY_CLIENTID with a session: status %d, want NFS4ERR_CLIENTID_BUSY", st)
 	}
 	c.ok(&nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: c.session}})
-	if st := status(c.do(putrootfh()).Status); st != errBadSession {
+	if st := status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
 		t.Errorf("after DESTROY_SESSION: status %d, want NFS4ERR_BADSESSION", st)
 	}
 	if st := status(s.compound(2, destroyClient).Status); st != statusOK {
@@ -197,9 +198,9 @@ func TestExpireCommand(t *testing.T) {
 	c.ok(putfh(fh), write(sid, 0, "still here"))
 	expire := commandEntry(ExpireCommand(locks.ClientID(c.id)))
 	s.apply(expire)
-	if st := status(c.do(putrootfh()).Status); st != errBadSession {
+	if st := status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
 		t.Errorf("session of an expired client: status %d, want NFS4ERR_BADSESSION", st)
 	}
-	s.newClient("b").want(errStale, putfh(fh))
+	s.newClient("b").want(nfsstatus.ErrStale, putfh(fh))
 	s.apply(expire) // once more, too late: ignored
 }
