@@ -114,15 +114,16 @@ func failovers(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, 
 	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
 		return err
 	}
-	for range o.Kills {
-		f, err := kill(ctx, c, o, w, obs)
+	for i := range o.Kills + o.Transfers {
+		failOver := kill
+		if i >= o.Kills {
+			failOver = transfer
+		}
+		old, err := c.awaitLeader(ctx, eventTimeout)
 		if err != nil {
 			return err
 		}
-		res.Failovers = append(res.Failovers, f)
-	}
-	for range o.Transfers {
-		f, err := transfer(ctx, c, o, w, obs)
+		f, err := failOver(ctx, c, old, o, w, obs)
 		if err != nil {
 			return err
 		}
@@ -150,11 +151,7 @@ func watch(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, d
 }
 
 // kill stops the leader with SIGKILL, lets the workload continue, and restarts the node.
-func kill(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs Observer) (Failover, error) {
-	old, err := c.awaitLeader(ctx, eventTimeout)
-	if err != nil {
-		return Failover{}, err
-	}
+func kill(ctx context.Context, c *Cluster, old *Node, o Options, w *loadgen.Workload, obs Observer) (Failover, error) {
 	obs.Note("sending SIGKILL to node %s, the leader", old.Name)
 	from := time.Now()
 	if err := c.Kill(old); err != nil {
@@ -178,11 +175,7 @@ func kill(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs O
 }
 
 // transfer performs a planned leadership transfer.
-func transfer(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs Observer) (Failover, error) {
-	old, err := c.awaitLeader(ctx, eventTimeout)
-	if err != nil {
-		return Failover{}, err
-	}
+func transfer(ctx context.Context, c *Cluster, old *Node, o Options, w *loadgen.Workload, obs Observer) (Failover, error) {
 	from := time.Now()
 	r, err := old.api.MoveVolume(ctx, Volume, "")
 	if err != nil {
