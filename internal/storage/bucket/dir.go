@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"sync"
 	"time"
+
+	"holdfast/internal/storage/vfs"
 )
 
 // Dir is a Bucket in a directory. It never creates that directory, because the disk that should
@@ -86,7 +88,7 @@ func (d Dir) put(file string, data []byte) error {
 	if dir != d.path("") {
 		err := os.Mkdir(dir, 0o700)
 		if err == nil {
-			err = syncDir(string(d))
+			err = vfs.OS().SyncDir(string(d))
 		}
 		if err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
@@ -105,15 +107,7 @@ func (d Dir) put(file string, data []byte) error {
 	if err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
 	}
-	return syncDir(dir)
-}
-
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
+	return vfs.OS().SyncDir(dir)
 }
 
 // Get implements Bucket.

@@ -3,11 +3,8 @@
 package ledger
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -43,14 +40,8 @@ type Entry struct {
 // Load reads the ledger from a node's data directory.
 func Load(data string) (*Ledger, error) {
 	b := &Ledger{file: filepath.Join(data, "groups.json"), groups: map[uint64]Entry{}}
-	text, err := os.ReadFile(b.file)
-	if errors.Is(err, os.ErrNotExist) {
-		b.Missing = true
-		return b, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(text, &b.groups)
-	}
+	found, err := vfs.ReadJSON(vfs.OS(), b.file, &b.groups)
+	b.Missing = !found
 	if err != nil {
 		return nil, fmt.Errorf("%s, which lists the volumes that this node is a member of, cannot be read: %w. Without it the node does not know what it has promised the other nodes: "+
 			"restore the file, or replace this node with a new machine using `holdfast node replace`", b.file, err)
