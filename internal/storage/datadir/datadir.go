@@ -68,10 +68,7 @@ func CheckStamp(dir, want string) error {
 
 // VolumeDirs returns the names of the directories in Volumes.
 func (d *Dir) VolumeDirs() (names []string, err error) {
-	entries, err := os.ReadDir(d.Join(Volumes))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
+	entries, err := d.volumeEntries()
 	for _, e := range entries {
 		if e.IsDir() {
 			names = append(names, e.Name())
@@ -115,27 +112,26 @@ func (d *Dir) Volume(name string, id uint32) string {
 
 // FindVolume looks up a volume's directory and name by ID. Both are "" if it is not found.
 func (d *Dir) FindVolume(id uint32) (dir, name string, err error) {
-	entries, err := os.ReadDir(d.Join(Volumes))
-	if errors.Is(err, os.ErrNotExist) {
-		return "", "", nil
-	}
-	if err != nil {
-		return "", "", err
-	}
+	entries, err := d.volumeEntries()
 	for _, e := range entries {
 		if name, ok := strings.CutSuffix(e.Name(), "-"+strconv.FormatUint(uint64(id), 10)); ok {
 			return d.Join(Volumes, e.Name()), name, nil
 		}
 	}
-	return "", "", nil
+	return "", "", err
 }
 
-// VolumeIDs returns the IDs of the volumes that have a directory.
-func (d *Dir) VolumeIDs() ([]uint32, error) {
+func (d *Dir) volumeEntries() ([]os.DirEntry, error) {
 	entries, err := os.ReadDir(d.Join(Volumes))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
+	return entries, err
+}
+
+// VolumeIDs returns the IDs of the volumes that have a directory.
+func (d *Dir) VolumeIDs() ([]uint32, error) {
+	entries, err := d.volumeEntries()
 	var ids []uint32
 	for _, e := range entries {
 		number := e.Name()[strings.LastIndexByte(e.Name(), '-')+1:]
