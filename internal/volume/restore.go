@@ -85,6 +85,8 @@ func (r *Restorer) change(fn func(tx *Tx) error) error {
 	if tx.Files.FlushObjects(); tx.meta.Err != nil {
 		return tx.meta.Err
 	}
+	// Nothing is redone, and without a log entry the effects would hold a copy of all the data.
+	tx.meta.Blocks.Ops = nil
 	return tx.publish()
 }
 

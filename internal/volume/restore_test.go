@@ -133,3 +133,20 @@ func TestLiveFilesChange(t *testing.T) {
 		}
 	}
 }
+
+// TestRestoreStoresDataOnce checks that a restore needs no more space than its files.
+func TestRestoreStoresDataOnce(t *testing.T) {
+	s, next, data := newKeyedSite(t), newSite(t), noise(1, 1<<20)
+	s.export("/a")
+	s.ok(s.put("/a/f", 0, data))
+	id, err := s.v.Identity()
+	check(t, err)
+	r, err := NewRestorer(Config{Store: next.mem}, &id, takeOver)
+	check(t, err)
+	check(t, s.sendLive("/a", func(changes []transfer.Change) error { return r.Put("/a", changes) }))
+	var meta int
+	check(t, next.mem.Scan([]byte{0}, []byte{0xff}, func(_, value []byte) bool { meta += len(value); return true }))
+	if meta > len(data)/100 {
+		t.Errorf("%d bytes of data have %d bytes of metadata", len(data), meta)
+	}
+}
