@@ -90,6 +90,8 @@ func (h *Host) BackUp(ctx context.Context, c *Copy, where *config.Repository, sa
 	}
 	if res.Backup = describe(next); errors.Is(err, volume.ErrBusy) {
 		err = fmt.Errorf("%w, so the volume has a leader: back it up without --as-is", err)
+	} else if errors.Is(err, volume.ErrNotFound) {
+		err = fmt.Errorf("%w. The volume may have moved, which ends a backup without a job: try again", err)
 	}
 	return res, err
 }
