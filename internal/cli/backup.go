@@ -53,8 +53,9 @@ func newBackupSet(o *options) *cobra.Command {
 	var settings settingFlags[config.Backup]
 	var force, takeOver, yes bool
 	cmd := &cobra.Command{
-		Use:   "set VOLUME JOB --repository LOCATION",
-		Short: "Add or change a backup job",
+		Use:        "set VOLUME JOB --repository LOCATION",
+		SuggestFor: []string{"add", "create"},
+		Short:      "Add or change a backup job",
 		Long: `Add a backup job, or change only the settings given as flags. The first backup starts at once.
 
 A directory must exist on all data nodes, be the same storage on each, and be writable by the node.

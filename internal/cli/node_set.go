@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/spf13/cobra"
@@ -16,8 +15,9 @@ func newNodeSet(o *options) *cobra.Command {
 	var settings settingFlags[config.NodeSpec]
 	var fence string
 	cmd := &cobra.Command{
-		Use:   "set NAME",
-		Short: "Change a node's zone, second address or fencing device",
+		Use:        "set NAME",
+		SuggestFor: []string{"fence"},
+		Short:      "Change a node's zone, second address or fencing device",
 		Long: `Change the settings of a node. An empty value, as in --zone '', clears a setting.
 
 If two nodes have a second network between them, give each its address there with --second-peer.
@@ -70,8 +70,10 @@ Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwis
 				return err
 			}
 			done := "was updated"
-			if q.Fence != nil {
-				done = "has the fencing device " + cmp.Or(n.Fence.String(), config.Off)
+			if q.Fence != nil && n.Fence.IsZero() {
+				done = "no longer has a fencing device"
+			} else if q.Fence != nil {
+				done = "can be fenced by " + n.Fence.String()
 			}
 			return o.print(res, func() error { o.sayf("node %s %s", args[0], done); return nil })
 		},

@@ -4,6 +4,7 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -127,8 +128,18 @@ func Main(version string, args []string, out, errOut io.Writer) int {
 func execute(ctx context.Context, o *options, args []string) int {
 	root := newRoot(o)
 	root.SetArgs(args)
+	// Without this, --help after an unknown command prints the general help and exits with 0.
+	var unknown error
+	help := root.HelpFunc()
+	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
+		if cmd == root && cmd.Flags().NArg() > 0 {
+			unknown = unknownCommand(cmd, cmd.Flags().Arg(0))
+		} else {
+			help(cmd, args)
+		}
+	})
 	err := root.ExecuteContext(ctx)
-	if err == nil {
+	if err = cmp.Or(err, unknown); err == nil {
 		return ExitOK
 	}
 	if !errors.Is(err, errSilent) {
@@ -228,6 +239,9 @@ func finish(c *cobra.Command) {
 			err := check(cmd, args)
 			if err == nil {
 				return nil
+			}
+			if cmd.HasSubCommands() && len(args) > 0 {
+				return unknownCommand(cmd, args[0])
 			}
 			return usagef("%w: usage is `%s`, see `%s --help`", err, cmd.UseLine(), cmd.CommandPath())
 		}

@@ -738,7 +738,9 @@ func TestDrainWaitsForCopies(t *testing.T) {
 func TestMisplacedCommands(t *testing.T) {
 	for line, want := range map[string]string{
 		"apply -f x.yaml": "holdfast config apply", "stauts": "holdfast status",
-		"node lst": "holdfast node list", "volume move main --to b": "holdfast move",
+		"locks --help": "holdfast volume locks", "events failover": "holdfast events failovers", "node fence a": "holdfast node set",
+		"volume set main --scrub-rate 0": "holdfast config --help",
+		"node lst":                       "holdfast node list", "volume move main --to b": "holdfast move",
 	} {
 		if code, _, errOut := run(strings.Fields(line)...); code != ExitUsage || !strings.Contains(errOut, "`"+want+"`") {
 			t.Errorf("%s: exit code %d, %s", line, code, errOut)
@@ -751,5 +753,5 @@ func TestFenceFlag(t *testing.T) {
 	s.run(ExitOK, "node", "set", "a", "--fence", `fence_virsh plug="NFS 1"`)
 	s.run(ExitUsage, "node", "set", "a", "--fence", "") // as from an unset variable
 	mentions(t, s.run(ExitOK, "config", "show"), `with: ["plug=NFS 1"]`)
-	mentions(t, s.run(ExitOK, "node", "set", "a", "--fence", "none"), "device none")
+	mentions(t, s.run(ExitOK, "node", "set", "a", "--fence", "none"), "no longer has")
 }

@@ -2,7 +2,9 @@ package cli
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -24,6 +26,15 @@ var argumentNames = map[string]func(*api.Config) []string{"nodes": dataNodeNames
 
 // register adds the named flags to cmd, or all flags if none is named.
 func (f *settingFlags[T]) register(o *options, cmd *cobra.Command, only ...string) {
+	explain := cmd.FlagErrorFunc()
+	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		for _, s := range config.Settings[T]() {
+			if err.Error() == "unknown flag: --"+strings.NewReplacer("_", "-", ".", "-").Replace(s.Key) && s.Flag == "" {
+				return fmt.Errorf("%w: set %s in the cluster file; see `holdfast config --help`", err, s.Key)
+			}
+		}
+		return explain(cmd, err)
+	})
 	for _, s := range config.Settings[T]() {
 		if s.Flag == "" || only != nil && !slices.Contains(only, s.Flag) {
 			continue

@@ -74,8 +74,9 @@ func newVolumeSet(o *options) *cobra.Command {
 	var flags volumeFlags
 	var force, noWait bool
 	cmd := &cobra.Command{
-		Use:   "set NAME FLAGS...",
-		Short: "Change the settings of a volume",
+		Use:        "set NAME FLAGS...",
+		SuggestFor: []string{"resize"},
+		Short:      "Change the settings of a volume",
 		Long: `Change only the settings given as flags, and print the changes and any harm that they can do. An
 empty value, as in --prefer '', clears a name or a list. The
 cluster file has a few more; see ` + "`holdfast config`" + `.
@@ -91,6 +92,9 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if cmd.Flags().Changed("group") {
+				return usagef("a volume's group cannot be changed; `holdfast volume replicate` moves it to the nodes' own disks")
+			}
 			c, err := o.changeVolume(cmd, args[0], force, func(spec *config.VolumeSpec) error { return flags.apply(cmd, spec) })
 			if err != nil {
 				return err
@@ -102,7 +106,7 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 		},
 	}
 	flags.register(o, cmd)
-	cmd.Flag("group").Hidden, cmd.Flag("disk").Hidden = true, true // the cluster says what to do instead
+	cmd.Flag("group").Hidden, cmd.Flag("disk").Hidden = true, true // they are refused with advice
 	forceFlag(cmd, &force)
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for a new address to respond")
 	return cmd

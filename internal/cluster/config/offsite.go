@@ -27,7 +27,7 @@ type Backup struct {
 	// At is the time of day in UTC from which the intervals count.
 	At string `json:"at,omitempty" default:"00:00" check:"time" flag:"at HH:MM"`
 	// MaxAge is the age of the newest backup that raises an alert.
-	MaxAge Duration `json:"max_age,omitzero" zero:"twice the interval" flag:"max-age"`
+	MaxAge Duration `json:"max_age,omitzero" zero:"the default: twice the interval" flag:"max-age"`
 	// Keep is how many backups to keep: the last ones, and the newest of so many days, weeks and
 	// months that have one.
 	Keep Retention `json:"keep,omitzero" default:"last=3,daily=7,weekly=4" flow:"true" flag:"keep rules"`
@@ -36,7 +36,8 @@ type Backup struct {
 // Repository is a place for backups. Readers and the witness see the configuration, so it only
 // names the files that hold secrets. They are in /etc/holdfast/secrets on each data node.
 type Repository struct {
-	// Location is either s3://BUCKET/PREFIX, or a directory that all data nodes share.
+	// Location is either s3://BUCKET/PREFIX, or a directory. All data nodes must share a job's
+	// directory.
 	Location string `json:"location" required:"true" flag:"repository location"`
 	// Endpoint is the URL of the S3 server. The default is Amazon's.
 	Endpoint string `json:"endpoint,omitempty" flag:"endpoint URL"`
@@ -79,7 +80,7 @@ type Mirror struct {
 	// Every is the interval between transfers.
 	Every Duration `json:"every,omitzero" default:"5m" min:"1s" max:"8760h" flag:"every"`
 	// MaxLag is the lag that raises an alert.
-	MaxLag Duration `json:"max_lag,omitzero" zero:"three intervals, and at least 5m" flag:"max-lag"`
+	MaxLag Duration `json:"max_lag,omitzero" zero:"the default: three intervals, and at least 5m" flag:"max-lag"`
 }
 
 const timeOfDay = "15:04"

@@ -39,7 +39,7 @@ type NodeSpec struct {
 	Zone string `json:"zone,omitempty" check:"name" flag:"zone name"`
 	// SecondPeer is the node's address on a second network. Other nodes use it while they cannot
 	// reach the node's peer address. The default port is that of the peer address.
-	SecondPeer string `json:"second_peer,omitempty" check:"peer" flag:"second-peer HOST[:PORT]"`
+	SecondPeer string `json:"second_peer,omitempty" check:"peer" zero:"that it has no second address" flag:"second-peer HOST[:PORT]"`
 	// Fence is the device that powers off the node if it stops responding while it holds a
 	// failover group.
 	Fence Fence `json:"fence,omitzero" flow:"true" warn:"removal: the node can no longer be fenced if it stops responding while it holds a failover group"`
@@ -70,7 +70,7 @@ type VolumeSpec struct {
 	Listen string `json:"listen" flag:"listen IP:PORT"`
 	// NodePort is a port on which every data node serves the volume on its own addresses by
 	// forwarding to the leader.
-	NodePort uint16 `json:"node_port,omitempty" zero:"no such port" flag:"node-port port" warn:"loss: clients that mounted a node's own address will lose access"`
+	NodePort uint16 `json:"node_port,omitempty" zero:"that only the leader serves it" flag:"node-port port" warn:"loss: clients that mounted a node's own address will lose access"`
 	// Size is the amount of data that clients may store, such as 500GiB.
 	Size Size `json:"size" min:"1MiB" zero:"no limit" flag:"size" warn:"lower: writes will fail if the volume holds more than this"`
 	// Reserve is the space that every copy keeps free on its disk, so that the log keeps working.
