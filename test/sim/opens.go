@@ -44,13 +44,13 @@ func newNotes(w *World) notes {
 
 // noteOpen is an open of a note, from the reply to its OPEN until its CLOSE is sent.
 type noteOpen struct {
-	p            *process
-	generation   int // of the session
-	fh, id       string
-	access, deny uint32
-	sent         int64 // of the OPEN
-	leaders      int   // Stats.Leaders at that time
-	logged       bool
+	p             *process
+	generation    int // of the session
+	fh, id        string
+	access, deny  uint32
+	sent, granted int64 // the times of the OPEN and of its reply
+	leaders       int   // Stats.Leaders at that time
+	logged        bool
 }
 
 // atRisk reports whether the open may have ceased to protect its file: it never reached the log,
@@ -190,6 +190,7 @@ func (ns *notes) opened(o *noteOpen) {
 			w.fail("clients %d and %d have a note open with conflicting share reservations", other.p.c.num, o.p.c.num)
 		}
 	}
+	o.granted = w.now
 	ns.open = append(ns.open, o)
 }
 
@@ -233,8 +234,8 @@ func (p *process) closeNote(o *noteOpen, then func()) {
 	w := p.c.w
 	w.oracle.notes.closed(o)
 	calm := w.cfg.Faults != nil && w.faults.Weights == Faults{}.Weights && !w.dark && w.stats.Faults[faultRollback] == 0
-	if calm && !o.logged && w.now-o.sent > 400*msec {
-		w.fail("client %d has had a note open for %d ms, and the log does not know it", p.c.num, (w.now-o.sent)/msec)
+	if calm && !o.logged && w.now-o.granted > 400*msec {
+		w.fail("client %d has had a note open for %d ms, and the log does not know it", p.c.num, (w.now-o.granted)/msec)
 	}
 	p.stateful(true, func(c *compound) {
 		c.putFH(o.fh).op(opClose)
