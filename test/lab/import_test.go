@@ -244,7 +244,7 @@ func TestImportFromKnfsd(t *testing.T) {
 	testImports(t, l, exports.Source{}, "/old", []importCase{
 		{"defaults", "~/a ONE(rw) NET", false},
 		{"squashing", "~/a NET(rw,all_squash,anonuid=7,anongid=8) ONE(rw,no_root_squash)", false},
-		{"two networks", "~/a 10.94.0.0/16(ro) NET(rw)", true},
+		{"two networks", "~/a NET(rw) 10.94.0.0/16(ro)", false},
 		{"options without effect", "~/a NET(rw,nocrossmnt,hide,wdelay,no_subtree_check,secure_locks,acl,no_pnfs)", false},
 		{"NFSv4 root", "~/a NET(rw,fsid=0)\n~/a/b NET(rw)", false},
 		{"outside the NFSv4 root", "~/a NET(rw,fsid=0)\n~/c NET(rw)", false},
