@@ -20,6 +20,7 @@ func TestCutLinks(t *testing.T) {
 	}{
 		"b is off":                        {[]api.NodeState{api.NodeSelf, api.NodeSilent, api.NodeAnswers}, silent("a", "b", time.Minute), false, false},
 		"c hears of b":                    {[]api.NodeState{api.NodeSelf, api.NodeSilent, api.NodeAnswers}, silent("a", "b", time.Minute), true, true},
+		"b answers through c":             {[]api.NodeState{api.NodeSelf, api.NodeAnswers, api.NodeAnswers}, silent("a", "b", time.Minute), false, true},
 		"for a moment":                    {[]api.NodeState{api.NodeSelf, api.NodeSilent, api.NodeAnswers}, silent("a", "b", time.Second), true, false},
 		"large packets":                   {[]api.NodeState{api.NodeSelf, api.NodeAnswers, api.NodeAnswers}, []api.Fault{{Kind: api.FaultLargeLost, Node: "b", Peer: "a"}}, false, false},
 		"a fault that is not between two": {[]api.NodeState{api.NodeSelf, api.NodeAnswers, api.NodeAnswers}, []api.Fault{{Kind: api.FaultDiskHangs, Node: "a"}}, false, false},

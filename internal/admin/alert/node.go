@@ -264,10 +264,11 @@ func CutLinks(s *api.Status) map[[2]string]bool {
 	return cut
 }
 
-// seenByOthers reports whether a node other than except is in contact with the named node.
+// seenByOthers reports whether a node other than except is in contact with the named node. A node
+// that answers despite a broken link does so through a third one.
 func seenByOthers(s *api.Status, name, except string) bool {
 	for i := range s.Nodes {
-		if n := &s.Nodes[i]; n.Name == name && (n.State == api.NodeSelf || n.State == api.NodeAnswers && s.Node != except) {
+		if n := &s.Nodes[i]; n.Name == name && (n.State == api.NodeSelf || n.State == api.NodeAnswers) {
 			return true
 		}
 	}
