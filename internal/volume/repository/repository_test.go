@@ -9,7 +9,9 @@ import (
 	"io/fs"
 	"maps"
 	"math/rand/v2"
+	"net/netip"
 	"os"
+	"reflect"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -149,8 +151,8 @@ type history struct {
 	changes []transfer.Change
 	ends    map[string]int
 	states  map[string]map[string]string
-	sent    int // changes that were passed to a session
-	noACLs  bool
+	sent    int  // changes that were passed to a session
+	early   bool // files have neither ACLs nor inode numbers
 }
 
 func newHistory(seed uint64) *history {
@@ -197,8 +199,16 @@ func (h *history) churn(steps int) {
 		if id <= 4 {
 			attr.Type, attr.Size = volume.TypeDir, 0
 		}
-		if id%2 == 0 && !h.noACLs {
-			attr.ACL, attr.DefaultACL = acl.FromMode(uint32(attr.Mtime)), acl.FromMode(uint32(id))
+		if !h.early {
+			attr.Ino, attr.Gen = volume.Ino(100+id), uint32(id)
+		}
+		if id%2 == 0 && !h.early {
+			attr.ACL, _ = acl.New([]acl.Entry{
+				{Tag: acl.Owner}, {Tag: acl.User, ID: uint32(attr.Mtime)}, {Tag: acl.OwningGroup}, {Tag: acl.Mask}, {Tag: acl.Other},
+			})
+			if attr.Type == volume.TypeDir {
+				attr.DefaultACL = acl.FromMode(uint32(id))
+			}
 		}
 		f := h.model[id]
 		switch choice := h.rand.IntN(20); {
@@ -599,28 +609,41 @@ func TestSelection(t *testing.T) {
 	}
 }
 
-// Never run it with this flag after a release: add a directory for a new format instead.
-var update = flag.Bool("update", false, "rewrite testdata/format1")
+var update = flag.Bool("update", false, "write the repositories that testdata lacks")
 
-// TestFormat1 reads a repository that an earlier build wrote.
-func TestFormat1(t *testing.T) {
-	h, dir := newHistory(6), bucket.Dir("testdata/format1")
-	h.noACLs = true // the stored backups are older than ACLs
-	if *update {
-		check(t, errors.Join(os.RemoveAll(string(dir)), os.MkdirAll(string(dir), 0o755)))
-	}
-	for _, steps := range []int{80, 8} {
-		h.churn(steps)
-		if id := h.snapshot(); *update {
-			s := ok(ok(OpenAs(t.Context(), dir, testKey, testOwner))(t).Claim(t.Context()))(t)
-			ok(s.Save(t.Context(), Backup{Name: id, ID: id}, new(Source), []Export{h.export(id)}))(t)
-		}
-	}
-	if n := h.checkAll(t, dir, testKey); n != 2 {
-		t.Errorf("%d backups, want 2", n)
-	}
-	if v, _ := verifyAll(t, dir, testKey); len(v.Damage) > 0 {
-		t.Error(v.Damage)
+// TestStoredBackups reads repositories that earlier builds wrote. They are never rewritten: when the
+// format grows, add a case and run the test with -update.
+func TestStoredBackups(t *testing.T) {
+	for name, source := range map[string]*Source{
+		"format1": nil,
+		"format1-source": {Settings: []byte(`{"name":"v"}`), Identity: volume.Identity{
+			ID: 1, Secret: volume.Secret{2, 3}, Applied: 4, NextIno: 500,
+			Exports: []volume.ExportIdentity{{Path: "/x", Root: 6, Since: 7}},
+			Clients: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:700")},
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h, dir := newHistory(6), bucket.Dir("testdata/"+name)
+			h.early = source == nil
+			write := *update && os.Mkdir(string(dir), 0o755) == nil
+			for _, steps := range []int{80, 8} {
+				h.churn(steps)
+				if id := h.snapshot(); write {
+					s := ok(ok(OpenAs(t.Context(), dir, testKey, testOwner))(t).Claim(t.Context()))(t)
+					ok(s.Save(t.Context(), Backup{Name: id, ID: id}, source, []Export{h.export(id)}))(t)
+				}
+			}
+			if n := h.checkAll(t, dir, testKey); n != 2 {
+				t.Errorf("%d backups, want 2", n)
+			}
+			if v, _ := verifyAll(t, dir, testKey); len(v.Damage) > 0 {
+				t.Error(v.Damage)
+			}
+			r := ok(Open(t.Context(), dir, testKey))(t)
+			if got := ok(r.Read(t.Context(), ""))(t).Source; !reflect.DeepEqual(got, source) {
+				t.Errorf("the source is %+v, want %+v", got, source)
+			}
+		})
 	}
 }
 

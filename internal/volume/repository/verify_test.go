@@ -28,7 +28,6 @@ func verifyAll(t *testing.T, b bucket.Bucket, key []byte) (Verification, map[str
 
 func threeBackups(t *testing.T, key []byte) (*history, *memory) {
 	h, b := newHistory(10), newMemory()
-	h.noACLs = true // those of a history are not valid
 	for _, steps := range []int{120, 10, 10} {
 		h.churn(steps)
 		check(t, h.save(t.Context(), b, key, h.snapshot(), 3))
