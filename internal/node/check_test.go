@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"holdfast/client/api"
@@ -142,5 +143,27 @@ func TestCheckUnderLoad(t *testing.T) {
 			t.Errorf("%+v, %v", res, err)
 		}
 		c.Equal()
+	})
+}
+
+// TestCheckEndsWithReplica closes the leader's replica, but not its node, while a check waits for
+// another copy.
+func TestCheckEndsWithReplica(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		c.InSync(3)
+		leader := c.Leader()
+		defer c.Isolate(c.Other(leader))()
+		ctx, cancel := context.WithTimeout(c.Context(), time.Minute)
+		defer cancel()
+		done := make(chan error, 1)
+		go func() {
+			_, err := leader.API().Check(ctx, "v")
+			done <- err
+		}()
+		synctest.Wait()
+		_, err := leader.API().DeleteVolume(ctx, "v")
+		c.Must(err)
+		wantRefusal(t, "the check", <-done, "not found")
 	})
 }

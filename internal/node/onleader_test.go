@@ -86,7 +86,8 @@ func testFrozenLeader(t *testing.T, hasCopy bool) {
 		err = asked.API().Conn.Call(c.Context(), tt.op, "v", tt.options, new(any))
 		ok := err == nil
 		if !tt.repeats { // an outsider may learn of the successor before it has sent anything
-			ok = !hasCopy || err != nil && strings.Contains(err.Error(), "not known whether")
+			ok = err != nil && strings.Contains(err.Error(), "not known whether") ||
+				!hasCopy && (err == nil || api.HTTPStatus(err) == http.StatusNotFound)
 		}
 		if took := time.Since(began); !ok || took > limit {
 			t.Errorf("%s: after %v: %v", tt.op.Pattern, took, err)

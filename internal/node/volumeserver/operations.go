@@ -24,7 +24,13 @@ func Routes(r *leader.Router[*Server]) []apiserver.Route {
 		leader.Handle(r, api.OpLocks, func(s *Server, ctx context.Context, _ api.None) ([]api.LockStatus, error) {
 			return s.clients.locks(ctx)
 		}),
-		leader.Handle(r, api.OpCheck, func(s *Server, ctx context.Context, _ api.None) (api.CheckResult, error) { return s.checker.check(ctx) }),
+		leader.Handle(r, api.OpCheck, func(s *Server, ctx context.Context, _ api.None) (res api.CheckResult, err error) {
+			err = s.users.Do(ctx, func(ctx context.Context) (err error) { // a closed replica has no news
+				res, err = s.checker.check(ctx)
+				return err
+			})
+			return res, err
+		}),
 		leader.Handle(r, api.OpHealth, (*Server).health),
 
 		leader.Handle(r, peerapi.OpExec, (*Server).exec),
