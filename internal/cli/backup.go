@@ -203,7 +203,7 @@ Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherw
 				return nil
 			})
 			if err == nil && b.LostBytes > 0 {
-				return fmt.Errorf("the backup lacks %s that this copy cannot read: `holdfast backup verify --repository %s` lists the files", humanize.IBytes(b.LostBytes), q.Repository.Location)
+				return fmt.Errorf("the backup lacks %s that this copy cannot read: `holdfast backup verify --repository %s` lists the files. Another node's copy may have them", humanize.IBytes(b.LostBytes), q.Repository.Location)
 			}
 			return err
 		},

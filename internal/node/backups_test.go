@@ -3,11 +3,15 @@ package node_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
@@ -99,4 +103,36 @@ func TestTakeOverFromBackup(t *testing.T) {
 			c.Equal()
 		})
 	}
+}
+
+// TestSnapshotWithoutJob checks that the snapshot of a backup without a job outlives the removal of
+// a job, but not the leadership.
+func TestSnapshotWithoutJob(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		awaitSnapshots := func(want ...string) {
+			t.Helper()
+			var names []string
+			nodetest.Await(t, func() bool {
+				all, err := c.Leader().API().Snapshots(c.Context(), "v", api.SnapshotOptions{})
+				names = nil
+				for _, s := range all {
+					names = append(names, s.Name)
+				}
+				return err == nil && slices.Equal(names, want)
+			}, func() string { return fmt.Sprintf("the snapshots are %q, want %q", names, want) })
+		}
+		c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
+		c.runBackup(c.Leader())
+		create := dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{
+			Paths: []string{"/data"}, SnapshotSpec: volume.SnapshotSpec{Name: "once", ID: "1", Owner: "backup:"},
+		}}
+		_, err := peerapi.OpExec.CallNamed(c.Context(), c.Leader().API().Conn, "v", create.Encode())
+		c.Must(err)
+		c.setOffsite(nil, nil)
+		c.Equal()
+		awaitSnapshots("once")
+		c.Transfer(c.Other(c.Leader()))
+		awaitSnapshots()
+	})
 }

@@ -15,7 +15,9 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
+	"holdfast/internal/storage/bucket"
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/volume/repository"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
@@ -175,8 +177,13 @@ func TestLostBlock(t *testing.T) {
 			where, b := c.backUpCopy(c.Leader(), "v", api.CopyBackupRequest{AsIs: asIs})
 			v, err := c.Leader().API().VerifyBackup(ctx, "v", api.BackupSource{Repository: where})
 			want := []api.BackupLoss{{Path: "/data/f", Kind: api.LostData, Offset: 8192, Bytes: 4096}}
-			if err != nil || b.LostBytes != 4096 || v.Intact || !slices.Equal(v.Backups[0].Lost, want) {
+			if err != nil || b.LostBytes != 4096 || !b.Damaged || v.Intact || !slices.Equal(v.Backups[0].Lost, want) {
 				t.Errorf("a backup of the copy: %+v, %+v, %v", b, v, err)
+			}
+			r, err := repository.Open(ctx, bucket.Dir(where.Location), nil)
+			c.Must(err)
+			if all, err := r.Backups(ctx); err != nil || !all[0].Damaged {
+				t.Errorf("the backups are %+v, %v", all, err)
 			}
 		}
 		c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)

@@ -88,8 +88,11 @@ func (h *Host) BackUp(ctx context.Context, c *Copy, where *config.Repository, sa
 	if err == nil {
 		next, err = s.Save(ctx, next, source, exports)
 	}
+	if err == nil && res.LostBytes > 0 {
+		next.Damaged, err = true, s.MarkDamaged(ctx, next, errors.New("some data was unreadable in the volume"))
+	}
 	if res.Backup = describe(next); errors.Is(err, volume.ErrBusy) {
-		err = fmt.Errorf("%w, so the volume has a leader: back it up without --as-is", err)
+		err = fmt.Errorf("%w, so the volume has a leader: back it up without --as-is, or stop the clients' writes first", err)
 	} else if errors.Is(err, volume.ErrNotFound) {
 		err = fmt.Errorf("%w. The volume may have moved, which ends a backup without a job: try again", err)
 	}

@@ -127,7 +127,7 @@ func (js *Jobs) Run() {
 	for first := true; js.ctx.Err() == nil; first = false {
 		spec := js.Spec()
 		if stopped, unmirrored := js.reconcile(spec); first || stopped {
-			js.warn("failed to delete the snapshots of former jobs", js.dropOrphans(spec, unmirrored))
+			js.warn("failed to delete the snapshots of former jobs", js.dropOrphans(spec, unmirrored, first))
 		}
 		select {
 		case <-js.ctx.Done():
@@ -186,14 +186,18 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 }
 
 // dropOrphans deletes the snapshots that no job needs. A mirror's are deleted only if this leader
-// saw its removal, because a new leader's configuration may be out of date.
-func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string) error {
+// saw its removal, because a new leader's configuration may be out of date. Those of a backup
+// without a job, which may still be running, are deleted only by a new leader.
+func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string, newLeader bool) error {
 	all, err := js.Volume.Datasets()
 	for _, d := range all {
 		if d.Snapshots == 0 || err != nil {
 			continue
 		}
 		err = js.dropSnapshots(js.ctx, d.Path, func(s *dataset.Snapshot) bool {
+			if s.Owner == backupOwner {
+				return newLeader
+			}
 			if name, ok := strings.CutPrefix(s.Owner, backupOwner); ok {
 				b := js.Spec().Backup(name)
 				return b == nil || len(b.Exports) > 0 && d.Exported && !slices.Contains(b.Exports, d.Path)
