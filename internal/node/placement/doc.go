@@ -9,7 +9,7 @@
 // move`, and by a node that is stopping. The status carries each member's Reasons, from which
 // `holdfast standby` and `node roll` know whether the leader will find a successor.
 //
-// Package replica handles only the transfers that cannot wait for this package: from a leader whose
+// Package core handles only the transfers that cannot wait for this package: from a leader whose
 // disk hangs, that has no valid state, or that was removed from the group. If one of these
 // transfers or an election picks a poor leader, that leader's next decision corrects it.
 //
