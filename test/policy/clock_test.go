@@ -24,7 +24,7 @@ func TestNoClock(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, list, _ := strings.Cut(string(b), "These packages use no clock and no random numbers")
+	_, list, _ := strings.Cut(string(b), "These packages get time and random numbers only from their callers")
 	list, _, _ = strings.Cut(list, "\n\n")
 	names := regexp.MustCompile("`internal/([a-z0-9/]+)`").FindAllStringSubmatch(list, -1)
 	if len(names) < 10 {

@@ -611,8 +611,8 @@ func TestSelection(t *testing.T) {
 
 var update = flag.Bool("update", false, "write the repositories that testdata lacks")
 
-// TestStoredBackups reads repositories that earlier builds wrote. They are never rewritten: when the
-// format grows, add a case and run the test with -update.
+// TestStoredBackups reads repositories that earlier builds wrote. They are never rewritten: when
+// the format grows, add a case and run the test with -update.
 func TestStoredBackups(t *testing.T) {
 	for name, source := range map[string]*Source{
 		"format1": nil,
