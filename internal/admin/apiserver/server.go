@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strconv"
 	"syscall"
 	"time"
@@ -148,6 +149,9 @@ func LocalUser(conn net.Conn) Caller {
 func Answer(w http.ResponseWriter, v any, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	var body []byte
+	if list := reflect.ValueOf(v); list.Kind() == reflect.Slice && list.Len() == 0 {
+		v = []any{} // the OpenAPI description promises an array, not null
+	}
 	if err == nil {
 		body, err = json.Marshal(v)
 	}

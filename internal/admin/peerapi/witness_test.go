@@ -50,3 +50,10 @@ func TestUnencodableAnswerIsAnError(t *testing.T) {
 		t.Errorf("status %d, body %q", w.Code, w.Body)
 	}
 }
+
+func TestEmptyListIsAnArray(t *testing.T) {
+	w := httptest.NewRecorder()
+	if apiserver.Answer(w, []string(nil), nil); w.Body.String() != "[]\n" {
+		t.Errorf("body %q", w.Body)
+	}
+}
