@@ -84,6 +84,8 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"--version"}, ExitOK, "v1.2.3", ""},
 		{[]string{"version"}, ExitOK, "holdfast v1.2.3, cluster version ", ""},
 		{[]string{"frobnicate"}, ExitUsage, "", `unknown command "frobnicate"`},
+		{[]string{"help", "check"}, ExitUsage, "", "did you mean `holdfast volume check`?"},
+		{[]string{"help", "volume", "check"}, ExitOK, "holdfast volume check", ""},
 		{[]string{"volume"}, ExitUsage, "", "volume needs a subcommand: see `holdfast volume --help`"},
 		{[]string{"volume", "shwo"}, ExitUsage, "", "did you mean `holdfast volume show`?"},
 		{[]string{"status", "--frob"}, ExitUsage, "", "unknown flag: --frob"},

@@ -128,11 +128,14 @@ func Main(version string, args []string, out, errOut io.Writer) int {
 func execute(ctx context.Context, o *options, args []string) int {
 	root := newRoot(o)
 	root.SetArgs(args)
-	// Without this, --help after an unknown command prints the general help and exits with 0.
+	// Without this, the help of an unknown command is the general help, with exit code 0.
 	var unknown error
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
-		if cmd == root && cmd.Flags().NArg() > 0 {
+		asked, _, _ := root.Find([]string{"help"})
+		if _, rest, _ := root.Find(asked.Flags().Args()); len(rest) > 0 && cmd.HasSubCommands() {
+			unknown = unknownCommand(cmd, rest[0])
+		} else if cmd == root && cmd.Flags().NArg() > 0 {
 			unknown = unknownCommand(cmd, cmd.Flags().Arg(0))
 		} else {
 			help(cmd, args)
