@@ -2,6 +2,7 @@ package offsite
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"net/http"
@@ -51,8 +52,13 @@ func (h *Host) BackUp(ctx context.Context, c *Copy, where *config.Repository, sa
 	if err != nil {
 		return res, err
 	}
-	name := c.Volume.Name()
-	r, err := repository.OpenAs(ctx, place, key, repository.Owner{ID: "manual/" + name, Name: "manual backups of volume " + name})
+	id, err := c.Volume.Identity()
+	if err != nil {
+		return res, err
+	}
+	// All copies of a volume share the secret, also kept ones and those of its successors.
+	owner := repository.Owner{ID: fmt.Sprintf("manual/%.16x", sha256.Sum256(id.Secret[:])), Name: "manual backups of volume " + c.Volume.Name()}
+	r, err := repository.OpenAs(ctx, place, key, owner)
 	if errors.Is(err, repository.ErrForeign) {
 		return res, fmt.Errorf("%w: use a new location", err)
 	} else if err != nil {
@@ -113,6 +119,9 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 	}
 	c.taken = *create
 	if err := c.Exec(ctx, c.Volume.Name(), dataset.Command{CreateSnapshot: create}); err != nil {
+		if api.HTTPStatus(err) == http.StatusServiceUnavailable {
+			c.taken.Paths = nil // CleanUp would only wait for a leader again
+		}
 		return err
 	}
 	limited, cancel := context.WithTimeoutCause(ctx, busyTimeout, errors.New("this node's copy is behind"))

@@ -25,7 +25,7 @@ type Reader struct {
 	intact map[string]int
 }
 
-// Read opens the backup with the given name, or the newest if the name is empty.
+// Read opens the backup with the given name, or the one with the newest data if the name is empty.
 func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
 	all, err := r.Backups(ctx)
 	if err != nil {
@@ -34,8 +34,10 @@ func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
 	if len(all) == 0 {
 		return nil, fmt.Errorf("%s holds %w", r.bucket, ErrNone)
 	}
-	for _, b := range slices.Backward(all) {
-		if name == "" || b.Name == name {
+	for i, b := range slices.Backward(all) {
+		// Among the other backups the order decides, because a clock may have been wrong.
+		outdated := b.AsIs && slices.ContainsFunc(all[:i], func(earlier Backup) bool { return earlier.Time.After(b.Time) })
+		if name == "" && !outdated || b.Name == name {
 			m, err := r.readManifest(ctx, b.Manifest)
 			return &Reader{Backup: b, Source: m.Source, trees: m.Exports, f: r.newFrameReader()}, err
 		}
@@ -44,7 +46,7 @@ func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
 }
 
 func (r *Repository) errNoBackup(name string) error {
-	return fmt.Errorf("backup %q %w in %s: `holdfast backup list VOLUME` shows the backups", name, ErrNotFound, r.bucket)
+	return fmt.Errorf("backup %q %w in %s: `holdfast backup list`, with the volume or --repository, shows the backups", name, ErrNotFound, r.bucket)
 }
 
 // Exports returns the paths of the backup's exports.

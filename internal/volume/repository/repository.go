@@ -43,7 +43,7 @@ var (
 	// ErrDamaged means that an object is missing or fails its check.
 	ErrDamaged = errors.New("the backup is damaged")
 	// ErrForeign means that a repository has another owner.
-	ErrForeign = errors.New("belongs to another job")
+	ErrForeign = errors.New("belongs to another job or volume")
 	// ErrNotFound means that there is no such backup, export or file.
 	ErrNotFound = errors.New("not found")
 )

@@ -562,7 +562,7 @@ func TestOpenRefuses(t *testing.T) {
 		want  string
 	}{
 		{plain, testKey, testOwner, "is not encrypted"},
-		{plain, nil, Owner{ID: "2"}, "belongs to another job (the test)"},
+		{plain, nil, Owner{ID: "2"}, "belongs to another job or volume (the test)"},
 		{sealed, nil, testOwner, "is encrypted"},
 		{sealed, bytes.ToUpper(testKey), testOwner, "wrong key"},
 		{newMemory(), []byte{}, testOwner, "shorter than"},
