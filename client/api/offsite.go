@@ -103,7 +103,7 @@ type TakeOverRequest struct {
 	Backup string `json:"backup,omitempty"`
 	// Spec replaces the settings in the backup. Backup jobs and mirrors are left out of either.
 	Spec *config.VolumeSpec `json:"spec,omitempty"`
-	// Force creates the volume even if no node could serve it now.
+	// Force restores even if no node could serve the volume now, or it seems not to fit.
 	Force bool `json:"force,omitempty"`
 }
 

@@ -64,7 +64,8 @@ Keep a copy of the key outside the cluster: without it, the backups cannot be re
 Every node of the volume first tries out a new location, key or access key.
 
 --take-over continues the repository of a volume or cluster that is permanently gone. Restore the files
-first. The existing backups then expire under this job's --keep, and the former job can add no more.
+first. The job keeps to its schedule from the newest backup there. The existing backups expire under
+this job's --keep, and the former job can add no more.
 If the first backup would delete any, the command says how many and needs --yes.
 
 Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`,
@@ -181,7 +182,7 @@ Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherw
 		RunE: func(cmd *cobra.Command, args []string) error {
 			q.Repository = location.value()
 			if q != (api.CopyBackupRequest{}) && (q.Repository.Location == "" || len(args) > 1) {
-				return usagef("specify either a job or --repository; --as-is and --kept need --repository")
+				return usagef("specify either a job, or --repository with the flags that it needs")
 			}
 			b, err := askSaying(cmd, o, "backing up volume "+args[0], func(ctx context.Context, c *client.Client) (api.CopyBackup, error) {
 				if q.Repository.Location != "" {
@@ -317,6 +318,9 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 				if b.Damaged {
 					b.Name += " (damaged)"
 				}
+				if b.AsIs {
+					b.Name += " (data as of " + timeText(b.Time) + ")"
+				}
 				return []any{api.Printable(b.Name), b.Files, humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes)}
 			})
 		},
@@ -446,6 +450,7 @@ key or credentials file must be in /etc/holdfast/secrets on the data nodes.
 programs must reopen their files. Use it only if the original is permanently lost: if both exist,
 clients mix up their files. The volume gets the settings in the backup or in --file, except for backup
 jobs and mirrors. The node that you ask reads the repository, and starts over after an interruption.
+Clones come back as full copies, so the volume may need more space than before.
 
 If the backup is damaged, everything intact is restored, and the rest is listed. The lost parts of a
 file read as zeros.
@@ -502,7 +507,7 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 			return err
 		},
 	}
-	sourceFlags(o, cmd, &q.BackupSource, "the newest")
+	sourceFlags(o, cmd, &q.BackupSource, "the one with the newest data")
 	cmd.Flags().StringVar(&q.Path, "path", "", "`path` in the volume of what to restore (default: all exports)")
 	cmd.Flags().StringVar(&q.To, "to", "", "`path` to restore it to (default: the same)")
 	cmd.Flags().BoolVar(&takeOver, "take-over", false, "replace a permanently lost volume, so that its clients keep their mounts")

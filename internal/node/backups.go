@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/workflow"
@@ -150,23 +152,30 @@ func (b *backups) takeOver(ctx context.Context, name string, q api.TakeOverReque
 	}
 	by, say := apiserver.CallerOf(ctx).Name, offsite.Progress(ctx)
 	err = b.onStorage(ctx, &s.Spec, func(ctx context.Context, disk *datadir.Dir) error {
-		dir := disk.Join(datadir.Restored, add.Restored)
+		// As for any new copy, half of the reserve is enough: the backup may be of a full volume.
+		guard := capacity.Guard{Disk: &capacity.Disk{Data: disk.Path}, Reserve: uint64(s.Spec.Reserve) / 2}
+		if have, err := guard.Disk.Usage(); err == nil && have.Free < s.Bytes() && !q.Force {
+			return api.Errorf(http.StatusConflict, "the backup holds %s, but %s on node %s has only %s free: free space there, or add --force if its file system compresses",
+				humanize.IBytes(s.Bytes()), disk.Path, b.n.id.Name, humanize.IBytes(have.Free))
+		}
+		dir, complete := disk.Join(datadir.Restored, add.Restored+datadir.Unfinished), disk.Join(datadir.Restored, add.Restored)
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return fmt.Errorf("create the restore directory: %w", err)
 		}
-		// As for any new copy, half of the reserve is enough: the backup may be of a full volume.
-		guard := capacity.Guard{Disk: &capacity.Disk{Data: dir}, Reserve: uint64(s.Spec.Reserve) / 2}
 		err := volumeserver.Restore(dir, name, s.Identity, b.n.replicas.newEpoch(true), func(r *volume.Restorer) (err error) {
 			res, err = s.Fill(ctx, r, guard.Admit, say)
 			return err
 		})
 		if ctx.Err() != nil { // another operation may be waiting for the disk
 			return errors.Join(context.Cause(ctx), disk.ToTrash(dir, add.Restored))
-		} else if err != nil {
-			return errors.Join(err, os.RemoveAll(dir))
+		} else if err == nil {
+			err = disk.MoveInto(dir, complete)
+		}
+		if err != nil {
+			return errors.Join(err, os.RemoveAll(dir), os.RemoveAll(complete))
 		}
 		result, err := b.n.cluster.Do(ctx, by, cluster.Command{AddVolume: add})
-		return settleRestored(dir, cmp.Or(err, result.Err()))
+		return settleRestored(complete, cmp.Or(err, result.Err()))
 	})
 	return res, offsite.Explain(err)
 }

@@ -3,13 +3,17 @@ package node_test
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/wire/nfsclient"
@@ -134,5 +138,65 @@ func TestSnapshotWithoutJob(t *testing.T) {
 		awaitSnapshots("once")
 		c.Transfer(c.Other(c.Leader()))
 		awaitSnapshots()
+	})
+}
+
+// TestBackupsWithoutJob checks what a restore takes from a repository that several copies were
+// written to.
+func TestBackupsWithoutJob(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		ctx, behind := c.Context(), c.Other(c.Leader())
+		c.MustWrite(c.Mount("3", "/data"), "early", nil)
+		c.Equal()
+		reconnect := c.Isolate(behind)
+		time.Sleep(time.Minute)
+		c.MustWrite(c.Mount("3", "/data"), "late", nil)
+		admin := c.Leader().API()
+		where, newest := c.backUpCopy(c.Leader(), "v", api.CopyBackupRequest{})
+
+		began := time.Now()
+		_, err := behind.API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: where})
+		wantRefusal(t, "a backup without a leader", err, "add --as-is")
+		if waited := time.Since(began); waited > 20*time.Second {
+			t.Errorf("the advice came after %v", waited)
+		}
+		_, err = behind.API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: where, AsIs: true})
+		c.Must(err)
+		reconnect()
+
+		_, err = admin.DeleteVolume(ctx, "v")
+		c.Must(err)
+		c.AddVolume()
+		c.InSync(3)
+		_, err = c.Leader().API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: where})
+		wantRefusal(t, "the backup of another volume with the same name", err, "use a new location")
+
+		_, err = admin.DeleteVolume(ctx, "v")
+		c.Must(err)
+		if res, err := admin.TakeOver(ctx, "v", api.TakeOverRequest{Repository: where}); err != nil || res.Name != newest.Name {
+			t.Fatalf("restored %s, but %s has the newest data: %v", res.Name, newest.Name, err)
+		}
+		c.InSync(3)
+		c.MustRead(c.Mount("3", "/data"), "late", nil)
+		_, err = c.Leader().API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: where})
+		c.Must(err) // the successor is the same volume
+	})
+}
+
+// TestInterruptedTakeOver checks that a node deletes a volume that it was restoring when it crashed,
+// but not a complete one, which the cluster may still create.
+func TestInterruptedTakeOver(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: oneDataNode}).startAll()
+		n := c.Nodes[0]
+		c.Kill(n)
+		for _, name := range []string{"complete", "partial" + datadir.Unfinished} {
+			c.Must(os.MkdirAll(filepath.Join(n.Dir, datadir.Restored, name, "store"), 0o700))
+		}
+		c.Start(n)
+		c.Leader()
+		awaitFiles(t, 0, n.Dir, "*", "partial*")
+		awaitFiles(t, 1, n.Dir, datadir.Restored, "complete")
 	})
 }

@@ -16,12 +16,16 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// freeSpace makes enough space for the node to start if the disk is full. It removes the ballast,
-// partially received copies, and files already due for deletion. It must run before the node writes
-// anything.
+// freeSpace discards unfinished restores. If the disk is full, it makes enough space for the node
+// to start: it removes the ballast, partially received copies, and files already due for deletion.
+// It must run before the node writes anything.
 func (d *dataDisk) freeSpace() error {
-	if full, err := d.space.PrepareStart(); err != nil || !full {
+	full, err := d.space.PrepareStart()
+	if err != nil {
 		return err
+	}
+	if d.dir.DropUnfinished(); !full {
+		return nil
 	}
 	volumes, err := os.ReadDir(d.dir.Join(datadir.Volumes))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {

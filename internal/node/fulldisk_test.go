@@ -422,7 +422,13 @@ func TestCopiesLeaveRoom(t *testing.T) {
 		wantRefusal(t, "the backup", err, "must stay free")
 		c.Must(cl.Remove(c.Context(), cl.Root(), "f"))
 		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
+		awaitFiles(t, 0, n.Dir, datadir.Volumes, "*")
+		awaitFiles(t, 0, n.Dir, datadir.Trash, "*")
 		spec := c.Spec()
+		c.Must(os.RemoveAll(n.Dir+"/backups"), os.WriteFile(n.Dir+"/other", make([]byte, 130<<20), 0o600))
+		_, err = n.API().TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: where, Spec: &spec})
+		wantRefusal(t, "a restore that cannot fit", err, "the backup holds 80 MiB")
+		c.Must(os.Remove(n.Dir + "/other"))
 		spec.Reserve = 300 << 20
 		_, err = n.API().TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: where, Spec: &spec, Force: true})
 		wantRefusal(t, "the restore", err, "must stay free")

@@ -46,6 +46,7 @@ func (s *storage) claim() (unlock func(), err error) {
 		unlock()
 		return nil, err
 	}
+	s.dir.DropUnfinished()
 	return unlock, nil
 }
 

@@ -46,6 +46,9 @@ func (h *Host) Successor(ctx context.Context, name string, q *api.TakeOverReques
 	return s, nil
 }
 
+// Bytes returns the size of the files in the backup. Data that clones shared counts for each.
+func (s *Successor) Bytes() uint64 { return s.backup.Bytes }
+
 // Fill restores all files, and continues past damage. It calls admit before it adds bytes.
 func (s *Successor) Fill(ctx context.Context, to *volume.Restorer, admit func(bytes int) error, say func(string)) (res api.RestoredBackup, _ error) {
 	const recordBytes = 256 // about what a change takes without its data

@@ -32,6 +32,9 @@ const (
 	Kept = "kept"
 )
 
+// Unfinished ends the name of a directory in Restored for as long as the node is writing it.
+const Unfinished = ".part"
+
 // GroupMark is an empty file that marks a directory as holding a failover group's volumes.
 const GroupMark = "holdfast-volumes"
 
@@ -148,6 +151,20 @@ func (d *Dir) ToTrash(dir, name string) error {
 		return err
 	}
 	return move(dir, d.Join(Trash, name+"."+clock.ID()))
+}
+
+// DropUnfinished moves what a crash has left of restores to the trash. It must not run during a
+// restore. A failure is only logged, because it costs nothing but space.
+func (d *Dir) DropUnfinished() {
+	entries, _ := os.ReadDir(d.Join(Restored)) // it usually does not exist
+	for _, e := range entries {
+		if !strings.HasSuffix(e.Name(), Unfinished) {
+			continue
+		}
+		if err := d.ToTrash(d.Join(Restored, e.Name()), e.Name()); err != nil {
+			d.Log.Error("failed to discard a partially restored volume", "directory", d.Join(Restored, e.Name()), "err", err)
+		}
+	}
 }
 
 // EmptyTrash deletes the contents of the trash in the background, because a volume may hold many
