@@ -184,8 +184,8 @@ func TestBackupsWithoutJob(t *testing.T) {
 	})
 }
 
-// TestInterruptedTakeOver checks that a node deletes a volume that it was restoring when it crashed,
-// but not a complete one, which the cluster may still create.
+// TestInterruptedTakeOver checks that a node deletes a volume that it was restoring when it
+// crashed, but not a complete one, which the cluster may still create.
 func TestInterruptedTakeOver(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: oneDataNode}).startAll()
