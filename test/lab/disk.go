@@ -155,7 +155,7 @@ func (d *Disk) Crawl(hang time.Duration) (heal func() error) {
 func (d *Disk) filler() string { return filepath.Join(d.Dir, "filler") }
 
 // Fill consumes all but leave bytes of the free space. Other processes may consume more in the
-// meantime.
+// meantime. Another call also consumes what has been freed since.
 func (d *Disk) Fill(leave int64) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(d.Dir, &st); err != nil {
@@ -165,15 +165,19 @@ func (d *Disk) Fill(leave int64) error {
 	if size <= 0 {
 		return nil
 	}
-	f, err := os.Create(d.filler())
+	f, err := os.OpenFile(d.filler(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+	end, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
 	// A single large allocation may fail because the space has since been used, or because its
 	// metadata also needs space.
 	for off, step := int64(0), size; step >= 4096; {
-		err := unix.Fallocate(int(f.Fd()), 0, off, min(step, size-off))
+		err := unix.Fallocate(int(f.Fd()), 0, end+off, min(step, size-off))
 		switch {
 		case errors.Is(err, unix.ENOSPC):
 			step /= 2

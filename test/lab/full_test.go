@@ -42,16 +42,15 @@ func TestRefusedWrites(t *testing.T) {
 	awaitBeats(time.Time{}, 64)
 	for range rounds(1) {
 		filled := time.Now()
-		if err := disk.Fill(chaosReserve / 2); err != nil {
-			t.Fatal(err)
-		}
-		// The node checks its disk only every few seconds.
-		ctx, cancel := context.WithTimeout(t.Context(), longWait)
-		defer cancel()
-		for _, l := range loads {
-			if err := l.AwaitRefusal(ctx, filled); err != nil {
-				t.Fatalf("nothing was refused: %v", err)
+		// The node responds by shrinking its log, which can free more than the reserve lacks.
+		for !loads[0].Refused(filled) || !loads[1].Refused(filled) {
+			if time.Since(filled) > longWait {
+				t.Fatalf("nothing was refused; the errors are %q and %q", loads[0].Errors(), loads[1].Errors())
 			}
+			if err := disk.Fill(chaosReserve / 2); err != nil {
+				t.Fatal(err)
+			}
+			awaitBeats(time.Now(), 2)
 		}
 		awaitBeats(time.Now(), 10)
 		if err := disk.Free(); err != nil {

@@ -95,9 +95,11 @@ func (l *Load) AwaitBeats(ctx context.Context, after time.Time, count int) error
 	})
 }
 
-// AwaitRefusal waits until the guest has reported an out-of-space error since the given time.
-func (l *Load) AwaitRefusal(ctx context.Context, after time.Time) error {
-	return l.await(ctx, func() bool { return len(l.full) > 0 && l.full[len(l.full)-1].After(after) })
+// Refused reports whether the guest has reported an out-of-space error since the given time.
+func (l *Load) Refused(after time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.full) > 0 && l.full[len(l.full)-1].After(after)
 }
 
 // LongestGap returns the longest interval without an acknowledged write among the beats that
