@@ -8,28 +8,45 @@ import (
 	"holdfast/test/lab/slow"
 )
 
-func TestPrint(t *testing.T) {
-	chosen, err := choose("server", servers, []string{"guest", "drbd"})
+// sampleReport has three rounds of untar for Holdfast, of which the slowest was disturbed.
+func sampleReport(t *testing.T) *Report {
+	chosen, err := choose("server", servers, []string{"holdfast", "drbd"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	r := &Report{Workloads: []string{"untar", "build"}}
-	rounds := map[string][]float64{"drbd": {100}, "guest-before": {600}, "guest": {900, 100, 300}}
+	rounds := map[string][]float64{"drbd": {100}, "holdfast-before": {600}, "holdfast": {500, 100, 300}}
 	for _, s := range withBuilds(chosen, Options{Against: "old"}) {
+		c := newColumn(s)
+		c.Delays.FlushMS, r.Servers = 2.5, append(r.Servers, c)
 		for _, ops := range rounds[s.name] {
-			r.column(s, Delays{FlushMS: 2.5}).add("untar", Measurement{Ops: ops, Seconds: 1, Disks: []slow.Counts{{Flushes: 600}}, Requests: map[string]int{"OPEN": 200, "CLOSE": 100}})
+			m := Measurement{Ops: ops, Seconds: 1, Disks: []slow.Counts{{Flushes: 600}}, Requests: map[string]int{"OPEN": 200, "CLOSE": 100}}
+			if !s.inGuests {
+				m.CPUSeconds, m.CPUForeign = []float64{0.06, 0.03}, 10/ops
+			}
+			c.add("untar", m)
 		}
 	}
-	var out strings.Builder
-	if err := r.Print(&out); err != nil {
-		t.Fatal(err)
-	}
-	for _, want := range []string{
-		"| per second | drbd | guest-before | guest |", "| untar, files | 100 | 600 | 300 (0.50, 3.00) |", "| build, sources | - | - | - |",
-		"| untar | 6.00 / 3.0 | 1.00 / 0.5 | 2.00 / 1.0 |", "| flushed write, ms | 2.50 |",
+	return r
+}
+
+func TestPrint(t *testing.T) {
+	for computing, wanted := range map[bool][]string{
+		false: {
+			"| per second | holdfast-before | holdfast | drbd |", "| untar, files | 600 | 300 ±67%† | 100 |",
+			"| holdfast to holdfast-before | holdfast to drbd |", "| untar, files | 0.50 | 3.00 |", "| drbd | 2.50 |",
+		},
+		true: {"| untar, files | 100 | 200 ±120%† | - |", "| untar, files | 2.00 | - |"},
 	} {
-		if !strings.Contains(out.String(), want) {
-			t.Errorf("the tables lack %q:\n%s", want, out.String())
+		r, out := sampleReport(t), new(strings.Builder)
+		r.computing = computing
+		if err := r.Print(out); err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range wanted {
+			if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "build") {
+				t.Errorf("the tables lack %q, or have an empty row:\n%s", want, out)
+			}
 		}
 	}
 }

@@ -1,13 +1,17 @@
 // Package bench compares NFS servers on disks and networks with realistic delays, using the Linux
 // client and real programs.
 //
-// The servers take turns. Each turn has a fresh lab, with a client in a user-mode Linux guest and
-// one to three server machines. The kernel's server has to run in guests, and Ganesha runs on the
-// host; Holdfast runs in both places, so that each comparison is between equals. Package
-// test/lab/slow applies the delays and counts the flushes, without the servers' knowledge.
+// It separates waiting from computing. The profile "stretched" has five times the delays of a
+// cloud, so that the CPUs are mostly idle and the rates depend on flushes and round trips. That
+// also makes the kernel's server, which has to run in guests, comparable with servers on the host.
+// The profile "nvme" has hardly any delays, and reports the CPU time of each operation.
 //
-// Storage is a separate benchmark of Holdfast's large files, scrubs and rebuilds, and Failover of
-// how long a client waits when a node is lost.
+// The servers take turns. Each turn has a fresh lab, with a client in a user-mode Linux guest and
+// one to three server machines. Package test/lab/slow applies the delays and counts the flushes,
+// without the servers' knowledge.
+//
+// There are three separate benchmarks: Storage of Holdfast's large files, scrubs and rebuilds,
+// Failover of how long a client waits when a node is lost, and Aging of workloads that never rest.
 package bench
 
 import (
@@ -17,6 +21,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -30,20 +35,25 @@ type profile struct {
 	name              string
 	disk              slow.Speed
 	between, toClient time.Duration // round-trip times
-	files, tree       int           // how many files to extract and clone, and how many to read
-	servers           []string      // the default
+	// computing selects tables of CPU time in place of rates.
+	computing          bool
+	servers, workloads []string // the defaults
 }
 
-var profiles = []profile{
-	{
-		name: "cloud", disk: slow.Speed{Flush: 2 * time.Millisecond, BytesPerSecond: 125e6}, between: time.Millisecond, toClient: 200 * time.Microsecond,
-		files: 100, tree: 480, servers: append([]string{"holdfast-memory", "knfsd", "knfsd-async", "guest-memory"}, mainServers...),
-	},
-	{name: "nvme", disk: slow.Speed{Flush: 100 * time.Microsecond}, files: 100, tree: 480, servers: mainServers},
-	{name: "hdd", disk: slow.Speed{Flush: 8 * time.Millisecond}, files: 30, tree: 160, servers: mainServers},
-}
-
-var mainServers = []string{"ganesha", "holdfast", "drbd", "guest"}
+var (
+	stretched = profile{
+		name: "stretched", disk: slow.Speed{Flush: 10 * time.Millisecond, BytesPerSecond: 25e6}, between: 5 * time.Millisecond, toClient: time.Millisecond,
+		servers: []string{"holdfast", "holdfast-delegations", "knfsd", "drbd", "drbd-fua"},
+		workloads: []string{
+			"untar", "git-clone", "maildir", "pgbench", "vm-image", "create-16", "sync-16", "large-write", "beside-large", "large-read", "read-tree", "web-root",
+		},
+	}
+	nvme = profile{
+		name: "nvme", disk: slow.Speed{Flush: 100 * time.Microsecond}, computing: true,
+		servers: []string{"ganesha", "holdfast"}, workloads: []string{"image-read", "vm-image", "create-16", "large-write", "large-read"},
+	}
+	profiles = []profile{stretched, nvme}
+)
 
 func (p profile) String() string  { return p.name }
 func (s server) String() string   { return s.name }
@@ -76,15 +86,15 @@ type Options struct {
 	// Holdfast is the binary to measure. Against is an optional second build, which gets a turn
 	// after each turn of the first.
 	Holdfast, Against string
-	// Every combination of these is measured; see Names. Each profile has default servers.
+	// Every combination of these is measured; see Names. Each profile has default servers and
+	// workloads.
 	Profiles, Servers, Workloads []string
 	// Version is the NFS version to mount.
 	Version string
-	// Delegations is the setting of Holdfast's volume.
-	Delegations string
-	// Duration is the length of the workloads that have no natural end.
+	// Duration is the length of the workloads that have no natural end. Zero means long enough to
+	// include a checkpoint of the server.
 	Duration time.Duration
-	// Rounds is the number of turns of each server. The round with the median rate is reported.
+	// Rounds is the number of turns of each server. Every other round has the opposite order.
 	Rounds int
 	// Log receives progress messages.
 	Log io.Writer
@@ -94,11 +104,11 @@ type Options struct {
 func Run(ctx context.Context, o Options) (reports []*Report, err error) {
 	ps, profileErr := choose("profile", profiles, o.Profiles)
 	_, serverErr := choose("server", servers, o.Servers)
-	ws, workloadErr := choose("workload", workloads, o.Workloads)
+	_, workloadErr := choose("workload", workloads, o.Workloads)
 	if err := errors.Join(profileErr, serverErr, workloadErr); err != nil {
 		return nil, err
 	}
-	if o.Rounds < 1 || o.Duration <= 0 {
+	if o.Rounds < 1 || o.Duration < 0 {
 		return nil, errors.New("the number of rounds and the duration must be positive")
 	}
 	if reason := lab.Missing() + missing("ping", "mount.nfs", "mkfs.ext4"); reason != "" {
@@ -111,7 +121,6 @@ func Run(ctx context.Context, o Options) (reports []*Report, err error) {
 		}
 		return reason != ""
 	}
-	ws = slices.DeleteFunc(ws, func(w workload) bool { return skip(w.name, w.needs) })
 
 	// While this file is open, idle CPUs poll. A virtual CPU that has halted may take milliseconds
 	// to wake up, which would be added to every message.
@@ -127,18 +136,26 @@ func Run(ctx context.Context, o Options) (reports []*Report, err error) {
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(inputs)) }()
 	for _, p := range ps {
-		if err := writeInputs(ctx, inputs, p, ws); err != nil {
-			return reports, fmt.Errorf("prepare the workloads: %w", err)
-		}
 		if o.Servers != nil {
 			p.servers = o.Servers
 		}
-		ss, err := choose("server", servers, p.servers)
-		if err != nil {
+		if o.Workloads != nil {
+			p.workloads = o.Workloads
+		}
+		ss, serverErr := choose("server", servers, p.servers)
+		ws, workloadErr := choose("workload", workloads, p.workloads)
+		if err := errors.Join(serverErr, workloadErr); err != nil {
 			return reports, err
 		}
+		ws = slices.DeleteFunc(ws, func(w workload) bool { return skip(w.name, w.needs) })
+		if err := writeInputs(ctx, filepath.Join(inputs, p.name), ws); err != nil {
+			return reports, fmt.Errorf("prepare the workloads: %w", err)
+		}
 		ss = slices.DeleteFunc(withBuilds(ss, o), func(s server) bool { return skip(s.name, s.needs) })
-		r := &Report{Profile: p.name, Workloads: names(ws)}
+		r := &Report{Profile: p.name, Workloads: names(ws), computing: p.computing}
+		for _, s := range ss {
+			r.Servers = append(r.Servers, newColumn(s))
+		}
 		reports = append(reports, r)
 		for range o.Rounds {
 			for _, s := range ss {
@@ -147,6 +164,7 @@ func Run(ctx context.Context, o Options) (reports []*Report, err error) {
 					return reports, fmt.Errorf("profile %s, server %s: %w", p.name, s.name, err)
 				}
 			}
+			slices.Reverse(ss)
 		}
 	}
 	return reports, nil

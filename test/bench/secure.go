@@ -3,7 +3,6 @@ package bench
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -37,8 +36,8 @@ func withTLS(start starter) starter {
 	}
 }
 
-// withKerberos makes the client mount with sec=krb5p a server that start gives the keytab file.
-func withKerberos(start func(ctx context.Context, t *turn, kdc *lab.KDC, keytab string) (export string, err error)) starter {
+// withKerberos makes the client mount a Holdfast server with sec=krb5p.
+func withKerberos(start starter) starter {
 	return func(ctx context.Context, t *turn) (string, error) {
 		if reason := lab.KDCMissing(); reason != "" {
 			return "", errors.New(reason)
@@ -51,34 +50,12 @@ func withKerberos(start func(ctx context.Context, t *turn, kdc *lab.KDC, keytab 
 		if err != nil {
 			return "", err
 		}
-		export, err := start(ctx, t, kdc, keytab)
+		export, err := start(ctx, t)
 		if err != nil {
 			return "", err
 		}
-		addr, path, _ := strings.Cut(export, ":")
-		return lab.ServerName + ":" + path, errors.Join(t.client.NameServer(ctx, addr), kdc.Enroll(ctx, t.client))
-	}
-}
-
-func holdfastWithKeytab(ctx context.Context, t *turn, _ *lab.KDC, keytab string) (string, error) {
-	export, err := startHoldfast("disk")(ctx, t)
-	if err == nil {
 		_, err = t.holdfast(ctx, t.machines[0], "holdfast volume keys set main --keytab "+keytab+"; holdfast volume set main --principals 'host/*@"+lab.Realm+"=0:0'")
+		addr, path, _ := strings.Cut(export, ":")
+		return lab.ServerName + ":" + path, errors.Join(err, t.demand(ctx, "sec=krb5p"), t.client.NameServer(ctx, addr), kdc.Enroll(ctx, t.client))
 	}
-	if err != nil {
-		return "", err
-	}
-	return export, t.demand(ctx, "sec=krb5p")
-}
-
-func knfsdWithKeytab(ctx context.Context, t *turn, kdc *lab.KDC, keytab string) (string, error) {
-	m := t.machines[0]
-	if err := errors.Join(m.NameServer(ctx, m.Addr), kdc.Enroll(ctx, m)); err != nil {
-		return "", err
-	}
-	t.mountOptions = ",sec=krb5p"
-	_, err := m.Shell(ctx, format(m.Device)+knfsd("sync,sec=krb5p,all_squash,anonuid=0,anongid=0")+fmt.Sprintf(`
-printf '[general]\npipefs-directory=/run/pipes\n' >/etc/nfs.conf
-rpc.idmapd; KRB5_KTNAME=%s KRB5RCACHETYPE=none rpc.svcgssd -n`, keytab))
-	return m.Addr + ":/", err
 }

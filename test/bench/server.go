@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
-	"strings"
 
 	"holdfast/client/api"
 	"holdfast/test/lab"
@@ -19,7 +18,10 @@ type server struct {
 	inGuests bool
 	modules  []string
 	needs    []string // programs
+	fua      bool     // of the disks, which only guests can use
 	start    starter
+	// skips, if set, selects the workloads in which the server does not differ from another.
+	skips func(workload) bool
 	// peers are the servers with which this one is compared.
 	peers []string
 	// binary is set for Holdfast only. withBuilds replaces it with the path.
@@ -29,24 +31,23 @@ type server struct {
 // starter starts a server on machines with empty disks, and returns what to mount.
 type starter func(context.Context, *turn) (export string, err error)
 
+var (
+	holdfastPeers = []string{"knfsd", "drbd", "drbd-fua", "ganesha"}
+	drbdModules   = []string{"nfsd", "drbd"}
+	drbdPrograms  = []string{"rpc.nfsd", "drbdadm"}
+)
+
 var servers = []server{
+	{name: "holdfast", machines: 3, binary: "holdfast", start: startHoldfast(""), peers: holdfastPeers},
+	{name: "holdfast-delegations", machines: 3, binary: "holdfast", start: startHoldfast("--delegations read"), peers: holdfastPeers, skips: workload.writes},
+	{name: "holdfast-memory", machines: 3, binary: "holdfast", start: startHoldfast("--durability memory"), peers: holdfastPeers},
+	{name: "holdfast-tls", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withTLS(startHoldfast("")), peers: []string{"holdfast"}},
+	{name: "holdfast-krb5p", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withKerberos(startHoldfast("")), peers: []string{"holdfast"}},
+	{name: "knfsd", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("sync")},
+	{name: "knfsd-async", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("async")},
+	{name: "drbd", machines: 2, inGuests: true, modules: drbdModules, needs: drbdPrograms, start: startDRBD},
+	{name: "drbd-fua", machines: 2, inGuests: true, fua: true, modules: drbdModules, needs: drbdPrograms, start: startDRBD},
 	{name: "ganesha", machines: 1, needs: []string{"ganesha.nfsd", "rpcbind"}, start: withoutDirectoryDelegations(startGanesha)},
-	{name: "holdfast", machines: 3, binary: "holdfast", start: startHoldfast("disk"), peers: []string{"ganesha"}},
-	{name: "holdfast-memory", machines: 3, binary: "holdfast", start: startHoldfast("memory"), peers: []string{"ganesha"}},
-	{name: "knfsd", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("sync", "")},
-	{name: "knfsd-async", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("async", "")},
-	{name: "drbd", machines: 2, inGuests: true, modules: []string{"nfsd", "drbd"}, needs: []string{"rpc.nfsd", "drbdadm"}, start: startDRBD},
-	{name: "guest", machines: 3, inGuests: true, binary: "holdfast", start: startHoldfast("disk"), peers: []string{"drbd"}},
-	{name: "guest-memory", machines: 3, inGuests: true, binary: "holdfast", start: startHoldfast("memory"), peers: []string{"drbd"}},
-	{name: "holdfast-tls", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withTLS(startHoldfast("disk")), peers: []string{"holdfast"}},
-	{name: "holdfast-krb5p", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withKerberos(holdfastWithKeytab), peers: []string{"knfsd-krb5p"}},
-	{name: "knfsd-krb5p", machines: 1, inGuests: true, modules: append([]string{"nfsd"}, lab.SecurityModules...), needs: []string{"rpc.svcgssd"}, start: withKerberos(knfsdWithKeytab)},
-	{name: "guest-krb5p", machines: 3, inGuests: true, binary: "holdfast", modules: lab.SecurityModules, start: withKerberos(holdfastWithKeytab), peers: []string{"knfsd-krb5p"}},
-	// These show what knfsd gains from directory delegations, and from all delegations.
-	{name: "knfsd-no-dir-delegations", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"},
-		start: withoutDirectoryDelegations(startKnfsd("sync", "")), peers: []string{"knfsd"}},
-	{name: "knfsd-no-delegations", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"},
-		start: startKnfsd("sync", "echo 0 >/proc/sys/fs/leases-enable\n"), peers: []string{"knfsd"}},
 }
 
 // withBuilds gives the Holdfast servers their binary, and adds a copy of each for Options.Against.
@@ -68,7 +69,7 @@ func withBuilds(chosen []server, o Options) (all []server) {
 
 // format creates the file system of any server on a device. Nothing is left for the background.
 func format(device string) string {
-	return fmt.Sprintf(`mkfs.ext4 -qF -b4096 -N65536 -J size=64 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0 %[1]s
+	return fmt.Sprintf(`mkfs.ext4 -qF -b4096 -N262144 -J size=64 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0 %[1]s
 mount -t ext4 %[1]s /mnt; mkdir -m 777 /mnt/data
 `, device)
 }
@@ -107,10 +108,10 @@ rpc.nfsd --grace-time 10 -N 3 32
 until grep -q Y /proc/fs/nfsd/v4_end_grace; do sleep .2; done`
 }
 
-func startKnfsd(mode, prepare string) starter {
+func startKnfsd(mode string) starter {
 	return func(ctx context.Context, t *turn) (string, error) {
 		m := t.machines[0]
-		_, err := m.Shell(ctx, format(m.Device)+prepare+knfsd(mode))
+		_, err := m.Shell(ctx, format(m.Device)+knfsd(mode))
 		return m.Addr + ":/", err
 	}
 }
@@ -160,7 +161,8 @@ func (t *turn) holdfast(ctx context.Context, m *lab.Machine, script string) (str
 	return m.Shell(ctx, fmt.Sprintf("name=%s binary=%s; holdfast() { $binary --data /mnt/data/node \"$@\"; }\n%s", m.Name, filepath.Join(t.lab.Dir, "holdfast"), script))
 }
 
-func startHoldfast(durability string) starter {
+// startHoldfast creates a volume with three replicas, and with the given flags.
+func startHoldfast(flags string) starter {
 	return func(ctx context.Context, t *turn) (string, error) {
 		if out, err := exec.CommandContext(ctx, "cp", t.server.binary, filepath.Join(t.lab.Dir, "holdfast")).CombinedOutput(); err != nil {
 			return "", fmt.Errorf("copy the binary: %w: %s", err, out)
@@ -184,12 +186,8 @@ func startHoldfast(durability string) starter {
 			}
 		}
 		// The first machine leads, as it does for DRBD, so that it has a CPU without the client.
-		flags := []string{"--copies 3 --address", volumeAddr + "/24 --device", first.Link, "--prefer", first.Name, "--delegations", t.Delegations}
-		if durability != "disk" { // earlier builds lack the flag
-			flags = append(flags, "--durability", durability)
-		}
-		_, err := t.holdfast(ctx, first, "holdfast volume create main "+strings.Join(flags, " ")+`
-holdfast export add main /data --mode 0777 --client 10.94.0.0/24:rw,no_root_squash`)
+		_, err := t.holdfast(ctx, first, fmt.Sprintf(`holdfast volume create main --copies 3 --address %s/24 --device %s --prefer %s %s
+holdfast export add main /data --mode 0777 --client 10.94.0.0/24:rw,no_root_squash`, volumeAddr, first.Link, first.Name, flags))
 		return volumeAddr + ":/data", err
 	}
 }

@@ -2,7 +2,6 @@ package bench
 
 import (
 	"bufio"
-	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -18,6 +17,8 @@ type Report struct {
 	Kernel    string    `json:"guest_kernel"`
 	Workloads []string  `json:"workloads"`
 	Servers   []*Column `json:"servers"`
+
+	computing bool // see profile
 }
 
 // Column is the outcome of one server.
@@ -52,17 +53,34 @@ type Measurement struct {
 	Requests map[string]int `json:"requests"`
 	// CPUBusy is the fraction of all the host's CPU time that was used, by any program.
 	CPUBusy float64 `json:"cpu_busy"`
+	// CPUForeign is the part of CPUBusy that was not the benchmark's.
+	CPUForeign float64 `json:"cpu_foreign"`
+	// CPUSeconds has the time of each machine's programs, in the order of Disks. Guests have none.
+	CPUSeconds []float64 `json:"cpu_seconds,omitempty"`
+	// LongestMS is the time of the slowest operation, if the workload knows it.
+	LongestMS float64 `json:"longest_ms,omitempty"`
 }
 
-func (m Measurement) rate() float64 { return m.Ops / m.Seconds }
+// disturbance is the share of the CPUs that other programs may take from a round.
+const disturbance = 0.05
 
-// costs returns the serving machine's flushes and the requests for each operation.
-func (m Measurement) costs() string {
-	requests := 0
+func (m Measurement) disturbed() bool  { return m.CPUForeign > disturbance }
+func (m Measurement) rate() float64    { return m.Ops / m.Seconds }
+func (m Measurement) flushes() float64 { return float64(m.Disks[0].Flushes) / m.Ops }
+
+func (m Measurement) requests() (each float64) {
 	for _, count := range m.Requests {
-		requests += count
+		each += float64(count) / m.Ops
 	}
-	return fmt.Sprintf("%.2f / %.1f", float64(m.Disks[0].Flushes)/m.Ops, float64(requests)/m.Ops)
+	return each
+}
+
+// cpu returns a machine's seconds for each operation, or 0 if they are unknown.
+func (m Measurement) cpu(machine int) float64 {
+	if machine >= len(m.CPUSeconds) {
+		return 0
+	}
+	return m.CPUSeconds[machine] / m.Ops
 }
 
 func (m Measurement) details() string {
@@ -70,7 +88,8 @@ func (m Measurement) details() string {
 	for _, d := range m.Disks {
 		flushes = append(flushes, fmt.Sprintf("%.2f", float64(d.Flushes)/m.Ops))
 	}
-	text := fmt.Sprintf("CPUs %.0f%% busy; each %s flushes, %s KB", m.CPUBusy*100, strings.Join(flushes, "+"), number(float64(m.Disks[0].BytesWritten)/1e3/m.Ops))
+	text := fmt.Sprintf("CPUs %.0f%% busy, %.0f%% for others; longest %.0f ms; each %.0f+%.0f µs of CPU, %s flushes, %s KB",
+		m.CPUBusy*100, m.CPUForeign*100, m.LongestMS, m.cpu(0)*1e6, m.cpu(1)*1e6, strings.Join(flushes, "+"), number(float64(m.Disks[0].BytesWritten)/1e3/m.Ops))
 	for _, name := range slices.Sorted(maps.Keys(m.Requests)) {
 		if each := float64(m.Requests[name]) / m.Ops; each >= 0.05 {
 			text += fmt.Sprintf(", %.1f %s", each, name)
@@ -79,15 +98,8 @@ func (m Measurement) details() string {
 	return text
 }
 
-// column returns the server's column, which it adds if necessary.
-func (r *Report) column(s server, d Delays) *Column {
-	c := r.find(s.name)
-	if c == nil {
-		c = &Column{Name: s.name, Rounds: map[string][]Measurement{}, peers: s.peers}
-		r.Servers = append(r.Servers, c)
-	}
-	c.Delays = d
-	return c
+func newColumn(s server) *Column {
+	return &Column{Name: s.name, Rounds: map[string][]Measurement{}, peers: s.peers}
 }
 
 func (r *Report) find(name string) *Column {
@@ -101,70 +113,123 @@ func (c *Column) add(workload string, m Measurement) {
 	c.Rounds[workload] = append(c.Rounds[workload], m)
 }
 
-// median returns the round with the median rate, if there is any.
-func (c *Column) median(workload string) (Measurement, bool) {
-	if c == nil || len(c.Rounds[workload]) == 0 {
-		return Measurement{}, false
-	}
-	sorted := slices.SortedFunc(slices.Values(c.Rounds[workload]), func(a, b Measurement) int { return cmp.Compare(a.rate(), b.rate()) })
-	return sorted[len(sorted)/2], true
+// summary is a quantity over all rounds of a workload. It is zero if there were none.
+type summary struct {
+	median, least, most float64
+	disturbed           int // rounds
 }
 
-// Print writes the report as Markdown tables.
-func (r *Report) Print(out io.Writer) error {
-	w := bufio.NewWriter(out)
-	row := func(label string, cell func(*Column) string) {
-		fmt.Fprintf(w, "| %s |", label)
-		for _, c := range r.Servers {
-			fmt.Fprintf(w, " %s |", cell(c))
+// figure summarizes the rounds in which a quantity is known, which means not zero.
+func (c *Column) figure(workload string, of func(Measurement) float64) (f summary) {
+	if c == nil {
+		return f
+	}
+	var values []float64
+	for _, m := range c.Rounds[workload] {
+		if value := of(m); value > 0 {
+			if values = append(values, value); m.disturbed() {
+				f.disturbed++
+			}
 		}
-		fmt.Fprintln(w)
 	}
-	table := func(title string) {
-		fmt.Fprintln(w)
-		row(title, func(c *Column) string { return c.Name })
-		row("---", func(*Column) string { return "---" })
+	if n := len(values); n > 0 {
+		slices.Sort(values)
+		f.median, f.least, f.most = (values[(n-1)/2]+values[n/2])/2, values[0], values[n-1]
 	}
-	rows := func(label func(workload) string, cell func(c *Column, workload string, m Measurement) string) {
-		for _, load := range workloads {
-			if slices.Contains(r.Workloads, load.name) {
-				row(label(load), func(c *Column) string {
-					if m, ok := c.median(load.name); ok {
-						return cell(c, load.name, m)
+	return f
+}
+
+func (f summary) String() string {
+	if f.median == 0 {
+		return "-"
+	}
+	text := number(f.median)
+	if f.most > f.least {
+		text += fmt.Sprintf(" ±%.0f%%", (f.most-f.least)/2/f.median*100)
+	}
+	return text + strings.Repeat("†", f.disturbed)
+}
+
+// table is a Markdown table that omits the rows without any figure.
+type table struct {
+	heads []string
+	cells []func(workload) string
+}
+
+func (t *table) add(head string, cell func(workload) string) {
+	t.heads, t.cells = append(t.heads, head), append(t.cells, cell)
+}
+
+func (t *table) print(w io.Writer, title string, rows []workload) {
+	if len(t.heads) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\n| %s | %s |\n%s|\n", title, strings.Join(t.heads, " | "), strings.Repeat("| --- ", len(t.heads)+1))
+	for _, row := range rows {
+		var cells []string
+		for _, cell := range t.cells {
+			cells = append(cells, cell(row))
+		}
+		if slices.ContainsFunc(cells, func(cell string) bool { return cell != "-" }) {
+			fmt.Fprintf(w, "| %s, %s | %s |\n", row.name, row.unit, strings.Join(cells, " | "))
+		}
+	}
+}
+
+// figures returns a table of a quantity, with a column for each server.
+func (r *Report) figures(of func(Measurement) float64) *table {
+	t := new(table)
+	for _, c := range r.Servers {
+		t.add(c.Name, func(w workload) string { return c.figure(w.name, of).String() })
+	}
+	return t
+}
+
+// ratios returns a table of a quantity, with a column for each server and each of its peers.
+func (r *Report) ratios(of func(Measurement) float64) *table {
+	t := new(table)
+	for _, c := range r.Servers {
+		for _, name := range c.peers {
+			if peer := r.find(name); peer != nil {
+				t.add(c.Name+" to "+name, func(w workload) string {
+					if ours, theirs := c.figure(w.name, of).median, peer.figure(w.name, of).median; ours > 0 && theirs > 0 {
+						return fmt.Sprintf("%.2f", ours/theirs)
 					}
 					return "-"
 				})
 			}
 		}
 	}
-	fmt.Fprintf(w, "Profile %s, guests with Linux %s. In parentheses: Holdfast's ratio to -against, if any, and to ganesha or, in guests, to drbd.\n", r.Profile, r.Kernel)
-	table("per second")
-	rows(func(w workload) string { return w.name + ", " + w.unit }, func(c *Column, workload string, m Measurement) string {
-		var ratios []string
-		for _, name := range c.peers {
-			if peer, ok := r.find(name).median(workload); ok {
-				ratios = append(ratios, fmt.Sprintf("%.2f", m.rate()/peer.rate()))
-			}
-		}
-		if ratios == nil {
-			return number(m.rate())
-		}
-		return fmt.Sprintf("%s (%s)", number(m.rate()), strings.Join(ratios, ", "))
-	})
-	table("flushes / requests for each")
-	rows(workload.String, func(_ *Column, _ string, m Measurement) string { return m.costs() })
-	table("CPUs busy")
-	rows(workload.String, func(_ *Column, _ string, m Measurement) string { return fmt.Sprintf("%.0f%%", m.CPUBusy*100) })
-	table("measured delays")
-	row("flushed write, ms", func(c *Column) string { return number(c.Delays.FlushMS) })
-	row("disk, MB/s", func(c *Column) string { return number(c.Delays.DiskMBPerSecond) })
-	row("round trip to the client, ms", func(c *Column) string { return number(c.Delays.ClientMS) })
-	row("round trip between nodes, ms", func(c *Column) string {
-		if c.Delays.BetweenMS == 0 {
-			return "-"
-		}
-		return number(c.Delays.BetweenMS)
-	})
+	return t
+}
+
+func (r *Report) rows() []workload {
+	return slices.DeleteFunc(slices.Clone(workloads), func(w workload) bool { return !slices.Contains(r.Workloads, w.name) })
+}
+
+// Print writes the report as Markdown tables.
+func (r *Report) Print(out io.Writer) error {
+	w, rows := bufio.NewWriter(out), r.rows()
+	fmt.Fprintf(w, "Profile %s, guests with Linux %s. Medians ± half the range of the rounds; one † for each round in which other programs took over %.0f%% of the CPUs.\n",
+		r.Profile, r.Kernel, disturbance*100)
+	if r.computing {
+		serving := func(m Measurement) float64 { return m.cpu(0) * 1e6 }
+		r.figures(serving).print(w, "CPU time of the server or leader for each, µs", rows)
+		r.ratios(serving).print(w, "ratio of that CPU time", rows)
+		r.figures(func(m Measurement) float64 { return m.cpu(1) * 1e6 }).print(w, "CPU time of a follower for each, µs", rows)
+	} else {
+		r.figures(Measurement.rate).print(w, "per second", rows)
+		r.ratios(Measurement.rate).print(w, "ratio of the rates", rows)
+		r.figures(func(m Measurement) float64 { return m.LongestMS }).print(w, "longest wait, ms", rows)
+		r.figures(Measurement.flushes).print(w, "flushes for each", rows)
+	}
+	r.figures(Measurement.requests).print(w, "requests for each", rows)
+	r.figures(func(m Measurement) float64 { return m.CPUBusy * 100 }).print(w, "CPUs busy, %", rows)
+	fmt.Fprint(w, "\n| measured | flushed write, ms | disk, MB/s | round trip to the client, ms | between nodes, ms |\n| --- | --- | --- | --- | --- |\n")
+	for _, c := range r.Servers {
+		d := c.Delays
+		fmt.Fprintf(w, "| %s | %s | %s | %s | %s |\n", c.Name, number(d.FlushMS), number(d.DiskMBPerSecond), number(d.ClientMS), summary{median: d.BetweenMS})
+	}
 	fmt.Fprintln(w)
 	for _, c := range r.Servers {
 		if c.Failovers > 0 {

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,14 +11,17 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/procfs"
-
+	"holdfast/internal/raft/replica"
 	"holdfast/test/lab"
 	"holdfast/test/lab/slow"
 )
 
-// stepTimeout bounds the start of a server, and a workload with its preparation and check.
-const stepTimeout = 3 * time.Minute
+const (
+	// stepTimeout bounds the start of a server, and a workload with its preparation and check.
+	stepTimeout = 5 * time.Minute
+	// shortRun includes two periodic commits of ext4, and longRun a checkpoint of Holdfast.
+	shortRun, longRun = 10 * time.Second, replica.DefaultCheckpointInterval + time.Second
+)
 
 // turn is one server's run through the workloads, in a lab of its own.
 type turn struct {
@@ -34,23 +38,49 @@ type turn struct {
 	mountOptions string
 }
 
-func (t *turn) run(ctx context.Context, ws []workload, r *Report) (err error) {
+// duration returns the length of a workload that has no natural end.
+func (t *turn) duration() time.Duration {
+	if t.server.binary != "" {
+		return cmp.Or(t.Duration, longRun)
+	}
+	return cmp.Or(t.Duration, shortRun)
+}
+
+// inLab calls f with the client and the server running.
+func (t *turn) inLab(ctx context.Context, f func(Delays) error) (err error) {
 	if t.lab, err = lab.New(); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(t.withLogs(err), t.lab.Close()) }()
-	began := time.Now()
 	fmt.Fprintf(t.Log, "bench: %s: starting %s\n", t.profile, t.server)
 	delays, err := t.start(ctx)
 	if err != nil {
 		return err
 	}
+	return f(delays)
+}
+
+func (t *turn) run(ctx context.Context, ws []workload, r *Report) error {
+	if t.server.skips != nil {
+		ws = slices.DeleteFunc(slices.Clone(ws), t.server.skips)
+	}
+	if len(ws) == 0 {
+		return nil
+	}
+	return t.inLab(ctx, func(d Delays) error {
+		r.find(t.server.name).Delays = d
+		return t.measureAll(ctx, ws, r)
+	})
+}
+
+func (t *turn) measureAll(ctx context.Context, ws []workload, r *Report) error {
+	began := time.Now()
 	kernel, err := t.client.Shell(ctx, "uname -r")
 	if err != nil {
 		return err
 	}
 	r.Kernel = strings.TrimSpace(kernel)
-	column := r.column(t.server, delays)
+	column := r.find(t.server.name)
 	for _, w := range ws {
 		m, err := t.measure(ctx, w)
 		if err != nil {
@@ -110,16 +140,29 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 	if err := t.lab.Delay(t.machines, t.profile.between, t.client, t.profile.toClient); err != nil {
 		return Delays{}, err
 	}
+	if t.server.fua {
+		t.profile.disk.FUA = true
+		t.setSpeed(slow.Speed{FUA: true})
+		for _, m := range t.machines {
+			if _, err := m.Shell(ctx, "cd /sys/block/sda; echo 1 >device/rescan; grep -x 1 queue/fua"); err != nil {
+				return Delays{}, err
+			}
+		}
+	}
 	if t.export, err = t.server.start(ctx, t); err != nil {
 		return Delays{}, err
 	}
 	if _, err := t.client.Shell(ctx, "tar xf "+t.inputs+"/inputs.tar -C /tmp; chmod 1777 /tmp"); err != nil {
 		return Delays{}, err
 	}
-	for _, m := range t.machines {
-		m.Disk.SetSpeed(t.profile.disk)
-	}
+	t.setSpeed(t.profile.disk)
 	return t.probe(ctx)
+}
+
+func (t *turn) setSpeed(s slow.Speed) {
+	for _, m := range t.machines {
+		m.Disk.SetSpeed(s)
+	}
 }
 
 // probeDisk overwrites a file in the server's file system, and prints the seconds for each of five
@@ -195,13 +238,14 @@ func (t *turn) shell(ctx context.Context, script string) (string, error) {
 	if script == "" {
 		return "", nil
 	}
-	return t.client.Shell(ctx, fmt.Sprintf("%s\nfiles=%d tree=%d seconds=%.0f; cd /mnt/1\n%s", functions, t.profile.files, t.profile.tree, max(1, t.Duration.Seconds()), script))
+	return t.client.Shell(ctx, fmt.Sprintf("%s\nfiles=%d tree=%d seconds=%.0f; cd /mnt/1\n%s", functions, smallFiles, treeFiles, max(1, t.duration().Seconds()), script))
 }
 
 // measure prepares a workload, runs it, and checks its result, each on fresh mounts.
 func (t *turn) measure(ctx context.Context, w workload) (m Measurement, err error) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout+t.Duration)
 	defer cancel()
+	t.setSpeed(slow.Speed{FUA: t.server.fua}) // preparing takes long enough without the disks' delays
 	if err := t.mounted(ctx, 1, func() error { return w.prepare(ctx, t) }); err != nil {
 		return m, fmt.Errorf("prepare: %w", err)
 	}
@@ -210,9 +254,10 @@ func (t *turn) measure(ctx context.Context, w workload) (m Measurement, err erro
 			return m, err
 		}
 	}
+	t.setSpeed(t.profile.disk)
 	var check func() error
 	err = t.mounted(ctx, max(1, w.clients), func() error {
-		check, err = w.run(ctx, t, func(work func() (float64, error)) error {
+		check, err = w.run(ctx, t, func(work func() (outcome, error)) error {
 			m, err = t.count(ctx, work)
 			return err
 		})
@@ -221,41 +266,38 @@ func (t *turn) measure(ctx context.Context, w workload) (m Measurement, err erro
 	if err != nil {
 		return m, err
 	}
+	t.setSpeed(slow.Speed{FUA: t.server.fua})
 	if err := t.mounted(ctx, 1, check); err != nil {
 		return m, fmt.Errorf("the result is wrong: %w", err)
 	}
 	return m, nil
 }
 
-// count measures work, which returns the number of its operations.
-func (t *turn) count(ctx context.Context, work func() (float64, error)) (m Measurement, err error) {
+// count measures work.
+func (t *turn) count(ctx context.Context, work func() (outcome, error)) (m Measurement, err error) {
 	requests := func() map[string]int {
 		out, shellErr := t.client.Shell(ctx, "cat /proc/self/mountstats")
 		err = errors.Join(err, shellErr)
 		return countRequests(out)
-	}
-	cpu := func() (busy, all float64) {
-		fs, fsErr := procfs.NewDefaultFS()
-		stat, statErr := fs.Stat()
-		err = errors.Join(err, fsErr, statErr)
-		c := stat.CPUTotal
-		busy = c.User + c.Nice + c.System + c.IRQ + c.SoftIRQ + c.Steal
-		return busy, busy + c.Idle + c.Iowait
 	}
 	sent := requests()
 	var disks []slow.Counts
 	for _, machine := range t.machines {
 		disks = append(disks, machine.Disk.Counts())
 	}
-	busy, all := cpu()
+	before, beforeErr := readCPU(t.machines)
 	began := time.Now()
-	ops, workErr := work()
-	m = Measurement{Ops: ops, Seconds: time.Since(began).Seconds()}
-	if workErr != nil {
-		return m, workErr
+	o, workErr := work()
+	m = Measurement{Ops: o.ops, Seconds: time.Since(began).Seconds(), LongestMS: o.longest.Seconds() * 1e3}
+	after, afterErr := readCPU(t.machines)
+	if err := errors.Join(workErr, beforeErr, afterErr); err != nil {
+		return m, err
 	}
-	busyAfter, allAfter := cpu()
-	m.CPUBusy = (busyAfter - busy) / max(allAfter-all, 0.01)
+	all := max(after.all-before.all, 0.01)
+	m.CPUBusy, m.CPUForeign = (after.busy-before.busy)/all, (after.foreign-before.foreign)/all
+	for i := range after.machines {
+		m.CPUSeconds = append(m.CPUSeconds, after.machines[i]-before.machines[i])
+	}
 	for i, machine := range t.machines {
 		now := machine.Disk.Counts()
 		m.Disks = append(m.Disks, slow.Counts{Flushes: now.Flushes - disks[i].Flushes, BytesWritten: now.BytesWritten - disks[i].BytesWritten})

@@ -1,7 +1,9 @@
 package bench
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -10,6 +12,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"holdfast/test/lab/work"
 )
@@ -19,47 +24,58 @@ type workload struct {
 	name, unit string
 	needs      []string // programs
 	clients    int      // 0 means 1
+	reads      bool     // it writes little or nothing
 	job
 }
+
+func (w workload) writes() bool { return !w.reads }
+
+// outcome is what the measured part of a job has done.
+type outcome struct {
+	ops     float64
+	longest time.Duration // of any operation; 0 if unknown
+}
+
+func outcomeOf(r work.StreamResult) outcome {
+	o := outcome{longest: r.Longest}
+	for _, count := range r.Counts {
+		o.ops += float64(count)
+	}
+	return o
+}
+
+// timer measures a function.
+type timer func(func() (outcome, error)) error
 
 // job is what a workload does. The export is mounted afresh for each step.
 type job interface {
 	prepare(context.Context, *turn) error
 	// run passes the part to measure to timed, and returns a check of what that part has stored.
-	run(ctx context.Context, t *turn, timed func(func() (ops float64, err error)) error) (check func() error, err error)
+	run(ctx context.Context, t *turn, timed timer) (check func() error, err error)
 }
 
 const (
+	smallFiles  = 50 // to extract and clone
+	treeFiles   = 480
 	webRequests = 1500
 	sources     = 8
-	largeMiB    = 128
+	largeMiB    = 320 // more than a checkpoint's worth
+)
+
+var (
+	newImage   = fmt.Sprintf("[ -e $dir/image ] || dd if=/dev/zero of=$dir/image bs=1M count=%d conv=fsync", work.ImageBytes>>20)
+	newMaildir = "for d in $dirs; do mkdir -p $d/tmp $d/new; done"
 )
 
 var workloads = []workload{
 	{name: "untar", unit: "files", needs: []string{"tar"}, job: script{
-		work: "mkdir untar; tar xf /tmp/small.tar -C untar; echo $files", check: "diff -r /tmp/small untar",
-	}},
-	{name: "read-tree", unit: "files", job: script{
-		setup: "tree", work: "cd tree; find . -type f -exec cksum {} + >/tmp/got; echo $tree",
-		check: "cd /tmp/tree; find . -type f -exec cksum {} + | sort >/tmp/want; sort /tmp/got | cmp /tmp/want",
-	}},
-	{name: "web-root", unit: "requests", job: script{
-		setup: "tree", work: fmt.Sprintf("cd tree; xargs cat </tmp/requests >/tmp/got; echo %d", webRequests),
-		check: "cd /tmp/tree; xargs cat </tmp/requests | cmp /tmp/got",
+		work: "repeat tar xf /tmp/small.tar --one-top-level=untar", check: "diff -r /tmp/small untar1",
 	}},
 	{name: "git-clone", unit: "files", needs: []string{"git"}, job: script{
-		setup: "git clone -q file:///tmp/small.git /tmp/warm", work: "clone; echo $files",
-		check: "git -C clone fsck --strict; diff -r -x .git /tmp/small clone",
+		setup: "git clone -q file:///tmp/small.git /tmp/warm", work: "repeat git clone -q file:///tmp/small.git clone",
+		check: "git -C clone1 fsck --strict; diff -r -x .git /tmp/small clone1",
 	}},
-	{name: "git-status", unit: "files", needs: []string{"git"}, job: script{
-		setup: "clone; echo >clone/new; sleep 1; git -C clone status", // lets git trust the times in its index
-		work:  "git -C clone status --porcelain >/tmp/got; echo $files", check: "echo '?? new' | cmp /tmp/got",
-	}},
-	{name: "build", unit: "sources", needs: []string{"make", "cc"}, job: script{
-		setup: "tree; cp -r /tmp/build .; cc -o /tmp/warm-cc /tmp/build/warm.c", work: fmt.Sprintf("make -s -C build; echo %d", sources),
-		check: "build/program",
-	}},
-	{name: "maildir", unit: "messages", job: stream{kind: work.StreamMail, workers: 1, setup: "mkdir $dir/tmp $dir/new"}},
+	{name: "maildir", unit: "messages", job: stream{kind: work.StreamMail, workers: 1, setup: newMaildir}},
 	{name: "pgbench", unit: "transactions", needs: []string{"pgbench", "pg_ctlcluster", "setpriv"}, job: script{
 		setup: "pg_move", start: "pg_start; cat /tmp/pg/pg_tblspc/*/*/*/* >/dev/null; pg pgbench -n -S -t 1",
 		work: `pg pgbench -n -N -c 4 -M prepared -T $seconds >/tmp/got
@@ -68,20 +84,41 @@ var workloads = []workload{
 			pg psql -Atc 'select count(*) from pgbench_history having sum(delta) = (select sum(abalance) from pgbench_accounts)' >/tmp/got
 			pg pg_ctl -s stop -m immediate; diff /tmp/transactions /tmp/got`,
 	}},
-	{name: "vm-image", unit: "writes", job: stream{
-		kind: work.StreamImage, workers: 8, setup: fmt.Sprintf("dd if=/dev/zero of=$dir/image bs=1M count=%d conv=fsync", work.ImageBytes>>20),
-	}},
+	{name: "image-read", unit: "reads", reads: true, job: stream{kind: work.StreamRead, workers: 8, setup: newImage}},
+	{name: "vm-image", unit: "writes", job: stream{kind: work.StreamImage, workers: 8, setup: newImage}},
 	{name: "create-16", unit: "files", clients: 16, job: stream{kind: work.StreamCreate, workers: 16, apart: true}},
 	{name: "sync-16", unit: "writes", clients: 16, job: stream{kind: work.StreamSync, workers: 16, apart: true}},
 	{name: "large-write", unit: "MiB", job: large{}},
-	{name: "large-read", unit: "MiB", job: large{read: true}},
+	{name: "beside-large", unit: "writes", clients: 2, job: beside{}},
+	{name: "large-read", unit: "MiB", reads: true, job: large{read: true}},
+	{name: "read-tree", unit: "files", reads: true, job: script{
+		setup: "tree", work: "cd tree; find . -type f -exec cksum {} + >/tmp/got; echo $tree",
+		check: "cd /tmp/tree; find . -type f -exec cksum {} + | sort >/tmp/want; sort /tmp/got | cmp /tmp/want",
+	}},
+	{name: "web-root", unit: "requests", reads: true, job: script{
+		setup: "tree", work: fmt.Sprintf("cd tree; xargs cat </tmp/requests >/tmp/got; echo %d", webRequests),
+		check: "cd /tmp/tree; xargs cat </tmp/requests | cmp /tmp/got",
+	}},
+	{name: "git-status", unit: "files", reads: true, needs: []string{"git"}, job: script{
+		setup: "git clone -q file:///tmp/small.git; echo >small/new; sleep 1; git -C small status", // lets git trust the times in its index
+		work:  "git -C small status --porcelain >/tmp/got; echo $files", check: "echo '?? new' | cmp /tmp/got",
+	}},
+	{name: "build", unit: "sources", reads: true, needs: []string{"make", "cc"}, job: script{
+		setup: "tree; cp -r /tmp/build .; cc -o /tmp/warm-cc /tmp/build/warm.c", work: fmt.Sprintf("make -s -C build; echo %d", sources),
+		check: "build/program",
+	}},
 }
 
-// functions are available to all scripts. PostgreSQL has its log and the benchmark's tables in the
+// functions are available to all scripts. repeat appends 1, 2 and so on to a command that creates
+// the small files, until the time is over. PostgreSQL has its log and the benchmark's tables in the
 // export. Its catalogs stay on the client, because copying them would take most of the time.
 const functions = `
 tree() { [ -d tree ] || { mkdir tree; ls -d /tmp/tree/* | xargs -P 16 -n 1 cp -r -t tree; }; }
-clone() { [ -d clone ] || git clone -q file:///tmp/small.git clone; }
+repeat() {
+	n=0 end=$(($(date +%s) + seconds))
+	while [ $n = 0 ] || [ $(date +%s) -lt $end ]; do n=$((n + 1)); $*$n; done
+	echo $((n * files))
+}
 pg() {
 	setpriv --reuid 65534 --regid 65534 --clear-groups env PATH=$(ls -dv /usr/lib/postgresql/*/bin | tail -n 1) \
 		PGDATA=${PGDATA:-/tmp/pg} PGHOST=${PGHOST:-/tmp} PGDATABASE=postgres "$@"
@@ -98,16 +135,16 @@ func (s script) prepare(ctx context.Context, t *turn) error {
 	return err
 }
 
-func (s script) run(ctx context.Context, t *turn, timed func(func() (float64, error)) error) (func() error, error) {
+func (s script) run(ctx context.Context, t *turn, timed timer) (func() error, error) {
 	if _, err := t.shell(ctx, s.start); err != nil {
 		return nil, err
 	}
-	err := timed(func() (float64, error) {
+	err := timed(func() (o outcome, err error) {
 		out, err := t.shell(ctx, s.work)
-		if err != nil {
-			return 0, err
+		if err == nil {
+			o.ops, err = strconv.ParseFloat(strings.TrimSpace(out), 64)
 		}
-		return strconv.ParseFloat(strings.TrimSpace(out), 64)
+		return o, err
 	})
 	if err == nil {
 		_, err = t.shell(ctx, s.stop)
@@ -115,12 +152,13 @@ func (s script) run(ctx context.Context, t *turn, timed func(func() (float64, er
 	return func() error { _, err := t.shell(ctx, s.check); return err }, err
 }
 
-// stream is a job whose workers repeat an operation for Options.Duration.
+// stream is a job whose workers repeat an operation for the turn's duration.
 type stream struct {
 	kind    work.StreamKind
 	workers int
+	series  int    // see work.StreamArgs
 	apart   bool   // each worker has its own client and directory
-	setup   string // a script that prepares $dir
+	setup   string // a script that prepares $dirs, or the first of them, $dir
 }
 
 // dirs returns the workers' directories, either on their own mounts or on the first.
@@ -138,20 +176,25 @@ func (s stream) dirs(ownMounts bool) []string {
 
 func (s stream) prepare(ctx context.Context, t *turn) error {
 	dirs := s.dirs(false)
-	_, err := t.shell(ctx, fmt.Sprintf("mkdir -p %s; dir=%s\n%s", strings.Join(dirs, " "), dirs[0], s.setup))
+	_, err := t.shell(ctx, fmt.Sprintf("dirs='%s' dir=%s; mkdir -p $dirs\n%s", strings.Join(dirs, " "), dirs[0], s.setup))
 	return err
 }
 
-func (s stream) run(ctx context.Context, t *turn, timed func(func() (float64, error)) error) (func() error, error) {
-	g, done := t.client.Guest(), work.StreamArgs{Kind: s.kind, Dirs: onHost(s.dirs(false)...)}
-	err := timed(func() (ops float64, err error) {
-		err = g.Run(ctx, "stream", work.StreamArgs{Kind: s.kind, Dirs: onHost(s.dirs(true)...), Duration: t.Duration}, &done.Counts)
-		for _, count := range done.Counts {
-			ops += float64(count)
-		}
-		return ops, err
+func (s stream) run(ctx context.Context, t *turn, timed timer) (func() error, error) {
+	g, args := t.client.Guest(), work.StreamArgs{Kind: s.kind, Dirs: onHost(s.dirs(true)...), Duration: t.duration(), Series: s.series}
+	if s.kind == work.StreamRead && t.Duration == 0 {
+		args.Duration = shortRun
+	}
+	var result work.StreamResult
+	err := timed(func() (outcome, error) {
+		err := g.Run(ctx, "stream", args, &result)
+		return outcomeOf(result), err
 	})
-	return func() error { return g.Run(ctx, "check-stream", done, nil) }, err
+	if s.kind == work.StreamRead { // it has stored nothing
+		return func() error { return nil }, err
+	}
+	args.Dirs, args.Counts = onHost(s.dirs(false)...), result.Counts
+	return func() error { return g.Run(ctx, "check-stream", args, nil) }, err
 }
 
 // onHost translates the paths that scripts use into those of the guest's agent.
@@ -165,8 +208,8 @@ func onHost(dirs ...string) []string {
 // large is a job that writes or reads one large file.
 type large struct{ read bool }
 
-func (large) task(ctx context.Context, t *turn, name string) error {
-	return t.client.Guest().Run(ctx, name, work.StreamArgs{Kind: work.StreamLarge, Dirs: onHost("/mnt/1"), Counts: []int{largeMiB}}, nil)
+func (large) task(ctx context.Context, t *turn, name, dir string) error {
+	return t.client.Guest().Run(ctx, name, work.StreamArgs{Kind: work.StreamLarge, Dirs: onHost(dir), Counts: []int{largeMiB}}, nil)
 }
 
 func (l large) prepare(ctx context.Context, t *turn) error {
@@ -174,15 +217,38 @@ func (l large) prepare(ctx context.Context, t *turn) error {
 	if err != nil || !l.read || out != "" {
 		return err
 	}
-	return l.task(ctx, t, "stream")
+	return l.task(ctx, t, "stream", "/mnt/1")
 }
 
-func (l large) run(ctx context.Context, t *turn, timed func(func() (float64, error)) error) (func() error, error) {
-	check := func() error { return l.task(ctx, t, "check-stream") }
+func (l large) run(ctx context.Context, t *turn, timed timer) (func() error, error) {
+	check := func() error { return l.task(ctx, t, "check-stream", "/mnt/1") }
 	if l.read { // reading is its own check
-		return func() error { return nil }, timed(func() (float64, error) { return largeMiB, check() })
+		return func() error { return nil }, timed(func() (outcome, error) { return outcome{ops: largeMiB}, check() })
 	}
-	return check, timed(func() (float64, error) { return largeMiB, l.task(ctx, t, "stream") })
+	return check, timed(func() (outcome, error) { return outcome{ops: largeMiB}, l.task(ctx, t, "stream", "/mnt/1") })
+}
+
+// beside is a job that appends small blocks with O_SYNC while another client writes a large file.
+type beside struct{}
+
+func (beside) prepare(ctx context.Context, t *turn) error {
+	_, err := t.shell(ctx, "mkdir beside")
+	return err
+}
+
+func (beside) run(ctx context.Context, t *turn, timed timer) (func() error, error) {
+	g, small := t.client.Guest(), work.StreamArgs{Kind: work.StreamSync, Dirs: onHost("/mnt/1/beside")}
+	var result work.StreamResult
+	var other errgroup.Group
+	other.Go(func() error { return large{}.task(ctx, t, "stream", "/mnt/2/beside") })
+	// The small writer ends before the fastest server can have stored the large file.
+	small.Duration = time.Duration(largeMiB<<20) * time.Second / time.Duration(cmp.Or(t.profile.disk.BytesPerSecond, 1e9))
+	err := timed(func() (outcome, error) {
+		err := g.Run(ctx, "stream", small, &result)
+		return outcomeOf(result), err
+	})
+	small.Counts = result.Counts
+	return func() error { return g.Run(ctx, "check-stream", small, nil) }, errors.Join(err, other.Wait())
 }
 
 // The scripts that prepare inputs on the host, where that is much faster than in a guest.
@@ -199,19 +265,19 @@ pg psql -c "create tablespace export location ''"
 pg pgbench -i --tablespace export --index-tablespace export`
 )
 
-// writeInputs creates inputs.tar in dir, which holds the files that the workloads expect in /tmp.
-func writeInputs(ctx context.Context, dir string, p profile, ws []workload) error {
-	root := filepath.Join(dir, p.name)
+// writeInputs creates the files that the workloads expect in /tmp, in the new directory root and in
+// inputs.tar beside it.
+func writeInputs(ctx context.Context, root string, ws []workload) error {
 	files, random := map[string]string{}, rand.New(rand.NewPCG(1, 1))
 	header := func(i int) string { return fmt.Sprintf("d%d/%d.h", i%16, i) }
-	for i := range p.tree {
+	for i := range treeFiles {
 		text := fmt.Sprintf("int f%d(void); /* %*s */\n", i, random.IntN(8000), "")
 		files["tree/"+header(i)] = text
-		if i < p.files {
+		if i < smallFiles {
 			files[fmt.Sprintf("small/d%d/%d.h", i/20, i)] = text
 		}
 	}
-	popular := rand.NewZipf(random, 1.1, 4, uint64(p.tree-1))
+	popular := rand.NewZipf(random, 1.1, 4, treeFiles-1)
 	for range webRequests {
 		files["requests"] += header(int(popular.Uint64())) + "\n"
 	}

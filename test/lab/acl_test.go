@@ -32,7 +32,7 @@ func aclServers(t *testing.T, count int) (l *Lab, c *Cluster, knfsd *Machine, ot
 	}
 	c, _ = startCluster(t, l, 0)
 	command(t, c.Nodes[0], "export", "add", clusterVolume, "/acl", "--client", "10.94.0.0/24:rw,no_root_squash,insecure", "--mode", "0777")
-	sh(t, machines[0].Guest(), `mkfs.ext4 -qF -N65536 -J size=16 -E nodiscard /dev/vda; mount /dev/vda /mnt; mkdir -m 777 /mnt/acl
+	sh(t, machines[0].Guest(), `mkfs.ext4 -qF -N65536 -J size=16 -E nodiscard /dev/sda; mount /dev/sda /mnt; mkdir -m 777 /mnt/acl
 		mount -t nfsd none /proc/fs/nfsd
 		mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes
 		touch /var/lib/nfs/etab /var/lib/nfs/rmtab; rpcbind

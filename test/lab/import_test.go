@@ -236,7 +236,7 @@ func TestImportFromKnfsd(t *testing.T) {
 	mustAll(t, err)
 	g := machines[0].Guest()
 	// The machine's own root cannot be exported, which NFSv4 needs for the way to an export.
-	sh(t, g, `mkfs.ext4 -qF -N65536 -J size=16 -E nodiscard /dev/vda; mount -o nobarrier /dev/vda /mnt; mount -t nfsd none /proc/fs/nfsd
+	sh(t, g, `mkfs.ext4 -qF -N65536 -J size=16 -E nodiscard /dev/sda; mount -o nobarrier /dev/sda /mnt; mount -t nfsd none /proc/fs/nfsd
 		mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes
 		for name in exports nfs.conf; do touch /run/$name; mount --bind /run/$name /etc/$name; done
 		touch /var/lib/nfs/etab /var/lib/nfs/rmtab; rpcbind; rpc.nfsd --grace-time 10 8

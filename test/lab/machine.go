@@ -44,19 +44,19 @@ func (l *Lab) BootMachines(ctx context.Context, count int, modules ...string) ([
 		if err != nil {
 			return nil, err
 		}
-		g, err := l.startGuest(ctx, "mem=1G", "seccomp=auto", fmt.Sprintf("virtio_uml.device=%s:%d", socket, slow.VirtioBlock))
+		g, err := l.startGuest(ctx, "mem=1G", "seccomp=auto", fmt.Sprintf("virtio_uml.device=%s:%d", socket, slow.VirtioSCSI))
 		if err != nil {
 			return nil, err
 		}
 		guests = append(guests, g)
-		machines = append(machines, &Machine{Name: g.Name, Addr: g.Addr, Link: "vec0", Disk: disk, Device: "/dev/vda", guest: g})
+		machines = append(machines, &Machine{Name: g.Name, Addr: g.Addr, Link: "vec0", Disk: disk, Device: "/dev/sda", guest: g})
 	}
 	if err := AwaitGuests(ctx, guests); err != nil {
 		return nil, err
 	}
-	script := fmt.Sprintf(loadModules, filepath.Join(kernelRoot(), modulesRoot), strings.Join(append(modules, "virtio_blk"), " "))
+	script := fmt.Sprintf(loadModules, filepath.Join(kernelRoot(), modulesRoot), strings.Join(append(modules, "virtio_scsi", "sd_mod"), " "))
 	for _, m := range machines {
-		if _, err := m.Shell(ctx, script); err != nil {
+		if _, err := m.Shell(ctx, script+"; until [ -b "+m.Device+" ]; do sleep .05; done"); err != nil {
 			return nil, err
 		}
 	}
@@ -167,6 +167,15 @@ func (m *Machine) Shell(ctx context.Context, script string) (out string, err err
 		return "", fmt.Errorf("%s: %w\n%s", m.Name, err, text)
 	}
 	return string(text), nil
+}
+
+// Pid returns the host's process from which the machine's programs descend once their scripts have
+// ended, or 0 for a guest.
+func (m *Machine) Pid() int {
+	if m.init == nil {
+		return 0
+	}
+	return m.init.Pid()
 }
 
 // Guest returns the machine's guest, or nil if it runs on the host.

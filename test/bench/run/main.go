@@ -13,7 +13,6 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
-	"time"
 
 	"holdfast/test/bench"
 )
@@ -32,23 +31,26 @@ func main() {
 func run(ctx context.Context) error {
 	o, storage := bench.Options{Log: os.Stderr}, bench.StorageOptions{Log: os.Stderr}
 	allProfiles, allServers, allWorkloads := bench.Names()
-	profiles := flag.String("profiles", allProfiles[0], "`list` of profiles: "+strings.Join(allProfiles, ", "))
-	flag.Func("servers", "`list` of servers, in place of the profile's: "+strings.Join(allServers, ", ")+"; guest is Holdfast in guests", func(list string) error {
+	profiles := flag.String("profiles", strings.Join(allProfiles, ","), "`list` of profiles: stretched for rates, nvme for CPU time")
+	flag.Func("servers", "`list` of servers, in place of the profile's: "+strings.Join(allServers, ", "), func(list string) error {
 		o.Servers = strings.Split(list, ",")
 		return nil
 	})
-	workloads := flag.String("workloads", strings.Join(allWorkloads, ","), "`list` of workloads")
+	flag.Func("workloads", "`list` of workloads, in place of the profile's: "+strings.Join(allWorkloads, ", "), func(list string) error {
+		o.Workloads = strings.Split(list, ",")
+		return nil
+	})
 	flag.StringVar(&o.Holdfast, "holdfast", "./holdfast", "`binary` to measure")
 	flag.StringVar(&o.Against, "against", "", "`binary` of another build that takes turns with this one; ./dev bench takes a commit")
 	flag.StringVar(&o.Version, "nfs", "4.2", "NFS `version`: 4.1 or 4.2")
-	flag.StringVar(&o.Delegations, "delegations", "none", "`setting` of Holdfast's volume")
-	flag.DurationVar(&o.Duration, "duration", 2*time.Second, "duration of the workloads without a natural end")
-	flag.IntVar(&o.Rounds, "rounds", 1, "turns of each server; the tables show medians")
+	flag.DurationVar(&o.Duration, "duration", 0, "duration of the workloads without a natural end (default: long enough to include a checkpoint)")
+	flag.IntVar(&o.Rounds, "rounds", 3, "turns of each server; the tables show medians")
 	output := flag.String("o", "text", "`format` of the output: text or json")
 	flag.StringVar(&storage.FileSystem, "storage", "", "instead, measure large files, scrubs and rebuilds on this `file system`: ext4 or xfs")
 	flag.Int64Var(&storage.Bytes, "storage-bytes", 1<<30, "size of the file for -storage")
 	flag.IntVar(&storage.Overwrites, "overwrites", 1_000_000, "number of random writes for -storage")
-	failover := flag.Bool("failover", false, "print only the table of failover times, which otherwise ends a run of all servers and workloads")
+	failover := flag.Bool("failover", false, "instead, measure how long a client waits when a node is lost")
+	aging := flag.Int("aging", 0, "instead, measure the CPU time of workloads that run for this many `minutes` without a pause")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q; -help lists the flags", flag.Arg(0))
@@ -59,10 +61,13 @@ func run(ctx context.Context) error {
 	if *failover {
 		return bench.Failover(ctx, o, os.Stdout)
 	}
+	if *aging > 0 {
+		return bench.Aging(ctx, o, *aging, os.Stdout)
+	}
 	if *output != "text" && *output != "json" {
 		return fmt.Errorf("unknown output format %q: use -o text or -o json", *output)
 	}
-	o.Profiles, o.Workloads = strings.Split(*profiles, ","), strings.Split(*workloads, ",")
+	o.Profiles = strings.Split(*profiles, ",")
 	reports, err := bench.Run(ctx, o)
 	if *output == "json" {
 		enc := json.NewEncoder(os.Stdout)
@@ -71,10 +76,6 @@ func run(ctx context.Context) error {
 	}
 	for _, r := range reports {
 		err = errors.Join(err, r.Print(os.Stdout))
-	}
-	if err == nil && o.Servers == nil && len(o.Workloads) == len(allWorkloads) {
-		fmt.Println()
-		return bench.Failover(ctx, o, os.Stdout)
 	}
 	return err
 }

@@ -1,7 +1,7 @@
 // Package slow provides disks and network links with the delays of real ones. The delays are
 // applied outside the machine under test, so every server gets the same ones.
 //
-// A Disk is attached to a user-mode Linux guest as a virtio block device (ServeVirtio), or to the
+// A Disk is attached to a user-mode Linux guest as a SCSI disk (ServeVirtio), or to the
 // host as a file for a loop device (ServeFile). A Line delays the frames of a tap device. They need
 // neither netem nor dm-delay, which many kernels lack, and user-mode Linux's own block device does
 // not pass flushes on.
@@ -22,6 +22,9 @@ type Speed struct {
 	Flush time.Duration
 	// BytesPerSecond is shared by reads and writes. Zero means no limit.
 	BytesPerSecond int64
+	// FUA offers a guest writes that are durable without a flush, from when it next scans the disk.
+	// A loop device has no such writes.
+	FUA bool
 }
 
 // Counts is what a disk has done so far.
@@ -63,6 +66,12 @@ func (d *Disk) SetSpeed(s Speed) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.speed = s
+}
+
+func (d *Disk) offersFUA() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.speed.FUA
 }
 
 // Counts returns the disk's counters.

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// VirtioBlock is the virtio device ID of a block device.
-const VirtioBlock = 2
+// VirtioSCSI is the virtio device ID of a SCSI adapter. A virtio block device cannot offer FUA.
+const VirtioSCSI = 8
 
 // Requests of the vhost-user protocol. The others need no action.
 const (
@@ -26,8 +26,8 @@ const (
 )
 
 const (
-	// SEG_MAX, FLUSH, INDIRECT_DESC, PROTOCOL_FEATURES and VERSION_1.
-	features = 1<<2 | 1<<9 | 1<<28 | 1<<30 | 1<<32
+	// INDIRECT_DESC, PROTOCOL_FEATURES and VERSION_1.
+	features = 1<<28 | 1<<30 | 1<<32
 	// BACKEND_REQ, without which older guests allocate no interrupt, and CONFIG.
 	protocolFeatures = 1<<5 | 1<<9
 
@@ -35,10 +35,12 @@ const (
 	descNext, descIndirect  = 1, 4
 	descBytes, sectorBytes  = 16, 512
 	maxSegments             = 254
+	// requestQueue follows the queues for control and events, which a working disk does not need.
+	requestQueue = 2
 )
 
-// virtio is a block device with one split queue in the memory of a user-mode Linux guest. It
-// trusts the guest.
+// virtio is a SCSI adapter with one disk, and one split queue of requests in the memory of a
+// user-mode Linux guest. It trusts the guest.
 type virtio struct {
 	disk *Disk
 	fds  []int // all that were received
@@ -125,15 +127,20 @@ func (v *virtio) control(socket int) (err error) {
 		return err
 	}
 	var reply []byte
-	switch le.Uint32(header) {
+	request := le.Uint32(header)
+	if request >= setVringNum && request <= setVringCall && body[0] != requestQueue {
+		return nil
+	}
+	switch request {
 	case getFeatures:
 		reply = le.AppendUint64(nil, features)
 	case getProtocolFeatures:
 		reply = le.AppendUint64(nil, protocolFeatures)
 	case getConfig:
-		config := make([]byte, 256) // struct virtio_blk_config
-		le.PutUint64(config, uint64(len(v.disk.data)/sectorBytes))
-		le.PutUint32(config[12:], maxSegments)
+		config := make([]byte, 256) // struct virtio_scsi_config
+		le.PutUint32(config, 1)     // queues of requests
+		le.PutUint32(config[4:], maxSegments)
+		le.PutUint32(config[12:], 128) // commands at a time
 		copy(body[12:], config[le.Uint32(body):])
 		reply = body
 	case setMemTable:
@@ -182,7 +189,7 @@ func (v *virtio) serve() error {
 		slot := int(v.next % v.size)
 		head := le.Uint16(v.avail[4+2*slot:])
 		le.PutUint32(v.used[4+8*slot:], uint32(head))
-		le.PutUint32(v.used[8+8*slot:], v.request(v.chain(head)))
+		le.PutUint32(v.used[8+8*slot:], v.disk.command(v.chain(head)))
 		v.next++
 		ringHead(v.used).Store(uint32(v.next) << 16)
 		le.PutUint64(event[:], 1)
@@ -209,26 +216,4 @@ func (v *virtio) chain(index uint16) [][]byte {
 		}
 		index = le.Uint16(desc[14:])
 	}
-}
-
-// request carries out a request, which consists of a header, data and a status byte. It returns how
-// many bytes it has stored in them.
-func (v *virtio) request(buffers [][]byte) (stored uint32) {
-	const ok, failed, unsupported = 0, 1, 2
-	header, data, status := buffers[0], buffers[1:len(buffers)-1], buffers[len(buffers)-1]
-	op, known := map[uint32]operation{0: read, 1: write, 4: flush}[le.Uint32(header)]
-	switch {
-	case !known:
-		status[0] = unsupported
-	case !v.disk.do(op, le.Uint64(header[8:])*sectorBytes, data...):
-		status[0] = failed
-	default:
-		status[0] = ok
-		for _, b := range data {
-			if op == read {
-				stored += uint32(len(b))
-			}
-		}
-	}
-	return stored + 1
 }

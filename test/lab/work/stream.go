@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -29,11 +30,17 @@ const (
 	StreamMail   StreamKind = "mail"   // deliver 4 KiB to a maildir
 	StreamSync   StreamKind = "sync"   // append 4 KiB with O_SYNC
 	StreamImage  StreamKind = "image"  // overwrite a random 4 KiB of an existing file with O_DIRECT
+	StreamRead   StreamKind = "read"   // read a random 4 KiB of that file with O_DIRECT
+	StreamMixed  StreamKind = "mixed"  // as StreamImage, and read another 4 KiB
+	StreamSpool  StreamKind = "spool"  // as StreamMail; list and empty the maildir whenever it is full
 	StreamLarge  StreamKind = "large"  // append 1 MiB; fsync at the end
 )
 
 // ImageBytes is the size of the file "image" that StreamImage expects.
 const ImageBytes = 32 << 20
+
+// spoolMessages is how many messages fill the maildir of StreamSpool.
+const spoolMessages = 50
 
 // StreamArgs describes concurrent workers that repeat an operation.
 type StreamArgs struct {
@@ -42,9 +49,17 @@ type StreamArgs struct {
 	Dirs []string
 	// Duration ends the task "stream", unless Counts is set.
 	Duration time.Duration
-	// Counts has the number of operations of each worker. The task "stream" returns them, and
-	// "check-stream" verifies the data of that many.
+	// Counts has the number of operations of each worker. The task "check-stream" verifies the data
+	// of that many.
 	Counts []int
+	// Series distinguishes the names of the messages from those of an earlier stream.
+	Series int
+}
+
+// StreamResult is the result of the task "stream".
+type StreamResult struct {
+	Counts  []int         // as in StreamArgs
+	Longest time.Duration // of any operation
 }
 
 // streamer is one worker.
@@ -82,9 +97,9 @@ func (s *streamer) place(i int) (path string, offset int64) {
 	switch s.Kind {
 	case StreamCreate:
 		name = fmt.Sprintf("%s-%d", name, i)
-	case StreamMail:
-		name = fmt.Sprintf("new/%s-%d", name, i)
-	case StreamImage: // multiplying by a prime permutes the blocks
+	case StreamMail, StreamSpool:
+		name = fmt.Sprintf("new/%d-%s-%d", s.Series, name, i)
+	case StreamImage, StreamRead, StreamMixed: // multiplying by a prime permutes the blocks
 		name, offset = "image", int64(i*len(s.Dirs)+s.worker)*2654435761%(ImageBytes>>12)<<12
 		stamp = 0 // another worker may write the same block later
 	default:
@@ -97,19 +112,27 @@ func (s *streamer) place(i int) (path string, offset int64) {
 	return filepath.Join(s.Dirs[s.worker], name), offset
 }
 
-func stream(ctx context.Context, a StreamArgs, _ func(any)) ([]int, error) {
-	counts, end := make([]int, len(a.Dirs)), time.Now().Add(a.Duration)
-	return counts, eachStreamer(a, func(s *streamer) error {
+// openFlags has the kinds of streams that keep one file open.
+var openFlags = map[StreamKind]int{
+	StreamSync: os.O_WRONLY | os.O_SYNC, StreamLarge: os.O_WRONLY,
+	StreamImage: os.O_WRONLY | unix.O_DIRECT, StreamRead: os.O_RDONLY | unix.O_DIRECT, StreamMixed: os.O_RDWR | unix.O_DIRECT,
+}
+
+func stream(ctx context.Context, a StreamArgs, _ func(any)) (StreamResult, error) {
+	counts, longest := make([]int, len(a.Dirs)), make([]time.Duration, len(a.Dirs))
+	end := time.Now().Add(a.Duration)
+	err := eachStreamer(a, func(s *streamer) error {
 		var f *os.File
 		var err error
 		path, _ := s.place(0)
-		if flags, ok := map[StreamKind]int{StreamSync: os.O_SYNC, StreamImage: unix.O_DIRECT, StreamLarge: 0}[a.Kind]; ok {
+		if flags, ok := openFlags[a.Kind]; ok {
 			if f, err = create(path, flags); err != nil {
 				return err
 			}
 		}
 		for i := &counts[s.worker]; err == nil; *i++ {
-			if a.Counts == nil && time.Now().After(end) || a.Counts != nil && *i == a.Counts[s.worker] {
+			began := time.Now()
+			if a.Counts == nil && began.After(end) || a.Counts != nil && *i == a.Counts[s.worker] {
 				break
 			}
 			switch path, offset := s.place(*i); a.Kind {
@@ -117,9 +140,20 @@ func stream(ctx context.Context, a StreamArgs, _ func(any)) ([]int, error) {
 				err = store(path, s.data)
 			case StreamMail:
 				err = deliver(path, s.data)
+			case StreamSpool:
+				if err = deliver(path, s.data); err == nil && *i%spoolMessages == spoolMessages-1 {
+					err = collect(filepath.Dir(path))
+				}
+			case StreamRead:
+				_, err = f.ReadAt(s.data, offset)
+			case StreamMixed:
+				if _, err = f.WriteAt(s.data, offset); err == nil {
+					_, err = f.ReadAt(s.data, offset*7919%ImageBytes)
+				}
 			default:
 				_, err = f.WriteAt(s.data, offset)
 			}
+			longest[s.worker] = max(longest[s.worker], time.Since(began))
 			err = errors.Join(err, ctx.Err())
 		}
 		if f != nil {
@@ -127,11 +161,21 @@ func stream(ctx context.Context, a StreamArgs, _ func(any)) ([]int, error) {
 		}
 		return err
 	})
+	return StreamResult{counts, slices.Max(longest)}, err
+}
+
+// collect lists a directory and removes its files.
+func collect(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		err = errors.Join(err, unix.Unlink(filepath.Join(dir, e.Name())))
+	}
+	return err
 }
 
 // create opens a file with fewer system calls than os.OpenFile. They are slow in a guest.
 func create(path string, flags int) (*os.File, error) {
-	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CREAT|unix.O_CLOEXEC|flags, 0o644)
+	fd, err := unix.Open(path, unix.O_CREAT|unix.O_CLOEXEC|flags, 0o644)
 	if err != nil {
 		return nil, fmt.Errorf("create %s: %w", path, err)
 	}
@@ -139,7 +183,7 @@ func create(path string, flags int) (*os.File, error) {
 }
 
 func store(path string, data []byte) error {
-	f, err := create(path, unix.O_TRUNC)
+	f, err := create(path, unix.O_WRONLY|unix.O_TRUNC)
 	if err != nil {
 		return err
 	}
@@ -149,7 +193,7 @@ func store(path string, data []byte) error {
 
 // deliver writes a message to tmp/ in a maildir, makes it durable, and renames it to path in new/.
 func deliver(path string, data []byte) error {
-	f, err := create(filepath.Join(path, "../../tmp", filepath.Base(path)), unix.O_EXCL)
+	f, err := create(filepath.Join(path, "../../tmp", filepath.Base(path)), unix.O_WRONLY|unix.O_EXCL)
 	if err != nil {
 		return err
 	}
@@ -162,7 +206,11 @@ func checkStream(_ context.Context, a StreamArgs, _ func(any)) (any, error) {
 		var f *os.File
 		defer func() { f.Close() }()
 		got := make([]byte, len(s.data))
-		for i := range a.Counts[s.worker] {
+		first, count := 0, a.Counts[s.worker]
+		if a.Kind == StreamSpool { // the others were collected
+			first = count - count%spoolMessages
+		}
+		for i := first; i < count; i++ {
 			path, offset := s.place(i)
 			if f == nil || f.Name() != path {
 				f.Close() // does nothing if f is nil

@@ -7,7 +7,7 @@ import (
 )
 
 func TestCheckStreamFindsLosses(t *testing.T) {
-	for _, kind := range []StreamKind{StreamCreate, StreamMail, StreamSync, StreamLarge} {
+	for _, kind := range []StreamKind{StreamCreate, StreamMail, StreamSpool, StreamSync, StreamLarge} {
 		dir := t.TempDir()
 		must := func(_ any, err error) {
 			t.Helper()

@@ -1,0 +1,59 @@
+package bench
+
+import (
+	"errors"
+	"os"
+
+	"github.com/prometheus/procfs"
+
+	"holdfast/test/lab"
+)
+
+// cpuTimes has the host's CPU time so far, in seconds.
+type cpuTimes struct {
+	all, busy float64
+	// foreign went to programs outside the benchmark, or to other virtual machines.
+	foreign float64
+	// machines has the time of the programs on each machine that is not a guest. It includes their
+	// system calls, but not the kernel's own threads.
+	machines []float64
+}
+
+func readCPU(machines []*lab.Machine) (cpuTimes, error) {
+	const kernelThreads, ticksPerSecond = 2, 100
+	fs, err := procfs.NewDefaultFS()
+	if err != nil {
+		return cpuTimes{}, err
+	}
+	stat, statErr := fs.Stat()
+	processes, err := fs.AllProcs()
+	if err := errors.Join(statErr, err); err != nil {
+		return cpuTimes{}, err
+	}
+	parents, seconds := map[int]int{}, map[int]float64{}
+	for _, p := range processes {
+		if s, err := p.Stat(); err == nil { // otherwise it has ended, and its parent has its time
+			parents[s.PID], seconds[s.PID] = s.PPID, float64(int(s.UTime+s.STime)+s.CUTime+s.CSTime)/ticksPerSecond
+		}
+	}
+	family := func(root int) (sum float64) {
+		for pid, time := range seconds {
+			for pid != root && pid != 0 {
+				pid = parents[pid]
+			}
+			if pid == root {
+				sum += time
+			}
+		}
+		return sum
+	}
+	c := stat.CPUTotal
+	t := cpuTimes{busy: c.User + c.Nice + c.System + c.IRQ + c.SoftIRQ + c.Steal}
+	t.all, t.foreign = t.busy+c.Idle+c.Iowait, c.Steal+family(0)-family(kernelThreads)-family(os.Getpid())
+	for _, m := range machines {
+		if m.Pid() != 0 {
+			t.machines = append(t.machines, family(m.Pid()))
+		}
+	}
+	return t, nil
+}

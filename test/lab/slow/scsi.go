@@ -1,0 +1,59 @@
+package slow
+
+import "encoding/binary"
+
+// Operation codes of SPC-2 and SBC-2.
+const (
+	scsiTestUnitReady    = 0x00
+	scsiInquiry          = 0x12
+	scsiModeSense6       = 0x1a
+	scsiReadCapacity10   = 0x25
+	scsiRead10           = 0x28
+	scsiWrite10          = 0x2a
+	scsiSynchronizeCache = 0x35
+)
+
+// command carries out a virtio SCSI request, which consists of a header, the data to write, a
+// response, and room for the data to read. It returns how many bytes it has stored in them.
+//
+// A write with FUA costs no more than any other, which is the best case for a file system.
+func (d *Disk) command(buffers [][]byte) (stored uint32) {
+	be := binary.BigEndian
+	cdb, response, data := buffers[0][19:], buffers[1], buffers[2:]
+	offset, ok := uint64(be.Uint32(cdb[2:]))*sectorBytes, true
+	answer := func(b []byte) {
+		clear(data[0])
+		copy(data[0], b)
+	}
+	switch cdb[0] {
+	case scsiTestUnitReady:
+	case scsiInquiry: // a disk of SCSI-2, which Linux asks for no further pages
+		answer([]byte("\x00\x00\x02\x02\x1f\x00\x00\x02HoldfastSlow disk       0001"))
+	case scsiReadCapacity10:
+		answer(be.AppendUint32(be.AppendUint32(nil, uint32(len(d.data)/sectorBytes-1)), sectorBytes))
+	case scsiModeSense6: // the caching page, with the write cache enabled
+		page := []byte{23, 0, 0, 0, 8, 18, 4, 23: 0}
+		if d.offersFUA() {
+			page[2] = 0x10
+		}
+		answer(page)
+	case scsiRead10:
+		ok = d.do(read, offset, data...)
+	case scsiWrite10:
+		response, data = buffers[len(buffers)-1], nil
+		ok = d.do(write, offset, buffers[1:len(buffers)-1]...)
+	case scsiSynchronizeCache:
+		d.do(flush, 0)
+	default:
+		ok = false
+	}
+	clear(response) // struct virtio_scsi_cmd_resp
+	if !ok {        // CHECK CONDITION, with the sense ILLEGAL REQUEST
+		le.PutUint32(response, uint32(copy(response[12:], []byte{0x70, 0, 5, 7: 10, 12: 0x20, 17: 0})))
+		response[10], data = 2, nil
+	}
+	for _, b := range data {
+		stored += uint32(len(b))
+	}
+	return stored + uint32(len(response))
+}
