@@ -20,7 +20,7 @@ import (
 type diskSite struct{ *harness }
 
 // newDiskSite returns a volume that exports /, with the files that build adds to the root.
-func newDiskSite(b *testing.B, build func(vb *Builder) []DirEntry) diskSite {
+func newDiskSite(b testing.TB, build func(vb *Builder) []DirEntry) diskSite {
 	s, err := diskstore.Open(b.TempDir(), diskstore.Options{})
 	check(b, err)
 	b.Cleanup(func() { check(b, s.Close()) })

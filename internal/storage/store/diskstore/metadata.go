@@ -40,6 +40,8 @@ type database struct {
 	refs atomic.Int64
 
 	commitBuffer commitBuffer
+	spans        spanCache
+	scanned      atomic.Uint64 // see Scanned
 	space        footprint
 
 	failOnce sync.Once
@@ -183,6 +185,7 @@ func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 func (m *metadata) openDatabase() (*database, error) {
 	d := &database{failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
 	d.refs.Store(1)
+	d.spans.init(int(m.opt.MemTableBytes / 2))
 	cache := m.opt.Cache
 	if cache == nil {
 		// Pebble charges its memtables to the cache. Without the extra space, two memtables would
@@ -250,33 +253,57 @@ func (m *metadata) Get(key []byte) ([]byte, error) {
 
 // Scan implements Store.
 func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	db := m.db
-	db.commitBuffer.mu.RLock() // so that the recent changes and the iterator reflect the same state
-	newer := db.commitBuffer.between(lo, hi)
+	db, r := m.db, &m.db.commitBuffer
+	r.mu.RLock() // so that the recent changes, the spans and the iterator reflect the same state
+	newer, view, uncached := r.between(lo, hi), db.spans.view.Load(), r.bypassed || hi == nil
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
-	db.commitBuffer.mu.RUnlock()
+	r.mu.RUnlock()
 	if err != nil {
 		return store.Unreadable("scan", err)
 	}
-	return scan(it, newer, fn)
+	// merge passes on a stored pair after the newer changes that precede it, or the remaining
+	// changes if last is set.
+	merge := func(key, value []byte, last bool) bool {
+		for len(newer) > 0 && (last || bytes.Compare(newer[0].Key, key) <= 0) {
+			op := newer[0]
+			if newer = newer[1:]; op.Kind == store.OpSet && !fn(op.Key, op.Value) {
+				return false
+			}
+			if !last && bytes.Equal(op.Key, key) {
+				return true
+			}
+		}
+		return last || fn(key, value)
+	}
+	sc := spanScan{it: it, fn: func(key, value []byte) bool { return merge(key, value, false) }}
+	if uncached && iterate(it, sc.fn) || !uncached && sc.run(view, lo, hi) {
+		merge(nil, nil, true)
+	}
+	db.scanned.Add(it.Stats().InternalStats.PointCount)
+	if err := closeIterator(it); err != nil {
+		return err
+	}
+	if len(sc.learned) > 0 {
+		db.spans.learn(sc.learned, view.next)
+	}
+	return nil
 }
 
-// scan merges an iterator with the sorted changes in newer, calls fn for each pair, and closes the
-// iterator.
-func scan(it *pebble.Iterator, newer []store.Op, fn func(key, value []byte) bool) error {
-	for ok, more := it.First(), true; more && (ok || len(newer) > 0 && it.Error() == nil); {
-		if len(newer) > 0 && (!ok || bytes.Compare(newer[0].Key, it.Key()) <= 0) {
-			op := newer[0]
-			newer, more = newer[1:], op.Kind == store.OpDelete || fn(op.Key, op.Value)
-			if !ok || !bytes.Equal(op.Key, it.Key()) {
-				continue
-			}
-		} else {
-			value, err := it.ValueAndErr()
-			more = err == nil && fn(it.Key(), value) // Close returns the error as well
+// Scanned returns the number of keys that calls of Scan have visited in Pebble, including deleted
+// and overwritten ones.
+func (m *metadata) Scanned() uint64 { return m.db.scanned.Load() }
+
+// iterate calls fn for each pair of an iterator, and reports whether it has reached the end.
+func iterate(it *pebble.Iterator, fn func(key, value []byte) bool) bool {
+	for ok := it.First(); ok; ok = it.Next() {
+		if value, err := it.ValueAndErr(); err != nil || !fn(it.Key(), value) {
+			return false // Close returns the error as well
 		}
-		ok = more && it.Next()
 	}
+	return it.Error() == nil
+}
+
+func closeIterator(it *pebble.Iterator) error {
 	if err := it.Close(); err != nil {
 		return store.Unreadable("scan", err)
 	}
@@ -291,6 +318,7 @@ func (m *metadata) Commit(b *store.Batch) error {
 	return nil
 }
 
+// commit writes ops to Pebble, and retains them.
 func commit(db *database, ops []store.Op) error {
 	if err := db.check(); err != nil {
 		return err
@@ -315,7 +343,11 @@ func commit(db *database, ops []store.Op) error {
 		}
 	}
 	db.space.committed.Add(uint64(pb.Len() + len(ops)*opOverhead))
-	return db.Apply(pb, pebble.NoSync)
+	if err := db.Apply(pb, pebble.NoSync); err != nil {
+		return err
+	}
+	db.spans.committed(ops)
+	return nil
 }
 
 // FlushMeta implements Store.
@@ -371,7 +403,8 @@ func (s *metaSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) erro
 	if err != nil {
 		return store.Unreadable("scan", err)
 	}
-	return scan(it, nil, fn)
+	iterate(it, fn)
+	return closeIterator(it)
 }
 
 func (s *metaSnapshot) Close() error { return errors.Join(s.snap.Close(), s.db.release()) }

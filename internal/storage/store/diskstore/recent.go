@@ -2,6 +2,7 @@ package diskstore
 
 import (
 	"bytes"
+	"iter"
 	"slices"
 	"sync"
 
@@ -23,6 +24,8 @@ type commitBuffer struct {
 
 	mu  sync.RWMutex
 	ops []store.Op // OpSet and OpDelete, sorted by key; their bytes never change
+	// bypassed is set while Pebble may have a commit that neither ops nor the spanCache has.
+	bypassed bool
 }
 
 // Bounds of recent.
@@ -55,22 +58,38 @@ func (r *commitBuffer) between(lo, hi []byte) []store.Op {
 	return slices.Clone(r.ops[from:max(from, to)])
 }
 
-// add buffers copies of ops. writing must be held.
-func (r *commitBuffer) add(ops []store.Op, size int) {
+// add buffers ops. writeMu must be held.
+func (r *commitBuffer) add(ops iter.Seq[store.Op], size int) {
 	r.bytes += size
-	room := make([]byte, 0, size)
-	keep := func(b []byte) []byte {
-		room = append(room, b...)
-		return slices.Clip(room[len(room)-len(b):])
-	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, op := range ops {
-		op.Key, op.Value = keep(op.Key), keep(op.Value)
+	for op := range ops {
 		if i, ok := r.find(op.Key); ok {
 			r.ops[i] = op
 		} else {
 			r.ops = slices.Insert(r.ops, i, op)
+		}
+	}
+}
+
+func (r *commitBuffer) setBypassed(bypassed bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.bypassed = bypassed
+}
+
+// copies yields copies of ops, whose keys and values have size bytes in all.
+func copies(ops []store.Op, size int) iter.Seq[store.Op] {
+	return func(yield func(store.Op) bool) {
+		room := make([]byte, 0, size)
+		keep := func(b []byte) []byte {
+			room = append(room, b...)
+			return slices.Clip(room[len(room)-len(b):])
+		}
+		for _, op := range ops {
+			if !yield(store.Op{Kind: op.Kind, Key: keep(op.Key), Value: keep(op.Value)}) {
+				return
+			}
 		}
 	}
 }
@@ -85,14 +104,21 @@ func (d *database) write(ops []store.Op) error {
 	r := &d.commitBuffer
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
-	if !ranges && len(r.ops)+len(ops) <= recentKeys && r.bytes+size <= recentBytes && d.check() == nil {
-		r.add(ops, size)
+	fits := func() bool {
+		return !ranges && len(r.ops)+len(ops) <= recentKeys && r.bytes+size <= recentBytes && d.check() == nil
+	}
+	if !fits() {
+		if err := d.drainRecentLocked(); err != nil {
+			return err
+		}
+	}
+	if fits() {
+		r.add(copies(ops, size), size)
 		return nil
 	}
-	if err := d.drainRecentLocked(); err != nil {
-		return err
-	}
-	return commit(d, ops)
+	r.setBypassed(true)
+	defer r.setBypassed(false)
+	return commit(d, slices.AppendSeq(make([]store.Op, 0, len(ops)), copies(ops, size)))
 }
 
 // drainRecent writes all buffered commits to Pebble.
@@ -107,7 +133,7 @@ func (d *database) drainRecentLocked() error {
 	if len(r.ops) == 0 {
 		return nil
 	}
-	if err := commit(d, r.ops); err != nil {
+	if err := commit(d, slices.Clone(r.ops)); err != nil {
 		return err
 	}
 	r.mu.Lock()
