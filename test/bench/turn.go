@@ -140,9 +140,8 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 	if err := t.lab.Delay(t.machines, t.profile.between, t.client, t.profile.toClient); err != nil {
 		return Delays{}, err
 	}
-	if t.server.fua {
-		t.profile.disk.FUA = true
-		t.setSpeed(slow.Speed{FUA: true})
+	t.profile.disk.FUA = t.server.fua
+	if t.limitTransfers(false); t.server.fua {
 		for _, m := range t.machines {
 			if _, err := m.Shell(ctx, "cd /sys/block/sda; echo 1 >device/rescan; grep -x 1 queue/fua"); err != nil {
 				return Delays{}, err
@@ -155,11 +154,17 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 	if _, err := t.client.Shell(ctx, "tar xf "+t.inputs+"/inputs.tar -C /tmp; chmod 1777 /tmp"); err != nil {
 		return Delays{}, err
 	}
-	t.setSpeed(t.profile.disk)
+	t.limitTransfers(true)
 	return t.probe(ctx)
 }
 
-func (t *turn) setSpeed(s slow.Speed) {
+// limitTransfers sets the disks' speed. Outside the measurements they transfer without a limit,
+// which saves minutes, but flush as slowly as ever, because servers adapt to that.
+func (t *turn) limitTransfers(limit bool) {
+	s := t.profile.disk
+	if !limit {
+		s.BytesPerSecond = 0
+	}
 	for _, m := range t.machines {
 		m.Disk.SetSpeed(s)
 	}
@@ -245,7 +250,7 @@ func (t *turn) shell(ctx context.Context, script string) (string, error) {
 func (t *turn) measure(ctx context.Context, w workload) (m Measurement, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout+t.Duration)
 	defer cancel()
-	t.setSpeed(slow.Speed{FUA: t.server.fua}) // preparing takes long enough without the disks' delays
+	t.limitTransfers(false)
 	if err := t.mounted(ctx, 1, func() error { return w.prepare(ctx, t) }); err != nil {
 		return m, fmt.Errorf("prepare: %w", err)
 	}
@@ -254,7 +259,7 @@ func (t *turn) measure(ctx context.Context, w workload) (m Measurement, err erro
 			return m, err
 		}
 	}
-	t.setSpeed(t.profile.disk)
+	t.limitTransfers(true)
 	var check func() error
 	err = t.mounted(ctx, max(1, w.clients), func() error {
 		check, err = w.run(ctx, t, func(work func() (outcome, error)) error {
@@ -266,7 +271,7 @@ func (t *turn) measure(ctx context.Context, w workload) (m Measurement, err erro
 	if err != nil {
 		return m, err
 	}
-	t.setSpeed(slow.Speed{FUA: t.server.fua})
+	t.limitTransfers(false)
 	if err := t.mounted(ctx, 1, check); err != nil {
 		return m, fmt.Errorf("the result is wrong: %w", err)
 	}
