@@ -10,13 +10,15 @@ import (
 // bytes of another sender's backlog, however large that backlog is. Each sender's entries stay in
 // order.
 type FairQueue struct {
-	// Sender returns the sender of an entry. If it is nil, all entries have the same sender.
+	// Sender returns the client that sent an entry, or the unspecified address for the leader's
+	// own. If it is nil, all entries have the same sender.
 	Sender func(entry []byte) netip.Addr
 
 	waiting fairHeap
 	last    map[netip.Addr]uint64 // virtual finish time of each sender's last queued entry
 	now     uint64                // virtual finish time of the last dequeued entry
 	added   uint64
+	bulk    netip.Addr // sender of the last large entry
 }
 
 // fairEntry is a queued entry. A sender's entries lie end to end on a virtual time axis measured in
@@ -53,6 +55,13 @@ func (t *FairQueue) Drop() { *t = FairQueue{Sender: t.Sender} }
 // Propose adds entries to the queue and passes as many to Raft as it has capacity for. It returns
 // the number of bytes that Raft accepted.
 func (t *FairQueue) Propose(c *Core, now int64, entries [][]byte) (bytes int64) {
+	for _, e := range entries {
+		if sender := t.sender(e); len(e) > SmallBytes {
+			t.bulk = sender
+		} else if t.bulk.IsValid() && sender != t.bulk && !sender.IsUnspecified() {
+			c.flowControl.share(now)
+		}
+	}
 	if len(t.waiting) == 0 { // the common case, in which Raft usually accepts everything
 		taken, _ := c.Propose(now, entries) // the error can be ignored: either a LeaderLost event follows, or the transfer ends and proposing resumes
 		t.add(entries[taken:])
@@ -81,12 +90,16 @@ func size(entries [][]byte) (bytes int64) {
 	return bytes
 }
 
+func (t *FairQueue) sender(entry []byte) netip.Addr {
+	if t.Sender == nil {
+		return netip.Addr{}
+	}
+	return t.Sender(entry)
+}
+
 func (t *FairQueue) add(entries [][]byte) {
 	for _, e := range entries {
-		var sender netip.Addr
-		if t.Sender != nil {
-			sender = t.Sender(e)
-		}
+		sender := t.sender(e)
 		t.added++
 		t.put(fairEntry{e, sender, max(t.last[sender], t.now) + uint64(len(e)), t.added})
 	}

@@ -4,9 +4,11 @@ import "time"
 
 const (
 	// QueueTime is roughly how long an entry may wait behind entries that Raft has already
-	// accepted, which FairQueue can no longer reorder. It is many times the queue needed to keep a
-	// disk busy.
+	// accepted, which FairQueue can no longer reorder.
 	QueueTime = 100 * time.Millisecond
+	// BulkQueueTime is the most that replaces QueueTime while no other client is waiting behind
+	// large writes. A transfer must be able to drain it.
+	BulkQueueTime = drainTimeout / 4
 	// SmallBytes is the size up to which an entry hardly delays others, and so need not wait for
 	// space in the window.
 	SmallBytes = 64 << 10
@@ -25,6 +27,8 @@ type flowControl struct {
 	// minLatency is the lowest latency measured in this term with an almost empty queue, or 0 if
 	// there is no such measurement.
 	minLatency int64
+	// sharedUntil is until when other clients are expected to wait behind large writes.
+	sharedUntil int64
 }
 
 // newFlowControl starts with the minimum window, because the speed of the disks is unknown.
@@ -65,10 +69,25 @@ func (p *flowControl) applied(now int64, bytes uint64) {
 	}
 	// Allow for two writes, because an entry must wait for the write in progress before its own
 	// write starts.
-	switch good := 2*p.minLatency + int64(QueueTime); {
+	switch good := 2*p.minLatency + p.queueTime(now); {
 	case took > good:
 		p.window = max(p.window/2, uint64(float64(p.window)*float64(good)/float64(took)), p.minWindow)
+	case p.filled && 2*took < good:
+		p.window = min(2*p.window, p.maxWindow)
 	case p.filled:
 		p.window = min(p.window+p.window/4, p.maxWindow)
 	}
+}
+
+// share records that a client's small entry has met the large entries of another client.
+func (p *flowControl) share(now int64) { p.sharedUntil = now + int64(2*time.Second) }
+
+// queueTime returns how long the queue may be. It holds two writes, and each large write has about
+// three flushes, because it allocates blocks. Together those take four times the latency of a small
+// entry, which is less than a tenth of a queue of fifty times that latency.
+func (p *flowControl) queueTime(now int64) int64 {
+	if now < p.sharedUntil {
+		return int64(QueueTime)
+	}
+	return min(max(50*p.minLatency, int64(QueueTime)), int64(BulkQueueTime))
 }

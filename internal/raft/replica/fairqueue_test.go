@@ -4,6 +4,7 @@ package replica
 
 import (
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -145,5 +146,42 @@ func TestGreedySender(t *testing.T) {
 				t.Errorf("the greedy one writes %d bytes a second, want %d", rate, full)
 			}
 		})
+	}
+}
+
+// TestLoneSender checks that large writes keep a disk busy that flushes slowly, as long as no other
+// client waits behind them, and that the first who does is soon served as quickly as ever.
+func TestLoneSender(t *testing.T) {
+	const rate = 24 << 20
+	d := newSlowDisk(t, 15*time.Millisecond, rate)
+	large, small := make([]byte, 1<<20), make([]byte, 4096)
+	large[0], small[0] = 'g', 'm'
+	var sent int64
+	var waits []time.Duration
+	written := 0
+	d.applied = func(entry []byte) {
+		if entry[0] == 'g' {
+			written, d.fresh = written+len(entry), append(d.fresh, entry)
+		} else if sent != 0 {
+			waits, sent = append(waits, time.Duration(d.now-sent)), 0
+		}
+	}
+	d.run(t, 700*time.Millisecond, func() {})
+	d.fresh = append(d.fresh, small)
+	d.run(t, time.Second, func() {})
+	d.fresh = slices.Repeat([][]byte{large}, 64)
+	d.run(t, 3*time.Second, func() {})
+	written = 0
+	d.run(t, 23*time.Second, func() {})
+	if got := written / 20; got < rate*93/100 {
+		t.Errorf("the lone sender writes %d bytes a second to a disk of %d", got, rate)
+	}
+	d.run(t, 30*time.Second, func() {
+		if sent == 0 {
+			sent, d.fresh = d.now, append(d.fresh, small)
+		}
+	})
+	if slices.Max(waits) > core.BulkQueueTime*3/2 || slices.Max(waits[6:]) > 5*core.QueueTime/2 {
+		t.Errorf("another client waited %v", waits)
 	}
 }
