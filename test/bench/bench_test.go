@@ -1,7 +1,9 @@
 package bench
 
 import (
+	"encoding/xml"
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -63,5 +65,21 @@ func TestUnknownNames(t *testing.T) {
 		if _, err := Run(t.Context(), o); err == nil || !strings.Contains(err.Error(), "there is no") {
 			t.Errorf("%+v: %v", o, err)
 		}
+	}
+}
+
+func TestPlot(t *testing.T) {
+	var out strings.Builder
+	if err := sampleReport(t).Plot(&out); err != nil {
+		t.Fatal(err)
+	}
+	var svg struct {
+		Texts []string `xml:"text"`
+	}
+	if err := xml.Unmarshal([]byte(out.String()), &svg); err != nil || !slices.Contains(svg.Texts, "untar") || !slices.Contains(svg.Texts, "3.00") {
+		t.Errorf("%v:\n%s", err, &out)
+	}
+	if err := new(Report).Plot(&out); err == nil {
+		t.Error("an empty report has a plot")
 	}
 }

@@ -3,6 +3,7 @@ package bench
 import (
 	"errors"
 	"os"
+	"time"
 
 	"github.com/prometheus/procfs"
 
@@ -37,12 +38,12 @@ func readCPU(machines []*lab.Machine) (cpuTimes, error) {
 		}
 	}
 	family := func(root int) (sum float64) {
-		for pid, time := range seconds {
+		for pid, used := range seconds {
 			for pid != root && pid != 0 {
 				pid = parents[pid]
 			}
 			if pid == root {
-				sum += time
+				sum += used
 			}
 		}
 		return sum
@@ -56,4 +57,23 @@ func readCPU(machines []*lab.Machine) (cpuTimes, error) {
 		}
 	}
 	return t, nil
+}
+
+// watchPauses returns a function that ends the watch, and returns the longest time for which this
+// process did not run meanwhile. A host may pause its virtual machine without reporting it.
+func watchPauses() (end func() time.Duration) {
+	stop, result := make(chan struct{}), make(chan time.Duration)
+	go func() {
+		var longest time.Duration
+		for last := time.Now(); ; last = time.Now() {
+			select {
+			case <-time.After(10 * time.Millisecond):
+				longest = max(longest, time.Since(last))
+			case <-stop:
+				result <- longest
+				return
+			}
+		}
+	}()
+	return func() time.Duration { close(stop); return <-result }
 }

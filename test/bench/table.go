@@ -55,16 +55,18 @@ type Measurement struct {
 	CPUBusy float64 `json:"cpu_busy"`
 	// CPUForeign is the part of CPUBusy that was not the benchmark's.
 	CPUForeign float64 `json:"cpu_foreign"`
+	// PauseMS is the longest time for which the benchmark itself did not run.
+	PauseMS float64 `json:"pause_ms"`
 	// CPUSeconds has the time of each machine's programs, in the order of Disks. Guests have none.
 	CPUSeconds []float64 `json:"cpu_seconds,omitempty"`
 	// LongestMS is the time of the slowest operation, if the workload knows it.
 	LongestMS float64 `json:"longest_ms,omitempty"`
 }
 
-// disturbance is the share of the CPUs that other programs may take from a round.
-const disturbance = 0.05
+// A round is disturbed if other programs take more of the CPUs, or if the machine pauses longer.
+const maxForeign, maxPauseMS = 0.05, 200
 
-func (m Measurement) disturbed() bool  { return m.CPUForeign > disturbance }
+func (m Measurement) disturbed() bool  { return m.CPUForeign > maxForeign || m.PauseMS > maxPauseMS }
 func (m Measurement) rate() float64    { return m.Ops / m.Seconds }
 func (m Measurement) flushes() float64 { return float64(m.Disks[0].Flushes) / m.Ops }
 
@@ -88,8 +90,8 @@ func (m Measurement) details() string {
 	for _, d := range m.Disks {
 		flushes = append(flushes, fmt.Sprintf("%.2f", float64(d.Flushes)/m.Ops))
 	}
-	text := fmt.Sprintf("CPUs %.0f%% busy, %.0f%% for others; longest %.0f ms; each %.0f+%.0f µs of CPU, %s flushes, %s KB",
-		m.CPUBusy*100, m.CPUForeign*100, m.LongestMS, m.cpu(0)*1e6, m.cpu(1)*1e6, strings.Join(flushes, "+"), number(float64(m.Disks[0].BytesWritten)/1e3/m.Ops))
+	text := fmt.Sprintf("CPUs %.0f%% busy, %.0f%% for others, paused %.0f ms; longest %.0f ms; each %.0f+%.0f µs of CPU, %s flushes, %s KB",
+		m.CPUBusy*100, m.CPUForeign*100, m.PauseMS, m.LongestMS, m.cpu(0)*1e6, m.cpu(1)*1e6, strings.Join(flushes, "+"), number(float64(m.Disks[0].BytesWritten)/1e3/m.Ops))
 	for _, name := range slices.Sorted(maps.Keys(m.Requests)) {
 		if each := float64(m.Requests[name]) / m.Ops; each >= 0.05 {
 			text += fmt.Sprintf(", %.1f %s", each, name)
@@ -210,8 +212,8 @@ func (r *Report) rows() []workload {
 // Print writes the report as Markdown tables.
 func (r *Report) Print(out io.Writer) error {
 	w, rows := bufio.NewWriter(out), r.rows()
-	fmt.Fprintf(w, "Profile %s, guests with Linux %s. Medians ± half the range of the rounds; one † for each round in which other programs took over %.0f%% of the CPUs.\n",
-		r.Profile, r.Kernel, disturbance*100)
+	fmt.Fprintf(w, "Profile %s, guests with Linux %s. Medians ± half the range of the rounds; one † for each round in which other programs took over %.0f%% of the CPUs, or the machine paused for %d ms.\n",
+		r.Profile, r.Kernel, maxForeign*100, maxPauseMS)
 	if r.computing {
 		serving := func(m Measurement) float64 { return m.cpu(0) * 1e6 }
 		r.figures(serving).print(w, "CPU time of the server or leader for each, µs", rows)

@@ -291,9 +291,9 @@ func (t *turn) count(ctx context.Context, work func() (outcome, error)) (m Measu
 		disks = append(disks, machine.Disk.Counts())
 	}
 	before, beforeErr := readCPU(t.machines)
-	began := time.Now()
+	began, pause := time.Now(), watchPauses()
 	o, workErr := work()
-	m = Measurement{Ops: o.ops, Seconds: time.Since(began).Seconds(), LongestMS: o.longest.Seconds() * 1e3}
+	m = Measurement{Ops: o.ops, Seconds: time.Since(began).Seconds(), LongestMS: o.longest.Seconds() * 1e3, PauseMS: pause().Seconds() * 1e3}
 	after, afterErr := readCPU(t.machines)
 	if err := errors.Join(workErr, beforeErr, afterErr); err != nil {
 		return m, err

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -46,6 +47,7 @@ func run(ctx context.Context) error {
 	flag.DurationVar(&o.Duration, "duration", 0, "duration of the workloads without a natural end (default: long enough to include a checkpoint)")
 	flag.IntVar(&o.Rounds, "rounds", 3, "turns of each server; the tables show medians")
 	output := flag.String("o", "text", "`format` of the output: text or json")
+	plot := flag.String("plot", "", "also draw the first profile's rates into this SVG `file`")
 	flag.StringVar(&storage.FileSystem, "storage", "", "instead, measure large files, scrubs and rebuilds on this `file system`: ext4 or xfs")
 	flag.Int64Var(&storage.Bytes, "storage-bytes", 1<<30, "size of the file for -storage")
 	flag.IntVar(&storage.Overwrites, "overwrites", 1_000_000, "number of random writes for -storage")
@@ -69,6 +71,12 @@ func run(ctx context.Context) error {
 	}
 	o.Profiles = strings.Split(*profiles, ",")
 	reports, err := bench.Run(ctx, o)
+	if *plot != "" && err == nil {
+		var svg bytes.Buffer
+		if err = reports[0].Plot(&svg); err == nil {
+			err = os.WriteFile(*plot, svg.Bytes(), 0o644)
+		}
+	}
 	if *output == "json" {
 		enc := json.NewEncoder(os.Stdout)
 		enc.SetIndent("", "  ")
