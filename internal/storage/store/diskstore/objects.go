@@ -26,6 +26,8 @@ type objects struct {
 	trash  *trash
 	caches func() bool // Options.Caches
 
+	writeback writeback
+
 	syncMu sync.Mutex // held by SyncObjects, so that no call returns while another has its files
 
 	mu        sync.Mutex
@@ -54,7 +56,7 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	if err := os.MkdirAll(o.root, 0o700); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
-	o.files = newFileCache(openFiles, o.path)
+	o.files, o.writeback.start = newFileCache(openFiles, o.path), o.startWriteback
 	var err error
 	if o.bits, err = chooseChunkBits(dir, o.root); err != nil {
 		return nil, err
@@ -470,5 +472,6 @@ func (o *objects) ListObjects(fn func(id uint64) bool) error {
 
 func (o *objects) close() error {
 	o.trash.close()
+	o.writeback.worker.Wait()
 	return o.files.close()
 }

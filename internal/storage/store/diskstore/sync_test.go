@@ -60,3 +60,29 @@ func TestFailedSyncIsFinal(t *testing.T) {
 	}
 	check(t, d.Close())
 }
+
+// TestSmallWritesDoNotPileUp checks that no write waits for writeback until more than
+// writebackBytes have followed it, and that writeback does not start for each write.
+func TestSmallWritesDoNotPileUp(t *testing.T) {
+	const files, writes = 3, 4 * writebackBytes / 4096
+	d := openDisk(t, t.TempDir())
+	cached, starts := map[uint64]int{}, 0
+	d.writeback.start = func(k fileKey) {
+		d.startWriteback(k)
+		delete(cached, k.id)
+		starts++
+	}
+	for i := range writes {
+		id := uint64(1 + i%files)
+		cached[id] += 4096
+		check(t, d.WriteObject(id, int64(i)*4096, make([]byte, 4096)))
+		d.writeback.worker.Wait()
+		if bytes := cached[1] + cached[2] + cached[3]; bytes >= writebackBytes {
+			t.Fatalf("after write %d, %d bytes wait for writeback", i, bytes)
+		}
+	}
+	if starts > 4*files {
+		t.Errorf("writeback started %d times", starts)
+	}
+	check(t, d.Close())
+}

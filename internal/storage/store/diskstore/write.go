@@ -6,9 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// streamBytes is the minimum size of a write for which writeback starts immediately. If hundreds of
-// such writes were left to the next checkpoint, they would compete with the log and stall all
-// clients.
+// streamBytes is the minimum size of a write for which writeback starts immediately. Smaller ones
+// are collected first: see writebackBytes.
 const streamBytes = 256 << 10
 
 // trailBytes is how far behind a streaming write data is dropped from the page cache if no reads
@@ -24,7 +23,7 @@ const pieceBytes = 128 << 10
 // WriteObject implements Store.
 func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 	return o.change(id, off, int64(len(data)), true, func(f *file, from, length int64) error {
-		if err := o.write(f.fd, data[:length], from); err != nil {
+		if err := o.write(f, data[:length], from); err != nil {
 			return fmt.Errorf("store: write object %x: %w", id, err)
 		}
 		data = data[length:]
@@ -32,8 +31,10 @@ func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 	})
 }
 
-func (o *objects) write(fd int, data []byte, off int64) error {
+func (o *objects) write(f *file, data []byte, off int64) error {
+	fd := f.fd
 	if len(data) < streamBytes {
+		defer o.writeback.add(f.key, len(data))
 		return writePieces(fd, data, off, pieceBytes)
 	}
 	piece, trails := int64(pieceBytes), off > trailBytes && !o.caches()
