@@ -137,5 +137,7 @@ func (d *Disk) do(op operation, offset uint64, buffers ...[]byte) bool {
 func bePunctual() {
 	runtime.LockOSThread() // never unlocked, so that the thread ends with the goroutine
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0)
-	_ = unix.SchedSetAttr(0, &unix.SchedAttr{Policy: unix.SCHED_FIFO, Priority: 1, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
+	// Not a real-time policy: in a garbage collection, such a thread may spin while it waits for an
+	// ordinary one on the same CPU, which stops all disks for a second. A short slice wakes up first.
+	_ = unix.SchedSetAttr(0, &unix.SchedAttr{Nice: -20, Runtime: 100_000, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
 }
