@@ -46,7 +46,7 @@ var servers = []server{
 	{name: "knfsd", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("sync")},
 	{name: "knfsd-async", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("async")},
 	{name: "drbd", machines: 2, inGuests: true, modules: drbdModules, needs: drbdPrograms, start: startDRBD},
-	{name: "drbd-fua", machines: 2, inGuests: true, fua: true, modules: drbdModules, needs: drbdPrograms, start: startDRBD},
+	{name: "drbd-fua", machines: 2, inGuests: true, fua: true, modules: drbdModules, needs: drbdPrograms, start: startDRBD, skips: func(w workload) bool { return w.reads }},
 	{name: "ganesha", machines: 1, needs: []string{"ganesha.nfsd", "rpcbind"}, start: withoutDirectoryDelegations(startGanesha)},
 }
 

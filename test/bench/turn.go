@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -299,7 +300,8 @@ func (t *turn) count(ctx context.Context, work func() (outcome, error)) (m Measu
 		return m, err
 	}
 	all := max(after.all-before.all, 0.01)
-	m.CPUBusy, m.CPUForeign = (after.busy-before.busy)/all, (after.foreign-before.foreign)/all
+	// The others' time falls if a busy program ends without leaving its time to its parent.
+	m.CPUBusy, m.CPUForeign = (after.busy-before.busy)/all, math.Abs(after.foreign-before.foreign)/all
 	for i := range after.machines {
 		m.CPUSeconds = append(m.CPUSeconds, after.machines[i]-before.machines[i])
 	}

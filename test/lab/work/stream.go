@@ -32,7 +32,7 @@ const (
 	StreamImage  StreamKind = "image"  // overwrite a random 4 KiB of an existing file with O_DIRECT
 	StreamRead   StreamKind = "read"   // read a random 4 KiB of that file with O_DIRECT
 	StreamMixed  StreamKind = "mixed"  // as StreamImage, and read another 4 KiB
-	StreamSpool  StreamKind = "spool"  // as StreamMail; list and empty the maildir whenever it is full
+	StreamSpool  StreamKind = "spool"  // as StreamMail; list the maildir, and empty it if it is full
 	StreamLarge  StreamKind = "large"  // append 1 MiB; fsync at the end
 )
 
@@ -66,7 +66,8 @@ type StreamResult struct {
 type streamer struct {
 	StreamArgs
 	worker int
-	data   []byte // aligned, for O_DIRECT
+	// data is what to write, and read where to read. Both are aligned, for O_DIRECT.
+	data, read []byte
 }
 
 // eachStreamer runs f concurrently for all workers.
@@ -80,12 +81,12 @@ func eachStreamer(a StreamArgs, f func(*streamer) error) error {
 	var workers errgroup.Group
 	for w := range a.Dirs {
 		workers.Go(func() error {
-			data, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
+			data, err := unix.Mmap(-1, 0, 2*size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 			if err != nil {
 				return err
 			}
 			copy(data, pattern(1, size))
-			return errors.Join(f(&streamer{a, w, data}), unix.Munmap(data))
+			return errors.Join(f(&streamer{a, w, data[:size], data[size:]}), unix.Munmap(data))
 		})
 	}
 	return workers.Wait()
@@ -141,14 +142,14 @@ func stream(ctx context.Context, a StreamArgs, _ func(any)) (StreamResult, error
 			case StreamMail:
 				err = deliver(path, s.data)
 			case StreamSpool:
-				if err = deliver(path, s.data); err == nil && *i%spoolMessages == spoolMessages-1 {
-					err = collect(filepath.Dir(path))
+				if err = deliver(path, s.data); err == nil {
+					err = collect(filepath.Dir(path), *i%spoolMessages == spoolMessages-1)
 				}
 			case StreamRead:
-				_, err = f.ReadAt(s.data, offset)
+				_, err = f.ReadAt(s.read, offset)
 			case StreamMixed:
 				if _, err = f.WriteAt(s.data, offset); err == nil {
-					_, err = f.ReadAt(s.data, offset*7919%ImageBytes)
+					_, err = f.ReadAt(s.read, offset*7919%ImageBytes)
 				}
 			default:
 				_, err = f.WriteAt(s.data, offset)
@@ -164,9 +165,12 @@ func stream(ctx context.Context, a StreamArgs, _ func(any)) (StreamResult, error
 	return StreamResult{counts, slices.Max(longest)}, err
 }
 
-// collect lists a directory and removes its files.
-func collect(dir string) error {
+// collect lists a directory, and removes its files if it is full.
+func collect(dir string, full bool) error {
 	entries, err := os.ReadDir(dir)
+	if !full {
+		return err
+	}
 	for _, e := range entries {
 		err = errors.Join(err, unix.Unlink(filepath.Join(dir, e.Name())))
 	}
@@ -205,7 +209,6 @@ func checkStream(_ context.Context, a StreamArgs, _ func(any)) (any, error) {
 	return nil, eachStreamer(a, func(s *streamer) (err error) {
 		var f *os.File
 		defer func() { f.Close() }()
-		got := make([]byte, len(s.data))
 		first, count := 0, a.Counts[s.worker]
 		if a.Kind == StreamSpool { // the others were collected
 			first = count - count%spoolMessages
@@ -218,10 +221,10 @@ func checkStream(_ context.Context, a StreamArgs, _ func(any)) (any, error) {
 					return err
 				}
 			}
-			if _, err := f.ReadAt(got, offset); err != nil {
+			if _, err := f.ReadAt(s.read, offset); err != nil {
 				return fmt.Errorf("read %s at %d: %w", path, offset, err)
 			}
-			if !bytes.Equal(got, s.data) {
+			if !bytes.Equal(s.read, s.data) {
 				return fmt.Errorf("%s has wrong data at %d", path, offset)
 			}
 		}
