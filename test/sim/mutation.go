@@ -120,6 +120,12 @@ const (
 	ForgetOwners
 	// MisreadACL stores an ACL for another user than the one that was named.
 	MisreadACL
+	// LoseCloses loses unlogged CLOSEs on their way into the log.
+	LoseCloses
+	// ForgetCloseReplies logs CLOSEs without their replies.
+	ForgetCloseReplies
+	// CloseDoubtful lets a new leader assume that its predecessor closed all provisional opens.
+	CloseDoubtful
 	mutations
 )
 
@@ -128,7 +134,8 @@ func (m Mutation) String() string {
 		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot",
 		"forget-versions", "skip-reclaim", "miscount-usage",
 		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens",
-		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl"}
+		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl",
+		"lose-closes", "forget-close-replies", "close-doubtful"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -270,7 +277,7 @@ func (m Mutation) faults() *Faults {
 		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
 	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL:
 		f.Interval = time.Second // they need no faults
-	case FreeUnsettled, DenyUnsettled, TrustPredecessor:
+	case FreeUnsettled, DenyUnsettled, TrustPredecessor, CloseDoubtful:
 		f.Interval, f.AtLeader = 150*time.Millisecond, 1
 		f.Weights[faultTransfer] = 1
 	case ForgetOwners:
@@ -278,11 +285,11 @@ func (m Mutation) faults() *Faults {
 		f.Weights[faultCrash] = 1
 	case ForgetXIDs:
 		f.Interval, f.Weights[faultClientDrop] = 250*time.Millisecond, 1
-	case ForgetOpenReplies:
+	case ForgetOpenReplies, ForgetCloseReplies:
 		// Lose replies, and change the leader before the clients retry.
 		f.Interval, f.AtLeader = 50*time.Millisecond, 1
 		f.Weights[faultTransfer], f.Weights[faultClientDrop] = 1, 1
-	case LoseOpens, KeepOrphans, NeverLogOpens:
+	case LoseOpens, KeepOrphans, NeverLogOpens, LoseCloses:
 		f.Interval = time.Second // they need no faults
 	case ForgetPowerLoss:
 		f.Interval, f.AtLeader, f.Memory = 400*time.Millisecond, 0.01, true

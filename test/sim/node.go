@@ -336,7 +336,7 @@ func (w *World) programs() (*nfs4.Program, []volume.Program) {
 // mutate returns the programs that a volume executes, given those that the gateway sees.
 func (w *World) mutate(programs []volume.Program) []volume.Program {
 	switch w.cfg.Mutation {
-	case FreeUnsettled, DenyUnsettled, LoseOpens, ForgetOpenReplies, KeepOrphans:
+	case FreeUnsettled, DenyUnsettled, LoseOpens, ForgetOpenReplies, KeepOrphans, LoseCloses, ForgetCloseReplies, CloseDoubtful:
 		return append([]volume.Program{opensMutant{programs[0].(*nfs4.Program), w}}, programs[1:]...)
 	}
 	return programs

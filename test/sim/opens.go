@@ -17,7 +17,7 @@ import (
 
 // Notes are files that never change. Clients open and read them while other clients replace and
 // remove them, and in some runs open them with share reservations. The leader grants most of these
-// opens without the log.
+// opens without the log, and closes most new notes without it.
 
 const (
 	noteNames     = 3
@@ -27,8 +27,11 @@ const (
 
 // notes is the oracle's knowledge of the notes.
 type notes struct {
-	values  map[string]uint64 // by file handle
-	open    []*noteOpen
+	values map[string]uint64 // by file handle
+	open   []*noteOpen
+	// closing holds the opens that created notes, from when their CLOSE is sent until it is certain
+	// to be in the log.
+	closing []*noteOpen
 	denying bool    // clients use share reservations in this run
 	share   float64 // of all operations
 }
@@ -36,7 +39,7 @@ type notes struct {
 func newNotes(w *World) notes {
 	rng, m := w.stream("notes"), w.cfg.Mutation
 	ns := notes{values: map[string]uint64{}, denying: m == DenyUnsettled || m == NoMutation && rng.chance(0.3), share: 0.1}
-	if m >= FreeUnsettled && m <= NeverLogOpens || m == NoMutation && w.cfg.Faults == nil && rng.chance(0.15) {
+	if m >= FreeUnsettled && m <= NeverLogOpens || m >= LoseCloses && m <= CloseDoubtful || m == NoMutation && w.cfg.Faults == nil && rng.chance(0.15) {
 		ns.share = 0.9
 	}
 	return ns
@@ -51,6 +54,11 @@ type noteOpen struct {
 	sent, granted int64 // the times of the OPEN and of its reply
 	leaders       int   // Stats.Leaders at that time
 	logged        bool
+	// The rest is for an open that created its note.
+	created     bool
+	closedUnder int  // Stats.Leaders when the CLOSE was sent
+	closed      bool // the CLOSE has been answered
+	closeLogged bool // it had an entry of its own
 }
 
 // atRisk reports whether the open may have ceased to protect its file: it never reached the log,
@@ -70,6 +78,9 @@ func (o *noteOpen) held() bool {
 // applied notes the opens that a command brings into the log. A leader logs an open that it has
 // adopted too late as well, which no longer protects anything.
 func (ns *notes) applied(entry []byte) {
+	for _, o := range ns.closing {
+		o.closeLogged = o.closeLogged || !o.closed && bytes.Contains(entry, []byte("\x00\x00\x00\x04\x00\x00\x00\x00"+o.id))
+	}
 	if len(entry) == 0 || volume.EntryKind(entry[0]) != volume.EntryCommand {
 		return
 	}
@@ -103,9 +114,11 @@ func (p *process) useNote(then func()) {
 	}
 }
 
-// replaceNote writes a new file and renames it to name.
+// replaceNote writes a new file and renames it to name. It closes the file before that, or some
+// time afterward.
 func (p *process) replaceNote(name string, then func()) {
-	o := &p.c.w.oracle
+	w := p.c.w
+	o := &w.oracle
 	o.values++
 	value, root := o.values, o.tree.root
 	draft := fmt.Sprintf("draft%d", value)
@@ -117,25 +130,50 @@ func (p *process) replaceNote(name string, then func()) {
 		}
 		return st == stOK
 	}
-	p.create(root, draft, func(st status, fh string) {
+	rename := func(then func()) {
+		carried := o.notes.answeredCloses(p.c)
+		p.compound(true, func(c *compound) {
+			c.putFH(root).op(opSaveFH).named(opRename, draft)
+			c.String(name)
+		}, func(r *results) {
+			if next("RENAME", r.skip(opPutFH, opSaveFH, opRename)) {
+				o.notes.closing = slices.DeleteFunc(o.notes.closing, func(x *noteOpen) bool { return !x.mayBeLeft() && slices.Contains(carried, x) })
+				then()
+			}
+		})
+	}
+	p.createOpen(root, draft, func(st status, fh, id string) {
 		if !next("OPEN", st) {
 			return
 		}
 		o.notes.values[fh] = value
-		p.write4(fh, anonymousStateID, 0, contentOf(value, noteBytes), func(st status) {
-			if !next("WRITE", st) {
-				return
+		n := &noteOpen{p: p, generation: p.generation, fh: fh, id: id, access: 3, logged: true, created: true}
+		p.write4(fh, id, 0, contentOf(value, noteBytes), func(st status) {
+			switch {
+			case !next("WRITE", st):
+			case p.rng.chance(0.7):
+				p.closeNote(n, func() { rename(then) })
+			default:
+				o.notes.open = append(o.notes.open, n)
+				rename(func() { p.readNote(n, p.rng.IntN(3), then) })
 			}
-			p.compound(true, func(c *compound) {
-				c.putFH(root).op(opSaveFH).named(opRename, draft)
-				c.String(name)
-			}, func(r *results) {
-				if next("RENAME", r.skip(opPutFH, opSaveFH, opRename)) {
-					then()
-				}
-			})
 		})
 	})
+}
+
+// answeredCloses returns the CLOSEs that the next entry of a client must bring into the log.
+func (ns *notes) answeredCloses(c *client) []*noteOpen {
+	return slices.DeleteFunc(slices.Clone(ns.closing), func(o *noteOpen) bool { return o.p.c != c || !o.closed })
+}
+
+// mayBeLeft reports whether the CLOSE of a new note may have been lost with its leader.
+func (o *noteOpen) mayBeLeft() bool { return !o.closeLogged && o.closedUnder != o.p.c.w.stats.Leaders }
+
+// mayLoseReply sometimes makes the client lose its connection with the next request.
+func (p *process) mayLoseReply() {
+	if w := p.c.w; w.chaos && w.faults.Weights[faultClientDrop] > 0 && p.rng.chance(0.03) {
+		p.c.doomed = p.c.xid + 1
+	}
 }
 
 // openNote opens a note, reads it a few times, and closes it.
@@ -148,9 +186,7 @@ func (p *process) openNote(name string, then func()) {
 		o.deny = 1 + uint32(p.rng.IntN(3))
 	}
 	p.compound(true, func(c *compound) {
-		if w.chaos && w.faults.Weights[faultClientDrop] > 0 && p.rng.chance(0.03) {
-			p.c.doomed = p.c.xid + 1
-		}
+		p.mayLoseReply()
 		c.putFH(w.oracle.tree.root).op(opOpen)
 		c.Uint32(0)
 		c.Uint32(o.access | 0x400) // no delegation
@@ -237,7 +273,14 @@ func (p *process) closeNote(o *noteOpen, then func()) {
 	if calm && !o.logged && w.now-o.granted > 400*msec {
 		w.fail("client %d has had a note open for %d ms, and the log does not know it", p.c.num, (w.now-o.granted)/msec)
 	}
+	if o.created {
+		o.closedUnder = w.stats.Leaders
+		w.oracle.notes.closing = append(w.oracle.notes.closing, o)
+	}
 	p.stateful(true, func(c *compound) {
+		if o.created {
+			p.mayLoseReply()
+		}
 		c.putFH(o.fh).op(opClose)
 		c.Uint32(0)
 		c.Fixed([]byte(o.id))
@@ -247,12 +290,15 @@ func (p *process) closeNote(o *noteOpen, then func()) {
 			p.unexpected("CLOSE of a note", st)
 			return
 		}
+		if o.closed = true; o.created && !o.closeLogged && r.last == stOK {
+			w.stats.Closes++
+		}
 		then()
 	})
 }
 
 // checkNotesReleased checks, once the clients are idle, that no note is still open and that those
-// which were removed get freed.
+// which were removed get freed. It excuses those whose CLOSE may have been lost in a failover.
 func (w *World) checkNotesReleased() {
 	for _, c := range w.clients {
 		if !c.v3 { // a client that has restarted leaves its opens behind until it registers again
@@ -266,7 +312,8 @@ func (w *World) checkNotesReleased() {
 		}
 		lead.volume.View(func(tx *volume.Tx) {
 			for fh := range maps.Keys(w.oracle.notes.values) {
-				if ino, _ := schema.HandleInode([]byte(fh)); match(lead.nfs4, tx, ino) {
+				excused := func(o *noteOpen) bool { return o.fh == fh && o.mayBeLeft() }
+				if ino, _ := schema.HandleInode([]byte(fh)); match(lead.nfs4, tx, ino) && !slices.ContainsFunc(w.oracle.notes.closing, excused) {
 					n++
 				}
 			}
@@ -282,7 +329,7 @@ func (w *World) checkNotesReleased() {
 	if w.runUntil(settleBound, func() bool { return left(open) >= 0 }) && left(open) > 0 {
 		w.fail("%d notes are open although every client has closed them", left(open))
 	}
-	for deadline := w.now + 2*int64(w.cfg.Lease) + 2*sec; w.err == nil && left(orphan) != 0; w.runFor(100 * msec) {
+	for deadline := w.now + 3*int64(w.cfg.Lease) + 2*sec; w.err == nil && left(orphan) != 0; w.runFor(100 * msec) {
 		if w.now > deadline {
 			w.fail("%d removed notes are not freed", left(orphan))
 		}
@@ -308,26 +355,52 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 		return m.Program.Command(tx, payload)
 	}
 	d, e := xdr.NewDecoder(payload[1:]), xdr.NewEncoder([]byte{commandSettle})
-	list := func(lostBy Mutation, skip func()) {
-		from := d.Rest()
-		for range d.Uint32() {
-			skip()
+	m.copyList(e, d, LoseOpens, func() { d.Fixed(24); d.Opaque(maxOpaque); d.Fixed(12) })
+	m.copyList(e, d, ForgetOpenReplies, func() { d.Fixed(28); d.Opaque(maxOpaque) })
+	m.copyList(e, d, KeepOrphans, func() { d.Uint64() })
+	if begins := payload[len(payload)-9] != 0; begins && m.w.cfg.Mutation == CloseDoubtful {
+		const guesses = 1000
+		e.Uint32(guesses)
+		for counter := range uint64(guesses) {
+			e.Uint64(counter)
 		}
-		if m.w.cfg.Mutation == lostBy {
-			e.Uint32(0)
-		} else {
-			e.Raw(from[:len(from)-d.Remaining()])
-		}
+		d.Fixed(8 * int(d.Uint32()))
+	} else {
+		m.copyCloses(e, d)
 	}
-	list(LoseOpens, func() { d.Fixed(24); d.Opaque(maxOpaque); d.Fixed(12) })
-	list(ForgetOpenReplies, func() { d.Fixed(28); d.Opaque(maxOpaque) })
-	list(KeepOrphans, func() { d.Uint64() })
 	e.Raw(d.Rest())
 	return m.Program.Command(tx, e.Bytes())
 }
 
+// copyList copies a list whose elements skip reads, or empties it if the mutation is lostBy.
+func (m opensMutant) copyList(e *xdr.Encoder, d *xdr.Decoder, lostBy Mutation, skip func()) {
+	from := d.Rest()
+	for range d.Uint32() {
+		skip()
+	}
+	if m.w.cfg.Mutation == lostBy {
+		e.Uint32(0)
+	} else {
+		e.Raw(from[:len(from)-d.Remaining()])
+	}
+}
+
+// copyCloses copies a closeList of package nfs4.
+func (m opensMutant) copyCloses(e *xdr.Encoder, d *xdr.Decoder) {
+	m.copyList(e, d, LoseCloses, func() { d.Uint64() })
+	m.copyList(e, d, ForgetCloseReplies, func() { d.Fixed(28); d.Opaque(maxOpaque) })
+}
+
 // Execute implements volume.Program.
 func (m opensMutant) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
+	if notes := tx.Notes(); len(notes) > 0 {
+		d, e := xdr.NewDecoder(notes), xdr.NewEncoder(nil)
+		locks.CutSettled(d)
+		d.Fixed(12)
+		e.Raw(notes[:len(notes)-d.Remaining()])
+		m.copyCloses(e, d)
+		tx.SetNotes(append(e.Bytes(), d.Rest()...))
+	}
 	var sum nfs4.Summary
 	if sum.Decode(new(*req)); m.w.cfg.Mutation == DenyUnsettled && sum.Operation == opOpen && !tx.ReadOnly() {
 		var all []volume.Ino

@@ -557,6 +557,27 @@ func (p *process) write4(fh, id string, off uint64, data []byte, done func(st st
 
 // create creates a file and closes it. With GUARDED, the name must not exist.
 func (p *process) create(dir, name string, done func(st status, fh string)) {
+	p.createOpen(dir, name, func(st status, fh, id string) {
+		if st != stOK {
+			done(st, "")
+			return
+		}
+		p.stateful(true, func(c *compound) {
+			c.putFH(fh).op(opClose)
+			c.Uint32(0)
+			c.Fixed([]byte(id))
+		}, func(r *results) {
+			if st := r.skip(opPutFH, opClose); st != stOK && st != stLost && st != stStale {
+				p.unexpected("CLOSE "+name, st)
+				return
+			}
+			done(stOK, fh)
+		})
+	})
+}
+
+// createOpen is like create, but leaves the file open.
+func (p *process) createOpen(dir, name string, done func(st status, fh, id string)) {
 	var clientID uint64
 	p.compound(true, func(c *compound) {
 		clientID = p.c.session.clientID
@@ -577,21 +598,7 @@ func (p *process) create(dir, name string, done func(st status, fh string)) {
 		r.next(opPutFH)
 		id := r.openResult()
 		fh := r.getFH()
-		if st := r.check(); st != stOK {
-			done(st, "")
-			return
-		}
-		p.stateful(true, func(c *compound) {
-			c.putFH(fh).op(opClose)
-			c.Uint32(0)
-			c.Fixed([]byte(id))
-		}, func(r *results) {
-			if st := r.skip(opPutFH, opClose); st != stOK && st != stLost && st != stStale {
-				p.unexpected("CLOSE "+name, st)
-				return
-			}
-			done(stOK, fh)
-		})
+		done(r.check(), fh, id)
 	})
 }
 

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"testing"
@@ -365,9 +366,32 @@ func TestUnloggedOpens(t *testing.T) {
 			b.want(nfsv4.NFS4ERR_DELAY, b.putfh(), open4("f", read, read, nil))
 			b.remove("f")
 			h.pass(nfs4.DefaultLease - time.Second)
-			a.want(ok, o.fh)
+			o.write(nfsv4.NFS4ERR_OPENMODE)
+			o.close(ok)
 			h.pass(time.Second)
 			a.want(stale, o.fh)
+		},
+		"a use without a stateid counts": func(h *harness, a, b *session4) {
+			a.create("g")
+			h.pass(time.Second)
+			o, closed, getattr := a.open("f", read), a.open("g", read), &nfsv4.NfsArgop4_OP_GETATTR{}
+			closed.close(ok)
+			h.failOver()
+			a.want(ok, o.fh, getattr)
+			a.want(ok, closed.fh, getattr)
+			h.pass(5 * nfs4.DefaultLease)
+			b.remove("f")
+			b.remove("g")
+			for range 3 {
+				h.pass(nfs4.DefaultLease - time.Second)
+				a.want(ok, o.fh, getattr)
+			}
+			a.want(stale, closed.fh)
+			o.read(ok)
+			h.pass(2 * nfs4.DefaultLease)
+			o.read(ok)
+			o.close(ok)
+			o.read(stale)
 		},
 		"a planned move leaves no unknown opens": func(h *harness, a, b *session4) {
 			closed := b.open("f", read)
@@ -459,8 +483,135 @@ func TestUnloggedOpens(t *testing.T) {
 			h := newHarness(t)
 			a, b := h.newSessionOf("a"), h.newSessionOf("b")
 			a.create("f")
-			h.settle()
+			h.pass(time.Second)
 			test(h, a, b)
+		})
+	}
+}
+
+func TestUnloggedCloses(t *testing.T) {
+	const (
+		ok, stale, bad = nfsv4.NFS4_OK, nfsv4.NFS4ERR_STALE, nfsv4.NFS4ERR_BAD_STATEID
+		read, both     = 1, 3
+	)
+	// In each test, a has just created the file f with the open o.
+	for name, test := range map[string]func(h *harness, a, b *session4, o *opened){
+		"a new file costs one entry besides its writes": func(h *harness, a, _ *session4, o *opened) {
+			h.entries(0, func() { o.close(ok) })
+			h.entries(100, func() {
+				for i := range 100 {
+					a.create(fmt.Sprint(i))
+				}
+			})
+			h.entries(1, func() { h.loggedOpens(0) })
+		},
+		"the stateid ends at once": func(h *harness, _, _ *session4, o *opened) {
+			o.close(ok)
+			o.read(bad)
+			o.test(bad)
+			o.write(bad)
+			o.close(bad)
+		},
+		"the owner starts over": func(h *harness, a, _ *session4, o *opened) {
+			o.close(ok)
+			if again := a.open("f", read); again.sid.Seqid != 1 {
+				h.t.Fatalf("stateid %v after %v", again.sid, o.sid)
+			}
+		},
+		"a CLOSE cannot overtake an OPEN": func(h *harness, a, _ *session4, o *opened) {
+			h.submit(a.next(a.putfh(), open4("f", read, 0, nil)))
+			if h.submit(a.next(o.fh, &nfsv4.NfsArgop4_OP_CLOSE{Opclose: nfsv4.Close4args{OpenStateid: o.sid}})) != nil {
+				h.t.Fatal("the CLOSE was answered")
+			}
+		},
+		"locks are released through the log": func(h *harness, _, b *session4, o *opened) {
+			o.lock(ok)
+			o.close(ok)
+			h.failOver()
+			b.open("f", both).lock(ok)
+		},
+		"a removal frees the file at once": func(h *harness, a, b *session4, o *opened) {
+			o.close(ok)
+			h.entries(1, func() { b.remove("f") })
+			a.want(stale, o.fh)
+		},
+		"closing a removed file frees it": func(_ *harness, a, b *session4, o *opened) {
+			b.remove("f")
+			o.close(ok)
+			a.want(stale, o.fh)
+		},
+		"a share reservation sees the CLOSE": func(_ *harness, _, b *session4, o *opened) {
+			o.close(ok)
+			b.openWith(open4("f", read, both, nil))
+		},
+		"the next leader has the reply": func(h *harness, a, _ *session4, o *opened) {
+			o.close(ok)
+			for _, between := range []func(){func() {}, func() { h.loggedOpens(0) }, h.failOver} {
+				between()
+				a.seq--
+				o.close(ok)
+			}
+		},
+		"the open survives a failover": func(h *harness, _, b *session4, o *opened) {
+			h.failOver()
+			h.pass(2 * nfs4.DefaultLease)
+			b.want(nfsv4.NFS4ERR_SHARE_DENIED, b.putfh(), open4("f", read, both, nil))
+			b.remove("f")
+			h.pass(2 * nfs4.DefaultLease)
+			o.write(ok)
+			o.close(ok)
+			o.read(stale)
+		},
+		"an open that lasts is an ordinary one": func(h *harness, a, _ *session4, o *opened) {
+			h.pass(time.Second)
+			h.pass(time.Second)
+			h.failOver()
+			if again := a.open("f", read); again.sid != (nfsv4.Stateid4{Seqid: 2, Other: o.sid.Other}) {
+				h.t.Fatalf("stateid %v after %v", again.sid, o.sid)
+			}
+		},
+		"so is one that is written after a failover": func(h *harness, a, _ *session4, o *opened) {
+			h.failOver()
+			o.write(ok)
+			if again := a.open("f", read); again.sid.Other != o.sid.Other {
+				h.t.Fatalf("stateid %v after %v", again.sid, o.sid)
+			}
+		},
+		"a lost CLOSE is made up for by the owner's next": func(h *harness, a, _ *session4, o *opened) {
+			o.close(ok)
+			h.failOver()
+			h.loggedOpens(1)
+			again := a.open("f", read)
+			if again.sid.Seqid != 1 {
+				h.t.Fatalf("stateid %v after %v", again.sid, o.sid)
+			}
+			again.close(ok)
+			h.loggedOpens(0)
+		},
+		"a lost CLOSE does not keep the client from leaving": func(h *harness, a, b *session4, o *opened) {
+			o.close(ok)
+			h.failOver()
+			h.pass(nfs4.DefaultLease)
+			b.remove("f")
+			a.want(ok, &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: a.id}})
+			b.want(ok, &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: nfsv4.DestroyClientid4args{DcaClientid: binary.BigEndian.Uint64(a.id[:])}})
+			h.settle()
+			b.want(stale, o.fh)
+		},
+		"a planned move loses no CLOSE": func(h *harness, _, _ *session4, o *opened) {
+			o.close(ok)
+			h.raft.applied = h.applyEntry
+			h.must(h.g.LogOpens(h.t.Context()))
+			h.raft.applied = nil
+			h.failOver()
+			h.loggedOpens(0)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHarness(t)
+			a, b := h.newSessionOf("a"), h.newSessionOf("b")
+			h.settle()
+			test(h, a, b, a.openWith(open4("f", both, 0, unchecked)))
 		})
 	}
 }

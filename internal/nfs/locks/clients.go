@@ -29,8 +29,16 @@ func (c *Client) Addr() string { return c.addr }
 // Lapsed reports whether the client is a courtesy client.
 func (c *Client) Lapsed() bool { return c.lapsedAt != 0 }
 
-// HoldsFiles reports whether the client has opens or delegations.
-func (c *Client) HoldsFiles() bool { return len(c.opens) > 0 || c.delegationCount() > 0 }
+// HoldsFiles reports whether the client has opens or delegations, other than those that it may not
+// know of and so cannot release.
+func (c *Client) HoldsFiles() bool {
+	for _, o := range c.opens {
+		if !o.is(doubtful) {
+			return true
+		}
+	}
+	return c.delegationCount() > 0
+}
 
 // IsLinux reports whether a client identifies itself as the Linux kernel client.
 func (t *Table) IsLinux(id ClientID) bool {

@@ -326,7 +326,7 @@ func (t *Delegations) Delegated(id ClientID, ino volume.Ino) bool {
 
 // findDelegation returns the delegation for a stateid.
 func (t *Delegations) findDelegation(id ClientID, sid StateID) (*delegation, Status) {
-	d := t.byID[binary.BigEndian.Uint64(sid.Other[4:])]
+	d := t.byID[sid.Counter()]
 	if d == nil || d.client.id != id || !sid.belongsTo(id) {
 		return nil, ErrBadStateID
 	}

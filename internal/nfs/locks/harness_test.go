@@ -234,7 +234,7 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 		want := file{}
 		for _, o := range ts.opensOf(f) {
 			opens++
-			fmt.Fprintf(b, " open %d of %x %q seqid %d combos %x access %d deny %d adopted %v\n", o.id, o.client.id, o.owner, o.seqid, o.combos, o.access, o.deny, o.adopted)
+			fmt.Fprintf(b, " open %d of %x %q seqid %d combos %x access %d deny %d adopted %v certainty %d\n", o.id, o.client.id, o.owner, o.seqid, o.combos, o.access, o.deny, o.adopted, o.certainty)
 			want.count(o.access, o.deny, 1)
 			if ts.Opens.byID[o.id] != o || o.client.opens[o.key(f.ino)] != o || !ts.Opens.HasOwner(o.client.id, f.ino, o.tag()) || o.file != f {
 				t.Errorf("open %d is not in the indexes", o.id)

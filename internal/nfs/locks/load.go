@@ -121,8 +121,8 @@ func (l *loader) open(key []byte, d *xdr.Decoder) error {
 	c := l.t.index.clients[ClientID(d.Uint64())]
 	ino := volume.Ino(d.Uint64())
 	o := &open{id: binary.BigEndian.Uint64(key[1:]), client: c, seqid: d.Uint32(), combos: uint16(d.Uint32())}
-	o.owner, o.adopted = d.String(MaxStoredBytes), d.Bool()
-	if c == nil || d.Err() != nil {
+	o.owner, o.adopted, o.certainty = d.String(MaxStoredBytes), d.Bool(), certainty(d.Uint32())
+	if c == nil || o.certainty > doubtful || d.Err() != nil {
 		return Corrupt(key, "client not found, or invalid value")
 	}
 	l.t.Opens.addOpen(o, ino)

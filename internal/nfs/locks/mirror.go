@@ -98,6 +98,7 @@ func (t *mirror) putOpen(kv KV, o *open) {
 	e.Uint32(uint32(o.combos))
 	e.String(o.owner)
 	e.Bool(o.adopted)
+	e.Uint32(uint32(o.certainty))
 	kv.Put(t.openKey(o.id), e.Bytes())
 }
 

@@ -101,8 +101,12 @@ func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, Status) {
 	}
 	// A client cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5
 	// s for a missing one. If the seqid of an adopted open is unknown, a new stateid replaces it.
+	// The same goes for an open that the client may have closed.
 	if old := o; o == nil || o.seqid == 0 && len(o.locks) == 0 {
 		o = &open{id: t.mirror.nextID(), client: c, owner: string(a.Owner), seqid: 1, combos: combo(a.Access, a.Deny)}
+		if a.Provisional && a.Deny == 0 && t.unlogged {
+			o.certainty = provisional
+		}
 		t.addOpen(o, a.Ino)
 		t.mirror.putMeta(kv)
 		if old != nil {
@@ -110,7 +114,12 @@ func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, Status) {
 			t.dropOpen(kv, old)
 		}
 	} else {
-		o.seqid = nextSeqid(max(o.seqid, 1))
+		if o.is(doubtful) {
+			t.renumber(kv, o)
+		} else {
+			o.seqid = nextSeqid(max(o.seqid, 1))
+		}
+		t.setCertainty(o, confirmed)
 		o.reserve(o.combos | combo(a.Access, a.Deny))
 	}
 	t.mirror.putOpen(kv, o)
@@ -125,6 +134,7 @@ func (t *Opens) addOpen(o *open, ino volume.Ino) {
 	o.client.opens[o.key(ino)] = o
 	t.tags[tagOnFile{o.client, ino, o.tag()}]++
 	t.byID[o.id] = o
+	t.setCertainty(o, o.certainty)
 	t.budget.Charge(o.client, openBytes+len(o.owner))
 	o.reserve(o.combos)
 }
@@ -185,6 +195,7 @@ func (t *Opens) dropOpen(kv KV, o *open) {
 	delete(o.client.opens, o.key(f.ino))
 	decrement(t.tags, tagOnFile{o.client, f.ino, o.tag()})
 	delete(t.byID, o.id)
+	delete(t.provisional, o.id)
 	t.budget.Charge(o.client, -openBytes-len(o.owner))
 	kv.Del(t.mirror.openKey(o.id))
 	if decrement(t.index.users, clientOnFile{f, o.client}) && len(f.waiters) > 0 {

@@ -15,6 +15,9 @@ func stateID(c *Client, id uint64, seqid uint32) StateID {
 	return s
 }
 
+// Counter returns the number that identifies the state behind s.
+func (s StateID) Counter() uint64 { return binary.BigEndian.Uint64(s.Other[4:]) }
+
 // belongsTo reports whether s has the form of a stateid that was given to the client.
 func (s StateID) belongsTo(client ClientID) bool {
 	_, unlogged := s.OpenID(client)
@@ -68,7 +71,7 @@ func (t *Opens) find(id ClientID, sid StateID) (o *open, l *lockState, st Status
 	if !sid.belongsTo(id) {
 		return nil, nil, ErrBadStateID
 	}
-	n := binary.BigEndian.Uint64(sid.Other[4:])
+	n := sid.Counter()
 	var seqid uint32
 	if o = t.byID[n]; o != nil {
 		seqid = o.seqid

@@ -55,6 +55,8 @@ type Opens struct {
 	unlogged   bool
 	generation uint32
 	unfinished [generationMask + 1]bool // by generation; see Unfinished
+	// provisional holds the opens in byID that have this certainty.
+	provisional map[uint64]*open
 }
 
 // Delegations holds the delegations, and the stateids that were revoked.
@@ -132,7 +134,7 @@ func NewTable(limits Limits) *Table {
 		V3: &V3{parts: p, queue: queue, clients: make(map[v3Name]*Client)},
 		Opens: &Opens{
 			parts: p, queue: queue, delegations: delegations,
-			byID: make(map[uint64]*open), lockStates: make(map[uint64]*lockState),
+			byID: make(map[uint64]*open), provisional: make(map[uint64]*open), lockStates: make(map[uint64]*lockState),
 			lockOf: make(map[ownerOnOpen]*lockState), holders: make(map[ownerOnFile]int32), tags: make(map[tagOnFile]int32),
 		},
 		Delegations: delegations, Queue: queue, Budget: budget,
@@ -229,6 +231,8 @@ type open struct {
 	deny    uint32
 	locks   []*lockState // unordered
 	adopted bool         // see UnloggedOpen
+
+	certainty certainty
 }
 
 // lockOwner is an owner of byte-range locks. Its id is used to order the locks on a file.

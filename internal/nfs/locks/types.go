@@ -144,6 +144,8 @@ type OpenArgs struct {
 	Access, Deny uint32
 	// Reclaim is true for CLAIM_PREVIOUS.
 	Reclaim bool
+	// Provisional lets the leader answer the CLOSE of a new open before it is logged.
+	Provisional bool
 }
 
 // CloseResult is the outcome of a CLOSE.

@@ -124,8 +124,9 @@ func compareOpenSeqid(presented, current uint32, adopted bool) Status {
 // Unlogged reports whether unlogged opens may exist, and the generation of the newest ones.
 func (t *Opens) Unlogged() (allowed bool, generation uint32) { return t.unlogged, t.generation }
 
-// BeginUnlogged starts a new generation of unlogged opens.
+// BeginUnlogged starts a new generation of unlogged opens. Provisional opens become doubtful.
 func (t *Opens) BeginUnlogged(kv KV) {
+	t.endProvisional(kv, math.MaxUint64, doubtful)
 	t.unlogged = true
 	t.generation++
 	t.unfinished[t.generation&generationMask] = true

@@ -318,6 +318,12 @@ func (c *compound) checkIO(n *volume.Inode, sid locks.StateID, access uint32) st
 		sid = locks.AnonymousStateID
 	}
 	st := c.p.table.Opens.CheckIO(c.client, n.Ino, sid, access)
+	if st == statusOK && c.closedUnlogged(sid) {
+		return errBadStateid
+	}
+	if st == statusOK && !c.tx.ReadOnly() {
+		c.p.table.Opens.NoteUse(&c.kv, sid)
+	}
 	if st == locks.ErrLocked && c.revokeOpens(&locks.OpenArgs{Client: c.client, Ino: n.Ino, Access: access}) {
 		st = statusOK
 	}

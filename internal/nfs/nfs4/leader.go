@@ -178,6 +178,7 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 			}
 			return firstOpError(req, op, st), true
 		}
+		f.noteUse(sum, nowNS)
 	case opnumBindConn:
 		known := f.session(op.session, nowNS)
 		if known == nil {

@@ -23,8 +23,9 @@ type Notes struct {
 	// replicated state does not have.
 	Unlogged bool
 	Owners   Owners
+	closes   closeList
 	source   sourceData
-	buf      [32]byte // saves Encode an allocation
+	buf      [48]byte // saves Encode an allocation
 }
 
 // sourceData is the start of a range that the leader has read for a COPY that cannot share blocks,
@@ -36,7 +37,7 @@ type sourceData struct {
 
 // Encode returns volume.Entry.Notes, which is nil for most calls.
 func (n *Notes) Encode() []byte {
-	if len(n.Settled)+len(n.Owners.known)+len(n.source.data) == 0 && n.SeqFlags == 0 && !n.Delegate && !n.Unlogged {
+	if len(n.Settled)+len(n.Owners.known)+len(n.closes.counters)+len(n.source.data) == 0 && n.SeqFlags == 0 && !n.Delegate && !n.Unlogged {
 		return nil
 	}
 	var e xdr.Encoder
@@ -44,6 +45,7 @@ func (n *Notes) Encode() []byte {
 	e.Uint32(n.SeqFlags)
 	e.Bool(n.Delegate)
 	e.Bool(n.Unlogged)
+	n.closes.encode(&e)
 	if e.Opaque(n.source.data); len(n.source.data) > 0 {
 		e.Uint64(uint64(n.source.ino))
 	}
@@ -66,6 +68,7 @@ func (n *Notes) decode(b []byte) (ok bool) {
 	}
 	limit := uint32(len(b))
 	n.SeqFlags, n.Delegate, n.Unlogged = d.Uint32(), d.Bool(), d.Bool()
+	n.closes = decodeCloses(&d)
 	if n.source.data = d.Opaque(limit); len(n.source.data) > 0 {
 		n.source.ino = volume.Ino(d.Uint64())
 	}

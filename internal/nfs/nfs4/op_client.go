@@ -103,7 +103,9 @@ func opDestroyClientID(c *compound) status {
 	if st := c.checkMachine(id); st != statusOK {
 		return st
 	}
-	return c.p.sessions.DestroyClientID(&c.kv, id)
+	dropped, st := c.p.sessions.DestroyClientID(&c.kv, id)
+	c.addDropResult(&dropped)
+	return st
 }
 
 // opReclaimComplete is RECLAIM_COMPLETE (RFC 8881 section 18.51). File systems never migrate to

@@ -108,6 +108,8 @@ func (g *opener) stateArgs(ino volume.Ino) *locks.OpenArgs {
 		Access:  o.access & locks.AccessBoth,
 		Deny:    o.deny,
 		Reclaim: o.claim == claimPrevious,
+
+		Provisional: g.created && g.c.inSession,
 	}
 }
 
@@ -379,7 +381,7 @@ func opClose(c *compound) status {
 		return st
 	}
 	if c.tx.ReadOnly() {
-		st = c.bypass.close(n.Ino, sid)
+		st = c.bypass.close(n, sid)
 	} else {
 		st = c.closeLogged(n.Ino, sid)
 	}

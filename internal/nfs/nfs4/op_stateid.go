@@ -9,6 +9,8 @@ func opTestStateid(c *compound) status {
 		st := c.p.table.Opens.TestStateID(c.client, sid)
 		if st == errBadStateid {
 			st = c.testUnlogged(sid)
+		} else if c.closedUnlogged(sid) {
+			st = errBadStateid
 		}
 		c.e.Uint32(uint32(st))
 	}

@@ -103,6 +103,9 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 			}
 		})
 	}
+	if _, ok := p.(*Program); ok {
+		defer func() { f.opens.carryCloses(sum, keys) }() // once the fences are up
+	}
 	if len(keys) == 0 && len(sum.uses) == 0 && sum.destroys == 0 {
 		return nil, nil
 	}
@@ -136,6 +139,7 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 		}
 		if denies {
 			u.beStrict(nowNS + strictTime)
+			ready = ready && len(u.closes) == 0 // the entries of other programs carry none
 		}
 		if !ready {
 			for _, k := range keys {
@@ -146,7 +150,8 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 		}
 		u.hold(keys)
 		for _, k := range keys {
-			if k.client == 0 && u.knowsAll(k.ino) {
+			// Being a suspect only keeps a file from being freed.
+			if k.client == 0 && u.knowsAll(k.ino) && (denies || sum.Notes.Delegate || !u.suspects[k.ino]) {
 				sum.Notes.Settled = append(sum.Notes.Settled, k.ino)
 			}
 		}

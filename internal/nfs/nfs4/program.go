@@ -105,6 +105,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	p.table.SetTime(tx.Now())
 	defer p.recordLimitHit(req.Client.Addr(), tx.Now())
 	defer p.locks.Signal()
+	p.applyCloses(&c.kv, &c.notes.closes)
 	return c.run()
 }
 

@@ -34,6 +34,9 @@ type settlement struct {
 	replies []settledReply
 	// released lists removed files that have no unlogged opens but those in opens.
 	released []volume.Ino
+	closes   closeList
+	// confirmBelow is for locks.Opens.ConfirmBelow.
+	confirmBelow uint64
 	// begin, end and finished are for locks.Opens.BeginUnlogged and EndUnlogged.
 	begin, end, finished bool
 }
@@ -41,6 +44,43 @@ type settlement struct {
 type settledReply struct {
 	slotID
 	slotRecord
+}
+
+// many bounds the lists in a command.
+const many = 1 << 20
+
+func encodeReplies(e *xdr.Encoder, replies []settledReply) {
+	e.Uint32(uint32(len(replies)))
+	for _, r := range replies {
+		e.Fixed(r.session[:])
+		e.Uint32(r.slot)
+		e.Uint32(r.seq)
+		e.Uint32(r.fingerprint)
+		e.Opaque(r.reply)
+	}
+}
+
+func decodeReplies(d *xdr.Decoder) (replies []settledReply) {
+	for range d.Count(many, 32) {
+		var r settledReply
+		copy(r.session[:], d.Fixed(len(state.SessionID{})))
+		r.slot, r.seq, r.fingerprint, r.reply = d.Uint32(), d.Uint32(), d.Uint32(), d.Opaque(locks.MaxStoredBytes)
+		replies = append(replies, r)
+	}
+	return replies
+}
+
+// recordReplies stores replies in their slots, unless those have later ones.
+func (p *Program) recordReplies(kv locks.KV, replies []settledReply) {
+	for _, r := range replies {
+		if verdict, _, st := p.sessions.BeginMutating(r.session, r.slot, r.seq, r.fingerprint); st == statusOK && verdict == state.New {
+			p.sessions.Record(kv, r.session, r.slot, r.seq, r.fingerprint, r.reply)
+		}
+	}
+}
+
+func (s *settlement) empty() bool {
+	return len(s.opens)+len(s.released)+len(s.closes.counters) == 0 && s.confirmBelow == 0 && !s.begin && !s.end
 }
 
 func (s *settlement) encode() []byte {
@@ -55,18 +95,13 @@ func (s *settlement) encode() []byte {
 		e.Uint32(o.Modes)
 		e.Bool(o.Adopted)
 	}
-	e.Uint32(uint32(len(s.replies)))
-	for _, r := range s.replies {
-		e.Fixed(r.session[:])
-		e.Uint32(r.slot)
-		e.Uint32(r.seq)
-		e.Uint32(r.fingerprint)
-		e.Opaque(r.reply)
-	}
+	encodeReplies(e, s.replies)
 	e.Uint32(uint32(len(s.released)))
 	for _, ino := range s.released {
 		e.Uint64(uint64(ino))
 	}
+	s.closes.encode(e)
+	e.Uint64(s.confirmBelow)
 	e.Bool(s.begin)
 	e.Bool(s.end)
 	e.Bool(s.finished)
@@ -74,22 +109,17 @@ func (s *settlement) encode() []byte {
 }
 
 func (s *settlement) decode(d *xdr.Decoder) {
-	const many = 1 << 20
 	for range d.Count(many, 40) {
 		s.opens = append(s.opens, locks.UnloggedOpen{
 			ID: locks.OpenID(d.Uint64()), Client: locks.ClientID(d.Uint64()), Ino: volume.Ino(d.Uint64()),
 			Owner: d.String(locks.MaxStoredBytes), Seqid: d.Uint32(), Modes: d.Uint32(), Adopted: d.Bool(),
 		})
 	}
-	for range d.Count(many, 32) {
-		var r settledReply
-		copy(r.session[:], d.Fixed(len(state.SessionID{})))
-		r.slot, r.seq, r.fingerprint, r.reply = d.Uint32(), d.Uint32(), d.Uint32(), d.Opaque(locks.MaxStoredBytes)
-		s.replies = append(s.replies, r)
-	}
+	s.replies = decodeReplies(d)
 	for range d.Count(many, 8) {
 		s.released = append(s.released, volume.Ino(d.Uint64()))
 	}
+	s.closes, s.confirmBelow = decodeCloses(d), d.Uint64()
 	s.begin, s.end, s.finished = d.Bool(), d.Bool(), d.Bool()
 }
 
@@ -103,10 +133,10 @@ func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 	for i := range s.opens {
 		p.table.Opens.Log(kv, &s.opens[i])
 	}
-	for _, r := range s.replies {
-		if verdict, _, st := p.sessions.BeginMutating(r.session, r.slot, r.seq, r.fingerprint); st == statusOK && verdict == state.New {
-			p.sessions.Record(kv, r.session, r.slot, r.seq, r.fingerprint, r.reply)
-		}
+	p.recordReplies(kv, s.replies)
+	p.applyCloses(kv, &s.closes)
+	if s.confirmBelow != 0 {
+		p.table.Opens.ConfirmBelow(kv, s.confirmBelow)
 	}
 	tx.SetNotes(locks.AppendSettled(nil, s.released))
 	for _, ino := range s.released {
@@ -125,11 +155,11 @@ func (u *unloggedOpens) beStrict(until int64) {
 	u.wake()
 }
 
-// Settle returns the payload of a command (Program.Command) that logs the opens which have lasted
-// or are needed, frees the removed files that turned out not to be open, and records whether
-// unlogged opens may exist. It returns nil if there is nothing to do or the last command is still
-// on its way. The caller proposes the command, and calls done when it has been applied or never
-// will be.
+// Settle returns the payload of a command (Program.Command) that logs the opens and CLOSEs which
+// have lasted or are needed, frees the removed files that turned out not to be open, and records
+// whether unlogged opens may exist. It returns nil if there is nothing to do or the last command is
+// still on its way. The caller proposes the command, and calls done when it has been applied or
+// never will be.
 func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 	u, t := f.opens, f.p.table
 	var s settlement
@@ -140,6 +170,7 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
 		u.advance(nowNS)
+		u.releaseSuspects(nowNS, int64(f.p.cfg.Lease))
 		if u.settling {
 			return
 		}
@@ -150,12 +181,13 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 		s.begin = wanted && !u.granting
 		s.end = !wanted && allowed && !u.inherited && len(opens) == len(u.byID)
 		s.finished = u.generations(t.Opens) > 0
-		s.released = u.takeOrphans()
+		s.released = u.takeOrphans(nowNS)
+		u.takeCloses(&s, t.Opens, nowNS, !wanted)
 		for _, ino := range s.released {
 			fences = append(fences, fenceKey{ino: ino})
 		}
 		u.hold(fences)
-		if u.settling = len(opens)+len(fences) > 0 || s.begin || s.end; u.settling {
+		if u.settling = !s.empty(); u.settling {
 			payload = s.encode()
 		}
 	})
@@ -208,6 +240,9 @@ func (u *unloggedOpens) advance(nowNS int64) {
 	for _, o := range u.byID {
 		o.due = cmp.Or(o.due, nowNS+unloggedTime)
 	}
+	for i := range u.closes {
+		u.closes[i].due = cmp.Or(u.closes[i].due, nowNS+unloggedTime)
+	}
 	maps.DeleteFunc(u.fences, func(_ fenceKey, f fence) bool { return f.holders == 0 && nowNS >= f.until })
 }
 
@@ -244,13 +279,13 @@ func (u *unloggedOpens) takeDue(s *settlement, nowNS int64, all bool) []*unlogge
 
 // takeOrphans selects the removed files for the next command. A file that still has unlogged opens
 // waits until they have been logged.
-func (u *unloggedOpens) takeOrphans() (released []volume.Ino) {
+func (u *unloggedOpens) takeOrphans(nowNS int64) (released []volume.Ino) {
 	next := u.orphans[:min(len(u.orphans), maxReleased)]
 	u.orphans = u.orphans[len(next):]
 	for _, ino := range next {
 		if slices.ContainsFunc(u.byFile[ino], func(o *unloggedOpen) bool { return !o.logging }) {
 			u.orphans = append(u.orphans, ino)
-		} else {
+		} else if !u.keep(ino, nowNS) {
 			released = append(released, ino)
 		}
 	}
@@ -265,7 +300,7 @@ func (f *Leader) RunSettle(ctx context.Context, settle func()) {
 	for ctx.Err() == nil {
 		settle()
 		u.mu.Lock()
-		busy, backlog := len(u.byID) > 0, len(u.orphans) > 0 || !u.granting
+		busy, backlog := len(u.byID)+len(u.closes) > 0, len(u.orphans) > 0 || !u.granting
 		u.mu.Unlock()
 		// Each open signals work. While opens come and go, they are served in bulk instead:
 		// they become due by their age, and a wakeup for each would slow down every OPEN.
@@ -307,7 +342,7 @@ func (f *Leader) LogOpens(ctx context.Context, nowNS int64, settle func() error)
 			allowed, _ := f.p.table.Opens.Unlogged()
 			u.mu.Lock()
 			defer u.mu.Unlock()
-			logged = len(u.byID) == 0 && (!allowed || u.inherited)
+			logged = len(u.byID)+len(u.closes) == 0 && (!allowed || u.inherited)
 		})
 		if logged {
 			return nil

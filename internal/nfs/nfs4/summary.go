@@ -172,7 +172,7 @@ func (s *Summary) mayBypassLog(op uint32, a *args) bool {
 		return o.deny == 0 && (o.claim == claimNull || o.claim == claimFH) && (!o.create || o.mode == createUnchecked)
 	case opnumClose:
 		_, unlogged := a.stateid.OpenID(s.client())
-		return unlogged
+		return unlogged || a.stateid.Seqid <= 1 // a provisional open has not been upgraded
 	}
 	return false
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/base/wait"
@@ -38,6 +39,8 @@ type unloggedOpens struct {
 	// Leader.Prepare has held back may be able to proceed.
 	work    chan struct{}
 	changed wait.Changes
+	// suspecting is set while Leader.noteUse has anything to do.
+	suspecting atomic.Bool
 
 	// mu guards the following fields. It is acquired after the volume's lock.
 	mu sync.Mutex
@@ -65,6 +68,21 @@ type unloggedOpens struct {
 	// findOrphans is set, the list is incomplete.
 	orphans     []volume.Ino
 	findOrphans bool
+
+	// closes holds the unlogged CLOSEs, oldest first. No open with a counter below confirmedBelow
+	// joins them, and aging has its next value.
+	closes         []unloggedClose
+	confirmedBelow uint64
+	aging          struct {
+		below uint64
+		until int64
+	}
+
+	// suspects is described in suspects.go. kept has the time of the last use of those that were
+	// removed, and is not checked again before keptUntil.
+	suspects  map[volume.Ino]bool
+	kept      map[volume.Ino]int64
+	keptUntil int64
 }
 
 type clientOpen struct {
@@ -96,7 +114,7 @@ type slotRecord struct {
 
 func newUnloggedOpens(p *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 	inherited, generation := p.table.Opens.Unlogged()
-	return &unloggedOpens{
+	u := &unloggedOpens{
 		firstGeneration: generation + 1,
 		firstIno:        tx.NextIno(),
 		work:            make(chan struct{}, 1),
@@ -110,7 +128,12 @@ func newUnloggedOpens(p *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 		fences:          make(map[fenceKey]fence),
 		slots:           make(map[state.SessionID]map[uint32]slotRecord),
 		findOrphans:     true,
+		suspects:        make(map[volume.Ino]bool),
+		kept:            make(map[volume.Ino]int64),
 	}
+	u.aging.until, u.keptUntil = nowNS, nowNS
+	u.suspecting.Store(inherited)
+	return u
 }
 
 func (u *unloggedOpens) wake() { wait.Notify(u.work) }
@@ -351,17 +374,20 @@ func (b *bypass) open(n *volume.Inode, a *locks.OpenArgs) (locks.StateID, status
 	return o.StateID(), statusOK
 }
 
-// close closes an open that is not in the table.
-func (b *bypass) close(ino volume.Ino, sid locks.StateID) status {
+// close closes an open that is not in the table, or is provisional.
+func (b *bypass) close(n *volume.Inode, sid locks.StateID) status {
 	c := b.c
 	if !b.claimSlot() {
 		return errDelay
 	}
 	u, t := b.opens, c.p.table.Opens
-	id, ok := sid.OpenIDOf(c.client, ino)
+	id, ok := sid.OpenIDOf(c.client, n.Ino)
+	if !ok {
+		return b.closeProvisional(n, sid)
+	}
 	key := clientOpen{c.client, id}
 	o := u.byID[key]
-	if !ok || t.Knows(id) || o != nil && o.logging {
+	if t.Knows(id) || o != nil && o.logging {
 		return c.needsLog()
 	}
 	switch {

@@ -111,16 +111,15 @@ func (t *Tables) confirm(kv locks.KV, c *client) {
 
 // DestroyClientID implements RFC 8881 section 18.50. It returns NFS4ERR_CLIENTID_BUSY while the
 // client has sessions, opens or locks.
-func (t *Tables) DestroyClientID(kv locks.KV, id locks.ClientID) Status {
+func (t *Tables) DestroyClientID(kv locks.KV, id locks.ClientID) (locks.DropResult, Status) {
 	c := t.clients[id]
 	if c == nil || c.v40 != nil {
-		return ErrStaleClientID
+		return locks.DropResult{}, ErrStaleClientID
 	}
 	if c.busy() {
-		return ErrClientIDBusy
+		return locks.DropResult{}, ErrClientIDBusy
 	}
-	t.drop(kv, c)
-	return OK
+	return t.drop(kv, c), OK
 }
 
 // busy reports whether the client has state in the sense of NFS4ERR_CLID_INUSE and

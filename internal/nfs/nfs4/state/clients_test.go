@@ -135,19 +135,24 @@ func TestClientRestart(t *testing.T) {
 }
 
 // RFC 8881 section 18.50.3.
+func (w *world) destroyClient(id locks.ClientID) Status {
+	_, st := w.DestroyClientID(w.kv, id)
+	return st
+}
+
 func TestDestroyClientID(t *testing.T) {
 	w := newWorld(t)
 	id, s := w.client("owner")
-	w.want("with a session", w.DestroyClientID(w.kv, id), ErrClientIDBusy)
+	w.want("with a session", w.destroyClient(id), ErrClientIDBusy)
 	sid := w.open(id, "oo", 7, locks.AccessRead, 0)
 	w.want("DestroySession", w.DestroySession(w.kv, s), OK)
 	w.want("DestroySession again", w.DestroySession(w.kv, s), ErrBadSession)
-	w.want("with an open", w.DestroyClientID(w.kv, id), ErrClientIDBusy)
+	w.want("with an open", w.destroyClient(id), ErrClientIDBusy)
 	_, st := w.locks.Opens.Close(w.kv, id, 7, sid)
 	w.want("Close", st, OK)
-	w.want("idle", w.DestroyClientID(w.kv, id), OK)
-	w.want("gone", w.DestroyClientID(w.kv, id), ErrStaleClientID)
-	w.want("unconfirmed", w.DestroyClientID(w.kv, w.unconfirmed("x", 1)), OK)
+	w.want("idle", w.destroyClient(id), OK)
+	w.want("gone", w.destroyClient(id), ErrStaleClientID)
+	w.want("unconfirmed", w.destroyClient(w.unconfirmed("x", 1)), OK)
 	if len(w.kv.m) != 2 {
 		t.Errorf("%d keys left, want only the two counters", len(w.kv.m))
 	}

@@ -76,7 +76,7 @@ func (r *randomOps) step() {
 	case 3:
 		r.note("destroy session", r.DestroySession(r.kv, pick(r, r.sessions)))
 	case 4:
-		r.note("destroy client", r.DestroyClientID(r.kv, id))
+		r.note("destroy client", r.destroyClient(id))
 	case 5:
 		r.Lapse(r.kv, id, 1)
 		_, evicted := r.locks.EvictCourtesyClient(r.kv, netip.MustParseAddr("10.0.0.1"))

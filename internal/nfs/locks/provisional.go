@@ -1,0 +1,108 @@
+package locks
+
+import (
+	"maps"
+	"slices"
+
+	"holdfast/internal/volume"
+)
+
+// The open that creates a file is in the table from the start, but for a moment the leader may
+// answer its CLOSE from memory and log that later; see DESIGN.md in package nfs4. Such an open
+// protects its file like any other. This file records for which opens that may have happened.
+
+// certainty says whether an open in the table may have been closed.
+type certainty uint32
+
+const (
+	// confirmed means that the open's CLOSE is logged before it is answered.
+	confirmed certainty = iota
+	// provisional means that the leader may know that the open has been closed.
+	provisional
+	// doubtful means that only an earlier leader could tell.
+	doubtful
+)
+
+// is reports whether the open has the given certainty, and has not been upgraded or locked.
+func (o *open) is(c certainty) bool { return o.certainty == c && o.seqid == 1 && len(o.locks) == 0 }
+
+func (t *Opens) setCertainty(o *open, c certainty) {
+	if o.certainty = c; c == provisional {
+		t.provisional[o.id] = o
+	} else {
+		delete(t.provisional, o.id)
+	}
+}
+
+// endProvisional gives another certainty to the provisional opens with a counter below the given
+// one.
+func (t *Opens) endProvisional(kv KV, below uint64, c certainty) {
+	for _, id := range slices.Sorted(maps.Keys(t.provisional)) {
+		if o := t.provisional[id]; id < below {
+			t.setCertainty(o, c)
+			t.mirror.putOpen(kv, o)
+		}
+	}
+}
+
+// NextCounter returns a number above the StateID.Counter of all opens so far, except unlogged ones.
+func (t *Opens) NextCounter() uint64 { return t.mirror.next }
+
+// Provisional returns the tag of the owner, if sid is a client's provisional open of a file.
+func (t *Opens) Provisional(client ClientID, ino volume.Ino, sid StateID) (Tag, bool) {
+	if t.provisional[sid.Counter()] == nil {
+		return 0, false
+	}
+	o, _, st := t.resolve(client, ino, sid)
+	if st != OK || !o.is(provisional) {
+		return 0, false
+	}
+	return o.tag(), true
+}
+
+// IsProvisional reports whether the leader may have closed the open with a counter.
+func (t *Opens) IsProvisional(counter uint64) bool { return t.provisional[counter] != nil }
+
+// AnyProvisional reports whether ConfirmBelow would change anything.
+func (t *Opens) AnyProvisional(below uint64) bool {
+	for id := range t.provisional {
+		if id < below {
+			return true
+		}
+	}
+	return false
+}
+
+// ConfirmBelow makes ordinary opens of the provisional ones with a counter below the given one.
+func (t *Opens) ConfirmBelow(kv KV, below uint64) { t.endProvisional(kv, below, confirmed) }
+
+// NoteUse ends the doubt about an open whose valid stateid a logged request has presented.
+func (t *Opens) NoteUse(kv KV, sid StateID) {
+	if o := t.byID[sid.Counter()]; o != nil && o.certainty == doubtful {
+		t.setCertainty(o, confirmed)
+		t.mirror.putOpen(kv, o)
+	}
+}
+
+// LogClose removes a provisional open whose CLOSE the leader has answered. It does nothing if that
+// has been done, or if an OPEN that was already on its way has upgraded the open.
+func (t *Opens) LogClose(kv KV, counter uint64) (d DropResult) {
+	o := t.provisional[counter]
+	if o == nil {
+		return d
+	}
+	if t.dropOpen(kv, o); !t.index.inUse(o.file.ino) {
+		d.Closed = []volume.Ino{o.file.ino}
+	}
+	d.Notify = t.queue.wake(kv, o.file)
+	return d
+}
+
+// renumber gives an open a new stateid.
+func (t *Opens) renumber(kv KV, o *open) {
+	delete(t.byID, o.id)
+	kv.Del(t.mirror.openKey(o.id))
+	o.id = t.mirror.nextID()
+	t.byID[o.id] = o
+	t.mirror.putMeta(kv)
+}

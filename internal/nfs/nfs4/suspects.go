@@ -1,0 +1,61 @@
+package nfs4
+
+import (
+	"slices"
+	"time"
+
+	"holdfast/internal/volume"
+)
+
+// A request such as GETATTR presents no stateid, so the leader cannot adopt the open behind it. A
+// file that a client has used in this way soon after a failover is a suspect: when it is removed,
+// it stays until it has been unused for a lease period.
+
+const (
+	maxSuspects = 1 << 16
+	// suspectInterval is how often the removed suspects are checked.
+	suspectInterval = int64(time.Second)
+)
+
+// noteUse is called for each request in a session.
+func (f *Leader) noteUse(sum *Summary, nowNS int64) {
+	u, ino := f.opens, sum.Target.Ino
+	if !u.suspecting.Load() || ino == 0 || len(sum.uses) > 0 || sum.Operation == opnumClose {
+		return
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if _, ok := u.kept[ino]; ok {
+		u.kept[ino] = nowNS
+	} else if !u.knowsAll(ino) && len(u.suspects) < maxSuspects {
+		u.suspects[ino] = true
+	}
+}
+
+// keep reports whether a removed file is a suspect, and if so keeps it.
+func (u *unloggedOpens) keep(ino volume.Ino, nowNS int64) bool {
+	if _, ok := u.kept[ino]; !ok && u.suspects[ino] {
+		u.kept[ino] = nowNS
+		u.suspecting.Store(true)
+	}
+	return u.suspects[ino]
+}
+
+// releaseSuspects returns to the list of orphans the removed suspects that were unused for a lease
+// period.
+func (u *unloggedOpens) releaseSuspects(nowNS, lease int64) {
+	if !u.suspecting.Load() || nowNS < u.keptUntil {
+		return
+	}
+	u.keptUntil = nowNS + min(suspectInterval, lease/8)
+	from := len(u.orphans)
+	for ino, used := range u.kept {
+		if nowNS-used >= lease {
+			delete(u.kept, ino)
+			delete(u.suspects, ino)
+			u.orphans = append(u.orphans, ino)
+		}
+	}
+	slices.Sort(u.orphans[from:])
+	u.suspecting.Store(u.inherited || len(u.kept) > 0)
+}
