@@ -121,6 +121,9 @@ func (tx *Tx) Generation(n *Inode) uint32 { return tx.meta.Generation(n) }
 // Immutable reports whether clients cannot change n, because it is in a snapshot or a mirror.
 func (tx *Tx) Immutable(n *Inode) bool { return tx.meta.Immutable(n) }
 
+// Internal reports whether tx does the volume's own work, rather than that of a program.
+func (tx *Tx) Internal() bool { return tx.meta.Internal }
+
 // Exports returns the replicated export table, sorted by path. It must not be changed.
 func (tx *Tx) Exports() []Export { return tx.meta.Exports() }
 

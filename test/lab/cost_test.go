@@ -72,7 +72,7 @@ func TestCostOfWork(t *testing.T) {
 		entries, allocatedKB float64
 	}{
 		{"sync-1", 1.1, 50},
-		{"untar", 6.3, 250},
+		{"untar", 5.3, 250},
 		{"write", 1.5, 2700}, // 3,300 KB if no buffer is reused
 	} {
 		t.Run(most.phase, func(t *testing.T) {

@@ -3,7 +3,12 @@
 package lab
 
 import (
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
 	"testing"
+	"time"
 
 	"holdfast/test/lab/work"
 )
@@ -58,4 +63,104 @@ func TestDelegationOutlivesItsLeader(t *testing.T) {
 	checkEqual(t, c)
 	unmount(t, reader, "/mnt")
 	unmount(t, writer, "/mnt")
+}
+
+// requests returns how many requests of clients the nodes have answered.
+func requests(t *testing.T, c *Cluster) (sum float64) {
+	t.Helper()
+	for _, n := range c.Nodes {
+		for line := range strings.Lines(scrape(t, n)) {
+			if strings.HasPrefix(line, "holdfast_nfs_operation_duration_seconds_count{") {
+				count, _ := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64)
+				sum += count
+			}
+		}
+	}
+	return sum
+}
+
+// TestReadOnlyExportIsDelegated reads a web root with the default settings. Each file needs an
+// OPEN, a READ and a CLOSE once, as with the kernel's server.
+func TestReadOnlyExportIsDelegated(t *testing.T) {
+	t.Parallel()
+	const files, visits = 480, 1500
+	c, guests := startCluster(t, ForTest(t), 1)
+	g := guests[0]
+	path := func(i int) string { return fmt.Sprint("/mnt/page", i) }
+	write := func(count int, size int64) {
+		for i := range count {
+			fileStep(t, g, work.FileStep{Path: path(i), Do: "write", Size: size}, "")
+		}
+	}
+	read := func(i int, want int64) {
+		if o := fileStep(t, g, work.FileStep{Path: path(i), Do: "read"}, ""); o.Size != want {
+			t.Fatalf("%s has %d bytes, not %d", path(i), o.Size, want)
+		}
+	}
+	mount(t, g, c.Export(), "4.2", "/mnt")
+	write(files, 1000)
+	command(t, c.Nodes[0], "snapshot", "create", clusterVolume, "/data", "old")
+	write(files, 2000)
+	unmount(t, g, "/mnt")
+	command(t, c.Nodes[0], "export", "set", clusterVolume, "/data", "--client", "10.94.0.0/15:ro,no_root_squash")
+	mount(t, g, c.Export(), "4.2", "/mnt")
+
+	popular, seen := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 4, files-1), make(map[int]bool)
+	before, entries := requests(t, c), committed(t, c)
+	for range visits {
+		i := int(popular.Uint64())
+		seen[i] = true
+		read(i, 2000)
+	}
+	sent := requests(t, c) - before
+	t.Logf("%.0f requests and %d entries for %d visits of %d files", sent, committed(t, c)-entries, visits, len(seen))
+	if sent < float64(len(seen)) {
+		t.Fatal("the requests are not counted")
+	}
+	atMost(t, "requests for each file", sent/float64(len(seen)), 4)
+
+	command(t, awaitHealthy(t, c), "snapshot", "rollback", clusterVolume, "/data", "old", "--yes=old")
+	for i := range seen {
+		read(i, 1000)
+	}
+	unmount(t, g, "/mnt")
+}
+
+// TestOffersOutliveTheirLeader kills the leader while it has offered delegations of files that the
+// reader never opens. A writer of those does not wait for them to be revoked.
+func TestOffersOutliveTheirLeader(t *testing.T) {
+	t.Parallel()
+	c, guests := startCluster(t, ForTest(t), 2)
+	enableDelegations(t, c)
+	reader, writer := guests[0], guests[1]
+	mount(t, reader, c.Export(), "4.2", "/mnt")
+	mount(t, writer, c.Export(), "4.2", "/mnt")
+	files := []string{"/mnt/first", "/mnt/granted", "/mnt/offered"}
+	for _, file := range files {
+		fileStep(t, writer, work.FileStep{Path: file, Do: "write", Size: 1000}, "")
+	}
+	leader := awaitHealthy(t, c)
+	for _, file := range files[:2] {
+		time.Sleep(300 * time.Millisecond) // for the log
+		fileStep(t, reader, work.FileStep{Path: file, Do: "read"}, "")
+	}
+	if _, err := c.Lose(t.Context(), leader, LossKill); err != nil {
+		t.Fatal(err)
+	}
+	fileStep(t, reader, work.FileStep{Path: "/mnt", Do: "space"}, "") // it reconnects
+	for _, file := range files {
+		began := time.Now()
+		fileStep(t, writer, work.FileStep{Path: file, Do: "write", Size: 2000}, "")
+		t.Logf("%s is written after %v", file, time.Since(began))
+	}
+	for _, file := range files {
+		if o := fileStep(t, reader, work.FileStep{Path: file, Do: "read"}, ""); o.Size != 2000 {
+			t.Errorf("%s has %d bytes for the reader", file, o.Size)
+		}
+	}
+	for _, n := range c.Nodes {
+		if strings.Contains(n.Log(1<<20), "was revoked") {
+			t.Errorf("node %s has revoked a delegation", n.Name)
+		}
+	}
 }

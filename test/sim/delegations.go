@@ -2,6 +2,7 @@ package sim
 
 import (
 	"encoding/binary"
+	"fmt"
 	"slices"
 
 	"holdfast/internal/nfs/gateway"
@@ -17,10 +18,23 @@ import (
 // so no write of another value may have been acknowledged in the meantime.
 var shared = []file{{name: "shared0", blockBytes: 700, blocks: 1}, {name: "shared1", blockBytes: 6000, blocks: 1}}
 
+// neighborhood is nfs4.Config.Neighborhood. As many unused files lie on each side of the shared
+// ones, so that only the writers of those have to wait for delegations.
+const neighborhood = 2
+
+// spares returns such files.
+func spares(side string) (all []*file) {
+	for i := range neighborhood {
+		all = append(all, &file{name: fmt.Sprint(side, i)})
+	}
+	return all
+}
+
 const (
 	opDelegReturn    = 8
 	opBindConn       = 41
 	opFreeStateID    = 45
+	wantRead         = 0x100
 	cbPathDown       = 1
 	delegsRevoked    = 0x40
 	someStateExpired = 0x10
@@ -61,10 +75,14 @@ func (p *process) readShared(f *file, then func()) {
 		then()
 		return
 	}
+	access := uint32(1) // for reading; a delegation is accepted
+	if !p.c.v40 && p.rng.chance(0.2) {
+		access |= wantRead
+	}
 	p.compound(true, func(c *compound) {
 		c.putFH(o.tree.root).op(opOpen)
 		c.Uint32(0)
-		c.Uint32(1) // read access; a delegation is accepted
+		c.Uint32(access)
 		c.Uint32(0)
 		c.Uint64(p.c.session.clientID)
 		c.String(p.owner())
@@ -86,6 +104,9 @@ func (p *process) readShared(f *file, then func()) {
 		}
 		if r.delegation != "" {
 			p.c.delegations[f.fh] = &delegation{id: r.delegation, generation: p.generation}
+			if access&wantRead == 0 && id[8]&0x80 != 0 {
+				p.c.w.stats.Offered++
+			}
 		}
 		p.opens[f.fh] = id
 		p.readOpened(f, id, func() { p.close(f, then) })
@@ -159,15 +180,17 @@ func (p *process) writeShared(f *file, then func()) {
 }
 
 // recalled handles a delegation recall. If the client does not know the delegation yet, the server
-// will recall it again.
-func (c *client) recalled(id string) {
+// will recall it again, and the result is false.
+func (c *client) recalled(id string) (known bool) {
 	for _, f := range c.w.oracle.tree.shared {
 		if d := c.delegations[f.fh]; d != nil && d.id == id {
 			delete(c.delegations, f.fh)
 			c.returns = append(c.returns, returned{f.fh, id, opDelegReturn})
 			c.giveBack()
+			known = true
 		}
 	}
+	return known
 }
 
 // returned is a delegation that the client has released, and the way to report that to the server.
@@ -244,15 +267,20 @@ func (l *serverProcess) recall(again bool) {
 }
 
 func (l *serverProcess) callBack(r *locks.Recall) {
-	w, from := l.w, station(l.n.id)
+	w, from, front := l.w, station(l.n.id), l.serve.front
+	if r.Offered && w.cfg.Mutation == DisownOffers {
+		front.Disowned(r)
+		return
+	}
 	id := string(binary.BigEndian.AppendUint32(nil, r.StateID.Seqid)) + string(r.StateID.Other[:])
 	for _, c := range w.clients {
 		if c.session.clientID != uint64(r.Client) || w.net.blocked(from, c.station()) {
 			continue
 		}
 		w.after(w.net.delay(from, c.station()), func() {
-			if !c.sleeping {
-				c.recalled(id)
+			// A client that is connected to this leader gets no more replies from an earlier one.
+			if !c.sleeping && !c.recalled(id) && c.conn != nil && c.conn.serverProcess == l {
+				l.after(w.net.delay(c.station(), from), func() { front.Disowned(r) })
 			}
 		})
 	}

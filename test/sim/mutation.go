@@ -126,6 +126,10 @@ const (
 	ForgetCloseReplies
 	// CloseDoubtful lets a new leader assume that its predecessor closed all provisional opens.
 	CloseDoubtful
+	// DropGrantedOffers ends offers of delegations as if they had not been granted.
+	DropGrantedOffers
+	// DisownOffers lets a new leader assume that its predecessor granted none of its offers.
+	DisownOffers
 	mutations
 )
 
@@ -135,7 +139,7 @@ func (m Mutation) String() string {
 		"forget-versions", "skip-reclaim", "miscount-usage",
 		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens",
 		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl",
-		"lose-closes", "forget-close-replies", "close-doubtful"}
+		"lose-closes", "forget-close-replies", "close-doubtful", "drop-granted-offers", "disown-offers"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -265,7 +269,7 @@ func (m Mutation) faults() *Faults {
 		// Roll back nodes while leadership changes.
 		f.Interval, f.AtLeader, f.Rollback = 150*time.Millisecond, 0.7, 0.5
 		f.Weights[faultKill], f.Weights[faultIsolate], f.Weights[faultHeal] = 4, 3, 5
-	case ForgetDelegations:
+	case ForgetDelegations, DisownOffers:
 		f.Interval, f.AtLeader = 250*time.Millisecond, 1
 		f.Weights[faultTransfer], f.Weights[faultCrash], f.Weights[faultHeal] = 6, 2, 4
 	case SkipVerification, SkipRepair:
@@ -289,7 +293,7 @@ func (m Mutation) faults() *Faults {
 		// Lose replies, and change the leader before the clients retry.
 		f.Interval, f.AtLeader = 50*time.Millisecond, 1
 		f.Weights[faultTransfer], f.Weights[faultClientDrop] = 1, 1
-	case LoseOpens, KeepOrphans, NeverLogOpens, LoseCloses:
+	case LoseOpens, KeepOrphans, NeverLogOpens, LoseCloses, DropGrantedOffers:
 		f.Interval = time.Second // they need no faults
 	case ForgetPowerLoss:
 		f.Interval, f.AtLeader, f.Memory = 400*time.Millisecond, 0.01, true

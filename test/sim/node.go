@@ -316,7 +316,7 @@ func (w *World) nfs4Server(replies nfs4.ReplyCache) *nfs4.Program {
 	}
 	limits := state.DefaultLimits
 	limits.RecallBackoff = 50 * msec // a run lasts only seconds
-	return nfs4.New(nfs4.Config{Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits, Replies: replies})
+	return nfs4.New(nfs4.Config{Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits, Replies: replies, Neighborhood: neighborhood})
 }
 
 func (w *World) programs() (*nfs4.Program, []volume.Program) {
@@ -336,7 +336,7 @@ func (w *World) programs() (*nfs4.Program, []volume.Program) {
 // mutate returns the programs that a volume executes, given those that the gateway sees.
 func (w *World) mutate(programs []volume.Program) []volume.Program {
 	switch w.cfg.Mutation {
-	case FreeUnsettled, DenyUnsettled, LoseOpens, ForgetOpenReplies, KeepOrphans, LoseCloses, ForgetCloseReplies, CloseDoubtful:
+	case FreeUnsettled, DenyUnsettled, LoseOpens, ForgetOpenReplies, KeepOrphans, LoseCloses, ForgetCloseReplies, CloseDoubtful, DropGrantedOffers:
 		return append([]volume.Program{opensMutant{programs[0].(*nfs4.Program), w}}, programs[1:]...)
 	}
 	return programs

@@ -368,6 +368,16 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 	} else {
 		m.copyCloses(e, d)
 	}
+	if m.w.cfg.Mutation == DropGrantedOffers {
+		e.Uint64(d.Uint64())
+		m.copyList(e, d, NoMutation, func() { d.Fixed(24) })
+		ended := d.Uint32()
+		e.Uint32(ended)
+		for range ended {
+			e.Raw(d.Fixed(20)[:16])
+			e.Bool(false)
+		}
+	}
 	e.Raw(d.Rest())
 	return m.Program.Command(tx, e.Bytes())
 }
@@ -389,6 +399,7 @@ func (m opensMutant) copyList(e *xdr.Encoder, d *xdr.Decoder, lostBy Mutation, s
 func (m opensMutant) copyCloses(e *xdr.Encoder, d *xdr.Decoder) {
 	m.copyList(e, d, LoseCloses, func() { d.Uint64() })
 	m.copyList(e, d, ForgetCloseReplies, func() { d.Fixed(28); d.Opaque(maxOpaque) })
+	e.Uint64(d.Uint64())
 }
 
 // Execute implements volume.Program.

@@ -128,7 +128,7 @@ func (st *setup) root() {
 // make creates item i of the tree.
 func (st *setup) make(i int) {
 	t := st.w.oracle.tree
-	all := append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), pointers(t.shared)), &t.heap, &t.journal.file)
+	all := append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), spares("before"), pointers(t.shared), spares("after")), &t.heap, &t.journal.file)
 	if i < len(all) {
 		st.p.create(t.root, all[i].name, func(s status, fh string) {
 			if s != stOK {

@@ -84,6 +84,7 @@ type Stats struct {
 	Cached        int // reads served from a client's cache under a delegation
 	RecallWaits   int // requests that waited for the return of delegations
 	Unlogged      int // opens of notes that a leader granted without the log
+	Offered       int // delegations that a leader granted without the log
 	Closes        int // CLOSEs of new notes that a leader answered without the log
 	Repeated      int // requests that NFSv4.0 clients sent again under a new XID
 	Commands      int // of the administrator that succeeded

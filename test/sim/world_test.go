@@ -30,7 +30,7 @@ func run(t *testing.T, cfg Config) *World {
 
 func TestWithoutFaults(t *testing.T) {
 	f := Faults{Interval: time.Second, RetainBytes: 64 << 10}
-	cached, recalls, closes := 0, 0, 0
+	cached, recalls, closes, offered := 0, 0, 0, 0
 	for _, n := range []int{1, 2, 3} {
 		t.Run(fmt.Sprintf("nodes=%d", n), func(t *testing.T) {
 			w := run(t, Config{Seed: uint64(n), Nodes: n, Faults: &f, Duration: 2 * time.Second})
@@ -44,6 +44,7 @@ func TestWithoutFaults(t *testing.T) {
 				t.Error("every open went through the log")
 			}
 			closes += st.Closes
+			offered += st.Offered
 			if st.Leaders != 1 {
 				t.Errorf("%d leaderships although nothing went wrong", st.Leaders)
 			}
@@ -54,6 +55,9 @@ func TestWithoutFaults(t *testing.T) {
 	}
 	if closes == 0 {
 		t.Error("every CLOSE of a new file went through the log")
+	}
+	if offered == 0 {
+		t.Error("every delegation was granted through the log")
 	}
 	if recalls == 0 {
 		t.Error("no request has waited for a recall")

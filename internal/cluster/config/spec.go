@@ -89,9 +89,10 @@ type VolumeSpec struct {
 	// Memory is faster, but the last moments of acknowledged writes can be lost if most copies
 	// lose power at once.
 	Durability string `json:"durability,omitempty" default:"disk" enum:"disk,memory" flag:"durability where"`
-	// Delegations are the delegations that NFSv4 clients get. They save requests, but other
-	// clients may wait for an idle or dead holder.
-	Delegations string `json:"delegations,omitempty" default:"none" enum:"none,read" flag:"delegations which"`
+	// Delegations says where NFSv4 clients get read delegations: with auto, in the exports that no
+	// client may write, and with read, in all. They save requests, but a writer may wait for an
+	// idle or dead holder.
+	Delegations string `json:"delegations,omitempty" default:"auto" enum:"auto,none,read" flag:"delegations which"`
 	// NFS4Root is the export that NFSv4 clients see as /, like fsid=0 in exports(5). NFSv3 clients
 	// mount full paths regardless.
 	NFS4Root string `json:"nfs4_root,omitempty" flag:"nfs4-root path" warn:"change: NFSv4 clients will have to use different paths the next time they mount"`
@@ -132,6 +133,7 @@ const MemoryRisk = "the last moments of acknowledged writes can be lost if most 
 
 // Values of VolumeSpec.Delegations.
 const (
+	DelegationsAuto = "auto"
 	DelegationsRead = "read"
 	DelegationsNone = "none"
 )
@@ -408,8 +410,10 @@ func (v *VolumeSpec) KerberosExport() string {
 	return ""
 }
 
-// Delegates reports whether clients get delegations.
-func (v *VolumeSpec) Delegates() bool { return v.Delegations == DelegationsRead }
+// Delegates reports whether the clients of an export get delegations.
+func (v *VolumeSpec) Delegates(unwritable bool) bool {
+	return v.Delegations == DelegationsRead || unwritable && v.Delegations != DelegationsNone
+}
 
 // NFS4Path returns the path by which NFSv4 clients mount a directory of the volume, or "" if the
 // directory is outside NFS4Root.

@@ -472,7 +472,9 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 		return reply, nil, nil
 	}
 	req.compound.Notes.SeqFlags = l.leader.SeqFlags(&req.compound)
-	req.compound.Notes.Delegate = l.leader.ShouldDelegate(&req.compound, now)
+	// Reading must not add to the log of a full disk.
+	req.compound.Notes.Offer = l.leader.MayDelegate(&req.compound, now) && !g.cfg.Budget().Full
+	req.compound.Notes.Delegate = req.compound.Notes.Offer && l.leader.ShouldDelegate(&req.compound, now)
 	var previewer volume.Previewer
 	if logged {
 		previewer, _ = req.program.(volume.Previewer)

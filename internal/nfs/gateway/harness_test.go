@@ -353,12 +353,20 @@ func (h *harness) newClient(owner string) nfsv4.ExchangeId4resok {
 
 func (h *harness) newSession() *session4 { return h.newSessionOf("owner") }
 
-func (h *harness) newSessionOf(owner string) *session4 {
+func (h *harness) newSessionOf(owner string) *session4 { return h.newSessionWith(owner, 0) }
+
+// newCallableSession returns a session with a back channel, which can get delegations.
+func (h *harness) newCallableSession(owner string) *session4 {
+	return h.newSessionWith(owner, nfsv4.CREATE_SESSION4_FLAG_CONN_BACK_CHAN)
+}
+
+func (h *harness) newSessionWith(owner string, flags uint32) *session4 {
 	h.t.Helper()
 	id := h.newClient(owner)
 	channel := nfsv4.ChannelAttrs4{CaMaxrequestsize: 1 << 20, CaMaxresponsesize: 1 << 20, CaMaxresponsesizeCached: 4096, CaMaxoperations: 16, CaMaxrequests: 8}
 	res := h.log(h.compound(&nfsv4.NfsArgop4_OP_CREATE_SESSION{OpcreateSession: nfsv4.CreateSession4args{
 		CsaClientid: id.EirClientid, CsaSequence: id.EirSequenceid, CsaForeChanAttrs: channel, CsaBackChanAttrs: channel, CsaCbProgram: 1 << 30,
+		CsaFlags: flags, CsaSecParms: []nfsv4.CallbackSecParms4{&nfsv4.CallbackSecParms4_AUTH_NONE{}},
 	}}))
 	s := &session4{harness: h, id: res.Resarray[0].(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession.(*nfsv4.CreateSession4res_NFS4_OK).CsrResok4.CsrSessionid}
 	h.log(s.next(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{}))

@@ -579,8 +579,7 @@ func TestUnloggedCloses(t *testing.T) {
 		},
 		"a lost CLOSE is made up for by the owner's next": func(h *harness, a, _ *session4, o *opened) {
 			o.close(ok)
-			h.failOver()
-			h.loggedOpens(1)
+			h.g.Lead(h.raft.term, h.g.NewLeader()) // the OPEN is its first entry
 			again := a.open("f", read)
 			if again.sid.Seqid != 1 {
 				h.t.Fatalf("stateid %v after %v", again.sid, o.sid)

@@ -37,7 +37,7 @@ func (c *Client) HoldsFiles() bool {
 			return true
 		}
 	}
-	return c.delegationCount() > 0
+	return c.knownDelegations() > 0
 }
 
 // IsLinux reports whether a client identifies itself as the Linux kernel client.

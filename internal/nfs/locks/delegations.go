@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -69,6 +70,7 @@ type delegation struct {
 	// overdue is true if the recall was not answered in time, so that a conflicting request revokes
 	// the delegation.
 	overdue bool
+	offered bool // see offered.go
 }
 
 func (d *delegation) stateID() StateID { return stateID(d.client, d.id, 1) }
@@ -80,6 +82,7 @@ type Recall struct {
 	// ID uniquely identifies the delegation.
 	ID      uint64
 	Client  ClientID
+	Ino     volume.Ino // 0 if Revoked
 	StateID StateID
 	// Handle is the file handle that the client opened the file with.
 	Handle string
@@ -88,34 +91,46 @@ type Recall struct {
 	Revoked, Courtesy bool
 	// Overdue is true if the next conflicting request revokes the delegation.
 	Overdue bool
+	// Offered is true if the client may never have received the delegation.
+	Offered bool
 }
 
 // Delegate grants a read delegation to a client that has just opened a file for reading, if the
 // delegation is likely to last. handle is the file handle that the client used, and now is the
 // entry's time.
 func (t *Delegations) Delegate(kv KV, id ClientID, ino volume.Ino, handle []byte, now int64) (StateID, bool) {
-	d := &delegation{handle: string(handle)}
-	c, f := t.index.clients[id], t.index.files[ino]
-	if c == nil || f == nil || !t.mayDelegate(c, f, d) || t.recentlyRecalled(kv, ino, now) || t.isOverdue(kv, c.host, now) {
-		return StateID{}, false
+	if d := t.delegate(kv, id, t.index.files[ino], &delegation{handle: string(handle)}, now); d != nil {
+		return d.stateID(), true
+	}
+	return StateID{}, false
+}
+
+// delegate completes d and adds it to the table. It returns nil if d is not likely to last.
+func (t *Delegations) delegate(kv KV, id ClientID, f *file, d *delegation, now int64) *delegation {
+	c := t.index.clients[id]
+	if c == nil || f == nil || !t.mayDelegate(c, f, len(d.handle)) || t.recentlyRecalled(kv, f.ino, now) || t.isOverdue(kv, c.host, now) {
+		return nil
 	}
 	d.id, d.client, d.file = t.mirror.nextID(), c, f
 	t.mirror.putMeta(kv)
 	t.addDelegation(d)
 	t.mirror.putDelegation(kv, d)
-	return d.stateID(), true
+	return d
 }
 
-// mayDelegate reports whether a delegation can be granted. Existing locks also prevent it, because
-// the holder will take locks locally.
-func (t *Delegations) mayDelegate(c *Client, f *file, d *delegation) bool {
-	n := delegationBytes + len(d.handle)
+// delegable reports whether the use of a file allows a new delegation. Existing locks also prevent
+// it, because the holder will take locks locally.
+func (f *file) delegable() bool {
+	return f.access[1] == 0 && f.deny == [2]int{} && f.v3Refs == 0 && f.locks.Len() == 0 && f.recallCount == 0
+}
+
+// mayDelegate reports whether a delegation can be granted. f is nil if the file is not in use.
+func (t *Delegations) mayDelegate(c *Client, f *file, handleBytes int) bool {
+	n := delegationBytes + handleBytes
 	switch {
-	case c.late || c.revokedCount+c.expiredCount > 0 || len(d.handle) > maxHandleBytes:
+	case c.late || c.revokedCount+c.expiredCount > 0 || handleBytes > maxHandleBytes:
 		return false
-	case f.access[1] > 0 || f.deny != [2]int{} || f.v3Refs > 0 || f.locks.Len() > 0:
-		return false
-	case f.delegations[c] != nil || f.recallCount > 0:
+	case f != nil && (!f.delegable() || f.delegations[c] != nil):
 		return false
 	case len(c.delegations) >= t.limits.DelegationsPerClient || len(t.byID) >= t.limits.Delegations:
 		return false
@@ -220,6 +235,30 @@ func (t *Delegations) Held(id ClientID) (all []uint64) {
 	return all
 }
 
+// Export returns the export through which a delegation was granted.
+func (t *Delegations) Export(id uint64) uint32 {
+	export, _ := schema.HandleExport([]byte(t.byID[id].handle))
+	return export
+}
+
+// RecallExports recalls all delegations of the exports through which a file is delegated, unless
+// the file's are being recalled already.
+func (t *Delegations) RecallExports(kv KV, ino volume.Ino) {
+	f := t.index.files[ino]
+	if f == nil || f.recallCount > 0 {
+		return
+	}
+	exports := make(map[uint32]bool)
+	for _, d := range f.delegations {
+		exports[t.Export(d.id)] = true
+	}
+	for _, id := range t.Held(0) {
+		if exports[t.Export(id)] {
+			t.Recall(kv, id)
+		}
+	}
+}
+
 // penalizeHost recalls all delegations held by an address and grants it none for a while. Otherwise
 // a client could make writers wait for one file after another, and then start over under another
 // name.
@@ -269,8 +308,11 @@ func (t *Delegations) Recalls() []Recall {
 	for _, d := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
 		out = append(out, Recall{
 			ID: d.id, Client: d.client.id, StateID: d.stateID(), Handle: d.handle,
-			Revoked: d.phase.lost(), Courtesy: d.client.lapsedAt != 0, Overdue: d.overdue,
+			Revoked: d.phase.lost(), Courtesy: d.client.lapsedAt != 0, Overdue: d.overdue, Offered: d.offered,
 		})
+		if d.file != nil {
+			out[len(out)-1].Ino = d.file.ino
+		}
 	}
 	return out
 }
@@ -435,6 +477,16 @@ func (t *Delegations) dropDelegations(kv KV, c *Client) (out DropResult) {
 // delegationCount returns the number of delegations that the client still holds.
 func (c *Client) delegationCount() int { return len(c.delegations) - c.revokedCount - c.expiredCount }
 
+// knownDelegations is like delegationCount, but leaves out those that are only offered.
+func (c *Client) knownDelegations() (n int) {
+	for _, d := range c.delegations {
+		if !d.offered && !d.phase.lost() {
+			n++
+		}
+	}
+	return n
+}
+
 // TakeRecalling reports whether any recall has started since the last call.
 func (t *Delegations) TakeRecalling() bool {
 	begun := t.recalling
@@ -489,8 +541,11 @@ func (t *Delegations) clearRecentRecall(kv KV, ino volume.Ino) {
 	kv.Del(t.mirror.numberKey(keyRecentRecall, uint64(ino)))
 }
 
-// overdueBit marks an overdue delegation. It is stored in the same word as the phase.
-const overdueBit = 1 << 31
+// These bits are stored in the same word as the phase.
+const (
+	overdueBit = 1 << 31
+	offeredBit = 1 << 30
+)
 
 func (t *mirror) putDelegation(kv KV, d *delegation) {
 	e := t.resetValue()
@@ -498,6 +553,9 @@ func (t *mirror) putDelegation(kv KV, d *delegation) {
 	word := uint32(d.phase)
 	if d.overdue {
 		word |= overdueBit
+	}
+	if d.offered {
+		word |= offeredBit
 	}
 	e.Uint32(word)
 	ino := volume.Ino(0)
@@ -513,7 +571,8 @@ func (t *mirror) putDelegation(kv KV, d *delegation) {
 func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	c := l.t.index.clients[ClientID(d.Uint64())]
 	word := d.Uint32()
-	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(word &^ overdueBit), overdue: word&overdueBit != 0}
+	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(word &^ (overdueBit | offeredBit))}
+	del.overdue, del.offered = word&overdueBit != 0, word&offeredBit != 0
 	ino := volume.Ino(d.Uint64())
 	del.handle = d.String(MaxStoredBytes)
 	if c == nil || d.Err() != nil || del.phase > expired {

@@ -95,7 +95,7 @@ func dumpDelegations(t testing.TB, ts *Table, b *strings.Builder) {
 	t.Helper()
 	on, of, revokedBy, out := 0, 0, map[*Client]int{}, 0
 	for _, d := range slices.SortedFunc(maps.Values(ts.Delegations.byID), compareDelegations) {
-		fmt.Fprintf(b, "delegation %d of %x phase %d handle %q overdue %v", d.id, d.client.id, d.phase, d.handle, d.overdue)
+		fmt.Fprintf(b, "delegation %d of %x phase %d handle %q overdue %v offered %v", d.id, d.client.id, d.phase, d.handle, d.overdue, d.offered)
 		if d.file != nil {
 			fmt.Fprintf(b, " file %d", d.file.ino)
 			if d.file.delegations[d.client] != d || ts.index.files[d.file.ino] != d.file {

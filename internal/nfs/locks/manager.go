@@ -52,6 +52,9 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	if tx.ReadOnly() || !m.Table.Delegations.AnyDelegated(ino) {
 		return volume.OK
 	}
+	if tx.Internal() { // a rollback or a restore, which would otherwise wait for one file after another
+		m.Table.Delegations.RecallExports(&TxKV{tx}, ino)
+	}
 	out, dropped := m.Table.Delegations.BreakDelegations(&TxKV{tx}, ClientID(tx.Client()), ino, tx.Now())
 	for _, ino := range dropped.Closed {
 		tx.Tree.ReleaseOrphan(ino)

@@ -63,7 +63,7 @@ func (t *Opens) Provisional(client ClientID, ino volume.Ino, sid StateID) (Tag, 
 // IsProvisional reports whether the leader may have closed the open with a counter.
 func (t *Opens) IsProvisional(counter uint64) bool { return t.provisional[counter] != nil }
 
-// AnyProvisional reports whether ConfirmBelow would change anything.
+// AnyProvisional reports whether there is a provisional open with a counter below the given one.
 func (t *Opens) AnyProvisional(below uint64) bool {
 	for id := range t.provisional {
 		if id < below {
@@ -75,6 +75,9 @@ func (t *Opens) AnyProvisional(below uint64) bool {
 
 // ConfirmBelow makes ordinary opens of the provisional ones with a counter below the given one.
 func (t *Opens) ConfirmBelow(kv KV, below uint64) { t.endProvisional(kv, below, confirmed) }
+
+// DoubtBelow makes the provisional opens with a counter below the given one doubtful.
+func (t *Opens) DoubtBelow(kv KV, below uint64) { t.endProvisional(kv, below, doubtful) }
 
 // NoteUse ends the doubt about an open whose valid stateid a logged request has presented.
 func (t *Opens) NoteUse(kv KV, sid StateID) {

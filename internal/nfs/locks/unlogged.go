@@ -126,7 +126,7 @@ func (t *Opens) Unlogged() (allowed bool, generation uint32) { return t.unlogged
 
 // BeginUnlogged starts a new generation of unlogged opens. Provisional opens become doubtful.
 func (t *Opens) BeginUnlogged(kv KV) {
-	t.endProvisional(kv, math.MaxUint64, doubtful)
+	t.DoubtBelow(kv, math.MaxUint64)
 	t.unlogged = true
 	t.generation++
 	t.unfinished[t.generation&generationMask] = true

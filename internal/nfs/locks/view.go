@@ -28,7 +28,7 @@ type ClientView struct {
 func (t *Table) Clients() []ClientView {
 	out := make([]ClientView, 0, len(t.index.clients))
 	for _, c := range t.index.sortedClients() {
-		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.opens), Locks: c.ranges, Delegations: c.delegationCount(), Lapsed: c.lapsedAt})
+		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.opens), Locks: c.ranges, Delegations: c.knownDelegations(), Lapsed: c.lapsedAt})
 	}
 	for _, c := range t.V3.sortedV3() {
 		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.v3.shares), Locks: c.ranges, V3: true})
@@ -102,7 +102,7 @@ func (t *Table) Reservations() []LockView {
 		}
 	}
 	for _, d := range t.Delegations.byID {
-		if d.file == nil {
+		if d.file == nil || d.offered && d.phase == held {
 			continue
 		}
 		byID[d.id] = LockView{Kind: KindDelegation, Client: d.client.id, Ino: d.file.ino, Type: LockRead, Recalled: d.phase == recalled}

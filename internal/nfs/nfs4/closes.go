@@ -35,6 +35,9 @@ type closeList struct {
 	counters []uint64
 	// replies are for a client that has to retry a CLOSE with the next leader.
 	replies []settledReply
+	// doubtBelow is for locks.Opens.DoubtBelow. A new leader's first requests may precede the
+	// command that begins its generation.
+	doubtBelow uint64
 }
 
 func (l *closeList) encode(e *xdr.Encoder) {
@@ -43,18 +46,22 @@ func (l *closeList) encode(e *xdr.Encoder) {
 		e.Uint64(counter)
 	}
 	encodeReplies(e, l.replies)
+	e.Uint64(l.doubtBelow)
 }
 
 func decodeCloses(d *xdr.Decoder) (l closeList) {
 	for range d.Count(maxCloses, 8) {
 		l.counters = append(l.counters, d.Uint64())
 	}
-	l.replies = decodeReplies(d)
+	l.replies, l.doubtBelow = decodeReplies(d), d.Uint64()
 	return l
 }
 
 // applyCloses removes the opens of l from the table.
 func (p *Program) applyCloses(kv *locks.TxKV, l *closeList) {
+	if l.doubtBelow != 0 {
+		p.table.Opens.DoubtBelow(kv, l.doubtBelow)
+	}
 	if len(l.counters) == 0 {
 		return
 	}
@@ -132,11 +139,15 @@ func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
 	sum.Notes.closes = u.listCloses(slotID{sum.first.seq.session, sum.first.seq.slot}, func(x *unloggedClose) bool {
 		return x.client == client || x.client == sum.destroys || slices.Contains(keys, fenceKey{ino: x.ino})
 	})
+	sum.Notes.closes.doubtBelow = u.doubtBelow
 }
 
 // takeCloses adds to s the confirmation of the provisional opens that have lasted, and the unlogged
 // CLOSEs if one is due or there is a command anyway. The caller holds the volume's lock.
 func (u *unloggedOpens) takeCloses(s *settlement, t *locks.Opens, nowNS int64, all bool) {
+	if !t.AnyProvisional(u.doubtBelow) {
+		u.doubtBelow = 0
+	}
 	if all {
 		u.aging.below = t.NextCounter()
 	}

@@ -29,16 +29,19 @@ type Conflict struct {
 // Conflict returns the delegations that conflict with a mutating request, or nil if there are none.
 // p is the request's program.
 func (f *Leader) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *Conflict {
-	if !f.p.delegated.Load() {
+	if !f.p.delegated.Load() && !f.opens.offering.Load() {
 		return nil
 	}
 	c := Conflict{f: f, client: sum.client()}
 	var asked []volume.Ino
+	offered := false
 	f.v.Peek(func(tx *volume.Tx) {
 		c.files, asked = nil, nil
 		p.Changes(tx, req, func(n *volume.Inode) {
 			others, all := f.p.table.Delegations.DelegatedToOthers(c.client, n.Ino)
-			if others {
+			coming := f.opens.proposesOffer(n.Ino)
+			offered = offered || coming || f.p.table.Delegations.AnyOffered(n.Ino)
+			if others || coming {
 				c.files = append(c.files, n.Ino)
 			}
 			if others && !all {
@@ -46,6 +49,9 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *
 			}
 		})
 	})
+	if offered {
+		f.opens.withdrawOffers()
+	}
 	if c.files == nil {
 		return nil
 	}
@@ -80,7 +86,7 @@ func (c *Conflict) Remains() (remains bool) {
 	c.f.v.View(func(*volume.Tx) {
 		remains = slices.ContainsFunc(c.files, func(ino volume.Ino) bool {
 			others, _ := c.f.p.table.Delegations.DelegatedToOthers(c.client, ino)
-			return others
+			return others || c.f.opens.proposesOffer(ino)
 		})
 	})
 	return remains
@@ -99,6 +105,7 @@ func (p *Program) signalDelegations() {
 	p.losses.add(revocations)
 	if recalling {
 		f.signalRecalls()
+		f.opens.withdrawOffers()
 	}
 	if returned {
 		f.returns.Signal()

@@ -9,21 +9,14 @@ import (
 )
 
 // delegate grants the client a delegation of the file that it has just opened, and appends an
-// open_delegation4 (RFC 8881 section 18.16.2). A delegation is granted only if the client asks for
-// one or the leader has seen it open the file repeatedly.
+// open_delegation4 (RFC 8881 section 18.16.2).
 func (g *opener) delegate() {
 	c := g.c
 	o := g.args
 	if f := c.p.leader.Load(); f != nil && o.readOnly() {
 		f.openHistory.record(c.client, g)
 	}
-	if !g.mayDelegate() || !c.p.table.Opens.Settled(c.tx, g.n.Ino) {
-		g.encodeNoDelegation(o.access)
-		return
-	}
-	var buf [volume.HandleBytes]byte
-	handle := c.tx.Handles().Append(buf[:0], g.fh.h)
-	sid, given := c.p.table.Delegations.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
+	sid, given := g.newDelegation()
 	if !given {
 		g.encodeNoDelegation(o.access)
 		return
@@ -38,6 +31,28 @@ func (g *opener) delegate() {
 	c.e.String("")
 }
 
+// newDelegation returns the delegation that the OPEN gets, if any. Without the log, that can only
+// be an offered one.
+func (g *opener) newDelegation() (locks.StateID, bool) {
+	c := g.c
+	unlogged := c.tx.ReadOnly()
+	if !g.mayDelegate() || unlogged && !c.notes.Offer || !unlogged && !(c.notes.Delegate && c.p.table.Opens.Settled(c.tx, g.n.Ino)) {
+		return locks.StateID{}, false
+	}
+	var buf [volume.HandleBytes]byte
+	handle := c.tx.Handles().Append(buf[:0], g.fh.h)
+	if unlogged {
+		return c.bypass.takeOffer(&g.fh, handle)
+	}
+	return c.p.table.Delegations.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
+}
+
+// insists reports whether the client asks for a delegation that only the log can grant.
+func (g *opener) insists() bool {
+	c := g.c
+	return g.args.wantsDelegation() && c.notes.Delegate && g.mayDelegate() && !c.p.table.Delegations.Delegated(c.client, g.n.Ino)
+}
+
 func (o *openArgs) readOnly() bool { return o.access&locks.AccessWrite == 0 }
 
 // wantsDelegation reports whether the client asks for a delegation (RFC 8881 section 18.16.3).
@@ -50,7 +65,7 @@ func (o *openArgs) wantsDelegation() bool {
 func (g *opener) mayDelegate() bool {
 	o := g.args
 	// Nothing recalls a delegation when a snapshot is deleted.
-	if !g.c.notes.Delegate || !g.c.callable || g.c.tx.Immutable(g.n) {
+	if !g.c.callable || g.c.tx.Immutable(g.n) {
 		return false
 	}
 	want := o.access & wantMask

@@ -401,7 +401,7 @@ func TestShouldDelegate(t *testing.T) {
 	if c.ok(writes...); worth(writes...) {
 		t.Error("an open for writing is worth a delegation")
 	}
-	s.p.cfg.Delegates = func() bool { return false }
+	s.p.cfg.Delegates = func(uint32) bool { return false }
 	if worth(name...) {
 		t.Error("a volume without delegations grants one")
 	}

@@ -19,13 +19,15 @@ type Notes struct {
 	SeqFlags uint32
 	// Delegate means that the leader recommends delegating the file that the call opens.
 	Delegate bool
+	// Offer means that the OPEN may get an offered delegation, or cause offers. It is not logged.
+	Offer bool
 	// Unlogged means that the leader vouches for the call's stateids of unlogged opens, which the
 	// replicated state does not have.
 	Unlogged bool
 	Owners   Owners
 	closes   closeList
 	source   sourceData
-	buf      [48]byte // saves Encode an allocation
+	buf      [64]byte // saves Encode an allocation
 }
 
 // sourceData is the start of a range that the leader has read for a COPY that cannot share blocks,
@@ -37,7 +39,8 @@ type sourceData struct {
 
 // Encode returns volume.Entry.Notes, which is nil for most calls.
 func (n *Notes) Encode() []byte {
-	if len(n.Settled)+len(n.Owners.known)+len(n.closes.counters)+len(n.source.data) == 0 && n.SeqFlags == 0 && !n.Delegate && !n.Unlogged {
+	if len(n.Settled)+len(n.Owners.known)+len(n.closes.counters)+len(n.source.data) == 0 && n.closes.doubtBelow == 0 &&
+		n.SeqFlags == 0 && !n.Delegate && !n.Unlogged {
 		return nil
 	}
 	var e xdr.Encoder

@@ -273,7 +273,7 @@ func (g *opener) openFile() (locks.StateID, status) {
 	args := g.stateArgs(g.n.Ino)
 	breaksDelegation := (writes || o.deny&locks.DenyRead != 0) && c.p.table.Delegations.AnyDelegated(g.n.Ino)
 	if c.tx.ReadOnly() {
-		if g.truncate || breaksDelegation || g.mayDelegate() {
+		if g.truncate || breaksDelegation || g.insists() {
 			return locks.StateID{}, c.needsLog()
 		}
 		return c.bypass.open(g.n, args)

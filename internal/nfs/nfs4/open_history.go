@@ -4,6 +4,7 @@ import (
 	"sync"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/volume"
 )
 
 const (
@@ -14,8 +15,8 @@ const (
 )
 
 // openHistory is the leader's record of which clients recently opened which files for reading. A
-// delegation costs one log entry when it is returned and saves two entries for each further open,
-// so delegations are granted for files that are reopened.
+// delegation costs a log entry when it is returned and saves two requests for each further open, so
+// it pays for files that are reopened.
 type openHistory struct {
 	mu            sync.Mutex
 	rotatedAt     int64 // when recent was last emptied
@@ -55,13 +56,22 @@ func (o *openHistory) seenRecently(w *openHistoryKey, nowNS int64) bool {
 	return o.has(w.digest())
 }
 
-// ShouldDelegate reports whether a request is an OPEN that should get a delegation. That is the
-// case if the client asks for one, or has recently opened the file for reading. The caller stores
-// the result in Notes.Delegate.
-func (f *Leader) ShouldDelegate(sum *Summary, nowNS int64) bool {
+// MayDelegate reports whether a request is an OPEN that may get a delegation. The caller stores the
+// result in Notes.Offer.
+func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
 	if !sum.opensToRead || nowNS < f.holdUntil.Load() {
 		return false
 	}
-	allowed := f.p.cfg.Delegates == nil || f.p.cfg.Delegates()
-	return allowed && (sum.wantsDelegation || f.openHistory.seenRecently(&sum.open, nowNS))
+	export := sum.Target.Export
+	if only := (volume.Scope{}); !sum.Scoped || !only.Add(export) || only != sum.Scope {
+		export = 0
+	}
+	return f.p.cfg.Delegates == nil || f.p.cfg.Delegates(export)
+}
+
+// ShouldDelegate reports whether a request is an OPEN whose file is worth a delegation by itself.
+// That is the case if the client asks for one, or has recently opened the file for reading. The
+// caller stores the result in Notes.Delegate.
+func (f *Leader) ShouldDelegate(sum *Summary, nowNS int64) bool {
+	return f.MayDelegate(sum, nowNS) && (sum.wantsDelegation || f.openHistory.seenRecently(&sum.open, nowNS))
 }

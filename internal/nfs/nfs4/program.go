@@ -40,9 +40,13 @@ type Config struct {
 	Limits state.Limits
 	// Replies is the cache that makes NFSv4.0 requests execute once. It is required.
 	Replies ReplyCache
-	// Delegates, if set, reports whether delegations are enabled. Only the leader calls it, so it
-	// may differ between replicas.
-	Delegates func() bool
+	// Delegates, if set, reports whether an export has delegations enabled; export 0 stands for
+	// all. Unwritable, if set, reports whether no client may write to an export. Only the leader
+	// calls them, so they may differ between replicas.
+	Delegates, Unwritable func(export uint32) bool
+	// Neighborhood is how many inode numbers on each side of an opened file the leader offers
+	// delegations for. Zero means 256.
+	Neighborhood volume.Ino
 }
 
 // Program implements NFS version 4 as a volume.Program.
@@ -61,7 +65,7 @@ type Program struct {
 
 // New returns the program with empty protocol state; Load fills it.
 func New(cfg Config) *Program {
-	cfg.Lease = cmp.Or(cfg.Lease, DefaultLease)
+	cfg.Lease, cfg.Neighborhood = cmp.Or(cfg.Lease, DefaultLease), cmp.Or(cfg.Neighborhood, defaultNeighborhood)
 	if cfg.Limits == (state.Limits{}) {
 		cfg.Limits = state.DefaultLimits
 	}

@@ -3,6 +3,7 @@ package nfs4
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -22,6 +24,9 @@ const (
 	// granted the delegation.
 	minRecallBackoff = 10 * time.Millisecond
 	maxRecallBackoff = 500 * time.Millisecond
+	// denialTime is how long a client must deny having an offered delegation. At first it may still
+	// be processing the reply that granted it.
+	denialTime = time.Second
 	// forgetLeases is the number of lease periods for which the record of a revoked delegation is
 	// kept. By then the client has either received a reply that reports the revocation or become a
 	// courtesy client.
@@ -86,7 +91,7 @@ func (f *Leader) runRecalls(ctx context.Context) {
 func (f *Leader) Recalls() (out []locks.Recall) {
 	f.v.View(func(*volume.Tx) {
 		for _, r := range f.p.table.Delegations.Recalls() {
-			if !r.Revoked && !r.Courtesy {
+			if !r.Revoked && !r.Courtesy && !f.opens.ungranted(&r) {
 				out = append(out, r)
 			}
 		}
@@ -97,21 +102,35 @@ func (f *Leader) Recalls() (out []locks.Recall) {
 // recallFrom sends one client the recalls that it has not received yet, and returns the updated set
 // of delivered recalls.
 func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map[uint64]bool) map[uint64]bool {
+	var waited time.Duration
+	denied := make(map[uint64]time.Duration) // waited, when the client first denied having it
 	for pause := minRecallBackoff; ; pause = min(2*pause, maxRecallBackoff) {
 		failed := false
 		for _, r := range f.Recalls() {
 			if r.Client != client || told[r.ID] {
 				continue
 			}
-			if err := f.sendRecall(ctx, &r); err != nil {
+			since, known := denied[r.ID]
+			if known && r.Offered && waited-since < denialTime {
 				failed = true
-			} else {
-				told[r.ID] = true
+				continue
 			}
+			switch err := f.sendRecall(ctx, &r); {
+			case err == nil:
+				told[r.ID] = true
+				continue
+			case !errors.Is(err, errBadStateid) && !errors.Is(err, volume.ErrBadHandle):
+			case known:
+				f.Disowned(&r)
+			default:
+				denied[r.ID] = waited
+			}
+			failed = true
 		}
 		if !failed {
 			return told
 		}
+		waited += pause
 		if wait.Pause(ctx, pause); ctx.Err() != nil {
 			return told
 		}
@@ -151,16 +170,24 @@ func returnCommands(ids []uint64) (commands [][]byte) {
 
 // RecallAll recalls all delegations before a planned move, and waits until clients with a valid
 // lease have returned them or ctx is done. This leader can still reach idle holders, whereas the
-// next leader could not until they reconnect. No new delegations are granted meanwhile. propose
-// submits a command.
+// next leader could not until they reconnect. No new delegations are granted meanwhile. Those of
+// exports that no client can write stay, because no client will wait for them. propose submits a
+// command.
 func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(command []byte) error) error {
 	f.holdUntil.Store(nowNS + moveHold)
 	var proposed uint64 // IDs increase, so any delegation above this one is new
 	for f.p.delegated.Load() {
 		returned := f.returns.Next()
 		var held []uint64
-		f.v.View(func(*volume.Tx) { held = f.p.table.Delegations.Held(0) })
-		if len(held) == 0 && len(f.Recalls()) == 0 {
+		f.v.View(func(*volume.Tx) {
+			t := f.p.table.Delegations
+			held = slices.DeleteFunc(t.Held(0), func(id uint64) bool { return f.p.unwritable(t.Export(id)) })
+		})
+		needed := func(r locks.Recall) bool {
+			export, _ := schema.HandleExport([]byte(r.Handle))
+			return !f.p.unwritable(export)
+		}
+		if len(held) == 0 && !slices.ContainsFunc(f.Recalls(), needed) {
 			break
 		}
 		if at, _ := slices.BinarySearch(held, proposed+1); at < len(held) {
@@ -184,6 +211,10 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 		}
 	}
 	return nil
+}
+
+func (p *Program) unwritable(export uint32) bool {
+	return p.cfg.Unwritable != nil && p.cfg.Unwritable(export)
 }
 
 // overdueCommands returns the commands that mark delegations as overdue if they were not returned

@@ -63,6 +63,17 @@ func TestRecallBeforeAMove(t *testing.T) {
 	}
 }
 
+func TestMoveKeepsDelegationsOfUnwritableExports(t *testing.T) {
+	s := newLeaderServer(t)
+	c := s.session(newFakeConn(t), "a")
+	c.create("f", "content")
+	c.reader(t, "f")
+	s.p.cfg.Unwritable = func(export uint32) bool { return export == s.rules[0].Export }
+	if err := s.f.RecallAll(t.Context(), 0, func([]byte) error { return errors.New("recalled") }); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestRevocationsAreReported(t *testing.T) {
 	s := newLeaderServer(t)
 	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")

@@ -34,6 +34,7 @@ type settlement struct {
 	replies []settledReply
 	// released lists removed files that have no unlogged opens but those in opens.
 	released []volume.Ino
+	offers   offerList
 	closes   closeList
 	// confirmBelow is for locks.Opens.ConfirmBelow.
 	confirmBelow uint64
@@ -80,7 +81,8 @@ func (p *Program) recordReplies(kv locks.KV, replies []settledReply) {
 }
 
 func (s *settlement) empty() bool {
-	return len(s.opens)+len(s.released)+len(s.closes.counters) == 0 && s.confirmBelow == 0 && !s.begin && !s.end
+	return len(s.opens)+len(s.released)+len(s.closes.counters)+len(s.offers.begun)+len(s.offers.ended) == 0 &&
+		s.confirmBelow == 0 && !s.begin && !s.end
 }
 
 func (s *settlement) encode() []byte {
@@ -102,6 +104,7 @@ func (s *settlement) encode() []byte {
 	}
 	s.closes.encode(e)
 	e.Uint64(s.confirmBelow)
+	s.offers.encode(e)
 	e.Bool(s.begin)
 	e.Bool(s.end)
 	e.Bool(s.finished)
@@ -119,7 +122,7 @@ func (s *settlement) decode(d *xdr.Decoder) {
 	for range d.Count(many, 8) {
 		s.released = append(s.released, volume.Ino(d.Uint64()))
 	}
-	s.closes, s.confirmBelow = decodeCloses(d), d.Uint64()
+	s.closes, s.confirmBelow, s.offers = decodeCloses(d), d.Uint64(), decodeOffers(d)
 	s.begin, s.end, s.finished = d.Bool(), d.Bool(), d.Bool()
 }
 
@@ -138,12 +141,14 @@ func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 	if s.confirmBelow != 0 {
 		p.table.Opens.ConfirmBelow(kv, s.confirmBelow)
 	}
+	p.applyOffers(kv, &s.offers)
 	tx.SetNotes(locks.AppendSettled(nil, s.released))
 	for _, ino := range s.released {
 		tx.Tree.ReleaseOrphan(ino)
 	}
 	if s.begin {
 		p.table.Opens.BeginUnlogged(kv)
+		p.table.Delegations.RecallOffers(kv)
 	} else if s.end {
 		p.table.Opens.EndUnlogged(kv, s.finished)
 	}
@@ -156,16 +161,17 @@ func (u *unloggedOpens) beStrict(until int64) {
 }
 
 // Settle returns the payload of a command (Program.Command) that logs the opens and CLOSEs which
-// have lasted or are needed, frees the removed files that turned out not to be open, and records
-// whether unlogged opens may exist. It returns nil if there is nothing to do or the last command is
-// still on its way. The caller proposes the command, and calls done when it has been applied or
-// never will be.
+// have lasted or are needed, frees the removed files that turned out not to be open, begins and
+// ends offers of delegations, and records whether unlogged opens may exist. It returns nil if there
+// is nothing to do or the last command is still on its way. The caller proposes the command, and
+// calls done when it has been applied or never will be.
 func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 	u, t := f.opens, f.p.table
 	var s settlement
 	var opens []*unloggedOpen
 	var fences []fenceKey
 	f.findOrphans(nowNS)
+	offers := f.findOffers()
 	f.v.View(func(*volume.Tx) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
@@ -183,6 +189,7 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 		s.finished = u.generations(t.Opens) > 0
 		s.released = u.takeOrphans(nowNS)
 		u.takeCloses(&s, t.Opens, nowNS, !wanted)
+		f.takeOffers(&s, offers, nowNS)
 		for _, ino := range s.released {
 			fences = append(fences, fenceKey{ino: ino})
 		}
@@ -204,6 +211,7 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 			o.logging = false
 		}
 		u.release(fences)
+		f.offersSettled(&s.offers, applied)
 		u.settling = false
 		u.changed.Signal()
 		if applied {
@@ -300,7 +308,7 @@ func (f *Leader) RunSettle(ctx context.Context, settle func()) {
 	for ctx.Err() == nil {
 		settle()
 		u.mu.Lock()
-		busy, backlog := len(u.byID)+len(u.closes) > 0, len(u.orphans) > 0 || !u.granting
+		busy, backlog := len(u.byID)+len(u.closes) > 0, len(u.orphans)+len(u.offers.wishes) > 0 || !u.granting
 		u.mu.Unlock()
 		// Each open signals work. While opens come and go, they are served in bulk instead:
 		// they become due by their age, and a wakeup for each would slow down every OPEN.
@@ -342,7 +350,7 @@ func (f *Leader) LogOpens(ctx context.Context, nowNS int64, settle func() error)
 			allowed, _ := f.p.table.Opens.Unlogged()
 			u.mu.Lock()
 			defer u.mu.Unlock()
-			logged = len(u.byID)+len(u.closes) == 0 && (!allowed || u.inherited)
+			logged = len(u.byID)+len(u.closes)+len(u.offers.byFile) == 0 && (!allowed || u.inherited)
 		})
 		if logged {
 			return nil

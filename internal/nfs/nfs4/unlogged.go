@@ -41,6 +41,8 @@ type unloggedOpens struct {
 	changed wait.Changes
 	// suspecting is set while Leader.noteUse has anything to do.
 	suspecting atomic.Bool
+	// offering is set while delegationOffers.proposed is not empty.
+	offering atomic.Bool
 
 	// mu guards the following fields. It is acquired after the volume's lock.
 	mu sync.Mutex
@@ -77,12 +79,16 @@ type unloggedOpens struct {
 		below uint64
 		until int64
 	}
+	// doubtBelow is above the provisional opens of earlier leaders, or 0 if none is left.
+	doubtBelow uint64
 
 	// suspects is described in suspects.go. kept has the time of the last use of those that were
 	// removed, and is not checked again before keptUntil.
 	suspects  map[volume.Ino]bool
 	kept      map[volume.Ino]int64
 	keptUntil int64
+
+	offers delegationOffers
 }
 
 type clientOpen struct {
@@ -131,7 +137,11 @@ func newUnloggedOpens(p *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 		suspects:        make(map[volume.Ino]bool),
 		kept:            make(map[volume.Ino]int64),
 	}
+	u.offers = delegationOffers{byFile: make(map[clientFile]*delegationOffer), proposed: make(map[volume.Ino]bool), scansUntil: nowNS}
 	u.aging.until, u.keptUntil = nowNS, nowNS
+	if next := p.table.Opens.NextCounter(); p.table.Opens.AnyProvisional(next) {
+		u.doubtBelow = next
+	}
 	u.suspecting.Store(inherited)
 	return u
 }
@@ -351,6 +361,7 @@ func (b *bypass) open(n *volume.Inode, a *locks.OpenArgs) (locks.StateID, status
 	u, t, owner := b.opens, c.p.table.Opens, locks.TagOf(a.Owner)
 	_, generation := t.Unlogged()
 	if !u.granting || n.Nlink == 0 || u.fenced(a.Client, a.Ino, owner) || t.HasOwner(a.Client, a.Ino, owner) ||
+		a.Access&locks.AccessWrite != 0 && u.offers.proposed[a.Ino] ||
 		!t.Admits(a.Client, a.Ino, a.Access, len(a.Owner), u.perClient[a.Client]) {
 		return locks.StateID{}, c.needsLog()
 	}

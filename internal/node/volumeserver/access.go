@@ -4,11 +4,14 @@ import (
 	"context"
 	"net/netip"
 	"path/filepath"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/idmap"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -18,6 +21,8 @@ type access struct {
 	exports  *export.Table
 	groups   *idmap.Table
 	refusals mountRefusals
+	// readOnly has the results of unwritable.
+	readOnly atomic.Pointer[map[uint32]bool]
 }
 
 // newAccess loads the host names that were last resolved for the volume in dir.
@@ -35,8 +40,17 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 	if err != nil {
 		return err
 	}
+	readOnly := make(map[uint32]bool)
+	for _, e := range table {
+		readOnly[exportfs.ID(e.Path)] = !slices.ContainsFunc(e.Clients, func(c exportfs.Client) bool { return !c.Options.ReadOnly })
+	}
+	a.readOnly.Store(&readOnly)
 	return a.exports.Set(table)
 }
+
+// unwritable reports whether no client may change the files of an export. The exports around it do
+// not matter, because its own rules apply however a client reaches it.
+func (a *access) unwritable(export uint32) bool { return (*a.readOnly.Load())[export] }
 
 // mayAdmit reports whether an export admits an address, or may do so once host names are resolved.
 func (a *access) mayAdmit(addr netip.Addr) bool {

@@ -112,8 +112,8 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.kerberos.configure(v)
 	s.tls.configure(v)
 	exports, groups := s.access.exports, s.access.groups
-	delegates := func() bool { return s.spec.Load().Delegates() }
-	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates}, exports.ClientList)
+	delegates := func(export uint32) bool { return s.spec.Load().Delegates(s.access.unwritable(export)) }
+	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Unwritable: s.access.unwritable}, exports.ClientList)
 	s.nfs4, s.leadership.lockers = nfs, newLockers(in, programs)
 	if err := s.openFiles(v, c, programs); err != nil {
 		return nil, err

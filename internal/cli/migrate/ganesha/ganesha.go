@@ -79,7 +79,7 @@ var ignoredSettings = map[string]string{
 	"attr_expiration_time":         caches,
 	"trust_readdir_negative_cache": caches,
 	"usecookieverifier":            caches,
-	"delegations":                  "delegations are a volume setting, and are off unless it has `delegations: read`",
+	"delegations":                  "delegations are a volume setting, and writable exports have none unless it has `delegations: read`",
 	"disabledircaching":            caches,
 	"disablereaddirplus":           "clients choose how to list directories",
 }
