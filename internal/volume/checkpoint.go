@@ -21,14 +21,13 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	v.checkpointMu.Lock()
 	defer v.checkpointMu.Unlock()
 	var last, logged uint64
-	var sweeps []content.Sweep
-	err = v.Blocks.ViewBlocks(func(t *content.Txn) {
-		logged = v.base.State.Logged
-		last, index = v.checkpoint, v.base.State.Applied // all object writes up to this index have completed
-		for _, pack := range t.Unswept(maxSweeps) {
-			sweeps = append(sweeps, t.Sweep(pack))
-		}
-	})
+	sweeps, err := v.planSweeps()
+	if err == nil {
+		err = v.Blocks.ViewBlocks(func(*content.Txn) {
+			logged = v.base.State.Logged
+			last, index = v.checkpoint, v.base.State.Applied // all object writes up to this index have completed
+		})
+	}
 	if err != nil {
 		return 0, v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true)
 	}
@@ -56,6 +55,17 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 
 // maxSweeps is the number of packs that one checkpoint sweeps: 64 GiB of the largest.
 const maxSweeps = 1024
+
+// planSweeps returns the sweeps of a checkpoint. It holds off Apply for one pack at a time, since a
+// dead range of a released pack stays dead.
+func (v *Volume) planSweeps() (sweeps []content.Sweep, err error) {
+	var packs []uint64
+	err = v.Blocks.ViewBlocks(func(t *content.Txn) { packs = t.Unswept(maxSweeps) })
+	for i := 0; i < len(packs) && err == nil; i++ {
+		err = v.Blocks.ViewBlocks(func(t *content.Txn) { sweeps = append(sweeps, t.Sweep(packs[i])) })
+	}
+	return sweeps, err
+}
 
 // Unswept reports whether a checkpoint would have packs to sweep.
 func (v *Volume) Unswept() (some bool) {

@@ -128,6 +128,10 @@ func TestManyExtents(t *testing.T) {
 		}, extents},
 	} {
 		h.do(func(tx *Tx) { f = must(t)(tt.change(tx)) })
+		for h.v.HasWork() {
+			diskSite{h}.apply(EntryWork, nil)
+		}
+		f = h.current(f)
 		if _, err := audit.Structure(h.store, schema.HashName); err != nil || f.Used != tt.blocks*content.BlockBytes {
 			t.Errorf("%s: %d blocks, want %d; %v", tt.name, f.Used/content.BlockBytes, tt.blocks, err)
 		}

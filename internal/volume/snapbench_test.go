@@ -4,8 +4,11 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store/diskstore"
@@ -56,13 +59,24 @@ func (d diskSite) snapshot(name string) time.Duration {
 
 // settle does all background work, and reports how long it and its longest step took.
 func (d diskSite) settle(b *testing.B, what string) {
-	var longest, total time.Duration
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	var longest, busiest, total time.Duration
 	for d.v.HasWork() {
+		before := threadTime(b)
 		took := d.apply(EntryWork, nil)
-		longest, total = max(longest, took), total+took
+		longest, busiest, total = max(longest, took), max(busiest, threadTime(b)-before), total+took
 	}
 	b.ReportMetric(total.Seconds(), what+"-s")
 	b.ReportMetric(longest.Seconds()*1e3, what+"-longest-step-ms")
+	b.ReportMetric(busiest.Seconds()*1e3, what+"-longest-step-cpu-ms")
+}
+
+// threadTime returns the processor time that the calling thread has used.
+func threadTime(t testing.TB) time.Duration {
+	var now unix.Timespec
+	check(t, unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &now))
+	return time.Duration(now.Nano())
 }
 
 // BenchmarkManySnapshots reads and writes a file of 64 MiB, of which 8 blocks were overwritten

@@ -167,7 +167,7 @@ func (t *Txn) countData(f *File, first, end uint64) (blocks uint64) {
 	switch {
 	case first >= end || f.Blocks == f.Unwritten:
 		return 0
-	case f.dense():
+	case f.Dense():
 		return end - first
 	case first == 0 && end == BlocksTo(f.Size):
 		return f.Blocks - f.Unwritten
@@ -177,6 +177,44 @@ func (t *Txn) countData(f *File, first, end uint64) (blocks uint64) {
 		return true
 	})
 	return blocks
+}
+
+// Weigh estimates the work of counting the blocks of r, or of freeing them if free is set, in
+// blocks of data. It stops at the block end if that work reaches limit, which must not be 0. It
+// reads only replicated records, so all replicas get the same result.
+func (t *Txn) Weigh(f *File, r Range, free bool, limit uint64) (end, work uint64) {
+	if f.Dense() || r.Blocks() <= ChunkBlocks {
+		work = min(r.Blocks(), limit)
+		return r.First + work, work
+	}
+	// An allocated range costs a scan, but the host frees its blocks in large pieces.
+	const rangeWork, allocatedPerWork = 8 * ChunkBlocks, 64
+	const runWork = 16 // the host has an extent for each further run of blocks in a chunk
+	var allocated uint64
+	if f.Unwritten > 0 {
+		t.scanExtents(Key(PrefixAllocated, f.ID, r.First+1), Key(PrefixAllocated, f.ID+1, 0), func(_ uint64, e extent) bool {
+			if e = e.clip(r.First, r.End); e.blocks() == 0 {
+				return false
+			}
+			e = e.clip(0, e.first+(limit-allocated)*allocatedPerWork)
+			if allocated += rangeWork + e.blocks()/allocatedPerWork; allocated >= limit {
+				r.End = e.end
+			}
+			return e.end < r.End
+		})
+	}
+	end = r.End
+	t.eachChunk(r, false, func(n uint64, c *chunk) bool {
+		if work >= limit {
+			end = n * ChunkBlocks
+			return false
+		}
+		if work += ChunkBlocks; free {
+			work += runWork * (count(c.data&^(c.data<<1)) - 1)
+		}
+		return true
+	})
+	return end, work + allocated
 }
 
 // holes returns the parts of r that hold no data.

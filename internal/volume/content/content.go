@@ -58,8 +58,12 @@ type File struct {
 	Packed bool
 }
 
-// dense reports whether every block of f holds data.
-func (f *File) dense() bool { return f.Unwritten == 0 && f.Blocks == BlocksTo(f.Size) }
+// Dense reports whether every block of f holds data.
+func (f *File) Dense() bool { return f.Unwritten == 0 && f.Blocks == BlocksTo(f.Size) }
+
+// Simple reports whether f has no extents in packs and no allocated ranges, so that Remove takes
+// the same time for any size.
+func (f *File) Simple() bool { return !f.Packed && f.Unwritten == 0 }
 
 // Range is the blocks [First, End) of a file.
 type Range struct{ File, First, End uint64 }

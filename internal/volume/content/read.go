@@ -218,9 +218,9 @@ func (p *Plan) Patch(buf []byte) {
 func (t *Txn) Seek(f *File, first, end uint64, hole bool) uint64 {
 	found := end
 	switch {
-	case f.dense() && !hole:
+	case f.Dense() && !hole:
 		found = first
-	case f.dense():
+	case f.Dense():
 	case hole:
 		found = first
 		fallthrough

@@ -127,7 +127,7 @@ func (t *Txn) Unreserve(file uint64) {
 // allocated ranges.
 func (t *Txn) Trim(f *File) {
 	end := BlocksTo(f.Size)
-	if !f.dense() {
+	if !f.Dense() {
 		for _, hole := range t.holes(Range{f.ID, 0, end}) {
 			t.opBlocks(opPunch, hole)
 		}

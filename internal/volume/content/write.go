@@ -181,8 +181,12 @@ func (t *Txn) Truncate(f *File, size uint64) {
 }
 
 // Remove frees all content of f.
-func (t *Txn) Remove(f *File) {
-	t.drop(f, Range{f.ID, 0, BlocksTo(f.Size)})
+func (t *Txn) Remove(f *File) { t.RemoveRest(f, Range{f.ID, 0, BlocksTo(f.Size)}) }
+
+// RemoveRest is like Remove for a file that has no blocks outside r. It does not pass over the
+// records that were deleted there.
+func (t *Txn) RemoveRest(f *File, r Range) {
+	t.drop(f, r)
 	t.Ops = append(t.Ops, Op{kind: opRemove, object: f.ID})
 	*f = File{ID: f.ID}
 }

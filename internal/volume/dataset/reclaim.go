@@ -48,7 +48,7 @@ func (w *Worker) reclaimInode(root schema.Ino, epoch, previous uint64, at *txn.J
 	done = true
 	if n, errno := w.tx.Record(at.Ino); errno == nfsstatus.OK && n.Dataset == root && n.Versioned() {
 		m := w.files.Mapper(new(*n))
-		m.Budget, m.Paced = max(w.Budget, 1), true
+		m.Budget = max(w.Budget, 1)
 		done = w.reclaimVersions(&m, epoch, previous, at)
 		w.Budget = m.Budget
 		m.End()
@@ -97,7 +97,7 @@ func (w *Worker) reclaimVersions(m *filedata.Mapper, epoch, previous uint64, at 
 			if !ok {
 				return false
 			}
-			part := m.Afford(e)
+			part := m.Afford(e, filedata.Free)
 			if m.Release(part); part.End < e.End {
 				w.tx.Records.Set(v.Encode(), e.Clip(part.End, e.End).AppendBody(schema.AppendUvarints(nil, v.born)))
 				return false

@@ -54,7 +54,10 @@ func (fd *Files) CloneRange(c *schema.Cred, dst *schema.Inode, dstOff uint64, sr
 	if srcOff+length == src.Size && dstOff+length >= dst.Size {
 		blocks = content.BlocksTo(length)
 	}
-	blocks = fd.Reach(dst, dstOff/content.BlockBytes, fd.Reach(src, srcOff/content.BlockBytes, blocks, RequestExtents), RequestExtents)
+	if errno := fd.MayExtend(dst, dstOff+length); errno != nfsstatus.OK {
+		return nil, 0, errno
+	}
+	blocks = fd.Shareable(dst, dstOff/content.BlockBytes, src, srcOff/content.BlockBytes, blocks, RequestExtents)
 	if count = min(length, blocks*content.BlockBytes); count == 0 || count < length && !partial {
 		return nil, 0, nfsstatus.ErrNotSupp
 	}
@@ -68,7 +71,7 @@ func (fd *Files) CloneRange(c *schema.Cred, dst *schema.Inode, dstOff uint64, sr
 			lost = dst.Used
 		}
 		if errno := fd.tx.Space.CheckQuota(txn.Charge{N: dst, Usage: exportfs.Usage{Bytes: max(gained, lost) - lost}}); errno != nfsstatus.OK {
-			return nil, 0, errno
+			return nil, 0, fd.unlessTrimming(errno)
 		}
 	}
 	if errno := fd.tx.Clients.BreakDelegations(dst); errno != nfsstatus.OK {
@@ -83,15 +86,30 @@ func (fd *Files) CloneRange(c *schema.Cred, dst *schema.Inode, dstOff uint64, sr
 	return m, count, errno
 }
 
-// Reach returns how many of the given blocks of n, from first on, can be shared or cut by changing
-// about budget records. The range may extend beyond the file.
-func (fd *Files) Reach(n *schema.Inode, first, blocks uint64, budget int) uint64 {
+// Shareable returns how many of the given blocks ShareBlocks can share by changing about budget
+// records of each file.
+func (fd *Files) Shareable(dst *schema.Inode, to uint64, src *schema.Inode, from, blocks uint64, budget int) uint64 {
+	blocks = fd.reach(dst, to, blocks, budget, Count)
+	if entire(src, from, blocks) && fd.reach(src, from, blocks, budget, Refer) == blocks {
+		return blocks
+	}
+	return fd.reach(src, from, blocks, budget, Count)
+}
+
+// entire reports whether the given blocks of n are all that n.Used accounts for.
+func entire(n *schema.Inode, first, blocks uint64) bool {
+	return first == 0 && blocks >= content.BlocksTo(n.Size) && !n.Trimming
+}
+
+// reach returns how many of the given blocks of n, from first on, can be used by changing about
+// budget records. The range may extend beyond the file.
+func (fd *Files) reach(n *schema.Inode, first, blocks uint64, budget int, use Use) uint64 {
 	if n.Inline {
 		return blocks
 	}
 	m := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode), Budget: budget}
 	for e := range fd.eachExtent(n, first, min(first+blocks, content.BlocksTo(n.Size))) {
-		if part := m.Afford(e); part.End < e.End || m.Budget <= 0 {
+		if part := m.Afford(e, use); part.End < e.End || m.Budget <= 0 {
 			return part.End - first
 		}
 	}
@@ -104,7 +122,7 @@ func (fd *Files) usedIn(n *schema.Inode, first, blocks uint64) (bytes uint64) {
 	switch {
 	case first >= end:
 		return 0
-	case first == 0 && end == content.BlocksTo(n.Size) && !n.Trimming:
+	case entire(n, first, blocks):
 		return n.Used
 	}
 	m := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode)}
@@ -136,15 +154,25 @@ func (fd *Files) ShareBlocks(dst schema.Ino, to uint64, src *schema.Inode, from,
 	}
 	n = new(*n)
 	return n, fd.Remap(n, func(m *Mapper) {
+		counted := entire(src, from, blocks)
+		if counted {
+			n.Used += src.Used
+		}
 		// No quota would limit the records of extents that have only holes.
 		extents = slices.DeleteFunc(extents, func(e Extent) bool {
+			if counted && fd.SeekIn(m.owner(e), e, false) < e.End {
+				return false
+			}
 			taken := m.Taken(e)
-			n.Used += taken * content.BlockBytes
+			if !counted {
+				n.Used += taken * content.BlockBytes
+			}
 			return taken == 0
 		})
 		for _, e := range extents { // first, because the cut may drop other references to the same blocks
 			fd.recount(m.owner(e), e.Stored(), true)
 		}
+		m.parks = true
 		m.cut(to, to+blocks)
 		for _, e := range extents {
 			e.First, e.End = e.First-from+to, e.End-from+to

@@ -159,29 +159,31 @@ func (fd *Files) StorageOf(e Extent) *schema.Inode {
 	return n
 }
 
-// maxSeekExtents bounds the work of a SEEK. The rest of the file counts as data, which is always
-// allowed.
-const maxSeekExtents = 4096
+// maxSeekExtents and maxSeekBlocks bound the work of a SEEK: the extents, and the blocks of data in
+// storages that have holes. The rest of the file counts as data, which is always allowed.
+const maxSeekExtents, maxSeekBlocks = 4096, RequestExtents * countBlocks
 
 // seekBlock returns the first block of n from first on that is a hole if hole is true, or that
 // holds data if it is false, or else the end of the file.
 func (fd *Files) seekBlock(n *schema.Inode, first uint64, hole bool) uint64 {
-	end := content.BlocksTo(n.Size)
-	if f := n.File(); !n.Mapped && n.View == nil {
-		return fd.tx.Blocks.Seek(&f, first, end, hole)
-	}
-	if hole && n.Used == end*content.BlockBytes {
+	end, left := content.BlocksTo(n.Size), uint64(maxSeekBlocks)
+	if hole && !n.Trimming && n.Unwritten == 0 && n.Used == end*content.BlockBytes {
 		return end
 	}
 	at, seen := first, 0
 	for e := range fd.eachExtent(n, first, end) {
-		found := fd.SeekIn(fd.StorageOf(e), e, hole)
+		owner := fd.StorageOf(e)
+		if f := owner.File(); hole && !f.Dense() {
+			e = e.Clip(0, e.First+left)
+			left -= e.blocks()
+		}
+		found := fd.SeekIn(owner, e, hole)
 		switch seen++; {
 		case hole && at < e.First:
 			return at
 		case found < e.End:
 			return found
-		case seen == maxSeekExtents && hole:
+		case hole && (seen == maxSeekExtents || left == 0):
 			return end
 		case seen == maxSeekExtents:
 			return e.End

@@ -18,11 +18,36 @@ const (
 	allocateExtents = 16 * RequestExtents
 	// TrimExtents is the number that a truncation drops at once. A job drops the others.
 	TrimExtents = 64
-	// freeBlocks and countBlocks are the numbers of blocks that cost about as much as one extent to
-	// free, and to count in a storage that has holes.
-	freeBlocks  = 4096
-	countBlocks = 16384
+	// countBlocks is the number of blocks that cost about as much to count, in a storage that has
+	// holes, as it costs to change one extent.
+	countBlocks = 2048
+
+	// An extent that is too expensive to free at once is parked: it moves beyond the end of its
+	// file, to parkedFrom plus its address in the storage, where the job that trims files finds it.
+	// It is born at parkedBorn, so that no snapshot ever sees it.
+	parkedFrom = maxStorageBytes / content.BlockBytes
+	parkedBorn = math.MaxUint64
 )
+
+// freeBlocks returns the number of blocks that cost about as much to free as it costs to change one
+// extent. That is 2 MiB, and less in tests.
+func (fd *Files) freeBlocks() uint64 { return 2 * uint64(fd.tx.Base.StepRecords) }
+
+// freeable returns up to which block the entry can still afford to free the blocks r of f, and the
+// work that the caller must then add to fd.freed. An entry may free as much as a step of a job.
+func (fd *Files) freeable(f *content.File, r content.Range) (end, work uint64) {
+	limit := fd.freeBlocks() * uint64(fd.tx.Base.StepRecords) / 2
+	if fd.freed >= limit {
+		return r.First, 0
+	}
+	return fd.tx.Blocks.Weigh(f, r, true, limit-fd.freed)
+}
+
+// removable reports whether freeing e removes a storage, which takes the same time for any size.
+func removable(owner *schema.Inode, e Extent) bool {
+	f := owner.File()
+	return e.blocks() == content.BlocksTo(f.Size) && owner.Storage.Extra == 0 && f.Simple()
+}
 
 // Mapper changes the blocks of a mapped file. It changes a block in place only if the block is in
 // the file's own storage, and no snapshot or other extent refers to it.
@@ -33,11 +58,11 @@ type Mapper struct {
 	ds    *schema.Dataset
 	// others holds copies of the other inodes whose storage was used.
 	others []*schema.Inode
-	// Budget is the number of records that may still be changed. If paced is set, freeing blocks
-	// counts too.
+	// Budget is the number of records that may still be changed. Counting and freeing many blocks
+	// takes from it too.
 	Budget  int
-	Paced   bool
-	changes int // counts the calls of unset
+	parks   bool // cut parks the extents that the entry cannot afford to free
+	changes int  // counts the calls of unset
 }
 
 // Mapper returns a Mapper without a limit for n, which must be mapped.
@@ -142,21 +167,29 @@ func (m *Mapper) add(e Extent) {
 	m.set(e)
 }
 
-// Afford returns as much of the start of e as the budget allows to free or to share, and at least
-// one block.
-func (m *Mapper) Afford(e Extent) Extent {
+// Use is what is to be done with the blocks of an extent.
+type Use int
+
+// The values of Use.
+const (
+	Refer Use = iota // only their references change
+	Count            // it must also be known how many of them hold data
+	Free
+)
+
+// Afford returns as much of the start of e as the budget allows to use, and at least one block.
+func (m *Mapper) Afford(e Extent, use Use) Extent {
 	owner, before := m.owner(e), m.Budget
 	m.Budget--
 	f, unit := owner.File(), uint64(countBlocks)
-	whole := e.blocks() == content.BlocksTo(f.Size)
-	cheap := whole || f.Unwritten == 0 && f.Blocks == content.BlocksTo(f.Size)
-	if m.Paced {
-		unit, cheap = freeBlocks, whole && owner.Storage.Extra == 0
+	cheap := use == Refer || f.Dense() || e.blocks() == content.BlocksTo(f.Size) && f.Unwritten == 0
+	if use == Free {
+		unit, cheap = m.files.freeBlocks(), removable(owner, e)
 	}
 	if !cheap && e.blocks() > unit {
-		data := m.files.SeekIn(owner, e, false)
-		e = e.Clip(0, data+uint64(max(m.Budget, 1))*unit)
-		m.Budget -= int((e.End - data) / unit)
+		end, work := m.tx.Blocks.Weigh(&f, e.Stored(), use == Free, uint64(max(m.Budget, 1))*unit)
+		e = e.Clip(0, e.First+end-e.At)
+		m.Budget -= int(work / unit)
 	}
 	limit := max(m.Budget, 1)
 	shares := m.files.Shares(owner, e.Stored(), limit)
@@ -176,11 +209,20 @@ func (m *Mapper) cut(first, end uint64) (next uint64) {
 			if m.Budget <= 0 {
 				return first
 			}
-			part := m.Afford(e.Clip(first, end))
-			if m.cutPart(e, part); part.End < min(e.End, end) {
-				return part.End
+			part := e.Clip(first, end)
+			switch {
+			case m.ds.Sees(e.born):
+				part = m.Afford(part, Count)
+				m.cutPart(e, part)
+			case m.parks && m.mayPark(part):
+				m.freeOrPark(e, part)
+			default:
+				part = m.Afford(part, Free)
+				m.cutPart(e, part)
 			}
-			first = part.End
+			if first = part.End; first < min(e.End, end) {
+				return first
+			}
 		}
 		if len(page) < limit {
 			break
@@ -189,14 +231,62 @@ func (m *Mapper) cut(first, end uint64) (next uint64) {
 	return end
 }
 
-// cutPart removes a part of the current extent e. A snapshot that sees it takes over its blocks.
-func (m *Mapper) cutPart(e, part Extent) {
+// parked returns e as it is parked.
+func (e Extent) parked() Extent {
+	return Extent{First: parkedFrom + e.At, End: parkedFrom + e.At + e.blocks(), File: e.File, At: e.At, born: parkedBorn}
+}
+
+// mayPark reports whether a part of a current extent has a place to be parked, and needs one.
+func (m *Mapper) mayPark(part Extent) bool {
+	if part.Patch != nil || removable(m.owner(part), part) || max(part.Stored().End, content.BlocksTo(m.N.Size)) > parkedFrom {
+		return false
+	}
+	to := part.parked() // an extent of another storage may be there
+	return !m.N.Trimming || len(m.files.liveExtents(m.N.Ino, to.First, to.End, 1)) == 0
+}
+
+// freeOrPark frees as much of a part of the current extent e as the entry can afford, and parks the
+// rest, which counts as used by the file until it is freed.
+func (m *Mapper) freeOrPark(e, part Extent) {
+	f := m.owner(part).File()
+	end, work := m.files.freeable(&f, part.Stored())
+	m.files.freed += max(work, m.files.freeBlocks())
+	now := part.Clip(0, part.First+end-part.At)
+	if now.blocks() > 0 {
+		now = m.Afford(now, Refer)
+	} else {
+		m.Budget, m.files.effort = m.Budget-1, m.files.effort+1
+	}
+	m.remove(e, part)
+	if now.blocks() > 0 {
+		m.N.Used -= m.Taken(now) * content.BlockBytes
+		m.Release(now)
+	}
+	if now.End < part.End {
+		m.set(part.Clip(now.End, part.End).parked())
+		m.startTrim()
+	}
+}
+
+// startTrim leaves the extents beyond the end of the file to a job.
+func (m *Mapper) startTrim() {
+	m.N.Trimming = true
+	m.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTrim, Dataset: m.N.Ino})
+}
+
+// remove replaces the record of the current extent e by those of what is not in part.
+func (m *Mapper) remove(e, part Extent) {
 	m.unset(e)
 	for _, rest := range [...]Extent{e.Clip(0, part.First), e.Clip(part.End, content.MaxBlocks)} {
 		if rest.blocks() > 0 {
 			m.set(rest)
 		}
 	}
+}
+
+// cutPart removes a part of the current extent e. A snapshot that sees it takes over its blocks.
+func (m *Mapper) cutPart(e, part Extent) {
+	m.remove(e, part)
 	bytes := m.Taken(part) * content.BlockBytes
 	if m.N.Used -= bytes; !m.ds.Sees(e.born) {
 		m.Release(part)
@@ -211,7 +301,7 @@ func (m *Mapper) Release(e Extent) {
 	owner := m.owner(e)
 	unused, f := m.files.recount(owner, e.Stored(), false), owner.File()
 	if owner.Storage.Refs == 0 {
-		m.tx.Blocks.Remove(&f)
+		m.tx.Blocks.RemoveRest(&f, e.Stored())
 	} else {
 		for _, r := range unused {
 			m.tx.Blocks.Punch(&f, r.First*content.BlockBytes, min(r.End*content.BlockBytes, f.Size))
@@ -366,7 +456,7 @@ func (m *Mapper) punch(off, end uint64) (done bool) {
 		return true
 	}
 	m.zeroPart(last*content.BlockBytes, end)
-	m.Budget = RequestExtents
+	m.Budget, m.parks = RequestExtents, true
 	return m.cut(first, last) == last
 }
 
@@ -377,16 +467,15 @@ func (m *Mapper) resize(size uint64) {
 		return
 	}
 	m.zeroPart(size, min(old, schema.RoundUp(size, content.BlockBytes)))
-	m.Budget = TrimExtents
-	if m.Trim(0); m.N.Trimming {
-		m.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTrim, Dataset: m.N.Ino})
+	end := content.BlocksTo(old)
+	if m.Budget, m.parks = TrimExtents, end <= parkedFrom; m.cut(content.BlocksTo(size), end) < end {
+		m.startTrim()
 	}
 }
 
 // Trim drops extents beyond the end of the file, which has none there before the block from. It
 // returns where to continue if the file is still being trimmed afterwards.
 func (m *Mapper) Trim(from uint64) (next uint64) {
-	m.Paced = true
 	next = m.cut(max(from, content.BlocksTo(m.N.Size)), content.MaxBlocks)
 	m.N.Trimming = next < content.MaxBlocks
 	return next

@@ -20,8 +20,9 @@ type Files struct {
 	BytesRead uint32
 	// Damage is the first read that met damaged or missing blocks.
 	Damage  *BlockError
-	effort  int // the records that mappers have changed or looked at
-	opsDone int // tx.Blocks.Ops[:opsDone] have run
+	effort  int    // the records that mappers have changed or looked at
+	freed   uint64 // see freeable
+	opsDone int    // tx.Blocks.Ops[:opsDone] have run
 }
 
 // NewFiles returns the Files of a transaction, of which there must be only one.
@@ -53,6 +54,32 @@ func (fd *Files) frozen(n *schema.Inode) bool {
 
 // inPlace reports whether the blocks of n can be changed without a mapper.
 func (fd *Files) inPlace(n *schema.Inode) bool { return !n.Mapped && !fd.frozen(n) }
+
+// freesInPlace reports whether the blocks of n that [off, end) touches can be freed without a
+// mapper, and if so counts them. A mapper leaves them to a job if they are too many.
+func (fd *Files) freesInPlace(n *schema.Inode, off, end uint64) bool {
+	if !fd.inPlace(n) {
+		return false
+	}
+	f, r := n.File(), content.Range{File: uint64(n.Ino), First: off / content.BlockBytes, End: content.BlocksTo(end)}
+	reached, work := fd.freeable(&f, r)
+	if reached == r.End {
+		fd.freed += work
+	}
+	return reached == r.End
+}
+
+// MayExtend returns ErrDelay if n cannot grow to size yet, because a job has still to drop the
+// extents that a truncation has left there.
+func (fd *Files) MayExtend(n *schema.Inode, size uint64) nfsstatus.Status {
+	if first, end := content.BlocksTo(n.Size), content.BlocksTo(size); n.Trimming && first < end && len(fd.liveExtents(n.Ino, first, end, 1)) > 0 {
+		return nfsstatus.ErrDelay
+	}
+	return nfsstatus.OK
+}
+
+// Effort returns about the number of records that the transaction has spent on extents.
+func (fd *Files) Effort() int { return fd.effort }
 
 // changeBlocks calls change with the blocks of n, which must be an unpublished copy that can be
 // changed in place. The content of an inline file is first moved to a block.
@@ -89,8 +116,11 @@ func (fd *Files) Write(c *schema.Cred, n *schema.Inode, off uint64, data []byte)
 	if limit := max(fd.MaxFile(), n.Size); off > limit || uint64(len(data)) > limit-off {
 		return nil, nfsstatus.ErrFBig
 	}
-	if errno := fd.mayGrow(n, off, off+uint64(len(data))); errno != nfsstatus.OK {
+	if errno := fd.MayExtend(n, off+uint64(len(data))); errno != nfsstatus.OK {
 		return nil, errno
+	}
+	if errno := fd.mayGrow(n, off, off+uint64(len(data))); errno != nfsstatus.OK {
+		return nil, fd.unlessTrimming(errno)
 	}
 	if errno := fd.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
 		return nil, errno
@@ -134,6 +164,15 @@ func (fd *Files) mayGrow(n *schema.Inode, off, end uint64) nfsstatus.Status {
 	return fd.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: used}})
 }
 
+// unlessTrimming returns the error for a lack of space, or ErrDelay while a job frees the blocks of
+// a file. A client that has removed or truncated a file can thus count on its space.
+func (fd *Files) unlessTrimming(errno nfsstatus.Status) nfsstatus.Status {
+	if _, _, found := fd.tx.Jobs.First(schema.JobKey{Kind: schema.JobTrim}, schema.JobKey{Kind: schema.JobTrim + 1}); found {
+		return nfsstatus.ErrDelay
+	}
+	return errno
+}
+
 // WritableFile returns the current version of n, or an error if the Tx cannot make changes or n is
 // not a regular file.
 func (fd *Files) WritableFile(n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
@@ -148,7 +187,7 @@ func (fd *Files) WritableFile(n *schema.Inode) (*schema.Inode, nfsstatus.Status)
 		return nil, nfsstatus.ErrIsDir
 	case n.Type != schema.TypeFile:
 		return nil, nfsstatus.ErrInval
-	case n.Trimming, fd.effort > RequestExtents && !fd.tx.Internal: // a compound can have many operations
+	case fd.effort > RequestExtents && !fd.tx.Internal: // a compound can have many operations
 		return nil, nfsstatus.ErrDelay
 	case !fd.inPlace(n) && n.File().Size > maxStorageBytes:
 		return nil, nfsstatus.ErrFBig
@@ -176,10 +215,10 @@ func (fd *Files) writeInline(n *schema.Inode, off uint64, data []byte) nfsstatus
 	return nfsstatus.OK
 }
 
-// Resize truncates or extends n, which must be an unpublished copy. It must not be extended while
-// it is being trimmed.
+// Resize truncates or extends n, which must be an unpublished copy. It must not be extended unless
+// MayExtend allows it.
 func (fd *Files) Resize(n *schema.Inode, size uint64) {
-	switch {
+	switch f := n.File(); {
 	case size == n.Size:
 	case n.Inline && size <= schema.InlineBytes:
 		old, errno := fd.tx.InlineContent(n)
@@ -189,10 +228,9 @@ func (fd *Files) Resize(n *schema.Inode, size uint64) {
 		b := make([]byte, size)
 		copy(b, old)
 		fd.setContent(n, b)
-	case !fd.inPlace(n):
+	case !fd.inPlace(n), size < n.Size && (size > 0 || !f.Simple()) && !fd.freesInPlace(n, size, n.Size):
 		fd.Remap(n, func(m *Mapper) { m.resize(size) })
 	case size == 0:
-		f := n.File()
 		fd.tx.Blocks.Remove(&f)
 		n.SetFile(&f)
 		n.Inline = true
@@ -216,20 +254,23 @@ func (fd *Files) Allocate(c *schema.Cred, n *schema.Inode, off, length uint64) (
 		return nil, nfsstatus.ErrFBig
 	}
 	end := off + length
+	if errno := fd.MayExtend(n, end); errno != nfsstatus.OK {
+		return nil, errno
+	}
 	if n.Mapped {
-		if n.Used == schema.RoundUp(n.Size, content.BlockBytes) { // there are no holes to look for
+		if !n.Trimming && n.Used == schema.RoundUp(n.Size, content.BlockBytes) { // there are no holes to look for
 			off = max(off, min(n.Size, end-1))
 		}
-		if first, blocks := off/content.BlockBytes, content.BlocksTo(end)-off/content.BlockBytes; fd.Reach(n, first, blocks, allocateExtents) < blocks {
+		if first, blocks := off/content.BlockBytes, content.BlocksTo(end)-off/content.BlockBytes; fd.reach(n, first, blocks, allocateExtents, Refer) < blocks {
 			return nil, nfsstatus.ErrInval // after ErrNotSupp, Linux would never try ALLOCATE again on that mount
 		}
 	}
 	bytes, _ := fd.Needs(n, off, end)
 	if errno := fd.tx.Space.Admit(bytes, n); errno != nfsstatus.OK {
-		return nil, errno
+		return nil, fd.unlessTrimming(errno)
 	}
 	if errno := fd.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: bytes}}); errno != nfsstatus.OK {
-		return nil, errno
+		return nil, fd.unlessTrimming(errno)
 	}
 	if !txn.Within(fd.tx.Space.Room.Share, fd.tx.State.Used, bytes) {
 		fd.tx.Base.Claim.Store(bytes)
@@ -315,7 +356,7 @@ func (fd *Files) Punch(n *schema.Inode, off, end uint64) (done bool, errno nfsst
 			fd.setContent(n, b)
 		}
 		return true, errno
-	case fd.inPlace(n):
+	case fd.freesInPlace(n, off, end):
 		return true, fd.changeBlocks(n, func(f *content.File) { fd.tx.Blocks.Punch(f, off, end) })
 	}
 	errno = fd.Remap(n, func(m *Mapper) { done = m.punch(off, end) })

@@ -60,7 +60,7 @@ func (t *Tree) SetAttr(c *schema.Cred, n *schema.Inode, attr SetAttr, canWrite b
 	if errno := cmp.Or(errno, t.checkACLSpace(n, &attr, grows), t.checkSetAttrQuota(c, n, &attr)); errno != nfsstatus.OK {
 		return nil, errno
 	}
-	if attr.Size != nil && *attr.Size > n.Size && n.Trimming {
+	if attr.Size != nil && t.files.MayExtend(n, *attr.Size) != nfsstatus.OK {
 		return nil, nfsstatus.ErrDelay
 	}
 	if errno := t.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {

@@ -103,7 +103,7 @@ type Inode struct {
 	Mapped bool
 	// Remnant means that the file is gone, and the record remains for its versions or its storage.
 	Remnant bool
-	// Trimming means that a job is dropping the extents beyond Size.
+	// Trimming means that a job is dropping the extents beyond Size, which still count in Used.
 	Trimming bool
 	Storage  Storage // only if mapped
 	View     *View   // nil unless this is a version that a snapshot sees

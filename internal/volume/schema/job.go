@@ -11,7 +11,7 @@ type JobKind uint8
 
 const (
 	// JobTrim drops the extents beyond the end of the file dataset. It comes first, because writes
-	// to that file wait for it.
+	// may wait for it.
 	JobTrim     JobKind = 0
 	JobReclaim  JobKind = 1 // frees or passes on the versions of the deleted snapshot n
 	JobAssign   JobKind = 2 // empties the dataset's QueueAssign

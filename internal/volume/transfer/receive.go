@@ -105,7 +105,7 @@ func (in *receiver) setInode(c *Change) *schema.Refusal {
 		in.tx.State.NextIno++
 	case n.Type != a.Type:
 		return in.misfit(c, "has another type")
-	case n.Trimming:
+	case in.files.MayExtend(n, a.Size) != nfsstatus.OK:
 		return in.outcome(c, nfsstatus.ErrDelay)
 	default:
 		if r := in.outcome(c, in.tx.Clients.BreakDelegations(n)); r != nil {
@@ -114,7 +114,7 @@ func (in *receiver) setInode(c *Change) *schema.Refusal {
 		n = new(*n)
 	}
 	if c.Fresh && n.Type == schema.TypeFile && n.Size > 0 {
-		if in.files.Resize(n, 0); n.Trimming {
+		if in.files.Resize(n, 0); in.files.MayExtend(n, a.Size) != nfsstatus.OK {
 			in.tx.Revise(n)
 			return in.outcome(c, nfsstatus.ErrDelay)
 		}
@@ -179,7 +179,7 @@ func (in *receiver) setData(c *Change) *schema.Refusal {
 		n = new(*n)
 		errno = in.files.WriteData(n, c.Off, c.Data)
 	default:
-		blocks := in.files.Reach(c.source, first, content.BlocksTo(c.Len), txn.StepRecords)
+		blocks := in.files.Shareable(n, first, c.source, first, content.BlocksTo(c.Len), txn.StepRecords)
 		c.Len = min(c.Len, blocks*content.BlockBytes)
 		n, errno = in.files.ShareBlocks(n.Ino, first, c.source, first, blocks)
 	}

@@ -296,7 +296,9 @@ func (tr *Runner) Continue(w *dataset.Worker, root schema.Ino) (done bool, r *sc
 		return true, nil
 	}
 	d.emit = func(c *Change) bool {
+		before := tr.files.Effort()
 		r = in.apply(c)
+		d.budget -= (tr.files.Effort() - before) / 4 // the differ has counted a change of few extents
 		return r == nil
 	}
 	done = d.run()

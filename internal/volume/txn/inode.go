@@ -119,7 +119,8 @@ func (tx *Tx) put(n *schema.Inode) {
 // ChangeQuietly records a copy of n whose records have changed in a way that neither clients nor
 // snapshots can see. A remnant goes with its last record.
 func (tx *Tx) ChangeQuietly(n *schema.Inode) {
-	if n.Remnant && !n.Trimming && n.Storage.Refs == 0 && !tx.HasVersions(n) {
+	// If only the last step of a job looked for versions, it would pass over all that it deleted.
+	if n.Remnant && !tx.HasVersions(n) && !n.Trimming && n.Storage.Refs == 0 {
 		tx.Erase(n.Ino)
 		return
 	}

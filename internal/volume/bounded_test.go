@@ -1,0 +1,277 @@
+//go:build !race
+
+package volume
+
+import (
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume/audit"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
+)
+
+// meteredStore discards file data, and counts the records that are read and changed.
+type meteredStore struct {
+	withoutData
+	records int
+}
+
+func (s *meteredStore) Get(key []byte) ([]byte, error) {
+	s.records++
+	return s.Store.Get(key)
+}
+
+func (s *meteredStore) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
+	return s.Store.Scan(lo, hi, func(key, value []byte) bool { s.records++; return fn(key, value) })
+}
+
+func (s *meteredStore) Commit(b *store.Batch) error {
+	s.records += len(b.Ops)
+	return s.Store.Commit(b)
+}
+
+func (*meteredStore) AllocateObject(uint64, int64, int64) error { return nil }
+
+// hugeSite has the file /a/f, and notes the most expensive entry.
+type hugeSite struct {
+	diskSite
+	meter   *meteredStore
+	size    uint64
+	records int
+	cpu     time.Duration
+}
+
+const hugePiece = content.ChunkBlocks * content.BlockBytes
+
+// hugeShapes are the ways to fill a piece of a file, so that each piece has records of its own.
+var hugeShapes = []struct {
+	name string
+	fill func(tx *Tx, n *Inode, off uint64, block []byte) (*Inode, Errno)
+}{
+	{"sparse", func(tx *Tx, n *Inode, off uint64, block []byte) (*Inode, Errno) {
+		tx.Files.Bulk = nil
+		return tx.Files.Write(nil, n, off, block)
+	}},
+	{"packed", func(tx *Tx, n *Inode, off uint64, block []byte) (*Inode, Errno) {
+		return tx.Files.Write(nil, n, off, block)
+	}},
+	{"allocated", func(tx *Tx, n *Inode, off uint64, block []byte) (*Inode, Errno) {
+		return tx.Files.Allocate(nil, n, off, uint64(len(block)))
+	}},
+}
+
+func newHugeSite(t testing.TB, s store.Store, shape int, pieces uint64) *hugeSite {
+	h := &hugeSite{meter: &meteredStore{withoutData: withoutData{s}}, size: pieces * hugePiece}
+	h.harness = &harness{t: t, store: h.meter, packs: &testPacks{}}
+	h.open()
+	h.apply(EntryExports, schema.EncodeExports([]ExportSpec{{Path: "/a"}}))
+	h.finish()
+	h.request("/a", func(tx *Tx, dir *Inode) Errno {
+		n := must(t)(tx.Tree.Create(nil, dir, "f", TypeFile, namespace.CreateAttr{}))
+		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &h.size}, false))
+	})
+	bulk := make([]byte, packSlotBytes)
+	for off := uint64(0); off < h.size; {
+		h.request("/a/f", func(tx *Tx, n *Inode) Errno {
+			tx.meta.Entry, tx.Files.Bulk = bulk, bulk
+			for at := 0; at < len(bulk) && off < h.size; at, off = at+content.BlockBytes, off+hugePiece {
+				n = must(t)(hugeShapes[shape].fill(tx, n, off, bulk[at:][:content.BlockBytes]))
+			}
+			return OK
+		})
+	}
+	check(t, s.FlushMeta(t.Context()))
+	h.records, h.cpu = 0, 0
+	return h
+}
+
+func (h *hugeSite) measure(entry func()) {
+	records, cpu := h.meter.records, threadTime(h.t)
+	entry()
+	h.records, h.cpu = max(h.records, h.meter.records-records), max(h.cpu, threadTime(h.t)-cpu)
+}
+
+// try makes a request for the file at a path.
+func (h *hugeSite) try(path string, op func(tx *Tx, n *Inode) Errno) (errno Errno) {
+	h.measure(func() { h.do(func(tx *Tx) { errno = op(tx, must(h.t)(lookupPath(tx, path))) }) })
+	return errno
+}
+
+// request makes a request that must succeed without waiting.
+func (h *hugeSite) request(path string, op func(tx *Tx, n *Inode) Errno) {
+	h.t.Helper()
+	must(h.t)(nil, h.try(path, op))
+}
+
+func (h *hugeSite) command(c dataset.Command) {
+	h.measure(func() { h.apply(EntryDataset, c.Encode()) })
+}
+
+func (h *hugeSite) finish() {
+	for h.v.HasWork() {
+		h.measure(func() { h.apply(EntryWork, nil) })
+	}
+}
+
+func (h *hugeSite) write(off uint64) Errno {
+	return h.try("/a/f", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Write(nil, n, off, []byte{1})) })
+}
+
+func (h *hugeSite) truncate(size uint64) {
+	h.request("/a/f", func(tx *Tx, n *Inode) Errno {
+		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, false))
+	})
+}
+
+func (h *hugeSite) punch() Errno {
+	return h.try("/a/f", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Deallocate(nil, n, hugePiece, h.size)) })
+}
+
+func (h *hugeSite) remove() {
+	h.request("/a", func(tx *Tx, n *Inode) Errno { return tx.Tree.Remove(nil, n, "f", namespace.RemoveAny) })
+}
+
+func (h *hugeSite) deleteSnapshot() {
+	h.finish()
+	h.command(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/a", Name: "s"}})
+}
+
+// hugeOperation returns the number of blocks that are left in the end.
+type hugeOperation struct {
+	name string
+	run  func(h *hugeSite) (blocks uint64)
+}
+
+var hugeOperations = []hugeOperation{
+	{"remove", func(h *hugeSite) uint64 { h.remove(); return 0 }},
+	{"truncate", func(h *hugeSite) uint64 {
+		h.truncate(h.size / 2)
+		must(h.t)(nil, h.write(h.size-1))
+		return h.size/2/hugePiece + 1
+	}},
+	{"rewrite", func(h *hugeSite) uint64 {
+		h.truncate(0)
+		h.truncate(h.size)
+		must(h.t)(nil, h.write(0))
+		h.snapshot("s") // it must not keep what was truncated
+		return 1
+	}},
+	{"punch", func(h *hugeSite) uint64 {
+		must(h.t)(nil, h.punch())
+		must(h.t)(nil, h.write(h.size-1))
+		return 2
+	}},
+	{"delete-snapshot", func(h *hugeSite) uint64 {
+		h.snapshot("s")
+		h.remove()
+		h.deleteSnapshot()
+		return 0
+	}},
+	{"clone-export", func(h *hugeSite) uint64 {
+		must(h.t)(nil, h.write(h.size))
+		h.snapshot("s")
+		must(h.t)(nil, h.write(h.size+hugePiece))
+		h.command(dataset.Command{Clone: &dataset.Clone{Path: "/a", Name: "s", To: "/b", ID: "c"}})
+		must(h.t)(nil, h.write(h.size+2*hugePiece)) // the clients of the source do not wait
+		return h.size/hugePiece + 3
+	}},
+}
+
+// TestHugeFiles checks that no entry handles all records of a file, and that no request waits for
+// the job that does.
+func TestHugeFiles(t *testing.T) {
+	const pieces, most = 24_000, 12_000
+	for shape := range hugeShapes {
+		filled := store.NewMem()
+		newHugeSite(t, filled, shape, pieces)
+		for _, op := range hugeOperations {
+			t.Run(hugeShapes[shape].name+"/"+op.name, func(t *testing.T) {
+				var b store.Batch
+				check(t, filled.Scan(nil, nil, func(key, value []byte) bool { b.Set(key, value); return true }))
+				h := &hugeSite{meter: &meteredStore{withoutData: withoutData{store.NewMem()}}, size: pieces * hugePiece}
+				check(t, h.meter.Commit(&b))
+				h.harness = &harness{t: t, store: h.meter, packs: &testPacks{}}
+				h.open()
+				want := op.run(h)
+				if h.finish(); h.records > most {
+					t.Errorf("an entry has read and changed %d records, want at most %d", h.records, most)
+				}
+				_, err := audit.Structure(h.store, schema.HashName)
+				check(t, err)
+				if used, _ := h.v.Usage(); used/content.BlockBytes < want || used/content.BlockBytes > want+4 {
+					t.Errorf("%d blocks are used, want %d and a few records", used/content.BlockBytes, want)
+				}
+			})
+		}
+	}
+}
+
+// TestSpaceOfHugeFile checks that a client can count on the space of a file that it has removed.
+func TestSpaceOfHugeFile(t *testing.T) {
+	const pieces = 8 * txn.StepRecords * txn.StepRecords / content.ChunkBlocks
+	h := newHugeSite(t, store.NewMem(), 1, pieces)
+	h.room.Ceiling, _ = h.v.Usage()
+	h.remove()
+	h.request("/a", func(tx *Tx, n *Inode) Errno {
+		return second(tx.Tree.Create(nil, n, "f", TypeFile, namespace.CreateAttr{}))
+	})
+	allocate := func(blocks uint64) Errno {
+		return h.try("/a/f", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Allocate(nil, n, 0, blocks*content.BlockBytes)) })
+	}
+	during := allocate(pieces)
+	h.finish()
+	if after, more := allocate(pieces), allocate(pieces+1); during != ErrDelay || after != OK || more != ErrNoSpace {
+		t.Errorf("got %v during the job, %v after it, and %v for more space", during, after, more)
+	}
+}
+
+// hugeRequests must count blocks before they can reply, and do a part of their work if there are
+// too many.
+var hugeRequests = []hugeOperation{
+	{"punch-in-snapshot", func(h *hugeSite) uint64 {
+		for h.snapshot("s"); h.punch() == ErrDelay; {
+		}
+		return 0
+	}},
+	{"copy", func(h *hugeSite) uint64 {
+		h.request("/a", func(tx *Tx, dir *Inode) Errno {
+			dst := must(h.t)(tx.Tree.Create(nil, dir, "g", TypeFile, namespace.CreateAttr{}))
+			_, _, errno := tx.Files.CloneRange(nil, dst, 0, must(h.t)(lookupPath(tx, "/a/f")), hugePiece, 0, true)
+			return errno
+		})
+		return 0
+	}},
+}
+
+// BenchmarkHugeFiles reports the most expensive entry for files with as many records as 64 GiB of
+// data have. The store discards the data, so the host's work is not included.
+func BenchmarkHugeFiles(b *testing.B) {
+	for shape := range hugeShapes {
+		for _, op := range slices.Concat(hugeOperations, hugeRequests) {
+			b.Run(hugeShapes[shape].name+"/"+op.name, func(b *testing.B) {
+				runtime.LockOSThread()
+				defer runtime.UnlockOSThread()
+				for b.Loop() {
+					s, err := diskstore.Open(b.TempDir(), diskstore.Options{})
+					check(b, err)
+					h := newHugeSite(b, s, shape, 64<<30/hugePiece)
+					first := h.v.Applied()
+					op.run(h)
+					h.finish()
+					b.ReportMetric(h.cpu.Seconds()*1e3, "longest-cpu-ms")
+					b.ReportMetric(float64(h.records), "most-records")
+					b.ReportMetric(float64(h.v.Applied()-first), "entries")
+					check(b, s.Close())
+				}
+			})
+		}
+	}
+}
