@@ -150,6 +150,7 @@ func (tx *Tx) Status() nfsstatus.Status {
 
 // Corrupt records that a record cannot be decoded, or contradicts another.
 func (tx *Tx) Corrupt(what string, key []byte) nfsstatus.Status {
+	tx.Status() // a failed read makes records look absent, and is then the cause to report
 	return tx.Fail("read "+what, fmt.Errorf("%w: key %x", content.ErrCorrupt, key))
 }
 
