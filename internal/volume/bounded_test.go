@@ -3,6 +3,8 @@
 package volume
 
 import (
+	"context"
+	"math"
 	"runtime"
 	"slices"
 	"testing"
@@ -230,6 +232,60 @@ func TestSpaceOfHugeFile(t *testing.T) {
 	h.finish()
 	if after, more := allocate(pieces), allocate(pieces+1); during != ErrDelay || after != OK || more != ErrNoSpace {
 		t.Errorf("got %v during the job, %v after it, and %v for more space", during, after, more)
+	}
+}
+
+// lockWatcher is a context that notes the most records that were read between two calls of Err,
+// which Catalog.Frees makes once for each hold of the volume's lock.
+type lockWatcher struct {
+	context.Context
+	meter *meteredStore
+	most  int
+}
+
+func (w *lockWatcher) Err() error {
+	w.most, w.meter.records = max(w.most, w.meter.records), 0
+	return nil
+}
+
+// TestFreesOfHugeFile checks that a long extent is counted in parts.
+func TestFreesOfHugeFile(t *testing.T) {
+	const pieces, most = 24_000, 12_000
+	h := newHugeSite(t, store.NewMem(), 0, pieces)
+	h.snapshot("s")
+	h.truncate(0)
+	must(t)(nil, h.write(hugePiece))
+	h.meter.records = 0
+	w := &lockWatcher{Context: t.Context(), meter: h.meter}
+	bytes, err := h.v.catalog.Frees(w, "/a", []string{"s"}, math.MaxUint64)
+	if check(t, err); bytes/content.BlockBytes != pieces || w.most > most {
+		t.Errorf("got %d blocks, and %d records in one hold; want %d, and at most %d", bytes/content.BlockBytes, w.most, pieces, most)
+	}
+}
+
+// TestSeekInHugeFile checks that a SEEK finds a near hole, and does not read all records to find a
+// distant one.
+func TestSeekInHugeFile(t *testing.T) {
+	const dataBytes = 24 << 30
+	meter := &meteredStore{withoutData: withoutData{store.NewMem()}}
+	h := newHarness(t, meter)
+	var ino Ino
+	h.do(func(tx *Tx) {
+		n := *must(t)(tx.Tree.Create(nil, h.inodeIn(tx, RootIno), "f", TypeFile, namespace.CreateAttr{}))
+		f := content.File{ID: uint64(n.Ino), Size: 2 * dataBytes}
+		tx.meta.Blocks.Adopt(&f, 0, dataBytes)
+		n.SetFile(&f)
+		tx.meta.Touch(&n)
+		ino = n.Ino
+	})
+	for off, want := range map[uint64]uint64{0: 2 * dataBytes, dataBytes / 2: dataBytes} {
+		meter.records = 0
+		h.v.View(func(tx *Tx) {
+			at, _, errno := tx.Files.Seek(h.inodeIn(tx, ino), off, true)
+			if at != want || errno != OK || meter.records > dataBytes/hugePiece*3/4 {
+				t.Errorf("from %d: got %d, %v after %d records; want %d", off, at, errno, meter.records, want)
+			}
+		})
 	}
 }
 

@@ -222,6 +222,7 @@ func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enou
 			kept = s.Index
 			continue
 		}
+		block := uint64(0) // where to continue in the extent from
 		for from, done := (schema.VersionKey{Epoch: s.Index}), false; !done && err == nil && (bytes < enough || examined < maxExamined); {
 			err = cat.inspect(func(tx *txn.Tx, dm *Manager) error {
 				next := tx.ChangedPage(ds.Root, s.Index, from.Ino, 1)
@@ -231,17 +232,24 @@ func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enou
 				if next[0] != from.Ino {
 					from = schema.VersionKey{Ino: next[0], Epoch: s.Index}
 				}
-				lo := from
-				from = schema.VersionKey{Ino: lo.Ino + 1, Epoch: s.Index}
+				lo, first := from, block
+				from, block = schema.VersionKey{Ino: lo.Ino + 1, Epoch: s.Index}, 0
 				tx.ScanVersions(lo, schema.VersionKey{Ino: lo.Ino, Epoch: s.Index + 1}, func(k schema.VersionKey, born uint64, body []byte) bool {
-					if examined++; examined%txn.ListPage == 0 { // Apply waits meanwhile
-						from = k
+					if k != lo {
+						first = 0
+					}
+					if examined++; examined%txn.ListPage == 0 || dm.files.Effort() >= txn.ListPage { // Apply waits meanwhile
+						from, block = k, first
 						return false
 					}
 					if kept == 0 || born > kept {
-						bytes += dm.files.Unshared(k, born, body)
+						var more uint64
+						more, block = dm.files.Unshared(k, born, body, first, txn.ListPage)
+						if bytes += more; block != 0 {
+							from = k
+						}
 					}
-					return true
+					return block == 0
 				})
 				return ctx.Err()
 			})

@@ -269,20 +269,28 @@ func (fd *Files) recount(owner *schema.Inode, r content.Range, add bool) (unused
 	return unused
 }
 
-// Unshared returns the bytes of a version, and of the blocks to which nothing else refers.
-func (fd *Files) Unshared(k schema.VersionKey, born uint64, body []byte) uint64 {
+// Unshared returns the bytes of a version, and of the blocks to which nothing else refers. It
+// counts the blocks of an extent from the block from on, until the transaction's Effort reaches
+// budget. next is where to continue, or 0 at the end of the version.
+func (fd *Files) Unshared(k schema.VersionKey, born uint64, body []byte, from uint64, budget int) (bytes, next uint64) {
 	if k.Kind != schema.VersionExtent {
-		return schema.VersionCost(body)
+		return schema.VersionCost(body), 0
 	}
 	e, ok := fd.DecodeExtent(k, born, body)
 	owner, errno := fd.tx.Record(e.File)
-	if !ok || errno != nfsstatus.OK {
-		return 0
+	if !ok || errno != nfsstatus.OK || from >= e.End {
+		return 0, 0
+	}
+	m := Mapper{tx: fd.tx, files: fd, N: owner, Budget: budget - fd.effort}
+	if e = m.Afford(e.Clip(from, e.End), Count); e.End < k.N {
+		next = e.End
+	} else {
+		bytes = e.Cost()
 	}
 	r, f := e.Stored(), owner.File()
 	blocks := r.Blocks() - fd.tx.Blocks.Needs(&f, r.First*content.BlockBytes, r.End*content.BlockBytes)
 	for _, s := range fd.Shares(owner, r, Unlimited) {
 		blocks -= min(blocks, min(s.End, r.End)-max(s.First, r.First))
 	}
-	return e.Cost() + blocks*content.BlockBytes
+	return bytes + blocks*content.BlockBytes, next
 }
