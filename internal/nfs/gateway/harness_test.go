@@ -114,6 +114,8 @@ func (s *corruptStore) Get(key []byte) ([]byte, error) {
 // harness is a gateway over a real volume with an in-memory store. The test controls Raft, the
 // clock and the connections.
 type harness struct {
+	noDelegations bool
+
 	t      testing.TB
 	g      *Gateway
 	raft   *fakeRaft
@@ -134,7 +136,10 @@ func newHarness(t testing.TB) *harness {
 	t.Helper()
 	h := &harness{t: t, auth: rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}, clock: &fakeClock{}, raft: &fakeRaft{serving: func() bool { return true }, term: 1}, conn: &fakeConn{addr: netip.MustParseAddrPort("192.0.2.1:700")}}
 	p3 := nfs3.New()
-	p4 := nfs4.New(nfs4.Config{Replies: p3})
+	p4 := nfs4.New(nfs4.Config{
+		Replies: p3, Delegates: func(uint32) bool { return !h.noDelegations },
+		Admits: func(_ netip.Addr, export uint32) bool { return h.rules[0].Export == export },
+	})
 	programs := []volume.Program{p4, p3, p3.ACL(), mount.New(nil), nlm.New(p3, p4.LockManager()), rquota.Program{Version: rquota.ExtendedVersion}}
 	var err error
 	h.store = &corruptStore{Store: store.NewMem()}

@@ -624,3 +624,22 @@ func BenchmarkOpenAndClose(b *testing.B) {
 		s.open("f", 1).close(nfsv4.NFS4_OK)
 	}
 }
+
+// TestRemovedSuspectIsNotOpenedAnew checks that a client with a cached name cannot write to a
+// removed file that is only kept because it may be open.
+func TestRemovedSuspectIsNotOpenedAnew(t *testing.T) {
+	h := newHarness(t)
+	a, b := h.newSessionOf("a"), h.newSessionOf("b")
+	a.create("log")
+	h.pass(time.Second)
+	o := a.open("log", 1)
+	o.close(nfsv4.NFS4_OK)
+	h.failOver()
+	a.want(nfsv4.NFS4_OK, o.fh, getattr4())
+	h.pass(time.Hour)
+	b.remove("log")
+	h.pass(time.Second)
+	op := open4("", 2, 0, nil)
+	op.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_FH{}
+	a.want(nfsv4.NFS4ERR_STALE, o.fh, op)
+}

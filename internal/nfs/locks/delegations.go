@@ -241,6 +241,49 @@ func (t *Delegations) Export(id uint64) uint32 {
 	return export
 }
 
+func (d *delegation) stale(handles *schema.Handles) bool {
+	_, errno := handles.Decode([]byte(d.handle))
+	return errno != volume.OK
+}
+
+// allStale reports whether all delegations of a delegated file were granted with handles that are
+// stale now.
+func (t *Delegations) allStale(ino volume.Ino, handles *schema.Handles) bool {
+	for _, d := range t.index.files[ino].delegations {
+		if !d.stale(handles) {
+			return false
+		}
+	}
+	return true
+}
+
+// Outdated returns the sorted IDs of the delegations that have not been recalled although their
+// handles are stale, or their holders' addresses are no longer entitled to them. If handles is nil,
+// they are not checked.
+func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr string, export uint32) bool) (ids []uint64) {
+	type holding struct {
+		client *Client
+		export uint32
+	}
+	answers := make(map[holding]bool)
+	for id, d := range t.byID {
+		if d.phase != held {
+			continue
+		}
+		h := holding{d.client, t.Export(id)}
+		ok, known := answers[h]
+		if !known {
+			ok = entitled(d.client.addr, h.export)
+			answers[h] = ok
+		}
+		if !ok || handles != nil && d.stale(handles) {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
 // RecallExports recalls all delegations of the exports through which a file is delegated, unless
 // the file's are being recalled already.
 func (t *Delegations) RecallExports(kv KV, ino volume.Ino) {

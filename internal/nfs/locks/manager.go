@@ -54,6 +54,11 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	}
 	if tx.Internal() { // a rollback or a restore, which would otherwise wait for one file after another
 		m.Table.Delegations.RecallExports(&TxKV{tx}, ino)
+		// After a rollback the handles are stale. All readers would wait with it for a dead holder.
+		if m.Table.Delegations.allStale(ino, tx.Handles()) {
+			m.observer.DelegationsChanged()
+			return volume.OK
+		}
 	}
 	out, dropped := m.Table.Delegations.BreakDelegations(&TxKV{tx}, ClientID(tx.Client()), ino, tx.Now())
 	for _, ino := range dropped.Closed {

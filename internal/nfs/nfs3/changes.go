@@ -2,6 +2,7 @@ package nfs3
 
 import (
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -9,6 +10,10 @@ var _ volume.Changer = (*Program)(nil)
 
 // Changes implements volume.Changer.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
+	export, _ := schema.HandleExport(xdr.NewDecoder(req.Call.Args).Opaque(maxHandleBytes))
+	if rule, ok := req.Rule(export); !ok || rule.ReadOnly { // the change will be refused
+		return
+	}
 	d := xdr.NewDecoder(req.Call.Args)
 	changes := func(n *volume.Inode) {
 		if n != nil && n.Type == volume.TypeFile {

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -57,6 +58,7 @@ type Leader struct {
 	pendingSessions  map[locks.ClientID]pendingSession
 	recallTimer      map[uint64]recallTimer // by delegation
 	lastOverdueCheck int64
+	checkedHandles   *schema.Handles // under which no delegation's handle was stale
 	refusals         []Refusal
 	owners           []owner // owners whose records were replaced, most recent last
 	probes           map[locks.ClientID]*probeState
@@ -337,7 +339,7 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 	f.bindCreated(nowNS)
 	defer f.leasesEnded.Signal()
 	var out [][]byte
-	f.v.View(func(*volume.Tx) {
+	f.v.View(func(tx *volume.Tx) {
 		for _, end := range f.leases.Expired(f.p.sessions, nowNS) {
 			kind := byte(commandExpire)
 			if end.Lapse {
@@ -350,6 +352,7 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 		defer f.mu.Unlock()
 		out = append(out, f.checkOffers(nowNS)...)
 		out = append(out, f.overdueCommands(nowNS)...)
+		out = append(out, f.outdatedCommands(tx.Handles())...)
 		if command := f.callbackSeqCommand(); command != nil {
 			out = append(out, command)
 		}

@@ -122,6 +122,9 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 		}
 	}
 	p.peek(tx, req, func(c *compound, op uint32) {
+		if c.cur.rule.ReadOnly { // the change will be refused
+			return
+		}
 		switch a := &c.a; op {
 		case opnumOpen:
 			if !a.open.readOnly() {

@@ -228,6 +228,11 @@ func (g *opener) openByHandle() status {
 	}
 	n, st := c.node(&c.cur)
 	g.n, g.fh = n, c.cur
+	// A removed file is kept for the clients that may have it open. One that has only cached its
+	// name must look that up again, or its writes would vanish with the file.
+	if st == statusOK && g.args.claim == claimFH && n.Nlink == 0 && !c.p.table.Opens.HasOwner(c.client, n.Ino, locks.TagOf(g.stateArgs(n.Ino).Owner)) {
+		return volume.ErrStale
+	}
 	return st
 }
 

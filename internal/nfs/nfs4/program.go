@@ -44,6 +44,8 @@ type Config struct {
 	// all. Unwritable, if set, reports whether no client may write to an export. Only the leader
 	// calls them, so they may differ between replicas.
 	Delegates, Unwritable func(export uint32) bool
+	// Admits, if set, reports whether an export admits an address. Only the leader calls it.
+	Admits func(addr netip.Addr, export uint32) bool
 	// Neighborhood is how many inode numbers on each side of an opened file the leader offers
 	// delegations for. Zero means 256.
 	Neighborhood volume.Ino

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -211,6 +212,25 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 		}
 	}
 	return nil
+}
+
+// outdatedCommands returns the commands that recall the delegations which would no longer be
+// granted, because an export has changed. Their holders send no requests, and would never learn of
+// that. The caller holds the tables' lock.
+func (f *Leader) outdatedCommands(handles *schema.Handles) [][]byte {
+	cfg := &f.p.cfg
+	entitled := func(addr string, export uint32) bool {
+		client, err := netip.ParseAddrPort(addr)
+		return (cfg.Delegates == nil || cfg.Delegates(export)) && (cfg.Admits == nil || err != nil || cfg.Admits(client.Addr(), export))
+	}
+	if handles == f.checkedHandles {
+		handles = nil
+	}
+	ids := f.p.table.Delegations.Outdated(handles, entitled)
+	if handles != nil && len(ids) == 0 {
+		f.checkedHandles = handles
+	}
+	return returnCommands(ids)
 }
 
 func (p *Program) unwritable(export uint32) bool {

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/idmap"
+	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
@@ -51,6 +52,12 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 // unwritable reports whether no client may change the files of an export. The exports around it do
 // not matter, because its own rules apply however a client reaches it.
 func (a *access) unwritable(export uint32) bool { return (*a.readOnly.Load())[export] }
+
+// admits reports whether an export admits an address.
+func (a *access) admits(addr netip.Addr, export uint32) bool {
+	_, ok := (&volume.Request{Rules: a.exports.Rules(addr)}).Listed(export)
+	return ok
+}
 
 // mayAdmit reports whether an export admits an address, or may do so once host names are resolved.
 func (a *access) mayAdmit(addr netip.Addr) bool {

@@ -113,7 +113,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.tls.configure(v)
 	exports, groups := s.access.exports, s.access.groups
 	delegates := func(export uint32) bool { return s.spec.Load().Delegates(s.access.unwritable(export)) }
-	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Unwritable: s.access.unwritable}, exports.ClientList)
+	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Unwritable: s.access.unwritable, Admits: s.access.admits}, exports.ClientList)
 	s.nfs4, s.leadership.lockers = nfs, newLockers(in, programs)
 	if err := s.openFiles(v, c, programs); err != nil {
 		return nil, err

@@ -138,6 +138,6 @@ func bePunctual() {
 	runtime.LockOSThread() // never unlocked, so that the thread ends with the goroutine
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0)
 	// Not a real-time policy: in a garbage collection, such a thread may spin while it waits for an
-	// ordinary one on the same CPU, which stops all disks for a second. A short slice wakes up first.
+	// ordinary one on the same CPU, which stops all disks for a second. A short slice runs first.
 	_ = unix.SchedSetAttr(0, &unix.SchedAttr{Nice: -20, Runtime: 100_000, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
 }
