@@ -46,15 +46,16 @@ func (c *testCluster) longestWait(event func()) time.Duration {
 		}
 		clients.Go(func() (err error) {
 			var want []byte
+			record := bytes.Repeat([]byte("x"), 1500) // more than a packet
 			for ; err == nil && !stop.Load(); time.Sleep(10 * time.Millisecond) {
 				began := time.Now()
-				err = f.Write(ctx, []byte("x"), uint64(len(want)))
-				want = append(want, 'x')
+				err = f.Write(ctx, record, uint64(len(want)))
+				want = append(want, record...)
 				waits[i] = max(waits[i], time.Since(began))
 			}
 			got := make([]byte, len(want))
 			if _, _, readErr := f.Read(ctx, got, 0); readErr != nil || !bytes.Equal(got, want) {
-				c.T.Errorf("the writes of version %s have left %q: %v", version, got, readErr)
+				c.T.Errorf("the writes of version %s have left other data: %v", version, readErr)
 			}
 			if locked != nil {
 				err = errors.Join(err, locked.Unlock(ctx, "p", 0, 1))
@@ -83,6 +84,9 @@ func TestPromisedWaits(t *testing.T) {
 		{"leader cut off", failoverLimit, true, func(c *testCluster, n *nodetest.Node) { c.Isolate(n) }},
 		{"leader cut off from the nodes", failoverLimit, true, func(c *testCluster, n *nodetest.Node) {
 			n.Machine.SetLink(platformtest.Cut, c.Nodes[0].Machine, c.Nodes[1].Machine, c.Nodes[2].Machine)
+		}},
+		{"leader loses large packets", failoverLimit, false, func(c *testCluster, n *nodetest.Node) {
+			n.Machine.SetLink(platformtest.Link{Delay: platformtest.Normal.Delay, MTU: 1400}, c.Nodes[0].Machine, c.Nodes[1].Machine, c.Nodes[2].Machine)
 		}},
 		{"follower powered off", failoverLimit, false, func(c *testCluster, n *nodetest.Node) { c.PowerOff(c.Other(n)) }},
 		{"move", transferLimit, true, func(c *testCluster, n *nodetest.Node) { c.Transfer(c.Other(n)) }},

@@ -54,7 +54,7 @@ func (d *Dialer) dialRoutes(ctx context.Context, node uint64, routes []route) (*
 	c, err := firstRoute(ctx, routes)
 	if err == nil && node != 0 {
 		d.trackDetour(c)
-		d.Paths.add(c)
+		d.Paths.add(c, false)
 	}
 	return c, err
 }

@@ -256,7 +256,7 @@ func (m *Mux) track(c *Conn) error {
 	m.sources.add(source, unauthenticated, 1)
 	m.conns[c] = struct{}{}
 	if c.ConnectionState().ServerName != relayedName { // it says nothing about the path to the peer
-		m.opts.Paths.add(c)
+		m.opts.Paths.add(c, true)
 	}
 	c.onClose = func() {
 		m.mu.Lock()

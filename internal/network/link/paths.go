@@ -99,7 +99,7 @@ func (p *Paths) pathState(node uint64) *pathState {
 }
 
 // add starts monitoring a connection, if its peer is a node.
-func (p *Paths) add(c *Conn) {
+func (p *Paths) add(c *Conn, accepted bool) {
 	if p == nil || c.peer.Node == 0 {
 		return
 	}
@@ -110,7 +110,7 @@ func (p *Paths) add(c *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	w := p.pathState(c.peer.Node)
-	w.conns[c], w.arrivedAt = step{before: now, now: now, lastProgress: now, addrs: c.endpoints()}, p.now()
+	w.conns[c], w.arrivedAt = step{before: now, now: now, lastProgress: now, addrs: c.endpoints(), receives: accepted && c.proto == ProtoRaft}, p.now()
 	c.paths = p
 }
 
@@ -145,6 +145,24 @@ func (p *Paths) Poll() time.Duration {
 	return pause
 }
 
+// NewlyStalled reports whether a connection waits for a lost segment, while none did at the last
+// poll. The caller should then call Poll without further delay.
+func (p *Paths) NewlyStalled() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	stalled := false
+	for _, w := range p.states {
+		for c, s := range w.conns {
+			if s.now.late() || s.now.stalled() {
+				return false // polls are frequent already
+			}
+			now, _ := c.tcpStats()
+			stalled = stalled || now.stalled()
+		}
+	}
+	return stalled
+}
+
 // poll samples the path's connections. It returns whether any of them has an overdue
 // acknowledgment, whether large packets appear to be lost, and which connections to abort.
 func (w *pathState) poll(now time.Time) (late, large bool, ending []*Conn) {
@@ -160,7 +178,7 @@ func (w *pathState) poll(now time.Time) (late, large bool, ending []*Conn) {
 		}
 		s = s.next(l)
 		conns, steps = append(conns, c), append(steps, s)
-		late, quiet = late || l.late(), quiet || !l.waiting
+		late, quiet = late || l.late() || l.stalled(), quiet || !l.waiting
 		if s.progressed() {
 			w.passing, w.rtt = true, l.rtt
 			// Repeated retransmissions on a stuck connection are no evidence of random loss.
@@ -179,9 +197,11 @@ func (w *pathState) poll(now time.Time) (late, large bool, ending []*Conn) {
 		ending = append(ending, conns[i])
 	}
 	if len(which) > 0 {
-		// Also abort the idle connections, which would get stuck as soon as they are used.
+		// Also abort the idle connections, which would get stuck as soon as they are used. Those on
+		// which only the peer sends stay: it would reconnect with large segments and lose more
+		// time, while its short acknowledgments of entries get through.
 		for i := range steps {
-			if steps[i].idle() {
+			if steps[i].idle() && !steps[i].receives {
 				ending = append(ending, conns[i])
 			}
 		}

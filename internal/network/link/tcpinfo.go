@@ -21,8 +21,11 @@ type sample struct {
 	// retransmissions, and probes counts consecutive unanswered keepalives.
 	waiting          bool
 	timeouts, probes int
-	unsent           bool // data is waiting for its first transmission
-	rtt              time.Duration
+	// recovering reports whether a segment is known to be lost. While later, smaller segments
+	// arrive, the kernel keeps resending it without any timeout (RFC 8985).
+	recovering bool
+	unsent     bool // data is waiting for its first transmission
+	rtt        time.Duration
 }
 
 // tcpInfo returns nil if the connection is closed or is not TCP.
@@ -47,7 +50,8 @@ func (c *Conn) tcpStats() (l sample, ok bool) {
 	}
 	return sample{
 		sent: uint64(info.Data_segs_out), resent: uint64(info.Total_retrans), acked: info.Bytes_acked, received: info.Bytes_received,
-		waiting: info.Unacked > 0, timeouts: int(info.Retransmits), probes: int(info.Probes), unsent: info.Notsent_bytes > 0, rtt: time.Duration(info.Rtt) * time.Microsecond,
+		recovering: info.Lost > 0 || info.Retrans > 0,
+		waiting:    info.Unacked > 0, timeouts: int(info.Retransmits), probes: int(info.Probes), unsent: info.Notsent_bytes > 0, rtt: time.Duration(info.Rtt) * time.Microsecond,
 	}, true
 }
 
@@ -56,7 +60,8 @@ type step struct {
 	before, now    sample
 	lastProgress   sample // the last sample that showed progress
 	addrs          endpoints
-	stalledSamples int // consecutive samples with retransmissions but no progress
+	receives       bool // it was accepted for Raft messages, which flow one way
+	stalledSamples int  // consecutive samples with retransmissions but no progress
 }
 
 // endpoints holds the local and remote address of a connection.
@@ -75,7 +80,10 @@ func (c *Conn) endpoints() endpoints {
 // next returns the step that results from a new sample.
 func (s step) next(now sample) step {
 	s.before, s.now = s.now, now
-	if now.waiting && now.timeouts > 0 && now.acked == s.before.acked {
+	if now.acked != s.before.acked {
+		s.stalledSamples = 0
+	}
+	if now.stalled() {
 		s.stalledSamples++
 	} else {
 		s.stalledSamples = 0
@@ -104,6 +112,9 @@ func (c *Conn) AwaitArrival(ctx context.Context) error {
 
 // late reports whether an acknowledgment from the peer is overdue.
 func (l *sample) late() bool { return l.timeouts > 0 || l.probes > 0 }
+
+// stalled reports whether sent data is waiting for a segment that was lost.
+func (l *sample) stalled() bool { return l.waiting && (l.timeouts > 0 || l.recovering) }
 
 // progressed reports whether data was acknowledged between the two samples and nothing is overdue.
 func (s *step) progressed() bool { return s.now.acked > s.before.acked && !s.now.late() }

@@ -160,7 +160,11 @@ func (l *lane) put(g *Group, m *raftpb.Message) {
 	if l.conn != nil && (l.bytes == 0 || l.bytes+size <= l.limit) {
 		l.queue = append(l.queue, queuedMessage{g, *m})
 		l.bytes += size
+		large := l.kind == kindBulk && l.bytes > smallBytes
 		l.mu.Unlock()
+		if t := l.p.t; large && !t.sentLarge.Load() && !t.sentLarge.Swap(true) {
+			wait.Notify(t.largeSent)
+		}
 		return
 	}
 	now := time.Now()

@@ -83,6 +83,9 @@ type Transport struct {
 
 	rejectedUnknown atomic.Bool  // see RejectedUnknown
 	batchCalls      atomic.Int32 // calls of Together in progress
+	// sentLarge is set, and largeSent signaled, when a message needs a large packet; see watch.
+	sentLarge atomic.Bool
+	largeSent chan struct{}
 
 	mu     sync.Mutex
 	groups map[uint64]*Group
@@ -103,7 +106,7 @@ func New(cfg Config, ln net.Listener) (*Transport, error) {
 		return nil, err
 	}
 	t := &Transport{
-		cfg: cfg, ln: ln,
+		cfg: cfg, ln: ln, largeSent: make(chan struct{}, 1),
 		groups: make(map[uint64]*Group),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())

@@ -16,19 +16,40 @@ const (
 	trialBytes = 48 << 10
 	// trialTimeout bounds a trial, including the time to connect.
 	trialTimeout = 2 * time.Second
+	// smallBytes fits in a packet on any path. After more was sent, watch looks for an overdue
+	// acknowledgment every glanceInterval, glances times.
+	smallBytes     = 1000
+	glanceInterval = 50 * time.Millisecond
+	glances        = 10
 	// discardGroup is the ID of a nonexistent group. The receiver drops the messages sent to it.
 	discardGroup = math.MaxUint64
 )
 
 // watch periodically checks the connections, and retests large packets on links where they were
-// being lost.
+// being lost. The checks are rare, so that an idle node sleeps. A write waits for as long as the
+// loss of its packets goes unnoticed, so watch also glances at the connections while it may be in
+// flight.
 func (t *Transport) watch() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for {
+	var glance <-chan time.Time
+	for left := 0; ; {
 		select {
 		case <-t.ctx.Done():
 			return
+		case <-t.largeSent:
+			if left = glances; glance == nil {
+				glance = time.After(glanceInterval)
+			}
+			continue
+		case <-glance:
+			t.sentLarge.Store(false)
+			if glance, left = nil, left-1; left > 0 {
+				glance = time.After(glanceInterval)
+			}
+			if !t.cfg.Paths.NewlyStalled() {
+				continue
+			}
 		case <-timer.C:
 		}
 		timer.Reset(t.cfg.Paths.Poll())

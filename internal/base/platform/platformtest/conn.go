@@ -26,6 +26,7 @@ type conn struct {
 	inbox       net.Buffers
 	finReceived bool
 	finSent     bool
+	small       bool  // see Link.MTU
 	abort       bool  // Close resets the connection
 	err         error // set once the machine has forgotten the connection
 	info        unix.TCPInfo
@@ -67,6 +68,35 @@ func (c *conn) key() [2]netip.AddrPort { return [2]netip.AddrPort{c.local, c.rem
 
 func (c *conn) route() (*Machine, time.Duration) { return c.owner.routeFrom(c.local, c.remote) }
 
+// carry returns the machine to, or nil if a segment is too large for the link to it.
+func (c *conn) carry(s *segment, to *Machine) *Machine {
+	if mtu := c.owner.net.links[[2]*Machine{c.owner.Machine, to}].MTU; mtu > 0 && len(s.data) > mtu && !c.small {
+		return nil
+	}
+	return to
+}
+
+// optionProbe is a socket that only notes whether it has been configured.
+type optionProbe struct {
+	syscall.RawConn
+	used bool
+}
+
+func (o *optionProbe) Control(func(fd uintptr)) error {
+	o.used = true
+	return nil
+}
+
+// configure applies a dialer's options to both ends.
+func (c *conn) configure(options *net.Dialer) {
+	var probe optionProbe
+	if options.Control != nil {
+		_ = options.Control("tcp", c.remote.String(), &probe) // the probe does not fail
+	}
+	defer c.lock()()
+	c.small, c.peer.small = probe.used, probe.used
+}
+
 // end makes the machine forget the connection.
 func (c *conn) end(why error) {
 	if c.err == nil {
@@ -79,7 +109,7 @@ func (c *conn) end(why error) {
 
 func (c *conn) send(s segment) {
 	to, delay := c.route()
-	s.to, s.due, c.info.Rtt = to, time.Now().Add(delay), uint32(2*delay.Microseconds())
+	s.to, s.due, c.info.Rtt = c.carry(&s, to), time.Now().Add(delay), uint32(2*delay.Microseconds())
 	switch c.queue = append(c.queue, s); {
 	case len(c.queue) == 1:
 		c.pump.Reset(delay)
@@ -92,10 +122,11 @@ func (c *conn) send(s segment) {
 // retransmit sends all segments again, after a pause.
 func (c *conn) retransmit(pause time.Duration) {
 	c.info.Total_retrans++
+	c.info.Retrans = 1
 	c.info.Data_segs_out++
 	to, delay := c.route()
 	for i := range c.queue {
-		c.queue[i].to, c.queue[i].due = to, time.Now().Add(pause+delay)
+		c.queue[i].to, c.queue[i].due = c.carry(&c.queue[i], to), time.Now().Add(pause+delay)
 	}
 	c.pump.Reset(pause + delay)
 }
@@ -115,7 +146,7 @@ func (c *conn) deliver() {
 		case s.to != nil && c.arrive(*s):
 			c.info.Bytes_acked += uint64(len(s.data))
 			*s = segment{}
-			c.queue, c.stalled, c.info.Retransmits = c.queue[1:], 0, 0
+			c.queue, c.stalled, c.info.Retransmits, c.info.Retrans = c.queue[1:], 0, 0, 0
 		case s.to != nil:
 			s.to = nil
 		case c.err != nil || c.stalled+timeout >= c.keepAlive.Interval*time.Duration(c.keepAlive.Count):

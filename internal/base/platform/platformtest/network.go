@@ -29,6 +29,9 @@ import (
 type Link struct {
 	Delay time.Duration // one way
 	Loss  float64       // the share of packets that are lost
+	// MTU, if not 0, is the size above which TCP segments are lost without notice, except on
+	// connections whose dialer has set a socket option, which stands for a smaller segment size.
+	MTU int
 }
 
 var (

@@ -148,7 +148,9 @@ func (p *Process) Dial(ctx context.Context, network, address string, options net
 	case network == "udp":
 		c, err = p.openUDP(from, to, false)
 	default:
-		c, err = p.connect(ctx, from, to)
+		if c, err = p.connect(ctx, from, to); err == nil {
+			c.(*conn).configure(&options)
+		}
 	}
 	return c, opError("dial", network, to, err)
 }
