@@ -21,6 +21,9 @@ const (
 	// lookBack is how long before a failover the outage measurement starts, because the outage is
 	// counted from the last write before the failover.
 	lookBack = 100 * time.Millisecond
+	// lookAhead is how long after a planned transfer a wait may begin and still be blamed on it.
+	// A slow flush seconds later would have happened anyway.
+	lookAhead = 250 * time.Millisecond
 )
 
 // Options configures a run.
@@ -111,9 +114,11 @@ func run(ctx context.Context, c *Cluster, o Options, obs Observer, res *Result) 
 
 // failovers performs the configured kills and transfers.
 func failovers(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs Observer, res *Result) error {
+	began := time.Now()
 	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
 		return err
 	}
+	obs.Note("without a failover, the longest wait between two writes was %.0f ms", milliseconds(w.Gap(began, time.Now())))
 	for i := range o.Kills + o.Transfers {
 		failOver := kill
 		if i >= o.Kills {
@@ -181,10 +186,11 @@ func transfer(ctx context.Context, c *Cluster, old *Node, o Options, w *loadgen.
 	if err != nil {
 		return Failover{}, fmt.Errorf("transfer: %w", err)
 	}
+	until := time.Now().Add(min(lookAhead, o.SteadyTime))
 	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
 		return Failover{}, err
 	}
-	f := Failover{Kind: "transfer", From: r.From, To: r.To, OutageMS: milliseconds(w.Gap(from.Add(-lookBack), time.Now()))}
+	f := Failover{Kind: "transfer", From: r.From, To: r.To, OutageMS: milliseconds(w.Gap(from.Add(-lookBack), until))}
 	obs.Note("node %s handed over to node %s; the longest wait was %.0f ms", f.From, f.To, f.OutageMS)
 	return f, nil
 }

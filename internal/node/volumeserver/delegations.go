@@ -3,7 +3,6 @@ package volumeserver
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -13,15 +12,10 @@ import (
 	"holdfast/internal/volume"
 )
 
-// recallTimeout bounds how long a planned move waits for delegations to be returned.
-const recallTimeout = 2 * time.Second
-
 // prepareHandover asks clients to return their delegations before a planned move, and logs the
-// opens that only this node knows. It waits for at most recallTimeout while this node is still
+// opens that only this node knows. It waits until ctx is done at most, while this node is still
 // serving. Delegations that are not returned stay valid under the next leader.
 func (cl *clientState) prepareHandover(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, recallTimeout)
-	defer cancel()
 	// The recall takes the volume's lock, which apply holds for as long as a disk hangs.
 	done := make(chan struct{})
 	cl.host.Run(func(context.Context) {

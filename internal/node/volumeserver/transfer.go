@@ -57,7 +57,7 @@ func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResul
 	if d.To == 0 {
 		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s; see `holdfast explain %[1]s`", mv.name, mv.node.Name, d.Why)
 	}
-	mv.clients.prepareHandover(ctx)
+	mv.prepare(ctx, d.To)
 	began := time.Now()
 	switch err := transferLeadership(ctx, mv.replica, mv.node.Number, d.To, number == 0, outage.Handover{Cause: d.Why, By: by}); {
 	case errors.Is(err, replica.ErrNoSuccessor):
@@ -68,6 +68,41 @@ func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResul
 	took := time.Since(began)
 	leader := mv.nodeName(mv.replica.Status().Leader.Node())
 	return api.TransferResult{Volume: mv.name, From: mv.node.Name, To: leader, Seconds: took.Seconds()}, nil
+}
+
+// prepare does the work of a planned move to a node that can be done while clients are served.
+func (mv *mover) prepare(ctx context.Context, to uint64) {
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
+	defer cancel()
+	mv.clients.prepareHandover(ctx)
+	awaitApplied(ctx, mv.replica.Status, to)
+}
+
+const (
+	// prepareTimeout bounds mover.prepare.
+	prepareTimeout = 2 * time.Second
+	// shortLag is the delay of a follower that keeps up: it applies and reports at each heartbeat.
+	shortLag = 50 * time.Millisecond
+)
+
+// awaitApplied waits until a node is about as far with applying entries as it can get. A node that
+// has just returned has the whole log long before that, and as the leader it would make clients
+// wait for the rest.
+func awaitApplied(ctx context.Context, status func() replica.Status, node uint64) {
+	for before := prepareTimeout; ; {
+		began, commit := time.Now(), status().Commit
+		behind := func(p replica.PeerStatus) bool { return p.ID.Node() == node && p.Active && p.Applied < commit }
+		for slices.ContainsFunc(status().Peers, behind) {
+			if !wait.Pause(ctx, shortLag/10) {
+				return
+			}
+		}
+		lag := time.Since(began)
+		if lag <= shortLag || lag >= before {
+			return
+		}
+		before = lag
+	}
 }
 
 // handOver implements Server.HandOver.
@@ -81,7 +116,7 @@ func (mv *mover) handOver(ctx context.Context) {
 		mv.log.Warn("clients must wait until this node is back or another node can lead", "why", d.Why)
 		return
 	}
-	mv.clients.prepareHandover(ctx)
+	mv.prepare(ctx, d.To)
 	if err := mv.replica.Transfer(ctx, d.To, outage.Handover{Cause: d.Why}); err != nil {
 		mv.log.Warn("failed to transfer the volume before stopping; another node takes over when the lease expires", "err", err)
 	}
@@ -93,7 +128,7 @@ const moveTimeout = 3 * time.Second
 // move carries out a decision of the placer.
 func (mv *mover) move(d placement.Decision) error {
 	if !d.Urgent() {
-		mv.clients.prepareHandover(mv.ctx)
+		mv.prepare(mv.ctx, d.To)
 	}
 	// Do not use the leadership's context, which is canceled during the transfer.
 	limited, cancel := context.WithTimeout(mv.ctx, moveTimeout)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/node/outage"
@@ -77,4 +79,19 @@ func TestSlowSuccessor(t *testing.T) {
 	if err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false, outage.Handover{}); !errors.Is(err, replica.ErrNotTakenOver) {
 		t.Errorf("with no leader: %v", err)
 	}
+}
+
+// TestAwaitApplied has a follower work off a backlog of 300 ms at twice the leader's speed.
+func TestAwaitApplied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		status := func() replica.Status {
+			ms := uint64(time.Since(began).Milliseconds())
+			return replica.Status{Commit: 600 + ms, Peers: []replica.PeerStatus{{ID: 2, Active: true, Applied: min(2*ms, 600+ms)}, {ID: 3, Active: true}}}
+		}
+		awaitApplied(t.Context(), status, 2)
+		if st := status(); st.Commit-st.Peers[0].Applied > 50 || time.Since(began) > time.Second {
+			t.Errorf("after %v: %+v", time.Since(began), st)
+		}
+	})
 }

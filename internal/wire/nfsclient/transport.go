@@ -18,7 +18,7 @@ import (
 
 // Back-off between connection attempts. The first attempt after a loss is immediate.
 const (
-	reconnectMin = 5 * time.Millisecond
+	reconnectMin = time.Millisecond
 	reconnectMax = 20 * time.Millisecond
 )
 
@@ -126,7 +126,8 @@ func (t *transport) backoffLocked() time.Duration {
 	if n == 0 {
 		return 0
 	}
-	return min(reconnectMin<<min(n-1, 8), reconnectMax)
+	// Doubling the delay would add as much to a planned move as the move takes.
+	return min(reconnectMin*time.Duration(n), reconnectMax)
 }
 
 // dial waits and then makes one connection attempt.
