@@ -5,6 +5,7 @@ package lab
 import (
 	"fmt"
 	"math/rand/v2"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -65,18 +66,18 @@ func TestDelegationOutlivesItsLeader(t *testing.T) {
 	unmount(t, writer, "/mnt")
 }
 
-// requests returns how many requests of clients the nodes have answered.
-func requests(t *testing.T, c *Cluster) (sum float64) {
+// requests returns how many requests of clients the nodes have answered, by operation.
+func requests(t *testing.T, c *Cluster) map[string]float64 {
 	t.Helper()
+	counts := make(map[string]float64)
+	series := regexp.MustCompile(`holdfast_nfs_operation_duration_seconds_count\{.*operation="(\w+)".* (.+)`)
 	for _, n := range c.Nodes {
-		for line := range strings.Lines(scrape(t, n)) {
-			if strings.HasPrefix(line, "holdfast_nfs_operation_duration_seconds_count{") {
-				count, _ := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64)
-				sum += count
-			}
+		for _, m := range series.FindAllStringSubmatch(scrape(t, n), -1) {
+			count, _ := strconv.ParseFloat(m[2], 64)
+			counts[m[1]] += count
 		}
 	}
-	return sum
+	return counts
 }
 
 // TestReadOnlyExportIsDelegated reads a web root with the default settings. Each file needs an
@@ -112,12 +113,17 @@ func TestReadOnlyExportIsDelegated(t *testing.T) {
 		seen[i] = true
 		read(i, 2000)
 	}
-	sent := requests(t, c) - before
-	t.Logf("%.0f requests and %d entries for %d visits of %d files", sent, committed(t, c)-entries, visits, len(seen))
-	if sent < float64(len(seen)) {
+	sent := requests(t, c)
+	for operation := range sent {
+		if sent[operation] -= before[operation]; sent[operation] == 0 {
+			delete(sent, operation)
+		}
+	}
+	t.Logf("%d visits of %d files: %d entries, and the requests %v", visits, len(seen), committed(t, c)-entries, sent)
+	if sent["OPEN"] < float64(len(seen)) {
 		t.Fatal("the requests are not counted")
 	}
-	atMost(t, "requests for each file", sent/float64(len(seen)), 4)
+	atMost(t, "OPENs for each file", sent["OPEN"]/float64(len(seen)), 1.5) // 4.4 without delegations
 
 	command(t, awaitHealthy(t, c), "snapshot", "rollback", clusterVolume, "/data", "old", "--yes=old")
 	for i := range seen {
