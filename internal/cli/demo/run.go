@@ -21,9 +21,6 @@ const (
 	// lookBack is how long before a failover the outage measurement starts, because the outage is
 	// counted from the last write before the failover.
 	lookBack = 100 * time.Millisecond
-	// lookAhead is how long after a planned transfer a wait may begin and still be blamed on it.
-	// A slow flush seconds later would have happened anyway.
-	lookAhead = 250 * time.Millisecond
 )
 
 // Options configures a run.
@@ -186,11 +183,10 @@ func transfer(ctx context.Context, c *Cluster, old *Node, o Options, w *loadgen.
 	if err != nil {
 		return Failover{}, fmt.Errorf("transfer: %w", err)
 	}
-	until := time.Now().Add(min(lookAhead, o.SteadyTime))
 	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
 		return Failover{}, err
 	}
-	f := Failover{Kind: "transfer", From: r.From, To: r.To, OutageMS: milliseconds(w.Gap(from.Add(-lookBack), until))}
+	f := Failover{Kind: "transfer", From: r.From, To: r.To, OutageMS: milliseconds(w.Gap(from.Add(-lookBack), time.Now()))}
 	obs.Note("node %s handed over to node %s; the longest wait was %.0f ms", f.From, f.To, f.OutageMS)
 	return f, nil
 }
