@@ -35,7 +35,7 @@ type profile struct {
 	name              string
 	disk              slow.Speed
 	between, toClient time.Duration // round-trip times
-	// computing selects tables of CPU time in place of rates.
+	// computing selects tables of CPU time in place of those of waiting.
 	computing          bool
 	servers, workloads []string // the defaults
 }

@@ -214,13 +214,13 @@ func (r *Report) Print(out io.Writer) error {
 	w, rows := bufio.NewWriter(out), r.rows()
 	fmt.Fprintf(w, "Profile %s, guests with Linux %s. Medians ± half the range of the rounds; one † for each round in which other programs took over %.0f%% of the CPUs, or the machine paused for %d ms.\n",
 		r.Profile, r.Kernel, maxForeign*100, maxPauseMS)
+	r.figures(Measurement.rate).print(w, "per second", rows)
 	if r.computing {
 		serving := func(m Measurement) float64 { return m.cpu(0) * 1e6 }
 		r.figures(serving).print(w, "CPU time of the server or leader for each, µs", rows)
 		r.ratios(serving).print(w, "ratio of that CPU time", rows)
 		r.figures(func(m Measurement) float64 { return m.cpu(1) * 1e6 }).print(w, "CPU time of a follower for each, µs", rows)
 	} else {
-		r.figures(Measurement.rate).print(w, "per second", rows)
 		r.ratios(Measurement.rate).print(w, "ratio of the rates", rows)
 		r.figures(func(m Measurement) float64 { return m.LongestMS }).print(w, "longest wait, ms", rows)
 		r.figures(Measurement.flushes).print(w, "flushes for each", rows)
