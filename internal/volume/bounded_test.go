@@ -51,7 +51,10 @@ type hugeSite struct {
 	cpu     time.Duration
 }
 
-const hugePiece = content.ChunkBlocks * content.BlockBytes
+const (
+	hugePiece  = content.ChunkBlocks * content.BlockBytes
+	stepPieces = txn.StepRecords * txn.StepRecords / content.ChunkBlocks // what one entry frees
+)
 
 // hugeShapes are the ways to fill a piece of a file, so that each piece has records of its own.
 var hugeShapes = []struct {
@@ -218,7 +221,7 @@ func TestHugeFiles(t *testing.T) {
 
 // TestSpaceOfHugeFile checks that a client can count on the space of a file that it has removed.
 func TestSpaceOfHugeFile(t *testing.T) {
-	const pieces = 8 * txn.StepRecords * txn.StepRecords / content.ChunkBlocks
+	const pieces = 8 * stepPieces
 	h := newHugeSite(t, store.NewMem(), 1, pieces)
 	h.room.Ceiling, _ = h.v.Usage()
 	h.remove()
@@ -232,6 +235,105 @@ func TestSpaceOfHugeFile(t *testing.T) {
 	h.finish()
 	if after, more := allocate(pieces), allocate(pieces+1); during != ErrDelay || after != OK || more != ErrNoSpace {
 		t.Errorf("got %v during the job, %v after it, and %v for more space", during, after, more)
+	}
+}
+
+// TestPendingSpace checks that a request waits for a job if, and only if, that may free its space.
+func TestPendingSpace(t *testing.T) {
+	limit := func(h *hugeSite, bytes uint64) { h.setLimit(bytes) }
+	disk := func(h *hugeSite, bytes uint64) { h.room.Full, h.room.Ceiling = true, bytes }
+	quota := func(h *hugeSite, bytes uint64) {
+		h.apply(EntryExports, schema.EncodeExports([]ExportSpec{{Path: "/a", Quota: Quota{EachUser: Usage{Bytes: bytes}}}}))
+	}
+	truncate := func(h *hugeSite) { h.truncate(0) }
+	for _, tc := range []struct {
+		name  string
+		free  func(h *hugeSite)
+		limit func(h *hugeSite, bytes uint64)
+		bytes uint64
+		uid   uint32 // the huge file belongs to 7
+		want  Errno
+	}{
+		{"limit", (*hugeSite).remove, limit, 1 << 20, 8, ErrDelay},
+		{"hopeless limit", (*hugeSite).remove, limit, 1, 8, ErrNoSpace},
+		{"disk", (*hugeSite).remove, disk, 1 << 20, 8, ErrDelay},
+		{"hopeless disk", (*hugeSite).remove, disk, 1, 8, ErrNoSpace},
+		{"own quota", truncate, quota, 1 << 20, 7, ErrDelay},
+		{"another's quota", truncate, quota, schema.InodeCost, 8, ErrDQuot},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			h := newHugeSite(t, store.NewMem(), 1, 2*stepPieces)
+			h.request("/a", func(tx *Tx, dir *Inode) Errno {
+				must(t)(tx.Tree.SetAttr(nil, must(t)(lookupPath(tx, "/a/f")), namespace.SetAttr{UID: new(uint32(7))}, false))
+				return second(tx.Tree.Create(nil, dir, "g", TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{UID: &tc.uid}}))
+			})
+			tc.free(h)
+			tc.limit(h, tc.bytes)
+			for name, op := range map[string]func(tx *Tx, n *Inode) Errno{
+				"write": func(tx *Tx, n *Inode) Errno { return second(tx.Files.Write(nil, n, 0, []byte{1})) },
+				"extend": func(tx *Tx, n *Inode) Errno {
+					return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: new(uint64(1))}, false))
+				},
+				"xattr": func(tx *Tx, n *Inode) Errno { return second(tx.Tree.SetXattr(nil, n, "a", nil, namespace.XattrEither)) },
+				"mkdir": func(tx *Tx, _ *Inode) Errno {
+					return second(tx.Tree.Mkdir(nil, must(t)(lookupPath(tx, "/a")), "d", namespace.SetAttr{UID: &tc.uid}))
+				},
+			} {
+				if errno := h.try("/a/g", op); errno != tc.want {
+					t.Errorf("%s: got %v, want %v", name, errno, tc.want)
+				}
+			}
+		})
+	}
+}
+
+// TestHugeFileStaysPlain checks that a file that shares nothing is stored as before once its blocks
+// are freed, even if it was written in random order meanwhile.
+func TestHugeFileStaysPlain(t *testing.T) {
+	for name, free := range map[string]func(h *hugeSite){
+		"recreate": func(h *hugeSite) { h.truncate(0); h.truncate(h.size) },
+		"shorten":  func(h *hugeSite) { h.truncate(hugePiece + 1); h.truncate(h.size) },
+		"punch":    func(h *hugeSite) { must(t)(nil, h.punch()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			const pieces = 2 * stepPieces
+			h := newHugeSite(t, store.NewMem(), 1, pieces)
+			free(h)
+			for i := range uint64(pieces / 2) {
+				must(t)(nil, h.write(i*7919%pieces*hugePiece))
+			}
+			h.finish()
+			h.request("/a/f", func(tx *Tx, n *Inode) Errno {
+				if !n.Plain() || n.Used != pieces/2*content.BlockBytes {
+					t.Errorf("the file is %+v", n)
+				}
+				return second(tx.Files.Allocate(nil, n, 0, h.size))
+			})
+		})
+	}
+}
+
+// TestPunchOnFullDisk checks that a hole that frees blocks needs no space.
+func TestPunchOnFullDisk(t *testing.T) {
+	for name, prepare := range map[string]func(h *hugeSite){
+		"during a job": func(*hugeSite) {},
+		"after a job":  (*hugeSite).finish,
+		"after a snapshot": func(h *hugeSite) {
+			h.snapshot("s")
+			h.deleteSnapshot()
+			h.finish()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHugeSite(t, store.NewMem(), 1, 2*stepPieces)
+			punch := func(off, length uint64) {
+				h.request("/a/f", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Deallocate(nil, n, off, length)) })
+			}
+			punch(0, h.size*3/4)
+			prepare(h)
+			h.room.Full, h.room.Ceiling, h.room.Brim = true, 1, 1
+			punch(h.size*3/4, h.size/4)
+		})
 	}
 }
 

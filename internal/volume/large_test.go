@@ -178,49 +178,79 @@ func TestFilesMatchModel(t *testing.T) {
 
 func TestSnapshotsMatchModel(t *testing.T) {
 	for seed := range *seeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m := &snapshotModel{site: newSite(t), mirror: newSite(t), rnd: rand.New(rand.NewPCG(seed, 30))}
-			records, crashes := pick(m.rnd, []int{2, 6, 20, txn.StepRecords}), seed%2 == 1
-			m.inUse, m.orphans, m.mirror.random = map[Ino]bool{}, !crashes, 1<<40
-			follower := newSite(t)
-			for _, s := range []*site{m.site, m.mirror, follower} {
-				m.tune(s, records)
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { runSnapshotModel(t, seed, false) })
+	}
+}
+
+// TestFreeingMatchesModel changes files that share nothing while jobs free their blocks.
+func TestFreeingMatchesModel(t *testing.T) {
+	for seed := range *seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { runSnapshotModel(t, seed, true) })
+	}
+}
+
+func (m *snapshotModel) mappedFiles() (count int) {
+	check(m.t, scanInodes(m.mem, func(n *Inode) error {
+		count += int(schema.Bit(n.Mapped && !n.Remnant))
+		return nil
+	}))
+	return count
+}
+
+func runSnapshotModel(t *testing.T, seed uint64, unshared bool) {
+	m := &snapshotModel{site: newSite(t), mirror: newSite(t), rnd: rand.New(rand.NewPCG(seed, 30)), unshared: unshared}
+	records, crashes := pick(m.rnd, []int{2, 6, 20, txn.StepRecords}), seed%2 == 1
+	if unshared {
+		records = 2 + 2*int(seed/2%2) // an entry frees 4 or 16 blocks
+	}
+	m.inUse, m.orphans, m.mirror.random = map[Ino]bool{}, !crashes, 1<<40
+	follower := newSite(t)
+	for _, s := range []*site{m.site, m.mirror, follower} {
+		m.tune(s, records)
+	}
+	for _, p := range []string{"/one", "/two"} {
+		m.datasets = append(m.datasets, &modelDataset{path: p, tree: modelTree{"": {typ: TypeDir, mode: 0o755}}})
+	}
+	m.exportAll()
+	deferred := 0
+	for i := range 500 {
+		m.change()
+		if unshared {
+			deferred += m.mappedFiles()
+		}
+		switch k := m.rnd.IntN(100); {
+		case k < 4:
+			m.checkpoint()
+		case k < 7 && crashes:
+			want := m.digest()
+			m.crash(m.rnd)
+			m.tune(m.site, records)
+			if m.follow(m.log, uint64(len(m.log))); m.digest() != want {
+				t.Fatalf("at %d: the digest has changed in a crash", m.v.Applied())
 			}
-			for _, p := range []string{"/one", "/two"} {
-				m.datasets = append(m.datasets, &modelDataset{path: p, tree: modelTree{"": {typ: TypeDir, mode: 0o755}}})
-			}
-			m.exportAll()
-			for i := range 500 {
-				m.change()
-				switch k := m.rnd.IntN(100); {
-				case k < 4:
-					m.checkpoint()
-				case k < 7 && crashes:
-					want := m.digest()
-					m.crash(m.rnd)
-					m.tune(m.site, records)
-					if m.follow(m.log, uint64(len(m.log))); m.digest() != want {
-						t.Fatalf("at %d: the digest has changed in a crash", m.v.Applied())
-					}
-				case k == 7:
-					rebuild(t, follower, m.site)
-					m.compare(follower)
-				case i%25 == 0 || *auditEach:
-					m.compare(m.site)
-				}
-			}
-			m.compare(m.site)
-			wantIntact(t, m.v)
-			for len(m.datasets) > 0 {
-				m.destroy(m.datasets[0])
-			}
-			m.closeAll()
-			m.wantNoLeak()
+		case k == 7:
 			rebuild(t, follower, m.site)
-			follower.wantNoLeak()
-			if m.mirror.exec(dataset.Command{Destroy: &dataset.Destroy{Path: "/copy"}}) == nil {
-				m.mirror.wantNoLeak()
-			}
-		})
+			m.compare(follower)
+		case i%25 == 0 || *auditEach:
+			m.compare(m.site)
+		}
+	}
+	m.compare(m.site)
+	if unshared {
+		if m.settle(); deferred == 0 || m.mappedFiles() > 0 {
+			t.Errorf("files were seen mapped %d times, and %d still are; want some, and none", deferred, m.mappedFiles())
+		}
+		m.compare(m.site)
+	}
+	wantIntact(t, m.v)
+	for len(m.datasets) > 0 {
+		m.destroy(m.datasets[0])
+	}
+	m.closeAll()
+	m.wantNoLeak()
+	rebuild(t, follower, m.site)
+	follower.wantNoLeak()
+	if m.mirror.exec(dataset.Command{Destroy: &dataset.Destroy{Path: "/copy"}}) == nil {
+		m.mirror.wantNoLeak()
 	}
 }

@@ -270,6 +270,7 @@ type snapshotModel struct {
 	mirror   *site
 	mirrored *modelSnapshot
 	orphans  bool
+	unshared bool // there are no snapshots and no clones
 }
 
 func pick[T any](rnd *rand.Rand, all []T) T { return all[rnd.IntN(len(all))] }
@@ -380,7 +381,7 @@ func (m *snapshotModel) changeData(ds *modelDataset) {
 	case k < 77:
 		m.must(full, func(tx *Tx, n *Inode) Errno { return second(tx.Files.Allocate(nil, n, off, length)) })
 		f.grow(off + length)
-	default:
+	case !m.unshared:
 		m.cloneRange(full, f, off/content.BlockBytes*content.BlockBytes, length)
 	}
 }
@@ -638,7 +639,7 @@ func (m *snapshotModel) transfer(ds *modelDataset, s *modelSnapshot) {
 
 func (m *snapshotModel) change() {
 	switch ds, k := pick(m.rnd, m.datasets), m.rnd.IntN(100); {
-	case k < 42:
+	case k < 42, m.unshared && k >= 55 && k < 84:
 		m.changeData(ds)
 	case k < 72:
 		m.changeNames(ds)

@@ -74,6 +74,9 @@ func (a *auditor) inode(ino schema.Ino) (err error) {
 			if !ok || !n.Mapped || last.Epoch == k.Epoch && last.Kind == k.Kind && e.First < last.N {
 				return bad("invalid or overlapping extents")
 			}
+			if n.Interim && (e.File != ino || k.Epoch != schema.LiveEpoch || e.First != e.At && e.First < content.BlocksTo(n.Size)) {
+				return bad("an interim mapping that cannot be undone")
+			}
 			a.refs[e.File] = append(a.refs[e.File], e.Stored())
 			if cost, holds = e.Cost(), e.Cost()+m.Taken(e)*content.BlockBytes; k.Epoch != schema.LiveEpoch {
 				break
@@ -104,7 +107,7 @@ func (a *auditor) inode(ino schema.Ino) (err error) {
 		bad("another number of blocks than its extents")
 	case n.Remnant && a.versions == before && n.Storage.Refs == 0 && !n.Trimming:
 		bad("outlived its records")
-	case n.Trimming && !tx.Jobs.Has(schema.JobTrim, ino):
+	case n.Interim && !n.Trimming, n.Trimming && !tx.Jobs.Has(schema.JobTrim, ino):
 		bad("no job to trim it")
 	case n.Origin != 0 && tx.Records.Get(schema.OriginKey(n.Dataset, n.Origin)) == nil:
 		bad("no record of its origin")

@@ -180,6 +180,17 @@ func (t *Txn) Truncate(f *File, size uint64) {
 	f.Size = size
 }
 
+// Resize sets the size of f, which must have no blocks beyond it. Unlike Truncate, it does not pass
+// over the records that were deleted there.
+func (t *Txn) Resize(f *File, size uint64) {
+	if end := BlocksTo(size); end < BlocksTo(f.Size) {
+		t.Ops = append(t.Ops, Op{kind: opTruncate, object: f.ID, off: end * BlockBytes})
+		f.Size = end * BlockBytes
+	}
+	t.zeroPart(f, size, f.Size)
+	f.Size = size
+}
+
 // Remove frees all content of f.
 func (t *Txn) Remove(f *File) { t.RemoveRest(f, Range{f.ID, 0, BlocksTo(f.Size)}) }
 

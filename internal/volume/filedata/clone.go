@@ -61,8 +61,8 @@ func (fd *Files) CloneRange(c *schema.Cred, dst *schema.Inode, dstOff uint64, sr
 	if count = min(length, blocks*content.BlockBytes); count == 0 || count < length && !partial {
 		return nil, 0, nfsstatus.ErrNotSupp
 	}
-	if fd.tx.Space.Admit(schema.ExtentCost*uint64(1+fd.effort), dst) != nfsstatus.OK {
-		return nil, 0, nfsstatus.ErrNoSpace
+	if errno := fd.tx.Space.Admit(schema.ExtentCost*uint64(1+fd.effort), dst); errno != nfsstatus.OK {
+		return nil, 0, errno
 	}
 	if fd.tx.Space.Quota(dst) != nil {
 		gained, lost := fd.usedIn(src, srcOff/content.BlockBytes, blocks), fd.usedIn(dst, dstOff/content.BlockBytes, blocks)
@@ -71,7 +71,7 @@ func (fd *Files) CloneRange(c *schema.Cred, dst *schema.Inode, dstOff uint64, sr
 			lost = dst.Used
 		}
 		if errno := fd.tx.Space.CheckQuota(txn.Charge{N: dst, Usage: exportfs.Usage{Bytes: max(gained, lost) - lost}}); errno != nfsstatus.OK {
-			return nil, 0, fd.unlessTrimming(errno)
+			return nil, 0, errno
 		}
 	}
 	if errno := fd.tx.Clients.BreakDelegations(dst); errno != nfsstatus.OK {
@@ -172,7 +172,7 @@ func (fd *Files) ShareBlocks(dst schema.Ino, to uint64, src *schema.Inode, from,
 		for _, e := range extents { // first, because the cut may drop other references to the same blocks
 			fd.recount(m.owner(e), e.Stored(), true)
 		}
-		m.parks = true
+		n.Interim, m.parks = false, true
 		m.cut(to, to+blocks)
 		for _, e := range extents {
 			e.First, e.End = e.First-from+to, e.End-from+to

@@ -262,7 +262,7 @@ func (fd *Files) recount(owner *schema.Inode, r content.Range, add bool) (unused
 	}
 	fd.tx.State.Used += schema.ExtentCost * uint64(len(after)-len(before))
 	if add {
-		st.Refs, st.Extra = st.Refs+r.Blocks(), st.Extra+r.Blocks()
+		st.Refs, st.Extra, owner.Interim = st.Refs+r.Blocks(), st.Extra+r.Blocks(), false
 	} else {
 		st.Refs, st.Extra = st.Refs-r.Blocks(), st.Extra-r.Blocks()+content.Bytes(unused)/content.BlockBytes
 	}

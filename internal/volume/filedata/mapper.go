@@ -77,9 +77,23 @@ func (fd *Files) Remap(n *schema.Inode, change func(m *Mapper)) nfsstatus.Status
 	if !n.Mapped {
 		m.begin()
 	}
+	n.Interim = n.Interim && !m.ds.Sees(n.Written)
 	change(&m)
 	m.End()
 	return fd.tx.Status()
+}
+
+// remapToFree is like Remap for a change that frees blocks. A file that is mapped only because they
+// are too many is unmapped again by the job that frees them.
+func (fd *Files) remapToFree(n *schema.Inode, change func(m *Mapper)) nfsstatus.Status {
+	interim := fd.inPlace(n) && n.Size <= maxStorageBytes
+	return fd.Remap(n, func(m *Mapper) {
+		if interim {
+			n.Interim = true
+			m.startTrim()
+		}
+		change(m)
+	})
 }
 
 // begin turns the blocks of the file into its storage.
@@ -97,6 +111,33 @@ func (m *Mapper) begin() {
 		n.Storage.Refs = content.BlocksTo(f.Size)
 		m.set(Extent{End: n.Storage.Refs, File: n.Ino, born: n.Written})
 	}
+}
+
+// unmap is the inverse of begin, for an interim mapping that has no extents beyond the end of the
+// file. If the extents are too many, it merges the first of them instead and returns false.
+func (m *Mapper) unmap() (done bool) {
+	n, limit := m.N, max(m.Budget, 2)
+	page := m.files.liveExtents(n.Ino, 0, content.BlocksTo(n.Size), limit)
+	for _, e := range page {
+		m.unset(e)
+		n.Storage.Refs -= e.blocks()
+	}
+	if m.Budget -= len(page); len(page) == limit {
+		merged := Extent{End: page[limit-1].End, File: n.Ino, born: n.Written} // the gaps are holes in the storage
+		n.Storage.Refs += merged.blocks()
+		m.set(merged)
+		return false
+	}
+	f := n.File()
+	if n.Size == 0 {
+		m.tx.Blocks.Remove(&f)
+	} else {
+		m.tx.Blocks.Resize(&f, n.Size)
+	}
+	n.Mapped, n.Storage = false, schema.Storage{}
+	n.SetFile(&f)
+	n.Inline, n.Born = n.Size == 0, m.tx.Index // it stays Versioned, so that an image deletes the extents
+	return true
 }
 
 // End records the changes of the other inodes.
@@ -292,6 +333,7 @@ func (m *Mapper) cutPart(e, part Extent) {
 		m.Release(part)
 		return
 	}
+	m.N.Interim = false
 	m.tx.State.Used += part.Cost()
 	m.tx.Keep(m.ds, part.key(m.N.Ino, 0), e.born, part.AppendBody(nil), part.Cost()+bytes)
 }
@@ -374,7 +416,10 @@ func (m *Mapper) change(p piece, fn func(f *content.File, off uint64)) {
 		default:
 			m.cut(p.First, p.End)
 		}
-		p.At = content.BlocksTo(n.Storage.Size)
+		if p.At = content.BlocksTo(n.Storage.Size); n.Interim {
+			p.At = p.First
+			m.cut(parkedFrom+p.First, parkedFrom+p.End) // the job may not have freed them yet
+		}
 		n.Storage.Refs += p.blocks()
 		m.add(Extent{First: p.First, End: p.End, File: n.Ino, At: p.At})
 	}
@@ -477,8 +522,16 @@ func (m *Mapper) resize(size uint64) {
 // returns where to continue if the file is still being trimmed afterwards.
 func (m *Mapper) Trim(from uint64) (next uint64) {
 	next = m.cut(max(from, content.BlocksTo(m.N.Size)), content.MaxBlocks)
-	m.N.Trimming = next < content.MaxBlocks
+	m.N.Trimming = next < content.MaxBlocks || m.N.Interim && !m.N.Remnant && !m.unmap()
+	m.N.Interim = m.N.Interim && m.N.Trimming
 	return next
+}
+
+// frees reports whether a hole in the blocks [first, end) is known to free some of them.
+func (m *Mapper) frees(first, end uint64) bool {
+	return first < end && slices.ContainsFunc(m.pieces(first, end, txn.ListPage), func(p piece) bool {
+		return p.own && m.files.SeekIn(m.N, p.Extent, false) < p.End
+	})
 }
 
 // allocate reserves space for the holes in [off, end), and extends the file as needed. It reports

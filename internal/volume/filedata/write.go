@@ -120,7 +120,7 @@ func (fd *Files) Write(c *schema.Cred, n *schema.Inode, off uint64, data []byte)
 		return nil, errno
 	}
 	if errno := fd.mayGrow(n, off, off+uint64(len(data))); errno != nfsstatus.OK {
-		return nil, fd.unlessTrimming(errno)
+		return nil, errno
 	}
 	if errno := fd.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
 		return nil, errno
@@ -152,25 +152,19 @@ func (fd *Files) WriteData(n *schema.Inode, off uint64, data []byte) nfsstatus.S
 // can always be written, unless they are shared.
 func (fd *Files) mayGrow(n *schema.Inode, off, end uint64) nfsstatus.Status {
 	if fd.Omitted {
-		return nfsstatus.ErrNoSpace
+		return fd.tx.Space.Refuse(end - off)
 	}
 	if fd.tx.Space.Quota(n) == nil && fd.tx.Space.Admit(end-off+3*content.BlockBytes, n) == nfsstatus.OK { // the most that it can take
 		return nfsstatus.OK
 	}
 	used, space := fd.Needs(n, off, end)
-	if fd.tx.Space.Admit(space, n) != nfsstatus.OK || fd.tx.Space.Room.Full && n.Inline && end > n.Size {
-		return nfsstatus.ErrNoSpace
+	if errno := fd.tx.Space.Admit(space, n); errno != nfsstatus.OK {
+		return errno
+	}
+	if fd.tx.Space.Room.Full && n.Inline && end > n.Size {
+		return fd.tx.Space.Refuse(space)
 	}
 	return fd.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: used}})
-}
-
-// unlessTrimming returns the error for a lack of space, or ErrDelay while a job frees the blocks of
-// a file. A client that has removed or truncated a file can thus count on its space.
-func (fd *Files) unlessTrimming(errno nfsstatus.Status) nfsstatus.Status {
-	if _, _, found := fd.tx.Jobs.First(schema.JobKey{Kind: schema.JobTrim}, schema.JobKey{Kind: schema.JobTrim + 1}); found {
-		return nfsstatus.ErrDelay
-	}
-	return errno
 }
 
 // WritableFile returns the current version of n, or an error if the Tx cannot make changes or n is
@@ -229,7 +223,7 @@ func (fd *Files) Resize(n *schema.Inode, size uint64) {
 		copy(b, old)
 		fd.setContent(n, b)
 	case !fd.inPlace(n), size < n.Size && (size > 0 || !f.Simple()) && !fd.freesInPlace(n, size, n.Size):
-		fd.Remap(n, func(m *Mapper) { m.resize(size) })
+		fd.remapToFree(n, func(m *Mapper) { m.resize(size) })
 	case size == 0:
 		fd.tx.Blocks.Remove(&f)
 		n.SetFile(&f)
@@ -252,6 +246,8 @@ func (fd *Files) Allocate(c *schema.Cred, n *schema.Inode, off, length uint64) (
 		return nil, nfsstatus.ErrInval
 	case off > fd.MaxFile() || length > fd.MaxFile()-off:
 		return nil, nfsstatus.ErrFBig
+	case n.Interim: // it might have to free all that is parked
+		return nil, nfsstatus.ErrDelay
 	}
 	end := off + length
 	if errno := fd.MayExtend(n, end); errno != nfsstatus.OK {
@@ -267,10 +263,10 @@ func (fd *Files) Allocate(c *schema.Cred, n *schema.Inode, off, length uint64) (
 	}
 	bytes, _ := fd.Needs(n, off, end)
 	if errno := fd.tx.Space.Admit(bytes, n); errno != nfsstatus.OK {
-		return nil, fd.unlessTrimming(errno)
+		return nil, errno
 	}
 	if errno := fd.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: bytes}}); errno != nfsstatus.OK {
-		return nil, fd.unlessTrimming(errno)
+		return nil, errno
 	}
 	if !txn.Within(fd.tx.Space.Room.Share, fd.tx.State.Used, bytes) {
 		fd.tx.Base.Claim.Store(bytes)
@@ -319,15 +315,23 @@ func (fd *Files) Deallocate(c *schema.Cred, n *schema.Inode, off, length uint64)
 	case off > schema.MaxFileBytes || length > schema.MaxFileBytes-off:
 		return nil, nfsstatus.ErrFBig
 	}
+	if errno := fd.tx.Space.AdmitTrim(0, n); errno != nfsstatus.OK {
+		return nil, errno
+	}
 	// A hole in shared blocks frees nothing, and takes extents.
-	if fd.tx.Space.AdmitTrim(0, n) != nfsstatus.OK || !fd.inPlace(n) && fd.tx.Space.AdmitTrim(2*schema.ExtentCost) != nfsstatus.OK {
-		return nil, nfsstatus.ErrNoSpace
+	if !fd.inPlace(n) && (!n.Interim || fd.frozen(n)) {
+		errno, m := fd.tx.Space.AdmitTrim(2*schema.ExtentCost), fd.Mapper(n)
+		if errno != nfsstatus.OK && !m.frees(content.BlocksTo(off), min(off+length, n.Size)/content.BlockBytes) {
+			return nil, errno
+		}
 	}
 	// Zeroing a part of a shared block takes a new block.
 	for _, at := range [...]uint64{off, off + length} {
 		if at%content.BlockBytes != 0 && at < n.Size && !fd.inPlace(n) {
-			if used, space := fd.Needs(n, at, at+1); used == 0 && space > 0 && fd.tx.Space.Admit(space) != nfsstatus.OK {
-				return nil, nfsstatus.ErrNoSpace
+			if used, space := fd.Needs(n, at, at+1); used == 0 && space > 0 {
+				if errno := fd.tx.Space.Admit(space); errno != nfsstatus.OK {
+					return nil, errno
+				}
 			}
 		}
 	}
@@ -359,7 +363,7 @@ func (fd *Files) Punch(n *schema.Inode, off, end uint64) (done bool, errno nfsst
 	case fd.freesInPlace(n, off, end):
 		return true, fd.changeBlocks(n, func(f *content.File) { fd.tx.Blocks.Punch(f, off, end) })
 	}
-	errno = fd.Remap(n, func(m *Mapper) { done = m.punch(off, end) })
+	errno = fd.remapToFree(n, func(m *Mapper) { done = m.punch(off, end) })
 	return done, errno
 }
 

@@ -109,8 +109,9 @@ func (t *Tree) checkVacant(c *schema.Cred, dir *schema.Inode, name string) (*sch
 		return nil, errno
 	case found:
 		return nil, nfsstatus.ErrExist
-	case t.tx.Space.Admit(schema.InodeCost+schema.NameCost, dir) != nfsstatus.OK:
-		return nil, nfsstatus.ErrNoSpace
+	}
+	if errno := t.tx.Space.Admit(schema.InodeCost+schema.NameCost, dir); errno != nfsstatus.OK {
+		return nil, errno
 	}
 	return dir, checkPerm(c, dir, schema.PermWrite|schema.PermExec)
 }
@@ -333,8 +334,12 @@ func (t *Tree) Remove(c *schema.Cred, dir *schema.Inode, name string, kind Remov
 		return nfsstatus.ErrNotEmpty
 	case t.tx.Datasets.PinnedByExport(n):
 		return nfsstatus.ErrAccess
-	case t.tx.Space.AdmitRemoval(dir) != nfsstatus.OK, n.Type != schema.TypeDir && n.Nlink > 1 && t.tx.Space.AdmitRemoval(n) != nfsstatus.OK:
-		return nfsstatus.ErrNoSpace
+	}
+	if errno = t.tx.Space.AdmitRemoval(dir); errno == nfsstatus.OK && n.Type != schema.TypeDir && n.Nlink > 1 {
+		errno = t.tx.Space.AdmitRemoval(n)
+	}
+	if errno != nfsstatus.OK {
+		return errno
 	}
 	if errno := t.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
 		return errno

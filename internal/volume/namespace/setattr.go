@@ -53,7 +53,7 @@ func (t *Tree) SetAttr(c *schema.Cred, n *schema.Inode, attr SetAttr, canWrite b
 	case attr.Size != nil && *attr.Size <= n.Size:
 		errno = t.tx.Space.AdmitTrim(0, n)
 	case attr.Size != nil && t.tx.Space.Room.Full && spills(n, *attr.Size):
-		errno = nfsstatus.ErrNoSpace
+		errno = t.tx.Space.Refuse(grows)
 	default:
 		errno = t.tx.Space.Admit(grows, n)
 	}
@@ -177,8 +177,10 @@ func modeAfter(c *schema.Cred, n *schema.Inode, a *SetAttr) uint32 {
 // to a user or a group that has no space for it.
 func (t *Tree) checkSetAttrQuota(c *schema.Cred, n *schema.Inode, a *SetAttr) nfsstatus.Status {
 	if a.GID != nil && *a.GID != n.GID && c != nil && c.UID != 0 {
-		if q := t.tx.Space.Quota(n); q != nil && t.tx.Space.Exceeds(q, schema.OwnerKey(n.Dataset, schema.Group, *a.GID), n.Usage()) {
-			return nfsstatus.ErrDQuot
+		if q := t.tx.Space.Quota(n); q != nil {
+			if errno := t.tx.Space.CheckCounter(q, schema.OwnerKey(n.Dataset, schema.Group, *a.GID), n.Usage(), nfsstatus.ErrDQuot); errno != nfsstatus.OK {
+				return errno
+			}
 		}
 	}
 	if a.Size == nil {
@@ -217,8 +219,6 @@ func (t *Tree) checkACLSpace(n *schema.Inode, attr *SetAttr, grows uint64) nfsst
 	if attr.setACLs(&m); m.ACLBytes() <= n.ACLBytes() {
 		return nfsstatus.OK
 	}
-	if grows += m.ACLBytes() - n.ACLBytes(); t.tx.Space.Admit(grows, n) != nfsstatus.OK {
-		return nfsstatus.ErrNoSpace
-	}
-	return t.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: grows}})
+	grows += m.ACLBytes() - n.ACLBytes()
+	return cmp.Or(t.tx.Space.Admit(grows, n), t.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: grows}}))
 }

@@ -126,8 +126,9 @@ func (t *Tree) RemoveXattr(c *schema.Cred, n *schema.Inode, name string) (*schem
 		return nil, errno
 	case !found:
 		return nil, nfsstatus.ErrNoXattr
-	case t.tx.Space.AdmitTrim(0, n) != nfsstatus.OK:
-		return nil, nfsstatus.ErrNoSpace
+	}
+	if errno := t.tx.Space.AdmitTrim(0, n); errno != nfsstatus.OK {
+		return nil, errno
 	}
 	if errno := t.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
 		return nil, errno

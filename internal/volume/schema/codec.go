@@ -191,6 +191,7 @@ const (
 	InodeFixedBytes = 4 + 5*4 + 10*8
 
 	inodeInline    = 1
+	inodeInterim   = 2
 	inodeVerifier  = 4
 	inodeXattrs    = 16
 	inodeQuiet     = 32
@@ -213,6 +214,9 @@ func EncodeInode(n *Inode) []byte {
 	var flags byte
 	if n.Inline {
 		flags |= inodeInline
+	}
+	if n.Interim {
+		flags |= inodeInterim
 	}
 	if n.Packed {
 		flags |= inodePacked
@@ -323,6 +327,7 @@ func DecodeInode(ino Ino, b []byte) (*Inode, error) {
 		Atime: int64(u64(3)), Mtime: int64(u64(4)), Ctime: int64(u64(5)), Btime: int64(u64(6)),
 		Change: u64(7), Parent: Ino(u64(8)), Entries: u64(9),
 		Inline: b[1]&inodeInline != 0, Packed: b[1]&inodePacked != 0, HasVerifier: b[1]&inodeVerifier != 0,
+		Interim: b[1]&inodeInterim != 0,
 	}
 	rest := b[InodeFixedBytes:]
 	if n.HasVerifier {

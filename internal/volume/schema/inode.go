@@ -105,8 +105,11 @@ type Inode struct {
 	Remnant bool
 	// Trimming means that a job is dropping the extents beyond Size, which still count in Used.
 	Trimming bool
-	Storage  Storage // only if mapped
-	View     *View   // nil unless this is a version that a snapshot sees
+	// Interim means that the file is mapped only until that job ends. Each of its blocks is still
+	// at its own offset in the storage, to which nothing else refers.
+	Interim bool
+	Storage Storage // only if mapped
+	View    *View   // nil unless this is a version that a snapshot sees
 }
 
 // ChangedAfter reports whether the inode or any of its records may have changed after an index.
@@ -137,7 +140,7 @@ func (n *Inode) SetFile(f *content.File) {
 	}
 }
 
-// Versioned reports whether n may have records under PrefixVersion.
+// Versioned reports whether n may have, or may have had, records under PrefixVersion.
 func (n *Inode) Versioned() bool { return n.Born != 0 || n.Mapped }
 
 // FileID identifies a file in all snapshots, clones, mirrors and backups of a dataset. It is never

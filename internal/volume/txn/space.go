@@ -2,7 +2,10 @@ package txn
 
 import (
 	"maps"
+	"math"
+	"slices"
 
+	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
@@ -43,9 +46,42 @@ func Within(limit, used, bytes uint64) bool { return limit == 0 || bytes <= limi
 // that snapshots will keep. Every change other than a removal calls it first.
 func (sp *Space) Admit(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
 	if bytes += sp.versionBytes(changing...); !sp.DisksHold(bytes) || !Within(sp.tx.State.Limit, sp.tx.State.Used, bytes) {
-		return nfsstatus.ErrNoSpace
+		return sp.Refuse(bytes)
 	}
 	return nfsstatus.OK
+}
+
+// Refuse returns the error for growth by bytes that has no space. That is ErrDelay if it may fit
+// once the files that are being trimmed have given up their blocks, so that a client can count on
+// the space of what it has removed.
+func (sp *Space) Refuse(bytes uint64) nfsstatus.Status {
+	return sp.refuse(bytes, sp.Room.Ceiling, sp.tx.State.Limit)
+}
+
+func (sp *Space) refuse(bytes, disks, limit uint64) nfsstatus.Status {
+	pending := sp.pending(func(*schema.Inode) bool { return true })
+	if used := sp.tx.State.Used - min(pending, sp.tx.State.Used); pending > 0 && Within(disks, used, bytes) && Within(limit, used, bytes) {
+		return nfsstatus.ErrDelay
+	}
+	return nfsstatus.ErrNoSpace
+}
+
+// pending returns an upper bound on the bytes that jobs are about to free in the files that match.
+func (sp *Space) pending(match func(n *schema.Inode) bool) (bytes uint64) {
+	var files []schema.Ino
+	sp.tx.Jobs.Scan(schema.JobKey{Kind: schema.JobTrim}, schema.JobKey{Kind: schema.JobTrim + 1}, func(k schema.JobKey, _ []byte) bool {
+		files = append(files, k.Dataset)
+		return len(files) < StepRecords
+	})
+	if len(files) == StepRecords {
+		return math.MaxUint64
+	}
+	for _, ino := range files {
+		if n, errno := sp.tx.Record(ino); errno == nfsstatus.OK && match(n) {
+			bytes += schema.InodeCost + (n.Used/content.BlockBytes+1)*(content.BlockBytes+schema.ExtentCost)
+		}
+	}
+	return bytes
 }
 
 // DisksHold is like Admit, but ignores the volume's limit.
@@ -55,8 +91,8 @@ func (sp *Space) DisksHold(bytes uint64) bool {
 
 // AdmitTrim is like Admit for a change that gives up a part of an inode.
 func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
-	if !Within(sp.Room.Brim, sp.tx.State.Used, bytes+sp.versionBytes(changing...)) {
-		return nfsstatus.ErrNoSpace
+	if bytes += sp.versionBytes(changing...); !Within(sp.Room.Brim, sp.tx.State.Used, bytes) {
+		return sp.refuse(bytes, sp.Room.Brim, 0)
 	}
 	return nfsstatus.OK
 }
@@ -155,15 +191,28 @@ func (sp *Space) Quota(n *schema.Inode) *exportfs.Quota {
 	return sp.tx.Handles().Quotas[n.Dataset]
 }
 
-// Exceeds reports whether a counter may not grow by more. What does not grow is never refused, even
-// if the limit has been lowered below it.
-func (sp *Space) Exceeds(q *exportfs.Quota, key schema.CounterKey, more exportfs.Usage) bool {
+// CheckCounter returns refusal if a counter may not grow by more, or ErrDelay as Refuse does. What
+// does not grow is never refused, even if the limit has been lowered below it.
+func (sp *Space) CheckCounter(q *exportfs.Quota, key schema.CounterKey, more exportfs.Usage, refusal nfsstatus.Status) nfsstatus.Status {
 	limit := schema.LimitOf(q, key)
 	if limit == (exportfs.Usage{}) {
-		return false
+		return nfsstatus.OK
 	}
 	used := sp.Counter(key)
-	return !Within(limit.Bytes, used.Bytes, more.Bytes) || !Within(limit.Files, used.Files, more.Files)
+	switch {
+	case !Within(limit.Files, used.Files, more.Files):
+		return refusal
+	case Within(limit.Bytes, used.Bytes, more.Bytes):
+		return nfsstatus.OK
+	}
+	pending := sp.pending(func(n *schema.Inode) bool {
+		keys := schema.CountersOf(n)
+		return !n.Remnant && slices.Contains(keys[:], key) // a removed file has left its counters already
+	})
+	if Within(limit.Bytes, used.Bytes-min(pending, used.Bytes), more.Bytes) {
+		return nfsstatus.ErrDelay
+	}
+	return refusal
 }
 
 // CheckTotal checks a mirror's or a restore's change of usage against the export's own limit.
@@ -189,7 +238,7 @@ func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
 					sum = sum.Plus(other.Usage)
 				}
 			}
-			if sp.Exceeds(q, key, sum) {
+			if errno := sp.CheckCounter(q, key, sum, errno); errno != nfsstatus.OK {
 				return errno
 			}
 		}
