@@ -72,8 +72,9 @@ func (p *flowControl) applied(now int64, bytes uint64) {
 	switch good := 2*p.minLatency + p.queueTime(now); {
 	case took > good:
 		p.window = max(p.window/2, uint64(float64(p.window)*float64(good)/float64(took)), p.minWindow)
-	case p.filled && 2*took < good:
-		p.window = min(2*p.window, p.maxWindow)
+	case p.filled && took > 2*p.minLatency+int64(QueueTime):
+		// The longer queue must fit in the log's cache, or apply would read it from the disk again.
+		p.window = max(min(p.window+p.window/4, p.maxWindow*3/8), p.minWindow)
 	case p.filled:
 		p.window = min(p.window+p.window/4, p.maxWindow)
 	}
