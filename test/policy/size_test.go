@@ -28,7 +28,7 @@ var clientImports = []string{
 	"holdfast/client", "holdfast/client/api",
 	"holdfast/internal/base/clock", "holdfast/internal/base/lists", "holdfast/internal/base/platform", "holdfast/internal/base/wait",
 	"holdfast/internal/cluster/config", "holdfast/internal/cluster/event", "holdfast/internal/cluster/right",
-	"holdfast/internal/network/identity", "holdfast/internal/wire/exportfs",
+	"holdfast/internal/network/identity", "holdfast/internal/wire/exportfs", "holdfast/internal/wire/predecessor",
 	"github.com/goccy/go-yaml", "golang.org/x/sys",
 }
 

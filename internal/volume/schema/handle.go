@@ -214,3 +214,6 @@ type Handle struct {
 	Ino    Ino
 	Gen    uint32
 }
+
+// isNative reports whether b has the form of a handle that a volume makes itself.
+func isNative[B string | []byte](b B) bool { return len(b) == HandleBytes && b[0] == handleVersion }

@@ -1,0 +1,127 @@
+// Package predecessor describes an NFS server whose mounted clients a volume takes over. To those
+// clients, the switch looks like a restart of that server: they keep its file handles, and reclaim
+// their opens and locks in a grace period (RFC 8881 section 8.4.2).
+//
+// The JSON of these types is part of the API, of a volume's state and of backups.
+package predecessor
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+)
+
+// Limits of a Server. If a list is longer, leave it out and mark it as unknown.
+const (
+	MaxExports     = 1<<16 - 1
+	MaxClients     = 4096
+	MaxClaims      = 4096
+	MaxHandleBytes = 128 // NFS4_FHSIZE
+	maxOpaqueBytes = 1024
+	maxGrace       = 3600
+)
+
+// Server is what a volume must know of its predecessor, apart from the identity of each file.
+type Server struct {
+	// Name identifies the server in messages.
+	Name string `json:"name"`
+	// Scope is its eir_server_scope, without which NFSv4.1 clients do not reclaim.
+	Scope []byte `json:"scope,omitempty"`
+	// Change is the highest change attribute that it was seen to report.
+	Change uint64 `json:"change,omitempty"`
+	// Exports are referred to by their position, which starts at 1 and must never change.
+	Exports []Export `json:"exports"`
+	State
+}
+
+// Export is one way to the files of the predecessor. A file has another handle in each: in an
+// export and in one nested in it, and on some servers with NFSv3 and with NFSv4.
+type Export struct {
+	// Path is that of the top directory in the volume.
+	Path string `json:"path"`
+	// FSID is the fsid attribute of NFSv4, and FSID3 that of NFSv3.
+	FSID  [2]uint64 `json:"fsid"`
+	FSID3 uint64    `json:"fsid3"`
+	// Parent is the position of the export from which LOOKUP leads into this one, or 0.
+	Parent uint16 `json:"parent,omitempty"`
+	// Handle and Number are set only for a directory of the pseudo file system, which is an Export
+	// of its own. They are its file handle and its fileid.
+	Handle []byte `json:"handle,omitempty"`
+	Number uint64 `json:"number,omitempty"`
+}
+
+// State is what the clients of the predecessor held when it stopped answering them.
+type State struct {
+	// Stopped is that time, in Unix nanoseconds.
+	Stopped int64 `json:"stopped,omitempty"`
+	// GraceSeconds limits the grace period. It must be at least the predecessor's lease time,
+	// because an idle client may need that long to notice the switch.
+	GraceSeconds uint32 `json:"grace_seconds,omitempty"`
+	// If ClientsKnown is set, no other client may reclaim, and the grace period ends when these
+	// have finished.
+	Clients      []Client `json:"clients,omitempty"`
+	ClientsKnown bool     `json:"clients_known,omitempty"`
+	// If ClaimsKnown is set, only requests for the files of Claims wait during the grace period.
+	Claims      []Claim `json:"claims,omitempty"`
+	ClaimsKnown bool    `json:"claims_known,omitempty"`
+	// StatdNames are the names under which NFSv3 clients may monitor the predecessor, apart from
+	// its addresses. StatdState is the state number of its statd.
+	StatdNames []string `json:"statd_names,omitempty"`
+	StatdState uint32   `json:"statd_state,omitempty"`
+}
+
+// Client is a client of the predecessor. A machine that uses several versions has one for each.
+type Client struct {
+	Addr netip.Addr `json:"addr"`
+	// Version is "3" for a host that statd monitors, "4.0", "4.1" or "4.2". It is empty for a
+	// machine that is only known to have a connection.
+	Version string `json:"version,omitempty"`
+	// Owner is the client owner of NFSv4, if it is known.
+	Owner []byte `json:"owner,omitempty"`
+	// Ports are the client's ports of its connections to the NFS port.
+	Ports []uint16 `json:"ports,omitempty"`
+}
+
+// ClaimKind is the type of a Claim.
+type ClaimKind string
+
+// The kinds of Claim. An open that denies nothing needs none.
+const (
+	ReadLock        ClaimKind = "read lock"
+	WriteLock       ClaimKind = "write lock"
+	Share           ClaimKind = "share reservation"
+	ReadDelegation  ClaimKind = "read delegation"
+	WriteDelegation ClaimKind = "write delegation"
+)
+
+// Claim is something that a client holds, and that keeps other clients out.
+type Claim struct {
+	Kind ClaimKind `json:"kind"`
+	// Number is the fileid of the file.
+	Number uint64 `json:"number"`
+	// Client is the address of the holder, if it is known.
+	Client netip.Addr `json:"client,omitzero"`
+	// Offset is the first byte of a lock. Each range of each owner is a Claim of its own.
+	Offset uint64 `json:"offset,omitempty"`
+}
+
+// IsLock reports whether the claim is a byte-range lock.
+func (k ClaimKind) IsLock() bool { return k == ReadLock || k == WriteLock }
+
+// Check returns an error if s exceeds the limits or contradicts itself.
+func (s *Server) Check() error {
+	switch {
+	case len(s.Exports) > MaxExports || len(s.Clients) > MaxClients || len(s.Claims) > MaxClaims:
+		return fmt.Errorf("the old server may have at most %d exports, %d clients and %d locks", MaxExports, MaxClients, MaxClaims)
+	case len(s.Scope) > maxOpaqueBytes || len(s.Name) > maxOpaqueBytes:
+		return errors.New("the old server's name or scope is too long")
+	case s.GraceSeconds > maxGrace:
+		return fmt.Errorf("the grace period may last at most %d seconds", maxGrace)
+	}
+	for i := range s.Exports {
+		if x := &s.Exports[i]; int(x.Parent) > len(s.Exports) || int(x.Parent) == i+1 || len(x.Handle) > MaxHandleBytes {
+			return fmt.Errorf("the old server's export %s has an invalid parent or handle", x.Path)
+		}
+	}
+	return nil
+}
