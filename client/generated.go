@@ -8,48 +8,54 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
+	"holdfast/internal/wire/predecessor"
 )
 
 // The types of the configuration and of events. docs/reference/api.md documents their fields.
 type (
-	Address          = config.Address
-	BackupJob        = config.Backup
-	Channel          = config.Channel
-	Claim            = config.Claim
-	ClientWait       = event.ClientWait
-	Duration         = config.Duration
-	Event            = event.Event
-	EventKind        = event.Kind
-	ExecResource     = config.ExecResource
-	Export           = config.Export
-	ExportClient     = config.Client
-	ExportsDigest    = config.ExportsDigest
-	ExtraAddress     = config.ExtraAddress
-	Failback         = config.Failback
-	Failover         = event.Failover
-	FailoverPhase    = event.FailoverPhase
-	Fence            = config.Fence
-	GroupResource    = config.GroupResource
-	GroupSpec        = config.GroupSpec
-	Limit            = config.Limit
-	Mail             = config.Mail
-	Mirror           = config.Mirror
-	Mode             = config.Mode
-	Monitor          = config.Monitor
-	MountResource    = config.MountResource
-	NodeSpec         = config.NodeSpec
-	OwnerLimit       = config.OwnerLimit
-	Prefix           = config.Prefix
-	Quota            = config.Quota
-	Repository       = config.Repository
-	Retention        = config.Retention
-	SettingChange    = config.Change
-	SettingOp        = config.Op
-	Size             = config.Size
-	SnapshotSchedule = config.SnapshotSchedule
-	Spec             = config.Spec
-	VolumeSpec       = config.VolumeSpec
-	Webhook          = config.Webhook
+	Address           = config.Address
+	BackupJob         = config.Backup
+	Channel           = config.Channel
+	Claim             = config.Claim
+	ClaimKind         = predecessor.ClaimKind
+	ClientWait        = event.ClientWait
+	Duration          = config.Duration
+	Event             = event.Event
+	EventKind         = event.Kind
+	ExecResource      = config.ExecResource
+	Export            = config.Export
+	ExportClient      = config.Client
+	ExportsDigest     = config.ExportsDigest
+	ExtraAddress      = config.ExtraAddress
+	Failback          = config.Failback
+	Failover          = event.Failover
+	FailoverPhase     = event.FailoverPhase
+	Fence             = config.Fence
+	GroupResource     = config.GroupResource
+	GroupSpec         = config.GroupSpec
+	Limit             = config.Limit
+	Mail              = config.Mail
+	Mirror            = config.Mirror
+	Mode              = config.Mode
+	Monitor           = config.Monitor
+	MountResource     = config.MountResource
+	NodeSpec          = config.NodeSpec
+	OwnerLimit        = config.OwnerLimit
+	PredecessorClaim  = predecessor.Claim
+	PredecessorClient = predecessor.Client
+	PredecessorState  = predecessor.State
+	Prefix            = config.Prefix
+	Quota             = config.Quota
+	Repository        = config.Repository
+	Retention         = config.Retention
+	SettingChange     = config.Change
+	SettingOp         = config.Op
+	Size              = config.Size
+	SnapshotSchedule  = config.SnapshotSchedule
+	Spec              = config.Spec
+	SwitchStage       = predecessor.Stage
+	VolumeSpec        = config.VolumeSpec
+	Webhook           = config.Webhook
 )
 
 // TestAlerts sends a test message to the channels from every data node, and returns each outcome.
@@ -347,6 +353,29 @@ func (c *Client) Locks(ctx context.Context, volume string) ([]api.LockStatus, er
 // Mirror sends a mirror's changes now, or makes this side writable or read-only.
 func (c *Client) Mirror(ctx context.Context, volume string, options api.MirrorRequest) (api.MirrorResult, error) {
 	return api.OpMirror.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// Predecessor describes the switch from the old server, with the locks that were reclaimed.
+func (c *Client) Predecessor(ctx context.Context, volume string) (api.PredecessorStatus, error) {
+	return api.OpPredecessor.CallNamed(ctx, c.conn(), volume, api.None{})
+}
+
+// SetPredecessor ends the copy from the old server, and starts the grace period for its clients.
+// The volume must have all its exports, and should get the address right afterward.
+func (c *Client) SetPredecessor(ctx context.Context, volume string, options PredecessorState) (api.PredecessorStatus, error) {
+	return api.OpSetPredecessor.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// Retire makes the old server's file handles stale permanently. Clients that have not mounted again
+// since the switch get errors.
+func (c *Client) Retire(ctx context.Context, volume string) (api.PredecessorStatus, error) {
+	return api.OpRetire.CallNamed(ctx, c.conn(), volume, api.None{})
+}
+
+// Withdraw stops serving the clients, so that the old server can have them back. It fails with 409
+// if a client has changed a file.
+func (c *Client) Withdraw(ctx context.Context, volume string) (api.PredecessorStatus, error) {
+	return api.OpWithdraw.CallNamed(ctx, c.conn(), volume, api.None{})
 }
 
 // Release drops a client, or all clients of a machine, along with all their state.

@@ -265,6 +265,8 @@ type VolumeStatus struct {
 	// Backups and Mirrors describe the copies outside the cluster; leader only.
 	Backups []BackupStatus `json:"backups,omitempty"`
 	Mirrors []MirrorStatus `json:"mirrors,omitempty"`
+	// Predecessor is set if the volume has taken over from another NFS server; leader only.
+	Predecessor *PredecessorStatus `json:"predecessor,omitempty"`
 	// Check is the progress of a running replica comparison.
 	Check string `json:"check,omitempty"`
 	// Addresses are all addresses that clients can mount, starting with Address.

@@ -34,6 +34,7 @@ func (m *machine) addCommands(root *cobra.Command) {
 	}
 	addToGroup(root, "begin", m.localOnly(newInit(m), newJoin(m), newServe(m), newDemo(m))...)
 	addToGroup(root, "configure", m.localOnly(newSwitch(m))...)
+	under("switch").AddCommand(newSwitchStatus(m.o), newSwitchRetire(m.o))
 	under("doctor").AddCommand(newReport(m))
 	under("volume").AddCommand(m.localOnly(newAdopt(m), newVolumeRelease(m))...)
 	under("node").AddCommand(m.localOnly(newForm(m), newRunGroups(m))...)

@@ -10,6 +10,7 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/wire/predecessor"
 )
 
 func newMirror(o *options) *cobra.Command {
@@ -138,8 +139,8 @@ func sideText(m *api.MirrorStatus) string {
 	return "writable"
 }
 
-// offsiteSummary returns the lines of `holdfast status` for a volume's backups and its slowest
-// mirror.
+// offsiteSummary returns the lines of `holdfast status` for a volume's backups, its old
+// server, and its slowest mirror.
 func offsiteSummary(v *api.VolumeStatus) (lines []string) {
 	for _, b := range v.Backups {
 		age := durationText(b.Age) + " ago"
@@ -147,6 +148,9 @@ func offsiteSummary(v *api.VolumeStatus) (lines []string) {
 			age = "none is known"
 		}
 		lines = append(lines, "last backup of "+v.Name+" by job "+b.Name+": "+age)
+	}
+	if p := v.Predecessor; p != nil && p.Stage != predecessor.Retired {
+		lines = append(lines, predecessorLine(v.Name, p))
 	}
 	if len(v.Mirrors) == 0 {
 		return lines

@@ -140,7 +140,7 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 
 func (tx *Tx) call(e *Entry) []byte {
 	req := e.Request(tx.meta.Index)
-	req.Time = tx.meta.Now
+	req.Time, tx.Grace.caller = tx.meta.Now, req.Client.Addr()
 	reply := xdr.NewEncoder(make([]byte, 0, 512))
 	tx.v.execute(tx, &req, reply)
 	return reply.Bytes()
@@ -266,6 +266,10 @@ func (tx *Tx) applyCommand(payload []byte) *schema.Refusal {
 		return tx.transfers.Finish(c.FinishTransfer)
 	case c.Graft != nil:
 		return tx.datasets.Graft(c.Graft)
+	case c.SetPredecessor != nil:
+		return tx.setPredecessor(c.SetPredecessor)
+	case c.SetStage != "":
+		return tx.setStage(c.SetStage)
 	}
 	return schema.Refuse(ErrBadCommand, "the command is empty")
 }

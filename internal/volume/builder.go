@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/predecessor"
 )
 
 // Builder builds a volume's state from existing files. The caller must store the content of each
@@ -23,6 +24,7 @@ type Builder struct {
 	metaWriter
 	epoch    Epoch
 	state    schema.State
+	taken    schema.State             // its NextIno exceeds the inherited numbers
 	hash     func(name string) uint64 // see Volume
 	unsealed bool                     // KeyUnsealed has been set
 }
@@ -110,7 +112,21 @@ func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) erro
 			return err
 		}
 	}
+	if !m.Former.Valid() {
+		return errors.New("its handles on the old server cannot be kept")
+	}
+	b.reindex(m.Ino, "", m.Former)
+	b.taken.Avoid(m.Former)
 	return b.set(schema.InodeKey(m.Ino), schema.EncodeInode(&m))
+}
+
+// Inherit makes the volume the successor of a server, in its grace period. It is required if any
+// inode has a Former.
+func (b *Builder) Inherit(s *predecessor.Server) error {
+	if err := s.Check(); err != nil {
+		return err
+	}
+	return cmp.Or(b.set(schema.KeyPredecessor, schema.MustMarshal(s)), b.set(schema.KeySwitch, schema.MustMarshal(schema.Switch{Stage: predecessor.Grace})))
 }
 
 // PutNames adds all entries of a directory. Their cookies are ignored.
@@ -197,6 +213,7 @@ func (b *Builder) Finish(cfg Config) (*Volume, error) {
 
 // countUsage checks the records, and stores their totals.
 func (b *Builder) countUsage() error {
+	b.state.NextIno = max(b.state.NextIno, b.taken.NextIno)
 	if err := cmp.Or(b.set(schema.KeyState, b.state.Encode()), b.commit()); err != nil {
 		return err
 	}

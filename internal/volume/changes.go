@@ -31,6 +31,7 @@ type Piece struct {
 var replicatedPrefixes = []byte{
 	schema.PrefixXattr, content.PrefixChunk, schema.PrefixClient, schema.PrefixDirent, schema.PrefixInline, content.PrefixAllocated, content.PrefixPatch,
 	schema.PrefixInode, schema.PrefixJob, schema.PrefixOrigin, schema.PrefixDataset, schema.PrefixMeta, schema.PrefixSnapshot, schema.PrefixOrphan, schema.PrefixProgram, schema.PrefixVersion, schema.PrefixChanged, schema.PrefixCounter,
+	schema.PrefixFormer, // not part of images, because it follows from the inodes
 }
 
 func isReplicatedKey(key []byte) bool {

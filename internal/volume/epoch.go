@@ -53,6 +53,7 @@ func (tx *Tx) applyRestored(e *Entry) error {
 	if takesOver := identity[0] != 0; !takesOver {
 		tx.dropClientsBefore(tx.meta.State.NextClient)
 	}
+	tx.endSwitch(identity[0] != 0)
 	for _, ino := range tx.Tree.Orphans() { // no client has anything open in the new epoch
 		tx.Tree.ReleaseOrphan(ino)
 	}
@@ -143,12 +144,19 @@ func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	defer v.base.Cache.Clear()
-	w := metaWriter{store: v.base.Store}
+	w, state := metaWriter{store: v.base.Store}, &v.base.State
 	if err := scanInodes(meta, func(n *Inode) error {
 		if n.Type == TypeFile {
-			n.Gen = schema.RandomGeneration(epoch.Random, n.Ino)
+			state.Inherited -= n.Inherits()
+			state.Used -= n.Cost()
+			w.reindex(n.Ino, n.Former, n.Former.Bare())
+			n.Gen, n.Former = schema.RandomGeneration(epoch.Random, n.Ino), n.Former.Bare()
+			state.Used += n.Cost()
 		} else {
 			n.Change, n.Ctime = index, epoch.Now
+		}
+		if n.Former != "" { // any batch may be the last before a crash
+			w.batch.Set(schema.KeyState, state.Encode())
 		}
 		return w.set(schema.InodeKey(n.Ino), schema.EncodeInode(n))
 	}); err != nil {

@@ -163,11 +163,13 @@ func (in *installer) beginInode(ino Ino, record []byte) error {
 		return err
 	}
 	in.reserving = n.Unwritten > 0
-	switch old, err := schema.LoadInode(in.store, ino); {
+	old, err := schema.LoadInode(in.store, ino)
+	if old != nil && in.base.since(ino) == 0 { // the image does not say which of its records are gone
+		old, err = nil, in.removeInode(old)
+	}
+	switch in.reindex(ino, cmp.Or(old, &Inode{}).Former, n.Former); {
 	case old == nil:
 		return err
-	case in.base.since(ino) == 0: // the image does not say which of its records are gone
-		return in.removeInode(old)
 	case old.HasBlocks() && n.Inline:
 		in.blocks.Discard(uint64(ino))
 	case old.Unwritten > 0:
@@ -180,6 +182,7 @@ func (in *installer) removeInode(n *Inode) error {
 	if n.HasBlocks() {
 		in.blocks.Discard(uint64(n.Ino))
 	}
+	in.reindex(n.Ino, n.Former, "")
 	if err := in.deleteInode(n.Ino, schema.PrefixXattr, schema.PrefixDirent, schema.PrefixInline, schema.PrefixVersion); err != nil {
 		return err
 	}

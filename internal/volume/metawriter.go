@@ -63,6 +63,12 @@ func (w *metaWriter) deleteRange(lo, hi []byte) error {
 	return err
 }
 
+// reindex updates the index of old handles for an inode.
+func (w *metaWriter) reindex(ino Ino, old, now schema.Former) {
+	schema.Reindex(ino, old, now, w.batch.Set, w.batch.Delete)
+	w.bytes += len(old) + len(now)
+}
+
 // deleteInode deletes an inode and its records with the given prefixes.
 func (w *metaWriter) deleteInode(ino Ino, prefixes ...byte) error {
 	w.batch.Delete(schema.InodeKey(ino))

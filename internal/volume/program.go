@@ -50,6 +50,9 @@ func (tx *Tx) BreakDelegations(n *Inode) Errno {
 	if tx.v.guard == nil || n == nil || n.Type != TypeFile {
 		return OK
 	}
+	if !tx.meta.Internal && tx.Grace.DefersAccess(n, tx.Grace.caller, true) {
+		return ErrDelay
+	}
 	return tx.v.guard.BreakDelegations(tx, n.Ino)
 }
 

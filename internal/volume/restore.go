@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/transfer"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/predecessor"
 )
 
 // Identity is what clients recognize a volume by, apart from the numbers of its files. Its JSON is
@@ -22,6 +23,9 @@ type Identity struct {
 	Exports []ExportIdentity `json:"exports"`
 	// Clients are woken by a successor, because they may still be waiting for the former leader.
 	Clients []netip.AddrPort `json:"clients,omitempty"`
+	// Predecessor and Switch are set if the volume has taken over the clients of another server.
+	Predecessor *predecessor.Server `json:"predecessor,omitempty"`
+	Switch      schema.Switch       `json:"switch,omitzero"`
 }
 
 // ExportIdentity holds the fields of an Export that its handles depend on.
@@ -37,6 +41,10 @@ func (v *Volume) Identity() (id Identity, err error) {
 		id = Identity{ID: v.ID(), Applied: v.base.State.Applied, NextIno: v.base.State.NextIno, Clients: v.Clients()}
 		for _, x := range tx.Exports() {
 			id.Exports = append(id.Exports, ExportIdentity{x.Path, x.Root, x.Since})
+		}
+		if p := tx.Switch.Predecessor; p != nil {
+			id.Predecessor, id.Switch = new(*p.Server), schema.Switch{Stage: p.Stage, Index: p.Index, Written: p.Written}
+			id.Predecessor.State = predecessor.State{Stopped: p.Stopped}
 		}
 		secret, err := schema.Get(tx.Store, schema.KeySecret)
 		copy(id.Secret[:], secret)
@@ -66,6 +74,9 @@ func NewRestorer(cfg Config, former *Identity, epoch Epoch) (*Restorer, error) {
 	r := &Restorer{v, former, epoch}
 	return r, r.change(func(tx *Tx) error {
 		tx.meta.State.NextIno = former.NextIno
+		if former.Predecessor != nil {
+			tx.meta.Switch.Set(former.Predecessor, former.Switch)
+		}
 		return tx.raiseVersion(VersionPayload(epoch.Version, former.Secret))
 	})
 }

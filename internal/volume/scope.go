@@ -74,3 +74,9 @@ func TargetOf(handle []byte) Target {
 type Targeted interface {
 	Target(req *Request) Target
 }
+
+// Addressed is a Program whose calls have file handles.
+type Addressed interface {
+	// EachHandle calls fn for each handle, in order. Its argument is a part of req.Call.Args.
+	EachHandle(req *Request, fn func(handle []byte))
+}

@@ -22,6 +22,7 @@ type Tx struct {
 	// Tree has the operations on names and attributes, and Files those on file data.
 	Tree  namespace.Tree
 	Files filedata.Files
+	Grace Grace
 
 	v         *Volume
 	meta      txn.Tx
@@ -35,7 +36,7 @@ type Tx struct {
 
 // connect stacks the parts on each other.
 func (tx *Tx) connect(v *Volume) {
-	tx.v = v
+	tx.v, tx.Grace = v, Grace{tx: &tx.meta}
 	tx.Files = filedata.NewFiles(&tx.meta)
 	tx.Tree = namespace.NewTree(&tx.meta, &tx.Files)
 	tx.datasets = dataset.NewManager(&tx.meta, &tx.Files, &tx.Tree)

@@ -82,6 +82,9 @@ func (s *scheduler) run(k schema.JobKey, at *txn.JobPosition) (done bool, r *sch
 		return w.Drain(schema.JobKey{Kind: schema.QueueAssign, Dataset: k.Dataset}, at, w.AssignEntries), nil
 	case schema.JobLinks:
 		return w.CheckLinks(k.Dataset, at), nil
+	case schema.JobRetire:
+		done, w.Budget = tx.meta.Switch.DropHandles(at, max(w.Budget, 1)), 0
+		return done, nil
 	case schema.JobTransfer:
 		return tx.transfers.Continue(w, k.Dataset)
 	case schema.JobSweep:

@@ -244,6 +244,10 @@ type Request struct {
 	Operation uint32
 	// Target is the call's file, for statistics.
 	Target volume.Target
+	// Inherited means that the call comes from a mount of the volume's predecessor. If it had one
+	// of that server's handles, translated ends with Call.Args, in place of the caller's buffer.
+	Inherited  bool
+	translated []byte
 	// compound has only Notes unless the call is an NFSv4 compound.
 	compound nfs4.Summary
 }
@@ -319,6 +323,9 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 	// Clients that no export admits are refused below without the cost of decoding their calls.
 	scope, scoped := volume.Scope{}, false
 	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) || g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.source())) > 0 {
+		if p := g.cfg.Volume.Predecessor(); p != nil && !g.translate(req, p) {
+			return g.postpone(req)
+		}
 		scope, scoped = g.summarize(req)
 	}
 	if req.Postponed = g.dependsOnUnresolved(req, scope); req.Postponed {
@@ -579,7 +586,9 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, Random: g.cfg.Clock.Random(),
 		Notes: req.compound.Notes.Encode(), FormerXID: req.FormerXID, Room: budget.Room, Bulk: packed, Omitted: omitted,
 	}
-	req.compound.Release()
+	if req.compound.Release(); req.translated != nil {
+		buf = req.translated
+	}
 	return g.propose(e.Proposal, frame(&e, buf), waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: bytes})
 }
 

@@ -93,7 +93,7 @@ func (t *Opens) checkOpen(a *OpenArgs) (*Client, *open, Status) {
 
 // Open adds an open, or upgrades the owner's existing open of the file (RFC 8881 section 18.16.3).
 // It can fail with NFS4ERR_SHARE_DENIED, NFS4ERR_GRACE (also before the client's RECLAIM_COMPLETE),
-// NFS4ERR_NO_GRACE, NFS4ERR_INVAL for bad share bits, or NFS4ERR_NOSPC at a limit.
+// NFS4ERR_INVAL for bad share bits, or NFS4ERR_NOSPC at a limit.
 func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, Status) {
 	c, o, st := t.checkOpen(a)
 	if st != OK {

@@ -81,7 +81,6 @@ func TestOpenArguments(t *testing.T) {
 		{"deny beyond", OpenArgs{Client: id, Ino: 7, Access: 1, Deny: 4}, ErrInval},
 		{"long owner", OpenArgs{Client: id, Ino: 7, Access: 1, Owner: []byte(strings.Repeat("x", 1025))}, ErrInval},
 		{"no client", OpenArgs{Client: 1, Ino: 7, Access: 1}, ErrStaleClientID},
-		{"reclaim without grace", OpenArgs{Client: id, Ino: 7, Access: 1, Reclaim: true}, ErrNoGrace},
 		{"empty owner", OpenArgs{Client: id, Ino: 7, Access: 1}, OK},
 		{"the limit's last", OpenArgs{Client: id, Ino: 8, Access: 1}, OK},
 		{"beyond the limit", OpenArgs{Client: id, Ino: 9, Access: 1}, ErrNoSpace},

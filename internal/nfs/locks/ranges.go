@@ -10,7 +10,7 @@ const maxHandleBytes = 128
 
 // Lock is LOCK (RFC 8881 section 18.10). It can fail with NFS4ERR_DENIED and the conflicting lock,
 // NFS4ERR_DEADLOCK, NFS4ERR_INVAL for a bad type or range, NFS4ERR_OPENMODE, NFS4ERR_GRACE,
-// NFS4ERR_NO_GRACE, NFS4ERR_DELAY at a limit, or a stateid error.
+// NFS4ERR_DELAY at a limit, or a stateid error.
 func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	r, ok := rangelock.FromOffset(a.Offset, a.Length)
 	if !ok || !a.Type.Valid() || a.NewOwner && len(a.Owner) > t.limits.OwnerBytes {
@@ -77,6 +77,7 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 		l.seqid = nextSeqid(l.seqid)
 	}
 	t.mirror.putLockState(kv, l)
+	repeated := a.Reclaim && o.file.locks.Covers(l.owner, r, a.Type.write())
 	t.index.changes.Reset()
 	o.file.locks.Lock(l.owner, r, a.Type.write(), &t.index.changes)
 	shrunk := len(t.index.changes.Removed) > 0
@@ -85,7 +86,7 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	if shrunk || offered { // a downgrade, or the end of this owner's offer, may unblock other waiters
 		toNotify = append(toNotify, t.queue.wake(kv, o.file)...)
 	}
-	return LockResult{StateID: l.stateID(), Notify: toNotify}, OK
+	return LockResult{StateID: l.stateID(), Notify: toNotify, Repeated: repeated}, OK
 }
 
 // requiredAccess returns the share access that an open must have to acquire a lock of the given

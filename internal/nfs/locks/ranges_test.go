@@ -55,8 +55,6 @@ func TestLock(t *testing.T) {
 	w.want("a lock stateid as open stateid", st, ErrBadStateID)
 	_, st = w.lockOld(a, 7, oa, LockRead, 500, 1)
 	w.want("an open stateid as lock stateid", st, ErrBadStateID)
-	_, st = w.Opens.Lock(w.kv, &LockArgs{Client: a, Ino: 7, Type: LockRead, Length: 1, StateID: la.StateID, Reclaim: true})
-	w.want("reclaim without grace", st, ErrNoGrace)
 	w.check()
 }
 

@@ -287,15 +287,14 @@ func compareLockOwners(a, b *lockOwner) int { return cmp.Compare(a.id, b.id) }
 // noOwner stands in for a lock owner that holds no locks.
 var noOwner = &lockOwner{id: ^uint64(0)}
 
-// mayLock checks a request that creates locking state. No state is lost in a failover, so there is
-// never a grace period and nothing to reclaim. A client must still send RECLAIM_COMPLETE first (RFC
-// 8881 section 18.51.3).
+// mayLock checks a request that creates locking state. Unless it is a reclaim, the client must have
+// sent RECLAIM_COMPLETE (RFC 8881 section 18.51.3).
 func (c *Client) mayLock(reclaim bool) Status {
-	switch {
-	case reclaim:
-		return ErrNoGrace
-	case !c.ready:
+	if !reclaim && !c.ready {
 		return ErrGrace
 	}
 	return OK
 }
+
+// Ready reports whether the client may create state other than by reclaiming it.
+func (c *Client) Ready() bool { return c.ready }

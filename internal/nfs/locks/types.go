@@ -142,7 +142,7 @@ type OpenArgs struct {
 	Owner        []byte
 	Ino          volume.Ino
 	Access, Deny uint32
-	// Reclaim is true for CLAIM_PREVIOUS.
+	// Reclaim is true for a CLAIM_PREVIOUS that the caller has found to be permitted.
 	Reclaim bool
 	// Provisional lets the leader answer the CLOSE of a new open before it is logged.
 	Provisional bool
@@ -178,6 +178,7 @@ type LockResult struct {
 	StateID      StateID
 	LockConflict LockConflict
 	Notify       []Waiter // waiters that have just been offered their locks
+	Repeated     bool     // the request was a reclaim of a lock that its owner had already
 }
 
 // LockConflict describes the conflicting lock (LOCK4denied). Length is all ones for a lock to the

@@ -124,8 +124,7 @@ func (t *V3) findV3(o *V3Owner) *lockOwner {
 
 // LockV3 implements NLM_LOCK. It can fail with ErrDenied and the conflicting lock, ErrDeadlock, or
 // ErrDelay at a limit. A blocking request that is denied joins the file's queue, or keeps its
-// existing position. If the queue is full, LockV3 returns ErrNoSpace and the conflicting lock. A
-// reclaim is treated like any other request, because locks are never lost.
+// existing position. If the queue is full, LockV3 returns ErrNoSpace and the conflicting lock.
 func (t *V3) LockV3(kv KV, a *V3Request) (LockConflict, DropResult, Status) {
 	d := t.dropStaleOwner(kv, a)
 	if f := t.index.files[a.Ino]; f != nil && a.Wait {
@@ -193,6 +192,12 @@ func (t *V3) lockV3(kv KV, a *V3Request) (LockConflict, DropResult, Status) {
 		d.Notify = t.queue.wake(kv, f)
 	}
 	return LockConflict{}, d, OK
+}
+
+// HoldsV3 reports whether the owner of l has that lock already.
+func (t *V3) HoldsV3(l *V3Lock) bool {
+	f, o := t.index.files[l.Ino], t.findV3(&l.V3Owner)
+	return f != nil && o != nil && f.locks.Covers(o, l.span(), l.Write)
 }
 
 // TestV3 is NLM_TEST. It returns ErrDenied and the conflicting lock, or OK. svid is the holding

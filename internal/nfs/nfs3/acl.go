@@ -90,6 +90,9 @@ func (ACLProgram) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	return s, true
 }
 
+// EachHandle implements volume.Addressed.
+func (ACLProgram) EachHandle(req *volume.Request, fn func(handle []byte)) { fn(firstHandle(req)) }
+
 // Target implements volume.Targeted.
 func (ACLProgram) Target(req *volume.Request) volume.Target { return volume.TargetOf(firstHandle(req)) }
 

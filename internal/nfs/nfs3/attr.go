@@ -38,6 +38,11 @@ func (c *call) fattr(o *object, n *volume.Inode) {
 	binary.BigEndian.PutUint64(b[36:], n.Rdev)
 	binary.BigEndian.PutUint32(b[44:], c.tx.Volume().ID())
 	binary.BigEndian.PutUint32(b[48:], o.h.Export)
+	if o.h.Via != 0 { // a directory with another ID would be a mount point
+		if x := c.tx.Predecessor().Export(c.tx.HandleIn(o.h.Export, o.h, n).Via); x != nil {
+			binary.BigEndian.PutUint64(b[44:], x.FSID3)
+		}
+	}
 	binary.BigEndian.PutUint64(b[52:], n.Number())
 	putTime(b[60:], n.Atime)
 	putTime(b[68:], n.Mtime)

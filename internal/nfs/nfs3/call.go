@@ -128,8 +128,8 @@ func (c *call) isExportRoot(o *object) bool {
 
 // putHandle appends the file handle of n within the export that o belongs to.
 func (c *call) putHandle(o *object, n *volume.Inode) {
-	var buf [volume.HandleBytes]byte
-	c.e.Opaque(c.tx.Handles().Append(buf[:0], volume.Handle{Export: o.h.Export, Ino: n.Ino, Gen: c.tx.Generation(n)}))
+	var buf [maxHandleBytes]byte
+	c.e.Opaque(c.tx.AppendHandle(buf[:0], c.tx.HandleIn(o.h.Export, o.h, n)))
 }
 
 // latest returns the current version of the inode, or nil if it is gone.

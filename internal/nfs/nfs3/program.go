@@ -117,23 +117,24 @@ func firstHandle(req *volume.Request) []byte {
 // Scope implements volume.Scoped. An invalid or truncated handle adds no export, because no rule is
 // needed to refuse it.
 func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
-	d := xdr.NewDecoder(req.Call.Args)
-	add := func() {
-		if export, ok := schema.HandleExport(d.Opaque(maxHandleBytes)); ok {
+	p.EachHandle(req, func(handle []byte) {
+		if export, ok := schema.HandleExport(handle); ok {
 			s.Add(export)
 		}
-	}
-	add()
-	switch req.Call.Proc {
-	case procLookup:
-		return s, false // it may enter a nested export
+	})
+	return s, req.Call.Proc != procLookup // which may enter a nested export
+}
+
+// EachHandle implements volume.Addressed.
+func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
+	d := xdr.NewDecoder(req.Call.Args)
+	switch fn(d.Opaque(maxHandleBytes)); req.Call.Proc {
 	case procRename:
 		d.Opaque(^uint32(0)) // the old name
-		add()
+		fallthrough
 	case procLink:
-		add()
+		fn(d.Opaque(maxHandleBytes))
 	}
-	return s, true
 }
 
 // Target implements volume.Targeted. The arguments of every procedure begin with a handle.

@@ -15,10 +15,6 @@ const (
 	firstCookie  = 512
 )
 
-// cookieVerifier is constant, because a cookie stays valid forever and on every node (RFC 1813
-// section 3.3.16).
-const cookieVerifier = 0
-
 // maxReaddirBytes bounds one reply regardless of the client's request, because building a listing
 // holds the volume's lock.
 const maxReaddirBytes = 128 << 10
@@ -47,31 +43,31 @@ type listing struct {
 
 // readdir is NFSPROC3_READDIR (RFC 1813 section 3.3.16).
 func (c *call) readdir() bool {
-	handle, cookie := c.handle(), c.d.Uint64()
-	c.d.Fixed(8) // verifier; ours is constant, and an old verifier is harmless
+	handle, cookie, verifier := c.handle(), c.d.Uint64(), c.d.Uint64()
 	count := c.d.Uint32()
 	if c.d.Err() != nil {
 		return false
 	}
-	return c.list(handle, cookie, count, count, false)
+	return c.list(handle, cookie, verifier, count, count, false)
 }
 
 // readdirplus is NFSPROC3_READDIRPLUS (RFC 1813 section 3.3.17).
 func (c *call) readdirplus() bool {
-	handle, cookie := c.handle(), c.d.Uint64()
-	c.d.Fixed(8)
+	handle, cookie, verifier := c.handle(), c.d.Uint64(), c.d.Uint64()
 	dirCount, maxCount := c.d.Uint32(), c.d.Uint32()
 	if c.d.Err() != nil {
 		return false
 	}
-	return c.list(handle, cookie, dirCount, maxCount, true)
+	return c.list(handle, cookie, verifier, dirCount, maxCount, true)
 }
 
-func (c *call) list(handle []byte, cookie uint64, dirCount, maxCount uint32, plus bool) bool {
+func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount uint32, plus bool) bool {
 	var dir object
 	st := c.resolveDir(handle, &dir)
+	// The verifier is constant, because a cookie stays valid forever and on every node.
+	verifier, foreign := c.tx.CookieVerifier(dir.h, dir.n, verifier)
 	if st == stOK {
-		st = c.mayList(&dir, cookie)
+		st = c.mayList(&dir, cookie, foreign)
 	}
 	if st != stOK {
 		return c.fail(st, &dir)
@@ -84,7 +80,7 @@ func (c *call) list(handle []byte, cookie uint64, dirCount, maxCount uint32, plu
 		names: int(min(dirCount, maxReaddirBytes)),
 	}
 	c.postOp(&dir, dir.n)
-	c.e.Uint64(cookieVerifier)
+	c.e.Uint64(verifier)
 	eof, errno := l.fill(cookie)
 	switch {
 	case errno != volume.OK:
@@ -100,11 +96,11 @@ func (c *call) list(handle []byte, cookie uint64, dirCount, maxCount uint32, plu
 }
 
 // mayList checks permission and that the cookie could have come from this server.
-func (c *call) mayList(dir *object, cookie uint64) status {
+func (c *call) mayList(dir *object, cookie uint64, foreign bool) status {
 	if c.tx.Tree.Access(&dir.cred, dir.n, namespace.AccessRead) == 0 {
 		return stAccess
 	}
-	if cookie > cookieDotDot && cookie < firstCookie {
+	if cookie > cookieDotDot && cookie < firstCookie || cookie != 0 && foreign {
 		return stBadCookie
 	}
 	return stOK
@@ -142,7 +138,9 @@ func (l *listing) add(e volume.DirEntry) bool {
 		if x, inner := l.c.tx.Handles().Inner(e.Ino); inner && x.ID != l.dir.h.Export || !l.mayLookUp {
 			n = nil
 		} else if n, errno = l.c.tx.Inode(e.Ino, e.Gen); errno == volume.OK {
-			size = plusFixedBytes + name
+			if size = plusFixedBytes + name; n.Former != "" {
+				size += maxHandleBytes - volume.HandleBytes
+			}
 		}
 	}
 	// The first entry may exceed dircount, which is only a hint, so that the client can always make

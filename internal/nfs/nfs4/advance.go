@@ -82,6 +82,7 @@ func (l *offerList) encode(e *xdr.Encoder) {
 		e.Uint32(o.h.Export)
 		e.Uint64(uint64(o.h.Ino))
 		e.Uint32(o.h.Gen)
+		e.Uint32(uint32(o.h.Via))
 	}
 	e.Uint32(uint32(len(l.ended)))
 	for _, o := range l.ended {
@@ -92,8 +93,8 @@ func (l *offerList) encode(e *xdr.Encoder) {
 }
 
 func decodeOffers(d *xdr.Decoder) (l offerList) {
-	for range d.Count(many, 24) {
-		l.begun = append(l.begun, begunOffer{locks.ClientID(d.Uint64()), volume.Handle{Export: d.Uint32(), Ino: volume.Ino(d.Uint64()), Gen: d.Uint32()}})
+	for range d.Count(many, 28) {
+		l.begun = append(l.begun, begunOffer{locks.ClientID(d.Uint64()), volume.Handle{Export: d.Uint32(), Ino: volume.Ino(d.Uint64()), Gen: d.Uint32(), Via: uint16(d.Uint32())}})
 	}
 	for range d.Count(many, 20) {
 		l.ended = append(l.ended, endedOffer{clientFile{locks.ClientID(d.Uint64()), volume.Ino(d.Uint64())}, d.Bool()})
@@ -195,7 +196,7 @@ func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood v
 			dirs[n.Parent] = listable(n.Parent)
 		}
 		if dirs[n.Parent] {
-			found = append(found, begunOffer{w.client, volume.Handle{Export: w.h.Export, Ino: ino, Gen: tx.Generation(n)}})
+			found = append(found, begunOffer{w.client, tx.HandleIn(w.h.Export, w.h, n)})
 		}
 	}
 	return found

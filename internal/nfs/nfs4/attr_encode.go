@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"cmp"
 	"time"
 
 	"holdfast/internal/nfs/locks"
@@ -50,7 +51,7 @@ func (c *compound) encodeAttrs(e *xdr.Encoder, mask bitmap, o *object) {
 		switch {
 		case c.encodeServerAttr(e, attr, o):
 		case o.n == nil:
-			c.encodePseudoAttr(e, attr, o.fh.path)
+			c.encodePseudoAttr(e, attr, o.fh)
 		default:
 			c.encodeInodeAttr(e, attr, o)
 		}
@@ -87,8 +88,12 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrFilehandle:
 		c.putHandle(e, o.fh)
 	case attrFSID:
-		e.Uint64(uint64(c.tx.Volume().ID()))
-		e.Uint64(uint64(o.fh.h.Export))
+		fsid := [2]uint64{uint64(c.tx.Volume().ID()), uint64(o.fh.h.Export)}
+		if x := c.tx.Predecessor().Export(o.fh.h.Via); x != nil {
+			fsid = x.FSID // a directory with another one would be a mount point
+		}
+		e.Uint64(fsid[0])
+		e.Uint64(fsid[1])
 	case attrMaxFileSize:
 		e.Uint64(c.tx.Files.MaxFile())
 	case attrMaxLink:
@@ -183,8 +188,8 @@ const pseudoDirBytes = 4096
 
 const pseudoMode = 0o555
 
-func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
-	switch attr {
+func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, fh *filehandle) {
+	switch path := fh.path; attr {
 	case attrType:
 		e.Uint32(uint32(volume.TypeDir))
 	case attrChange:
@@ -192,7 +197,14 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 	case attrSize, attrSpaceUsed:
 		e.Uint64(pseudoDirBytes)
 	case attrFileID, attrMountedOnFileID:
-		e.Uint64(uint64(pseudoFileID(path)))
+		switch x := c.tx.Predecessor().Export(fh.h.Via); {
+		case x == nil:
+			e.Uint64(uint64(pseudoFileID(path)))
+		case attr == attrMountedOnFileID:
+			e.Uint64(cmp.Or(x.MountedOn, x.Number))
+		default:
+			e.Uint64(x.Number)
+		}
 	case attrACL:
 		encodeACL(e, &c.notes.Owners, &volume.Inode{Type: volume.TypeDir, Mode: pseudoMode})
 	case attrMode:
@@ -217,6 +229,9 @@ func (c *compound) mountedOn(n *volume.Inode, fh *filehandle) uint64 {
 	x, ok := c.tx.Handles().Export(fh.h.Export)
 	if !ok || x.Root != n.Ino || x.Path == pseudoRoot || x.NFS4Root {
 		return n.Number()
+	}
+	if old := c.tx.Predecessor().Export(fh.h.Via); old != nil && old.Path == x.Path {
+		return cmp.Or(old.MountedOn, n.Number())
 	}
 	if _, nested := c.pseudo.enclosing(x.Path); nested {
 		return n.Number()

@@ -116,7 +116,7 @@ func (f *Leader) enqueue(waiters []locks.Waiter) {
 func (f *Leader) notifyLock(ctx context.Context, w *locks.Waiter) error {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBNotifyLock)
-	op.String(w.Handle)
+	op.String(f.v.ClientHandle(w.Handle))
 	op.Uint64(uint64(w.Client))
 	op.String(w.Owner)
 	_, err := f.call(ctx, w.Client, op.Bytes())

@@ -64,8 +64,9 @@ func (o *openArgs) wantsDelegation() bool {
 // mayDelegate reports whether the client accepts a delegation and can receive callbacks.
 func (g *opener) mayDelegate() bool {
 	o := g.args
-	// Nothing recalls a delegation when a snapshot is deleted.
-	if !g.c.callable || g.c.tx.Immutable(g.n) {
+	// Nothing recalls a delegation when a snapshot is deleted. In the grace period, its holder
+	// could take locks that another client has yet to reclaim.
+	if !g.c.callable || g.c.tx.Immutable(g.n) || g.c.tx.Grace.Active() {
 		return false
 	}
 	want := o.access & wantMask

@@ -2,6 +2,7 @@ package nfs4
 
 import (
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -35,7 +36,7 @@ func (c *compound) resolve(b []byte) (filehandle, status) {
 		if !ok {
 			return filehandle{}, volume.ErrStale
 		}
-		return c.atPseudo(path), statusOK
+		return filehandle{set: true, path: path, h: h}, statusOK
 	}
 	listed, ok := c.req.Listed(h.Export)
 	if !ok {
@@ -55,8 +56,8 @@ func (c *compound) resolve(b []byte) (filehandle, status) {
 
 // putHandle appends the encoding of fh's handle.
 func (c *compound) putHandle(e *xdr.Encoder, fh *filehandle) {
-	var buf [volume.HandleBytes]byte
-	e.Opaque(c.tx.Handles().Append(buf[:0], fh.h))
+	var buf [maxHandleBytes]byte
+	e.Opaque(c.tx.AppendHandle(buf[:0], fh.h))
 }
 
 // atPath returns the filehandle for a path in the pseudo file system: the root of a usable export
@@ -74,12 +75,18 @@ func (c *compound) atPath(path string) (filehandle, status) {
 	return c.inExport(c.atInode(root, listed).h, listed), statusOK
 }
 
+// atPseudo returns the filehandle of a pseudo node that is reached from the current one.
 func (c *compound) atPseudo(path string) filehandle {
-	return filehandle{set: true, path: path, h: volume.Handle{Ino: pseudoIno(path)}}
+	fh := filehandle{set: true, path: path, h: volume.Handle{Ino: schema.PseudoIno(path)}}
+	if c.cur.h.Via != 0 {
+		fh.h.Via = c.tx.Predecessor().PseudoVia(path)
+	}
+	return fh
 }
 
+// atInode is like atPseudo for an inode.
 func (c *compound) atInode(n *volume.Inode, rule volume.Rule) filehandle {
-	return filehandle{set: true, rule: rule, h: volume.Handle{Export: rule.Export, Ino: n.Ino, Gen: c.tx.Generation(n)}}
+	return filehandle{set: true, rule: rule, h: c.tx.HandleIn(rule.Export, c.cur.h, n)}
 }
 
 // childHandle returns the filehandle of n, a directory entry found under the given rule. If n is

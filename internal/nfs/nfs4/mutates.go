@@ -113,6 +113,16 @@ func OperationName(op uint32) string {
 	return opTable[op].name
 }
 
+// EachHandle implements volume.Addressed.
+func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
+	walk(req, func(op uint32, _ *opInfo, a *args) bool {
+		if op == opnumPutFH {
+			fn(a.fh)
+		}
+		return true
+	})
+}
+
 // Changes implements volume.Changer. WRITE is not listed because it follows an OPEN, which cannot
 // succeed while another client has a delegation.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {

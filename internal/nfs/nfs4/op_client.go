@@ -1,8 +1,14 @@
 package nfs4
 
 import (
+	"net/netip"
+	"strconv"
+
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -29,7 +35,7 @@ const (
 	implName   = "Holdfast"
 )
 
-// serverOwner returns so_major_id, which is also the server scope. It identifies the volume,
+// serverOwner returns so_major_id, which is usually the server scope too. It identifies the volume,
 // because each volume is a separate server. It must be globally unique, so it cannot be a name
 // chosen by an administrator: clients treat two servers with the same owner as one, and would ask
 // one of them to copy a file stored on the other.
@@ -85,7 +91,11 @@ func opExchangeID(c *compound) status {
 	}
 	e.Uint64(0) // so_minor_id: all nodes act as one server, which allows session trunking
 	e.String(owner)
-	e.String(owner) // eir_server_scope
+	if p := c.tx.Predecessor(); p != nil && len(p.Scope) > 0 { // with another, clients would not reclaim
+		e.Opaque(p.Scope)
+	} else {
+		e.String(owner)
+	}
 	e.Uint32(1)
 	e.String(implDomain)
 	e.String(implName)
@@ -117,5 +127,28 @@ func opReclaimComplete(c *compound) status {
 		}
 		return statusOK
 	}
-	return c.p.sessions.ReclaimComplete(&c.kv, c.client)
+	st := c.p.sessions.ReclaimComplete(&c.kv, c.client)
+	if st == statusOK {
+		r, _ := c.reclaimer()
+		c.tx.Grace.Finished(&r)
+	}
+	return st
+}
+
+// reclaimer describes the compound's client, and reports whether it may reclaim state. That is only
+// possible after a switch from another server, because no state is lost in a failover.
+func (c *compound) reclaimer() (r schema.Reclaimer, may bool) {
+	owner, ready := c.p.sessions.Reclaimer(c.client)
+	r = schema.Reclaimer{Addr: c.addr(), Version: "4." + strconv.Itoa(int(c.minor)), Owner: owner}
+	return r, (!ready || c.minor == 0) && c.tx.Predecessor().MayReclaim(&r)
+}
+
+func (c *compound) addr() netip.Addr { return c.req.Client.Addr().Unmap().WithZone("") }
+
+// checkReclaim returns the status of an attempt to reclaim state for n.
+func (c *compound) checkReclaim(n *volume.Inode) status {
+	if _, may := c.reclaimer(); !may || !c.tx.Grace.Covers(n) {
+		return nfsstatus.ErrNoGrace
+	}
+	return statusOK
 }

@@ -30,6 +30,7 @@ func opPutFH(c *compound) status {
 // opPutRootFH is PUTROOTFH and PUTPUBFH (RFC 8881 sections 18.21 and 18.20): the public filehandle
 // is the root.
 func opPutRootFH(c *compound) status {
+	c.cur = filehandle{} // a new mount gets the volume's own handles
 	fh, st := c.atPath(c.pseudo.root())
 	if st == statusOK {
 		c.setCurrent(fh)

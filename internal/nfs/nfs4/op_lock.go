@@ -3,6 +3,7 @@ package nfs4
 import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/predecessor"
 )
 
 // opLock is LOCK (RFC 8881 section 18.10).
@@ -14,6 +15,14 @@ func opLock(c *compound) status {
 	l := &c.a.lock
 	writes := l.typ == locks.LockWrite || l.typ == locks.LockWriteW
 	if st := c.tx.Tree.MayOpen(c.cred(c.cur.rule), n, !writes, writes); st != statusOK {
+		return st
+	}
+	if l.reclaim {
+		st = c.checkReclaim(n)
+	} else if c.tx.Grace.DefersLock(n, writes) {
+		st = locks.ErrGrace
+	}
+	if st != statusOK {
 		return st
 	}
 	var handle [volume.HandleBytes]byte
@@ -41,6 +50,9 @@ func opLock(c *compound) status {
 	if st != statusOK {
 		return st
 	}
+	if l.reclaim && !res.Repeated {
+		c.tx.Grace.Reclaimed(n, predecessor.Lock(n.Number(), c.addr(), c.a.offset, writes))
+	}
 	c.returnStateid(res.StateID)
 	return statusOK
 }
@@ -64,6 +76,9 @@ func opLockT(c *compound) status {
 	}
 	if !c.tx.Tree.MayOpenAtAll(c.cred(c.cur.rule), n, c.cur.rule) {
 		return volume.ErrAccess
+	}
+	if typ := c.a.lock.typ; c.tx.Grace.DefersLock(n, typ == locks.LockWrite || typ == locks.LockWriteW) {
+		return locks.ErrGrace
 	}
 	d, st := c.p.table.Opens.TestLock(c.client, n.Ino, c.a.lock.typ, c.a.offset, c.a.length, c.a.lock.owner)
 	if st == errDenied {

@@ -1,9 +1,12 @@
 package nfs4
 
 import (
+	"cmp"
+
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/wire/predecessor"
 )
 
 // Bits of share_access other than the access mode (RFC 8881 section 18.16.1).
@@ -272,7 +275,7 @@ func (g *opener) openFile() (locks.StateID, status) {
 	if o.deny, permitted = locks.PermittedDeny(o.deny, g.fh.rule.ReadOnly); !permitted || writes && (g.fh.rule.ReadOnly || c.tx.Immutable(g.n)) {
 		return locks.StateID{}, volume.ErrROFS
 	}
-	if st := g.mayOpen(writes); st != statusOK {
+	if st := cmp.Or(g.mayOpen(writes), g.checkGrace(writes)); st != statusOK {
 		return locks.StateID{}, st
 	}
 	args := g.stateArgs(g.n.Ino)
@@ -310,7 +313,22 @@ func (g *opener) openFile() (locks.StateID, status) {
 	if st == statusOK {
 		c.noteLogged(g.n.Ino)
 	}
+	if st == statusOK && args.Reclaim && o.deny != 0 && sid.Seqid == 1 {
+		c.tx.Grace.Reclaimed(g.n, predecessor.Claim{Kind: predecessor.Share, Number: g.n.Number(), Client: c.addr()})
+	}
 	return sid, st
+}
+
+// checkGrace checks an OPEN against the grace period. A reclaimed delegation is not granted again,
+// which makes the client reclaim the opens and locks that it had taken locally.
+func (g *opener) checkGrace(writes bool) status {
+	switch c := g.c; {
+	case g.args.claim == claimPrevious:
+		return c.checkReclaim(g.n)
+	case g.args.deny != 0 && c.tx.Grace.Covers(g.n), c.tx.Grace.DefersAccess(g.n, c.addr(), writes):
+		return locks.ErrGrace
+	}
+	return statusOK
 }
 
 // mayOpen checks the permission bits, even for the owner: an application that opens its own

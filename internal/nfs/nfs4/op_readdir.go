@@ -2,14 +2,12 @@ package nfs4
 
 import (
 	"cmp"
+	"encoding/binary"
 	"slices"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
-
-// cookieVerifier never changes, because cookies are hashes of names and stay valid forever (RFC
-// 8881 section 18.23.3).
-var cookieVerifier [8]byte
 
 // readdir is a READDIR being answered.
 type readdir struct {
@@ -39,15 +37,26 @@ func opReaddir(c *compound) status {
 	if a.length == 1 || a.length == 2 {
 		return volume.ErrBadCookie
 	}
-	if a.length != 0 && [8]byte(a.verifier) != cookieVerifier {
+	// The verifier never changes, because cookies are hashes of names and stay valid forever.
+	presented := binary.BigEndian.Uint64(a.verifier)
+	switch verifier, foreign := c.tx.CookieVerifier(c.cur.h, c.peekFile(&c.cur), presented); {
+	case a.length != 0 && foreign:
+		return volume.ErrBadCookie
+	case a.length != 0 && presented != verifier && presented != 0:
 		return errNotSame
+	default:
+		return c.readdir(verifier)
 	}
+}
+
+func (c *compound) readdir(verifier uint64) status {
+	a := &c.a
 	r := readdir{c: c, start: c.e.Len(), limit: int(min(a.count, MaxIOBytes)), dirLimit: int(min(a.dirCount, MaxIOBytes))}
 	r.limit = min(r.limit, c.spaceLeft())
 	if !a.bits.and(attrsSpace).empty() {
 		r.space = c.tx.SpaceFor(c.req, c.cur.h)
 	}
-	c.e.Fixed(cookieVerifier[:])
+	c.e.Uint64(verifier)
 	eof, st := r.list()
 	switch {
 	case st != statusOK:
@@ -82,7 +91,7 @@ func (r *readdir) list() (eof bool, st status) {
 	if needsInodes && c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessLookup) == 0 { // handles would bypass LOOKUP
 		return c.tx.Tree.ReadDir(dir, c.a.length, r.addBare)
 	}
-	if needsInodes || c.tx.Handles().Nested() {
+	if needsInodes || c.tx.Handles().Nested() || c.tx.Predecessor() != nil {
 		return c.tx.Tree.ReadDirPlus(dir, c.a.length, r.addInode)
 	}
 	return c.tx.Tree.ReadDir(dir, c.a.length, r.addEntry)
@@ -91,6 +100,9 @@ func (r *readdir) list() (eof bool, st status) {
 // addEntry appends an entry whose requested attributes are all stored in the directory.
 func (r *readdir) addEntry(ent volume.DirEntry) bool {
 	n := volume.Inode{Ino: volume.Ino(r.c.tx.Tree.EntryNumber(ent)), Type: ent.Type}
+	if r.c.tx.Predecessor() != nil && !ent.Ino.IsVirtual() {
+		n.Ino, n.Former = ent.Ino, (&schema.FormerFile{Number: uint64(n.Ino)}).Encode()
+	}
 	fh := r.c.atInode(&n, r.c.cur.rule)
 	return r.add(ent.Cookie, ent.Name, &object{fh: &fh, n: &n})
 }

@@ -297,7 +297,8 @@ func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.
 // mightOpen reports whether the OPEN in c.a is valid, and its caller may open the current file n.
 func (c *compound) mightOpen(n *volume.Inode) bool {
 	o := &c.a.open
-	return o.valid() && (o.claim == claimNull || o.claim == claimFH || o.claim == claimDelegateCur || o.claim == claimDelegCurFH) &&
+	return o.valid() && (o.claim == claimNull || o.claim == claimFH || o.claim == claimDelegateCur || o.claim == claimDelegCurFH ||
+		o.claim == claimPrevious && c.tx.Grace.Covers(n)) &&
 		c.mayHaveOpen(&c.cur, n, o.access&locks.AccessBoth)
 }
 

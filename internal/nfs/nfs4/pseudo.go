@@ -29,18 +29,10 @@ type pseudoFS struct {
 // root returns the path of the root filehandle. No lookup from there leads outside it.
 func (fs *pseudoFS) root() string { return schema.NFS4Root(fs.tx.Exports()) }
 
-// pseudoIno returns the inode number of the pseudo node at path. It has 63 bits, because some
-// clients treat fileids as signed.
-func pseudoIno(path string) volume.Ino {
-	h := fnv.New64a()
-	h.Write([]byte(path))
-	return volume.Ino(h.Sum64()>>1 | 1)
-}
-
 // pseudoFileID returns the fileid of the pseudo node at path. It uses 31 bits of the node's number,
 // because 32-bit programs cannot read longer IDs.
 func pseudoFileID(path string) volume.Ino {
-	return pseudoIno(path)>>32 | 1
+	return schema.PseudoIno(path)>>32 | 1
 }
 
 // childOf returns the first component of path below dir.
@@ -116,15 +108,15 @@ func (fs *pseudoFS) has(path string) bool {
 
 // path returns the path of the node with number ino.
 func (fs *pseudoFS) path(ino volume.Ino) (string, bool) {
-	if root := fs.root(); ino == pseudoIno(root) {
+	if root := fs.root(); ino == schema.PseudoIno(root) {
 		return root, true
 	}
-	if ino == pseudoIno(pseudoRoot) { // the root before the volume got another one
+	if ino == schema.PseudoIno(pseudoRoot) { // the root before the volume got another one
 		return pseudoRoot, true
 	}
 	for _, x := range fs.usable() {
 		for p := parentPseudo(x.Path); p != pseudoRoot; p = parentPseudo(p) {
-			if pseudoIno(p) == ino {
+			if schema.PseudoIno(p) == ino {
 				return p, true
 			}
 		}
@@ -173,7 +165,7 @@ func (fs *pseudoFS) entries(path string) []pseudoEntry {
 	for i := range out {
 		// The cookie is derived from the node's number. Unlike a position, it stays valid when
 		// other exports are added or removed.
-		out[i].cookie = uint64(pseudoIno(out[i].path))>>1 | pseudoCookieBase
+		out[i].cookie = uint64(schema.PseudoIno(out[i].path))>>1 | pseudoCookieBase
 	}
 	sortByCookie(out)
 	return out

@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
@@ -87,7 +88,7 @@ func TestPseudoTree(t *testing.T) {
 
 	// The mounted_on_fileid of an export's root matches the fileid that READDIR of the parent
 	// returns.
-	if got, want := c.attr(attrMountedOnFileID, root, lookup("a-c")), uint64(pseudoIno("/a-c")>>32|1); got != want || got >= 1<<31 {
+	if got, want := c.attr(attrMountedOnFileID, root, lookup("a-c")), uint64(schema.PseudoIno("/a-c")>>32|1); got != want || got >= 1<<31 {
 		t.Errorf("mounted_on_fileid %d, want %d", got, want)
 	}
 	inner := []nfsv4.NfsArgop4{root, lookup("a"), lookup("b"), lookup("in"), lookup("ner")}

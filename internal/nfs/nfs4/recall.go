@@ -145,7 +145,7 @@ func (f *Leader) sendRecall(ctx context.Context, r *locks.Recall) error {
 	op.Uint32(r.StateID.Seqid)
 	op.Fixed(r.StateID.Other[:])
 	op.Bool(false) // the file is not about to be truncated
-	op.String(r.Handle)
+	op.String(f.v.ClientHandle(r.Handle))
 	_, err := f.call(ctx, r.Client, op.Bytes())
 	return err
 }

@@ -18,6 +18,7 @@ type args struct {
 	cookie    []byte
 	block     bool
 	exclusive bool
+	reclaim   bool
 	name      string // caller_name
 	handle    []byte
 	oh        []byte
@@ -45,12 +46,13 @@ func (a *args) decode(proc uint32, b []byte) bool {
 	a.oh = d.Opaque(maxObjectBytes)
 	if proc == procShare || proc == procUnshare {
 		a.mode, a.access = d.Uint32(), d.Uint32()
+		a.reclaim = d.Remaining() > 0 && d.Bool()
 		return d.Err() == nil
 	}
 	a.svid = int32(d.Uint32())
 	a.offset, a.length = d.Uint64(), d.Uint64()
 	if proc == procLock || proc == procNMLock {
-		d.Bool() // reclaim: ignored, because locks are never lost
+		a.reclaim = d.Bool()
 		a.state = int32(d.Uint32())
 	}
 	return d.Err() == nil

@@ -291,7 +291,7 @@ func (c *Caller) notifyGranted(ctx, reach context.Context, g *locks.V3Grant) out
 	e.Bool(g.Write)
 	name, udp := strings.CutSuffix(g.Name, locks.UDPSuffix)
 	e.String(name)
-	e.String(g.Handle)
+	e.String(c.cfg.Volume.ClientHandle(g.Handle))
 	e.String(g.OH)
 	e.Uint32(uint32(g.Svid))
 	e.Uint64(g.Offset)

@@ -5,7 +5,7 @@
 //
 // Locks are part of the replicated state. A new leader already has them, so there is no grace
 // period and clients are never asked to reclaim. A client that reclaims anyway requests a lock that
-// it already holds, and gets it.
+// it already holds, and gets it. The exception is a switch from another server (NotifyRestart).
 //
 // Program executes calls. Caller runs on the leader and calls clients back, to notify waiters of
 // granted locks and to answer asynchronous requests (NLM_LOCK_MSG and the like, which macOS uses).
@@ -22,6 +22,7 @@ import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/predecessor"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -162,6 +163,19 @@ func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 		}
 	}
 	return s, true
+}
+
+// EachHandle implements volume.Addressed.
+func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
+	var a args
+	if proc, _ := syncProc(req.Call.Proc); onFile(proc) && a.decode(proc, req.Call.Args) {
+		fn(a.handle)
+	}
+}
+
+// onFile reports whether a synchronous procedure has a file handle.
+func onFile(proc uint32) bool {
+	return proc >= procTest && proc <= procUnlock || proc >= procShare && proc <= procNMLock
 }
 
 // Target implements volume.Targeted.
@@ -322,13 +336,24 @@ func (c *call) lock() status {
 	if st != granted || c.tx.ReadOnly() {
 		return max(st, denied)
 	}
-	got := c.p.locks.LockV3(c.tx, &locks.V3Request{
-		V3Lock: c.a.lock(address(c.req), n.Ino), State: c.a.state, Wait: c.a.block, Handle: c.a.handle, OH: c.a.oh,
-	})
+	l, reclaims := c.a.lock(address(c.req), n.Ino), c.reclaims(n)
+	if !reclaims && c.tx.Grace.DefersLock(n, l.Write) {
+		return deniedGrace
+	}
+	first := reclaims && !c.p.locks.Table.V3.HoldsV3(&l)
+	got := c.p.locks.LockV3(c.tx, &locks.V3Request{V3Lock: l, State: c.a.state, Wait: c.a.block, Handle: c.a.handle, OH: c.a.oh})
 	if got == locks.ErrDenied && c.a.block {
 		return blocked
 	}
+	if got == locks.OK && first {
+		c.tx.Grace.Reclaimed(n, predecessor.Lock(n.Number(), clientAddr(c.req), l.Offset, l.Write))
+	}
 	return statusOf(got)
+}
+
+// reclaims reports whether the call may go ahead of others in the grace period.
+func (c *call) reclaims(n *volume.Inode) bool {
+	return c.a.reclaim && c.tx.Grace.Covers(n) && c.tx.Predecessor().MayReclaim(&schema.Reclaimer{Addr: clientAddr(c.req), Version: "3"})
 }
 
 // fileToRelease finds the file for a call that releases state. A client can always release its own
@@ -366,6 +391,9 @@ func (c *call) release(how func(*volume.Tx, *locks.V3Lock) locks.Status) status 
 // client and is omitted. The svid is included because fcntl(2) returns it.
 func (c *call) test() {
 	n, st := c.file()
+	if st == granted && c.tx.Grace.DefersLock(n, c.a.exclusive) {
+		st = deniedGrace
+	}
 	if st != granted {
 		c.e.Uint32(uint32(st))
 		return
@@ -398,6 +426,9 @@ func (c *call) share() status {
 	n, st := c.file()
 	if st != granted || c.tx.ReadOnly() {
 		return max(st, denied)
+	}
+	if c.tx.Grace.Covers(n) && !c.reclaims(n) {
+		return deniedGrace
 	}
 	return statusOf(c.p.locks.ShareV3(c.tx, c.a.share(address(c.req), n.Ino)))
 }

@@ -1,9 +1,13 @@
 package nlm
 
 import (
+	"context"
+	"fmt"
+	"net/netip"
 	"sync"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -15,8 +19,8 @@ const MonitorVersion = 1
 const procNotify = 6
 
 // Monitor is a volume.Program that implements the part of the Network Status Monitor that clients
-// need to report their restarts. It never sends notifications itself, because no locks are lost
-// when a leader fails.
+// need to report their restarts. The server sends none when a leader fails, because no locks are
+// lost.
 type Monitor struct {
 	locks *locks.Manager
 
@@ -112,3 +116,24 @@ func (m *Monitor) Load(*volume.Tx) error { return nil }
 
 // InUse implements volume.Program.
 func (m *Monitor) InUse(volume.Ino) bool { return false }
+
+// NotifyRestart tells a client's status monitor that the server with one of the given names has
+// restarted, so that the client reclaims its locks. It does so once for each state number, which
+// must be odd. from lists the server's addresses, and may be empty.
+func NotifyRestart(ctx context.Context, from []netip.Addr, client netip.Addr, names []string, state uint32) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	for _, r := range routes(from, client) {
+		port, err := portmap.LookupUDP(ctx, r.from, netip.AddrPortFrom(client, portmap.DefaultPort), rpc.ProgNSM, MonitorVersion)
+		for i := 0; i < len(names) && err == nil; i++ {
+			e := xdr.NewEncoder(nil)
+			e.String(names[i])
+			e.Uint32(state)
+			_, err = rpc.UDPCall{From: r.from, To: netip.AddrPortFrom(client, port), Prog: rpc.ProgNSM, Vers: MonitorVersion, Proc: procNotify, Args: e.Bytes()}.Do(ctx)
+		}
+		if err != nil {
+			return fmt.Errorf("notify the status monitor of %s: %w", client, err)
+		}
+	}
+	return nil
+}

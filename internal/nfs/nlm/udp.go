@@ -31,16 +31,18 @@ const (
 
 func overUDP(req *volume.Request) bool { return req.Transport == exportfs.TransportUDP }
 
-// HasValidHandle reports whether a call is an NLM call with a handle that v has issued. The file
-// need not exist.
+// HasValidHandle reports whether a call is an NLM call with a handle that v has issued or
+// inherited. The file need not exist.
 func HasValidHandle(v *volume.Volume, c *rpc.Call) (valid bool) {
 	var a args
 	proc, _ := syncProc(c.Proc)
-	onFile := proc >= procTest && proc <= procUnlock || proc >= procShare && proc <= procNMLock
-	if c.Prog != rpc.ProgNLM || c.Vers != Version || !onFile || !a.decode(proc, c.Args) {
+	if c.Prog != rpc.ProgNLM || c.Vers != Version || !onFile(proc) || !a.decode(proc, c.Args) {
 		return false
 	}
-	v.View(func(tx *volume.Tx) { valid = a.validHandle(tx) })
+	if v.View(func(tx *volume.Tx) { valid = a.validHandle(tx) }); !valid && v.Predecessor() != nil {
+		own, _ := v.Translate(a.handle) // the client retransmits after an error
+		return own != nil
+	}
 	return valid
 }
 

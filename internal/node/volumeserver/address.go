@@ -46,7 +46,7 @@ func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *l
 		// It is not known which of the volume's addresses each client is connected to, so all
 		// clients are tickled. A client that is tickled from the wrong address replies that there
 		// is no such connection, which is harmless.
-		Clients: func() (uint16, []netip.AddrPort) { return at.Addr.Port(), l.volume.Clients() },
+		Clients: func() (uint16, []netip.AddrPort) { return at.Addr.Port(), l.connections() },
 	})
 	if err != nil {
 		e.problem = err.Error()

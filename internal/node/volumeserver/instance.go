@@ -40,18 +40,19 @@ type instance struct {
 	// spec is the volume's configuration. It is replaced as a whole.
 	spec atomic.Pointer[config.VolumeSpec]
 
-	disk    *capacity.Disk
-	space   *space
-	wal     *wal.Log
-	volume  *volume.Volume
-	healer  *heal.Healer
-	nfs4    *nfs4.Program
-	replica Member
-	gate    *gateway.Gateway
-	serving *serving.Server
-	leader  forward.Leader
-	worker  *worker
-	keeper  *datasets.Keeper
+	disk        *capacity.Disk
+	space       *space
+	wal         *wal.Log
+	volume      *volume.Volume
+	healer      *heal.Healer
+	nfs4        *nfs4.Program
+	replica     Member
+	gate        *gateway.Gateway
+	serving     *serving.Server
+	leader      forward.Leader
+	worker      *worker
+	inheritance *inheritance
+	keeper      *datasets.Keeper
 
 	// changes is signaled by applied entries, Raft events and changes of the configuration.
 	changes wait.Changes

@@ -124,6 +124,8 @@ func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
 		ld.work.Go(func() { front.Run(l.ctx) })
 		ld.work.Go(func() { front.WatchOffers(l.ctx, ld.gate.CommandNFS4) })
 		ld.conns.activity.begin()
+		ld.inheritance.begin()
+		ld.work.Go(func() { ld.inheritance.run(l.ctx) })
 		ld.work.Go(func() { ld.lockers.run(l.ctx) })
 		ld.work.Go(func() { ld.worker.run(l.ctx) })
 		ld.work.Go(func() { ld.keeper.Run(l.ctx) })

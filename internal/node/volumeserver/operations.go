@@ -32,6 +32,10 @@ func Routes(r *leader.Router[*Server]) []apiserver.Route {
 			return res, err
 		}),
 		leader.Handle(r, api.OpHealth, (*Server).health),
+		leader.Handle(r, api.OpPredecessor, (*Server).predecessor),
+		leader.Handle(r, api.OpSetPredecessor, (*Server).startGrace),
+		leader.Handle(r, api.OpWithdraw, (*Server).withdraw),
+		leader.Handle(r, api.OpRetire, (*Server).retireHandles),
 
 		leader.Handle(r, peerapi.OpExec, (*Server).exec),
 		leader.Handle(r, peerapi.OpCheckExports, (*Server).checkExports),

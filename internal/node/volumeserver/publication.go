@@ -116,7 +116,7 @@ func (s *Server) NotePublication(claim string, r api.Publication) {
 		return
 	}
 	for _, m := range s.spec.Load().FloatingMounts() {
-		if err := s.listeners.network.Tickle(m.Addr, s.volume.Clients()); err != nil {
+		if err := s.listeners.network.Tickle(m.Addr, s.connections()); err != nil {
 			s.log.Debug("not all clients could be tickled; they reconnect when they retransmit", "err", err)
 		}
 	}

@@ -69,6 +69,7 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	s.gate.Applied(entry, reply, more)
 	if !more {
 		s.worker.applied()
+		s.inheritance.applied()
 		s.changes.Signal()
 	}
 }

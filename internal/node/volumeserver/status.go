@@ -85,6 +85,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	if jobs := s.offsite.Load(); jobs != nil {
 		vs.Backups, vs.Mirrors = jobs.Status()
 	}
+	vs.Predecessor = s.inheritance.summary()
 	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
 	facts := s.mover.factsOf(state, v, st)
 	vs.Placement = s.mover.placer.explain(facts)

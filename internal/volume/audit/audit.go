@@ -32,7 +32,7 @@ func All(base *txn.Base) error {
 				return err
 			}
 		}
-		if a.used != base.State.Used || c.State.Inodes != base.State.Inodes {
+		if a.used != base.State.Used || c.State.Inodes != base.State.Inodes || c.State.Inherited != base.State.Inherited {
 			return BadStructure("%d inodes take %d bytes, but the totals are %d and %d", c.State.Inodes, a.used, base.State.Inodes, base.State.Used)
 		}
 		return cmp.Or(a.checkLeftovers(), a.checkCounters())
@@ -47,8 +47,8 @@ type auditor struct {
 	used     uint64
 	refs     map[schema.Ino][]content.Range // by storage
 	patches  map[schema.JobKey]bool
-	// versions and origins count the records that belong to inodes.
-	versions, origins int
+	// These count the records that belong to inodes.
+	versions, origins, handles int
 }
 
 // inode checks the versions and extents of an inode.
@@ -101,8 +101,12 @@ func (a *auditor) inode(ino schema.Ino) (err error) {
 		}
 		return true
 	})
-	switch {
+	indexed := map[string]bool{}
+	schema.Reindex(ino, "", n.Former, func(key, _ []byte) { indexed[string(key)] = tx.Records.Get(key) != nil }, nil)
+	switch a.handles += len(indexed); {
 	case err != nil:
+	case slices.Contains(slices.Collect(maps.Values(indexed)), false):
+		bad("an old handle that the index lacks")
 	case n.Mapped && used != n.Used:
 		bad("another number of blocks than its extents")
 	case n.Remnant && a.versions == before && n.Storage.Refs == 0 && !n.Trimming:
@@ -165,8 +169,8 @@ func (a *auditor) checkLeftovers() (err error) {
 		patches[k] = true
 		return true
 	})
-	if len(a.refs) > 0 || count(schema.PrefixVersion) != a.versions || count(schema.PrefixOrigin) != a.origins || !maps.Equal(patches, a.patches) {
-		return BadStructure("some extents, versions, origins or patches belong to no inode")
+	if len(a.refs) > 0 || count(schema.PrefixVersion) != a.versions || count(schema.PrefixOrigin) != a.origins || count(schema.PrefixFormer) != a.handles || !maps.Equal(patches, a.patches) {
+		return BadStructure("some extents, versions, origins, old handles or patches belong to no inode")
 	}
 	tx.Records.Scan([]byte{schema.PrefixChanged}, []byte{schema.PrefixChanged + 1}, func(key, _ []byte) bool {
 		var root, epoch, ino uint64

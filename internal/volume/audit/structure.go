@@ -112,7 +112,7 @@ func (c *Checker) checkState() error {
 }
 
 func (c *Checker) checkInodes() error {
-	c.State.Inodes, c.State.Used = 0, 0
+	c.State.Inodes, c.State.Used, c.State.Inherited = 0, 0, 0
 	return c.scan(schema.PrefixInode, 9, 9, func(key, value []byte) error {
 		n, err := schema.DecodeInode(schema.InoOfKey(key), value)
 		if err != nil {
@@ -135,6 +135,7 @@ func (c *Checker) checkInodes() error {
 				return err
 			}
 		}
+		c.State.Inherited += n.Inherits()
 		if c.State.Used += n.Cost(); n.Remnant {
 			c.inodes = append(c.inodes, inodeSummary{ino: n.Ino}) // of no type, so nothing can name it
 			return nil

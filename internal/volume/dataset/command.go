@@ -1,6 +1,9 @@
 package dataset
 
-import "holdfast/internal/volume/schema"
+import (
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/predecessor"
+)
 
 // Command is an administrator's operation on datasets, and the payload of an EntryDataset. Exactly
 // one field is set. A command takes effect completely or not at all. If it is repeated after its
@@ -16,6 +19,17 @@ type Command struct {
 	BeginTransfer  *BeginTransfer  `json:"beginTransfer,omitempty"`
 	FinishTransfer *FinishTransfer `json:"finishTransfer,omitempty"`
 	Graft          *Graft          `json:"graft,omitempty"`
+	SetPredecessor *SetPredecessor `json:"setPredecessor,omitempty"`
+	// SetStage ends the grace period (Switched), retires the old handles (Retired), or gives the
+	// clients back unless one has written (Withdrawn).
+	SetStage predecessor.Stage `json:"setStage,omitempty"`
+}
+
+// SetPredecessor records the server whose files are being copied into a new volume.
+type SetPredecessor struct {
+	Server predecessor.Server `json:"server"`
+	// Switch ends the copy, and starts the grace period. The volume must have all its exports.
+	Switch bool `json:"switch,omitempty"`
 }
 
 // CreateSnapshot takes a snapshot of several datasets at one instant.

@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/xdr"
 )
@@ -139,6 +140,7 @@ func (r *record) encode(e *xdr.Encoder) {
 const (
 	withACLs   = 1 << 8
 	withNumber = 1 << 9
+	withFormer = 1 << 10
 )
 
 // encodeAttr does not share its code with transfer.Batch, whose format may change.
@@ -146,6 +148,9 @@ func encodeAttr(e *xdr.Encoder, a *transfer.FileAttr) {
 	typ := uint32(a.Type) | withNumber
 	if a.ACL != "" || a.DefaultACL != "" {
 		typ |= withACLs
+	}
+	if a.Former != "" {
+		typ |= withFormer
 	}
 	for _, v := range [...]uint32{typ, a.Mode, a.UID, a.GID} {
 		e.Uint32(v)
@@ -164,13 +169,15 @@ func encodeAttr(e *xdr.Encoder, a *transfer.FileAttr) {
 		e.String(string(a.DefaultACL))
 	}
 	e.Uint64(uint64(a.Ino))
-	e.Uint32(a.Gen)
+	if e.Uint32(a.Gen); typ&withFormer != 0 {
+		e.String(string(a.Former))
+	}
 }
 
 func decodeAttr(d *xdr.Decoder) *transfer.FileAttr {
 	typ := d.Uint32()
 	a := &transfer.FileAttr{
-		Type: volume.FileType(typ &^ (withACLs | withNumber)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
+		Type: volume.FileType(typ &^ (withACLs | withNumber | withFormer)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
 		Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(), Target: d.String(volume.MaxSymlinkBytes),
 	}
 	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
@@ -181,6 +188,9 @@ func decodeAttr(d *xdr.Decoder) *transfer.FileAttr {
 	}
 	if typ&withNumber != 0 {
 		a.Ino, a.Gen = volume.Ino(d.Uint64()), d.Uint32()
+	}
+	if typ&withFormer != 0 {
+		a.Former = schema.Former(d.String(schema.MaxFormerBytes))
 	}
 	return a
 }

@@ -21,6 +21,7 @@ const (
 	PrefixEffects  = 'e' // log index u64 -> object changes of that entry (local: dropped at checkpoints)
 	PrefixInline   = 'f' // inode u64 -> content
 	PrefixInode    = 'i' // inode u64 -> inode
+	PrefixFormer   = 'H' // FormerPrefix, inode u64 -> 1: the inode has that handle of the predecessor
 	PrefixJob      = 'j' // JobKey -> position of background work
 	PrefixOrigin   = 'k' // dataset u64, FileID u64 -> inode u64, for files that a transfer has created
 	PrefixDataset  = 'l' // root u64 -> dataset
@@ -36,16 +37,18 @@ const (
 
 // The keys of single records.
 var (
-	KeyState      = []byte("mstate")      // state record
-	KeyExports    = []byte("mexports")    // export table
-	KeySpace      = []byte("mspace")      // SpacePayload
-	KeyUnsealed   = []byte("munsealed")   // u8: present while blocks may have no checksum
-	KeySecret     = []byte("msecret")     // Secret
-	KeyHistory    = []byte("mhistory")    // for each restore: the backup's index u64, the first index of the new epoch u64
-	KeyWork       = []byte("mwork")       // JobKey from which the next EntryWork looks for a job
-	KeyCheckpoint = []byte("xcheckpoint") // index u64: object writes up to it are durable
-	KeyResume     = []byte("xresume")     // resumePoint of an unfinished Install
-	KeyValid      = []byte("xvalid")      // u8: 0 while an Install is unfinished
+	KeyState       = []byte("mstate")       // state record
+	KeyExports     = []byte("mexports")     // export table
+	KeySpace       = []byte("mspace")       // SpacePayload
+	KeyUnsealed    = []byte("munsealed")    // u8: present while blocks may have no checksum
+	KeySecret      = []byte("msecret")      // Secret
+	KeyHistory     = []byte("mhistory")     // for each restore: the backup's index u64, the first index of the new epoch u64
+	KeyWork        = []byte("mwork")        // JobKey from which the next EntryWork looks for a job
+	KeyPredecessor = []byte("mpredecessor") // predecessor.Server, in JSON
+	KeySwitch      = []byte("mswitch")      // Switch, in JSON
+	KeyCheckpoint  = []byte("xcheckpoint")  // index u64: object writes up to it are durable
+	KeyResume      = []byte("xresume")      // resumePoint of an unfinished Install
+	KeyValid       = []byte("xvalid")       // u8: 0 while an Install is unfinished
 )
 
 // State holds the fields of the volume's state that change with almost every entry.
@@ -60,6 +63,7 @@ type State struct {
 	Limit      uint64 // limit on used; 0 means none
 	Logged     uint64 // see Footprint.Logged
 	Losses     uint32 // number of applied EntryLoss
+	Inherited  uint64 // inodes with handles of the predecessor; stored only if there are any
 }
 
 // StateBytes is the size of a state record.
@@ -76,12 +80,16 @@ func (s *State) Encode() []byte {
 	b = binary.BigEndian.AppendUint32(b, s.Version)
 	b = binary.BigEndian.AppendUint64(b, s.Used)
 	b = binary.BigEndian.AppendUint64(b, s.Limit)
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(b, s.Losses), s.Logged)
+	b = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(b, s.Losses), s.Logged)
+	if s.Inherited > 0 {
+		b = binary.BigEndian.AppendUint64(b, s.Inherited)
+	}
+	return b
 }
 
 // DecodeState is the inverse of State.Encode. It refuses unsupported cluster versions.
 func DecodeState(b []byte) (State, error) {
-	if len(b) != StateBytes {
+	if len(b) != StateBytes && len(b) != StateBytes+8 {
 		return State{}, fmt.Errorf("%w: state record of %d bytes", content.ErrCorrupt, len(b))
 	}
 	s := State{
@@ -96,6 +104,7 @@ func DecodeState(b []byte) (State, error) {
 		Losses:     binary.BigEndian.Uint32(b[60:]),
 		Logged:     binary.BigEndian.Uint64(b[64:]),
 	}
+	ReadNumbers(b[StateBytes:], &s.Inherited)
 	if s.Version > clusterversion.Newest {
 		return State{}, fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: install a newer release", s.Version, clusterversion.Newest)
 	}
@@ -185,7 +194,7 @@ func DirentKey(dir Ino, cookie uint64) []byte {
 // the order that EncodeInode writes them. Depending on the flags, these are followed by the
 // verifier, the sizes of the extended attributes (two u32), the quiet index (u64) and the number of
 // unwritten blocks (u64), and then by the uvarints that the second flags select. The record ends
-// with the ACLs and the symlink target.
+// with the ACLs, Former after its length (a uvarint), and the symlink target.
 const (
 	inodeVersion    = 1
 	InodeFixedBytes = 4 + 5*4 + 10*8
@@ -193,6 +202,7 @@ const (
 	inodeInline    = 1
 	inodeInterim   = 2
 	inodeVerifier  = 4
+	inodeFormer    = 8
 	inodeXattrs    = 16
 	inodeQuiet     = 32
 	inodeUnwritten = 64
@@ -233,10 +243,13 @@ func EncodeInode(n *Inode) []byte {
 	if n.QuietIndex != 0 {
 		flags |= inodeQuiet
 	}
+	if n.Former != "" {
+		flags |= inodeFormer
+	}
 	second := Bit(n.Dataset > RootIno)*inodeDataset | Bit(n.Born|n.Written != 0)*inodeBorn | Bit(n.Origin != 0)*inodeOrigin |
 		Bit(n.Mapped)*inodeMapped | Bit(n.Remnant)*inodeRemnant | Bit(n.Trimming)*inodeTrimming | Bit(n.ACLBytes() > 0)*inodeACLs |
 		Bit(n.Serial != 0)*inodeSerial
-	b := make([]byte, 0, InodeFixedBytes+40+int(n.ACLBytes())+len(n.Target))
+	b := make([]byte, 0, InodeFixedBytes+40+int(n.ACLBytes())+len(n.Former)+len(n.Target))
 	b = append(b, inodeVersion, flags, byte(n.Type), second)
 	for _, v := range [...]uint32{n.Gen, n.Mode, n.Nlink, n.UID, n.GID} {
 		b = binary.BigEndian.AppendUint32(b, v)
@@ -276,6 +289,9 @@ func EncodeInode(n *Inode) []byte {
 	if second&inodeACLs != 0 {
 		b = AppendUvarints(b, uint64(len(n.ACL)), uint64(len(n.DefaultACL)))
 		b = append(append(b, n.ACL...), n.DefaultACL...)
+	}
+	if n.Former != "" {
+		b = append(AppendUvarints(b, uint64(len(n.Former))), n.Former...)
 	}
 	return append(b, n.Target...)
 }
@@ -362,6 +378,15 @@ func DecodeInode(ino Ino, b []byte) (*Inode, error) {
 	if b[3]&inodeACLs != 0 {
 		if rest, ok = n.decodeACLs(rest); !ok {
 			return nil, fmt.Errorf("%w: inode %d: invalid ACL", content.ErrCorrupt, ino)
+		}
+	}
+	if b[1]&inodeFormer != 0 {
+		var size uint64
+		if rest, ok = CutUvarints(rest, &size); ok && size <= uint64(len(rest)) {
+			n.Former, rest = Former(rest[:size]), rest[size:]
+		}
+		if n.Former == "" || !n.Former.Valid() {
+			return nil, fmt.Errorf("%w: inode %d: invalid handles of the old server", content.ErrCorrupt, ino)
 		}
 	}
 	n.Target = string(rest)

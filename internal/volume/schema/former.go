@@ -13,7 +13,7 @@ type Former string
 
 // FormerFile is a decoded Former.
 type FormerFile struct {
-	// Number is the fileid, which the file keeps for good.
+	// Number is the fileid, which the file keeps permanently.
 	Number uint64
 	// Stamp tells a copy what it has of the file. The volume does not interpret it.
 	Stamp   string
@@ -72,7 +72,7 @@ func (f Former) Valid() bool {
 // CanInherit reports whether a volume can keep a handle of another server. It cannot if it would
 // take the handle for one of its own, as when that server is Holdfast.
 func CanInherit(handle string) bool {
-	return handle != "" && len(handle) <= predecessor.MaxHandleBytes && !isNative(handle)
+	return handle != "" && len(handle) <= predecessor.MaxHandleBytes && !IsNative(handle)
 }
 
 // Number returns FormerFile.Number. f must not be empty.
@@ -119,4 +119,48 @@ func (f Former) Bare() Former {
 		return ""
 	}
 	return f[:8] + "\x00"
+}
+
+// FormerPrefix returns the prefix of the keys under PrefixFormer for an old handle. The inode's
+// number completes the key, so that the index follows from each inode alone.
+func FormerPrefix[B string | []byte](handle B) []byte {
+	return append(append(make([]byte, 0, 10+len(handle)), PrefixFormer, byte(len(handle))), handle...)
+}
+
+// Reindex makes the changes under PrefixFormer for an inode whose Former changes.
+func Reindex(ino Ino, old, now Former, set func(key, value []byte), remove func(key []byte)) {
+	if old == now {
+		return
+	}
+	has := func(f Former, bytes string) bool {
+		for h := range f.Handles() {
+			if h.Bytes == bytes {
+				return true
+			}
+		}
+		return false
+	}
+	for h := range old.Handles() {
+		if !has(now, h.Bytes) {
+			remove(AppendNumbers(FormerPrefix(h.Bytes), uint64(ino)))
+		}
+	}
+	for h := range now.Handles() {
+		if !has(old, h.Bytes) {
+			set(AppendNumbers(FormerPrefix(h.Bytes), uint64(ino)), Present)
+		}
+	}
+}
+
+// Inherits returns 1 if n, which may be nil, counts in State.Inherited.
+func (n *Inode) Inherits() uint64 {
+	return uint64(Bit(n != nil && !n.Remnant && n.Former.HasHandles()))
+}
+
+// Avoid keeps new files from getting the number of an inherited one. A volume never counts up to
+// the larger numbers.
+func (s *State) Avoid(f Former) {
+	if f != "" && f.Number() < 1<<(RealBits-1) {
+		s.NextIno = max(s.NextIno, Ino(f.Number())+1)
+	}
 }

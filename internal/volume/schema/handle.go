@@ -15,9 +15,9 @@ import (
 // HandleBytes is the maximum size of an encoded Handle. NFSv3 allows 64 bytes and NFSv4 allows 128.
 const HandleBytes = 32
 
-// The layout of a handle, with all numbers big-endian, is version u8, three zero bytes, export u32,
-// inode u64, generation u32, four zero bytes and seal u64. The zero bytes are reserved; a release
-// that assigns them a meaning can use them to recognize older handles.
+// The layout of a handle, with all numbers big-endian, is version u8, a zero byte, via u16,
+// export u32, inode u64, generation u32, four zero bytes and seal u64. The zero bytes are reserved;
+// a release that assigns them a meaning can use them to recognize older handles.
 const (
 	handleVersion    = 2
 	handleSealOffset = 24 // bytes before the seal
@@ -114,7 +114,7 @@ func (s *Handles) Inner(ino Ino) (Export, bool) {
 // Append appends the encoding of h to b.
 func (s *Handles) Append(b []byte, h Handle) []byte {
 	at := len(b)
-	b = append(b, handleVersion, 0, 0, 0)
+	b = binary.BigEndian.AppendUint16(append(b, handleVersion, 0), h.Via)
 	b = binary.BigEndian.AppendUint32(b, h.Export)
 	b = binary.BigEndian.AppendUint64(b, uint64(h.Ino))
 	b = binary.BigEndian.AppendUint32(b, h.Gen)
@@ -128,13 +128,14 @@ func (s *Handles) Append(b []byte, h Handle) []byte {
 // matters: a client that copies between two servers presents one server's handles to the other, and
 // falls back automatically only on ErrStale.
 func (s *Handles) Decode(b []byte) (Handle, nfsstatus.Status) {
-	if len(b) != HandleBytes || b[0] != handleVersion || b[1]|b[2]|b[3]|b[20]|b[21]|b[22]|b[23] != 0 {
+	if !IsNative(b) || b[1]|b[20]|b[21]|b[22]|b[23] != 0 {
 		return Handle{}, nfsstatus.ErrStale
 	}
 	h := Handle{
 		Export: binary.BigEndian.Uint32(b[4:]),
 		Ino:    Ino(binary.BigEndian.Uint64(b[8:])),
 		Gen:    binary.BigEndian.Uint32(b[16:]),
+		Via:    binary.BigEndian.Uint16(b[2:]),
 	}
 	since, ok := s.since(h)
 	if !ok || h.Gen == 0 && h.Export != 0 || s.seal(b[:handleSealOffset], since) != binary.BigEndian.Uint64(b[handleSealOffset:]) {
@@ -155,10 +156,18 @@ func HandleExport(b []byte) (export uint32, ok bool) {
 // HandleInode returns the inode that b claims to identify, without verifying the seal. It is only
 // for finding state that a client already holds.
 func HandleInode(b []byte) (Ino, bool) {
-	if len(b) != HandleBytes || b[0] != handleVersion {
+	if !IsNative(b) {
 		return 0, false
 	}
 	return Ino(binary.BigEndian.Uint64(b[8:])), true
+}
+
+// HandleVia returns Handle.Via of b without verifying the seal, for statistics.
+func HandleVia(b []byte) uint16 {
+	if !IsNative(b) {
+		return 0
+	}
+	return binary.BigEndian.Uint16(b[2:])
 }
 
 // since returns the value of Export.Since that goes into the seal of h. It returns false if h's
@@ -213,7 +222,10 @@ type Handle struct {
 	Export uint32 // 0: the pseudo file system above the exports (Ino is then a pseudo node, not an inode)
 	Ino    Ino
 	Gen    uint32
+	// Via is the export of the volume's predecessor (Predecessor.Export) that the client has
+	// mounted, or 0. It is passed on to all handles that the client gets through this one.
+	Via uint16
 }
 
-// isNative reports whether b has the form of a handle that a volume makes itself.
-func isNative[B string | []byte](b B) bool { return len(b) == HandleBytes && b[0] == handleVersion }
+// IsNative reports whether b has the form of a handle that a volume makes itself.
+func IsNative[B string | []byte](b B) bool { return len(b) == HandleBytes && b[0] == handleVersion }

@@ -109,7 +109,8 @@ type Inode struct {
 	// at its own offset in the storage, to which nothing else refers.
 	Interim bool
 	Storage Storage // only if mapped
-	View    *View   // nil unless this is a version that a snapshot sees
+	Former  Former
+	View    *View // nil unless this is a version that a snapshot sees
 }
 
 // ChangedAfter reports whether the inode or any of its records may have changed after an index.
@@ -187,6 +188,8 @@ func (n *Inode) Flaw() string {
 		return "an invalid link target"
 	case n.Xattrs.Bytes > MaxXattrsBytes:
 		return "too many extended attributes"
+	case !n.Former.Valid():
+		return "invalid handles of the old server"
 	case !n.validACLs():
 		return "an invalid ACL"
 	}

@@ -18,6 +18,7 @@ const (
 	JobLinks    JobKind = 3 // looks for hard links to the files of other datasets
 	JobTransfer JobKind = 4 // makes the changes of a rollback or a clone
 	JobSweep    JobKind = 5 // empties the dataset's QueueLoose, and then ends its transfer
+	JobRetire   JobKind = 6 // drops the handles of the predecessor; dataset is 0
 
 	// The other kinds are the items of queues.
 	FirstQueue  JobKind = 16

@@ -22,10 +22,11 @@ const (
 // Cost returns the bytes charged to the volume for an inode, including its extended attributes and
 // directory entries. Blocks count for the inode whose storage has them.
 func (n *Inode) Cost() uint64 {
+	bytes := n.Usage().Bytes + 2*uint64(len(n.Former)) // it is indexed
 	if n.Mapped {
-		return n.Usage().Bytes - n.Used + n.Storage.Blocks*content.BlockBytes
+		return bytes - n.Used + n.Storage.Blocks*content.BlockBytes
 	}
-	return n.Usage().Bytes
+	return bytes
 }
 
 // Usage returns what n counts against quotas.

@@ -59,12 +59,16 @@ func (ino Ino) Real() Ino {
 
 // Number returns the inode number that programs on clients see, the fileid of NFS. It is below
 // 2^53, because JavaScript rounds larger numbers, and then takes different files for hard links.
+// An inherited file keeps its number, whatever that is.
 //
 // In snapshots, each version of a file has its own number. Backup programs thus recognize a file
 // that has not changed between two snapshots, and cp and diff never take different contents for one
 // file. A file system ID for each snapshot would not do: clients refuse CLONE between file systems,
 // and restic reports the files of another device as changed.
 func (n *Inode) Number() uint64 {
+	if n.Former != "" && !n.Ino.IsVirtual() {
+		return n.Former.Number()
+	}
 	if n.Type == TypeDir || !n.Ino.IsVirtual() {
 		return n.Ino.DirectoryNumber()
 	}

@@ -33,6 +33,9 @@ const (
 	ChangeGone ChangeKind = 6
 	// ChangeLost says that the Len bytes at Off are unreadable. Only SendOptions.Salvage yields it.
 	ChangeLost ChangeKind = 7
+	// ChangeFormer replaces the file's identity on the volume's predecessor with Attr.Former. It is
+	// refused unless the volume is copying from one.
+	ChangeFormer ChangeKind = 8
 )
 
 // Change is one step from one state of a dataset to another. Link counts follow from the names, and
@@ -62,14 +65,15 @@ type FileAttr struct {
 	Target                     string
 	Xattrs                     []schema.Xattr // sorted by name
 	ACL, DefaultACL            acl.ACL
-	// Ino and Gen are only for Runner.Restore. An encoded Batch leaves them out.
-	Ino schema.Ino
-	Gen uint32
+	// These are only for Runner.Restore. An encoded Batch leaves them out of a ChangeInode.
+	Ino    schema.Ino
+	Gen    uint32
+	Former schema.Former
 }
 
 // Bytes returns the size of the attributes whose length varies.
 func (a *FileAttr) Bytes() int {
-	size := len(a.Target) + len(a.ACL) + len(a.DefaultACL)
+	size := len(a.Target) + len(a.ACL) + len(a.DefaultACL) + len(a.Former)
 	for _, x := range a.Xattrs {
 		size += len(x.Name) + len(x.Value)
 	}
@@ -137,6 +141,8 @@ func (c *Change) encode(e *xdr.Encoder) {
 			e.String(string(a.ACL))
 			e.String(string(a.DefaultACL))
 		}
+	case ChangeFormer:
+		e.String(string(c.Attr.Former))
 	case ChangeData:
 		e.Uint64(c.Off)
 		e.Opaque(c.Data)
@@ -191,6 +197,9 @@ func (c *Change) decode(d *xdr.Decoder) bool {
 	case ChangeUnlink, ChangeLink:
 		c.Name, c.Child = d.String(schema.MaxNameBytes), schema.FileID(d.Uint64())
 		return schema.CheckName(c.Name) == nfsstatus.OK && !schema.IsDots(c.Name)
+	case ChangeFormer:
+		c.Attr.Former = schema.Former(d.String(schema.MaxFormerBytes))
+		return c.Attr.Former.Valid()
 	case ChangeGone:
 	default:
 		return false

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/predecessor"
 )
 
 // receiver applies changes to a dataset. Whatever they are, the dataset remains a valid file system
@@ -74,7 +75,7 @@ func (in *receiver) outcome(c *Change, errno nfsstatus.Status) *schema.Refusal {
 // apply applies a change. It may shorten a ChangeData that has a source.
 func (in *receiver) apply(c *Change) *schema.Refusal {
 	// A rollback was admitted as a whole.
-	if grows := c.Kind == ChangeInode || c.Kind == ChangeData || c.Kind == ChangeLink; grows && in.t.Kind != schema.TransferRollback {
+	if grows := c.Kind == ChangeInode || c.Kind == ChangeData || c.Kind == ChangeLink || c.Kind == ChangeFormer; grows && in.t.Kind != schema.TransferRollback {
 		if r := in.checkReceived(); r != nil {
 			return r
 		}
@@ -91,7 +92,24 @@ func (in *receiver) apply(c *Change) *schema.Refusal {
 		return in.unlink(c)
 	case ChangeLink:
 		return in.link(c)
+	case ChangeFormer:
+		return in.setFormer(c)
 	}
+	return nil
+}
+
+func (in *receiver) setFormer(c *Change) *schema.Refusal {
+	n := in.resolve(c.ID)
+	switch {
+	case !in.tx.Switch.Predecessor.In(predecessor.Copying) || in.ds.Mirror: // another cluster must not plant handles
+		return schema.Refuse(schema.ErrConflict, "%s is not being copied from another server", in.ds.Path)
+	case n == nil || n.Remnant:
+		return in.misfit(c, "is missing")
+	}
+	n = new(*n)
+	n.Former = c.Attr.Former
+	in.tx.State.Avoid(n.Former)
+	in.tx.Revise(n)
 	return nil
 }
 
@@ -267,7 +285,7 @@ func (d *differ) attributes(n *schema.Inode) FileAttr {
 	a := FileAttr{
 		Type: n.Type, Mode: n.Mode, UID: n.UID, GID: n.GID, Rdev: n.Rdev, Target: n.Target, ACL: n.ACL, DefaultACL: n.DefaultACL,
 		Atime: n.Atime, Mtime: n.Mtime, Ctime: n.Ctime, Btime: n.Btime, Xattrs: d.tx.AllXattrs(n),
-		Ino: n.Ino.Real(), Gen: n.Gen,
+		Ino: n.Ino.Real(), Gen: n.Gen, Former: n.Former,
 	}
 	if slices.Contains([]schema.FileType{schema.TypeFile, schema.TypeSymlink}, n.Type) {
 		a.Size = n.Size

@@ -26,7 +26,9 @@ func (tr *Runner) Restore(export string, changes []Change) error {
 		}
 		if n := in.resolve(c.ID); n != nil && n.Ino == c.Attr.Ino && c.Attr.Gen != 0 {
 			n = new(*n)
-			n.Gen = c.Attr.Gen
+			if n.Gen = c.Attr.Gen; tr.tx.Switch.Predecessor != nil && c.Attr.Former.Valid() {
+				n.Former = c.Attr.Former
+			}
 			tr.tx.Supersede(n)
 		}
 	}

@@ -47,6 +47,8 @@ type Base struct {
 	Capacity      atomic.Pointer[Capacity]
 	Claim         atomic.Uint64 // see TakeClaim
 	PendingAtimes atimeUpdates
+	// Predecessor is nil unless the volume has taken over from another server. It changes under Mu.
+	Predecessor atomic.Pointer[schema.Predecessor]
 
 	Mu    stateLock // guards the following fields
 	Valid bool
@@ -129,6 +131,7 @@ func (base *Base) Reset() {
 	base.Exports, base.Handles = nil, schema.NewHandles(nil, nil)
 	base.Datasets, base.counters = newDatasets(), map[schema.CounterKey]exportfs.Usage{}
 	base.Working.Store(false)
+	base.Predecessor.Store(nil)
 }
 
 // LoadTables reads what is kept in memory, apart from the state record.
@@ -157,6 +160,11 @@ func (base *Base) LoadTables() error {
 		return err
 	}
 	base.Handles = schema.NewHandles(secret, base.Exports)
+	former, err := schema.LoadPredecessor(base.Store)
+	if err != nil {
+		return err
+	}
+	base.Predecessor.Store(former)
 	if err := base.Datasets.load(base.Store); err != nil {
 		return err
 	}

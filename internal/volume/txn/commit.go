@@ -41,6 +41,7 @@ func (tx *Tx) Commit() error {
 		}
 	}
 	tx.publishXattrs(b)
+	tx.Switch.publish(b)
 	tx.Records.Publish(b)
 	tx.publishDatasets(b)
 	for key, u := range tx.Space.Counters {
@@ -56,6 +57,9 @@ func (tx *Tx) Commit() error {
 		return fmt.Errorf("commit metadata: %w", err)
 	}
 	base.State, base.Exports, base.Handles = tx.State, tx.exports, tx.handles
+	if tx.Switch.changed {
+		base.Predecessor.Store(tx.Switch.Predecessor)
+	}
 	base.Missing.Store(tx.Blocks.Missing)
 	if tx.Blocks.Patched {
 		base.Patched.Store(true)

@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/predecessor"
 )
 
 // Inode returns an inode as clients see it, or ErrStale if there is none. gen is the result of
@@ -84,7 +85,10 @@ func (tx *Tx) Current(n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 		return n, nfsstatus.OK
 	}
 	switch ds := tx.Datasets.Get(n.Dataset); {
-	case ds == nil || tx.Internal:
+	case tx.Internal:
+	case tx.Switch.Predecessor.In(predecessor.Withdrawn):
+		return nil, nfsstatus.ErrDelay
+	case ds == nil:
 	case ds.Transfer != nil:
 		return nil, nfsstatus.ErrDelay
 	case ds.Detached && !tx.Datasets.Exported(ds.Path) && schema.Enclosing(ds.Path, tx.Datasets.Exported) != "":

@@ -254,6 +254,9 @@ func (sp *Space) account(old, n *schema.Inode) {
 	if n != nil {
 		sp.tx.State.Used += n.Cost()
 	}
+	if sp.tx.Switch.Predecessor != nil {
+		sp.tx.Switch.account(old, n)
+	}
 	existed, exists := old != nil && !old.Remnant, n != nil && !n.Remnant
 	if existed && exists && old.Usage() == n.Usage() && schema.CountersOf(old) == schema.CountersOf(n) {
 		return

@@ -19,6 +19,7 @@ type Tx struct {
 	Datasets Datasets
 	Space    Space
 	Jobs     Jobs
+	Switch   Switch
 
 	Base         *Base
 	Store        store.Store
@@ -29,7 +30,8 @@ type Tx struct {
 	// Internal is set for the volume's own work, to which quotas and mirrors do not apply.
 	Internal bool
 	yielder  yielder // the store of a Tx that serves a client's read
-	// Records holds those under PrefixVersion, PrefixChanged, PrefixJob and PrefixOrigin.
+	// Records holds those under PrefixVersion, PrefixChanged, PrefixJob, PrefixOrigin and
+	// PrefixFormer.
 	Records store.Overlay
 	Blocks  content.Txn
 	Err     error // see Fail
@@ -49,7 +51,10 @@ type Tx struct {
 	Batch   store.Batch // everything else
 }
 
-func (tx *Tx) connect() { tx.Dirents.tx, tx.Datasets.tx, tx.Space.tx, tx.Jobs.tx = tx, tx, tx, tx }
+func (tx *Tx) connect(base *Base) {
+	tx.Dirents.tx, tx.Datasets.tx, tx.Space.tx, tx.Jobs.tx = tx, tx, tx, tx
+	tx.Switch = Switch{tx: tx, Predecessor: base.Predecessor.Load()}
+}
 
 // Clients is the protocol state that a change to a file must respect.
 type Clients interface {
@@ -71,6 +76,7 @@ func (tx *Tx) PutExports(table []schema.Export) {
 	tx.exports, tx.handles = table, tx.handles.With(table)
 	tx.Batch.Set(schema.KeyExports, schema.EncodeExportTable(table))
 	tx.Base.Datasets.pinned = nil
+	tx.Switch.noteExports()
 }
 
 // SetSecret makes b the volume's secret. All earlier file handles become stale.
@@ -86,7 +92,7 @@ func (tx *Tx) SetSecret(b []byte) error {
 
 // BeginRead makes a zero Tx a read-only one. If now is 0, its time is that of the last entry.
 func (tx *Tx) BeginRead(base *Base, now int64) {
-	tx.connect()
+	tx.connect(base)
 	tx.Base, tx.Index, tx.Now = base, base.State.Applied, cmp.Or(now, base.State.LastTime)
 	tx.State.Losses = base.State.Losses
 	if base.Valid {
@@ -104,7 +110,7 @@ func (tx *Tx) readFrom(s store.Store) {
 
 // BeginApply drops all changes, and prepares for an encoded entry with the leader's timestamp.
 func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
-	tx.connect()
+	tx.connect(base)
 	if tx.Inodes == nil {
 		tx.Inodes, tx.Dirents.changed = map[schema.Ino]*schema.Inode{}, map[schema.DirentID]direntChange{}
 		tx.Inline, tx.Orphans = map[schema.Ino][]byte{}, map[schema.Ino]bool{}

@@ -7,15 +7,17 @@ import (
 
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/predecessor"
 )
 
-// Immutable reports whether clients cannot change n, because it is in a snapshot or a mirror.
+// Immutable reports whether clients cannot change n, because it is in a snapshot, in a
+// mirror, or in a copy of the predecessor that is still being made.
 func (tx *Tx) Immutable(n *schema.Inode) bool {
 	if n.View != nil {
 		return true
 	}
 	ds := tx.Datasets.Get(n.Dataset)
-	return ds != nil && ds.Mirror && !tx.Internal
+	return (ds != nil && ds.Mirror || tx.Switch.Predecessor.In(predecessor.Copying)) && !tx.Internal
 }
 
 // shown returns the snapshot that clients see in place of the current state of n, or nil. A mirror

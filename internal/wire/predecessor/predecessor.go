@@ -48,6 +48,8 @@ type Export struct {
 	// of its own. They are its file handle and its fileid.
 	Handle []byte `json:"handle,omitempty"`
 	Number uint64 `json:"number,omitempty"`
+	// MountedOn is the mounted_on_fileid of the top directory, if that is not its fileid.
+	MountedOn uint64 `json:"mounted_on,omitempty"`
 }
 
 // State is what the clients of the predecessor held when it stopped answering them.
@@ -104,6 +106,26 @@ type Claim struct {
 	// Offset is the first byte of a lock. Each range of each owner is a Claim of its own.
 	Offset uint64 `json:"offset,omitempty"`
 }
+
+// Lock returns the Claim for a byte-range lock.
+func Lock(number uint64, client netip.Addr, offset uint64, write bool) Claim {
+	if write {
+		return Claim{WriteLock, number, client, offset}
+	}
+	return Claim{ReadLock, number, client, offset}
+}
+
+// Stage is how far a switch has got.
+type Stage string
+
+// The stages of a switch.
+const (
+	Copying   Stage = "copying"   // the files are being copied; clients can only read them
+	Grace     Stage = "grace"     // clients are reclaiming their opens and locks
+	Switched  Stage = "switched"  // the grace period is over
+	Retired   Stage = "retired"   // the old handles are no longer accepted
+	Withdrawn Stage = "withdrawn" // the clients were given back, and are not served
+)
 
 // IsLock reports whether the claim is a byte-range lock.
 func (k ClaimKind) IsLock() bool { return k == ReadLock || k == WriteLock }

@@ -11,6 +11,7 @@ import { Events } from "./events.js";
 import { Failovers, useFailovers } from "./failovers.js";
 import { Top } from "./load.js";
 import { Offsite } from "./offsite.js";
+import { Predecessor } from "./predecessor.js";
 import { Chip, replicaOn } from "./map.js";
 import { Alerts } from "./verdict.js";
 
@@ -211,6 +212,7 @@ export function VolumeView({ name }) {
     <${Exports} volume=${v} poll=${volume} />
     <${Datasets} volume=${v} />
     <${Offsite} volume=${v} />
+    <${Predecessor} volume=${v} />
     <${Top} volume=${name} limit="5" />
     <${Clients} volume=${v} poll=${volume} />
     <${Locks} name=${name} />

@@ -213,6 +213,14 @@ func (t *Tables) CountsToward(id locks.ClientID, l locks.Limit) bool {
 	return l == LimitSessions && len(t.sessions) >= t.limits.Sessions && len(t.clients[id].sessions) > 0
 }
 
+// Reclaimer returns the client owner of a client, and whether it has sent RECLAIM_COMPLETE.
+func (t *Tables) Reclaimer(id locks.ClientID) (owner string, ready bool) {
+	if c := t.clients[id]; c != nil {
+		return c.Owner(), c.Ready()
+	}
+	return "", true
+}
+
 // ReclaimComplete implements RFC 8881 section 18.51 with rca_one_fs false.
 func (t *Tables) ReclaimComplete(kv locks.KV, id locks.ClientID) Status {
 	c := t.clients[id]

@@ -1,0 +1,207 @@
+package schema
+
+import (
+	"encoding/json"
+	"fmt"
+	"hash/fnv"
+	"net/netip"
+	"slices"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/wire/predecessor"
+)
+
+// Predecessor is the server whose clients a volume takes over, and the state of that switch. A
+// published one is immutable. The methods that only ask accept nil, for a volume without one.
+type Predecessor struct {
+	*predecessor.Server // the record under KeyPredecessor
+	Switch              // the record under KeySwitch
+
+	claims map[uint64][]int // positions in Claims, by the number of their file
+	pseudo map[string]uint16
+}
+
+// Switch is the part of a Predecessor that changes.
+type Switch struct {
+	Stage predecessor.Stage `json:"stage"`
+	// Index is that of the entry from which on the volume had the files and the exports, or 0
+	// before. Whatever makes the volume's own handles stale after it does the same to the old ones.
+	// Losses is State.Losses at that index.
+	Index  uint64 `json:"index,omitempty"`
+	Losses uint32 `json:"losses,omitempty"`
+	// Written means that a client has changed a file, so that the predecessor's are outdated.
+	Written bool `json:"written,omitempty"`
+	// Reclaimed has a bit for each of Claims, and Finished one for each of Clients.
+	Reclaimed Bits `json:"reclaimed,omitempty"`
+	Finished  Bits `json:"finished,omitempty"`
+	// Reports is the number of records under ReclaimKey.
+	Reports uint32 `json:"reports,omitempty"`
+}
+
+// Bits is an immutable set of small numbers.
+type Bits []byte
+
+// Has reports whether i is in the set.
+func (b Bits) Has(i int) bool { return i/8 < len(b) && b[i/8]&(1<<(i%8)) != 0 }
+
+// With returns the set with i added.
+func (b Bits) With(i int) Bits {
+	more := make(Bits, max(len(b), i/8+1))
+	copy(more, b)
+	more[i/8] |= 1 << (i % 8)
+	return more
+}
+
+// ReclaimKey returns the key of a volume.Reclaim, in JSON.
+func ReclaimKey(i uint32) []byte { return AppendNumbers([]byte("mreclaim"), uint64(i)) }
+
+// NewPredecessor returns the Predecessor with the given records.
+func NewPredecessor(server *predecessor.Server, s Switch) *Predecessor {
+	p := &Predecessor{Server: server, Switch: s, claims: map[uint64][]int{}, pseudo: map[string]uint16{}}
+	for i, c := range server.Claims {
+		p.claims[c.Number] = append(p.claims[c.Number], i)
+	}
+	for i := range server.Exports {
+		if x := &server.Exports[i]; len(x.Handle) > 0 {
+			p.pseudo[string(x.Handle)] = uint16(i + 1)
+		}
+	}
+	return p
+}
+
+// LoadPredecessor returns the stored Predecessor, or nil.
+func LoadPredecessor(s store.Store) (*Predecessor, error) {
+	var server predecessor.Server
+	var state Switch
+	for _, record := range [...]struct {
+		key  []byte
+		into any
+	}{{KeyPredecessor, &server}, {KeySwitch, &state}} {
+		b, err := Get(s, record.key)
+		if b == nil || err != nil {
+			return nil, err
+		}
+		if err := json.Unmarshal(b, record.into); err != nil {
+			return nil, fmt.Errorf("%w: the record of the old server: %w", content.ErrCorrupt, err)
+		}
+	}
+	return NewPredecessor(&server, state), nil
+}
+
+// In reports whether the switch is in one of the given stages.
+func (p *Predecessor) In(stages ...predecessor.Stage) bool {
+	return p != nil && slices.Contains(stages, p.Stage)
+}
+
+// Export returns the export with the position Handle.Via, or nil.
+func (p *Predecessor) Export(via uint16) *predecessor.Export {
+	if p == nil || via == 0 || int(via) > len(p.Exports) {
+		return nil
+	}
+	return &p.Exports[via-1]
+}
+
+// Adjacent reports whether one of two exports leads into the other.
+func (p *Predecessor) Adjacent(a, b uint16) bool {
+	x, y := p.Export(a), p.Export(b)
+	return x != nil && y != nil && (x.Parent == b || y.Parent == a)
+}
+
+// PseudoHandle returns the handle for an old one of a directory of the pseudo file system.
+func (p *Predecessor) PseudoHandle(old []byte) (h Handle, ok bool) {
+	if h.Via, ok = p.pseudo[string(old)]; ok {
+		h.Ino = PseudoIno(p.Export(h.Via).Path)
+	}
+	return h, ok
+}
+
+// PseudoVia returns the position of the directory of the pseudo file system at path, or 0.
+func (p *Predecessor) PseudoVia(path string) uint16 {
+	return uint16(1 + slices.IndexFunc(p.Exports, func(x predecessor.Export) bool { return len(x.Handle) > 0 && x.Path == path }))
+}
+
+// PseudoIno returns Handle.Ino for a directory of the pseudo file system. It has 63 bits, because
+// some clients treat fileids as signed.
+func PseudoIno(path string) Ino {
+	h := fnv.New64a()
+	h.Write([]byte(path))
+	return Ino(h.Sum64()>>1 | 1)
+}
+
+// changeMargin exceeds what a change attribute that is derived from a time in nanoseconds can have
+// grown since it was last seen, by two years.
+const changeMargin = 1 << 56
+
+// ChangeBase returns what is added to all change attributes. A client that was told that they only
+// grow ignores attributes with a lower one (RFC 7862 section 12.2.3).
+func (p *Predecessor) ChangeBase() uint64 {
+	if p == nil {
+		return 0
+	}
+	return p.Change + changeMargin
+}
+
+// Reclaimer is a client in the grace period.
+type Reclaimer struct {
+	Addr    netip.Addr
+	Version string // as in predecessor.Client
+	Owner   string // empty for NFSv3
+}
+
+// Is reports whether r is the client c. It is not always possible to tell without c's owner.
+func (r *Reclaimer) Is(c *predecessor.Client) bool {
+	if len(c.Owner) > 0 {
+		return r.Owner == string(c.Owner)
+	}
+	return r.Addr == c.Addr && r.Version == c.Version
+}
+
+// MayReclaim reports whether a client may reclaim state.
+func (p *Predecessor) MayReclaim(r *Reclaimer) bool {
+	return p.In(predecessor.Grace) && (!p.ClientsKnown || slices.ContainsFunc(p.Clients, func(c predecessor.Client) bool {
+		return r.Is(&c) || r.Addr == c.Addr && r.Version == c.Version
+	}))
+}
+
+// Pending reports whether the claim at a position may still be reclaimed.
+func (p *Predecessor) Pending(claim int) bool {
+	if p.Stage != predecessor.Grace || p.Reclaimed.Has(claim) {
+		return false
+	}
+	known := false
+	for i := range p.Clients {
+		if c := &p.Clients[i]; c.Addr == p.Claims[claim].Client && c.Version != "" {
+			if known = true; !p.Finished.Has(i) {
+				return true
+			}
+		}
+	}
+	return !known
+}
+
+// PendingClaim returns the position of a pending claim on a file that matches, or -1.
+func (p *Predecessor) PendingClaim(number uint64, match func(c *predecessor.Claim) bool) int {
+	for _, i := range p.claims[number] {
+		if match(&p.Claims[i]) && p.Pending(i) {
+			return i
+		}
+	}
+	return -1
+}
+
+// Settled reports whether no client has anything left to reclaim. Only NFSv4.1 and later say so.
+// An NFSv3 client has nothing but locks, whereas the opens of an NFSv4.0 client are unknown.
+func (p *Predecessor) Settled() bool {
+	for i := range p.Clients {
+		if v := p.Clients[i].Version; !p.Finished.Has(i) && v != "" && (v != "3" || !p.ClaimsKnown) {
+			return false
+		}
+	}
+	for i := range p.Claims {
+		if p.Pending(i) {
+			return false
+		}
+	}
+	return p.ClientsKnown
+}
