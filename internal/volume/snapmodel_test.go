@@ -96,7 +96,7 @@ func lookupPath(tx *Tx, p string) (*Inode, Errno) {
 	for name := range strings.SplitSeq(p, "/") {
 		if errno == OK && name != "" {
 			if n, errno = tx.Tree.Lookup(nil, n, name); errno == OK {
-				n, errno = tx.Inode(n.Ino, n.Gen)
+				n, errno = tx.Inode(n.Ino, tx.Generation(n))
 			}
 		}
 	}

@@ -648,6 +648,7 @@ type process struct {
 	opens      map[string]string // file handle -> stateid
 	locks      map[string]string // file handle -> lock stateid
 	owners     owners40
+	reclaiming bool
 	id         int    // in histories
 	operations int    // number started
 	rng        stream // for the current operation

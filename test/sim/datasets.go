@@ -157,7 +157,7 @@ func (a *administrator) applied(entry, reply []byte) {
 		a.w.stats.Rollbacks++
 		a.clones[c.Rollback.Path] = a.snapshots[c.Rollback.Path][c.Rollback.Name]
 		delete(a.based, c.Rollback.Path)
-	case c.FinishTransfer != nil:
+	case c.FinishTransfer != nil && c.FinishTransfer.Path != exportPath: // not the copy of a predecessor
 		t := c.FinishTransfer
 		a.w.stats.Transfers++
 		a.clones[t.Path], a.based[t.Path] = a.results[t.ID], a.targets[t.ID]

@@ -50,6 +50,9 @@
 //   - All usage figures and reference counts are exact, and once everything is deleted, nothing is
 //     held.
 //
+// In some runs the volume has taken over from another server. Its handles stay valid and are given
+// out again, and a lock that a client held there is granted to no other before it is reclaimed.
+//
 // At the end, all replicas must have the same checksum and use the same space. They must have every
 // block intact, and keep no data that no file refers to. The clients' final reads must be
 // consistent with their earlier replies.

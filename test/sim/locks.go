@@ -71,8 +71,10 @@ func (p *process) lock(f *file, open string, wait bool, tries int, then func()) 
 			if w.err == nil {
 				p.readCounter(f, then)
 			}
-		case stDenied:
-			if wait {
+		case stDenied, stGrace:
+			if r.last == stGrace {
+				w.oracle.deferred(p, f)
+			} else if wait {
 				w.oracle.held(p, f, sent) // the lock may be granted before the process asks again
 			} else {
 				w.oracle.denied(p, f, sent)
@@ -235,6 +237,14 @@ func (o *oracle) begins(c *client) {
 func (o *oracle) denied(p *process, f *file, sent int64) {
 	o.released(p, f)
 	o.needsHolder(p, f, sent)
+}
+
+// deferred records that a request was told to wait for the end of the grace period, which only the
+// inherited lock justifies.
+func (o *oracle) deferred(p *process, f *file) {
+	if o.released(p, f); !o.w.inherits || f != &o.tree.counters[0] {
+		o.w.fail("client %d has to wait for a grace period to lock %s", p.c.num, f.name)
+	}
 }
 
 // held is like denied, for a process that may wait for the lock. NFSv4 clients do not report when

@@ -22,6 +22,7 @@ const (
 	nlmDenied  = 1
 	nlmNoLocks = 2
 	nlmBlocked = 3
+	nlmGrace   = 4
 	nlmStale   = 7
 )
 
@@ -40,7 +41,7 @@ func (p *process) callLocker(proc uint32, f *file, wait bool, done func(st uint3
 	e.Uint64(0)
 	e.Uint64(counterBytes)
 	if proc == nlmLock {
-		e.Bool(false)
+		e.Bool(p.reclaiming)
 		e.Uint32(1)
 	}
 	p.c.send(rpc.ProgNLM, 4, proc, e.Bytes(), func(b []byte) {
@@ -79,6 +80,8 @@ func (p *process) lock3(f *file, wait bool, tries int, then func()) {
 			w.oracle.denied(p, f, sent)
 		case nlmBlocked:
 			w.oracle.held(p, f, sent)
+		case nlmGrace:
+			w.oracle.deferred(p, f)
 		default:
 			p.unexpected("NLM_LOCK", status(st))
 			return

@@ -130,6 +130,10 @@ const (
 	DropGrantedOffers
 	// DisownOffers lets a new leader assume that its predecessor granted none of its offers.
 	DisownOffers
+	// SkipGrace grants a lock that a client of the predecessor has yet to reclaim.
+	SkipGrace
+	// ForgetOldHandles leaves the handles of the predecessor out of the index.
+	ForgetOldHandles
 	mutations
 )
 
@@ -139,7 +143,8 @@ func (m Mutation) String() string {
 		"forget-versions", "skip-reclaim", "miscount-usage",
 		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens",
 		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl",
-		"lose-closes", "forget-close-replies", "close-doubtful", "drop-granted-offers", "disown-offers"}
+		"lose-closes", "forget-close-replies", "close-doubtful", "drop-granted-offers", "disown-offers",
+		"skip-grace", "forget-old-handles"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -210,6 +215,8 @@ func (m Mutation) loses(op store.Op) bool {
 		return prefix == 'v' && len(op.Key) > 17 && op.Key[17] == 1
 	case ForgetOwners:
 		return len(op.Key) > 2 && prefix == 'p' && op.Key[1] == 4 && op.Key[2] == locks.ProtocolKeys+5
+	case ForgetOldHandles:
+		return prefix == 'H' && op.Key[3] != '/' // the setup needs the root
 	case SkipReclaim:
 		return prefix == 'w'
 	case MiscountUsage:
@@ -279,7 +286,7 @@ func (m Mutation) faults() *Faults {
 		f.Interval, f.RetainBytes, f.AtLeader, f.Long = 250*time.Millisecond, 4<<10, 0.01, 0.4
 		f.Weights[faultCrash], f.Weights[faultTransfer], f.BreakSnapshots = 4, 1, 0.1
 		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
-	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL:
+	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL, SkipGrace, ForgetOldHandles:
 		f.Interval = time.Second // they need no faults
 	case FreeUnsettled, DenyUnsettled, TrustPredecessor, CloseDoubtful:
 		f.Interval, f.AtLeader = 150*time.Millisecond, 1

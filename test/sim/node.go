@@ -223,7 +223,7 @@ func (n *node) start() {
 	l.after(int64(serving.WatchInterval), l.watchRequests)
 	if l.healer != nil {
 		l.after(0, l.healer.start)
-		if l.w.admin != nil {
+		if l.w.admin != nil || n.w.inherits {
 			l.after(0, l.work)
 		}
 	}

@@ -96,7 +96,11 @@ func newSetup(w *World) *setup {
 	}
 	st.p = w.clients[0].process(0)
 	w.oracle.setup = st.p
-	w.after(500*msec, st.root)
+	if w.inherits {
+		st.copyFrom(w.oracle.tree.regular())
+	} else {
+		w.after(500*msec, st.root)
+	}
 	return st
 }
 
@@ -125,10 +129,15 @@ func (st *setup) root() {
 	})
 }
 
+// regular returns the regular files, in the order in which they are created.
+func (t *tree) regular() []*file {
+	return append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), spares("before"), pointers(t.shared), spares("after")), &t.heap, &t.journal.file)
+}
+
 // make creates item i of the tree.
 func (st *setup) make(i int) {
 	t := st.w.oracle.tree
-	all := append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), spares("before"), pointers(t.shared), spares("after")), &t.heap, &t.journal.file)
+	all := t.regular()
 	if i < len(all) {
 		st.p.create(t.root, all[i].name, func(s status, fh string) {
 			if s != stOK {
@@ -197,7 +206,10 @@ func (w *World) startClients() {
 			if c.num > 0 || slot > 0 {
 				p = c.process(slot)
 			}
-			if w.cfg.works(p.id) {
+			if w.inherits && p.id == holderID {
+				p.c.busy++
+				p.reclaim(p.think)
+			} else if w.cfg.works(p.id) {
 				p.c.busy++
 				p.think()
 			}

@@ -148,6 +148,7 @@ type World struct {
 	// admin is nil unless the run has snapshots, which it can only if administered is set.
 	admin        *administrator
 	administered bool
+	inherits     bool // the volume has a predecessor
 	// rack is the machines that the volume shares with other volumes, or nil. number is the
 	// volume's number in the rack, and turn yields to the other volumes.
 	rack   *rack
@@ -220,6 +221,7 @@ func (w *World) init() {
 	if w.drawAdministrator(); w.admin != nil || w.faults.Weights[faultObjectRot]+w.faults.Weights[faultMetaRot] > 0 {
 		w.oracle.beginReference()
 	}
+	w.inherits = w.drawPredecessor()
 	w.net.init(w)
 	w.intruder = w.stream("intruder")
 	w.populate()

@@ -17,6 +17,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"holdfast/internal/base/buffers"
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
@@ -586,10 +587,15 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, Random: g.cfg.Clock.Random(),
 		Notes: req.compound.Notes.Encode(), FormerXID: req.FormerXID, Room: budget.Room, Bulk: packed, Omitted: omitted,
 	}
-	if req.compound.Release(); req.translated != nil {
-		buf = req.translated
+	req.compound.Release()
+	w := waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: bytes}
+	if req.translated == nil {
+		return g.propose(e.Proposal, frame(&e, buf), w)
 	}
-	return g.propose(e.Proposal, frame(&e, buf), waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: bytes})
+	if err = g.propose(e.Proposal, frame(&e, req.translated), w); err == nil {
+		buffers.Put(buf) // the log recycles the copy
+	}
+	return err
 }
 
 // propose submits an entry for which w waits. If it returns an error, w.done is not called.

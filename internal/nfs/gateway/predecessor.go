@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"holdfast/internal/base/buffers"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -33,7 +34,7 @@ func (g *Gateway) translate(req *Request, p *schema.Predecessor) bool {
 			return
 		}
 		if req.Inherited = true; done == 0 {
-			e.Reset(make([]byte, headroom, headroom+len(args)+2*volume.HandleBytes))
+			e.Reset(buffers.Get(headroom + len(args) + 2*volume.HandleBytes)[:headroom])
 		}
 		e.Raw(args[done : at-4])
 		e.Opaque(own)
