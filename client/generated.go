@@ -295,6 +295,12 @@ func (c *Client) Check(ctx context.Context, volume string) (api.CheckResult, err
 	return api.OpCheck.CallNamed(ctx, c.conn(), volume, api.None{})
 }
 
+// Copy makes one pass over the exports of another NFS server, and copies what has changed into a
+// new volume with the same exports. The pass ends with the request, and the next one continues it.
+func (c *Client) Copy(ctx context.Context, volume string, options api.CopyRequest) (api.CopyResult, error) {
+	return api.OpCopy.CallNamed(ctx, c.conn(), volume, options)
+}
+
 // Datasets returns the usage and the quota of each export.
 func (c *Client) Datasets(ctx context.Context, volume string, options api.DatasetOptions) ([]api.Dataset, error) {
 	return api.OpDatasets.CallNamed(ctx, c.conn(), volume, options)

@@ -72,7 +72,7 @@ func kernelExports(etc string) ([]string, error) {
 }
 
 func newImport(o *options) *cobra.Command {
-	var from, volume string
+	var from, volume, copyFrom string
 	var addresses []string
 	var ownServer bool
 	cmd := &cobra.Command{
@@ -94,10 +94,12 @@ order. Every setting is translated, listed at the end as having no effect, or ma
 
 With --own-server, Holdfast's server takes over the files where they are, and replaces the NFS server
 in each group. Pass /etc/exports as well, and put the result into effect with ` + "`holdfast switch`" + `.
+With --copy-from, ` + "`holdfast switch copy`" + ` copies the files over NFS instead.
 
 Exit code: 0 if everything was converted, 3 if there are lines with "!", 2 if a file cannot be read
 or the command line is wrong.`,
 		Example: `  holdfast config import --address 10.0.0.50/24 > cluster.yaml
+  holdfast config import --address 10.0.0.10/24 --copy-from 10.0.0.10 > cluster.yaml
   holdfast config import /etc/ganesha/ganesha.conf --volume home
   ssh oldserver cat /etc/exports | holdfast config import -
   holdfast config import /etc/ha.d/haresources
@@ -123,7 +125,10 @@ or the command line is wrong.`,
 			if err != nil {
 				return err
 			}
-			setup.OwnServer = ownServer
+			setup.OwnServer, setup.CopyFrom = ownServer, copyFrom
+			if copyFrom != "" && (ownServer || len(setup.Groups) > 0) {
+				return usagef("--copy-from takes only exports, without --own-server and without the files of a cluster manager")
+			}
 			if slices.ContainsFunc(files, func(f string) bool { return strings.HasPrefix(f, "/etc/") }) { // so this is the old server
 				setup.ReadKernelSettings("/etc", os.ReadFile)
 			}
@@ -148,6 +153,7 @@ or the command line is wrong.`,
 	cmd.Flags().StringVar(&volume, "volume", "main", "`name` of the volume")
 	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients will mount, as `IP/LENGTH`, such as 10.0.0.50/24; can be repeated. It also supplies the prefix length of a group's address")
 	cmd.Flags().BoolVar(&ownServer, "own-server", false, "replace the old NFS server with Holdfast's on the same storage, without copying the files")
+	cmd.Flags().StringVar(&copyFrom, "copy-from", "", "the old server's `address`, from which the volume is to copy its files over NFS")
 	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker or corosync")
 	return cmd
 }

@@ -60,6 +60,7 @@ warning, or something that was not checked.`,
 			return s.run()
 		},
 	}
+	cmd.AddCommand(newSwitchCopy(m.o))
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "report what would stop or change, and change nothing")
 	cmd.Flags().BoolVar(&s.lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve, such as file capabilities")

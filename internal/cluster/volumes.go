@@ -33,6 +33,9 @@ func (c *change) createVolume(a *AddVolume) error {
 	if a.Spec.Adopt != "" {
 		return refuse(CodeConflict, "volume %s is to be made of the files in %s; run `holdfast switch -f FILE` on the machine that has them, or remove `adopt` to create an empty volume", a.Spec.Name, a.Spec.Adopt)
 	}
+	if a.Spec.NeedsSwitch() {
+		return errCopying(&a.Spec)
+	}
 	if len(c.state.Volumes) >= maxVolumes {
 		return refuse(CodeConflict, "the cluster already has the maximum of %d volumes", len(c.state.Volumes))
 	}
@@ -160,11 +163,20 @@ func (s *State) volumeList() string {
 	return "; the volumes are " + strings.Join(names, ", ")
 }
 
+func errCopying(v *config.VolumeSpec) error {
+	return refuse(CodeConflict, "volume %s gets its files from %s with `holdfast switch copy -f FILE`, and then its address with `holdfast switch -f FILE`", v.Name, v.CopyFrom)
+}
+
 // changeVolume replaces v's configuration if it differs. The event text comes from
 // Command.Description, because nodes on different releases would word it differently.
 func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec, best Rankings) error {
 	next := *spec
 	next.Adopt = "" // it has no effect on an existing volume
+	if next.NeedsSwitch() && v.Spec.Parked() {
+		return errCopying(spec)
+	} else if next.NeedsSwitch() {
+		next.CopyFrom = ""
+	}
 	if config.Same(&v.Spec, &next) {
 		return nil
 	}

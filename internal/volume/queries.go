@@ -49,6 +49,11 @@ func (v *Volume) Send(ctx context.Context, o transfer.SendOptions, yield func(ch
 	return transfer.Send(ctx, &v.base, o, yield)
 }
 
+// Target reads the dataset at path by the IDs of its files.
+func (v *Volume) Target(path string) transfer.Target {
+	return transfer.Target{Base: &v.base, Path: path}
+}
+
 // Diff lists the paths that differ between two snapshots; see transfer.Diff.
 func (v *Volume) Diff(ctx context.Context, path, from, to string, limit int) (found []transfer.Difference, more bool, err error) {
 	return transfer.Diff(ctx, &v.base, path, from, to, limit)

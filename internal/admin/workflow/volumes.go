@@ -236,7 +236,7 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 				return c, err
 			}
 		}
-		if was := old.Volume(v.Name); was == nil && v.Adopt != "" {
+		if was := old.Volume(v.Name); v.NeedsSwitch() && (was == nil || was.Parked()) {
 			continue // the old server may still have its address
 		} else if was == nil || was.MountAddr() != v.MountAddr() || !was.Address.Equal(&v.Address) || was.NodePort != v.NodePort {
 			moved, c.NewAddresses = append(moved, v), append(c.NewAddresses, v.Name)

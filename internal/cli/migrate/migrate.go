@@ -54,6 +54,8 @@ type Setup struct {
 	// OwnServer makes Holdfast's server take over the old server's files in place. In groups, it
 	// replaces the old server.
 	OwnServer bool
+	// CopyFrom is config.VolumeSpec.CopyFrom for the volume.
+	CopyFrom string
 
 	files   []string // the sources, in the order in which they were added
 	tokens  Tokens

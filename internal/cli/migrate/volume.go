@@ -161,7 +161,7 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 		}
 	case len(s.Exports) > 0:
 		v := importedVolume{Position: s.Exports[0].Position, spec: template, exports: mergeExports(s.Exports)}
-		v.spec.Name = s.volumeName(template.Name)
+		v.spec.Name, v.spec.CopyFrom = s.volumeName(template.Name), s.CopyFrom
 		if v.setAddresses(spare); s.OwnServer {
 			v.adoptAll()
 		}

@@ -113,19 +113,21 @@ func (s *Setup) steps() []string {
 	case len(s.Groups) > 0:
 		steps = []string{form, "Check the file with `holdfast config diff -f FILE`." + merge, "This step starts an outage. " + s.Manager.Stop,
 			"Immediately run `holdfast config apply -f FILE`. The outage ends when `holdfast group list` shows that the groups are running."}
+	case len(s.volumes) > 0 && s.CopyFrom != "":
+		return []string{"Let the old server export its directories to the data nodes too, with ro,no_root_squash.",
+			"Run `holdfast switch copy -f FILE` while the old server is in use. Run it again to copy what has changed.",
+			"Run `holdfast switch -f FILE --dry-run`, and then without --dry-run. If the volume takes the old server's address, the clients stay mounted."}
 	case len(s.volumes) > 0:
 		steps = []string{"Run `holdfast config diff -f FILE`, then `holdfast config apply -f FILE`." + merge}
 	}
 	if len(s.volumes) == 0 {
 		return steps
 	}
-	inPlace := " To keep the files in place instead, import with --own-server."
+	inPlace := " To keep them in place, import with --own-server."
 	if s.OwnServer {
 		inPlace = "" // a remark explains why that is not possible
 	}
-	return append(steps,
-		fmt.Sprintf("Give the old server root access with `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export there, and copy the files with %s.%s", s.volumes[0].spec.Name, copyCommand, inPlace),
-		"Mount the new address on the clients.")
+	return append(steps, "The volume starts empty. To copy the old server's files into it, import with --copy-from instead."+inPlace)
 }
 
 // volume writes a volume. A held volume is commented out as one block.
@@ -140,6 +142,7 @@ func (w *writer) volume(v *importedVolume) {
 	b.entry("  ", "- name: "+config.Quote(v.spec.Name), v.Position, v.omitted)
 	add("group", v.spec.Group)
 	add("adopt", v.spec.Adopt)
+	add("copy_from", v.spec.CopyFrom)
 	if v.spec.Group == "" && v.spec.Copies == 1 {
 		b.line("    copies: 1")
 	}

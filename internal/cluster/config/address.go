@@ -92,3 +92,28 @@ func (*ExtraAddress) short() string { return "ip" }
 func (a ExtraAddress) String() string {
 	return strings.TrimSuffix(a.IP.String()+" on "+a.Device, " on ")
 }
+
+// Parked reports whether the volume is kept from its clients while its files are being copied from
+// an old server. It then listens only on the loopback interface.
+func (v *VolumeSpec) Parked() bool {
+	return v.CopyFrom != "" && v.Address.fixed() && v.MountAddr().Addr() == parkingAddr && v.NodePort == 0
+}
+
+// NeedsSwitch reports whether only `holdfast switch` may create the volume as it is.
+func (v *VolumeSpec) NeedsSwitch() bool { return v.Adopt != "" || v.CopyFrom != "" && !v.Parked() }
+
+var parkingAddr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+
+// Park returns v without its addresses, at a port that no other volume of s has.
+func (s *Spec) Park(v *VolumeSpec) VolumeSpec {
+	port := uint16(20490)
+	for slices.ContainsFunc(s.Volumes, func(o VolumeSpec) bool {
+		return o.Name != v.Name && (o.MountAddr().Port() == port || o.NodePort == port)
+	}) {
+		port++
+	}
+	parked := v.Clone()
+	parked.Address, parked.Listen = Address{Kind: AddressListen}, netip.AddrPortFrom(parkingAddr, port).String()
+	parked.NodePort, parked.MustAnswer = 0, nil
+	return parked
+}

@@ -59,6 +59,9 @@ type VolumeSpec struct {
 	// Adopt is a directory whose files `holdfast switch` turns into the volume. Clients find them
 	// at the same path. It has no effect once the volume exists.
 	Adopt string `json:"adopt,omitempty" check:"directory" diff:"-"`
+	// CopyFrom is the old server, as HOST or HOST:PORT, whose exports `holdfast switch copy` copies
+	// into the volume. It has no effect after `holdfast switch`.
+	CopyFrom string `json:"copy_from,omitempty" check:"peer" diff:"-"`
 	// Copies is the number of data nodes that hold the volume, if that many exist: 1, 2, 3 or 5.
 	Copies int `json:"copies" default:"3" min:"1" flag:"copies number"`
 	// Nodes are the data nodes that hold a copy. By default, the cluster chooses.

@@ -57,6 +57,7 @@ type instance struct {
 	// changes is signaled by applied entries, Raft events and changes of the configuration.
 	changes wait.Changes
 
+	copying     chan struct{} // is held during a pass of package copier
 	offsiteHost *offsite.Host
 	offsite     atomic.Pointer[offsite.Jobs] // nil unless this node leads
 

@@ -50,6 +50,7 @@ func Routes(r *leader.Router[*Server]) []apiserver.Route {
 		leader.Handle(r, api.OpVerifyBackup, onJobs((*offsite.Jobs).Verify)),
 		leader.Handle(r, api.OpRestoreBackup, onJobs((*offsite.Jobs).Restore)),
 		leader.Handle(r, api.OpMirror, onJobs((*offsite.Jobs).Mirror)),
+		leader.Handle(r, api.OpCopy, (*Server).copyPass),
 	}
 }
 

@@ -90,7 +90,7 @@ const headroomRules = 2
 func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
 	in := &instance{
 		platform: c.Platform, host: c.Host, node: c.Node, disk: c.Disk, number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name),
-		users: wait.NewUsers(), offsiteHost: c.Offsite, volumeMetrics: c.Metrics.Volume(v.Spec.Name),
+		users: wait.NewUsers(), offsiteHost: c.Offsite, copying: make(chan struct{}, 1), volumeMetrics: c.Metrics.Volume(v.Spec.Name),
 	}
 	s := &Server{instance: in}
 	in.problems = report.NewProblems(in.log)

@@ -101,6 +101,8 @@ type BeginTransfer struct {
 	Base string `json:"base,omitempty"`
 	// Mirror makes the dataset a mirror.
 	Mirror bool `json:"mirror,omitempty"`
+	// Copy begins a pass of the copy from the volume's predecessor. Path may then have files.
+	Copy bool `json:"copy,omitempty"`
 }
 
 // FinishTransfer ends a transfer. The result is visible when Dataset.Transfer is nil.

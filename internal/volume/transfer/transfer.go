@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/predecessor"
 )
 
 // Runner starts, continues and ends transfers within one transaction.
@@ -192,15 +193,19 @@ func (tr *Runner) Begin(c *dataset.BeginTransfer) *schema.Refusal {
 	}
 	var r *schema.Refusal
 	switch {
+	case c.Copy && (!tr.copying() || ds != nil && ds.Mirror):
+		r = schema.Refuse(schema.ErrConflict, "%s is not being copied from another server", c.Path)
 	case ds != nil && ds.Mirror && ds.Receiving():
 		tr.abandon(ds)
 		return tr.tx.Datasets.Get(ds.Root).Idle()
 	case ds != nil && ds.Transfer != nil:
 		r = ds.Idle()
-	case c.Base == "":
+	case c.Base == "" && !c.Copy:
 		ds, r = tr.emptyDataset(c.Path, true)
 	case ds == nil:
 		_, r = tr.tx.Datasets.At(c.Path)
+	case c.Copy:
+		r = tr.datasets.Settled(ds, tr.datasets.Counting())
 	case !ds.Mirror:
 		r = schema.Refuse(schema.ErrConflict, "%s is not a mirror", c.Path)
 	case ds.Matches == 0 || ds.WithIndex(ds.Matches).ID != c.Base:
@@ -219,6 +224,8 @@ func (tr *Runner) Begin(c *dataset.BeginTransfer) *schema.Refusal {
 	ds.Transfer = &schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferReceive, ID: c.ID}}
 	return nil
 }
+
+func (tr *Runner) copying() bool { return tr.tx.Switch.Predecessor.In(predecessor.Copying) }
 
 // receivingAt returns the dataset that is receiving the transfer id, if that is at the given
 // cursor.
@@ -269,7 +276,7 @@ func (tr *Runner) Finish(c *dataset.FinishTransfer) *schema.Refusal {
 	case ds.Mirror:
 		r = schema.Refuse(schema.ErrBadCommand, "a transfer to a mirror must end with a snapshot")
 	}
-	if r == nil && !ds.Mirror {
+	if r == nil && !ds.Mirror && !tr.copying() { // only its end frees what a pass has removed
 		r = tr.tx.Space.CheckTotal(ds, exportfs.Usage{}, tr.tx.Space.Counter(schema.CounterKey{Dataset: ds.Root}))
 	}
 	if r != nil {

@@ -198,6 +198,7 @@ func (s *fakeServer) op(op uint32, d *xdr.Decoder, e *xdr.Encoder) {
 	case opExchangeID:
 		e.Uint64(1)
 		e.Uint32(1)
+		e.Fixed(make([]byte, 24)) // flags, protection, and an empty owner and scope
 	case opCreateSession:
 		e.Fixed(make([]byte, sessionIDBytes))
 		for _, v := range []uint32{1, 0, 0, 1 << 21, 1 << 21, 4096, 16, 4, 0} {

@@ -31,6 +31,9 @@ func FuzzResults(f *testing.F) {
 		_, _ = decodeEntries(xdr.NewDecoder(b))
 		decodeFattr3(xdr.NewDecoder(b), &a)
 		skipWCC(xdr.NewDecoder(b))
+		decodeMounts(xdr.NewDecoder(b))
+		decodeACEs(xdr.NewDecoder(b))
+		decodePOSIXACL(xdr.NewDecoder(b))
 		file := V4File{}
 		file.parseOpen(parseCompound(b))
 		s := session{slots: make([]slot, 1), transport: &transport{}}

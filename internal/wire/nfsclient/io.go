@@ -55,9 +55,13 @@ func writeAll(p []byte, off uint64, size int, write func(part []byte, off uint64
 	return nil
 }
 
+// ErrEndless is returned for a directory whose listing makes no progress.
+var ErrEndless = errors.New("the server's listing of the directory does not end")
+
 // listAll calls fn for the entries that read returns batch by batch, except "." and "..".
 func listAll(fn func(DirEntry) error, read func(cookie uint64) (batch []DirEntry, eof bool, err error)) error {
-	for cookie := uint64(0); ; {
+	// Comparing with the cookie at each power of two finds any cycle (Brent's algorithm).
+	for cookie, mark, pages := uint64(0), uint64(0), 1; ; pages++ {
 		batch, eof, err := read(cookie)
 		if err != nil {
 			return err
@@ -71,11 +75,16 @@ func listAll(fn func(DirEntry) error, read func(cookie uint64) (batch []DirEntry
 				return err
 			}
 		}
-		if eof {
+		switch {
+		case eof:
 			return nil
-		}
-		if len(batch) == 0 {
-			return errors.New("nfsclient: READDIR returned no entries and no end of directory")
+		case len(batch) == 0 || cookie == mark || pages == maxPages:
+			return ErrEndless
+		case pages&(pages-1) == 0:
+			mark = cookie
 		}
 	}
 }
+
+// maxPages limits the replies for one directory.
+const maxPages = 1 << 22

@@ -1,6 +1,6 @@
 // Package nfsclient is a small user-space NFS client for version 4.1 (RFC 8881) and version 3 (RFC
-// 1813) over TCP. The demo, the benchmarks and the tests use it to drive servers. It contains no
-// server code.
+// 1813) over TCP. The demo, the benchmarks and the tests use it to drive servers, and a node to
+// copy the files of another server (Reader). It contains no server code.
 //
 // After losing a connection it behaves like the Linux client. It reconnects to the same address and
 // resends the request, with the same slot and sequence number (4.1) or the same XID (3), until the
@@ -34,6 +34,7 @@ type FileType uint32
 const (
 	TypeFile FileType = 1
 	TypeDir  FileType = 2
+	TypeLink FileType = 5
 )
 
 // Attr holds a file's attributes. Times are nanoseconds since the epoch. Attributes that the server
@@ -50,6 +51,16 @@ type Attr struct {
 	Atime    int64
 	Mtime    int64
 	Ctime    int64
+
+	// With version 4, only a Reader asks for the rest.
+	Btime     int64     // version 4 only
+	MountedOn uint64    // mounted_on_fileid; version 4 only
+	Rdev      uint64    // major<<32 | minor
+	FSID      [2]uint64 // version 3 has only the first
+	// Owner and Group are the names that a version 4 server has given in place of numbers.
+	Owner, Group string
+	// Handle is set in the entries of a Reader, unless the server has omitted it or the attributes.
+	Handle Handle
 }
 
 // SetAttr specifies the attributes to change. A nil field leaves the attribute unchanged.
@@ -130,6 +141,9 @@ type File interface {
 // ErrClosed is returned for calls on a client that was closed.
 var ErrClosed = errors.New("nfsclient: client is closed")
 
+// ErrNoAnswer is returned after Config.CallTimeout.
+var ErrNoAnswer = errors.New("the server does not answer")
+
 // Config holds the parameters of Mount. Zero values select the defaults.
 type Config struct {
 	// Address is host:port of the server.
@@ -160,6 +174,8 @@ type Config struct {
 	// ReplyTimeout is how long to wait for a reply before the connection is considered dead.
 	// Default 30 s.
 	ReplyTimeout time.Duration
+	// CallTimeout, if not 0, limits a call with all its retries, which then fails with ErrNoAnswer.
+	CallTimeout time.Duration
 	// Log receives connection events. If it is nil, nothing is logged.
 	Log *slog.Logger
 }

@@ -67,6 +67,20 @@ func newTransport(ctx context.Context, cfg Config, address string) *transport {
 	return &transport{cfg: cfg, platform: platform.From(ctx), address: address}
 }
 
+// limit applies Config.CallTimeout to a call, which must defer done with the address of its error.
+func (t *transport) limit(ctx context.Context) (_ context.Context, done func(err *error)) {
+	if t.cfg.CallTimeout == 0 {
+		return ctx, func(*error) {}
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, t.cfg.CallTimeout, ErrNoAnswer)
+	return ctx, func(err *error) {
+		if *err != nil && context.Cause(ctx) == ErrNoAnswer {
+			*err = fmt.Errorf("%w: %v", ErrNoAnswer, *err)
+		}
+		cancel()
+	}
+}
+
 // close closes the connection permanently.
 func (t *transport) close() {
 	t.mu.Lock()

@@ -1,6 +1,7 @@
 package nfsclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ type V3 struct {
 	readSize  int
 	writeSize int
 	slots     chan struct{}
+	mountd    *transport // only in a Reader
 }
 
 var _ Client = (*V3)(nil)
@@ -40,22 +42,34 @@ func (v *V3) mount(ctx context.Context) error {
 		m = newTransport(ctx, v.cfg, v.cfg.MountAddress)
 		defer m.close()
 	}
+	var err error
+	if v.root, err = m.mnt(ctx, v.cfg.Export); err != nil {
+		return err
+	}
+	return v.fsInfo(ctx)
+}
+
+// mnt asks the MOUNT program for the handle of a directory.
+func (t *transport) mnt(ctx context.Context, path string) (_ Handle, err error) {
+	ctx, done := t.limit(ctx)
+	defer done(&err)
 	xid := xids.Add(1)
 	e := xdr.NewEncoder(make([]byte, 0, 256))
-	rpc.AppendCall(e, xid, rpc.ProgMount, mountVersion, procMnt, v.cfg.Auth)
-	e.String(v.cfg.Export)
-	res, err := m.newInflightCall(xid, e.Bytes()).await(ctx)
+	rpc.AppendCall(e, xid, rpc.ProgMount, mountVersion, procMnt, t.cfg.Auth)
+	e.String(path)
+	res, err := t.newInflightCall(xid, e.Bytes()).await(ctx)
 	if err != nil {
-		return err
+		return "", err
 	}
 	d := xdr.NewDecoder(res)
 	if status := nfsstatus.Status(d.Uint32()); d.Err() == nil && status != nfsstatus.OK {
-		return &Error{Op: "MNT", Status: status}
+		return "", &Error{Op: "MNT", Status: status}
 	}
-	if v.root = decodeHandle3(d); d.Err() != nil {
-		return fmt.Errorf("nfsclient: malformed reply to MNT: %w", d.Err())
+	h := decodeHandle3(d)
+	if d.Err() != nil {
+		return "", fmt.Errorf("nfsclient: malformed reply to MNT: %w", d.Err())
 	}
-	return v.fsInfo(ctx)
+	return h, nil
 }
 
 // fsInfo asks for the sizes of READ and WRITE.
@@ -76,13 +90,15 @@ func (v *V3) fsInfo(ctx context.Context) error {
 
 // call executes a procedure. args appends the arguments, and results decodes the data after an OK
 // status. bytes is the payload size, used to size the record.
-func (v *V3) call(ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder)) error {
+func (v *V3) call(ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder)) (err error) {
 	select {
 	case v.slots <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	defer func() { <-v.slots }()
+	ctx, done := v.limit(ctx)
+	defer done(&err)
 	for {
 		err := v.callOnce(ctx, proc, bytes, args, results)
 		switch {
@@ -103,7 +119,7 @@ func (v *V3) call(ctx context.Context, proc uint32, bytes int, args func(e *xdr.
 func (v *V3) callOnce(ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder)) error {
 	xid := xids.Add(1)
 	e := xdr.NewEncoder(buffers.Get(512 + bytes)[:0])
-	rpc.AppendCall(e, xid, rpc.ProgNFS, 3, proc, v.cfg.Auth)
+	rpc.AppendCall(e, xid, cmp.Or(proc>>8, rpc.ProgNFS), 3, proc&0xff, v.cfg.Auth)
 	args(e)
 	f := v.newInflightCall(xid, e.Bytes())
 	res, err := f.await(ctx)
@@ -259,9 +275,10 @@ func (v *V3) readDirOnce(ctx context.Context, dir Handle, attrs bool, cookie uin
 		for d.Bool() {
 			e := DirEntry{FileID: d.Uint64(), Name: d.String(maxNameBytes), Cookie: d.Uint64()}
 			if attrs {
-				decodePostAttr(d, &e.Attr)
-				if d.Bool() {
-					decodeHandle3(d)
+				if present := decodePostAttr(d, &e.Attr); d.Bool() {
+					if h := decodeHandle3(d); present && v.mountd != nil {
+						e.Attr.Handle = h
+					}
 				}
 			}
 			if d.Err() != nil {

@@ -1,6 +1,7 @@
 package nfsclient
 
 import (
+	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -9,6 +10,7 @@ const (
 	proc3GetAttr     = 1
 	proc3SetAttr     = 2
 	proc3Lookup      = 3
+	proc3ReadLink    = 5
 	proc3Read        = 6
 	proc3Write       = 7
 	proc3Create      = 8
@@ -18,6 +20,8 @@ const (
 	proc3ReadDir     = 16
 	proc3ReadDirPlus = 17
 	proc3FSInfo      = 19
+	// procGetACL is procedure 1 of NFSACL. V3.call takes the program from the high bits.
+	procGetACL = rpc.ProgNFSACL<<8 | 1
 
 	mountVersion = 3
 	procMnt      = 1
@@ -26,7 +30,7 @@ const (
 var procNames = map[uint32]string{
 	proc3GetAttr: "GETATTR", proc3SetAttr: "SETATTR", proc3Lookup: "LOOKUP", proc3Read: "READ", proc3Write: "WRITE", proc3Create: "CREATE",
 	proc3Mkdir: "MKDIR", proc3Remove: "REMOVE", proc3Rename: "RENAME", proc3ReadDir: "READDIR",
-	proc3ReadDirPlus: "READDIRPLUS", proc3FSInfo: "FSINFO",
+	proc3ReadDirPlus: "READDIRPLUS", proc3FSInfo: "FSINFO", proc3ReadLink: "READLINK", procGetACL: "GETACL",
 }
 
 const maxHandle3 = 64
@@ -41,8 +45,7 @@ func decodeFattr3(d *xdr.Decoder, a *Attr) {
 	a.Nlink = d.Uint32()
 	a.UID, a.GID = d.Uint32(), d.Uint32()
 	a.Size, a.Used = d.Uint64(), d.Uint64()
-	d.Uint64() // rdev
-	d.Uint64() // fsid
+	a.Rdev, a.FSID[0] = d.Uint64(), d.Uint64()
 	a.FileID = d.Uint64()
 	a.Atime, a.Mtime, a.Ctime = decodeTime3(d), decodeTime3(d), decodeTime3(d)
 }

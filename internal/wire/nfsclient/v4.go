@@ -20,6 +20,8 @@ type V4 struct {
 	root      Handle
 	readSize  int
 	writeSize int
+	attrs     bitmap // those that GetAttr and Lookup ask for
+	lease     time.Duration
 	owners    atomic.Uint64 // number of open owners allocated
 
 	stop     context.CancelFunc // stops lease renewal
@@ -32,7 +34,7 @@ var _ Client = (*V4)(nil)
 func MountV4(ctx context.Context, cfg Config) (*V4, error) {
 	cfg.setDefaults()
 	t := newTransport(ctx, cfg, cfg.Address)
-	v, err := mountV4(ctx, t)
+	v, err := mountV4(ctx, t, 1)
 	if err != nil {
 		t.close()
 		return nil, fmt.Errorf("mounting %s:%s: %w", cfg.Address, cfg.Export, err)
@@ -40,19 +42,18 @@ func MountV4(ctx context.Context, cfg Config) (*V4, error) {
 	return v, nil
 }
 
-func mountV4(ctx context.Context, t *transport) (*V4, error) {
-	s, ch, err := newSession(ctx, t)
+func mountV4(ctx context.Context, t *transport, minor uint32) (*V4, error) {
+	s, ch, err := newSession(ctx, t, minor)
+	if err == nil && minor > 0 {
+		err = s.do(ctx, request{mutates: true, build: func(c *compound) {
+			c.mainOp(opReclaimComplete)
+			c.Bool(false)
+		}, parse: func(r *results) { r.expect(opReclaimComplete) }})
+	}
 	if err != nil {
 		return nil, err
 	}
-	err = s.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.mainOp(opReclaimComplete)
-		c.Bool(false)
-	}, parse: func(r *results) { r.expect(opReclaimComplete) }})
-	if err != nil {
-		return nil, err
-	}
-	v := &V4{session: s}
+	v := &V4{session: s, attrs: attrsFull}
 	var limits serverLimits
 	if v.root, limits, err = v.walk(ctx, t.cfg.Export); err != nil {
 		return nil, err
@@ -60,8 +61,8 @@ func mountV4(ctx context.Context, t *transport) (*V4, error) {
 	v.readSize = ioSize(t.cfg.IOBytes, ch.maxReplyBytes, limits.maxRead)
 	v.writeSize = ioSize(t.cfg.IOBytes, ch.maxRequestBytes, limits.maxWrite)
 	renewing, stop := context.WithCancel(context.WithoutCancel(ctx))
-	v.stop = stop
-	v.renewing.Go(func() { s.renew(renewing, time.Duration(max(limits.leaseSeconds, 1))*time.Second) })
+	v.stop, v.lease = stop, time.Duration(max(limits.leaseSeconds, 1))*time.Second
+	v.renewing.Go(func() { s.renew(renewing, v.lease) })
 	return v, nil
 }
 
@@ -124,7 +125,7 @@ func (v *V4) Close(ctx context.Context) error {
 func (v *V4) GetAttr(ctx context.Context, h Handle) (a Attr, err error) {
 	err = v.session.do(ctx, request{build: func(c *compound) {
 		c.putFH(h)
-		c.getAttr(attrsFull)
+		c.getAttr(v.attrs)
 	}, parse: func(r *results) {
 		r.expect(opPutFH)
 		r.getAttr(&a)
@@ -162,7 +163,7 @@ func (v *V4) Lookup(ctx context.Context, dir Handle, name string) (h Handle, a A
 		c.op(opLookup)
 		c.String(name)
 		c.op(opGetFH)
-		c.getAttr(attrsFull)
+		c.getAttr(v.attrs)
 	}, parse: func(r *results) {
 		r.expect(opPutFH, opLookup)
 		h = r.getFH()
@@ -217,23 +218,26 @@ func (v *V4) ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEnt
 	if attrs {
 		mask = attrsList
 	}
-	return listAll(fn, func(cookie uint64) (batch []DirEntry, eof bool, err error) {
-		err = v.session.do(ctx, request{build: func(c *compound) {
-			size := uint32(min(readDirBytes, v.readSize))
-			c.putFH(dir)
-			c.op(opReadDir)
-			c.Uint64(cookie)
-			c.Fixed(verifier[:])
-			c.Uint32(size)
-			c.Uint32(size)
-			mask.encode(c.Encoder)
-		}, parse: func(r *results) {
-			r.expect(opPutFH, opReadDir)
+	return listAll(fn, func(cookie uint64) ([]DirEntry, bool, error) { return v.readDirOnce(ctx, dir, mask, cookie, &verifier) })
+}
+
+func (v *V4) readDirOnce(ctx context.Context, dir Handle, mask bitmap, cookie uint64, verifier *[verifierBytes]byte) (batch []DirEntry, eof bool, err error) {
+	err = v.session.do(ctx, request{build: func(c *compound) {
+		size := uint32(min(readDirBytes, v.readSize))
+		c.putFH(dir)
+		c.op(opReadDir)
+		c.Uint64(cookie)
+		c.Fixed(verifier[:])
+		c.Uint32(size)
+		c.Uint32(size)
+		mask.encode(c.Encoder)
+	}, parse: func(r *results) {
+		if r.expect(opPutFH, opReadDir); r.Err() == nil { // a retry needs the former verifier
 			copy(verifier[:], r.Fixed(verifierBytes))
-			batch, eof = decodeEntries(r.Decoder)
-		}})
-		return batch, eof, err
-	})
+		}
+		batch, eof = decodeEntries(r.Decoder)
+	}})
+	return batch, eof, err
 }
 
 func decodeEntries(d *xdr.Decoder) (batch []DirEntry, eof bool) {

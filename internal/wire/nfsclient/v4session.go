@@ -42,6 +42,8 @@ type session struct {
 	*transport
 	id       [sessionIDBytes]byte
 	clientID uint64
+	minor    uint32 // with 0, there is no session, and calls must need no state
+	scope    []byte // eir_server_scope
 
 	free  chan struct{} // one token for each free slot
 	mu    sync.Mutex    // guards busy
@@ -62,9 +64,12 @@ type slot struct {
 }
 
 // newSession creates a client ID and a session.
-func newSession(ctx context.Context, t *transport) (*session, serverChannel, error) {
-	s := &session{transport: t}
+func newSession(ctx context.Context, t *transport, minor uint32) (*session, serverChannel, error) {
+	s := &session{transport: t, minor: minor}
 	var ch serverChannel
+	if minor == 0 {
+		return s, serverChannel{maxReplyBytes: 1 << 30}, nil
+	}
 	// An EXCHANGE_ID that was sent twice replaces its own client ID if the first copy arrives late
 	// (RFC 8881 section 18.35.4, case 4). The client must then start over.
 	var err error = nfsstatus.ErrStaleClientID
@@ -97,19 +102,21 @@ type serverChannel struct {
 }
 
 // doSessionless sends a COMPOUND without SEQUENCE. The request must be safe to execute twice.
-func (s *session) doSessionless(ctx context.Context, build func(c *compound), parse func(r *results)) error {
+func (s *session) doSessionless(ctx context.Context, build func(c *compound), parse func(r *results)) (err error) {
+	ctx, done := s.limit(ctx)
+	defer done(&err)
 	for {
 		xid := xids.Add(1)
 		e := xdr.NewEncoder(make([]byte, 0, 512))
 		rpc.AppendCall(e, xid, rpc.ProgNFS, 4, 1, s.cfg.Auth)
-		build(newCompound(e))
+		build(newCompound(e, s.minor))
 		res, err := s.newInflightCall(xid, e.Bytes()).await(ctx)
 		if err != nil {
 			return err
 		}
 		r := parseCompound(res)
 		parse(r)
-		if err = r.check(); !errors.Is(err, nfsstatus.ErrDelay) {
+		if err = r.check(); !errors.Is(err, nfsstatus.ErrDelay) && !errors.Is(err, nfsstatus.ErrGrace) {
 			return s.countLostState(err)
 		}
 		s.delays.Add(1)
@@ -138,6 +145,11 @@ func (s *session) exchangeID(ctx context.Context) (seq uint32, err error) {
 		r.expect(opExchangeID)
 		s.clientID = r.Uint64()
 		seq = r.Uint32()
+		r.Uint32() // flags
+		r.Uint32() // SP4_NONE
+		r.Uint64() // the server owner's minor ID
+		r.Opaque(maxOpaqueLimit)
+		s.scope = slices.Clone(r.Opaque(maxOpaqueLimit))
 	})
 	return seq, err
 }
@@ -208,7 +220,12 @@ type request struct {
 }
 
 // do executes a request. It resends the request if the server asks for a retry.
-func (s *session) do(ctx context.Context, req request) error {
+func (s *session) do(ctx context.Context, req request) (err error) {
+	if s.minor == 0 {
+		return s.doSessionless(ctx, req.build, req.parse)
+	}
+	ctx, done := s.limit(ctx)
+	defer done(&err)
 	for {
 		sl, err := s.acquire(ctx)
 		if err != nil {
@@ -241,7 +258,7 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 	xid := xids.Add(1)
 	e := xdr.NewEncoder(buffers.Get(512 + req.bytes)[:0])
 	rpc.AppendCall(e, xid, rpc.ProgNFS, 4, 1, s.cfg.Auth)
-	c := newCompound(e)
+	c := newCompound(e, s.minor)
 	c.op(opSequence)
 	c.Fixed(s.id[:])
 	c.Uint32(sl.seq + 1)
@@ -336,6 +353,9 @@ func (s *session) renew(ctx context.Context, lease time.Duration) {
 
 // destroy destroys the session and the client ID. A busy client ID remains until its lease expires.
 func (s *session) destroy(ctx context.Context) error {
+	if s.minor == 0 {
+		return nil
+	}
 	end := func() error {
 		return s.doSessionless(ctx, func(c *compound) {
 			c.op(opDestroySession)

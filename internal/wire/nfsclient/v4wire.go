@@ -1,6 +1,7 @@
 package nfsclient
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -24,6 +25,7 @@ const (
 	opPutRootFH       = 24
 	opRead            = 25
 	opReadDir         = 26
+	opReadLink        = 27
 	opRemove          = 28
 	opRename          = 29
 	opSaveFH          = 32
@@ -35,6 +37,9 @@ const (
 	opSequence        = 53
 	opDestroyClientID = 57
 	opReclaimComplete = 58
+	opSeek            = 69
+	opGetXattr        = 72
+	opListXattrs      = 74
 )
 
 var opNames = map[uint32]string{
@@ -42,7 +47,7 @@ var opNames = map[uint32]string{
 	opLockU: "LOCKU", opLookup: "LOOKUP", opOpen: "OPEN", opPutFH: "PUTFH", opPutRootFH: "PUTROOTFH", opRead: "READ", opReadDir: "READDIR",
 	opRemove: "REMOVE", opRename: "RENAME", opSaveFH: "SAVEFH", opSetAttr: "SETATTR", opWrite: "WRITE", opExchangeID: "EXCHANGE_ID",
 	opCreateSession: "CREATE_SESSION", opDestroySession: "DESTROY_SESSION", opSequence: "SEQUENCE", opDestroyClientID: "DESTROY_CLIENTID",
-	opReclaimComplete: "RECLAIM_COMPLETE",
+	opReclaimComplete: "RECLAIM_COMPLETE", opReadLink: "READLINK", opSeek: "SEEK", opGetXattr: "GETXATTR", opListXattrs: "LISTXATTRS",
 }
 
 // Sizes of RFC 8881 section 3.
@@ -67,9 +72,9 @@ type compound struct {
 }
 
 // newCompound appends the start of an empty COMPOUND to e.
-func newCompound(e *xdr.Encoder) *compound {
+func newCompound(e *xdr.Encoder, minor uint32) *compound {
 	e.Uint32(0) // tag
-	e.Uint32(1) // minor version
+	e.Uint32(minor)
 	c := &compound{Encoder: e, opsAt: e.Len()}
 	e.Uint32(0)
 	return c
@@ -101,15 +106,16 @@ func (c *compound) getAttr(mask bitmap) {
 // results decodes the reply to a COMPOUND.
 type results struct {
 	*xdr.Decoder
-	left  int // operations left
-	index int // of the operation last read
+	left   int // operations left
+	index  int // of the operation last read
+	status nfsstatus.Status
 }
 
-// parseCompound reads the header of a COMPOUND's results. It ignores the status, which only repeats
-// that of the last operation.
+// parseCompound reads the header of a COMPOUND's results. The status matters only if there are
+// none, since it repeats that of the last operation.
 func parseCompound(b []byte) *results {
 	r := &results{Decoder: xdr.NewDecoder(b), index: -1}
-	r.Uint32()
+	r.status = nfsstatus.Status(r.Uint32())
 	r.Opaque(maxOpaqueLimit)
 	r.left = r.Count(1000, 8)
 	return r
@@ -119,13 +125,15 @@ func parseCompound(b []byte) *results {
 // empty. Any failure, including a status other than OK, stops the decoder; check reports it.
 func (r *results) expect(ops ...uint32) {
 	for _, n := range ops {
-		if r.left == 0 {
+		if r.left == 0 && r.index < 0 && r.status != nfsstatus.OK {
+			r.Fail(&Error{Op: "COMPOUND", Status: r.status})
+		} else if r.left == 0 {
 			r.Fail(fmt.Errorf("it ends before %s", opNames[n]))
 		}
 		got, status := r.Uint32(), nfsstatus.Status(r.Uint32())
 		r.left--
 		r.index++
-		if got != n {
+		if got != n && status != nfsstatus.ErrOpIllegal {
 			r.Fail(fmt.Errorf("operation %d instead of %s", got, opNames[n]))
 		} else if status != nfsstatus.OK {
 			r.Fail(&Error{Op: opNames[n], Status: status, index: r.index})
@@ -192,8 +200,11 @@ const (
 	attrType      = 1
 	attrChange    = 3
 	attrSize      = 4
+	attrFSID      = 8
 	attrLeaseTime = 10
 	attrRDError   = 11
+	attrACL       = 12
+	attrHandle    = 19
 	attrFileID    = 20
 	attrMaxRead   = 30
 	attrMaxWrite  = 31
@@ -201,10 +212,13 @@ const (
 	attrNumLinks  = 35
 	attrOwner     = 36
 	attrGroup     = 37
+	attrRawDev    = 41
 	attrSpaceUsed = 45
 	attrAccess    = 47
+	attrCreate    = 50
 	attrMetadata  = 52
 	attrModify    = 53
+	attrMountedOn = 55
 )
 
 var (
@@ -213,6 +227,13 @@ var (
 	attrsName   = makeBitmap(attrRDError, attrFileID)
 	attrsList   = makeBitmap(attrType, attrChange, attrSize, attrRDError, attrFileID, attrMode, attrNumLinks, attrOwner, attrGroup, attrSpaceUsed, attrAccess,
 		attrMetadata, attrModify)
+	// Those of a Reader.
+	copyBits = []uint32{
+		attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode, attrNumLinks, attrOwner, attrGroup, attrRawDev, attrSpaceUsed,
+		attrAccess, attrCreate, attrMetadata, attrModify,
+	}
+	attrsCopy     = makeBitmap(append(copyBits, attrMountedOn)...)
+	attrsCopyList = makeBitmap(append(copyBits, attrRDError, attrHandle)...)
 )
 
 // serverLimits holds the attributes in attrsServer.
@@ -264,9 +285,19 @@ func decodeOneAttr(d *xdr.Decoder, bit uint32, a *Attr, limits *serverLimits) {
 	case attrNumLinks:
 		a.Nlink = d.Uint32()
 	case attrOwner:
-		a.UID = decodeOwner(d)
+		a.UID, a.Owner = decodeOwner(d)
 	case attrGroup:
-		a.GID = decodeOwner(d)
+		a.GID, a.Group = decodeOwner(d)
+	case attrFSID:
+		a.FSID = [2]uint64{d.Uint64(), d.Uint64()}
+	case attrHandle:
+		a.Handle = Handle(d.Opaque(maxHandleBytes))
+	case attrMountedOn:
+		a.MountedOn = d.Uint64()
+	case attrRawDev:
+		a.Rdev = d.Uint64()
+	case attrCreate:
+		a.Btime = decodeTime(d)
 	case attrSpaceUsed:
 		a.Used = d.Uint64()
 	case attrAccess:
@@ -285,19 +316,19 @@ func decodeTime(d *xdr.Decoder) int64 {
 	return s*1e9 + int64(d.Uint32())
 }
 
-const nobody = 65534
+// UnknownID is the ID of an owner or a group that is given as a name other than root.
+const UnknownID = 65534
 
-// decodeOwner reads an owner or group, given as a number or a name. The only name that it
-// recognizes is root.
-func decodeOwner(d *xdr.Decoder) uint32 {
+// decodeOwner reads an owner or group, given as a number or a name.
+func decodeOwner(d *xdr.Decoder) (id uint32, name string) {
 	s := d.String(maxOpaqueLimit)
 	if id, err := strconv.ParseUint(s, 10, 32); err == nil {
-		return uint32(id)
+		return uint32(id), ""
 	}
 	if name, _, _ := strings.Cut(s, "@"); name == "root" {
-		return 0
+		return 0, ""
 	}
-	return nobody
+	return UnknownID, cmp.Or(s, "@")
 }
 
 // encodeSetAttr appends the fattr4 for the attributes specified in s.

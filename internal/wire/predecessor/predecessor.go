@@ -44,6 +44,8 @@ type Export struct {
 	FSID3 uint64    `json:"fsid3"`
 	// Parent is the position of the export from which LOOKUP leads into this one, or 0.
 	Parent uint16 `json:"parent,omitempty"`
+	// Top is the handle of the top directory, by which the next pass of a copy finds the Export.
+	Top []byte `json:"top,omitempty"`
 	// Handle and Number are set only for a directory of the pseudo file system, which is an Export
 	// of its own. They are its file handle and its fileid.
 	Handle []byte `json:"handle,omitempty"`

@@ -5,12 +5,8 @@
 # 2. Run `holdfast config diff -f FILE`, then `holdfast config apply -f FILE`. If the cluster
 #    already has volumes or groups, add these entries to the output of `holdfast config show`, and
 #    use that file instead.
-# 3. Give the old server root access with
-#    `holdfast export set main PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export
-#    there, and copy the files with `rsync -aHASx --numeric-ids` over NFSv3, then
-#    `rsync -aHXx --numeric-ids` over NFSv4.2 for extended attributes. To keep the files in place
-#    instead, import with --own-server.
-# 4. Mount the new address on the clients.
+# 3. The volume starts empty. To copy the old server's files into it, import with --copy-from
+#    instead. To keep them in place, import with --own-server.
 
 volumes:
   # testdata/forms.exports:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too

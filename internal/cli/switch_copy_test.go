@@ -1,0 +1,52 @@
+package cli
+
+import (
+	"bytes"
+	"fmt"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
+)
+
+// TestSwitchCopy copies from another volume, whose handles cannot be kept, across a failover.
+func TestSwitchCopy(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		f := newFleet(t, "abw")
+		f.Options.Tuning.SegmentBytes = 4 << 20 // the smallest that a node file allows
+		f.initAndJoin()
+		w, file := f.on("w"), filepath.Join(f.Dir, "cluster.yaml")
+		const clients = "10.0.0.0/24(rw,insecure,no_root_squash)"
+		f.on("a")(ExitOK, "volume", "create", "old", "--address", "10.0.0.100/24", "--export", "/data", "--client", "10.0.0.0/24:rw,insecure,no_root_squash")
+		writeFiles(t, f.Dir, map[string]string{"exports": "/data " + clients + "\n"})
+		writeFiles(t, f.Dir, map[string]string{"cluster.yaml": w(ExitOK, "config", "import", filepath.Join(f.Dir, "exports"), "--address", "10.0.0.101/24", "--copy-from", "10.0.0.100")})
+		mount := func(address string) nfsclient.Client {
+			c, err := f.TryMount(f.Context(), nfsclient.Config{Address: address, Export: "/data"})
+			f.Must(err)
+			return c
+		}
+		old, content := mount("10.0.0.100:2049"), func(i int) []byte { return bytes.Repeat([]byte{byte(i + 1)}, i*i*10_000) }
+		for i := range 12 {
+			f.MustWrite(old, fmt.Sprint(i), content(i))
+		}
+
+		var copying sync.WaitGroup
+		copying.Go(func() {
+			mentions(t, f.on("a")(ExitOK, "switch", "copy", "-f", file, "--rate", "1MiB"), "13 files", "4.2", "mount again")
+		})
+		time.Sleep(3 * time.Second)
+		f.on("a")(ExitOK, "move", "main")
+		copying.Wait()
+		mentions(t, f.on("a")(ExitFailed, "volume", "set", "main", "--address", "10.0.0.101/24"), "holdfast switch")
+
+		f.MustWrite(old, "new", []byte("new"))
+		var res map[string]api.CopyResult
+		if f.must("a", &res, "switch", "copy", "-f", file); res["main"].Changed != 2 || res["main"].WrittenBytes != 3 {
+			t.Errorf("%+v", res)
+		}
+	})
+}

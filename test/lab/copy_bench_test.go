@@ -1,0 +1,55 @@
+//go:build scale
+
+package lab
+
+import (
+	"fmt"
+	"testing"
+	"time"
+)
+
+// manyFiles returns a script that creates directories of 100 files each.
+func manyFiles(dirs, bytes int) string {
+	return fmt.Sprintf(`python3 -c 'import os
+for d in range(%d):
+	os.mkdir(f"d{d}")
+	for f in range(100):
+		open(f"d{d}/f{f}", "wb").write(os.urandom(%d))'`, dirs, bytes)
+}
+
+// TestCopyAgainstRsync times a first pass, and rsync between two mounts into the same cluster, with
+// 1 ms to the old server and none to Holdfast.
+func TestCopyAgainstRsync(t *testing.T) {
+	for name, files := range map[string]string{
+		"small": manyFiles(10, 8<<10),
+		"large": "for i in 1 2 3 4; do head -c 128M /dev/urandom >f$i; done",
+	} {
+		for _, server := range []string{"knfsd", "ganesha"} {
+			t.Run(name+"/"+server, func(t *testing.T) {
+				l := ForTest(t)
+				s := newCopySite(t, l, server, mkfsExt4, files+"; sync", "/mnt/data")
+				clients, err := l.BootMachines(t.Context(), 1)
+				mustAll(t, err)
+				near, first := clients, s.c.Nodes[0]
+				for _, n := range s.c.Nodes {
+					near = append(near, &Machine{Name: n.Name, Addr: n.Addr})
+				}
+				mustAll(t, l.Delay(near, 0, s.old, time.Millisecond))
+				_, err = first.Holdfast(t.Context(), "volume", "create", "rsync", "--address", "10.94.0.101/24", "--node-port", "2050", "--reserve", "64MiB",
+					"--export", "/data", "--client", "10.94.0.0/24:rw,no_root_squash")
+				mustAll(t, err)
+				_, err = first.Holdfast(t.Context(), "move", "rsync", "--to", first.Name)
+				mustAll(t, err)
+				s.on(clients[0], fmt.Sprintf(`mkdir /mnt/old /mnt/new
+mount -t nfs -o vers=3,nolock,proto=tcp %s:/mnt/data /mnt/old
+mount -t nfs -o vers=3,nolock,proto=tcp,port=2050,mountport=2050 %s:/data /mnt/new`, clusterAddr, first.Addr))
+
+				ours := s.copy().Took // first, so that it is rsync that finds the old server's caches warm
+				began := time.Now()
+				s.on(clients[0], "rsync -aHASx --numeric-ids /mnt/old/ /mnt/new/; sync")
+				theirs := time.Since(began)
+				t.Logf("the first pass took %v and rsync %v: %.1f times as fast", ours, theirs, theirs.Seconds()/ours.Seconds())
+			})
+		}
+	}
+}

@@ -1,0 +1,93 @@
+//go:build clients || scale
+
+package lab
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"holdfast/client/api"
+)
+
+// copySite is a cluster without a volume, and an old server that exports /mnt/data at the address
+// that the volume is to take over.
+type copySite struct {
+	t    *testing.T
+	lab  *Lab
+	c    *Cluster
+	old  *Machine
+	file string // the cluster file
+}
+
+// The scripts that start an old server. mountd needs a root directory that can be exported.
+var oldServers = map[string]string{
+	"knfsd": `mount -t nfsd none /proc/fs/nfsd; echo 1048576 >/proc/fs/nfsd/max_block_size
+mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes
+touch /var/lib/nfs/etab /var/lib/nfs/rmtab; rpcbind; rpc.statd --no-notify
+mkdir /tmp/root; mount -t tmpfs -o mode=755 none /tmp/root
+for d in usr etc proc sys dev run var mnt; do mkdir /tmp/root/$d; mount --rbind /$d /tmp/root/$d; done
+for d in bin sbin lib lib64; do ln -s usr/$d /tmp/root/$d; done
+for d in $exports; do exportfs -i -o rw,no_root_squash,no_subtree_check 10.94.0.0/24:$d; done
+chroot /tmp/root rpc.mountd -p 20048
+echo 10 >/proc/sys/fs/nfs/nlm_grace_period; rpc.nfsd --grace-time 10 --lease-time 20 16
+until grep -q Y /proc/fs/nfsd/v4_end_grace; do sleep .2; done`,
+	"ganesha": `mkdir /mnt/recovery; rpcbind
+{ echo 'NFS_CORE_PARAM { Protocols = 3, 4; MNT_Port = 20048; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; }
+NFSV4 { Graceless = true; RecoveryRoot = /mnt/recovery; Only_Numeric_Owners = true; Lease_Lifetime = 20; }
+NFS_KRB5 { Active_krb5 = false; }'
+id=0; for d in $exports; do
+	echo "EXPORT { Export_Id = $((id += 1)); Path = $d; Pseudo = $d; Access_Type = RW; Squash = No_Root_Squash; SecType = sys; FSAL { Name = VFS; } }"
+done; } >/run/ganesha.conf
+ganesha.nfsd -f /run/ganesha.conf -L /run/log -p /run/pid >>/run/log 2>&1
+until grep -q 'NFS SERVER INITIALIZED' /run/log; do sleep .1; done`,
+}
+
+// newCopySite starts the old server after a script has created its files in the current directory.
+func newCopySite(t *testing.T, l *Lab, server, mkfs, files string, exports ...string) *copySite {
+	s := &copySite{t: t, lab: l, file: filepath.Join(l.Dir, "cluster.yaml")}
+	var machines []*Machine
+	var err error
+	if server == "knfsd" {
+		machines, err = l.BootMachines(t.Context(), 1, "nfsd", "xfs", "xfrm_user")
+	} else {
+		machines, err = l.AddMachines(t.Context(), 1)
+	}
+	mustAll(t, err)
+	s.old = machines[0]
+	s.c, err = l.FormNodes(t.Context(), ClusterOptions{Roles: DataNodes(3)})
+	mustAll(t, err)
+	list, yaml := "", ""
+	for _, dir := range exports {
+		list, yaml = list+" "+dir, yaml+fmt.Sprintf("      - {path: %s, clients: [{match: 10.94.0.0/24, options: [rw, no_root_squash]}]}\n", dir)
+	}
+	s.on(s.old, fmt.Sprintf("%s %s; mount %[2]s /mnt; exports='%s'; mkdir -p -m 777 $exports; cd /mnt/data\n%s\ncd /; ip address add %s/24 dev %s\n%s",
+		mkfs, s.old.Device, list, files, clusterAddr, s.old.Link, oldServers[server]))
+	mustAll(t, os.WriteFile(s.file, fmt.Appendf(nil, "volumes:\n  - name: %s\n    copy_from: %s\n    address: {kind: ip, ip: %[2]s/24, device: eth0}\n    reserve: 64MiB\n    exports:\n%s",
+		clusterVolume, clusterAddr, yaml), 0o644))
+	return s
+}
+
+const (
+	mkfsExt4 = "mkfs.ext4 -qF -N262144"
+	mkfsXFS  = "mkfs.xfs -qf"
+)
+
+func (s *copySite) on(m *Machine, script string) string {
+	s.t.Helper()
+	out, err := m.Shell(s.t.Context(), script)
+	mustAll(s.t, err)
+	return out
+}
+
+// copy makes a pass, which must carry everything over.
+func (s *copySite) copy() api.CopyResult {
+	s.t.Helper()
+	out, err := s.c.Nodes[0].Holdfast(s.t.Context(), "switch", "copy", "-f", s.file, "-o", "json")
+	var res map[string]api.CopyResult
+	mustAll(s.t, err, json.Unmarshal([]byte(out), &res))
+	s.t.Logf("%+v", res[clusterVolume])
+	return res[clusterVolume]
+}
