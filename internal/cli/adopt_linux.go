@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cli/adopt"
+	"holdfast/internal/cli/knfsd"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover/failoverapi"
@@ -129,6 +130,9 @@ type adoption struct {
 	files adopt.Options
 	site  *adopt.Site
 	group string // failover group whose storage holds the files, if any
+	// keep leaves the old names of the files to the caller, whose clients are waiting. For the same
+	// reason, run then relies on the caller's survey.
+	keep bool
 }
 
 func (m *machine) newAdoption(cmd *cobra.Command, dir, group, disk string) (*adoption, error) {
@@ -227,8 +231,8 @@ func (a *adoption) survey(lossy bool) (*adopt.Survey, error) {
 	if err != nil {
 		return nil, err
 	}
-	if paths := adopt.Exported(a.files.Dir); len(paths) > 0 {
-		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the kernel's NFS server exports %s: stop it with `systemctl disable --now nfs-server`", api.List(paths)))
+	if paths := knfsd.Overlapping(knfsd.Exports(), a.files.Dir); len(paths) > 0 {
+		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the kernel's NFS server exports %s: stop it with `systemctl disable --now nfs-server`, or keep its clients mounted with `holdfast switch`", api.List(paths)))
 	}
 	if users := adopt.Users(a.files.Dir, a.files.Data); len(users) > 0 {
 		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the directory is in use by these programs: %s. Stop them", api.List(users)))
@@ -337,7 +341,9 @@ func (a *adoption) resolvePrevious() (volume string, err error) {
 			return "", err
 		}
 		if !made {
-			a.o.sayf("undoing the earlier attempt")
+			if !t.Stripped && !a.keep {
+				a.o.sayf("undoing the earlier attempt")
+			}
 			return "", t.Undo()
 		}
 	}
@@ -352,6 +358,9 @@ func (a *adoption) resolvePrevious() (volume string, err error) {
 func (a *adoption) finish(t *adopt.Attempt) error {
 	if err := a.o.awaitServed(a.cmd, t.Volume, "the volume was created"); err != nil {
 		return fmt.Errorf("%w. Then run this command again to remove the old names of the files", err)
+	}
+	if a.keep {
+		return nil
 	}
 	return t.Forget()
 }
@@ -391,7 +400,12 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) (*adoptResult
 	if err := a.o.checkServe(a.cmd, spec, force); err != nil {
 		return nil, err
 	}
-	s, err := a.survey(lossy)
+	s := new(adopt.Survey)
+	if a.files.Strict = !lossy; a.keep {
+		err = a.files.Check()
+	} else {
+		s, err = a.survey(lossy)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -21,6 +21,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cli/adopt"
+	"holdfast/internal/cli/knfsd"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
 	"holdfast/internal/failover/grouprunner"
@@ -39,6 +40,10 @@ type switchReport struct {
 	OutageSeconds float64 `json:"outage_seconds"`
 	// Adopted lists the volumes that this run has created.
 	Adopted []string `json:"adopted,omitempty"`
+	// KeepsMounts means that clients stay mounted, except those that a finding names.
+	KeepsMounts bool `json:"keeps_mounts"`
+	// Switched describes the clients and locks that each volume has taken over.
+	Switched map[string]*api.PredecessorStatus `json:"switched,omitempty"`
 }
 
 // The IDs of the findings that --force does not override.
@@ -66,22 +71,28 @@ func (s *switchover) found(id, name string, status api.FindingStatus, found, adv
 // check fills in the report. It changes nothing.
 func (s *switchover) check() error {
 	s.report = switchReport{Findings: []api.Finding{}, Files: map[string]*adopt.Survey{}}
-	// What the cluster already runs is not in the way.
-	todo, inspector := s.file.spec.Clone(), grouprunner.Inspector{FenceAgents: fenceAgents, Watchdog: defaultWatchdog}
 	s.existing = new(config.Spec)
 	if cfg := s.checkCluster(); cfg != nil {
-		s.existing = &cfg.Spec
-		todo.Volumes = slices.DeleteFunc(todo.Volumes, func(v config.VolumeSpec) bool { return cfg.Spec.Volume(v.Name) != nil })
-		inspector.Watchdog = "" // only the runner knows which device it uses
+		s.existing, s.inCluster = &cfg.Spec, true
 	}
-	local, err := withProgress(s.cmd.Context(), s.o, "checking this machine", func(ctx context.Context) ([]api.Finding, error) {
-		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.node, Spec: *todo})
-		return append(found, s.checkPorts(ctx, todo, found)...), ctx.Err()
-	})
+	todo := s.todo()
+	// While clients are waiting, the checks that have already passed are not repeated.
+	if s.cut.in(stageHeld, stageStopped) {
+		s.report.KeepsMounts = true
+		s.report.Findings = slices.DeleteFunc(s.report.Findings, func(f api.Finding) bool { return f.ID != findingCluster })
+		return s.cmd.Context().Err()
+	}
+	local, err := s.inspect(todo)
 	if err != nil {
 		return err
 	}
 	s.report.Findings = append(s.report.Findings, local...)
+	if knfsd.Closed() {
+		s.found(findingMounts, "clients", api.FindingProblem, "They are waiting, because a switch drops their packets.", "Run it again, or run `holdfast switch undo`.")
+	} else {
+		s.checkKernelServer()
+	}
+	s.report.KeepsMounts = s.planned != nil || s.cut.in(stageServed)
 	for i := range todo.Volumes {
 		s.report.Findings = append(s.report.Findings, keyFindings(&todo.Volumes[i])...)
 	}
@@ -101,6 +112,25 @@ func (s *switchover) check() error {
 	return s.cmd.Context().Err()
 }
 
+// todo returns the file without the volumes that exist. What the cluster runs is not in the way.
+func (s *switchover) todo() *config.Spec {
+	todo := s.file.spec.Clone()
+	todo.Volumes = slices.DeleteFunc(todo.Volumes, func(v config.VolumeSpec) bool { return s.existing.Volume(v.Name) != nil })
+	return todo
+}
+
+// inspect checks this machine.
+func (s *switchover) inspect(todo *config.Spec) ([]api.Finding, error) {
+	inspector := grouprunner.Inspector{FenceAgents: fenceAgents, Watchdog: defaultWatchdog}
+	if s.inCluster {
+		inspector.Watchdog = "" // only the runner knows which device it uses
+	}
+	return withProgress(s.cmd.Context(), s.o, "checking this machine", func(ctx context.Context) ([]api.Finding, error) {
+		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.node, Spec: *todo})
+		return append(found, s.checkPorts(ctx, todo, found)...), ctx.Err()
+	})
+}
+
 // keyFindings warns of the exports of a new volume that need the old server's keys.
 func keyFindings(v *config.VolumeSpec) (found []api.Finding) {
 	warn := func(text, flags string) {
@@ -110,7 +140,7 @@ func keyFindings(v *config.VolumeSpec) (found []api.Finding) {
 		})
 	}
 	if path := v.KerberosExport(); path != "" {
-		warn("Export "+path+" uses Kerberos. Those clients cannot mount until the volume has the old server's keytab.", "--keytab /etc/krb5.keytab")
+		warn("Export "+path+" uses Kerberos. Those clients cannot stay mounted, and cannot mount until the volume has the old server's keytab.", "--keytab /etc/krb5.keytab")
 	}
 	tls := func(option string) bool {
 		return strings.HasPrefix(option, "xprtsec=") && strings.Contains(option, "tls")
@@ -118,7 +148,7 @@ func keyFindings(v *config.VolumeSpec) (found []api.Finding) {
 	for i := range v.Exports {
 		for _, c := range v.Exports[i].Clients {
 			if slices.ContainsFunc(c.Options, tls) {
-				warn("Export "+v.Exports[i].Path+" uses TLS. Those clients cannot mount until the volume has a certificate that they trust, and for mtls their authority (--client-ca).", "--certificate FILE --key FILE")
+				warn("Export "+v.Exports[i].Path+" uses TLS. Those clients cannot stay mounted, and cannot mount until the volume has a certificate that they trust, and for mtls their authority (--client-ca).", "--certificate FILE --key FILE")
 				return found
 			}
 		}
@@ -376,7 +406,7 @@ func (s *switchover) printFindings() {
 		{api.FindingProblem, cell{"Problems, which stop the switch:", bad}},
 		{api.FindingWarning, cell{"Warnings, for what will be different:", warn}},
 		{api.FindingSkipped, cell{"Not checked:", plain}},
-		{api.FindingPending, cell{"Still to do; stopping the old server starts the outage:", plain}},
+		{api.FindingPending, cell{"Still to do:", plain}},
 	} {
 		if !hasStatus(s.report.Findings, kind.status) {
 			continue
@@ -425,7 +455,11 @@ func (s *switchover) printReport() error {
 		if more := len(clients) - maxClientsShown; more > 0 {
 			connected += fmt.Sprintf(" and %d more", more)
 		}
-		s.o.sayf("Clients must unmount before the switch and mount again afterward, because their file handles change.%s", connected)
+		if s.planned != nil {
+			s.o.sayf("%s%s", s.planText(), connected)
+			return nil
+		}
+		s.o.sayf("As things stand on this machine, clients must unmount before the switch and mount again. They stay mounted if it takes over from a running kernel NFS server.%s", connected)
 	}
 	files := ""
 	if slices.ContainsFunc(s.file.spec.Volumes, func(v config.VolumeSpec) bool { return s.adopts(&v) && s.report.Files[v.Name] == nil }) {

@@ -29,22 +29,26 @@ func newSwitch(m *machine) *cobra.Command {
 root on the machine that has the files.
 
 Start with --dry-run, on each machine. It changes nothing, needs no cluster, and works while the old
-server is serving. It reports what would stop the switch or behave differently afterward, what has to
-be stopped first, and how long the outage will be.
+server is serving. It reports what would stop the switch or behave differently afterward, which
+clients cannot stay mounted, and how long the others will wait.
 
-Then unmount the export on the clients, stop the old server and cluster manager on all machines, and
-run the command without --dry-run. It repeats the checks, starts the failover groups, and turns each
-directory that the file names with ` + "`adopt`" + ` into its volume. Nothing is copied. If the command is
-interrupted, run it again.
+Then stop the old cluster manager on the idle machines, and run the command without --dry-run while
+the kernel's NFS server is still serving. It holds the clients back by dropping their packets, stops
+the old server and cluster manager, starts the failover groups, and turns each directory that the
+file names with ` + "`adopt`" + ` into its volume. Nothing is copied. The clients stay mounted and reclaim their
+locks. If the command is interrupted, they keep waiting: run it again.
 
-The way back is ` + "`holdfast volume release`" + `.
+The clients of any other server, or of one that has already stopped, must mount again.
 
-Exit code: 0 if everything is running, 2 if the file is invalid, 3 if the checks found something in the
-way, 1 otherwise. With --dry-run: 0 if the report lists only steps to do, and 3 if it has a problem, a
-warning, or something that was not checked.`,
+The way back is ` + "`holdfast switch undo`" + ` until a client has written, and then ` + "`holdfast volume release`" + `.
+
+Exit code: 0 if everything is running, 2 if the file is invalid or the switch was not confirmed, 3 if
+the checks found something in the way or a lock was not reclaimed, 1 otherwise. With --dry-run: 0 if the
+report lists only steps to do, and 3 if it has a problem, a warning, or something that was not checked.`,
 		Example: `  holdfast config import /etc/ha.d/haresources /etc/exports --own-server >cluster.yaml
   holdfast switch -f cluster.yaml --dry-run
-  holdfast switch -f cluster.yaml`,
+  holdfast switch -f cluster.yaml
+  holdfast switch -f cluster.yaml --yes --stop 'systemctl disable --now nfs-server; ip address del 10.0.0.50/24 dev eth0'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if s.file, err = m.o.readSpec(file); err != nil {
@@ -54,6 +58,7 @@ warning, or something that was not checked.`,
 				return errors.New("only root can examine the storage and services of failover groups: run this as root")
 			}
 			s.cmd = cmd
+			defer s.cut.close()
 			if dryRun {
 				return s.dryRun()
 			}
@@ -65,6 +70,9 @@ warning, or something that was not checked.`,
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "report what would stop or change, and change nothing")
 	cmd.Flags().BoolVar(&s.lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve, such as file capabilities")
 	cmd.Flags().BoolVar(&s.force, "force", false, "proceed although the checks of the machines found problems, or a directory is empty")
+	cmd.Flags().StringVar(&s.stop, "stop", "", "the shell `command` that stops the old server and its cluster manager permanently, and removes its address (default: systemctl disable --now, with their units)")
+	cmd.Flags().BoolVar(&s.yes, "yes", false, "stop the old server without asking")
+	cmd.AddCommand(m.localOnly(newSwitchUndo(m))...)
 	return cmd
 }
 
@@ -74,13 +82,19 @@ type switchover struct {
 	cmd          *cobra.Command
 	file         specFile
 	lossy, force bool
+	stop         string
+	yes          bool
 
 	// node is the name of this machine's node, and plan compares the file with its cluster. Both
 	// are zero if the machine is not in a cluster that the file fits.
-	node     string
-	plan     *plan
-	existing *config.Spec // the cluster's configuration before the switch
-	report   switchReport
+	node      string
+	plan      *plan
+	inCluster bool
+	existing  *config.Spec // the cluster's configuration before the switch
+	report    switchReport
+	// planned is the cutover that check has found possible, or nil. cut is the one under way.
+	planned *cutover
+	cut     cutover
 }
 
 func (s *switchover) dryRun() error {
@@ -97,6 +111,11 @@ func (s *switchover) dryRun() error {
 }
 
 func (s *switchover) run() error {
+	const goOn = "Run this command again to continue, or `holdfast switch undo` to give them back to the old server."
+	defer s.warnOfGate(goOn)
+	if err := s.resume(); err != nil {
+		return err
+	}
 	if err := s.check(); err != nil {
 		return err
 	}
@@ -110,8 +129,14 @@ func (s *switchover) run() error {
 		return withCode(ExitAttention, errors.New("nothing was changed: first resolve any problems, and do what is still to do"))
 	}
 	s.o.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID == findingFiles || f.Status == api.FindingSkipped }))
+	if s.planned != nil {
+		if err := s.begin(); err != nil {
+			return err
+		}
+	}
+	kept := !s.cut.in("")
 	err := s.takeOver()
-	if err != nil {
+	if err != nil && !kept {
 		// An interruption replaces the error's text, so the advice is not part of it.
 		fmt.Fprintf(s.o.errOut, "The switch is not complete. Run this command again to continue. To return to the old server instead, first run those of these commands that apply:\n  %s\n", strings.Join(s.wayBack(), "\n  "))
 	}
@@ -126,8 +151,17 @@ func (s *switchover) run() error {
 }
 
 func (s *switchover) takeOver() error {
+	if err := s.cutOver(); err != nil {
+		return err
+	}
 	if err := s.startGroups(); err != nil {
 		return err
+	}
+	if s.cut.in(stageStopped) {
+		s.cut.Adopting = true
+		if err := s.cut.advance(stageStopped); err != nil {
+			return err
+		}
 	}
 	for i := range s.file.spec.Volumes {
 		if v := &s.file.spec.Volumes[i]; v.Adopt != "" {
@@ -136,7 +170,13 @@ func (s *switchover) takeOver() error {
 			}
 		}
 	}
-	return nil
+	if s.cut.in("") {
+		return nil
+	}
+	if err := s.admit(); err != nil {
+		return err
+	}
+	return s.awaitClients()
 }
 
 // wayBack returns the commands that undo a switch at any stage.
@@ -243,6 +283,9 @@ func (s *switchover) adopt(v *config.VolumeSpec) error {
 		return err
 	}
 	defer a.site.Close()
+	if old := s.cut.old(v.Name); old != nil {
+		a.files.Predecessor, a.keep = old, true
+	}
 	if _, err := a.resolvePrevious(); err != nil {
 		return err
 	}
@@ -255,9 +298,20 @@ func (s *switchover) adopt(v *config.VolumeSpec) error {
 	}
 	spec := v.Clone()
 	a.files.At, spec.Adopt = v.Adopt, ""
+	if a.keep {
+		s.step("adopting the files in %s", v.Adopt)
+	}
 	res, err := a.run(&spec, s.lossy, s.force)
 	if res == nil {
 		return err
+	}
+	if scanned := s.report.Files[v.Name]; a.keep && scanned != nil {
+		res.Survey = *scanned
+	} else if a.keep { // an earlier run has scanned them
+		s.report.Adopted = append(s.report.Adopted, v.Name)
+		return nil
+	} else if !s.o.json() {
+		defer s.o.sayf("clients that have the old server mounted must mount again")
 	}
 	s.report.Files[v.Name], s.report.Adopted = &res.Survey, append(s.report.Adopted, v.Name)
 	if !s.o.json() {

@@ -43,6 +43,11 @@ type Options struct {
 	Volume string
 	Handle uint32 // the number that identifies the volume in file handles
 	Epoch  volume.Epoch
+	// Predecessor, if set, lets the volume take over the mounted clients of that server.
+	Predecessor Predecessor
+	// Strict refuses files with attributes that a volume does not preserve, for a caller whose Scan
+	// may be out of date.
+	Strict bool
 	// Say receives progress messages, and Warn reports anything that could not be restored to its
 	// original state. Either may be nil.
 	Say, Warn func(string)
@@ -89,6 +94,11 @@ type Attempt struct {
 	OfferedAt int64 `json:"offered,omitempty"`
 	// ServiceUID is the UID that last owned the replica. It may differ between machines.
 	ServiceUID uint32 `json:"service,omitempty"`
+	// Stripped is set between Strip and Relink, while the attempt cannot be undone.
+	Stripped bool `json:"stripped,omitempty"`
+	// Sums has the SHA-256 of each setuid or setgid program by inode number, if there is a
+	// Predecessor. It shows that a program is intact although Strip has changed its ctime.
+	Sums map[uint64]string `json:"sums,omitempty"`
 
 	o    Options
 	site *Site
@@ -353,6 +363,9 @@ func (a *Attempt) Withdraw() (err error) {
 // Undo restores the original state. The caller must be sure that the cluster has not created a
 // volume from this attempt and never will.
 func (a *Attempt) Undo() (err error) {
+	if a.Stripped { // the volume has been deleted or released, with the only names of its files
+		return a.Forget()
+	}
 	defer a.site.explain(&err)
 	top, err := a.openTop()
 	if err != nil {
@@ -404,7 +417,7 @@ func (a *Attempt) Forget() (err error) {
 		}
 	}
 	// Remove the journal last, because without it the other files would never be found.
-	for _, name := range []string{ownersFile, copyDir, oldDir} {
+	for _, name := range []string{ownersFile, copyDir, oldDir, backDir} {
 		if err := os.RemoveAll(a.dir(name)); err != nil {
 			return fmt.Errorf("remove leftover files: %w", err)
 		}

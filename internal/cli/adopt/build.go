@@ -1,12 +1,14 @@
 package adopt
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/maphash"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -61,13 +63,34 @@ func (o *Options) build(ctx context.Context, top *dir, st *diskstore.Disk, b *vo
 			return w.sum, err
 		}
 	}
+	if o.Predecessor != nil {
+		return w.sum, b.Inherit(o.Predecessor.Inherited())
+	}
 	return w.sum, nil
+}
+
+// inherit gives n the identity that a file had as the entry name of dir.
+func (w *builder) inherit(n *volume.Inode, dir *dir, name string, f *file) error {
+	if w.o.Predecessor == nil {
+		return nil
+	}
+	return w.o.inherit(&n.Former, filepath.Join(dir.name, name), dir.path()+name, f.hostIno)
+}
+
+// attributes reads the extended attributes of a file.
+func (w *builder) attributes(path string) (attributes, error) {
+	a, err := readAttributes(path)
+	if w.o.Strict && len(a.other) > 0 {
+		return a, fmt.Errorf("%s has attributes that a volume does not preserve (%s): remove them, or add --lossy", path, strings.Join(a.other, ", "))
+	}
+	return a, err
 }
 
 // createParents creates the ancestors of the adopted directory, and returns the inode numbers of
 // that directory and its parent.
 func (w *builder) createParents() (ino, parent volume.Ino, err error) {
 	ino, parent = volume.RootIno, volume.RootIno
+	above := "/"
 	for _, name := range strings.Split(strings.Trim(w.o.At, "/"), "/") {
 		if name == "" {
 			break
@@ -75,9 +98,19 @@ func (w *builder) createParents() (ino, parent volume.Ino, err error) {
 		now := w.o.Epoch.Now
 		n := &volume.Inode{Ino: ino, Parent: parent, Type: volume.TypeDir, Mode: 0o755, Nlink: 3, Entries: 1, Atime: now, Mtime: now, Ctime: now, Btime: now}
 		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // so that the user who adopts the directory can also release it
+		if w.o.Predecessor != nil {                               // which may have exported it
+			host, err := statAt(unix.AT_FDCWD, above)
+			if err == nil {
+				err = w.o.inherit(&n.Former, above, above, host.hostIno)
+			}
+			if err != nil {
+				return 0, 0, err
+			}
+		}
 		if err := w.b.Put(n, nil, nil); err != nil {
 			return 0, 0, err
 		}
+		above = filepath.Join(above, name)
 		parent, ino = ino, w.b.Next()
 		if err := w.b.PutNames(parent, []volume.DirEntry{{Name: name, Ino: ino, Type: volume.TypeDir}}); err != nil {
 			return 0, 0, err
@@ -96,7 +129,7 @@ func (w *builder) dir(dir *file, entries []*file) error {
 		if f.isDir() {
 			dirs++
 			f.ino, f.parent = w.b.Next(), dir.ino
-		} else if err := w.file(dir.open.path(f.name), f); err != nil {
+		} else if err := w.file(dir.open, f); err != nil {
 			return err
 		}
 		names = append(names, volume.DirEntry{Name: f.name, Ino: f.ino, Type: f.kind()})
@@ -104,33 +137,37 @@ func (w *builder) dir(dir *file, entries []*file) error {
 	if err := w.b.PutNames(dir.ino, names); err != nil {
 		return fmt.Errorf("%s: %w", dir.open.name, err)
 	}
-	a, err := readAttributes(dir.open.path("."))
+	a, err := w.attributes(dir.open.path("."))
 	if err != nil {
 		return err
 	}
 	n := dir.inode(&a)
 	n.Parent, n.Entries, n.Nlink = dir.parent, uint64(len(entries)), 2+dirs
-	if err := w.b.Put(n, nil, a.user); err != nil {
+	if err := cmp.Or(w.inherit(n, dir.open, ".", dir), w.b.Put(n, nil, a.user)); err != nil {
 		return fmt.Errorf("%s: %w", dir.open.name, err)
 	}
 	return nil
 }
 
 // file adopts anything other than a directory.
-func (w *builder) file(path string, f *file) error {
+func (w *builder) file(dir *dir, f *file) error {
+	path := dir.path(f.name)
 	if s := w.multiLinks[f.hostIno]; s != nil {
 		s.inode.Nlink++
 		f.ino = s.inode.Ino
-		return nil
+		return w.inherit(s.inode, dir, f.name, f)
 	}
 	w.files++
 	f.ino = w.b.Next()
-	a, err := readAttributes(path)
+	a, err := w.attributes(path)
 	if err != nil {
 		return err
 	}
 	n, more := f.inode(&a), found{xattrs: a.user}
 	n.Nlink = 1
+	if err := w.inherit(n, dir, f.name, f); err != nil {
+		return err
+	}
 	switch n.Type {
 	case volume.TypeSymlink:
 		if n.Target, err = os.Readlink(path); err != nil {

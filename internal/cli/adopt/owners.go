@@ -35,6 +35,7 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
 	w, now := bufio.NewWriter(out), fingerprint{seed: linked.seed}
+	a.Sums = map[uint64]string{}
 	names := map[uint64]uint32{} // number of links seen so far, by inode number, until all of a file's links have been seen
 	err = a.walkOld(func(dir *file, entries []*file) error {
 		for _, f := range entries {
@@ -45,6 +46,11 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 				continue
 			}
 			delete(names, f.hostIno)
+			if a.o.Predecessor != nil && runsAsOwner(uint32(f.mode)) {
+				if a.Sums[f.hostIno], err = sumOf(dir.open.path(f.name)); err != nil {
+					return err
+				}
+			}
 			if err := binary.Write(w, binary.BigEndian, ownerRecord{f.hostIno, f.uid, f.gid, uint32(f.mode) & 0o7777}); err != nil {
 				return err
 			}
@@ -201,7 +207,12 @@ func (a *Attempt) restoreOwner(d *dir, name string, w ownerRecord) error {
 	if err := setOwner(path, w.UID, w.GID, w.Mode&^setID); err != nil {
 		return err
 	}
-	if lease, err := unix.FcntlInt(in.Fd(), unix.F_GETLEASE, 0); err == nil && lease == unix.F_RDLCK && f.ctime < a.OfferedAt {
+	intact := f.ctime < a.OfferedAt
+	if want := a.Sums[w.HostIno]; !intact && want != "" {
+		sum, err := sumOfFile(in)
+		intact = err == nil && sum == want
+	}
+	if lease, err := unix.FcntlInt(in.Fd(), unix.F_GETLEASE, 0); err == nil && lease == unix.F_RDLCK && intact {
 		return unix.Chmod(path, w.Mode)
 	}
 	below, _ := filepath.Rel(filepath.Join(a.site.work.name, a.ID, oldDir), d.name)

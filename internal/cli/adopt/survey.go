@@ -189,6 +189,6 @@ func (o *Options) Unfinished() bool {
 		}
 		defer f.Close()
 		var a Attempt
-		return json.NewDecoder(io.LimitReader(f, 1<<16)).Decode(&a) == nil && a.Dir == o.Dir
+		return json.NewDecoder(io.LimitReader(f, 1<<26)).Decode(&a) == nil && a.Dir == o.Dir && !a.Stripped
 	})
 }

@@ -39,30 +39,3 @@ func Users(dir, data string) (users []string) {
 func within(path, dir string) bool {
 	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }
-
-// Status files of the kernel's NFS server.
-const (
-	nfsdThreads = "/proc/fs/nfsd/threads"
-	nfsdExports = "/var/lib/nfs/etab"
-)
-
-// Exported returns the kernel NFS server's current exports that contain dir or lie within it.
-func Exported(dir string) []string { return exported(dir, nfsdThreads, nfsdExports) }
-
-func exported(dir, threads, exports string) (paths []string) {
-	if n, err := os.ReadFile(threads); err != nil || strings.TrimSpace(string(n)) == "0" {
-		return nil
-	}
-	table, err := os.ReadFile(exports)
-	if err != nil {
-		return nil
-	}
-	for _, line := range strings.Split(string(table), "\n") {
-		path, _, _ := strings.Cut(line, "\t")
-		path = strings.ReplaceAll(path, `\040`, " ")
-		if path != "" && (within(path, dir) || within(dir, path)) && (len(paths) == 0 || paths[len(paths)-1] != path) {
-			paths = append(paths, path)
-		}
-	}
-	return paths
-}

@@ -96,17 +96,16 @@ func (s *Setup) steps() []string {
 		form   = "Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need either a small third one as a witness, or fencing devices (`holdfast node set --fence`). The node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the machines that run groups."
 		merge  = " If the cluster already has volumes or groups, add these entries to the output of `holdfast config show`, and use that file instead."
 		check  = "Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is still running. It changes nothing, and reports what would stop or change."
-		outage = "This step starts an outage. Unmount the exports on the clients, because the file handles will change. "
-		stop   = "Stop the NFS server permanently, for example with `systemctl disable --now nfs-server`."
-		finish = "Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports again."
+		idle   = "On the machines that do not serve the files, stop the old cluster manager permanently. The check gives the commands."
+		finish = "Run `holdfast switch -f FILE` on the machine that serves the files. It stops the kernel's NFS server, whose clients stay mounted. Any other server must be stopped first, and its clients must mount again."
 	)
 	adopts := slices.ContainsFunc(s.volumes, func(v importedVolume) bool { return v.spec.Adopt != "" })
 	var steps []string
 	switch {
 	case adopts && len(s.Groups) > 0:
-		return []string{check, form, outage + s.Manager.Stop + " " + stop, finish}
+		return []string{check, form, idle, finish}
 	case adopts:
-		return []string{check, "Make the old server a node of a cluster (`holdfast init`, `holdfast join`).", outage + stop, finish,
+		return []string{check, "Make the old server a node of a cluster (`holdfast init`, `holdfast join`).", finish,
 			fmt.Sprintf("Replicate the files with `holdfast volume set %s --copies 3`.", s.volumes[0].spec.Name)}
 	case len(s.Groups) > 0 && s.Manager.Detach != "":
 		steps = []string{form, "Check the file with `holdfast config diff -f FILE`." + merge, s.Manager.Detach, "Run `holdfast config apply -f FILE`. The groups take over the running resources."}

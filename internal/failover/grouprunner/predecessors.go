@@ -29,6 +29,17 @@ var predecessors = []predecessor{
 	{name: "NFS-Ganesha", unit: "nfs-ganesha", process: "ganesha.nfsd", server: true},
 }
 
+// UnitsOf returns the systemd units of the program that a finding asks to stop, or "" for any other
+// finding.
+func UnitsOf(f *api.Finding) string {
+	for _, p := range predecessors {
+		if f.Name == p.name && f.Status == api.FindingPending {
+			return strings.Replace(p.unit, "pacemaker", "pacemaker corosync", 1)
+		}
+	}
+	return ""
+}
+
 // predecessors finds the programs that would compete for what the specification names, now or after
 // the next boot.
 func (in *inspection) predecessors(spec *config.Spec) {

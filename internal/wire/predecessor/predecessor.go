@@ -69,9 +69,8 @@ type State struct {
 	Claims      []Claim `json:"claims,omitempty"`
 	ClaimsKnown bool    `json:"claims_known,omitempty"`
 	// StatdNames are the names under which NFSv3 clients may monitor the predecessor, apart from
-	// its addresses. StatdState is the state number of its statd.
+	// its addresses.
 	StatdNames []string `json:"statd_names,omitempty"`
-	StatdState uint32   `json:"statd_state,omitempty"`
 }
 
 // Client is a client of the predecessor. A machine that uses several versions has one for each.

@@ -5,12 +5,11 @@
 #    either a small third one as a witness, or fencing devices (`holdfast node set --fence`). The
 #    node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on
 #    the machines that run groups.
-# 3. This step starts an outage. Unmount the exports on the clients, because the file handles will
-#    change. Run `systemctl disable --now pacemaker corosync` on all machines, starting with those
-#    that run no resources. This stops the resources too. Stop the NFS server permanently, for
-#    example with `systemctl disable --now nfs-server`.
-# 4. Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports
-#    again.
+# 3. On the machines that do not serve the files, stop the old cluster manager permanently. The
+#    check gives the commands.
+# 4. Run `holdfast switch -f FILE` on the machine that serves the files. It stops the kernel's NFS
+#    server, whose clients stay mounted. Any other server must be stopped first, and its clients
+#    must mount again.
 
 # old.crm:2: stonith-enabled=false: nothing prevented two nodes from using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To keep the old behavior, set `may_run_twice: true` on the group
 # old.crm:3: no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine

@@ -5,11 +5,10 @@
 # 2. Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is
 #    still running. It changes nothing, and reports what would stop or change.
 # 3. Make the old server a node of a cluster (`holdfast init`, `holdfast join`).
-# 4. This step starts an outage. Unmount the exports on the clients, because the file handles will
-#    change. Stop the NFS server permanently, for example with `systemctl disable --now nfs-server`.
-# 5. Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports
-#    again.
-# 6. Replicate the files with `holdfast volume set main --copies 3`.
+# 4. Run `holdfast switch -f FILE` on the machine that serves the files. It stops the kernel's NFS
+#    server, whose clients stay mounted. Any other server must be stopped first, and its clients
+#    must mount again.
+# 5. Replicate the files with `holdfast volume set main --copies 3`.
 
 volumes:
   # exports:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too

@@ -8,12 +8,11 @@
 #    either a small third one as a witness, or fencing devices (`holdfast node set --fence`). The
 #    node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on
 #    the machines that run groups.
-# 4. This step starts an outage. Unmount the exports on the clients, because the file handles will
-#    change. Run `systemctl disable --now pacemaker corosync` on all machines, starting with those
-#    that run no resources. This stops the resources too. Stop the NFS server permanently, for
-#    example with `systemctl disable --now nfs-server`.
-# 5. Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports
-#    again.
+# 4. On the machines that do not serve the files, stop the old cluster manager permanently. The
+#    check gives the commands.
+# 5. Run `holdfast switch -f FILE` on the machine that serves the files. It stops the kernel's NFS
+#    server, whose clients stay mounted. Any other server must be stopped first, and its clients
+#    must mount again.
 
 # old.crm:3: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
 # ! old.crm:7: primitive sbd: Holdfast does not use SBD, but needs the same watchdog; run `systemctl disable sbd` on all machines so that the watchdog becomes free

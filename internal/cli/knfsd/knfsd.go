@@ -1,0 +1,143 @@
+// Package knfsd examines the kernel's NFS server on this machine, so that a volume can take over
+// its mounted clients. It needs root.
+//
+// Ask learns from the running server how it identifies files. The server builds a handle from a
+// prefix for the export and the file system's own handle, so an Identity can tell the handle of any
+// file after the server has stopped. A Gate keeps the clients away, and Holdings then reads what
+// they have opened and locked.
+package knfsd
+
+import (
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/prometheus/procfs"
+
+	"holdfast/internal/wire/exportfs"
+)
+
+const (
+	nfsdDir  = "/proc/fs/nfsd/"
+	stateDir = "/var/lib/nfs/"
+)
+
+// read returns the text of a file of the kernel, or "" if this kernel lacks it.
+func read(path string) string {
+	text, _ := os.ReadFile(path)
+	return strings.TrimSpace(string(text))
+}
+
+func number(text string) uint64 {
+	n, _ := strconv.ParseUint(text, 10, 64)
+	return n
+}
+
+// Running reports whether the server has threads.
+func Running() bool { return number(read(nfsdDir+"threads")) > 0 }
+
+// Entry is a line of the server's table of exports.
+type Entry struct {
+	Path, Client string
+	Options      []string
+}
+
+// option returns the value of the option name=.
+func (e *Entry) option(name string) string {
+	for _, o := range e.Options {
+		if value, ok := strings.CutPrefix(o, name+"="); ok {
+			return value
+		}
+	}
+	return ""
+}
+
+// Exports returns what the server exports, and nothing if it is not running.
+func Exports() []Entry {
+	if !Running() {
+		return nil
+	}
+	return parseExports(read(stateDir + "etab"))
+}
+
+func parseExports(etab string) (entries []Entry) {
+	for line := range strings.SplitSeq(etab, "\n") {
+		path, rest, _ := strings.Cut(line, "\t")
+		client, options, ok := strings.Cut(strings.TrimSuffix(rest, ")"), "(")
+		if plain, err := strconv.Unquote(`"` + path + `"`); err == nil && strings.Contains(path, `\`) {
+			path = plain // it has octal escapes
+		}
+		if ok && strings.HasPrefix(path, "/") {
+			entries = append(entries, Entry{path, client, strings.Split(options, ",")})
+		}
+	}
+	return entries
+}
+
+func within(path, dir string) bool { return path == dir || exportfs.IsBelow(path, dir) }
+
+// Overlapping returns the exported paths that contain dir or lie within it.
+func Overlapping(entries []Entry, dir string) (paths []string) {
+	for _, e := range entries {
+		if within(e.Path, dir) || within(dir, e.Path) {
+			paths = append(paths, e.Path)
+		}
+	}
+	slices.Sort(paths)
+	return slices.Compact(paths)
+}
+
+// serves reports whether the server has a version of NFS enabled.
+func serves(version string) bool {
+	return slices.Contains(strings.Fields(read(nfsdDir+"versions")), "+"+version)
+}
+
+// counters returns a line of the server's statistics, without its name.
+func counters(name string) []string {
+	_, line, _ := strings.Cut(read("/proc/net/rpc/nfsd"), "\n"+name+" ")
+	line, _, _ = strings.Cut(line, "\n")
+	return strings.Fields(line)
+}
+
+// Unmatched describes the clients that the server may have had since it was started, and that a
+// server for NFSv3 and NFSv4 over TCP with requests of up to maxIO bytes cannot continue to serve.
+func Unmatched(maxIO uint64) (clients []string) {
+	if net := counters("net"); len(net) > 1 && number(net[1]) > 0 && strings.Contains(read(nfsdDir+"portlist"), "udp") {
+		clients = append(clients, "UDP")
+	}
+	if calls := counters("proc2"); len(calls) > 2 && number(calls[2]) > 0 { // GETATTR
+		clients = append(clients, "NFSv2")
+	}
+	if strings.Contains(read(nfsdDir+"portlist"), "rdma") {
+		clients = append(clients, "RDMA")
+	}
+	if number(read(nfsdDir+"max_block_size")) > maxIO {
+		clients = append(clients, "an rsize or wsize above "+strconv.FormatUint(maxIO, 10))
+	}
+	return clients
+}
+
+// MountsBelow returns the mount points below an export, except those that lead to dir.
+func MountsBelow(export, dir string) (paths []string) {
+	mounts, _ := procfs.GetMounts()
+	for _, m := range mounts {
+		if exportfs.IsBelow(m.MountPoint, export) && !within(dir, m.MountPoint) {
+			paths = append(paths, m.MountPoint)
+		}
+	}
+	return paths
+}
+
+// UsedBy returns the exports that a client, or another with the same rights, has used of late.
+func UsedBy(client netip.Addr) (paths []string) {
+	_, domain, _ := strings.Cut(read("/proc/net/rpc/auth.unix.ip/content"), "\nnfsd "+client.String()+" ")
+	domain, _, _ = strings.Cut(domain, "\n")
+	for _, e := range parseExports(read("/proc/net/rpc/nfsd.export/content")) {
+		if e.Client == domain && !slices.Contains(e.Options, "v4root") {
+			paths = append(paths, e.Path)
+		}
+	}
+	return paths
+}

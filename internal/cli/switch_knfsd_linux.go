@@ -1,0 +1,165 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/cli/adopt"
+	"holdfast/internal/cli/knfsd"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/grouprunner"
+	"holdfast/internal/nfs/export"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/wire/exportfs"
+)
+
+// findingMounts is about clients that cannot stay mounted.
+const findingMounts = "mounts"
+
+// checkKernelServer plans a cutover if the kernel's server exports files that a volume will adopt.
+func (s *switchover) checkKernelServer() {
+	entries, ctx := knfsd.Exports(), s.cmd.Context()
+	c := &cutover{}
+	for i := range s.file.spec.Volumes {
+		v := &s.file.spec.Volumes[i]
+		dir, err := adopt.Resolve(v.Adopt)
+		if !s.adopts(v) || err != nil || len(knfsd.Overlapping(entries, dir)) == 0 {
+			continue
+		}
+		if dir != v.Adopt {
+			s.loses("volume "+v.Name, v.Adopt+" is a symbolic link, and the old server exports "+dir+".", "Use that path in the file.")
+			continue
+		}
+		old, err := withProgress(ctx, s.o, "asking the old server", func(ctx context.Context) (_ *knfsd.Identity, err error) {
+			if c.Gate, err = knfsd.NewGate(ctx); err != nil {
+				return nil, err
+			}
+			return knfsd.Ask(ctx, entries, dir, v.ExportPaths())
+		})
+		if err != nil {
+			s.found(findingMounts, "mounts of the old server", api.FindingProblem, "They cannot be kept: "+sentence(err.Error()),
+				"Correct that, or unmount the clients and stop the old server before the switch.")
+			return
+		}
+		for _, path := range slices.Sorted(maps.Keys(old.Lost)) {
+			s.loses(path, "They cannot be kept: "+old.Lost[path]+".", "")
+		}
+		c.Volumes = append(c.Volumes, cutoverVolume{*v, old})
+	}
+	if len(c.Volumes) == 0 {
+		return
+	}
+	s.planned = c
+	for _, path := range knfsd.Overlapping(entries, "/") {
+		if !slices.ContainsFunc(c.Volumes, func(v cutoverVolume) bool { return v.Spec.Export(path) != nil }) {
+			s.loses(path, "The old server exports it, but no volume takes it over.", "")
+		}
+	}
+	for _, e := range entries {
+		if slices.Contains(e.Options, "crossmnt") {
+			if others := knfsd.MountsBelow(e.Path, c.Volumes[0].Spec.Adopt); len(others) > 0 {
+				s.loses(e.Path, "With crossmnt, clients also see "+api.List(others)+", which the volume will not have.", "")
+			}
+		}
+	}
+	for _, what := range knfsd.Unmatched(nfs4.MaxIOBytes) {
+		s.loses("clients with "+what, "The old server may have such clients, and a volume cannot serve them.", "`nfsstat -m` on a client shows its options. Mount those again with others, before the switch.")
+	}
+	s.checkConnections(ctx, c)
+	s.planStop(c)
+}
+
+// loses warns of mounts that cannot be kept.
+func (s *switchover) loses(whose, why, advice string) {
+	f := api.Finding{ID: findingMounts, Name: "mounts of " + whose, Status: api.FindingWarning, Found: why,
+		Advice: cmp.Or(advice, "Unmount them before the switch, or their programs get errors.")}
+	if !slices.Contains(s.report.Findings, f) {
+		s.report.Findings = append(s.report.Findings, f)
+	}
+}
+
+// checkConnections names the clients that will not get through to a volume.
+func (s *switchover) checkConnections(ctx context.Context, c *cutover) {
+	const nameTimeout = 10 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, nameTimeout)
+	defer cancel()
+	tables := make([]*export.Table, len(c.Volumes))
+	for i := range c.Volumes {
+		tables[i] = export.NewTable(platform.From(ctx))
+		if exports, err := c.Volumes[i].Spec.Table(); err == nil && tables[i].Set(exports) == nil {
+			go tables[i].Run(ctx)
+		}
+	}
+	own, _ := platform.Addrs(ctx)
+	for _, conn := range knfsd.Connections() {
+		client := conn.Client.Addr()
+		i := slices.IndexFunc(c.Volumes, func(v cutoverVolume) bool { return s.servesAt(&v.Spec, conn.Server) })
+		switch {
+		case client.IsLoopback() || slices.ContainsFunc(own, func(p netip.Prefix) bool { return p.Addr() == client }):
+			s.loses("this machine", "Its own connections cannot be held back while the old server stops.", "")
+		case i < 0:
+			s.loses("client "+client.String(), fmt.Sprintf("It uses %s, where no volume will be served.", conn.Server), "Give the volume that address and port, or unmount the client.")
+		case tables[i].Prepare(ctx, client) == nil && len(tables[i].UnresolvedRules(conn.Client)) == 0:
+			admitted := map[uint32]bool{}
+			for _, rule := range tables[i].RulesFrom(conn.Client) {
+				admitted[rule.Export] = true
+			}
+			lost := slices.DeleteFunc(knfsd.UsedBy(client), func(path string) bool { return c.Volumes[i].Spec.Export(path) == nil || admitted[exportfs.ID(path)] })
+			if len(admitted) == 0 {
+				lost = c.Volumes[i].Spec.ExportPaths()
+			}
+			if len(lost) > 0 {
+				s.loses("client "+client.String(), "The file does not admit it to "+api.List(lost)+".", "Add it to the clients of the export, or unmount it.")
+			}
+		}
+	}
+}
+
+// servesAt reports whether a volume will accept connections at an address that this machine has.
+func (s *switchover) servesAt(v *config.VolumeSpec, at netip.AddrPort) bool {
+	return v.NodePort == at.Port() || slices.ContainsFunc(v.MountAddrs(), func(m netip.AddrPort) bool {
+		return m == at || m.Port() == at.Port() && m.Addr().IsUnspecified()
+	})
+}
+
+func isOldProgram(f api.Finding) bool { return grouprunner.UnitsOf(&f) != "" }
+
+// planStop chooses the command that stops the old server.
+func (s *switchover) planStop(c *cutover) {
+	var units []string
+	for _, f := range s.report.Findings {
+		if f.Node == "" && isOldProgram(f) {
+			units = append(units, grouprunner.UnitsOf(&f))
+		}
+	}
+	if c.Stop = s.stop; c.Stop == "" && len(units) > 0 {
+		c.Stop, c.Start = "systemctl disable --now "+strings.Join(units, " "), "systemctl enable --now "+strings.Join(units, " ")
+	}
+	if len(units) > 1 && c.Start != "" { // a cluster manager starts the server itself
+		c.Start = "systemctl enable --now " + strings.Join(units[:len(units)-1], " ")
+	}
+	// That command resolves some findings. The server alone does not give up an address.
+	addressToo := s.stop != "" || len(units) > 1
+	s.report.Findings = slices.DeleteFunc(s.report.Findings, func(f api.Finding) bool {
+		return f.Node == "" && f.Status == api.FindingPending && (isOldProgram(f) || f.ID == "ports" || f.ID == "address" && addressToo)
+	})
+	for i := range s.report.Findings {
+		if f := &s.report.Findings[i]; f.Node == "" && f.Status == api.FindingPending && f.ID == "address" {
+			f.Advice = "Give --stop a command that stops the old server and removes the address. If it is the machine's own address, serve the volume there with `node_port: 2049` instead."
+		}
+	}
+}
+
+// planText describes the planned cutover.
+func (s *switchover) planText() string {
+	return fmt.Sprintf("Clients stay mounted. They will wait for about %s, plus the time that `%s` takes.",
+		durationText(time.Duration(s.report.OutageSeconds)*time.Second), s.planned.Stop)
+}

@@ -1,0 +1,199 @@
+//go:build switch
+
+package lab
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// oldTree makes files that no client has seen yet.
+const oldTree = `cd /srv/files; mkdir -p nested/deep old; cp /bin/sh old/sh; ln old/sh nested/link; touch old/empty; ln -s sh old/symlink
+for v in 3 4.0 4.1 4.2; do mkdir work$v; touch work$v/log work$v/held; echo $v >nested/deep/$v; done
+echo secret >old/setuid; chown 7:8 old/setuid; chmod 4750 old/setuid; cd /
+`
+
+// describeOld lists what must not change, after dropping what the client has cached.
+const describeOld = "echo 3 >/proc/sys/vm/drop_caches; stat -c '%n %i %u %a %Y %d' old old/* nested nested/link nested/deep/*; stat -c '%n %i' . work$v/*; cat nested/deep/*; cksum old/sh"
+
+const rootAccess = " 10.94.0.0/24(rw,sync,no_root_squash,no_subtree_check"
+
+// holdLocks makes the first client hold a lock with each version, and the second one contend for
+// it. Neither changes a file. The returned function checks the locks, and releases them.
+func (s *oldServer) holdLocks() (check func()) {
+	s.each(0, `mkfifo /tmp/release$v; (cd work$v; exec 9<>held; flock 9; touch /tmp/held$v; cat /tmp/release$v; echo mine >&9; sync held; ls >/dev/null; touch /tmp/kept$v) >>/tmp/errors 2>&1 &
+until [ -e /tmp/held$v ]; do sleep .2; done`)
+	s.each(1, `(cd work$v; exec 9<>held; until flock -n -E 7 9; do [ $? = 7 ] || echo failed; echo >>/tmp/tries$v; sleep 1; done; touch /tmp/got$v) >>/tmp/errors 2>&1 &
+until [ -e /tmp/tries$v ]; do sleep .2; done`)
+	return func() {
+		s.t.Helper()
+		s.each(1, ": >/tmp/tries$v")
+		s.each(1, "until [ -s /tmp/tries$v -o -e /tmp/got$v ]; do sleep .2; done; if [ -e /tmp/got$v ]; then echo the lock of $v was held twice; false; fi")
+		s.each(0, ": >/tmp/release$v; until [ -e /tmp/kept$v -o -s /tmp/errors ]; do sleep .2; done; ! grep . /tmp/errors")
+		s.each(1, "until [ -e /tmp/got$v ]; do sleep .2; done; if grep . /tmp/errors; then false; fi; grep -q mine work$v/held")
+	}
+}
+
+// makefile builds by creating, renaming and removing files.
+const makefile = `all: a.o b.o c.o\n\tcat $^ >all.tmp && mv all.tmp all && cmp source a.o && rm $^\n%%.o: source\n\tcp source $@.tmp && mv $@.tmp $@\n`
+
+// work starts PostgreSQL, a build, a writer for each version, and `tail -f` on the other client.
+// progress waits until each has got further, and stop checks what they have done.
+func (s *oldServer) work(version string) (progress, stop func()) {
+	needPrograms(s.t, "make", "setpriv")
+	postgres, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
+	if len(postgres) == 0 {
+		s.t.Fatal("needs the package postgresql")
+	}
+	as := "setpriv --reuid 65534 --regid 65534 --clear-groups " + filepath.Dir(postgres[0]) + "/"
+	psql, dir := as+"psql -h /tmp -At postgres -c ", "/mnt/"+version
+	sh(s.t, s.clients[0], "mkdir "+dir+"/pg; chown 65534 "+dir+"/pg; cd /tmp; "+as+"initdb --no-sync --data-checksums -A trust -D "+dir+"/pg\n"+
+		as+"pg_ctl -w -t 300 -D "+dir+`/pg -l /tmp/pg.log -o "-k /tmp -c listen_addresses= -c shared_buffers=2MB -c dynamic_shared_memory_type=sysv" start
+`+psql+`'create table t (n int)'
+(i=0; until [ -e /tmp/enough ]; do i=$((i+1)); echo "insert into t values ($i) returning n;"; [ $((i%20)) != 0 ] || echo 'checkpoint;'; sleep .3; done | `+as+`psql -h /tmp -Atq postgres >>/tmp/count.pg; touch /tmp/done.pg) >>/tmp/errors 2>&1 &`)
+	sh(s.t, s.clients[1], "mkdir "+dir+"/build; cd "+dir+"/build; printf '"+makefile+`' >Makefile
+(until [ -e /tmp/enough ]; do date >source; make -rsB 2>&1 | grep -v 'in the future\|Clock skew' || true; echo >>/tmp/count.build; sleep .3; done; touch /tmp/done.build) >>/tmp/errors 2>&1 &`)
+	s.each(0, `(cd work$v; exec 8>>log; i=0; until [ -e /tmp/enough ]; do i=$((i+1)); echo $i >&8; sync log; echo $i >>/tmp/count.$v; sleep .5; done; touch /tmp/done.$v) >>/tmp/errors 2>&1 &`)
+	s.each(1, "tail ---disable-inotify -n +1 -f work$v/log >/tmp/tail$v 2>>/tmp/errors &")
+	progress = func() {
+		s.t.Helper()
+		for _, g := range s.clients {
+			sh(s.t, g, `sleep 1; for f in /tmp/count.*; do n=$(wc -l <$f); until [ $(wc -l <$f) -gt $((n+1)) -o -s /tmp/errors ]; do sleep .5; done; done; ! grep . /tmp/errors`)
+		}
+	}
+	return progress, func() {
+		s.t.Helper()
+		for _, g := range s.clients {
+			sh(s.t, g, "touch /tmp/enough; for f in /tmp/count.*; do until [ -e /tmp/done.${f#*.} -o -s /tmp/errors ]; do sleep .5; done; done; ! grep . /tmp/errors")
+		}
+		for _, v := range nfsVersions {
+			last := sh(s.t, s.clients[0], "tail -n 1 /tmp/count."+v)
+			sh(s.t, s.clients[1], "seq "+strings.TrimSpace(last)+" >/tmp/want; cmp /tmp/want /mnt/"+v+"/work"+v+"/log; until [ $(wc -c </tmp/tail"+v+") -ge $(wc -c </tmp/want) ]; do sleep .5; done; cmp /tmp/want /tmp/tail"+v)
+		}
+		sh(s.t, s.clients[0], "cd /tmp; "+as+"pg_ctl -w -t 300 -D "+dir+"/pg restart -l /tmp/pg.log; echo 3 >/proc/sys/vm/drop_caches\n"+psql+"'select n from t order by n' | cmp - /tmp/count.pg\n"+
+			as+"pg_ctl -w -t 300 -D "+dir+"/pg stop; "+as+"pg_checksums --check -D "+dir+"/pg; ! grep -E 'ERROR|FATAL|PANIC' /tmp/pg.log")
+	}
+}
+
+// sameFiles returns a function that checks that the clients see what they see now.
+func (s *oldServer) sameFiles() (check func()) {
+	before := s.each(0, describeOld)
+	return func() {
+		s.t.Helper()
+		if after := s.each(0, describeOld); after != before {
+			s.t.Errorf("the files were\n%s\nand are\n%s", before, after)
+		}
+	}
+}
+
+// TestSwitchFromKnfsd keeps programs running across a switch, and then across a failover.
+func TestSwitchFromKnfsd(t *testing.T) {
+	for _, tt := range []struct{ fs, exports, v4, database string }{
+		{"ext4", "/srv/files" + rootAccess + ")\n/srv/files/nested" + rootAccess + ")", "/srv/files", "4.2"},
+		{"xfs", "/srv/files" + rootAccess + ",fsid=0)\n/srv/files/nested" + rootAccess + ",fsid=7)", "/", "3"},
+	} {
+		t.Run(tt.fs, func(t *testing.T) {
+			s := newOldServer(t, tt.fs, oldTree, tt.exports)
+			s.mount("/srv/files", tt.v4)
+			// These mounts have handles of the nested export, and of the pseudo file system.
+			const others = "echo 3 >/proc/sys/vm/drop_caches; find /tmp/nested /tmp/root -name deep -prune -print -exec sh -c 'stat -c \"%n %i %d\" {} {}/*' ';' -o -name pg -prune -o -name build -prune"
+			before := sh(t, s.clients[1], "mkdir /tmp/nested /tmp/root; mount -t nfs -o vers=3 "+clusterAddr+":/srv/files/nested /tmp/nested; mount -t nfs -o vers=4.1 "+clusterAddr+":/ /tmp/root; cd /tmp/root; ls -R >/dev/null; "+others)
+			same, locked := s.sameFiles(), s.holdLocks()
+			progress, stop := s.work(tt.database)
+			progress()
+
+			t.Log(s.sh("holdfast switch -f /run/cluster.yaml --dry-run --stop '" + stopKnfsd + "'"))
+			out := s.sh(switchCommand)
+			if t.Log(out); strings.Count(out, " reclaimed") != len(nfsVersions) || strings.Contains(out, "idle") {
+				t.Error("the report must have a lock for each version, and a wait for each client")
+			}
+			progress()
+			same()
+			if after := sh(t, s.clients[1], others); after != before {
+				t.Errorf("the other mounts had\n%s\nand have\n%s", before, after)
+			}
+			if out := s.sh("! holdfast switch undo --start true; ls /srv/node/adopt"); !strings.Contains(out, "cannot be undone") || !strings.HasSuffix(out, "release`\nswitch\n") {
+				t.Errorf("undo after a write, and what is left of the old tree: %s", out)
+			}
+
+			s.failOver()
+			progress()
+			same()
+			stop()
+			locked()
+		})
+	}
+}
+
+// TestSwitchInterrupted kills the command at each step, and undoes the switch at each stage.
+func TestSwitchInterrupted(t *testing.T) {
+	s := newOldServer(t, "ext4", oldTree, "/srv/files"+rootAccess+")")
+	s.mount("/srv/files", "/srv/files")
+	const onDisk = "cd /srv/files; find . -printf '%p %i %n %U:%G %m %T@\\n' | sort; cd /; ip xfrm policy; cat /proc/sys/fs/leases-enable /proc/sys/net/ipv4/tcp_orphan_retries"
+	const undo = "$H switch undo --start '" + startKnfsd + "'"
+	same, locked := s.sameFiles(), s.holdLocks()
+	before := s.sh(onDisk)
+	back := func() {
+		t.Helper()
+		t.Log(s.sh(undo))
+		if after := s.sh(onDisk); after != before {
+			t.Fatalf("the server had\n%s\nand has\n%s", before, after)
+		}
+		s.sh("until grep -q Y /proc/fs/nfsd/v4_end_grace && [ $(grep -c POSIX.*WRITE /proc/locks) -ge 4 ]; do sleep .5; done")
+		same()
+	}
+
+	if out := s.sh("! holdfast switch -f /run/cluster.yaml --yes --stop false"); !strings.Contains(out, "CLIENTS ARE WAITING") {
+		t.Errorf("after a failure to stop the old server: %s", out)
+	}
+	back()
+	s.killAt(switchCommand, "adopting the files")
+	back()
+	s.sh(switchCommand)
+	same()
+	for _, text := range []string{"holding the clients back", "putting the files back", "starting the old server"} {
+		s.killAt(undo, text)
+	}
+	back()
+
+	for _, text := range []string{"holding the clients back", "stopping the old server", "adopting the files", "letting the clients in"} {
+		s.killAt(switchCommand, text)
+	}
+	t.Log(s.sh(switchCommand + "; test -z \"$(ip xfrm policy)\""))
+	same()
+	locked()
+}
+
+// TestSwitchDryRun names the mounts that cannot be kept, and changes nothing.
+func TestSwitchDryRun(t *testing.T) {
+	s := newOldServer(t, "ext4", oldTree+"mkdir /srv/other", "/srv/files"+rootAccess+")\n/srv/files/nested 10.94.0.0/24(rw,subtree_check)")
+	s.mount("/srv/files", "/srv/files")
+	sh(t, s.clients[1], "mkdir /tmp/own; mount -t nfs -o vers=3 "+s.machine.Addr+":/srv/files /tmp/own")
+	out := s.sh("exportfs -i -o no_subtree_check '*:/srv/other'; sed -i 's|10.94.0.0/24|" + s.clients[1].Addr + "|' /run/cluster.yaml\n" +
+		"holdfast switch -f /run/cluster.yaml --dry-run || [ $? = 3 ]; holdfast switch -f /run/cluster.yaml --stop false || [ $? = 2 ]; test -z \"$(ip xfrm policy)\"")
+	t.Log(out)
+	for _, want := range []string{
+		"mounts of /srv/files/nested: They cannot be kept: with subtree_check", "mounts of /srv/other",
+		"client " + s.clients[0].Addr + ": The file does not admit it", "client " + s.clients[1].Addr + ": It uses " + s.machine.Addr + ":2049",
+		"This machine has the address", "Clients stay mounted", "add --yes",
+	} {
+		if !strings.Contains(out, want) {
+			t.Errorf("%q is missing", want)
+		}
+	}
+}
+
+// TestSwitchPause reports how long a client waits for a switch of 100,000 files.
+func TestSwitchPause(t *testing.T) {
+	s := newOldServer(t, "ext4", oldTree+"cd /srv/files; for d in $(seq 100); do mkdir $d; seq 1000 | split -l 1 -a 3 - $d/; done; cd /", "/srv/files"+rootAccess+")")
+	s.mount("/srv/files", "/srv/files")
+	same := s.sameFiles()
+	s.each(1, "(while :; do stat -f . >/dev/null; sleep .5; done) >>/tmp/errors 2>&1 &")
+	began := time.Now()
+	out := s.sh("holdfast switch -f /run/cluster.yaml --dry-run --stop true; " + switchCommand + ` 2>&1 | while read -r line; do read -r up _ </proc/uptime; echo "$up $line"; done`)
+	t.Logf("%s\nThe commands took %v.", out, time.Since(began))
+	same()
+	s.each(1, "test $(cat 100/* | wc -l) = 1000; ! grep . /tmp/errors")
+}
