@@ -223,7 +223,8 @@ func (v *compound40) open(run func(*compound) status) status {
 			return st
 		}
 		flags := uint32(openPOSIXLocks)
-		if !next.Confirmed {
+		// A reclaim must not need confirmation (RFC 7530 section 9.1.11), and Linux cannot give it.
+		if next.Confirmed = next.Confirmed || c.a.open.claim == claimPrevious; !next.Confirmed {
 			flags, next.First = flags|openNeedsConfirm, c.cur.h.Ino
 		}
 		c.e.PutUint32(at+openFlagsAt, flags)
