@@ -102,6 +102,9 @@ keep their inode numbers.
 
 Do this when all clients have mounted again, as after their next restart. Programs on any other get
 "Stale file handle" until it does. ` + "`holdfast switch status`" + ` shows the clients that still use old mounts.
+What such a client has locked stays locked until it restarts, or ` + "`holdfast clients release`" + ` is run.
+
+After a copy that is not to be followed by a switch, this command makes the volume an ordinary one.
 
 Exit code: 0 if the handles are retired, 2 if that was not confirmed, 1 otherwise.`,
 		Example:           "  holdfast switch retire main\n  holdfast switch retire main --yes=main",

@@ -32,8 +32,11 @@ func (v *Volume) Inherited() uint64 {
 func (v *Volume) Translate(old []byte) (own []byte, err error) {
 	err = v.readYielding(0, func(tx *Tx) {
 		own = nil
-		if h, ok := tx.meta.Switch.Translate(old); ok {
+		if h, valid := tx.meta.Switch.Translate(old); h != (Handle{}) {
 			own = tx.Handles().Append(make([]byte, 0, HandleBytes), h)
+			if !valid { // with a broken seal, it only lets a client release what it holds
+				own[HandleBytes-1] ^= 1
+			}
 		}
 		tx.meta.Status()
 	})
@@ -91,7 +94,7 @@ func (tx *Tx) setPredecessor(c *dataset.SetPredecessor) *schema.Refusal {
 		return schema.Refuse(ErrConflict, "volume %s has already taken over from %s", name, p.Name)
 	case p == nil && tx.holdsFiles():
 		return schema.Refuse(ErrConflict, "volume %s has files of its own: copy into a new volume", name)
-	case c.Switch && (p == nil || slices.ContainsFunc(tx.meta.Datasets.All(), func(ds *schema.Dataset) bool { return ds.Transfer != nil })):
+	case c.Switch && (p == nil || tx.transferring()):
 		return schema.Refuse(ErrBusy, "the copy into volume %s is not complete", name)
 	}
 	for i := uint32(0); p != nil && i < p.Reports; i++ {
@@ -103,6 +106,10 @@ func (tx *Tx) setPredecessor(c *dataset.SetPredecessor) *schema.Refusal {
 	}
 	tx.meta.Switch.Set(&c.Server, state)
 	return nil
+}
+
+func (tx *Tx) transferring() bool {
+	return slices.ContainsFunc(tx.meta.Datasets.All(), func(ds *schema.Dataset) bool { return ds.Transfer != nil })
 }
 
 // holdsFiles reports whether the volume has more inodes than the paths of its datasets account for.
@@ -126,11 +133,18 @@ func (tx *Tx) setStage(stage predecessor.Stage) *schema.Refusal {
 	case p.Stage == stage, stage == predecessor.Switched && p.Stage != predecessor.Grace:
 	case stage == predecessor.Switched:
 		tx.meta.Switch.Edit().Stage = stage
+		if p.Written {
+			tx.meta.Jobs.Add(schema.JobKey{Kind: schema.JobOrphans})
+		}
 	case stage == predecessor.Withdrawn && p.Written:
 		return schema.Refuse(ErrConflict, "clients have changed files in volume %s, and %s lacks those changes", name, p.Name)
 	case stage == predecessor.Withdrawn && p.Stage != predecessor.Retired:
 		tx.meta.Switch.Edit().Stage = stage
-	case stage == predecessor.Retired && p.Stage == predecessor.Switched:
+	case stage == predecessor.Retired && tx.transferring() && p.Stage != predecessor.Switched:
+		return schema.Refuse(ErrConflict, "the copy into volume %s is not complete", name)
+	case stage == predecessor.Retired && p.Stage == predecessor.Grace:
+		return schema.Refuse(ErrConflict, "the clients of volume %s are still reclaiming their locks: wait until the grace period has ended", name)
+	case stage == predecessor.Retired:
 		tx.meta.Switch.Retire()
 	default:
 		return schema.Refuse(ErrConflict, "the switch of volume %s cannot go from the stage %s to %s", name, p.Stage, stage)
@@ -193,6 +207,18 @@ func (g *Grace) Reclaimed(n *Inode, got predecessor.Claim) {
 	if p.Reports < predecessor.MaxClaims {
 		g.tx.Records.Set(schema.ReclaimKey(p.Reports), schema.MustMarshal(Reclaim{got, n.Ino}))
 		g.tx.Switch.Edit().Reports++
+	}
+}
+
+// Released records that a client has unlocked n from an offset on, for an owner that has reclaimed
+// nothing of it. A client does not reclaim a lock that a program released while it was waiting. The
+// claim is dropped only if it cannot be another's.
+func (g *Grace) Released(n *Inode, client netip.Addr, from uint64) {
+	p := g.tx.Switch.Predecessor
+	own := func(c *predecessor.Claim) bool { return c.Kind.IsLock() && c.Client == client }
+	i := p.PendingClaim(n.Number(), own)
+	if i >= 0 && p.Claims[i].Offset >= from && p.PendingClaim(n.Number(), func(c *predecessor.Claim) bool { return own(c) && c != &p.Claims[i] }) < 0 {
+		g.tx.Switch.Edit().Reclaimed = p.Reclaimed.With(i)
 	}
 }
 

@@ -148,6 +148,9 @@ func TestStagesOfSwitch(t *testing.T) {
 	if s.honors("3", "/a/3") || write() != ErrROFS {
 		t.Error("an unfinished copy can be changed, or has valid handles")
 	}
+	kept := newCopy(t, func(*site) {})
+	kept.run(stage(predecessor.Retired))
+	kept.ok(kept.put("/a/new", 0, nil))
 	ino := s.inodeAt("/a/3").Ino
 	s.switchOver().refuses(copying, ErrConflict, "already taken over")
 	if s.run(stage(predecessor.Withdrawn)); s.write(ino, 0, []byte("x"), false) != ErrDelay {

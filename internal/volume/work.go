@@ -85,6 +85,9 @@ func (s *scheduler) run(k schema.JobKey, at *txn.JobPosition) (done bool, r *sch
 	case schema.JobRetire:
 		done, w.Budget = tx.meta.Switch.DropHandles(at, max(w.Budget, 1)), 0
 		return done, nil
+	case schema.JobOrphans:
+		done, w.Budget = tx.Tree.ReleaseOrphans(at, max(w.Budget/8, 1)), 0
+		return done, nil
 	case schema.JobTransfer:
 		return tx.transfers.Continue(w, k.Dataset)
 	case schema.JobSweep:

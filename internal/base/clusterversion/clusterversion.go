@@ -14,7 +14,7 @@ package clusterversion
 
 const (
 	// Oldest is the oldest version that this program supports, and that of a new volume.
-	Oldest = 14
+	Oldest = 15
 	// Newest is the newest version that this program supports.
 	Newest = Oldest
 )

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/volume"
@@ -134,7 +135,7 @@ func (c *formerClient) openFile(fh string, access, deny int, reclaim bool) volum
 		dir, claim = fh, list{1, 0}
 	}
 	st, d := c.on(dir, 18, 0, access, deny, c.client, fmt.Sprint(c.owners), 0, claim)
-	if c.open = d.Fixed(16); st == volume.OK && c.minor == 0 {
+	if c.open = d.Fixed(16); st == volume.OK && c.minor == 0 && !reclaim {
 		c.open = c.ok(c.on(fh, 20, c.open, 1)).Fixed(16)
 	}
 	return st
@@ -146,7 +147,7 @@ func (c *formerClient) lockFile(fh string, write, reclaim bool) volume.Errno {
 	if c.minor != 3 {
 		st := c.openFile(fh, 3, 0, reclaim)
 		if st == volume.OK {
-			st, _ = c.on(fh, 12, 1+w, r, zero, one, 1, 2, c.open, 0, c.client, fmt.Sprint(c.owners))
+			st, _ = c.on(fh, 12, 1+w, r, zero, one, 1, 2-r, c.open, 0, c.client, fmt.Sprint(c.owners))
 		}
 		return st
 	}
@@ -354,5 +355,44 @@ func BenchmarkOldHandles(b *testing.B) {
 				buffers.Put(s.decode(record, true).translated)
 			}
 		})
+	}
+}
+
+func TestFileRemovedBeforeReclaim(t *testing.T) {
+	s := newSwitch(t, predecessor.State{})
+	a := s.connect(holder, 1)
+	s.ok(s.call3(12, oldRoot, "locked"))
+	s.ok(s.call3(12, oldRoot, "free"))
+	s.pass(time.Second)
+	if st := a.openFile(oldLocked, 3, 0, true); st != volume.OK {
+		t.Fatal(st)
+	}
+	s.admin(dataset.Command{SetStage: predecessor.Switched})
+	s.settle()
+	s.want(volume.OK)(s.call3(1, oldLocked))
+	s.want(volume.ErrStale)(s.call3(1, "free"))
+}
+
+func TestUnlockWithOldHandle(t *testing.T) {
+	s := newSwitch(t, predecessor.State{Claims: []predecessor.Claim{predecessor.Lock(lockedNumber, holder, 0, true)}, ClaimsKnown: true})
+	a, b := s.connect(holder, 3), s.connect(other, 3)
+	unlock := func(c *formerClient) {
+		c.use()
+		c.ok(c.send(rpc.ProgNLM, 4, 4, "", "name", oldLocked, "oh", c.owners, zero, zero))
+	}
+	if unlock(b); b.lockFile(oldLocked, true, false) != nfsstatus.ErrGrace {
+		t.Error("another client's unlock has ended the wait")
+	}
+	if unlock(a); b.lockFile(oldLocked, true, false) != volume.OK {
+		t.Error("a lock that was released instead of reclaimed is still awaited")
+	}
+	// The old handles become stale, but the lock must not stay.
+	for _, specs := range [][]volume.ExportSpec{nil, {{Path: testExport}}} {
+		s.must(s.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(specs)))
+		s.applyAll()
+	}
+	s.want(volume.ErrStale)(s.call3(1, oldLocked))
+	if unlock(b); a.lockFile(s.ok(s.call3(3, oldRoot, "locked")).String(64), true, false) != volume.OK {
+		t.Error("a stale handle cannot release its lock")
 	}
 }

@@ -194,6 +194,9 @@ func (t *V3) lockV3(kv KV, a *V3Request) (LockConflict, DropResult, Status) {
 	return LockConflict{}, d, OK
 }
 
+// KnowsV3 reports whether an owner holds or awaits any lock.
+func (t *V3) KnowsV3(o *V3Owner) bool { return t.findV3(o) != nil }
+
 // HoldsV3 reports whether the owner of l has that lock already.
 func (t *V3) HoldsV3(l *V3Lock) bool {
 	f, o := t.index.files[l.Ino], t.findV3(&l.V3Owner)

@@ -384,6 +384,11 @@ func (c *call) release(how func(*volume.Tx, *locks.V3Lock) locks.Status) status 
 		return st
 	}
 	l := c.a.lock(address(c.req), ino)
+	if c.proc == procUnlock && l.Length == 0 && c.tx.Grace.Active() && !c.p.locks.Table.V3.KnowsV3(&l.V3Owner) {
+		if n, errno := c.tx.Inode(ino, 0); errno == volume.OK && c.tx.Grace.Covers(n) && fromRoot(c.req) {
+			c.tx.Grace.Released(n, clientAddr(c.req), l.Offset)
+		}
+	}
 	return statusOf(how(c.tx, &l))
 }
 

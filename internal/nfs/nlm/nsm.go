@@ -2,6 +2,7 @@ package nlm
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"sync"
@@ -121,9 +122,9 @@ func (m *Monitor) InUse(volume.Ino) bool { return false }
 // restarted, so that the client reclaims its locks. It does so once for each state number, which
 // must be odd. from lists the server's addresses, and may be empty.
 func NotifyRestart(ctx context.Context, from []netip.Addr, client netip.Addr, names []string, state uint32) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
+	var errs []error
 	for _, r := range routes(from, client) {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		port, err := portmap.LookupUDP(ctx, r.from, netip.AddrPortFrom(client, portmap.DefaultPort), rpc.ProgNSM, MonitorVersion)
 		for i := 0; i < len(names) && err == nil; i++ {
 			e := xdr.NewEncoder(nil)
@@ -131,9 +132,9 @@ func NotifyRestart(ctx context.Context, from []netip.Addr, client netip.Addr, na
 			e.Uint32(state)
 			_, err = rpc.UDPCall{From: r.from, To: netip.AddrPortFrom(client, port), Prog: rpc.ProgNSM, Vers: MonitorVersion, Proc: procNotify, Args: e.Bytes()}.Do(ctx)
 		}
-		if err != nil {
-			return fmt.Errorf("notify the status monitor of %s: %w", client, err)
+		if cancel(); err != nil {
+			errs = append(errs, fmt.Errorf("notify the status monitor of %s: %w", client, err))
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }

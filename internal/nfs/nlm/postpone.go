@@ -14,11 +14,11 @@ func (p *Program) Enters(*volume.Request, []volume.Export, volume.Export) bool {
 func (p *Program) Writes(*volume.Request) bool { return false }
 
 // Postpone implements volume.Postponer. The grace period status is the protocol's only way to
-// request a retry.
+// request a retry, and Linux gives up a reclaim that gets it.
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	var a args
 	proc, message := syncProc(req.Call.Proc)
-	if message || proc == procFreeAll || proc >= procTestRes && proc <= procGrantedRes || !a.decode(proc, req.Call.Args) {
+	if message || proc == procFreeAll || proc >= procTestRes && proc <= procGrantedRes || !a.decode(proc, req.Call.Args) || a.reclaim {
 		return false
 	}
 	reply.Opaque(a.cookie)

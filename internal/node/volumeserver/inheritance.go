@@ -36,7 +36,7 @@ const (
 // server. It ends their grace period, and records which of them still use their old mounts.
 type inheritance struct {
 	*instance
-	available func() bool // leadership.available
+	available func() bool // whether clients can reach all addresses
 	wake      chan struct{}
 
 	mu      sync.Mutex
@@ -83,11 +83,14 @@ func (h *inheritance) run(ctx context.Context) {
 	for ; ctx.Err() == nil; _ = wait.For(ctx, h.wake) {
 		var notifiers sync.WaitGroup
 		grace, end := context.WithCancel(ctx)
-		notified := map[netip.Addr]bool{}
+		notified, addrs := map[netip.Addr]bool{}, h.spec.Load().MountAddrs()
 		for open := time.Duration(0); ctx.Err() == nil; wait.Pause(ctx, graceCheck) {
 			p := h.volume.Predecessor()
 			if !p.In(predecessor.Grace) {
 				break
+			}
+			if now := h.spec.Load().MountAddrs(); !slices.Equal(now, addrs) {
+				addrs, open = now, 0
 			}
 			if !h.IsServing() || !h.available() || p.Index == 0 {
 				continue
@@ -151,6 +154,11 @@ func (h *inheritance) notify(ctx context.Context, p *schema.Predecessor, client 
 			done = spec.MountAddrs()
 		}
 	}
+}
+
+// fullyAvailable is like available, for all of the volume's addresses.
+func (ld *leadership) fullyAvailable() bool {
+	return ld.available() && !slices.ContainsFunc(ld.listeners.all(), func(a *leaderAddress) bool { return a.holder == nil || !a.holder.Describe().Held })
 }
 
 // connections returns the clients' connections to earlier leaders, and those to the predecessor.

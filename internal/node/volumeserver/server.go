@@ -182,7 +182,7 @@ func (s *Server) connect(c *Config) {
 		instance: in, listeners: s.listeners, conns: s.conns, reconciler: s.reconciler, phases: s.requests.phases, mu: stateMu,
 		monitor: s.monitor, published: s.published,
 	}
-	s.inheritance = &inheritance{instance: in, available: s.leadership.available, wake: make(chan struct{}, 1)}
+	s.inheritance = &inheritance{instance: in, available: s.leadership.fullyAvailable, wake: make(chan struct{}, 1)}
 }
 
 // openFiles opens the replica's files, and lets the owner initialize them.

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -30,7 +31,7 @@ func (t *Tree) Dispose(n *schema.Inode) {
 
 // inUse reports whether a client has, or may have, a file open.
 func (t *Tree) inUse(n *schema.Inode) bool {
-	if t.tx.Clients.InUse(n.Ino) {
+	if t.tx.Clients.InUse(n.Ino) || t.tx.Switch.Predecessor.MayBeOpen(n) {
 		return true
 	}
 	if t.tx.Internal && t.tx.Datasets.Get(n.Dataset) == nil {
@@ -70,6 +71,15 @@ func (t *Tree) ReleaseOrphan(ino schema.Ino) {
 	}
 	t.tx.Orphans[ino] = false
 	t.free(n)
+}
+
+// ReleaseOrphans does a step of JobOrphans, and reports whether it was the last.
+func (t *Tree) ReleaseOrphans(at *txn.JobPosition, budget int) (done bool) {
+	inos := t.tx.Jobs.Page(schema.PrefixOrphan, at, budget)
+	for _, ino := range inos {
+		t.ReleaseOrphan(ino)
+	}
+	return len(inos) < budget
 }
 
 // Orphans returns the inodes that have no name left but are held open, in order.

@@ -169,15 +169,29 @@ func (p *Predecessor) Pending(claim int) bool {
 	if p.Stage != predecessor.Grace || p.Reclaimed.Has(claim) {
 		return false
 	}
-	known := false
+	// Its machine may have finished with NFSv4, and still hold a lock with NFSv3.
+	known, lock := false, p.Claims[claim].Kind.IsLock()
 	for i := range p.Clients {
-		if c := &p.Clients[i]; c.Addr == p.Claims[claim].Client && c.Version != "" {
+		if c := &p.Clients[i]; c.Addr == p.Claims[claim].Client && c.Version != "" && (lock || c.Version != "3") {
 			if known = true; !p.Finished.Has(i) {
 				return true
 			}
 		}
 	}
-	return !known
+	return !known || lock && !p.ClientsKnown
+}
+
+// MayBeOpen reports whether a client may still reclaim an open or a lock of n.
+func (p *Predecessor) MayBeOpen(n *Inode) bool {
+	if n.Former == "" || !p.In(predecessor.Grace) {
+		return false
+	}
+	for i := range p.Clients {
+		if v := p.Clients[i].Version; v != "" && !p.Finished.Has(i) {
+			return true
+		}
+	}
+	return !p.ClientsKnown
 }
 
 // PendingClaim returns the position of a pending claim on a file that matches, or -1.

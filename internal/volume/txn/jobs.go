@@ -67,6 +67,15 @@ func (jobs *Jobs) Has(kind schema.JobKind, dataset schema.Ino) bool {
 	return found
 }
 
+// Page returns the next inodes that have a record under a prefix, and advances a job beyond them.
+func (jobs *Jobs) Page(prefix byte, at *JobPosition, limit int) (inos []schema.Ino) {
+	jobs.tx.Records.Scan(schema.NumberKey(prefix, uint64(at.Ino)), []byte{prefix + 1}, func(key, _ []byte) bool {
+		inos, at.Ino = append(inos, schema.InoOfKey(key)), schema.InoOfKey(key)+1
+		return len(inos) < limit
+	})
+	return inos
+}
+
 // StepRecords is about the number of records that an EntryWork changes, which takes a few
 // milliseconds.
 const StepRecords = 256

@@ -70,7 +70,8 @@ func (s *Switch) honors(n *schema.Inode, h *schema.FormerHandle) bool {
 		exported && (x.Since <= p.Index || x.Root == n.Ino) && (n.Type != schema.TypeFile || s.tx.State.Losses == p.Losses)
 }
 
-// Translate returns the handle that one of the predecessor's stands for.
+// Translate returns the handle that one of the predecessor's stands for, and whether that is
+// still valid. It returns the zero value for a handle that is not recorded.
 func (s *Switch) Translate(old []byte) (h schema.Handle, ok bool) {
 	if !s.Predecessor.In(predecessor.Grace, predecessor.Switched) || len(old) > predecessor.MaxHandleBytes {
 		return h, false
@@ -93,8 +94,8 @@ func (s *Switch) Translate(old []byte) (h schema.Handle, ok bool) {
 			continue
 		}
 		for f := range n.Former.Handles() {
-			if f.Bytes == string(old) && s.honors(n, &f) {
-				h, ok = schema.Handle{Export: f.Export, Ino: ino, Gen: s.tx.Generation(n), Via: f.Via}, true
+			if f.Bytes == string(old) {
+				h, ok = schema.Handle{Export: f.Export, Ino: ino, Gen: s.tx.Generation(n), Via: f.Via}, s.honors(n, &f)
 			}
 		}
 	}
@@ -147,18 +148,13 @@ func (s *Switch) Via(from uint16, n *schema.Inode) uint16 {
 
 // DropHandles does a step of JobRetire, and reports whether it was the last.
 func (s *Switch) DropHandles(at *JobPosition, budget int) (done bool) {
-	var inos []schema.Ino
-	s.tx.Records.Scan(schema.InodeKey(at.Ino), []byte{schema.PrefixInode + 1}, func(key, _ []byte) bool {
-		inos = append(inos, schema.InoOfKey(key))
-		return len(inos) < budget
-	})
+	inos := s.tx.Jobs.Page(schema.PrefixInode, at, budget)
 	for _, ino := range inos {
 		if n, errno := s.tx.Record(ino); errno == nfsstatus.OK && n.Former != n.Former.Bare() {
 			n = new(*n)
 			n.Former = n.Former.Bare()
 			s.tx.ChangeQuietly(n)
 		}
-		at.Ino = ino + 1
 	}
 	return len(inos) < budget
 }
