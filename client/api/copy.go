@@ -28,6 +28,8 @@ type CopyResult struct {
 	// Versions are the versions of NFS that were used, and Lease is the old server's lease time.
 	Versions []string      `json:"versions"`
 	Lease    time.Duration `json:"lease_ns,omitempty"`
+	// Source is the address from which the leader has reached the old server.
+	Source netip.Addr `json:"source,omitzero"`
 	// Mounts are the clients that the old server lists as having mounted it with NFSv3.
 	Mounts []netip.Addr  `json:"mounts,omitempty"`
 	Took   time.Duration `json:"took_ns"`

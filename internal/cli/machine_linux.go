@@ -47,8 +47,8 @@ func (m *machine) localOnly(commands ...*cobra.Command) []*cobra.Command {
 	for _, c := range commands {
 		run := c.RunE
 		c.RunE = func(cmd *cobra.Command, args []string) error {
-			if m.o.node != "" || m.o.cert != "" {
-				return usagef("`%s` works on the machine that it runs on: run it there, without --node and --cert", cmd.CommandPath())
+			if err := m.refuseRemote(cmd); err != nil && cmd.Annotations[decidesRemote] == "" {
+				return err
 			}
 			err := run(cmd, args)
 			if refused, ok := errors.AsType[*cluster.Error](err); ok && refused.Code == cluster.CodeInvalid {
@@ -58,6 +58,16 @@ func (m *machine) localOnly(commands ...*cobra.Command) []*cobra.Command {
 		}
 	}
 	return commands
+}
+
+// decidesRemote is the annotation of a command that calls refuseRemote itself where it must.
+const decidesRemote = "decides-remote"
+
+func (m *machine) refuseRemote(cmd *cobra.Command) error {
+	if m.o.node != "" || m.o.cert != "" {
+		return usagef("`%s` works on the machine that it runs on: run it there, without --node and --cert", cmd.CommandPath())
+	}
+	return nil
 }
 
 // internalClient returns a client for the internal API of the local node. It is for commands that

@@ -33,6 +33,8 @@ type switchReport struct {
 	Findings []api.Finding `json:"findings"`
 	// Files describes the directories that are mounted on this machine, by volume name.
 	Files map[string]*adopt.Survey `json:"files"`
+	// Copies describes the last pass of each volume that is a copy.
+	Copies map[string]*api.CopyResult `json:"copies,omitempty"`
 	// Clients lists the machines that are connected to the old server.
 	Clients []netip.Addr `json:"clients,omitempty"`
 	// OutageSeconds estimates how long the command takes. It omits directories that are not in

@@ -9,11 +9,13 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
 )
 
-// TestSwitchCopy copies from another volume, whose handles cannot be kept, across a failover.
+// TestSwitchCopy copies from another volume, whose handles cannot be kept, across a failover,
+// and then switches.
 func TestSwitchCopy(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		f := newFleet(t, "abw")
@@ -48,5 +50,43 @@ func TestSwitchCopy(t *testing.T) {
 		if f.must("a", &res, "switch", "copy", "-f", file); res["main"].Changed != 2 || res["main"].WrittenBytes != 3 {
 			t.Errorf("%+v", res)
 		}
+
+		a := f.on("a")
+		f.machines["a"].Machine.Install("sh")
+		cut := func(code int, block, stop string) string {
+			return a(code, "switch", "-f", file, "--yes", "--block", block, "--stop", stop)
+		}
+		mentions(t, a(ExitAttention, "switch", "-f", file, "--dry-run"), "mount again", "They will wait for about")
+		mentions(t, a(ExitUsage, "switch", "-f", file, "--yes"), "--block")
+
+		// A client that gets past the block.
+		stop, writing := make(chan struct{}), sync.WaitGroup{}
+		writing.Go(func() {
+			for i := 0; !wait.Ended(stop); i++ {
+				f.MustWrite(old, "new", fmt.Append(nil, i%10, "ew"))
+			}
+		})
+		mentions(t, cut(ExitFailed, "true", "true"), "still in use", "/data/new", "CLIENTS MAY BE WAITING")
+		close(stop)
+		writing.Wait()
+
+		// The old server is used after the verification, because it has failed to stop.
+		mentions(t, cut(ExitFailed, "true", "false"), "verifying")
+		f.MustWrite(old, "new", []byte("last"))
+		mentions(t, cut(ExitOK, "echo 10.0.0.200:700", "true"), "making the last pass", "10.0.0.200", "the switch is complete")
+		mentions(t, a(ExitFailed, "switch", "copy", "-f", file), "has its address")
+		a(ExitOK, "switch", "undo", "--start", "true")
+		f.MustWrite(old, "later", []byte("later"))
+		cut(ExitOK, "true", "true")
+		cut(ExitOK, "false", "false")
+
+		copied := mount("10.0.0.101:2049")
+		for i := range 12 {
+			f.MustRead(copied, fmt.Sprint(i), content(i))
+		}
+		f.MustRead(copied, "new", []byte("last"))
+		f.MustRead(copied, "later", []byte("later"))
+		f.MustWrite(copied, "own", nil)
+		mentions(t, a(ExitFailed, "switch", "undo", "--start", "true"), "cannot be undone")
 	})
 }

@@ -5,9 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"holdfast/client/api"
@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/cli/knfsd"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
+	"holdfast/internal/wire/predecessor"
 )
 
 // cutover is the journal of a switch in which the clients stay mounted. Each step can be repeated,
@@ -30,6 +31,8 @@ type cutover struct {
 	// Volumes and Groups are what the switch sets up.
 	Volumes []cutoverVolume `json:"volumes,omitempty"`
 	Groups  []string        `json:"groups,omitempty"`
+	// Copy means that the volumes are copies of the old server's exports.
+	Copy bool `json:"copy,omitempty"`
 	// Adopting is set while the files may not be in their directories.
 	Adopting bool `json:"adopting,omitempty"`
 
@@ -40,6 +43,8 @@ type cutoverVolume struct {
 	Spec config.VolumeSpec `json:"spec"`
 	// Old is how the kernel's server knows the files that the volume adopts, or nil.
 	Old *knfsd.Identity `json:"old,omitempty"`
+	// State is what the clients held when the copy was verified. It is nil for any other volume.
+	State *predecessor.State `json:"state,omitempty"`
 }
 
 type cutoverStage string
@@ -141,14 +146,8 @@ func (s *switchover) resume() error {
 // begin asks for confirmation, and starts the journal of the cutover that check has planned.
 func (s *switchover) begin() error {
 	if !s.yes {
-		word, ok, err := s.o.prompt(s.cmd.Context(), s.planText()+" Type yes to continue: ")
-		switch {
-		case err != nil:
+		if err := s.confirm(s.planText(), "--yes"); err != nil {
 			return err
-		case !ok:
-			return usagef("%s To confirm, add --yes", s.planText())
-		case !strings.EqualFold(word, "yes"):
-			return usagef("not confirmed: nothing was changed")
 		}
 	}
 	c := &s.cut
@@ -186,22 +185,14 @@ func (s *switchover) cutOver() error {
 
 // hold starts the pause. It keeps the clients from the old server, and records what they hold.
 func (s *switchover) hold() error {
-	c, ctx := &s.cut, s.cmd.Context()
+	c := &s.cut
 	if err := s.recall(); err != nil {
 		return err
 	}
-	s.step("holding the clients back")
 	began := time.Now()
-	drained, err := c.Gate.Close(ctx)
+	held, err := s.closeGate()
 	if err != nil {
 		return err
-	}
-	if !drained {
-		s.o.warn([]string{"the old server could not deliver all its replies, so a program that was creating, removing or renaming a file may get an error"})
-	}
-	held, err := knfsd.ReadHoldings(ctx)
-	if err != nil {
-		return fmt.Errorf("read what the old server's clients hold: %w", err)
 	}
 	for _, v := range c.Volumes {
 		if v.Old != nil {
@@ -210,6 +201,23 @@ func (s *switchover) hold() error {
 		}
 	}
 	return c.advance(stageHeld)
+}
+
+// closeGate keeps the clients from this machine's old server, and returns what they hold.
+func (s *switchover) closeGate() (*knfsd.Holdings, error) {
+	s.step("holding the clients back")
+	drained, err := s.cut.Gate.Close(s.cmd.Context())
+	if err != nil {
+		return nil, err
+	}
+	if !drained {
+		s.o.warn([]string{"the old server could not deliver all its replies, so a program that was creating, removing or renaming a file may get an error"})
+	}
+	held, err := knfsd.ReadHoldings(s.cmd.Context())
+	if err != nil {
+		return nil, fmt.Errorf("read what the old server's clients hold: %w", err)
+	}
+	return held, nil
 }
 
 // recall has the old server take back its delegations, so that it learns of the opens and locks
@@ -251,11 +259,14 @@ func (s *switchover) recall() error {
 }
 
 // shell runs a command of the administrator's.
-func (s *switchover) shell(what, command string) error {
+func (s *switchover) shell(what, command string) error { return s.shellTo(s.o.errOut, what, command) }
+
+// shellTo is like shell, but sends the standard output to out.
+func (s *switchover) shellTo(out io.Writer, what, command string) error {
 	s.step("%s: %s", what, command)
 	_, err := withProgress(s.cmd.Context(), s.o, what, func(ctx context.Context) (bool, error) {
 		cmd := platform.Command(ctx, "sh", "-ec", command)
-		cmd.Stdout, cmd.Stderr, cmd.WaitDelay = s.o.errOut, s.o.errOut, time.Second
+		cmd.Stdout, cmd.Stderr, cmd.WaitDelay = out, s.o.errOut, time.Second
 		return true, cmd.Run()
 	})
 	if err != nil {

@@ -52,7 +52,7 @@ func (s *switchover) checkKernelServer() {
 		for _, path := range slices.Sorted(maps.Keys(old.Lost)) {
 			s.loses(path, "They cannot be kept: "+old.Lost[path]+".", "")
 		}
-		c.Volumes = append(c.Volumes, cutoverVolume{*v, old})
+		c.Volumes = append(c.Volumes, cutoverVolume{Spec: *v, Old: old})
 	}
 	if len(c.Volumes) == 0 {
 		return

@@ -38,7 +38,12 @@ the old server and cluster manager, starts the failover groups, and turns each d
 file names with ` + "`adopt`" + ` into its volume. Nothing is copied. The clients stay mounted and reclaim their
 locks. If the command is interrupted, they keep waiting: run it again.
 
-The clients of any other server, or of one that has already stopped, must mount again.
+A volume with ` + "`copy_from`" + ` takes over from any server, whose files ` + "`holdfast switch copy`" + ` has copied. The
+command holds the clients back, makes the last pass, verifies it, has the old server stopped, and takes
+its address. Run it on the old server if that is the kernel's, if need be with --node and --cert.
+Otherwise it tells you what to do when, or runs --block and --stop.
+
+In all other cases, the clients must mount again.
 
 The way back is ` + "`holdfast switch undo`" + ` until a client has written, and then ` + "`holdfast volume release`" + `.
 
@@ -49,16 +54,23 @@ report lists only steps to do, and 3 if it has a problem, a warning, or somethin
   holdfast switch -f cluster.yaml --dry-run
   holdfast switch -f cluster.yaml
   holdfast switch -f cluster.yaml --yes --stop 'systemctl disable --now nfs-server; ip address del 10.0.0.50/24 dev eth0'`,
-		Args: cobra.NoArgs,
+		Args:        cobra.NoArgs,
+		Annotations: map[string]string{decidesRemote: "yes"},
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if s.file, err = m.o.readSpec(file); err != nil {
+				return err
+			}
+			s.cmd = cmd
+			defer s.cut.close()
+			if len(s.copied()) > 0 {
+				return s.switchCopies(dryRun)
+			}
+			if err := m.refuseRemote(cmd); err != nil {
 				return err
 			}
 			if os.Geteuid() != 0 && len(s.file.spec.Groups) > 0 {
 				return errors.New("only root can examine the storage and services of failover groups: run this as root")
 			}
-			s.cmd = cmd
-			defer s.cut.close()
 			if dryRun {
 				return s.dryRun()
 			}
@@ -71,6 +83,7 @@ report lists only steps to do, and 3 if it has a problem, a warning, or somethin
 	cmd.Flags().BoolVar(&s.lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve, such as file capabilities")
 	cmd.Flags().BoolVar(&s.force, "force", false, "proceed although the checks of the machines found problems, or a directory is empty")
 	cmd.Flags().StringVar(&s.stop, "stop", "", "the shell `command` that stops the old server and its cluster manager permanently, and removes its address (default: systemctl disable --now, with their units)")
+	cmd.Flags().StringVar(&s.block, "block", "", "for a copy, the shell `command` that makes the old server drop the packets of all clients but the nodes; it may print their connections as ADDRESS:PORT")
 	cmd.Flags().BoolVar(&s.yes, "yes", false, "stop the old server without asking")
 	cmd.AddCommand(m.localOnly(newSwitchUndo(m))...)
 	return cmd
@@ -82,7 +95,7 @@ type switchover struct {
 	cmd          *cobra.Command
 	file         specFile
 	lossy, force bool
-	stop         string
+	stop, block  string
 	yes          bool
 
 	// node is the name of this machine's node, and plan compares the file with its cluster. Both

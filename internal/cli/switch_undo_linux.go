@@ -34,13 +34,15 @@ func newSwitchUndo(m *machine) *cobra.Command {
 		Long: `Undo a switch in which the clients stayed mounted, whether it is complete or not. Run this as root on
 the machine that ran the switch. It holds the clients back, puts the files back, deletes the volumes
 and failover groups that the switch has created, and starts the old server. Mounts and locks continue.
+A volume that is a copy only loses its address, and can be switched again.
 
 This works until a client has changed a file. After that, use ` + "`holdfast volume release`" + `, and mount again.
 If the command is interrupted, run it again.
 
 Exit code: 0 if the old server has its clients, 1 otherwise.`,
-		Example: "  holdfast switch undo\n  holdfast switch undo --start 'ip address add 10.0.0.50/24 dev eth0; systemctl start nfs-server'",
-		Args:    cobra.NoArgs,
+		Example:     "  holdfast switch undo\n  holdfast switch undo --start 'ip address add 10.0.0.50/24 dev eth0; systemctl start nfs-server'",
+		Args:        cobra.NoArgs,
+		Annotations: map[string]string{decidesRemote: "yes"},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s := &switchover{o: m.o, cmd: cmd}
 			defer s.cut.close()
@@ -48,6 +50,9 @@ Exit code: 0 if the old server has its clients, 1 otherwise.`,
 				if err := s.cut.open(m.o.dataDir()); err != nil {
 					return err
 				}
+			}
+			if err := m.refuseRemote(cmd); err != nil && !s.cut.Copy {
+				return err
 			}
 			if s.cut.in("") {
 				return errors.New("this machine has no switch to undo: run this as root where `holdfast switch` has stopped the old server")
@@ -76,6 +81,9 @@ func (s *switchover) warnOfGate(advice string) {
 
 func (s *switchover) undo() error {
 	c := &s.cut
+	if c.Copy {
+		return s.undoCopies()
+	}
 	if c.in(stageHolding) {
 		return c.end()
 	}
@@ -340,10 +348,12 @@ func (s *switchover) startOld() error {
 // notifyLockHolders makes the clients of NFSv3 reclaim their locks, which a start of the kernel's
 // server does not.
 func (s *switchover) notifyLockHolders(c *cutover) {
-	if c.Volumes[0].Old == nil {
+	state, from := c.Volumes[0].State, c.serverAddrs()
+	if old := c.Volumes[0].Old; old != nil {
+		state = &old.Server.State
+	} else if state == nil {
 		return
 	}
-	state, from := &c.Volumes[0].Old.Server.State, c.serverAddrs()
 	names := slices.Clone(state.StatdNames)
 	for _, a := range from {
 		names = append(names, a.String())

@@ -53,3 +53,26 @@ mount -t nfs -o vers=3,nolock,proto=tcp,port=2050,mountport=2050 %s:/data /mnt/n
 		}
 	}
 }
+
+// TestCopyPause times the pause of a client after a copy of 100,000 files. Another program keeps
+// changing 1,000 of them, so that the last pass has to copy those that it has got to.
+func TestCopyPause(t *testing.T) {
+	for _, server := range []string{"knfsd", "ganesha"} {
+		t.Run(server, func(t *testing.T) {
+			l := ForTest(t)
+			s := newCopySite(t, l, server, mkfsExt4, manyFiles(1000, 1000)+"; sync", "/mnt/data")
+			client := startGuests(t, l, 1)()[0]
+			s.copy()
+			sh(t, client, "mount -t nfs -o vers=4.2 "+clusterAddr+`:/mnt/data /mnt
+(while :; do sync /mnt/d0/f0; echo >>/mnt/d0/f0; cut -d' ' -f1 /proc/uptime >>/tmp/times; sleep .1; done) >/tmp/errors 2>&1 &
+python3 -c 'import os
+files = [os.open(f"/mnt/d{d}/f1", os.O_WRONLY | os.O_SYNC) for d in range(1000)]
+open("/tmp/ready", "w")
+while True:
+	for f in files: os.write(f, b"x")' >>/tmp/errors 2>&1 &
+until [ -e /tmp/ready ]; do sleep .2; done`)
+			t.Log(s.switcher()(`(switch) 2>&1 | while read -r line; do echo "$(date +%T.%1N) $line"; done`))
+			t.Log("the longest wait of the client, in seconds: " + sh(t, client, `sleep 3; cat /tmp/errors; awk 'NR > 1 && $1-t > max { max = $1-t } { t = $1 } END { print max }' /tmp/times`))
+		})
+	}
+}

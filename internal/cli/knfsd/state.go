@@ -210,6 +210,21 @@ func (h *Holdings) State(device string) predecessor.State {
 	return s
 }
 
+// StateOf is like State for the file systems of some directories.
+func (h *Holdings) StateOf(dirs []string) (s predecessor.State, _ error) {
+	seen := map[string]bool{}
+	for _, dir := range dirs {
+		var id Identity
+		if err := id.findMounts(dir); err != nil {
+			return s, err
+		}
+		if !seen[id.Device] {
+			seen[id.Device], s.Claims = true, append(s.Claims, h.claims[id.Device]...)
+		}
+	}
+	return (&Holdings{state: h.state, claims: map[string][]predecessor.Claim{"": s.Claims}}).State(""), nil
+}
+
 // Delegated returns the inode numbers of the files on a device that clients have delegations for.
 func (h *Holdings) Delegated(device string) map[uint64]bool {
 	numbers := map[uint64]bool{}

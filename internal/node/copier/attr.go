@@ -21,6 +21,9 @@ const (
 	lostACL
 	narrowedACL
 	hiddenACL
+	// These are only warnings, because the predecessor's clients have not seen them either.
+	unshownACL
+	unshownXattrs
 
 	// Each pass tries these again, since an administrator may have helped.
 	curable = lostOwner | lostXattrs | lostACL
@@ -39,6 +42,12 @@ func (t *tree) report(path string, losses uint64) {
 		if losses>>i&1 != 0 {
 			t.problem(path, reason)
 		}
+	}
+	if path == t.path && losses&unshownACL != 0 {
+		t.warn("the old server shows no ACLs in %s. If its disk has any, their files get only the mode, whose bits for the group may allow more", path)
+	}
+	if path == t.path && losses&unshownXattrs != 0 {
+		t.warn("the old server shows no extended attributes in %s, so any that its disk has are not copied", path)
 	}
 }
 
@@ -119,6 +128,8 @@ func (t *tree) extras(ctx context.Context, f *file, v3 nfsclient.Handle, a *tran
 	}
 	if x.XattrsLost {
 		losses = lostXattrs
+	} else if isDir && t.ways[0].v4 && !x.HasXattrs {
+		losses = unshownXattrs
 	}
 	access, defaults, loss := t.fromNFS4(ctx, x.ACEs, a.Mode, isDir)
 	// NFSv4 shows only a translation of a POSIX ACL, and NFSACL only the mode of a native one.
@@ -139,7 +150,7 @@ func (t *tree) extras(ctx context.Context, f *file, v3 nfsclient.Handle, a *tran
 	case !t.ways[0].v4 && !posix.HasACL:
 		loss = hiddenACL
 	case !x.HasACL && !posix.HasACL:
-		t.warn("the old server shows no ACLs in %s, so any that its disk has are not copied", t.path)
+		loss |= unshownACL
 	}
 	if a.DefaultACL = defaults; access != "" {
 		a.Mode = a.Mode&^0o777 | access.Mode()

@@ -155,7 +155,8 @@ func (c Config) run(ctx context.Context, q api.CopyRequest, m mode) (api.CopyRes
 		return p.res, api.Errorf(http.StatusBadGateway, "the old server %s cannot be read: %v. It must be running, and accept connections from all data nodes", q.From, err)
 	}
 	defer p.old.Close()
-	p.server.Scope, p.res.Versions, p.res.Lease, p.res.Mounts = p.old.Scope, p.old.Versions, p.old.Lease, p.old.Mounts
+	p.server.Scope, p.res.Versions, p.res.Lease = p.old.Scope, p.old.Versions, p.old.Lease
+	p.res.Source, p.res.Mounts = p.old.Source, p.old.Mounts
 	trees, err := p.survey(ctx, q.Strict)
 	if err == nil { // this also waits for the entries of an interrupted pass
 		err = p.record(ctx)

@@ -225,9 +225,9 @@ func TestChangeWithinOneTick(t *testing.T) {
 		w.tick = time.Second
 		n := w.put("/srv/f", []byte("old"))
 		w.pass()
-		was := n.Attr
+		was := n.Ctime
 		n.data = []byte("new")
-		if w.touch(n); n.Attr != was {
+		if w.touch(n); n.Ctime != was {
 			t.Fatal("the tick has passed")
 		}
 		time.Sleep(time.Hour)

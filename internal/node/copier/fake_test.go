@@ -364,6 +364,7 @@ func (r reader) ReadAt(_ context.Context, h nfsclient.Handle, p []byte, off uint
 		if n.denied {
 			return refusal(nfsstatus.ErrAccess)
 		}
+		n.Change++ // as on XFS
 		count = copy(p, n.data[min(off, uint64(len(n.data))):])
 		return nil
 	})
@@ -388,7 +389,7 @@ func (r reader) NextData(_ context.Context, h nfsclient.Handle, off uint64) (at 
 
 func (r reader) Extras(_ context.Context, h nfsclient.Handle, xattrs bool) (x nfsclient.Extras, err error) {
 	err = r.with(h, func(_ string, n *node) error {
-		if x.HasACL = true; r.version == 3 {
+		if x.HasACL, x.HasXattrs = true, r.version == 4; r.version == 3 {
 			x.POSIX, x.Default = n.extras.POSIX, n.extras.Default
 		} else if x.ACEs = n.extras.ACEs; xattrs {
 			x.Xattrs = n.extras.Xattrs

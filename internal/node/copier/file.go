@@ -51,10 +51,11 @@ func stampOf(n *schema.Inode) (s stamp) {
 	return s
 }
 
-// versionOf returns a digest of the attributes that show a change.
+// versionOf returns a digest of the attributes that show a change. The change attribute is not
+// among them, because XFS raises it whenever a file is read or flushed.
 func versionOf(a *nfsclient.Attr) uint64 {
 	b := make([]byte, 0, 64)
-	for _, v := range [...]uint64{uint64(a.Ctime), uint64(a.Mtime), a.Change, a.Size, uint64(a.Mode), uint64(a.UID), uint64(a.GID)} {
+	for _, v := range [...]uint64{uint64(a.Ctime), uint64(a.Mtime), a.Size, uint64(a.Mode), uint64(a.UID), uint64(a.GID)} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
 	h := fnv.New64a()

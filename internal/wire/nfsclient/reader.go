@@ -44,8 +44,9 @@ type Extras struct {
 	ACEs           []ACE
 	POSIX, Default []POSIXEntry
 	Xattrs         map[string][]byte
-	// XattrsLost means that some could not be read, or that there are too many.
-	XattrsLost bool
+	// HasXattrs reports whether the server tells them. XattrsLost means that some could not be
+	// read, or that there are too many.
+	HasXattrs, XattrsLost bool
 }
 
 // ACE is nfsace4 (RFC 8881 section 6.2.1).
@@ -67,6 +68,8 @@ type Server struct {
 	Lease time.Duration
 	// Mounts are the addresses that the MOUNT program lists, which it does not vouch for.
 	Mounts []netip.Addr
+	// Source is the address from which this machine reaches the server.
+	Source netip.Addr
 	// Close ends the session and the connections.
 	Close func()
 }
@@ -84,7 +87,8 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 			f()
 		}
 	}}
-	_, err := callAlone(ctx, &cfg, cfg.Address, rpc.ProgNFS, 3, 0, nil)
+	var err error
+	_, s.Source, err = callAlone(ctx, &cfg, cfg.Address, rpc.ProgNFS, 3, 0, nil)
 	if err != nil && !isRefusal(err) {
 		return nil, err
 	}
@@ -94,8 +98,8 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 			v := &V3{transport: newTransport(ctx, cfg, cfg.Address), mountd: newTransport(ctx, cfg, mountd), slots: make(chan struct{}, cfg.Slots)}
 			s.V3, s.Versions, closers = &reader3{V3: v}, []string{"3"}, append(closers, v.close, v.mountd.close)
 			const dump = 2
-			res, _ := callAlone(ctx, &cfg, mountd, rpc.ProgMount, mountVersion, dump, nil)
-			s.Mounts = decodeMounts(xdr.NewDecoder(res))
+			res, _, _ := callAlone(ctx, &cfg, mountd, rpc.ProgMount, mountVersion, dump, nil)
+			s.Mounts = slices.DeleteFunc(decodeMounts(xdr.NewDecoder(res)), func(a netip.Addr) bool { return a == s.Source })
 		}
 	}
 	cfg.Export = "/"
@@ -144,24 +148,23 @@ func isRefusal(err error) bool {
 }
 
 // callAlone makes one attempt at a call, on a connection of its own.
-func callAlone(ctx context.Context, cfg *Config, address string, prog, vers, proc uint32, args []byte) ([]byte, error) {
+func callAlone(ctx context.Context, cfg *Config, address string, prog, vers, proc uint32, args []byte) (results []byte, source netip.Addr, err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	conn, err := rpc.DialReserved(ctx, cfg.From, address, rpc.ConnConfig{Log: cfg.Log, MaxRecord: 4 << 20})
 	if err != nil {
-		return nil, err
+		return nil, source, err
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- conn.Run() }()
-	defer func() { conn.Close(); <-ended }()
-	return conn.Call(ctx, prog, vers, proc, cfg.Auth, args)
+	defer conn.Go()()
+	results, err = conn.Call(ctx, prog, vers, proc, cfg.Auth, args)
+	return results, conn.LocalAddr().Addr().Unmap(), err
 }
 
 // findMountd returns the address of the MOUNT program. It tries the port of NFS first, because the
 // portmapper knows only one server of its machine.
 func findMountd(ctx context.Context, cfg *Config) (string, error) {
 	answers := func(address string) bool {
-		_, err := callAlone(ctx, cfg, address, rpc.ProgMount, mountVersion, 0, nil)
+		_, _, err := callAlone(ctx, cfg, address, rpc.ProgMount, mountVersion, 0, nil)
 		return err == nil
 	}
 	if answers(cfg.Address) {
@@ -174,7 +177,7 @@ func findMountd(ctx context.Context, cfg *Config) (string, error) {
 		e.Uint32(word)
 	}
 	port := uint32(usualPort)
-	if res, err := callAlone(ctx, cfg, net.JoinHostPort(host, "111"), rpc.ProgPortmap, 2, getPort, e.Bytes()); err == nil {
+	if res, _, err := callAlone(ctx, cfg, net.JoinHostPort(host, "111"), rpc.ProgPortmap, 2, getPort, e.Bytes()); err == nil {
 		port = xdr.NewDecoder(res).Uint32()
 	}
 	if address := net.JoinHostPort(host, strconv.Itoa(int(port))); port != 0 && answers(address) {
@@ -340,16 +343,17 @@ func (v *reader4) Extras(ctx context.Context, h Handle, xattrs bool) (x Extras, 
 			r.expect(opPutFH, opGetAttr)
 			got := decodeBitmap(r.Decoder)
 			values := xdr.NewDecoder(r.Opaque(1 << 20))
-			if x.HasACL = len(got) > 0 && got[0] == 1<<attrACL; x.HasACL {
+			if len(got) > 0 && got[0] == 1<<attrACL {
 				if x.ACEs = decodeACEs(values); values.Err() != nil {
 					r.Fail(values.Err())
 				}
+				x.HasACL = x.ACEs != nil // NFS-Ganesha sends an empty one if it cannot tell
 			}
 			if !more {
 				return
 			}
 			if r.expect(opListXattrs); r.Err() == nil {
-				cookie = r.Uint64()
+				cookie, x.HasXattrs = r.Uint64(), true
 				count := r.Count(xattrListBytes, 4)
 				for range count {
 					names = append(names, r.String(maxOpaqueLimit))

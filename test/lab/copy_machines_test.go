@@ -1,4 +1,4 @@
-//go:build clients || scale
+//go:build switch || scale
 
 package lab
 
@@ -34,8 +34,8 @@ for d in $exports; do exportfs -i -o rw,no_root_squash,no_subtree_check 10.94.0.
 chroot /tmp/root rpc.mountd -p 20048
 echo 10 >/proc/sys/fs/nfs/nlm_grace_period; rpc.nfsd --grace-time 10 --lease-time 20 16
 until grep -q Y /proc/fs/nfsd/v4_end_grace; do sleep .2; done`,
-	"ganesha": `mkdir /mnt/recovery; rpcbind
-{ echo 'NFS_CORE_PARAM { Protocols = 3, 4; MNT_Port = 20048; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; }
+	"ganesha": `mkdir /mnt/recovery; mount -t tmpfs none /var/lib/nfs; mkdir /var/lib/nfs/sm /var/lib/nfs/sm.bak; rpcbind; rpc.statd --no-notify
+{ echo 'NFS_CORE_PARAM { Protocols = 3, 4; MNT_Port = 20048; Enable_RQUOTA = false; Enable_UDP = false; }
 NFSV4 { Graceless = true; RecoveryRoot = /mnt/recovery; Only_Numeric_Owners = true; Lease_Lifetime = 20; }
 NFS_KRB5 { Active_krb5 = false; }'
 id=0; for d in $exports; do
@@ -90,4 +90,33 @@ func (s *copySite) copy() api.CopyResult {
 	mustAll(s.t, err, json.Unmarshal([]byte(out), &res))
 	s.t.Logf("%+v", res[clusterVolume])
 	return res[clusterVolume]
+}
+
+// The commands that stop and start the kernel's server of a copySite.
+const (
+	stopCopied  = "ip address del " + clusterAddr + "/24 dev vec0 || true; rpc.nfsd 0"
+	startCopied = "rpc.nfsd --grace-time 20 --lease-time 20 16; ip address replace " + clusterAddr + "/24 dev vec0"
+)
+
+// switcher returns a function that runs a script in which $H is holdfast, and `switch` the command
+// that takes over. It runs on the old server, which is no node.
+func (s *copySite) switcher() func(script string) string {
+	first, binary := s.c.Nodes[0], s.c.options.Binary
+	if s.old.Guest() != nil {
+		cert := filepath.Join(s.lab.Dir, "admin.pem")
+		_, err := first.Holdfast(s.t.Context(), "cert", "create", "admin", "--out", cert)
+		mustAll(s.t, err)
+		return func(script string) string {
+			s.t.Helper()
+			return s.on(s.old, fmt.Sprintf("export HOLDFAST_DATA=/run/holdfast; H='%s --node %s --cert %s'\nswitch() { exec $H switch -f %s --yes --stop '%s'; }\n%s",
+				binary, first.Addr, cert, s.file, stopCopied, script))
+		}
+	}
+	// The nodes have the addresses below 10.94.0.50, and the clients those above.
+	block := `nft 'add table ip t; add chain ip t c { type filter hook input priority 0; }; add rule ip t c ip saddr 10.94.0.50-10.94.0.99 drop'; sleep 1; ss -Htn sport 2049`
+	stop := "ip address del " + clusterAddr + "/24 dev eth0 || true"
+	return func(script string) string {
+		s.t.Helper()
+		return s.on(s.old, fmt.Sprintf("H='%s --data %s'\nswitch() { exec $H switch -f %s --yes --block \"%s\" --stop '%s'; }\n%s", binary, first.Data, s.file, block, stop, script))
+	}
 }
