@@ -340,6 +340,12 @@ func (s *switchover) startOld() error {
 	if err := c.end(); err != nil {
 		return err
 	}
+	for _, a := range old.serverAddrs() {
+		// Clients that still send to another machine would miss the grace period.
+		if err := address.Announce(a); err != nil {
+			s.o.warn([]string{"clients may need a minute to find the old server, and lose their locks: " + err.Error()})
+		}
+	}
 	old.Gate.Wake(s.cmd.Context())
 	s.notifyLockHolders(&old)
 	return nil

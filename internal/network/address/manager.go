@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -225,15 +226,27 @@ func (m *Manager) stopLocked() {
 }
 
 // announce notifies the neighbors of the address's new location.
-func (m *Manager) announce(d device) error {
+func (m *Manager) announce(d device) error { return announce(m.host.net, d, m.cfg.Prefix.Addr()) }
+
+// Announce notifies the neighbors of an address that another program has added to this machine. It
+// does nothing if the machine does not have the address.
+func Announce(ip netip.Addr) error {
+	k := &kernel{}
+	links, err := k.interfaces()
+	for _, l := range links {
+		if slices.ContainsFunc(l.networks, func(p netip.Prefix) bool { return p.Addr() == ip }) {
+			err = announce(k, device{index: l.index, name: l.name, mac: l.mac}, ip)
+		}
+	}
+	return errors.Join(err, k.Close())
+}
+
+func announce(n network, d device, ip netip.Addr) error {
 	if len(d.mac) == 0 {
 		return nil // no neighbors
 	}
-	ip := m.cfg.Prefix.Addr()
 	if ip.Is6() {
-		return m.host.net.send(d, advertisementFrame(d.mac, ip))
+		return n.send(d, advertisementFrame(d.mac, ip))
 	}
-	return errors.Join(
-		m.host.net.send(d, arpFrame(d.mac, ip, arpRequest)),
-		m.host.net.send(d, arpFrame(d.mac, ip, arpReply)))
+	return errors.Join(n.send(d, arpFrame(d.mac, ip, arpRequest)), n.send(d, arpFrame(d.mac, ip, arpReply)))
 }

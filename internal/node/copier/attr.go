@@ -34,7 +34,7 @@ var lossReasons = [...]string{
 	"without some extended attributes, which are unreadable or too large",
 	"accessible only to its owner, because its ACL has unknown names or cannot be translated",
 	"its NFSv4 ACL became a POSIX ACL, which may allow less, and has no separate rights such as to delete",
-	"without any ACL that it may have, because the old server offers neither NFSv4 nor NFSACL",
+	"without any ACL that it may have, because the old server offers only NFSv3, and shows no ACLs",
 }
 
 func (t *tree) report(path string, losses uint64) {

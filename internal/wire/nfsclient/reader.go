@@ -39,7 +39,7 @@ type Reader interface {
 // Extras holds the attributes of a file that Attr does not.
 type Extras struct {
 	// HasACL reports whether the server tells ACLs with this version: ACEs with version 4, and
-	// POSIX and Default with version 3.
+	// POSIX and Default with version 3. NFS-Ganesha sends empty ones if it cannot tell.
 	HasACL         bool
 	ACEs           []ACE
 	POSIX, Default []POSIXEntry
@@ -248,7 +248,8 @@ func (v *reader3) Extras(ctx context.Context, h Handle, _ bool) (x Extras, err e
 	}, func(d *xdr.Decoder) {
 		decodePostAttr(d, new(Attr))
 		d.Uint32()
-		x = Extras{HasACL: true, POSIX: decodePOSIXACL(d), Default: decodePOSIXACL(d)}
+		x = Extras{POSIX: decodePOSIXACL(d), Default: decodePOSIXACL(d)}
+		x.HasACL = x.POSIX != nil
 	})
 	if isUnsupported(err) {
 		v.noACL.Store(!errors.Is(err, nfsstatus.ErrNotSupp)) // which is about one file system
@@ -347,7 +348,7 @@ func (v *reader4) Extras(ctx context.Context, h Handle, xattrs bool) (x Extras, 
 				if x.ACEs = decodeACEs(values); values.Err() != nil {
 					r.Fail(values.Err())
 				}
-				x.HasACL = x.ACEs != nil // NFS-Ganesha sends an empty one if it cannot tell
+				x.HasACL = x.ACEs != nil
 			}
 			if !more {
 				return
