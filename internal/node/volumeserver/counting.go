@@ -73,9 +73,7 @@ func (q *requests) count(r *request, reply []byte) {
 	if u.probe {
 		return
 	}
-	if r.Inherited && reply != nil && st == volume.OK && u.protocol <= metrics.NFS3 {
-		q.inheritance.served(r.Client.Addr().Unmap().WithZone(""), u.protocol == metrics.NFS3, u.at.Add(took))
-	}
+	q.inheritance.answered(r, reply != nil && st == volume.OK, u.at.Add(took))
 	load := r.load(st, len(reply))
 	load.Took = u.at.Sub(r.arrived) + took
 	if reply != nil {

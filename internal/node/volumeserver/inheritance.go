@@ -8,17 +8,20 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nlm"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/predecessor"
+	"holdfast/internal/wire/rpc"
 )
 
 const (
@@ -38,6 +41,9 @@ type inheritance struct {
 	*instance
 	available func() bool // whether clients can reach all addresses
 	wake      chan struct{}
+	// reached is set once a client's request has arrived since begin. Until then, the command that
+	// has switched may still be holding the clients back.
+	reached atomic.Bool
 
 	mu      sync.Mutex
 	since   time.Time
@@ -60,11 +66,19 @@ func (h *inheritance) applied() {
 func (h *inheritance) begin() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.reached.Store(false)
 	h.since, h.clients = time.Now(), map[netip.Addr]*formerClient{}
 }
 
-// served records a successful request on an old mount.
-func (h *inheritance) served(addr netip.Addr, v3 bool, at time.Time) {
+// answered records an NFS request, and whether it has succeeded.
+func (h *inheritance) answered(r *request, ok bool, at time.Time) {
+	if !h.reached.Load() && r.Call.Prog == rpc.ProgNFS {
+		h.reached.Store(true)
+	}
+	if !ok || !r.Inherited || r.Call.Prog != rpc.ProgNFS {
+		return
+	}
+	addr, v3 := r.Client.Addr().Unmap().WithZone(""), r.Call.Vers == nfs3.Version
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	c := h.clients[addr]
@@ -95,7 +109,10 @@ func (h *inheritance) run(ctx context.Context) {
 			if !h.IsServing() || !h.available() || p.Index == 0 {
 				continue
 			}
-			if open += graceCheck; p.Settled() || open > cmp.Or(time.Duration(p.GraceSeconds)*time.Second, defaultGrace) {
+			if h.reached.Load() {
+				open += graceCheck
+			}
+			if p.Settled() || open > cmp.Or(time.Duration(p.GraceSeconds)*time.Second, defaultGrace) {
 				if h.execCommand(ctx, dataset.Command{SetStage: predecessor.Switched}) == nil {
 					h.recordEvent("the grace period for the clients of " + p.Name + " has ended")
 				}
