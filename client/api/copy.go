@@ -54,7 +54,19 @@ type CopyResult struct {
 // CopyProblem is a reason why files differ from those on the old server.
 type CopyProblem struct {
 	Reason string `json:"reason"`
+	// Unread means that the files could not be read, so that their data is missing or out of date.
+	Unread bool   `json:"unread,omitempty"`
 	Count  uint64 `json:"count"`
 	// Paths has at most 1,000 of the files.
 	Paths []string `json:"paths"`
+}
+
+// Unread returns the number of files and directories that could not be read.
+func (r *CopyResult) Unread() (count uint64) {
+	for _, p := range r.Problems {
+		if p.Unread {
+			count += p.Count
+		}
+	}
+	return count
 }

@@ -94,7 +94,7 @@ func (s *switchover) checkCopies() error {
 		s.report.Copies[v.Name], pause, unread = &res, pause+2*res.Took, unread+res.ReadBytes
 		for _, p := range res.Problems {
 			s.found(findingFiles, "volume "+v.Name, api.FindingWarning, fmt.Sprintf("%s, such as %s: %s.", count(int(p.Count), "file", "files"), api.Printable(p.Paths[0]), p.Reason),
-				"`holdfast switch copy` lists them. To accept this, add --lossy.")
+				"`holdfast switch copy` lists them.")
 		}
 	}
 	s.planCopies(c)
@@ -155,19 +155,30 @@ func (s *switchover) planCopies(c *cutover) {
 	}
 }
 
-// pass makes a pass for a volume. It fails if something is lost that has not been accepted.
-func (s *switchover) pass(v *config.VolumeSpec, doing string) (*api.CopyResult, error) {
-	res, err := s.o.copyPass(s.cmd, v, doing, api.CopyRequest{Strict: true})
+// pass makes a pass for a volume. It fails if something is lost that has not been accepted. --force
+// accepts unread files, but only those that were known before the clients were held back.
+func (s *switchover) pass(v *cutoverVolume, doing string) (*api.CopyResult, error) {
+	res, err := s.o.copyPass(s.cmd, &v.Spec, doing, api.CopyRequest{Strict: true})
 	if err != nil {
 		return nil, err
 	}
-	if s.report.Copies[v.Name] = &res; len(res.Problems) == 0 || s.lossy {
+	if s.report.Copies[v.Spec.Name] = &res; !s.cut.in(stageHolding) {
+		v.Unread = res.Unread()
+	}
+	switch {
+	case res.Unread() > v.Unread:
+		err = errors.New("files have become unreadable since the clients were held back: the nodes must keep their access")
+	case res.Unread() > 0 && !s.force:
+		err = errors.New("the data of some files would be lost: remove the causes, or accept that with --force and --lossy")
+	case len(res.Problems) > 0 && !s.lossy:
+		err = errors.New("not everything can be carried over: remove the causes, or accept them with --lossy")
+	default:
 		return &res, nil
 	}
 	if !s.o.json() {
-		s.o.describeCopy(v.Name, &res)
+		s.o.listProblems(&res)
 	}
-	return nil, withCode(ExitAttention, errors.New("not everything can be carried over: remove the causes, or accept them with --lossy"))
+	return nil, withCode(ExitAttention, err)
 }
 
 // cutOverCopies takes the steps that have not been taken yet.
@@ -195,7 +206,7 @@ func (s *switchover) cutOverCopies() error {
 		}
 	case !ours:
 		return fmt.Errorf("the switch of volume %s is not complete: run this command with its file, or run `holdfast switch undo`", c.Volumes[0].Spec.Name)
-	case c.in(stageHeld):
+	case c.in(stageHeld, stageStopped):
 		if err := s.recheckCopies(); err != nil {
 			return err
 		}
@@ -220,6 +231,11 @@ func (s *switchover) cutOverCopies() error {
 			return err
 		}
 	}
+	for _, v := range volumes {
+		if res := s.report.Copies[v.Spec.Name]; res != nil && !s.o.json() {
+			s.o.listProblems(res)
+		}
+	}
 	s.cut.Volumes = c.Volumes
 	return s.awaitClients()
 }
@@ -234,7 +250,7 @@ func (s *switchover) beginCopies(volumes []cutoverVolume) error {
 		}
 		s.step("bringing volume %s up to date", v.Name)
 		for n := 1; ; n++ {
-			res, err := s.pass(v, "copying")
+			res, err := s.pass(&volumes[i], "copying")
 			if err != nil {
 				return err
 			}
@@ -276,30 +292,54 @@ func (s *switchover) confirm(text, flag string) error {
 	return nil
 }
 
-// recheckCopies goes back to the last pass if the old server has had clients since it was verified.
+// recheckCopies resumes a cutover whose copies were verified by an earlier run. If the old server
+// still answers, it may have had clients since, so the last pass is repeated.
 func (s *switchover) recheckCopies() error {
 	c := &s.cut
-	if c.Gate != nil && !knfsd.Closed() && knfsd.Running() {
-		return c.advance(stageHolding)
+	if slices.ContainsFunc(c.Volumes, func(v cutoverVolume) bool { was := s.existing.Volume(v.Spec.Name); return was == nil || !was.Parked() }) {
+		return s.awaitAddresses() // a volume has its clients already
+	}
+	if c.in(stageStopped) {
+		for _, v := range c.Volumes { // its grace period may have begun
+			if err := s.withdrawCopy(v.Spec.Name); err != nil {
+				return err
+			}
+		}
+		if err := c.advance(stageHeld); err != nil {
+			return err
+		}
 	}
 	for i := range c.Volumes {
 		v := &c.Volumes[i]
-		res, err := s.o.copyPass(s.cmd, &v.Spec, "comparing", api.CopyRequest{DryRun: true, Strict: true})
+		_, err := s.o.copyPass(s.cmd, &v.Spec, "asking the old server", api.CopyRequest{DryRun: true, Strict: true})
 		switch age := time.Since(time.Unix(0, v.State.Stopped)); {
-		case err == nil && res.Changed+res.Changing > 0:
+		case err == nil:
 			return c.advance(stageHolding)
-		case err != nil && api.HTTPStatus(err) != http.StatusBadGateway && api.HTTPStatus(err) != http.StatusConflict:
+		case api.HTTPStatus(err) != http.StatusBadGateway && api.HTTPStatus(err) != http.StatusConflict:
 			return err
-		case err != nil && age > verifiedFor && !s.force && !knfsd.Closed():
+		case age > verifiedFor && !s.force && (c.Gate == nil || !knfsd.Closed()):
 			return fmt.Errorf("the copy was verified %s ago, and the old server cannot be asked again (%v). If no client has used it since, add --force", durationText(age.Round(time.Second)), err)
 		}
 	}
 	return nil
 }
 
+func (s *switchover) withdrawCopy(volume string) error {
+	_, err := ask(s.cmd, s.o, func(ctx context.Context, c *client.Client) (api.PredecessorStatus, error) {
+		return c.Withdraw(ctx, volume)
+	})
+	return err
+}
+
 // lastPass starts the pause, and ends with copies that are known to be complete.
 func (s *switchover) lastPass() error {
-	c, ctx, began := &s.cut, s.cmd.Context(), time.Now()
+	c, ctx := &s.cut, s.cmd.Context()
+	if c.Gate != nil && !knfsd.Closed() { // the last pass would wait for recalls that cannot arrive
+		if err := s.recall(); err != nil {
+			return err
+		}
+	}
+	began := time.Now()
 	var held *knfsd.Holdings
 	var listed bytes.Buffer
 	var err error
@@ -309,7 +349,7 @@ func (s *switchover) lastPass() error {
 	case s.block != "":
 		err = s.shellTo(&listed, "holding the clients back", s.block)
 	default:
-		err = s.confirm("Now make the old server or a firewall DROP the packets of all clients, except those of the data nodes. "+
+		err = s.confirm("Turn off any write delegations of the old server. Then make it or a firewall DROP the packets of all clients, except those of the data nodes. "+
 			"Do not unexport the files or make them read-only, because programs would get errors.", "--block")
 	}
 	if err != nil {
@@ -318,7 +358,7 @@ func (s *switchover) lastPass() error {
 	for i := range c.Volumes {
 		v := &c.Volumes[i]
 		s.step("making the last pass for volume %s", v.Spec.Name)
-		res, err := s.pass(&v.Spec, "copying")
+		res, err := s.pass(v, "copying")
 		if err != nil {
 			return err
 		}
@@ -327,7 +367,7 @@ func (s *switchover) lastPass() error {
 	for i := range c.Volumes {
 		v := &c.Volumes[i]
 		s.step("verifying volume %s", v.Spec.Name)
-		res, err := s.pass(&v.Spec, "verifying")
+		res, err := s.pass(v, "verifying")
 		if err != nil {
 			return err
 		}
@@ -376,7 +416,7 @@ func (v *cutoverVolume) addressed(dryRun bool) api.VolumeRequest {
 	return q
 }
 
-// releaseAddresses stops the old server, and waits until no machine has the volumes' addresses.
+// releaseAddresses has the old server stopped.
 func (s *switchover) releaseAddresses() error {
 	c := &s.cut
 	if c.Stop = cmp.Or(s.stop, c.Stop); c.Stop == "" {
@@ -386,6 +426,15 @@ func (s *switchover) releaseAddresses() error {
 	} else if err := s.shell("stopping the old server", c.Stop); err != nil && !s.force {
 		return fmt.Errorf("%w. If the old server has stopped nevertheless, add --force", err)
 	}
+	if err := s.awaitAddresses(); err != nil {
+		return err
+	}
+	return c.advance(stageStopped)
+}
+
+// awaitAddresses waits until no other machine has the volumes' addresses.
+func (s *switchover) awaitAddresses() error {
+	c := &s.cut
 	ctx, cancel := context.WithTimeoutCause(s.cmd.Context(), stopTimeout, errors.New("the volume cannot get its address"))
 	defer cancel()
 	conn, err := s.o.client()
@@ -406,7 +455,7 @@ func (s *switchover) releaseAddresses() error {
 			return err
 		}
 	}
-	return c.advance(stageStopped)
+	return nil
 }
 
 // takeAddresses starts the grace periods, and ends the pause.
@@ -491,9 +540,7 @@ func (s *switchover) withdrawCopies() error {
 		return err
 	}
 	for _, v := range c.Volumes {
-		if _, err := ask(s.cmd, s.o, func(ctx context.Context, c *client.Client) (api.PredecessorStatus, error) {
-			return c.Withdraw(ctx, v.Spec.Name)
-		}); err != nil {
+		if err := s.withdrawCopy(v.Spec.Name); err != nil {
 			return cmp.Or(refuse(), err)
 		}
 	}

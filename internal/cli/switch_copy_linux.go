@@ -65,7 +65,7 @@ something that was not carried over, 1 otherwise.`,
 			if err := o.print(results, func() error { return nil }); err != nil || !lossy {
 				return err
 			}
-			return withCode(ExitAttention, errors.New("not everything was carried over: remove the causes and run this again, or accept them with `holdfast switch --lossy`"))
+			return withCode(ExitAttention, errors.New("not everything was carried over: remove the causes and run this again, or accept them with `holdfast switch --lossy`, and unread files with --force as well"))
 		},
 	}
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
@@ -122,6 +122,10 @@ func (o *options) describeCopy(volume string, res *api.CopyResult) {
 	for _, text := range res.Warnings {
 		o.warn([]string{api.Printable(text)})
 	}
+	o.listProblems(res)
+}
+
+func (o *options) listProblems(res *api.CopyResult) {
 	for _, p := range res.Problems {
 		o.sayf("%s: %s", count(int(p.Count), "file", "files"), api.Printable(p.Reason))
 		for _, path := range p.Paths[:min(len(p.Paths), shownPaths)] {

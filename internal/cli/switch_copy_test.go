@@ -59,6 +59,19 @@ func TestSwitchCopy(t *testing.T) {
 		mentions(t, a(ExitAttention, "switch", "-f", file, "--dry-run"), "mount again", "They will wait for about")
 		mentions(t, a(ExitUsage, "switch", "-f", file, "--yes"), "--block")
 
+		// The nodes cannot read a file, at first only in the pause.
+		squash := func(option string) {
+			a(ExitOK, "export", "set", "old", "/data", "--add-client", "10.0.0.1:ro,insecure,"+option, "--add-client", "10.0.0.2:ro,insecure,"+option)
+		}
+		_, err := old.Mkdir(f.Context(), old.Root(), "private", 0o700)
+		f.Must(err)
+		cut(ExitFailed, "false", "true")
+		squash("root_squash")
+		mentions(t, a(ExitAttention, "switch", "-f", file, "--yes", "--lossy", "--force", "--block", "true", "--stop", "true"), "become unreadable", "/data/private")
+		a(ExitOK, "switch", "undo", "--start", "true")
+		mentions(t, a(ExitAttention, "switch", "-f", file, "--yes", "--lossy", "--block", "true", "--stop", "true"), "--force", "/data/private")
+		squash("no_root_squash")
+
 		// A client that gets past the block.
 		stop, writing := make(chan struct{}), sync.WaitGroup{}
 		writing.Go(func() {
@@ -72,6 +85,7 @@ func TestSwitchCopy(t *testing.T) {
 
 		// The old server is used after the verification, because it has failed to stop.
 		mentions(t, cut(ExitFailed, "true", "false"), "verifying")
+		mentions(t, cut(ExitFailed, "true", "false"), "holding the clients back") // the block may have been lifted
 		f.MustWrite(old, "new", []byte("last"))
 		mentions(t, cut(ExitOK, "echo 10.0.0.200:700", "true"), "making the last pass", "10.0.0.200", "the switch is complete")
 		mentions(t, a(ExitFailed, "switch", "copy", "-f", file), "has its address")

@@ -45,6 +45,8 @@ type cutoverVolume struct {
 	Old *knfsd.Identity `json:"old,omitempty"`
 	// State is what the clients held when the copy was verified. It is nil for any other volume.
 	State *predecessor.State `json:"state,omitempty"`
+	// Unread is the number of files that the copy lacked before the clients were held back.
+	Unread uint64 `json:"unread,omitempty"`
 }
 
 type cutoverStage string
@@ -226,23 +228,32 @@ func (s *switchover) recall() error {
 	if err := s.cut.Gate.StopDelegations(); err != nil {
 		return err
 	}
+	var dirs []string
 	for _, v := range s.cut.Volumes {
-		if v.Old == nil {
-			continue
+		if v.Old != nil {
+			dirs = append(dirs, v.Spec.Adopt)
+		} else if s.cut.Copy {
+			dirs = append(dirs, v.Spec.ExportPaths()...)
+		}
+	}
+	for _, dir := range dirs {
+		device, err := knfsd.DeviceOf(dir)
+		if err != nil {
+			return err
 		}
 		var left map[uint64]bool
 		returned := func(ctx context.Context) (string, bool, error) {
 			held, err := knfsd.ReadHoldings(ctx)
 			if err == nil {
-				left = held.Delegated(v.Old.Device)
+				left = held.Delegated(device)
 			}
 			return "waiting for clients to return " + count(len(left), "delegation", "delegations"), len(left) == 0, err
 		}
-		_, err := withProgress(s.cmd.Context(), s.o, "recalling delegations", func(ctx context.Context) (bool, error) {
+		_, err = withProgress(s.cmd.Context(), s.o, "recalling delegations", func(ctx context.Context) (bool, error) {
 			if _, done, err := returned(ctx); done || err != nil {
 				return done, err
 			}
-			dir, err := adopt.Resolve(v.Spec.Adopt)
+			dir, err := adopt.Resolve(dir)
 			if err != nil {
 				return false, err
 			}

@@ -81,7 +81,7 @@ report lists only steps to do, and 3 if it has a problem, a warning, or somethin
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "report what would stop or change, and change nothing")
 	cmd.Flags().BoolVar(&s.lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve, such as file capabilities")
-	cmd.Flags().BoolVar(&s.force, "force", false, "proceed although the checks of the machines found problems, or a directory is empty")
+	cmd.Flags().BoolVar(&s.force, "force", false, "proceed although the checks of the machines found problems, a directory is empty, or a copy lacks unreadable files")
 	cmd.Flags().StringVar(&s.stop, "stop", "", "the shell `command` that stops the old server and its cluster manager permanently, and removes its address (default: systemctl disable --now, with their units)")
 	cmd.Flags().StringVar(&s.block, "block", "", "for a copy, the shell `command` that makes the old server drop the packets of all clients but the nodes; it may print their connections as ADDRESS:PORT")
 	cmd.Flags().BoolVar(&s.yes, "yes", false, "stop the old server without asking")

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -82,14 +83,19 @@ func (s *copySite) on(m *Machine, script string) string {
 	return out
 }
 
-// copy makes a pass, which must carry everything over.
+// copy makes a pass, which must read all files.
 func (s *copySite) copy() api.CopyResult {
 	s.t.Helper()
-	out, err := s.c.Nodes[0].Holdfast(s.t.Context(), "switch", "copy", "-f", s.file, "-o", "json")
-	var res map[string]api.CopyResult
-	mustAll(s.t, err, json.Unmarshal([]byte(out), &res))
-	s.t.Logf("%+v", res[clusterVolume])
-	return res[clusterVolume]
+	out, err := exec.CommandContext(s.t.Context(), s.c.options.Binary, "--data", s.c.Nodes[0].Data, "switch", "copy", "-f", s.file, "-o", "json").Output()
+	var all map[string]api.CopyResult
+	if json.Unmarshal(out, &all) != nil {
+		s.t.Fatalf("%#v: %s", err, out)
+	}
+	res := all[clusterVolume]
+	if s.t.Logf("%+v", res); res.Unread() > 0 {
+		s.t.FailNow()
+	}
+	return res
 }
 
 // The commands that stop and start the kernel's server of a copySite.
@@ -117,6 +123,6 @@ func (s *copySite) switcher() func(script string) string {
 	stop := "ip address del " + clusterAddr + "/24 dev eth0 || true"
 	return func(script string) string {
 		s.t.Helper()
-		return s.on(s.old, fmt.Sprintf("H='%s --data %s'\nswitch() { exec $H switch -f %s --yes --block \"%s\" --stop '%s'; }\n%s", binary, first.Data, s.file, block, stop, script))
+		return s.on(s.old, fmt.Sprintf("H='%s --data %s'\nswitch() { exec $H switch -f %s --yes --lossy --block \"%s\" --stop '%s'; }\n%s", binary, first.Data, s.file, block, stop, script))
 	}
 }

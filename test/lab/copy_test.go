@@ -47,7 +47,7 @@ func TestSwitchAfterCopy(t *testing.T) {
 			same, locked := s.sameFiles(), s.holdLocks()
 			progress, stop := s.work(tt.database)
 			progress()
-			warnings := fmt.Sprint(site.copy().Warnings)
+			copied := site.copy()
 
 			run := site.switcher()
 			t.Log(run("$H switch -f " + site.file + " --dry-run || [ $? = 3 ]"))
@@ -60,9 +60,11 @@ func TestSwitchAfterCopy(t *testing.T) {
 			// New mounts, because an old one has settled on the old server's features.
 			attrs, acls := "; getfattr -d old/empty", "; getfacl -nR old/shared"
 			if tt.server == "ganesha" { // Debian's build shows neither
-				if attrs, acls = "", ""; !strings.Contains(warnings, "no ACLs") || !strings.Contains(warnings, "no extended attributes") {
-					t.Errorf("the warnings of the copy: %s", warnings)
+				if attrs, acls = "", ""; !strings.Contains(fmt.Sprint(copied.Problems), "without ACLs") || !strings.Contains(fmt.Sprint(copied.Warnings), "no extended attributes") {
+					t.Errorf("the copy must say so: %+v", copied)
 				}
+			} else if len(copied.Problems) > 0 {
+				t.Errorf("%+v", copied)
 			}
 			got := sh(t, s.clients[0], "mkdir /tmp/3 /tmp/4; mount -t nfs -o vers=3,nosharecache "+clusterAddr+":/mnt/data /tmp/3; mount -t nfs -o vers=4.2,nosharecache "+clusterAddr+":/mnt/data /tmp/4\n"+
 				"cd /tmp/4; "+describeOdd+attrs+"; cd /tmp/3"+acls)

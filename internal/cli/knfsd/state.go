@@ -210,16 +210,23 @@ func (h *Holdings) State(device string) predecessor.State {
 	return s
 }
 
+// DeviceOf returns Identity.Device for a directory.
+func DeviceOf(dir string) (string, error) {
+	var id Identity
+	err := id.findMounts(dir)
+	return id.Device, err
+}
+
 // StateOf is like State for the file systems of some directories.
 func (h *Holdings) StateOf(dirs []string) (s predecessor.State, _ error) {
 	seen := map[string]bool{}
 	for _, dir := range dirs {
-		var id Identity
-		if err := id.findMounts(dir); err != nil {
+		device, err := DeviceOf(dir)
+		if err != nil {
 			return s, err
 		}
-		if !seen[id.Device] {
-			seen[id.Device], s.Claims = true, append(s.Claims, h.claims[id.Device]...)
+		if !seen[device] {
+			seen[device], s.Claims = true, append(s.Claims, h.claims[device]...)
 		}
 	}
 	return (&Holdings{state: h.state, claims: map[string][]predecessor.Claim{"": s.Claims}}).State(""), nil

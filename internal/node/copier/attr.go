@@ -21,12 +21,13 @@ const (
 	lostACL
 	narrowedACL
 	hiddenACL
-	// These are only warnings, because the predecessor's clients have not seen them either.
+	lostHandle
+	// These are reported once for each export.
 	unshownACL
 	unshownXattrs
 
 	// Each pass tries these again, since an administrator may have helped.
-	curable = lostOwner | lostXattrs | lostACL
+	curable = lostOwner | lostXattrs | lostACL | lostHandle
 )
 
 var lossReasons = [...]string{
@@ -35,6 +36,7 @@ var lossReasons = [...]string{
 	"accessible only to its owner, because its ACL has unknown names or cannot be translated",
 	"its NFSv4 ACL became a POSIX ACL, which may allow less, and has no separate rights such as to delete",
 	"without any ACL that it may have, because the old server offers only NFSv3, and shows no ACLs",
+	"stale for some of the mounted clients, because the old server does not show it with each version of NFS and in each export",
 }
 
 func (t *tree) report(path string, losses uint64) {
@@ -44,7 +46,7 @@ func (t *tree) report(path string, losses uint64) {
 		}
 	}
 	if path == t.path && losses&unshownACL != 0 {
-		t.warn("the old server shows no ACLs in %s. If its disk has any, their files get only the mode, whose bits for the group may allow more", path)
+		t.problem(path, "without ACLs, because the old server shows none in this export. If its disk has any, their files get only the mode, which may allow more")
 	}
 	if path == t.path && losses&unshownXattrs != 0 {
 		t.warn("the old server shows no extended attributes in %s, so any that its disk has are not copied", path)

@@ -157,6 +157,9 @@ func (c Config) run(ctx context.Context, q api.CopyRequest, m mode) (api.CopyRes
 	defer p.old.Close()
 	p.server.Scope, p.res.Versions, p.res.Lease = p.old.Scope, p.old.Versions, p.old.Lease
 	p.res.Source, p.res.Mounts = p.old.Source, p.old.Mounts
+	if err := p.separate(ctx); err != nil {
+		return p.res, err
+	}
 	trees, err := p.survey(ctx, q.Strict)
 	if err == nil { // this also waits for the entries of an interrupted pass
 		err = p.record(ctx)
@@ -176,6 +179,18 @@ func (c Config) run(ctx context.Context, q api.CopyRequest, m mode) (api.CopyRes
 		err = fmt.Errorf("%s: %w. Run the command again to continue", q.From, err)
 	}
 	return p.res, err
+}
+
+// separate ends the transfers of an interrupted pass if an export has been added within one,
+// because that export cannot become a dataset before.
+func (p *pass) separate(ctx context.Context) error {
+	all, err := p.Volume.Datasets()
+	for _, d := range all {
+		if err == nil && d.Problem != "" && d.Transfer != nil && d.Transfer.ID == transferID {
+			err = p.finish(ctx, d.Path)
+		}
+	}
+	return err
 }
 
 func (p *pass) record(ctx context.Context) error {
@@ -261,7 +276,7 @@ func (p *pass) changed(path string) {
 func (p *pass) problem(path, reason string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	known := cmp.Or(p.problems[reason], &api.CopyProblem{Reason: reason})
+	known := cmp.Or(p.problems[reason], &api.CopyProblem{Reason: reason, Unread: strings.HasPrefix(reason, missing)})
 	if known.Count++; len(known.Paths) < maxListed {
 		known.Paths = append(known.Paths, path)
 	}
@@ -276,20 +291,31 @@ func (p *pass) warn(format string, args ...any) {
 	})
 }
 
-// errChanging means that a file is no longer as it was listed.
-var errChanging = errors.New("the file is changing")
+// missing starts the reason of each problem that is api.CopyProblem.Unread.
+const missing = "missing or out of date, because "
+
+var (
+	// errChanging means that a file is no longer as it was listed.
+	errChanging = errors.New("the file is changing")
+	// errWithheld replaces it if the file still looks the same.
+	errWithheld = errors.New("the old server lists it, but does not deliver it")
+)
+
+// isChanging reports whether err may be due to a change on the predecessor.
+func isChanging(err error) bool {
+	status, _ := errors.AsType[nfsstatus.Status](err)
+	return err == errChanging || refused(err) && slices.Contains([]nfsstatus.Status{nfsstatus.ErrStale, nfsstatus.ErrNoEnt, nfsstatus.ErrBadCookie, nfsstatus.ErrNotSame}, status)
+}
 
 // excuse notes an error that concerns only one file, and returns any other.
 func (p *pass) excuse(path string, err error) error {
-	const missing = "missing or out of date, because "
-	failed, refused := errors.AsType[*nfsclient.Error](err)
-	switch {
-	case errors.Is(err, nfsclient.ErrEndless):
-		p.problem(path, missing+err.Error())
-	case !refused && err != errChanging || lostSession(err):
-		return err
-	case !refused || slices.Contains([]nfsstatus.Status{nfsstatus.ErrStale, nfsstatus.ErrNoEnt, nfsstatus.ErrBadCookie, nfsstatus.ErrNotSame}, failed.Status):
+	switch failed, _ := errors.AsType[*nfsclient.Error](err); {
+	case isChanging(err):
 		p.update(func() { p.res.Changing, p.res.Example = p.res.Changing+1, path })
+	case err == errWithheld || errors.Is(err, nfsclient.ErrEndless):
+		p.problem(path, missing+err.Error())
+	case !refused(err):
+		return err
 	case failed.Status == nfsstatus.ErrAccess || failed.Status == nfsstatus.ErrPerm:
 		p.problem(path, missing+"the old server denies access; export to the nodes with no_root_squash")
 	default:
@@ -383,15 +409,23 @@ func (t *tree) flush(ctx context.Context) {
 	}
 }
 
-// settle waits until the volume has freed the files that the export's last pass has left nameless.
-func (t *tree) settle(ctx context.Context) error {
+// finish ends the transfer to an export.
+func (p *pass) finish(ctx context.Context, path string) error {
+	if err := p.command(ctx, dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: path, ID: transferID}}); err != nil {
+		return err
+	}
+	return p.settle(ctx, path)
+}
+
+// settle waits until the volume has freed the files that an export's last pass has left nameless.
+func (p *pass) settle(ctx context.Context, path string) error {
 	for {
-		next := t.Volume.Applied() + 1
-		d, err := t.Volume.Dataset(t.path)
+		next := p.Volume.Applied() + 1
+		d, err := p.Volume.Dataset(path)
 		if err != nil || d.Transfer == nil || !d.Transfer.Finishing {
 			return err
 		}
-		if err := t.Volume.WaitApplied(ctx, next); err != nil {
+		if err := p.Volume.WaitApplied(ctx, next); err != nil {
 			return err
 		}
 	}
@@ -399,7 +433,7 @@ func (t *tree) settle(ctx context.Context) error {
 
 // run makes the pass over one export.
 func (t *tree) run(ctx context.Context) error {
-	if err := t.settle(ctx); err != nil {
+	if err := t.settle(ctx, t.path); err != nil {
 		return err
 	}
 	if err := t.command(ctx, dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: t.path, ID: transferID, Copy: true}}); err != nil {
@@ -415,8 +449,5 @@ func (t *tree) run(ctx context.Context) error {
 	if flushing.Wait(); err != nil {
 		return err
 	}
-	if err := t.command(ctx, dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: t.path, ID: transferID}}); err != nil {
-		return err
-	}
-	return t.settle(ctx)
+	return t.finish(ctx, t.path)
 }

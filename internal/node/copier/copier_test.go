@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
@@ -27,7 +28,7 @@ func (w *world) change() {
 		if nodes[at] = n; n.entries != nil {
 			dirs = append(dirs, at)
 		}
-		if !strings.HasPrefix("/srv/x/inner/", at+"/") {
+		if !strings.HasPrefix("/srv/x/inner/", at+"/") && path.Base(at) != "keep" {
 			all = append(all, at)
 		}
 	})
@@ -91,6 +92,8 @@ func TestRandomChanges(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorld(t, "/srv", "/srv/x/inner")
 				w.noV3, w.noV4 = versions == "4", versions == "3"
+				w.put("/srv/keep", nil)
+				w.put("/srv/x/inner/keep", nil)
 				for round := range 40 {
 					w.tick = []time.Duration{time.Millisecond, time.Second}[round/20]
 					for range w.rand.IntN(3) {
@@ -177,6 +180,7 @@ func TestOnlyChangesAreCopied(t *testing.T) {
 			t.Fatal("a hard link or a hole was lost")
 		}
 		top := w.mkdir("/srv")
+		time.Sleep(time.Second)
 		w.rename(top, "a", top, "t")
 		w.rename(top, "c", top, "a")
 		w.rename(top.entries["t"], "b", top, "c")
@@ -268,20 +272,27 @@ func TestProblemsAreListed(t *testing.T) {
 		w.link(top, "empty", w.newNode(nfsclient.TypeLink))
 		w.link(top, "odd", w.newNode(9))
 		w.put("/srv/.snapshot/old", nil)
+		w.put("/srv/loop/.zfs/mine", nil)
+		w.put("/srv/latin1/f", []byte("x"))
+		w.mkdir("/srv/latin1").noV3 = true
+		w.put("/srv/short", []byte("x")).Size++
+		w.mkdir("/srv/inner").noACL = true
+		w.mkdir("/srv/inner").Mode++
 		w.put("/srv/mounted/f", nil)
 		w.mkdir("/srv/mounted").FSID[0]++
 		w.put("/srv/xattr", nil).extras.Xattrs = map[string][]byte{"x": make([]byte, 1<<17)}
 		want := map[string]string{
 			"/srv/private": "missing", "/srv/secret": "missing", "/srv/loop/up": "left", "/srv/loop/self": "left", "/srv/a/b": "left", "/srv/..": "left",
 			"/srv/empty": "left", "/srv/odd": "left", "/srv/mounted": "left", "/srv/xattr": "without",
+			"/srv/loop/.zfs": "left", "/srv/latin1": "stale", "/srv/latin1/f": "stale", "/srv/short": "missing", "/srv/inner": "without",
 		}
 		for pass := range 2 {
 			res := w.pass()
-			if got := problems(res); !maps.Equal(got, want) || pass > 0 && res.Changed+res.Changing > 0 {
+			if got := problems(res); !maps.Equal(got, want) || res.Unread() < 3 || pass > 0 && res.Changed+res.Changing > 0 {
 				t.Fatalf("pass %d: %+v", pass, res)
 			}
 		}
-		if w.find("/srv/secret") != nil || w.find("/srv/private/kept") == nil || w.find("/srv/.snapshot/old") != nil || w.find("/srv/mounted").Entries > 0 {
+		if w.find("/srv/secret") != nil || w.find("/srv/private/kept") == nil || w.find("/srv/latin1/f") == nil || w.find("/srv/.snapshot/old") != nil || w.find("/srv/mounted").Entries > 0 {
 			t.Fatal("the wrong files exist")
 		}
 		must(t, w.v.Audit())
@@ -373,6 +384,7 @@ func TestOwnersAndACLs(t *testing.T) {
 				if !tt.dir {
 					n = w.put("/srv/f", nil)
 				}
+				w.put("/srv/other", nil)
 				w.noV3, n.UID, n.Mode, n.Owner, n.extras = tt.noV3, 5, 0o4755, tt.owner, tt.extras
 				for range 3 { // the last one reads only the stamp
 					res := w.pass()
@@ -385,4 +397,86 @@ func TestOwnersAndACLs(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestIncompleteFileHasNoName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "/srv")
+		n := w.put("/srv/f", w.random(3<<20))
+		w.onBatch = func() error {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			d, _ := w.v.Dataset("/srv")
+			n.denied = d.Transfer != nil && d.Transfer.Files > 0 // from the batch with its first chunk on
+			return nil
+		}
+		if res := w.pass(); res.Unread() != 1 || res.WrittenBytes != chunkBytes || w.find("/srv/f") != nil {
+			t.Fatalf("%+v", res)
+		}
+	})
+}
+
+// TestWrongDirectory has the old server show something else in place of the export.
+func TestWrongDirectory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "/srv")
+		refuses := func(what string) {
+			t.Helper()
+			if res, err := w.try(api.CopyRequest{}); err == nil {
+				t.Fatalf("%s: %+v", what, res)
+			}
+		}
+		top := w.mkdir("/srv")
+		w.put("/srv/home/f", nil)
+		w.mkdir("/srv/home").FSID[0]++
+		top.noV3 = true
+		refuses("a pseudo directory that MOUNT denies")
+		top.noV3, w.mountInstead = false, "/other"
+		refuses("two directories")
+		w.noV3 = true
+		if res := w.pass(); res.Unread() != 1 {
+			t.Fatalf("a pseudo directory: %+v", res)
+		}
+		w.put("/srv/f", nil)
+		if res := w.pass(); res.Unread() != 0 {
+			t.Fatalf("the export: %+v", res)
+		}
+		w.unlink(top, "f")
+		refuses("a pseudo directory again")
+	})
+}
+
+func TestExportAddedToInterruptedPass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "/srv")
+		w.put("/srv/a/b/c/d/f", w.random(9000))
+		w.cutAfter(6)
+		if _, err := w.try(api.CopyRequest{}); !errors.Is(err, errCut) {
+			t.Fatal(err)
+		}
+		w.onBatch, w.spec.Exports = nil, append(w.spec.Exports, config.NewExport("/srv/a/b"))
+		w.setQuota(0)
+		w.pass()
+		w.same("/srv")
+	})
+}
+
+func TestDirectoryMovedDuringPass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "/srv")
+		w.put("/srv/a/f", nil)
+		last := w.mkdir("/srv/z")
+		w.onList = func(n *node) {
+			if n == last && len(n.entries) == 0 {
+				w.onList = nil
+				w.rename(w.mkdir("/srv"), "a", last, "a")
+				last.entries["a"].Ctime++
+			}
+		}
+		if res := w.pass(); len(res.Problems) > 0 || res.Changing == 0 {
+			t.Fatalf("%+v", res)
+		}
+		w.pass()
+		w.same("/srv")
+	})
 }

@@ -2,6 +2,7 @@ package copier
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -32,6 +33,8 @@ type node struct {
 	entries map[string]*node
 	extras  nfsclient.Extras
 	denied  bool
+	// noV3 hides it from NFSv3, and noACL hides its ACLs.
+	noV3, noACL bool
 }
 
 // world is a predecessor in memory, and a volume that applies entries at once.
@@ -41,14 +44,16 @@ type world struct {
 	v    *volume.Volume
 	spec config.VolumeSpec
 
-	mu         sync.Mutex // guards the predecessor
-	root       *node
-	nodes      map[uint64]*node
-	gens       int
-	tick       time.Duration // of its timestamps
-	noV3, noV4 bool
-	onCall     func() // is called with mu held
-	repeat     bool   // listings have each name twice
+	mu           sync.Mutex // guards the predecessor
+	root         *node
+	nodes        map[uint64]*node
+	gens         int
+	tick         time.Duration // of its timestamps
+	noV3, noV4   bool
+	mountInstead string          // the directory that MOUNT returns
+	onCall       func()          // is called with mu held
+	onList       func(dir *node) // likewise
+	repeat       bool            // listings have each name twice
 
 	applyMu wait.Mutex
 	onBatch func() error
@@ -182,6 +187,7 @@ func (w *world) unlink(dir *node, name string) {
 
 func (w *world) rename(from *node, name string, to *node, newName string) {
 	if n := from.entries[name]; to.entries[newName] != n {
+		n.Ctime = time.Now().Truncate(w.tick).UnixNano()
 		w.link(to, newName, n)
 		w.unlink(from, name)
 	}
@@ -316,7 +322,11 @@ func (r reader) Top(_ context.Context, at string) (nfsclient.Handle, error) {
 	if r.version == 4 {
 		return handleOf("4", r.root), nil
 	}
-	return handleOf(at, r.mkdir(at)), nil
+	n := r.mkdir(cmp.Or(r.mountInstead, at))
+	if n.noV3 {
+		return "", refusal(nfsstatus.ErrAccess)
+	}
+	return handleOf(at, n), nil
 }
 
 func (r reader) GetAttr(_ context.Context, h nfsclient.Handle) (a nfsclient.Attr, err error) {
@@ -326,7 +336,7 @@ func (r reader) GetAttr(_ context.Context, h nfsclient.Handle) (a nfsclient.Attr
 
 func (r reader) Lookup(_ context.Context, dir nfsclient.Handle, name string) (h nfsclient.Handle, a nfsclient.Attr, err error) {
 	err = r.with(dir, func(way string, n *node) error {
-		if n = n.entries[name]; n == nil {
+		if n = n.entries[name]; n == nil || n.noV3 && r.version == 3 {
 			return refusal(nfsstatus.ErrNoEnt)
 		}
 		h, a = handleOf(way, n), r.attr(n)
@@ -341,9 +351,12 @@ func (r reader) List(_ context.Context, dir nfsclient.Handle, fn func(nfsclient.
 		if n.denied {
 			return refusal(nfsstatus.ErrAccess)
 		}
+		if r.onList != nil {
+			r.onList(n)
+		}
 		for name, n := range n.entries {
 			e := nfsclient.DirEntry{Name: name}
-			if n.gen%4 != 0 { // a server may omit these
+			if n.gen%4 != 0 || r.version == 4 { // a server may omit these
 				e.Attr = r.attr(n)
 				e.Attr.Handle = handleOf(way, n)
 			}
@@ -389,7 +402,7 @@ func (r reader) NextData(_ context.Context, h nfsclient.Handle, off uint64) (at 
 
 func (r reader) Extras(_ context.Context, h nfsclient.Handle, xattrs bool) (x nfsclient.Extras, err error) {
 	err = r.with(h, func(_ string, n *node) error {
-		if x.HasACL, x.HasXattrs = true, r.version == 4; r.version == 3 {
+		if x.HasACL, x.HasXattrs = !n.noACL, r.version == 4; r.version == 3 {
 			x.POSIX, x.Default = n.extras.POSIX, n.extras.Default
 		} else if x.ACEs = n.extras.ACEs; xattrs {
 			x.Xattrs = n.extras.Xattrs

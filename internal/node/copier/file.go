@@ -96,17 +96,22 @@ func (t *tree) distance(f *file) time.Duration {
 	return fineTick
 }
 
-// findHandles sets f.handles.
+// findHandles sets f.handles. One is empty if its way does not lead to the file.
 func (t *tree) findHandles(ctx context.Context, f *file) error {
 	for i := len(f.handles); i < len(t.ways); i++ {
 		h := f.attr.Handle
-		if i > 0 {
+		if i > 0 && f.dir.handles[i] == "" {
+			h = ""
+		} else if i > 0 {
 			var a nfsclient.Attr
 			var err error
-			if h, a, err = t.reader(t.ways[i]).Lookup(ctx, f.dir.handles[i], f.name); err != nil {
+			if h, a, err = t.reader(t.ways[i]).Lookup(ctx, f.dir.handles[i], f.name); err != nil && !refused(err) {
 				return err
-			} else if a.FileID != f.attr.FileID && f.attr.FSID == t.ways[0].attr.FSID {
-				return errChanging
+			}
+			if err != nil || a.FileID != f.attr.FileID && f.attr.FSID == t.ways[0].attr.FSID {
+				if h = ""; !t.isUnchanged(ctx, f) {
+					return errChanging
+				}
 			}
 		}
 		f.handles = append(f.handles, h)
@@ -191,6 +196,9 @@ func (t *tree) sync(ctx context.Context, f *file) (err error) {
 		differs.Store(false)
 		t.problem(f.path, "left out, because the target of the symbolic link is invalid")
 		return nil
+	}
+	if slices.Contains(f.handles, "") {
+		now.losses |= lostHandle
 	}
 	t.report(f.path, now.losses)
 	return c.run(ctx, inode, now, link)

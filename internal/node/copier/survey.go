@@ -134,16 +134,13 @@ func refused(err error) bool {
 
 // export finds the ways to one export.
 func (s *surveyor) export(ctx context.Context, at string) (*tree, error) {
-	t := &tree{pass: s.pass, path: at, local: s.Volume.Target(at), visited: map[schema.FileID]bool{}, busy: map[schema.FileID]chan struct{}{}}
+	t := &tree{pass: s.pass, path: at, local: s.Volume.Target(at), visited: map[schema.FileID]int64{}, busy: map[schema.FileID]chan struct{}{}}
 	// add adds a way, or a version to the way that has the same handle. from is the way above it.
 	add := func(w, from *way) {
 		i := slices.IndexFunc(t.ways, func(known *way) bool { return known.top == w.top })
 		switch {
 		case len(t.ways) > 0 && t.ways[0].attr.FileID != w.attr.FileID:
-			if from == nil { // otherwise it is the directory under a mount point
-				s.warn("mounts of %s with NFSv3 cannot be kept, because it has other inode numbers than with NFSv4", at)
-			}
-			return
+			return // the directory under a mount point
 		case i >= 0:
 			t.ways[i].v3, t.ways[i].v4 = t.ways[i].v3 || w.v3, t.ways[i].v4 || w.v4
 			if via := t.ways[i].via; via != 0 && from != nil && via != from.via && s.server.Exports[via-1].Parent == 0 {
@@ -177,10 +174,16 @@ func (s *surveyor) export(ctx context.Context, at string) (*tree, error) {
 		if w.top, err3 = s.old.V3.Top(ctx, at); err3 == nil {
 			w.attr, err3 = s.old.V3.GetAttr(ctx, w.top)
 		}
-		if err3 == nil {
-			add(w, nil)
-		} else if !refused(err3) {
+		switch {
+		case err3 != nil && !refused(err3):
 			return nil, err3
+		case err3 != nil:
+		case err4 != nil || w.attr.FileID == t.ways[0].attr.FileID:
+			add(w, nil)
+		case w.attr.FileID == uint64(uint32(t.ways[0].attr.FileID)):
+			err3 = errors.New("its inode numbers are cut to 32 bits")
+		default:
+			return nil, api.Errorf(http.StatusConflict, "on the old server, %s is another directory with NFSv3 than with NFSv4. Correct the volume's nfs4_root, or the export's path", at)
 		}
 	}
 	switch {
@@ -211,7 +214,44 @@ func (s *surveyor) export(ctx context.Context, at string) (*tree, error) {
 	for _, w := range t.ways {
 		t.waysSum = crc32.Update(t.waysSum, crc32.IEEETable, fmt.Append(nil, w.via, " "))
 	}
-	return t, t.checkTop()
+	if err := t.checkTop(); err != nil || err3 == nil {
+		return t, err
+	}
+	return t, t.checkExported(ctx, errors.Is(err3, nfsstatus.ErrAccess))
+}
+
+// checkExported keeps a directory of the pseudo file system from passing for the export. NFSv4
+// shows one if only an export below it admits this node. denied means that MOUNT refuses the node.
+func (t *tree) checkExported(ctx context.Context, denied bool) error {
+	const maxPseudoDirs = 1000
+	errReal := errors.New("it has files")
+	dirs, seen := []nfsclient.Handle{t.ways[0].top}, 1
+	for i := 0; i < len(dirs); i++ {
+		err := t.old.V4.List(ctx, dirs[i], func(e nfsclient.DirEntry) error {
+			seen++
+			switch a := &e.Attr; {
+			case a.Type == 0 || a.Type == nfsclient.TypeLink || a.FSID != t.ways[0].attr.FSID:
+			case a.Type != nfsclient.TypeDir || len(dirs) == maxPseudoDirs:
+				return errReal
+			case a.Handle != "":
+				dirs = append(dirs, a.Handle)
+			}
+			return nil
+		})
+		if err == errReal {
+			return nil
+		} else if err != nil && !refused(err) {
+			return err
+		}
+	}
+	const doubt = "it has no files, and may only be the way to another export"
+	if d, err := t.Volume.Dataset(t.path); err != nil {
+		return err
+	} else if denied || d.Usage.Files > uint64(seen) { // the pass would empty the copy
+		return api.Errorf(http.StatusConflict, "%s does not seem to be exported to this node: %s. Export it to all data nodes", t.path, doubt)
+	}
+	t.problem(t.path, missing+doubt+"; export it to the nodes, or create a file in it")
+	return nil
 }
 
 // descend returns the way of an NFSv3 client from the top of an export to a path below it.

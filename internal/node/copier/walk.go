@@ -26,7 +26,7 @@ type tree struct {
 	work        group
 
 	// These are guarded by pass.mu.
-	visited map[schema.FileID]bool          // directories
+	visited map[schema.FileID]int64         // the ctimes of directories
 	busy    map[schema.FileID]chan struct{} // files that are being copied
 	moved   []*file                         // directories that still have their former names
 }
@@ -61,7 +61,7 @@ func (t *tree) walk(ctx context.Context) error {
 		return err
 	}
 	top.attr.Handle, top.listed = t.ways[0].top, time.Now()
-	t.visited[idOf(&top.attr)] = true
+	t.visited[idOf(&top.attr)] = top.attr.Ctime
 	t.count(top)
 	for next := []*file{top}; len(next) > 0; {
 		for _, d := range next {
@@ -78,12 +78,20 @@ func (t *tree) walk(ctx context.Context) error {
 }
 
 // claim reports whether this is the first visit to a directory.
-func (t *tree) claim(d *file) (first bool) {
-	t.update(func() { first, t.visited[d.id] = !t.visited[d.id], true })
-	if !first {
-		t.problem(d.path, "left out, because the same directory is at another path too, or was moved during the pass")
+func (t *tree) claim(d *file) bool {
+	var ctime int64
+	var again bool
+	t.update(func() {
+		if ctime, again = t.visited[d.id]; !again {
+			t.visited[d.id] = d.attr.Ctime
+		}
+	})
+	if again && ctime != d.attr.Ctime { // it has been moved since
+		_ = t.excuse(d.path, errChanging)
+	} else if again {
+		t.problem(d.path, "left out, because the same directory is at another path too")
 	}
-	return first
+	return !again
 }
 
 // release takes their former names from the directories that have moved, and returns those. Most
@@ -127,9 +135,9 @@ func (t *tree) remove(ctx context.Context, dir schema.FileID, match func(e *sche
 // directory brings a directory up to date, and starts the work on its entries.
 func (t *tree) directory(ctx context.Context, d *file) error {
 	if err := t.sync(ctx, d); err != nil {
-		return t.excuse(d.path, err)
+		return t.failed(ctx, d, err)
 	}
-	if d.dir = nil; d.attr.FSID != t.ways[0].attr.FSID {
+	if d.attr.FSID != t.ways[0].attr.FSID {
 		t.problem(d.path, "left empty, because it is another file system; add an export for it")
 		return nil
 	}
@@ -194,7 +202,11 @@ func (t *tree) entry(ctx context.Context, f *file) (err error) {
 	case err != nil:
 		return err
 	case isDir && (f.name == ".snapshot" || f.name == ".zfs"):
-		t.warn("directories named %s are taken for snapshots, and are not copied", f.name)
+		if f.dir.id == schema.RootID || f.attr.FSID != f.dir.attr.FSID {
+			t.warn("%s is taken for the old server's snapshots, and is not copied", f.path)
+		} else {
+			t.problem(f.path, "left out, because it has the name of a directory of snapshots; if it is none, rename it")
+		}
 		return t.dropName(ctx, f)
 	case f.attr.Type < 1 || f.attr.Type > nfsclient.FileType(schema.TypeFIFO) || f.attr.Size > schema.MaxGrowBytes || above && !isDir || isDir && len(f.path) > schema.MaxSymlinkBytes:
 		t.problem(f.path, "left out, because of its type, a size over 1 PiB, or a path of over 4,096 bytes")
@@ -207,7 +219,7 @@ func (t *tree) entry(ctx context.Context, f *file) (err error) {
 		if named == f.id && t.isCurrent(f, n) {
 			return nil
 		}
-		t.work.start(t.files, func() error { return t.excuse(f.path, t.alone(ctx, f)) })
+		t.work.start(t.files, func() error { return t.alone(ctx, f) })
 		return nil
 	}
 	if named != f.id {
@@ -248,7 +260,32 @@ func (t *tree) alone(ctx context.Context, f *file) error {
 	if before != nil {
 		<-before
 	}
-	return t.sync(ctx, f)
+	return t.failed(ctx, f, t.sync(ctx, f))
+}
+
+// isUnchanged reports whether the name of f still leads to the file as it was listed.
+func (t *tree) isUnchanged(ctx context.Context, f *file) bool {
+	if f.dir == nil {
+		return false
+	}
+	h, a, err := t.reader(t.ways[0]).Lookup(ctx, f.dir.attr.Handle, f.name)
+	return err == nil && h == f.attr.Handle && versionOf(&a) == versionOf(&f.attr)
+}
+
+// failed is like excuse for the result of sync. A file that cannot be completed loses its name,
+// because clients could not tell which of its blocks are wrong.
+func (t *tree) failed(ctx context.Context, f *file, err error) error {
+	if isChanging(err) && t.isUnchanged(ctx, f) {
+		err = errWithheld
+	}
+	if fatal := t.excuse(f.path, err); fatal != nil || err == nil || isChanging(err) || f.dir == nil {
+		return fatal
+	}
+	n, _, err := t.local.Lookup(f.dir.id, f.name)
+	if err != nil || stampOf(n).left == 0 {
+		return err
+	}
+	return t.write(ctx, transfer.Change{Kind: transfer.ChangeUnlink, ID: f.dir.id, Name: f.name})
 }
 
 // linkKey identifies a file that has several names.

@@ -90,8 +90,8 @@ func mergeProblem(inner, outer string) string {
 	return fmt.Sprintf("%s has snapshots, so its files cannot become part of the quota and snapshots of %s: delete its snapshots, or export it", inner, outer)
 }
 
-// reshape makes the datasets match the exports, as far as their snapshots allow.
-func (dm *Manager) reshape() {
+// Reshape makes the datasets match the exports, as far as their snapshots allow.
+func (dm *Manager) Reshape() {
 	problems := map[schema.Ino]string{}
 	for _, x := range dm.tx.Exports() {
 		if ds := dm.Split(x.Root, x.Path); ds != nil && ds.Root != x.Root {

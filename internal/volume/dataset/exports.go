@@ -64,7 +64,7 @@ func (dm *Manager) SetExports(payload []byte) error {
 	}
 	dm.stampExports(table, firstNew)
 	dm.tx.PutExports(table)
-	dm.reshape()
+	dm.Reshape()
 	return nil
 }
 

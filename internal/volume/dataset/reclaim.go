@@ -38,7 +38,7 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, at *txn.JobPosition) (do
 	w.tx.Space.Counters[all], w.tx.Space.Counters[left] = w.tx.Space.Counter(all).Minus(w.tx.Space.Counter(left)), exportfs.Usage{}
 	w.tx.Records.Delete(schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: epoch}.Encode())
 	if ds := w.tx.Datasets.Get(root); ds != nil && ds.Problem != "" {
-		w.datasets.reshape()
+		w.datasets.Reshape()
 	}
 	return true
 }

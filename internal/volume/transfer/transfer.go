@@ -346,6 +346,9 @@ func (tr *Runner) End(w *dataset.Worker, root schema.Ino) {
 			tr.datasets.DropSnapshot(ds, s)
 		}
 	}
+	if ds.Problem != "" { // an export may have been added within it meanwhile
+		tr.datasets.Reshape()
+	}
 }
 
 // admitRollback checks that the records which a rollback to s brings back will fit. File data is
