@@ -34,7 +34,7 @@ mkdir -p /dev/pts /dev/shm /run/bin /run/rpcbind /run/systemd/system /run/heartb
 mount -t devpts none /dev/pts; mount -t tmpfs -o mode=1777 none /dev/shm; mount -t tmpfs none /var/log
 mkdir /var/log/pacemaker; chown hacluster:haclient /var/log/pacemaker
 ln -s /mnt/services-%[1]s.log /var/log/ha-log
-modprobe -d /run/kernel nfsd; mount -t nfsd nfsd /proc/fs/nfsd; rpcbind
+modprobe -d /run/kernel -a nfsd xfrm_user; mount -t nfsd nfsd /proc/fs/nfsd; rpcbind
 ln -s /mnt/holdfast /mnt/systemctl /run/bin; PATH=/run/bin:$PATH
 cd /var/lib/root
 %[2]s
@@ -237,6 +237,14 @@ func (s *setup) probe() (loads []*Load, stop func()) {
 			s.t.Errorf("the client saw %q, %v", r.Errors, err)
 		}
 	}
+}
+
+// switchMounted follows the section "Switch" while a program on the client writes to an open file.
+func (s *setup) switchMounted() {
+	s.t.Helper()
+	loads, stop := s.probe()
+	s.timed("the switch", loads, func() { s.follow("Switch") })
+	stop()
 }
 
 // awaitRedundant waits until either machine could take over, and returns the one that runs the

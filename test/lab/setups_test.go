@@ -67,7 +67,7 @@ func TestHeartbeatSetup(t *testing.T) {
 	s.follow("Check")
 	s.follow("Prepare")
 	s.both(addFencing)
-	s.follow("Switch")
+	s.switchMounted()
 	check()
 	sh(t, s.client, "mkdir /tmp/v3; mount -t nfs -o vers=3,nolock "+clusterAddr+":/srv/data /tmp/v3; cmp /bin/sh /tmp/v3/old/sh; umount /tmp/v3")
 	s.both("drbdsetup show r0 | grep resource-and-stonith")
@@ -221,9 +221,8 @@ func TestPacemakerSetup(t *testing.T) {
 	s.follow("Check")
 	s.follow("Prepare")
 	s.both(addFencing)
-	s.follow("Switch", "--dry-run", "umount")
+	s.switchMounted()
 	balance(healthCheck)
-	s.follow("Switch", "systemctl", "cluster.yaml\n", "mount -t")
 	check()
 	sh(t, s.client, squashed)
 
@@ -296,7 +295,7 @@ func TestSharedDiskSetup(t *testing.T) {
 
 	s.follow("Check")
 	s.follow("Prepare")
-	s.follow("Switch")
+	s.switchMounted()
 	check()
 	sh(t, s.client, "mkdir /tmp/v4; mount -t nfs -o vers=4.2 "+clusterAddr+":/ /tmp/v4; cmp /bin/sh /tmp/v4/old/sh; umount /tmp/v4")
 
