@@ -375,7 +375,7 @@ func (s *switchover) lastPass() error {
 			return fmt.Errorf("the old server is still in use: %s changed after the last pass, such as %s. Stop the programs on that machine too", count(int(n), "file has", "files have"), api.Printable(res.Example))
 		}
 		state := predecessor.State{GraceSeconds: uint32(min(res.Lease, time.Hour) / time.Second), Clients: listedClients(listed.String(), &v.Spec, res)}
-		if held != nil {
+		if state.LeaseSeconds = state.GraceSeconds; held != nil {
 			if state, err = held.StateOf(v.Spec.ExportPaths()); err != nil {
 				return err
 			}

@@ -7,7 +7,10 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"os"
+	"os/signal"
 	"slices"
+	"syscall"
 	"time"
 
 	"holdfast/client/api"
@@ -109,6 +112,14 @@ func (c *cutover) end() error {
 }
 
 func (s *switchover) step(format string, args ...any) { fmt.Fprintf(s.o.errOut, format+"\n", args...) }
+
+// outliveTerminal keeps the process running if its terminal is lost, as when the administrator has
+// logged in at the address that moves. The clients would keep waiting otherwise.
+func outliveTerminal() (restore func()) {
+	ignored := make(chan os.Signal, 1) // signal.Ignore would be inherited by other programs
+	signal.Notify(ignored, syscall.SIGHUP, syscall.SIGPIPE)
+	return func() { signal.Stop(ignored) }
+}
 
 // resume picks up an earlier cutover, or discards it if the old server has its clients again.
 func (s *switchover) resume() error {

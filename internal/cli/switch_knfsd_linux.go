@@ -153,7 +153,7 @@ func (s *switchover) planStop(c *cutover) {
 	})
 	for i := range s.report.Findings {
 		if f := &s.report.Findings[i]; f.Node == "" && f.Status == api.FindingPending && f.ID == "address" {
-			f.Advice = "Give --stop a command that stops the old server and removes the address. If it is the machine's own address, serve the volume there with `node_port: 2049` instead."
+			f.Advice = "Give --stop a command that stops the old server and removes the address. If it is the machine's own address, give the volume `address: {kind: listen}` and `listen: 0.0.0.0:2049` instead."
 		}
 	}
 }

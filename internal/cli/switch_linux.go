@@ -148,6 +148,9 @@ func (s *switchover) run() error {
 		}
 	}
 	kept := !s.cut.in("")
+	if kept {
+		defer outliveTerminal()()
+	}
 	err := s.takeOver()
 	if err != nil && !kept {
 		// An interruption replaces the error's text, so the advice is not part of it.

@@ -54,12 +54,16 @@ Exit code: 0 if the old server has its clients, 1 otherwise.`,
 			if err := m.refuseRemote(cmd); err != nil && !s.cut.Copy {
 				return err
 			}
+			if s.cut.in("") && knfsd.Closed() {
+				return errors.New("a switch holds the clients back, but its record is missing: give --data as the switch had it. If the record is lost, start a server and run `ip xfrm policy deleteall priority 2049`")
+			}
 			if s.cut.in("") {
 				return errors.New("this machine has no switch to undo: run this as root where `holdfast switch` has stopped the old server")
 			}
 			if start != "" {
 				s.cut.Start = start
 			}
+			defer outliveTerminal()()
 			if err := s.undo(); err != nil {
 				s.warnOfGate("Run this command again to continue.")
 				return err
@@ -336,6 +340,7 @@ func (s *switchover) startOld() error {
 	if err != nil {
 		return err
 	}
+	s.notifyLockHolders(c)
 	old := *c
 	if err := c.end(); err != nil {
 		return err
@@ -347,17 +352,24 @@ func (s *switchover) startOld() error {
 		}
 	}
 	old.Gate.Wake(s.cmd.Context())
-	s.notifyLockHolders(&old)
 	return nil
 }
 
 // notifyLockHolders makes the clients of NFSv3 reclaim their locks, which a start of the kernel's
-// server does not.
+// server does not. The gate must still be closed: a volume's lock manager is on the NFS port, and a
+// client asks for the port again only if its connection is reset while it waits for a reply.
 func (s *switchover) notifyLockHolders(c *cutover) {
 	state, from := c.Volumes[0].State, c.serverAddrs()
 	if old := c.Volumes[0].Old; old != nil {
 		state = &old.Server.State
 	} else if state == nil {
+		return
+	}
+	// Outside a grace period, a client that is notified drops locks that the server may still have.
+	if !knfsd.InGrace() {
+		if !c.in(stageHeld) {
+			s.o.warn([]string{"the old server's grace period has ended while the clients were held back, so they have lost their locks"})
+		}
 		return
 	}
 	names := slices.Clone(state.StatdNames)
@@ -369,6 +381,7 @@ func (s *switchover) notifyLockHolders(c *cutover) {
 	for i, client := range state.Clients {
 		if client.Version == "3" {
 			work.Go(func() {
+				defer time.Sleep(time.Second) // for the client to send its first request
 				failures[i] = nlm.NotifyRestart(s.cmd.Context(), from, client.Addr, names, uint32(time.Now().Unix())<<2>>1|1)
 			})
 		}

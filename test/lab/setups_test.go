@@ -295,6 +295,12 @@ func TestSharedDiskSetup(t *testing.T) {
 
 	s.follow("Check")
 	s.follow("Prepare")
+	s.follow("Switch")
+	check()
+	s.shell("d1", "(holdfast switch undo; echo $? >/mnt/undone) >/mnt/undo 2>&1 & until grep -qs 'starting the old' /mnt/undo || [ -e /mnt/undone ]; do sleep 1; done")
+	s.shell("d2", "systemctl enable --now corosync pacemaker")
+	t.Log(s.output("d1", "until [ -e /mnt/undone ]; do sleep 1; done; cat /mnt/undo; grep -qx 0 /mnt/undone"))
+	check()
 	s.switchMounted()
 	check()
 	sh(t, s.client, "mkdir /tmp/v4; mount -t nfs -o vers=4.2 "+clusterAddr+":/ /tmp/v4; cmp /bin/sh /tmp/v4/old/sh; umount /tmp/v4")

@@ -23,7 +23,7 @@ mount -t nfsd none proc/fs/nfsd; touch var/lib/nfs/etab var/lib/nfs/rmtab`
 
 // The commands that start and stop the kernel's server with its address.
 const (
-	startKnfsd = "sh /run/exports; pgrep -x rpc.mountd >/dev/null || rpc.mountd; rpc.nfsd --grace-time 20 --lease-time 20 8; ip address replace " + clusterAddr + "/24 dev vec0"
+	startKnfsd = "sh /run/exports; pgrep -x -r D,R,S rpc.mountd >/dev/null || rpc.mountd; rpc.nfsd --grace-time 20 --lease-time 20 8; ip address replace " + clusterAddr + "/24 dev vec0"
 	stopKnfsd  = "ip address del " + clusterAddr + "/24 dev vec0 || true; exportfs -au; pkill -x rpc.mountd || true; rpc.nfsd 0; exportfs -f"
 )
 
@@ -65,7 +65,7 @@ echo '` + exports + `' >/run/exports.old
 mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes; rpcbind; rpc.statd --no-notify
 ` + startKnfsd + `
 holdfast init --no-start --name a --tick 200ms --peer ` + s.machine.Addr + `:7420
-holdfast serve >/run/log 2>&1 &
+$H serve >/run/log 2>&1 &
 holdfast config import /run/exports.old --own-server --address ` + clusterAddr + `/24 >/run/cluster.yaml || [ $? = 3 ]
 sed -i 's/^    adopt:.*/&\n    reserve: 64MiB/' /run/cluster.yaml
 until holdfast config show >/dev/null 2>&1; do sleep .5; done`)
@@ -141,7 +141,7 @@ func (s *oldServer) failOver() {
 	for _, m := range others {
 		var token api.TokenResult
 		mustAll(s.t, json.Unmarshal([]byte(s.sh("holdfast node add -o json 2>/dev/null")), &token))
-		on(m, fmt.Sprintf("holdfast join %s --token %s --no-start --name %s --peer %s:7420; holdfast serve >%s/%[3]s.node.log 2>&1 &", token.Address, token.Token, m.Name, m.Addr, s.l.Dir))
+		on(m, fmt.Sprintf("holdfast join %s --token %s --no-start --name %s --peer %s:7420; $H serve >%s/%[3]s.node.log 2>&1 &", token.Address, token.Token, m.Name, m.Addr, s.l.Dir))
 	}
 	s.sh(`holdfast volume set main --copies 3
 until holdfast move main --to ` + others[0].Name + `; do sleep 1; done; holdfast move main --to a

@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"fmt"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -134,7 +135,7 @@ func TestSwitchInterrupted(t *testing.T) {
 	const onDisk = "cd /srv/files; find . -printf '%p %i %n %U:%G %m %T@\\n' | sort; cd /; ip xfrm policy; cat /proc/sys/fs/leases-enable /proc/sys/net/ipv4/tcp_orphan_retries"
 	const undo = "$H switch undo --start '" + startKnfsd + "'"
 	same, locked := s.sameFiles(), s.holdLocks()
-	before := s.sh(onDisk)
+	before, user := s.sh(onDisk), 1000
 	back := func() {
 		t.Helper()
 		t.Log(s.sh(undo))
@@ -143,6 +144,9 @@ func TestSwitchInterrupted(t *testing.T) {
 		}
 		s.sh("until grep -q Y /proc/fs/nfsd/v4_end_grace && [ $(grep -c POSIX.*WRITE /proc/locks) -ge 4 ]; do sleep .5; done")
 		same()
+		// The kernel's server records an NFSv4.0 client for its next start only at a new open-owner.
+		user++
+		sh(t, s.clients[0], fmt.Sprintf("setpriv --reuid %d cat /mnt/4.0/nested/deep/3", user))
 	}
 
 	if out := s.sh("! holdfast switch -f /run/cluster.yaml --yes --stop false"); !strings.Contains(out, "CLIENTS ARE WAITING") {
@@ -162,6 +166,17 @@ func TestSwitchInterrupted(t *testing.T) {
 		s.killAt(switchCommand, text)
 	}
 	t.Log(s.sh(switchCommand + "; test -z \"$(ip xfrm policy)\""))
+	same()
+	locked()
+}
+
+// TestSwitchAtOwnAddress switches a server whose address stays on the machine, with an idle client.
+func TestSwitchAtOwnAddress(t *testing.T) {
+	s := newOldServer(t, "xfs", oldTree, "/srv/files"+rootAccess+",fsid=11111111-2222-3333-4444-555555555555)")
+	s.mount("/srv/files", "/srv/files")
+	same, locked := s.sameFiles(), s.holdLocks()
+	t.Log(s.sh(`sed -i 's/^    address:.*/    address: {kind: listen}\n    listen: 0.0.0.0:2049/' /run/cluster.yaml
+holdfast switch -f /run/cluster.yaml --yes --stop 'exportfs -au; rpc.nfsd 0; sleep 15'`))
 	same()
 	locked()
 }

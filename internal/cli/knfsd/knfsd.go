@@ -38,6 +38,9 @@ func number(text string) uint64 {
 // Running reports whether the server has threads.
 func Running() bool { return number(read(nfsdDir+"threads")) > 0 }
 
+// InGrace reports whether the server lets clients reclaim locks, because it has just started.
+func InGrace() bool { return !strings.HasPrefix(read("/proc/fs/lockd/nlm_end_grace"), "Y") }
+
 // Entry is a line of the server's table of exports.
 type Entry struct {
 	Path, Client string

@@ -42,9 +42,11 @@ type claim = predecessor.Claim
 // ReadHoldings reads the server's tables.
 func ReadHoldings(ctx context.Context) (*Holdings, error) {
 	h := &Holdings{claims: map[string][]claim{}, lockers: map[file][]netip.Addr{}}
+	lease := uint32(number(read(nfsdDir + "nfsv4leasetime")))
 	h.state = predecessor.State{
 		Stopped:      time.Now().UnixNano(),
-		GraceSeconds: uint32(max(defaultLease, number(read(nfsdDir+"nfsv4leasetime")))),
+		GraceSeconds: max(defaultLease, lease),
+		LeaseSeconds: lease,
 	}
 	dirs, err := os.ReadDir(nfsdDir + "clients") // since Linux 5.3
 	h.state.ClientsKnown = err == nil

@@ -78,7 +78,13 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrOpenArguments:
 		encodeOpenArguments(e)
 	case attrLeaseTime:
-		e.Uint32(uint32(c.p.leaseOf(c.client) / time.Second))
+		seconds := uint32(c.p.leaseOf(c.client) / time.Second)
+		// While the switch can be undone, an idle client must call often enough to notice the
+		// predecessor's grace period.
+		if p := c.tx.Predecessor(); p != nil && p.LeaseSeconds > 0 && !p.Written {
+			seconds = min(seconds, p.LeaseSeconds)
+		}
+		e.Uint32(seconds)
 	case attrRdattrError:
 		e.Uint32(uint32(statusOK))
 	case attrACLSupport:

@@ -61,6 +61,8 @@ type State struct {
 	// GraceSeconds limits the grace period. It must be at least the predecessor's lease time,
 	// because an idle client may need that long to notice the switch.
 	GraceSeconds uint32 `json:"grace_seconds,omitempty"`
+	// LeaseSeconds is its lease time, if that is known.
+	LeaseSeconds uint32 `json:"lease_seconds,omitempty"`
 	// If ClientsKnown is set, no other client may reclaim, and the grace period ends when these
 	// have finished.
 	Clients      []Client `json:"clients,omitempty"`
