@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cli/knfsd"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/grouprunner"
 	"holdfast/internal/network/address"
 	"holdfast/internal/wire/predecessor"
 )
@@ -36,6 +37,8 @@ type cutover struct {
 	Groups  []string        `json:"groups,omitempty"`
 	// Copy means that the volumes are copies of the old server's exports.
 	Copy bool `json:"copy,omitempty"`
+	// Addrs are the addresses that the old server had for its clients.
+	Addrs []netip.Addr `json:"addrs,omitempty"`
 	// Adopting is set while the files may not be in their directories.
 	Adopting bool `json:"adopting,omitempty"`
 
@@ -134,7 +137,7 @@ func (s *switchover) resume() error {
 	switch open := c.Gate != nil && !knfsd.Closed(); {
 	case c.in(stageUndoing):
 		return errors.New("an earlier `holdfast switch undo` was interrupted: run it again")
-	case c.in(stageHolding), c.in(stageHeld, stageStopped) && open && knfsd.Running():
+	case c.in(stageHolding), (c.in(stageHeld) || c.in(stageStopped) && c.Copy) && open && knfsd.Running():
 		return c.end()
 	case c.in(stageServed) && (other || c.Gate != nil && knfsd.Running()):
 		*c = cutover{journal: c.journal}
@@ -190,7 +193,7 @@ func (s *switchover) cutOver() error {
 			return errors.Join(err, c.end())
 		}
 	}
-	if c.in(stageHeld) {
+	if c.in(stageHeld) || c.in(stageStopped) && knfsd.Running() { // it may have started at boot
 		return s.stopOld()
 	}
 	return nil
@@ -223,6 +226,23 @@ func (s *switchover) closeGate() (*knfsd.Holdings, error) {
 	if err != nil {
 		return nil, err
 	}
+	own, err := platform.Addrs(s.cmd.Context())
+	if err != nil {
+		return nil, err
+	}
+	s.cut.Addrs = nil
+	for _, conn := range s.cut.Gate.Connections {
+		s.cut.Addrs = append(s.cut.Addrs, conn.Server.Addr())
+	}
+	for _, v := range s.cut.Volumes { // an idle client has no connection
+		for _, at := range v.Spec.MountAddrs() {
+			if !at.Addr().IsLoopback() && address.Has(own, at.Addr()) {
+				s.cut.Addrs = append(s.cut.Addrs, at.Addr())
+			}
+		}
+	}
+	slices.SortFunc(s.cut.Addrs, netip.Addr.Compare)
+	s.cut.Addrs = slices.Compact(s.cut.Addrs)
 	if !drained {
 		s.o.warn([]string{"the old server could not deliver all its replies, so a program that was creating, removing or renaming a file may get an error"})
 	}
@@ -308,8 +328,10 @@ func (s *switchover) stopOld() error {
 	defer cancel()
 	err := s.o.await(ctx, func(ctx context.Context) (string, bool, error) {
 		left := ""
-		if knfsd.Running() {
-			left = "the old server is still running"
+		for _, f := range grouprunner.Predecessors(ctx, s.file.spec) {
+			if f.Found == grouprunner.FoundRunning {
+				left = f.Name + " is still running"
+			}
 		}
 		own, err := platform.Addrs(ctx)
 		for _, v := range c.Volumes {
@@ -328,10 +350,6 @@ func (s *switchover) stopOld() error {
 		return err
 	}
 	if failed != nil {
-		// A cluster manager that is still running would start the server again.
-		if left, err := s.inspect(s.todo()); err != nil || slices.ContainsFunc(left, isOldProgram) {
-			return cmp.Or(err, failed)
-		}
 		s.o.warn([]string{failed.Error() + ", but the old server has stopped"})
 	}
 	return c.advance(stageStopped)
@@ -398,6 +416,10 @@ func (s *switchover) awaitClients() error {
 	if lost {
 		return withCode(ExitAttention, errLocksLost)
 	}
+	if left := grouprunner.Predecessors(s.cmd.Context(), s.file.spec); s.cut.Gate != nil && len(left) > 0 {
+		s.o.warnOfFindings(left)
+		return withCode(ExitAttention, errors.New("the switch is complete, but the old server would get in the way after a restart: disable it"))
+	}
 	return nil
 }
 
@@ -418,14 +440,4 @@ func (s *switchover) printWaits(status *api.PredecessorStatus) error {
 		return []any{c.Address, c.First.Sub(status.Stopped).Round(100 * time.Millisecond)}
 	})
 	return cmp.Or(err, s.o.printClaims(status))
-}
-
-// serverAddrs returns the addresses at which the clients had reached the old server.
-func (c *cutover) serverAddrs() (addrs []netip.Addr) {
-	for _, conn := range c.Gate.Connections {
-		if a := conn.Server.Addr(); !slices.Contains(addrs, a) {
-			addrs = append(addrs, a)
-		}
-	}
-	return addrs
 }

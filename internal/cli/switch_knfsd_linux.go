@@ -21,7 +21,7 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-// findingMounts is about clients that cannot stay mounted.
+// findingMounts is about clients that cannot stay mounted. --force does not override it.
 const findingMounts = "mounts"
 
 // checkKernelServer plans a cutover if the kernel's server exports files that a volume will adopt.
@@ -99,6 +99,13 @@ func (s *switchover) checkConnections(ctx context.Context, c *cutover) {
 		}
 	}
 	own, _ := platform.Addrs(ctx)
+	for _, v := range c.Volumes { // idle clients have no connection
+		if !slices.ContainsFunc(own, func(p netip.Prefix) bool {
+			return !p.Addr().IsLoopback() && s.servesAt(&v.Spec, netip.AddrPortFrom(p.Addr(), cmp.Or(v.Spec.NodePort, v.Spec.MountAddr().Port())))
+		}) {
+			s.loses(v.Spec.Adopt, "Volume "+v.Spec.Name+" will have none of the old server's addresses.", "")
+		}
+	}
 	for _, conn := range knfsd.Connections() {
 		client := conn.Client.Addr()
 		i := slices.IndexFunc(c.Volumes, func(v cutoverVolume) bool { return s.servesAt(&v.Spec, conn.Server) })
@@ -112,12 +119,14 @@ func (s *switchover) checkConnections(ctx context.Context, c *cutover) {
 			for _, rule := range tables[i].RulesFrom(conn.Client) {
 				admitted[rule.Export] = true
 			}
-			lost := slices.DeleteFunc(knfsd.UsedBy(client), func(path string) bool { return c.Volumes[i].Spec.Export(path) == nil || admitted[exportfs.ID(path)] })
+			lost := slices.DeleteFunc(knfsd.UsedBy(client), func(path string) bool {
+				return admitted[exportfs.ID(path)] || !slices.ContainsFunc(c.Volumes, func(v cutoverVolume) bool { return v.Spec.Export(path) != nil })
+			})
 			if len(admitted) == 0 {
 				lost = c.Volumes[i].Spec.ExportPaths()
 			}
 			if len(lost) > 0 {
-				s.loses("client "+client.String(), "The file does not admit it to "+api.List(lost)+".", "Add it to the clients of the export, or unmount it.")
+				s.loses("client "+client.String(), "The file does not admit it to "+api.List(lost)+" at "+conn.Server.Addr().String()+".", "Add it to the clients of the export, or unmount it.")
 			}
 		}
 	}
@@ -153,7 +162,7 @@ func (s *switchover) planStop(c *cutover) {
 	})
 	for i := range s.report.Findings {
 		if f := &s.report.Findings[i]; f.Node == "" && f.Status == api.FindingPending && f.ID == "address" {
-			f.Advice = "Give --stop a command that stops the old server and removes the address. If it is the machine's own address, give the volume `address: {kind: listen}` and `listen: 0.0.0.0:2049` instead."
+			f.Advice = "Give --stop a command that stops the old server and removes the address. If it is the machine's own address, give the volume `address: {kind: listen}` and `listen: IP:2049` instead."
 		}
 	}
 }

@@ -133,7 +133,7 @@ func (s *switchover) run() error {
 		return err
 	}
 	blocks := func(f api.Finding) bool {
-		return (f.Status == api.FindingProblem || f.Status == api.FindingPending) && (!s.force || f.ID == findingCluster || f.ID == findingFiles)
+		return (f.Status == api.FindingProblem || f.Status == api.FindingPending) && (!s.force || f.ID == findingCluster || f.ID == findingFiles || f.ID == findingMounts)
 	}
 	if slices.ContainsFunc(s.report.Findings, blocks) {
 		if err := s.o.print(s.report, func() error { s.printFindings(); return nil }); err != nil {

@@ -33,8 +33,11 @@ func newSwitchUndo(m *machine) *cobra.Command {
 		Short: "Give the clients back to the old server",
 		Long: `Undo a switch in which the clients stayed mounted, whether it is complete or not. Run this as root on
 the machine that ran the switch. It holds the clients back, puts the files back, deletes the volumes
-and failover groups that the switch has created, and starts the old server. Mounts and locks continue.
+and failover groups that the switch has created, and starts the old server. The mounts from
+before the switch continue with their locks. Those that were made since then must be made again.
 A volume that is a copy only loses its address, and can be switched again.
+
+NFSv3 clients must first release the locks that they hold on the volume.
 
 This works until a client has changed a file. After that, use ` + "`holdfast volume release`" + `, and mount again.
 If the command is interrupted, run it again.
@@ -68,7 +71,10 @@ Exit code: 0 if the old server has its clients, 1 otherwise.`,
 				s.warnOfGate("Run this command again to continue.")
 				return err
 			}
-			return m.o.print(struct{}{}, func() error { m.o.sayf("the old server has its clients again"); return nil })
+			return m.o.print(struct{}{}, func() error {
+				m.o.sayf("the old server has its clients again; mounts that were made since the switch must be made again")
+				return nil
+			})
 		},
 	}
 	cmd.Flags().StringVar(&start, "start", "", "the shell `command` that starts the old server (default: the inverse of the default of --stop)")
@@ -187,6 +193,17 @@ func (s *switchover) withdraw() (err error) {
 			} else if status.Written {
 				return fmt.Errorf("clients have changed files in volume %s, so the switch cannot be undone: unmount them, and use `holdfast volume release`", v.Spec.Name)
 			}
+			// A volume's lock manager is on the NFS port. Linux would reclaim there, where
+			// the kernel's server has none, and would not tell its programs.
+			locks, err := ask(s.cmd, s.o, func(ctx context.Context, c *client.Client) ([]api.LockStatus, error) {
+				return c.Locks(ctx, v.Spec.Name)
+			})
+			if err != nil {
+				return err
+			}
+			if i := slices.IndexFunc(locks, func(l api.LockStatus) bool { return l.V3 && !l.Waits }); i >= 0 {
+				return fmt.Errorf("NFSv3 clients such as %s hold locks, which they would lose unnoticed: stop the programs first (`holdfast volume locks %s`)", locks[i].Address, v.Spec.Name)
+			}
 		}
 		return nil
 	}
@@ -202,6 +219,8 @@ func (s *switchover) withdraw() (err error) {
 		return err
 	}
 	s.step("holding the clients back")
+	// The old server's random ports may belong to other connections by now.
+	c.Gate.Ports = slices.DeleteFunc(c.Gate.Ports, func(port uint16) bool { return port >= 1<<15 })
 	if _, err := c.Gate.Close(ctx); err != nil {
 		return err
 	}
@@ -315,7 +334,7 @@ const oldStartTimeout = 5 * time.Minute
 func (s *switchover) oldIsReady() bool {
 	own, _ := platform.Addrs(s.cmd.Context())
 	entries := knfsd.Exports()
-	return len(entries) > 0 && !slices.ContainsFunc(s.cut.serverAddrs(), func(a netip.Addr) bool { return !address.Has(own, a) }) &&
+	return len(entries) > 0 && !slices.ContainsFunc(s.cut.Addrs, func(a netip.Addr) bool { return !address.Has(own, a) }) &&
 		!slices.ContainsFunc(s.cut.Volumes, func(v cutoverVolume) bool { return v.Old != nil && !v.Old.ExportedBy(entries) })
 }
 
@@ -337,29 +356,30 @@ func (s *switchover) startOld() error {
 	if errors.Is(err, context.DeadlineExceeded) && !knfsd.Running() {
 		return errors.Join(errors.New("the files are back, but the old server has not started on this machine: see whether it runs on another"), c.end())
 	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("the old server lacks one of its exports, or of the addresses %v. If that is intended, let the clients in with `ip xfrm policy deleteall priority 2049`", c.Addrs)
+	}
 	if err != nil {
 		return err
 	}
-	s.notifyLockHolders(c)
-	old := *c
-	if err := c.end(); err != nil {
+	if err := c.Gate.Open(); err != nil {
 		return err
 	}
-	for _, a := range old.serverAddrs() {
+	for _, a := range c.Addrs {
 		// Clients that still send to another machine would miss the grace period.
 		if err := address.Announce(a); err != nil {
 			s.o.warn([]string{"clients may need a minute to find the old server, and lose their locks: " + err.Error()})
 		}
 	}
-	old.Gate.Wake(s.cmd.Context())
-	return nil
+	c.Gate.Wake(s.cmd.Context())
+	s.notifyLockHolders(c)
+	return c.end()
 }
 
 // notifyLockHolders makes the clients of NFSv3 reclaim their locks, which a start of the kernel's
-// server does not. The gate must still be closed: a volume's lock manager is on the NFS port, and a
-// client asks for the port again only if its connection is reset while it waits for a reply.
+// server does not.
 func (s *switchover) notifyLockHolders(c *cutover) {
-	state, from := c.Volumes[0].State, c.serverAddrs()
+	state, from := c.Volumes[0].State, c.Addrs
 	if old := c.Volumes[0].Old; old != nil {
 		state = &old.Server.State
 	} else if state == nil {
@@ -377,14 +397,17 @@ func (s *switchover) notifyLockHolders(c *cutover) {
 		names = append(names, a.String())
 	}
 	var work sync.WaitGroup
-	failures := make([]error, len(state.Clients))
-	for i, client := range state.Clients {
-		if client.Version == "3" {
-			work.Go(func() {
-				defer time.Sleep(time.Second) // for the client to send its first request
-				failures[i] = nlm.NotifyRestart(s.cmd.Context(), from, client.Addr, names, uint32(time.Now().Unix())<<2>>1|1)
-			})
+	var clients []netip.Addr
+	for _, client := range state.Clients {
+		if client.Version == "3" && !slices.Contains(clients, client.Addr) {
+			clients = append(clients, client.Addr)
 		}
+	}
+	failures := make([]error, len(clients))
+	for i, client := range clients {
+		work.Go(func() {
+			failures[i] = nlm.NotifyRestart(s.cmd.Context(), from, client, names, uint32(time.Now().Unix())<<2>>1|1)
+		})
 	}
 	work.Wait()
 	if err := errors.Join(failures...); err != nil {

@@ -23,17 +23,21 @@ const rootAccess = " 10.94.0.0/24(rw,sync,no_root_squash,no_subtree_check"
 
 // holdLocks makes the first client hold a lock with each version, and the second one contend for
 // it. Neither changes a file. The returned function checks the locks, and releases them.
-func (s *oldServer) holdLocks() (check func()) {
-	s.each(0, `mkfifo /tmp/release$v; (cd work$v; exec 9<>held; flock 9; touch /tmp/held$v; cat /tmp/release$v; echo mine >&9; sync held; ls >/dev/null; touch /tmp/kept$v) >>/tmp/errors 2>&1 &
+func (s *oldServer) holdLocks(except ...string) (check func()) {
+	each := func(client int, script string) {
+		s.t.Helper()
+		s.each(client, "case ' "+strings.Join(except, " ")+` ' in *" $v "*) continue; esac; `+script)
+	}
+	each(0, `mkfifo /tmp/release$v; (cd work$v; exec 9<>held; flock 9; touch /tmp/held$v; cat /tmp/release$v; echo mine >&9; sync held; ls >/dev/null; touch /tmp/kept$v) >>/tmp/errors 2>&1 &
 until [ -e /tmp/held$v ]; do sleep .2; done`)
-	s.each(1, `(cd work$v; exec 9<>held; until flock -n -E 7 9; do [ $? = 7 ] || echo failed; echo >>/tmp/tries$v; sleep 1; done; touch /tmp/got$v) >>/tmp/errors 2>&1 &
+	each(1, `(cd work$v; exec 9<>held; until flock -n -E 7 9; do [ $? = 7 ] || echo failed; echo >>/tmp/tries$v; sleep 1; done; touch /tmp/got$v) >>/tmp/errors 2>&1 &
 until [ -e /tmp/tries$v ]; do sleep .2; done`)
 	return func() {
 		s.t.Helper()
-		s.each(1, ": >/tmp/tries$v")
-		s.each(1, "until [ -s /tmp/tries$v -o -e /tmp/got$v ]; do sleep .2; done; if [ -e /tmp/got$v ]; then echo the lock of $v was held twice; false; fi")
-		s.each(0, ": >/tmp/release$v; until [ -e /tmp/kept$v -o -s /tmp/errors ]; do sleep .2; done; ! grep . /tmp/errors")
-		s.each(1, "until [ -e /tmp/got$v ]; do sleep .2; done; if grep . /tmp/errors; then false; fi; grep -q mine work$v/held")
+		each(1, ": >/tmp/tries$v")
+		each(1, "until [ -s /tmp/tries$v -o -e /tmp/got$v ]; do sleep .2; done; if [ -e /tmp/got$v ]; then echo the lock of $v was held twice; false; fi")
+		each(0, ": >/tmp/release$v; until [ -e /tmp/kept$v -o -s /tmp/errors ]; do sleep .2; done; ! grep . /tmp/errors")
+		each(1, "until [ -e /tmp/got$v ]; do sleep .2; done; if grep . /tmp/errors; then false; fi; grep -q mine work$v/held")
 	}
 }
 
@@ -134,17 +138,18 @@ func TestSwitchInterrupted(t *testing.T) {
 	s.mount("/srv/files", "/srv/files")
 	const onDisk = "cd /srv/files; find . -printf '%p %i %n %U:%G %m %T@\\n' | sort; cd /; ip xfrm policy; cat /proc/sys/fs/leases-enable /proc/sys/net/ipv4/tcp_orphan_retries"
 	const undo = "$H switch undo --start '" + startKnfsd + "'"
-	same, locked := s.sameFiles(), s.holdLocks()
-	before, user := s.sh(onDisk), 1000
+	same, locked := s.sameFiles(), s.holdLocks("3")
+	sh(t, s.clients[0], "flock -F /mnt/3/work3/held sh -c 'echo $$ >/tmp/pid; exec sleep 1h' >/dev/null 2>&1 & until [ -s /tmp/pid ]; do sleep .2; done")
+	before, user, locks := s.sh(onDisk), 1000, "4"
 	back := func() {
 		t.Helper()
 		t.Log(s.sh(undo))
 		if after := s.sh(onDisk); after != before {
 			t.Fatalf("the server had\n%s\nand has\n%s", before, after)
 		}
-		s.sh("until grep -q Y /proc/fs/nfsd/v4_end_grace && [ $(grep -c POSIX.*WRITE /proc/locks) -ge 4 ]; do sleep .5; done")
+		s.sh("until grep -q Y /proc/fs/nfsd/v4_end_grace && [ $(grep -c POSIX.*WRITE /proc/locks) -ge " + locks + " ]; do sleep .5; done")
 		same()
-		// The kernel's server records an NFSv4.0 client for its next start only at a new open-owner.
+		// The kernel's server records an NFSv4.0 client anew only when it has a new open-owner.
 		user++
 		sh(t, s.clients[0], fmt.Sprintf("setpriv --reuid %d cat /mnt/4.0/nested/deep/3", user))
 	}
@@ -157,6 +162,12 @@ func TestSwitchInterrupted(t *testing.T) {
 	back()
 	s.sh(switchCommand)
 	same()
+	if out := s.sh("! " + undo); !strings.Contains(out, "NFSv3 clients such as") {
+		t.Fatalf("undo with an NFSv3 lock: %s", out)
+	}
+	sh(t, s.clients[0], "kill $(cat /tmp/pid)")
+	s.sh("while holdfast volume locks | grep -q work3; do sleep .5; done")
+	locks = "3"
 	for _, text := range []string{"holding the clients back", "putting the files back", "starting the old server"} {
 		s.killAt(undo, text)
 	}
@@ -170,13 +181,15 @@ func TestSwitchInterrupted(t *testing.T) {
 	locked()
 }
 
-// TestSwitchAtOwnAddress switches a server whose address stays on the machine, with an idle client.
+// TestSwitchAtOwnAddress switches a server whose address stays on the machine, and which has just
+// restarted, so that it does not know all locks.
 func TestSwitchAtOwnAddress(t *testing.T) {
 	s := newOldServer(t, "xfs", oldTree, "/srv/files"+rootAccess+",fsid=11111111-2222-3333-4444-555555555555)")
 	s.mount("/srv/files", "/srv/files")
 	same, locked := s.sameFiles(), s.holdLocks()
-	t.Log(s.sh(`sed -i 's/^    address:.*/    address: {kind: listen}\n    listen: 0.0.0.0:2049/' /run/cluster.yaml
-holdfast switch -f /run/cluster.yaml --yes --stop 'exportfs -au; rpc.nfsd 0; sleep 15'`))
+	t.Log(s.sh(`sed -i 's/^    address:.*/    address: {kind: listen}\n    listen: ` + clusterAddr + `:2049/' /run/cluster.yaml
+rpc.nfsd 0; rpc.nfsd --grace-time 90 8
+holdfast switch -f /run/cluster.yaml --yes --stop 'exportfs -au; rpc.nfsd 0; sleep 10'`))
 	same()
 	locked()
 }

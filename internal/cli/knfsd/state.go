@@ -49,9 +49,10 @@ func ReadHoldings(ctx context.Context) (*Holdings, error) {
 		LeaseSeconds: lease,
 	}
 	dirs, err := os.ReadDir(nfsdDir + "clients") // since Linux 5.3
-	h.state.ClientsKnown = err == nil
+	// In its own grace period, the server has not heard from all of them yet.
+	h.state.ClientsKnown = err == nil && !InGrace() && !(serves("4") && strings.HasPrefix(read(nfsdDir+"v4_end_grace"), "N"))
 	// A container sees neither the server's threads nor the locks that they have set.
-	h.state.ClaimsKnown = err == nil && len(threads()) > 0
+	h.state.ClaimsKnown = h.state.ClientsKnown && len(threads()) > 0
 	for _, d := range dirs {
 		info, err1 := os.ReadFile(filepath.Join(nfsdDir, "clients", d.Name(), "info"))
 		states, err2 := os.ReadFile(filepath.Join(nfsdDir, "clients", d.Name(), "states"))

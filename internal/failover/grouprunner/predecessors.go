@@ -1,6 +1,7 @@
 package grouprunner
 
 import (
+	"context"
 	"os"
 	"slices"
 	"strconv"
@@ -40,6 +41,16 @@ func UnitsOf(f *api.Finding) string {
 	return ""
 }
 
+// FoundRunning is the text of a finding about a predecessor that is running now.
+const FoundRunning = "It is running."
+
+// Predecessors returns only the findings of an inspection that UnitsOf knows.
+func Predecessors(ctx context.Context, spec *config.Spec) []api.Finding {
+	in := &inspection{ctx: ctx}
+	in.predecessors(spec)
+	return in.findings
+}
+
 // predecessors finds the programs that would compete for what the specification names, now or after
 // the next boot.
 func (in *inspection) predecessors(spec *config.Spec) {
@@ -56,7 +67,7 @@ func (in *inspection) predecessors(spec *config.Spec) {
 		enabled, _ := in.output("systemctl", "is-enabled", p.unit+".service")
 		switch {
 		case slices.Contains(running, p.process), p.process == "" && kernelServerRuns():
-			in.add(api.FindingPending, advice, "It is running.")
+			in.add(api.FindingPending, advice, FoundRunning)
 		case enabled == "enabled":
 			in.add(api.FindingPending, advice, "It starts at boot.")
 		}
