@@ -211,6 +211,7 @@ func (s *switchover) cutOverCopies() error {
 			return err
 		}
 	}
+	defer outliveTerminal()()
 	if c.in(stageHolding) {
 		if err := s.lastPass(); err != nil {
 			if c.Gate != nil {
@@ -263,7 +264,7 @@ func (s *switchover) beginCopies(volumes []cutoverVolume) error {
 	c := cutover{Copy: true, Volumes: volumes, journal: s.cut.journal}
 	s.planCopies(&c)
 	s.report.OutageSeconds = pause.Round(time.Second).Seconds()
-	if s.o.warnOfFindings(s.report.Findings); hasStatus(s.report.Findings, api.FindingProblem) && !s.force {
+	if s.o.warnOfFindings(s.report.Findings); hasStatus(s.report.Findings, api.FindingProblem) {
 		return withCode(ExitAttention, errors.New("the clients were not disturbed: first resolve the problems"))
 	}
 	if s.yes && (c.Gate == nil && s.block == "" || s.stop == "") {
@@ -498,7 +499,7 @@ func (s *switchover) undoCopies() error {
 		return err
 	}
 	if c.Gate != nil && c.Start != "" {
-		if _, err := c.Gate.Close(s.cmd.Context()); err != nil {
+		if err := c.closeAgain(s.cmd.Context()); err != nil {
 			return err
 		}
 		return s.startOld()
@@ -526,6 +527,8 @@ func (s *switchover) withdrawCopies() error {
 			}
 			if serving = serving && status.Stage != predecessor.Withdrawn; status.Written || status.Stage == predecessor.Retired {
 				refusal = fmt.Errorf("clients have changed files in volume %s, or its old handles are retired, so the switch cannot be undone", v.Spec.Name)
+			} else if status.Stage != predecessor.Withdrawn && refusal == nil {
+				refusal = s.refuseV3Locks(v.Spec.Name)
 			}
 		}
 		if refusal != nil && serving && c.in(stageUndoing) {

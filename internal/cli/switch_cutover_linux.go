@@ -15,6 +15,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cli/knfsd"
 	"holdfast/internal/cluster/config"
@@ -119,6 +120,9 @@ func (s *switchover) step(format string, args ...any) { fmt.Fprintf(s.o.errOut, 
 // outliveTerminal keeps the process running if its terminal is lost, as when the administrator has
 // logged in at the address that moves. The clients would keep waiting otherwise.
 func outliveTerminal() (restore func()) {
+	if wait.Virtual() { // package signal cannot be used there
+		return func() {}
+	}
 	ignored := make(chan os.Signal, 1) // signal.Ignore would be inherited by other programs
 	signal.Notify(ignored, syscall.SIGHUP, syscall.SIGPIPE)
 	return func() { signal.Stop(ignored) }

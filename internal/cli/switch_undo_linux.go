@@ -193,16 +193,8 @@ func (s *switchover) withdraw() (err error) {
 			} else if status.Written {
 				return fmt.Errorf("clients have changed files in volume %s, so the switch cannot be undone: unmount them, and use `holdfast volume release`", v.Spec.Name)
 			}
-			// A volume's lock manager is on the NFS port. Linux would reclaim there, where
-			// the kernel's server has none, and would not tell its programs.
-			locks, err := ask(s.cmd, s.o, func(ctx context.Context, c *client.Client) ([]api.LockStatus, error) {
-				return c.Locks(ctx, v.Spec.Name)
-			})
-			if err != nil {
+			if err := s.refuseV3Locks(v.Spec.Name); err != nil {
 				return err
-			}
-			if i := slices.IndexFunc(locks, func(l api.LockStatus) bool { return l.V3 && !l.Waits }); i >= 0 {
-				return fmt.Errorf("NFSv3 clients such as %s hold locks, which they would lose unnoticed: stop the programs first (`holdfast volume locks %s`)", locks[i].Address, v.Spec.Name)
 			}
 		}
 		return nil
@@ -219,9 +211,7 @@ func (s *switchover) withdraw() (err error) {
 		return err
 	}
 	s.step("holding the clients back")
-	// The old server's random ports may belong to other connections by now.
-	c.Gate.Ports = slices.DeleteFunc(c.Gate.Ports, func(port uint16) bool { return port >= 1<<15 })
-	if _, err := c.Gate.Close(ctx); err != nil {
+	if err := c.closeAgain(ctx); err != nil {
 		return err
 	}
 	err = unwritten() // of all volumes, before the first one stops serving
@@ -236,6 +226,24 @@ func (s *switchover) withdraw() (err error) {
 		return errors.Join(err, s.readmit(made))
 	}
 	return nil
+}
+
+// closeAgain closes the gate for an undo.
+func (c *cutover) closeAgain(ctx context.Context) error {
+	// The old server's random ports may belong to other connections by now.
+	c.Gate.Ports = slices.DeleteFunc(c.Gate.Ports, func(port uint16) bool { return port >= 1<<15 })
+	_, err := c.Gate.Close(ctx)
+	return err
+}
+
+// refuseV3Locks fails if NFSv3 clients hold locks. A volume's lock manager is on the NFS port.
+// Linux would reclaim there, where the old server has none, and would not tell its programs.
+func (s *switchover) refuseV3Locks(volume string) error {
+	locks, err := ask(s.cmd, s.o, func(ctx context.Context, c *client.Client) ([]api.LockStatus, error) { return c.Locks(ctx, volume) })
+	if i := slices.IndexFunc(locks, func(l api.LockStatus) bool { return l.V3 && !l.Waits }); i >= 0 {
+		return fmt.Errorf("NFSv3 clients such as %s hold locks, which they would lose unnoticed: stop the programs first (`holdfast volume locks %s`)", locks[i].Address, volume)
+	}
+	return err
 }
 
 // readmit leaves the clients with the volumes, if the switch was complete and all still serve them.

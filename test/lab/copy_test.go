@@ -87,16 +87,22 @@ func TestSwitchAfterCopy(t *testing.T) {
 // TestCopySwitchInterrupted kills the commands at each step, and undoes the switch.
 func TestCopySwitchInterrupted(t *testing.T) {
 	site, s := newCopyTest(t, "knfsd", mkfsExt4)
-	same, locked, run := s.sameFiles(), s.holdLocks(), site.switcher()
+	same, locked, run := s.sameFiles(), s.holdLocks("3"), site.switcher()
+	sh(t, s.clients[0], "flock -F /mnt/3/work3/held sh -c 'echo $$ >/tmp/pid; exec sleep 1h' >/dev/null 2>&1 & until [ -s /tmp/pid ]; do sleep .2; done")
 	const undo = "$H switch undo --start '" + startCopied + "'"
 	run("timeout -s KILL 4 $H switch copy -f " + site.file + " --rate 4KiB || [ $? = 137 ]")
 
 	t.Log(run("switch"))
 	same()
+	if out := run("! " + undo); !strings.Contains(out, "NFSv3 clients such as") {
+		t.Fatalf("undo with an NFSv3 lock: %s", out)
+	}
+	sh(t, s.clients[0], "kill $(cat /tmp/pid)")
+	run("while $H volume locks | grep -q work3; do sleep .5; done")
 	for _, text := range []string{"taking its address", "starting the old server"} {
 		run(killAt(undo, text))
 	}
-	t.Log(run(undo + "; until grep -q Y /proc/fs/nfsd/v4_end_grace && [ $(grep -c POSIX.*WRITE /proc/locks) -ge 4 ]; do sleep .5; done"))
+	t.Log(run(undo + "; until grep -q Y /proc/fs/nfsd/v4_end_grace && [ $(grep -c POSIX.*WRITE /proc/locks) -ge 3 ]; do sleep .5; done"))
 	same()
 	s.each(0, "echo $v >>work$v/log")
 
