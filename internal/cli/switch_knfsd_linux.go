@@ -106,6 +106,14 @@ func (s *switchover) checkConnections(ctx context.Context, c *cutover) {
 			s.loses(v.Spec.Adopt, "Volume "+v.Spec.Name+" will have none of the old server's addresses.", "")
 		}
 	}
+	// Only a floating address has a port mapper, without which clients find no lock manager.
+	if held, err := knfsd.ReadHoldings(ctx); err == nil && slices.ContainsFunc(c.Volumes, func(v cutoverVolume) bool { return !v.Spec.Address.Floats() }) {
+		for _, client := range held.State("").Clients {
+			if client.Version == "3" {
+				s.loses("client "+client.Addr.String(), "It has used NFSv3 locks, which need a volume with a floating address.", "Mount it with NFSv4 before the switch, or its programs wait forever for locks.")
+			}
+		}
+	}
 	for _, conn := range knfsd.Connections() {
 		client := conn.Client.Addr()
 		i := slices.IndexFunc(c.Volumes, func(v cutoverVolume) bool { return s.servesAt(&v.Spec, conn.Server) })

@@ -186,10 +186,14 @@ func TestSwitchInterrupted(t *testing.T) {
 func TestSwitchAtOwnAddress(t *testing.T) {
 	s := newOldServer(t, "xfs", oldTree, "/srv/files"+rootAccess+",fsid=11111111-2222-3333-4444-555555555555)")
 	s.mount("/srv/files", "/srv/files")
-	same, locked := s.sameFiles(), s.holdLocks()
-	t.Log(s.sh(`sed -i 's/^    address:.*/    address: {kind: listen}\n    listen: ` + clusterAddr + `:2049/' /run/cluster.yaml
+	same, locked := s.sameFiles(), s.holdLocks("3")
+	sh(t, s.clients[0], "flock /mnt/3/work3/held true")
+	out := s.sh(`sed -i 's/^    address:.*/    address: {kind: listen}\n    listen: ` + clusterAddr + `:2049/' /run/cluster.yaml
 rpc.nfsd 0; rpc.nfsd --grace-time 90 8
-holdfast switch -f /run/cluster.yaml --yes --stop 'exportfs -au; rpc.nfsd 0; sleep 10'`))
+holdfast switch -f /run/cluster.yaml --yes --stop 'exportfs -au; rpc.nfsd 0; sleep 10'`)
+	if t.Log(out); !strings.Contains(out, "has used NFSv3 locks") {
+		t.Error("the warning about NFSv3 locks is missing")
+	}
 	same()
 	locked()
 }
