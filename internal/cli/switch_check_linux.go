@@ -315,7 +315,11 @@ func (s *switchover) checkFiles(v *config.VolumeSpec) time.Duration {
 		}
 		s.found(findingFiles, name, status, sentence(text), advice)
 	}
-	if users := adopt.Users(a.files.Dir, a.files.Data); len(users) > 0 {
+	users := slices.DeleteFunc(adopt.Users(a.files.Dir, a.files.Data), func(user string) bool {
+		name, _, _ := strings.Cut(user, " ")
+		return s.planned != nil && (name == "exportfs" || name == "rpc.mountd") // they stop with the old server
+	})
+	if len(users) > 0 {
 		s.found(findingFiles, name, api.FindingPending, "These programs use them: "+api.List(users)+".",
 			"Stop them. After the switch, programs on this machine reach the files only through an NFS mount.")
 	}

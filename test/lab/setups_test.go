@@ -275,9 +275,11 @@ pcs resource create NFSExport exportfs clientspec="10.94.0.0/24" options=rw,sync
 pcs resource create VIP IPaddr2 ip=` + clusterAddr + ` cidr_netmask=24 --group nfsresourcegroup --no-default-ops
 pcs property set stonith-enabled=false`
 
-// TestSharedDiskSetup follows docs/setups/shared-disk.md from a running Pacemaker and back.
-func TestSharedDiskSetup(t *testing.T) {
-	s := newSetup(t, "shared-disk.md", "nfs-server1", "nfs-server2", "lvm", "mkfs.xfs", "pacemakerd", "corosync", "pcs", "crm", "fence_virsh", "sshd", "ssh")
+const sharedDiskMount = "mount -t nfs -o nolock " + clusterAddr + ":/srv/data /mnt"
+
+// prepareSharedDisk follows docs/setups/shared-disk.md from a running Pacemaker up to the switch.
+func prepareSharedDisk(t *testing.T) (s *setup, check func()) {
+	s = newSetup(t, "shared-disk.md", "nfs-server1", "nfs-server2", "lvm", "mkfs.xfs", "pacemakerd", "corosync", "pcs", "crm", "fence_virsh", "sshd", "ssh")
 	const virsh = "fence_virsh ip=192.168.16.1 username=root identity_file=/root/.ssh/id_ed25519 plug=nfs-server"
 	s.changes = append(s.changes, virsh, virshDevice+"d", "192.168.16.100", clusterAddr, "192.168.16.11", kernelAddrs["d1"], "/nfsdata", "/srv/data",
 		"10.1.0.11", "10.1.0.1", "10.1.0.12", "10.1.0.2", "mount -t nfs", "mount -t nfs -o nolock")
@@ -289,18 +291,28 @@ func TestSharedDiskSetup(t *testing.T) {
 		"mount /dev/mapper/NFS_SHARED-NFS_LVM /srv/data; "+serverState("nfsinfo")+"; umount /srv/data; sync")
 	s.shell("d2", "vgchange -ay")
 	s.startPacemaker(sharedDiskPCS)
-	const mount = "mount -t nfs -o nolock " + clusterAddr + ":/srv/data /mnt"
-	s.awaitOldServer(mount)
-	check := s.oldFiles()
+	s.awaitOldServer(sharedDiskMount)
+	check = s.oldFiles()
 
 	s.follow("Check")
 	s.follow("Prepare")
+	return s, check
+}
+
+// TestSharedDiskUndo gives a mounted client back to Pacemaker.
+func TestSharedDiskUndo(t *testing.T) {
+	s, check := prepareSharedDisk(t)
 	s.follow("Switch")
 	check()
 	s.shell("d1", "(holdfast switch undo; echo $? >/mnt/undone) >/mnt/undo 2>&1 & until grep -qs 'starting the old' /mnt/undo || [ -e /mnt/undone ]; do sleep 1; done")
 	s.shell("d2", "systemctl enable --now corosync pacemaker")
 	t.Log(s.output("d1", "until [ -e /mnt/undone ]; do sleep 1; done; cat /mnt/undo; grep -qx 0 /mnt/undone"))
 	check()
+}
+
+// TestSharedDiskSetup follows docs/setups/shared-disk.md from a running Pacemaker and back.
+func TestSharedDiskSetup(t *testing.T) {
+	s, check := prepareSharedDisk(t)
 	s.switchMounted()
 	check()
 	sh(t, s.client, "mkdir /tmp/v4; mount -t nfs -o vers=4.2 "+clusterAddr+":/ /tmp/v4; cmp /bin/sh /tmp/v4/old/sh; umount /tmp/v4")
@@ -322,6 +334,6 @@ func TestSharedDiskSetup(t *testing.T) {
 	stop()
 
 	s.follow("Revert")
-	s.awaitOldServer(mount)
+	s.awaitOldServer(sharedDiskMount)
 	check()
 }
