@@ -189,6 +189,7 @@ func TestSwitchAtOwnAddress(t *testing.T) {
 	same, locked := s.sameFiles(), s.holdLocks("3")
 	sh(t, s.clients[0], "flock /mnt/3/work3/held true")
 	out := s.sh(`sed -i 's/^    address:.*/    address: {kind: listen}\n    listen: ` + clusterAddr + `:2049/' /run/cluster.yaml
+holdfast switch -f /run/cluster.yaml --dry-run || [ $? = 3 ]
 rpc.nfsd 0; rpc.nfsd --grace-time 90 8
 holdfast switch -f /run/cluster.yaml --yes --stop 'exportfs -au; rpc.nfsd 0; sleep 10'`)
 	if t.Log(out); !strings.Contains(out, "has used NFSv3 locks") {
