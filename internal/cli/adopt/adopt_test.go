@@ -34,7 +34,7 @@ func (o *fixture) Find() (*Attempt, error)                     { return o.site.F
 
 func (a *Attempt) restored() string { return filepath.Join(a.o.Data, datadir.Restored, a.ID) }
 
-func must(t *testing.T, errs ...error) {
+func must(t testing.TB, errs ...error) {
 	t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)

@@ -41,7 +41,7 @@ func HasValidHandle(v *volume.Volume, c *rpc.Call) (valid bool) {
 	}
 	if v.View(func(tx *volume.Tx) { valid = a.validHandle(tx) }); !valid && v.Predecessor() != nil {
 		own, _ := v.Translate(a.handle) // the client retransmits after an error
-		v.Peek(func(tx *volume.Tx) { // the handle of an export's directory is too easy to guess
+		v.Peek(func(tx *volume.Tx) {    // the handle of an export's directory is too easy to guess
 			h, errno := tx.Handles().Decode(own)
 			n, _ := tx.Inode(h.Ino, h.Gen)
 			valid = errno == volume.OK && n != nil && n.Type == volume.TypeFile
