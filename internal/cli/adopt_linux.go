@@ -252,8 +252,8 @@ func (a *adoption) scan() (*adopt.Survey, error) {
 		return nil, fmt.Errorf("%s is not on the file system where group %s stores its volumes (%s)", a.files.Dir, a.group, a.files.Data)
 	}
 	if errors.Is(err, adopt.ErrOtherMount) {
-		return nil, fmt.Errorf("%w, so the files cannot be hard-linked: mount the file system of %s as the node's data directory, or move the data directory to it (`data:` in %s, currently %s). If it is a named disk of the node, or a failover group mounts it, set `disk` or `group` for the volume in the cluster file, or use --disk or --group with `holdfast volume adopt`",
-			err, a.files.Dir, config.DefaultLocalPath, a.files.Data)
+		return nil, fmt.Errorf("%w, so the files cannot be hard-linked into %s. Add a new directory on the file system of %s to `disks` in %s, and give its name as the volume's `disk`, or with --disk. If a failover group mounts that file system, give its `group` or --group instead",
+			err, a.files.Data, a.files.Dir, config.DefaultLocalPath)
 	}
 	if err != nil {
 		return nil, err

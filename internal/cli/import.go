@@ -121,6 +121,9 @@ or the command line is wrong.`,
 					return err
 				}
 			}
+			if strings.Contains(copyFrom, "/") {
+				return usagef("--copy-from takes only the server, such as 10.0.0.10: the exports give the paths")
+			}
 			setup, err := o.readSetup(files, from)
 			if err != nil {
 				return err
@@ -151,7 +154,7 @@ or the command line is wrong.`,
 		},
 	}
 	cmd.Flags().StringVar(&volume, "volume", "main", "`name` of the volume")
-	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients will mount, as `IP/LENGTH`, such as 10.0.0.50/24; can be repeated. It also supplies the prefix length of a group's address")
+	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients mount, as `IP/LENGTH`, such as 10.0.0.50/24; the old server's, if they are to stay mounted; can be repeated. It also supplies the prefix length of a group's address")
 	cmd.Flags().BoolVar(&ownServer, "own-server", false, "replace the old NFS server with Holdfast's on the same storage, without copying the files")
 	cmd.Flags().StringVar(&copyFrom, "copy-from", "", "the old server's `address`, from which the volume is to copy its files over NFS")
 	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker or corosync")

@@ -191,11 +191,15 @@ func (s *switchover) checkCluster() *api.Config {
 		return cfg
 	}
 	s.node, s.plan = status.Node, p
+	var touched []string
 	for _, change := range p.Changes {
 		if touchesService(&cfg.Spec, &status, change) {
-			s.found(findingCluster, "cluster", api.FindingProblem, "The file changes what the cluster already has: "+change.String()+".",
-				"To add a volume, import it under a new name with --volume, and merge the file with the output of `holdfast config show`.")
+			touched = append(touched, change.Key)
 		}
+	}
+	if len(touched) > 0 {
+		s.found(findingCluster, "cluster", api.FindingProblem, "The file lacks or changes what the cluster already has: "+api.List(touched)+".",
+			"To add a volume, import it under a new name with --volume, and append it to the output of `holdfast config show`.")
 	}
 	for _, f := range p.Findings {
 		if f.Status == api.FindingSkipped {
@@ -274,7 +278,7 @@ func (s *switchover) checkFiles(v *config.VolumeSpec) time.Duration {
 		}
 	} else if v.Disk != "" {
 		if a.files.Data = s.o.machine.localDisks(s.cmd.Context())[v.Disk]; a.files.Data == "" {
-			return problem("this node has no working disk named " + v.Disk)
+			return problem("this node has no working disk named " + v.Disk + ": add it to `disks` in " + config.DefaultLocalPath + ", and restart the node")
 		}
 	}
 	if data, err := adopt.Resolve(a.files.Data); err == nil {

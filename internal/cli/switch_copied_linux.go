@@ -66,7 +66,7 @@ func (s *switchover) switchCopies(dryRun bool) error {
 	}
 	defer func() {
 		if s.cut.Copy && s.cut.in(stageHolding, stageHeld, stageStopped) {
-			s.step("CLIENTS MAY BE WAITING. Run this command again to continue, or `holdfast switch undo` to give them back to the old server.")
+			s.step("CLIENTS MAY BE WAITING. Run this command again to continue, or `holdfast switch undo --start COMMAND` to give them back to the old server.")
 		}
 	}()
 	err = s.cutOverCopies()
@@ -101,8 +101,11 @@ func (s *switchover) checkCopies() error {
 	s.report.OutageSeconds = pause.Round(time.Second).Seconds()
 	err := s.o.print(s.report, func() error {
 		s.printFindings()
-		s.o.sayf("Clients of the old server's address stay mounted. They will wait for about %s, plus the time to read the files that change just before (%s since the last pass), and to stop the old server.",
-			durationText(pause.Round(time.Second)), humanize.IBytes(unread))
+		if len(s.report.Copies) < len(c.Volumes) {
+			return nil
+		}
+		s.o.sayf("%s The pause will be about %s, plus the time to read the files that change just before (%s since the last pass), and to stop the old server.",
+			s.whoStays(), durationText(pause.Round(time.Second)), humanize.IBytes(unread))
 		return nil
 	})
 	if err == nil && hasStatus(s.report.Findings, api.FindingProblem, api.FindingWarning) {

@@ -56,7 +56,7 @@ func TestSwitchCopy(t *testing.T) {
 		cut := func(code int, block, stop string) string {
 			return a(code, "switch", "-f", file, "--yes", "--block", block, "--stop", stop)
 		}
-		mentions(t, a(ExitAttention, "switch", "-f", file, "--dry-run"), "mount again", "They will wait for about")
+		mentions(t, a(ExitAttention, "switch", "-f", file, "--dry-run"), "mount again", "Not all clients may stay mounted", "The pause will be about")
 		mentions(t, a(ExitUsage, "switch", "-f", file, "--yes"), "--block")
 
 		// The nodes cannot read a file, at first only in the pause.

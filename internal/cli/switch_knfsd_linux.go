@@ -175,8 +175,16 @@ func (s *switchover) planStop(c *cutover) {
 	}
 }
 
+// whoStays returns a sentence about the mounts that a cutover keeps.
+func (s *switchover) whoStays() string {
+	if slices.ContainsFunc(s.report.Findings, func(f api.Finding) bool { return f.ID == findingMounts }) {
+		return "Not all clients may stay mounted: see above."
+	}
+	return "Clients stay mounted."
+}
+
 // planText describes the planned cutover.
 func (s *switchover) planText() string {
-	return fmt.Sprintf("Clients stay mounted. They will wait for about %s, plus the time that `%s` takes.",
-		durationText(time.Duration(s.report.OutageSeconds)*time.Second), s.planned.Stop)
+	return fmt.Sprintf("%s The pause will be about %s, plus the time that `%s` takes.",
+		s.whoStays(), durationText(time.Duration(s.report.OutageSeconds)*time.Second), s.planned.Stop)
 }

@@ -25,8 +25,8 @@ func newSwitch(m *machine) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "switch -f FILE",
 		Short: "Take over from another NFS server or cluster manager",
-		Long: `Take over the groups, files and addresses that a file from ` + "`holdfast config import`" + ` describes. Run this as
-root on the machine that has the files.
+		Long: `Take over the groups, files and addresses that a file from ` + "`holdfast config import`" + ` describes. For files
+that stay in place, run this as root on the machine that has them.
 
 Start with --dry-run, on each machine. It changes nothing, needs no cluster, and works while the old
 server is serving. It reports what would stop the switch or behave differently afterward, which
@@ -41,7 +41,8 @@ locks. If the command is interrupted, they keep waiting: run it again.
 A volume with ` + "`copy_from`" + ` takes over from any server, whose files ` + "`holdfast switch copy`" + ` has copied. The
 command holds the clients back, makes the last pass, verifies it, has the old server stopped, and takes
 its address. Run it on the old server if that is the kernel's, if need be with --node and --cert.
-Otherwise it tells you what to do when, or runs --block and --stop.
+Otherwise run it on a node: it tells you what to do when, or runs --block and --stop. Its dry run needs the
+cluster and the copy.
 
 In all other cases, the clients must mount again.
 

@@ -78,7 +78,7 @@ func predecessorLine(volume string, s *api.PredecessorStatus) string {
 	text := "switch of " + volume + " from " + api.Printable(s.Name) + ": "
 	switch s.Stage {
 	case predecessor.Copying:
-		return text + count(int(s.Files), "file has", "files have") + " been copied, and clients can only read them"
+		return text + count(int(s.Files), "file has", "files have") + " been copied; the clients still use the old server"
 	case predecessor.Withdrawn:
 		return text + "undone, so the volume serves no clients"
 	case predecessor.Retired:
@@ -120,7 +120,10 @@ Exit code: 0 if the handles are retired, 2 if that was not confirmed, 1 otherwis
 					fmt.Fprintf(o.errOut, "warning: %s last used an old mount at %s\n", c.Address, timeText(c.Last))
 				}
 			}
-			const harm = "clients that have not mounted again since the switch would get errors"
+			harm := "clients that have not mounted again since the switch would get errors"
+			if s.Stage == predecessor.Copying || s.Stage == predecessor.Withdrawn {
+				harm = "copy could no longer be brought up to date, nor take over from the old server"
+			}
 			if err := o.confirmByName(cmd, args[0], yes, "The "+harm+". Type the volume's name to continue: ", harm); err != nil {
 				return err
 			}

@@ -77,7 +77,7 @@ Exit code: 0 if the old server has its clients, 1 otherwise.`,
 			})
 		},
 	}
-	cmd.Flags().StringVar(&start, "start", "", "the shell `command` that starts the old server (default: the inverse of the default of --stop)")
+	cmd.Flags().StringVar(&start, "start", "", "the shell `command` that starts the old server and lets the clients through; needed if the switch had --stop or --block")
 	return cmd
 }
 

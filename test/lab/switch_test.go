@@ -210,7 +210,7 @@ func TestSwitchDryRun(t *testing.T) {
 	for _, want := range []string{
 		"mounts of /srv/files/nested: They cannot be kept: with subtree_check", "mounts of /srv/other",
 		"client " + s.clients[0].Addr + ": The file does not admit it", "client " + s.clients[1].Addr + ": It uses " + s.machine.Addr + ":2049",
-		"This machine has the address", "Clients stay mounted", "add --yes",
+		"This machine has the address", "Not all clients may stay mounted", "add --yes",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing", want)

@@ -105,7 +105,7 @@ func (s *Setup) steps() []string {
 	case adopts && len(s.Groups) > 0:
 		return []string{check, form, idle, finish}
 	case adopts:
-		return []string{check, "Make the old server a node of a cluster (`holdfast init`, `holdfast join`).", finish,
+		return []string{"Make the old server a node of a cluster (`holdfast init`, `holdfast join`). Unless the files are on the mount of its data directory, give the node a disk on theirs, and name it in the volume's `disk`." + merge, check, finish,
 			fmt.Sprintf("Replicate the files with `holdfast volume set %s --copies 3`.", s.volumes[0].spec.Name)}
 	case len(s.Groups) > 0 && s.Manager.Detach != "":
 		steps = []string{form, "Check the file with `holdfast config diff -f FILE`." + merge, s.Manager.Detach, "Run `holdfast config apply -f FILE`. The groups take over the running resources."}
@@ -154,7 +154,7 @@ func (w *writer) volume(v *importedVolume) {
 	default:
 		b.comment("    ", "durability: memory # like async; %s", config.MemoryRisk)
 	}
-	b.address(&v.spec.Address)
+	b.address(&v.spec)
 	add("listen", v.spec.Listen)
 	if v.spec.NodePort != 0 {
 		b.line("    node_port: %d", v.spec.NodePort)
@@ -184,9 +184,14 @@ func (w *writer) volume(v *importedVolume) {
 	}
 }
 
-func (w *writer) address(a *config.Address) {
+func (w *writer) address(v *config.VolumeSpec) {
+	a := &v.Address
 	if a.Kind == "" {
-		w.comment("    ", "An unused address in the clients' network, with its prefix length:")
+		if v.NeedsSwitch() {
+			w.comment("    ", "The address that the clients have mounted, or they must mount again; with its prefix length:")
+		} else {
+			w.comment("    ", "An unused address in the clients' network, with its prefix length:")
+		}
 		w.line("    # address: {kind: ip, ip: 10.0.0.50/24}")
 		return
 	}

@@ -312,7 +312,7 @@ func (in *inspection) address(prefix netip.Prefix, device string, present api.Fi
 		in.add(api.FindingProblem, "Check its cable and switch.", "Interface %s is down or has no carrier.", link.Name)
 	}
 	if own, _ := platform.OS.Addrs(nil); present != api.FindingOK && address.Has(own, prefix.Addr()) {
-		in.add(present, fmt.Sprintf("If it is still there afterward, run `ip address del %s dev %s`.", prefix, link.Name), "This machine has the address %s.", prefix.Addr())
+		in.add(present, fmt.Sprintf("If stopping the old server does not remove it, also run `ip address del %s dev %s`.", prefix, link.Name), "This machine has the address %s.", prefix.Addr())
 	}
 }
 

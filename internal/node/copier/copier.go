@@ -147,7 +147,7 @@ func (c Config) run(ctx context.Context, q api.CopyRequest, m mode) (api.CopyRes
 	if was := c.Volume.Predecessor(); was.In(predecessor.Copying) || was.In(predecessor.Withdrawn) {
 		p.server.Exports, p.server.Change = slices.Clone(was.Exports), was.Change
 	} else if was != nil {
-		return p.res, api.Errorf(http.StatusConflict, "volume %s has taken over from its old server, so there is nothing to copy", c.Spec.Name)
+		return p.res, api.Errorf(http.StatusConflict, "the switch is complete, or the old handles are retired, so nothing more is copied")
 	}
 	var err error
 	p.old, err = c.Connect(ctx, nfsclient.Config{Address: address, Slots: maxCalls, DialTimeout: 5 * time.Second, ReplyTimeout: callTimeout / 2, CallTimeout: callTimeout})

@@ -188,7 +188,7 @@ func (s *surveyor) export(ctx context.Context, at string) (*tree, error) {
 	}
 	switch {
 	case len(t.ways) == 0:
-		return nil, api.Errorf(http.StatusConflict, "the old server does not let this node mount %s (NFSv4: %v; NFSv3: %v). Export it to all data nodes, with ro,no_root_squash,sec=sys", at, err4, err3)
+		return nil, api.Errorf(http.StatusConflict, "the old server does not let this node mount %s (NFSv4: %v; NFSv3: %v). Check the path, and export it to all data nodes, with ro,no_root_squash,sec=sys", at, err4, err3)
 	case t.ways[0].attr.Type != nfsclient.TypeDir:
 		return nil, api.Errorf(http.StatusConflict, "%s is not a directory on the old server", at)
 	case err4 != nil:

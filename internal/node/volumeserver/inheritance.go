@@ -227,7 +227,7 @@ func (s *Server) predecessor(ctx context.Context, _ api.None) (status api.Predec
 	err = s.readAsLeader(ctx, func(ctx context.Context, v *volume.Volume) error {
 		p := v.Predecessor() // first, so that no claim that is reclaimed meanwhile is left out
 		if p == nil {
-			return api.Errorf(http.StatusNotFound, "volume %s has not taken over from another server", s.name)
+			return api.Errorf(http.StatusNotFound, "volume %s has not taken over from another server, nor copied from one", s.name)
 		}
 		status = *s.inheritance.summary()
 		reclaims, err := v.Reclaims()

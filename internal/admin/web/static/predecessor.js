@@ -5,7 +5,7 @@ import { time } from "./format.js";
 import { Name, Section, Table } from "./parts.js";
 
 const stages = {
-  copying: "Its files are being copied, and clients can only read them.",
+  copying: "Its files are being copied. The clients still use the old server.",
   grace: "Its clients are reclaiming their locks.",
   switched: "Its clients use its file handles until they mount again.",
   withdrawn: "The switch was undone, so this volume serves no clients.",

@@ -19,7 +19,7 @@ volumes: [] # remove the [] when you uncomment a volume below
   # - name: main # haresources:1
   #   group: nfs
   #   adopt: /data-nfs
-  #   # An unused address in the clients' network, with its prefix length:
+  #   # The address that the clients have mounted, or they must mount again; with its prefix length:
   #   # address: {kind: ip, ip: 10.0.0.50/24}
   #   nfs4_root: /data-nfs # exports:1
   #   exports:

@@ -2,9 +2,12 @@
 # 1. Review each item marked "!" below: it was not recognized, or it behaves differently in
 #    Holdfast. Entries that need a decision are commented out; until you uncomment a client, any
 #    broader entry applies to it.
-# 2. Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is
+# 2. Make the old server a node of a cluster (`holdfast init`, `holdfast join`). Unless the files
+#    are on the mount of its data directory, give the node a disk on theirs, and name it in the
+#    volume's `disk`. If the cluster already has volumes or groups, add these entries to the output
+#    of `holdfast config show`, and use that file instead.
+# 3. Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is
 #    still running. It changes nothing, and reports what would stop or change.
-# 3. Make the old server a node of a cluster (`holdfast init`, `holdfast join`).
 # 4. Run `holdfast switch -f FILE` on the machine that serves the files. It stops the kernel's NFS
 #    server, whose clients stay mounted. Any other server must be stopped first, and its clients
 #    must mount again.
