@@ -105,7 +105,7 @@ func (s *switchover) checkCopies() error {
 			return nil
 		}
 		s.o.sayf("%s The pause will be about %s, plus the time to read the files that change just before (%s since the last pass), and to stop the old server.",
-			s.whoStays(), durationText(pause.Round(time.Second)), humanize.IBytes(unread))
+			s.mountsText(), durationText(pause.Round(time.Second)), humanize.IBytes(unread))
 		return nil
 	})
 	if err == nil && hasStatus(s.report.Findings, api.FindingProblem, api.FindingWarning) {

@@ -175,8 +175,8 @@ func (s *switchover) planStop(c *cutover) {
 	}
 }
 
-// whoStays returns a sentence about the mounts that a cutover keeps.
-func (s *switchover) whoStays() string {
+// mountsText returns a sentence about the mounts that a cutover keeps.
+func (s *switchover) mountsText() string {
 	if slices.ContainsFunc(s.report.Findings, func(f api.Finding) bool { return f.ID == findingMounts }) {
 		return "Not all clients may stay mounted: see above."
 	}
@@ -186,5 +186,5 @@ func (s *switchover) whoStays() string {
 // planText describes the planned cutover.
 func (s *switchover) planText() string {
 	return fmt.Sprintf("%s The pause will be about %s, plus the time that `%s` takes.",
-		s.whoStays(), durationText(time.Duration(s.report.OutageSeconds)*time.Second), s.planned.Stop)
+		s.mountsText(), durationText(time.Duration(s.report.OutageSeconds)*time.Second), s.planned.Stop)
 }
