@@ -370,6 +370,7 @@ func (s *switchover) startOld() error {
 	if err != nil {
 		return err
 	}
+	holders := s.lockHolders() // first, because the grace period ends when the clients have reclaimed
 	if err := c.Gate.Open(); err != nil {
 		return err
 	}
@@ -380,41 +381,48 @@ func (s *switchover) startOld() error {
 		}
 	}
 	c.Gate.Wake(s.cmd.Context())
-	s.notifyLockHolders(c)
+	s.notify(holders)
 	return c.end()
 }
 
-// notifyLockHolders makes the clients of NFSv3 reclaim their locks, which a start of the kernel's
-// server does not.
-func (s *switchover) notifyLockHolders(c *cutover) {
-	state, from := c.Volumes[0].State, c.Addrs
-	if old := c.Volumes[0].Old; old != nil {
+// lockHolders returns the NFSv3 clients that can still reclaim their locks from the old server, and
+// warns of the clients that come too late. If those were notified, they would drop locks that the
+// server may still have.
+func (s *switchover) lockHolders() (holders predecessor.State) {
+	state := s.cut.Volumes[0].State
+	if old := s.cut.Volumes[0].Old; old != nil {
 		state = &old.Server.State
 	} else if state == nil {
-		return
+		return holders
 	}
-	// Outside a grace period, a client that is notified drops locks that the server may still have.
-	if !knfsd.InGrace() {
-		if !c.in(stageHeld) {
-			s.o.warn([]string{"the old server's grace period has ended while the clients were held back, so they have lost their locks"})
+	var late []netip.Addr
+	for _, client := range state.Clients {
+		switch {
+		case client.Version == "":
+		case !knfsd.InGrace(client.Version):
+			late = append(late, client.Addr)
+		case client.Version == "3":
+			holders.Clients = append(holders.Clients, client)
 		}
-		return
 	}
-	names := slices.Clone(state.StatdNames)
-	for _, a := range from {
-		names = append(names, a.String())
+	if len(late) > 0 && !s.cut.in(stageHeld) {
+		s.o.warn([]string{fmt.Sprintf("the old server's grace period has ended while the clients were held back, so these have lost any locks: %v", late)})
+	}
+	holders.StatdNames = slices.Clone(state.StatdNames)
+	return holders
+}
+
+// notify makes the clients of NFSv3 reclaim their locks, which a start of the kernel's server does
+// not.
+func (s *switchover) notify(holders predecessor.State) {
+	for _, a := range s.cut.Addrs {
+		holders.StatdNames = append(holders.StatdNames, a.String())
 	}
 	var work sync.WaitGroup
-	var clients []netip.Addr
-	for _, client := range state.Clients {
-		if client.Version == "3" && !slices.Contains(clients, client.Addr) {
-			clients = append(clients, client.Addr)
-		}
-	}
-	failures := make([]error, len(clients))
-	for i, client := range clients {
+	failures := make([]error, len(holders.Clients))
+	for i, client := range holders.Clients {
 		work.Go(func() {
-			failures[i] = nlm.NotifyRestart(s.cmd.Context(), from, client, names, uint32(time.Now().Unix())<<2>>1|1)
+			failures[i] = nlm.NotifyRestart(s.cmd.Context(), s.cut.Addrs, client.Addr, holders.StatdNames, uint32(time.Now().Unix())<<2>>1|1)
 		})
 	}
 	work.Wait()

@@ -306,7 +306,7 @@ func TestSharedDiskUndo(t *testing.T) {
 	check()
 	s.shell("d1", "(holdfast switch undo; echo $? >/mnt/undone) >/mnt/undo 2>&1 & until grep -qs 'starting the old' /mnt/undo || [ -e /mnt/undone ]; do sleep 1; done")
 	s.shell("d2", "systemctl enable --now corosync pacemaker")
-	t.Log(s.output("d1", "until [ -e /mnt/undone ]; do sleep 1; done; cat /mnt/undo; grep -qx 0 /mnt/undone"))
+	t.Log(s.output("d1", "until [ -e /mnt/undone ]; do sleep 1; done; cat /mnt/undo; grep -qx 0 /mnt/undone; ! grep warning /mnt/undo"))
 	check()
 }
 

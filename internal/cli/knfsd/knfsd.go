@@ -38,8 +38,14 @@ func number(text string) uint64 {
 // Running reports whether the server has threads.
 func Running() bool { return number(read(nfsdDir+"threads")) > 0 }
 
-// InGrace reports whether the server lets clients reclaim locks, because it has just started.
-func InGrace() bool { return !strings.HasPrefix(read("/proc/fs/lockd/nlm_end_grace"), "Y") }
+// InGrace reports whether the server lets the clients of an NFS version, such as "3" or "4.1",
+// reclaim their locks. Each protocol skips its grace period if it knows of no clients.
+func InGrace(version string) bool {
+	if version == "3" {
+		return !strings.HasPrefix(read("/proc/fs/lockd/nlm_end_grace"), "Y")
+	}
+	return !strings.HasPrefix(read(nfsdDir+"v4_end_grace"), "Y")
+}
 
 // Entry is a line of the server's table of exports.
 type Entry struct {

@@ -50,7 +50,7 @@ func ReadHoldings(ctx context.Context) (*Holdings, error) {
 	}
 	dirs, err := os.ReadDir(nfsdDir + "clients") // since Linux 5.3
 	// In its own grace period, the server has not heard from all of them yet.
-	h.state.ClientsKnown = err == nil && !InGrace() && !(serves("4") && strings.HasPrefix(read(nfsdDir+"v4_end_grace"), "N"))
+	h.state.ClientsKnown = err == nil && !InGrace("3") && !(serves("4") && InGrace("4"))
 	// A container sees neither the server's threads nor the locks that they have set.
 	h.state.ClaimsKnown = h.state.ClientsKnown && len(threads()) > 0
 	for _, d := range dirs {
