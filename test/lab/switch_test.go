@@ -199,6 +199,35 @@ holdfast switch -f /run/cluster.yaml --yes --stop 'exportfs -au; rpc.nfsd 0; sle
 	locked()
 }
 
+// TestSwitchOnFullDisk has the disk fill up before the switch and in its pause, and then switches
+// with less than the volume's reserve.
+func TestSwitchOnFullDisk(t *testing.T) {
+	s := newOldServer(t, "xfs", oldTree, "/srv/files"+rootAccess+")")
+	s.mount("/srv/files", "/srv/files")
+	same, locked := s.sameFiles(), s.holdLocks()
+	s.sh(`sed -i 's/reserve: .*/reserve: 512MiB/' /run/cluster.yaml
+echo 'rm -f /srv/filler; sleep 1; sync; fallocate -l $(($(stat -f -c "%a * %S" /srv) - ($1 << 20))) /srv/filler' >/run/leave`)
+	if out := s.sh("sh /run/leave 16; " + switchCommand + ` || [ $? = 3 ]; test -z "$(ip xfrm policy)"`); !strings.Contains(out, "is free") {
+		t.Errorf("on a full disk: %s", out)
+	}
+	same()
+
+	out := s.sh("sh /run/leave 256; ! " + strings.TrimSuffix(switchCommand, "'") + "; sh /run/leave 2; cat /dev/zero >>/srv/filler || true'")
+	for _, want := range []string{"clients cannot write with less", "CLIENTS ARE WAITING", "no space left"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("%q is missing in %s", want, out)
+		}
+	}
+	out = s.sh("sh /run/leave 256; " + switchCommand)
+	if t.Log(out); strings.Count(out, " reclaimed") != len(nfsVersions) {
+		t.Error("the report must have a lock for each version")
+	}
+	same()
+	s.sh("rm /srv/filler")
+	sh(t, s.clients[0], "until dd if=/dev/zero of=/mnt/3/new bs=1M count=1 conv=fsync; do sleep .5; done")
+	locked()
+}
+
 // TestSwitchDryRun names the mounts that cannot be kept, and changes nothing.
 func TestSwitchDryRun(t *testing.T) {
 	s := newOldServer(t, "ext4", oldTree+"mkdir /srv/other", "/srv/files"+rootAccess+")\n/srv/files/nested 10.94.0.0/24(rw,subtree_check)")
