@@ -199,8 +199,8 @@ holdfast switch -f /run/cluster.yaml --yes --stop 'exportfs -au; rpc.nfsd 0; sle
 	locked()
 }
 
-// TestSwitchOnFullDisk has the disk fill up before the switch and in its pause, and then switches
-// with less than the volume's reserve.
+// TestSwitchOnFullDisk has the disk fill up before the switch and in its pause, undoes that switch
+// without freeing any space, and then switches with less than the volume's reserve.
 func TestSwitchOnFullDisk(t *testing.T) {
 	s := newOldServer(t, "xfs", oldTree, "/srv/files"+rootAccess+")")
 	s.mount("/srv/files", "/srv/files")
@@ -218,6 +218,9 @@ echo 'rm -f /srv/filler; sleep 1; sync; fallocate -l $(($(stat -f -c "%a * %S" /
 			t.Errorf("%q is missing in %s", want, out)
 		}
 	}
+	t.Log(out, s.sh("cat /dev/zero >>/srv/filler || true; $H switch undo --start '"+startKnfsd+"'"))
+	same()
+
 	out = s.sh("sh /run/leave 256; " + switchCommand)
 	if t.Log(out); strings.Count(out, " reclaimed") != len(nfsVersions) {
 		t.Error("the report must have a lock for each version")

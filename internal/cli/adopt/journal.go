@@ -1,6 +1,8 @@
 package adopt
 
 import (
+	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -9,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/vfs"
 )
 
 // Journal is the record of a switch, which the service can neither read nor forge. Unlike a Site,
@@ -21,6 +24,9 @@ type Journal struct {
 const (
 	switchDir  = "switch"
 	switchFile = "switch.json"
+	spareFile  = "switch.spare"
+	// recordBytes is the size to which records are padded.
+	recordBytes = 1 << 20
 )
 
 // HasJournal reports whether a data directory has the record of a switch.
@@ -58,13 +64,42 @@ func (j *Journal) Read(record any) error {
 	return err
 }
 
-// Write replaces the record durably.
+// Write replaces the record durably. Only the first call needs free space, so that a disk that
+// fills up cannot keep the clients waiting.
 func (j *Journal) Write(record any) (err error) {
 	defer j.site.explain(&err)
-	if err := j.site.write(switchDir, switchFile, record); err != nil {
+	if err := j.write(record); err != nil {
 		return fmt.Errorf("record the progress of the switch: %w", err)
 	}
 	return nil
+}
+
+// write overwrites a spare file, and exchanges it with the current one.
+func (j *Journal) write(record any) error {
+	text, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	text = append(text, bytes.Repeat([]byte{' '}, max(recordBytes-len(text), 0))...)
+	current, spare := j.site.work.path(switchDir, switchFile), j.site.work.path(switchDir, spareFile)
+	if err := overwrite(spare, text); err != nil {
+		return err
+	}
+	if unix.Renameat2(unix.AT_FDCWD, spare, unix.AT_FDCWD, current, unix.RENAME_EXCHANGE) != nil {
+		// There is no record yet, or the file system cannot exchange files.
+		return errors.Join(vfs.WriteFile(vfs.OS(), current, text), j.site.work.f.Sync())
+	}
+	return vfs.OS().SyncDir(j.site.work.path(switchDir))
+}
+
+// overwrite durably replaces the contents of a file, in the blocks that it already has.
+func overwrite(path string, data []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	return errors.Join(err, f.Truncate(int64(len(data))), f.Sync(), f.Close())
 }
 
 // Close releases the lock.
