@@ -82,7 +82,7 @@ func NewGate(ctx context.Context) (*Gate, error) {
 	if _, err := policies(); err != nil {
 		return nil, fmt.Errorf("this kernel cannot drop the clients' packets: run `modprobe xfrm_user` (%w)", err)
 	}
-	const portmapPort, dump, progMount, progLock, progStatus = 111, 4, 100005, 100021, 100024
+	const portmapPort, dump = 111, 4
 	g := &Gate{Ports: append(nfsPorts(), portmapPort), Settings: map[string]string{leasesSetting: read(leasesSetting), orphansSetting: read(orphansSetting)}}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -94,7 +94,7 @@ func NewGate(ctx context.Context) (*Gate, error) {
 			return nil, fmt.Errorf("ask the portmapper: %w", err)
 		}
 		for d := xdr.NewDecoder(reply); d.Bool(); {
-			if program, _, _, port := d.Uint32(), d.Uint32(), d.Uint32(), d.Uint32(); slices.Contains([]uint32{progNFS, progMount, progLock, progStatus}, program) {
+			if program, _, _, port := d.Uint32(), d.Uint32(), d.Uint32(), d.Uint32(); slices.Contains([]uint32{rpc.ProgNFS, rpc.ProgMount, rpc.ProgNLM, rpc.ProgNSM}, program) {
 				g.Ports = append(g.Ports, uint16(port))
 			}
 		}

@@ -17,6 +17,8 @@ import (
 
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/predecessor"
 )
 
@@ -54,14 +56,14 @@ func Ask(ctx context.Context, entries []Entry, dir string, exports []string) (*I
 	if err != nil {
 		return nil, err
 	}
-	defer p.close(context.WithoutCancel(ctx))
+	defer p.close()
 	id := &Identity{Exports: exports, Lost: map[string]string{}}
 	// The largest of the server's forms of the change attribute has the seconds in its upper half.
 	id.Server.Name, id.Server.Change = "the kernel's NFS server", uint64(time.Now().Unix()+1)<<32
 	if err := id.findMounts(dir); err != nil {
 		return nil, err
 	}
-	a := asker{p, id, entries, map[string]step{}}
+	a := asker{probe: p, id: id, entries: entries, seen: map[string]step{}}
 	if serves("4") {
 		if err := a.walkAll(ctx, append([]string{dir}, exports...)); err != nil {
 			return nil, fmt.Errorf("NFSv4: %w", err)
@@ -94,27 +96,36 @@ func (id *Identity) findMounts(dir string) error {
 // asker fills in an Identity.
 type asker struct {
 	*probe
+	v4      nfsclient.Reader
 	id      *Identity
 	entries []Entry
 	seen    map[string]step // by path
 }
 
-// step is a directory that NFSv4 has reached, or not if handle is nil.
+// step is a directory that NFSv4 has reached, or not if handle is "".
 type step struct {
-	handle []byte
+	handle nfsclient.Handle
 	via    uint16 // the position of its export
 }
 
 func (a *asker) walkAll(ctx context.Context, paths []string) error {
-	if err := a.open(ctx); err != nil {
-		return err
-	}
-	a.id.Server.Scope = a.scope
 	root := "/"
 	for i := range a.entries {
 		if a.entries[i].option("fsid") == "0" {
 			root = a.entries[i].Path
 		}
+	}
+	server, err := a.connect(ctx)
+	if _, refused := errors.AsType[*nfsclient.Error](err); err != nil && !refused {
+		return err
+	}
+	if err == nil {
+		defer server.Close()
+		a.v4, a.id.Server.Scope = server.V4, server.Scope
+	}
+	if a.v4 == nil {
+		a.id.Lost[root] = hidden
+		return nil
 	}
 	for _, p := range paths {
 		if within(p, root) {
@@ -132,35 +143,35 @@ func (a *asker) walk(ctx context.Context, root, dir string) (at step, err error)
 		return at, nil
 	}
 	if dir != root {
-		if at, err = a.walk(ctx, root, path.Dir(dir)); err != nil || at.handle == nil {
+		if at, err = a.walk(ctx, root, path.Dir(dir)); err != nil || at.handle == "" {
 			return at, err
 		}
 	}
-	n, err := a.lookup(ctx, at.handle, path.Base(dir))
-	switch r, refused := errors.AsType[refusal](err); {
-	case refused && r == notFound: // no client can get there either
-	case refused && r == noAccess && !slices.ContainsFunc(a.id.Mounts, func(m string) bool { return within(m, dir) }):
+	handle, n, err := a.lookup(ctx, a.v4, at.handle, path.Base(dir))
+	switch r, refused := errors.AsType[nfsstatus.Status](err); {
+	case r == nfsstatus.ErrNoEnt: // no client can get there either
+	case r == nfsstatus.ErrAccess && !slices.ContainsFunc(a.id.Mounts, func(m string) bool { return within(m, dir) }):
 		// Root is squashed, but only a mount point would lead into another export.
 	case refused:
-		a.id.Lost[dir] = "the old server does not show it to NFSv4 clients without Kerberos or TLS, or to root: " + err.Error()
+		a.id.Lost[dir] = hidden + ": it answers " + r.String()
 	case err != nil:
 		return at, err
-	case len(n.handle) > handleHeader && n.handle[3] == 0:
-		x := predecessor.Export{Path: dir, FSID: n.fsid, Parent: at.via}
-		if n.mountedOn != n.number {
-			x.MountedOn = n.mountedOn
+	case len(handle) > handleHeader && handle[3] == 0:
+		x := predecessor.Export{Path: dir, FSID: n.FSID, Parent: at.via}
+		if n.MountedOn != n.FileID {
+			x.MountedOn = n.MountedOn
 		}
 		if !slices.ContainsFunc(a.entries, func(e Entry) bool { return within(dir, e.Path) }) {
-			x.Handle, x.Number = n.handle, n.number
+			x.Handle, x.Number = []byte(handle), n.FileID
 		}
-		at.via = a.add(x, n.handle)
+		at.via = a.add(x, []byte(handle))
 	}
-	at.handle = n.handle
+	at.handle = handle
 	a.seen[dir] = at
 	return at, nil
 }
 
-const notFound, noAccess refusal = 2, 13 // NFS4ERR_NOENT and NFS4ERR_ACCESS
+const hidden = "the old server does not show it to NFSv4 clients without Kerberos or TLS, or to root"
 
 // add notes an export unless it is known, and returns its position.
 func (a *asker) add(x predecessor.Export, top []byte) uint16 {
