@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
-	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
@@ -36,13 +35,16 @@ func TestSwitchCopy(t *testing.T) {
 			f.MustWrite(old, fmt.Sprint(i), content(i))
 		}
 
-		var copying sync.WaitGroup
-		copying.Go(func() {
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
 			mentions(t, f.on("a")(ExitOK, "switch", "copy", "-f", file, "--rate", "1MiB"), "13 files", "4.2", "mount again")
-		})
-		time.Sleep(3 * time.Second)
-		f.on("a")(ExitOK, "move", "main")
-		copying.Wait()
+		}()
+		f.await("a", `"stage": "copying"`, "switch", "status", "main", "-o", "json") // the pass has begun
+		if f.on("a")(ExitOK, "move", "main"); wait.Ended(done) {
+			t.Error("the copy has ended before the failover")
+		}
+		<-done
 		mentions(t, f.on("a")(ExitFailed, "volume", "set", "main", "--address", "10.0.0.101/24"), "holdfast switch")
 
 		f.MustWrite(old, "new", []byte("new"))
