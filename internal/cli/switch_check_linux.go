@@ -77,14 +77,14 @@ func (s *switchover) check() error {
 	if cfg := s.checkCluster(); cfg != nil {
 		s.existing, s.inCluster = &cfg.Spec, true
 	}
-	todo := s.todo()
+	added := s.additions()
 	// While clients are waiting, the checks that have already passed are not repeated.
 	if s.cut.in(stageHeld, stageStopped) {
 		s.report.KeepsMounts = true
 		s.report.Findings = slices.DeleteFunc(s.report.Findings, func(f api.Finding) bool { return f.ID != findingCluster })
 		return s.cmd.Context().Err()
 	}
-	local, err := s.inspect(todo)
+	local, err := s.inspect(added)
 	if err != nil {
 		return err
 	}
@@ -95,11 +95,11 @@ func (s *switchover) check() error {
 		s.checkKernelServer()
 	}
 	s.report.KeepsMounts = s.planned != nil || s.cut.in(stageServed)
-	for i := range todo.Volumes {
-		s.report.Findings = append(s.report.Findings, keyFindings(&todo.Volumes[i])...)
+	for i := range added.Volumes {
+		s.report.Findings = append(s.report.Findings, keyFindings(&added.Volumes[i])...)
 	}
 	var outage time.Duration
-	if len(todo.Groups) > 0 {
+	if len(added.Groups) > 0 {
 		outage = groupStartTime
 	}
 	for i := range s.file.spec.Volumes {
@@ -108,28 +108,28 @@ func (s *switchover) check() error {
 		}
 	}
 	s.report.OutageSeconds = outage.Round(time.Second).Seconds()
-	if len(todo.Volumes) > 0 {
+	if len(added.Volumes) > 0 {
 		s.report.Clients = connectedClients()
 	}
 	return s.cmd.Context().Err()
 }
 
-// todo returns the file without the volumes that exist. What the cluster runs is not in the way.
-func (s *switchover) todo() *config.Spec {
-	todo := s.file.spec.Clone()
-	todo.Volumes = slices.DeleteFunc(todo.Volumes, func(v config.VolumeSpec) bool { return s.existing.Volume(v.Name) != nil })
-	return todo
+// additions returns the file without the volumes that exist. What the cluster runs is not in the way.
+func (s *switchover) additions() *config.Spec {
+	added := s.file.spec.Clone()
+	added.Volumes = slices.DeleteFunc(added.Volumes, func(v config.VolumeSpec) bool { return s.existing.Volume(v.Name) != nil })
+	return added
 }
 
 // inspect checks this machine.
-func (s *switchover) inspect(todo *config.Spec) ([]api.Finding, error) {
+func (s *switchover) inspect(added *config.Spec) ([]api.Finding, error) {
 	inspector := grouprunner.Inspector{FenceAgents: fenceAgents, Watchdog: defaultWatchdog}
 	if s.inCluster {
 		inspector.Watchdog = "" // only the runner knows which device it uses
 	}
 	return withProgress(s.cmd.Context(), s.o, "checking this machine", func(ctx context.Context) ([]api.Finding, error) {
-		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.node, Spec: *todo})
-		return append(found, s.checkPorts(ctx, todo, found)...), ctx.Err()
+		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.node, Spec: *added})
+		return append(found, s.checkPorts(ctx, added, found)...), ctx.Err()
 	})
 }
 

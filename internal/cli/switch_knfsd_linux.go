@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"holdfast/client/api"
@@ -89,13 +90,15 @@ func (s *switchover) loses(whose, why, advice string) {
 // checkConnections names the clients that will not get through to a volume.
 func (s *switchover) checkConnections(ctx context.Context, c *cutover) {
 	const nameTimeout = 10 * time.Second
+	var resolvers sync.WaitGroup
+	defer resolvers.Wait()
 	ctx, cancel := context.WithTimeout(ctx, nameTimeout)
 	defer cancel()
 	tables := make([]*export.Table, len(c.Volumes))
 	for i := range c.Volumes {
 		tables[i] = export.NewTable(platform.From(ctx))
 		if exports, err := c.Volumes[i].Spec.Table(); err == nil && tables[i].Set(exports) == nil {
-			go tables[i].Run(ctx)
+			resolvers.Go(func() { tables[i].Run(ctx) })
 		}
 	}
 	own, _ := platform.Addrs(ctx)
