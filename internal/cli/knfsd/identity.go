@@ -116,16 +116,12 @@ func (a *asker) walkAll(ctx context.Context, paths []string) error {
 		}
 	}
 	server, err := a.connect(ctx)
-	if _, refused := errors.AsType[*nfsclient.Error](err); err != nil && !refused {
-		return err
-	}
 	if err == nil {
 		defer server.Close()
-		a.v4, a.id.Server.Scope = server.V4, server.Scope
+		a.v4, a.id.Server.Scope, err = server.V4, server.Scope, server.Refusal4
 	}
-	if a.v4 == nil {
-		a.id.Lost[root] = hidden
-		return nil
+	if err != nil {
+		return a.refused(root, err)
 	}
 	for _, p := range paths {
 		if within(p, root) {
@@ -148,15 +144,11 @@ func (a *asker) walk(ctx context.Context, root, dir string) (at step, err error)
 		}
 	}
 	handle, n, err := a.lookup(ctx, a.v4, at.handle, path.Base(dir))
-	switch r, refused := errors.AsType[nfsstatus.Status](err); {
-	case r == nfsstatus.ErrNoEnt: // no client can get there either
-	case r == nfsstatus.ErrAccess && !slices.ContainsFunc(a.id.Mounts, func(m string) bool { return within(m, dir) }):
-		// Root is squashed, but only a mount point would lead into another export.
-	case refused:
-		a.id.Lost[dir] = hidden + ": it answers " + r.String()
-	case err != nil:
-		return at, err
-	case len(handle) > handleHeader && handle[3] == 0:
+	if err != nil {
+		if err := a.refused(dir, err); err != nil {
+			return at, err
+		}
+	} else if len(handle) > handleHeader && handle[3] == 0 {
 		x := predecessor.Export{Path: dir, FSID: n.FSID, Parent: at.via}
 		if n.MountedOn != n.FileID {
 			x.MountedOn = n.MountedOn
@@ -171,7 +163,19 @@ func (a *asker) walk(ctx context.Context, root, dir string) (at step, err error)
 	return at, nil
 }
 
-const hidden = "the old server does not show it to NFSv4 clients without Kerberos or TLS, or to root"
+// refused notes what it means that NFSv4 cannot reach dir. It returns err unless that is a status.
+func (a *asker) refused(dir string, err error) error {
+	switch status, ok := errors.AsType[nfsstatus.Status](err); {
+	case !ok:
+		return err
+	case status == nfsstatus.ErrNoEnt: // no client can get there either
+	case status == nfsstatus.ErrAccess && !slices.ContainsFunc(a.id.Mounts, func(m string) bool { return within(m, dir) }):
+		// Root is squashed, but only a mount point would lead into another export.
+	default:
+		a.id.Lost[dir] = "the old server does not show it to NFSv4 clients without Kerberos or TLS, or to root: it answers " + status.String()
+	}
+	return nil
+}
 
 // add notes an export unless it is known, and returns its position.
 func (a *asker) add(x predecessor.Export, top []byte) uint16 {

@@ -61,6 +61,9 @@ type POSIXEntry struct{ Tag, ID, Perm uint32 }
 // Server is what a server offers. At least one of the readers is not nil.
 type Server struct {
 	V3, V4 Reader
+	// Refusal4 is the reason why V4 is nil: the server's answer to the highest minor version that
+	// it has.
+	Refusal4 error
 	// Versions names them, such as "4.2" and "3".
 	Versions []string
 	// Scope and Lease are zero without version 4.1 and version 4.
@@ -103,6 +106,7 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 		}
 	}
 	cfg.Export = "/"
+	var refusal error
 	for _, minor := range []uint32{2, 1, 0} {
 		t := newTransport(ctx, cfg, cfg.Address)
 		v, err4 := mountV4(ctx, t, minor)
@@ -117,10 +121,16 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 			})
 			return s, nil
 		}
-		if t.close(); !isRefusal(err4) || minor == 0 && s.V3 == nil {
+		if t.close(); !isRefusal(err4) {
 			s.Close()
 			return nil, fmt.Errorf("NFSv4.%d: %w", minor, errors.Join(err4, err))
 		}
+		if refusal == nil || errors.Is(refusal, nfsstatus.ErrMinorVersMismatch) {
+			refusal = fmt.Errorf("NFSv4.%d: %w", minor, err4)
+		}
+	}
+	if s.Refusal4 = refusal; s.V3 == nil {
+		return nil, errors.Join(refusal, err)
 	}
 	return s, nil
 }
