@@ -114,7 +114,7 @@ func (s *switchover) check() error {
 	return s.cmd.Context().Err()
 }
 
-// additions returns the file without the volumes that exist. What the cluster runs is not in the way.
+// additions returns the file without the volumes that exist, which are not in the way.
 func (s *switchover) additions() *config.Spec {
 	added := s.file.spec.Clone()
 	added.Volumes = slices.DeleteFunc(added.Volumes, func(v config.VolumeSpec) bool { return s.existing.Volume(v.Name) != nil })
