@@ -18,6 +18,7 @@ type (
 	Channel           = config.Channel
 	Claim             = config.Claim
 	ClaimKind         = predecessor.ClaimKind
+	ClientLimit       = config.ClientLimit
 	ClientWait        = event.ClientWait
 	Duration          = config.Duration
 	Event             = event.Event
@@ -39,6 +40,7 @@ type (
 	Mode              = config.Mode
 	Monitor           = config.Monitor
 	MountResource     = config.MountResource
+	Network           = config.Network
 	NodeSpec          = config.NodeSpec
 	OwnerLimit        = config.OwnerLimit
 	PredecessorClaim  = predecessor.Claim
@@ -46,6 +48,7 @@ type (
 	PredecessorState  = predecessor.State
 	Prefix            = config.Prefix
 	Quota             = config.Quota
+	RateLimit         = config.RateLimit
 	Repository        = config.Repository
 	Retention         = config.Retention
 	SettingChange     = config.Change
@@ -256,6 +259,11 @@ func (c *Client) UpdateVolume(ctx context.Context, volume string, options api.Vo
 // DeleteVolume deletes a volume and all its data.
 func (c *Client) DeleteVolume(ctx context.Context, volume string) (api.Change, error) {
 	return api.OpDeleteVolume.CallNamed(ctx, c.conn(), volume, api.None{})
+}
+
+// Audit searches a volume's audit log on all nodes that have a copy.
+func (c *Client) Audit(ctx context.Context, volume string, options api.AuditOptions) (api.Audit, error) {
+	return api.OpAudit.CallNamed(ctx, c.conn(), volume, options)
 }
 
 // Backups lists the backups of a job, oldest first.

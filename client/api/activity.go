@@ -24,6 +24,8 @@ type Load struct {
 	// longest.
 	Latency    time.Duration `json:"latency_ns"`
 	MaxLatency time.Duration `json:"max_latency_ns"`
+	// Limited is the number of requests per second that a rate limit has delayed.
+	Limited float64 `json:"limited_ops,omitempty"`
 }
 
 // History is a volume's load during the last hour, as far as the nodes that served it have kept

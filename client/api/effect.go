@@ -43,7 +43,7 @@ func (v *VolumeStatus) Pending(spec *config.VolumeSpec) string {
 	for i := range spec.Exports {
 		if e := &spec.Exports[i]; v.ExportProblem(e.Path) == "" {
 			limits := e.Quota.Limits()
-			want.Add(e.Path, &limits)
+			want.Add(e.Path, &limits, e.Traits(), e.Refer != "")
 		}
 	}
 	switch {

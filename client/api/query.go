@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // QueryName returns the name of the query parameter for a field of a request's options.
@@ -23,6 +24,8 @@ func encodeQuery(options any) string {
 		switch list, ok := v.Interface().([]string); {
 		case ok:
 			q[QueryName(f)] = list
+		case v.Type() == reflect.TypeFor[time.Time]() && !v.IsZero():
+			q.Set(QueryName(f), v.Interface().(time.Time).Format(time.RFC3339Nano))
 		case !v.IsZero():
 			q.Set(QueryName(f), fmt.Sprint(v))
 		}
@@ -31,8 +34,8 @@ func encodeQuery(options any) string {
 }
 
 // DecodeQuery sets the fields of the struct that options points to, which must be booleans,
-// unsigned numbers, strings or lists of strings. A boolean without a value is true. An unknown
-// parameter is an error, because it would be silently lost.
+// unsigned numbers, strings, times or lists of strings. A boolean without a value is true. An
+// unknown parameter is an error, because it would be silently lost.
 func DecodeQuery(q url.Values, options any) error {
 	fields := map[string]reflect.Value{}
 	for f, v := range reflect.ValueOf(options).Elem().Fields() {
@@ -53,6 +56,8 @@ func DecodeQuery(q url.Values, options any) error {
 			v.SetUint(n)
 		case reflect.String:
 			v.SetString(values[0])
+		case reflect.Struct:
+			err = v.Addr().Interface().(*time.Time).UnmarshalText([]byte(values[0]))
 		case reflect.Slice:
 			v.Set(reflect.ValueOf(values))
 		default:

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
 )
 
 // volumeClient is one entry in the output of `clients`: a client and the volume that it uses.
@@ -20,7 +22,7 @@ type volumeClient struct {
 func newClients(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "clients [VOLUME]",
-		Short: "List clients, or release a client that is gone",
+		Short: "List clients, limit their rates, or release one that is gone",
 		Long: `List a volume's clients with their names, addresses, and numbers of open files and locks. A silent
 NFSv4 client keeps its open files and locks until another client needs them, for up to a day.
 
@@ -56,7 +58,7 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 			})
 		},
 	}
-	cmd.AddCommand(newRelease(o))
+	cmd.AddCommand(newClientLimit(o), newRelease(o))
 	return cmd
 }
 
@@ -70,6 +72,50 @@ func activeCell(v3 bool, silent time.Time) cell {
 		return cell{"not since " + timeText(silent), plain}
 	}
 	return cell{"silent since " + timeText(silent), warn}
+}
+
+func newClientLimit(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:   "limit VOLUME [ADDRESS RATES]",
+		Short: "Limit the rate of a client's requests, or list the limits",
+		Long: `Limit the requests and bytes per second of a client, for all exports of a volume together. Requests
+that exceed the limit are delayed. To limit an export instead, use ` + "`holdfast export set --limit`" + `.
+
+ADDRESS can be a network, each of whose addresses gets the whole limit. The most specific entry applies.
+RATES is a list such as ops=2000,bytes=50MiB,burst=5s. "exempt" frees a client from the limit of its
+network, and "none" removes the entry.
+
+Exit code: 0 if the limit was set or the limits were listed, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast clients limit main 10.0.0.71 bytes=20MiB
+  holdfast clients limit main 10.0.0.0/24 ops=5000,burst=30s
+  holdfast clients limit main 10.0.0.71 none
+  holdfast clients limit main`,
+		Args:              cobra.RangeArgs(1, 3),
+		ValidArgsFunction: o.complete(volumeNames),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 1 {
+				spec, err := o.volumeSpec(cmd, args[0])
+				if err != nil {
+					return err
+				}
+				return printList(o, append([]config.ClientLimit{}, spec.ClientLimits...), "no client has a limit", []string{"CLIENTS", "LIMIT OF EACH"},
+					func(c config.ClientLimit) []any { return []any{c.Match, cmp.Or(c.Limit().String(), "exempt")} })
+			}
+			if len(args) == 2 {
+				return usagef("specify the rates, such as ops=2000,bytes=50MiB, or none")
+			}
+			var match config.Network
+			limit, err := config.ParseClientLimit(args[2])
+			if err = cmp.Or(match.UnmarshalText([]byte(args[1])), err); err != nil {
+				return usagef("%v", err)
+			}
+			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error { spec.SetClientLimit(match, limit); return nil })
+			if err != nil {
+				return err
+			}
+			return printChanges(o, args[0], c)
+		},
+	}
 }
 
 func newRelease(o *options) *cobra.Command {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -158,21 +157,7 @@ func (o *options) printEvents(events []event.Event) error {
 }
 
 func eventText(e event.Event) string {
-	var about []string
-	if e.Volume != "" {
-		about = append(about, "volume "+e.Volume)
-	}
-	if e.Group != "" {
-		about = append(about, "group "+e.Group)
-	}
-	if e.Node != "" && e.Group == "" { // a group's events name their nodes in the text
-		about = append(about, "node "+e.Node)
-	}
-	text := timeText(e.Time) + "  "
-	if len(about) > 0 {
-		text += strings.Join(about, ", ") + ": "
-	}
-	text += e.Text
+	text := timeText(e.Time) + "  " + e.Sentence()
 	if e.By != "" {
 		text += " (" + e.By + ")"
 	}

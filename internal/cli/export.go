@@ -1,8 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"io"
+	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -30,7 +34,7 @@ Exit code: 2 without a subcommand.`,
 		Example: `  holdfast export add main /home --client '10.0.0.0/24:rw' --client '10.0.0.7:rw,no_root_squash'
   holdfast export list`,
 	}
-	cmd.AddCommand(newExportAdd(o), newExportSet(o), newExportList(o), newExportRemove(o))
+	cmd.AddCommand(newExportAdd(o), newExportSet(o), newExportList(o), newExportMap(o), newExportRemove(o))
 	return cmd
 }
 
@@ -77,6 +81,7 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 		Example: `  holdfast export add main /home --client '10.0.0.0/24:rw'
   holdfast export add main /build --client '*.ci.example.com:rw,all_squash,anonuid=900,anongid=900' --uid 900 --gid 900
   holdfast export add main /team --client '10.0.0.0/24:rw' --quota 500GiB --snapshots hourly=24,daily=7
+  holdfast export add main /home --client '10.0.0.0/24' --refer homes:/home
   holdfast export add main /iso --client '*'`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
@@ -92,6 +97,9 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			e := config.NewExport(args[1])
 			e.Clients = clients
 			settings.apply(&e)
+			if err := o.confirmExport(cmd, args[0], e.Path, &settings); err != nil {
+				return err
+			}
 			if given := cmd.Flags().Changed; e.Path == "/" && (given("uid") || given("gid") || given("mode")) {
 				return usagef("the root of volume %s already exists, so --uid, --gid and --mode do not apply: omit them, and use chown or chmod on a client", args[0])
 			}
@@ -107,8 +115,26 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 		},
 	}
 	clientFlag(cmd, &entries, "clients that may use the export, as `CLIENT:OPTIONS`; can be repeated")
+	cmd.Flags().BoolP("yes", "y", false, "confirm the lock of a snapshot schedule")
 	settings.register(o, cmd)
 	return cmd
+}
+
+// confirmExport has the flags confirmed that delete or lock snapshots, or hide the export's files.
+func (o *options) confirmExport(cmd *cobra.Command, name, path string, settings *settingFlags[config.Export]) error {
+	given, want := cmd.Flags().Changed, settings.value()
+	if !given("snapshots") && !given("refer") {
+		return nil
+	}
+	return o.confirmLoss(cmd, name, func(spec *config.VolumeSpec) {
+		if e := spec.Export(path); e == nil && want.Snapshots.LockedUntil != "" {
+			spec.Exports = append(spec.Exports, config.Export{Path: path, Snapshots: want.Snapshots})
+		} else if e != nil && cmd.Name() == "set" {
+			changed := e.Clone()
+			settings.apply(&changed)
+			e.Snapshots, e.Refer = changed.Snapshots, changed.Refer
+		}
+	})
 }
 
 func newExportSet(o *options) *cobra.Command {
@@ -117,7 +143,7 @@ func newExportSet(o *options) *cobra.Command {
 	var more, less []string
 	cmd := &cobra.Command{
 		Use:   "set VOLUME PATH FLAGS...",
-		Short: "Change the clients, quota or snapshot schedule of an export",
+		Short: "Change the clients or other settings of an export",
 		Long: `Change the settings of an export. --client replaces the whole client list; --add-client and --remove-client
 change single entries. The change applies immediately, even to existing mounts.
 
@@ -127,7 +153,8 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 		Example: `  holdfast export set main /home --client '10.0.0.0/24:rw'
   holdfast export set main /home --add-client '10.0.0.7:rw,no_root_squash'
   holdfast export set main /home --remove-client 10.0.0.7
-  holdfast export set main /home --snapshots hourly=24,daily=7,weekly=4`,
+  holdfast export set main /home --snapshots hourly=24,daily=7,weekly=4
+  holdfast export set main /build --limit ops=2000,bytes=50MiB --audit changes`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -140,14 +167,8 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 			if err != nil {
 				return err
 			}
-			if cmd.Flags().Changed("snapshots") {
-				if err := o.confirmLoss(cmd, args[0], func(spec *config.VolumeSpec) {
-					if e := spec.Export(args[1]); e != nil {
-						e.Snapshots = settings.value().Snapshots
-					}
-				}); err != nil {
-					return err
-				}
+			if err := o.confirmExport(cmd, args[0], args[1], &settings); err != nil {
+				return err
 			}
 			var hidden bool
 			hides := func(c config.Client) bool { return slices.Contains(c.Options, "no_snapdir") }
@@ -173,7 +194,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 	clientFlag(cmd, &entries, "replace the whole client list with `CLIENT:OPTIONS`; can be repeated")
 	cmd.Flags().StringArrayVar(&more, "add-client", nil, "add the entry `CLIENT:OPTIONS`, or replace the entry for CLIENT; can be repeated")
 	cmd.Flags().StringArrayVar(&less, "remove-client", nil, "remove the entry for `CLIENT`; can be repeated")
-	cmd.Flags().BoolP("yes", "y", false, "confirm that a lower --snapshots deletes snapshots")
+	cmd.Flags().BoolP("yes", "y", false, "confirm a change that deletes or locks snapshots, or hides files")
 	settings.register(o, cmd)
 	return cmd
 }
@@ -241,15 +262,85 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 					rows = append(rows, row{spec.Name, mount, e})
 				}
 			}
-			return printList(o, rows, "nothing is exported: see `holdfast export add --help`", []string{"VOLUME", "PATH", "MOUNT", "CLIENTS", "QUOTA", "SNAPSHOTS"},
+			return printList(o, rows, "nothing is exported: see `holdfast export add --help`", []string{"VOLUME", "PATH", "MOUNT", "CLIENTS", "QUOTA", "SNAPSHOTS", "OTHER"},
 				func(r row) []any {
 					if r.IsClaim() {
 						r.Mount = "claim " + r.Claim.Name
 					}
-					return []any{r.Volume, r.Path, r.Mount, clientList(r.Clients), r.Quota.Total(), r.Snapshots}
+					return []any{r.Volume, r.Path, r.Mount, clientList(r.Clients), r.Quota.Total(), r.Snapshots, otherSettings(&r.Export)}
 				})
 		},
 	}
+}
+
+// otherSettings describes the settings that few exports have.
+func otherSettings(e *config.Export) string {
+	var parts []string
+	for _, s := range [][2]string{{"refers to ", e.Refer}, {"limit ", e.Limit.String()}, {"audit ", e.Audit}} {
+		if s[1] != "" {
+			parts = append(parts, s[0]+s[1])
+		}
+	}
+	return strings.Join(parts, "; ")
+}
+
+func newExportMap(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:   "map VOLUME DIRECTORY",
+		Short: "Print an autofs map of a volume's tree, for NFSv3 clients",
+		Long: `NFSv4 clients follow a volume's referrals by themselves. NFSv3 has no referrals, so this prints a
+direct map for autofs(5) that gives a client the same tree at DIRECTORY. Print it again after a
+referral or an address has changed.
+
+Exit code: 0 if the map was printed, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast export map main /org > auto.org
+  # on a client: copy it to /etc/auto.org, and add the line "/- /etc/auto.org" to /etc/auto.master`,
+		Args:              cobra.ExactArgs(2),
+		ValidArgsFunction: o.complete(volumeNames),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			top := path.Clean(args[1])
+			if !path.IsAbs(top) || top == "/" {
+				return usagef("the directory must be an absolute path other than /, such as /org")
+			}
+			cfg, err := ask(cmd, o, o.config)
+			if err != nil {
+				return err
+			}
+			v := cfg.Spec.Volume(args[0])
+			if v == nil {
+				return api.NotFound("volume", args[0], volumeNames(cfg))
+			}
+			parts := append([]config.TreePart{}, cfg.Spec.Tree(v)...)
+			for i := range parts {
+				parts[i].Path = path.Join(top, parts[i].Path)
+			}
+			return o.print(parts, func() error { _, err := io.WriteString(o.out, autofsMap(parts)); return err })
+		},
+	}
+}
+
+// autofsMap formats the result of config.Spec.Tree. The keys of a direct map cannot be nested, so
+// the parts within another become offsets of its entry.
+func autofsMap(parts []config.TreePart) string {
+	special := regexp.MustCompile(`[^\w/.:+\[\]\x80-\x{10ffff}-]`)
+	escape := func(s string) string { return special.ReplaceAllString(s, `\$0`) }
+	var b strings.Builder
+	for len(parts) > 0 {
+		key, n := parts[0].Path, 1
+		for n < len(parts) && exportfs.IsBelow(parts[n].Path, key) {
+			n++
+		}
+		b.WriteString(escape(key))
+		for _, p := range parts[:n] {
+			if n > 1 {
+				b.WriteString(" \\\n\t" + escape(cmp.Or(p.Path[len(key):], "/")))
+			}
+			fmt.Fprintf(&b, " -fstype=nfs,%s %s", strings.Join(p.Options, ","), escape(p.Source))
+		}
+		b.WriteString("\n")
+		parts = parts[n:]
+	}
+	return b.String()
 }
 
 func newExportRemove(o *options) *cobra.Command {

@@ -249,7 +249,7 @@ func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus 
 	vs.ExportCount = len(vs.Exports)
 	for _, e := range v.Spec.Exports {
 		limits := e.Quota.Limits()
-		vs.Published.Add(e.Path, &limits)
+		vs.Published.Add(e.Path, &limits, e.Traits(), e.Refer != "")
 	}
 	for _, at := range mounts(&v.Spec) {
 		vs.Addresses = append(vs.Addresses, api.AddressStatus{Address: at})

@@ -207,7 +207,7 @@ Exit code: see the help of each command.`,
 		&cobra.Group{ID: "operate", Title: "Operate:"},
 	)
 	addToGroup(root, "begin", newDoctor(o))
-	addToGroup(root, "look", newStatus(o), newWeb(o), newEvents(o), newVersion(o), newExplain(o), newClients(o), newTop(o))
+	addToGroup(root, "look", newStatus(o), newWeb(o), newEvents(o), newVersion(o), newExplain(o), newClients(o), newTop(o), newAudit(o))
 	addToGroup(root, "configure", newVolume(o), newExport(o), newQuota(o), newGroup(o), newNode(o), newConfig(o), newAlert(o), newCert(o), newUser(o))
 	addToGroup(root, "operate", newMove(o), newStandby(o), newUnstandby(o), newDrill(o), newSnapshot(o), newBackup(o), newMirror(o), newRecover(o))
 	o.machine.o = o

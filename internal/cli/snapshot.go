@@ -106,8 +106,9 @@ func (o *options) completeSnapshot(names int) completion {
 
 const lockTimeHelp = "a date such as 2030-01-31, a time in RFC 3339, or a duration such as 90d or 12h"
 
-// parseLockTime parses the end of a lock. A date means its start in the local time zone.
-func parseLockTime(flag, text string, now time.Time) (time.Time, error) {
+// parseTime parses the value of a flag. A date means its start in the local time zone. A duration
+// lies ahead of now if direction is 1, and behind it if that is -1.
+func parseTime(flag, text string, now time.Time, direction int) (time.Time, error) {
 	for _, layout := range []string{time.DateOnly, time.RFC3339} {
 		if t, err := time.ParseInLocation(layout, text, time.Local); err == nil {
 			return t, nil
@@ -115,11 +116,11 @@ func parseLockTime(flag, text string, now time.Time) (time.Time, error) {
 	}
 	if number, ok := strings.CutSuffix(text, "d"); ok {
 		if days, err := strconv.ParseUint(number, 10, 16); err == nil {
-			return now.AddDate(0, 0, int(days)).Round(time.Second), nil
+			return now.AddDate(0, 0, direction*int(days)).Round(time.Second), nil
 		}
 	}
 	if d, err := time.ParseDuration(text); err == nil {
-		return now.Add(d).Round(time.Second), nil
+		return now.Add(time.Duration(direction) * d).Round(time.Second), nil
 	}
 	return time.Time{}, usagef("--%s %q: specify %s", flag, text, lockTimeHelp)
 }
@@ -142,7 +143,7 @@ Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise
 			r, err := parseSnapshotRef(args, false)
 			q := api.SnapshotRequest{Path: r.path, Name: r.name}
 			if err == nil && cmd.Flags().Changed("lock-until") {
-				q.LockedUntil, err = parseLockTime("lock-until", until, time.Now())
+				q.LockedUntil, err = parseTime("lock-until", until, time.Now(), 1)
 			}
 			if err != nil {
 				return err
@@ -198,7 +199,7 @@ Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 			return printList(o, all, "there are no snapshots: see `holdfast snapshot create --help`", []string{"PATH", "NAME", "TAKEN", "SIZE", "HOLDS", "WITH OLDER", "MANAGED BY", "LOCKED UNTIL"},
 				func(s api.Snapshot) []any {
 					locked := ""
-					if s.LockedUntil.After(time.Now()) {
+					if !s.LockedUntil.IsZero() {
 						locked = timeText(s.LockedUntil)
 					}
 					return []any{s.Path, s.Name, timeText(s.Time), humanize.IBytes(s.Used.Bytes), humanize.IBytes(s.UniqueBytes), humanize.IBytes(s.CumulativeBytes), api.Printable(s.Owner), locked}
@@ -299,7 +300,7 @@ Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherw
 			r, err := parseSnapshotRef(args, true)
 			q := api.LockRequest{Path: r.path, Name: r.name}
 			if err == nil {
-				q.Until, err = parseLockTime("until", until, time.Now())
+				q.Until, err = parseTime("until", until, time.Now(), 1)
 			}
 			if err != nil {
 				return err

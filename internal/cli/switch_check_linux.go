@@ -347,8 +347,7 @@ func (s *switchover) contentProblem(v *config.VolumeSpec, files *adopt.Options) 
 	case empty && !s.force:
 		return v.Adopt + " is empty. Run this on the machine that has the files, or add --force to create an empty volume"
 	}
-	for i := range v.Exports {
-		path := v.Exports[i].Path
+	for _, path := range v.StoredPaths() {
 		below, inside := strings.CutPrefix(path, v.Adopt+"/")
 		if !inside && path != v.Adopt && !exportfs.IsBelow(v.Adopt, path) {
 			return fmt.Sprintf("the export %s is outside %s, so clients would find it empty. Adopt a directory that contains both, or make it a volume of its own", path, v.Adopt)

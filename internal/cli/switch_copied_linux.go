@@ -380,7 +380,7 @@ func (s *switchover) lastPass() error {
 		}
 		state := predecessor.State{GraceSeconds: uint32(min(res.Lease, time.Hour) / time.Second), Clients: listedClients(listed.String(), &v.Spec, res)}
 		if state.LeaseSeconds = state.GraceSeconds; held != nil {
-			if state, err = held.StateOf(v.Spec.ExportPaths()); err != nil {
+			if state, err = held.StateOf(v.Spec.StoredPaths()); err != nil {
 				return err
 			}
 		}

@@ -43,7 +43,7 @@ func (s *switchover) checkKernelServer() {
 			if c.Gate, err = knfsd.NewGate(ctx); err != nil {
 				return nil, err
 			}
-			return knfsd.Ask(ctx, entries, dir, v.ExportPaths())
+			return knfsd.Ask(ctx, entries, dir, v.StoredPaths())
 		})
 		if err != nil {
 			s.found(findingMounts, "mounts of the old server", api.FindingProblem, "They cannot be kept: "+sentence(err.Error()),

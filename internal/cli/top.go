@@ -40,7 +40,8 @@ export and file. On a terminal, the lists are updated every 2 seconds until you 
 Otherwise, and with -o json, they are printed once.
 
 A user is the ID that the client sent. Requests that create, look up or remove a name count for its
-directory. A file is shown by its inode number until its path is found.
+directory. A file is shown by its inode number until its path is found. LIMITED is the share of the
+requests that a rate limit has delayed.
 
 Exit code: 0 if the whole load was shown, 3 if the load of an unresponsive node is missing, 1 if
 the node did not respond or the volume is unknown.`,
@@ -160,12 +161,12 @@ func printTop(w io.Writer, p painter, top *api.Top, lists []string, most, width 
 		if list == "volumes" {
 			name = ""
 		}
-		t.rows = append(t.rows, make([]cell, 7), newTable("OPS/S", "READ/S", "WRITE/S", "LATENCY", "LONGEST", "VOLUME", name).rows[0])
+		t.rows = append(t.rows, make([]cell, 8), newTable("OPS/S", "READ/S", "WRITE/S", "LATENCY", "LONGEST", "LIMITED", "VOLUME", name).rows[0])
 		for _, r := range rows[:min(len(rows), most)] {
 			if name == "" {
 				r.Name = ""
 			}
-			t.row(numberText(r.Ops), rateText(r.ReadBytes), rateText(r.WrittenBytes), latencyText(r.Latency), latencyText(r.MaxLatency), r.Volume, api.Printable(r.Name))
+			t.row(numberText(r.Ops), rateText(r.ReadBytes), rateText(r.WrittenBytes), latencyText(r.Latency), latencyText(r.MaxLatency), limitedText(&r.Load), r.Volume, api.Printable(r.Name))
 		}
 	}
 	if t.rows == nil {
@@ -201,6 +202,14 @@ func numberText(x float64) string {
 		return fmt.Sprintf("%.1f", x)
 	}
 	return fmt.Sprintf("%.0f", x)
+}
+
+// limitedText returns the share of the requests that a rate limit has delayed.
+func limitedText(l *api.Load) string {
+	if l.Limited == 0 {
+		return "-"
+	}
+	return fmt.Sprintf("%.0f %%", max(100*l.Limited/l.Ops, 1))
 }
 
 func rateText(bytes float64) string {

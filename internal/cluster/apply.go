@@ -36,6 +36,12 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 	if err == nil {
 		err = c.checkDisks(s)
 	}
+	if err == nil && c.state.Revision != s.Revision {
+		err = c.checkReferrals()
+	}
+	if err == nil {
+		err = c.checkLocks(s)
+	}
 	var refused *Error
 	switch {
 	case errors.As(err, &refused):
@@ -86,6 +92,8 @@ func (c *change) run() error {
 		return c.addVolume(cmd.AddVolume)
 	case cmd.SetVolume != nil:
 		return c.setVolume(cmd.SetVolume)
+	case cmd.SetLock != nil:
+		return c.setLock(cmd.SetLock)
 	case cmd.SetKeys != nil:
 		return c.setKeys(cmd.SetKeys)
 	case cmd.SetExport != nil:

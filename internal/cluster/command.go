@@ -23,6 +23,10 @@ type Command struct {
 	Count uint64 `json:"count,omitempty"`
 	// Description describes a configuration change, for the event log.
 	Description string `json:"what,omitempty"`
+	// Agreed is a time that the clocks of most nodes have reached, or zero. Remote means that the
+	// requester is not on a node. Both are for the locks of snapshots.
+	Agreed time.Time `json:"agreed,omitzero"`
+	Remote bool      `json:"remote,omitempty"`
 
 	Init           *Init           `json:"init,omitempty"`
 	AddToken       *Token          `json:"add_token,omitempty"`
@@ -41,6 +45,7 @@ type Command struct {
 	AddVolume      *AddVolume      `json:"add_volume,omitempty"`
 	SetVolume      *SetVolume      `json:"set_volume,omitempty"`
 	SetExport      *SetExport      `json:"set_export,omitempty"`
+	SetLock        *SetLock        `json:"set_lock,omitempty"`
 	SetKeys        *SetKeys        `json:"set_keys,omitempty"`
 	RemoveVolume   *RemoveVolume   `json:"remove_volume,omitempty"`
 	ApplySpec      *ApplySpec      `json:"apply_spec,omitempty"`
@@ -237,6 +242,7 @@ const (
 	CodeInvalid  Code = "invalid"   // the command is invalid
 	CodeNotFound Code = "not_found" // the named object does not exist
 	CodeConflict Code = "conflict"  // the current state does not allow the command
+	CodeLocked   Code = "locked"    // a lock is in the way, unless Command.Agreed shows that it has ended
 	CodeDenied   Code = "denied"    // the requester is not authorized
 )
 

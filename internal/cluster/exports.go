@@ -74,3 +74,23 @@ func (set *SetExport) Result(v *config.VolumeSpec) ([]config.Export, error) {
 	}
 	return exports, nil
 }
+
+// VolumeSpec returns the configuration of the volume with the given name, or nil.
+func (s *State) VolumeSpec(name string) *config.VolumeSpec {
+	if v := s.Volume(name); v != nil {
+		return &v.Spec
+	}
+	return nil
+}
+
+// checkReferrals rejects any change after which a referral to a volume would lead nowhere.
+func (c *change) checkReferrals() error {
+	volumes := make([]*config.VolumeSpec, len(c.state.Volumes))
+	for i := range volumes {
+		volumes[i] = &c.state.Volumes[i].Spec
+	}
+	if err := config.CheckReferrals(volumes); err != nil {
+		return refuse(CodeConflict, "%v", err)
+	}
+	return nil
+}

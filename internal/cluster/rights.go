@@ -87,7 +87,7 @@ func (c *Command) RequiredRight(node uint64) right.Right {
 	switch {
 	case c.ReportNode != nil && c.ReportNode.Number == node && node != 0 && *c == alone:
 		return right.Report
-	case c.Init != nil, c.AddNode != nil, c.ReportNode != nil, c.AddCertificate != nil, c.SetUser != nil, c.SetKeys != nil, c.Recover != nil, c.AssignGroup != nil, c.ManageGroup != nil,
+	case c.Init != nil, c.AddNode != nil, c.ReportNode != nil, c.AddCertificate != nil, c.SetUser != nil, c.SetKeys != nil, c.SetLock != nil, c.Recover != nil, c.AssignGroup != nil, c.ManageGroup != nil,
 		c.VolumeBegun != nil, c.VolumeLeft != nil, c.Takeovers != nil, c.GroupStarted != nil, c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed:
 		return right.Vouch
 	}

@@ -199,6 +199,9 @@ type Volume struct {
 	Created time.Time `json:"created"`
 	// Restored is the backup that the volume starts from, or empty if the volume starts empty.
 	Restored string `json:"restored,omitempty"`
+	// LockedUntil is when the last lock of its snapshots ends. It keeps the volume from being
+	// deleted even while no leader can be asked.
+	LockedUntil time.Time `json:"locked_until,omitzero"`
 	// Begun means that the volume has files on its failover group's storage (VolumeBegun).
 	Begun bool `json:"begun,omitempty"`
 	// Beginnings is the number of VolumeBegun commands applied for this volume.

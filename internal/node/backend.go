@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/activity"
@@ -32,6 +33,7 @@ func (n *Node) routes() []apiserver.Route {
 	})
 	own := []apiserver.Route{
 		apiserver.Handle(api.OpEvents, n.events),
+		apiserver.HandleNamed(api.OpAudit, n.audit),
 		apiserver.Handle(api.OpDoctor, n.doctor),
 		apiserver.Handle(api.OpTestAlerts, n.alerts.test),
 		apiserver.Handle(api.OpDiagnostic, n.diagnostic),
@@ -48,6 +50,7 @@ func (n *Node) routes() []apiserver.Route {
 		}),
 		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
 		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) { return n.replicas.lastCopies(), nil }),
+		apiserver.HandleNamed(opAuditPart, n.auditPart),
 		apiserver.HandleNamed(peerapi.OpLeader, n.leaderOf),
 		apiserver.HandleStream(peerapi.OpBlocks, n.blocks),
 		apiserver.HandleNamed(peerapi.OpDeliver, func(ctx context.Context, channel string, m api.Notification) (api.Delivery, error) {
@@ -133,7 +136,27 @@ func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.
 		}
 	}
 	cmd.Description = n.state().Changes(&cmd)
+	return n.doUnlessLocked(ctx, by, cmd)
+}
+
+// doUnlessLocked executes a command with the facts that the locks of snapshots depend on.
+func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
+	party := apiserver.CallerOf(ctx).Party
+	cmd.Agreed, cmd.Remote = time.Time{}, cmd.Remote || party != "" && party != cluster.PartyLocal && party != cluster.PartyData && party != cluster.PartyWitness
+	res, err := n.cluster.Do(ctx, by, cmd)
+	if res.Code != cluster.CodeLocked {
+		return res, err
+	}
+	// Few commands meet a lock, so only these wait for the other nodes' clocks.
+	if cmd.Agreed, err = n.agreedTime(ctx); err != nil {
+		res.Error += "; " + err.Error()
+		return res, nil
+	}
 	return n.cluster.Do(ctx, by, cmd)
+}
+
+func (n *Node) agreedTime(ctx context.Context) (time.Time, error) {
+	return n.peers.AgreedTime(ctx, n.state().Nodes, n.platform.Now())
 }
 
 // state returns this node's view of the cluster state.
@@ -162,6 +185,10 @@ type clusterView struct{ volumeHost }
 
 func (v clusterView) AwaitState(ctx context.Context) (*cluster.State, error) {
 	return v.n.cluster.AwaitState(ctx)
+}
+
+func (v clusterView) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
+	return v.n.doUnlessLocked(ctx, by, cmd)
 }
 
 func (v clusterView) Next() <-chan struct{} { return v.n.cluster.Changes.Next() }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"time"
 
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
@@ -32,6 +33,8 @@ func (h volumeHost) PeerAddresses() []netip.Addr { return h.n.peers.Addresses() 
 func (h volumeHost) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	return h.n.cluster.Do(ctx, by, cmd)
 }
+
+func (h volumeHost) AgreedTime(ctx context.Context) (time.Time, error) { return h.n.agreedTime(ctx) }
 
 func (h volumeHost) Run(f func(ctx context.Context)) {
 	h.n.work.Go(func() { f(h.n.ctx) })

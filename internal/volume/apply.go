@@ -104,7 +104,10 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 	case EntryCall:
 		return tx.call(e), nil
 	case EntryExports:
+		defer tx.noteLevels(tx.Exports())
 		return nil, tx.datasets.SetExports(e.Payload)
+	case EntryAudit:
+		return (*schema.Refusal)(nil).Reply(), tx.applyAudit(e.Payload)
 	case EntryCommand:
 		return nil, tx.command(e.Payload)
 	case EntryClient:
@@ -143,6 +146,7 @@ func (tx *Tx) call(e *Entry) []byte {
 	req.Time, tx.Grace.caller = tx.meta.Now, req.Client.Addr()
 	reply := xdr.NewEncoder(make([]byte, 0, 512))
 	tx.v.execute(tx, &req, reply)
+	tx.attribute(&req)
 	return reply.Bytes()
 }
 
@@ -240,12 +244,16 @@ func Outcome(reply []byte) error {
 }
 
 // applyCommand applies an EntryDataset.
-func (tx *Tx) applyCommand(payload []byte) *schema.Refusal {
+func (tx *Tx) applyCommand(payload []byte) (refusal *schema.Refusal) {
 	var c dataset.Command
 	if err := json.Unmarshal(payload, &c); err != nil {
 		return schema.Refuse(ErrBadCommand, "the command is malformed")
 	}
+	defer func() { tx.noteCommand(&c, refusal) }()
 	switch {
+	case c.Unlock != nil:
+		tx.datasets.Unlock(c.Unlock)
+		return nil
 	case c.CreateSnapshot != nil:
 		return tx.datasets.CreateSnapshots(c.CreateSnapshot)
 	case c.DeleteSnapshot != nil:

@@ -36,7 +36,8 @@ const (
 	// EntryWork does a bounded step of the background work, and has no payload. The leader proposes
 	// one after another while Volume.HasWork is true. The reply is for Outcome, and is a refusal if
 	// nothing could be done for now.
-	EntryWork EntryKind = 15
+	EntryWork  EntryKind = 15
+	EntryAudit EntryKind = 16 // adds records to the audit log: payload of AuditPayload; the reply is for Outcome
 	// EntryLoss says that acknowledged entries may be missing before it (Tx.applyLoss). It has no
 	// payload.
 	EntryLoss EntryKind = 20

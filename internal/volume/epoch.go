@@ -54,6 +54,7 @@ func (tx *Tx) applyRestored(e *Entry) error {
 		tx.dropClientsBefore(tx.meta.State.NextClient)
 	}
 	tx.endSwitch(identity[0] != 0)
+	tx.meta.State.SkipAudit()
 	for _, ino := range tx.Tree.Orphans() { // no client has anything open in the new epoch
 		tx.Tree.ReleaseOrphan(ino)
 	}

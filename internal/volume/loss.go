@@ -12,7 +12,7 @@ import "holdfast/internal/volume/schema"
 // are rare, and administrators, backups or other clusters rely on them.
 func MayBuffer(entry []byte) bool {
 	switch EntryKind(entry[0]) {
-	case EntryCall, EntryFold, EntrySeal, EntryWork:
+	case EntryCall, EntryFold, EntrySeal, EntryWork, EntryAudit:
 		return true
 	}
 	return false
@@ -21,6 +21,7 @@ func MayBuffer(entry []byte) bool {
 // applyLoss applies an EntryLoss. The programs must be loaded again afterward.
 func (tx *Tx) applyLoss() {
 	tx.meta.State.Losses++
+	tx.meta.State.SkipAudit()
 	for _, ino := range tx.Tree.Orphans() { // no client has anything open anymore
 		tx.Tree.ReleaseOrphan(ino)
 	}

@@ -28,6 +28,9 @@ func (v *Volume) Snapshots(path string) (all []dataset.Snapshot, err error) {
 	return v.catalog.Snapshots(path)
 }
 
+// Locks implements dataset.Catalog.Locks.
+func (v *Volume) Locks() (map[string]dataset.Locks, error) { return v.catalog.Locks() }
+
 // Owners lists the users and groups that own files in a dataset; see dataset.Catalog.
 func (v *Volume) Owners(path string, fn func(u OwnerUsage) bool) error {
 	return v.catalog.Owners(path, fn)

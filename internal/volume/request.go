@@ -75,6 +75,8 @@ type Request struct {
 	Unprotected uint32
 	// BytesRead is set by Volume.Read to the amount of file data in the reply.
 	BytesRead uint32
+	// Audit is set by Volume.Read to the request's records for the audit log.
+	Audit []AuditRecord
 }
 
 // Cred returns the identity that the request runs as within an export: that of the caller,
@@ -82,9 +84,9 @@ type Request struct {
 func (r *Request) Cred(rule Rule) Cred {
 	a := &r.Call.Auth
 	if !a.HasUser() || rule.Squash == exportfs.SquashAll {
-		return Cred{UID: rule.AnonUID, GID: rule.AnonGID, NoSnapshotDir: rule.NoSnapshotDir}
+		return Cred{UID: rule.AnonUID, GID: rule.AnonGID, Export: rule.Export, NoSnapshotDir: rule.NoSnapshotDir}
 	}
-	c := Cred{UID: a.UID, GID: a.GID, Groups: a.Groups, NoSnapshotDir: rule.NoSnapshotDir}
+	c := Cred{UID: a.UID, GID: a.GID, Groups: a.Groups, Export: rule.Export, NoSnapshotDir: rule.NoSnapshotDir}
 	if r.Groups != nil && !rule.NamedGroups {
 		c.Groups = r.Groups
 	}

@@ -270,7 +270,7 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 		tx.meta.UpdatesAtime = true
 		req.NeedsLog = false
 		v.execute(tx, req, reply)
-		req.BytesRead = tx.Files.BytesRead
+		req.BytesRead, req.Audit = tx.Files.BytesRead, tx.attribute(req)
 	})
 	if errors.Is(err, store.ErrNotWritten) {
 		v.base.Failed.Store(true) // the pending flush of the log meets the error too, and stops the replica

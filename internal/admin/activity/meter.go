@@ -22,6 +22,8 @@ type Request struct {
 	// Read and Written are bytes of file data.
 	Read, Written uint32
 	Took          time.Duration
+	// Limited means that a rate limit has delayed the request.
+	Limited bool
 }
 
 // User is a user ID as the client sent it, before any squashing, or Anonymous.
@@ -140,6 +142,9 @@ func (m *Meter) lead(now time.Time, leads bool) {
 // Count counts a request. It allocates only when a table doubles.
 func (m *Meter) Count(r *Request) {
 	c := Counts{Ops: 1, Read: uint64(r.Read), Written: uint64(r.Written), Took: r.Took, Longest: r.Took}
+	if r.Limited {
+		c.Limited = 1
+	}
 	addr, weight, b := r.Client.As16(), c.weight(), &m.recorder.budget
 	m.mu.Lock()
 	defer m.mu.Unlock()

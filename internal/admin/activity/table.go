@@ -16,6 +16,7 @@ type Counts struct {
 	Written uint64        `json:"written,omitempty"`
 	Took    time.Duration `json:"took,omitempty"`
 	Longest time.Duration `json:"longest,omitempty"`
+	Limited uint64        `json:"limited,omitempty"`
 }
 
 func (c *Counts) add(d *Counts) {
@@ -23,6 +24,7 @@ func (c *Counts) add(d *Counts) {
 	c.Read += d.Read
 	c.Written += d.Written
 	c.Took += d.Took
+	c.Limited += d.Limited
 	c.Longest = max(c.Longest, d.Longest)
 }
 
@@ -34,7 +36,7 @@ func (c *Counts) load(period time.Duration) api.Load {
 	s := period.Seconds()
 	return api.Load{
 		Ops: float64(c.Ops) / s, ReadBytes: float64(c.Read) / s, WrittenBytes: float64(c.Written) / s,
-		Latency: c.Took / time.Duration(c.Ops), MaxLatency: c.Longest,
+		Latency: c.Took / time.Duration(c.Ops), MaxLatency: c.Longest, Limited: float64(c.Limited) / s,
 	}
 }
 
@@ -57,10 +59,10 @@ func (k key) hash() uint64 {
 }
 
 const (
-	ways = 8 // keys in a bucket, which then has 512 bytes
+	ways = 8 // keys in a bucket, which then has 576 bytes
 	// freeBuckets is the size that any table may reach, and maxBuckets the size that none exceeds.
 	freeBuckets, maxBuckets = 8, 512
-	// sharedBuckets limits the total size of a node's larger tables to 8 MiB.
+	// sharedBuckets limits the total size of a node's larger tables to 9 MiB.
 	sharedBuckets = 16384
 )
 

@@ -151,6 +151,7 @@ func (q query) merge(rows []api.TopRow) []api.TopRow {
 		sum.Latency = time.Duration((float64(sum.Latency)*sum.Ops + float64(r.Latency)*r.Ops) / (sum.Ops + r.Ops))
 		sum.MaxLatency = max(sum.MaxLatency, r.MaxLatency)
 		sum.Ops += r.Ops
+		sum.Limited += r.Limited
 		sum.ReadBytes += r.ReadBytes
 		sum.WrittenBytes += r.WrittenBytes
 	}

@@ -201,7 +201,7 @@ func StatusOf(err error) int {
 			return http.StatusBadRequest
 		case cluster.CodeNotFound:
 			return http.StatusNotFound
-		case cluster.CodeConflict:
+		case cluster.CodeConflict, cluster.CodeLocked:
 			return http.StatusConflict
 		case cluster.CodeDenied:
 			return http.StatusForbidden

@@ -15,6 +15,8 @@ type Volume struct {
 	Logged prometheus.Counter
 	// Lapses counts lease expirations.
 	Lapses prometheus.Counter
+	// Limited counts delayed requests by the labels export and client, one of which is empty.
+	Limited *prometheus.CounterVec
 	// Requests, Syncs, Applies and Takeovers record the duration of each such event.
 	Requests, Syncs, Applies, Takeovers Durations
 }
@@ -45,6 +47,10 @@ func newVolume(name string) *Volume {
 		Written: counter("holdfast_volume_written_bytes_total", "File data that clients have written while this node was serving."),
 		Logged:  counter("holdfast_log_appended_bytes_total", "Size of the entries that this node has appended to the volume's log."),
 		Lapses:  counter("holdfast_lease_lapses_total", "How often this node, as leader, had to stop serving because too few other nodes responded in time."),
+		Limited: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "holdfast_limited_requests_total", ConstLabels: labels,
+			Help: "Requests that the rate limit of an export or of a client has delayed.",
+		}, []string{"export", "client"}),
 		Requests: Durations{prometheus.NewSummary(prometheus.SummaryOpts{
 			Name: "holdfast_volume_request_duration_seconds", ConstLabels: labels,
 			Help: "Time from arrival to reply for all of the volume's requests.",
@@ -59,7 +65,7 @@ func newVolume(name string) *Volume {
 }
 
 func (v *Volume) collect(to chan<- prometheus.Metric) {
-	for _, c := range []prometheus.Collector{v.Read, v.Written, v.Logged, v.Lapses, v.Requests.of, v.Syncs.of, v.Applies.of, v.Takeovers.of} {
+	for _, c := range []prometheus.Collector{v.Read, v.Written, v.Logged, v.Lapses, v.Limited, v.Requests.of, v.Syncs.of, v.Applies.of, v.Takeovers.of} {
 		c.Collect(to)
 	}
 }

@@ -82,6 +82,11 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 		if err := set.Export.Validate(); err != nil {
 			return invalid("export %s: %v", set.Path, err)
 		}
+		if until, old := set.Export.Snapshots, spec.Export(set.Path); until.LockedUntil != "" && (old == nil || old.Snapshots != until) {
+			if err := mayLock(ctx); err != nil {
+				return err
+			}
+		}
 	}
 	switch _, err := set.Result(spec); {
 	case err != nil:
@@ -147,8 +152,8 @@ func exportsChange(old, next *config.VolumeSpec) peerapi.ExportsChange {
 	return peerapi.ExportsChange{Add: only(next, old), Remove: only(old, next)}
 }
 
-// checkUnlocked refuses the deletion of a volume that has a locked snapshot. A volume that no node
-// serves can be deleted.
+// checkUnlocked refuses the deletion of a volume that has a locked snapshot. The cluster does too,
+// but learns of a new lock only after some seconds.
 func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
 	if v := w.status(ctx).Volume(name); v == nil || v.Leader == "" {
 		return nil

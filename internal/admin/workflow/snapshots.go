@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -18,12 +19,8 @@ import (
 	"holdfast/internal/volume/schema"
 )
 
-const (
-	// nameLayout formats the time in the default names of snapshots.
-	nameLayout = "2006-01-02_150405"
-	// maxLockYears catches mistyped dates, because a lock cannot be shortened.
-	maxLockYears = 30
-)
+// nameLayout formats the time in the default names of snapshots.
+const nameLayout = "2006-01-02_150405"
 
 // CreateSnapshot takes a snapshot of one export, or of all at one instant.
 func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.SnapshotRequest) ([]api.Snapshot, error) {
@@ -50,10 +47,7 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 	}
 	lock := ""
 	if !q.LockedUntil.IsZero() {
-		if apiserver.CallerOf(ctx).Party == cluster.PartyProvisioner {
-			return nil, api.Errorf(http.StatusForbidden, "a provisioner cannot lock snapshots, because no administrator could undo that")
-		}
-		if err := checkLockTime(q.LockedUntil); err != nil {
+		if err := cmp.Or(mayLock(ctx), checkLockTime(q.LockedUntil)); err != nil {
 			return nil, err
 		}
 		create.LockedUntil, lock = q.LockedUntil.UnixNano(), ", locked until "+lockText(q.LockedUntil)
@@ -83,12 +77,19 @@ func (w Volumes) refuseMirror(ctx context.Context, name, path string) error {
 	return err
 }
 
+func mayLock(ctx context.Context) error {
+	if apiserver.CallerOf(ctx).Party == cluster.PartyProvisioner {
+		return api.Errorf(http.StatusForbidden, "a provisioner cannot lock snapshots, because no administrator could undo that")
+	}
+	return nil
+}
+
 func checkLockTime(until time.Time) error {
 	switch now := time.Now(); {
 	case !until.After(now):
 		return invalid("the lock would end at %s, which is in the past", lockText(until))
-	case until.After(now.AddDate(maxLockYears, 0, 0)):
-		return invalid("the lock would end at %s, but the limit is %d years", lockText(until), maxLockYears)
+	case until.After(now.AddDate(cluster.MaxLockYears, 0, 0)):
+		return invalid("the lock would end at %s, but the limit is %d years", lockText(until), cluster.MaxLockYears)
 	}
 	return nil
 }
@@ -119,7 +120,7 @@ func exportsText(snapshots []api.Snapshot) string {
 // refuseLocked returns an error if one of the snapshots is locked.
 func refuseLocked(snapshots []api.Snapshot) error {
 	for _, s := range snapshots {
-		if s.LockedUntil.After(time.Now()) {
+		if !s.LockedUntil.IsZero() {
 			return conflict("nothing was deleted, because snapshot %s of %s is locked until %s", s.Name, s.Path, lockText(s.LockedUntil))
 		}
 	}

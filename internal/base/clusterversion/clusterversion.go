@@ -14,7 +14,7 @@ package clusterversion
 
 const (
 	// Oldest is the oldest version that this program supports, and that of a new volume.
-	Oldest = 15
+	Oldest = 16
 	// Newest is the newest version that this program supports.
 	Newest = Oldest
 )

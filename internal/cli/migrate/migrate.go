@@ -48,6 +48,7 @@ type Setup struct {
 	// Membership is the part of a cluster manager's configuration that applies to all groups.
 	Membership *Membership
 	// kernel holds the settings of the kernel's server, if they were found.
+	refers bool // it has the option refer=
 	kernel *kernelSettings
 	// Manager is the cluster manager that the groups come from.
 	Manager Manager
@@ -83,6 +84,8 @@ type Export struct {
 	Origin string
 	// NFS4Root means that NFSv4 clients mount the export as /.
 	NFS4Root bool
+	// Refer is the location of a referral, as PATH@HOST.
+	Refer string
 	// Async means that some clients have the option async.
 	Async bool
 	// CrossMount means that the old server also exported the file systems that are mounted below
@@ -119,6 +122,8 @@ type Client struct {
 	Denies bool
 
 	flavor string // from a match such as gss/krb5
+	// refers means that the entry has the option refer=.
+	refers bool
 }
 
 // Remark is a note to the administrator about a source line.

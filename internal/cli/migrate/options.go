@@ -33,6 +33,8 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 		case w == "crossmnt":
 			e.CrossMount = true
 			c.Omit(w, "a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory")
+		case name == "refer":
+			c.refer(e, value)
 		case w == "async":
 			e.Async = true
 			c.Omit(w, why)
@@ -53,6 +55,30 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 	c.Options, _ = exportfs.ParseOptions(known) // each option was validated above
 	c.Options.SetGrants(grants)
 	c.AskForKeys(e)
+}
+
+// refer makes e a referral, given the value of refer= in its entry c. That lists locations, each
+// as PATH@HOST[+HOST...], and separates them by colons.
+func (c *Client) refer(e *Export, locations string) {
+	first, others, _ := strings.Cut(locations, ":/")
+	switch _, err := exportfs.ParseReferral(first); {
+	case err != nil:
+		c.Hold("refer=: %v", err)
+	case e.Refer != "" && e.Refer != first:
+		c.Hold("a referral leads all clients to the same place, here %s", e.Refer)
+	default:
+		if e.Refer = first; others != "" {
+			c.Ask("a referral has one path, so clients are not told of /%s", others)
+		}
+		c.refers = true
+	}
+}
+
+// CheckReferral adds a remark if the old server gave only some clients of e a referral.
+func (e *Export) CheckReferral() {
+	if i := slices.IndexFunc(e.Clients, func(c Client) bool { return !c.refers && !c.Held }); e.Refer != "" && i >= 0 {
+		e.Ask("a referral applies to all clients, so %s would no longer see the files in this directory", e.Clients[i].Match)
+	}
 }
 
 // AskForKeys adds remarks about the keys that the options of c, an entry of e, need.

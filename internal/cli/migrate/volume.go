@@ -83,6 +83,7 @@ func (v *importedVolume) complete() config.VolumeSpec {
 			continue
 		}
 		out := config.NewExport(e.Path)
+		out.Refer = e.Refer
 		for _, c := range e.Clients {
 			if !c.Held {
 				out.Clients = append(out.Clients, config.Client{Match: c.Match, Options: c.Options.Strings()})

@@ -237,6 +237,9 @@ func (w *writer) export(e *Export) {
 		}
 	}
 	w.entry(indent+off, "- path: "+config.Quote(e.Path), e.Position, e.Omitted)
+	if e.Refer != "" {
+		w.line("%s  refer: %s", indent+off, config.Quote(e.Refer))
+	}
 	w.line("%s  clients:", indent+off)
 	for _, c := range e.Clients {
 		at := indent + off + "    "

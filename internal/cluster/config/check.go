@@ -31,6 +31,7 @@ var checks = map[string]func(text string) error{
 		return isPlainFileName(provider) && isPlainFileName(agent)
 	}),
 	"client": func(s string) error { _, err := exportfs.ParseMatch(s); return err },
+	"date":   expect("a date, such as 2027-06-30", func(s string) bool { _, err := time.Parse(time.DateOnly, s); return err == nil }),
 	"device": expect("the name of a network device, such as eth0", func(s string) bool {
 		return len(s) <= maxDeviceBytes && isWord(s) && !strings.Contains(s, "/")
 	}),
@@ -53,6 +54,7 @@ var checks = map[string]func(text string) error{
 	"path":      expect("an absolute path", path.IsAbs),
 	"peer":      expect("a host with an optional port, such as 10.1.0.11", isPeer),
 	"principal": func(s string) error { _, err := exportfs.ParsePrincipal(s); return err },
+	"referral":  checkReferral,
 	"time":      expect("a time of day, such as 02:30", func(s string) bool { _, err := time.Parse(timeOfDay, s); return err == nil }),
 	"word":      expect("a name without spaces", isWord),
 }

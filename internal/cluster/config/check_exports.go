@@ -21,6 +21,7 @@ func (d *decoder) exports(exports []Export, key string) {
 			seen[e.Path] = key
 		}
 		d.quota(&e.Quota, at+".quota")
+		d.rateLimit(e.Limit, at+".limit")
 		d.claim(e.Claim, at+".claim")
 		d.snapshotSchedule(e.Snapshots, at+".snapshots")
 		if !d.usable(at + ".clients") {
@@ -74,7 +75,7 @@ func CheckExportTable(exports []Export) error {
 	if limits > maxOwnerLimits {
 		return fmt.Errorf("%d users and groups have quotas of their own, but a volume allows %d; use each_user or each_group for the usual limit", limits, maxOwnerLimits)
 	}
-	return exportfs.CheckPaths(pathsOf(exports))
+	return errors.Join(exportfs.CheckPaths(pathsOf(exports)), checkReferralPaths(exports))
 }
 
 func checkExportPath(path string) error {

@@ -349,7 +349,10 @@ func (d *differ) anyExport(parent string, p pair[Export], outer string) {
 		for i := first; i < len(d.changes) && outer == ""; i++ {
 			d.changes[i].Danger = "" // no client is writing there yet
 		}
-		d.value(key+".snapshots", "", p.next.Snapshots.String(), "")
+		d.value(key+".snapshots", "", p.next.Snapshots.String(), p.next.warning("snapshots", &Export{}))
+		d.value(key+".refer", "", p.next.Refer, "")
+		d.value(key+".limit", "", p.next.Limit.String(), "")
+		d.value(key+".audit", "", p.next.Audit, "")
 	default:
 		d.settings(key, reflect.ValueOf(p.old).Elem(), reflect.ValueOf(p.next).Elem())
 	}
@@ -368,6 +371,9 @@ func (e *Export) warning(key string, before any) string {
 	case "mode":
 		return existingDirWarning("mode", "chmod", e.Mode)
 	case "snapshots":
+		if until := e.Snapshots.LockedUntil; until > old.Snapshots.LockedUntil {
+			return "before " + until + ", nobody can shorten the schedule, or delete its snapshots, the export or the volume"
+		}
 		for i, keep := range e.Snapshots.Keeps() {
 			if keep != 0 && keep < old.Snapshots.Keeps()[i] {
 				return "the oldest scheduled snapshots will be deleted"

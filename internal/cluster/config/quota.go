@@ -147,11 +147,12 @@ func (d *differ) quota(key string, old, next *Quota) {
 	owners(key+".groups", old.Groups, next.Groups, old.EachGroup, next.EachGroup)
 }
 
-// ExportsDigest identifies a set of export paths with their quotas.
+// ExportsDigest identifies a set of export paths with their quotas and traits.
 type ExportsDigest uint64
 
-// Add adds an export to the set.
-func (d *ExportsDigest) Add(path string, q *exportfs.Quota) {
+// Add adds an export to the set. Of its referral, only the presence counts, because the rest
+// depends on other volumes.
+func (d *ExportsDigest) Add(path string, q *exportfs.Quota, t exportfs.Traits, refers bool) {
 	// The sum of the parts' hashes does not depend on their order. FNV-1a is unrolled because it
 	// runs for every export in every status.
 	const offset, prime = 14695981039346656037, 1099511628211
@@ -166,7 +167,10 @@ func (d *ExportsDigest) Add(path string, q *exportfs.Quota) {
 		}
 		*d += ExportsDigest(h * prime)
 	}
-	part(0, 0, q.Total)
+	if part(0, 0, q.Total); refers {
+		part(5, 0, exportfs.Usage{})
+	}
+	part(6, t.MaxIOBytes, exportfs.Usage{Files: uint64(t.Audit)})
 	part(1, 0, q.EachUser)
 	part(2, 0, q.EachGroup)
 	for id, limit := range q.Users {

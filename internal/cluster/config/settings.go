@@ -107,8 +107,12 @@ func parsePairs(v reflect.Value, text string) error {
 	v.SetZero()
 	for pair := range strings.SplitSeq(text, ",") {
 		key, value, _ := strings.Cut(strings.TrimSpace(pair), "=")
-		if f := s.field(key); f == nil || !f.of(v).IsZero() || f.set(f.of(v), value) != nil {
-			return fmt.Errorf("%q is not a list such as %s=N", text, strings.Join(s.keys(), "=N,"))
+		f := s.field(key)
+		if f == nil || !f.of(v).IsZero() {
+			return fmt.Errorf("%q is not a list of KEY=VALUE; the keys are %s", text, join(s.keys()))
+		}
+		if err := f.set(f.of(v), value); err != nil {
+			return fmt.Errorf("%s: %w", key, err)
 		}
 	}
 	return nil

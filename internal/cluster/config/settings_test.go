@@ -32,7 +32,7 @@ func TestEverySetting(t *testing.T) {
 		}
 	})
 	s.Volumes[0].Complete()
-	s.Nodes[0].Zone = "z"
+	s.Nodes[0].Zone, s.Volumes[0].ClientLimits[0].Match = "z", Network(netip.MustParsePrefix("::/0"))
 	visit(func(f *field, parent reflect.Value) {
 		if f.inner != nil {
 			return
@@ -51,7 +51,7 @@ func TestEverySetting(t *testing.T) {
 		case v.Kind() == reflect.String:
 			v.SetString(v.String() + "x")
 		default:
-			v.Set(reflect.ValueOf(Prefix(netip.MustParsePrefix("10.0.0.1/8"))))
+			v.Set(reflect.ValueOf(Prefix(netip.MustParsePrefix("10.0.0.0/8"))).Convert(v.Type()))
 		}
 		if changes := Diff(old, s); (len(changes) == 0) != (f.Tag.Get("diff") == "-") {
 			t.Errorf("%s: the changes are %v", name, changes)
@@ -106,7 +106,7 @@ func TestSet(t *testing.T) {
 		{"repository", "/b", "/b"},
 		{"at", "25:00", `"25:00" is not a time of day, such as 02:30`},
 		{"keep", "monthly=1,last=2", "last=2,monthly=1"},
-		{"keep", "last=1,last=2", `"last=1,last=2" is not a list such as last=N,daily=N,weekly=N,monthly=N`},
+		{"keep", "last=1,last=2", `"last=1,last=2" is not a list of KEY=VALUE; the keys are last, daily, weekly, monthly`},
 	} {
 		got, b := "no such flag", Backup{Exports: []string{"/old"}, MaxAge: 1, Keep: Retention{Daily: 1}}
 		for _, s := range Settings[Backup]() {

@@ -117,6 +117,14 @@ type VolumeSpec struct {
 	Prefer []string `json:"prefer,omitempty" check:"name" flag:"prefer nodes"`
 	// Failback is when the volume returns to a preferred node.
 	Failback Failback `json:"failback"`
+	// ClientLimits are the rates at which single clients may use the volume. The most specific
+	// match applies.
+	ClientLimits []ClientLimit `json:"client_limits,omitempty" max:"256" flow:"true"`
+	// AuditSize is the space that the audit log takes on each copy's disk before its oldest records
+	// are deleted.
+	AuditSize Size `json:"audit_size,omitempty" default:"1GiB" min:"4MiB" flag:"audit-size" warn:"lower: the oldest records of the audit log will be deleted"`
+	// AuditTo is where each node with a copy also sends the records of the audit log.
+	AuditTo string `json:"audit_to,omitempty" enum:"journal,syslog" zero:"that they are only in its files" flag:"audit-to where" warn:"removal: the audit log will no longer be sent there"`
 	// Exports are the directories that clients can mount.
 	Exports []Export `json:"exports" required:"true"`
 	// Backups are the backup jobs, each with its own repository.
@@ -217,6 +225,14 @@ type Export struct {
 	// Snapshots are the numbers of scheduled snapshots to keep, such as
 	// hourly=24,daily=7,weekly=4.
 	Snapshots SnapshotSchedule `json:"snapshots,omitzero" flow:"true" zero:"no schedule" flag:"snapshots schedule"`
+	// Refer makes the export a referral, which sends NFSv4 clients to VOLUME:PATH, or to PATH@HOST
+	// on another NFS server.
+	Refer string `json:"refer,omitempty" check:"referral" zero:"that it has its own files" flag:"refer location" warn:"change: clients that are using the directory stay where they are until they mount it again, and files that it has become read-only and hidden"`
+	// Limit is the rate at which all clients together may use the export, such as
+	// ops=2000,bytes=50MiB,burst=5s.
+	Limit RateLimit `json:"limit,omitzero" flow:"true" zero:"no limit" flag:"limit rates"`
+	// Audit is what the audit log records: changes and refusals, or opens as well.
+	Audit string `json:"audit,omitempty" enum:"changes,opens" zero:"nothing" flag:"audit what" warn:"removal: changes will no longer be recorded"`
 	// Claim is set if a provisioner manages the export.
 	Claim Claim `json:"claim,omitzero" flow:"true"`
 }
@@ -323,6 +339,11 @@ func (v *VolumeSpec) Export(path string) *Export {
 // ExportPaths returns the paths of the exports.
 func (v *VolumeSpec) ExportPaths() []string { return pathsOf(v.Exports) }
 
+// StoredPaths returns the paths of the exports that are no referrals.
+func (v *VolumeSpec) StoredPaths() []string {
+	return pathsOf(slices.DeleteFunc(slices.Clone(v.Exports), func(e Export) bool { return e.Refer != "" }))
+}
+
 func pathsOf(exports []Export) []string {
 	paths := make([]string, len(exports))
 	for i := range exports {
@@ -375,8 +396,8 @@ func exportTable(exports []Export) ([]exportfs.Export, error) {
 	out := make([]exportfs.Export, len(exports))
 	for i := range exports {
 		e := &exports[i]
-		out[i] = exportfs.Export{Path: e.Path, UID: e.Owner, GID: e.Group, Mode: uint32(e.Mode), Quota: e.Quota.Limits()}
-		if i > 0 && slices.EqualFunc(e.Clients, exports[i-1].Clients, Client.equal) {
+		out[i] = exportfs.Export{Path: e.Path, UID: e.Owner, GID: e.Group, Mode: uint32(e.Mode), Quota: e.Quota.Limits(), Traits: e.Traits()}
+		if i > 0 && e.Refer == exports[i-1].Refer && slices.EqualFunc(e.Clients, exports[i-1].Clients, Client.equal) {
 			out[i].Clients = out[i-1].Clients
 			continue
 		}
@@ -392,10 +413,18 @@ func exportTable(exports []Export) ([]exportfs.Export, error) {
 			if err != nil {
 				return nil, fmt.Errorf("export %s: clients %s: %w", strconv.Quote(e.Path), c.Match, err)
 			}
+			if e.Refer != "" { // NFSv3 clients still see the directory, as a mount point
+				options = options.WithoutWrites()
+			}
 			out[i].Clients = append(out[i].Clients, exportfs.Client{Match: match, Options: options})
 		}
 	}
 	return out, exportfs.Check(out)
+}
+
+// Traits returns the export's traits, except for its Referral.
+func (e *Export) Traits() exportfs.Traits {
+	return exportfs.Traits{Audit: exportfs.AuditLevel(max(slices.Index(exportfs.AuditLevels[:], e.Audit), 0)), MaxIOBytes: e.Limit.maxIOBytes()}
 }
 
 func (c Client) equal(o Client) bool { return c.Match == o.Match && slices.Equal(c.Options, o.Options) }

@@ -70,6 +70,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 		d.failAt(key+".durability", "a volume with one copy would lose acknowledged writes whenever its node loses power; use disk, or keep more copies")
 	}
 	d.mustAnswer(v, key)
+	d.clientLimits(v.ClientLimits, key+".client_limits")
 	d.placement(key, v.Nodes, v.Prefer, v.Failback, "the volume")
 	if d.usable(key + ".exports") {
 		d.exports(v.Exports, key+".exports")

@@ -74,7 +74,7 @@ func mustParseSpec(t *testing.T, text string) *Spec {
 }
 
 // samePrefix lets cmp compare Prefix values, whose fields are unexported.
-var samePrefix = cmp.Comparer(func(a, b Prefix) bool { return a == b })
+var samePrefix = cmp.Options{cmp.Comparer(func(a, b Prefix) bool { return a == b }), cmp.Comparer(func(a, b Network) bool { return a == b })}
 
 func TestExampleSpec(t *testing.T) {
 	s := mustParseSpec(t, examples.Cluster)

@@ -2,7 +2,10 @@
 // so that API clients can use it without depending on Raft.
 package event
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // Kind classifies events.
 type Kind string
@@ -34,4 +37,22 @@ type Event struct {
 	// alert.
 	Alert string `json:"alert,omitempty"`
 	Over  bool   `json:"over,omitempty"`
+}
+
+// Sentence returns the event's text, preceded by what it concerns.
+func (e *Event) Sentence() string {
+	var about []string
+	if e.Volume != "" {
+		about = append(about, "volume "+e.Volume)
+	}
+	if e.Group != "" {
+		about = append(about, "group "+e.Group)
+	}
+	if e.Node != "" && e.Group == "" { // a group's events name their nodes in the text
+		about = append(about, "node "+e.Node)
+	}
+	if about == nil {
+		return e.Text
+	}
+	return strings.Join(about, ", ") + ": " + e.Text
 }

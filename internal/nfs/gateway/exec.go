@@ -18,7 +18,7 @@ var ErrInterrupted = fmt.Errorf("%w any longer, and the request may or may not h
 // returns the outcome. If ctx ends first, the entry may still be applied. It can return AwaitLog.
 func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	budget, reserved := g.cfg.Budget(), 0
-	if kind == volume.EntryReceive { // the others are small, and may be what frees space
+	if kind == volume.EntryReceive || kind == volume.EntryAudit { // the others are small, and may be what frees space
 		if budget.Exhausted {
 			return fmt.Errorf("a disk of volume %s is full: %w", g.cfg.Volume.Name(), volume.ErrFull)
 		}

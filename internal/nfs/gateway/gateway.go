@@ -127,6 +127,8 @@ type Config struct {
 	MinPackBytes uint32
 	// OnRefusal, if set, is called for each client that is refused a mount or all access.
 	OnRefusal func(Refusal)
+	// OnAudit, if set, receives the audit records of requests that are not logged.
+	OnAudit func([]volume.AuditRecord)
 }
 
 // DefaultMinPackBytes is the default of Config.MinPackBytes. A pack costs a second flush and moves
@@ -289,10 +291,7 @@ func (g *Gateway) DecodeVerified(conn Conn, call *rpc.Call, identified bool, req
 	if _, v4 := req.program.(*nfs4.Program); v4 && !req.compound.UsesFiles() {
 		return nil, nil // a lease must not depend on the name service
 	}
-	if _, ok := req.program.(volume.Postponer); !ok {
-		return nil, ErrRetryLater
-	}
-	return g.postpone(req)
+	return g.Postpone(req)
 }
 
 func (g *Gateway) reportUnsupported(conn Conn, call *rpc.Call) {
@@ -325,12 +324,12 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 	scope, scoped := volume.Scope{}, false
 	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) || g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.source())) > 0 {
 		if p := g.cfg.Volume.Predecessor(); p != nil && !g.translate(req, p) {
-			return g.postpone(req)
+			return g.Postpone(req)
 		}
 		scope, scoped = g.summarize(req)
 	}
 	if req.Postponed = g.dependsOnUnresolved(req, scope); req.Postponed {
-		return g.postpone(req)
+		return g.Postpone(req)
 	}
 	if len(req.Rules) == 0 && !allowedWithoutExport(&req.Call) {
 		g.reportRefusal(Refusal{Client: req.Client})
@@ -540,6 +539,9 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		return AwaitIdentities
 	}
 	req.compound.Release()
+	if len(req.Audit) > 0 && g.cfg.OnAudit != nil {
+		g.cfg.OnAudit(req.Audit)
+	}
 	if req.Unprotected != 0 {
 		rule, _ := req.Listed(req.Unprotected)
 		g.reportRefusal(Refusal{Client: req.Client, Unprotected: rule, Flavor: req.Call.Auth.Flavor, Transport: req.Transport})

@@ -57,12 +57,13 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 	return false
 }
 
-// postpone returns a reply that asks the client to retry.
-func (g *Gateway) postpone(req *Request) ([]byte, error) {
+// Postpone returns a reply that asks the client to retry. If the request has no such reply, the
+// error is ErrRetryLater.
+func (g *Gateway) Postpone(req *Request) ([]byte, error) {
 	var e xdr.Encoder
 	rpc.AppendAccepted(&e, req.Call.XID, rpc.Success)
-	p := req.program.(volume.Postponer)
-	if !p.Postpone(&req.Request, &e) {
+	p, ok := req.program.(volume.Postponer)
+	if !ok || !p.Postpone(&req.Request, &e) {
 		return nil, ErrRetryLater
 	}
 	if (req.Mutates || p.Writes(&req.Request)) && req.Transport != exportfs.TransportUDP && !req.compound.InSession() {

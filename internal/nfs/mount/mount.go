@@ -51,6 +51,7 @@ const (
 	stNotDir      status = 20
 	stInval       status = 22
 	stNameTooLong status = 63
+	stNotSupp     status = 10004
 	stServerFault status = 10006
 )
 
@@ -156,7 +157,13 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volum
 		listed, ok := req.Listed(export.ID)
 		rule, protected := req.Apply(listed)
 		if !ok || !protected && below != "" {
+			if tx.Refuses(export.ID, volume.ErrAccess) {
+				tx.NoteRefusal("mount", volume.ErrAccess, volume.Handle{Export: export.ID, Ino: export.Root}, nil)
+			}
 			return volume.Handle{}, stAccess
+		}
+		if export.Traits.Referral.IsSet() { // the client would find an empty directory
+			return volume.Handle{}, stNotSupp
 		}
 		n, instead, st := walk(tx, req, rule, export, below)
 		if st != stOK {
@@ -242,7 +249,7 @@ func statusOf(e volume.Errno) status {
 // access is decided per request.
 func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) {
 	for _, e := range tx.Exports() {
-		if isHiddenNested(tx.Exports(), e, req) {
+		if e.Traits.Referral.IsSet() || isHiddenNested(tx.Exports(), e, req) {
 			continue
 		}
 		reply.Bool(true)

@@ -1,7 +1,10 @@
 package nfs3
 
 import (
+	"strings"
+
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -118,6 +121,30 @@ func (c *call) refuse(export uint32) status {
 		return stAccess
 	}
 	return stStale
+}
+
+// noteRefusal adds a failed call to the audit log, if that records it.
+func (c *call) noteRefusal(st volume.Errno) {
+	c.d.Reset(c.req.Call.Args)
+	handle, proc := c.handle(), c.req.Call.Proc
+	if !c.tx.Refuses(volume.TargetOf(handle).Export, st) {
+		return
+	}
+	h, forged := c.tx.Handles().Decode(handle)
+	op, name := strings.ToLower(ProcedureNames[proc]), []byte(nil)
+	switch {
+	case forged != volume.OK:
+		return
+	case c.req.Call.Prog == rpc.ProgNFSACL:
+		op = strings.ToLower(ACLProcedureNames[proc])
+	case proc >= procCreate && proc <= procMknod:
+		op, name = schema.AuditCreate, c.text()
+	case proc == procRemove || proc == procRmdir:
+		op, name = schema.AuditRemove, c.text()
+	case proc == procLookup || proc == procRename:
+		name = c.text()
+	}
+	c.tx.NoteRefusal(op, st, h, name)
 }
 
 // isExportRoot reports whether o is the root of the export that its handle belongs to.

@@ -35,6 +35,7 @@ func (c *call) read() bool {
 	if st != stOK {
 		return c.fail(st, &o)
 	}
+	c.noteOpen(&o, off, false)
 	base := c.e.Len()
 	c.e.Uint32(uint32(stOK))
 	c.postOp(&o, o.n)
@@ -60,6 +61,25 @@ func (c *call) read() bool {
 	c.e.Truncate(at + 12 + got)
 	c.e.PadTo(got)
 	return true
+}
+
+// noteOpen records an access to the start of a file as an open, because version 3 has no opens.
+func (c *call) noteOpen(o *object, off uint64, writes bool) {
+	if off == 0 {
+		c.tx.NoteOpen(o.h, writes)
+	}
+}
+
+// ReadBytes returns the number of bytes that a call asks for if it is a READ, and otherwise 0.
+func ReadBytes(c *rpc.Call) int {
+	if c.Prog != rpc.ProgNFS || c.Vers != Version || c.Proc != procRead {
+		return 0
+	}
+	var d xdr.Decoder
+	d.Reset(c.Args)
+	d.Opaque(maxHandleBytes)
+	d.Uint64() // offset
+	return int(min(d.Uint32(), maxIOBytes))
 }
 
 // readLength returns the number of bytes that a READ of count bytes at off returns from a file of
@@ -97,6 +117,7 @@ func (c *call) write() bool {
 	if st != stOK {
 		return c.failWcc(st, &o)
 	}
+	c.noteOpen(&o, off, true)
 	after := o.n
 	if len(data) > 0 {
 		var errno volume.Errno

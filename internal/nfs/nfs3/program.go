@@ -233,7 +233,11 @@ func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply
 	c := calls.Get().(*call)
 	c.p, c.tx, c.req, c.e = p, tx, req, reply
 	c.d.Reset(req.Call.Args)
+	start := reply.Len()
 	ok := proc.run(c)
+	if results := reply.Bytes()[start:]; ok && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) != stOK {
+		c.noteRefusal(volume.Errno(binary.BigEndian.Uint32(results)))
+	}
 	*c = call{}
 	calls.Put(c)
 	if !ok {

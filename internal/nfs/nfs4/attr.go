@@ -26,6 +26,7 @@ const (
 	attrFilesAvail        = 21
 	attrFilesFree         = 22
 	attrFilesTotal        = 23
+	attrFSLocations       = 24
 	attrHomogeneous       = 26
 	attrMaxFileSize       = 27
 	attrMaxLink           = 28
@@ -78,7 +79,7 @@ var (
 		attrSupportedAttrs, attrType, attrFHExpireType, attrChange, attrSize, attrLinkSupport, attrSymlinkSupport, attrNamedAttr,
 		attrFSID, attrUniqueHandles, attrLeaseTime, attrRdattrError, attrACL, attrACLSupport, attrCanSetTime, attrCaseInsensitive,
 		attrCasePreserving, attrChownRestricted, attrFilehandle, attrFileID, attrFilesAvail, attrFilesFree, attrFilesTotal,
-		attrHomogeneous, attrMaxFileSize, attrMaxLink, attrMaxName, attrMaxRead, attrMaxWrite, attrMode, attrNoTrunc, attrNumLinks,
+		attrFSLocations, attrHomogeneous, attrMaxFileSize, attrMaxLink, attrMaxName, attrMaxRead, attrMaxWrite, attrMode, attrNoTrunc, attrNumLinks,
 		attrOwner, attrOwnerGroup, attrRawDev, attrSpaceAvail, attrSpaceFree, attrSpaceTotal, attrSpaceUsed, attrTimeAccess,
 		attrTimeAccessSet, attrTimeCreate, attrTimeDelta, attrTimeMetadata, attrTimeModify, attrTimeModifySet, attrMountedOnFileID,
 		attrFSLayoutTypes, attrModeSetMasked, attrSuppattrExclcreat, attrFSCharsetCap,

@@ -16,6 +16,8 @@ type object struct {
 	n  *volume.Inode
 	// space holds the volume's space statistics if the request asked for any.
 	space volume.FSStat
+	// attrError is the value of rdattr_error.
+	attrError status
 }
 
 // object returns the source of attribute values for fh.
@@ -39,6 +41,9 @@ func (c *compound) object(fh *filehandle, want bitmap) (object, status) {
 // supports.
 func (c *compound) encodeFattr(e *xdr.Encoder, want bitmap, o *object) {
 	mask := want.and(c.supported()).without(attrsWriteOnly)
+	if o.fh.absent {
+		mask = mask.and(attrsAbsent)
+	}
 	mask.encode(e)
 	lengthAt := e.Len()
 	e.Uint32(0)
@@ -86,7 +91,9 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 		}
 		e.Uint32(seconds)
 	case attrRdattrError:
-		e.Uint32(uint32(statusOK))
+		e.Uint32(uint32(o.attrError))
+	case attrFSLocations:
+		c.encodeLocations(e, o.fh)
 	case attrACLSupport:
 		e.Uint32(aclSupport)
 	case attrFSLayoutTypes: // an empty list
@@ -107,7 +114,7 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrMaxName:
 		e.Uint32(volume.MaxNameBytes)
 	case attrMaxRead, attrMaxWrite:
-		e.Uint64(MaxIOBytes)
+		e.Uint64(uint64(cmp.Or(c.tx.Handles().Traits(o.fh.h.Export).MaxIOBytes, MaxIOBytes)))
 	case attrCloneBlksize:
 		e.Uint32(filedata.CloneBlockBytes)
 	case attrTimeDelta:

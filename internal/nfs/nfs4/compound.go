@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"strings"
 	"sync"
 
 	"holdfast/internal/nfs/locks"
@@ -209,6 +210,9 @@ func (c *compound) runOp(i uint32) status {
 	if st == statusOK {
 		st = c.execute(op, info)
 	}
+	if st != statusOK {
+		c.noteRefusal(op, info, st)
+	}
 	body := statusAt + 4
 	if c.e.Len()-c.start > c.limit && !c.replay {
 		st, c.keepResult = c.tooBig(), false
@@ -237,6 +241,9 @@ func (c *compound) execute(op uint32, info *opInfo) status {
 	if c.cur.accessErr != statusOK && info.flags&opReleases == 0 {
 		return c.cur.accessErr
 	}
+	if c.cur.absent && !c.mayRunAbsent(op) {
+		return errMoved
+	}
 	if info.flags&opMutates != 0 {
 		if c.tx.ReadOnly() && c.bypass.opens == nil {
 			return c.needsLog()
@@ -251,6 +258,26 @@ func (c *compound) execute(op uint32, info *opInfo) status {
 		return c.checkSecurity(op)
 	}
 	return st
+}
+
+// noteRefusal adds a failed operation to the audit log, if that records it.
+func (c *compound) noteRefusal(op uint32, info *opInfo, st status) {
+	h, name := c.cur.h, []byte(nil)
+	switch op {
+	case opnumPutFH:
+		h, _ = c.tx.Handles().Decode(c.a.fh) // a forged handle has no export
+	case opnumRename:
+		h, name = c.saved.h, c.a.name
+	case opnumLookup, opnumCreate, opnumLink, opnumRemove:
+		name = c.a.name
+	case opnumOpen:
+		if c.a.open.claim == claimNull {
+			name = c.a.open.name
+		}
+	}
+	if c.tx.Refuses(h.Export, st) {
+		c.tx.NoteRefusal(strings.ToLower(info.name), st, h, name)
+	}
 }
 
 // result appends an nfs_resop4 that holds a status only.

@@ -20,6 +20,9 @@ type filehandle struct {
 	// unprotected means that the request lacks the protection that the export demands. The rule
 	// then grants nothing; see checkSecurity.
 	unprotected bool
+	// absent means that a lookup has led to a referral. No client gets a handle for it, so one that
+	// is presented dates from the time when the export had files, and still gives access to them.
+	absent bool
 }
 
 func (f *filehandle) pseudo() bool { return f.path != "" }
@@ -72,7 +75,16 @@ func (c *compound) atPath(path string) (filehandle, status) {
 		return filehandle{}, errno
 	}
 	listed, _ := c.req.Listed(x.ID)
-	return c.inExport(c.atInode(root, listed).h, listed), statusOK
+	return c.enter(root, listed), statusOK
+}
+
+// enter returns the filehandle of the root of an export, which is reached from the current one.
+func (c *compound) enter(root *volume.Inode, listed volume.Rule) filehandle {
+	fh := c.inExport(c.atInode(root, listed).h, listed)
+	if fh.absent = c.tx.Handles().Traits(listed.Export).Referral.IsSet(); fh.absent {
+		fh.h.Via = 0 // its fsid must differ from that of its parent
+	}
+	return fh
 }
 
 // atPseudo returns the filehandle of a pseudo node that is reached from the current one.
@@ -98,7 +110,7 @@ func (c *compound) childHandle(n *volume.Inode, rule volume.Rule) (filehandle, s
 		listed, usable := c.req.Listed(x.ID)
 		switch {
 		case usable:
-			return c.inExport(c.atInode(n, listed).h, listed), statusOK
+			return c.enter(n, listed), statusOK
 		case c.pseudo.has(x.Path):
 			return c.atPseudo(x.Path), statusOK
 		default:

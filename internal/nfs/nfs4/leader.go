@@ -212,6 +212,14 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 	return nil, false
 }
 
+// Renew renews the lease of a compound's session in advance of Admit. A client whose slots are all
+// taken by delayed requests cannot do that itself.
+func (f *Leader) Renew(sum *Summary, nowNS int64) {
+	if sum.InSession() && f.session(sum.first.seq.session, nowNS) != nil {
+		f.leases.Renew(sum.client(), nowNS, false) // Admit reports any failure
+	}
+}
+
 // FromCourtesyClient reports whether a request comes from a courtesy client, that is, a client
 // whose lease has expired. Any such request must go through the log, because that is how the client
 // is reinstated.

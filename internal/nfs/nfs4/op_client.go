@@ -74,7 +74,7 @@ func opExchangeID(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	flags := uint32(exchangeUseNonPNFS)
+	flags := uint32(exchangeUseNonPNFS | exchangeSuppMovedRefer)
 	if res.Confirmed {
 		flags |= exchangeConfirmed
 	}

@@ -81,6 +81,7 @@ func opOpen(c *compound) status {
 	if st != statusOK {
 		return st
 	}
+	c.tx.NoteOpen(g.fh.h, o.access&locks.AccessWrite != 0 || g.truncate)
 	c.setCurrent(g.fh)
 	c.returnStateid(sid)
 	if g.dir != nil {

@@ -176,6 +176,12 @@ func (r *readdir) listPseudo() {
 
 // add appends one entry4 and reports whether it fit.
 func (r *readdir) add(cookie uint64, name string, o *object) bool {
+	if want := r.c.a.bits; o.fh.absent && !want.has(attrFSLocations) && !want.without(attrsAbsent).empty() {
+		if o.attrError = errMoved; !want.has(attrRdattrError) { // RFC 8881 section 11.4.2
+			r.errStatus = errMoved
+			return false
+		}
+	}
 	e := r.c.e
 	mark := e.Len()
 	r.head(cookie, name)

@@ -17,6 +17,7 @@ const (
 	errConnNotBound      = nfsstatus.ErrConnNotBound
 	errDenied            = nfsstatus.ErrDenied
 	errShareDenied       = nfsstatus.ErrShareDenied
+	errMoved             = nfsstatus.ErrMoved
 	errNoFileHandle      = nfsstatus.ErrNoFileHandle
 	errMinorVersMismatch = nfsstatus.ErrMinorVersMismatch
 	errBadStateid        = nfsstatus.ErrBadStateID

@@ -54,6 +54,8 @@ type Summary struct {
 	destroys locks.ClientID
 	// copyBytes is the result of LimitCopy.
 	copyBytes int
+	// acquires is set if an operation on a file does more than release state or accompany that.
+	acquires bool
 	// lists and cookie are for Listing.
 	lists  bool
 	cookie uint64
@@ -138,6 +140,7 @@ func (s *Summary) fill(w *walker, req *volume.Request) {
 			s.recordOwners(a.attrs)
 		}
 		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
+		s.acquires = s.acquires || op != opnumSequence && op != opnumPutFH && info.flags&opReleases == 0
 		if info.flags&(opChecksState|opUsesState) != 0 {
 			s.recordUse(a.stateid, info.flags&opChecksState != 0)
 		}
@@ -215,6 +218,9 @@ func (s *Summary) InSession() bool { return s.first.op == opnumSequence }
 
 // UsesFiles reports whether the compound may reach an export.
 func (s *Summary) UsesFiles() bool { return !s.Scoped || s.Scope != volume.Scope{} }
+
+// OnlyReleases reports whether the compound does nothing but release opens, locks or delegations.
+func (s *Summary) OnlyReleases() bool { return s.Mutates && !s.acquires }
 
 // Listing reports whether the compound has a READDIR, and its cookie.
 func (s *Summary) Listing() (cookie uint64, ok bool) { return s.cookie, s.lists }

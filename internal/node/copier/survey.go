@@ -48,7 +48,7 @@ type surveyor struct {
 // survey returns the exports, the outer ones first.
 func (p *pass) survey(ctx context.Context, strict bool) (trees []*tree, _ error) {
 	s := surveyor{p, map[uint16]bool{}, map[string]*way{}, map[string]*tree{}}
-	paths := slices.Sorted(slices.Values(p.Spec.ExportPaths()))
+	paths := slices.Sorted(slices.Values(p.Spec.StoredPaths()))
 	for _, at := range paths {
 		p.exported[at] = true
 		for dir := range schema.Ancestors(at) {

@@ -24,6 +24,7 @@ type Volume interface {
 	Dataset(path string) (dataset.Info, error)
 	DatasetsIn(dir string) ([]dataset.Info, error)
 	Snapshots(path string) ([]dataset.Snapshot, error)
+	Locks() (map[string]dataset.Locks, error)
 	Frees(ctx context.Context, path string, names []string, enough uint64) (uint64, error)
 	Owners(path string, fn func(u volume.OwnerUsage) bool) error
 	Diff(ctx context.Context, path, from, to string, limit int) ([]transfer.Difference, bool, error)

@@ -47,7 +47,11 @@ type Config struct {
 	Lacks func() uint64
 	// Now reads the wall clock.
 	Now func() time.Time
-	Log *slog.Logger
+	// AgreedTime returns a time that the clocks of a majority of the nodes have reached.
+	AgreedTime func(ctx context.Context) (time.Time, error)
+	// PublishLock tells the cluster when the last lock ends, unless it knows that already.
+	PublishLock func(ctx context.Context, until time.Time) error
+	Log         *slog.Logger
 }
 
 // Keeper runs a volume's snapshot schedules and keeps its summary up to date.
@@ -69,7 +73,7 @@ func (k *Keeper) Tick() { wait.Notify(k.tick) }
 // Run works until ctx is done, which must happen when this node stops leading.
 func (k *Keeper) Run(ctx context.Context) {
 	defer k.summary.Store(nil)
-	s := scheduler{Config: k.cfg}
+	s, u := scheduler{Config: k.cfg}, unlocker{Config: k.cfg}
 	var surveyed, lacked uint64 // the applied index, and the result of Lacks
 	var next time.Time
 	var base api.DatasetSummary
@@ -79,10 +83,13 @@ func (k *Keeper) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+		if u.step(ctx) {
+			s.spec = nil // the schedules may have more to delete
+		}
 		s.step(ctx)
 		lacks := k.cfg.Lacks()
 		if applied, began := k.cfg.Volume.Applied(), time.Now(); (applied != surveyed || lacks != lacked || k.Summary() == nil) && !began.Before(next) {
-			if summary, err := survey(ctx, k.cfg.Volume, k.cfg.Spec(), k.cfg.Now(), lacks); err == nil {
+			if summary, err := survey(ctx, k.cfg.Volume, k.cfg.Spec(), lacks); err == nil {
 				base, surveyed, lacked = summary, applied, lacks
 			} else if ctx.Err() == nil {
 				k.cfg.Log.Warn("failed to summarize the usage of the exports", "err", err)
@@ -112,6 +119,8 @@ type scheduler struct {
 	failing, retry time.Time
 	// wall is the wall clock's reading at the monotonic time read.
 	wall, read, settled time.Time
+	// agreed is the time from which the locks of this pass are counted.
+	agreed time.Time
 }
 
 func (s *scheduler) troubles() []api.ExportTrouble {
@@ -154,6 +163,7 @@ func (s *scheduler) step(ctx context.Context) {
 		s.fail(scheduled[0].Path, fmt.Errorf("the leader's clock has jumped, so schedules pause until it has been steady for %v", config.Duration(clockSettle)))
 		return
 	}
+	s.agreed = s.lockTime(ctx, scheduled, now)
 	// All snapshots are taken before any is deleted, so that the last ones are not late.
 	var changed []*config.Export
 	for batch := range slices.Chunk(scheduled, batchExports) {
@@ -168,6 +178,17 @@ func (s *scheduler) step(ctx context.Context) {
 	if len(s.failures) > 0 && ctx.Err() == nil && s.failing.Equal(read) {
 		s.Log.Info("a snapshot schedule failed; retrying", "export", s.failures[0].Path, "err", s.failures[0].Detail)
 	}
+}
+
+// lockTime returns the time from which to count locks, so that one wrong clock neither cuts them
+// short nor makes them endless. If too few nodes respond, a lock by this clock is better than none.
+func (s *scheduler) lockTime(ctx context.Context, exports []*config.Export, now time.Time) time.Time {
+	if slices.ContainsFunc(exports, func(e *config.Export) bool { return e.Snapshots.LockedUntil != "" }) {
+		if agreed, err := s.AgreedTime(ctx); err == nil && agreed.Sub(now).Abs() > time.Minute {
+			return agreed
+		}
+	}
+	return now
 }
 
 func (s *scheduler) plan(ctx context.Context, e *config.Export, now time.Time) (take []volume.SnapshotSpec, drop []string) {
@@ -185,7 +206,7 @@ func (s *scheduler) plan(ctx context.Context, e *config.Export, now time.Time) (
 	if s.fail(e.Path, err); err != nil || d.Mirror {
 		return nil, nil
 	}
-	return plan(e.Snapshots, existing, now)
+	return plan(e.Snapshots, existing, now, s.agreed)
 }
 
 // take takes the snapshots that are due, and returns the exports that may have some to delete.

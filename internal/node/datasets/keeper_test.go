@@ -59,7 +59,7 @@ func TestPlan(t *testing.T) {
 		{name: "foreign", now: "2030-01-02_1200", schedule: two, have: []string{h10, h11, h12}, edit: func(all []dataset.Snapshot) { all[0].Owner = "" }},
 		{name: "locked", now: "2030-01-02_1200", schedule: two, have: []string{h9, h10, h11, h12}, edit: lock("2031-01-01_0000"), drop: []string{h10}},
 		{name: "locked, in 2099", now: "2099-01-01_0000", schedule: two, have: []string{h10, h11, future}, edit: lock("2031-01-01_0000")},
-		{name: "lock expired", now: "2030-01-02_1200", schedule: two, have: []string{h10, h11, h12}, edit: lock("2030-01-02_1030"), drop: []string{h10}},
+		{name: "not unlocked yet", now: "2030-01-02_1200", schedule: two, have: []string{h10, h11, h12}, edit: lock("2030-01-02_1030")},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var have []dataset.Snapshot
@@ -69,7 +69,7 @@ func TestPlan(t *testing.T) {
 			if tc.edit != nil {
 				tc.edit(have)
 			}
-			specs, drop := plan(tc.schedule, have, at(tc.now).In(time.FixedZone("", 5*3600+1800)))
+			specs, drop := plan(tc.schedule, have, at(tc.now).In(time.FixedZone("", 5*3600+1800)), at(tc.now))
 			var take []string
 			for _, s := range specs {
 				take = append(take, s.Name)
@@ -132,6 +132,20 @@ func (f *fakeVolume) Snapshots(path string) (all []dataset.Snapshot, _ error) {
 	return all, nil
 }
 
+func (f *fakeVolume) Locks() (map[string]dataset.Locks, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	all := map[string]dataset.Locks{}
+	for path, snapshots := range f.snapshots {
+		for _, s := range snapshots {
+			if s.LockedUntil != 0 {
+				all[path] = dataset.Locks{First: cmp.Or(all[path].First, s.LockedUntil), Last: s.LockedUntil}
+			}
+		}
+	}
+	return all, nil
+}
+
 func (f *fakeVolume) names(path string) (names []string) {
 	all, _ := f.Snapshots(path)
 	for _, s := range all {
@@ -148,6 +162,16 @@ func (f *fakeVolume) exec(_ context.Context, cmd dataset.Command) error {
 		f.snapshots[d.Path] = slices.DeleteFunc(f.snapshots[d.Path], func(s dataset.Snapshot) bool { return s.Name == d.Name })
 		return nil
 	}
+	if u := cmd.Unlock; u != nil {
+		for _, path := range u.Paths {
+			for i := range f.snapshots[path] {
+				if s := &f.snapshots[path][i]; s.LockedUntil <= u.Now {
+					s.LockedUntil = 0
+				}
+			}
+		}
+		return nil
+	}
 	c := cmd.CreateSnapshot
 	if slices.Contains(c.Paths, f.refused) {
 		return volume.ErrFull
@@ -162,7 +186,10 @@ func (f *fakeVolume) exec(_ context.Context, cmd dataset.Command) error {
 // lead starts a leader, which ends with ctx. run lets time pass, and returns its summary.
 func (f *fakeVolume) lead(ctx context.Context) (run func(d time.Duration) *api.DatasetSummary) {
 	k := NewKeeper(Config{
-		Lacks: func() uint64 { return 0 }, Volume: f, Spec: func() *config.VolumeSpec { return &f.spec }, Exec: f.exec, Now: f.now, Log: slog.New(slog.DiscardHandler)})
+		Lacks: func() uint64 { return 0 }, Volume: f, Spec: func() *config.VolumeSpec { return &f.spec }, Exec: f.exec, Now: f.now, Log: slog.New(slog.DiscardHandler),
+		AgreedTime:  func(context.Context) (time.Time, error) { return time.Now(), nil },
+		PublishLock: func(context.Context, time.Time) error { return nil },
+	})
 	go k.Run(ctx)
 	return func(d time.Duration) *api.DatasetSummary {
 		for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
@@ -190,6 +217,32 @@ func TestScheduleAcrossFailovers(t *testing.T) {
 			t.Errorf("%d commands, want %d", f.commands, taken+deleted)
 		}
 	})
+}
+
+func TestLockedSchedule(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	for _, offset := range []time.Duration{0, -year, year} { // of the leader's clock
+		synctest.Test(t, func(t *testing.T) {
+			f := newFakeVolume(1, config.SnapshotSchedule{Hourly: 3, LockedUntil: "2000-01-02"})
+			f.offset.Store(int64(offset))
+			run := f.lead(t.Context())
+			want := func(ends ...string) {
+				t.Helper()
+				var got []string
+				all, _ := f.Snapshots("/0")
+				for _, s := range all {
+					got = append(got, time.Unix(0, s.LockedUntil).UTC().Format("2006-01-02T15"))
+				}
+				if !slices.Equal(got, ends) {
+					t.Errorf("with a clock %v ahead, the locks end at %v, want %v", offset, got, ends)
+				}
+			}
+			run(5*time.Hour + 2*time.Minute)
+			want("2000-01-01T06", "2000-01-01T07", "2000-01-01T08")
+			run(17 * time.Hour)
+			want("2000-01-01T23", "2000-01-02T00", "2000-01-02T00")
+		})
+	}
 }
 
 func TestScheduleWithJumpingClock(t *testing.T) {
@@ -261,11 +314,11 @@ func TestReclaim(t *testing.T) {
 		if tc.locked > 0 {
 			mirrored := slices.Clone(all)
 			mirrored[tc.locked-1].SnapshotSpec = volume.SnapshotSpec{Owner: volume.MirrorOwner}
-			if got := fmt.Sprint(candidates(mirrored, "", time.Unix(0, 1), 10)); got != tc.want {
+			if got := fmt.Sprint(candidates(mirrored, "", 10)); got != tc.want {
 				t.Errorf("with a mirror's snapshot: got %+v, want %+v", got, tc.want)
 			}
 		}
-		if got := fmt.Sprint(candidates(all, "", time.Unix(0, 1), 10)); got != tc.want {
+		if got := fmt.Sprint(candidates(all, "", 10)); got != tc.want {
 			t.Errorf("%s: got %+v, want %+v", tc.name, got, tc.want)
 		}
 	}

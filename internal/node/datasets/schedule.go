@@ -16,12 +16,12 @@ var periods = [len(config.SnapshotPeriods)]time.Duration{time.Hour, 24 * time.Ho
 const maxSkew = 30 * time.Minute
 
 // plan returns the snapshots that a schedule must take now, and those that it must delete. existing
-// is in the order of creation.
+// is in the order of creation. agreed is the time from which locks are counted.
 //
 // Names identify periods, so every leader agrees on whether a snapshot is due. Retention counts
 // snapshots and ignores their age, so a clock that jumps costs only one for each kind of period.
 // Only existing snapshots count, so none is deleted for a successor that cannot be taken.
-func plan(s config.SnapshotSchedule, existing []dataset.Snapshot, now time.Time) (take []volume.SnapshotSpec, drop []string) {
+func plan(s config.SnapshotSchedule, existing []dataset.Snapshot, now, agreed time.Time) (take []volume.SnapshotSpec, drop []string) {
 	for i, keep := range s.Keeps() {
 		if keep == 0 {
 			continue
@@ -33,16 +33,18 @@ func plan(s config.SnapshotSchedule, existing []dataset.Snapshot, now time.Time)
 			ahead := time.Unix(0, s.Time).Sub(now)
 			return s.Name == next.Name || ahead > 0 && ahead <= maxSkew
 		}) {
+			// The lock ends when the schedule would delete the snapshot, or with its own lock.
+			end := agreed.Truncate(periods[i]).Add(time.Duration(keep) * periods[i])
+			if end.After(s.LockEnd()) {
+				end = s.LockEnd()
+			}
+			if end.After(agreed) {
+				next.LockedUntil = end.UnixNano()
+			}
 			take = append(take, next)
 		}
-		excess := max(len(own)-int(keep), 0)
-		// A lock has expired only if the clocks that took all kept snapshots say so too.
-		certain := now.UnixNano()
-		for _, s := range own[excess:] {
-			certain = min(certain, s.Time)
-		}
-		for _, s := range own[:excess] {
-			if s.LockedUntil == 0 || s.LockedUntil <= certain {
+		for _, s := range own[:max(len(own)-int(keep), 0)] {
+			if s.LockedUntil == 0 {
 				drop = append(drop, s.Name)
 			}
 		}

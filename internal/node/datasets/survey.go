@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
@@ -14,7 +13,7 @@ import (
 
 // survey summarizes the datasets. It reads one record for each, and those of users and groups only
 // where they have quotas.
-func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Time, lacks uint64) (s api.DatasetSummary, err error) {
+func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64) (s api.DatasetSummary, err error) {
 	all, err := v.DatasetsIn("/")
 	if err != nil {
 		return s, err
@@ -69,7 +68,7 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 		if err = unlessGone(err); err != nil {
 			return s, err
 		}
-		for _, names := range candidates(snapshots, d.Matches, now, lacks) {
+		for _, names := range candidates(snapshots, d.Matches, lacks) {
 			bytes, err := v.Frees(ctx, d.Path, names, 2*lacks)
 			if err != nil || bytes >= lacks {
 				s.Reclaim = &api.Reclaim{Path: d.Path, Name: names[len(names)-1], Older: len(names) - 1, Bytes: bytes}
@@ -85,9 +84,9 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 // of them, so then come the fewest of the oldest that may be enough, and all that can be deleted.
 // needed is the ID of a snapshot that must stay, as must a mirror's, any of which may be the only
 // one that its other side has.
-func candidates(snapshots []dataset.Snapshot, needed string, now time.Time, lacks uint64) (sets [][]string) {
+func candidates(snapshots []dataset.Snapshot, needed string, lacks uint64) (sets [][]string) {
 	locked := func(s dataset.Snapshot) bool {
-		return s.LockedUntil > now.UnixNano() || needed != "" && s.ID == needed || s.Owner == volume.MirrorOwner
+		return s.LockedUntil != 0 || needed != "" && s.ID == needed || s.Owner == volume.MirrorOwner
 	}
 	most := lacks - 1
 	for _, s := range snapshots {

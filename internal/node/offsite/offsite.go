@@ -490,6 +490,7 @@ func (js *Jobs) exec(ctx context.Context, kind volume.EntryKind, payload []byte)
 }
 
 func (js *Jobs) command(ctx context.Context, c dataset.Command) error {
+	c.By = apiserver.CallerOf(ctx).Name
 	return js.exec(ctx, volume.EntryDataset, c.Encode())
 }
 

@@ -24,6 +24,8 @@ type access struct {
 	refusals mountRefusals
 	// readOnly has the results of unwritable.
 	readOnly atomic.Pointer[map[uint32]bool]
+	// opensAudited has the results of auditsOpens.
+	opensAudited atomic.Pointer[map[uint32]bool]
 }
 
 // newAccess loads the host names that were last resolved for the volume in dir.
@@ -41,17 +43,24 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 	if err != nil {
 		return err
 	}
-	readOnly := make(map[uint32]bool)
+	readOnly, opensAudited := make(map[uint32]bool), make(map[uint32]bool)
 	for _, e := range table {
+		if e.Traits.Audit == exportfs.AuditOpens {
+			opensAudited[exportfs.ID(e.Path)] = true
+		}
 		readOnly[exportfs.ID(e.Path)] = !slices.ContainsFunc(e.Clients, func(c exportfs.Client) bool { return !c.Options.ReadOnly })
 	}
 	a.readOnly.Store(&readOnly)
+	a.opensAudited.Store(&opensAudited)
 	return a.exports.Set(table)
 }
 
 // unwritable reports whether no client may change the files of an export. The exports around it do
 // not matter, because its own rules apply however a client reaches it.
 func (a *access) unwritable(export uint32) bool { return (*a.readOnly.Load())[export] }
+
+// auditsOpens reports whether an export's opens are recorded, which a delegation would hide.
+func (a *access) auditsOpens(export uint32) bool { return (*a.opensAudited.Load())[export] }
 
 // admits reports whether an export admits an address.
 func (a *access) admits(addr netip.Addr, export uint32) bool {

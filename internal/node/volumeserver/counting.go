@@ -76,11 +76,15 @@ func (q *requests) count(r *request, reply []byte) {
 	q.inheritance.answered(r, reply != nil && st == volume.OK, u.at.Add(took))
 	load := r.load(st, len(reply))
 	load.Took = u.at.Sub(r.arrived) + took
+	unintended := load.Took
+	if load.Limited = r.ticket != nil; load.Limited {
+		unintended -= r.waited[awaitLimit]
+	}
 	if reply != nil {
 		q.volumeMetrics.Requests.Observe(took)
 		q.meter.Count(&load)
 	}
-	if load.Took >= activity.Slow && q.meter.MayLogSlow() {
+	if unintended >= activity.Slow && q.meter.MayLogSlow() {
 		q.logSlow(r, load, reply != nil)
 	}
 }

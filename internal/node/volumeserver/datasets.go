@@ -1,12 +1,18 @@
 package volumeserver
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
+	"net/http"
 	"slices"
+	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
@@ -18,7 +24,23 @@ func (in *instance) execCommand(ctx context.Context, cmd dataset.Command) error 
 
 // exec implements peerapi.OpExec.
 func (s *Server) exec(ctx context.Context, command []byte) (api.None, error) {
-	return api.None{}, s.users.Do(ctx, func(ctx context.Context) error { return s.space.exec(ctx, volume.EntryDataset, command) })
+	var c dataset.Command
+	if err := json.Unmarshal(command, &c); err != nil || c.Unlock != nil {
+		return api.None{}, api.Errorf(http.StatusBadRequest, "the command is malformed, or only for the volume's leader")
+	}
+	c.By = apiserver.CallerOf(ctx).Name
+	return api.None{}, s.users.Do(ctx, func(ctx context.Context) error { return s.space.exec(ctx, volume.EntryDataset, c.Encode()) })
+}
+
+// publishLock implements datasets.Config.PublishLock.
+func (in *instance) publishLock(ctx context.Context, until time.Time) error {
+	if v := in.host.State().VolumeByID(in.number); v == nil || v.LockedUntil.Equal(until) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // the schedules are waiting
+	defer cancel()
+	res, err := in.host.Do(ctx, "volume "+in.name, cluster.Command{SetLock: &cluster.SetLock{Volume: in.number, Until: until}})
+	return cmp.Or(err, res.Err())
 }
 
 // readAsLeader calls f while the replica is open. It fails with gateway.ErrNotServing unless the
@@ -77,6 +99,7 @@ func (s *Server) exportInEffect(q peerapi.ExportRevision) (problem string, done 
 	if faults := s.reconciler.unexported.Load(); faults != nil && have == nil {
 		problem = (&api.VolumeStatus{Faults: *faults}).ExportProblem(q.Path)
 	}
-	limits := want.Quota.Limits()
-	return problem, problem != "" || have != nil && have.Quota.Equal(&limits)
+	limits, traits := want.Quota.Limits(), want.Traits()
+	traits.Referral = want.Referral(state.VolumeSpec)
+	return problem, problem != "" || have != nil && have.Quota.Equal(&limits) && have.Traits == traits
 }

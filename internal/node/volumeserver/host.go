@@ -7,11 +7,12 @@
 //
 //   - Clients: listeners holds the addresses and accepts connections, connections tracks them,
 //     kerberos and transportSecurity authenticate them, access decides on their rights, and
-//     requests passes each NFS record to the gateway. clientState and lockers manage the state that
+//     requests passes each NFS record through the rate limits to the gateway.
+//     clientState and lockers manage the state that
 //     clients hold, and namer names their files.
 //   - The replica: heal.Healer repairs and fetches file data, damage tracks unreadable metadata,
 //     checker compares the replicas, and space, peerSpace and intake keep disks from filling up.
-//     reporter informs the leader.
+//     reporter informs the leader, and auditor keeps the audit log.
 //   - Leadership: leadership reacts to Raft events as package serving decides. While this node
 //     leads, reconciler keeps the volume in line with its configuration, worker advances its
 //     background work, and mover transfers leadership as package placement decides.
@@ -21,6 +22,7 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
+	"time"
 
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
@@ -44,6 +46,8 @@ type Host interface {
 	State() *cluster.State
 	// Do executes a cluster command on behalf of a user, and returns when this node has applied it.
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
+	// AgreedTime returns a time that the clocks of a majority of the nodes have reached.
+	AgreedTime(ctx context.Context) (time.Time, error)
 	// Note records an event in the background, as soon as the cluster can accept it.
 	Note(e cluster.Event)
 	// Report records a failover report in the background, as soon as the cluster can accept it.

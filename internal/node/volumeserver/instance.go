@@ -53,6 +53,7 @@ type instance struct {
 	worker      *worker
 	inheritance *inheritance
 	keeper      *datasets.Keeper
+	auditor     *auditor
 
 	// changes is signaled by applied entries, Raft events and changes of the configuration.
 	changes wait.Changes

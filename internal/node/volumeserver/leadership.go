@@ -129,6 +129,7 @@ func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
 		ld.work.Go(func() { ld.lockers.run(l.ctx) })
 		ld.work.Go(func() { ld.worker.run(l.ctx) })
 		ld.work.Go(func() { ld.keeper.Run(l.ctx) })
+		ld.auditor.lead(l.ctx)
 		tracker := ld.newTracker(l)
 		ld.conns.tracker.Store(tracker)
 		ld.serving.Prepared(l.term, front)

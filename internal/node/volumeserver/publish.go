@@ -13,6 +13,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
@@ -28,7 +29,7 @@ const publishTimeout = 5 * time.Second
 // that the volume would reject. It records the rejected exports for the status.
 func (rc *reconciler) exportTable() []volume.ExportSpec {
 	var faults []api.Fault
-	have, configured := rc.volume.Exports(), rc.exports.Exports()
+	have, configured, referrals := rc.volume.Exports(), rc.exports.Exports(), rc.referrals()
 	want := make([]volume.ExportSpec, 0, len(configured))
 	for i := range configured {
 		e := &configured[i]
@@ -38,12 +39,25 @@ func (rc *reconciler) exportTable() []volume.ExportSpec {
 				continue
 			}
 		}
-		want = append(want, volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode, NFS4Root: e.NFS4Root, Quota: e.Quota})
+		spec := volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode, NFS4Root: e.NFS4Root, Quota: e.Quota, Traits: e.Traits}
+		spec.Traits.Referral = referrals[e.Path]
+		want = append(want, spec)
 	}
 	rc.unexported.Store(&faults)
 	rc.changes.Signal()
 	slices.SortFunc(want, func(a, b volume.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
 	return want
+}
+
+// referrals returns where the configured referrals lead at present, by path.
+func (in *instance) referrals() map[string]exportfs.Referral {
+	all, state, spec := map[string]exportfs.Referral{}, in.host.State(), in.spec.Load()
+	for i := range spec.Exports {
+		if e := &spec.Exports[i]; e.Refer != "" {
+			all[e.Path] = e.Referral(state.VolumeSpec)
+		}
+	}
+	return all
 }
 
 // exportIn returns the export with the given path from a volume's table, or nil.
@@ -59,6 +73,10 @@ func exportIn(table []volume.Export, path string) *volume.Export {
 type exportTables struct {
 	configured []exportfs.Export
 	replicated []volume.Export
+	spec       *config.VolumeSpec
+	// revision is that of the cluster's configuration, on which referrals depend.
+	revision uint64
+	refers   bool
 }
 
 // same reports whether two slices are the same in memory.
@@ -68,10 +86,12 @@ func same[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[
 // matches or this node loses leadership.
 func (rc *reconciler) publishExports(term uint64) error {
 	// Comparing thousands of exports twice a second would keep an idle node busy.
-	now := &exportTables{rc.exports.Exports(), rc.volume.Exports()}
-	if last := rc.matched.Load(); last != nil && same(last.configured, now.configured) && same(last.replicated, now.replicated) {
+	now := &exportTables{configured: rc.exports.Exports(), replicated: rc.volume.Exports(), spec: rc.spec.Load(), revision: rc.host.State().Revision}
+	if last := rc.matched.Load(); last != nil && same(last.configured, now.configured) && same(last.replicated, now.replicated) &&
+		last.spec == now.spec && (!last.refers || last.revision == now.revision) {
 		return nil
 	}
+	now.refers = len(rc.referrals()) > 0
 	rc.matched.Store(nil)
 	want := rc.exportTable()
 	if rc.published(want) {
@@ -101,11 +121,11 @@ func (rc *reconciler) publishExports(term uint64) error {
 	return nil
 }
 
-// published reports whether the replicated export table has exactly the paths, the quotas and the
-// NFSv4 root in want. want must be sorted.
+// published reports whether the replicated export table has exactly the paths and the settings
+// in want. want must be sorted.
 func (rc *reconciler) published(want []volume.ExportSpec) bool {
 	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), func(w volume.ExportSpec, x volume.Export) bool {
-		return w.Path == x.Path && w.NFS4Root == x.NFS4Root && w.Quota.Equal(&x.Quota)
+		return w.Path == x.Path && w.NFS4Root == x.NFS4Root && w.Traits == x.Traits && w.Quota.Equal(&x.Quota)
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/idmap"
 	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/throttle"
 	"holdfast/internal/wire/gss"
 	"holdfast/internal/wire/rpc"
 )
@@ -23,6 +24,7 @@ type requests struct {
 	conns    *connections
 	metrics  *metrics.Clients
 	namer    *namer
+	limiter  *throttle.Limiter
 	// escape handles a request that hit damage, and reports whether to retry it (mover.escape).
 	escape func(err error) bool
 
@@ -31,6 +33,7 @@ type requests struct {
 	aside  tasks // requests that have left their connection's reader
 	// applying is the index of the entry whose reply is being sent.
 	applying atomic.Uint64
+	putOffs  atomic.Int32 // see maxPutOff
 }
 
 // request is a request in progress, and its serving.Driver.
@@ -45,6 +48,7 @@ type request struct {
 	verified   *gss.Request
 	identified bool
 
+	ticket  *throttle.Ticket // nil unless a rate limit delays it
 	arrived time.Time
 	waited  *[waitKinds]time.Duration // nil until the first wait for anything but a read slot
 
@@ -61,6 +65,8 @@ const (
 	verifying       // it has RPCSEC_GSS, so this step and the next come first
 	identifying
 	redecoding // its rights depend on host names
+	limiting   // the volume has rate limits
+	puttingOff // they have delayed it for too long
 	decoded    // package serving takes the remaining steps
 )
 
@@ -69,6 +75,7 @@ const (
 	awaitOwnName   = gateway.DriverWaits + iota // the lookup of the client's host name
 	awaitHostNames                              // the next answer of the name server
 	awaitPrincipal                              // the lookup of the user of a Kerberos principal
+	awaitLimit                                  // its turn under a rate limit
 	waitKinds
 )
 
@@ -107,6 +114,8 @@ func (q *requests) leavesReader(r *request, next gateway.Wait) bool {
 	switch {
 	case next == awaitPrincipal:
 		return true // one user's lookup must not block the client's other users
+	case next == awaitLimit:
+		return true
 	case next == gateway.AwaitSlots && (r.conn.Buffered() > 0 || r.conn.readsSlowly()):
 		// A client with many reads in flight is not served one read at a time, and a read from the
 		// disk does not hold up those that arrive meanwhile.
@@ -130,6 +139,8 @@ func (q *requests) await(r *request, next gateway.Wait) {
 	case awaitPrincipal, gateway.AwaitIdentities:
 		defer q.excuse(r)()
 		idmap.Wait(q.ctx, r.PendingLookup)
+	case awaitLimit:
+		q.awaitLimit(r)
 	case gateway.AwaitDelegations:
 		r.Conflict.Wait(q.ctx)
 	case gateway.AwaitOpens:
@@ -170,6 +181,10 @@ func (q *requests) step(r *request) gateway.Wait {
 		return q.kerberos.identify(r)
 	case decoding, redecoding:
 		return q.decode(r)
+	case limiting:
+		return q.limit(r)
+	case puttingOff:
+		return q.putOff(r, 0)
 	}
 	return q.serving.Step(&r.Request, r)
 }
@@ -232,7 +247,9 @@ func (q *requests) decode(r *request) gateway.Wait {
 		r.send(reply, nil)
 	default:
 		q.conns.received(r.conn, r.Call.Proc, r.arrived)
-		r.stage = decoded
+		if r.stage = decoded; q.limiter.Active() {
+			r.stage = limiting
+		}
 		return gateway.Proceed
 	}
 	r.rec.Done()
@@ -262,6 +279,9 @@ func (r *request) Done(reply []byte) {
 		q.stalls.watch.End(r.began.slot)
 		q.count(r, reply)
 		q.conns.replied(r, reply)
+	}
+	if r.ticket != nil {
+		r.ticket.Release()
 	}
 	r.rec.Done()
 }

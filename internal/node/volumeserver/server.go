@@ -111,8 +111,11 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	s.kerberos.configure(v)
 	s.tls.configure(v)
+	s.requests.limiter.Configure(&v.Spec)
 	exports, groups := s.access.exports, s.access.groups
-	delegates := func(export uint32) bool { return s.spec.Load().Delegates(s.access.unwritable(export)) }
+	delegates := func(export uint32) bool {
+		return s.spec.Load().Delegates(s.access.unwritable(export)) && !s.access.auditsOpens(export)
+	}
 	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Unwritable: s.access.unwritable, Admits: s.access.admits}, exports.ClientList)
 	s.nfs4, s.leadership.lockers = nfs, newLockers(in, programs)
 	if err := s.openFiles(v, c, programs); err != nil {
@@ -122,12 +125,17 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 		return nil, err
 	}
 	s.listeners.prepare(&v.Spec)
+	s.auditor = newAuditor(in, c.Dir)
 	s.gate = gateway.New(gateway.Config{
 		Volume: s.volume, Raft: raft{in}, NFS4: s.nfs4, Programs: programs, Clock: c.Platform, Node: c.Node.Number,
 		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
 		Groups: groups.Groups, LookUpOwner: groups.Owner, Budget: s.space.budget, OnRefusal: s.access.refusals.log(s.log, exports),
+		OnAudit: s.auditor.collect,
 	})
-	s.keeper = datasets.NewKeeper(datasets.Config{Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Lacks: s.space.lacks, Now: c.Platform.Now, Log: s.log})
+	s.keeper = datasets.NewKeeper(datasets.Config{
+		Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Lacks: s.space.lacks, Now: c.Platform.Now, Log: s.log,
+		AgreedTime: c.Host.AgreedTime, PublishLock: s.publishLock,
+	})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
 	return s, nil
 }
@@ -157,7 +165,7 @@ func (s *Server) connect(c *Config) {
 	s.conns = &connections{instance: in, network: c.Network, tls: s.tls}
 	s.requests = &requests{
 		instance: in, access: s.access, kerberos: s.kerberos, conns: s.conns, metrics: c.Metrics, namer: newNamer(in, &c.Caches.searches),
-		phases: new(wait.Changes), aside: tasks{ctx: s.ctx},
+		phases: new(wait.Changes), aside: tasks{ctx: s.ctx}, limiter: newLimiter(c.InflightBytes, in.volumeMetrics),
 	}
 	s.conns.server = rpc.NewServer(rpc.ServerConfig{
 		Conn:     rpc.ConnConfig{Headroom: volume.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s.requests, TLS: s.tls.config, Log: s.log},
@@ -255,6 +263,7 @@ func (s *Server) Start() {
 	s.work.Go(func() { s.access.exports.Run(s.ctx) })
 	s.work.Go(func() { s.access.groups.Run(s.ctx) })
 	s.work.Go(s.tick)
+	s.work.Go(s.auditor.run)
 	s.work.Go(func() { s.damage.watch(s.reporter.fitnessChanged, s.mover.placer.wake) })
 	if s.damage.marked() {
 		wait.Notify(s.damage.found)
@@ -285,6 +294,7 @@ func (s *Server) Configure(v *cluster.Volume) {
 	s.problems.Note(api.FaultNotInEffect, "the list of exports", s.access.setExports(&v.Spec))
 	spec := v.Spec
 	s.spec.Store(&spec)
+	s.requests.limiter.Configure(&spec)
 	s.setDurability(&spec)
 	s.space.account.Wake()
 	if jobs := s.offsite.Load(); jobs != nil {
@@ -344,6 +354,9 @@ func (s *Server) Close() error {
 	s.listeners.accepting.Wait()
 	s.work.Wait()
 	s.requests.aside.Wait()
+	if s.auditor != nil {
+		_ = s.auditor.writer.Close() // the metadata still has what was not synced
+	}
 	if s.group != nil {
 		s.group.Leave()
 	}
@@ -371,6 +384,8 @@ func (s *Server) tick() {
 		case <-t.C:
 			t.Reset(wait.UntilBeat(tickInterval))
 			s.gate.Tick()
+			s.requests.limiter.Sweep()
+			s.auditor.tick()
 			s.healer.Tick()
 			s.intake.recheck()
 			s.clients.reportLosses()

@@ -19,7 +19,7 @@ var waitNames = [waitKinds]string{
 	gateway.AwaitDelegations: "delegations", gateway.AwaitOpens: "commit", gateway.AwaitSlots: "earlier reads",
 	gateway.AwaitRepair: "repair", gateway.AwaitSource: "repair",
 	gateway.AwaitSuccessor: "leadership", gateway.AwaitRetry: "leadership", gateway.AwaitLease: "leadership",
-	gateway.AwaitLog: "disk space",
+	gateway.AwaitLog: "disk space", awaitLimit: "rate limit",
 }
 
 func (r *request) recordWait(reason gateway.Wait, since time.Time) {
@@ -51,7 +51,7 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []d
 		for reason, took := range r.waited {
 			add(waitNames[reason], took)
 		}
-		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[gateway.AwaitIdentities] + r.waited[awaitPrincipal]
+		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[gateway.AwaitIdentities] + r.waited[awaitPrincipal] + r.waited[awaitLimit]
 	}
 	switch {
 	case !r.Mutates || r.Bypass:

@@ -39,7 +39,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	vs.UsedBytes, vs.SizeBytes = s.volume.Usage()
 	exports := s.volume.Exports()
 	for i := range exports {
-		vs.Published.Add(exports[i].Path, &exports[i].Quota)
+		vs.Published.Add(exports[i].Path, &exports[i].Quota, exports[i].Traits, exports[i].Traits.Referral.IsSet())
 	}
 	vs.Space = s.space.status(st)
 	l := s.wal.Stats()

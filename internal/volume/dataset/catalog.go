@@ -48,6 +48,25 @@ func (cat *Catalog) CheckVacant(p string) error {
 	})
 }
 
+// Locks has the earliest and the latest LockedUntil of a dataset's locked snapshots.
+type Locks struct{ First, Last int64 }
+
+// Locks returns the locks of the datasets that have any, by path.
+func (cat *Catalog) Locks() (all map[string]Locks, err error) {
+	all = map[string]Locks{}
+	return all, cat.base.Inspect(func(*txn.Tx) error {
+		for _, ds := range cat.base.Datasets.ByRoot {
+			for _, s := range ds.Snapshots {
+				if until := s.LockedUntil; until != 0 {
+					l := all[ds.Path]
+					all[ds.Path] = Locks{min(cmp.Or(l.First, until), until), max(l.Last, until)}
+				}
+			}
+		}
+		return nil
+	})
+}
+
 // Info is a directory tree with its own usage, quotas and snapshots. Every export is one,
 // without the exports that are nested in it. A dataset outlives its export unless it lies in
 // another export.

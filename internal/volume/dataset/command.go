@@ -6,12 +6,16 @@ import (
 )
 
 // Command is an administrator's operation on datasets, and the payload of an EntryDataset. Exactly
-// one field is set. A command takes effect completely or not at all. If it is repeated after its
+// one field besides By is set. A command takes effect completely or not at all. If it is repeated after its
 // reply was lost, it succeeds again or fails with ErrNotFound. Times are Unix nanoseconds.
 type Command struct {
+	// By is the administrator who has asked for the command, for the audit log.
+	By string `json:"by,omitempty"`
+
 	CreateSnapshot *CreateSnapshot `json:"createSnapshot,omitempty"`
 	DeleteSnapshot *DeleteSnapshot `json:"deleteSnapshot,omitempty"`
 	LockSnapshot   *LockSnapshot   `json:"lockSnapshot,omitempty"`
+	Unlock         *Unlock         `json:"unlock,omitempty"`
 	Rollback       *Rollback       `json:"rollback,omitempty"`
 	Clone          *Clone          `json:"clone,omitempty"`
 	Destroy        *Destroy        `json:"destroy,omitempty"`
@@ -50,6 +54,13 @@ type LockSnapshot struct {
 	Path  string `json:"path"`
 	Name  string `json:"name"`
 	Until int64  `json:"until"`
+}
+
+// Unlock ends the locks that have expired in some datasets. Nothing else ends a lock.
+type Unlock struct {
+	Paths []string `json:"paths"`
+	// Now is a time that the clocks of a majority of the nodes have reached.
+	Now int64 `json:"now"`
 }
 
 // Rollback returns a dataset to the state of a snapshot, and keeps all snapshots. The handles of
@@ -121,6 +132,36 @@ type Graft struct {
 	Path string `json:"path"`
 	Name string `json:"name"`
 	To   string `json:"to"`
+}
+
+// Describe returns the path that the command concerns, and what it does to it. The text is empty
+// for a step that only prepares another.
+func (c *Command) Describe() (path, text string) {
+	switch {
+	case c.CreateSnapshot != nil && len(c.CreateSnapshot.Paths) == 1:
+		return c.CreateSnapshot.Paths[0], "take snapshot " + c.CreateSnapshot.Name
+	case c.CreateSnapshot != nil:
+		return "/", "take snapshot " + c.CreateSnapshot.Name
+	case c.DeleteSnapshot != nil:
+		return c.DeleteSnapshot.Path, "delete snapshot " + c.DeleteSnapshot.Name
+	case c.LockSnapshot != nil:
+		return c.LockSnapshot.Path, "lock snapshot " + c.LockSnapshot.Name + " until " + formatTime(c.LockSnapshot.Until)
+	case c.Rollback != nil:
+		return c.Rollback.Path, "roll back to snapshot " + c.Rollback.Name
+	case c.Clone != nil:
+		return c.Clone.Path, "clone snapshot " + c.Clone.Name + " to " + c.Clone.To
+	case c.Destroy != nil && !c.Destroy.Prepare:
+		return c.Destroy.Path, "delete all files and snapshots"
+	case c.SetMirror != nil && c.SetMirror.Mirror:
+		return c.SetMirror.Path, "make it a mirror"
+	case c.SetMirror != nil:
+		return c.SetMirror.Path, "promote the mirror"
+	case c.BeginTransfer != nil:
+		return c.BeginTransfer.Path, "receive files from elsewhere"
+	case c.Graft != nil:
+		return c.Graft.To, "restore it from a backup"
+	}
+	return "", ""
 }
 
 // Encode returns the payload of an EntryDataset.

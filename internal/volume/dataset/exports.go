@@ -59,7 +59,7 @@ func (dm *Manager) SetExports(payload []byte) error {
 				dm.tx.Datasets.Edit(ds).Detached = false
 			}
 		}
-		x.NFS4Root, x.Quota = s.NFS4Root, s.Quota
+		x.NFS4Root, x.Quota, x.Traits = s.NFS4Root, s.Quota, s.Traits
 		table = append(table, x)
 	}
 	dm.stampExports(table, firstNew)

@@ -112,13 +112,30 @@ func (dm *Manager) LockSnapshot(c *LockSnapshot) *schema.Refusal {
 	case c.Until < s.LockedUntil:
 		return schema.Refuse(schema.ErrConflict, "snapshot %s of %s is locked until %s, and a lock cannot be shortened", s.Name, ds.Path, formatTime(s.LockedUntil))
 	}
-	locked := *s
-	locked.LockedUntil = c.Until
+	dm.setLocks(ds, c.Until, func(other *schema.Snapshot) bool { return other == s })
+	return nil
+}
+
+// Unlock applies an Unlock command.
+func (dm *Manager) Unlock(c *Unlock) {
+	for _, path := range c.Paths {
+		if ds, gone := dm.tx.Datasets.At(path); gone == nil {
+			dm.setLocks(ds, 0, func(s *schema.Snapshot) bool { return s.LockedUntil != 0 && s.LockedUntil <= c.Now })
+		}
+	}
+}
+
+// setLocks sets LockedUntil in the selected snapshots.
+func (dm *Manager) setLocks(ds *schema.Dataset, until int64, selected func(*schema.Snapshot) bool) {
 	ds = dm.tx.Datasets.Edit(ds)
 	ds.Snapshots = slices.Clone(ds.Snapshots)
-	ds.Snapshots[ds.Position(s.Index)] = &locked
-	dm.tx.Batch.Set(schema.KeyOf(schema.PrefixSnapshot, uint64(ds.Root), s.Index), locked.Encode())
-	return nil
+	for i, s := range ds.Snapshots {
+		if selected(s) {
+			changed := *s
+			changed.LockedUntil, ds.Snapshots[i] = until, &changed
+			dm.tx.Batch.Set(schema.KeyOf(schema.PrefixSnapshot, uint64(ds.Root), s.Index), changed.Encode())
+		}
+	}
 }
 
 func formatTime(ns int64) string { return time.Unix(0, ns).UTC().Format(time.RFC3339) }
@@ -126,7 +143,7 @@ func formatTime(ns int64) string { return time.Unix(0, ns).UTC().Format(time.RFC
 // mayDelete checks that a snapshot is not locked, and that no other dataset is being cloned from
 // it.
 func (dm *Manager) mayDelete(ds *schema.Dataset, s *schema.Snapshot) (r *schema.Refusal) {
-	if s.LockedUntil > dm.tx.Now {
+	if s.LockedUntil != 0 {
 		return schema.Refuse(schema.ErrConflict, "snapshot %s of %s is locked until %s", s.Name, ds.Path, formatTime(s.LockedUntil))
 	}
 	dm.tx.Jobs.Scan(schema.JobKey{Kind: schema.JobTransfer}, schema.JobKey{Kind: schema.JobTransfer + 1}, func(k schema.JobKey, _ []byte) bool {

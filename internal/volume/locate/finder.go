@@ -2,6 +2,7 @@ package locate
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -27,6 +28,8 @@ const (
 type Finder struct {
 	known map[schema.Ino]schema.DirentID
 	next  []byte // the key at which the search continues; nil for the first
+	// removed has the names that the records of the previous call of Name have taken away.
+	removed map[schema.Ino]placedName
 }
 
 // Find returns the current paths of some of the inodes. It reads a snapshot, so it delays
@@ -41,10 +44,7 @@ func (f *Finder) Find(base *txn.Base, inos []schema.Ino, search func() bool) (ma
 		return nil, fmt.Errorf("volume: look for paths: %w", err)
 	}
 	defer meta.Close()
-	if f.known == nil || len(f.known) > maxKnownPlaces {
-		f.known = map[schema.Ino]schema.DirentID{}
-	}
-	s := pathSearch{Finder: f, base: base, meta: meta, search: search, names: map[schema.Ino]placedName{}, wanted: map[schema.Ino]bool{}}
+	s := f.begin(base, meta, search, maxKnownPlaces)
 	paths := make(map[schema.Ino]string, len(inos))
 	for {
 		for _, ino := range inos {
@@ -61,7 +61,14 @@ func (f *Finder) Find(base *txn.Base, inos []schema.Ino, search func() bool) (ma
 	}
 }
 
-// pathSearch is one call of Finder.Find.
+func (f *Finder) begin(base *txn.Base, meta store.MetaSnapshot, search func() bool, maxKnown int) *pathSearch {
+	if f.known == nil || len(f.known) > maxKnown {
+		f.known = map[schema.Ino]schema.DirentID{}
+	}
+	return &pathSearch{Finder: f, base: base, meta: meta, search: search, names: map[schema.Ino]placedName{}, wanted: map[schema.Ino]bool{}}
+}
+
+// pathSearch is one call of Finder.Find or Finder.Name.
 type pathSearch struct {
 	*Finder
 	base   *txn.Base
@@ -70,6 +77,10 @@ type pathSearch struct {
 	names  map[schema.Ino]placedName // the zero value if the inode was sought in vain
 	wanted map[schema.Ino]bool       // inodes whose name only a search can find
 	err    error
+
+	// The following fields are set only by Name.
+	sought, listed map[schema.Ino]bool
+	removed        map[schema.Ino]placedName
 }
 
 type placedName struct {
@@ -121,9 +132,13 @@ func (s *pathSearch) locate(ino schema.Ino) {
 		return false
 	}))
 	if n == nil || n.Nlink == 0 {
-		return // it has no name
+		// It has no name. The leader logs opens late, so one can follow the removal of its file.
+		s.names[ino] = cmp.Or(s.removed[ino], s.Finder.removed[ino])
+		return
 	}
-	if n.Type == schema.TypeDir && s.search() {
+	if s.sought != nil {
+		found = s.list(n.Parent, ino)
+	} else if n.Type == schema.TypeDir && s.search() {
 		siblings := 0
 		s.scan(schema.DirentKey(n.Parent, 0), schema.DirentKey(n.Parent+1, 0), func(at schema.DirentID, d *schema.Dirent) bool {
 			siblings++

@@ -175,11 +175,11 @@ func (t *Tree) Create(c *schema.Cred, dir *schema.Inode, name string, typ schema
 			n.Verifier, n.HasVerifier = *attr.Verifier, true
 		}
 	}
-	return t.linkNew(dir, name, n, &attr.SetAttr)
+	return t.linkNew(c, dir, name, n, &attr.SetAttr)
 }
 
 // linkNew links a new inode into dir. If that fails, the inode is discarded.
-func (t *Tree) linkNew(dir *schema.Inode, name string, n *schema.Inode, attr *SetAttr) (*schema.Inode, nfsstatus.Status) {
+func (t *Tree) linkNew(c *schema.Cred, dir *schema.Inode, name string, n *schema.Inode, attr *SetAttr) (*schema.Inode, nfsstatus.Status) {
 	grows := n.Usage()
 	if n.Type == schema.TypeFile && attr.Size != nil {
 		grows.Bytes += filedata.UsedAfterResize(n, *attr.Size)
@@ -198,6 +198,7 @@ func (t *Tree) linkNew(dir *schema.Inode, name string, n *schema.Inode, attr *Se
 		t.files.Resize(n, *attr.Size)
 	}
 	t.tx.Touch(n)
+	t.noteName(c, schema.AuditCreate, dir, name, n)
 	return n, nfsstatus.OK
 }
 
@@ -213,7 +214,7 @@ func (t *Tree) Mkdir(c *schema.Cred, dir *schema.Inode, name string, attr SetAtt
 	n := t.tx.NewInode(dir, schema.TypeDir)
 	n.Nlink = 2
 	t.initAttributes(c, dir, n, &attr, 0o700)
-	return t.linkNew(dir, name, n, &attr)
+	return t.linkNew(c, dir, name, n, &attr)
 }
 
 // initAttributes sets the owner, mode, ACLs and times of a new inode. As is usual for NFS servers,
@@ -289,6 +290,7 @@ func (t *Tree) Link(c *schema.Cred, n, dir *schema.Inode, name string) nfsstatus
 	m.Nlink++
 	t.tx.Datasets.Join(&m, dir)
 	t.tx.Touch(&m)
+	t.noteName(c, schema.AuditLink, dir, name, n)
 	return nfsstatus.OK
 }
 
@@ -344,7 +346,10 @@ func (t *Tree) Remove(c *schema.Cred, dir *schema.Inode, name string, kind Remov
 	if errno := t.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
 		return errno
 	}
-	return t.dropName(dir, cookie, n)
+	if errno = t.dropName(dir, cookie, n); errno == nfsstatus.OK {
+		t.noteName(c, schema.AuditRemove, dir, name, n)
+	}
+	return errno
 }
 
 // dropName removes the entry for n at cookie and updates the attributes of both dir and n.

@@ -56,7 +56,10 @@ func (t *Tree) Rename(c *schema.Cred, from *schema.Inode, oldName string, to *sc
 	if moved != nfsstatus.OK || replaced != nfsstatus.OK {
 		return max(moved, replaced)
 	}
-	return t.rename(&r)
+	if errno = t.rename(&r); errno == nfsstatus.OK {
+		t.noteRename(c, &r, oldName)
+	}
+	return errno
 }
 
 func (t *Tree) lookupRename(r *renameOp, oldName string) nfsstatus.Status {

@@ -100,6 +100,7 @@ func (t *Tree) SetAttr(c *schema.Cred, n *schema.Inode, attr SetAttr, canWrite b
 		t.tx.Base.PendingAtimes.Forget(n.Ino)
 	}
 	t.tx.Touch(&m)
+	t.notePermissions(c, n, &m)
 	return &m, nfsstatus.OK
 }
 

@@ -63,7 +63,10 @@ type State struct {
 	Limit      uint64 // limit on used; 0 means none
 	Logged     uint64 // see Footprint.Logged
 	Losses     uint32 // number of applied EntryLoss
-	Inherited  uint64 // inodes with handles of the predecessor; stored only if there are any
+	// The following fields are stored only if one of them is not 0.
+	Inherited    uint64 // inodes with handles of the predecessor
+	Audited      uint64 // the number of the last record of the audit log
+	AuditedEvent uint64 // the last of the cluster's events that the audit log covers; 0 while it is off
 }
 
 // StateBytes is the size of a state record.
@@ -81,15 +84,15 @@ func (s *State) Encode() []byte {
 	b = binary.BigEndian.AppendUint64(b, s.Used)
 	b = binary.BigEndian.AppendUint64(b, s.Limit)
 	b = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(b, s.Losses), s.Logged)
-	if s.Inherited > 0 {
-		b = binary.BigEndian.AppendUint64(b, s.Inherited)
+	if s.Inherited|s.Audited|s.AuditedEvent != 0 {
+		b = AppendNumbers(b, s.Inherited, s.Audited, s.AuditedEvent)
 	}
 	return b
 }
 
 // DecodeState is the inverse of State.Encode. It refuses unsupported cluster versions.
 func DecodeState(b []byte) (State, error) {
-	if len(b) != StateBytes && len(b) != StateBytes+8 {
+	if len(b) != StateBytes && len(b) != StateBytes+8 && len(b) != StateBytes+3*8 { // version 15 had one optional field
 		return State{}, fmt.Errorf("%w: state record of %d bytes", content.ErrCorrupt, len(b))
 	}
 	s := State{
@@ -104,7 +107,7 @@ func DecodeState(b []byte) (State, error) {
 		Losses:     binary.BigEndian.Uint32(b[60:]),
 		Logged:     binary.BigEndian.Uint64(b[64:]),
 	}
-	ReadNumbers(b[StateBytes:], &s.Inherited)
+	ReadNumbers(b[StateBytes:], &s.Inherited, &s.Audited, &s.AuditedEvent)
 	if s.Version > clusterversion.Newest {
 		return State{}, fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: install a newer release", s.Version, clusterversion.Newest)
 	}

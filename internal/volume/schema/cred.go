@@ -37,7 +37,9 @@ type Cred struct {
 	UID, GID uint32
 	Groups   []uint32
 
-	NoSnapshotDir bool // that of the caller's Rule
+	// Export and NoSnapshotDir are those of the caller's Rule.
+	Export        uint32
+	NoSnapshotDir bool
 }
 
 // InGroup reports whether the caller belongs to gid.

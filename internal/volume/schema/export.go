@@ -20,31 +20,49 @@ type ExportSpec struct {
 	Mode     uint32 // 0: 0755
 	NFS4Root bool   // see Export.NFS4Root
 	Quota    exportfs.Quota
+	Traits   exportfs.Traits
 }
 
 // ErrBadExport is returned by CheckExports.
 var ErrBadExport = errors.New("volume: invalid export")
 
-// nfs4RootBit is set in the encoded path length of the export that has NFS4Root.
-const nfs4RootBit = 1 << 31
+// The flags in the encoded length of an export's path.
+const (
+	nfs4RootBit = 1 << 31
+	traitsBit   = 1 << 30
+)
 
-// appendExportPath appends the length of an export's path (u32, with nfs4RootBit) and the path.
-func appendExportPath(b []byte, path string, nfs4Root bool) []byte {
-	n := uint32(len(path))
-	if nfs4Root {
-		n |= nfs4RootBit
+// appendExportPath appends the length of an export's path (u32, with the flags) and the path. Any
+// traits follow as uvarints: the audit level, the size of reads and writes, and the lengths of the
+// referral's path and servers, which come last.
+func appendExportPath(b []byte, path string, nfs4Root bool, t *exportfs.Traits) []byte {
+	hasTraits := *t != exportfs.Traits{}
+	b = binary.BigEndian.AppendUint32(b, uint32(len(path))|uint32(Bit(nfs4Root))*nfs4RootBit|uint32(Bit(hasTraits))*traitsBit)
+	if b = append(b, path...); !hasTraits {
+		return b
 	}
-	return append(binary.BigEndian.AppendUint32(b, n), path...)
+	r := &t.Referral
+	b = AppendUvarints(b, uint64(t.Audit), uint64(t.MaxIOBytes), uint64(len(r.Path)), uint64(len(r.Servers)))
+	return append(append(b, r.Path...), r.Servers...)
 }
 
 // cutExportPath is the inverse of appendExportPath. b must have at least four bytes.
-func cutExportPath(b []byte) (path string, nfs4Root bool, rest []byte, ok bool) {
+func cutExportPath(b []byte, t *exportfs.Traits) (path string, nfs4Root bool, rest []byte, ok bool) {
 	word := binary.BigEndian.Uint32(b)
-	n, b := int(word&^nfs4RootBit), b[4:]
+	n, b := int(word&^(nfs4RootBit|traitsBit)), b[4:]
 	if n > len(b) {
 		return "", false, nil, false
 	}
-	return string(b[:n]), word&nfs4RootBit != 0, b[n:], true
+	path, nfs4Root, b = string(b[:n]), word&nfs4RootBit != 0, b[n:]
+	if word&traitsBit == 0 {
+		return path, nfs4Root, b, true
+	}
+	var audit, size, at, servers uint64
+	if b, ok = CutUvarints(b, &audit, &size, &at, &servers); !ok || at > uint64(len(b)) || servers > uint64(len(b))-at || audit > uint64(exportfs.AuditOpens) {
+		return "", false, nil, false
+	}
+	*t = exportfs.Traits{Audit: exportfs.AuditLevel(audit), MaxIOBytes: uint32(size), Referral: exportfs.Referral{Path: string(b[:at]), Servers: string(b[at:][:servers])}}
+	return path, nfs4Root, b[at+servers:], true
 }
 
 // NFS4Root returns the path that NFSv4 clients see as /.
@@ -97,7 +115,7 @@ func EncodeExports(specs []ExportSpec) []byte {
 		b = binary.BigEndian.AppendUint32(b, s.UID)
 		b = binary.BigEndian.AppendUint32(b, s.GID)
 		b = binary.BigEndian.AppendUint32(b, s.Mode)
-		b = appendQuota(appendExportPath(b, s.Path, s.NFS4Root), &s.Quota)
+		b = appendQuota(appendExportPath(b, s.Path, s.NFS4Root, &s.Traits), &s.Quota)
 	}
 	return b
 }
@@ -120,7 +138,7 @@ func DecodeExports(b []byte) ([]ExportSpec, error) {
 		}
 		s, ok := &specs[i], false
 		s.UID, s.GID, s.Mode = binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:]), binary.BigEndian.Uint32(b[8:])
-		if s.Path, s.NFS4Root, b, ok = cutExportPath(b[12:]); ok {
+		if s.Path, s.NFS4Root, b, ok = cutExportPath(b[12:], &s.Traits); ok {
 			b, ok = cutQuota(b, &s.Quota)
 		}
 		if !ok {
@@ -155,7 +173,7 @@ func EncodeExportTable(table []Export) []byte {
 		b = binary.BigEndian.AppendUint32(b, e.ID)
 		b = binary.BigEndian.AppendUint64(b, uint64(e.Root))
 		b = binary.BigEndian.AppendUint64(b, e.Since)
-		b = appendQuota(appendExportPath(b, e.Path, e.NFS4Root), &e.Quota)
+		b = appendQuota(appendExportPath(b, e.Path, e.NFS4Root, &e.Traits), &e.Quota)
 	}
 	return b
 }
@@ -168,7 +186,7 @@ func DecodeExportTable(b []byte) ([]Export, error) {
 		ok := len(b) >= exportBytes
 		if ok {
 			x.ID, x.Root, x.Since = binary.BigEndian.Uint32(b), Ino(binary.BigEndian.Uint64(b[4:])), binary.BigEndian.Uint64(b[12:])
-			x.Path, x.NFS4Root, b, ok = cutExportPath(b[exportBytes-4:])
+			x.Path, x.NFS4Root, b, ok = cutExportPath(b[exportBytes-4:], &x.Traits)
 		}
 		if ok {
 			b, ok = cutQuota(b, &x.Quota)
@@ -203,4 +221,5 @@ type Export struct {
 	// NFS4Root means that NFSv4 clients see this export as /, like fsid=0 in exports(5).
 	NFS4Root bool
 	Quota    exportfs.Quota
+	Traits   exportfs.Traits
 }

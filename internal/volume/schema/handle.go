@@ -46,6 +46,8 @@ type Handles struct {
 	inner map[Ino]Export
 	// Quotas holds the quotas of the exports that have one, keyed by the inode of their directory.
 	Quotas map[Ino]*exportfs.Quota
+	// traits holds the traits that are not zero, by export ID.
+	traits map[uint32]*exportfs.Traits
 }
 
 // NewHandles returns the Handles of a volume. secret is nil if the volume has none yet.
@@ -74,13 +76,28 @@ func (s *Handles) With(exports []Export) *Handles {
 	for i, key := range order {
 		t.exports[i] = exports[uint32(key)]
 	}
-	t.inner, t.Quotas = innerExports(exports), map[Ino]*exportfs.Quota{}
+	t.inner, t.Quotas, t.traits = innerExports(exports), map[Ino]*exportfs.Quota{}, map[uint32]*exportfs.Traits{}
 	for i := range t.exports {
-		if x := &t.exports[i]; !x.Quota.Equal(&exportfs.Quota{}) {
+		x := &t.exports[i]
+		if !x.Quota.Equal(&exportfs.Quota{}) {
 			t.Quotas[x.Root] = &x.Quota
+		}
+		if x.Traits != noTraits {
+			t.traits[x.ID] = &x.Traits
 		}
 	}
 	return &t
+}
+
+var noTraits exportfs.Traits
+
+// Traits returns the traits of an export, which are zero if it does not exist. The caller must not
+// modify them.
+func (s *Handles) Traits(export uint32) *exportfs.Traits {
+	if t := s.traits[export]; t != nil {
+		return t
+	}
+	return &noTraits
 }
 
 func innerExports(exports []Export) map[Ino]Export {

@@ -22,7 +22,8 @@ type SnapshotSpec struct {
 	Owner string `json:"owner,omitempty"`
 	// Time is the instant that the snapshot shows. Zero means the time of the entry.
 	Time int64 `json:"time,omitempty"`
-	// LockedUntil is the time before which the snapshot cannot be deleted.
+	// LockedUntil, if not 0, keeps the snapshot from being deleted. It is the time from which an
+	// Unlock command clears it.
 	LockedUntil int64 `json:"lockedUntil,omitempty"`
 }
 

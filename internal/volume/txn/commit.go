@@ -41,6 +41,7 @@ func (tx *Tx) Commit() error {
 		}
 	}
 	tx.publishXattrs(b)
+	tx.publishAudit()
 	tx.Switch.publish(b)
 	tx.Records.Publish(b)
 	tx.publishDatasets(b)

@@ -35,6 +35,8 @@ type Tx struct {
 	Records store.Overlay
 	Blocks  content.Txn
 	Err     error // see Fail
+	// Audit holds the records for the audit log. Commit stores them.
+	Audit []schema.AuditRecord
 
 	// The following fields are used only for a log entry. They hold its inputs, and the changes so
 	// far, which shadow the published state.
@@ -135,7 +137,7 @@ func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 	tx.State.LastTime = tx.State.TimeOf(stamp)
 	tx.Now = tx.State.LastTime
 	tx.exports, tx.handles = base.Exports, base.Handles
-	tx.Jobs.Working, tx.Err = nil, nil
+	tx.Jobs.Working, tx.Err, tx.Audit = nil, nil, tx.Audit[:0]
 }
 
 // Fail records a disk error. In Apply it stops the replica; a reader gets ErrIO.

@@ -26,6 +26,7 @@ type Export struct {
 	// NFS4Root means that NFSv4 clients see this export as /.
 	NFS4Root bool
 	Quota    Quota
+	Traits   Traits
 }
 
 // Client is one entry of an export's client list.
@@ -207,6 +208,15 @@ func (o Options) Strings() []string {
 		}
 	}
 	return s
+}
+
+// WithoutWrites returns o with read-only access for all flavors.
+func (o Options) WithoutWrites() Options {
+	o.ReadOnly = true
+	for i := range o.Security.Grants {
+		o.Security.Grants[i].ReadOnly = o.Security.Grants[i].Flavor != 0
+	}
+	return o
 }
 
 // Rule converts o to a rule for an export.

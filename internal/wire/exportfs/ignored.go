@@ -43,7 +43,7 @@ const (
 // unsupportedOptions suggests an alternative for each option that would have an effect but is not
 // supported.
 var unsupportedOptions = map[string]string{
-	"refer":          "referrals to other servers are not supported: have clients mount the other server directly",
+	"refer":          "a referral is a setting of the whole export: omit the option, and use refer (--refer)",
 	"replicas":       "clients do not need a list of servers, because the address moves to the serving node",
 	"security_label": "SELinux labels are not stored: omit the option and mount with context=",
 }

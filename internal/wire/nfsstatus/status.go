@@ -47,6 +47,7 @@ const (
 	ErrWrongSec          Status = 10016
 	ErrClientInUse       Status = 10017
 	ErrResource          Status = 10018
+	ErrMoved             Status = 10019
 	ErrNoFileHandle      Status = 10020
 	ErrMinorVersMismatch Status = 10021
 	ErrStaleClientID     Status = 10022
@@ -139,6 +140,7 @@ var names = map[Status]string{
 	ErrWrongSec:          "WRONGSEC",
 	ErrClientInUse:       "CLID_INUSE",
 	ErrResource:          "RESOURCE",
+	ErrMoved:             "MOVED",
 	ErrNoFileHandle:      "NOFILEHANDLE",
 	ErrMinorVersMismatch: "MINOR_VERS_MISMATCH",
 	ErrStaleClientID:     "STALE_CLIENTID",

@@ -245,9 +245,9 @@ const clientSpec = (c) => ({ match: c.match.trim(), options: c.options.split(/[\
 export const clientText = ({ match, options }) => (options?.length ? `${match}:${options.join()}` : match);
 const clientFlags = (clients) => clients.map((c) => ["--client", clientText(clientSpec(c)) || "CLIENT"]);
 
-const newExport = { path: "", clients: [newClient], uid: "0", gid: "0", mode: "0755" };
-const exportSpec = (f) => ({ path: f.path.trim(), clients: f.clients.map(clientSpec), uid: Number(f.uid), gid: Number(f.gid), mode: f.mode });
-const exportFlags = (f) => [...clientFlags(f.clients), ...["uid", "gid", "mode"].map((key) => f[key] !== newExport[key] && [`--${key}`, f[key]])];
+const newExport = { path: "", clients: [newClient], uid: "0", gid: "0", mode: "0755", refer: "" };
+const exportSpec = (f) => ({ path: f.path.trim(), clients: f.clients.map(clientSpec), uid: Number(f.uid), gid: Number(f.gid), mode: f.mode, refer: f.refer.trim() || undefined });
+const exportFlags = (f) => [...clientFlags(f.clients), ...["uid", "gid", "mode", "refer"].map((key) => f[key] !== newExport[key] && [`--${key}`, f[key]])];
 
 const ExportFields = ({ field }) => html`
   <${Field} label="Path of the export" placeholder="/data" required ...${field("path")} />
@@ -307,6 +307,7 @@ export function AddExport({ volume }) {
     <${Dialog} title="Add an export to ${volume}" confirm="Export" line=${command("export", "add", volume, f.path.trim() || "PATH", exportFlags(f))} run=${run}>
       <p>The listed clients can mount this directory and everything below it. It is created if necessary.</p>
       <${ExportFields} field=${field} />
+      <${Field} label="Refers to (optional)" placeholder="homes:/home" ...${field("refer")} hint="NFSv4 clients are sent to VOLUME:PATH, or to PATH@HOST on another server." />
     <//>
   `;
 }

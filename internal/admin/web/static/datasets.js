@@ -1,4 +1,4 @@
-// A volume's snapshots, usage and quotas, with their dialogs.
+// A volume's snapshots, usage, quotas and rate limits, with their dialogs.
 
 import { html, useContext, useState } from "./lib.js";
 import { call, url, usePoll } from "./api.js";
@@ -70,9 +70,9 @@ function Owners({ volume, path }) {
 }
 
 function Snapshots({ volume, path }) {
-  const { status, session } = useContext(Cluster);
+  const { session } = useContext(Cluster);
   const poll = usePoll(url`/v1/volumes/${volume}/snapshots?path=${path}`, 30, slowly);
-  const locked = (s) => Date.parse(s.locked_until) > Date.parse(status.time);
+  const locked = (s) => Boolean(s.locked_until);
   const act = (label, Kind, s) => html`<${Act} label=${label} about=${s.name} dialog=${html`<${Kind} volume=${volume} snapshot=${s} />`} />`;
   const columns = [
     ["Name", (s) => html`<${Name} text=${s.name} /> ${locked(s) && html`<${Badge} word=${`locked until ${time(s.locked_until)}`} />`}`, "grow"],
@@ -177,10 +177,11 @@ function Schedule({ volume, path }) {
   const [typed, field] = useFields({});
   const now = poll.data?.find((e) => e.path === path)?.snapshots ?? {};
   const keep = ["hourly", "daily", "weekly"].map((period) => [period, typed[period] ?? String(now[period] ?? 0)]);
-  const text = keep.filter(([, n]) => n > 0).map((pair) => pair.join("=")).join() || "none";
+  const until = (typed.until ?? now.locked_until ?? "").trim();
+  const text = [...keep.filter(([, n]) => n > 0), ...(until ? [["locked_until", until]] : [])].map((pair) => pair.join("=")).join() || "none";
   async function run() {
     if (!poll.data) throw new Error("the current schedule is not known yet: try again");
-    return changeExport(volume, path, (e) => (e.snapshots = Object.fromEntries(keep.map(([period, n]) => [period, Number(n)]))));
+    return changeExport(volume, path, (e) => (e.snapshots = { ...Object.fromEntries(keep.map(([period, n]) => [period, Number(n)])), locked_until: until }));
   }
   return html`
     <${Dialog} title="Schedule snapshots of ${path}" confirm="Save" line=${command("export", "set", volume, path, "--snapshots", text)} run=${run}>
@@ -188,6 +189,65 @@ function Schedule({ volume, path }) {
       <div class="entry">
         ${keep.map(([period, n]) => html`<${Field} label="Keep ${period}" required inputmode="numeric" pattern="[0-9]{1,4}" ...${field(period)} value=${n} />`)}
       </div>
+      <${Field} label="Locked until (optional)" placeholder="2027-06-30" pattern="[0-9]{4}-[0-9]{2}-[0-9]{2}" ...${field("until")} value=${until} />
+      ${until && html`<p class="note warn">This cannot be undone. Before that date, nobody can shorten the schedule, or delete its snapshots, the export or the volume.</p>`}
+    <//>
+  `;
+}
+
+const rateKeys = ["ops", "bytes", "burst"];
+const rateFields = (limit) => Object.fromEntries(rateKeys.map((key) => [key, String(limit?.[key] ?? "")]));
+const rateSpec = (f) => ({ ops: Number(f.ops) || undefined, bytes: f.bytes.trim() || undefined, burst: f.burst.trim() || undefined });
+const rateText = (limit) => rateKeys.filter((key) => limit?.[key]).map((key) => `${key}=${limit[key]}`).join();
+
+const RateFields = ({ field }) => html`
+  <div class="entry">
+    <${Field} label="Requests per second" inputmode="numeric" pattern="[0-9]*" ...${field("ops")} />
+    <${Field} label="Bytes per second" placeholder="50MiB" ...${field("bytes")} />
+    <${Field} label="Burst" placeholder="1s" ...${field("burst")} />
+  </div>
+`;
+
+export const settingsText = (e) => [e.refer && `refers to ${e.refer}`, e.limit && `limit ${rateText(e.limit)}`, e.audit && `audit ${e.audit}`].filter(Boolean).join("; ");
+
+export function ExportSettings({ volume, exported: e }) {
+  const [f, field] = useFields({ ...rateFields(e.limit), audit: e.audit ?? "", refer: e.refer ?? "" });
+  const [limit, audit, refer] = [rateSpec(f), f.audit, f.refer.trim()];
+  const run = () => changeExport(volume, e.path, (now) => Object.assign(now, { limit, audit, refer }));
+  const line = command("export", "set", volume, e.path, "--limit", rateText(limit) || "none", "--audit", audit || "none", "--refer", refer || "none");
+  return html`
+    <${Dialog} title="Settings of ${e.path}" confirm="Save" line=${line} run=${run}>
+      <p>Requests that exceed a limit are delayed. An empty field means no limit.</p>
+      <${RateFields} field=${field} />
+      <${Field} label="Audit log" options=${[["", "Off"], ["changes", "Changes and refusals"], ["opens", "Opens as well"]]} ...${field("audit")} />
+      <${Field} label="Refers to (optional)" placeholder="homes:/home" ...${field("refer")} hint="NFSv4 clients are sent to VOLUME:PATH, or to PATH@HOST on another server." />
+      ${refer && !e.refer && html`<p class="note warn">Files that ${e.path} has become read-only and hidden.</p>`}
+    <//>
+  `;
+}
+
+export const ClientLimits = ({ volume, limits }) => html`
+  <div class="heading">
+    <span class="muted grow">${limits.map((c) => `${c.match}: ${rateText(c) || "exempt"}`).join("  ·  ") || "No client has a rate limit."}</span>
+    <${Act} label="Limit a client" dialog=${html`<${LimitClient} volume=${volume} />`} />
+  </div>
+`;
+
+function LimitClient({ volume }) {
+  const [f, field] = useFields({ match: "", ...rateFields() });
+  const [match, limit] = [f.match.trim(), rateSpec(f)];
+  async function run() {
+    const config = await call("GET", "/v1/config");
+    const spec = config.spec.volumes.find((v) => v.name === volume);
+    spec.client_limits = [...(spec.client_limits ?? []).filter((c) => c.match !== match), ...(rateText(limit) ? [{ match, ...limit }] : [])];
+    const change = await call("PUT", url`/v1/volumes/${volume}`, { spec, base: config.revision });
+    return [change.changes ? `the limit of ${match} was changed` : "nothing was changed", ...warnings(change)];
+  }
+  return html`
+    <${Dialog} title="Limit a client of ${volume}" confirm="Save" line=${command("clients", "limit", volume, match || "ADDRESS", rateText(limit) || "none")} run=${run}>
+      <p>Requests that exceed the limit are delayed. With empty fields, the entry is removed.</p>
+      <${Field} label="Address or network" placeholder="10.0.0.71" required ...${field("match")} hint="Each address of a network gets the whole limit." />
+      <${RateFields} field=${field} />
     <//>
   `;
 }

@@ -21,6 +21,7 @@ function Ranking({ heading, rows, measure, volume }) {
     ["Read", (row) => rate(row.read_bytes), "number"],
     ["Written", (row) => rate(row.written_bytes), "number"],
     ["Latency", (row) => duration(row.latency_ns), "number"],
+    rows.some((row) => row.limited_ops) && ["Limited", (row) => row.limited_ops && `${Math.ceil((100 * row.limited_ops) / row.ops)} %`, "number"],
   ];
   return html`<div><${Table} label="Load by ${heading}" columns=${columns.filter(Boolean)} rows=${rows} /></div>`;
 }

@@ -5,8 +5,9 @@ import { url, usePoll } from "./api.js";
 import { bytes, count, duration, number, rate, time } from "./format.js";
 import { Badge, Bar, Cluster, Command, Facts, Link, Name, NotFound, Polled, Search, Section, Table, matches, usePages, volumeState } from "./parts.js";
 import { Act, AddExport, Drill, EditExport, Move, Release, RemoveExport, clientText } from "./actions.js";
+import { Audit } from "./audit.js";
 import { Chart } from "./chart.js";
-import { Datasets } from "./datasets.js";
+import { ClientLimits, Datasets, ExportSettings, settingsText } from "./datasets.js";
 import { Events } from "./events.js";
 import { Failovers, useFailovers } from "./failovers.js";
 import { Top } from "./load.js";
@@ -106,9 +107,11 @@ function ExportList({ volume: { spec, mounts }, query }) {
             <span class="muted grow clients">${e.clients?.map(clientText).join("  ·  ")}</span>
             <div class="tools">
               <${Act} label="Edit" about=${e.path} dialog=${html`<${EditExport} volume=${spec.name} exported=${e} />`} />
+              <${Act} label="Settings" about=${`of ${e.path}`} dialog=${html`<${ExportSettings} volume=${spec.name} exported=${e} />`} />
               <${Act} label="Remove" about=${e.path} dialog=${html`<${RemoveExport} volume=${spec.name} path=${e.path} />`} />
             </div>
           </div>
+          ${settingsText(e) && html`<p class="muted"><${Name} text=${settingsText(e)} /></p>`}
           ${e.claim ? html`<p class="muted">Kubernetes claim <${Name} text=${e.claim.name} /></p>` : html`<${Command} text=${mount} />`}
         </div>
       `,
@@ -151,6 +154,7 @@ function Clients({ volume: v, poll }) {
   }
   return html`
     <${Section} title=${v.serving ? `Clients (${number(v.client_count)})` : "Clients"} tools=${html`<${Search} label="Find a client" value=${query} onInput=${setQuery} />`}>
+      <${ClientLimits} volume=${v.name} limits=${poll.data?.spec.client_limits ?? []} />
       <${Polled} poll=${poll}>${show}<//>
     <//>
   `;
@@ -216,6 +220,7 @@ export function VolumeView({ name }) {
     <${Top} volume=${name} limit="5" />
     <${Clients} volume=${v} poll=${volume} />
     <${Locks} name=${name} />
+    <${Audit} volume=${name} />
     <${Failovers} poll=${failovers} />
     <${Events} about=${(e) => e.volume === name} />
   `;

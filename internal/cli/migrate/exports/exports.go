@@ -30,6 +30,7 @@ func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
 		}
 		e := migrate.Export{Position: at, Path: path.Clean(dir), Dir: path.Clean(dir), AdmitsOuterClients: true}
 		readClients(&e, words[1:])
+		e.CheckReferral()
 		s.Exports = append(s.Exports, e)
 	}
 	return s

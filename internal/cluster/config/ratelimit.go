@@ -1,0 +1,112 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"math/bits"
+	"net/netip"
+	"reflect"
+	"slices"
+	"time"
+)
+
+// RateLimit limits requests per second. Requests that exceed it are delayed.
+type RateLimit struct {
+	// Ops is the number of requests per second.
+	Ops uint32 `json:"ops,omitempty" zero:"no limit"`
+	// Bytes is the file data per second, read and written together, such as 50MiB.
+	Bytes Size `json:"bytes,omitempty" min:"64KiB" zero:"no limit"`
+	// Burst is how much unused allowance is saved up for use at full speed, in time at the limit.
+	// The default is 1s.
+	Burst Duration `json:"burst,omitempty" max:"1h"`
+}
+
+// EffectiveBurst returns Burst or its default.
+func (l RateLimit) EffectiveBurst() Duration { return cmp.Or(l.Burst, Duration(time.Second)) }
+
+// ClientLimit is the RateLimit of each client address in a network, for all exports together. An
+// entry without limits exempts its clients from those of a larger network.
+type ClientLimit struct {
+	// Match is an address or a network. Each of its addresses gets the whole limit.
+	Match Network `json:"match" required:"true"`
+	// Ops is the number of requests per second.
+	Ops uint32 `json:"ops,omitempty" zero:"no limit"`
+	// Bytes is the file data per second, read and written together.
+	Bytes Size `json:"bytes,omitempty" min:"64KiB" zero:"no limit"`
+	// Burst is as for an export.
+	Burst Duration `json:"burst,omitempty" max:"1h"`
+}
+
+// Limit returns the entry's limit.
+func (c ClientLimit) Limit() RateLimit { return RateLimit{c.Ops, c.Bytes, c.Burst} }
+
+// String returns the limit as a flag takes it, or "" if there is none.
+func (l RateLimit) String() string { return pairsText(l) }
+
+// Limits reports whether l delays anything.
+func (l RateLimit) Limits() bool { return l.Ops != 0 || l.Bytes != 0 }
+
+// ClientLimit returns the limit of the most specific entry that matches an address.
+func (v *VolumeSpec) ClientLimit(addr netip.Addr) (limit RateLimit) {
+	best := -1
+	for _, c := range v.ClientLimits {
+		if network := netip.Prefix(c.Match); network.Bits() > best && network.Contains(addr) {
+			best, limit = network.Bits(), c.Limit()
+		}
+	}
+	return limit
+}
+
+// ParseClientLimit parses an argument for SetClientLimit: rates as in RateLimit.String, "exempt" or
+// Off.
+func ParseClientLimit(text string) (*RateLimit, error) {
+	switch text {
+	case Off:
+		return nil, nil
+	case "exempt":
+		return new(RateLimit), nil
+	}
+	limit := new(RateLimit)
+	return limit, declared[Export]("limit").set(reflect.ValueOf(limit).Elem(), text)
+}
+
+// SetClientLimit replaces the entry for a network, or removes it if limit is nil.
+func (v *VolumeSpec) SetClientLimit(match Network, limit *RateLimit) {
+	v.ClientLimits = slices.DeleteFunc(slices.Clone(v.ClientLimits), func(c ClientLimit) bool { return c.Match == match })
+	if limit != nil {
+		v.ClientLimits = append(v.ClientLimits, ClientLimit{match, limit.Ops, limit.Bytes, limit.Burst})
+	}
+}
+
+// maxIOBytes returns exportfs.Traits.MaxIOBytes for an export with the limit.
+//
+// A Linux client has 64 session slots for all its mounts of a volume, and its delayed writes take
+// all of them. A request for another export then waits until the next write is answered. Small
+// writes keep that wait to about 2 ms. They are large enough to reach the limit on bytes within
+// that on requests.
+func (l RateLimit) maxIOBytes() uint32 {
+	const perSecond, smallest, largest = 500, 16 << 10, 1 << 20
+	size := max(uint64(l.Bytes)/perSecond/2, smallest)
+	if l.Ops != 0 {
+		size = max(size, uint64(l.Bytes)/uint64(l.Ops))
+	}
+	if size = 1 << bits.Len64(size-1); l.Bytes == 0 || size >= largest {
+		return 0
+	}
+	return uint32(size)
+}
+
+func (d *decoder) rateLimit(l RateLimit, key string) {
+	if l.Burst != 0 && !l.Limits() {
+		d.failAt(key, "a burst needs a limit; add ops or bytes")
+	}
+}
+
+func (d *decoder) clientLimits(all []ClientLimit, key string) {
+	seen := map[Network]string{}
+	for i, c := range all {
+		at := fmt.Sprintf("%s[%d]", key, i)
+		unique(d, seen, at+".match", c.Match, "the network")
+		d.rateLimit(c.Limit(), at)
+	}
+}

@@ -1,0 +1,133 @@
+package cluster
+
+import (
+	"slices"
+	"time"
+
+	"holdfast/internal/cluster/config"
+)
+
+// MaxLockYears catches mistyped dates, because a lock cannot be shortened.
+const MaxLockYears = 30
+
+// SetLock records Volume.LockedUntil. The volume's leader sends it.
+type SetLock struct {
+	Volume uint32    `json:"volume"`
+	Until  time.Time `json:"until,omitzero"`
+}
+
+func (c *change) setLock(set *SetLock) error {
+	v := c.state.VolumeByID(set.Volume)
+	if v == nil {
+		return refuse(CodeNotFound, "volume %d no longer exists", set.Volume)
+	}
+	v.LockedUntil = set.Until
+	return nil
+}
+
+// LockEnd returns when the last lock of the volume's snapshots and schedules ends, or the zero
+// time.
+func (v *Volume) LockEnd() time.Time {
+	var last config.SnapshotSchedule
+	for i := range v.Spec.Exports {
+		last.LockedUntil = max(last.LockedUntil, v.Spec.Exports[i].Snapshots.LockedUntil)
+	}
+	if last.LockedUntil != "" && last.LockEnd().After(v.LockedUntil) {
+		return last.LockEnd()
+	}
+	return v.LockedUntil
+}
+
+// checkLocks rejects any change that would get around the lock of a snapshot or a schedule. A lock
+// counts until Command.Agreed has passed it, whatever Command.Time says.
+func (c *change) checkLocks(before *State) error {
+	if c.state.Revision == before.Revision && !c.cmd.Remote {
+		return nil
+	}
+	for i := range before.Volumes {
+		was := &before.Volumes[i]
+		end := was.LockEnd()
+		if !end.After(c.cmd.Agreed) {
+			continue
+		}
+		v, until := c.state.VolumeByID(was.ID), end.UTC().Format(time.RFC3339)
+		if v == nil {
+			return refuse(CodeLocked, "volume %s cannot be deleted, because it has snapshots or a schedule that are locked until %s", was.Spec.Name, until)
+		}
+		if err := c.checkSchedules(&was.Spec, &v.Spec); err != nil {
+			return err
+		}
+		if what := c.reachesCopies(before, &was.Spec, &v.Spec); what != "" && c.cmd.Remote {
+			return refuse(CodeLocked, "volume %s has locks until %s, and %s could be used to destroy its copies; run the command as root on a data node, without --node", v.Spec.Name, until, what)
+		}
+	}
+	return c.checkLockDates()
+}
+
+func (c *change) checkSchedules(was, is *config.VolumeSpec) error {
+	now := map[string]config.SnapshotSchedule{}
+	for i := range is.Exports {
+		if e := &is.Exports[i]; e.Snapshots.LockedUntil != "" {
+			now[e.Path] = e.Snapshots
+		}
+	}
+	for i := range was.Exports {
+		if e := &was.Exports[i]; e.Snapshots.LockedUntil != "" && e.Snapshots.LockEnd().After(c.cmd.Agreed) && !now[e.Path].Covers(e.Snapshots) {
+			return refuse(CodeLocked, "the snapshot schedule of %s in volume %s is locked; until %s, the export must stay and keep at least %s", e.Path, was.Name, e.Snapshots.LockedUntil, e.Snapshots)
+		}
+	}
+	return nil
+}
+
+func (c *change) checkLockDates() error {
+	latest := c.cmd.Time.AddDate(MaxLockYears, 0, 0)
+	for _, set := range c.cmd.exports() {
+		if set.Snapshots.LockEnd().After(latest) {
+			return refuse(CodeInvalid, "the schedule of %s would be locked until %s, but the limit is %d years", set.Path, set.Snapshots.LockedUntil, MaxLockYears)
+		}
+	}
+	return nil
+}
+
+// exports returns the exports that the command configures.
+func (c *Command) exports() (all []config.Export) {
+	switch {
+	case c.SetExport != nil && c.SetExport.Export != nil:
+		return []config.Export{*c.SetExport.Export}
+	case c.AddVolume != nil:
+		return c.AddVolume.Spec.Exports
+	case c.SetVolume != nil:
+		return c.SetVolume.Spec.Exports
+	case c.ApplySpec != nil:
+		for i := range c.ApplySpec.Spec.Volumes {
+			all = append(all, c.ApplySpec.Spec.Volumes[i].Exports...)
+		}
+	}
+	return all
+}
+
+// reachesCopies names what the command does that gives its sender control of the nodes, or takes
+// copies away from a volume. It returns "" if there is no such thing.
+func (c *change) reachesCopies(before *State, was, is *config.VolumeSpec) string {
+	newGroup := func(g FailoverGroup) bool {
+		old := before.FailoverGroup(g.Spec.Name)
+		return old == nil || !config.Same(&old.Spec, &g.Spec)
+	}
+	newAgent := func(v Volume) bool {
+		old := before.VolumeByID(v.ID)
+		return v.Spec.Address.Agent != "" && (old == nil || !old.Spec.Address.Equal(&v.Spec.Address))
+	}
+	newFence := func(n Node) bool {
+		old := before.Node(n.Number)
+		return old != nil && !old.Fence.Equal(n.Fence)
+	}
+	switch {
+	case c.cmd.AddToken != nil, c.cmd.RemoveNode != nil:
+		return "adding or removing a node"
+	case is.Copies < was.Copies, is.Group != was.Group:
+		return "keeping fewer copies"
+	case slices.ContainsFunc(c.state.Failover, newGroup), slices.ContainsFunc(c.state.Volumes, newAgent), slices.ContainsFunc(c.state.Nodes, newFence):
+		return "a change to the programs that root runs"
+	}
+	return ""
+}

@@ -1,0 +1,65 @@
+package nfs4
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
+)
+
+func TestReferral(t *testing.T) {
+	for _, outer := range []string{"/org/other", "/org"} { // in the pseudo file system, and in an export
+		s := newServer(t)
+		home := exportAt("/org/home")
+		s.setExports(exportAt(outer), home)
+		c := s.newClient("a")
+		at := func(ops ...nfsv4.NfsArgop4) []nfsv4.NfsArgop4 {
+			return append([]nfsv4.NfsArgop4{putrootfh(), lookup("org"), lookup("home")}, ops...)
+		}
+		old := fhOf(c.ok(at(getfh())...)[3])
+		home.Traits.Referral = exportfs.Referral{Path: "/srv/users", Servers: "nas.example.com+10.0.0.7"}
+		s.setExports(exportAt(outer), home)
+
+		c.ok(at(putrootfh(), getfh())...)
+		c.ok(putfh(old), getattr(attrSize))
+		for _, op := range []nfsv4.NfsArgop4{getfh(), getattr(attrFSID), lookup("x"), lookupp(), savefh(), mkdir("x", 0o755), readdirOp(0, 0, 4096)} {
+			c.want(errMoved, at(op)...)
+		}
+
+		got := attrsOf(c.ok(at(getattr(attrSize, attrFSLocations))...)[3])
+		want := new(bytes.Buffer)
+		locations := nfsv4.FsLocations4{
+			FsRoot:    []string{"org", "home"},
+			Locations: []nfsv4.FsLocation4{{Server: []string{"nas.example.com", "10.0.0.7"}, Rootpath: []string{"srv", "users"}}},
+		}
+		if _, err := locations.WriteTo(want); err != nil || got.Attrmask[0] != 1<<attrFSLocations || !bytes.Equal(got.AttrVals, want.Bytes()) {
+			t.Errorf("in %s: attributes %x are %q, want %q", outer, got.Attrmask, got.AttrVals, want)
+		}
+
+		list := func(st status, attrs ...uint) []nfsv4.NfsResop4 {
+			return c.want(st, putrootfh(), lookup("org"), readdirOp(0, 0, 4096, attrs...))
+		}
+		list(errMoved, attrSize)
+		list(volume.OK, attrMountedOnFileID)
+		list(volume.OK, attrSize, attrFSLocations)
+		for _, e := range entriesOf(list(volume.OK, attrSize, attrRdattrError)[2]) {
+			if e.Name == "home" && status(uintAttr(t, e.Attrs)) != errMoved {
+				t.Errorf("in %s: the entry has %+v", outer, e.Attrs)
+			}
+		}
+	}
+}
+
+func TestMaxIOOfLimitedExport(t *testing.T) {
+	s := newServer(t)
+	slow := exportAt("/slow")
+	slow.Traits.MaxIOBytes = 32 << 10
+	s.setExports(slow, exportAt("/fast"))
+	c := s.newClient("a")
+	if slow, fast := c.attr(attrMaxWrite, putrootfh(), lookup("slow")), c.attr(attrMaxWrite, putrootfh(), lookup("fast")); slow != 32<<10 || fast != MaxIOBytes {
+		t.Errorf("maxwrite is %d and %d", slow, fast)
+	}
+}

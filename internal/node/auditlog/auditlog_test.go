@@ -1,0 +1,283 @@
+package auditlog
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/volume/locate"
+	"holdfast/internal/volume/schema"
+)
+
+// replica is a Trail with its Writer. The record with the number n is from second n.
+type replica struct {
+	t       testing.TB
+	ctx     context.Context
+	w       *Writer
+	spec    config.VolumeSpec
+	full    bool
+	applied uint64
+	trail   []locate.Audited
+}
+
+func newReplica(t testing.TB) *replica {
+	r := &replica{t: t, ctx: t.Context(), spec: config.VolumeSpec{AuditSize: 64 << 10, Reserve: 1 << 30}}
+	r.restart(filepath.Join(t.TempDir(), "audit"))
+	return r
+}
+
+func (r *replica) restart(dir string) {
+	w := &Writer{Dir: dir, Volume: r, Spec: func() *config.VolumeSpec { return &r.spec }, Full: func() bool { return r.full }}
+	r.w = w
+	r.t.Cleanup(func() { w.Close() })
+}
+
+func (r *replica) Name() string                       { return "v" }
+func (r *replica) AuditPosition() (seq, event uint64) { return r.applied, 0 }
+
+func (r *replica) AuditTrail(_ *locate.Finder, after uint64, _ int, _ func() bool) ([]locate.Audited, error) {
+	return slices.DeleteFunc(slices.Clone(r.trail), func(a locate.Audited) bool { return a.Seq <= after }), nil
+}
+
+func (r *replica) DropAuditTrail(last uint64) (err error) {
+	r.trail, err = r.AuditTrail(nil, last, 0, nil)
+	return err
+}
+
+func (r *replica) add(path string) {
+	r.applied++
+	r.trail = append(r.trail, locate.Audited{Seq: r.applied, Path: path, AuditRecord: schema.AuditRecord{Time: int64(r.applied) * 1e9, Op: schema.AuditRemove}})
+}
+
+// apply applies records up to a number, and writes them.
+func (r *replica) apply(last uint64) {
+	r.t.Helper()
+	for r.applied < last {
+		r.add(fmt.Sprint("/f", r.applied+1))
+	}
+	if files, _ := r.w.Write(r.ctx); files != nil {
+		r.t.Fatal(files)
+	}
+}
+
+func (r *replica) bytes() (total int64) {
+	files, _ := list(r.w.Dir)
+	for _, f := range files {
+		total += f.size
+	}
+	return total
+}
+
+func (r *replica) edit(change func([]byte) []byte) {
+	files, _ := list(r.w.Dir)
+	name := files[len(files)-1].path
+	text, err := os.ReadFile(name)
+	if err = errors.Join(err, os.WriteFile(name, change(text), 0o600)); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func search(t testing.TB, o api.AuditOptions, replicas ...*replica) api.Audit {
+	t.Helper()
+	q, err := NewQuery(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var parts []Part
+	for _, r := range replicas {
+		p, err := q.Search(t.Context(), r.w.Dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		parts = append(parts, p)
+	}
+	return q.Merge("v", parts)
+}
+
+// wantFound compares the numbers of the records, with gaps in brackets.
+func wantFound(t *testing.T, want string, o api.AuditOptions, replicas ...*replica) {
+	t.Helper()
+	var got []string
+	a := search(t, o, replicas...)
+	if a.More {
+		got = append(got, "...")
+	}
+	for _, r := range a.Records {
+		if got = append(got, fmt.Sprint(r.Seq)); r.FirstMissing != 0 {
+			got[len(got)-1] = fmt.Sprintf("[%d-%d]", r.FirstMissing, r.Seq)
+		}
+	}
+	if strings.Join(got, " ") != want {
+		t.Errorf("%+v finds %v, want %s", o, got, want)
+	}
+}
+
+func TestGapsAreWhatAllNodesLack(t *testing.T) {
+	a, b, c := newReplica(t), newReplica(t), newReplica(t)
+	a.apply(2)
+	a.applied = 6 // a full copy has replaced these entries
+	a.apply(8)
+	b.applied = 4
+	b.apply(7)
+	c.apply(3)
+	all := api.AuditOptions{}
+	wantFound(t, "1 2 [3-6] 7 8", all, a)
+	wantFound(t, "1 2 [3-4] 5 6 7 8", all, a, b)
+	wantFound(t, "1 2 3 [4-4] 5 6 7 8", all, c, b, a)
+	wantFound(t, "[3-4]", api.AuditOptions{Path: "/f4"}, a, b)
+	wantFound(t, "6 7 8", api.AuditOptions{Since: time.Unix(6, 0)}, a, b)
+	wantFound(t, "... 7 8", api.AuditOptions{Limit: 2}, a, b)
+	a.applied = 10
+	a.apply(10)
+	wantFound(t, "8 [9-10]", api.AuditOptions{Since: time.Unix(8, 0)}, a, b)
+}
+
+func TestRemovedLineIsAGap(t *testing.T) {
+	r := newReplica(t)
+	r.apply(5)
+	r.edit(func(text []byte) []byte {
+		return bytes.Join(slices.Delete(bytes.SplitAfter(text, []byte("\n")), 2, 3), nil)
+	})
+	wantFound(t, "[3-3] 5", api.AuditOptions{Path: "/f5"}, r)
+}
+
+func TestCrashLosesNothing(t *testing.T) {
+	for name, crash := range map[string]func([]byte) []byte{
+		"intact":    func(text []byte) []byte { return text },
+		"torn line": func(text []byte) []byte { return text[:len(text)-150] },
+		"zeros":     func(text []byte) []byte { clear(text[150:300]); return text },
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newReplica(t)
+			r.apply(1) // this is synced
+			r.apply(5)
+			r.edit(crash)
+			r.restart(r.w.Dir)
+			r.apply(6)
+			wantFound(t, "1 2 3 4 5 6", api.AuditOptions{}, r)
+		})
+	}
+}
+
+func TestRotation(t *testing.T) {
+	r := newReplica(t)
+	r.apply(100)
+	r.full = true
+	r.apply(1000)
+	if got := r.bytes(); got > (fullDiskFiles+1)*4200 {
+		t.Errorf("the log has grown to %d bytes on a full disk", got)
+	}
+	r.full = false
+	for n := range uint64(50) {
+		r.apply(1000 + 41*n)
+	}
+	if got, want := r.bytes(), int64(r.spec.AuditSize); got > want+200 || got < want*3/4 {
+		t.Errorf("the log has %d bytes, want about %d", got, want)
+	}
+	files, _ := list(r.w.Dir)
+	wantFound(t, fmt.Sprintf("[1-%d] 3009", files[0].first-1), api.AuditOptions{Path: "/f3009"}, r)
+	wantFound(t, "3009", api.AuditOptions{Path: "/f3009", Since: time.Unix(2900, 0)}, r)
+}
+
+func TestRecordsWaitForTheDisk(t *testing.T) {
+	r := newReplica(t)
+	if err := os.WriteFile(r.w.Dir, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r.add("/f1")
+	if files, _ := r.w.Write(r.ctx); files == nil {
+		t.Error("the failure is not reported")
+	}
+	os.Remove(r.w.Dir)
+	r.apply(2)
+	wantFound(t, "1 2", api.AuditOptions{}, r)
+}
+
+// FuzzNames checks that no name can forge a line, or hide from a search.
+func FuzzNames(f *testing.F) {
+	for _, name := range []string{"a\n{\"seq\":2,\"op\":\"gap\"}", `","user":"0`, "\xff\xfe", "a\u2028<b>", `\`, "\r\x1b[2K"} {
+		f.Add(name)
+	}
+	f.Fuzz(func(t *testing.T, name string) {
+		if schema.CheckName(name) != 0 || schema.IsDots(name) {
+			return
+		}
+		r := newReplica(t)
+		r.add("/first/x")
+		r.add("/d/" + name)
+		r.apply(3)
+		wantFound(t, "1 2 3", api.AuditOptions{}, r)
+		wantFound(t, "2", api.AuditOptions{Path: "/d/" + name}, r)
+	})
+}
+
+// FuzzFile checks that a damaged file can be searched and continued.
+func FuzzFile(f *testing.F) {
+	f.Add([]byte("{\"seq\":7,\"op\":\"gap\",\"first_missing\":9}\n{\"seq\":"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		r := newReplica(t)
+		r.apply(1)
+		r.edit(func([]byte) []byte { return text })
+		search(t, api.AuditOptions{Path: "/a"}, r)
+		r.restart(r.w.Dir)
+		r.apply(2)
+	})
+}
+
+// service is a machine whose logging service collects messages unless it is down.
+type service struct {
+	platform.Platform
+	net.Conn
+	down     bool
+	messages []string
+}
+
+func (s *service) Dial(context.Context, string, string, net.Dialer) (net.Conn, error) { return s, nil }
+func (s *service) SetWriteDeadline(time.Time) error                                   { return nil }
+func (s *service) Close() error                                                       { return nil }
+
+func (s *service) Write(b []byte) (int, error) {
+	if s.down {
+		return 0, errors.New("refused")
+	}
+	s.messages = append(s.messages, string(b))
+	return len(b), nil
+}
+
+func TestForwardingMarksItsGaps(t *testing.T) {
+	r, s := newReplica(t), new(service)
+	r.spec.AuditTo, r.ctx = "syslog", platform.With(t.Context(), s)
+	r.apply(1)
+	s.down = true
+	r.apply(2)
+	r.apply(4)
+	if _, err := r.w.Write(r.ctx); err == nil {
+		t.Error("the failure is not reported")
+	}
+	s.down = false
+	r.apply(5)
+	var got []string
+	for _, m := range s.messages {
+		var line api.AuditRecord
+		if err := json.Unmarshal([]byte(strings.TrimPrefix(m, "<110>holdfast-audit: ")), &line); err != nil {
+			t.Fatalf("%q: %v", m, err)
+		}
+		got = append(got, fmt.Sprint(line.Op, line.FirstMissing, line.Seq))
+	}
+	if want := []string{"remove0 1", "gap2 4", "remove0 5"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	wantFound(t, "1 2 3 4 5", api.AuditOptions{}, r)
+}

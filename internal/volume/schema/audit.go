@@ -1,0 +1,82 @@
+package schema
+
+import (
+	"net/netip"
+
+	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/xdr"
+)
+
+// The values of AuditRecord.Op for changes and opens. A refusal may also have the name of any other
+// NFS operation in lower case.
+const (
+	AuditCreate  = "create"
+	AuditLink    = "link"
+	AuditRemove  = "remove"
+	AuditRename  = "rename"
+	AuditSetAttr = "setattr"
+	AuditOpen    = "open"
+	AuditAdmin   = "admin" // an administrator's action
+	AuditGap     = "gap"   // records may be missing here
+)
+
+// AuditRecord is a record of the audit log as apply knows it. It has inode numbers in place of
+// paths, because finding a path may take many reads.
+type AuditRecord struct {
+	Time   int64
+	Op     string
+	Status nfsstatus.Status
+	Export string // the export's path
+	Client netip.Addr
+	// User is the UID that the client sent, or the name of an administrator.
+	User, Principal string
+	// At is the name that the operation concerns. If its Dir is 0, its Name is a path in the
+	// volume, or "" to stand for that of Ino. To is the new name in a rename or link.
+	At, To Place
+	// Ino is the file, if it is known, and Replaced the one that had the name To.
+	Ino, Replaced Ino
+	Detail        string
+}
+
+// Place is a name in a directory.
+type Place struct {
+	Dir  Ino
+	Name string
+}
+
+// Append appends the encoding of r.
+func (r *AuditRecord) Append(b []byte) []byte {
+	var e xdr.Encoder
+	e.Reset(AppendNumbers(b, uint64(r.Time), uint64(r.Status), uint64(r.At.Dir), uint64(r.To.Dir), uint64(r.Ino), uint64(r.Replaced)))
+	e.Opaque(r.Client.AsSlice())
+	for _, text := range [...]string{r.Op, r.Export, r.User, r.Principal, r.At.Name, r.To.Name, r.Detail} {
+		e.String(text)
+	}
+	return e.Bytes()
+}
+
+// Decode is the inverse of Append. Errors are left in d.
+func (r *AuditRecord) Decode(d *xdr.Decoder) {
+	r.Time, r.Status = d.Int64(), nfsstatus.Status(d.Uint64())
+	r.At.Dir, r.To.Dir, r.Ino, r.Replaced = Ino(d.Uint64()), Ino(d.Uint64()), Ino(d.Uint64()), Ino(d.Uint64())
+	r.Client, _ = netip.AddrFromSlice(d.Opaque(16)) // an administrator has none
+	for _, text := range [...]*string{&r.Op, &r.Export, &r.User, &r.Principal, &r.At.Name, &r.To.Name, &r.Detail} {
+		*text = d.String(uint32(d.Remaining()))
+	}
+}
+
+// AuditKey returns the key under which a record waits until it is in this replica's audit log.
+func AuditKey(seq uint64) []byte {
+	return AppendNumbers(append(make([]byte, 0, 10), prefixLocal, '#'), seq)
+}
+
+// auditEpoch is more than the records of any epoch.
+const auditEpoch = 1 << 40
+
+// SkipAudit leaves a gap in the numbers of the audit log, because entries may have been lost whose
+// records some replica has.
+func (s *State) SkipAudit() {
+	if s.Audited > 0 {
+		s.Audited += auditEpoch - s.Audited%auditEpoch
+	}
+}

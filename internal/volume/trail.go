@@ -1,0 +1,168 @@
+package volume
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/locate"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/xdr"
+)
+
+// AuditRecord is a record of the audit log.
+type AuditRecord = schema.AuditRecord
+
+// Refuses reports whether the audit log of an export records a result as a refusal.
+func (tx *Tx) Refuses(export uint32, st Errno) bool {
+	return (st == ErrAccess || st == ErrPerm || st == ErrROFS) && tx.meta.Audits(export, exportfs.AuditChanges)
+}
+
+// NoteRefusal records a refusal for which Refuses is true. name, unless it is empty, is the entry
+// of the directory h that the operation concerns.
+func (tx *Tx) NoteRefusal(op string, st Errno, h Handle, name []byte) {
+	r := AuditRecord{Op: op, Status: st, Ino: h.Ino}
+	if len(name) > 0 {
+		r.At, r.Ino = schema.Place{Dir: h.Ino, Name: string(name[:min(len(name), MaxNameBytes)])}, 0
+	}
+	tx.meta.Note(h.Export, &r)
+}
+
+// NoteOpen records that a client has opened a file, if the export's audit log has opens.
+func (tx *Tx) NoteOpen(h Handle, writes bool) {
+	if !tx.meta.Audits(h.Export, exportfs.AuditOpens) {
+		return
+	}
+	r := AuditRecord{Op: schema.AuditOpen, Ino: h.Ino, Detail: "for reading"}
+	if writes {
+		r.Detail = "for writing"
+	}
+	tx.meta.Note(h.Export, &r)
+}
+
+// attribute completes the records of a request.
+func (tx *Tx) attribute(req *Request) []AuditRecord {
+	for i := range tx.meta.Audit {
+		r, auth := &tx.meta.Audit[i], &req.Call.Auth
+		if r.Time, r.Client, r.Principal = req.Time, req.Client.Addr().Unmap(), auth.Principal; auth.HasUser() {
+			r.User = strconv.FormatUint(uint64(auth.UID), 10)
+		}
+	}
+	return tx.meta.Audit
+}
+
+// Audited reports whether any of the exports has an audit log.
+func Audited(exports []Export) bool {
+	return slices.ContainsFunc(exports, func(x Export) bool { return x.Traits.Audit != exportfs.AuditOff })
+}
+
+// noteCommand records an administrator's command and its outcome.
+func (tx *Tx) noteCommand(c *dataset.Command, refusal *schema.Refusal) {
+	path, text := c.Describe()
+	if c.By == "" || text == "" || !Audited(tx.Exports()) || refusal != nil && refusal.Kind != ErrConflict {
+		return
+	}
+	r := AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, User: c.By, At: schema.Place{Name: path}, Detail: text}
+	if refusal != nil {
+		r.Status, r.Detail = ErrPerm, text+": "+refusal.Text
+	}
+	tx.meta.Audit = append(tx.meta.Audit, r)
+}
+
+// noteLevels marks each export whose level differs from that in an earlier table, so that a reader
+// knows for which times there can be records.
+func (tx *Tx) noteLevels(before []Export) {
+	was := map[string]exportfs.AuditLevel{}
+	for i := range before {
+		if x := &before[i]; x.Traits.Audit != exportfs.AuditOff {
+			was[x.Path] = x.Traits.Audit
+		}
+	}
+	note := func(path string, level exportfs.AuditLevel) {
+		text := "the audit log records " + cmp.Or(exportfs.AuditLevels[level], "nothing") + " from now on"
+		tx.meta.Audit = append(tx.meta.Audit, AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, Export: path, At: schema.Place{Name: path}, Detail: text})
+	}
+	for _, x := range tx.Exports() {
+		if x.Traits.Audit != was[x.Path] {
+			note(x.Path, x.Traits.Audit)
+		}
+		delete(was, x.Path)
+	}
+	for i := range before {
+		if _, removed := was[before[i].Path]; removed {
+			note(before[i].Path, exportfs.AuditOff)
+		}
+	}
+}
+
+// AuditPayload returns the payload of an EntryAudit. event becomes State.AuditedEvent.
+func AuditPayload(event uint64, records []AuditRecord) []byte {
+	b := schema.AppendNumbers(nil, event)
+	for i := range records {
+		b = records[i].Append(b)
+	}
+	return b
+}
+
+func (tx *Tx) applyAudit(payload []byte) error {
+	d := xdr.NewDecoder(payload)
+	for tx.meta.State.AuditedEvent = d.Uint64(); d.Err() == nil && d.Remaining() > 0; {
+		var r AuditRecord
+		r.Decode(d)
+		tx.meta.Audit = append(tx.meta.Audit, r)
+	}
+	if d.Err() != nil {
+		return fmt.Errorf("%w: audit records: %w", schema.ErrBadEntry, d.Err())
+	}
+	return nil
+}
+
+// AuditPosition returns State.Audited and State.AuditedEvent. It never waits for the disk.
+func (v *Volume) AuditPosition() (seq, event uint64) {
+	_, st, _ := v.loadStatus()
+	return st.Audited, st.AuditedEvent
+}
+
+// AuditTrail returns up to limit of the records that this replica has applied and not yet dropped,
+// starting after the given number. It searches for their paths as Finder.Find does.
+func (v *Volume) AuditTrail(f *locate.Finder, after uint64, limit int, search func() bool) (records []locate.Audited, err error) {
+	meta, err := v.base.Store.SnapshotMeta()
+	if err != nil {
+		return nil, fmt.Errorf("volume %s: read audit records: %w", v.base.Name, err)
+	}
+	defer meta.Close()
+	var d xdr.Decoder
+	err = meta.Scan(schema.AuditKey(after+1), schema.AuditKey(^uint64(0)), func(key, value []byte) bool {
+		var r locate.Audited
+		d.Reset(value)
+		r.Decode(&d)
+		schema.ReadNumbers(key[len(key)-8:], &r.Seq)
+		records = append(records, r)
+		return d.Err() == nil && len(records) < limit
+	})
+	if err == nil && d.Err() != nil {
+		err = fmt.Errorf("%w: %w", content.ErrCorrupt, d.Err())
+	}
+	if err == nil {
+		err = f.Name(&v.base, meta, records, search)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("volume %s: read audit records: %w", v.base.Name, err)
+	}
+	return records, nil
+}
+
+// DropAuditTrail deletes this replica's records up to the given number.
+func (v *Volume) DropAuditTrail(last uint64) error {
+	var b store.Batch
+	b.DeleteRange(schema.AuditKey(0), schema.AuditKey(last+1))
+	if err := v.base.Store.Commit(&b); err != nil {
+		return fmt.Errorf("volume %s: drop audit records: %w", v.base.Name, err)
+	}
+	return nil
+}
