@@ -85,8 +85,8 @@ func (s *State) Place(r *Resource, o Observation) Placement {
 }
 
 // Home returns the data member that should lead a resource initially. That is the most preferred
-// member or, without a preference, a member chosen by resource ID so that leaders spread across the
-// nodes.
+// member or, without a preference, the members in turn for the resources that have the same ones,
+// so that leaders spread across the nodes.
 func (s *State) Home(r *Resource) uint64 {
 	members := r.DataMembers()
 	for _, name := range r.Prefer {
@@ -98,7 +98,13 @@ func (s *State) Home(r *Resource) uint64 {
 		return 0
 	}
 	slices.Sort(members)
-	return members[int(r.ID-1)%len(members)]
+	turn := int(r.ID - 1)
+	for i := range s.Volumes {
+		if v := &s.Volumes[i]; v.ID < r.ID && !slices.Equal(v.Members, r.Members) {
+			turn--
+		}
+	}
+	return members[turn%len(members)]
 }
 
 // rank returns a node's position in a resource's preferences; lower is better. Nodes that are not

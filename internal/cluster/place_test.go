@@ -71,6 +71,16 @@ func TestHome(t *testing.T) {
 	if led[1] != 2 || led[2] != 2 || led[3] != 2 {
 		t.Errorf("six volumes are led by %v", led)
 	}
+	nine := &State{}
+	clear(led)
+	for id := range uint32(9) {
+		first := uint64(id % 3 * 3)
+		nine.Volumes = append(nine.Volumes, Volume{ID: id + 1, Group: Group{Members: []uint64{first + 1, first + 2, first + 3}}})
+		led[nine.Home(nine.Volumes[id].Resource())]++
+	}
+	if len(led) != 9 {
+		t.Errorf("nine volumes on nine nodes are led by %v", led)
+	}
 	v := &Volume{ID: 1, Group: Group{Members: []uint64{1, 2, 1<<32 | 4}}, Spec: config.VolumeSpec{Prefer: []string{"c", "b"}}}
 	if home := s.Home(v.Resource()); home != 2 {
 		t.Errorf("the volume that prefers b, and c which has no copy, begins at %d", home)
