@@ -60,8 +60,10 @@ type AuditRecord struct {
 	Principal string `json:"principal,omitempty"`
 	// Path is a path in the volume at the time of the record. It starts with "inode N" if a name in
 	// it could not be found. To is the new path in a rename or a link.
-	Path   string `json:"path,omitempty"`
-	To     string `json:"to,omitempty"`
+	Path string `json:"path,omitempty"`
+	To   string `json:"to,omitempty"`
+	// Inode is the number of the file in the volume, if it is known.
+	Inode  uint64 `json:"inode,omitempty"`
 	Detail string `json:"detail,omitempty"`
 	// FirstMissing, if set in a gap, means that the records from there to Seq are missing. They are
 	// from the time between Since and Time.

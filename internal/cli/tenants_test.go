@@ -230,11 +230,11 @@ func TestLockedSnapshots(t *testing.T) {
 			attack("locked until", "snapshot", "delete", "v", "/data", "safe", "--yes=safe")
 			attack("locked until", "export", "remove", "v", "/data", "--delete-data", "--yes=/data")
 			attack("locked until", "volume", "delete", "v", "--yes=v")
-			attack("destroy its copies", "node", "add")
 			attack("destroy its copies", "node", "remove", f.Other(f.Leader()).Name, "--force")
 			attack("destroy its copies", "volume", "set", "v", "--copies", "1")
 		}
 		attacks()
+		attack("destroy its copies", "node", "add")
 		attack("cannot be shortened", "snapshot", "lock", "v", "/data", "safe", "--until", "1h")
 		a(ExitOK, "node", "add")
 		a(ExitOK, "snapshot", "rollback", "v", "/data", "older", "--yes=older")

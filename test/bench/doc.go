@@ -10,8 +10,9 @@
 // one to three server machines. Package test/lab/slow applies the delays and counts the flushes,
 // without the servers' knowledge.
 //
-// There are three separate benchmarks: Storage of Holdfast's large files, scrubs and rebuilds,
-// Failover of how long a client waits when a node is lost, and Aging of workloads that never rest.
+// There are five separate benchmarks: Storage of Holdfast's large files, scrubs and rebuilds,
+// Failover of how long a client waits when a node is lost, Aging of workloads that never rest,
+// Scaling of more volumes and nodes, and Neighbor of rate limits.
 package bench
 
 import (

@@ -41,6 +41,7 @@ var servers = []server{
 	{name: "holdfast", machines: 3, binary: "holdfast", start: startHoldfast(""), peers: holdfastPeers},
 	{name: "holdfast-delegations", machines: 3, binary: "holdfast", start: startHoldfast("--delegations read"), peers: holdfastPeers, skips: workload.writes},
 	{name: "holdfast-memory", machines: 3, binary: "holdfast", start: startHoldfast("--durability memory"), peers: holdfastPeers},
+	{name: "holdfast-audit", machines: 3, binary: "holdfast", start: withAudit(startHoldfast("")), peers: []string{"holdfast"}},
 	{name: "holdfast-tls", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withTLS(startHoldfast("")), peers: []string{"holdfast"}},
 	{name: "holdfast-krb5p", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withKerberos(startHoldfast("")), peers: []string{"holdfast"}},
 	{name: "knfsd", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("sync")},
@@ -159,6 +160,15 @@ until holdfast status -o json 2>/dev/null | grep -q "\"$name\""; do kill -0 $!; 
 // holdfast runs a script in which `holdfast` administers the machine's node.
 func (t *turn) holdfast(ctx context.Context, m *lab.Machine, script string) (string, error) {
 	return m.Shell(ctx, fmt.Sprintf("name=%s binary=%s; holdfast() { $binary --data /mnt/data/node \"$@\"; }\n%s", m.Name, filepath.Join(t.lab.Dir, "holdfast"), script))
+}
+
+func withAudit(start starter) starter {
+	return func(ctx context.Context, t *turn) (export string, err error) {
+		if export, err = start(ctx, t); err == nil {
+			_, err = t.holdfast(ctx, t.machines[0], "holdfast export set main /data --audit opens")
+		}
+		return export, err
+	}
 }
 
 // startHoldfast creates a volume with three replicas, and with the given flags.

@@ -2,12 +2,7 @@
 
 package lab
 
-import (
-	"regexp"
-	"testing"
-
-	"holdfast/test/lab/work"
-)
+import "testing"
 
 // TestQuota checks what a user of a Linux client sees of quotas, before and after a failover: the
 // output of df and quota, and the errors at the limits.
@@ -20,17 +15,7 @@ func TestQuota(t *testing.T) {
 	command(t, c.Nodes[0], "quota", "set", clusterVolume, "/home", "--user", "default", "--size", "4MiB", "--files", "100")
 	command(t, c.Nodes[0], "quota", "set", clusterVolume, "/home", "--user", "4001", "--size", "none")
 	command(t, c.Nodes[0], "quota", "set", clusterVolume, "/home", "--group", "4000", "--size", "8MiB")
-	sh := func(script, want string) {
-		t.Helper()
-		const as = `as() { id=$1; shift; setpriv --reuid $id --regid $id --groups $id "$@" 2>&1 || true; }; `
-		var out string
-		if err := guests[0].Run(t.Context(), "shell", work.ShellArgs{Script: as + script}, &out); err != nil {
-			t.Fatal(err)
-		}
-		if !regexp.MustCompile(`(?s)` + want).MatchString(out) {
-			t.Errorf("%s: the output does not match %q:\n%s", script, want, out)
-		}
-	}
+	sh := guestShell(t, guests[0])
 	for i, version := range []string{"3", "4.2", "3"} {
 		if i == 2 {
 			if _, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill); err != nil {

@@ -158,7 +158,7 @@ func gapOf(first, last uint64, since, until time.Time) api.AuditRecord {
 func describe(r *locate.Audited) api.AuditRecord {
 	line := api.AuditRecord{
 		Time: time.Unix(0, r.Time).UTC(), Seq: r.Seq, Op: r.Op, Result: "ok", Export: r.Export,
-		User: r.User, Principal: lossless(r.Principal), Path: lossless(r.Path), To: lossless(r.NewPath), Detail: r.Detail,
+		User: r.User, Principal: lossless(r.Principal), Path: lossless(r.Path), To: lossless(r.NewPath), Inode: uint64(r.Ino.Real()), Detail: r.Detail,
 	}
 	if r.Ino.IsVirtual() || r.At.Dir.IsVirtual() {
 		line.Detail = strings.TrimPrefix(r.Detail+", in a snapshot", ", ")

@@ -53,6 +53,8 @@ func run(ctx context.Context) error {
 	flag.IntVar(&storage.Overwrites, "overwrites", 1_000_000, "number of random writes for -storage")
 	failover := flag.Bool("failover", false, "instead, measure how long a client waits when a node is lost")
 	aging := flag.Int("aging", 0, "instead, measure the CPU time of workloads that run for this many `minutes` without a pause")
+	scaling := flag.Bool("scaling", false, "instead, measure the total rate of up to nine volumes on up to nine nodes")
+	neighbor := flag.Bool("neighbor", false, "instead, measure the latency of one export while another is busy, with and without a limit")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q; -help lists the flags", flag.Arg(0))
@@ -62,6 +64,12 @@ func run(ctx context.Context) error {
 	}
 	if *failover {
 		return bench.Failover(ctx, o, os.Stdout)
+	}
+	if *scaling {
+		return bench.Scaling(ctx, o, os.Stdout)
+	}
+	if *neighbor {
+		return bench.Neighbor(ctx, o, os.Stdout)
 	}
 	if *aging > 0 {
 		return bench.Aging(ctx, o, *aging, os.Stdout)

@@ -58,8 +58,8 @@ type StreamArgs struct {
 
 // StreamResult is the result of the task "stream".
 type StreamResult struct {
-	Counts  []int         // as in StreamArgs
-	Longest time.Duration // of any operation
+	Counts       []int         // as in StreamArgs
+	Longest, P99 time.Duration // of all operations
 }
 
 // streamer is one worker.
@@ -120,7 +120,7 @@ var openFlags = map[StreamKind]int{
 }
 
 func stream(ctx context.Context, a StreamArgs, _ func(any)) (StreamResult, error) {
-	counts, longest := make([]int, len(a.Dirs)), make([]time.Duration, len(a.Dirs))
+	counts, took := make([]int, len(a.Dirs)), make([][]time.Duration, len(a.Dirs))
 	end := time.Now().Add(a.Duration)
 	err := eachStreamer(a, func(s *streamer) error {
 		var f *os.File
@@ -154,7 +154,7 @@ func stream(ctx context.Context, a StreamArgs, _ func(any)) (StreamResult, error
 			default:
 				_, err = f.WriteAt(s.data, offset)
 			}
-			longest[s.worker] = max(longest[s.worker], time.Since(began))
+			took[s.worker] = append(took[s.worker], time.Since(began))
 			err = errors.Join(err, ctx.Err())
 		}
 		if f != nil {
@@ -162,7 +162,9 @@ func stream(ctx context.Context, a StreamArgs, _ func(any)) (StreamResult, error
 		}
 		return err
 	})
-	return StreamResult{counts, slices.Max(longest)}, err
+	all := slices.Concat(append(took, []time.Duration{0})...)
+	slices.Sort(all)
+	return StreamResult{counts, all[len(all)-1], all[len(all)*99/100]}, err
 }
 
 // collect lists a directory, and removes its files if it is full.
