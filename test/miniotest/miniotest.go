@@ -25,6 +25,8 @@ const (
 // Server is a MinIO process.
 type Server struct {
 	Endpoint string
+	// Client has all rights, like Credentials.
+	Client *minio.Client
 
 	t                     testing.TB
 	program, address, dir string
@@ -69,6 +71,7 @@ func (s *Server) Restart() {
 	if err != nil {
 		s.t.Fatal(err)
 	}
+	s.Client = c
 	for begin := time.Now(); ; time.Sleep(100 * time.Millisecond) {
 		err := c.MakeBucket(s.t.Context(), Bucket, minio.MakeBucketOptions{})
 		if err == nil || minio.ToErrorResponse(err).Code == minio.BucketAlreadyOwnedByYou {
@@ -86,5 +89,16 @@ func (s *Server) Stop() {
 		_ = s.cmd.Process.Kill() // it may have exited
 		_ = s.cmd.Wait()
 		s.cmd = nil
+	}
+}
+
+// MakeLockedBucket creates a bucket that locks each new object for a day.
+func (s *Server) MakeLockedBucket(name string, mode minio.RetentionMode) {
+	err := s.Client.MakeBucket(s.t.Context(), name, minio.MakeBucketOptions{ObjectLocking: true})
+	if err == nil {
+		err = s.Client.SetObjectLockConfig(s.t.Context(), name, &mode, new(uint(1)), new(minio.Days))
+	}
+	if err != nil {
+		s.t.Fatal(err)
 	}
 }

@@ -104,7 +104,7 @@ func (b *s3) explain(verb, name string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+	if code := minio.ToErrorResponse(err).Code; code == minio.NoSuchKey || code == minio.NoSuchVersion {
 		err = fs.ErrNotExist
 	}
 	return fmt.Errorf("%s s3://%s/%s%s at %s: %w", verb, b.bucket, b.prefix, name, b.client.EndpointURL().Host, err)
@@ -118,9 +118,13 @@ func (b *s3) Put(ctx context.Context, name string, data []byte) error {
 }
 
 func (b *s3) Get(ctx context.Context, name string, off, n int64) ([]byte, error) {
+	return b.get(ctx, name, "", off, n)
+}
+
+func (b *s3) get(ctx context.Context, name, version string, off, n int64) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	var o minio.GetObjectOptions
+	o := minio.GetObjectOptions{VersionID: version}
 	if n > 0 {
 		if err := o.SetRange(off, off+n-1); err != nil {
 			return nil, err
