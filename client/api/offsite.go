@@ -51,6 +51,8 @@ type BackupStatus struct {
 	Location string `json:"location"`
 	// Damaged means that Error is damage in the repository.
 	Damaged bool `json:"damaged,omitempty"`
+	// LockedUntil is the time up to which the job has locked the newest backup.
+	LockedUntil time.Time `json:"locked_until,omitzero"`
 	JobState
 }
 
@@ -78,6 +80,8 @@ type Backup struct {
 	// AsIs means that it was made from a copy that may have been out of date. It has all data that
 	// was acknowledged before Time.
 	AsIs bool `json:"as_is,omitempty"`
+	// LockedUntil is the time up to which its job has locked all its objects.
+	LockedUntil time.Time `json:"locked_until,omitzero"`
 }
 
 // CopyBackupRequest asks a node for a backup of its copy.

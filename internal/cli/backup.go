@@ -123,6 +123,7 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 	}
 	f := cmd.Flags()
 	settings.register(o, cmd)
+	f.Lookup("as-of").Hidden = true // it is for the commands that read
 	f.BoolVar(&takeOver, "take-over", false, "continue the repository of another job, volume or cluster")
 	f.BoolVar(&force, "force", false, "do not try out the repository; with --take-over, accept an empty volume")
 	f.BoolVarP(&yes, "yes", "y", false, "confirm that a lower --keep or a take-over deletes backups")
@@ -210,6 +211,7 @@ Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherw
 		},
 	}
 	location.register(o, cmd)
+	cmd.Flags().Lookup("as-of").Hidden = true // it is for the commands that read
 	cmd.Flags().BoolVar(&full, "full", false, "send everything again, for example because an earlier backup is damaged")
 	cmd.Flags().BoolVar(&q.AsIs, "as-is", false, "back up this node's copy, even though it may be out of date")
 	cmd.Flags().StringVar(&q.Kept, "kept", "", "back up the replaced copy that this node keeps in `directory`")
@@ -320,6 +322,9 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 				}
 				if b.AsIs {
 					b.Name += " (data as of " + timeText(b.Time) + ")"
+				}
+				if !b.LockedUntil.IsZero() {
+					b.Name += " (locked until " + timeText(b.LockedUntil) + ")"
 				}
 				return []any{api.Printable(b.Name), b.Files, humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes)}
 			})

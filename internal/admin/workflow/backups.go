@@ -29,7 +29,7 @@ func (w Volumes) checkBackups(ctx context.Context, state *cluster.State, q *api.
 	}
 	for i := range q.Spec.Backups {
 		job := &q.Spec.Backups[i]
-		unchanged := was != nil && was.Spec.Backup(job.Name) != nil && was.Spec.Backup(job.Name).Repository == job.Repository
+		unchanged := was != nil && was.Spec.Backup(job.Name) != nil && was.Spec.Backup(job.Name).Repository == job.Repository && was.Spec.Backup(job.Name).Lock == job.Lock
 		takeOver := job.Name == q.TakeOver
 		if !takeOver && (unchanged || q.Force) {
 			continue

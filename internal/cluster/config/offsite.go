@@ -31,6 +31,9 @@ type Backup struct {
 	// Keep is how many backups to keep: the last ones, and the newest of so many days, weeks and
 	// months that have one.
 	Keep Retention `json:"keep,omitzero" default:"last=3,daily=7,weekly=4" flow:"true" flag:"keep rules"`
+	// Lock is how long after each backup S3 Object Lock protects all backups that the job keeps.
+	// The bucket must have a default retention.
+	Lock Duration `json:"lock,omitzero" min:"1h" max:"87600h" zero:"that the job extends no locks" flag:"lock" warn:"removal: the locks of the backups will run out"`
 }
 
 // Repository is a place for backups. Readers and the witness see the configuration, so it only
@@ -49,6 +52,9 @@ type Repository struct {
 	// KeyFile is a file in /etc/holdfast/secrets with at least 32 random characters, with which
 	// the backups are encrypted. It cannot be added or changed later.
 	KeyFile string `json:"key_file,omitempty" flag:"key-file file"`
+	// AsOf is a past time, such as 2026-03-01T12:00:00Z, as of which to read a bucket with
+	// versioning. A job cannot have it.
+	AsOf string `json:"as_of,omitempty" flag:"as-of time"`
 }
 
 // Retention keeps the Last newest backups, and the newest one of each of so many days, weeks and
@@ -120,6 +126,13 @@ func (b *Backup) Offset() time.Duration {
 // AgeLimit returns MaxAge, or its default.
 func (b *Backup) AgeLimit() time.Duration { return cmp.Or(time.Duration(b.MaxAge), 2*b.Interval()) }
 
+// LockUntil returns the end of the locks after a backup. It moves in steps of a quarter of Lock,
+// because each step takes a request for every object.
+func (b *Backup) LockUntil(backup time.Time) time.Time {
+	step := (time.Duration(b.Lock) / 4).Truncate(time.Second)
+	return backup.Add(time.Duration(b.Lock) + step).Truncate(step).UTC()
+}
+
 // Retention returns Keep, or its default.
 func (b *Backup) Retention() Retention {
 	return cmp.Or(b.Keep, Default[Backup]().Keep)
@@ -173,6 +186,12 @@ func (d *decoder) offsite(v *VolumeSpec, key string, locations map[string]string
 			d.repository(&b.Repository, at)
 			unique(d, locations, at+".location", strings.TrimSpace(strings.TrimSuffix(b.Repository.Location, "/")+" "+b.Repository.Endpoint), "the location")
 		}
+		if b.Repository.AsOf != "" {
+			d.failAt(key+".repository.as_of", "a job cannot write to the past; use --as-of with `holdfast backup list`, `verify` or `restore`")
+		}
+		if b.Lock != 0 && (!b.Repository.IsS3() || time.Duration(b.Lock) <= b.Interval()) {
+			d.failAt(key+".lock", "a lock needs a location in S3, and must be longer than the interval, %v", Duration(b.Interval()))
+		}
 		listed := map[string]string{}
 		for j, path := range b.Exports {
 			exported(fmt.Sprintf("%s.exports[%d]", key, j), path, listed)
@@ -200,8 +219,11 @@ func (d *decoder) repository(r *Repository, key string) {
 		d.failAt(key+".location", "write s3://BUCKET/PREFIX, or the absolute path of a directory, without spaces")
 	case path.Clean(r.Location) == "/tmp", path.Clean(r.Location) == "/var/tmp":
 		d.failAt(key+".location", "the service has its own %s, which is deleted when it stops; use another directory", r.Location)
-	case !r.IsS3() && r.Endpoint+r.Region+r.CredentialsFile != "":
-		d.failAt(key, "endpoint, region and credentials_file apply only to a location in S3")
+	case !r.IsS3() && r.Endpoint+r.Region+r.CredentialsFile+r.AsOf != "":
+		d.failAt(key, "endpoint, region, credentials_file and as_of apply only to a location in S3")
+	}
+	if _, err := time.Parse(time.RFC3339, r.AsOf); r.AsOf != "" && err != nil {
+		d.failAt(key+".as_of", "write a time with its zone, such as 2026-03-01T12:00:00Z")
 	}
 	if u, err := url.Parse(r.Endpoint); r.Endpoint != "" && (err != nil || !isWord(r.Endpoint) || u.Host == "" ||
 		u.Scheme != "https" && u.Scheme != "http" || strings.TrimSuffix(r.Endpoint, "/") != u.Scheme+"://"+u.Host) {

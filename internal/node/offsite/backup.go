@@ -38,6 +38,8 @@ type backupJob struct {
 	known bool
 	// damage is the repository's Session.Damage.
 	damage error
+	// lockedUntil is the newest backup's LockedUntil. job.mu guards it.
+	lockedUntil time.Time
 	// found is damage that a reader has found, and that the repository does not record yet.
 	found atomic.Pointer[finding]
 }
@@ -64,6 +66,9 @@ func Locate(r *config.Repository, secret func(name string) ([]byte, error)) (b b
 
 // locate is Locate for a writer on this node. See Config.Admit.
 func (h *Host) locate(r *config.Repository, admit func(dir string, bytes int) error) (bucket.Bucket, []byte, error) {
+	if r.AsOf != "" {
+		return nil, nil, conflict("a backup cannot be written to the past: omit --as-of")
+	}
 	place, key, err := Locate(r, h.secret)
 	if dir, ok := place.(bucket.Dir); ok && admit != nil {
 		place = admittedDir{dir, admit}
@@ -177,17 +182,36 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 			return newest, err
 		}
 	} else if _, unfinished := s.Pending(); unfinished == nil && !s.NeedsPruning() {
-		return newest, b.settle(s, b.keepOnly(ctx, newest.ID))
+		return newest, b.settle(ctx, s, place, b.keepOnly(ctx, newest.ID))
 	}
 	b.say("deleting expired backups")
 	if err = b.keepOnly(ctx, newest.ID); err == nil {
 		err = s.Prune(ctx, b.retained(s.Backups()))
 	}
-	return newest, b.settle(s, err)
+	return newest, b.settle(ctx, s, place, err)
 }
 
-// settle ends a run that has left nothing to do unless err is set, and returns its outcome.
-func (b *backupJob) settle(s *repository.Session, err error) error {
+// lock extends the locks of the backups, if the job has any.
+func (b *backupJob) lock(ctx context.Context, s *repository.Session, place bucket.Bucket) error {
+	if b.spec.Lock == 0 {
+		return nil
+	}
+	b.say("locking the backups")
+	lock, err := bucket.Locker(ctx, place)
+	if err == nil {
+		err = s.Lock(ctx, b.spec.LockUntil(b.noteNewest(s).Time), lock)
+	}
+	if err == nil {
+		b.noteNewest(s)
+	}
+	return err
+}
+
+// settle ends a run that has left only the locks to do unless err is set, and returns its outcome.
+func (b *backupJob) settle(ctx context.Context, s *repository.Session, place bucket.Bucket, err error) error {
+	if err == nil {
+		err = b.lock(ctx, s, place)
+	}
 	if b.known, b.damage = err == nil, s.Damage(); b.damage != nil {
 		b.damage = fmt.Errorf("%w; the next backup will be a full one, and none expires until then", b.damage)
 	}
@@ -216,7 +240,7 @@ func (b *backupJob) noteNewest(s *repository.Session) (newest repository.Backup)
 	if all := s.Backups(); len(all) > 0 {
 		newest = all[len(all)-1]
 	}
-	b.update(func() { b.newest = newest.Time })
+	b.update(func() { b.newest, b.lockedUntil = newest.Time, newest.LockedUntil })
 	return newest
 }
 
@@ -502,7 +526,7 @@ func (js *Jobs) Backup(ctx context.Context, q api.BackupRequest, say func(string
 }
 
 func describe(b repository.Backup) api.Backup {
-	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes, Omitted: b.Omitted, Damaged: b.Damaged, AsIs: b.AsIs}
+	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes, Omitted: b.Omitted, Damaged: b.Damaged, AsIs: b.AsIs, LockedUntil: b.LockedUntil}
 }
 
 // read calls f with an open repository, whose backups this node does not delete meanwhile. f passes
@@ -543,7 +567,7 @@ func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx con
 			js.mu.Lock()
 			defer js.mu.Unlock()
 			for _, job := range js.backups {
-				if job.spec.Repository.Location == where.Location && r.CheckOwner(job.owner()) == nil {
+				if job.spec.Repository.Location == where.Location && where.AsOf == "" && r.CheckOwner(job.owner()) == nil {
 					job.found.Store(&what)
 					job.wakeUp()
 				}
@@ -555,6 +579,9 @@ func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx con
 // Open opens a repository for reading. See Locate.
 func Open(ctx context.Context, where *config.Repository, secret func(name string) ([]byte, error)) (*repository.Repository, error) {
 	b, key, err := Locate(where, secret)
+	if at, parseErr := time.Parse(time.RFC3339, where.AsOf); err == nil && parseErr == nil {
+		b, err = bucket.AsOf(ctx, b, at)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/storage/bucket"
 	"holdfast/internal/volume/repository"
 )
 
@@ -36,6 +37,9 @@ func (h *Host) Check(ctx context.Context, s *cluster.State, q *api.RepositoryChe
 		return err
 	}
 	b, key, err := Locate(&q.Job.Repository, h.secret)
+	if err == nil && q.First && q.Job.Lock != 0 {
+		_, err = bucket.Locker(ctx, b)
+	}
 	if err != nil {
 		return err
 	}

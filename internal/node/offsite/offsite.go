@@ -215,7 +215,7 @@ func (js *Jobs) Status() (backups []api.BackupStatus, mirrors []api.MirrorStatus
 	for _, name := range slices.Sorted(maps.Keys(js.backups)) {
 		b := js.backups[name]
 		s := api.BackupStatus{Name: name, Location: b.spec.Repository.Location, JobState: b.state(b.spec.AgeLimit())}
-		b.update(func() { s.Damaged = errors.Is(b.err, repository.ErrDamaged) })
+		b.update(func() { s.Damaged, s.LockedUntil = errors.Is(b.err, repository.ErrDamaged), b.lockedUntil })
 		backups = append(backups, s)
 	}
 	for _, export := range slices.Sorted(maps.Keys(js.mirrors)) {

@@ -287,6 +287,8 @@ type Backup struct {
 	// AsIs means that it was made from a copy that may have been out of date. Time is then the time
 	// up to which that copy was complete.
 	AsIs bool `json:"as_is,omitempty"`
+	// LockedUntil is set by Session.Lock.
+	LockedUntil time.Time `json:"locked_until,omitzero"`
 }
 
 // Source describes the volume of a backup, so that a restored volume can take its place.

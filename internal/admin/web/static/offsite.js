@@ -17,7 +17,7 @@ export function Offsite({ volume: v }) {
   const backups = [
     ["Job", (b) => b.name],
     ["Repository", (b) => html`<${Name} text=${b.location} />`],
-    ["Newest backup", newest],
+    ["Newest backup", (b) => newest(b) + (b.locked_until ? `, locked until ${time(b.locked_until)}` : "")],
     ["State", (b) => html`<${State} job=${b} />`],
   ];
   const mirrors = [
