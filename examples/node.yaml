@@ -2,6 +2,8 @@
 data: /var/lib/holdfast            # the data directory; preferably on a dedicated disk
 # More disks, by name. A volume chooses one with `disk`.
 # disks: {fast: /srv/nvme, bulk: /srv/hdd}
+# Directories on storage that encrypts without dm-crypt, such as an encrypted cloud disk.
+# encrypted: [/var/lib/holdfast]
 listen: ":7420"                    # for other nodes and remote holdfast commands
 health: 127.0.0.1:7421             # plain HTTP for load balancers and monitoring; off by default
 metrics: 127.0.0.1:7422            # /metrics for Prometheus, unauthenticated; "none" turns it off

@@ -156,6 +156,8 @@ type DiskStatus struct {
 	Path       string `json:"path"`
 	FreeBytes  uint64 `json:"free_bytes"`
 	TotalBytes uint64 `json:"total_bytes"` // 0 if unknown
+	// Encrypted is yes, no or unknown, or declared if only the node's configuration says so.
+	Encrypted string `json:"encrypted,omitempty"`
 	// Failed is set if the disk is out of use until the node restarts.
 	Failed bool `json:"failed,omitempty"`
 }
@@ -322,6 +324,8 @@ type ReplicaStatus struct {
 	// A Learner is catching up and has no vote yet. A Witness votes but stores no data.
 	Learner bool `json:"learner,omitempty"`
 	Witness bool `json:"witness,omitempty"`
+	// Encrypted is DiskStatus.Encrypted of the replica's disk, as its node last reported it.
+	Encrypted string `json:"encrypted,omitempty"`
 	// FullCopy is set while the replica is receiving a copy of the volume. SentBytes have been sent
 	// so far, at Rate bytes per second.
 	FullCopy  bool    `json:"full_copy,omitempty"`

@@ -268,6 +268,9 @@ func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus 
 		}
 		witness := s.Node(m) != nil && s.Node(m).Role == cluster.RoleWitness
 		vs.Replicas = append(vs.Replicas, api.ReplicaStatus{Node: name, ID: m, Role: role, Match: 1201, Active: true, InSync: !witness, Witness: witness})
+		if !witness {
+			vs.Replicas[len(vs.Replicas)-1].Encrypted = config.EncryptedYes
+		}
 	}
 	return vs
 }

@@ -31,6 +31,9 @@ Each volume is in one of these states:
   at risk   the next failure stops the volume, or loses the newest data because only one disk has it
   down      no node is serving the volume
 
+ENCRYPTED says whether the disks of the copies are encrypted: yes, no, unknown, or declared in the
+node's configuration file.
+
 Exit code:
   0  all is well
   1  no node responded
@@ -147,9 +150,9 @@ func printStatus(o *options, s api.Status) error {
 	}
 	if len(s.Volumes) > 0 {
 		fmt.Fprintln(o.out)
-		t := newTable("VOLUME", "STATE", "LED BY", "ADDRESS", "COPIES", "USED", "CLIENTS")
+		t := newTable("VOLUME", "STATE", "LED BY", "ADDRESS", "COPIES", "USED", "CLIENTS", "ENCRYPTED")
 		for _, v := range s.Volumes {
-			t.row(v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v, s.Quorum.Pair), usedText(v), clientsText(v))
+			t.row(v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v, s.Quorum.Pair), usedText(v), clientsText(v), encryptedText(&v))
 		}
 		if err := t.print(o.out, p); err != nil {
 			return err
@@ -365,6 +368,20 @@ func usedText(v api.VolumeStatus) string {
 	return humanize.IBytes(v.UsedBytes) + " of " + humanize.IBytes(v.SizeBytes)
 }
 
+// encryptedText says whether the disks of the copies are encrypted, in one word if all are alike.
+func encryptedText(v *api.VolumeStatus) string {
+	var words, each []string
+	for _, r := range v.Replicas {
+		if r.Encrypted != "" {
+			words, each = append(words, r.Encrypted), append(each, r.Node+" "+r.Encrypted)
+		}
+	}
+	if words = slices.Compact(words); len(words) > 1 {
+		return strings.Join(each, ", ")
+	}
+	return cmp.Or(optionalArg(words, 0), "-")
+}
+
 func clientsText(v api.VolumeStatus) string {
 	if v.Leader == "" {
 		return "-"
@@ -392,7 +409,7 @@ func printDisks(o *options, s api.Status) error {
 	if !slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return len(n.Disks) > 1 }) {
 		return nil
 	}
-	t := newTable("NODE", "DISK", "STATE", "FREE", "SIZE", "DIRECTORY", "VOLUMES")
+	t := newTable("NODE", "DISK", "STATE", "FREE", "SIZE", "ENCRYPTED", "DIRECTORY", "VOLUMES")
 	for _, n := range s.Nodes {
 		for _, d := range n.Disks {
 			var volumes []string
@@ -405,7 +422,7 @@ func printDisks(o *options, s api.Status) error {
 			if d.Failed {
 				state, free, size = cell{"FAILED", bad}, "-", "-"
 			}
-			t.row(n.Name, cmp.Or(d.Name, "(default)"), state, free, size, d.Path, strings.Join(volumes, " "))
+			t.row(n.Name, cmp.Or(d.Name, "(default)"), state, free, size, cmp.Or(d.Encrypted, "-"), d.Path, strings.Join(volumes, " "))
 		}
 	}
 	fmt.Fprintln(o.out)

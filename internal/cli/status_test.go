@@ -14,3 +14,10 @@ func TestCopiesOfPair(t *testing.T) {
 		}
 	}
 }
+
+func TestEncryptedText(t *testing.T) {
+	v := api.VolumeStatus{Replicas: []api.ReplicaStatus{{Node: "a", Encrypted: "yes"}, {Node: "b", Encrypted: "no"}, {Node: "w", Witness: true}}}
+	if got := encryptedText(&v); got != "a yes, b no" {
+		t.Errorf("got %q", got)
+	}
+}

@@ -22,9 +22,11 @@ import (
 	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cli/knfsd"
+	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
 	"holdfast/internal/failover/grouprunner"
+	"holdfast/internal/node/atrest"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -279,6 +281,14 @@ func (s *switchover) checkFiles(v *config.VolumeSpec) time.Duration {
 	} else if v.Disk != "" {
 		if a.files.Data = s.o.machine.localDisks(s.cmd.Context())[v.Disk]; a.files.Data == "" {
 			return problem("this node has no working disk named " + v.Disk + ": add it to `disks` in " + config.DefaultLocalPath + ", and restart the node")
+		}
+	}
+	if v.Encryption == config.EncryptionRequired && v.Group == "" {
+		// The cluster would refuse the volume only while its clients are waiting.
+		for _, dir := range []string{a.files.Data, s.o.dataDir()} {
+			if is := atrest.Find("", dir, s.o.local().DeclaresEncrypted(dir)).Encrypted(); fileExists(dir) && !config.IsEncrypted(is) {
+				return problem("the volume requires encryption, but " + cluster.Unencrypted(dir, is) + "; " + cluster.EncryptionRemedy)
+			}
 		}
 	}
 	if data, err := adopt.Resolve(a.files.Data); err == nil {

@@ -351,7 +351,7 @@ func printParts(o *options, v *api.Volume) error {
 	}
 	tables = append(tables, exports)
 	if s := v.Status; s != nil {
-		copies := newTable("COPY", "STATE", "LOG INDEX", "BEHIND")
+		copies := newTable("COPY", "STATE", "LOG INDEX", "BEHIND", "ENCRYPTED")
 		for _, r := range s.Replicas {
 			state := cell{replicaState(s, r), good}
 			if !r.Active {
@@ -359,7 +359,7 @@ func printParts(o *options, v *api.Volume) error {
 			} else if !r.InSync && !r.Witness {
 				state.style = warn
 			}
-			copies.row(r.Node, state, r.Match, r.Lag)
+			copies.row(r.Node, state, r.Match, r.Lag, cmp.Or(r.Encrypted, "-"))
 		}
 		clients := newTable("CLIENT", "ADDRESS", "SESSIONS", "OPENS", "LOCKS", "DELEGATIONS")
 		for _, c := range s.Clients {

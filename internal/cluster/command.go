@@ -108,6 +108,8 @@ type ReportNode struct {
 	Expires    time.Time `json:"expires,omitzero"`
 	// Disks lists the named disks that are working.
 	Disks *[]string `json:"disks,omitempty"`
+	// Encrypted replaces Node.Encrypted if Disks is set.
+	Encrypted map[string]string `json:"encrypted,omitempty"`
 }
 
 // SetNode changes a node's settings. A nil field leaves the setting unchanged.

@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 )
@@ -54,5 +56,48 @@ func TestOneAutomaticRebuildAWeek(t *testing.T) {
 	v := b.m.State().Volume("v")
 	if at := v.RecentRebuild(bad, v.Rebuilt[bad].Add(7*24*time.Hour)); !at.IsZero() {
 		t.Errorf("the rebuild of %v still counts after a week", at)
+	}
+}
+
+func TestEncryptedPlacement(t *testing.T) {
+	b := newBench(t)
+	second, third := b.join("b", RoleData), b.join("c", RoleData)
+	report := func(node uint64, data, fast string) {
+		encrypted := map[string]string{"": data, "fast": fast}
+		maps.DeleteFunc(encrypted, func(_, is string) bool { return is == "unknown" })
+		b.must(Command{ReportNode: &ReportNode{Number: node, Disks: &[]string{"fast"}, Encrypted: encrypted}})
+		b.settle()
+	}
+	check := func(setting, why string, want ...uint64) {
+		t.Helper()
+		s := b.m.State()
+		if got := s.Volume("v").Members; !slices.Equal(got, want) {
+			t.Errorf("members %v, want %v", got, want)
+		}
+		if u := append(s.UnmetSettings(s.Volume("v")), UnmetSetting{})[0]; u.Setting != setting || !strings.Contains(u.Why, why) {
+			t.Errorf("unmet: %+v, want %q because %q", u, setting, why)
+		}
+	}
+	v := spec("v", "10.0.0.50/24")
+	v.Disk, v.Encryption, v.Copies = "fast", "required", 2
+	report(1, "unknown", "unknown")
+	report(second, "no", "yes")
+	report(third, "yes", "unknown")
+	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: v}})
+	report(second, "declared", "yes")
+	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: v, Restored: "r", On: third, Handle: 9}})
+	b.must(Command{AddVolume: &AddVolume{Spec: v}})
+	check("the number of encrypted copies", "disk fast of node c is not known to be encrypted", second)
+
+	pinned := v
+	pinned.Nodes = []string{"b", "c"}
+	b.refused(CodeConflict, Command{SetVolume: &SetVolume{Spec: pinned}})
+	report(third, "yes", "yes")
+	check("", "", second, third)
+	report(second, "no", "yes")
+	check("encryption", "the data directory of node b is not encrypted", second, third)
+
+	for _, bad := range []map[string]string{{"": "\x1b"}, {"other": "yes"}} {
+		b.refused(CodeInvalid, Command{ReportNode: &ReportNode{Number: second, Disks: &[]string{}, Encrypted: bad}})
 	}
 }

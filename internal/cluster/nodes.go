@@ -129,7 +129,7 @@ func (c *change) reportNode(r *ReportNode) error {
 		n.Serial, n.Expires = r.Serial, r.Expires
 	}
 	if r.Disks != nil {
-		return c.setDisks(n, *r.Disks)
+		return c.setDisks(n, *r.Disks, r.Encrypted)
 	}
 	return nil
 }

@@ -142,9 +142,10 @@ func (s *State) mayHoldReplica(r *Resource, n *Node) bool {
 }
 
 // mayReceiveReplica reports whether a node may get a new replica of a resource. A member whose disk
-// is missing keeps its replica, because the disk may only need to be mounted.
+// is missing keeps its replica, because the disk may only need to be mounted. So does one whose
+// disk is not encrypted, because a wrong report must not cost a copy.
 func (s *State) mayReceiveReplica(r *Resource, n *Node) bool {
-	return s.mayHoldReplica(r, n) && n.HasDisk(r.Disk)
+	return s.mayHoldReplica(r, n) && n.HasDisk(r.Disk) && (!r.Encrypted || n.unencrypted(r.Disk) == "")
 }
 
 // bestReplicaNode returns the best node for an additional replica of a resource, or 0.

@@ -89,7 +89,7 @@ func TestCommandNeeds(t *testing.T) {
 // TestReportIsChecked checks that the only command that a witness may send is validated, because
 // its text reaches terminals.
 func TestReportIsChecked(t *testing.T) {
-	for report, valid := range map[ReportNode]bool{
+	for report, valid := range map[*ReportNode]bool{
 		{Peer: "[fd00::1]:7420", Release: "0.2.0 (devel)", Serial: "0a1b"}: true,
 		{Peer: "[fe80::1%eth0.7]:7420"}:                                    true,
 		{Peer: "nfs-1.example.com.:7420"}:                                  true,
@@ -101,7 +101,7 @@ func TestReportIsChecked(t *testing.T) {
 		{Release: "\x1b[2J"}:                                               false,
 		{Serial: strings.Repeat("0", 1000)}:                                false,
 	} {
-		if err := (&Command{ReportNode: &report}).Check(); (err == nil) != valid {
+		if err := (&Command{ReportNode: report}).Check(); (err == nil) != valid {
 			t.Errorf("%+v: %v", report, err)
 		}
 	}

@@ -122,6 +122,9 @@ type Node struct {
 	Lost bool `json:"lost,omitempty"`
 	// Disks lists the node's named disks that are working, as it last reported them.
 	Disks []string `json:"disks,omitempty"`
+	// Encrypted holds the config.Encrypted values that the node last reported, by the name of the
+	// disk, except for unknown.
+	Encrypted map[string]string `json:"encrypted,omitempty"`
 	// Fence is the device that powers off the node, if there is one.
 	Fence config.Fence `json:"fence,omitzero"`
 }

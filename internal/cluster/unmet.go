@@ -14,7 +14,7 @@ type UnmetSetting struct {
 // UnmetSetting lists the settings of a volume that are not in effect. It finds only the cases that
 // can be derived from the cluster state.
 func (s *State) UnmetSettings(v *Volume) []UnmetSetting {
-	all := append(s.unmetPlacement(v), s.unmetDisk(v)...)
+	all := slices.Concat(s.unmetPlacement(v), s.unmetDisk(v), s.unmetEncryption(v))
 	if path := v.Spec.KerberosExport(); path != "" && v.Keys.Keytab.Public == "" {
 		all = append(all, UnmetSetting{"Kerberos for export " + path, "the volume has no keytab; give it one with `holdfast volume keys set " + v.Spec.Name + " --keytab FILE`"})
 	}

@@ -48,11 +48,16 @@ func (c *change) createVolume(a *AddVolume) error {
 		if n := c.state.Node(a.On); n != nil && !n.HasDisk(v.Spec.Disk) {
 			return errNoDisk(&v, "node "+n.Name+" has no")
 		}
+		if err := CheckEncryption(&v.Spec, c.state.Node(a.On)); err != nil {
+			return err
+		}
 		v.Handle, v.Members = a.Handle, []uint64{a.On}
 	}
 	where := c.state.names(v.Members)
 	if v.OnGroup() {
 		v.Members, where = []uint64{}, "the storage of group "+v.Spec.Group
+	} else if err := CheckEncryption(&v.Spec, c.state.candidates(&v)...); len(v.Members) == 0 && err != nil {
+		return err
 	} else if len(v.Members) == 0 && v.Spec.Disk != "" {
 		return errNoDisk(&v, "no available node has a")
 	} else if len(v.Members) == 0 {

@@ -5,11 +5,13 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
@@ -84,13 +86,17 @@ func TestSlowRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, tt := range []struct {
-			operation, cause string
-			send             func() error
+			operation, cause, file string
+			send                   func() error
 		}{
-			{"READ", "disk read", func() error { _, _, err := f.Read(ctx, content, 0); return err }},
-			{"WRITE", "apply", func() error { return f.Write(ctx, content, 0) }},
+			{"READ", "disk read", `"/data/a\\nb"`, func() error { _, _, err := f.Read(ctx, content, 0); return err }},
+			{"WRITE", "apply", `"/data/a\\nb"`, func() error { return f.Write(ctx, content, 0) }},
+			{"WRITE", "apply", `"inode \d+"`, func() error { return f.Write(ctx, content, 0) }},
 		} {
-			line := regexp.MustCompile(`a request was slow.* waited="` + tt.cause + ` [^"]*" client=10[.0-9]+ user="uid 0" operation=` + tt.operation + ` file="/data/a\\nb"`)
+			if strings.Contains(tt.file, "inode") {
+				c.changeVolume(func(v *config.VolumeSpec) { v.Encryption = config.EncryptionRequired })
+			}
+			line := regexp.MustCompile(`a request was slow.* waited="` + tt.cause + ` [^"]*" client=10[.0-9]+ user="uid 0" operation=` + tt.operation + ` file=` + tt.file)
 			time.AfterFunc(1100*time.Millisecond, d.hang(n, tt.operation == "READ", tt.operation == "WRITE"))
 			if err := tt.send(); err != nil {
 				t.Fatal(err)

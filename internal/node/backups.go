@@ -191,7 +191,7 @@ func (b *backups) checkTakeOver(ctx context.Context, add *cluster.AddVolume, for
 		}
 	}
 	_, err := b.volumes.Create(ctx, api.VolumeRequest{Spec: add.Spec, Force: force, DryRun: true})
-	if err = cmp.Or(err, b.n.checkListeners(&cluster.Command{AddVolume: add})); err != nil {
+	if err = cmp.Or(err, cluster.CheckEncryption(&add.Spec, b.n.state().Node(add.On)), b.n.checkListeners(&cluster.Command{AddVolume: add})); err != nil {
 		return api.Errorf(http.StatusConflict, "%v. --file restores the volume with other settings", err)
 	}
 	return nil

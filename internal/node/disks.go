@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/node/atrest"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
@@ -40,6 +41,7 @@ type dataDisk struct {
 	name    string // empty for the data directory
 	dir     *datadir.Dir
 	space   capacity.Disk
+	storage atrest.Disk
 	mark    string // see datadir.Dir.Claim
 	failure atomic.Pointer[error]
 }
@@ -61,11 +63,11 @@ type disks struct {
 	onFailure func(*dataDisk)
 }
 
-func newDisk(name, path string, t Tuning, log *slog.Logger) *dataDisk {
+func newDisk(name, path string, local *config.Local, t Tuning, log *slog.Logger) *dataDisk {
 	if name != "" {
 		log = log.With("disk", name)
 	}
-	d := &dataDisk{name: name, dir: &datadir.Dir{Path: path, Log: log}}
+	d := &dataDisk{name: name, dir: &datadir.Dir{Path: path, Log: log}, storage: atrest.Find(t.Sys, path, local.DeclaresEncrypted(path))}
 	d.space.Data, d.space.Log, d.space.FS = path, log, t.Ballast
 	d.space.MeasureSpace, d.space.MeasureInodes = t.Space, t.Files
 	return d
@@ -80,7 +82,7 @@ func (ds *disks) open(local *config.Local, t Tuning, log *slog.Logger) (unlock f
 			log.Warn("a witness stores no data, so it does not use this disk", "disk", name)
 			continue
 		}
-		d := newDisk(name, local.Disks[name], t, log)
+		d := newDisk(name, local.Disks[name], local, t, log)
 		ds.all = append(ds.all, d)
 		unlock, err := ds.openOne(d)
 		if err != nil {
@@ -165,6 +167,17 @@ func (ds *disks) workingNames() []string {
 	return names
 }
 
+// encrypted returns the value for cluster.Node.Encrypted. A witness holds neither files nor keys.
+func (ds *disks) encrypted() map[string]string {
+	all := map[string]string{}
+	for _, d := range ds.working() {
+		if is := d.storage.Encrypted(); is != config.EncryptedUnknown && !replica.IsWitness(ds.id.Node) {
+			all[d.name] = is
+		}
+	}
+	return all
+}
+
 // holding returns the disk that holds an open member.
 func (ds *disks) holding(g group) *dataDisk {
 	if s, ok := g.(*volumeserver.Server); ok {
@@ -244,6 +257,7 @@ func (ds *disks) status() (all []api.DiskStatus) {
 		s := api.DiskStatus{Name: d.name, Path: d.dir.Path, Failed: d.failed() != nil}
 		if !s.Failed {
 			s.FreeBytes, s.TotalBytes, _ = d.space.Space() // zero stands for unknown
+			s.Encrypted = d.storage.Encrypted()
 		}
 		all = append(all, s)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"time"
 
@@ -84,9 +85,10 @@ func (h *housekeeper) once(ctx context.Context) error {
 	cert, disks := h.creds.Self(), h.disks.workingNames()
 	report := cluster.ReportNode{
 		Number: h.id.Node, Peer: h.id.PeerAddress, Release: h.release, MaxVersion: clusterversion.Newest,
-		Serial: cert.Serial, Expires: h.creds.Certificate().NotAfter, Disks: &disks,
+		Serial: cert.Serial, Expires: h.creds.Certificate().NotAfter, Disks: &disks, Encrypted: h.disks.encrypted(),
 	}
-	if self.Peer == report.Peer && self.Release == report.Release && self.MaxVersion == report.MaxVersion && self.Serial == report.Serial && slices.Equal(self.Disks, disks) {
+	if self.Peer == report.Peer && self.Release == report.Release && self.MaxVersion == report.MaxVersion && self.Serial == report.Serial && slices.Equal(self.Disks, disks) &&
+		maps.Equal(self.Encrypted, report.Encrypted) {
 		return nil
 	}
 	cmd := cluster.Command{ReportNode: &report}

@@ -131,6 +131,8 @@ type Tuning struct {
 	Files func(data string) (free, total uint64)
 	// Ballast is the file system through which the ballast is created.
 	Ballast vfs.FS
+	// Sys replaces /sys, where the node looks for dm-crypt.
+	Sys string
 	// Kill makes the node fail with the error that it receives.
 	Kill <-chan error
 	// Exit stands in for the end of a failed node's process. It must disconnect the node and set
@@ -175,7 +177,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	case err != nil:
 		return err
 	}
-	data := newDisk("", local.Data, t, log)
+	data := newDisk("", local.Data, local, t, log)
 	n.disks = &disks{id: n.id, data: data, all: []*dataDisk{data}}
 	unlock, err := data.dir.Lock()
 	if err != nil {
@@ -335,6 +337,7 @@ func (n *Node) assemble() {
 	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Timeline: n.cluster, Dependents: n.dependents, Clock: n.platform, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
 		Self: n.id.Node, Host: diskHost{volumeHost{n}, n.disks.data}, Changes: n.cluster.Changes, Server: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.disks.data) }, Data: n.disks.data.dir, NewEpoch: n.replicas.newEpoch,
+		Device:     n.groupDevice,
 		CacheBytes: int64(n.local.Cache), Log: n.log,
 	})
 	n.pair = paircontrol.New(paircontrol.Config{

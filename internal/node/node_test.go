@@ -29,7 +29,7 @@ func TestFreeSpace(t *testing.T) {
 	free := uint64(1 << 30)
 	var mu sync.Mutex
 	log := slog.New(slog.DiscardHandler)
-	d := newDisk("", dir, Tuning{}, log)
+	d := newDisk("", dir, new(config.Local), Tuning{}, log)
 	d.space.MeasureSpace = func(string) (uint64, uint64, error) { mu.Lock(); defer mu.Unlock(); return free, 2 << 30, nil }
 	if err := d.space.KeepBallast(); err != nil {
 		t.Fatal(err)

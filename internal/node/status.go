@@ -155,6 +155,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	vs.Faults = append(vs.Faults, n.dataLossFaults(&st)...)
 	if s, ok := g.(*volumeserver.Server); ok {
 		s.Describe(&vs, state, v, &st)
+		n.describeEncryption(&vs, state, v)
 		vs.ClientCount = len(vs.Clients)
 		if s.Corrupt() {
 			n.markCorrupt(&vs, v)
@@ -163,6 +164,23 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 		vs.Role = "witness"
 	}
 	return vs
+}
+
+// describeEncryption says for each replica whether its disk is encrypted. Only the node that has
+// mounted a group's storage can tell, so the cluster state knows nothing about that.
+func (n *Node) describeEncryption(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume) {
+	for i := range vs.Replicas {
+		r := &vs.Replicas[i]
+		if m := state.NodeNamed(r.Node); m != nil && !r.Witness && !v.OnGroup() {
+			r.Encrypted = m.DiskEncrypted(v.Spec.Disk)
+		} else if v.OnGroup() {
+			r.Encrypted = n.groupVolumes.Encrypted(v.Spec.Group)
+			if v.Spec.Encryption == config.EncryptionRequired && !config.IsEncrypted(r.Encrypted) {
+				why := cluster.Unencrypted("the storage of group "+v.Spec.Group, r.Encrypted) + "; " + cluster.EncryptionRemedy
+				vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Node: n.id.Name, Setting: "encryption", Detail: why})
+			}
+		}
+	}
 }
 
 // markCorrupt flags the damage to this node's replica as a case for an automatic rebuild.

@@ -133,6 +133,7 @@ func (n *Node) serve(ctx context.Context, r *run) error {
 	}
 	defer log.Close()
 	t := o.Tuning
+	t.Sys = n.Dir + "-sys" // the disks of the machine that runs the test must not matter
 	if o.Tmpfs == "" {
 		t.Ballast, t.Files = lightBallast{vfs.OS()}, func(string) (free, total uint64) { return 0, 0 }
 		if t.Space == nil {

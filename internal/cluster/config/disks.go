@@ -12,6 +12,25 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
+// EncryptionRequired is the value of VolumeSpec.Encryption that restricts placement.
+const EncryptionRequired = "required"
+
+// These values say whether a disk is encrypted.
+const (
+	EncryptedYes      = "yes"      // dm-crypt is between the file system and every disk
+	EncryptedDeclared = "declared" // it is listed in Local.Encrypted
+	EncryptedNo       = "no"       // a disk inside the machine is used without dm-crypt
+	EncryptedUnknown  = "unknown"
+)
+
+// IsEncrypted reports whether one of the Encrypted values satisfies EncryptionRequired.
+func IsEncrypted(is string) bool { return is == EncryptedYes || is == EncryptedDeclared }
+
+// DeclaresEncrypted reports whether Encrypted lists a directory.
+func (l *Local) DeclaresEncrypted(dir string) bool {
+	return slices.Contains(l.Encrypted, filepath.Clean(dir))
+}
+
 // stringMap decodes a mapping whose keys are chosen by the user.
 func (d *decoder) stringMap(n ast.Node, v reflect.Value, key string, f *field) {
 	var pairs []*ast.MappingValueNode

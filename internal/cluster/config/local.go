@@ -18,6 +18,9 @@ type Local struct {
 	Data string `json:"data" default:"/var/lib/holdfast" check:"path"`
 	// Disks are additional disks for volumes, as a mapping from name to directory.
 	Disks map[string]string `json:"disks,omitempty"`
+	// Encrypted are the directories that you declare to be encrypted by means that the node cannot
+	// see, as in a cloud: the data directory, those of disks, and those of groups' volumes.
+	Encrypted []string `json:"encrypted,omitempty" check:"directory"`
 	// Listen is the host and port for other nodes and remote commands. An empty host means all of
 	// the node's addresses.
 	Listen string `json:"listen" default:":7420"`

@@ -56,6 +56,9 @@ type VolumeSpec struct {
 	// Disk is the named disk that holds the volume on each node. The default is the data
 	// directory. It cannot be changed.
 	Disk string `json:"disk,omitempty" check:"name" flag:"disk name" warn:"change: the cluster refuses this change; back the volume up, and restore it on the other disk"`
+	// Encryption says whether a copy needs encrypted storage. With required, a node gets a new copy
+	// only if its data directory and the volume's disk are known to be encrypted.
+	Encryption string `json:"encryption,omitempty" default:"optional" enum:"optional,required" flag:"encryption need"`
 	// Adopt is a directory whose files `holdfast switch` turns into the volume. Clients find them
 	// at the same path. It has no effect once the volume exists.
 	Adopt string `json:"adopt,omitempty" check:"directory" diff:"-"`

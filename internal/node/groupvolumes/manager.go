@@ -26,6 +26,8 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/atrest"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
@@ -40,6 +42,8 @@ type Config struct {
 	// Server returns the server configuration for a volume. The disk-related fields are overridden.
 	Server func(v *cluster.Volume) *volumeserver.Config
 	Data   *datadir.Dir // this node's data directory
+	// Device finds the storage of a group's directory.
+	Device func(group, dir string) atrest.Disk
 	// NewEpoch returns a new epoch for a volume whose state may be missing changes that clients
 	// have seen.
 	NewEpoch   func(takeOver bool) volume.Epoch
@@ -149,6 +153,16 @@ func (k *Manager) Server(volume uint32) (*volumeserver.Server, error) {
 		}
 	}
 	return nil, nil
+}
+
+// Encrypted returns the config.Encrypted value of the storage that a group last had on this node.
+func (k *Manager) Encrypted(group string) string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if s := k.storages[group]; s != nil && s.device.Load() != nil {
+		return s.device.Load().Encrypted()
+	}
+	return config.EncryptedUnknown
 }
 
 // Use calls f with the directory of a group's volumes. The storage stays open until f returns, so f

@@ -25,6 +25,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/link/linktest"
+	"holdfast/internal/node/atrest"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"
@@ -104,7 +105,7 @@ func newSite(t *testing.T, version uint32) *site {
 				Node:   volumeserver.Node{Number: node}, Platform: platform.OS, Log: log, Network: network, Neighbors: monitor.NewNeighbors(platform.OS, s.Run, log),
 				Metrics: metrics.NewClients(volumeserver.OperationName), SegmentBytes: 4 << 20,
 			}
-		}})
+		}, Device: func(_, _ string) atrest.Disk { return atrest.Disk{} }})
 		t.Cleanup(s.nodes[node].Wait)
 	}
 	return s

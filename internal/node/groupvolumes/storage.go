@@ -15,6 +15,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/atrest"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
@@ -33,6 +34,7 @@ type storage struct {
 	log    *slog.Logger
 	dir    datadir.Dir
 	disk   capacity.Disk
+	device atomic.Pointer[atrest.Disk] // set before any volume is opened
 	caches *volumeserver.Caches
 	ticks  replica.Ticks
 	users  *wait.Users
@@ -146,6 +148,7 @@ func (s *storage) run() {
 		return
 	}
 	defer unlock()
+	s.device.Store(new(s.cfg.Device(s.group, s.dir.Path)))
 	s.caches = volumeserver.NewCaches(s.cfg.CacheBytes)
 	s.work.Go(s.leaveAtEnd)
 	s.work.Go(s.probeDisk)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/activity"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/replica"
 )
@@ -95,7 +96,9 @@ func (q *requests) logSlow(r *request, load activity.Request, answered bool) {
 		"client", load.Client.Unmap().String(), "user", load.User.String(), "operation", OperationName(r.began.protocol, r.began.operation),
 	}
 	q.host.Run(func(ctx context.Context) {
-		if load.File != 0 {
+		if load.File != 0 && q.spec.Load().Encryption == config.EncryptionRequired {
+			attrs = append(attrs, "file", activity.FileName(load.File, nil)) // the log is on another disk
+		} else if load.File != 0 {
 			attrs = append(attrs, "file", activity.FileName(load.File, q.namer.FilePaths(ctx, []uint64{load.File})))
 		}
 		q.log.Warn(message, attrs...)

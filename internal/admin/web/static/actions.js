@@ -263,13 +263,14 @@ const ExportFields = ({ field }) => html`
 export function CreateVolume() {
   const { status } = useContext(Cluster);
   const dataNodes = status.nodes.filter((n) => n.role === "data").length;
-  const [f, field] = useFields({ name: "", address: "", copies: String(Math.min(dataNodes, 3)), size: "", durability: "disk", ...newExport });
+  const [f, field] = useFields({ name: "", address: "", copies: String(Math.min(dataNodes, 3)), size: "", durability: "disk", encryption: "optional", ...newExport });
   const [name, address, size] = [f.name.trim(), f.address.trim(), f.size.trim()];
   const durability = f.durability === "disk" ? undefined : f.durability;
+  const encryption = f.encryption === "optional" ? undefined : f.encryption;
   const fixed = /^([\d.]+|\[.*\]):\d+$/.test(address);
   async function run() {
     const where = fixed ? { address: { kind: "listen" }, listen: address } : { address: { kind: "ip", ip: address } };
-    const spec = { name, copies: Number(f.copies), size: size || undefined, durability, exports: [exportSpec(f)], ...where };
+    const spec = { name, copies: Number(f.copies), size: size || undefined, durability, encryption, exports: [exportSpec(f)], ...where };
     const change = await call("POST", "/v1/volumes", { spec });
     const volume = await call("GET", url`/v1/volumes/${name}?wait`).catch((error) => {
       throw new Error(`volume ${name} was created, but is not known to be served: ${error.message}`);
@@ -278,7 +279,8 @@ export function CreateVolume() {
   }
   const line = command(
     "volume", "create", name || "NAME", fixed ? "--listen" : "--address", address || "IP/LENGTH", "--copies", f.copies,
-    size && ["--size", size], durability && ["--durability", durability], "--export", f.path.trim() || "PATH", exportFlags(f),
+    size && ["--size", size], durability && ["--durability", durability], encryption && ["--encryption", encryption],
+    "--export", f.path.trim() || "PATH", exportFlags(f),
   );
   return html`
     <${Dialog} title="Create a volume" confirm="Create" line=${line} run=${run}>
@@ -292,6 +294,8 @@ export function CreateVolume() {
         hint="An unused address in the clients' network, such as 10.0.0.50/24, which moves with the volume. For a trial on one machine, use 127.0.0.1:20490." />
       <${Field} label="Durability" options=${["disk", "memory"].map((d) => [d, d])} ...${field("durability")}
         hint="Memory is faster, but the last moments of acknowledged writes can be lost if most copies lose power at once." />
+      <${Field} label="Encryption" options=${["optional", "required"].map((e) => [e, e])} ...${field("encryption")}
+        hint="With required, only nodes whose disks are known to be encrypted get a copy." />
       <${ExportFields} field=${field} />
     <//>
   `;

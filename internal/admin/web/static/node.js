@@ -10,6 +10,7 @@ import { Alerts } from "./verdict.js";
 const diskColumns = [
   ["Disk", (d) => d.name ?? "(default)"],
   ["Directory", (d) => d.path],
+  ["Encrypted", (d) => d.encrypted],
   [
     "Space",
     (d) =>

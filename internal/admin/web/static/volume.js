@@ -83,6 +83,7 @@ function Copies({ volume: v }) {
   const columns = [
     ["Node", (n) => html`<${Link} kind="nodes" name=${n.name} />`],
     ["State", (n) => html`<${Chip} part=${replicaOn(v, n)} /> ${progressOf(on(v.replicas, n))}`, "half"],
+    ["Encrypted", (n) => on(v.replicas, n)?.encrypted],
     ["Scrub", (n) => scrubOf(v, on(v.scrubs, n)), "half"],
   ];
   return html`

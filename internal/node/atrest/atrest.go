@@ -1,0 +1,85 @@
+// Package atrest finds out whether a directory is encrypted at rest. Holdfast has no cipher of its
+// own for disks: dm-crypt or the storage does the work.
+//
+// It reads only sysfs, which needs no privileges and never waits for the disk. sysfs does not name
+// a device's cipher, so the null cipher passes for encryption.
+package atrest
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/cluster/config"
+)
+
+var (
+	// cryptsetup also starts the UUIDs of dm-verity and dm-integrity with CRYPT-.
+	cryptUUID = regexp.MustCompile(`^CRYPT-(LUKS[12]|PLAIN)-`)
+	// localBus matches the path of a disk inside the machine, unless its model is virtual.
+	localBus     = regexp.MustCompile(`/(ata\d+|nvme|usb\d+|end_device-[\d:]+)/`)
+	virtualModel = regexp.MustCompile(`(?i)qemu|vbox|vmware|virtual|amazon|google|nvme_card|msft|microsoft|cloud`)
+)
+
+// Disk is the storage of a directory.
+type Disk struct {
+	device   string // its directory in sysfs
+	declared bool
+}
+
+// Find returns the storage of a directory. sys is where sysfs is mounted, or "" for /sys. declared
+// means that the administrator vouches for it.
+func Find(sys, dir string, declared bool) Disk {
+	d := Disk{declared: declared}
+	if st := new(unix.Stat_t); unix.Stat(dir, st) == nil {
+		d.device = fmt.Sprintf("%s/dev/block/%d:%d", cmp.Or(sys, "/sys"), unix.Major(st.Dev), unix.Minor(st.Dev))
+	}
+	return d
+}
+
+// Encrypted returns one of the config.Encrypted values. The result can change while the disk is
+// mounted, as when LVM moves it.
+func (d Disk) Encrypted() string {
+	found := config.EncryptedUnknown
+	if d.device != "" {
+		found = examine(d.device)
+	}
+	if d.declared && found != config.EncryptedYes {
+		return config.EncryptedDeclared
+	}
+	return found
+}
+
+// examine follows a block device down to dm-crypt or to the disks.
+func examine(device string) string {
+	device, err := filepath.EvalSymlinks(device)
+	if err != nil { // Btrfs, ZFS and overlays have device numbers of their own
+		return config.EncryptedUnknown
+	}
+	read := func(name string) []byte {
+		text, _ := os.ReadFile(filepath.Join(device, name)) // each kind of device has only some files
+		return text
+	}
+	if cryptUUID.Match(read("dm/uuid")) {
+		return config.EncryptedYes
+	} else if len(read("partition")) > 0 {
+		return examine(filepath.Dir(device))
+	}
+	var below []string
+	slaves, _ := os.ReadDir(filepath.Join(device, "slaves"))
+	for _, s := range slaves {
+		below = append(below, examine(filepath.Join(device, "slaves", s.Name())))
+	}
+	switch {
+	case slices.Contains(below, config.EncryptedNo), len(below) == 0 && localBus.MatchString(device) && !virtualModel.Match(read("device/model")):
+		return config.EncryptedNo
+	case len(below) == 0, slices.Contains(below, config.EncryptedUnknown): // a host or a SAN may encrypt it
+		return config.EncryptedUnknown
+	}
+	return config.EncryptedYes
+}
