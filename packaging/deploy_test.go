@@ -199,7 +199,7 @@ func TestCloudInit(t *testing.T) {
 	s.debian.write("/root/holdfast.deb", deb)
 	s.debian.write("/var/lib/cloud/seed/nocloud/user-data", []byte(strings.NewReplacer(
 		"https://example.com/holdfast_1.0.0_amd64.deb#SHA256", fmt.Sprintf("file:///root/holdfast.deb#%x", sha256.Sum256(deb)),
-		"FORM='", "FORM='"+slowTiming+" ", "DISK=''", "DISK=/dev/ubdb", "  SECRET\n", "  "+hex.EncodeToString(seed.Bytes(t, 32))+"\n",
+		"FORM='", "FORM='"+slowTiming+" ", "DISK=''", "DISK=/dev/ubdb", "ENCRYPTED=no", "ENCRYPTED=yes", "  SECRET\n", "  "+hex.EncodeToString(seed.Bytes(t, 32))+"\n",
 	).Replace(s.read("../deploy/cloud-init/node.yaml"))))
 	s.debian.write("/var/lib/cloud/seed/nocloud/meta-data", []byte("instance-id: test\n"))
 	s.debian.write("/etc/cloud/cloud.cfg.d/99-test.cfg", []byte(
@@ -210,6 +210,7 @@ func TestCloudInit(t *testing.T) {
 		s.await(name, done)
 	}
 	first := s.healthy("a", "b", "c").NodeNamed("a").ID
+	s.await("a", "holdfast status | grep '^main .* declared$'")
 
 	s.await("b", "holdfast volume set main --size 1GiB")
 	s.boot("a")

@@ -13,6 +13,8 @@ write_files:
       SECRET_COMMAND='cat /etc/holdfast/secret'
       # A disk for /var/lib/holdfast, or empty. It is formatted only if it is blank.
       DISK=''
+      # yes declares that the cloud encrypts the data disk, which a node cannot see.
+      ENCRYPTED=no
       # yes starts holdfast-groups.service, which failover groups and cloud addresses need.
       RUN_GROUPS=no
 
@@ -84,6 +86,8 @@ write_files:
         mount "$DISK" $data
       fi
       install -d -o holdfast -g holdfast -m 750 $data
+      [ "${ENCRYPTED:-}" != yes ] || grep -q '^encrypted:' /etc/holdfast/holdfast.yaml ||
+        echo 'encrypted: [/var/lib/holdfast]' >>/etc/holdfast/holdfast.yaml
       secret=$(sh -c "$SECRET_COMMAND")
       printf %s "$secret" | holdfast node form --secret-file - $FORM "$@"
       if grep -q '"role": "data"' $data/identity/node.json; then

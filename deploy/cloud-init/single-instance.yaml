@@ -8,6 +8,8 @@ write_files:
       PACKAGES='s3://BUCKET/holdfast_1.0.0_amd64.deb#SHA256 s3://BUCKET/holdfast-aws_1.0.0_amd64.deb#SHA256'
       # The arguments of `holdfast-aws boot`.
       BOOT='--volume-tag Name=nfs --format --client 10.0.0.0/16:rw --route 172.16.0.1'
+      # yes declares that the cloud encrypts the data disk, which a node cannot see.
+      ENCRYPTED=no
 
   - path: /usr/local/sbin/holdfast-install
     permissions: "0755"
@@ -45,6 +47,8 @@ write_files:
       set -euf
       . /etc/holdfast/setup.env
       /usr/local/sbin/holdfast-install
+      [ "${ENCRYPTED:-}" != yes ] || grep -q '^encrypted:' /etc/holdfast/holdfast.yaml ||
+        echo 'encrypted: [/var/lib/holdfast]' >>/etc/holdfast/holdfast.yaml
       # After a failure, holdfast-aws.service keeps trying and reports to Auto Scaling.
       holdfast-aws boot $BOOT || systemctl is-enabled --quiet holdfast-aws
       touch /etc/holdfast/setup.done

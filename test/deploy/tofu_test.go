@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -51,8 +52,11 @@ func startMoto(t *testing.T) string {
 	}
 }
 
-// startProxy works around a gap in moto: unlike EC2, it does not report the security groups that
-// RunInstances gave to the primary interface as the instance's own.
+var rootDisk = regexp.MustCompile(`(&[\w.]*BlockDeviceMapping\.1\.Ebs\.)Encrypted=`)
+
+// startProxy works around two gaps in moto: unlike EC2, it does not report the security groups that
+// RunInstances gave to the primary interface as the instance's own, and it does not take the size
+// of a root disk from the image.
 func startProxy(t *testing.T, moto string) string {
 	srv := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
 		r.Out.URL.Scheme, r.Out.URL.Host = "http", moto
@@ -63,6 +67,7 @@ func startProxy(t *testing.T, moto string) string {
 		if bytes.HasPrefix(body, []byte("Action=RunInstances&")) {
 			body = bytes.ReplaceAll(body, []byte("&NetworkInterface.1.SecurityGroupId."), []byte("&SecurityGroupId."))
 		}
+		body = rootDisk.ReplaceAll(body, []byte("${1}VolumeSize=8$0"))
 		r.Out.Body, r.Out.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	}})
 	t.Cleanup(srv.Close)
@@ -102,6 +107,9 @@ type resource struct {
 		Zone      string `json:"availability_zone"`
 		Policy    string
 		Value     string
+		Encrypted bool
+		Root      []struct{ Encrypted bool } `json:"root_block_device"`
+		Mappings  json.RawMessage            `json:"block_device_mappings"`
 		Metadata  []struct {
 			Tokens string `json:"http_tokens"`
 		} `json:"metadata_options"`
@@ -224,8 +232,19 @@ func checkResource(t *testing.T, r resource) {
 			t.Errorf("the policy is too wide: %s", v.Policy)
 		}
 		return
+	case "aws_ebs_volume":
+		if !v.Encrypted {
+			t.Error("the disk is not encrypted")
+		}
+		return
 	case "aws_launch_template":
+		if !bytes.Contains(v.Mappings, []byte(`"encrypted":"true"`)) {
+			t.Errorf("the root disk is not encrypted: %s", v.Mappings)
+		}
 	case "aws_instance":
+		if len(v.Root) != 1 || !v.Root[0].Encrypted {
+			t.Errorf("the root disk is not encrypted: %+v", v.Root)
+		}
 		listed := false
 		machines := checkNode(t, v.UserData)
 		for _, m := range machines {
@@ -238,6 +257,9 @@ func checkResource(t *testing.T, r resource) {
 		return
 	}
 	checkSchema(t, v.UserData)
+	if got := setting(t, files(t, v.UserData), "ENCRYPTED"); got != "yes" {
+		t.Errorf("ENCRYPTED is %q", got)
+	}
 	if len(v.UserData) > maxUserDataBytes || len(v.Metadata) != 1 || v.Metadata[0].Tokens != "required" {
 		t.Errorf("%d bytes of user data, and the metadata options %+v", len(v.UserData), v.Metadata)
 	}

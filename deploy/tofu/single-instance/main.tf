@@ -11,6 +11,15 @@ data "aws_partition" "current" {}
 data "aws_region" "current" {}
 data "aws_caller_identity" "current" {}
 
+data "aws_ami" "this" {
+  include_deprecated = true
+
+  filter {
+    name   = "image-id"
+    values = [var.ami]
+  }
+}
+
 data "aws_subnet" "home" {
   id = var.subnet_ids[0]
 }
@@ -34,7 +43,7 @@ module "machine" {
   client_cidrs = var.client_cidrs
   packages     = var.packages
   cloud_init   = "single-instance.yaml"
-  settings     = { BOOT = join(" ", local.boot) }
+  settings     = { BOOT = join(" ", local.boot), ENCRYPTED = anytrue(aws_ebs_volume.data[*].encrypted) ? "yes" : "no" }
 }
 
 resource "aws_ebs_volume" "data" {
@@ -59,6 +68,15 @@ resource "aws_launch_template" "this" {
   key_name               = var.key_name
   vpc_security_group_ids = concat([module.machine.security_group_id], var.security_group_ids)
   user_data              = base64encode(module.machine.user_data)
+
+  # The root disk holds the log and /etc/holdfast.
+  block_device_mappings {
+    device_name = data.aws_ami.this.root_device_name
+
+    ebs {
+      encrypted = true
+    }
+  }
 
   iam_instance_profile {
     name = module.machine.instance_profile

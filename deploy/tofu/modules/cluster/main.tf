@@ -75,6 +75,7 @@ module "machine" {
     FORM           = "--cluster ${var.name} --name ${each.key} ${join(" ", local.list)}"
     SECRET_COMMAND = "aws ssm get-parameter --region ${data.aws_region.current.region} --name ${aws_ssm_parameter.secret.name} --with-decryption --query Parameter.Value --output text"
     DISK           = "/dev/disk/by-id/nvme-Amazon_Elastic_Block_Store_${replace(aws_ebs_volume.this[each.key].id, "-", "")}"
+    ENCRYPTED      = aws_ebs_volume.this[each.key].encrypted ? "yes" : "no"
     RUN_GROUPS     = "yes"
   }
   files = { "/etc/holdfast/secret" = "", "/etc/holdfast/first-cluster.yaml" = local.cluster_file }
@@ -152,6 +153,11 @@ resource "aws_instance" "this" {
   user_data              = module.machine[each.key].user_data
   tags                   = { Name = "${var.name}-${each.key}" }
 
+  # It holds the log and /etc/holdfast.
+  root_block_device {
+    encrypted = true
+  }
+
   metadata_options {
     http_endpoint               = "enabled"
     http_tokens                 = "required"
@@ -160,7 +166,7 @@ resource "aws_instance" "this" {
 
   # A change would stop all nodes at once. Replace them one at a time with -replace instead.
   lifecycle {
-    ignore_changes = [ami, instance_type, key_name, private_ip, subnet_id, user_data]
+    ignore_changes = [ami, instance_type, key_name, private_ip, root_block_device, subnet_id, user_data]
   }
 }
 
