@@ -115,6 +115,13 @@ func TestUnit(t *testing.T) {
 func newGuest(t *testing.T, modules ...string) *chroot {
 	t.Helper()
 	debian := newChroot(t)
+	install(t, debian, modules...)
+	return debian
+}
+
+// install adds the package and kernel modules to a Debian system.
+func install(t *testing.T, debian *chroot, modules ...string) {
+	t.Helper()
 	for _, tool := range []string{"linux.uml", "mke2fs"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Fatalf("no %s here: apt-get install user-mode-linux e2fsprogs", tool)
@@ -123,7 +130,6 @@ func newGuest(t *testing.T, modules ...string) *chroot {
 	copyModules(t, debian, append(modules, "tun", "veth")...)
 	debian.write("/root/holdfast.deb", buildPackage(t, "1.0.0").deb)
 	debian.run("dpkg", "--install", "/root/holdfast.deb")
-	return debian
 }
 
 // findings boots a guest that runs the script and compares the results with want.
@@ -132,8 +138,12 @@ func findings(t *testing.T, debian *chroot, script string, want map[string]strin
 	debian.program("/root/check", script)
 	debian.write("/etc/systemd/system/check.service", []byte(guestService))
 	debian.run("systemctl", "enable", "check")
+	compareFindings(t, boot(t, rootImage(t, debian)), want)
+}
 
-	console := boot(t, debian)
+// compareFindings compares the results on a guest's console with want.
+func compareFindings(t *testing.T, console string, want map[string]string) {
+	t.Helper()
 	got := make(map[string]string)
 	for line := range strings.Lines(console) {
 		if finding, ok := strings.CutPrefix(strings.TrimSpace(line), "check "); ok {
@@ -151,16 +161,23 @@ func findings(t *testing.T, debian *chroot, script string, want map[string]strin
 	}
 }
 
-// boot runs a guest on a copy of the chroot until it powers off, and returns its console output.
-func boot(t *testing.T, c *chroot) string {
+// rootImage returns a disk with a copy of the chroot.
+func rootImage(t *testing.T, c *chroot) string {
 	t.Helper()
 	image := filepath.Join(t.TempDir(), "root.img")
 	if out, err := exec.Command("mke2fs", "-q", "-t", "ext4", "-d", c.root, image, "1536M").CombinedOutput(); err != nil {
 		t.Fatalf("make the guest's disk: %v\n%s", err, out)
 	}
+	return image
+}
+
+// boot runs a guest until it powers off, and returns its console output.
+func boot(t *testing.T, image string, options ...string) string {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "linux.uml", "ubd0="+image, "root=/dev/ubda", "rw", "mem=512M", "con=null", "con0=null,fd:1", "quiet", "systemd.show_status=0")
+	cmd.Args = append(cmd.Args, options...)
 	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
 	var out strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &out
