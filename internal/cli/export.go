@@ -332,8 +332,10 @@ func autofsMap(parts []config.TreePart) string {
 		}
 		b.WriteString(escape(key))
 		for _, p := range parts[:n] {
-			if n > 1 {
-				b.WriteString(" \\\n\t" + escape(cmp.Or(p.Path[len(key):], "/")))
+			if offset := cmp.Or(p.Path[len(key):], "/"); n > 1 && special.MatchString(offset) {
+				fmt.Fprintf(&b, " \\\n\t%q", offset) // autofs fails on an escaped space there
+			} else if n > 1 {
+				b.WriteString(" \\\n\t" + offset)
 			}
 			fmt.Fprintf(&b, " -fstype=nfs,%s %s", strings.Join(p.Options, ","), escape(p.Source))
 		}

@@ -316,11 +316,11 @@ func TestReferrals(t *testing.T) {
 
 		want := strings.ReplaceAll(`/org/data \
 	/ -fstype=nfs,vers=3 NET.100:/data \
-	/old\ files -fstype=nfs,vers=3 nas.example.com:/vol/a
+	"/old files" -fstype=nfs,vers=3 nas.example.com:/vol/a
 /org/home \
 	/ -fstype=nfs,vers=3 NET.101:/users \
 	/back/data -fstype=nfs,vers=3 NET.100:/data \
-	/back/data/old\ files -fstype=nfs,vers=3 nas.example.com:/vol/a
+	"/back/data/old files" -fstype=nfs,vers=3 nas.example.com:/vol/a
 `, "NET", f.Network)
 		if got := a(ExitOK, "export", "map", "v", "/org"); got != want {
 			t.Errorf("the map is\n%s\nwant\n%s", got, want)

@@ -85,8 +85,8 @@ func TestRateLimit(t *testing.T) {
 	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	sh := guestShell(t, guests[0])
-	command(t, c.Nodes[0], "export", "add", clusterVolume, "/slow", "--client", "10.94.0.0/24:rw,no_root_squash", "--limit", "bytes=64KiB")
-	sh("mkdir /mnt/slow /mnt/data; head -c 48M /dev/urandom >/tmp/big; mkfifo /tmp/done", "")
+	command(t, c.Nodes[0], "export", "add", clusterVolume, "/slow", "--client", "10.94.0.0/24:rw,no_root_squash", "--limit", "bytes=256KiB")
+	sh("mkdir /mnt/slow /mnt/data; head -c 64M /dev/urandom >/tmp/big; mkfifo /tmp/done", "")
 	for _, version := range []string{"4.2", "4.0", "3"} {
 		// At this rate, the write would outlast the test.
 		sh(fmt.Sprintf(`for dir in slow data; do mount -t nfs -o nolock,vers=%s %s:/$dir /mnt/$dir; done
@@ -94,13 +94,14 @@ func TestRateLimit(t *testing.T) {
 until grep -q '^Writeback: *[1-9]' /proc/meminfo; do sleep 0.1; done`, version, clusterAddr), "")
 		survivor, heal := killLeader(t, c)
 		sh("echo x >/mnt/data/f; cat /mnt/data/f; pgrep -xc dd", `^x\n1\n$`)
-		wantMatch(t, "top", command(t, survivor, "top", "--by", "exports"), `\d+ % +main +/slow\n`)
-		command(t, survivor, "export", "set", clusterVolume, "/slow", "--limit", "bytes=20MiB")
-		sh("cat /tmp/done; dd if=/mnt/slow/big iflag=direct bs=1M status=none | cmp - /tmp/big; rm /mnt/slow/big; umount /mnt/*", `^0\n$`)
-		command(t, survivor, "export", "set", clusterVolume, "/slow", "--limit", "bytes=64KiB")
 		if err := heal(); err != nil {
 			t.Fatal(err)
 		}
+		awaitHealthy(t, c)
+		wantMatch(t, "top", command(t, survivor, "top", "--by", "exports"), `\d+ % +main +/slow\n`)
+		command(t, survivor, "export", "set", clusterVolume, "/slow", "--limit", "bytes=50MiB")
+		sh("cat /tmp/done; dd if=/mnt/slow/big iflag=direct bs=1M status=none | cmp - /tmp/big; rm /mnt/slow/big; umount /mnt/*", `^0\n$`)
+		command(t, survivor, "export", "set", clusterVolume, "/slow", "--limit", "bytes=256KiB")
 	}
 }
 

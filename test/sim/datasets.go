@@ -59,8 +59,10 @@ type administrator struct {
 	batches map[string][][]transfer.Change
 	results map[string]listing
 	// based holds the ID of the export's snapshot that each clone is equal to, if any.
-	based    map[string]string
-	targets  map[string]string // by transfer
+	based   map[string]string
+	targets map[string]string // by transfer
+	// locks holds the end of the lock of each locked snapshot of the export. Its clock is serial.
+	locks    map[string]int64
 	cleaning bool
 }
 
@@ -68,7 +70,7 @@ type administrator struct {
 func (w *World) drawAdministrator() {
 	a := &administrator{
 		w: w, rng: w.stream("administrator"), snapshots: map[string]map[string]listing{}, clones: map[string]listing{}, takenAt: map[string]uint64{},
-		batches: map[string][][]transfer.Change{}, results: map[string]listing{}, based: map[string]string{}, targets: map[string]string{},
+		batches: map[string][][]transfer.Change{}, results: map[string]listing{}, based: map[string]string{}, targets: map[string]string{}, locks: map[string]int64{},
 	}
 	switch m := w.cfg.Mutation; {
 	case m == ForgetVersions, m == SkipReclaim, m == MiscountUsage, w.administered && w.rack == nil && a.rng.chance(administerChance):
@@ -146,7 +148,14 @@ func (a *administrator) applied(entry, reply []byte) {
 		}
 		note(p, c.CreateSnapshot.Name, l)
 		a.takenAt[c.CreateSnapshot.Name] = a.w.oracle.reference.Applied()
+	case c.LockSnapshot != nil:
+		a.locks[c.LockSnapshot.Name] = c.LockSnapshot.Until
+	case c.Unlock != nil:
+		maps.DeleteFunc(a.locks, func(_ string, until int64) bool { return until <= c.Unlock.Now })
 	case c.DeleteSnapshot != nil:
+		if a.locks[c.DeleteSnapshot.Name] != 0 {
+			a.w.fail("the locked snapshot %s was deleted", c.DeleteSnapshot.Name)
+		}
 		delete(a.snapshots[c.DeleteSnapshot.Path], c.DeleteSnapshot.Name)
 	case c.Clone != nil:
 		a.clones[c.Clone.To] = a.snapshots[c.Clone.Path][c.Clone.Name]
@@ -246,6 +255,11 @@ func (a *administrator) next(d *dataset.Info, datasets int) (volume.EntryKind, [
 	switch k, t := a.rng.IntN(100), d.Transfer; {
 	case isClone && (a.cleaning || k < 3):
 		c.Destroy = &dataset.Destroy{Path: d.Path}
+	case len(a.locks) > 0 && (a.cleaning || k == 98):
+		a.serial++
+		c.Unlock = &dataset.Unlock{Paths: []string{exportPath}, Now: int64(a.serial)}
+	case !a.cleaning && !isClone && some != "" && k == 97:
+		c.LockSnapshot = &dataset.LockSnapshot{Path: d.Path, Name: some, Until: int64(a.serial + 2)}
 	case a.cleaning:
 		c.DeleteSnapshot = &dataset.DeleteSnapshot{Path: d.Path, Name: some}
 	case t != nil && t.Kind == volume.TransferReceive && !t.Finishing && k >= 6:

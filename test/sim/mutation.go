@@ -134,6 +134,8 @@ const (
 	SkipGrace
 	// ForgetOldHandles leaves the handles of the predecessor out of the index.
 	ForgetOldHandles
+	// ForgetAudit does not store the records of the audit log.
+	ForgetAudit
 	mutations
 )
 
@@ -144,7 +146,7 @@ func (m Mutation) String() string {
 		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens",
 		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl",
 		"lose-closes", "forget-close-replies", "close-doubtful", "drop-granted-offers", "disown-offers",
-		"skip-grace", "forget-old-handles"}
+		"skip-grace", "forget-old-handles", "forget-audit"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -217,6 +219,8 @@ func (m Mutation) loses(op store.Op) bool {
 		return len(op.Key) > 2 && prefix == 'p' && op.Key[1] == 4 && op.Key[2] == locks.ProtocolKeys+5
 	case ForgetOldHandles:
 		return prefix == 'H' && op.Key[3] != '/' // the setup needs the root
+	case ForgetAudit:
+		return prefix == 'x' && op.Key[1] == '#'
 	case SkipReclaim:
 		return prefix == 'w'
 	case MiscountUsage:
@@ -286,7 +290,7 @@ func (m Mutation) faults() *Faults {
 		f.Interval, f.RetainBytes, f.AtLeader, f.Long = 250*time.Millisecond, 4<<10, 0.01, 0.4
 		f.Weights[faultCrash], f.Weights[faultTransfer], f.BreakSnapshots = 4, 1, 0.1
 		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
-	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL, SkipGrace, ForgetOldHandles:
+	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL, SkipGrace, ForgetOldHandles, ForgetAudit:
 		f.Interval = time.Second // they need no faults
 	case FreeUnsettled, DenyUnsettled, TrustPredecessor, CloseDoubtful:
 		f.Interval, f.AtLeader = 150*time.Millisecond, 1

@@ -175,6 +175,8 @@ type serverProcess struct {
 	changeTo    []uint64
 	view        reach.View // its view of the client network
 	diskShare   diskShare
+	// audit has the last applied entry, and the number of the last record of the audit log then.
+	audit struct{ index, seq uint64 }
 }
 
 func (n *node) dir() string { return fmt.Sprintf("/volume%d", n.w.number) }

@@ -15,6 +15,8 @@ type oracle struct {
 	w *World
 	// truth maps each index to the entry and reply that some replica applied there.
 	truth map[uint64][2]uint64
+	// records has the last record of the audit log for each index with any.
+	records map[uint64]string
 	// acked is the highest index whose reply has left a server.
 	acked   uint64
 	highest uint64
@@ -43,7 +45,7 @@ type oracle struct {
 }
 
 func (o *oracle) init(w *World) {
-	*o = oracle{w: w, appends: map[uint64]bool{}, truth: map[uint64][2]uint64{}, leaders: map[uint64]uint64{}, histories: map[string][]*record{}, holders: map[string]*holder{}, claimed: map[string]map[*process]int64{}, deserted: map[string]bool{}}
+	*o = oracle{w: w, records: map[uint64]string{}, appends: map[uint64]bool{}, truth: map[uint64][2]uint64{}, leaders: map[uint64]uint64{}, histories: map[string][]*record{}, holders: map[string]*holder{}, claimed: map[string]map[*process]int64{}, deserted: map[string]bool{}}
 	o.notes = newNotes(w)
 }
 
@@ -64,6 +66,7 @@ func (o *oracle) leads(node, term uint64) {
 
 // applied checks an entry and its reply against those of the other replicas.
 func (o *oracle) applied(l *serverProcess, index uint64, entry, reply []byte) {
+	o.audited(l, index)
 	got := [2]uint64{digest(entry), digest(reply)}
 	want, known := o.truth[index]
 	if !known {

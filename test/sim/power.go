@@ -148,6 +148,7 @@ func (l *serverProcess) mayHaveLost() {
 	}
 	for index := last + 1; index <= o.highest; index++ {
 		delete(o.truth, index)
+		delete(o.records, index)
 	}
 }
 

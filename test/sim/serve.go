@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
 )
 
 // service holds the client connections, the address and the waiting requests, as in package node.
@@ -83,7 +84,7 @@ func (h host) Prepare(term uint64) {
 			l.serve.Prepared(term, l.newFront())
 		default:
 			if !proposed {
-				spec := []volume.ExportSpec{{Path: exportPath, Mode: 0o777, NFS4Root: l.w.exportIsRoot()}}
+				spec := []volume.ExportSpec{{Path: exportPath, Mode: 0o777, NFS4Root: l.w.exportIsRoot(), Traits: exportfs.Traits{Audit: l.w.auditLevel()}}}
 				proposed = l.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(spec)) == nil
 			}
 			l.after(msec, look)
