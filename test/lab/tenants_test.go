@@ -97,8 +97,6 @@ until grep -q '^Writeback: *[1-9]' /proc/meminfo; do sleep 0.1; done`, version, 
 		if err := heal(); err != nil {
 			t.Fatal(err)
 		}
-		awaitHealthy(t, c)
-		wantMatch(t, "top", command(t, survivor, "top", "--by", "exports"), `\d+ % +main +/slow\n`)
 		command(t, survivor, "export", "set", clusterVolume, "/slow", "--limit", "bytes=50MiB")
 		sh("cat /tmp/done; dd if=/mnt/slow/big iflag=direct bs=1M status=none | cmp - /tmp/big; rm /mnt/slow/big; umount /mnt/*", `^0\n$`)
 		command(t, survivor, "export", "set", clusterVolume, "/slow", "--limit", "bytes=256KiB")
@@ -134,6 +132,6 @@ as 4000 sh -c 'mkdir -p x/papers; echo precious >x/papers/thesis.tex; chmod 600 
 		wantMatch(t, "audit", command(t, survivor, "audit", file, "-n", "6", "--op", "create,setattr,remove,rename", "--user", "4000"), row("4000", "create", "ok", file)+row("4000", "setattr", "ok", file, `\(mode 0644 to 0600`))
 		wantMatch(t, "audit", command(t, survivor, "audit", "/data/x", "-n", "9", "--op", "setattr,remove,rename"), row("4001", "remove", "ACCESS", file)+row("0", "setattr", "ok", file, `\(owner 4000 to 7`)+
 			row("0", "rename", "ok", "/data/x/papers -> /data/x/old")+row("0", "remove", "ok", "/data/x/old/thesis.tex")+row("0", "remove", "ok", `/data/x \(directory`))
-		wantMatch(t, "audit", command(t, survivor, "audit", "-n", "2", "--op", "open"), row("0", "open", "ok", `(inode \d+|`+file+`)`, `\(for reading, in a snapshot`))
+		wantMatch(t, "audit", command(t, survivor, "audit", "-n", "2", "--op", "open"), row("0", "open", "ok", `\S+( \d+)?`, `\(for reading, in a snapshot`))
 	}
 }

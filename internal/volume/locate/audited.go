@@ -29,9 +29,11 @@ type Audited struct {
 func (f *Finder) Name(base *txn.Base, meta store.MetaSnapshot, records []Audited, search func() bool) error {
 	s := f.begin(base, meta, search, maxKnownAudited)
 	s.sought, s.listed, s.removed = map[schema.Ino]bool{}, map[schema.Ino]bool{}, map[schema.Ino]placedName{}
+	given := map[schema.Ino]schema.Place{}
 	for i := range records {
 		r := &records[i]
 		r.undo(s.removed)
+		r.follow(given)
 		if s.sought[r.At.Dir.Real()], s.sought[r.To.Dir.Real()] = true, true; r.At == (schema.Place{}) {
 			s.sought[r.Ino.Real()] = true
 		}
@@ -52,6 +54,22 @@ func (f *Finder) Name(base *txn.Base, meta store.MetaSnapshot, records []Audited
 	}
 	f.removed = s.removed
 	return s.err
+}
+
+// follow keeps track of the names that the records give to files, and fills them in. The state
+// after the last record may have other hard links, which did not exist yet.
+func (r *Audited) follow(given map[schema.Ino]schema.Place) {
+	switch done := r.Status == nfsstatus.OK; {
+	case r.At == schema.Place{}:
+		r.At = given[r.Ino]
+	case done && r.Op == schema.AuditCreate:
+		given[r.Ino] = r.At
+	case done && r.Op == schema.AuditRename:
+		given[r.Ino] = r.To
+		delete(given, r.Replaced)
+	case done && r.Op == schema.AuditRemove:
+		delete(given, r.Ino)
+	}
 }
 
 // undo sets the names that the record's operation has taken away.
