@@ -208,9 +208,11 @@ type CloneRequest struct {
 	To   string `json:"to"` // the new export's path, in the same volume
 	// Clients is the new export's client list. The default is that of the export at Path.
 	Clients []config.Client `json:"clients,omitempty"`
-	// Quota and Claim are those of the new export.
-	Quota config.Quota `json:"quota,omitzero"`
-	Claim config.Claim `json:"claim,omitzero"`
+	// Quota, Limit, Audit and Claim are those of the new export.
+	Quota config.Quota     `json:"quota,omitzero"`
+	Limit config.RateLimit `json:"limit,omitzero"`
+	Audit string           `json:"audit,omitempty"`
+	Claim config.Claim     `json:"claim,omitzero"`
 }
 
 // DiffOptions select two states of an export.

@@ -277,7 +277,7 @@ func TestLockedSchedule(t *testing.T) {
 			return a(code, append([]string{"export", "set", "v", "/data", "--snapshots", schedule}, flags...)...)
 		}
 		until := ",locked_until=" + time.Now().AddDate(0, 0, 10).Format(time.DateOnly)
-		mentions(t, set(ExitUsage, "daily=2"+until), "nobody can shorten")
+		mentions(t, set(ExitUsage, "daily=2"+until), "no command can shorten")
 		mentions(t, set(ExitUsage, "daily=2,locked_until=2300-01-01", "--yes"), "30 years")
 		set(ExitOK, "daily=2"+until, "--yes")
 		end := time.Now().Truncate(24 * time.Hour).Add(48 * time.Hour)

@@ -1,7 +1,9 @@
 package bench
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -12,12 +14,16 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"holdfast/client/api"
 	"holdfast/test/lab/slow"
 	"holdfast/test/lab/work"
 )
 
 // throttled has disks so slow that they, and not this machine's CPUs, limit nine nodes.
 var throttled = profile{name: "throttled", disk: slow.Speed{Flush: 10 * time.Millisecond, BytesPerSecond: 5e6}, between: time.Millisecond, toClient: time.Millisecond}
+
+// cloud has the delays of a cloud as they are, because a limit is a rate in real time.
+var cloud = profile{name: "cloud", disk: slow.Speed{Flush: 2 * time.Millisecond, BytesPerSecond: 125e6}, between: time.Millisecond, toClient: time.Millisecond / 5}
 
 // withoutInputs calls f in a lab for workloads that need no input files.
 func withoutInputs(ctx context.Context, o Options, p profile, s server, f func(t *turn) error) (err error) {
@@ -43,7 +49,7 @@ done`
 // Scaling prints the total rate at which one Linux client, with one mount, writes and reads files
 // in several volumes at once. The volumes have three copies, which the cluster places by itself.
 func Scaling(ctx context.Context, o Options, out io.Writer) error {
-	table := "| nodes | volumes | write, MB/s | read from disk, MB/s | this machine's CPUs |\n" + strings.Repeat("| --- ", 5) + "|\n"
+	table := "| nodes | volumes | nodes that lead them | write, MB/s | read from disk, MB/s | this machine's CPUs |\n" + strings.Repeat("| --- ", 6) + "|\n"
 	for _, nodes := range []int{3, 6, 9} {
 		s := servers[0]
 		s.machines = nodes
@@ -56,7 +62,16 @@ func Scaling(ctx context.Context, o Options, out io.Writer) error {
 				if err != nil {
 					return err
 				}
-				table += fmt.Sprintf("| %d | %d | %s | %s | %.0f %% |\n", nodes, volumes, number(write.rate()), number(read.rate()), 100*max(write.CPUBusy, read.CPUBusy))
+				status, err := t.holdfast(ctx, t.machines[0], "holdfast volume list -o json")
+				var all []api.Volume
+				if err = cmp.Or(err, json.Unmarshal([]byte(status), &all)); err != nil {
+					return err
+				}
+				leaders := map[string]bool{}
+				for _, v := range all[:volumes] {
+					leaders[v.Status.Leader] = true
+				}
+				table += fmt.Sprintf("| %d | %d | %d | %s | %s | %.0f %% |\n", nodes, volumes, len(leaders), number(write.rate()), number(read.rate()), 100*max(write.CPUBusy, read.CPUBusy))
 			}
 			return nil
 		})
@@ -70,7 +85,7 @@ func Scaling(ctx context.Context, o Options, out io.Writer) error {
 
 // spread writes a file in each of the first volumes, and then reads them all.
 func (t *turn) spread(ctx context.Context, volumes int) (write, read Measurement, err error) {
-	mib := 32 * len(t.machines) / volumes
+	mib := 16 * len(t.machines) / volumes
 	args := work.StreamArgs{Kind: work.StreamLarge}
 	for i := range volumes {
 		args.Dirs = append(args.Dirs, onHost(filepath.Join("/mnt/1", strings.TrimPrefix(fmt.Sprint(i+1), "1"), fmt.Sprint("of", volumes)))...)
@@ -101,18 +116,18 @@ func (t *turn) spread(ctx context.Context, volumes int) (write, read Measurement
 // Neighbor prints the latency of small synchronous writes to one export, while another is being
 // written as fast as the client can.
 func Neighbor(ctx context.Context, o Options, out io.Writer) error {
-	const limit = "bytes=5MiB" // a fifth of what the disks can do
 	table := "| the neighbor | p99, ms | to quiet | writes per second | the neighbor's MiB/s |\n" + strings.Repeat("| --- ", 5) + "|\n"
 	var quiet time.Duration
-	err := withoutInputs(ctx, o, stretched, servers[0], func(t *turn) error {
+	err := withoutInputs(ctx, o, cloud, servers[0], func(t *turn) error {
 		for i, c := range []struct {
 			name, limit, mount string
 			mib                int
 		}{
 			{"is quiet", "none", "", 0},
-			{"has no limit", "none", "/mnt/2", 400},
-			{"has a limit", limit, "/mnt/2", 80},
-			{"has a limit, and is on the same client and connection", limit, "/mnt/1", 80},
+			{"has no limit", "none", "/mnt/2", 1200},
+			{"is limited to 20 MiB/s", "bytes=20MiB", "/mnt/2", 290},
+			{"is limited to 5 MiB/s", "bytes=5MiB", "/mnt/2", 72},
+			{"is limited to 5 MiB/s, on the same client and connection", "bytes=5MiB", "/mnt/1", 72},
 		} {
 			dir := fmt.Sprint("noisy", i)
 			if _, err := t.holdfast(ctx, t.machines[0], fmt.Sprintf("holdfast export add main /data/%s --mode 0777 --client 10.94.0.0/24:rw --limit %s", dir, c.limit)); err != nil {
@@ -123,10 +138,11 @@ func Neighbor(ctx context.Context, o Options, out io.Writer) error {
 			var took time.Duration
 			err := t.mounted(ctx, 2, func() error {
 				var both errgroup.Group
-				if g, began := t.client.Guest(), time.Now(); c.mib > 0 {
-					both.Go(func() error {
-						defer func() { took = time.Since(began) }()
-						return g.Run(ctx, "stream", work.StreamArgs{Kind: work.StreamLarge, Dirs: onHost(filepath.Join(c.mount, dir)), Counts: []int{c.mib}}, nil)
+				if began := time.Now(); c.mib > 0 {
+					both.Go(func() error { // another process, because Linux shares its slots among processes
+						_, err := t.client.Shell(ctx, fmt.Sprintf("dd if=/dev/zero of=%s/%s/big bs=1M count=%d conv=fsync", c.mount, dir, c.mib))
+						took = time.Since(began)
+						return err
 					})
 					time.Sleep(3 * time.Second) // the burst is over by then
 				}
@@ -144,7 +160,7 @@ func Neighbor(ctx context.Context, o Options, out io.Writer) error {
 		return nil
 	})
 	if err == nil {
-		_, err = fmt.Fprintf(out, "The limit is %s.\n\n%s", limit, table)
+		_, err = io.WriteString(out, table)
 	}
 	return err
 }

@@ -27,6 +27,8 @@ var scenarios = []struct {
 		"docs/how-to/manage-volumes.md",
 		"docs/how-to/mount.md",
 		"docs/how-to/use-snapshots.md",
+		"docs/how-to/share-a-cluster.md",
+		"docs/how-to/keep-an-audit-log.md",
 		"docs/how-to/verify-data.md",
 		"docs/how-to/recover.md",
 		"docs/how-to/maintain-a-cluster.md",

@@ -20,7 +20,7 @@ import (
 
 const (
 	maxMethods     = 100
-	maxTopCommands = 32
+	maxTopCommands = 33
 )
 
 // clientImports lists what a program gets with the client, besides the standard library.

@@ -167,7 +167,7 @@ func (v volume) clone(ctx context.Context, e client.Export) error {
 	if e.Quota.Files != 0 && source.Used.Files > e.Quota.Files {
 		return status.Errorf(codes.OutOfRange, "the source holds %d files: use a StorageClass whose parameter files allows that many", source.Used.Files)
 	}
-	_, err = v.api.Clone(ctx, v.name, api.CloneRequest{Path: id.path, Name: id.name, To: e.Path, Clients: e.Clients, Quota: e.Quota, Claim: e.Claim})
+	_, err = v.api.Clone(ctx, v.name, api.CloneRequest{Path: id.path, Name: id.name, To: e.Path, Clients: e.Clients, Quota: e.Quota, Limit: e.Limit, Audit: e.Audit, Claim: e.Claim})
 	return err
 }
 

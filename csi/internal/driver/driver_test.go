@@ -78,6 +78,12 @@ func testFullClaim(f *fixture) {
 	few.Parameters = map[string]string{"files": "1"}
 	_, err = f.CreateVolume(f.ctx, few)
 	wantCode(f.t, err, codes.OutOfRange, "holds 2 files")
+	limited := request("limited", 2, id)
+	limited.Parameters = map[string]string{"opsPerSecond": "100", "bytesPerSecond": "5MiB", "burst": "3s", "audit": "changes"}
+	made := must(f.CreateVolume(f.ctx, limited)).GetVolume().GetVolumeId()
+	if got := must(f.admin().Export(f.ctx, "main", api.PathOptions{Path: made})).Export; got.Limit.String() != "ops=100,bytes=5MiB,burst=3s" || got.Audit != "changes" {
+		f.t.Errorf("a clone has the limit %v and the audit log %q", got.Limit, got.Audit)
+	}
 	clone := f.create("clone", 2, id)
 	f.wantContent(clone, "data")
 	if f.write(f.open(clone), block, size) == nil {
@@ -92,7 +98,7 @@ func testFullClaim(f *fixture) {
 	if err := f.write(file, block, size); err != nil {
 		f.t.Errorf("after the expansion: %v", err)
 	}
-	f.remove(id, clone)
+	f.remove(id, clone, made)
 }
 
 func testOrphanedSnapshots(f *fixture) {
@@ -268,6 +274,7 @@ func TestInvalidRequests(t *testing.T) {
 	for _, tt := range []struct{ key, value, option, want string }{
 		{key: "server", value: "x", want: "use only uid, gid"},
 		{key: "uid", value: "-1", want: "write a number"},
+		{key: "bytesPerSecond", value: "5Mi", want: "write a size"},
 		{key: "mode", value: "0999", want: "octal mode"},
 		{key: "clients", value: "10.0.0.0/8,", want: "write networks"},
 		{key: "files", value: "5", option: "noatime,nfsvers=3", want: "NFS 4.2 or 4.1"},

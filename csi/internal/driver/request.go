@@ -85,6 +85,18 @@ func setParameter(e *client.Export, key, value string) (remedy string) {
 		e.Group = uint32(number(32))
 	case "files":
 		e.Quota.Files = number(63)
+	case "opsPerSecond":
+		e.Limit.Ops = uint32(number(32))
+	case "bytesPerSecond":
+		if e.Limit.Bytes.UnmarshalText([]byte(value)) != nil {
+			return `write a size, such as "50MiB"`
+		}
+	case "burst":
+		if e.Limit.Burst.UnmarshalText([]byte(value)) != nil {
+			return `write a duration, such as "10s"`
+		}
+	case "audit":
+		e.Audit = value // the cluster validates it
 	case "mode":
 		if e.Mode.UnmarshalText([]byte(value)) != nil {
 			return `write an octal mode, such as "0770"`
@@ -100,7 +112,7 @@ func setParameter(e *client.Export, key, value string) (remedy string) {
 		}
 	default:
 		if !strings.HasPrefix(key, sidecarPrefix) {
-			return "use only uid, gid, mode, files and clients"
+			return "use only uid, gid, mode, files, clients, opsPerSecond, bytesPerSecond, burst and audit"
 		}
 	}
 	return remedy

@@ -86,7 +86,7 @@ storageClass:
   enabled: true
   default: false
   reclaimPolicy: Delete
-  parameters: {}           # uid, gid, mode, files, clients
+  parameters: {}           # uid, gid, mode, files, clients, opsPerSecond, bytesPerSecond, burst, audit
   mountOptions: []
 
 # Limits the connections to the chart's pods, if the cluster's network plugin enforces policies. Each

@@ -258,7 +258,7 @@ func (w Volumes) Clone(ctx context.Context, name string, q api.CloneRequest) (ap
 		return api.Change{}, err
 	}
 	e := config.NewExport(q.To)
-	e.Quota, e.Claim = q.Quota, q.Claim
+	e.Quota, e.Limit, e.Audit, e.Claim = q.Quota, q.Limit, q.Audit, q.Claim
 	if e.Clients = q.Clients; len(e.Clients) == 0 {
 		source := v.Spec.Export(q.Path)
 		if source == nil {

@@ -372,7 +372,7 @@ func (e *Export) warning(key string, before any) string {
 		return existingDirWarning("mode", "chmod", e.Mode)
 	case "snapshots":
 		if until := e.Snapshots.LockedUntil; until > old.Snapshots.LockedUntil {
-			return "before " + until + ", nobody can shorten the schedule, or delete its snapshots, the export or the volume"
+			return "before " + until + ", no command can shorten the schedule, or delete its snapshots, the export or the volume"
 		}
 		for i, keep := range e.Snapshots.Keeps() {
 			if keep != 0 && keep < old.Snapshots.Keeps()[i] {

@@ -81,16 +81,17 @@ func (v *VolumeSpec) SetClientLimit(match Network, limit *RateLimit) {
 // maxIOBytes returns exportfs.Traits.MaxIOBytes for an export with the limit.
 //
 // A Linux client has 64 session slots for all its mounts of a volume, and its delayed writes take
-// all of them. A request for another export then waits until the next write is answered. Small
-// writes keep that wait to about 2 ms. They are large enough to reach the limit on bytes within
-// that on requests.
+// all of them. A request for another export then waits until the next write is answered. Smaller
+// writes keep that wait to 1/64 s. They are no smaller than that needs, because the disks write
+// those below 256 KiB twice, and are large enough to reach the limit on bytes within that on
+// requests.
 func (l RateLimit) maxIOBytes() uint32 {
-	const perSecond, smallest, largest = 500, 16 << 10, 1 << 20
-	size := max(uint64(l.Bytes)/perSecond/2, smallest)
-	if l.Ops != 0 {
-		size = max(size, uint64(l.Bytes)/uint64(l.Ops))
+	const perSecond, smallest, largest = 64, 16 << 10, 1 << 20
+	size := uint64(1) << (bits.Len64(max(uint64(l.Bytes)/perSecond, smallest)) - 1)
+	for l.Ops != 0 && size < largest && size*uint64(l.Ops) < uint64(l.Bytes) {
+		size *= 2
 	}
-	if size = 1 << bits.Len64(size-1); l.Bytes == 0 || size >= largest {
+	if l.Bytes == 0 || size >= largest {
 		return 0
 	}
 	return uint32(size)

@@ -33,7 +33,7 @@ type Query struct {
 	api.AuditOptions
 	ops     []string
 	network config.Network
-	// needles has texts of which each matching line contains one. It is empty if any line may match.
+	// needles has texts of which each matching line contains one. If it is empty, any may match.
 	needles [][]byte
 }
 

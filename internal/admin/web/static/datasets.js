@@ -190,7 +190,7 @@ function Schedule({ volume, path }) {
         ${keep.map(([period, n]) => html`<${Field} label="Keep ${period}" required inputmode="numeric" pattern="[0-9]{1,4}" ...${field(period)} value=${n} />`)}
       </div>
       <${Field} label="Locked until (optional)" placeholder="2027-06-30" pattern="[0-9]{4}-[0-9]{2}-[0-9]{2}" ...${field("until")} value=${until} />
-      ${until && html`<p class="note warn">This cannot be undone. Before that date, nobody can shorten the schedule, or delete its snapshots, the export or the volume.</p>`}
+      ${until && html`<p class="note warn">This cannot be undone. Before that date, no command can shorten the schedule, or delete its snapshots, the export or the volume.</p>`}
     <//>
   `;
 }

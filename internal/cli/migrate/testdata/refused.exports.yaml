@@ -49,10 +49,10 @@ volumes:
       # - path: /srv/lists # testdata/refused.exports:8
       #   clients:
       #     - {match: "node[1-4].example.com", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:8
-      # ! testdata/refused.exports:9: refer=/srv/moved@10.1.0.9: referrals to other servers are not supported: have clients mount the other server directly
-      # - path: /srv/moved # testdata/refused.exports:9
-      #   clients:
-      #     - {match: "*", options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:9
+      - path: /srv/moved # testdata/refused.exports:9
+        refer: "/srv/moved@10.1.0.9"
+        clients:
+          - {match: "*", options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:9
       - path: /srv/disk # testdata/refused.exports:10
         clients:
           - {match: 10.1.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:10, without mountpoint
