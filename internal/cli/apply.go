@@ -190,7 +190,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				res, err := o.change(cmd, apply)
 				p.Findings = res.Findings
 				o.warnOfFindings(p.Findings)
-				if err == nil && len(p.adopted) > 0 {
+				if len(p.adopted) > 0 {
 					err = usagef("nothing was applied, because volume %s is to be made of existing files: use `holdfast switch -f %s`", p.adopted[0], file)
 				}
 				if dry && o.json() {

@@ -16,6 +16,7 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/wire/exportfs"
 )
 
 func newAudit(o *options) *cobra.Command {
@@ -41,13 +42,16 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if n := len(args); n == 2 || n == 1 && strings.Contains(args[0], "/") {
-				q.Path, args = args[n-1], args[:n-1]
+				q.Path, args = cleanPath(args[n-1]), args[:n-1]
 			}
 			if q.Limit = uint64(lines); since != "" {
 				q.Since, err = parseTime("since", since, time.Now(), -1)
 			}
 			if err == nil && until != "" {
 				q.Until, err = parseTime("until", until, time.Now(), -1)
+			}
+			if _, notDate := time.Parse(time.DateOnly, until); notDate == nil {
+				q.Until = q.Until.AddDate(0, 0, 1)
 			}
 			if err != nil {
 				return err
@@ -63,7 +67,7 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 			if err == nil {
 				err = o.printAudit(found, len(args) > 1)
 			}
-			if err == nil && len(found.Records) == 0 && !slices.ContainsFunc(args, func(name string) bool { return audits(cfg.Spec.Volume(name), q.Path) }) {
+			if err == nil && !slices.ContainsFunc(args, func(name string) bool { return audits(cfg.Spec.Volume(name), q.Path) }) {
 				o.warn([]string{"the audit log is off there; turn it on with `holdfast export set VOLUME PATH --audit changes`"})
 			}
 			if err == nil && (len(found.Missing) > 0 || slices.ContainsFunc(found.Records, func(r api.AuditRecord) bool { return r.FirstMissing != 0 })) {
@@ -73,7 +77,7 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 		},
 	}
 	cmd.Flags().StringVar(&since, "since", "", "show what happened from this `time` on: a date, a time as in RFC 3339, or an age such as 7d or 2h")
-	cmd.Flags().StringVar(&until, "until", "", "show what happened up to this `time`")
+	cmd.Flags().StringVar(&until, "until", "", "show what happened up to this `time`, or the end of this date")
 	cmd.Flags().StringVar(&q.Op, "op", "", "`operations` to show, separated by commas: "+strings.Join(api.AuditOps, ", "))
 	cmd.Flags().StringVar(&q.User, "user", "", "show only this `user`: a UID, a Kerberos principal or an administrator")
 	cmd.Flags().StringVar(&q.Client, "client", "", "show only clients with this `address`, or in this network")
@@ -85,7 +89,7 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 // audits reports whether a volume has an audit log for any export in or around path.
 func audits(v *config.VolumeSpec, path string) bool {
 	return slices.ContainsFunc(v.Exports, func(e config.Export) bool {
-		return e.Audit != "" && (strings.HasPrefix(e.Path, path) || strings.HasPrefix(path, e.Path))
+		return e.Audit != "" && (path == "" || path == e.Path || exportfs.IsBelow(e.Path, path) || exportfs.IsBelow(path, e.Path))
 	})
 }
 
@@ -140,7 +144,7 @@ func (o *options) printAudit(found api.Audit, volumes bool) error {
 			what += " -> " + r.To
 		}
 		if r.FirstMissing != 0 {
-			r.Detail = fmt.Sprintf("records %d to %d, from between %s and this time, were deleted or lost", r.FirstMissing, r.Seq, cmp.Or(timeText(r.Since), "the start"))
+			r.Detail = fmt.Sprintf("records %d to %d, from between %s and this time, are in no node's log", r.FirstMissing, r.Seq, cmp.Or(timeText(r.Since), "the start"))
 		}
 		if what != "" && r.Detail != "" {
 			r.Detail = " (" + r.Detail + ")"

@@ -89,3 +89,20 @@ func (o *options) confirmLoss(cmd *cobra.Command, name string, edit func(spec *c
 	fmt.Fprint(o.errOut, config.Render(changes))
 	return o.confirmPlan(cmd.Context())
 }
+
+// confirmYes asks the user to confirm what has just been described, unless yes is set.
+func (o *options) confirmYes(cmd *cobra.Command, yes bool) error {
+	if yes {
+		return nil
+	}
+	word, ok, err := o.prompt(cmd.Context(), "Type yes to continue: ")
+	switch {
+	case err != nil:
+		return err
+	case !ok:
+		return usagef("nothing was changed: to confirm, add --yes")
+	case word != "yes":
+		return usagef("%q is not yes: nothing was changed", word)
+	}
+	return nil
+}

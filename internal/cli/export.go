@@ -107,6 +107,7 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			if err != nil {
 				return err
 			}
+			o.warnOfReferral(&e)
 			return o.print(c, func() error {
 				o.sayf("volume %s exports %s", args[0], args[1])
 				o.sayf("on a client, as root: %s", c.Mount)
@@ -118,6 +119,12 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 	cmd.Flags().BoolP("yes", "y", false, "confirm the lock of a snapshot schedule")
 	settings.register(o, cmd)
 	return cmd
+}
+
+func (o *options) warnOfReferral(e *config.Export) {
+	if e.Refer != "" && (e.Audit != "" || e.Limit != config.RateLimit{} || e.Quota.Size != 0) {
+		o.warn([]string{"the quota, the limit and the audit log of a referral do not apply to " + e.Refer + "; set them there"})
+	}
 }
 
 // confirmExport has the flags confirmed that delete or lock snapshots, or hide the export's files.
@@ -178,6 +185,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 					e.Clients = replace
 				}
 				settings.apply(e)
+				o.warnOfReferral(e)
 				return editClients(e, add, less)
 			})
 			if err != nil {

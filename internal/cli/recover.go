@@ -85,7 +85,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			if len(plan.Objections) > 0 && !force {
 				return withCode(ExitFailed, fmt.Errorf("nothing was changed. To recover anyway, add --force"))
 			}
-			if err := o.confirmRecovery(cmd, yes); err != nil {
+			if err := o.confirmYes(cmd, yes); err != nil {
 				return err
 			}
 			req.Do = true
@@ -121,7 +121,7 @@ func (o *options) recoverGroup(cmd *cobra.Command, name string, q api.GroupRecov
 		data = "the storage as it is"
 	}
 	fmt.Fprintf(o.errOut, "Group %s continues with %s. Newer writes are lost.\n", name, data)
-	if err := o.confirmRecovery(cmd, yes); err != nil {
+	if err := o.confirmYes(cmd, yes); err != nil {
 		return err
 	}
 	if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.RecoverGroup(ctx, name, q) }); err != nil {
@@ -156,22 +156,6 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 	slices.Sort(start)
 	return withCode(ExitAttention, fmt.Errorf("no usable copy is left, and nothing was changed: %s. Start %s, or restore a backup (`holdfast backup restore`)",
 		strings.Join(where, "; "), api.List(slices.Compact(start))))
-}
-
-func (o *options) confirmRecovery(cmd *cobra.Command, yes bool) error {
-	if yes {
-		return nil
-	}
-	word, ok, err := o.prompt(cmd.Context(), "Type yes to continue: ")
-	switch {
-	case err != nil:
-		return err
-	case !ok:
-		return usagef("nothing was changed: to confirm, add --yes")
-	case word != "yes":
-		return usagef("%q is not yes: nothing was changed", word)
-	}
-	return nil
 }
 
 // recoveryText describes the recovery that is about to be confirmed.

@@ -109,7 +109,7 @@ const lockTimeHelp = "a date such as 2030-01-31, a time in RFC 3339, or a durati
 // parseTime parses the value of a flag. A date means its start in the local time zone. A duration
 // lies ahead of now if direction is 1, and behind it if that is -1.
 func parseTime(flag, text string, now time.Time, direction int) (time.Time, error) {
-	for _, layout := range []string{time.DateOnly, time.RFC3339} {
+	for _, layout := range []string{time.DateOnly, time.DateTime, time.RFC3339} {
 		if t, err := time.ParseInLocation(layout, text, time.Local); err == nil {
 			return t, nil
 		}
@@ -123,6 +123,17 @@ func parseTime(flag, text string, now time.Time, direction int) (time.Time, erro
 		return now.Add(time.Duration(direction) * d).Round(time.Second), nil
 	}
 	return time.Time{}, usagef("--%s %q: specify %s", flag, text, lockTimeHelp)
+}
+
+// parseLockTime parses the end of a lock. A typing error cannot be undone, so an end that is more
+// than 400 days away must be confirmed.
+func (o *options) parseLockTime(cmd *cobra.Command, flag, text string) (time.Time, error) {
+	until, err := parseTime(flag, text, time.Now(), 1)
+	if yes, _ := cmd.Flags().GetBool("yes"); err != nil || yes || time.Until(until) <= 400*24*time.Hour {
+		return until, err
+	}
+	fmt.Fprintf(o.errOut, "No command can delete the snapshot or its volume before %s.\n", timeText(until))
+	return until, o.confirmYes(cmd, false)
 }
 
 func newSnapshotCreate(o *options) *cobra.Command {
@@ -143,7 +154,7 @@ Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise
 			r, err := parseSnapshotRef(args, false)
 			q := api.SnapshotRequest{Path: r.path, Name: r.name}
 			if err == nil && cmd.Flags().Changed("lock-until") {
-				q.LockedUntil, err = parseTime("lock-until", until, time.Now(), 1)
+				q.LockedUntil, err = o.parseLockTime(cmd, "lock-until", until)
 			}
 			if err != nil {
 				return err
@@ -166,6 +177,7 @@ Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise
 		},
 	}
 	cmd.Flags().StringVar(&until, "lock-until", "", "refuse to delete it before this `time`: "+lockTimeHelp)
+	cmd.Flags().BoolP("yes", "y", false, "confirm a lock of more than 400 days")
 	return cmd
 }
 
@@ -300,7 +312,7 @@ Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherw
 			r, err := parseSnapshotRef(args, true)
 			q := api.LockRequest{Path: r.path, Name: r.name}
 			if err == nil {
-				q.Until, err = parseTime("until", until, time.Now(), 1)
+				q.Until, err = o.parseLockTime(cmd, "until", until)
 			}
 			if err != nil {
 				return err
@@ -318,6 +330,7 @@ Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherw
 		},
 	}
 	cmd.Flags().StringVar(&until, "until", "", "the `time` at which the lock ends: "+lockTimeHelp)
+	cmd.Flags().BoolP("yes", "y", false, "confirm a lock of more than 400 days")
 	return cmd
 }
 

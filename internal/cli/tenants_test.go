@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -215,7 +216,9 @@ func TestLockedSnapshots(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		f, a := newTenants(t)
 		cl := f.Mount("3", "/data")
+		a(ExitOK, "export", "set", "v", "/data", "--audit", "changes")
 		a(ExitOK, "snapshot", "create", "v", "/data", "older")
+		mentions(t, a(ExitUsage, "snapshot", "lock", "v", "/data", "older", "--until", "9000d"), "add --yes")
 		f.MustWrite(cl, "ledger", []byte("precious"))
 		a(ExitOK, "snapshot", "create", "v", "/data", "safe", "--lock-until", "30d")
 		cert := filepath.Join(f.Dir, "admin.pem")
@@ -236,6 +239,8 @@ func TestLockedSnapshots(t *testing.T) {
 		attacks()
 		attack("destroy its copies", "node", "add")
 		attack("cannot be shortened", "snapshot", "lock", "v", "/data", "safe", "--until", "1h")
+		time.Sleep(time.Second)
+		mentions(t, a(ExitOK, "audit", "--op", "refused", "--user", "mallory"), "snapshot safe of /data is locked", "keeping fewer copies", "cannot be shortened")
 		a(ExitOK, "node", "add")
 		a(ExitOK, "snapshot", "rollback", "v", "/data", "older", "--yes=older")
 
@@ -269,6 +274,47 @@ func TestLockOutlastsTheLeader(t *testing.T) {
 	})
 }
 
+func TestRecoveryWithLocksAndReferrals(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		f, a := newTenants(t)
+		a(ExitOK, "volume", "create", "homes", "--address", f.Network+".101/24", "--export", "/users", "--client", everyone, "--nodes", "c")
+		a(ExitOK, "export", "add", "v", "/home", "--client", everyone, "--refer", "homes:/users")
+		for _, name := range []string{"v", "homes"} {
+			a(ExitOK, "snapshot", "create", name, "--lock-until", "30d")
+		}
+		cert := filepath.Join(f.Dir, "admin.pem")
+		a(ExitOK, "cert", "create", "mallory", "--out", cert)
+		time.Sleep(8 * time.Second)
+		f.PowerOff(f.machines["b"])
+		f.PowerOff(f.machines["c"])
+		time.Sleep(10 * time.Second)
+		mentions(t, a(ExitFailed, "recover", "--yes", "--force", "--node", f.machines["a"].Peer, "--cert", cert), "destroy its copies")
+		a(ExitAttention, "recover", "--yes", "--force")
+		mentions(t, a(ExitOK, "events"), "no longer exports /home")
+		mentions(t, a(ExitFailed, "volume", "delete", "v", "--yes=v"), "locked until")
+	})
+}
+
+// A take-over creates a volume, whose address may name a program that root runs.
+func TestTakeOverRespectsLocks(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		f, a := newTenants(t)
+		repo, cert, file := filepath.Join(f.Dir, "repo"), filepath.Join(f.Dir, "admin.pem"), filepath.Join(f.Dir, "w.yaml")
+		f.Must(os.Mkdir(repo, 0o777), os.WriteFile(file, []byte(`volumes:
+  - name: w
+    address: {kind: agent, ip: `+f.Network+`.101/32, device: eth0, agent: "heartbeat:anything", with: [binfile=/bin/rm]}
+    exports: [{path: /w, clients: [{match: 10.0.0.0/8}]}]
+`), 0o644))
+		a(ExitOK, "volume", "create", "w", "--address", f.Network+".101/24", "--export", "/w", "--client", everyone)
+		a(ExitOK, "backup", "run", "w", "--repository", repo)
+		a(ExitOK, "volume", "delete", "w", "--yes=w")
+		a(ExitOK, "snapshot", "create", "v", "--lock-until", "30d")
+		a(ExitOK, "cert", "create", "mallory", "--out", cert)
+		time.Sleep(8 * time.Second)
+		mentions(t, a(ExitFailed, "backup", "restore", "w", "--take-over", "--repository", repo, "-f", file, "--force", "--node", f.machines["a"].Peer, "--cert", cert), "destroy its copies")
+	})
+}
+
 func TestLockedSchedule(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		f, a := newTenants(t)
@@ -286,6 +332,9 @@ func TestLockedSchedule(t *testing.T) {
 			mentions(t, set(ExitFailed, weaker, "--yes"), "is locked")
 		}
 		mentions(t, a(ExitFailed, "export", "remove", "v", "/data"), "is locked")
+		file := filepath.Join(f.Dir, "weaker.yaml")
+		f.Must(os.WriteFile(file, []byte(strings.Replace(a(ExitOK, "config", "show"), "daily: 2", "daily: 1", 1)), 0o644))
+		mentions(t, a(ExitFailed, "config", "apply", "-f", file, "--dry-run"), "is locked")
 		set(ExitOK, "hourly=1,daily=3"+until, "--yes")
 		for _, n := range f.Nodes {
 			n.Machine.SetSkew(11 * 24 * time.Hour)

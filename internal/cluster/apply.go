@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"errors"
 	"fmt"
@@ -52,6 +53,13 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 	c.recordDeleted(s)
 	c.result.Revision = c.state.Revision
 	return c.state, c.result, nil
+}
+
+// Try returns the error with which the cluster would refuse a command at the given time, or nil.
+func (s *State) Try(cmd Command, now time.Time) error {
+	cmd.Time, cmd.Agreed = now, now
+	_, result, err := s.apply(&cmd)
+	return cmp.Or(err, result.Err())
 }
 
 func (c *change) run() error {

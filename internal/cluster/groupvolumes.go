@@ -85,7 +85,7 @@ func (c *change) volumeLeft(l *VolumeLeft) error {
 		return refuse(CodeConflict, "volume %s listens on an address of its group, which would not follow a replicated volume; give it its own address first", v.Spec.Name)
 	}
 	g := c.state.FailoverGroup(v.Spec.Group)
-	*v = Volume{ID: c.state.NextVolume, Handle: v.Handle, Spec: v.Spec, Keys: v.Keys, Created: v.Created, Restored: l.Restored, FormerStamp: v.Stamp()}
+	*v = Volume{ID: c.state.NextVolume, Handle: v.Handle, Spec: v.Spec, Keys: v.Keys, Created: v.Created, Restored: l.Restored, FormerStamp: v.Stamp(), LockedUntil: v.LockedUntil}
 	v.Spec.Group, v.Spec.Copies, v.Members = "", l.Copies, []uint64{g.Holder}
 	v.First = v.MemberIDs()
 	c.state.NextVolume++

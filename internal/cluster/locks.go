@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 )
 
@@ -50,18 +51,35 @@ func (c *change) checkLocks(before *State) error {
 		if !end.After(c.cmd.Agreed) {
 			continue
 		}
-		v, until := c.state.VolumeByID(was.ID), end.UTC().Format(time.RFC3339)
-		if v == nil {
-			return refuse(CodeLocked, "volume %s cannot be deleted, because it has snapshots or a schedule that are locked until %s", was.Spec.Name, until)
+		// A volume keeps its handle when it gets a new Raft group, but not its ID.
+		v := lists.Find(c.state.Volumes, func(v *Volume) bool { return v.Handle == was.Handle })
+		if v == nil && c.cmd.Recover != nil { // its copies are lost; see CheckRemoteRecovery
+			continue
+		} else if v == nil {
+			return refuse(CodeLocked, "volume %s cannot be deleted, because it has snapshots or a schedule that are locked until %s", was.Spec.Name, end.UTC().Format(time.RFC3339))
 		}
 		if err := c.checkSchedules(&was.Spec, &v.Spec); err != nil {
 			return err
 		}
 		if what := c.reachesCopies(before, &was.Spec, &v.Spec); what != "" && c.cmd.Remote {
-			return refuse(CodeLocked, "volume %s has locks until %s, and %s could be used to destroy its copies; run the command as root on a data node, without --node", v.Spec.Name, until, what)
+			return was.refuseRemote(what)
 		}
 	}
 	return c.checkLockDates()
+}
+
+func (v *Volume) refuseRemote(what string) error {
+	return refuse(CodeLocked, "volume %s has locks until %s, and %s could be used to destroy its copies; run the command as root on a data node, without --node",
+		v.Spec.Name, v.LockEnd().UTC().Format(time.RFC3339), what)
+}
+
+// CheckRemoteRecovery returns an error if a lock lasts beyond agreed. It cannot be left to apply,
+// because a node that continues alone has abandoned the others by then.
+func (s *State) CheckRemoteRecovery(agreed time.Time) error {
+	if v := lists.Find(s.Volumes, func(v *Volume) bool { return v.LockEnd().After(agreed) }); v != nil {
+		return v.refuseRemote("a recovery")
+	}
+	return nil
 }
 
 func (c *change) checkSchedules(was, is *config.VolumeSpec) error {

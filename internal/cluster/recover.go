@@ -107,6 +107,15 @@ func (c *change) abandonOthers(on uint64) {
 		c.state.Abandoned = append(slices.Clone(c.state.Abandoned), v.ID)
 		c.event(event.Config, "", v.Spec.Name, "was abandoned: node %s has no usable copy", self)
 	}
+	for i := range c.state.Volumes {
+		spec := &c.state.Volumes[i].Spec
+		for _, e := range slices.Clone(spec.Exports) {
+			if to, _ := e.Target(); to != "" && c.state.Volume(to) == nil {
+				spec.Exports = slices.DeleteFunc(slices.Clone(spec.Exports), func(o config.Export) bool { return o.Path == e.Path })
+				c.event(event.Config, "", spec.Name, "no longer exports %s, which referred to %s", e.Path, e.Refer)
+			}
+		}
+	}
 }
 
 // RecoveredFrom returns the volume that was recovered from the given former Raft group, or nil.

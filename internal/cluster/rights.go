@@ -26,6 +26,11 @@ const (
 	PartyWitness     Party = "a witness"
 )
 
+// Remote reports whether the party calls from outside the nodes. The zero Party is a node itself.
+func (p Party) Remote() bool {
+	return p != "" && p != PartyLocal && p != PartyData && p != PartyWitness
+}
+
 // PartyOf returns the party of a certificate's bearer. A witness is identified by its node number,
 // so its certificate is never mistaken for a data node's, even if this node's cluster state is out
 // of date.

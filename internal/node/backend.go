@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/node/leader"
 	"holdfast/internal/node/nodeport"
@@ -71,6 +72,13 @@ func (n *Node) recover(w http.ResponseWriter, r *http.Request, q api.RecoverRequ
 	if caller.Node != 0 {
 		apiserver.Answer(w, nil, api.Errorf(http.StatusForbidden, "only an administrator can declare nodes permanently lost"))
 		return
+	}
+	if q.Do && caller.Party.Remote() && n.state().CheckRemoteRecovery(time.Time{}) != nil {
+		agreed, _ := n.agreedTime(r.Context()) // without a majority, no lock has ended
+		if err := n.state().CheckRemoteRecovery(agreed); err != nil {
+			apiserver.Answer(w, nil, err)
+			return
+		}
 	}
 	result, err := n.recoverer.Recover(r.Context(), caller.Name, q)
 	apiserver.Answer(w, result, err)
@@ -141,18 +149,21 @@ func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.
 
 // doUnlessLocked executes a command with the facts that the locks of snapshots depend on.
 func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
-	party := apiserver.CallerOf(ctx).Party
-	cmd.Agreed, cmd.Remote = time.Time{}, cmd.Remote || party != "" && party != cluster.PartyLocal && party != cluster.PartyData && party != cluster.PartyWitness
+	cmd.Agreed, cmd.Remote = time.Time{}, cmd.Remote || apiserver.CallerOf(ctx).Party.Remote()
 	res, err := n.cluster.Do(ctx, by, cmd)
 	if res.Code != cluster.CodeLocked {
 		return res, err
 	}
 	// Few commands meet a lock, so only these wait for the other nodes' clocks.
 	if cmd.Agreed, err = n.agreedTime(ctx); err != nil {
-		res.Error += "; " + err.Error()
-		return res, nil
+		res.Error, err = res.Error+"; "+err.Error(), nil
+	} else {
+		res, err = n.cluster.Do(ctx, by, cmd)
 	}
-	return n.cluster.Do(ctx, by, cmd)
+	if res.Code == cluster.CodeLocked {
+		n.recordEvent(cluster.Event{Kind: event.Refused, By: by, Text: res.Error})
+	}
+	return res, err
 }
 
 func (n *Node) agreedTime(ctx context.Context) (time.Time, error) {

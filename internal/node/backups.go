@@ -174,7 +174,7 @@ func (b *backups) takeOver(ctx context.Context, name string, q api.TakeOverReque
 		if err != nil {
 			return errors.Join(err, os.RemoveAll(dir), os.RemoveAll(complete))
 		}
-		result, err := b.n.cluster.Do(ctx, by, cluster.Command{AddVolume: add})
+		result, err := b.n.doUnlessLocked(ctx, by, cluster.Command{AddVolume: add})
 		return settleRestored(complete, cmp.Or(err, result.Err()))
 	})
 	return res, offsite.Explain(err)
@@ -191,7 +191,8 @@ func (b *backups) checkTakeOver(ctx context.Context, add *cluster.AddVolume, for
 		}
 	}
 	_, err := b.volumes.Create(ctx, api.VolumeRequest{Spec: add.Spec, Force: force, DryRun: true})
-	if err = cmp.Or(err, cluster.CheckEncryption(&add.Spec, b.n.state().Node(add.On)), b.n.checkListeners(&cluster.Command{AddVolume: add})); err != nil {
+	cmd := cluster.Command{AddVolume: add, Remote: apiserver.CallerOf(ctx).Party.Remote()}
+	if err = cmp.Or(err, b.n.state().Try(cmd, b.n.platform.Now()), b.n.checkListeners(&cmd)); err != nil {
 		return api.Errorf(http.StatusConflict, "%v. --file restores the volume with other settings", err)
 	}
 	return nil

@@ -455,9 +455,9 @@ func TestSnapshotLock(t *testing.T) {
 	s.refuses(dataset.Command{LockSnapshot: &dataset.LockSnapshot{Path: "/x", Name: "s", Until: 49}}, ErrConflict, "cannot be shortened")
 	s.refuses(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "s"}}, ErrConflict, "locked until")
 	s.refuses(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}}, ErrConflict, "locked until")
-	for range 50 { // each entry takes a nanosecond
-		s.step()
-	}
+	s.run(dataset.Command{Unlock: &dataset.Unlock{Paths: []string{"/x"}, Now: 49}})
+	s.refuses(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}}, ErrConflict, "locked until")
+	s.run(dataset.Command{Unlock: &dataset.Unlock{Paths: []string{"/x"}, Now: 50}})
 	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}})
 	s.wantNoLeak()
 }

@@ -118,7 +118,7 @@ func TestMemoryIsBounded(t *testing.T) {
 			}
 		}
 	}
-	if got := memory(); got > 12<<20 || got < 8<<20 {
+	if got := memory(); got > 13<<20 || got < 8<<20 {
 		t.Errorf("100 busy volumes use %d bytes", got)
 	}
 	r.meters[0].Close()

@@ -71,3 +71,9 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 func (w Volumes) record(ctx context.Context, name, format string, args ...any) {
 	w.Record(cluster.Event{Kind: event.Data, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
 }
+
+// refuse records that a lock has stopped the caller, and returns the reason as an error.
+func (w Volumes) refuse(ctx context.Context, name, format string, args ...any) error {
+	w.Record(cluster.Event{Kind: event.Refused, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
+	return conflict(format, args...)
+}

@@ -165,7 +165,7 @@ func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return refuseLocked(all)
+	return w.refuseLocked(ctx, name, all)
 }
 
 // destroy removes the export at path if there is one, and deletes everything at and below path.
@@ -236,7 +236,7 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 		}
 		snapshots, err := onLeader(ctx, w.Env, api.OpSnapshots, spec.Name, api.SnapshotOptions{Path: d.Path})
 		if err == nil {
-			err = refuseLocked(snapshots)
+			err = w.refuseLocked(ctx, spec.Name, snapshots)
 		}
 		if err != nil {
 			return err

@@ -118,10 +118,10 @@ func exportsText(snapshots []api.Snapshot) string {
 }
 
 // refuseLocked returns an error if one of the snapshots is locked.
-func refuseLocked(snapshots []api.Snapshot) error {
+func (w Volumes) refuseLocked(ctx context.Context, name string, snapshots []api.Snapshot) error {
 	for _, s := range snapshots {
 		if !s.LockedUntil.IsZero() {
-			return conflict("nothing was deleted, because snapshot %s of %s is locked until %s", s.Name, s.Path, lockText(s.LockedUntil))
+			return w.refuse(ctx, name, "nothing was deleted, because snapshot %s of %s is locked until %s", s.Name, s.Path, lockText(s.LockedUntil))
 		}
 	}
 	return nil
@@ -162,7 +162,7 @@ func (w Volumes) DeleteSnapshots(ctx context.Context, name string, o api.DeleteS
 	if i := slices.IndexFunc(doomed, func(s api.Snapshot) bool { return s.Owner == volume.MirrorOwner && s.Name != o.Name }); i >= 0 {
 		return nil, api.Errorf(http.StatusConflict, "nothing was deleted, because the mirror of %s may need a full copy without the older snapshot %s: run `holdfast mirror sync`, which replaces it, or delete it by name first", doomed[i].Path, doomed[i].Name)
 	}
-	if err := refuseLocked(doomed); err != nil {
+	if err := w.refuseLocked(ctx, name, doomed); err != nil {
 		return nil, err
 	}
 	done, err := w.each(ctx, name, "the deletion", doomed, func(s api.Snapshot) error {
@@ -196,7 +196,7 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, q api.LockReques
 	}
 	for i, s := range found {
 		if s.LockedUntil.After(q.Until) {
-			return nil, conflict("snapshot %s of %s is already locked until %s, and a lock cannot be shortened", s.Name, s.Path, lockText(s.LockedUntil))
+			return nil, w.refuse(ctx, name, "snapshot %s of %s is already locked until %s, and a lock cannot be shortened", s.Name, s.Path, lockText(s.LockedUntil))
 		}
 		found[i].LockedUntil = q.Until.UTC()
 	}

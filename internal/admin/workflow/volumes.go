@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
@@ -205,6 +206,10 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 		err = w.checkBackups(ctx, state, &api.VolumeRequest{Spec: next.Volumes[i], Force: q.Force, Confirm: q.Confirm}, &c)
 	}
 	cmd.ApplySpec.Best = w.rankCopies(ctx, state, next, &c)
+	if err == nil && q.DryRun {
+		cmd.Remote = apiserver.CallerOf(ctx).Party.Remote()
+		err = state.Try(cmd, time.Now())
+	}
 	if err != nil || len(c.Changes) == 0 || q.DryRun {
 		return c, err
 	}

@@ -370,6 +370,11 @@ func (e *Export) warning(key string, before any) string {
 		return existingDirWarning("Unix group", "chgrp", e.Group)
 	case "mode":
 		return existingDirWarning("mode", "chmod", e.Mode)
+	case "refer":
+		if old.Refer == "" {
+			return "the directory's own files become read-only, and hidden from NFSv4 clients that enter it anew"
+		}
+		return "clients that are using the directory stay with " + old.Refer + " until they mount it again"
 	case "snapshots":
 		if until := e.Snapshots.LockedUntil; until > old.Snapshots.LockedUntil {
 			return "before " + until + ", no command can shorten the schedule, or delete its snapshots, the export or the volume"

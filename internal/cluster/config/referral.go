@@ -82,8 +82,10 @@ func CheckReferrals(volumes []*VolumeSpec) error {
 			case e.Path == "/" || e.Path == v.NFS4Root:
 				err = errors.New("clients cannot mount a server whose root is a referral; use a directory below it")
 			case name == "":
+			case name == v.Name && (path == e.Path || exportfs.IsBelow(path, e.Path)):
+				err = errors.New("that is the referral itself; name the export that has the files")
 			case at < 0:
-				err = fmt.Errorf("there would be no volume %s; remove the referral, or write %s@%[1]s if that is another NFS server", name, path)
+				err = fmt.Errorf("there would be no volume %s. To delete that volume, remove the referral first; for another NFS server, write %s@%[1]s", name, path)
 			default:
 				to := volumes[at]
 				if sorted[to] == nil {

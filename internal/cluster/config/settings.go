@@ -108,7 +108,9 @@ func parsePairs(v reflect.Value, text string) error {
 	for pair := range strings.SplitSeq(text, ",") {
 		key, value, _ := strings.Cut(strings.TrimSpace(pair), "=")
 		f := s.field(key)
-		if f == nil || !f.of(v).IsZero() {
+		if f == nil && strings.Contains(pair, "=") {
+			return fmt.Errorf("unknown key %q; the keys are %s", key, join(s.keys()))
+		} else if f == nil || !f.of(v).IsZero() {
 			return fmt.Errorf("%q is not a list of KEY=VALUE; the keys are %s", text, join(s.keys()))
 		}
 		if err := f.set(f.of(v), value); err != nil {

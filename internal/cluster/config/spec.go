@@ -58,7 +58,7 @@ type VolumeSpec struct {
 	Disk string `json:"disk,omitempty" check:"name" flag:"disk name" warn:"change: the cluster refuses this change; back the volume up, and restore it on the other disk"`
 	// Encryption says whether a copy needs encrypted storage. With required, a node gets a new copy
 	// only if its data directory and the volume's disk are known to be encrypted.
-	Encryption string `json:"encryption,omitempty" default:"optional" enum:"optional,required" flag:"encryption need"`
+	Encryption string `json:"encryption,omitempty" default:"optional" enum:"optional,required" flag:"encryption need" warn:"=optional: copies may be placed on disks that are not encrypted"`
 	// Adopt is a directory whose files `holdfast switch` turns into the volume. Clients find them
 	// at the same path. It has no effect once the volume exists.
 	Adopt string `json:"adopt,omitempty" check:"directory" diff:"-"`
@@ -230,7 +230,7 @@ type Export struct {
 	Snapshots SnapshotSchedule `json:"snapshots,omitzero" flow:"true" zero:"no schedule" flag:"snapshots schedule"`
 	// Refer makes the export a referral, which sends NFSv4 clients to VOLUME:PATH, or to PATH@HOST
 	// on another NFS server.
-	Refer string `json:"refer,omitempty" check:"referral" zero:"that it has its own files" flag:"refer location" warn:"change: clients that are using the directory stay where they are until they mount it again, and files that it has become read-only and hidden"`
+	Refer string `json:"refer,omitempty" check:"referral" zero:"that it has its own files" flag:"refer location"`
 	// Limit is the rate at which all clients together may use the export, such as
 	// ops=2000,bytes=50MiB,burst=5s.
 	Limit RateLimit `json:"limit,omitzero" flow:"true" zero:"no limit" flag:"limit rates"`

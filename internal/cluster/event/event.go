@@ -19,6 +19,7 @@ const (
 	Cluster Kind = "cluster" // the cluster as a whole
 	Client  Kind = "client"  // concerns a volume's clients
 	Data    Kind = "data"    // a user took, deleted or restored a snapshot, or deleted files
+	Refused Kind = "refused" // a lock stopped a user's command
 	Alert   Kind = "alert"   // an alert was raised or cleared
 )
 

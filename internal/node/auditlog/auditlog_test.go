@@ -101,6 +101,7 @@ func search(t testing.TB, o api.AuditOptions, replicas ...*replica) api.Audit {
 		if err != nil {
 			t.Fatal(err)
 		}
+		p.Applied = r.applied
 		parts = append(parts, p)
 	}
 	return q.Merge("v", parts)
@@ -192,14 +193,21 @@ func TestRotation(t *testing.T) {
 }
 
 func TestRecordsWaitForTheDisk(t *testing.T) {
-	r := newReplica(t)
-	if err := os.WriteFile(r.w.Dir, nil, 0o600); err != nil {
+	r, s := newReplica(t), new(service)
+	r.spec.AuditTo, r.ctx = "syslog", platform.With(t.Context(), s)
+	if err := os.Symlink("nowhere", r.w.Dir); err != nil {
 		t.Fatal(err)
 	}
 	r.add("/f1")
-	if files, _ := r.w.Write(r.ctx); files == nil {
-		t.Error("the failure is not reported")
+	for range 2 {
+		if files, _ := r.w.Write(r.ctx); files == nil {
+			t.Error("the failure is not reported")
+		}
 	}
+	if len(s.messages) != 1 {
+		t.Errorf("syslog has %q", s.messages)
+	}
+	wantFound(t, "[1-1]", api.AuditOptions{}, r)
 	os.Remove(r.w.Dir)
 	r.apply(2)
 	wantFound(t, "1 2", api.AuditOptions{}, r)

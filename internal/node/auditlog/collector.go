@@ -116,7 +116,11 @@ func (c *Collector) actions(logged uint64) (records []volume.AuditRecord, last u
 	for _, e := range events {
 		// Apply records the commands that event.Data describes.
 		if e.Seq > logged && e.By != "" && (e.Volume == name || e.Volume == "") && e.Kind != event.Data && e.Kind != event.Alert {
-			records = append(records, volume.AuditRecord{Time: e.Time.UnixNano(), Op: schema.AuditAdmin, User: e.By, Detail: e.Sentence()})
+			r := volume.AuditRecord{Time: e.Time.UnixNano(), Op: schema.AuditAdmin, User: e.By, Detail: e.Sentence()}
+			if e.Kind == event.Refused {
+				r.Status = volume.ErrPerm
+			}
+			records = append(records, r)
 		}
 	}
 	if !audited {

@@ -30,6 +30,8 @@ type forwarder struct {
 	err  error
 	// first and last are the first and the last record that could not be sent, if err is set.
 	first, last api.AuditRecord
+	// seen is the number of the last line. A Writer that cannot write its files repeats lines.
+	seen uint64
 }
 
 func (f *forwarder) send(ctx context.Context, to, volume string, lines []byte) {
@@ -50,7 +52,11 @@ func (f *forwarder) send(ctx context.Context, to, volume string, lines []byte) {
 		}
 	}
 	for line := range bytes.Lines(lines) {
-		if err == nil {
+		seq := numberOf(line)
+		if seq <= f.seen {
+			continue
+		}
+		if f.seen = seq; err == nil {
 			err = f.write(ctx, line[:len(line)-1])
 		}
 		if err == nil {

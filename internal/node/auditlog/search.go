@@ -89,7 +89,7 @@ func (q *Query) matches(r *api.AuditRecord) bool {
 	client, _ := netip.ParseAddr(r.Client) // an administrator has none
 	return (q.Path == "" || q.concerns(r.Path, moves) || q.concerns(r.To, moves)) &&
 		(len(q.ops) == 0 || slices.Contains(q.ops, r.Op) || r.Result != "ok" && slices.Contains(q.ops, "refused")) &&
-		(q.User == "" || q.User == r.User || q.User == r.Principal) &&
+		(q.User == "" || q.User == r.User || q.User == r.Principal || strings.HasSuffix(r.User, " "+q.User)) &&
 		(q.Client == "" || netip.Prefix(q.network).Contains(client))
 }
 
@@ -104,6 +104,8 @@ type Part struct {
 	Gaps []api.AuditRecord `json:"gaps"`
 	// More means that the node has stopped at the limit.
 	More bool `json:"more,omitempty"`
+	// Applied is the number of a record that the node should have written before it searched.
+	Applied uint64 `json:"applied"`
 }
 
 // Search searches the files in dir, from the newest backward.
@@ -198,8 +200,9 @@ func numberOf(line []byte) uint64 {
 func (q *Query) Merge(volume string, parts []Part) (a api.Audit) {
 	a.Records = []api.AuditRecord{}
 	var gaps []api.AuditRecord
+	var applied uint64
 	for i, p := range parts {
-		a.Records, a.More = append(a.Records, p.Records...), a.More || p.More
+		a.Records, a.More, applied = append(a.Records, p.Records...), a.More || p.More, max(applied, p.Applied)
 		if i == 0 {
 			gaps = p.Gaps
 		} else {
@@ -221,7 +224,10 @@ func (q *Query) Merge(volume string, parts []Part) (a api.Audit) {
 		oldest = a.Records[0].Seq
 	}
 	for _, g := range gaps {
-		if g.Volume = volume; g.Seq < math.MaxUint64-1 && g.Seq >= oldest && q.during(g.Since, g.Time) {
+		if g.Seq == math.MaxUint64-1 { // it is a gap only if no node could write what it has applied
+			g.Seq, g.Time = applied, time.Now().UTC()
+		}
+		if g.Volume = volume; g.FirstMissing <= g.Seq && g.Seq >= oldest && q.during(g.Since, g.Time) {
 			a.Records = append(a.Records, g)
 		}
 	}

@@ -81,17 +81,21 @@ func (a *auditor) write(ctx context.Context) {
 
 // SearchAudit searches this node's audit log, after bringing it up to date.
 func (s *Server) SearchAudit(ctx context.Context, q *auditlog.Query) (auditlog.Part, error) {
+	var applied uint64
 	err := s.users.Do(ctx, func(ctx context.Context) error {
 		if c := s.auditor.collector.Load(); c != nil {
 			limited, cancel := context.WithTimeout(ctx, publishTimeout)
 			defer cancel()
 			_ = c.Flush(limited) // the records are then found by a later search
 		}
+		applied, _ = s.volume.AuditPosition()
 		s.auditor.write(s.ctx)
 		return nil
 	})
 	if err != nil {
 		return auditlog.Part{}, err
 	}
-	return q.Search(ctx, s.auditor.writer.Dir)
+	p, err := q.Search(ctx, s.auditor.writer.Dir)
+	p.Applied = applied
+	return p, err
 }
