@@ -48,7 +48,6 @@ type Setup struct {
 	// Membership is the part of a cluster manager's configuration that applies to all groups.
 	Membership *Membership
 	// kernel holds the settings of the kernel's server, if they were found.
-	refers bool // it has the option refer=
 	kernel *kernelSettings
 	// Manager is the cluster manager that the groups come from.
 	Manager Manager
