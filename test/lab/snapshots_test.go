@@ -26,7 +26,8 @@ func TestSnapshotsAcrossFailovers(t *testing.T) {
 	g := guests[0]
 	as := "cd /tmp; setpriv --reuid 65534 --regid 65534 --clear-groups " + filepath.Dir(postgres[0]) + "/"
 	start := func(dir string) {
-		sh(t, g, "rm -f "+dir+"/postmaster.pid; "+as+`pg_ctl -w -t 300 -D `+dir+` -l /tmp/log -o "-k /tmp -c listen_addresses= -c dynamic_shared_memory_type=sysv" start || { cat /tmp/log; false; }`)
+		// Without ls, rm may trust a cached lookup from before the rollback.
+		sh(t, g, "ls "+dir+" >/dev/null; rm -f "+dir+"/postmaster.pid; "+as+`pg_ctl -w -t 300 -D `+dir+` -l /tmp/log -o "-k /tmp -c listen_addresses= -c dynamic_shared_memory_type=sysv" start || { cat /tmp/log; false; }`)
 	}
 	// verify checks that every transaction of pgbench is there completely or not at all.
 	verify := func(dir string) string {
