@@ -298,7 +298,7 @@ func TestMirrorOutgrowsDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		a := newSite(t, oneDataNode, nil)
 		b := newSite(t, oneDataNode, a.Cluster)
-		b.Nodes[0].Disk.Resize(80 << 20)
+		b.Nodes[0].Disk.Resize(82 << 20) // the reserve and an idle log may take 80 MiB
 		onA := a.Mount("3", "/data")
 		a.putSecret("b.pem", b.mirrorCertificate("a"))
 		b.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
