@@ -167,13 +167,12 @@ func TestRateLimits(t *testing.T) {
 					}
 				})
 			}
-			time.Sleep(8 * time.Second)
+			f.await("a", `\d+ %  +v  +/data/slow\n`, "top", "--by", "exports")
 			asked := time.Now()
 			f.MustWrite(cl, "neighbor", make([]byte, 1<<20))
 			if _, err := cl.GetAttr(ctx, slow); err != nil || time.Since(asked) > 100*time.Millisecond {
 				t.Errorf("other requests took %v: %v", time.Since(asked), err)
 			}
-			f.await("a", `\d+ %  +v  +/data/slow\n`, "top", "--by", "exports")
 			mentions(t, f.scrape(f.Leader()), `holdfast_limited_requests_total{client="",export="/data/slow",volume="v"}`)
 			if version != "3" {
 				f.Kill(f.Leader())
@@ -223,7 +222,6 @@ func TestLockedSnapshots(t *testing.T) {
 		a(ExitOK, "snapshot", "create", "v", "/data", "safe", "--lock-until", "30d")
 		cert := filepath.Join(f.Dir, "admin.pem")
 		a(ExitOK, "cert", "create", "mallory", "--lifetime", "2000h", "--out", cert)
-		time.Sleep(6 * time.Second)
 		attack := func(why string, args ...string) {
 			t.Helper()
 			mentions(t, a(ExitFailed, append(args, "--node", f.Leader().Peer, "--cert", cert)...), why)
@@ -239,21 +237,19 @@ func TestLockedSnapshots(t *testing.T) {
 		attacks()
 		attack("destroy its copies", "node", "add")
 		attack("cannot be shortened", "snapshot", "lock", "v", "/data", "safe", "--until", "1h")
-		time.Sleep(time.Second)
-		mentions(t, a(ExitOK, "audit", "--op", "refused", "--user", "mallory"), "snapshot safe of /data is locked", "keeping fewer copies", "cannot be shortened")
+		f.await("a", "snapshot safe of /data is locked.*keeping fewer copies.*cannot be shortened", "audit", "--op", "refused", "--user", "mallory")
 		a(ExitOK, "node", "add")
 		a(ExitOK, "snapshot", "rollback", "v", "/data", "older", "--yes=older")
 
 		const later = 31 * 24 * time.Hour
 		leader := f.Leader()
 		leader.Machine.SetSkew(later)
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) // virtual time in which the lock must not end
 		attacks()
 		f.MustRead(f.Mount("3", "/data/.snapshot/safe"), "ledger", []byte("precious"))
 
 		f.Other(leader).Machine.SetSkew(later)
-		time.Sleep(time.Minute)
-		a(ExitOK, "snapshot", "delete", "v", "/data", "safe", "--yes=safe")
+		f.await("a", "", "snapshot", "delete", "v", "/data", "safe", "--yes=safe")
 		a(ExitOK, "volume", "delete", "v", "--yes=v")
 	})
 }
@@ -263,8 +259,8 @@ func TestLockOutlastsTheLeader(t *testing.T) {
 		f := newFleet(t, "abc").initAndJoin()
 		a := f.on("a")
 		a(ExitOK, "volume", "create", "v", "--address", f.Network+".100/24", "--export", "/data", "--client", everyone, "--nodes", "c")
-		a(ExitOK, "snapshot", "create", "v", "/data", "safe", "--lock-until", "1h")
-		time.Sleep(6 * time.Second)
+		a(ExitOK, "snapshot", "create", "v", "/data", "safe")
+		a(ExitOK, "snapshot", "lock", "v", "/data", "safe", "--until", "1h")
 		f.Kill(f.machines["c"])
 		mentions(t, a(ExitFailed, "volume", "delete", "v", "--yes=v"), "locked until")
 		f.machines["a"].Machine.SetSkew(2 * time.Hour)
@@ -284,10 +280,8 @@ func TestRecoveryWithLocksAndReferrals(t *testing.T) {
 		}
 		cert := filepath.Join(f.Dir, "admin.pem")
 		a(ExitOK, "cert", "create", "mallory", "--out", cert)
-		time.Sleep(8 * time.Second)
 		f.PowerOff(f.machines["b"])
 		f.PowerOff(f.machines["c"])
-		time.Sleep(10 * time.Second)
 		mentions(t, a(ExitFailed, "recover", "--yes", "--force", "--node", f.machines["a"].Peer, "--cert", cert), "destroy its copies")
 		a(ExitAttention, "recover", "--yes", "--force")
 		mentions(t, a(ExitOK, "events"), "no longer exports /home")
@@ -310,7 +304,6 @@ func TestTakeOverRespectsLocks(t *testing.T) {
 		a(ExitOK, "volume", "delete", "w", "--yes=w")
 		a(ExitOK, "snapshot", "create", "v", "--lock-until", "30d")
 		a(ExitOK, "cert", "create", "mallory", "--out", cert)
-		time.Sleep(8 * time.Second)
 		mentions(t, a(ExitFailed, "backup", "restore", "w", "--take-over", "--repository", repo, "-f", file, "--force", "--node", f.machines["a"].Peer, "--cert", cert), "destroy its copies")
 	})
 }

@@ -11,7 +11,8 @@ import (
 // MaxLockYears catches mistyped dates, because a lock cannot be shortened.
 const MaxLockYears = 30
 
-// SetLock records Volume.LockedUntil. The volume's leader sends it.
+// SetLock records Volume.LockedUntil. It follows a request for a lock, and the volume's leader
+// keeps it up to date.
 type SetLock struct {
 	Volume uint32    `json:"volume"`
 	Until  time.Time `json:"until,omitzero"`

@@ -153,7 +153,7 @@ func exportsChange(old, next *config.VolumeSpec) peerapi.ExportsChange {
 }
 
 // checkUnlocked refuses the deletion of a volume that has a locked snapshot. The cluster does too,
-// but learns of a new lock only after some seconds.
+// but learns of a lock that no request has set only after some seconds.
 func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
 	if v := w.status(ctx).Volume(name); v == nil || v.Leader == "" {
 		return nil

@@ -61,7 +61,7 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 	}
 	w.record(ctx, name, "snapshot %s of %s was taken%s", create.Name, where, lock)
 	taken, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{Path: q.Path, Name: create.Name})
-	if err != nil {
+	if err = cmp.Or(w.publishLock(ctx, name, q.LockedUntil), err); err != nil {
 		return nil, fmt.Errorf("snapshot %s was taken, but %w", create.Name, err)
 	}
 	return taken, nil
@@ -205,8 +205,21 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, q api.LockReques
 	})
 	if len(done) > 0 {
 		w.record(ctx, name, "snapshot %s of %s was locked until %s", q.Name, exportsText(done), lockText(q.Until))
+		err = cmp.Or(err, w.publishLock(ctx, name, q.Until))
 	}
 	return done, err
+}
+
+// publishLock makes a new lock protect the volume before its request is answered. The volume's
+// leader reports locks too, but only after some seconds.
+func (w Volumes) publishLock(ctx context.Context, name string, until time.Time) error {
+	_, v, err := w.volume(ctx, name)
+	if err == nil && until.After(v.LockedUntil) {
+		if _, err = w.do(ctx, cluster.Command{SetLock: &cluster.SetLock{Volume: v.ID, Until: until.UTC()}}); err != nil {
+			return fmt.Errorf("the lock will protect the whole volume only once the cluster has recorded it: %w", err)
+		}
+	}
+	return err
 }
 
 // Rollback returns exports to the state of a snapshot, and waits until clients can use them again.
