@@ -216,6 +216,12 @@ func (c *Client) Top(ctx context.Context, options api.TopOptions) (api.Top, erro
 	return api.OpTop.Call(ctx, c.conn(), options)
 }
 
+// FinalizeUpgrade raises the cluster version to the newest that all nodes support. Older releases
+// can no longer run afterward.
+func (c *Client) FinalizeUpgrade(ctx context.Context) (api.Finalized, error) {
+	return api.OpFinalizeUpgrade.Call(ctx, c.conn(), api.None{})
+}
+
 // Users lists the users of the web page and its API.
 func (c *Client) Users(ctx context.Context) ([]api.User, error) {
 	return api.OpUsers.Call(ctx, c.conn(), api.None{})

@@ -19,7 +19,25 @@ var (
 	OpResume = public[ResumeRequest, NodeStatus]("POST /v1/nodes/{node}/resume", right.Change)
 	// OpConfirmOff confirms that a node's machine is off, so that other nodes take over.
 	OpConfirmOff = public[None, OffResult]("POST /v1/nodes/{node}/confirm-off", right.Change)
+	// OpFinalizeUpgrade raises the cluster version to the newest that all nodes support. Older
+	// releases can no longer run afterward.
+	OpFinalizeUpgrade = public[None, Finalized]("POST /v1/upgrade/finalize", right.Change)
 )
+
+// Upgrade is an upgrade that is not final: the nodes can still return to their previous release.
+type Upgrade struct {
+	// ClusterVersion is the version that the upgraded nodes support.
+	ClusterVersion uint32 `json:"cluster_version"`
+	// Behind lists the nodes that have not been upgraded.
+	Behind []string `json:"behind,omitempty"`
+}
+
+// Finalized is the outcome of finalizing an upgrade. The versions are equal if there was nothing to
+// finalize.
+type Finalized struct {
+	PreviousVersion uint32 `json:"previous_version"`
+	ClusterVersion  uint32 `json:"cluster_version"`
+}
 
 // NodeSettings changes a node's settings. An omitted field leaves the setting unchanged.
 type NodeSettings struct {

@@ -32,8 +32,11 @@ type Status struct {
 	Started   time.Time `json:"started"`
 	// Time is the responding node's clock when it responded.
 	Time time.Time `json:"time,omitzero"`
-	// ClusterVersion is the version that all nodes have agreed on; see package cluster.
+	// ClusterVersion selects the formats that the cluster writes. It rises when an upgrade is
+	// finalized.
 	ClusterVersion uint32 `json:"cluster_version"`
+	// Upgrade is present from the upgrade of the first node until the upgrade is finalized or undone.
+	Upgrade *Upgrade `json:"upgrade,omitempty"`
 	// Revision counts configuration changes.
 	Revision uint64 `json:"revision"`
 	// ClusterLeader is the leader of the cluster's Raft group. Without a leader the configuration

@@ -27,7 +27,7 @@ Exit code: 2 without a subcommand.`,
   holdfast node replace c            # after losing its disk
   holdfast node remove c`,
 	}
-	cmd.AddCommand(newToken(o), newRoll(o), newMaintenance(o))
+	cmd.AddCommand(newToken(o), newRoll(o), newFinalizeUpgrade(o), newMaintenance(o))
 	cmd.AddCommand(newNodeList(o), newNodeAdd(o), newNodeRemove(o), newNodeReplace(o), newNodeSet(o), newNodeConfirmOff(o))
 	return cmd
 }

@@ -39,8 +39,8 @@ braces are refused.
 If COMMAND fails or the node does not return in time, roll stops, leaving that node in standby and
 the remaining nodes untouched. If you interrupt roll, it stops COMMAND and reports the resulting state.
 
-During an upgrade, nodes of both releases work together. The cluster version rises automatically
-once all nodes run the new release.
+Nodes of different releases work together. You can roll back to the previous release in the same way,
+until you run ` + "`holdfast node finalize-upgrade`" + `.
 
 Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast node roll --run 'ssh {host} apt-get install -y ./holdfast_1.2.0_amd64.deb'
@@ -57,7 +57,13 @@ Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 ot
 			if err := r.all(only); err != nil {
 				return err
 			}
-			return o.print(r.results, func() error { return nil })
+			return o.print(r.results, func() error {
+				// The roll has succeeded even if this hint cannot be given.
+				if s, err := ask(cmd, o, o.status); err == nil && s.Upgrade != nil {
+					o.sayf("%s", upgradeText(s.Upgrade))
+				}
+				return nil
+			})
 		},
 	}
 	cmd.Flags().StringVar(&run, "run", "", "`command` to run for each node")

@@ -186,6 +186,9 @@ func printStatus(o *options, s api.Status) error {
 	if err := printDisks(o, s); err != nil {
 		return err
 	}
+	if s.Upgrade != nil {
+		fmt.Fprintf(o.out, "\n%s\n", upgradeText(s.Upgrade))
+	}
 	if s.Tolerance != nil {
 		fmt.Fprintf(o.out, "\n%s\n", toleranceText(s.Tolerance))
 	}

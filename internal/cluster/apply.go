@@ -190,12 +190,15 @@ func (c *change) init(in *Init) error {
 	if in.Node.MaxVersion < clusterversion.Oldest {
 		return errTooOld(in.Node.MaxVersion)
 	}
+	if in.Node.MaxVersion > clusterversion.Newest {
+		return errTooNew(in.Node.MaxVersion)
+	}
 	if n := len(in.SealedBy); n != 0 && n != ed25519.PublicKeySize {
 		return refuse(CodeInvalid, "the seal's public key must have %d bytes, not %d", ed25519.PublicKeySize, n)
 	}
 	c.state.SealedBy, c.state.Count = in.SealedBy, c.cmd.Count
 	c.state.ID, c.state.Name, c.state.CA, c.state.SealedKey, c.state.Timing = in.ID, in.Name, in.CA, in.SealedKey, in.Timing
-	c.state.Version, c.state.Created = min(in.Node.MaxVersion, clusterversion.Newest), c.cmd.Time
+	c.state.Version, c.state.Created = in.Node.MaxVersion, c.cmd.Time
 	n := in.Node
 	n.Role, n.Joined = RoleData, c.cmd.Time
 	c.state.Nodes = []Node{n}
@@ -261,24 +264,6 @@ func (c *change) setMaintenance(m *SetMaintenance) error {
 	}
 	c.state.Maintenance = &Maintenance{Since: c.cmd.Time, Until: m.Until, Why: m.Why}
 	c.event(event.Config, "", "", "maintenance mode started: volumes move only on request or when their leader fails")
-	return nil
-}
-
-func (c *change) raiseVersion(r *RaiseVersion) error {
-	if r.To <= c.state.Version {
-		return refuse(CodeConflict, "the cluster version is already %d", c.state.Version)
-	}
-	for i := range c.state.Nodes {
-		if c.state.Nodes[i].MaxVersion < r.To {
-			return refuse(CodeConflict, "node %s only supports cluster versions up to %d", c.state.Nodes[i].Name, c.state.Nodes[i].MaxVersion)
-		}
-	}
-	if r.To > clusterversion.Newest {
-		// This cannot happen as long as this node reported its own version correctly.
-		return fmt.Errorf("%w: cluster version %d", errUnknownCommand, r.To)
-	}
-	c.state.Version = r.To
-	c.event(event.Cluster, "", "", "the cluster version was raised to %d because all nodes support it", r.To)
 	return nil
 }
 

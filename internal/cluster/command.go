@@ -215,11 +215,6 @@ type CopyDropped struct {
 	Node   uint64 `json:"node"`
 }
 
-// RaiseVersion raises the cluster version by one or more steps.
-type RaiseVersion struct {
-	To uint32 `json:"to"`
-}
-
 // Result is the outcome of a command.
 type Result struct {
 	// Error is empty if the command took effect; otherwise nothing has changed.

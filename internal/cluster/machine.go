@@ -175,7 +175,7 @@ func decodeDocument(b []byte) (*State, uint64, error) {
 		return nil, 0, errTooOld(s.Version)
 	}
 	if s.Version > clusterversion.Newest {
-		return nil, 0, fmt.Errorf("the cluster version is %d, but this release only supports versions up to %d; install the release that the other nodes run", s.Version, clusterversion.Newest)
+		return nil, 0, errTooNew(s.Version)
 	}
 	return s, d.Index, nil
 }

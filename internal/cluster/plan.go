@@ -4,15 +4,13 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/raft/replica"
 )
 
 // Plan returns the commands that the cluster should run next on its own initiative. They move
-// replicas to new nodes or off departing nodes, forget departing nodes that no longer hold
-// anything, and raise the cluster version. Plan is a pure function of the state, and the leader of
-// the cluster's Raft group proposes the commands. inGroup lists the nodes that are still members of
-// that Raft group.
+// replicas to new nodes or off departing nodes, and forget departing nodes that no longer hold
+// anything. Plan is a pure function of the state, and the leader of the cluster's Raft group
+// proposes the commands. inGroup lists the nodes that are still members of that Raft group.
 func (s *State) Plan(inGroup []uint64) []Command {
 	var plan []Command
 	if s.ID == "" {
@@ -36,9 +34,6 @@ func (s *State) Plan(inGroup []uint64) []Command {
 			plan = append(plan, Command{ForgetNode: &ForgetNode{Number: n.Number}})
 		}
 	}
-	if to := s.supportedVersion(); to > s.Version {
-		plan = append(plan, Command{RaiseVersion: &RaiseVersion{To: to}})
-	}
 	return plan
 }
 
@@ -46,15 +41,6 @@ func (s *State) Plan(inGroup []uint64) []Command {
 func (s *State) inUse(number uint64) bool {
 	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return slices.Contains(v.ReplicaNodes(), number) }) ||
 		slices.ContainsFunc(s.Failover, func(g FailoverGroup) bool { return g.Holder == number })
-}
-
-// supportedVersion returns the newest cluster version that all nodes support.
-func (s *State) supportedVersion() uint32 {
-	to := uint32(clusterversion.Newest)
-	for i := range s.Nodes {
-		to = min(to, s.Nodes[i].MaxVersion)
-	}
-	return to
 }
 
 // membershipReason explains a membership change to administrators.

@@ -57,6 +57,9 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		Revoked: state.ID != "" && state.IsRevoked(n.id.Node, n.creds.Self().Serial), Data: n.local.Data,
 	}
 	s.Quorum.Leaderless, s.Quorum.Pair = n.cluster.Leaderless(), state.IsPair()
+	if to, behind := state.Upgrade(); to != 0 {
+		s.Upgrade = &api.Upgrade{ClusterVersion: to, Behind: behind}
+	}
 	if len(state.Events) > 0 {
 		s.NewestEvent = state.Events[len(state.Events)-1].Time
 	}

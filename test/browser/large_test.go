@@ -58,6 +58,7 @@ func largeStatus() api.Status {
 		DRBD:      []api.DRBDStatus{{Resource: "r0", Node: "nfs-4", Role: "Secondary", Disk: "Inconsistent", Replication: "SyncTarget", Percent: 42}},
 	}}
 	alert.Fill(&s)
+	s.Upgrade = &api.Upgrade{ClusterVersion: 17}
 	s.Tolerance = report.Tolerance(&s)
 	return s
 }
@@ -89,6 +90,7 @@ func largeRoutes() []apiserver.Route {
 	}
 	return []apiserver.Route{
 		constant(api.OpStatus, s),
+		constant(api.OpFinalizeUpgrade, api.Finalized{PreviousVersion: 16, ClusterVersion: 17}),
 		constant(api.OpEvents, events),
 		constant(api.OpTop, api.Top{Window: 10 * time.Second}),
 		constant(api.OpFailovers, []api.Failover{failover}),
@@ -141,6 +143,12 @@ func TestLargeCluster(t *testing.T) {
 		t.Errorf("the first view took %.0f bytes", first.Bytes)
 	}
 	b.Audit("large")
+
+	b.Click("Finalize the upgrade")
+	b.Await("dialog", `no node can return.*holdfast node finalize-upgrade`)
+	b.Click("Finalize")
+	b.Await("dialog [role=status]", "final: cluster version 17")
+	b.Click("Close")
 
 	b.Fill("Find a volume", "database")
 	b.Click("What if it fails? Node nfs-2")

@@ -110,6 +110,8 @@ func TestGroupVolumeHalfUpgraded(t *testing.T) {
 		mustAll(t, n.Process.Stop(t.Context()), n.Start())
 		p.awaitStatus(n, func(s *api.Status) bool { return s.Quorum.Serving })
 	}
+	p.awaitStatus(p.b, func(s *api.Status) bool { return s.Upgrade != nil && len(s.Upgrade.Behind) == 0 })
+	command(t, p.b, "node", "finalize-upgrade", "--yes")
 	p.awaitStatus(p.b, func(s *api.Status) bool { return s.ClusterVersion == clusterversion.Newest+1 })
 	goTo(p.a, move)
 	stopLoads(t, p.c, guests, loads, "4.2")

@@ -3,61 +3,131 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
+	"strings"
 	"testing"
 	"time"
+
+	"holdfast/internal/base/clusterversion"
 )
 
-// TestRollingUpgrade takes a cluster from this release to a build that is one cluster version
-// ahead, node by node with `holdfast node roll`, while a client writes over mounts of every NFS
-// version.
+// TestRollingUpgrade takes a cluster from the previous release to a build that is one cluster
+// version ahead, back, and forward again until it is final. Meanwhile two clients run the full load,
+// which checks all that it writes, and one of them holds a lock.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	l := ForTest(t)
-	booted := startGuests(t, l, 1)
-	old, next := holdfastBinary(t), nextRelease(t, t.TempDir())
-	c, err := l.FormCluster(t.Context(), ClusterOptions{Binary: old, Roles: TwoPlusWitness()})
-	if err != nil {
-		t.Fatal(err)
+	old, next := previousRelease(t), nextRelease(t, t.TempDir())
+	for name, options := range map[string]ClusterOptions{"three copies": {Roles: ThreeData()}, "witness": {Roles: TwoPlusWitness()}} {
+		t.Run(name, func(t *testing.T) { rollingUpgrade(t, options, old, next) })
 	}
-	checkLogs(t, c)
-	g := booted()[0]
-	mounts := mountAll(t, g, c.Export())
-	from := c.Nodes[0]
-	before, oldVersion := releases(t, from)
-	c.options.Binary = next
+}
 
-	start := time.Now()
-	runFreely(t, c, mounts.loads())
-	out := rollAll(t, c, from, old)
-	gap := awaitProgress(t, mounts.loads(), start, "the upgrade")
-	after, _ := releases(t, from)
-	t.Logf("from %v to %v in %v, longest gap %v\n%s", before, after, round(time.Since(start)), gap, out)
-	for name, release := range after {
-		if release == before[name] {
-			t.Errorf("node %s still runs %s", name, release)
+func rollingUpgrade(t *testing.T, options ClusterOptions, old, next string) {
+	l := ForTest(t)
+	booted := startGuests(t, l, 2)
+	options.Binary = old
+	c, err := l.FormCluster(t.Context(), options)
+	mustAll(t, err)
+	checkLogs(t, c)
+	guests, a := booted(), c.Nodes[0]
+	mounts := mountAll(t, guests[0], c.Export())
+	loads := startLoads(t, c, guests, "4.2")
+	all := append(mounts.loads(), loads...)
+	_, oldVersion := releases(t, a)
+
+	// roll installs binary on the nodes, or on all, and then makes leadership change twice.
+	roll := func(binary, only, status string) {
+		t.Helper()
+		runFreely(t, c, all)
+		start, from := time.Now(), c.options.Binary
+		c.options.Binary = binary
+		out := rollAll(t, c, a, from, only)
+		t.Logf("%v, longest gap %v\n%s", round(time.Since(start)), awaitProgress(t, all, start, "the roll"), out)
+		awaitText(t, a, status)
+		for range 2 {
+			command(t, a, "move", clusterVolume)
+			awaitProgress(t, all, time.Now(), "a move")
+		}
+		checkEqual(t, c)
+		if _, version := releases(t, a); version != oldVersion {
+			t.Fatalf("the cluster version rose to %d by itself", version)
 		}
 	}
-	awaitVersion(t, c, oldVersion+1)
+	roll(next, "a", "not final.*Not upgraded: b and ")
+	if out := refused(t, a, "node", "finalize-upgrade", "--yes"); !strings.Contains(out, "node b still runs") {
+		t.Errorf("finalizing a mixed cluster: %s", out)
+	}
+	roll(next, "", "not final.*finalize-upgrade")
+	loseLeader(t, c, all, LossKill)
+	awaitHealthy(t, c)
+
+	// The old release must be able to use all that the new one has made.
+	repository := filepath.Join(l.Dir, "backups")
+	mustAll(t, os.Mkdir(repository, 0o700))
+	command(t, a, "export", "add", clusterVolume, "/made", "--client", "10.0.0.0/8:rw")
+	command(t, a, "snapshot", "create", clusterVolume, "/made", "new")
+	command(t, a, "backup", "run", clusterVolume, "--repository", repository)
+	roll(old, "", "survives")
+	if out := command(t, a, "status"); strings.Contains(out, "not final") {
+		t.Errorf("after going back:\n%s", out)
+	}
+	command(t, a, "snapshot", "rollback", clusterVolume, "/made", "new", "--yes=new")
+	command(t, a, "backup", "verify", "--repository", repository)
+
+	roll(next, "", "not final.*finalize-upgrade")
+	b := c.Nodes[1]
+	mustAll(t, b.Process.Stop(t.Context()))
+	if out := refused(t, a, "node", "finalize-upgrade", "--yes"); !strings.Contains(out, "node b is not responding") {
+		t.Errorf("finalizing without a node: %s", out)
+	}
+	mustAll(t, b.Start())
+	awaitHealthy(t, c)
+	t.Log(command(t, a, "node", "finalize-upgrade", "--yes"))
+	awaitText(t, b, fmt.Sprintf("version %d,", clusterversion.Newest+1))
+
+	// The way back is closed, and an attempt does no harm.
+	mustAll(t, b.Process.Stop(t.Context()))
+	if _, err := holdfast(t.Context(), old, b.netns, "serve", "--config", b.config); err == nil || !strings.Contains(err.Error(), "was finalized") {
+		t.Errorf("the old release after finalizing: %v", err)
+	}
+	mustAll(t, b.Start())
+	loseLeader(t, c, all, LossKill)
 	mounts.checkLocks(t)
 	for _, m := range mounts {
 		m.check(t)
 	}
+	stopLoads(t, c, guests, loads, "4.2")
 	checkEqual(t, c)
+}
+
+// previousRelease builds the commit $LAB_PREVIOUS, or else the newest release tag, or else this tree.
+func previousRelease(t *testing.T) string {
+	t.Helper()
+	tag, _ := exec.Command("git", "describe", "--tags", "--abbrev=0", "--match", "v[1-9]*").Output() // fails without one
+	commit := cmp.Or(os.Getenv("LAB_PREVIOUS"), strings.TrimSpace(string(tag)))
+	if commit == "" {
+		return holdfastBinary(t)
+	}
+	dir := t.TempDir()
+	mustAll(t, run("sh", "-ec", `git -C ../.. archive "$0" | tar -xC "$1"; go -C "$1" build -ldflags "-w -X main.version=$0" ./cmd/holdfast`, commit, dir))
+	return filepath.Join(dir, "holdfast")
 }
 
 // rollAll upgrades the cluster by running the given binary's `node roll` on one node. The command
 // for each node asks this test to restart that node, as ssh would, and waits.
-func rollAll(t *testing.T, c *Cluster, from *Node, binary string) string {
+func rollAll(t *testing.T, c *Cluster, from *Node, binary, only string) string {
 	t.Helper()
 	wishes := t.TempDir()
 	served, stop := make(chan error, 1), make(chan struct{})
 	go func() { served <- serveRestartRequests(c, wishes, stop) }()
-	out, err := holdfast(t.Context(), binary, from.netns, "--data", from.Data, "node", "roll", "--timeout", "1m", "--run",
+	out, err := holdfast(t.Context(), binary, from.netns, "--data", from.Data, "node", "roll", "--timeout", "2m", "--only", only, "--run",
 		fmt.Sprintf(`touch %[1]s/{node}.wish; while [ -e %[1]s/{node}.wish ]; do sleep 0.02; done; cat %[1]s/{node}.done`, wishes))
 	close(stop)
 	if err := errors.Join(err, <-served); err != nil {
@@ -66,18 +136,18 @@ func rollAll(t *testing.T, c *Cluster, from *Node, binary string) string {
 	return out
 }
 
-// awaitVersion waits until the cluster runs at a version.
-func awaitVersion(t *testing.T, c *Cluster, want uint32) {
+// awaitText waits until the output of `holdfast status` on a node matches a pattern.
+func awaitText(t *testing.T, n *Node, pattern string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	for {
-		s, err := c.Nodes[0].api.Status(ctx, true)
-		if err == nil && s.ClusterVersion == want {
+		out, err := n.Holdfast(ctx, "status")
+		if regexp.MustCompile(pattern).MatchString(out) {
 			return
 		}
-		if err := c.Nodes[0].Process.pause(ctx, pollEvery); err != nil {
-			t.Fatalf("the cluster version does not rise: %v (%+v)", err, s)
+		if n.Process.pause(ctx, pollEvery) != nil {
+			t.Fatalf("the status does not match %q: %v\n%s", pattern, err, out)
 		}
 	}
 }

@@ -38,6 +38,8 @@ func newCounter(name, help string, labels ...string) gauge {
 
 var (
 	info = newGauge("node_info", "Always 1; the labels describe this node.", "cluster", "node", "role", "release")
+	// upgrading lets a site remind itself of an upgrade that it has forgotten.
+	upgrading = newGauge("upgrade_pending", "Whether an upgrade has begun and is not final: 1 or 0.")
 	// The verdict and alerts cover the whole cluster, as seen by this node.
 	alerts    = newGauge("alerts", "Conditions that need an administrator, by alert code (see docs/reference/alerts.md).", "code", "severity", "volume", "group", "node")
 	served    = newGauge("clients_served", "Whether all volumes respond to clients: 1 or 0. Absent on a node that cannot reach any other node.")
@@ -84,6 +86,7 @@ func (s *Status) Collect(to chan<- prometheus.Metric) {
 	}
 	own := s.Of(ctx, true)
 	emit(info, 1, own.Cluster, own.Node, own.Role, own.Release)
+	emit(upgrading, boolValue(own.Upgrade != nil))
 	emit(diskFree, float64(own.DiskFreeBytes))
 	emit(diskTotal, float64(own.DiskTotalBytes))
 	reserve := uint64(0)

@@ -32,12 +32,35 @@ func (n Nodes) Routes() []apiserver.Route {
 		apiserver.HandleNamed(api.OpStandby, n.Standby),
 		apiserver.HandleNamed(api.OpResume, n.Resume),
 		apiserver.HandleNamed(api.OpConfirmOff, n.ConfirmOff),
+		apiserver.Handle(api.OpFinalizeUpgrade, n.FinalizeUpgrade),
 	}
 }
 
 // Set changes a node's settings.
 func (n Nodes) Set(ctx context.Context, name string, q api.NodeSettings) (api.Change, error) {
 	return n.do(ctx, cluster.Command{SetNode: &cluster.SetNode{Name: name, Zone: q.Zone, SecondPeer: q.SecondPeer, Fence: q.Fence}})
+}
+
+// FinalizeUpgrade raises the cluster version. Every node must respond with the release that it last
+// reported, because one that was downgraded meanwhile could not start again.
+func (n Nodes) FinalizeUpgrade(ctx context.Context, _ api.None) (api.Finalized, error) {
+	state, err := n.Cluster.State(ctx)
+	if err != nil {
+		return api.Finalized{}, err
+	}
+	for _, live := range n.status(ctx).Nodes {
+		if live.State != api.NodeSelf && live.State != api.NodeAnswers {
+			return api.Finalized{}, conflict("node %s is not responding, so its release is unknown: start it, or remove it from the cluster", live.Name)
+		}
+		if known := state.Node(live.ID); known == nil || known.Release != live.Release {
+			return api.Finalized{}, conflict("the cluster has not recorded the release of node %s yet: try again", live.Name)
+		}
+	}
+	to, _ := state.Upgrade()
+	if to != 0 {
+		_, err = n.do(ctx, cluster.Command{RaiseVersion: &cluster.RaiseVersion{To: to}})
+	}
+	return api.Finalized{PreviousVersion: state.Version, ClusterVersion: max(to, state.Version)}, err
 }
 
 // ConfirmOff records that a node's machine is off. The other node of a pair then continues alone.

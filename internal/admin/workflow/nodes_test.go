@@ -93,3 +93,34 @@ func TestRemovalText(t *testing.T) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
+
+func TestFinalizeUpgrade(t *testing.T) {
+	for _, tt := range []struct {
+		name     string
+		versions [2]uint32
+		live     api.NodeStatus // of the second node, which has reported release 1.1
+		want     uint32         // 0 if no command must be sent
+		refusal  string
+	}{
+		{"upgraded", [2]uint32{18, 17}, api.NodeStatus{State: api.NodeAnswers, Release: "1.1"}, 17, ""},
+		{"nothing to do", [2]uint32{16, 16}, api.NodeStatus{State: api.NodeAnswers, Release: "1.1"}, 0, ""},
+		{"down", [2]uint32{17, 17}, api.NodeStatus{State: api.NodeSilent, Release: "1.1"}, 0, "not responding"},
+		{"just downgraded", [2]uint32{17, 17}, api.NodeStatus{State: api.NodeAnswers, Release: "1.0"}, 0, "try again"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			tt.live.ID = 2
+			f := &fakeCluster{
+				status: api.Status{Nodes: []api.NodeStatus{{ID: 1, State: api.NodeSelf}, tt.live}},
+				state:  cluster.State{Version: 16, Nodes: []cluster.Node{{Number: 1, MaxVersion: tt.versions[0]}, {Number: 2, Release: "1.1", MaxVersion: tt.versions[1]}}},
+			}
+			_, err := Nodes{Env{Cluster: f}, f}.FinalizeUpgrade(t.Context(), api.None{})
+			var got uint32
+			if len(f.done) > 0 {
+				got = f.done[0].RaiseVersion.To
+			}
+			if got != tt.want || (err != nil) != (tt.refusal != "") || err != nil && !strings.Contains(err.Error(), tt.refusal) {
+				t.Errorf("raised to %d: %v", got, err)
+			}
+		})
+	}
+}

@@ -204,6 +204,25 @@ export function TestAlert({ channels }) {
   `;
 }
 
+/** Upgrade is the notice of an upgrade that is not final. `behind` lists the nodes that it lacks. */
+export function Upgrade({ behind }) {
+  async function run() {
+    const done = await call("POST", "/v1/upgrade/finalize", {});
+    return [`the upgrade is final: cluster version ${done.cluster_version}`];
+  }
+  const dialog = html`
+    <${Dialog} title="Finalize the upgrade" confirm="Finalize" danger line=${command("node", "finalize-upgrade")} run=${run}>
+      <p class="note warn">After this, no node can return to the previous release.</p>
+    <//>
+  `;
+  return html`
+    <p class="note">
+      <span><b>The upgrade is not final,</b> and can be undone. ${behind && `Not upgraded: ${list(behind, 9)}.`}</span>
+      ${!behind && html`<${Act} label="Finalize" about="the upgrade" dialog=${dialog} />`}
+    </p>
+  `;
+}
+
 export function Release({ volume, client: c }) {
   async function run() {
     const released = await call("POST", url`/v1/volumes/${volume}/release`, { client: c.id });

@@ -4,7 +4,7 @@ import { html, render, useContext, useEffect, useRef, useState } from "./lib.js"
 import { call, logIn, signals, usePoll } from "./api.js";
 import { duration, time } from "./format.js";
 import { Badge, Cluster, Prose, isolated } from "./parts.js";
-import { Field, useFields } from "./actions.js";
+import { Field, Upgrade, useFields } from "./actions.js";
 import { Events, EventsView } from "./events.js";
 import { Failovers, FailoversView, useFailovers } from "./failovers.js";
 import { GroupView } from "./group.js";
@@ -140,6 +140,7 @@ function Frame({ session, onLogOut }) {
       ${status &&
       html`
         <${Cluster.Provider} value=${{ status, session, old, at, open }}>
+          ${status.upgrade && html`<${Upgrade} behind=${status.upgrade.behind} />`}
           <div class="stack ${old && view ? "old" : ""}"><${View} key=${view + "/" + name} name=${name} /></div>
           ${dialog}
         <//>

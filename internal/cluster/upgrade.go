@@ -1,0 +1,49 @@
+package cluster
+
+import (
+	"fmt"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/event"
+)
+
+// RaiseVersion finalizes an upgrade. It raises the cluster version by one or more steps.
+type RaiseVersion struct {
+	To uint32 `json:"to"`
+}
+
+// Upgrade describes an upgrade that is not final. to is the newest cluster version that all
+// upgraded nodes support, or 0 if there are none. behind names the other nodes.
+func (s *State) Upgrade() (to uint32, behind []string) {
+	for i := range s.Nodes {
+		switch n := &s.Nodes[i]; {
+		case n.MaxVersion <= s.Version:
+			behind = append(behind, n.Name)
+		case to == 0 || n.MaxVersion < to:
+			to = n.MaxVersion
+		}
+	}
+	return to, behind
+}
+
+func (c *change) raiseVersion(r *RaiseVersion) error {
+	if r.To <= c.state.Version {
+		return refuse(CodeConflict, "the cluster version is already %d", c.state.Version)
+	}
+	for i := range c.state.Nodes {
+		if n := &c.state.Nodes[i]; n.MaxVersion < r.To {
+			return refuse(CodeConflict, "node %s still runs release %s: upgrade all nodes first", n.Name, n.Release)
+		}
+	}
+	if r.To > clusterversion.Newest {
+		// This node was downgraded after its last report.
+		return errTooNew(r.To)
+	}
+	c.state.Version = r.To
+	c.event(event.Cluster, "", "", "the upgrade was finalized at cluster version %d: older releases can no longer run", r.To)
+	return nil
+}
+
+func errTooNew(version uint32) error {
+	return fmt.Errorf("the upgrade to cluster version %d was finalized, but this release only supports versions up to %d; install the release that the other nodes run", version, clusterversion.Newest)
+}
