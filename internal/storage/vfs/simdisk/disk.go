@@ -122,6 +122,11 @@ func (s *Disk) parent(op, name string) (*node, string, error) {
 
 // change applies op to the current names and records it as pending.
 func (s *Disk) change(op dirOp) {
+	for _, c := range op { // first, so that a file that is renamed is not released on the way
+		if c.to != nil {
+			c.to.links++
+		}
+	}
 	for _, c := range op {
 		if old := c.dir.entries[c.name]; old != nil {
 			old.links--
@@ -133,7 +138,6 @@ func (s *Disk) change(op dirOp) {
 		}
 		c.dir.entries[c.name] = c.to
 		c.to.name = c.name
-		c.to.links++
 	}
 	s.pending = append(s.pending, op)
 }

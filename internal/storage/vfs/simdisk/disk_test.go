@@ -252,6 +252,7 @@ func TestFullDisk(t *testing.T) {
 	}
 	must(t, f.Close())
 	mustWrite(t, g, "x", 0)
+	must(t, errors.Join(g.Close(), s.Rename("g", "h")))
 	if free, total, err := s.Space("/"); free != 8<<10 || total != 12<<10 || err != nil {
 		t.Errorf("Space: %d of %d, %v", free, total, err)
 	}
