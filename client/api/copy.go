@@ -16,7 +16,7 @@ type CopyRequest struct {
 	// From is the old server, as HOST or HOST:PORT.
 	From string `json:"from"`
 	// Rate limits the bytes that are read per second, unless it is 0.
-	Rate uint64 `json:"rate,omitempty"`
+	Rate uint64 `json:"bytes_per_second,omitempty"`
 	// Strict fails if the old server no longer offers a version of NFS that the last pass saw.
 	Strict bool `json:"strict,omitempty"`
 	// DryRun only counts what has changed.

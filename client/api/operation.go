@@ -43,6 +43,9 @@ const (
 	// Prompt means that the operation waits only briefly for a volume to have a leader, because
 	// people use it to find out what is wrong.
 	Prompt
+	// Report means that the request only carries information between processes of a cluster, so
+	// the receiver ignores the keys that a newer release has added.
+	Report
 )
 
 // Declare declares an operation that is not part of the public API.

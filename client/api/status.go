@@ -35,7 +35,7 @@ type Status struct {
 	// ClusterVersion selects the formats that the cluster writes. It rises when an upgrade is
 	// finalized.
 	ClusterVersion uint32 `json:"cluster_version"`
-	// Upgrade is present from the upgrade of the first node until the upgrade is finalized or undone.
+	// Upgrade is present from the first upgraded node until the upgrade is finalized or undone.
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
 	// Revision counts configuration changes.
 	Revision uint64 `json:"revision"`
@@ -254,7 +254,7 @@ type VolumeStatus struct {
 	Exports     []string `json:"exports"`
 	ExportCount int      `json:"export_count"`
 	// Published is a digest of the exports and quotas that this node's replica has. It can briefly
-	// lag behind the configuration.
+	// lag behind the configuration. It is opaque, and has more digits than JavaScript keeps.
 	Published config.ExportsDigest `json:"published,omitempty"`
 	// KeysRevision is the revision of the configuration that set the keys in effect.
 	KeysRevision uint64 `json:"keys_revision,omitempty"`
@@ -333,7 +333,7 @@ type ReplicaStatus struct {
 	// so far, at Rate bytes per second.
 	FullCopy  bool    `json:"full_copy,omitempty"`
 	SentBytes int64   `json:"sent_bytes,omitempty"`
-	Rate      float64 `json:"rate,omitempty"`
+	Rate      float64 `json:"bytes_per_second,omitempty"`
 	// MissingBytes is the file data that the replica has yet to receive.
 	MissingBytes uint64 `json:"missing_bytes,omitempty"`
 	// Remaining is the estimated time until the copy is complete, in seconds, or 0 if unknown.

@@ -366,6 +366,12 @@ func (o *options) sayLosses(all *api.BackupLosses) {
 	}
 }
 
+// unverified is the JSON output of a verification that could not be made.
+type unverified struct {
+	Error  string `json:"error"`
+	Intact bool   `json:"intact"`
+}
+
 func (o *options) printVerification(v *api.Verification, args []string, all bool) error {
 	err := o.print(v, func() error {
 		for _, b := range v.Backups {
@@ -426,7 +432,7 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 				})
 			}
 			if err != nil && o.json() { // a program must be able to tell a wrong key from damage
-				return cmp.Or(o.printJSON(map[string]any{"intact": false, "error": err.Error()}), err)
+				return cmp.Or(o.printJSON(unverified{Error: err.Error()}), err)
 			} else if err != nil {
 				return err
 			}

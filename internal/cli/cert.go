@@ -103,11 +103,7 @@ func (o *options) outputCert(file, bundle string, res *api.CertificateResult) er
 		}
 	}
 	if o.json() {
-		out := struct {
-			Serial  string    `json:"serial"`
-			Expires time.Time `json:"expires"`
-			Bundle  string    `json:"bundle,omitempty"`
-		}{Serial: res.Serial, Expires: res.Expires}
+		out := certOutput{Serial: res.Serial, Expires: res.Expires}
 		if file == "" {
 			out.Bundle = bundle
 		}
@@ -222,4 +218,11 @@ func (o *options) writeNew(name string, write func(io.Writer) error) error {
 		return errors.Join(err, os.Remove(name))
 	}
 	return nil
+}
+
+// certOutput is the JSON output for a new certificate. Bundle is omitted if it went to a file.
+type certOutput struct {
+	Serial  string    `json:"serial"`
+	Expires time.Time `json:"expires"`
+	Bundle  string    `json:"bundle,omitempty"`
 }

@@ -151,12 +151,18 @@ func (o *options) eventsOf(cmd *cobra.Command, volume, group string) ([]client.E
 	}), err
 }
 
+// explanation is the JSON output of explain for a volume or a failover group.
+type explanation[T any] struct {
+	Events []client.Event `json:"events"`
+	Status *T             `json:"status"`
+}
+
 func (o *options) explainVolume(cmd *cobra.Command, s *api.Status, v *api.VolumeStatus) error {
 	events, err := o.eventsOf(cmd, v.Name, v.Group)
 	if err != nil {
 		return err
 	}
-	return o.print(map[string]any{"status": v, "events": events}, func() error {
+	return o.print(explanation[api.VolumeStatus]{events, v}, func() error {
 		since := ""
 		for _, e := range events {
 			if e.Kind == event.Move && e.Node == v.Leader {
@@ -200,7 +206,7 @@ func (o *options) explainGroup(cmd *cobra.Command, s *api.Status, g *api.GroupSt
 	if err != nil {
 		return err
 	}
-	return o.print(map[string]any{"status": g, "events": events}, func() error {
+	return o.print(explanation[api.GroupStatus]{events, g}, func() error {
 		t := &table{}
 		t.row(cell{"group", header}, g.Name)
 		t.row(cell{"state", header}, groupCells(*g)[1])

@@ -56,10 +56,7 @@ was not written.`,
 			if err != nil {
 				return err
 			}
-			err = m.o.print(struct {
-				File    string            `json:"file"`
-				Missing map[string]string `json:"missing,omitempty"`
-			}{name, r.Missing}, func() error {
+			err = m.o.print(reportOutput{name, r.Missing}, func() error {
 				for _, line := range r.MissingText() {
 					m.o.sayf("missing: %s", api.Printable(line))
 				}
@@ -75,4 +72,10 @@ was not written.`,
 	durationVar(cmd.Flags(), &opts.Profile, "profile", 5*time.Second, 0, diagnostics.MaxProfile, "how long to profile the nodes' use of the CPU; 0 leaves that out")
 	durationVar(cmd.Flags(), &opts.Timeout, "timeout", askTimeout, time.Second, maxDuration, "how long to wait for a node")
 	return cmd
+}
+
+// reportOutput is the JSON output of `doctor report`.
+type reportOutput struct {
+	File    string            `json:"file"`
+	Missing map[string]string `json:"missing,omitempty"`
 }

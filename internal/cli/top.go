@@ -83,16 +83,25 @@ the node did not respond or the volume is unknown.`,
 	return cmd
 }
 
-// topJSON returns t without the lists that were not requested.
-func topJSON(t *api.Top, lists []string) map[string]any {
-	v := map[string]any{"window_ns": t.Window}
-	for _, list := range lists {
-		v[list] = topRows(t, list)
+// topOutput is api.Top without the lists that were not requested.
+type topOutput struct {
+	Window  time.Duration `json:"window_ns"`
+	Volumes []api.TopRow  `json:"volumes,omitzero"`
+	Clients []api.TopRow  `json:"clients,omitzero"`
+	Users   []api.TopRow  `json:"users,omitzero"`
+	Exports []api.TopRow  `json:"exports,omitzero"`
+	Files   []api.TopRow  `json:"files,omitzero"`
+	Missing []string      `json:"missing,omitempty"`
+}
+
+func topJSON(t *api.Top, lists []string) topOutput {
+	rows := func(list string) []api.TopRow {
+		if !slices.Contains(lists, list) {
+			return nil
+		}
+		return append([]api.TopRow{}, topRows(t, list)...)
 	}
-	if len(t.Missing) > 0 {
-		v["missing"] = t.Missing
-	}
-	return v
+	return topOutput{t.Window, rows("volumes"), rows("clients"), rows("users"), rows("exports"), rows("files"), t.Missing}
 }
 
 // watchTop shows top and then updates it until ctx is done. While the node does not respond, the

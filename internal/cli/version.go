@@ -8,6 +8,14 @@ import (
 	"holdfast/internal/base/clusterversion"
 )
 
+// versionOutput is the JSON output of version.
+type versionOutput struct {
+	Release        string `json:"release"`
+	ClusterVersion uint32 `json:"cluster_version"`
+	Go             string `json:"go"`
+	Platform       string `json:"platform"`
+}
+
 func newVersion(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
@@ -18,12 +26,7 @@ Exit code: 0.`,
 		Example: "  holdfast version\n  holdfast version -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			v := struct {
-				Release        string `json:"release"`
-				ClusterVersion uint32 `json:"cluster_version"`
-				Go             string `json:"go"`
-				Platform       string `json:"platform"`
-			}{o.release, clusterversion.Newest, runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH}
+			v := versionOutput{o.release, clusterversion.Newest, runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH}
 			return o.print(v, func() error {
 				o.sayf("holdfast %s, cluster version %d, %s, %s", v.Release, v.ClusterVersion, v.Go, v.Platform)
 				return nil

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"holdfast/internal/base/strictjson"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
 )
@@ -276,10 +277,14 @@ func (c *Command) Encode() ([]byte, error) {
 // because the cluster version is never raised beyond what every node supports.
 var errUnknownCommand = errors.New("cluster: this release does not support a command in the log; install the release that the other nodes run")
 
-// DecodeCommand decodes the output of Encode.
+// DecodeCommand decodes the output of Encode. It fails on an unknown key, because a node that
+// ignored it would diverge from the others.
 func DecodeCommand(b []byte) (*Command, error) {
 	c := new(Command)
-	if err := json.Unmarshal(b, c); err != nil {
+	switch err := strictjson.Unmarshal(b, c); {
+	case errors.Is(err, strictjson.ErrUnknownKey):
+		return nil, fmt.Errorf("%w (%w)", errUnknownCommand, err)
+	case err != nil:
 		return nil, fmt.Errorf("decode cluster command: %w", err)
 	}
 	return c, nil

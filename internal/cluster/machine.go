@@ -168,14 +168,15 @@ func decodeDocument(b []byte) (*State, uint64, error) {
 		return nil, 0, errDamaged
 	}
 	s := new(State)
-	if err := json.Unmarshal(d.State, s); err != nil {
-		return nil, 0, fmt.Errorf("%w (%w)", errDamaged, err)
-	}
-	if s.Version != 0 && s.Version < clusterversion.Oldest {
+	// The version precedes all keys that another version may have changed, so it is decoded even if
+	// they are not.
+	switch err := json.Unmarshal(d.State, s); {
+	case s.Version != 0 && s.Version < clusterversion.Oldest:
 		return nil, 0, errTooOld(s.Version)
-	}
-	if s.Version > clusterversion.Newest {
+	case s.Version > clusterversion.Newest:
 		return nil, 0, errTooNew(s.Version)
+	case err != nil:
+		return nil, 0, fmt.Errorf("%w (%w)", errDamaged, err)
 	}
 	return s, d.Index, nil
 }

@@ -3,12 +3,12 @@ package volume
 import (
 	"context"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/strictjson"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -132,7 +132,14 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 		tx.applyLoss()
 		return nil, nil
 	case EntryDataset:
-		return tx.applyCommand(e.Payload).Reply(), nil
+		var c dataset.Command
+		switch err := strictjson.Unmarshal(e.Payload, &c); {
+		case errors.Is(err, strictjson.ErrUnknownKey):
+			return nil, fmt.Errorf("%w: %w", ErrUnknownEntry, err)
+		case err != nil:
+			return schema.Refuse(ErrBadCommand, "the command is malformed").Reply(), nil
+		}
+		return tx.applyCommand(&c).Reply(), nil
 	case EntryReceive:
 		return tx.transfers.ApplyBatch(e.Payload).Reply(), nil
 	case EntryWork:
@@ -244,12 +251,8 @@ func Outcome(reply []byte) error {
 }
 
 // applyCommand applies an EntryDataset.
-func (tx *Tx) applyCommand(payload []byte) (refusal *schema.Refusal) {
-	var c dataset.Command
-	if err := json.Unmarshal(payload, &c); err != nil {
-		return schema.Refuse(ErrBadCommand, "the command is malformed")
-	}
-	defer func() { tx.noteCommand(&c, refusal) }()
+func (tx *Tx) applyCommand(c *dataset.Command) (refusal *schema.Refusal) {
+	defer func() { tx.noteCommand(c, refusal) }()
 	switch {
 	case c.Unlock != nil:
 		tx.datasets.Unlock(c.Unlock)

@@ -70,6 +70,7 @@ func TestEntriesThatStopTheReplica(t *testing.T) {
 		{"unknown kind", Entry{Kind: 77}, ErrUnknownEntry},
 		{"version of the future", Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest+1, Secret{})}, ErrUnknownEntry},
 		{"command of an unknown program", Entry{Kind: EntryCommand, Payload: CommandPayload(1, 2, nil)}, ErrUnknownEntry},
+		{"option of the future", Entry{Kind: EntryDataset, Payload: []byte(`{"destroy": {"only_if_empty": true}}`)}, ErrUnknownEntry},
 		{"short command", Entry{Kind: EntryCommand, Payload: []byte{1}}, schema.ErrBadEntry},
 		{"bad exports", Entry{Kind: EntryExports, Payload: []byte{1}}, schema.ErrBadEntry},
 		{"bad space", Entry{Kind: EntrySpace}, schema.ErrBadEntry},
@@ -82,6 +83,11 @@ func TestEntriesThatStopTheReplica(t *testing.T) {
 	}
 	if _, err := h.v.Apply(1, []byte("rubbish")); !errors.Is(err, schema.ErrBadEntry) {
 		t.Errorf("rubbish: %v", err)
+	}
+	flagged := (&Entry{Kind: EntryMark}).Encode()
+	flagged[1] = 0x80
+	if _, err := h.v.Apply(1, flagged); !errors.Is(err, ErrUnknownEntry) {
+		t.Errorf("flag of the future: %v", err)
 	}
 	if _, err := h.v.Apply(5, nil); err == nil {
 		t.Error("applied an entry out of order")

@@ -170,6 +170,9 @@ func appendRule(b []byte, r *Rule) []byte {
 	return append(b, schema.Bit(r.NoSnapshotDir), 0, 0)
 }
 
+// A rule has room for five grants. Another flavor needs another field.
+var _ [5]exportfs.Grant = Rule{}.Security.Grants
+
 func decodeRule(v []byte, r *Rule) (ok bool) {
 	word := binary.BigEndian.Uint32
 	*r = Rule{Export: word(v), ReadOnly: v[4] != 0, Squash: exportfs.SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(v[8:]), AnonGID: word(v[12:])}
@@ -241,6 +244,9 @@ func DecodeEntry(b []byte, e *Entry) error {
 	header := uint64(binary.BigEndian.Uint32(b[4:]))
 	if header < entryFixedBytes || header > uint64(len(b)) || header%4 != 0 {
 		return fmt.Errorf("%w: header of %d bytes in an entry of %d", schema.ErrBadEntry, header, len(b))
+	}
+	if b[1]&^(flagFull|flagExhausted) != 0 || binary.BigEndian.Uint64(b[24:])>>8 != 0 {
+		return fmt.Errorf("%w: spare bits of the header are set", ErrUnknownEntry)
 	}
 	*e = Entry{
 		Kind:      EntryKind(b[0]),

@@ -16,9 +16,9 @@ import (
 )
 
 // An image is a stream of pairs (store.StreamWriter). The key of a pair is a kind followed by a
-// metadata key. The first pair is the header, whose value is the index (u64) followed by the
-// resumePoint that the image is made for. The other pairs are pieces. The value of a PieceGone is
-// the first inode and the count, each a u64.
+// metadata key. The first pair is the header, whose value is the cluster version and the
+// index (u64 each), followed by the resumePoint that the image is made for. The other pairs are
+// pieces. The value of a PieceGone is the first inode and the count, each a u64.
 const (
 	imageHeader PieceKind = 'H'
 	// imageAlive shows that the sender is making progress.
@@ -33,9 +33,10 @@ var ErrBadImage = errors.New("volume: the full copy is damaged")
 type Image struct {
 	Index uint64
 
-	v    *Volume
-	base resumePoint
-	meta store.MetaSnapshot
+	v       *Volume
+	version uint32
+	base    resumePoint
+	meta    store.MetaSnapshot
 }
 
 // Image captures the volume at its applied index, for a replica that has applied all entries up to
@@ -76,7 +77,7 @@ func (v *Volume) image(base resumePoint) (*Image, error) {
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: create full copy: %w", v.base.Name, err)
 	}
-	return &Image{Index: v.base.State.Applied, v: v, base: base, meta: meta}, nil
+	return &Image{Index: v.base.State.Applied, v: v, version: v.base.State.Version, base: base, meta: meta}, nil
 }
 
 // Close releases the image.
@@ -113,7 +114,7 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 			return cmp.Or(err, f.Flush())
 		}
 	}
-	err := add(imageHeader, nil, append(binary.BigEndian.AppendUint64(nil, s.Index), s.base.encode()...))
+	err := add(imageHeader, nil, append(schema.AppendNumbers(nil, uint64(s.version), s.Index), s.base.encode()...))
 	if err == nil {
 		err = c.all(s.base.since)
 	}

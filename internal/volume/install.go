@@ -118,11 +118,14 @@ func (in *installer) begin(header []byte) error {
 	if err != nil {
 		return err
 	}
-	if len(header) < 8 {
+	var version, index uint64
+	if len(header) < 16 || !schema.ReadNumbers(header[:16], &version, &index) {
 		return fmt.Errorf("%w: invalid header", ErrBadImage)
 	}
-	index := binary.BigEndian.Uint64(header)
-	base, ok := decodeResumePoint(header[8:])
+	if err := schema.CheckVersion(uint32(version)); err != nil {
+		return err
+	}
+	base, ok := decodeResumePoint(header[16:])
 	for _, s := range slices.Concat(base.steps, own.steps) {
 		ok = ok && base.since(s.end-1) <= own.since(s.end-1)
 	}

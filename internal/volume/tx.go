@@ -89,12 +89,7 @@ func (tx *Tx) Now() int64 { return tx.meta.Now }
 func (tx *Tx) Index() uint64 { return tx.meta.Index }
 
 // Version returns the cluster version, which gates changes in the behavior of commands.
-func (tx *Tx) Version() uint32 {
-	if tx.meta.Writable {
-		return tx.meta.State.Version
-	}
-	return tx.v.base.State.Version
-}
+func (tx *Tx) Version() uint32 { return tx.meta.State.Version }
 
 // Tick gives the following changes of an entry a later time than those so far.
 func (tx *Tx) Tick() {

@@ -1,11 +1,13 @@
 package volume
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -253,6 +255,10 @@ func TestStateRecords(t *testing.T) {
 		if _, err := schema.DecodeState(test.b); (err == nil) != test.ok {
 			t.Errorf("%s: %v", test.name, err)
 		}
+	}
+	longer := append((&schema.State{Version: clusterversion.Newest + 1}).Encode(), 0)
+	if _, err := schema.DecodeState(longer); err == nil || errors.Is(err, content.ErrCorrupt) {
+		t.Errorf("a longer record of the future must not count as damage: %v", err)
 	}
 	if got, err := schema.DecodeState(good.Encode()); err != nil || got != good {
 		t.Errorf("%+v, %v", got, err)

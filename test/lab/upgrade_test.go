@@ -19,12 +19,12 @@ import (
 )
 
 // TestRollingUpgrade takes a cluster from the previous release to a build that is one cluster
-// version ahead, back, and forward again until it is final. Meanwhile two clients run the full load,
-// which checks all that it writes, and one of them holds a lock.
+// version ahead, back, and forward again until it is final. Meanwhile two clients run the full
+// load, which checks all that it writes, and one of them holds a lock.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	old, next := previousRelease(t), nextRelease(t, t.TempDir())
-	for name, options := range map[string]ClusterOptions{"three copies": {Roles: ThreeData()}, "witness": {Roles: TwoPlusWitness()}} {
+	for name, options := range map[string]ClusterOptions{"three copies": {Roles: DataNodes(3)}, "witness": {Roles: TwoPlusWitness()}} {
 		t.Run(name, func(t *testing.T) { rollingUpgrade(t, options, old, next) })
 	}
 }
@@ -107,7 +107,7 @@ func rollingUpgrade(t *testing.T, options ClusterOptions, old, next string) {
 	checkEqual(t, c)
 }
 
-// previousRelease builds the commit $LAB_PREVIOUS, or else the newest release tag, or else this tree.
+// previousRelease builds the commit $LAB_PREVIOUS, else the newest release tag, else this tree.
 func previousRelease(t *testing.T) string {
 	t.Helper()
 	tag, _ := exec.Command("git", "describe", "--tags", "--abbrev=0", "--match", "v[1-9]*").Output() // fails without one

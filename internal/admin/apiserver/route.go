@@ -3,12 +3,14 @@ package apiserver
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"io"
 	"net/http"
 	"net/url"
 	"sync"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/strictjson"
 	"holdfast/internal/cluster"
 )
 
@@ -60,7 +62,7 @@ func HandleStream[In, Out any](op api.Op[In, Out], f func(w http.ResponseWriter,
 }
 
 // decode reads a request's options. It rejects keys that this release does not know, because they
-// would be silently lost. An empty body selects the defaults.
+// would be silently lost, unless the request is an api.Report. An empty body selects the defaults.
 func decode(op *api.Operation, r *http.Request, options any) error {
 	if op.InQuery() {
 		return api.DecodeQuery(r.URL.Query(), options)
@@ -71,7 +73,11 @@ func decode(op *api.Operation, r *http.Request, options any) error {
 	// Reading to the end also lets net/http notice when the caller has gone.
 	body, err := io.ReadAll(r.Body)
 	if err == nil && len(bytes.TrimSpace(body)) > 0 {
-		err = UnmarshalStrict(body, options)
+		if op.Is(api.Report) {
+			err = json.Unmarshal(body, options)
+		} else {
+			err = strictjson.Unmarshal(body, options)
+		}
 	}
 	if err != nil {
 		return api.Errorf(http.StatusBadRequest, "read the request: %v", err)

@@ -62,7 +62,7 @@ func NewClients(name func(p Protocol, number uint32) string) *Clients {
 			Help: "Replies with a status other than OK. Some are normal, such as a file not existing.",
 		}, append(labels, "status")),
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "holdfast_nfs_dropped_total",
+			Name: "holdfast_nfs_dropped_requests_total",
 			Help: "Requests left unanswered because this node stopped serving. Clients retry them.",
 		}),
 	}

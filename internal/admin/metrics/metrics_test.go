@@ -57,7 +57,7 @@ func TestMetrics(t *testing.T) {
 		`holdfast_nfs_operation_duration_seconds_bucket{operation="WRITE",protocol="nfs4",le="0.0025"} 2`,
 		`holdfast_nfs_operation_duration_seconds_count{operation="WRITE",protocol="nfs3"} 1`,
 		`holdfast_nfs_errors_total{operation="WRITE",protocol="nfs4",status="NFS4ERR_DELAY"} 1`,
-		`holdfast_nfs_dropped_total 1`,
+		`holdfast_nfs_dropped_requests_total 1`,
 		`holdfast_takeover_duration_seconds_bucket{volume="main",le="0.5"} 1`,
 		`holdfast_node_info{cluster="office",node="a",release="0.2.0",role="data"} 1`,
 		`holdfast_volume_serving{volume="main"} 1`,

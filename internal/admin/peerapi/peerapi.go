@@ -40,7 +40,7 @@ var (
 	// OpBlocks streams the file data that another replica asks for (heal.Healer.Supply).
 	OpBlocks = api.Declare[BlocksOptions, api.Stream]("POST "+Prefix+"/blocks", right.Command, api.Upload)
 	// OpDeliver sends a message to a channel in the node's own copy of the configuration.
-	OpDeliver = api.Declare[api.Notification, api.Delivery]("POST "+Prefix+"/channels/{channel}", right.Command)
+	OpDeliver = api.Declare[api.Notification, api.Delivery]("POST "+Prefix+"/channels/{channel}", right.Command, api.Report)
 	// OpCheckRepository tries out a backup job's repository.
 	OpCheckRepository = api.Declare[api.RepositoryCheck, api.None]("POST "+Prefix+"/repository", right.Command)
 )

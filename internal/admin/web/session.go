@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
 	"holdfast/internal/base/limit"
+	"holdfast/internal/base/strictjson"
 )
 
 const (
@@ -51,7 +52,7 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	var q loginRequest
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxLoginBytes))
 	if err == nil {
-		err = apiserver.UnmarshalStrict(body, &q)
+		err = strictjson.Unmarshal(body, &q)
 	}
 	if err != nil {
 		apiserver.Answer(w, nil, api.Errorf(http.StatusBadRequest, "read the request: %v", err))

@@ -1,20 +1,19 @@
 // Package clusterversion defines the versions at which a cluster can run.
 //
 // Every log entry is applied under a cluster version. The version is replicated, and rises only
-// when all nodes support the next one, so replicas of two releases compute the same state during a
-// rolling upgrade.
+// when an administrator finalizes an upgrade. Until then a newer release computes the same state
+// and writes the same formats as the previous one, so the nodes can return to it.
 //
-// Until the first release, a format may change without a migration. Raise Oldest for such a change,
-// so that older data directories and nodes are refused. Backups must stay restorable.
-//
-// After the first release, a change to the result of an entry or to a stored format needs a new
-// version: raise Newest, name the change in a constant here, gate the code on it
+// A change to the result of an entry, or to a stored or transmitted format, needs a new version:
+// raise Newest, name the change in a constant here, gate the code on it
 // (`if tx.Version() >= clusterversion.YourChange`), and test the entries under both versions.
+// test/compat fails if the gate is missing.
 package clusterversion
 
 const (
-	// Oldest is the oldest version that this program supports, and that of a new volume.
-	Oldest = 16
-	// Newest is the newest version that this program supports.
+	// Oldest is the version of release 1.0. It never changes, because every replica starts at it.
+	// Lower versions belong to builds before that release, and are refused.
+	Oldest = 17
+	// Newest is the newest version that this program supports, and that of a new cluster.
 	Newest = Oldest
 )

@@ -1,7 +1,9 @@
-package apiserver
+// Package strictjson decodes JSON of which no key may be lost: requests, and commands in a log.
+package strictjson
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -9,10 +11,13 @@ import (
 	"strings"
 )
 
-// UnmarshalStrict is json.Unmarshal, but rejects unknown keys at every level. The option
+// ErrUnknownKey means that the text has a key that is misspelled, or comes from a newer release.
+var ErrUnknownKey = errors.New("unknown field")
+
+// Unmarshal is json.Unmarshal, but rejects unknown keys at every level. The option
 // DisallowUnknownFields does not reach into types that have an UnmarshalJSON method, such as
 // volumes and exports.
-func UnmarshalStrict(text []byte, into any) error {
+func Unmarshal(text []byte, into any) error {
 	var tree any
 	if err := json.Unmarshal(text, &tree); err != nil {
 		return err
@@ -39,7 +44,7 @@ func checkKeys(value any, t reflect.Type) error {
 		for _, key := range slices.Sorted(maps.Keys(v)) {
 			field := typeOfKey(t, key)
 			if field == nil {
-				return fmt.Errorf("unknown field %q", key)
+				return fmt.Errorf("%w %q", ErrUnknownKey, key)
 			}
 			if err := checkKeys(v[key], field); err != nil {
 				return err

@@ -92,7 +92,7 @@ func (f *CopyFiles) close(checkpoint bool) error {
 // offlineVolume returns the configuration of a volume that serves no clients. handle is the number
 // in its file handles.
 func offlineVolume(handle uint32, name string, st store.Store) volume.Config {
-	_, programs := newPrograms(nfs4.Config{}, nil)
+	_, programs := NewPrograms(nfs4.Config{}, nil)
 	return volume.Config{ID: handle, Name: name, Store: st, Programs: programs}
 }
 

@@ -3,7 +3,6 @@ package volumeserver
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"net/http"
 	"slices"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/strictjson"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/gateway"
@@ -25,8 +25,8 @@ func (in *instance) execCommand(ctx context.Context, cmd dataset.Command) error 
 // exec implements peerapi.OpExec.
 func (s *Server) exec(ctx context.Context, command []byte) (api.None, error) {
 	var c dataset.Command
-	if err := json.Unmarshal(command, &c); err != nil || c.Unlock != nil {
-		return api.None{}, api.Errorf(http.StatusBadRequest, "the command is malformed, or only for the volume's leader")
+	if err := strictjson.Unmarshal(command, &c); err != nil || c.Unlock != nil {
+		return api.None{}, api.Errorf(http.StatusBadRequest, "the command is malformed, from a newer release, or only for the volume's leader")
 	}
 	c.By = apiserver.CallerOf(ctx).Name
 	return api.None{}, s.users.Do(ctx, func(ctx context.Context) error { return s.space.exec(ctx, volume.EntryDataset, c.Encode()) })

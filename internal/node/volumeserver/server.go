@@ -116,7 +116,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	delegates := func(export uint32) bool {
 		return s.spec.Load().Delegates(s.access.unwritable(export)) && !s.access.auditsOpens(export)
 	}
-	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Unwritable: s.access.unwritable, Admits: s.access.admits}, exports.ClientList)
+	nfs, programs := NewPrograms(nfs4.Config{Delegates: delegates, Unwritable: s.access.unwritable, Admits: s.access.admits}, exports.ClientList)
 	s.nfs4, s.leadership.lockers = nfs, newLockers(in, programs)
 	if err := s.openFiles(v, c, programs); err != nil {
 		return nil, err
@@ -226,9 +226,9 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 	return nil
 }
 
-// newPrograms creates the RPC programs that a volume serves. clients returns an export's client
+// NewPrograms creates the RPC programs that a volume serves. clients returns an export's client
 // list.
-func newPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
+func NewPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
 	v3 := nfs3.New()
 	cfg.Replies = v3
 	v4 := nfs4.New(cfg)

@@ -82,6 +82,17 @@ func (dm *Manager) dissolve(ds *schema.Dataset) {
 	dm.tx.Supersede(dir) // its snapshots have one more entry from now on
 }
 
+// problemText describes the Problem of the dataset at path.
+func problemText(path string, p schema.Problem) string {
+	switch {
+	case p.Contains != "":
+		return splitProblem(path, p.Contains)
+	case p.Within != "":
+		return mergeProblem(path, p.Within)
+	}
+	return ""
+}
+
 func splitProblem(outer, inner string) string {
 	return fmt.Sprintf("the snapshots of %s contain %s, which therefore cannot have its own quota and snapshots: delete them, or export a new directory and move the files there", outer, inner)
 }
@@ -92,10 +103,10 @@ func mergeProblem(inner, outer string) string {
 
 // Reshape makes the datasets match the exports, as far as their snapshots allow.
 func (dm *Manager) Reshape() {
-	problems := map[schema.Ino]string{}
+	problems := map[schema.Ino]schema.Problem{}
 	for _, x := range dm.tx.Exports() {
 		if ds := dm.Split(x.Root, x.Path); ds != nil && ds.Root != x.Root {
-			problems[ds.Root] = cmp.Or(problems[ds.Root], splitProblem(ds.Path, x.Path))
+			problems[ds.Root] = cmp.Or(problems[ds.Root], schema.Problem{Contains: x.Path})
 		}
 	}
 	for _, ds := range dm.tx.Datasets.Where(func(ds *schema.Dataset) bool {
@@ -108,7 +119,7 @@ func (dm *Manager) Reshape() {
 				dm.dissolve(ds)
 				continue
 			default:
-				problems[ds.Root] = mergeProblem(ds.Path, outer)
+				problems[ds.Root] = schema.Problem{Within: outer}
 			}
 		}
 		if ds.Problem != problems[ds.Root] {
@@ -140,7 +151,7 @@ func (dm *Manager) Settled(ds *schema.Dataset, counting map[string]bool) *schema
 		return schema.Refuse(schema.ErrBusy, "the files of %s are still being counted", ds.Path)
 	case dm.tx.Records.Get(schema.JobKey{Kind: schema.JobSweep, Dataset: ds.Root}.Encode()) != nil:
 		return schema.Refuse(schema.ErrBusy, "a directory in %s is still being deleted", ds.Path)
-	case ds.Problem != "" && len(ds.Snapshots) == 0 && dm.tx.Jobs.Has(schema.JobReclaim, ds.Root):
+	case ds.Problem.Exists() && len(ds.Snapshots) == 0 && dm.tx.Jobs.Has(schema.JobReclaim, ds.Root):
 		return schema.Refuse(schema.ErrBusy, "the exports in %s are waiting for its deleted snapshots to be freed", ds.Path)
 	case ds.Links == schema.LinksOwn:
 		return nil

@@ -124,7 +124,7 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 			}
 		}
 		for _, ds := range cat.base.Datasets.ByRoot {
-			if wanted[ds.Path] || len(ds.Snapshots) == 0 || ds.Detached || ds.Problem != "" {
+			if wanted[ds.Path] || len(ds.Snapshots) == 0 || ds.Detached || ds.Problem.Exists() {
 				continue
 			}
 			if outer := schema.Enclosing(ds.Path, func(p string) bool { return wanted[p] }); outer != "" {
@@ -140,7 +140,7 @@ func (dm *Manager) describe(ds *schema.Dataset, counting map[string]bool) Info {
 	total := schema.CounterKey{Dataset: ds.Root}
 	d := Info{
 		Path: ds.Path, Exported: dm.tx.Datasets.Exported(ds.Path), Usage: dm.tx.Space.Counter(total), Limit: schema.LimitOf(dm.tx.Handles().Quotas[ds.Root], total),
-		Counting: counting[ds.Path], Problem: ds.Problem, Mirror: ds.Mirror,
+		Counting: counting[ds.Path], Problem: problemText(ds.Path, ds.Problem), Mirror: ds.Mirror,
 		SnapshotBytes: dm.tx.Space.Counter(schema.CounterKey{Dataset: ds.Root, Kind: schema.CountAllHeld}).Bytes,
 	}
 	for _, s := range ds.Snapshots {
@@ -152,7 +152,9 @@ func (dm *Manager) describe(ds *schema.Dataset, counting map[string]bool) Info {
 		}
 	}
 	if ds.Transfer != nil {
-		d.Transfer = new(ds.Transfer.Transfer)
+		if d.Transfer = new(ds.Transfer.Transfer); d.Transfer.Stalled == schema.StalledFull {
+			d.Transfer.Stalled = "a disk is full, or the volume's size limit or the export's quota is reached"
+		}
 	}
 	return d
 }

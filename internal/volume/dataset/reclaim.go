@@ -37,7 +37,7 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, at *txn.JobPosition) (do
 	left, all := schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: epoch, Oldest: 0}, schema.CounterKey{Dataset: root, Kind: schema.CountAllHeld}
 	w.tx.Space.Counters[all], w.tx.Space.Counters[left] = w.tx.Space.Counter(all).Minus(w.tx.Space.Counter(left)), exportfs.Usage{}
 	w.tx.Records.Delete(schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: epoch}.Encode())
-	if ds := w.tx.Datasets.Get(root); ds != nil && ds.Problem != "" {
+	if ds := w.tx.Datasets.Get(root); ds != nil && ds.Problem.Exists() {
 		w.datasets.Reshape()
 	}
 	return true

@@ -180,6 +180,9 @@ func (t *Tree) Create(c *schema.Cred, dir *schema.Inode, name string, typ schema
 
 // linkNew links a new inode into dir. If that fails, the inode is discarded.
 func (t *Tree) linkNew(c *schema.Cred, dir *schema.Inode, name string, n *schema.Inode, attr *SetAttr) (*schema.Inode, nfsstatus.Status) {
+	if n.Ino > schema.LastCreatedIno {
+		return nil, nfsstatus.ErrNoSpace
+	}
 	grows := n.Usage()
 	if n.Type == schema.TypeFile && attr.Size != nil {
 		grows.Bytes += filedata.UsedAfterResize(n, *attr.Size)

@@ -53,24 +53,27 @@ var (
 
 // State holds the fields of the volume's state that change with almost every entry.
 type State struct {
-	Applied    uint64
-	LastTime   int64  // Tx.Now of the last entry
-	NextIno    Ino    // the next inode number
-	Inodes     uint64 // existing inodes, including orphans but not remnants
-	NextClient uint64 // sequence number of the next client
-	Version    uint32 // cluster version
-	Used       uint64 // space charged for the inodes and their versions
-	Limit      uint64 // limit on used; 0 means none
-	Logged     uint64 // see Footprint.Logged
-	Losses     uint32 // number of applied EntryLoss
-	// The following fields are stored only if one of them is not 0.
+	Applied      uint64
+	LastTime     int64  // Tx.Now of the last entry
+	NextIno      Ino    // the next inode number
+	Inodes       uint64 // existing inodes, including orphans but not remnants
+	NextClient   uint64 // sequence number of the next client
+	Version      uint32 // cluster version
+	Used         uint64 // space charged for the inodes and their versions
+	Limit        uint64 // limit on used; 0 means none
+	Logged       uint64 // see Footprint.Logged
+	Losses       uint32 // number of applied EntryLoss
 	Inherited    uint64 // inodes with handles of the predecessor
 	Audited      uint64 // the number of the last record of the audit log
 	AuditedEvent uint64 // the last of the cluster's events that the audit log covers; 0 while it is off
 }
 
-// StateBytes is the size of a state record.
-const StateBytes = 72
+const (
+	// StateBytes is the size of a state record.
+	StateBytes = 96
+	// stateVersionAt is the offset of the version, which no later format may change.
+	stateVersionAt = 40
+)
 
 // Encode returns the record under KeyState.
 func (s *State) Encode() []byte {
@@ -84,15 +87,29 @@ func (s *State) Encode() []byte {
 	b = binary.BigEndian.AppendUint64(b, s.Used)
 	b = binary.BigEndian.AppendUint64(b, s.Limit)
 	b = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(b, s.Losses), s.Logged)
-	if s.Inherited|s.Audited|s.AuditedEvent != 0 {
-		b = AppendNumbers(b, s.Inherited, s.Audited, s.AuditedEvent)
+	return AppendNumbers(b, s.Inherited, s.Audited, s.AuditedEvent)
+}
+
+// CheckVersion refuses a cluster version that this program does not support. Its error is never
+// content.ErrCorrupt, because such a volume must not be repaired.
+func CheckVersion(version uint32) error {
+	switch {
+	case version > clusterversion.Newest:
+		return fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: install a newer release", version, clusterversion.Newest)
+	case version < clusterversion.Oldest:
+		return fmt.Errorf("volume: the state has cluster version %d, which is no longer supported: open it with the build that wrote it", version)
 	}
-	return b
+	return nil
 }
 
 // DecodeState is the inverse of State.Encode. It refuses unsupported cluster versions.
 func DecodeState(b []byte) (State, error) {
-	if len(b) != StateBytes && len(b) != StateBytes+8 && len(b) != StateBytes+3*8 { // version 15 had one optional field
+	if len(b) >= stateVersionAt+4 {
+		if err := CheckVersion(binary.BigEndian.Uint32(b[stateVersionAt:])); err != nil {
+			return State{}, err
+		}
+	}
+	if len(b) != StateBytes {
 		return State{}, fmt.Errorf("%w: state record of %d bytes", content.ErrCorrupt, len(b))
 	}
 	s := State{
@@ -101,19 +118,13 @@ func DecodeState(b []byte) (State, error) {
 		NextIno:    Ino(binary.BigEndian.Uint64(b[16:])),
 		Inodes:     binary.BigEndian.Uint64(b[24:]),
 		NextClient: binary.BigEndian.Uint64(b[32:]),
-		Version:    binary.BigEndian.Uint32(b[40:]),
+		Version:    binary.BigEndian.Uint32(b[stateVersionAt:]),
 		Used:       binary.BigEndian.Uint64(b[44:]),
 		Limit:      binary.BigEndian.Uint64(b[52:]),
 		Losses:     binary.BigEndian.Uint32(b[60:]),
 		Logged:     binary.BigEndian.Uint64(b[64:]),
 	}
-	ReadNumbers(b[StateBytes:], &s.Inherited, &s.Audited, &s.AuditedEvent)
-	if s.Version > clusterversion.Newest {
-		return State{}, fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: install a newer release", s.Version, clusterversion.Newest)
-	}
-	if s.Version < clusterversion.Oldest {
-		return State{}, fmt.Errorf("volume: the state has cluster version %d, which is no longer supported: open it with the build that wrote it", s.Version)
-	}
+	ReadNumbers(b[72:], &s.Inherited, &s.Audited, &s.AuditedEvent)
 	return s, nil
 }
 

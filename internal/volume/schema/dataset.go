@@ -38,8 +38,8 @@ type Dataset struct {
 	Merged     uint64 `json:"merged,omitempty"`
 	// Detached keeps a dataset without an export out of an enclosing one, because it is about to be
 	// exported, grafted or destroyed.
-	Detached bool   `json:"detached,omitempty"`
-	Problem  string `json:"problem,omitempty"`
+	Detached bool    `json:"detached,omitempty"`
+	Problem  Problem `json:"problem,omitzero"`
 
 	// Number is that of the last snapshot taken. Listed and ListChange are the time and the index
 	// of the last change to .snapshot.
@@ -83,7 +83,7 @@ type Transfer struct {
 	Bytes uint64 `json:"bytes,omitempty"`
 	// Finishing means that all changes have been applied.
 	Finishing bool `json:"finishing,omitempty"`
-	// Stalled says why a rollback or a clone cannot continue for now, such as a lack of space.
+	// Stalled says why a rollback or a clone cannot continue for now.
 	Stalled string `json:"stalled,omitempty"`
 }
 
@@ -206,3 +206,19 @@ func (ds *Dataset) Repeats(id string) bool {
 func (ds *Dataset) Receiving() bool {
 	return ds.Transfer != nil && ds.Transfer.Kind == TransferReceive && !ds.Transfer.Finishing
 }
+
+// The values of Transfer.Stalled. Records hold no messages, because replicas of two releases must
+// stay equal if one is reworded.
+const (
+	StalledFull    = "full"
+	StalledRefused = "refused"
+)
+
+// Problem says which export keeps a dataset from matching the export table.
+type Problem struct {
+	Contains string `json:"contains,omitempty"` // the dataset's snapshots contain this export
+	Within   string `json:"within,omitempty"`   // its snapshots keep it from joining this export
+}
+
+// Exists reports whether p is not zero.
+func (p Problem) Exists() bool { return p != Problem{} }

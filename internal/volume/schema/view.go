@@ -19,6 +19,10 @@ const (
 	MaxSnapshotNumber = 1<<(63-RealBits) - 1
 )
 
+// LastCreatedIno is the last number for a file that a client creates. The remaining ones are for
+// the volume's own work, which cannot be refused.
+const LastCreatedIno = 1<<RealBits - 1<<38
+
 // VirtualIno returns the number of an inode in the snapshot with the given number.
 func VirtualIno(number uint32, ino Ino) Ino { return virtualBit | Ino(number)<<RealBits | ino }
 

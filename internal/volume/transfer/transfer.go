@@ -311,7 +311,9 @@ func (tr *Runner) Continue(w *dataset.Worker, root schema.Ino) (done bool, r *sc
 	done = d.run()
 	w.Budget, r = d.budget, cmp.Or(r, d.refused)
 	if in.t.Cursor, in.t.Finishing, in.t.Stalled = d.at.encode(), done, ""; r != nil && r.Kind != schema.ErrBusy {
-		in.t.Stalled = r.Text
+		if in.t.Stalled = schema.StalledRefused; r.Kind == schema.ErrFull {
+			in.t.Stalled = schema.StalledFull
+		}
 	}
 	if tr.tx.Datasets.Edit(ds).Transfer = &in.t; done {
 		tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: root})
@@ -346,7 +348,7 @@ func (tr *Runner) End(w *dataset.Worker, root schema.Ino) {
 			tr.datasets.DropSnapshot(ds, s)
 		}
 	}
-	if ds.Problem != "" { // an export may have been added within it meanwhile
+	if ds.Problem.Exists() { // an export may have been added within it meanwhile
 		tr.datasets.Reshape()
 	}
 }

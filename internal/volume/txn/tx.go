@@ -96,7 +96,7 @@ func (tx *Tx) SetSecret(b []byte) error {
 func (tx *Tx) BeginRead(base *Base, now int64) {
 	tx.connect(base)
 	tx.Base, tx.Index, tx.Now = base, base.State.Applied, cmp.Or(now, base.State.LastTime)
-	tx.State.Losses = base.State.Losses
+	tx.State.Losses, tx.State.Version = base.State.Losses, base.State.Version
 	if base.Valid {
 		tx.readFrom(base.Store)
 	} else {

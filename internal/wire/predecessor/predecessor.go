@@ -57,7 +57,7 @@ type Export struct {
 // State is what the clients of the predecessor held when it stopped answering them.
 type State struct {
 	// Stopped is that time, in Unix nanoseconds.
-	Stopped int64 `json:"stopped,omitempty"`
+	Stopped int64 `json:"stopped_unix_ns,omitempty"`
 	// GraceSeconds limits the grace period. It must be at least the predecessor's lease time,
 	// because an idle client may need that long to notice the switch.
 	GraceSeconds uint32 `json:"grace_seconds,omitempty"`
@@ -77,7 +77,7 @@ type State struct {
 
 // Client is a client of the predecessor. A machine that uses several versions has one for each.
 type Client struct {
-	Addr netip.Addr `json:"addr"`
+	Addr netip.Addr `json:"address"`
 	// Version is "3" for a host that statd monitors, "4.0", "4.1" or "4.2". It is empty for a
 	// machine that is only known to have a connection.
 	Version string `json:"version,omitempty"`
