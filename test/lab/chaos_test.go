@@ -15,7 +15,7 @@ import (
 	"holdfast/test/seed"
 )
 
-var chaosLength = flag.Duration("chaos", 5*time.Minute, "how long TestChaos runs")
+var chaosLength = flag.Duration("chaos", 5*time.Minute, "how long TestChaos and TestEndurance run")
 
 const (
 	// chaosDisk is the size of a node's file system. It is larger than a run needs, so the disk is

@@ -211,6 +211,7 @@ func TestPowerCuts(t *testing.T) {
 				t.Logf("%d MiB were written", w.verify(t)>>20)
 			}
 			c.checkUnrepaired()
+			t.Logf("in all: %d cuts on %s", rounds(8), kind)
 		})
 	}
 }

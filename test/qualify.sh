@@ -1,0 +1,75 @@
+# The release qualification. `./dev qualify` reads this file.
+
+record=docs/reference/qualification.md
+
+# The parts, with the most likely to fail first. Those of test-long follow.
+qualification="standard endurance power-cuts simulator fuzz $parts"
+
+run_qualification_part() {
+	case $1 in
+	standard) .ci/run ;;
+	endurance) ./dev setup faults && ./dev lab 'TestEndurance$' -chaos 1h -timeout 2h ;;
+	power-cuts) ./dev setup scale && ./dev lab 'TestPowerCuts$' -rounds 100 -timeout 2h ;;
+	simulator) go run ./test/sim/cmd/swarm -duration 1h ;;
+	fuzz) ./dev fuzz ;;
+	*) ./dev test-long "$1" ;;
+	esac
+}
+
+# extent PART LOG prints how much a run has covered.
+extent() {
+	case $1 in
+	endurance | power-cuts) sed -n 's/.*in all: //p' "$2" | paste -sd, | sed 's/,\([^ ]\)/, \1/g' ;;
+	simulator) sed -n 's/^\([0-9]* seeds\) in .*, \([0-9.]* simulated hours\), \([0-9]* calls\).*/\1, \2, \3/p' "$2" | tail -1 ;;
+	fuzz) echo "$(grep -c '^== ' "$2") targets for 20 s each" ;;
+	standard | long | race | aws) echo "$(grep -c '^ok ' "$2") packages" ;;
+	*) echo "$(grep -c '^--- PASS' "$2") tests" ;;
+	esac
+}
+
+# product prints the ID of the code that goes into a release. It leaves out tests and the manual, so
+# that the record itself can be committed.
+product() {
+	git ls-files -z -c -o --exclude-standard -- client cloud cmd csi deploy examples internal packaging go.mod go.sum \
+		':!*_test.go' ':!*/testdata/*' ':!*DESIGN.md' ':!*README.md' | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | cut -c-8
+}
+
+# row PART prints a part's line in the record, if it is for the given code.
+row() { grep "^| $1 | $2 |" $record || true; }
+
+# note PART CODE RESULT MINUTES EXTENT records a run. Parts may run at the same time.
+note() (
+	flock 9
+	local passed failed
+	read -r passed failed < <(row "$1" "$2" | awk -F' [|] ' '{ print $5, $6 }') || true
+	[ "$3" = passed ] && passed=$((${passed:-0} + 1)) || failed=$((${failed:-0} + 1))
+	local line="| $1 | $2 | $(date -u +%F) | $3 | ${passed:-0} | ${failed:-0} | $4 | $5 |"
+	grep -q "^| $1 |" $record || { echo "add a line for $1 to $record" >&2; exit 1; }
+	sed -i "s#^| $1 |.*#$line#" $record
+) 9<dev
+
+qualify() {
+	local code part missing="" log began result
+	code=$(product)
+	for part in $qualification; do
+		[[ $(row "$part" "$code") == *" | passed | "* ]] || missing+=" $part"
+	done
+	if [ "${1:-}" = -list ] || [ -z "$*$missing" ]; then
+		[ -z "$missing" ] || { echo "code $code has not passed:$missing" >&2; return 1; }
+		echo "code $code has passed all parts"
+		return
+	fi
+	for part; do [[ " $qualification " == *" $part "* ]] || misuse "no part is named $part; the parts are: $qualification"; done
+	[ "$(id -u)" = 0 ] || misuse "the qualification needs root"
+	mkdir -p dist/qualification
+	local failed=""
+	for part in ${*:-$missing}; do
+		log=dist/qualification/$part-$(date -u +%Y%m%dT%H%M%S).log began=$SECONDS result=passed
+		echo "== $part, after $((SECONDS / 60)) minutes; the log is $log"
+		run_qualification_part "$part" >"$log" 2>&1 </dev/null || { result=FAILED failed+=" $part"; }
+		[ "$(product)" = "$code" ] || { echo "the code has changed during $part, so the run does not count" >&2; return 1; }
+		note "$part" "$code" $result $(((SECONDS - began + 59) / 60)) "$(extent "$part" "$log")"
+		row "$part" "$code"
+	done
+	[ -z "$failed" ] || { echo "== FAILED:$failed" >&2; return 1; }
+}
