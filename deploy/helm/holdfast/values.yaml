@@ -1,7 +1,7 @@
 # docs/how-to/run-in-kubernetes.md explains the choices.
 
 image:
-  # Required: the registry that you gave to `./dev image`.
+  # Required: the registry that has the images holdfast and holdfast-csi.
   registry: ""
   tag: ""                  # default: the chart's appVersion
   pullPolicy: IfNotPresent

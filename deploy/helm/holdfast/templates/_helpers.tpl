@@ -13,7 +13,7 @@ labels: {{ include "holdfast.labels" . }}
 {{/* A container's image, given (list $ NAME). */}}
 {{- define "holdfast.image" -}}
 {{- $ := first . -}}
-image: {{ required "set image.registry to the registry that you gave to `./dev image`" $.Values.image.registry }}/{{ last . }}:{{ $.Values.image.tag | default $.Chart.AppVersion }}
+image: {{ required "set image.registry to the registry that has the images holdfast and holdfast-csi" $.Values.image.registry }}/{{ last . }}:{{ $.Values.image.tag | default $.Chart.AppVersion }}
 imagePullPolicy: {{ $.Values.image.pullPolicy }}
 {{- end }}
 
