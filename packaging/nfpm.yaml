@@ -61,6 +61,8 @@ contents:
   - {src: completions/holdfast.fish, dst: /usr/share/fish/vendor_completions.d/holdfast.fish, file_info: {mode: 0644}}
   - {src: completions/_holdfast, dst: /usr/share/zsh/site-functions/_holdfast, packager: rpm, file_info: {mode: 0644}}
   - {src: LICENSE, dst: /usr/share/licenses/holdfast/LICENSE, type: license, packager: rpm, file_info: {mode: 0644}}
+  - {src: licenses.txt, dst: /usr/share/doc/holdfast/licenses.txt, packager: deb, file_info: {mode: 0644}}
+  - {src: licenses.txt, dst: /usr/share/licenses/holdfast/licenses.txt, type: license, packager: rpm, file_info: {mode: 0644}}
   # rpm removes only the directories that a package lists.
   - {dst: /etc/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}
   - {dst: /usr/share/doc/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}

@@ -1,7 +1,7 @@
 // Command image makes a container image of a static program, without a container engine. The same
 // program and flags produce the same bytes. `./dev image` runs it.
 //
-//	image [-push] [-version V] -o DIR REPOSITORY:TAG ARCH=PROGRAM...
+//	image [-push] [-version V] [-licenses FILE] -o DIR REPOSITORY:TAG ARCH=PROGRAM...
 //
 // It writes DIR/PROGRAM_ARCH.tar for `docker load` or `ctr images import`. With -push, it also
 // uploads one image for all architectures, with the credentials of `docker login`.
@@ -46,6 +46,7 @@ func run(args []string) error {
 	dir := flags.String("o", ".", "`directory` for the archives")
 	push := flags.Bool("push", false, "also upload the image")
 	version := flags.String("version", "", "`version` for the image's label")
+	licenses := flags.String("licenses", "", "`file` with the licenses of the program and its libraries")
 	if _ = flags.Parse(args); flags.NArg() < 2 { // Parse exits on an error
 		return errors.New("specify REPOSITORY:TAG and ARCH=PROGRAM")
 	}
@@ -56,7 +57,7 @@ func run(args []string) error {
 	var index v1.ImageIndex = empty.Index
 	for _, arg := range flags.Args()[1:] {
 		arch, program, _ := strings.Cut(arg, "=")
-		image, err := build(program, arch, *version)
+		image, err := build(program, arch, *version, *licenses)
 		if err != nil {
 			return fmt.Errorf("build the image of %s: %w", program, err)
 		}
@@ -77,8 +78,8 @@ func run(args []string) error {
 	return nil
 }
 
-func build(program, arch, version string) (v1.Image, error) {
-	files, err := archive(program)
+func build(program, arch, version, licenses string) (v1.Image, error) {
+	files, err := archive(program, licenses)
 	if err != nil {
 		return nil, err
 	}
@@ -102,7 +103,7 @@ func build(program, arch, version string) (v1.Image, error) {
 }
 
 // archive returns the files of an image. The public authorities are for S3, mail and webhooks.
-func archive(program string) ([]byte, error) {
+func archive(program, licenses string) ([]byte, error) {
 	code, err := os.ReadFile(program)
 	if err != nil {
 		return nil, err
@@ -126,6 +127,13 @@ func archive(program string) ([]byte, error) {
 	add("var/lib/holdfast/", 0o750, user, nil)
 	add("etc/ssl/certs/ca-certificates.crt", 0o644, 0, roots)
 	add("usr/bin/"+filepath.Base(program), 0o755, 0, code)
+	if licenses != "" {
+		text, err := os.ReadFile(licenses)
+		if err != nil {
+			return nil, err
+		}
+		add("licenses.txt", 0o644, 0, text)
+	}
 	err = errors.Join(err, w.Close())
 	return out.Bytes(), err
 }

@@ -41,6 +41,8 @@ contents:
   - {src: completions/_holdfast-aws, dst: /usr/share/zsh/site-functions/_holdfast-aws, packager: rpm, file_info: {mode: 0644}}
   - {src: completions/holdfast-aws.fish, dst: /usr/share/fish/vendor_completions.d/holdfast-aws.fish, file_info: {mode: 0644}}
   - {src: ../LICENSE, dst: /usr/share/licenses/holdfast-aws/LICENSE, type: license, packager: rpm, file_info: {mode: 0644}}
+  - {src: licenses.txt, dst: /usr/share/doc/holdfast-aws/licenses.txt, packager: deb, file_info: {mode: 0644}}
+  - {src: licenses.txt, dst: /usr/share/licenses/holdfast-aws/licenses.txt, type: license, packager: rpm, file_info: {mode: 0644}}
   - {dst: /usr/lib/ocf/resource.d/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}
   - {dst: /usr/lib/systemd/system/holdfast.service.d, type: dir, packager: rpm, file_info: {mode: 0755}}
   - {dst: /usr/share/licenses/holdfast-aws, type: dir, packager: rpm, file_info: {mode: 0755}}
