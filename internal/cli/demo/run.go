@@ -14,8 +14,9 @@ import (
 
 // Timing of a run.
 const (
-	startTimeout  = 30 * time.Second
-	eventTimeout  = 30 * time.Second
+	// The timeouts only catch hangs. They leave room for a busy or an emulated machine.
+	startTimeout  = 2 * time.Minute
+	eventTimeout  = 2 * time.Minute
 	verifyTimeout = 2 * time.Minute
 	closeTimeout  = 5 * time.Second
 	// lookBack is how long before a failover the outage measurement starts, because the outage is
