@@ -1,4 +1,4 @@
-//go:build packaging || deploy
+//go:build packaging || deploy || release
 
 package packaging
 
@@ -89,14 +89,20 @@ func (c *chroot) in(t *testing.T) *chroot { return &chroot{t, c.root} }
 // The test stops if the command fails.
 func (c *chroot) run(command ...string) string {
 	c.t.Helper()
+	out, err := c.try(command...)
+	if err != nil {
+		c.t.Fatalf("%q: %v\n%s", command, err, out)
+	}
+	return out
+}
+
+// try is like run, but returns a failure.
+func (c *chroot) try(command ...string) (string, error) {
 	args := append([]string{"--mount", "--pid", "--fork", "--mount-proc=" + filepath.Join(c.root, "proc"), "chroot", c.root}, command...)
 	cmd := exec.Command("unshare", args...)
 	cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive"}
 	out, err := cmd.CombinedOutput()
-	if err != nil {
-		c.t.Fatalf("%q: %v\n%s", command, err, out)
-	}
-	return string(out)
+	return string(out), err
 }
 
 // write creates a file in the chroot.
