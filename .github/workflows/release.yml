@@ -1,0 +1,83 @@
+# Publishes a tag as a GitHub release, and its images and chart in the repository's registry.
+#
+# The environment "release" needs the secret HOLDFAST_SECRET_KEY: an OpenPGP key without a
+# passphrase, as `gpg --armor --export-secret-keys` prints it. Its variable HOLDFAST_MAINTAINER
+# ("NAME <ADDRESS>") becomes the packages' maintainer.
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+*"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          ./dev test-long release
+
+  publish:
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    environment: release
+    permissions:
+      contents: write
+      packages: write
+    container: golang:1.26-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Prepare
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          version=${GITHUB_REF_NAME#v}
+          awk -v version="$version" '/^## / { found = $2 == version; next } found' CHANGELOG.md >/tmp/notes.md
+          [ -s /tmp/notes.md ] || { echo "CHANGELOG.md has no section '## $version'; add it, and tag again" >&2; exit 1; }
+          echo "VERSION=$version" >>"$GITHUB_ENV"
+          echo "HOLDFAST_REGISTRY=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
+          ./dev setup release
+          apt-get install -y -qq --no-install-recommends gh
+      - name: Build and sign
+        env:
+          SECRET_KEY: ${{ secrets.HOLDFAST_SECRET_KEY }}
+          HOLDFAST_MAINTAINER: ${{ vars.HOLDFAST_MAINTAINER }}
+          GNUPGHOME: /tmp/gnupg
+        run: |
+          [[ $SECRET_KEY && $HOLDFAST_MAINTAINER ]] || { echo "set the secret and the variable that release.yml names" >&2; exit 1; }
+          mkdir -m 700 "$GNUPGHOME"
+          trap 'rm -rf "$GNUPGHOME"' EXIT
+          gpg --batch --import <<<"$SECRET_KEY"
+          HOLDFAST_SIGNING_KEY=$(gpg --list-secret-keys --with-colons | grep -m1 ^fpr: | cut -d: -f10) ./dev release "$VERSION"
+      - name: Publish
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+          DOCKER_CONFIG: /tmp/docker
+          HELM_REGISTRY_CONFIG: /tmp/docker/config.json # so that one login serves both tools
+        run: |
+          helm=$(echo ~/.cache/holdfast-test/helm-*/bin/helm)
+          "$helm" registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          # This builds the same images as those in the release's archives.
+          DIST=/tmp/images TAG=$VERSION HOLDFAST_VERSION=${VERSION/-/\~} ./dev image "$HOLDFAST_REGISTRY" amd64 arm64
+          "$helm" push "dist/$VERSION/holdfast-$VERSION.tgz" "oci://$HOLDFAST_REGISTRY/charts"
+          flags=(--verify-tag --title "Holdfast $VERSION" --notes-file /tmp/notes.md)
+          [[ $VERSION != *-* ]] || flags+=(--prerelease)
+          rm -r "dist/$VERSION/repodata" # repodata.tar.gz has the same files
+          gh release create "$GITHUB_REF_NAME" "${flags[@]}" "dist/$VERSION"/*
