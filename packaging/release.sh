@@ -24,6 +24,7 @@ release() {
 	[ -z "$(git status --porcelain)" ] || echo "note: the checkout has uncommitted changes, so others cannot reproduce this release" >&2
 
 	export LC_ALL=C TZ=UTC SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
+	export GPG_TTY=${GPG_TTY:-$(tty || true)} # gpg asks for the passphrase there
 	umask 022
 	work=$(mktemp -d) && out=$work/out
 	trap 'rm -rf "$work"' EXIT

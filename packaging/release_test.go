@@ -22,7 +22,7 @@ var emulated = []string{"./internal/volume/repository"}
 func TestRelease(t *testing.T) {
 	newKey(t)
 	checkout, dist := newCheckout(t), t.TempDir()
-	shell(t, checkout, `DIST=$1/old ./dev release 1.0.0-rc1; DIST=$1/new ./dev release 1.0.0`, dist)
+	shell(t, checkout, `DIST=$1/old HOLDFAST_REGISTRY=example.org/storage ./dev release 1.0.0-rc1; DIST=$1/new ./dev release 1.0.0`, dist)
 
 	t.Run("reproducible", func(t *testing.T) {
 		shell(t, t.TempDir(), `umask 077
@@ -264,7 +264,7 @@ func testChart(t *testing.T, dist string) {
 	}
 	out := shell(t, dist, `helm=("$1"/holdfast-test/helm-*/bin/helm)
 		"$helm" show chart old/holdfast-1.0.0-rc1.tgz
-		"$helm" template holdfast old/holdfast-1.0.0-rc1.tgz --set image.registry=example.org/storage | grep image:`, cache)
+		"$helm" template holdfast old/holdfast-1.0.0-rc1.tgz | grep image:`, cache)
 	contains(t, out, "\nversion: 1.0.0-rc1\n", "example.org/storage/holdfast:1.0.0-rc1\n", "example.org/storage/holdfast-csi:1.0.0-rc1\n")
 }
 
