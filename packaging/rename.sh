@@ -31,7 +31,8 @@ echo "home: $url" >>deploy/helm/holdfast/Chart.yaml
 sed -i -e '/^Holdfast has no public host yet/,/^$/d' -e "s#RELEASES#$url/releases#g" docs/how-to/install.md
 sed -i "/^In a checkout, with the Go version/i \`go install $module/cmd/holdfast@latest\` installs only the binary.\n" docs/how-to/install.md
 sed -i '/^## The module name$/,/^## /{/^## The module name$/d; /^## /!d}' docs/reference/releases.md
-sed -i "s#repository's Security page#[&]($url/security)#" SECURITY.md
+sed -i "/^Holdfast has no public host yet/,/^\$/c Report it privately on the repository's [Security page]($url/security).\n" SECURITY.md
+sed -i 's/because the repository has no host yet/until a tag has run it/' docs/reference/qualification.md
 
 # .github/workflows/release.yml pushes to GitHub's registry, whose names are in lowercase.
 if [[ $module = github.com/* ]]; then
@@ -41,4 +42,5 @@ if [[ $module = github.com/* ]]; then
 else
 	echo "note: set image.registry in deploy/helm/holdfast/values.yaml, and check the links to $url/releases and $url/security"
 fi
+echo "SECURITY.md now names $url/security; enable private reports of vulnerabilities there."
 echo "The module is now $module. Review the changes with \`git diff HEAD\`, and commit them."

@@ -31,7 +31,7 @@ func TestRename(t *testing.T) {
 		contains(t, readText(t, filepath.Join(dir, file)), want)
 	}
 	for what, script := range map[string]string{
-		"remarks and old import paths": `git grep -nE 'no public host|RELEASES|dev rename|rename\.sh|"holdfast/(client|cmd|internal|test)' || true`,
+		"remarks and old import paths": `git grep -nE 'no (public )?host yet|RELEASES|dev rename|rename\.sh|"holdfast/(client|cmd|internal|test)' || true`,
 		"unformatted files":            `gofmt -l .`,
 		"modules with the old name":    `git ls-files '*go.mod' | xargs grep -L "^module $1"'\(/\|$\)' || true`,
 		// Nodes must still understand those that were built before.
