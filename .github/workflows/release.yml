@@ -50,6 +50,7 @@ jobs:
           version=${GITHUB_REF_NAME#v}
           awk -v version="$version" '/^## / { found = $2 == version; next } found' CHANGELOG.md >/tmp/notes.md
           [ -s /tmp/notes.md ] || { echo "CHANGELOG.md has no section '## $version'; add it, and tag again" >&2; exit 1; }
+          ./dev qualify -list
           echo "VERSION=$version" >>"$GITHUB_ENV"
           echo "HOLDFAST_REGISTRY=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
           ./dev setup release
