@@ -43,4 +43,4 @@ else
 	echo "note: set image.registry in deploy/helm/holdfast/values.yaml, and check the links to $url/releases and $url/security"
 fi
 echo "SECURITY.md now names $url/security; enable private reports of vulnerabilities there."
-echo "The module is now $module. Review the changes with \`git diff HEAD\`, and commit them."
+echo "The module is now $module. Review the changes with \`git diff HEAD\`, and commit them. The code has changed, so run ./dev qualify again."

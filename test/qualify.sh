@@ -30,8 +30,11 @@ extent() {
 # product prints the ID of the code that goes into a release. It leaves out tests and the manual, so
 # that the record itself can be committed.
 product() {
-	git ls-files -z -c -o --exclude-standard -- client cloud cmd csi deploy examples internal packaging go.mod go.sum \
-		':!*_test.go' ':!*/testdata/*' ':!*DESIGN.md' ':!*README.md' | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | cut -c-8
+	{
+		git ls-files -z -c -o --exclude-standard -- client cloud cmd csi deploy examples internal packaging go.mod go.sum \
+			':!*_test.go' ':!*/testdata/*' ':!*DESIGN.md' ':!*README.md' | LC_ALL=C sort -z | xargs -0 sha256sum
+		sed -nE '/^GOFLAGS=/p; /^(build|manual|licenses|package|image|changelog|pack)\(\) /,/^[})]$/p' dev
+	} | sha256sum | cut -c-8
 }
 
 # row PART prints a part's line in the record, if it is for the given code.
@@ -61,6 +64,7 @@ qualify() {
 	fi
 	for part; do [[ " $qualification " == *" $part "* ]] || misuse "no part is named $part; the parts are: $qualification"; done
 	[ "$(id -u)" = 0 ] || misuse "the qualification needs root"
+	unset LAB_HOLDFAST LAB_PREVIOUS HOLDFAST_SEED # they would select other binaries, or old seeds
 	mkdir -p dist/qualification
 	local failed=""
 	for part in ${*:-$missing}; do

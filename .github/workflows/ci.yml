@@ -51,6 +51,8 @@ jobs:
     container: *container
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the test of upgrades builds the newest tag
       - uses: mamba-org/setup-micromamba@v2
       - run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

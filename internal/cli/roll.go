@@ -31,7 +31,8 @@ func newRoll(o *options) *cobra.Command {
 		Long: `Run COMMAND for each node in turn while clients keep working. Nodes that lead no volume go first.
 For each node, roll waits until the volumes can continue without it, puts it into standby, and runs
 COMMAND with sh on this machine. Once the node responds and its copies are in sync, roll ends the
-standby. It also waits for failover groups to move away, and for the node to be able to run them again.
+standby, unless the node was in standby before. It also waits for failover groups to move away, and for
+the node to be able to run them again.
 
 In COMMAND, {node} is the node's name, {host} its host, and {peer} its host:port. Other words in
 braces are refused.
@@ -43,7 +44,7 @@ Nodes of different releases work together. You can roll back to the previous rel
 until you run ` + "`holdfast node finalize-upgrade`" + `.
 
 Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 otherwise.`,
-		Example: `  holdfast node roll --run 'ssh {host} apt-get install -y ./holdfast_1.2.0_amd64.deb'
+		Example: `  holdfast node roll --run 'ssh {host} apt-get install -y /var/tmp/holdfast_1.2.0_amd64.deb'
   holdfast node roll --run 'ssh {host} systemctl restart holdfast' --only b,c`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -220,7 +221,7 @@ func (r *roller) rollNode(name string) error {
 	before := standby.Node
 	r.at = rollCommand
 	if err := r.run(ctx, before); err != nil {
-		return fmt.Errorf("%w; the node is in standby, and the other nodes were not touched", err)
+		return fmt.Errorf("%w; the node is in standby, and the other nodes were not touched: run `holdfast unstandby %s` before you roll again", err, name)
 	}
 	r.at = rollBack
 	var after api.NodeStatus
@@ -229,7 +230,7 @@ func (r *roller) rollNode(name string) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("%w; the node is in standby, and `holdfast status` shows what is missing", err)
+		return fmt.Errorf("%w; the node is in standby, and `holdfast status` shows what is missing: once it is in sync, run `holdfast unstandby %s`", err, name)
 	}
 	r.results = append(r.results, rollResult{Node: name, Release: after.Release, Was: before.Release, Restarted: !after.Started.Equal(before.Started)})
 	switch {
@@ -239,6 +240,9 @@ func (r *roller) rollNode(name string) error {
 		r.o.sayf("node %s: restarted, and is still running %s", name, after.Release)
 	default:
 		r.o.sayf("node %s: now running %s (was %s)", name, after.Release, before.Release)
+	}
+	if r.inStandby[name] {
+		r.o.sayf("node %s: stays in standby, as it was before; to end that: holdfast unstandby %[1]s", name)
 	}
 	return nil
 }

@@ -54,7 +54,7 @@ report lists only steps to do, and 3 if it has a problem, a warning, or somethin
 		Example: `  holdfast config import /etc/ha.d/haresources /etc/exports --own-server >cluster.yaml
   holdfast switch -f cluster.yaml --dry-run
   holdfast switch -f cluster.yaml
-  holdfast switch -f cluster.yaml --yes --stop 'systemctl disable --now nfs-server; ip address del 10.0.0.50/24 dev eth0'`,
+  holdfast switch -f cluster.yaml --yes --stop 'systemctl disable --now nfs-server rpc-statd; ip address del 10.0.0.50/24 dev eth0'`,
 		Args:        cobra.NoArgs,
 		Annotations: map[string]string{decidesRemote: "yes"},
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {

@@ -16,6 +16,8 @@ const MaxLockYears = 30
 type SetLock struct {
 	Volume uint32    `json:"volume"`
 	Until  time.Time `json:"until,omitzero"`
+	// Extend keeps a later time, which another request may have set.
+	Extend bool `json:"extend,omitempty"`
 }
 
 func (c *change) setLock(set *SetLock) error {
@@ -23,7 +25,9 @@ func (c *change) setLock(set *SetLock) error {
 	if v == nil {
 		return refuse(CodeNotFound, "volume %d no longer exists", set.Volume)
 	}
-	v.LockedUntil = set.Until
+	if !set.Extend || set.Until.After(v.LockedUntil) {
+		v.LockedUntil = set.Until
+	}
 	return nil
 }
 

@@ -37,8 +37,8 @@ var (
 	// module is the prefix of this module's import paths.
 	module = strings.TrimSuffix(reflect.TypeFor[cluster.State]().PkgPath(), "internal/cluster")
 
-	// replicated matches the keys that logs, replicated records and backups can contain.
-	replicated = regexp.MustCompile(`^key internal/(cluster(/config|/event)?|volume(/\w+)?|wire/(exportfs|predecessor))\.`)
+	// replicated matches the keys and kinds that logs, replicated records and backups can contain.
+	replicated = regexp.MustCompile(`^(key|constant) internal/(cluster(/config|/event)?|volume(/\w+)?|nfs/locks|wire/(exportfs|predecessor))\.`)
 	// local matches the exceptions, which belong to one machine.
 	local = regexp.MustCompile(`^key internal/cluster/config\.Local`)
 
@@ -77,7 +77,7 @@ func TestSurface(t *testing.T) {
 		case frozen[line] || !replicated.MatchString(line) || local.MatchString(line):
 		case frozen[fmt.Sprint("cluster-version ", clusterversion.Newest)]:
 			t.Errorf("needs a new cluster version: %s", line)
-		case !strings.Contains(line, ",omit"):
+		case strings.HasPrefix(line, "key") && !strings.Contains(line, ",omit"):
 			t.Errorf("needs omitzero, because earlier releases refuse the key: %s", line)
 		}
 	}

@@ -85,7 +85,7 @@ func systemctl(args []string) error {
 
 // apt treats the service as the package's scripts do; see packaging/scripts.
 func apt(args []string) error {
-	if len(args) < 2 || args[0] != "install" || !strings.HasPrefix(args[len(args)-1], "./holdfast_") {
+	if len(args) < 2 || args[0] != "install" || !strings.Contains(args[len(args)-1], "/holdfast_") {
 		return fmt.Errorf("apt %q: not known", args)
 	}
 	return control("upgrade")

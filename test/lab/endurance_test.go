@@ -49,8 +49,8 @@ func TestEndurance(t *testing.T) {
 	}
 	made := stopCopies()
 	x.logf("the end: %v, %v", x.done, made)
-	if made["snapshots"] == 0 || made["backups"] == 0 {
-		t.Error("no snapshot or no backup has succeeded")
+	if least := max(x.done["rebuilds"]/20, 1); min(made["snapshots"], made["deletions"], made["backups"]) < least {
+		t.Errorf("fewer than %d snapshots, deletions or backups have succeeded", least)
 	}
 	x.checkRefusals()
 	x.finish()
@@ -59,7 +59,9 @@ func TestEndurance(t *testing.T) {
 	leader := awaitHealthy(t, c)
 	command(t, leader, "backup", "verify", clusterVolume)
 	command(t, leader, "backup", "restore", clusterVolume, "--path", "/data/pg", "--to", "/data/restored")
-	t.Logf("the backup has %d transactions", db.verify("/mnt/restored"))
+	if restored := db.verify("/mnt/restored"); restored == 0 || restored > transactions {
+		t.Errorf("the backup has %d of %d transactions", restored, transactions)
+	}
 	t.Logf("in all: %d transactions, %d snapshots, %d backups, %d rebuilds, %d kills, %d full disks, %d flipped bits", transactions,
 		made["snapshots"], made["backups"], x.done["rebuilds"], x.done[string(LossKill)]+x.done["all killed"], len(x.full), x.done["flipped bits"])
 }

@@ -112,7 +112,9 @@ func previousRelease(t *testing.T) string {
 	t.Helper()
 	tag, _ := exec.Command("git", "describe", "--tags", "--abbrev=0", "--match", "v[1-9]*").Output() // fails without one
 	commit := cmp.Or(os.Getenv("LAB_PREVIOUS"), strings.TrimSpace(string(tag)))
-	if commit == "" {
+	if commit == "" && clusterversion.Newest > clusterversion.Oldest {
+		t.Fatal("no release is tagged: run `git fetch --tags --unshallow`, or set LAB_PREVIOUS")
+	} else if commit == "" {
 		return holdfastBinary(t)
 	}
 	dir := t.TempDir()

@@ -94,7 +94,7 @@ func evaluatePorts(want []requiredPort, have []listener) []finding {
 				continue
 			case "":
 				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by the kernel or a process that cannot be seen.", w.port, w.purpose),
-					"Run this as root to see the process. On port 2049 it is most likely the kernel's NFS server (systemctl disable --now nfs-server)."}
+					"On port 2049 that is most likely the kernel's NFS server; see below. Only root can see the processes of other users."}
 			default:
 				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by %s.", w.port, w.purpose, l.owner), fmt.Sprintf("Stop %s, or give Holdfast another port.", l.owner)}
 				switch {
@@ -164,7 +164,7 @@ func (h *host) findOwners(sockets map[string]string) {
 
 // otherServers lists other NFS servers and related programs by process name.
 var otherServers = map[string]finding{
-	"ganesha.nfsd": {Warning, "NFS-Ganesha is running (ganesha.nfsd).", "Stop it if Holdfast needs the same port: systemctl disable --now nfs-ganesha."},
+	"ganesha.nfsd": {Warning, "NFS-Ganesha is running (ganesha.nfsd).", "Once its clients have moved, stop it if Holdfast needs the same port: systemctl disable --now nfs-ganesha."},
 	"rpcbind":      {OK, "rpcbind is running.", "It directs NFSv3 clients to Holdfast."},
 	"unfsd":        {Warning, "UNFS3 is running (unfsd).", "Stop it if Holdfast needs the same port."},
 	"corosync":     {OK, "Corosync is running.", "Do not let Pacemaker manage Holdfast or its addresses: both would move them."},
@@ -174,7 +174,7 @@ func checkServers(_ context.Context, h *host, _ *Config) []finding {
 	var all []finding
 	if n, err := strconv.Atoi(h.read("/proc/fs/nfsd/threads")); err == nil && n > 0 {
 		all = append(all, finding{Warning, fmt.Sprintf("The kernel's NFS server is running with %d threads.", n),
-			"Stop it if Holdfast needs the same port: systemctl disable --now nfs-server."})
+			"If it has clients, leave it running: form the cluster, and `holdfast switch` takes them over. Otherwise: systemctl disable --now nfs-server rpc-statd."})
 	}
 	seen := make(map[string]bool)
 	for _, p := range h.processes() {

@@ -215,7 +215,7 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, q api.LockReques
 func (w Volumes) publishLock(ctx context.Context, name string, until time.Time) error {
 	_, v, err := w.volume(ctx, name)
 	if err == nil && until.After(v.LockedUntil) {
-		if _, err = w.do(ctx, cluster.Command{SetLock: &cluster.SetLock{Volume: v.ID, Until: until.UTC()}}); err != nil {
+		if _, err = w.do(ctx, cluster.Command{SetLock: &cluster.SetLock{Volume: v.ID, Until: until.UTC(), Extend: true}}); err != nil {
 			return fmt.Errorf("the lock will protect the whole volume only once the cluster has recorded it: %w", err)
 		}
 	}

@@ -7,7 +7,8 @@
 // A change to the result of an entry, or to a stored or transmitted format, needs a new version:
 // raise Newest, name the change in a constant here, gate the code on it
 // (`if tx.Version() >= clusterversion.YourChange`), and test the entries under both versions.
-// test/compat fails if the gate is missing.
+// test/compat fails if a recorded result changes, or if a new key or kind comes without a new
+// version. It cannot tell whether the new one is refused before an upgrade is final.
 package clusterversion
 
 const (

@@ -74,6 +74,9 @@ func ownAddressError(target string, err error) error {
 	if errors.As(err, &unknown) {
 		return fmt.Errorf("resolve the node address %s: %w", target, err)
 	}
+	if target == "" && errors.Is(err, syscall.ENETUNREACH) {
+		return errors.New("this machine has no default route from which to detect its peer address; specify it with --peer")
+	}
 	return fmt.Errorf("detect this node's peer address: %w; specify it with --peer", err)
 }
 

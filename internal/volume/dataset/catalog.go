@@ -152,8 +152,11 @@ func (dm *Manager) describe(ds *schema.Dataset, counting map[string]bool) Info {
 		}
 	}
 	if ds.Transfer != nil {
-		if d.Transfer = new(ds.Transfer.Transfer); d.Transfer.Stalled == schema.StalledFull {
+		switch d.Transfer = new(ds.Transfer.Transfer); d.Transfer.Stalled {
+		case schema.StalledFull:
 			d.Transfer.Stalled = "a disk is full, or the volume's size limit or the export's quota is reached"
+		case schema.StalledRefused:
+			d.Transfer.Stalled = "its source is inconsistent; run `holdfast volume check`"
 		}
 	}
 	return d
