@@ -66,7 +66,7 @@ func (s *switchover) switchCopies(dryRun bool) error {
 	}
 	defer func() {
 		if s.cut.Copy && s.cut.in(stageHolding, stageHeld, stageStopped) {
-			s.step("CLIENTS MAY BE WAITING. Run this command again to continue, or `holdfast switch undo --start COMMAND` to give them back to the old server.")
+			s.step("CLIENTS MAY BE WAITING. Run this command again on this machine to continue, or `holdfast switch undo --start COMMAND` to give them back to the old server.")
 		}
 	}()
 	err = s.cutOverCopies()
@@ -138,6 +138,10 @@ func (s *switchover) planCopies(c *cutover) {
 		}) {
 			s.loses("clients that use "+v.CopyFrom, "Volume "+v.Name+" will not have that address.", "")
 		}
+		if from := s.sourceAddress(); slices.ContainsFunc(v.MountAddrs(), func(m netip.AddrPort) bool { return m.Addr() == from }) {
+			s.found(findingMounts, "this machine", api.FindingProblem, fmt.Sprintf("It reaches the cluster from %s, which volume %s takes. Without that address, this command could not finish.", from, v.Name),
+				"Give this machine another primary address, and keep this one as a second until the switch.")
+		}
 		s.report.Findings = append(s.report.Findings, keyFindings(v)...)
 	}
 	c.Stop, s.report.KeepsMounts = s.stop, true
@@ -156,6 +160,20 @@ func (s *switchover) planCopies(c *cutover) {
 			s.found(findingMounts, "client "+a.String(), api.FindingProblem, "It cannot be held back, so what it writes after the last pass would be lost.", "Unmount it.")
 		}
 	}
+}
+
+// sourceAddress returns the address from which this machine reaches --node, if there is one.
+func (s *switchover) sourceAddress() netip.Addr {
+	if s.o.node == "" {
+		return netip.Addr{}
+	}
+	conn, err := platform.Dial(s.cmd.Context(), "udp", config.WithPort(s.o.node)) // sends nothing
+	if err != nil {
+		return netip.Addr{}
+	}
+	defer conn.Close()
+	local, _ := netip.ParseAddrPort(conn.LocalAddr().String()) // zero if it is none
+	return local.Addr().Unmap()
 }
 
 // pass makes a pass for a volume. It fails if something is lost that has not been accepted. --force
@@ -274,7 +292,7 @@ func (s *switchover) beginCopies(volumes []cutoverVolume) error {
 		return usagef("--yes needs --stop, and on another machine than the old server --block; without --yes, you are told when to do these by hand")
 	}
 	if !s.yes {
-		if err := s.confirm(fmt.Sprintf("Clients will wait for about %s, plus the time to stop the old server.", durationText(pause.Round(time.Second))), "--yes"); err != nil {
+		if err := s.confirm(fmt.Sprintf("Clients will wait for about %s, plus the time to stop the old server.", durationText(pause.Round(time.Second))), "--yes and --stop"); err != nil {
 			return err
 		}
 	}

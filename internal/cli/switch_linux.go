@@ -54,7 +54,7 @@ report lists only steps to do, and 3 if it has a problem, a warning, or somethin
 		Example: `  holdfast config import /etc/ha.d/haresources /etc/exports --own-server >cluster.yaml
   holdfast switch -f cluster.yaml --dry-run
   holdfast switch -f cluster.yaml
-  holdfast switch -f cluster.yaml --yes --stop 'systemctl disable --now nfs-server rpc-statd; ip address del 10.0.0.50/24 dev eth0'`,
+  holdfast switch -f cluster.yaml --yes --stop 'systemctl disable --now nfs-server rpc-statd; ip address flush dev eth0 to 10.0.0.50'`,
 		Args:        cobra.NoArgs,
 		Annotations: map[string]string{decidesRemote: "yes"},
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -83,7 +83,7 @@ report lists only steps to do, and 3 if it has a problem, a warning, or somethin
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "report what would stop or change, and change nothing")
 	cmd.Flags().BoolVar(&s.lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve, such as file capabilities")
 	cmd.Flags().BoolVar(&s.force, "force", false, "proceed although the checks of the machines found problems, a directory is empty, or a copy lacks unreadable files")
-	cmd.Flags().StringVar(&s.stop, "stop", "", "the shell `command` that stops the old server and its cluster manager permanently, and removes its address (default: systemctl disable --now, with their units)")
+	cmd.Flags().StringVar(&s.stop, "stop", "", "the shell `command` that stops the old server and its cluster manager permanently, and removes its address (default, except for a copy: systemctl disable --now, with their units)")
 	cmd.Flags().StringVar(&s.block, "block", "", "for a copy, the shell `command` that makes the old server drop the packets of all clients but the nodes; it may print their connections as ADDRESS:PORT")
 	cmd.Flags().BoolVar(&s.yes, "yes", false, "stop the old server without asking")
 	cmd.AddCommand(m.localOnly(newSwitchUndo(m))...)

@@ -78,7 +78,7 @@ func predecessorLine(volume string, s *api.PredecessorStatus) string {
 	text := "switch of " + volume + " from " + api.Printable(s.Name) + ": "
 	switch s.Stage {
 	case predecessor.Copying:
-		return text + count(int(s.Files), "file has", "files have") + " been copied; the clients still use the old server"
+		return text + count(int(s.Files), "file has", "files have") + " been copied; it serves no clients until `holdfast switch` has finished"
 	case predecessor.Withdrawn:
 		return text + "undone, so the volume serves no clients"
 	case predecessor.Retired:

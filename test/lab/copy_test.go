@@ -92,6 +92,11 @@ func TestCopySwitchInterrupted(t *testing.T) {
 	const undo = "$H switch undo --start '" + startCopied + "'"
 	run("timeout -s KILL 4 $H switch copy -f " + site.file + " --rate 4KiB || [ $? = 137 ]")
 
+	// The command would lose its own connection with the address.
+	route := site.c.Nodes[0].Addr + " dev vec0 src " + clusterAddr
+	if out := run("ip route add " + route + "; (switch) || [ $? = 3 ]; ip route del " + route); !strings.Contains(out, "could not finish") {
+		t.Fatalf("a switch from the volume's address: %s", out)
+	}
 	t.Log(run("switch"))
 	same()
 	if out := run("! " + undo); !strings.Contains(out, "NFSv3 clients such as") {

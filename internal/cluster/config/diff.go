@@ -291,7 +291,7 @@ func (v *VolumeSpec) warning(key string, before any) string {
 		return "the volume will tolerate fewer failures"
 	case key == "durability" && v.Durability == DurabilityMemory:
 		return MemoryRisk
-	case (key == "address.kind" || key == "address.ip" || key == "listen") && gone(old.MountAddr()):
+	case (key == "address.kind" || key == "address.ip" || key == "listen") && gone(old.MountAddr()) && !old.Parked():
 		return "clients must mount the new address"
 	case key == "address.also":
 		if i := slices.IndexFunc(old.MountAddrs()[1:], gone); i >= 0 {

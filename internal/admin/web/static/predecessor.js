@@ -5,7 +5,7 @@ import { time } from "./format.js";
 import { Name, Section, Table } from "./parts.js";
 
 const stages = {
-  copying: "Its files are being copied. The clients still use the old server.",
+  copying: "Its files are being copied. It serves no clients until the switch has finished.",
   grace: "Its clients are reclaiming their locks.",
   switched: "Its clients use its file handles until they mount again.",
   withdrawn: "The switch was undone, so this volume serves no clients.",
