@@ -31,6 +31,7 @@ import (
 	"holdfast/internal/network/forward"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/volume/content"
 )
 
 var (
@@ -142,6 +143,8 @@ func (l lines) addMessages(t *testing.T) {
 	header, err := forward.Header{Volume: 1, Client: netip.MustParseAddrPort("10.0.0.2:3"), Local: netip.MustParseAddrPort("[fd00::4]:5")}.AppendBinary(nil)
 	check(t, err)
 	l.add("message forward %x", header)
+	blocks := content.Blocks{Range: content.Range{File: 1, First: 2, End: 4}, Versions: []uint64{5, 300}, Intact: []bool{true, false}}
+	l.add("message blocks %x", blocks.AppendHead(nil))
 	// A report may grow at its end, so only the positions of its fields are frozen.
 	for _, f := range reflect.VisibleFields(reflect.TypeFor[peerreport.Report]()) {
 		var r peerreport.Report

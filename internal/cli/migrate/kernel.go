@@ -11,7 +11,7 @@ import (
 
 // ManagedGroups is the remark for a server that replaces the groups of each request.
 const ManagedGroups = "the old server ignored the Unix groups in a request, and used those that it knew for the user. Holdfast uses those in the request, " +
-	"and adds those that its nodes know only if there are 16. Check that the clients and the nodes agree with the old server on the members of each group"
+	"and adds those that its nodes know only if there are 16. Check that the clients and the nodes agree with the old server on the members of each group; if they do, change nothing"
 
 // kernelSettings holds where the settings that change the meaning of exports(5) are turned on.
 type kernelSettings struct{ manageGIDs, rootDir Position }

@@ -83,13 +83,19 @@ func FuzzDecodeOps(f *testing.F) {
 func FuzzDecodeBlocks(f *testing.F) {
 	b := Blocks{Range: Range{5, MaxBlocks - 2, MaxBlocks}, Versions: []uint64{0, 1 << 55}, Intact: []bool{false, true}}
 	f.Add(b.AppendHead(nil), uint16(2*BlockBytes))
+	b.Intact[1] = false // an answer without data
+	f.Add(b.AppendHead(nil), uint16(0))
 	f.Fuzz(func(t *testing.T, head []byte, dataBytes uint16) {
 		b, _, err := DecodeBlocks(slices.Concat(head, make([]byte, dataBytes)))
 		if err != nil {
 			return
 		}
 		again, rest, err := DecodeBlocks(append(b.AppendHead(nil), b.Data...))
-		if _, pack := IsPack(b.File); pack || err != nil || len(rest) > 0 || !reflect.DeepEqual(b, again) || uint64(len(b.Data)) != b.Blocks()*BlockBytes {
+		size := b.Blocks() * BlockBytes
+		if !slices.Contains(b.Intact, true) {
+			size = 0
+		}
+		if _, pack := IsPack(b.File); pack || err != nil || len(rest) > 0 || !reflect.DeepEqual(b, again) || uint64(len(b.Data)) != size {
 			t.Fatalf("%v became %v, %v", b.Range, again.Range, err)
 		}
 	})
