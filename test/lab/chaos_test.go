@@ -43,6 +43,8 @@ type chaos struct {
 	done   map[string]int
 	// full lists the intervals during which clients may get out-of-space errors.
 	full [][2]time.Time
+	// snapshots means that even overwriting needs space, so the loads stop while a disk is full.
+	snapshots bool
 }
 
 // TestChaos impairs nodes at random, one at a time or all together, under load from two clients
@@ -196,7 +198,7 @@ func (x *chaos) impair(ctx context.Context, n *Node, leads bool, faults []chaosF
 	case <-time.After(hold):
 	case <-ctx.Done():
 	}
-	if untilBack {
+	if untilBack && (!x.snapshots || fullSince.IsZero()) {
 		x.awaitBack(ctx, "the impairment of node "+n.Name, time.Now())
 	}
 	for _, heal := range heals {

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -22,7 +23,7 @@ import (
 func TestEndurance(t *testing.T) {
 	l := ForTest(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), DiskBytes: 2 * chaosDisk, Tick: DefaultTick}, 3)
-	x := &chaos{t: t, rnd: seed.Rand(t), c: c, guests: guests[:2], done: make(map[string]int)}
+	x := &chaos{t: t, rnd: seed.Rand(t), c: c, guests: guests[:2], done: make(map[string]int), snapshots: true}
 	x.loads = startChaosLoads(t, c, x.guests, seed.Value(t))
 	db := startDatabase(t, guests[2])
 	repository := filepath.Join(l.Dir, "backups")
@@ -74,16 +75,22 @@ func keepCopying(t *testing.T, c *Cluster) (stop func() map[string]int) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		for i := 1; wait.Pause(ctx, 10*time.Second); i++ {
-			try := func(what string, args ...string) {
+			try := func(what string, args ...string) string {
 				ctx, cancel := context.WithTimeout(ctx, longWait)
 				defer cancel()
-				if _, err := c.Nodes[i%3].Holdfast(ctx, args...); err == nil {
+				out, err := c.Nodes[i%3].Holdfast(ctx, args...)
+				if err == nil {
 					made[what]++
 				}
+				return out
 			}
-			try("snapshots", "snapshot", "create", clusterVolume, "/data", fmt.Sprint("s", i))
-			old := fmt.Sprint("s", i-1)
-			try("deletions", "snapshot", "delete", clusterVolume, "/data", old, "--older", "--yes="+old)
+			// The job's own snapshots stay, so that its backups are incremental.
+			for _, old := range regexp.MustCompile(`\btaken\d+`).FindAllString(try("lists", "snapshot", "list", clusterVolume, "/data"), -1) {
+				if old != fmt.Sprint("taken", i-1) {
+					try("deletions", "snapshot", "delete", clusterVolume, "/data", old, "--yes="+old)
+				}
+			}
+			try("snapshots", "snapshot", "create", clusterVolume, "/data", fmt.Sprint("taken", i))
 			if i%2 == 0 {
 				try("backups", "backup", "run", clusterVolume)
 			}
