@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/wire/krb5/krb5test"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
 )
 
@@ -142,8 +143,8 @@ func openCluster(t *testing.T, file string) {
 		if string(f.Handle()) != string(had.Handles[name]) {
 			t.Errorf("the handle of %s is %x, and was %x", name, f.Handle(), had.Handles[name])
 		}
-		if err := f.(*nfsclient.V4File).TestLock(ctx, "other", nfsclient.WriteLock, 0, 10); err == nil {
-			t.Errorf("the lock on %s is gone", name)
+		if err := f.(*nfsclient.V4File).TestLock(ctx, "other", nfsclient.WriteLock, 0, 10); !errors.Is(err, nfsstatus.ErrDenied) {
+			t.Errorf("the lock on %s is gone: %v", name, err)
 		}
 		c.Must(f.Write(ctx, []byte("more"), 50), f.Close(ctx))
 	}
