@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -324,8 +325,13 @@ func FuzzDecodeEntry(f *testing.F) {
 func FuzzDecodeExports(f *testing.F) {
 	f.Add(schema.EncodeExports([]ExportSpec{{Path: "/a", UID: 1}, {Path: "/b/c", NFS4Root: true}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if specs, err := schema.DecodeExports(b); err == nil && !bytes.Equal(schema.EncodeExports(specs), b) {
-			t.Fatalf("%x became %x", b, schema.EncodeExports(specs))
+		specs, err := schema.DecodeExports(b)
+		if err != nil {
+			return
+		}
+		// The bytes may differ, because a uvarint has more than one encoding.
+		if again, err := schema.DecodeExports(schema.EncodeExports(specs)); err != nil || !reflect.DeepEqual(again, specs) {
+			t.Fatalf("%+v became %+v, %v", specs, again, err)
 		}
 	})
 }
