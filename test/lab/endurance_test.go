@@ -138,7 +138,7 @@ awk '/actually processed/ { sum += $NF; runs++ } END { print sum, runs }' bench`
 	if committed == 0 || found < committed || found > committed+2*runs {
 		db.t.Errorf("%d runs have committed %d transactions, and the database has %d", runs, committed, found)
 	}
-	const expected = "No space left|database system is|terminating connection|current transaction is aborted"
+	const expected = "No space left|database system is|terminating connection|due to administrator command|current transaction is aborted"
 	if bad := sh(db.t, db.g, "grep -E 'ERROR|FATAL|PANIC' /tmp/log | grep -vE '"+expected+"' | head"); bad != "" {
 		db.t.Errorf("PostgreSQL has logged:\n%s", bad)
 	}

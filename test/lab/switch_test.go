@@ -78,7 +78,9 @@ func (s *oldServer) work(version string) (progress, stop func()) {
 			sh(s.t, s.clients[1], "seq "+strings.TrimSpace(last)+" >/tmp/want; cmp /tmp/want /mnt/"+v+"/work"+v+"/log; until [ $(wc -c </tmp/tail"+v+") -ge $(wc -c </tmp/want) ]; do sleep .5; done; cmp /tmp/want /tmp/tail"+v)
 		}
 		sh(s.t, s.clients[0], "cd /tmp; "+as+"pg_ctl -w -t 300 -D "+dir+"/pg restart -l /tmp/pg.log; echo 3 >/proc/sys/vm/drop_caches\n"+psql+"'select n from t order by n' | cmp - /tmp/count.pg\n"+
-			as+"pg_ctl -w -t 300 -D "+dir+"/pg stop; "+as+"pg_checksums --check -D "+dir+"/pg; ! grep -E 'ERROR|FATAL|PANIC' /tmp/pg.log")
+			as+"pg_ctl -w -t 300 -D "+dir+"/pg stop; "+as+"pg_checksums --check -D "+dir+"/pg\n"+
+			// pg_ctl terminates an autovacuum worker that happens to run, which is logged as FATAL.
+			"! grep -E 'ERROR|FATAL|PANIC' /tmp/pg.log | grep -v 'due to administrator command'")
 	}
 }
 
