@@ -137,7 +137,10 @@ func testGuide(c cluster) {
 	c.sh("kubectl get --raw /api/v1/namespaces/holdfast/services/https:holdfast-web:web/proxy/ | grep Holdfast")
 	c.sh("helm upgrade holdfast deploy/helm/holdfast -n holdfast --reuse-values --set volume.size=1TiB 2>&1 | grep 'holdfast volume set'")
 
-	c.sh("kubectl delete deployment shared --cascade=foreground; helm uninstall holdfast -n holdfast --wait --cascade foreground")
+	// Helm's own --wait can return early (https://github.com/helm/helm/issues/32261). The next
+	// installation would then adopt objects that are about to be deleted.
+	c.sh("kubectl delete deployment shared --cascade=foreground; helm uninstall holdfast -n holdfast")
+	c.until(`left=$(kubectl -n holdfast get pods -o name); echo "$left"; test -z "$left"`)
 	c.helm("install", "holdfast", "")
 	c.sh(start)
 	c.expect("deployment/shared", "grep -c hello file", "4")
