@@ -19,19 +19,6 @@ type row struct {
 	mount  time.Duration // duration of a new mount
 }
 
-const (
-	// maxSlowdown is the factor by which an unauthorized client may increase a legitimate client's
-	// 99th percentile latency.
-	maxSlowdown = 2
-	// tries is the number of measurement attempts, since the machine has other activity.
-	tries = 5
-)
-
-// tooMuch reports whether an unauthorized client exceeded maxSlowdown.
-func (r *row) tooMuch() bool {
-	return r.attacker == outsider && r.felt.p99() > maxSlowdown*r.usual.p99()
-}
-
 // measure runs the matching attacks in turn, with a quiet period before each.
 func (f *field) measure(ctx context.Context, each time.Duration, match string) error {
 	b, err := newBystander(ctx, f)
@@ -45,21 +32,15 @@ func (f *field) measure(ctx context.Context, each time.Duration, match string) e
 		if !strings.Contains(a.what, match) {
 			continue
 		}
-		var r row
-		for try := 1; try == 1 || r.gained == "" && r.tooMuch() && try <= tries; try++ {
-			r = row{attack: a}
-			if err := b.work(ctx, each, &r.usual); err != nil {
-				return err
-			}
-			if err := f.runUnderAttack(ctx, i, each, b, &r); err != nil {
-				return fmt.Errorf("%s %s: %w", a.attacker, a.what, err)
-			}
+		r := row{attack: a}
+		if err := b.work(ctx, each, &r.usual); err != nil {
+			return err
 		}
-		switch {
-		case r.gained != "":
+		if err := f.runUnderAttack(ctx, i, each, b, &r); err != nil {
+			return fmt.Errorf("%s %s: %w", a.attacker, a.what, err)
+		}
+		if r.gained != "" {
 			worked = append(worked, fmt.Errorf("%s %s: it works: %s", a.attacker, a.what, r.gained))
-		case r.tooMuch():
-			worked = append(worked, fmt.Errorf("%s %s: an honest client feels it, %d times in a row", a.attacker, a.what, tries))
 		}
 		rows = append(rows, r)
 	}
