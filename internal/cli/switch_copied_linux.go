@@ -167,13 +167,8 @@ func (s *switchover) sourceAddress() netip.Addr {
 	if s.o.node == "" {
 		return netip.Addr{}
 	}
-	conn, err := platform.Dial(s.cmd.Context(), "udp", config.WithPort(s.o.node)) // sends nothing
-	if err != nil {
-		return netip.Addr{}
-	}
-	defer conn.Close()
-	local, _ := netip.ParseAddrPort(conn.LocalAddr().String()) // zero if it is none
-	return local.Addr().Unmap()
+	from, _ := platform.SourceAddr(s.cmd.Context(), config.WithPort(s.o.node)) // zero without a route
+	return from
 }
 
 // pass makes a pass for a volume. It fails if something is lost that has not been accepted. --force

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
 	"time"
@@ -180,14 +179,11 @@ func sourceAddr(ctx context.Context, cfg *Config) string {
 	if cfg.From.IsValid() {
 		return cfg.From.String()
 	}
-	// Dialing UDP sends nothing, but makes the kernel pick the source address.
-	c, err := platform.Dial(ctx, "udp", cfg.Address)
+	from, err := platform.SourceAddr(ctx, cfg.Address)
 	if err != nil {
 		return "this machine"
 	}
-	defer c.Close()
-	host, _, _ := net.SplitHostPort(c.LocalAddr().String())
-	return host
+	return from.String()
 }
 
 // explainMount adds advice for the administrator to a mount error.

@@ -84,6 +84,18 @@ func Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	return From(ctx).Dial(ctx, network, address, net.Dialer{})
 }
 
+// SourceAddr returns the address from which this machine reaches a host and port. It sends nothing:
+// connecting a UDP socket only picks the route.
+func SourceAddr(ctx context.Context, address string) (netip.Addr, error) {
+	conn, err := Dial(ctx, "udp", address)
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	defer conn.Close()
+	local, err := netip.ParseAddrPort(conn.LocalAddr().String())
+	return local.Addr(), err
+}
+
 // DialTLS is like Dial with TCP, followed by a TLS handshake. The server's name defaults to the
 // host of the address.
 func DialTLS(ctx context.Context, address string, config *tls.Config) (net.Conn, error) {

@@ -1,6 +1,7 @@
 package join
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,19 +21,19 @@ func shortName(host string) string {
 }
 
 // peerAddress completes the address at which other nodes reach this node. If the host is missing,
-// it uses the source address from which this machine would reach the destination given in the
-// second argument.
+// it uses the source address from which this machine would reach target, or that of the default
+// route if target is empty.
 func peerAddress(ctx context.Context, given, target string) (string, error) {
 	host, port := given, DefaultPort
 	if h, p, err := net.SplitHostPort(given); err == nil {
 		host, port = h, p
 	}
 	if host == "" {
-		found, err := ownAddress(ctx, target)
+		found, err := platform.SourceAddr(ctx, cmp.Or(target, defaultRouteProbe))
 		if err != nil {
 			return "", ownAddressError(target, err)
 		}
-		host = found
+		host = found.String()
 	}
 	host = strings.Trim(host, "[]")
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsUnspecified() {
@@ -68,7 +69,7 @@ func checkPeer(ctx context.Context, peer, target string) error {
 	return ln.Close()
 }
 
-// ownAddressError adds context and advice to an error from ownAddress.
+// ownAddressError adds context and advice to a failure to find the source address.
 func ownAddressError(target string, err error) error {
 	var unknown *net.DNSError
 	if errors.As(err, &unknown) {
@@ -83,22 +84,3 @@ func ownAddressError(target string, err error) error {
 // defaultRouteProbe is a documentation address (RFC 5737). Nothing is sent to it; it only selects
 // the default route.
 const defaultRouteProbe = "192.0.2.1:9"
-
-// ownAddress returns the source address that this machine uses to reach the given destination, or
-// that of the default route if the destination is empty.
-func ownAddress(ctx context.Context, target string) (string, error) {
-	if target == "" {
-		target = defaultRouteProbe
-	}
-	// Connecting a UDP socket sends nothing; it picks the route.
-	conn, err := platform.Dial(ctx, "udp", target)
-	if err != nil {
-		return "", err
-	}
-	defer conn.Close()
-	local, err := netip.ParseAddrPort(conn.LocalAddr().String())
-	if err != nil {
-		return "", err
-	}
-	return local.Addr().String(), nil
-}
