@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/test/lab/work"
 )
 
 // TestRollingUpgrade takes a cluster from the previous release to a build that is one cluster
@@ -104,6 +105,44 @@ func rollingUpgrade(t *testing.T, options ClusterOptions, old, next string) {
 		m.check(t)
 	}
 	stopLoads(t, c, guests, loads, "4.2")
+	checkEqual(t, c)
+}
+
+// TestUpgradeOnFullDisks upgrades, goes back and finalizes while another program has taken the last
+// byte of every disk, and the volume has a backup job.
+func TestUpgradeOnFullDisks(t *testing.T) {
+	t.Parallel()
+	old, next, l := previousRelease(t), nextRelease(t, t.TempDir()), ForTest(t)
+	booted := startGuests(t, l, 1)
+	c, err := l.FormCluster(t.Context(), ClusterOptions{Binary: old, Roles: DataNodes(3), DiskBytes: chaosDisk})
+	mustAll(t, err)
+	checkLogs(t, c)
+	g, a := booted()[0], c.Nodes[0]
+	mount(t, g, c.Export(), "4.2", work.HostDir+"/mnt")
+	sh(t, g, "head -c 4000000 /dev/urandom >/tmp/kept; dd if=/tmp/kept of=/mnt/kept bs=1M conv=fsync")
+	command(t, a, "backup", "set", clusterVolume, "job", "--repository", t.TempDir())
+	for _, n := range c.Nodes {
+		mustAll(t, n.Disk.Fill(0))
+	}
+	awaitText(t, a, "safe, full")
+	use := func() {
+		sh(t, g, "echo 3 >/proc/sys/vm/drop_caches; cmp /tmp/kept /mnt/kept")
+		command(t, a, "backup", "run", clusterVolume)
+	}
+	for _, binary := range []string{next, old, next} {
+		from := c.options.Binary
+		c.options.Binary = binary
+		rollAll(t, c, a, from, "")
+		use()
+	}
+	command(t, a, "node", "finalize-upgrade", "--yes")
+	awaitText(t, c.Nodes[1], fmt.Sprintf("version %d,", clusterversion.Newest+1))
+	use()
+	awaitText(t, a, "safe, full")
+	for _, n := range c.Nodes {
+		mustAll(t, n.Disk.Free())
+	}
+	sh(t, g, "until dd if=/tmp/kept of=/mnt/new bs=1M conv=fsync; do sleep 1; done")
 	checkEqual(t, c)
 }
 
