@@ -28,6 +28,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          ./dev lint # also for vulnerabilities that were published after the qualification
           ./dev test-long release
 
   publish:
