@@ -28,7 +28,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          ./dev lint # also for vulnerabilities that were published after the qualification
+          # Vulnerabilities may have been published since the qualification.
+          GOVULNDB=https://vuln.go.dev ./dev lint
           ./dev test-long release
 
   publish:

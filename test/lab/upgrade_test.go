@@ -108,8 +108,8 @@ func rollingUpgrade(t *testing.T, options ClusterOptions, old, next string) {
 	checkEqual(t, c)
 }
 
-// TestUpgradeOnFullDisks upgrades, goes back and finalizes while another program has taken the last
-// byte of every disk, and the volume has a backup job.
+// TestUpgradeOnFullDisks upgrades, goes back and finalizes after another program has filled every
+// disk, so that the nodes have only their ballast left. The volume has a backup job.
 func TestUpgradeOnFullDisks(t *testing.T) {
 	t.Parallel()
 	old, next, l := previousRelease(t), nextRelease(t, t.TempDir()), ForTest(t)
