@@ -44,7 +44,7 @@ func (n *Node) routes() []apiserver.Route {
 		leader.Handle(leaders, api.OpReplicate, n.replicate),
 		{Operation: api.OpTunnel.Operation, Serve: tunnel.Handler(n.id.Name, n.maxConns(), n.tunnelServer)},
 
-		apiserver.Handle(peerapi.OpState, func(ctx context.Context, _ api.None) (*cluster.State, error) { return n.State(ctx) }),
+		apiserver.Handle(peerapi.OpState, func(context.Context, api.None) (*cluster.State, error) { return n.state().Public(), nil }),
 		apiserver.Handle(peerapi.OpCommand, n.command),
 		apiserver.Handle(peerapi.OpRenew, func(ctx context.Context, request string) (api.CertificateResult, error) {
 			return n.joinService.NodeCertificate(ctx, apiserver.CallerOf(ctx).Node, request)
@@ -174,7 +174,13 @@ func (n *Node) agreedTime(ctx context.Context) (time.Time, error) {
 func (n *Node) state() *cluster.State { return n.cluster.State() }
 
 // State implements workflow.Cluster.
-func (n *Node) State(context.Context) (*cluster.State, error) { return n.state().Public(), nil }
+func (n *Node) State(ctx context.Context) (*cluster.State, error) {
+	s, err := n.cluster.AwaitState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return s.Public(), nil
+}
 
 // blocks implements peerapi.OpBlocks.
 func (n *Node) blocks(w http.ResponseWriter, r *http.Request, o peerapi.BlocksOptions) {

@@ -182,7 +182,11 @@ func (b *backups) takeOver(ctx context.Context, name string, q api.TakeOverReque
 
 // checkTakeOver refuses a volume before its files are restored, which may take hours.
 func (b *backups) checkTakeOver(ctx context.Context, add *cluster.AddVolume, force bool) error {
-	for _, v := range b.n.state().Volumes {
+	state, err := b.n.cluster.AwaitState(ctx)
+	if err != nil {
+		return err
+	}
+	for _, v := range state.Volumes {
 		if v.Spec.Name == add.Spec.Name {
 			return api.Errorf(http.StatusConflict, "volume %s already exists: delete it first, or restore without --take-over", v.Spec.Name)
 		} else if v.Handle == add.Handle {
@@ -190,9 +194,9 @@ func (b *backups) checkTakeOver(ctx context.Context, add *cluster.AddVolume, for
 				"volume %s has the number by which clients know the backed-up volume (%d): delete it first, or restore without --take-over and remount the clients", v.Spec.Name, v.Handle)
 		}
 	}
-	_, err := b.volumes.Create(ctx, api.VolumeRequest{Spec: add.Spec, Force: force, DryRun: true})
+	_, err = b.volumes.Create(ctx, api.VolumeRequest{Spec: add.Spec, Force: force, DryRun: true})
 	cmd := cluster.Command{AddVolume: add, Remote: apiserver.CallerOf(ctx).Party.Remote()}
-	if err = cmp.Or(err, b.n.state().Try(cmd, b.n.platform.Now()), b.n.checkListeners(&cmd)); err != nil {
+	if err = cmp.Or(err, state.Try(cmd, b.n.platform.Now()), b.n.checkListeners(&cmd)); err != nil {
 		return api.Errorf(http.StatusConflict, "%v. --file restores the volume with other settings", err)
 	}
 	return nil

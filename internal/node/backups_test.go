@@ -12,7 +12,9 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
@@ -198,5 +200,35 @@ func TestInterruptedTakeOver(t *testing.T) {
 		c.Leader()
 		awaitFiles(t, 0, n.Dir, "*", "partial*")
 		awaitFiles(t, 1, n.Dir, datadir.Restored, "complete")
+	})
+}
+
+// TestRequestsAwaitTheState checks that a new node does not answer from its empty state, except
+// with its status.
+func TestRequestsAwaitTheState(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: oneDataNode}).startAll()
+		where, _ := c.backUpCopy(c.Leader(), "v", api.CopyBackupRequest{})
+		n := c.NewNode("b")
+		c.Admit(n, cluster.RoleData, "")
+		reconnect := c.Isolate(n)
+		c.Start(n)
+		nodetest.Await(t, func() bool {
+			_, err := n.API().Status(c.Context(), true)
+			return err == nil
+		}, func() string { return "the node has no status" })
+		for range 2 { // the second one could be shared
+			began := time.Now()
+			_, err := api.OpStatus.Call(c.Context(), n.API().Conn, api.StatusOptions{Brief: true})
+			if took := time.Since(began); err != nil || took >= clustergroup.LeaderTimeout {
+				t.Errorf("the status took %v of virtual time: %v", took, err)
+			}
+		}
+		_, err := n.API().Config(c.Context())
+		wantRefusal(t, "the configuration", err, "has not received the cluster state")
+
+		time.AfterFunc(time.Second, reconnect)
+		_, err = n.API().TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: where})
+		wantRefusal(t, "the restore", err, "volume v already exists")
 	})
 }

@@ -37,8 +37,14 @@ func (b *sharedStatus) Status(ctx context.Context, local bool) api.Status {
 func (b *sharedStatus) get(ctx context.Context) api.Status {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	// A caller that waits for the effect of a change must not get a status from before it.
-	if now, err := b.State(ctx); err != nil || now.Revision != b.last.Revision || time.Since(b.at) >= sharedAge {
+	// State would wait if the node has none yet.
+	stale := len(b.last.Nodes) == 0 || time.Since(b.at) >= sharedAge
+	if !stale {
+		// A caller that waits for the effect of a change must not get a status from before it.
+		now, err := b.State(ctx)
+		stale = err != nil || now.Revision != b.last.Revision
+	}
+	if stale {
 		// If this caller's departure ended the queries, the next one would see silent nodes.
 		b.last, b.at = b.Cluster.Status(context.WithoutCancel(ctx), false), time.Now()
 	}

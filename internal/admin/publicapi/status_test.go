@@ -22,7 +22,7 @@ type countingCluster struct {
 
 func (c countingCluster) Status(context.Context, bool) api.Status {
 	*c.queries++
-	return api.Status{Volumes: []api.VolumeStatus{{Clients: []api.ClientStatus{{Owner: "laptop"}}}}}
+	return api.Status{Nodes: []api.NodeStatus{{Name: "a"}}, Volumes: []api.VolumeStatus{{Clients: []api.ClientStatus{{Owner: "laptop"}}}}}
 }
 
 func TestStatusIsShared(t *testing.T) {

@@ -24,7 +24,8 @@ import (
 type Cluster interface {
 	// Status returns the status of the whole cluster, or of this node only if local is set.
 	Status(ctx context.Context, local bool) api.Status
-	// State returns the replicated state, without secrets.
+	// State returns the replicated state, without secrets. A new node waits for it, and fails if it
+	// does not arrive.
 	State(ctx context.Context) (*cluster.State, error)
 	// Do executes a command and returns the result once this node has applied it. by names the
 	// caller in events.
