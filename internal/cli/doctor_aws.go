@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"slices"
@@ -33,12 +34,14 @@ func usesAWS(s *config.Spec) bool {
 // examineAWS checks this machine's AWS permissions if the configuration needs any. This command
 // runs the check, because the node's process must not use the machine's credentials.
 func (o *options) examineAWS(ctx context.Context, c *client.Client) ([]api.Finding, error) {
-	cfg, err := c.Config(ctx)
-	if err != nil || !usesAWS(&cfg.Spec) {
-		return nil, err
-	}
 	only := func(status api.FindingStatus, found, advice string) ([]api.Finding, error) {
 		return []api.Finding{{ID: "aws", Name: "AWS permissions", Status: status, Found: found, Advice: advice}}, nil
+	}
+	cfg, err := c.Config(ctx)
+	if api.HTTPStatus(err) == http.StatusServiceUnavailable { // the other findings may say why
+		return only(api.FindingSkipped, err.Error(), "")
+	} else if err != nil || !usesAWS(&cfg.Spec) {
+		return nil, err
 	}
 	if o.node != "" {
 		return only(api.FindingSkipped, "they can be checked only on the node itself", "run `holdfast doctor` there")

@@ -58,6 +58,7 @@ type fakeNode struct {
 	err      error
 	check    api.CheckResult
 	results  []doctor.Result
+	stateErr error
 	checks   []api.ServeCheck
 	locks    []api.LockStatus
 	top      api.Top
@@ -276,7 +277,7 @@ func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus 
 }
 
 func (f *fakeNode) State(context.Context) (*cluster.State, error) {
-	return f.machine.State().Public(), nil
+	return f.machine.State().Public(), f.stateErr
 }
 
 func (f *fakeNode) Events(ctx context.Context, o api.EventOptions) ([]cluster.Event, error) {

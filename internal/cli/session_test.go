@@ -520,6 +520,16 @@ func TestDoctor(t *testing.T) {
 	golden(t, "doctor.txt", s.text.String())
 }
 
+// TestDoctorWithoutState examines a node that has joined, but has never reached the others.
+func TestDoctorWithoutState(t *testing.T) {
+	f := newFake(t)
+	f.stateErr = api.Errorf(http.StatusServiceUnavailable, "no state")
+	f.results = []doctor.Result{{ID: "peers", Name: "Peers", Status: doctor.Problem, Found: "node a does not answer."}}
+	if code, out, errOut := run("doctor", "--data", f.serve()); code != ExitAttention || !strings.Contains(out, "does not answer") {
+		t.Errorf("exit code %d, %s%s", code, out, errOut)
+	}
+}
+
 // TestDoctorAlone runs the real checks on a machine with no node.
 func TestDoctorAlone(t *testing.T) {
 	code, out, errOut := run("doctor", "--all", "--data", t.TempDir())
