@@ -196,7 +196,7 @@ func (b *backups) checkTakeOver(ctx context.Context, add *cluster.AddVolume, for
 	}
 	_, err = b.volumes.Create(ctx, api.VolumeRequest{Spec: add.Spec, Force: force, DryRun: true})
 	cmd := cluster.Command{AddVolume: add, Remote: apiserver.CallerOf(ctx).Party.Remote()}
-	if err = cmp.Or(err, state.Try(cmd, b.n.platform.Now()), b.n.checkListeners(&cmd)); err != nil {
+	if err = cmp.Or(err, b.n.state().Try(cmd, b.n.platform.Now()), b.n.checkListeners(&cmd)); err != nil {
 		return api.Errorf(http.StatusConflict, "%v. --file restores the volume with other settings", err)
 	}
 	return nil
