@@ -305,6 +305,7 @@ func (c *Core) Tick(now int64) {
 		c.pair.onTick()
 		c.buffer.endIfUnsafe()
 	} else {
+		c.skipHeldWork()
 		c.election.onTick(c.mayCampaign())
 		c.install.onTick()
 	}

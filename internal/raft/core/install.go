@@ -138,12 +138,33 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 		c.install.sendMatch(from, term)
 		return fmt.Errorf("%w: entry %d is already applied", ErrSnapshotRefused, c.applied)
 	}
-	if first := c.cfg.Log.FirstIndex(); index+1 < first && c.install.needed {
-		return fmt.Errorf("%w: the log only starts at %d", ErrSnapshotRefused, first)
+	if done := c.rn.BasicStatus().Applied; index < done {
+		return fmt.Errorf("%w: the log only continues after entry %d", ErrSnapshotRefused, done)
 	}
 	c.install.active, c.install.from, c.install.progressAt, c.install.stopped = true, from, now, false
 	c.RevokeVouchers() // the snapshot may skip a period in which the group had different voters
 	return nil
+}
+
+// skipHeldWork discards the committed entries that an invalid state machine cannot apply, except
+// for their membership changes. Raft does not campaign before it has applied those, and this
+// replica may be the only one that can be elected. The next snapshot must cover the skipped
+// entries, so this is done only while no leader is adding more.
+func (c *Core) skipHeldWork() {
+	in := &c.install
+	for in.needed && !in.active && len(in.heldWork) > 0 && c.now >= c.election.campaignAt {
+		w := in.heldWork[0]
+		in.heldWork = slices.Delete(in.heldWork, 0, 1)
+		for i := range w.Entries {
+			if e := &w.Entries[i]; e.Type != raftpb.EntryNormal {
+				c.applyConf(e)
+			}
+		}
+		for _, m := range w.responses {
+			c.stepOwn(m)
+		}
+		c.afterStep()
+	}
 }
 
 // InstallProgressed records that more snapshot data has arrived.

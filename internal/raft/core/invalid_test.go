@@ -51,6 +51,47 @@ func TestInvalidStateMachineHoldsNewestEntries(t *testing.T) {
 	}
 }
 
+// A member with an invalid state machine has the longest log, because the leader crashed before it
+// had stored what it had sent. The member must be elected although it could not apply a membership
+// change. Found by package sim, seed 128168525347282.
+func TestInvalidStateMachineMissesMembershipChange(t *testing.T) {
+	s, lead := ledSim(t, 3)
+	invalid, removed := s.nodes[lead.id%3], s.nodes[(lead.id+1)%3]
+	invalid.checkpoint()
+	invalid.crash()
+	invalid.sm = durabletest.NewToySM() // a crash during an installation
+	lead.unread = true
+	invalid.start()
+	for range 20 { // more entries than Raft hands out at once
+		s.propose()
+		s.run(20 * time.Millisecond)
+	}
+	s.want = []uint64{lead.id, invalid.id}
+	s.run(time.Second)
+	if !invalid.core.install.needed || lead.core.conf.Has(removed.id) || !invalid.core.conf.Has(removed.id) {
+		t.Fatalf("the leader has %+v, the other member %+v", lead.core.conf, invalid.core.Status(invalid.clock()))
+	}
+
+	lead.hangs = true
+	s.propose()
+	s.run(20 * time.Millisecond)
+	lead.appends = nil
+	lead.crash()
+	if lead.log.LastIndex() >= invalid.log.LastIndex() {
+		t.Fatal("the leader has stored all its entries")
+	}
+	s.run(2 * time.Second)
+	c := invalid.core
+	if c.conf.Has(removed.id) {
+		t.Fatalf("the member still counts on %v", c.conf.Voters)
+	}
+	if err := c.BeginInstall(invalid.clock(), lead.id, c.Term(), lead.sm.Applied()-1); !errors.Is(err, ErrSnapshotRefused) {
+		t.Fatalf("a snapshot that does not cover the skipped entries is not refused: %v", err)
+	}
+	lead.hangs, lead.unread = false, false
+	s.settle()
+}
+
 // A leader with a damaged replica cannot send the snapshots that the other members are waiting for,
 // and cannot commit its own entries without those members. Although it is not serving, it must
 // transfer leadership to a member that can. Found by package sim, seed 2961329089561.
