@@ -342,6 +342,20 @@ func TestUnloggedOpens(t *testing.T) {
 			o.close(ok)
 			h.loggedOpens(0)
 		},
+		"a courtesy client's retry gets the same reply, and reinstates it": func(h *harness, a, _ *session4) {
+			o := a.open("f", read)
+			o.close(ok)
+			for range 12 {
+				h.pass(nfs4.DefaultLease / 6)
+				h.g.Tick()
+				h.applyAll()
+			}
+			h.entries(1, func() {
+				a.seq--
+				o.close(ok)
+				o.read(bad)
+			})
+		},
 		"the owner opens the file again under the next leader": func(h *harness, a, _ *session4) {
 			for _, adopted := range []bool{false, true} {
 				old := a.open("f", both)

@@ -33,7 +33,7 @@ type unloggedClose struct {
 // closeList is the form in which unlogged CLOSEs enter the log. Applying it again has no effect.
 type closeList struct {
 	counters []uint64
-	// replies are for a client that has to retry a CLOSE with the next leader.
+	// replies are for a client that has to retry with the next leader, or through the log.
 	replies []settledReply
 	// doubtBelow is for locks.Opens.DoubtBelow. A new leader's first requests may precede the
 	// command that begins its generation.
@@ -62,10 +62,10 @@ func (p *Program) applyCloses(kv *locks.TxKV, l *closeList) {
 	if l.doubtBelow != 0 {
 		p.table.Opens.DoubtBelow(kv, l.doubtBelow)
 	}
+	p.recordReplies(kv, l.replies)
 	if len(l.counters) == 0 {
 		return
 	}
-	p.recordReplies(kv, l.replies)
 	for _, counter := range l.counters {
 		dropped := p.table.Opens.LogClose(kv, counter)
 		for _, ino := range dropped.Closed {
@@ -131,14 +131,18 @@ func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose)
 
 // carryCloses adds to the notes of a compound the unlogged CLOSEs of its client, and those of the
 // files that it depends on. The log's queue may reorder entries, so each carries a CLOSE until one
-// of them has been applied.
+// of them has been applied. If the leader has already answered the compound from its memory, the
+// notes also carry that reply, or apply would execute the retry as a new request.
 func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	client := sum.client()
-	sum.Notes.closes = u.listCloses(slotID{sum.first.seq.session, sum.first.seq.slot}, func(x *unloggedClose) bool {
+	client, slot := sum.client(), slotID{sum.first.seq.session, sum.first.seq.slot}
+	sum.Notes.closes = u.listCloses(slot, func(x *unloggedClose) bool {
 		return x.client == client || x.client == sum.destroys || slices.Contains(keys, fenceKey{ino: x.ino})
 	})
+	if r := u.slots[slot.session][slot.slot]; r.reply != nil && r.seq == sum.first.seq.seqid {
+		sum.Notes.closes.replies = append(sum.Notes.closes.replies, settledReply{slot, r})
+	}
 	sum.Notes.closes.doubtBelow = u.doubtBelow
 }
 

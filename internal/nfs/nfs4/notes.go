@@ -39,8 +39,8 @@ type sourceData struct {
 
 // Encode returns volume.Entry.Notes, which is nil for most calls.
 func (n *Notes) Encode() []byte {
-	if len(n.Settled)+len(n.Owners.known)+len(n.closes.counters)+len(n.source.data) == 0 && n.closes.doubtBelow == 0 &&
-		n.SeqFlags == 0 && !n.Delegate && !n.Unlogged {
+	if len(n.Settled)+len(n.Owners.known)+len(n.closes.counters)+len(n.closes.replies)+len(n.source.data) == 0 &&
+		n.closes.doubtBelow == 0 && n.SeqFlags == 0 && !n.Delegate && !n.Unlogged {
 		return nil
 	}
 	var e xdr.Encoder
