@@ -109,6 +109,7 @@ func (t *fullCopy) arriveOffer() {
 		}
 		to.turn(func(member *core.Core, now int64) {
 			if err := member.BeginInstall(now, t.from.n.id, t.work.Term, t.work.Index); err != nil {
+				t.failed(err)
 				t.w.after(0, t.abort)
 				return
 			}
@@ -140,6 +141,7 @@ func (t *fullCopy) accepted() {
 		}
 		index, err := t.capture()
 		if err != nil {
+			t.failed(err)
 			t.abort()
 			return
 		}
@@ -153,6 +155,7 @@ func (t *fullCopy) accepted() {
 			}
 			meta, err := member.SnapshotMeta(index)
 			if err != nil {
+				t.failed(err)
 				t.w.after(0, t.abort)
 				return true
 			}
@@ -193,8 +196,9 @@ func (t *fullCopy) chunks() iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		w := &chunkWriter{yield: yield}
 		_, err := t.snap.WriteTo(w)
-		t.unread = err != nil
-		if err == nil && len(w.buf) > 0 {
+		if t.unread = err != nil; t.unread {
+			t.failed(err)
+		} else if len(w.buf) > 0 {
 			yield(w.buf)
 		}
 	}
@@ -223,9 +227,11 @@ func (t *fullCopy) install() {
 		defer t.to.waitIn(yield)()
 		whole := func() bool { return !t.cut }
 		meta, err := t.to.manual.Install(t.offer, t.since, &chunkReader{t: t, yield: yield}, whole)
-		if err == nil {
-			t.meta = meta
+		if err != nil {
+			t.failed(err)
+			return
 		}
+		t.meta = meta
 	})
 	t.take()
 }
@@ -305,6 +311,11 @@ func (t *fullCopy) interrupt() {
 		t.w.after(n.rng.between(5*msec, 100*msec), n.start)
 	}
 	t.abort()
+}
+
+// failed logs why a transfer cannot continue.
+func (t *fullCopy) failed(err error) {
+	t.w.logf("snapshot from %d to %d: %v", t.from.n.id, t.work.To, err)
 }
 
 // abort ends a transfer that cannot continue.

@@ -196,7 +196,7 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 	if c.applied+1 < first || c.cfg.Invalid {
 		// There is a gap between the state machine and the log, so a snapshot is needed. Until it
 		// arrives, this replica participates in Raft but does not apply entries or serve as leader.
-		c.install.needed = true
+		c.install.needed, c.install.unfinished = true, m.Installing
 	}
 	c.last = c.cfg.Log.LastIndex()
 	c.pair.lastChangeIndex = c.last
@@ -385,7 +385,7 @@ func (c *Core) admit(m *Message) bool {
 	case raftpb.MsgHeartbeatResp:
 		c.lease.takeEcho(m)
 		m.Context = nil
-		return true
+		return !c.learnUnfinished(m)
 	case raftpb.MsgVote, raftpb.MsgPreVote:
 		c.election.learnCommit(m)
 		return c.election.admitVote(m)

@@ -226,16 +226,23 @@ func (el *election) attachCommit(m *Message) {
 func (el *election) learnCommit(m *Message) {
 	index, term := m.Commit, m.RejectHint
 	m.Commit, m.RejectHint = 0, 0
-	if term == 0 || el.state.role == raft.StateLeader || el.state.lead != 0 || index <= el.rn.BasicStatus().Commit {
-		return
-	}
-	if own, err := el.log.Term(index); err != nil || own != term {
+	if el.state.role == raft.StateLeader || el.state.lead != 0 || !el.hasUncommitted(index, term) {
 		return
 	}
 	// Raft accepts a commit index only from the leader of the term, so fake a message from a leader
 	// and then make Raft forget that leader.
 	el.pass(Message{Type: raftpb.MsgApp, From: m.From, To: el.cfg.ID, Term: el.state.term, Index: index, LogTerm: term, Commit: index})
 	_ = el.rn.ForgetLeader()
+}
+
+// hasUncommitted reports whether this replica has the entry with the given index and term, and does
+// not know it to be committed.
+func (mb *member) hasUncommitted(index, term uint64) bool {
+	if term == 0 || index <= mb.rn.BasicStatus().Commit {
+		return false
+	}
+	own, err := mb.log.Term(index)
+	return err == nil && own == term
 }
 
 // onlyOther reports whether the voters are exactly this replica and id. In that case id has all

@@ -27,6 +27,8 @@ type install struct {
 	// needed means that the state machine has no valid state, so nothing can be applied until a
 	// snapshot arrives.
 	needed bool
+	// unfinished, if not nil, is the snapshot whose installation left the state machine invalid.
+	unfinished *durable.SnapshotMeta
 	// heldWork is the apply work that waits until both active and needed are false.
 	heldWork []ApplyWork
 	// resetting means that the log has not yet been reset to the most recently installed snapshot.
@@ -167,6 +169,20 @@ func (c *Core) skipHeldWork() {
 	}
 }
 
+// learnUnfinished makes a leader adopt the commit position in the heartbeat response m, which is
+// that of a snapshot that the sender has installed in part. The sender cannot continue with an older
+// one, and the leader may be unable to commit without it. Raft lets only a follower adopt a commit
+// index, so the leader steps down and campaigns again. It reports whether that has happened.
+func (c *Core) learnUnfinished(m *Message) bool {
+	if c.state.role != raft.StateLeader || m.Term != c.state.term || !c.hasUncommitted(m.Commit, m.RejectHint) {
+		return false
+	}
+	c.stepDown()
+	c.election.learnCommit(m)
+	c.election.campaignAt = c.now + 2*c.tick
+	return true
+}
+
 // InstallProgressed records that more snapshot data has arrived.
 func (c *Core) InstallProgressed(now int64) { c.install.progressAt = now }
 
@@ -198,19 +214,19 @@ func (c *Core) Installable() bool { return c.install.active && c.install.pending
 
 // EndInstall completes an installation started by BeginInstall. If meta is not nil, the state
 // machine is now at meta.Index. If meta is nil, the installation failed. In that case applied is
-// the state machine's applied index (0 if it has no state left), and begun reports whether the
-// installation had started to overwrite the state, after which not even an empty state is valid.
-func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, applied uint64, begun bool) {
+// the state machine's applied index (0 if it has no state left), and begun is Meta.Installing:
+// once a snapshot has started to overwrite the state, not even an empty state is valid.
+func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, applied uint64, begun *durable.SnapshotMeta) {
 	c.now = now
 	c.install.active = false
 	if meta == nil {
-		if applied < c.applied || applied == 0 && begun {
-			c.install.needed, c.applied = true, 0
+		if applied < c.applied || applied == 0 && begun != nil {
+			c.install.needed, c.install.unfinished, c.applied = true, begun, 0
 		}
 		c.afterStep()
 		return
 	}
-	c.install.needed = false
+	c.install.needed, c.install.unfinished = false, nil
 	c.applied = max(c.applied, meta.Index)
 	// Raft treats the sender as the leader of the term. That is safe because a snapshot is
 	// committed state, regardless of the current leader. If the leader is a different member, Raft

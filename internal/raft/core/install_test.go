@@ -58,7 +58,7 @@ func TestStartDuringInstallAfterTruncation(t *testing.T) {
 	n.checkpoint()
 	n.crash()
 	n.log.State.Commit = n.log.FirstIndex() - 2
-	n.meta.Saved.Installing = &durable.SnapshotMeta{Index: n.log.LastIndex() + 1, Term: 1}
+	n.meta.Saved.Installing = &durable.SnapshotMeta{Index: n.log.LastIndex(), Term: 1}
 	n.sm = durabletest.NewToySM()
 	s.settle()
 }

@@ -92,6 +92,50 @@ func TestInvalidStateMachineMissesMembershipChange(t *testing.T) {
 	s.settle()
 }
 
+// A leader fails for good while it sends a snapshot. Its successor does not know that the snapshot's
+// last entry is committed, and cannot commit anything without the receiver, which can only continue
+// with a snapshot that is at least as new. Found by package sim, seed 211743010141605.
+func TestUnfinishedSnapshotIsAheadOfNextLeader(t *testing.T) {
+	for name, restart := range map[string]bool{"the receiver keeps running": false, "the receiver restarts": true} {
+		t.Run(name, func(t *testing.T) {
+			s, lead := ledSim(t, 3)
+			next, receiver := s.nodes[lead.id%3], s.nodes[(lead.id+1)%3]
+			s.chaos = true
+			s.isolate(receiver)
+			for range 60 {
+				s.propose()
+				s.run(20 * time.Millisecond)
+			}
+			next.checkpoint()
+			s.propose()
+			s.until(time.Second, func() bool { return lead.core.applied == lead.core.last })
+			part, err := lead.core.SnapshotMeta(lead.core.applied)
+			if err != nil {
+				t.Fatal(err)
+			}
+			s.isolate(lead)
+			lead.crash()
+			lead.lost, s.members = true, []uint64{next.id, receiver.id}
+			s.run(20 * time.Millisecond)
+			if next.core.applied >= part.Index || next.log.FirstIndex() <= receiver.log.LastIndex()+1 {
+				t.Fatalf("the next leader can serve the receiver: %+v", next.core.Status(next.clock()))
+			}
+
+			m, _ := receiver.meta.Load()
+			m.Installing, receiver.sm = &part, durabletest.NewToySM()
+			if err := errors.Join(receiver.meta.Save(m), receiver.core.BeginInstall(receiver.clock(), lead.id, part.Term, part.Index)); err != nil {
+				t.Fatal(err)
+			}
+			if restart {
+				receiver.crash()
+			} else {
+				receiver.core.EndInstall(receiver.clock(), lead.id, nil, 0, &part)
+			}
+			s.settle()
+		})
+	}
+}
+
 // A leader with a damaged replica cannot send the snapshots that the other members are waiting for,
 // and cannot commit its own entries without those members. Although it is not serving, it must
 // transfer leadership to a member that can. Found by package sim, seed 2961329089561.
@@ -204,13 +248,13 @@ func TestFailedFirstInstallation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, begun := range []bool{false, true} {
+	for _, begun := range []*durable.SnapshotMeta{nil, {Index: 50, Term: 5}} {
 		if err := c.BeginInstall(1, 2, 5, 50); err != nil {
 			t.Fatal(err)
 		}
 		c.EndInstall(2, 2, nil, sm.Applied(), begun)
-		if got := c.Status(2).NeedsSnapshot; got != begun {
-			t.Errorf("the installation had begun: %v; needs a snapshot: %v", begun, got)
+		if got := c.Status(2).NeedsSnapshot; got != (begun != nil) {
+			t.Errorf("the installation had begun: %t; needs a snapshot: %t", begun != nil, got)
 		}
 	}
 }
@@ -234,7 +278,7 @@ func TestInstallationWaitsForLogOfLastOne(t *testing.T) {
 	if err := c.BeginInstall(1, 2, 5, 50); err != nil {
 		t.Fatal(err)
 	}
-	c.EndInstall(2, 2, &durable.SnapshotMeta{Index: 50, Term: 5, Conf: conf}, 50, true)
+	c.EndInstall(2, 2, &durable.SnapshotMeta{Index: 50, Term: 5, Conf: conf}, 50, nil)
 	out := c.Take()
 	if len(out.Appends) == 0 || out.Appends[0].Snapshot == nil {
 		t.Fatalf("the log is not reset: %+v", out)

@@ -49,6 +49,9 @@ func (o *outbox) annotate(m *Message) {
 		o.peer(m.To).heartbeatSentAt = o.now
 	case raftpb.MsgHeartbeatResp:
 		m.Context = o.echoContext(m.Context)
+		if part := o.install.unfinished; part != nil {
+			m.Commit, m.RejectHint = part.Index, part.Term // see Core.learnUnfinished
+		}
 	case raftpb.MsgVote, raftpb.MsgPreVote:
 		o.election.trackRequest(m)
 	case raftpb.MsgTimeoutNow:

@@ -583,7 +583,7 @@ func (n *simNode) sendSnapshot(w SnapshotWork) {
 		toLife := to.life
 		to.onInstal = func() {
 			if n.core == nil || n.life != life {
-				to.core.EndInstall(to.clock(), n.id, nil, to.machine().Applied(), false)
+				to.core.EndInstall(to.clock(), n.id, nil, to.machine().Applied(), to.unfinished())
 				to.flush()
 				return
 			}
@@ -621,6 +621,9 @@ func (s *sim) install(n, to *simNode, toLife int, snap durable.Snapshot, meta du
 		done(false)
 		return
 	}
+	if part := to.unfinished(); part != nil && meta.Index < part.Index {
+		ok = false // a volume cannot go back
+	}
 	if ok && meta.Index > to.machine().Applied() && meta.Conf.Has(to.id) {
 		m, _ := to.meta.Load()
 		m.Installing = &meta
@@ -643,15 +646,23 @@ func (s *sim) install(n, to *simNode, toLife int, snap durable.Snapshot, meta du
 			if err := to.machine().Install(&b); err != nil {
 				s.t.Fatal(err)
 			}
-			to.core.EndInstall(to.clock(), n.id, &meta, to.machine().Applied(), false)
+			to.core.EndInstall(to.clock(), n.id, &meta, to.machine().Applied(), nil)
 			to.flush()
 			done(true)
 			return
 		}
-		to.core.EndInstall(to.clock(), n.id, nil, to.machine().Applied(), false)
+		to.core.EndInstall(to.clock(), n.id, nil, to.machine().Applied(), to.unfinished())
 		to.flush()
 		done(false)
 	})
+}
+
+// unfinished returns the snapshot of which the node has installed only a part, or nil.
+func (n *simNode) unfinished() *durable.SnapshotMeta {
+	if m, _ := n.meta.Load(); n.witness == nil && n.sm.Applied() == 0 {
+		return m.Installing
+	}
+	return nil
 }
 
 // propose proposes an entry on the serving node.

@@ -35,6 +35,7 @@ func (c *Core) admitWitness(m *Message) bool {
 		// Strip the report. A witness has no data and no clients to report on, and a false report
 		// could make the leader refuse writes.
 		m.Context = m.Context[:min(len(m.Context), echoBytes)]
+		m.Commit, m.RejectHint = 0, 0 // see learnUnfinished
 		return true
 	case MsgProbe, MsgProbeReply:
 		return true

@@ -74,12 +74,12 @@ func (k *metaManager) confIndex() uint64 {
 	return k.current.ConfIndex
 }
 
-// installing reports whether a snapshot installation was started and is not yet recorded as
-// finished.
-func (k *metaManager) installing() bool {
+// installing returns the snapshot whose installation was started and is not yet recorded as
+// finished, or nil.
+func (k *metaManager) installing() *durable.SnapshotMeta {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.current.Installing != nil
+	return k.current.Installing
 }
 
 // logSizes estimates how many bytes of log follow an index.

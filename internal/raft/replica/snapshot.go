@@ -380,7 +380,11 @@ func (r *Replica) endInstall(from MemberID, meta *durable.SnapshotMeta) {
 }
 
 func (r *Replica) endInstallNow(now int64, from uint64, meta *durable.SnapshotMeta) {
-	r.core.EndInstall(now, from, meta, r.cfg.StateMachine.Applied(), r.meta.installing() && !r.cfg.stateless())
+	var begun *durable.SnapshotMeta
+	if !r.cfg.stateless() {
+		begun = r.meta.installing()
+	}
+	r.core.EndInstall(now, from, meta, r.cfg.StateMachine.Applied(), begun)
 }
 
 // pastUpTo returns this replica's term history up to index.
