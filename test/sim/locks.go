@@ -10,7 +10,8 @@ import (
 type holder struct {
 	p          *process
 	generation int
-	value      uint64 // the highest value that was acknowledged
+	value      uint64          // the highest value that was acknowledged
+	written    map[uint64]bool // all of them
 }
 
 // increment locks a counter, reads it, increments it, and unlocks it.
@@ -129,11 +130,11 @@ func (p *process) readCounter(f *file, then func()) {
 }
 
 func (p *process) writeCounter(f *file, value uint64, then func()) {
-	o := &p.c.w.oracle
+	raised := p.c.w.oracle.raising(p, f, value)
 	p.write4(f.fh, p.locks[f.fh], 0, binary.BigEndian.AppendUint64(nil, value), func(st status) {
 		switch st {
 		case stOK:
-			if o.raised(p, f, value) {
+			if raised() {
 				p.unlock(f, then)
 			}
 		case stLost:
@@ -173,7 +174,7 @@ func (p *process) unlock(f *file, then func()) {
 func (o *oracle) locked(p *process, f *file) {
 	h := o.holders[f.fh]
 	if h == nil {
-		h = &holder{}
+		h = &holder{written: map[uint64]bool{}}
 		o.holders[f.fh] = h
 	}
 	if h.p != nil && h.p != p {
@@ -185,16 +186,20 @@ func (o *oracle) locked(p *process, f *file) {
 	h.p, h.generation = p, p.generation
 }
 
-// raised records that a client wrote a counter under the lock. It reports whether the value is
-// higher than all values that other clients wrote.
-func (o *oracle) raised(p *process, f *file, value uint64) bool {
+// raising is called before a client writes a counter under the lock, and raised when the write is
+// acknowledged. raised reports whether the value is unique, and higher than all that had been
+// acknowledged before the write. Higher ones may precede its reply, if that outlasts the lease.
+func (o *oracle) raising(p *process, f *file, value uint64) (raised func() bool) {
 	h := o.holders[f.fh]
-	if value <= h.value {
-		o.w.fail("client %d writes %d to %s under the lock; %d was written before", p.c.num, value, f.name, h.value)
-		return false
+	before := h.value
+	return func() bool {
+		if value <= before || h.written[value] {
+			o.w.fail("client %d writes %d to %s under the lock; %d was written before", p.c.num, value, f.name, max(before, value))
+			return false
+		}
+		h.value, h.written[value] = max(h.value, value), true
+		return true
 	}
-	h.value = value
-	return true
 }
 
 // unlocking records that a client is about to release the lock.

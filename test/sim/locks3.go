@@ -117,12 +117,13 @@ func (p *process) raise3(f *file, then func()) {
 		var whole [counterBytes]byte
 		copy(whole[:], b)
 		value := binary.BigEndian.Uint64(whole[:]) + 1
+		raised := p.c.w.oracle.raising(p, f, value)
 		p.write3(f, 0, binary.BigEndian.AppendUint64(nil, value), func(st status) {
 			if st != stOK {
 				p.unexpected("WRITE under a lock", st)
 				return
 			}
-			if p.c.w.oracle.raised(p, f, value) {
+			if raised() {
 				p.unlock3(f, then)
 			}
 		})
