@@ -2,6 +2,8 @@ module holdfast/csi
 
 go 1.26.0
 
+toolchain go1.26.10
+
 require (
 	github.com/container-storage-interface/spec v1.13.0
 	github.com/dustin/go-humanize v1.1.0
