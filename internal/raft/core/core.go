@@ -292,6 +292,7 @@ func (c *Core) Tick(now int64) {
 	if c.tickQuietly() {
 		return
 	}
+	c.skipHeldWork()
 	if c.state.role == raft.StateLeader {
 		c.memory.onTick(c.lease.ready)
 		c.rn.Tick()
@@ -305,7 +306,6 @@ func (c *Core) Tick(now int64) {
 		c.pair.onTick()
 		c.buffer.endIfUnsafe()
 	} else {
-		c.skipHeldWork()
 		c.election.onTick(c.mayCampaign())
 		c.install.onTick()
 	}

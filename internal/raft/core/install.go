@@ -149,9 +149,9 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 }
 
 // skipHeldWork discards the committed entries that an invalid state machine cannot apply, except
-// for their membership changes. Raft does not campaign before it has applied those, and this
-// replica may be the only one that can be elected. The next snapshot must cover the skipped
-// entries, so this is done only while no leader is adding more.
+// for their membership changes. This replica may be the only one that can be elected, and needs
+// those changes to campaign and to find a successor. The next snapshot must cover the skipped
+// entries, so this is done only while no other leader is adding more.
 func (c *Core) skipHeldWork() {
 	in := &c.install
 	for in.needed && !in.active && len(in.heldWork) > 0 && c.now >= c.election.campaignAt {

@@ -92,6 +92,39 @@ func TestInvalidStateMachineMissesMembershipChange(t *testing.T) {
 	s.settle()
 }
 
+// A leader with an invalid state machine commits the change that makes its only possible successor
+// a voter. It must take note of that change, although it cannot apply entries.
+func TestInvalidLeaderCommitsMembershipChange(t *testing.T) {
+	s := calmWitness(t, 1)
+	lead := s.leader()
+	invalid := s.other(lead)
+	s.work(time.Second)
+	invalid.checkpoint()
+	invalid.crash()
+	invalid.sm = durabletest.NewToySM()
+	lead.core.peer(invalid.id).snapshotRetryAt = lead.clock() + int64(time.Hour)
+	invalid.start()
+	s.run(time.Second)
+
+	next := s.add(4)
+	next.fresh = true
+	next.start()
+	s.want = []uint64{lead.id, next.id, theWitness}
+	promotionSent := func() bool {
+		c := lead.core
+		return slices.Contains(c.conf.Learners, next.id) && c.pair.lastChangeIndex > c.applied && invalid.core.last == c.last
+	}
+	if !s.until(5*time.Second, promotionSent) || !invalid.core.install.needed {
+		t.Fatalf("the leader has %+v, the other member %+v", lead.core.conf, invalid.core.Status(invalid.clock()))
+	}
+	s.chaos, s.want = true, nil
+	s.isolate(lead)
+	lead.crash()
+	if !s.until(10*time.Second, func() bool { return s.leader() == next }) {
+		t.Errorf("the new member does not serve; the other one is %+v", invalid.core.Status(invalid.clock()))
+	}
+}
+
 // A leader fails for good while it sends a snapshot. Its successor does not know that the snapshot's
 // last entry is committed, and cannot commit anything without the receiver, which can only continue
 // with a snapshot that is at least as new. Found by package sim, seed 211743010141605.
