@@ -66,7 +66,8 @@ func (n *node) worstCaseRollback(old disk, rng stream, number uint64) {
 	late, third := others[at], others[1-at]
 	late.crash()
 	w.after(rng.between(200*msec, 600*msec), func() {
-		if w.chaos && n.up != nil && n.up.manual != nil && n.disks == number && !late.bad() && late.whole() && !third.bad() && third.whole() && w.ruined == nil {
+		if w.chaos && n.up != nil && n.up.manual != nil && n.disks == number && !late.bad() && late.whole() && !third.bad() && third.whole() &&
+			w.ruined == nil && w.othersHaveData(n) {
 			n.had = n.up.manual.Core.Status(n.clock()).Last
 			n.rollBack(old)
 			third.crash()
