@@ -65,6 +65,7 @@ qualify() {
 	for part; do [[ " $qualification " == *" $part "* ]] || misuse "no part is named $part; the parts are: $qualification"; done
 	[ "$(id -u)" = 0 ] || misuse "the qualification needs root"
 	unset LAB_HOLDFAST LAB_PREVIOUS HOLDFAST_SEED # they would select other binaries, or old seeds
+	GOTOOLCHAIN=$(sed -n 's/^toolchain //p' go.mod) && export GOTOOLCHAIN # the compiler is part of the code
 	mkdir -p dist/qualification
 	local failed=""
 	for part in ${*:-$missing}; do
