@@ -237,11 +237,11 @@ func (el *election) learnCommit(m *Message) {
 
 // hasUncommitted reports whether this replica has the entry with the given index and term, and does
 // not know it to be committed.
-func (mb *member) hasUncommitted(index, term uint64) bool {
-	if term == 0 || index <= mb.rn.BasicStatus().Commit {
+func (el *election) hasUncommitted(index, term uint64) bool {
+	if term == 0 || index <= el.rn.BasicStatus().Commit {
 		return false
 	}
-	own, err := mb.log.Term(index)
+	own, err := el.log.Term(index)
 	return err == nil && own == term
 }
 

@@ -170,11 +170,11 @@ func (c *Core) skipHeldWork() {
 }
 
 // learnUnfinished makes a leader adopt the commit position in the heartbeat response m, which is
-// that of a snapshot that the sender has installed in part. The sender cannot continue with an older
-// one, and the leader may be unable to commit without it. Raft lets only a follower adopt a commit
-// index, so the leader steps down and campaigns again. It reports whether that has happened.
+// that of a snapshot that the sender has installed in part. The sender cannot continue with an
+// older one, and the leader may be unable to commit without it. Raft lets only a follower adopt a
+// commit index, so the leader steps down and campaigns again. It reports whether that has happened.
 func (c *Core) learnUnfinished(m *Message) bool {
-	if c.state.role != raft.StateLeader || m.Term != c.state.term || !c.hasUncommitted(m.Commit, m.RejectHint) {
+	if c.state.role != raft.StateLeader || m.Term != c.state.term || !c.election.hasUncommitted(m.Commit, m.RejectHint) {
 		return false
 	}
 	c.stepDown()

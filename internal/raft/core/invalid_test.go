@@ -125,9 +125,9 @@ func TestInvalidLeaderCommitsMembershipChange(t *testing.T) {
 	}
 }
 
-// A leader fails for good while it sends a snapshot. Its successor does not know that the snapshot's
-// last entry is committed, and cannot commit anything without the receiver, which can only continue
-// with a snapshot that is at least as new. Found by package sim, seed 211743010141605.
+// A leader is lost while it sends a snapshot. Its successor does not know that the snapshot's last
+// entry is committed, and cannot commit anything without the receiver, which can only continue with
+// a snapshot that is at least as new. Found by package sim, seed 211743010141605.
 func TestUnfinishedSnapshotIsAheadOfNextLeader(t *testing.T) {
 	for name, restart := range map[string]bool{"the receiver keeps running": false, "the receiver restarts": true} {
 		t.Run(name, func(t *testing.T) {
