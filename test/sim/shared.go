@@ -437,9 +437,12 @@ func (l *serverProcess) watchSpace() {
 		return
 	}
 	err := l.diskShare.account.Check(time.Unix(0, l.w.now), sharedReserve*diskScale, func(s peerreport.Space) {
-		if s.Exhausted != l.diskShare.space.Exhausted {
-			d := l.n.shared
-			d.outgrown = d.outgrown || s.Exhausted && d.awayUntil > 0 && d.stolen == 0 && d.smaller()
+		d, changed := l.n.shared, s.Exhausted != l.diskShare.space.Exhausted
+		if s.Exhausted && d.awayUntil > 0 && d.stolen == 0 {
+			// A disk that another program has exhausted may stay so after that has freed its space.
+			d.outgrown = d.outgrown || changed && d.smaller() || d.tooSmall()
+		}
+		if changed {
 			l.w.logf("node %d: exhausted %v:%s", l.n.id, s.Exhausted, d.describe())
 		}
 		l.diskShare.space = s
