@@ -371,6 +371,42 @@ func TestDamagedAlone(t *testing.T) {
 	})
 }
 
+// TestUnreadableWithDiskGone expects a client to wait if data is unreadable because the whole disk
+// has failed. The data may be intact, and readable through another node's path or after a repair.
+func TestUnreadableWithDiskGone(t *testing.T) {
+	for _, what := range []string{"block", "metadata"} {
+		t.Run(what, func(t *testing.T) {
+			nodetest.Run(t, func(t *testing.T) {
+				c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
+				cl, n := c.Mount("3", "/data"), c.Leader()
+				name, data := text(t, 30), seed.Bytes(t, 40<<10)
+				c.MustWrite(cl, name, data)
+				if c.MustStop(n); what == "block" {
+					rot(t, n, data, 0)
+				} else {
+					damageMetadata(t, n, name)
+				}
+				c.Start(n)
+				c.Leader()
+				volumes := filepath.Join(n.Dir, datadir.Volumes)
+				if err := os.Rename(volumes, volumes+".gone"); err != nil { // open files stay usable
+					t.Fatal(err)
+				}
+				ctx, cancel := context.WithTimeout(c.Context(), 20*time.Second)
+				defer cancel()
+				f, err := cl.Open(ctx, cl.Root(), name, nfsclient.OpenOptions{Read: true})
+				if err == nil {
+					_, _, err = f.Read(ctx, data, 0)
+				}
+				if !errors.Is(err, context.DeadlineExceeded) {
+					t.Fatalf("the client did not wait: %v", err)
+				}
+				c.Logged(n, "check the disk after a failed read")
+			})
+		})
+	}
+}
+
 // TestDamagedApply issues a write that needs the damaged data. The replica that cannot apply it
 // stops, and the others continue and stay equal. At its next start, the node reports the damage and
 // leaves that replica closed.

@@ -1,12 +1,11 @@
 package groupvolumes
 
 import (
-	"errors"
-	"os"
 	"time"
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/vfs"
 )
 
 // probeInterval is how often the disk is probed.
@@ -21,20 +20,11 @@ func (s *storage) probeDisk() {
 		}
 		began := time.Now()
 		s.probingSince.Store(&began)
-		if err := touch(s.dir.Join(datadir.GroupMark), began); err != nil {
+		if err := vfs.Touch(s.dir.Join(datadir.GroupMark), began); err != nil {
 			s.log.Debug("failed to check whether the disk is hung", "err", err) // the volumes detect a failing disk themselves
 		}
 		s.probingSince.Store(nil)
 	}
-}
-
-// touch performs a disk write that uses no space.
-func touch(file string, now time.Time) error {
-	f, err := os.Open(file)
-	if err != nil {
-		return err
-	}
-	return errors.Join(os.Chtimes(file, now, now), f.Sync(), f.Close())
 }
 
 // blockedFor returns how long the current probe or close operation has been blocked on the disk.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/node/capacity"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
@@ -92,6 +93,18 @@ func DiskFailed(err error) bool {
 func SyncFailed(err error) bool {
 	return errors.Is(err, replica.ErrNotDurable) && !errors.Is(err, store.ErrUnreadable) &&
 		(errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
+}
+
+// checkDisk reports whether the replica's disk still takes writes, and stops the replica if not.
+// A failed read does not show whether the data is lost or the whole disk is, such as with a broken
+// path to shared storage. In that case clients must wait, and not get an I/O error.
+func (in *instance) checkDisk() bool {
+	err := vfs.Touch(in.dir, in.platform.Now())
+	if !DiskFailed(err) || capacity.IsFull(err) {
+		return true
+	}
+	in.replica.Fail(fmt.Errorf("check the disk after a failed read: %w", err))
+	return false
 }
 
 // failureHandler returns the function to call when the server's replica fails. That function

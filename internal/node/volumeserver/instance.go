@@ -36,6 +36,7 @@ type instance struct {
 	node     Node
 	number   uint32
 	name     string
+	dir      string // holds the replica's files
 	log      *slog.Logger
 	// spec is the volume's configuration. It is replaced as a whole.
 	spec atomic.Pointer[config.VolumeSpec]

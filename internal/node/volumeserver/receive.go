@@ -37,7 +37,6 @@ const spaceCheckBytes = 1 << 20
 // disk.
 type intake struct {
 	*instance
-	dir       string
 	reporter  *reporter
 	waiter    *capacity.Waiter
 	spaceWait *spaceWait

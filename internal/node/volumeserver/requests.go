@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/nfs/idmap"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/throttle"
+	"holdfast/internal/volume/filedata"
 	"holdfast/internal/wire/gss"
 	"holdfast/internal/wire/rpc"
 )
@@ -148,11 +149,13 @@ func (q *requests) await(r *request, next gateway.Wait) {
 	case gateway.AwaitSlots:
 		q.serving.AcquireSlots(q.ctx, &r.Request)
 	case gateway.AwaitRepair:
-		r.RepairErr = q.healer.Repair(q.ctx, r.FaultyBlocks())
+		if r.RepairErr = q.healer.Repair(q.ctx, r.FaultyBlocks()); errors.Is(r.RepairErr, filedata.ErrBlockLost) {
+			q.checkDisk() // a replica that has stopped does not answer
+		}
 	case gateway.AwaitSource:
 		wait.Pause(q.ctx, serving.SourcePause)
 	case gateway.AwaitSuccessor:
-		r.Stranded = !q.escape(r.Damage)
+		r.Stranded = !q.escape(r.Damage) && q.checkDisk()
 	case gateway.AwaitRetry:
 		wait.Pause(q.ctx, serving.RetryPause)
 	case gateway.AwaitLog:

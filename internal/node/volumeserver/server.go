@@ -89,7 +89,7 @@ const headroomRules = 2
 // Open opens a volume's state on this node. Nothing is served until Start is called.
 func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
 	in := &instance{
-		platform: c.Platform, host: c.Host, node: c.Node, disk: c.Disk, number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name),
+		platform: c.Platform, host: c.Host, node: c.Node, disk: c.Disk, number: v.ID, name: v.Spec.Name, dir: c.Dir, log: c.Log.With("volume", v.Spec.Name),
 		users: wait.NewUsers(), offsiteHost: c.Offsite, copying: make(chan struct{}, 1), volumeMetrics: c.Metrics.Volume(v.Spec.Name),
 	}
 	s := &Server{instance: in}
@@ -155,7 +155,7 @@ func (s *Server) connect(c *Config) {
 	s.space = newSpace(in, &s.files, s.reporter)
 	s.peerSpace = &peerSpace{instance: in, kick: s.kick}
 	s.intake = &intake{
-		instance: in, dir: c.Dir, reporter: s.reporter, spaceWait: s.reporter.spaceWait,
+		instance: in, reporter: s.reporter, spaceWait: s.reporter.spaceWait,
 		waiter: capacity.NewWaiter(s.ctx, c.Disk, s.failureHandler(c.Fail)),
 	}
 

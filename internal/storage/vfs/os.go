@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -14,6 +15,16 @@ import (
 // OS returns the operating system's file system. Files are created with mode 0600 and directories
 // with 0700, because a replica's data is private.
 func OS() FS { return osFS{} }
+
+// Touch sets the times of a file or directory of the operating system, and syncs it. That write
+// needs no space, so it shows whether a disk works.
+func Touch(name string, now time.Time) error {
+	f, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.Chtimes(name, now, now), f.Sync(), f.Close())
+}
 
 type osFS struct{}
 
