@@ -141,6 +141,10 @@ type checks struct {
 	running bool
 	floor   uint64 // the mark is after this index
 	until   int64  // deadline of this attempt
+	// unsent is the process whose snapshot has met corruption during this attempt.
+	unsent *serverProcess
+	// stopped is set once stopSender has stopped a node.
+	stopped bool
 }
 
 // digested is a replica's digest at a mark.
@@ -206,14 +210,14 @@ func (w *World) mark() {
 		w.after(checkRetry, w.mark)
 		return
 	}
-	w.checks.floor, w.checks.until = l.volume.Applied(), w.now+sec
+	w.checks.floor, w.checks.until, w.checks.unsent = l.volume.Applied(), w.now+sec, nil
 	w.after(20*msec, w.collect)
 }
 
 // collect waits for the digests.
 func (w *World) collect() {
 	var all []*digested
-	nodes := w.dataNodes()
+	nodes, l := w.dataNodes(), w.leader()
 	for _, n := range nodes {
 		if n.up != nil && n.up.digest != nil && n.up.digest.index > w.checks.floor {
 			all = append(all, n.up.digest)
@@ -225,11 +229,28 @@ func (w *World) collect() {
 		w.after(20*msec, w.collect)
 	case len(all) < len(nodes) && w.hopeless():
 		w.void()
+	case len(all) < len(nodes) && !w.chaos && l != nil && l == w.checks.unsent && l.successor() == 0:
+		w.stopSender(l.n)
 	case len(all) < len(nodes) || busy || w.want != nil:
 		w.after(checkRetry, w.mark)
 	default:
 		w.compare(nodes, all)
 	}
+}
+
+// stopSender does what docs/how-to/verify-data.md says if the only current replica is corrupt: it
+// stops that node for a while, so that the others combine their logs. If those do not reach back
+// far enough, no intact copy of the current state exists.
+func (w *World) stopSender(n *node) {
+	if w.checks.stopped {
+		w.void()
+		return
+	}
+	w.note("stop the sender", n.id)
+	w.checks.stopped = true
+	n.stop()
+	w.after(5*sec, n.start)
+	w.after(5*sec, w.mark)
 }
 
 // hopeless reports whether at least half of the replicas are bad and this prevents a comparison.

@@ -316,6 +316,9 @@ func (t *fullCopy) interrupt() {
 // failed logs why a transfer cannot continue.
 func (t *fullCopy) failed(err error) {
 	t.w.logf("snapshot from %d to %d: %v", t.from.n.id, t.work.To, err)
+	if errors.Is(err, errMetaRot) {
+		t.w.checks.unsent = t.from
+	}
 }
 
 // abort ends a transfer that cannot continue.

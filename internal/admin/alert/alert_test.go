@@ -224,6 +224,9 @@ var examples = []struct {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true}}
 	}, nil, "is rebuilt automatically"},
 	{"replica-damaged", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: s.Volumes[0].Leader, Detail: "bad checksum", Corrupt: true}}
+	}, nil, "if no other copy catches up"},
+	{"replica-damaged", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true, Rebuilt: time.Unix(1e9, 0)}}
 	}, nil, "at most once a week"},
 	{"data-lost", func(s *api.Status) {

@@ -392,6 +392,8 @@ func (s *view) damageAlert(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	}
 	switch {
 	case !f.Corrupt || len(v.Members) < 2:
+	case f.Node == v.Leader: // waiting may not help, because it cannot send a full copy
+		a.Remedy = "Start any node that is down, and if no other copy catches up, see \"A damaged copy still leads\" in the manual"
 	case !f.Rebuilt.IsZero():
 		a.Remedy = "Replace its disk, or rebuild the copy again with " + repair(v, f.Node)
 		a.Detail += ". It was already rebuilt automatically on " + date(f.Rebuilt) + ", which happens at most once a week, because a disk that keeps corrupting data needs an administrator"
