@@ -143,8 +143,6 @@ type checks struct {
 	until   int64  // deadline of this attempt
 	// unsent is the process whose snapshot has met corruption during this attempt.
 	unsent *serverProcess
-	// stopped is set once stopSender has stopped a node.
-	stopped bool
 }
 
 // digested is a replica's digest at a mark.
@@ -242,12 +240,19 @@ func (w *World) collect() {
 // stops that node for a while, so that the others combine their logs. If those do not reach back
 // far enough, no intact copy of the current state exists.
 func (w *World) stopSender(n *node) {
-	if w.checks.stopped {
+	others := slices.DeleteFunc(slices.Clone(w.dataNodes()), func(o *node) bool { return o == n || o.bad() || o.up == nil })
+	suffice := false
+	for _, base := range others {
+		for _, o := range others {
+			log, state := o.up.log, base.up.volume
+			suffice = suffice || state.Valid() && log.FirstIndex() <= state.Applied()+1 && log.LastIndex() >= n.up.volume.Applied()
+		}
+	}
+	if !suffice {
 		w.void()
 		return
 	}
 	w.note("stop the sender", n.id)
-	w.checks.stopped = true
 	n.stop()
 	w.after(5*sec, n.start)
 	w.after(5*sec, w.mark)

@@ -95,16 +95,17 @@ func SyncFailed(err error) bool {
 		(errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
 }
 
-// checkDisk reports whether the replica's disk still takes writes, and stops the replica if not.
+// checkDisk stops the replica and returns an error if its disk no longer takes writes.
 // A failed read does not show whether the data is lost or the whole disk is, such as with a broken
 // path to shared storage. In that case clients must wait, and not get an I/O error.
-func (in *instance) checkDisk() bool {
+func (in *instance) checkDisk() error {
 	err := vfs.Touch(in.dir, in.platform.Now())
 	if !DiskFailed(err) || capacity.IsFull(err) {
-		return true
+		return nil
 	}
-	in.replica.Fail(fmt.Errorf("check the disk after a failed read: %w", err))
-	return false
+	err = fmt.Errorf("check the disk after a failed read: %w", err)
+	in.replica.Fail(err)
+	return err
 }
 
 // failureHandler returns the function to call when the server's replica fails. That function

@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"cmp"
 	"errors"
 	"sync/atomic"
 	"time"
@@ -150,12 +151,12 @@ func (q *requests) await(r *request, next gateway.Wait) {
 		q.serving.AcquireSlots(q.ctx, &r.Request)
 	case gateway.AwaitRepair:
 		if r.RepairErr = q.healer.Repair(q.ctx, r.FaultyBlocks()); errors.Is(r.RepairErr, filedata.ErrBlockLost) {
-			q.checkDisk() // a replica that has stopped does not answer
+			r.RepairErr = cmp.Or(q.checkDisk(), r.RepairErr)
 		}
 	case gateway.AwaitSource:
 		wait.Pause(q.ctx, serving.SourcePause)
 	case gateway.AwaitSuccessor:
-		r.Stranded = !q.escape(r.Damage) && q.checkDisk()
+		r.Stranded = !q.escape(r.Damage) && q.checkDisk() == nil
 	case gateway.AwaitRetry:
 		wait.Pause(q.ctx, serving.RetryPause)
 	case gateway.AwaitLog:
