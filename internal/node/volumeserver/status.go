@@ -145,7 +145,7 @@ func (s *Server) replicaStatus(state *cluster.State, p *replica.PeerStatus, vs *
 		r.Role = "learner"
 	}
 	if p.Snapshot { // the size of the metadata is not known, so there is no estimate yet
-		r.SentBytes = p.SnapshotBytes
+		r.InSync, r.SentBytes = false, p.SnapshotBytes
 	} else if report, _ := peerreport.Decode(p.Report); p.Incomplete {
 		describeFetching(&r, report.Missing, report.Fetched, report.Rate)
 	}
