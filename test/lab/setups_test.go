@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/client/api"
 )
@@ -47,6 +48,17 @@ func (s *setup) startWithDRBD(script string) {
 		mkfs.ext4 -q /dev/drbd0; mount /dev/drbd0 /srv/data; chmod 777 /srv/data; umount /srv/data; drbdadm secondary r0`)
 }
 
+// slowAgents gives the imported agents the timeout of drbdCRM, because haresources has none.
+const slowAgents = `sed -i -E 's/- [{](drbd|mount):/- {timeout: 4m, \1:/' cluster.yaml
+	[ $(grep -c 'timeout: 4m' cluster.yaml) = 2 ]`
+
+// setResyncRate changes the rate on both machines, now and for their next boot, because DRBD's
+// peers exchange their rates when they connect.
+func (s *setup) setResyncRate(rate string) {
+	s.t.Helper()
+	s.both("sed -i 's/resync-rate [^;]*/resync-rate " + rate + "/' /etc/drbd.conf; sync /etc/drbd.conf /etc; drbdadm disk-options r0")
+}
+
 // TestHeartbeatSetup follows docs/setups/drbd-heartbeat.md from a running Heartbeat and back.
 func TestHeartbeatSetup(t *testing.T) {
 	s := newSetup(t, "drbd-heartbeat.md", "ecs-nfs-master", "ecs-nfs-slave", "drbdadm", "/usr/libexec/heartbeat/heartbeat", "fence_virsh", "sshd", "ssh")
@@ -65,6 +77,7 @@ func TestHeartbeatSetup(t *testing.T) {
 	check := s.oldFiles()
 
 	s.follow("Check")
+	s.shell("d1", slowAgents)
 	s.follow("Prepare")
 	s.both(addFencing)
 	s.switchMounted()
@@ -76,19 +89,32 @@ func TestHeartbeatSetup(t *testing.T) {
 	s.awaitRedundant()
 	s.timed("a drill", loads, func() { s.follow("Try it") })
 	holder, other := s.awaitRedundant()
+	s.setResyncRate("250K") // so that the resynchronization cannot end before status has shown it
 	s.timed("the primary is killed", loads, func() {
 		mustAll(t, s.machines[holder].Kill())
 		s.awaitRuns(other)
 	})
-	// Make the copy fall far enough behind that status can show its progress.
+	// On a busy host, the large write and the peer's boot starve the survivor for longer than the
+	// imported deadtime. The manual's remedy for such machines is a longer hold time.
+	s.shell(other, "holdfast group set nfs --hold-time 2m")
+	var since time.Time
+	s.awaitStatus(other, "the group runs", func(st *api.Status) bool {
+		since = st.Groups[0].Since
+		return st.Groups[0].State == api.GroupRunning
+	})
 	sh(t, s.client, "dd if=/dev/zero of=/mnt/missed bs=1M count=300 conv=fsync")
 	s.awaitFenced(holder)
 	s.awaitStatus(other, "status shows the resynchronization", func(st *api.Status) bool {
-		return slices.ContainsFunc(st.Groups[0].DRBD, func(d api.DRBDStatus) bool {
+		g := st.Groups[0]
+		if !g.Since.Equal(since) || len(g.Failures) > 0 {
+			t.Fatalf("the survivor has restarted the group: %+v", g)
+		}
+		return slices.ContainsFunc(g.DRBD, func(d api.DRBDStatus) bool {
 			return d.Role == "Primary" && d.Replication == "SyncSource" && d.Percent > 0
 		})
 	})
 	t.Log(s.output(other, "holdfast status || true"))
+	s.setResyncRate("20M")
 	s.awaitRedundant()
 	stop()
 
