@@ -52,11 +52,12 @@ func (s *setup) startWithDRBD(script string) {
 const slowAgents = `sed -i -E 's/- [{](drbd|mount):/- {timeout: 4m, \1:/' cluster.yaml
 	[ $(grep -c 'timeout: 4m' cluster.yaml) = 2 ]`
 
-// setResyncRate changes the rate on both machines, now and for their next boot, because DRBD's
-// peers exchange their rates when they connect.
-func (s *setup) setResyncRate(rate string) {
+// setResyncRate changes the rate, in KiB/s, on both machines, now and for their next boot. It calls
+// drbdsetup because `drbdadm disk-options` does not pass the rate on.
+func (s *setup) setResyncRate(rate int) {
 	s.t.Helper()
-	s.both("sed -i 's/resync-rate [^;]*/resync-rate " + rate + "/' /etc/drbd.conf; sync /etc/drbd.conf /etc; drbdadm disk-options r0")
+	s.both(fmt.Sprintf(`sed -i 's/resync-rate [^;]*/resync-rate %[1]dK/' /etc/drbd.conf; sync /etc/drbd.conf /etc
+		drbdsetup disk-options 0 --resync-rate=%[1]dK; drbdsetup show r0 | grep 'resync-rate\s*%[1]dk'`, rate))
 }
 
 // TestHeartbeatSetup follows docs/setups/drbd-heartbeat.md from a running Heartbeat and back.
@@ -89,7 +90,7 @@ func TestHeartbeatSetup(t *testing.T) {
 	s.awaitRedundant()
 	s.timed("a drill", loads, func() { s.follow("Try it") })
 	holder, other := s.awaitRedundant()
-	s.setResyncRate("250K") // so that the resynchronization cannot end before status has shown it
+	s.setResyncRate(200) // so that the resynchronization cannot end before status has shown it
 	s.timed("the primary is killed", loads, func() {
 		mustAll(t, s.machines[holder].Kill())
 		s.awaitRuns(other)
@@ -114,7 +115,7 @@ func TestHeartbeatSetup(t *testing.T) {
 		})
 	})
 	t.Log(s.output(other, "holdfast status || true"))
-	s.setResyncRate("20M")
+	s.setResyncRate(20 << 10)
 	s.awaitRedundant()
 	stop()
 
