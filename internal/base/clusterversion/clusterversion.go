@@ -16,5 +16,8 @@ const (
 	// Lower versions belong to builds before that release, and are refused.
 	Oldest = 17
 	// Newest is the newest version that this program supports, and that of a new cluster.
-	Newest = Oldest
+	Newest = release11
+
+	// release11 is the version of release 1.1, which all of its changes share.
+	release11 = 18
 )
