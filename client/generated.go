@@ -6,6 +6,7 @@ import (
 	"context"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/wire/predecessor"
@@ -15,12 +16,15 @@ import (
 type (
 	Address           = config.Address
 	BackupJob         = config.Backup
+	Cause             = cause.Cause
 	Channel           = config.Channel
 	Claim             = config.Claim
 	ClaimKind         = predecessor.ClaimKind
 	ClientLimit       = config.ClientLimit
 	ClientWait        = event.ClientWait
 	Duration          = config.Duration
+	ErrorCode         = cause.Code
+	ErrorFields       = cause.Fields
 	Event             = event.Event
 	EventKind         = event.Kind
 	ExecResource      = config.ExecResource
@@ -55,8 +59,10 @@ type (
 	SettingOp         = config.Op
 	Size              = config.Size
 	SnapshotSchedule  = config.SnapshotSchedule
+	SpaceLimit        = cause.Limit
 	Spec              = config.Spec
 	SwitchStage       = predecessor.Stage
+	TransferKind      = cause.Transfer
 	VolumeSpec        = config.VolumeSpec
 	Webhook           = config.Webhook
 )

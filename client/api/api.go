@@ -6,41 +6,12 @@
 package api
 
 import (
-	"errors"
-	"fmt"
-	"net/http"
-	"slices"
-	"strconv"
 	"strings"
 	"unicode"
 )
 
 // SocketName is the name of the admin socket in a node's data directory.
 const SocketName = "holdfast.sock"
-
-// Error is the API's response to a failed request. Message gives the reason and the remedy.
-type Error struct {
-	Status  int    `json:"-"`
-	Message string `json:"error"`
-	// Check is the comparison that made the node refuse a repair.
-	Check *CheckResult `json:"check,omitempty"`
-}
-
-// Error returns Message.
-func (e *Error) Error() string { return e.Message }
-
-// Errorf returns an Error with the given HTTP status.
-func Errorf(status int, format string, args ...any) *Error {
-	return &Error{Status: status, Message: fmt.Sprintf(format, args...)}
-}
-
-// HTTPStatus returns the status with which a node has refused a request, or 0 for any other error.
-func HTTPStatus(err error) int {
-	if refused, ok := errors.AsType[*Error](err); ok {
-		return refused.Status
-	}
-	return 0
-}
 
 // None is the options of a request that has none.
 type None struct{}
@@ -52,20 +23,6 @@ func List(names []string) string {
 	}
 	last := len(names) - 1
 	return strings.Join(names[:last], ", ") + " and " + names[last]
-}
-
-// NotFound returns the error for an unknown name, which lists the existing names of that kind.
-func NotFound(kind, name string, existing []string) *Error {
-	switch len(existing) {
-	case 0:
-		return Errorf(http.StatusNotFound, "%s %q not found; no %[1]ss exist yet", kind, name)
-	case 1:
-		return Errorf(http.StatusNotFound, "%s %q not found; the only %[1]s is %[3]s", kind, name, existing[0])
-	}
-	if most := 30; len(existing) > most {
-		existing = append(slices.Clip(existing[:most-1]), strconv.Itoa(len(existing)-most+1)+" more")
-	}
-	return Errorf(http.StatusNotFound, "%s %q not found; the %[1]ss are %[3]s", kind, name, List(existing))
 }
 
 // The values of NodeStatus.Role.

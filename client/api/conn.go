@@ -159,10 +159,14 @@ func (c *Conn) refusal(resp *http.Response) error {
 	if c.bounded { // a few bytes of JSON must not become a large CheckResult
 		into = &struct {
 			Message *string `json:"error"`
-		}{&e.Message}
+			*Cause
+		}{&e.Message, &e.Cause}
 	}
 	if err := json.NewDecoder(io.LimitReader(resp.Body, MaxBodyBytes)).Decode(into); err != nil || e.Message == "" {
 		e.Message = c.where + " responded with " + resp.Status
+	}
+	if e.Code == "" { // a node of release 1.0, or a proxy
+		e.Code = codeFor(e.Status)
 	}
 	return e
 }

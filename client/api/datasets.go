@@ -3,6 +3,7 @@ package api
 import (
 	"time"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/right"
 )
@@ -78,6 +79,8 @@ type Dataset struct {
 	Problem string `json:"problem,omitempty"`
 	// Operation is set during a rollback, a clone, a restore or the update of a mirror.
 	Operation *DatasetOperation `json:"operation,omitempty"`
+	// Receiving is "copy" or "restore" while one is running that writes to the dataset.
+	Receiving cause.Transfer `json:"receiving,omitempty"`
 }
 
 // DatasetOperation is the progress of a background operation on a dataset.
@@ -87,6 +90,8 @@ type DatasetOperation struct {
 	Done Usage  `json:"done"`
 	// Stalled says why the operation cannot continue for now.
 	Stalled string `json:"stalled,omitempty"`
+	// Cause is the cause of Stalled.
+	Cause Cause `json:"cause,omitzero"`
 }
 
 // DatasetOptions select datasets.
@@ -256,6 +261,8 @@ type DatasetSummary struct {
 	Problems    []ExportTrouble `json:"problems,omitempty"`
 	Stalled     []ExportTrouble `json:"stalled,omitempty"`
 	Unscheduled []ExportTrouble `json:"unscheduled,omitempty"`
+	// CopyingFrom is the old server, while a pass of `holdfast switch copy` is running.
+	CopyingFrom string `json:"copying_from,omitempty"`
 	// Reclaim names snapshots whose deletion ends the alert about space, if there are both.
 	Reclaim *Reclaim `json:"reclaim,omitempty"`
 }
@@ -291,6 +298,7 @@ type QuotaUse struct {
 type ExportTrouble struct {
 	Path   string `json:"path"`
 	Detail string `json:"detail"`
+	Cause
 }
 
 // Reclaim names a snapshot whose deletion frees space.

@@ -41,6 +41,8 @@ type JobState struct {
 	// attempt.
 	Error      string        `json:"error,omitempty"`
 	FailingFor time.Duration `json:"failing_ns,omitempty"`
+	// Cause is the cause of Error.
+	Cause Cause `json:"cause,omitzero"`
 	// SentBytes is the file data that this leader has sent or received, before compression.
 	SentBytes uint64 `json:"sent_bytes"`
 }

@@ -444,12 +444,11 @@ func (a *adoption) describe(res *adoptResult) {
 // propose asks the cluster to create the volume, and undoes the attempt if the cluster refuses.
 func (a *adoption) propose(t *adopt.Attempt, add cluster.AddVolume) error {
 	_, err := a.c.Do(a.cmd.Context(), cluster.Command{AddVolume: &add})
-	var refused *cluster.Error
 	var answer *api.Error
 	switch {
 	case err == nil:
 		return nil
-	case errors.As(err, &refused), errors.As(err, &answer) && answer.Status < http.StatusInternalServerError:
+	case cluster.IsRefusal(err), errors.As(err, &answer) && answer.Status < http.StatusInternalServerError:
 		return errors.Join(err, t.Undo())
 	}
 	return fmt.Errorf("%w. Run this command again: it continues if the volume was created, and starts over otherwise. `holdfast volume adopt %s --undo`, with any --group or --disk, puts the files back", err, a.files.Dir)

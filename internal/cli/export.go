@@ -364,8 +364,8 @@ func newExportRemove(o *options) *cobra.Command {
 the volume and become available if you export the directory again.
 
 --delete-data also deletes the directory with everything below it and all its snapshots, even if the
-export was removed earlier. This cannot be undone, and is refused while a snapshot is locked. The space
-is reclaimed in the background. To confirm, retype the path on a terminal, or add --yes=PATH.
+export was removed earlier. This cannot be undone, and is refused while a snapshot is locked, or while
+a copy, a restore or a mirror is writing there. The space is reclaimed in the background. To confirm, retype the path on a terminal, or add --yes=PATH.
 
 Exit code: 0 if the directory is no longer exported, 2 if the deletion was not confirmed, 1 otherwise.`,
 		Example:           "  holdfast export remove main /home\n  holdfast export remove main /scratch --delete-data --yes=/scratch",

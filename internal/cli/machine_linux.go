@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/user"
@@ -50,11 +49,7 @@ func (m *machine) localOnly(commands ...*cobra.Command) []*cobra.Command {
 			if err := m.refuseRemote(cmd); err != nil && cmd.Annotations[decidesRemote] == "" {
 				return err
 			}
-			err := run(cmd, args)
-			if refused, ok := errors.AsType[*cluster.Error](err); ok && refused.Code == cluster.CodeInvalid {
-				return withCode(ExitUsage, err)
-			}
-			return err
+			return run(cmd, args)
 		}
 	}
 	return commands

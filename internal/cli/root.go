@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"os/signal"
 	"regexp"
@@ -21,6 +20,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 )
 
@@ -88,12 +88,17 @@ func (o *options) json() bool { return o.output == "json" }
 // some of them, and clients choose the names of files.
 var rawControls = regexp.MustCompile(`[\x{7f}-\x{9f}]`)
 
+func escapeControls(encoded []byte) []byte {
+	return rawControls.ReplaceAllFunc(encoded, func(c []byte) []byte {
+		return fmt.Appendf(nil, `\u%04x`, bytes.Runes(c)[0])
+	})
+}
+
 // printJSON prints v as one JSON value.
 func (o *options) printJSON(v any) error {
 	text, err := json.MarshalIndent(v, "", "  ")
 	if err == nil {
-		text = rawControls.ReplaceAllFunc(text, func(c []byte) []byte { return fmt.Appendf(nil, `\u%04x`, bytes.Runes(c)[0]) })
-		_, err = o.out.Write(append(text, '\n'))
+		_, err = o.out.Write(append(escapeControls(text), '\n'))
 	}
 	if err != nil {
 		return fmt.Errorf("print: %w", err)
@@ -145,13 +150,31 @@ func execute(ctx context.Context, o *options, args []string) int {
 	if err = cmp.Or(err, unknown); err == nil {
 		return ExitOK
 	}
-	if !errors.Is(err, errSilent) {
-		fmt.Fprintln(o.errOut, "holdfast:", err)
-	}
+
+	exit := ExitUsage
 	if ee, ok := errors.AsType[*exitError](err); ok {
-		return ee.code
+		exit = ee.code
 	}
-	return ExitUsage
+	if !errors.Is(err, errSilent) {
+		o.printError(err, exit)
+	}
+	return exit
+}
+
+// printError prints the error that has ended a command. As JSON it goes to standard error too,
+// because the command may already have printed its one value to standard output.
+func (o *options) printError(err error, exit int) {
+	if !o.json() {
+		fmt.Fprintln(o.errOut, "holdfast:", err)
+		return
+	}
+
+	failure := api.ErrorFrom(err)
+	if failure.Code == cause.Failed && exit == ExitUsage {
+		failure.Code = cause.Invalid
+	}
+	text, _ := json.Marshal(failure) // strings and numbers can always be encoded
+	fmt.Fprintf(o.errOut, "%s\n", escapeControls(text))
 }
 
 // withDefaultCode attaches an exit code to a command's error if it has none.
@@ -161,8 +184,8 @@ func withDefaultCode(err error) error {
 	case err == nil, errors.As(err, &ee):
 		return err
 	case errors.Is(err, context.Canceled):
-		return withCode(ExitFailed, errors.New("interrupted"))
-	case api.HTTPStatus(err) == http.StatusBadRequest:
+		return withCode(ExitFailed, cause.Errorf(cause.Interrupted, "interrupted"))
+	case cause.Of(err).Code == cause.Invalid:
 		return withCode(ExitUsage, err)
 	}
 	return withCode(ExitFailed, err)

@@ -148,6 +148,11 @@ func printStatus(o *options, s api.Status) error {
 		a := &s.Alerts[i]
 		fmt.Fprintf(o.out, "  For details, run `holdfast explain %s`.\n", cmp.Or(a.Volume, a.Group, a.Node, cmp.Or(a.Affects...), s.Node))
 	}
+	for i := range s.Volumes {
+		if v := &s.Volumes[i]; v.Datasets != nil && v.Datasets.CopyingFrom != "" {
+			fmt.Fprintf(o.out, "  Volume %s is copying from %s.\n", v.Name, api.Printable(v.Datasets.CopyingFrom))
+		}
+	}
 	if len(s.Volumes) > 0 {
 		fmt.Fprintln(o.out)
 		t := newTable("VOLUME", "STATE", "LED BY", "ADDRESS", "COPIES", "USED", "CLIENTS", "ENCRYPTED")

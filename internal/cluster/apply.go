@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/event"
 )
@@ -43,10 +44,10 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 	if err == nil {
 		err = c.checkLocks(s)
 	}
-	var refused *Error
+	var refused *cause.Error
 	switch {
 	case errors.As(err, &refused):
-		return s, Result{Error: refused.Message, Code: refused.Code, Revision: s.Revision}, nil
+		return s, Result{Error: refused.Message, Code: Code(refused.Code), Fields: refused.Fields, Revision: s.Revision}, nil
 	case err != nil:
 		return s, Result{}, err
 	}

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/strictjson"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
@@ -222,6 +223,8 @@ type Result struct {
 	Error string `json:"error,omitempty"`
 	// Code is the machine-readable kind of error.
 	Code Code `json:"code,omitempty"`
+	// Fields are the facts of the error. Like its text, they may differ between releases.
+	Fields cause.Fields `json:"fields,omitzero"`
 	// Number is the number of a new node or volume.
 	Number uint64 `json:"number,omitempty"`
 	// AlsoRevoked describes the other certificates and tokens that the command revoked.
@@ -232,36 +235,44 @@ type Result struct {
 	Index uint64 `json:"index,omitempty"`
 }
 
-// Code is a kind of error.
-type Code string
+// Code is the subset of cause.Code that a Result may have. All releases must agree on it.
+type Code cause.Code
 
 // Error codes.
 const (
-	CodeInvalid  Code = "invalid"   // the command is invalid
-	CodeNotFound Code = "not_found" // the named object does not exist
-	CodeConflict Code = "conflict"  // the current state does not allow the command
-	CodeLocked   Code = "locked"    // a lock is in the way, unless Command.Agreed shows that it has ended
-	CodeDenied   Code = "denied"    // the requester is not authorized
+	CodeInvalid  = Code(cause.Invalid)  // the command is invalid
+	CodeNotFound = Code(cause.NotFound) // the named object does not exist
+	CodeConflict = Code(cause.Conflict) // the current state does not allow the command
+	CodeLocked   = Code(cause.Locked)   // a lock is in the way, unless Command.Agreed shows that it has ended
+	CodeDenied   = Code(cause.Denied)   // the requester is not authorized
 )
 
-// Error explains why a command was rejected.
-type Error struct {
-	Code    Code
-	Message string
+// IsRefusal reports whether err shows that a command was rejected. After any other error, the
+// command may still take effect.
+func IsRefusal(err error) bool {
+	switch Code(cause.Of(err).Code) {
+	case CodeInvalid, CodeNotFound, CodeConflict, CodeLocked, CodeDenied:
+		return true
+	}
+	return false
 }
-
-func (e *Error) Error() string { return e.Message }
 
 func refuse(code Code, format string, args ...any) error {
-	return &Error{code, fmt.Sprintf(format, args...)}
+	return cause.Errorf(cause.Code(code), format, args...)
 }
 
-// Err returns the result's error as an *Error, or nil.
+// notFound returns the refusal for an unknown name. The advice is appended to the message.
+func notFound(kind, name, advice string) error {
+	fields := cause.Fields{Kind: kind, Name: fmt.Sprintf("%.80s", name)}
+	return cause.Errorf(cause.NotFound, "%s %q not found%s", kind, fields.Name, advice).With(fields)
+}
+
+// Err returns the result's error as a *cause.Error, or nil.
 func (r *Result) Err() error {
 	if r.Error == "" {
 		return nil
 	}
-	return &Error{r.Code, r.Error}
+	return cause.Errorf(cause.Code(r.Code), "%s", r.Error).With(r.Fields)
 }
 
 // Encode returns the command in the form that is stored in the log.

@@ -38,7 +38,7 @@ func (c *change) setExport(set *SetExport) error {
 	}
 	v := c.state.Volume(set.Volume)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", set.Volume, c.state.volumeList())
+		return notFound("volume", set.Volume, c.state.volumeList())
 	}
 	exports, err := set.Result(&v.Spec)
 	if err != nil || reflect.DeepEqual(v.Spec.Export(set.Path), set.Export) {

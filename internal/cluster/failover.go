@@ -218,7 +218,7 @@ func (c *change) group(name string) (*FailoverGroup, error) {
 	if g := c.state.FailoverGroup(name); g != nil {
 		return g, nil
 	}
-	return nil, refuse(CodeNotFound, "failover group %q not found; `holdfast group list` shows the existing groups", name)
+	return nil, notFound("failover group", name, "; `holdfast group list` shows the existing groups")
 }
 
 func (c *change) groupEvent(kind event.Kind, node string, g *FailoverGroup, format string, args ...any) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/vfs/simdisk"
@@ -82,7 +83,7 @@ func (b *bench) refused(code Code, cmd Command) string {
 	if b.m.State() != before {
 		b.t.Error("a refused command has changed the state")
 	}
-	var e *Error
+	var e *cause.Error
 	if err := r.Err(); err == nil || !errors.As(err, &e) {
 		b.t.Errorf("error %v", err)
 	}

@@ -35,7 +35,7 @@ type SetKeys struct {
 func (c *change) setKeys(set *SetKeys) error {
 	v := c.state.Volume(set.Volume)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", set.Volume, c.state.volumeList())
+		return notFound("volume", set.Volume, c.state.volumeList())
 	}
 	var changes []string
 	note := func(what string, removed bool) {

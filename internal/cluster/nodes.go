@@ -137,7 +137,7 @@ func (c *change) reportNode(r *ReportNode) error {
 func (c *change) setNode(set *SetNode) error {
 	n := c.state.NodeNamed(set.Name)
 	if n == nil {
-		return refuse(CodeNotFound, "node %q not found; the nodes are %s", set.Name, c.state.nodeList())
+		return notFound("node", set.Name, "; the nodes are "+c.state.nodeList())
 	}
 	if set.Standby != nil && *set.Standby != n.Standby {
 		n.Standby, n.StandbyBy = *set.Standby, ""
@@ -178,7 +178,7 @@ func (c *change) setNode(set *SetNode) error {
 func (c *change) removeNode(r *RemoveNode) error {
 	n := c.state.NodeNamed(r.Name)
 	if n == nil {
-		return refuse(CodeNotFound, "node %q not found; the nodes are %s", r.Name, c.state.nodeList())
+		return notFound("node", r.Name, "; the nodes are "+c.state.nodeList())
 	}
 	if r.Lost && !n.Lost {
 		n.Lost = true

@@ -105,7 +105,7 @@ func (c *change) setUser(set *SetUser) error {
 	case !set.New && old == nil:
 		return errNoUser(next.Name)
 	case next.Volume != "" && c.state.Volume(next.Volume) == nil:
-		return refuse(CodeNotFound, "volume %.80q not found%s", next.Volume, c.state.volumeList())
+		return notFound("volume", next.Volume, c.state.volumeList())
 	}
 	what := "was added"
 	next.Issuers, next.Changed = nil, c.cmd.Time
@@ -143,7 +143,7 @@ func (c *change) setUser(set *SetUser) error {
 }
 
 func errNoUser(name string) error {
-	return refuse(CodeNotFound, "user %.80q not found; `holdfast user list` shows the users", name)
+	return notFound("user", name, "; `holdfast user list` shows the users")
 }
 
 func (c *change) removeUser(r *RemoveUser) error {

@@ -148,7 +148,7 @@ func (c *change) setVolume(set *SetVolume) error {
 	}
 	v := c.state.Volume(set.Spec.Name)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", set.Spec.Name, c.state.volumeList())
+		return notFound("volume", set.Spec.Name, c.state.volumeList())
 	}
 	if err := c.state.checkVolume(&set.Spec); err != nil {
 		return err
@@ -203,7 +203,7 @@ func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec, best Rankings)
 func (c *change) removeVolume(name string) error {
 	v := c.state.Volume(name)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", name, c.state.volumeList())
+		return notFound("volume", name, c.state.volumeList())
 	}
 	c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(v Volume) bool { return v.Spec.Name == name })
 	c.state.Revision++
@@ -313,12 +313,12 @@ func (c *change) membersDone(d *MembersDone) error {
 func (c *change) rebuildCopy(r *RebuildCopy) error {
 	v := c.state.Volume(r.Volume)
 	if v == nil {
-		return refuse(CodeNotFound, "volume %q not found%s", r.Volume, c.state.volumeList())
+		return notFound("volume", r.Volume, c.state.volumeList())
 	}
 	n := c.state.NodeNamed(r.Node)
 	switch {
 	case n == nil:
-		return refuse(CodeNotFound, "node %q not found; the nodes are %s", r.Node, c.state.nodeList())
+		return notFound("node", r.Node, "; the nodes are "+c.state.nodeList())
 	case v.OnGroup():
 		return refuse(CodeConflict, "the storage of group %s holds the only copy of volume %s", v.Spec.Group, v.Spec.Name)
 	case n.Role != RoleData || !slices.Contains(v.ReplicaNodes(), n.Number):

@@ -86,7 +86,7 @@ func (b *backups) backUpCopy(ctx context.Context, name string, q api.CopyBackupR
 	case err == nil:
 		err = fmt.Errorf("node %s has no readable copy of volume %s: use a node on which `holdfast status` shows one", b.n.id.Name, name)
 	}
-	return res, offsite.Explain(err)
+	return res, offsite.Classify(err)
 }
 
 // readKept is like volumeserver.Server.ReadCopy for a copy that this node has set aside.
@@ -144,7 +144,7 @@ func (b *backups) takeOver(ctx context.Context, name string, q api.TakeOverReque
 	}
 	s, err := b.n.offsite.Successor(ctx, name, &q)
 	if err != nil {
-		return res, offsite.Explain(adviseAccess(err, &q.Repository))
+		return res, offsite.Classify(adviseAccess(err, &q.Repository))
 	}
 	add := &cluster.AddVolume{Spec: s.Spec, Restored: clock.ID(), On: b.n.id.Node, Handle: s.Identity.ID}
 	if err := b.checkTakeOver(ctx, add, q.Force); err != nil {
@@ -177,7 +177,7 @@ func (b *backups) takeOver(ctx context.Context, name string, q api.TakeOverReque
 		result, err := b.n.doUnlessLocked(ctx, by, cluster.Command{AddVolume: add})
 		return settleRestored(complete, cmp.Or(err, result.Err()))
 	})
-	return res, offsite.Explain(err)
+	return res, offsite.Classify(err)
 }
 
 // checkTakeOver refuses a volume before its files are restored, which may take hours.
@@ -218,7 +218,7 @@ func (b *backups) onStorage(ctx context.Context, spec *config.VolumeSpec, f func
 // settleRestored takes the outcome of the command that creates a volume from dir. It deletes dir
 // only if the cluster has refused, because a command that got no response may still take effect.
 func settleRestored(dir string, err error) error {
-	if _, refused := errors.AsType[*cluster.Error](err); refused {
+	if cluster.IsRefusal(err) {
 		return errors.Join(err, os.RemoveAll(dir))
 	} else if err != nil {
 		return fmt.Errorf("%w. The volume may still be created. If `holdfast volume list` does not show it when the cluster is working again, delete %s and restore again", err, dir)

@@ -63,7 +63,7 @@ func (n *Node) CheckRepository(ctx context.Context, change *api.VolumeRequest, j
 func (n *Node) checkRepository(ctx context.Context, q api.RepositoryCheck) (api.None, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, repositoryTimeout, fmt.Errorf("%s has not responded for %v", q.Job.Repository.Location, repositoryTimeout))
 	defer cancel()
-	return api.None{}, offsite.Explain(n.offsite.Check(ctx, n.state(), &q))
+	return api.None{}, offsite.Classify(n.offsite.Check(ctx, n.state(), &q))
 }
 
 // mirrorRoutes returns the routes for other clusters.

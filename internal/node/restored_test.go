@@ -22,7 +22,7 @@ func TestRestoredFilesStayUnlessRefused(t *testing.T) {
 		stay bool
 	}{
 		{"made", nil, true},
-		{"refused", &cluster.Error{}, false},
+		{"refused", (&cluster.Result{Error: "it exists", Code: cluster.CodeConflict}).Err(), false},
 		{"the leader was lost", clustergroup.ErrUnknownOutcome, true},
 		{"and none has followed", api.Errorf(http.StatusServiceUnavailable, "no leader"), true},
 		{"interrupted", context.Canceled, true},

@@ -3,6 +3,7 @@ package volume
 import (
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -107,7 +108,7 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 		defer tx.noteLevels(tx.Exports())
 		return nil, tx.datasets.SetExports(e.Payload)
 	case EntryAudit:
-		return (*schema.Refusal)(nil).Reply(), tx.applyAudit(e.Payload)
+		return schema.Reply(nil), tx.applyAudit(e.Payload)
 	case EntryCommand:
 		return nil, tx.command(e.Payload)
 	case EntryClient:
@@ -137,13 +138,13 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 		case errors.Is(err, strictjson.ErrUnknownKey):
 			return nil, fmt.Errorf("%w: %w", ErrUnknownEntry, err)
 		case err != nil:
-			return schema.Refuse(ErrBadCommand, "the command is malformed").Reply(), nil
+			return schema.Reply(schema.Refuse(ErrBadCommand, "the command is malformed")), nil
 		}
-		return tx.applyCommand(&c).Reply(), nil
+		return schema.Reply(tx.applyCommand(&c)), nil
 	case EntryReceive:
-		return tx.transfers.ApplyBatch(e.Payload).Reply(), nil
+		return schema.Reply(tx.transfers.ApplyBatch(e.Payload)), nil
 	case EntryWork:
-		return tx.work().Reply(), nil
+		return schema.Reply(tx.work()), nil
 	}
 	return nil, fmt.Errorf("%w: kind %d", ErrUnknownEntry, e.Kind)
 }
@@ -241,13 +242,15 @@ func (tx *Tx) publish() error {
 
 // Outcome decodes the reply that Apply returns for an EntryDataset or an EntryReceive.
 func Outcome(reply []byte) error {
-	switch {
-	case len(reply) == 0 || int(reply[0]) > len(schema.RefusalKinds):
-		return fmt.Errorf("volume: malformed outcome %.16x", reply)
-	case reply[0] == 0:
+	if len(reply) == 1 && reply[0] == 0 {
 		return nil
 	}
-	return &schema.Refusal{Kind: schema.RefusalKinds[reply[0]-1], Text: string(reply[1:])}
+
+	refusal := new(schema.Refusal)
+	if len(reply) == 0 || json.Unmarshal(reply[1:], refusal) != nil {
+		return fmt.Errorf("volume: malformed outcome %.16x", reply)
+	}
+	return refusal
 }
 
 // applyCommand applies an EntryDataset.

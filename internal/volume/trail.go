@@ -64,12 +64,12 @@ func Audited(exports []Export) bool {
 // noteCommand records an administrator's command and its outcome.
 func (tx *Tx) noteCommand(c *dataset.Command, refusal *schema.Refusal) {
 	path, text := c.Describe()
-	if c.By == "" || text == "" || !Audited(tx.Exports()) || refusal != nil && refusal.Kind != ErrConflict {
+	if c.By == "" || text == "" || !Audited(tx.Exports()) || refusal != nil && refusal.Code != ErrConflict {
 		return
 	}
 	r := AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, User: c.By, At: schema.Place{Name: path}, Detail: text}
 	if refusal != nil {
-		r.Status, r.Detail = ErrPerm, text+": "+refusal.Text
+		r.Status, r.Detail = ErrPerm, text+": "+refusal.Message
 	}
 	tx.meta.Audit = append(tx.meta.Audit, r)
 }

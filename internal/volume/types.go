@@ -61,7 +61,7 @@ const (
 )
 
 // The errors of package schema that the users of a volume need.
-var (
+const (
 	ErrBadCommand = schema.ErrBadCommand
 	ErrNotFound   = schema.ErrNotFound
 	ErrConflict   = schema.ErrConflict

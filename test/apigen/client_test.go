@@ -25,6 +25,7 @@ const generatedFile = "../../client/generated.go"
 // renamed holds the public names of internal types whose own names are taken or too vague.
 var renamed = map[string]string{
 	"config.Change": "SettingChange", "config.Op": "SettingOp", "config.Client": "ExportClient", "config.Backup": "BackupJob", "event.Kind": "EventKind",
+	"cause.Code": "ErrorCode", "cause.Fields": "ErrorFields", "cause.Limit": "SpaceLimit", "cause.Transfer": "TransferKind",
 	"predecessor.Claim": "PredecessorClaim", "predecessor.Client": "PredecessorClient", "predecessor.Stage": "SwitchStage", "predecessor.State": "PredecessorState",
 }
 

@@ -102,7 +102,7 @@ func reflector(t *testing.T) *jsonschema.Reflector {
 		}
 		return nil
 	}
-	for _, dir := range []string{"../../client/api", "../../internal/cluster/config", "../../internal/cluster/event", "../../internal/wire/predecessor"} {
+	for _, dir := range []string{"../../client/api", "../../internal/base/cause", "../../internal/cluster/config", "../../internal/cluster/event", "../../internal/wire/predecessor"} {
 		if err := r.AddGoComments("holdfast/test/apigen", dir); err != nil {
 			t.Fatal(err)
 		}

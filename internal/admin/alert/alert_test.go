@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 )
 
@@ -300,6 +301,7 @@ var examples = []struct {
 		summary(api.DatasetSummary{OwnerQuotas: []api.QuotaUse{{Path: "/home", Kind: "user", ID: 7, Used: api.Usage{Bytes: 9}, Limit: api.Usage{Bytes: 9}}}}),
 		summary(api.DatasetSummary{OwnerQuotas: []api.QuotaUse{{Path: "/home", Kind: "user", ID: 7, Used: api.Usage{Bytes: 8}, Limit: api.Usage{Bytes: 9}}}}), "/home --user 7 --size"},
 	{"export-stalled", summary(api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}), summary(api.DatasetSummary{}), "why$"},
+	{"copy-interrupted", summary(api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/home", Cause: api.Cause{Fields: cause.Fields{Transfer: cause.Copy}}}}}), nil, "/home$"},
 	{"export-extent", summary(api.DatasetSummary{Problems: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}), nil, "why$"},
 	{"snapshots-failing", summary(api.DatasetSummary{Unscheduled: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}), nil, "why$"},
 	{"nearly-full",
@@ -767,7 +769,7 @@ func TestOneAlertForFullDisk(t *testing.T) {
 		s.Volumes = append(s.Volumes, v)
 	}
 	s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSpace, Node: "a"}}
-	s.Volumes[1].Datasets = &api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/copy", Detail: "the clone cannot continue: a disk of volume two is full"}}}
+	s.Volumes[1].Datasets = &api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/copy", Cause: api.Cause{Code: cause.NoSpace, Fields: cause.Fields{Transfer: cause.Clone}}}}}
 	alerts, _ := judged(s)
 	if len(alerts) != 1 || strings.Count(alerts[0].Text, "main") != 1 || !strings.Contains(alerts[0].Remedy, "`holdfast export remove two /copy --delete-data`") ||
 		!strings.Contains(alerts[0].Detail, "/copy is unfinished") {

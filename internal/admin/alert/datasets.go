@@ -7,6 +7,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 )
 
 // eachSummary builds a rule about the contents of volumes.
@@ -63,18 +64,61 @@ var ownerQuota = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, fo
 
 var exportProblem = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
 	for _, t := range d.Problems {
-		found(api.Alert{Text: "the snapshots and quotas of " + t.Path + " do not cover the same files as its export", Remedy: "Follow the advice in the details", Detail: t.Detail})
+		found(api.Alert{Text: "the snapshots and quotas of " + t.Path + " do not cover the same files as its export", Remedy: "Follow the advice in the details", Detail: t.Detail, Cause: t.Cause})
 	}
 })
 
-var exportStalled = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
+var exportStalled = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
 	for _, t := range d.Stalled {
-		found(api.Alert{Text: "an operation on " + t.Path + " is unfinished, and its clients have to wait", Remedy: "Fix the cause in the details", Detail: t.Detail})
+		if t.Fields.Transfer == cause.Copy {
+			continue // see copyInterrupted
+		}
+		found(api.Alert{
+			Text:   "an operation on " + t.Path + " is unfinished, and its clients have to wait",
+			Remedy: stallRemedy(v, &t),
+			Detail: t.Detail,
+			Cause:  t.Cause,
+		})
+	}
+})
+
+// stallRemedy returns the remedy for an unfinished clone, rollback or restore.
+func stallRemedy(v *api.VolumeStatus, t *api.ExportTrouble) string {
+	switch t.Code {
+	case cause.Running:
+		return "Wait for `holdfast backup restore` to finish"
+	case cause.Interrupted:
+		return "Repeat `holdfast backup restore`, or discard it with " + discardCommand(v, t.Path)
+	case cause.NoSpace:
+		return "Free space, or raise the volume's size or the export's quota"
+	case cause.Inconsistent:
+		return "Its source is inconsistent, so run `holdfast volume check " + v.Name + "`"
+	}
+	return "Fix the cause in the details" // the leader runs another release
+}
+
+func discardCommand(v *api.VolumeStatus, path string) string {
+	return fmt.Sprintf("`holdfast export remove %s %s --delete-data`", v.Name, shellWord(path))
+}
+
+var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
+	var paths []string
+	for _, t := range d.Stalled {
+		if t.Fields.Transfer == cause.Copy {
+			paths = append(paths, t.Path)
+		}
+	}
+	if len(paths) > 0 {
+		found(api.Alert{
+			Text:   "the last pass of the copy from the old server was interrupted",
+			Remedy: "Run `holdfast switch copy` again",
+			Detail: "What has been copied is kept. The pass did not finish " + api.List(paths),
+		})
 	}
 })
 
 var scheduleFailed = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
 	for _, t := range d.Unscheduled {
-		found(api.Alert{Text: "the snapshot schedule of " + t.Path + " is failing", Remedy: "Fix the cause, and the missing snapshot is taken within a minute", Detail: t.Detail})
+		found(api.Alert{Text: "the snapshot schedule of " + t.Path + " is failing", Remedy: "Fix the cause, and the missing snapshot is taken within a minute", Detail: t.Detail, Cause: t.Cause})
 	}
 })

@@ -12,7 +12,7 @@ const mirrorGrace = time.Minute
 // failedJob completes the alert for a job's error. If the job is also late, that has the same
 // cause, and gets no alert of its own.
 func failedJob(s *api.JobState, text, late, remedy string) api.Alert {
-	a := api.Alert{For: s.FailingFor, Text: text, Detail: s.Error, Remedy: remedy}
+	a := api.Alert{For: s.FailingFor, Text: text, Detail: s.Error, Cause: s.Cause, Remedy: remedy}
 	if s.Age > s.MaxAge {
 		a.Text, a.Detail = text+", and "+late, s.Error+". "+newestText(s)
 	}

@@ -434,7 +434,13 @@ var rules = []Rule{
 		Code: "export-stalled", Severity: api.SeverityAttention, find: exportStalled,
 		Message: "volume V: an operation on X is unfinished",
 		Meaning: "a rollback or a clone cannot continue, usually for lack of space, or a restore is running or has failed. The export's clients wait until it is complete",
-		Action:  "fix the reported cause. A rollback or a clone then continues by itself, and a restore must be repeated",
+		Action:  "fix the reported cause. A rollback or a clone then continues by itself, and an interrupted restore must be repeated",
+	},
+	{
+		Code: "copy-interrupted", Severity: api.SeverityAttention, find: copyInterrupted, Benign: true,
+		Message: "volume V: the last pass of the copy from the old server was interrupted",
+		Meaning: "`holdfast switch copy` was stopped or has failed, and no pass is running. The old server still has all files",
+		Action:  "run the command again. It keeps what has been copied",
 	},
 	{
 		Code: "export-quota", Severity: api.SeverityAttention, find: exportQuota, Benign: true,

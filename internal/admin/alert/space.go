@@ -9,6 +9,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 )
 
@@ -140,12 +141,12 @@ func withReclaim(a api.Alert, lacking uint64, volumes ...*api.VolumeStatus) api.
 		if r.Older > 0 {
 			older, what, extent = " --older", "snapshots", fmt.Sprintf(", which deletes %d snapshots", r.Older+1)
 		}
-		a.Detail = strings.TrimSuffix("To keep the "+what+": "+strings.ToLower(a.Remedy[:1])+a.Remedy[1:]+". "+a.Detail, ". ")
+		a.Detail = sentences("To keep the "+what+": "+strings.ToLower(a.Remedy[:1])+a.Remedy[1:], a.Detail)
 		a.Remedy = fmt.Sprintf("Free %s or more with `holdfast snapshot delete %s %s %s%s`", humanize.IBytes(r.Bytes), v.Name, shellWord(r.Path), r.Name, older) + extent
 		return a
 	}
 	if snapshots > 0 {
-		a.Detail = strings.TrimSuffix("Removing a file frees its space only once no snapshot has it. "+a.Detail, ". ")
+		a.Detail = sentences("Removing a file frees its space only once no snapshot has it", a.Detail)
 	}
 	return a
 }
@@ -154,26 +155,32 @@ func withReclaim(a api.Alert, lacking uint64, volumes ...*api.VolumeStatus) api.
 func withStalledClone(a api.Alert, volumes []*api.VolumeStatus) api.Alert {
 	for _, v := range volumes {
 		for _, t := range cmp.Or(v.Datasets, &api.DatasetSummary{}).Stalled {
-			if strings.HasPrefix(t.Detail, "the clone ") && blamesDisk(t.Detail, v) {
-				a.Remedy = fmt.Sprintf("Make room for the unfinished clone, or discard it with `holdfast export remove %s %s --delete-data`", v.Name, shellWord(t.Path))
+			if v.Space.Full && t.Fields.Transfer == cause.Clone && needsDisk(t.Cause) {
+				a.Remedy = "Make room for the unfinished clone, or discard it with " + discardCommand(v, t.Path)
 			}
 		}
 	}
 	return a
 }
 
-// blamesDisk reports whether a job's error is about the volume's own disks. The other side of a
-// mirror usually has a volume of the same name.
-func blamesDisk(detail string, v *api.VolumeStatus) bool {
-	return strings.Contains(detail, "a disk of volume "+v.Name+" is full") && !strings.Contains(detail, "the other cluster")
+// needsDisk reports whether a full disk of the volume explains a failure. A stalled transfer does
+// not say which limit it has met, but cannot continue on a full disk in any case. A lack of space
+// on the other side of a mirror has another code.
+func needsDisk(c api.Cause) bool {
+	return c.Code == cause.NoSpace && (c.Fields.Limit == cause.LimitDisk || c.Fields.Transfer != "")
 }
 
 // explainFullDisk names a symptom in the alert about a full disk if it is worse than that alert, or
 // if nobody would guess it.
-func explainFullDisk(cause, a *api.Alert) {
-	if rank(a.Severity) > rank(cause.Severity) || blamesDisk(a.Detail, &api.VolumeStatus{Name: a.Volume}) {
-		cause.Detail = strings.TrimPrefix(cause.Detail+". As a result, "+a.Text, ". ")
+func explainFullDisk(full, a *api.Alert) {
+	if rank(a.Severity) > rank(full.Severity) || needsDisk(a.Cause) {
+		full.Detail = sentences(full.Detail, "As a result, "+a.Text)
 	}
+}
+
+// sentences joins those of its arguments that are not empty.
+func sentences(all ...string) string {
+	return strings.Join(slices.DeleteFunc(all, func(s string) bool { return s == "" }), ". ")
 }
 
 // causeOf returns the position of the alert about a full disk that explains a, or -1.
@@ -220,7 +227,7 @@ func (s *view) causeOf(a *api.Alert) int {
 		}
 		return at
 	case "snapshots-failing", "export-stalled", "backup-failed", "mirror-failed":
-		if blamesDisk(a.Detail, v) {
+		if needsDisk(a.Cause) {
 			return fullAlert(v)
 		}
 	}

@@ -156,11 +156,8 @@ func Answer(w http.ResponseWriter, v any, err error) {
 		body, err = json.Marshal(v)
 	}
 	if err != nil {
-		w.WriteHeader(StatusOf(err))
-		refusal := &api.Error{Message: err.Error()}
-		if e, ok := errors.AsType[*api.Error](err); ok {
-			refusal.Check = e.Check
-		}
+		refusal := api.ErrorFrom(err)
+		w.WriteHeader(refusal.Status)
 		body, _ = json.Marshal(refusal) // strings and numbers can always be encoded
 	}
 	// If this fails the client is gone, so the error cannot be reported.
@@ -192,20 +189,8 @@ func (s *streamWriter) Write(p []byte) (int, error) {
 
 // StatusOf returns the HTTP status for an error.
 func StatusOf(err error) int {
-	if e, ok := errors.AsType[*api.Error](err); ok {
-		return e.Status
+	if err == nil {
+		return http.StatusOK
 	}
-	if refused, ok := errors.AsType[*cluster.Error](err); ok {
-		switch refused.Code {
-		case cluster.CodeInvalid:
-			return http.StatusBadRequest
-		case cluster.CodeNotFound:
-			return http.StatusNotFound
-		case cluster.CodeConflict, cluster.CodeLocked:
-			return http.StatusConflict
-		case cluster.CodeDenied:
-			return http.StatusForbidden
-		}
-	}
-	return http.StatusInternalServerError
+	return api.ErrorFrom(err).Status
 }

@@ -11,10 +11,10 @@ import (
 	"cmp"
 	"context"
 	"io"
-	"net/http"
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/right"
@@ -88,9 +88,6 @@ type ExportRevision struct {
 	Revision uint64 `json:"revision"`
 }
 
-// StatusBusy is the status of a step that will succeed once background work is done.
-const StatusBusy = http.StatusLocked
-
 // Client calls the internal and the public routes of one node.
 type Client struct {
 	*client.Client
@@ -114,7 +111,7 @@ func (c *Client) State(ctx context.Context) (*cluster.State, error) {
 }
 
 // Do executes a cluster command and returns once the node has applied it. A command that the state
-// machine rejects yields a *cluster.Error.
+// machine rejects yields a *cause.Error.
 func (c *Client) Do(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
 	r, err := OpCommand.Call(ctx, c.Conn, cmd)
 	return r, cmp.Or(err, r.Err())
@@ -123,4 +120,17 @@ func (c *Client) Do(ctx context.Context, cmd cluster.Command) (cluster.Result, e
 // Blocks calls OpBlocks. The caller must close the result.
 func (c *Client) Blocks(ctx context.Context, volume uint32, request []byte) (io.ReadCloser, error) {
 	return OpBlocks.Open(ctx, c.Conn, "", BlocksOptions{uint64(volume)}, bytes.NewReader(request))
+}
+
+// CheckNotReceiving refuses to delete datasets while a copy or a restore is writing to one. Both
+// the sender and the receiver of OpExec check this.
+func CheckNotReceiving(doomed []api.Dataset) error {
+	for _, d := range doomed {
+		if d.Receiving != "" {
+			const text = "nothing was deleted, because a %s to %s is running: wait for it, or stop it"
+			fields := cause.Fields{Path: d.Path, Transfer: d.Receiving}
+			return cause.Errorf(cause.Running, text, d.Receiving, d.Path).With(fields)
+		}
+	}
+	return nil
 }

@@ -2,6 +2,7 @@ package workflow
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
@@ -33,7 +35,7 @@ func (w Volumes) Exec(ctx context.Context, name string, cmd dataset.Command) err
 			return nil
 		case apiserver.StatusOf(err) == http.StatusServiceUnavailable:
 			return fmt.Errorf("it is not known whether this took effect, because %w", err)
-		case apiserver.StatusOf(err) != peerapi.StatusBusy || time.Since(began) > busyTimeout || ctx.Err() != nil:
+		case !errors.Is(err, cause.Busy) || time.Since(began) > busyTimeout || ctx.Err() != nil:
 			return err
 		}
 		apiserver.Progress(ctx, "waiting: "+err.Error())
@@ -57,7 +59,8 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 			moving = time.Now()
 			apiserver.Progress(ctx, fmt.Sprintf("%s of %s: %d files so far", op.Kind, path, op.Done.Files))
 		case time.Since(moving) > stallTimeout:
-			return conflict("it is stalled, and continues by itself once that is resolved: %s", op.Stalled)
+			const text = "it is stalled, and continues by itself once that is resolved: %s"
+			return cause.Errorf(cause.Conflict, text, op.Stalled).With(op.Cause.Fields)
 		default:
 			apiserver.Progress(ctx, fmt.Sprintf("%s of %s is stalled: %s", op.Kind, path, op.Stalled))
 		}
@@ -75,5 +78,5 @@ func (w Volumes) record(ctx context.Context, name, format string, args ...any) {
 // refuse records that a lock has stopped the caller, and returns the reason as an error.
 func (w Volumes) refuse(ctx context.Context, name, format string, args ...any) error {
 	w.Record(cluster.Event{Kind: event.Refused, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
-	return conflict(format, args...)
+	return cause.Errorf(cause.Locked, format, args...).With(cause.Fields{Volume: name})
 }

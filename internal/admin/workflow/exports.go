@@ -230,6 +230,9 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 		}
 		return api.NotFound("export", path, spec.ExportPaths())
 	}
+	if err := peerapi.CheckNotReceiving(held); err != nil {
+		return err
+	}
 	for _, d := range held {
 		if d.Snapshots == 0 {
 			continue

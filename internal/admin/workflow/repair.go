@@ -106,7 +106,9 @@ func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest
 		err = conflict("volume %s: there is no good copy to rebuild from: restore a backup (`holdfast backup restore --take-over`)", volume)
 	}
 	if err != nil {
-		return res, &api.Error{Status: apiserver.StatusOf(err), Message: err.Error(), Check: &before}
+		refusal := api.ErrorFrom(err)
+		refusal.Check = &before
+		return res, refusal
 	}
 	// New replicas are copied from the leader's.
 	if v := r.status(ctx).Volume(volume); v != nil && slices.Contains(wrong, v.Leader) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // ErrInterrupted is returned by Exec if the node stopped leading after the entry was proposed. The
@@ -20,7 +21,7 @@ func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byt
 	budget, reserved := g.cfg.Budget(), 0
 	if kind == volume.EntryReceive || kind == volume.EntryAudit { // the others are small, and may be what frees space
 		if budget.Exhausted {
-			return fmt.Errorf("a disk of volume %s is full: %w", g.cfg.Volume.Name(), volume.ErrFull)
+			return schema.DiskFull(g.cfg.Volume.Name())
 		}
 		reserved = len(payload)
 		if err := g.reserve(&budget, reserved); err != nil {

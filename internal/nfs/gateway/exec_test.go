@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 func TestExec(t *testing.T) {
@@ -17,7 +18,9 @@ func TestExec(t *testing.T) {
 		want   error
 	}{
 		{name: "applied", after: func(h *harness, _ func()) { h.g.Applied(h.raft.entries[0], []byte{0}, false) }},
-		{name: "refused", after: func(h *harness, _ func()) { h.g.Applied(h.raft.entries[0], []byte{2, 'x'}, false) }, want: volume.ErrNotFound},
+		{name: "refused", after: func(h *harness, _ func()) {
+			h.g.Applied(h.raft.entries[0], schema.Reply(schema.Refuse(schema.ErrNotFound, "x")), false)
+		}, want: volume.ErrNotFound},
 		{name: "deposed", after: func(h *harness, _ func()) { h.g.Follow() }, want: ErrInterrupted},
 		{name: "canceled", after: func(_ *harness, cancel func()) { cancel() }, want: context.Canceled},
 		{name: "follower", before: func(h *harness) { h.g.Follow() }, want: ErrNotServing},

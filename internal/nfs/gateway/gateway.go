@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
@@ -29,7 +30,7 @@ import (
 
 // ErrNotServing is returned when the node is not the volume's leader or its lease has expired.
 // Nothing was proposed.
-var ErrNotServing = errors.New("gateway: this node is not serving the volume")
+var ErrNotServing error = cause.Errorf(cause.Unavailable, "gateway: this node is not serving the volume")
 
 // ErrHangUp is returned for input that gets no reply. The caller must close the connection.
 var ErrHangUp = errors.New("gateway: not an RPC call")

@@ -342,7 +342,7 @@ func (p *pass) command(ctx context.Context, c dataset.Command) error {
 }
 
 // transferID is that of all passes, so that each continues the transfer of an interrupted one.
-const transferID = "copy"
+const transferID = dataset.CopyID
 
 // maxBatches is the number of an export's batches that may be in the log at once.
 const maxBatches = 8

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/transfer"
@@ -58,7 +59,11 @@ func List(_ context.Context, v Volume, o api.DatasetOptions) ([]api.Dataset, err
 			Snapshots: d.Snapshots, SnapshotBytes: d.SnapshotBytes, Mirror: d.Mirror, Problem: d.Problem,
 		}
 		if t := d.Transfer; t != nil {
-			list[i].Operation = &api.DatasetOperation{Kind: string(t.Kind), ID: t.ID, Done: api.Usage{Bytes: t.Bytes, Files: t.Files}, Stalled: t.Stalled}
+			list[i].Operation = &api.DatasetOperation{Kind: string(t.Kind), ID: t.ID, Done: api.Usage{Bytes: t.Bytes, Files: t.Files}}
+		}
+		if stall := d.Stall(); stall != nil {
+			list[i].Operation.Stalled = stall.Error()
+			list[i].Operation.Cause = cause.Of(stall)
 		}
 	}
 	return list, err

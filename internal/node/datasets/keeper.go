@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
@@ -45,6 +46,8 @@ type Config struct {
 	Exec func(ctx context.Context, cmd dataset.Command) error
 	// Lacks returns the bytes that must be freed to end an alert about space, or 0.
 	Lacks func() uint64
+	// Receiving returns the copy or restore that is running for a dataset, or "".
+	Receiving func(path string) cause.Transfer
 	// Now reads the wall clock.
 	Now func() time.Time
 	// AgreedTime returns a time that the clocks of a majority of the nodes have reached.
@@ -76,7 +79,8 @@ func (k *Keeper) Run(ctx context.Context) {
 	s, u := scheduler{Config: k.cfg}, unlocker{Config: k.cfg}
 	var surveyed, lacked uint64 // the applied index, and the result of Lacks
 	var next time.Time
-	var base api.DatasetSummary
+	var base findings
+	elected := time.Now()
 	for {
 		select {
 		case <-k.tick:
@@ -100,7 +104,8 @@ func (k *Keeper) Run(ctx context.Context) {
 			}
 			next = began.Add(max(surveyInterval, share*time.Since(began)))
 		}
-		summary := base
+		summary := base.DatasetSummary
+		k.addUnfinished(&summary, base.unfinished, time.Since(elected))
 		summary.Unscheduled = s.troubles()
 		k.summary.Store(&summary)
 	}
@@ -243,6 +248,6 @@ func (s *scheduler) fail(path string, err error) {
 	}
 	delete(s.done, path)
 	if !slices.ContainsFunc(s.failures, func(t api.ExportTrouble) bool { return t.Path == path }) {
-		s.failures = addTrouble(s.failures, path, err.Error())
+		s.failures = addTrouble(s.failures, path, err)
 	}
 }

@@ -3,17 +3,26 @@ package datasets
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 )
 
+// findings is the result of a survey.
+type findings struct {
+	api.DatasetSummary
+	// unfinished lists the exports that a copy or a restore has begun to fill.
+	unfinished []string
+}
+
 // survey summarizes the datasets. It reads one record for each, and those of users and groups only
 // where they have quotas.
-func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64) (s api.DatasetSummary, err error) {
+func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64) (s findings, err error) {
 	all, err := v.DatasetsIn("/")
 	if err != nil {
 		return s, err
@@ -34,11 +43,15 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64
 		use := api.QuotaUse{Path: d.Path, Used: api.Usage(d.Usage), Limit: api.Usage(d.Limit)}
 		s.Largest = addTop(s.Largest, use, func(q api.QuotaUse) uint64 { return q.Used.Bytes })
 		addQuota(&s.ExportQuotas, use)
-		s.Problems = addTrouble(s.Problems, d.Path, d.Problem)
-		if t := d.Transfer; t != nil && t.Stalled != "" {
-			s.Stalled = addTrouble(s.Stalled, d.Path, "the "+string(t.Kind)+" cannot continue: "+t.Stalled)
-		} else if t != nil && t.Kind == volume.TransferReceive && d.Exported && !d.Mirror {
-			s.Stalled = addTrouble(s.Stalled, d.Path, "its restore has not finished. Unless `holdfast backup restore` is still running, repeat it, or discard the export with `holdfast export remove --delete-data`")
+		if d.Problem != "" {
+			s.Problems = addTrouble(s.Problems, d.Path, cause.Errorf(cause.Conflict, "%s", d.Problem))
+		}
+		if stall := d.Stall(); stall != nil {
+			stall = fmt.Errorf("the %s cannot continue: %w", d.Transfer.Kind, stall)
+			s.Stalled = addTrouble(s.Stalled, d.Path, stall)
+		}
+		if d.Exported && d.AwaitsChanges() != "" {
+			s.unfinished = append(s.unfinished, d.Path)
 		}
 		if lacks > 0 && d.SnapshotBytes >= lacks {
 			holders = append(holders, d)
@@ -117,10 +130,10 @@ func addTop[R cmp.Ordered](list []api.QuotaUse, q api.QuotaUse, rank func(api.Qu
 	return list[:min(len(list), api.MaxSummarized)]
 }
 
-// addTrouble adds an entry unless detail is empty or the list is full.
-func addTrouble(list []api.ExportTrouble, path, detail string) []api.ExportTrouble {
-	if detail == "" || len(list) == api.MaxSummarized {
+// addTrouble adds an entry unless the list is full.
+func addTrouble(list []api.ExportTrouble, path string, err error) []api.ExportTrouble {
+	if len(list) == api.MaxSummarized {
 		return list
 	}
-	return append(list, api.ExportTrouble{Path: path, Detail: detail})
+	return append(list, api.ExportTrouble{Path: path, Detail: err.Error(), Cause: cause.Of(err)})
 }

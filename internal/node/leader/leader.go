@@ -15,13 +15,12 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/node/backing"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/replica"
-	"holdfast/internal/volume"
 )
 
 // StatusNotLeader is the status with which a node asks for an operation to be sent to the next
@@ -68,7 +67,10 @@ func Handle[S Server, In, Out any](r *Router[S], op api.Op[In, Out], f func(S, c
 	}
 	r.handlers[op.Operation] = func(ctx context.Context, s S, options, result any) (err error) {
 		*result.(*Out), err = f(s, ctx, options.(In))
-		return withStatus(err)
+		if errors.As(err, new(cause.Code)) {
+			return api.ErrorFrom(err) // as if the leader were another node
+		}
+		return err
 	}
 	return apiserver.HandleNamed(op, func(ctx context.Context, volume string, options In) (result Out, err error) {
 		err = r.Do(ctx, op.Operation, volume, options, &result)
@@ -201,21 +203,4 @@ func (r *Router[S]) find(ctx context.Context, v *cluster.Volume) (uint64, <-chan
 		}
 	}
 	return 0, nil
-}
-
-// withStatus gives the error of a volume its HTTP status.
-func withStatus(err error) error {
-	for kind, status := range map[error]int{
-		gateway.ErrNotServing: http.StatusServiceUnavailable,
-		volume.ErrBadCommand:  http.StatusBadRequest,
-		volume.ErrNotFound:    http.StatusNotFound,
-		volume.ErrConflict:    http.StatusConflict,
-		volume.ErrBusy:        peerapi.StatusBusy,
-		volume.ErrFull:        http.StatusInsufficientStorage,
-	} {
-		if errors.Is(err, kind) {
-			return api.Errorf(status, "%v", err)
-		}
-	}
-	return err
 }

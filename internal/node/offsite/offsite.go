@@ -32,6 +32,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
@@ -106,6 +107,8 @@ type Jobs struct {
 	mirrors   map[string]*mirrorJob // by export
 	restoring map[string]bool       // the datasets that are being restored
 	reading   map[string]int        // the number of readers of each location
+
+	destinations []string // of the running restores
 }
 
 // New returns the jobs for a leadership that lasts as long as ctx.
@@ -408,6 +411,7 @@ func (j *job) state(limit time.Duration) api.JobState {
 	}
 	if j.err != nil {
 		s.Error, s.FailingFor = j.err.Error(), time.Since(j.failing)
+		s.Cause = cause.Of(j.err)
 	}
 	return s
 }
@@ -499,8 +503,8 @@ func (js *Jobs) settled(ctx context.Context, path string) (d dataset.Info, err e
 	err = watch(ctx, js.Volume, func() (_ bool, err error) {
 		d, err = js.Volume.Dataset(path)
 		t := d.Transfer
-		if err == nil && t != nil && t.Stalled != "" {
-			err = conflict("%s cannot be completed for now: %s", path, t.Stalled)
+		if stall := d.Stall(); stall != nil {
+			err = fmt.Errorf("%s cannot be completed for now: %w", path, stall)
 		}
 		return t == nil || t.Kind == volume.TransferReceive && !t.Finishing, err
 	})
@@ -551,20 +555,13 @@ func Progress(ctx context.Context) func(string) {
 	return func(text string) { sometimes.Do(func() { apiserver.Progress(ctx, text) }) }
 }
 
-// Explain gives an error its HTTP status.
-func Explain(err error) error {
-	status := http.StatusConflict
+// Classify gives the error of a backup, a restore or a mirror its cause.
+func Classify(err error) error {
 	switch {
-	case err == nil || api.HTTPStatus(err) != 0:
-		return err
 	case errors.Is(err, gateway.ErrNotServing):
 		return ErrInterrupted
-	case errors.Is(err, volume.ErrNotFound), errors.Is(err, repository.ErrNotFound), errors.Is(err, repository.ErrNone):
-		status = http.StatusNotFound
-	case errors.Is(err, volume.ErrBadCommand):
-		status = http.StatusBadRequest
-	case errors.Is(err, volume.ErrFull):
-		status = http.StatusInsufficientStorage
+	case errors.Is(err, repository.ErrNotFound), errors.Is(err, repository.ErrNone):
+		return cause.Errorf(cause.NotFound, "%v", err)
 	}
-	return api.Errorf(status, "%v", err)
+	return cause.Final(err)
 }

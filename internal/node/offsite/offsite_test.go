@@ -281,9 +281,17 @@ func TestInterruptions(t *testing.T) {
 		w.pace = time.Second
 		q := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}
 		js, stop = w.lead()
-		time.AfterFunc(9*w.pace+w.pace/2, stop)
+		time.AfterFunc(9*w.pace+w.pace/2, func() {
+			if !js.Restoring("/b") {
+				t.Error("a running restore is not reported")
+			}
+			stop()
+		})
 		if _, err := js.Restore(t.Context(), q, quiet); !errors.Is(err, ErrInterrupted) {
 			t.Fatalf("an interrupted restore: %v", err)
+		}
+		if js.Restoring("/b") {
+			t.Error("an interrupted restore is reported as running")
 		}
 		w.batches = 0
 		js, _ = w.lead()

@@ -14,6 +14,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/transfer"
@@ -35,7 +36,7 @@ func Routes(find func(volume string) (*Jobs, error)) []apiserver.Route {
 		if caller := apiserver.CallerOf(ctx); err != nil || m.spec.Accept == "" || caller.Mirror != m.spec.Accept {
 			return api.Errorf(http.StatusForbidden, "volume %s has no mirror of %s that accepts %s: run `holdfast mirror set --accept` there", name, export, caller.Name)
 		}
-		return Explain(within(ctx, m.ctx, func(ctx context.Context) error { return f(ctx, m) }))
+		return Classify(within(ctx, m.ctx, func(ctx context.Context) error { return f(ctx, m) }))
 	}
 	return []apiserver.Route{
 		apiserver.HandleNamed(opState, func(ctx context.Context, name string, o stateOptions) (s peerState, err error) {
@@ -131,13 +132,14 @@ func (m *mirrorJob) checkQuota(d *dataset.Info, next volume.Usage) error {
 	if d.Limit.Files > 0 && next.Files > d.Limit.Files {
 		flag = "--files COUNT"
 	}
-	return m.noteRoom(api.Errorf(http.StatusInsufficientStorage, "%s and %d files exceed the quota of %s in cluster %s: raise it there with `holdfast quota set %s %[3]s %[6]s`, or delete files on the writable side",
-		humanize.IBytes(next.Bytes), next.Files, d.Path, m.Cluster, m.Spec().Name, flag))
+	return m.noteRoom(cause.Errorf(cause.NoSpace, "%s and %d files exceed the quota of %s in cluster %s: raise it there with `holdfast quota set %s %[3]s %[6]s`, or delete files on the writable side",
+		humanize.IBytes(next.Bytes), next.Files, d.Path, m.Cluster, m.Spec().Name, flag).
+		With(cause.Fields{Volume: m.Spec().Name, Path: d.Path, Limit: cause.LimitQuota}))
 }
 
 // noteRoom shows a lack of room in this side's status, until a transfer succeeds. It returns err.
 func (m *mirrorJob) noteRoom(err error) error {
-	if err == nil || errors.Is(err, volume.ErrFull) || api.HTTPStatus(err) == http.StatusInsufficientStorage {
+	if err == nil || errors.Is(err, volume.ErrFull) {
 		m.update(func() { m.refused = err })
 		return m.report(err)
 	}

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
@@ -53,6 +54,7 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 			return res, api.Errorf(http.StatusBadRequest, "specify what to restore and where as absolute paths in the volume, such as /data/report.txt")
 		}
 	}
+	defer js.announce(&q)()
 	err = js.read(ctx, &q.BackupSource, func(ctx context.Context, r *repository.Repository, found func(finding)) error {
 		if q.Backup == "" {
 			if q.Backup, err = js.unfinished(ctx, r, &q); err != nil {
@@ -209,7 +211,7 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 		case d.Mirror:
 			err = fmt.Errorf("%s is a mirror", p.to)
 		case d.Transfer != nil && d.Transfer.ID != p.id:
-			return nil, conflict("%s is the destination of another transfer: finish that, or discard it with `holdfast export remove --delete-data`", p.to)
+			return nil, js.errOccupied(&d)
 		case d.Transfer == nil && d.Usage.Files > 1:
 			if err = fmt.Errorf("%s is not empty", p.to); slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return exportfs.IsBelow(e.Path, p.to) }) {
 				err = fmt.Errorf("%w (the directories that lead to a nested export count too, so add such an export after the restore)", err)
@@ -255,6 +257,45 @@ func (js *Jobs) grafted(p *part) bool {
 // discard deletes a part's scratch dataset.
 func (js *Jobs) discard(ctx context.Context, p *part) {
 	js.warn("failed to clean up after a restore", js.command(ctx, dataset.Command{Destroy: &dataset.Destroy{Path: p.dataset}}))
+}
+
+// announce records a running restore, until done is called. Opening a repository may take long, and
+// the restore claims its datasets only after that.
+func (js *Jobs) announce(q *api.BackupRestoreRequest) (done func()) {
+	destination := cmp.Or(q.To, q.Path, "/")
+
+	js.mu.Lock()
+	defer js.mu.Unlock()
+	js.destinations = append(js.destinations, destination)
+
+	return func() {
+		js.mu.Lock()
+		defer js.mu.Unlock()
+		i := slices.Index(js.destinations, destination)
+		js.destinations = slices.Delete(js.destinations, i, i+1)
+	}
+}
+
+// Restoring reports whether a restore is running that may write to a dataset.
+func (js *Jobs) Restoring(dataset string) bool {
+	js.mu.Lock()
+	defer js.mu.Unlock()
+	covers := func(destination string) bool { return contains(destination, dataset) }
+	return js.restoring[dataset] || slices.ContainsFunc(js.destinations, covers)
+}
+
+// errOccupied returns the refusal to restore to a dataset that has another transfer.
+func (js *Jobs) errOccupied(d *dataset.Info) error {
+	js.mu.Lock()
+	defer js.mu.Unlock()
+
+	// Each running restore has announced itself, including the one that is being refused.
+	if d.AwaitsChanges() == cause.Restore && len(js.destinations) == 1 {
+		return conflict("%s is the destination of another transfer, a restore that was interrupted: "+
+			"finish that, or discard it with `holdfast export remove --delete-data`", d.Path)
+	}
+	return conflict("%s is the destination of another transfer: "+
+		"let that finish, or restore to another path with --to", d.Path)
 }
 
 // claim marks a dataset as being restored. It returns nil if it already is.

@@ -10,10 +10,12 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/strictjson"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/node/datasets"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 )
@@ -28,8 +30,37 @@ func (s *Server) exec(ctx context.Context, command []byte) (api.None, error) {
 	if err := strictjson.Unmarshal(command, &c); err != nil || c.Unlock != nil {
 		return api.None{}, api.Errorf(http.StatusBadRequest, "the command is malformed, from a newer release, or only for the volume's leader")
 	}
+	if c.Destroy != nil { // a copy or a restore may have begun since the workflow has checked
+		all, err := s.listDatasets(ctx, api.DatasetOptions{Path: c.Destroy.Path, Below: true})
+		if err != nil {
+			return api.None{}, err
+		}
+		if err := peerapi.CheckNotReceiving(all); err != nil {
+			return api.None{}, err
+		}
+	}
 	c.By = apiserver.CallerOf(ctx).Name
 	return api.None{}, s.users.Do(ctx, func(ctx context.Context) error { return s.space.exec(ctx, volume.EntryDataset, c.Encode()) })
+}
+
+// listDatasets implements api.OpDatasets.
+func (s *Server) listDatasets(ctx context.Context, o api.DatasetOptions) ([]api.Dataset, error) {
+	all, err := reading(datasets.List)(s, ctx, o)
+	for i := range all {
+		all[i].Receiving = s.receiving(all[i].Path)
+	}
+	return all, err
+}
+
+// receiving implements datasets.Config.Receiving.
+func (s *Server) receiving(path string) cause.Transfer {
+	if pass := s.pass.Load(); pass != nil && pass.spec.Export(path) != nil {
+		return cause.Copy
+	}
+	if jobs := s.offsite.Load(); jobs != nil && jobs.Restoring(path) {
+		return cause.Restore
+	}
+	return ""
 }
 
 // publishLock implements datasets.Config.PublishLock.

@@ -60,6 +60,7 @@ type instance struct {
 	changes wait.Changes
 
 	copying     chan struct{} // is held during a pass of package copier
+	pass        atomic.Pointer[runningPass]
 	offsiteHost *offsite.Host
 	offsite     atomic.Pointer[offsite.Jobs] // nil unless this node leads
 

@@ -40,7 +40,7 @@ func Routes(r *leader.Router[*Server]) []apiserver.Route {
 		leader.Handle(r, peerapi.OpExec, (*Server).exec),
 		leader.Handle(r, peerapi.OpCheckExports, (*Server).checkExports),
 		leader.Handle(r, peerapi.OpAwaitExport, (*Server).awaitExport),
-		leader.Handle(r, api.OpDatasets, reading(datasets.List)),
+		leader.Handle(r, api.OpDatasets, (*Server).listDatasets),
 		leader.Handle(r, api.OpSnapshots, reading(datasets.Snapshots)),
 		leader.Handle(r, api.OpUsage, reading(datasets.Owners)),
 		leader.Handle(r, api.OpDiff, reading(datasets.Diff)),
@@ -73,7 +73,7 @@ func onJobs[O, T any](f func(*offsite.Jobs, context.Context, O, func(string)) (T
 			return result, err
 		}
 		result, err = f(jobs, ctx, o, offsite.Progress(ctx))
-		return result, offsite.Explain(err)
+		return result, offsite.Classify(err)
 	}
 }
 

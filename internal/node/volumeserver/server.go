@@ -134,7 +134,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	})
 	s.keeper = datasets.NewKeeper(datasets.Config{
 		Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Lacks: s.space.lacks, Now: c.Platform.Now, Log: s.log,
-		AgreedTime: c.Host.AgreedTime, PublishLock: s.publishLock,
+		AgreedTime: c.Host.AgreedTime, PublishLock: s.publishLock, Receiving: s.receiving,
 	})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
 	return s, nil

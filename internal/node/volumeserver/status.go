@@ -51,6 +51,10 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		return
 	}
 	vs.Datasets = s.keeper.Summary()
+	if pass := s.pass.Load(); pass != nil && vs.Datasets != nil {
+		vs.Datasets = new(*vs.Datasets)
+		vs.Datasets.CopyingFrom = pass.from
+	}
 	if unknown := s.access.exports.UnknownHosts(); len(unknown) > 0 {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknownHosts, strings.Join(unknown, ", ")))
 	}

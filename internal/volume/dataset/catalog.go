@@ -8,6 +8,7 @@ import (
 	"path"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
@@ -41,7 +42,7 @@ func (cat *Catalog) CheckVacant(p string) error {
 		} else if dir.Type != schema.TypeDir {
 			return schema.Refuse(schema.ErrConflict, "%s is not a directory", path.Dir(p))
 		}
-		if r := dm.changeable(dir); r != nil && r.Kind != schema.ErrBusy {
+		if r := dm.changeable(dir); r != nil && r.Code != schema.ErrBusy {
 			return r
 		}
 		return nil
@@ -89,6 +90,36 @@ type Info struct {
 	// Matches is the ID of the snapshot that a mirror's files are equal to, if any.
 	Matches  string
 	Transfer *schema.Transfer
+}
+
+// Stall returns why the dataset's rollback or clone cannot continue, or nil.
+func (d *Info) Stall() error {
+	if d.Transfer == nil || d.Transfer.Stalled == "" {
+		return nil
+	}
+
+	fields := cause.Fields{Path: d.Path, Transfer: cause.Transfer(d.Transfer.Kind)}
+	if d.Transfer.Stalled == schema.StalledFull { // the record does not say which limit it was
+		const text = "a disk is full, or the volume's size limit or the export's quota is reached"
+		return cause.Errorf(cause.NoSpace, text).With(fields)
+	}
+	const text = "its source is inconsistent; run `holdfast volume check`"
+	return cause.Errorf(cause.Inconsistent, text).With(fields)
+}
+
+// CopyID is the ID of the transfers of all passes of a copy from another server.
+const CopyID = "copy"
+
+// AwaitsChanges returns the copy or restore that has begun to fill the dataset and has more to
+// send, or "". Only the leader knows whether it is still running.
+func (d *Info) AwaitsChanges() cause.Transfer {
+	switch t := d.Transfer; {
+	case t == nil, t.Kind != schema.TransferReceive, t.Finishing, d.Mirror:
+		return ""
+	case t.ID == CopyID:
+		return cause.Copy
+	}
+	return cause.Restore
 }
 
 // maxExamined is the number of versions after which Frees stops if it has found enough.
@@ -152,12 +183,7 @@ func (dm *Manager) describe(ds *schema.Dataset, counting map[string]bool) Info {
 		}
 	}
 	if ds.Transfer != nil {
-		switch d.Transfer = new(ds.Transfer.Transfer); d.Transfer.Stalled {
-		case schema.StalledFull:
-			d.Transfer.Stalled = "a disk is full, or the volume's size limit or the export's quota is reached"
-		case schema.StalledRefused:
-			d.Transfer.Stalled = "its source is inconsistent; run `holdfast volume check`"
-		}
+		d.Transfer = new(ds.Transfer.Transfer)
 	}
 	return d
 }

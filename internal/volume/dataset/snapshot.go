@@ -150,7 +150,7 @@ func (dm *Manager) mayDelete(ds *schema.Dataset, s *schema.Snapshot) (r *schema.
 		if to := dm.tx.Datasets.Get(k.Dataset); to != nil && to.Root != ds.Root && to.Transfer.Source == ds.Root && to.Transfer.Target == s.Index {
 			r = schema.Refuse(schema.ErrBusy, "snapshot %s of %s is being cloned to %s", s.Name, ds.Path, to.Path)
 			if dm.tx.Space.CheckRoom(schema.InodeCost) != nil { // waiting for the clone would never end
-				r = schema.Refuse(schema.ErrConflict, "%s, which is waiting for space: discard the clone first, with `holdfast export remove %s %s --delete-data`", r.Text, dm.tx.Base.Name, to.Path)
+				r = schema.Refuse(schema.ErrConflict, "%s, which is waiting for space: discard the clone first, with `holdfast export remove %s %s --delete-data`", r.Message, dm.tx.Base.Name, to.Path)
 			}
 		}
 		return r == nil

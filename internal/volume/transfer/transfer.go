@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
@@ -310,8 +311,8 @@ func (tr *Runner) Continue(w *dataset.Worker, root schema.Ino) (done bool, r *sc
 	}
 	done = d.run()
 	w.Budget, r = d.budget, cmp.Or(r, d.refused)
-	if in.t.Cursor, in.t.Finishing, in.t.Stalled = d.at.encode(), done, ""; r != nil && r.Kind != schema.ErrBusy {
-		if in.t.Stalled = schema.StalledRefused; r.Kind == schema.ErrFull {
+	if in.t.Cursor, in.t.Finishing, in.t.Stalled = d.at.encode(), done, ""; r != nil && r.Code != schema.ErrBusy {
+		if in.t.Stalled = schema.StalledRefused; r.Code == schema.ErrFull {
 			in.t.Stalled = schema.StalledFull
 		}
 	}
@@ -364,7 +365,8 @@ func (tr *Runner) admitRollback(ds *schema.Dataset, s *schema.Snapshot) *schema.
 		return true
 	})
 	if tr.tx.Space.Room.Exhausted || !txn.Within(tr.tx.Space.Room.Brim, tr.tx.State.Used, bytes) {
-		return schema.Refuse(schema.ErrFull, "a disk of volume %s is too full for the %d MiB of metadata that the rollback restores: free space first", tr.tx.Base.Name, bytes>>20+1)
+		return schema.Refuse(schema.ErrFull, "a disk of volume %s is too full for the %d MiB of metadata that the rollback restores: free space first", tr.tx.Base.Name, bytes>>20+1).
+			With(cause.Fields{Volume: tr.tx.Base.Name, Limit: cause.LimitDisk})
 	}
 	return nil
 }

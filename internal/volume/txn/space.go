@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
@@ -129,9 +130,10 @@ func (sp *Space) versionBytes(changing ...*schema.Inode) (bytes uint64) {
 func (sp *Space) CheckRoom(bytes uint64) *schema.Refusal {
 	switch {
 	case !sp.DisksHold(bytes):
-		return schema.Refuse(schema.ErrFull, "a disk of volume %s is full", sp.tx.Base.Name)
+		return schema.DiskFull(sp.tx.Base.Name)
 	case sp.Admit(bytes) != nfsstatus.OK:
-		return schema.Refuse(schema.ErrFull, "volume %s has reached its size limit", sp.tx.Base.Name)
+		return schema.Refuse(schema.ErrFull, "volume %s has reached its size limit", sp.tx.Base.Name).
+			With(cause.Fields{Volume: sp.tx.Base.Name, Limit: cause.LimitSize})
 	}
 	return nil
 }
@@ -220,7 +222,8 @@ func (sp *Space) CheckTotal(ds *schema.Dataset, from, to exportfs.Usage) *schema
 	if ds == nil || schema.LimitOf(sp.tx.Handles().Quotas[ds.Root], schema.CounterKey{Dataset: ds.Root}).Allows(from, to) {
 		return nil
 	}
-	return schema.Refuse(schema.ErrFull, "the files exceed the quota of %s: raise it with `holdfast quota set`", ds.Path)
+	return schema.Refuse(schema.ErrFull, "the files exceed the quota of %s: raise it with `holdfast quota set`", ds.Path).
+		With(cause.Fields{Volume: sp.tx.Base.Name, Path: ds.Path, Limit: cause.LimitQuota})
 }
 
 // CheckQuota checks charges in one dataset against its quota. As for a project quota in XFS, the
