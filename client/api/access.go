@@ -34,7 +34,7 @@ type TokenRequest struct {
 // TokenResult is a new join token.
 type TokenResult struct {
 	ID      string    `json:"id"`
-	Token   string    `json:"token"` // for `holdfast join`; shown only once
+	Token   string    `json:"token" secret:"text"` // for `holdfast join`; shown only once
 	Expires time.Time `json:"expires"`
 	// Address is the peer address at which the new node can join.
 	Address  string   `json:"address"`

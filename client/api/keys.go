@@ -44,9 +44,9 @@ type CertificateSummary struct {
 // KeysRequest changes a volume's keys. Empty fields change nothing.
 type KeysRequest struct {
 	// Keytab is a keytab file with keys for nfs/HOST.
-	Keytab []byte `json:"keytab,omitempty"`
+	Keytab []byte `json:"keytab,omitempty" secret:"text"`
 	// Certificate holds the server's certificate, its chain and its private key, in PEM.
-	Certificate string `json:"certificate,omitempty"`
+	Certificate string `json:"certificate,omitempty" secret:"text"`
 	// ClientCA holds the certificates of authorities for clients, in PEM.
 	ClientCA string `json:"client_ca,omitempty"`
 	// Remove lists what to remove first: keytab, certificate or client-ca.

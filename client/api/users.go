@@ -40,12 +40,12 @@ type UserRequest struct {
 	// Volume is the volume to which a provisioner is limited.
 	Volume string `json:"volume,omitempty"`
 	// Password replaces the user's password or token, and ends the user's sessions.
-	Password string `json:"password,omitempty"`
+	Password string `json:"password,omitempty" secret:"text"`
 	// Token replaces the user's password or token with a new token.
 	Token bool `json:"token,omitempty"`
 	// ChosenToken is that token, if it has to be known in advance. It consists of holdfast_, the
 	// user's name, an underscore, and at least 26 random letters and digits.
-	ChosenToken string `json:"chosen_token,omitempty"`
+	ChosenToken string `json:"chosen_token,omitempty" secret:"text"`
 	// Lifetime is how long that token is valid. Omitted means indefinitely.
 	Lifetime time.Duration `json:"lifetime_ns,omitempty"`
 }
@@ -54,7 +54,7 @@ type UserRequest struct {
 type UserResult struct {
 	User User `json:"user"`
 	// Token is the new API token, if one was requested. It is shown only once.
-	Token string `json:"token,omitempty"`
+	Token string `json:"token,omitempty" secret:"text"`
 }
 
 // LinkRequest asks for a link that logs its first visitor in to the web page.

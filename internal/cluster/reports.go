@@ -173,7 +173,8 @@ func (c *change) depart(g *FailoverGroup, e *GroupEnded) {
 		g.Departure = nil
 		return
 	case g.Arriving():
-		// The outage continues. Only the first failed start is named.
+		// The outage continues. Only the first failed start is named. The separator is part of the
+		// replicated format, and must not be reworded.
 		const then = "; then "
 		if r = *g.Departure; !strings.Contains(r.Cause, then) {
 			r.Cause = clip(r.Cause + then + e.cause(node))

@@ -122,7 +122,7 @@ func (s *State) Changes(cmd *Command) string {
 	default:
 		return ""
 	}
-	return describe(config.Diff(old, next))
+	return describe(config.RedactedDiff(old, next))
 }
 
 // maxDescribed limits the changes in one event, because events are part of the replicated state.

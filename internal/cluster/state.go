@@ -76,7 +76,9 @@ type State struct {
 	NextNode   uint64 `json:"next_node"`
 	NextVolume uint32 `json:"next_volume"`
 	NextEvent  uint64 `json:"next_event"`
-	NextReport uint64 `json:"next_report,omitempty"`
+	// LastUnredacted is the last event from before clusterversion.RedactedMessages.
+	LastUnredacted uint64 `json:"last_unredacted,omitzero"`
+	NextReport     uint64 `json:"next_report,omitempty"`
 	// Deleted identifies the volumes most recently deleted from failover group storage; see
 	// Volume.Stamp.
 	Deleted []string `json:"deleted_volumes,omitempty"`

@@ -39,6 +39,9 @@ func (c *change) raiseVersion(r *RaiseVersion) error {
 		// This node was downgraded after its last report.
 		return errTooNew(r.To)
 	}
+	if c.state.Version < clusterversion.RedactedMessages {
+		c.state.LastUnredacted = c.state.NextEvent
+	}
 	c.state.Version = r.To
 	c.event(event.Cluster, "", "", "the upgrade was finalized at cluster version %d: older releases can no longer run", r.To)
 	return nil
@@ -46,4 +49,10 @@ func (c *change) raiseVersion(r *RaiseVersion) error {
 
 func errTooNew(version uint32) error {
 	return fmt.Errorf("the upgrade to cluster version %d was finalized, but this release only supports versions up to %d; install the release that the other nodes run", version, clusterversion.Newest)
+}
+
+// MayQuoteSecrets reports whether release 1.0 may have written an event. It quoted commands and
+// parameters in full.
+func (s *State) MayQuoteSecrets(e *Event) bool {
+	return s.Version < clusterversion.RedactedMessages || e.Seq <= s.LastUnredacted
 }

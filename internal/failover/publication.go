@@ -1,9 +1,12 @@
 package failover
 
 import (
+	"fmt"
+	"log/slog"
 	"slices"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/secret"
 )
 
 // PublishOrder tells a machine what to do with the resource agent of a volume's address. It comes
@@ -12,7 +15,7 @@ import (
 type PublishOrder struct {
 	Volume string   `json:"volume"`
 	Agent  string   `json:"agent"`
-	With   []string `json:"with,omitempty"`
+	With   []string `json:"with,omitempty" secret:"parameter"`
 	// Claim identifies the node's current leadership of the volume. It is empty if the node is not
 	// serving the volume, and the agent must then be stopped.
 	Claim string `json:"claim,omitempty"`
@@ -32,3 +35,9 @@ func (o *PublishOrder) Equal(p *PublishOrder) bool { return o.Claim == p.Claim &
 func (o *PublishOrder) SameAgent(p *PublishOrder) bool {
 	return o.Volume == p.Volume && o.Agent == p.Agent && slices.Equal(o.With, p.With)
 }
+
+// Format prints o without its secrets.
+func (o PublishOrder) Format(out fmt.State, verb rune) { secret.Print(out, verb, secret.Sprint(o)) }
+
+// LogValue logs o without its secrets.
+func (o PublishOrder) LogValue() slog.Value { return slog.StringValue(secret.Sprint(o)) }

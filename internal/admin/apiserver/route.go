@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/secret"
 	"holdfast/internal/base/strictjson"
 	"holdfast/internal/cluster"
 )
@@ -45,6 +46,10 @@ func HandleNamed[In, Out any](op api.Op[In, Out], f func(ctx context.Context, na
 		var result Out
 		var err error
 		withProgress(w, r, func(ctx context.Context) { result, err = f(ctx, r.PathValue(op.Wildcard()), options) })
+		if party := CallerOf(r.Context()).Party; party == cluster.PartyReader || party == cluster.PartyViewer {
+			// The password of a fencing device is worth more than an administrator's.
+			result = secret.Redact(result)
+		}
 		Answer(w, result, err)
 	})
 }

@@ -18,10 +18,11 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/secret"
 	"holdfast/internal/cluster/config"
 )
 
-func (s Sender) mail(ctx context.Context, cfg *config.Mail, password string, m *api.Notification) error {
+func (s Sender) mail(ctx context.Context, cfg *config.Mail, password secret.Text, m *api.Notification) error {
 	conn, err := platform.Dial(ctx, "tcp", cfg.Server)
 	if err != nil {
 		return err
@@ -66,7 +67,7 @@ func (s Sender) mail(ctx context.Context, cfg *config.Mail, password string, m *
 type partialError struct{ error }
 
 // greet starts an SMTP session, with the encryption and the login that cfg asks for.
-func (s Sender) greet(conn net.Conn, cfg *config.Mail, password string) (*smtp.Client, error) {
+func (s Sender) greet(conn net.Conn, cfg *config.Mail, password secret.Text) (*smtp.Client, error) {
 	host, _, _ := net.SplitHostPort(cfg.Server) // the configuration was validated
 	secure := &tls.Config{ServerName: host, RootCAs: s.roots}
 	if cfg.TLSMode() == config.TLSImplicit {
@@ -92,9 +93,9 @@ func (s Sender) greet(conn net.Conn, cfg *config.Mail, password string) (*smtp.C
 	if cfg.User == "" {
 		return c, nil
 	}
-	auth := smtp.PlainAuth("", cfg.User, password, host)
+	auth := smtp.PlainAuth("", cfg.User, string(password), host)
 	if _, offered := c.Extension("AUTH"); !slices.Contains(strings.Fields(offered), "PLAIN") {
-		auth = &loginAuth{cfg.User, password}
+		auth = &loginAuth{cfg.User, string(password)}
 	}
 	if err := c.Auth(auth); err != nil {
 		return nil, fmt.Errorf("log in as %s: %w", cfg.User, err)

@@ -19,6 +19,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/secret"
 	"holdfast/internal/cluster/config"
 )
 
@@ -42,15 +43,15 @@ func (s Sender) Send(ctx context.Context, ch *config.Channel, m *api.Notificatio
 	ctx, cancel := context.WithTimeout(ctx, SendTimeout)
 	defer cancel()
 	d := api.Delivery{Channel: ch.Name}
-	secret, err := readSecret(ch)
+	credential, err := readSecret(ch)
 	switch {
 	case err != nil:
 	case ch.Command != "":
 		d.Output, err = runCommand(ctx, ch.Command, m)
 	case ch.Mail.IsZero():
-		err = s.post(ctx, secret, m)
+		err = s.post(ctx, credential, m)
 	default:
-		err = s.mail(ctx, &ch.Mail, secret, m)
+		err = s.mail(ctx, &ch.Mail, credential, m)
 	}
 	if err == nil {
 		return d
@@ -60,8 +61,8 @@ func (s Sender) Send(ctx context.Context, ch *config.Channel, m *api.Notificatio
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		d.Error = fmt.Sprintf("timed out after %v: %v", SendTimeout, err)
 	}
-	for _, part := range partsOf(secret) {
-		d.Error = strings.ReplaceAll(d.Error, part, "[hidden]")
+	for _, part := range partsOf(credential) {
+		d.Error = strings.ReplaceAll(d.Error, part, secret.Hidden)
 	}
 	d.Error = shorten(api.Printable(d.Error), maxOutput)
 	return d
@@ -69,17 +70,17 @@ func (s Sender) Send(ctx context.Context, ch *config.Channel, m *api.Notificatio
 
 // Secrets returns the secrets that this machine holds for a channel.
 func Secrets(ch *config.Channel) []string {
-	secret, _ := readSecret(ch) // what cannot be read cannot leak
-	return partsOf(secret)
+	credential, _ := readSecret(ch) // what cannot be read cannot leak
+	return partsOf(credential)
 }
 
 // partsOf returns a secret and, if it is a URL, the parts that may hold a token.
-func partsOf(secret string) []string {
-	if secret == "" {
+func partsOf(credential secret.Text) []string {
+	if credential == "" {
 		return nil
 	}
-	parts := []string{secret}
-	if u, err := url.Parse(secret); err == nil && u.Host != "" {
+	parts := []string{string(credential)}
+	if u, err := url.Parse(string(credential)); err == nil && u.Host != "" {
 		password, _ := u.User.Password()
 		for _, part := range []string{u.EscapedPath(), u.RawQuery, password} {
 			if len(part) > 1 {
@@ -91,7 +92,7 @@ func partsOf(secret string) []string {
 }
 
 // readSecret returns the channel's password or URL, or "" if it has none.
-func readSecret(ch *config.Channel) (string, error) {
+func readSecret(ch *config.Channel) (secret.Text, error) {
 	name := ch.Mail.PasswordFile + ch.Webhook.URLFile
 	if name == "" {
 		return "", nil
@@ -108,24 +109,24 @@ func readSecret(ch *config.Channel) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	secret := strings.TrimRight(string(b), "\r\n")
-	if secret == "" || len(b) > maxSecret || strings.ContainsAny(secret, "\r\n") {
+	line := strings.TrimRight(string(b), "\r\n")
+	if line == "" || len(b) > maxSecret || strings.ContainsAny(line, "\r\n") {
 		return "", fmt.Errorf("%s must contain exactly one line", name)
 	}
-	return secret, nil
+	return secret.Text(line), nil
 }
 
 // chatEscapes keeps names from forming links or mentions in Slack and its relatives.
 var chatEscapes = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;", "@", "@\u200b", "](", "]\u200b(")
 
-func (s Sender) post(ctx context.Context, target string, m *api.Notification) error {
+func (s Sender) post(ctx context.Context, target secret.Text, m *api.Notification) error {
 	chat := *m
 	chat.Text = shorten(chatEscapes.Replace("["+m.Cluster+"] "+m.Text), maxChatText)
 	body, err := json.Marshal(chat)
 	if err != nil {
 		return fmt.Errorf("encode the message: %w", err)
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, strings.TrimSpace(target), bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, strings.TrimSpace(string(target)), bytes.NewReader(body))
 	if err != nil || req.URL.Host == "" || req.URL.Scheme != "https" && req.URL.Scheme != "http" {
 		return errors.New("the webhook's file must contain a URL that starts with https:// or http://")
 	}

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"net/http"
 	"slices"
 	"sync"
@@ -22,16 +23,20 @@ func (r *redactors) of(state *cluster.State) *diagnostics.Redactor {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.state != state {
-		r.state, r.last = state, diagnostics.NewRedactor(state)
+		r.state, r.last = state, diagnostics.Release10Redactor(state)
 	}
 	return r.last
 }
 
 // hide returns the writer for the response to a caller that may only read.
 func (r *redactors) hide(w http.ResponseWriter, req *http.Request, state func() *cluster.State) http.ResponseWriter {
+	first := r.of(state())
+	if first == nil {
+		return w
+	}
 	req.Header.Del(api.HeaderProgress) // progress is sent in headers, which are not redacted
 	current := func() *diagnostics.Redactor { return r.of(state()) }
-	return &viewerWriter{ResponseWriter: w, first: current(), current: current}
+	return &viewerWriter{ResponseWriter: w, first: first, current: current}
 }
 
 // HideFromReaders returns routes that show a read-only certificate no more than a viewer.
@@ -48,9 +53,9 @@ func HideFromReaders(routes []apiserver.Route, state func() *cluster.State) []ap
 	return hiding
 }
 
-// viewerWriter hides the parameters of agents and commands from a viewer, because the password of
-// a fencing device is worth more than an administrator's. They occur in the configuration, events
-// and messages alike. It relies on apiserver.Answer, which writes a whole response at once.
+// viewerWriter hides the secrets in the messages of release 1.0, and is used only in clusters that
+// have run it. Later messages have none, and package apiserver redacts the fields of a result. It
+// relies on apiserver.Answer, which writes a whole response at once.
 type viewerWriter struct {
 	http.ResponseWriter
 	// A request may wait, so secrets may have been added or removed since it began.
@@ -70,7 +75,7 @@ func (w *viewerWriter) Write(p []byte) (int, error) {
 	if w.refused {
 		return w.ResponseWriter.Write(p)
 	}
-	now := w.current()
+	now := cmp.Or(w.current(), w.first)
 	text := now.HideKnown(p)
 	if now != w.first {
 		text = w.first.HideKnown(text)

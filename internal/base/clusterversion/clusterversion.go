@@ -21,3 +21,6 @@ const (
 	// release11 is the version of release 1.1, which all of its changes share.
 	release11 = 18
 )
+
+// RedactedMessages is the version from which no node quotes a secret in a message.
+const RedactedMessages = release11

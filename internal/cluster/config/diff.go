@@ -222,7 +222,9 @@ func (f *field) text(parent reflect.Value) string {
 	var texts []string
 	for _, v := range values {
 		// The String methods of resources and monitors abbreviate, and have pointer receivers.
-		if _, ok := v.Interface().(fmt.Stringer); ok || f.inner == nil {
+		if fence, ok := v.Interface().(Fence); ok {
+			texts = append(texts, fence.reveal()) // a new password is a change too
+		} else if _, ok := v.Interface().(fmt.Stringer); ok || f.inner == nil {
 			texts = append(texts, fmt.Sprint(v))
 		} else {
 			texts = append(texts, flowYAML(v))

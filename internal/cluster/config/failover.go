@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/lists"
+	"holdfast/internal/base/secret"
 )
 
 // GroupSpec is a failover group: resources that run together on one node at a time. They are
@@ -59,7 +60,7 @@ const (
 type GroupResource struct {
 	// OCF is a resource agent, as PROVIDER:TYPE. With holds its parameters, each as name=value.
 	OCF  string   `json:"ocf,omitempty" check:"agent"`
-	With []string `json:"with,omitempty" check:"parameter"`
+	With []string `json:"with,omitempty" check:"parameter" secret:"parameter"`
 	// Promotable means that the agent runs on all nodes of the group and is promoted on the holder.
 	Promotable bool `json:"promotable,omitempty"`
 	// DRBD is a DRBD resource, which is promoted to primary on the group's holder.
@@ -92,9 +93,9 @@ type GroupResource struct {
 // ExecResource holds the commands that start, stop and monitor a resource. /bin/sh runs them. Check
 // exits with status 0 if the resource is running, and nonzero otherwise.
 type ExecResource struct {
-	Start string `json:"start" required:"true"`
-	Stop  string `json:"stop" required:"true"`
-	Check string `json:"check" required:"true"`
+	Start string `json:"start" required:"true" secret:"command"`
+	Stop  string `json:"stop" required:"true" secret:"command"`
+	Check string `json:"check" required:"true" secret:"command"`
 }
 
 // MountResource is a file system to mount.
@@ -102,7 +103,7 @@ type MountResource struct {
 	Device  string `json:"device" required:"true"`
 	At      string `json:"at" required:"true" check:"directory"`
 	Type    string `json:"type,omitempty"`
-	Options string `json:"options,omitempty"`
+	Options string `json:"options,omitempty" secret:"options"`
 }
 
 // Defaults and limits for failover groups.
@@ -198,7 +199,7 @@ func (r *GroupResource) String() string {
 	case r.Systemd != "":
 		return r.Systemd
 	case r.Exec != ExecResource{}:
-		return "exec " + r.Exec.Start
+		return "exec " + secret.Command(r.Exec.Start).String()
 	case r.Mount != MountResource{}:
 		return "mount " + r.Mount.At
 	case r.Reservation != "":

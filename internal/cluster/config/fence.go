@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"holdfast/internal/base/secret"
 )
 
 // Fence is a fencing device, which powers off a machine remotely. It consists of a program from the
@@ -11,7 +13,7 @@ import (
 // disk instead (FenceByDisk).
 type Fence struct {
 	Agent string   `json:"agent" required:"true"`
-	With  []string `json:"with,omitempty"`
+	With  []string `json:"with,omitempty" secret:"parameter"`
 }
 
 // FenceByDisk is the pseudo-agent for fencing by SCSI reservation. Its "device" parameter names the
@@ -41,8 +43,10 @@ func (f Fence) IsZero() bool { return f.Agent == "" && len(f.With) == 0 }
 // Equal reports whether f and o are the same.
 func (f Fence) Equal(o Fence) bool { return f.Agent == o.Agent && slices.Equal(f.With, o.With) }
 
-// String formats the device on one line.
-func (f Fence) String() string {
+// String formats the device on one line, without its secrets.
+func (f Fence) String() string { return secret.Redact(f).reveal() }
+
+func (f Fence) reveal() string {
 	if f.IsZero() {
 		return ""
 	}
@@ -63,7 +67,7 @@ func (d *decoder) fence(f Fence, key string) {
 	case !strings.HasPrefix(f.Agent, "fence_") || !isPlainFileName(f.Agent):
 		d.failAt(key+".agent", "invalid fence agent %q; write the name of the program, such as fence_ipmilan", f.Agent)
 	}
-	if len(f.String()) > maxResourceBytes {
+	if len(f.reveal()) > maxResourceBytes {
 		d.failAt(key, "the device's configuration is longer than %d bytes", maxResourceBytes)
 	}
 	for i, p := range f.With {

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"holdfast/internal/base/secret"
 )
 
 // Monitor is a health check of a failover group's service, in addition to the monitor operations of
@@ -24,7 +26,7 @@ type Monitor struct {
 	// NFS is an NFS server that must respond: HOST[:PORT][:/EXPORT].
 	NFS string `json:"nfs,omitempty"`
 	// Command is run by /bin/sh and must exit with status 0.
-	Command string `json:"command,omitempty"`
+	Command string `json:"command,omitempty" secret:"command"`
 	// Always means that the monitor checks a prerequisite of the group rather than its service. It
 	// runs on all nodes of the group, and the group starts only where it succeeds.
 	Always bool `json:"always,omitempty"`
@@ -90,7 +92,7 @@ func (m *Monitor) String() string {
 	if m.Always {
 		words = append(words, "always")
 	}
-	for _, k := range m.configuredKinds() {
+	for _, k := range secret.Redact(m).configuredKinds() {
 		words = append(words, k.name, *k.target)
 	}
 	return strings.Join(words, " ")

@@ -196,7 +196,7 @@ type Address struct {
 	// "listen", the agent publishes the leader's own address, for example in DNS.
 	Agent string `json:"agent,omitempty" check:"agent"`
 	// With are the agent's parameters, each as name=value.
-	With []string `json:"with,omitempty" check:"parameter"`
+	With []string `json:"with,omitempty" check:"parameter" secret:"parameter"`
 	// Also are additional addresses of the volume, for example in another network.
 	Also []ExtraAddress `json:"also,omitempty" flow:"true"`
 }

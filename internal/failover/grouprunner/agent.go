@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/base/secret"
 	"holdfast/internal/cluster/config"
 )
 
@@ -38,6 +39,7 @@ type agent struct {
 	path           string
 	instance       string
 	env            []string
+	secrets        secret.Known // which the agent may repeat in its output
 	programTracker programTracker
 	// untracked is set for a publisher's agent. It runs beside a group's other operations, which
 	// end the programs that they track. A stray call is repaired anyway.
@@ -56,7 +58,11 @@ func newAgent(s programTracker, provider, kind, instance string, with []string) 
 	for _, p := range with {
 		env = append(env, "OCF_RESKEY_"+p)
 	}
-	return &agent{path: agentPath(provider, kind), instance: instance, env: env, programTracker: s}
+	secrets := secret.Known{}
+	if provider != cloudProvider { // our own agents take no secrets, and must name what they miss
+		secrets.Parameters(with...)
+	}
+	return &agent{path: agentPath(provider, kind), instance: instance, env: env, secrets: secrets, programTracker: s}
 }
 
 // call runs an action of the agent. It returns an error only if there is no exit code.
@@ -76,7 +82,7 @@ func (a *agent) call(ctx context.Context, action string, interval time.Duration)
 	if err != nil {
 		return code, err.Error(), err // there is no exit status
 	}
-	return code, reason(out, code), nil
+	return code, reason(a.secrets.Hide(out), code), nil
 }
 
 // reason extracts the human-readable failure reason from an agent's output.

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/secret"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
@@ -169,7 +170,7 @@ func (r *Runner) device(ctx context.Context, d *config.Fence, action string) (on
 	case action == "status" && code == fenceOff:
 		return false, nil
 	case code != fenceOn:
-		return false, exited(d.Agent+" "+action, code, out)
+		return false, exited(d.Agent+" "+action, code, secret.Known{}.Parameters(d.With...).Hide(out))
 	}
 	return true, nil
 }

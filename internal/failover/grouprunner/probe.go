@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/secret"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
@@ -39,7 +40,7 @@ func probe(ctx context.Context, m *config.Monitor, children programTracker) erro
 		if err != nil {
 			return "", err
 		}
-		return out, outcome(code, out)
+		return out, outcome(code, secret.Known{}.Commands(m.Command).Hide(out))
 	}
 	switch {
 	case m.Write != "":

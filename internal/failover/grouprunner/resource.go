@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/secret"
 	"holdfast/internal/cluster/config"
 )
 
@@ -177,6 +178,11 @@ func outcome(code int, out string) error {
 	return exited("the command", code, out)
 }
 
+// hide removes the secrets that a command has repeated in its output.
+func (p program) hide(output string) string {
+	return secret.Known{}.Commands(p.Start, p.Stop, p.Check).Hide(output)
+}
+
 func (p program) start(ctx context.Context) error { return p.shell(ctx, p.Start) }
 
 func (p program) stop(ctx context.Context) error { return p.shell(ctx, p.Stop) }
@@ -186,7 +192,7 @@ func (p program) shell(ctx context.Context, command string) error {
 	if err != nil {
 		return err
 	}
-	return outcome(code, out)
+	return outcome(code, p.hide(out))
 }
 
 func (p program) check(ctx context.Context) (condition, error) {
@@ -197,9 +203,9 @@ func (p program) check(ctx context.Context) (condition, error) {
 	case code == 0:
 		return up, nil
 	case code == shellCannotRun, code == shellNotFound:
-		return unclear, outcome(code, out)
+		return unclear, outcome(code, p.hide(out))
 	}
-	return down, outcome(code, out)
+	return down, outcome(code, p.hide(out))
 }
 
 func (program) limit(string) time.Duration { return config.DefaultResourceTimeout }

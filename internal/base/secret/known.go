@@ -1,0 +1,81 @@
+package secret
+
+import (
+	"cmp"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// A value shorter than this is hidden only next to its name, because it also occurs by chance.
+const minSecret, minUnknown = 4, 8
+
+// Assignment matches name=value with the name of a secret, where the value may be quoted.
+var Assignment = regexp.MustCompile(`(` + Words + `[\w.-]*=)(\\?"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\S+)`)
+
+// Known maps secrets to their replacements. It is for text that has no structure, such as the
+// output of a program that repeats what it was given.
+type Known map[string]string
+
+// Add adds a secret, also in the forms that it has when it is quoted once or twice.
+func (k Known) Add(text, replacement string) {
+	for range 3 {
+		if len(text) >= minSecret {
+			k[text] = replacement
+		}
+		quoted := strconv.Quote(text)
+		text = quoted[1 : len(quoted)-1]
+	}
+}
+
+// Parameters adds the secrets among an agent's parameters, and returns k.
+func (k Known) Parameters(all ...string) Known {
+	for _, parameter := range all {
+		redacted := Parameter(parameter).String()
+		if redacted == parameter {
+			continue
+		}
+		k.Add(parameter, redacted)
+
+		name, value, _ := strings.Cut(parameter, "=")
+		if secretName.MatchString(name) || len(value) >= minUnknown {
+			k.Add(value, Hidden)
+		}
+		k.Assignments(strings.ReplaceAll(value, ",", " ")) // the options of a mount
+	}
+	return k
+}
+
+// Commands adds the secrets in lines for the shell, and returns k.
+func (k Known) Commands(all ...string) Known {
+	for _, command := range all {
+		if redacted := Command(command).String(); redacted != command {
+			k.Add(command, redacted)
+		}
+		k.Assignments(command)
+	}
+	return k
+}
+
+// Assignments adds the values of the Assignments in a text.
+func (k Known) Assignments(text string) {
+	for _, match := range Assignment.FindAllStringSubmatch(text, -1) {
+		k.Add(strings.Trim(match[2], `\"',;)]`), Hidden)
+	}
+}
+
+// Replacer returns a Replacer for the secrets, which prefers the longest.
+func (k Known) Replacer() *strings.Replacer {
+	longestFirst := func(a, b string) int { return cmp.Compare(len(b), len(a)) }
+
+	var pairs []string
+	for _, text := range slices.SortedFunc(maps.Keys(k), longestFirst) {
+		pairs = append(pairs, text, k[text])
+	}
+	return strings.NewReplacer(pairs...)
+}
+
+// Hide returns output without the secrets.
+func (k Known) Hide(output string) string { return k.Replacer().Replace(output) }
