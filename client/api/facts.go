@@ -267,7 +267,7 @@ type Alert struct {
 	Remedy string `json:"remedy"`
 	// Detail holds causes and further advice, of any length. `holdfast explain` prints it.
 	Detail string `json:"detail,omitempty"`
-	// Cause is the cause of the failure in Detail, for an alert about a job or an export.
+	// Cause is the cause of the failure in Detail, for an alert about a job, an export or a disk.
 	Cause Cause `json:"cause,omitzero"`
 	// For is how long the condition has lasted, if known.
 	For time.Duration `json:"for_ns,omitempty"`

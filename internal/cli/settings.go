@@ -2,11 +2,13 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
@@ -28,8 +30,12 @@ var argumentNames = map[string]func(*api.Config) []string{"nodes": dataNodeNames
 func (f *settingFlags[T]) register(o *options, cmd *cobra.Command, only ...string) {
 	explain := cmd.FlagErrorFunc()
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		unknown, ok := errors.AsType[*pflag.NotExistError](err)
+		if !ok {
+			return explain(cmd, err)
+		}
 		for _, s := range config.Settings[T]() {
-			if err.Error() == "unknown flag: --"+strings.NewReplacer("_", "-", ".", "-").Replace(s.Key) && s.Flag == "" {
+			if unknown.GetSpecifiedName() == strings.NewReplacer("_", "-", ".", "-").Replace(s.Key) && s.Flag == "" {
 				return fmt.Errorf("%w: set %s in the cluster file; see `holdfast config --help`", err, s.Key)
 			}
 		}

@@ -18,6 +18,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cli/knfsd"
@@ -463,8 +464,7 @@ func (s *switchover) awaitAddresses() error {
 		err := s.o.await(ctx, func(ctx context.Context) (string, bool, error) {
 			_, err := conn.UpdateVolume(ctx, c.Volumes[i].Spec.Name, c.Volumes[i].addressed(true))
 			if api.HTTPStatus(err) == http.StatusConflict {
-				text, _, _ := strings.Cut(err.Error(), "If that is about to change")
-				return text, false, nil
+				return cmp.Or(cause.Of(err).Fields.Obstacle, err.Error()), false, nil
 			}
 			return "", true, err
 		})

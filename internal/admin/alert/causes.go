@@ -23,7 +23,7 @@ func (s *view) outageOf(a *api.Alert) int {
 	}
 	return slices.IndexFunc(s.alerts, func(c api.Alert) bool {
 		return c.Node == node && (c.Code == "node-silent" || c.Code == "replica-damaged" && c.Volume == v.Name ||
-			c.Code == "disk-failed" && c.Text == diskFailedText(v.Disk, node))
+			c.Code == "disk-failed" && c.Cause.Fields.Disk == v.Disk)
 	})
 }
 

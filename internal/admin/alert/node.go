@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 )
 
@@ -115,13 +116,10 @@ var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(f *api.Fault) api.Aler
 	}
 })
 
-func diskFailedText(disk, node string) string {
-	return "disk " + disk + " of node " + node + " has failed or is missing, so its copies are stopped"
-}
-
 var diskFailed = eachNodeFault(api.FaultDiskFailed, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   diskFailedText(f.Setting, f.Node),
+		Text:   "disk " + f.Setting + " of node " + f.Node + " has failed or is missing, so its copies are stopped",
+		Cause:  api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: f.Setting}},
 		Remedy: "Mount, repair or replace the disk, and restart holdfast there",
 		Detail: f.Detail + ". If you replace the disk with an empty one, create the file `new-disk` in its directory before the restart",
 	}

@@ -62,6 +62,8 @@ type Config struct {
 	Data string
 	// Disks maps the names of the node's other disks to their directories.
 	Disks map[string]string
+	// isDisk means that Data is the directory of a named disk.
+	isDisk bool
 	// Reserve is the number of bytes that the node keeps free on the data directory's file system.
 	Reserve uint64
 	// Listen is the address of the node port, as host:port. The host is optional.
@@ -196,6 +198,14 @@ func RunPorts(ctx context.Context, cfg Config) []Result {
 	return run(ctx, h, &cfg, slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.id != "ports" && c.id != "firewall" }))
 }
 
+// directory returns what findings call Data.
+func (cfg *Config) directory() string {
+	if cfg.isDisk {
+		return "disk's directory"
+	}
+	return "data directory"
+}
+
 // diskChecks repeats the checks of the data directory for each named disk.
 func diskChecks(disks map[string]string) (all []check) {
 	for _, name := range slices.Sorted(maps.Keys(disks)) {
@@ -206,11 +216,8 @@ func diskChecks(disks map[string]string) (all []check) {
 			all = append(all, check{c.id + ":" + name, c.name + " of disk " + name, func(ctx context.Context, h *host, cfg *Config) []finding {
 				on := *cfg
 				on.Data = disks[name]
-				findings := c.run(ctx, h, &on)
-				for i := range findings {
-					findings[i].found = strings.ReplaceAll(findings[i].found, "data directory", "disk's directory")
-				}
-				return findings
+				on.isDisk = true
+				return c.run(ctx, h, &on)
 			}})
 		}
 	}

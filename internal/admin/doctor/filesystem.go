@@ -79,14 +79,14 @@ func nearestExistingDir(dir string) (string, error) {
 // finding that explains why.
 func statfs(cfg *Config) (dir string, st unix.Statfs_t, bad []finding) {
 	if cfg.Data == "" {
-		return "", st, []finding{skip("The data directory is not known.")}
+		return "", st, []finding{skip("The %s is not known.", cfg.directory())}
 	}
 	dir, err := nearestExistingDir(cfg.Data)
 	if err == nil {
 		err = unix.Statfs(dir, &st)
 	}
 	if err != nil {
-		return "", st, []finding{{Problem, fmt.Sprintf("The data directory %s cannot be accessed: %v.", cfg.Data, err), "Check the permissions of the directory and its parents."}}
+		return "", st, []finding{{Problem, fmt.Sprintf("The %s %s cannot be accessed: %v.", cfg.directory(), cfg.Data, err), "Check the permissions of the directory and its parents."}}
 	}
 	return dir, st, nil
 }
@@ -96,7 +96,7 @@ func checkFilesystem(_ context.Context, h *host, cfg *Config) []finding {
 	if bad != nil {
 		return bad
 	}
-	all := evaluateKind(uint32(st.Type))
+	all := evaluateKind(cfg.directory(), uint32(st.Type))
 	if st.Flags&unix.ST_RDONLY != 0 {
 		return append(all, finding{Problem, fmt.Sprintf("It is mounted read-only at %s.", dir), "Check the kernel log for disk errors, then remount it."})
 	}
@@ -106,15 +106,15 @@ func checkFilesystem(_ context.Context, h *host, cfg *Config) []finding {
 	return append(all, checkLongFile(dir)...)
 }
 
-func evaluateKind(magic uint32) []finding {
+func evaluateKind(directory string, magic uint32) []finding {
 	k, ok := fsKinds[magic]
 	switch {
 	case !ok:
-		return []finding{{Warning, fmt.Sprintf("The data directory is on a file system of unknown type (%#x).", magic), "Use ext4 or xfs."}}
+		return []finding{{Warning, fmt.Sprintf("The %s is on a file system of unknown type (%#x).", directory, magic), "Use ext4 or xfs."}}
 	case k.status == OK:
-		return []finding{fine("The data directory is on %s.", k.name)}
+		return []finding{fine("The %s is on %s.", directory, k.name)}
 	default:
-		return []finding{{k.status, fmt.Sprintf("The data directory is on %s, which %s.", k.name, k.why), "Use ext4 or xfs on a local disk."}}
+		return []finding{{k.status, fmt.Sprintf("The %s is on %s, which %s.", directory, k.name, k.why), "Use ext4 or xfs on a local disk."}}
 	}
 }
 

@@ -60,7 +60,7 @@ func checkSync(ctx context.Context, h *host, cfg *Config) []finding {
 		return bad
 	}
 	if k := fsKinds[uint32(st.Type)]; k.why == memoryFS {
-		return []finding{skip("The data directory is in memory.")}
+		return []finding{skip("The %s is in memory.", cfg.directory())}
 	}
 	times, err := measureSync(ctx, dir)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 )
@@ -55,14 +56,14 @@ func (w Volumes) askServe(ctx context.Context, spec *config.VolumeSpec) (warning
 			case p.Own: // check this first, because the other nodes report the same conflict as InUse
 				return nil, conflict("nothing was changed: %s", p.Detail)
 			case p.InUse:
-				inUse = cmp.Or(inUse, conflict("nothing was changed, because clients would reach another machine: %s. If that is about to change, add --force", p.Detail))
+				inUse = cmp.Or(inUse, obstructed(p.Detail, "nothing was changed, because clients would reach another machine: %s. If that is about to change, add --force", p.Detail))
 			}
 			texts = append(texts, p.Detail)
 			warnings = append(warnings, fmt.Sprintf("volume %s: not every node could serve it: %s", spec.Name, p.Detail))
 		}
 	}
 	if inUse == nil && len(texts) > 0 && !able {
-		return nil, conflict("nothing was changed, because no node could serve volume %s at %s:\n  %s\nIf that is about to change, add --force",
+		return nil, obstructed(strings.Join(texts, "; "), "nothing was changed, because no node could serve volume %s at %s:\n  %s\nIf that is about to change, add --force",
 			spec.Name, api.List(namesOf(spec.MountAddrs(), netip.AddrPort.String)), strings.Join(texts, "\n  "))
 	}
 	return warnings, inUse
@@ -168,4 +169,10 @@ func awaitPublished(done string, since time.Time, all ...api.Publication) (waits
 		}
 	}
 	return "", nil
+}
+
+// obstructed returns a conflict that also has its obstacle as a field, for callers that wait for it
+// to go away and have no use for the advice.
+func obstructed(obstacle, format string, args ...any) error {
+	return cause.Errorf(cause.Conflict, format, args...).With(cause.Fields{Obstacle: obstacle})
 }

@@ -70,6 +70,10 @@ type Fields struct {
 	// Volume and Path say where the failure occurred.
 	Volume string `json:"volume,omitempty"`
 	Path   string `json:"path,omitempty"`
+	// Disk is the name of a disk that has failed.
+	Disk string `json:"disk,omitempty"`
+	// Obstacle describes what keeps a volume from being served at an address, without any advice.
+	Obstacle string `json:"obstacle,omitempty"`
 	// Limit is what has run out: disk, size or quota.
 	Limit Limit `json:"limit,omitempty"`
 	// Transfer is the operation that is unfinished: clone, rollback, restore or copy.

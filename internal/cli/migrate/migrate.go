@@ -117,6 +117,8 @@ type Client struct {
 	Omitted []Omission
 	// Held means that the entry is commented out until an administrator decides.
 	Held bool
+	// Unrecognized means that it is held because a setting has an unknown value.
+	Unrecognized bool
 	// Denies means that the held entry grants nothing, which no options can express.
 	Denies bool
 
@@ -219,4 +221,10 @@ func mergeExports(all []Export) []Export {
 		}
 	}
 	return merged
+}
+
+// HoldUnrecognized is like Hold for a setting with an unknown value.
+func (c *Client) HoldUnrecognized(setting string) {
+	c.Unrecognized = true
+	c.Hold("%s was not recognized", setting)
 }

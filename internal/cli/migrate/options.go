@@ -43,7 +43,7 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 		case w == "fsid=0" || w == "fsid=root":
 			e.NFS4Root = true
 		case errors.Is(err, exportfs.ErrUnknownOption), idle && hasValue && !slices.Contains(ignoredWithValue, name):
-			c.Hold("%s was not recognized", w)
+			c.HoldUnrecognized(w)
 		case idle:
 			c.Omit(w, cmp.Or(why, "this is always the case in Holdfast"))
 		case err != nil:
@@ -179,7 +179,7 @@ func rightsOf(options []string) exportfs.Options {
 func (c *Client) ParseFlavors(setting string, names []string) (flavors []exportfs.Flavor) {
 	for _, name := range names {
 		if f, ok := exportfs.ParseFlavor(name); !ok {
-			c.Hold("%s was not recognized", setting)
+			c.HoldUnrecognized(setting)
 		} else if !slices.Contains(flavors, f) {
 			flavors = append(flavors, f)
 		}

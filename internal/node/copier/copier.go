@@ -273,10 +273,17 @@ func (p *pass) changed(path string) {
 }
 
 // problem notes that a file is not carried over as it is.
-func (p *pass) problem(path, reason string) {
+func (p *pass) problem(path, reason string) { p.note(path, reason, false) }
+
+// unread notes that a file could not be read from the predecessor.
+func (p *pass) unread(path, why string) {
+	p.note(path, "missing or out of date, because "+why, true)
+}
+
+func (p *pass) note(path, reason string, unread bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	known := cmp.Or(p.problems[reason], &api.CopyProblem{Reason: reason, Unread: strings.HasPrefix(reason, missing)})
+	known := cmp.Or(p.problems[reason], &api.CopyProblem{Reason: reason, Unread: unread})
 	if known.Count++; len(known.Paths) < maxListed {
 		known.Paths = append(known.Paths, path)
 	}
@@ -290,9 +297,6 @@ func (p *pass) warn(format string, args ...any) {
 		}
 	})
 }
-
-// missing starts the reason of each problem that is api.CopyProblem.Unread.
-const missing = "missing or out of date, because "
 
 var (
 	// errChanging means that a file is no longer as it was listed.
@@ -313,13 +317,13 @@ func (p *pass) excuse(path string, err error) error {
 	case isChanging(err):
 		p.update(func() { p.res.Changing, p.res.Example = p.res.Changing+1, path })
 	case err == errWithheld || errors.Is(err, nfsclient.ErrEndless):
-		p.problem(path, missing+err.Error())
+		p.unread(path, err.Error())
 	case !refused(err):
 		return err
 	case failed.Status == nfsstatus.ErrAccess || failed.Status == nfsstatus.ErrPerm:
-		p.problem(path, missing+"the old server denies access; export to the nodes with no_root_squash")
+		p.unread(path, "the old server denies access; export to the nodes with no_root_squash")
 	default:
-		p.problem(path, fmt.Sprintf("%sthe old server answers %s with %v", missing, failed.Op, failed.Status))
+		p.unread(path, fmt.Sprintf("the old server answers %s with %v", failed.Op, failed.Status))
 	}
 	return nil
 }

@@ -250,7 +250,7 @@ func (t *tree) checkExported(ctx context.Context, denied bool) error {
 	} else if denied || d.Usage.Files > uint64(seen) { // the pass would empty the copy
 		return api.Errorf(http.StatusConflict, "%s does not seem to be exported to this node: %s. Export it to all data nodes", t.path, doubt)
 	}
-	t.problem(t.path, missing+doubt+"; export it to the nodes, or create a file in it")
+	t.unread(t.path, doubt+"; export it to the nodes, or create a file in it")
 	return nil
 }
 

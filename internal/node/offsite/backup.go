@@ -632,7 +632,7 @@ func verify(ctx context.Context, r *repository.Repository, name string, say func
 	v := api.Verification{Intact: len(all.Damage) == 0, Objects: all.Objects, Bytes: all.Bytes, Damage: []string{}, Backups: []api.VerifiedBackup{}}
 	last := finding{verified: map[string]bool{}} // without a backup, the job only writes the format and the catalog again
 	for _, last.err = range all.Damage {
-		v.Damage = append(v.Damage, strings.TrimPrefix(last.err.Error(), repository.ErrDamaged.Error()+": "))
+		v.Damage = append(v.Damage, repository.DescribeDamage(last.err))
 	}
 	for i, b := range all.Backups {
 		list, lost := losses[b.ID]

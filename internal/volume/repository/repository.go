@@ -49,7 +49,21 @@ var (
 )
 
 func damaged(format string, args ...any) error {
-	return fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, args...))
+	return &damageError{fmt.Sprintf(format, args...)}
+}
+
+// damageError is an ErrDamaged that says what is damaged.
+type damageError struct{ what string }
+
+func (e *damageError) Error() string { return ErrDamaged.Error() + ": " + e.what }
+func (e *damageError) Unwrap() error { return ErrDamaged }
+
+// DescribeDamage returns the text of an ErrDamaged for a list in which each entry is damage.
+func DescribeDamage(err error) string {
+	if damage, ok := err.(*damageError); ok { // a wrapped one keeps its context
+		return damage.what
+	}
+	return err.Error()
 }
 
 // recordedDamage is an ErrDamaged from the catalog.

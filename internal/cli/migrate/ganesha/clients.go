@@ -86,13 +86,13 @@ func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 	case "mdonly", "mdonly_ro":
 		c.Hold("Access_Type = %s: only read-write and read-only access are supported", access)
 	default:
-		c.Hold("Access_Type = %s was not recognized", access)
+		c.HoldUnrecognized("Access_Type = " + access)
 	}
 	if squash := text(first("squash", blocks...)); squash != "" {
 		if mode, ok := squashes[strings.ReplaceAll(strings.ToLower(squash), "_", "")]; ok {
 			c.Options.Squash = mode
 		} else {
-			c.Hold("Squash = %s was not recognized", squash)
+			c.HoldUnrecognized("Squash = " + squash)
 		}
 	}
 	if c.Options.NamedGroups = !isTrue(first("manage_gids", blocks...)); !c.Options.NamedGroups {
@@ -124,14 +124,10 @@ func checkRight(s *setting) {
 	var e migrate.Export
 	var c migrate.Client
 	readRights(&e, &c, []*block{{settings: []setting{{name: "access_type", values: []string{"rw"}}, *s}}})
-	for _, r := range c.Remarks {
-		if strings.HasSuffix(r.Text, notRecognized) {
-			s.Ask("this value" + notRecognized)
-		}
+	if c.Unrecognized {
+		s.Ask("this value was not recognized")
 	}
 }
-
-const notRecognized = " was not recognized"
 
 // readID reads a user or group ID if the setting is present. Negative IDs wrap around, so -2
 // becomes the second-highest ID.
@@ -141,7 +137,7 @@ func readID(c *migrate.Client, id *uint32, s *setting) {
 	}
 	n, err := strconv.ParseInt(text(s), 0, 64)
 	if err != nil || n < -1<<31 || n >= 1<<32 {
-		c.Hold("%s = %s was not recognized", s.originalName, strings.Join(s.values, ", "))
+		c.HoldUnrecognized(s.originalName + " = " + strings.Join(s.values, ", "))
 		return
 	}
 	*id = uint32(n)
