@@ -12,7 +12,8 @@ var OpAudit = public[AuditOptions, Audit]("GET /v1/volumes/{volume}/audit", righ
 // AuditOptions select records of the audit log. Each that is omitted matches all.
 type AuditOptions struct {
 	// Path is a path in the volume. It matches what was at or below it, and the renames and
-	// administrators' actions that concern a directory above it.
+	// administrators' actions that concern a directory above it. It also matches the opens and
+	// removals of those files under other names.
 	Path   string    `json:"path,omitempty"`
 	Op     string    `json:"op,omitempty"`     // operations, separated by commas; "refused" stands for all refusals
 	User   string    `json:"user,omitempty"`   // a UID, a principal or an administrator
@@ -30,6 +31,24 @@ const (
 	DefaultAuditRecords = 100
 	MaxAuditRecords     = 100_000
 )
+
+// MaxAuditRecordBytes limits a line of the audit log. With its header, it fits into the 2,048 bytes
+// that every syslog server should accept (RFC 5424 section 6.1).
+const MaxAuditRecordBytes = 1900
+
+// AuditLoss describes the latest loss of records that were younger than the setting audit_days.
+type AuditLoss struct {
+	Records int `json:"records"`
+	// Age is that of the youngest of them.
+	Age time.Duration `json:"age_ns"`
+	// User, Client and Export are set if most of the lost records had them in common. The log
+	// deletes the records of those who have filled it, so they name the cause.
+	User   string `json:"user,omitempty"`
+	Client string `json:"client,omitempty"`
+	Export string `json:"export,omitempty"`
+	// DiskFull means that the disk was full before the log had reached its size.
+	DiskFull bool `json:"disk_full,omitempty"`
+}
 
 // Audit is the result of a search of the audit log.
 type Audit struct {
@@ -62,6 +81,13 @@ type AuditRecord struct {
 	// it could not be found. To is the new path in a rename or a link.
 	Path string `json:"path,omitempty"`
 	To   string `json:"to,omitempty"`
+	// PathHash and ToHash are set if "…" replaces the middle of a long path. They are the first 32
+	// hexadecimal digits of the SHA-256 of the whole path.
+	PathHash string `json:"path_hash,omitempty"`
+	ToHash   string `json:"to_hash,omitempty"`
+	// Replaces means that a rename has removed the file at To, or that an administrator's action
+	// has removed or replaced the files below Path.
+	Replaces bool `json:"replaces,omitempty"`
 	// Inode is the number of the file in the volume, if it is known.
 	Inode  uint64 `json:"inode,omitempty"`
 	Detail string `json:"detail,omitempty"`
@@ -69,4 +95,6 @@ type AuditRecord struct {
 	// from the time between Since and Time.
 	FirstMissing uint64    `json:"first_missing,omitempty"`
 	Since        time.Time `json:"since,omitzero"`
+	// Partial means that only some of the records in a gap are missing.
+	Partial bool `json:"partial,omitempty"`
 }

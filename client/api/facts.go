@@ -28,6 +28,8 @@ type Fault struct {
 	Corrupt bool `json:"corrupt,omitempty"`
 	// Rebuilt is the time of the last automatic rebuild, if it is too recent to allow another.
 	Rebuilt time.Time `json:"rebuilt,omitzero"`
+	// Audit is set for FaultAuditLoss.
+	Audit *AuditLoss `json:"audit,omitempty"`
 	// Percent is the extent of a fault that is measured as a percentage.
 	Percent int `json:"percent,omitempty"`
 	// For is how long the fault has lasted, if that is relevant.
@@ -98,6 +100,8 @@ const (
 	// FaultTLSExpiry means that a certificate of the volume or of a connected client has expired or
 	// expires soon. Detail names it and says when.
 	FaultTLSExpiry FaultKind = "tls-expiry"
+	// FaultAuditLoss means that the node's audit log has lost young records.
+	FaultAuditLoss FaultKind = "audit-loss"
 	// FaultMustAnswer means that the leader cannot reach addresses that it is required to reach.
 	// Detail lists them.
 	FaultMustAnswer FaultKind = "must-answer"

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -30,8 +31,9 @@ func newAudit(o *options) *cobra.Command {
 log on with ` + "`holdfast export set VOLUME PATH --audit changes`" + `.
 
 PATH is a path in the volume. It matches everything below it, and also the renames and rollbacks of
-the directories above it. A file can disappear by remove, or by rename. With -o json, each line is
-one record.
+the directories above it. --op remove finds every way in which a file there has disappeared: also
+a rename over it, its removal under a later name, and a rollback. With -o json, each line is one
+record.
 
 Exit code: 0 if the search was complete, even without matches; 3 if records are missing or a node
 could not be searched; 2 if the command line is wrong; 1 otherwise.`,
@@ -70,6 +72,11 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 			if err == nil && !slices.ContainsFunc(args, func(name string) bool { return audits(cfg.Spec.Volume(name), q.Path) }) {
 				o.warn([]string{"the audit log is off there; turn it on with `holdfast export set VOLUME PATH --audit changes`"})
 			}
+			if err == nil {
+				for _, name := range args {
+					o.warn(unrecorded(cfg.Spec.Volume(name), q.Path))
+				}
+			}
 			if err == nil && (len(found.Missing) > 0 || slices.ContainsFunc(found.Records, func(r api.AuditRecord) bool { return r.FirstMissing != 0 })) {
 				err = withCode(ExitAttention, errSilent)
 			}
@@ -89,8 +96,42 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 // audits reports whether a volume has an audit log for any export in or around path.
 func audits(v *config.VolumeSpec, path string) bool {
 	return slices.ContainsFunc(v.Exports, func(e config.Export) bool {
-		return e.Audit != "" && (path == "" || path == e.Path || exportfs.IsBelow(e.Path, path) || exportfs.IsBelow(path, e.Path))
+		return e.Audit != "" && overlaps(e.Path, path)
 	})
+}
+
+// unrecorded returns a warning for each export in or around path that records less than an export
+// above it. An empty result of a search proves nothing there.
+func unrecorded(v *config.VolumeSpec, sought string) (warnings []string) {
+	levels := map[string]string{}
+	for _, e := range v.Exports {
+		levels[e.Path] = e.Audit
+	}
+	rank := func(level string) int { return slices.Index(exportfs.AuditLevels[:], level) }
+
+	for _, e := range v.Exports {
+		if e.Refer != "" || !overlaps(e.Path, sought) {
+			continue
+		}
+		for dir := e.Path; dir != "/"; {
+			dir = path.Dir(dir)
+			if rank(levels[dir]) > rank(e.Audit) {
+				warnings = append(warnings, fmt.Sprintf(
+					"%s is an export of its own, whose audit log records %s; change that with `holdfast export set %s %[1]s --audit %[4]s`",
+					e.Path, cmp.Or(e.Audit, "nothing"), v.Name, levels[dir]))
+				break
+			}
+		}
+	}
+	return warnings
+}
+
+// overlaps reports whether an export is in or around a path. An empty path stands for all.
+func overlaps(export, path string) bool {
+	if path == "" || path == export {
+		return true
+	}
+	return exportfs.IsBelow(export, path) || exportfs.IsBelow(path, export)
 }
 
 // searchAudit returns the newest matches in all the volumes. One that is down must not keep the
@@ -145,6 +186,9 @@ func (o *options) printAudit(found api.Audit, volumes bool) error {
 		}
 		if r.FirstMissing != 0 {
 			r.Detail = fmt.Sprintf("records %d to %d, from between %s and this time, are in no node's log", r.FirstMissing, r.Seq, cmp.Or(timeText(r.Since), "the start"))
+		}
+		if r.Partial {
+			r.Detail = "some of the " + r.Detail
 		}
 		if what != "" && r.Detail != "" {
 			r.Detail = " (" + r.Detail + ")"

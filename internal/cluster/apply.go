@@ -58,6 +58,9 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 
 // Try returns the error with which the cluster would refuse a command at the given time, or nil.
 func (s *State) Try(cmd Command, now time.Time) error {
+	if err := s.CheckSettings(&cmd); err != nil {
+		return err
+	}
 	cmd.Time, cmd.Agreed = now, now
 	_, result, err := s.apply(&cmd)
 	return cmp.Or(err, result.Err())

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
 
@@ -55,4 +56,25 @@ func errTooNew(version uint32) error {
 // parameters in full.
 func (s *State) MayQuoteSecrets(e *Event) bool {
 	return s.Version < clusterversion.RedactedMessages || e.Seq <= s.LastUnredacted
+}
+
+// CheckSettings refuses a command that has a setting which the cluster version does not allow yet.
+// Such a command must not be proposed, because it would stop the nodes of the previous release.
+func (s *State) CheckSettings(cmd *Command) error {
+	var volumes []config.VolumeSpec
+	switch {
+	case cmd.AddVolume != nil:
+		volumes = append(volumes, cmd.AddVolume.Spec)
+	case cmd.SetVolume != nil:
+		volumes = append(volumes, cmd.SetVolume.Spec)
+	case cmd.ApplySpec != nil:
+		volumes = cmd.ApplySpec.Spec.Volumes
+	}
+
+	for i := range volumes {
+		if err := volumes[i].CheckVersion(s.Version); err != nil {
+			return refuse(CodeConflict, "volume %s: %v", volumes[i].Name, err)
+		}
+	}
+	return nil
 }

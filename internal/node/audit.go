@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/node/auditlog"
+	"holdfast/internal/node/volumeserver"
 )
 
 // opAuditPart searches the audit log on one node.
@@ -73,17 +74,24 @@ func (n *Node) auditPartOf(ctx context.Context, node uint64, name string, o api.
 }
 
 func (n *Node) auditPart(ctx context.Context, name string, o api.AuditOptions) (auditlog.Part, error) {
-	v, err := n.cluster.Volume(name)
-	if err != nil {
-		return auditlog.Part{}, err
-	}
-	s := n.server(v.ID)
-	if s == nil {
-		return auditlog.Part{}, api.Errorf(http.StatusConflict, "node %s has no open copy of volume %s", n.id.Name, name)
-	}
 	q, err := auditlog.NewQuery(o)
 	if err != nil {
 		return auditlog.Part{}, err
 	}
-	return s.SearchAudit(ctx, q)
+	return onCopy(n, (*volumeserver.Server).SearchAudit)(ctx, name, q)
+}
+
+// onCopy turns a method of a volume's server into an operation on this node's copy.
+func onCopy[Q, R any](n *Node, method func(*volumeserver.Server, context.Context, Q) (R, error)) func(context.Context, string, Q) (R, error) {
+	return func(ctx context.Context, name string, request Q) (none R, _ error) {
+		v, err := n.cluster.Volume(name)
+		if err != nil {
+			return none, err
+		}
+		s := n.server(v.ID)
+		if s == nil {
+			return none, api.Errorf(http.StatusConflict, "node %s has no open copy of volume %s", n.id.Name, name)
+		}
+		return method(s, ctx, request)
+	}
 }

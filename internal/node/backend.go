@@ -52,6 +52,8 @@ func (n *Node) routes() []apiserver.Route {
 		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
 		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) { return n.replicas.lastCopies(), nil }),
 		apiserver.HandleNamed(opAuditPart, n.auditPart),
+		apiserver.HandleNamed(volumeserver.OpSupplyAudit, onCopy(n, (*volumeserver.Server).SupplyAudit)),
+		apiserver.HandleNamed(volumeserver.OpFetchAudit, onCopy(n, (*volumeserver.Server).FetchAudit)),
 		apiserver.HandleNamed(peerapi.OpLeader, n.leaderOf),
 		apiserver.HandleStream(peerapi.OpBlocks, n.blocks),
 		apiserver.HandleNamed(peerapi.OpDeliver, func(ctx context.Context, channel string, m api.Notification) (api.Delivery, error) {

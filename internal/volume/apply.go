@@ -154,7 +154,9 @@ func (tx *Tx) call(e *Entry) []byte {
 	req.Time, tx.Grace.caller = tx.meta.Now, req.Client.Addr()
 	reply := xdr.NewEncoder(make([]byte, 0, 512))
 	tx.v.execute(tx, &req, reply)
-	tx.attribute(&req)
+	if records := tx.attribute(&req); len(records) > 0 && tx.v.onAudit != nil {
+		tx.v.onAudit(records)
+	}
 	return reply.Bytes()
 }
 

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"holdfast/internal/storage/store"
-	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/locate"
 	"holdfast/internal/volume/schema"
@@ -34,11 +34,16 @@ func (tx *Tx) NoteRefusal(op string, st Errno, h Handle, name []byte) {
 }
 
 // NoteOpen records that a client has opened a file, if the export's audit log has opens.
-func (tx *Tx) NoteOpen(h Handle, writes bool) {
+func (tx *Tx) NoteOpen(h Handle, writes bool) { tx.noteOpen(h, writes, false) }
+
+// NoteAccess is like NoteOpen for a read or a write, which a client can do without any open.
+func (tx *Tx) NoteAccess(h Handle, writes bool) { tx.noteOpen(h, writes, true) }
+
+func (tx *Tx) noteOpen(h Handle, writes, implied bool) {
 	if !tx.meta.Audits(h.Export, exportfs.AuditOpens) {
 		return
 	}
-	r := AuditRecord{Op: schema.AuditOpen, Ino: h.Ino, Detail: "for reading"}
+	r := AuditRecord{Op: schema.AuditOpen, Ino: h.Ino, Detail: "for reading", Implied: implied, Writes: writes}
 	if writes {
 		r.Detail = "for writing"
 	}
@@ -70,6 +75,8 @@ func (tx *Tx) noteCommand(c *dataset.Command, refusal *schema.Refusal) {
 	r := AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, User: c.By, At: schema.Place{Name: path}, Detail: text}
 	if refusal != nil {
 		r.Status, r.Detail = ErrPerm, text+": "+refusal.Message
+	} else if c.Rollback != nil || c.Destroy != nil {
+		r.Replaced = RootIno
 	}
 	tx.meta.Audit = append(tx.meta.Audit, r)
 }
@@ -128,33 +135,29 @@ func (v *Volume) AuditPosition() (seq, event uint64) {
 	return st.Audited, st.AuditedEvent
 }
 
-// AuditTrail returns up to limit of the records that this replica has applied and not yet dropped,
-// starting after the given number. It searches for their paths as Finder.Find does.
-func (v *Volume) AuditTrail(f *locate.Finder, after uint64, limit int, search func() bool) (records []locate.Audited, err error) {
-	meta, err := v.base.Store.SnapshotMeta()
-	if err != nil {
-		return nil, fmt.Errorf("volume %s: read audit records: %w", v.base.Name, err)
+// AuditTrail visits a batch of the records that this replica has applied and not yet dropped; see
+// locate.Finder.Trail.
+func (v *Volume) AuditTrail(f *locate.Finder, after uint64, search func() bool, visit func(*locate.Audited)) error {
+	if err := f.Trail(&v.base, after, search, visit); err != nil {
+		return fmt.Errorf("volume %s: read audit records: %w", v.base.Name, err)
 	}
-	defer meta.Close()
-	var d xdr.Decoder
-	err = meta.Scan(schema.AuditKey(after+1), schema.AuditKey(^uint64(0)), func(key, value []byte) bool {
-		var r locate.Audited
-		d.Reset(value)
-		r.Decode(&d)
-		schema.ReadNumbers(key[len(key)-8:], &r.Seq)
-		records = append(records, r)
-		return d.Err() == nil && len(records) < limit
+	return nil
+}
+
+// InodeAt returns the file that has a path in the volume, or 0. It follows no symbolic links.
+func (v *Volume) InodeAt(path string) (ino Ino) {
+	v.Peek(func(tx *Tx) {
+		ino = RootIno
+		for name := range strings.SplitSeq(strings.TrimPrefix(path, "/"), "/") {
+			_, entry, found, _ := tx.meta.Dirents.Find(ino, name)
+			if !found {
+				ino = 0
+				return
+			}
+			ino = entry.Ino
+		}
 	})
-	if err == nil && d.Err() != nil {
-		err = fmt.Errorf("%w: %w", content.ErrCorrupt, d.Err())
-	}
-	if err == nil {
-		err = f.Name(&v.base, meta, records, search)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("volume %s: read audit records: %w", v.base.Name, err)
-	}
-	return records, nil
+	return ino
 }
 
 // DropAuditTrail deletes this replica's records up to the given number.

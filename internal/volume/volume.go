@@ -43,6 +43,9 @@ type Config struct {
 	// OnIO, if not nil, is called with the number of bytes that each Files.Read and Files.Write has
 	// transferred. It must not block or use the volume.
 	OnIO func(read, written int)
+	// OnAudit, if not nil, is called with the audit records of each applied call. It must not block,
+	// use the volume or retain the slice.
+	OnAudit func([]AuditRecord)
 }
 
 // Volume is one replica's copy of the state machine.
@@ -58,6 +61,7 @@ type Volume struct {
 	catalog  dataset.Catalog
 	programs []registeredProgram
 	guard    Guard // the program that is a Guard, or nil
+	onAudit  func([]AuditRecord)
 
 	checkpointed atomic.Uint64 // see Footprint
 
@@ -111,6 +115,7 @@ func open(cfg Config, restoring bool) (*Volume, error) {
 		ID: cfg.ID, Name: cfg.Name, Store: cfg.Store, Hash: schema.HashName, StepRecords: txn.StepRecords, WalkLevels: transfer.WalkLevels,
 		OnDamage: cfg.OnDamage, OnIO: cfg.OnIO, Places: cfg.Places,
 	}}
+	v.onAudit = cfg.OnAudit
 	v.Blocks, v.catalog = filedata.NewBlocks(&v.base), dataset.NewCatalog(&v.base)
 	if v.base.Packs = cfg.Packs; v.base.Packs == nil {
 		v.base.Packs = content.NoPacks{}

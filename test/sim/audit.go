@@ -23,7 +23,9 @@ func (o *oracle) audited(l *serverProcess, index uint64) {
 	if l.audit.index, l.audit.seq = index, seq; !follows || seq == before || seq%(1<<40) == 0 {
 		return
 	}
-	records, err := l.volume.AuditTrail(new(locate.Finder), seq-1, 1, func() bool { return true })
+	var records []locate.Audited
+	keep := func(r *locate.Audited) { records = append(records, *r) }
+	err := l.volume.AuditTrail(new(locate.Finder), seq-1, func() bool { return true }, keep)
 	if err != nil {
 		return // a fault of the disk
 	}

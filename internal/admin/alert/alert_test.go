@@ -316,6 +316,10 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 2 << 30, ReserveBytes: 1 << 30}
 		}, "only 512 MiB"},
+	{"audit-loss", func(s *api.Status) {
+		lost := &api.AuditLoss{Records: 9, User: "1000", Client: "10.0.0.7"}
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAuditLoss, Node: "a", Audit: lost}}
+	}, nil, "user 1000 on 10.0.0.7 filled it"},
 	{"tls-expiry", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultTLSExpiry, Node: "a", Detail: "its TLS certificate expires on 2027-01-20"}}
 	}, nil, "expires on 2027-01-20"},

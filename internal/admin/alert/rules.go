@@ -376,6 +376,12 @@ var rules = []Rule{
 		Action:  "check `/etc/resolv.conf` on that node and the name server, or allow clients by address",
 	},
 	{
+		Code: "audit-loss", Severity: api.SeverityAttention, find: auditLoss,
+		Message: "volume V: its audit log has lost recent records",
+		Meaning: "the log or its disk was full, so records younger than `audit_days` were deleted or omitted. They were those of the users who had the most, and the alert names them. A user may be trying to erase evidence",
+		Action:  "see what that user is doing (`holdfast audit VOLUME --user UID`). If it is ordinary work, raise `audit_size` or lower `audit_days`. The alert ends then, or a day after the last loss",
+	},
+	{
 		Code: "tls-expiry", Severity: api.SeverityAttention, Fault: api.FaultTLSExpiry, OfLeader: true,
 		Text:    "$detail",
 		Remedy:  "Renew it with `holdfast volume keys set $name` or, for a client, `holdfast cert create NAME --nfs`",

@@ -134,6 +134,7 @@ func (w Volumes) Update(ctx context.Context, name string, q api.VolumeRequest) (
 	if q.Base != 0 && q.Base < state.Revision {
 		return api.Change{}, api.Errorf(http.StatusPreconditionFailed, "the configuration has changed since revision %d; read it again", q.Base)
 	}
+	q.Spec.KeepNewSettings(&v.Spec)
 	next := &config.Spec{Volumes: []config.VolumeSpec{q.Spec}}
 	c, err := w.plan(ctx, &config.Spec{Volumes: []config.VolumeSpec{v.Spec}}, next, q.Force)
 	c.Revision = state.Revision
@@ -177,6 +178,11 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 	// The checks below must see the configuration that the command will replace.
 	if q.Base != state.Revision {
 		return api.Change{}, api.Errorf(http.StatusPreconditionFailed, "the configuration is at revision %d, but the change was planned for %d: plan it again", state.Revision, q.Base)
+	}
+	for i := range q.Spec.Volumes {
+		if old := state.Volume(q.Spec.Volumes[i].Name); old != nil {
+			q.Spec.Volumes[i].KeepNewSettings(&old.Spec)
+		}
 	}
 	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Base: q.Base, Spec: *q.Spec.WithClaimsOf(state.Spec()), Delete: q.Delete}}
 	if err := cmp.Or(cmd.Check(), q.Spec.CheckCluster(state.Name), w.checkChannels(state, &q.Spec)); err != nil {

@@ -29,6 +29,7 @@
 //	          removal (it becomes zero), loss (a former value is gone) or =VALUE.
 //	flow      "true" if a struct, or each struct in a list, is one value on one line.
 //	diff      "-" if a change has no effect.
+//	since     The cluster version that a volume's setting needs, if it is newer than release 1.0.
 //
 // Rules that involve several settings are code, starting at checkSpec. So are the warnings that
 // do, which are methods named warning.

@@ -31,6 +31,7 @@ type field struct {
 	check         func(text string) error
 	warn          func(old, next reflect.Value) bool
 	warning       string
+	since         uint32
 	// inner describes the struct that the field is, or is a list of. It is nil for other fields.
 	inner *schema
 }
@@ -82,6 +83,9 @@ func newField(declared reflect.StructField) (f *field, err error) {
 		return v
 	}
 	f.def, f.min, f.max = value("default", f.Type), value("min", f.Type), value("max", limit)
+	if since := value("since", reflect.TypeFor[int]()); since.IsValid() {
+		f.since = uint32(since.Int())
+	}
 	if tag("enum") != "" {
 		f.values = strings.Split(tag("enum"), ",")
 	}

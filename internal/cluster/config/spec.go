@@ -126,6 +126,9 @@ type VolumeSpec struct {
 	// AuditSize is the space that the audit log takes on each copy's disk before its oldest records
 	// are deleted.
 	AuditSize Size `json:"audit_size,omitempty" default:"1GiB" min:"4MiB" flag:"audit-size" warn:"lower: the oldest records of the audit log will be deleted"`
+	// AuditDays is the number of days for which the audit log should keep its records, at first 7.
+	// Losing a younger record raises an alert.
+	AuditDays int `json:"audit_days,omitempty" min:"1" max:"36500" zero:"that it stays as it is" since:"18" flag:"audit-days days"`
 	// AuditTo is where each node with a copy also sends the records of the audit log.
 	AuditTo string `json:"audit_to,omitempty" enum:"journal,syslog" zero:"that they are only in its files" flag:"audit-to where" warn:"removal: the audit log will no longer be sent there"`
 	// Exports are the directories that clients can mount.

@@ -210,6 +210,7 @@ func (c *call) applyAttr(o *object, n *volume.Inode, attr namespace.SetAttr) (*v
 		if errno := c.tx.Tree.MayOpen(&o.cred, n, false, true); errno != volume.OK {
 			return nil, errno
 		}
+		c.tx.NoteAccess(volume.Handle{Export: o.h.Export, Ino: n.Ino}, true)
 	}
 	return c.tx.Tree.SetAttr(&o.cred, n, attr, attr.Size != nil)
 }

@@ -67,6 +67,8 @@ func (c *call) read() bool {
 func (c *call) noteOpen(o *object, off uint64, writes bool) {
 	if off == 0 {
 		c.tx.NoteOpen(o.h, writes)
+	} else {
+		c.tx.NoteAccess(o.h, writes)
 	}
 }
 

@@ -357,5 +357,12 @@ func (c *compound) checkIO(n *volume.Inode, sid locks.StateID, access uint32) st
 	if st != statusOK {
 		return st
 	}
-	return c.tx.Tree.MayOpen(c.cred(c.cur.rule), n, access&locks.AccessRead != 0, access&locks.AccessWrite != 0)
+
+	writes := access&locks.AccessWrite != 0
+	st = c.tx.Tree.MayOpen(c.cred(c.cur.rule), n, access&locks.AccessRead != 0, writes)
+	if st == statusOK {
+		// The stateid may be a special one, that of another user, or older than the audit log.
+		c.tx.NoteAccess(c.cur.h, writes)
+	}
+	return st
 }

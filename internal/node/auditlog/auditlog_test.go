@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -47,13 +48,18 @@ func (r *replica) restart(dir string) {
 func (r *replica) Name() string                       { return "v" }
 func (r *replica) AuditPosition() (seq, event uint64) { return r.applied, 0 }
 
-func (r *replica) AuditTrail(_ *locate.Finder, after uint64, _ int, _ func() bool) ([]locate.Audited, error) {
-	return slices.DeleteFunc(slices.Clone(r.trail), func(a locate.Audited) bool { return a.Seq <= after }), nil
+func (r *replica) AuditTrail(_ *locate.Finder, after uint64, _ func() bool, visit func(*locate.Audited)) error {
+	for _, a := range slices.Backward(r.trail) {
+		if a.Seq > after {
+			visit(&a)
+		}
+	}
+	return nil
 }
 
-func (r *replica) DropAuditTrail(last uint64) (err error) {
-	r.trail, err = r.AuditTrail(nil, last, 0, nil)
-	return err
+func (r *replica) DropAuditTrail(last uint64) error {
+	r.trail = slices.DeleteFunc(r.trail, func(a locate.Audited) bool { return a.Seq <= last })
+	return nil
 }
 
 func (r *replica) add(path string) {
@@ -187,8 +193,8 @@ func TestRotation(t *testing.T) {
 	if got, want := r.bytes(), int64(r.spec.AuditSize); got > want+200 || got < want*3/4 {
 		t.Errorf("the log has %d bytes, want about %d", got, want)
 	}
-	files, _ := list(r.w.Dir)
-	wantFound(t, fmt.Sprintf("[1-%d] 3009", files[0].first-1), api.AuditOptions{Path: "/f3009"}, r)
+	oldest := r.found(api.AuditOptions{})[0]
+	wantFound(t, fmt.Sprintf("[1-%d] 3009", oldest-1), api.AuditOptions{Path: "/f3009"}, r)
 	wantFound(t, "3009", api.AuditOptions{Path: "/f3009", Since: time.Unix(2900, 0)}, r)
 }
 
@@ -249,6 +255,7 @@ type service struct {
 	platform.Platform
 	net.Conn
 	down     bool
+	limit int // of a message, unless it is 0
 	messages []string
 }
 
@@ -260,11 +267,14 @@ func (s *service) Write(b []byte) (int, error) {
 	if s.down {
 		return 0, errors.New("refused")
 	}
+	if s.limit > 0 && len(b) > s.limit {
+return 0, syscall.EMSGSIZE
+}
 	s.messages = append(s.messages, string(b))
 	return len(b), nil
 }
 
-func TestForwardingMarksItsGaps(t *testing.T) {
+func TestForwardingCatchesUp(t *testing.T) {
 	r, s := newReplica(t), new(service)
 	r.spec.AuditTo, r.ctx = "syslog", platform.With(t.Context(), s)
 	r.apply(1)
@@ -274,6 +284,10 @@ func TestForwardingMarksItsGaps(t *testing.T) {
 	if _, err := r.w.Write(r.ctx); err == nil {
 		t.Error("the failure is not reported")
 	}
+	r.edit(func(text []byte) []byte {
+		return bytes.Join(slices.Delete(bytes.SplitAfter(text, []byte("\n")), 2, 3), nil)
+	})
+	r.restart(r.w.Dir)
 	s.down = false
 	r.apply(5)
 	var got []string
@@ -284,8 +298,7 @@ func TestForwardingMarksItsGaps(t *testing.T) {
 		}
 		got = append(got, fmt.Sprint(line.Op, line.FirstMissing, line.Seq))
 	}
-	if want := []string{"remove0 1", "gap2 4", "remove0 5"}; !slices.Equal(got, want) {
+	if want := []string{"remove0 1", "remove0 2", "gap3 3", "remove0 4", "remove0 5"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	wantFound(t, "1 2 3 4 5", api.AuditOptions{}, r)
 }

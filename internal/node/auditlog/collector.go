@@ -1,42 +1,131 @@
 package auditlog
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 )
 
+// These limit the bytes of the records that wait for the Raft log. A client is slowed down long
+// before any open is omitted, so that happens only while nothing can be logged.
 const (
-	// maxCollected limits the records that wait for the Raft log, and entryRecords those in one
-	// entry.
-	maxCollected, entryRecords = 1 << 16, 512
-	// maxRefusals limits the refusals of one client between two flushes. Any host can cause them,
-	// and must not be able to push the changes out of the log quickly.
-	maxRefusals = 100
+	entryBytes     = 128 << 10 // in one entry
+	slowingBytes   = 256 << 10 // of one client, before it is slowed down
+	callerBytes    = 4 << 20   // of one user on one client
+	clientBytes    = 8 << 20
+	collectedBytes = 24 << 20
+	// recordBytes is what a record takes apart from its texts.
+	recordBytes = 224
+)
+
+// Any host can cause refusals, so they are limited in each second instead of being slowed down.
+const (
+	callerRefusals = 100
+	clientRefusals = 1000
+	allRefusals    = 10_000
+)
+
+const (
+	// openLasts is how long the record of an open also stands for the user's reads and writes.
+	openLasts = 10 * time.Minute
+	// maxOpens limits the opens that are remembered. Forgetting one costs another record.
+	maxOpens = 1 << 14
+	// actionCharacters limits the text of an administrator's action in one record.
+	actionCharacters = 1200
 )
 
 // Collector logs the records that only the leader has, during one leadership.
 type Collector struct {
-	Volume *volume.Volume
+	Volume interface {
+		Name() string
+		Exports() []volume.Export
+		AuditPosition() (seq, event uint64)
+	}
 	// Exec logs an EntryAudit, and waits until it is applied.
 	Exec func(ctx context.Context, payload []byte) error
 	// Events returns the cluster's latest events.
 	Events func() []event.Event
 	Now    func() time.Time
+	// OnLoss is called when opens had to be omitted. It must not block.
+	OnLoss func(api.AuditLoss)
 
 	flushing wait.Mutex
-	mu       sync.Mutex // guards the following fields
-	records  []volume.AuditRecord
-	refusals map[netip.Addr]int
-	omitted  int
+	// flowing means that many records wait, and that the last entry was logged.
+	flowing atomic.Bool
+
+	mu      sync.Mutex // guards the following fields
+	records []volume.AuditRecord
+	waiting tally // the bytes of records
+	stuck   bool  // the last entry could not be logged
+	// refusals counts those in the second refusalsAt.
+	refusals   tally
+	refusalsAt int64
+	// opens has the time of the last record for each open.
+	opens map[open]int64
+	// The following fields describe what was omitted since the last gap.
+	omittedRefusals int
+	omittedOpens    api.AuditLoss
+}
+
+// caller is a user on a client.
+type caller struct {
+	client netip.Addr
+	user   string
+}
+
+func callerOf(r *volume.AuditRecord) caller {
+	return caller{r.Client, cmp.Or(r.Principal, r.User)}
+}
+
+// open is a caller's use of a file.
+type open struct {
+	caller
+	file   volume.Ino
+	writes bool
+}
+
+// tally is a sum, with the parts of each caller and client.
+type tally struct {
+	callers map[caller]int
+	clients map[netip.Addr]int
+	total   int
+}
+
+func (t *tally) add(c caller, amount int) {
+	if t.callers == nil {
+		t.callers = map[caller]int{}
+		t.clients = map[netip.Addr]int{}
+	}
+	t.callers[c] += amount
+	t.clients[c.client] += amount
+	t.total += amount
+
+	if t.callers[c] == 0 {
+		delete(t.callers, c)
+	}
+	if t.clients[c.client] == 0 {
+		delete(t.clients, c.client)
+	}
+}
+
+// below reports whether the sums that a caller adds to are all below their limits.
+func (t *tally) below(c caller, ofCaller, ofClient, total int) bool {
+	return t.callers[c] < ofCaller && t.clients[c.client] < ofClient && t.total < total
+}
+
+func sizeOf(r *volume.AuditRecord) int {
+	return recordBytes + len(r.Export) + len(r.Principal) + len(r.At.Name) + len(r.Detail)
 }
 
 // Begin marks the change of leader.
@@ -50,50 +139,172 @@ func (c *Collector) gap(format string, args ...any) volume.AuditRecord {
 	return volume.AuditRecord{Time: c.Now().UnixNano(), Op: schema.AuditGap, Detail: fmt.Sprintf(format, args...)}
 }
 
-// Add collects records. It does not block.
+// Add collects the records of a request that was not logged. It does not block.
 func (c *Collector) Add(records []volume.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.refusals == nil {
-		c.refusals = map[netip.Addr]int{}
+	for i := range records {
+		c.admit(&records[i])
 	}
-	for _, r := range records {
-		refusal := r.Status != volume.OK
-		if len(c.records) >= maxCollected || refusal && c.refusals[r.Client] >= maxRefusals {
-			c.omitted++
-			continue
-		}
-		if c.records = append(c.records, r); refusal {
-			c.refusals[r.Client]++
+}
+
+// Applied is like Add for a request that was logged. Apply has stored its records, except for the
+// implied opens.
+func (c *Collector) Applied(records []volume.AuditRecord) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i := range records {
+		if r := &records[i]; r.Implied {
+			c.admit(r)
+		} else {
+			c.rememberOpen(r)
 		}
 	}
+}
+
+func (c *Collector) admit(r *volume.AuditRecord) {
+	who := callerOf(r)
+	if r.Implied {
+		at, known := c.opens[open{who, r.Ino, r.Writes}]
+		if known && time.Duration(r.Time-at).Abs() < openLasts {
+			return
+		}
+	}
+
+	if r.Status != volume.OK {
+		if !c.admitRefusal(who) {
+			c.omittedRefusals++
+			return
+		}
+	} else if !c.waiting.below(who, callerBytes, clientBytes, collectedBytes) {
+		c.omittedOpens = api.AuditLoss{
+			Records:  c.omittedOpens.Records + 1,
+			User:     who.user,
+			Client:   who.client.String(),
+			Export:   r.Export,
+			DiskFull: c.stuck,
+		}
+		return
+	}
+
+	c.rememberOpen(r)
+	c.enqueue(*r)
+}
+
+func (c *Collector) admitRefusal(who caller) bool {
+	if second := c.Now().Unix(); second != c.refusalsAt {
+		c.refusals = tally{}
+		c.refusalsAt = second
+	}
+
+	// Half of the room is left to the opens.
+	hasRoom := c.waiting.below(who, callerBytes/2, clientBytes/2, collectedBytes/2)
+	if !hasRoom || !c.refusals.below(who, callerRefusals, clientRefusals, allRefusals) {
+		return false
+	}
+	c.refusals.add(who, 1)
+	return true
+}
+
+func (c *Collector) rememberOpen(r *volume.AuditRecord) {
+	if r.Op != schema.AuditOpen || r.Status != volume.OK {
+		return
+	}
+	if c.opens == nil || len(c.opens) >= maxOpens {
+		c.opens = map[open]int64{}
+	}
+
+	c.opens[open{callerOf(r), r.Ino, false}] = r.Time // a file that is open for writing can be read
+	c.opens[open{callerOf(r), r.Ino, r.Writes}] = r.Time
+}
+
+func (c *Collector) enqueue(r volume.AuditRecord) {
+	c.records = append(c.records, r)
+	c.waiting.add(callerOf(&r), sizeOf(&r))
+	c.flowing.Store(!c.stuck && c.waiting.total >= entryBytes)
+}
+
+// Due reports whether enough records wait to call Flush at once. It does not block.
+func (c *Collector) Due() bool { return c.flowing.Load() }
+
+// Outruns reports whether a client should wait until more of its records have been logged. No
+// client waits while nothing can be logged, because reading must work on a full disk.
+func (c *Collector) Outruns(client netip.Addr) bool {
+	if !c.flowing.Load() {
+		return false
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	share := min(slowingBytes, collectedBytes/2/max(len(c.waiting.clients), 1))
+	return c.waiting.clients[client] >= share
 }
 
 // Flush logs what has been collected, and the events since the last call on any leader.
 func (c *Collector) Flush(ctx context.Context) error {
 	c.flushing.Lock()
 	defer c.flushing.Unlock()
+
 	_, logged := c.Volume.AuditPosition()
-	c.mu.Lock()
-	if c.omitted > 0 && len(c.records) <= maxCollected {
-		c.records, c.omitted = append(c.records, c.gap("%d opens and refusals were not recorded, because there were too many", c.omitted)), 0
-	}
-	records := slices.Clip(c.records)
-	c.mu.Unlock()
-	for batch := range slices.Chunk(records, entryRecords) {
-		if err := c.Exec(ctx, volume.AuditPayload(logged, batch)); err != nil {
+	for records := c.pending(); len(records) > 0; {
+		count := 0
+		for size := 0; count < len(records) && size < entryBytes; count++ {
+			size += sizeOf(&records[count])
+		}
+
+		if err := c.Exec(ctx, volume.AuditPayload(logged, records[:count])); err != nil {
+			c.dequeue(0)
 			return err
 		}
-		c.mu.Lock()
-		if c.records, c.refusals = c.records[len(batch):], nil; len(c.records) == 0 {
-			c.records = nil // frees the array
-		}
-		c.mu.Unlock()
+		c.dequeue(count)
+		records = records[count:]
 	}
+
 	if actions, last := c.actions(logged); last != logged {
 		return c.Exec(ctx, volume.AuditPayload(last, actions))
 	}
 	return nil
+}
+
+// pending returns the records that wait, with gaps for those that were omitted.
+func (c *Collector) pending() []volume.AuditRecord {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	lost := c.omittedOpens
+	if lost.Records > 0 {
+		c.OnLoss(lost)
+	}
+	if c.stuck {
+		return slices.Clip(c.records) // one gap will do for the whole time
+	}
+
+	if lost.Records > 0 {
+		c.enqueue(c.gap("%d opens were not recorded, the last one by user %s on %s", lost.Records, lost.User, lost.Client))
+		c.omittedOpens = api.AuditLoss{}
+	}
+	if c.omittedRefusals > 0 {
+		c.enqueue(c.gap("%d refusals were not recorded, because there were too many", c.omittedRefusals))
+		c.omittedRefusals = 0
+	}
+	return slices.Clip(c.records)
+}
+
+// dequeue forgets the records that an entry has logged. count is 0 if it has failed.
+func (c *Collector) dequeue(count int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	for i := range count {
+		c.waiting.add(callerOf(&c.records[i]), -sizeOf(&c.records[i]))
+	}
+	c.records = c.records[count:]
+	if len(c.records) == 0 {
+		c.records = nil // frees the array
+	}
+
+	c.stuck = count == 0
+	c.flowing.Store(!c.stuck && c.waiting.total >= entryBytes)
 }
 
 // actions returns the administrators' actions among the events after the one with the number
@@ -116,11 +327,15 @@ func (c *Collector) actions(logged uint64) (records []volume.AuditRecord, last u
 	for _, e := range events {
 		// Apply records the commands that event.Data describes.
 		if e.Seq > logged && e.By != "" && (e.Volume == name || e.Volume == "") && e.Kind != event.Data && e.Kind != event.Alert {
-			r := volume.AuditRecord{Time: e.Time.UnixNano(), Op: schema.AuditAdmin, User: e.By, Detail: e.Sentence()}
+			r := volume.AuditRecord{Time: e.Time.UnixNano(), Op: schema.AuditAdmin, User: e.By}
 			if e.Kind == event.Refused {
 				r.Status = volume.ErrPerm
 			}
-			records = append(records, r)
+			// A long change takes several records, so that none of it is cut.
+			for part := range slices.Chunk([]rune(e.Sentence()), actionCharacters) {
+				r.Detail = string(part)
+				records = append(records, r)
+			}
 		}
 	}
 	if !audited {

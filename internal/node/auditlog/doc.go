@@ -9,6 +9,17 @@
 // leader (Collector), and logged once a second together with the cluster's events. A new leader
 // marks that the latest of those may have been lost.
 //
+// A client can use a file without opening it. Every read and write therefore implies an open, which
+// the Collector drops if it has recently seen one of that user and file.
+//
 // A node that lacks records, because it was rebuilt or could not write them, has a line for the gap
-// in their place. A search merges the nodes' logs by number, and reports what none of them has.
+// in their place, until it has fetched them from the other copies (Writer.Fetch). A search merges
+// the nodes' logs by number, and reports what none of them has.
+//
+// The suspect chooses how many records there are, and what is in them. Hence:
+//
+//   - A line has a fixed limit (encode), and so has every batch, queue and result.
+//   - A client that causes records faster than they are logged or written has to wait (Outruns).
+//   - A full log deletes the records of those who have filled it (prune.go, shares.go), and reports
+//     it if they were young. Refusing requests instead would let one user stop the volume.
 package auditlog

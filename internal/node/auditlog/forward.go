@@ -2,13 +2,14 @@ package auditlog
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
+	"syscall"
 	"time"
 
-	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 )
 
@@ -19,54 +20,113 @@ var destinations = map[string]struct{ socket, format string }{
 	"syslog":  {"/dev/log", "<110>holdfast-audit: %s"},
 }
 
-// sendTimeout limits the wait for a logging service that does not take a message.
-const sendTimeout = 2 * time.Second
+const (
+	// sendTimeout limits the wait for a logging service that does not take a message.
+	sendTimeout = 2 * time.Second
+	// catchUpTime limits how long old records may keep new ones from being written to the files.
+	catchUpTime = time.Second
+)
 
-// forwarder sends lines to the machine's logging service. Those that it cannot send are replaced
-// by a gap once it can.
+// forwarder sends lines to the machine's logging service, in order. If the service fails, the
+// forwarder later continues from the files, so an overloaded service loses nothing.
 type forwarder struct {
-	to   string
-	conn net.Conn
-	err  error
-	// first and last are the first and the last record that could not be sent, if err is set.
-	first, last api.AuditRecord
-	// seen is the number of the last line. A Writer that cannot write its files repeats lines.
-	seen uint64
+	to, volume string
+	conn       net.Conn
+	err        error // why records are waiting
+	// unsent is the first record that is waiting, or 0.
+	unsent uint64
+	// next is the line of that record, if it is known. Trying it spares reading the files for as
+	// long as the service is down.
+	next []byte
+	// sent is the number of the last line. A Writer that cannot write its files repeats lines.
+	sent uint64
 }
 
-func (f *forwarder) send(ctx context.Context, to, volume string, lines []byte) {
+func (f *forwarder) configure(to, volume string) {
 	if to != f.to {
 		f.close()
-		*f = forwarder{to: to}
 	}
 	if to == "" {
+		*f = forwarder{}
+	}
+	f.to = to
+	f.volume = volume
+}
+
+// send sends new lines, unless older ones are waiting.
+func (f *forwarder) send(ctx context.Context, lines [][]byte) {
+	for _, line := range lines {
+		if f.to == "" || f.unsent != 0 {
+			return
+		}
+		if keySeq.number(line) > f.sent {
+			f.sendLine(ctx, line)
+		}
+	}
+}
+
+// sendLine reports whether it has sent a line. If not, that line is the first that is waiting.
+func (f *forwarder) sendLine(ctx context.Context, line []byte) bool {
+	seq := keySeq.number(line)
+	err := f.write(ctx, line)
+	if errors.Is(err, syscall.EMSGSIZE) {
+		// The service will never take this line, which must not hold up the others.
+		err = f.write(ctx, f.gap(seq, seq, timeOf(line)))
+	}
+	if err != nil {
+		f.unsent = cmp.Or(firstMissing(line), seq)
+		f.next = bytes.Clone(line)
+		f.err = fmt.Errorf("send the audit log to the %s: %w", f.to, err)
+		return false
+	}
+
+	f.sent = seq
+	f.next = nil
+	if f.unsent != 0 {
+		f.unsent = seq + 1
+	}
+	return true
+}
+
+// catchUp sends some of the waiting records from the files in dir, and a gap for those that are no
+// longer there.
+func (f *forwarder) catchUp(ctx context.Context, dir string) {
+	if f.unsent == 0 {
 		return
 	}
-	var err error
-	if f.err != nil {
-		gap := gapOf(f.first.Seq, f.last.Seq, f.first.Time, f.last.Time)
-		gap.Volume = volume
-		line, _ := json.Marshal(&gap) // strings and numbers can always be encoded
-		if err = f.write(ctx, line); err == nil {
-			f.err = nil
-		}
+	if f.next != nil && !f.sendLine(ctx, f.next) {
+		return
 	}
-	for line := range bytes.Lines(lines) {
-		seq := numberOf(line)
-		if seq <= f.seen {
-			continue
+
+	var began time.Time
+	more := true
+	resend := func(seq uint64, line []byte) bool {
+		if began.IsZero() {
+			began = time.Now() // finding the first line does not count
 		}
-		if f.seen = seq; err == nil {
-			err = f.write(ctx, line[:len(line)-1])
+		if first := cmp.Or(firstMissing(line), seq); first > f.unsent {
+			more = f.sendLine(ctx, f.gap(f.unsent, first-1, timeOf(line)))
 		}
-		if err == nil {
-			continue
-		}
-		f.last = api.AuditRecord{}
-		if _ = json.Unmarshal(line, &f.last); f.err == nil { // the Writer has just encoded it
-			f.first, f.err = f.last, fmt.Errorf("send the audit log to the %s: %w", to, err)
-		}
+		more = more && f.sendLine(ctx, line) && time.Since(began) < catchUpTime
+		return more
 	}
+
+	files, err := list(dir)
+	if err == nil {
+		err = scanAfter(ctx, files, f.unsent-1, resend)
+	}
+	if err != nil {
+		f.err = fmt.Errorf("read the audit log for the %s: %w", f.to, err)
+	} else if more {
+		f.unsent = 0
+		f.err = nil
+	}
+}
+
+func (f *forwarder) gap(first, last uint64, until time.Time) []byte {
+	gap := gapOf(first, last, time.Time{}, until)
+	gap.Volume = f.volume
+	return encode(gap)
 }
 
 // write sends one line. It connects again once, because the service may have been restarted.
@@ -79,10 +139,11 @@ func (f *forwarder) write(ctx context.Context, line []byte) (err error) {
 			}
 		}
 		_ = f.conn.SetWriteDeadline(time.Now().Add(sendTimeout)) // the write fails too
-		if _, err = f.conn.Write(fmt.Appendf(nil, d.format, line)); err == nil {
+		if _, err = f.conn.Write(fmt.Appendf(nil, d.format, line[:len(line)-1])); err == nil {
 			return nil
 		}
-		if f.close(); !again {
+		f.close()
+		if !again {
 			return err
 		}
 	}

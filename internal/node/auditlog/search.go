@@ -1,99 +1,27 @@
 package auditlog
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"math"
-	"net/http"
-	"net/netip"
-	"os"
-	"path"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/wire/exportfs"
 )
 
-// maxLineBytes exceeds the size of a line with two of the longest paths, fully escaped.
-const maxLineBytes = 4 << 20
-
-// Query is a valid api.AuditOptions.
-type Query struct {
-	api.AuditOptions
-	ops     []string
-	network config.Network
-	// needles has texts of which each matching line contains one. If it is empty, any may match.
-	needles [][]byte
-}
-
-// NewQuery validates the options of a search.
-func NewQuery(o api.AuditOptions) (*Query, error) {
-	q := &Query{AuditOptions: o, ops: strings.FieldsFunc(o.Op, func(r rune) bool { return r == ',' })}
-	if q.Limit = cmp.Or(o.Limit, api.DefaultAuditRecords); q.Limit > api.MaxAuditRecords {
-		return nil, api.Errorf(http.StatusBadRequest, "the limit must be at most %d; search a shorter time", api.MaxAuditRecords)
-	}
-	if i := slices.IndexFunc(q.ops, func(op string) bool { return !slices.Contains(api.AuditOps, op) }); i >= 0 {
-		return nil, api.Errorf(http.StatusBadRequest, "unknown operation %.40q; use %s", q.ops[i], strings.Join(api.AuditOps, ", "))
-	}
-	if o.Client != "" {
-		if err := q.network.UnmarshalText([]byte(o.Client)); err != nil {
-			return nil, api.Errorf(http.StatusBadRequest, "%v", err)
-		}
-	}
-	if o.Path == "" {
-		return q, nil
-	}
-	if q.Path = path.Clean(o.Path); !path.IsAbs(q.Path) {
-		return nil, api.Errorf(http.StatusBadRequest, "%.200q is not an absolute path; give the path in the volume, which starts with that of the export", o.Path)
-	}
-	// Decoding every line would take ten times as long. A line with a backslash may have the path
-	// in another spelling.
-	for _, text := range []string{q.Path, `\`, `"op":"gap"`, `"op":"admin"`, `"detail":"directory`} {
-		q.needles = append(q.needles, []byte(text))
-	}
-	return q, nil
-}
-
-// concerns reports whether a record with the path p is about q.Path. If moves is set, the record
-// also affects what is below p.
-func (q *Query) concerns(p string, moves bool) bool {
-	if unquoted, err := strconv.Unquote(p); err == nil {
-		p = unquoted
-	}
-	return p != "" && (p == q.Path || exportfs.IsBelow(p, q.Path) || moves && exportfs.IsBelow(q.Path, p))
-}
-
-func (q *Query) during(since, until time.Time) bool {
-	return !until.Before(q.Since) && (q.Until.IsZero() || !since.After(q.Until))
-}
-
-func (q *Query) matches(r *api.AuditRecord) bool {
-	if !q.during(r.Time, r.Time) {
-		return false
-	}
-	if r.Op == schema.AuditGap { // the leaders' gaps hide no changes
-		return len(q.ops) == 0 || slices.ContainsFunc(q.ops, func(op string) bool { return !slices.Contains(changes, op) })
-	}
-	moves := r.Op == schema.AuditRename || r.Op == schema.AuditAdmin
-	client, _ := netip.ParseAddr(r.Client) // an administrator has none
-	return (q.Path == "" || q.concerns(r.Path, moves) || q.concerns(r.To, moves)) &&
-		(len(q.ops) == 0 || slices.Contains(q.ops, r.Op) || r.Result != "ok" && slices.Contains(q.ops, "refused")) &&
-		(q.User == "" || q.User == r.User || q.User == r.Principal || strings.HasSuffix(r.User, " "+q.User)) &&
-		(q.Client == "" || netip.Prefix(q.network).Contains(client))
-}
-
-var changes = []string{schema.AuditCreate, schema.AuditLink, schema.AuditRemove, schema.AuditRename, schema.AuditSetAttr}
+const (
+	// maxResultBytes limits the texts in the result of a search.
+	maxResultBytes = 12 << 20
+	// maxFileGaps is the number of gaps in one file from which they are reported as one. Thinning
+	// can leave a gap after every record.
+	maxFileGaps = 4
+)
 
 // Part is what one node has found.
 type Part struct {
@@ -108,92 +36,148 @@ type Part struct {
 	Applied uint64 `json:"applied"`
 }
 
-// Search searches the files in dir, from the newest backward.
-func (q *Query) Search(ctx context.Context, dir string) (p Part, err error) {
-	files, err := list(dir)
-	if err != nil {
-		return p, fmt.Errorf("search the audit log: %w", err)
+// matches keeps the newest records that fit into a result.
+type matches struct {
+	limit   int
+	records []api.AuditRecord
+	bytes   int
+	more    bool // older records were left out
+}
+
+func (m *matches) add(records ...api.AuditRecord) {
+	for i := range records {
+		m.records = append(m.records, records[i])
+		m.bytes += textBytes(&records[i])
+
+		for len(m.records) > m.limit || m.bytes > maxResultBytes {
+			m.bytes -= textBytes(&m.records[0])
+			m.records = m.records[1:]
+			m.more = true
+		}
 	}
+}
+
+// Search searches the files in dir, from the newest backward.
+func (q *Query) Search(ctx context.Context, dir string) (Part, error) {
+	files, err := q.filesToSearch(ctx, dir)
+	if err != nil {
+		return Part{}, fmt.Errorf("search the audit log: %w", err)
+	}
+	m, err := newMatcher(ctx, q, files)
+	if err != nil {
+		return Part{}, fmt.Errorf("search the audit log: %w", err)
+	}
+
+	var p Part
 	// next is the first record of the part that has been searched.
 	next := api.AuditRecord{Seq: math.MaxUint64, Time: time.Unix(1<<32, 0).UTC()}
 	for _, f := range slices.Backward(files) {
-		if p.More = len(p.Records) > int(q.Limit); p.More || next.Time.Before(q.Since) {
-			break
+		f.last = next.Seq - 1 // the file may just have been joined with its successor
+		found := fileSearch{matcher: m, matches: matches{limit: int(q.Limit)}, last: f.first - 1}
+		if err := f.scan(ctx, found.visit); err != nil {
+			return Part{}, fmt.Errorf("search the audit log: %w", err)
 		}
-		found, first, last, err := q.searchFile(ctx, f)
-		if err != nil {
-			return p, fmt.Errorf("search the audit log: %w", err)
-		}
-		if last.Seq == 0 {
+		if found.last < f.first {
 			continue
 		}
-		if last.Seq+1 < next.Seq {
-			found.Gaps = append(found.Gaps, gapOf(last.Seq+1, next.Seq-1, last.Time, next.Time))
+
+		if found.last+1 < next.Seq {
+			found.gaps = append(found.gaps, gapOf(found.last+1, next.Seq-1, timeOf(found.lastLine), next.Time))
 		}
-		p.Records, p.Gaps = append(found.Records, p.Records...), append(found.Gaps, p.Gaps...)
-		next = api.AuditRecord{Seq: f.first, Time: first.Time}
+		found.matches.add(p.Records...)
+		p = Part{Records: found.matches.records, Gaps: append(found.gaps, p.Gaps...), More: found.matches.more}
+		next = found.first
+		if p.More {
+			break
+		}
 	}
+
 	if next.Seq > 1 {
 		p.Gaps = slices.Insert(p.Gaps, 0, gapOf(1, next.Seq-1, time.Time{}, next.Time))
-	}
-	if excess := len(p.Records) - int(q.Limit); excess > 0 {
-		p.Records, p.More = p.Records[excess:], true
 	}
 	return p, nil
 }
 
-// searchFile returns the last matches and the gaps in a file, and its first and last record.
-func (q *Query) searchFile(ctx context.Context, f logFile) (p Part, first, last api.AuditRecord, err error) {
-	file, err := os.Open(f.path)
-	if errors.Is(err, fs.ErrNotExist) { // it has just been rotated away
-		return p, first, last, nil
-	} else if err != nil {
-		return p, first, last, err
+// filesToSearch lists the files in dir, without those that end before q.Since.
+func (q *Query) filesToSearch(ctx context.Context, dir string) ([]logFile, error) {
+	files, err := list(dir)
+	if err != nil || q.Since.IsZero() {
+		return files, err
 	}
-	defer file.Close()
-	lines := bufio.NewScanner(file)
-	lines.Buffer(make([]byte, 256<<10), maxLineBytes)
-	var previous []byte // the last intact line
-	for seq := f.first - 1; lines.Scan() && ctx.Err() == nil; {
-		line := lines.Bytes()
-		var r api.AuditRecord
-		// A line that is damaged or was removed shows as a jump of the numbers.
-		wanted := len(q.needles) == 0 || previous == nil || numberOf(line) != seq+1 ||
-			slices.ContainsFunc(q.needles, func(text []byte) bool { return bytes.Contains(line, text) })
-		if !wanted && bytes.HasSuffix(line, []byte("}")) {
-			seq, previous = seq+1, append(previous[:0], line...)
-			continue
-		}
-		if json.Unmarshal(line, &r) != nil || r.Seq <= seq {
-			continue
-		}
-		if r.Seq > seq+1 || r.FirstMissing != 0 {
-			gap := gapOf(seq+1, r.Seq-1, r.Since, r.Time)
-			if _ = json.Unmarshal(previous, &last); r.FirstMissing != 0 { // without it, the gap starts earlier
-				gap.Seq = r.Seq
-			} else {
-				gap.Since = last.Time
-			}
-			p.Gaps = append(p.Gaps, gap)
-		}
-		if previous == nil {
-			first = r
-		}
-		if seq, previous = r.Seq, append(previous[:0], line...); r.FirstMissing == 0 && q.matches(&r) {
-			p.Records = append(p.Records[max(len(p.Records)-int(q.Limit), 0):], r)
+
+	for i, f := range slices.Backward(files) {
+		reaches := false
+		err := f.scan(ctx, func(_ uint64, first []byte) bool {
+			reaches = json.Valid(first) && timeOf(first).Before(q.Since)
+			return false
+		})
+		if err != nil || reaches {
+			return files[i:], err
 		}
 	}
-	_ = json.Unmarshal(previous, &last) // it stays zero if the file has no intact line
-	return p, first, last, cmp.Or(lines.Err(), ctx.Err())
+	return files, nil
 }
 
-// numberOf returns the number of a line without decoding the rest, or 0. No text that a client
-// chooses precedes it.
-func numberOf(line []byte) uint64 {
-	_, rest, _ := bytes.Cut(line, []byte(`"seq":`))
-	digits, _, _ := bytes.Cut(rest, []byte(","))
-	seq, _ := strconv.ParseUint(string(digits), 10, 64)
-	return seq
+// fileSearch is the search of one file.
+type fileSearch struct {
+	matcher *matcher
+	matches matches
+	gaps    []api.AuditRecord
+	// first has the first number that the file covers, and its time.
+	first api.AuditRecord
+	// last and lastLine describe the last intact line.
+	last     uint64
+	lastLine []byte
+}
+
+func (s *fileSearch) visit(seq uint64, line []byte) bool {
+	// A line that is damaged or was deleted shows as a jump of the numbers.
+	continues := s.lastLine != nil && seq == s.last+1
+	if !continues || s.matcher.mayMatch(line) {
+		var r api.AuditRecord
+		if json.Unmarshal(line, &r) != nil || r.Seq != seq {
+			return true
+		}
+		if r.Op == schema.AuditRename && bytes.HasSuffix(line, replacing) {
+			r.Replaces = true
+		}
+		s.examine(r)
+	}
+
+	s.last = seq
+	s.lastLine = append(s.lastLine[:0], line...)
+	return true
+}
+
+func (s *fileSearch) examine(r api.AuditRecord) {
+	if s.lastLine == nil {
+		if r.FirstMissing == 0 {
+			s.last = r.Seq - 1 // what is missing before it forms one gap with the previous file's
+		}
+		s.first = api.AuditRecord{Seq: s.last + 1, Time: r.Time}
+	}
+
+	if r.FirstMissing != 0 {
+		s.addGap(gapOf(s.last+1, r.Seq, r.Since, r.Time))
+		return
+	}
+	if r.Seq > s.last+1 {
+		s.addGap(gapOf(s.last+1, r.Seq-1, timeOf(s.lastLine), r.Time))
+	}
+	if s.matcher.matches(&r) {
+		s.matches.add(r)
+	}
+}
+
+func (s *fileSearch) addGap(gap api.AuditRecord) {
+	combined := len(s.gaps) > 0 && s.gaps[0].Partial
+	if combined || len(s.gaps) == maxFileGaps {
+		gap.FirstMissing = s.gaps[0].FirstMissing
+		gap.Since = s.gaps[0].Since
+		gap.Partial = true
+		s.gaps = s.gaps[:0]
+	}
+	s.gaps = append(s.gaps, gap)
 }
 
 // Merge combines the parts of all nodes. Only the numbers that all of them lack are gaps.
@@ -216,9 +200,10 @@ func (q *Query) Merge(volume string, parts []Part) (a api.Audit) {
 	}
 	slices.SortFunc(a.Records, byNumber)
 	a.Records = slices.CompactFunc(a.Records, func(x, y api.AuditRecord) bool { return x.Seq == y.Seq })
-	if excess := len(a.Records) - int(q.Limit); excess > 0 {
-		a.Records, a.More = a.Records[excess:], true
-	}
+	all := matches{limit: int(q.Limit)}
+	all.add(a.Records...)
+	a.Records = append([]api.AuditRecord{}, all.records...)
+	a.More = a.More || all.more
 	oldest := uint64(0)
 	if a.More {
 		oldest = a.Records[0].Seq
@@ -239,6 +224,7 @@ func (q *Query) Merge(volume string, parts []Part) (a api.Audit) {
 func intersect(a, b []api.AuditRecord) (both []api.AuditRecord) {
 	for len(a) > 0 && len(b) > 0 {
 		starts, ends := a[0], a[0]
+		partial := a[0].Partial || b[0].Partial
 		if b[0].FirstMissing > starts.FirstMissing {
 			starts = b[0]
 		}
@@ -248,7 +234,9 @@ func intersect(a, b []api.AuditRecord) (both []api.AuditRecord) {
 			a = a[1:]
 		}
 		if starts.FirstMissing <= ends.Seq {
-			both = append(both, gapOf(starts.FirstMissing, ends.Seq, starts.Since, ends.Time))
+			gap := gapOf(starts.FirstMissing, ends.Seq, starts.Since, ends.Time)
+			gap.Partial = partial
+			both = append(both, gap)
 		}
 	}
 	return both

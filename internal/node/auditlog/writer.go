@@ -2,32 +2,30 @@ package auditlog
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
+	"net/netip"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
+	"slices"
+	"sync/atomic"
 	"time"
-	"unicode/utf8"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/vfs"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/locate"
-	"holdfast/internal/volume/schema"
 )
 
 const (
-	// batchRecords limits the records that are in memory at once. While the files cannot be
-	// written, that many are kept in the metadata.
-	batchRecords = 1 << 17
+	// slowingBacklog is the number of unwritten records from which their clients are slowed down.
+	slowingBacklog = 1 << 15
+	// keptBacklog is the number of records that stay in the metadata if they cannot be written in
+	// time. Twice as many may accumulate before the oldest are dropped.
+	keptBacklog = 1 << 17
 	// The files are synced, and the records dropped from the metadata, after syncRecords or
 	// syncInterval.
 	syncRecords, syncInterval = 1 << 14, time.Minute
@@ -35,21 +33,19 @@ const (
 	searchTime = 50 * time.Millisecond
 	// A file has a fileShare-th of the log's size or of the reserve, and at most maxFileBytes.
 	fileShare, maxFileBytes = 16, 64 << 20
-	// fullDiskFiles is the number of files to which the log may still grow on a full disk.
-	fullDiskFiles = 3
-	suffix        = ".jsonl"
+	// progressName is the file that holds a Writer's progress.
+	progressName = "progress.json"
 )
 
 // Trail is the part of a volume.Volume that a Writer uses.
 type Trail interface {
 	Name() string
 	AuditPosition() (seq, event uint64)
-	AuditTrail(f *locate.Finder, after uint64, limit int, search func() bool) ([]locate.Audited, error)
+	AuditTrail(f *locate.Finder, after uint64, search func() bool, visit func(*locate.Audited)) error
 	DropAuditTrail(last uint64) error
 }
 
-// Writer moves a replica's records to its files, each of which is named after the number of its
-// first record. It is safe for concurrent use.
+// Writer moves a replica's records to its files. It is safe for concurrent use.
 type Writer struct {
 	Dir    string
 	Volume Trail
@@ -57,48 +53,114 @@ type Writer struct {
 	// Full reports whether the disk has no more than the volume's reserve free.
 	Full func() bool
 
-	mu     wait.Mutex
+	// These fields are read without waiting for the disk.
+	pace atomic.Pointer[pace] // nil unless the last batch was written
+	loss atomic.Pointer[loss]
+
+	fetching wait.Mutex // serializes Fetch
+
+	mu     wait.Mutex // guards the files and the following fields
 	opened bool
 	file   *os.File // the newest; nil if there is none
 	size   int64
-	// last is the last record in the files.
-	last     api.AuditRecord
+	// last and lastTime describe the last record in the files.
+	last     uint64
+	lastTime time.Time
 	dropped  uint64 // the records up to this one are no longer in the metadata
 	syncedAt time.Time
 	finder   locate.Finder
 	forward  forwarder
+	// whole is progress.Whole.
+	whole uint64
+	saved *progress // nil until it has been read
+}
+
+// progress is what a Writer remembers across restarts. Losing it loses no record.
+type progress struct {
+	// Whole is the number up to which the files have no gap that another copy could fill.
+	Whole uint64 `json:"whole"`
+	// Unsent is the first record that the journal or syslog has not taken, or 0.
+	Unsent uint64 `json:"unsent,omitempty"`
+	Loss   *loss  `json:"loss,omitempty"`
+}
+
+// pace describes the last batch that a Writer has written.
+type pace struct {
+	written uint64 // its last record
+	records int
+	clients map[netip.Addr]int // the number of records of each client
 }
 
 // Write writes the records that have been applied. It returns separate errors for the files, and
-// for the journal or syslog. What it could not write to the files is written by a later call.
+// for the journal or syslog. What it could not write to either is written by a later call.
 func (w *Writer) Write(ctx context.Context) (files, forwarding error) {
 	applied, _ := w.Volume.AuditPosition()
 	if applied == 0 {
 		return nil, nil
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	err := w.open()
-	for err == nil && w.last.Seq < applied && ctx.Err() == nil {
-		err = w.writeBatch(ctx, applied)
-	}
-	if err == nil && w.dropped < w.last.Seq && (w.last.Seq-w.dropped >= syncRecords || time.Since(w.syncedAt) >= syncInterval) {
-		if err = w.sync(); err == nil {
-			err = w.drop(w.last.Seq)
-		}
-	}
-	if err != nil {
+	if err := w.writeUpTo(ctx, applied); err != nil {
+		w.pace.Store(nil)
 		_ = w.close() // the next call finds out what the file has
-		if applied-min(w.dropped, applied) > 2*batchRecords {
-			err = errors.Join(err, w.drop(applied-batchRecords))
-		}
-		err = fmt.Errorf("write the audit log: %w", err)
+		files = fmt.Errorf("write the audit log: %w", err)
 	}
-	return err, w.forward.err
+	if ctx.Err() == nil {
+		files = errors.Join(files, w.limitBacklog())
+	}
+	w.saveProgress()
+	return files, w.forward.err
+}
+
+func (w *Writer) writeUpTo(ctx context.Context, applied uint64) error {
+	if err := w.open(); err != nil {
+		return err
+	}
+
+	w.forward.configure(w.Spec().AuditTo, w.Volume.Name())
+	w.forward.catchUp(ctx, w.Dir)
+
+	for w.last < applied && ctx.Err() == nil {
+		if err := w.writeBatch(ctx, applied); err != nil {
+			return err
+		}
+	}
+
+	due := w.last >= w.dropped+syncRecords || time.Since(w.syncedAt) >= syncInterval
+	if w.last <= w.dropped || !due {
+		return nil
+	}
+	if err := w.sync(); err != nil {
+		return err
+	}
+	return w.drop(w.last)
+}
+
+// limitBacklog keeps unwritten records from filling the metadata. Those that it drops become a
+// gap, which Fetch fills from a copy that has kept up.
+func (w *Writer) limitBacklog() error {
+	applied, _ := w.Volume.AuditPosition()
+	if applied <= w.dropped+2*keptBacklog {
+		return nil
+	}
+	return w.drop(applied - keptBacklog)
+}
+
+// Outruns reports whether a client should wait, because the Writer has fallen behind and that
+// client has caused at least its share of the latest records. It does not block.
+func (w *Writer) Outruns(client netip.Addr) bool {
+	p := w.pace.Load()
+	if p == nil || p.clients[client]*len(p.clients) < p.records {
+		return false
+	}
+	applied, _ := w.Volume.AuditPosition()
+	return applied >= p.written+slowingBacklog
 }
 
 func (w *Writer) drop(last uint64) error {
-	w.dropped, w.syncedAt = last, time.Now()
+	w.dropped = last
+	w.syncedAt = time.Now()
 	return w.Volume.DropAuditTrail(last)
 }
 
@@ -106,138 +168,123 @@ func (w *Writer) sync() error {
 	if w.file == nil {
 		return nil
 	}
-	return cmp.Or(w.file.Sync(), vfs.OS().SyncDir(w.Dir))
+	if err := w.file.Sync(); err != nil {
+		return err
+	}
+	return vfs.OS().SyncDir(w.Dir)
 }
 
 // writeBatch writes the next records. applied is the number of one that has been applied.
 func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 	began := time.Now()
-	records, err := w.Volume.AuditTrail(&w.finder, w.last.Seq, batchRecords, func() bool { return time.Since(began) < searchTime })
+	search := func() bool { return time.Since(began) < searchTime }
+
+	var lines [][]byte
+	clients := map[netip.Addr]int{}
+	err := w.Volume.AuditTrail(&w.finder, w.last, search, func(r *locate.Audited) {
+		lines = append(lines, w.lineOf(describe(r)))
+		clients[r.Client]++
+	})
 	if err != nil {
 		return err
 	}
-	var lines bytes.Buffer
-	encoder, last, spec := json.NewEncoder(&lines), w.last, w.Spec()
-	encoder.SetEscapeHTML(false)
-	fileBytes := int64(min(min(spec.AuditSize, spec.Reserve)/fileShare, maxFileBytes))
-	flush := func() error {
-		// Forwarding comes first, so that a crash repeats lines there rather than omits them.
-		w.forward.send(ctx, spec.AuditTo, w.Volume.Name(), lines.Bytes())
-		err := w.append(lines.Bytes(), fileBytes, int64(spec.AuditSize))
-		if lines.Reset(); err == nil {
-			w.last = last
+	slices.Reverse(lines)
+
+	lines = w.markGaps(lines, applied)
+	// Forwarding comes first, so that a crash repeats lines there rather than omits them.
+	w.forward.send(ctx, lines)
+	for rest := lines; len(rest) > 0; {
+		written, err := w.append(ctx, rest)
+		if err != nil {
+			return err
 		}
+		rest = rest[written:]
+	}
+
+	w.pace.Store(&pace{written: w.last, records: len(lines), clients: clients})
+	return nil
+}
+
+func (w *Writer) lineOf(r api.AuditRecord) []byte {
+	r.Volume = w.Volume.Name()
+	return encode(r)
+}
+
+// markGaps inserts a line wherever the metadata lacks records.
+func (w *Writer) markGaps(lines [][]byte, applied uint64) (marked [][]byte) {
+	last, since := w.last, w.lastTime
+	if len(lines) == 0 {
+		return [][]byte{w.lineOf(gapOf(last+1, applied, since, time.Now().UTC()))}
+	}
+
+	for i, line := range lines {
+		seq := keySeq.number(line)
+		if seq > last+1 {
+			if i > 0 {
+				since = timeOf(lines[i-1])
+			}
+			marked = append(marked, w.lineOf(gapOf(last+1, seq-1, since, timeOf(line))))
+		}
+		marked = append(marked, line)
+		last = seq
+	}
+	return marked
+}
+
+// fileBytes returns the size at which a file is full.
+func (w *Writer) fileBytes() int64 {
+	spec := w.Spec()
+	return int64(min(min(spec.AuditSize, spec.Reserve)/fileShare, maxFileBytes))
+}
+
+// append writes as many of the lines as fit into one file, and returns their number.
+func (w *Writer) append(ctx context.Context, lines [][]byte) (count int, err error) {
+	fileBytes := w.fileBytes()
+	if w.file == nil || w.size >= fileBytes {
+		if err := w.rotate(ctx, timeOf(lines[0])); err != nil {
+			return 0, err
+		}
+	}
+
+	for size := w.size; count < len(lines) && size < fileBytes; count++ {
+		size += int64(len(lines[count]))
+	}
+	n, err := w.file.Write(slices.Concat(lines[:count]...))
+	w.size += int64(n)
+	if err != nil {
+		return 0, err
+	}
+
+	for _, line := range lines[:count] {
+		seq := keySeq.number(line)
+		if w.whole == w.last && firstMissing(line) == 0 {
+			w.whole = seq
+		}
+		w.last = seq
+	}
+	w.lastTime = timeOf(lines[count-1])
+	return count, nil
+}
+
+// rotate makes room for a new file, and starts it. now is the time of its first record.
+func (w *Writer) rotate(ctx context.Context, now time.Time) (err error) {
+	if err := w.sync(); err != nil {
 		return err
 	}
-	add := func(r api.AuditRecord) {
-		r.Volume, last = w.Volume.Name(), r
-		_ = encoder.Encode(&r) // strings and numbers can always be encoded
+	if err := w.close(); err != nil {
+		return err
 	}
-	for i := range records {
-		r := describe(&records[i])
-		if r.Seq > last.Seq+1 {
-			add(gapOf(last.Seq+1, r.Seq-1, last.Time, r.Time))
-		}
-		if add(r); w.size%fileBytes+int64(lines.Len()) >= fileBytes {
-			if err := flush(); err != nil {
-				return err
-			}
-		}
+	if err := os.MkdirAll(w.Dir, 0o700); err != nil {
+		return err
 	}
-	if len(records) == 0 {
-		add(gapOf(last.Seq+1, applied, last.Time, time.Now().UTC()))
+	if err := w.prune(ctx, now); err != nil {
+		return err
 	}
-	return flush()
-}
 
-// gapOf returns the record that stands for the missing ones from first to last.
-func gapOf(first, last uint64, since, until time.Time) api.AuditRecord {
-	return api.AuditRecord{Time: until, Seq: last, Op: schema.AuditGap, Detail: "records are missing", FirstMissing: first, Since: since}
-}
-
-func describe(r *locate.Audited) api.AuditRecord {
-	line := api.AuditRecord{
-		Time: time.Unix(0, r.Time).UTC(), Seq: r.Seq, Op: r.Op, Result: "ok", Export: r.Export,
-		User: r.User, Principal: lossless(r.Principal), Path: lossless(r.Path), To: lossless(r.NewPath), Inode: uint64(r.Ino.Real()), Detail: r.Detail,
-	}
-	if r.Ino.IsVirtual() || r.At.Dir.IsVirtual() {
-		line.Detail = strings.TrimPrefix(r.Detail+", in a snapshot", ", ")
-	}
-	if line.Detail = lossless(line.Detail); r.Client.IsValid() {
-		line.Client = r.Client.String()
-	}
-	if r.Op == schema.AuditGap {
-		line.Result = ""
-	} else if r.Status != volume.OK {
-		line.Result = r.Status.String()
-	}
-	return line
-}
-
-// lossless quotes a text that JSON cannot represent.
-func lossless(text string) string {
-	if utf8.ValidString(text) {
-		return text
-	}
-	return strconv.Quote(text)
-}
-
-// append writes lines that follow w.last. If the file has fileBytes, they go to a new one.
-func (w *Writer) append(lines []byte, fileBytes, totalBytes int64) (err error) {
-	if len(lines) == 0 {
-		return nil
-	}
-	if w.file == nil || w.size >= fileBytes {
-		if err := cmp.Or(w.sync(), w.close(), os.MkdirAll(w.Dir, 0o700), w.prune(totalBytes-fileBytes)); err != nil {
-			return err
-		}
-		w.file, err = os.OpenFile(filepath.Join(w.Dir, fmt.Sprintf("%020d%s", w.last.Seq+1, suffix)), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-		if w.size, w.opened = 0, true; err != nil {
-			return err
-		}
-	}
-	n, err := w.file.Write(lines)
-	w.size += int64(n)
+	w.file, err = os.OpenFile(pathOf(w.Dir, w.last+1), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	w.size = 0
+	w.opened = err == nil
 	return err
-}
-
-// prune deletes the oldest files until the others fit in keep bytes. On a full disk, it deletes one
-// anyway, so that deletions are recorded without eating up the reserve.
-func (w *Writer) prune(keep int64) error {
-	files, err := list(w.Dir)
-	var total int64
-	for _, f := range files {
-		total += f.size
-	}
-	for full := len(files) >= fullDiskFiles && w.Full(); err == nil && len(files) > 1 && (total > keep || full); full = false {
-		err = os.Remove(files[0].path)
-		total, files = total-files[0].size, files[1:]
-	}
-	return err
-}
-
-// logFile is a file of the log.
-type logFile struct {
-	path     string
-	first    uint64
-	size     int64
-	modified time.Time
-}
-
-// list returns the files of a log, oldest first.
-func list(dir string) (files []logFile, err error) {
-	entries, err := os.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	for _, e := range entries {
-		number, ours := strings.CutSuffix(e.Name(), suffix)
-		first, notNumber := strconv.ParseUint(number, 10, 64)
-		if info, gone := e.Info(); ours && notNumber == nil && first > 0 && gone == nil {
-			files = append(files, logFile{filepath.Join(dir, e.Name()), first, info.Size(), info.ModTime()})
-		}
-	}
-	return files, err
 }
 
 // open finds the last record, and cuts off what a crash has left after it.
@@ -245,36 +292,89 @@ func (w *Writer) open() error {
 	if w.opened {
 		return nil
 	}
+	w.loadProgress()
+
 	files, err := list(w.Dir)
-	if err != nil || len(files) == 0 {
-		w.opened = err == nil
-		return err
-	}
-	newest := files[len(files)-1]
-	text, err := os.ReadFile(newest.path)
 	if err != nil {
 		return err
 	}
-	text, _, _ = bytes.Cut(text, []byte{0}) // unsynced blocks can read as zeros
-	for w.last = (api.AuditRecord{Seq: newest.first - 1}); len(text) > 0; {
-		start := bytes.LastIndexByte(text[:len(text)-1], '\n') + 1
-		if text[len(text)-1] == '\n' && json.Unmarshal(text[start:], &w.last) == nil {
-			break
+	w.last = 0
+	if len(files) > 0 {
+		if err := w.openNewest(files[len(files)-1]); err != nil {
+			return err
 		}
-		text = text[:start]
 	}
-	if w.file, err = os.OpenFile(newest.path, os.O_WRONLY|os.O_APPEND, 0); err != nil {
+
+	w.whole = min(w.whole, w.last)
+	w.opened = true
+	return nil
+}
+
+func (w *Writer) openNewest(newest logFile) (err error) {
+	w.file, err = os.OpenFile(newest.path, os.O_RDWR|os.O_APPEND, 0)
+	if err != nil {
 		return err
 	}
-	w.size, w.opened = int64(len(text)), true
+
+	w.last = newest.first - 1
+	w.size = 0
+	var offset int64
+	lines := scanLines(w.file)
+	for lines.Scan() {
+		line := lines.Bytes()
+		if bytes.IndexByte(line, 0) >= 0 {
+			break // unsynced blocks can read as zeros
+		}
+		offset += int64(len(line))
+		if seq := keySeq.number(line); seq >= newest.first && json.Valid(line) {
+			w.last = seq
+			w.lastTime = timeOf(line)
+			w.size = offset
+		}
+	}
+	if err := lines.Err(); err != nil {
+		return err
+	}
 	return w.file.Truncate(w.size)
+}
+
+func (w *Writer) loadProgress() {
+	if w.saved != nil {
+		return
+	}
+
+	var saved progress
+	if _, err := vfs.ReadJSON(vfs.OS(), filepath.Join(w.Dir, progressName), &saved); err != nil {
+		saved = progress{} // the files are then searched for gaps again
+	}
+	w.saved = &saved
+	w.whole = saved.Whole
+	w.loss.CompareAndSwap(nil, saved.Loss)
+	w.forward.configure(w.Spec().AuditTo, w.Volume.Name())
+	w.forward.unsent = saved.Unsent
+}
+
+// saveProgress stores the progress if it has changed enough to be worth a flush.
+func (w *Writer) saveProgress() {
+	// A crash can still turn the records that are not synced into a gap.
+	current := progress{Whole: min(w.whole, w.dropped), Unsent: w.forward.unsent, Loss: w.loss.Load()}
+	changed := current.Unsent != w.saved.Unsent || current.Loss != w.saved.Loss
+	if !changed && current.Whole < w.saved.Whole+keptBacklog {
+		return
+	}
+
+	// After a failure, the next call tries again.
+	if vfs.WriteJSON(vfs.OS(), filepath.Join(w.Dir, progressName), current) == nil {
+		w.saved = &current
+	}
 }
 
 func (w *Writer) close() (err error) {
 	if w.file != nil {
 		err = w.file.Close()
 	}
-	w.file, w.opened = nil, false
+	w.file = nil
+	w.opened = false
 	return err
 }
 

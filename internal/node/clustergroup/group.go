@@ -353,6 +353,9 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 	if g.State().ID == "" {
 		return cluster.Result{}, replica.ErrNotLeader // the cluster is being created, or this node has just joined
 	}
+	if err := g.State().CheckSettings(&cmd); err != nil {
+		return cluster.Result{}, err
+	}
 	if g.leading.Load() {
 		if e := cmd.GroupEnded; e != nil && e.How == cluster.EndingConfirmed {
 			if err := g.cfg.MayConfirm(e); err != nil {

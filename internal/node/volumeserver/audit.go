@@ -2,8 +2,10 @@ package volumeserver
 
 import (
 	"context"
+	"net/netip"
 	"path/filepath"
 	"sync/atomic"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
@@ -12,16 +14,21 @@ import (
 	"holdfast/internal/volume"
 )
 
-// auditDir, in the volume's directory, holds the audit log.
-const auditDir = "audit"
+const (
+	// auditDir, in the volume's directory, holds the audit log.
+	auditDir = "audit"
+	// maxAuditDelay limits the delay of one request, so that a log that hangs stops no client.
+	maxAuditDelay = 250 * time.Millisecond
+	auditPoll     = 2 * time.Millisecond
+)
 
 // auditor runs package auditlog for a replica.
 type auditor struct {
 	*instance
 	writer    auditlog.Writer
 	collector atomic.Pointer[auditlog.Collector] // nil unless this node leads
-	// due and leaderDue wake write and lead.
-	due, leaderDue chan struct{}
+	// due, leaderDue and written wake run, lead and fillGaps.
+	due, leaderDue, written chan struct{}
 }
 
 func newAuditor(in *instance, dir string) *auditor {
@@ -30,8 +37,8 @@ func newAuditor(in *instance, dir string) *auditor {
 		return err == nil && usage.Below(uint64(in.spec.Load().Reserve))
 	}
 	return &auditor{
-		instance: in, writer: auditlog.Writer{Dir: filepath.Join(dir, auditDir), Volume: in.volume, Spec: in.spec.Load, Full: full},
-		due: make(chan struct{}, 1), leaderDue: make(chan struct{}, 1),
+		instance: in, writer: auditlog.Writer{Dir: filepath.Join(dir, auditDir), Spec: in.spec.Load, Full: full},
+		due: make(chan struct{}, 1), leaderDue: make(chan struct{}, 1), written: make(chan struct{}, 1),
 	}
 }
 
@@ -47,14 +54,57 @@ func (a *auditor) tick() {
 func (a *auditor) collect(records []volume.AuditRecord) {
 	if c := a.collector.Load(); c != nil {
 		c.Add(records)
+		a.flushIfDue(c)
 	}
+}
+
+// applied implements volume.Config.OnAudit.
+func (a *auditor) applied(records []volume.AuditRecord) {
+	if c := a.collector.Load(); c != nil {
+		c.Applied(records)
+		a.flushIfDue(c)
+	}
+}
+
+func (a *auditor) flushIfDue(c *auditlog.Collector) {
+	if c.Due() {
+		wait.Notify(a.leaderDue)
+	}
+}
+
+// outrunBy reports whether a client causes records faster than they can be logged and written.
+func (a *auditor) outrunBy(client netip.Addr) bool {
+	c := a.collector.Load()
+	return c != nil && (c.Outruns(client) || a.writer.Outruns(client))
+}
+
+// slow delays a request of such a client until the log has caught up.
+func (a *auditor) slow(client netip.Addr) {
+	wait.Notify(a.due)
+	wait.Notify(a.leaderDue)
+
+	for began := time.Now(); a.outrunBy(client) && time.Since(began) < maxAuditDelay; {
+		if !wait.Pause(a.ctx, auditPoll) {
+			return
+		}
+	}
+}
+
+// faults reports the loss of young records.
+func (a *auditor) faults() []api.Fault {
+	lost := a.writer.Loss()
+	if lost == nil {
+		return nil
+	}
+	return []api.Fault{{Kind: api.FaultAuditLoss, Node: a.node.Name, Audit: lost}}
 }
 
 // lead starts to collect records for a leadership that ends with ctx.
 func (a *auditor) lead(ctx context.Context) {
 	c := &auditlog.Collector{
 		Volume: a.volume, Events: func() []cluster.Event { return a.host.State().Events }, Now: a.platform.Now,
-		Exec: func(ctx context.Context, payload []byte) error { return a.gate.Exec(ctx, volume.EntryAudit, payload) },
+		Exec: func(ctx context.Context, payload []byte) error { return a.space.exec(ctx, volume.EntryAudit, payload) },
+OnLoss: a.writer.NoteLoss,
 	}
 	c.Begin(a.node.Name)
 	a.collector.Store(c)
@@ -69,14 +119,17 @@ func (a *auditor) lead(ctx context.Context) {
 // run writes the records until the server stops.
 func (a *auditor) run() {
 	for wait.For(a.ctx, a.due) == nil {
-		a.write(a.ctx)
+		if a.write(a.ctx) == nil {
+			wait.Notify(a.written)
+		}
 	}
 }
 
-func (a *auditor) write(ctx context.Context) {
+func (a *auditor) write(ctx context.Context) error {
 	files, forwarding := a.writer.Write(ctx)
 	a.problems.Note(api.FaultNotInEffect, "the audit log", files)
 	a.problems.Note(api.FaultNotInEffect, "audit_to", forwarding)
+	return files
 }
 
 // SearchAudit searches this node's audit log, after bringing it up to date.
@@ -89,7 +142,10 @@ func (s *Server) SearchAudit(ctx context.Context, q *auditlog.Query) (auditlog.P
 			_ = c.Flush(limited) // the records are then found by a later search
 		}
 		applied, _ = s.volume.AuditPosition()
-		s.auditor.write(s.ctx)
+		_ = s.auditor.write(s.ctx) // the search shows a gap
+		if q.Path != "" {
+			q.Inode = uint64(s.volume.InodeAt(q.Path))
+		}
 		return nil
 	})
 	if err != nil {

@@ -78,6 +78,7 @@ const (
 	awaitHostNames                              // the next answer of the name server
 	awaitPrincipal                              // the lookup of the user of a Kerberos principal
 	awaitLimit                                  // its turn under a rate limit
+	awaitAudit                                  // the audit log, which its client has outrun
 	waitKinds
 )
 
@@ -143,6 +144,8 @@ func (q *requests) await(r *request, next gateway.Wait) {
 		idmap.Wait(q.ctx, r.PendingLookup)
 	case awaitLimit:
 		q.awaitLimit(r)
+	case awaitAudit:
+		q.auditor.slow(r.Client.Addr().Unmap())
 	case gateway.AwaitDelegations:
 		r.Conflict.Wait(q.ctx)
 	case gateway.AwaitOpens:
@@ -253,6 +256,9 @@ func (q *requests) decode(r *request) gateway.Wait {
 		q.conns.received(r.conn, r.Call.Proc, r.arrived)
 		if r.stage = decoded; q.limiter.Active() {
 			r.stage = limiting
+		}
+		if q.auditor.outrunBy(r.Client.Addr().Unmap()) {
+			return awaitAudit
 		}
 		return gateway.Proceed
 	}

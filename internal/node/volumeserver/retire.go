@@ -162,6 +162,9 @@ func (rc *reconciler) obstacle(ctx context.Context, v *cluster.Volume, prelimina
 			return fmt.Sprintf("node %s is not responding, or is still receiving its copy", rc.nodeName(node))
 		}
 	}
+	if text := rc.awaitAuditLogs(ctx, v); text != "" {
+		return text
+	}
 	if len(rc.healer.Status().Lost) == 0 {
 		return ""
 	}

@@ -125,7 +125,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 		return nil, err
 	}
 	s.listeners.prepare(&v.Spec)
-	s.auditor = newAuditor(in, c.Dir)
+	s.auditor.writer.Volume = s.volume
 	s.gate = gateway.New(gateway.Config{
 		Volume: s.volume, Raft: raft{in}, NFS4: s.nfs4, Programs: programs, Clock: c.Platform, Node: c.Node.Number,
 		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
@@ -148,6 +148,7 @@ func (s *Server) connect(c *Config) {
 		Volume: s.number, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbors: c.Neighbors, PeerAddresses: c.Host.PeerAddresses,
 	})
 	s.damage = newDamage(in, c.Dir)
+	s.auditor = newAuditor(in, c.Dir)
 	s.reporter = &reporter{
 		instance: in, monitor: s.monitor, damage: s.damage, transport: c.Transport,
 		digests: new(digests), spaceWait: new(spaceWait),
@@ -211,7 +212,7 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 		},
 		wrap:   c.Wrap,
 		log:    wal.Options{SegmentBytes: c.SegmentBytes, Memory: c.Caches.log, Bulk: volume.BulkIn, CacheBulk: s.caches},
-		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, Places: c.Caches.places, OnDamage: s.damage.record, OnIO: s.countData},
+		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, Places: c.Caches.places, OnDamage: s.damage.record, OnIO: s.countData, OnAudit: s.auditor.applied},
 	})
 	if err != nil {
 		return err
@@ -264,6 +265,7 @@ func (s *Server) Start() {
 	s.work.Go(func() { s.access.groups.Run(s.ctx) })
 	s.work.Go(s.tick)
 	s.work.Go(s.auditor.run)
+	s.work.Go(s.auditor.fillGaps)
 	s.work.Go(func() { s.damage.watch(s.reporter.fitnessChanged, s.mover.placer.wake) })
 	if s.damage.marked() {
 		wait.Notify(s.damage.found)
@@ -354,9 +356,7 @@ func (s *Server) Close() error {
 	s.listeners.accepting.Wait()
 	s.work.Wait()
 	s.requests.aside.Wait()
-	if s.auditor != nil {
-		_ = s.auditor.writer.Close() // the metadata still has what was not synced
-	}
+	_ = s.auditor.writer.Close() // the metadata still has what was not synced
 	if s.group != nil {
 		s.group.Leave()
 	}

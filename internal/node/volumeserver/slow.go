@@ -20,7 +20,7 @@ var waitNames = [waitKinds]string{
 	gateway.AwaitDelegations: "delegations", gateway.AwaitOpens: "commit", gateway.AwaitSlots: "earlier reads",
 	gateway.AwaitRepair: "repair", gateway.AwaitSource: "repair",
 	gateway.AwaitSuccessor: "leadership", gateway.AwaitRetry: "leadership", gateway.AwaitLease: "leadership",
-	gateway.AwaitLog: "disk space", awaitLimit: "rate limit",
+	gateway.AwaitLog: "disk space", awaitLimit: "rate limit", awaitAudit: "audit log",
 }
 
 func (r *request) recordWait(reason gateway.Wait, since time.Time) {
@@ -53,6 +53,7 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []d
 			add(waitNames[reason], took)
 		}
 		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[gateway.AwaitIdentities] + r.waited[awaitPrincipal] + r.waited[awaitLimit]
+ admission -= r.waited[awaitAudit]
 	}
 	switch {
 	case !r.Mutates || r.Bypass:

@@ -30,6 +30,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	vs.Serving, vs.Raft.LeaseMS, vs.UnservedFor = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Observe(s.servesNone(st))
 	vs.Faults, vs.Probes = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
 	vs.Faults = append(vs.Faults, s.problems.Faults(s.node.Name)...)
+	vs.Faults = append(vs.Faults, s.auditor.faults()...)
 	if since, silent := s.access.exports.Silent(); silent {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
 	}

@@ -1,19 +1,28 @@
 package locate
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
+	"math"
 	"slices"
 	"strings"
 
-	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/xdr"
 )
 
-// maxKnownAudited replaces maxKnownPlaces for Finder.Name.
-const maxKnownAudited = 1 << 16
+const (
+	// maxKnownAudited replaces maxKnownPlaces for Finder.Trail.
+	maxKnownAudited = 1 << 16
+	// A batch of records ends at batchRecords, at batchBytes of their stored form, or when their
+	// paths have batchNames different names, each of which can have 255 bytes.
+	batchRecords, batchBytes, batchNames = 1 << 12, 1 << 20, 1 << 14
+	// maxLater limits the records after a batch whose removals and renames are undone.
+	maxLater = 1 << 17
+)
 
 // Audited is a record of the audit log with its number and paths. A directory or file whose name is
 // unknown appears as "inode N".
@@ -23,37 +32,146 @@ type Audited struct {
 	Path, NewPath string
 }
 
-// Name sets the paths of the records to those that they had at their time. meta must be the state
-// after the last of them. Name finds the names in that state, and then goes back through the
-// records and undoes each removal and rename.
-func (f *Finder) Name(base *txn.Base, meta store.MetaSnapshot, records []Audited, search func() bool) error {
-	s := f.begin(base, meta, search, maxKnownAudited)
-	s.sought, s.listed, s.removed = map[schema.Ino]bool{}, map[schema.Ino]bool{}, map[schema.Ino]placedName{}
+// Trail reads a batch of the stored records that follow the number after, and visits them from the
+// last to the first. Each has the paths that it had at its time: Trail finds the current names, as
+// Find does, and then goes back through the records and undoes each removal and rename.
+//
+// A path can have 64 KiB, so only those of one record exist at a time.
+func (f *Finder) Trail(base *txn.Base, after uint64, search func() bool, visit func(*Audited)) error {
+	meta, err := base.Store.SnapshotMeta()
+	if err != nil {
+		return err
+	}
+	defer meta.Close()
+
+	for limit := batchRecords; ; {
+		s := f.begin(base, meta, search, maxKnownAudited)
+		records := s.readBatch(after, limit)
+		fitting := s.findNames(records)
+		if s.err != nil {
+			return s.err
+		}
+		if fitting < len(records) {
+			limit = fitting
+			continue
+		}
+
+		for _, r := range slices.Backward(records) {
+			r.Path = s.placePath(r.At, r.Ino)
+			r.NewPath = s.placePath(r.To, 0)
+			visit(&r)
+			r.undo(s.names)
+		}
+		f.removed = s.removed
+		return s.err
+	}
+}
+
+// scanTrail calls fn for the records from the given number on, and their stored sizes, until it
+// returns false.
+func (s *pathSearch) scanTrail(first uint64, fn func(r *Audited, size int) bool) {
+	var d xdr.Decoder
+	var r Audited
+	s.fail(s.meta.Scan(schema.AuditKey(first), schema.AuditKey(math.MaxUint64), func(key, value []byte) bool {
+		d.Reset(value)
+		r.Decode(&d)
+		if d.Err() != nil {
+			s.fail(fmt.Errorf("%w: %w", content.ErrCorrupt, d.Err()))
+			return false
+		}
+		schema.ReadNumbers(key[len(key)-8:], &r.Seq)
+		return fn(&r, len(value))
+	}))
+}
+
+// readBatch returns up to limit records, and notes which inodes lose a name after them.
+func (s *pathSearch) readBatch(after uint64, limit int) (records []Audited) {
+	s.later = map[schema.Ino]uint64{}
+	bytes, later := 0, 0
+	s.scanTrail(after+1, func(r *Audited, size int) bool {
+		if len(records) < limit && bytes < batchBytes {
+			records = append(records, *r)
+			bytes += size
+			return true
+		}
+
+		if r.takesName() {
+			s.later[r.Ino] = cmp.Or(s.later[r.Ino], r.Seq)
+			s.later[r.Replaced] = cmp.Or(s.later[r.Replaced], r.Seq)
+		}
+		later++
+		return later < maxLater
+	})
+	return records
+}
+
+// undoLater reports whether a record after the batch has taken a name from ino, and restores it.
+func (s *pathSearch) undoLater(ino schema.Ino) bool {
+	seq, found := s.later[ino]
+	if !found {
+		return false
+	}
+
+	s.scanTrail(seq, func(r *Audited, _ int) bool {
+		at := r.At
+		if r.Replaced == ino {
+			at = r.To
+		}
+		s.names[ino] = placedName{at.Dir, at.Name}
+		return false
+	})
+	return true
+}
+
+// findNames finds the names in the paths of the records. If they are too many, it stops, and
+// returns the number of records whose names fit.
+func (s *pathSearch) findNames(records []Audited) (fitting int) {
+	s.sought = map[schema.Ino]bool{}
+	s.listed = map[schema.Ino]bool{}
+	s.removed = map[schema.Ino]placedName{}
 	given := map[schema.Ino]schema.Place{}
 	for i := range records {
 		r := &records[i]
 		r.undo(s.removed)
 		r.follow(given)
-		if s.sought[r.At.Dir.Real()], s.sought[r.To.Dir.Real()] = true, true; r.At == (schema.Place{}) {
-			s.sought[r.Ino.Real()] = true
+		for _, ino := range r.located() {
+			if s.later[ino] == 0 {
+				s.sought[ino] = true
+			}
 		}
 	}
-	delete(s.sought, 0)
-	for inos := slices.Collect(maps.Keys(s.sought)); s.err == nil; {
-		for _, ino := range inos {
-			s.path(ino)
+
+	for s.err == nil {
+		done := map[schema.Ino]bool{0: true}
+		for i := range records {
+			if i > 0 && len(s.names) > batchNames {
+				return i
+			}
+			for _, ino := range records[i].located() {
+				if !done[ino] {
+					done[ino] = true
+					s.path(ino)
+				}
+			}
 		}
 		if !s.continueSearch() {
 			break
 		}
 	}
-	for i := len(records) - 1; i >= 0; i-- {
-		r := &records[i]
-		r.Path, r.NewPath = s.placePath(r.At, r.Ino), s.placePath(r.To, 0)
-		r.undo(s.names)
+	return len(records)
+}
+
+// located returns the inodes whose paths the record needs. Either may be 0.
+func (r *Audited) located() [2]schema.Ino {
+	if r.At == (schema.Place{}) {
+		return [2]schema.Ino{r.Ino.Real(), r.To.Dir.Real()}
 	}
-	f.removed = s.removed
-	return s.err
+	return [2]schema.Ino{r.At.Dir.Real(), r.To.Dir.Real()}
+}
+
+// takesName reports whether the record's operation has taken a name from a file.
+func (r *Audited) takesName() bool {
+	return r.Status == nfsstatus.OK && (r.Op == schema.AuditRemove || r.Op == schema.AuditRename)
 }
 
 // follow keeps track of the names that the records give to files, and fills them in. The state
@@ -74,7 +192,7 @@ func (r *Audited) follow(given map[schema.Ino]schema.Place) {
 
 // undo sets the names that the record's operation has taken away.
 func (r *Audited) undo(names map[schema.Ino]placedName) {
-	if r.Status != nfsstatus.OK || r.Op != schema.AuditRemove && r.Op != schema.AuditRename {
+	if !r.takesName() {
 		return
 	}
 	if names[r.Ino] = (placedName{r.At.Dir, r.At.Name}); r.Replaced != 0 {

@@ -28,7 +28,7 @@ const (
 type Finder struct {
 	known map[schema.Ino]schema.DirentID
 	next  []byte // the key at which the search continues; nil for the first
-	// removed has the names that the records of the previous call of Name have taken away.
+	// removed has the names that the records of the previous call of Trail have taken away.
 	removed map[schema.Ino]placedName
 }
 
@@ -68,7 +68,7 @@ func (f *Finder) begin(base *txn.Base, meta store.MetaSnapshot, search func() bo
 	return &pathSearch{Finder: f, base: base, meta: meta, search: search, names: map[schema.Ino]placedName{}, wanted: map[schema.Ino]bool{}}
 }
 
-// pathSearch is one call of Finder.Find or Finder.Name.
+// pathSearch is one call of Finder.Find or Finder.Trail.
 type pathSearch struct {
 	*Finder
 	base   *txn.Base
@@ -78,9 +78,11 @@ type pathSearch struct {
 	wanted map[schema.Ino]bool       // inodes whose name only a search can find
 	err    error
 
-	// The following fields are set only by Name.
+	// The following fields are set only by Trail.
 	sought, listed map[schema.Ino]bool
 	removed        map[schema.Ino]placedName
+	// later has the first record after the batch that takes a name from each inode.
+	later map[schema.Ino]uint64
 }
 
 type placedName struct {
@@ -109,6 +111,10 @@ func (s *pathSearch) path(ino schema.Ino) string {
 
 // locate finds the name of ino in a likely place, or else leaves it to the search.
 func (s *pathSearch) locate(ino schema.Ino) {
+	if s.undoLater(ino) {
+		return
+	}
+
 	found := false
 	check := func(at schema.DirentID, d *schema.Dirent) bool {
 		if found = d.Ino == ino; found {

@@ -33,9 +33,15 @@ type AuditRecord struct {
 	// At is the name that the operation concerns. If its Dir is 0, its Name is a path in the
 	// volume, or "" to stand for that of Ino. To is the new name in a rename or link.
 	At, To Place
-	// Ino is the file, if it is known, and Replaced the one that had the name To.
+	// Ino is the file, if it is known, and Replaced the one that had the name To. In an
+	// administrator's action that removes files, Replaced is RootIno.
 	Ino, Replaced Ino
 	Detail        string
+
+	// The following fields describe an open to the leader, and are not encoded. Implied means that
+	// the client has only read or written the file. Apply does not store such a record; the leader
+	// logs it unless a recent open covers it.
+	Implied, Writes bool
 }
 
 // Place is a name in a directory.

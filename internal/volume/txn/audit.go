@@ -20,6 +20,9 @@ func (tx *Tx) Note(export uint32, r *schema.AuditRecord) {
 // publishAudit numbers the entry's records and stores them, atomically with its changes.
 func (tx *Tx) publishAudit() {
 	for i := range tx.Audit {
+		if tx.Audit[i].Implied {
+			continue
+		}
 		tx.State.Audited++
 		tx.Batch.Set(schema.AuditKey(tx.State.Audited), tx.Audit[i].Append(make([]byte, 0, 160)))
 	}

@@ -7,7 +7,7 @@ import { Badge, Name, Polled, Section, Table } from "./parts.js";
 import { Field, useFields } from "./actions.js";
 
 function what(r) {
-  if (r.first_missing) return `records ${r.first_missing} to ${r.seq} are in no node's log`;
+  if (r.first_missing) return `${r.partial ? "some of the " : ""}records ${r.first_missing} to ${r.seq} are in no node's log`;
   return html`<${Name} text=${[r.path, r.to].filter(Boolean).join(" → ")} /> <small><${Name} text=${r.detail ?? ""} /></small>`;
 }
 

@@ -1,0 +1,39 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"time"
+)
+
+// defaultAuditDays is not in the setting's tag, because release 1.0 would refuse the key.
+const defaultAuditDays = 7
+
+// AuditAge returns the age up to which the audit log should keep its records.
+func (v *VolumeSpec) AuditAge() time.Duration {
+	return time.Duration(cmp.Or(v.AuditDays, defaultAuditDays)) * 24 * time.Hour
+}
+
+// CheckVersion returns an error if v has a setting that nodes at the given cluster version may not
+// know.
+func (v *VolumeSpec) CheckVersion(version uint32) error {
+	value := reflect.ValueOf(v).Elem()
+	for _, f := range schemaOf(value.Type()).fields {
+		if f.since > version && !f.of(value).IsZero() {
+			return fmt.Errorf("the setting %s needs cluster version %d: upgrade all nodes, and finalize the upgrade", f.key, f.since)
+		}
+	}
+	return nil
+}
+
+// KeepNewSettings copies from old those settings that v omits and that release 1.0 does not know.
+// Its clients send a whole volume back without them, which must not reset them.
+func (v *VolumeSpec) KeepNewSettings(old *VolumeSpec) {
+	value := reflect.ValueOf(v).Elem()
+	for _, f := range schemaOf(value.Type()).fields {
+		if f.since != 0 && f.of(value).IsZero() {
+			f.of(value).Set(f.of(reflect.ValueOf(old).Elem()))
+		}
+	}
+}

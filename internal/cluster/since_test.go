@@ -1,0 +1,24 @@
+package cluster
+
+import (
+	"testing"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
+)
+
+func TestNewSettingNeedsFinalizedUpgrade(t *testing.T) {
+	spec := config.VolumeSpec{Name: "v", AuditDays: 30}
+	for name, cmd := range map[string]*Command{
+		"create": {AddVolume: &AddVolume{Spec: spec}},
+		"set":    {SetVolume: &SetVolume{Spec: spec}},
+		"apply":  {ApplySpec: &ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{spec}}}},
+	} {
+		if (&State{Version: clusterversion.Oldest}).CheckSettings(cmd) == nil {
+			t.Errorf("%s: a setting that would stop release 1.0 is accepted", name)
+		}
+		if err := (&State{Version: clusterversion.Newest}).CheckSettings(cmd); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

@@ -1,0 +1,255 @@
+package auditlog
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+)
+
+const (
+	// fullDiskFiles is the number of files to which the log may still grow on a full disk.
+	fullDiskFiles = 3
+	// lossReported is how long status reports that young records were lost.
+	lossReported = 24 * time.Hour
+)
+
+// loss is the latest loss of young records.
+type loss struct {
+	api.AuditLoss
+	At time.Time `json:"at"`
+	// Size is the setting audit_size at that time.
+	Size config.Size `json:"size"`
+}
+
+// NoteLoss has Loss report that young records were lost. It does not block.
+func (w *Writer) NoteLoss(lost api.AuditLoss) {
+	w.loss.Store(&loss{AuditLoss: lost, At: time.Now(), Size: w.Spec().AuditSize})
+}
+
+// Loss returns the latest loss of records that were younger than the setting audit_days. It returns
+// nil once a day has passed, or the administrator has adjusted the settings. It does not block.
+func (w *Writer) Loss() *api.AuditLoss {
+	l := w.loss.Load()
+	if l == nil || time.Since(l.At).Abs() >= lossReported {
+		return nil
+	}
+	if spec := w.Spec(); spec.AuditSize > l.Size || spec.AuditAge() <= l.Age {
+		return nil
+	}
+	return &l.AuditLoss
+}
+
+// prune makes room for one more file. On a full disk the log does not grow, so that removals are
+// recorded without eating up the reserve. The newest file is left alone, because open relies on its
+// last line.
+func (w *Writer) prune(ctx context.Context, now time.Time) error {
+	files, err := list(w.Dir)
+	if err != nil || len(files) < 2 {
+		return err
+	}
+
+	spec, fileBytes, total := w.Spec(), w.fileBytes(), totalBytes(files)
+	p := pruning{files: files, now: now, age: spec.AuditAge(), fileBytes: fileBytes}
+	p.excess = total + fileBytes - int64(spec.AuditSize)
+	switch {
+	case p.excess > 0:
+		// Thinning reads the whole log, so it must free a fixed share of it.
+		p.slack = int64(spec.AuditSize)/fileShare - fileBytes
+	case total >= fullDiskFiles*fileBytes && w.Full():
+		p.excess = files[len(files)-1].size
+		p.lost.DiskFull = true
+	default:
+		return nil
+	}
+
+	err = p.run(ctx)
+	if p.lost.Records > 0 {
+		w.NoteLoss(p.lost)
+	}
+	return err
+}
+
+// pruning is one call of Writer.prune.
+type pruning struct {
+	files     []logFile
+	now       time.Time
+	age       time.Duration // from which a record has expired
+	fileBytes int64
+	// excess is the number of bytes that are yet to be freed. Thinning frees slack more.
+	excess, slack int64
+	lost          api.AuditLoss
+}
+
+// run frees the excess. Normally the oldest files go. If one user or client has most of the log, or
+// if the oldest records have not expired, the largest sources pay instead.
+func (p *pruning) run(ctx context.Context) error {
+	expired, err := p.countExpired(ctx)
+	if err != nil {
+		return err
+	}
+
+	// While most of the log has expired, there is no flood, and no need to read the log.
+	flooded := false
+	var used *usage
+	if totalBytes(p.files[:expired]) < totalBytes(p.files)/2 {
+		if used, err = p.measure(ctx); err != nil {
+			return err
+		}
+		flooded = used.dominant(byUser) != "" || used.dominant(byClient) != ""
+	}
+
+	for ; !flooded && expired > 0 && p.excess > 0; expired-- {
+		if err := os.Remove(p.files[0].path); err != nil {
+			return err
+		}
+		p.excess -= p.files[0].size
+		p.files = p.files[1:]
+		used = nil
+	}
+	if p.excess <= 0 {
+		return nil
+	}
+
+	if used == nil {
+		if used, err = p.measure(ctx); err != nil {
+			return err
+		}
+	}
+	return p.thin(ctx, used)
+}
+
+// countExpired returns the number of oldest files whose records have all expired.
+func (p *pruning) countExpired(ctx context.Context) (count int, err error) {
+	for i, f := range p.files {
+		young := false
+		err := f.scan(ctx, func(_ uint64, first []byte) bool {
+			young = p.now.Sub(timeOf(first)) < p.age
+			if !young {
+				count = i
+			}
+			return false
+		})
+		if err != nil || young {
+			return count, err
+		}
+	}
+	return count, nil
+}
+
+func (p *pruning) measure(ctx context.Context) (*usage, error) {
+	used := newUsage()
+	return used, scanAfter(ctx, p.files, 0, func(_ uint64, line []byte) bool {
+		if firstMissing(line) == 0 {
+			used.bytes[used.sourceOf(line)] += int64(len(line))
+		}
+		return true
+	})
+}
+
+// thin deletes the oldest records of the largest sources.
+func (p *pruning) thin(ctx context.Context, used *usage) error {
+	p.excess += p.slack
+	t := thinning{pruning: p, used: used, debts: map[source]int64{}, debtors: map[string]bool{}, young: newUsage()}
+	used.levy(used.all(), p.excess, t.debts)
+	for s := range t.debts {
+		t.debtors[s[byUser]] = true
+	}
+
+	var previous *logFile
+	for i := 0; i < len(p.files)-1 && p.excess > 0; i++ {
+		f := &p.files[i]
+		if err := t.thinFile(ctx, f); err != nil {
+			return err
+		}
+
+		// Without this, a long flood would leave thousands of files with a few records each.
+		joins := previous != nil && previous.size+f.size <= p.fileBytes/2
+		if joins && f.size > 0 {
+			all := func(uint64, []byte) bool { return true }
+			if err := filter(ctx, previous.path, []logFile{*previous, *f}, all); err != nil {
+				return err
+			}
+			previous.last = f.last
+			previous.size += f.size
+		}
+		if !joins && f.size > 0 {
+			previous = f
+		} else if err := os.Remove(f.path); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// thinning is one call of pruning.thin.
+type thinning struct {
+	*pruning
+	used    *usage
+	debts   map[source]int64 // the bytes that each source has yet to give up
+	debtors map[string]bool  // the users of those sources
+	young   *usage           // the deleted records that had not expired
+}
+
+// takes reports whether a line is to be deleted. A user who must give up records of one kind first
+// loses the expired ones of all kinds, so that young ones are not lost needlessly.
+func (t *thinning) takes(line []byte) bool {
+	if t.excess <= 0 || firstMissing(line) != 0 {
+		return false
+	}
+	s := t.used.sourceOf(line)
+	if t.debts[s] > 0 {
+		return true
+	}
+	return t.debtors[s[byUser]] && t.now.Sub(timeOf(line)) >= t.age
+}
+
+// thinFile deletes lines from a file, and updates its size.
+func (t *thinning) thinFile(ctx context.Context, f *logFile) error {
+	// A file that is larger than its lines is damaged, or has the long lines of release 1.0.
+	affected, size := false, int64(0)
+	err := f.scan(ctx, func(_ uint64, line []byte) bool {
+		affected = t.takes(line)
+		size += int64(len(line))
+		return !affected
+	})
+	if err != nil {
+		return err
+	}
+	if !affected && size == f.size {
+		return nil
+	}
+
+	excess, lost := t.excess, t.lost
+	var kept int64
+	err = filter(ctx, f.path, []logFile{*f}, func(_ uint64, line []byte) bool {
+		size := int64(len(line))
+		if !t.takes(line) {
+			kept += size
+			return true
+		}
+
+		s := t.used.sourceOf(line)
+		t.debts[s] -= size
+		t.excess -= size
+		if age := t.now.Sub(timeOf(line)); age < t.age {
+			t.young.bytes[s] += size
+			lost.Records++
+			lost.Age = max(age, 0)
+		}
+		return false
+	})
+	if err != nil {
+		return err
+	}
+
+	lost.User = t.young.dominant(byUser)
+	lost.Client = t.young.dominant(byClient)
+	lost.Export = t.young.dominant(byExport)
+	t.lost = lost
+	t.excess = excess - (f.size - kept)
+	f.size = kept
+	return nil
+}

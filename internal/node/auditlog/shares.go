@@ -1,0 +1,148 @@
+package auditlog
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+)
+
+// A source is the origin of records: a value for each dimension.
+type source [dimensions]string
+
+// The dimensions by which the log is shared out.
+const (
+	byUser = iota
+	byClient
+	byExport
+	byOp
+	dimensions
+)
+
+// A client can claim any number of users, so the sources that are told apart are limited. The
+// further ones of a client or an export count as one, which affects no other client or export.
+const (
+	maxClientSources = 1 << 12
+	maxExportSources = 1 << 14
+	maxSources       = 1 << 15
+)
+
+// usage counts the bytes of each source's lines.
+type usage struct {
+	bytes map[source]int64
+	// clientSources and exportSources count the keys of bytes.
+	clientSources, exportSources map[string]int
+}
+
+func newUsage() *usage {
+	return &usage{map[source]int64{}, map[string]int{}, map[string]int{}}
+}
+
+// sourceOf returns the source that is charged for a line.
+func (u *usage) sourceOf(line []byte) source {
+	user := keyPrincipal.text(line)
+	if user == nil {
+		user = keyUser.text(line)
+	}
+	s := source{
+		byUser:   string(user[:min(len(user), minTextBytes)]),
+		byClient: string(keyClient.text(line)),
+		byExport: string(keyExport.text(line)),
+		byOp:     string(keyOp.text(line)),
+	}
+	if _, known := u.bytes[s]; known {
+		return s
+	}
+
+	switch {
+	case u.clientSources[s[byClient]] >= maxClientSources:
+		return source{byClient: s[byClient]}
+	case u.exportSources[s[byExport]] >= maxExportSources, len(u.bytes) >= maxSources:
+		return source{byExport: s[byExport]}
+	}
+	u.bytes[s] = 0
+	u.clientSources[s[byClient]]++
+	u.exportSources[s[byExport]]++
+	return s
+}
+
+// group is the sources that have the same value in one dimension.
+type group struct {
+	name    string
+	sources []source
+	bytes   int64
+}
+
+// groups divides sources by a dimension. The largest group comes first.
+func (u *usage) groups(sources []source, dimension int) []*group {
+	byName := map[string]*group{}
+	for _, s := range sources {
+		g := byName[s[dimension]]
+		if g == nil {
+			g = &group{name: s[dimension]}
+			byName[g.name] = g
+		}
+		g.sources = append(g.sources, s)
+		g.bytes += u.bytes[s]
+	}
+
+	return slices.SortedFunc(maps.Values(byName), func(a, b *group) int {
+		return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.name, b.name))
+	})
+}
+
+// divide groups sources by the dimension in which one member has the most. A flood therefore stands
+// out whether one user spreads it over many clients, or one client over many users. Operations come
+// last, so that a flood of one kind spares the same user's records of other kinds.
+func (u *usage) divide(sources []source) (best []*group) {
+	for dimension := range byOp {
+		groups := u.groups(sources, dimension)
+		if len(groups) > 1 && (best == nil || groups[0].bytes > best[0].bytes) {
+			best = groups
+		}
+	}
+	if best == nil {
+		return u.groups(sources, byOp)
+	}
+	return best
+}
+
+// levy adds to debts the bytes that each of the sources must give up to free the given amount. The
+// largest groups are cut to a common level, and those below it keep everything (max-min fairness).
+func (u *usage) levy(sources []source, amount int64, debts map[source]int64) {
+	if len(sources) == 1 {
+		debts[sources[0]] = min(amount, u.bytes[sources[0]])
+		return
+	}
+
+	groups := u.divide(sources)
+	var sum, level int64
+	for i, g := range groups {
+		if g.bytes <= level {
+			break
+		}
+		sum += g.bytes
+		level = max(sum-amount, 0) / int64(i+1)
+	}
+
+	for _, g := range groups {
+		if g.bytes > level {
+			u.levy(g.sources, g.bytes-level, debts)
+		}
+	}
+}
+
+// all returns the sources.
+func (u *usage) all() []source { return slices.Collect(maps.Keys(u.bytes)) }
+
+// dominant returns the value in a dimension that accounts for most of the bytes, or "".
+func (u *usage) dominant(dimension int) string {
+	groups := u.groups(u.all(), dimension)
+	var total int64
+	for _, g := range groups {
+		total += g.bytes
+	}
+	if total == 0 || groups[0].bytes <= total/2 {
+		return ""
+	}
+	return groups[0].name
+}
