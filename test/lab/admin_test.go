@@ -331,8 +331,13 @@ func nextRelease(t *testing.T, dir string) string {
 	source, err := filepath.Abs("../../internal/base/clusterversion/clusterversion.go")
 	mustAll(t, err)
 	text, err := os.ReadFile(source)
+	mustAll(t, err)
+	if n := bytes.Count(text, []byte("Newest = ")); n != 1 {
+		t.Fatalf("%s defines Newest %d times; adapt this function to it", source, n)
+	}
+
 	changed, overlay, binary := filepath.Join(dir, "next.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "holdfast-next")
-	mustAll(t, err, os.WriteFile(changed, bytes.Replace(text, []byte("Newest = "), []byte("Newest = 1 + "), 1), 0o600),
+	mustAll(t, os.WriteFile(changed, bytes.Replace(text, []byte("Newest = "), []byte("Newest = 1 + "), 1), 0o600),
 		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, source, changed), 0o600),
 		run("go", "build", "-overlay", overlay, "-ldflags", "-w -X main.version=next", "-o", binary, "holdfast/cmd/holdfast"))
 	return binary

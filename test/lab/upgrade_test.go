@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -19,12 +18,12 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestRollingUpgrade takes a cluster from the previous release to a build that is one cluster
-// version ahead, back, and forward again until it is final. Meanwhile two clients run the full
-// load, which checks all that it writes, and one of them holds a lock.
+// TestRollingUpgrade takes a cluster from release 1.0 to this tree, back, and forward again until
+// it is final. Meanwhile two clients run the full load, which checks all that it writes, and one of
+// them holds a lock.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	old, next := previousRelease(t), nextRelease(t, t.TempDir())
+	old, next := previousRelease(t), holdfastBinary(t)
 	for name, options := range map[string]ClusterOptions{"three copies": {Roles: DataNodes(3)}, "witness": {Roles: TwoPlusWitness()}} {
 		t.Run(name, func(t *testing.T) { rollingUpgrade(t, options, old, next) })
 	}
@@ -42,6 +41,9 @@ func rollingUpgrade(t *testing.T, options ClusterOptions, old, next string) {
 	loads := startLoads(t, c, guests, "4.2")
 	all := append(mounts.loads(), loads...)
 	_, oldVersion := releases(t, a)
+	if oldVersion >= clusterversion.Newest {
+		t.Fatalf("the old release has cluster version %d, so there is nothing to finalize", oldVersion)
+	}
 
 	// roll installs binary on the nodes, or on all, and then makes leadership change twice.
 	roll := func(binary, only, status string) {
@@ -91,7 +93,7 @@ func rollingUpgrade(t *testing.T, options ClusterOptions, old, next string) {
 	mustAll(t, b.Start())
 	awaitHealthy(t, c)
 	t.Log(command(t, a, "node", "finalize-upgrade", "--yes"))
-	awaitText(t, b, fmt.Sprintf("version %d,", clusterversion.Newest+1))
+	awaitText(t, b, fmt.Sprintf("version %d,", clusterversion.Newest))
 
 	// The way back is closed, and an attempt does no harm.
 	mustAll(t, b.Process.Stop(t.Context()))
@@ -112,7 +114,7 @@ func rollingUpgrade(t *testing.T, options ClusterOptions, old, next string) {
 // disk, so that the nodes have only their ballast left. The volume has a backup job.
 func TestUpgradeOnFullDisks(t *testing.T) {
 	t.Parallel()
-	old, next, l := previousRelease(t), nextRelease(t, t.TempDir()), ForTest(t)
+	old, next, l := previousRelease(t), holdfastBinary(t), ForTest(t)
 	booted := startGuests(t, l, 1)
 	c, err := l.FormCluster(t.Context(), ClusterOptions{Binary: old, Roles: DataNodes(3), DiskBytes: chaosDisk})
 	mustAll(t, err)
@@ -136,7 +138,7 @@ func TestUpgradeOnFullDisks(t *testing.T) {
 		use()
 	}
 	command(t, a, "node", "finalize-upgrade", "--yes")
-	awaitText(t, c.Nodes[1], fmt.Sprintf("version %d,", clusterversion.Newest+1))
+	awaitText(t, c.Nodes[1], fmt.Sprintf("version %d,", clusterversion.Newest))
 	use()
 	awaitText(t, a, "safe, full")
 	for _, n := range c.Nodes {
@@ -146,18 +148,22 @@ func TestUpgradeOnFullDisks(t *testing.T) {
 	checkEqual(t, c)
 }
 
-// previousRelease builds the commit $LAB_PREVIOUS, else the newest release tag, else this tree.
+// firstRelease is the commit of release 1.0, from which every 1.x release must upgrade directly. It
+// is named by its hash, because a clone may have no tags.
+const firstRelease = "a7b76af59ead4b7fb2b9beb894f8f79b3f270ad9"
+
+// previousRelease builds the commit $LAB_PREVIOUS, or else release 1.0.
 func previousRelease(t *testing.T) string {
 	t.Helper()
-	tag, _ := exec.Command("git", "describe", "--tags", "--abbrev=0", "--match", "v[1-9]*").Output() // fails without one
-	commit := cmp.Or(os.Getenv("LAB_PREVIOUS"), strings.TrimSpace(string(tag)))
-	if commit == "" && clusterversion.Newest > clusterversion.Oldest {
-		t.Fatal("no release is tagged: run `git fetch --tags --unshallow`, or set LAB_PREVIOUS")
-	} else if commit == "" {
-		return holdfastBinary(t)
+	commit := cmp.Or(os.Getenv("LAB_PREVIOUS"), firstRelease)
+	if err := run("git", "cat-file", "-e", commit+"^{commit}"); err != nil {
+		t.Fatalf("this clone lacks commit %s; run `git fetch --unshallow`: %v", commit, err)
 	}
+
+	const script = `git -C ../.. archive "$0" | tar -xC "$1"
+		go -C "$1" build -ldflags "-w -X main.version=previous" ./cmd/holdfast`
 	dir := t.TempDir()
-	mustAll(t, run("sh", "-ec", `git -C ../.. archive "$0" | tar -xC "$1"; go -C "$1" build -ldflags "-w -X main.version=$0" ./cmd/holdfast`, commit, dir))
+	mustAll(t, run("sh", "-ec", script, commit, dir))
 	return filepath.Join(dir, "holdfast")
 }
 
