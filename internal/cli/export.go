@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/netip"
 	"path"
 	"regexp"
 	"slices"
@@ -293,12 +294,16 @@ func otherSettings(e *config.Export) string {
 }
 
 func newExportMap(o *options) *cobra.Command {
-	return &cobra.Command{
+	var network string
+	cmd := &cobra.Command{
 		Use:   "map VOLUME DIRECTORY",
 		Short: "Print an autofs map of a volume's tree, for NFSv3 clients",
 		Long: `NFSv4 clients follow a volume's referrals by themselves. NFSv3 has no referrals, so this prints a
 direct map for autofs(5) that gives a client the same tree at DIRECTORY. Print it again after a
 referral or an address has changed.
+
+If volumes have addresses in several networks, print a map for each network with --client. Without
+it, the map has each volume's first address.
 
 Exit code: 0 if the map was printed, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast export map main /org > auto.org
@@ -310,6 +315,10 @@ Exit code: 0 if the map was printed, 2 if the command line is wrong, 1 otherwise
 			if !path.IsAbs(top) || top == "/" {
 				return usagef("the directory must be an absolute path other than /, such as /org")
 			}
+			clients, err := parseMapClients(network)
+			if err != nil {
+				return err
+			}
 			cfg, err := ask(cmd, o, o.config)
 			if err != nil {
 				return err
@@ -318,13 +327,33 @@ Exit code: 0 if the map was printed, 2 if the command line is wrong, 1 otherwise
 			if v == nil {
 				return api.NotFound("volume", args[0], volumeNames(cfg))
 			}
-			parts := append([]config.TreePart{}, cfg.Spec.Tree(v)...)
+			parts := append([]config.TreePart{}, cfg.Spec.TreeFor(v, clients)...)
 			for i := range parts {
 				parts[i].Path = path.Join(top, parts[i].Path)
 			}
 			return o.print(parts, func() error { _, err := io.WriteString(o.out, autofsMap(parts)); return err })
 		},
 	}
+	cmd.Flags().StringVar(&network, "client", "",
+		"print the map for the client with this `address`, or for those in this network")
+	return cmd
+}
+
+// parseMapClients parses the flag --client of `export map`, which may be empty.
+func parseMapClients(text string) (netip.Prefix, error) {
+	if text == "" {
+		return netip.Prefix{}, nil
+	}
+	if addr, err := netip.ParseAddr(text); err == nil {
+		addr = exportfs.Canonical(addr)
+		return netip.PrefixFrom(addr, addr.BitLen()), nil
+	}
+
+	network, err := netip.ParsePrefix(text)
+	if err != nil {
+		return network, usagef("--client: %q is not an address or a network such as 10.0.0.0/24", text)
+	}
+	return network.Masked(), nil
 }
 
 // autofsMap formats the result of config.Spec.Tree. The keys of a direct map cannot be nested, so

@@ -62,6 +62,9 @@ type Request struct {
 
 	// Decoded is what the Program has already made of the call on the leader. It is nil in Apply.
 	Decoded any
+	// Called is the server's address to which the client has connected. It is not logged, so it is
+	// the zero value in Apply.
+	Called netip.Addr
 	// FormerXID, if set, is the XID with which the client has sent the same call before.
 	FormerXID *uint32
 	// Bypass asks Volume.Read to try a mutating call that may change only the leader's memory. Read
@@ -73,6 +76,8 @@ type Request struct {
 	// Unprotected is set by a Program to an export that has refused the request for its flavor or
 	// transport.
 	Unprotected uint32
+	// MountsReferral is set by the MOUNT program if it has refused a path for being a referral.
+	MountsReferral bool
 	// BytesRead is set by Volume.Read to the amount of file data in the reply.
 	BytesRead uint32
 	// Audit is set by Volume.Read to the request's records for the audit log.

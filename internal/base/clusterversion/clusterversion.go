@@ -24,3 +24,7 @@ const (
 
 // RedactedMessages is the version from which no node quotes a secret in a message.
 const RedactedMessages = release11
+
+// ReferralsByClient makes a logged request see referrals as a read-only one does: with the nearest
+// address first, and not at all in a listing if their client lists leave the client out.
+const ReferralsByClient = release11

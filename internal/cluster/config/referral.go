@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -44,12 +45,17 @@ func (e *Export) Referral(volume func(name string) *VolumeSpec) exportfs.Referra
 	if to == nil {
 		return exportfs.Referral{}
 	}
+	return to.referralTo(path)
+}
+
+// referralTo returns a referral that leads to a path of the volume.
+func (v *VolumeSpec) referralTo(path string) exportfs.Referral {
 	// Kerberos needs a name. A client that cannot resolve it goes on to the addresses.
-	servers := slices.Clone(to.Hostnames[:min(len(to.Hostnames), 1)])
-	for _, at := range to.MountAddrs() {
+	servers := slices.Clone(v.Hostnames[:min(len(v.Hostnames), 1)])
+	for _, at := range v.MountAddrs() {
 		servers = append(servers, at.Addr().String())
 	}
-	return exportfs.Referral{Path: to.NFS4Path(path), Servers: strings.Join(servers, "+")}
+	return exportfs.Referral{Path: v.NFS4Path(path), Servers: strings.Join(servers, "+")}
 }
 
 // checkReferralPaths checks that clients could reach all exports, despite the referrals among them.
@@ -162,6 +168,12 @@ type TreePart struct {
 // Tree returns the parts of the tree that NFSv4 clients of v see, each before those within it. A
 // referral that leads back to where it came from is left out.
 func (s *Spec) Tree(v *VolumeSpec) (parts []TreePart) {
+	return s.TreeFor(v, netip.Prefix{})
+}
+
+// TreeFor is like Tree, with the addresses and mount options that suit the clients in a network.
+// The zero network selects the first address and the first entry of each client list.
+func (s *Spec) TreeFor(v *VolumeSpec, clients netip.Prefix) (parts []TreePart) {
 	sorted := map[*VolumeSpec][]*Export{}
 	var walk func(v *VolumeSpec, dir, at string, through []*Export)
 	walk = func(v *VolumeSpec, dir, at string, through []*Export) {
@@ -169,7 +181,7 @@ func (s *Spec) Tree(v *VolumeSpec) (parts []TreePart) {
 			sorted[v] = v.sortedExports()
 		}
 		if outer := innermost(sorted[v], dir); outer != nil {
-			parts = append(parts, v.treePart(outer, dir, at))
+			parts = append(parts, v.treePart(outer, dir, at, clients))
 		}
 		for _, e := range below(sorted[v], dir) {
 			place := strings.TrimSuffix(at, "/") + e.Path[len(strings.TrimSuffix(dir, "/")):]
@@ -177,11 +189,12 @@ func (s *Spec) Tree(v *VolumeSpec) (parts []TreePart) {
 			case e.Path == dir:
 			case e.Refer == "": // a client gets from one export into those that are nested in it
 				if innermost(sorted[v], e.Path[:max(strings.LastIndexByte(e.Path, '/'), 1)]) == nil {
-					parts = append(parts, v.treePart(e, e.Path, place))
+					parts = append(parts, v.treePart(e, e.Path, place, clients))
 				}
 			case name == "":
 				r := e.Referral(nil)
-				parts = append(parts, TreePart{place, sourceOf(r.Hosts()[0], r.Path), e.mountOptions("vers=3")})
+				source := sourceOf(r.HostsNear(clients.Addr())[0], r.Path)
+				parts = append(parts, TreePart{place, source, e.mountOptions(clients)})
 			case s.Volume(name) != nil && !slices.Contains(through, e):
 				walk(s.Volume(name), path, place, append(slices.Clip(through), e))
 			}
@@ -193,24 +206,47 @@ func (s *Spec) Tree(v *VolumeSpec) (parts []TreePart) {
 }
 
 // treePart returns the part that mounts dir, which is in the export e.
-func (v *VolumeSpec) treePart(e *Export, dir, at string) TreePart {
-	part := TreePart{at, sourceOf(v.MountAddr().Addr().String(), dir), e.mountOptions("vers=3")}
-	if len(v.Hostnames) > 0 {
-		part.Source = sourceOf(v.Hostnames[0], dir)
-	}
+func (v *VolumeSpec) treePart(e *Export, dir, at string, clients netip.Prefix) TreePart {
+	host := v.referralTo(dir).HostsNear(clients.Addr())[0]
+	part := TreePart{at, sourceOf(host, dir), e.mountOptions(clients)}
 	if port := v.MountAddr().Port(); port != DefaultNFSPort {
 		part.Options = append(part.Options, fmt.Sprintf("port=%d", port), fmt.Sprintf("mountport=%d", port), "mountproto=tcp")
 	}
 	return part
 }
 
-// mountOptions returns options, followed by those that the first entry of the client list demands.
-func (e *Export) mountOptions(options ...string) []string {
+// mountOptions returns the options with which the clients mount the export over NFSv3.
+func (e *Export) mountOptions(clients netip.Prefix) []string {
+	options := []string{"vers=3"}
 	if len(e.Clients) == 0 {
 		return options
 	}
-	first, _ := exportfs.ParseOptions(e.Clients[0].Options) // the cluster has validated them
-	return append(options, first.MountOptions()...)
+	demands, _ := exportfs.ParseOptions(e.entryFor(clients).Options) // the cluster validated them
+	return append(options, demands.MountOptions()...)
+}
+
+// entryFor returns the entry of the client list that applies to all clients in a network, or else
+// the first one. The list must not be empty.
+func (e *Export) entryFor(clients netip.Prefix) Client {
+	best := e.Clients[0]
+	if !clients.IsValid() {
+		return best
+	}
+
+	wanted := exportfs.Match{Kind: exportfs.MatchNetwork, Network: clients}
+	if clients.IsSingleIP() {
+		wanted = exportfs.Match{Kind: exportfs.MatchHost, Addr: clients.Addr()}
+	}
+
+	bestKind := exportfs.MatchAnyone + 1
+	for _, entry := range e.Clients {
+		match, err := exportfs.ParseMatch(entry.Match)
+		if err == nil && match.Kind < bestKind && match.Covers(wanted) {
+			best = entry
+			bestKind = match.Kind
+		}
+	}
+	return best
 }
 
 func sourceOf(host, path string) string {

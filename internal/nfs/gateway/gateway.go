@@ -66,6 +66,11 @@ type secureConn interface {
 	Transport() exportfs.Transport
 }
 
+// addressedConn is a Conn that knows the address to which the client has connected.
+type addressedConn interface {
+	LocalAddr() netip.AddrPort
+}
+
 // Protector signs or encrypts the reply to one call, as gss.Request does.
 type Protector interface {
 	// Protect returns the record to send in place of reply.
@@ -142,6 +147,8 @@ type Refusal struct {
 	// Path is the path that an NFSv3 client tried to mount. It is "" if no export admits the
 	// client, regardless of the request.
 	Path string
+	// Referral means that Path is a referral, which NFSv3 cannot follow.
+	Referral bool
 	// Unsupported is the unsupported protocol that the client requested, or "" if that is not the
 	// reason.
 	Unsupported Unsupported
@@ -519,6 +526,9 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		reply.Raw(ready)
 		return nil
 	}
+	if c, ok := conn.(addressedConn); ok {
+		req.Called = c.LocalAddr().Addr()
+	}
 	damage := g.cfg.Volume.Read(&req.Request, reply)
 	// The data just read is current only if the lease is still held afterward. Also check for
 	// failure: an entry that fails partway stops the replica, but readers may see its partial
@@ -549,7 +559,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	}
 	if req.Call.Prog == rpc.ProgMount {
 		if path, refused := mount.Refused(&req.Request, reply.Bytes()[start:]); refused {
-			g.reportRefusal(Refusal{Client: req.Client, Path: path})
+			g.reportRefusal(Refusal{Client: req.Client, Path: path, Referral: req.MountsReferral})
 		}
 	}
 	return nil

@@ -51,7 +51,6 @@ const (
 	stNotDir      status = 20
 	stInval       status = 22
 	stNameTooLong status = 63
-	stNotSupp     status = 10004
 	stServerFault status = 10006
 )
 
@@ -163,7 +162,9 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volum
 			return volume.Handle{}, stAccess
 		}
 		if export.Traits.Referral.IsSet() { // the client would find an empty directory
-			return volume.Handle{}, stNotSupp
+			// MNT3ERR_NOTSUPP would fit better, but Linux prints it as "Unknown error 524".
+			req.MountsReferral = true
+			return volume.Handle{}, stAccess
 		}
 		n, instead, st := walk(tx, req, rule, export, below)
 		if st != stOK {

@@ -117,6 +117,9 @@ func (r *readdir) addInode(ent volume.DirEntry) bool {
 		return r.addAttrError(ent.Cookie, ent.Name, st)
 	}
 	fh, st := r.c.childHandle(n, r.c.cur.rule)
+	if st == volume.ErrAccess && r.c.hidesRefused(n) {
+		return true
+	}
 	if fh.unprotected {
 		st = errWrongSec
 	}

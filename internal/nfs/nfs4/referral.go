@@ -3,6 +3,8 @@ package nfs4
 import (
 	"strings"
 
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -15,6 +17,19 @@ func (c *compound) mayRunAbsent(op uint32) bool {
 	return replacesFH(op) || op == opnumGetAttr && c.a.bits.has(attrFSLocations)
 }
 
+// referralsByClient reports whether the reply may adapt referrals to the client. The reply to a
+// logged request can be replicated state, so it must be the same on the nodes of release 1.0.
+func (c *compound) referralsByClient() bool {
+	return c.tx.ReadOnly() || c.tx.Version() >= clusterversion.ReferralsByClient
+}
+
+// hidesRefused reports whether a listing leaves out the root of an export that does not admit the
+// client. Only a referral is left out: a program that copies a tree must learn that it lacks files.
+func (c *compound) hidesRefused(root *volume.Inode) bool {
+	export, isRoot := c.tx.Handles().Inner(root.Ino)
+	return isRoot && c.tx.Handles().Traits(export.ID).Referral.IsSet() && c.referralsByClient()
+}
+
 // encodeLocations appends an fs_locations4 (RFC 8881 section 11.16). A file system that is present
 // has no other location, because its address follows its leader.
 func (c *compound) encodeLocations(e *xdr.Encoder, fh *filehandle) {
@@ -24,6 +39,9 @@ func (c *compound) encodeLocations(e *xdr.Encoder, fh *filehandle) {
 		return
 	}
 	hosts := x.Traits.Referral.Hosts()
+	if c.referralsByClient() {
+		hosts = x.Traits.Referral.HostsNear(c.req.Client.Addr(), c.req.Called)
+	}
 	e.Uint32(uint32(len(hosts)))
 	for _, host := range hosts {
 		e.String(host)

@@ -64,6 +64,8 @@ func (r *mountRefusals) log(log *slog.Logger, exports *export.Table) func(gatewa
 		switch {
 		case f.Unprotected.Export != 0:
 			r.logUnprotected(log, exports, &f)
+		case f.Referral:
+			r.logReferral(log, &f)
 		case !r.fresh(refusal{f.Client.Addr(), string(f.Unsupported)}, time.Now()):
 		case f.Unsupported != "":
 			log.Info("a client asked for "+string(f.Unsupported)+", which is not supported: "+remedies[f.Unsupported], "client", f.Client)
@@ -76,6 +78,15 @@ func (r *mountRefusals) log(log *slog.Logger, exports *export.Table) func(gatewa
 		default:
 			log.Info(unlistedMessage, "client", f.Client)
 		}
+	}
+}
+
+// logReferral logs an NFSv3 client that has tried to mount a referral.
+func (r *mountRefusals) logReferral(log *slog.Logger, f *gateway.Refusal) {
+	const message = "a client was refused a mount: NFSv3 cannot follow a referral. " +
+		"Mount with NFSv4, or use the locations that `holdfast export map` prints"
+	if r.fresh(refusal{f.Client.Addr(), "referral"}, time.Now()) {
+		log.Info(message, "client", f.Client, "path", f.Path)
 	}
 }
 

@@ -3,6 +3,7 @@ package exportfs
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 )
 
@@ -34,7 +35,7 @@ type Referral struct {
 	// Path is the directory as the NFSv4 clients of the servers see it.
 	Path string
 	// Servers lists host names and addresses, separated by "+" as in exports(5). Clients try them
-	// in order.
+	// in the order of HostsNear.
 	Servers string
 }
 
@@ -59,6 +60,53 @@ func ParseReferral(text string) (Referral, error) {
 
 // Hosts returns the elements of Servers.
 func (r Referral) Hosts() []string { return strings.Split(r.Servers, "+") }
+
+// HostsNear returns the hosts in the order in which a client should try them, given addresses that
+// it is known to reach. Linux waits for minutes at an address that does not answer.
+//
+// Addresses that share a longer prefix with a reachable one come first, as in rule 9 of RFC 6724
+// section 6. Names keep their places, because Kerberos needs them and the client resolves them.
+func (r Referral) HostsNear(reachable ...netip.Addr) []string {
+	hosts := r.Hosts()
+
+	var places []int
+	var addresses []string
+	scores := map[string]int{}
+	for place, host := range hosts {
+		addr, err := netip.ParseAddr(host)
+		if err != nil {
+			continue
+		}
+		places = append(places, place)
+		addresses = append(addresses, host)
+		for _, known := range reachable {
+			scores[host] = max(scores[host], proximity(Canonical(addr), Canonical(known)))
+		}
+	}
+
+	slices.SortStableFunc(addresses, func(a, b string) int { return scores[b] - scores[a] })
+	for i, place := range places {
+		hosts[place] = addresses[i]
+	}
+	return hosts
+}
+
+// proximity returns the length of the prefix that two addresses share. It returns 1 if they have
+// only their family in common, and 0 if not even that.
+func proximity(a, b netip.Addr) int {
+	if a.BitLen() != b.BitLen() {
+		return 0
+	}
+
+	// No network is larger than an IPv4 /8 or an IPv6 /32, so a shorter match is a coincidence.
+	shortest := a.BitLen() / 4
+	for bits := a.BitLen(); bits >= shortest; bits-- {
+		if netip.PrefixFrom(a, bits).Contains(b) {
+			return bits
+		}
+	}
+	return 1
+}
 
 // IsSet reports whether r leads anywhere.
 func (r Referral) IsSet() bool { return r.Path != "" }
