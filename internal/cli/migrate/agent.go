@@ -27,7 +27,7 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 	}
 	switch {
 	case provider == "heartbeat" && kind == "Filesystem" && only("device", "directory", "fstype", "options") && !strings.ContainsAny(given["device"], " "):
-		r.Spec.Mount = config.MountResource{Device: given["device"], At: given["directory"], Type: given["fstype"], Options: given["options"]}
+		r.Spec.Mount = config.MountResource{Device: given["device"], At: cleanDirectory(given["directory"]), Type: given["fstype"], Options: given["options"]}
 	case provider == "heartbeat" && (kind == "IPaddr2" || kind == "IPaddr") && only("ip", "cidr_netmask", "nic", "broadcast", "iflabel", "arp_count", "arp_interval", "arp_bg"):
 		r.Address(given["ip"], given["cidr_netmask"], given["nic"], given["broadcast"])
 		for _, p := range params {
@@ -49,6 +49,15 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 			r.Spec.With = append(r.Spec.With, p.Name+"="+p.Value)
 		}
 	}
+}
+
+// cleanDirectory removes redundant slashes and dots from an absolute path. It leaves other text as
+// it is, so that the remark about it quotes the source.
+func cleanDirectory(name string) string {
+	if !path.IsAbs(name) {
+		return name
+	}
+	return path.Clean(name)
 }
 
 // Service configures r as a systemd service.

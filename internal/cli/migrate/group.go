@@ -21,6 +21,8 @@ type Group struct {
 	Resources []Resource
 	Remarks   []Remark
 	Omitted   []Omission
+	// Prerequisites lists the clones without which the group did not start.
+	Prerequisites []Prerequisite
 	// Held means that the whole group is commented out until an administrator decides.
 	Held bool
 }

@@ -14,11 +14,22 @@ const ManagedGroups = "the old server ignored the Unix groups in a request, and 
 	"and adds those that its nodes know only if there are 16. Check that the clients and the nodes agree with the old server on the members of each group; if they do, change nothing"
 
 // kernelSettings holds where the settings that change the meaning of exports(5) are turned on.
-type kernelSettings struct{ manageGIDs, rootDir Position }
+type kernelSettings struct {
+	manageGIDs, rootDir Position
+	// server holds the settings of the section [nfsd] that are in effect, in source order.
+	server []serverSetting
+}
+
+// serverSetting is a line of nfs.conf, in lower case.
+type serverSetting struct {
+	at          Position
+	name, value string
+}
 
 var (
 	manageGIDsFlag = regexp.MustCompile(`^RPCMOUNTDOPTS=.*(--manage-gids|["' ]-g\b)`)
 	trueInNFSConf  = []string{"1", "t", "true", "y", "yes", "on"}
+	falseInNFSConf = []string{"0", "f", "false", "n", "no", "off"}
 )
 
 // ReadKernelSettings reads the settings of the kernel's server in a directory such as /etc, unless
@@ -41,6 +52,7 @@ func (s *Setup) ReadKernelSettings(etc string, open Open) {
 }
 
 func (k *kernelSettings) read(file, text string) {
+	section := ""
 	for i, line := range strings.Split(text, "\n") {
 		line, _, _ = strings.Cut(strings.TrimSpace(line), "#")
 		name, value, _ := strings.Cut(strings.ToLower(line), "=")
@@ -52,7 +64,35 @@ func (k *kernelSettings) read(file, text string) {
 			k.manageGIDs = Position{}
 		case name == "rootdir" && value != "" && value != "/":
 			k.rootDir = at
+		case strings.HasPrefix(name, "["):
+			section = strings.Trim(name, "[] \t")
+		case section == "nfsd" && value != "" && !strings.HasPrefix(name, ";"):
+			overridden := func(earlier serverSetting) bool { return earlier.name == name }
+			k.server = slices.DeleteFunc(k.server, overridden)
+			k.server = append(k.server, serverSetting{at, name, value})
 		}
+	}
+}
+
+// checkServerSetting asks about a setting that clients' mounts may rely on, and omits any other.
+func (v *importedVolume) checkServerSetting(s serverSetting) {
+	text := s.name + "=" + s.value
+	ask := func(advice string) {
+		v.remarks = append(v.remarks, Remark{s.at, text + ": " + advice, true})
+	}
+
+	enabled := !slices.Contains(falseInNFSConf, s.value)
+	switch {
+	case s.name == "port" && !slices.Contains([]string{"0", "2049", "nfs"}, s.value):
+		ask("clients mount with this port; remove their mount option, or set the volume's listen")
+	case enabled && (s.name == "udp" || s.name == "rdma"):
+		ask("Holdfast serves only TCP; change any clients that mount with this transport")
+	case enabled && s.name == "vers2":
+		ask("Holdfast does not serve NFSv2; change any clients that mount with it")
+	case strings.HasPrefix(s.name, "vers"):
+		v.omitted = append(v.omitted, Omission{text, "Holdfast serves NFS 3, 4.0, 4.1 and 4.2"})
+	default:
+		v.omitted = append(v.omitted, Omission{text, "it configures the kernel's server itself"})
 	}
 }
 
@@ -88,6 +128,9 @@ func (v *importedVolume) checkKernel(k *kernelSettings) {
 	case k == nil:
 		v.note("nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too")
 	default:
+		for _, setting := range k.server {
+			v.checkServerSetting(setting)
+		}
 		if k.manageGIDs.Line > 0 {
 			v.remarks = append(v.remarks, Remark{k.manageGIDs, "manage-gids: " + ManagedGroups, true})
 		}

@@ -215,6 +215,10 @@ func mergeExports(all []Export) []Export {
 		o.Remarks = slices.Concat(o.Remarks, e.Remarks)
 		o.Omitted = slices.Concat(o.Omitted, e.Omitted)
 		o.Held, o.NFS4Root, o.Async = o.Held || e.Held, o.NFS4Root || e.NFS4Root, o.Async || e.Async
+		if o.Refer != e.Refer {
+			o.Ask("%v exports this path with a different refer=, which was not imported. "+
+				"A referral applies to all clients; decide where this path leads", e.Position)
+		}
 		if o.Dir != e.Dir {
 			o.Ask("%v exports another directory under the same path", e.Position)
 			o.Held = true

@@ -152,6 +152,7 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 	template = config.NewVolume(template.Name)
 	top := Position{s.files[0], 1}
 	s.applyMembership()
+	s.applyPrerequisites()
 	spare := s.completeAddresses(given)
 	switch {
 	case s.OwnServer && len(s.Groups) > 0:

@@ -368,6 +368,12 @@ func (w *writer) group(g *Group) {
 	if spec.Stopped {
 		add("stopped", "true")
 	}
+	if len(spec.Monitors) > 0 {
+		w.line("  %s  monitors:", off)
+	}
+	for _, m := range spec.Monitors {
+		w.line("  %s    - {command: %s, always: %t}", off, config.Quote(m.Command), m.Always)
+	}
 	w.line("  %s  resources:", off)
 	for _, r := range g.Resources {
 		w.remarks("      "+off, r.Remarks)

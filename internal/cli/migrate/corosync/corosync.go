@@ -47,6 +47,8 @@ var ignored = map[string]string{
 	"nodelist.node.ring0_addr": "a node gets its address when it joins",
 	"quorum.provider":          votes, "quorum.expected_votes": votes, "quorum.two_node": votes, "quorum.wait_for_all": votes,
 	"quorum.last_man_standing": votes, "quorum.last_man_standing_window": votes, "quorum.auto_tie_breaker": votes,
+	"totem.keyfile": links, "totem.crypto_model": links, "totem.hold": protocol,
+	"system": "it configures Corosync itself",
 }
 
 // section is a part of the file between braces. The names of its settings are full names, such as
@@ -108,6 +110,9 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 		case "nodelist.node":
 			node := cmp.Or(in.settings.Use("nodelist.node.name"), in.settings.Use("nodelist.node.ring0_addr"))
 			m.Nodes = append(m.Nodes, node)
+			if t := in.settings.Find("nodelist.node.quorum_votes"); t != nil && t.Value == "1" {
+				t.Omit(votes)
+			}
 			if t := in.settings.Find("nodelist.node.ring1_addr"); t != nil {
 				s.Nodes = append(s.Nodes, migrate.Node{Position: t.Position, Spec: config.NodeSpec{Name: node, SecondPeer: t.Use()}})
 			}

@@ -89,13 +89,15 @@ var ignoredServerSettings = map[string]string{
 	"grace_period": grace, "graceless": grace, "recoverybackend": grace, "recoveryroot": grace, "clustered": grace,
 	"lease_lifetime": "clients learn the lease time from the server", "nb_worker": "it configures Ganesha itself",
 	"enable_nlm": ports, "mnt_port": ports, "nlm_port": ports, "delegations": ignoredSettings["delegations"],
+	"minor_versions": versions, "rquota_port": ports,
 }
 
 const (
-	sizes  = "clients and nodes negotiate the sizes"
-	caches = "the node that serves a volume always has current data"
-	grace  = "a volume keeps the state of its clients itself, so they have nothing to reclaim"
-	ports  = "a volume serves all protocols on its NFS port, which NFSv3 clients find through the port mapper"
+	versions = "Holdfast serves NFS 3, 4.0, 4.1 and 4.2"
+	sizes    = "clients and nodes negotiate the sizes"
+	caches   = "the node that serves a volume always has current data"
+	grace    = "a volume keeps the state of its clients itself, so they have nothing to reclaim"
+	ports    = "a volume serves all protocols on its NFS port, which NFSv3 clients find through the port mapper"
 )
 
 // omit omits the block's settings that are keys of reasons.
@@ -117,7 +119,7 @@ func (r *reader) checkValues(b *block) {
 		}
 		switch s.name {
 		case "protocols":
-			if s.Omit("Holdfast serves NFS 3, 4.0, 4.1 and 4.2"); !only("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
+			if s.Omit(versions); !only("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
 				s.Ask("Holdfast serves only NFS 3, 4.0, 4.1 and 4.2")
 			}
 		case "transports":

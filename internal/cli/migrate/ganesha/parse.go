@@ -124,7 +124,7 @@ func (p *parser) block(f *file, name token, into *block, depth int) bool {
 			if !ok {
 				p.setup.Ask(f.place(t), "%s = %s does not end with a semicolon", t.text, strings.Join(values, ", "))
 			}
-			b.settings = append(b.settings, setting{p.setup.Setting(b.Token, f.place(t), t.text, strings.Join(values, ",")), strings.ToLower(t.text), t.text, values, f.place(t)})
+			b.settings = append(b.settings, setting{p.setup.Setting(b.Token, f.place(t), t.text, strings.Join(values, ",")), settingName(t.text), t.text, values, f.place(t)})
 		case t.sign == 0 && next.sign == '{' && depth < maxDepth:
 			if !p.block(f, t, b, depth+1) {
 				b.broken = true
@@ -229,4 +229,13 @@ func unquote(text string) (inner string, size int) {
 		b.WriteByte(text[i])
 	}
 	return b.String(), len(text)
+}
+
+// settingName returns the name under which a setting is looked up, whichever way it is spelled.
+func settingName(text string) string {
+	name := strings.ToLower(text)
+	if name == "nfs_protocols" {
+		return "protocols"
+	}
+	return name
 }

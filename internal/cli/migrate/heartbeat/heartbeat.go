@@ -101,11 +101,14 @@ var ignoredDirectives = map[string]string{
 	"initdead": "groups start once a majority of the nodes is in contact",
 	"mcast":    links, "bcast": links, "ucast": links, "baud": links, "udpport": links, "compression": links, "compression_threshold": links,
 	"logfile": logs, "debugfile": logs, "logfacility": logs, "use_logd": logs, "debug": logs, "watchdog": "the kernel watchdog is used automatically",
+	"traditional_compression": links, "autojoin": "nodes join with a token",
+	"coredumps": itself, "realtime": itself, "rtprio": itself,
 }
 
 const (
-	links = "the nodes communicate over TCP, with certificates"
-	logs  = "everything is logged to the journal"
+	itself = "it configures Heartbeat itself"
+	links  = "the nodes communicate over TCP, with certificates"
+	logs   = "everything is logged to the journal"
 )
 
 func (c *cluster) read(s *migrate.Setup, file, text string) {
@@ -141,8 +144,9 @@ func (c *cluster) read(s *migrate.Setup, file, text string) {
 		}
 	}
 	all.Omit(ignoredDirectives)
-	if t := all.Find("auto_failback"); t.Use() != "legacy" {
-		c.failback = t.Bool(true)
+	c.failback = !all.Find("nice_failback").Bool(false) // the older, inverse setting
+	if t := all.Find("auto_failback"); !strings.EqualFold(t.Use(), "legacy") {
+		c.failback = t.Bool(c.failback)
 	}
 	m := &migrate.Membership{Position: migrate.Position{File: file, Line: 1}, Nodes: c.nodes, Silence: defaultDeadtime}
 	if t := all.Find("deadtime"); t != nil {

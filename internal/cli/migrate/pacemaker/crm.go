@@ -129,7 +129,12 @@ func (c *cib) crmCommand(cmd command) {
 		l := location{Token: cmd.Token, id: id, resource: head.Next(), attrs: head, role: head.Use("role")}
 		head.Settings()
 		l.score = labeled(&head)
-		l.node, l.rule = head.Next(), l.score == ""
+		l.rule = l.score == ""
+		if l.rule {
+			l.nodeRules = crmRules(head)
+		} else {
+			l.node = head.Next()
+		}
 		c.locations = append(c.locations, l)
 	case "colocation", "collocation":
 		c.colocations = append(c.colocations, crmConstraint(cmd, head, false))

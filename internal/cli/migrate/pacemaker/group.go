@@ -125,7 +125,8 @@ func (t *translation) set(k *set) {
 }
 
 // resolve claims a constraint and returns the units of each of its members. It leaves out clones,
-// which run on all nodes and tie nothing together, and members that are not defined.
+// which run on all nodes and tie nothing together (see dependence), fencing devices, and members
+// that are not defined.
 func (t *translation) resolve(c constraint) (units [][]int, qualifiers []string) {
 	c.Use()
 	for _, m := range c.members {
@@ -133,7 +134,12 @@ func (t *translation) resolve(c constraint) (units [][]int, qualifiers []string)
 		switch {
 		case !ok:
 			c.Ask("resource %q is not defined", m.id)
-		case len(of) > 0 && !t.units[of[0]].cloned:
+		case len(of) == 0:
+			t.s.Omitted = append(t.s.Omitted, migrate.Omission{
+				Name: m.id + " in " + c.Name,
+				Why:  "a fencing device needs no start, and any other node can use it",
+			})
+		case !t.units[of[0]].cloned:
 			units, qualifiers = append(units, of), append(qualifiers, m.qualifier)
 		}
 	}
@@ -146,10 +152,21 @@ func (t *translation) resolve(c constraint) (units [][]int, qualifiers []string)
 // ifValue claims those of the settings that have the given name and one of the given values.
 func ifValue(settings migrate.Tokens, name string, values ...string) {
 	for _, t := range settings {
-		if t.Name == name && oneOf(t.Value, values...) {
+		if t.Name == name && (oneOf(t.Value, values...) || oneOf(booleanWord(t.Value), values...)) {
 			t.Use()
 		}
 	}
+}
+
+// booleanWord returns "true" or "false" for their other spellings, and any other text as it is.
+func booleanWord(text string) string {
+	switch {
+	case oneOf(text, "on", "yes", "y", "1"):
+		return "true"
+	case oneOf(text, "off", "no", "n", "0"):
+		return "false"
+	}
+	return text
 }
 
 func (t *translation) colocate(c constraint) {
@@ -163,6 +180,7 @@ func (t *translation) colocate(c constraint) {
 		c.Ask("only colocations with the score INFINITY are supported; merge the groups, or make them prefer the same node")
 		return
 	}
+	t.colocateWithClones(c)
 	for i, of := range units {
 		if promotable := t.units[of[0]].promotable; promotable && !oneOf(roles[i], "master", "promoted") || !promotable && !oneOf(roles[i], "", "started") {
 			c.Ask("role %q is not supported; the resources of a group run together, where its promotable resources are promoted", cmp.Or(roles[i], "Started"))
@@ -183,6 +201,7 @@ func (t *translation) order(o constraint) {
 	} else if o.score != "" && score == 0 && len(units) > 1 {
 		t.s.Note(o.Position, "%v is now mandatory: when a resource restarts, so do those after it", o.Token)
 	}
+	t.orderWithClones(o)
 	for i, of := range units {
 		if !oneOf(actions[i], "", "start", "promote") {
 			o.Ask("action %q is not supported; resources start in order, and stop in reverse order", actions[i])
@@ -251,6 +270,7 @@ func (t *translation) group(number int) {
 	if g.Spec.Unmanaged = len(unmanaged) > 0; g.Spec.Unmanaged && len(unmanaged) < len(members) {
 		g.Ask(g.Position, "only %s was unmanaged, but in Holdfast that applies to the whole group", strings.Join(unmanaged, ", "))
 	}
+	g.Prerequisites = t.prerequisites(members)
 	t.place(&g, members, stickiness)
 	name, size := first.id, 0
 	for _, k := range t.sets {

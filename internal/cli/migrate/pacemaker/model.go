@@ -91,7 +91,8 @@ type location struct {
 	score              string
 	attrs              migrate.Tokens
 	role               string
-	rule               bool // the constraint uses a rule rather than a single node
+	rule               bool       // the constraint uses a rule rather than a single node
+	nodeRules          []nodeRule // its rules, if all of them only compare the node's name
 }
 
 // constraint is a colocation or ordering constraint. The members of an order are in start order.

@@ -55,6 +55,7 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 	t := &translation{cib: c}
 	t.cluster()
 	t.fences()
+	t.expandRules()
 	t.groups()
 	if len(c.s.Groups) == 0 {
 		c.s.Ask(c.at, "this file defines no resources")
@@ -70,6 +71,7 @@ type translation struct {
 	units       []unit
 	unitsOf     map[string][]int // by resource ID; empty for fencing devices
 	before      map[[2]int]bool  // the first unit starts before the second
+	dependences []dependence
 }
 
 // ignoredProperties lists the cluster properties that do not affect the resources.
@@ -82,10 +84,14 @@ var ignoredProperties = map[string]string{
 // cluster translates the cluster properties and the states of the nodes.
 func (t *translation) cluster() {
 	t.properties.Omit(ignoredProperties)
-	if p := t.properties.Find("stonith-enabled"); !p.Bool(true) {
-		t.s.Note(p.Position, "stonith-enabled=false: nothing prevented two nodes from using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To keep the old behavior, set `may_run_twice: true` on the group")
+	for _, name := range []string{"stonith-enabled", "fencing-enabled"} { // renamed in 3.0.2
+		if p := t.properties.Find(name); !p.Bool(true) {
+			t.s.Note(p.Position, "%s=false: nothing prevented two nodes from using the same storage. "+
+				"Holdfast prevents this with a watchdog, so failover takes a few seconds longer. "+
+				"To keep the old behavior, set `may_run_twice: true` on the group", name)
+		}
 	}
-	switch p := t.properties.Find("no-quorum-policy"); p.Use() {
+	switch p := t.properties.Find("no-quorum-policy"); strings.ToLower(p.Use()) {
 	case "", "stop":
 	case "ignore":
 		t.s.Note(p.Position, "no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine")

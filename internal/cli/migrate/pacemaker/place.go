@@ -60,9 +60,9 @@ func (t *translation) scores(g *migrate.Group, members []int) (scores map[string
 		}
 		switch score, ok := parseScore(l.score); {
 		case l.rule && ping >= 0:
-			l.Ask("rules are not supported. If this one tests the result of %s, %s. Otherwise list the preferred nodes (prefer) or the allowed nodes (nodes)", t.primitives[ping].id, t.primitives[ping].pingAdvice())
+			l.Ask("this rule cannot be translated. If it tests the result of %s, %s. Otherwise list the preferred nodes (prefer) or the allowed nodes (nodes)", t.primitives[ping].id, t.primitives[ping].pingAdvice())
 		case l.rule:
-			l.Ask("rules are not supported; list the preferred nodes (prefer) or the allowed nodes (nodes)")
+			l.Ask("this rule cannot be translated; list the preferred nodes (prefer) or the allowed nodes (nodes)")
 		case !ok:
 			l.Ask("invalid score %q", l.score)
 		case !oneOf(l.role, "", "started", "master", "promoted"):

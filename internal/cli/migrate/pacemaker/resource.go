@@ -170,7 +170,13 @@ func checkOperation(name string, attrs migrate.Tokens) {
 // duration claims a setting with a duration in Pacemaker's format: 20, 20s, 500ms, 2min. It returns
 // 0 if the setting is absent or invalid.
 func duration(t *migrate.Token) time.Duration {
-	text := t.Use()
+	text := strings.ToLower(t.Use())
+	if period, isISO := strings.CutPrefix(text, "pt"); isISO { // such as PT1M30S
+		if d, err := time.ParseDuration(period); err == nil && d >= 0 {
+			return d
+		}
+	}
+
 	number := strings.TrimRight(text, "abcdefghijklmnopqrstuvwxyz")
 	unit := map[string]time.Duration{"": time.Second, "s": time.Second, "sec": time.Second, "ms": time.Millisecond, "msec": time.Millisecond, "m": time.Minute, "min": time.Minute, "h": time.Hour, "hr": time.Hour}[text[len(number):]]
 	n, err := strconv.ParseUint(number, 10, 20)

@@ -179,7 +179,14 @@ func (c *cib) constraint(e *element) {
 	switch e.name {
 	case "rsc_location":
 		node := e.attrs.Use("node")
-		c.locations = append(c.locations, location{Token: e.Token, id: e.id, resource: e.attrs.Use("rsc"), node: node, score: e.attrs.Use("score"), role: e.attrs.Use("role"), attrs: e.attrs, rule: node == ""})
+		l := location{
+			Token: e.Token, id: e.id, resource: e.attrs.Use("rsc"), node: node,
+			score: e.attrs.Use("score"), role: e.attrs.Use("role"), attrs: e.attrs, rule: node == "",
+		}
+		if l.rule {
+			l.nodeRules = xmlRules(e)
+		}
+		c.locations = append(c.locations, l)
 	case "rsc_colocation":
 		k := read("rsc", "rsc-role", "with-rsc", "with-rsc-role", "role")
 		k.score = e.attrs.Use("score")

@@ -15,7 +15,7 @@
 
 # ! testdata/office.cib:11: node b is in standby; to keep it that way, run `holdfast standby b`
 # ! testdata/office.cib:50: OCF_CHECK_LEVEL=20: not imported, because Holdfast has no known equivalent
-# ! testdata/office.cib:88: rsc_location l3: rules are not supported; list the preferred nodes (prefer) or the allowed nodes (nodes)
+# ! testdata/office.cib:88: rsc_location l3: this rule cannot be translated; list the preferred nodes (prefer) or the allowed nodes (nodes)
 nodes:
   - name: a # testdata/office.cib:31
     fence: {agent: fence_ipmilan, with: [ip=10.20.9.1]}

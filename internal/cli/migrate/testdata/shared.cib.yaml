@@ -13,7 +13,7 @@
 #    then `systemctl disable --now pacemaker corosync` on all machines.
 # 5. Run `holdfast config apply -f FILE`. The groups take over the running resources.
 
-# ! testdata/shared.cib:48: rsc_location l2: rules are not supported. If this one tests the result of ping, give each group a monitor (--monitor 'always command /bin/ping -c1 -W2 GATEWAY'), and each replicated volume --must-answer GATEWAY. Otherwise list the preferred nodes (prefer) or the allowed nodes (nodes)
+# ! testdata/shared.cib:48: rsc_location l2: this rule cannot be translated. If it tests the result of ping, give each group a monitor (--monitor 'always command /bin/ping -c1 -W2 GATEWAY'), and each replicated volume --must-answer GATEWAY. Otherwise list the preferred nodes (prefer) or the allowed nodes (nodes)
 nodes:
   # ! testdata/shared.cib:33: install a program on the nodes that prints the fencing device's password; a password in this file would be readable by all users
   - name: a # testdata/shared.cib:33

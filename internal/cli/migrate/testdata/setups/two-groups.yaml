@@ -69,6 +69,7 @@ groups:
       - {volumes: /srv/nfs/NW2/holdfast} # old.crm:15
 
 # Omitted because they have no effect in Holdfast:
+#   colocation with1, order after1, colocation with2, order after2: a volume does not depend on the old NFS server
 #   nfs-server.service, heartbeat:exportfs: Holdfast's server replaces it
 #   wait_for_leasetime_on_stop=true: a volume keeps the state of its clients itself, so they have nothing to reclaim
 #   crossmnt: a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory
