@@ -153,8 +153,14 @@ func (tx *Tx) call(e *Entry) []byte {
 	req := e.Request(tx.meta.Index)
 	req.Time, tx.Grace.caller = tx.meta.Now, req.Client.Addr()
 	reply := xdr.NewEncoder(make([]byte, 0, 512))
+
+	// The entry does not say whether a rate limit applies, and counting takes only a few additions.
+	req.Metered = true
+	req.Costs = tx.costs[:0]
 	tx.v.execute(tx, &req, reply)
-	if records := tx.attribute(&req); len(records) > 0 && tx.v.onAudit != nil {
+	if records := tx.costs = req.Costs
+
+	tx.attribute(&req); len(records) > 0 && tx.v.onAudit != nil {
 		tx.v.onAudit(records)
 	}
 	return reply.Bytes()

@@ -78,6 +78,9 @@ type Request struct {
 	Unprotected uint32
 	// MountsReferral is set by the MOUNT program if it has refused a path for being a referral.
 	MountsReferral bool
+	// Metered asks a Program whose calls have several operations to add up their Costs.
+	Metered bool
+	Costs   Costs
 	// BytesRead is set by Volume.Read to the amount of file data in the reply.
 	BytesRead uint32
 	// Audit is set by Volume.Read to the request's records for the audit log.

@@ -32,6 +32,7 @@ type Tx struct {
 	clientID uint64  // see SetClient
 	notes    []byte  // Entry.Notes
 	space    *FSStat // that of an EntrySpace
+	costs    Costs   // see Volume.AppliedCosts
 }
 
 // connect stacks the parts on each other.

@@ -274,6 +274,7 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 		}
 		tx.meta.UpdatesAtime = true
 		req.NeedsLog = false
+		req.Costs = req.Costs[:0]
 		v.execute(tx, req, reply)
 		req.BytesRead, req.Audit = tx.Files.BytesRead, tx.attribute(req)
 	})

@@ -14,7 +14,8 @@ import (
 type RateLimit struct {
 	// Ops is the number of requests per second.
 	Ops uint32 `json:"ops,omitempty" zero:"no limit"`
-	// Bytes is the file data per second, read and written together, such as 50MiB.
+	// Bytes is the file data per second, read and written together, such as 50MiB. Listings and
+	// extended attributes count too.
 	Bytes Size `json:"bytes,omitempty" min:"64KiB" zero:"no limit"`
 	// Burst is how much unused allowance is saved up for use at full speed, in time at the limit.
 	// The default is 1s.

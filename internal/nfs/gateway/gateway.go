@@ -213,6 +213,7 @@ type waiter struct {
 	protector Protector          // may be nil
 	release   func()             // that of nfs4.Leader.Prepare; may be nil
 	bytes     int                // taken by reserve
+	costs     *volume.Costs      // receives those of the entry; nil unless the request is metered
 }
 
 // New returns a gateway in the follower state.
@@ -602,6 +603,9 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 	}
 	req.compound.Release()
 	w := waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: bytes}
+	if req.Metered {
+		w.costs = &req.Costs
+	}
 	if req.translated == nil {
 		return g.propose(e.Proposal, frame(&e, buf), w)
 	}
@@ -774,6 +778,9 @@ func (g *Gateway) answer(entry, reply []byte, more bool) {
 	w, ok := g.take(proposal)
 	if !ok {
 		return
+	}
+	if w.costs != nil {
+		*w.costs = slices.Clone(g.cfg.Volume.AppliedCosts())
 	}
 	if w.done != nil {
 		w.done(reply)

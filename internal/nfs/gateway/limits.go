@@ -2,21 +2,80 @@ package gateway
 
 import (
 	"holdfast/internal/nfs/nfs3"
+	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 )
 
-// Demand returns the export that a decoded request works on, or 0, and the bytes of file data that
-// it carries or asks for. limited is false for a request that no rate limit may delay, because it
-// keeps a lease alive or releases what other clients may be waiting for.
-func (r *Request) Demand() (export uint32, bytes int, limited bool) {
-	bytes = int(r.Target.Reads) + int(r.Target.Writes) + nfs3.ReadBytes(&r.Call)
-	if _, admitted := r.Rule(r.Target.Export); admitted { // the handle is not verified yet
-		export = r.Target.Export
-	}
+// maxReleasingOps is the most operations in a compound that is exempt from rate limits because it
+// releases state. Otherwise one CLOSE would carry any number of GETATTRs past them.
+const maxReleasingOps = 2
+
+// Demand estimates the cost of a decoded request. limited is false for a request that no rate limit
+// may delay, because it keeps a lease alive or releases what other clients may be waiting for.
+func (r *Request) Demand() (demand volume.Demand, limited bool) {
 	if r.Call.Proc == 0 || r.Call.Prog != rpc.ProgNFS && r.Call.Prog != rpc.ProgNFSACL {
-		return 0, 0, false
+		return volume.Demand{}, false
 	}
-	return export, bytes, r.Call.Vers == nfs3.Version || r.compound.UsesFiles() && !r.compound.OnlyReleases()
+
+	if r.Call.Vers == nfs3.Version {
+		demand = r.demand3()
+	} else {
+		demand = r.compound.Demand()
+		releases := r.compound.OnlyReleases() && demand.Ops <= maxReleasingOps
+		if releases || !r.compound.UsesFiles() {
+			return volume.Demand{}, false
+		}
+	}
+
+	if _, admitted := r.Rule(demand.Export); !admitted { // the handle is not verified yet
+		demand.Export = 0
+	}
+	return demand, true
+}
+
+// demand3 estimates the cost of an NFSv3 or NFSACL request.
+func (r *Request) demand3() volume.Demand {
+	data := int(r.Target.Writes) + nfs3.ReadBytes(&r.Call)
+	demand := volume.Demand{Cost: volume.Cost{Export: r.Target.Export, Ops: 1, Bytes: data}}
+	if data > 0 {
+		demand.Class = volume.ClassData
+	}
+	if _, lists := nfs3.Listing(&r.Call); lists {
+		demand.Class = volume.ClassMetadata
+		demand.Bytes = volume.TypicalMetadataBytes
+	}
+	return demand
+}
+
+// Work returns what a metered request has cost, given the result of Demand and the length of its
+// reply. It does not use the arguments, whose memory may have been reused.
+func (r *Request) Work(demand volume.Demand, replyBytes int) volume.Costs {
+	if r.Call.Vers == nfs3.Version {
+		cost := volume.Cost{Export: demand.Export, Bytes: int(r.BytesRead + r.Target.Writes)}
+		if demand.Class == volume.ClassMetadata {
+			cost = volume.MetadataCost(demand.Export, replyBytes)
+		}
+		cost.Ops++
+		return volume.Costs{cost}
+	}
+
+	// A client must not use up the allowance of an export that refuses it.
+	var costs volume.Costs
+	for _, cost := range r.Costs {
+		if _, admitted := r.Rule(cost.Export); !admitted {
+			cost.Export = 0
+		}
+		costs.Add(cost)
+	}
+
+	// A compound that fails is still a request, and its data has still gone through the log.
+	total := costs.Total()
+	costs.Add(volume.Cost{
+		Export: demand.Export,
+		Ops:    max(1-total.Ops, 0),
+		Bytes:  max(r.compound.CarriedBytes()-total.Bytes, 0),
+	})
+	return costs
 }
 
 // Renew renews the lease of the client of a request that will wait before it is executed.

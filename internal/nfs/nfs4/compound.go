@@ -67,6 +67,7 @@ type compound struct {
 	keepResult         bool   // the failed operation has a result besides its status
 	unrepeatable       bool   // the reply may differ between replicas; see readInApply
 
+	counter     opCounter
 	bypass      bypass
 	v40         compound40
 	kv          locks.TxKV
@@ -207,7 +208,9 @@ func (c *compound) runOp(i uint32) status {
 	statusAt := c.e.Len()
 	c.e.Uint32(uint32(statusOK))
 	st := checkPosition(info, op, i, c.ops)
-	if st == statusOK {
+	if st == statusOK && c.req.Metered {
+		st = c.executeMetered(op, info)
+	} else if st == statusOK {
 		st = c.execute(op, info)
 	}
 	if st != statusOK {

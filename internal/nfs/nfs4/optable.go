@@ -8,7 +8,9 @@ import (
 // Operation numbers that the code refers to by name (RFC 8881 section 16.2.1, RFC 7862 section 15,
 // RFC 8276 section 8.4).
 const (
+	opnumAccess          = 3
 	opnumClose           = 4
+	opnumCommit          = 5
 	opnumCreate          = 6
 	opnumDelegReturn     = 8
 	opnumGetAttr         = 9
@@ -56,6 +58,7 @@ const (
 	opnumClone           = 71
 	opnumGetXattr        = 72 // the first of RFC 8276
 	opnumSetXattr        = 73
+	opnumListXattrs      = 74
 	opnumRemoveXattr     = 75
 	opnumIllegal         = 10044
 

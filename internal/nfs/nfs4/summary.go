@@ -56,6 +56,8 @@ type Summary struct {
 	copyBytes int
 	// acquires is set if an operation on a file does more than release state or accompany that.
 	acquires bool
+	// estimate is for Demand.
+	estimate estimator
 	// lists and cookie are for Listing.
 	lists  bool
 	cookie uint64
@@ -139,6 +141,7 @@ func (s *Summary) fill(w *walker, req *volume.Request) {
 		case opnumCreate, opnumSetattr:
 			s.recordOwners(a.attrs)
 		}
+		s.estimate.add(op, a, current.Export)
 		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
 		s.acquires = s.acquires || op != opnumSequence && op != opnumPutFH && info.flags&opReleases == 0
 		if info.flags&(opChecksState|opUsesState) != 0 {

@@ -1,9 +1,15 @@
 // Package throttle delays the requests that exceed the rate limits of a volume's exports and
 // clients. Nothing here is replicated, so a new leader starts with full allowances.
 //
-// Each limit is a token bucket. Delayed requests wait in lanes, one for each client, export and
-// kind of request (with or without file data), and only the first of a lane draws on the buckets.
-// Clients therefore take turns, and a listing does not wait behind a backlog of writes.
+// Requests travel in lanes, one for each client, export and volume.Class. A request passes as soon
+// as its lane has no debt, however costly it is. It is then charged an estimate, which keeps the
+// requests behind it from passing all at once, and Settle replaces that by the work that was done.
+// What a limit's savings do not cover becomes a debt of that lane alone; see allowance. Clients
+// therefore share a limit equally, and a listing does not wait behind a backlog of writes. The price
+// is that each lane can be one request ahead of the limit.
+//
+// Only its execution shows which exports an NFSv4 compound reaches. Compounds that may cross
+// exports have lanes of their own, which also wait for the debts that they have made elsewhere.
 //
 // A connection must be read on while its requests wait, or they would hold up those for other
 // exports. NFSv3 and NFSv4.0 clients send all their dirty data at once, so that is not possible
@@ -13,11 +19,13 @@ package throttle
 
 import (
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -69,22 +77,41 @@ type limit struct {
 	config.RateLimit
 }
 
-// bucket holds, for requests and for bytes, the time at which its allowance will be full again.
+// bucket is the state of a limit.
 type bucket struct {
-	full    [2]time.Time
-	delayed bool
+	allowances [2]allowance // for operations and for bytes
+	earned     time.Time    // up to when they have received their earnings
+	used       time.Time
+	delayed    bool
+}
+
+// advance gives the allowances their earnings up to now.
+func (b *bucket) advance(now time.Time) {
+	for i := range b.allowances {
+		b.allowances[i].earn(now.Sub(b.earned))
+	}
+	b.earned = now
+}
+
+// full reports whether the bucket is as good as new.
+func (b *bucket) full() bool {
+	ops, bytes := &b.allowances[0], &b.allowances[1]
+	return ops.saved == ops.burst && bytes.saved == bytes.burst
 }
 
 type laneID struct {
-	client netip.Addr
-	export uint32
-	data   bool
+	client  netip.Addr
+	export  uint32
+	class   volume.Class
+	crosses bool
 }
 
 type lane struct {
 	last    *Ticket // nil if no request is waiting for its turn
 	bytes   int
 	retryAt time.Time // when the last request that did not fit is told to try again
+	// visited lists the other limited exports in which its requests have recently done work.
+	visited []uint32
 }
 
 // New returns a Limiter without limits.
@@ -109,58 +136,127 @@ func (l *Limiter) Configure(spec *config.VolumeSpec) {
 // Active reports whether there are any limits.
 func (l *Limiter) Active() bool { return l.settings.Load() != nil }
 
+// Covers reports whether any limit may apply to a request. It takes no lock, and other requests
+// need no further calls.
+func (l *Limiter) Covers(client netip.Addr, demand volume.Demand) bool {
+	s := l.settings.Load()
+	if s == nil {
+		return false
+	}
+	return demand.Crosses || s.exports[demand.Export].Limits() || s.spec.ClientLimit(client).Limits()
+}
+
 // Request describes a request that the limits apply to.
 type Request struct {
 	Client netip.Addr
-	Export uint32
-	// DataBytes is the file data that it reads or writes, and RecordBytes its size in memory.
-	DataBytes, RecordBytes int
+	Demand volume.Demand
+	// RecordBytes is its size in memory.
+	RecordBytes int
+
+	limits []limit // see findLimits
+	passed bool    // the limits have been charged with Demand
 }
 
-// limits returns the limits of a request in the order in which it passes them. Either may be zero.
-func (l *Limiter) limits(r *Request) (both [2]limit) {
+func (r *Request) laneID() laneID {
+	return laneID{r.Client, r.Demand.Export, r.Demand.Class, r.Demand.Crosses}
+}
+
+// exportLimit returns the limit of an export, which is zero if there is none.
+func (l *Limiter) exportLimit(export uint32) limit {
 	if s := l.settings.Load(); s != nil {
-		both = [2]limit{{Subject{Client: r.Client}, s.spec.ClientLimit(r.Client)}, s.exports[r.Export]}
+		return s.exports[export]
 	}
-	return both
+	return limit{}
 }
 
-// costs returns how much of the limit's time a request uses, in the order of bucket.full.
-func (m *limit) costs(r *Request) (c [2]time.Duration) {
-	if m.Ops != 0 {
-		c[0] = time.Second / time.Duration(m.Ops)
-	}
-	if m.Bytes != 0 {
-		c[1] = time.Duration(r.DataBytes) * time.Second / time.Duration(m.Bytes)
-	}
-	return c
-}
-
-// turn returns when a limit allows a request. That is as soon as any allowance is left, however
-// large the request is, because its excess delays the next one.
-func (l *Limiter) turn(m *limit, r *Request) (at time.Time) {
-	b := l.buckets[*m]
-	for i, cost := range m.costs(r) {
-		if b != nil && cost > 0 && b.full[i].After(at) {
-			at = b.full[i]
-		}
-	}
-	return at.Add(-time.Duration(m.EffectiveBurst()))
-}
-
-// charge takes a request from a limit's allowance.
-func (l *Limiter) charge(m *limit, r *Request, now time.Time) {
-	if !m.Limits() {
+// findLimits sets the limits that a request must pass under the current settings.
+func (l *Limiter) findLimits(r *Request) {
+	r.limits = r.limits[:0]
+	s := l.settings.Load()
+	if s == nil {
 		return
 	}
-	b := l.buckets[*m]
+
+	own := limit{Subject{Client: r.Client}, s.spec.ClientLimit(r.Client)}
+	r.limits = append(r.limits, own, s.exports[r.Demand.Export])
+	if ln := l.lanes[r.laneID()]; ln != nil {
+		for _, export := range ln.visited {
+			r.limits = append(r.limits, s.exports[export])
+		}
+	}
+	r.limits = slices.DeleteFunc(r.limits, func(m limit) bool { return !m.Limits() })
+}
+
+// times returns how much of the limit's time a cost uses, in the order of bucket.allowances.
+func (m limit) times(cost volume.Cost) (times [2]time.Duration) {
+	if m.Ops != 0 {
+		times[0] = time.Duration(cost.Ops) * time.Second / time.Duration(m.Ops)
+	}
+	if m.Bytes != 0 {
+		times[1] = time.Duration(cost.Bytes) * time.Second / time.Duration(m.Bytes)
+	}
+	return times
+}
+
+// pauseFor returns the pause that a limit imposes on a lane.
+func (l *Limiter) pauseFor(m limit, id laneID, now time.Time) pause {
+	b := l.buckets[m]
 	if b == nil {
-		b = new(bucket)
-		l.buckets[*m] = b
+		return pause{}
 	}
-	for i, cost := range m.costs(r) {
-		b.full[i] = later(b.full[i], now).Add(cost)
+
+	b.advance(now)
+	if p := b.allowances[0].pauseFor(id); p.length > 0 {
+		return p
 	}
+	return b.allowances[1].pauseFor(id)
+}
+
+// charge charges a lane with a cost under a limit. Negative parts of the cost are refunded.
+func (l *Limiter) charge(m limit, id laneID, cost volume.Cost, now time.Time) {
+	b := l.buckets[m]
+	if b == nil {
+		burst := time.Duration(m.EffectiveBurst())
+		b = &bucket{allowances: [2]allowance{newAllowance(burst), newAllowance(burst)}, earned: now}
+		l.buckets[m] = b
+	}
+	b.advance(now)
+	b.used = now
+
+	for i, amount := range m.times(cost) {
+		if amount < 0 {
+			b.allowances[i].refund(id, -amount)
+		} else {
+			b.allowances[i].spend(id, amount)
+		}
+	}
+}
+
+// tryPass lets a request pass if its lane has no debt. Otherwise it returns a limit with which the
+// lane has one, and the pause before the next attempt.
+func (l *Limiter) tryPass(r *Request, now time.Time) (limit, pause) {
+	id := r.laneID()
+	for _, m := range r.limits {
+		if p := l.pauseFor(m, id, now); p.length > 0 {
+			return m, p
+		}
+	}
+
+	for _, m := range r.limits {
+		l.charge(m, id, r.Demand.Cost, now)
+	}
+	r.passed = true
+	return limit{}, pause{}
+}
+
+// openLane returns a lane, which it creates if necessary.
+func (l *Limiter) openLane(id laneID) *lane {
+	ln := l.lanes[id]
+	if ln == nil {
+		ln = new(lane)
+		l.lanes[id] = ln
+	}
+	return ln
 }
 
 func later(a, b time.Time) time.Time {
@@ -174,29 +270,29 @@ func later(a, b time.Time) time.Time {
 // retryIn is not 0, the caller must drop the request, and ask the client after that time to send it
 // again. Otherwise the request is within its limits. Calls for one connection must be made in the
 // order of its requests, which the waiting then preserves.
-func (l *Limiter) Enter(r Request) (ticket *Ticket, retryIn time.Duration) {
-	limits := l.limits(&r)
-	if !limits[0].Limits() && !limits[1].Limits() {
-		return nil, 0
-	}
+func (l *Limiter) Enter(r *Request) (ticket *Ticket, retryIn time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	id, now := laneID{r.Client, r.Export, r.DataBytes > 0}, time.Now()
-	ln := l.lanes[id]
-	if (ln == nil || ln.last == nil) && !l.turn(&limits[0], &r).After(now) && !l.turn(&limits[1], &r).After(now) {
-		l.charge(&limits[0], &r, now)
-		l.charge(&limits[1], &r, now)
+
+	id, now := r.laneID(), time.Now()
+	l.findLimits(r)
+	if ln := l.lanes[id]; ln == nil || ln.last == nil {
+		l.tryPass(r, now)
+	}
+	if r.passed {
 		return nil, 0
 	}
-	if ln == nil {
-		ln = new(lane)
-		l.lanes[id] = ln
-	}
+
+	ln := l.openLane(id)
 	// Every lane gets a request in, so that a few clients cannot take the turns of all others.
 	size := r.RecordBytes + overheadBytes
 	if ln.bytes > 0 && (ln.bytes+size > l.cfg.MaxBytes/laneShare || l.bytes+size > l.cfg.MaxBytes) || l.bytes+size > 2*l.cfg.MaxBytes {
-		a, b := limits[0].costs(&r), limits[1].costs(&r)
-		retryIn = min(later(ln.retryAt, now).Sub(now)+max(a[0], a[1], b[0], b[1], 1), MaxDelay)
+		spacing := time.Nanosecond
+		for _, m := range r.limits {
+			times := m.times(r.Demand.Cost)
+			spacing = max(spacing, times[0], times[1])
+		}
+		retryIn = min(later(ln.retryAt, now).Sub(now)+spacing, MaxDelay)
 		ln.retryAt = now.Add(retryIn)
 		return nil, retryIn
 	}
@@ -208,13 +304,63 @@ func (l *Limiter) Enter(r Request) (ticket *Ticket, retryIn time.Duration) {
 	return ticket, 0
 }
 
+// Settle replaces the estimate with which a request has passed by the work that it has done. It
+// does nothing for a request that has not passed.
+func (l *Limiter) Settle(r *Request, costs volume.Costs) {
+	asEstimated := !r.Demand.Crosses && len(costs) == 1 && costs[0] == r.Demand.Cost
+	if !r.passed || asEstimated {
+		return
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	id, now := r.laneID(), time.Now()
+	for _, m := range r.limits {
+		correction := m.partOf(costs)
+		correction.Ops -= r.Demand.Ops
+		correction.Bytes -= r.Demand.Bytes
+		l.charge(m, id, correction, now)
+	}
+
+	for _, cost := range costs {
+		m := l.exportLimit(cost.Export)
+		if cost.Export == id.export || !m.Limits() {
+			continue
+		}
+		if !slices.Contains(r.limits, m) {
+			l.charge(m, id, cost, now)
+		}
+		ln := l.openLane(id)
+		if !slices.Contains(ln.visited, cost.Export) {
+			ln.visited = append(ln.visited, cost.Export)
+		}
+	}
+}
+
+// partOf returns the part of a request's costs that counts for the limit.
+func (m limit) partOf(costs volume.Costs) volume.Cost {
+	if m.Export == "" {
+		return costs.Total()
+	}
+
+	export := exportfs.ID(m.Export)
+	for _, cost := range costs {
+		if cost.Export == export {
+			return cost
+		}
+	}
+	return volume.Cost{}
+}
+
 // Ticket is a request's place in its lane. Its holder must call Wait and then Release, once each.
 type Ticket struct {
-	l        *Limiter
-	request  Request
-	lane     *lane
-	size     int
-	deadline time.Time
+	l         *Limiter
+	request   *Request
+	lane      *lane
+	size      int
+	deadline  time.Time
+	delayedBy []Subject // the limits that have counted it as delayed
 	// after is closed when the previous request of the lane has passed, and passed when this has.
 	after, passed chan struct{}
 }
@@ -233,45 +379,47 @@ func (t *Ticket) Wait(gone <-chan struct{}) bool {
 	if t.after != nil {
 		<-t.after // its deadline is earlier
 	}
-	// One after the other, so that a client that waits for its own limit leaves the export's alone.
-	for _, m := range l.limits(&t.request) {
+
+	for {
 		select {
 		case <-gone:
 			return false
 		default:
 		}
-		delay, ok := t.reserve(&m)
-		if delay > 0 {
-			timer := time.NewTimer(delay)
-			select {
-			case <-timer.C:
-			case <-gone:
-				timer.Stop()
-				return false
-			}
+
+		p := t.tryPass()
+		if t.request.passed {
+			return true
 		}
-		if !ok {
+		left := time.Until(t.deadline)
+		if left <= 0 {
 			return false
 		}
+
+		timer := time.NewTimer(min(p.length, left))
+		select {
+		case <-timer.C:
+		case <-p.ended:
+		case <-gone:
+		}
+		timer.Stop()
 	}
-	return true
 }
 
-// reserve charges the request to a limit, and returns the time until its turn. If that is past the
-// deadline, it returns a pause after which the client should be asked to try again.
-func (t *Ticket) reserve(m *limit) (delay time.Duration, ok bool) {
-	t.l.mu.Lock()
-	defer t.l.mu.Unlock()
-	now, at := time.Now(), t.l.turn(m, &t.request)
-	if at.After(now) {
-		t.l.buckets[*m].delayed = true
-		t.l.cfg.Delayed(m.Subject)
+// tryPass is Limiter.tryPass for a request that has reached the front of its lane.
+func (t *Ticket) tryPass() pause {
+	l := t.l
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.findLimits(t.request)
+	m, p := l.tryPass(t.request, time.Now())
+	if !t.request.passed && !slices.Contains(t.delayedBy, m.Subject) {
+		t.delayedBy = append(t.delayedBy, m.Subject)
+		l.buckets[m].delayed = true
+		l.cfg.Delayed(m.Subject)
 	}
-	if at.After(later(t.deadline, now)) {
-		return t.deadline.Sub(now), false
-	}
-	t.l.charge(m, &t.request, now)
-	return later(at, now).Sub(now), true
+	return p
 }
 
 // Release frees the memory that was set aside for the request.
@@ -287,16 +435,28 @@ func (l *Limiter) Sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
+
 	for id, ln := range l.lanes {
-		if ln.bytes == 0 && !ln.retryAt.After(now) {
+		if ln.bytes > 0 || ln.retryAt.After(now) {
+			continue
+		}
+		ln.visited = slices.DeleteFunc(ln.visited, func(export uint32) bool {
+			return l.pauseFor(l.exportLimit(export), id, now).length == 0
+		})
+		if len(ln.visited) == 0 {
 			delete(l.lanes, id)
 		}
 	}
+
 	for m, b := range l.buckets {
-		if idle := now.Sub(later(b.full[0], b.full[1])); idle > forgetAfter || idle > 0 && !b.delayed {
-			if delete(l.buckets, m); b.delayed {
-				l.cfg.Forget(m.Subject)
-			}
+		b.advance(now)
+		inMetrics := b.delayed && now.Sub(b.used) <= forgetAfter
+		if inMetrics || !b.full() {
+			continue
+		}
+		delete(l.buckets, m)
+		if b.delayed {
+			l.cfg.Forget(m.Subject)
 		}
 	}
 }

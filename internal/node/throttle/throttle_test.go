@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/wire/exportfs"
 )
 
 const mib = 1 << 20
@@ -48,7 +47,7 @@ func (r *rig) send(name string, n int, client netip.Addr, export string, bytes i
 		}
 	}
 	for range n {
-		ticket, retryIn := r.Enter(Request{Client: client, Export: exportfs.ID(export), DataBytes: bytes, RecordBytes: bytes})
+		ticket, retryIn := r.Enter(newRequest(client, export, bytes))
 		if ticket == nil {
 			note(retryIn == 0, retryIn)
 			continue
@@ -102,7 +101,7 @@ func TestBacklogHoldsUpNobody(t *testing.T) {
 		r.send("listing", 1, ann, "/slow", 0)
 		r.send("other client", 1, bob, "/slow", mib)
 		r.wantLast(t, "listing", 1, 0)
-		r.wantLast(t, "other client", 1, time.Second)
+		r.wantLast(t, "other client", 1, 0)
 		r.wantLast(t, "backlog", 50, 24*time.Second)
 	})
 }
@@ -118,7 +117,7 @@ func TestClientLimits(t *testing.T) {
 		r.wantLast(t, "ann", 8, 6*time.Second)
 		r.wantLast(t, "exempt", 50, 0)
 		r.wantLast(t, "neighbor", 2, 0)
-		if len(r.delayed) != 1 || r.delayed[Subject{Client: ann}] != 6 {
+		if len(r.delayed) != 1 || r.delayed[Subject{Client: ann}] != 5 {
 			t.Errorf("delayed: %v", r.delayed)
 		}
 		time.Sleep(forgetAfter + 3*time.Second)
@@ -158,13 +157,13 @@ func TestClosedConnectionUsesNoAllowance(t *testing.T) {
 		r.wantLast(t, "gone", 2, 0)
 		r.gone = nil
 		r.send("next", 1, ann, "/slow", 0)
-		r.wantLast(t, "next", 1, 2*time.Second)
+		r.wantLast(t, "next", 1, time.Second)
 	})
 }
 
 func BenchmarkEnter(b *testing.B) {
 	r := newRig(config.RateLimit{Ops: 1 << 31})
-	request := Request{Client: ann, Export: exportfs.ID("/slow")}
+	request := newRequest(ann, "/slow", 0)
 	for b.Loop() {
 		r.Enter(request)
 	}

@@ -31,12 +31,16 @@ func newLimiter(maxBytes int, m *metrics.Volume) *throttle.Limiter {
 // limit applies the rate limits to a decoded request.
 func (q *requests) limit(r *request) gateway.Wait {
 	r.stage = decoded
-	export, bytes, limited := r.Demand()
-	if !limited {
+	client := r.Client.Addr().Unmap()
+	demand, limited := r.Demand()
+	if !limited || !q.limiter.Covers(client, demand) {
 		return gateway.Proceed
 	}
+
+	r.Metered = true
+	r.limited = &throttle.Request{Client: client, Demand: demand, RecordBytes: cap(r.rec.Buf)}
 	var retryIn time.Duration
-	r.ticket, retryIn = q.limiter.Enter(throttle.Request{Client: r.Client.Addr().Unmap(), Export: export, DataBytes: bytes, RecordBytes: cap(r.rec.Buf)})
+	r.ticket, retryIn = q.limiter.Enter(r.limited)
 	if r.ticket == nil && retryIn == 0 {
 		return gateway.Proceed
 	}

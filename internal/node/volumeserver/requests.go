@@ -50,7 +50,8 @@ type request struct {
 	verified   *gss.Request
 	identified bool
 
-	ticket  *throttle.Ticket // nil unless a rate limit delays it
+	limited *throttle.Request // nil unless a rate limit may apply to it
+	ticket  *throttle.Ticket  // nil unless a rate limit delays it
 	arrived time.Time
 	waited  *[waitKinds]time.Duration // nil until the first wait for anything but a read slot
 
@@ -289,6 +290,9 @@ func (r *request) Done(reply []byte) {
 		q.stalls.watch.End(r.began.slot)
 		q.count(r, reply)
 		q.conns.replied(r, reply)
+	}
+	if r.limited != nil {
+		r.owner.limiter.Settle(r.limited, r.Work(r.limited.Demand, len(reply)))
 	}
 	if r.ticket != nil {
 		r.ticket.Release()

@@ -16,8 +16,9 @@ type Files struct {
 	Bulk    []byte // the part of the log entry that is in a pack
 	Omitted bool   // the entry lacks the data of its WRITE
 	// OnWrite, if set, is called by PreviewWrite.
-	OnWrite   func(n *schema.Inode, off, end uint64)
-	BytesRead uint32
+	OnWrite func(n *schema.Inode, off, end uint64)
+	// BytesRead and BytesWritten count the data of Read and Write.
+	BytesRead, BytesWritten uint32
 	// Damage is the first read that met damaged or missing blocks.
 	Damage  *BlockError
 	effort  int    // the records that mappers have changed or looked at
@@ -81,6 +82,9 @@ func (fd *Files) MayExtend(n *schema.Inode, size uint64) nfsstatus.Status {
 // Effort returns about the number of records that the transaction has spent on extents.
 func (fd *Files) Effort() int { return fd.effort }
 
+// Records is like Effort, but includes the records of the blocks themselves.
+func (fd *Files) Records() int { return fd.effort + fd.tx.Blocks.Changes() }
+
 // changeBlocks calls change with the blocks of n, which must be an unpublished copy that can be
 // changed in place. The content of an inline file is first moved to a block.
 func (fd *Files) changeBlocks(n *schema.Inode, change func(f *content.File)) nfsstatus.Status {
@@ -134,6 +138,7 @@ func (fd *Files) Write(c *schema.Cred, n *schema.Inode, off uint64, data []byte)
 	}
 	fd.markWritten(&m)
 	fd.tx.Base.OnIO(0, len(data))
+	fd.BytesWritten += uint32(len(data))
 	return &m, nfsstatus.OK
 }
 

@@ -1,0 +1,139 @@
+package nfs4
+
+import (
+	"cmp"
+
+	"holdfast/internal/volume"
+)
+
+// recordBytes is what a rate limit charges for a record that maps the blocks of a file. Sharing,
+// reserving and freeing blocks moves no data, so these records are all the work.
+const recordBytes = 256
+
+// opCounter counts the operations of a compound as the NFSv3 requests that would do the same work.
+// Each of those has one main operation, and may also report its file's attributes and permissions.
+// An ordinary compound therefore counts once, and packing many into one gains nothing.
+type opCounter struct {
+	seen uint8 // the parts that the current request already has
+}
+
+// starts takes the next operation, and reports whether it starts another request.
+func (n *opCounter) starts(op uint32) bool {
+	const mainPart, attributesPart, accessPart, commitPart = 1, 2, 4, 8
+
+	var part uint8
+	switch op {
+	case opnumSequence, opnumGetFH, opnumSaveFH, opnumRestoreFH:
+		return false
+	case opnumPutFH, opnumPutRootFH, opnumPutPubFH:
+		n.seen = 0
+		return false
+	case opnumGetAttr:
+		part = attributesPart
+	case opnumAccess:
+		part = accessPart
+	case opnumCommit:
+		part = commitPart
+	default:
+		part = mainPart
+	}
+
+	if n.seen == 0 || n.seen&part != 0 {
+		n.seen = part
+		return true
+	}
+	n.seen |= part
+	return false
+}
+
+// estimator derives a volume.Demand from the arguments of a compound.
+type estimator struct {
+	volume.Demand
+	counter opCounter
+	carried int  // the bytes of file data and extended attributes in the arguments
+	walked  bool // a lookup may have led into another export
+}
+
+// add takes the next operation. export is that of the compound's last file handle so far.
+func (e *estimator) add(op uint32, a *args, export uint32) {
+	if e.counter.starts(op) {
+		e.Ops++
+		e.Crosses = e.Crosses || e.walked
+	}
+
+	switch op {
+	case opnumPutFH, opnumPutRootFH, opnumPutPubFH:
+		// The root may be an export too, which only the volume's state can tell.
+		e.Export = cmp.Or(e.Export, export)
+		e.Crosses = e.Crosses || export == 0 || export != e.Export
+	case opnumLookup, opnumLookupP:
+		e.walked = true
+	case opnumRead, opnumReadPlus:
+		e.expect(volume.ClassData, uint64(a.count))
+	case opnumCopy:
+		e.expect(volume.ClassData, cmp.Or(a.length, MaxIOBytes))
+	case opnumWrite:
+		e.carried += len(a.data)
+		e.expect(volume.ClassData, uint64(len(a.data)))
+	case opnumSetXattr:
+		e.carried += len(a.data)
+		e.expect(volume.ClassMetadata, uint64(len(a.data)))
+	case opnumReaddir, opnumGetXattr, opnumListXattrs, opnumClone, opnumAllocate, opnumDeallocate:
+		e.expect(volume.ClassMetadata, volume.TypicalMetadataBytes)
+	}
+}
+
+// expect adds the bytes of an operation. Whatever a compound asks for, its reply has room for
+// little more than one READ.
+func (e *estimator) expect(class volume.Class, bytes uint64) {
+	e.Class = max(e.Class, class)
+	e.Bytes = min(e.Bytes+int(min(bytes, MaxIOBytes)), MaxIOBytes)
+}
+
+// Demand estimates the cost of the compound.
+func (s *Summary) Demand() volume.Demand {
+	demand := s.estimate.Demand
+	demand.Export = s.Target.Export
+	demand.Ops = max(demand.Ops, 1)
+	return demand
+}
+
+// CarriedBytes returns the file data and extended attributes in the compound's log entry.
+func (s *Summary) CarriedBytes() int { return s.estimate.carried + len(s.Notes.source.data) }
+
+// executeMetered is execute, and adds the work of the operation to the request's costs.
+func (c *compound) executeMetered(op uint32, info *opInfo) status {
+	files, costs := &c.tx.Files, &c.req.Costs
+	export := c.cur.h.Export
+	if c.counter.starts(op) {
+		costs.Add(volume.Cost{Export: export, Ops: 1})
+	}
+
+	dataBefore := files.BytesRead + files.BytesWritten
+	recordsBefore := files.Records()
+	replyBefore := c.e.Len()
+	st := c.execute(op, info)
+	data := int(files.BytesRead + files.BytesWritten - dataBefore)
+
+	switch op {
+	case opnumRead, opnumReadPlus, opnumWrite:
+		costs.Add(volume.Cost{Export: export, Bytes: data})
+	case opnumReaddir, opnumGetXattr, opnumListXattrs:
+		costs.Add(volume.MetadataCost(export, c.e.Len()-replyBefore))
+	case opnumSetXattr:
+		if st == statusOK {
+			costs.Add(volume.MetadataCost(export, len(c.a.data)))
+		}
+	case opnumCopy, opnumClone, opnumAllocate, opnumDeallocate:
+		if data == 0 {
+			records := max(files.Records()-recordsBefore, 1)
+			costs.Add(volume.MetadataCost(export, records*recordBytes))
+			break
+		}
+		costs.Add(volume.Cost{Export: export, Bytes: data})
+		if source := c.saved.h.Export; source != export {
+			costs.Add(volume.Cost{Export: source, Ops: 1, Bytes: data})
+		}
+	}
+	return st
+}

@@ -1,0 +1,156 @@
+package throttle
+
+import (
+	"container/heap"
+	"time"
+)
+
+const (
+	// maxDebtors limits the lanes that have a debt of their own with one allowance. Further lanes
+	// share one debt, so that a client cannot outrun a limit by using ever new addresses.
+	maxDebtors = 1024
+	// maxOversleep is how late a lane may notice that its debt was paid sooner than expected.
+	maxOversleep = 50 * time.Millisecond
+)
+
+// allowance is a token bucket whose overdrafts belong to the lanes that made them. Its unit is time
+// at the rate of the limit, so it earns one second each second. The earnings pay off all debts in
+// equal parts, and are saved if there are none. This is generalized processor sharing: a debt of d
+// among n debtors is paid after at most n*d, however large the other debts are.
+type allowance struct {
+	burst time.Duration
+	saved time.Duration // at most burst, and 0 while there are debts
+
+	// paid is the sum of the parts that each debtor has received. Debts are stored relative to it,
+	// so that a payment need not visit them all.
+	paid  time.Duration
+	debts map[laneID]*debt
+	queue debtQueue
+}
+
+type debt struct {
+	lane    laneID
+	until   time.Duration // the value of allowance.paid at which it ends
+	index   int           // in allowance.queue
+	reduced chan struct{} // closed by a refund; nil unless a request has waited for the debt
+}
+
+func newAllowance(burst time.Duration) allowance {
+	return allowance{burst: burst, saved: burst, debts: map[laneID]*debt{}}
+}
+
+// debtor returns the key of a lane's debt.
+func (a *allowance) debtor(lane laneID) laneID {
+	if len(a.debts) >= maxDebtors && a.debts[lane] == nil {
+		return laneID{}
+	}
+	return lane
+}
+
+// earn divides an amount among the debts, and saves the rest.
+func (a *allowance) earn(amount time.Duration) {
+	for len(a.queue) > 0 {
+		debtors := time.Duration(len(a.queue))
+		smallest := a.queue[0]
+		needed := (smallest.until - a.paid) * debtors
+		if amount < needed {
+			a.paid += amount / debtors
+			return
+		}
+
+		amount -= needed
+		a.paid = smallest.until
+		heap.Pop(&a.queue)
+		delete(a.debts, smallest.lane)
+	}
+	a.saved = min(a.saved+amount, a.burst)
+}
+
+// spend takes an amount from the savings, and adds what they lack to the lane's debt.
+func (a *allowance) spend(lane laneID, amount time.Duration) {
+	covered := min(amount, a.saved)
+	a.saved -= covered
+	if covered == amount {
+		return
+	}
+
+	lane = a.debtor(lane)
+	d := a.debts[lane]
+	if d == nil {
+		d = &debt{lane: lane, until: a.paid}
+		a.debts[lane] = d
+		heap.Push(&a.queue, d)
+	}
+	d.until += amount - covered
+	heap.Fix(&a.queue, d.index)
+}
+
+// refund undoes spend.
+func (a *allowance) refund(lane laneID, amount time.Duration) {
+	if d := a.debts[a.debtor(lane)]; d != nil {
+		canceled := min(amount, d.until-a.paid)
+		amount -= canceled
+		d.until -= canceled
+		heap.Fix(&a.queue, d.index)
+
+		if d.reduced != nil {
+			close(d.reduced)
+			d.reduced = nil
+		}
+	}
+	a.earn(amount)
+}
+
+// pause tells a lane when to look at its debt again. The zero value means that it has none.
+type pause struct {
+	length time.Duration
+	ended  <-chan struct{} // closed if it should look sooner
+}
+
+// pauseFor returns the pause of a lane.
+func (a *allowance) pauseFor(lane laneID) pause {
+	d := a.debts[a.debtor(lane)]
+	if d == nil {
+		return pause{}
+	}
+	if d.reduced == nil {
+		d.reduced = make(chan struct{})
+	}
+
+	// The other debts may end at any moment, or outlast this one.
+	alone := d.until - a.paid
+	shared := alone * time.Duration(len(a.queue))
+	return pause{length: min(shared, alone+maxOversleep), ended: d.reduced}
+}
+
+// debtQueue is a heap with the smallest debt first.
+type debtQueue []*debt
+
+// Len implements heap.Interface.
+func (q *debtQueue) Len() int { return len(*q) }
+
+// Less implements heap.Interface.
+func (q *debtQueue) Less(i, j int) bool { return (*q)[i].until < (*q)[j].until }
+
+// Swap implements heap.Interface.
+func (q *debtQueue) Swap(i, j int) {
+	debts := *q
+	debts[i], debts[j] = debts[j], debts[i]
+	debts[i].index = i
+	debts[j].index = j
+}
+
+// Push implements heap.Interface.
+func (q *debtQueue) Push(x any) {
+	d := x.(*debt)
+	d.index = len(*q)
+	*q = append(*q, d)
+}
+
+// Pop implements heap.Interface.
+func (q *debtQueue) Pop() any {
+	last := len(*q) - 1
+	d := (*q)[last]
+	*q = (*q)[:last]
+	return d
+}
