@@ -15,7 +15,8 @@ var (
 	OpExports = public[None, []config.Export]("GET /v1/volumes/{volume}/exports", right.Read, Provisioning)
 	// OpExport returns one export, as a request that would leave it unchanged.
 	OpExport = public[PathOptions, ExportRequest]("GET /v1/volumes/{volume}/export", right.Read, Provisioning)
-	// OpAddExport exports a directory.
+	// OpAddExport exports a directory. Without an audit setting, it gets that of the export in
+	// which it lies; "none" declines that.
 	OpAddExport = public[config.Export, Change]("POST /v1/volumes/{volume}/exports", right.Change, Provisioning)
 	// OpDeleteExport removes an export. Its files stay in the volume, unless they are to be
 	// deleted.
@@ -213,7 +214,8 @@ type CloneRequest struct {
 	To   string `json:"to"` // the new export's path, in the same volume
 	// Clients is the new export's client list. The default is that of the export at Path.
 	Clients []config.Client `json:"clients,omitempty"`
-	// Quota, Limit, Audit and Claim are those of the new export.
+	// Quota, Limit, Audit and Claim are those of the new export. Without an audit setting, it
+	// gets that of its source or of the export in which it lies; "none" declines that.
 	Quota config.Quota     `json:"quota,omitzero"`
 	Limit config.RateLimit `json:"limit,omitzero"`
 	Audit string           `json:"audit,omitempty"`

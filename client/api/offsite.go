@@ -196,6 +196,8 @@ type RestoredBackup struct {
 	Unexported []string `json:"unexported,omitempty"`
 	// Missing lists the exports in the destination that the backup lacks.
 	Missing []string `json:"missing,omitempty"`
+	// Warnings names the protections that the files lack in their new place.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // RepositoryCheck asks a node whether it could run a backup job.

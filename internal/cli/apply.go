@@ -29,6 +29,8 @@ type plan struct {
 	spec *config.Spec
 	// adopted names the volumes that do not exist yet and are to be made of existing files.
 	adopted []string
+	// warnings are for `config diff`. When the file is applied, the cluster returns them.
+	warnings []string
 }
 
 // dangerous reports whether any change needs confirmation.
@@ -82,7 +84,9 @@ func (o *options) planFor(ctx context.Context, c *client.Client, f specFile) (*p
 	if len(wrong) > 0 {
 		return nil, withCode(ExitUsage, config.Locate(f.name, f.text, wrong))
 	}
-	p := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, spec.WithClaimsOf(&cfg.Spec)), spec: spec}
+	next := spec.WithClaimsOf(&cfg.Spec)
+	p := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, next), spec: spec}
+	p.warnings = next.NestingWarnings(&cfg.Spec)
 	if p.Changes == nil {
 		p.Changes = []config.Change{}
 	}
@@ -297,6 +301,7 @@ node lacks something.`,
 			if err := o.showPlan(p, true); err != nil {
 				return withCode(ExitUsage, err)
 			}
+			o.warn(p.warnings)
 			if o.warnOfFindings(p.Findings); hasStatus(p.Findings, api.FindingProblem) {
 				return usagef("the nodes lack what the file needs")
 			}

@@ -497,6 +497,7 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 			if err != nil {
 				return err
 			}
+			o.warn(res.Warnings)
 			err = o.print(res, func() error {
 				o.sayf("restored %s from backup %s", cmp.Or(api.Printable(api.List(res.Paths)), "nothing"), api.Printable(res.Name))
 				o.sayLosses(&res.BackupLosses)

@@ -75,6 +75,8 @@ func newExportAdd(o *options) *cobra.Command {
 		Use:   "add VOLUME PATH --client CLIENT:OPTIONS...",
 		Short: "Export a directory",
 		Long: `Export a directory of a volume so that clients can mount it. The directory is created if necessary.
+Inside another export, it gets that export's audit setting unless you give --audit. A warning names
+the other protections that end there.
 
 ` + clientHelp + `
 
@@ -104,7 +106,14 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			if given := cmd.Flags().Changed; e.Path == "/" && (given("uid") || given("gid") || given("mode")) {
 				return usagef("the root of volume %s already exists, so --uid, --gid and --mode do not apply: omit them, and use chown or chmod on a client", args[0])
 			}
-			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.AddExport(ctx, args[0], e) })
+			request := e
+			request.Audit, err = o.requestedAudit(cmd, e.Audit, args[0], e.Path)
+			if err != nil {
+				return err
+			}
+			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.AddExport(ctx, args[0], request)
+			})
 			if err != nil {
 				return err
 			}
@@ -120,6 +129,31 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 	cmd.Flags().BoolP("yes", "y", false, "confirm the lock of a snapshot schedule")
 	settings.register(o, cmd)
 	return cmd
+}
+
+// requestedAudit returns the audit setting to send for a new export, which could inherit one at the
+// given paths. An empty setting would be inherited, so --audit none must be spelled out. Nodes of
+// release 1.0 refuse that word, so it is sent only if there is something to decline.
+func (o *options) requestedAudit(cmd *cobra.Command, audit, name string, paths ...string) (string, error) {
+	if audit != "" || !cmd.Flags().Changed("audit") {
+		return audit, nil
+	}
+
+	cfg, err := ask(cmd, o, o.config)
+	if err != nil {
+		return "", err
+	}
+	spec, err := volumeOf(cfg, name)
+	if err != nil {
+		return "", err
+	}
+
+	for _, dir := range paths {
+		if origin := spec.ExportOf(dir); origin != nil && origin.Audit != "" {
+			return config.Off, nil
+		}
+	}
+	return "", nil
 }
 
 func (o *options) warnOfReferral(e *config.Export) {

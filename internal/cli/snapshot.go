@@ -13,6 +13,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
 )
 
 func newSnapshot(o *options) *cobra.Command {
@@ -378,13 +379,15 @@ Exit code: 0 if the rollback is complete, 2 if it was not confirmed, 1 otherwise
 }
 
 func newSnapshotClone(o *options) *cobra.Command {
+	var settings settingFlags[config.Export]
 	var entries []string
 	cmd := &cobra.Command{
 		Use:   "clone VOLUME PATH NAME NEW-PATH",
 		Short: "Create a writable export from a snapshot",
 		Long: `Create a writable export in the same volume that starts with the files of a snapshot. It shares their
 data, so only changes need space. The metadata is copied, and the clone's clients wait until that is done.
-The clone gets the client list of PATH unless you give one, but no quota and no snapshot schedule.
+The clone gets the client list and the audit setting of PATH unless you give others. A warning names
+the protections that it does not get, such as a quota, a rate limit or a snapshot schedule.
 
 To delete a clone, run ` + "`holdfast export remove VOLUME NEW-PATH --delete-data`" + `.
 
@@ -401,6 +404,10 @@ Exit code: 0 if clients can use the clone, 2 if the command line is wrong, 1 oth
 				return err
 			}
 			q := api.CloneRequest{Path: cleanPath(args[1]), Name: args[2], To: cleanPath(args[3]), Clients: clients}
+			q.Audit, err = o.requestedAudit(cmd, settings.value().Audit, args[0], q.Path, q.To)
+			if err != nil {
+				return err
+			}
 			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.Clone(ctx, args[0], q) })
 			if err != nil {
 				return err
@@ -413,6 +420,7 @@ Exit code: 0 if clients can use the clone, 2 if the command line is wrong, 1 oth
 		},
 	}
 	clientFlag(cmd, &entries, "clients that may use the clone, as `CLIENT:OPTIONS`; can be repeated")
+	settings.register(o, cmd, "audit")
 	return cmd
 }
 

@@ -114,6 +114,12 @@ func (v volume) add(ctx context.Context, e client.Export, left *api.Dataset) err
 	case left != nil && (left.Snapshots > 0 || e.Claim.Source == ""):
 		return status.Errorf(codes.AlreadyExists, "%s holds the files or snapshots of an earlier claim: choose another name", e.Path)
 	case left != nil: // a node has failed between cloning and exporting
+		id, _ := cloneSnapshot(e)
+		source, err := v.api.Export(ctx, v.name, api.PathOptions{Path: id.path})
+		if err := unless(http.StatusNotFound, err); err != nil {
+			return err
+		}
+		e.Audit = cmp.Or(e.Audit, source.Export.Audit) // as the clone would have inherited it
 	case e.Claim.Source != "":
 		return v.clone(ctx, e)
 	default:

@@ -67,6 +67,9 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport) (api.Cha
 	if !set.Add && v.Spec.Export(set.Path) == nil {
 		return api.Change{}, api.NotFound("export", set.Path, v.Spec.ExportPaths())
 	}
+	if set.Add {
+		set.Export.InheritAudit(v.Spec.ExportOf(set.Path))
+	}
 	if err := w.checkExport(ctx, &v.Spec, set); err != nil {
 		return api.Change{}, err
 	}
@@ -108,15 +111,21 @@ func (w Volumes) commitExport(ctx context.Context, before *config.VolumeSpec, se
 	if c.Changes = before.DiffExport(set.Path, set.Export); set.Add {
 		c.Mount = before.MountCommand(set.Path)
 	}
+	if exports, err := set.Result(before); err == nil { // checkExport has reported any error
+		after := *before
+		after.Exports = exports
+		c.Warnings = after.NestingWarnings(before)
+	}
+
 	limited, cancel := context.WithTimeout(ctx, effectTimeout)
 	defer cancel()
 	switch problem, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, set.Volume, peerapi.ExportRevision{Path: set.Path, Revision: c.Revision}); {
 	case err != nil:
-		c.Warnings = []string{"volume " + set.Volume + ": the change is accepted, but clients do not see it yet; see `holdfast status`"}
+		c.Warnings = append(c.Warnings, "volume "+set.Volume+": the change is accepted, but clients do not see it yet; see `holdfast status`")
 	case problem != "" && set.Add:
 		return c, errUnexported(set.Volume, set.Path, problem)
 	case problem != "":
-		c.Warnings = []string{fmt.Sprintf("volume %s: %s is not in effect: %s", set.Volume, api.ExportSetting(set.Path), problem)}
+		c.Warnings = append(c.Warnings, fmt.Sprintf("volume %s: %s is not in effect: %s", set.Volume, api.ExportSetting(set.Path), problem))
 	}
 	return c, nil
 }

@@ -272,8 +272,9 @@ func (w Volumes) Clone(ctx context.Context, name string, q api.CloneRequest) (ap
 	}
 	e := config.NewExport(q.To)
 	e.Quota, e.Limit, e.Audit, e.Claim = q.Quota, q.Limit, q.Audit, q.Claim
+	source := v.Spec.Export(q.Path)
+	e.InheritAudit(source, v.Spec.ExportOf(q.To))
 	if e.Clients = q.Clients; len(e.Clients) == 0 {
-		source := v.Spec.Export(q.Path)
 		if source == nil {
 			return api.Change{}, invalid("%s is not exported, so specify which clients may mount the clone (--client)", q.Path)
 		}
@@ -296,6 +297,20 @@ func (w Volumes) Clone(ctx context.Context, name string, q api.CloneRequest) (ap
 	if err != nil {
 		return c, fmt.Errorf("the clone was made, but is not exported (export it with `holdfast export add %s %s`): %w", name, q.To, err)
 	}
+
+	for _, warning := range v.Spec.LossWarnings(source, &e) {
+		if !slices.Contains(c.Warnings, warning) { // the clone may be nested in its source
+			c.Warnings = append(c.Warnings, warning)
+		}
+		if e.IsClaim() { // no administrator sees the reply to a provisioner
+			w.record(ctx, name, "%s", warning)
+		}
+	}
+	if source == nil {
+		c.Warnings = append(c.Warnings, fmt.Sprintf(
+			"%s is not exported, so the clone has none of its former settings, such as audit", q.Path))
+	}
+
 	if err := w.awaitOperation(ctx, name, q.To, id); err != nil {
 		return c, fmt.Errorf("the clone has begun, but %w", err)
 	}

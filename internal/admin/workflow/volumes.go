@@ -114,6 +114,7 @@ func (w Volumes) Create(ctx context.Context, q api.VolumeRequest) (api.Change, e
 	if err == nil && !q.DryRun {
 		c, err = w.do(ctx, cluster.Command{AddVolume: &cluster.AddVolume{Spec: q.Spec}})
 	}
+	warnings = append(warnings, q.Spec.NestingWarnings(nil)...)
 	c.NewAddresses, c.Warnings = []string{q.Spec.Name}, warnings
 	return c, err
 }
@@ -254,6 +255,7 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 		}
 	}
 	c.Warnings, err = w.checkServe(ctx, force, moved...)
+	c.Warnings = append(c.Warnings, next.NestingWarnings(old)...)
 	return c, err
 }
 

@@ -100,6 +100,7 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 			if res.Paths = append(res.Paths, p.to); p.dataset == p.to && js.Spec().Export(p.to) == nil {
 				res.Unexported = append(res.Unexported, p.to)
 			}
+			res.Warnings = append(res.Warnings, js.lossWarnings(p)...)
 			if p.dataset == p.to {
 				err = js.dropSnapshots(ctx, p.to, func(s *dataset.Snapshot) bool { return s.Owner == restoreOwner })
 			} else {
@@ -122,6 +123,26 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 		js.Note(fmt.Sprintf("the restore of %s is incomplete, because backup %s is damaged", cmp.Or(q.To, q.Path, "the exports"), res.Name))
 	}
 	return res, nil
+}
+
+// lossWarnings compares the protections of a part's destination with those that the export from
+// which it was backed up has now.
+func (js *Jobs) lossWarnings(p *part) []string {
+	spec := js.Spec()
+	origin := spec.Export(p.from.Export)
+	if origin == nil {
+		return nil
+	}
+
+	destination := spec.ExportOf(p.to)
+	if destination == nil {
+		// It is yet to be exported, presumably to the same clients, and will inherit nothing.
+		destination = &config.Export{Path: p.to}
+		for _, client := range origin.Clients {
+			destination.Clients = append(destination.Clients, config.Client{Match: client.Match})
+		}
+	}
+	return spec.LossWarnings(origin, destination)
 }
 
 func digest(texts ...string) string {

@@ -5,8 +5,8 @@
 // as its lane has no debt, however costly it is. It is then charged an estimate, which keeps the
 // requests behind it from passing all at once, and Settle replaces that by the work that was done.
 // What a limit's savings do not cover becomes a debt of that lane alone; see allowance. Clients
-// therefore share a limit equally, and a listing does not wait behind a backlog of writes. The price
-// is that each lane can be one request ahead of the limit.
+// therefore share a limit equally, and a listing does not wait behind a backlog of writes. The
+// price is that each lane can be one request ahead of the limit.
 //
 // Only its execution shows which exports an NFSv4 compound reaches. Compounds that may cross
 // exports have lanes of their own, which also wait for the debts that they have made elsewhere.

@@ -358,8 +358,8 @@ export function EditExport({ volume, exported: e }) {
 
 export function RemoveExport({ volume, path }) {
   async function run() {
-    await call("DELETE", url`/v1/volumes/${volume}/exports?path=${path}`);
-    return [`volume ${volume} no longer exports ${path}`];
+    const change = await call("DELETE", url`/v1/volumes/${volume}/exports?path=${path}`);
+    return [`volume ${volume} no longer exports ${path}`, ...warnings(change)];
   }
   return html`
     <${Dialog} title="Remove the export ${path}" confirm="Remove" danger line=${command("export", "remove", volume, path)} run=${run}>

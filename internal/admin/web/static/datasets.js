@@ -140,7 +140,7 @@ function Clone({ volume, snapshot: { path, name } }) {
   }
   return html`
     <${Dialog} title="Clone snapshot ${name}" confirm="Clone" line=${command("snapshot", "clone", volume, path, name, to || "NEW-PATH")} run=${run}>
-      <p>This creates a writable export that shares the snapshot's data, with the same client list as <${Name} text=${path} />.</p>
+      <p>This creates a writable export that shares the snapshot's data, with the same client list and audit setting as <${Name} text=${path} />.</p>
       <${Field} label="Path of the clone" placeholder="/test" required ...${field("to")} />
     <//>
   `;

@@ -1,0 +1,264 @@
+package config
+
+import (
+	"fmt"
+	"path"
+	"slices"
+
+	"holdfast/internal/wire/exportfs"
+)
+
+// Each export has only its own settings. Files therefore lose protections when they come under
+// another export: by nesting, by the removal of a nested export, by a clone, or by a restore. This
+// file finds those losses, so that each of these operations can report them.
+
+// maxNestingWarnings limits the warnings about one change, because an export can enclose thousands.
+const maxNestingWarnings = 20
+
+// ExportOf returns the innermost export at or above a path, or nil.
+func (v *VolumeSpec) ExportOf(file string) *Export {
+	var innermost *Export
+	for i := range v.Exports {
+		e := &v.Exports[i]
+		contains := e.Path == file || exportfs.IsBelow(file, e.Path)
+		if contains && (innermost == nil || len(e.Path) > len(innermost.Path)) {
+			innermost = e
+		}
+	}
+	return innermost
+}
+
+// InheritAudit completes the audit setting of an export that is about to be added. If none is
+// given, it gets the most thorough one of its origins, which may be nil. Off declines that.
+func (e *Export) InheritAudit(origins ...*Export) {
+	if e.Audit == Off {
+		e.Audit = ""
+		return
+	}
+	if e.Audit != "" || e.Refer != "" {
+		return
+	}
+
+	for _, origin := range origins {
+		if origin != nil && origin.Traits().Audit > e.Traits().Audit {
+			e.Audit = origin.Audit
+		}
+	}
+}
+
+// LossWarnings returns a warning if files of the export from lose protections in the export to.
+// from may be nil.
+func (v *VolumeSpec) LossWarnings(from, to *Export) []string {
+	return v.lossWarnings(from, to, lostProtections(v, from, v, to))
+}
+
+func (v *VolumeSpec) lossWarnings(from, to *Export, lost []string) []string {
+	if len(lost) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf(
+		"volume %s: these settings of %s do not apply in %s: %s. If they should, set them for %[3]s too",
+		v.Name, from.Path, to.Path, join(lost))}
+}
+
+// NestingWarnings describes the protections that end at the boundary of a nested export in v,
+// unless they already did in old, and those that end because a nested export was removed. old is
+// nil for a new volume.
+func (v *VolumeSpec) NestingWarnings(old *VolumeSpec) []string {
+	if old == nil {
+		old = new(VolumeSpec)
+	}
+	before, after := indexExports(old), indexExports(v)
+
+	var warnings []string
+	for i := range old.Exports {
+		removed := &old.Exports[i]
+		if after[removed.Path] != nil {
+			continue
+		}
+		if outers := after.above(removed.Path); len(outers) > 0 {
+			lost := lostProtections(old, removed, v, outers[0])
+			warnings = append(warnings, v.lossWarnings(removed, outers[0], lost)...)
+		}
+	}
+
+	for i := range v.Exports {
+		inner := &v.Exports[i]
+		for _, outer := range after.above(inner.Path) {
+			known := lostProtections(old, before[outer.Path], old, before[inner.Path])
+			lost := slices.DeleteFunc(lostProtections(v, outer, v, inner), func(setting string) bool {
+				return slices.Contains(known, setting)
+			})
+			warnings = append(warnings, v.lossWarnings(outer, inner, lost)...)
+		}
+	}
+
+	if more := len(warnings) - maxNestingWarnings; more > 1 {
+		rest := fmt.Sprintf("volume %s has %d more such cases: see `holdfast export list`", v.Name, more)
+		return append(warnings[:maxNestingWarnings], rest)
+	}
+	return warnings
+}
+
+// NestingWarnings returns VolumeSpec.NestingWarnings for all volumes.
+func (s *Spec) NestingWarnings(old *Spec) []string {
+	var warnings []string
+	for i := range s.Volumes {
+		v := &s.Volumes[i]
+		warnings = append(warnings, v.NestingWarnings(old.Volume(v.Name))...)
+	}
+	return warnings
+}
+
+// exportIndex holds a volume's exports by path.
+type exportIndex map[string]*Export
+
+func indexExports(v *VolumeSpec) exportIndex {
+	index := make(exportIndex, len(v.Exports))
+	for i := range v.Exports {
+		index[v.Exports[i].Path] = &v.Exports[i]
+	}
+	return index
+}
+
+// above returns the exports that enclose a directory, the innermost first.
+func (x exportIndex) above(dir string) []*Export {
+	var outers []*Export
+	for dir != path.Dir(dir) {
+		dir = path.Dir(dir)
+		if e := x[dir]; e != nil {
+			outers = append(outers, e)
+		}
+	}
+	return outers
+}
+
+// lostProtections names the protections that from has in the configuration old, and that to lacks
+// in next. There are none if either export is nil, or is a referral and so has no files.
+func lostProtections(old *VolumeSpec, from *Export, next *VolumeSpec, to *Export) []string {
+	if from == nil || to == nil || from.Refer != "" || to.Refer != "" {
+		return nil
+	}
+
+	var lost []string
+	if from.Traits().Audit > to.Traits().Audit {
+		lost = append(lost, "audit "+from.Audit)
+	}
+	lost = append(lost, lostRestrictions(from.Clients, to.Clients)...)
+	if looser(to.Limit.Ops, from.Limit.Ops) || looser(to.Limit.Bytes, from.Limit.Bytes) {
+		lost = append(lost, "limit "+from.Limit.String())
+	}
+	if to.Quota.looserThan(&from.Quota) {
+		lost = append(lost, "the quota")
+	}
+	if !to.Snapshots.Covers(from.Snapshots) {
+		lost = append(lost, "snapshots "+from.Snapshots.String())
+	}
+
+	if old.Mirror(from.Path) != nil && next.Mirror(to.Path) == nil {
+		lost = append(lost, "the mirror")
+	}
+	for i := range old.Backups {
+		job := &old.Backups[i]
+		if job.selects(from.Path) && !next.Backup(job.Name).selects(to.Path) {
+			lost = append(lost, "backup job "+job.Name)
+		}
+	}
+	return lost
+}
+
+// selects reports whether the job, which may be nil, names an export or is for all of them.
+func (b *Backup) selects(export string) bool {
+	return b != nil && (len(b.Exports) == 0 || slices.Contains(b.Exports, export))
+}
+
+// looser reports whether the limit a allows more than b. Zero means no limit.
+func looser[T uint32 | uint64 | Size](a, b T) bool {
+	return b != 0 && (a == 0 || a > b)
+}
+
+func (l Limit) looserThan(other Limit) bool {
+	return looser(l.Size, other.Size) || looser(l.Files, other.Files)
+}
+
+func (q *Quota) looserThan(other *Quota) bool {
+	return q.Total().looserThan(other.Total()) ||
+		q.EachUser.looserThan(other.EachUser) ||
+		q.EachGroup.looserThan(other.EachGroup) ||
+		looserForOwners(q.Users, q.EachUser, other.Users) ||
+		looserForOwners(q.Groups, q.EachGroup, other.Groups)
+}
+
+// looserForOwners reports whether a list and its default allow any owner in others more.
+func looserForOwners(listed []OwnerLimit, each Limit, others []OwnerLimit) bool {
+	limits := make(map[uint32]Limit, len(listed))
+	for _, owner := range listed {
+		limits[owner.ID] = owner.Limit()
+	}
+	return slices.ContainsFunc(others, func(owner OwnerLimit) bool {
+		limit, ok := limits[owner.ID]
+		if !ok {
+			limit = each
+		}
+		return limit.looserThan(owner.Limit())
+	})
+}
+
+// lostRestrictions names what the client list from demands of some client, and to does not.
+func lostRestrictions(from, to []Client) []string {
+	origins, entries := parseClientList(from), parseClientList(to)
+
+	var lost []string
+	compare := func(origin, entry *exportfs.Client) {
+		for _, option := range origin.Options.LostIn(entry.Options) {
+			lost = append(lost, option+" for "+entry.Match.String())
+		}
+	}
+
+	for _, entry := range entries {
+		if origin := narrowestEntry(origins, entry.Match); origin != nil {
+			compare(origin, entry)
+			continue
+		}
+
+		// Without resolving names, any of the entries may be the one for these clients.
+		lost = append(lost, "the client list (which lacks "+entry.Match.String()+")")
+		for _, origin := range origins {
+			compare(origin, entry)
+		}
+	}
+
+	// A stricter entry for a part of a network is lost if only the whole network is listed.
+	for _, origin := range origins {
+		if entry := narrowestEntry(entries, origin.Match); entry != nil {
+			compare(origin, entry)
+		}
+	}
+
+	slices.Sort(lost)
+	return slices.Compact(lost)
+}
+
+// parseClientList parses a client list. It omits invalid entries, which validation reports.
+func parseClientList(clients []Client) []*exportfs.Client {
+	var parsed []*exportfs.Client
+	for _, c := range clients {
+		match, matchErr := exportfs.ParseMatch(c.Match)
+		options, optionsErr := exportfs.ParseOptions(c.Options)
+		if matchErr == nil && optionsErr == nil {
+			parsed = append(parsed, &exportfs.Client{Match: match, Options: options})
+		}
+	}
+	return parsed
+}
+
+// narrowestEntry returns the most specific entry that covers all clients of a match, or nil.
+func narrowestEntry(entries []*exportfs.Client, match exportfs.Match) *exportfs.Client {
+	var narrowest *exportfs.Client
+	for _, entry := range entries {
+		if entry.Match.Covers(match) && (narrowest == nil || narrowest.Match.Covers(entry.Match)) {
+			narrowest = entry
+		}
+	}
+	return narrowest
+}

@@ -1,0 +1,76 @@
+package config
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestNestingWarnings(t *testing.T) {
+	type protection func(v *VolumeSpec, e *Export)
+	options := func(list ...string) protection {
+		return func(_ *VolumeSpec, e *Export) {
+			e.Clients[0].Options = append([]string{"rw", "insecure"}, list...)
+		}
+	}
+
+	for name, protect := range map[string]protection{
+		"audit opens":        func(_ *VolumeSpec, e *Export) { e.Audit = "opens" },
+		"limit ops=5":        func(_ *VolumeSpec, e *Export) { e.Limit.Ops = 5 },
+		"snapshots daily=7":  func(_ *VolumeSpec, e *Export) { e.Snapshots.Daily = 7 },
+		"sec=krb5p for *":    options("sec=krb5p"),
+		"xprtsec=mtls for *": options("xprtsec=mtls"),
+		"all_squash for *":   options("all_squash"),
+		"no_snapdir for *":   options("no_snapdir"),
+		"secure for *":       func(_ *VolumeSpec, e *Export) { e.Clients[0].Options = []string{"rw"} },
+		"ro for *": func(_ *VolumeSpec, e *Export) {
+			e.Clients = append(e.Clients, Client{Match: "10.0.0.7", Options: []string{"insecure"}})
+		},
+		"the client list (which lacks *)": func(_ *VolumeSpec, e *Export) {
+			e.Clients[0].Match = "10.0.0.0/24"
+		},
+		"the quota": func(_ *VolumeSpec, e *Export) {
+			e.Quota.Users = []OwnerLimit{{ID: 7, Files: 1}}
+		},
+		"the mirror": func(v *VolumeSpec, e *Export) {
+			v.Mirrors = append(v.Mirrors, Mirror{Export: e.Path})
+		},
+		"backup job nightly": func(v *VolumeSpec, e *Export) {
+			v.Backups[0].Exports = append(v.Backups[0].Exports, e.Path)
+		},
+	} {
+		// The exports whose paths end in + get the protection.
+		with := func(paths ...string) *VolumeSpec {
+			v := &VolumeSpec{Name: "v", Backups: []Backup{{Name: "nightly", Exports: []string{"/z"}}}}
+			for _, marked := range paths {
+				e := NewExport(strings.TrimSuffix(marked, "+"))
+				e.Clients = []Client{{Match: "*", Options: []string{"rw", "insecure"}}}
+				if e.Path != marked {
+					protect(v, &e)
+				}
+				v.Exports = append(v.Exports, e)
+			}
+			return v
+		}
+
+		inward := "of /a do not apply in /a/b/c: " + name + "."
+		outward := "of /a/b/c do not apply in /a: " + name + "."
+		for change, c := range map[string]struct {
+			old, next *VolumeSpec
+			want      string
+		}{
+			"new volume":       {nil, with("/a+", "/a/b/c"), inward},
+			"nested":           {with("/a+"), with("/a+", "/a/b/c"), inward},
+			"enclosed":         {with("/a/b/c"), with("/a+", "/a/b/c"), inward},
+			"turned on":        {with("/a", "/a/b/c"), with("/a+", "/a/b/c"), inward},
+			"removed":          {with("/a", "/a/b/c+"), with("/a"), outward},
+			"nested and kept":  {with("/a+"), with("/a+", "/a/b/c+"), ""},
+			"removed and kept": {with("/a+", "/a/b/c+"), with("/a+"), ""},
+			"unrelated":        {with("/a+", "/a/b/c"), with("/a+", "/a/b/c", "/ab"), ""},
+		} {
+			got := strings.Join(c.next.NestingWarnings(c.old), "\n")
+			if !strings.Contains(got, c.want) || c.want == "" && got != "" {
+				t.Errorf("%s, %s: got %q, want %q", name, change, got, c.want)
+			}
+		}
+	}
+}
