@@ -93,6 +93,7 @@ func TestAutomaticRebuildAtStart(t *testing.T) {
 					return strings.Contains(w, "at most once a week") && strings.Contains(w, "--repair --wrong c")
 				})
 			})
+			c.ExpectAlert(c.Nodes[0], "replica-damaged", "--repair --wrong c")
 		})
 	}
 }

@@ -189,6 +189,7 @@ func TestUnmountedDisk(t *testing.T) {
 		old := fast(n) + ".old"
 		c.Must(os.Remove(filepath.Join(fast(n), datadir.DiskMark)))
 		c.awaitFailedDisk("no longer mounted")
+		c.ExpectAlert(c.Nodes[0], "disk-failed")
 		c.MustStop(n)
 		mark, err := os.ReadFile(filepath.Join(n.Dir, "disk.fast.id"))
 		c.Must(err, os.WriteFile(filepath.Join(fast(n), datadir.DiskMark), mark, 0o600), os.Rename(fast(n), old), os.Mkdir(fast(n), 0o700))

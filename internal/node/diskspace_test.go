@@ -54,6 +54,7 @@ func TestNoSpace(t *testing.T) {
 		c := filled(t, 60<<20)
 		d := &c.Nodes[1].Disk
 		c.awaitNoSpace("the volume's data (40 MiB), ")
+		c.ExpectAlert(c.Nodes[0], "no-space")
 		nodetest.Await(t, func() bool {
 			s, err := c.Nodes[0].API().State(c.Context())
 			return err == nil && slices.ContainsFunc(s.Events, func(e cluster.Event) bool {

@@ -169,6 +169,7 @@ func TestLostBlock(t *testing.T) {
 			found := c.Alerts(c.Leader(), "data-lost")
 			return len(found) == 1 && strings.Contains(found[0].Text, "/data/f")
 		}, func() string { return "no alert names the file" })
+		c.ExpectAlert(c.Leader(), "data-lost")
 		res, err := c.Leader().API().Check(ctx, "v")
 		if want := (api.LostFile{Path: "/data/f", Offset: 8192, Bytes: 4096}); err != nil || res.Equal || len(res.LostFiles) != 1 || res.LostFiles[0].Path != want.Path || res.LostFiles[0].Offset != want.Offset || res.LostFiles[0].Bytes != want.Bytes {
 			t.Errorf("check: %+v, %v", res, err)

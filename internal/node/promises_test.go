@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"holdfast/client/api"
 	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
@@ -123,9 +122,7 @@ func TestBadLinks(t *testing.T) {
 				n.Machine.SetLink(l, c.Nodes[(i+1)%3].Machine)
 			}
 			if c.Busy(w, 300); l.Loss > 0 {
-				c.awaitReport(c.Nodes[0], func(s *api.Status) bool {
-					return slices.ContainsFunc(s.Alerts, func(a api.Alert) bool { return a.Code == "packets-lost" })
-				})
+				c.ExpectAlert(c.Nodes[0], "packets-lost")
 			}
 		}
 		c.Verify(w)

@@ -53,6 +53,7 @@ func TestNodeRolledBack(t *testing.T) {
 			}
 			return err == nil && strings.Contains(text, "the copy on node c was rolled back")
 		}, func() string { return "status does not say it: " + text })
+		c.ExpectAlert(b, "replica-rolled-back")
 		c.Start(a)
 		c.MustRead(cl, "tuesday2", []byte("acknowledged"))
 		c.Equal()

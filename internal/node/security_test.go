@@ -75,6 +75,7 @@ func TestClientCertificates(t *testing.T) {
 		c.awaitVolume("a warning of the expiry", func(v *api.VolumeStatus) bool {
 			return slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultTLSExpiry })
 		})
+		c.ExpectAlert(leader, "tls-expiry")
 
 		if _, err := leader.API().Revoke(c.Context(), serial, api.RevokeOptions{}); err != nil {
 			t.Fatal(err)

@@ -221,7 +221,7 @@ func TestWaitsForSpace(t *testing.T) {
 		if c.Leader() == bad {
 			t.Error("the node leads whose disk refuses everything")
 		}
-		nodetest.Await(t, func() bool { return len(c.Alerts(bad, "disk-full")) == 1 }, func() string { return "no alert says so" })
+		c.ExpectAlert(bad, "disk-full")
 		if err := c.Stop(bad); err == nil { // it does not wait, and reports the failed write
 			t.Error("a node whose disk is full stops as if it was not")
 		}

@@ -30,6 +30,7 @@ import (
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
+	"holdfast/test/alerttest"
 )
 
 // site is a cluster whose state the test controls. It has the group "disk", which holds volume 1.
@@ -284,6 +285,7 @@ func TestForgotten(t *testing.T) {
 	if f := s.nodes[1].Faults("a"); len(f) != 1 || f[0].Kind != api.FaultStray {
 		t.Errorf("faults: %+v", f)
 	}
+	alerttest.ExpectAlert(t, alerttest.OfFaults(s.nodes[1].Faults), "stray-volumes")
 	s.change(func(st *cluster.State) { st.Volumes = first })
 	s.move(2, dir, "")
 }
@@ -303,6 +305,7 @@ func TestReleaseIsRetried(t *testing.T) {
 		f := s.nodes[1].Faults("a")
 		return len(f) == 1 && f[0].Kind == api.FaultLeftover
 	})
+	alerttest.ExpectAlert(t, alerttest.OfFaults(s.nodes[1].Faults), "leftover-files")
 	if err := os.Remove(obstacle); err != nil {
 		t.Fatal(err)
 	}

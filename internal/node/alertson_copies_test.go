@@ -1,0 +1,149 @@
+package node_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+)
+
+func TestAlertsOnLostMajorityOfCopies(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Extra: "    copies: 2\n    nodes: [a, b]\n"})
+		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
+		c.InSync(2)
+		leader := c.Leader()
+		follower := c.Other(leader)
+
+		// Until an election has had its time, this looks like any other failover.
+		c.Kill(leader)
+		c.ExpectAlert(follower, "volume-takeover")
+		c.ExpectAlert(follower, "volume-down")
+	})
+}
+
+func TestAlertsOnLostNewestCopy(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: twoAndWitness}).startAll()
+		newest, older := c.Nodes[0], c.Nodes[1]
+
+		c.MustStop(older)
+		c.MustWrite(c.Mount("3", "/data"), "f", []byte("on one disk"))
+		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: newest.Name, Zone: new("rack")}})
+		c.MustStop(newest)
+
+		c.Start(older)
+		c.ExpectAlert(older, "newest-data-away")
+		c.ExpectAlert(older, "no-quorum")
+	})
+}
+
+func TestAlertsOnMissingFiles(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		// The copies of a volume that has had other members do not recover by themselves.
+		c := newCluster(t, nodetest.Options{Roles: oneDataNode}).startAll()
+		c.Join(c.NewNode("b"), cluster.RoleData, "")
+		c.Join(c.NewNode("c"), cluster.RoleData, "")
+		c.InSync(3)
+		loseFiles := func(n *nodetest.Node) {
+			c.MustStop(n)
+			takeFiles(t, n)
+			c.Start(n)
+		}
+
+		loseFiles(c.Nodes[0])
+		c.ExpectAlert(c.Nodes[2], "replica-files-gone")
+
+		loseFiles(c.Nodes[1])
+		c.ExpectAlert(c.Nodes[2], "files-gone")
+	})
+}
+
+// TestAlertsOnRolledBackMajority restores images of two nodes, which then continue without the
+// writes that the third still has.
+func TestAlertsOnRolledBackMajority(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		ahead, restored := c.Nodes[0], c.Nodes[1:]
+		c.Kill(c.Nodes...)
+		for _, n := range restored {
+			copyDir(t, n.Dir, n.Dir+".image")
+		}
+
+		c.Start(c.Nodes...)
+		c.InSync(3)
+		client := c.Mount("3", "/data")
+		for i := range 50 {
+			c.MustWrite(client, fmt.Sprint(i), []byte("acknowledged"))
+		}
+		c.InSync(3)
+		time.Sleep(time.Second) // followers apply entries lazily
+		c.Kill(restored...)
+		c.MustStop(ahead)
+
+		// Two histories can be told apart only by their terms, so the new one gets more elections.
+		for _, n := range restored {
+			copyDir(t, n.Dir+".image", n.Dir)
+		}
+		for range 4 {
+			c.Kill(restored...)
+			c.Start(restored...)
+			c.InSync(2)
+			c.awaitStatus(restored[0], func(s *api.Status) bool { return s.Quorum.Serving })
+		}
+
+		c.Start(ahead)
+		c.ExpectAlert(ahead, "replica-ahead", "holdfast backup run v", "--as-is")
+	})
+}
+
+// newClusterOnHangingDisks returns a cluster with a volume, and the disks that hold its copies.
+func newClusterOnHangingDisks(t *testing.T, roles []cluster.Role) (*testCluster, *disks) {
+	hanging := &disks{hung: map[string]hang{}}
+	tuning := nodetest.SmallLogs
+	tuning.Store = func(dir string, inner store.Store) store.Store {
+		return diskStore{inner, hanging, dir}
+	}
+	return newCluster(t, nodetest.Options{Roles: roles, Tuning: tuning}).startAll(), hanging
+}
+
+func TestAlertsOnHangingWrites(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c, hanging := newClusterOnHangingDisks(t, nil)
+		client, leader := c.Mount("3", "/data"), c.Leader()
+
+		release := hanging.hang(c.Other(leader), false, true)
+		defer release()
+		c.MustWrite(client, "f", []byte("on two disks"))
+		c.ExpectAlert(leader, "disk-hangs")
+	})
+}
+
+// TestAlertsOnHangingReads uses a single node, so that no other can take over.
+func TestAlertsOnHangingReads(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c, hanging := newClusterOnHangingDisks(t, oneDataNode)
+		ctx, client := c.Context(), c.Mount("3", "/data")
+		c.MustWrite(client, "f", seed.Bytes(t, 300<<10))
+		file, err := client.Open(ctx, client.Root(), "f", nfsclient.OpenOptions{Read: true})
+		c.Must(err)
+
+		release := hanging.hang(c.Nodes[0], true, false)
+		defer release()
+		read := make(chan error, 1)
+		go func() {
+			_, _, err := file.Read(ctx, make([]byte, 300<<10), 0)
+			read <- err
+		}()
+		c.ExpectAlert(c.Nodes[0], "requests-wait")
+
+		release()
+		c.Must(<-read)
+	})
+}
