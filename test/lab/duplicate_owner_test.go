@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/test/alerttest"
 	"holdfast/test/lab/work"
 )
 
@@ -36,6 +37,7 @@ func TestDuplicateOwners(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	alerttest.ExpectAlert(t, alerttest.OfNode(t.Context(), n.api), "duplicate-client-name")
 	out, err := n.Holdfast(t.Context(), "status")
 	if want := "clients at " + strings.Join(addresses, " and ") + " use the same name"; err == nil || !strings.Contains(out, want) {
 		t.Errorf("status does not say %q: %v\n%s", want, err, out)

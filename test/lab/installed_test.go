@@ -4,6 +4,8 @@ package lab
 
 import (
 	"testing"
+
+	"holdfast/test/alerttest"
 )
 
 // TestInstalled performs typical tasks on an installed Linux system with its packaged programs. The
@@ -18,6 +20,8 @@ func TestInstalled(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	alerttest.ExpectAlert(t, alerttest.OfNode(t.Context(), c.Nodes[0].api), "v3-locks-elsewhere")
+
 	// NFSv3 with no locking option.
 	mountV3 := "mount -t nfs -o vers=3 " + clusterAddr + ":/data /mnt"
 	sh(t, guests[0], "rpcbind -w; rpcinfo -p "+clusterAddr+" | grep ' status' | grep -v ' 2049 ' # of rpc.statd\n"+mountV3)
