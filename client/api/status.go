@@ -135,6 +135,8 @@ type NodeStatus struct {
 	Page string `json:"page,omitempty"`
 	// Expires is when the node's certificate expires. Nodes renew their certificates automatically.
 	Expires time.Time `json:"certificate_expires,omitzero"`
+	// Serial is the serial number that the cluster has recorded for the node's certificate.
+	Serial string `json:"certificate_serial,omitempty"`
 	// Disks are the data directory and the named disks of a data node that was reachable.
 	Disks []DiskStatus `json:"disks,omitempty"`
 	// Faults are the machine's problems, as reported by the node itself and by other nodes.

@@ -293,7 +293,14 @@ func (c *change) revoke(r Revocation) error {
 
 func (c *change) addRevoked(r Revocation) {
 	c.state.Revoked = append(c.state.Revoked, r)
-	if len(c.state.Revoked) > maxRevoked {
-		c.state.Revoked = c.state.Revoked[len(c.state.Revoked)-maxRevoked:]
+	if len(c.state.Revoked) <= maxRevoked {
+		return
 	}
+
+	// Forgetting the revocation of a recorded certificate would make it valid again.
+	victim := 0
+	if c.state.Version >= clusterversion.DurableRecords {
+		victim = c.state.dispensableRevocation()
+	}
+	c.state.Revoked = slices.Delete(c.state.Revoked, victim, victim+1)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/event"
 )
@@ -90,10 +91,51 @@ func (c *change) dropCertificates() {
 	for _, cert := range c.state.Certificates {
 		leads[cert.Issuer] = true
 	}
+
+	if c.state.Version >= clusterversion.DurableRecords {
+		// A revocation follows the chain to tokens and users too.
+		for _, token := range c.state.Tokens {
+			leads[token.Issuer] = true
+		}
+		for i := range c.state.Users {
+			for _, serial := range c.state.Users[i].Issuers {
+				leads[serial] = true
+			}
+		}
+	}
+
 	full := len(c.state.Certificates) >= maxCertificates
 	c.state.Certificates = slices.DeleteFunc(c.state.Certificates, func(cert Certificate) bool {
 		return !leads[cert.Serial] && (!cert.Expires.After(c.cmd.Time) || full && c.state.IsRevoked(0, cert.Serial))
 	})
+}
+
+// ExpiredCertificates counts the recorded certificates that have expired at the given time.
+func (s *State) ExpiredCertificates(now time.Time) int {
+	count := 0
+	for i := range s.Certificates {
+		if !s.Certificates[i].Expires.After(now) {
+			count++
+		}
+	}
+	return count
+}
+
+// dispensableRevocation returns the index of the oldest revocation that no recorded certificate
+// needs. A full list has one, because maxRevoked exceeds maxCertificates.
+func (s *State) dispensableRevocation() int {
+	needed := make(map[string]bool)
+	for i := range s.Certificates {
+		needed[s.Certificates[i].Serial] = true
+	}
+
+	for i, revocation := range s.Revoked {
+		if !needed[revocation.Serial] {
+			return i
+		}
+		delete(needed, revocation.Serial) // a repetition adds nothing
+	}
+	return 0
 }
 
 // revokeIssued revokes the descendants of a certificate and removes the tokens and users that

@@ -33,7 +33,7 @@ func (p Party) Remote() bool {
 
 // PartyOf returns the party of a certificate's bearer. A witness is identified by its node number,
 // so its certificate is never mistaken for a data node's, even if this node's cluster state is out
-// of date.
+// of date. StandingOf decides whether the certificate is accepted at all.
 func (s *State) PartyOf(p identity.Peer) Party {
 	switch n := s.Node(p.Node); {
 	case p.Kind == identity.KindAdmin:

@@ -108,7 +108,8 @@ type Node struct {
 	Release    string `json:"release,omitempty"`
 	MaxVersion uint32 `json:"max_version"`
 	// Serial is the serial number of the node's newest certificate, in hex, and Expires is that
-	// certificate's expiration time.
+	// certificate's expiration time. Serial also identifies the node's key (identity.BindsKey), so
+	// a node that has joined but never run has a placeholder.
 	Serial  string    `json:"serial,omitempty"`
 	Expires time.Time `json:"expires,omitzero"`
 	// Standby means that the node keeps its replicas, but leads only when no other node can.

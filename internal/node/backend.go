@@ -152,6 +152,12 @@ func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.
 // doUnlessLocked executes a command with the facts that the locks of snapshots depend on.
 func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	cmd.Agreed, cmd.Remote = time.Time{}, cmd.Remote || apiserver.CallerOf(ctx).Party.Remote()
+	if cmd.AddCertificate != nil {
+		if err := n.checkExpiries(ctx); err != nil {
+			return cluster.Result{}, err
+		}
+	}
+
 	res, err := n.cluster.Do(ctx, by, cmd)
 	if res.Code != cluster.CodeLocked {
 		return res, err
@@ -166,6 +172,32 @@ func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Comman
 		n.recordEvent(cluster.Event{Kind: event.Refused, By: by, Text: res.Error})
 	}
 	return res, err
+}
+
+// expirySlack is how much too early the record of a certificate may be dropped.
+const expirySlack = time.Minute
+
+// checkExpiries returns an error if certificates have expired only by this node's clock. Issuing a
+// certificate drops the records of the expired ones, which locks their bearers out permanently.
+func (n *Node) checkExpiries(ctx context.Context) error {
+	state := n.state()
+	now := n.platform.Now()
+	expired := state.ExpiredCertificates(now)
+	if expired == 0 {
+		return nil
+	}
+
+	agreed, err := n.agreedTime(ctx)
+	if err != nil && state.IsPair() {
+		return nil // a node of a pair may continue alone, and then has the only clock
+	}
+	if err == nil && state.ExpiredCertificates(agreed.Add(expirySlack)) >= expired {
+		return nil
+	}
+	return api.Errorf(http.StatusConflict,
+		"no certificate was issued, because most nodes do not confirm the time of node %s (%s); "+
+			"check that they are up, and compare the clocks (`date`)",
+		n.id.Name, now.UTC().Format(time.RFC3339))
 }
 
 func (n *Node) agreedTime(ctx context.Context) (time.Time, error) {

@@ -2,9 +2,12 @@ package node
 
 import (
 	"context"
+	"sync/atomic"
 
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -17,16 +20,42 @@ type raftPeers struct {
 	cluster   *clustergroup.Member
 	peers     *peers.Peers
 	// reported holds nodes that may not be in the cluster state yet.
-	reported map[uint64]string
+	reported atomic.Pointer[map[uint64]peers.Contact]
+	// contradicted is set when a node's key does not match its report, which may be the wrong one.
+	contradicted atomic.Bool
+}
+
+// startFrom sets the nodes that were members when this one joined. It must be called first.
+func (p *raftPeers) startFrom(hints join.Hints) {
+	contacts := make(map[uint64]peers.Contact)
+	for number, address := range hints.Peers {
+		contacts[number] = peers.Contact{Address: address, Serial: hints.Serials[number]}
+	}
+	p.reported.Store(&contacts)
+}
+
+// standing judges a node that is too new for this node's cluster state.
+func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
+	contact, named := (*p.reported.Load())[peer.Node]
+	switch {
+	case !named:
+		return cluster.StandingUnknown
+	case peer.Key.Fits(contact.Serial):
+		return cluster.StandingRecorded
+	default:
+		p.contradicted.Store(true)
+		return cluster.StandingRefused
+	}
 }
 
 // set updates the transport's list of peers. The list includes nodes that joined too recently
 // to appear in s, because one of them may be the leader, and only the leader can bring this node's
 // state up to date.
 func (p *raftPeers) set(ctx context.Context, s *cluster.State) {
-	if p.transport.RejectedUnknown() && p.cluster.Leader() == 0 {
+	inDoubt := p.transport.RejectedUnknown() || p.contradicted.Swap(false)
+	if inDoubt && p.cluster.Leader() == 0 {
 		if told := p.peers.AskForNodes(ctx, p.known(s)); len(told) > 0 {
-			p.reported = told
+			p.reported.Store(&told)
 		}
 	}
 	p.transport.SetPeers(p.known(s))
@@ -34,9 +63,9 @@ func (p *raftPeers) set(ctx context.Context, s *cluster.State) {
 
 func (p *raftPeers) known(s *cluster.State) map[uint64]string {
 	peers := make(map[uint64]string)
-	for number, address := range p.reported {
+	for number, contact := range *p.reported.Load() {
 		if number&^replica.WitnessBit >= s.NextNode {
-			peers[number] = address
+			peers[number] = contact.Address
 		}
 	}
 	for i := range s.Nodes {

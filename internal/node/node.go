@@ -78,6 +78,7 @@ type Node struct {
 	portmap         *portmap.Server
 	keyring         *keyring.Ring
 	raftPeers       *raftPeers
+	gatekeeper      *gatekeeper
 	nodePorts       *nodeport.Ports
 	problems        *report.Problems
 	asker           *report.Asker
@@ -287,7 +288,10 @@ func (n *Node) open() error {
 	if err := join.CheckOriginal(n.ctx, n.local.Data, n.id, n.creds, alone); err != nil {
 		return err
 	}
-	n.creds.Revoked = n.cluster.Refuses
+	n.raftPeers = &raftPeers{self: n.id.Node, cluster: n.cluster, peers: n.peers}
+	n.raftPeers.startFrom(hints)
+	n.gatekeeper = &gatekeeper{ctx: n.ctx, cluster: n.cluster, newcomers: n.raftPeers, clock: n.platform}
+	n.creds.Revoked = n.gatekeeper.failsHandshake
 	ln, err := listenPeers(n.ctx, n.local.Listen)
 	if err != nil {
 		return err
@@ -299,7 +303,7 @@ func (n *Node) open() error {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
 	n.ticks.Together = n.transport.Together
-	n.raftPeers = &raftPeers{self: n.id.Node, transport: n.transport, cluster: n.cluster, peers: n.peers, reported: hints.Peers}
+	n.raftPeers.transport = n.transport
 	if err := n.cluster.Join(n.transport, hints); err != nil {
 		return fmt.Errorf("the cluster's Raft group: %w", err)
 	}
@@ -359,7 +363,8 @@ func (n *Node) serve() error {
 	routes := n.routes()
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, socket, routes, apiserver.LocalUser, n.log)) })
 	remote := n.mux.Listener(link.ProtoAPI)
-	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, web.HideFromReaders(routes, n.state), n.caller, n.log)) })
+	guarded := n.gatekeeper.guard(web.HideFromReaders(routes, n.state))
+	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, guarded, n.caller, n.log)) })
 	n.serveJoins()
 	if err := n.serveHealth(); err != nil {
 		return err
@@ -411,6 +416,10 @@ var protocolRights = map[string]right.Right{
 
 // authorize returns an error if the holder of a certificate may not use a protocol.
 func (n *Node) authorize(p identity.Peer, proto string) error {
+	if err := n.gatekeeper.admit(p, proto); err != nil {
+		return err
+	}
+
 	party := n.state().PartyOf(p)
 	if proto == link.ProtoAPI && party.May(right.Mirror) == nil {
 		return nil
@@ -425,7 +434,7 @@ func (n *Node) caller(conn net.Conn) apiserver.Caller {
 		return apiserver.Caller{Name: "unknown"}
 	}
 	p := c.Peer()
-	caller := apiserver.Caller{Name: p.String(), Node: p.Node, Party: n.state().PartyOf(p)}
+	caller := apiserver.Caller{Name: p.String(), Node: p.Node, Party: n.state().PartyOf(p), Certificate: p}
 	if p.Kind == identity.KindAdmin || p.Kind == identity.KindReader {
 		caller.Serial = p.Serial
 	}

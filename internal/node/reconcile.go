@@ -8,7 +8,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/network/identity"
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/wire/rpc"
@@ -75,10 +74,10 @@ func (n *Node) lockerFaults() []api.Fault {
 	return []api.Fault{n.fault(api.FaultLockers, strings.Join(names, " and "))}
 }
 
-// applyMembership closes the connections of revoked peers and updates this node's election priority
+// applyMembership closes the connections of refused peers and updates this node's election priority
 // in each group.
 func (n *Node) applyMembership(s *cluster.State) {
-	n.mux.Disconnect(func(p identity.Peer) bool { return s.IsRevoked(p.Node, p.Serial) })
+	n.mux.Disconnect(n.gatekeeper.evicts)
 	self := s.Node(n.id.Node)
 	if self == nil {
 		return

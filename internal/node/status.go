@@ -75,7 +75,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		m := &state.Nodes[i]
 		ns := api.NodeStatus{
 			Name: m.Name, ID: m.Number, Role: string(m.Role), Peer: m.Peer, Zone: m.Zone, State: api.NodeUnknown, Release: m.Release,
-			Standby: m.Standby, Leaving: m.Leaving, Expires: m.Expires,
+			Standby: m.Standby, Leaving: m.Leaving, Expires: m.Expires, Serial: m.Serial,
 		}
 		if m.Number == n.id.Node {
 			ns.State, ns.Release, ns.Started, ns.Expires = api.NodeSelf, n.release, n.started, n.creds.Certificate().NotAfter

@@ -24,6 +24,7 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/right"
+	"holdfast/internal/network/identity"
 )
 
 // maxSocketPath is the maximum length of a Unix socket's path: the size of sun_path less the
@@ -54,6 +55,8 @@ type Caller struct {
 	Node uint64
 	// Serial is the serial number of the certificate that an administrator presented.
 	Serial string
+	// Certificate describes the certificate of a caller at the node's port.
+	Certificate identity.Peer
 	// Party determines the caller's rights.
 	Party cluster.Party
 	// Volume is the volume to which a cluster.PartyProvisioner is limited.

@@ -148,10 +148,16 @@ func (p *Peers) Answers(ctx context.Context, number uint64) bool {
 	return err == nil
 }
 
-// AskForNodes asks the given nodes for the cluster's members. Both the argument and the result map
-// node IDs to addresses. A false response cannot admit a peer that has no certificate.
-func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[uint64]string {
-	reported := make(map[uint64]string)
+// Contact is what it takes to reach a node and to recognize it.
+type Contact struct {
+	Address string
+	Serial  string // see cluster.Node.Serial
+}
+
+// AskForNodes asks the nodes at the given addresses for the cluster's members. The keys of both
+// maps are node IDs. A false response cannot admit a peer that has no certificate.
+func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[uint64]Contact {
+	reported := make(map[uint64]Contact)
 	for number, address := range nodes {
 		c := peerapi.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
 			return p.cfg.Dialer.Dial(ctx, address, number, link.ProtoAPI)
@@ -164,7 +170,11 @@ func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[ui
 		cancel()
 		c.Close()
 		for _, n := range s.Nodes[:min(len(s.Nodes), 2*cluster.MaxNodes)] {
-			reported[n.ID] = n.Peer
+			_, named := reported[n.ID]
+			if named && replica.IsWitness(number) {
+				continue // a data node's word counts for more
+			}
+			reported[n.ID] = Contact{Address: n.Peer, Serial: n.Serial}
 		}
 	}
 	return reported

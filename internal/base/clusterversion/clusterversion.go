@@ -28,3 +28,7 @@ const RedactedMessages = release11
 // ReferralsByClient makes a logged request see referrals as a read-only one does: with the nearest
 // address first, and not at all in a listing if their client lists leave the client out.
 const ReferralsByClient = release11
+
+// DurableRecords keeps the record or revocation of a certificate for as long as access depends on
+// it.
+const DurableRecords = release11

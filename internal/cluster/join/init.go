@@ -133,6 +133,8 @@ func PendingInit(data string) (*cluster.Init, error) {
 type Hints struct {
 	// Peers maps node numbers to their addresses at the time this node joined.
 	Peers map[uint64]string `json:"peers"`
+	// Serials has the cluster.Node.Serial of the same nodes, which identifies their keys.
+	Serials map[uint64]string `json:"serials,omitempty"`
 	// Timing is the cluster's timing, which all nodes must share.
 	Timing config.Timing `json:"timing"`
 }

@@ -219,8 +219,12 @@ func (ca *CA) sign(requestPEM []byte, name string, uri *url.URL, usage []x509.Ex
 	if notAfter.After(ca.Certificate.NotAfter) {
 		notAfter = ca.Certificate.NotAfter
 	}
+	serial, err := newBoundSerial(request.PublicKey)
+	if err != nil {
+		return nil, err
+	}
 	template := &x509.Certificate{
-		SerialNumber: newSerial(),
+		SerialNumber: serial,
 		Subject:      pkix.Name{CommonName: name},
 		URIs:         []*url.URL{uri},
 		NotBefore:    now.Add(-clockSlack), NotAfter: notAfter,

@@ -254,7 +254,7 @@ func (c *Credentials) verify(roots *x509.CertPool, cs tls.ConnectionState, usage
 		return p, fmt.Errorf("%w: it belongs to cluster %s", ErrForeign, p.Cluster)
 	}
 	if c.Revoked != nil && c.Revoked(p) {
-		return p, fmt.Errorf("%w: %v was removed from the cluster, or its certificate was withdrawn", ErrRevoked, p)
+		return p, fmt.Errorf("%w: %v was removed from the cluster, or its certificate was withdrawn or never recorded", ErrRevoked, p)
 	}
 	return p, nil
 }

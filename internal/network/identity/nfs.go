@@ -66,3 +66,10 @@ func (a *NFSAuthority) ServerCertificate(names []string) (*tls.Certificate, erro
 func (a *NFSAuthority) SignClient(requestPEM []byte, name string, validity time.Duration, now time.Time) ([]byte, error) {
 	return a.ca.signUser(requestPEM, clientPath, name, validity, now)
 }
+
+// ClientOf returns the bearer of a certificate, and whether this authority has signed it.
+func (a *NFSAuthority) ClientOf(cert *x509.Certificate) (client Peer, signed bool) {
+	client = bearerOf(cert)
+	client.Kind = KindNFSClient
+	return client, cert.CheckSignatureFrom(a.ca.Certificate) == nil
+}

@@ -2,6 +2,7 @@ package identity
 
 import (
 	"crypto/rand"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base32"
@@ -10,6 +11,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 )
@@ -24,6 +26,8 @@ const (
 	KindAdmin
 	KindReader // has read-only access to everything that an administrator sees
 	KindMirror // another cluster, which may send changes to the mirrors that name it
+	// KindNFSClient has a certificate of the NFSAuthority, which no node's port accepts.
+	KindNFSClient
 )
 
 // String returns the kind as a single word.
@@ -37,6 +41,8 @@ func (k Kind) String() string {
 		return "reader"
 	case KindMirror:
 		return "mirror"
+	case KindNFSClient:
+		return "client"
 	}
 	return "unauthenticated"
 }
@@ -48,6 +54,8 @@ type Peer struct {
 	Node    uint64 // the node's number; 0 if the peer is not a node
 	Name    string
 	Serial  string // the certificate's serial number, in hexadecimal
+	Key     KeyHash
+	Expires time.Time
 }
 
 // String describes the peer for logs and events.
@@ -55,7 +63,7 @@ func (p Peer) String() string {
 	switch p.Kind {
 	case KindNode:
 		return fmt.Sprintf("node %d (%s)", p.Node, p.Name)
-	case KindAdmin, KindReader, KindMirror:
+	case KindAdmin, KindReader, KindMirror, KindNFSClient:
 		return p.Kind.String() + " " + p.Name
 	}
 	return "an unauthenticated peer"
@@ -75,7 +83,7 @@ func PeerOf(s tls.ConnectionState) (Peer, error) {
 
 // PeerOfCertificate returns the peer that a certificate names. It verifies nothing.
 func PeerOfCertificate(cert *x509.Certificate) (Peer, error) {
-	p := Peer{Name: cert.Subject.CommonName, Serial: cert.SerialNumber.Text(16)}
+	p := bearerOf(cert)
 	cluster, kind, rest, err := parseURIs(cert.URIs)
 	if err != nil {
 		return Peer{}, err
@@ -99,6 +107,16 @@ func PeerOfCertificate(cert *x509.Certificate) (Peer, error) {
 	return p, nil
 }
 
+// bearerOf returns the parts of a Peer that certificates of all kinds have.
+func bearerOf(cert *x509.Certificate) Peer {
+	return Peer{
+		Name:    cert.Subject.CommonName,
+		Serial:  cert.SerialNumber.Text(16),
+		Key:     sha256.Sum256(cert.RawSubjectPublicKeyInfo),
+		Expires: cert.NotAfter,
+	}
+}
+
 const uriScheme = "holdfast"
 
 func nodeURI(cluster string, number uint64) *url.URL {
@@ -110,7 +128,7 @@ const (
 	adminPath  = "admin"
 	readerPath = "reader"
 	mirrorPath = "mirror"
-	clientPath = "nfs-client" // never a Peer
+	clientPath = "nfs-client" // PeerOfCertificate refuses it
 )
 
 func userURI(cluster, path, name string) *url.URL {

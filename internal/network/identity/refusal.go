@@ -54,7 +54,7 @@ func Explain(err error, proto string) error {
 	switch alert {
 	case alertBadCertificate, alertUnsupportedCert, alertCertificateRevoked, alertCertificateExpired, alertCertificateUnknown,
 		alertUnknownCA, alertCertificateRequired:
-		return fmt.Errorf("%w: %w; its log gives the reason: expired, revoked, from another cluster, or of a type that may not use %s (%w)",
+		return fmt.Errorf("%w: %w; its log gives the reason: expired by its clock, revoked, not in its records, from another cluster, or of a type that may not use %s (%w)",
 			ErrRefused, ErrCertificate, proto, err)
 	case alertNoProtocol:
 		return fmt.Errorf("%w: it does not serve %s: it is running another release or is still starting (%w)", ErrRefused, proto, err)

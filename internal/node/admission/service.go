@@ -78,9 +78,16 @@ func (o *Service) Admit(ctx context.Context, r *join.Request) (*join.Response, e
 	if err := o.checkReach(ctx, r); err != nil {
 		return nil, err
 	}
+
+	// The certificate needs the node's number, but the key must be on record as soon as the number
+	// is.
+	serial, err := identity.SerialForRequest([]byte(r.CSR))
+	if err != nil {
+		return nil, err
+	}
 	result, err := o.cluster.Do(ctx, "token "+t.ID, cluster.Command{AddNode: &cluster.AddNode{
 		Token: t.ID, Hash: t.Hash(),
-		Node: cluster.Node{Name: r.Name, Peer: r.Peer, Zone: r.Zone, Release: r.Release, MaxVersion: r.MaxVersion},
+		Node: cluster.Node{Name: r.Name, Peer: r.Peer, Zone: r.Zone, Release: r.Release, MaxVersion: r.MaxVersion, Serial: serial},
 	}})
 	if err = cmp.Or(err, result.Err()); err != nil {
 		return nil, err
@@ -92,7 +99,7 @@ func (o *Service) Admit(ctx context.Context, r *join.Request) (*join.Response, e
 	s = o.cluster.State()
 	resp := &join.Response{
 		Number: result.Number, Role: cluster.RoleData, ClusterID: s.ID, ClusterName: s.Name, Certificate: string(cert), CA: s.CA,
-		Hints: join.Hints{Peers: map[uint64]string{}, Timing: s.Timing},
+		Hints: join.Hints{Peers: map[uint64]string{}, Serials: map[uint64]string{}, Timing: s.Timing},
 	}
 	if replica.IsWitness(result.Number) {
 		resp.Role = cluster.RoleWitness
@@ -101,6 +108,7 @@ func (o *Service) Admit(ctx context.Context, r *join.Request) (*join.Response, e
 	}
 	for i := range s.Nodes {
 		resp.Peers[s.Nodes[i].Number] = s.Nodes[i].Peer
+		resp.Serials[s.Nodes[i].Number] = s.Nodes[i].Serial
 	}
 	return resp, nil
 }

@@ -108,7 +108,10 @@ func (t *transportSecurity) config(c *rpc.Conn) *tls.Config {
 			if err != nil || len(chain) == 0 {
 				return err
 			}
-			return t.verify(chain, time.Now())
+			if err := t.verify(chain, time.Now()); err != nil {
+				return err
+			}
+			return t.checkRecorded(chain[0])
 		},
 		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
 	}
@@ -163,6 +166,22 @@ func (t *transportSecurity) verify(chain []*x509.Certificate, at time.Time) (err
 	}
 	if err != nil {
 		return fmt.Errorf("the certificate of %.100s, from %.100s: %w", leaf.Subject, leaf.Issuer, err)
+	}
+	return nil
+}
+
+// checkRecorded refuses a certificate that bears the signature of the cluster's own authority, but
+// that the cluster has not issued.
+func (t *transportSecurity) checkRecorded(cert *x509.Certificate) error {
+	authority, err := t.keyring.Authority()
+	if err != nil {
+		return err
+	}
+
+	client, own := authority.ClientOf(cert)
+	if own && t.host.State().StandingOf(client) != cluster.StandingRecorded {
+		return fmt.Errorf("the cluster has no record of the certificate of %.100s; "+
+			"issue one with `holdfast cert create --nfs`", cert.Subject)
 	}
 	return nil
 }

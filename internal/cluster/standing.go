@@ -1,0 +1,68 @@
+package cluster
+
+import (
+	"holdfast/internal/network/identity"
+	"holdfast/internal/raft/replica"
+)
+
+// Standing is what the cluster's records say about a certificate that its authority has signed. The
+// signature alone proves little, because the disk of every former data node can make one.
+type Standing int
+
+const (
+	// StandingRefused means that the certificate is revoked, or contradicts its record.
+	StandingRefused Standing = iota
+	// StandingUnknown means that there is no record. A later state may have one.
+	StandingUnknown
+	// StandingRecorded means that the cluster has issued the certificate, and still accepts it.
+	StandingRecorded
+)
+
+// StandingOf compares a certificate with the cluster's records. It does not look at the time.
+func (s *State) StandingOf(peer identity.Peer) Standing {
+	if s.IsRevoked(peer.Node, peer.Serial) {
+		return StandingRefused
+	}
+	if peer.Kind == identity.KindNode {
+		return s.standingOfNode(peer)
+	}
+
+	record := s.Certificate(peer.Serial)
+	if record == nil {
+		return StandingUnknown
+	}
+
+	sameOwner := peer.Kind == record.kind() && peer.Name == record.Name
+	extended := peer.Expires.After(record.Expires)
+	if !sameOwner || extended || !peer.Key.Fits(record.Serial) {
+		return StandingRefused
+	}
+	return StandingRecorded
+}
+
+// standingOfNode recognizes a node by its key, which never changes. Its certificate may be newer
+// than the recorded one, because a node renews it without a majority, or older after a rollback.
+func (s *State) standingOfNode(peer identity.Peer) Standing {
+	node := s.Node(peer.Node)
+	switch {
+	case node != nil && peer.Key.Fits(node.Serial):
+		return StandingRecorded
+	case node == nil && peer.Node&^replica.WitnessBit >= s.NextNode:
+		return StandingUnknown
+	default:
+		return StandingRefused
+	}
+}
+
+func (c *Certificate) kind() identity.Kind {
+	switch {
+	case c.NFS:
+		return identity.KindNFSClient
+	case c.Mirror:
+		return identity.KindMirror
+	case c.ReadOnly:
+		return identity.KindReader
+	default:
+		return identity.KindAdmin
+	}
+}

@@ -1,0 +1,122 @@
+package node
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/clock"
+	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
+	"holdfast/internal/node/clustergroup"
+)
+
+// recordTimeout is how long a connection waits for the record of its certificate, which another
+// node may have issued a moment ago.
+const recordTimeout = time.Second
+
+// gatekeeper admits only recorded certificates at the node's port. It checks them in the handshake,
+// with each request, and for as long as their connections are open.
+//
+// This node's records may be behind, and only another node can bring them up to date. A node that
+// is too new for them is therefore admitted once a known node has named it; see raftPeers.
+type gatekeeper struct {
+	ctx       context.Context
+	cluster   *clustergroup.Member
+	newcomers *raftPeers
+	clock     clock.Clock
+}
+
+func (g *gatekeeper) standing(peer identity.Peer) cluster.Standing {
+	// Nodes keep their connections past the expiry, so that a step of a clock stops no volume.
+	isNode := peer.Kind == identity.KindNode
+	expired := !isNode && g.clock.Now().After(peer.Expires)
+	if expired || g.cluster.Refuses(peer) {
+		return cluster.StandingRefused
+	}
+
+	standing := g.cluster.State().StandingOf(peer)
+	if isNode && standing == cluster.StandingUnknown {
+		return g.newcomers.standing(peer)
+	}
+	return standing
+}
+
+// awaitRecord reports whether a certificate is accepted. It waits briefly for a missing record.
+func (g *gatekeeper) awaitRecord(peer identity.Peer) bool {
+	ctx, cancel := context.WithTimeout(g.ctx, recordTimeout)
+	defer cancel()
+
+	var standing cluster.Standing
+	_ = g.cluster.Changes.Until(ctx, func() bool { // a timeout leaves it unknown
+		standing = g.standing(peer)
+		return standing != cluster.StandingUnknown
+	})
+	return standing == cluster.StandingRecorded
+}
+
+// failsHandshake implements identity.Credentials.Revoked. It leaves unknown nodes to admit, because
+// a new node would take a failed handshake for a sign that it was removed.
+func (g *gatekeeper) failsHandshake(peer identity.Peer) bool {
+	if peer.Kind == identity.KindNode {
+		return g.standing(peer) == cluster.StandingRefused
+	}
+	return !g.awaitRecord(peer)
+}
+
+// admit returns an error if a connection must be closed after its handshake.
+func (g *gatekeeper) admit(peer identity.Peer, proto string) error {
+	unknownNode := peer.Kind == identity.KindNode && g.standing(peer) == cluster.StandingUnknown
+	switch {
+	case unknownNode && proto == link.ProtoRaft:
+		return nil // the transport refuses it, which makes this node ask for newcomers
+	case unknownNode && proto == link.ProtoAPI && g.cluster.State().ID == "":
+		return nil // see checkRequest
+	case g.awaitRecord(peer):
+		return nil
+	default:
+		return errNotRecorded(peer)
+	}
+}
+
+// evicts reports whether a peer's open connections must be closed.
+func (g *gatekeeper) evicts(peer identity.Peer) bool {
+	return peer.Kind != identity.KindUnauthenticated && g.standing(peer) != cluster.StandingRecorded
+}
+
+// guard returns routes that check the caller's certificate again for each request.
+func (g *gatekeeper) guard(routes []apiserver.Route) []apiserver.Route {
+	var guarded []apiserver.Route
+	for _, route := range routes {
+		serve := func(w http.ResponseWriter, r *http.Request) {
+			if err := g.checkRequest(r.Context(), route.Operation); err != nil {
+				apiserver.Answer(w, nil, err)
+				return
+			}
+			route.Serve(w, r)
+		}
+		guarded = append(guarded, apiserver.Route{Operation: route.Operation, Serve: serve})
+	}
+	return guarded
+}
+
+func (g *gatekeeper) checkRequest(ctx context.Context, operation *api.Operation) error {
+	peer := apiserver.CallerOf(ctx).Certificate
+
+	// The leader sends the state only to a node that answers it, and may have joined after this
+	// node. Until then, the status has nothing to reveal.
+	firstContact := g.cluster.State().ID == "" && operation == api.OpStatus.Operation
+	if firstContact || g.standing(peer) == cluster.StandingRecorded {
+		return nil
+	}
+	return errNotRecorded(peer)
+}
+
+func errNotRecorded(peer identity.Peer) error {
+	return api.Errorf(http.StatusForbidden,
+		"the certificate of %v has expired, is revoked, or is not in this node's records; "+
+			"`holdfast cert list` and `holdfast node list` show those that are accepted", peer)
+}
