@@ -162,6 +162,9 @@ type Snapshot struct {
 	// share.
 	UniqueBytes     uint64 `json:"unique_bytes"`
 	CumulativeBytes uint64 `json:"cumulative_bytes"`
+	// Warning lists what remote callers may have set up before a lock. Only the first snapshot in
+	// the response to a request that locks has it.
+	Warning string `json:"warning,omitempty"`
 }
 
 // SnapshotOptions select snapshots.

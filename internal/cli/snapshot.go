@@ -166,6 +166,7 @@ Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise
 			if err != nil {
 				return err
 			}
+			o.warnOfSnapshots(taken)
 			return o.print(taken, func() error {
 				if len(taken) > 0 {
 					o.sayf("took snapshot %s of %s; clients find it as .snapshot/%[1]s unless they have no_snapdir", taken[0].Name, exportsOf(taken))
@@ -324,6 +325,7 @@ Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherw
 			if err != nil {
 				return err
 			}
+			o.warnOfSnapshots(locked)
 			return o.print(locked, func() error {
 				o.sayf("snapshot %s of %s cannot be deleted before %s", r.name, exportsOf(locked), timeText(q.Until))
 				return nil
@@ -333,6 +335,12 @@ Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherw
 	cmd.Flags().StringVar(&until, "until", "", "the `time` at which the lock ends: "+lockTimeHelp)
 	cmd.Flags().BoolP("yes", "y", false, "confirm a lock of more than 400 days")
 	return cmd
+}
+
+func (o *options) warnOfSnapshots(snapshots []api.Snapshot) {
+	if len(snapshots) > 0 && snapshots[0].Warning != "" {
+		o.warn([]string{snapshots[0].Warning})
+	}
 }
 
 func newSnapshotRollback(o *options) *cobra.Command {

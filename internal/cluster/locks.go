@@ -87,6 +87,24 @@ func (s *State) CheckRemoteRecovery(agreed time.Time) error {
 	return nil
 }
 
+// CheckTokenUse returns an error if a remote caller has made the join token, and a lock lasts
+// beyond agreed. Such a token always has an issuer, because only a certificate gives that right.
+func (s *State) CheckTokenUse(id string, agreed time.Time) error {
+	token := s.Token(id)
+	if token == nil || token.Issuer == "" {
+		return nil
+	}
+
+	locked := lists.Find(s.Volumes, func(v *Volume) bool { return v.LockEnd().After(agreed) })
+	if locked == nil {
+		return nil
+	}
+	return refuse(CodeLocked,
+		"volume %s has locks until %s, so token %s, which was made remotely, admits no node; "+
+			"create another as root on a data node, without --node",
+		locked.Spec.Name, locked.LockEnd().UTC().Format(time.RFC3339), id)
+}
+
 func (c *change) checkSchedules(was, is *config.VolumeSpec) error {
 	now := map[string]config.SnapshotSchedule{}
 	for i := range is.Exports {

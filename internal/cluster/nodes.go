@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
@@ -32,6 +33,11 @@ func (c *change) addNode(a *AddNode) error {
 	}
 	if !t.Expires.After(c.cmd.Time) {
 		return refuse(CodeDenied, "the token expired at %s; create a new token with `holdfast node add`", t.Expires.UTC().Format("2006-01-02 15:04:05 MST"))
+	}
+	if c.state.Version >= clusterversion.TokensObeyLocks {
+		if err := c.state.CheckTokenUse(t.ID, c.cmd.Agreed); err != nil {
+			return err
+		}
 	}
 	n := a.Node
 	if err := CheckName("node", n.Name); err != nil {

@@ -152,6 +152,11 @@ func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.
 // doUnlessLocked executes a command with the facts that the locks of snapshots depend on.
 func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	cmd.Agreed, cmd.Remote = time.Time{}, cmd.Remote || apiserver.CallerOf(ctx).Party.Remote()
+	if cmd.AddNode != nil {
+		if err := n.checkTokenUse(ctx, by, cmd.AddNode.Token); err != nil {
+			return cluster.Result{}, err
+		}
+	}
 	if cmd.AddCertificate != nil {
 		if err := n.checkExpiries(ctx); err != nil {
 			return cluster.Result{}, err
@@ -172,6 +177,21 @@ func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Comman
 		n.recordEvent(cluster.Event{Kind: event.Refused, By: by, Text: res.Error})
 	}
 	return res, err
+}
+
+// checkTokenUse refuses a token that a lock has suspended. The state machine does so too, but only
+// from clusterversion.TokensObeyLocks on.
+func (n *Node) checkTokenUse(ctx context.Context, by, token string) error {
+	if n.state().CheckTokenUse(token, time.Time{}) == nil {
+		return nil
+	}
+
+	agreed, _ := n.agreedTime(ctx) // without a majority, no lock has ended
+	err := n.state().CheckTokenUse(token, agreed)
+	if err != nil {
+		n.recordEvent(cluster.Event{Kind: event.Refused, By: by, Text: err.Error()})
+	}
+	return err
 }
 
 // expirySlack is how much too early the record of a certificate may be dropped.

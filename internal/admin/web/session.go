@@ -82,17 +82,21 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 
 func (s *Server) withSession(serve func(http.ResponseWriter, *http.Request, *login.Session)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		var value string
-		if c, err := r.Cookie(s.cookieName()); err == nil {
-			value = c.Value
-		}
-		session, err := s.cfg.Login.Resume(value, r.Header.Get(headerProof))
+		session, err := s.sessionOf(r)
 		if err != nil {
 			refuse(w, err)
 			return
 		}
 		serve(w, r, &session)
 	}
+}
+
+func (s *Server) sessionOf(r *http.Request) (login.Session, error) {
+	var value string
+	if c, err := r.Cookie(s.cookieName()); err == nil {
+		value = c.Value
+	}
+	return s.cfg.Login.Resume(value, r.Header.Get(headerProof))
 }
 
 func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login.Session) {

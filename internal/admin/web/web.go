@@ -124,7 +124,7 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	mux.HandleFunc("GET /v1/session", s.withSession(s.describe))
 	mux.HandleFunc("DELETE /v1/session", s.withSession(s.logOut))
 	public := s.authenticated(apiserver.Handler(routes))
-	mux.Handle(api.OpTunnel.Pattern, s.whileValid(public))
+	mux.Handle(api.OpTunnel.Pattern, public)
 	mux.Handle("/v1/", gzhttp.GzipHandler(public))
 	mux.Handle("/", gzhttp.GzipHandler(files()))
 	sameOrigin := http.NewCrossOriginProtection()
@@ -140,47 +140,48 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	})
 }
 
-// authenticated passes on the requests that have an API token or a session.
+// credentialCheck is how long a request, such as a tunnel, may outlive its token or session. They
+// are polled because they also expire by the wall clock, whose steps no timer follows.
+const credentialCheck = 2 * time.Second
+
+// authenticated passes on the requests that have an API token or a session. It ends a request when
+// that stops working, or its user gets other rights.
 func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
-	serve := func(w http.ResponseWriter, r *http.Request, c apiserver.Caller) {
-		if c.Party == cluster.PartyViewer {
+	return func(w http.ResponseWriter, r *http.Request) {
+		caller, err := s.callerOf(r)
+		if err != nil {
+			refuse(w, err)
+			return
+		}
+
+		ctx, stop := wait.While(r.Context(), credentialCheck, func(context.Context) bool {
+			current, err := s.callerOf(r)
+			return err == nil && current == caller
+		})
+		defer stop()
+
+		if caller.Party == cluster.PartyViewer {
 			w = s.redactors.hide(w, r, s.cfg.State)
 		}
-		next.ServeHTTP(w, r.WithContext(apiserver.WithCaller(r.Context(), c)))
+		next.ServeHTTP(w, r.WithContext(apiserver.WithCaller(ctx, caller)))
 	}
-	browser := s.withSession(func(w http.ResponseWriter, r *http.Request, session *login.Session) { serve(w, r, session.Caller()) })
-	return func(w http.ResponseWriter, r *http.Request) {
-		if token, ok := bearer(r); !ok {
-			browser(w, r)
-		} else if c, err := s.cfg.Login.Token(token); err != nil {
-			refuse(w, err)
-		} else {
-			serve(w, r, c)
-		}
+}
+
+func (s *Server) callerOf(r *http.Request) (apiserver.Caller, error) {
+	if token, ok := bearer(r); ok {
+		return s.cfg.Login.Token(token)
 	}
+
+	session, err := s.sessionOf(r)
+	if err != nil {
+		return apiserver.Caller{}, err
+	}
+	return session.Caller(), nil
 }
 
 func bearer(r *http.Request) (token string, ok bool) {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	return token, strings.EqualFold(scheme, "Bearer")
-}
-
-// tokenCheck is how long a tunnel may outlive its token. The token is polled because it also
-// expires by the wall clock, whose steps no timer follows.
-const tokenCheck = 2 * time.Second
-
-// whileValid ends a request when its token stops working, or its user gets other rights.
-func (s *Server) whileValid(next http.Handler) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		token, _ := bearer(r)
-		first, _ := s.cfg.Login.Token(token) // next refuses an invalid token
-		ctx, stop := wait.While(r.Context(), tokenCheck, func(context.Context) bool {
-			now, err := s.cfg.Login.Token(token)
-			return err == nil && now == first
-		})
-		defer stop()
-		next.ServeHTTP(w, r.WithContext(ctx))
-	}
 }
 
 func refuse(w http.ResponseWriter, err error) {

@@ -127,6 +127,9 @@ func (w Volumes) commitExport(ctx context.Context, before *config.VolumeSpec, se
 	case problem != "":
 		c.Warnings = append(c.Warnings, fmt.Sprintf("volume %s: %s is not in effect: %s", set.Volume, api.ExportSetting(set.Path), problem))
 	}
+	if set.Export != nil && extendsLock(before, *set.Export) {
+		c.Warnings = append(c.Warnings, w.lockWarnings(ctx)...)
+	}
 	return c, nil
 }
 

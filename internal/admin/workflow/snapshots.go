@@ -64,6 +64,9 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 	if err = cmp.Or(w.publishLock(ctx, name, q.LockedUntil), err); err != nil {
 		return nil, fmt.Errorf("snapshot %s was taken, but %w", create.Name, err)
 	}
+	if !q.LockedUntil.IsZero() {
+		w.warnOfLeftovers(ctx, taken)
+	}
 	return taken, nil
 }
 
@@ -206,6 +209,7 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, q api.LockReques
 	if len(done) > 0 {
 		w.record(ctx, name, "snapshot %s of %s was locked until %s", q.Name, exportsText(done), lockText(q.Until))
 		err = cmp.Or(err, w.publishLock(ctx, name, q.Until))
+		w.warnOfLeftovers(ctx, done)
 	}
 	return done, err
 }

@@ -115,6 +115,9 @@ func (w Volumes) Create(ctx context.Context, q api.VolumeRequest) (api.Change, e
 		c, err = w.do(ctx, cluster.Command{AddVolume: &cluster.AddVolume{Spec: q.Spec}})
 	}
 	warnings = append(warnings, q.Spec.NestingWarnings(nil)...)
+	if err == nil && extendsLock(new(config.VolumeSpec), q.Spec.Exports...) {
+		warnings = append(warnings, w.lockWarnings(ctx)...)
+	}
 	c.NewAddresses, c.Warnings = []string{q.Spec.Name}, warnings
 	return c, err
 }
@@ -325,6 +328,9 @@ func (w Volumes) commit(ctx context.Context, before *cluster.State, c api.Change
 		return c, err
 	}
 	c.Revision = done.Revision
+	if commandExtendsLock(before, &cmd) {
+		c.Warnings = append(c.Warnings, w.lockWarnings(ctx)...)
+	}
 	w.AwaitEffect(ctx)
 	for _, v := range w.status(ctx).Volumes {
 		if volume != "" && v.Name != volume {

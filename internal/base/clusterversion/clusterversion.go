@@ -32,3 +32,6 @@ const ReferralsByClient = release11
 // DurableRecords keeps the record or revocation of a certificate for as long as access depends on
 // it.
 const DurableRecords = release11
+
+// TokensObeyLocks refuses a remote caller's join token while a lock lasts.
+const TokensObeyLocks = release11
