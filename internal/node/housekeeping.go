@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/admission"
@@ -27,6 +28,11 @@ const (
 	housekeepingInterval = 10 * time.Second
 	// housekeepingTimeout limits the duration of one attempt.
 	housekeepingTimeout = 15 * time.Second
+	// housekeepingBackoff is the first pause after an attempt that has failed or sent a report.
+	housekeepingBackoff = 50 * time.Millisecond
+	// futileRenewalPause follows a renewal whose certificate is already due, as happens when this
+	// node's clock is months ahead of the signer's.
+	futileRenewalPause = time.Hour
 )
 
 // housekeeper keeps the cluster's record of this node, and the node's certificate, up to date.
@@ -41,6 +47,9 @@ type housekeeper struct {
 	disks       *disks
 	clock       clock.Clock
 	log         *slog.Logger
+
+	nextRenewal time.Time // the earliest, on the monotonic clock
+	reported    bool      // whether the current attempt has sent a report
 }
 
 // run reports this node's release and disks to the cluster and renews its certificate, until the
@@ -48,10 +57,14 @@ type housekeeper struct {
 func (h *housekeeper) run(ctx context.Context) {
 	t := time.NewTicker(housekeepingInterval)
 	defer t.Stop()
+	var backoff time.Duration
 	for ctx.Err() == nil {
 		changed := h.cluster.Changes.Next()
+		began := time.Now()
+		h.reported = false
 		limited, cancel := context.WithTimeout(ctx, housekeepingTimeout)
-		if err := h.once(limited); err != nil && ctx.Err() == nil {
+		err := h.once(limited)
+		if err != nil && ctx.Err() == nil {
 			h.log.Info("failed to update the cluster's record of this node; retrying", "err", err)
 		}
 		cancel()
@@ -60,6 +73,15 @@ func (h *housekeeper) run(ctx context.Context) {
 				h.log.Info("failed to create the ballast; retrying", "err", err)
 			}
 		}
+
+		// Every command changes the state, even a refused one, and so wakes this loop again.
+		if err != nil || h.reported {
+			backoff = min(max(2*backoff, housekeepingBackoff), housekeepingInterval)
+			wait.Pause(ctx, backoff-time.Since(began))
+		} else {
+			backoff = 0
+		}
+
 		select {
 		case <-changed:
 		case <-t.C:
@@ -74,13 +96,9 @@ func (h *housekeeper) once(ctx context.Context) error {
 		return nil // there is no state yet, or this node was removed
 	}
 	h.peers.Resolve(ctx)
+	h.renewIfDue(ctx)
 	if err := h.reportDropped(ctx); err != nil {
 		return err
-	}
-	if h.clock.Now().After(identity.RenewAt(h.creds.Certificate())) {
-		if err := h.renew(ctx); err != nil {
-			return err
-		}
 	}
 	cert, disks := h.creds.Self(), h.disks.workingNames()
 	report := cluster.ReportNode{
@@ -91,6 +109,7 @@ func (h *housekeeper) once(ctx context.Context) error {
 		maps.Equal(self.Encrypted, report.Encrypted) {
 		return nil
 	}
+	h.reported = true
 	cmd := cluster.Command{ReportNode: &report}
 	if self.Peer != report.Peer && h.cluster.Leader() == 0 {
 		if h.doOnAnyPeer(ctx, cmd) {
@@ -149,6 +168,30 @@ func checkRenewed(creds *identity.Credentials, r api.CertificateResult) error {
 			has.Local().Format(time.DateTime), had.Local().Format(time.DateTime))
 	}
 	return nil
+}
+
+// renewalDue reports whether the certificate is old, or comes from a release whose serial numbers
+// do not tell the cluster this node's key.
+func (h *housekeeper) renewalDue() bool {
+	old := h.clock.Now().After(identity.RenewAt(h.creds.Certificate()))
+	return old || !identity.BindsKey(h.creds.Self().Serial)
+}
+
+// renewIfDue renews the certificate at most once in a period. A failure does not hold up the
+// node's report, on which an upgrade or a new address depends.
+func (h *housekeeper) renewIfDue(ctx context.Context) {
+	if !h.renewalDue() || time.Now().Before(h.nextRenewal) {
+		return
+	}
+
+	h.nextRenewal = time.Now().Add(housekeepingInterval)
+	if err := h.renew(ctx); err != nil {
+		h.log.Info("failed to renew this node's certificate; retrying", "err", err)
+		return
+	}
+	if h.renewalDue() {
+		h.nextRenewal = time.Now().Add(futileRenewalPause)
+	}
 }
 
 // renew obtains a new certificate for this node from a data node.

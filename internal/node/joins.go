@@ -1,6 +1,7 @@
 package node
 
 import (
+	"net/http"
 	"time"
 
 	"holdfast/internal/base/inbound"
@@ -17,10 +18,17 @@ func (n *Node) serveJoins() {
 		bodyBytes      = 64 << 10
 		conns          = 64
 	)
+	admit := join.Handler(n.joinService.Admit)
+	dated := func(w http.ResponseWriter, r *http.Request) {
+		// Peers.ClockOf needs the clock by which this node judges certificates.
+		w.Header().Set("Date", n.platform.Now().UTC().Format(http.TimeFormat))
+		admit.ServeHTTP(w, r)
+	}
+
 	ln := n.mux.Listener(link.ProtoJoin)
 	srv := inbound.HTTP{
 		Limits:  inbound.Limits{Name: "joining machines", Conns: conns},
-		Handler: join.Handler(n.joinService.Admit), HeaderBytes: headerBytes, BodyBytes: bodyBytes, ReadTimeout: requestTimeout, WriteTimeout: wholeTimeout,
+		Handler: http.HandlerFunc(dated), HeaderBytes: headerBytes, BodyBytes: bodyBytes, ReadTimeout: requestTimeout, WriteTimeout: wholeTimeout,
 	}
 	n.work.Go(func() { n.fail(srv.Serve(n.ctx, ln, n.log)) })
 }

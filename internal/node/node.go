@@ -328,7 +328,7 @@ func (n *Node) assemble() {
 		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers,
 		Problems: n.problems, Log: n.log,
 	})
-	n.asker = &report.Asker{Self: n.id.Node, Client: n.peers.StatusClient, Now: n.platform.Now}
+	n.asker = &report.Asker{Self: n.id.Node, Client: n.peers.StatusClient, ClockOf: n.peers.ClockOf, Now: n.platform.Now}
 	n.checker = servecheck.New(servecheck.Config{
 		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, NodePortAddrs: n.nodePorts.Addrs, Log: n.log,
 	})

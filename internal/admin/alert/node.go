@@ -229,7 +229,7 @@ func twoVoters(s *view, found func(api.Alert)) {
 // other cause of rejection is a wrong clock: the peer's if only one peer rejects this node, and
 // this node's if several do.
 func nodeRemoved(s *view, found func(api.Alert)) {
-	looks := s.CutOff() && len(s.nodesIn(api.NodeRefuses)) > 1 && !certExpired(s, s.self()) && clockBehind(s).IsZero()
+	looks := s.CutOff() && len(s.unexplainedRefusers()) > 1 && !certExpired(s, s.self()) && clockBehind(s).IsZero()
 	if !s.Revoked && !looks {
 		return
 	}

@@ -74,8 +74,8 @@ var rules = []Rule{
 	{
 		Code: "certificate-refused", Severity: api.SeverityAttention, find: certificateRefused, Local: true,
 		Message: "node X rejects this node's certificate",
-		Meaning: "this node was removed, possibly by `holdfast recover`, or a clock is off by months. The queried node cannot determine which. Nodes that were removed together by a recovery may serve stale data at the volumes' addresses",
-		Action:  "run `holdfast status` on X. If it does not list this node, stop holdfast here immediately (see [recovery](../how-to/recover.md#the-majority-is-lost)). Otherwise compare `date` on both nodes and correct the wrong clock. Do not delete any data directory before doing so",
+		Meaning: "this node was removed, possibly by `holdfast recover`, or a clock is off by months. The message names X's clock if that is the cause. Nodes that were removed together by a recovery may serve stale data at the volumes' addresses",
+		Action:  "if the message names a clock, set it. If not, run `holdfast status` on X. If it does not list this node, stop holdfast here immediately (see [recovery](../how-to/recover.md#the-majority-is-lost)). Otherwise compare `date` on both nodes and correct the wrong clock. Do not delete any data directory before doing so",
 	},
 	{
 		Code: "node-alone", Severity: api.SeverityCutOff, find: nodeIsolated, Local: true,

@@ -104,8 +104,57 @@ var peerCertificateExpired = eachNode(func(s *view, n *api.NodeStatus, found fun
 	})
 })
 
+// rejectsByClock reports whether a node's clock explains why it rejects the queried node: the
+// certificate has expired there, but not here. A majority alone would not show that, because nodes
+// that a recovery has removed together may still have one.
+func (s *view) rejectsByClock(n *api.NodeStatus) bool {
+	if n.State != api.NodeRefuses || n.ClockOffset == nil {
+		return false
+	}
+
+	own := s.self()
+	if own.Expires.IsZero() || certExpired(s, own) {
+		return false
+	}
+	return s.Time.Add(*n.ClockOffset + n.ClockUncertainty).After(own.Expires)
+}
+
+// unexplainedRefusers returns the nodes whose rejection may mean that the queried node was removed.
+func (s *view) unexplainedRefusers() []string {
+	var names []string
+	for i := range s.Nodes {
+		n := &s.Nodes[i]
+		if n.State == api.NodeRefuses && !s.rejectsByClock(n) {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// clockRefusal returns the alert about a node for which rejectsByClock holds.
+func clockRefusal(s *view, n *api.NodeStatus) api.Alert {
+	remedy := "Set the clock that is wrong (`timedatectl`)"
+	hasMajority := 1+len(s.nodesIn(api.NodeAnswers)) > len(s.Nodes)/2
+	if hasMajority {
+		remedy = "Set the clock of node " + n.Name + " (`timedatectl`)"
+	}
+
+	return api.Alert{
+		Severity: certSeverity(s),
+		Text: "node " + n.Name + " rejects this node's certificate, because its clock reads " +
+			date(s.Time.Add(*n.ClockOffset)),
+		Remedy: remedy,
+		Detail: "This node's clock reads " + date(s.Time) +
+			". To confirm, compare the two clocks (`date`)",
+	}
+}
+
 var certificateRefused = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)) {
 	if suspectsClock(s) || n.State != api.NodeRefuses || certExpired(s, s.self()) {
+		return
+	}
+	if s.rejectsByClock(n) {
+		found(clockRefusal(s, n))
 		return
 	}
 	found(api.Alert{
@@ -123,7 +172,7 @@ const perhapsRemoved = "may have been removed (for example by `holdfast recover`
 // were removed together by a recovery still respond to each other, elect leaders and see healthy
 // volumes, so their view says nothing about the real cluster.
 func (s *view) rejectedVerdict() string {
-	refuse := s.nodesIn(api.NodeRefuses)
+	refuse := s.unexplainedRefusers()
 	if len(refuse) == 0 || suspectsClock(s) {
 		return ""
 	}

@@ -3,11 +3,14 @@ package peers
 import (
 	"context"
 	"fmt"
+	"net"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
 
 	"holdfast/internal/cluster"
+	"holdfast/internal/network/link"
 )
 
 // AgreedTime returns the latest time that the clocks of a majority of the nodes have reached. No
@@ -34,4 +37,33 @@ func (p *Peers) AgreedTime(ctx context.Context, nodes []cluster.Node, own time.T
 		return time.Time{}, fmt.Errorf("the time must be confirmed by %d of the %d nodes, but fewer respond", len(nodes)/2+1, len(nodes))
 	}
 	return clocks[len(clocks)/2].Round(0), nil
+}
+
+// ClockOf reads, to the second, the clock of a node that rejects this node's certificate. The
+// protocol for joining needs no certificate, and each of its responses has a date.
+func (p *Peers) ClockOf(ctx context.Context, number uint64) (time.Time, error) {
+	const maxHeaderBytes = 4 << 10
+	transport := &http.Transport{
+		DisableKeepAlives:      true,
+		MaxResponseHeaderBytes: maxHeaderBytes,
+		DialContext: func(context.Context, string, string) (net.Conn, error) {
+			conn, err := p.cfg.Dialer.DialFullSize(ctx, p.Address(number), number, link.ProtoJoin)
+			if err != nil {
+				return nil, err
+			}
+			return conn, nil
+		},
+	}
+
+	request, err := http.NewRequestWithContext(ctx, http.MethodHead, "http://holdfast/", nil)
+	if err != nil {
+		return time.Time{}, err
+	}
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		return time.Time{}, err
+	}
+	defer response.Body.Close()
+
+	return http.ParseTime(response.Header.Get("Date"))
 }

@@ -4,6 +4,7 @@ package report
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -132,8 +133,24 @@ func ReadClock(sent, received, told time.Time) ClockReading {
 // rejections they stop responding to this node altogether, and must not be mistaken for nodes that
 // are down.
 type refusers struct {
-	mu sync.Mutex
-	by map[uint64]bool
+	mu     sync.Mutex
+	by     map[uint64]bool
+	clocks map[uint64]ClockReading // the last readings of their clocks
+}
+
+func (r *refusers) setClock(number uint64, clock ClockReading) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.clocks == nil {
+		r.clocks = map[uint64]ClockReading{}
+	}
+	r.clocks[number] = clock
+}
+
+func (r *refusers) copyClocks(to map[uint64]ClockReading) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	maps.Copy(to, r.clocks)
 }
 
 // remember records the results of a round of queries. It adds to a.Untrusted the nodes that refused
@@ -146,6 +163,7 @@ func (r *refusers) remember(a *Answers) {
 	}
 	for number := range a.Nodes {
 		delete(r.by, number)
+		delete(r.clocks, number)
 	}
 	for number, state := range a.Untrusted {
 		if state == api.NodeRefuses {

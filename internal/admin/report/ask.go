@@ -25,6 +25,8 @@ type Asker struct {
 	Self uint64 // this node's number
 	// Client returns a client for a node's API that acts on behalf of the user named in by.
 	Client func(node uint64, by string) (*peerapi.Client, error)
+	// ClockOf reads the clock of a node that rejects this node's certificate.
+	ClockOf func(ctx context.Context, node uint64) (time.Time, error)
 	// Now reads the wall clock.
 	Now func() time.Time
 
@@ -46,8 +48,37 @@ func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
 		a.ask(ctx, slices.Collect(maps.Keys(all.Nodes)), statusTimeout/4, all)
 	}
 	a.refusers.remember(all)
+	a.readRefusersClocks(ctx, all)
 	all.sanitizeWitnesses(state)
 	return all
+}
+
+// readRefusersClocks adds the clocks of the nodes that reject this one. A rejection carries no
+// reason, and only the clock tells an apparent expiry from a removal.
+func (a *Asker) readRefusersClocks(ctx context.Context, all *Answers) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+
+	var reading sync.WaitGroup
+	for number, state := range all.Untrusted {
+		if state != api.NodeRefuses {
+			continue
+		}
+		reading.Go(func() {
+			sent := a.Now()
+			told, err := a.ClockOf(ctx, number)
+			if err != nil {
+				return // the last reading stands
+			}
+
+			clock := ReadClock(sent, a.Now(), told)
+			clock.Uncertainty += time.Second // the resolution of told
+			a.refusers.setClock(number, clock)
+		})
+	}
+	reading.Wait()
+
+	a.refusers.copyClocks(all.Clocks)
 }
 
 // ask queries the given nodes and records the responses that arrive in time.

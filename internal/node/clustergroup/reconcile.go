@@ -26,6 +26,7 @@ func (g *Member) Reconcile(ctx context.Context) {
 		if g.leading.Load() {
 			if err := g.reconcileOnce(ctx); err != nil && ctx.Err() == nil && g.leading.Load() {
 				g.cfg.Log.Warn("failed to apply the cluster configuration; retrying", "err", err)
+				changed = nil // a refused command changes the state too, and would end the pause
 			}
 		}
 		wait.AtMost(ctx, wait.UntilBeat(reconcileInterval), changed)
