@@ -153,6 +153,9 @@ func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
 			refuse(w, err)
 			return
 		}
+		if caller.Party == cluster.PartyViewer {
+			w = s.redactors.hide(w, r, s.cfg.State)
+		}
 
 		ctx, stop := wait.While(r.Context(), credentialCheck, func(context.Context) bool {
 			current, err := s.callerOf(r)
@@ -160,9 +163,6 @@ func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
 		})
 		defer stop()
 
-		if caller.Party == cluster.PartyViewer {
-			w = s.redactors.hide(w, r, s.cfg.State)
-		}
 		next.ServeHTTP(w, r.WithContext(apiserver.WithCaller(ctx, caller)))
 	}
 }
