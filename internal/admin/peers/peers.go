@@ -172,7 +172,7 @@ func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[ui
 		for _, n := range s.Nodes[:min(len(s.Nodes), 2*cluster.MaxNodes)] {
 			_, named := reported[n.ID]
 			if named && replica.IsWitness(number) {
-				continue // a data node's word counts for more
+				continue // only a data node's response has serial numbers
 			}
 			reported[n.ID] = Contact{Address: n.Peer, Serial: n.Serial}
 		}
