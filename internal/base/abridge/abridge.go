@@ -1,0 +1,78 @@
+// Package abridge shortens texts that clients have chosen, before a node reports them.
+//
+// Sizes are those of a text in JSON, where a control character takes six bytes. A limit on the
+// plain length would let a client make each report six times as large as intended.
+package abridge
+
+import "unicode/utf8"
+
+const (
+	// PathBytes limits a reported path. It is PATH_MAX, beyond which programs cannot use a path.
+	PathBytes = 4096
+	// NameBytes limits the reported name of a client. Those of Linux are shorter.
+	NameBytes = 256
+	// Ellipsis stands for the part that was left out.
+	Ellipsis = "..."
+)
+
+// Size returns an upper bound of the bytes that text takes in a JSON string.
+func Size(text string) int {
+	size := 0
+	for _, r := range text {
+		size += runeSize(r)
+	}
+	return size
+}
+
+func runeSize(r rune) int {
+	const escaped = len(`\u0000`)
+	switch r {
+	case '"', '\\':
+		return 2
+	case '<', '>', '&', '\u2028', '\u2029', utf8.RuneError:
+		return escaped
+	}
+	if r < ' ' {
+		return escaped
+	}
+	return utf8.RuneLen(r)
+}
+
+// Path shortens a path to PathBytes. It keeps both ends, which name the export and the file.
+func Path(path string) string { return shorten(path, PathBytes) }
+
+// Name shortens the name of a client to NameBytes.
+func Name(name string) string { return shorten(name, NameBytes) }
+
+// shorten replaces the middle of a text whose Size exceeds limit.
+func shorten(text string, limit int) string {
+	if len(text) <= limit && Size(text) <= limit {
+		return text
+	}
+	half := (limit - len(Ellipsis)) / 2
+	return head(text, half) + Ellipsis + tail(text, half)
+}
+
+// head returns the longest prefix of text that fits in room.
+func head(text string, room int) string {
+	for at, r := range text {
+		room -= runeSize(r)
+		if room < 0 {
+			return text[:at]
+		}
+	}
+	return text
+}
+
+// tail returns the longest suffix of text that fits in room.
+func tail(text string, room int) string {
+	for at := len(text); at > 0; {
+		r, length := utf8.DecodeLastRuneInString(text[:at])
+		room -= runeSize(r)
+		if room < 0 {
+			return text[at:]
+		}
+		at -= length
+	}
+	return text
+}
