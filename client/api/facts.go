@@ -76,6 +76,9 @@ const (
 	// FaultCrowded means that the node holds more volumes than its processors can handle. Detail
 	// gives the count.
 	FaultCrowded FaultKind = "crowded"
+	// FaultJobOff means that a background job has crashed twice, and is turned off on the node.
+	// Setting names the job, and Detail is the file whose deletion turns it on again.
+	FaultJobOff FaultKind = "job-off"
 	// FaultExhausted means that the node's storage is waiting for file descriptors or kernel
 	// memory.
 	FaultExhausted FaultKind = "exhausted"

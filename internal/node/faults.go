@@ -20,7 +20,18 @@ import (
 // faults returns this node's faults, excluding the faults of its volumes.
 func (n *Node) faults(state *cluster.State) []api.Fault {
 	return slices.Concat(n.linkFaults(state), n.peers.LinkFaults(), n.diskFaults(), n.disks.faults(state), n.replicas.exhaustionFaults(), n.crowdFaults(state), n.disks.keptFaults(), n.returned.faults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
-		n.groupVolumes.Faults(n.id.Name), n.settingFaults(state), n.alerts.notifier.Faults(n.id.Name))
+		n.groupVolumes.Faults(n.id.Name), n.settingFaults(state), n.alerts.notifier.Faults(n.id.Name), n.jobFaults())
+}
+
+// jobFaults reports the background jobs that are turned off.
+func (n *Node) jobFaults() []api.Fault {
+	var all []api.Fault
+	for _, job := range n.jobGuard.Off() {
+		fault := n.fault(api.FaultJobOff, n.jobGuard.Path())
+		fault.Setting = job
+		all = append(all, fault)
+	}
+	return all
 }
 
 // fault returns a fault of this node.

@@ -40,6 +40,7 @@ import (
 	"holdfast/internal/node/nodeport"
 	"holdfast/internal/node/offsite"
 	"holdfast/internal/node/outage"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/node/recovery"
 	"holdfast/internal/node/servecheck"
 	"holdfast/internal/node/volumeserver"
@@ -81,6 +82,7 @@ type Node struct {
 	gatekeeper      *gatekeeper
 	nodePorts       *nodeport.Ports
 	problems        *report.Problems
+	jobGuard        *quarantine.Guard
 	asker           *report.Asker
 	alerts          *alerts
 	returned        *returnedNodes
@@ -195,9 +197,21 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	}
 	unlockDisks := n.disks.open(local, t, log)
 	defer unlockDisks()
+
+	n.jobGuard = quarantine.Open(quarantine.Config{
+		Path: data.dir.Join(quarantine.FileName), Release: release, Log: log,
+		Boot: n.platform.Boot(), Now: n.platform.Now,
+		Memory: quarantine.Memory, OOMKills: quarantine.OOMKills,
+	})
+	defer func() {
+		if !n.hung {
+			n.jobGuard.Close()
+		}
+	}()
+
 	// The servers outlive ctx until the leadership transfers finish.
 	work, stop := context.WithCancel(context.WithoutCancel(ctx))
-	n.ctx = work
+	n.ctx = quarantine.With(work, n.jobGuard)
 	defer n.wait()
 	defer stop()
 	if err := n.open(); err != nil {

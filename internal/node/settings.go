@@ -42,11 +42,12 @@ func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 const fileInterval = 10 * time.Second
 
 // watchFile reports edits of the node's configuration file, which take effect only at a restart.
-// It also rereads the page's certificate.
+// It also rereads the page's certificate, and notices when crashed jobs are turned on again.
 func (n *Node) watchFile() {
 	for n.ctx.Err() == nil {
 		n.problems.Note(api.FaultNotInEffect, "the file "+n.local.File(), n.local.CheckFile())
 		n.reloadPageCertificate()
+		n.jobGuard.CheckFile()
 		wait.Pause(n.ctx, wait.UntilBeat(fileInterval))
 	}
 }

@@ -346,6 +346,9 @@ var examples = []struct {
 			r.InSync, r.Lag, r.Behind = false, 1, 20*time.Millisecond
 		}, "12 s and 1000 entries"},
 	{"replica-coming", func(s *api.Status) { r := &s.Volumes[0].Replicas[1]; r.Learner, r.FullCopy = true, true }, nil, "node b"},
+	{"job-off", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultJobOff, Node: "b", Setting: "the scrub of volume main", Detail: "/var/lib/holdfast/crashed-jobs"}}
+	}, nil, "the scrub of volume main has crashed twice"},
 	{"crowded", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultCrowded, Node: "b", Detail: "200 volumes, but can handle only 150"}}
 	}, nil, "node b has 200 volumes"},
@@ -710,7 +713,7 @@ func withLongReasons(s *api.Status) {
 	// The detail of these faults is a name, an address or a number.
 	named := []api.FaultKind{
 		api.FaultForeign, api.FaultDiskSlow, api.FaultCrowded, api.FaultLockers, api.FaultReturned, api.FaultKept, api.FaultPairFencing, api.FaultUnknownHosts, api.FaultMustAnswer,
-		api.FaultTLSExpiry,
+		api.FaultTLSExpiry, api.FaultJobOff,
 	}
 	faults := func(all []api.Fault) {
 		for i := range all {

@@ -313,6 +313,14 @@ var rules = []Rule{
 		Action:  "check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
 	},
 	{
+		Code: "job-off", Severity: api.SeverityAttention, Fault: api.FaultJobOff,
+		Text:    "$setting has crashed twice, and is turned off on node $node",
+		Remedy:  "Run `holdfast doctor report` there, then delete $detail to turn it on again",
+		Message: "X has crashed twice, and is turned off on node Y",
+		Meaning: "a background job, such as a backup or the scrub, has panicked or used up the node's memory twice. The volume is served without it",
+		Action:  "check the node's memory, report the bug, and [turn the job on again](../how-to/troubleshoot.md#turn-a-crashed-job-on-again)",
+	},
+	{
 		Code: api.AlertCrowded, Severity: api.SeverityAttention, Fault: api.FaultCrowded, Benign: true,
 		Text:    "node $node has $detail, so failover may be slow",
 		Remedy:  "Spread the volumes over more nodes, or merge them into one volume with several exports",

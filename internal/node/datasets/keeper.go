@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 )
@@ -87,15 +88,24 @@ func (k *Keeper) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		if u.step(ctx) {
-			s.spec = nil // the schedules may have more to delete
-		}
-		s.step(ctx)
+		// A job that is turned off has an alert of its own.
+		_ = quarantine.Run(ctx, "the snapshot schedule", func() error {
+			if u.step(ctx) {
+				s.spec = nil // the schedules may have more to delete
+			}
+			s.step(ctx)
+			return nil
+		})
 		lacks := k.cfg.Lacks()
 		if applied, began := k.cfg.Volume.Applied(), time.Now(); (applied != surveyed || lacks != lacked || k.Summary() == nil) && !began.Before(next) {
-			if summary, err := survey(ctx, k.cfg.Volume, k.cfg.Spec(), lacks); err == nil {
+			var summary api.DatasetSummary
+			err := quarantine.Run(ctx, "the usage summary", func() (err error) {
+				summary, err = survey(ctx, k.cfg.Volume, k.cfg.Spec(), lacks)
+				return err
+			})
+			if err == nil {
 				base, surveyed, lacked = summary, applied, lacks
-			} else if ctx.Err() == nil {
+			} else if ctx.Err() == nil && !errors.Is(err, quarantine.ErrOff) {
 				k.cfg.Log.Warn("failed to summarize the usage of the exports", "err", err)
 			}
 			share := time.Duration(surveyShare)

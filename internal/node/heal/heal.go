@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
@@ -152,10 +153,10 @@ func (h *Healer) Run(ctx context.Context) {
 // Workers returns the loops that Run runs concurrently, for a caller with a Scheduler of its own.
 func (h *Healer) Workers(ctx context.Context) []func() {
 	return []func(){
-		func() { h.serve(ctx, h.rebuilds, h.rebuild) },
-		func() { h.serve(ctx, h.scrubs, h.scrub) },
-		func() { h.serve(ctx, h.folds, h.fold) },
-		func() { h.serve(ctx, h.chores, h.tidy) },
+		func() { h.serve(ctx, "the rebuild", h.rebuilds, h.rebuild) },
+		func() { h.serve(ctx, "the scrub", h.scrubs, h.scrub) },
+		func() { h.serve(ctx, "the merging of partial blocks", h.folds, h.fold) },
+		func() { h.serve(ctx, "the repair", h.chores, h.tidy) },
 	}
 }
 
@@ -172,11 +173,13 @@ const (
 	maxRest    = time.Minute
 )
 
-func (h *Healer) serve(ctx context.Context, wake signal, work func(context.Context) error) {
+func (h *Healer) serve(ctx context.Context, job string, wake signal, work func(context.Context) error) {
 	for h.Scheduler.Receive(ctx, wake) {
 		began := h.now()
-		switch err := work(ctx); {
+		err := quarantine.Run(ctx, job, func() error { return work(ctx) })
+		switch {
 		case err == nil, ctx.Err() != nil:
+		case errors.Is(err, quarantine.ErrOff): // an alert reports it
 		case errors.Is(err, txn.ErrInvalid): // another Tick follows the snapshot that replaces the state
 		case errors.Is(err, errFruitless):
 			h.Scheduler.Pause(ctx, min(restFactor*h.since(began), maxRest))

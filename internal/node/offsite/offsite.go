@@ -37,6 +37,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/repository"
@@ -271,6 +272,7 @@ const minRetry, maxRetry = 2 * time.Second, 5 * time.Minute
 // job runs one operation at a time, and keeps its state for the status.
 type job struct {
 	*Jobs
+	title  string // its kind and name
 	log    *slog.Logger
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -289,6 +291,7 @@ type job struct {
 
 func (js *Jobs) newJob(kind, name string) *job {
 	j := &job{Jobs: js, log: js.Log.With(kind, name), turn: make(chan struct{}, 1), wake: make(chan struct{}, 1), since: time.Now()}
+	j.title = kind + " " + name
 	j.ctx, j.cancel = context.WithCancel(js.ctx)
 	return j
 }
@@ -298,8 +301,11 @@ func (j *job) start(step func(ctx context.Context) (time.Duration, error)) {
 	wait.Go(j.ctx, &j.work, func() {
 		for retry := minRetry; j.ctx.Err() == nil; {
 			var pause time.Duration
-			err := j.exclusively(j.ctx, func(ctx context.Context) (err error) {
-				pause, err = step(ctx)
+			err := j.exclusively(j.ctx, func(ctx context.Context) error {
+				err := quarantine.Run(ctx, j.title, func() (err error) {
+					pause, err = step(ctx)
+					return err
+				})
 				return j.report(err)
 			})
 			if err != nil {

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/auditlog"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/volume"
 )
 
@@ -111,7 +112,8 @@ OnLoss: a.writer.NoteLoss,
 	a.work.Go(func() {
 		defer a.collector.CompareAndSwap(c, nil)
 		for wait.For(ctx, a.leaderDue) == nil {
-			_ = c.Flush(ctx) // the next call tries again
+			// After an error, the next call tries again.
+			_ = quarantine.Run(ctx, "the audit collector", func() error { return c.Flush(ctx) })
 		}
 	})
 }
@@ -126,7 +128,12 @@ func (a *auditor) run() {
 }
 
 func (a *auditor) write(ctx context.Context) error {
-	files, forwarding := a.writer.Write(ctx)
+	var files, forwarding error
+	// A job that is turned off has an alert of its own.
+	_ = quarantine.Run(a.ctx, "the audit log", func() error {
+		files, forwarding = a.writer.Write(ctx)
+		return nil
+	})
 	a.problems.Note(api.FaultNotInEffect, "the audit log", files)
 	a.problems.Note(api.FaultNotInEffect, "audit_to", forwarding)
 	return files

@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/node/heal"
 	"holdfast/internal/node/leader"
 	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
@@ -142,10 +143,23 @@ func (ch *checker) marked(index uint64, entry []byte) {
 	ch.work.Go(func() {
 		defer cancel()
 		ch.reporter.send()
-		sum, err := img.Digest(ctx)
+
+		// A restart applies the mark again, and would repeat a check that has crashed.
+		const job = "the check"
+		var sum volume.Digest
+		err := quarantine.Run(ctx, job, func() (err error) {
+			sum, err = img.Digest(ctx)
+			return err
+		})
+		err = errors.Join(err, img.Close())
+
 		var found heal.Findings
-		if err = errors.Join(err, img.Close()); err == nil {
-			found, err = ch.healer.Check(ctx, func(f heal.Findings) { ch.digests.advance(index, f.Bytes) })
+		if err == nil {
+			progress := func(f heal.Findings) { ch.digests.advance(index, f.Bytes) }
+			err = quarantine.Run(ctx, job, func() (err error) {
+				found, err = ch.healer.Check(ctx, progress)
+				return err
+			})
 		}
 		if err != nil && ctx.Err() == nil {
 			ch.log.Error("cannot verify this copy for a check", "index", index, "err", err)

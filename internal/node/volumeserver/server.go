@@ -30,6 +30,7 @@ import (
 	"holdfast/internal/node/datasets"
 	"holdfast/internal/node/heal"
 	"holdfast/internal/node/monitor"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/store/diskstore"
@@ -96,6 +97,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	in.problems = report.NewProblems(in.log)
 	in.worker = newWorker(in)
 	in.spec.Store(&v.Spec)
+	ctx = quarantine.ForVolume(ctx, in.name)
 	in.ctx, s.stop = context.WithCancel(wait.WithPanicHandler(ctx, in.panicked))
 	in.work.ctx = in.ctx
 	s.connect(c)

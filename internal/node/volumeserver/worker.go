@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/volume"
 )
 
@@ -47,7 +48,10 @@ func (w *worker) run(ctx context.Context) {
 	retry := minWorkRetry
 	for w.awaitWork(ctx) {
 		began := time.Now()
-		if w.step(ctx) != nil { // the status reports what keeps the work from continuing
+		err := quarantine.Run(ctx, "the work on snapshots and deleted files", func() error {
+			return w.step(ctx)
+		})
+		if err != nil { // the status reports what keeps the work from continuing
 			wait.Pause(ctx, retry)
 			retry = min(2*retry, maxWorkRetry)
 			continue
