@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/peerreport"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/txn"
@@ -179,11 +180,15 @@ func (sp *space) collect() {
 		} else if sp.account.Idle() {
 			fraction = idleGarbage
 		}
-		more, err := sp.files.disk.Collect(sp.ctx, fraction)
+		var more bool
+		err := quarantine.Run(sp.ctx, "the compaction", func() (err error) {
+			more, err = sp.files.disk.Collect(sp.ctx, fraction)
+			return err
+		})
 		if capacity.IsFull(err) {
 			_, err = sp.disk.DropBallast()
 		}
-		if err != nil {
+		if err != nil && !errors.Is(err, quarantine.ErrOff) {
 			sp.log.Warn("failed to compact the metadata", "err", err)
 		}
 		if !more {
