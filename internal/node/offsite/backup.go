@@ -17,6 +17,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/abridge"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/bucket"
@@ -598,14 +599,22 @@ func List(ctx context.Context, r *repository.Repository) ([]api.Backup, error) {
 	return list, err
 }
 
-// maxLosses limits the losses that one response lists.
-const maxLosses = 100_000
+// maxLosses limits the losses that one response lists. A loss counts once more for each
+// lossPathBytes of its path.
+const (
+	maxLosses     = 100_000
+	lossPathBytes = 128
+)
 
 // addLoss adds a loss to a list, or only counts it if there is no room.
 func addLoss(to *api.BackupLosses, l repository.Loss, room *int) {
 	if n := len(to.Lost) - 1; n >= 0 && l.Kind == repository.LostData && to.Lost[n].Path == l.Path && to.Lost[n].Offset+to.Lost[n].Bytes == l.Off {
 		to.Lost[n].Bytes += l.Len
-	} else if *room--; *room >= 0 {
+		return
+	}
+
+	*room -= 1 + abridge.Size(l.Path)/lossPathBytes
+	if *room >= 0 {
 		to.Lost = append(to.Lost, api.BackupLoss{Path: l.Path, Kind: string(l.Kind), Offset: l.Off, Bytes: l.Len})
 	} else {
 		to.Unlisted++

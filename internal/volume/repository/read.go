@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/abridge"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/transfer"
 )
@@ -176,6 +177,10 @@ const (
 	entriesAtOnce = 1 << 16
 	// shownNames is how many names from each end of a long path an error has.
 	shownNames = 32
+	// entryBytes is roughly the memory that an entry takes without its name.
+	entryBytes = 32
+	// maxPathNames is the number of names beyond which a path is certain to be abridged.
+	maxPathNames = abridge.PathBytes / 2
 )
 
 // walker visits a tree depth first. It does not recurse, because a tree can have any depth.
@@ -187,6 +192,8 @@ type walker struct {
 	dirs  []directory              // the directories that are being visited, outermost first
 	above map[volume.FileID]bool   // their IDs
 	path  []string
+	// held is the memory of the entries in dirs. The first unloaded of dirs have none; see unload.
+	held, unloaded int
 
 	intact map[string]int
 	lost   func(Loss)
@@ -202,9 +209,12 @@ type walker struct {
 // directory is what remains to be visited of a directory.
 type directory struct {
 	id      volume.FileID
-	depth   int // the length of its walker.path
-	entries []entry
-	records source // nil after the last
+	depth   int     // the length of its walker.path
+	entries []entry // the rest of the current page
+	records source  // nil after the last
+	// These count the entries before the current page, in it, and those of it that were visited.
+	before, count, visited int
+	bytes                  int // the memory of the page
 }
 
 type entry struct {
@@ -282,7 +292,11 @@ func (w *walker) lose(l Loss) error {
 }
 
 func (w *walker) report(l Loss) {
-	l.Path = path.Join(w.path...)
+	names := w.path
+	if len(names) > 2*maxPathNames { // the gap is within the part that is abridged
+		names = slices.Concat(names[:maxPathNames], names[len(names)-maxPathNames:])
+	}
+	l.Path = abridge.Path(path.Join(names...))
 	w.losses++
 	w.lost(l)
 }
@@ -301,15 +315,22 @@ func (w *walker) visit(id volume.FileID) bool {
 func (w *walker) step(ctx context.Context) error {
 	d := &w.dirs[len(w.dirs)-1]
 	switch w.path = w.path[:d.depth]; {
+	case w.unloaded == len(w.dirs):
+		w.unloaded--
+		return w.reload(ctx, d)
 	case len(d.entries) > 0:
 		e := d.entries[0]
+		d.visited++
 		d.entries, w.path = d.entries[1:], append(w.path, e.name)
 		return w.file(ctx, e.child, d.id+w.shift, e.name)
 	case d.records == nil:
+		w.release(d)
 		delete(w.above, d.id)
 		w.dirs = w.dirs[:len(w.dirs)-1]
 		return nil
 	}
+
+	w.release(d)
 	for d.records != nil && len(d.entries) < entriesAtOnce {
 		switch r, err := d.records(); {
 		case r == nil || err != nil:
@@ -321,8 +342,74 @@ func (w *walker) step(ctx context.Context) error {
 			d.entries = append(d.entries, entry{r.name, r.child})
 		}
 	}
-	slices.SortStableFunc(d.entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
+
+	d.before += d.count
+	d.count, d.visited = len(d.entries), 0
+	w.hold(d)
 	return context.Cause(ctx)
+}
+
+// hold sorts the page that the innermost directory has read, and makes room for it.
+func (w *walker) hold(d *directory) {
+	slices.SortStableFunc(d.entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
+	for _, e := range d.entries {
+		d.bytes += entryBytes + len(e.name)
+	}
+	w.held += d.bytes
+
+	for w.held > w.f.r.limits.memory && w.unloaded < len(w.dirs)-1 {
+		w.unload(&w.dirs[w.unloaded])
+		w.unloaded++
+	}
+}
+
+// release drops the page of a directory.
+func (w *walker) release(d *directory) {
+	w.held -= d.bytes
+	d.entries, d.bytes = nil, 0
+}
+
+// unload frees the memory of an outer directory until the walk returns to it. Otherwise nested
+// large directories would take a page each. Smaller pages are no remedy, because the order of the
+// changes must stay the same for a restore that another release continues.
+func (w *walker) unload(d *directory) {
+	w.release(d)
+	if d.records != nil {
+		d.records = merged(nil) // only marks that there are more, and keeps no blocks in memory
+	}
+	if d.depth > maxPathNames {
+		w.path[d.depth-1] = abridge.Ellipsis
+	}
+}
+
+// reload undoes unload.
+func (w *walker) reload(ctx context.Context, d *directory) error {
+	if d.records == nil && d.visited == d.count {
+		return nil
+	}
+
+	records := w.f.scan(ctx, w.stack, d.id, d.id)
+	for skip := d.before; len(d.entries) < d.count; {
+		r, err := records()
+		switch {
+		case err != nil:
+			return err
+		case r == nil:
+			return ErrDamageChanged
+		case r.child == 0: // not an entry
+		case skip > 0:
+			skip--
+		default:
+			d.entries = append(d.entries, entry{r.name, r.child})
+		}
+	}
+
+	if d.records != nil {
+		d.records = records
+	}
+	w.hold(d)
+	d.entries = d.entries[d.visited:]
+	return nil
 }
 
 // emit adds a change to the batch, with the data of an extent if there is one.

@@ -154,7 +154,7 @@ func newRepository(b bucket.Bucket, f format, aead cipher.AEAD) (*Repository, er
 // limits holds the sizes that only tests change.
 type limits struct {
 	frame, block, pack int // bytes of data in a frame, of records in a frame, and of a pack
-	memory             int // bytes of records that a writer collects for a table
+	memory             int // bytes of records that a writer collects for a table, or a walker holds
 	slack              int64
 	checkpoint         time.Duration
 }

@@ -93,9 +93,20 @@ func (f *frameReader) block(ctx context.Context, at place) ([]record, error) {
 		all, err = decodeBlock(b)
 	}
 	if err == nil {
-		f.blocks.put(at, all, 2*len(b)+cap(all)*recordBytes)
+		f.blocks.put(at, all, decodedBytes(b, all))
 	}
 	return all, err
+}
+
+// decodedBytes estimates the memory of a block and its records.
+func decodedBytes(block []byte, records []record) int {
+	size := 2*len(block) + cap(records)*recordBytes
+	for i := range records {
+		if attr := records[i].attr; attr != nil {
+			size += attr.Bytes()
+		}
+	}
+	return size
 }
 
 // scan returns the records of the files from first to last in a stack of tables.
