@@ -108,6 +108,9 @@ type OwnerUsage struct {
 	ID    uint32 `json:"id"`
 	Used  Usage  `json:"used"`
 	Limit Usage  `json:"limit"`
+	// Omitted is set in the last entry if the export has more than 100,000 owners. It counts those
+	// that are left out, which use the least space.
+	Omitted int `json:"omitted,omitempty"`
 }
 
 // The values of OwnerUsage.Kind.

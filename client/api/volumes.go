@@ -69,6 +69,9 @@ type LockStatus struct {
 	Waits           bool   `json:"waits,omitempty"`
 	WaitsFor        string `json:"waits_for,omitempty"`
 	WaitsForAddress string `json:"waits_for_address,omitempty"`
+	// Omitted counts further entries of this client that are left out, because the volume has more
+	// than 10,000.
+	Omitted int `json:"omitted,omitempty"`
 }
 
 // ReplicaDigest is the digest of one replica at one index.

@@ -176,10 +176,19 @@ Exit code: 0 if the locks were listed, 1 otherwise.`,
 			}
 			columns := []string{"FILE", "BYTES", "KIND", "CLIENT", "ADDRESS", "ACTIVE", "WAITS FOR"}
 			return printList(o, all, "there are no locks, share reservations or delegations in volume "+volume, columns, func(l api.LockStatus) []any {
-				return []any{lockedFile(&l), lockedBytes(&l), lockKind(&l), printable(l.Owner), l.Address, activeCell(l.V3, l.SilentSince), waitsFor(&l)}
+				kind := lockKind(&l) + omittedSuffix(l.Omitted)
+				return []any{lockedFile(&l), lockedBytes(&l), kind, printable(l.Owner), l.Address, activeCell(l.V3, l.SilentSince), waitsFor(&l)}
 			})
 		}),
 	}
+}
+
+// omittedSuffix marks the row of a table after which the node has left out similar ones.
+func omittedSuffix(omitted int) string {
+	if omitted == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (%d more are not listed)", omitted)
 }
 
 func lockedFile(l *api.LockStatus) string {

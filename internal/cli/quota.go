@@ -211,7 +211,10 @@ func listOwners(cmd *cobra.Command, o *options, name, path string) error {
 		return cmp.Or(cmp.Compare(b.Kind, a.Kind), cmp.Compare(b.Used.Bytes, a.Used.Bytes))
 	})
 	return printList(o, all, path+" has no files", []string{"OWNER", "USED", "QUOTA", "FILES", "FILE QUOTA", "FULL"},
-		func(u api.OwnerUsage) []any { return usageCells(fmt.Sprint(u.Kind, " ", u.ID), u.Used, u.Limit) })
+		func(u api.OwnerUsage) []any {
+			owner := fmt.Sprint(u.Kind, " ", u.ID) + omittedSuffix(u.Omitted)
+			return usageCells(owner, u.Used, u.Limit)
+		})
 }
 
 func usageCells(name string, used, limit api.Usage) []any {

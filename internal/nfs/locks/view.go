@@ -65,6 +65,8 @@ type LockView struct {
 	// the client that holds the lock or has been offered it.
 	Waits bool
 	For   ClientID
+	// Omitted is the number of the client's further entries that Table.Overview has left out.
+	Omitted int
 }
 
 func (t *index) sortedFiles() []*file {
@@ -73,39 +75,106 @@ func (t *index) sortedFiles() []*file {
 
 // Locks returns all locks, sorted by inode and offset. Each file's locks are followed by its
 // waiters in arrival order.
-func (t *Table) Locks() []LockView {
+func (t *Table) Locks() []LockView { return t.selectLocks(everyView) }
+
+func everyView(LockView) bool { return true }
+
+func (t *Table) selectLocks(keep func(LockView) bool) []LockView {
 	var out []LockView
+	add := func(v LockView) {
+		if keep(v) {
+			out = append(out, v)
+		}
+	}
 	for _, f := range t.index.sortedFiles() {
 		first := len(out)
 		for l := range f.locks.All() {
 			d := conflictFrom(l)
-			out = append(out, LockView{Client: d.Client, Owner: d.Owner, Ino: f.ino, Type: d.Type, Offset: d.Offset, Length: d.Length})
+			add(LockView{Client: d.Client, Owner: d.Owner, Ino: f.ino, Type: d.Type, Offset: d.Offset, Length: d.Length})
 		}
 		slices.SortStableFunc(out[first:], func(a, b LockView) int { return cmp.Compare(a.Offset, b.Offset) })
-		out = append(out, t.Queue.waitsFor(f)...)
+		for _, wait := range t.Queue.waitsFor(f) {
+			add(wait)
+		}
 	}
 	return out
 }
 
+// Overview returns Reservations and then Locks. Beyond limit, it omits entries of the clients
+// that have the most, so that no client can hide the locks of another. Every client that holds
+// something, and every client that waits, keeps an entry that shows it, even beyond the limit.
+func (t *Table) Overview(limit int) []LockView {
+	type party struct {
+		client ClientID
+		waits  bool
+	}
+	selectAll := func(keep func(LockView) bool) []LockView {
+		return append(t.selectReservations(keep), t.selectLocks(keep)...)
+	}
+
+	total := map[party]int{}
+	selectAll(func(v LockView) bool {
+		total[party{v.Client, v.Waits}]++
+		return false
+	})
+	share := fairShare(slices.Sorted(maps.Values(total)), limit)
+
+	seen := map[party]int{}
+	views := selectAll(func(v LockView) bool {
+		p := party{v.Client, v.Waits}
+		seen[p]++
+		return seen[p] <= share
+	})
+
+	// The last entry of each party counts the rest.
+	for i, v := range slices.Backward(views) {
+		p := party{v.Client, v.Waits}
+		views[i].Omitted = max(total[p]-share, 0)
+		delete(total, p)
+	}
+	return views
+}
+
+// fairShare returns the value to which ascending demands must be cut so that their sum is within
+// limit, but at least 1.
+func fairShare(demands []int, limit int) int {
+	left := limit
+	for i, demand := range demands {
+		share := left / (len(demands) - i)
+		if demand > share {
+			return max(share, 1)
+		}
+		left -= demand
+	}
+	return limit
+}
+
 // Reservations returns the share reservations and delegations, sorted by inode and then oldest
 // first.
-func (t *Table) Reservations() []LockView {
+func (t *Table) Reservations() []LockView { return t.selectReservations(everyView) }
+
+func (t *Table) selectReservations(keep func(LockView) bool) []LockView {
 	byID := make(map[uint64]LockView)
+	add := func(id uint64, v LockView) {
+		if keep(v) {
+			byID[id] = v
+		}
+	}
 	for _, o := range t.Opens.byID {
 		if o.deny != 0 {
-			byID[o.id] = LockView{Kind: KindShare, Client: o.client.id, Ino: o.file.ino, Access: o.access, Deny: o.deny}
+			add(o.id, LockView{Kind: KindShare, Client: o.client.id, Ino: o.file.ino, Access: o.access, Deny: o.deny})
 		}
 	}
 	for _, c := range t.V3.clients {
 		for _, s := range c.v3.shares {
-			byID[s.id] = LockView{Kind: KindShare, Client: c.id, Ino: s.file.ino, Access: s.access, Deny: s.deny}
+			add(s.id, LockView{Kind: KindShare, Client: c.id, Ino: s.file.ino, Access: s.access, Deny: s.deny})
 		}
 	}
 	for _, d := range t.Delegations.byID {
 		if d.file == nil || d.offered && d.phase == held {
 			continue
 		}
-		byID[d.id] = LockView{Kind: KindDelegation, Client: d.client.id, Ino: d.file.ino, Type: LockRead, Recalled: d.phase == recalled}
+		add(d.id, LockView{Kind: KindDelegation, Client: d.client.id, Ino: d.file.ino, Type: LockRead, Recalled: d.phase == recalled})
 	}
 	var out []LockView
 	for _, id := range slices.Sorted(maps.Keys(byID)) {

@@ -18,8 +18,12 @@ func (p *Program) Budget(v *volume.Volume) (limit uint64) {
 	return limit
 }
 
-// Locks lists all share reservations and delegations, then all byte-range locks with their waiters.
+// maxListedLocks limits the result of Locks. Clients can hold a hundred times as many.
+const maxListedLocks = 10_000
+
+// Locks lists the share reservations and delegations, then the byte-range locks with their waiters.
+// See locks.Table.Overview for what a long list omits.
 func (p *Program) Locks(v *volume.Volume) (out []locks.LockView) {
-	v.View(func(*volume.Tx) { out = append(p.table.Reservations(), p.table.Locks()...) })
+	v.View(func(*volume.Tx) { out = p.table.Overview(maxListedLocks) })
 	return out
 }

@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"time"
 
 	"holdfast/client/api"
@@ -109,17 +110,40 @@ func unlessGone(err error) error {
 	return err
 }
 
+// maxOwners limits the result of Owners, because a client can give each file another owner.
+const maxOwners = 100_000
+
 // Owners describes the users and groups that own files in an export.
 func Owners(_ context.Context, v Volume, o api.UsageOptions) ([]api.OwnerUsage, error) {
 	if o.Path == "" {
 		return nil, api.Errorf(http.StatusBadRequest, "specify the path of an export")
 	}
+
 	list := []api.OwnerUsage{}
+	total := 0
 	err := v.Owners(o.Path, func(u volume.OwnerUsage) bool {
 		list = append(list, api.OwnerUsage{Kind: kindOf(u), ID: u.ID, Used: api.Usage(u.Usage), Limit: api.Usage(u.Limit)})
+		total++
+		if len(list) == maxOwners+maxOwners/2 {
+			list = largestOwners(list)
+		}
 		return true
 	})
+	if total <= maxOwners {
+		return list, err
+	}
+
+	list = largestOwners(list)
+	list[len(list)-1].Omitted = total - len(list)
 	return list, err
+}
+
+// largestOwners cuts a list down to the maxOwners that use the most space, largest first.
+func largestOwners(list []api.OwnerUsage) []api.OwnerUsage {
+	slices.SortFunc(list, func(a, b api.OwnerUsage) int {
+		return cmp.Or(cmp.Compare(b.Used.Bytes, a.Used.Bytes), cmp.Compare(a.ID, b.ID))
+	})
+	return list[:maxOwners]
 }
 
 func kindOf(u volume.OwnerUsage) string {

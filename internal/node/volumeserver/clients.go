@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/abridge"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/nfs/locks"
@@ -24,6 +26,8 @@ import (
 const (
 	// pathSearch limits the time spent finding the names of locked files.
 	pathSearch = 2 * time.Second
+	// maxLockPathBytes limits the paths in a list of locks, where each lock repeats its file's.
+	maxLockPathBytes = 4 << 20
 	// releaseTimeout is how long the release of a client may take to be applied.
 	releaseTimeout = 5 * time.Second
 )
@@ -92,7 +96,7 @@ func (cl *clientState) refused() []api.Refusal {
 
 func clientStatus(c *state.ClientView, silent time.Time) api.ClientStatus {
 	return api.ClientStatus{
-		ID: clientID(c.ID), Owner: c.Owner, Address: c.Addr, Sessions: len(c.Sessions), Opens: c.Opens, Locks: c.Locks, Delegations: c.Delegations, SilentSince: silent, V3: c.V3,
+		ID: clientID(c.ID), Owner: abridge.Name(c.Owner), Address: c.Addr, Sessions: len(c.Sessions), Opens: c.Opens, Locks: c.Locks, Delegations: c.Delegations, SilentSince: silent, V3: c.V3,
 	}
 }
 
@@ -109,6 +113,7 @@ var (
 func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	holders := map[locks.ClientID]state.ClientView{}
 	for _, c := range cl.nfs4.Clients(cl.volume) {
+		c.Owner = abridge.Name(c.Owner)
 		holders[c.ID] = c
 	}
 	views, silent := cl.nfs4.Locks(cl.volume), cl.conns.silences()
@@ -120,13 +125,15 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	if err != nil {
 		return nil, err
 	}
+	dropCostlyPaths(paths, views)
+
 	out := []api.LockStatus{}
 	for _, l := range views {
 		c := holders[l.Client]
 		lock := api.LockStatus{
 			Path: paths[l.Ino], Inode: uint64(l.Ino), Client: clientID(l.Client), Owner: c.Owner, Address: c.Addr, SilentSince: silent(&c), V3: c.V3,
 			Write: l.Type == locks.LockWrite, Offset: l.Offset, Length: l.Length, Waits: l.Waits,
-			Kind: lockKinds[l.Kind], Recalled: l.Recalled,
+			Kind: lockKinds[l.Kind], Recalled: l.Recalled, Omitted: l.Omitted,
 		}
 		if l.Kind == locks.KindShare {
 			lock.Access, lock.Deny = shareBits[l.Access], shareBits[l.Deny]
@@ -141,6 +148,28 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	}
 	slices.SortStableFunc(out, func(a, b api.LockStatus) int { return cmp.Compare(a.Path, b.Path) })
 	return out, nil
+}
+
+// dropCostlyPaths deletes the longest paths until the others fit in maxLockPathBytes. Their files
+// are then shown by number.
+func dropCostlyPaths(paths map[volume.Ino]string, views []locks.LockView) {
+	uses := map[volume.Ino]int{}
+	for _, l := range views {
+		uses[l.Ino]++
+	}
+	shortestFirst := slices.SortedFunc(maps.Keys(paths), func(a, b volume.Ino) int {
+		return cmp.Or(cmp.Compare(len(paths[a]), len(paths[b])), cmp.Compare(a, b))
+	})
+
+	room := maxLockPathBytes
+	for _, ino := range shortestFirst {
+		cost := uses[ino] * abridge.Size(paths[ino])
+		if cost > room {
+			delete(paths, ino)
+			continue
+		}
+		room -= cost
+	}
 }
 
 // release expires the clients selected by which (see findClients) and all their state, on behalf of
@@ -165,7 +194,7 @@ func (cl *clientState) release(ctx context.Context, by, which string) ([]api.Cli
 		}
 		note := cluster.Event{
 			Kind: event.Client, Volume: cl.name, Node: cl.node.Name,
-			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", c.Owner, c.Addr, c.Opens, c.Locks, c.Delegations),
+			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", abridge.Name(c.Owner), c.Addr, c.Opens, c.Locks, c.Delegations),
 		}
 		if _, err := cl.host.Do(limited, by, cluster.Command{Note: &note}); err != nil {
 			cl.log.Warn("failed to record the release of a client", "client", c.Owner, "by", by, "err", err)
@@ -234,7 +263,7 @@ func hostName(owner string) string {
 func (cl *clientState) duplicateOwners() []api.DuplicateOwners {
 	var out []api.DuplicateOwners
 	for _, n := range cl.nfs4.DuplicateOwners() {
-		same := api.DuplicateOwners{Name: n.Owner, Reconnects: n.Returns, Last: n.Last.UTC()}
+		same := api.DuplicateOwners{Name: abridge.Name(n.Owner), Reconnects: n.Returns, Last: n.Last.UTC()}
 		for _, a := range n.Addresses {
 			same.Addresses = append(same.Addresses, a.String())
 		}

@@ -174,7 +174,7 @@ function Locks({ name }) {
   const poll = usePoll(wanted ? url`/v1/volumes/${name}/locks` : null, 10, slowly);
   const columns = [
     ["File", (l) => html`<${Name} text=${l.path || `inode ${l.inode}`} />`, "grow"],
-    ["Kind", lockText],
+    ["Kind", (l) => (l.omitted ? `${lockText(l)} (${l.omitted} more are not listed)` : lockText(l))],
     ["Client", (l) => l.address, "nowrap"],
     ["State", (l) => (l.waits ? html`<${Badge} word=${`waits${l.waits_for_address ? ` for ${l.waits_for_address}` : ""}`} tone="warn" />` : activity(l))],
   ];
