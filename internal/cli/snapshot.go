@@ -467,7 +467,7 @@ Exit code: 0 if the list is complete, 3 if --limit cut it short, 1 otherwise.`,
 				return nil
 			})
 			if err == nil && diff.More {
-				return withCode(ExitAttention, fmt.Errorf("there are more than %d differences: raise --limit to see others", limit))
+				return withCode(ExitAttention, fmt.Errorf("there are more than %d differences: raise --limit to see others", len(diff.Differences)))
 			}
 			return err
 		},

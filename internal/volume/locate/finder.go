@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/abridge"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -21,6 +22,9 @@ const (
 	SearchBatch = 64
 	// maxSiblings is the number of entries among which a directory is sought in its parent.
 	maxSiblings = 4096
+	// Find seeks no more paths once it has maxFoundBytes of them, or has read maxFoundNames names.
+	maxFoundBytes = 4 << 20
+	maxFoundNames = 1 << 15
 )
 
 // Finder finds the paths of files repeatedly and at limited cost. It serves one volume and one
@@ -37,7 +41,7 @@ type Finder struct {
 //
 // Files that were recently used by name or found before cost a few reads. For the others, Find
 // searches the volume's directories for as long as search returns true, and the next call continues
-// that search.
+// that search. Long paths are abridged.
 func (f *Finder) Find(base *txn.Base, inos []schema.Ino, search func() bool) (map[schema.Ino]string, error) {
 	meta, err := base.Store.SnapshotMeta()
 	if err != nil {
@@ -46,16 +50,22 @@ func (f *Finder) Find(base *txn.Base, inos []schema.Ino, search func() bool) (ma
 	defer meta.Close()
 	s := f.begin(base, meta, search, maxKnownPlaces)
 	paths := make(map[schema.Ino]string, len(inos))
+	room := maxFoundBytes
+	full := func() bool { return room <= 0 || len(s.names) >= maxFoundNames }
 	for {
 		for _, ino := range inos {
+			if paths[ino] != "" || full() {
+				continue
+			}
 			if path := s.path(ino); path != "" {
-				paths[ino] = path
+				paths[ino] = abridge.Path(path)
+				room -= abridge.Size(paths[ino])
 			}
 		}
 		if s.err != nil {
 			return nil, fmt.Errorf("volume: look for paths: %w", s.err)
 		}
-		if !s.continueSearch() {
+		if full() || !s.continueSearch() {
 			return paths, nil
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/abridge"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/schema"
@@ -78,7 +79,8 @@ func Holders(ctx context.Context, base *txn.Base, blocks []content.Range) (map[s
 				names = append(names, paths[ino])
 			}
 		}
-		holders[schema.Ino(r.File)] = strings.Join(append(names, datasets[schema.Ino(r.File)]...), ", ")
+		names = append(names, datasets[schema.Ino(r.File)]...)
+		holders[schema.Ino(r.File)] = abridge.Path(strings.Join(names, ", "))
 	}
 	return holders, err
 }

@@ -71,13 +71,14 @@ type FileAttr struct {
 	Former schema.Former
 }
 
-// Bytes returns the size of the attributes whose length varies.
+// Bytes returns the size of the attributes whose length varies. Extended attributes count with
+// their overhead, which far exceeds the names and values of thousands of empty ones.
 func (a *FileAttr) Bytes() int {
-	size := len(a.Target) + len(a.ACL) + len(a.DefaultACL) + len(a.Former)
+	var xattrs schema.XattrSummary
 	for _, x := range a.Xattrs {
-		size += len(x.Name) + len(x.Value)
+		xattrs.Add(x.Name, x.Value)
 	}
-	return size
+	return len(a.Target) + len(a.ACL) + len(a.DefaultACL) + len(a.Former) + int(xattrs.Bytes)
 }
 
 // withACLs is added to the type in an encoded ChangeInode that ends with ACLs. A receiver that does

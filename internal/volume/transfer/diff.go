@@ -4,9 +4,13 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"iter"
 	"maps"
 	"slices"
+	"strings"
 
+	"holdfast/internal/base/abridge"
+	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 )
@@ -31,9 +35,19 @@ type Difference struct {
 	OldPath string // DiffRenamed only
 }
 
+const (
+	// The paths of a Diff may take minDiffBytes, and bytesPerDifference for each difference that
+	// the caller has asked for. The caller thus decides on the memory, and not the clients.
+	minDiffBytes       = 4 << 20
+	bytesPerDifference = 256
+	// minKnownDirs is how many names of directories a Diff may keep, besides one per difference.
+	minKnownDirs = 1 << 16
+)
+
 // Diff returns up to limit differences between two snapshots, given by name, sorted by path. If to
 // is empty, it stands for the current files. more reports whether others were left out. A directory
-// is modified only if its owner, mode, ACLs or extended attributes are.
+// is modified only if its owner, mode, ACLs or extended attributes are. If the paths are very long,
+// there are fewer differences, and "/?" stands for what precedes their last abridge.PathBytes.
 func Diff(ctx context.Context, base *txn.Base, path, from, to string, limit int) (found []Difference, more bool, err error) {
 	c := comparison{limit: limit}
 	d := differ{emit: c.add}
@@ -62,9 +76,16 @@ type comparison struct {
 	more  bool
 
 	removed, added []placed
-	modified       []*schema.Inode
+	modified       []modifiedFile
 	// unchanged is the last file whose attributes are the same, and whose data may differ.
 	unchanged *schema.Inode
+}
+
+// modifiedFile has what is needed to find the names of a file. The inode itself is not kept,
+// because in a snapshot it includes the extended attributes.
+type modifiedFile struct {
+	ino, parent schema.Ino
+	names       uint32
 }
 
 // placed is a name of an inode.
@@ -80,8 +101,14 @@ func (c *comparison) add(change *Change) bool {
 		return false
 	}
 	modify := func(n *schema.Inode) {
-		c.modified, c.unchanged = append(c.modified, n), nil
+		file := modifiedFile{ino: n.Ino.Real(), parent: n.Parent.Real(), names: n.Nlink}
+		if n.Type == schema.TypeDir {
+			file.names = 1
+		}
+		c.modified = append(c.modified, file)
+		c.unchanged = nil
 	}
+	c.d.budget -= change.Attr.Bytes() / content.BlockBytes // Apply waits while they are read
 	switch a, b := change.before, change.after; change.Kind {
 	case ChangeUnlink:
 		c.removed = append(c.removed, placed{b.Ino, a.Ino.Real(), b.Type, change.Name})
@@ -109,28 +136,55 @@ func sameAttributes(a, b FileAttr) bool {
 		slices.EqualFunc(a.Xattrs, b.Xattrs, func(x, y schema.Xattr) bool { return x.Name == y.Name && bytes.Equal(x.Value, y.Value) })
 }
 
-// paths turns the changes into differences.
+// paths turns the changes into differences, and sets c.more if they do not all fit.
 func (c *comparison) paths(old, now *pathsIn) (found []Difference, err error) {
+	room := minDiffBytes + c.limit*bytesPerDifference
+	for d := range c.differences(old, now) {
+		room -= abridge.Size(d.Path) + abridge.Size(d.OldPath)
+		if room < 0 {
+			c.more = true
+			break
+		}
+		found = append(found, d)
+	}
+	return found, cmp.Or(old.err, now.err)
+}
+
+// differences builds the paths of one difference at a time.
+func (c *comparison) differences(old, now *pathsIn) iter.Seq[Difference] {
+	modified := now.names(c.modified, c.limit+1) // one more shows that some are left out
+	old.expect(c.removed)
+	now.expect(c.added, modified)
+
 	removed := map[schema.Ino][]placed{}
 	for _, p := range c.removed {
 		removed[p.ino] = append(removed[p.ino], p)
 	}
-	for _, p := range c.added {
-		d := Difference{Kind: DiffAdded, Type: p.typ, Path: now.of(p)}
-		if from := removed[p.ino]; len(from) > 0 {
-			d.Kind, d.OldPath, removed[p.ino] = DiffRenamed, old.of(from[0]), from[1:]
+
+	return func(yield func(Difference) bool) {
+		for _, p := range c.added {
+			d := Difference{Kind: DiffAdded, Type: p.typ, Path: now.of(p)}
+			if from := removed[p.ino]; len(from) > 0 {
+				d.Kind, d.OldPath = DiffRenamed, old.of(from[0])
+				removed[p.ino] = from[1:]
+			}
+			if !yield(d) {
+				return
+			}
 		}
-		found = append(found, d)
-	}
-	for _, names := range removed {
-		for _, p := range names {
-			found = append(found, Difference{Kind: DiffRemoved, Type: p.typ, Path: old.of(p)})
+		for _, names := range removed {
+			for _, p := range names {
+				if !yield(Difference{Kind: DiffRemoved, Type: p.typ, Path: old.of(p)}) {
+					return
+				}
+			}
+		}
+		for _, p := range modified {
+			if !yield(Difference{Kind: DiffModified, Type: p.typ, Path: now.of(p)}) {
+				return
+			}
 		}
 	}
-	for _, p := range now.names(c.modified) {
-		found = append(found, Difference{Kind: DiffModified, Type: p.typ, Path: cmp.Or(now.of(p), "/")})
-	}
-	return found, cmp.Or(old.err, now.err)
 }
 
 // pathsIn finds paths in a snapshot. It keeps the first error.
@@ -139,8 +193,11 @@ type pathsIn struct {
 	base *txn.Base
 	root schema.Ino
 	s    *schema.Snapshot
-	dirs map[schema.Ino]placed // the subdirectories of all directories that were read
 	err  error
+
+	// dirs has the directories above the expected names, with the zero value until they are found.
+	// Their siblings are not kept, because there can be any number of them.
+	dirs map[schema.Ino]placed
 }
 
 // read calls fn for the entries of a directory, and returns its parent.
@@ -167,47 +224,84 @@ func (p *pathsIn) read(dir schema.Ino, fn func(e placed)) (parent schema.Ino) {
 	return parent
 }
 
-// of returns the path of a name.
-func (p *pathsIn) of(at placed) (path string) {
-	if p.dirs == nil {
-		p.dirs = map[schema.Ino]placed{}
-	}
-	for depth := 0; at.ino != p.root; depth++ {
-		path = "/" + at.name + path
-		if _, known := p.dirs[at.dir]; !known && at.dir != p.root {
-			p.read(p.read(at.dir, nil), func(e placed) {
-				if e.typ == schema.TypeDir {
-					p.dirs[e.ino] = e
-				}
-			})
+// expect notes the directories above some names, so that each of their parents is read only once.
+// It works upward level by level, so that a few deep trees cannot take all the room.
+func (p *pathsIn) expect(lists ...[]placed) {
+	p.dirs = map[schema.Ino]placed{}
+	var queue []schema.Ino
+	enqueue := func(dir schema.Ino) {
+		_, expected := p.dirs[dir]
+		if !expected && dir != p.root && dir != 0 {
+			p.dirs[dir] = placed{}
+			queue = append(queue, dir)
 		}
-		next, known := p.dirs[at.dir]
-		switch {
-		case at.dir == p.root:
-			return path
-		case !known || depth > WalkLevels: // changed meanwhile, or too long to be of use
-			return "/?" + path
-		}
-		at = next
 	}
-	return path
+
+	room := minKnownDirs
+	for _, list := range lists {
+		room += len(list)
+		for _, at := range list {
+			enqueue(at.dir)
+		}
+	}
+	for i := 0; i < len(queue) && len(p.dirs) < room; i++ {
+		enqueue(p.read(queue[i], nil))
+	}
 }
 
-// names returns all names of the inodes. It walks the tree only if the hints in the inodes do not
-// lead to them, which takes a hard link.
-func (p *pathsIn) names(inodes []*schema.Inode) []placed {
-	found, lacking, hints := map[placed]bool{}, map[schema.Ino]uint32{}, map[schema.Ino]bool{}
-	for _, n := range inodes {
-		switch ino := n.Ino.Real(); {
-		case ino == p.root:
-			found[placed{ino: ino, typ: schema.TypeDir}] = true
-		case n.Type == schema.TypeDir:
-			lacking[ino], hints[n.Parent.Real()] = 1, true
-		default:
-			lacking[ino], hints[n.Parent] = n.Nlink, true
+// nameOf returns the name of a directory, or the zero value if it has changed meanwhile.
+func (p *pathsIn) nameOf(dir schema.Ino) placed {
+	name := p.dirs[dir]
+	if name.ino != 0 {
+		return name
+	}
+
+	parent := p.read(dir, nil)
+	p.read(parent, func(e placed) {
+		if _, expected := p.dirs[e.ino]; expected {
+			p.dirs[e.ino] = e
 		}
+		if e.ino == dir {
+			name = e
+		}
+	})
+	return name
+}
+
+// of returns the path of a name.
+func (p *pathsIn) of(at placed) string {
+	names := []string{at.name} // innermost first
+	length := 1 + len(at.name)
+	for at.ino != p.root && at.dir != p.root {
+		at = p.nameOf(at.dir)
+		length += 1 + len(at.name)
+		if at.ino == 0 || length > abridge.PathBytes {
+			names = append(names, "?")
+			break
+		}
+		names = append(names, at.name)
+	}
+
+	slices.Reverse(names)
+	return "/" + strings.Join(names, "/")
+}
+
+// names returns the names of the files, and stops at limit. It walks the tree only if the hints in
+// the inodes do not lead to them, which takes a hard link.
+func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
+	found, lacking, hints := map[placed]bool{}, map[schema.Ino]uint32{}, map[schema.Ino]bool{}
+	for _, file := range files {
+		if file.ino == p.root {
+			found[placed{ino: file.ino, typ: schema.TypeDir}] = true
+			continue
+		}
+		lacking[file.ino] = file.names
+		hints[file.parent] = true
 	}
 	note := func(e placed) {
+		if len(found) >= limit {
+			clear(lacking)
+		}
 		if lacking[e.ino] == 0 || found[e] {
 			return
 		}

@@ -30,7 +30,7 @@ type differ struct {
 	emit func(c *Change) bool
 	// sent is not nil if data is copied rather than shared. Holes are then left out, and it lists
 	// the files with several names that need not be sent again.
-	sent    map[schema.Ino]bool
+	sent    sentFiles
 	refused *schema.Refusal
 	live    uint64 // SendOptions.Live
 }
@@ -193,11 +193,11 @@ func (d *differ) nextEntries() bool {
 		if n == nil {
 			return d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(top.Dir, e.Cookie)) == nfsstatus.OK
 		}
-		if !d.sent[n.Ino] && !d.file(nil, n) || !d.link(ChangeLink, dir, e) {
+		if !d.sent.has(n.Ino) && !d.file(nil, n) || !d.link(ChangeLink, dir, e) {
 			return false
 		}
 		if d.sent != nil && n.Type != schema.TypeDir && n.Nlink > 1 {
-			d.sent[n.Ino] = true
+			d.sent.add(n.Ino)
 		}
 		if top.Cookie, at.part, at.pos = e.Cookie+1, partInode, 0; n.Entries > 0 {
 			at.stack = append(at.stack, schema.DirentID{Dir: n.Ino.Real()})

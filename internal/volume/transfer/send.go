@@ -41,7 +41,7 @@ type SendOptions struct {
 // first, and a file with several names may be sent again after a resumption.
 func Send(ctx context.Context, base *txn.Base, o SendOptions, yield func(changes []Change, cursor []byte) error) error {
 	s := sender{base: base, SendOptions: &o, buf: make([]byte, MaxBatchData)}
-	d := differ{sent: map[schema.Ino]bool{}, emit: s.add, live: o.Live}
+	d := differ{sent: sentFiles{}, emit: s.add, live: o.Live}
 	if !d.at.decode(o.Cursor) {
 		return schema.Refuse(schema.ErrBadCommand, "the position in the snapshot is malformed")
 	}
@@ -89,6 +89,21 @@ func differStep(ctx context.Context, base *txn.Base, d *differ, path string, cho
 	return done, err
 }
 
+// sentFiles is a sparse bitmap of inodes.
+type sentFiles map[schema.Ino]uint64
+
+// maxSentWords limits a sentFiles to about 20 MiB, which is enough for 50 million files with dense
+// numbers. Further files are sent once for each of their names, as after a resumption.
+const maxSentWords = 800_000
+
+func (s sentFiles) has(ino schema.Ino) bool { return s[ino/64]&(1<<(ino%64)) != 0 }
+
+func (s sentFiles) add(ino schema.Ino) {
+	if len(s) < maxSentWords {
+		s[ino/64] |= 1 << (ino % 64)
+	}
+}
+
 // sender collects one batch.
 type sender struct {
 	base *txn.Base
@@ -110,7 +125,11 @@ func (s *sender) add(c *Change) bool {
 	if s.full = len(s.changes) == MaxBatchChanges || len(s.changes) > 0 && size > s.room; s.full {
 		return false
 	}
+	// The batch must not keep inodes of snapshots, which include their extended attributes.
 	c.before, c.after = nil, nil
+	if c.source != nil {
+		c.source = &schema.Inode{Ino: c.source.Ino}
+	}
 	s.changes, s.room = append(s.changes, *c), s.room-min(size, s.room)
 	return true
 }
