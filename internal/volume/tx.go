@@ -92,6 +92,9 @@ func (tx *Tx) Index() uint64 { return tx.meta.Index }
 // Version returns the cluster version, which gates changes in the behavior of commands.
 func (tx *Tx) Version() uint32 { return tx.meta.State.Version }
 
+// Overloaded reports whether the entry must change no further files; see txn.Tx.Overloaded.
+func (tx *Tx) Overloaded() bool { return tx.meta.Overloaded() }
+
 // Tick gives the following changes of an entry a later time than those so far.
 func (tx *Tx) Tick() {
 	if len(tx.meta.Inodes) > 0 {

@@ -35,3 +35,6 @@ const DurableRecords = release11
 
 // TokensObeyLocks refuses a remote caller's join token while a lock lasts.
 const TokensObeyLocks = release11
+
+// BoundedXattrWork limits the extended attributes that one entry copies or drops.
+const BoundedXattrWork = release11

@@ -254,6 +254,9 @@ func (c *compound) execute(op uint32, info *opInfo) status {
 		if info.flags&opStatusOnly == 0 && !c.fits(mutatingResultBytes) {
 			return c.tooBig()
 		}
+		if c.tx.Overloaded() {
+			return c.tooCostly()
+		}
 		c.tx.Tick()
 	}
 	st := info.run(c)
@@ -301,6 +304,15 @@ func (c *compound) tooBig() status {
 		return errRepTooBigToCache
 	}
 	return errRepTooBig
+}
+
+// tooCostly returns the error for an operation that must be sent again in another compound.
+// NFSv4.1 has no NFS4ERR_RESOURCE (RFC 7530 section 13.1.3.4).
+func (c *compound) tooCostly() status {
+	if c.minor == 0 {
+		return errResource
+	}
+	return errDelay
 }
 
 // stateidArg returns the operation's stateid, resolving the special "current" stateid (RFC 8881

@@ -117,6 +117,10 @@ func (w *Worker) Sweep(k schema.JobKey, cookie *uint64) (done bool) {
 	if n.Type == schema.TypeDir {
 		page, done := w.entries(n.Ino, cookie)
 		for _, e := range page {
+			if w.tx.Overloaded() {
+				*cookie = e.Cookie
+				return false
+			}
 			switch child, errno := w.tree.Detach(n.Ino, e.Cookie, e.Ino); {
 			case errno != nfsstatus.OK || !child.Nameless():
 			case child.Type == schema.TypeDir:

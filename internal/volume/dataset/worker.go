@@ -25,6 +25,9 @@ func (dm *Manager) NewWorker(budget int) *Worker {
 // spend takes records from the budget, and reports whether there is some left.
 func (w *Worker) spend(records int) bool {
 	w.Budget -= records
+	if w.tx.Overloaded() {
+		w.Budget = 0
+	}
 	return w.Budget > 0 && w.tx.Status() == nfsstatus.OK
 }
 

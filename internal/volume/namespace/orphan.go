@@ -69,6 +69,10 @@ func (t *Tree) ReleaseOrphan(ino schema.Ino) {
 	if errno != nfsstatus.OK || n.Nlink > 0 || t.isLoose(n) || t.inUse(n) {
 		return
 	}
+	if t.tx.Overloaded() { // one entry can close all the files of a client
+		t.tx.Jobs.Add(schema.JobKey{Kind: schema.JobOrphans})
+		return
+	}
 	t.tx.Orphans[ino] = false
 	t.free(n)
 }
@@ -77,6 +81,10 @@ func (t *Tree) ReleaseOrphan(ino schema.Ino) {
 func (t *Tree) ReleaseOrphans(at *txn.JobPosition, budget int) (done bool) {
 	inos := t.tx.Jobs.Page(schema.PrefixOrphan, at, budget)
 	for _, ino := range inos {
+		if t.tx.Overloaded() {
+			at.Ino = ino
+			return false
+		}
 		t.ReleaseOrphan(ino)
 	}
 	return len(inos) < budget

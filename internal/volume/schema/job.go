@@ -19,7 +19,7 @@ const (
 	JobTransfer JobKind = 4 // makes the changes of a rollback or a clone
 	JobSweep    JobKind = 5 // empties the dataset's QueueLoose, and then ends its transfer
 	JobRetire   JobKind = 6 // drops the handles of the predecessor; dataset is 0
-	JobOrphans  JobKind = 7 // frees the files that were removed in the grace period; dataset is 0
+	JobOrphans  JobKind = 7 // frees the orphans of the grace period or of an overloaded entry; dataset is 0
 
 	// The other kinds are the items of queues.
 	FirstQueue  JobKind = 16

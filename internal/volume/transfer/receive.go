@@ -165,6 +165,7 @@ func (in *receiver) setInode(c *Change) *schema.Refusal {
 		n.Xattrs.Add(x.Name, x.Value)
 		in.tx.Xattrs[txn.XattrID{Ino: n.Ino, Name: x.Name}] = append([]byte{}, x.Value...)
 	}
+	in.tx.XattrWork += int(n.Xattrs.Bytes)
 	in.tx.Revise(n)
 	in.t.Files++
 	return nil

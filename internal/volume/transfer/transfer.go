@@ -254,7 +254,16 @@ func (tr *Runner) ApplyBatch(payload []byte) *schema.Refusal {
 		return r
 	}
 	in := receiver{tr.tx, tr.files, tr.tree, ds, *ds.Transfer}
+
+	// Each repetition of the batch drops and sets its own attributes again. They do not count, so
+	// that it gets further every time.
 	for i := range b.Changes {
+		tr.tx.XattrWork -= 2 * b.Changes[i].Attr.Bytes()
+	}
+	for i := range b.Changes {
+		if tr.tx.Overloaded() {
+			return schema.Refuse(schema.ErrBusy, "the extended attributes in %s need another step", ds.Path)
+		}
 		if r := in.apply(&b.Changes[i]); r != nil {
 			return r
 		}
@@ -307,6 +316,9 @@ func (tr *Runner) Continue(w *dataset.Worker, root schema.Ino) (done bool, r *sc
 		before := tr.files.Effort()
 		r = in.apply(c)
 		d.budget -= (tr.files.Effort() - before) / 4 // the differ has counted a change of few extents
+		if tr.tx.Overloaded() {
+			d.budget = 0
+		}
 		return r == nil
 	}
 	done = d.run()

@@ -51,6 +51,10 @@ type Tx struct {
 	exports []schema.Export
 	handles *schema.Handles
 	Batch   store.Batch // everything else
+
+	// XattrWork is the size of the extended attributes that the entry has copied or dropped; see
+	// Overloaded.
+	XattrWork int
 }
 
 func (tx *Tx) connect(base *Base) {
@@ -125,6 +129,7 @@ func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 	clear(tx.Inline)
 	clear(tx.Orphans)
 	clear(tx.Xattrs)
+	tx.XattrWork = 0
 	clear(tx.Datasets.Changed)
 	clear(tx.Space.Counters)
 	tx.Records.Reset(base.Store)

@@ -111,6 +111,7 @@ func (tx *Tx) preserveInode(ds *schema.Dataset, old *schema.Inode) {
 	if published.Err != nil {
 		tx.Fail("keep an inode for a snapshot", published.Err)
 	}
+	tx.XattrWork += int(old.Xattrs.Bytes)
 	tx.State.Used += schema.VersionCost(e.Bytes())
 	tx.Keep(ds, schema.VersionKey{Ino: old.Ino, Kind: schema.VersionInode}, old.Born, e.Bytes(), schema.VersionCost(e.Bytes()))
 }

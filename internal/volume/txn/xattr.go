@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
@@ -77,6 +78,7 @@ func (tx *Tx) DropXattrs(n *schema.Inode) {
 	for _, name := range names {
 		tx.Xattrs[XattrID{n.Ino, name}] = nil
 	}
+	tx.XattrWork += int(n.Xattrs.Bytes)
 	n.Xattrs.Bytes, n.Xattrs.List = 0, 0
 }
 
@@ -88,4 +90,15 @@ func (tx *Tx) AllXattrs(n *schema.Inode) (all []schema.Xattr) {
 		all = append(all, schema.Xattr{Name: name, Value: value})
 	}
 	return all
+}
+
+// maxXattrWork is more than any single operation needs: a rename can change four inodes, and free
+// one of them.
+const maxXattrWork = 6 * schema.MaxXattrsBytes
+
+// Overloaded reports whether the entry must leave further files to a later one. Entries are
+// otherwise limited by their number of changes. But the smallest change to a file copies all its
+// extended attributes for a snapshot, and every replica keeps those in memory until Commit.
+func (tx *Tx) Overloaded() bool {
+	return tx.XattrWork > maxXattrWork && tx.State.Version >= clusterversion.BoundedXattrWork
 }
