@@ -58,6 +58,9 @@ type Options struct {
 	Prepare func(*Node)
 	// Panics allows stack traces of recovered panics in the logs.
 	Panics bool
+	// Program, if set, is a holdfast binary that runs each node in a process of its own. It
+	// requires real time, and ignores Tuning and Node.Disk.
+	Program string
 }
 
 // Cluster is a set of nodes, most of whose methods concern one volume, named v.

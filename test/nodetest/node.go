@@ -46,6 +46,7 @@ type Node struct {
 // run is one life of a node's process.
 type run struct {
 	process *platformtest.Process
+	pid     atomic.Int64 // only with Options.Program
 	cancel  context.CancelFunc
 	kill    chan error
 	done    chan struct{}
@@ -132,6 +133,9 @@ func (n *Node) serve(ctx context.Context, r *run) error {
 		return err
 	}
 	defer log.Close()
+	if o.Program != "" {
+		return n.serveAsProcess(ctx, r, log)
+	}
 	t := o.Tuning
 	t.Sys = n.Dir + "-sys" // the disks of the machine that runs the test must not matter
 	if o.Tmpfs == "" {

@@ -1,0 +1,195 @@
+package node_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
+)
+
+// hostileExports turns every feature on for /data, with limits that the tenant does not reach.
+const hostileExports = nodetest.DefaultExports + `
+        audit: opens
+        snapshots: {hourly: 2}
+        limit: {ops: 1000000}
+        quota: {size: 100GiB, each_user: {size: 50GiB}}
+      - path: /other
+        mode: "1777"
+        clients:
+          - {match: 10.0.0.0/8, options: [rw, insecure]}
+          - {match: 127.0.0.0/8, options: [rw, insecure]}`
+
+// TestHostileTenant lets a client choose the worst names, trees, attributes and compounds, while an
+// administrator runs every report and job. All of them must work, the reports must stay small, and
+// another export must be served throughout.
+func TestHostileTenant(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		runHostileTenant(t, "", tenantSizes{
+			depth: 300, links: 100, locks: 100, heavyFiles: 8, crowdedFiles: 1,
+			rounds: 2, modeChanges: 60,
+		})
+	})
+}
+
+// runHostileTenant returns the clusters that it has attacked. program is nodetest.Options.Program.
+func runHostileTenant(t *testing.T, program string, sizes tenantSizes) (c, mirror *testCluster) {
+	c, mirror = newHostileSites(t, program)
+	admin := c.Nodes[0].API()
+
+	var background sync.WaitGroup
+	defer background.Wait()
+	attack, endAttack := context.WithCancel(t.Context())
+	defer endAttack()
+	repeat := func(what string, pause time.Duration, f func() error) {
+		background.Go(func() {
+			for more := true; more; more = wait.Pause(attack, pause) {
+				if err := f(); err != nil {
+					t.Errorf("%s: %v", what, err)
+					return
+				}
+			}
+		})
+	}
+	snapshot := func(name string) {
+		request := api.SnapshotRequest{Path: "/data", Name: name}
+		_, err := admin.CreateSnapshot(c.Context(), "v", request)
+		c.Must(err)
+	}
+
+	snapshot("empty")
+	repeat("the other export", 100*time.Millisecond, c.newBystander())
+	repeat("the reports", 10*time.Second, c.checkReports)
+
+	tenant := newHostileTenant(c, sizes)
+	tenant.build()
+	snapshot("full")
+	tenant.touchHeavyFiles()
+	if tenant.delays == 0 {
+		t.Error("one entry has copied the attributes of all the files for the snapshot")
+	}
+
+	jobs := make(chan error, 1)
+	background.Go(func() { jobs <- c.runEveryJob() })
+	for range sizes.rounds {
+		tenant.churn()
+	}
+	c.Must(<-jobs)
+	c.Must(c.checkReports())
+
+	// Removing everything is the costliest change for the snapshots, on both sides of the mirror.
+	_, err := admin.Rollback(c.Context(), "v", api.RollbackRequest{Path: "/data", Name: "empty"})
+	c.Must(err)
+	c.mustMirror(api.MirrorSync)
+	_, err = admin.DestroyExport(c.Context(), "v", "/clone")
+	c.Must(err)
+
+	endAttack()
+	background.Wait()
+	c.Equal()
+	return c, mirror
+}
+
+// newHostileSites starts a cluster with a backup job, and another with a mirror of its /data.
+func newHostileSites(t *testing.T, program string) (source, mirror *testCluster) {
+	options := nodetest.Options{
+		Exports: hostileExports, Program: program, Tuning: node.Tuning{SegmentBytes: 4 << 20},
+	}
+	repository := config.Repository{Location: t.TempDir()}
+	source = newCluster(t, options).startAll()
+	options.Beside, options.Roles = source.Cluster, oneDataNode
+	options.Exports = nodetest.DefaultExports
+	mirror = newCluster(t, options).startAll()
+
+	mirror.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
+	mirror.mustMirror(api.MirrorDemote)
+	source.putSecret("b.pem", mirror.mirrorCertificate("a"))
+	source.setOffsite(
+		[]config.Backup{{Name: "job", Repository: repository, Keep: config.Retention{Last: 10}}},
+		[]config.Mirror{{
+			Export: "/data", To: []string{mirror.Nodes[0].Peer}, CertificateFile: "b.pem",
+			Every: config.Duration(time.Hour),
+		}},
+	)
+	source.mustMirror(api.MirrorSync)
+	return source, mirror
+}
+
+const bystanderName = "bystander"
+
+// newBystander locks a file in /other, and returns a function that writes to it.
+func (c *testCluster) newBystander() func() error {
+	cl, err := c.TryMount(c.Context(), nfsclient.Config{Export: "/other", Name: bystanderName})
+	c.Must(err)
+	options := nfsclient.OpenOptions{Create: nfsclient.Unchecked}
+	file, err := cl.(*nfsclient.V4).OpenFile(c.Context(), cl.Root(), "file", options)
+	c.Must(err)
+	c.Must(file.Lock(c.Context(), "owner", nfsclient.WriteLock, 0, 1))
+
+	timeout := time.Minute
+	if wait.Virtual() {
+		timeout = time.Second
+	}
+	return func() error {
+		ctx, cancel := context.WithTimeout(c.Context(), timeout)
+		defer cancel()
+		return file.Write(ctx, []byte("served"), 0)
+	}
+}
+
+// checkReports requests everything that shows what clients have chosen.
+func (c *testCluster) checkReports() error {
+	const maxReportBytes = 12 << 20
+	admin, ctx := c.Nodes[0].API(), c.Context()
+	var problems []error
+	check := func(report any, err error) {
+		encoded, encodeErr := json.Marshal(report)
+		problems = append(problems, err, encodeErr)
+		if len(encoded) > maxReportBytes {
+			problems = append(problems, fmt.Errorf("a %T has %d bytes", report, len(encoded)))
+		}
+	}
+
+	check(admin.Status(ctx, false))
+	check(admin.Top(ctx, api.TopOptions{Limit: api.MaxTopRows}))
+	check(admin.Usage(ctx, "v", api.UsageOptions{Path: "/data"}))
+	check(admin.Diff(ctx, "v", api.DiffOptions{Path: "/data", From: "empty"}))
+	check(admin.Audit(ctx, "v", api.AuditOptions{}))
+
+	locks, err := admin.Locks(ctx, "v")
+	check(locks, err)
+	if !slices.ContainsFunc(locks, func(l api.LockStatus) bool { return l.Owner == bystanderName }) {
+		problems = append(problems, errors.New("the lock of another client is not listed"))
+	}
+	return errors.Join(problems...)
+}
+
+// runEveryJob passes all the files of /data through each job.
+func (c *testCluster) runEveryJob() error {
+	admin := c.Nodes[0].API()
+	var problems []error
+	check := func(result any, err error) {
+		if err != nil {
+			problems = append(problems, fmt.Errorf("no %T: %w", result, err))
+		}
+	}
+
+	check(admin.RunBackup(c.Context(), "v", api.BackupRequest{}))
+	check(c.mirror(api.MirrorSync))
+	check(admin.Clone(c.Context(), "v", api.CloneRequest{Path: "/data", Name: "full", To: "/clone"}))
+	check(admin.Check(c.Context(), "v")) // it scrubs every copy
+	check(admin.VerifyBackup(c.Context(), "v", api.BackupSource{}))
+	restore := api.BackupRestoreRequest{Path: "/data", To: "/restored"}
+	check(admin.RestoreBackup(c.Context(), "v", restore))
+	return errors.Join(problems...)
+}

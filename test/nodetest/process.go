@@ -1,0 +1,51 @@
+package nodetest
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+)
+
+// serveAsProcess runs Options.Program until it ends, or is stopped or killed.
+func (n *Node) serveAsProcess(ctx context.Context, r *run, log *os.File) error {
+	cmd := exec.Command(n.cluster.Options.Program, "serve", "--config", n.File)
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	r.pid.Store(int64(cmd.Process.Pid))
+
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+
+	// A signal fails only if the process has ended already.
+	select {
+	case err := <-ended:
+		return err
+	case <-ctx.Done():
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		return <-ended
+	case err := <-r.kill:
+		_ = cmd.Process.Kill()
+		<-ended
+		return err
+	}
+}
+
+// PeakMemory returns the largest resident set that a running node has had, in bytes. It requires
+// Options.Program.
+func (c *Cluster) PeakMemory(n *Node) uint64 {
+	c.T.Helper()
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.run.pid.Load()))
+	c.Must(n.failure(), err)
+
+	var kibibytes uint64
+	_, peak, _ := strings.Cut(string(status), "VmHWM:")
+	_, err = fmt.Sscan(peak, &kibibytes)
+	c.Must(err)
+	return kibibytes << 10
+}
