@@ -341,7 +341,8 @@ func (c *Client) Exports(ctx context.Context, volume string) ([]Export, error) {
 	return api.OpExports.CallNamed(ctx, c.conn(), volume, api.None{})
 }
 
-// AddExport exports a directory.
+// AddExport exports a directory. Without an audit setting, it gets that of the export in which it
+// lies; "none" declines that.
 func (c *Client) AddExport(ctx context.Context, volume string, options Export) (api.Change, error) {
 	return api.OpAddExport.CallNamed(ctx, c.conn(), volume, options)
 }

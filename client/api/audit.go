@@ -81,7 +81,7 @@ type AuditRecord struct {
 	// it could not be found. To is the new path in a rename or a link.
 	Path string `json:"path,omitempty"`
 	To   string `json:"to,omitempty"`
-	// PathHash and ToHash are set if "…" replaces the middle of a long path. They are the first 32
+	// PathHash and ToHash are set if "..." replaces the middle of a long path. They are the first 32
 	// hexadecimal digits of the SHA-256 of the whole path.
 	PathHash string `json:"path_hash,omitempty"`
 	ToHash   string `json:"to_hash,omitempty"`

@@ -158,9 +158,10 @@ func (tx *Tx) call(e *Entry) []byte {
 	req.Metered = true
 	req.Costs = tx.costs[:0]
 	tx.v.execute(tx, &req, reply)
-	if records := tx.costs = req.Costs
+	tx.costs = req.Costs
 
-	tx.attribute(&req); len(records) > 0 && tx.v.onAudit != nil {
+	records := tx.attribute(&req)
+	if len(records) > 0 && tx.v.onAudit != nil {
 		tx.v.onAudit(records)
 	}
 	return reply.Bytes()

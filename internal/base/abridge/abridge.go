@@ -39,24 +39,24 @@ func runeSize(r rune) int {
 }
 
 // Path shortens a path to PathBytes. It keeps both ends, which name the export and the file.
-func Path(path string) string { return shorten(path, PathBytes) }
+func Path(path string) string { return To(path, PathBytes, runeSize) }
 
 // Name shortens the name of a client to NameBytes.
-func Name(name string) string { return shorten(name, NameBytes) }
+func Name(name string) string { return To(name, NameBytes, runeSize) }
 
-// shorten replaces the middle of a text whose Size exceeds limit.
-func shorten(text string, limit int) string {
-	if len(text) <= limit && Size(text) <= limit {
+// To replaces the middle of a text if the sizes of its characters add up to more than limit.
+func To(text string, limit int, size func(rune) int) string {
+	if head(text, limit, size) == text {
 		return text
 	}
 	half := (limit - len(Ellipsis)) / 2
-	return head(text, half) + Ellipsis + tail(text, half)
+	return head(text, half, size) + Ellipsis + tail(text, half, size)
 }
 
 // head returns the longest prefix of text that fits in room.
-func head(text string, room int) string {
+func head(text string, room int, size func(rune) int) string {
 	for at, r := range text {
-		room -= runeSize(r)
+		room -= size(r)
 		if room < 0 {
 			return text[:at]
 		}
@@ -65,10 +65,10 @@ func head(text string, room int) string {
 }
 
 // tail returns the longest suffix of text that fits in room.
-func tail(text string, room int) string {
+func tail(text string, room int, size func(rune) int) string {
 	for at := len(text); at > 0; {
 		r, length := utf8.DecodeLastRuneInString(text[:at])
-		room -= runeSize(r)
+		room -= size(r)
 		if room < 0 {
 			return text[at:]
 		}

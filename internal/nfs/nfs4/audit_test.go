@@ -14,7 +14,7 @@ func TestAccessWithoutOpenIsAudited(t *testing.T) {
 	c := s.newClient("a")
 	file := c.create("secret", "text")
 	s.setExports(volume.ExportSpec{Path: "/data", Mode: 0o777, Traits: exportfs.Traits{Audit: exportfs.AuditOpens}})
-	stored, _ := s.vol.AuditPosition()
+	stored, _ := s.v.AuditPosition()
 
 	var anonymous nfsv4.Stateid4
 	for name, ops := range map[string][]nfsv4.NfsArgop4{
@@ -30,7 +30,7 @@ func TestAccessWithoutOpenIsAudited(t *testing.T) {
 		}
 	}
 
-	if now, _ := s.vol.AuditPosition(); now != stored {
+	if now, _ := s.v.AuditPosition(); now != stored {
 		t.Errorf("apply has stored %d records that release 1.0 does not", now-stored)
 	}
 }

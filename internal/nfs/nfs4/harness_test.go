@@ -43,6 +43,8 @@ type server struct {
 	logged bool
 	// numbers, if set, maps the user and group names that the leader knows to IDs.
 	numbers func(name string, group bool) (uint32, bool)
+	// audited has the records for the audit log that the leader has been given.
+	audited []volume.AuditRecord
 }
 
 const (
@@ -70,7 +72,8 @@ func (s *server) open() {
 	s.t.Helper()
 	replies := nfs3.New()
 	s.p = New(Config{Replies: replies})
-	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p, replies}})
+	audit := func(records []volume.AuditRecord) { s.audited = append(s.audited, records...) }
+	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p, replies}, OnAudit: audit})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -146,6 +149,7 @@ func (s *server) raw(args []byte) []byte {
 	} else {
 		var e xdr.Encoder
 		s.v.Read(&req, &e)
+		s.audited = append(s.audited, req.Audit...)
 		reply = e.Bytes()
 	}
 	xid, results, err := rpc.ParseReply(reply)

@@ -255,7 +255,7 @@ type service struct {
 	platform.Platform
 	net.Conn
 	down     bool
-	limit int // of a message, unless it is 0
+	limit    int // of a message, unless it is 0
 	messages []string
 }
 
@@ -268,8 +268,8 @@ func (s *service) Write(b []byte) (int, error) {
 		return 0, errors.New("refused")
 	}
 	if s.limit > 0 && len(b) > s.limit {
-return 0, syscall.EMSGSIZE
-}
+		return 0, syscall.EMSGSIZE
+	}
 	s.messages = append(s.messages, string(b))
 	return len(b), nil
 }

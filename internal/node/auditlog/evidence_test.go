@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/abridge"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/volume"
@@ -47,7 +48,7 @@ func (r *replica) found(o api.AuditOptions) (numbers []uint64) {
 
 // FuzzRecordSize checks that no text makes a line too long, or hides it from a search.
 func FuzzRecordSize(f *testing.F) {
-	for _, text := range []string{"a", "\x01", "\xff", `"`, "\\\xff", "\u2028", "語", "\U000e0001\xff", ellipsis} {
+	for _, text := range []string{"a", "\x01", "\xff", `"`, "\\\xff", "\u2028", "語", "\U000e0001\xff", abridge.Ellipsis} {
 		f.Add(text, uint16(20_000))
 		f.Add(text, uint16(200))
 	}

@@ -41,6 +41,9 @@ type Peer func(ctx context.Context, r Range) (Page, error)
 func (w *Writer) Supply(ctx context.Context, r Range) (Page, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if err := w.open(); err != nil {
+		return Page{}, errors.Join(fmt.Errorf("read the audit log: %w", err), w.close())
+	}
 	if r.First == 0 || r.First > w.last {
 		return Page{}, api.Errorf(http.StatusNotFound, "record %d of the audit log has not been written here yet", r.First)
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/abridge"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
@@ -103,7 +104,7 @@ func newMatcher(ctx context.Context, q *Query, files []logFile) (*matcher, error
 
 	// A line with a backslash may have the path in another spelling.
 	m.needles = [][]byte{ofDirectory}
-	for _, text := range []string{q.Path, `\`, ellipsis, `:"inode `, `"op":"gap"`, `"op":"admin"`} {
+	for _, text := range []string{q.Path, `\`, abridge.Ellipsis, `:"inode `, `"op":"gap"`, `"op":"admin"`} {
 		m.needles = append(m.needles, []byte(text))
 	}
 
@@ -273,7 +274,7 @@ func concerns(r *api.AuditRecord, p, hash, sought string) bool {
 
 // mayStart reports whether a path of which only the start is known may be at or below sought.
 func mayStart(start, sought string) bool {
-	start, _, _ = strings.Cut(start, ellipsis)
+	start, _, _ = strings.Cut(start, abridge.Ellipsis)
 	return start == "//" || strings.HasPrefix(sought, start) || within(start, sought)
 }
 

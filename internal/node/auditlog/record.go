@@ -12,13 +12,11 @@ import (
 	"unicode/utf8"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/abridge"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/locate"
 	"holdfast/internal/volume/schema"
 )
-
-// ellipsis stands for the middle of a text that was shortened.
-const ellipsis = "…"
 
 // minTextBytes is a length at which all texts of a record fit into api.MaxAuditRecordBytes.
 const minTextBytes = 200
@@ -137,40 +135,20 @@ func hashOf(path string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// shorten replaces the middle of a text by an ellipsis, if the text may take more than limit bytes
-// in a line.
-func shorten(text string, limit int) string {
-	head := 0
-	for room := limit * 2 / 3; head < len(text); {
-		r, size := utf8.DecodeRuneInString(text[head:])
-		room -= escapedBytes(r, size)
-		if room < 0 {
-			break
-		}
-		head += size
-	}
+// shorten abridges a text that may take more than limit bytes in a line.
+func shorten(text string, limit int) string { return abridge.To(text, limit, escapedBytes) }
 
-	tail := len(text)
-	for room := limit / 3; tail > head; {
-		r, size := utf8.DecodeLastRuneInString(text[head:tail])
-		room -= escapedBytes(r, size)
-		if room < 0 {
-			return text[:head] + ellipsis + text[tail:]
-		}
-		tail -= size
-	}
-	return text
-}
-
-// escapedBytes returns the most that marshal makes of a character of the given size.
-func escapedBytes(r rune, size int) int {
+// escapedBytes returns the most that marshal makes of a character.
+func escapedBytes(r rune) int {
 	switch {
 	case r == '"' || r == '\\':
 		return len(`\\\"`)
-	case r == utf8.RuneError || !unicode.IsPrint(r):
-		return size * len(`\u0001`)
+	case r == utf8.RuneError:
+		return len(`\\xff`)
+	case !unicode.IsPrint(r):
+		return utf8.RuneLen(r) * len(`\u0001`)
 	}
-	return size
+	return utf8.RuneLen(r)
 }
 
 // A key is the text that precedes a value in a line. No value can contain one, because its quotes

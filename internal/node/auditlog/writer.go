@@ -137,6 +137,14 @@ func (w *Writer) writeUpTo(ctx context.Context, applied uint64) error {
 	return w.drop(w.last)
 }
 
+// Skip is called in place of Write while writing is turned off, so that no client waits for it.
+func (w *Writer) Skip() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.pace.Store(nil)
+	return w.limitBacklog()
+}
+
 // limitBacklog keeps unwritten records from filling the metadata. Those that it drops become a
 // gap, which Fetch fills from a copy that has kept up.
 func (w *Writer) limitBacklog() error {

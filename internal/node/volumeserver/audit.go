@@ -2,6 +2,7 @@ package volumeserver
 
 import (
 	"context"
+	"errors"
 	"net/netip"
 	"path/filepath"
 	"sync/atomic"
@@ -104,8 +105,8 @@ func (a *auditor) faults() []api.Fault {
 func (a *auditor) lead(ctx context.Context) {
 	c := &auditlog.Collector{
 		Volume: a.volume, Events: func() []cluster.Event { return a.host.State().Events }, Now: a.platform.Now,
-		Exec: func(ctx context.Context, payload []byte) error { return a.space.exec(ctx, volume.EntryAudit, payload) },
-OnLoss: a.writer.NoteLoss,
+		Exec:   func(ctx context.Context, payload []byte) error { return a.space.exec(ctx, volume.EntryAudit, payload) },
+		OnLoss: a.writer.NoteLoss,
 	}
 	c.Begin(a.node.Name)
 	a.collector.Store(c)
@@ -113,9 +114,17 @@ OnLoss: a.writer.NoteLoss,
 		defer a.collector.CompareAndSwap(c, nil)
 		for wait.For(ctx, a.leaderDue) == nil {
 			// After an error, the next call tries again.
-			_ = quarantine.Run(ctx, "the audit collector", func() error { return c.Flush(ctx) })
+			_ = a.flush(ctx, c)
 		}
 	})
+}
+
+func (a *auditor) flush(ctx context.Context, c *auditlog.Collector) error {
+	err := quarantine.Run(a.ctx, "the audit collector", func() error { return c.Flush(ctx) })
+	if errors.Is(err, quarantine.ErrOff) {
+		c.Skip()
+	}
+	return err
 }
 
 // run writes the records until the server stops.
@@ -129,11 +138,14 @@ func (a *auditor) run() {
 
 func (a *auditor) write(ctx context.Context) error {
 	var files, forwarding error
-	// A job that is turned off has an alert of its own.
-	_ = quarantine.Run(a.ctx, "the audit log", func() error {
+	off := quarantine.Run(a.ctx, "the audit log", func() error {
 		files, forwarding = a.writer.Write(ctx)
 		return nil
 	})
+	if off != nil { // that has an alert of its own
+		return errors.Join(off, a.writer.Skip())
+	}
+
 	a.problems.Note(api.FaultNotInEffect, "the audit log", files)
 	a.problems.Note(api.FaultNotInEffect, "audit_to", forwarding)
 	return files
@@ -146,7 +158,7 @@ func (s *Server) SearchAudit(ctx context.Context, q *auditlog.Query) (auditlog.P
 		if c := s.auditor.collector.Load(); c != nil {
 			limited, cancel := context.WithTimeout(ctx, publishTimeout)
 			defer cancel()
-			_ = c.Flush(limited) // the records are then found by a later search
+			_ = s.auditor.flush(limited, c) // the records are then found by a later search
 		}
 		applied, _ = s.volume.AuditPosition()
 		_ = s.auditor.write(s.ctx) // the search shows a gap

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/node/auditlog"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/raft/replica"
 )
 
@@ -65,7 +66,12 @@ func (a *auditor) fetch(ctx context.Context) (failed map[uint64]error, err error
 			return OpSupplyAudit.CallNamed(ctx, c.Conn, a.name, wanted)
 		}
 	}
-	return a.writer.Fetch(ctx, peers)
+
+	err = quarantine.Run(a.ctx, "the copying of the audit log", func() (err error) {
+		failed, err = a.writer.Fetch(ctx, peers)
+		return err
+	})
+	return failed, err
 }
 
 // SupplyAudit returns records of this node's audit log to a copy that lacks them.

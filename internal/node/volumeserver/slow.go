@@ -53,7 +53,7 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []d
 			add(waitNames[reason], took)
 		}
 		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[gateway.AwaitIdentities] + r.waited[awaitPrincipal] + r.waited[awaitLimit]
- admission -= r.waited[awaitAudit]
+		admission -= r.waited[awaitAudit]
 	}
 	switch {
 	case !r.Mutates || r.Bypass:
