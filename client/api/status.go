@@ -37,6 +37,8 @@ type Status struct {
 	ClusterVersion uint32 `json:"cluster_version"`
 	// Upgrade is present from the first upgraded node until the upgrade is finalized or undone.
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
+	// ElectionSlack is how much longer a change of leader may take than with the default tick.
+	ElectionSlack time.Duration `json:"election_slack_ns,omitempty"`
 	// Revision counts configuration changes.
 	Revision uint64 `json:"revision"`
 	// ClusterLeader is the leader of the cluster's Raft group. Without a leader the configuration

@@ -105,10 +105,11 @@ func (f *fleet) await(name, pattern string, args ...string) {
 	}, func() string { return fmt.Sprintf("%q: %+v", args, r) })
 }
 
-// initAndJoin creates a cluster on the machine a, and lets the others join it.
-func (f *fleet) initAndJoin() *fleet {
+// initAndJoin creates a cluster on the machine a, and lets the others join it. The flags are
+// those of `holdfast init`.
+func (f *fleet) initAndJoin(flags ...string) *fleet {
 	f.T.Helper()
-	f.on("a")(ExitOK, "init", "--name", "a", "--cluster", "office")
+	f.on("a")(ExitOK, append([]string{"init", "--name", "a", "--cluster", "office"}, flags...)...)
 	f.await("a", "", "status")
 	for _, m := range f.Nodes[1:] {
 		if m.Name == "w" {

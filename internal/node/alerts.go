@@ -50,7 +50,7 @@ func (a *alerts) watch() {
 			last = nil
 			continue
 		}
-		ctx, cancel := context.WithTimeout(a.ctx, alertsTimeout)
+		ctx, cancel := context.WithTimeout(a.ctx, alertsTimeout+state.Timing.Slack())
 		s := a.status(ctx, false)
 		if a.ctx.Err() == nil { // otherwise the status is incomplete
 			a.notifier.Observe(a.ctx, &s, a.recentFailovers())

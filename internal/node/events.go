@@ -14,7 +14,7 @@ import (
 func (n *Node) recordEvent(e cluster.Event) {
 	n.work.Go(func() {
 		for n.ctx.Err() == nil {
-			limited, cancel := context.WithTimeout(n.ctx, clustergroup.LeaderTimeout)
+			limited, cancel := context.WithTimeout(n.ctx, clustergroup.LeaderTimeout+n.state().Timing.Slack())
 			_, err := n.cluster.Do(limited, cmp.Or(e.By, n.id.Name), cluster.Command{Note: &e})
 			cancel()
 			if err == nil {

@@ -62,7 +62,7 @@ func (h *housekeeper) run(ctx context.Context) {
 		changed := h.cluster.Changes.Next()
 		began := time.Now()
 		h.reported = false
-		limited, cancel := context.WithTimeout(ctx, housekeepingTimeout)
+		limited, cancel := context.WithTimeout(ctx, housekeepingTimeout+h.cluster.State().Timing.Slack())
 		err := h.once(limited)
 		if err != nil && ctx.Err() == nil {
 			h.log.Info("failed to update the cluster's record of this node; retrying", "err", err)

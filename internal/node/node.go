@@ -526,7 +526,7 @@ func (n *Node) servers() []*volumeserver.Server {
 
 // handOver transfers the leadership of every group that this node leads.
 func (n *Node) handOver() {
-	ctx, cancel := context.WithTimeout(n.ctx, handOverTimeout)
+	ctx, cancel := context.WithTimeout(n.ctx, handOverTimeout+n.state().Timing.Slack())
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, g := range n.replicas.all() {

@@ -49,7 +49,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	for _, g := range n.replicas.all() {
 		members = append(members, g.Raft())
 	}
-	q := report.Inquire(ctx, state.Timing, members)
+	q := report.Inquire(ctx, state.Timing, members, n.transport.Connected)
 	group := q.Known(n.cluster)
 	s := api.Status{
 		Cluster: n.id.ClusterName, ClusterID: n.id.ClusterID, Node: n.id.Name, ID: n.id.Node, Role: string(n.id.Role), Release: n.release, Started: n.started,
@@ -57,6 +57,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		Revoked: state.ID != "" && state.IsRevoked(n.id.Node, n.creds.Self().Serial), Data: n.local.Data,
 	}
 	s.Quorum.Leaderless, s.Quorum.Pair = n.cluster.Leaderless(), state.IsPair()
+	s.ElectionSlack = state.Timing.Slack()
 	if to, behind := state.Upgrade(); to != 0 {
 		s.Upgrade = &api.Upgrade{ClusterVersion: to, Behind: behind}
 	}

@@ -32,6 +32,8 @@ type Rule struct {
 	// After is how long the condition must last before it raises an alert. It is compared with the
 	// alert's For field. If For is 0, the duration is unknown and the alert is raised.
 	After time.Duration
+	// Elects is set if the condition is normal during an election, so After grows with the tick.
+	Elects bool
 	// Local is set if the rule describes only the queried node's view. Its alerts are not recorded
 	// as events.
 	Local bool
@@ -109,8 +111,12 @@ func evaluate(s *api.Status) *view {
 		if find == nil {
 			find = r.findFaults
 		}
+		after := r.After
+		if r.Elects {
+			after += s.ElectionSlack
+		}
 		find(v, func(a api.Alert) {
-			if a.For > 0 && a.For < r.After {
+			if a.For > 0 && a.For < after {
 				return
 			}
 			a.Code = r.Code

@@ -122,19 +122,19 @@ var rules = []Rule{
 		Action:  "inspect the machine. If you are sure that Y is powered off, run `holdfast node confirm-off b`",
 	},
 	{
-		Code: "files-gone", Severity: api.SeverityDown, After: takeoverGrace, find: filesGone,
+		Code: "files-gone", Severity: api.SeverityDown, After: takeoverGrace, Elects: true, find: filesGone,
 		Message: "volume V: the files of most copies are missing",
 		Meaning: "the volume's files were missing when the listed nodes started. Acknowledged data may be missing with them, so no node starts with an empty volume",
 		Action:  "stop holdfast on those nodes, mount the disks or move the directories back, and start it again. The volume resumes once a majority of its nodes have their files. If no copy remains, only the latest backup is left. See [recovery](../how-to/recover.md#the-majority-is-lost)",
 	},
 	{
-		Code: "newest-data-away", Severity: api.SeverityDown, After: takeoverGrace, find: latestDataUnreachable,
+		Code: "newest-data-away", Severity: api.SeverityDown, After: takeoverGrace, Elects: true, find: latestDataUnreachable,
 		Message: "volume V: it is not being served because only node X may have the latest data",
 		Meaning: "the other copy was, or may have been, lost or out of date when X failed. Clients are waiting",
 		Action:  "start X. Only if its disk is permanently lost, run `holdfast recover main` to continue with the older copy",
 	},
 	{
-		Code: "volume-down", Severity: api.SeverityDown, After: takeoverGrace, find: volumeDown,
+		Code: "volume-down", Severity: api.SeverityDown, After: takeoverGrace, Elects: true, find: volumeDown,
 		Message: "volume V: it is not being served and its clients are waiting",
 		Meaning: "too few of the volume's nodes are up, or they cannot reach each other",
 		Action:  "start the listed nodes and check the network between them. No data is lost. If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
@@ -538,7 +538,7 @@ var rules = []Rule{
 		Action:  "check again shortly; `holdfast explain web` shows details",
 	},
 	{
-		Code: "no-quorum", Severity: api.SeverityAttention, After: leaderlessGrace, find: noQuorum,
+		Code: "no-quorum", Severity: api.SeverityAttention, After: leaderlessGrace, Elects: true, find: noQuorum,
 		Message: "the configuration cannot be changed",
 		Meaning: "the cluster has no leader because too few nodes, including the witness, are up and connected. Volumes that have their own majority are still served",
 		Action:  "start the listed nodes and check the network between them",

@@ -121,15 +121,29 @@ func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, 
 type Inquiry struct {
 	began time.Time
 	tick  time.Duration
+	// connected is set if heartbeats are too rare to wait for. A member's open connection then
+	// confirms it instead.
+	connected func(node uint64) bool
 }
+
+// maxInquiry limits an Inquiry. A node must report its status promptly whatever the tick is,
+// because other nodes, load balancers and monitoring systems take a late answer for a failure.
+const maxInquiry = 500 * time.Millisecond
 
 // Inquire starts an Inquiry. For each member that is a leader, it waits until every active peer has
 // either sent a new message or become inactive. When all peers are up, this takes two ticks, or up
-// to five in a quiescent group.
-func Inquire(ctx context.Context, agreed config.Timing, members []Member) Inquiry {
+// to five in a quiescent group. If it could take longer than maxInquiry, Inquire does not wait.
+func Inquire(
+	ctx context.Context, agreed config.Timing, members []Member, connected func(node uint64) bool,
+) Inquiry {
 	agreed.Complete()
 	q := Inquiry{began: time.Now(), tick: time.Duration(agreed.Tick)}
-	limited, cancel := context.WithTimeout(ctx, time.Duration(agreed.Tick)*time.Duration(agreed.Election))
+	if agreed.ElectionTimeout() > maxInquiry {
+		q.connected = connected
+		return q
+	}
+
+	limited, cancel := context.WithTimeout(ctx, agreed.ElectionTimeout())
 	defer cancel()
 	for _, m := range members {
 		for st := m.Status(); limited.Err() == nil && !q.answered(&st, time.Since(q.began)); st = m.Status() {
@@ -145,6 +159,9 @@ type Member interface{ Status() replica.Status }
 // heard reports whether a message from a peer has arrived since the inquiry started. Messages that
 // arrive during the first tick do not count, because they may have been sent before the inquiry.
 func (q Inquiry) heard(p *replica.PeerStatus, since time.Duration) bool {
+	if q.connected != nil {
+		return q.connected(p.ID.Node())
+	}
 	return p.SeenNS >= 0 && time.Duration(p.SeenNS) <= since-q.tick
 }
 

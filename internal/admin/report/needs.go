@@ -69,7 +69,7 @@ func hurtByLoss(s *api.Status, node string, away func(node string) bool) []strin
 			switch {
 			case r.Node == node:
 				member = true
-			case r.Active && (r.InSync || r.Witness) && !away(r.Node):
+			case r.Active && (r.InSync || r.Witness) && !away(r.Node) && !unconfirmed(s, r.Node):
 				present++
 			}
 		}
@@ -86,6 +86,13 @@ func hurtByLoss(s *api.Status, node string, away func(node string) bool) []strin
 		}
 	}
 	return hurt
+}
+
+// unconfirmed reports whether a node may have failed too recently for the leaders to know. With a
+// long tick, they do not wait for its next heartbeat before they report it as active.
+func unconfirmed(s *api.Status, name string) bool {
+	node := s.NodeNamed(name)
+	return s.ElectionSlack > 0 && node != nil && node.State == api.NodeSilent
 }
 
 // PinnedGroups lists the failover groups that the node holds and that no other node can run.
@@ -109,7 +116,7 @@ func groupsLosingQuorum(s *api.Status, node string, away func(node string) bool)
 		switch {
 		case v.Node == node:
 			votes = true
-		case (v.State == api.NodeAnswers || v.State == api.NodeSelf) && !away(v.Node):
+		case (v.State == api.NodeAnswers || v.State == api.NodeSelf) && !away(v.Node) && !unconfirmed(s, v.Node):
 			present++
 		}
 	}

@@ -117,7 +117,7 @@ func (w Volumes) commitExport(ctx context.Context, before *config.VolumeSpec, se
 		c.Warnings = after.NestingWarnings(before)
 	}
 
-	limited, cancel := context.WithTimeout(ctx, effectTimeout)
+	limited, cancel := context.WithTimeout(ctx, effectTimeout+w.slack(ctx))
 	defer cancel()
 	switch problem, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, set.Volume, peerapi.ExportRevision{Path: set.Path, Revision: c.Revision}); {
 	case err != nil:
@@ -202,7 +202,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 			return c, err
 		}
 	}
-	limited, cancel := context.WithTimeout(ctx, serveTimeout)
+	limited, cancel := context.WithTimeout(ctx, serveTimeout+w.slack(ctx))
 	defer cancel()
 	if _, err = onLeader(limited, w.Env, peerapi.OpAwaitExport, name, peerapi.ExportRevision{Path: path, Revision: c.Revision}); err == nil {
 		err = unlessGone(w.Exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path}}))

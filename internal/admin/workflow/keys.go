@@ -48,7 +48,7 @@ func (k Keys) Set(ctx context.Context, volume string, q api.KeysRequest) (api.Ke
 		return api.Keys{}, err
 	}
 	// Wait briefly, so that the next mount can rely on the keys.
-	limited, cancel := context.WithTimeout(ctx, effectTimeout)
+	limited, cancel := context.WithTimeout(ctx, effectTimeout+k.slack(ctx))
 	defer cancel()
 	outdated := func(v api.VolumeStatus) bool {
 		return v.Name == volume && v.Serving && v.KeysRevision < change.Revision

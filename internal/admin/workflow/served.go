@@ -79,7 +79,7 @@ const (
 // AwaitEffect waits briefly until clients see all volumes as configured, so that the caller's next
 // action can rely on a change.
 func (e Env) AwaitEffect(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, effectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, effectTimeout+e.slack(ctx))
 	defer cancel()
 	for ; ctx.Err() == nil; wait.Pause(ctx, effectPoll) {
 		state, err := e.Cluster.State(ctx)
@@ -117,7 +117,8 @@ const addressPolls = 25
 // awaitServed waits until a node serves the volume as configured and another node, if there is one,
 // has probed its addresses.
 func (w Volumes) awaitServed(ctx context.Context, name string) error {
-	ctx, cancel := withTimeout(ctx, serveTimeout, "no node is serving it after %v (see `holdfast status` and `holdfast explain %s`)", serveTimeout, name)
+	timeout := serveTimeout + w.slack(ctx)
+	ctx, cancel := withTimeout(ctx, timeout, "no node is serving it after %v (see `holdfast status` and `holdfast explain %s`)", timeout, name)
 	defer cancel()
 	var served time.Time // when the volume was first seen served
 	return w.await(ctx, func(s *api.Status) (string, error) {

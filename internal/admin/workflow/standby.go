@@ -35,7 +35,7 @@ func (n Nodes) Standby(ctx context.Context, name string, q api.StandbyRequest) (
 	}
 	timeout := q.Timeout
 	if timeout == 0 {
-		timeout = standbyTimeout
+		timeout = standbyTimeout + s.ElectionSlack
 		if slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.Node == name }) {
 			timeout = groupTimeout
 		}

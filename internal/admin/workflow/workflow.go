@@ -58,6 +58,15 @@ func (e Env) status(ctx context.Context) *api.Status {
 	return &s
 }
 
+// slack returns what a timeout around an election or a heartbeat must add for the cluster's tick.
+func (e Env) slack(ctx context.Context) time.Duration {
+	state, err := e.Cluster.State(ctx)
+	if err != nil {
+		return 0 // the operation fails for the same reason
+	}
+	return state.Timing.Slack()
+}
+
 // by returns the caller's name.
 func by(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
 

@@ -66,3 +66,22 @@ func (t *Timing) Validate() error {
 	}
 	return nil
 }
+
+// ElectionTimeout returns how long a leader must be silent before another node campaigns.
+func (t *Timing) ElectionTimeout() time.Duration {
+	complete := *t
+	complete.Complete()
+	return time.Duration(complete.Tick) * time.Duration(complete.Election)
+}
+
+// Slack returns how much longer a change of leader may take than with the default timing. Timeouts
+// are chosen for the default, so each one around an election, a transfer of leadership, a change of
+// members or a heartbeat must add the slack.
+func (t *Timing) Slack() time.Duration {
+	// One timeout ends the lease, a member with low priority waits for two more, and a split vote
+	// costs another.
+	const timeoutsPerElection = 4
+
+	excess := t.ElectionTimeout() - defaultElection*defaultTick
+	return timeoutsPerElection * max(excess, 0)
+}

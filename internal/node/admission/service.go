@@ -169,7 +169,8 @@ const tokenTimeout = time.Second
 // awaitToken returns the cluster's record of a token, or nil. It waits briefly, because a token
 // created on another node may not have reached this node yet.
 func (o *Service) awaitToken(ctx context.Context, id string) *cluster.Token {
-	limited, cancel := context.WithTimeout(ctx, tokenTimeout)
+	tick := time.Duration(o.cluster.State().Timing.Tick) // a heartbeat announces the commit
+	limited, cancel := context.WithTimeout(ctx, tokenTimeout+2*tick)
 	defer cancel()
 	for {
 		changed := o.cluster.Next()

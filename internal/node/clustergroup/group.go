@@ -312,7 +312,7 @@ const (
 
 // Do executes a command on the current leader, and returns when this node has applied it.
 func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
-	limited, cancel := context.WithTimeout(ctx, LeaderTimeout)
+	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.State().Timing.Slack())
 	defer cancel()
 	cmd.By = by
 	if cmd.ID == "" {
@@ -393,7 +393,7 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 // AwaitState returns the state once it exists. There is briefly no state while the cluster is being
 // created or after this node has joined.
 func (g *Member) AwaitState(ctx context.Context) (*cluster.State, error) {
-	limited, cancel := context.WithTimeout(ctx, LeaderTimeout)
+	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.State().Timing.Slack())
 	defer cancel()
 	if g.Changes.Until(limited, func() bool { return g.State().ID != "" }) != nil {
 		return nil, api.Errorf(http.StatusServiceUnavailable, "this node has not received the cluster state yet: it must reach most of the other nodes; try again in a moment")

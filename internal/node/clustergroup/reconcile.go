@@ -82,7 +82,7 @@ func (g *Member) reconcileMembers(ctx context.Context, s *cluster.State) error {
 	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
 		return nil
 	}
-	limited, cancel := context.WithTimeout(ctx, memberTimeout)
+	limited, cancel := context.WithTimeout(ctx, memberTimeout+s.Timing.Slack())
 	defer cancel()
 	there := slices.DeleteFunc(slices.Clone(want), func(m uint64) bool {
 		return !slices.Contains(have, m) && !g.cfg.Peers.Answers(limited, m)

@@ -182,7 +182,7 @@ func (s *storage) reportStarted(v *cluster.Volume) error {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+s.cfg.Host.State().Timing.Slack())
 	defer cancel()
 	r, err := s.cfg.Host.Do(ctx, "volume "+v.Spec.Name, cluster.Command{VolumeBegun: &cluster.VolumeBegun{Volume: v.ID, Epoch: s.epoch}})
 	if err = errors.Join(err, r.Err()); err != nil {

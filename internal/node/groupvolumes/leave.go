@@ -72,7 +72,7 @@ func (s *storage) leave(ctx context.Context, by string, server *volumeserver.Ser
 		if err := vfs.WriteFile(vfs.OS(), filepath.Join(from.Dir, leavingFile), nil); err != nil {
 			return err
 		}
-		ctx, cancel := context.WithTimeout(s.ctx, commandTimeout)
+		ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+s.cfg.Host.State().Timing.Slack())
 		defer cancel()
 		left.Beginnings = v.Beginnings
 		r, err := s.cfg.Host.Do(ctx, by, cluster.Command{VolumeLeft: &left})

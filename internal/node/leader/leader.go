@@ -91,6 +91,8 @@ func (r *Router[S]) Do(ctx context.Context, op *api.Operation, volume string, op
 	if op.Is(api.Prompt) {
 		timeout = promptTimeout
 	}
+	timeout += r.Cluster.State().Timing.Slack()
+
 	var deadline time.Time
 	for interruptions, former := 0, uint64(0); ; {
 		v, err := r.Cluster.Volume(volume)

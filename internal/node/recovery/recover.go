@@ -118,17 +118,20 @@ func (r *Recoverer) Recover(ctx context.Context, by string, q api.RecoverRequest
 // lostMajority waits until the cluster and every volume either has a leader or has clearly lost its
 // majority, and returns the status. alone is true if the cluster has no leader.
 func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool, err error) {
-	limited, cancel := context.WithTimeout(ctx, lostTimeout)
+	slack := r.cfg.Cluster.State().Timing.Slack()
+	longestElection := lostAfter + slack
+
+	limited, cancel := context.WithTimeout(ctx, lostTimeout+2*slack)
 	defer cancel()
 	for began := time.Now(); limited.Err() == nil; {
 		s = r.cfg.Status(limited)
-		between := s.Quorum.Leaderless > 0 && s.Quorum.Leaderless < lostAfter
+		between := s.Quorum.Leaderless > 0 && s.Quorum.Leaderless < longestElection
 		for i := range s.Volumes {
 			v := &s.Volumes[i]
-			between = between || !report.IsServed(v) && v.UnservedFor > 0 && v.UnservedFor < lostAfter
+			between = between || !report.IsServed(v) && v.UnservedFor > 0 && v.UnservedFor < longestElection
 			// Followers briefly remember a leader that is gone.
 			secondhand := v.Leader != "" && v.Role != replica.RoleLeader.String()
-			between = between || secondhand && time.Since(began) < lostAfter
+			between = between || secondhand && time.Since(began) < longestElection
 		}
 		if !between {
 			return s, s.Quorum.Leaderless > 0, nil

@@ -242,10 +242,10 @@ func (ch *checker) showProgress(own peerreport.Report, peers []replica.PeerStatu
 // the time when each was first seen in that state.
 type silentMembers map[replica.MemberID]time.Time
 
-// timedOut reports whether a member has been past the mark for checkSilence without reporting a
+// timedOut reports whether a member has been past the mark for the timeout without reporting a
 // digest in progress. Such a member has skipped the mark, because it received a snapshot or was
 // restarted.
-func (p *silentMembers) timedOut(id replica.MemberID, passed bool) bool {
+func (p *silentMembers) timedOut(id replica.MemberID, passed bool, timeout time.Duration) bool {
 	if *p == nil {
 		*p = silentMembers{}
 	}
@@ -256,7 +256,7 @@ func (p *silentMembers) timedOut(id replica.MemberID, passed bool) bool {
 	case !ok:
 		(*p)[id] = time.Now()
 	default:
-		return time.Since(since) > checkSilence
+		return time.Since(since) > timeout
 	}
 	return false
 }
@@ -324,10 +324,11 @@ func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, sk
 			continue
 		}
 		why := "is not responding"
+		silence := checkSilence + ch.slack() // reports arrive with heartbeats
 		if v := ch.host.State().VolumeByID(ch.number); v != nil && slices.Contains(v.Former, p.ID.Node()) && progress.stalled(p.ID, r.Checked) {
 			why = "is making no progress"
-		} else if p.SeenNS >= 0 && p.SeenNS < int64(checkSilence) {
-			if !skipped.timedOut(p.ID, p.Applied >= own.DigestIndex && r.DigestIndex < own.DigestIndex) {
+		} else if p.SeenNS >= 0 && p.SeenNS < int64(silence) {
+			if !skipped.timedOut(p.ID, p.Applied >= own.DigestIndex && r.DigestIndex < own.DigestIndex, silence) {
 				return res, false
 			}
 			why = "was restarted or rebuilt during the check"

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/activity"
@@ -117,3 +118,6 @@ func (in *instance) paths(ctx context.Context, inos []volume.Ino) (paths map[vol
 	})
 	return paths, err
 }
+
+// slack returns what a timeout around an election or a heartbeat must add for the cluster's tick.
+func (in *instance) slack() time.Duration { return in.host.State().Timing.Slack() }

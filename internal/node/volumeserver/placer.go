@@ -143,8 +143,8 @@ func (p *placer) stranded(ctx context.Context) bool {
 
 // request decides on an administrator's request to move to a node, or to the best node if node is
 // 0. news is signaled when the facts may have changed.
-func (p *placer) request(ctx context.Context, news *wait.Changes, node uint64) (placement.Decision, error) {
-	limited, cancel := context.WithTimeout(ctx, requestTimeout)
+func (p *placer) request(ctx context.Context, news *wait.Changes, node uint64, slack time.Duration) (placement.Decision, error) {
+	limited, cancel := context.WithTimeout(ctx, requestTimeout+slack)
 	defer cancel()
 	for {
 		changed := news.Next()

@@ -175,11 +175,11 @@ func TestMoveRequest(t *testing.T) {
 				news.Signal()
 			}).Stop()
 			began := time.Now()
-			if d, err := l.request(t.Context(), news, 2); err != nil || d.To != tt.to || time.Since(began) != tt.took {
+			if d, err := l.request(t.Context(), news, 2, 0); err != nil || d.To != tt.to || time.Since(began) != tt.took {
 				t.Errorf("%s: %+v, %v after %v", tt.name, d, err, time.Since(began))
 			}
 			l.after(0, func() { l.follows = true })
-			if _, err := l.request(t.Context(), news, 2); !errors.Is(err, replica.ErrNotLeader) {
+			if _, err := l.request(t.Context(), news, 2, 0); !errors.Is(err, replica.ErrNotLeader) {
 				t.Errorf("at a follower: %v", err)
 			}
 		})

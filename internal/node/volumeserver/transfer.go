@@ -50,7 +50,7 @@ func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResul
 		}
 		number = target.Number
 	}
-	d, err := mv.placer.request(ctx, mv.replica.News(), number)
+	d, err := mv.placer.request(ctx, mv.replica.News(), number, mv.slack())
 	if err != nil {
 		return none, fmt.Errorf("volume %s: %w", mv.name, err)
 	}
@@ -59,7 +59,7 @@ func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResul
 	}
 	mv.prepare(ctx, d.To)
 	began := time.Now()
-	switch err := transferLeadership(ctx, mv.replica, mv.node.Number, d.To, number == 0, outage.Handover{Cause: d.Why, By: by}); {
+	switch err := transferLeadership(ctx, mv.replica, mv.node.Number, d.To, number == 0, outage.Handover{Cause: d.Why, By: by}, mv.slack()); {
 	case errors.Is(err, replica.ErrNoSuccessor):
 		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: node %s fell behind just now; try again", mv.name, mv.node.Name, mv.nodeName(d.To))
 	case err != nil:
@@ -131,7 +131,7 @@ func (mv *mover) move(d placement.Decision) error {
 		mv.prepare(mv.ctx, d.To)
 	}
 	// Do not use the leadership's context, which is canceled during the transfer.
-	limited, cancel := context.WithTimeout(mv.ctx, moveTimeout)
+	limited, cancel := context.WithTimeout(mv.ctx, moveTimeout+mv.slack())
 	defer cancel()
 	h := outage.Handover{Cause: d.Why, Failing: d.Urgent()}
 	if n := mv.host.State().Node(mv.node.Number); n != nil && d.Cause == placement.Evacuation {
@@ -148,7 +148,7 @@ func (mv *mover) move(d placement.Decision) error {
 	err := mv.replica.Transfer(limited, d.To, h)
 	if err != nil && d.Cause == placement.Unreachable && mv.IsServing() {
 		mv.log.Warn("graceful leadership transfer failed; stepping down", "err", err)
-		again, cancel := context.WithTimeout(mv.ctx, moveTimeout)
+		again, cancel := context.WithTimeout(mv.ctx, moveTimeout+mv.slack())
 		defer cancel()
 		err = mv.replica.Resign(again, d.To, h)
 	}
@@ -170,13 +170,13 @@ func (mv *mover) members(v *cluster.Volume) []string {
 // transferLeadership transfers leadership from this node (self) to a successor. If the successor is
 // too slow, an election follows. The transfer still succeeds if the successor wins that election
 // or, with anyNode set, if any other node wins. If this node wins, the transfer is retried.
-func transferLeadership(ctx context.Context, r transferrer, self, to uint64, anyNode bool, h outage.Handover) error {
+func transferLeadership(ctx context.Context, r transferrer, self, to uint64, anyNode bool, h outage.Handover, slack time.Duration) error {
 	for try := 1; ; try++ {
 		err := r.Transfer(ctx, to, h)
 		if !errors.Is(err, replica.ErrNotTakenOver) {
 			return err
 		}
-		switch leader := awaitElection(ctx, r, self); {
+		switch leader := awaitElection(ctx, r, self, electionTimeout+slack); {
 		case leader != self && leader != 0 && (anyNode || leader == to):
 			return nil
 		case leader != self || try == moveTries:
@@ -190,8 +190,8 @@ const electionTimeout = 10 * time.Second
 
 // awaitElection waits for a leader and returns it, or 0 on timeout. If the leader is self, it also
 // waits until self is ready to transfer.
-func awaitElection(ctx context.Context, r transferrer, self uint64) uint64 {
-	limited, cancel := context.WithTimeout(ctx, electionTimeout)
+func awaitElection(ctx context.Context, r transferrer, self uint64, timeout time.Duration) uint64 {
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var leader uint64
 	elected := func() bool {

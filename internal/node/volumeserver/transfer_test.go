@@ -69,14 +69,14 @@ func TestSlowSuccessor(t *testing.T) {
 		{"another error", election{fails: replica.ErrNoSuccessor}, 2, 1, replica.ErrNoSuccessor},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if err := transferLeadership(t.Context(), &tt.e, 1, 2, tt.to == 0, outage.Handover{}); !errors.Is(err, tt.want) || tt.e.tries != tt.tries {
+			if err := transferLeadership(t.Context(), &tt.e, 1, 2, tt.to == 0, outage.Handover{}, 0); !errors.Is(err, tt.want) || tt.e.tries != tt.tries {
 				t.Errorf("%v after %d tries, want %v after %d", err, tt.e.tries, tt.want, tt.tries)
 			}
 		})
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false, outage.Handover{}); !errors.Is(err, replica.ErrNotTakenOver) {
+	if err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false, outage.Handover{}, 0); !errors.Is(err, replica.ErrNotTakenOver) {
 		t.Errorf("with no leader: %v", err)
 	}
 }

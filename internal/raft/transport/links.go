@@ -115,6 +115,13 @@ func (t *Transport) Reached(node uint64) bool {
 	return s != nil && Link{Code: s.code}.Reached()
 }
 
+// Connected reports whether the process of the given node has a connection to this node open,
+// however slow it is. That ends with the process, or a few seconds after its machine falls silent.
+func (t *Transport) Connected(node uint64) bool {
+	p := t.peer(node)
+	return p != nil && p.control.connected()
+}
+
 // small reports whether the lane sends small packets only.
 func (l *lane) small() bool {
 	l.mu.Lock()
