@@ -130,6 +130,11 @@ type NodeStatus struct {
 	Started time.Time `json:"started,omitzero"` // set if the node was reachable
 	Standby bool      `json:"standby,omitempty"`
 	Leaving bool      `json:"leaving,omitempty"` // being removed or replaced
+	// Connected is set if the node's process has a connection open to another node that responds.
+	// It is then running, even if it is too slow to report its status.
+	Connected bool `json:"connected,omitempty"`
+	// AbsentFor is how long none of the responding nodes has had a connection to the node.
+	AbsentFor time.Duration `json:"absent_ns,omitempty"`
 	// Unaware is set if the node has not noticed that the cluster has no leader, or has an older
 	// configuration than the responding node. It is only for that node's own use.
 	Unaware bool `json:"-"`
@@ -150,6 +155,23 @@ type NodeStatus struct {
 	ClockOffset      *time.Duration `json:"clock_offset_ns,omitempty"`
 	ClockUncertainty time.Duration  `json:"clock_uncertainty_ns,omitempty"`
 }
+
+// Responds reports whether the node has reported its status.
+func (n *NodeStatus) Responds() bool { return n.State == NodeSelf || n.State == NodeAnswers }
+
+// Slow reports whether the node is connected although it has not reported its status. A machine
+// that has lost its power or its network looks like that for up to ConnectionLinger.
+func (n *NodeStatus) Slow() bool { return n.Connected && !n.Responds() }
+
+// Gone reports whether there is evidence that the node is lost: no responding node has had any
+// contact with it for longer than a restart of the service takes. Only an administrator can tell
+// whether the loss is permanent.
+func (n *NodeStatus) Gone() bool {
+	return n.State == NodeSilent && !n.Connected && n.AbsentFor >= time.Minute
+}
+
+// ConnectionLinger is how long the connections to a silent machine may stay open.
+const ConnectionLinger = 7 * time.Second
 
 // Disk returns the node's disk with the given name, or nil. The empty name stands for the data
 // directory.

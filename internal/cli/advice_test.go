@@ -127,6 +127,7 @@ func TestAdviceEndsAlerts(t *testing.T) {
 		f.Start(f.machines["c"])
 		f.awaitAlerts()
 		f.wipe("c")
+		time.Sleep(70 * time.Second) // until then, it may only be restarting
 		out := f.follow(f.awaitAlerts("node-silent")[0].Remedy)
 		f.on("c")(ExitOK, strings.Fields(regexp.MustCompile(`holdfast (join .*)`).FindStringSubmatch(out)[1])...)
 		f.awaitAlerts()

@@ -204,6 +204,11 @@ func (f *fakeNode) Status(_ context.Context, local bool) api.Status {
 	for i := range status.Volumes {
 		addReasons(&status, &status.Volumes[i])
 	}
+	for i := range status.Nodes {
+		if n := &status.Nodes[i]; n.State == api.NodeSilent {
+			n.AbsentFor = time.Hour
+		}
+	}
 	alert.Fill(&status)
 	return status
 }

@@ -140,6 +140,8 @@ type Token struct {
 	Expires time.Time `json:"expires"`
 	// Replaces is the name of the node that the new node replaces.
 	Replaces string `json:"replaces,omitempty"`
+	// IfLost means that the token is refused while the node that it replaces is back.
+	IfLost bool `json:"if_lost,omitempty"`
 	// Issuer is the serial number of the certificate that the token's creator presented.
 	Issuer string `json:"issuer,omitempty"`
 }

@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/web"
+	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/systemd"
 	"holdfast/internal/cluster"
@@ -332,6 +333,7 @@ func (n *Node) assemble() {
 	}
 	n.disks.onFailure = n.replicas.stopOn
 	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.platform.Now)
+	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost
 	n.problems = report.NewProblems(n.log)
 	n.alerts = n.newAlerts()
 	n.returned = &returnedNodes{id: n.id, cluster: n.cluster, dialer: n.dialer, log: n.log}

@@ -78,6 +78,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 			Name: m.Name, ID: m.Number, Role: string(m.Role), Peer: m.Peer, Zone: m.Zone, State: api.NodeUnknown, Release: m.Release,
 			Standby: m.Standby, Leaving: m.Leaving, Expires: m.Expires, Serial: m.Serial,
 		}
+		n.describeContact(&ns)
 		if m.Number == n.id.Node {
 			ns.State, ns.Release, ns.Started, ns.Expires = api.NodeSelf, n.release, n.started, n.creds.Certificate().NotAfter
 			ns.Faults = n.faults(state)
@@ -95,6 +96,20 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		s.Volumes = append(s.Volumes, n.volumeStatus(state, &state.Volumes[i], q, disks))
 	}
 	return s
+}
+
+// describeContact adds whether this node is in contact with another node.
+func (n *Node) describeContact(other *api.NodeStatus) {
+	other.Connected = n.transport.Connected(other.ID)
+	if other.Connected {
+		return
+	}
+
+	for _, link := range n.transport.Links() {
+		if link.Node == other.ID && !link.Reached() {
+			other.AbsentFor = link.For
+		}
+	}
 }
 
 // volumeStatus returns this node's view of a volume. disks describes n.disks.all.

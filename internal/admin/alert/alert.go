@@ -53,6 +53,8 @@ type Rule struct {
 	// OfLeader is set if a volume's leader detects the fault. The alert omits the node, so it stays
 	// the same when the leader changes.
 	OfLeader bool
+	// PeerOff is set if Remedy takes the fault's peer to be off. It is withheld if the peer runs.
+	PeerOff bool
 
 	// find calls found for each alert of a rule without a Fault. The caller fills in Code and
 	// Severity.
@@ -77,6 +79,9 @@ func (r *Rule) findFaults(s *view, found func(api.Alert)) {
 			}
 			value := func(name string) string { return variables[name] }
 			a := api.Alert{Volume: volume, For: f.For, Text: os.Expand(r.Text, value), Remedy: os.Expand(r.Remedy, value), Detail: os.Expand(r.Detail, value)}
+			if r.PeerOff {
+				a.Remedy = s.unlessRunning(f.Peer, a.Remedy)
+			}
 			if !r.OfLeader {
 				a.Node = f.Node
 			}

@@ -55,6 +55,7 @@ func silence(s *api.Status, names ...string) {
 	for i := range s.Nodes {
 		if slices.Contains(names, s.Nodes[i].Name) {
 			s.Nodes[i].State, s.Quorum.Voters[i].State = api.NodeSilent, api.NodeSilent
+			s.Nodes[i].AbsentFor = time.Hour
 		}
 	}
 }
@@ -117,7 +118,7 @@ var examples = []struct {
 		func(s *api.Status) { silence(s, "b", "c", "w") }, "since 2026-07-01 11:00:00"},
 	{"pair-split", pairFault(api.FaultPairSplit), nil, "--as-is"},
 	{"pair-waits", pairFault(api.FaultPairWaits), nil, "confirm-off b"},
-	{"pair-behind", pairFault(api.FaultPairBehind), nil, "holdfast recover"},
+	{"pair-behind", pairFault(api.FaultPairBehind), nil, "Start node b"},
 	{"pair-fencing", pairFault(api.FaultPairFencing), nil, "the path to why"},
 	{"pair-stuck", pairFault(api.FaultPairStuck), nil, "confirm-off b"},
 	{"pair-alone", pairFault(api.FaultPairAlone), nil, "Bring node b back"},
@@ -207,6 +208,7 @@ var examples = []struct {
 	{"replica-rolled-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}} }, nil, "Wait for it to catch up"},
 	{"replica-rolled-back", func(s *api.Status) {
 		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}}, ""
+		silence(s, "b")
 	}, nil, "`holdfast recover main`"},
 	{"replica-rolled-back", func(s *api.Status) {
 		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultPowerLost, Node: "c"}}, ""

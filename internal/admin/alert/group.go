@@ -40,7 +40,7 @@ func (s *view) groupRemedy(g *api.GroupStatus) string {
 	case g.State == api.GroupUnknown:
 		return "Start a majority of the nodes and check the network between them"
 	case g.State == api.GroupSilent && g.Stuck:
-		return startOrConfirm(g.Node)
+		return s.unlessRunning(g.Node, startOrConfirm(g.Node))
 	case inTransition(g):
 		return "Wait, or check `journalctl -u holdfast-groups` on node " + g.Node
 	case g.State == api.GroupWaiting && len(silent) > 0:

@@ -72,7 +72,10 @@ func nodeIsolated(s *view, found func(api.Alert)) {
 		a.Remedy = "Wait for the fencing to complete"
 	case len(down) > 0 && !s.Quorum.Pair: // a pair has alerts of its own
 		a.Remedy = "Query another node, or start the other nodes if none responds"
-		a.Detail = "This node cannot serve " + api.List(down) + " alone. If the other nodes are permanently lost, run `holdfast recover`"
+		a.Detail = "This node cannot serve " + api.List(down) + " alone"
+		if s.othersGone() {
+			a.Detail += ". If the other nodes are permanently lost, run `holdfast recover`"
+		}
 	}
 	found(a)
 }
@@ -92,6 +95,8 @@ var nodeSilent = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)
 		a.Text, a.Remedy = "node "+n.Name+" is not responding and is being removed", "Wait for the removal to complete"
 	case holdsUnserved(s, n.Name):
 		a.Remedy = "Start the node, and do not replace it, because volumes need its data"
+	case !n.Gone():
+		a.Remedy = s.unlessRunning(n.Name, "Start the node, or check its network")
 	default:
 		a.Remedy = "Start the node or, if it is permanently lost, run `holdfast node replace " + n.Name + "`"
 	}
@@ -194,14 +199,14 @@ func noQuorum(s *view, found func(api.Alert)) {
 		found(api.Alert{
 			For:    s.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because too few nodes are up",
-			Remedy: "Start " + plural(silent, "node ", "nodes ") + api.List(silent) + ", or run `holdfast recover` if the loss is permanent",
+			Remedy: s.startOrRecover(silent),
 			Detail: start + ". " + others,
 		})
 	case s.ClusterLeader == "" && len(all) == 3 && len(silent) == 1 && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return isWitness(&n) && n.Name != silent[0] }):
 		found(api.Alert{
 			For:    s.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because node " + silent[0] + ", which may have the latest changes, is not responding",
-			Remedy: "Start node " + silent[0] + ", or run `holdfast recover` if it is permanently lost",
+			Remedy: s.startOrRecover(silent),
 		})
 	case s.ClusterLeader == "":
 		found(api.Alert{

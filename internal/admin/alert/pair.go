@@ -10,11 +10,22 @@ var pairSplit = eachNodeFault(api.FaultPairSplit, func(f *api.Fault) api.Alert {
 	}
 })
 
+func pairBehind(s *view, found func(api.Alert)) {
+	eachNodeFault(api.FaultPairBehind, func(f *api.Fault) api.Alert {
+		return api.Alert{
+			Text:   "node " + f.Node + " cannot continue alone because node " + f.Peer + " may have newer data",
+			Remedy: s.startOrRecover([]string{f.Peer}),
+			Detail: "It may have newer data for " + f.Detail,
+		}
+	})(s, found)
+}
+
 const codeFencing = "pair-fencing"
 
 func pairFencing(s *view, found func(api.Alert)) {
 	eachNodeFault(api.FaultPairFencing, func(f *api.Fault) api.Alert {
 		remedy := "Wait or, if you are sure that the machine is powered off, run `holdfast node confirm-off " + f.Peer + "`"
+		remedy = s.unlessRunning(f.Peer, remedy)
 		if f.Detail != "" {
 			remedy = "Wait or, if nothing changes, check the path to " + f.Detail // an administrator's confirmation cannot replace fencing a disk
 		}

@@ -90,7 +90,7 @@ var rules = []Rule{
 		Action:  "choose one node and back up the other node's volumes (see [two machines](../how-to/recover.md#if-both-nodes-continued-alone))",
 	},
 	{
-		Code: "pair-waits", Severity: api.SeverityDown, Fault: api.FaultPairWaits,
+		Code: "pair-waits", Severity: api.SeverityDown, Fault: api.FaultPairWaits, PeerOff: true,
 		Text:    "node $node was alone before it restarted and is waiting for node $peer",
 		Remedy:  startOrConfirm("$peer"),
 		Message: "node X was alone before it restarted and is waiting for node Y",
@@ -98,10 +98,7 @@ var rules = []Rule{
 		Action:  "start Y or, if you are sure that it is powered off, run `holdfast node confirm-off b`",
 	},
 	{
-		Code: "pair-behind", Severity: api.SeverityDown, Fault: api.FaultPairBehind,
-		Text:    "node $node cannot continue alone because node $peer may have newer data",
-		Remedy:  "Start node $peer or repair the network to it, and run `holdfast recover` only if it is permanently lost",
-		Detail:  "It may have newer data for $detail",
+		Code: "pair-behind", Severity: api.SeverityDown, find: pairBehind,
 		Message: "node X cannot continue alone because node Y may have newer data",
 		Meaning: "X has not caught up with Y since X started or was fenced. Y may still be serving",
 		Action:  "query Y, or start it. If it is permanently lost, run `holdfast recover`",
@@ -113,7 +110,7 @@ var rules = []Rule{
 		Action:  "wait. If the device hangs and you are sure that Y is powered off, run `holdfast node confirm-off b`",
 	},
 	{
-		Code: "pair-stuck", Severity: api.SeverityDown, Fault: api.FaultPairStuck,
+		Code: "pair-stuck", Severity: api.SeverityDown, Fault: api.FaultPairStuck, PeerOff: true,
 		Text:    "node $node cannot fence node $peer, which is not responding",
 		Remedy:  "Wait for a retry or, if you are sure that the machine is powered off, run `holdfast node confirm-off $peer`",
 		Detail:  "$detail",
@@ -582,7 +579,7 @@ var rules = []Rule{
 	{
 		Code: "node-silent", Severity: api.SeverityAttention, find: nodeSilent, Benign: true,
 		Message: "node X is not responding",
-		Meaning: "the node is off or unreachable, or its service is down. The alert is as severe as the effect on the volumes that it names",
+		Meaning: "the node is off, unreachable or very slow, or its service is down. Replacing it is suggested only after no node has had a connection to it for a minute. The alert is as severe as the effect on the volumes that it names",
 		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
 	},
 	{

@@ -30,9 +30,15 @@ func clockBehind(s *view) time.Time {
 
 // expiredRemedy returns the remedy for a node's expired certificate. Only a witness is unable to
 // renew its certificate after a long absence.
-func expiredRemedy(n *api.NodeStatus) string {
+func expiredRemedy(s *view, n *api.NodeStatus) string {
 	const compare = "Compare the clocks (`date`) and, if they agree, "
-	if isWitness(n) {
+
+	// One clock is no evidence. Another node must reject the certificate too.
+	othersReject := !n.Connected && len(s.nodesIn(api.NodeAnswers)) > 0
+	if n.State == api.NodeSelf {
+		othersReject = s.CutOff()
+	}
+	if isWitness(n) && othersReject {
 		return compare + "run `holdfast node replace " + n.Name + "`"
 	}
 	return compare + "check the log of node " + n.Name + " for why renewal failed"
@@ -84,7 +90,7 @@ func ownCertificateExpired(s *view, found func(api.Alert)) {
 		Node: own.Name, Severity: certSeverity(s),
 		Text:   "this node's certificate expired on " + date(own.Expires),
 		Detail: "Its clock reads " + date(s.Time) + ", and it is rejected by " + api.List(refuse),
-		Remedy: expiredRemedy(own),
+		Remedy: expiredRemedy(s, own),
 	})
 }
 
@@ -98,7 +104,7 @@ var peerCertificateExpired = eachNode(func(s *view, n *api.NodeStatus, found fun
 		when = "expired on " + date(n.Expires)
 	}
 	found(api.Alert{
-		Severity: certSeverity(s), Remedy: expiredRemedy(n),
+		Severity: certSeverity(s), Remedy: expiredRemedy(s, n),
 		Text:   "the certificate of node " + n.Name + " " + when,
 		Detail: "This node's clock reads " + date(s.Time) + ", so this node does not connect to it",
 	})

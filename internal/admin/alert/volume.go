@@ -64,8 +64,12 @@ func repair(v *api.VolumeStatus, node string) string {
 	return "`holdfast volume check " + v.Name + " --repair --wrong " + node + "`"
 }
 
-// recovery returns the advice for the permanent loss of most replicas.
+// recovery returns the advice for the permanent loss of most replicas, or "" if there is no
+// evidence of such a loss.
 func recovery(s *view, v *api.VolumeStatus) string {
+	if !s.majorityLost(v) {
+		return ""
+	}
 	if len(s.unreachableCopies(v)) > 0 {
 		return "If the loss is permanent, restore from a backup (`holdfast backup restore NEW-VOLUME --repository LOCATION`)"
 	}
@@ -108,7 +112,8 @@ var filesGone = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Ale
 			Text: "the files of most copies are missing (on " + api.List(gone) +
 				"), so the volume is not being served",
 			Remedy: fmt.Sprintf("Stop holdfast there, remount or move back volumes/v-%d in the data directories, and start it again", v.ID),
-			Detail: "A majority of " + api.List(v.Members) + " must have their files. " + recovery(s, v),
+			Detail: "A majority of " + api.List(v.Members) + " must have their files. " +
+				"If the files no longer exist, see \"The majority is lost\" in the manual",
 		})
 	default:
 		found(api.Alert{
@@ -416,10 +421,14 @@ func (s *view) failedDisk(v *api.VolumeStatus, nodes ...string) string {
 
 var replicaFilesGone = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if gone := at(v, api.FaultFilesGone); len(gone) > 0 && !unserved(v) {
+		remedy := "Wait until the node has received a new copy"
+		if !isReceiving(v, gone[0]) {
+			remedy = "If the copy does not recover automatically, rebuild it with " + repair(v, gone[0])
+		}
 		found(api.Alert{
 			Node: gone[0], Severity: severity(v),
 			Text:   "the files of the copy on " + api.List(gone) + " were missing at startup",
-			Remedy: "If the copy does not recover automatically, rebuild it with " + repair(v, gone[0]),
+			Remedy: remedy,
 			Detail: "Do not put the outdated files back",
 		})
 	}
@@ -433,7 +442,7 @@ func rolledBack(s *view, found func(api.Alert)) {
 			a := api.Alert{Severity: severity(v), Text: "the copy on node " + f.Node + what, Remedy: "Wait for it to catch up, after which it counts again"}
 			if unserved(v) {
 				a.Severity = api.SeverityDown
-				a.Remedy, a.Detail = s.startMembers(v), "The volume is waiting for a node that may have that data. "+recovery(s, v)
+				a.Remedy, a.Detail = s.startMembers(v), sentences("The volume is waiting for a node that may have that data", recovery(s, v))
 			}
 			return a
 		})(s, found)

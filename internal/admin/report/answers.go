@@ -36,6 +36,21 @@ func (a *Answers) mergeFaults(s *api.Status) {
 	}
 }
 
+// mergeContact adds the other nodes' contact with a node. The most recent contact counts.
+func (a *Answers) mergeContact(node *api.NodeStatus) {
+	for _, answer := range a.Nodes {
+		for _, seen := range answer.Nodes {
+			if seen.ID != node.ID {
+				continue
+			}
+			node.Connected = node.Connected || seen.Connected
+			if seen.Connected || seen.AbsentFor > 0 { // release 1.0 reports neither
+				node.AbsentFor = min(node.AbsentFor, seen.AbsentFor)
+			}
+		}
+	}
+}
+
 // Merge adds the other nodes' responses to s. For each volume, the leader's view takes precedence.
 func (a *Answers) Merge(s *api.Status) {
 	for i := range s.Nodes {
@@ -51,6 +66,7 @@ func (a *Answers) Merge(s *api.Status) {
 				ns.Disks, ns.Page = o.Nodes[at].Disks, o.Nodes[at].Page
 			}
 		}
+		a.mergeContact(ns)
 		if r, ok := a.Clocks[ns.ID]; ok {
 			ns.ClockOffset, ns.ClockUncertainty = &r.Offset, r.Uncertainty
 		}

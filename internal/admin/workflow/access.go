@@ -67,26 +67,51 @@ func (a Access) CreateToken(ctx context.Context, q api.TokenRequest) (res api.To
 	if err != nil {
 		return res, err
 	}
-	responds := old.State != api.NodeSilent && old.State != api.NodeExpired
-	switch {
-	case s.Quorum.Leaderless > leaderlessLong:
-		err = conflict("the cluster has no leader, so no node can be replaced: start a majority of the nodes. If most nodes are permanently lost, run `holdfast recover` on a remaining data node")
-	case q.Force:
-	case responds:
-		err = conflict("node %s is still responding: to remove it, use `holdfast node remove %[1]s`, which moves its data first. To replace it anyway, stop it or add --force", old.Name)
-	case old.Role == string(cluster.RoleData):
-		err = a.mayReplace(ctx, old.Name)
+	if s.Quorum.Leaderless > leaderlessLong+s.ElectionSlack {
+		return res, errNoLeaderToReplace(s)
 	}
-	if err != nil {
-		return res, err
+	if !q.Force {
+		if err := a.CheckLost(ctx, old.Name); err != nil {
+			return res, err
+		}
 	}
+
 	q.Role = old.Role
 	res, err = a.Issuer.Token(ctx, by(ctx), q)
 	res.Address = cmp.Or(joinAt(s, old.Name), res.Address)
-	if responds {
+	if q.Force && isRunning(old) {
 		res.Warnings = []string{fmt.Sprintf("node %s is still responding: once a machine joins with this token, the node is removed from the cluster and its copies are rebuilt from the others; data that only it has is lost", old.Name)}
 	}
 	return res, err
+}
+
+func errNoLeaderToReplace(s *api.Status) error {
+	const text = "the cluster has no leader, so no node can be replaced: start a majority of the nodes"
+	if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Gone() }) {
+		return conflict("%s. If most nodes are permanently lost, run `holdfast recover` on a remaining data node", text)
+	}
+	return conflict(text)
+}
+
+// isRunning reports whether a node shows a sign of life. An expired certificate is none, because a
+// witness that has one must be replaced.
+func isRunning(n *api.NodeStatus) bool {
+	return n.Connected || n.State != api.NodeSilent && n.State != api.NodeExpired
+}
+
+// CheckLost returns an error if a node is running, or may have the only copy of recent data. It is
+// called when a token to replace the node is created, and again when the token is used.
+func (a Access) CheckLost(ctx context.Context, name string) error {
+	node, err := a.settledNode(ctx, name)
+	switch {
+	case err != nil:
+		return err
+	case isRunning(node):
+		return conflict("node %s is still responding: to remove it, use `holdfast node remove %[1]s`, which moves its data first. To replace it anyway, stop it or add --force", name)
+	case node.Role == string(cluster.RoleData):
+		return a.mayReplace(ctx, name)
+	}
+	return nil
 }
 
 // joinAt returns another node's address for the replacement to join at, if the responding node is
@@ -111,7 +136,7 @@ const leaderPolls = 25
 
 // mayReplace returns an error if the given node may hold the only copy of a volume's latest data.
 func (a Access) mayReplace(ctx context.Context, node string) error {
-	polls := 0
+	polls, began := 0, time.Now()
 	return a.await(ctx, func(s *api.Status) (string, error) {
 		var need []string
 		for _, v := range s.Volumes {
@@ -122,7 +147,10 @@ func (a Access) mayReplace(ctx context.Context, node string) error {
 		if len(need) == 0 {
 			return "", nil
 		}
-		if polls++; polls > leaderPolls {
+		if time.Since(began) >= s.ElectionSlack {
+			polls++
+		}
+		if polls > leaderPolls {
 			return "", conflict("node %s may be the only node with the newest data of %s, which would be lost: start it, or wait until another copy is in sync. If its disk is permanently lost, run `holdfast recover` to continue with the remaining copies, then replace the node", node, api.List(need))
 		}
 		return "waiting for " + api.List(need) + " to be served without node " + node, nil

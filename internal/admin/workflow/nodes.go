@@ -87,7 +87,7 @@ func (n Nodes) ConfirmOff(ctx context.Context, name string, _ api.None) (api.Off
 		return res, api.Errorf(http.StatusNotFound, "node %q not found", name)
 	}
 	if len(res.Groups) == 0 {
-		return res, conflict("there is nothing to confirm: node %s has no failover group, and the cluster is not a pair with fencing devices. To continue without permanently lost nodes, run `holdfast recover`", name)
+		return res, conflict("there is nothing to confirm: node %s has no failover group, and the cluster is not a pair with fencing devices", name)
 	}
 	return res, nil
 }
@@ -99,7 +99,15 @@ func (n Nodes) Remove(ctx context.Context, name string, o api.RemoveNodeOptions)
 	if err != nil {
 		return res, err
 	}
-	silent := node.State != api.NodeSelf && node.State != api.NodeAnswers
+	if o.Force && node.Slow() {
+		node, err = n.settledNode(ctx, name)
+		if err != nil {
+			return res, err
+		}
+	}
+
+	// A node that is only slow still supplies the data that no other node has.
+	silent := !node.Responds() && !node.Connected
 	lost := o.Force && (silent || slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool { return d.Failed }))
 	_, err = n.do(ctx, cluster.Command{RemoveNode: &cluster.RemoveNode{Name: name, Force: o.Force, Lost: lost}})
 	// This node gets no more updates once the other nodes have removed it.
@@ -136,7 +144,7 @@ func removalText(state *cluster.State, status *api.Status, number uint64, name s
 			for _, r := range s.Replicas {
 				if r.Learner || r.FullCopy || (!r.InSync && !r.Witness) {
 					text += ": " + copyProgress(&r)
-					if n := status.NodeNamed(name); r.MissingBytes > 0 && r.Rate == 0 && n != nil && n.State == api.NodeSilent {
+					if n := status.NodeNamed(name); r.MissingBytes > 0 && r.Rate == 0 && n != nil && n.Gone() {
 						text += " (it may be waiting for data that only node " + name + " has: start that node, or give the data up with --force)"
 					}
 					break

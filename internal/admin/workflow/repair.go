@@ -179,7 +179,8 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 	}
 	if slices.Contains(check.Missing, node) {
 		why = "it cannot be compared with the others"
-		if err := requireUp(r.status(ctx), node); err != nil {
+		s := r.status(ctx)
+		if err := cmp.Or(requireUp(s, node), refuseRunningCopy(s.Volume(volume), node)); err != nil {
 			return err
 		}
 	}
@@ -229,8 +230,26 @@ func requireUp(s *api.Status, name string) error {
 		return err
 	case n.State == api.NodeRefuses, n.State == api.NodeExpired:
 		return conflict("node %s is unreachable because of a certificate problem, so its copy cannot be rebuilt: see `holdfast status`", name)
-	case n.State == api.NodeSilent:
+	case n.State == api.NodeSilent && !n.Gone():
+		return conflict("node %s is not responding, so its copy cannot be rebuilt: start it, or check its load and network", name)
+	case n.Gone():
 		return conflict("node %s is not responding, so its copy cannot be rebuilt: start it, or replace it (`holdfast node replace %[1]s`)", name)
+	}
+	return nil
+}
+
+// refuseRunningCopy returns an error if a node's replica cannot be compared only because it is
+// still being received. A rebuild would start that from the beginning.
+func refuseRunningCopy(v *api.VolumeStatus, node string) error {
+	if v == nil || v.FaultAt(api.FaultDamaged, node) != nil {
+		return nil
+	}
+
+	for _, replica := range v.Replicas {
+		advancing := replica.Active && replica.FullCopy && replica.Rate > 0
+		if replica.Node == node && advancing {
+			return conflict("nothing was changed, because %s: wait until it is in sync", copyProgress(&replica))
+		}
 	}
 	return nil
 }

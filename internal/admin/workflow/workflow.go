@@ -142,6 +142,20 @@ func nodeOf(s *api.Status, name string) (*api.NodeStatus, error) {
 	return nil, api.NotFound("node", name, namesOf(s.Nodes, func(n api.NodeStatus) string { return n.Name }))
 }
 
+// settledNode returns a node's status once it shows whether the node is slow or has just failed.
+func (e Env) settledNode(ctx context.Context, name string) (*api.NodeStatus, error) {
+	var node *api.NodeStatus
+	began := time.Now()
+	err := e.await(ctx, func(s *api.Status) (waitsFor string, err error) {
+		node, err = nodeOf(s, name)
+		if err == nil && node.Slow() && time.Since(began) < api.ConnectionLinger {
+			return "checking whether node " + name + " is still running", nil
+		}
+		return "", err
+	})
+	return node, err
+}
+
 func (e Env) volume(ctx context.Context, name string) (*cluster.State, *cluster.Volume, error) {
 	s, err := e.Cluster.State(ctx)
 	if err != nil {

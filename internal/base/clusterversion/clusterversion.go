@@ -38,3 +38,6 @@ const TokensObeyLocks = release11
 
 // BoundedXattrWork limits the extended attributes that one entry copies or drops.
 const BoundedXattrWork = release11
+
+// ReplaceIfLost lets a join token record that it replaces a node only while that node is lost.
+const ReplaceIfLost = release11

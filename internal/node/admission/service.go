@@ -15,6 +15,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
@@ -39,6 +40,10 @@ type Cluster interface {
 
 // Service is a node's join service. It admits machines to the cluster and signs certificates.
 type Service struct {
+	// CheckLost returns an error unless the named node can be replaced without harm. It must be set
+	// before the service is used.
+	CheckLost func(ctx context.Context, node string) error
+
 	cluster Cluster
 	id      *identity.Identity // this node's identity
 	now     func() time.Time   // the wall clock
@@ -84,6 +89,11 @@ func (o *Service) Admit(ctx context.Context, r *join.Request) (*join.Response, e
 	serial, err := identity.SerialForRequest([]byte(r.CSR))
 	if err != nil {
 		return nil, err
+	}
+	if known.IfLost && s.NodeNamed(known.Replaces) != nil {
+		if err := o.CheckLost(ctx, known.Replaces); err != nil {
+			return nil, fmt.Errorf("the token is for a lost node, but `holdfast node replace` would now refuse: %w", err)
+		}
 	}
 	result, err := o.cluster.Do(ctx, "token "+t.ID, cluster.Command{AddNode: &cluster.AddNode{
 		Token: t.ID, Hash: t.Hash(),
@@ -242,6 +252,7 @@ func (o *Service) Token(ctx context.Context, by string, r api.TokenRequest) (api
 	t := identity.NewToken(cas[0])
 	expires := time.Now().Add(r.Lifetime).UTC().Round(time.Second)
 	token := &cluster.Token{ID: t.ID, Hash: t.Hash(), Role: cluster.Role(r.Role), Expires: expires, Replaces: r.Replaces, Issuer: r.Issuer}
+	token.IfLost = r.Replaces != "" && !r.Force && s.Version >= clusterversion.ReplaceIfLost
 	result, err := o.cluster.Do(ctx, by, cluster.Command{AddToken: token})
 	if err = cmp.Or(err, result.Err()); err != nil {
 		return api.TokenResult{}, err

@@ -341,7 +341,7 @@ func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluste
 		case <-limited.Done():
 			t.Stop()
 			return r, api.Errorf(http.StatusServiceUnavailable,
-				"the cluster has no leader: a majority of its %d nodes must be up and able to reach each other before anything can be configured. Volumes whose own nodes are up are still served. If the nodes are permanently lost, run `holdfast recover` on a remaining data node to continue without them", len(g.State().Nodes))
+				"the cluster has no leader: a majority of its %d nodes must be up and able to reach each other before anything can be configured. Volumes whose own nodes are up are still served", len(g.State().Nodes))
 		}
 		t.Stop()
 	}

@@ -70,6 +70,11 @@ func (p *plan) continueVolumes(only string) {
 			continue
 		}
 		p.choose(best)
+		for _, node := range p.status.Nodes {
+			if slices.Contains(v.Members, node.ID) {
+				p.checkStopped(&node)
+			}
+		}
 		if p.healthyMembers(v) == len(v.Members) {
 			p.addObjection("all nodes of volume %s are up and have their copies, so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
 		}
@@ -125,6 +130,7 @@ func (p *plan) continueAlone() {
 			p.checkPair(m.Faults)
 			continue
 		}
+		p.checkStopped(m)
 		p.Abandoned = append(p.Abandoned, m.Name)
 		if m.State == api.NodeAnswers {
 			p.Up = append(p.Up, m.Name)
@@ -148,6 +154,17 @@ func (p *plan) continueAlone() {
 		} else if best != nil && best != own && best.Problem == "" {
 			p.addObjection("node %s has a newer or more complete copy of volume %s than this node: run this command there, or first back up that copy there with `holdfast backup run %s --repository DIR --as-is`", best.Node, name, name)
 		}
+	}
+}
+
+// checkStopped objects to continuing without a node that is running but could not be asked for its
+// replicas, which may be the most recent ones.
+func (p *plan) checkStopped(node *api.NodeStatus) {
+	switch {
+	case node.State == api.NodeRefuses, node.State == api.NodeExpired:
+		p.addObjection("node %s is not lost, but unreachable because of a certificate: compare the clocks (`date`) of both nodes", node.Name)
+	case node.Slow():
+		p.addObjection("node %s is still connected, and only slow to respond: check its load and its network, or stop it", node.Name)
 	}
 }
 

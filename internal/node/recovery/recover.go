@@ -133,6 +133,10 @@ func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool,
 			secondhand := v.Leader != "" && v.Role != replica.RoleLeader.String()
 			between = between || secondhand && time.Since(began) < longestElection
 		}
+		for i := range s.Nodes {
+			// Its connections show in a moment whether the node is slow or has just failed.
+			between = between || s.Nodes[i].Slow() && time.Since(began) < api.ConnectionLinger
+		}
 		if !between {
 			return s, s.Quorum.Leaderless > 0, nil
 		}

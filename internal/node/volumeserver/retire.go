@@ -171,7 +171,7 @@ func (rc *reconciler) obstacle(ctx context.Context, v *cluster.Volume, prelimina
 	state := rc.host.State()
 	for _, node := range retiring(state, v) {
 		if !isGivenUp(state, v, node) && !rc.suppliesBlocks(ctx, node) {
-			return fmt.Sprintf("node %s may have data that is damaged here: start it, or give the data up with `holdfast node remove %[1]s --force`", rc.nodeName(node))
+			return fmt.Sprintf("node %s may have data that is damaged here: start it or, only if it is permanently lost, give the data up with `holdfast node remove %[1]s --force`", rc.nodeName(node))
 		}
 	}
 	return ""

@@ -1,0 +1,90 @@
+package alert
+
+import (
+	"slices"
+	"strings"
+
+	"holdfast/client/api"
+)
+
+// This file decides when an alert may name a command that gives up a node, a copy or data. A
+// missing answer is no evidence: the node may be slow or restarting, and an election may be under
+// way. TestDestructiveAdvice holds each such command against those look-alikes.
+
+// gone reports whether there is evidence that the named node is lost.
+func (s *view) gone(name string) bool {
+	node := s.NodeNamed(name)
+	return node != nil && node.Gone()
+}
+
+// allGone reports whether there is evidence that all the named nodes are lost.
+func (s *view) allGone(names []string) bool {
+	for _, name := range names {
+		if !s.gone(name) {
+			return false
+		}
+	}
+	return len(names) > 0
+}
+
+// othersGone reports whether there is evidence that only the queried node is left.
+func (s *view) othersGone() bool {
+	silent := s.nodesIn(api.NodeSilent)
+	return len(silent) == len(s.Nodes)-1 && s.allGone(silent)
+}
+
+// unlessRunning returns a remedy that takes a node to be off, unless it is known to be running.
+func (s *view) unlessRunning(name, remedy string) string {
+	if node := s.NodeNamed(name); node != nil && node.Connected {
+		return "Check the load and the network of node " + name + ", which is still connected"
+	}
+	return remedy
+}
+
+// startOrRecover returns the remedy for a cluster that cannot continue without the silent nodes.
+func (s *view) startOrRecover(silent []string) string {
+	start := "Start " + plural(silent, "node ", "nodes ") + api.List(silent)
+	if s.allGone(silent) {
+		return start + ", or run `holdfast recover` if the loss is permanent"
+	}
+	return start + ", or check " + plural(silent, "its", "their") + " load and network"
+}
+
+// majorityLost reports whether there is evidence that the remaining members of an unserved volume
+// cannot elect a leader. Missing files are none, because their disk may only be unmounted.
+func (s *view) majorityLost(v *api.VolumeStatus) bool {
+	electing := v.UnservedFor > 0 && v.UnservedFor < takeoverGrace+s.ElectionSlack
+	if electing {
+		return false
+	}
+	if awaited := awaitedDataNode(s, v); awaited != nil {
+		return awaited.Gone()
+	}
+
+	incomplete := slices.Concat(at(v, api.FaultRolledBack), at(v, api.FaultPowerLost))
+	lost := 0
+	for _, name := range v.Members {
+		node := s.NodeNamed(name)
+		damage := v.FaultAt(api.FaultDamaged, name)
+		switch {
+		case s.gone(name), slices.Contains(incomplete, name), damage != nil && damage.Corrupt:
+			lost++
+		case node != nil && !node.Responds():
+			return false // it may be about to return with the latest data
+		}
+	}
+	return 2*lost >= len(v.Members)
+}
+
+// isReceiving reports whether a node is being sent a full copy of a volume.
+func isReceiving(v *api.VolumeStatus, node string) bool {
+	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
+		return r.Node == node && r.Active && r.FullCopy
+	})
+}
+
+// sentences joins the sentences that are not empty.
+func sentences(all ...string) string {
+	all = slices.DeleteFunc(all, func(sentence string) bool { return sentence == "" })
+	return strings.Join(all, ". ")
+}
