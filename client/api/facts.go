@@ -276,6 +276,9 @@ type Alert struct {
 	Detail string `json:"detail,omitempty"`
 	// Cause is the cause of the failure in Detail, for an alert about a job, an export or a disk.
 	Cause Cause `json:"cause,omitzero"`
+	// NamesCause is set if Detail is the cause that has to be fixed. Remedy then ends with it, so it
+	// need not be shown again.
+	NamesCause bool `json:"names_cause,omitempty"`
 	// For is how long the condition has lasted, if known.
 	For time.Duration `json:"for_ns,omitempty"`
 }

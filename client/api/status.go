@@ -71,6 +71,9 @@ type Status struct {
 // Warnings returns the alerts as text, each followed by its detail.
 func (s *Status) Warnings() (all []string) {
 	for _, a := range s.Alerts {
+		if a.NamesCause {
+			a.Detail = ""
+		}
 		all = append(all, strings.TrimSuffix(a.String()+". "+a.Detail, ". "))
 	}
 	return all

@@ -120,7 +120,7 @@ func printAlerts(o *options, alerts []api.Alert) {
 	}
 	for _, a := range alerts {
 		fmt.Fprintln(o.out, o.painter().paint(verdictStyle(a.Severity), "  ! ")+a.String())
-		if a.Detail != "" {
+		if a.Detail != "" && !a.NamesCause {
 			fmt.Fprintln(o.out, "    "+a.Detail)
 		}
 	}

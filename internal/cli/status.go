@@ -144,7 +144,7 @@ func printStatus(o *options, s api.Status) error {
 		a := &s.Alerts[i]
 		fmt.Fprintln(o.out, p.paint(verdictStyle(a.Severity), "  ! ")+a.String())
 	}
-	if i := slices.IndexFunc(s.Alerts, func(a api.Alert) bool { return a.Detail != "" }); i >= 0 {
+	if i := slices.IndexFunc(s.Alerts, func(a api.Alert) bool { return a.Detail != "" && !a.NamesCause }); i >= 0 {
 		a := &s.Alerts[i]
 		fmt.Fprintf(o.out, "  For details, run `holdfast explain %s`.\n", cmp.Or(a.Volume, a.Group, a.Node, cmp.Or(a.Affects...), s.Node))
 	}

@@ -82,7 +82,7 @@ func (s *State) unmetDisk(v *Volume) []UnmetSetting {
 	if len(without) == 0 {
 		return nil
 	}
-	return []UnmetSetting{{"the number of copies", "there is no working disk named " + v.Spec.Disk + " on " + s.names(without) + "; add it under `disks` in the node's configuration file and restart the node"}}
+	return []UnmetSetting{{SettingCopies, "there is no working disk named " + v.Spec.Disk + " on " + s.names(without) + "; add it under `disks` in the node's configuration file and restart the node"}}
 }
 
 // DiskEncrypted returns the config.Encrypted value of one of the node's disks.
@@ -159,7 +159,7 @@ func (s *State) unmetEncryption(v *Volume) (all []UnmetSetting) {
 		all = append(all, UnmetSetting{"encryption", why})
 	}
 	if why := lacksEncryption(&v.Spec, s.candidates(v)); why != "" && len(v.DataMembers()) < v.Spec.Copies {
-		all = append(all, UnmetSetting{"the number of encrypted copies", why})
+		all = append(all, UnmetSetting{SettingEncryptedCopies, why})
 	}
 	return all
 }

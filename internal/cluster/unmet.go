@@ -5,6 +5,12 @@ import (
 	"slices"
 )
 
+// These settings are unmet if nodes cannot hold the copies that a volume lacks.
+const (
+	SettingCopies          = "the number of copies"
+	SettingEncryptedCopies = "the number of encrypted copies"
+)
+
 // UnmetSetting is a setting that the cluster cannot currently honor.
 type UnmetSetting struct {
 	Setting string // the setting, described as a noun phrase

@@ -6,7 +6,8 @@
 // facts include durations, so that a brief condition raises no alert (Rule.After).
 //
 // An alert is one short sentence of fact and one of remedy. Causes that other code has put into
-// words, such as errors and plans, belong in its Detail.
+// words, such as errors and plans, belong in its Detail. If the remedy is to fix that cause, the
+// alert sets NamesCause, and Fill appends the cause to the remedy.
 //
 // To add an alert, have the code that detects the condition record it in the status (a new kind of
 // api.Fault reaches this package without further code). Then add a rule to the list, which is
@@ -48,6 +49,8 @@ type Rule struct {
 	// and Detail are then the alert's, with the variables that findFaults lists.
 	Fault                api.FaultKind
 	Text, Remedy, Detail string
+	// NamesCause is set if Remedy refers to the cause in Detail; see api.Alert.
+	NamesCause bool
 	// Link is set if both ends of a link may report the fault, which raises one alert.
 	Link bool
 	// OfLeader is set if a volume's leader detects the fault. The alert omits the node, so it stays
@@ -79,6 +82,7 @@ func (r *Rule) findFaults(s *view, found func(api.Alert)) {
 			}
 			value := func(name string) string { return variables[name] }
 			a := api.Alert{Volume: volume, For: f.For, Text: os.Expand(r.Text, value), Remedy: os.Expand(r.Remedy, value), Detail: os.Expand(r.Detail, value)}
+			a.NamesCause = r.NamesCause
 			if r.PeerOff {
 				a.Remedy = s.unlessRunning(f.Peer, a.Remedy)
 			}
@@ -149,6 +153,12 @@ func evaluate(s *api.Status) *view {
 func Fill(s *api.Status) {
 	v := evaluate(s)
 	s.Alerts, s.Verdict = v.alerts, v.verdict()
+	for i := range s.Alerts {
+		if a := &s.Alerts[i]; a.NamesCause && a.Detail != "" {
+			a.Remedy += ": " + api.Printable(a.Detail)
+		}
+	}
+
 	down := v.volumesWith(api.SeverityDown)
 	for i := range s.Volumes {
 		s.Volumes[i].Down = slices.Contains(down, s.Volumes[i].Name)

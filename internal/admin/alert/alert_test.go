@@ -360,7 +360,7 @@ var examples = []struct {
 	{"few-copies", func(s *api.Status) { s.Volumes[0].Copies = 5 }, nil, "it has 3 copies instead of 5"},
 	{"volume-weak",
 		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced },
-		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced; s.Volumes[0].Replicas[1].Active = false }, "volume show main"},
+		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced; s.Volumes[0].Replicas[1].Active = false }, "Add a data node"},
 	{"no-quorum",
 		func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", 10*time.Second },
 		func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", time.Second }, "has no leader"},
@@ -475,7 +475,7 @@ var examples = []struct {
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a", "b"}}}
-		}, "holdfast explain web"},
+		}, "another of its nodes"},
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
 	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
 	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},

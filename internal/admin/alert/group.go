@@ -3,6 +3,7 @@ package alert
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"holdfast/client/api"
 )
@@ -21,34 +22,37 @@ func eachGroup(one func(s *view, g *api.GroupStatus, found func(api.Alert))) fun
 	}
 }
 
-// explain returns the remedy for an alert whose cause is in its detail.
-func explain(name string) string { return "Fix the cause that `holdfast explain " + name + "` shows" }
+// fixCause begins the remedy of an alert that sets NamesCause.
+const fixCause = "Fix this cause"
 
 // startOrConfirm returns the remedy for a node that may be running without responding.
 func startOrConfirm(node string) string {
 	return "Start node " + node + " or, if you are sure that it is powered off, run `holdfast node confirm-off " + node + "`"
 }
 
-// groupRemedy returns the remedy for a failover group that is not running.
-func (s *view) groupRemedy(g *api.GroupStatus) string {
+// groupRemedy returns the remedy for a failover group that is not running, and whether it refers to
+// the result of groupCause.
+func (s *view) groupRemedy(g *api.GroupStatus) (remedy string, namesCause bool) {
 	silent := slices.DeleteFunc(s.nodesIn(api.NodeSilent), func(n string) bool { return !slices.Contains(g.Nodes, n) })
 	switch {
 	case g.State == api.GroupOff:
-		return "Run `holdfast group start " + g.Name + "`"
+		return "Run `holdfast group start " + g.Name + "`", false
 	case g.State == api.GroupUnmanaged:
-		return "Run `holdfast group set " + g.Name + " --unmanaged=false`"
+		return "Run `holdfast group set " + g.Name + " --unmanaged=false`", false
 	case g.State == api.GroupUnknown:
-		return "Start a majority of the nodes and check the network between them"
+		return "Start a majority of the nodes and check the network between them", false
 	case g.State == api.GroupSilent && g.Stuck:
-		return s.unlessRunning(g.Node, startOrConfirm(g.Node))
+		return s.unlessRunning(g.Node, startOrConfirm(g.Node)), false
 	case inTransition(g):
-		return "Wait, or check `journalctl -u holdfast-groups` on node " + g.Node
+		return "Wait, or check `journalctl -u holdfast-groups` on node " + g.Node, false
 	case g.State == api.GroupWaiting && len(silent) > 0:
-		return "Start " + plural(silent, "node ", "nodes ") + api.List(silent)
+		return "Start " + plural(silent, "node ", "nodes ") + api.List(silent), false
+	case groupCause(g) == "":
+		return "Check `journalctl -u holdfast -u holdfast-groups` on the group's nodes", false
 	case g.State == api.GroupWaiting && len(g.Failures) > 0:
-		return explain(g.Name) + ", then run `holdfast group retry " + g.Name + "`"
+		return fixCause + ", then run `holdfast group retry " + g.Name + "`", true
 	}
-	return explain(g.Name)
+	return fixCause, true
 }
 
 // inTransition reports whether a group is starting or stopping, and nothing is known to be wrong.
@@ -67,7 +71,8 @@ func groupCause(g *api.GroupStatus) string {
 
 // groupStopped reports failover groups that should be running but are not.
 var groupStopped = eachGroup(func(s *view, g *api.GroupStatus, found func(api.Alert)) {
-	a := api.Alert{For: g.DownFor, Text: "failover group " + g.Name + " is not running", Remedy: s.groupRemedy(g), Detail: groupCause(g)}
+	a := api.Alert{For: g.DownFor, Text: "failover group " + g.Name + " is not running", Detail: groupCause(g)}
+	a.Remedy, a.NamesCause = s.groupRemedy(g)
 	switch {
 	case g.State == api.GroupUnknown && g.Node != "" && s.Quorum.Leaderless > 0 && !s.isolated:
 		a.For, a.Text = s.Quorum.Leaderless, a.Text+" because the cluster has no leader"
@@ -122,10 +127,10 @@ var groupUnguarded = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.
 // groupFence reports fencing devices that would be unable to power off their machines.
 var groupFence = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
 	for _, f := range g.UnfenceableNodes {
-		found(api.Alert{Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", a candidate for failover group " + g.Name, Remedy: explain(f.Node), Detail: f.Why})
+		found(api.Alert{Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", a candidate for failover group " + g.Name, Remedy: fixCause, NamesCause: true, Detail: f.Why})
 	}
 	if g.FencingProblem != "" {
-		found(api.Alert{Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name, Remedy: explain(g.Node), Detail: g.FencingProblem})
+		found(api.Alert{Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name, Remedy: fixCause, NamesCause: true, Detail: g.FencingProblem})
 	}
 })
 
@@ -133,8 +138,10 @@ var groupFence = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Aler
 var groupSingleNode = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
 	if g.Alone() {
 		found(api.Alert{
-			Text:   "failover group " + g.Name + " can run only on node " + g.Node,
-			Remedy: "Run `holdfast explain " + g.Name + "` to see why",
+			Text:       "failover group " + g.Name + " can run only on node " + g.Node,
+			Remedy:     "Make another of its nodes able to run it",
+			Detail:     strings.Join(g.Obstacles, "; "),
+			NamesCause: true,
 		})
 	}
 })
@@ -152,7 +159,7 @@ var groupFailed = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Ale
 		}
 		found(api.Alert{
 			Node: f.Node, Text: "failover group " + g.Name + " failed on node " + f.Node + then, Detail: f.Why,
-			Remedy: explain(g.Name) + ", then run `holdfast group retry " + g.Name + "`",
+			Remedy: fixCause + ", then run `holdfast group retry " + g.Name + "`", NamesCause: true,
 		})
 	}
 })

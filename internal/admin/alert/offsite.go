@@ -12,7 +12,7 @@ const mirrorGrace = time.Minute
 // failedJob completes the alert for a job's error. If the job is also late, that has the same
 // cause, and gets no alert of its own.
 func failedJob(s *api.JobState, text, late, remedy string) api.Alert {
-	a := api.Alert{For: s.FailingFor, Text: text, Detail: s.Error, Cause: s.Cause, Remedy: remedy}
+	a := api.Alert{For: s.FailingFor, Text: text, Detail: s.Error, Cause: s.Cause, Remedy: remedy, NamesCause: true}
 	if s.Age > s.MaxAge {
 		a.Text, a.Detail = text+", and "+late, s.Error+". "+newestText(s)
 	}
@@ -21,7 +21,7 @@ func failedJob(s *api.JobState, text, late, remedy string) api.Alert {
 
 func backupFailed(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for _, b := range v.Backups {
-		text, remedy := " has failed", "Fix the cause, then run `holdfast backup run "+v.Name+" "+b.Name+"`"
+		text, remedy := " has failed", fixCause+", then run `holdfast backup run "+v.Name+" "+b.Name+"`"
 		if b.Damaged {
 			text, remedy = " has a damaged repository", "Check its storage, then run `holdfast backup run "+v.Name+" "+b.Name+" --full`"
 		}
@@ -45,9 +45,9 @@ func backupOld(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 
 func mirrorFailed(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for _, m := range v.Mirrors {
-		text, remedy := " cannot send its changes", "Fix the cause, then run `holdfast mirror sync "+v.Name+" "+shellWord(m.Export)+"`"
+		text, remedy := " cannot send its changes", fixCause+", then run `holdfast mirror sync "+v.Name+" "+shellWord(m.Export)+"`"
 		if m.ReadOnly {
-			text, remedy = " cannot receive changes", "Fix the cause, and the other cluster sends them within five minutes"
+			text, remedy = " cannot receive changes", fixCause+", and the other cluster sends them within five minutes"
 		}
 		if m.Error != "" && (m.FailingFor >= mirrorGrace || m.Age > m.MaxAge) {
 			found(failedJob(&m.JobState, "the mirror of "+m.Export+text, "is lagging", remedy))
@@ -58,7 +58,7 @@ func mirrorFailed(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 func mirrorLag(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for _, m := range v.Mirrors {
 		if m.Age > m.MaxAge && m.Error == "" {
-			found(api.Alert{For: m.Age - m.MaxAge, Text: "the mirror of " + m.Export + " is lagging", Detail: newestText(&m.JobState), Remedy: "See `holdfast mirror list` in both clusters"})
+			found(api.Alert{For: m.Age - m.MaxAge, Text: "the mirror of " + m.Export + " is lagging", Detail: newestText(&m.JobState), Remedy: "Check that the writable side is up, and that the network between the clusters keeps up with its changes"})
 		}
 	}
 }

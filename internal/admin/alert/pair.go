@@ -5,7 +5,7 @@ import "holdfast/client/api"
 var pairSplit = eachNodeFault(api.FaultPairSplit, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "nodes " + min(f.Node, f.Peer) + " and " + max(f.Node, f.Peer) + " have both continued alone, so their data may have diverged",
-		Remedy: "Immediately stop holdfast-groups on one of them, and follow `holdfast explain " + f.Node + "`",
+		Remedy: "Immediately stop holdfast-groups on one of them, and back up that node's volumes",
 		Detail: "On one node, stop holdfast-groups, back up its volumes (`holdfast backup run VOLUME --repository DIR --as-is`) and stop holdfast. Then run `holdfast node replace NODE` on the other",
 	}
 })

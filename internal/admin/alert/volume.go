@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"holdfast/client/api"
@@ -176,7 +177,8 @@ var volumeDown = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 		Remedy: s.startMembers(v), Detail: recovery(s, v),
 	}
 	if g := s.GroupOf(v); g != nil {
-		a.Text, a.Remedy, a.Detail = groupVolumeDown(g), s.groupRemedy(g), groupCause(g)
+		a.Text, a.Detail = groupVolumeDown(g), groupCause(g)
+		a.Remedy, a.NamesCause = s.groupRemedy(g)
 	} else if away := s.unreachableCopies(v); len(away) == 1 {
 		a.Text = "it is not being served because node " + away[0] + ", which has the only copy, is not responding"
 	}
@@ -203,7 +205,7 @@ var requestsWait = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.
 	if v.WaitingFor > 0 {
 		remedy := "Check the disk of node " + v.Leader + " and why no other copy can take over"
 		if v.Group != "" {
-			remedy = "Check the storage of group " + v.Group + " and run `holdfast explain " + v.Group + "`"
+			remedy = "Check the storage of group " + v.Group + " on node " + v.Leader
 		}
 		found(api.Alert{
 			Node: v.Leader, For: v.WaitingFor,
@@ -218,7 +220,7 @@ var addressLost = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.A
 	if len(lost) == 0 {
 		return
 	}
-	a := api.Alert{Node: v.Leader, Remedy: explain(v.Name)}
+	a := api.Alert{Node: v.Leader, Remedy: fixCause, NamesCause: true}
 	var where, why []string
 	for _, at := range lost {
 		a.For = max(a.For, at.GoneFor)
@@ -326,17 +328,22 @@ var singleCopy = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 	}
 	remedy := "Add a node with `holdfast node add`"
 	if len(s.Nodes)-count(s.Nodes, isWitness) > 1 {
+		remedy = "Add a node, or let other nodes hold it with `holdfast volume set " + v.Name + " --nodes NAMES`"
+	}
+	if len(v.Members) > 1 {
 		remedy = "Wait for another node to receive a copy (`holdfast volume show " + v.Name + "` shows the progress)"
 	}
-	found(api.Alert{Node: v.Leader, Text: fmt.Sprintf("it has one copy instead of %d, so a disk failure would lose the data", v.Copies), Remedy: remedy})
+
+	text := fmt.Sprintf("it has one copy instead of %d, so a disk failure would lose the data", v.Copies)
+	found(withUnmetCopies(api.Alert{Node: v.Leader, Text: text, Remedy: remedy}, v))
 })
 
 var noWitness = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if len(v.Replicas) == 2 && count(v.Replicas, holdsData) == 2 && !s.Quorum.Pair {
-		found(api.Alert{
+		found(withUnmetCopies(api.Alert{
 			Text:   "it has two copies and no witness, so it stops if either node fails",
 			Remedy: "Add a witness (`holdfast node add --role witness`) or a third data node",
-		})
+		}, v))
 	}
 })
 
@@ -351,7 +358,8 @@ func withDisk(v *api.VolumeStatus) string {
 var fewCopies = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	data := count(v.Replicas, holdsData)
 	if data > 1 && data < v.Copies && len(v.Replicas) != 2 && !(data == 2 && len(v.Replicas) == 3) {
-		found(api.Alert{Text: fmt.Sprintf("it has %d copies instead of %d", data, v.Copies), Remedy: "Add a data node" + withDisk(v)})
+		text := fmt.Sprintf("it has %d copies instead of %d", data, v.Copies)
+		found(withUnmetCopies(api.Alert{Text: text, Remedy: "Add a data node" + withDisk(v)}, v))
 	}
 })
 
@@ -476,7 +484,7 @@ func replicaAhead(s *view, found func(api.Alert)) {
 }
 
 var cannotServe = eachFault(api.FaultCannotServe, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	a := api.Alert{Text: "node " + f.Node + " cannot serve its clients", Remedy: explain(v.Name), Detail: f.Detail}
+	a := api.Alert{Text: "node " + f.Node + " cannot serve its clients", Remedy: fixCause, NamesCause: true, Detail: f.Detail}
 	if f.Node == v.Leader {
 		a.Severity = api.SeverityDown
 		a.Text = "its leader, node " + f.Node + ", cannot serve any clients"
@@ -542,18 +550,59 @@ var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 	noSuccessor := slices.IndexFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
 	switch {
 	case v.Safety == api.SafetyNone && v.Group != "":
-		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node can take over its storage", Remedy: "Run `holdfast explain " + v.Group + "` to see why"})
+		group := cmp.Or(s.GroupOf(v), &api.GroupStatus{})
+		found(api.Alert{
+			Severity:   api.SeverityRisk,
+			Text:       "no other node can take over its storage",
+			Remedy:     "Make another node able to run group " + v.Group,
+			Detail:     strings.Join(group.Obstacles, "; "),
+			NamesCause: true,
+		})
 	case noSuccessor >= 0:
 		found(api.Alert{
 			Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " fails, because no other node can take over", Detail: v.Faults[noSuccessor].Detail,
-			Remedy: explain(v.Name),
+			Remedy: fixCause, NamesCause: true,
 		})
 	case v.Safety == api.SafetyNone && !s.hasAlert(v.Name, api.SeverityRisk):
-		found(api.Alert{Severity: api.SeverityRisk, Text: "it is missing a copy or a vote, so another failure would stop it or lose the latest data", Remedy: "Run `holdfast volume show " + v.Name + "` for details"})
+		found(api.Alert{Severity: api.SeverityRisk, Text: "it is missing a copy or a vote, so another failure would stop it or lose the latest data", Remedy: awaitCopies(v)})
 	case v.Safety == api.SafetyReduced && !s.hasAlert(v.Name, api.SeverityReduced):
-		found(api.Alert{Text: "it is missing a copy, or its copies are being moved", Remedy: "Run `holdfast volume show " + v.Name + "` for details"})
+		found(api.Alert{Text: "it is missing a copy, or its copies are being moved", Remedy: awaitCopies(v)})
 	}
 })
+
+// awaitCopies returns the remedy for a volume whose members are not all in sync.
+func awaitCopies(v *api.VolumeStatus) string {
+	var late []string
+	for _, name := range v.Members {
+		inSync := slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
+			return r.Node == name && (r.Counts() || r.Witness && r.Active)
+		})
+		if !inSync {
+			late = append(late, name)
+		}
+	}
+
+	switch {
+	case len(late) > 0:
+		return "Wait for " + plural(late, "node ", "nodes ") + api.List(late) + " to catch up"
+	case v.Changing:
+		return "Wait until its copies have moved"
+	}
+	return "Add a data node" + withDisk(v)
+}
+
+// withUnmetCopies replaces the remedy for a lack of copies if the cluster has nodes for them that
+// cannot hold the volume. Neither waiting nor adding a node is the way out then.
+func withUnmetCopies(a api.Alert, v *api.VolumeStatus) api.Alert {
+	for _, f := range v.Faults {
+		aboutCopies := f.Setting == cluster.SettingCopies || f.Setting == cluster.SettingEncryptedCopies
+		if f.Kind == api.FaultNotInEffect && aboutCopies {
+			a.Remedy, a.Detail, a.NamesCause = fixCause, f.Detail, true
+			break
+		}
+	}
+	return a
+}
 
 // refusalWindow is how long the alert remains after a client request was refused.
 const refusalWindow = 10 * time.Minute

@@ -32,7 +32,7 @@ func compose(m *api.Notification) {
 	}
 	for _, a := range merge(m.Begun) {
 		line("- ", strings.ToUpper(string(a.Severity))+": "+a.Text)
-		if a.Detail != "" {
+		if a.Detail != "" && !a.NamesCause {
 			line("  ", a.Detail)
 		}
 		line("  ", "What to do: "+a.Remedy)
@@ -72,7 +72,7 @@ func merge(alerts []api.Alert) []api.Alert {
 	for _, a := range alerts {
 		same := wording(a)
 		if _, seen := volumes[same]; !seen {
-			merged, volumes[same] = append(merged, api.Alert{Severity: a.Severity, Text: a.Text, Remedy: a.Remedy, Detail: a.Detail}), nil
+			merged, volumes[same] = append(merged, api.Alert{Severity: a.Severity, Text: a.Text, Remedy: a.Remedy, Detail: a.Detail, NamesCause: a.NamesCause}), nil
 		}
 		if a.Volume != "" && !slices.Contains(volumes[same], a.Volume) {
 			volumes[same] = append(volumes[same], a.Volume)

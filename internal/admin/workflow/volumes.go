@@ -113,6 +113,9 @@ func (w Volumes) Create(ctx context.Context, q api.VolumeRequest) (api.Change, e
 	}
 	if err == nil && !q.DryRun {
 		c, err = w.do(ctx, cluster.Command{AddVolume: &cluster.AddVolume{Spec: q.Spec}})
+		if err == nil {
+			warnings = append(warnings, w.unmetSettings(ctx, q.Spec.Name)...)
+		}
 	}
 	warnings = append(warnings, q.Spec.NestingWarnings(nil)...)
 	if err == nil && extendsLock(new(config.VolumeSpec), q.Spec.Exports...) {
@@ -120,6 +123,21 @@ func (w Volumes) Create(ctx context.Context, q api.VolumeRequest) (api.Change, e
 	}
 	c.NewAddresses, c.Warnings = []string{q.Spec.Name}, warnings
 	return c, err
+}
+
+// unmetSettings returns a warning for each setting of a new volume that the cluster cannot honor.
+func (w Volumes) unmetSettings(ctx context.Context, name string) []string {
+	state, v, err := w.volume(ctx, name)
+	if err != nil {
+		return nil // it has already been deleted
+	}
+
+	var warnings []string
+	for _, unmet := range state.UnmetSettings(v) {
+		warning := fmt.Sprintf("volume %s: %s is not in effect: %s", name, unmet.Setting, unmet.Why)
+		warnings = append(warnings, warning)
+	}
+	return warnings
 }
 
 // Update replaces a volume's configuration. It returns when clients see the change or are about to.

@@ -97,7 +97,7 @@ function Alert({ alert: a }) {
     </p>
     ${a.remedy && html`<p class="remedy"><b>What to do:</b> <${Prose} text=${a.remedy} /></p>`}
     ${silent && html`<p class="remedy muted">On its machine, <code>systemctl start holdfast</code> starts it, and <code>journalctl -u holdfast</code> shows its log.</p>`}
-    ${a.detail && html`<details><summary>Details</summary><p>${visible(a.detail)}</p></details>`}
+    ${a.detail && !a.names_cause && html`<details><summary>Details</summary><p>${visible(a.detail)}</p></details>`}
   `;
 }
 
