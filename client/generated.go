@@ -464,3 +464,8 @@ func (c *Client) Usage(ctx context.Context, volume string, options api.UsageOpti
 func (c *Client) WhatIf(ctx context.Context, options api.WhatIfOptions) (api.WhatIf, error) {
 	return api.OpWhatIf.Call(ctx, c.conn(), options)
 }
+
+// ReportHold records which volumes' clients a switch is holding back.
+func (c *Client) ReportHold(ctx context.Context, options api.Hold) (api.Change, error) {
+	return api.OpReportHold.Call(ctx, c.conn(), options)
+}

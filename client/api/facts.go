@@ -111,6 +111,11 @@ const (
 	// FaultClientPath means that traffic is lost between the leader and its clients. Detail
 	// describes the loss.
 	FaultClientPath FaultKind = "client-path"
+	// FaultGrace means that clients must wait for the end of the grace period after a switch.
+	FaultGrace FaultKind = "grace-period"
+	// FaultWithdrawn means that a volume has its address, but has given its clients back to the
+	// server from which it took them over.
+	FaultWithdrawn FaultKind = "withdrawn"
 	// FaultForeign means that the node's machine does not have the address that other nodes use for
 	// it. Detail is that address.
 	FaultForeign FaultKind = "foreign-address"

@@ -24,6 +24,21 @@ var (
 	OpRetire = public[None, PredecessorStatus]("POST /v1/volumes/{volume}/predecessor/retire", right.Change)
 )
 
+// OpReportHold records which volumes' clients a switch is holding back. The nodes cannot see that,
+// because the packets are dropped at the old server.
+var OpReportHold = public[Hold, Change]("PUT /v1/switch/hold", right.Change)
+
+// AlertClientsHeld is the code of the alert about a Hold.
+const AlertClientsHeld = "clients-held"
+
+// Hold says that a switch from another server is keeping clients waiting.
+type Hold struct {
+	// Machine is the host name of the machine on which the switch runs.
+	Machine string `json:"machine"`
+	// Volumes need not exist yet. An empty list ends the machine's hold.
+	Volumes []string `json:"volumes,omitempty"`
+}
+
 // PredecessorStatus describes the switch of a volume from another NFS server.
 type PredecessorStatus struct {
 	Name string `json:"name"` // of the old server

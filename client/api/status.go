@@ -48,6 +48,8 @@ type Status struct {
 	Maintenance   string         `json:"maintenance,omitempty"` // reason and end time; empty outside maintenance
 	Nodes         []NodeStatus   `json:"nodes"`
 	Volumes       []VolumeStatus `json:"volumes"`
+	// Holds lists the switches from other servers that are keeping clients waiting.
+	Holds []Hold `json:"holds,omitempty"`
 	// Groups are the failover groups.
 	Groups []GroupStatus `json:"groups,omitempty"`
 	// DiskFreeBytes and DiskTotalBytes describe the file system that holds the responding node's

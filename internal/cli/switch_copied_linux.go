@@ -204,7 +204,7 @@ func (s *switchover) cutOverCopies() error {
 	if s.o.node != "" {
 		_ = os.Mkdir(s.o.dataDir(), 0o700) // this machine need not be a node
 	}
-	if err := c.open(s.o.dataDir()); err != nil {
+	if err := c.open(s); err != nil {
 		return fmt.Errorf("open the record of the switch in the data directory: %w", err)
 	}
 	ours := c.Copy && slices.EqualFunc(c.Volumes, volumes, func(a, b cutoverVolume) bool { return a.Spec.Name == b.Spec.Name })

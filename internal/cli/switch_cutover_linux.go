@@ -43,7 +43,7 @@ type cutover struct {
 	// Adopting is set while the files may not be in their directories.
 	Adopting bool `json:"adopting,omitempty"`
 
-	journal *adopt.Journal
+	journal *cutoverJournal
 }
 
 type cutoverVolume struct {
@@ -75,7 +75,11 @@ const (
 
 func (c *cutover) advance(stage cutoverStage) error {
 	c.Stage = stage
-	return c.journal.Write(c)
+	if err := c.journal.Write(c); err != nil {
+		return err
+	}
+	c.journal.report(c.heldVolumes())
+	return nil
 }
 
 func (c *cutover) in(stages ...cutoverStage) bool { return slices.Contains(stages, c.Stage) }
@@ -91,11 +95,19 @@ func (c *cutover) old(volume string) *knfsd.Identity {
 }
 
 // open locks and reads the journal.
-func (c *cutover) open(data string) (err error) {
-	if c.journal, err = adopt.OpenJournal(data); err != nil {
+func (c *cutover) open(run *switchover) error {
+	journal, err := adopt.OpenJournal(run.o.dataDir())
+	if err != nil {
 		return err
 	}
-	return c.journal.Read(c)
+	c.journal = &cutoverJournal{Journal: journal, run: run}
+	if err := journal.Read(c); err != nil {
+		return err
+	}
+
+	// An earlier run may have ended between a step and its report.
+	c.journal.report(c.heldVolumes())
+	return nil
 }
 
 func (c *cutover) close() {
@@ -134,7 +146,7 @@ func (s *switchover) resume() error {
 	if !adopt.HasJournal(s.o.dataDir()) {
 		return nil
 	}
-	if err := c.open(s.o.dataDir()); err != nil {
+	if err := c.open(s); err != nil {
 		return err
 	}
 	other := slices.ContainsFunc(c.Volumes, func(v cutoverVolume) bool { return s.file.spec.Volume(v.Spec.Name) == nil })
@@ -172,7 +184,7 @@ func (s *switchover) begin() error {
 	}
 	c := &s.cut
 	if c.journal == nil {
-		if err := c.open(s.o.dataDir()); err != nil {
+		if err := c.open(s); err != nil {
 			return err
 		}
 		if !c.in("") {

@@ -50,7 +50,7 @@ Exit code: 0 if the old server has its clients, 1 otherwise.`,
 			s := &switchover{o: m.o, cmd: cmd}
 			defer s.cut.close()
 			if adopt.HasJournal(m.o.dataDir()) {
-				if err := s.cut.open(m.o.dataDir()); err != nil {
+				if err := s.cut.open(s); err != nil {
 					return err
 				}
 			}

@@ -91,6 +91,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		}
 		s.Nodes = append(s.Nodes, ns)
 	}
+	s.Holds = report.Holds(state)
 	s.Groups = n.groupController.Status(state)
 	for i := range state.Volumes {
 		s.Volumes = append(s.Volumes, n.volumeStatus(state, &state.Volumes[i], q, disks))

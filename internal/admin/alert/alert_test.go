@@ -80,6 +80,10 @@ func pairFault(kind api.FaultKind) func(s *api.Status) {
 	}
 }
 
+func volumeFault(f api.Fault) func(s *api.Status) {
+	return func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{f} }
+}
+
 func summary(d api.DatasetSummary) func(s *api.Status) {
 	return func(s *api.Status) { s.Volumes[0].Datasets = &d }
 }
@@ -476,6 +480,9 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a", "b"}}}
 		}, "another of its nodes"},
+	{"clients-held", func(s *api.Status) { s.Holds = []api.Hold{{Machine: "old", Volumes: []string{"new"}}} }, nil, "a switch on old"},
+	{"withdrawn", volumeFault(api.Fault{Kind: api.FaultWithdrawn, Node: "a"}), nil, "switch undo"},
+	{"grace-period", volumeFault(api.Fault{Kind: api.FaultGrace, Node: "a", Detail: "45s"}), nil, "up to 45s"},
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
 	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
 	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},
@@ -715,7 +722,7 @@ func withLongReasons(s *api.Status) {
 	// The detail of these faults is a name, an address or a number.
 	named := []api.FaultKind{
 		api.FaultForeign, api.FaultDiskSlow, api.FaultCrowded, api.FaultLockers, api.FaultReturned, api.FaultKept, api.FaultPairFencing, api.FaultUnknownHosts, api.FaultMustAnswer,
-		api.FaultTLSExpiry, api.FaultJobOff,
+		api.FaultTLSExpiry, api.FaultJobOff, api.FaultGrace,
 	}
 	faults := func(all []api.Fault) {
 		for i := range all {

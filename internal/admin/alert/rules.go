@@ -167,6 +167,28 @@ var rules = []Rule{
 		Action:  "fix the reported cause. After fixing a failure, run `holdfast group retry web`",
 	},
 	{
+		Code: api.AlertClientsHeld, Severity: api.SeverityDown, find: clientsHeld,
+		Message: "volume V: a switch on X is holding clients back",
+		Meaning: "a switch from another server, or its undo, has begun to drop the clients' packets and has not let them through again. It is still running, or was interrupted",
+		Action:  "wait for the command. If it has ended, [finish or undo the switch](../how-to/migrate-an-nfs-server.md#finish-or-undo-the-switch) on that machine",
+	},
+	{
+		Code: "withdrawn", Severity: api.SeverityDown, Fault: api.FaultWithdrawn, OfLeader: true,
+		Text:    "it has stopped serving its clients, but still has their address",
+		Remedy:  "Finish `holdfast switch undo` on the machine where the switch ran",
+		Message: "volume V: it has stopped serving its clients, but still has their address",
+		Meaning: "the undo of a switch is running, or was interrupted",
+		Action:  "run `holdfast switch undo` again",
+	},
+	{
+		Code: "grace-period", Severity: api.SeverityAttention, Fault: api.FaultGrace, OfLeader: true,
+		Text:    "new opens and locks may wait while the old server's clients reclaim theirs",
+		Remedy:  "Wait for the end of the grace period, which lasts up to $detail",
+		Message: "volume V: new opens and locks may wait",
+		Meaning: "the volume has just taken over from another server. The grace period starts with the first request, and ends early once all known locks are reclaimed",
+		Action:  "nothing; `holdfast switch status main` lists the locks",
+	},
+	{
 		Code: codeShutOut, Severity: api.SeverityAttention, After: retryGrace, Fault: api.FaultShutOut,
 		Text:   "new clients cannot connect to $setting on node $node",
 		Remedy: fixCause, NamesCause: true,

@@ -25,9 +25,9 @@ func EventAlerts(s *api.Status) []cluster.AlertKey {
 // cleared when two consecutive checks agree on it. last is nil on the first check.
 func Events(state *cluster.State, last, now []cluster.AlertKey, s *api.Status) []cluster.Event {
 	written, alerts, mayLast := state.Alerts, s.Alerts, alert.MayLast(s)
-	var events []cluster.Event
+	events := outdatedHolds(state, s)
 	for _, o := range now {
-		if slices.Contains(written, o) || !slices.Contains(last, o) {
+		if o.Code == api.AlertClientsHeld || slices.Contains(written, o) || !slices.Contains(last, o) {
 			continue
 		}
 		at := slices.IndexFunc(alerts, func(a api.Alert) bool {
@@ -40,6 +40,9 @@ func Events(state *cluster.State, last, now []cluster.AlertKey, s *api.Status) [
 		events = append(events, cluster.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: text})
 	}
 	for _, o := range written {
+		if o.Code == api.AlertClientsHeld {
+			continue // the switch records it
+		}
 		if last != nil && !slices.Contains(now, o) && !slices.Contains(last, o) && !mayLast(o) {
 			events = append(events, cluster.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + raisedText(state, o)})
 		}

@@ -47,6 +47,7 @@ func (w Volumes) Routes() []apiserver.Route {
 		apiserver.Handle(api.OpInspect, w.Inspect),
 		apiserver.Handle(api.OpStartMaintenance, w.StartMaintenance),
 		apiserver.Handle(api.OpEndMaintenance, w.EndMaintenance),
+		apiserver.Handle(api.OpReportHold, w.ReportHold),
 		apiserver.Handle(api.OpVolumes, w.List),
 		apiserver.Handle(api.OpCreateVolume, w.Create),
 		apiserver.HandleNamed(api.OpVolume, w.Get),

@@ -222,6 +222,21 @@ func (h *inheritance) summary() *api.PredecessorStatus {
 	return s
 }
 
+// faults reports the stages of a switch in which clients wait.
+func (h *inheritance) faults() []api.Fault {
+	p := h.volume.Predecessor()
+	switch {
+	case p == nil || h.spec.Load().Parked():
+		return nil
+	case p.In(predecessor.Withdrawn):
+		return []api.Fault{h.fault(api.FaultWithdrawn, "")}
+	case p.In(predecessor.Grace) && h.reached.Load(): // without a request, it would never end
+		grace := cmp.Or(time.Duration(p.GraceSeconds)*time.Second, defaultGrace)
+		return []api.Fault{h.fault(api.FaultGrace, grace.String())}
+	}
+	return nil
+}
+
 // predecessor implements api.OpPredecessor.
 func (s *Server) predecessor(ctx context.Context, _ api.None) (status api.PredecessorStatus, err error) {
 	err = s.readAsLeader(ctx, func(ctx context.Context, v *volume.Volume) error {

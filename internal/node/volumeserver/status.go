@@ -91,6 +91,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.Backups, vs.Mirrors = jobs.Status()
 	}
 	vs.Predecessor = s.inheritance.summary()
+	vs.Faults = append(vs.Faults, s.inheritance.faults()...)
 	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
 	facts := s.mover.factsOf(state, v, st)
 	vs.Placement = s.mover.placer.explain(facts)

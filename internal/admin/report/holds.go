@@ -1,0 +1,79 @@
+package report
+
+import (
+	"slices"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
+)
+
+// A switch records its hold as an open alert for each volume, with its machine in place of a node.
+// The record therefore outlives the command and any leader. Unlike other alerts, it is the source
+// of the status, and is not derived from it.
+
+// Holds returns the holds that switches have reported.
+func Holds(state *cluster.State) []api.Hold {
+	var holds []api.Hold
+	for _, key := range state.Alerts {
+		if key.Code != api.AlertClientsHeld {
+			continue
+		}
+
+		at := slices.IndexFunc(holds, func(h api.Hold) bool { return h.Machine == key.Node })
+		if at < 0 {
+			at = len(holds)
+			holds = append(holds, api.Hold{Machine: key.Node})
+		}
+		holds[at].Volumes = append(holds[at].Volumes, key.Volume)
+	}
+	return holds
+}
+
+// HoldEvents returns the events that replace the record of a machine's hold.
+func HoldEvents(state *cluster.State, hold api.Hold) []cluster.Event {
+	var recorded []string
+	for _, old := range Holds(state) {
+		if old.Machine == hold.Machine {
+			recorded = old.Volumes
+		}
+	}
+
+	var events []cluster.Event
+	for _, volume := range hold.Volumes {
+		if !slices.Contains(recorded, volume) {
+			events = append(events, holdEvent(hold.Machine, volume, false))
+		}
+	}
+	for _, volume := range recorded {
+		if !slices.Contains(hold.Volumes, volume) {
+			events = append(events, holdEvent(hold.Machine, volume, true))
+		}
+	}
+	return events
+}
+
+// outdatedHolds returns the events that end the holds of volumes to which a client has written.
+// Their switch could not report its end, and its machine may never be used again.
+func outdatedHolds(state *cluster.State, s *api.Status) []cluster.Event {
+	var events []cluster.Event
+	for _, hold := range Holds(state) {
+		for _, name := range hold.Volumes {
+			if v := s.Volume(name); v != nil && v.Predecessor != nil && v.Predecessor.Written {
+				events = append(events, holdEvent(hold.Machine, name, true))
+			}
+		}
+	}
+	return events
+}
+
+func holdEvent(machine, volume string, over bool) cluster.Event {
+	text := "a switch on " + machine + " is holding clients back"
+	if over {
+		text = "over: " + text
+	}
+	return cluster.Event{
+		Kind: event.Alert, Alert: api.AlertClientsHeld, Over: over,
+		Node: machine, Volume: volume, Text: text,
+	}
+}
