@@ -111,6 +111,9 @@ const (
 	// FaultClientPath means that traffic is lost between the leader and its clients. Detail
 	// describes the loss.
 	FaultClientPath FaultKind = "client-path"
+	// FaultClientsSilent means that Node stopped leading only because the connections of its clients
+	// fell silent, so the fault may be on their side. Detail lists their addresses.
+	FaultClientsSilent FaultKind = "clients-silent"
 	// FaultGrace means that clients must wait for the end of the grace period after a switch.
 	FaultGrace FaultKind = "grace-period"
 	// FaultWithdrawn means that a volume has its address, but has given its clients back to the

@@ -483,6 +483,7 @@ var examples = []struct {
 	{"clients-held", func(s *api.Status) { s.Holds = []api.Hold{{Machine: "old", Volumes: []string{"new"}}} }, nil, "a switch on old"},
 	{"withdrawn", volumeFault(api.Fault{Kind: api.FaultWithdrawn, Node: "a"}), nil, "switch undo"},
 	{"grace-period", volumeFault(api.Fault{Kind: api.FaultGrace, Node: "a", Detail: "45s"}), nil, "up to 45s"},
+	{"clients-silent", volumeFault(api.Fault{Kind: api.FaultClientsSilent, Node: "b", Detail: "10.0.0.7"}), nil, "clients at 10.0.0.7"},
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
 	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
 	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},
@@ -722,7 +723,7 @@ func withLongReasons(s *api.Status) {
 	// The detail of these faults is a name, an address or a number.
 	named := []api.FaultKind{
 		api.FaultForeign, api.FaultDiskSlow, api.FaultCrowded, api.FaultLockers, api.FaultReturned, api.FaultKept, api.FaultPairFencing, api.FaultUnknownHosts, api.FaultMustAnswer,
-		api.FaultTLSExpiry, api.FaultJobOff, api.FaultGrace,
+		api.FaultTLSExpiry, api.FaultJobOff, api.FaultGrace, api.FaultClientsSilent,
 	}
 	faults := func(all []api.Fault) {
 		for i := range all {

@@ -364,6 +364,14 @@ var rules = []Rule{
 		Action:  "fix the reported cause, and run `holdfast doctor` on that node",
 	},
 	{
+		Code: "clients-silent", Severity: api.SeverityAttention, Fault: api.FaultClientsSilent,
+		Text:    "it has left node $node because nothing arrived there from the clients at $detail",
+		Remedy:  "Check the firewalls and NAT gateways between those clients and node $node",
+		Message: "volume V: it has left node X because nothing arrived there from the clients at Y",
+		Meaning: "those machines respond, but their connections fell silent. The fault may be at either end. If they do not reach the next leader either, the alert ends after a minute, and X is no longer avoided",
+		Action:  "if those clients still hang, check their firewall or NAT gateway. Otherwise check the firewall of X",
+	},
+	{
 		Code: "large-packets-lost", Severity: api.SeverityAttention, Fault: api.FaultLargeLost, Link: true, Benign: true,
 		Text:    "large packets are being lost between nodes $node and $peer",
 		Remedy:  "Set the same MTU on their interfaces and on the switch between them",

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+	"strings"
 )
 
 // Clients describes whether the leader receives traffic from clients, which is the surest sign that
@@ -86,6 +87,8 @@ type Observation struct {
 	// Obstacles describes why the leader cannot serve, and Path describes the problem on the path
 	// to its clients. Each is empty if there is no such problem.
 	Obstacles, Path string
+	// Silent lists the client machines that respond although their connections do not.
+	Silent []netip.Addr
 }
 
 // Describe explains why leadership should move away from node, the current leader, which serves the
@@ -97,7 +100,7 @@ func (o *Observation) Describe(why Reason, node string, address netip.AddrPort) 
 	case BrokenPath:
 		return cmp.Or(o.Path, "full-size packets do not pass between node "+node+" and clients")
 	case Blocked:
-		return DescribeBlocked(node)
+		return DescribeBlocked(node, o.Silent)
 	case Unresponsive:
 		return "clients got no response from " + address.String() + " on node " + node
 	}
@@ -105,8 +108,13 @@ func (o *Observation) Describe(why Reason, node string, address netip.AddrPort) 
 }
 
 // DescribeBlocked returns a message that explains the ClientsBlocked state on the named node.
-func DescribeBlocked(node string) string {
-	return "nothing arrives at node " + node + " on client connections, although the client machines respond"
+func DescribeBlocked(node string, clients []netip.Addr) string {
+	var addresses []string
+	for _, client := range clients {
+		addresses = append(addresses, client.String())
+	}
+	return "nothing arrives at node " + node + " on client connections, although the client machines respond (" +
+		strings.Join(addresses, ", ") + ")"
 }
 
 // Compare returns the members that clients can reach better than they can reach the leader, and the

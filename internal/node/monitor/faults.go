@@ -48,6 +48,9 @@ func (m *Monitor) Faults() []api.Fault {
 	}
 	name := m.Name
 	f := api.Fault{Kind: api.FaultCannotServe, Node: name, Detail: m.describe(o), For: time.Duration(m.Clock.MonotonicNS() - m.since.Load())}
+	if clients := m.suspicion.silentClients(); o == placement.Shunned && len(clients) > 0 {
+		f.Kind, f.Detail = api.FaultClientsSilent, api.List(clients)
+	}
 	if o&placement.PortTaken != 0 {
 		f.Detail = m.portOwner.get(f.Detail, func() string { return PortTaken(name, m.server.Configured().MountAddr()) })
 	}

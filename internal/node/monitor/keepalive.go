@@ -33,6 +33,8 @@ type keepalive struct {
 	// blockedFor is how long all client connections have been silent even though at least one
 	// client machine kept responding.
 	blockedFor time.Duration
+	// blocked lists those machines.
+	blocked []netip.Addr
 }
 
 // probedConn is a client connection that is being probed.
@@ -96,7 +98,7 @@ func machineOf(c *rpc.Conn) netip.Addr { return c.RemoteAddr().Addr().Unmap() }
 // poll returns the index of a recently active connection, or -1 if there is none. It also updates
 // served and blocked.
 func (e *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
-	heard, e.blockedFor = -1, 0
+	heard, e.blockedFor, e.blocked = -1, 0, nil
 	for i := range e.conns {
 		c := &e.conns[i]
 		p, ok := c.Progress()
@@ -111,6 +113,9 @@ func (e *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 			c.away = true
 		case p.Unanswered:
 			e.blockedFor = max(e.blockedFor, min(p.Silence, time.Since(c.since)+time.Second))
+			if machine := machineOf(c.Conn); !slices.Contains(e.blocked, machine) {
+				e.blocked = append(e.blocked, machine)
+			}
 		}
 		c.acked = p.Acknowledged
 	}

@@ -107,6 +107,7 @@ type Monitor struct {
 	// path describes the network fault between this leader and its clients.
 	path      atomic.Pointer[string]
 	pathLasts clock.Condition
+	suspicion suspicion
 	// networks lists the networks of the moving addresses, in address order. Only Run changes the
 	// list, by replacing it.
 	networks atomic.Pointer[[]*clientNetwork]
@@ -213,7 +214,7 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 		o |= placement.PortTaken
 		l.CannotServe = true
 	}
-	o |= m.server.PastObstacles()
+	o |= m.suspicion.review(m.server.PastObstacles(), m.server.Clients)
 	if free, _, err := m.Disk.Space(); err == nil {
 		o |= m.diskHealth.update(m.server.DiskTakes(), free, uint64(spec.Reserve))
 	}
@@ -358,11 +359,19 @@ func (m *Monitor) observe(l *reach.Leader, o placement.Reasons) {
 	m.clientsServed.Store(uncertain && l.Clients == reach.ClientsHeard && time.Since(m.keepalive.lastServed) < heardWithin)
 	path := describePaths(m.Name, l.Paths)
 	if l.Clients != reach.NoClients && m.keepalive.blockedFor > missedOne {
-		m.notePath(reach.DescribeBlocked(m.Name))
+		m.notePath(reach.DescribeBlocked(m.Name, m.keepalive.blocked))
 	} else {
 		m.notePath(path)
 	}
-	m.observation.Store(&reach.Observation{Leader: *l, Obstacles: m.describe(o), Path: path})
+
+	onlyClientsSilent := l.Clients == reach.ClientsBlocked && !silent && path == ""
+	if onlyClientsSilent {
+		m.suspicion.set(m.keepalive.blocked)
+	} else {
+		m.suspicion.set(nil)
+	}
+
+	m.observation.Store(&reach.Observation{Leader: *l, Obstacles: m.describe(o), Path: path, Silent: m.keepalive.blocked})
 	if uncertain || o != 0 || path != "" || l.Clients >= reach.ClientsSilent {
 		m.server.Suspect()
 	}

@@ -27,6 +27,7 @@ type facts struct {
 	takes              time.Duration
 	free               uint64
 	past               placement.Reasons
+	clients            []netip.AddrPort
 	peer               *reach.View // another member's report
 }
 
@@ -85,7 +86,7 @@ func (s *fakeServer) DiskTakes() time.Duration          { return s.get().takes }
 func (s *fakeServer) Leader() (uint64, <-chan struct{}) { return 0, nil }
 func (s *fakeServer) IsServing() bool                   { return s.get().serving }
 func (s *fakeServer) Conns() []*rpc.Conn                { return nil }
-func (s *fakeServer) Clients() []netip.AddrPort         { return nil }
+func (s *fakeServer) Clients() []netip.AddrPort         { return s.get().clients }
 func (s *fakeServer) Contested() bool                   { return s.get().contested }
 func (s *fakeServer) PastObstacles() placement.Reasons  { return s.get().past }
 
