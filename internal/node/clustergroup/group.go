@@ -88,6 +88,8 @@ type Member struct {
 	wal     *wal.Log
 	replica *replica.Replica
 	group   *transport.Group
+	// slack is that of the timing, which is known before the state has arrived.
+	slack time.Duration
 	// leading is set while this node is the leader and ready to execute commands.
 	leading    atomic.Bool
 	succession atomic.Pointer[replica.Succession] // of its latest leadership
@@ -129,6 +131,7 @@ func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
 	if s := g.State(); s.ID != "" {
 		agreed = s.Timing
 	}
+	g.slack = agreed.Slack()
 	_, known := g.cfg.Ledger.Get(cluster.OwnGroup)
 	sm := machine{g.machine, g}
 	meta := g.waiter.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(g.cfg.Data), metaFile)})
@@ -312,7 +315,7 @@ const (
 
 // Do executes a command on the current leader, and returns when this node has applied it.
 func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
-	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.State().Timing.Slack())
+	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.slack)
 	defer cancel()
 	cmd.By = by
 	if cmd.ID == "" {
@@ -393,7 +396,7 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 // AwaitState returns the state once it exists. There is briefly no state while the cluster is being
 // created or after this node has joined.
 func (g *Member) AwaitState(ctx context.Context) (*cluster.State, error) {
-	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.State().Timing.Slack())
+	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.slack)
 	defer cancel()
 	if g.Changes.Until(limited, func() bool { return g.State().ID != "" }) != nil {
 		return nil, api.Errorf(http.StatusServiceUnavailable, "this node has not received the cluster state yet: it must reach most of the other nodes; try again in a moment")

@@ -91,6 +91,8 @@ type Config struct {
 	ID, Cluster string
 	// Admit, if not nil, is called before a backup puts that many bytes into a directory.
 	Admit func(dir string, bytes int) error
+	// Slack is how much longer than usual a change of the configuration may take to arrive.
+	Slack time.Duration
 	// Note records an event.
 	Note func(text string)
 	Log  *slog.Logger
@@ -233,7 +235,7 @@ const configTimeout = 2 * time.Second
 
 // await calls find, with js.mu held, until it succeeds or configTimeout has passed.
 func await[T any](ctx context.Context, js *Jobs, find func() (T, error)) (T, error) {
-	ctx, cancel := context.WithTimeout(ctx, configTimeout)
+	ctx, cancel := context.WithTimeout(ctx, configTimeout+js.Slack)
 	defer cancel()
 	for {
 		next := js.started.Next()

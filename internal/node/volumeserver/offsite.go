@@ -32,7 +32,7 @@ func (in *instance) runOffsite(ctx context.Context) {
 		return // it is being deleted
 	}
 	jobs := offsite.New(ctx, offsite.Config{
-		Host: in.offsiteHost, Volume: openVolume{in}, Spec: in.spec.Load, Log: in.log,
+		Host: in.offsiteHost, Volume: openVolume{in}, Spec: in.spec.Load, Log: in.log, Slack: in.slack(),
 		ID: offsite.VolumeID(state, v), Cluster: state.Name, Admit: func(dir string, bytes int) error { return in.space.guard().AdmitIn(dir, bytes) },
 		Note: func(text string) { in.host.Note(cluster.Event{Kind: event.Config, Volume: in.name, Text: text}) },
 	})
