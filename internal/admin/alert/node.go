@@ -238,11 +238,15 @@ func nodeRemoved(s *view, found func(api.Alert)) {
 	if !s.Revoked && !looks {
 		return
 	}
+
+	remedy := "Stop it, and keep its data directory until another node's status confirms the removal"
+	if s.Revoked {
+		remedy = "Stop it and delete its data directory " + s.Data + " if you no longer need the data"
+	}
 	found(api.Alert{
-		Node: s.Node,
-		Text: "node " + s.Node + " was removed from the cluster or its certificate was revoked",
-		Remedy: "Stop it and delete its data directory " + s.Data +
-			" if you no longer need the data",
+		Node:   s.Node,
+		Text:   "node " + s.Node + " was removed from the cluster or its certificate was revoked",
+		Remedy: remedy,
 		Detail: "Rejoining (`holdfast join ADDRESS --token TOKEN`) requires an empty data directory",
 	})
 }

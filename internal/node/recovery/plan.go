@@ -73,6 +73,7 @@ func (p *plan) continueVolumes(only string) {
 		for _, node := range p.status.Nodes {
 			if slices.Contains(v.Members, node.ID) {
 				p.checkStopped(&node)
+				p.checkDisk(&node, v)
 			}
 		}
 		if p.healthyMembers(v) == len(v.Members) {
@@ -165,6 +166,13 @@ func (p *plan) checkStopped(node *api.NodeStatus) {
 		p.addObjection("node %s is not lost, but unreachable because of a certificate: compare the clocks (`date`) of both nodes", node.Name)
 	case node.Slow():
 		p.addObjection("node %s is still connected, and only slow to respond: check its load and its network, or stop it", node.Name)
+	}
+}
+
+// checkDisk objects to continuing without a replica whose disk may only be unmounted.
+func (p *plan) checkDisk(node *api.NodeStatus, v *cluster.Volume) {
+	if disk := node.Disk(v.Spec.Disk); disk != nil && disk.Failed {
+		p.addObjection("disk %s of node %s may have the latest data of volume %s: if it is only not mounted, mount it and restart the node", disk.Name, node.Name, v.Spec.Name)
 	}
 }
 

@@ -158,6 +158,29 @@ func TestRecover(t *testing.T) {
 				}
 			}
 		}}},
+		{name: "a slow node", request: do, refusal: "node b is still connected", setup: setup{func(w *world) {
+			w.status.Nodes[1].Connected = true
+		}}},
+		{name: "a node has just lost power", request: do, change: alone, setup: setup{func(w *world) {
+			w.elapsed = func(d time.Duration) { w.status.Nodes[1].Connected = d < 3*time.Second }
+		}}},
+		{name: "a wrong clock", request: do, refusal: "compare the clocks", setup: setup{func(w *world) {
+			w.status.Nodes[1].State = api.NodeExpired
+		}}},
+		{name: "a missing disk", request: do, refusal: "only not mounted", setup: setup{led, func(w *world) {
+			w.state.Volumes[0].Spec.Disk = "fast"
+			w.status.Nodes[1].Disks = []api.DiskStatus{{Name: "fast", Failed: true}}
+		}}},
+		{name: "an election with a long tick", request: force, setup: setup{func(w *world) {
+			w.state.Timing.Tick = config.Duration(time.Second)
+			w.elapsed = func(d time.Duration) {
+				w.status.Quorum.Leaderless = time.Millisecond + d
+				if d > 20*time.Second {
+					led(w)
+					served(w)
+				}
+			}
+		}}},
 		{name: "all is well", setup: setup{led, served}, request: force},
 		{name: "the newest copy is chosen", setup: setup{led, newer}, request: do, change: "on 2: [5], whole []"},
 		{name: "a damaged copy is passed over", setup: setup{led, copyAt(2, api.LastCopy{Term: 9, Problem: "damaged"})}, request: do, change: "on 1: [5], whole []"},

@@ -1,0 +1,45 @@
+package workflow
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"holdfast/client/api"
+)
+
+// TestSlowNodeIsNotGivenUp runs the commands that give up a node on one that has missed a status
+// query, with and without a connection that shows it to be running.
+func TestSlowNodeIsNotGivenUp(t *testing.T) {
+	for _, connected := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			node := api.NodeStatus{Name: "b", ID: 2, Role: "data", State: api.NodeSilent, Connected: connected}
+			f := &fakeCluster{status: api.Status{Nodes: []api.NodeStatus{node}}}
+			env := Env{Cluster: f, Poll: DefaultPoll}
+
+			err := Access{Env: env}.CheckLost(t.Context(), "b")
+			if refused := err != nil; refused != connected {
+				t.Errorf("replace, connected %t: %v", connected, err)
+			}
+
+			_, err = Nodes{Env: env}.Remove(t.Context(), "b", api.RemoveNodeOptions{Force: true, NoWait: true})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if lost := f.done[0].RemoveNode.Lost; lost == connected {
+				t.Errorf("remove, connected %t: the node counts as lost: %t", connected, lost)
+			}
+		})
+	}
+}
+
+func TestRunningCopyIsNotRebuilt(t *testing.T) {
+	v := &api.VolumeStatus{Replicas: []api.ReplicaStatus{{Node: "b", Active: true, FullCopy: true, Rate: 1 << 20}}}
+	if refuseRunningCopy(v, "b") == nil {
+		t.Error("a copy that is advancing would be discarded")
+	}
+
+	v.Replicas[0].Rate = 0
+	if err := refuseRunningCopy(v, "b"); err != nil {
+		t.Errorf("a copy that is stuck: %v", err)
+	}
+}
