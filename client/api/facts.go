@@ -111,8 +111,8 @@ const (
 	// FaultClientPath means that traffic is lost between the leader and its clients. Detail
 	// describes the loss.
 	FaultClientPath FaultKind = "client-path"
-	// FaultClientsSilent means that Node stopped leading only because the connections of its clients
-	// fell silent, so the fault may be on their side. Detail lists their addresses.
+	// FaultClientsSilent means that Node stopped leading only because the connections of its
+	// clients fell silent, so the fault may be on their side. Detail lists their addresses.
 	FaultClientsSilent FaultKind = "clients-silent"
 	// FaultGrace means that clients must wait for the end of the grace period after a switch.
 	FaultGrace FaultKind = "grace-period"
@@ -284,8 +284,8 @@ type Alert struct {
 	Detail string `json:"detail,omitempty"`
 	// Cause is the cause of the failure in Detail, for an alert about a job, an export or a disk.
 	Cause Cause `json:"cause,omitzero"`
-	// NamesCause is set if Detail is the cause that has to be fixed. Remedy then ends with it, so it
-	// need not be shown again.
+	// NamesCause is set if Detail is the cause that has to be fixed. Remedy then ends with it, so
+	// it need not be shown again.
 	NamesCause bool `json:"names_cause,omitempty"`
 	// For is how long the condition has lasted, if known.
 	For time.Duration `json:"for_ns,omitempty"`

@@ -31,7 +31,7 @@ func TestRemoved(t *testing.T) {
 			s, err = gone.API().Status(c.Context(), false)
 			return err == nil && s.Verdict.Severity == api.SeverityRemoved
 		}, func() string { return strings.Join(s.Warnings(), "\n") })
-		if len(s.Warnings()) != 1 || !strings.Contains(s.Warnings()[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings()[0], "delete its data directory "+gone.Dir) {
+		if len(s.Warnings()) != 1 || !strings.Contains(s.Warnings()[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings()[0], "its data directory "+gone.Dir) {
 			t.Errorf("warnings: %q", s.Warnings())
 		}
 		for _, n := range s.Nodes {

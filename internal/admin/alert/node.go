@@ -239,7 +239,7 @@ func nodeRemoved(s *view, found func(api.Alert)) {
 		return
 	}
 
-	remedy := "Stop it, and keep its data directory until another node's status confirms the removal"
+	remedy := "Stop it, and keep its data directory " + s.Data + " until another node's status confirms the removal"
 	if s.Revoked {
 		remedy = "Stop it and delete its data directory " + s.Data + " if you no longer need the data"
 	}
