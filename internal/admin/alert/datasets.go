@@ -64,7 +64,7 @@ var ownerQuota = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, fo
 
 var exportProblem = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
 	for _, t := range d.Problems {
-		found(api.Alert{Text: "the snapshots and quotas of " + t.Path + " do not cover the same files as its export", Remedy: "Follow the advice in the details", Detail: t.Detail, Cause: t.Cause})
+		found(api.Alert{Text: "the snapshots and quotas of " + t.Path + " do not cover the same files as its export", Remedy: fixCause, NamesCause: true, Detail: t.Detail, Cause: t.Cause})
 	}
 })
 
@@ -73,11 +73,14 @@ var exportStalled = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary,
 		if t.Fields.Transfer == cause.Copy {
 			continue // see copyInterrupted
 		}
+
+		remedy := stallRemedy(v, &t)
 		found(api.Alert{
-			Text:   "an operation on " + t.Path + " is unfinished, and its clients have to wait",
-			Remedy: stallRemedy(v, &t),
-			Detail: t.Detail,
-			Cause:  t.Cause,
+			Text:       "an operation on " + t.Path + " is unfinished, and its clients have to wait",
+			Remedy:     remedy,
+			NamesCause: remedy == fixCause,
+			Detail:     t.Detail,
+			Cause:      t.Cause,
 		})
 	}
 })
@@ -94,7 +97,7 @@ func stallRemedy(v *api.VolumeStatus, t *api.ExportTrouble) string {
 	case cause.Inconsistent:
 		return "Its source is inconsistent, so run `holdfast volume check " + v.Name + "`"
 	}
-	return "Fix the cause in the details" // the leader runs another release
+	return fixCause // the leader runs another release
 }
 
 func discardCommand(v *api.VolumeStatus, path string) string {
@@ -119,6 +122,6 @@ var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummar
 
 var scheduleFailed = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
 	for _, t := range d.Unscheduled {
-		found(api.Alert{Text: "the snapshot schedule of " + t.Path + " is failing", Remedy: "Fix the cause, and the missing snapshot is taken within a minute", Detail: t.Detail, Cause: t.Cause})
+		found(api.Alert{Text: "the snapshot schedule of " + t.Path + " is failing", Remedy: fixCause + ", and the missing snapshot is taken within a minute", NamesCause: true, Detail: t.Detail, Cause: t.Cause})
 	}
 })

@@ -2,7 +2,6 @@ package alert
 
 import (
 	"slices"
-	"strings"
 
 	"holdfast/client/api"
 )
@@ -81,10 +80,4 @@ func isReceiving(v *api.VolumeStatus, node string) bool {
 	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
 		return r.Node == node && r.Active && r.FullCopy
 	})
-}
-
-// sentences joins the sentences that are not empty.
-func sentences(all ...string) string {
-	all = slices.DeleteFunc(all, func(sentence string) bool { return sentence == "" })
-	return strings.Join(all, ". ")
 }
