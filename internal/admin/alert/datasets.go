@@ -89,6 +89,9 @@ var exportStalled = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary,
 func stallRemedy(v *api.VolumeStatus, t *api.ExportTrouble) string {
 	switch t.Code {
 	case cause.Running:
+		if kind := t.Fields.Transfer; kind == cause.Rollback || kind == cause.Clone {
+			return "Wait for the " + string(kind) + " to finish"
+		}
 		return "Wait for `holdfast backup restore` to finish"
 	case cause.Interrupted:
 		return "Repeat `holdfast backup restore`, or discard it with " + discardCommand(v, t.Path)

@@ -474,7 +474,7 @@ var rules = []Rule{
 	{
 		Code: "export-stalled", Severity: api.SeverityAttention, find: exportStalled,
 		Message: "volume V: an operation on X is unfinished",
-		Meaning: "a rollback or a clone cannot continue, usually for lack of space, or a restore is running or has failed. The export's clients wait until it is complete",
+		Meaning: "a rollback or a clone is running or cannot continue, usually for lack of space, or a restore is running or has failed. The export's clients wait until it is complete",
 		Action:  "fix the reported cause. A rollback or a clone then continues by itself, and an interrupted restore must be repeated",
 	},
 	{

@@ -50,6 +50,9 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64
 			stall = fmt.Errorf("the %s cannot continue: %w", d.Transfer.Kind, stall)
 			s.Stalled = addTrouble(s.Stalled, d.Path, stall)
 		}
+		if running := runningTransfer(d); running != nil {
+			s.Stalled = addTrouble(s.Stalled, d.Path, running)
+		}
 		if d.Exported && d.AwaitsChanges() != "" {
 			s.unfinished = append(s.unfinished, d.Path)
 		}
@@ -90,6 +93,21 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64
 		}
 	}
 	return s, nil
+}
+
+// runningTransfer describes an export's rollback or clone that is making progress, or returns nil.
+// Its clients wait for it as they do for one that has stalled.
+func runningTransfer(d *dataset.Info) error {
+	if !d.Exported || d.Mirror || d.Transfer == nil || d.Stall() != nil {
+		return nil
+	}
+
+	kind := cause.Transfer(d.Transfer.Kind)
+	if kind != cause.Rollback && kind != cause.Clone {
+		return nil
+	}
+	fields := cause.Fields{Path: d.Path, Transfer: kind}
+	return cause.Errorf(cause.Running, "its %s is running", kind).With(fields)
 }
 
 // candidates returns the sets of snapshots whose deletion may free the bytes that are lacking, best
