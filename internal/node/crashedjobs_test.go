@@ -47,6 +47,7 @@ func TestCrashingJobIsTurnedOff(t *testing.T) {
 
 		awaitAlert := func() {
 			t.Helper()
+			c.ExpectAlert(n, "job-off")
 			nodetest.Await(t, func() bool {
 				found := c.Alerts(n, "job-off")
 				return len(found) == 1 && strings.Contains(found[0].Text, "the scrub of volume v") &&
