@@ -98,7 +98,7 @@ func (k *Keeper) Run(ctx context.Context) {
 		})
 		lacks := k.cfg.Lacks()
 		if applied, began := k.cfg.Volume.Applied(), time.Now(); (applied != surveyed || lacks != lacked || k.Summary() == nil) && !began.Before(next) {
-			var summary api.DatasetSummary
+			var summary findings
 			err := quarantine.Run(ctx, "the usage summary", func() (err error) {
 				summary, err = survey(ctx, k.cfg.Volume, k.cfg.Spec(), lacks)
 				return err
