@@ -170,7 +170,7 @@ func (f *searchFinder) comparison(subject, value ast.Expr) {
 	text := types.ExprString(value)
 	isLiteral := strings.Contains(text, `"`) && !punctuation.MatchString(text)
 	_, isCall := value.(*ast.CallExpr)
-	isRebuilt := isCall && !f.isMessage(value) && !strings.HasPrefix(text, "len(")
+	isRebuilt := isCall && !f.isMessage(value) && !strings.HasPrefix(text, "cause.Of(")
 	if f.isMessage(subject) && (isLiteral || isRebuilt) {
 		f.searches = append(f.searches, text)
 	}

@@ -23,8 +23,8 @@ var (
 )
 
 // Redactor removes secrets from text that Holdfast has not built from the types of package secret:
-// the system's journal, what administrators have typed, and the messages of release 1.0. It replaces
-// the values that it knows from the configuration, and also anything that looks like a secret.
+// the system's journal, what administrators have typed, and the messages of release 1.0. It
+// replaces the values that it knows from the configuration, and anything that looks like a secret.
 type Redactor struct {
 	known *strings.Replacer
 	empty bool // it knows no secret
