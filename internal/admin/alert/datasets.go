@@ -92,9 +92,9 @@ func stallRemedy(v *api.VolumeStatus, t *api.ExportTrouble) string {
 		if kind := t.Fields.Transfer; kind == cause.Rollback || kind == cause.Clone {
 			return "Wait for the " + string(kind) + " to finish"
 		}
-		return "Wait for `holdfast backup restore` to finish"
+		return "Wait for the restore to finish"
 	case cause.Interrupted:
-		return "Repeat `holdfast backup restore`, or discard it with " + discardCommand(v, t.Path)
+		return "Repeat the restore, or discard it with " + discardCommand(v, t.Path)
 	case cause.NoSpace:
 		return "Free space, or raise the volume's size or the export's quota"
 	case cause.Inconsistent:

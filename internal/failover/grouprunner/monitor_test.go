@@ -100,7 +100,7 @@ func TestMonitorRestarts(t *testing.T) {
 	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/repaired")}
 	tell()
 	o.await(t, "a restart", func(r *failover.Report) bool {
-		return strings.Contains(r.Groups[0].RestartReason, "/repaired") && r.Groups[0].State == failover.Running && logged(t, dir) == "+a -a +a"
+		return strings.Contains(r.Groups[0].RestartReason, "command test") && r.Groups[0].State == failover.Running && logged(t, dir) == "+a -a +a"
 	})
 	given.Retries++
 	tell()
@@ -132,7 +132,7 @@ func TestMonitorAlways(t *testing.T) {
 	}
 	o.set(func() { o.answer.Groups, o.answer.Others = nil, []failover.Other{{Spec: given.Spec, Held: true}} })
 	o.await(t, "the reason", func(r *failover.Report) bool {
-		return len(r.Probes) == 1 && strings.Contains(r.Probes[0].UnfitReason, "/nas")
+		return len(r.Probes) == 1 && strings.Contains(r.Probes[0].UnfitReason, "always command test")
 	})
 	if err := os.WriteFile(dir+"/nas", nil, 0o600); err != nil {
 		t.Fatal(err)

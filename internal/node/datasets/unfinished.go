@@ -45,7 +45,7 @@ func (k *Keeper) unfinished(path string, led time.Duration) error {
 		const text = "the last pass was interrupted: run `holdfast switch copy` again"
 		return cause.Errorf(cause.Interrupted, text).With(fields)
 	case transfer == cause.Restore && interrupted:
-		const text = "its restore was interrupted: run `holdfast backup restore` again"
+		const text = "its restore was interrupted: repeat the command to continue"
 		return cause.Errorf(cause.Interrupted, text).With(fields)
 	case transfer == cause.Restore:
 		return cause.Errorf(cause.Running, "its restore has not finished yet").With(fields)
