@@ -37,11 +37,20 @@ type Image struct {
 	version uint32
 	base    resumePoint
 	meta    store.MetaSnapshot
+	// replaces means that the receiver has a valid state, which it gives up for the image.
+	replaces bool
 }
 
 // Image captures the volume at its applied index, for a replica that has applied all entries up to
 // since, or has nothing if since is 0.
-func (v *Volume) Image(since uint64) (*Image, error) { return v.image(pointAt(since)) }
+func (v *Volume) Image(since uint64) (*Image, error) {
+	image, err := v.image(pointAt(since))
+	if err != nil {
+		return nil, err
+	}
+	image.replaces = since > 0
+	return image, nil
+}
 
 // ResumeImage captures the volume at its applied index, for the replica that returned point from
 // ResumePoint. It fails if that replica has received parts of a later state.
@@ -92,6 +101,12 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 	if err := s.v.base.Store.FlushMeta(context.Background()); err != nil {
 		return 0, fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err)
 	}
+	if s.replaces {
+		if err := s.checkReadable(w); err != nil {
+			return 0, s.v.base.ReportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err), false)
+		}
+	}
+
 	out := store.NewStreamWriter(w)
 	errStopped := errors.New("the stream has failed")
 	var key []byte
@@ -125,6 +140,29 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 		return out.Written, s.v.base.ReportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err), false)
 	}
 	return out.Written, nil
+}
+
+// checkReadable reads the image without sending it. The receiver's state is invalid from the first
+// piece to the last, so a damaged image would destroy what may be the only intact replica, which
+// could have caught up from another member's log.
+func (s *Image) checkReadable(w io.Writer) error {
+	const piecesPerFlush = 4096
+
+	alive := func() error { return nil }
+	if f, ok := w.(interface{ Flush() error }); ok {
+		alive = f.Flush
+	}
+
+	pieces := 0
+	discard := func(*Piece) error {
+		pieces++
+		if pieces%piecesPerFlush == 0 {
+			return alive()
+		}
+		return nil
+	}
+	c := changes{ctx: context.Background(), meta: s.meta, yield: discard, alive: alive}
+	return c.all(s.base.since)
 }
 
 // resumePoint describes the state of a replica that may have installed parts of several images.
