@@ -16,6 +16,24 @@ func (n *node) snapshotDisk() {
 	if w.cfg.Kind != Fixed || w.faults.Memory || n.lost || n.bad() || n.marked || n.armed > 0 || !rng.chance(cmp.Or(w.faults.Rollback, 0.03)) || slices.Contains(w.cfg.Off, faultRollback.String()) {
 		return
 	}
+	n.restoreLater(rng)
+}
+
+// snapshotRecovery copies the disk of a node that was rolled back as soon as it has noticed that,
+// so that the next rollback takes it into the middle of its recovery.
+func (n *node) snapshotRecovery(rng stream, number uint64) {
+	switch {
+	case !n.w.chaos || n.disks != number || !n.lost || n.bad() || n.marked || n.armed > 0:
+	case n.up != nil && n.up.manual != nil && n.up.manual.Core.Status(n.clock()).RolledBack:
+		n.restoreLater(rng)
+	default:
+		n.w.after(50*msec, func() { n.snapshotRecovery(rng, number) })
+	}
+}
+
+// restoreLater copies the node's disk, and restores the copy once the others can tell.
+func (n *node) restoreLater(rng stream) {
+	w := n.w
 	old := disk{n.disk.Copy(rng.Uint64()), newStore(w, n.rng)}
 	old.store.Mem = n.store.Copy()
 	number, last := n.disks, n.up.log.LastIndex()
@@ -87,4 +105,5 @@ func (n *node) rollBack(old disk) {
 	n.disks++
 	n.lost = true
 	w.after(n.rng.between(10*msec, 300*msec), n.start)
+	n.snapshotRecovery(w.stream("set back again", n.id, n.disks), n.disks)
 }

@@ -227,8 +227,8 @@ func (w *World) collect() {
 		w.after(20*msec, w.collect)
 	case len(all) < len(nodes) && w.hopeless():
 		w.void()
-	case len(all) < len(nodes) && !w.chaos && l != nil && l == w.checks.unsent && l.successor() == 0:
-		w.stopSender(l.n)
+	case len(all) < len(nodes) && !w.chaos && l != nil && l == w.checks.unsent && l.successor() == 0 && !w.othersSuffice(l.n):
+		w.void()
 	case len(all) < len(nodes) || busy || w.want != nil:
 		w.after(checkRetry, w.mark)
 	default:
@@ -236,10 +236,9 @@ func (w *World) collect() {
 	}
 }
 
-// stopSender does what docs/how-to/verify-data.md says if the only current replica is corrupt: it
-// stops that node for a while, so that the others combine their logs. If those do not reach back
-// far enough, no intact copy of the current state exists.
-func (w *World) stopSender(n *node) {
+// othersSuffice reports whether the other nodes can arrive at the state of the corrupt node n, by
+// applying the log of one to the state of another. If not, no intact copy of that state exists.
+func (w *World) othersSuffice(n *node) bool {
 	others := slices.DeleteFunc(slices.Clone(w.dataNodes()), func(o *node) bool { return o == n || o.bad() || o.up == nil })
 	suffice := false
 	for _, base := range others {
@@ -248,14 +247,7 @@ func (w *World) stopSender(n *node) {
 			suffice = suffice || state.Valid() && log.FirstIndex() <= state.Applied()+1 && log.LastIndex() >= n.up.volume.Applied()
 		}
 	}
-	if !suffice {
-		w.void()
-		return
-	}
-	w.note("stop the sender", n.id)
-	n.stop()
-	w.after(5*sec, n.start)
-	w.after(5*sec, w.mark)
+	return suffice
 }
 
 // hopeless reports whether at least half of the replicas are bad and this prevents a comparison.

@@ -38,6 +38,8 @@ type fullCopy struct {
 	resume   func() (struct{}, bool)
 	stopTake func()
 	meta     *durable.SnapshotMeta
+	// rotten means that the sender has met corrupt metadata.
+	rotten bool
 }
 
 // snapshot is a snapshot of a volume, or a snapshot for a witness.
@@ -318,6 +320,7 @@ func (t *fullCopy) failed(err error) {
 	t.w.logf("snapshot from %d to %d: %v", t.from.n.id, t.work.To, err)
 	if errors.Is(err, errMetaRot) {
 		t.w.checks.unsent = t.from
+		t.rotten = true
 	}
 }
 
@@ -339,7 +342,12 @@ func (t *fullCopy) done(ok bool) {
 	if !t.from.ended {
 		from := t.from
 		from.after(t.w.net.delay(station(t.work.To), station(from.n.id)), func() {
-			from.turn(func(member *core.Core, now int64) { member.SnapshotDone(now, t.work.To, ok) })
+			from.turn(func(member *core.Core, now int64) {
+				if t.rotten {
+					member.SnapshotUnreadable(now, t.work.To)
+				}
+				member.SnapshotDone(now, t.work.To, ok)
+			})
 		})
 	}
 }

@@ -204,6 +204,7 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 	if err != nil {
 		return fmt.Errorf("read the last term of the log: %w", err)
 	}
+	c.lastTerm = term
 	c.markStable(term)
 	rn, err := raft.NewRawNode(&raft.Config{
 		ID: c.cfg.ID,
@@ -301,6 +302,7 @@ func (c *Core) Tick(now int64) {
 		c.tickTransfer()
 		c.handover.tickDisk()
 		c.handover.tickStandIn()
+		c.handover.tickDetour()
 		c.handover.tickRemoved()
 		c.insync.update()
 		c.pair.onTick()
@@ -360,6 +362,12 @@ func (c *Core) admit(m *Message) bool {
 		c.buffer.offered, m.Vote = m.Vote == mayBuffer, 0
 		return !c.memory.contradicts(m)
 	case raftpb.MsgAppResp:
+		if c.memory.deniesAck(m) {
+			c.cfg.Logger.Warn("a member is missing data that it acknowledged; starting a new term so that it can catch up", "member", m.From)
+			c.stepDown()
+			c.election.campaignAt = c.now + 2*c.tick
+			return false
+		}
 		if !m.Reject && m.Term == c.state.term {
 			c.peer(m.From).acks.record(c.now, m.Index, c.last)
 		}
@@ -378,6 +386,7 @@ func (c *Core) admit(m *Message) bool {
 		// passed on, so that its sender learns the current term, steps down and discards its stale
 		// progress (DESIGN.md, "A blank replica").
 		if m.Commit <= c.last || m.Term < c.state.term {
+			c.memory.limitCommit(m)
 			return true
 		}
 		c.memory.markRolledBack(m.Term)
@@ -393,7 +402,11 @@ func (c *Core) admit(m *Message) bool {
 		// Accept this only from the leader that this replica follows, in that leader's term, and
 		// only if the leader has been seen since this replica started (DESIGN.md, "A late
 		// MsgTimeoutNow").
-		if m.From != c.state.lead || m.Term != c.state.term || !c.mayLead() || c.install.needed || c.diskHangs() {
+		if m.From != c.state.lead || m.Term != c.state.term || !c.mayLead() || c.diskHangs() {
+			return false
+		}
+		// A replica that cannot serve takes over only from a leader that has given up (detour.go).
+		if resignations, _, _ := cutResignation(m.Context); c.install.needed && resignations == 0 {
 			return false
 		}
 		c.handover.learnResigned(m)

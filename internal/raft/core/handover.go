@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -18,7 +19,8 @@ type handover struct {
 	lease   *lease
 
 	transfer
-	streak resignation
+	streak  resignation
+	detours detours
 }
 
 // transfer is the state of a leadership transfer. The leader first stops accepting proposals and
@@ -178,16 +180,21 @@ func (h *handover) tickStandIn() {
 	switch {
 	case h.active || h.state.role != raft.StateLeader:
 		return
+	case h.install.needed && h.isSupplying(): // only a member that is fit to serve ends that early
 	case h.install.needed:
 		tolerated = flagsMild
 	case h.lowPriority && h.applied < h.lease.firstOwn:
 	default:
 		return
 	}
-	to, err := h.successor(0, tolerated)
-	if err != nil || h.rn.Status().Progress[to].Match < h.last {
+
+	progress := h.rn.Status().Progress
+	hasAll := func(id uint64) bool { return progress[id].Match >= h.last }
+	to := cmp.Or(h.bestSuccessor(0, hasAll), h.bestSuccessor(tolerated, hasAll))
+	if to == 0 {
 		return // retry later
 	}
+
 	h.lease.released = true
 	h.transfer = transfer{active: true, to: to, deadline: h.now + h.electionTimeout()}
 	h.rn.TransferLeader(to)

@@ -260,7 +260,8 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 // KeepFrom returns the lowest index that the log must retain. This replica itself no longer needs
 // the entries up to index, but other members may. Entries from limit on are kept for any member.
 // Entries from hardLimit on, which is at most limit, are kept for the receivers of snapshots and
-// for members that respond, so that they do not need one snapshot after another.
+// for members that respond, so that they do not need one snapshot after another. A leader with low
+// priority keeps them for all members, because it may be too damaged to send a snapshot.
 func (c *Core) KeepFrom(index, limit, hardLimit uint64) uint64 {
 	keep := index + 1
 	for _, after := range c.install.sends {
@@ -289,7 +290,7 @@ func (c *Core) KeepFrom(index, limit, hardLimit uint64) uint64 {
 		if next < first {
 			next = pr.Next // Match lags until the member has acknowledged a snapshot or a probe
 		}
-		if next >= max(first, hardLimit) && c.responds(id) {
+		if next >= max(first, hardLimit) && (c.install.responds(id) || c.lowPriority) {
 			keep = min(keep, next)
 		}
 	}
@@ -297,7 +298,7 @@ func (c *Core) KeepFrom(index, limit, hardLimit uint64) uint64 {
 }
 
 // responds reports whether a member has sent anything within silentAfter.
-func (c *Core) responds(id uint64) bool {
-	p := c.peers[id]
-	return p != nil && !p.gone && p.lastSeen != 0 && c.now-p.lastSeen < int64(silentAfter)
+func (in *install) responds(id uint64) bool {
+	p := in.peers[id]
+	return p != nil && !p.gone && p.lastSeen != 0 && in.now-p.lastSeen < int64(silentAfter)
 }

@@ -26,6 +26,8 @@ type member struct {
 	// last is the index of the last entry, stable or not. It is always current, because Raft's
 	// Ready is consumed at the end of every call.
 	last uint64
+	// lastTerm is the term of that entry.
+	lastTerm uint64
 	// applied is the last index that the state machine has applied and reported to the Core.
 	applied uint64
 	// recover is nonzero while this replica may not vote. It may vote again once its stable log
@@ -100,11 +102,15 @@ type peer struct {
 	sync            peerSync
 	// snapshotRetryAt is the earliest time to send another snapshot after a failure.
 	snapshotRetryAt int64
+	// strandedTerm is the last term in which a snapshot for the peer was unreadable, and detourTerm
+	// the last in which the peer was asked to lead for such a reason.
+	strandedTerm, detourTerm uint64
 	// sent is the index of the last entry sent to the peer in this term, or 0 if none was sent.
 	// commit is a held-back message of this term; see holdCommit.
 	sent   uint64
 	commit *Message
 	acks   acks
+	denial denial
 }
 
 // peer returns the record for a member, creating it if necessary.

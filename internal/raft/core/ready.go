@@ -96,11 +96,13 @@ func (c *Core) appendWork(m Message, votes []Message) AppendWork {
 		meta := m.Snapshot.Metadata
 		w.Snapshot = &durable.SnapshotMeta{Index: meta.Index, Term: meta.Term, Conf: c.conf, ConfIndex: c.confIndex}
 		c.last, c.pair.lastChangeIndex = meta.Index, 0
+		c.lastTerm = meta.Term
 		c.install.resetting = true
 	}
 	if n := len(m.Entries); n > 0 {
 		w.Cached = c.anyMemberLags()
 		c.last = m.Entries[n-1].Index
+		c.lastTerm = m.Entries[n-1].Term
 		c.pair.trackChanges(m.Entries)
 	}
 	// Responses alone need no sync, because the data that they acknowledge is in this work item or

@@ -100,16 +100,63 @@ func (mem *memory) remember(id, index uint64) {
 // until its log has an entry from a later term, which proves that it has regained everything. The
 // replica also moves to a term above any that it has seen, so that a leader with a stale record of
 // its progress steps down and probes it again.
+//
+// A replica that is already recovering starts over, because it was rolled back into that recovery.
 func (mem *memory) markRolledBack(term uint64) {
-	if mem.recover != 0 || mem.state.role == raft.StateLeader || mem.forgetful {
+	if mem.state.role == raft.StateLeader || mem.forgetful {
 		return
 	}
-	term = max(term, mem.state.term) + 1
-	mem.recover, mem.rolledBack = term, true
+
+	// A replica that is recovering from the loss of its files keeps the stricter rules for that.
+	lostFiles := mem.recover != 0 && !mem.rolledBack
+	term = max(term, mem.state.term, mem.recover) + 1
+	mem.recover = term
+	mem.rolledBack = !lostFiles
+	mem.powerLost = false
+
 	mem.cfg.Logger.Error("this copy was rolled back to an earlier state, for example by a snapshot of its machine; it is missing data that it acknowledged, and does not count until it has caught up", "last", mem.last)
 	mem.event(WasRolledBack, term)
-	mem.out.Appends = append(mem.out.Appends, AppendWork{Recover: term})
-	mem.pass(Message{Type: raftpb.MsgAppResp, From: mem.cfg.ID, To: mem.cfg.ID, Term: term})
+	mem.out.Appends = append(mem.out.Appends, AppendWork{Recover: term, RolledBack: mem.rolledBack})
+
+	// Raft adopts the term of any message, but accepts responses only from members, and this
+	// replica may have forgotten that it is one.
+	mem.pass(Message{Type: raftpb.MsgForgetLeader, From: mem.cfg.ID, To: mem.cfg.ID, Term: term})
+}
+
+// limitCommit keeps a heartbeat from committing entries unless the log ends in one of its sender.
+// Raft assumes that the log still matches as far as it was acknowledged, but a rollback may have
+// brought back entries that were since overwritten. A MsgApp checks that, and commits them instead.
+func (mem *memory) limitCommit(m *Message) {
+	if mem.lastTerm < m.Term {
+		m.Commit = 0
+	}
+}
+
+// denialTimeout is how long a member must keep rejecting an entry that it has acknowledged before
+// the leader believes it. A single rejection may have been overtaken by the acknowledgement.
+const denialTimeout = int64(time.Second)
+
+// denial records since when a member has been rejecting an entry that it has acknowledged.
+type denial struct {
+	term, index uint64
+	since       int64
+}
+
+// deniesAck reports whether the MsgAppResp m shows this leader that its sender has lost an
+// acknowledged entry. Raft never probes below such an entry, so only a new term helps.
+func (mem *memory) deniesAck(m *Message) bool {
+	if !m.Reject || mem.state.role != raft.StateLeader || m.Term != mem.state.term {
+		return false
+	}
+	if m.Index == 0 || m.Index != mem.rn.Status().Progress[m.From].Match {
+		return false
+	}
+
+	denied := &mem.peer(m.From).denial
+	if denied.term != m.Term || denied.index != m.Index {
+		*denied = denial{term: m.Term, index: m.Index, since: mem.now}
+	}
+	return mem.now-denied.since >= denialTimeout
 }
 
 // attachLogEnd adds the end of this replica's log, and whether it was rolled back, to a vote
@@ -238,9 +285,10 @@ func (mem *memory) sendRolledBack(to uint64) {
 	mem.out.Messages = append(mem.out.Messages, Message{Type: MsgRolledBack, From: mem.cfg.ID, To: to, Term: mem.state.term, Index: mem.acked[to]})
 }
 
-// stepRolledBack handles a MsgRolledBack from another member.
+// stepRolledBack handles a MsgRolledBack from another member. A replica that is recovering gets one
+// in every election, and would disrupt each by raising the term.
 func (c *Core) stepRolledBack(m *Message) {
-	if c.rn != nil && c.inVoters(m.From) && m.Index > c.last {
+	if c.rn != nil && c.recover == 0 && c.inVoters(m.From) && m.Index > c.last {
 		c.memory.markRolledBack(m.Term)
 		c.afterStep()
 	}

@@ -347,7 +347,7 @@ func (n *simNode) write(w *AppendWork) {
 	}
 	if w.Recover != 0 {
 		m, _ := n.meta.Load()
-		m.Recover, m.RolledBack, m.PowerLost = w.Recover, true, false
+		m.Recover, m.RolledBack, m.PowerLost = w.Recover, w.RolledBack, false
 		fail(n.meta.Save(m))
 	}
 	if w.Snapshot != nil {
@@ -570,6 +570,9 @@ func (n *simNode) sendSnapshot(w SnapshotWork) {
 	life := n.life
 	done := func(ok bool) {
 		if n.core != nil && n.life == life {
+			if n.unread {
+				n.core.SnapshotUnreadable(n.clock(), w.To)
+			}
 			n.core.SnapshotDone(n.clock(), w.To, ok)
 			n.flush()
 		}

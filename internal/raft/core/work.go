@@ -38,12 +38,13 @@ const (
 type AppendWork struct {
 	Meta *durable.Meta
 	// Recover, if not 0, means that this replica was rolled back. It is durably recorded in the
-	// existing Meta before the other steps.
-	Recover   uint64
-	Snapshot  *durable.SnapshotMeta
-	HardState raftpb.HardState
-	Entries   []raftpb.Entry
-	Sums      wal.Sums // checksums of some of the Entries
+	// existing Meta before the other steps, together with RolledBack.
+	Recover    uint64
+	RolledBack bool
+	Snapshot   *durable.SnapshotMeta
+	HardState  raftpb.HardState
+	Entries    []raftpb.Entry
+	Sums       wal.Sums // checksums of some of the Entries
 	// Sync reports whether the write must be made before AppendDone. It is not needed when only the
 	// commit index changed.
 	Sync bool

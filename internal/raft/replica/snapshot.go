@@ -51,6 +51,10 @@ type snapshotAnswer struct {
 
 var errSnapshotProtocol = errors.New("replica: full copy: unexpected frame")
 
+// errTakeSnapshot marks the failures of the sender's state machine, as opposed to those of the
+// connection or the receiver.
+var errTakeSnapshot = errors.New("take a full copy")
+
 func sendFrame(s transport.Stream, kind byte, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -75,9 +79,10 @@ func receiveFrame(s transport.Stream, kind byte, v any) error {
 
 // snapshotWriter turns a stream into data frames.
 type snapshotWriter struct {
-	s    transport.Stream
-	buf  []byte
-	sent *atomic.Int64
+	s      transport.Stream
+	buf    []byte
+	sent   *atomic.Int64
+	broken bool // the connection has failed
 }
 
 func (w *snapshotWriter) Write(p []byte) (int, error) {
@@ -112,6 +117,7 @@ func (w *snapshotWriter) flush() error {
 		return nil
 	}
 	if err := w.s.Send(w.buf); err != nil {
+		w.broken = true
 		return err
 	}
 	w.sent.Add(int64(len(w.buf) - 1))
@@ -172,6 +178,9 @@ func (r *Replica) sendSnapshot(ctx context.Context, w core.SnapshotWork, sent *a
 	}
 	r.call(func(now int64) {
 		delete(r.sends, w.To)
+		if errors.Is(err, errTakeSnapshot) {
+			r.core.SnapshotUnreadable(now, w.To)
+		}
 		r.core.SnapshotDone(now, w.To, err == nil)
 	})
 }
@@ -191,7 +200,7 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 	}
 	snap, err := r.takeSnapshot(w, answer)
 	if err != nil {
-		return 0, fmt.Errorf("take a full copy: %w", err)
+		return 0, fmt.Errorf("%w: %w", errTakeSnapshot, err)
 	}
 	defer func() { err = errors.Join(err, snap.Close()) }()
 	meta, err := r.snapshotMeta(ctx, snap.Index())
@@ -204,6 +213,9 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 	}
 	out := &snapshotWriter{s: s, sent: sent}
 	if _, err := snap.WriteTo(out); err != nil {
+		if !out.broken {
+			return 0, fmt.Errorf("%w: %w", errTakeSnapshot, err)
+		}
 		return 0, fmt.Errorf("send a full copy: %w", err)
 	}
 	if err := errors.Join(out.flush(), s.Send([]byte{frameEnd}), receiveFrame(s, frameAnswer, &answer)); err != nil {

@@ -102,7 +102,7 @@ func (r *Replica) prepareAppend(w *core.AppendWork) error {
 		}
 	}
 	if w.Recover != 0 {
-		if err := r.meta.update(func(m *durable.Meta) { m.Recover, m.RolledBack, m.PowerLost = w.Recover, true, false }); err != nil {
+		if err := r.meta.update(func(m *durable.Meta) { m.Recover, m.RolledBack, m.PowerLost = w.Recover, w.RolledBack, false }); err != nil {
 			return err
 		}
 	}

@@ -1,0 +1,136 @@
+package core
+
+import (
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/tracker"
+
+	"holdfast/internal/raft/durable"
+)
+
+// A leader whose state is damaged cannot send a snapshot, so a member that is behind its log never
+// catches up from it. Another member may be able to help although it is unfit to serve, so the
+// leader lets such members lead in turn (DESIGN.md, "A leader that cannot send a snapshot").
+
+const (
+	// firstDetourPause leaves the driver time to move leadership to a member that can serve. The
+	// pause doubles after each detour, because clients wait during one even if it is futile.
+	firstDetourPause = 2 * time.Second
+	maxDetourPause   = 10 * time.Minute
+	// maxStandIn bounds the time for which clients wait during one detour. The next one continues
+	// where it has ended.
+	maxStandIn = 30 * time.Second
+)
+
+// detours paces the attempts of a damaged leader to have another member supply the lagging ones.
+type detours struct {
+	pause  time.Duration // 0 if no snapshot was unreadable
+	nextAt int64
+}
+
+// SnapshotUnreadable reports that a SnapshotWork is failing because this replica cannot produce the
+// snapshot. SnapshotDone must follow.
+func (c *Core) SnapshotUnreadable(now int64, to uint64) {
+	c.peer(to).strandedTerm = c.state.term
+	if c.handover.detours.pause == 0 {
+		c.handover.detours = detours{pause: firstDetourPause, nextAt: now + int64(firstDetourPause)}
+	}
+}
+
+// tickDetour resigns in favor of a member that may be able to supply a stranded one.
+func (h *handover) tickDetour() {
+	if !h.lowPriority { // so the state is not known to be damaged
+		h.detours = detours{}
+		return
+	}
+	due := h.detours.pause != 0 && h.now >= h.detours.nextAt
+	if !due || h.active || h.state.role != raft.StateLeader {
+		return
+	}
+	to := h.supplier()
+	if to == 0 {
+		return
+	}
+
+	h.detours.pause = min(2*h.detours.pause, maxDetourPause)
+	h.detours.nextAt = h.now + int64(h.detours.pause)
+	h.peer(to).detourTerm = h.state.term
+
+	h.cfg.Logger.Warn("this copy cannot be sent to a member that needs it; resigning leadership so that another member can try", "successor", to)
+	h.resignTo(to, "")
+}
+
+// supplier returns the member that has waited longest for its turn, among those that can be elected
+// and may have what a stranded member needs. It returns 0 if there is none.
+func (h *handover) supplier() uint64 {
+	stranded, logSuffices := h.strandedMembers()
+	if !stranded {
+		return 0
+	}
+	tolerated := byte(flagsMild)
+	if logSuffices {
+		tolerated |= flagNeedsSnapshot
+	}
+
+	var best uint64
+	h.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
+		_, receiving := h.install.sends[id] // and so would not campaign
+		if receiving || !h.maySucceed(h.now, id, typ, &pr, tolerated) {
+			return
+		}
+		if best == 0 || h.peer(id).detourTerm < h.peer(best).detourTerm {
+			best = id
+		}
+	})
+	return best
+}
+
+// strandedMembers reports whether an active member waits for a snapshot that this leader could not
+// read, and whether one of them has a valid state, so that a longer log would do instead.
+func (h *handover) strandedMembers() (stranded, logSuffices bool) {
+	h.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		p := h.peers[id]
+		if !h.isActive(p) || p.strandedTerm != h.state.term {
+			return
+		}
+		switch {
+		case p.report.flags&flagNeedsSnapshot != 0:
+			stranded = true
+		case pr.State != tracker.StateReplicate:
+			stranded, logSuffices = true, true
+		}
+	})
+	return stranded, logSuffices
+}
+
+// isActive reports whether a member has sent anything within an election timeout. p may be nil.
+func (h *handover) isActive(p *peer) bool {
+	return p != nil && !p.gone && h.now-p.lastSeen < h.electionTimeout()
+}
+
+// isSupplying reports whether this leader, which cannot serve, was elected for a detour and its log
+// is still bringing a member up to date.
+func (h *handover) isSupplying() bool {
+	elapsed := h.now - h.streak.at
+	if h.streak.count == 0 || elapsed >= int64(maxStandIn) {
+		return false
+	}
+	if elapsed < h.electionTimeout() {
+		return true // the members have yet to say where their logs end
+	}
+
+	supplying := false
+	h.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		p := h.peers[id]
+		if !h.isActive(p) || durable.IsWitness(id) {
+			return
+		}
+		canApply := p.report.flags&(flagNeedsSnapshot|flagDiskHangs) == 0
+		withinLog := pr.Next >= h.cfg.Log.FirstIndex()
+		if canApply && withinLog && pr.Match < h.last {
+			supplying = true
+		}
+	})
+	return supplying
+}
