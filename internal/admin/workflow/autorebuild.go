@@ -49,7 +49,15 @@ var doubts = []api.FaultKind{api.FaultDamaged, api.FaultFilesGone, api.FaultRoll
 // othersHealthy reports whether the volume is served by another node than bad, and is known to lose
 // nothing with the replica on bad.
 func othersHealthy(state *cluster.State, s *api.Status, v *cluster.Volume, vs *api.VolumeStatus, bad string) bool {
-	if !vs.Serving || vs.Leader == bad || vs.Changing || len(vs.LostFiles) > 0 || vs.Safety == api.SafetyUnknown || vs.Safety == api.SafetyDown {
+	// A replica that is damaged before it has become a voter keeps its own addition from ending.
+	badIsLearner := slices.ContainsFunc(vs.Replicas, func(r api.ReplicaStatus) bool {
+		return r.Node == bad && r.Learner
+	})
+	if vs.Changing && !badIsLearner {
+		return false
+	}
+
+	if !vs.Serving || vs.Leader == bad || len(vs.LostFiles) > 0 || vs.Safety == api.SafetyUnknown || vs.Safety == api.SafetyDown {
 		return false
 	}
 	inDoubt := func(f api.Fault) bool {

@@ -1,0 +1,111 @@
+package node_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+)
+
+// TestDamagedLeaderWithoutSuccessor has one follower with the log but no state, and one with an old
+// state but no log. Together they have everything that the leader cannot send.
+func TestDamagedLeaderWithoutSuccessor(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		cl := c.Mount("4.1", "/data")
+		c.outrunLog(cl)
+		c.InSync(3)
+
+		// A leader keeps a longer log for an absent member than a follower does.
+		stateless := c.Leader()
+		behind := c.Other(stateless)
+		c.MustStop(behind)
+		damaged := c.Other(stateless)
+		_, before, err := c.View(damaged)
+		if err != nil {
+			t.Fatal(err)
+		}
+		content := text(t, 300)
+		c.MustWrite(cl, "victim", []byte(content))
+		nodetest.Await(t, func() bool {
+			c.MustWrite(cl, "filler", make([]byte, 64<<10))
+			_, v, err := c.View(damaged)
+			return err == nil && v.Raft.First > before.Raft.Last+2
+		}, func() string { return "the log is not truncated" })
+		c.InSync(2)
+
+		c.Kill(stateless)
+		if err := os.RemoveAll(filepath.Join(volumeDir(t, stateless), storeDir)); err != nil {
+			t.Fatal(err)
+		}
+		c.MustStop(damaged)
+		damageMetadata(t, damaged, content)
+		c.Start(damaged)
+		c.Start(stateless)
+		if leader := c.Leader(); leader != damaged {
+			t.Fatalf("node %s serves without a state", leader.Name)
+		}
+
+		c.Start(behind)
+		c.awaitAutomaticRebuild(damaged)
+		c.MustRead(cl, "victim", []byte(content))
+	})
+}
+
+// TestFaultDuringRebuild harms the new replica while it is fetching its data.
+func TestFaultDuringRebuild(t *testing.T) {
+	faults := map[string]func(t *testing.T, c *testCluster, n *nodetest.Node){
+		"damaged": func(t *testing.T, c *testCluster, n *nodetest.Node) {
+			garble(t, n, "log/*", 12)
+			c.Start(n)
+			c.awaitAutomaticRebuild(n)
+		},
+		"lost": func(t *testing.T, c *testCluster, n *nodetest.Node) {
+			if err := os.RemoveAll(volumeDir(t, n)); err != nil {
+				t.Fatal(err)
+			}
+			c.Start(n)
+			if _, err := c.Leader().API().Repair(c.Context(), "v", api.RepairRequest{Wrong: n.Name}); err != nil {
+				t.Fatal(err)
+			}
+		},
+		"rolled back": func(t *testing.T, c *testCluster, n *nodetest.Node) {
+			image := filepath.Join(c.Dir, "image")
+			copyDir(t, n.Dir, image)
+			c.Start(n)
+			c.InSync(3)
+			time.Sleep(time.Second)
+			c.MustStop(n)
+			copyDir(t, image, n.Dir)
+			c.Start(n)
+		},
+	}
+	for name, fault := range faults {
+		nodetest.Subtest(t, name, func(t *testing.T) {
+			c := newCluster(t, nodetest.Options{Extra: "    rebuild_rate: 1MiB\n"}).startAll()
+			cl := c.mountLarge("4.1")
+			c.MustWrite(cl, "f", seed.Bytes(t, 12<<20))
+			c.outrunLog(cl)
+			c.InSync(3)
+
+			n := c.Other(c.Leader())
+			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.Name}})
+			c.awaitVolume("a rebuild", func(v *api.VolumeStatus) bool {
+				replica := replicaOf(v, n)
+				return replica.Learner && replica.MissingBytes > 0
+			})
+			c.MustWrite(cl, "g", seed.Bytes(t, 20<<10))
+			c.MustStop(n)
+			fault(t, c, n)
+
+			c.InSync(3)
+			c.awaitVolume("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
+			c.Equal()
+		})
+	}
+}
