@@ -71,17 +71,6 @@ func (tx *Tx) HandleIn(export uint32, from Handle, n *Inode) Handle {
 	return Handle{Export: export, Ino: n.Ino, Gen: tx.Generation(n), Via: tx.meta.Switch.Via(from.Via, n)}
 }
 
-// CookieVerifier returns the cookie verifier of the directory h, and whether a call's verifier
-// shows that its cookie is the predecessor's. Linux before 5.12 forgets the verifier, but not the
-// cookie, whenever a directory changes, so only an unchanged one can tell.
-func (tx *Tx) CookieVerifier(h Handle, dir *Inode, presented uint64) (verifier uint64, foreign bool) {
-	const inherited = 0x486f6c6466617374
-	if h.Via == 0 || tx.Predecessor() == nil {
-		return 0, false
-	}
-	return inherited, presented != inherited && (dir == nil || dir.Former != "" && dir.Change <= tx.Predecessor().Index)
-}
-
 // setPredecessor applies a SetPredecessor.
 func (tx *Tx) setPredecessor(c *dataset.SetPredecessor) *schema.Refusal {
 	p, name := tx.Predecessor(), tx.v.base.Name

@@ -243,18 +243,6 @@ func TestOldHandlesOverNFS4(t *testing.T) {
 	}
 }
 
-func TestOldCookies(t *testing.T) {
-	c := newSwitch(t, predecessor.State{}).connect(holder, 1).finish()
-	const cookie = uint64(1 << 40)
-	verifier := c.ok(c.on(oldRoot, 26, zero, zero, 4096, 4096, bitmap(20))).Uint64()
-	for presented, want := range map[uint64]volume.Errno{0: volume.ErrBadCookie, verifier: volume.OK} {
-		c.want(want)(c.on(oldRoot, 26, cookie, presented, 4096, 4096, bitmap(20)))
-		c.want(want)(c.call3(16, oldRoot, cookie, presented, 4096))
-	}
-	c.ok(c.call3(12, oldRoot, "free"))
-	c.ok(c.call3(16, oldRoot, cookie, zero, 4096)) // as older clients ask once a directory has changed
-}
-
 func TestReclaim(t *testing.T) {
 	for minor, version := range []string{"4.0", "4.1", "4.2", "3"} {
 		for _, known := range []bool{false, true} {

@@ -46,7 +46,7 @@ func (c *call) fattr(o *object, n *volume.Inode) {
 	binary.BigEndian.PutUint64(b[52:], n.Number())
 	putTime(b[60:], n.Atime)
 	putTime(b[68:], n.Mtime)
-	putTime(b[76:], n.Ctime)
+	putTime(b[76:], c.tx.Ctime3(o.h, n))
 }
 
 // postOp appends post_op_attr with the attributes of n. It omits them if n is nil.
@@ -80,7 +80,7 @@ func (c *call) wccAfter(o *object, after *volume.Inode) {
 	b := c.e.Extend(24)
 	binary.BigEndian.PutUint64(b, o.n.Size)
 	putTime(b[8:], o.n.Mtime)
-	putTime(b[16:], o.n.Ctime)
+	putTime(b[16:], c.tx.Ctime3(o.h, o.n))
 	c.postOp(o, after)
 }
 
@@ -186,7 +186,7 @@ func (c *call) setAttr() bool {
 	}
 	if guarded {
 		var ctime [8]byte
-		putTime(ctime[:], o.n.Ctime)
+		putTime(ctime[:], c.tx.Ctime3(o.h, o.n))
 		if ctime != guard {
 			return c.failWcc(stNotSync, &o)
 		}

@@ -36,7 +36,8 @@ type listing struct {
 	plus      bool
 	mayLookUp bool // the caller may search the directory, and so have handles and attributes
 	limit     int  // offset in the reply that the listing may not exceed
-	names     int  // READDIRPLUS: bytes of names, ids and cookies that may still be added
+	cookies   volume.Cookies
+	names     int // READDIRPLUS: bytes of names, ids and cookies that may still be added
 	count     int
 	full      bool
 }
@@ -64,10 +65,9 @@ func (c *call) readdirplus() bool {
 func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount uint32, plus bool) bool {
 	var dir object
 	st := c.resolveDir(handle, &dir)
-	// The verifier is constant, because a cookie stays valid forever and on every node.
-	verifier, foreign := c.tx.CookieVerifier(dir.h, dir.n, verifier)
+	cookies := c.tx.Cookies(dir.h, dir.n)
 	if st == stOK {
-		st = c.mayList(&dir, cookie, foreign)
+		st = c.mayList(&dir, &cookies, cookie, verifier)
 	}
 	if st != stOK {
 		return c.fail(st, &dir)
@@ -76,11 +76,12 @@ func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount u
 	c.e.Uint32(uint32(stOK))
 	l := listing{
 		c: c, dir: &dir, plus: plus, mayLookUp: c.tx.Tree.Access(&dir.cred, dir.n, namespace.AccessLookup) != 0,
-		limit: c.e.Len() + int(min(maxCount, maxReaddirBytes)) - listingTailBytes,
-		names: int(min(dirCount, maxReaddirBytes)),
+		limit:   c.e.Len() + int(min(maxCount, maxReaddirBytes)) - listingTailBytes,
+		cookies: cookies,
+		names:   int(min(dirCount, maxReaddirBytes)),
 	}
 	c.postOp(&dir, dir.n)
-	c.e.Uint64(verifier)
+	c.e.Uint64(cookies.Verifier)
 	eof, errno := l.fill(cookie)
 	switch {
 	case errno != volume.OK:
@@ -96,11 +97,17 @@ func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount u
 }
 
 // mayList checks permission and that the cookie could have come from this server.
-func (c *call) mayList(dir *object, cookie uint64, foreign bool) status {
+func (c *call) mayList(dir *object, cookies *volume.Cookies, cookie, verifier uint64) status {
 	if c.tx.Tree.Access(&dir.cred, dir.n, namespace.AccessRead) == 0 {
 		return stAccess
 	}
-	if cookie > cookieDotDot && cookie < firstCookie || cookie != 0 && foreign {
+	if cookie <= cookieDotDot { // all names are still to come, whichever server gave it out
+		return stOK
+	}
+	if errno := cookies.Check(cookie, verifier); errno != volume.OK {
+		return statusOf(errno)
+	}
+	if cookie < firstCookie {
 		return stBadCookie
 	}
 	return stOK
@@ -127,6 +134,7 @@ func (l *listing) fill(cookie uint64) (eof bool, errno volume.Errno) {
 
 // add appends one entry, or returns false if there is no space for it.
 func (l *listing) add(e volume.DirEntry) bool {
+	l.cookies.Advance(l.c.e, e.Cookie)
 	name := len(e.Name) + xdr.Pad(len(e.Name))
 	size, info := entryFixedBytes+name, entryFixedBytes+name
 	var n *volume.Inode
@@ -154,7 +162,7 @@ func (l *listing) add(e volume.DirEntry) bool {
 	l.c.e.Bool(true)
 	l.c.e.Uint64(l.c.tx.Tree.EntryNumber(e))
 	l.c.e.String(e.Name)
-	l.c.e.Uint64(e.Cookie)
+	l.cookies.Encode(l.c.e, e.Cookie)
 	if l.plus {
 		l.addPlus(n)
 	}

@@ -14,6 +14,7 @@ type readdir struct {
 	c         *compound
 	start     int // offset of READDIR4resok in the reply
 	limit     int // maximum size of READDIR4resok in bytes
+	cookies   volume.Cookies
 	dirLimit  int // maximum bytes of names and cookies; 0 means no limit
 	dirBytes  int
 	count     int
@@ -37,26 +38,30 @@ func opReaddir(c *compound) status {
 	if a.length == 1 || a.length == 2 {
 		return volume.ErrBadCookie
 	}
-	// The verifier never changes, because cookies are hashes of names and stay valid forever.
+
 	presented := binary.BigEndian.Uint64(a.verifier)
-	switch verifier, foreign := c.tx.CookieVerifier(c.cur.h, c.peekFile(&c.cur), presented); {
-	case a.length != 0 && foreign:
-		return volume.ErrBadCookie
-	case a.length != 0 && presented != verifier && presented != 0:
-		return errNotSame
-	default:
-		return c.readdir(verifier)
+	cookies := c.tx.Cookies(c.cur.h, c.peekFile(&c.cur))
+	if !cookies.Inherited { // otherwise the result depends on the names, which takes permission
+		if st := cookies.Check(a.length, presented); st != statusOK {
+			return st
+		}
 	}
+	otherVerifier := presented != cookies.Verifier && presented != 0
+	if a.length != 0 && otherVerifier && !cookies.Inherited {
+		return errNotSame
+	}
+	return c.readdir(cookies)
 }
 
-func (c *compound) readdir(verifier uint64) status {
+func (c *compound) readdir(cookies volume.Cookies) status {
 	a := &c.a
 	r := readdir{c: c, start: c.e.Len(), limit: int(min(a.count, MaxIOBytes)), dirLimit: int(min(a.dirCount, MaxIOBytes))}
 	r.limit = min(r.limit, c.spaceLeft())
 	if !a.bits.and(attrsSpace).empty() {
 		r.space = c.tx.SpaceFor(c.req, c.cur.h)
 	}
-	c.e.Uint64(verifier)
+	r.cookies = cookies
+	c.e.Uint64(cookies.Verifier)
 	eof, st := r.list()
 	switch {
 	case st != statusOK:
@@ -74,6 +79,9 @@ func (c *compound) readdir(verifier uint64) status {
 func (r *readdir) list() (eof bool, st status) {
 	c := r.c
 	if c.cur.pseudo() {
+		if r.cookies.Inherited && !r.isPseudoCookie(c.a.length) {
+			return false, volume.ErrForeignCookie
+		}
 		r.listPseudo()
 		return true, statusOK
 	}
@@ -86,6 +94,9 @@ func (r *readdir) list() (eof bool, st status) {
 	}
 	if c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessRead) == 0 {
 		return false, volume.ErrAccess
+	}
+	if st := r.cookies.Check(c.a.length, binary.BigEndian.Uint64(c.a.verifier)); st != statusOK {
+		return false, st
 	}
 	needsInodes := !c.a.bits.without(attrsFromEntry).and(c.supported()).empty()
 	if needsInodes && c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessLookup) == 0 { // handles would bypass LOOKUP
@@ -147,6 +158,12 @@ func (r *readdir) addBare(ent volume.DirEntry) bool {
 	defer func() { r.c.a.bits = want }()
 	r.c.a.bits = want.and(attrsFromEntry)
 	return r.addEntry(ent)
+}
+
+// isPseudoCookie reports whether a cookie is a position in the current pseudo node.
+func (r *readdir) isPseudoCookie(cookie uint64) bool {
+	hasCookie := func(ent pseudoEntry) bool { return ent.cookie == cookie }
+	return cookie == 0 || slices.ContainsFunc(r.c.pseudo.entries(r.c.cur.path), hasCookie)
 }
 
 // listPseudo appends the children of a pseudo node.
@@ -211,7 +228,8 @@ func (r *readdir) addAttrError(cookie uint64, name string, st status) bool {
 func (r *readdir) head(cookie uint64, name string) {
 	e := r.c.e
 	e.Bool(true)
-	e.Uint64(cookie)
+	r.cookies.Advance(e, cookie)
+	r.cookies.Encode(e, cookie)
 	e.String(name)
 }
 

@@ -1,0 +1,104 @@
+package gateway
+
+import (
+	"slices"
+	"testing"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/predecessor"
+)
+
+// Linux may present an old cookie with any verifier, and hides NFS4ERR_BAD_COOKIE from programs.
+func TestOldCookiesFailTheListing(t *testing.T) {
+	c := newSwitch(t, predecessor.State{}).connect(holder, 1).finish()
+	ours := c.ok(c.on(oldRoot, 26, zero, zero, 4096, 4096, bitmap(20))).Uint64()
+
+	check := func() {
+		for _, cookie := range []uint64{12, 4096, 0x3a51c07e9b2d4411, 0x3a51c07e9b2d4400, 1<<63 | 5} {
+			for _, verifier := range []uint64{0, 77, ours} {
+				c.want(volume.ErrIO)(c.call3(16, oldRoot, cookie, verifier, 4096))
+				c.want(volume.ErrIO)(c.call3(17, oldRoot, cookie, verifier, 4096, 4096))
+				c.want(volume.ErrIO)(c.on(oldRoot, 26, cookie, verifier, 4096, 4096, bitmap(20)))
+				c.want(volume.ErrIO)(c.on("pseudo", 26, cookie, verifier, 4096, 4096, bitmap(20)))
+			}
+		}
+	}
+	check()
+	c.ok(c.call3(12, oldRoot, "free"))
+	check()
+}
+
+// nextName returns the entry of the old root after cookie, or "" at the end. Like Linux before
+// 5.12 in a directory that changes, it presents no verifier.
+func (c *formerClient) nextName(version int, cookie uint64, count int) (string, uint64) {
+	if version == 3 {
+		const attributes = 4 + 84
+		d := c.ok(c.call3(16, oldRoot, max(cookie, 2), zero, attributes+count))
+		d.Fixed(attributes + 8)
+		if !d.Bool() {
+			return "", 0
+		}
+		d.Uint64()
+		return d.String(255), d.Uint64()
+	}
+
+	d := c.ok(c.on(oldRoot, 26, cookie, zero, count, count, bitmap(20)))
+	d.Uint64()
+	if !d.Bool() {
+		return "", 0
+	}
+	cookie = d.Uint64()
+	return d.String(255), cookie
+}
+
+// A listing that begins after the switch has each name once, even if it removes them as it goes.
+func TestNewCookiesContinueTheListing(t *testing.T) {
+	neighbors := []string{"ncd8fe", "n11c5b3"}
+	cookieOf := func(name string) uint64 { return schema.CookieOfHash(schema.HashName(name)) }
+	if cookieOf(neighbors[0])>>24 != cookieOf(neighbors[1])>>24 {
+		t.Fatal("there is room for a tag between the neighbors")
+	}
+	want := append([]string{"free", "inner", "locked"}, neighbors...)
+	slices.Sort(want)
+
+	const oneEntry, allEntries = 68, 4096
+	for _, version := range []int{3, 4} {
+		for _, count := range []int{oneEntry, allEntries} {
+			c := newSwitch(t, predecessor.State{}).connect(holder, 1).finish()
+			for _, name := range neighbors {
+				c.ok(c.call3(15, "free", oldRoot, name))
+			}
+
+			var got []string
+			name, cookie := c.nextName(version, 0, count)
+			for name != "" && len(got) <= len(want) {
+				got = append(got, name)
+				if name != "inner" {
+					c.ok(c.call3(12, oldRoot, name))
+				}
+				name, cookie = c.nextName(version, cookie, count)
+			}
+
+			slices.Sort(got)
+			if !slices.Equal(got, want) {
+				t.Errorf("NFSv%d in replies of %d bytes lists %q, want %q", version, count, got, want)
+			}
+		}
+	}
+}
+
+// An NFSv3 client must drop the old server's cookies from its cache.
+func TestInheritedDirectoryLooksChanged(t *testing.T) {
+	c := newSwitch(t, predecessor.State{}).connect(holder, 3)
+	ctime := func(handle string) uint64 {
+		d := c.ok(c.call3(1, handle))
+		d.Fixed(76)
+		return d.Uint64()
+	}
+
+	// Both had the same ctime on the old server.
+	if file, dir := ctime("free"), ctime("inner"); dir != file+1 {
+		t.Errorf("the directory has the ctime %x, and the file %x", dir, file)
+	}
+}

@@ -1,0 +1,136 @@
+package volume
+
+import (
+	"encoding/binary"
+	"math"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/xdr"
+)
+
+// A client that was listing a directory during a switch continues with a cookie of the predecessor.
+// That is no position in the volume's order, so the listing must fail. The protocol's means for
+// this do not work with Linux. It hides NFS4ERR_BAD_COOKIE from the program, and it keeps one
+// verifier for each directory, so it presents an old cookie with the new verifier as soon as
+// another program has listed the directory.
+//
+// The cookie itself must therefore show where it comes from, even after its entry was removed. Any
+// number from an entry's cookie up to that of the next entry is the same position, so inherited
+// directories give out one that ends in cookieTag. In the rare case that the next entry is too
+// close for that, the cookie stays as it is, and is recognized by those entries.
+const (
+	cookieTagMask = 1<<24 - 1
+	cookieTag     = 0xffffa5
+
+	// inheritedVerifier is the cookie verifier for mounts from before a switch.
+	inheritedVerifier = 0x486f6c6466617374
+	// ext4EndCookie is the cookie of the last entry in ext4. It is the end in our order too.
+	ext4EndCookie = math.MaxInt64
+)
+
+// ErrForeignCookie fails a listing that began on the predecessor. Clients pass it to the program.
+const ErrForeignCookie = ErrIO
+
+func tagCookie(cookie uint64) uint64 { return max(cookie, cookie&^cookieTagMask|cookieTag) }
+
+// Cookies checks and encodes the cookies of one READDIR.
+type Cookies struct {
+	// Verifier is the directory's cookie verifier. It never changes, because cookies are hashes of
+	// names and stay valid forever.
+	Verifier uint64
+	// Inherited means that the client may have cookies of the predecessor for the directory.
+	Inherited bool
+
+	tx  *Tx
+	dir *Inode
+	// last is the cookie of the entry that was encoded last, at the offset lastAt.
+	last   uint64
+	lastAt int
+}
+
+// Cookies starts a READDIR of the directory h. dir is nil in the pseudo file system.
+func (tx *Tx) Cookies(h Handle, dir *Inode) Cookies {
+	cookies := Cookies{tx: tx, dir: dir}
+	if h.Via == 0 || tx.Predecessor() == nil {
+		return cookies
+	}
+
+	// Only the replies that are recorded must be those of other releases.
+	mayTag := tx.ReadOnly() || tx.Version() >= clusterversion.ForeignCookies
+	cookies.Verifier = inheritedVerifier
+	cookies.Inherited = mayTag && (dir == nil || dir.Former != "" && dir.View == nil)
+	return cookies
+}
+
+// Check returns an error if the listing cannot continue at cookie, because that is the
+// predecessor's. In an Inherited pseudo directory, the caller must check that itself.
+func (c *Cookies) Check(cookie, verifier uint64) Errno {
+	switch {
+	case cookie == 0 || c.Verifier == 0:
+		return OK
+	case !c.Inherited:
+		if verifier != c.Verifier && (c.dir == nil || c.tx.unchangedSinceSwitch(c.dir)) {
+			return ErrBadCookie
+		}
+		return OK
+	case c.dir == nil || cookie == ext4EndCookie:
+		return OK
+	case cookie >= schema.EndCookie:
+		return ErrForeignCookie
+	case cookie&cookieTagMask == cookieTag || c.mayBeOfRelease10(cookie):
+		return OK
+	}
+
+	found := false
+	errno := c.tx.meta.Dirents.Scan(c.dir.Ino, cookie, tagCookie(cookie)+1, func(uint64, *schema.Dirent) bool {
+		found = true
+		return false
+	})
+	if errno == OK && !found {
+		return ErrForeignCookie
+	}
+	return errno
+}
+
+// mayBeOfRelease10 reports whether a leader that does not tag cookies may have given out this one,
+// for an entry that has been removed since.
+func (c *Cookies) mayBeOfRelease10(cookie uint64) bool {
+	upgrading := c.tx.Version() < clusterversion.ForeignCookies
+	looksLikeHash := cookie > math.MaxUint32 && cookie&schema.MaxOrdinal == 0
+	return upgrading && looksLikeHash && !c.tx.unchangedSinceSwitch(c.dir)
+}
+
+// Advance must be called for each entry before it is encoded, even if it then does not fit. It
+// takes the tag off the previous cookie if a listing that continued there would skip this entry.
+func (c *Cookies) Advance(reply *xdr.Encoder, cookie uint64) {
+	if c.last != 0 && cookie <= tagCookie(c.last) {
+		binary.BigEndian.PutUint64(reply.Bytes()[c.lastAt:], c.last)
+	}
+}
+
+// Encode appends the cookie of an entry to the reply.
+func (c *Cookies) Encode(reply *xdr.Encoder, cookie uint64) {
+	if !c.Inherited || c.dir == nil || cookie < schema.FirstCookie {
+		reply.Uint64(cookie)
+		return
+	}
+	c.last, c.lastAt = cookie, reply.Len()
+	reply.Uint64(tagCookie(cookie))
+}
+
+// unchangedSinceSwitch reports whether n is as the predecessor left it. There must be one.
+func (tx *Tx) unchangedSinceSwitch(n *Inode) bool {
+	return n.Former != "" && n.Change <= tx.Predecessor().Index
+}
+
+// Ctime3 returns the ctime of n for an NFSv3 client that comes from the handle h. That client has
+// no change attribute, and would keep the part of a listing that it has cached from the predecessor
+// for as long as the times are the same. Each new listing would then fail where that part ends.
+func (tx *Tx) Ctime3(h Handle, n *Inode) int64 {
+	inheritedDir := h.Via != 0 && n.Type == TypeDir && tx.Predecessor() != nil
+	if inheritedDir && tx.unchangedSinceSwitch(n) && tx.Version() >= clusterversion.ForeignCookies {
+		return n.Ctime + 1
+	}
+	return n.Ctime
+}
