@@ -106,7 +106,7 @@ func (s *switchover) checkCopies() error {
 			return nil
 		}
 		s.o.sayf("%s The pause will be about %s, plus the time to read the files that change just before (%s since the last pass), and to stop the old server.",
-			s.mountsText(), durationText(pause.Round(time.Second)), humanize.IBytes(unread))
+			switchLimits+s.mountsText(), durationText(pause.Round(time.Second)), humanize.IBytes(unread))
 		return nil
 	})
 	if err == nil && hasStatus(s.report.Findings, api.FindingProblem, api.FindingWarning) {
@@ -288,7 +288,7 @@ func (s *switchover) beginCopies(volumes []cutoverVolume) error {
 		return usagef("--yes needs --stop, and on another machine than the old server --block; without --yes, you are told when to do these by hand")
 	}
 	if !s.yes {
-		if err := s.confirm(fmt.Sprintf("Clients will wait for about %s, plus the time to stop the old server.", durationText(pause.Round(time.Second))), "--yes and --stop"); err != nil {
+		if err := s.confirm(switchLimits+fmt.Sprintf("Clients will wait for about %s, plus the time to stop the old server.", durationText(pause.Round(time.Second))), "--yes and --stop"); err != nil {
 			return err
 		}
 	}

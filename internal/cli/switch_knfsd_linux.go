@@ -186,8 +186,14 @@ func (s *switchover) mountsText() string {
 	return "Clients stay mounted."
 }
 
+// switchLimits names what programs notice of a switch although their mounts are kept.
+const switchLimits = `First stop backups and other scans: a directory listing that is in progress fails with an I/O error.
+Files that are open but have been deleted on the old server are lost, and mounts with the option
+"soft" may time out. Files can no longer be renamed or linked between nested exports.
+`
+
 // planText describes the planned cutover.
 func (s *switchover) planText() string {
-	return fmt.Sprintf("%s The pause will be about %s, plus the time that `%s` takes.",
+	return switchLimits + fmt.Sprintf("%s The pause will be about %s, plus the time that `%s` takes.",
 		s.mountsText(), durationText(time.Duration(s.report.OutageSeconds)*time.Second), s.planned.Stop)
 }

@@ -37,7 +37,8 @@ and failover groups that the switch has created, and starts the old server. The 
 before the switch continue with their locks. Those that were made since then must be made again.
 A volume that is a copy only loses its address, and can be switched again.
 
-NFSv3 clients must first release the locks that they hold on the volume.
+NFSv3 clients must first release the locks that they hold on the volume. Stop backups and other scans
+too: the old server continues a directory listing at the wrong place, and reports no error.
 
 This works until a client has changed a file. After that, use ` + "`holdfast volume release`" + `, and mount again.
 If the command is interrupted, run it again.
@@ -91,6 +92,11 @@ func (s *switchover) warnOfGate(advice string) {
 
 func (s *switchover) undo() error {
 	c := &s.cut
+	if !c.in(stageHolding, stageHeld) {
+		s.o.sayf("A directory listing that spans the undo may miss names without an error. " +
+			"Stop any backup or other scan that is running now, and repeat it afterward.")
+	}
+
 	if c.Copy {
 		return s.undoCopies()
 	}
