@@ -255,7 +255,7 @@ func TestImageOfTheFuture(t *testing.T) {
 	from, to := newHarness(t, store.NewMem()), newHarness(t, store.NewMem())
 	from.mustApply(Entry{Kind: EntryMark})
 	pairs := imageFor(t, from.v, to.v)
-	pairs[0].value[7]++
+	pairs[0].value[7] = 0xff // the version
 	if err := to.v.Install(streamOf(pairs, true)); err == nil || errors.Is(err, ErrBadImage) || !to.v.Valid() {
 		t.Errorf("%v, and the replica is valid: %v", err, to.v.Valid())
 	}
