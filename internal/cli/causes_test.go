@@ -107,6 +107,7 @@ func TestCausesDuringCopy(t *testing.T) {
 		if err := <-ended; !errors.Is(err, context.Canceled) {
 			t.Fatalf("the pass has ended before it was interrupted: %v", err)
 		}
+		f.ExpectAlert(f.machines["a"], "copy-interrupted", "holdfast switch copy")
 		f.statusSays("Run `holdfast switch copy` again", "copying from", "unfinished", "--delete-data")
 
 		_, err := api.OpCopy.CallNamed(f.machines["a"].Context(), conn, "main", api.CopyRequest{From: "10.0.0.100"})

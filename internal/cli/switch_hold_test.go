@@ -10,8 +10,8 @@ import (
 	"holdfast/test/nodetest"
 )
 
-// TestStatusDuringSwitch follows the status through a failed switch, its undo, a complete switch
-// and the grace period.
+// TestStatusDuringSwitch follows the status through a failed switch, its undo, a complete switch,
+// the grace period and an interrupted undo.
 func TestStatusDuringSwitch(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		f := newFleet(t, "abw")
@@ -31,7 +31,8 @@ func TestStatusDuringSwitch(t *testing.T) {
 		a(ExitFailed, "switch", "-f", file, "--yes", "--block", "true", "--stop", "false")
 		time.Sleep(30 * time.Second) // the cluster's leader must not take the alert for outdated
 		mentions(t, f.run("b", "", "status").out, "DOWN", "holding clients back")
-		f.awaitAlerts(api.AlertClientsHeld)
+		f.ExpectAlert(f.machines["b"], "clients-held", "holdfast switch undo")
+		volume := f.awaitAlerts(api.AlertClientsHeld)[0].Volume
 
 		a(ExitOK, "switch", "undo", "--start", "true")
 		f.awaitAlerts()
@@ -39,7 +40,16 @@ func TestStatusDuringSwitch(t *testing.T) {
 		a(ExitOK, "switch", "-f", file, "--yes", "--block", "true", "--stop", "true")
 		_, err := f.TryMount(f.Context(), nfsclient.Config{Address: "10.0.0.101:2049", Export: "/data"})
 		f.Must(err)
+		f.ExpectAlert(f.machines["b"], "grace-period")
 		f.awaitAlerts("grace-period")
+		f.awaitAlerts()
+
+		// This is the request with which an undo stops the volume, before it takes the address.
+		_, err = f.machines["a"].API().Withdraw(f.Context(), volume)
+		f.Must(err)
+		f.ExpectAlert(f.machines["b"], "withdrawn", "holdfast switch undo")
+
+		a(ExitOK, "switch", "undo", "--start", "true")
 		f.awaitAlerts()
 	})
 }

@@ -66,6 +66,12 @@ func TestAlertsOnKernelFaults(t *testing.T) {
 	t.Run("duplicate address", func(t *testing.T) {
 		alerttest.ExpectAlert(t, inject(t, rival), "address-shared")
 	})
+
+	// This comes last, because the node is avoided for a while.
+	t.Run("firewall against a client", func(t *testing.T) {
+		status := inject(t, afterPings(firewallFor("ip saddr "+writerAddr, leader)))
+		alerttest.ExpectAlert(t, status, "clients-silent")
+	})
 }
 
 // loseRequiredHost adds a machine that the volume's leader must reach, and unplugs it.

@@ -143,9 +143,18 @@ func TestSwitchInterrupted(t *testing.T) {
 	same, locked := s.sameFiles(), s.holdLocks("3")
 	sh(t, s.clients[0], "flock -F /mnt/3/work3/held sh -c 'echo $$ >/tmp/pid; exec sleep 1h' >/dev/null 2>&1 & until [ -s /tmp/pid ]; do sleep .2; done")
 	before, user, locks := s.sh(onDisk), 1000, "4"
+	wantHeld := func(want bool) {
+		t.Helper()
+		status := s.sh("holdfast status -o json || [ $? -ge 3 ]")
+		if held := strings.Contains(status, `"code": "clients-held"`); held != want {
+			t.Errorf("the alert clients-held is raised: %v, want %v\n%s", held, want, status)
+		}
+	}
 	back := func() {
 		t.Helper()
+		wantHeld(true)
 		t.Log(s.sh(undo))
+		wantHeld(false)
 		if after := s.sh(onDisk); after != before {
 			t.Fatalf("the server had\n%s\nand has\n%s", before, after)
 		}
@@ -179,6 +188,7 @@ func TestSwitchInterrupted(t *testing.T) {
 		s.killAt(switchCommand, text)
 	}
 	t.Log(s.sh(switchCommand + "; test -z \"$(ip xfrm policy)\""))
+	wantHeld(false)
 	same()
 	locked()
 }

@@ -7,6 +7,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/node/placement"
+	"holdfast/test/alerttest"
 )
 
 // TestSilentClients follows a node that has stepped down because a NAT gateway stopped forwarding.
@@ -37,6 +38,9 @@ func TestSilentClients(t *testing.T) {
 		if fault.Detail != "10.0.0.7" {
 			t.Errorf("the fault names %q", fault.Detail)
 		}
+		status := alerttest.OfFaults(func(string) []api.Fault { return s.Faults() })
+		alerttest.ExpectAlert(t, status, "clients-silent", "NAT gateways")
+
 		expect("when the next leader lacks it too", "", other)
 		expect("after the gateway's repair", "", gateway)
 	})
