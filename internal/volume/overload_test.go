@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/txn"
 )
 
 // commitMeter notes the size of the largest commit.
@@ -97,8 +98,9 @@ func TestEntriesWithLargeXattrs(t *testing.T) {
 			s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x/d"}})
 			s.wantFileCount("/x", 1)
 		},
-		"orphans": closeHeavyOrphans,
-		"mirror":  mirrorHeavyRemovals,
+		"trimming": trimHeavyFiles,
+		"orphans":  closeHeavyOrphans,
+		"mirror":   mirrorHeavyRemovals,
 	} {
 		for _, version := range []uint32{clusterversion.Oldest, clusterversion.BoundedXattrWork} {
 			t.Run(fmt.Sprint(name, "/", version), func(t *testing.T) {
@@ -113,6 +115,24 @@ func TestEntriesWithLargeXattrs(t *testing.T) {
 			})
 		}
 	}
+}
+
+func trimHeavyFiles(s *site) {
+	data := []byte(strings.Repeat("x", 64<<10))
+	files := s.putHeavyFiles()
+	for ino := range files {
+		s.ok(s.write(ino, 0, data, false))
+	}
+
+	// With so small a step, each truncation leaves a little to its job.
+	s.v.base.StepRecords = 1
+	for ino := range files {
+		s.ok(s.truncate(ino, uint64(len(data)/2)))
+	}
+	s.v.base.StepRecords = txn.StepRecords
+
+	s.snapshot("/x", "truncated")
+	s.wantFileCount("/x", heavyFiles+2)
 }
 
 func closeHeavyOrphans(s *site) {

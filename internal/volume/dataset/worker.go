@@ -82,5 +82,7 @@ func (w *Worker) Trim(ino schema.Ino, at *txn.JobPosition) (done bool) {
 		m.QuietIndex = w.tx.Index
 		w.tx.Supersede(&m)
 	}
+
+	w.spend(0) // a snapshot may have kept the file's extended attributes
 	return !m.Trimming
 }
