@@ -15,6 +15,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/node/quarantine"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/transfer"
@@ -36,7 +37,7 @@ func Routes(find func(volume string) (*Jobs, error)) []apiserver.Route {
 		if caller := apiserver.CallerOf(ctx); err != nil || m.spec.Accept == "" || caller.Mirror != m.spec.Accept {
 			return api.Errorf(http.StatusForbidden, "volume %s has no mirror of %s that accepts %s: run `holdfast mirror set --accept` there", name, export, caller.Name)
 		}
-		return Classify(within(ctx, m.ctx, func(ctx context.Context) error { return f(ctx, m) }))
+		return m.answer(ctx, func(ctx context.Context) error { return f(ctx, m) })
 	}
 	return []apiserver.Route{
 		apiserver.HandleNamed(opState, func(ctx context.Context, name string, o stateOptions) (s peerState, err error) {
@@ -58,6 +59,15 @@ func Routes(find func(volume string) (*Jobs, error)) []apiserver.Route {
 			apiserver.Answer(w, api.None{}, err)
 		}),
 	}
+}
+
+// answer handles a request of the other side. That side repeats a failed request for ever, so one
+// that crashes this node is as harmful as a job of its own.
+func (m *mirrorJob) answer(ctx context.Context, handle func(ctx context.Context) error) error {
+	err := quarantine.Run(m.ctx, "the receiver of "+m.title, func() error {
+		return within(ctx, m.ctx, handle)
+	})
+	return Classify(err)
 }
 
 func (m *mirrorJob) describe(ctx context.Context) (peerState, error) {
