@@ -202,7 +202,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	n.jobGuard = quarantine.Open(quarantine.Config{
 		Path: data.dir.Join(quarantine.FileName), Release: release, Log: log,
 		Boot: n.platform.Boot(), Now: n.platform.Now,
-		Memory: quarantine.Memory, OOMKills: quarantine.OOMKills,
+		Memory: quarantine.Memory, OOMKills: quarantine.OOMKills, Cached: n.caches.Bytes,
 	})
 	defer func() {
 		if !n.hung {

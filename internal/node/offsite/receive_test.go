@@ -15,7 +15,7 @@ func TestCrashingReceiverIsTurnedOff(t *testing.T) {
 	none := func() uint64 { return 0 }
 	guard := quarantine.Open(quarantine.Config{
 		Path: filepath.Join(t.TempDir(), quarantine.FileName), Now: time.Now, Log: log,
-		Memory: none, OOMKills: none,
+		Memory: none, Cached: none, OOMKills: none,
 	})
 	defer guard.Close()
 

@@ -9,7 +9,8 @@
 //   - The Go runtime ended the process in a goroutine of the job. The runtime writes its traceback
 //     to the Guard's file, with a label that the job's goroutines inherit.
 //   - The process ran out of memory, and its memory had grown steeply during the job's current run.
-//     The kernel's OOM killer leaves no traceback, but it counts its kills.
+//     The kernel's OOM killer leaves no traceback, but it counts its kills. What the caches
+//     have gained does not count, because they fill up during any long job after a start.
 //
 // The last is circumstantial, because Go does not account memory by goroutine. Of several such
 // jobs, the one that started last is blamed, since the others had run without harm until then.
@@ -45,6 +46,8 @@ const (
 	sampleInterval = 50 * time.Millisecond
 	// Growth is steep if it exceeds both minGrowth and half of the memory at the start of the run.
 	minGrowth = 64 << 20
+	// cacheOverhead is the memory that a cached byte takes, with the garbage collector's headroom.
+	cacheOverhead = 2
 )
 
 // ErrOff is the result of a job that is turned off.
@@ -60,7 +63,9 @@ type Config struct {
 	// Memory and OOMKills are the functions of the same names, except in tests.
 	Memory   func() uint64
 	OOMKills func() uint64
-	Log      *slog.Logger
+	// Cached returns the bytes in the node's caches. It must not wait for a disk.
+	Cached func() uint64
+	Log    *slog.Logger
 }
 
 // Guard watches the jobs of one node. It is safe for concurrent use.
@@ -77,9 +82,18 @@ type Guard struct {
 
 // run is one call of Run.
 type run struct {
-	job    string
-	memory uint64 // at its start
-	timer  *time.Timer
+	job   string
+	timer *time.Timer
+	// memory and cached are the measurements at its start.
+	memory, cached uint64
+	// mostCached is the peak since then, because memory is returned long after a cache shrinks.
+	mostCached uint64
+}
+
+// hasGrownSteeply reports whether memory is far more than the filling of the caches explains.
+func (r *run) hasGrownSteeply(memory uint64) bool {
+	explained := r.memory + cacheOverhead*(r.mostCached-r.cached)
+	return memory > explained+max(minGrowth, r.memory/2)
 }
 
 // Open judges how the node's previous process ended, and starts to collect evidence. A node must
@@ -175,7 +189,8 @@ func Run(ctx context.Context, job string, work func() error) (err error) {
 }
 
 func (g *Guard) begin(job string) *run {
-	r := &run{job: job, memory: g.cfg.Memory()}
+	cached := g.cfg.Cached()
+	r := &run{job: job, memory: g.cfg.Memory(), cached: cached, mostCached: cached}
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -211,10 +226,14 @@ func (g *Guard) end(r *run, panicked bool) {
 
 // updateSuspect records the job to blame if the process runs out of memory now.
 func (g *Guard) updateSuspect() {
+	memory, cached := g.cfg.Memory(), g.cfg.Cached()
+	for _, r := range g.running {
+		r.mostCached = max(r.mostCached, cached)
+	}
+
 	var current suspect
-	memory := g.cfg.Memory()
 	for _, r := range slices.Backward(g.running) {
-		if memory > r.memory+max(minGrowth, r.memory/2) {
+		if r.hasGrownSteeply(memory) {
 			current = suspect{Job: r.job, Boot: g.cfg.Boot, OOMKills: g.cfg.OOMKills()}
 			break
 		}

@@ -19,8 +19,8 @@ import (
 
 // machine is what a Guard can observe.
 type machine struct {
-	path, release, boot string
-	memory, oomKills    atomic.Uint64
+	path, release, boot      string
+	memory, cached, oomKills atomic.Uint64
 }
 
 func newMachine(dir string) *machine {
@@ -29,8 +29,9 @@ func newMachine(dir string) *machine {
 
 func (m *machine) start() (*Guard, context.Context) {
 	m.memory.Store(100 << 20)
+	m.cached.Store(0)
 	g := Open(Config{
-		Path: m.path, Release: m.release, Boot: m.boot, Now: time.Now,
+		Path: m.path, Release: m.release, Boot: m.boot, Now: time.Now, Cached: m.cached.Load,
 		Memory: m.memory.Load, OOMKills: m.oomKills.Load, Log: slog.New(slog.DiscardHandler),
 	})
 	return g, With(context.Background(), g)
@@ -64,13 +65,15 @@ func TestKilledProcess(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		growth uint64
+		cached uint64
 		end    func(*machine)
 		off    []string
 	}{
-		{"the OOM killer", 1 << 30, oomKill, []string{"growing"}},
-		{"the OOM killer, because of another program", 1 << 20, oomKill, nil},
-		{"SIGKILL", 1 << 30, func(*machine) {}, nil},
-		{"a power failure", 1 << 30, powerFailure, nil},
+		{"the OOM killer", 1 << 30, 96 << 20, oomKill, []string{"growing"}},
+		{"the OOM killer, because of another program", 1 << 20, 0, oomKill, nil},
+		{"the OOM killer, after the caches have filled", 1 << 30, 1 << 29, oomKill, nil},
+		{"SIGKILL", 1 << 30, 0, func(*machine) {}, nil},
+		{"a power failure", 1 << 30, 0, powerFailure, nil},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -86,6 +89,7 @@ func TestKilledProcess(t *testing.T) {
 
 					begin("earlier")
 					begin("growing")
+					m.cached.Add(tt.cached)
 					m.memory.Add(tt.growth)
 					begin("later")
 					m.oomKills.Add(1) // of another process

@@ -29,3 +29,8 @@ func NewCaches(bytes int64) *Caches {
 		log:    wal.NewMemory(bytes / 6),
 	}
 }
+
+// Bytes returns how much the caches hold. It never waits for a disk.
+func (c *Caches) Bytes() uint64 {
+	return uint64(c.blocks.Bytes() + c.inodes.Bytes() + c.log.Bytes())
+}

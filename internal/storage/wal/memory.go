@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 // Memory bounds the combined cache size of a process's logs (see Options.Memory). Entries are
@@ -13,12 +14,15 @@ type Memory struct {
 
 	// mu is acquired before a Log's mu.
 	mu   sync.Mutex
-	used int64  // the sum of Log.held
-	logs []*Log // the most recently appended log is last
+	used atomic.Int64 // the sum of Log.held; Bytes reads it without mu
+	logs []*Log       // the most recently appended log is last
 }
 
 // NewMemory returns a Memory with a limit of bytes.
 func NewMemory(bytes int64) *Memory { return &Memory{limit: bytes} }
+
+// Bytes returns the size of the cached entries.
+func (m *Memory) Bytes() int64 { return m.used.Load() }
 
 // account updates the usage of a log after an append, and evicts entries to stay within the limit.
 func (m *Memory) account(l *Log) {
@@ -29,10 +33,10 @@ func (m *Memory) account(l *Log) {
 	}
 	m.shrinkLocked(l, math.MaxInt64)
 	for _, other := range m.logs {
-		if m.used <= m.limit {
+		if m.Bytes() <= m.limit {
 			return
 		}
-		m.shrinkLocked(other, other.accountedBytes-(m.used-m.limit))
+		m.shrinkLocked(other, other.accountedBytes-(m.Bytes()-m.limit))
 	}
 }
 
@@ -42,7 +46,7 @@ func (m *Memory) shrinkLocked(l *Log, most int64) {
 	l.cache.shrink(most)
 	held := l.cache.bytes
 	l.mu.Unlock()
-	m.used += held - l.accountedBytes
+	m.used.Add(held - l.accountedBytes)
 	l.accountedBytes = held
 }
 
@@ -51,7 +55,7 @@ func (m *Memory) remove(l *Log) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.logs = m.withoutLocked(l)
-	m.used -= l.accountedBytes
+	m.used.Add(-l.accountedBytes)
 	l.accountedBytes = 0
 }
 

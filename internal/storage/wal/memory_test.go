@@ -39,7 +39,7 @@ func TestMemory(t *testing.T) {
 	add(one, 9)
 	want(fit, fit-1) // a closed log no longer counts
 	must(t, one.Close())
-	if m.used != 0 || len(m.logs) != 0 {
-		t.Errorf("%d bytes of %d logs are counted when all are closed", m.used, len(m.logs))
+	if m.Bytes() != 0 || len(m.logs) != 0 {
+		t.Errorf("%d bytes of %d logs are counted when all are closed", m.Bytes(), len(m.logs))
 	}
 }

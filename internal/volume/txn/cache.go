@@ -34,6 +34,18 @@ func NewInodes(bytes int64) *Inodes {
 	return c
 }
 
+// Bytes returns the size of the cached inodes.
+func (c *Inodes) Bytes() int64 {
+	var total int64
+	for i := range c.shards {
+		shard := &c.shards[i]
+		shard.mu.Lock()
+		total += shard.bytes
+		shard.mu.Unlock()
+	}
+	return total
+}
+
 // inodeCache is a volume's view of Inodes. It always holds the published state, because readers
 // fill it under the shared volume lock and Apply updates it under the exclusive lock.
 type inodeCache struct {

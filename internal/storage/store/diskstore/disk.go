@@ -70,6 +70,9 @@ func NewCache(bytes int64) *Cache {
 	return c
 }
 
+// Bytes returns the size of the cached blocks.
+func (c *Cache) Bytes() int64 { return c.blocks.Size() }
+
 // Disk is a Store in a directory: meta/ belongs to Pebble, objects/ holds one sparse file per
 // object, and trash/ holds files being deleted.
 type Disk struct {
