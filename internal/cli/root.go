@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"os/signal"
 	"regexp"
@@ -185,7 +186,7 @@ func withDefaultCode(err error) error {
 		return err
 	case errors.Is(err, context.Canceled):
 		return withCode(ExitFailed, cause.Errorf(cause.Interrupted, "interrupted"))
-	case cause.Of(err).Code == cause.Invalid:
+	case api.ErrorFrom(err).Status == http.StatusBadRequest: // 405 and 413 have the same code
 		return withCode(ExitUsage, err)
 	}
 	return withCode(ExitFailed, err)

@@ -512,11 +512,19 @@ func (js *Jobs) settled(ctx context.Context, path string) (d dataset.Info, err e
 		d, err = js.Volume.Dataset(path)
 		t := d.Transfer
 		if stall := d.Stall(); stall != nil {
-			err = fmt.Errorf("%s cannot be completed for now: %w", path, stall)
+			err = errStalled(path, stall)
 		}
 		return t == nil || t.Kind == volume.TransferReceive && !t.Finishing, err
 	})
 	return d, err
+}
+
+// errStalled returns the error for a transfer that cannot continue. It has the status of release
+// 1.0 whatever its cause, and a mirror's sender would take 507 for an exceeded quota.
+func errStalled(path string, stall error) error {
+	err := api.Errorf(http.StatusConflict, "%s cannot be completed for now: %v", path, stall)
+	err.Cause = cause.Of(stall)
+	return err
 }
 
 // owned returns an owner's snapshots of a dataset, oldest first.
