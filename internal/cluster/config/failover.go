@@ -210,6 +210,37 @@ func (r *GroupResource) String() string {
 	return "address " + r.Address.String()
 }
 
+// ResourceName returns the name of the resource at an index, for messages. The names of commands
+// hide their arguments, so those that would look alike get their position in the configuration.
+func (g *GroupSpec) ResourceName(index int) string {
+	name := g.Resources[index].String()
+	if g.Resources[index].Exec == (ExecResource{}) {
+		return name
+	}
+
+	for other := range g.Resources {
+		if other != index && g.Resources[other].String() == name {
+			return fmt.Sprintf("%s (resource %d)", name, index+1)
+		}
+	}
+	return name
+}
+
+// MonitorName is like ResourceName for a monitor.
+func (g *GroupSpec) MonitorName(index int) string {
+	name := g.Monitors[index].String()
+	if g.Monitors[index].Command == "" {
+		return name
+	}
+
+	for other := range g.Monitors {
+		if other != index && g.Monitors[other].String() == name {
+			return fmt.Sprintf("%s (monitor %d)", name, index+1)
+		}
+	}
+	return name
+}
+
 // Text returns the whole resource as one line of YAML.
 func (r *GroupResource) Text() string { return flowYAML(reflect.ValueOf(*r)) }
 
@@ -300,7 +331,7 @@ func isPlainFileName(name string) bool {
 func (g *GroupSpec) summary() string {
 	names := make([]string, len(g.Resources))
 	for i := range g.Resources {
-		names[i] = g.Resources[i].String()
+		names[i] = g.ResourceName(i)
 	}
 	return join(names)
 }

@@ -361,10 +361,10 @@ func groupStatus(s *cluster.State, g *cluster.FailoverGroup) api.GroupStatus {
 		}
 	}
 	for i := range g.Spec.Resources {
-		st.Resources = append(st.Resources, g.Spec.Resources[i].String())
+		st.Resources = append(st.Resources, g.Spec.ResourceName(i))
 	}
 	for i := range g.Spec.Monitors {
-		st.Monitors = append(st.Monitors, g.Spec.Monitors[i].String())
+		st.Monitors = append(st.Monitors, g.Spec.MonitorName(i))
 	}
 	return st
 }

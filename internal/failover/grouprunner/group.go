@@ -89,15 +89,17 @@ func (g *group) close() {
 
 func (g *group) spec(i int) *config.GroupResource { return &g.order.Spec.Resources[i] }
 
+func (g *group) resourceName(i int) string { return g.order.Spec.ResourceName(i) }
+
 // act runs an action on a resource with its timeout, and adds the resource's name to any error.
 func (g *group) act(ctx context.Context, i int, action string, f func(ctx context.Context) error) error {
 	began := time.Now()
 	_, err := withTimeout(ctx, timeout(g.spec(i), g.resources[i], action), func(ctx context.Context) (struct{}, error) { return struct{}{}, f(ctx) })
 	if action != "monitor" {
-		g.r.cfg.Log.Info(action, "group", g.order.Spec.Name, "resource", g.spec(i).String(), "took", time.Since(began).Round(time.Millisecond), "err", err)
+		g.r.cfg.Log.Info(action, "group", g.order.Spec.Name, "resource", g.resourceName(i), "took", time.Since(began).Round(time.Millisecond), "err", err)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %s: %w", g.spec(i), action, err)
+		return fmt.Errorf("%s: %s: %w", g.resourceName(i), action, err)
 	}
 	return nil
 }
@@ -130,7 +132,7 @@ func (g *group) start(ctx context.Context, from int) error {
 			if _, err := withTimeout(ctx, timeout(g.spec(i), g.resources[i], "start"), func(ctx context.Context) (struct{}, error) {
 				return struct{}{}, copies.outdatePeer(ctx)
 			}); err != nil {
-				return fmt.Errorf("%s: record that the other copy is outdated: %w", g.spec(i), err)
+				return fmt.Errorf("%s: record that the other copy is outdated: %w", g.resourceName(i), err)
 			}
 		}
 	}
@@ -171,7 +173,7 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 			// A file system disappears from the mount table while umount is still writing to its
 			// disk.
 			if err := g.programTracker.end(ctx); err != nil {
-				return fmt.Errorf("%s: stop: %w", g.spec(i), err)
+				return fmt.Errorf("%s: stop: %w", g.resourceName(i), err)
 			}
 		}
 		is, why := g.check(ctx, i)
@@ -179,7 +181,7 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 		case is == down, is == unclear && !g.begun[i], is != up && failed == nil:
 			g.begun[i] = false
 		case is == up:
-			return fmt.Errorf("a resource is still running: %w", cmp.Or(failed, why, errors.New(g.spec(i).String())))
+			return fmt.Errorf("a resource is still running: %w", cmp.Or(failed, why, errors.New(g.resourceName(i))))
 		default:
 			return fmt.Errorf("%w; the resource may still be running: %w", failed, why)
 		}
@@ -264,7 +266,7 @@ func (g *group) watch(ctx context.Context, well func()) (int, error) {
 		if ctx.Err() != nil || is == up && err == nil {
 			continue
 		}
-		return at, cmp.Or(err, fmt.Errorf("%s is not running", g.spec(at)))
+		return at, cmp.Or(err, fmt.Errorf("%s is not running", g.resourceName(at)))
 	}
 }
 
@@ -312,7 +314,7 @@ func (g *group) runUnpromoted(ctx context.Context, unproven bool) (unfit string,
 			return struct{}{}, err
 		})
 		if err != nil && ctx.Err() == nil {
-			g.r.cfg.Log.Warn("a promotable resource is not running on this node", "group", g.order.Spec.Name, "resource", g.spec(i).String(), "err", err)
+			g.r.cfg.Log.Warn("a promotable resource is not running on this node", "group", g.order.Spec.Name, "resource", g.resourceName(i), "err", err)
 			unfit = cmp.Or(unfit, err.Error())
 		}
 	}
@@ -351,7 +353,7 @@ func (g *group) activeResources(ctx context.Context) (names string, first int) {
 			if first < 0 {
 				first = i
 			}
-			all = append(all, g.spec(i).String())
+			all = append(all, g.resourceName(i))
 		}
 	}
 	return strings.Join(all, ", "), first

@@ -118,7 +118,7 @@ func (in *inspection) installed(program, pkg string) bool {
 func (in *inspection) group(g *config.GroupSpec) {
 	for i := range g.Resources {
 		r := &g.Resources[i]
-		in.id, in.name = r.Kinds()[0], fmt.Sprintf("group %s, %s", g.Name, r)
+		in.id, in.name = r.Kinds()[0], fmt.Sprintf("group %s, %s", g.Name, g.ResourceName(i))
 		switch {
 		case r.OCF != "":
 			in.agent(r.OCF, r.With)

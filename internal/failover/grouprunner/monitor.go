@@ -21,6 +21,7 @@ const monitorRetryInterval = 500 * time.Millisecond
 // monitor is a group's monitor on this machine.
 type monitor struct {
 	config.Monitor
+	name     string
 	children programTracker
 }
 
@@ -28,7 +29,7 @@ type monitor struct {
 func (r *Runner) monitors(spec *config.GroupSpec) []monitor {
 	all := make([]monitor, len(spec.Monitors))
 	for i, m := range spec.Monitors {
-		all[i] = monitor{m, programTracker{state: filepath.Join(r.cfg.Dir, "monitors"), group: filepath.Join(spec.Name, strconv.Itoa(i))}}
+		all[i] = monitor{m, spec.MonitorName(i), programTracker{state: filepath.Join(r.cfg.Dir, "monitors"), group: filepath.Join(spec.Name, strconv.Itoa(i))}}
 	}
 	return all
 }
@@ -48,7 +49,7 @@ func (m *monitor) check(ctx context.Context) error {
 		return struct{}{}, why
 	})
 	if err != nil {
-		return fmt.Errorf("monitor %q: %w", m.String(), err)
+		return fmt.Errorf("monitor %q: %w", m.name, err)
 	}
 	return nil
 }
