@@ -108,7 +108,9 @@
 
 - name: Report why the cluster was not formed
   ansible.builtin.fail:
-    msg: "{{ _holdfast_form.stderr_lines | default([], true) | last | default(_holdfast_form.msg) }}"
+    msg: "{{ _holdfast_error }}"
+  vars:
+    _holdfast_result: "{{ _holdfast_form }}"
   when: _holdfast_form.rc != 0
 
 - name: Start the failover groups' service
@@ -136,4 +138,12 @@
     stdin: "{{ lookup('template', holdfast_cluster_file, convert_data=false) }}"
   when: holdfast_cluster_file | length > 0 and inventory_hostname == _holdfast_data_nodes[0]
   register: _holdfast_apply
+  failed_when: false
   changed_when: _holdfast_apply.rc == 0 and (_holdfast_apply.stdout | from_json).changes | length > 0
+
+- name: Report why the cluster file was not applied
+  ansible.builtin.fail:
+    msg: "{{ _holdfast_error }}"
+  vars:
+    _holdfast_result: "{{ _holdfast_apply }}"
+  when: _holdfast_apply is not skipped and _holdfast_apply.rc | default(1) != 0

@@ -8,7 +8,15 @@
     - name: List the nodes
       ansible.builtin.command: holdfast node list --output=json
       register: _holdfast_nodes
+      failed_when: false
       changed_when: false
+
+    - name: Report why the nodes were not listed
+      ansible.builtin.fail:
+        msg: "{{ _holdfast_error }}"
+      vars:
+        _holdfast_result: "{{ _holdfast_nodes }}"
+      when: _holdfast_nodes.rc != 0
 
     - name: Remember whether the node was already in standby
       ansible.builtin.shell: |

@@ -16,3 +16,9 @@ _holdfast_cache: /var/cache/holdfast
 _holdfast_files: "{{ holdfast_packages | map('basename') | map('regex_replace', '^', _holdfast_cache ~ '/') | list }}"
 # This file exists while a node's restart is unfinished, so that the next run finishes it.
 _holdfast_unfinished: "{{ _holdfast_cache }}/restart"
+
+# Why the command whose result is _holdfast_result has failed. With --output=json, the last line of
+# standard error is JSON, except in release 1.0.
+_holdfast_error: >-
+  {% set lines = _holdfast_result.stderr_lines | default([]) or [_holdfast_result.msg] -%}
+  {{ (lines[-1] | from_json).error if lines[-1].startswith('{"') else lines | join(' ') }}
