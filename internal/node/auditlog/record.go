@@ -3,6 +3,7 @@ package auditlog
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding"
 	"encoding/hex"
 	"encoding/json"
 	"strconv"
@@ -67,9 +68,15 @@ func gapOf(first, last uint64, since, until time.Time) api.AuditRecord {
 	}
 }
 
+// encoder turns records into lines. Its zero value is ready for use.
+type encoder struct{ path, to pathHasher }
+
+// encode returns the line of a single record.
+func encode(r api.AuditRecord) []byte { return new(encoder).encode(r) }
+
 // encode returns the line of a record, with its newline. It shortens the record's texts if the
 // line would otherwise exceed api.MaxAuditRecordBytes.
-func encode(r api.AuditRecord) (line []byte) {
+func (e *encoder) encode(r api.AuditRecord) (line []byte) {
 	if textBytes(&r) < api.MaxAuditRecordBytes {
 		line = marshal(r)
 		if len(line) <= api.MaxAuditRecordBytes {
@@ -80,7 +87,7 @@ func encode(r api.AuditRecord) (line []byte) {
 	r.Export = shorten(r.Export, minTextBytes)
 	r.User = shorten(r.User, minTextBytes)
 	r.Principal = shorten(r.Principal, minTextBytes)
-	pathHash, toHash := hashOf(r.Path), hashOf(r.To)
+	pathHash, toHash := e.path.hashOf(r.Path), e.to.hashOf(r.To)
 
 	for _, limit := range []int{1200, 650, 400, minTextBytes} {
 		short := r
@@ -130,9 +137,30 @@ func textBytes(r *api.AuditRecord) int {
 }
 
 // hashOf returns the value of api.AuditRecord.PathHash.
-func hashOf(path string) string {
-	sum := sha256.Sum256([]byte(path))
-	return hex.EncodeToString(sum[:16])
+func hashOf(path string) string { return new(pathHasher).hashOf(path) }
+
+// pathHasher hashes a directory once for consecutive paths in it. Hashing a path of 64 KiB would
+// otherwise take longer than the operation that is recorded.
+type pathHasher struct {
+	dir   string
+	state []byte // of SHA-256 after dir
+}
+
+func (p *pathHasher) hashOf(path string) string {
+	dir := path[:strings.LastIndexByte(path, '/')+1]
+
+	// Package sha256 promises these interfaces, and they cannot fail for its own state.
+	digest := sha256.New()
+	if p.state != nil && dir == p.dir {
+		_ = digest.(encoding.BinaryUnmarshaler).UnmarshalBinary(p.state)
+	} else {
+		digest.Write([]byte(dir))
+		p.dir = dir
+		p.state, _ = digest.(encoding.BinaryMarshaler).MarshalBinary()
+	}
+
+	digest.Write([]byte(path[len(dir):]))
+	return hex.EncodeToString(digest.Sum(nil)[:16])
 }
 
 // shorten abridges a text that may take more than limit bytes in a line.

@@ -188,9 +188,12 @@ func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 	search := func() bool { return time.Since(began) < searchTime }
 
 	var lines [][]byte
+	var batch encoder
 	clients := map[netip.Addr]int{}
 	err := w.Volume.AuditTrail(&w.finder, w.last, search, func(r *locate.Audited) {
-		lines = append(lines, w.lineOf(describe(r)))
+		record := describe(r)
+		record.Volume = w.Volume.Name()
+		lines = append(lines, batch.encode(record))
 		clients[r.Client]++
 	})
 	if err != nil {

@@ -22,6 +22,8 @@ const (
 	// maxAuditDelay limits the delay of one request, so that a log that hangs stops no client.
 	maxAuditDelay = 250 * time.Millisecond
 	auditPoll     = 2 * time.Millisecond
+	// maxSearchDelay limits how long a search waits for the writer, whose backlog clients choose.
+	maxSearchDelay = 10 * time.Second
 )
 
 // auditor runs package auditlog for a replica.
@@ -31,6 +33,8 @@ type auditor struct {
 	collector atomic.Pointer[auditlog.Collector] // nil unless this node leads
 	// due, leaderDue and written wake run, lead and fillGaps.
 	due, leaderDue, written chan struct{}
+	// searches passes run a channel to close after its next write.
+	searches chan chan struct{}
 }
 
 func newAuditor(in *instance, dir string) *auditor {
@@ -41,6 +45,7 @@ func newAuditor(in *instance, dir string) *auditor {
 	return &auditor{
 		instance: in, writer: auditlog.Writer{Dir: filepath.Join(dir, auditDir), Spec: in.spec.Load, Full: full},
 		due: make(chan struct{}, 1), leaderDue: make(chan struct{}, 1), written: make(chan struct{}, 1),
+		searches: make(chan chan struct{}),
 	}
 }
 
@@ -129,10 +134,34 @@ func (a *auditor) flush(ctx context.Context, c *auditlog.Collector) error {
 
 // run writes the records until the server stops.
 func (a *auditor) run() {
-	for wait.For(a.ctx, a.due) == nil {
+	for {
+		var search chan struct{}
+		select {
+		case <-a.due:
+		case search = <-a.searches:
+		case <-a.ctx.Done():
+			return
+		}
+
 		if a.write(a.ctx) == nil {
 			wait.Notify(a.written)
 		}
+		if search != nil {
+			close(search)
+		}
+	}
+}
+
+// awaitWrite has the applied records written, and waits for that for at most maxSearchDelay.
+func (a *auditor) awaitWrite(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, maxSearchDelay)
+	defer cancel()
+
+	done := make(chan struct{})
+	select {
+	case a.searches <- done:
+		_ = wait.For(ctx, done)
+	case <-ctx.Done():
 	}
 }
 
@@ -161,7 +190,7 @@ func (s *Server) SearchAudit(ctx context.Context, q *auditlog.Query) (auditlog.P
 			_ = s.auditor.flush(limited, c) // the records are then found by a later search
 		}
 		applied, _ = s.volume.AuditPosition()
-		_ = s.auditor.write(s.ctx) // the search shows a gap
+		s.auditor.awaitWrite(ctx) // the search shows what is still unwritten as a gap
 		if q.Path != "" {
 			q.Inode = uint64(s.volume.InodeAt(q.Path))
 		}
