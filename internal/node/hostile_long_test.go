@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"testing"
 )
@@ -20,19 +19,25 @@ func TestHostileTenantMemory(t *testing.T) {
 	if output, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
-	allowed := plannedMemory(t, `(\d+) MiB with a full cache`) +
-		plannedMemory(t, `many clients write to \| up to (\d+) MiB`)
+	node := plannedMemory(t, `(\d+) MiB with a full cache`)
+	busyVolume := plannedMemory(t, `large extended attributes \| up to (\d+) MiB`)
+	backup := plannedMemory(t, `each running backup.* about (\d+) MiB`)
 
 	source, mirror := runHostileTenant(t, program, tenantSizes{
 		depth: 10_000, links: 30_000, locks: 12_000, heavyFiles: 160, crowdedFiles: 16,
 		rounds: 10, modeChanges: 5_000,
 	})
 
-	for _, n := range slices.Concat(source.Nodes, mirror.Nodes) {
-		peak := source.PeakMemory(n)
-		t.Logf("node %s at %s had %d of %d MiB", n.Name, n.Peer, peak>>20, allowed>>20)
+	source.checkPeakMemory("source", node+busyVolume+backup)
+	mirror.checkPeakMemory("mirror", node+busyVolume)
+}
+
+func (c *testCluster) checkPeakMemory(site string, allowed uint64) {
+	for _, n := range c.Nodes {
+		peak := c.PeakMemory(n)
+		c.T.Logf("node %s of the %s had %d of %d MiB", n.Name, site, peak>>20, allowed>>20)
 		if peak > allowed {
-			t.Errorf("node %s at %s has exceeded the manual's memory", n.Name, n.Peer)
+			c.T.Errorf("node %s of the %s has exceeded the manual's memory", n.Name, site)
 		}
 	}
 }

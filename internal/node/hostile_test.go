@@ -88,10 +88,11 @@ func runHostileTenant(t *testing.T, program string, sizes tenantSizes) (c, mirro
 	c.Must(c.checkReports())
 
 	// Removing everything is the costliest change for the snapshots, on both sides of the mirror.
-	_, err := admin.Rollback(c.Context(), "v", api.RollbackRequest{Path: "/data", Name: "empty"})
+	_, err := admin.Rollback(c.jobContext(), "v", api.RollbackRequest{Path: "/data", Name: "empty"})
 	c.Must(err)
-	c.mustMirror(api.MirrorSync)
-	_, err = admin.DestroyExport(c.Context(), "v", "/clone")
+	_, err = c.syncMirror()
+	c.Must(err)
+	_, err = admin.DestroyExport(c.jobContext(), "v", "/clone")
 	c.Must(err)
 
 	endAttack()
@@ -174,22 +175,37 @@ func (c *testCluster) checkReports() error {
 	return errors.Join(problems...)
 }
 
+// jobContext returns a context for work whose duration depends on the files. In real time, it also
+// depends on the machine, so only the timeout of the whole test applies.
+func (c *testCluster) jobContext() context.Context {
+	if wait.Virtual() {
+		return c.Context()
+	}
+	return c.T.Context()
+}
+
+func (c *testCluster) syncMirror() (api.MirrorResult, error) {
+	request := api.MirrorRequest{Export: "/data", Action: api.MirrorSync}
+	return c.Nodes[0].API().Mirror(c.jobContext(), "v", request)
+}
+
 // runEveryJob passes all the files of /data through each job.
 func (c *testCluster) runEveryJob() error {
-	admin := c.Nodes[0].API()
+	admin, ctx := c.Nodes[0].API(), c.jobContext()
 	var problems []error
 	check := func(result any, err error) {
+		c.T.Logf("a job has returned its %T (error: %v)", result, err)
 		if err != nil {
 			problems = append(problems, fmt.Errorf("no %T: %w", result, err))
 		}
 	}
 
-	check(admin.RunBackup(c.Context(), "v", api.BackupRequest{}))
-	check(c.mirror(api.MirrorSync))
-	check(admin.Clone(c.Context(), "v", api.CloneRequest{Path: "/data", Name: "full", To: "/clone"}))
-	check(admin.Check(c.Context(), "v")) // it scrubs every copy
-	check(admin.VerifyBackup(c.Context(), "v", api.BackupSource{}))
+	check(admin.RunBackup(ctx, "v", api.BackupRequest{}))
+	check(c.syncMirror())
+	check(admin.Clone(ctx, "v", api.CloneRequest{Path: "/data", Name: "full", To: "/clone"}))
+	check(admin.Check(ctx, "v")) // it scrubs every copy
+	check(admin.VerifyBackup(ctx, "v", api.BackupSource{}))
 	restore := api.BackupRestoreRequest{Path: "/data", To: "/restored"}
-	check(admin.RestoreBackup(c.Context(), "v", restore))
+	check(admin.RestoreBackup(ctx, "v", restore))
 	return errors.Join(problems...)
 }
