@@ -102,6 +102,9 @@ func (w *Writer) Fetch(ctx context.Context, peers map[uint64]Peer) (failed map[u
 		page := ask(ctx, peers, wanted, failed)
 		if page.Lacking {
 			complete = complete && len(failed) == 0
+			if complete {
+				w.noteLacking(Range{First: wanted.First, Last: page.Last})
+			}
 		} else if err := w.splice(ctx, gap, wanted.First, page); err != nil {
 			return nil, fmt.Errorf("fetch the audit log: %w", err)
 		}

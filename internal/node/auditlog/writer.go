@@ -2,6 +2,7 @@ package auditlog
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,6 +24,10 @@ import (
 const (
 	// slowingBacklog is the number of unwritten records from which their clients are slowed down.
 	slowingBacklog = 1 << 15
+	// holdingBacklog is the number from which they wait for as long as the Writer makes progress,
+	// which means a batch within stallTime.
+	holdingBacklog = 1 << 16
+	stallTime      = 30 * time.Second
 	// keptBacklog is the number of records that stay in the metadata if they cannot be written in
 	// time. Twice as many may accumulate before the oldest are dropped.
 	keptBacklog = 1 << 17
@@ -73,6 +78,10 @@ type Writer struct {
 	// whole is progress.Whole.
 	whole uint64
 	saved *progress // nil until it has been read
+	// skipped spans the records that limitBacklog has dropped before they were written.
+	skipped Range
+	// skipCause is reported if no other copy has those records.
+	skipCause api.AuditLoss
 }
 
 // progress is what a Writer remembers across restarts. Losing it loses no record.
@@ -86,6 +95,7 @@ type progress struct {
 
 // pace describes the last batch that a Writer has written.
 type pace struct {
+	at      time.Time
 	written uint64 // its last record
 	records int
 	clients map[netip.Addr]int // the number of records of each client
@@ -152,7 +162,41 @@ func (w *Writer) limitBacklog() error {
 	if applied <= w.dropped+2*keptBacklog {
 		return nil
 	}
-	return w.drop(applied - keptBacklog)
+
+	last := applied - keptBacklog
+	if last > w.last {
+		w.skipped = Range{First: cmp.Or(w.skipped.First, w.last+1), Last: last}
+		w.skipCause = api.AuditLoss{DiskFull: w.Full()}
+	}
+	return w.drop(last)
+}
+
+// blameSkip finds the cause of skipped records in the lines that follow them.
+func (w *Writer) blameSkip(lines [][]byte) {
+	used := newUsage()
+	for _, line := range lines {
+		used.bytes[used.sourceOf(line)] += int64(len(line))
+	}
+
+	w.skipCause.User = used.dominant(byUser)
+	w.skipCause.Client = used.dominant(byClient)
+	w.skipCause.Export = used.dominant(byExport)
+}
+
+// noteLacking reports the skipped records in a range that no copy has.
+func (w *Writer) noteLacking(r Range) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	first := max(r.First, w.skipped.First)
+	last := min(r.Last, w.skipped.Last)
+	if first > last {
+		return
+	}
+
+	lost := w.skipCause
+	lost.Records = int(last - first + 1)
+	w.NoteLoss(lost)
 }
 
 // Outruns reports whether a client should wait, because the Writer has fallen behind and that
@@ -164,6 +208,17 @@ func (w *Writer) Outruns(client netip.Addr) bool {
 	}
 	applied, _ := w.Volume.AuditPosition()
 	return applied >= p.written+slowingBacklog
+}
+
+// Overwhelmed reports whether short delays have failed to limit the backlog, although the Writer
+// is working. A client with many connections can cause that. It does not block.
+func (w *Writer) Overwhelmed() bool {
+	p := w.pace.Load()
+	if p == nil || time.Since(p.at) >= stallTime {
+		return false
+	}
+	applied, _ := w.Volume.AuditPosition()
+	return applied >= p.written+holdingBacklog
 }
 
 func (w *Writer) drop(last uint64) error {
@@ -200,6 +255,9 @@ func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 		return err
 	}
 	slices.Reverse(lines)
+	if w.last < w.skipped.Last {
+		w.blameSkip(lines)
+	}
 
 	lines = w.markGaps(lines, applied)
 	// Forwarding comes first, so that a crash repeats lines there rather than omits them.
@@ -212,7 +270,7 @@ func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 		rest = rest[written:]
 	}
 
-	w.pace.Store(&pace{written: w.last, records: len(lines), clients: clients})
+	w.pace.Store(&pace{at: time.Now(), written: w.last, records: len(lines), clients: clients})
 	return nil
 }
 

@@ -20,6 +20,7 @@ const (
 	// auditDir, in the volume's directory, holds the audit log.
 	auditDir = "audit"
 	// maxAuditDelay limits the delay of one request, so that a log that hangs stops no client.
+	// It does not apply while the writer is overwhelmed, which would cost other users' records.
 	maxAuditDelay = 250 * time.Millisecond
 	auditPoll     = 2 * time.Millisecond
 	// maxSearchDelay limits how long a search waits for the writer, whose backlog clients choose.
@@ -90,7 +91,10 @@ func (a *auditor) slow(client netip.Addr) {
 	wait.Notify(a.due)
 	wait.Notify(a.leaderDue)
 
-	for began := time.Now(); a.outrunBy(client) && time.Since(began) < maxAuditDelay; {
+	for began := time.Now(); a.outrunBy(client); {
+		if time.Since(began) >= maxAuditDelay && !a.writer.Overwhelmed() {
+			return
+		}
 		if !wait.Pause(a.ctx, auditPoll) {
 			return
 		}
