@@ -31,6 +31,7 @@ var adviceEvidence = map[string]string{
 	"node/node.go":                    "the node cannot open its own cluster state",
 	"node/offsite/restore.go":         "the export holds only an unfinished transfer",
 	"node/recovery/plan.go":           "a recovery was requested, and no election has succeeded",
+	"node/volumeserver/auditfetch.go": "the leaving copy does not respond, and no other has supplied the records",
 	"node/volumeserver/damage.go":     "the disk has returned bad data",
 	"node/volumeserver/retire.go":     "checksums have failed on the remaining copies",
 	"storage/ledger/ledger.go":        "the node cannot read its own ledger",

@@ -119,15 +119,24 @@ func (rc *reconciler) awaitAuditLogs(ctx context.Context, v *cluster.Volume) str
 		return ""
 	}
 
-	leaving := retiring(rc.host.State(), v)
+	state := rc.host.State()
+	leaving := retiring(state, v)
 	for _, node := range v.DataMembers() {
 		owing, err := rc.fetchAuditOn(ctx, node)
 		if err != nil && !isUnsupported(err) {
 			return fmt.Sprintf("node %s has not received the audit log: %v", rc.nodeName(node), err)
 		}
 		for _, source := range owing {
-			if slices.Contains(leaving, source) && rc.suppliesBlocks(ctx, source) {
+			if !slices.Contains(leaving, source) {
+				continue
+			}
+			if rc.suppliesBlocks(ctx, source) {
 				return fmt.Sprintf("node %s has yet to send the audit log to node %s", rc.nodeName(source), rc.nodeName(node))
+			}
+			if !isGivenUp(state, v, source) {
+				return fmt.Sprintf("node %s may have audit records that no other copy has: start it or, "+
+					"only if it is permanently lost, give them up with `holdfast node remove %[1]s --force`",
+					rc.nodeName(source))
 			}
 		}
 	}
