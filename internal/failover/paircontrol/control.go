@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net/http"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -99,6 +100,18 @@ func New(cfg Config) *Controller {
 
 func (c *Controller) now() time.Duration { return time.Duration(c.cfg.Clock.MonotonicNS()) }
 
+// devicesOf returns the pair.View.Devices of a pair. The nodes compare this text, so it must be the
+// same in all releases, and needs the parameters that config.Fence hides when it is printed.
+func devicesOf(s *cluster.State) string {
+	var words []string
+	for i := range s.Nodes {
+		node := &s.Nodes[i]
+		words = append(words, strconv.FormatUint(node.Number, 10), node.Fence.Agent)
+		words = append(words, node.Fence.With...)
+	}
+	return strings.Join(words, " ") + "\n"
+}
+
 // decide calls f with the current view and publishes the result.
 func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	c.mu.Lock()
@@ -110,7 +123,7 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	other := s.Partner(c.cfg.Self)
 	if other != nil && s.IsPair() {
 		v.Device, v.First = other.Fence, s.FencesFirst() == c.cfg.Self
-		v.Devices = fmt.Sprintln(s.Nodes[0].Number, s.Nodes[0].Fence, s.Nodes[1].Number, s.Nodes[1].Fence)
+		v.Devices = devicesOf(s)
 		if !v.Device.PowersOff() {
 			v.Device = s.Node(c.cfg.Self).Fence // each machine has its own name for the disk
 		}
