@@ -93,8 +93,13 @@ func (e *estimator) expect(class volume.Class, bytes uint64) {
 // Demand estimates the cost of the compound.
 func (s *Summary) Demand() volume.Demand {
 	demand := s.estimate.Demand
-	demand.Export = s.Target.Export
 	demand.Ops = max(demand.Ops, 1)
+
+	// A compound that stays in one export counts for that one. Its Target may name none, because
+	// the main operation can precede the first file handle.
+	if demand.Crosses {
+		demand.Export = s.Target.Export
+	}
 	return demand
 }
 

@@ -83,3 +83,24 @@ func TestCosts(t *testing.T) {
 		t.Errorf("a clone costs %d bytes, want some, but fewer than it shares", got)
 	}
 }
+
+// TestDemandWithLateHandle checks that an operation before the first file handle does not hide the
+// export from its rate limit.
+func TestDemandWithLateHandle(t *testing.T) {
+	var anonymous nfsv4.Stateid4
+	s := newServer(t)
+	file := s.newClient("a").fill("file", "data")
+
+	for _, first := range []nfsv4.NfsArgop4{
+		&nfsv4.NfsArgop4_OP_TEST_STATEID{},
+		&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{},
+	} {
+		args := encodeCompound(t, 2, []nfsv4.NfsArgop4{
+			&nfsv4.NfsArgop4_OP_SEQUENCE{}, first, putfh(file), read(anonymous, 0, 4),
+		})
+		demand := summarize(&volume.Request{Call: rpctest.MustParse(s.record(1, args))}).Demand()
+		if want := exportfs.ID(testDir); demand.Export != want {
+			t.Errorf("a read after %T counts for export %d, want %d", first, demand.Export, want)
+		}
+	}
+}
