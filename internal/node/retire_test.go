@@ -67,7 +67,15 @@ func TestLastGoodCopyLeaves(t *testing.T) {
 			case "down":
 				c.MustStop(c.Nodes[2])
 				c.keepOn("a", "b")
-				c.awaitVolume("a reason", func(v *api.VolumeStatus) bool { return strings.Contains(v.Check, "node c may have data") })
+				early := c.awaitVolume("a reason", func(v *api.VolumeStatus) bool { return strings.Contains(v.Check, "node c may have data") })
+				if strings.Contains(early.Check, "--force") {
+					t.Errorf("a node that may be restarting is to be given up: %s", early.Check)
+				}
+
+				time.Sleep(time.Minute)
+				c.awaitVolume("a way out", func(v *api.VolumeStatus) bool {
+					return strings.Contains(v.Check, "node remove c --force")
+				})
 				c.Start(c.Nodes[2])
 				c.awaitReplicaNodes(2)
 			default:

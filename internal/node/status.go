@@ -102,15 +102,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 // describeContact adds whether this node is in contact with another node.
 func (n *Node) describeContact(other *api.NodeStatus) {
 	other.Connected = n.transport.Connected(other.ID)
-	if other.Connected {
-		return
-	}
-
-	for _, link := range n.transport.Links() {
-		if link.Node == other.ID && !link.Reached() {
-			other.AbsentFor = link.For
-		}
-	}
+	other.AbsentFor = n.transport.AbsentFor(other.ID)
 }
 
 // volumeStatus returns this node's view of a volume. disks describes n.disks.all.

@@ -33,7 +33,7 @@ var adviceEvidence = map[string]string{
 	"node/recovery/plan.go":           "a recovery was requested, and no election has succeeded",
 	"node/volumeserver/auditfetch.go": "the leaving copy does not respond, and no other has supplied the records",
 	"node/volumeserver/damage.go":     "the disk has returned bad data",
-	"node/volumeserver/retire.go":     "checksums have failed on the remaining copies",
+	"node/volumeserver/retire.go":     "checksums have failed, and api.NodeStatus.Gone",
 	"storage/ledger/ledger.go":        "the node cannot read its own ledger",
 	"volume/dataset/snapshot.go":      "the clone has stalled for lack of space",
 }

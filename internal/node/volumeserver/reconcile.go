@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/node/backing"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 )
 
 // reconcileInterval is how often a volume's leader checks that the volume matches its
@@ -29,6 +30,7 @@ type reconciler struct {
 	exports   *export.Table
 	peerSpace *peerSpace
 	checker   *checker
+	transport *transport.Transport // nil for a volume that never has another member
 	// kick wakes the leader's loops, and signals changed.
 	kick func()
 	// changed is signaled when the configuration that the leader must publish may have changed.

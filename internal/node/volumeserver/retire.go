@@ -171,10 +171,24 @@ func (rc *reconciler) obstacle(ctx context.Context, v *cluster.Volume, prelimina
 	state := rc.host.State()
 	for _, node := range retiring(state, v) {
 		if !isGivenUp(state, v, node) && !rc.suppliesBlocks(ctx, node) {
-			return fmt.Sprintf("node %s may have data that is damaged here: start it or, only if it is permanently lost, give the data up with `holdfast node remove %[1]s --force`", rc.nodeName(node))
+			return rc.describeNeeded(node)
 		}
 	}
 	return ""
+}
+
+// describeNeeded describes a retiring node whose blocks are needed, but which has not supplied
+// them. One missed request is no reason to give its data up.
+func (rc *reconciler) describeNeeded(node uint64) string {
+	name := rc.nodeName(node)
+	fact := "node " + name + " may have data that is damaged here: "
+
+	contact := api.NodeStatus{State: api.NodeSilent, AbsentFor: rc.transport.AbsentFor(node)}
+	if !contact.Gone() {
+		return fact + "start it, or check its disk, its load and its network"
+	}
+	return fact + "start it or, only if it is permanently lost, give the data up with " +
+		fmt.Sprintf("`holdfast node remove %s --force`", name)
 }
 
 func (rc *reconciler) suppliesBlocks(ctx context.Context, node uint64) bool {

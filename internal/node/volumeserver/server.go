@@ -188,7 +188,10 @@ func (s *Server) connect(c *Config) {
 	s.checker = &checker{
 		instance: in, damage: s.damage, reporter: s.reporter, digests: s.reporter.digests, escape: s.mover.escape,
 	}
-	s.reconciler = &reconciler{instance: in, exports: s.access.exports, peerSpace: s.peerSpace, checker: s.checker, kick: s.kick, changed: make(chan struct{}, 1)}
+	s.reconciler = &reconciler{
+		instance: in, exports: s.access.exports, peerSpace: s.peerSpace, checker: s.checker,
+		transport: c.Transport, kick: s.kick, changed: make(chan struct{}, 1),
+	}
 	s.leadership = &leadership{
 		instance: in, listeners: s.listeners, conns: s.conns, reconciler: s.reconciler, phases: s.requests.phases, mu: stateMu,
 		monitor: s.monitor, published: s.published,

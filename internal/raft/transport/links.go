@@ -122,6 +122,20 @@ func (t *Transport) Connected(node uint64) bool {
 	return p != nil && p.control.connected()
 }
 
+// AbsentFor returns how long this node has had no connection to the given node, or 0.
+func (t *Transport) AbsentFor(node uint64) time.Duration {
+	if t.Connected(node) {
+		return 0
+	}
+
+	for _, l := range t.Links() {
+		if l.Node == node && !l.Reached() {
+			return l.For
+		}
+	}
+	return 0
+}
+
 // small reports whether the lane sends small packets only.
 func (l *lane) small() bool {
 	l.mu.Lock()
