@@ -35,7 +35,8 @@ func (s *view) othersGone() bool {
 // unlessRunning returns a remedy that takes a node to be off, unless it is known to be running.
 func (s *view) unlessRunning(name, remedy string) string {
 	if node := s.NodeNamed(name); node != nil && node.Connected {
-		return "Check the load and the network of node " + name + ", which is still connected"
+		return "Check the load and network of node " + name +
+			", which is still connected, and restart it if it hangs"
 	}
 	return remedy
 }

@@ -102,7 +102,7 @@ func adviceCases() map[string]adviceCase {
 		"a pair that waits":      {confirm, situation{lost("b"), ownFault(api.FaultPairWaits)}, situation{slow}},
 		"a pair that is fencing": {confirm, situation{lost("b"), ownFault(api.FaultPairFencing)}, situation{slow}},
 		"a pair that is stuck":   {confirm, situation{lost("b"), ownFault(api.FaultPairStuck)}, situation{slow}},
-		"a group's holder":       {confirm, situation{stuckGroup}, situation{slow}},
+		"a group's holder":       {confirm, situation{stuckGroup}, situation{slow, missingDisk}},
 		"a split pair": {
 			"node replace NODE", situation{ownFault(api.FaultPairSplit)}, situation{ownFault(api.FaultPairAlone)},
 		},
@@ -159,6 +159,24 @@ func TestDestructiveAdvice(t *testing.T) {
 		pattern := placeholder.ReplaceAllString(regexp.QuoteMeta(text), ".*")
 		if !regexp.MustCompile(pattern).MatchString(given) {
 			t.Errorf("add a case with look-alikes to adviceCases for %q", text)
+		}
+	}
+}
+
+// TestStuckGroupOnRunningNode checks that clients are not left waiting without a way out when the
+// advice to confirm that a node is off is withheld.
+func TestStuckGroupOnRunningNode(t *testing.T) {
+	group := api.GroupStatus{State: api.GroupSilent, Node: "b", DownFor: time.Hour, Stuck: true}
+	remedies := map[api.NodeState]string{
+		api.NodeAnswers: "the service holdfast-groups",
+		api.NodeSilent:  "restart it if it hangs",
+	}
+
+	for state, want := range remedies {
+		running := func(s *api.Status) { s.Nodes[1].State, s.Nodes[1].Connected = state, true }
+		advice := situation{onGroup(group), running}.advice()
+		if !strings.Contains(advice, want) {
+			t.Errorf("%s: want %q in:\n%s", state, want, advice)
 		}
 	}
 }

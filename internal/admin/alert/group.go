@@ -42,6 +42,10 @@ func (s *view) groupRemedy(g *api.GroupStatus) (remedy string, namesCause bool) 
 	case g.State == api.GroupUnknown:
 		return "Start a majority of the nodes and check the network between them", false
 	case g.State == api.GroupSilent && g.Stuck:
+		holder := s.NodeNamed(g.Node)
+		if holder != nil && holder.Responds() {
+			return "Check the service holdfast-groups and the network on node " + g.Node, false
+		}
 		return s.unlessRunning(g.Node, startOrConfirm(g.Node)), false
 	case inTransition(g):
 		return "Wait, or check `journalctl -u holdfast-groups` on node " + g.Node, false
