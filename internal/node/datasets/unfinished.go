@@ -15,7 +15,7 @@ const resumeGrace = 30 * time.Second
 // without a change to the volume, so this cannot be left to the survey. led is how long this node
 // has been the leader.
 func (k *Keeper) addUnfinished(summary *api.DatasetSummary, paths []string, led time.Duration) {
-	summary.Stalled = slices.Clone(summary.Stalled)
+	summary.Stalled = slices.DeleteFunc(slices.Clone(summary.Stalled), k.hasFinished)
 	for _, path := range paths {
 		if len(summary.Stalled) == api.MaxSummarized {
 			return
@@ -24,6 +24,13 @@ func (k *Keeper) addUnfinished(summary *api.DatasetSummary, paths []string, led 
 			summary.Stalled = addTrouble(summary.Stalled, path, err)
 		}
 	}
+}
+
+// hasFinished reports whether a clone or a rollback has ended since the survey found it. On a large
+// volume the next survey may be minutes away, and the advice to discard a clone must not last.
+func (k *Keeper) hasFinished(trouble api.ExportTrouble) bool {
+	d, err := k.cfg.Volume.Dataset(trouble.Path)
+	return err == nil && d.Transfer == nil
 }
 
 // unfinished returns the trouble with an export's copy or restore, or nil.

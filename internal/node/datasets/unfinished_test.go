@@ -54,3 +54,16 @@ func TestOnlyInterruptedRestoreMayBeDiscarded(t *testing.T) {
 		}
 	}
 }
+
+func TestFinishedCloneIsNotReported(t *testing.T) {
+	for _, transfer := range []*schema.Transfer{{Kind: schema.TransferClone}, nil} {
+		keeper := NewKeeper(Config{Volume: oneDataset{info: dataset.Info{Transfer: transfer}}})
+		surveyed := api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/data"}}}
+		keeper.addUnfinished(&surveyed, nil, time.Hour)
+
+		reported := len(surveyed.Stalled) > 0
+		if reported != (transfer != nil) {
+			t.Errorf("with the transfer %+v, the troubles are %+v", transfer, surveyed.Stalled)
+		}
+	}
+}
