@@ -179,6 +179,18 @@ func TestSearchFindsEveryRemoval(t *testing.T) {
 	}
 }
 
+func TestUnknownPathsBuryNoMatch(t *testing.T) {
+	r := newReplica(t)
+	r.record(1, 1, schema.AuditRemove, "/data/thesis")
+	for range 5 {
+		r.record(1, 1, schema.AuditRemove, "inode 9/too-deep")
+	}
+	r.apply(r.applied)
+
+	wantFound(t, "... 1", api.AuditOptions{Path: "/data/thesis", Limit: 3}, r)
+	wantFound(t, "... 4 5 6", api.AuditOptions{Path: "/data", Limit: 3}, r)
+}
+
 func TestFetchFillsGaps(t *testing.T) {
 	early, late, fresh := newReplica(t), newReplica(t), newReplica(t)
 	early.apply(200)

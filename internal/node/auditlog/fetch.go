@@ -124,7 +124,8 @@ func (w *Writer) nextGap(ctx context.Context, after uint64, complete bool) (gap 
 	defer w.mu.Unlock()
 
 	whole := w.last
-	if max(after, w.whole) < w.last {
+	searched := w.gapless != 0 && w.gapless <= after+1
+	if !searched && max(after, w.whole) < w.last {
 		files, err := list(w.Dir)
 		if err != nil {
 			return gap, false, err
@@ -141,6 +142,8 @@ func (w *Writer) nextGap(ctx context.Context, after uint64, complete bool) (gap 
 
 	if found {
 		whole = max(after, gap.FirstMissing-1)
+	} else {
+		w.gapless = after + 1
 	}
 	if complete && w.opened {
 		w.whole = whole

@@ -12,6 +12,8 @@ import (
 const (
 	// fullDiskFiles is the number of files to which the log may still grow on a full disk.
 	fullDiskFiles = 3
+	// pruneRest is the pause after a failed pruning, as a multiple of its duration.
+	pruneRest = 10
 	// lossReported is how long status reports that young records were lost.
 	lossReported = 24 * time.Hour
 )
@@ -65,11 +67,18 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 		return nil
 	}
 
-	err = p.run(ctx)
+	// On a disk without any free space, each attempt would read the whole log in vain.
+	began := time.Now()
+	if w.pruneErr != nil && began.Before(w.pruneAt) {
+		return w.pruneErr
+	}
+	w.pruneErr = p.run(ctx)
+	w.pruneAt = time.Now().Add(pruneRest * time.Since(began))
+
 	if p.lost.Records > 0 {
 		w.NoteLoss(p.lost)
 	}
-	return err
+	return w.pruneErr
 }
 
 // pruning is one call of Writer.prune.

@@ -77,6 +77,8 @@ type matcher struct {
 	aliases []alias
 	// untraced means that not all renames could be followed. They then match as removals.
 	untraced bool
+	// certain leaves out the records for which isGuess is true.
+	certain bool
 }
 
 // alias is a path that stands for that of a query after the record with the number since.
@@ -191,7 +193,7 @@ func (m *matcher) matches(r *api.AuditRecord) bool {
 		isOther := func(op string) bool { return !slices.Contains(changes, op) }
 		return len(m.ops) == 0 || slices.ContainsFunc(m.ops, isOther)
 	}
-	if !m.matchesCaller(r) {
+	if !m.matchesCaller(r) || (m.certain && m.isGuess(*r)) {
 		return false
 	}
 	if m.wants(schema.AuditRemove) && m.removes(r) {
@@ -208,6 +210,24 @@ func (m *matcher) matches(r *api.AuditRecord) bool {
 		}
 	}
 	return concerns(r, r.Path, r.PathHash, m.Path) || concerns(r, r.To, r.ToHash, m.Path)
+}
+
+// isGuess reports whether a matching record does so only because one of its paths is unknown.
+func (m *matcher) isGuess(r api.AuditRecord) bool {
+	traced := m.named[r.Inode] || m.moved[r.Inode]
+	if traced || within(r.Export, m.Path) {
+		return false
+	}
+
+	unknown := false
+	for p, hash := range map[string]string{r.Path: r.PathHash, r.To: r.ToHash} {
+		if p != "" && !path.IsAbs(unquote(p)) {
+			unknown = true
+		} else if concerns(&r, p, hash, m.Path) {
+			return false
+		}
+	}
+	return unknown
 }
 
 func (m *matcher) matchesCaller(r *api.AuditRecord) bool {

@@ -68,12 +68,27 @@ func (q *Query) Search(ctx context.Context, dir string) (Part, error) {
 		return Part{}, fmt.Errorf("search the audit log: %w", err)
 	}
 
-	var p Part
+	p, err := m.search(ctx, files)
+	if err != nil || !p.More || !slices.ContainsFunc(p.Records, m.isGuess) {
+		return p, err
+	}
+
+	// A user can cause any number of records without a path, which must not bury those with one.
+	m.certain = true
+	certain, err := m.search(ctx, files)
+	if err != nil || len(certain.Records) == 0 {
+		return p, err
+	}
+	certain.More = true
+	return certain, nil
+}
+
+func (m *matcher) search(ctx context.Context, files []logFile) (p Part, _ error) {
 	// next is the first record of the part that has been searched.
 	next := api.AuditRecord{Seq: math.MaxUint64, Time: time.Unix(1<<32, 0).UTC()}
 	for _, f := range slices.Backward(files) {
 		f.last = next.Seq - 1 // the file may just have been joined with its successor
-		found := fileSearch{matcher: m, matches: matches{limit: int(q.Limit)}, last: f.first - 1}
+		found := fileSearch{matcher: m, matches: matches{limit: int(m.Limit)}, last: f.first - 1}
 		if err := f.scan(ctx, found.visit); err != nil {
 			return Part{}, fmt.Errorf("search the audit log: %w", err)
 		}

@@ -77,7 +77,12 @@ type Writer struct {
 	forward  forwarder
 	// whole is progress.Whole.
 	whole uint64
-	saved *progress // nil until it has been read
+	// gapless, unless it is 0, is a number from which on the files have no gap.
+	gapless uint64
+	// pruneErr is why the last pruning failed. It is not tried again before pruneAt.
+	pruneErr error
+	pruneAt  time.Time
+	saved    *progress // nil until it has been read
 	// skipped spans the records that limitBacklog has dropped before they were written.
 	skipped Range
 	// skipCause is reported if no other copy has those records.
@@ -326,7 +331,9 @@ func (w *Writer) append(ctx context.Context, lines [][]byte) (count int, err err
 
 	for _, line := range lines[:count] {
 		seq := keySeq.number(line)
-		if w.whole == w.last && firstMissing(line) == 0 {
+		if firstMissing(line) != 0 {
+			w.gapless = 0
+		} else if w.whole == w.last {
 			w.whole = seq
 		}
 		w.last = seq
@@ -375,6 +382,7 @@ func (w *Writer) open() error {
 	}
 
 	w.whole = min(w.whole, w.last)
+	w.gapless = 0
 	w.opened = true
 	return nil
 }
