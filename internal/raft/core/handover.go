@@ -119,7 +119,12 @@ func (h *handover) maySucceed(now int64, id uint64, typ raft.ProgressType, pr *t
 	if id == h.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || durable.IsWitness(id) {
 		return false
 	}
-	fresh := now-p.lastSeen < h.electionTimeout() && p.report.applied+maxCatchUpLag >= h.confIndex
+
+	knowsMembers := p.report.applied+maxCatchUpLag >= h.confIndex
+	if p.report.flags&flagNeedsSnapshot != 0 { // it has no applied index to judge by
+		knowsMembers = p.report.conf >= h.confIndex
+	}
+	fresh := now-p.lastSeen < h.electionTimeout() && knowsMembers
 	return fresh && p.report.flags&^tolerated == 0 && pr.State == tracker.StateReplicate
 }
 

@@ -151,6 +151,11 @@ func TestRollbackToLongerLog(t *testing.T) {
 // If reaches is not set, the first follower's log does not go back to that state either.
 func strandedSim(t *testing.T, seed uint64, reaches bool) (s *sim, damaged *simNode) {
 	s = calm(t, seed, 3)
+	return s, s.strand(reaches)
+}
+
+// strand takes a healthy group of three to the state that strandedSim describes.
+func (s *sim) strand(reaches bool) (damaged *simNode) {
 	damaged = s.leader()
 	invalid, behind := s.nodes[damaged.id%3], s.nodes[(damaged.id+1)%3]
 
@@ -165,7 +170,7 @@ func strandedSim(t *testing.T, seed uint64, reaches bool) (s *sim, damaged *simN
 		invalid.checkpoint()
 	}
 	if damaged.log.FirstIndex() <= behind.log.LastIndex()+1 {
-		t.Fatal("the leader's log is long enough")
+		s.t.Fatal("the leader's log is long enough")
 	}
 
 	damaged.unread = true
@@ -174,7 +179,7 @@ func strandedSim(t *testing.T, seed uint64, reaches bool) (s *sim, damaged *simN
 	invalid.sm = durabletest.NewToySM()
 	invalid.start()
 	behind.start()
-	return s, damaged
+	return damaged
 }
 
 func TestDamagedLeaderMakesWay(t *testing.T) {
@@ -187,6 +192,24 @@ func TestDamagedLeaderMakesWay(t *testing.T) {
 				t.Error("the damaged member still leads")
 			}
 		})
+	}
+}
+
+// The member with the log reports no applied index, however long ago it learned of the change.
+func TestDamagedLeaderAfterMembershipChange(t *testing.T) {
+	s := calm(t, 1, 3)
+	for s.leader().core.last <= maxCatchUpLag {
+		s.work(time.Second)
+	}
+	s.changeTo(1, 2, 3, s.joiner().id)
+	s.changeTo(1, 2, 3)
+	s.settle()
+
+	damaged := s.strand(true)
+	s.work(5 * time.Second)
+	s.settle()
+	if s.leader() == damaged {
+		t.Error("the damaged member still leads")
 	}
 }
 
