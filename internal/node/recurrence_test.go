@@ -70,9 +70,10 @@ func TestFaultDuringRebuild(t *testing.T) {
 				t.Fatal(err)
 			}
 			c.Start(n)
-			if _, err := c.Leader().API().Repair(c.Context(), "v", api.RepairRequest{Wrong: n.Name}); err != nil {
-				t.Fatal(err)
-			}
+			c.awaitVolume("a new voter", func(v *api.VolumeStatus) bool {
+				replica := replicaOf(v, n)
+				return replica.InSync && !replica.Learner
+			})
 		},
 		"rolled back": func(t *testing.T, c *testCluster, n *nodetest.Node) {
 			image := filepath.Join(c.Dir, "image")

@@ -9,8 +9,9 @@ import (
 )
 
 // AutomaticRebuilds returns the rebuilds that need no administrator, because a checksum or the disk
-// has proved the replica wrong and all other replicas are healthy. state must not be newer than s.
-// keptFree is the space that a node leaves free while it receives a copy.
+// has proved the replica wrong, or it has lost its files before it could vote, and all other
+// replicas are healthy. state must not be newer than s. keptFree is the space that a node leaves
+// free while it receives a copy.
 func AutomaticRebuilds(state *cluster.State, s *api.Status, keptFree uint64) (all []cluster.RebuildCopy) {
 	if s.Maintenance != "" {
 		return nil
@@ -21,7 +22,13 @@ func AutomaticRebuilds(state *cluster.State, s *api.Status, keptFree uint64) (al
 		if vs == nil || vs.ID != v.ID || v.OnGroup() || len(v.DataMembers()) < 2 || len(v.Former) > 0 || len(v.Rebuild) > 0 {
 			continue
 		}
+
+		why := "its metadata or log is damaged"
 		at := slices.IndexFunc(vs.Faults, func(f api.Fault) bool { return f.Corrupt && f.Rebuilt.IsZero() })
+		if at < 0 {
+			why = "its files were lost before it was complete"
+			at = slices.IndexFunc(vs.Faults, func(f api.Fault) bool { return isLostLearner(s, v, vs, &f) })
+		}
 		if at < 0 {
 			continue
 		}
@@ -29,7 +36,7 @@ func AutomaticRebuilds(state *cluster.State, s *api.Status, keptFree uint64) (al
 		if bad == nil || !slices.Contains(v.DataMembers(), bad.ID) || !othersHealthy(state, s, v, vs, bad.Name) {
 			continue
 		}
-		r := cluster.RebuildCopy{Volume: v.Spec.Name, Node: bad.Name, Automatic: true, Why: "its metadata or log is damaged, so it is replaced automatically"}
+		r := cluster.RebuildCopy{Volume: v.Spec.Name, Node: bad.Name, Automatic: true, Why: why + ", so it is replaced automatically"}
 		// Count the reserve too, or keeping the old files would make the clients' writes fail.
 		if d := bad.Disk(v.Spec.Disk); d != nil && d.TotalBytes > 0 && d.FreeBytes < vs.UsedBytes+uint64(v.Spec.Reserve)+keptFree {
 			if len(v.DataMembers()) < 3 {
@@ -40,6 +47,23 @@ func AutomaticRebuilds(state *cluster.State, s *api.Status, keptFree uint64) (al
 		all = append(all, r)
 	}
 	return all
+}
+
+// isLostLearner reports whether f shows a learner that cannot start without the files that it has
+// lost, and may be rebuilt now. Even if they are only hidden, the voters have all that they held.
+func isLostLearner(s *api.Status, v *cluster.Volume, vs *api.VolumeStatus, f *api.Fault) bool {
+	node := s.NodeNamed(f.Node)
+	if f.Kind != api.FaultFilesGone || node == nil {
+		return false
+	}
+
+	recoversByItself := slices.Contains(v.First, v.MemberID(node.ID))
+	if recoversByItself || !v.RecentRebuild(node.ID, s.Time).IsZero() {
+		return false
+	}
+	return slices.ContainsFunc(vs.Replicas, func(r api.ReplicaStatus) bool {
+		return r.Node == f.Node && r.Learner && !r.Active
+	})
 }
 
 // doubts are the faults that leave it open whether a replica has all of its volume's data and can

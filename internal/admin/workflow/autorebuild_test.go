@@ -15,6 +15,16 @@ func TestAutomaticRebuilds(t *testing.T) {
 			vs.Faults = append(vs.Faults, api.Fault{Kind: kind, Node: node})
 		}
 	}
+	lost := func(learner, initial bool) change {
+		return func(v *cluster.Volume, _ *api.Status, vs *api.VolumeStatus) {
+			vs.Faults[0] = api.Fault{Kind: api.FaultFilesGone, Node: "c"}
+			vs.Replicas[2] = api.ReplicaStatus{Node: "c", ID: 3, Learner: learner}
+			vs.Changing = learner
+			if initial {
+				v.First = v.MemberIDs()
+			}
+		}
+	}
 	const keep, discard, wait = "keep", "discard", "wait"
 	for _, tt := range []struct {
 		name, want string
@@ -40,6 +50,9 @@ func TestAutomaticRebuilds(t *testing.T) {
 		{"another is a learner", wait, func(_ *cluster.Volume, _ *api.Status, vs *api.VolumeStatus) { vs.Replicas[1].Learner = true }},
 		{"another is unknown", wait, func(_ *cluster.Volume, s *api.Status, _ *api.VolumeStatus) { s.Nodes[1].State = api.NodeSilent }},
 		{"another disk has failed", wait, func(_ *cluster.Volume, s *api.Status, _ *api.VolumeStatus) { s.Nodes[1].Disks[0].Failed = true }},
+		{"a learner without files", keep, lost(true, false)},
+		{"a voter without files", wait, lost(false, false)},
+		{"an initial member without files", wait, lost(true, true)},
 		{"another is damaged", wait, fault(api.FaultDamaged, "b")},
 		{"another was rolled back", wait, fault(api.FaultRolledBack, "b")},
 		{"the damaged copy is ahead", wait, fault(api.FaultAhead, "c")},
