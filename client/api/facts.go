@@ -28,6 +28,8 @@ type Fault struct {
 	Corrupt bool `json:"corrupt,omitempty"`
 	// Rebuilt is the time of the last automatic rebuild, if it is too recent to allow another.
 	Rebuilt time.Time `json:"rebuilt,omitzero"`
+	// Moving is set with Corrupt while copies are moving, which rules out an automatic rebuild.
+	Moving bool `json:"moving,omitempty"`
 	// Audit is set for FaultAuditLoss.
 	Audit *AuditLoss `json:"audit,omitempty"`
 	// Percent is the extent of a fault that is measured as a percentage.

@@ -199,6 +199,7 @@ func (n *Node) describeEncryption(vs *api.VolumeStatus, state *cluster.State, v 
 func (n *Node) markCorrupt(vs *api.VolumeStatus, v *cluster.Volume) {
 	if f := vs.FaultAt(api.FaultDamaged, n.id.Name); f != nil {
 		f.Corrupt, f.Rebuilt = true, v.RecentRebuild(n.id.Node, n.platform.Now())
+		f.Moving = len(v.Former) > 0
 	}
 }
 

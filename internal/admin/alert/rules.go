@@ -282,7 +282,7 @@ var rules = []Rule{
 		Message: "volume V: the copy on node X is damaged or cannot be opened",
 		Meaning: "its disk did not return the data that was written, unless the message gives another reason. If the files are older than the node's later promises, they went missing, the node continued without them, and they have now reappeared. " +
 			"If the files belong to another member, they come from another node or cluster, or from before the copy was rebuilt",
-		Action: "check the disk. A copy with damaged metadata or a damaged log is [rebuilt automatically](../how-to/verify-data.md#a-copy-is-damaged), at most once a week. " +
+		Action: "check the disk. A copy with damaged metadata or a damaged log is [rebuilt automatically](../how-to/verify-data.md#a-copy-is-damaged), at most once a week and not during a move. " +
 			"In other cases, if the newer files still exist, for example hidden under a mount point, stop holdfast and put them back. Otherwise rebuild the copy with the command in the alert",
 	},
 	{

@@ -404,6 +404,8 @@ func (s *view) damageAlert(v *api.VolumeStatus, f *api.Fault) api.Alert {
 		Remedy:   "If this persists, check the disk and rebuild the copy with " + repair(v, f.Node),
 	}
 	switch {
+	case f.Corrupt && f.Moving && f.Node != v.Leader && !unserved(v):
+		adviseDuringMove(&a, v, f.Node)
 	case !f.Corrupt || len(v.Members) < 2:
 	case f.Node == v.Leader: // waiting may not help, because it cannot send a full copy
 		a.Remedy = "Start any node that is down, and if no other copy catches up, see \"A damaged copy still leads\" in the manual"
@@ -414,6 +416,22 @@ func (s *view) damageAlert(v *api.VolumeStatus, f *api.Fault) api.Alert {
 		a.Remedy = "Check the disk, and wait until all other copies are healthy and in sync, when the copy is rebuilt automatically"
 	}
 	return a
+}
+
+// adviseDuringMove completes the alert for a damaged follower while copies are moving. A rebuild is
+// not automatic then, and comes second here, because it gives up the copy that is leaving.
+func adviseDuringMove(a *api.Alert, v *api.VolumeStatus, node string) {
+	if !slices.Contains(v.Members, node) {
+		a.Remedy = "Check the disk, and wait until this copy has been removed"
+		return
+	}
+
+	a.Remedy = "Choose nodes other than " + node +
+		" with `holdfast volume set " + v.Name + " --nodes NAMES`"
+	a.Detail += ". No copy is rebuilt automatically during a move"
+	if len(v.Members) > 1 {
+		a.Detail += ". If there are too few other nodes, rebuild it with " + repair(v, node)
+	}
 }
 
 // failedDisk returns the remedy if the disk of v has failed on one of the nodes, and otherwise "".

@@ -1,0 +1,49 @@
+package node_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+)
+
+// TestDamageDuringMove damages the copy that a move is building, and follows the alert's advice.
+func TestDamageDuringMove(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Extra: "    rebuild_rate: 1MiB\n"}).startAll()
+		cl := c.mountLarge("4.1")
+		c.MustWrite(cl, "f", seed.Bytes(t, 12<<20))
+		c.outrunLog(cl)
+		c.InSync(3)
+
+		target := c.NewNode("d")
+		c.Join(target, cluster.RoleData, "")
+		c.keepOn("a", "b", "d")
+		c.awaitVolume("a move", func(v *api.VolumeStatus) bool {
+			replica := replicaOf(v, target)
+			return replica.Learner && replica.MissingBytes > 0
+		})
+		c.MustWrite(cl, "g", seed.Bytes(t, 20<<10))
+		c.MustStop(target)
+		garble(t, target, "log/*", 12)
+		c.Start(target)
+
+		var alerts []api.Alert
+		nodetest.Await(t, func() bool {
+			status, err := c.Leader().API().Status(c.Context(), false)
+			alerts = status.Alerts
+			return err == nil && slices.ContainsFunc(alerts, func(a api.Alert) bool {
+				return a.Code == "replica-damaged" && strings.Contains(a.Remedy, "volume set v --nodes")
+			})
+		}, func() string { return fmt.Sprintf("no alert shows the way out: %+v", alerts) })
+
+		c.keepOn("a", "b", "c")
+		c.awaitReplicaNodes(3)
+		c.awaitVolume("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
+	})
+}
