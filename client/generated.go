@@ -202,6 +202,12 @@ func (c *Client) EndSessions(ctx context.Context) (api.Change, error) {
 	return api.OpEndSessions.Call(ctx, c.conn(), api.None{})
 }
 
+// ReportHold records which volumes' clients a switch is holding back. The nodes cannot see that,
+// because the packets are dropped at the old server.
+func (c *Client) ReportHold(ctx context.Context, options api.Hold) (api.Change, error) {
+	return api.OpReportHold.Call(ctx, c.conn(), options)
+}
+
 // Tokens lists the unused join tokens.
 func (c *Client) Tokens(ctx context.Context) ([]api.Token, error) {
 	return api.OpTokens.Call(ctx, c.conn(), api.None{})
@@ -463,9 +469,4 @@ func (c *Client) Usage(ctx context.Context, volume string, options api.UsageOpti
 // WhatIf predicts what the loss of nodes would do to each volume and failover group.
 func (c *Client) WhatIf(ctx context.Context, options api.WhatIfOptions) (api.WhatIf, error) {
 	return api.OpWhatIf.Call(ctx, c.conn(), options)
-}
-
-// ReportHold records which volumes' clients a switch is holding back.
-func (c *Client) ReportHold(ctx context.Context, options api.Hold) (api.Change, error) {
-	return api.OpReportHold.Call(ctx, c.conn(), options)
 }

@@ -42,7 +42,7 @@ type AuditLoss struct {
 	// Age is that of the youngest of them.
 	Age time.Duration `json:"age_ns"`
 	// User, Client and Export are set if most of the lost records had them in common. The log
-	// deletes the records of those who have filled it, so they name the cause.
+	// deletes the records of the users that have filled it, so they name the cause.
 	User   string `json:"user,omitempty"`
 	Client string `json:"client,omitempty"`
 	Export string `json:"export,omitempty"`
@@ -81,8 +81,8 @@ type AuditRecord struct {
 	// it could not be found. To is the new path in a rename or a link.
 	Path string `json:"path,omitempty"`
 	To   string `json:"to,omitempty"`
-	// PathHash and ToHash are set if "..." replaces the middle of a long path. They are the first 32
-	// hexadecimal digits of the SHA-256 of the whole path.
+	// PathHash and ToHash are set if "..." replaces the middle of a long path. They are the first
+	// 32 hexadecimal digits of the SHA-256 of the whole path.
 	PathHash string `json:"path_hash,omitempty"`
 	ToHash   string `json:"to_hash,omitempty"`
 	// Replaces means that a rename has removed the file at To, or that an administrator's action

@@ -43,8 +43,8 @@ type Config struct {
 	// OnIO, if not nil, is called with the number of bytes that each Files.Read and Files.Write has
 	// transferred. It must not block or use the volume.
 	OnIO func(read, written int)
-	// OnAudit, if not nil, is called with the audit records of each applied call. It must not block,
-	// use the volume or retain the slice.
+	// OnAudit, if not nil, is called with the audit records of each applied call. It must not
+	// block, use the volume or retain the slice.
 	OnAudit func([]AuditRecord)
 }
 

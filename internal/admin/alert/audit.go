@@ -35,14 +35,14 @@ func auditLoss(s *view, found func(api.Alert)) {
 	}
 }
 
-// culprit names those whose records were lost.
+// culprit names the users whose records were lost.
 func culprit(lost *api.AuditLoss) string {
-	who := "several users"
+	name := "several users"
 	if lost.User != "" {
-		who = "user " + api.Printable(lost.User)
+		name = "user " + api.Printable(lost.User)
 	}
 	if lost.Client != "" {
-		who += " on " + lost.Client
+		name += " on " + lost.Client
 	}
-	return who
+	return name
 }

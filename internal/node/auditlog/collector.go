@@ -163,24 +163,24 @@ func (c *Collector) Applied(records []volume.AuditRecord) {
 }
 
 func (c *Collector) admit(r *volume.AuditRecord) {
-	who := callerOf(r)
+	from := callerOf(r)
 	if r.Implied {
-		at, known := c.opens[open{who, r.Ino, r.Writes}]
+		at, known := c.opens[open{from, r.Ino, r.Writes}]
 		if known && time.Duration(r.Time-at).Abs() < openLasts {
 			return
 		}
 	}
 
 	if r.Status != volume.OK {
-		if !c.admitRefusal(who) {
+		if !c.admitRefusal(from) {
 			c.omittedRefusals++
 			return
 		}
-	} else if !c.waiting.below(who, callerBytes, clientBytes, collectedBytes) {
+	} else if !c.waiting.below(from, callerBytes, clientBytes, collectedBytes) {
 		c.omittedOpens = api.AuditLoss{
 			Records:  c.omittedOpens.Records + 1,
-			User:     who.user,
-			Client:   who.client.String(),
+			User:     from.user,
+			Client:   from.client.String(),
 			Export:   r.Export,
 			DiskFull: c.stuck,
 		}
@@ -191,18 +191,18 @@ func (c *Collector) admit(r *volume.AuditRecord) {
 	c.enqueue(*r)
 }
 
-func (c *Collector) admitRefusal(who caller) bool {
+func (c *Collector) admitRefusal(from caller) bool {
 	if second := c.Now().Unix(); second != c.refusalsAt {
 		c.refusals = tally{}
 		c.refusalsAt = second
 	}
 
-	// Half of the room is left to the opens.
-	hasRoom := c.waiting.below(who, callerBytes/2, clientBytes/2, collectedBytes/2)
-	if !hasRoom || !c.refusals.below(who, callerRefusals, clientRefusals, allRefusals) {
+	// Some of the room is left to the opens.
+	hasRoom := c.waiting.below(from, callerBytes/2, clientBytes*3/4, collectedBytes/2)
+	if !hasRoom || !c.refusals.below(from, callerRefusals, clientRefusals, allRefusals) {
 		return false
 	}
-	c.refusals.add(who, 1)
+	c.refusals.add(from, 1)
 	return true
 }
 
