@@ -266,8 +266,8 @@ func (c *Collector) Flush(ctx context.Context) error {
 	return nil
 }
 
-// Skip is called in place of Flush while flushing is turned off, so that no client waits for it.
-func (c *Collector) Skip() { c.dequeue(0) }
+// Idle is called in place of Flush while flushing is turned off, so that no client waits for it.
+func (c *Collector) Idle() { c.dequeue(0) }
 
 // pending returns the records that wait, with gaps for those that were omitted.
 func (c *Collector) pending() []volume.AuditRecord {

@@ -152,8 +152,8 @@ func (w *Writer) writeUpTo(ctx context.Context, applied uint64) error {
 	return w.drop(w.last)
 }
 
-// Skip is called in place of Write while writing is turned off, so that no client waits for it.
-func (w *Writer) Skip() error {
+// Idle is called in place of Write while writing is turned off, so that no client waits for it.
+func (w *Writer) Idle() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.pace.Store(nil)

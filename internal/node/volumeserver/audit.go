@@ -131,7 +131,7 @@ func (a *auditor) lead(ctx context.Context) {
 func (a *auditor) flush(ctx context.Context, c *auditlog.Collector) error {
 	err := quarantine.Run(a.ctx, "the audit collector", func() error { return c.Flush(ctx) })
 	if errors.Is(err, quarantine.ErrOff) {
-		c.Skip()
+		c.Idle()
 	}
 	return err
 }
@@ -176,7 +176,7 @@ func (a *auditor) write(ctx context.Context) error {
 		return nil
 	})
 	if off != nil { // that has an alert of its own
-		return errors.Join(off, a.writer.Skip())
+		return errors.Join(off, a.writer.Idle())
 	}
 
 	a.problems.Note(api.FaultNotInEffect, "the audit log", files)
