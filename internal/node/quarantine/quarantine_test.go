@@ -161,7 +161,7 @@ func TestCrashedProcess(t *testing.T) {
 	fail := func() { panic("injected fault") }
 	overflow := func() {
 		debug.SetMaxStack(1 << 20)
-		recurse(0)
+		os.Exit(recurse(0))
 	}
 	signal := func(s syscall.Signal) func() {
 		return func() { _ = syscall.Kill(os.Getpid(), s) }
