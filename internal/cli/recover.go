@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/admin/report"
 )
 
 func newRecover(o *options) *cobra.Command {
@@ -152,6 +153,13 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 		}
 		where = append(where, kept+api.List(v.Members))
 		start = append(start, v.Members...)
+
+		for i := range s.Nodes {
+			remedy := report.DiskRemedy(&s.Nodes[i], name, v.Disk)
+			if remedy != "" && slices.Contains(v.Members, s.Nodes[i].Name) {
+				where = append(where, remedy)
+			}
+		}
 	}
 	slices.Sort(start)
 	return withCode(ExitAttention, fmt.Errorf("no usable copy is left, and nothing was changed: %s. Start %s, or restore a backup (`holdfast backup restore`)",

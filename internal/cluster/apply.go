@@ -230,7 +230,8 @@ func (c *change) addToken(t *Token) error {
 	if t.Replaces != "" {
 		n := c.state.NodeNamed(t.Replaces)
 		if n == nil {
-			return refuse(CodeNotFound, "cannot replace node %q: not found; the nodes are %s", t.Replaces, c.state.nodeList())
+			return cause.Missing("node", t.Replaces,
+				"cannot replace node %q: not found; the nodes are %s", t.Replaces, c.state.nodeList())
 		}
 		if n.Role != t.Role {
 			return refuse(CodeInvalid, "node %s has the role %s; its replacement must have the same role", n.Name, n.Role)

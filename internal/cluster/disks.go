@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 )
 
@@ -64,8 +65,9 @@ func (c *change) checkDisks(before *State) error {
 }
 
 func errNoDisk(v *Volume, subject string) error {
-	return refuse(CodeConflict, "volume %s: %s working disk named %s; add it under `disks` in the node's configuration file and restart the node (`holdfast status` lists the disks)",
-		v.Spec.Name, subject, v.Spec.Disk)
+	fields := cause.Fields{Volume: v.Spec.Name, Disk: v.Spec.Disk}
+	return cause.Errorf(cause.Conflict, "volume %s: %s working disk named %s; add it under `disks` in the node's configuration file and restart the node (`holdfast status` lists the disks)",
+		v.Spec.Name, subject, v.Spec.Disk).With(fields)
 }
 
 // unmetDisk reports a volume that lacks replicas because nodes lack its disk.

@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
@@ -60,7 +61,8 @@ func (set *SetExport) Result(v *config.VolumeSpec) ([]config.Export, error) {
 	case exists && set.Add:
 		return nil, refuse(CodeConflict, "volume %s already exports %s: change the export with `holdfast export set`", v.Name, set.Path)
 	case !exists && (!set.Add || set.Export == nil):
-		return nil, refuse(CodeNotFound, "volume %s does not export %s: see `holdfast export list %[1]s`", v.Name, set.Path)
+		return nil, cause.Missing("export", set.Path,
+			"volume %s does not export %s: see `holdfast export list %[1]s`", v.Name, set.Path)
 	case set.Export == nil && v.NFS4Root == set.Path:
 		return nil, refuse(CodeInvalid, "%s is the NFSv4 root of volume %s: remove that setting first (`holdfast volume set %[2]s --nfs4-root ''`)", set.Path, v.Name)
 	case set.Export == nil && (v.Mirror(set.Path) != nil || slices.ContainsFunc(v.Backups, func(b config.Backup) bool { return slices.Contains(b.Exports, set.Path) })):

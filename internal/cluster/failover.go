@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
@@ -300,7 +301,8 @@ func (s *State) checkGroup(spec *config.GroupSpec) error {
 	}
 	for _, name := range slices.Concat(spec.Nodes, spec.Prefer) {
 		if n := s.NodeNamed(name); n == nil || n.Role != RoleData {
-			return refuse(CodeNotFound, "failover group %s: data node %q not found; the nodes are %s", spec.Name, name, s.nodeList())
+			return cause.Missing("node", name,
+				"failover group %s: data node %q not found; the nodes are %s", spec.Name, name, s.nodeList())
 		}
 	}
 	return s.checkGroupAddresses(spec)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/event"
 )
 
@@ -129,7 +130,8 @@ func (c *change) checkGroupVolumes(before *State) error {
 		case was != nil:
 			return refuse(CodeInvalid, "volume %s is stored in the volumes directory of group %s; keep that directory among the group's resources (--volumes), or release or delete the volume first", name, group)
 		case g == nil || g.Deleted:
-			return refuse(CodeNotFound, "volume %s: failover group %q not found; `holdfast group list` shows the existing groups", name, group)
+			return cause.Missing("failover group", group,
+				"volume %s: failover group %q not found; `holdfast group list` shows the existing groups", name, group)
 		default:
 			return refuse(CodeInvalid, "volume %s: group %s has no volumes directory; specify its resources again, with --volumes DIR after the file system (`holdfast group set --help`)", name, group)
 		}

@@ -229,6 +229,13 @@ func (c *change) checkStranded(n *Node) error {
 		if !slices.Contains(v.Members, n.Number) || replica.IsWitness(n.Number) || len(c.state.wantMembers(v.Resource())) > 0 {
 			continue
 		}
+
+		for _, other := range c.state.candidates(v) {
+			if !other.HasDisk(v.Spec.Disk) {
+				return errNoDisk(v, "node "+other.Name+" could take over from node "+n.Name+", but has no")
+			}
+		}
+
 		name := v.Spec.Name
 		if len(v.Spec.Nodes) > 0 {
 			return refuse(CodeConflict, "volume %s is restricted to %s, so node %s cannot be removed; first allow other nodes to hold the volume (`holdfast volume set %s --nodes NAMES`, or `--nodes ''` for any), or delete it",

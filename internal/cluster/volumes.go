@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
@@ -104,7 +105,8 @@ func (s *State) checkNames(spec *config.VolumeSpec) error {
 		n := s.NodeNamed(name)
 		switch {
 		case n == nil:
-			return refuse(CodeNotFound, "volume %s: node %q not found; the nodes are %s", spec.Name, name, s.nodeList())
+			return cause.Missing("node", name,
+				"volume %s: node %q not found; the nodes are %s", spec.Name, name, s.nodeList())
 		case n.Role != RoleData:
 			return refuse(CodeInvalid, "volume %s: node %s is a witness and stores no data", spec.Name, name)
 		}

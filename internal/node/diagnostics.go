@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net/http"
 	"os"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/cause"
 )
 
 // diagnosticDials limits the attempts to connect to a node for a file of a bug report. Each gets
@@ -30,7 +30,7 @@ func (n *Node) diagnostic(ctx context.Context, q api.DiagnosticRequest) (api.Dia
 	}
 	other := n.state().NodeNamed(q.Node)
 	if other == nil {
-		return api.Diagnostic{}, api.Errorf(http.StatusNotFound, "node %q not found", q.Node)
+		return api.Diagnostic{}, api.ErrorFrom(cause.Missing("node", q.Node, "node %q not found", q.Node))
 	}
 	c, err := n.peers.StatusClient(other.Number, "")
 	if err != nil {

@@ -6,13 +6,13 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"net/http"
 	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/backing"
 	"holdfast/internal/node/leader"
@@ -71,7 +71,7 @@ func (n *Node) mirrorRoutes() []apiserver.Route {
 	return offsite.Routes(func(name string) (*offsite.Jobs, error) {
 		v := n.state().Volume(name)
 		if v == nil { // the caller may not learn the names of the volumes
-			return nil, api.Errorf(http.StatusNotFound, "volume %.80q not found", name)
+			return nil, api.ErrorFrom(cause.Missing("volume", name, "volume %.80q not found", name))
 		}
 		if s := n.server(v.ID); s != nil {
 			return s.Offsite()

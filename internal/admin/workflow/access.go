@@ -10,6 +10,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 )
 
@@ -151,10 +152,40 @@ func (a Access) mayReplace(ctx context.Context, node string) error {
 			polls++
 		}
 		if polls > leaderPolls {
-			return "", conflict("node %s may be the only node with the newest data of %s, which would be lost: start it, or wait until another copy is in sync. If its disk is permanently lost, run `holdfast recover` to continue with the remaining copies, then replace the node", node, api.List(need))
+			return "", replaceRefusal(s, node, need)
 		}
 		return "waiting for " + api.List(need) + " to be served without node " + node, nil
 	})
+}
+
+// replaceRefusal explains how to proceed when the given volumes depend on the node to be replaced.
+func replaceRefusal(s *api.Status, node string, need []string) error {
+	var remedies, onlyCopies []string
+	for _, name := range need {
+		v := s.Volume(name)
+		if len(v.Members) == 1 {
+			onlyCopies = append(onlyCopies, name)
+		}
+
+		for i := range s.Nodes {
+			other := &s.Nodes[i]
+			remedy := report.DiskRemedy(other, name, v.Disk)
+			if remedy != "" && other.Name != node && slices.Contains(v.Members, other.Name) {
+				remedies = append(remedies, remedy)
+			}
+		}
+	}
+
+	switch {
+	case len(remedies) > 0:
+		return conflict("node %s cannot be replaced yet; %s. `holdfast status` lists other remedies",
+			node, strings.Join(remedies, "; "))
+	case len(onlyCopies) > 0:
+		return conflict("node %s has the only copy of %s: start it. If its disk is permanently lost, "+
+			"delete each such volume, replace the node, and restore from a backup",
+			node, api.List(onlyCopies))
+	}
+	return conflict("node %s may be the only node with the newest data of %s, which would be lost: start it, or wait until another copy is in sync. If its disk is permanently lost, run `holdfast recover` to continue with the remaining copies, then replace the node", node, api.List(need))
 }
 
 // DeleteToken withdraws an unused token.

@@ -10,6 +10,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume/dataset"
@@ -33,7 +34,8 @@ func (w Volumes) Export(ctx context.Context, name string, o api.PathOptions) (ap
 	}
 	e := v.Spec.Export(o.Path)
 	if e == nil {
-		return api.ExportRequest{}, api.Errorf(http.StatusNotFound, "volume %s does not export %.200q", name, o.Path)
+		return api.ExportRequest{}, api.ErrorFrom(cause.Missing("export", o.Path,
+			"volume %s does not export %.200q", name, o.Path))
 	}
 	return api.ExportRequest{Export: *e, Base: state.Revision}, nil
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 )
 
@@ -161,7 +161,8 @@ func (w Groups) awaitGroup(ctx context.Context, name string, want api.GroupState
 	err = w.await(ctx, func(s *api.Status) (string, error) {
 		g := s.GroupNamed(name)
 		if g == nil && want != api.GroupOff {
-			return "", api.Errorf(http.StatusNotFound, "failover group %q not found", name)
+			return "", api.ErrorFrom(cause.Missing("failover group", name,
+				"failover group %q not found", name))
 		}
 		last = *cmp.Or(g, &api.GroupStatus{Name: name, State: api.GroupOff})
 		return poll(g)

@@ -68,7 +68,7 @@ func leftoverWarning(state *cluster.State, now time.Time) string {
 	if len(kinds) == 0 {
 		return ""
 	}
-	return "a lock does not undo what remote callers have set up before it. " +
+	return "a lock does not undo what was set up before it, locally or remotely. " +
 		"Check that you recognize these " + strings.Join(kinds, "; ")
 }
 

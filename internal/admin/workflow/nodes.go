@@ -3,12 +3,12 @@ package workflow
 import (
 	"context"
 	"errors"
-	"net/http"
 	"slices"
 	"strings"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 )
 
@@ -84,7 +84,7 @@ func (n Nodes) ConfirmOff(ctx context.Context, name string, _ api.None) (api.Off
 		res.Groups = append(res.Groups, g.Spec.Name)
 	}
 	if len(res.Groups) == 0 && s.NodeNamed(name) == nil {
-		return res, api.Errorf(http.StatusNotFound, "node %q not found", name)
+		return res, api.ErrorFrom(cause.Missing("node", name, "node %q not found", name))
 	}
 	if len(res.Groups) == 0 {
 		return res, conflict("there is nothing to confirm: node %s has no failover group, and the cluster is not a pair with fencing devices", name)

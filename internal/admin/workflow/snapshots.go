@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
@@ -106,7 +107,8 @@ func (w Volumes) named(ctx context.Context, name, path, snapshot string) ([]api.
 	}
 	found, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{Path: path, Name: snapshot})
 	if err == nil && len(found) == 0 {
-		err = api.Errorf(http.StatusNotFound, "snapshot %q not found; see `%s`", snapshot, strings.TrimSpace("holdfast snapshot list "+name+" "+path))
+		err = api.ErrorFrom(cause.Missing("snapshot", snapshot,
+			"snapshot %q not found; see `%s`", snapshot, strings.TrimSpace("holdfast snapshot list "+name+" "+path)))
 	}
 	return found, err
 }

@@ -99,6 +99,12 @@ func Errorf(code Code, format string, args ...any) *Error {
 	return &Error{Cause: Cause{Code: code}, Message: fmt.Sprintf(format, args...)}
 }
 
+// Missing returns the Error for an object that was not found. A long name is cut short.
+func Missing(kind, name, format string, args ...any) *Error {
+	fields := Fields{Kind: kind, Name: fmt.Sprintf("%.1024s", name)}
+	return Errorf(NotFound, format, args...).With(fields)
+}
+
 // With returns a copy of e that has the given fields.
 func (e *Error) With(fields Fields) *Error {
 	return &Error{Cause: Cause{Code: e.Code, Fields: fields}, Message: e.Message}

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/storage/datadir"
 )
 
@@ -59,7 +60,8 @@ func findNamed(dir *datadir.Dir, volume string) (string, error) {
 	})
 	switch len(found) {
 	case 0:
-		return "", fmt.Errorf("volume %q not found in %s; available: %q", volume, dir.Path, names)
+		return "", cause.Missing("volume", volume,
+			"volume %q not found in %s; available: %q", volume, dir.Path, names)
 	case 1:
 		return found[0], nil
 	}

@@ -18,6 +18,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
@@ -244,7 +245,7 @@ func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 	case !s.IsPair() && len(c.status.Load().Waits) == 0:
 		return api.OffResult{}, api.ErrNoPair
 	case n == nil:
-		return api.OffResult{}, api.Errorf(http.StatusNotFound, "node %q not found", name)
+		return api.OffResult{}, api.ErrorFrom(cause.Missing("node", name, "node %q not found", name))
 	}
 	var err error
 	c.decide(func(v *pair.View) pair.Reason {

@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -179,7 +180,8 @@ func (g *Member) State() *cluster.State { return g.machine.State() }
 func (g *Member) Volume(name string) (*cluster.Volume, error) {
 	v := g.State().Volume(name)
 	if v == nil {
-		return nil, api.Errorf(http.StatusNotFound, "volume %q not found; `holdfast volume list` shows all volumes", name)
+		return nil, api.ErrorFrom(cause.Missing("volume", name,
+			"volume %q not found; `holdfast volume list` shows all volumes", name))
 	}
 	return v, nil
 }

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
@@ -44,7 +45,8 @@ func (r *Ring) volume(name string) (*cluster.Volume, error) {
 	if v := r.state().Volume(name); v != nil {
 		return v, nil
 	}
-	return nil, api.Errorf(http.StatusNotFound, "volume %q not found: see `holdfast volume list`", name)
+	return nil, api.ErrorFrom(cause.Missing("volume", name,
+		"volume %q not found: see `holdfast volume list`", name))
 }
 
 // Authority returns the cluster's authority for NFS.

@@ -169,10 +169,12 @@ func (p *plan) checkStopped(node *api.NodeStatus) {
 	}
 }
 
-// checkDisk objects to continuing without a replica whose disk may only be unmounted.
+// checkDisk objects to continuing without a replica whose disk may only be unmounted or
+// missing from the configuration.
 func (p *plan) checkDisk(node *api.NodeStatus, v *cluster.Volume) {
-	if disk := node.Disk(v.Spec.Disk); disk != nil && disk.Failed {
-		p.addObjection("disk %s of node %s may have the latest data of volume %s: if it is only not mounted, mount it and restart the node", disk.Name, node.Name, v.Spec.Name)
+	remedy := report.DiskRemedy(node, v.Spec.Name, v.Spec.Disk)
+	if remedy != "" {
+		p.addObjection("%s", remedy)
 	}
 }
 

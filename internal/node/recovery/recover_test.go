@@ -167,8 +167,14 @@ func TestRecover(t *testing.T) {
 		{name: "a wrong clock", request: do, refusal: "compare the clocks", setup: setup{func(w *world) {
 			w.status.Nodes[1].State = api.NodeExpired
 		}}},
+		{name: "an unconfigured disk", request: do, refusal: "node b is up, but lacks disk fast", setup: setup{led, func(w *world) {
+			w.state.Volumes[0].Spec.Disk = "fast"
+			w.status.Nodes[0].Disks = []api.DiskStatus{{Name: "fast"}}
+			w.status.Nodes[1].State = api.NodeAnswers
+		}}},
 		{name: "a missing disk", request: do, refusal: "only not mounted", setup: setup{led, func(w *world) {
 			w.state.Volumes[0].Spec.Disk = "fast"
+			w.status.Nodes[0].Disks = []api.DiskStatus{{Name: "fast"}}
 			w.status.Nodes[1].Disks = []api.DiskStatus{{Name: "fast", Failed: true}}
 		}}},
 		{name: "an election with a long tick", request: force, setup: setup{func(w *world) {

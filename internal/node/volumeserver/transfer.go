@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/monitor"
@@ -40,7 +41,8 @@ func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResul
 		v := state.VolumeByID(mv.number)
 		switch {
 		case target == nil:
-			return none, api.Errorf(http.StatusNotFound, "node %q not found; volume %s is on %s", to, mv.name, api.List(mv.members(v)))
+			return none, api.ErrorFrom(cause.Missing("node", to,
+				"node %q not found; volume %s is on %s", to, mv.name, api.List(mv.members(v))))
 		case target.Role == cluster.RoleWitness:
 			return none, api.Errorf(http.StatusBadRequest, "node %s is a witness: it holds no data and cannot serve", to)
 		case v == nil || !slices.Contains(v.Members, target.Number):

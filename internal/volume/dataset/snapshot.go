@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
@@ -19,7 +20,8 @@ func (dm *Manager) SnapshotAt(path, name string) (*schema.Dataset, *schema.Snaps
 	}
 	s := ds.Named(name)
 	if s == nil {
-		return nil, nil, schema.Refuse(schema.ErrNotFound, "%s has no snapshot %q", path, name)
+		return nil, nil, cause.Missing("snapshot", name,
+			"%s has no snapshot %q", path, name)
 	}
 	return ds, s, nil
 }

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -102,7 +103,8 @@ func (sets *Datasets) At(path string) (*schema.Dataset, *schema.Refusal) {
 	if x, ok := sets.tx.Handles().Export(exportfs.ID(path)); ok && x.Path == path {
 		return nil, schema.Refuse(schema.ErrNotFound, "%s is still part of the export that contains it: `holdfast status` says why", path)
 	}
-	return nil, schema.Refuse(schema.ErrNotFound, "volume %s has no export %s", sets.tx.Base.Name, path)
+	return nil, cause.Missing("export", path,
+		"volume %s has no export %s", sets.tx.Base.Name, path)
 }
 
 // Where returns the datasets that match, sorted by path.

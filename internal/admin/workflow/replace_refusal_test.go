@@ -1,0 +1,39 @@
+package workflow
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster"
+)
+
+func TestReplaceRefusalRemedy(t *testing.T) {
+	for want, members := range map[string][]string{
+		"node b is up, but lacks disk fast": {"a", "b", "c"},
+		"node c has the only copy of img":   {"c"},
+	} {
+		status := &api.Status{
+			Nodes:   []api.NodeStatus{{Name: "b", State: api.NodeAnswers}},
+			Volumes: []api.VolumeStatus{{Name: "img", Disk: "fast", Members: members}},
+		}
+
+		got := replaceRefusal(status, "c", []string{"img"}).Error()
+		if !strings.Contains(got, want) || strings.Contains(got, "recover") {
+			t.Errorf("got %q, want %q and no recovery", got, want)
+		}
+	}
+}
+
+func TestLockWarningAllowsForLocalNodes(t *testing.T) {
+	state := &cluster.State{
+		Nodes:        []cluster.Node{{Name: "a"}, {Name: "b"}},
+		Certificates: []cluster.Certificate{{}},
+	}
+
+	got := leftoverWarning(state, time.Time{})
+	if !strings.Contains(got, "nodes: a") || strings.Contains(got, "remote callers") {
+		t.Errorf("got %q, want the nodes without a claim about their origin", got)
+	}
+}
