@@ -12,7 +12,6 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/admin/report"
 )
 
 func newRecover(o *options) *cobra.Command {
@@ -155,7 +154,7 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 		start = append(start, v.Members...)
 
 		for i := range s.Nodes {
-			remedy := report.DiskRemedy(&s.Nodes[i], name, v.Disk)
+			remedy := s.Nodes[i].DiskRemedy(name, v.Disk)
 			if remedy != "" && slices.Contains(v.Members, s.Nodes[i].Name) {
 				where = append(where, remedy)
 			}

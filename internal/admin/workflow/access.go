@@ -10,7 +10,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
-	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 )
 
@@ -169,7 +168,7 @@ func replaceRefusal(s *api.Status, node string, need []string) error {
 
 		for i := range s.Nodes {
 			other := &s.Nodes[i]
-			remedy := report.DiskRemedy(other, name, v.Disk)
+			remedy := other.DiskRemedy(name, v.Disk)
 			if remedy != "" && other.Name != node && slices.Contains(v.Members, other.Name) {
 				remedies = append(remedies, remedy)
 			}

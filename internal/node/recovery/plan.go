@@ -172,7 +172,7 @@ func (p *plan) checkStopped(node *api.NodeStatus) {
 // checkDisk objects to continuing without a replica whose disk may only be unmounted or
 // missing from the configuration.
 func (p *plan) checkDisk(node *api.NodeStatus, v *cluster.Volume) {
-	remedy := report.DiskRemedy(node, v.Spec.Name, v.Spec.Disk)
+	remedy := node.DiskRemedy(v.Spec.Name, v.Spec.Disk)
 	if remedy != "" {
 		p.addObjection("%s", remedy)
 	}
