@@ -43,30 +43,6 @@ func TestAuditSurvivesAFlood(t *testing.T) {
 	})
 }
 
-// The paths are those of their time, also if the renames are in a later batch of records.
-func TestAuditPathsInABacklog(t *testing.T) {
-	nodetest.Run(t, func(t *testing.T) {
-		f, a := newTenants(t)
-		a(ExitOK, "volume", "set", "v", "--copies", "1")
-		a(ExitOK, "export", "set", "v", "/data", "--audit", "opens")
-		ctx, cl := f.Context(), f.Mount("3", "/data")
-		f.MustWrite(cl, "noise", nil)
-		noise, err := cl.Open(ctx, cl.Root(), "noise", nfsclient.OpenOptions{})
-		f.Must(err)
-
-		dir, err := cl.Mkdir(ctx, cl.Root(), "before", 0o755)
-		f.Must(err)
-		_, err = cl.Mkdir(ctx, dir, "x", 0o755)
-		f.Must(err)
-		for range 5000 {
-			_, _, err := noise.Read(ctx, make([]byte, 1), 0)
-			f.Must(err)
-		}
-		f.Must(cl.Rename(ctx, cl.Root(), "before", cl.Root(), "after"))
-		wantLines(t, f.auditLines("a", ExitOK, "/data/before/x", "--op", "create"), "0 create ok /data/before/x")
-	})
-}
-
 func TestAuditHasReadsWithoutOpens(t *testing.T) {
 	for _, version := range []string{"3", "4.1"} {
 		nodetest.Subtest(t, version, func(t *testing.T) {

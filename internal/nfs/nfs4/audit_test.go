@@ -6,6 +6,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/locate"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -32,5 +33,29 @@ func TestAccessWithoutOpenIsAudited(t *testing.T) {
 
 	if now, _ := s.v.AuditPosition(); now != stored {
 		t.Errorf("apply has stored %d records that release 1.0 does not", now-stored)
+	}
+}
+
+// A batch is limited, and has the paths of its time although the rename is in a later one.
+func TestAuditPathsInABacklog(t *testing.T) {
+	const changes = 5000
+	s := newServer(t)
+	s.setExports(volume.ExportSpec{Path: "/data", Mode: 0o777, Traits: exportfs.Traits{Audit: exportfs.AuditChanges}})
+	c := s.newClient("a")
+	file := c.create("before", "text")
+	created, _ := s.v.AuditPosition()
+
+	for i := range uint32(changes) {
+		c.ok(putfh(file), setattr(nfsv4.Stateid4{}, modeAttr(0o600+i%2)))
+	}
+	c.ok(putfh(c.data()), savefh(), rename("before", "after"))
+
+	paths := map[string]int{}
+	count := func(r *locate.Audited) { paths[r.Path]++ }
+	if err := s.v.AuditTrail(new(locate.Finder), created, func() bool { return true }, count); err != nil {
+		t.Fatal(err)
+	}
+	if got := paths["/data/before"]; got == 0 || got >= changes || len(paths) != 1 {
+		t.Errorf("the first batch has the paths %v", paths)
 	}
 }
