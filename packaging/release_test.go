@@ -16,7 +16,7 @@ import (
 )
 
 // emulated lists the packages whose tests also run on arm64, because they read stored formats.
-var emulated = []string{"./test/compat", "./internal/volume/repository"}
+var emulated = []string{"./test/compat", "./internal/backup/repository"}
 
 // TestRelease builds two releases, and uses their files as docs/how-to/install.md says.
 func TestRelease(t *testing.T) {

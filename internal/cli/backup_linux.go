@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client/api"
+	"holdfast/internal/backup/offsite"
+	"holdfast/internal/backup/repository"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/offsite"
-	"holdfast/internal/volume/repository"
 )
 
 // readRepository opens a repository in this process, and calls f.

@@ -30,7 +30,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/node/placement"
+	"holdfast/internal/server/placement"
 	"holdfast/internal/storage/vfs"
 )
 

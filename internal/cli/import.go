@@ -11,20 +11,20 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/cli/migrate"
-	"holdfast/internal/cli/migrate/corosync"
-	"holdfast/internal/cli/migrate/exports"
-	"holdfast/internal/cli/migrate/ganesha"
-	"holdfast/internal/cli/migrate/heartbeat"
-	"holdfast/internal/cli/migrate/pacemaker"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/importer"
+	"holdfast/internal/migrate/importer/corosync"
+	"holdfast/internal/migrate/importer/exports"
+	"holdfast/internal/migrate/importer/ganesha"
+	"holdfast/internal/migrate/importer/heartbeat"
+	"holdfast/internal/migrate/importer/pacemaker"
 )
 
 // importSources lists the file formats that import can read, with their names for --from. The first
 // format is the default for unrecognized files.
 var importSources = []struct {
 	name   string
-	source migrate.Source
+	source importer.Source
 }{
 	{"exports", exports.Source{}},
 	{"corosync", corosync.Source{}},
@@ -34,7 +34,7 @@ var importSources = []struct {
 }
 
 // sourceOf returns the source for a file with the given content. from is the value of --from.
-func sourceOf(file string, text []byte, from string) (migrate.Source, error) {
+func sourceOf(file string, text []byte, from string) (importer.Source, error) {
 	var names []string
 	for _, s := range importSources {
 		if s.name == from || from == "" && s.source.Recognizes(file) {
@@ -162,8 +162,8 @@ or the command line is wrong.`,
 }
 
 // readSetup reads the configuration files of another server.
-func (o *options) readSetup(files []string, from string) (*migrate.Setup, error) {
-	all := new(migrate.Setup)
+func (o *options) readSetup(files []string, from string) (*importer.Setup, error) {
+	all := new(importer.Setup)
 	for _, file := range files {
 		if slices.ContainsFunc(files, func(other string) bool { return other != file && heartbeat.ConfigOf(other) == filepath.Clean(file) }) {
 			continue // it is read together with haresources

@@ -7,8 +7,8 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/cli/migrate"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/importer"
 )
 
 func newNodeSet(o *options) *cobra.Command {
@@ -41,7 +41,7 @@ Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwis
 		RunE: func(cmd *cobra.Command, args []string) error {
 			n := settings.value()
 			n.Name = args[0]
-			if words := migrate.Split(fence); len(words) > 0 && fence != config.Off {
+			if words := importer.Split(fence); len(words) > 0 && fence != config.Off {
 				n.Fence = config.Fence{Agent: words[0], With: words[1:]}
 			} else if cmd.Flags().Changed("fence") && fence != config.Off {
 				return usagef("--fence is empty: specify an agent, or none to remove the device")

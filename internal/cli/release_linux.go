@@ -15,9 +15,9 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
-	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/migrate/adopt"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/wire/exportfs"
 )
@@ -117,7 +117,7 @@ func (m *machine) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 	}
 	p := m.o.progress()
 	err = r.Finish(cmd.Context(), func(dir string) adopt.Copy {
-		return &volumeserver.StoredCopy{Handle: r.Handle, Volume: r.Volume, Dir: dir, SegmentBytes: int64(m.o.local().LogSegment), Log: slog.New(slog.DiscardHandler), Fold: true}
+		return &volumeserver.StoredReplica{Handle: r.Handle, Volume: r.Volume, Dir: dir, SegmentBytes: int64(m.o.local().LogSegment), Log: slog.New(slog.DiscardHandler), Fold: true}
 	}, privileged, p.say)
 	p.end()
 	if err != nil {

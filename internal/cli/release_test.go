@@ -8,9 +8,9 @@ import (
 	"testing"
 
 	"holdfast/client/api"
-	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/adopt"
 	"holdfast/internal/storage/datadir"
 )
 

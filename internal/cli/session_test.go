@@ -17,7 +17,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/node/placement"
+	"holdfast/internal/server/placement"
 )
 
 // These tests run commands as a user would, against a node with the real cluster state machine, and

@@ -20,9 +20,9 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/platform"
-	"holdfast/internal/cli/adopt"
-	"holdfast/internal/cli/knfsd"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/adopt"
+	"holdfast/internal/migrate/knfsd"
 	"holdfast/internal/network/address"
 	"holdfast/internal/wire/predecessor"
 )

@@ -16,10 +16,10 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cli/adopt"
-	"holdfast/internal/cli/knfsd"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover/grouprunner"
+	"holdfast/internal/migrate/adopt"
+	"holdfast/internal/migrate/knfsd"
 	"holdfast/internal/network/address"
 	"holdfast/internal/wire/predecessor"
 )

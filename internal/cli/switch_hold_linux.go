@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/cli/adopt"
+	"holdfast/internal/migrate/adopt"
 )
 
 // holdTimeout limits a report to the cluster, during which clients may be waiting.

@@ -13,10 +13,10 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
-	"holdfast/internal/cli/adopt"
-	"holdfast/internal/cli/knfsd"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover/grouprunner"
+	"holdfast/internal/migrate/adopt"
+	"holdfast/internal/migrate/knfsd"
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/wire/exportfs"

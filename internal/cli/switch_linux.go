@@ -14,8 +14,8 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/adopt"
 )
 
 func newSwitch(m *machine) *cobra.Command {

@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/volume"
@@ -42,7 +42,7 @@ func (rs *replicas) fetchRestored(v *cluster.Volume, d *dataDisk, dir string) er
 
 // initRestored creates the Raft log and membership for a volume that was restored from a backup. It
 // runs again if a crash interrupts it.
-func (rs *replicas) initRestored(v *cluster.Volume, f *volumeserver.CopyFiles) error {
+func (rs *replicas) initRestored(v *cluster.Volume, f *volumeserver.ReplicaFiles) error {
 	if !rs.restoredHere(v) {
 		return nil
 	}
@@ -102,7 +102,7 @@ func (rs *replicas) fetchFormer(v *cluster.Volume, d *dataDisk, dir string) erro
 
 // initFromFormer makes this node the only member of a recovered volume's new Raft group. It runs
 // again if a crash interrupts it.
-func (rs *replicas) initFromFormer(v *cluster.Volume, f *volumeserver.CopyFiles) error {
+func (rs *replicas) initFromFormer(v *cluster.Volume, f *volumeserver.ReplicaFiles) error {
 	group, ok := rs.formerGroup(v)
 	if !ok {
 		return nil

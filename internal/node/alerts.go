@@ -14,8 +14,8 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/server/capacity"
 )
 
 const (

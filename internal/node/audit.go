@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/right"
-	"holdfast/internal/node/auditlog"
-	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/server/auditlog"
+	"holdfast/internal/server/volumeserver"
 )
 
 // opAuditPart searches the audit log on one node.

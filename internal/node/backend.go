@@ -20,7 +20,7 @@ import (
 	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/node/leader"
 	"holdfast/internal/node/nodeport"
-	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/server/volumeserver"
 )
 
 // routes returns the routes of all operations.

@@ -19,13 +19,13 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/workflow"
+	"holdfast/internal/backup/offsite"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/capacity"
-	"holdfast/internal/node/offsite"
-	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
 )
@@ -100,7 +100,7 @@ func (b *backups) readKept(ctx context.Context, name, kept string, c *offsite.Co
 	}
 	defer b.keptMu.Unlock()
 	guard := capacity.Guard{Disk: &capacity.Disk{Data: dir}, Reserve: uint64(cmp.Or(c.Spec, new(config.NewVolume(name))).Reserve) / 2}
-	stored := volumeserver.StoredCopy{Handle: handleOf(b.n.state(), name, kept), Volume: name, Dir: dir, SegmentBytes: int64(b.n.local.LogSegment), Log: b.n.log.With("kept", kept)}
+	stored := volumeserver.StoredReplica{Handle: handleOf(b.n.state(), name, kept), Volume: name, Dir: dir, SegmentBytes: int64(b.n.local.LogSegment), Log: b.n.log.With("kept", kept)}
 	return stored.Read(ctx, func(ctx context.Context, v *volume.Volume, until time.Time) error {
 		c.Volume, c.Until, c.Admit = v, until, guard.AdmitIn
 		return f(ctx)

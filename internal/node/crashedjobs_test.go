@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/node/quarantine"
+	"holdfast/internal/server/quarantine"
 	"holdfast/internal/storage/store"
 	"holdfast/test/nodetest"
 )

@@ -8,9 +8,9 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/node/capacity"
-	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"

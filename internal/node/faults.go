@@ -10,10 +10,10 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
-	"holdfast/internal/node/monitor"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/monitor"
 	"holdfast/internal/storage/vfs"
 )
 

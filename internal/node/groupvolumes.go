@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/atrest"
-	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 )
 

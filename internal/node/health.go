@@ -9,7 +9,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/network/health"
-	"holdfast/internal/node/backing"
+	"holdfast/internal/server/backing"
 )
 
 // serveHealth serves health checks for load balancers, if the node's configuration file enables

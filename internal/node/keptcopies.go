@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/node/capacity"
+	"holdfast/internal/server/capacity"
 	"holdfast/internal/storage/datadir"
 )
 

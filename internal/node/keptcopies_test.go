@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/node/capacity"
+	"holdfast/internal/server/capacity"
 	"holdfast/test/nodetest"
 )
 

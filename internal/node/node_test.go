@@ -16,8 +16,8 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
 )

@@ -12,11 +12,11 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/backup/offsite"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/backing"
 	"holdfast/internal/node/leader"
-	"holdfast/internal/node/offsite"
+	"holdfast/internal/server/backing"
 )
 
 // repositoryTimeout limits one node's check of a repository.

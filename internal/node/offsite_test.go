@@ -18,15 +18,15 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/backup/bucket"
+	"holdfast/internal/backup/repository"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node"
-	"holdfast/internal/storage/bucket"
 	"holdfast/internal/volume"
-	"holdfast/internal/volume/repository"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/miniotest"
@@ -474,19 +474,19 @@ func BenchmarkIncrementalBackup(b *testing.B) {
 	must(err)
 	s, err := r.Claim(ctx)
 	must(err)
-	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, nil, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]transfer.Change, []byte) error) (err error) {
-		dir, id := transfer.FileAttr{Type: volume.TypeDir, Mode: 0o777}, volume.RootID
-		changes := []transfer.Change{{Kind: transfer.ChangeInode, ID: id, Attr: dir}}
-		add := func(parent volume.FileID, name int, attr transfer.FileAttr) volume.FileID {
+	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, nil, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]snapdiff.Change, []byte) error) (err error) {
+		dir, id := snapdiff.FileAttr{Type: volume.TypeDir, Mode: 0o777}, volume.RootID
+		changes := []snapdiff.Change{{Kind: snapdiff.ChangeInode, ID: id, Attr: dir}}
+		add := func(parent volume.FileID, name int, attr snapdiff.FileAttr) volume.FileID {
 			id++
-			changes = append(changes, transfer.Change{Kind: transfer.ChangeInode, ID: id, Attr: attr}, transfer.Change{Kind: transfer.ChangeLink, ID: parent, Name: fmt.Sprint(name), Child: id})
+			changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr}, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: fmt.Sprint(name), Child: id})
 			return id
 		}
 		for d := 0; d < dirs && err == nil; d++ {
 			parent := add(volume.RootID, d, dir)
 			for f := range perDir {
-				file := add(parent, f, transfer.FileAttr{Type: volume.TypeFile, Mode: 0o666, Size: 16})
-				changes = append(changes, transfer.Change{Kind: transfer.ChangeData, ID: file, Data: binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64())})
+				file := add(parent, f, snapdiff.FileAttr{Type: volume.TypeFile, Mode: 0o666, Size: 16})
+				changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeData, ID: file, Data: binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64())})
 			}
 			err, changes = yield(changes, nil), nil
 		}

@@ -18,8 +18,8 @@ import (
 	"holdfast/internal/failover/pair"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/vfs"
 )
@@ -216,7 +216,7 @@ func (rs *replicas) openGroup(v *cluster.Volume) (group, error) {
 func (rs *replicas) openGroupOn(v *cluster.Volume, d *dataDisk) (group, error) {
 	c := rs.configure(v, d)
 	_, c.PreviousErr = rs.lookup(v.ID)
-	c.Begin = func(f *volumeserver.CopyFiles) error {
+	c.Begin = func(f *volumeserver.ReplicaFiles) error {
 		return errors.Join(rs.initRestored(v, f), rs.initFromFormer(v, f))
 	}
 	if replica.IsWitness(rs.id.Node) {

@@ -13,11 +13,11 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/backing"
-	"holdfast/internal/node/capacity"
-	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/backing"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/vfs"
 )
 

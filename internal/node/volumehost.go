@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/store"
 )

@@ -11,9 +11,9 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
-	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc/rpctest"
@@ -452,7 +452,7 @@ func (m *fileModel) compareAll(s *site) (stored uint64) {
 	if used, _ := s.v.Usage(); used != want {
 		m.t.Fatalf("at %d: usage %d, want %d", s.v.Applied(), used, want)
 	}
-	_, err := audit.Structure(s.mem, schema.HashName)
+	_, err := fsck.Structure(s.mem, schema.HashName)
 	check(m.t, err)
 	wantIntact(m.t, s.v)
 	return stored

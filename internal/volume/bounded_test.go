@@ -12,9 +12,9 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
-	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -209,7 +209,7 @@ func TestHugeFiles(t *testing.T) {
 				if h.finish(); h.records > most {
 					t.Errorf("an entry has read and changed %d records, want at most %d", h.records, most)
 				}
-				_, err := audit.Structure(h.store, schema.HashName)
+				_, err := fsck.Structure(h.store, schema.HashName)
 				check(t, err)
 				if used, _ := h.v.Usage(); used/content.BlockBytes < want || used/content.BlockBytes > want+4 {
 					t.Errorf("%d blocks are used, want %d and a few records", used/content.BlockBytes, want)

@@ -11,8 +11,8 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
-	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/predecessor"
 )
@@ -194,7 +194,7 @@ func (b *Builder) adopt(n *Inode, data []DataRange) error {
 }
 
 // Finish makes the state valid and durable, and returns the volume. The log of its replicas must
-// start at Applied. Finish fails with audit.ErrBadStructure unless the state is a consistent file
+// start at Applied. Finish fails with fsck.ErrBadStructure unless the state is a consistent file
 // system.
 func (b *Builder) Finish(cfg Config) (*Volume, error) {
 	if err := b.countUsage(); err != nil {
@@ -217,7 +217,7 @@ func (b *Builder) countUsage() error {
 	if err := cmp.Or(b.set(schema.KeyState, b.state.Encode()), b.commit()); err != nil {
 		return err
 	}
-	checked, err := audit.Structure(b.store, b.hash)
+	checked, err := fsck.Structure(b.store, b.hash)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -542,7 +542,7 @@ func TestDiff(t *testing.T) {
 // mirrorTo transfers the changes from base to target, and returns before the end if stop says so.
 func (s *site) mirrorTo(to *site, base, target string, stop func() bool) {
 	s.t.Helper()
-	o, id := transfer.SendOptions{Path: "/x", Target: named(target).ID}, "to-"+target
+	o, id := snapdiff.SendOptions{Path: "/x", Target: named(target).ID}, "to-"+target
 	if base != "" {
 		o.Base = named(base).ID
 	}
@@ -617,8 +617,8 @@ func TestSharedBlocksAreRepaired(t *testing.T) {
 	if got, err := s.v.Holders(t.Context(), scrubAll(t, s.v)); err != nil || got[Ino(storage)] != "/clone/f, snapshots of /x" {
 		t.Errorf("the block is held by %v: %v", got, err)
 	}
-	o := transfer.SendOptions{Path: "/x", Target: named("s").ID}
-	ignore := func([]transfer.Change, []byte) error { return nil }
+	o := snapdiff.SendOptions{Path: "/x", Target: named("s").ID}
+	ignore := func([]snapdiff.Change, []byte) error { return nil }
 	if _, ok := errors.AsType[*filedata.BlockError](s.v.Send(t.Context(), o, ignore)); !ok {
 		t.Error("a damaged block was sent")
 	}
@@ -697,19 +697,19 @@ func TestFragmentedClone(t *testing.T) {
 
 // FuzzBatch checks that no changes can damage the dataset that receives them.
 func FuzzBatch(f *testing.F) {
-	dir, file := transfer.FileAttr{Type: TypeDir}, transfer.FileAttr{Type: TypeFile, Size: 9000, Xattrs: []Xattr{{Name: "a", Value: []byte("b")}}}
-	link := func(dir FileID, name string, child FileID) transfer.Change {
-		return transfer.Change{Kind: transfer.ChangeLink, ID: dir, Name: name, Child: child}
+	dir, file := snapdiff.FileAttr{Type: TypeDir}, snapdiff.FileAttr{Type: TypeFile, Size: 9000, Xattrs: []Xattr{{Name: "a", Value: []byte("b")}}}
+	link := func(dir FileID, name string, child FileID) snapdiff.Change {
+		return snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: child}
 	}
-	tree := []transfer.Change{
-		{Kind: transfer.ChangeInode, ID: 2, Attr: dir}, {Kind: transfer.ChangeInode, ID: 3, Attr: dir}, {Kind: transfer.ChangeInode, ID: 4, Attr: file},
-		{Kind: transfer.ChangeData, ID: 4, Off: 4000, Data: []byte("data")}, link(2, "b", 3), link(3, "f", 4),
+	tree := []snapdiff.Change{
+		{Kind: snapdiff.ChangeInode, ID: 2, Attr: dir}, {Kind: snapdiff.ChangeInode, ID: 3, Attr: dir}, {Kind: snapdiff.ChangeInode, ID: 4, Attr: file},
+		{Kind: snapdiff.ChangeData, ID: 4, Off: 4000, Data: []byte("data")}, link(2, "b", 3), link(3, "f", 4),
 	}
-	for _, c := range []transfer.Change{
+	for _, c := range []snapdiff.Change{
 		link(RootID, "a", 2), link(3, "cycle", 2), link(RootID, "twice", 3), link(3, "root", RootID), link(3, "f", 2), link(4, "x", 2), link(2, "x", 9),
-		{Kind: transfer.ChangeInode, ID: 2, Attr: file}, {Kind: transfer.ChangeZero, ID: 4, Off: 1, Len: 9000}, {Kind: transfer.ChangeUnlink, ID: 2, Name: "b"}, {Kind: transfer.ChangeGone, ID: 4},
+		{Kind: snapdiff.ChangeInode, ID: 2, Attr: file}, {Kind: snapdiff.ChangeZero, ID: 4, Off: 1, Len: 9000}, {Kind: snapdiff.ChangeUnlink, ID: 2, Name: "b"}, {Kind: snapdiff.ChangeGone, ID: 4},
 	} {
-		f.Add((&transfer.Batch{Path: "/x", Transfer: "t", Changes: append(slices.Clip(tree), c)}).Encode())
+		f.Add((&snapdiff.Batch{Path: "/x", Transfer: "t", Changes: append(slices.Clip(tree), c)}).Encode())
 	}
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		s := newSite(t)
@@ -750,13 +750,13 @@ func TestEmptiedStorageIsRemoved(t *testing.T) {
 // TestLargestFileInMirror checks that a storage cannot outgrow the addresses of blocks.
 func TestLargestFileInMirror(t *testing.T) {
 	s := newSite(t)
-	inode := transfer.Change{Kind: transfer.ChangeInode, ID: 2, Attr: transfer.FileAttr{Type: TypeFile, Size: MaxFileBytes}}
-	data := transfer.Change{Kind: transfer.ChangeData, ID: 2, Data: noise(1, content.BlockBytes)}
-	receive := func(id string, changes ...transfer.Change) error {
-		return s.patiently(EntryReceive, (&transfer.Batch{Path: "/x", Transfer: id, Changes: changes}).Encode())
+	inode := snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: TypeFile, Size: MaxFileBytes}}
+	data := snapdiff.Change{Kind: snapdiff.ChangeData, ID: 2, Data: noise(1, content.BlockBytes)}
+	receive := func(id string, changes ...snapdiff.Change) error {
+		return s.patiently(EntryReceive, (&snapdiff.Batch{Path: "/x", Transfer: id, Changes: changes}).Encode())
 	}
 	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "a", Mirror: true}})
-	check(t, receive("a", inode, data, transfer.Change{Kind: transfer.ChangeLink, ID: RootID, Name: "f", Child: 2}))
+	check(t, receive("a", inode, data, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: RootID, Name: "f", Child: 2}))
 	s.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/x", ID: "a", Cursor: nil, Snapshot: new(named("s"))}})
 	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "b", Base: named("s").ID}})
 	if err := receive("b", data); !errors.Is(err, ErrConflict) {

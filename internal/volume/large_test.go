@@ -9,9 +9,9 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
-	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -132,7 +132,7 @@ func TestManyExtents(t *testing.T) {
 			diskSite{h}.apply(EntryWork, nil)
 		}
 		f = h.current(f)
-		if _, err := audit.Structure(h.store, schema.HashName); err != nil || f.Used != tt.blocks*content.BlockBytes {
+		if _, err := fsck.Structure(h.store, schema.HashName); err != nil || f.Used != tt.blocks*content.BlockBytes {
 			t.Errorf("%s: %d blocks, want %d; %v", tt.name, f.Used/content.BlockBytes, tt.blocks, err)
 		}
 	}

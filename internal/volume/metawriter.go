@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"holdfast/internal/storage/store"
-	"holdfast/internal/volume/audit"
+	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/schema"
 )
 
@@ -92,7 +92,7 @@ func eachInode(s store.Store, first, end Ino, fn func(n *Inode) error) error {
 		err := s.Scan(schema.InodeKey(first), schema.InodeKey(end), func(key, value []byte) bool {
 			var n *Inode
 			if len(key) != 9 {
-				bad = audit.BadStructure("the key %.32x has %d bytes", key, len(key))
+				bad = fsck.BadStructure("the key %.32x has %d bytes", key, len(key))
 			} else if n, bad = schema.DecodeInode(schema.InoOfKey(key), value); bad == nil {
 				page = append(page, n)
 			}

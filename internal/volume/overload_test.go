@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/volume/txn"
 )
 
@@ -165,7 +165,7 @@ func mirrorHeavyRemovals(mirror *site) {
 	}
 	source.snapshot("/x", "empty")
 
-	o := transfer.SendOptions{Path: "/x", Base: named("full").ID, Target: named("empty").ID}
+	o := snapdiff.SendOptions{Path: "/x", Base: named("full").ID, Target: named("empty").ID}
 	begin := &dataset.BeginTransfer{Path: "/x", ID: "t", Base: o.Base, Mirror: true}
 	mirror.run(dataset.Command{BeginTransfer: begin})
 
@@ -191,10 +191,10 @@ func TestBatchOfEmptyXattrs(t *testing.T) {
 	}
 	s.snapshot("/x", "s")
 
-	o := transfer.SendOptions{Path: "/x", Target: named("s").ID}
-	check(t, s.v.Send(t.Context(), o, func(changes []transfer.Change, _ []byte) error {
-		batch := transfer.Batch{Changes: changes}
-		if size := len(batch.Encode()); size > transfer.MaxBatchData {
+	o := snapdiff.SendOptions{Path: "/x", Target: named("s").ID}
+	check(t, s.v.Send(t.Context(), o, func(changes []snapdiff.Change, _ []byte) error {
+		batch := snapdiff.Batch{Changes: changes}
+		if size := len(batch.Encode()); size > snapdiff.MaxBatchData {
 			return fmt.Errorf("a batch has %d bytes", size)
 		}
 		return nil

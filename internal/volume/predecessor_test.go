@@ -7,16 +7,16 @@ import (
 
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/predecessor"
 )
 
 var oldServer = predecessor.Server{Name: "old", Exports: []predecessor.Export{{Path: "/a"}}}
 
-func formerOf(id FileID, handle string) transfer.Change {
+func formerOf(id FileID, handle string) snapdiff.Change {
 	f := schema.FormerFile{Number: 5000 - uint64(id), Stamp: "stamp", Handles: []schema.FormerHandle{{Via: 1, Export: exportfs.ID("/a"), Bytes: handle}}}
-	return transfer.Change{Kind: transfer.ChangeFormer, ID: id, Attr: transfer.FileAttr{Former: f.Encode()}}
+	return snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: id, Attr: snapdiff.FileAttr{Former: f.Encode()}}
 }
 
 // newCopy returns a volume that is copying /a, with a directory d and the files 3 to 40. The old
@@ -27,19 +27,19 @@ func newCopy(t *testing.T, meanwhile func(s *site)) *site {
 	s.export("/a")
 	s.run(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer}})
 	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/a", ID: "t"}})
-	first, second := []transfer.Change{formerOf(RootID, "a")}, []transfer.Change{}
+	first, second := []snapdiff.Change{formerOf(RootID, "a")}, []snapdiff.Change{}
 	for id := FileID(2); id <= 40; id++ {
 		name, typ := fmt.Sprint(id), TypeFile
 		if id == 2 {
 			name, typ = "d", TypeDir
 		}
-		first = append(first, transfer.Change{Kind: transfer.ChangeInode, ID: id, Attr: transfer.FileAttr{Type: typ, Mode: 0o777}},
-			transfer.Change{Kind: transfer.ChangeLink, ID: RootID, Name: name, Child: id}, formerOf(id, name+"was"[:id%2*3]))
+		first = append(first, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ, Mode: 0o777}},
+			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: RootID, Name: name, Child: id}, formerOf(id, name+"was"[:id%2*3]))
 		second = append(second, formerOf(id, name))
 	}
-	for _, changes := range [][]transfer.Change{first, second} {
+	for _, changes := range [][]snapdiff.Change{first, second} {
 		meanwhile(s)
-		check(t, s.execEntry(EntryReceive, (&transfer.Batch{Path: "/a", Transfer: "t", Changes: changes}).Encode()))
+		check(t, s.execEntry(EntryReceive, (&snapdiff.Batch{Path: "/a", Transfer: "t", Changes: changes}).Encode()))
 	}
 	s.refuses(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer, Switch: true}}, ErrBusy, "not complete")
 	s.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/a", ID: "t"}})
@@ -139,7 +139,7 @@ func TestStagesOfSwitch(t *testing.T) {
 	used.refuses(copying, ErrConflict, "files of its own")
 	used.refuses(stage(predecessor.Retired), ErrNotFound, "has not taken over")
 	used.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/b", ID: "t"}})
-	if used.execEntry(EntryReceive, (&transfer.Batch{Path: "/b", Transfer: "t", Changes: []transfer.Change{formerOf(RootID, "a")}}).Encode()) == nil {
+	if used.execEntry(EntryReceive, (&snapdiff.Batch{Path: "/b", Transfer: "t", Changes: []snapdiff.Change{formerOf(RootID, "a")}}).Encode()) == nil {
 		t.Error("an ordinary transfer has planted a handle")
 	}
 

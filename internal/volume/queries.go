@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"strings"
 
-	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/locate"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 )
 
 // Datasets returns all datasets; see dataset.Catalog.
@@ -47,19 +47,19 @@ func (v *Volume) CheckDatasets(exports []string) error { return v.catalog.CheckD
 // CheckVacant checks that a path could be created; see dataset.Catalog.
 func (v *Volume) CheckVacant(p string) error { return v.catalog.CheckVacant(p) }
 
-// Send yields the changes between two snapshots; see transfer.Send.
-func (v *Volume) Send(ctx context.Context, o transfer.SendOptions, yield func(changes []transfer.Change, cursor []byte) error) error {
-	return transfer.Send(ctx, &v.base, o, yield)
+// Send yields the changes between two snapshots; see snapdiff.Send.
+func (v *Volume) Send(ctx context.Context, o snapdiff.SendOptions, yield func(changes []snapdiff.Change, cursor []byte) error) error {
+	return snapdiff.Send(ctx, &v.base, o, yield)
 }
 
 // Target reads the dataset at path by the IDs of its files.
-func (v *Volume) Target(path string) transfer.Target {
-	return transfer.Target{Base: &v.base, Path: path}
+func (v *Volume) Target(path string) snapdiff.Target {
+	return snapdiff.Target{Base: &v.base, Path: path}
 }
 
-// Diff lists the paths that differ between two snapshots; see transfer.Diff.
-func (v *Volume) Diff(ctx context.Context, path, from, to string, limit int) (found []transfer.Difference, more bool, err error) {
-	return transfer.Diff(ctx, &v.base, path, from, to, limit)
+// Diff lists the paths that differ between two snapshots; see snapdiff.Diff.
+func (v *Volume) Diff(ctx context.Context, path, from, to string, limit int) (found []snapdiff.Difference, more bool, err error) {
+	return snapdiff.Diff(ctx, &v.base, path, from, to, limit)
 }
 
 // Paths finds a path for each of the inodes; see locate.Paths.
@@ -72,8 +72,8 @@ func (v *Volume) Holders(ctx context.Context, blocks []content.Range) (map[Ino]s
 	return locate.Holders(ctx, &v.base, blocks)
 }
 
-// Audit verifies all records, for tests; see audit.All.
-func (v *Volume) Audit() error { return audit.All(&v.base) }
+// Audit verifies all records, for tests; see fsck.All.
+func (v *Volume) Audit() error { return fsck.All(&v.base) }
 
 // FindPaths is like Paths, at limited cost; see locate.Finder.Find.
 func (v *Volume) FindPaths(f *locate.Finder, inos []Ino, search func() bool) (map[Ino]string, error) {

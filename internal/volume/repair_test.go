@@ -12,9 +12,9 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
-	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 )
@@ -370,7 +370,7 @@ func FuzzFoldsAndSeals(f *testing.F) {
 		if _, err := s.v.Apply(s.v.Applied()+1, e.Encode()); errors.Is(err, schema.ErrBadEntry) {
 			return
 		}
-		_, err := audit.Structure(s.mem, schema.HashName)
+		_, err := fsck.Structure(s.mem, schema.HashName)
 		check(t, err)
 		wantIntact(t, s.v)
 	})

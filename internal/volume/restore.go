@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/predecessor"
 )
@@ -103,7 +103,7 @@ func (r *Restorer) change(fn func(tx *Tx) error) error {
 
 // Put applies the next changes of an export, which start from nothing. An export must be complete
 // before those that are nested in it begin.
-func (r *Restorer) Put(export string, changes []transfer.Change) error {
+func (r *Restorer) Put(export string, changes []snapdiff.Change) error {
 	return r.change(func(tx *Tx) error { return tx.transfers.Restore(export, changes) })
 }
 

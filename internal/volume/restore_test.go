@@ -14,12 +14,12 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 )
 
 // sendLive yields the current files of a dataset.
-func (s *site) sendLive(path string, yield func(changes []transfer.Change) error) error {
-	return s.v.Send(context.Background(), transfer.SendOptions{Path: path, Live: s.v.Applied(), Salvage: true}, func(changes []transfer.Change, _ []byte) error { return yield(changes) })
+func (s *site) sendLive(path string, yield func(changes []snapdiff.Change) error) error {
+	return s.v.Send(context.Background(), snapdiff.SendOptions{Path: path, Live: s.v.Applied(), Salvage: true}, func(changes []snapdiff.Change, _ []byte) error { return yield(changes) })
 }
 
 // successor restores the current files, and then loses what was not synced.
@@ -31,7 +31,7 @@ func (s *site) successor() *site {
 	r, err := NewRestorer(Config{Store: next.mem}, &id, takeOver)
 	check(s.t, err)
 	for _, x := range id.Exports {
-		check(s.t, s.sendLive(x.Path, func(changes []transfer.Change) error { return r.Put(x.Path, changes) }))
+		check(s.t, s.sendLive(x.Path, func(changes []snapdiff.Change) error { return r.Put(x.Path, changes) }))
 	}
 	_, err = r.Finish()
 	check(s.t, err)
@@ -105,9 +105,9 @@ func TestRestoreSalvagedFiles(t *testing.T) {
 		clear(want[block*content.BlockBytes : min(len(want), (block+1)*content.BlockBytes)])
 	}
 	var lost uint64
-	check(t, s.sendLive("/a", func(changes []transfer.Change) error {
+	check(t, s.sendLive("/a", func(changes []snapdiff.Change) error {
 		for _, c := range changes {
-			if copy(got[c.Off:], c.Data); c.Kind == transfer.ChangeLost {
+			if copy(got[c.Off:], c.Data); c.Kind == snapdiff.ChangeLost {
 				lost += c.Len
 			}
 		}
@@ -127,8 +127,8 @@ func TestLiveFilesChange(t *testing.T) {
 		s := newSite(t)
 		s.v.base.OnDamage = func(err error, _ bool) { t.Errorf("%s: %v", name, err) }
 		s.export("/a")
-		s.ok(s.put("/a/d/f", 0, noise(1, transfer.MaxBatchData+1)))
-		if err := s.sendLive("/a", func([]transfer.Change) error { change(s); return nil }); !errors.Is(err, ErrBusy) {
+		s.ok(s.put("/a/d/f", 0, noise(1, snapdiff.MaxBatchData+1)))
+		if err := s.sendLive("/a", func([]snapdiff.Change) error { change(s); return nil }); !errors.Is(err, ErrBusy) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -143,7 +143,7 @@ func TestRestoreStoresDataOnce(t *testing.T) {
 	check(t, err)
 	r, err := NewRestorer(Config{Store: next.mem}, &id, takeOver)
 	check(t, err)
-	check(t, s.sendLive("/a", func(changes []transfer.Change) error { return r.Put("/a", changes) }))
+	check(t, s.sendLive("/a", func(changes []snapdiff.Change) error { return r.Put("/a", changes) }))
 	var meta int
 	check(t, next.mem.Scan([]byte{0}, []byte{0xff}, func(_, value []byte) bool { meta += len(value); return true }))
 	if meta > len(data)/100 {

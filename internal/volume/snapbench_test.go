@@ -16,7 +16,7 @@ import (
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 )
 
 // diskSite is a site on a disk store, which keeps no log.
@@ -200,7 +200,7 @@ func BenchmarkMillionFiles(b *testing.B) {
 		}
 		d.snapshot("b")
 		began := time.Now()
-		check(b, d.v.Send(context.Background(), transfer.SendOptions{Path: "/", Base: named("a").ID, Target: named("b").ID}, func([]transfer.Change, []byte) error { return nil }))
+		check(b, d.v.Send(context.Background(), snapdiff.SendOptions{Path: "/", Base: named("a").ID, Target: named("b").ID}, func([]snapdiff.Change, []byte) error { return nil }))
 		b.ReportMetric(time.Since(began).Seconds()*1e3, "send-10-ms")
 
 		for i := range dirs * files / 50 {

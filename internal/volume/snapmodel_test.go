@@ -22,7 +22,7 @@ import (
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/rpc/rpctest"
 )
 
@@ -586,9 +586,9 @@ var errInterrupted = errors.New("interrupted")
 
 // send transfers the changes between two snapshots in batches of at most size changes. It stops, or
 // resumes, after each batch for which interrupt says so.
-func send(from *site, o transfer.SendOptions, to *site, path, id string, interrupt func() bool) error {
-	return from.v.Send(context.Background(), o, func(changes []transfer.Change, cursor []byte) error {
-		b := transfer.Batch{Path: path, Transfer: id, After: o.Cursor, Cursor: cursor, Changes: changes}
+func send(from *site, o snapdiff.SendOptions, to *site, path, id string, interrupt func() bool) error {
+	return from.v.Send(context.Background(), o, func(changes []snapdiff.Change, cursor []byte) error {
+		b := snapdiff.Batch{Path: path, Transfer: id, After: o.Cursor, Cursor: cursor, Changes: changes}
 		if err := to.patiently(EntryReceive, b.Encode()); err != nil {
 			return err
 		}
@@ -608,7 +608,7 @@ func (s *site) cursor(path string) []byte {
 // transfer brings the mirror to a snapshot, which may be older than its present one.
 func (m *snapshotModel) transfer(ds *modelDataset, s *modelSnapshot) {
 	to, id := m.mirror, m.name("transfer")
-	o := transfer.SendOptions{Path: ds.path, Target: named(s.name).ID}
+	o := snapdiff.SendOptions{Path: ds.path, Target: named(s.name).ID}
 	begin := dataset.BeginTransfer{Path: "/copy", ID: id, Mirror: true}
 	if m.mirrored != nil {
 		d, _ := to.v.Dataset("/copy")

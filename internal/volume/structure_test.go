@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
-	"holdfast/internal/volume/audit"
+	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 )
@@ -57,7 +57,7 @@ func (ps pieces) audit(t *testing.T) error {
 	}
 	s := store.NewMem()
 	check(t, s.Commit(&b))
-	_, err := audit.Structure(s, schema.HashName)
+	_, err := fsck.Structure(s, schema.HashName)
 	return err
 }
 
@@ -133,7 +133,7 @@ func TestStructure(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ps := sample(t)
 			edit(ps)
-			if err := ps.audit(t); !errors.Is(err, audit.ErrBadStructure) {
+			if err := ps.audit(t); !errors.Is(err, fsck.ErrBadStructure) {
 				t.Errorf("audit: %v", err)
 			}
 		})

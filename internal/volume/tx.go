@@ -6,7 +6,7 @@ import (
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/volume/txn"
 )
 
@@ -27,7 +27,7 @@ type Tx struct {
 	v         *Volume
 	meta      txn.Tx
 	datasets  dataset.Manager
-	transfers transfer.Runner
+	transfers snapdiff.Runner
 
 	clientID uint64  // see SetClient
 	notes    []byte  // Entry.Notes
@@ -41,7 +41,7 @@ func (tx *Tx) connect(v *Volume) {
 	tx.Files = filedata.NewFiles(&tx.meta)
 	tx.Tree = namespace.NewTree(&tx.meta, &tx.Files)
 	tx.datasets = dataset.NewManager(&tx.meta, &tx.Files, &tx.Tree)
-	tx.transfers = transfer.NewRunner(&tx.meta, &tx.Files, &tx.Tree, &tx.datasets)
+	tx.transfers = snapdiff.NewRunner(&tx.meta, &tx.Files, &tx.Tree, &tx.datasets)
 }
 
 var txPool = sync.Pool{New: func() any { return new(Tx) }}

@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -112,7 +112,7 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
 	v := &Volume{base: txn.Base{
-		ID: cfg.ID, Name: cfg.Name, Store: cfg.Store, Hash: schema.HashName, StepRecords: txn.StepRecords, WalkLevels: transfer.WalkLevels,
+		ID: cfg.ID, Name: cfg.Name, Store: cfg.Store, Hash: schema.HashName, StepRecords: txn.StepRecords, WalkLevels: snapdiff.WalkLevels,
 		OnDamage: cfg.OnDamage, OnIO: cfg.OnIO, Places: cfg.Places,
 	}}
 	v.onAudit = cfg.OnAudit

@@ -15,11 +15,11 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/nfs4"
-	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/volume"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 )
 
 // recording is a log from its first entry on, with what a release made of it.
@@ -163,12 +163,12 @@ func (v volumeMachine) copies() (map[string]uint32, error) {
 	for _, d := range datasets {
 		snapshots, listErr := v.Snapshots(d.Path)
 		err = errors.Join(err, listErr)
-		o := transfer.SendOptions{Path: d.Path}
+		o := snapdiff.SendOptions{Path: d.Path}
 		for _, s := range snapshots {
 			o.Base, o.Target = o.Target, s.ID
 			name := fmt.Sprintf("the stream of %s@%s", d.Path, s.Name)
-			err = errors.Join(err, v.Send(v.t.Context(), o, func(changes []transfer.Change, cursor []byte) error {
-				sums[name] = crc32.Update(sums[name], crc32.IEEETable, (&transfer.Batch{Cursor: cursor, Changes: changes}).Encode())
+			err = errors.Join(err, v.Send(v.t.Context(), o, func(changes []snapdiff.Change, cursor []byte) error {
+				sums[name] = crc32.Update(sums[name], crc32.IEEETable, (&snapdiff.Batch{Cursor: cursor, Changes: changes}).Encode())
 				return nil
 			}))
 		}

@@ -29,8 +29,8 @@ import (
 	"holdfast/internal/cli"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/forward"
-	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume/content"
 )
 
@@ -39,7 +39,7 @@ var (
 	module = strings.TrimSuffix(reflect.TypeFor[cluster.State]().PkgPath(), "internal/cluster")
 
 	// replicated matches the keys and kinds that logs, replicated records and backups can contain.
-	replicated = regexp.MustCompile(`^(key|constant) internal/(cluster(/config|/event)?|volume(/\w+)?|nfs/locks|wire/(exportfs|predecessor))\.`)
+	replicated = regexp.MustCompile(`^(key|constant) internal/(cluster(/config|/event)?|volume(/\w+)?|backup/repository|nfs/locks|wire/(exportfs|predecessor))\.`)
 	// local matches the exceptions, which belong to one machine.
 	local = regexp.MustCompile(`^key internal/cluster/config\.Local`)
 
@@ -47,11 +47,11 @@ var (
 	// Those of a string type that JSON contains are frozen too.
 	frozenConstants = regexp.MustCompile(`^internal/(` + strings.Join([]string{
 		`cli\.Exit[A-Z]\w*`,
-		`volume\.(EntryKind|PieceKind)`, `volume/(schema|content)\.Prefix\w+`, `volume/transfer\.ChangeKind`,
+		`volume\.(EntryKind|PieceKind)`, `volume/(schema|content)\.Prefix\w+`, `volume/snapdiff\.ChangeKind`,
 		`wire/exportfs\.(SquashMode|Flavor|Transport|AuditLevel)`,
 		`nfs/locks\.(phase|certainty)`,
 		`raft/transport\.(protocolVersion|kind|refusal)`, `raft/core\.(flag|testimony)[A-Z]\w*`, `raft/durable\.context\w+`,
-		`network/forward\.status`, `network/link\.Proto\w*`, `node/placement\.Reasons`,
+		`network/forward\.status`, `network/link\.Proto\w*`, `server/placement\.Reasons`,
 	}, "|") + `)$`)
 )
 
@@ -67,7 +67,7 @@ func TestSurface(t *testing.T) {
 		text, err := os.ReadFile(file)
 		check(t, err)
 		for line := range strings.Lines(string(text)) {
-			line = strings.TrimSpace(line)
+			line = moved.Replace(strings.TrimSpace(line))
 			if frozen[line] = true; !now[line] {
 				t.Errorf("changed or removed: %s", line)
 			}

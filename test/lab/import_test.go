@@ -17,10 +17,10 @@ import (
 	"time"
 
 	"holdfast/internal/base/platform"
-	"holdfast/internal/cli/migrate"
-	"holdfast/internal/cli/migrate/exports"
-	"holdfast/internal/cli/migrate/ganesha"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/importer"
+	"holdfast/internal/migrate/importer/exports"
+	"holdfast/internal/migrate/importer/ganesha"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
 )
@@ -109,7 +109,7 @@ func observe(t *testing.T, l *Lab, server Export, paths []string) map[string]str
 
 // testImports serves each case with the other server, and its import with Holdfast. The import must
 // ask for a decision exactly if the clients see a difference.
-func testImports(t *testing.T, l *Lab, source migrate.Source, top string, cases []importCase, serve func(t *testing.T, text string) (Export, migrate.Open)) {
+func testImports(t *testing.T, l *Lab, source importer.Source, top string, cases []importCase, serve func(t *testing.T, text string) (Export, importer.Open)) {
 	n := formCluster(t, l, ClusterOptions{Roles: DataNodes(1)}).Nodes[0]
 	// There are too few privileged ports to let them linger.
 	mustAll(t, l.Net.Command(t.Context(), "sh", "-c", "echo 0 >/proc/sys/net/ipv4/tcp_max_tw_buckets").Run())
@@ -121,7 +121,7 @@ func testImports(t *testing.T, l *Lab, source migrate.Source, top string, cases 
 			dir := fmt.Sprint(top, "/", i)
 			text := strings.NewReplacer("~", dir, "NET", "10.94.0.0/24", "ONE", importClients[0]).Replace(c.text)
 			old, open := serve(t, text)
-			setup := new(migrate.Setup)
+			setup := new(importer.Setup)
 			setup.Add("/etc/exports", source.Read("/etc/exports", []byte(text), open))
 			spec, err := config.ParseSpec("cluster.yaml", []byte(command(t, n, "config", "show")))
 			mustAll(t, err)
@@ -205,7 +205,7 @@ func TestImportFromGanesha(t *testing.T) {
 		cases[i].text += "NFS_CORE_PARAM { Protocols = 3, 4; MNT_Port = 20048; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; Mount_Path_Pseudo = true; }\n"
 	}
 	host := 120
-	testImports(t, l, ganesha.Source{}, l.Dir+"/old", cases, func(t *testing.T, text string) (Export, migrate.Open) {
+	testImports(t, l, ganesha.Source{}, l.Dir+"/old", cases, func(t *testing.T, text string) (Export, importer.Open) {
 		for _, m := range regexp.MustCompile(`Path = (\S+);|Pseudo = (\S+/a/b);`).FindAllStringSubmatch(text, -1) {
 			mustAll(t, os.MkdirAll(m[1]+m[2], 0o755), os.Chmod(m[1]+m[2], 0o777))
 		}
@@ -257,7 +257,7 @@ func TestImportFromKnfsd(t *testing.T) {
 		{"nested with other IDs", "~/a NET(rw)\n~/a/b NET(rw,anonuid=7)", true},
 		{"one fsid twice", "~/a NET(rw,fsid=7)\n~/c NET(ro,fsid=7)", true},
 		{"managed groups", "~/a NET(rw) # manage-gids", true},
-	}, func(t *testing.T, text string) (Export, migrate.Open) {
+	}, func(t *testing.T, text string) (Export, importer.Open) {
 		conf := fmt.Sprintf("[mountd]\nmanage-gids=%t\n", strings.Contains(text, "manage-gids"))
 		sh(t, g, fmt.Sprintf(`echo '%s' >/etc/exports; echo '%s[exports]
 			rootdir=/mnt' >/etc/nfs.conf; while read dir rest; do mkdir -pm 777 /mnt$dir; done </etc/exports

@@ -21,11 +21,11 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/backup/offsite"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cli/demo"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/offsite"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"

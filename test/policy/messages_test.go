@@ -28,7 +28,7 @@ var allowedSearches = []string{
 	`cloud/aws/internal/amazon/client.go op.Error()`,
 	`internal/admin/notify/send.go part`,
 	`internal/admin/notify/send.go req.URL.Hostname()`,
-	`internal/cli/adopt/dir.go own.ReplaceAllLiteralString`,
+	`internal/migrate/adopt/dir.go own.ReplaceAllLiteralString`,
 
 	// Release 1.0 has stored these in the cluster state, which makes them frozen formats.
 	`internal/admin/diagnostics/release10.go definition.FindStringIndex`,

@@ -16,18 +16,18 @@ import (
 // inbound. "" marks a socket that is closed immediately and only tests whether a port is free. Add
 // any new port to the table in docs/explanation/threat-model.md too.
 var ports = map[string]string{
-	"internal/admin/apiserver/server.go":      "internal/admin/apiserver/server.go", // the admin socket
-	"internal/cli/demo/cluster.go":            "",
-	"internal/cli/forming/exchange.go":        "internal/cli/forming/exchange.go", // a machine that waits for its cluster
-	"internal/cluster/join/peer.go":           "",
-	"internal/node/health.go":                 "internal/network/health/health.go",
-	"internal/node/optionalport.go":           "internal/admin/web/web.go",    // and internal/admin/metrics/serve.go
-	"internal/node/node.go":                   "internal/network/link/mux.go", // the port for nodes and administrators
-	"internal/node/nodeport/ports.go":         "internal/network/forward/proxy.go",
-	"internal/nfs/portmap/portmap.go":         "internal/wire/rpc/server.go",
-	"internal/nfs/portmap/udp.go":             "internal/nfs/portmap/portmap.go",
-	"internal/node/volumeserver/listeners.go": "internal/wire/rpc/server.go",           // NFS, MOUNT, NLM
-	"internal/node/volumeserver/lockers.go":   "internal/node/volumeserver/lockers.go", // MOUNT, NLM, NSM and rquota over UDP
+	"internal/admin/apiserver/server.go":        "internal/admin/apiserver/server.go", // the admin socket
+	"internal/cli/demo/cluster.go":              "",
+	"internal/cli/forming/exchange.go":          "internal/cli/forming/exchange.go", // a machine that waits for its cluster
+	"internal/cluster/join/peer.go":             "",
+	"internal/node/health.go":                   "internal/network/health/health.go",
+	"internal/node/optionalport.go":             "internal/admin/web/web.go",    // and internal/admin/metrics/serve.go
+	"internal/node/node.go":                     "internal/network/link/mux.go", // the port for nodes and administrators
+	"internal/node/nodeport/ports.go":           "internal/network/forward/proxy.go",
+	"internal/nfs/portmap/portmap.go":           "internal/wire/rpc/server.go",
+	"internal/nfs/portmap/udp.go":               "internal/nfs/portmap/portmap.go",
+	"internal/server/volumeserver/listeners.go": "internal/wire/rpc/server.go",         // NFS, MOUNT, NLM
+	"internal/server/volumeserver/nlm.go":       "internal/server/volumeserver/nlm.go", // MOUNT, NLM, NSM and rquota over UDP
 }
 
 var (

@@ -51,7 +51,7 @@ func matching(root ast.Node, pattern *regexp.Regexp) (found []string) {
 var (
 	// ownsMachine matches the code that may use the machine directly: the seam, its part for
 	// floating addresses, and the parts of commands that are not nodes.
-	ownsMachine = regexp.MustCompile(`^internal/(base/platform|network/address|failover/grouprunner|cli/(demo|knfsd))/`)
+	ownsMachine = regexp.MustCompile(`^internal/(base/platform|network/address|failover/grouprunner|cli/demo|migrate/knfsd)/`)
 	direct      = regexp.MustCompile(`^(net\.((Dial|Listen)(Timeout|TCP|UDP|IP|Unix\w*|Packet)?|(Lookup|Resolve|Default|Interface)\w+)|tls\.(Dial\w*|Listen)|smtp\.(Dial|SendMail)|` +
 		`http\.(Get|Head|Post\w*|Default(Client|Transport))|(unix|syscall)\.(Socket|ForkExec)|netlink\.\w+|exec\.Command\w*|os\.StartProcess|clock\.System|platform\.OS)$`)
 )

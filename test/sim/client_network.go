@@ -6,10 +6,10 @@ import (
 
 	"holdfast/internal/network/reach"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/node/peerreport"
-	"holdfast/internal/node/placement"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/peerreport"
+	"holdfast/internal/server/placement"
 )
 
 // Clients use a separate network. A node can be cut off from it while still reaching the other

@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -56,7 +56,7 @@ type administrator struct {
 	// takenAt holds the index of each snapshot of the export.
 	takenAt map[string]uint64
 	// batches holds the changes of each transfer, and results what they lead to.
-	batches map[string][][]transfer.Change
+	batches map[string][][]snapdiff.Change
 	results map[string]listing
 	// based holds the ID of the export's snapshot that each clone is equal to, if any.
 	based   map[string]string
@@ -70,7 +70,7 @@ type administrator struct {
 func (w *World) drawAdministrator() {
 	a := &administrator{
 		w: w, rng: w.stream("administrator"), snapshots: map[string]map[string]listing{}, clones: map[string]listing{}, takenAt: map[string]uint64{},
-		batches: map[string][][]transfer.Change{}, results: map[string]listing{}, based: map[string]string{}, targets: map[string]string{}, locks: map[string]int64{},
+		batches: map[string][][]snapdiff.Change{}, results: map[string]listing{}, based: map[string]string{}, targets: map[string]string{}, locks: map[string]int64{},
 	}
 	switch m := w.cfg.Mutation; {
 	case m == ForgetVersions, m == SkipReclaim, m == MiscountUsage, w.administered && w.rack == nil && a.rng.chance(administerChance):
@@ -289,8 +289,8 @@ func (a *administrator) beginTransfer(d *dataset.Info) *dataset.BeginTransfer {
 	if a.snapshots[exportPath][base] == nil || !maps.Equal(a.snapshots[exportPath][base], a.snapshots[d.Path][d.Matches]) {
 		return nil
 	}
-	batches, room := [][]transfer.Change{nil}, batchBytes
-	err := a.w.oracle.reference.Send(context.Background(), transfer.SendOptions{Path: exportPath, Base: base, Target: target}, func(changes []transfer.Change, _ []byte) error {
+	batches, room := [][]snapdiff.Change{nil}, batchBytes
+	err := a.w.oracle.reference.Send(context.Background(), snapdiff.SendOptions{Path: exportPath, Base: base, Target: target}, func(changes []snapdiff.Change, _ []byte) error {
 		for _, c := range changes {
 			for data, first := slices.Clone(c.Data), true; first || len(data) > 0; first = false {
 				c.Data, data = data[:min(len(data), batchBytes/2)], data[min(len(data), batchBytes/2):]
@@ -314,7 +314,7 @@ func (a *administrator) beginTransfer(d *dataset.Info) *dataset.BeginTransfer {
 func (a *administrator) continueTransfer(d *dataset.Info) (volume.EntryKind, []byte) {
 	t := d.Transfer
 	if batches := a.batches[t.ID]; len(t.Cursor) < len(batches) {
-		b := transfer.Batch{Path: d.Path, Transfer: t.ID, After: t.Cursor, Cursor: make([]byte, len(t.Cursor)+1), Changes: batches[len(t.Cursor)]}
+		b := snapdiff.Batch{Path: d.Path, Transfer: t.ID, After: t.Cursor, Cursor: make([]byte, len(t.Cursor)+1), Changes: batches[len(t.Cursor)]}
 		return volume.EntryReceive, b.Encode()
 	}
 	c := dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: d.Path, ID: t.ID, Cursor: t.Cursor, Snapshot: &volume.SnapshotSpec{Name: t.ID, ID: t.ID}}}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/node/heal"
+	"holdfast/internal/server/heal"
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"

@@ -5,10 +5,10 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/node/peerreport"
-	"holdfast/internal/node/placement"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/peerreport"
+	"holdfast/internal/server/placement"
 )
 
 // monotonic reads the node's monotonic clock for package placement.

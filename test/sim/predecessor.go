@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/predecessor"
 )
@@ -54,17 +54,17 @@ func (st *setup) nextOfCopy(v *volume.Volume, files []*file) (volume.EntryKind, 
 	t, owner := st.w.oracle.tree, st.w.clients[holderID/slotCount]
 	server := predecessor.Server{Name: "old", Exports: []predecessor.Export{{Path: exportPath, FSID: [2]uint64{7, 7}, FSID3: 7}}}
 	server.Clients, server.ClientsKnown, server.ClaimsKnown = []predecessor.Client{{Addr: owner.addr, Version: "3"}}, true, true
-	former := func(i int, name string) transfer.Change {
+	former := func(i int, name string) snapdiff.Change {
 		f := schema.FormerFile{Number: uint64(1000 - i), Handles: []schema.FormerHandle{{Via: 1, Export: exportfs.ID(exportPath), Bytes: oldHandle(name)}}}
-		return transfer.Change{Kind: transfer.ChangeFormer, ID: volume.FileID(i), Attr: transfer.FileAttr{Former: f.Encode()}}
+		return snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: volume.FileID(i), Attr: snapdiff.FileAttr{Former: f.Encode()}}
 	}
-	batch := transfer.Batch{Path: exportPath, Transfer: id, Cursor: []byte{1}, Changes: []transfer.Change{former(int(volume.RootID), "/")}}
+	batch := snapdiff.Batch{Path: exportPath, Transfer: id, Cursor: []byte{1}, Changes: []snapdiff.Change{former(int(volume.RootID), "/")}}
 	t.root = oldHandle("/")
 	for i, f := range files {
 		c := former(i+2, f.name)
 		batch.Changes = append(batch.Changes,
-			transfer.Change{Kind: transfer.ChangeInode, ID: c.ID, Attr: transfer.FileAttr{Type: volume.TypeFile, Mode: 0o666}},
-			transfer.Change{Kind: transfer.ChangeLink, ID: volume.RootID, Name: f.name, Child: c.ID}, c)
+			snapdiff.Change{Kind: snapdiff.ChangeInode, ID: c.ID, Attr: snapdiff.FileAttr{Type: volume.TypeFile, Mode: 0o666}},
+			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: f.name, Child: c.ID}, c)
 		if f.fh = oldHandle(f.name); f == &t.counters[0] && st.w.cfg.Mutation != SkipGrace {
 			server.Claims = append(server.Claims, predecessor.Lock(c.Attr.Former.Number(), owner.addr, 0, true))
 		}

@@ -13,9 +13,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/nfs/gateway"
-	"holdfast/internal/node/capacity"
-	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/peerreport"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/storage/wal"

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/node/heal"
+	"holdfast/internal/server/heal"
 )
 
 // taskSpeed is how much faster time passes for tasks, because a run lasts only seconds.

@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/predecessor"
@@ -44,15 +44,15 @@ func newSwitch(t testing.TB, state predecessor.State) *scene {
 	}}
 	s.admin(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: server}})
 	s.admin(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: testExport, ID: "t"}})
-	batch := transfer.Batch{Path: testExport, Transfer: "t"}
+	batch := snapdiff.Batch{Path: testExport, Transfer: "t"}
 	add := func(name string, typ volume.FileType, number uint64, handles ...schema.FormerHandle) {
 		id := volume.FileID(len(batch.Changes) + 1)
 		if name != "" {
-			batch.Changes = append(batch.Changes, transfer.Change{Kind: transfer.ChangeInode, ID: id, Attr: transfer.FileAttr{Type: typ, Mode: 0o777}},
-				transfer.Change{Kind: transfer.ChangeLink, ID: volume.RootID, Name: name, Child: id})
+			batch.Changes = append(batch.Changes, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ, Mode: 0o777}},
+				snapdiff.Change{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: name, Child: id})
 		}
 		former := schema.FormerFile{Number: number, Handles: handles}
-		batch.Changes = append(batch.Changes, transfer.Change{Kind: transfer.ChangeFormer, ID: id, Attr: transfer.FileAttr{Former: former.Encode()}})
+		batch.Changes = append(batch.Changes, snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: id, Attr: snapdiff.FileAttr{Former: former.Encode()}})
 	}
 	old := func(via uint16, export, bytes string) schema.FormerHandle {
 		return schema.FormerHandle{Via: via, Export: exportfs.ID(export), Bytes: bytes}

@@ -20,9 +20,9 @@ import (
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
-	"holdfast/internal/node/capacity"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/capacity"
 	"holdfast/internal/storage/ledger"
 )
 

@@ -13,9 +13,9 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
 )
@@ -83,7 +83,7 @@ func (s *storage) open(v *cluster.Volume, failed error) error {
 	if err := s.find(v, c.Dir); err != nil {
 		return err
 	}
-	c.Begin = func(f *volumeserver.CopyFiles) error { return s.takeOver(v, f) }
+	c.Begin = func(f *volumeserver.ReplicaFiles) error { return s.takeOver(v, f) }
 	server, err := volumeserver.Open(s.ctx, v, c)
 	if err != nil {
 		return err
@@ -130,7 +130,7 @@ func (s *storage) find(v *cluster.Volume, dir string) error {
 const rollbackFile = "set-back"
 
 // takeOver resumes a volume on this node. It starts a new epoch if the storage was rolled back.
-func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.CopyFiles) error {
+func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.ReplicaFiles) error {
 	if err := s.becomeMember(v, f); err != nil || v.RollbackMark == 0 {
 		return err
 	}
@@ -147,7 +147,7 @@ func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.CopyFiles) error {
 }
 
 // becomeMember makes this node the only member of a volume's Raft group.
-func (s *storage) becomeMember(v *cluster.Volume, f *volumeserver.CopyFiles) error {
+func (s *storage) becomeMember(v *cluster.Volume, f *volumeserver.ReplicaFiles) error {
 	files := s.files(v)
 	switch had, err := f.HasMember(); {
 	case err != nil:

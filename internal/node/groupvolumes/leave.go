@@ -12,7 +12,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
 )
@@ -65,7 +65,7 @@ func (s *storage) leave(ctx context.Context, by string, server *volumeserver.Ser
 		return err
 	}
 	return s.whileClosed(ctx, v.ID, func(v *cluster.Volume) error {
-		from := &volumeserver.StoredCopy{Handle: v.Handle, Volume: v.Spec.Name, Dir: s.dir.Volume(v.Spec.Name, v.ID), SegmentBytes: s.cfg.Server(v).SegmentBytes, Log: s.log}
+		from := &volumeserver.StoredReplica{Handle: v.Handle, Volume: v.Spec.Name, Dir: s.dir.Volume(v.Spec.Name, v.ID), SegmentBytes: s.cfg.Server(v).SegmentBytes, Log: s.log}
 		if err := errors.Join(twin.Complete(ctx, from), closeTwin(), vfs.OS().SyncDir(to)); err != nil {
 			return err
 		}

@@ -28,7 +28,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/atrest"
-	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
 )

@@ -16,9 +16,9 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/atrest"
-	"holdfast/internal/node/capacity"
-	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
 )

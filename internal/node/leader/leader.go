@@ -18,9 +18,9 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/node/backing"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/backing"
 )
 
 // StatusNotLeader is the status with which a node asks for an operation to be sent to the next

@@ -10,8 +10,8 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
-	"holdfast/internal/node/backing"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/backing"
 )
 
 // plan determines which parts of the cluster can continue after most nodes are lost.

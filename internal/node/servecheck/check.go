@@ -21,8 +21,8 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
-	"holdfast/internal/node/backing"
-	"holdfast/internal/node/monitor"
+	"holdfast/internal/server/backing"
+	"holdfast/internal/server/monitor"
 )
 
 // Checker checks whether its own node could serve a volume, and asks other nodes to do the same.

@@ -1,0 +1,46 @@
+package offsite
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"holdfast/client/api"
+	"holdfast/internal/backup/bucket"
+	"holdfast/internal/backup/repository"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/volume"
+)
+
+// TestAgentInBackup checks that a repository neither learns an agent's secrets nor chooses what
+// runs as root.
+func TestAgentInBackup(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, dir, spec := t.Context(), t.TempDir(), config.NewVolume("v")
+	spec.Address.Agent, spec.Address.With = "heartbeat:anything", []string{"password=hunter2"}
+	source, err := sourceOf(func() (volume.Identity, error) { return volume.Identity{}, nil }, &spec)
+	must(err)
+	if bytes.Contains(source.Settings, []byte("hunter2")) {
+		t.Errorf("the backup has the settings %s", source.Settings)
+	}
+	r, err := repository.OpenAs(ctx, bucket.Dir(dir), nil, repository.Owner{ID: "test"})
+	must(err)
+	s, err := r.Claim(ctx)
+	must(err)
+	_, err = s.Save(ctx, newBackup(ctx, s), source, nil)
+	must(err)
+
+	h, q := new(Host), api.TakeOverRequest{Repository: config.Repository{Location: dir}}
+	if _, err := h.Successor(ctx, "v", &q); err == nil || !strings.Contains(err.Error(), "--file") {
+		t.Errorf("with the backup's agent: %v", err)
+	}
+	q.Spec = &spec
+	if next, err := h.Successor(ctx, "v", &q); err != nil || len(next.Spec.Address.With) != 1 {
+		t.Errorf("with the administrator's agent: %+v, %v", next, err)
+	}
+}

@@ -1,0 +1,79 @@
+package repository
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/snapdiff"
+)
+
+// TestNestedLargeDirectories walks with memory for only one directory, which must not change the
+// order. The top directory has two pages, with a subdirectory in each.
+func TestNestedLargeDirectories(t *testing.T) {
+	const file, width, depth = volume.FileID(1000), 100, 10
+	h, last := newHistory(9), volume.RootID
+	create := func(id volume.FileID, typ volume.FileType) {
+		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ}})
+	}
+	link := func(dir volume.FileID, name string, child volume.FileID) {
+		h.do(snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: child})
+	}
+	fill := func(dir volume.FileID, count int) {
+		for i := range count {
+			link(dir, fmt.Sprint("f", i), file)
+		}
+	}
+
+	create(file, volume.TypeFile)
+	fill(volume.RootID, entriesAtOnce+width)
+	for _, name := range []string{"a", "z"} {
+		parent := volume.RootID
+		for range depth {
+			last++
+			create(last, volume.TypeDir)
+			link(parent, name, last)
+			fill(last, width)
+			parent = last
+		}
+	}
+	h.ends["b"] = len(h.changes)
+
+	ctx := t.Context()
+	r := ok(OpenAs(ctx, newMemory(), nil, testOwner))(t)
+	ok(ok(r.Claim(ctx))(t).Save(ctx, Backup{ID: "b"}, new(Source), []Export{h.export("b")}))(t)
+
+	walk := func() (order []string, mostPages int) {
+		w, top, err := ok(r.Read(ctx, ""))(t).find(ctx, Selection{Export: "/x"})
+		check(t, err)
+		w.yield = func(changes []snapdiff.Change, _ Position) error {
+			for _, c := range changes {
+				order = append(order, fmt.Sprint(c.ID, "/", c.Name))
+			}
+			return nil
+		}
+
+		check(t, w.file(ctx, top, 0, ""))
+		for len(w.dirs) > 0 {
+			check(t, w.step(ctx))
+			pages := 0
+			for _, d := range w.dirs {
+				pages += min(len(d.entries), 1)
+			}
+			mostPages = max(mostPages, pages)
+		}
+		check(t, w.flush())
+		return order, mostPages
+	}
+
+	want, _ := walk()
+	r.limits.memory = width * entryBytes
+	got, pages := walk()
+	if !slices.Equal(got, want) {
+		t.Errorf("the order differs; there are %d changes, want %d", len(got), len(want))
+	}
+	if pages != 1 {
+		t.Errorf("the entries of %d directories were in memory at once", pages)
+	}
+}

@@ -1,0 +1,170 @@
+package repository
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"holdfast/internal/backup/bucket"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/snapdiff"
+)
+
+func lossText(l Loss) string { return fmt.Sprint(l.Kind, " ", l.Path, " ", l.Off, l.Len) }
+
+func verifyAll(t *testing.T, b bucket.Bucket, key []byte) (Verification, map[string][]string) {
+	t.Helper()
+	lost := map[string][]string{}
+	return ok(ok(Open(t.Context(), b, key))(t).Verify(t.Context(), "", func(*Backup, uint64) {}, func(b *Backup, l Loss) {
+		lost[b.Name] = append(lost[b.Name], lossText(l))
+	}))(t), lost
+}
+
+func threeBackups(t *testing.T, key []byte) (*history, *memory) {
+	h, b := newHistory(10), newMemory()
+	for _, steps := range []int{120, 10, 10} {
+		h.churn(steps)
+		check(t, h.save(t.Context(), b, key, h.snapshot(), 3))
+	}
+	return h, b
+}
+
+// flipped returns a copy of the bucket with a wrong bit in each of the named objects.
+func (m *memory) flipped(at int, names ...string) *memory {
+	b := newMemory()
+	maps.Copy(b.objects, m.objects)
+	for _, name := range names {
+		if object := bytes.Clone(b.objects[name]); len(object) > 0 {
+			object[at%len(object)] ^= 1
+			b.objects[name] = object
+		}
+	}
+	return b
+}
+
+// TestEveryObjectDamaged damages each object, alone and with its spare copy. Verify must notice,
+// and predict the losses. A restore must return every path that it does not list.
+func TestEveryObjectDamaged(t *testing.T) {
+	h, intact := threeBackups(t, testKey)
+	for _, name := range slices.Sorted(maps.Keys(intact.objects)) {
+		spare := strings.TrimSuffix(name, "-a") + spareSuffix
+		for _, names := range [][]string{{name}, {name, spare}} {
+			if len(intact.objects[name]) == 0 || len(names) == 2 && (intact.objects[spare] == nil || name == formatObject) {
+				continue
+			}
+			b := intact.flipped(h.rand.Int(), names...)
+			v, predicted := verifyAll(t, b, testKey)
+			covered := strings.HasSuffix(name, spareSuffix) || strings.HasPrefix(name, catalogsDir) || len(names) == 1 && intact.objects[spare] != nil
+			if len(v.Damage) == 0 || len(v.Backups) != 3 || covered && len(predicted) > 0 {
+				t.Fatalf("%s: %+v, losses %v", names, v, predicted)
+			}
+			r := ok(Open(t.Context(), b, testKey))(t)
+			for id, state := range h.states {
+				m, want := model{}, maps.Clone(state)
+				var lost []Loss
+				var listed []string
+				err := restore(t.Context(), r, id, Selection{Export: "/x", Lost: func(l Loss) { lost, listed = append(lost, l), append(listed, lossText(l)) }}, m)
+				if len(m) == 0 && len(names) == 2 && len(predicted[id]) == 1 {
+					continue // the top directory is lost
+				}
+				check(t, err)
+				got := m.tree()
+				for _, l := range lost {
+					affected := func(p, _ string) bool { return strings.HasPrefix("/x"+p+"/", l.Path+"/") }
+					maps.DeleteFunc(got, affected)
+					maps.DeleteFunc(want, affected)
+				}
+				if diff := cmp.Diff(want, got) + cmp.Diff(predicted[id], listed); diff != "" {
+					t.Fatalf("%s, backup %s (-want +got):\n%s", names, id, diff)
+				}
+			}
+		}
+	}
+}
+
+func TestFormatIsRepaired(t *testing.T) {
+	intact := newMemory()
+	ok(OpenAs(t.Context(), intact, testKey, testOwner))(t)
+	for at := range intact.objects[formatObject] {
+		b := intact.flipped(at, formatObject)
+		if ok(OpenAs(t.Context(), b, testKey, testOwner))(t); !cmp.Equal(b.objects, intact.objects) {
+			t.Fatalf("the format is %s", b.objects[formatObject])
+		}
+	}
+}
+
+// TestResumesPastDamage lists the losses from before an interruption, or refuses to continue.
+func TestResumesPastDamage(t *testing.T) {
+	h, intact := newHistory(11), newMemory()
+	h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: volume.TypeFile, Size: 9000}},
+		snapdiff.Change{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: "f", Child: 2},
+		snapdiff.Change{Kind: snapdiff.ChangeData, ID: 2, Data: h.bytes(9000)})
+	check(t, h.save(t.Context(), intact, nil, h.snapshot(), 1))
+	b := intact.flipped(100, packsDir+"/"+ok(intact.List(t.Context(), packsDir))(t)[0])
+	var lost []string
+	sel := Selection{Export: "/x", Lost: func(l Loss) { lost = append(lost, lossText(l)) }}
+	read := func(b *memory, meanwhile func()) error {
+		rd := ok(ok(Open(t.Context(), b, nil))(t).Read(t.Context(), ""))(t)
+		meanwhile()
+		return rd.Changes(t.Context(), sel, func(_ []snapdiff.Change, done Position) error { sel.After = done; return nil })
+	}
+	if check(t, errors.Join(read(b, func() {}), read(b, func() {}))); !slices.Equal(lost, []string{"data /x/f 0 700", "data /x/f 0 700"}) {
+		t.Errorf("the losses of both attempts: %q", lost)
+	}
+	if err := read(intact, func() {}); !errors.Is(err, ErrDamageChanged) {
+		t.Errorf("after a repair: %v", err)
+	}
+	if err := read(b, func() { clear(b.objects) }); err == nil || errors.Is(err, ErrDamaged) {
+		t.Errorf("an unmounted disk: %v", err)
+	}
+}
+
+// TestNoExpiryForUnreadBackup damages a new backup before the older ones expire.
+func TestNoExpiryForUnreadBackup(t *testing.T) {
+	h, b := threeBackups(t, nil)
+	before := ok(b.List(t.Context(), packsDir))(t)
+	h.churn(30)
+	check(t, h.save(t.Context(), b, nil, h.snapshot(), 4))
+	b = b.flipped(100, packsDir+"/"+ok(b.List(t.Context(), packsDir))(t)[len(before)])
+	if err := h.save(t.Context(), b, nil, "b3", 1); !errors.Is(err, ErrDamaged) {
+		t.Errorf("pruning: %v", err)
+	}
+	check(t, restore(t.Context(), ok(Open(t.Context(), b, nil))(t), "b2", Selection{Export: "/x"}, model{}))
+}
+
+func TestCatalogIsRebuilt(t *testing.T) {
+	h, b := threeBackups(t, testKey)
+	maps.DeleteFunc(b.objects, func(name string, _ []byte) bool { return strings.HasPrefix(name, catalogsDir) })
+	first := manifestsDir + "/" + ok(b.List(t.Context(), manifestsDir))(t)[0]
+	h.churn(5)
+	id := h.snapshot()
+	if err := h.save(t.Context(), b.flipped(9, first, first+spareSuffix), testKey, id, 4); !errors.Is(err, ErrDamaged) {
+		t.Errorf("without a manifest either: %v", err)
+	}
+	check(t, h.save(t.Context(), b, testKey, id, 4))
+	if n := h.checkAll(t, b, testKey); n != 4 {
+		t.Errorf("%d backups", n)
+	}
+}
+
+func TestTakeOver(t *testing.T) {
+	h, b := threeBackups(t, testKey)
+	running := ok(ok(openSmall(t.Context(), b, testKey))(t).Claim(t.Context()))(t)
+	check(t, ok(Open(t.Context(), b, testKey))(t).TakeOver(t.Context(), Owner{ID: "2"}))
+	if err := running.Prune(t.Context(), func(Backup) bool { return false }); !errors.Is(err, ErrSuperseded) {
+		t.Errorf("the former owner's session: %v", err)
+	}
+	if _, err := openSmall(t.Context(), b, testKey); !errors.Is(err, ErrForeign) {
+		t.Errorf("the former owner: %v", err)
+	}
+	check(t, ok(Open(t.Context(), b, testKey))(t).TakeOver(t.Context(), testOwner))
+	if n := h.checkAll(t, b, testKey); n != 3 {
+		t.Errorf("%d backups are left", n)
+	}
+}

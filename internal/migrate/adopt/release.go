@@ -1,0 +1,409 @@
+package adopt
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
+)
+
+// Release is the conversion of a volume's replica into a plain directory, the reverse of an
+// adoption. It survives the exit of the process.
+//
+// The release is recorded, and a marker is placed in the volume's only replica. The caller then
+// asks the cluster to delete the volume, and the marker makes the node keep the replica. The
+// replica is seized from the service. A directory is built from it with hard links to the file
+// contents, and is renamed into place when complete. Finally the replica is removed.
+type Release struct {
+	Volume string `json:"volume"`
+	Handle uint32 `json:"handle"` // the number that identifies the volume in file handles
+	To     string `json:"to"`     // the directory to create
+	// Spec is the volume's configuration, if it is known.
+	Spec *config.VolumeSpec `json:"spec,omitempty"`
+	// Copy is the name of the replica's directory, and Service is the UID that owned it.
+	Copy       string `json:"copy"`
+	ServiceUID uint32 `json:"service"`
+	// Seized is set once the service can no longer create, rename or remove files in the replica,
+	// and all its files have been verified to be owned by the service.
+	Seized bool `json:"seized,omitempty"`
+	// Built is set once the directory is complete and at most the final rename remains.
+	Built bool `json:"built,omitempty"`
+	// At is the path within the volume that To stands for. If the volume has a directory there,
+	// that directory becomes To, and restDir gets everything else. If not, the volume's root
+	// becomes To, and At is cleared when Built is set.
+	At string `json:"at,omitempty"`
+	// Times holds the access and modification times of the directory once its entries are being
+	// moved one by one, which changes them.
+	Times []int64 `json:"times,omitempty"`
+
+	// Lose is called for each item that is omitted because the file system cannot store it. If Lose
+	// is nil, such an item is an error.
+	Lose func(what error) `json:"-"`
+
+	// Warn reports files that did not get their expected paths. It may be nil.
+	Warn func(string) `json:"-"`
+
+	site *Site
+	step func(name string) error // lets tests simulate a crash after a step
+}
+
+const (
+	releaseFile = "release.json"
+	plainDir    = "plain" // the directory under construction
+)
+
+// releaseDir returns the name of the work directory for releasing a volume.
+func releaseDir(volume string) string { return "release." + url.PathEscape(volume) }
+
+func (r *Release) dir(names ...string) string {
+	return r.site.work.path(releaseDir(r.Volume), filepath.Join(names...))
+}
+
+func (r *Release) write() error { return r.site.write(releaseDir(r.Volume), releaseFile, r) }
+
+func (r *Release) afterStep(step string) error {
+	if r.step == nil {
+		return nil
+	}
+	return r.step(step)
+}
+
+// Copy is the replica being released. It is implemented by *volumeserver.StoredReplica.
+type Copy interface {
+	// Read calls use with the volume's state. The state includes all changes up to the time given
+	// by the until argument. Only damaged blocks may have patches.
+	Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) error
+	// Object returns the host file that holds the content of a non-inline file. whole reports
+	// whether that host file holds all of the content.
+	Object(ino volume.Ino) (path string, whole bool)
+}
+
+// CheckRelease returns an error if the replica cannot be turned into a directory. It runs while the
+// volume is still being served, to catch problems that could not be fixed later.
+func (s *Site) CheckRelease(r *Release) error {
+	data, to := s.data.name, r.To
+	place := Options{Data: data, Dir: to}
+	left, err := os.ReadDir(to)
+	if errors.Is(err, os.ErrNotExist) {
+		place.Dir = filepath.Dir(to)
+	} else if err != nil {
+		return err
+	}
+	if err := place.sameMount(); err != nil {
+		return err
+	}
+	if below, err := filepath.Rel(data, to); err == nil && (below == "." || isOwn(below)) {
+		return fmt.Errorf("%s belongs to the node: specify another directory", to)
+	}
+	if i := slices.IndexFunc(left, func(e os.DirEntry) bool { return !place.stays(e.Name()) }); i >= 0 {
+		return fmt.Errorf("%s is not empty, because it contains %q: specify a new directory", to, left[i].Name())
+	}
+	if !isName(r.Copy) {
+		return fmt.Errorf("invalid volume directory name %q", r.Copy)
+	}
+	return s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *dir) error {
+		objects := filepath.Join(d.name, "store", "objects")
+		return walk(d, skipNothing, func(dir *file, entries []*file) error {
+			for _, f := range entries {
+				path := filepath.Join(dir.open.name, f.name)
+				switch isObject := within(path, objects); {
+				case dir.top && f.name == datadir.ReleaseMark:
+				case f.uid != s.uid || !f.isDir() && !f.isRegular():
+					return errNotServiceFile(path)
+				case isObject && strings.HasSuffix(f.name, ".d"):
+					return errors.New("a file is so large that the volume stores it in several parts: copy it through a client, then remove it")
+				case isObject && f.isRegular() && f.links > 1 && !isPack(f.name):
+					return errOtherLinks(path)
+				}
+			}
+			return nil
+		})
+	})
+}
+
+// isPack reports whether an object's file is a pack, which the log may have a link to. A pack does
+// not become part of the directory.
+func isPack(name string) bool {
+	id, _ := strconv.ParseUint(name, 16, 64)
+	_, pack := content.IsPack(id)
+	return pack
+}
+
+func errOtherLinks(object string) error {
+	return fmt.Errorf("%q has another hard link, whose owner would change too. If `holdfast volume adopt` was interrupted, run it again. Otherwise remove the link (`find -samefile` finds it)", object)
+}
+
+// BeginRelease records a release and marks its replica. The node keeps a marked replica when the
+// volume is deleted. The marker is never removed, because an unanswered delete command may take
+// effect at any later time.
+func (s *Site) BeginRelease(r *Release) (err error) {
+	defer s.explain(&err)
+	r.site = s
+	if err := r.write(); err != nil {
+		return err
+	}
+	return s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *dir) error {
+		if err := create(d.path(datadir.ReleaseMark), nil); err != nil && !errors.Is(err, os.ErrExist) {
+			return err
+		}
+		return d.f.Sync()
+	})
+}
+
+// Releasing reports whether a release of the volume has been recorded in the data directory, and so
+// may be in progress.
+func Releasing(data, volume string) bool {
+	_, err := os.Lstat(filepath.Join(data, datadir.Adopted, releaseDir(volume), releaseFile))
+	return err == nil
+}
+
+// FindRelease returns the volume's unfinished release. It returns nil if there is none, or if the
+// node has not handed over the replica yet.
+func (s *Site) FindRelease(volume string) (_ *Release, err error) {
+	defer s.explain(&err)
+	r := &Release{site: s}
+	if found, err := s.read(releaseDir(volume), releaseFile, r); !found {
+		return nil, err
+	}
+	if _, err = os.Lstat(r.dir(copyDir)); err == nil || r.Built {
+		return r, nil
+	}
+	if errors.Is(err, os.ErrNotExist) {
+		err = r.fetch(datadir.Released)
+	}
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return nil, nil
+	case err != nil:
+		return nil, err
+	}
+	return r, nil
+}
+
+// fetch moves the replica from the service's directory named from into the work directory.
+func (r *Release) fetch(from string) error {
+	r.ServiceUID = r.site.uid
+	if err := r.write(); err != nil {
+		return err
+	}
+	return r.site.fetch(from, r.Copy, r.dir(copyDir))
+}
+
+// Finish creates the plain directory and then removes the replica. It calls open to read the
+// replica. Finish can be called again after an error or a crash.
+func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, privileged Privileged, say func(string)) (err error) {
+	defer r.site.explain(&err)
+	if !r.Seized {
+		say("taking ownership of the files from the service")
+		if err := r.commitStep(&r.Seized, "seized", r.seize(ctx)); err != nil {
+			return err
+		}
+	}
+	if !r.Built {
+		if err := r.commitStep(&r.Built, "built", r.build(ctx, open(r.dir(copyDir)), privileged, say)); err != nil {
+			return err
+		}
+	}
+	err = r.moveIntoPlace()
+	if err == nil {
+		err = r.moveRest()
+	}
+	if err != nil {
+		return fmt.Errorf("%w. The released files that are not there yet are in %s", err, r.dir(plainDir))
+	}
+	if err := r.afterStep("named"); err != nil {
+		return err
+	}
+	// Remove the record last, because without it the other files would never be found.
+	if err := errors.Join(os.RemoveAll(r.dir(copyDir)), os.RemoveAll(r.dir(plainDir))); err != nil {
+		return err
+	}
+	return os.RemoveAll(r.dir())
+}
+
+// commitStep syncs the changes of a step to disk and records the step as done. If failed is not
+// nil, it returns that error instead.
+func (r *Release) commitStep(done *bool, step string, failed error) error {
+	if failed != nil {
+		return failed
+	}
+	if err := r.site.work.syncAll(); err != nil {
+		return err
+	}
+	*done = true
+	if err := r.write(); err != nil {
+		return err
+	}
+	return r.afterStep(step)
+}
+
+func (r *Release) seize(ctx context.Context) error {
+	dir := filepath.Join(releaseDir(r.Volume), copyDir)
+	mark := filepath.Join(r.site.work.name, dir, datadir.ReleaseMark) // created by this command, and never opened
+	return seize(r.site.work, dir, r.ServiceUID, func(path string, f *file) error {
+		if path != mark && (!f.isRegular() || f.uid != r.ServiceUID) {
+			return errNotServiceFile(path)
+		}
+		return errors.Join(ctx.Err(), r.afterStep("seizing"))
+	})
+}
+
+func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say func(string)) error {
+	if err := os.RemoveAll(r.dir(plainDir)); err != nil {
+		return err
+	}
+	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
+		w := &releaser{c: c, v: v, top: r.dir(plainDir), privileged: privileged, lose: r.Lose, names: map[volume.Ino]string{}, say: say}
+		var err error
+		w.lost, err = v.Unpack(ctx, func(bytes uint64) { say("verifying the file data: " + humanize.IBytes(bytes)) })
+		if err != nil {
+			return err
+		}
+		if err := w.run(ctx); err != nil {
+			return err
+		}
+		if !w.hasDir(r.At) {
+			r.At = ""
+		}
+		return r.afterStep("links")
+	})
+}
+
+// restDir is the directory within To for the files that were not at or below At. Only root can
+// enter it, because the clients of To may have had no access to them.
+const restDir = "other-files"
+
+// Path returns the path that a file of the volume has after the release. The result is false for
+// a path that is not at or below At.
+func (r *Release) Path(inVolume string) (string, bool) {
+	if r.At != "" && !within(inVolume, r.At) {
+		return "", false
+	}
+	return filepath.Join(r.To, strings.TrimPrefix(inVolume, r.At)), true
+}
+
+// moveRest moves the files that were not at or below At into place, if there are any.
+func (r *Release) moveRest() (err error) {
+	rest := r.dir(plainDir)
+	for dir := r.dir(plainDir, r.At); r.At != "" && len(dir) >= len(rest); dir = filepath.Dir(dir) {
+		_ = unix.Rmdir(dir) // fails if something is left
+	}
+	if _, err := os.Lstat(rest); r.At == "" || errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err := errors.Join(os.Lchown(rest, os.Geteuid(), os.Getegid()), os.Chmod(rest, 0o700)); err != nil {
+		return err
+	}
+	to, err := openDir(r.To)
+	if err != nil {
+		return err
+	}
+	defer to.close(&err)
+	name, err := moveAs(rest, to, restDir)
+	if err != nil {
+		return err
+	}
+	r.warn(fmt.Sprintf("the files of the volume that were not in %s are in %s", r.At, filepath.Join(r.To, name)))
+	return to.syncAll()
+}
+
+// moveAs moves a file into a directory under the given name or, if that is taken, under a similar
+// name, which it returns.
+func moveAs(from string, to *dir, name string) (string, error) {
+	for n, as := 1, name; ; n++ {
+		if err := unix.Renameat2(unix.AT_FDCWD, from, to.fd(), as, unix.RENAME_NOREPLACE); err == nil {
+			return as, nil
+		} else if !errors.Is(err, unix.EEXIST) {
+			return "", &os.PathError{Op: "make", Path: filepath.Join(to.name, as), Err: err}
+		}
+		as = fmt.Sprintf("%.240s.%d", name, n)
+	}
+}
+
+func (r *Release) warn(text string) {
+	if r.Warn != nil {
+		r.Warn(text)
+	}
+}
+
+// moveIntoPlace moves the files to their destination, unless that has already been done.
+func (r *Release) moveIntoPlace() (err error) {
+	above, err := openDir(filepath.Dir(r.To))
+	if err != nil {
+		return err
+	}
+	defer above.close(&err)
+	from := r.dir(plainDir, r.At)
+	if _, err := os.Lstat(from); errors.Is(err, os.ErrNotExist) {
+		return above.f.Sync()
+	}
+	switch err := unix.Rename(from, above.path(filepath.Base(r.To))); {
+	case err == nil:
+		return above.f.Sync()
+	case !slices.Contains([]error{unix.ENOTEMPTY, unix.EEXIST, unix.EXDEV, unix.EBUSY}, err):
+		return &os.PathError{Op: "make", Path: r.To, Err: err}
+	}
+	// The destination is a mount point, or contains the data directory.
+	return r.moveEntries(from)
+}
+
+// moveEntries moves the entries of from into the existing destination, which takes the place of
+// from.
+func (r *Release) moveEntries(from string) (err error) {
+	to, err := openDir(r.To)
+	if err != nil {
+		return err
+	}
+	defer to.close(&err)
+	top, err := statAt(unix.AT_FDCWD, from)
+	if err != nil {
+		return &os.PathError{Op: "stat", Path: from, Err: err}
+	}
+	attrs, err := readAttributes(from)
+	if err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(from)
+	if err != nil {
+		return err
+	}
+	// The permissions come first, so that the files are never less protected than in the volume.
+	n, self := top.inode(&attrs), to.path()+"."
+	if len(r.Times) != 2 {
+		r.Times = []int64{n.Atime, n.Mtime}
+		if err := r.write(); err != nil {
+			return err
+		}
+	}
+	n.Atime, n.Mtime = r.Times[0], r.Times[1]
+	w := &releaser{lose: r.Lose}
+	if err := cmp.Or(w.setXattrs(r.To, self, attrs.user), w.setAttributes(r.To, self, n)); err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if name, err := moveAs(filepath.Join(from, e.Name()), to, e.Name()); err != nil {
+			return err
+		} else if name != e.Name() {
+			r.warn(fmt.Sprintf("%q exists, so the volume's file of that name is now %q", filepath.Join(r.To, e.Name()), name))
+		}
+		if err := r.afterStep("entry"); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(w.setAttributes(r.To, self, n), to.syncAll())
+}

@@ -1,0 +1,152 @@
+// Package corosync reads corosync.conf, which defines the nodes, links and timing of a Pacemaker
+// cluster.
+package corosync
+
+import (
+	"cmp"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/importer"
+)
+
+// Source reads corosync.conf.
+type Source struct{}
+
+// Recognizes implements importer.Source.
+func (Source) Recognizes(name string) bool {
+	return filepath.Base(name) == "corosync.conf" || filepath.Ext(name) == ".corosync"
+}
+
+var totem = regexp.MustCompile(`(?m)^\s*totem\s*\{`)
+
+// Detect reports whether text is in this format, regardless of the file name.
+func Detect(text []byte) bool { return totem.Match(text) }
+
+const (
+	links    = "the nodes communicate over TCP, with certificates"
+	protocol = "it tunes Corosync's own protocol"
+	votes    = "groups run while a majority of the nodes, including any witness, is in contact"
+)
+
+// ignored lists the sections and settings that Holdfast does not need, by their full names.
+var ignored = map[string]string{
+	"logging": "everything is logged to the journal", "compatibility": protocol,
+	"totem.version": protocol, "totem.config_version": protocol, "totem.cluster_uuid": protocol, "totem.clear_node_high_bit": protocol,
+	"totem.token_retransmits_before_loss_const": protocol, "totem.token_retransmit": protocol, "totem.join": protocol, "totem.consensus": protocol,
+	"totem.max_messages": protocol, "totem.window_size": protocol, "totem.vsftype": protocol, "totem.threads": protocol, "nodelist.node.nodeid": protocol,
+	"totem.cluster_name": "`holdfast init --cluster` names the cluster",
+	"totem.secauth":      links, "totem.crypto_cipher": links, "totem.crypto_hash": links, "totem.transport": links, "totem.ip_version": links,
+	"totem.netmtu": links, "totem.rrp_mode": links, "totem.link_mode": links,
+	"totem.interface.bindnetaddr": links, "totem.interface.broadcast": links, "totem.interface.mcastaddr": links, "totem.interface.mcastport": links,
+	"totem.interface.ttl": links, "totem.interface.knet_transport": links,
+	"nodelist.node.ring0_addr": "a node gets its address when it joins",
+	"quorum.provider":          votes, "quorum.expected_votes": votes, "quorum.two_node": votes, "quorum.wait_for_all": votes,
+	"quorum.last_man_standing": votes, "quorum.last_man_standing_window": votes, "quorum.auto_tie_breaker": votes,
+	"totem.keyfile": links, "totem.crypto_model": links, "totem.hold": protocol,
+	"system": "it configures Corosync itself",
+}
+
+// section is a part of the file between braces. The names of its settings are full names, such as
+// totem.token.
+type section struct {
+	*importer.Token
+	settings importer.Tokens
+}
+
+// parse returns the sections of a file, at any depth.
+func parse(s *importer.Setup, name, text string) []*section {
+	var all []*section
+	open := []*section{{}}
+	for i, line := range strings.Split(text, "\n") {
+		at, in, prefix := importer.Position{File: name, Line: i + 1}, open[len(open)-1], ""
+		if in.Token != nil {
+			prefix = in.Name + "."
+		}
+		line = strings.TrimSpace(line)
+		key, value, isSetting := strings.Cut(line, ":")
+		switch title, opens := strings.CutSuffix(line, "{"); {
+		case line == "" || line[0] == '#':
+		case opens && len(open) < 10:
+			inner := &section{Token: s.Word(in.Token, at, prefix+strings.TrimSpace(title))}
+			importer.Tokens{inner.Token}.Omit(ignored)
+			all, open = append(all, inner), append(open, inner)
+		case line == "}" && len(open) > 1:
+			open = open[:len(open)-1]
+		case isSetting:
+			t := s.Setting(in.Token, at, prefix+strings.TrimSpace(key), strings.TrimSpace(value))
+			importer.Tokens{t}.Omit(ignored)
+			in.settings = append(in.settings, t)
+		default:
+			s.Ask(at, "could not parse %q; expected NAME: VALUE, or the start or end of a section", line)
+		}
+	}
+	for _, in := range open[1:] {
+		in.Ask("this section has no closing brace")
+	}
+	return all
+}
+
+// Read implements importer.Source.
+func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
+	s := new(importer.Setup)
+	m := &importer.Membership{Position: importer.Position{File: name, Line: 1}}
+	var timing, otherLinks importer.Tokens
+	for _, in := range parse(s, name, string(text)) {
+		switch in.Name {
+		case "nodelist", "quorum":
+		case "totem":
+			timing = append(timing, in.settings...)
+		case "totem.interface":
+			for _, key := range []string{"totem.interface.ringnumber", "totem.interface.linknumber"} {
+				if t := in.settings.Find(key); t != nil && t.Use() != "0" {
+					otherLinks = append(otherLinks, t)
+				}
+			}
+		case "nodelist.node":
+			node := cmp.Or(in.settings.Use("nodelist.node.name"), in.settings.Use("nodelist.node.ring0_addr"))
+			m.Nodes = append(m.Nodes, node)
+			if t := in.settings.Find("nodelist.node.quorum_votes"); t != nil && t.Value == "1" {
+				t.Omit(votes)
+			}
+			if t := in.settings.Find("nodelist.node.ring1_addr"); t != nil {
+				s.Nodes = append(s.Nodes, importer.Node{Position: t.Position, Spec: config.NodeSpec{Name: node, SecondPeer: t.Use()}})
+			}
+		case "quorum.device":
+			in.Ask("Holdfast uses a witness instead of a quorum device; make that machine one with `holdfast node add --role witness`")
+		default:
+			continue
+		}
+		in.Use()
+	}
+	for _, t := range otherLinks {
+		if t.Value != "1" || len(s.Nodes) == 0 {
+			t.Ask("a node can have one additional link; set its address on that network as second_peer")
+		}
+	}
+	SetToken(m, timing.Find("totem.token"), timing.Find("totem.token_coefficient"))
+	s.Membership = m
+	return s
+}
+
+// SetToken sets m.Silence from Corosync's token timeout and the amount by which it grows for each
+// node after the second. Either may be nil.
+func SetToken(m *importer.Membership, token, coefficient *importer.Token) {
+	if token == nil {
+		return
+	}
+	milliseconds := func(t *importer.Token, def time.Duration) time.Duration {
+		n, err := strconv.ParseUint(t.Use(), 10, 31)
+		if err != nil {
+			t.Ask("expected a number of milliseconds")
+			return def
+		}
+		return time.Duration(n) * time.Millisecond
+	}
+	m.Silence = milliseconds(token, 0) + time.Duration(max(len(m.Nodes)-2, 0))*milliseconds(coefficient, 650*time.Millisecond)
+	m.SilenceAt = token.Position
+}

@@ -1,0 +1,234 @@
+// Package importer converts the configuration of another NFS server or cluster manager into a file
+// for "holdfast config apply" or "holdfast switch".
+//
+// A Source reads one file format and translates it into a Setup. Settings that have no effect in
+// Holdfast are omitted, each with a reason. Anything that would behave differently or is not
+// recognized produces a Remark that asks for a decision (see Token), and an entry that cannot be
+// used as it is gets held back (commented out). Setup.Check combines what the sources have read
+// into volumes and groups. Setup.File writes the result and annotates each entry with its source
+// line.
+package importer
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"holdfast/internal/wire/exportfs"
+)
+
+// Source reads one file format.
+type Source interface {
+	// Recognizes reports whether the file name indicates this format.
+	Recognizes(name string) bool
+	// Read parses a file. It calls open to read included files.
+	Read(name string, text []byte, open Open) *Setup
+}
+
+// Open returns the contents of a file.
+type Open func(name string) ([]byte, error)
+
+// Position identifies a line in a file.
+type Position struct {
+	File string
+	Line int // starts at 1
+}
+
+// String returns p as file:line.
+func (p Position) String() string { return fmt.Sprintf("%s:%d", p.File, p.Line) }
+
+// Setup is the configuration imported from another server's files.
+type Setup struct {
+	Exports []Export
+	Groups  []Group
+	Nodes   []Node
+	// Remarks concern the server as a whole, or lines that belong to no export.
+	Remarks []Remark
+	Omitted []Omission
+	// Membership is the part of a cluster manager's configuration that applies to all groups.
+	Membership *Membership
+	// kernel holds the settings of the kernel's server, if they were found.
+	kernel *kernelSettings
+	// Manager is the cluster manager that the groups come from.
+	Manager Manager
+	// OwnServer makes Holdfast's server take over the old server's files in place. In groups, it
+	// replaces the old server.
+	OwnServer bool
+	// CopyFrom is config.VolumeSpec.CopyFrom for the volume.
+	CopyFrom string
+
+	files   []string // the sources, in the order in which they were added
+	tokens  Tokens
+	volumes []importedVolume // set by Check
+}
+
+// Manager describes a cluster manager. Stop and Detach are instructions, in complete sentences.
+type Manager struct {
+	// Stop stops the manager and its resources.
+	Stop string
+	// Detach stops the manager and leaves its resources running. It is empty if that is impossible.
+	Detach string
+	// Timing names a separate file that has the manager's timeouts, if there is one.
+	Timing string
+}
+
+// Export is a directory that clients mount.
+type Export struct {
+	Position Position
+	Path     string
+	// Dir is the local directory that holds the files. It is empty if they are stored elsewhere.
+	Dir string
+	// Origin is a path that names the old storage and the directory in it, if that may differ from
+	// Path.
+	Origin string
+	// NFS4Root means that NFSv4 clients mount the export as /.
+	NFS4Root bool
+	// Refer is the location of a referral, as PATH@HOST.
+	Refer string
+	// Async means that some clients have the option async.
+	Async bool
+	// CrossMount means that the old server also exported the file systems that are mounted below
+	// Dir.
+	CrossMount bool
+	Clients    []Client
+	Remarks    []Remark
+	Omitted    []Omission
+	// Held means that the export is commented out. An export is also commented out if all of its
+	// clients are held.
+	Held bool
+	// AdmitsOuterClients means that the old server also admitted the clients of any enclosing
+	// export, regardless of this export's own client list.
+	AdmitsOuterClients bool
+	// NeedsOuterAccess means that it admitted only NFSv4 clients that enclosing exports admit too.
+	NeedsOuterAccess bool
+}
+
+// Client is an entry in an export's client list.
+type Client struct {
+	// kernel means that the entry is from the kernel's server, where it had this fsid=.
+	kernel bool
+	fsid   string
+
+	Position Position
+	// Match is valid input for exportfs.ParseMatch, unless Held is set.
+	Match   string
+	Options exportfs.Options
+	Remarks []Remark
+	Omitted []Omission
+	// Held means that the entry is commented out until an administrator decides.
+	Held bool
+	// Unrecognized means that it is held because a setting has an unknown value.
+	Unrecognized bool
+	// Denies means that the held entry grants nothing, which no options can express.
+	Denies bool
+
+	flavor string // from a match such as gss/krb5
+	// refers means that the entry has the option refer=.
+	refers bool
+}
+
+// Remark is a note to the administrator about a source line.
+type Remark struct {
+	Position Position
+	Text     string
+	// NeedsDecision means that the behavior changes, so the administrator must decide or act.
+	NeedsDecision bool
+}
+
+// Omission is a source setting that has no effect in Holdfast, with the reason.
+type Omission struct{ Name, Why string }
+
+// Ask adds a remark that asks for a decision.
+func (s *Setup) Ask(at Position, format string, args ...any) {
+	s.Remarks = append(s.Remarks, Remark{at, fmt.Sprintf(format, args...), true})
+}
+
+// Ask adds a remark that asks for a decision, unless it is a duplicate.
+func (e *Export) Ask(format string, args ...any) { e.remark(true, fmt.Sprintf(format, args...)) }
+
+// Note adds an informational remark, unless it is a duplicate.
+func (e *Export) Note(format string, args ...any) { e.remark(false, fmt.Sprintf(format, args...)) }
+
+func (e *Export) remark(asks bool, text string) {
+	if !slices.ContainsFunc(e.Remarks, func(r Remark) bool { return r.Text == text }) {
+		e.Remarks = append(e.Remarks, Remark{e.Position, text, asks})
+	}
+}
+
+// Omit records an omitted setting, unless it is a duplicate.
+func (e *Export) Omit(name, why string) {
+	if w := (Omission{name, why}); !slices.Contains(e.Omitted, w) {
+		e.Omitted = append(e.Omitted, w)
+	}
+}
+
+// Ask adds a remark that asks for a decision.
+func (c *Client) Ask(format string, args ...any) {
+	c.Remarks = append(c.Remarks, Remark{c.Position, fmt.Sprintf(format, args...), true})
+}
+
+// Hold adds a remark that asks for a decision, and sets Held so that the entry is commented out.
+func (c *Client) Hold(format string, args ...any) {
+	c.Ask(format, args...)
+	c.Held = true
+}
+
+// Omit records an omitted setting, unless it is a duplicate.
+func (c *Client) Omit(name, why string) {
+	if w := (Omission{name, why}); !slices.Contains(c.Omitted, w) {
+		c.Omitted = append(c.Omitted, w)
+	}
+}
+
+// Note adds an informational remark.
+func (s *Setup) Note(at Position, format string, args ...any) {
+	s.Remarks = append(s.Remarks, Remark{at, fmt.Sprintf(format, args...), false})
+}
+
+// Add merges what was read from the named file into s.
+func (s *Setup) Add(file string, other *Setup) {
+	s.files, s.tokens = append(s.files, file), append(s.tokens, other.tokens...)
+	s.Remarks = append(s.Remarks, other.Remarks...)
+	s.Omitted = append(s.Omitted, other.Omitted...)
+	s.Manager, s.kernel = cmp.Or(s.Manager, other.Manager), cmp.Or(s.kernel, other.kernel)
+	s.Exports, s.Groups = append(s.Exports, other.Exports...), append(s.Groups, other.Groups...)
+	for _, n := range other.Nodes {
+		s.addNode(n)
+	}
+	if m := other.Membership; m != nil && s.Membership != nil {
+		s.Ask(m.Position, "%s also defines the cluster's nodes; import only one of the two files", s.Membership.Position.File)
+	}
+	s.Membership = cmp.Or(s.Membership, other.Membership)
+}
+
+// mergeExports combines exports with the same path into one client list.
+func mergeExports(all []Export) []Export {
+	var merged []Export
+	for _, e := range all {
+		at := slices.IndexFunc(merged, func(o Export) bool { return o.Path == e.Path })
+		if at < 0 {
+			merged = append(merged, e)
+			continue
+		}
+		o := &merged[at]
+		o.Clients = slices.Concat(o.Clients, e.Clients)
+		o.Remarks = slices.Concat(o.Remarks, e.Remarks)
+		o.Omitted = slices.Concat(o.Omitted, e.Omitted)
+		o.Held, o.NFS4Root, o.Async = o.Held || e.Held, o.NFS4Root || e.NFS4Root, o.Async || e.Async
+		if o.Refer != e.Refer {
+			o.Ask("%v exports this path with a different refer=, which was not imported. "+
+				"A referral applies to all clients; decide where this path leads", e.Position)
+		}
+		if o.Dir != e.Dir {
+			o.Ask("%v exports another directory under the same path", e.Position)
+			o.Held = true
+		}
+	}
+	return merged
+}
+
+// HoldUnrecognized is like Hold for a setting with an unknown value.
+func (c *Client) HoldUnrecognized(setting string) {
+	c.Unrecognized = true
+	c.Hold("%s was not recognized", setting)
+}

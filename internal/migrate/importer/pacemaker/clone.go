@@ -1,0 +1,121 @@
+package pacemaker
+
+import (
+	"slices"
+
+	"holdfast/internal/migrate/importer"
+)
+
+// dependence records that units run only where a clone does. A clone runs on all nodes, so it
+// cannot join their group as other colocated resources do.
+type dependence struct {
+	constraint *importer.Token
+	dependents []int
+	clone      []int
+}
+
+// isClone reports whether a member of a constraint runs on all nodes.
+func (t *translation) isClone(m member) bool {
+	units := t.unitsOf[m.id]
+	return len(units) > 0 && t.units[units[0]].cloned
+}
+
+// depend records that one member of a constraint needs another, if either of them is a clone.
+func (t *translation) depend(c constraint, dependent, needed member) {
+	if t.isClone(dependent) {
+		c.Ask("the clone %s depends on %s, but Holdfast does not start clones; "+
+			"make the service that replaces the clone wait for it", dependent.id, needed.id)
+	}
+	if t.isClone(needed) {
+		t.dependences = append(t.dependences, dependence{
+			constraint: c.Token,
+			dependents: t.unitsOf[dependent.id],
+			clone:      t.unitsOf[needed.id],
+		})
+	}
+}
+
+// colocateWithClones handles the clones in a mandatory colocation.
+func (t *translation) colocateWithClones(c constraint) {
+	for i, first := range c.members {
+		if t.isClone(first) && !oneOf(first.qualifier, "", "started") {
+			c.Ask("role %q is not supported for a clone that is not promotable", first.qualifier)
+		}
+		for _, second := range c.members[i+1:] {
+			t.depend(c, first, second)
+
+			// In a resource set, the dependence runs the other way. A group gets its monitor in
+			// both cases, which is harmless once the clone runs on all nodes.
+			if !t.isClone(second) {
+				t.depend(c, second, first)
+			}
+		}
+	}
+}
+
+// orderWithClones handles the clones in an ordering constraint.
+func (t *translation) orderWithClones(o constraint) {
+	if !slices.ContainsFunc(o.members, t.isClone) {
+		return
+	}
+	if score, _ := parseScore(o.score); o.score != "" && score <= 0 {
+		o.Ask("groups do not wait for clones; if one must, give it a monitor with `always: true`")
+		return
+	}
+	for _, m := range o.members {
+		if !oneOf(m.qualifier, "", "start", "promote") {
+			o.Ask("action %q is not supported; Holdfast neither starts nor stops clones", m.qualifier)
+			return
+		}
+	}
+
+	for i, earlier := range o.members {
+		for _, later := range o.members[i+1:] {
+			t.depend(o, later, earlier)
+		}
+	}
+}
+
+// prerequisites returns the clones that the members of a group need, directly or through other
+// clones.
+func (t *translation) prerequisites(members []int) []importer.Prerequisite {
+	if t.units[members[0]].cloned {
+		return nil // the constraints themselves are marked
+	}
+
+	reached := slices.Clone(members)
+	constraints := map[int]importer.Tokens{} // by the unit that they require
+	for next := 0; next < len(reached); next++ {
+		for _, d := range t.dependences {
+			if !slices.Contains(d.dependents, reached[next]) {
+				continue
+			}
+			for _, needed := range d.clone {
+				reached = appendNew(reached, needed)
+				constraints[needed] = appendNew(constraints[needed], d.constraint)
+			}
+		}
+	}
+
+	var all []importer.Prerequisite
+	for _, needed := range reached[len(members):] {
+		prerequisite := importer.Prerequisite{
+			Name:     t.units[needed].id,
+			Resource: t.resource(&t.units[needed]),
+			Position: constraints[needed][0].Position,
+		}
+		for _, statement := range constraints[needed] {
+			prerequisite.Constraints = append(prerequisite.Constraints, statement.Name)
+		}
+		all = append(all, prerequisite)
+	}
+	return all
+}
+
+// appendNew appends an element unless the list has it.
+func appendNew[S ~[]E, E comparable](list S, element E) S {
+	if slices.Contains(list, element) {
+		return list
+	}
+	return append(list, element)
+}

@@ -1,0 +1,136 @@
+package pacemaker
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"holdfast/internal/migrate/importer"
+)
+
+const (
+	// prompt matches the prompts of shells and of crm, such as "# ", "[root@a ~]# " and
+	// "crm(live)configure# ".
+	prompt = `(?:\[[^\]]*\]|crm\([^)]*\)\w*|[\w.@:~/-]*) ?[#$] +`
+	// tool matches the start of a crm command, and keyword that of a crm statement.
+	tool    = `(?:sudo +)?crm(?:\s|$)`
+	keyword = `(?:configure|node|primitive|group|ms|master|clone|location|coll?ocation|order|property|rsc_defaults|op_defaults) `
+)
+
+var (
+	anyCommand  = regexp.MustCompile(`(?m)^[ \t]*(?:` + prompt + `)?` + tool + `|^(?:crm\(.*# +)?` + keyword)
+	hashCommand = regexp.MustCompile(`(?m)^[ \t]*# +` + tool)
+	prompted    = regexp.MustCompile(`^` + prompt)
+	onlyShows   = regexp.MustCompile(`^# +(sudo +)?crm( configure( show)?)?$`)
+	// variable matches what a shell would replace, and placeholder what the reader should.
+	variable    = regexp.MustCompile("\\$[\\w{(]|`")
+	placeholder = regexp.MustCompile(`^<.+>$`)
+)
+
+// command is a shell command or a crm statement.
+type command struct {
+	*importer.Token
+	words importer.Tokens
+}
+
+// readCommands reads crm statements and commands, with or without prompts.
+func (c *cib) readCommands(text string) {
+	lines := strings.Split(text, "\n")
+	for i := 0; i < len(lines); i++ {
+		at, line := importer.Position{File: c.at.File, Line: i + 1}, strings.TrimSpace(lines[i])
+		start := prompted.FindString(line)
+		switch {
+		case line == "":
+			continue
+		case line[0] == '#':
+			if hashCommand.MatchString(line) && !onlyShows.MatchString(line) {
+				c.s.Ask(at, "this line was taken for a comment; if it is a command, remove the #")
+			}
+			continue
+		}
+		for line = line[len(start):]; strings.HasSuffix(line, `\`) && i+1 < len(lines); {
+			i++
+			line = strings.TrimSuffix(line, `\`) + " " + strings.TrimSpace(lines[i])
+		}
+		c.command(at, line)
+	}
+}
+
+// command reads one command.
+func (c *cib) command(at importer.Position, line string) {
+	words := importer.Split(line)
+	if i := slices.Index(words, "#"); i >= 0 {
+		words = words[:i]
+	}
+	for len(words) > 0 && (words[0] == "sudo" || words[0] == "watch") {
+		words = words[1:]
+	}
+	if len(words) == 0 {
+		return
+	}
+	name, _, _ := strings.Cut(strings.Join(words[:min(len(words), 4)], " "), "=")
+	cmd := command{Token: c.s.Word(nil, at, name)}
+	cmd.words = c.s.Words(cmd.Token, at, words)
+	claimIDs(cmd.words)
+	for _, w := range cmd.words {
+		if placeholder.MatchString(w.Value) || words[0] == "crm" && w.Name != idName && variable.MatchString(w.Name+w.Value) {
+			w.Ask("this looks like a placeholder or a shell variable; replace it with the real value, and import the file again")
+		}
+	}
+	c.crmCommand(cmd)
+}
+
+const onlyRuns = "these commands only operate the cluster or its tools"
+
+// standby handles a command that puts nodes into standby, or takes them out of it.
+func (c *cib) standby(cmd command, on bool) {
+	var names []string
+	for cmd.words.Peek() != "" {
+		names = append(names, cmd.words.Next())
+	}
+	if len(names) == 0 {
+		names = []string{""} // the machine on which the command ran
+	}
+	for _, name := range names {
+		if !slices.ContainsFunc(c.nodes, func(n node) bool { return n.name == name }) {
+			cmd.Ask("this command refers to an unknown node; to put a node into standby, run `holdfast standby NODE`")
+			return
+		}
+		n := c.node(cmd.Position, name)
+		n.at, n.standby = cmd.Position, on
+	}
+	cmd.Use()
+}
+
+// override returns the settings after a command has set more of them.
+func override(settings, more importer.Tokens) importer.Tokens {
+	settings = slices.DeleteFunc(slices.Clone(settings), func(t *importer.Token) bool {
+		again := slices.ContainsFunc(more, func(m *importer.Token) bool { return m.Name == t.Name })
+		if again {
+			t.Omit("a later command changes this setting")
+		}
+		return again
+	})
+	return append(settings, more...)
+}
+
+// idName is the name of the setting that holds the ID of a statement, as in crm's syntax.
+const idName = "$id"
+
+// claimIDs claims the IDs among words. They only name parts of the configuration.
+func claimIDs(words importer.Tokens) {
+	for _, w := range words {
+		if w.Name == idName {
+			w.Use()
+		}
+	}
+}
+
+// addToGroup appends a resource to a group, which it creates if necessary.
+func (c *cib) addToGroup(at importer.Position, group, resource string) {
+	i := slices.IndexFunc(c.sets, func(k set) bool { return k.id == group && !k.clone })
+	if i < 0 {
+		i, c.sets = len(c.sets), append(c.sets, set{Token: c.s.Word(nil, at, "group "+group), id: group})
+	}
+	c.sets[i].members = append(c.sets[i].members, resource)
+}

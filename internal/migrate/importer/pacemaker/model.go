@@ -1,0 +1,126 @@
+package pacemaker
+
+import (
+	"slices"
+	"strings"
+
+	"holdfast/internal/migrate/importer"
+)
+
+// cib holds the relevant parts of a Pacemaker configuration (Cluster Information Base). All input
+// formats are parsed into this type. Its entries embed the tokens of their statements, which the
+// parsers leave for the translation to claim.
+type cib struct {
+	s           *importer.Setup
+	at          importer.Position
+	nodes       []node
+	primitives  []primitive
+	sets        []set
+	locations   []location
+	colocations []constraint
+	orders      []constraint
+	properties  importer.Tokens
+	defaults    importer.Tokens // resource defaults
+	opDefaults  importer.Tokens
+}
+
+type node struct {
+	at      importer.Position
+	name    string
+	standby bool
+}
+
+// node returns the named node, which it adds if necessary.
+func (c *cib) node(at importer.Position, name string) *node {
+	i := slices.IndexFunc(c.nodes, func(n node) bool { return n.name == name })
+	if i < 0 {
+		i, c.nodes = len(c.nodes), append(c.nodes, node{at: at, name: name})
+	}
+	return &c.nodes[i]
+}
+
+// primitive is a resource with its agent.
+type primitive struct {
+	*importer.Token
+	id                    string
+	class, provider, kind string
+	params, meta          importer.Tokens
+	ops                   []operation
+}
+
+// otherProviders lists the well-known agents whose provider is not heartbeat.
+var otherProviders = map[string]string{"drbd": "linbit", "ping": "pacemaker", "controld": "pacemaker"}
+
+// agent parses CLASS:PROVIDER:TYPE. The first two parts are optional.
+func (p *primitive) agent(text string) {
+	class, rest, ok := strings.Cut(strings.Replace(text, "::", ":", 1), ":")
+	if !ok {
+		class, rest = "ocf", text
+	}
+	if p.class, p.kind = class, rest; class != "ocf" {
+		return
+	}
+	if p.provider, p.kind, ok = strings.Cut(rest, ":"); ok {
+		return
+	}
+	if p.provider, p.kind = otherProviders[rest], rest; p.provider == "" {
+		p.provider = "heartbeat"
+	}
+}
+
+type operation struct {
+	*importer.Token
+	name  string
+	attrs importer.Tokens
+}
+
+// set is a group or a clone.
+type set struct {
+	*importer.Token
+	id         string
+	clone      bool
+	promotable bool // a clone can also be promotable by a meta-attribute
+	members    []string
+	meta       importer.Tokens
+}
+
+// location is a constraint that attracts a resource to a node or keeps it away.
+type location struct {
+	*importer.Token
+	id, resource, node string
+	score              string
+	attrs              importer.Tokens
+	role               string
+	rule               bool       // the constraint uses a rule rather than a single node
+	nodeRules          []nodeRule // its rules, if all of them only compare the node's name
+}
+
+// constraint is a colocation or ordering constraint. The members of an order are in start order.
+type constraint struct {
+	*importer.Token
+	score   string // for an order, it may be the kind
+	members []member
+	attrs   importer.Tokens // further options of the constraint and of its resource sets
+}
+
+// member is a resource in a constraint, with its role in a colocation or its action in an order.
+type member struct{ id, qualifier string }
+
+// infinitySign returns 1 if score is INFINITY, -1 if it is -INFINITY, and 0 otherwise.
+func infinitySign(score string) int {
+	switch strings.ToLower(strings.TrimPrefix(score, "+")) {
+	case "inf", "infinity", "mandatory", "1000000":
+		return 1
+	case "-inf", "-infinity", "-1000000":
+		return -1
+	}
+	return 0
+}
+
+// oneOf reports whether text is one of the lower-case words, ignoring case.
+func oneOf(text string, words ...string) bool { return slices.Contains(words, strings.ToLower(text)) }
+
+const (
+	isComment = "it is a comment"
+	itself    = "it configures Pacemaker itself"
+)

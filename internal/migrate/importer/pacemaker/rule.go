@@ -1,0 +1,167 @@
+package pacemaker
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"holdfast/internal/migrate/importer"
+)
+
+// nodeRule is a location rule that only compares the node's name. Its result never changes, so it
+// is another spelling of one plain location for each node that it matches.
+type nodeRule struct {
+	score, role string
+	comparisons []comparison
+	either      bool // the comparisons are joined by "or" rather than "and"
+}
+
+// comparison is the expression "#uname eq NAME" or "#uname ne NAME".
+type comparison struct {
+	name  string
+	equal bool
+}
+
+// add adds an expression to the rule, and reports whether it is a comparison of the node's name.
+func (r *nodeRule) add(attribute, operation, value string) bool {
+	if attribute != "#uname" || !oneOf(operation, "eq", "ne") || value == "" {
+		return false
+	}
+	r.comparisons = append(r.comparisons, comparison{name: value, equal: oneOf(operation, "eq")})
+	return true
+}
+
+// matches reports whether the rule applies to a node. Pacemaker ignores the case of names.
+func (r *nodeRule) matches(name string) bool {
+	satisfied := 0
+	for _, c := range r.comparisons {
+		if strings.EqualFold(c.name, name) == c.equal {
+			satisfied++
+		}
+	}
+	if r.either {
+		return satisfied > 0
+	}
+	return satisfied == len(r.comparisons)
+}
+
+// crmRules reads "rule [$role=ROLE] [SCORE:] EXPRESSION [and|or EXPRESSION]...", once or more. It
+// returns nil unless all of the words form node rules.
+func crmRules(words importer.Tokens) []nodeRule {
+	var rules []nodeRule
+	for words.Take("rule") {
+		var rule nodeRule
+		rule.role = words.Settings().Use("$role")
+		rule.score = cmp.Or(labeled(&words), "inf")
+
+		for {
+			attribute := words.Next()
+			operation := strings.TrimPrefix(words.Next(), "string:")
+			if !rule.add(attribute, operation, words.Next()) {
+				return nil
+			}
+			if len(rule.comparisons) == 1 {
+				rule.either = words.Peek() == "or"
+			}
+
+			operator := "and"
+			if rule.either {
+				operator = "or"
+			}
+			if !words.Take(operator) {
+				break
+			}
+		}
+		rules = append(rules, rule)
+	}
+
+	if len(words) > 0 {
+		return nil
+	}
+	return rules
+}
+
+// xmlRules is like crmRules for an element rsc_location.
+func xmlRules(outer *element) []nodeRule {
+	var rules []nodeRule
+	for _, e := range outer.find("rule") {
+		operator := e.attrs.Use("boolean-op")
+		rule := nodeRule{
+			score:  e.attrs.Use("score"),
+			role:   e.attrs.Use("role"),
+			either: oneOf(operator, "or"),
+		}
+
+		expressions := e.find("expression")
+		onlyExpressions := len(expressions) > 0 && len(expressions) == len(e.children)
+		if rule.score == "" || !onlyExpressions || !oneOf(operator, "", "and", "or") {
+			return nil
+		}
+
+		for _, expression := range expressions {
+			attrs := expression.attrs
+			isString := oneOf(attrs.Use("type"), "", "string")
+			isLiteral := oneOf(attrs.Use("value-source"), "", "literal")
+			if !isString || !isLiteral {
+				return nil
+			}
+			if !rule.add(attrs.Use("attribute"), attrs.Use("operation"), attrs.Use("value")) {
+				return nil
+			}
+		}
+		rules = append(rules, rule)
+	}
+	return rules
+}
+
+// expandRules replaces the locations that have node rules with plain ones, where it can.
+func (t *translation) expandRules() {
+	var all []location
+	for _, l := range t.locations {
+		if plain := t.plainLocations(l); len(plain) > 0 {
+			all = append(all, plain...)
+		} else {
+			all = append(all, l)
+		}
+	}
+	t.locations = all
+}
+
+// plainLocations returns a location for each node that each rule of l matches. It returns nil if
+// those nodes are unknown.
+func (t *translation) plainLocations(l location) []location {
+	var defined []string
+	for _, n := range t.nodes {
+		defined = append(defined, n.name)
+	}
+
+	var all []location
+	for _, rule := range l.nodeRules {
+		if len(defined) == 0 && rule.matches("") {
+			return nil // it applies to nodes that the source does not name
+		}
+
+		candidates := slices.Clone(defined)
+		for _, c := range rule.comparisons {
+			isNamed := func(name string) bool { return strings.EqualFold(name, c.name) }
+			if slices.ContainsFunc(candidates, isNamed) {
+				continue
+			}
+			if len(defined) > 0 {
+				l.Ask("node %q is not defined", c.name)
+				continue
+			}
+			candidates = append(candidates, c.name)
+		}
+
+		for _, name := range candidates {
+			if rule.matches(name) {
+				all = append(all, location{
+					Token: l.Token, id: l.id, resource: l.resource, attrs: l.attrs,
+					node: name, score: rule.score, role: cmp.Or(rule.role, l.role),
+				})
+			}
+		}
+	}
+	return all
+}

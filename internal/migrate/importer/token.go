@@ -1,0 +1,221 @@
+package importer
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Token is a piece of a source file: a word, a setting, or a statement that contains other tokens.
+// Parsers register every token before they interpret it. Code then claims a token by translating
+// it (Use), by explaining why it has no effect (Omit), or by asking for a decision (Ask).
+// Setup.Check asks for a decision about each token that is left, so nothing is lost silently.
+//
+// A nil Token stands for a setting that is absent: its value is empty, and claims do nothing.
+type Token struct {
+	Position    Position
+	Name, Value string
+
+	setting bool // the token has the form NAME=VALUE
+	parent  *Token
+	claim   claim
+	reason  string // for omitted and asked
+}
+
+type claim int
+
+const (
+	unclaimed claim = iota
+	used
+	omitted
+	asked
+)
+
+// Word registers a token that has only a name. Its parent may be nil.
+func (s *Setup) Word(parent *Token, at Position, name string) *Token {
+	t := &Token{Position: at, Name: name, parent: parent}
+	s.tokens = append(s.tokens, t)
+	return t
+}
+
+// Setting registers a token that has a name and a value.
+func (s *Setup) Setting(parent *Token, at Position, name, value string) *Token {
+	t := s.Word(parent, at, name)
+	t.Value, t.setting = value, true
+	return t
+}
+
+// Words registers each of the words, as a setting if it has the form NAME=VALUE.
+func (s *Setup) Words(parent *Token, at Position, words []string) Tokens {
+	all := make(Tokens, len(words))
+	for i, w := range words {
+		if name, value, ok := strings.Cut(w, "="); ok {
+			all[i] = s.Setting(parent, at, name, value)
+		} else {
+			all[i] = s.Word(parent, at, w)
+		}
+	}
+	return all
+}
+
+// IsSetting reports whether t has a value, which may be empty.
+func (t *Token) IsSetting() bool { return t != nil && t.setting }
+
+// String returns t for use in messages, which must not reveal passwords.
+func (t *Token) String() string {
+	name := strings.ToLower(t.Name)
+	switch {
+	case !t.setting:
+		return t.Name
+	case strings.Contains(name, "passw") || strings.Contains(name, "secret") || name == "key":
+		return t.Name + "=..."
+	}
+	return t.Name + "=" + t.Value
+}
+
+// Use claims t as translated. It returns the value of a setting, or the text of a word. It does not
+// claim the tokens within t.
+func (t *Token) Use() string {
+	if t == nil {
+		return ""
+	}
+	if t.claim == unclaimed {
+		t.claim = used
+	}
+	if t.setting {
+		return t.Value
+	}
+	return t.Name
+}
+
+// Bool is like Use for a boolean setting. It returns def if the setting is absent or invalid.
+func (t *Token) Bool(def bool) bool {
+	switch strings.ToLower(t.Use()) {
+	case "true", "on", "yes", "y", "1":
+		return true
+	case "false", "off", "no", "n", "0":
+		return false
+	}
+	t.Ask("expected true or false")
+	return def
+}
+
+// Omit claims t, and the tokens within it, as having no effect in Holdfast.
+func (t *Token) Omit(why string) {
+	if t != nil && t.claim != asked {
+		t.claim, t.reason = omitted, why
+	}
+}
+
+// Ask claims t, and the tokens within it, by asking for a decision. The remark starts with t.
+func (t *Token) Ask(format string, args ...any) {
+	if t != nil && t.claim != asked {
+		t.claim, t.reason = asked, fmt.Sprintf(format, args...)
+	}
+}
+
+// covered reports whether the file mentions a token that contains t.
+func (t *Token) covered() bool {
+	return t.parent != nil && (t.parent.claim != used || t.parent.covered())
+}
+
+// Tokens is a list of tokens in source order.
+type Tokens []*Token
+
+// Find returns the last setting with the given name, or nil. It does not claim that setting.
+// Earlier settings of the name need a decision if their values differ.
+func (l Tokens) Find(name string) *Token {
+	var last *Token
+	for _, t := range slices.Backward(l) {
+		switch {
+		case !t.setting || t.Name != name:
+		case last == nil:
+			last = t
+		case t.Value == last.Value:
+			t.Use()
+		default:
+			t.Ask("this is set again on line %d, and only that value was imported", last.Position.Line)
+		}
+	}
+	return last
+}
+
+// Use claims the setting with the given name and returns its value.
+func (l Tokens) Use(name string) string { return l.Find(name).Use() }
+
+// Omit omits the tokens whose names are keys of reasons.
+func (l Tokens) Omit(reasons map[string]string) {
+	for _, t := range l {
+		if why, ok := reasons[t.Name]; ok {
+			t.Omit(why)
+		}
+	}
+}
+
+// Within makes the tokens part of parent, which must not be one of them.
+func (l Tokens) Within(parent *Token) {
+	for _, t := range l {
+		t.parent = parent
+	}
+}
+
+// Peek returns the first token's text if it is a word, and "" otherwise. It claims nothing.
+func (l Tokens) Peek() string {
+	if len(l) == 0 || l[0].setting {
+		return ""
+	}
+	return l[0].Name
+}
+
+// Next removes and claims the first token if it is a word, and returns its text.
+func (l *Tokens) Next() string {
+	text := l.Peek()
+	if text != "" {
+		(*l)[0].Use()
+		*l = (*l)[1:]
+	}
+	return text
+}
+
+// Take is like Next if the first token is one of the given words, and reports whether it was.
+func (l *Tokens) Take(words ...string) bool {
+	return slices.Contains(words, l.Peek()) && l.Next() != ""
+}
+
+// Settings removes and returns the settings at the start of l.
+func (l *Tokens) Settings() Tokens {
+	n := 0
+	for n < len(*l) && (*l)[n].setting {
+		n++
+	}
+	head := (*l)[:n:n]
+	*l = (*l)[n:]
+	return head
+}
+
+// Params claims all settings and returns them as the parameters of an agent.
+func (l Tokens) Params() []Param {
+	var all []Param
+	for _, t := range l {
+		if t.setting && l.Find(t.Name) == t {
+			all = append(all, Param{t.Name, t.Use()})
+		}
+	}
+	return all
+}
+
+// settle turns the tokens that were not translated into omissions and remarks.
+func (s *Setup) settle() {
+	for _, t := range s.tokens {
+		switch {
+		case t.claim == asked:
+			s.Ask(t.Position, "%v: %s", t, t.reason)
+		case t.claim == used, t.covered():
+		case t.claim == omitted:
+			s.Omitted = append(s.Omitted, Omission{t.String(), t.reason})
+		default:
+			s.Ask(t.Position, "%v: not imported, because Holdfast has no known equivalent", t)
+		}
+	}
+	s.tokens = nil
+}

@@ -1,0 +1,290 @@
+package importer
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"path"
+	"slices"
+	"strings"
+
+	"holdfast/internal/base/lists"
+	"holdfast/internal/cluster/config"
+)
+
+// importedVolume is a volume that serves imported exports.
+type importedVolume struct {
+	Position Position
+	spec     config.VolumeSpec // without the exports
+	exports  []Export
+	remarks  []Remark
+	omitted  []Omission
+	held     bool // the whole volume is commented out
+}
+
+func (v *importedVolume) ask(format string, args ...any) {
+	v.remarks = append(v.remarks, Remark{v.Position, fmt.Sprintf(format, args...), true})
+}
+
+func (v *importedVolume) note(format string, args ...any) {
+	v.remarks = append(v.remarks, Remark{v.Position, fmt.Sprintf(format, args...), false})
+}
+
+func (v *importedVolume) setAddresses(all []config.Prefix) {
+	for i, p := range all {
+		if a := &v.spec.Address; i == 0 {
+			a.Kind, a.IP = config.AddressIP, p
+		} else {
+			a.Also = append(a.Also, config.ExtraAddress{IP: p})
+		}
+	}
+}
+
+// needsDecision reports whether the whole export is waiting for a decision.
+func (e *Export) needsDecision() bool {
+	return e.Held || !slices.ContainsFunc(e.Clients, func(c Client) bool { return !c.Held })
+}
+
+// omitHidden drops the entries that never applied, because the first match of a kind wins.
+func (e *Export) omitHidden() {
+	var earlier []config.Client
+	e.Clients = slices.DeleteFunc(e.Clients, func(c Client) bool {
+		entry := config.Client{Match: c.Match, Options: c.Options.Strings()}
+		if c.Held {
+			return false
+		} else if i := config.HiddenBy(earlier, entry); i >= 0 {
+			e.Remarks = append(e.Remarks, Remark{c.Position, fmt.Sprintf("the entry for %s (%s) is omitted, because the earlier entry for %s matches all of its clients. If it should apply, put it first",
+				c.Match, strings.Join(entry.Options, ", "), earlier[i].Match), true})
+			return true
+		}
+		earlier = append(earlier, entry)
+		return false
+	})
+}
+
+// nfs4Root returns the export that NFSv4 clients mounted as /, or nil.
+func (v *importedVolume) nfs4Root() *Export {
+	return lists.Find(v.exports, func(e *Export) bool { return e.NFS4Root })
+}
+
+// wasAsync reports whether the old server acknowledged any client's writes from memory.
+func (v *importedVolume) wasAsync() bool {
+	return slices.ContainsFunc(v.exports, func(e Export) bool { return e.Async })
+}
+
+// complete returns the volume's specification without the held entries.
+func (v *importedVolume) complete() config.VolumeSpec {
+	spec := v.spec.Clone()
+	spec.Exports = []config.Export{}
+	for i := range v.exports {
+		e := &v.exports[i]
+		if e.needsDecision() {
+			continue
+		}
+		out := config.NewExport(e.Path)
+		out.Refer = e.Refer
+		for _, c := range e.Clients {
+			if !c.Held {
+				out.Clients = append(out.Clients, config.Client{Match: c.Match, Options: c.Options.Strings()})
+			}
+		}
+		spec.Exports = append(spec.Exports, out)
+	}
+	if root := v.nfs4Root(); root != nil && !root.needsDecision() {
+		spec.NFS4Root = root.Path
+	}
+	spec.Complete()
+	return spec
+}
+
+// Spec returns the result of Check, without the held entries.
+func (s *Setup) Spec() *config.Spec {
+	spec := s.groupSpec()
+	for i := range s.volumes {
+		if v := &s.volumes[i]; !v.held {
+			spec.Volumes = append(spec.Volumes, v.complete())
+		}
+	}
+	return spec
+}
+
+// volumeName returns like, with a number if a volume or a group already has that name.
+func (s *Setup) volumeName(like string) string {
+	for i, name := 2, like; ; i++ {
+		if !slices.ContainsFunc(s.volumes, func(v importedVolume) bool { return v.spec.Name == name }) &&
+			!slices.ContainsFunc(s.Groups, func(g Group) bool { return g.Spec.Name == name }) {
+			return name
+		}
+		name = fmt.Sprintf("%s-%d", like, i)
+	}
+}
+
+// placeholderAddress stands in for an address that is not known yet. It is reserved for
+// documentation (RFC 5737).
+var placeholderAddress = config.Prefix(netip.MustParsePrefix("192.0.2.1/24"))
+
+// validate validates spec as if the administrator had filled in the missing addresses.
+func validate(spec *config.Spec) error {
+	for i := range spec.Volumes {
+		if v := &spec.Volumes[i]; v.Address.Kind == "" {
+			v.Address.Kind, v.Address.IP, v.Listen = config.AddressIP, placeholderAddress, ""
+		}
+		spec.Volumes[i].Complete()
+	}
+	return spec.Validate()
+}
+
+// Check combines what the sources have read, and marks as held (commented out) what a cluster would
+// reject. It must be called once, after Add and before Spec and File. The template has the name and
+// the addresses, if any, that the administrator has chosen; Check returns an error if it is
+// invalid.
+func (s *Setup) Check(template config.VolumeSpec) error {
+	if err := validate(&config.Spec{Volumes: []config.VolumeSpec{template.Clone()}}); err != nil {
+		return err
+	}
+	var given []config.Prefix
+	if template.Address.Kind != "" {
+		for _, a := range template.Address.All() {
+			given = append(given, a.IP)
+		}
+	}
+	template = config.NewVolume(template.Name)
+	top := Position{s.files[0], 1}
+	s.applyMembership()
+	s.applyPrerequisites()
+	spare := s.completeAddresses(given)
+	switch {
+	case s.OwnServer && len(s.Groups) > 0:
+		spare = s.takeOver(template, spare)
+	case s.keepOldServer():
+		for _, e := range s.Exports {
+			s.Omitted = append(s.Omitted, Omission{e.Position.File, "the old NFS server continues to read this file"})
+		}
+	case len(s.Exports) > 0:
+		v := importedVolume{Position: s.Exports[0].Position, spec: template, exports: mergeExports(s.Exports)}
+		v.spec.Name, v.spec.CopyFrom = s.volumeName(template.Name), s.CopyFrom
+		if v.setAddresses(spare); s.OwnServer {
+			v.adoptAll()
+		}
+		s.volumes, spare = append(s.volumes, v), nil
+	case len(s.Groups) == 0:
+		s.Ask(top, "nothing was imported: the input defines neither exports nor resources")
+		spare = nil
+	}
+	for _, p := range spare {
+		s.Ask(top, "--address %v was not used, because no group has this address and no volume needs one", p)
+	}
+	s.settle()
+	if err := s.checkGroups(); err != nil {
+		return err
+	}
+	return s.checkVolumes()
+}
+
+// commonDir returns the innermost directory that contains all of dirs.
+func commonDir(dirs []string) string {
+	top := dirs[0]
+	for top != path.Dir(top) && slices.ContainsFunc(dirs, func(d string) bool { return !within(d, top) }) {
+		top = path.Dir(top)
+	}
+	return top
+}
+
+// adoptAll makes a volume on the nodes' own disks adopt the directory that contains all exports.
+func (v *importedVolume) adoptAll() {
+	var dirs []string
+	for _, e := range v.exports {
+		dirs = append(dirs, cmp.Or(e.Dir, "/"))
+	}
+	top := commonDir(dirs)
+	if top == "/" {
+		v.ask("no local directory other than / contains all exports, so the files must be copied. To avoid that, import each directory's exports separately, with --volume")
+		return
+	}
+	if v.spec.Adopt, v.spec.Copies = top, 1; !slices.Contains(dirs, top) {
+		v.ask("everything in %s becomes part of the volume, including files that no export contains; move those away first", top)
+	}
+	v.checkPaths()
+}
+
+// checkPaths holds the exports that would not contain their files, because adopted files keep
+// their paths.
+func (v *importedVolume) checkPaths() {
+	for i := range v.exports {
+		if e := &v.exports[i]; e.Path != e.Dir {
+			e.Held = true
+			e.Ask("adopted files keep their path, %s. Export that path and change the clients, or move the files to %s and import again", e.Dir, e.Path)
+		}
+	}
+}
+
+// checkVolumes marks as held the exports and volumes that a cluster would reject.
+func (s *Setup) checkVolumes() error {
+	groups := s.groupSpec()
+	for i := range s.volumes {
+		v := &s.volumes[i]
+		v.held = v.spec.Group != "" && groups.Group(v.spec.Group) == nil
+		v.checkKernel(s.kernel)
+		for k := range v.exports {
+			v.exports[k].omitHidden()
+		}
+		askShared(v.exports)
+		askNested(v.exports)
+		root := v.nfs4Root()
+		for k := range v.exports {
+			if e := &v.exports[k]; e.NFS4Root && e != root {
+				e.Ask("%s also has fsid=0, and a volume has one NFSv4 root for all clients. NFSv4 clients that mounted this export as / must be changed", root.Path)
+			}
+		}
+	}
+	for {
+		err := validate(s.Spec())
+		var wrong config.Errors
+		if !errors.As(err, &wrong) || !slices.ContainsFunc(wrong, s.holdVolume) && !s.holdLastVolume(wrong[0]) {
+			return err
+		}
+	}
+}
+
+// holdVolume marks as held the export or volume that an error refers to, and reports whether it
+// found a match.
+func (s *Setup) holdVolume(w *config.Error) bool {
+	var at, index int
+	n, _ := fmt.Sscanf(w.Key, "volumes[%d].exports[%d]", &at, &index)
+	for i := range s.volumes {
+		v := &s.volumes[i]
+		if n == 0 || v.held {
+			continue
+		}
+		if at--; at >= 0 {
+			continue
+		}
+		for k := range v.exports {
+			if e := &v.exports[k]; n == 2 && !e.needsDecision() {
+				if index--; index < 0 {
+					e.Ask("%s", w.Message)
+					e.Held = true
+					return true
+				}
+			}
+		}
+		v.ask("%s", w.Message)
+		v.held = true
+		return true
+	}
+	return false
+}
+
+// holdLastVolume handles an error that does not name a volume by its index, such as a conflict with
+// a group. The groups alone are valid, so a volume must be the cause.
+func (s *Setup) holdLastVolume(w *config.Error) bool {
+	for i := range slices.Backward(s.volumes) {
+		if v := &s.volumes[i]; !v.held {
+			v.ask("%s", w.Message)
+			v.held = true
+			return true
+		}
+	}
+	return false
+}

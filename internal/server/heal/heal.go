@@ -1,0 +1,287 @@
+// Package heal keeps the file data of one replica whole. It repairs damaged blocks from other
+// replicas, fetches the blocks that a snapshot left out, scrubs the disk, and on the leader folds
+// patches and gives adopted blocks their checksums. internal/volume/content/DESIGN.md explains why
+// these are safe while the volume is in use.
+package heal
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/server/quarantine"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/txn"
+)
+
+// Source is another replica of the volume.
+type Source struct {
+	Node uint64
+	// Lost is set if the administrator has given the replica up, so that nothing should wait for
+	// it.
+	Lost bool
+	// Former is set if the replica has left the Raft group, so that it will never catch up.
+	Former bool
+	// Fetch calls yield with the replica's answer for each range, in order.
+	Fetch func(ctx context.Context, ranges []content.Range, yield func(b *content.Blocks) error) error
+}
+
+// Owner is the server of the replica. Its methods may be called concurrently.
+type Owner interface {
+	// Sources returns the other data replicas, best first.
+	Sources() []Source
+	// IsServing reports whether this replica leads, and Propose submits an entry if it does.
+	IsServing() bool
+	Propose(kind volume.EntryKind, payload []byte) error
+	// Replayed reports whether the replica has applied the entries that it may have applied before
+	// a crash. Until then its blocks can be newer than their checksums.
+	Replayed() bool
+	// Rates returns the limits of the scrub and of rebuilds, in bytes per second. A scrub rate of 0
+	// turns the scrub off, and a rebuild rate of 0 means no limit.
+	Rates() (scrub, rebuild uint64)
+	// HasSpace reports whether the disk can take more of the missing data.
+	HasSpace() bool
+	// Changed is called when a rebuild has ended. Event records an event. Fail stops the replica.
+	Changed()
+	Event(text string)
+	Fail(err error)
+}
+
+// Volume is the part of volume.Volume that a Healer uses.
+type Volume interface {
+	Valid() bool
+	Applied() uint64
+	Holders(ctx context.Context, blocks []content.Range) (map[volume.Ino]string, error)
+}
+
+// Blocks is the part of filedata.Blocks that a Healer uses.
+type Blocks interface {
+	Missing() uint64
+	Patched() bool
+	Unsealed() bool
+	NextMissing(after content.Range) ([]content.Range, error)
+	Supply(ranges []content.Range, yield func(b *content.Blocks) error) (damaged []content.Range, err error)
+	Take(b *content.Blocks) (content.Outcome, error)
+	Settle(ctx context.Context) error
+	SaveProgress(ctx context.Context) error
+	Verify(r content.Range, from content.Source) (content.Faults, error)
+	Scrub(from []byte) (filedata.ScrubStep, error)
+	ScrubUnsealed(from []byte) (filedata.ScrubStep, error)
+	Folds(after content.Patch) (filedata.Folding, error)
+}
+
+// Config holds the dependencies of a Healer.
+type Config struct {
+	Volume Volume
+	Blocks Blocks
+	Owner  Owner
+	// File is the path in FS at which the progress of the scrub and the known damage are kept.
+	FS   vfs.FS
+	File string
+	Log  *slog.Logger
+
+	// The remaining fields are optional. Scheduler replaces the Go runtime, and ScrubInterval the
+	// constant. OnLost is called whenever blocks are given up.
+	Scheduler     Scheduler
+	ScrubInterval time.Duration
+	OnLost        func(ranges []content.Range)
+}
+
+// Healer looks after one replica. It is safe for concurrent use.
+type Healer struct {
+	Config
+	started                         time.Time
+	rebuilds, scrubs, folds, chores signal
+
+	// unobtainable is the number of missing bytes that no replica could supply in the last pass of
+	// the rebuild.
+	unobtainable atomic.Uint64
+	// unsynced is set if repaired blocks may not be durable yet.
+	unsynced atomic.Bool
+
+	retryMu wait.Mutex // held by retryLost
+
+	mu      sync.Mutex
+	state   state
+	dirty   bool                 // state differs from the file
+	avoided map[uint64]avoidance // the sources that have failed to answer
+	meter   meter
+	// unreported counts the blocks that were repaired since the last event, which was at
+	// reportedAt.
+	unreported uint64
+	reportedAt time.Time
+	retryAt    time.Time      // when to look at the lost blocks again
+	recent     []recentRepair // see noteRepaired
+	// suspect lists blocks that failed when another replica asked for them.
+	suspect []content.Range
+}
+
+// signal wakes a goroutine.
+type signal chan struct{}
+
+func (s signal) send() { wait.Notify(s) }
+
+// New returns the healer of a replica. Nothing happens in the background until Run is called.
+func New(c Config) *Healer {
+	if c.Scheduler == nil {
+		c.Scheduler = goRuntime{}
+	}
+	h := &Healer{Config: c, started: c.Scheduler.Now(), avoided: map[uint64]avoidance{}}
+	h.rebuilds, h.scrubs, h.folds, h.chores = make(signal, 1), make(signal, 1), make(signal, 1), make(signal, 1)
+	h.load()
+	return h
+}
+
+// Run does the background work until ctx is done.
+func (h *Healer) Run(ctx context.Context) {
+	var workers sync.WaitGroup
+	for _, work := range h.Workers(ctx) {
+		wait.Go(ctx, &workers, work)
+	}
+	h.Tick()
+	workers.Wait()
+	h.save()
+}
+
+// Workers returns the loops that Run runs concurrently, for a caller with a Scheduler of its own.
+func (h *Healer) Workers(ctx context.Context) []func() {
+	return []func(){
+		func() { h.serve(ctx, "the rebuild", h.rebuilds, h.rebuild) },
+		func() { h.serve(ctx, "the scrub", h.scrubs, h.scrub) },
+		func() { h.serve(ctx, "the merging of partial blocks", h.folds, h.fold) },
+		func() { h.serve(ctx, "the repair", h.chores, h.tidy) },
+	}
+}
+
+// errorPause is the delay before work that failed is tried again.
+const errorPause = 10 * time.Second
+
+// errFruitless ends a pass that has achieved nothing. The next one is delayed by restFactor times
+// its duration, up to maxRest: a failing disk takes long for each bad sector, and neither it nor
+// the network should be kept busy in vain.
+var errFruitless = errors.New("no progress")
+
+const (
+	restFactor = 20
+	maxRest    = time.Minute
+)
+
+func (h *Healer) serve(ctx context.Context, job string, wake signal, work func(context.Context) error) {
+	for h.Scheduler.Receive(ctx, wake) {
+		began := h.now()
+		err := quarantine.Run(ctx, job, func() error { return work(ctx) })
+		switch {
+		case err == nil, ctx.Err() != nil:
+		case errors.Is(err, quarantine.ErrOff): // an alert reports it
+		case errors.Is(err, txn.ErrInvalid): // another Tick follows the snapshot that replaces the state
+		case errors.Is(err, errFruitless):
+			h.Scheduler.Pause(ctx, min(restFactor*h.since(began), maxRest))
+		default:
+			h.Log.Warn("failed to verify or repair file data; retrying", "err", err)
+			h.Scheduler.Pause(ctx, errorPause)
+		}
+	}
+}
+
+// Tick starts the work that is due. It must be called about once a second, and never blocks.
+func (h *Healer) Tick() {
+	if !h.Volume.Valid() || !h.Owner.Replayed() {
+		return
+	}
+	now := h.now()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.meter.sample(now)
+	retry := len(h.state.Lost) > 0 && !now.Before(h.retryAt)
+	if missing := h.Blocks.Missing(); missing > h.unobtainable.Load() || missing > 0 && retry {
+		h.rebuilds.send()
+	}
+	if h.Blocks.Patched() && h.Owner.IsServing() {
+		h.folds.send()
+	}
+	if rate, _ := h.Owner.Rates(); rate > 0 && (h.scrubDueLocked(now) || h.sealDueLocked(now)) {
+		h.scrubs.send()
+	}
+	if retry || h.dirty || h.unreported > 0 || len(h.suspect) > 0 || h.unsynced.Load() {
+		h.chores.send()
+	}
+}
+
+// Installing must be called before a snapshot is installed, which may bring new versions of the
+// blocks that were lost.
+func (h *Healer) Installing() {
+	h.unobtainable.Store(0)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.state.Lost, h.dirty = nil, true
+	if h.Volume.Applied() == 0 { // a pass over the empty replica says nothing about the data to come
+		h.state.Began, h.state.Scrubbed = time.Time{}, time.Time{}
+	}
+}
+
+// Incomplete reports whether the replica lacks data that another replica may have. It is cheap.
+func (h *Healer) Incomplete() bool { return h.Blocks.Missing() > h.unobtainable.Load() }
+
+// Status describes the file data of a replica.
+type Status struct {
+	// Missing is the number of bytes that a rebuild has yet to fetch. It has fetched Fetched bytes,
+	// recently at Rate bytes per second.
+	Missing, Fetched, Rate uint64
+	// Scrubbed is when the last complete pass ended. Scrubbing is set during a pass, which has read
+	// ScrubBytes so far.
+	Scrubbed   time.Time
+	Scrubbing  bool
+	ScrubBytes uint64
+	// Repaired is the number of damaged blocks that have ever been repaired, the last at
+	// RepairedAt.
+	Repaired   uint64
+	RepairedAt time.Time
+	// Lost lists the files with blocks that no replica could supply, up to a limit.
+	Lost []LostFile
+}
+
+// Status returns the status. It never waits for the disk.
+func (h *Healer) Status() Status {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := Status{
+		Scrubbed: h.state.Scrubbed, Scrubbing: h.state.Position != nil, ScrubBytes: h.state.ScrubBytes,
+		Repaired: h.state.Repaired, RepairedAt: h.state.RepairedAt, Lost: h.state.lostFiles(),
+	}
+	if h.Incomplete() {
+		s.Missing, s.Fetched, s.Rate = h.Blocks.Missing(), h.meter.total, h.meter.rate()
+	}
+	return s
+}
+
+// fold proposes the folds of all patches.
+func (h *Healer) fold(ctx context.Context) error {
+	outcome := errFruitless
+	for at := (content.Patch{}); ctx.Err() == nil; {
+		f, err := h.Blocks.Folds(at)
+		if err != nil {
+			return err
+		}
+		if f.Payload != nil && h.Owner.Propose(volume.EntryFold, f.Payload) != nil {
+			return nil // the next leader continues
+		}
+		repaired, _, err := h.repairAll(ctx, h.unknown(f.Damaged))
+		if err != nil {
+			return err
+		}
+		if f.Payload != nil || repaired > 0 {
+			outcome = nil
+		}
+		if at = f.Next; at == (content.Patch{}) {
+			break
+		}
+	}
+	return outcome
+}

@@ -1,0 +1,400 @@
+// Package monitor determines whether a volume's clients can reach a node. It probes the machines on
+// the client networks, and calls the volume's addresses as a client would.
+package monitor
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/base/clock"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
+	"holdfast/internal/network/reach"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/backing"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/peerreport"
+	"holdfast/internal/server/placement"
+	"holdfast/internal/wire/rpc"
+)
+
+const (
+	// portTimeout is how long another program may hold the volume's port, because an exiting
+	// predecessor needs a moment to release it.
+	portTimeout = 200 * time.Millisecond
+	// refreshInterval is how often the node refreshes the list of hosts on the client network.
+	refreshInterval = 3 * time.Second
+	// targetClients is how many clients are probed.
+	targetClients = 6
+	// settleTime is how long a leader must serve before other nodes can determine whether its
+	// address responds.
+	settleTime = 2 * time.Second
+)
+
+// Server is the volume's server on this node.
+type Server interface {
+	// Configured returns the volume's configuration. The value is replaced, never modified.
+	Configured() *config.VolumeSpec
+	// State returns this node's view of the cluster state.
+	State() *cluster.State
+	// Status returns the status of this node's member of the volume's group. It identifies members
+	// by node number.
+	Status() replica.Status
+	// DiskTakes returns how long a write to the log usually takes.
+	DiskTakes() time.Duration
+	// Leader returns the leader's node, or 0 if none is known, and a channel that is closed when
+	// the leader changes.
+	Leader() (node uint64, changed <-chan struct{})
+	// IsServing reports whether this node is serving clients.
+	IsServing() bool
+	// Conns returns the connections that clients have to this node.
+	Conns() []*rpc.Conn
+	// Clients returns the addresses from which clients last connected to any node.
+	Clients() []netip.AddrPort
+	// Contested reports whether another machine also has the volume's first address.
+	Contested() bool
+	// PastObstacles returns the obstacles that result from this node's recent failures as a leader.
+	PastObstacles() placement.Reasons
+	// Suspect is called when this node is the leader and its Observation suggests that clients
+	// cannot reach it.
+	Suspect()
+	// ReportChanged is called when there is new information for the leader. obstacles is true if
+	// the obstacles changed.
+	ReportChanged(obstacles bool)
+}
+
+// Config configures a Monitor.
+type Config struct {
+	Volume uint32
+	// Node and Name are this node's number and name.
+	Node      uint64
+	Name      string
+	Log       *slog.Logger
+	Clock     replica.Clock
+	Disk      *capacity.Disk
+	Host      *address.Host
+	Neighbors *Neighbors
+	// PeerAddresses returns the known addresses of the other nodes.
+	PeerAddresses func() []netip.Addr
+}
+
+// Monitor determines whether a volume's clients could reach this node. It only reports facts, and
+// package placement acts on them.
+type Monitor struct {
+	Config
+	server Server
+	woken  chan struct{}
+	work   sync.WaitGroup // the goroutines that probe the addresses
+
+	// unboundSince is the monotonic time, in nanoseconds, at which binding one of the volume's
+	// ports first failed. It is 0 if the port is bound or not needed.
+	unboundSince atomic.Int64
+	obstacles    atomic.Uint64 // current obstacles
+	since        atomic.Int64  // monotonic time, in nanoseconds, at which the obstacles first appeared
+	// clientsHeard is set if this node leads and a client was recently active. clientsServed is set
+	// if a client is also getting responses while reachability is uncertain.
+	clientsHeard, clientsServed atomic.Bool
+	view                        atomic.Pointer[reach.View]
+	observation                 atomic.Pointer[reach.Observation]
+	// path describes the network fault between this leader and its clients.
+	path      atomic.Pointer[string]
+	pathLasts clock.Condition
+	suspicion suspicion
+	// networks lists the networks of the moving addresses, in address order. Only Run changes the
+	// list, by replacing it.
+	networks atomic.Pointer[[]*clientNetwork]
+
+	// The remaining fields are owned by Run.
+	networksSpec *config.VolumeSpec // the configuration from which networks was built
+	listenCheck  struct {           // cached result of missingListenAddress
+		spec  *config.VolumeSpec
+		beat  uint64
+		lacks bool
+	}
+	keepalive    keepalive
+	diskHealth   diskHealth
+	servingSince time.Time // when this node started serving; zero if it is not serving
+
+	portOwner ownerCache
+}
+
+// New returns a Monitor for a server. It is inactive until Run is called.
+func New(server Server, c Config) *Monitor {
+	m := &Monitor{Config: c, server: server, woken: make(chan struct{}, 1)}
+	m.view.Store(&reach.View{Up: true})
+	m.networks.Store(&[]*clientNetwork{})
+	return m
+}
+
+// EncodedView returns this node's view of the client network, encoded for the leader.
+func (m *Monitor) EncodedView() string { return string(m.view.Load().Encode()) }
+
+// Observation returns this leader's latest observation of the client network, or nil if the node is
+// not serving.
+func (m *Monitor) Observation() *reach.Observation { return m.observation.Load() }
+
+// Obstacles returns the conditions that make this node less able than others to serve the volume's
+// clients.
+func (m *Monitor) Obstacles() placement.Reasons { return placement.Reasons(m.obstacles.Load()) }
+
+// Hindered reports whether other nodes should be preferred as the leader.
+func (m *Monitor) Hindered() bool { return m.Obstacles()&^placement.Partial != 0 }
+
+// PortUnavailable reports whether another program is using the volume's port.
+func (m *Monitor) PortUnavailable() bool { return m.Obstacles()&placement.PortTaken != 0 }
+
+// Wake makes Run check immediately.
+func (m *Monitor) Wake() { wait.Notify(m.woken) }
+
+// Bound records the result of binding the volume's port.
+func (m *Monitor) Bound(err error) {
+	if err == nil {
+		m.unboundSince.Store(0)
+	} else {
+		m.unboundSince.CompareAndSwap(0, m.Clock.MonotonicNS())
+	}
+}
+
+// Run checks periodically and whenever an interface changes, until ctx is done.
+func (m *Monitor) Run(ctx context.Context) {
+	beat := time.NewTimer(reach.Interval)
+	defer beat.Stop()
+	for {
+		changed := m.assess(ctx)
+		beat.Reset(wait.UntilBeat(reach.Interval))
+		select {
+		case <-ctx.Done():
+			for _, n := range *m.networks.Load() {
+				n.close()
+			}
+			m.work.Wait()
+			return
+		case <-changed:
+		case <-m.woken:
+		case <-beat.C:
+		}
+	}
+}
+
+// assess determines and reports how well this node could serve clients. The returned channel is
+// closed when the interfaces may have changed.
+func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
+	spec := m.server.Configured()
+	l := reach.Leader{Up: true}
+	var o placement.Reasons
+	var changed <-chan struct{}
+	for i, n := range m.follow(ctx, spec) {
+		seen, lacks, next := n.assess()
+		if i == 0 {
+			if l, o, changed = seen, lacks, next; l.Up {
+				l.Paths = n.paths()
+			}
+			continue
+		}
+		// Report the obstacle before acting on it. Other nodes do the same, so leadership does not
+		// move to a node that has lost the same network.
+		if lacks != 0 || n.met && len(seen.Reached) == 0 {
+			o |= placement.Partial
+		}
+		l.Partial = l.Partial || lacks != 0
+	}
+	if m.missingListenAddress(ctx, spec) {
+		o |= placement.NoNetwork
+		l.Up = false
+	}
+	if m.portTaken(ctx, spec) {
+		o |= placement.PortTaken
+		l.CannotServe = true
+	}
+	o |= m.suspicion.review(m.server.PastObstacles(), m.server.Clients)
+	if free, _, err := m.Disk.Space(); err == nil {
+		o |= m.diskHealth.update(m.server.DiskTakes(), free, uint64(spec.Reserve))
+	}
+	view := reach.View{Up: l.Up, Own: l.Own, Reached: l.Reached, Paths: l.Paths}
+	if networks := *m.networks.Load(); len(networks) > 0 {
+		view.Answer = networks[0].check.get()
+	}
+	m.publish(o, &view)
+	m.observe(&l, o)
+	return changed
+}
+
+// follow maintains one clientNetwork for each moving address.
+func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*clientNetwork {
+	old := *m.networks.Load()
+	if spec == m.networksSpec {
+		return old
+	}
+	m.networksSpec = spec
+	var next []*clientNetwork
+	for _, at := range spec.FloatingMounts() {
+		if !spec.Address.OnLink() {
+			break // there are no neighbors to probe
+		}
+		if i := slices.IndexFunc(old, func(n *clientNetwork) bool { return n.at == at }); i >= 0 {
+			next = append(next, old[i])
+		} else {
+			next = append(next, newClientNetwork(ctx, m, at))
+		}
+	}
+	for _, n := range old {
+		if !slices.Contains(next, n) {
+			n.close()
+		}
+	}
+	m.networks.Store(&next)
+	return next
+}
+
+// networkOf returns the network whose address the client connected to. If none matches, it returns
+// the first network.
+func (m *Monitor) networkOf(c *rpc.Conn) *clientNetwork {
+	all := *m.networks.Load()
+	for _, n := range all {
+		if n.at.Addr == c.LocalAddr() {
+			return n
+		}
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	return all[0]
+}
+
+// Unreachable explains why clients cannot reach this node at one of the volume's additional
+// addresses, or returns "" if they can. It always returns "" for the first address, because losing
+// that address makes another node take over if possible.
+func (m *Monitor) Unreachable(at config.Mount) string {
+	for i, n := range *m.networks.Load() {
+		if o := placement.Reasons(n.obstacles.Load()); i > 0 && n.at == at && o != 0 {
+			return o.Describe(m.Name, at)
+		}
+	}
+	return ""
+}
+
+// missingListenAddress reports whether the machine has none of a volume's fixed addresses. A
+// failover group may supply the address itself.
+func (m *Monitor) missingListenAddress(ctx context.Context, spec *config.VolumeSpec) bool {
+	if c, beat := &m.listenCheck, wait.Beats(refreshInterval); c.spec != spec || c.beat != beat {
+		c.spec, c.beat = spec, beat
+		c.lacks = !backing.Of(spec).SuppliesAddress() && len(ForeignAddrs(ctx, spec)) == len(spec.MountAddrs())
+	}
+	return m.listenCheck.lacks
+}
+
+// portTaken reports whether another program is using the volume's port.
+func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
+	since := m.unboundSince.Load()
+	if since == 0 || m.Clock.MonotonicNS()-since < int64(portTimeout) {
+		return false
+	}
+	taken := func(at netip.AddrPort) bool { return platform.From(ctx).CheckPort(at) != nil }
+	if !spec.Address.Floats() && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
+		m.unboundSince.Store(0) // only the leader listens on a fixed address, so this node would never retry
+		return false
+	}
+	return true
+}
+
+// publish reports this node's obstacles and view if they have changed.
+func (m *Monitor) publish(o placement.Reasons, v *reach.View) {
+	was, old := m.Obstacles(), m.view.Load()
+	if o == was && string(old.Encode()) == string(v.Encode()) {
+		return
+	}
+	m.view.Store(v)
+	m.obstacles.Store(uint64(o))
+	if was == 0 {
+		m.since.Store(m.Clock.MonotonicNS())
+	}
+	if o != was {
+		switch why := m.describe(o); {
+		case o&^placement.Mild != 0:
+			m.Log.Warn("this node cannot serve the volume's clients", "why", why)
+		case o != 0:
+			m.Log.Warn("other nodes are preferred over this node to serve the volume", "why", why)
+		default:
+			m.Log.Info("this node is fit to serve the volume's clients again")
+		}
+	}
+	m.server.ReportChanged(o != was)
+}
+
+// observe adds the facts that only the leader can know, if this node leads, and publishes the
+// result.
+func (m *Monitor) observe(l *reach.Leader, o placement.Reasons) {
+	if !m.server.IsServing() {
+		m.observation.Store(nil)
+		m.servingSince = time.Time{}
+		m.keepalive.keep(0)
+		m.notePath("")
+		m.clientsHeard.Store(false)
+		m.clientsServed.Store(false)
+		return
+	}
+	if m.servingSince.IsZero() {
+		m.servingSince = time.Now()
+	}
+	l.Settled = time.Since(m.servingSince) > settleTime
+	l.Contested = m.server.Contested()
+	silent, nonMember := m.members()
+	lossy := l.Paths.Near == reach.PathUnsure || l.Paths.Near == reach.PathLossy
+	uncertain := lossy || len(l.Lost)+len(l.Doubtful) > 0 || m.suspect() || silent
+	if networks := *m.networks.Load(); len(networks) > 0 && l.Up {
+		first := networks[0]
+		l.Clients = m.keepalive.assess(func() []*rpc.Conn {
+			return slices.DeleteFunc(m.server.Conns(), func(c *rpc.Conn) bool { return m.networkOf(c) != first || !nonMember(machineOf(c)) })
+		}, uncertain, first.alive)
+	}
+	m.clientsHeard.Store(l.Clients == reach.ClientsHeard)
+	m.clientsServed.Store(uncertain && l.Clients == reach.ClientsHeard && time.Since(m.keepalive.lastServed) < heardWithin)
+	path := describePaths(m.Name, l.Paths)
+	if l.Clients != reach.NoClients && m.keepalive.blockedFor > missedOne {
+		m.notePath(reach.DescribeBlocked(m.Name, m.keepalive.blocked))
+	} else {
+		m.notePath(path)
+	}
+
+	onlyClientsSilent := l.Clients == reach.ClientsBlocked && !silent && path == ""
+	if onlyClientsSilent {
+		m.suspicion.set(m.keepalive.blocked)
+	} else {
+		m.suspicion.set(nil)
+	}
+
+	m.observation.Store(&reach.Observation{Leader: *l, Obstacles: m.describe(o), Path: path, Silent: m.keepalive.blocked})
+	if uncertain || o != 0 || path != "" || l.Clients >= reach.ClientsSilent {
+		m.server.Suspect()
+	}
+}
+
+// members examines the other members' reports. silent reports whether any member gets no response
+// from the volume's address. nonMember reports whether an IP address belongs to none of the
+// members.
+func (m *Monitor) members() (silent bool, nonMember func(netip.Addr) bool) {
+	var own []reach.ID
+	for _, p := range m.server.Status().Peers {
+		told, _ := peerreport.Decode(p.Report)
+		if view, known := reach.DecodeView([]byte(told.View)); known {
+			own = append(own, view.Own...)
+			silent = silent || view.Answer == reach.Silent
+		}
+	}
+	return silent, func(ip netip.Addr) bool { return !slices.Contains(own, reach.IDOf(ip)) }
+}
+
+// ClientNode reports whether an address belongs to another member, which probes this node as a
+// client would.
+func (m *Monitor) ClientNode(ip netip.Addr) bool {
+	_, nonMember := m.members()
+	return !nonMember(ip)
+}

@@ -1,0 +1,241 @@
+package monitor
+
+import (
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/base/platform"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/reach"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/peerreport"
+	"holdfast/internal/server/placement"
+	"holdfast/internal/wire/rpc"
+)
+
+// facts holds the inputs that a monitor gets from its server and its disk.
+type facts struct {
+	serving, contested bool
+	takes              time.Duration
+	free               uint64
+	past               placement.Reasons
+	clients            []netip.AddrPort
+	peer               *reach.View // another member's report
+}
+
+// fakeServer serves a volume whose address does not move, so its monitor needs no network.
+type fakeServer struct {
+	*Monitor
+	spec *config.VolumeSpec
+	boot time.Time
+
+	mu              sync.Mutex
+	facts           facts
+	suspect, placed int
+}
+
+const reserve = 1 << 30
+
+func runMonitor(t *testing.T, listen string) *fakeServer {
+	s := &fakeServer{
+		spec: &config.VolumeSpec{Listen: listen, Address: config.Address{Kind: config.AddressListen}, Reserve: reserve},
+		boot: time.Now().Add(-time.Hour), facts: facts{free: 10 * reserve},
+	}
+	disk := &capacity.Disk{MeasureSpace: func(string) (free, total uint64, err error) { return s.get().free, 100 * reserve, nil }}
+	s.Monitor = New(s, Config{Node: 1, Name: "a", Log: slog.New(slog.DiscardHandler), Disk: disk})
+	s.Clock = s
+	var running sync.WaitGroup
+	running.Go(func() { s.Run(platform.With(t.Context(), platform.OS)) })
+	t.Cleanup(running.Wait)
+	synctest.Wait()
+	return s
+}
+
+func (s *fakeServer) get() facts {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.facts
+}
+
+// set changes the facts and lets the monitor check. It reports whether the monitor then called
+// Suspect, and whether it called ReportChanged for obstacles.
+func (s *fakeServer) set(change func(*facts)) (doubted, placed bool) {
+	s.mu.Lock()
+	change(&s.facts)
+	s.suspect, s.placed = 0, 0
+	s.mu.Unlock()
+	time.Sleep(2 * reach.Interval)
+	synctest.Wait()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.suspect > 0, s.placed > 0
+}
+
+func (s *fakeServer) MonotonicNS() int64                { return int64(time.Since(s.boot)) }
+func (s *fakeServer) Configured() *config.VolumeSpec    { return s.spec }
+func (s *fakeServer) State() *cluster.State             { return &cluster.State{} }
+func (s *fakeServer) DiskTakes() time.Duration          { return s.get().takes }
+func (s *fakeServer) Leader() (uint64, <-chan struct{}) { return 0, nil }
+func (s *fakeServer) IsServing() bool                   { return s.get().serving }
+func (s *fakeServer) Conns() []*rpc.Conn                { return nil }
+func (s *fakeServer) Clients() []netip.AddrPort         { return s.get().clients }
+func (s *fakeServer) Contested() bool                   { return s.get().contested }
+func (s *fakeServer) PastObstacles() placement.Reasons  { return s.get().past }
+
+func (s *fakeServer) Status() (st replica.Status) {
+	if view := s.get().peer; view != nil {
+		report := peerreport.Report{View: string(view.Encode())}
+		st.Peers = []replica.PeerStatus{{Report: report.Encode()}}
+	}
+	return st
+}
+
+func (s *fakeServer) Suspect() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.suspect++
+}
+
+func (s *fakeServer) ReportChanged(obstacles bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if obstacles {
+		s.placed++
+	}
+}
+
+// TestReports checks how the monitor reports each fact: obstacles on every node, suspicion only on
+// the leader, and both only while the fact lasts.
+func TestReports(t *testing.T) {
+	for _, tt := range []struct {
+		name      string
+		change    func(*facts)
+		obstacles placement.Reasons
+		uncertain bool
+	}{
+		{"all is well", func(*facts) {}, 0, false},
+		{"slow disk", func(f *facts) { f.takes = DiskSlow }, placement.SlowDisk, true},
+		{"full disk", func(f *facts) { f.free = reserve - 1 }, placement.FullDisk, true},
+		{"past failure", func(f *facts) { f.past = placement.Isolated }, placement.Isolated, true},
+		{"a member gets answers", func(f *facts) { f.peer = &reach.View{Up: true, Answer: reach.Answered} }, 0, false},
+		{"a member gets no answer", func(f *facts) { f.peer = &reach.View{Up: true, Answer: reach.Silent} }, 0, true},
+	} {
+		for role, serving := range map[string]bool{"leader": true, "follower": false} {
+			t.Run(tt.name+"/"+role, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s := runMonitor(t, "127.0.0.1:2049")
+					s.set(func(f *facts) { f.serving = serving })
+					healthy, news := s.get(), tt.obstacles != 0
+					if doubted, placed := s.set(tt.change); s.Obstacles() != tt.obstacles || doubted != (tt.uncertain && serving) || placed != news {
+						t.Errorf("obstacles %v, doubted %v, placed %v", s.Obstacles(), doubted, placed)
+					}
+					if o := s.Observation(); (o != nil) != serving || o != nil && (o.Obstacles != "") != news {
+						t.Errorf("the observation is %+v", o)
+					}
+					if _, placed := s.set(func(*facts) {}); placed {
+						t.Error("unchanged obstacles are reported again")
+					}
+					if doubted, placed := s.set(func(f *facts) { *f = healthy }); s.Obstacles() != 0 || doubted || placed != news {
+						t.Errorf("afterwards: obstacles %v, doubted %v, placed %v", s.Obstacles(), doubted, placed)
+					}
+				})
+			})
+		}
+	}
+}
+
+// TestEachLeadershipSettles checks that observations from one leadership do not count in the next,
+// because other members need time to find the address at its new location.
+func TestEachLeadershipSettles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := runMonitor(t, "127.0.0.1:2049")
+		for _, contested := range []bool{true, false} {
+			s.set(func(f *facts) { f.serving, f.contested = true, contested })
+			if o := s.Observation(); o == nil || o.Leader.Settled || o.Leader.Contested != contested {
+				t.Fatalf("a new leader observes %+v", o)
+			}
+			time.Sleep(settleTime)
+			if o := s.Observation(); !o.Leader.Settled {
+				t.Fatalf("after %v it observes %+v", settleTime, o)
+			}
+			if s.set(func(f *facts) { f.serving = false }); s.Observation() != nil {
+				t.Fatalf("a former leader observes %+v", s.Observation())
+			}
+		}
+	})
+}
+
+func TestMissingListenAddress(t *testing.T) {
+	for listen, want := range map[string]placement.Reasons{"127.0.0.1:2049": 0, "192.0.2.77:2049": placement.NoNetwork} {
+		synctest.Test(t, func(t *testing.T) {
+			if got := runMonitor(t, listen).Obstacles(); got != want {
+				t.Errorf("a follower that is to listen at %s has obstacles %v, want %v", listen, got, want)
+			}
+		})
+	}
+}
+
+func TestPortTaken(t *testing.T) {
+	other, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+	inUse := errors.New("address already in use")
+	for _, tt := range []struct {
+		name, listen   string
+		serving, lasts bool
+	}{
+		{"a leader that cannot bind", "127.0.0.1:0", true, true},
+		{"a follower whose port is still taken", other.Addr().String(), false, true},
+		// A follower does not retry the bind, so it must check the port itself or it would never
+		// lead.
+		{"a follower whose port is free again", "127.0.0.1:0", false, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := runMonitor(t, tt.listen)
+				s.set(func(f *facts) { f.serving = tt.serving })
+				lacksAfter := func(d time.Duration) bool {
+					time.Sleep(d)
+					s.Wake()
+					synctest.Wait()
+					return s.PortUnavailable()
+				}
+				s.Bound(inUse)
+				if lacksAfter(portTimeout / 2) {
+					t.Error("a predecessor gets no time to release the port")
+				}
+				s.Bound(inUse) // a retry does not restart the wait
+				if got := lacksAfter(portTimeout / 2); got != tt.lasts || s.Hindered() != tt.lasts {
+					t.Errorf("LacksPort() = %v, Hinders() = %v", got, s.Hindered())
+				}
+				s.Bound(nil)
+				if lacksAfter(0) {
+					t.Error("the obstacle outlasts its cause")
+				}
+			})
+		})
+	}
+}
+
+// TestMembersAreNotClients checks that another member's probes are not mistaken for a client, which
+// would make an unreachable leader look reachable.
+func TestMembersAreNotClients(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		member, client := netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("10.0.0.9")
+		s := runMonitor(t, "127.0.0.1:2049")
+		s.set(func(f *facts) { f.peer = &reach.View{Up: true, Own: []reach.ID{reach.IDOf(member)}} })
+		if !s.ClientNode(member) || s.ClientNode(client) {
+			t.Errorf("ClientNode is %v for the member and %v for the client", s.ClientNode(member), s.ClientNode(client))
+		}
+	})
+}

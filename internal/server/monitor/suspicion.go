@@ -1,0 +1,60 @@
+package monitor
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+
+	"holdfast/internal/server/placement"
+)
+
+// suspicion remembers the clients whose silence was the only evidence against this node as a
+// leader. A firewall on the node looks the same as one on their side, or as a NAT gateway that
+// responds but has stopped forwarding. Only the next leader can tell them apart: if the clients do
+// not connect to it either, this node was not at fault.
+type suspicion struct {
+	mu      sync.Mutex
+	clients []netip.Addr
+	refuted bool
+}
+
+// set records the silent clients, or nil if there are none or there is other evidence.
+func (s *suspicion) set(clients []netip.Addr) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.clients, s.refuted = clients, false
+}
+
+// silentClients returns the addresses of the silent clients.
+func (s *suspicion) silentClients() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	var addresses []string
+	for _, client := range s.clients {
+		addresses = append(addresses, client.String())
+	}
+	return addresses
+}
+
+// review removes placement.Shunned from the obstacles once it is refuted. connections returns the
+// replicated record of the clients' connections, from which a new leader removes those to its
+// predecessors after a minute.
+func (s *suspicion) review(past placement.Reasons, connections func() []netip.AddrPort) placement.Reasons {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if past&placement.Shunned == 0 || len(s.clients) == 0 {
+		return past
+	}
+
+	// The result is final, because clients that return later prove nothing about this node.
+	if !s.refuted {
+		s.refuted = !slices.ContainsFunc(connections(), func(from netip.AddrPort) bool {
+			return slices.Contains(s.clients, from.Addr().Unmap())
+		})
+	}
+	if s.refuted {
+		return past &^ placement.Shunned
+	}
+	return past
+}

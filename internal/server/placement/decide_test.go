@@ -1,0 +1,354 @@
+package placement
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/reach"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/peerreport"
+)
+
+const a, b, c = 1, 2, 3
+
+// world is a healthy volume on nodes a, b and c, led by a.
+type world struct {
+	now     time.Time
+	term    uint64
+	state   cluster.State
+	volume  cluster.Volume
+	reports [c + 1]peerreport.Report
+	peers   [c + 1]replica.PeerStatus
+	network *reach.Observation
+	stall   serving.Stall
+	history History
+}
+
+func newWorld() *world {
+	w := &world{now: time.Unix(1e9, 0), term: 1}
+	w.volume.Spec.Name, w.volume.Members = "main", []uint64{a, b, c}
+	for i, name := range []string{"a", "b", "c"} {
+		node := uint64(i + 1)
+		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: node, Name: name})
+		w.reports[node] = peerreport.Report{Reaches: 3}
+		w.peers[node] = replica.PeerStatus{ID: replica.MemberID(node), Voter: true, Active: true, InSync: true, Ready: true}
+		w.see(node, reach.View{Up: true})
+	}
+	return w
+}
+
+func (w *world) see(node uint64, v reach.View) { w.reports[node].View = string(v.Encode()) }
+
+func (w *world) facts() *Facts {
+	st := replica.Status{ID: a, Term: w.term, Peers: slices.Clone(w.peers[b:])}
+	for i := range st.Peers {
+		st.Peers[i].Report = w.reports[b+i].Encode()
+	}
+	f := Gather(w.now, &w.state, &w.volume, &w.reports[a], &st)
+	f.Network, f.Stall = w.network, w.stall
+	return f
+}
+
+func (w *world) decide() Decision {
+	f := w.facts()
+	w.history.Observe(f)
+	return Decide(f, &w.history)
+}
+
+// moved carries out a decision and makes node a the leader again.
+func (w *world) moved(d Decision) {
+	w.history.Moved(w.now, d)
+	w.term++
+}
+
+func obstacle(o Reasons) func(*world, uint64) {
+	return func(w *world, node uint64) { w.reports[node].Obstacles |= uint64(o) }
+}
+
+// faults maps each reason to a function that causes it on a node.
+var faults = map[Reasons]func(w *world, node uint64){
+	FullDisk:    obstacle(FullDisk),
+	SlowDisk:    obstacle(SlowDisk),
+	Standby:     func(w *world, node uint64) { w.state.Node(node).Standby = true },
+	Leaving:     func(w *world, node uint64) { w.state.Node(node).Leaving = true },
+	Partial:     obstacle(Partial),
+	Stalled:     obstacle(Stalled),
+	Shunned:     obstacle(Shunned),
+	Unpublished: obstacle(Unpublished),
+	Lagging:     func(w *world, node uint64) { w.peers[node].InSync = false },
+	Isolated:    obstacle(Isolated),
+	Incomplete:  func(w *world, node uint64) { w.reports[node].Missing = 1 },
+	Damaged:     func(w *world, node uint64) { w.reports[node].Damaged = true },
+	NoCarrier:   obstacle(NoCarrier),
+	NoNetwork:   obstacle(NoNetwork),
+	PortTaken:   obstacle(PortTaken),
+	Rebuilding:  func(w *world, node uint64) { w.volume.Rebuild = append(w.volume.Rebuild, node) },
+	DiskHangs:   func(w *world, node uint64) { w.peers[node].DiskHangs = true },
+	CatchingUp:  func(w *world, node uint64) { w.peers[node].Ready = false },
+	Silent:      func(w *world, node uint64) { w.peers[node].Active = false },
+}
+
+func freeze(w *world) {
+	w.stall = serving.Stall{Waiting: 1, Oldest: serving.NoProgressTimeout, NoProgress: serving.NoProgressTimeout}
+}
+
+func unplug(w *world) { w.network = &reach.Observation{Obstacles: "no carrier"} }
+
+func breakPath(w *world) {
+	w.network = &reach.Observation{Leader: reach.Leader{Up: true, Paths: reach.Paths{Near: reach.PathLargeLost}}}
+	w.see(b, reach.View{Up: true, Paths: reach.Paths{Near: reach.PathClear}})
+}
+
+// TestSuccessor gives b one reason at a time while c is silent, and lists the reasons with which b
+// still takes over.
+func TestSuccessor(t *testing.T) {
+	decide := func(change func(*world)) func(*world) Decision {
+		return func(w *world) Decision {
+			change(w)
+			w.decide()
+			w.now = w.now.Add(time.Minute)
+			return w.decide()
+		}
+	}
+	request := func(node uint64) func(*world) Decision {
+		return func(w *world) Decision { d, _ := Request(w.facts(), node); return d }
+	}
+	const disks, past, away = FullDisk | SlowDisk, Stalled | Shunned | Unpublished, Standby | Leaving | Partial
+	for _, tt := range []struct {
+		name   string
+		decide func(*world) Decision
+		cause  Cause
+		with   Reasons
+	}{
+		{"standby", decide(func(w *world) { faults[Standby](w, a) }), Evacuation, disks},
+		{"removal", decide(func(w *world) { w.volume.Members = []uint64{b, c} }), Evacuation, disks},
+		{"a failing agent", decide(func(w *world) { faults[Unpublished](w, a) }), Publication, disks},
+		{"move", request(0), Requested, disks},
+		{"move to b", request(b), Requested, disks | past},
+		{"failback", decide(func(w *world) {
+			w.volume.Spec.Prefer, w.volume.Spec.Failback.Policy = []string{"b"}, config.FailbackAuto
+		}), Failback, 0},
+		{"fewer links", decide(func(w *world) { w.reports[a].Reaches = 2 }), Connectivity, 0},
+		{"damage", decide(func(w *world) { faults[Damaged](w, a) }), Unsound, disks | past | away},
+		{"incomplete", decide(func(w *world) { faults[Incomplete](w, a) }), Unsound, disks | past | away},
+		{"rebuild", decide(func(w *world) { faults[Rebuilding](w, a) }), Rebuild, disks | past | away},
+		{"no carrier", decide(unplug), Unreachable, disks | past | away},
+		{"broken path", decide(breakPath), Suspect, disks | past},
+		{"one slow request", decide(func(w *world) { w.stall.Oldest = serving.OldestTimeout }), Slow, disks | past | away},
+		{"no answers", decide(freeze), Frozen, disks | past | away | Lagging | Isolated | Incomplete | Damaged},
+		{"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts()) }, Shutdown, disks | past | Lagging},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			w := newWorld()
+			faults[Silent](w, c)
+			if d := tt.decide(w); d.To != b || d.Cause != tt.cause || d.Why == "" {
+				t.Errorf("with b fit: %+v", d)
+			}
+			for reason, fault := range faults {
+				w := newWorld()
+				faults[Silent](w, c)
+				fault(w, b)
+				if d := tt.decide(w); (d.To == b) != (reason&tt.with != 0) || d.To == c {
+					t.Errorf("although %s: %+v", w.facts().describe(b, reason), d)
+				}
+			}
+		})
+	}
+}
+
+// TestOneAnswer checks that the status agrees with the decisions. The command line accepts a
+// standby exactly when the leader then finds a successor, and a refusal gives the same reason as
+// the status.
+func TestOneAnswer(t *testing.T) {
+	if len(faults) != len(reasons)-1 { // all but Witness
+		t.Fatalf("%d reasons, but %d faults that bring them about", len(reasons), len(faults))
+	}
+	for reason, fault := range faults {
+		w := newWorld()
+		faults[Silent](w, c)
+		faults[Standby](w, a)
+		fault(w, b)
+		status := api.ReplicaStatus{Active: true, InSync: true, Reasons: w.facts().Other(b).Reasons.Explain("b", config.Mount{})}
+		if got := w.facts().Other(b).Reasons; got != reason || len(status.Reasons) != 1 {
+			t.Fatalf("reasons %b, want %b; the status has %v", got, reason, status.Reasons)
+		}
+		text := status.Reasons[0].Text
+		requested, _ := Request(w.facts(), 0)
+		for _, d := range []Decision{w.decide(), requested} {
+			if (d.To == b) != status.Eligible() || d.To == 0 && !strings.Contains(d.Why, text) {
+				t.Errorf("%s: eligible is %v, but the decision is %+v", text, status.Eligible(), d)
+			}
+		}
+	}
+}
+
+func TestChoice(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		change func(w *world)
+		want   uint64
+	}{
+		{"nothing is wrong", func(*world) {}, 0},
+		{"the preferred node", func(w *world) { faults[Standby](w, a); w.volume.Spec.Prefer = []string{"c"} }, c},
+		{"a fit node before a preferred one", func(w *world) {
+			faults[Standby](w, a)
+			faults[SlowDisk](w, c)
+			w.volume.Spec.Prefer = []string{"c"}
+		}, b},
+		{"standby before a node that clients did not reach", func(w *world) { unplug(w); faults[Shunned](w, b); faults[Standby](w, c) }, c},
+		{"the longest log after a stall", func(w *world) { freeze(w); w.peers[c].Match = 9 }, c},
+		{"the node that reaches most", func(w *world) { unplug(w); w.see(c, reach.View{Up: true, Reached: []reach.ID{7}}) }, c},
+		{"a network that all lack is no reason", func(w *world) {
+			faults[Standby](w, a)
+			for node := uint64(a); node <= c; node++ {
+				faults[Partial](w, node)
+			}
+		}, b},
+		{"nor is it a cause", func(w *world) {
+			w.network = &reach.Observation{Leader: reach.Leader{Up: true, Partial: true}}
+			for node := uint64(a); node <= c; node++ {
+				faults[Partial](w, node)
+			}
+		}, 0},
+		{"manual failback", func(w *world) { w.volume.Spec.Prefer = []string{"c"} }, 0},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			w := newWorld()
+			tt.change(w)
+			if d := w.decide(); d.To != tt.want || d.Why == "" {
+				t.Errorf("%+v, want node %d", d, tt.want)
+			}
+		})
+	}
+}
+
+func TestRequestWaits(t *testing.T) {
+	for reason, fault := range faults {
+		w := newWorld()
+		fault(w, b)
+		if d, waitable := Request(w.facts(), b); waitable != (reason&Transient != 0) {
+			t.Errorf("%+v: waitable is %v", d, waitable)
+		}
+	}
+}
+
+// TestDelays checks that the timer of a cause that must persist restarts after an interruption.
+func TestDelays(t *testing.T) {
+	for name, tt := range map[string]struct {
+		set   func(w *world)
+		delay time.Duration
+	}{
+		"failback": {func(w *world) {
+			w.volume.Spec.Prefer, w.volume.Spec.Failback = []string{"b"}, config.Failback{Policy: config.FailbackAuto, After: config.Duration(time.Minute)}
+		}, time.Minute},
+		"links": {func(w *world) { w.reports[a].Reaches, w.reports[c].Reaches = 2, 2 }, linkDelay},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld()
+			tt.set(w)
+			w.decide()
+			w.now = w.now.Add(tt.delay - time.Second)
+			w.peers[b].Active = false
+			w.decide()
+			w.peers[b].Active = true
+			began := w.now
+			for w.decide().To == 0 && w.now.Sub(began) < time.Hour {
+				w.now = w.now.Add(time.Second)
+			}
+			if got := w.now.Sub(began); got != tt.delay {
+				t.Errorf("moved after %v, want %v", got, tt.delay)
+			}
+		})
+	}
+}
+
+// TestBackoff lets a fault follow leadership around for an hour.
+func TestBackoff(t *testing.T) {
+	for name, fault := range map[string]func(*world){
+		"no carrier": unplug, "no answers": freeze, "broken path": breakPath,
+		"one slow request": func(w *world) { w.stall.Oldest = serving.OldestTimeout },
+		"fewer links":      func(w *world) { w.reports[a].Reaches = 2 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld()
+			fault(w)
+			moves := 0
+			for end := w.now.Add(time.Hour); w.now.Before(end); w.now = w.now.Add(time.Second) {
+				if d := w.decide(); d.To != 0 {
+					w.moved(d)
+					moves++
+				}
+			}
+			if moves < 5 || moves > 15 {
+				t.Errorf("%d moves in an hour", moves)
+			}
+			w.now = w.now.Add(betweenMoves.longest + forgetAfter)
+			w.decide()
+			w.now = w.now.Add(linkDelay)
+			d := w.decide()
+			w.moved(d)
+			if pause := w.history.pause(w.now, d.Cause); d.To == 0 || pause > betweenMoves.first {
+				t.Errorf("old moves are not forgotten: %+v, then a pause of %v", d, pause)
+			}
+		})
+	}
+}
+
+// TestPulledCables checks that the reaction to a pulled cable is not delayed by earlier faults that
+// have cleared, or by a fault that a client provokes.
+func TestPulledCables(t *testing.T) {
+	w := newWorld()
+	for range 20 {
+		breakPath(w)
+		if d := w.decide(); d.To != 0 {
+			w.moved(d)
+		}
+		w.network = nil
+		w.decide()
+		w.now = w.now.Add(stableMargin + time.Second)
+		unplug(w)
+		d := w.decide()
+		if d.To == 0 {
+			t.Fatalf("%+v", d)
+		}
+		w.moved(d)
+	}
+}
+
+func TestObstacles(t *testing.T) {
+	cutOff := func(w *world) {
+		w.network = &reach.Observation{Leader: reach.Leader{Up: true, Lost: []reach.ID{7}}}
+		w.see(b, reach.View{Up: true, Reached: []reach.ID{7}})
+	}
+	for name, tt := range map[string]struct {
+		fault func(*world)
+		want  Reasons
+		lasts time.Duration
+	}{
+		"a member sees its own carrier": {unplug, 0, time.Minute},
+		"cut off":                       {cutOff, Shunned, whileShunned.first},
+		"no answers":                    {freeze, Stalled, whileStalled.first},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld()
+			tt.fault(w)
+			for _, lasts := range []time.Duration{tt.lasts, 2 * tt.lasts} {
+				w.moved(w.decide())
+				w.now = w.now.Add(lasts)
+				if before, after := w.history.Obstacles(w.now.Add(-time.Second)), w.history.Obstacles(w.now); before != tt.want || after != 0 {
+					t.Errorf("obstacles %b until %v have passed, and %b then", before, lasts, after)
+				}
+			}
+			w.moved(w.decide())
+			if w.decide(); w.history.Obstacles(w.now) != 0 {
+				t.Error("a member that leads again still reports against itself")
+			}
+		})
+	}
+}

@@ -1,0 +1,33 @@
+package schedules
+
+import (
+	"testing"
+
+	"holdfast/client/api"
+	"holdfast/internal/volume"
+)
+
+// manyOwners is a volume in which each owner uses as many bytes as its ID says.
+type manyOwners struct {
+	Volume
+	count uint32
+}
+
+func (v manyOwners) Owners(_ string, fn func(volume.OwnerUsage) bool) error {
+	for id := range v.count {
+		fn(volume.OwnerUsage{ID: id, Usage: volume.Usage{Bytes: uint64(id)}})
+	}
+	return nil
+}
+
+func TestOnlyLargestOwnersAreListed(t *testing.T) {
+	const omitted = maxOwners + 7
+	v := manyOwners{count: maxOwners + omitted}
+	list, err := Owners(t.Context(), v, api.UsageOptions{Path: "/x"})
+	if err != nil || len(list) != maxOwners {
+		t.Fatalf("%d owners, %v", len(list), err)
+	}
+	if last := list[len(list)-1]; last.ID != omitted || last.Omitted != omitted {
+		t.Errorf("the last entry is %+v", last)
+	}
+}

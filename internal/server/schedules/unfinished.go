@@ -1,0 +1,61 @@
+package schedules
+
+import (
+	"slices"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/cause"
+)
+
+// resumeGrace is how long a new leader gives a running command to find it and to continue.
+const resumeGrace = 30 * time.Second
+
+// addUnfinished reports the copies and restores of the given exports. A command starts and ends
+// without a change to the volume, so this cannot be left to the survey. led is how long this node
+// has been the leader.
+func (k *Keeper) addUnfinished(summary *api.DatasetSummary, paths []string, led time.Duration) {
+	summary.Stalled = slices.DeleteFunc(slices.Clone(summary.Stalled), k.hasFinished)
+	for _, path := range paths {
+		if len(summary.Stalled) == api.MaxSummarized {
+			return
+		}
+		if err := k.unfinished(path, led); err != nil {
+			summary.Stalled = addTrouble(summary.Stalled, path, err)
+		}
+	}
+}
+
+// hasFinished reports whether a clone or a rollback has ended since the survey found it. On a large
+// volume the next survey may be minutes away, and the advice to discard a clone must not last.
+func (k *Keeper) hasFinished(trouble api.ExportTrouble) bool {
+	d, err := k.cfg.Volume.Dataset(trouble.Path)
+	return err == nil && d.Transfer == nil
+}
+
+// unfinished returns the trouble with an export's copy or restore, or nil.
+func (k *Keeper) unfinished(path string, led time.Duration) error {
+	// Asking before and after the read keeps a command that starts or ends just now from being
+	// taken for an interrupted one.
+	before := k.cfg.Receiving(path)
+	d, err := k.cfg.Volume.Dataset(path)
+	if err != nil {
+		return nil // it was deleted, or the survey reports the error
+	}
+	running := before != "" || k.cfg.Receiving(path) != ""
+	interrupted := !running && led >= resumeGrace
+
+	transfer := d.AwaitsChanges()
+	fields := cause.Fields{Path: path, Transfer: transfer}
+	switch {
+	case transfer == cause.Copy && interrupted:
+		const text = "the last pass was interrupted: run `holdfast switch copy` again"
+		return cause.Errorf(cause.Interrupted, text).With(fields)
+	case transfer == cause.Restore && interrupted:
+		const text = "its restore was interrupted: repeat the command to continue"
+		return cause.Errorf(cause.Interrupted, text).With(fields)
+	case transfer == cause.Restore:
+		return cause.Errorf(cause.Running, "its restore has not finished yet").With(fields)
+	}
+	return nil // during a pass, the clients are still using the old server
+}

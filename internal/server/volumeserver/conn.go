@@ -1,0 +1,136 @@
+package volumeserver
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/admin/tunnel"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
+	"holdfast/internal/server/outage"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+)
+
+// clientConn is the gateway's view of a client connection. It is stored as the value of its
+// rpc.Conn, so there is one per connection.
+type clientConn struct {
+	*rpc.Conn
+	openedAt time.Time
+	tunneled bool // see package tunnel
+	// noted is set once the connection is recorded in the replicated state. That happens on its
+	// first request other than NULL; NULL requests do not count, because nodes send them constantly
+	// as probes and any host may send them. Only the connection's reader uses this field.
+	noted       bool
+	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
+	// answered is set once the report of a takeover has the first reply.
+	answered atomic.Bool
+	slowness atomic.Int32 // see noteRead
+}
+
+// Each slow read raises a connection's slowness by slowStep, and each fast one lowers it by one.
+const (
+	slowRead    = 500 * time.Microsecond
+	slowStep    = 16
+	maxSlowness = 16 * slowStep
+)
+
+// noteRead records how long a read took. A read from memory is fastest in the connection's reader.
+// There is no way to tell in advance that a read needs the disk, but such reads come in runs.
+func (c *clientConn) noteRead(took time.Duration) {
+	step := int32(-1)
+	if took >= slowRead {
+		step = slowStep
+	}
+	c.slowness.Store(min(max(c.slowness.Load()+step, 0), maxSlowness)) // a lost update does no harm
+}
+
+// readsSlowly reports whether the next read is likely to be slow. One slow read may be chance.
+func (c *clientConn) readsSlowly() bool { return c.slowness.Load() > slowStep }
+
+// heardAt returns the time of the client's last request on this connection.
+func (c *clientConn) heardAt() time.Time {
+	if ns := c.lastRequest.Load(); ns != 0 {
+		return time.Unix(0, ns)
+	}
+	return time.Time{}
+}
+
+// connOf returns the clientConn that was created when c was accepted.
+func connOf(c *rpc.Conn) *clientConn { return c.Value().(*clientConn) }
+
+// Ended implements serving.Conn.
+func (c *clientConn) Ended() bool { return c.Err() != nil }
+
+// Reply implements gateway.Conn. If the connection is gone, the reply is lost. The client then
+// retries and is answered from the reply cache.
+func (c *clientConn) Reply(record []byte) { _ = c.Send(record) }
+
+// connections tracks the connections of a volume's clients.
+type connections struct {
+	*instance
+	server   *rpc.Server
+	network  *address.Host
+	tls      *transportSecurity
+	activity activityTracker
+	tracker  atomic.Pointer[outage.Tracker] // nil unless a takeover is being reported
+}
+
+// received records a request for the procedure proc. It is called in the connection's reader.
+func (cs *connections) received(c *clientConn, proc uint32, at time.Time) {
+	if !c.noted && proc != 0 {
+		// Nothing can be recorded while the lease is lapsed. The next request retries.
+		c.noted = cs.noteClient(c.Conn, volume.ClientOpened) == nil
+	}
+	c.lastRequest.Store(at.UnixNano())
+}
+
+// opened prepares a client's connection before its first request.
+func (cs *connections) opened(c *rpc.Conn) {
+	_, tunneled := c.NetConn().(*tunnel.Conn)
+	c.SetValue(&clientConn{Conn: c, openedAt: time.Now(), tunneled: tunneled})
+	if cs.atMovingAddress(c) {
+		// If the address moved during a graceful close, the socket would linger. Once the address
+		// is back, it would swallow the packets of a new connection from the same port, without a
+		// reset.
+		c.ResetOnClose()
+	}
+	if !cs.serving.Admits() {
+		c.Reset()
+	}
+}
+
+func (cs *connections) closed(c *rpc.Conn, err error) {
+	cs.tls.closed(c, err)
+	cs.serving.Closed(connOf(c))
+	cs.activity.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
+	if !cs.serving.Admits() && cs.atMovingAddress(c) && !cs.volume.HasClient(c.RemoteAddr()) {
+		// The client connected while the log was not accepting entries, for example during a
+		// transfer.
+		cs.network.TickleOrphan(c.LocalAddr(), c.RemoteAddr())
+	}
+	// Do not record the close if the client has reconnected from the same port or is connected to
+	// another of the volume's addresses. When this server stops, its clients also stay recorded, so
+	// that the next leader wakes them.
+	if connOf(c).noted && cs.ctx.Err() == nil && !cs.server.Connected(c.RemoteAddr()) {
+		// If this fails, the next leader merely sends an unnecessary tickle.
+		_ = cs.noteClient(c, volume.ClientClosed)
+	}
+}
+
+// noteClient records an opened or closed connection in the replicated state, so that the next
+// leader can tickle its client.
+func (cs *connections) noteClient(c *rpc.Conn, payload []byte) error {
+	if !cs.atMovingAddress(c) {
+		return nil
+	}
+	return cs.gate.Command(volume.EntryClient, c.RemoteAddr(), payload)
+}
+
+// atMovingAddress reports whether c is connected to an address that follows the leader. Connections
+// to a node's own address are lost with that node.
+func (cs *connections) atMovingAddress(c *rpc.Conn) bool {
+	at := func(m config.Mount) bool { return m.Addr.Addr() == c.LocalAddr().Addr() }
+	return slices.ContainsFunc(cs.spec.Load().FloatingMounts(), at)
+}

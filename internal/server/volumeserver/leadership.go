@@ -1,0 +1,174 @@
+package volumeserver
+
+import (
+	"context"
+	"time"
+
+	"holdfast/internal/admin/report"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/monitor"
+)
+
+// leadership starts and stops the leader's work as package serving decides (serving.Host).
+type leadership struct {
+	*instance
+	listeners  *listeners
+	conns      *connections
+	lockers    *lockers
+	reconciler *reconciler
+	phases     *wait.Changes
+	monitor    *monitor.Monitor
+	published  func() bool // Server.published
+	reopened   bool        // the replica existed before this server opened it
+	frontMu    wait.Mutex  // serializes newFront, which may wait for the disk and so cannot hold mu
+
+	// mu serializes the handling of Raft events and configuration changes. The methods of
+	// serving.Host are called with it held. It guards the fields below, and the listeners.
+	mu         *wait.Mutex
+	succession *replica.Succession // from the last LeaderReady
+	leading    *tenure             // nil while this node does not lead
+	leadCtx    context.Context     // canceled with leading; nil until clients are admitted
+	// reconcileDone is closed when the last run of the reconciler has returned, which may be long
+	// after its term ended if a disk hangs.
+	reconcileDone chan struct{}
+}
+
+// tenure is one term in which this node leads a volume.
+type tenure struct {
+	term       uint64
+	succession *replica.Succession
+	ctx        context.Context
+	stop       context.CancelFunc
+}
+
+// handleEvent handles this replica's Raft events. It is called from a single goroutine.
+func (ld *leadership) handleEvent(e replica.Event) {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	switch e.Kind {
+	case replica.LeaderReady:
+		ld.succession = e.Succession
+	case replica.LeaseLapsed:
+		ld.volumeMetrics.Lapses.Inc()
+		ld.log.Warn("lease expired because too few nodes are responding; clients are waiting", "term", e.Term)
+	case replica.LeaseRegained:
+		ld.log.Info("lease regained", "term", e.Term)
+	case replica.LeaderChanged:
+		leader := e.Leader.Node()
+		ld.log.Info("leader", "node", ld.nodeName(leader), "term", e.Term)
+		ld.leader.Set(leader)
+		if leader == 0 {
+			ld.listeners.probe() // a new leader will be elected, possibly this node
+		}
+	}
+	if text := report.RollbackText(e.Kind, ld.node.Name, ld.CompleteUntil); text != "" {
+		ld.recordEvent(text)
+	}
+	ld.serving.Event(e)
+}
+
+// Prepare implements serving.Host. It publishes the exports before clients are admitted, so that a
+// client that mounts a new export is not told that the export does not exist.
+func (ld *leadership) Prepare(term uint64) {
+	l := &tenure{term: term, succession: ld.succession}
+	l.ctx, l.stop = context.WithCancel(ld.ctx)
+	ld.leading = l
+	if clients := ld.volume.FormerClients(); clients != nil {
+		ld.work.Go(func() { ld.forgetFormer(l.ctx, clients) })
+	}
+	former, reconcileDone := ld.reconcileDone, make(chan struct{})
+	ld.reconcileDone = reconcileDone
+	ld.work.Go(func() {
+		defer close(reconcileDone)
+		for l.ctx.Err() == nil {
+			if err := ld.reconciler.publishExports(term); err != nil && l.ctx.Err() == nil && ld.leads(term) {
+				ld.log.Warn("failed to publish the exports; retrying", "err", err)
+			}
+			// Outdated exports can be corrected while clients are served. Without its secret, a new
+			// volume would give them a server identity and file handles that do not last.
+			if ld.volume.Handles().Keyed() {
+				break
+			}
+			wait.Pause(l.ctx, 100*time.Millisecond)
+		}
+		ld.space.decide(ld.replica.Status())
+		if front := ld.newFront(l); front != nil {
+			ld.prepared(l, front)
+		}
+		if former != nil {
+			<-former
+		}
+		ld.reconciler.run(l.ctx, term)
+	})
+}
+
+// newFront returns the NFSv4 state of a term, or nil if the term has ended. Apply uses the state
+// that was created last, so a term that is over must not overtake its successor.
+func (ld *leadership) newFront(l *tenure) *nfs4.Leader {
+	ld.frontMu.Lock()
+	defer ld.frontMu.Unlock()
+	if l.ctx.Err() != nil {
+		return nil
+	}
+	return ld.gate.NewLeader()
+}
+
+// prepared admits clients, unless the leadership has ended.
+func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	if l.ctx.Err() == nil {
+		ld.work.Go(func() { front.Run(l.ctx) })
+		ld.work.Go(func() { front.WatchOffers(l.ctx, ld.gate.CommandNFS4) })
+		ld.conns.activity.begin()
+		ld.inheritance.begin()
+		ld.work.Go(func() { ld.inheritance.run(l.ctx) })
+		ld.work.Go(func() { ld.lockers.run(l.ctx) })
+		ld.work.Go(func() { ld.worker.run(l.ctx) })
+		ld.work.Go(func() { ld.keeper.Run(l.ctx) })
+		ld.auditor.lead(l.ctx)
+		tracker := ld.newTracker(l)
+		ld.conns.tracker.Store(tracker)
+		ld.serving.Prepared(l.term, front)
+		ld.work.Go(func() { front.RunSettle(l.ctx, ld.gate.Settle) })
+		ld.work.Go(func() { ld.runOffsite(l.ctx) })
+		if tracker != nil {
+			ld.work.Go(func() { ld.track(l, tracker) })
+		}
+		ld.host.Changed()
+	}
+}
+
+// Lead implements serving.Host.
+func (ld *leadership) Lead(term uint64) {
+	ld.leadCtx = ld.leading.ctx
+	ld.log.Info("this node is now serving the volume", "term", term, "address", ld.spec.Load().MountAddr().String())
+}
+
+// StopLeading implements serving.Host.
+func (ld *leadership) StopLeading() {
+	ld.leading.stop()
+	ld.leading, ld.leadCtx = nil, nil
+	ld.log.Info("this node no longer serves the volume")
+}
+
+// TakeAddress implements serving.Host.
+func (ld *leadership) TakeAddress() { ld.listeners.open(ld.leadCtx) }
+
+// ReleaseAddress implements serving.Host.
+func (ld *leadership) ReleaseAddress() { ld.listeners.release() }
+
+// ResetConns implements serving.Host.
+func (ld *leadership) ResetConns() { ld.conns.server.CloseConns(true) }
+
+// PhaseChanged implements serving.Host.
+func (ld *leadership) PhaseChanged(to serving.Phase) {
+	ld.phases.Signal()
+	ld.meter.Lead(to != serving.Following)
+	if to == serving.Serving {
+		ld.leader.Announce(ld.node.Number)
+	}
+}

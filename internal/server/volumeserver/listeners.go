@@ -1,0 +1,297 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/address"
+	"holdfast/internal/network/forward"
+	"holdfast/internal/server/backing"
+	"holdfast/internal/server/monitor"
+	"holdfast/internal/wire/rpc"
+)
+
+// listenRetry is the delay between attempts to listen on an address that another process still
+// holds.
+const listenRetry = 5 * time.Millisecond
+
+// listeners manages the entry points for a volume's clients on this node: the addresses that follow
+// the leader, their listeners, and the node port, which forwards to the leader. Its methods are
+// called under stateMu, except for close and the status methods.
+type listeners struct {
+	*instance
+	server  *rpc.Server
+	network *address.Host
+	monitor *monitor.Monitor
+	stateMu *wait.Mutex // leadership.mu
+
+	// floating lists the floating addresses, starting with the volume's first address. It is empty
+	// if the address kind is config.AddressListen. The list is replaced as a whole under mu, so
+	// that the status can read it.
+	floating []*leaderAddress
+	mu       sync.Mutex
+	// ports holds the listeners by listen address. The listener for a floating address opens before
+	// the address is acquired, so that a client that follows the address is never refused. It stays
+	// open, and no connection is closed, until the address is gone and a reconnecting client can no
+	// longer be refused. With config.AddressListen, only the leader has listeners.
+	ports        map[netip.AddrPort]*listener
+	stopNodePort context.CancelFunc
+	accepting    sync.WaitGroup
+	// listening counts the listeners that are open.
+	listening atomic.Int32
+}
+
+// listener accepts clients at one address.
+type listener struct {
+	stop  context.CancelFunc
+	bound chan struct{} // closed when the listener first opens
+}
+
+// prepare creates the holders for the addresses of spec, and removes any leftovers of them from an
+// earlier process. Unchanged addresses are left alone.
+func (l *listeners) prepare(spec *config.VolumeSpec) {
+	var next []*leaderAddress
+	for _, at := range spec.FloatingMounts() {
+		if i := slices.IndexFunc(l.floating, func(e *leaderAddress) bool { return e.matches(at, spec) }); i >= 0 {
+			next = append(next, l.floating[i])
+		} else {
+			next = append(next, newLeaderAddress(l, at, spec))
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.floating = next
+}
+
+// all returns the moving addresses. It is safe for concurrent use.
+func (l *listeners) all() []*leaderAddress {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.floating
+}
+
+// start opens the listeners that stay open whether or not this node is the leader.
+func (l *listeners) start() {
+	spec := l.spec.Load()
+	l.listenFor(context.WithoutCancel(l.ctx), spec.FloatingMounts())
+	l.openNodePort(spec)
+}
+
+// listenFor opens the missing listeners for the given addresses, and keeps them open until ctx is
+// done.
+func (l *listeners) listenFor(ctx context.Context, all []config.Mount) {
+	for _, m := range all {
+		if l.ports[m.Listen] != nil {
+			continue
+		}
+		p := &listener{bound: make(chan struct{})}
+		var listening context.Context
+		listening, p.stop = context.WithCancel(ctx)
+		l.ports[m.Listen] = p
+		l.accepting.Go(func() { l.listen(listening, m.Listen.String(), sync.OnceFunc(func() { close(p.bound) })) })
+	}
+}
+
+// stopListening closes all listeners except the listeners for the given addresses.
+func (l *listeners) stopListening(but []config.Mount) {
+	for at, p := range l.ports {
+		if !slices.ContainsFunc(but, func(m config.Mount) bool { return m.Listen == at }) {
+			p.stop()
+			delete(l.ports, at)
+		}
+	}
+}
+
+// openNodePort serves the volume at this node's own address.
+func (l *listeners) openNodePort(spec *config.VolumeSpec) {
+	if spec.NodePort == 0 {
+		return
+	}
+	ctx, cancel := context.WithCancel(l.ctx)
+	l.stopNodePort = cancel
+	proxy := forward.ProxyConfig{Volume: uint64(l.number), Target: l.target, Serve: l.server.ServeConn, Log: l.log}
+	l.accepting.Go(func() { l.host.ServeNodePort(ctx, spec.NodePort, proxy) })
+}
+
+// ServeConn serves a client connection that was accepted elsewhere, until ctx is done or the
+// connection closes.
+func (s *Server) ServeConn(ctx context.Context, nc net.Conn) { s.conns.server.ServeConn(ctx, nc) }
+
+// open admits clients once this node leads. ctx is done when it loses leadership. open is called
+// again after an interruption of the lease.
+func (l *listeners) open(ctx context.Context) {
+	if ctx == nil {
+		return
+	}
+	if len(l.floating) == 0 {
+		l.listenFor(ctx, l.spec.Load().Mounts())
+		return
+	}
+	// Acquire the addresses concurrently, because each may have to wait for the neighbors.
+	var all sync.WaitGroup
+	for _, e := range l.floating {
+		all.Go(func() { e.open(ctx, l.ports[e.at.Listen].bound) })
+	}
+	all.Wait()
+}
+
+// probe checks which machine has the addresses, so that the results are ready if this node is about
+// to acquire them.
+func (l *listeners) probe() {
+	for _, e := range l.floating {
+		e.probe()
+	}
+}
+
+// release releases the addresses. The caller must close the connections afterward.
+func (l *listeners) release() {
+	if len(l.floating) == 0 {
+		l.stopListening(nil)
+	}
+	for _, e := range l.floating {
+		e.release()
+	}
+}
+
+// addresses returns the status of each of the volume's floating addresses, including any reason why
+// clients cannot reach this leader there. It returns none with config.AddressListen. It is safe for
+// concurrent use.
+func (l *listeners) addresses() []api.AddressStatus {
+	var all []api.AddressStatus
+	for _, e := range l.all() {
+		problem := e.trouble()
+		all = append(all, api.AddressStatus{Address: e.at.Addr.String(), Problem: problem, GoneFor: e.lost.Observe(problem != ""), Rival: e.rival()})
+	}
+	return all
+}
+
+// contested reports whether another machine also has the first address. It is safe for concurrent
+// use.
+func (l *listeners) contested() bool {
+	all := l.all()
+	return len(all) > 0 && all[0].rival() != ""
+}
+
+// watch tracks the addresses that are missing although this node leads. It must be called
+// regularly.
+func (l *listeners) watch(leads bool) {
+	for _, e := range l.all() {
+		e.lost.Observe(leads && e.trouble() != "")
+	}
+}
+
+// change applies a configuration change. Clients of unchanged addresses are not affected. leading
+// is the context of this node's leadership, or nil if it does not lead.
+func (l *listeners) change(old, spec *config.VolumeSpec, leading context.Context) {
+	if old.NodePort != spec.NodePort {
+		if l.stopNodePort != nil {
+			l.stopNodePort()
+			l.stopNodePort = nil
+		}
+		l.openNodePort(spec)
+	}
+	if old.Address.Equal(&spec.Address) && old.Listen == spec.Listen {
+		return
+	}
+	l.log.Info("the volume's addresses have changed", "were", old.MountAddrs(), "are", spec.MountAddrs())
+	l.leave(old, spec)
+	l.monitor.Bound(nil) // recheck whether the port can be bound
+	l.prepare(spec)
+	l.listenFor(context.WithoutCancel(l.ctx), spec.FloatingMounts())
+	l.open(leading)
+}
+
+// leave releases the addresses that are in the old configuration but are removed or changed in the
+// new one.
+func (l *listeners) leave(old, spec *config.VolumeSpec) {
+	for _, e := range l.floating {
+		if slices.ContainsFunc(spec.FloatingMounts(), func(m config.Mount) bool { return e.matches(m, spec) }) {
+			continue
+		}
+		if err := e.close(); err != nil {
+			l.log.Warn("failed to release a former address", "address", e.at.Prefix, "err", err)
+		}
+	}
+	left := func(m config.Mount) bool { return !slices.Contains(spec.Mounts(), m) }
+	for _, c := range l.server.Conns() {
+		if slices.ContainsFunc(old.Mounts(), func(m config.Mount) bool { return left(m) && m.Addr == c.LocalAddr() }) {
+			c.Reset()
+		}
+	}
+	l.stopListening(slices.DeleteFunc(old.Mounts(), left))
+}
+
+// close releases the addresses and closes all listeners. To wait for the connections' goroutines,
+// wait on accepting.
+func (l *listeners) close() error {
+	var errs []error
+	for _, e := range l.floating {
+		errs = append(errs, e.close())
+	}
+	l.stopListening(nil)
+	if l.stopNodePort != nil {
+		l.stopNodePort()
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("release the address: %w", err)
+	}
+	return nil
+}
+
+// listen serves clients until ctx is done, and calls bound once it is listening. The previous
+// leader's process may hold the port for a moment longer.
+func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
+	lc := net.ListenConfig{Control: address.ReuseAddr, KeepAlive: -1} // rpc.Tune sets the keepalive
+	complained := false
+	for ctx.Err() == nil {
+		ln, err := platform.From(ctx).Listen(ctx, "tcp", addr, lc)
+		if ctx.Err() == nil {
+			l.monitor.Bound(err)
+		}
+		if err == nil {
+			bound()
+			l.listening.Add(1)
+			err = l.server.Serve(ctx, ln)
+			l.listening.Add(-1)
+		}
+		if err != nil && ctx.Err() == nil && !complained {
+			complained = true
+			l.log.Warn("cannot listen yet; retrying", "address", addr, "err", err)
+		}
+		wait.Pause(ctx, listenRetry)
+	}
+}
+
+// ListensAt reports whether the volume listens at the given address on this node, or is configured
+// to. In the second case the volume itself reports any failure to listen.
+func (s *Server) ListensAt(at netip.AddrPort) bool {
+	return slices.Contains(s.spec.Load().MountAddrs(), at) && !s.monitor.PortUnavailable()
+}
+
+// foreign reports the addresses at which this leader listens although its machine does not
+// have them. The listener cannot detect this, because it is allowed to bind to any address.
+func (l *listeners) foreign(spec *config.VolumeSpec) []api.Fault {
+	foreign := monitor.ForeignAddrs(l.ctx, spec)
+	if len(foreign) == len(spec.MountAddrs()) {
+		if !backing.Of(spec).SuppliesAddress() {
+			return nil // the monitor reports that
+		}
+		return []api.Fault{l.fault(api.FaultCannotServe, "node "+l.node.Name+" does not have the address "+foreign[0].Addr().String())}
+	}
+	var faults []api.Fault
+	for _, at := range foreign {
+		faults = append(faults, api.Fault{Kind: api.FaultShutOut, Node: l.node.Name, Setting: at.String(), Detail: "the machine does not have that address"})
+	}
+	return faults
+}

@@ -1,0 +1,32 @@
+package volumeserver
+
+import (
+	"context"
+
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/outage"
+)
+
+// Member is this node's member of a volume's Raft group.
+type Member struct{ *replica.Replica }
+
+// Transfer transfers leadership to a node, or to the best node if node is 0. See
+// replica.Replica.Transfer.
+func (m Member) Transfer(ctx context.Context, node uint64, h outage.Handover) error {
+	return m.Replica.Transfer(ctx, m.voterAt(node), h.Note())
+}
+
+// Resign steps down in favor of a node. See replica.Replica.Resign.
+func (m Member) Resign(ctx context.Context, node uint64, h outage.Handover) error {
+	return m.Replica.Resign(ctx, m.voterAt(node), h.Cause, h.Note())
+}
+
+// voterAt returns the voter on a node. If there is none, it returns an ID that Raft rejects.
+func (m Member) voterAt(node uint64) replica.MemberID {
+	for _, id := range m.Voters() {
+		if id.Node() == node {
+			return id
+		}
+	}
+	return replica.MemberID(node)
+}

@@ -1,0 +1,97 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/outage"
+)
+
+// election is a replica on node 1 whose successors are too slow. Each transfer ends with a
+// leaderless period, after which a node from wins is the leader.
+type election struct {
+	wins   []uint64
+	fails  error // returned by all transfers
+	tries  int
+	leader uint64
+	quiet  int // number of Status calls that report no leader
+	news   *wait.Changes
+}
+
+func (e *election) Transfer(context.Context, uint64, outage.Handover) error {
+	if e.fails == nil {
+		e.leader, e.quiet = e.wins[e.tries], 2
+	}
+	e.tries++
+	if e.fails != nil {
+		return e.fails
+	}
+	return replica.ErrNotTakenOver
+}
+
+func (e *election) Status() replica.Status {
+	if e.quiet > 0 {
+		e.quiet--
+		e.news.Signal()
+		return replica.Status{}
+	}
+	return replica.Status{Leader: replica.MemberID(e.leader)}
+}
+
+func (e *election) News() *wait.Changes {
+	e.news = new(wait.Changes)
+	return e.news
+}
+
+func (e *election) Serving() bool { return e.leader == 1 }
+
+// TestSlowSuccessor checks a move whose successor does not take over in time. The move succeeds if
+// the successor eventually leads, is retried if the old leader does, and fails if a third node
+// does.
+func TestSlowSuccessor(t *testing.T) {
+	for _, tt := range []struct {
+		name  string
+		e     election
+		to    uint64
+		tries int
+		want  error
+	}{
+		{"it leads in the end", election{wins: []uint64{2}}, 2, 1, nil},
+		{"the old leader leads, then the successor", election{wins: []uint64{1, 1, 2}}, 2, 3, nil},
+		{"the old leader leads, whatever is tried", election{wins: []uint64{1, 1, 1}}, 2, moveTries, replica.ErrNotTakenOver},
+		{"a third leads", election{wins: []uint64{3}}, 2, 1, replica.ErrNotTakenOver},
+		{"a third leads and any will do", election{wins: []uint64{1, 3}}, 0, 2, nil},
+		{"another error", election{fails: replica.ErrNoSuccessor}, 2, 1, replica.ErrNoSuccessor},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			if err := transferLeadership(t.Context(), &tt.e, 1, 2, tt.to == 0, outage.Handover{}, 0); !errors.Is(err, tt.want) || tt.e.tries != tt.tries {
+				t.Errorf("%v after %d tries, want %v after %d", err, tt.e.tries, tt.want, tt.tries)
+			}
+		})
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false, outage.Handover{}, 0); !errors.Is(err, replica.ErrNotTakenOver) {
+		t.Errorf("with no leader: %v", err)
+	}
+}
+
+// TestAwaitApplied has a follower work off a backlog of 300 ms at twice the leader's speed.
+func TestAwaitApplied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		status := func() replica.Status {
+			ms := uint64(time.Since(began).Milliseconds())
+			return replica.Status{Commit: 600 + ms, Peers: []replica.PeerStatus{{ID: 2, Active: true, Applied: min(2*ms, 600+ms)}, {ID: 3, Active: true}}}
+		}
+		awaitApplied(t.Context(), status, 2)
+		if st := status(); st.Commit-st.Peers[0].Applied > 50 || time.Since(began) > time.Second {
+			t.Errorf("after %v: %+v", time.Since(began), st)
+		}
+	})
+}

@@ -1,0 +1,92 @@
+package volumeserver
+
+import (
+	"context"
+
+	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/backup/offsite"
+	"holdfast/internal/node/leader"
+	"holdfast/internal/server/schedules"
+	"holdfast/internal/volume"
+)
+
+// Routes returns the routes of the operations that run on a volume's leader.
+func Routes(r *leader.Router[*Server]) []apiserver.Route {
+	return []apiserver.Route{
+		leader.Handle(r, peerapi.OpTransfer, func(s *Server, ctx context.Context, q api.MoveRequest) (api.TransferResult, error) {
+			return s.mover.transfer(ctx, apiserver.CallerOf(ctx).Name, q.To)
+		}),
+		leader.Handle(r, api.OpRelease, func(s *Server, ctx context.Context, q api.ReleaseRequest) ([]api.ClientStatus, error) {
+			return s.clients.release(ctx, apiserver.CallerOf(ctx).Name, q.Client)
+		}),
+		leader.Handle(r, api.OpLocks, func(s *Server, ctx context.Context, _ api.None) ([]api.LockStatus, error) {
+			return s.clients.locks(ctx)
+		}),
+		leader.Handle(r, api.OpCheck, func(s *Server, ctx context.Context, _ api.None) (res api.CheckResult, err error) {
+			err = s.users.Do(ctx, func(ctx context.Context) (err error) { // a closed replica has no news
+				res, err = s.checker.check(ctx)
+				return err
+			})
+			return res, err
+		}),
+		leader.Handle(r, api.OpHealth, (*Server).health),
+		leader.Handle(r, api.OpPredecessor, (*Server).predecessor),
+		leader.Handle(r, api.OpSetPredecessor, (*Server).startGrace),
+		leader.Handle(r, api.OpWithdraw, (*Server).withdraw),
+		leader.Handle(r, api.OpRetire, (*Server).retireHandles),
+
+		leader.Handle(r, peerapi.OpExec, (*Server).exec),
+		leader.Handle(r, peerapi.OpCheckExports, (*Server).checkExports),
+		leader.Handle(r, peerapi.OpAwaitExport, (*Server).awaitExport),
+		leader.Handle(r, api.OpDatasets, (*Server).listDatasets),
+		leader.Handle(r, api.OpSnapshots, reading(schedules.Snapshots)),
+		leader.Handle(r, api.OpUsage, reading(schedules.Owners)),
+		leader.Handle(r, api.OpDiff, reading(schedules.Diff)),
+
+		leader.Handle(r, api.OpBackups, onJobs((*offsite.Jobs).List)),
+		leader.Handle(r, api.OpRunBackup, onJobs((*offsite.Jobs).Backup)),
+		leader.Handle(r, api.OpVerifyBackup, onJobs((*offsite.Jobs).Verify)),
+		leader.Handle(r, api.OpRestoreBackup, onJobs((*offsite.Jobs).Restore)),
+		leader.Handle(r, api.OpMirror, onJobs((*offsite.Jobs).Mirror)),
+		leader.Handle(r, api.OpCopy, (*Server).copyPass),
+	}
+}
+
+// reading adapts an operation that only reads the volume's datasets.
+func reading[O, T any](read func(context.Context, schedules.Volume, O) (T, error)) func(*Server, context.Context, O) (T, error) {
+	return func(s *Server, ctx context.Context, o O) (result T, err error) {
+		err = s.readAsLeader(ctx, func(ctx context.Context, v *volume.Volume) (err error) {
+			result, err = read(ctx, v, o)
+			return err
+		})
+		return result, err
+	}
+}
+
+// onJobs adapts an operation on the backup jobs or mirrors.
+func onJobs[O, T any](f func(*offsite.Jobs, context.Context, O, func(string)) (T, error)) func(*Server, context.Context, O) (T, error) {
+	return func(s *Server, ctx context.Context, o O) (result T, err error) {
+		jobs, err := s.Offsite()
+		if err != nil {
+			return result, err
+		}
+		result, err = f(jobs, ctx, o, offsite.Progress(ctx))
+		return result, offsite.Classify(err)
+	}
+}
+
+// HandOver transfers leadership before the node stops, if this node leads and another node can.
+func (s *Server) HandOver(ctx context.Context) { s.mover.handOver(ctx) }
+
+// LowPriority reports whether this node should have low election priority in the volume's group.
+func (s *Server) LowPriority() bool { return s.reporter.lowPriority() }
+
+// WatchRequests wakes the placer if clients are waiting for answers that this node is failing to
+// give. It must be called regularly.
+func (s *Server) WatchRequests() {
+	if s.requests.sampleStalls() {
+		s.mover.placer.wake()
+	}
+}

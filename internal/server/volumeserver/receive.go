@@ -1,0 +1,295 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+)
+
+// spacePoll is how often a waiting copy measures the free space, of which the kernel sends no news.
+const spacePoll = 500 * time.Millisecond
+
+// spaceCheckBytes is how many bytes of a copy are received between checks of the free space.
+const spaceCheckBytes = 1 << 20
+
+// intake keeps the data that this replica receives, as a snapshot or from the log, from filling the
+// disk.
+type intake struct {
+	*instance
+	reporter  *reporter
+	waiter    *capacity.Waiter
+	spaceWait *spaceWait
+
+	installing atomic.Bool // a copy is being received
+	outgrown   atomic.Bool // the replica did not fit, and the server is about to be reopened
+}
+
+// receiver is the transport's view of a volume's replica. A snapshot that does not fit aborts its
+// stream instead of stopping the node.
+type receiver struct {
+	*replica.Replica
+	in *intake
+}
+
+// ReceiveSnapshot implements transport.Handler.
+func (r receiver) ReceiveSnapshot(ctx context.Context, from replica.MemberID, st transport.Stream) error {
+	disk := r.in.disk
+	free, total, err := disk.Space()
+	if err != nil {
+		return err
+	}
+	why := disk.Shortages.WaitReason(r.in.number, total)
+	if why == "" && free < disk.Kept() {
+		why = fmt.Sprintf("only %s is free", humanize.IBytes(free))
+		disk.Shortages.Note(r.in.number, why, total, false)
+	}
+	if why != "" {
+		r.in.reporter.send()
+		wait.Pause(ctx, spacePoll) // gives the report time to reach the leader, which would otherwise retry immediately
+		return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
+	}
+	return r.Replica.ReceiveSnapshot(ctx, from, &limitedStream{Stream: st, in: r.in, guard: capacity.Guard{Disk: disk}})
+}
+
+// limitedStream is a snapshot stream that fails before the disk is full.
+type limitedStream struct {
+	transport.Stream
+	in    *intake
+	guard capacity.Guard
+}
+
+// Receive implements transport.Stream.
+func (m *limitedStream) Receive() ([]byte, error) {
+	if m.in.outgrown.Load() {
+		return nil, capacity.ErrNoSpace
+	}
+	b, err := m.Stream.Receive()
+	if err == nil {
+		err = m.guard.Admit(len(b))
+	}
+	return b, err
+}
+
+// Install implements durable.StateMachine.
+func (m machine) Install(r io.Reader) error {
+	m.in.healer.Installing()
+	m.in.installing.Store(true)
+	err := m.Volume.Install(r)
+	m.in.installing.Store(false)
+	if err == nil {
+		m.in.disk.Shortages.Forget(m.in.number)
+		m.in.healer.Tick()
+		return nil
+	}
+	if capacity.IsFull(err) || errors.Is(err, store.ErrNotReserved) {
+		m.in.noteOutgrown(err)
+		// The replica must see this as a stream failure, because a storage failure stops the node.
+		// The stream fails from now on.
+		_, _ = io.Copy(io.Discard, r)
+	}
+	return err
+}
+
+// spaceWait tracks whether a replica that is catching up from the log is waiting for disk space. It
+// waits while the disk is nearly full, but only if it has no vote, because then no other member
+// depends on it.
+type spaceWait struct {
+	waiting atomic.Bool  // the replica is waiting
+	unseen  atomic.Int64 // bytes since the last check
+	stalled atomic.Bool  // the fetching of missing blocks is waiting
+}
+
+func (w *spaceWait) any() bool { return w.waiting.Load() || w.stalled.Load() }
+
+// recheck ends a stall if the blocks that did not fit are no longer needed. Otherwise only the next
+// pass of the rebuild would, and there is none.
+func (in *intake) recheck() {
+	if !in.healer.Incomplete() && in.spaceWait.stalled.Swap(false) {
+		in.reporter.send()
+	}
+}
+
+// awaitSpace is called before writing the given number of bytes. It waits while this replica has
+// no vote and the disk is nearly full.
+func (in *intake) awaitSpace(bytes int64) {
+	if in.spaceWait.unseen.Add(bytes) < spaceCheckBytes {
+		return
+	}
+	in.spaceWait.unseen.Store(0)
+	for in.ctx.Err() == nil && !in.votes() {
+		free, _, err := in.disk.Space()
+		if err != nil || free >= in.disk.Kept() {
+			break
+		}
+		if in.spaceWait.waiting.CompareAndSwap(false, true) {
+			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(free))
+		}
+		wait.Pause(in.ctx, spacePoll)
+	}
+	in.spaceWait.waiting.Store(false)
+}
+
+// mayFetch reports whether the disk has space for more of the blocks that this replica is missing.
+// They may take most of the reserve, because a full volume must fit on a disk of the same size. How
+// much they will take is unknown, since they may lie in older data or in allocated ranges.
+func (in *intake) mayFetch() bool {
+	need := max(in.disk.Kept()+2*filedata.MaxSupplyBlocks*content.BlockBytes, in.space.own.Load().Reserve/4)
+	have, err := in.disk.Usage()
+	fits := err != nil || have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), filedata.MaxSupplyBlocks))
+	if in.spaceWait.stalled.Swap(!fits) == fits {
+		if !fits {
+			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(have.Free), "needed", humanize.IBytes(need))
+		}
+		in.reporter.send()
+	}
+	return fits
+}
+
+// votes reports whether this replica is a voter.
+func (in *instance) votes() bool {
+	r := in.replica.Replica
+	return r != nil && slices.ContainsFunc(r.Voters(), func(id replica.MemberID) bool { return id.Node() == in.node.Number })
+}
+
+// learnerLog is a log whose writes block while the replica is a learner and its disk is nearly
+// full.
+type learnerLog struct {
+	capacity.Log
+	in *intake
+}
+
+// Append implements durable.Log.
+func (l learnerLog) Append(b wal.Batch) error {
+	var n int64
+	for i := range b.Entries {
+		n += int64(len(b.Entries[i].Data))
+	}
+	l.in.awaitSpace(n)
+	began := time.Now()
+	err := l.Log.Append(b)
+	l.in.volumeMetrics.Syncs.Observe(time.Since(began))
+	l.in.volumeMetrics.Logged.Add(float64(n))
+	return err
+}
+
+// Apply implements durable.StateMachine.
+func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
+	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryWork {
+		defer func(began time.Time) { m.in.worker.took.Store(int64(time.Since(began))) }(time.Now())
+	}
+	m.in.awaitSpace(int64(len(entry)))
+	m.in.space.files.disk.AwaitFlush(m.in.ctx)
+	began := time.Now()
+	reply, err := m.Volume.Apply(index, entry)
+	m.in.volumeMetrics.Applies.Observe(time.Since(began))
+	if bytes := m.TakeClaim(); bytes > 0 {
+		m.in.space.account.Claim(bytes)
+	}
+	m.in.space.account.Applied(len(entry), m.Footprint().Used)
+	return reply, err
+}
+
+// Checkpoint implements durable.StateMachine.
+func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
+	m.in.space.checkpointAt.Store(new(time.Now()))
+	defer m.in.space.checkpointAt.Store(nil)
+	was := m.Footprint().Checkpointed
+	index, err := m.Volume.Checkpoint(ctx)
+	if m.Footprint().Checkpointed != was {
+		m.in.space.account.Wake() // the log has room again
+	}
+	return index, err
+}
+
+// hostRefused implements diskstore.Options.OnFull. If an incoming snapshot does not fit, it is
+// discarded instead of waiting for space.
+func (in *intake) hostRefused(err error) error {
+	if in.installing.Load() {
+		return capacity.ErrNoSpace
+	}
+	return in.waiter.HandleRefusal(err)
+}
+
+// noteOutgrown records that an incoming snapshot did not fit, and arranges for the partial data to
+// be discarded.
+func (in *intake) noteOutgrown(err error) {
+	in.outgrown.Store(true)
+	if err := in.markPartial(); err != nil {
+		in.log.Warn("the partial copy may remain on the disk", "err", err)
+	}
+	free, total, spaceErr := in.disk.Space()
+	if spaceErr != nil {
+		in.log.Error("failed to get the free space", "err", spaceErr)
+	}
+	in.disk.Shortages.Note(in.number, fmt.Sprintf("a copy did not fit, with %s left", humanize.IBytes(free)), total, true)
+	in.log.Error("not enough disk space for this volume's copy: the received data is discarded, and the copy will be retried later. Free space, enlarge the disk, or move the copy to another node",
+		"free", humanize.IBytes(free), "disk", humanize.IBytes(total), "err", err)
+	in.recordEvent(fmt.Sprintf("the copy did not fit on node %s and was discarded: free space there, enlarge its disk, or move the copy to another node", in.node.Name))
+	in.reporter.send()
+	in.host.Changed() // the node's reconciliation reopens the replica
+}
+
+// partialFile marks a volume's directory if a partly received copy must be discarded. Otherwise the
+// next snapshot continues it.
+const partialFile = "receiving"
+
+func (in *intake) markPartial() error {
+	if err := os.WriteFile(filepath.Join(in.dir, partialFile), nil, 0o600); err != nil {
+		return fmt.Errorf("record that a copy did not fit: %w", err)
+	}
+	return nil
+}
+
+// unmarkPartial removes the mark durably, because it must not reappear once the replica is in use.
+func unmarkPartial(dir string) error {
+	err := os.Remove(filepath.Join(dir, partialFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err = errors.Join(err, vfs.OS().SyncDir(dir)); err != nil {
+		return fmt.Errorf("record that a partial copy was discarded: %w", err)
+	}
+	return nil
+}
+
+// DiscardPartial moves a partially received copy aside for deletion. The replica detects the
+// missing state itself, and waits to receive a new copy.
+func DiscardPartial(dir string, trash func(dir, name string) error, log *slog.Logger) error {
+	if _, err := os.Lstat(filepath.Join(dir, partialFile)); errors.Is(err, os.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	meta, err := durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(dir, MetaFile)}.Load()
+	if err != nil {
+		return err
+	}
+	if meta != nil && meta.Installing != nil {
+		if err := trash(filepath.Join(dir, storeDir), filepath.Base(dir)+"."+storeDir); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("discard a partially received copy: %w", err)
+		}
+		log.Info("discarded a partially received copy", "directory", filepath.Base(dir))
+	}
+	return unmarkPartial(dir)
+}

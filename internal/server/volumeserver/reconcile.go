@@ -1,0 +1,139 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/export"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/backing"
+)
+
+// reconcileInterval is how often a volume's leader checks that the volume matches its
+// configuration.
+const reconcileInterval = 500 * time.Millisecond
+
+// publishSetting is the name under which a failure to publish the configuration through the
+// volume's log is reported.
+const publishSetting = "the newest configuration"
+
+// reconciler keeps a volume that this node leads in line with its configuration.
+type reconciler struct {
+	*instance
+	exports   *export.Table
+	peerSpace *peerSpace
+	checker   *checker
+	transport *transport.Transport // nil for a volume that never has another member
+	// kick wakes the leader's loops, and signals changed.
+	kick func()
+	// changed is signaled when the configuration that the leader must publish may have changed.
+	changed chan struct{}
+
+	unexported atomic.Pointer[[]api.Fault]  // the exports that the leader has left out
+	matched    atomic.Pointer[exportTables] // the tables that were last found to agree
+	retirement atomic.Pointer[retirement]
+	// changing is the most recently started membership change. Only run uses it.
+	changing *memberChange
+}
+
+// run performs the leader's duties other than serving. It publishes the configuration and
+// adjusts the group's membership.
+func (rc *reconciler) run(ctx context.Context, term uint64) {
+	defer rc.problems.Forget(publishSetting)
+	defer rc.endRetirement()
+	for ctx.Err() == nil {
+		if rc.replica.Serving() {
+			if err := rc.once(ctx, term); err != nil && ctx.Err() == nil {
+				rc.log.Info("failed to apply the volume's configuration; retrying", "err", err)
+			}
+		}
+		wait.AtMost(ctx, wait.UntilBeat(reconcileInterval), rc.changed)
+	}
+}
+
+func (rc *reconciler) once(ctx context.Context, term uint64) error {
+	state := rc.host.State()
+	v := state.VolumeByID(rc.number)
+	if v == nil {
+		return nil // it is being deleted
+	}
+	err := errors.Join(rc.publishExports(term), rc.publishLimit(), rc.publishVersion(), rc.publishBudget())
+	rc.problems.Note(api.FaultNotInEffect, publishSetting, err)
+	// A replica that is to be rebuilt must not be the source of other replicas, so leave the change
+	// to the next leader.
+	if !backing.Of(&v.Spec).Replicated() || slices.Contains(v.Rebuild, rc.node.Number) {
+		return nil
+	}
+	return rc.adjustMembers(ctx, state, v)
+}
+
+// adjustMembers adjusts the Raft group to the membership that the cluster has decided on.
+func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v *cluster.Volume) error {
+	st := rc.replica.Status()
+	have := slices.Sorted(slices.Values(st.Voters))
+	want, preliminary := v.MemberIDs(), newcomers(v, &st) > 0
+	if r := rc.retirement.Load(); r != nil && (r.changes != v.Changes || r.rebuilds != len(v.Rebuild) || r.preliminary != preliminary || len(retiring(state, v)) == 0) {
+		rc.endRetirement()
+	}
+	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
+		if len(v.Former) == 0 || !st.SelfSufficient || !rc.mayRetire(ctx, state, v, preliminary) {
+			return nil
+		}
+		_, err := rc.host.Do(ctx, "volume "+rc.name, cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}})
+		return err
+	}
+	if !slices.Equal(have, want) {
+		want = rc.peerSpace.membersWithSpace(ctx, &st, want)
+	}
+	if rc.changing != nil && rc.changing.inProgress(want) {
+		return nil
+	}
+	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
+		return nil // the new members have no space yet
+	}
+	// A verification that has begun is not called off because a node falls silent for a moment.
+	if (rc.checksFirst(state, v, &st) || rc.retirement.Load() != nil && len(st.Learners) == 0 && !st.Joint) && !rc.mayRetire(ctx, state, v, preliminary) {
+		return nil
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	rc.changing = &memberChange{want: want, cancel: cancel, done: done}
+	rc.work.Go(func() {
+		defer close(done)
+		defer cancel()
+		rc.log.Info("the volume's members change", "from", rc.names(have), "to", rc.names(want))
+		if err := rc.replica.SetMembers(ctx, want); err != nil && ctx.Err() == nil {
+			rc.log.Info("failed to change the volume's members; retrying", "err", err)
+		}
+		rc.kick()
+	})
+	return nil
+}
+
+// memberChange is a membership change in progress, which may take a long time.
+type memberChange struct {
+	want   []replica.MemberID
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
+// inProgress reports whether the change is still running. If want has changed, it cancels the
+// change, and the leader continues from the group's current membership.
+func (m *memberChange) inProgress(want []replica.MemberID) bool {
+	select {
+	case <-m.done:
+		return false
+	default:
+	}
+	if !slices.Equal(m.want, want) {
+		m.cancel()
+	}
+	return true
+}

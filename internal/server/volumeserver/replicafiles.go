@@ -1,0 +1,180 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"sync/atomic"
+
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
+)
+
+// ReplicaFiles holds the open files of a volume's replica.
+type ReplicaFiles struct {
+	dir   string
+	disk  *diskstore.Disk
+	store store.Store
+	// ahead is store as the volume uses it.
+	ahead  *store.WriteAhead
+	Log    *wal.Log
+	Volume *volume.Volume
+}
+
+// openStore opens or creates the store in a volume's directory.
+func openStore(dir string, o diskstore.Options) (*diskstore.Disk, error) {
+	st, err := diskstore.Open(filepath.Join(dir, storeDir), o)
+	if err != nil {
+		return nil, fmt.Errorf("open its store: %w", err)
+	}
+	return st, nil
+}
+
+// fileOptions configures the parts of a ReplicaFiles.
+type fileOptions struct {
+	store  diskstore.Options
+	wrap   func(store.Store) store.Store // may be nil
+	log    wal.Options
+	volume volume.Config // without the store
+}
+
+// open opens the files in dir. The caller must call close even if open fails or panics.
+func (f *ReplicaFiles) open(dir string, o fileOptions) error {
+	var log atomic.Pointer[wal.Log] // the store's background work starts before the log is open
+	o.store.BeforeFlush = func() error {
+		if l := log.Load(); l != nil {
+			return l.Sync()
+		}
+		return nil
+	}
+	st, err := openStore(dir, o.store)
+	if err != nil {
+		return err
+	}
+	f.dir, f.disk, f.store = dir, st, st
+	if o.wrap != nil {
+		f.store = o.wrap(st)
+	}
+	o.log.FirstBytes = firstSegmentBytes
+	if f.Log, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), o.log); err != nil {
+		return fmt.Errorf("open its log: %w", err)
+	}
+	log.Store(f.Log)
+	f.ahead = store.NewWriteAhead(f.store, f.Log)
+	o.volume.Store, o.volume.Packs = f.ahead, f.Log
+	f.Volume, err = volume.Open(o.volume)
+	return err
+}
+
+// close closes the files that are open. With checkpoint, the next start has little to replay.
+func (f *ReplicaFiles) close(checkpoint bool) error {
+	var errs []error
+	if checkpoint && f.Volume != nil && f.Volume.Valid() {
+		_, err := f.Volume.Checkpoint(context.Background())
+		errs = append(errs, err)
+	}
+	if f.Log != nil {
+		errs = append(errs, f.Log.Close())
+	}
+	if f.store != nil {
+		errs = append(errs, f.store.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// offlineVolume returns the configuration of a volume that serves no clients. handle is the number
+// in its file handles.
+func offlineVolume(handle uint32, name string, st store.Store) volume.Config {
+	_, programs := NewPrograms(nfs4.Config{}, nil)
+	return volume.Config{ID: handle, Name: name, Store: st, Programs: programs}
+}
+
+// meta returns the replica's metadata file.
+func (f *ReplicaFiles) meta() durable.MetaFile {
+	return durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(f.dir, MetaFile)}
+}
+
+// InitLog creates the Raft log and membership for a volume that starts a new epoch. The group
+// consists of only the given voters.
+func (f *ReplicaFiles) InitLog(voters []replica.MemberID, files durable.Files) error {
+	index := f.Volume.Applied()
+	if err := f.Log.Reset(index, f.Log.HardState().Term+1); err != nil {
+		return fmt.Errorf("reset its log: %w", err)
+	}
+	return f.meta().Save(&durable.Meta{Conf: durable.ConfState{Voters: durable.RaftIDs(voters)}, ConfIndex: index, Files: files})
+}
+
+// HasMember reports whether these files have ever been used by a member of a Raft group.
+func (f *ReplicaFiles) HasMember() (bool, error) {
+	meta, err := f.meta().Load()
+	return meta != nil, err
+}
+
+// ContinueIntact continues with a replica that has all acknowledged writes. Clients notice only the
+// pause.
+func (f *ReplicaFiles) ContinueIntact(files durable.Files) error {
+	return durable.ContinueAlone(f.Log, stateMachine{f.Volume}, f.meta(), files)
+}
+
+// ContinueInNewEpoch continues with a replica that may be missing writes that clients and backups
+// have seen. The volume starts a new epoch, as it does when a restored backup replaces the original
+// volume.
+func (f *ReplicaFiles) ContinueInNewEpoch(voters []replica.MemberID, files durable.Files, epoch volume.Epoch) error {
+	if err := durable.ApplyLog(f.Log, stateMachine{f.Volume}, f.meta()); err != nil {
+		return err
+	}
+	if err := f.Volume.StartEpoch(f.Log.LastIndex(), epoch); err != nil {
+		return err
+	}
+	return f.InitLog(voters, files)
+}
+
+// Restore creates a replica's store in dir, and calls fill to populate it from a backup.
+func Restore(dir, name string, former *volume.Identity, epoch volume.Epoch, fill func(r *volume.Restorer) error) (err error) {
+	st, err := openStore(dir, diskstore.Options{})
+	if err != nil {
+		return fmt.Errorf("restore the data: %w", err)
+	}
+	defer func() { err = errors.Join(err, st.Close()) }()
+	r, err := volume.NewRestorer(offlineVolume(former.ID, name, st), former, epoch)
+	if err != nil {
+		return err
+	}
+	if err := fill(r); err != nil {
+		return err
+	}
+	_, err = r.Finish()
+	return err
+}
+
+// Build creates a replica's store in dir and calls fill to populate it from existing files. handle
+// is the volume number used in file handles.
+func Build(dir string, handle uint32, name string, epoch volume.Epoch, fill func(st *diskstore.Disk, b *volume.Builder) error) (err error) {
+	st, err := openStore(dir, diskstore.Options{})
+	if err != nil {
+		return fmt.Errorf("add the existing files: %w", err)
+	}
+	defer func() { err = errors.Join(err, st.Close()) }()
+	b, err := volume.NewBuilder(st, epoch)
+	if err != nil {
+		return err
+	}
+	if err := fill(st, b); err != nil {
+		return err
+	}
+	_, err = b.Finish(offlineVolume(handle, name, st))
+	return err
+}
+
+// storeDir is the subdirectory of a volume's directory that holds its state.
+const storeDir = "store"
+
+// MetaFile holds a replica's metadata in the volume's directory.
+const MetaFile = "replica.json"

@@ -1,0 +1,259 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"math"
+	"net/netip"
+	"sync/atomic"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/peerreport"
+	"holdfast/internal/server/quarantine"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/txn"
+)
+
+// firstSegmentBytes is the size of a log's first two segments, unless the regular segment size is
+// smaller. It determines how much space an empty volume uses. A segment must hold the largest
+// entry, which is slightly more than 1 MiB.
+const firstSegmentBytes = 8 << 20
+
+// EmptyLogBytes returns the disk space that the log of a new replica uses.
+func EmptyLogBytes(segmentBytes int64) int64 { return 2 * min(firstSegmentBytes, segmentBytes) }
+
+const (
+	// spaceStep sets the threshold for replicating a new free-space value: it must have changed by
+	// more than 1/spaceStep of the total. The value is used only for display.
+	spaceStep = 100
+	// idleGarbage and fullGarbage are the fractions of the metadata that may be garbage while the
+	// volume is idle, and while the disk is full.
+	idleGarbage, fullGarbage = 1.0 / 8, 1.0 / 64
+	// hungCheckpoint is how long a checkpoint may take before the requests that wait for it count
+	// against a leader, and no longer wait for a follower.
+	hungCheckpoint = 10 * time.Second
+)
+
+// space connects the replica to its disk's account (capacity.Replica), and keeps the budget by
+// which the leader admits entries.
+type space struct {
+	*instance
+	files    *ReplicaFiles
+	reporter *reporter
+	account  *capacity.Account
+
+	own       atomic.Pointer[peerreport.Space]
+	verdict   atomic.Pointer[capacity.Verdict]
+	decided   wait.Changes // signaled by each verdict
+	listening atomic.Bool  // a request in awaitLog is waiting for reports
+	// checkpointAt is when the running checkpoint began, or nil.
+	checkpointAt atomic.Pointer[time.Time]
+
+	// applied is the applied index at the last freePacks. swept holds the log's first index and the
+	// applied index when it last looked for packs to sweep.
+	applied uint64
+	swept   struct{ first, applied uint64 }
+}
+
+func newSpace(in *instance, files *ReplicaFiles, reporter *reporter) *space {
+	sp := &space{instance: in, files: files, reporter: reporter}
+	sp.account = in.disk.NewAccount(sp)
+	sp.own.Store(new(peerreport.Space))
+	sp.verdict.Store(new(capacity.Verdict))
+	return sp
+}
+
+// Load implements capacity.Replica.
+func (sp *space) Load() capacity.Load {
+	l := capacity.Load{Footprint: sp.volume.Footprint(), Log: sp.wal.Stats()}
+	l.Flush, l.Compaction = sp.files.disk.Needs()
+	return l
+}
+
+// LimitLog implements capacity.Replica.
+func (sp *space) LimitLog(entries, files int64) {
+	sp.replica.LimitLog(entries)
+	if err := sp.wal.LimitBytes(files); err != nil && sp.ctx.Err() == nil {
+		sp.log.Warn("failed to remove unneeded log segments", "err", err)
+	}
+}
+
+// Checkpoint implements capacity.Replica.
+func (sp *space) Checkpoint(trim bool) {
+	if trim {
+		sp.replica.TrimLog()
+	} else {
+		sp.replica.RequestCheckpoint()
+	}
+}
+
+// watch measures the disk until the server stops. It never waits for the volume, which may be
+// waiting for space.
+func (sp *space) watch() {
+	defer sp.account.Close()
+	t := time.NewTimer(wait.UntilBeat(tickInterval))
+	defer t.Stop()
+	for {
+		select {
+		case <-sp.ctx.Done():
+			return
+		case <-sp.account.Due:
+		case <-t.C:
+			t.Reset(wait.UntilBeat(tickInterval))
+		}
+		sp.check()
+	}
+}
+
+func (sp *space) check() {
+	err := sp.account.Check(time.Now(), uint64(sp.spec.Load().Reserve), func(s peerreport.Space) {
+		sp.own.Store(&s)
+		if sp.reporter.send(); sp.replica.Serving() {
+			sp.decide(sp.replica.Status())
+		}
+	})
+	if err != nil {
+		sp.log.Error("failed to get the free space", "err", err)
+	}
+}
+
+// decide brings the budget, and the free space that clients see, up to date with the reports.
+func (sp *space) decide(st replica.Status) *capacity.Verdict {
+	if st.Role != replica.RoleLeader {
+		st.Peers = nil
+	}
+	v := capacity.Decide(capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}, sp.volume.Footprint(), &st)
+	if was := sp.verdict.Swap(&v); (was.Full != v.Full || was.Exhausted != v.Exhausted) && sp.replica.Serving() {
+		sp.log.Warn("free space crossed the reserve", "growth_refused", v.Full, "overwriting_refused", v.Exhausted, "fullest", sp.nodeName(v.Least.Node))
+	}
+	if v.Least.Total > 0 {
+		sp.volume.SetCapacity(txn.Capacity{
+			Free: v.Least.Free, Total: v.Least.Total, Available: v.Available(),
+			Inodes: v.Inodes.Free - min(v.Inodes.Free, v.Inodes.Reserved()), FewInodes: v.Inodes.Total > 0,
+		})
+	}
+	sp.decided.Signal()
+	return &v
+}
+
+// budget implements gateway.Config.Budget.
+func (sp *space) budget() gateway.Budget { return sp.verdict.Load().Budget }
+
+// awaitLog waits for the next verdict, after gateway.AwaitLog. One of the waiting requests looks
+// for newer reports.
+func (sp *space) awaitLog(ctx context.Context) {
+	if decided := sp.decided.Next(); !sp.listening.CompareAndSwap(false, true) {
+		_ = wait.For(ctx, decided) // the callers check ctx
+		return
+	}
+	_ = wait.For(ctx, sp.replica.News().Next())
+	sp.listening.Store(false)
+	sp.decide(sp.replica.Status())
+}
+
+func (sp *space) checkpointHangs() bool {
+	at := sp.checkpointAt.Load()
+	return at != nil && time.Since(*at) > hungCheckpoint
+}
+
+// exec is like gateway.Gateway.Exec, but waits for room in the log.
+func (sp *space) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
+	for ; ctx.Err() == nil; sp.awaitLog(ctx) {
+		if err := sp.gate.Exec(ctx, kind, payload); !errors.Is(err, gateway.AwaitLog) {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+// collect frees the garbage in the metadata while the volume is idle or the disk is full.
+func (sp *space) collect() {
+	for sp.ctx.Err() == nil {
+		fraction := math.MaxFloat32
+		if sp.own.Load().Below {
+			fraction = fullGarbage
+		} else if sp.account.Idle() {
+			fraction = idleGarbage
+		}
+		var more bool
+		err := quarantine.Run(sp.ctx, "the compaction", func() (err error) {
+			more, err = sp.files.disk.Collect(sp.ctx, fraction)
+			return err
+		})
+		if capacity.IsFull(err) {
+			_, err = sp.disk.DropBallast()
+		}
+		if err != nil && !errors.Is(err, quarantine.ErrOff) {
+			sp.log.Warn("failed to compact the metadata", "err", err)
+		}
+		if !more {
+			wait.Pause(sp.ctx, wait.UntilBeat(tickInterval))
+		}
+	}
+}
+
+// freePacks requests a checkpoint if that would free dead parts of packs. A busy volume with enough
+// space leaves those of removed files to its next regular checkpoint.
+func (sp *space) freePacks() {
+	first, applied := sp.wal.Stats().FirstIndex, sp.volume.Applied()
+	busy := applied != sp.applied
+	sp.applied = applied
+	if own := sp.own.Load(); first == sp.swept.first && (applied == sp.swept.applied || busy && own.Free/2 > own.Reserve && !own.Below) {
+		return
+	}
+	if sp.swept.first, sp.swept.applied = first, applied; sp.volume.Unswept() {
+		sp.replica.RequestCheckpoint()
+	}
+}
+
+// publish replicates the free space, so that apply reports the same on every replica.
+func (sp *space) publish() {
+	v := sp.verdict.Load()
+	var was volume.FSStat
+	sp.volume.View(func(tx *volume.Tx) { was = tx.ReplicatedSpace() })
+	have, step := &v.Least, v.Least.Total/spaceStep
+	if was.TotalBytes == have.Total && max(difference(was.FreeBytes, have.Free), difference(was.AvailBytes, v.Available())) <= step {
+		return
+	}
+	// If this fails, the node no longer leads, and the next leader publishes its own values.
+	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, volume.SpacePayload(have.Total, have.Free, v.Available()))
+}
+
+// guard admits the files that the volume's backups put on its disk. They may take a part of the
+// reserve, because a full volume needs backups too.
+func (sp *space) guard() *capacity.Guard {
+	return &capacity.Guard{Disk: sp.disk, Reserve: sp.own.Load().Reserve / 2}
+}
+
+// lacks implements datasets.Config.Lacks.
+func (sp *space) lacks() uint64 {
+	v := sp.verdict.Load()
+	s := api.SpaceStatus{FreeBytes: v.Least.Free, ReserveBytes: v.Least.Reserve, Full: v.Full}
+	if excess := api.OverWarning(sp.volume.Usage()); excess > 0 && !v.Full {
+		return excess
+	}
+	return s.Lacks()
+}
+
+// status describes the space. Only a leader has the reports of the other replicas.
+func (sp *space) status(st *replica.Status) api.SpaceStatus {
+	v := sp.decide(*st)
+	s := api.SpaceStatus{
+		Node: sp.nodeName(v.Least.Node), FreeBytes: v.Least.Free, TotalBytes: v.Least.Total, ReserveBytes: v.Least.Reserve,
+		Full: v.Full, Exhausted: v.Exhausted && st.Role == replica.RoleLeader,
+	}
+	for _, short := range v.Short {
+		s.LowNodes = append(s.LowNodes, sp.nodeName(short.Node))
+		if files := short.Inodes(); !files.Enough(files.Reserved()) {
+			s.FewInodes = append(s.FewInodes, sp.nodeName(short.Node))
+		}
+	}
+	return s
+}
+
+func difference(a, b uint64) uint64 { return max(a, b) - min(a, b) }

@@ -1,0 +1,241 @@
+package volumeserver
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/server/keyring"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/rpc"
+)
+
+const (
+	// expiryWarning is the longest time before its expiry at which a certificate raises an alert.
+	expiryWarning = 30 * 24 * time.Hour
+	// maxIssued limits the certificates that are kept for the addresses at which clients connect.
+	maxIssued = 64
+)
+
+// transportSecurity provides TLS for the connections of clients (RFC 9289). A session ends at the
+// leader, even if another node or a balancer has forwarded the connection.
+type transportSecurity struct {
+	*instance
+	access  *access
+	keyring *keyring.Ring
+	server  *rpc.Server
+
+	mu      sync.Mutex // guards the fields below
+	keys    cluster.Keys
+	names   []string
+	revoked string           // the certificate that was revoked last, as of the last check of the connections
+	own     *tls.Certificate // the administrator's, or nil
+	clients *x509.CertPool   // nil until it is needed
+	issued  map[netip.Addr]*tls.Certificate
+}
+
+// configure applies a volume's certificates to new connections, and closes the connections of
+// clients that are no longer trusted.
+func (t *transportSecurity) configure(v *cluster.Volume) {
+	names, revoked := keyring.Names(&v.Spec), ""
+	for _, r := range t.host.State().Revoked {
+		revoked = cmp.Or(r.Serial, revoked)
+	}
+	t.mu.Lock()
+	if !slices.Equal(names, t.names) {
+		t.names, t.issued = names, nil
+	}
+	if !slices.Equal(t.keys.Certificate.Sealed, v.Keys.Certificate.Sealed) {
+		var err error
+		t.own, err = t.keyring.Certificate(v)
+		t.problems.Note(api.FaultNotInEffect, "the TLS certificate", err)
+	}
+	recheck := t.keys.ClientCA != v.Keys.ClientCA || revoked != t.revoked
+	if t.keys, t.revoked = v.Keys, revoked; recheck {
+		t.clients = nil
+	}
+	t.mu.Unlock()
+	if recheck {
+		t.work.Go(func() {
+			t.closeUntrusted()
+			wait.Pause(t.ctx, rpc.DefaultReadTimeout) // a handshake may have been under way
+			t.closeUntrusted()
+		})
+	}
+}
+
+// revision returns the Keys.Revision in effect. Server.Configure applies the keytab first.
+func (t *transportSecurity) revision() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.keys.Revision
+}
+
+func (t *transportSecurity) closeUntrusted() {
+	for _, c := range t.server.Conns() {
+		if s := c.TLS(); s != nil && len(s.PeerCertificates) > 0 {
+			// A certificate that has merely expired keeps its connection, as with other servers.
+			if err := t.verify(s.PeerCertificates, connOf(c).openedAt); err != nil {
+				c.Fail(fmt.Errorf("the client's certificate is no longer accepted: %w", err))
+			}
+		}
+	}
+}
+
+// config implements rpc.ConnConfig.TLS.
+func (t *transportSecurity) config(c *rpc.Conn) *tls.Config {
+	client := c.RemoteAddr()
+	if !t.access.mayAdmit(client.Addr()) {
+		t.access.refusals.logUnlisted(t.log, client)
+		return nil // a handshake costs far more than the probe
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, NextProtos: []string{rpc.ALPN},
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return t.certificate(c.LocalAddr().Addr()) },
+		// ClientCAs would tell clients to hide a wrong certificate, and the log would not show it.
+		ClientAuth: tls.RequestClientCert,
+		VerifyPeerCertificate: func(raw [][]byte, _ [][]*x509.Certificate) error {
+			chain, err := x509.ParseCertificates(slices.Concat(raw...))
+			if err != nil || len(chain) == 0 {
+				return err
+			}
+			if err := t.verify(chain, time.Now()); err != nil {
+				return err
+			}
+			return t.checkRecorded(chain[0])
+		},
+		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
+	}
+}
+
+// certificate returns the server's certificate for a client that has connected to an address. That
+// may be the address of a node or a balancer.
+func (t *transportSecurity) certificate(at netip.Addr) (*tls.Certificate, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.own != nil {
+		return t.own, nil
+	}
+	if cert := t.issued[at]; cert != nil {
+		return cert, nil
+	}
+	authority, err := t.keyring.Authority()
+	if err != nil {
+		return nil, err
+	}
+	names := t.names
+	if !slices.Contains(names, at.String()) {
+		names = append(slices.Clip(names), at.String())
+	}
+	cert, err := authority.ServerCertificate(names)
+	if t.issued == nil || len(t.issued) >= maxIssued {
+		t.issued = map[netip.Addr]*tls.Certificate{}
+	}
+	t.issued[at] = cert
+	return cert, err
+}
+
+// verify checks a client's chain as of the given time.
+func (t *transportSecurity) verify(chain []*x509.Certificate, at time.Time) (err error) {
+	t.mu.Lock()
+	if t.clients == nil {
+		t.clients, err = t.keyring.ClientCAs(&cluster.Volume{Keys: t.keys})
+	}
+	options := x509.VerifyOptions{
+		Roots: t.clients, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, CurrentTime: at,
+	}
+	t.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	for _, cert := range chain[1:] {
+		options.Intermediates.AddCert(cert)
+	}
+	leaf := chain[0]
+	if _, err = leaf.Verify(options); err == nil && t.host.State().IsRevoked(0, leaf.SerialNumber.Text(16)) {
+		err = errors.New("it is revoked")
+	}
+	if err != nil {
+		return fmt.Errorf("the certificate of %.100s, from %.100s: %w", leaf.Subject, leaf.Issuer, err)
+	}
+	return nil
+}
+
+// checkRecorded refuses a certificate that bears the signature of the cluster's own authority, but
+// that the cluster has not issued.
+func (t *transportSecurity) checkRecorded(cert *x509.Certificate) error {
+	authority, err := t.keyring.Authority()
+	if err != nil {
+		return err
+	}
+
+	client, own := authority.ClientOf(cert)
+	if own && t.host.State().StandingOf(client) != cluster.StandingRecorded {
+		return fmt.Errorf("the cluster has no record of the certificate of %.100s; "+
+			"issue one with `holdfast cert create --nfs`", cert.Subject)
+	}
+	return nil
+}
+
+// closed logs why a handshake has failed.
+func (t *transportSecurity) closed(c *rpc.Conn, err error) {
+	if errors.Is(err, rpc.ErrHandshake) && t.ctx.Err() == nil && t.access.refusals.fresh(refusal{c.RemoteAddr().Addr(), "TLS"}, time.Now()) {
+		t.log.Info("a TLS handshake failed: check the client's certificate, and that it trusts the volume's for the name that it mounts (`holdfast volume keys show`)",
+			"client", c.RemoteAddr(), "err", err)
+	}
+}
+
+// faults reports the volume's certificate, and the first certificate of a connected client, if they
+// are about to expire.
+func (t *transportSecurity) faults() (all []api.Fault) {
+	check := func(cert *x509.Certificate, whose string) {
+		left := time.Until(cert.NotAfter)
+		if left > min(expiryWarning, cert.NotAfter.Sub(cert.NotBefore)/4) {
+			return
+		}
+		verb := " expires on "
+		if left < 0 {
+			verb = " expired on "
+		}
+		all = append(all, t.fault(api.FaultTLSExpiry, whose+verb+cert.NotAfter.UTC().Format("2006-01-02 15:04 MST")))
+	}
+	t.mu.Lock()
+	own := t.own
+	t.mu.Unlock()
+	if own != nil {
+		check(own.Leaf, "its TLS certificate")
+	}
+	var first *x509.Certificate
+	var client netip.Addr
+	for _, c := range t.server.Conns() {
+		if s := c.TLS(); s != nil && len(s.PeerCertificates) > 0 && (first == nil || s.PeerCertificates[0].NotAfter.Before(first.NotAfter)) {
+			first, client = s.PeerCertificates[0], c.RemoteAddr().Addr()
+		}
+	}
+	if first != nil {
+		check(first, "the TLS certificate of its client "+client.String())
+	}
+	return all
+}
+
+// Transport tells the gateway how the connection is protected.
+func (c *clientConn) Transport() exportfs.Transport {
+	switch s := c.TLS(); {
+	case c.tunneled:
+		return exportfs.TransportMutualTLS // a token stands in for the certificate
+	case s == nil:
+		return exportfs.TransportPlain
+	case len(s.PeerCertificates) == 0:
+		return exportfs.TransportTLS
+	}
+	return exportfs.TransportMutualTLS
+}

@@ -1,0 +1,96 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume"
+)
+
+// Twin is a duplicate of a volume's store on another disk of the same node. It has all of the
+// volume's data, including client state. A volume can start from it in the same way as from a
+// restored backup.
+type Twin struct {
+	store  *diskstore.Disk
+	volume *volume.Volume
+	guard  capacity.Guard
+}
+
+// NewTwin creates an empty twin in a directory.
+func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
+	st, err := openStore(dir, diskstore.Options{})
+	if err != nil {
+		return nil, err
+	}
+	t := &Twin{store: st, guard: capacity.Guard{Disk: &capacity.Disk{Data: dir}, Reserve: uint64(v.Spec.Reserve)}}
+	if t.volume, err = volume.Open(offlineVolume(v.Handle, v.Spec.Name, st)); err != nil {
+		return nil, errors.Join(err, st.Close())
+	}
+	return t, nil
+}
+
+// Precopy copies the changes since the last call while clients keep working. It returns the number
+// of bytes copied.
+func (t *Twin) Precopy(ctx context.Context, s *Server) (bytes int64, err error) {
+	err = s.users.Do(ctx, func(ctx context.Context) (err error) {
+		bytes, err = t.copy(wait.WithPanicHandler(ctx, s.panicked), s.volume)
+		return err
+	})
+	return bytes, err
+}
+
+// Complete durably copies the remaining changes from the files of a closed server.
+func (t *Twin) Complete(ctx context.Context, c *StoredReplica) error {
+	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
+		_, err := t.copy(ctx, v)
+		if lost := t.volume.Blocks.Missing(); err == nil && lost > 0 {
+			err = fmt.Errorf("%s of the volume's file data is damaged: `holdfast volume check %s` lists the files; restore or delete them first", humanize.IBytes(lost), c.Volume)
+		}
+		return err
+	})
+}
+
+// Close closes the twin's files.
+func (t *Twin) Close() error { return t.store.Close() }
+
+func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err error) {
+	if from.Applied() > t.volume.Applied() {
+		if bytes, err = t.copyMetadata(ctx, from); err != nil {
+			return bytes, err
+		}
+	}
+	err = t.volume.Blocks.Fill(ctx, from.Blocks, func(n uint64) error {
+		bytes += int64(n)
+		return t.guard.Admit(int(n))
+	})
+	return bytes, err
+}
+
+func (t *Twin) copyMetadata(ctx context.Context, from *volume.Volume) (bytes int64, err error) {
+	snapshot, err := from.Image(t.volume.Applied())
+	if err != nil {
+		return 0, err
+	}
+	r, w := io.Pipe()
+	defer context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })()
+	var sending sync.WaitGroup
+	wait.Go(ctx, &sending, func() {
+		err := errInterrupted
+		defer func() { w.CloseWithError(err) }()
+		bytes, err = snapshot.WriteTo(io.MultiWriter(&t.guard, w))
+	})
+	err = t.volume.Install(r)
+	r.Close()
+	sending.Wait()
+	return bytes, errors.Join(err, snapshot.Close())
+}

@@ -1,0 +1,113 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"sync"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/wal"
+)
+
+// A witness should use little memory and disk space. No other member reads its log, and the witness
+// itself reads only the end, so it retains just the entries that Raft may request again.
+const (
+	// witnessSegmentBytes is the segment size of a witness's log. Its entries have no content, so a
+	// segment holds about 25,000 of them.
+	witnessSegmentBytes = 1 << 20
+	// witnessCacheBytes is enough memory for about 5,000 entries.
+	witnessCacheBytes = 256 << 10
+	// witnessGCPercent triggers a garbage collection when the garbage reaches a quarter of the live
+	// heap.
+	witnessGCPercent = 25
+)
+
+// tuneWitnessGC configures the garbage collector for a witness, unless GOGC is set.
+var tuneWitnessGC = sync.OnceFunc(func() {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(witnessGCPercent)
+	}
+})
+
+// Witness is a volume's third vote on this node. It stores terms and indexes but no data.
+type Witness struct {
+	host    Host
+	node    Node
+	log     *slog.Logger
+	wal     *wal.Log
+	group   *transport.Group
+	replica Member
+
+	waiter *capacity.Waiter
+	stop   context.CancelFunc // cancels any wait for space
+}
+
+// OpenWitness opens this node's witness for a volume.
+func OpenWitness(ctx context.Context, v *cluster.Volume, c *Config) (_ *Witness, err error) {
+	tuneWitnessGC()
+	w := &Witness{log: c.Log.With("volume", v.Spec.Name), host: c.Host, node: c.Node}
+	dir := c.Dir
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("create its directory: %w", err)
+	}
+	ctx, w.stop = context.WithCancel(ctx)
+	w.waiter = capacity.NewWaiter(ctx, c.Disk, c.Fail)
+	defer func() {
+		if err != nil {
+			w.stop()
+		}
+		if err != nil && w.wal != nil {
+			err = errors.Join(err, w.wal.Close())
+		}
+	}()
+	defer catchOpening(&err, w.log)
+	if w.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), wal.Options{SegmentBytes: witnessSegmentBytes, Spares: 1, CacheBytes: witnessCacheBytes}); err != nil {
+		return nil, fmt.Errorf("open its log: %w", err)
+	}
+	var link groupLink
+	w.replica, err = newMember(v, c, w.waiter, replica.Config{
+		Log: w.waiter.Log(w.wal), Transport: &link, Logger: w.log,
+		CheckpointBytes: witnessSegmentBytes, RetainBytes: witnessCacheBytes, RetainMaxBytes: witnessCacheBytes,
+	})
+	if err != nil {
+		return nil, err
+	}
+	link.Group = c.Transport.Join(uint64(v.ID), v.MemberID(c.Node.Number), w.replica)
+	w.group = link.Group
+	return w, nil
+}
+
+// Raft returns this node's member of the volume's group.
+func (w *Witness) Raft() Member { return w.replica }
+
+// LowPriority reports whether this node should have low election priority in the group.
+func (w *Witness) LowPriority() bool { return isDraining(w.host, w.node) }
+
+// Configure does nothing, because a witness has nothing to configure.
+func (w *Witness) Configure(*cluster.Volume) {}
+
+// HandOver does nothing, because a witness does not lead.
+func (w *Witness) HandOver(ctx context.Context) {}
+
+// Start starts the witness.
+func (w *Witness) Start() {
+	w.waiter.Begin()
+	w.replica.Start()
+}
+
+// Close stops the witness.
+func (w *Witness) Close() error {
+	w.stop()
+	err := w.replica.Close()
+	w.group.Leave()
+	return errors.Join(err, w.wal.Close())
+}

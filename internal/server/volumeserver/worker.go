@@ -1,0 +1,75 @@
+package volumeserver
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/server/quarantine"
+	"holdfast/internal/volume"
+)
+
+const (
+	// workShare limits the volume's background work to one part in workShare of the time, because
+	// clients wait while a step is applied.
+	workShare = 3
+	// The pause after a step that could do nothing doubles from minWorkRetry to maxWorkRetry.
+	minWorkRetry, maxWorkRetry = 20 * time.Millisecond, time.Second
+)
+
+// worker proposes the steps of the volume's background work, one at a time, while this node leads.
+type worker struct {
+	hasWork func() bool
+	step    func(ctx context.Context) error
+
+	idle atomic.Bool // run is waiting for wake
+	wake chan struct{}
+	took atomic.Int64 // how long the last step took to apply
+}
+
+func newWorker(in *instance) *worker {
+	return &worker{
+		hasWork: func() bool { return in.volume.HasWork() },
+		step:    func(ctx context.Context) error { return in.gate.Exec(ctx, volume.EntryWork, nil) },
+		wake:    make(chan struct{}, 1),
+	}
+}
+
+// applied is called after entries were applied, which is the only way in which work arises.
+func (w *worker) applied() {
+	if w.idle.Load() && w.hasWork() {
+		wait.Notify(w.wake)
+	}
+}
+
+// run works until ctx is done.
+func (w *worker) run(ctx context.Context) {
+	retry := minWorkRetry
+	for w.awaitWork(ctx) {
+		began := time.Now()
+		err := quarantine.Run(ctx, "the work on snapshots and deleted files", func() error {
+			return w.step(ctx)
+		})
+		if err != nil { // the status reports what keeps the work from continuing
+			wait.Pause(ctx, retry)
+			retry = min(2*retry, maxWorkRetry)
+			continue
+		}
+		retry = minWorkRetry
+		// Clients were served while the step was being committed, so that time counts as theirs.
+		wait.Pause(ctx, workShare*time.Duration(w.took.Load())-time.Since(began))
+	}
+}
+
+// awaitWork waits until there is work. It returns false when ctx is done.
+func (w *worker) awaitWork(ctx context.Context) bool {
+	defer w.idle.Store(false)
+	for ctx.Err() == nil {
+		if w.idle.Store(true); w.hasWork() {
+			return true
+		}
+		_ = wait.For(ctx, w.wake)
+	}
+	return false
+}

@@ -1,2 +1,0 @@
-// Package audit checks that the records of a volume form a consistent file system.
-package audit

@@ -1,0 +1,2 @@
+// Package fsck checks that the records of a volume form a consistent file system.
+package fsck

@@ -1,0 +1,220 @@
+package snapdiff
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/xdr"
+)
+
+// ChangeKind is the type of a Change.
+type ChangeKind uint8
+
+// The kinds of Change. These values are part of the protocol between mirrors.
+const (
+	// ChangeInode creates the file ID without a name, or replaces its attributes. It truncates or
+	// extends a regular file to Attr.Size. If Fresh is set, the old content is dropped first.
+	ChangeInode ChangeKind = 1
+	// ChangeData writes Data at Off, within the size of the file.
+	ChangeData ChangeKind = 2
+	// ChangeZero makes the Len bytes at Off a hole, within the size of the file.
+	ChangeZero ChangeKind = 3
+	// ChangeUnlink removes Name from the directory ID.
+	ChangeUnlink ChangeKind = 4
+	// ChangeLink adds Name for the file Child to the directory ID. Child must exist, and must have
+	// no other name if it is a directory.
+	ChangeLink ChangeKind = 5
+	// ChangeGone says that the file ID no longer exists. Its names, and its entries if it is a
+	// directory, are removed by other changes. A transfer drops all files without a name anyway.
+	ChangeGone ChangeKind = 6
+	// ChangeLost says that the Len bytes at Off are unreadable. Only SendOptions.Salvage yields it.
+	ChangeLost ChangeKind = 7
+	// ChangeFormer replaces the file's identity on the volume's predecessor with Attr.Former. It is
+	// refused unless the volume is copying from one.
+	ChangeFormer ChangeKind = 8
+)
+
+// Change is one step from one state of a dataset to another. Link counts follow from the names, and
+// changes of names and data leave all times alone.
+type Change struct {
+	Kind     ChangeKind
+	ID       schema.FileID
+	Attr     FileAttr
+	Fresh    bool
+	Off, Len uint64
+	Data     []byte
+	Name     string
+	Child    schema.FileID
+
+	// source is the file that holds the Len bytes of a ChangeData without Data.
+	source *schema.Inode
+	// before and after are the versions of the file, or for a name the directory and the file.
+	before, after *schema.Inode
+}
+
+// FileAttr holds the attributes of a ChangeInode, with the meanings that they have in Inode.
+type FileAttr struct {
+	Type                       schema.FileType
+	Mode, UID, GID             uint32
+	Size, Rdev                 uint64
+	Atime, Mtime, Ctime, Btime int64
+	Target                     string
+	Xattrs                     []schema.Xattr // sorted by name
+	ACL, DefaultACL            acl.ACL
+	// These are only for Runner.Restore. An encoded Batch leaves them out of a ChangeInode.
+	Ino    schema.Ino
+	Gen    uint32
+	Former schema.Former
+}
+
+// Bytes returns the size of the attributes whose length varies. Extended attributes count with
+// their overhead, which far exceeds the names and values of thousands of empty ones.
+func (a *FileAttr) Bytes() int {
+	var xattrs schema.XattrSummary
+	for _, x := range a.Xattrs {
+		xattrs.Add(x.Name, x.Value)
+	}
+	return len(a.Target) + len(a.ACL) + len(a.DefaultACL) + len(a.Former) + int(xattrs.Bytes)
+}
+
+// withACLs is added to the type in an encoded ChangeInode that ends with ACLs. A receiver that does
+// not know of ACLs therefore refuses exactly the files that it could not protect.
+const withACLs = 1 << 8
+
+const (
+	// MaxBatchChanges and MaxBatchData bound the number of changes and the sum of their Data in a
+	// batch from Volume.Send. Other producers of a Batch must keep to them too.
+	MaxBatchChanges = 512
+	MaxBatchData    = 1 << 20
+	// MaxCursorBytes bounds the length of a cursor.
+	MaxCursorBytes = 128 << 10
+)
+
+// Batch is a part of a transfer, and the payload of an EntryReceive. If a change is refused, those
+// before it stay in effect and the cursor does not advance. The batch can then be repeated.
+type Batch struct {
+	Path, Transfer string
+	// After must be Transfer.Cursor, which is empty at first. Cursor replaces it.
+	After, Cursor []byte
+	Changes       []Change
+}
+
+// ErrBadBatch is returned by DecodeBatch.
+var ErrBadBatch = errors.New("volume: malformed batch of changes")
+
+// Encode returns the batch in XDR.
+func (b *Batch) Encode() []byte {
+	size := 256 + len(b.After) + len(b.Cursor)
+	for i := range b.Changes {
+		size += 96 + len(b.Changes[i].Data)
+	}
+	e := xdr.NewEncoder(make([]byte, 0, size))
+	e.String(b.Path)
+	e.String(b.Transfer)
+	e.Opaque(b.After)
+	e.Opaque(b.Cursor)
+	for i := range b.Changes {
+		b.Changes[i].encode(e)
+	}
+	return e.Bytes()
+}
+
+func (c *Change) encode(e *xdr.Encoder) {
+	e.Uint32(uint32(c.Kind))
+	e.Uint64(uint64(c.ID))
+	switch c.Kind {
+	case ChangeInode:
+		a := &c.Attr
+		e.Bool(c.Fresh)
+		flags := uint32(schema.Bit(a.ACL != "" || a.DefaultACL != "")) * withACLs
+		for _, v := range [...]uint32{uint32(a.Type) | flags, a.Mode, a.UID, a.GID} {
+			e.Uint32(v)
+		}
+		for _, v := range [...]uint64{a.Size, a.Rdev, uint64(a.Atime), uint64(a.Mtime), uint64(a.Ctime), uint64(a.Btime)} {
+			e.Uint64(v)
+		}
+		e.String(a.Target)
+		if schema.EncodeXattrs(e, a.Xattrs); flags != 0 {
+			e.String(string(a.ACL))
+			e.String(string(a.DefaultACL))
+		}
+	case ChangeFormer:
+		e.String(string(c.Attr.Former))
+	case ChangeData:
+		e.Uint64(c.Off)
+		e.Opaque(c.Data)
+	case ChangeZero:
+		e.Uint64(c.Off)
+		e.Uint64(c.Len)
+	case ChangeUnlink, ChangeLink:
+		e.String(c.Name)
+		e.Uint64(uint64(c.Child))
+	}
+}
+
+// DecodeBatch is the inverse of Batch.Encode. The result aliases in.
+func DecodeBatch(in []byte) (*Batch, error) {
+	d := xdr.NewDecoder(in)
+	b := &Batch{Path: d.String(schema.MaxSymlinkBytes), Transfer: d.String(schema.MaxIDBytes), After: d.Opaque(MaxCursorBytes), Cursor: d.Opaque(MaxCursorBytes)}
+	for d.Err() == nil && d.Remaining() > 0 {
+		var c Change
+		if !c.decode(d) || len(b.Changes) == MaxBatchChanges {
+			return nil, fmt.Errorf("%w: change %d", ErrBadBatch, len(b.Changes))
+		}
+		b.Changes = append(b.Changes, c)
+	}
+	if err := d.Err(); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrBadBatch, err)
+	}
+	return b, nil
+}
+
+// decode reports whether the change is one that some state could accept.
+func (c *Change) decode(d *xdr.Decoder) bool {
+	kind := d.Uint32()
+	c.Kind, c.ID = ChangeKind(min(kind, 255)), schema.FileID(d.Uint64())
+	switch c.Kind {
+	case ChangeInode:
+		c.Fresh = d.Bool()
+		typ := d.Uint32()
+		c.Attr = FileAttr{
+			Type: schema.FileType(min(typ&^withACLs, 255)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
+			Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(),
+			Target: d.String(schema.MaxSymlinkBytes), Xattrs: schema.DecodeXattrs(d),
+		}
+		if typ&withACLs != 0 {
+			c.Attr.ACL, c.Attr.DefaultACL = acl.ACL(d.String(acl.MaxBytes)), acl.ACL(d.String(acl.MaxBytes))
+		}
+		return c.ID != 0 && c.Attr.valid()
+	case ChangeData:
+		c.Off, c.Data = d.Uint64(), d.Opaque(MaxBatchData)
+		c.Len = uint64(len(c.Data))
+	case ChangeZero:
+		c.Off, c.Len = d.Uint64(), d.Uint64()
+	case ChangeUnlink, ChangeLink:
+		c.Name, c.Child = d.String(schema.MaxNameBytes), schema.FileID(d.Uint64())
+		return schema.CheckName(c.Name) == nfsstatus.OK && !schema.IsDots(c.Name)
+	case ChangeFormer:
+		c.Attr.Former = schema.Former(d.String(schema.MaxFormerBytes))
+		return c.Attr.Former.Valid()
+	case ChangeGone:
+	default:
+		return false
+	}
+	return c.Off <= schema.MaxFileBytes && c.Len <= schema.MaxFileBytes-c.Off
+}
+
+func (a *FileAttr) valid() bool {
+	n := schema.Inode{Type: a.Type, Mode: a.Mode, Size: a.Size, Target: a.Target, Nlink: 2, ACL: a.ACL, DefaultACL: a.DefaultACL}
+	for i, x := range a.Xattrs {
+		if x.Name == "" || slices.Contains([]byte(x.Name), 0) || i > 0 && a.Xattrs[i-1].Name >= x.Name {
+			return false
+		}
+		n.Xattrs.Add(x.Name, x.Value)
+	}
+	return n.Flaw() == "" && n.Xattrs.List <= schema.MaxXattrList
+}
