@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"holdfast/internal/network/identity"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // TestOtherModule builds the example as a program in a module of its own, which cannot import
@@ -49,7 +49,7 @@ func TestOtherModule(t *testing.T) {
 }
 
 func TestWitnessBit(t *testing.T) {
-	if (identity.Peer{Node: replica.WitnessBit | 3}).RefuseWitness() == nil {
+	if (identity.Peer{Node: durable.WitnessBit | 3}).RefuseWitness() == nil {
 		t.Error("Remote would not recognize a witness")
 	}
 }

@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/test/seed"
 )
@@ -289,7 +288,7 @@ func TestAnsible(t *testing.T) {
 	}
 	var steps []string
 	for line := range strings.Lines(s.await("b", "holdfast events -n 0 -o json")) {
-		var e cluster.Event
+		var e event.Event
 		if err := json.Unmarshal([]byte(line), &e); err != nil {
 			t.Fatal(err)
 		}

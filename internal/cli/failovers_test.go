@@ -42,7 +42,7 @@ func TestExplainDatesTheLeadership(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
-	f.must(cluster.Command{Note: &cluster.Event{Kind: event.Move, Node: "a", Volume: "main", Text: "took over from b"}})
+	f.must(cluster.Command{Note: &event.Event{Kind: event.Move, Node: "a", Volume: "main", Text: "took over from b"}})
 	s.run(ExitOK, "explain", "main")
 	if text := s.text.String(); !strings.Contains(text, "served by a since 2026-") || !strings.Contains(text, "took over from b") {
 		t.Error(text)

@@ -19,7 +19,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
 	"holdfast/internal/admin/apiserver"
-	"holdfast/internal/admin/doctor"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/publicapi"
 	"holdfast/internal/admin/report"
@@ -29,6 +28,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/server/placement"
 	"holdfast/internal/storage/vfs"
@@ -57,7 +57,7 @@ type fakeNode struct {
 	// err, if set, is returned for every request except state queries.
 	err      error
 	check    api.CheckResult
-	results  []doctor.Result
+	results  []api.Finding
 	stateErr error
 	checks   []api.ServeCheck
 	locks    []api.LockStatus
@@ -285,9 +285,9 @@ func (f *fakeNode) State(context.Context) (*cluster.State, error) {
 	return f.machine.State().Public(), f.stateErr
 }
 
-func (f *fakeNode) Events(ctx context.Context, o api.EventOptions) ([]cluster.Event, error) {
+func (f *fakeNode) Events(ctx context.Context, o api.EventOptions) ([]event.Event, error) {
 	for {
-		list := []cluster.Event{}
+		list := []event.Event{}
 		for _, e := range f.machine.State().Events {
 			if e.Seq > o.After {
 				list = append(list, e)
@@ -387,7 +387,7 @@ func (f *fakeNode) setChecks(all ...api.ServeCheck) {
 	f.checks = all
 }
 
-func (f *fakeNode) Doctor(context.Context, api.None) ([]doctor.Result, error) {
+func (f *fakeNode) Doctor(context.Context, api.None) ([]api.Finding, error) {
 	return f.results, f.err
 }
 

@@ -19,7 +19,7 @@ import (
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // port serves f on a port as a node does, with the API for certificate holders and the join
@@ -143,7 +143,7 @@ func TestRemoteNode(t *testing.T) {
 	if events := f.machine.State().Events; events[len(events)-1].By != "alice" {
 		t.Errorf("by %q", events[len(events)-1].By)
 	}
-	if code, _, errOut := run("--node", f.portOf(3|replica.WitnessBit), "status"); code != ExitFailed || !strings.Contains(errOut, "specify a data node") {
+	if code, _, errOut := run("--node", f.portOf(3|durable.WitnessBit), "status"); code != ExitFailed || !strings.Contains(errOut, "specify a data node") {
 		t.Errorf("a witness answers: exit code %d, %s", code, errOut)
 	}
 	// A certificate of another cluster is refused.

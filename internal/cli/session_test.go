@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
@@ -472,7 +471,7 @@ func TestOperate(t *testing.T) {
 		s.run(ExitFailed, "events", "--volume", "nope")
 		s.run(ExitFailed, "events", "--about-node", "zz", "--volume", "main", "-o", "json")
 		s.run(ExitFailed, "events", "--about-node", "zz", "--follow")
-		f.must(cluster.Command{Note: &cluster.Event{Kind: event.Node, Node: "gone", Volume: "old", Text: "was there"}})
+		f.must(cluster.Command{Note: &event.Event{Kind: event.Node, Node: "gone", Volume: "old", Text: "was there"}})
 		s.run(ExitOK, "events", "--about-node", "gone")
 		s.run(ExitOK, "events", "--volume", "old")
 		s.run(ExitOK, "events", "--volume", "old", "--about-node", "a") // both names are known
@@ -510,10 +509,10 @@ func TestCheck(t *testing.T) {
 func TestDoctor(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)
-	f.results = []doctor.Result{{ID: "clock", Name: "Clock", Status: doctor.OK, Found: "it is right."}, {ID: "mtu", Name: "Packet sizes", Status: doctor.Skipped, Found: "there are no other nodes."}}
+	f.results = []api.Finding{{ID: "clock", Name: "Clock", Status: api.FindingOK, Found: "it is right."}, {ID: "mtu", Name: "Packet sizes", Status: api.FindingSkipped, Found: "there are no other nodes."}}
 	s.run(ExitOK, "doctor")
-	f.results = append(f.results, doctor.Result{ID: "space", Name: "Free space", Status: doctor.Problem, Found: "1.0 GiB is free.", Advice: "Make room."},
-		doctor.Result{ID: "memory", Name: "Memory", Status: doctor.Warning, Found: "512 MiB.", Advice: "Add some."})
+	f.results = append(f.results, api.Finding{ID: "space", Name: "Free space", Status: api.FindingProblem, Found: "1.0 GiB is free.", Advice: "Make room."},
+		api.Finding{ID: "memory", Name: "Memory", Status: api.FindingWarning, Found: "512 MiB.", Advice: "Add some."})
 	s.run(ExitAttention, "doctor")
 	s.run(ExitAttention, "doctor", "--all")
 	s.run(ExitAttention, "doctor", "-o", "json")
@@ -524,7 +523,7 @@ func TestDoctor(t *testing.T) {
 func TestDoctorWithoutState(t *testing.T) {
 	f := newFake(t)
 	f.stateErr = api.Errorf(http.StatusServiceUnavailable, "no state")
-	f.results = []doctor.Result{{ID: "peers", Name: "Peers", Status: doctor.Problem, Found: "node a does not answer."}}
+	f.results = []api.Finding{{ID: "peers", Name: "Peers", Status: api.FindingProblem, Found: "node a does not answer."}}
 	if code, out, errOut := run("doctor", "--data", f.serve()); code != ExitAttention || !strings.Contains(out, "does not answer") {
 		t.Errorf("exit code %d, %s%s", code, out, errOut)
 	}

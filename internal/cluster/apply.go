@@ -162,7 +162,7 @@ func (c *change) run() error {
 }
 
 // note records an event that a node reported.
-func (c *change) note(e *Event) {
+func (c *change) note(e *event.Event) {
 	c.event(e.Kind, e.Node, e.Volume, "%s", e.Text)
 	if e.Kind == event.Alert {
 		last := &c.state.Events[len(c.state.Events)-1]
@@ -180,7 +180,7 @@ func (c *change) note(e *Event) {
 func (c *change) event(kind event.Kind, node, volume, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	c.state.NextEvent++
-	events := append(c.state.Events, Event{Seq: c.state.NextEvent, Time: c.cmd.Time, Kind: kind, Node: node, Volume: volume, By: c.cmd.By, Text: text})
+	events := append(c.state.Events, event.Event{Seq: c.state.NextEvent, Time: c.cmd.Time, Kind: kind, Node: node, Volume: volume, By: c.cmd.By, Text: text})
 	if len(events) > maxEvents {
 		events = slices.Clone(events[len(events)-maxEvents:])
 	}

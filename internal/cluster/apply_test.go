@@ -13,7 +13,8 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/test/tier"
 )
@@ -74,7 +75,7 @@ func TestGrowth(t *testing.T) {
 	two := b.join("2", RoleData)
 	check(1, two)
 	w := b.join("3", RoleWitness)
-	if !replica.IsWitness(w) {
+	if !durable.IsWitness(w) {
 		t.Fatalf("the witness has the number %d", w)
 	}
 	check(1, two, w)
@@ -82,7 +83,7 @@ func TestGrowth(t *testing.T) {
 	check(1, two, four) // three copies need no witness
 	five := b.join("5", RoleData)
 	check(1, two, four)
-	if first := b.m.State().Volume("v").First; !slices.Equal(first, []replica.MemberID{1}) {
+	if first := b.m.State().Volume("v").First; !slices.Equal(first, []transport.MemberID{1}) {
 		t.Errorf("the first configuration has become %v", first)
 	}
 	// A free node replaces a removed node.
@@ -468,7 +469,7 @@ func TestApplyOrder(t *testing.T) {
 func TestNotes(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
-	full := Event{Kind: event.Alert, Volume: "v", Alert: "volume-full", Text: "it is full"}
+	full := event.Event{Kind: event.Alert, Volume: "v", Alert: "volume-full", Text: "it is full"}
 	over := full
 	over.Over = true
 	b.must(Command{Note: &full})

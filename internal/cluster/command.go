@@ -10,7 +10,8 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/strictjson"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/cluster/event"
+	"holdfast/internal/raft/durable"
 )
 
 // Command is an entry in the cluster's log. Exactly one of the pointers is set.
@@ -60,7 +61,7 @@ type Command struct {
 	Recover        *Recover        `json:"recover,omitempty"`
 	RaiseVersion   *RaiseVersion   `json:"raise_version,omitempty"`
 	Notified       *Notified       `json:"notified,omitempty"`
-	Note           *Event          `json:"note,omitempty"`
+	Note           *event.Event    `json:"note,omitempty"`
 	Takeovers      *Takeovers      `json:"takeovers,omitempty"`
 
 	// Failover group commands; see failover.go.
@@ -302,4 +303,4 @@ func DecodeCommand(b []byte) (*Command, error) {
 }
 
 // formatNumber formats a node number for display, without the witness bit.
-func formatNumber(n uint64) string { return strconv.FormatUint(n&^replica.WitnessBit, 10) }
+func formatNumber(n uint64) string { return strconv.FormatUint(n&^durable.WitnessBit, 10) }

@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // nodeList returns the names of all nodes, for messages.
@@ -65,7 +65,7 @@ func (c *change) addNode(a *AddNode) error {
 	n.Standby, n.Leaving, n.Lost, n.ReplacedBy = false, false, false, 0
 	c.state.NextNode++
 	if n.Role == RoleWitness {
-		n.Number |= replica.WitnessBit
+		n.Number |= durable.WitnessBit
 	}
 	if t.Replaces != "" {
 		c.replaceNode(t.Replaces, &n)
@@ -226,7 +226,7 @@ func (c *change) checkStranded(n *Node) error {
 			return refuse(CodeConflict, "volume %s is restricted to five nodes (%s), and four copies are not supported; first choose the nodes that should hold it without node %s (`holdfast volume set %s --nodes NAMES`, or `--nodes ''` for any)",
 				v.Spec.Name, strings.Join(v.Spec.Nodes, ", "), n.Name, v.Spec.Name)
 		}
-		if !slices.Contains(v.Members, n.Number) || replica.IsWitness(n.Number) || len(c.state.wantMembers(v.Resource())) > 0 {
+		if !slices.Contains(v.Members, n.Number) || durable.IsWitness(n.Number) || len(c.state.wantMembers(v.Resource())) > 0 {
 			continue
 		}
 

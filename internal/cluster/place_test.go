@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 )
 
 func TestPlace(t *testing.T) {
@@ -108,10 +108,10 @@ func TestMemberGenerations(t *testing.T) {
 	done := func(v *Volume) Command {
 		return Command{MembersDone: &MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}}
 	}
-	if got := volume().MemberIDs(); !slices.Equal(got, []replica.MemberID{1, replica.MemberID(two)}) {
+	if got := volume().MemberIDs(); !slices.Equal(got, []transport.MemberID{1, transport.MemberID(two)}) {
 		t.Fatalf("a new volume's members are %d", got)
 	}
-	seen := map[replica.MemberID]bool{replica.MemberID(two): true}
+	seen := map[transport.MemberID]bool{transport.MemberID(two): true}
 	var stale Command
 	for range 3 {
 		move(1)
@@ -126,7 +126,7 @@ func TestMemberGenerations(t *testing.T) {
 			t.Fatalf("node %d comes as member %d, which it was before", two, id)
 		}
 		seen[id] = true
-		if ids := volume().MemberIDs(); !slices.Equal(ids, []replica.MemberID{1, id}) {
+		if ids := volume().MemberIDs(); !slices.Equal(ids, []transport.MemberID{1, id}) {
 			t.Fatalf("the members are %d", ids)
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // Plan returns the commands that the cluster should run next on its own initiative. They move
@@ -57,7 +57,7 @@ func (s *State) membershipReason(r *Resource, want []uint64) string {
 	}
 	for _, n := range want {
 		if !slices.Contains(r.Members, n) {
-			if replica.IsWitness(n) {
+			if durable.IsWitness(n) {
 				return fmt.Sprintf("two copies need the witness %s", s.NodeName(n))
 			}
 			return fmt.Sprintf("node %s can hold a copy, and the volume is configured for %d", s.NodeName(n), r.Copies)
@@ -88,7 +88,7 @@ func (s *State) wantMembers(r *Resource) []uint64 {
 	for _, m := range r.Members {
 		n := s.Node(m)
 		switch {
-		case replica.IsWitness(m):
+		case durable.IsWitness(m):
 		case n != nil && s.mayHoldReplica(r, n):
 			want = append(want, m)
 		case n != nil && n.ReplacedBy != 0:

@@ -7,7 +7,8 @@ import (
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 )
 
 // Recover restarts volumes from a single node's replicas after they have permanently lost a
@@ -50,11 +51,11 @@ func (c *change) recover(r *Recover) error {
 // that the replica is known to be complete.
 func (c *change) recoverVolume(v *Volume, on uint64, whole bool) {
 	from := c.state.names(v.Members)
-	v.Excluded = slices.DeleteFunc(append(slices.Clone(v.Excluded), v.ReplicaNodes()...), func(n uint64) bool { return n == on || replica.IsWitness(n) || c.state.Node(n) == nil })
+	v.Excluded = slices.DeleteFunc(append(slices.Clone(v.Excluded), v.ReplicaNodes()...), func(n uint64) bool { return n == on || durable.IsWitness(n) || c.state.Node(n) == nil })
 	v.FormerGroups, v.Whole = append(slices.Clone(v.FormerGroups), v.ID), whole
 	v.ID = c.state.NextVolume
 	c.state.NextVolume++
-	v.First, v.Members, v.Former = []replica.MemberID{replica.MemberID(on)}, []uint64{on}, nil
+	v.First, v.Members, v.Former = []transport.MemberID{transport.MemberID(on)}, []uint64{on}, nil
 	v.Generations, v.Changes, v.Rebuild, v.Restored, v.LastTerm = nil, 0, nil, "", 0
 	has := "changes that only other nodes had are lost, and clients must reopen their files"
 	if whole {

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 )
 
 // TestRecoverVolume recovers a volume from one replica. The volume gets a new Raft group, and other
@@ -29,7 +29,7 @@ func TestRecoverVolume(t *testing.T) {
 	if !v.Whole {
 		t.Error("clients have to open their files anew although the copy has everything")
 	}
-	if v.ID == old.ID || v.Handle != old.Handle || !slices.Equal(v.First, []replica.MemberID{replica.MemberID(two)}) || !slices.Equal(v.Members, []uint64{two, three}) || b.m.State().RecoveredFrom(old.ID) != v {
+	if v.ID == old.ID || v.Handle != old.Handle || !slices.Equal(v.First, []transport.MemberID{transport.MemberID(two)}) || !slices.Equal(v.Members, []uint64{two, three}) || b.m.State().RecoveredFrom(old.ID) != v {
 		t.Errorf("it goes on as %+v", v)
 	}
 	b.must(Command{CopyDropped: &CopyDropped{Volume: v.ID, Node: 1}})

@@ -6,7 +6,7 @@ import (
 
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // Party is the kind of caller that makes a request to a node. It determines the caller's rights.
@@ -44,7 +44,7 @@ func (s *State) PartyOf(p identity.Peer) Party {
 		return PartyMirror
 	case p.Kind != identity.KindNode:
 		return ""
-	case replica.IsWitness(p.Node), n != nil && n.Role == RoleWitness:
+	case durable.IsWitness(p.Node), n != nil && n.Role == RoleWitness:
 		return PartyWitness
 	}
 	return PartyData

@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // TestRights lists the rights of each party. When you add a right, decide here which parties have
@@ -39,7 +39,7 @@ func TestRights(t *testing.T) {
 }
 
 func TestPartyOf(t *testing.T) {
-	const witness, odd = 3 | replica.WitnessBit, 4
+	const witness, odd = 3 | durable.WitnessBit, 4
 	s := &State{Nodes: []Node{{Number: 1, Role: RoleData}, {Number: witness, Role: RoleWitness}, {Number: odd, Role: RoleWitness}}}
 	for _, tt := range []struct {
 		peer identity.Peer
@@ -52,7 +52,7 @@ func TestPartyOf(t *testing.T) {
 		{identity.Peer{Kind: identity.KindNode, Node: 1}, PartyData},
 		{identity.Peer{Kind: identity.KindNode, Node: 9}, PartyData}, // joined a moment ago
 		{identity.Peer{Kind: identity.KindNode, Node: witness}, PartyWitness},
-		{identity.Peer{Kind: identity.KindNode, Node: 9 | replica.WitnessBit}, PartyWitness},
+		{identity.Peer{Kind: identity.KindNode, Node: 9 | durable.WitnessBit}, PartyWitness},
 		{identity.Peer{Kind: identity.KindNode, Node: odd}, PartyWitness},
 	} {
 		if got := s.PartyOf(tt.peer); got != tt.want {

@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/secret"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 )
 
 func specWithSecrets(password string) *config.Spec {
@@ -48,7 +49,7 @@ func TestConfigurationPrintsNoSecret(t *testing.T) {
 }
 
 func TestOldEventsStaySuspectAfterUpgrade(t *testing.T) {
-	old := &State{ID: "1", Version: clusterversion.Oldest, NextEvent: 1, Events: []Event{{Seq: 1}}}
+	old := &State{ID: "1", Version: clusterversion.Oldest, NextEvent: 1, Events: []event.Event{{Seq: 1}}}
 	s, result, err := old.apply(&Command{RaiseVersion: &RaiseVersion{To: clusterversion.RedactedMessages}})
 	if err := errors.Join(err, result.Err()); err != nil {
 		t.Fatal(err)

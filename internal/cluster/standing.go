@@ -2,7 +2,7 @@ package cluster
 
 import (
 	"holdfast/internal/network/identity"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // Standing is what the cluster's records say about a certificate that its authority has signed. The
@@ -47,7 +47,7 @@ func (s *State) standingOfNode(peer identity.Peer) Standing {
 	switch {
 	case node != nil && peer.Key.Fits(node.Serial):
 		return StandingRecorded
-	case node == nil && peer.Node&^replica.WitnessBit >= s.NextNode:
+	case node == nil && peer.Node&^durable.WitnessBit >= s.NextNode:
 		return StandingUnknown
 	default:
 		return StandingRefused

@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/transport"
 )
 
@@ -53,8 +53,8 @@ type State struct {
 	SessionEpoch  uint64         `json:"session_epoch,omitempty"`
 	EndedSessions []EndedSession `json:"ended_sessions,omitempty"`
 	// Maintenance suspends all automatic volume moves.
-	Maintenance *Maintenance `json:"maintenance,omitempty"`
-	Events      []Event      `json:"events,omitempty"` // the newest maxEvents
+	Maintenance *Maintenance  `json:"maintenance,omitempty"`
+	Events      []event.Event `json:"events,omitempty"` // the newest maxEvents
 	// Reports describes the newest failovers and moves, oldest first; see reports.go.
 	Reports []Report `json:"reports,omitempty"`
 	// Alerts lists the active alerts.
@@ -170,7 +170,7 @@ type Maintenance struct {
 // Its fields are stored inline in the embedding struct, in this order.
 type Group struct {
 	// First is the Raft group's initial configuration, which never changes.
-	First []replica.MemberID `json:"first"`
+	First []transport.MemberID `json:"first"`
 	// Members are the nodes that should vote in the Raft group: the data nodes, plus the witness if
 	// there are two data nodes.
 	Members []uint64 `json:"members"`
@@ -341,13 +341,13 @@ func (g *Group) ReplicaNodes() []uint64 {
 }
 
 // MemberID returns a node's member ID in the Raft group.
-func (g *Group) MemberID(node uint64) replica.MemberID {
+func (g *Group) MemberID(node uint64) transport.MemberID {
 	return transport.MemberOf(node, g.Generations[node])
 }
 
 // MemberIDs returns the sorted Raft member IDs of Members.
-func (g *Group) MemberIDs() []replica.MemberID {
-	ids := make([]replica.MemberID, len(g.Members))
+func (g *Group) MemberIDs() []transport.MemberID {
+	ids := make([]transport.MemberID, len(g.Members))
 	for i, n := range g.Members {
 		ids[i] = g.MemberID(n)
 	}
@@ -387,7 +387,7 @@ func (g *Group) RecentRebuild(node uint64, now time.Time) time.Time {
 
 // DataMembers returns the members that store data.
 func (g *Group) DataMembers() []uint64 {
-	return slices.DeleteFunc(slices.Clone(g.Members), replica.IsWitness)
+	return slices.DeleteFunc(slices.Clone(g.Members), durable.IsWitness)
 }
 
 // Spec returns the part of the state that administrators declare.
@@ -429,6 +429,3 @@ func (s *State) Public() *State {
 	}
 	return c
 }
-
-// Event is an entry in State.Events.
-type Event = event.Event

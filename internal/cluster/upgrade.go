@@ -54,7 +54,7 @@ func errTooNew(version uint32) error {
 
 // MayQuoteSecrets reports whether release 1.0 may have written an event. It quoted commands and
 // parameters in full.
-func (s *State) MayQuoteSecrets(e *Event) bool {
+func (s *State) MayQuoteSecrets(e *event.Event) bool {
 	return s.Version < clusterversion.RedactedMessages || e.Seq <= s.LastUnredacted
 }
 

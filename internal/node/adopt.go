@@ -9,7 +9,7 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/ledger"
@@ -19,7 +19,7 @@ import (
 // restoredHere reports whether this node must still initialize the volume from a restored backup.
 func (rs *replicas) restoredHere(v *cluster.Volume) bool {
 	_, begun := rs.ledger.Get(uint64(v.ID))
-	return v.Restored != "" && !begun && slices.Equal(v.First, []replica.MemberID{v.MemberID(rs.id.Node)})
+	return v.Restored != "" && !begun && slices.Equal(v.First, []transport.MemberID{v.MemberID(rs.id.Node)})
 }
 
 // fetchRestored moves the restored data to the volume's state directory.
@@ -62,7 +62,7 @@ func (rs *replicas) initRestored(v *cluster.Volume, f *volumeserver.ReplicaFiles
 // node must still initialize the volume from that group's local files.
 func (rs *replicas) formerGroup(v *cluster.Volume) (group uint32, ok bool) {
 	_, begun := rs.ledger.Get(uint64(v.ID))
-	if begun || len(v.FormerGroups) == 0 || !slices.Equal(v.First, []replica.MemberID{v.MemberID(rs.id.Node)}) {
+	if begun || len(v.FormerGroups) == 0 || !slices.Equal(v.First, []transport.MemberID{v.MemberID(rs.id.Node)}) {
 		return 0, false
 	}
 	return v.FormerGroups[len(v.FormerGroups)-1], true

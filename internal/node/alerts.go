@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/server/capacity"
@@ -78,7 +79,7 @@ func (a *alerts) rebuildDamaged(ctx context.Context, state *cluster.State, s *ap
 	}
 }
 
-func (a *alerts) record(ctx context.Context, events []cluster.Event) error {
+func (a *alerts) record(ctx context.Context, events []event.Event) error {
 	for i := range events {
 		if _, err := a.cluster.Do(ctx, a.id.Name, cluster.Command{Note: &events[i]}); err != nil {
 			return err

@@ -112,15 +112,15 @@ func (n *Node) leaderOf(ctx context.Context, name string, o peerapi.LeaderOption
 }
 
 // events implements api.OpEvents.
-func (n *Node) events(ctx context.Context, o api.EventOptions) ([]cluster.Event, error) {
+func (n *Node) events(ctx context.Context, o api.EventOptions) ([]event.Event, error) {
 	for {
 		changed := n.cluster.Changes.Next()
 		all := n.state().Events
-		if i := slices.IndexFunc(all, func(e cluster.Event) bool { return e.Seq > o.After }); i >= 0 {
+		if i := slices.IndexFunc(all, func(e event.Event) bool { return e.Seq > o.After }); i >= 0 {
 			return all[i:], nil
 		}
 		if !o.Wait {
-			return []cluster.Event{}, nil
+			return []event.Event{}, nil
 		}
 		select {
 		case <-changed:
@@ -174,7 +174,7 @@ func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Comman
 		res, err = n.cluster.Do(ctx, by, cmd)
 	}
 	if res.Code == cluster.CodeLocked {
-		n.recordEvent(cluster.Event{Kind: event.Refused, By: by, Text: res.Error})
+		n.recordEvent(event.Event{Kind: event.Refused, By: by, Text: res.Error})
 	}
 	return res, err
 }
@@ -189,7 +189,7 @@ func (n *Node) checkTokenUse(ctx context.Context, by, token string) error {
 	agreed, _ := n.agreedTime(ctx) // without a majority, no lock has ended
 	err := n.state().CheckTokenUse(token, agreed)
 	if err != nil {
-		n.recordEvent(cluster.Event{Kind: event.Refused, By: by, Text: err.Error()})
+		n.recordEvent(event.Event{Kind: event.Refused, By: by, Text: err.Error()})
 	}
 	return err
 }

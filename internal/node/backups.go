@@ -23,7 +23,7 @@ import (
 	"holdfast/internal/base/clock"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
@@ -40,7 +40,7 @@ type backups struct {
 
 // check refuses a request that this node cannot serve.
 func (b *backups) check(where *config.Repository) error {
-	if replica.IsWitness(b.n.id.Node) {
+	if durable.IsWitness(b.n.id.Node) {
 		return api.Errorf(http.StatusConflict, "node %s is a witness and holds no data: use a data node", b.n.id.Name)
 	}
 	if err := where.Validate(); err != nil {

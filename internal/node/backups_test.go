@@ -16,8 +16,8 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/storage/datadir"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
@@ -131,7 +131,7 @@ func TestSnapshotWithoutJob(t *testing.T) {
 		c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
 		c.runBackup(c.Leader())
 		create := dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{
-			Paths: []string{"/data"}, SnapshotSpec: volume.SnapshotSpec{Name: "once", ID: "1", Owner: "backup:"},
+			Paths: []string{"/data"}, SnapshotSpec: schema.SnapshotSpec{Name: "once", ID: "1", Owner: "backup:"},
 		}}
 		_, err := peerapi.OpExec.CallNamed(c.Context(), c.Leader().API().Conn, "v", create.Encode())
 		c.Must(err)

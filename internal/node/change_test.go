@@ -280,11 +280,11 @@ func TestStandby(t *testing.T) {
 		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &on}})
 		nodetest.Await(t, func() bool { return c.Leader().Name != "b" }, func() string { return "node b leads on" })
 		c.Busy(w, 100)
-		var e []cluster.Event
+		var e []event.Event
 		nodetest.Await(t, func() bool {
 			var err error
 			e, err = c.Nodes[0].API().Events(c.Context(), 0, false)
-			return err == nil && slices.ContainsFunc(e, func(e cluster.Event) bool {
+			return err == nil && slices.ContainsFunc(e, func(e event.Event) bool {
 				return e.Kind == event.Move && strings.Contains(e.Text, "standby")
 			})
 		}, func() string { return fmt.Sprintf("events %+v", e) })
@@ -489,7 +489,7 @@ func TestCertificates(t *testing.T) {
 			t.Fatal(err)
 		}
 		events, err := remote.Events(c.Context(), 0, false)
-		if err != nil || !slices.ContainsFunc(events, func(e cluster.Event) bool { return strings.Contains(e.By, "me") }) {
+		if err != nil || !slices.ContainsFunc(events, func(e event.Event) bool { return strings.Contains(e.By, "me") }) {
 			t.Errorf("events %+v, %v", events, err)
 		}
 		// The administrator issues another certificate, which is revoked along with the first.

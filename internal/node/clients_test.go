@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
@@ -46,7 +45,7 @@ func TestRelease(t *testing.T) {
 			t.Errorf("the lock of a client that was released: %v", err)
 		}
 		x, err := asked.Events(ctx, 0, false)
-		if err != nil || !slices.ContainsFunc(x, func(e cluster.Event) bool { return e.Kind == event.Client }) {
+		if err != nil || !slices.ContainsFunc(x, func(e event.Event) bool { return e.Kind == event.Client }) {
 			t.Errorf("no event tells of the release: %+v, %v", x, err)
 		}
 	})

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/doctor"
 	"holdfast/test/nodetest"
 )
 
@@ -51,8 +50,8 @@ func TestClocksDiffer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		at := slices.IndexFunc(results, func(r doctor.Result) bool { return r.ID == "alerts" })
-		if at < 0 || results[at].Status != doctor.Warning || !strings.Contains(results[at].Found, "clock of node c") {
+		at := slices.IndexFunc(results, func(r api.Finding) bool { return r.ID == "alerts" })
+		if at < 0 || results[at].Status != api.FindingWarning || !strings.Contains(results[at].Found, "clock of node c") {
 			t.Errorf("doctor: %+v", results[at])
 		}
 	})

@@ -18,6 +18,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/node"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/wire/nfsclient"
@@ -154,7 +155,7 @@ func (r *damagedCluster) handedOver() {
 	}
 	nodetest.Await(r.T, func() bool {
 		events, err := r.Other(r.bad).API().Events(r.Context(), 0, false)
-		return err == nil && slices.ContainsFunc(events, func(e cluster.Event) bool {
+		return err == nil && slices.ContainsFunc(events, func(e event.Event) bool {
 			return e.Node == r.bad.Name && strings.Contains(e.Text, "is damaged") && strings.Contains(e.Text, "rebuilt automatically")
 		})
 	}, func() string { return "the events do not tell of the damage" })

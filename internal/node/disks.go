@@ -17,7 +17,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/atrest"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
@@ -78,7 +78,7 @@ func newDisk(name, path string, local *config.Local, t Tuning, log *slog.Logger)
 func (ds *disks) open(local *config.Local, t Tuning, log *slog.Logger) (unlock func()) {
 	var unlocks []func()
 	for _, name := range local.DiskNames() {
-		if replica.IsWitness(ds.id.Node) {
+		if durable.IsWitness(ds.id.Node) {
 			log.Warn("a witness stores no data, so it does not use this disk", "disk", name)
 			continue
 		}
@@ -124,7 +124,7 @@ func (ds *disks) named(name string) *dataDisk {
 
 // nameFor returns the name of the disk that holds this node's member of a volume.
 func (ds *disks) nameFor(v *cluster.Volume) string {
-	if replica.IsWitness(ds.id.Node) {
+	if durable.IsWitness(ds.id.Node) {
 		return ""
 	}
 	return v.Spec.Disk
@@ -171,7 +171,7 @@ func (ds *disks) workingNames() []string {
 func (ds *disks) encrypted() map[string]string {
 	all := map[string]string{}
 	for _, d := range ds.working() {
-		if is := d.storage.Encrypted(); is != config.EncryptedUnknown && !replica.IsWitness(ds.id.Node) {
+		if is := d.storage.Encrypted(); is != config.EncryptedUnknown && !durable.IsWitness(ds.id.Node) {
 			all[d.name] = is
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
@@ -52,7 +52,7 @@ func (rs *replicas) checkSpaceToOpen(v *cluster.Volume, d *dataDisk, segmentByte
 	if err != nil {
 		return err
 	}
-	if _, begun := rs.ledger.Get(uint64(v.ID)); begun || replica.IsWitness(rs.id.Node) {
+	if _, begun := rs.ledger.Get(uint64(v.ID)); begun || durable.IsWitness(rs.id.Node) {
 		return nil
 	}
 	log := uint64(volumeserver.EmptyLogBytes(segmentBytes))

@@ -15,6 +15,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/node"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/store"
@@ -57,7 +58,7 @@ func TestNoSpace(t *testing.T) {
 		c.ExpectAlert(c.Nodes[0], "no-space")
 		nodetest.Await(t, func() bool {
 			s, err := c.Nodes[0].API().State(c.Context())
-			return err == nil && slices.ContainsFunc(s.Events, func(e cluster.Event) bool {
+			return err == nil && slices.ContainsFunc(s.Events, func(e event.Event) bool {
 				return e.Node == "b" && strings.Contains(e.Text, "not starting a copy on node b: ")
 			})
 		}, func() string { return "there is no event" })

@@ -10,7 +10,7 @@ import (
 )
 
 // doctor implements api.OpDoctor.
-func (n *Node) doctor(ctx context.Context, _ api.None) ([]doctor.Result, error) {
+func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 	limited, cancel := context.WithTimeout(ctx, 2*doctor.Limit+time.Second)
 	defer cancel()
 	s := n.state()

@@ -9,6 +9,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
 )
@@ -76,7 +77,7 @@ func TestDurabilityMemory(t *testing.T) {
 		c.Equal()
 		nodetest.Await(t, func() bool {
 			events, _ := c.Leader().API().Events(c.Context(), 0, false)
-			return slices.ContainsFunc(events, func(e cluster.Event) bool { return strings.Contains(e.Text, "may have been lost") })
+			return slices.ContainsFunc(events, func(e event.Event) bool { return strings.Contains(e.Text, "may have been lost") })
 		}, func() string { return "no event reports the loss" })
 
 		// Once the status says disk, a power failure puts nothing at risk.

@@ -7,11 +7,12 @@ import (
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/clustergroup"
 )
 
 // recordEvent records an event in the background, as soon as the cluster can accept it.
-func (n *Node) recordEvent(e cluster.Event) {
+func (n *Node) recordEvent(e event.Event) {
 	n.work.Go(func() {
 		for n.ctx.Err() == nil {
 			limited, cancel := context.WithTimeout(n.ctx, clustergroup.LeaderTimeout+n.state().Timing.Slack())

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/test/nodetest"
 )
@@ -69,13 +68,13 @@ func TestFailoverReports(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			user := events[slices.IndexFunc(events, func(e cluster.Event) bool { return e.Volume == "v" })].By
+			user := events[slices.IndexFunc(events, func(e event.Event) bool { return e.Volume == "v" })].By
 			if f.By != user {
 				t.Errorf("the move was requested by %q, not by %q", user, f.By)
 			}
 			nodetest.Await(t, func() bool {
 				events, _ = c.Leader().API().Events(c.Context(), 0, false)
-				return slices.ContainsFunc(events, func(e cluster.Event) bool { return e.Kind == event.Move && e.By == user })
+				return slices.ContainsFunc(events, func(e event.Event) bool { return e.Kind == event.Move && e.By == user })
 			}, func() string { return fmt.Sprintf("no move by %q in %+v", user, events) })
 		}
 		c.Verify(w)

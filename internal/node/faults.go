@@ -11,7 +11,6 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/raft/core"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/monitor"
 	"holdfast/internal/storage/vfs"
@@ -41,7 +40,7 @@ func (n *Node) fault(kind api.FaultKind, detail string) api.Fault {
 
 // dataLossFaults returns the faults of a replica that is missing data, or that has data the other
 // replicas are missing.
-func (n *Node) dataLossFaults(st *replica.Status) []api.Fault {
+func (n *Node) dataLossFaults(st *core.Status) []api.Fault {
 	switch {
 	case st.Ahead:
 		return []api.Fault{n.fault(api.FaultAhead, "")}
@@ -49,7 +48,7 @@ func (n *Node) dataLossFaults(st *replica.Status) []api.Fault {
 		return []api.Fault{n.fault(api.FaultPowerLost, "")}
 	case st.RolledBack:
 		return []api.Fault{n.fault(api.FaultRolledBack, "")}
-	case st.Role == replica.RoleBlank || st.Recovering:
+	case st.Role == core.RoleBlank || st.Recovering:
 		return []api.Fault{n.fault(api.FaultFilesGone, "")}
 	}
 	return nil

@@ -18,7 +18,7 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/admission"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/ledger"
 )
 
@@ -68,7 +68,7 @@ func (h *housekeeper) run(ctx context.Context) {
 			h.log.Info("failed to update the cluster's record of this node; retrying", "err", err)
 		}
 		cancel()
-		if !replica.IsWitness(h.id.Node) { // a witness holds no data and should stay small
+		if !durable.IsWitness(h.id.Node) { // a witness holds no data and should stay small
 			if err := h.disks.data.space.KeepBallast(); err != nil {
 				h.log.Info("failed to create the ballast; retrying", "err", err)
 			}

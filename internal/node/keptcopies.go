@@ -26,7 +26,7 @@ func (rs *replicas) setAside(d *dataDisk, dir, volume, why string) error {
 		return err
 	}
 	rs.log.Warn("kept a copy that is no longer in use; delete it when it is no longer needed", "volume", volume, "directory", to, "why", why)
-	rs.recordEvent(cluster.Event{
+	rs.recordEvent(event.Event{
 		Kind: event.Member, Volume: volume, Node: rs.id.Name,
 		Text: fmt.Sprintf("the former copy on node %s is kept in %s because %s. Run `holdfast backup run %s --repository DIR --kept %s` on that node to back it up; delete the directory once `holdfast volume check %[4]s` has passed and no file is missing",
 			rs.id.Name, to, why, volume, filepath.Base(to)),

@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/transport"
 )
 
@@ -64,7 +64,7 @@ func (p *raftPeers) set(ctx context.Context, s *cluster.State) {
 func (p *raftPeers) known(s *cluster.State) map[uint64]string {
 	peers := make(map[uint64]string)
 	for number, contact := range *p.reported.Load() {
-		if number&^replica.WitnessBit >= s.NextNode {
+		if number&^durable.WitnessBit >= s.NextNode {
 			peers[number] = contact.Address
 		}
 	}

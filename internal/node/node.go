@@ -40,6 +40,7 @@ import (
 	"holdfast/internal/node/nodeport"
 	"holdfast/internal/node/recovery"
 	"holdfast/internal/node/servecheck"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/keyring"
@@ -405,7 +406,7 @@ func (n *Node) serve() error {
 	for _, d := range n.disks.all[1:] {
 		n.work.Go(func() { n.disks.watch(n.ctx, d) })
 	}
-	if !replica.IsWitness(n.id.Node) {
+	if !durable.IsWitness(n.id.Node) {
 		n.work.Go(func() { n.activity.Run(n.ctx) })
 	}
 	n.work.Go(n.watchRequests)

@@ -25,7 +25,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
@@ -445,7 +445,7 @@ func (c *testCluster) snapshotNames() (names []string) {
 
 func (c *testCluster) snapshotDirs(cl nfsclient.Client) (names []string) {
 	c.T.Helper()
-	dir, _, err := cl.Lookup(c.Context(), cl.Root(), volume.SnapshotDir)
+	dir, _, err := cl.Lookup(c.Context(), cl.Root(), schema.SnapshotDir)
 	if err == nil {
 		err = cl.ReadDir(c.Context(), dir, false, func(e nfsclient.DirEntry) error {
 			names = append(names, e.Name)
@@ -475,17 +475,17 @@ func BenchmarkIncrementalBackup(b *testing.B) {
 	s, err := r.Claim(ctx)
 	must(err)
 	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, nil, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]snapdiff.Change, []byte) error) (err error) {
-		dir, id := snapdiff.FileAttr{Type: volume.TypeDir, Mode: 0o777}, volume.RootID
+		dir, id := snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o777}, schema.RootID
 		changes := []snapdiff.Change{{Kind: snapdiff.ChangeInode, ID: id, Attr: dir}}
-		add := func(parent volume.FileID, name int, attr snapdiff.FileAttr) volume.FileID {
+		add := func(parent schema.FileID, name int, attr snapdiff.FileAttr) schema.FileID {
 			id++
 			changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr}, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: fmt.Sprint(name), Child: id})
 			return id
 		}
 		for d := 0; d < dirs && err == nil; d++ {
-			parent := add(volume.RootID, d, dir)
+			parent := add(schema.RootID, d, dir)
 			for f := range perDir {
-				file := add(parent, f, snapdiff.FileAttr{Type: volume.TypeFile, Mode: 0o666, Size: 16})
+				file := add(parent, f, snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o666, Size: 16})
 				changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeData, ID: file, Data: binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64())})
 			}
 			err, changes = yield(changes, nil), nil

@@ -15,10 +15,11 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/failover/pair"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/vfs"
@@ -54,7 +55,7 @@ type replicas struct {
 	work    *sync.WaitGroup
 
 	configure   func(*cluster.Volume, *dataDisk) *volumeserver.Config
-	recordEvent func(cluster.Event)
+	recordEvent func(event.Event)
 	fail        func(error) // stops the node
 
 	stateSaved time.Time // owned by match
@@ -219,7 +220,7 @@ func (rs *replicas) openGroupOn(v *cluster.Volume, d *dataDisk) (group, error) {
 	c.Begin = func(f *volumeserver.ReplicaFiles) error {
 		return errors.Join(rs.initRestored(v, f), rs.initFromFormer(v, f))
 	}
-	if replica.IsWitness(rs.id.Node) {
+	if durable.IsWitness(rs.id.Node) {
 		return volumeserver.OpenWitness(rs.ctx, v, c)
 	}
 	if err := rs.checkSpaceToOpen(v, d, c.SegmentBytes); err != nil {

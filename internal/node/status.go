@@ -14,7 +14,6 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/core"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/server/backing"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
@@ -208,16 +207,16 @@ func (n *Node) nodeName(number uint64) string { return n.state().NodeName(number
 
 // votes returns this node's view of the voters in the cluster's Raft group. Only the leader knows
 // which voters are up.
-func (n *Node) votes(state *cluster.State, st *replica.Status) api.Quorum {
+func (n *Node) votes(state *cluster.State, st *core.Status) api.Quorum {
 	g := api.Quorum{
 		Role: st.Role.String(), Term: st.Term, Serving: st.Serving, Changing: st.Joint || len(st.Learners) > 0, Majority: len(st.Voters)/2 + 1,
 	}
 	for _, v := range st.Voters {
 		voter := api.VoterStatus{Node: state.NodeName(v.Node()), ID: v.Node(), State: api.NodeUnknown}
-		switch at := slices.IndexFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID == v }); {
+		switch at := slices.IndexFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID == v }); {
 		case v.Node() == n.id.Node:
 			voter.State = api.NodeSelf
-		case st.Role != replica.RoleLeader || at < 0:
+		case st.Role != core.RoleLeader || at < 0:
 		case st.Peers[at].Active:
 			voter.State = api.NodeAnswers
 		default:

@@ -28,11 +28,11 @@ func TestTakeover(t *testing.T) {
 			c.MustStop(was)
 			c.Nodes = slices.DeleteFunc(c.Nodes, func(n *nodetest.Node) bool { return n == was })
 			want := "node " + was.Name + " is stopping"
-			var e []cluster.Event
+			var e []event.Event
 			nodetest.Await(t, func() bool {
 				var err error
 				e, err = c.Nodes[0].API().Events(c.Context(), 0, false)
-				return err == nil && slices.ContainsFunc(e, func(ev cluster.Event) bool {
+				return err == nil && slices.ContainsFunc(e, func(ev event.Event) bool {
 					return ev.Kind == event.Move && ev.Node == c.Leader().Name && strings.Contains(ev.Text, want)
 				})
 			}, func() string { return fmt.Sprintf("%q is not in %+v", want, e) })

@@ -9,9 +9,11 @@ import (
 
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/store"
@@ -22,7 +24,7 @@ type volumeHost struct{ n *Node }
 
 func (h volumeHost) State() *cluster.State { return h.n.state() }
 
-func (h volumeHost) Note(e cluster.Event) { h.n.recordEvent(e) }
+func (h volumeHost) Note(e event.Event) { h.n.recordEvent(e) }
 
 func (h volumeHost) Report(r cluster.Report) { h.n.outages.Record(r) }
 
@@ -61,7 +63,7 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 	cfg.Timing = clustergroup.Timing(n.state().Timing)
 	cfg.Group, cfg.Incarnations = n.state().RaftName(v), n.ledger.Incarnations(uint64(v.ID))
 	cfg.Ticks = &n.ticks
-	cfg.Name = func(member replica.MemberID) string { return n.nodeName(member.Node()) }
+	cfg.Name = func(member transport.MemberID) string { return n.nodeName(member.Node()) }
 	r, err := replica.New(cfg)
 	if err != nil {
 		return nil, err

@@ -5,7 +5,9 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // TestAccessTimes reads a file at several times and checks which reads update its access time.
@@ -13,11 +15,11 @@ func TestAccessTimes(t *testing.T) {
 	const hour = int64(3600e9)
 	h := newHarness(t, store.NewMem())
 	root := h.root()
-	var f *Inode
+	var f *schema.Inode
 	write := func() {
 		h.do(func(tx *Tx) { f = must(t)(tx.Files.Write(nil, f, 0, []byte("hello"))) })
 	}
-	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
+	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	write()
 	read := func(at int64) {
 		h.v.base.Mu.RLock()
@@ -25,7 +27,7 @@ func TestAccessTimes(t *testing.T) {
 		tx := h.v.readTx(at)
 		defer h.v.endRead(tx)
 		tx.meta.UpdatesAtime = true
-		if _, _, errno := tx.Files.Read(h.current(f), 0, make([]byte, 5)); errno != OK {
+		if _, _, errno := tx.Files.Read(h.current(f), 0, make([]byte, 5)); errno != nfsstatus.OK {
 			t.Fatal(errno)
 		}
 	}
@@ -88,7 +90,7 @@ func TestAccessTimes(t *testing.T) {
 		}
 	}
 	h.do(func(tx *Tx) {
-		if errno := tx.Tree.Remove(nil, root, "f", namespace.RemoveAny); errno != OK {
+		if errno := tx.Tree.Remove(nil, root, "f", namespace.RemoveAny); errno != nfsstatus.OK {
 			t.Fatal(errno)
 		}
 	})

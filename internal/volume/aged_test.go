@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 )
 
 // agingWorkloads never rest. Each returns a function that does one round of agingRequests requests.
@@ -27,7 +28,7 @@ func agingSpool(d diskSite) func() {
 	next := 0
 	list := func(most int) (names []string) {
 		d.v.View(func(tx *Tx) {
-			_, errno := tx.Tree.ReadDir(d.inodeIn(tx, RootIno), 0, func(e DirEntry) bool {
+			_, errno := tx.Tree.ReadDir(d.inodeIn(tx, schema.RootIno), 0, func(e schema.DirEntry) bool {
 				names = append(names, e.Name)
 				return len(names) < most
 			})
@@ -39,12 +40,14 @@ func agingSpool(d diskSite) func() {
 		for range mails {
 			next++
 			d.do(func(tx *Tx) {
-				n := must(d.t)(tx.Tree.Create(nil, d.inodeIn(tx, RootIno), fmt.Sprint(next), TypeFile, namespace.CreateAttr{}))
+				n := must(d.t)(tx.Tree.Create(nil, d.inodeIn(tx, schema.RootIno), fmt.Sprint(next), schema.TypeFile, namespace.CreateAttr{}))
 				must(d.t)(tx.Files.Write(nil, n, 0, []byte("mail")))
 			})
 		}
 		for _, name := range list(mails) {
-			d.do(func(tx *Tx) { must(d.t)(nil, tx.Tree.Remove(nil, d.inodeIn(tx, RootIno), name, namespace.RemoveAny)) })
+			d.do(func(tx *Tx) {
+				must(d.t)(nil, tx.Tree.Remove(nil, d.inodeIn(tx, schema.RootIno), name, namespace.RemoveAny))
+			})
 		}
 		for range polls {
 			if names := list(1); len(names) > 0 {
@@ -57,10 +60,10 @@ func agingSpool(d diskSite) func() {
 // agingImage reads, overwrites and discards random blocks of a file.
 func agingImage(d diskSite) func() {
 	const blocks = 1024
-	var ino Ino
+	var ino schema.Ino
 	rnd, data := rand.New(rand.NewPCG(1, 2)), noise(1, blocks*content.BlockBytes)
 	d.do(func(tx *Tx) {
-		n := must(d.t)(tx.Tree.Create(nil, d.inodeIn(tx, RootIno), "image", TypeFile, namespace.CreateAttr{}))
+		n := must(d.t)(tx.Tree.Create(nil, d.inodeIn(tx, schema.RootIno), "image", schema.TypeFile, namespace.CreateAttr{}))
 		ino = must(d.t)(tx.Files.Write(nil, n, 0, data)).Ino
 	})
 	at := func() uint64 { return rnd.Uint64N(blocks) * content.BlockBytes }
@@ -95,7 +98,7 @@ func age(d diskSite, round func()) func() {
 func TestAging(t *testing.T) {
 	for _, w := range agingWorkloads {
 		t.Run(w.name, func(t *testing.T) {
-			d := newDiskSite(t, func(*Builder) []DirEntry { return nil })
+			d := newDiskSite(t, func(*Builder) []schema.DirEntry { return nil })
 			round, disk := age(d, w.start(d)), d.store.(*diskstore.Disk)
 			for range 10 {
 				round()
@@ -118,7 +121,7 @@ func BenchmarkAging(b *testing.B) {
 	for _, w := range agingWorkloads {
 		for _, rounds := range []int{0, 200} {
 			b.Run(fmt.Sprint(w.name, "/after=", rounds), func(b *testing.B) {
-				d := newDiskSite(b, func(*Builder) []DirEntry { return nil })
+				d := newDiskSite(b, func(*Builder) []schema.DirEntry { return nil })
 				round, disk := age(d, w.start(d)), d.store.(*diskstore.Disk)
 				for range rounds {
 					round()

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/strictjson"
 	"holdfast/internal/volume/dataset"
@@ -138,7 +139,7 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 		case errors.Is(err, strictjson.ErrUnknownKey):
 			return nil, fmt.Errorf("%w: %w", ErrUnknownEntry, err)
 		case err != nil:
-			return schema.Reply(schema.Refuse(ErrBadCommand, "the command is malformed")), nil
+			return schema.Reply(schema.Refuse(cause.Invalid, "the command is malformed")), nil
 		}
 		return schema.Reply(tx.applyCommand(&c)), nil
 	case EntryReceive:
@@ -206,7 +207,7 @@ func (tx *Tx) raiseVersion(payload []byte) error {
 
 // VersionPayload returns the payload of an EntryVersion. The secret must be random. It becomes the
 // volume's secret if the volume has none yet.
-func VersionPayload(version uint32, secret Secret) []byte {
+func VersionPayload(version uint32, secret schema.Secret) []byte {
 	return append(binary.BigEndian.AppendUint32(nil, version), secret[:]...)
 }
 
@@ -255,7 +256,7 @@ func Outcome(reply []byte) error {
 		return nil
 	}
 
-	refusal := new(schema.Refusal)
+	refusal := new(cause.Error)
 	if len(reply) == 0 || json.Unmarshal(reply[1:], refusal) != nil {
 		return fmt.Errorf("volume: malformed outcome %.16x", reply)
 	}
@@ -263,7 +264,7 @@ func Outcome(reply []byte) error {
 }
 
 // applyCommand applies an EntryDataset.
-func (tx *Tx) applyCommand(c *dataset.Command) (refusal *schema.Refusal) {
+func (tx *Tx) applyCommand(c *dataset.Command) (refusal *cause.Error) {
 	defer func() { tx.noteCommand(c, refusal) }()
 	switch {
 	case c.Unlock != nil:
@@ -294,7 +295,7 @@ func (tx *Tx) applyCommand(c *dataset.Command) (refusal *schema.Refusal) {
 	case c.SetStage != "":
 		return tx.setStage(c.SetStage)
 	}
-	return schema.Refuse(ErrBadCommand, "the command is empty")
+	return schema.Refuse(cause.Invalid, "the command is empty")
 }
 
 // applyWaiter is a pending WaitApplied call.

@@ -7,43 +7,42 @@ import (
 	"strconv"
 	"strings"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/locate"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
-// AuditRecord is a record of the audit log.
-type AuditRecord = schema.AuditRecord
-
 // Refuses reports whether the audit log of an export records a result as a refusal.
-func (tx *Tx) Refuses(export uint32, st Errno) bool {
-	return (st == ErrAccess || st == ErrPerm || st == ErrROFS) && tx.meta.Audits(export, exportfs.AuditChanges)
+func (tx *Tx) Refuses(export uint32, st nfsstatus.Status) bool {
+	return (st == nfsstatus.ErrAccess || st == nfsstatus.ErrPerm || st == nfsstatus.ErrROFS) && tx.meta.Audits(export, exportfs.AuditChanges)
 }
 
 // NoteRefusal records a refusal for which Refuses is true. name, unless it is empty, is the entry
 // of the directory h that the operation concerns.
-func (tx *Tx) NoteRefusal(op string, st Errno, h Handle, name []byte) {
-	r := AuditRecord{Op: op, Status: st, Ino: h.Ino}
+func (tx *Tx) NoteRefusal(op string, st nfsstatus.Status, h schema.Handle, name []byte) {
+	r := schema.AuditRecord{Op: op, Status: st, Ino: h.Ino}
 	if len(name) > 0 {
-		r.At, r.Ino = schema.Place{Dir: h.Ino, Name: string(name[:min(len(name), MaxNameBytes)])}, 0
+		r.At, r.Ino = schema.Place{Dir: h.Ino, Name: string(name[:min(len(name), schema.MaxNameBytes)])}, 0
 	}
 	tx.meta.Note(h.Export, &r)
 }
 
 // NoteOpen records that a client has opened a file, if the export's audit log has opens.
-func (tx *Tx) NoteOpen(h Handle, writes bool) { tx.noteOpen(h, writes, false) }
+func (tx *Tx) NoteOpen(h schema.Handle, writes bool) { tx.noteOpen(h, writes, false) }
 
 // NoteAccess is like NoteOpen for a read or a write, which a client can do without any open.
-func (tx *Tx) NoteAccess(h Handle, writes bool) { tx.noteOpen(h, writes, true) }
+func (tx *Tx) NoteAccess(h schema.Handle, writes bool) { tx.noteOpen(h, writes, true) }
 
-func (tx *Tx) noteOpen(h Handle, writes, implied bool) {
+func (tx *Tx) noteOpen(h schema.Handle, writes, implied bool) {
 	if !tx.meta.Audits(h.Export, exportfs.AuditOpens) {
 		return
 	}
-	r := AuditRecord{Op: schema.AuditOpen, Ino: h.Ino, Detail: "for reading", Implied: implied, Writes: writes}
+	r := schema.AuditRecord{Op: schema.AuditOpen, Ino: h.Ino, Detail: "for reading", Implied: implied, Writes: writes}
 	if writes {
 		r.Detail = "for writing"
 	}
@@ -51,7 +50,7 @@ func (tx *Tx) noteOpen(h Handle, writes, implied bool) {
 }
 
 // attribute completes the records of a request.
-func (tx *Tx) attribute(req *Request) []AuditRecord {
+func (tx *Tx) attribute(req *Request) []schema.AuditRecord {
 	for i := range tx.meta.Audit {
 		r, auth := &tx.meta.Audit[i], &req.Call.Auth
 		if r.Time, r.Client, r.Principal = req.Time, req.Client.Addr().Unmap(), auth.Principal; auth.HasUser() {
@@ -62,28 +61,28 @@ func (tx *Tx) attribute(req *Request) []AuditRecord {
 }
 
 // Audited reports whether any of the exports has an audit log.
-func Audited(exports []Export) bool {
-	return slices.ContainsFunc(exports, func(x Export) bool { return x.Traits.Audit != exportfs.AuditOff })
+func Audited(exports []schema.Export) bool {
+	return slices.ContainsFunc(exports, func(x schema.Export) bool { return x.Traits.Audit != exportfs.AuditOff })
 }
 
 // noteCommand records an administrator's command and its outcome.
-func (tx *Tx) noteCommand(c *dataset.Command, refusal *schema.Refusal) {
+func (tx *Tx) noteCommand(c *dataset.Command, refusal *cause.Error) {
 	path, text := c.Describe()
-	if c.By == "" || text == "" || !Audited(tx.Exports()) || refusal != nil && refusal.Code != ErrConflict {
+	if c.By == "" || text == "" || !Audited(tx.Exports()) || refusal != nil && refusal.Code != cause.Conflict {
 		return
 	}
-	r := AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, User: c.By, At: schema.Place{Name: path}, Detail: text}
+	r := schema.AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, User: c.By, At: schema.Place{Name: path}, Detail: text}
 	if refusal != nil {
-		r.Status, r.Detail = ErrPerm, text+": "+refusal.Message
+		r.Status, r.Detail = nfsstatus.ErrPerm, text+": "+refusal.Message
 	} else if c.Rollback != nil || c.Destroy != nil {
-		r.Replaced = RootIno
+		r.Replaced = schema.RootIno
 	}
 	tx.meta.Audit = append(tx.meta.Audit, r)
 }
 
 // noteLevels marks each export whose level differs from that in an earlier table, so that a reader
 // knows for which times there can be records.
-func (tx *Tx) noteLevels(before []Export) {
+func (tx *Tx) noteLevels(before []schema.Export) {
 	was := map[string]exportfs.AuditLevel{}
 	for i := range before {
 		if x := &before[i]; x.Traits.Audit != exportfs.AuditOff {
@@ -92,7 +91,7 @@ func (tx *Tx) noteLevels(before []Export) {
 	}
 	note := func(path string, level exportfs.AuditLevel) {
 		text := "the audit log records " + cmp.Or(exportfs.AuditLevels[level], "nothing") + " from now on"
-		tx.meta.Audit = append(tx.meta.Audit, AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, Export: path, At: schema.Place{Name: path}, Detail: text})
+		tx.meta.Audit = append(tx.meta.Audit, schema.AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, Export: path, At: schema.Place{Name: path}, Detail: text})
 	}
 	for _, x := range tx.Exports() {
 		if x.Traits.Audit != was[x.Path] {
@@ -108,7 +107,7 @@ func (tx *Tx) noteLevels(before []Export) {
 }
 
 // AuditPayload returns the payload of an EntryAudit. event becomes State.AuditedEvent.
-func AuditPayload(event uint64, records []AuditRecord) []byte {
+func AuditPayload(event uint64, records []schema.AuditRecord) []byte {
 	b := schema.AppendNumbers(nil, event)
 	for i := range records {
 		b = records[i].Append(b)
@@ -119,7 +118,7 @@ func AuditPayload(event uint64, records []AuditRecord) []byte {
 func (tx *Tx) applyAudit(payload []byte) error {
 	d := xdr.NewDecoder(payload)
 	for tx.meta.State.AuditedEvent = d.Uint64(); d.Err() == nil && d.Remaining() > 0; {
-		var r AuditRecord
+		var r schema.AuditRecord
 		r.Decode(d)
 		tx.meta.Audit = append(tx.meta.Audit, r)
 	}
@@ -145,9 +144,9 @@ func (v *Volume) AuditTrail(f *locate.Finder, after uint64, search func() bool, 
 }
 
 // InodeAt returns the file that has a path in the volume, or 0. It follows no symbolic links.
-func (v *Volume) InodeAt(path string) (ino Ino) {
+func (v *Volume) InodeAt(path string) (ino schema.Ino) {
 	v.Peek(func(tx *Tx) {
-		ino = RootIno
+		ino = schema.RootIno
 		for name := range strings.SplitSeq(strings.TrimPrefix(path, "/"), "/") {
 			_, entry, found, _ := tx.meta.Dirents.Find(ino, name)
 			if !found {

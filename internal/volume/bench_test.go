@@ -7,11 +7,13 @@ import (
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc/rpctest"
 )
 
 // benchHarness is a harness on a disk store with a directory of 1000 files of 8 KiB.
-func benchHarness(b *testing.B) (h *harness, dir *Inode, files []*Inode) {
+func benchHarness(b *testing.B) (h *harness, dir *schema.Inode, files []*schema.Inode) {
 	s, err := diskstore.Open(b.TempDir(), diskstore.Options{})
 	if err != nil {
 		b.Fatal(err)
@@ -26,7 +28,7 @@ func benchHarness(b *testing.B) (h *harness, dir *Inode, files []*Inode) {
 	h.do(func(tx *Tx) { dir = must(b)(tx.Tree.Mkdir(nil, root, "dir", namespace.SetAttr{})) })
 	for i := range 1000 {
 		h.do(func(tx *Tx) {
-			f := must(b)(tx.Tree.Create(nil, dir, fmt.Sprint("file", i), TypeFile, namespace.CreateAttr{}))
+			f := must(b)(tx.Tree.Create(nil, dir, fmt.Sprint("file", i), schema.TypeFile, namespace.CreateAttr{}))
 			files = append(files, must(b)(tx.Files.Write(nil, f, 0, make([]byte, 8192))))
 		})
 	}
@@ -43,7 +45,7 @@ func BenchmarkGetAttr(b *testing.B) {
 	h, _, files := benchHarness(b)
 	for i := range b.N {
 		h.v.View(func(tx *Tx) {
-			if _, errno := tx.Inode(files[i%len(files)].Ino, 1); errno != OK {
+			if _, errno := tx.Inode(files[i%len(files)].Ino, 1); errno != nfsstatus.OK {
 				b.Fatal(errno)
 			}
 		})
@@ -59,7 +61,7 @@ func BenchmarkLookup(b *testing.B) {
 	b.ResetTimer()
 	for i := range b.N {
 		h.v.View(func(tx *Tx) {
-			if _, errno := tx.Tree.Lookup(rootCred, dir, names[i%len(names)]); errno != OK {
+			if _, errno := tx.Tree.Lookup(rootCred, dir, names[i%len(names)]); errno != nfsstatus.OK {
 				b.Fatal(errno)
 			}
 		})
@@ -70,7 +72,7 @@ func BenchmarkLookupMissing(b *testing.B) {
 	h, dir, _ := benchHarness(b)
 	for range b.N {
 		h.v.View(func(tx *Tx) {
-			if _, errno := tx.Tree.Lookup(rootCred, dir, "nothing"); errno != ErrNoEnt {
+			if _, errno := tx.Tree.Lookup(rootCred, dir, "nothing"); errno != nfsstatus.ErrNoEnt {
 				b.Fatal(errno)
 			}
 		})
@@ -82,7 +84,7 @@ func BenchmarkRead4K(b *testing.B) {
 	buf := make([]byte, 4096)
 	for i := range b.N {
 		h.v.View(func(tx *Tx) {
-			if _, _, errno := tx.Files.Read(files[i%len(files)], 4096, buf); errno != OK {
+			if _, _, errno := tx.Files.Read(files[i%len(files)], 4096, buf); errno != nfsstatus.OK {
 				b.Fatal(errno)
 			}
 		})
@@ -94,7 +96,7 @@ func BenchmarkReadDir1000(b *testing.B) {
 	for range b.N {
 		h.v.View(func(tx *Tx) {
 			n := 0
-			if _, errno := tx.Tree.ReadDir(dir, 0, func(DirEntry) bool { n++; return true }); errno != OK || n != 1000 {
+			if _, errno := tx.Tree.ReadDir(dir, 0, func(schema.DirEntry) bool { n++; return true }); errno != nfsstatus.OK || n != 1000 {
 				b.Fatal(errno, n)
 			}
 		})
@@ -106,15 +108,15 @@ func BenchmarkReadDirPlus(b *testing.B) {
 	h, dir, _ := benchHarness(b)
 	for i := range 50_000 {
 		h.do(func(tx *Tx) {
-			must(b)(tx.Tree.Create(nil, dir, fmt.Sprint("empty", i), TypeFile, namespace.CreateAttr{}))
+			must(b)(tx.Tree.Create(nil, dir, fmt.Sprint("empty", i), schema.TypeFile, namespace.CreateAttr{}))
 		})
 	}
 	dir = h.current(dir)
 	for b.Loop() {
 		h.v.View(func(tx *Tx) {
-			eof, errno := tx.Tree.ReadDirPlus(dir, 0, func(e DirEntry) bool {
+			eof, errno := tx.Tree.ReadDirPlus(dir, 0, func(e schema.DirEntry) bool {
 				n, errno := tx.Inode(e.Ino, 0)
-				return errno == OK && n.Ino == e.Ino
+				return errno == nfsstatus.OK && n.Ino == e.Ino
 			})
 			if !eof {
 				b.Fatal(errno)
@@ -144,7 +146,7 @@ func benchApply(b *testing.B, h *harness, fn func(tx *Tx, i int, payload []byte)
 func BenchmarkApplyWrite4K(b *testing.B) {
 	h, _, files := benchHarness(b)
 	benchApply(b, h, func(tx *Tx, i int, data []byte) {
-		if _, errno := tx.Files.Write(aliceCred, files[i%len(files)], uint64(i%2)*4096, data); errno != OK {
+		if _, errno := tx.Files.Write(aliceCred, files[i%len(files)], uint64(i%2)*4096, data); errno != nfsstatus.OK {
 			b.Fatal(errno)
 		}
 	})
@@ -153,10 +155,10 @@ func BenchmarkApplyWrite4K(b *testing.B) {
 func BenchmarkApplyWriteInline(b *testing.B) {
 	h, _, _ := benchHarness(b)
 	root := h.root()
-	var f *Inode
-	h.do(func(tx *Tx) { f = must(b)(tx.Tree.Create(nil, root, "small", TypeFile, namespace.CreateAttr{})) })
+	var f *schema.Inode
+	h.do(func(tx *Tx) { f = must(b)(tx.Tree.Create(nil, root, "small", schema.TypeFile, namespace.CreateAttr{})) })
 	benchApply(b, h, func(tx *Tx, i int, data []byte) {
-		if _, errno := tx.Files.Write(aliceCred, f, 0, data[:512]); errno != OK {
+		if _, errno := tx.Files.Write(aliceCred, f, 0, data[:512]); errno != nfsstatus.OK {
 			b.Fatal(errno)
 		}
 	})
@@ -169,7 +171,7 @@ func BenchmarkApplyCreate(b *testing.B) {
 		names[i] = fmt.Sprint("new", i)
 	}
 	benchApply(b, h, func(tx *Tx, i int, _ []byte) {
-		if _, errno := tx.Tree.Create(rootCred, dir, names[i], TypeFile, namespace.CreateAttr{}); errno != OK {
+		if _, errno := tx.Tree.Create(rootCred, dir, names[i], schema.TypeFile, namespace.CreateAttr{}); errno != nfsstatus.OK {
 			b.Fatal(errno)
 		}
 	})
@@ -181,16 +183,16 @@ func BenchmarkApplyRename(b *testing.B) {
 	for i := range names {
 		names[i] = fmt.Sprint("moved", i)
 	}
-	h.do(func(tx *Tx) { must(b)(tx.Tree.Create(nil, dir, names[0], TypeFile, namespace.CreateAttr{})) })
+	h.do(func(tx *Tx) { must(b)(tx.Tree.Create(nil, dir, names[0], schema.TypeFile, namespace.CreateAttr{})) })
 	benchApply(b, h, func(tx *Tx, i int, _ []byte) {
-		if errno := tx.Tree.Rename(rootCred, dir, names[i], dir, names[i+1]); errno != OK {
+		if errno := tx.Tree.Rename(rootCred, dir, names[i], dir, names[i+1]); errno != nfsstatus.OK {
 			b.Fatal(errno)
 		}
 	})
 }
 
 // benchLargeFile returns a file of 64 MiB.
-func benchLargeFile(b *testing.B) (h *harness, f *Inode, blocks int) {
+func benchLargeFile(b *testing.B) (h *harness, f *schema.Inode, blocks int) {
 	h, _, files := benchHarness(b)
 	data := make([]byte, 1<<20)
 	for i := range uint64(64) {
@@ -205,7 +207,7 @@ func benchLargeFile(b *testing.B) (h *harness, f *Inode, blocks int) {
 func BenchmarkRandomWrite4K(b *testing.B) {
 	h, f, blocks := benchLargeFile(b)
 	benchApply(b, h, func(tx *Tx, i int, data []byte) {
-		if _, errno := tx.Files.Write(aliceCred, f, uint64(i*7919%blocks)*content.BlockBytes, data); errno != OK {
+		if _, errno := tx.Files.Write(aliceCred, f, uint64(i*7919%blocks)*content.BlockBytes, data); errno != nfsstatus.OK {
 			b.Fatal(errno)
 		}
 	})
@@ -219,7 +221,7 @@ func BenchmarkRandomRead(b *testing.B) {
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
 				h.v.View(func(tx *Tx) {
-					if _, _, errno := tx.Files.Read(f, uint64(i*7919*size%(blocks*content.BlockBytes)), buf); errno != OK {
+					if _, _, errno := tx.Files.Read(f, uint64(i*7919*size%(blocks*content.BlockBytes)), buf); errno != nfsstatus.OK {
 						b.Fatal(errno)
 					}
 				})

@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/test/tier"
 )
@@ -72,14 +73,14 @@ func (s *strictStore) PunchObject(id uint64, off, length int64) error {
 }
 
 func (s *strictStore) TruncateObject(id uint64, size int64) error {
-	if err := s.change(id, size, MaxFileBytes); err != nil {
+	if err := s.change(id, size, schema.MaxFileBytes); err != nil {
 		return err
 	}
 	return s.Mem.TruncateObject(id, size)
 }
 
 func (s *strictStore) RemoveObject(id uint64) error {
-	if err := s.change(id, 0, MaxFileBytes); err != nil {
+	if err := s.change(id, 0, schema.MaxFileBytes); err != nil {
 		return err
 	}
 	return s.Mem.RemoveObject(id)
@@ -144,26 +145,28 @@ func (s *site) call(fn func(tx *Tx)) (reply []byte) {
 }
 
 // on runs an operation on a file as one entry.
-func (s *site) on(ino Ino, op func(tx *Tx, n *Inode) (*Inode, Errno)) (errno Errno) {
+func (s *site) on(ino schema.Ino, op func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status)) (errno nfsstatus.Status) {
 	s.t.Helper()
 	s.call(func(tx *Tx) { _, errno = op(tx, s.inodeIn(tx, ino)) })
 	return errno
 }
 
-func (s *site) create(name string) (ino Ino) {
+func (s *site) create(name string) (ino schema.Ino) {
 	s.t.Helper()
 	s.call(func(tx *Tx) {
-		ino = must(s.t)(tx.Tree.Create(nil, s.inodeIn(tx, RootIno), name, TypeFile, namespace.CreateAttr{})).Ino
+		ino = must(s.t)(tx.Tree.Create(nil, s.inodeIn(tx, schema.RootIno), name, schema.TypeFile, namespace.CreateAttr{})).Ino
 	})
 	return ino
 }
 
 func (s *site) remove(name string) {
 	s.t.Helper()
-	s.call(func(tx *Tx) { must(s.t)(nil, tx.Tree.Remove(nil, s.inodeIn(tx, RootIno), name, namespace.RemoveAny)) })
+	s.call(func(tx *Tx) {
+		must(s.t)(nil, tx.Tree.Remove(nil, s.inodeIn(tx, schema.RootIno), name, namespace.RemoveAny))
+	})
 }
 
-func (s *site) write(ino Ino, off uint64, data []byte, bulk bool) (errno Errno) {
+func (s *site) write(ino schema.Ino, off uint64, data []byte, bulk bool) (errno nfsstatus.Status) {
 	s.t.Helper()
 	e := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, data))}
 	if bulk {
@@ -175,24 +178,28 @@ func (s *site) write(ino Ino, off uint64, data []byte, bulk bool) (errno Errno) 
 	return errno
 }
 
-func (s *site) truncate(ino Ino, size uint64) Errno {
-	return s.on(ino, func(tx *Tx, n *Inode) (*Inode, Errno) {
+func (s *site) truncate(ino schema.Ino, size uint64) nfsstatus.Status {
+	return s.on(ino, func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 		return tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, false)
 	})
 }
 
-func (s *site) allocate(ino Ino, off, length uint64) Errno {
-	return s.on(ino, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Files.Allocate(nil, n, off, length) })
+func (s *site) allocate(ino schema.Ino, off, length uint64) nfsstatus.Status {
+	return s.on(ino, func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+		return tx.Files.Allocate(nil, n, off, length)
+	})
 }
 
-func (s *site) punch(ino Ino, off, length uint64) Errno {
-	return s.on(ino, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Files.Deallocate(nil, n, off, length) })
+func (s *site) punch(ino schema.Ino, off, length uint64) nfsstatus.Status {
+	return s.on(ino, func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+		return tx.Files.Deallocate(nil, n, off, length)
+	})
 }
 
-func (s *site) ok(errno Errno) { s.t.Helper(); must(s.t)(nil, errno) }
+func (s *site) ok(errno nfsstatus.Status) { s.t.Helper(); must(s.t)(nil, errno) }
 
 // read returns what a client gets, and the error that tells the node what to repair.
-func (h *harness) read(ino Ino, off uint64, length int) (data []byte, errno Errno, err error) {
+func (h *harness) read(ino schema.Ino, off uint64, length int) (data []byte, errno nfsstatus.Status, err error) {
 	h.v.View(func(tx *Tx) {
 		var count int
 		data = make([]byte, length)
@@ -202,9 +209,9 @@ func (h *harness) read(ino Ino, off uint64, length int) (data []byte, errno Errn
 	return data, errno, err
 }
 
-func (h *harness) wantData(ino Ino, off uint64, want []byte) {
+func (h *harness) wantData(ino schema.Ino, off uint64, want []byte) {
 	h.t.Helper()
-	if got, errno, err := h.read(ino, off, len(want)); errno != OK || err != nil || !bytes.Equal(got, want) {
+	if got, errno, err := h.read(ino, off, len(want)); errno != nfsstatus.OK || err != nil || !bytes.Equal(got, want) {
 		h.t.Fatalf("at %d, %d bytes of inode %d from %d: got %d, equal %t, %v, %v", h.v.Applied(), len(want), ino, off, len(got), bytes.Equal(got, want), errno, err)
 	}
 }
@@ -270,7 +277,7 @@ func noise(seed uint64, length int) []byte {
 
 // plainFile is the model of a file that is only changed in a window of modelBlocks from base.
 type plainFile struct {
-	ino             Ino
+	ino             schema.Ino
 	base, size      uint64
 	inline          bool
 	bytes           [modelBlocks * content.BlockBytes]byte
@@ -281,7 +288,7 @@ const modelBlocks = 3*content.ChunkBlocks + 8
 
 // grow extends the file to at least end, an offset in the window.
 func (f *plainFile) grow(end uint64) {
-	if f.inline && f.base+end > InlineBytes {
+	if f.inline && f.base+end > schema.InlineBytes {
 		f.inline, f.data[0] = false, f.size > 0
 	}
 	f.size = max(f.size, f.base+end)
@@ -427,7 +434,7 @@ func (m *fileModel) compare(s *site, f *plainFile) {
 				want = schema.RoundUp(want+1, content.BlockBytes)
 			}
 			want = min(f.base+want, f.size)
-			if at, _, errno := tx.Files.Seek(n, f.base+off, hole); at != want || errno != OK {
+			if at, _, errno := tx.Files.Seek(n, f.base+off, hole); at != want || errno != nfsstatus.OK {
 				m.t.Fatalf("at %d: seek from %d, hole %t: %d, %v, want %d", tx.meta.Index, f.base+off, hole, at, errno, want)
 			}
 		}

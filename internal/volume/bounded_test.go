@@ -18,6 +18,8 @@ import (
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // meteredStore discards file data, and counts the records that are read and changed.
@@ -59,16 +61,16 @@ const (
 // hugeShapes are the ways to fill a piece of a file, so that each piece has records of its own.
 var hugeShapes = []struct {
 	name string
-	fill func(tx *Tx, n *Inode, off uint64, block []byte) (*Inode, Errno)
+	fill func(tx *Tx, n *schema.Inode, off uint64, block []byte) (*schema.Inode, nfsstatus.Status)
 }{
-	{"sparse", func(tx *Tx, n *Inode, off uint64, block []byte) (*Inode, Errno) {
+	{"sparse", func(tx *Tx, n *schema.Inode, off uint64, block []byte) (*schema.Inode, nfsstatus.Status) {
 		tx.Files.Bulk = nil
 		return tx.Files.Write(nil, n, off, block)
 	}},
-	{"packed", func(tx *Tx, n *Inode, off uint64, block []byte) (*Inode, Errno) {
+	{"packed", func(tx *Tx, n *schema.Inode, off uint64, block []byte) (*schema.Inode, nfsstatus.Status) {
 		return tx.Files.Write(nil, n, off, block)
 	}},
-	{"allocated", func(tx *Tx, n *Inode, off uint64, block []byte) (*Inode, Errno) {
+	{"allocated", func(tx *Tx, n *schema.Inode, off uint64, block []byte) (*schema.Inode, nfsstatus.Status) {
 		return tx.Files.Allocate(nil, n, off, uint64(len(block)))
 	}},
 }
@@ -77,20 +79,20 @@ func newHugeSite(t testing.TB, s store.Store, shape int, pieces uint64) *hugeSit
 	h := &hugeSite{meter: &meteredStore{withoutData: withoutData{s}}, size: pieces * hugePiece}
 	h.harness = &harness{t: t, store: h.meter, packs: &testPacks{}}
 	h.open()
-	h.apply(EntryExports, schema.EncodeExports([]ExportSpec{{Path: "/a"}}))
+	h.apply(EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}}))
 	h.finish()
-	h.request("/a", func(tx *Tx, dir *Inode) Errno {
-		n := must(t)(tx.Tree.Create(nil, dir, "f", TypeFile, namespace.CreateAttr{}))
+	h.request("/a", func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
+		n := must(t)(tx.Tree.Create(nil, dir, "f", schema.TypeFile, namespace.CreateAttr{}))
 		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &h.size}, false))
 	})
 	bulk := make([]byte, packSlotBytes)
 	for off := uint64(0); off < h.size; {
-		h.request("/a/f", func(tx *Tx, n *Inode) Errno {
+		h.request("/a/f", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			tx.meta.Entry, tx.Files.Bulk = bulk, bulk
 			for at := 0; at < len(bulk) && off < h.size; at, off = at+content.BlockBytes, off+hugePiece {
 				n = must(t)(hugeShapes[shape].fill(tx, n, off, bulk[at:][:content.BlockBytes]))
 			}
-			return OK
+			return nfsstatus.OK
 		})
 	}
 	check(t, s.FlushMeta(t.Context()))
@@ -105,13 +107,13 @@ func (h *hugeSite) measure(entry func()) {
 }
 
 // try makes a request for the file at a path.
-func (h *hugeSite) try(path string, op func(tx *Tx, n *Inode) Errno) (errno Errno) {
+func (h *hugeSite) try(path string, op func(tx *Tx, n *schema.Inode) nfsstatus.Status) (errno nfsstatus.Status) {
 	h.measure(func() { h.do(func(tx *Tx) { errno = op(tx, must(h.t)(lookupPath(tx, path))) }) })
 	return errno
 }
 
 // request makes a request that must succeed without waiting.
-func (h *hugeSite) request(path string, op func(tx *Tx, n *Inode) Errno) {
+func (h *hugeSite) request(path string, op func(tx *Tx, n *schema.Inode) nfsstatus.Status) {
 	h.t.Helper()
 	must(h.t)(nil, h.try(path, op))
 }
@@ -126,22 +128,26 @@ func (h *hugeSite) finish() {
 	}
 }
 
-func (h *hugeSite) write(off uint64) Errno {
-	return h.try("/a/f", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Write(nil, n, off, []byte{1})) })
+func (h *hugeSite) write(off uint64) nfsstatus.Status {
+	return h.try("/a/f", func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Files.Write(nil, n, off, []byte{1})) })
 }
 
 func (h *hugeSite) truncate(size uint64) {
-	h.request("/a/f", func(tx *Tx, n *Inode) Errno {
+	h.request("/a/f", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, false))
 	})
 }
 
-func (h *hugeSite) punch() Errno {
-	return h.try("/a/f", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Deallocate(nil, n, hugePiece, h.size)) })
+func (h *hugeSite) punch() nfsstatus.Status {
+	return h.try("/a/f", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+		return second(tx.Files.Deallocate(nil, n, hugePiece, h.size))
+	})
 }
 
 func (h *hugeSite) remove() {
-	h.request("/a", func(tx *Tx, n *Inode) Errno { return tx.Tree.Remove(nil, n, "f", namespace.RemoveAny) })
+	h.request("/a", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+		return tx.Tree.Remove(nil, n, "f", namespace.RemoveAny)
+	})
 }
 
 func (h *hugeSite) deleteSnapshot() {
@@ -225,15 +231,17 @@ func TestSpaceOfHugeFile(t *testing.T) {
 	h := newHugeSite(t, store.NewMem(), 1, pieces)
 	h.room.Ceiling, _ = h.v.Usage()
 	h.remove()
-	h.request("/a", func(tx *Tx, n *Inode) Errno {
-		return second(tx.Tree.Create(nil, n, "f", TypeFile, namespace.CreateAttr{}))
+	h.request("/a", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+		return second(tx.Tree.Create(nil, n, "f", schema.TypeFile, namespace.CreateAttr{}))
 	})
-	allocate := func(blocks uint64) Errno {
-		return h.try("/a/f", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Allocate(nil, n, 0, blocks*content.BlockBytes)) })
+	allocate := func(blocks uint64) nfsstatus.Status {
+		return h.try("/a/f", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Allocate(nil, n, 0, blocks*content.BlockBytes))
+		})
 	}
 	during := allocate(pieces)
 	h.finish()
-	if after, more := allocate(pieces), allocate(pieces+1); during != ErrDelay || after != OK || more != ErrNoSpace {
+	if after, more := allocate(pieces), allocate(pieces+1); during != nfsstatus.ErrDelay || after != nfsstatus.OK || more != nfsstatus.ErrNoSpace {
 		t.Errorf("got %v during the job, %v after it, and %v for more space", during, after, more)
 	}
 }
@@ -243,7 +251,7 @@ func TestPendingSpace(t *testing.T) {
 	limit := func(h *hugeSite, bytes uint64) { h.setLimit(bytes) }
 	disk := func(h *hugeSite, bytes uint64) { h.room.Full, h.room.Ceiling = true, bytes }
 	quota := func(h *hugeSite, bytes uint64) {
-		h.apply(EntryExports, schema.EncodeExports([]ExportSpec{{Path: "/a", Quota: Quota{EachUser: Usage{Bytes: bytes}}}}))
+		h.apply(EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a", Quota: exportfs.Quota{EachUser: exportfs.Usage{Bytes: bytes}}}}))
 	}
 	truncate := func(h *hugeSite) { h.truncate(0) }
 	for _, tc := range []struct {
@@ -252,30 +260,32 @@ func TestPendingSpace(t *testing.T) {
 		limit func(h *hugeSite, bytes uint64)
 		bytes uint64
 		uid   uint32 // the huge file belongs to 7
-		want  Errno
+		want  nfsstatus.Status
 	}{
-		{"limit", (*hugeSite).remove, limit, 1 << 20, 8, ErrDelay},
-		{"hopeless limit", (*hugeSite).remove, limit, 1, 8, ErrNoSpace},
-		{"disk", (*hugeSite).remove, disk, 1 << 20, 8, ErrDelay},
-		{"hopeless disk", (*hugeSite).remove, disk, 1, 8, ErrNoSpace},
-		{"own quota", truncate, quota, 1 << 20, 7, ErrDelay},
-		{"another's quota", truncate, quota, schema.InodeCost, 8, ErrDQuot},
+		{"limit", (*hugeSite).remove, limit, 1 << 20, 8, nfsstatus.ErrDelay},
+		{"hopeless limit", (*hugeSite).remove, limit, 1, 8, nfsstatus.ErrNoSpace},
+		{"disk", (*hugeSite).remove, disk, 1 << 20, 8, nfsstatus.ErrDelay},
+		{"hopeless disk", (*hugeSite).remove, disk, 1, 8, nfsstatus.ErrNoSpace},
+		{"own quota", truncate, quota, 1 << 20, 7, nfsstatus.ErrDelay},
+		{"another's quota", truncate, quota, schema.InodeCost, 8, nfsstatus.ErrDQuot},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			h := newHugeSite(t, store.NewMem(), 1, 2*stepPieces)
-			h.request("/a", func(tx *Tx, dir *Inode) Errno {
+			h.request("/a", func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
 				must(t)(tx.Tree.SetAttr(nil, must(t)(lookupPath(tx, "/a/f")), namespace.SetAttr{UID: new(uint32(7))}, false))
-				return second(tx.Tree.Create(nil, dir, "g", TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{UID: &tc.uid}}))
+				return second(tx.Tree.Create(nil, dir, "g", schema.TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{UID: &tc.uid}}))
 			})
 			tc.free(h)
 			tc.limit(h, tc.bytes)
-			for name, op := range map[string]func(tx *Tx, n *Inode) Errno{
-				"write": func(tx *Tx, n *Inode) Errno { return second(tx.Files.Write(nil, n, 0, []byte{1})) },
-				"extend": func(tx *Tx, n *Inode) Errno {
+			for name, op := range map[string]func(tx *Tx, n *schema.Inode) nfsstatus.Status{
+				"write": func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Files.Write(nil, n, 0, []byte{1})) },
+				"extend": func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 					return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: new(uint64(1))}, false))
 				},
-				"xattr": func(tx *Tx, n *Inode) Errno { return second(tx.Tree.SetXattr(nil, n, "a", nil, namespace.XattrEither)) },
-				"mkdir": func(tx *Tx, _ *Inode) Errno {
+				"xattr": func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+					return second(tx.Tree.SetXattr(nil, n, "a", nil, namespace.XattrEither))
+				},
+				"mkdir": func(tx *Tx, _ *schema.Inode) nfsstatus.Status {
 					return second(tx.Tree.Mkdir(nil, must(t)(lookupPath(tx, "/a")), "d", namespace.SetAttr{UID: &tc.uid}))
 				},
 			} {
@@ -303,7 +313,7 @@ func TestHugeFileStaysPlain(t *testing.T) {
 				must(t)(nil, h.write(i*7919%pieces*hugePiece))
 			}
 			h.finish()
-			h.request("/a/f", func(tx *Tx, n *Inode) Errno {
+			h.request("/a/f", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 				if !n.Plain() || n.Used != pieces/2*content.BlockBytes {
 					t.Errorf("the file is %+v", n)
 				}
@@ -327,7 +337,9 @@ func TestPunchOnFullDisk(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h := newHugeSite(t, store.NewMem(), 1, 2*stepPieces)
 			punch := func(off, length uint64) {
-				h.request("/a/f", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Deallocate(nil, n, off, length)) })
+				h.request("/a/f", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+					return second(tx.Files.Deallocate(nil, n, off, length))
+				})
 			}
 			punch(0, h.size*3/4)
 			prepare(h)
@@ -371,9 +383,9 @@ func TestSeekInHugeFile(t *testing.T) {
 	const dataBytes = 24 << 30
 	meter := &meteredStore{withoutData: withoutData{store.NewMem()}}
 	h := newHarness(t, meter)
-	var ino Ino
+	var ino schema.Ino
 	h.do(func(tx *Tx) {
-		n := *must(t)(tx.Tree.Create(nil, h.inodeIn(tx, RootIno), "f", TypeFile, namespace.CreateAttr{}))
+		n := *must(t)(tx.Tree.Create(nil, h.inodeIn(tx, schema.RootIno), "f", schema.TypeFile, namespace.CreateAttr{}))
 		f := content.File{ID: uint64(n.Ino), Size: 2 * dataBytes}
 		tx.meta.Blocks.Adopt(&f, 0, dataBytes)
 		n.SetFile(&f)
@@ -384,7 +396,7 @@ func TestSeekInHugeFile(t *testing.T) {
 		meter.records = 0
 		h.v.View(func(tx *Tx) {
 			at, _, errno := tx.Files.Seek(h.inodeIn(tx, ino), off, true)
-			if at != want || errno != OK || meter.records > dataBytes/hugePiece*3/4 {
+			if at != want || errno != nfsstatus.OK || meter.records > dataBytes/hugePiece*3/4 {
 				t.Errorf("from %d: got %d, %v after %d records; want %d", off, at, errno, meter.records, want)
 			}
 		})
@@ -395,13 +407,13 @@ func TestSeekInHugeFile(t *testing.T) {
 // too many.
 var hugeRequests = []hugeOperation{
 	{"punch-in-snapshot", func(h *hugeSite) uint64 {
-		for h.snapshot("s"); h.punch() == ErrDelay; {
+		for h.snapshot("s"); h.punch() == nfsstatus.ErrDelay; {
 		}
 		return 0
 	}},
 	{"copy", func(h *hugeSite) uint64 {
-		h.request("/a", func(tx *Tx, dir *Inode) Errno {
-			dst := must(h.t)(tx.Tree.Create(nil, dir, "g", TypeFile, namespace.CreateAttr{}))
+		h.request("/a", func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
+			dst := must(h.t)(tx.Tree.Create(nil, dir, "g", schema.TypeFile, namespace.CreateAttr{}))
 			_, _, errno := tx.Files.CloneRange(nil, dst, 0, must(h.t)(lookupPath(tx, "/a/f")), hugePiece, 0, true)
 			return errno
 		})

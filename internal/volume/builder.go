@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/predecessor"
 )
 
@@ -53,7 +54,7 @@ func NewBuilder(s store.Store, epoch Epoch) (*Builder, error) {
 			return nil, fmt.Errorf("%w: use an empty directory", ErrOccupied)
 		}
 	}
-	b := &Builder{metaWriter: metaWriter{store: s}, epoch: epoch, state: schema.State{Applied: builtIndex, NextIno: RootIno + 1, Version: clusterversion.Oldest}, hash: schema.HashName}
+	b := &Builder{metaWriter: metaWriter{store: s}, epoch: epoch, state: schema.State{Applied: builtIndex, NextIno: schema.RootIno + 1, Version: clusterversion.Oldest}, hash: schema.HashName}
 	b.batch.DeleteRange([]byte{0}, []byte{0xff})
 	b.batch.Set(schema.KeyValid, []byte{0})
 	if err := b.commit(); err != nil {
@@ -74,7 +75,7 @@ func NewBuilder(s store.Store, epoch Epoch) (*Builder, error) {
 }
 
 // Next allocates an inode number.
-func (b *Builder) Next() Ino {
+func (b *Builder) Next() schema.Ino {
 	b.state.NextIno++
 	return b.state.NextIno - 1
 }
@@ -82,13 +83,13 @@ func (b *Builder) Next() Ino {
 // Put adds an inode. It computes the generation, the change attribute and the space used; the
 // caller sets all other fields. data lists the data ranges of a sparse file, and is nil for a file
 // without holes.
-func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) error {
+func (b *Builder) Put(n *schema.Inode, data []DataRange, xattrs map[string][]byte) error {
 	m := *n
 	m.Gen, m.Change = schema.RandomGeneration(b.epoch.Random, m.Ino), builtIndex
 	switch {
-	case m.Type == TypeSymlink:
+	case m.Type == schema.TypeSymlink:
 		m.Size, m.Used = uint64(len(m.Target)), uint64(len(m.Target))
-	case m.Type != TypeFile:
+	case m.Type != schema.TypeFile:
 	case m.Size == 0:
 		m.Inline = true
 	default:
@@ -101,7 +102,7 @@ func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) erro
 	}
 	for _, name := range slices.Sorted(maps.Keys(xattrs)) {
 		value := xattrs[name]
-		if len(name) > schema.MaxXattrNameBytes || len(value) > MaxXattrBytes {
+		if len(name) > schema.MaxXattrNameBytes || len(value) > schema.MaxXattrBytes {
 			return fmt.Errorf("the extended attribute %s%s is too large", schema.UserPrefix, name)
 		}
 		m.Xattrs.Add(name, value)
@@ -130,17 +131,17 @@ func (b *Builder) Inherit(s *predecessor.Server) error {
 }
 
 // PutNames adds all entries of a directory. Their cookies are ignored.
-func (b *Builder) PutNames(dir Ino, entries []DirEntry) error {
+func (b *Builder) PutNames(dir schema.Ino, entries []schema.DirEntry) error {
 	byCookie := slices.Clone(entries)
 	for i := range byCookie {
 		byCookie[i].Cookie = schema.CookieOfHash(b.hash(byCookie[i].Name))
 	}
-	slices.SortFunc(byCookie, func(x, y DirEntry) int {
+	slices.SortFunc(byCookie, func(x, y schema.DirEntry) int {
 		return cmp.Or(cmp.Compare(x.Cookie, y.Cookie), strings.Compare(x.Name, y.Name))
 	})
 	for i, ordinal := 0, uint64(0); i < len(byCookie); i++ {
 		e := &byCookie[i]
-		if schema.CheckName(e.Name) != OK || schema.IsDots(e.Name) {
+		if schema.CheckName(e.Name) != nfsstatus.OK || schema.IsDots(e.Name) {
 			return fmt.Errorf("%q is not a valid file name", e.Name)
 		}
 		if ordinal > schema.MaxOrdinal {
@@ -162,7 +163,7 @@ func (b *Builder) PutNames(dir Ino, entries []DirEntry) error {
 const adoptStep = 256 << 20
 
 // adopt records that the object of n holds data in the given ranges, which must be sorted.
-func (b *Builder) adopt(n *Inode, data []DataRange) error {
+func (b *Builder) adopt(n *schema.Inode, data []DataRange) error {
 	f := content.File{ID: uint64(n.Ino), Size: n.Size}
 	var t content.Txn
 	t.Begin(b.store, content.NoPacks{}, builtIndex, 0)

@@ -22,7 +22,7 @@ const (
 // Piece is one change to a copy of the metadata.
 type Piece struct {
 	Kind      PieceKind
-	Ino       Ino
+	Ino       schema.Ino
 	Length    uint64
 	Key, Data []byte
 }
@@ -96,9 +96,9 @@ func (c *changes) replaceAll(prefixes ...byte) error {
 // all yields the changes. since returns the index at which the copy has an inode, or 0 if it does
 // not have it. The changes are found by scanning the inodes, because every change to an inode's
 // records is noted in the inode. The remaining metadata is yielded in full.
-func (c *changes) all(since func(ino Ino) uint64) error {
-	next, seen := Ino(0), 0
-	err := scanInodes(c.meta, func(n *Inode) error {
+func (c *changes) all(since func(ino schema.Ino) uint64) error {
+	next, seen := schema.Ino(0), 0
+	err := scanInodes(c.meta, func(n *schema.Inode) error {
 		if n.Ino > next {
 			if err := c.yield(&Piece{Kind: PieceGone, Ino: next, Length: uint64(n.Ino - next)}); err != nil {
 				return err
@@ -123,7 +123,7 @@ func (c *changes) all(since func(ino Ino) uint64) error {
 }
 
 // inode yields an inode, followed by its records that may have changed after since.
-func (c *changes) inode(n *Inode, since uint64) error {
+func (c *changes) inode(n *schema.Inode, since uint64) error {
 	err := c.set(schema.InodeKey(n.Ino), schema.EncodeInode(n))
 	// replace yields the inode's records with a prefix. some is false if it cannot have any.
 	replace := func(prefix byte, some bool) {
@@ -140,16 +140,16 @@ func (c *changes) inode(n *Inode, since uint64) error {
 			replace(schema.PrefixXattr, n.Xattrs.Bytes > 0)
 		}
 		switch n.Type {
-		case TypeDir:
+		case schema.TypeDir:
 			replace(schema.PrefixDirent, true)
-		case TypeFile:
+		case schema.TypeFile:
 			replace(schema.PrefixInline, n.Inline && n.Size > 0)
 		}
 	}
 	if n.Versioned() {
 		replace(schema.PrefixVersion, true)
 	}
-	if n.Type != TypeFile || n.Inline && since == 0 {
+	if n.Type != schema.TypeFile || n.Inline && since == 0 {
 		return err
 	}
 	replace(content.PrefixAllocated, n.Unwritten > 0)
@@ -161,7 +161,7 @@ func (c *changes) inode(n *Inode, since uint64) error {
 }
 
 // scanInodes calls fn for every inode in order, until fn fails.
-func scanInodes(s content.Scanner, fn func(n *Inode) error) error {
+func scanInodes(s content.Scanner, fn func(n *schema.Inode) error) error {
 	var failed error
 	err := s.Scan([]byte{schema.PrefixInode}, []byte{schema.PrefixInode + 1}, func(key, value []byte) bool {
 		n, err := schema.DecodeInode(schema.InoOfKey(key), value)

@@ -6,6 +6,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -30,7 +31,7 @@ const (
 )
 
 // ErrForeignCookie fails a listing that began on the predecessor. Clients pass it to the program.
-const ErrForeignCookie = ErrIO
+const ErrForeignCookie = nfsstatus.ErrIO
 
 func tagCookie(cookie uint64) uint64 { return max(cookie, cookie&^cookieTagMask|cookieTag) }
 
@@ -43,14 +44,14 @@ type Cookies struct {
 	Inherited bool
 
 	tx  *Tx
-	dir *Inode
+	dir *schema.Inode
 	// last is the cookie of the entry that was encoded last, at the offset lastAt.
 	last   uint64
 	lastAt int
 }
 
 // Cookies starts a READDIR of the directory h. dir is nil in the pseudo file system.
-func (tx *Tx) Cookies(h Handle, dir *Inode) Cookies {
+func (tx *Tx) Cookies(h schema.Handle, dir *schema.Inode) Cookies {
 	cookies := Cookies{tx: tx, dir: dir}
 	if h.Via == 0 || tx.Predecessor() == nil {
 		return cookies
@@ -65,21 +66,21 @@ func (tx *Tx) Cookies(h Handle, dir *Inode) Cookies {
 
 // Check returns an error if the listing cannot continue at cookie, because that is the
 // predecessor's. In an Inherited pseudo directory, the caller must check that itself.
-func (c *Cookies) Check(cookie, verifier uint64) Errno {
+func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 	switch {
 	case cookie == 0 || c.Verifier == 0:
-		return OK
+		return nfsstatus.OK
 	case !c.Inherited:
 		if verifier != c.Verifier && (c.dir == nil || c.tx.unchangedSinceSwitch(c.dir)) {
-			return ErrBadCookie
+			return nfsstatus.ErrBadCookie
 		}
-		return OK
+		return nfsstatus.OK
 	case c.dir == nil || cookie == ext4EndCookie:
-		return OK
+		return nfsstatus.OK
 	case cookie >= schema.EndCookie:
 		return ErrForeignCookie
 	case cookie&cookieTagMask == cookieTag || c.mayBeOfRelease10(cookie):
-		return OK
+		return nfsstatus.OK
 	}
 
 	found := false
@@ -87,7 +88,7 @@ func (c *Cookies) Check(cookie, verifier uint64) Errno {
 		found = true
 		return false
 	})
-	if errno == OK && !found {
+	if errno == nfsstatus.OK && !found {
 		return ErrForeignCookie
 	}
 	return errno
@@ -120,15 +121,15 @@ func (c *Cookies) Encode(reply *xdr.Encoder, cookie uint64) {
 }
 
 // unchangedSinceSwitch reports whether n is as the predecessor left it. There must be one.
-func (tx *Tx) unchangedSinceSwitch(n *Inode) bool {
+func (tx *Tx) unchangedSinceSwitch(n *schema.Inode) bool {
 	return n.Former != "" && n.Change <= tx.Predecessor().Index
 }
 
 // Ctime3 returns the ctime of n for an NFSv3 client that comes from the handle h. That client has
 // no change attribute, and would keep the part of a listing that it has cached from the predecessor
 // for as long as the times are the same. Each new listing would then fail where that part ends.
-func (tx *Tx) Ctime3(h Handle, n *Inode) int64 {
-	inheritedDir := h.Via != 0 && n.Type == TypeDir && tx.Predecessor() != nil
+func (tx *Tx) Ctime3(h schema.Handle, n *schema.Inode) int64 {
+	inheritedDir := h.Via != 0 && n.Type == schema.TypeDir && tx.Predecessor() != nil
 	if inheritedDir && tx.unchangedSinceSwitch(n) && tx.Version() >= clusterversion.ForeignCookies {
 		return n.Ctime + 1
 	}

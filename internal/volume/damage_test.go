@@ -14,6 +14,8 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -151,8 +153,8 @@ func TestReadDamaged(t *testing.T) {
 	h := newHarness(t, s)
 	root := h.root()
 	h.do(func(tx *Tx) {
-		f := must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{}))
-		must(t)(tx.Files.Write(nil, f, 0, make([]byte, InlineBytes+1)))
+		f := must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
+		must(t)(tx.Files.Write(nil, f, 0, make([]byte, schema.InlineBytes+1)))
 	})
 	var damage damageReports
 	h.v.base.OnDamage = damage.note
@@ -165,7 +167,7 @@ func TestReadDamaged(t *testing.T) {
 	}{
 		{"read", func(int) error {
 			h.fn = func(tx *Tx) {
-				if _, errno := tx.Tree.Lookup(nil, root, "f"); errno != ErrIO {
+				if _, errno := tx.Tree.Lookup(nil, root, "f"); errno != nfsstatus.ErrIO {
 					t.Errorf("lookup: %v", errno)
 				}
 			}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
@@ -19,21 +20,22 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // put creates a file and its directories, and writes data to it.
-func (s *site) put(p string, uid uint32, data []byte) (errno Errno) {
+func (s *site) put(p string, uid uint32, data []byte) (errno nfsstatus.Status) {
 	s.t.Helper()
-	return s.at("/", func(tx *Tx, n *Inode) Errno {
+	return s.at("/", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 		names := strings.Split(p[1:], "/")
 		for i, name := range names {
 			next, errno := tx.Tree.Lookup(nil, n, name)
-			if errno == ErrNoEnt && i < len(names)-1 {
+			if errno == nfsstatus.ErrNoEnt && i < len(names)-1 {
 				next, errno = tx.Tree.Mkdir(nil, n, name, namespace.SetAttr{})
-			} else if errno == ErrNoEnt {
-				next, errno = tx.Tree.Create(nil, n, name, TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{UID: &uid, GID: &uid}})
+			} else if errno == nfsstatus.ErrNoEnt {
+				next, errno = tx.Tree.Create(nil, n, name, schema.TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{UID: &uid, GID: &uid}})
 			}
-			if n = next; errno != OK {
+			if n = next; errno != nfsstatus.OK {
 				return errno
 			}
 		}
@@ -43,19 +45,21 @@ func (s *site) put(p string, uid uint32, data []byte) (errno Errno) {
 
 func (s *site) unlink(p string) {
 	s.t.Helper()
-	s.ok(s.at(path.Dir(p), func(tx *Tx, dir *Inode) Errno { return tx.Tree.Remove(nil, dir, path.Base(p), namespace.RemoveAny) }))
+	s.ok(s.at(path.Dir(p), func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
+		return tx.Tree.Remove(nil, dir, path.Base(p), namespace.RemoveAny)
+	}))
 }
 
-func (s *site) move(from, to string) Errno {
+func (s *site) move(from, to string) nfsstatus.Status {
 	s.t.Helper()
-	return s.at(path.Dir(from), func(tx *Tx, dir *Inode) Errno {
+	return s.at(path.Dir(from), func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
 		return tx.Tree.Rename(nil, dir, path.Base(from), must(s.t)(lookupPath(tx, path.Dir(to))), path.Base(to))
 	})
 }
 
 func (s *site) hardLink(from, to string) {
 	s.t.Helper()
-	s.ok(s.at(from, func(tx *Tx, n *Inode) Errno {
+	s.ok(s.at(from, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 		return tx.Tree.Link(nil, n, must(s.t)(lookupPath(tx, path.Dir(to))), path.Base(to))
 	}))
 }
@@ -92,23 +96,23 @@ func TestQuotas(t *testing.T) {
 	data := make([]byte, 2*content.BlockBytes)
 	for _, tc := range []struct {
 		name  string
-		quota Quota
+		quota exportfs.Quota
 		uid   uint32
-		want  Errno // for the third file
+		want  nfsstatus.Status // for the third file
 	}{
-		{"the export's bytes", Quota{Total: Usage{Bytes: schema.InodeCost + 3*(file+schema.NameCost) - 1}}, 7, ErrNoSpace},
-		{"exactly enough", Quota{Total: Usage{Bytes: schema.InodeCost + 3*(file+schema.NameCost), Files: 4}}, 7, OK},
-		{"the export's files", Quota{Total: Usage{Files: 3}}, 0, ErrNoSpace},
-		{"a user's bytes", Quota{Users: map[uint32]Usage{7: {Bytes: 3*file - 1}}}, 7, ErrDQuot},
-		{"another user's", Quota{Users: map[uint32]Usage{8: {Bytes: 1}}}, 7, OK},
-		{"a group's files", Quota{Groups: map[uint32]Usage{7: {Files: 2}}}, 7, ErrDQuot},
-		{"each user", Quota{EachUser: Usage{Files: 2}}, 7, ErrDQuot},
-		{"except root", Quota{EachUser: Usage{Files: 2}, EachGroup: Usage{Files: 2}}, 0, OK},
-		{"an exception", Quota{EachUser: Usage{Files: 2}, Users: map[uint32]Usage{7: {}}}, 7, OK},
+		{"the export's bytes", exportfs.Quota{Total: exportfs.Usage{Bytes: schema.InodeCost + 3*(file+schema.NameCost) - 1}}, 7, nfsstatus.ErrNoSpace},
+		{"exactly enough", exportfs.Quota{Total: exportfs.Usage{Bytes: schema.InodeCost + 3*(file+schema.NameCost), Files: 4}}, 7, nfsstatus.OK},
+		{"the export's files", exportfs.Quota{Total: exportfs.Usage{Files: 3}}, 0, nfsstatus.ErrNoSpace},
+		{"a user's bytes", exportfs.Quota{Users: map[uint32]exportfs.Usage{7: {Bytes: 3*file - 1}}}, 7, nfsstatus.ErrDQuot},
+		{"another user's", exportfs.Quota{Users: map[uint32]exportfs.Usage{8: {Bytes: 1}}}, 7, nfsstatus.OK},
+		{"a group's files", exportfs.Quota{Groups: map[uint32]exportfs.Usage{7: {Files: 2}}}, 7, nfsstatus.ErrDQuot},
+		{"each user", exportfs.Quota{EachUser: exportfs.Usage{Files: 2}}, 7, nfsstatus.ErrDQuot},
+		{"except root", exportfs.Quota{EachUser: exportfs.Usage{Files: 2}, EachGroup: exportfs.Usage{Files: 2}}, 0, nfsstatus.OK},
+		{"an exception", exportfs.Quota{EachUser: exportfs.Usage{Files: 2}, Users: map[uint32]exportfs.Usage{7: {}}}, 7, nfsstatus.OK},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := newSite(t)
-			s.exportSpecs(ExportSpec{Path: "/x", Quota: tc.quota}, ExportSpec{Path: "/y"})
+			s.exportSpecs(schema.ExportSpec{Path: "/x", Quota: tc.quota}, schema.ExportSpec{Path: "/y"})
 			s.ok(s.put("/y/other", tc.uid, data))
 			s.ok(s.put("/x/a", tc.uid, data))
 			s.snapshot("/x", "s") // what it holds does not count
@@ -121,14 +125,14 @@ func TestQuotas(t *testing.T) {
 			s.ok(s.put("/x/a", tc.uid, data))
 			s.unlink("/x/a")
 			s.ok(s.put("/x/c", tc.uid, data))
-			var owners []Usage
-			check(t, s.v.Owners("/x", func(u OwnerUsage) bool {
+			var owners []exportfs.Usage
+			check(t, s.v.Owners("/x", func(u schema.OwnerUsage) bool {
 				if u.ID == 7 {
 					owners = append(owners, u.Usage)
 				}
 				return true
 			}))
-			if want := (Usage{Bytes: 2 * file, Files: 2}); tc.uid == 7 && !slices.Equal(owners, []Usage{want, want}) {
+			if want := (exportfs.Usage{Bytes: 2 * file, Files: 2}); tc.uid == 7 && !slices.Equal(owners, []exportfs.Usage{want, want}) {
 				t.Errorf("the user and the group have %v, want %v", owners, want)
 			}
 			check(t, s.v.Audit())
@@ -143,30 +147,36 @@ func TestQuotaCoversEveryGrowth(t *testing.T) {
 	s.ok(s.put("/x/small", 7, []byte("x")))
 	s.ok(s.put("/x/large", 7, make([]byte, 3*content.BlockBytes)))
 	used := s.dataset("/x").Usage
-	s.exportSpecs(ExportSpec{Path: "/x", Quota: Quota{Total: Usage{Bytes: used.Bytes}, Groups: map[uint32]Usage{9: {Bytes: 1}}}})
-	for name, op := range map[string]func(tx *Tx, dir, small, large *Inode) Errno{
-		"write":    func(tx *Tx, _, _, n *Inode) Errno { return second(tx.Files.Write(nil, n, n.Size, []byte("x"))) },
-		"allocate": func(tx *Tx, _, _, n *Inode) Errno { return second(tx.Files.Allocate(nil, n, n.Size, 1)) },
-		"extend": func(tx *Tx, _, n, _ *Inode) Errno {
+	s.exportSpecs(schema.ExportSpec{Path: "/x", Quota: exportfs.Quota{Total: exportfs.Usage{Bytes: used.Bytes}, Groups: map[uint32]exportfs.Usage{9: {Bytes: 1}}}})
+	for name, op := range map[string]func(tx *Tx, dir, small, large *schema.Inode) nfsstatus.Status{
+		"write": func(tx *Tx, _, _, n *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Write(nil, n, n.Size, []byte("x")))
+		},
+		"allocate": func(tx *Tx, _, _, n *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Allocate(nil, n, n.Size, 1))
+		},
+		"extend": func(tx *Tx, _, n, _ *schema.Inode) nfsstatus.Status {
 			return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: new(uint64(1000))}, false))
 		},
-		"xattr": func(tx *Tx, _, n, _ *Inode) Errno {
+		"xattr": func(tx *Tx, _, n, _ *schema.Inode) nfsstatus.Status {
 			return second(tx.Tree.SetXattr(nil, n, "a", nil, namespace.XattrEither))
 		},
-		"link":  func(tx *Tx, dir, n, _ *Inode) Errno { return tx.Tree.Link(nil, n, dir, "link") },
-		"mkdir": func(tx *Tx, dir, _, _ *Inode) Errno { return second(tx.Tree.Mkdir(nil, dir, "d", namespace.SetAttr{})) },
-		"clone": func(tx *Tx, _, dst, src *Inode) Errno {
+		"link": func(tx *Tx, dir, n, _ *schema.Inode) nfsstatus.Status { return tx.Tree.Link(nil, n, dir, "link") },
+		"mkdir": func(tx *Tx, dir, _, _ *schema.Inode) nfsstatus.Status {
+			return second(tx.Tree.Mkdir(nil, dir, "d", namespace.SetAttr{}))
+		},
+		"clone": func(tx *Tx, _, dst, src *schema.Inode) nfsstatus.Status {
 			_, _, errno := tx.Files.CloneRange(nil, dst, 0, src, 0, 0, false)
 			return errno
 		},
-		"chgrp": func(tx *Tx, _, n, _ *Inode) Errno {
-			return second(tx.Tree.SetAttr(&Cred{UID: 7, GID: 9}, n, namespace.SetAttr{GID: new(uint32(9))}, false))
+		"chgrp": func(tx *Tx, _, n, _ *schema.Inode) nfsstatus.Status {
+			return second(tx.Tree.SetAttr(&schema.Cred{UID: 7, GID: 9}, n, namespace.SetAttr{GID: new(uint32(9))}, false))
 		},
 	} {
-		errno := s.at("/x", func(tx *Tx, dir *Inode) Errno {
+		errno := s.at("/x", func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
 			return op(tx, dir, must(t)(tx.Tree.Lookup(nil, dir, "small")), must(t)(tx.Tree.Lookup(nil, dir, "large")))
 		})
-		if got := s.dataset("/x").Usage; errno != ErrNoSpace && errno != ErrDQuot || got != used {
+		if got := s.dataset("/x").Usage; errno != nfsstatus.ErrNoSpace && errno != nfsstatus.ErrDQuot || got != used {
 			t.Errorf("%s: %v, and the usage is %v, was %v", name, errno, got, used)
 		}
 	}
@@ -194,7 +204,7 @@ func TestCountingUnderRenames(t *testing.T) {
 			files   uint64
 		}{{[]string{"/", "/in"}, 1}, {[]string{"/"}, 32}} {
 			s.export(step.exports...)
-			if err := s.exec(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named("s")}}); !errors.Is(err, ErrBusy) || !s.dataset("/").Counting {
+			if err := s.exec(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named("s")}}); !errors.Is(err, cause.Busy) || !s.dataset("/").Counting {
 				t.Fatalf("a snapshot while files are counted: %v", err)
 			}
 			for i := 0; s.v.HasWork(); i++ {
@@ -223,15 +233,15 @@ func TestNestedExports(t *testing.T) {
 	s.snapshot("/out", "second")
 	s.snapshot("/out/in", "inner")
 	s.wantPaths("/out/.snapshot/second", "/new", "/old", "/old/f")
-	s.refuses(dataset.Command{Rollback: &dataset.Rollback{Path: "/out", Name: "first", Undo: named("undo")}}, ErrConflict, "/out/new/in")
+	s.refuses(dataset.Command{Rollback: &dataset.Rollback{Path: "/out", Name: "first", Undo: named("undo")}}, cause.Conflict, "/out/new/in")
 	s.unlink("/out/old/f")
-	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/out", Name: "second", Undo: SnapshotSpec{ID: "undo"}}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/out", Name: "second", Undo: schema.SnapshotSpec{ID: "undo"}}})
 	s.settle()
 	s.wantPaths("/out", "/in", "/in/private", "/new", "/new/in", "/old", "/old/f")
 
 	// Snapshots keep the extent of their datasets, until they are gone.
 	for _, exports := range [][]string{{"/out", "/out/in", "/out/old"}, {"/out"}} {
-		if err := s.v.CheckDatasets(exports); !errors.Is(err, ErrConflict) {
+		if err := s.v.CheckDatasets(exports); !errors.Is(err, cause.Conflict) {
 			t.Errorf("exports %v: %v", exports, err)
 		}
 	}
@@ -239,16 +249,16 @@ func TestNestedExports(t *testing.T) {
 	if s.settle(); s.dataset("/out").Problem == "" || s.dataset("/out/in").Problem == "" {
 		t.Fatal("no problem is reported")
 	}
-	if errno := s.at("/out/.snapshot/second/old", nil); errno != ErrAccess {
+	if errno := s.at("/out/.snapshot/second/old", nil); errno != nfsstatus.ErrAccess {
 		t.Errorf("the snapshot of a directory with its own rules gives %v", errno)
 	}
-	if errno := s.move("/out/in/private", "/out/public"); errno != ErrXDev {
+	if errno := s.move("/out/in/private", "/out/public"); errno != nfsstatus.ErrXDev {
 		t.Errorf("a file leaves its snapshots: %v", errno)
 	}
 	s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/out/in", Name: "inner"}})
 	s.settle()
 	s.snapshot("/out", "third")
-	s.refuses(dataset.Command{Rollback: &dataset.Rollback{Path: "/out", Name: "second", Undo: named("undo2")}}, ErrConflict, "would remove them")
+	s.refuses(dataset.Command{Rollback: &dataset.Rollback{Path: "/out", Name: "second", Undo: named("undo2")}}, cause.Conflict, "would remove them")
 	s.wantDiff("/out", "second", "third", "added /in", "added /in/private", "added /new/in")
 	for _, name := range []string{"first", "second", "third"} {
 		s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/out", Name: name}})
@@ -271,7 +281,7 @@ func TestHardLinksBetweenExports(t *testing.T) {
 	s.hardLink("/a/g", "/a/inside")
 	s.export("/a", "/b")
 	all := dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named("s")}}
-	s.refuses(all, ErrConflict, "is a hard link to a file of another export")
+	s.refuses(all, cause.Conflict, "is a hard link to a file of another export")
 	s.unlink("/b/d/link")
 	s.unlink("/a/f")
 	s.run(all)
@@ -283,30 +293,30 @@ func TestSnapshotDirectory(t *testing.T) {
 	s := newSite(t)
 	s.export("/x")
 	s.ok(s.put("/x/d/e/f", 7, []byte("old")))
-	if errno := s.at("/x/.snapshot", nil); errno != ErrNoEnt {
+	if errno := s.at("/x/.snapshot", nil); errno != nfsstatus.ErrNoEnt {
 		t.Errorf("without snapshots: %v", errno)
 	}
 	s.ok(s.put("/x/own/.snapshot/mine", 7, nil))
-	s.ok(s.at("/x/d", func(tx *Tx, n *Inode) Errno {
+	s.ok(s.at("/x/d", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Mode: new(uint32(0o700))}, false))
 	}))
 	s.snapshot("/x", "one")
 	s.ok(s.put("/x/later/f", 7, nil))
-	s.ok(s.at("/x/d", func(tx *Tx, n *Inode) Errno {
+	s.ok(s.at("/x/d", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Mode: new(uint32(0o777))}, false))
 	}))
 	s.snapshot("/x", "two")
 	s.wantPaths("/x/later/.snapshot", "/two", "/two/f")
 	s.wantPaths("/x/own/.snapshot", "/mine")
 
-	var file *Inode
+	var file *schema.Inode
 	s.call(func(tx *Tx) {
-		get := func(p string) *Inode { return must(t)(lookupPath(tx, p)) }
-		if _, errno := tx.Tree.Lookup(&Cred{UID: 7}, get("/x/d/.snapshot/one"), "e"); errno != ErrAccess {
+		get := func(p string) *schema.Inode { return must(t)(lookupPath(tx, p)) }
+		if _, errno := tx.Tree.Lookup(&schema.Cred{UID: 7}, get("/x/d/.snapshot/one"), "e"); errno != nfsstatus.ErrAccess {
 			t.Errorf("the permissions of that time give %v", errno)
 		}
 		file = get("/x/d/.snapshot/one/e/f")
-		if ids := []Ino{file.Ino, get("/x/d/e/f").Ino, get("/x/d/.snapshot/two/e/f").Ino}; len(slices.Compact(slices.Sorted(slices.Values(ids)))) != 3 {
+		if ids := []schema.Ino{file.Ino, get("/x/d/e/f").Ino, get("/x/d/.snapshot/two/e/f").Ino}; len(slices.Compact(slices.Sorted(slices.Values(ids)))) != 3 {
 			t.Errorf("the file IDs are %x", ids)
 		}
 		if a, b := get("/x/.snapshot/one/d/e"), get("/x/d/.snapshot/one/e"); a.Gen == b.Gen {
@@ -320,21 +330,21 @@ func TestSnapshotDirectory(t *testing.T) {
 			}
 		}
 		dir := get("/x/.snapshot/one/d/e")
-		for i, errno := range []Errno{
+		for i, errno := range []nfsstatus.Status{
 			second(tx.Files.Write(nil, file, 0, []byte("x"))), second(tx.Tree.SetAttr(nil, file, namespace.SetAttr{Mode: new(uint32(0))}, true)),
 			second(tx.Tree.SetXattr(nil, file, "a", nil, namespace.XattrEither)), second(tx.Tree.Mkdir(nil, dir, "n", namespace.SetAttr{})), tx.Tree.Remove(nil, dir, "f", namespace.RemoveAny),
 			tx.Tree.Rename(nil, dir, "f", get("/x"), "f"), tx.Tree.Remove(nil, get("/x/.snapshot"), "one", namespace.RemoveAny), tx.Tree.MayOpen(nil, file, false, true),
 		} {
-			if errno != ErrROFS {
+			if errno != nfsstatus.ErrROFS {
 				t.Errorf("change %d of a snapshot gives %v", i, errno)
 			}
 		}
-		if errno := tx.Tree.Link(nil, file, get("/x"), "link"); errno != ErrXDev {
+		if errno := tx.Tree.Link(nil, file, get("/x"), "link"); errno != nfsstatus.ErrXDev {
 			t.Errorf("a link to a file of a snapshot gives %v", errno)
 		}
 	})
 	s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "one"}})
-	if _, errno := s.stat(file.Ino); errno != ErrStale {
+	if _, errno := s.stat(file.Ino); errno != nfsstatus.ErrStale {
 		t.Errorf("after the deletion: %v", errno)
 	}
 }
@@ -348,21 +358,23 @@ func TestSnapshotInodeNumbers(t *testing.T) {
 	s.ok(s.put("/x/d/changed", 7, []byte("-")))
 	numbers, versions := map[string]uint64{}, map[uint64]string{}
 	note := func(p, version string) {
-		s.ok(s.at(p, func(tx *Tx, n *Inode) Errno {
+		s.ok(s.at(p, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			number := n.Number()
 			if was, ok := numbers[version]; ok && was != number || !ok && versions[number] != "" || number >= 1<<53 {
 				t.Errorf("%s has the number %x, that of %q; before, it had %x", p, number, versions[number], was)
 			}
-			if got := tx.Tree.EntryNumber(DirEntry{Ino: n.Ino, Type: n.Type}); got != number {
+			if got := tx.Tree.EntryNumber(schema.DirEntry{Ino: n.Ino, Type: n.Type}); got != number {
 				t.Errorf("%s has the number %x, but is listed with %x", p, number, got)
 			}
 			numbers[version], versions[number] = number, version
-			return OK
+			return nfsstatus.OK
 		}))
 	}
 	for i := range 6 {
 		if i%2 == 0 {
-			s.ok(s.at("/x/d/changed", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Write(nil, n, 0, []byte{byte(i)})) }))
+			s.ok(s.at("/x/d/changed", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+				return second(tx.Files.Write(nil, n, 0, []byte{byte(i)}))
+			}))
 		}
 		if s.snapshot("/x", fmt.Sprint(i)); i > 1 {
 			s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: fmt.Sprint(i - 2)}})
@@ -383,30 +395,30 @@ func TestJobSnapshotsAreInvisible(t *testing.T) {
 	s := newSite(t)
 	s.export("/x")
 	s.ok(s.put("/x/f", 7, []byte("secret")))
-	attributes := func(p string) (got Inode) {
-		s.ok(s.at(p, func(_ *Tx, n *Inode) Errno { got = *n; return OK }))
+	attributes := func(p string) (got schema.Inode) {
+		s.ok(s.at(p, func(_ *Tx, n *schema.Inode) nfsstatus.Status { got = *n; return nfsstatus.OK }))
 		got.View = nil
 		return got
 	}
 	take := func(name, owner string) {
-		s.run(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: SnapshotSpec{Name: name, ID: name, Owner: owner}}})
+		s.run(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: name, ID: name, Owner: owner}}})
 	}
 	root := attributes("/x")
 	take("backup", "backup:job")
-	if errno := s.at("/x/.snapshot", nil); errno != ErrNoEnt || attributes("/x") != root {
+	if errno := s.at("/x/.snapshot", nil); errno != nfsstatus.ErrNoEnt || attributes("/x") != root {
 		t.Errorf("a backup has changed the export's directory, or made .snapshot: %v", errno)
 	}
-	take("hourly", ScheduleOwner+"hourly")
+	take("hourly", schema.ScheduleOwner+"hourly")
 	if attributes("/x").Change == root.Change {
 		t.Error("clients go on believing that there is no .snapshot")
 	}
 	listing := attributes("/x/.snapshot")
-	take("mirror", MirrorOwner)
+	take("mirror", schema.MirrorOwner)
 	s.wantPaths("/x/.snapshot", "/hourly", "/hourly/f")
-	if errno := s.at("/x/.snapshot/backup", nil); errno != ErrNoEnt || attributes("/x/.snapshot") != listing {
+	if errno := s.at("/x/.snapshot/backup", nil); errno != nfsstatus.ErrNoEnt || attributes("/x/.snapshot") != listing {
 		t.Errorf("a job has changed .snapshot, or is found in it: %v", errno)
 	}
-	for number, want := range []Errno{ErrStale, OK, ErrStale} {
+	for number, want := range []nfsstatus.Status{nfsstatus.ErrStale, nfsstatus.OK, nfsstatus.ErrStale} {
 		if _, errno := s.stat(schema.VirtualIno(uint32(number+1), attributes("/x/f").Ino)); errno != want {
 			t.Errorf("a handle for snapshot %d: %v, want %v", number+1, errno, want)
 		}
@@ -419,10 +431,10 @@ func TestSnapshotLinkCounts(t *testing.T) {
 	s.snapshot("/x", "without")
 	s.ok(s.put("/x/d/back/f", 7, nil))
 	s.snapshot("/x", "with")
-	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "without", Undo: SnapshotSpec{ID: "undo"}}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "without", Undo: schema.SnapshotSpec{ID: "undo"}}})
 	s.settle()
 	s.snapshot("/x", "between")
-	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "with", Undo: SnapshotSpec{ID: "redo"}}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "with", Undo: schema.SnapshotSpec{ID: "redo"}}})
 	s.settle()
 	s.ok(s.put("/x/late/f", 7, nil))
 	s.snapshot("/x", "last")
@@ -431,9 +443,9 @@ func TestSnapshotLinkCounts(t *testing.T) {
 	for p, want := range map[string]uint32{
 		"/x/.snapshot": 4, "/x/d/back/.snapshot": 2, "/x/late/.snapshot": 1, "/x/new/.snapshot": 0, "/x/.snapshot/without/d": 0, "/x/d/.snapshot/with": 1,
 	} {
-		s.ok(s.at(p, func(tx *Tx, n *Inode) Errno {
+		s.ok(s.at(p, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			var entries uint32
-			_, errno := tx.Tree.ReadDir(n, 0, func(DirEntry) bool { entries++; return true })
+			_, errno := tx.Tree.ReadDir(n, 0, func(schema.DirEntry) bool { entries++; return true })
 			if entries != want || n.Nlink != 2+want {
 				t.Errorf("%s has %d subdirectories and %d links, want %d and 2 more", p, entries, n.Nlink, want)
 			}
@@ -447,16 +459,16 @@ func TestSnapshotLock(t *testing.T) {
 	s.export("/x")
 	s.snapshot("/x", "s")
 	s.snapshot("/x", "s") // a repetition
-	s.refuses(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: SnapshotSpec{Name: "s", ID: "other"}}}, ErrConflict, "already has")
-	s.refuses(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named("a/b")}}, ErrBadCommand, "not a valid snapshot name")
+	s.refuses(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "other"}}}, cause.Conflict, "already has")
+	s.refuses(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named("a/b")}}, cause.Invalid, "not a valid snapshot name")
 	s.run(dataset.Command{LockSnapshot: &dataset.LockSnapshot{Path: "/x", Name: "s", Until: 50}})
 	s.open()
 	s.export()
-	s.refuses(dataset.Command{LockSnapshot: &dataset.LockSnapshot{Path: "/x", Name: "s", Until: 49}}, ErrConflict, "cannot be shortened")
-	s.refuses(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "s"}}, ErrConflict, "locked until")
-	s.refuses(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}}, ErrConflict, "locked until")
+	s.refuses(dataset.Command{LockSnapshot: &dataset.LockSnapshot{Path: "/x", Name: "s", Until: 49}}, cause.Conflict, "cannot be shortened")
+	s.refuses(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "s"}}, cause.Conflict, "locked until")
+	s.refuses(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}}, cause.Conflict, "locked until")
 	s.run(dataset.Command{Unlock: &dataset.Unlock{Paths: []string{"/x"}, Now: 49}})
-	s.refuses(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}}, ErrConflict, "locked until")
+	s.refuses(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}}, cause.Conflict, "locked until")
 	s.run(dataset.Command{Unlock: &dataset.Unlock{Paths: []string{"/x"}, Now: 50}})
 	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}})
 	s.wantNoLeak()
@@ -473,10 +485,10 @@ func TestSnapshotSpace(t *testing.T) {
 		s.unlink("/x/" + name)
 	}
 	s.room.Full = true
-	if errno := s.put("/x/long", 0, []byte("x")); errno != ErrNoSpace {
+	if errno := s.put("/x/long", 0, []byte("x")); errno != nfsstatus.ErrNoSpace {
 		t.Errorf("overwriting a snapshot's block on a full disk gives %v", errno)
 	}
-	if errno := s.at("/x/long", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Deallocate(nil, n, 1, 1)) }); errno != ErrNoSpace {
+	if errno := s.at("/x/long", func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Files.Deallocate(nil, n, 1, 1)) }); errno != nfsstatus.ErrNoSpace {
 		t.Errorf("zeroing a part of it gives %v", errno)
 	}
 	s.unlink("/x/long")
@@ -534,7 +546,7 @@ func TestDiff(t *testing.T) {
 	if found, more, err := s.v.Diff(t.Context(), "/x", "a", "b", 2); len(found) != 2 || !more || err != nil {
 		t.Errorf("with a limit: %v, %t, %v", found, more, err)
 	}
-	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "a", Undo: SnapshotSpec{ID: "undo"}}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "a", Undo: schema.SnapshotSpec{ID: "undo"}}})
 	s.settle()
 	s.wantDiff("/x", "a", "")
 }
@@ -565,7 +577,7 @@ func TestMirrorIsReversed(t *testing.T) {
 	a.snapshot("/x", "common")
 	a.mirrorTo(b, "", "common", nil)
 	b.export("/x")
-	if errno := b.put("/x/new", 0, nil); errno != ErrROFS {
+	if errno := b.put("/x/new", 0, nil); errno != nfsstatus.ErrROFS {
 		t.Errorf("a mirror gives %v", errno)
 	}
 	a.unlink("/x/removed")
@@ -580,7 +592,7 @@ func TestMirrorIsReversed(t *testing.T) {
 	b.ok(b.put("/x/d/new", 0, []byte("new")))
 	b.snapshot("/x", "back")
 	a.run(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/x", Mirror: true}})
-	a.refuses(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "t", Base: named("common").ID}}, ErrConflict, "is not at the snapshot")
+	a.refuses(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "t", Base: named("common").ID}}, cause.Conflict, "is not at the snapshot")
 	a.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "common", Undo: named("diverged")}})
 	a.settle()
 	before := len(a.log)
@@ -606,7 +618,7 @@ func TestSharedBlocksAreRepaired(t *testing.T) {
 	s.run(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "s", To: "/clone", ID: "c"}})
 	s.settle()
 	var storage uint64
-	s.ok(s.at("/x/f", func(_ *Tx, n *Inode) Errno { storage = uint64(n.Ino); return OK }))
+	s.ok(s.at("/x/f", func(_ *Tx, n *schema.Inode) nfsstatus.Status { storage = uint64(n.Ino); return nfsstatus.OK }))
 	s.unlink("/x/f")
 	want := s.list("/clone")
 	rebuild(t, other, s)
@@ -614,7 +626,7 @@ func TestSharedBlocksAreRepaired(t *testing.T) {
 	if damaged := scrubAll(t, s.v); !slices.Equal(damaged, []content.Range{{File: storage, First: 3, End: 4}}) {
 		t.Fatalf("the scrub finds %v", damaged)
 	}
-	if got, err := s.v.Holders(t.Context(), scrubAll(t, s.v)); err != nil || got[Ino(storage)] != "/clone/f, snapshots of /x" {
+	if got, err := s.v.Holders(t.Context(), scrubAll(t, s.v)); err != nil || got[schema.Ino(storage)] != "/clone/f, snapshots of /x" {
 		t.Errorf("the block is held by %v: %v", got, err)
 	}
 	o := snapdiff.SendOptions{Path: "/x", Target: named("s").ID}
@@ -636,12 +648,12 @@ func TestCloneWaitsForSpace(t *testing.T) {
 	s.ok(s.put("/x/f", 0, noise(1, 2*content.BlockBytes)))
 	s.snapshot("/x", "s")
 	s.run(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "s", To: "/clone", ID: "c"}})
-	s.refuses(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "s", To: "/x", ID: "d"}}, ErrConflict, "not empty")
-	if err := s.exec(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "s"}}); !errors.Is(err, ErrBusy) {
+	s.refuses(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "s", To: "/x", ID: "d"}}, cause.Conflict, "not empty")
+	if err := s.exec(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "s"}}); !errors.Is(err, cause.Busy) {
 		t.Errorf("deleting the source gives %v", err)
 	}
 	s.room.Full = true
-	if err := s.execEntry(EntryWork, nil); !errors.Is(err, ErrFull) || s.dataset("/clone").Transfer.Stalled == "" || s.at("/clone/f", nil) != ErrDelay {
+	if err := s.execEntry(EntryWork, nil); !errors.Is(err, cause.NoSpace) || s.dataset("/clone").Transfer.Stalled == "" || s.at("/clone/f", nil) != nfsstatus.ErrDelay {
 		t.Errorf("on a full disk: %v", err)
 	}
 	s.room.Full = false
@@ -660,8 +672,8 @@ func TestFragmentedClone(t *testing.T) {
 	s.export("/x")
 	s.ok(s.put("/x/src", 0, noise(1, 2*content.BlockBytes)))
 	s.ok(s.put("/x/dst", 0, nil))
-	clone := func(dst string, to, from, length uint64, partial bool) (count uint64, errno Errno) {
-		errno = s.at(dst, func(tx *Tx, n *Inode) (errno Errno) {
+	clone := func(dst string, to, from, length uint64, partial bool) (count uint64, errno nfsstatus.Status) {
+		errno = s.at(dst, func(tx *Tx, n *schema.Inode) (errno nfsstatus.Status) {
 			_, count, errno = tx.Files.CloneRange(nil, n, to, must(t)(lookupPath(tx, "/x/src")), from, length, partial)
 			return errno
 		})
@@ -671,7 +683,7 @@ func TestFragmentedClone(t *testing.T) {
 		_, errno := clone("/x/src", (i+2)*content.BlockBytes, 0, content.BlockBytes, false)
 		s.ok(errno)
 	}
-	if _, errno := clone("/x/dst", 0, 0, 0, false); errno != ErrNotSupp {
+	if _, errno := clone("/x/dst", 0, 0, 0, false); errno != nfsstatus.ErrNotSupp {
 		t.Fatalf("an atomic clone gives %v", errno)
 	}
 	for off := uint64(0); off < (extents+2)*content.BlockBytes; {
@@ -679,13 +691,13 @@ func TestFragmentedClone(t *testing.T) {
 		s.ok(errno)
 		off += count
 	}
-	s.ok(s.at("/x/dst", func(tx *Tx, dst *Inode) Errno {
+	s.ok(s.at("/x/dst", func(tx *Tx, dst *schema.Inode) nfsstatus.Status {
 		for range 3 {
-			if _, _, errno := tx.Files.CloneRange(nil, dst, 0, must(t)(lookupPath(tx, "/x/src")), 0, 0, true); errno == ErrDelay {
-				return OK
+			if _, _, errno := tx.Files.CloneRange(nil, dst, 0, must(t)(lookupPath(tx, "/x/src")), 0, 0, true); errno == nfsstatus.ErrDelay {
+				return nfsstatus.OK
 			}
 		}
-		return ErrServerFault // one entry can do unlimited work
+		return nfsstatus.ErrServerFault // one entry can do unlimited work
 	}))
 	if all := s.list("/x"); all["/src"].Sum != all["/dst"].Sum {
 		t.Error("the copy differs")
@@ -697,8 +709,8 @@ func TestFragmentedClone(t *testing.T) {
 
 // FuzzBatch checks that no changes can damage the dataset that receives them.
 func FuzzBatch(f *testing.F) {
-	dir, file := snapdiff.FileAttr{Type: TypeDir}, snapdiff.FileAttr{Type: TypeFile, Size: 9000, Xattrs: []Xattr{{Name: "a", Value: []byte("b")}}}
-	link := func(dir FileID, name string, child FileID) snapdiff.Change {
+	dir, file := snapdiff.FileAttr{Type: schema.TypeDir}, snapdiff.FileAttr{Type: schema.TypeFile, Size: 9000, Xattrs: []schema.Xattr{{Name: "a", Value: []byte("b")}}}
+	link := func(dir schema.FileID, name string, child schema.FileID) snapdiff.Change {
 		return snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: child}
 	}
 	tree := []snapdiff.Change{
@@ -706,7 +718,7 @@ func FuzzBatch(f *testing.F) {
 		{Kind: snapdiff.ChangeData, ID: 4, Off: 4000, Data: []byte("data")}, link(2, "b", 3), link(3, "f", 4),
 	}
 	for _, c := range []snapdiff.Change{
-		link(RootID, "a", 2), link(3, "cycle", 2), link(RootID, "twice", 3), link(3, "root", RootID), link(3, "f", 2), link(4, "x", 2), link(2, "x", 9),
+		link(schema.RootID, "a", 2), link(3, "cycle", 2), link(schema.RootID, "twice", 3), link(3, "root", schema.RootID), link(3, "f", 2), link(4, "x", 2), link(2, "x", 9),
 		{Kind: snapdiff.ChangeInode, ID: 2, Attr: file}, {Kind: snapdiff.ChangeZero, ID: 4, Off: 1, Len: 9000}, {Kind: snapdiff.ChangeUnlink, ID: 2, Name: "b"}, {Kind: snapdiff.ChangeGone, ID: 4},
 	} {
 		f.Add((&snapdiff.Batch{Path: "/x", Transfer: "t", Changes: append(slices.Clip(tree), c)}).Encode())
@@ -734,7 +746,7 @@ func TestEmptiedStorageIsRemoved(t *testing.T) {
 	s.ok(s.put("/x/f", 0, noise(1, 2*content.BlockBytes)))
 	s.snapshot("/x", "s")
 	rebuild(t, follower, s)
-	s.ok(s.at("/x/f", func(tx *Tx, n *Inode) Errno {
+	s.ok(s.at("/x/f", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: new(uint64(0))}, false))
 	}))
 	s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "s"}})
@@ -750,16 +762,16 @@ func TestEmptiedStorageIsRemoved(t *testing.T) {
 // TestLargestFileInMirror checks that a storage cannot outgrow the addresses of blocks.
 func TestLargestFileInMirror(t *testing.T) {
 	s := newSite(t)
-	inode := snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: TypeFile, Size: MaxFileBytes}}
+	inode := snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: schema.MaxFileBytes}}
 	data := snapdiff.Change{Kind: snapdiff.ChangeData, ID: 2, Data: noise(1, content.BlockBytes)}
 	receive := func(id string, changes ...snapdiff.Change) error {
 		return s.patiently(EntryReceive, (&snapdiff.Batch{Path: "/x", Transfer: id, Changes: changes}).Encode())
 	}
 	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "a", Mirror: true}})
-	check(t, receive("a", inode, data, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: RootID, Name: "f", Child: 2}))
+	check(t, receive("a", inode, data, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: "f", Child: 2}))
 	s.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/x", ID: "a", Cursor: nil, Snapshot: new(named("s"))}})
 	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "b", Base: named("s").ID}})
-	if err := receive("b", data); !errors.Is(err, ErrConflict) {
+	if err := receive("b", data); !errors.Is(err, cause.Conflict) {
 		t.Errorf("a write gives %v", err)
 	}
 	inode.Attr.Size = 100
@@ -769,7 +781,7 @@ func TestLargestFileInMirror(t *testing.T) {
 	s.settle()
 	check(t, s.v.Audit())
 	s.v.View(func(tx *Tx) {
-		if n := must(t)(lookupPath(tx, "/x/f")); n.Size != MaxFileBytes {
+		if n := must(t)(lookupPath(tx, "/x/f")); n.Size != schema.MaxFileBytes {
 			t.Errorf("the size is %d", n.Size)
 		}
 	})
@@ -791,15 +803,15 @@ func TestRollbackOfDeepTree(t *testing.T) {
 func TestDestroyUnderCreates(t *testing.T) {
 	s := newSite(t)
 	s.v.base.StepRecords = 2
-	var dir Ino
+	var dir schema.Ino
 	for i := range 20 {
 		s.ok(s.put(fmt.Sprint("/d/", i), 0, nil))
 	}
-	s.ok(s.at("/d", func(_ *Tx, n *Inode) Errno { dir = n.Ino; return OK }))
+	s.ok(s.at("/d", func(_ *Tx, n *schema.Inode) nfsstatus.Status { dir = n.Ino; return nfsstatus.OK }))
 	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/d"}})
 	for i := range 10 {
 		s.step()
-		s.ok(s.on(dir, func(tx *Tx, n *Inode) (*Inode, Errno) {
+		s.ok(s.on(dir, func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 			return tx.Tree.Mkdir(nil, n, fmt.Sprint("new", i), namespace.SetAttr{})
 		}))
 	}
@@ -816,7 +828,7 @@ func TestDetachedDatasets(t *testing.T) {
 	closed := func() {
 		t.Helper()
 		s.export("/x")
-		if s.settle(); s.at("/x/clone/f", nil) != ErrAccess {
+		if s.settle(); s.at("/x/clone/f", nil) != nfsstatus.ErrAccess {
 			t.Error("the clients of the outer export can reach its files")
 		}
 	}

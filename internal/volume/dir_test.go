@@ -7,6 +7,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func TestHashCollisions(t *testing.T) {
@@ -17,7 +18,7 @@ func TestHashCollisions(t *testing.T) {
 	cookies := map[string]uint64{}
 	list := func() (names []string) {
 		h.v.View(func(tx *Tx) {
-			_, errno := tx.Tree.ReadDir(h.inodeIn(tx, RootIno), 0, func(e DirEntry) bool {
+			_, errno := tx.Tree.ReadDir(h.inodeIn(tx, schema.RootIno), 0, func(e schema.DirEntry) bool {
 				if was, ok := cookies[e.Name]; ok && was != e.Cookie {
 					t.Errorf("cookie of %s went from %d to %d", e.Name, was, e.Cookie)
 				}
@@ -25,7 +26,7 @@ func TestHashCollisions(t *testing.T) {
 				names = append(names, e.Name)
 				return true
 			})
-			if errno != OK {
+			if errno != nfsstatus.OK {
 				t.Error(errno)
 			}
 		})
@@ -33,17 +34,17 @@ func TestHashCollisions(t *testing.T) {
 	}
 	h.do(func(tx *Tx) {
 		for i := range schema.MaxOrdinal + 1 {
-			must(t)(tx.Tree.Create(nil, root, name(i), TypeFile, namespace.CreateAttr{}))
+			must(t)(tx.Tree.Create(nil, root, name(i), schema.TypeFile, namespace.CreateAttr{}))
 		}
 		inodes := tx.meta.State.Inodes
-		if _, errno := tx.Tree.Create(nil, root, "one too many", TypeFile, namespace.CreateAttr{}); errno != ErrNoSpace || tx.meta.State.Inodes != inodes {
+		if _, errno := tx.Tree.Create(nil, root, "one too many", schema.TypeFile, namespace.CreateAttr{}); errno != nfsstatus.ErrNoSpace || tx.meta.State.Inodes != inodes {
 			t.Errorf("%v, %d inodes", errno, tx.meta.State.Inodes-inodes)
 		}
 		// Renaming within the same hash succeeds only if another ordinal is free.
-		if errno := tx.Tree.Rename(nil, root, name(0), root, "renamed"); errno != ErrNoSpace {
+		if errno := tx.Tree.Rename(nil, root, name(0), root, "renamed"); errno != nfsstatus.ErrNoSpace {
 			t.Errorf("rename: %v", errno)
 		}
-		if _, errno := tx.Tree.Lookup(nil, root, name(0)); errno != OK {
+		if _, errno := tx.Tree.Lookup(nil, root, name(0)); errno != nfsstatus.OK {
 			t.Errorf("after a rename that failed: %v", errno)
 		}
 	})
@@ -52,7 +53,7 @@ func TestHashCollisions(t *testing.T) {
 	}
 	remove := func(i int) {
 		h.do(func(tx *Tx) {
-			if errno := tx.Tree.Remove(nil, root, name(i), namespace.RemoveFile); errno != OK {
+			if errno := tx.Tree.Remove(nil, root, name(i), namespace.RemoveFile); errno != nfsstatus.OK {
 				t.Fatal(errno)
 			}
 		})
@@ -65,11 +66,11 @@ func TestHashCollisions(t *testing.T) {
 	h.do(func(tx *Tx) {
 		for i := 1; i < 12; i++ {
 			_, errno := tx.Tree.Lookup(nil, root, name(i))
-			if (errno == OK) != (i != 7) {
+			if (errno == nfsstatus.OK) != (i != 7) {
 				t.Errorf("%s: %v", name(i), errno)
 			}
 		}
-		must(t)(tx.Tree.Create(nil, root, "back", TypeFile, namespace.CreateAttr{}))
+		must(t)(tx.Tree.Create(nil, root, "back", schema.TypeFile, namespace.CreateAttr{}))
 	})
 	delete(cookies, name(0))
 	list()
@@ -77,7 +78,7 @@ func TestHashCollisions(t *testing.T) {
 		t.Errorf("cookie %d is not the lowest that was free", cookies["back"])
 	}
 	h.do(func(tx *Tx) {
-		if errno := tx.Tree.Remove(nil, root, "back", namespace.RemoveFile); errno != OK {
+		if errno := tx.Tree.Remove(nil, root, "back", namespace.RemoveFile); errno != nfsstatus.OK {
 			t.Fatal(errno)
 		}
 	})

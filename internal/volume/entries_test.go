@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -69,7 +70,7 @@ func TestEntriesThatStopTheReplica(t *testing.T) {
 		want error
 	}{
 		{"unknown kind", Entry{Kind: 77}, ErrUnknownEntry},
-		{"version of the future", Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest+1, Secret{})}, ErrUnknownEntry},
+		{"version of the future", Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest+1, schema.Secret{})}, ErrUnknownEntry},
 		{"command of an unknown program", Entry{Kind: EntryCommand, Payload: CommandPayload(1, 2, nil)}, ErrUnknownEntry},
 		{"option of the future", Entry{Kind: EntryDataset, Payload: []byte(`{"destroy": {"only_if_empty": true}}`)}, ErrUnknownEntry},
 		{"short command", Entry{Kind: EntryCommand, Payload: []byte{1}}, schema.ErrBadEntry},
@@ -117,7 +118,7 @@ func TestAdvanceTo(t *testing.T) {
 
 func TestVersionAndSpace(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(1, Secret{})})
+	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(1, schema.Secret{})})
 	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400, 400)})
 	h.open()
 	h.do(func(tx *Tx) {
@@ -165,7 +166,7 @@ func TestClients(t *testing.T) {
 // TestFormerClients takes a volume over from a leader that had many clients.
 func TestFormerClients(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})})
+	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
 	if h.v.FormerClients() != nil {
 		t.Error("there are clients of former leaders although there were none at all")
 	}
@@ -217,8 +218,8 @@ func BenchmarkClientOpened(b *testing.B) {
 // not to one that is in use.
 func TestRootExport(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	for _, spec := range []ExportSpec{{Path: "/", UID: 5, Mode: 0o1777}, {Path: "/", UID: 6, Mode: 0o700}} {
-		h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]ExportSpec{spec})})
+	for _, spec := range []schema.ExportSpec{{Path: "/", UID: 5, Mode: 0o1777}, {Path: "/", UID: 6, Mode: 0o700}} {
+		h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{spec})})
 		if root := h.root(); root.UID != 5 || root.Mode != 0o1777 || len(h.v.Exports()) != 1 {
 			t.Errorf("after %+v the root has owner %d and mode %o", spec, root.UID, root.Mode)
 		}
@@ -228,11 +229,11 @@ func TestRootExport(t *testing.T) {
 func TestExports(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()
-	h.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "file", TypeFile, namespace.CreateAttr{})) })
-	set := func(specs ...ExportSpec) {
+	h.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "file", schema.TypeFile, namespace.CreateAttr{})) })
+	set := func(specs ...schema.ExportSpec) {
 		h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports(specs)})
 	}
-	set(ExportSpec{Path: "/b/deep", UID: 5, GID: 6, Mode: 0o2770}, ExportSpec{Path: "/a"}, ExportSpec{Path: "/file/x"}, ExportSpec{Path: "/file"})
+	set(schema.ExportSpec{Path: "/b/deep", UID: 5, GID: 6, Mode: 0o2770}, schema.ExportSpec{Path: "/a"}, schema.ExportSpec{Path: "/file/x"}, schema.ExportSpec{Path: "/file"})
 	for range 2 {
 		table := h.v.Exports()
 		if len(table) != 2 || table[0].Path != "/a" || table[1].Path != "/b/deep" {
@@ -252,19 +253,19 @@ func TestExports(t *testing.T) {
 		h.open()
 	}
 	h.do(func(tx *Tx) {
-		if errno := tx.Tree.Remove(nil, root, "a", namespace.RemoveAny); errno != ErrAccess {
+		if errno := tx.Tree.Remove(nil, root, "a", namespace.RemoveAny); errno != nfsstatus.ErrAccess {
 			t.Errorf("removed the root of an export: %v", errno)
 		}
-		if errno := tx.Tree.Rename(nil, root, "a", root, "z"); errno != ErrAccess {
+		if errno := tx.Tree.Rename(nil, root, "a", root, "z"); errno != nfsstatus.ErrAccess {
 			t.Errorf("renamed the root of an export: %v", errno)
 		}
 	})
-	set(ExportSpec{Path: "relative"})
+	set(schema.ExportSpec{Path: "relative"})
 	if len(h.v.Exports()) != 2 {
 		t.Error("a table that cannot be was set")
 	}
-	set(ExportSpec{Path: "/"}, ExportSpec{Path: "/a", Mode: 0o700})
-	if table := h.v.Exports(); len(table) != 2 || table[0].Root != RootIno || h.inode(table[1].Root).Mode != 0o755 {
+	set(schema.ExportSpec{Path: "/"}, schema.ExportSpec{Path: "/a", Mode: 0o700})
+	if table := h.v.Exports(); len(table) != 2 || table[0].Root != schema.RootIno || h.inode(table[1].Root).Mode != 0o755 {
 		t.Errorf("exports %+v", table)
 	}
 	set()
@@ -276,14 +277,14 @@ func TestExports(t *testing.T) {
 
 func TestCheckExports(t *testing.T) {
 	for _, path := range []string{"", "a", "/a/", "/a/../b", "//a", "/a\x00"} {
-		if err := schema.CheckExports([]ExportSpec{{Path: path}}); !errors.Is(err, schema.ErrBadExport) {
+		if err := schema.CheckExports([]schema.ExportSpec{{Path: path}}); !errors.Is(err, schema.ErrBadExport) {
 			t.Errorf("%q: %v", path, err)
 		}
 	}
-	if err := schema.CheckExports([]ExportSpec{{Path: "/a"}, {Path: "/a"}}); !errors.Is(err, schema.ErrBadExport) {
+	if err := schema.CheckExports([]schema.ExportSpec{{Path: "/a"}, {Path: "/a"}}); !errors.Is(err, schema.ErrBadExport) {
 		t.Errorf("twice the same: %v", err)
 	}
-	if err := schema.CheckExports([]ExportSpec{{Path: "/"}, {Path: "/a b/ä"}}); err != nil {
+	if err := schema.CheckExports([]schema.ExportSpec{{Path: "/"}, {Path: "/a b/ä"}}); err != nil {
 		t.Error(err)
 	}
 }
@@ -291,7 +292,7 @@ func TestCheckExports(t *testing.T) {
 func TestEntryRoundTrip(t *testing.T) {
 	e := Entry{
 		Kind: EntryCall, Proposal: 7<<48 | 9, Time: 1e18, Client: netip.MustParseAddrPort("10.1.2.3:700"), Room: txn.Room{Full: true}, Notes: []byte("notes"), Random: 1 << 63,
-		Rules: []Rule{{Export: 5, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: 1, AnonGID: 2}, {Export: 6, NamedGroups: true, NoSnapshotDir: true}}, Groups: []uint32{7, 8, 9},
+		Rules: []exportfs.Rule{{Export: 5, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: 1, AnonGID: 2}, {Export: 6, NamedGroups: true, NoSnapshotDir: true}}, Groups: []uint32{7, 8, 9},
 		Call: rpc.Call{XID: 1, Prog: 2, Vers: 3, Proc: 4, Auth: rpc.Auth{Flavor: rpc.AuthSys, UID: 5, GID: 6, Groups: []uint32{7}, Machine: "host1"}, Args: []byte("args")},
 	}
 	var got Entry
@@ -309,8 +310,8 @@ func TestEntryRoundTrip(t *testing.T) {
 }
 
 func FuzzDecodeEntry(f *testing.F) {
-	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Call: rpctest.MustParse(callRecord(1, 2, 3, nil))}).Encode())
-	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Groups: []uint32{7}, Call: rpctest.MustParse(callRecord(1, 2, 3, nil))}).Encode())
+	f.Add((&Entry{Kind: EntryCall, Rules: []exportfs.Rule{{Export: 5}}, Call: rpctest.MustParse(callRecord(1, 2, 3, nil))}).Encode())
+	f.Add((&Entry{Kind: EntryCall, Rules: []exportfs.Rule{{Export: 5}}, Groups: []uint32{7}, Call: rpctest.MustParse(callRecord(1, 2, 3, nil))}).Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var e, again Entry
 		if DecodeEntry(b, &e) != nil {
@@ -323,7 +324,7 @@ func FuzzDecodeEntry(f *testing.F) {
 }
 
 func FuzzDecodeExports(f *testing.F) {
-	f.Add(schema.EncodeExports([]ExportSpec{{Path: "/a", UID: 1}, {Path: "/b/c", NFS4Root: true}}))
+	f.Add(schema.EncodeExports([]schema.ExportSpec{{Path: "/a", UID: 1}, {Path: "/b/c", NFS4Root: true}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		specs, err := schema.DecodeExports(b)
 		if err != nil {

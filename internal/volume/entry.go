@@ -60,7 +60,7 @@ type Entry struct {
 	FormerXID *uint32 // Request.FormerXID
 	// Notes holds what the leader has decided or looked up for the programs, in their own encoding.
 	Notes []byte
-	Rules []Rule
+	Rules []exportfs.Rule
 	// Call is the RPC call, including the caller's identity, if Kind is EntryCall. Call.Args is
 	// then used instead of Payload.
 	Call rpc.Call
@@ -161,7 +161,7 @@ func appendText[T string | []byte](b []byte, tag uint32, text T) []byte {
 
 // appendRule appends export u32, read-only u8, squash u8, named groups u8, refused transports u8,
 // UID, GID, a byte for each grant (flavor<<3 | squash<<1 | read-only), no .snapshot u8, padding.
-func appendRule(b []byte, r *Rule) []byte {
+func appendRule(b []byte, r *exportfs.Rule) []byte {
 	b = append(appendWords(b, r.Export), schema.Bit(r.ReadOnly), byte(r.Squash), schema.Bit(r.NamedGroups), byte(r.Security.Refused))
 	b = appendWords(b, r.AnonUID, r.AnonGID)
 	for _, g := range r.Security.Grants {
@@ -171,11 +171,11 @@ func appendRule(b []byte, r *Rule) []byte {
 }
 
 // A rule has room for five grants. Another flavor needs another field.
-var _ [5]exportfs.Grant = Rule{}.Security.Grants
+var _ [5]exportfs.Grant = exportfs.Rule{}.Security.Grants
 
-func decodeRule(v []byte, r *Rule) (ok bool) {
+func decodeRule(v []byte, r *exportfs.Rule) (ok bool) {
 	word := binary.BigEndian.Uint32
-	*r = Rule{Export: word(v), ReadOnly: v[4] != 0, Squash: exportfs.SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(v[8:]), AnonGID: word(v[12:])}
+	*r = exportfs.Rule{Export: word(v), ReadOnly: v[4] != 0, Squash: exportfs.SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(v[8:]), AnonGID: word(v[12:])}
 	r.Security.Refused, r.NoSnapshotDir = exportfs.TransportSet(v[7]), v[16+exportfs.Flavors] != 0
 	for i, g := range v[16:][:exportfs.Flavors] {
 		if int(g>>3) > exportfs.Flavors {
@@ -280,7 +280,7 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 	c, isCall := &e.Call, e.Kind == EntryCall
 	switch {
 	case tag == fieldRules && len(v)%ruleBytes == 0:
-		e.Rules = make([]Rule, len(v)/ruleBytes)
+		e.Rules = make([]exportfs.Rule, len(v)/ruleBytes)
 		for i := range e.Rules {
 			if !decodeRule(v[i*ruleBytes:], &e.Rules[i]) {
 				return fmt.Errorf("%w: unknown security flavor", schema.ErrBadEntry)

@@ -22,7 +22,7 @@ type Epoch struct {
 	Version uint32
 	// Secret, which must be random, becomes the volume's secret. Clients then see a different
 	// server, and all handles from the previous epoch are stale.
-	Secret Secret
+	Secret schema.Secret
 	// TakeOver keeps the volume's old secret. The volume can then stand in for the permanently lost
 	// original, and existing mounts keep working. See Volume.renewInodes.
 	TakeOver bool
@@ -146,8 +146,8 @@ func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	defer v.base.Cache.Clear()
 	w, state := metaWriter{store: v.base.Store}, &v.base.State
-	if err := scanInodes(meta, func(n *Inode) error {
-		if n.Type == TypeFile {
+	if err := scanInodes(meta, func(n *schema.Inode) error {
+		if n.Type == schema.TypeFile {
 			state.Inherited -= n.Inherits()
 			state.Used -= n.Cost()
 			w.reindex(n.Ino, n.Former, n.Former.Bare())
@@ -190,8 +190,8 @@ func (v *Volume) removeStrayObjects() error {
 			t.Begin(v.base.Store, v.base.Packs, 0, 0)
 			used, failed = t.UsesPack(pack), t.Err()
 		} else {
-			var n *Inode
-			n, failed = schema.LoadInode(v.base.Store, Ino(id))
+			var n *schema.Inode
+			n, failed = schema.LoadInode(v.base.Store, schema.Ino(id))
 			used = n != nil && n.HasBlocks()
 		}
 		if failed == nil && !used {

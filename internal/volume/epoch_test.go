@@ -10,13 +10,15 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // openHandle opens a handle as a client's request does.
-func (h *harness) openHandle(b []byte) (n *Inode, errno Errno) {
+func (h *harness) openHandle(b []byte) (n *schema.Inode, errno nfsstatus.Status) {
 	h.v.View(func(tx *Tx) {
-		var x Handle
-		if x, errno = tx.Handles().Decode(b); errno == OK {
+		var x schema.Handle
+		if x, errno = tx.Handles().Decode(b); errno == nfsstatus.OK {
 			n, errno = tx.Inode(x.Ino, x.Gen)
 		}
 	})
@@ -26,12 +28,12 @@ func (h *harness) openHandle(b []byte) (n *Inode, errno Errno) {
 // TestStartEpoch continues a volume from a replica that may not be the newest.
 func TestStartEpoch(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})})
+	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
 	h.mustApply(Entry{Kind: EntryClient, Client: netip.MustParseAddrPort("10.0.0.9:700"), Payload: ClientOpened})
-	var dir, file *Inode
+	var dir, file *schema.Inode
 	h.do(func(tx *Tx) {
-		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Inode(RootIno, 0)), "directory", namespace.SetAttr{}))
-		file = must(t)(tx.Tree.Create(nil, dir, "file", TypeFile, namespace.CreateAttr{}))
+		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Inode(schema.RootIno, 0)), "directory", namespace.SetAttr{}))
+		file = must(t)(tx.Tree.Create(nil, dir, "file", schema.TypeFile, namespace.CreateAttr{}))
 	})
 	last := h.v.Applied()
 	if err := h.v.StartEpoch(last, takeOver); err != nil {
@@ -53,7 +55,7 @@ func TestStartEpoch(t *testing.T) {
 }
 
 // takeOver is an epoch that replaces a lost volume.
-var takeOver = Epoch{Now: 1_800_000_000e9, Random: 5, Version: clusterversion.Newest, Secret: Secret{2}, TakeOver: true}
+var takeOver = Epoch{Now: 1_800_000_000e9, Random: 5, Version: clusterversion.Newest, Secret: schema.Secret{2}, TakeOver: true}
 
 func TestRestoredIndex(t *testing.T) {
 	for _, test := range []struct {

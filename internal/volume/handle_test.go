@@ -8,25 +8,28 @@ import (
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 )
 
-var testExports = []Export{{ID: exportfs.ID("/a"), Path: "/a", Root: 2, Since: 10}, {ID: exportfs.ID("/b"), Path: "/b", Root: 3, Since: 11}}
+var testExports = []schema.Export{{ID: exportfs.ID("/a"), Path: "/a", Root: 2, Since: 10}, {ID: exportfs.ID("/b"), Path: "/b", Root: 3, Since: 11}}
 
-func testHandles(secret Secret) *Handles { return schema.NewHandles(&secret, testExports) }
+func testHandles(secret schema.Secret) *schema.Handles {
+	return schema.NewHandles(&secret, testExports)
+}
 
 func TestHandleRoundTrip(t *testing.T) {
-	s := testHandles(Secret{1})
-	for _, h := range []Handle{
+	s := testHandles(schema.Secret{1})
+	for _, h := range []schema.Handle{
 		{Export: exportfs.ID("/a"), Ino: 3, Gen: 4},
 		{Export: exportfs.ID("/b"), Ino: 3, Gen: 1},
 		{Export: exportfs.ID("/a"), Ino: 1<<64 - 1, Gen: 1<<32 - 1},
 		{Ino: 99}, // pseudo node
 	} {
 		b := s.Append([]byte("x"), h)[1:]
-		if len(b) != HandleBytes {
+		if len(b) != schema.HandleBytes {
 			t.Errorf("%d bytes", len(b))
 		}
-		if got, errno := s.Decode(b); errno != OK || got != h {
+		if got, errno := s.Decode(b); errno != nfsstatus.OK || got != h {
 			t.Errorf("Decode(Append(%+v)) = %+v, %v", h, got, errno)
 		}
 	}
@@ -34,11 +37,11 @@ func TestHandleRoundTrip(t *testing.T) {
 
 // The bytes of a handle may never change: clients hold them across upgrades.
 func TestHandleBytesAreFixed(t *testing.T) {
-	var secret Secret
+	var secret schema.Secret
 	for i := range secret {
 		secret[i] = byte(i)
 	}
-	got := testHandles(secret).Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 0x1122334455667788, Gen: 9})
+	got := testHandles(secret).Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 0x1122334455667788, Gen: 9})
 	want := []byte{
 		2, 0, 0, 0, 0x70, 0xd2, 0x18, 0x2d, 0x11, 0x22, 0x33, 0x44, 0x55, 0x66, 0x77, 0x88, 0, 0, 0, 9, 0, 0, 0, 0,
 		0x4d, 0x11, 0x63, 0xab, 0x5e, 0x2b, 0x2e, 0x72,
@@ -51,11 +54,11 @@ func TestHandleBytesAreFixed(t *testing.T) {
 // A handle with any bit changed, or issued by another volume, must be rejected. So must a handle
 // without a generation, although the volume's own code treats 0 as a wildcard.
 func TestHandlesCannotBeForged(t *testing.T) {
-	s := testHandles(Secret{1})
-	good := s.Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4})
+	s := testHandles(schema.Secret{1})
+	good := s.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4})
 	stale := func(name string, b []byte) {
 		t.Helper()
-		if h, errno := s.Decode(b); errno != ErrStale {
+		if h, errno := s.Decode(b); errno != nfsstatus.ErrStale {
 			t.Errorf("%s: %+v, %v, want ErrStale", name, h, errno)
 		}
 	}
@@ -67,17 +70,17 @@ func TestHandlesCannotBeForged(t *testing.T) {
 	for n := range len(good) {
 		stale("cut off", good[:n])
 	}
-	stale("of another volume", testHandles(Secret{2}).Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
-	stale("without a generation", s.Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 5}))
-	stale("of no export", s.Append(nil, Handle{Export: 12345, Ino: 5, Gen: 4}))
+	stale("of another volume", testHandles(schema.Secret{2}).Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
+	stale("without a generation", s.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5}))
+	stale("of no export", s.Append(nil, schema.Handle{Export: 12345, Ino: 5, Gen: 4}))
 }
 
 // SetExports sets the export table to the given paths.
 func (h *harness) setExports(paths ...string) {
 	h.t.Helper()
-	var specs []ExportSpec
+	var specs []schema.ExportSpec
 	for _, path := range paths {
-		specs = append(specs, ExportSpec{Path: path})
+		specs = append(specs, schema.ExportSpec{Path: path})
 	}
 	h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports(specs)})
 }
@@ -88,20 +91,20 @@ func TestHandlesWhenExportsChange(t *testing.T) {
 	const inner = "/data/secret"
 	for _, c := range []struct {
 		name        string
-		first, then [][]string // export tables before and after the handle was issued
-		file, root  Errno      // results for the handles of a file in /data and of its root
+		first, then [][]string       // export tables before and after the handle was issued
+		file, root  nfsstatus.Status // results for the handles of a file in /data and of its root
 	}{
-		{"the same again", [][]string{{"/data"}}, [][]string{{"/data"}}, OK, OK},
-		{"another beside it", [][]string{{"/data"}}, [][]string{{"/data", "/other"}}, OK, OK},
-		{"one within it, of a directory that is there", [][]string{{inner}, {"/data"}}, [][]string{{"/data", inner}}, ErrStale, OK},
-		{"one within it, of a new directory", [][]string{{"/data"}}, [][]string{{"/data", inner}}, OK, OK},
-		{"one within it no longer", [][]string{{"/data", inner}}, [][]string{{"/data"}}, OK, OK},
-		{"one around it", [][]string{{"/data"}}, [][]string{{"/data", "/"}}, OK, OK},
-		{"gone", [][]string{{"/data"}}, [][]string{{inner}}, ErrStale, ErrStale},
-		{"gone and made anew", [][]string{{"/data"}}, [][]string{{inner}, {"/data"}}, ErrStale, OK},
+		{"the same again", [][]string{{"/data"}}, [][]string{{"/data"}}, nfsstatus.OK, nfsstatus.OK},
+		{"another beside it", [][]string{{"/data"}}, [][]string{{"/data", "/other"}}, nfsstatus.OK, nfsstatus.OK},
+		{"one within it, of a directory that is there", [][]string{{inner}, {"/data"}}, [][]string{{"/data", inner}}, nfsstatus.ErrStale, nfsstatus.OK},
+		{"one within it, of a new directory", [][]string{{"/data"}}, [][]string{{"/data", inner}}, nfsstatus.OK, nfsstatus.OK},
+		{"one within it no longer", [][]string{{"/data", inner}}, [][]string{{"/data"}}, nfsstatus.OK, nfsstatus.OK},
+		{"one around it", [][]string{{"/data"}}, [][]string{{"/data", "/"}}, nfsstatus.OK, nfsstatus.OK},
+		{"gone", [][]string{{"/data"}}, [][]string{{inner}}, nfsstatus.ErrStale, nfsstatus.ErrStale},
+		{"gone and made anew", [][]string{{"/data"}}, [][]string{{inner}, {"/data"}}, nfsstatus.ErrStale, nfsstatus.OK},
 	} {
 		h := newHarness(t, store.NewMem())
-		h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})})
+		h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
 		for _, paths := range c.first {
 			h.setExports(paths...)
 		}
@@ -112,8 +115,8 @@ func TestHandlesWhenExportsChange(t *testing.T) {
 			}
 		}
 		root := h.v.Exports()[at].Root
-		file := h.v.Handles().Append(nil, Handle{Export: id, Ino: 77, Gen: 1})
-		top := h.v.Handles().Append(nil, Handle{Export: id, Ino: root, Gen: 1})
+		file := h.v.Handles().Append(nil, schema.Handle{Export: id, Ino: 77, Gen: 1})
+		top := h.v.Handles().Append(nil, schema.Handle{Export: id, Ino: root, Gen: 1})
 		for _, paths := range c.then {
 			h.setExports(paths...)
 		}
@@ -131,22 +134,22 @@ func TestHandlesWhenExportsChange(t *testing.T) {
 func TestSecretIsSetOnce(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	h.setExports("/data")
-	file := Handle{Export: h.v.Exports()[0].ID, Ino: 9, Gen: 1}
+	file := schema.Handle{Export: h.v.Exports()[0].ID, Ino: 9, Gen: 1}
 	unsealed := h.v.Handles().Append(nil, file)
 	if h.v.Handles().Keyed() {
 		t.Error("a new volume has a secret")
 	}
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})})
+	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
 	sealed, identity := h.v.Handles().Append(nil, file), h.v.Handles().Identity()
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{2})})
+	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{2})})
 	h.open()
-	if _, errno := h.v.Handles().Decode(sealed); errno != OK || !h.v.Handles().Keyed() {
+	if _, errno := h.v.Handles().Decode(sealed); errno != nfsstatus.OK || !h.v.Handles().Keyed() {
 		t.Errorf("the secret was replaced: %v", errno)
 	}
 	if again := h.v.Handles().Identity(); again != identity || len(identity) != 32 {
 		t.Errorf("identity %q, then %q", identity, again)
 	}
-	if _, errno := h.v.Handles().Decode(unsealed); errno != ErrStale {
+	if _, errno := h.v.Handles().Decode(unsealed); errno != nfsstatus.ErrStale {
 		t.Errorf("a handle from before the secret: %v", errno)
 	}
 }
@@ -155,14 +158,14 @@ func TestSecretIsSetOnce(t *testing.T) {
 // and are never 0.
 func TestGenerationsAreRandom(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})})
+	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
 	seen := map[uint32]bool{}
 	for random := range uint64(20) {
 		h.random = random
 		h.do(func(tx *Tx) {
-			root := must(t)(tx.Inode(RootIno, 0))
+			root := must(t)(tx.Inode(schema.RootIno, 0))
 			for i := range 5 {
-				seen[must(t)(tx.Tree.Create(nil, root, string(rune('a'+5*random+uint64(i))), TypeFile, namespace.CreateAttr{})).Gen] = true
+				seen[must(t)(tx.Tree.Create(nil, root, string(rune('a'+5*random+uint64(i))), schema.TypeFile, namespace.CreateAttr{})).Gen] = true
 			}
 		})
 	}
@@ -175,13 +178,13 @@ func TestGenerationsAreRandom(t *testing.T) {
 }
 
 func FuzzDecodeHandle(f *testing.F) {
-	s := testHandles(Secret{1})
-	f.Add(s.Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
-	f.Add(schema.NewHandles(nil, nil).Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 2, Gen: 4}))
+	s := testHandles(schema.Secret{1})
+	f.Add(s.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
+	f.Add(schema.NewHandles(nil, nil).Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 2, Gen: 4}))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		for _, s := range []*Handles{s, schema.NewHandles(nil, nil)} {
+		for _, s := range []*schema.Handles{s, schema.NewHandles(nil, nil)} {
 			h, errno := s.Decode(in)
-			if errno != OK {
+			if errno != nfsstatus.OK {
 				continue
 			}
 			if out := s.Append(nil, h); string(out) != string(in) {
@@ -192,11 +195,11 @@ func FuzzDecodeHandle(f *testing.F) {
 }
 
 func BenchmarkHandle(b *testing.B) {
-	s, h := testHandles(Secret{1}), Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}
+	s, h := testHandles(schema.Secret{1}), schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}
 	b.ReportAllocs()
 	for b.Loop() {
-		var buf [HandleBytes]byte
-		if _, errno := s.Decode(s.Append(buf[:0], h)); errno != OK {
+		var buf [schema.HandleBytes]byte
+		if _, errno := s.Decode(s.Append(buf[:0], h)); errno != nfsstatus.OK {
 			b.Fatal(errno)
 		}
 	}

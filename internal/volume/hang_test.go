@@ -32,7 +32,7 @@ func TestStatusWhileDiskHangs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := Entry{Kind: EntryExports, Payload: schema.EncodeExports([]ExportSpec{{Path: "/data", Mode: 0o755}})}
+	e := Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: "/data", Mode: 0o755}})}
 	applied := make(chan error, 1)
 	go func() {
 		_, err := v.Apply(1, e.Encode())

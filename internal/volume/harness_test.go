@@ -6,7 +6,9 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -20,7 +22,7 @@ type harness struct {
 	packs  content.Packs
 	v      *Volume
 	fn     func(tx *Tx)
-	inUse  map[Ino]bool
+	inUse  map[schema.Ino]bool
 	now    int64
 	room   txn.Room
 	random uint64
@@ -32,18 +34,21 @@ func (h *harness) Number() (uint32, uint32)  { return harnessProg, 1 }
 func (h *harness) Mutates(*Request) bool     { return true }
 func (h *harness) Command(*Tx, []byte) error { return nil }
 func (h *harness) Load(*Tx) error            { return nil }
-func (h *harness) InUse(ino Ino) bool        { return h.inUse[ino] }
-func (h *harness) inode(ino Ino) (n *Inode) {
+func (h *harness) InUse(ino schema.Ino) bool { return h.inUse[ino] }
+func (h *harness) inode(ino schema.Ino) (n *schema.Inode) {
 	h.v.View(func(tx *Tx) { n, _ = tx.Inode(ino, 0) })
 	return n
 }
-func (h *harness) current(n *Inode) *Inode { h.t.Helper(); return must(h.t)(h.stat(n.Ino)) }
-func (h *harness) stat(ino Ino) (*Inode, Errno) {
+func (h *harness) current(n *schema.Inode) *schema.Inode {
+	h.t.Helper()
+	return must(h.t)(h.stat(n.Ino))
+}
+func (h *harness) stat(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 	n := h.inode(ino)
 	if n == nil {
-		return nil, ErrStale
+		return nil, nfsstatus.ErrStale
 	}
-	return n, OK
+	return n, nfsstatus.OK
 }
 
 func (h *harness) Execute(tx *Tx, _ *Request, reply *xdr.Encoder) rpc.AcceptStat {
@@ -54,7 +59,7 @@ func (h *harness) Execute(tx *Tx, _ *Request, reply *xdr.Encoder) rpc.AcceptStat
 
 func newHarness(t testing.TB, s store.Store) *harness {
 	t.Helper()
-	h := &harness{t: t, store: s, inUse: map[Ino]bool{}, now: 1e18}
+	h := &harness{t: t, store: s, inUse: map[schema.Ino]bool{}, now: 1e18}
 	h.open()
 	return h
 }
@@ -89,13 +94,13 @@ func (h *harness) do(fn func(tx *Tx)) {
 	}
 }
 
-func (h *harness) root() *Inode { return h.inode(RootIno) }
+func (h *harness) root() *schema.Inode { return h.inode(schema.RootIno) }
 
 // must returns a function that fails the test unless the error is OK.
-func must(t testing.TB) func(n *Inode, errno Errno) *Inode {
-	return func(n *Inode, errno Errno) *Inode {
+func must(t testing.TB) func(n *schema.Inode, errno nfsstatus.Status) *schema.Inode {
+	return func(n *schema.Inode, errno nfsstatus.Status) *schema.Inode {
 		t.Helper()
-		if errno != OK {
+		if errno != nfsstatus.OK {
 			t.Fatal(errno)
 		}
 		return n
@@ -106,18 +111,18 @@ func ptr[T any](v T) *T { return &v }
 
 func TestSmoke(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	var f *Inode
+	var f *schema.Inode
 	root := h.root()
 	h.do(func(tx *Tx) {
 		d := must(t)(tx.Tree.Mkdir(nil, root, "d", namespace.SetAttr{}))
-		f = must(t)(tx.Tree.Create(nil, d, "f", TypeFile, namespace.CreateAttr{}))
+		f = must(t)(tx.Tree.Create(nil, d, "f", schema.TypeFile, namespace.CreateAttr{}))
 		f = must(t)(tx.Files.Write(nil, f, 0, []byte("hello")))
 	})
 	h.do(func(tx *Tx) { f = must(t)(tx.Files.Write(nil, f, 10000, []byte("world"))) })
 	h.v.View(func(tx *Tx) {
 		buf := make([]byte, 20000)
 		n, eof, errno := tx.Files.Read(f, 0, buf)
-		if n != 10005 || !eof || errno != OK || string(buf[:5]) != "hello" || string(buf[10000:10005]) != "world" {
+		if n != 10005 || !eof || errno != nfsstatus.OK || string(buf[:5]) != "hello" || string(buf[10000:10005]) != "world" {
 			t.Fatalf("read %d %v %v", n, eof, errno)
 		}
 	})

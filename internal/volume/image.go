@@ -175,7 +175,7 @@ type resumePoint struct {
 }
 
 type resumeStep struct {
-	end   Ino
+	end   schema.Ino
 	index uint64
 }
 
@@ -185,13 +185,13 @@ func pointAt(index uint64) resumePoint {
 }
 
 // since returns the index at which the replica has an inode. Some of its records may be newer.
-func (p resumePoint) since(ino Ino) uint64 {
-	i, _ := slices.BinarySearchFunc(p.steps, ino+1, func(s resumeStep, end Ino) int { return cmp.Compare(s.end, end) })
+func (p resumePoint) since(ino schema.Ino) uint64 {
+	i, _ := slices.BinarySearchFunc(p.steps, ino+1, func(s resumeStep, end schema.Ino) int { return cmp.Compare(s.end, end) })
 	return p.steps[min(i, len(p.steps)-1)].index
 }
 
 // advanced returns the state after installing the inodes before end from an image.
-func (p resumePoint) advanced(end Ino, index uint64) resumePoint {
+func (p resumePoint) advanced(end schema.Ino, index uint64) resumePoint {
 	rest := slices.DeleteFunc(slices.Clone(p.steps), func(s resumeStep) bool { return s.end <= end })
 	if end == 0 {
 		return resumePoint{index, rest}
@@ -212,9 +212,9 @@ func decodeResumePoint(b []byte) (p resumePoint, ok bool) {
 		return p, false
 	}
 	p.floor = binary.BigEndian.Uint64(b)
-	end := Ino(0)
+	end := schema.Ino(0)
 	for step := range slices.Chunk(b[8:], 16) {
-		s := resumeStep{Ino(binary.BigEndian.Uint64(step)), binary.BigEndian.Uint64(step[8:])}
+		s := resumeStep{schema.Ino(binary.BigEndian.Uint64(step)), binary.BigEndian.Uint64(step[8:])}
 		if s.end <= end || s.index > p.floor {
 			return p, false
 		}

@@ -14,7 +14,7 @@ import (
 // rottenInode is frozen metadata in which one inode is unreadable.
 type rottenInode struct {
 	store.MetaSnapshot
-	ino Ino
+	ino schema.Ino
 }
 
 func (m rottenInode) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
@@ -33,14 +33,14 @@ func (m rottenInode) Scan(lo, hi []byte, fn func(key, value []byte) bool) error 
 func TestDamagedImageSparesTheReceiver(t *testing.T) {
 	sender, receiver := newHarness(t, store.NewMem()), newHarness(t, store.NewMem())
 	root := sender.root()
-	sender.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
+	sender.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	installFrom(t, sender.v, receiver.v)
 
-	var last Ino
+	var last schema.Ino
 	for i := range 2000 {
 		sender.do(func(tx *Tx) {
 			name := fmt.Sprintf("%0250d", i)
-			last = must(t)(tx.Tree.Create(nil, root, name, TypeFile, namespace.CreateAttr{})).Ino
+			last = must(t)(tx.Tree.Create(nil, root, name, schema.TypeFile, namespace.CreateAttr{})).Ino
 		})
 	}
 

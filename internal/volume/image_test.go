@@ -51,7 +51,7 @@ func installFrom(t testing.TB, from, to *Volume) {
 	check(t, to.Install(streamOf(imageFor(t, from, to), true)))
 }
 
-func inodesIn(pairs []pair) (inos []Ino) {
+func inodesIn(pairs []pair) (inos []schema.Ino) {
 	for _, p := range pairs {
 		if bytes.HasPrefix(p.key, []byte{byte(PieceSet), schema.PrefixInode}) {
 			inos = append(inos, schema.InoOfKey(p.key[1:]))
@@ -120,7 +120,7 @@ func TestInterruptedImages(t *testing.T) {
 
 func TestImageIsNotResent(t *testing.T) {
 	s, r := newSite(t), newSite(t)
-	var files []Ino
+	var files []schema.Ino
 	for i := range 6 {
 		files = append(files, s.create(fmt.Sprint(i)))
 		s.ok(s.write(files[i], 0, noise(1, 2*content.BlockBytes), false))
@@ -135,7 +135,7 @@ func TestImageIsNotResent(t *testing.T) {
 		t.Error("a sender that is behind continues the image")
 	}
 	s.ok(s.write(files[1], 0, []byte("changed"), false))
-	if got, want := inodesIn(imageFor(t, s.v, r.v)), []Ino{files[1], files[4], files[5]}; !slices.Equal(got, want) {
+	if got, want := inodesIn(imageFor(t, s.v, r.v)), []schema.Ino{files[1], files[4], files[5]}; !slices.Equal(got, want) {
 		t.Errorf("the second image has the inodes %v, want %v", got, want)
 	}
 }
@@ -164,7 +164,7 @@ func TestOnlyChangedBlocksAreMissing(t *testing.T) {
 	s.ok(s.write(f, 70*content.BlockBytes+1, []byte("a patch needs no block"), false))
 	s.ok(s.punch(f, 100*content.BlockBytes, 50*content.BlockBytes))
 	s.ok(s.write(f, 199*content.BlockBytes, data[:2*content.BlockBytes], true))
-	if got := inodesIn(imageFor(t, s.v, r.v)); !slices.Equal(got, []Ino{f}) {
+	if got := inodesIn(imageFor(t, s.v, r.v)); !slices.Equal(got, []schema.Ino{f}) {
 		t.Errorf("the image has the inodes %v", got)
 	}
 	installFrom(t, s.v, r.v)
@@ -222,8 +222,8 @@ func FuzzResumePoint(f *testing.F) {
 		if !ok {
 			return
 		}
-		_, ok = decodeResumePoint(p.advanced(Ino(ino), p.floor).encode())
-		if !ok || !bytes.Equal(p.encode(), b) || p.since(Ino(ino)) > p.floor {
+		_, ok = decodeResumePoint(p.advanced(schema.Ino(ino), p.floor).encode())
+		if !ok || !bytes.Equal(p.encode(), b) || p.since(schema.Ino(ino)) > p.floor {
 			t.Fatalf("%x became %+v", b, p)
 		}
 	})

@@ -65,7 +65,7 @@ type installer struct {
 	base   resumePoint
 	// All inodes before done are installed. reserving is set if the inode at done has allocated
 	// blocks.
-	done      Ino
+	done      schema.Ino
 	reserving bool
 	flushed   int // bytes since the last flush
 }
@@ -86,8 +86,8 @@ func (in *installer) put(key, value []byte) (err error) {
 		return in.begin(value)
 	case kind == imageAlive:
 	case kind == PieceGone && len(value) == 16:
-		first := Ino(binary.BigEndian.Uint64(value))
-		err = in.removeInodes(first, first+Ino(binary.BigEndian.Uint64(value[8:])))
+		first := schema.Ino(binary.BigEndian.Uint64(value))
+		err = in.removeInodes(first, first+schema.Ino(binary.BigEndian.Uint64(value[8:])))
 	case kind != PieceSet && kind != PieceDelete || !isReplicatedKey(key) || kind == PieceDelete && !isPrefixRange(key, value):
 		return fmt.Errorf("%w: a piece of kind %d for the key %.32x", ErrBadImage, kind, key)
 	case key[0] == content.PrefixChunk && kind == PieceSet:
@@ -142,7 +142,7 @@ func (in *installer) begin(header []byte) error {
 }
 
 // advance records that all inodes before ino are installed.
-func (in *installer) advance(ino Ino) error {
+func (in *installer) advance(ino schema.Ino) error {
 	if ino < in.done {
 		return fmt.Errorf("%w: inode %d follows inode %d", ErrBadImage, ino, in.done)
 	}
@@ -157,7 +157,7 @@ func (in *installer) advance(ino Ino) error {
 }
 
 // beginInode prepares for the records of an inode.
-func (in *installer) beginInode(ino Ino, record []byte) error {
+func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 	n, err := schema.DecodeInode(ino, record)
 	if err != nil {
 		return fmt.Errorf("%w: %v", ErrBadImage, err)
@@ -170,7 +170,7 @@ func (in *installer) beginInode(ino Ino, record []byte) error {
 	if old != nil && in.base.since(ino) == 0 { // the image does not say which of its records are gone
 		old, err = nil, in.removeInode(old)
 	}
-	switch in.reindex(ino, cmp.Or(old, &Inode{}).Former, n.Former); {
+	switch in.reindex(ino, cmp.Or(old, &schema.Inode{}).Former, n.Former); {
 	case old == nil:
 		return err
 	case old.HasBlocks() && n.Inline:
@@ -181,7 +181,7 @@ func (in *installer) beginInode(ino Ino, record []byte) error {
 	return nil
 }
 
-func (in *installer) removeInode(n *Inode) error {
+func (in *installer) removeInode(n *schema.Inode) error {
 	if n.HasBlocks() {
 		in.blocks.Discard(uint64(n.Ino))
 	}
@@ -196,11 +196,11 @@ func (in *installer) removeInode(n *Inode) error {
 }
 
 // removeInodes removes the inodes in [first, end).
-func (in *installer) removeInodes(first, end Ino) error {
+func (in *installer) removeInodes(first, end schema.Ino) error {
 	if err := in.advance(first); err != nil {
 		return err
 	}
-	err := eachInode(in.store, first, end, func(n *Inode) error {
+	err := eachInode(in.store, first, end, func(n *schema.Inode) error {
 		if err := in.removeInode(n); err != nil || !in.full() {
 			return err
 		}

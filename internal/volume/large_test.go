@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/tier"
 )
 
@@ -29,12 +30,12 @@ func TestLargeDirectory(t *testing.T) {
 	h := newHarness(t, s)
 	root := h.root()
 	name := func(i int) string { return fmt.Sprint("entry-", i) }
-	each := func(n int, fn func(tx *Tx, i int) Errno) {
+	each := func(n int, fn func(tx *Tx, i int) nfsstatus.Status) {
 		t.Helper()
 		for i := 0; i < n; {
 			h.do(func(tx *Tx) {
 				for range 1000 {
-					if errno := fn(tx, i); errno != OK {
+					if errno := fn(tx, i); errno != nfsstatus.OK {
 						t.Fatal(i, errno)
 					}
 					i++
@@ -42,16 +43,16 @@ func TestLargeDirectory(t *testing.T) {
 			})
 		}
 	}
-	each(count, func(tx *Tx, i int) Errno {
-		return second(tx.Tree.Create(nil, root, name(i), TypeFile, namespace.CreateAttr{}))
+	each(count, func(tx *Tx, i int) nfsstatus.Status {
+		return second(tx.Tree.Create(nil, root, name(i), schema.TypeFile, namespace.CreateAttr{}))
 	})
 	seen := make(map[string]bool, count)
 	cookie := uint64(0)
 	for eof, page := false, 0; !eof; page++ {
 		h.v.View(func(tx *Tx) {
 			n := 0
-			var errno Errno
-			eof, errno = tx.Tree.ReadDir(root, cookie, func(e DirEntry) bool {
+			var errno nfsstatus.Status
+			eof, errno = tx.Tree.ReadDir(root, cookie, func(e schema.DirEntry) bool {
 				if n == 1000 {
 					return false
 				}
@@ -62,16 +63,16 @@ func TestLargeDirectory(t *testing.T) {
 				cookie, seen[e.Name] = e.Cookie, true
 				return true
 			})
-			if errno != OK {
+			if errno != nfsstatus.OK {
 				t.Fatal(errno)
 			}
 		})
 		if page%10 == 0 {
 			h.do(func(tx *Tx) {
-				must(t)(tx.Tree.Create(nil, root, fmt.Sprint("new-", page), TypeFile, namespace.CreateAttr{}))
+				must(t)(tx.Tree.Create(nil, root, fmt.Sprint("new-", page), schema.TypeFile, namespace.CreateAttr{}))
 			})
 			h.do(func(tx *Tx) {
-				if errno := tx.Tree.Remove(nil, root, fmt.Sprint("new-", page), namespace.RemoveFile); errno != OK {
+				if errno := tx.Tree.Remove(nil, root, fmt.Sprint("new-", page), namespace.RemoveFile); errno != nfsstatus.OK {
 					t.Fatal(errno)
 				}
 			})
@@ -85,7 +86,7 @@ func TestLargeDirectory(t *testing.T) {
 	if n := h.root(); n.Entries != uint64(count) {
 		t.Errorf("%d entries", n.Entries)
 	}
-	each(count, func(tx *Tx, i int) Errno { return tx.Tree.Remove(nil, root, name(i), namespace.RemoveFile) })
+	each(count, func(tx *Tx, i int) nfsstatus.Status { return tx.Tree.Remove(nil, root, name(i), namespace.RemoveFile) })
 	if n := h.root(); n.Entries != 0 || h.v.base.State.Inodes != 1 {
 		t.Errorf("%d entries, %d inodes left", n.Entries, h.v.base.State.Inodes)
 	}
@@ -101,8 +102,8 @@ func TestManyExtents(t *testing.T) {
 	h := &harness{t: t, store: withoutData{store.NewMem()}, packs: &testPacks{}}
 	h.open()
 	root, bulk := h.root(), make([]byte, packSlotBytes)
-	var f *Inode
-	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
+	var f *schema.Inode
+	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	for first := uint64(0); first < extents; first += perEntry {
 		h.do(func(tx *Tx) {
 			tx.meta.Entry, tx.Files.Bulk = bulk, bulk
@@ -113,17 +114,17 @@ func TestManyExtents(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		name   string
-		change func(tx *Tx) (*Inode, Errno)
+		change func(tx *Tx) (*schema.Inode, nfsstatus.Status)
 		blocks uint64
 	}{
-		{"overwrite", func(tx *Tx) (*Inode, Errno) {
+		{"overwrite", func(tx *Tx) (*schema.Inode, nfsstatus.Status) {
 			return tx.Files.Write(nil, f, 1001*content.BlockBytes, bulk[:content.BlockBytes])
 		}, extents},
-		{"punch", func(tx *Tx) (*Inode, Errno) {
+		{"punch", func(tx *Tx) (*schema.Inode, nfsstatus.Status) {
 			return tx.Files.Deallocate(nil, f, 10*content.BlockBytes, 100_000*content.BlockBytes)
 		}, extents - 50_000},
-		{"allocate", func(tx *Tx) (*Inode, Errno) { return tx.Files.Allocate(nil, f, 0, f.Size) }, 2 * extents},
-		{"truncate", func(tx *Tx) (*Inode, Errno) {
+		{"allocate", func(tx *Tx) (*schema.Inode, nfsstatus.Status) { return tx.Files.Allocate(nil, f, 0, f.Size) }, 2 * extents},
+		{"truncate", func(tx *Tx) (*schema.Inode, nfsstatus.Status) {
 			return tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(f.Size / 2)}, false)
 		}, extents},
 	} {
@@ -190,7 +191,7 @@ func TestFreeingMatchesModel(t *testing.T) {
 }
 
 func (m *snapshotModel) mappedFiles() (count int) {
-	check(m.t, scanInodes(m.mem, func(n *Inode) error {
+	check(m.t, scanInodes(m.mem, func(n *schema.Inode) error {
 		count += int(schema.Bit(n.Mapped && !n.Remnant))
 		return nil
 	}))
@@ -203,13 +204,13 @@ func runSnapshotModel(t *testing.T, seed uint64, unshared bool) {
 	if unshared {
 		records = 2 + 2*int(seed/2%2) // an entry frees 4 or 16 blocks
 	}
-	m.inUse, m.orphans, m.mirror.random = map[Ino]bool{}, !crashes, 1<<40
+	m.inUse, m.orphans, m.mirror.random = map[schema.Ino]bool{}, !crashes, 1<<40
 	follower := newSite(t)
 	for _, s := range []*site{m.site, m.mirror, follower} {
 		m.tune(s, records)
 	}
 	for _, p := range []string{"/one", "/two"} {
-		m.datasets = append(m.datasets, &modelDataset{path: p, tree: modelTree{"": {typ: TypeDir, mode: 0o755}}})
+		m.datasets = append(m.datasets, &modelDataset{path: p, tree: modelTree{"": {typ: schema.TypeDir, mode: 0o755}}})
 	}
 	m.exportAll()
 	deferred := 0

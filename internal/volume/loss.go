@@ -36,6 +36,6 @@ func (v *Volume) Losses() uint32 {
 
 // ChangeAttr returns the change attribute that clients see for n. The indexes of lost entries are
 // used again, so each EntryLoss moves all change attributes beyond those that they have produced.
-func (tx *Tx) ChangeAttr(n *Inode) uint64 {
+func (tx *Tx) ChangeAttr(n *schema.Inode) uint64 {
 	return n.Change + uint64(tx.meta.State.Losses)<<epochBits + tx.meta.Switch.Predecessor.ChangeBase()
 }

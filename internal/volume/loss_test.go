@@ -6,15 +6,16 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func TestLoss(t *testing.T) {
 	st := store.NewMem()
 	h := newHarness(t, st)
-	var dir, file *Inode
+	var dir, file *schema.Inode
 	h.do(func(tx *Tx) {
-		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Inode(RootIno, 0)), "directory", namespace.SetAttr{}))
-		file = must(t)(tx.Tree.Create(nil, dir, "file", TypeFile, namespace.CreateAttr{}))
+		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Inode(schema.RootIno, 0)), "directory", namespace.SetAttr{}))
+		file = must(t)(tx.Tree.Create(nil, dir, "file", schema.TypeFile, namespace.CreateAttr{}))
 	})
 	var clientState store.Batch
 	clientState.Set([]byte{schema.PrefixProgram, 4, 'x'}, []byte("session"))
@@ -30,7 +31,7 @@ func TestLoss(t *testing.T) {
 		}
 		h.v.View(func(tx *Tx) {
 			for _, gen := range gens {
-				if _, errno := tx.Inode(file.Ino, gen); errno != ErrStale {
+				if _, errno := tx.Inode(file.Ino, gen); errno != nfsstatus.ErrStale {
 					t.Errorf("an earlier handle of a file gives %v", errno)
 				}
 			}

@@ -64,13 +64,13 @@ func (w *metaWriter) deleteRange(lo, hi []byte) error {
 }
 
 // reindex updates the index of old handles for an inode.
-func (w *metaWriter) reindex(ino Ino, old, now schema.Former) {
+func (w *metaWriter) reindex(ino schema.Ino, old, now schema.Former) {
 	schema.Reindex(ino, old, now, w.batch.Set, w.batch.Delete)
 	w.bytes += len(old) + len(now)
 }
 
 // deleteInode deletes an inode and its records with the given prefixes.
-func (w *metaWriter) deleteInode(ino Ino, prefixes ...byte) error {
+func (w *metaWriter) deleteInode(ino schema.Ino, prefixes ...byte) error {
 	w.batch.Delete(schema.InodeKey(ino))
 	w.bytes += schema.InodeFixedBytes
 	for _, prefix := range prefixes {
@@ -85,12 +85,12 @@ func (w *metaWriter) deleteInode(ino Ino, prefixes ...byte) error {
 const inodePage = 512
 
 // eachInode calls fn for the inodes in [first, end), until fn fails. fn may change the store.
-func eachInode(s store.Store, first, end Ino, fn func(n *Inode) error) error {
+func eachInode(s store.Store, first, end schema.Ino, fn func(n *schema.Inode) error) error {
 	for first < end {
-		var page []*Inode
+		var page []*schema.Inode
 		var bad error
 		err := s.Scan(schema.InodeKey(first), schema.InodeKey(end), func(key, value []byte) bool {
-			var n *Inode
+			var n *schema.Inode
 			if len(key) != 9 {
 				bad = fsck.BadStructure("the key %.32x has %d bytes", key, len(key))
 			} else if n, bad = schema.DecodeInode(schema.InoOfKey(key), value); bad == nil {

@@ -10,20 +10,21 @@ import (
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // model is the simplest possible file system, against which the volume is compared.
 type model struct {
-	nodes map[Ino]*modelNode
-	next  Ino
-	open  map[Ino]bool
+	nodes map[schema.Ino]*modelNode
+	next  schema.Ino
+	open  map[schema.Ino]bool
 }
 
 type modelNode struct {
-	typ      FileType
+	typ      schema.FileType
 	nlink    uint32
-	parent   Ino
-	children map[string]Ino
+	parent   schema.Ino
+	children map[string]schema.Ino
 	data     []byte
 	target   string
 	xattrs   map[string]string
@@ -31,50 +32,50 @@ type modelNode struct {
 
 func newModel() *model {
 	return &model{
-		nodes: map[Ino]*modelNode{RootIno: {typ: TypeDir, nlink: 2, parent: RootIno, children: map[string]Ino{}}},
-		next:  RootIno + 1, open: map[Ino]bool{},
+		nodes: map[schema.Ino]*modelNode{schema.RootIno: {typ: schema.TypeDir, nlink: 2, parent: schema.RootIno, children: map[string]schema.Ino{}}},
+		next:  schema.RootIno + 1, open: map[schema.Ino]bool{},
 	}
 }
 
 // run mirrors opsProgram.run.
-func (m *model) run(c *opsCall) (made Ino, errno Errno) {
+func (m *model) run(c *opsCall) (made schema.Ino, errno nfsstatus.Status) {
 	switch c.kind {
 	case opsCreate, opsMkdir, opsSymlink, opsLookup, opsRemove, opsLink, opsRename:
 		dir := m.nodes[c.dir]
 		if dir == nil {
-			return 0, ErrStale
+			return 0, nfsstatus.ErrStale
 		}
 		return m.runName(c, dir)
 	}
 	n := m.nodes[c.ino]
 	if n == nil {
-		return 0, ErrStale
+		return 0, nfsstatus.ErrStale
 	}
 	switch c.kind {
 	case opsOpen:
 		m.open[c.ino] = true
-		return c.ino, OK
+		return c.ino, nfsstatus.OK
 	case opsClose:
 		delete(m.open, c.ino)
 		if n.nlink == 0 {
 			delete(m.nodes, c.ino)
 		}
-		return c.ino, OK
+		return c.ino, nfsstatus.OK
 	case opsChmod:
-		return c.ino, OK
+		return c.ino, nfsstatus.OK
 	case opsSetXattr, opsRemoveXattr, opsXattrs:
 		return c.ino, n.runXattr(c)
 	}
-	if n.typ == TypeDir {
-		return 0, ErrIsDir
+	if n.typ == schema.TypeDir {
+		return 0, nfsstatus.ErrIsDir
 	}
-	if n.typ != TypeFile {
-		return 0, ErrInval
+	if n.typ != schema.TypeFile {
+		return 0, nfsstatus.ErrInval
 	}
 	return c.ino, m.runData(c, n)
 }
 
-func (m *model) runData(c *opsCall, n *modelNode) Errno {
+func (m *model) runData(c *opsCall, n *modelNode) nfsstatus.Status {
 	grow := func(size uint64) {
 		if size > uint64(len(n.data)) {
 			n.data = append(n.data, make([]byte, size-uint64(len(n.data)))...)
@@ -90,95 +91,95 @@ func (m *model) runData(c *opsCall, n *modelNode) Errno {
 		n.data = n.data[:c.length:c.length]
 	case opsAlloc:
 		if c.length == 0 {
-			return ErrInval
+			return nfsstatus.ErrInval
 		}
 		grow(end)
 	case opsDealloc:
 		if c.length == 0 {
-			return ErrInval
+			return nfsstatus.ErrInval
 		}
 		if end = min(end, uint64(len(n.data))); c.off < end {
 			clear(n.data[c.off:end])
 		}
 	}
-	return OK
+	return nfsstatus.OK
 }
 
-func (n *modelNode) runXattr(c *opsCall) Errno {
+func (n *modelNode) runXattr(c *opsCall) nfsstatus.Status {
 	_, found := n.xattrs[c.name]
 	switch {
 	case c.kind == opsXattrs:
-		return OK
-	case n.typ != TypeFile && n.typ != TypeDir:
-		return ErrPerm
+		return nfsstatus.OK
+	case n.typ != schema.TypeFile && n.typ != schema.TypeDir:
+		return nfsstatus.ErrPerm
 	case c.kind == opsRemoveXattr && !found, c.kind == opsSetXattr && !found && namespace.XattrMode(c.off%3) == namespace.XattrReplace:
-		return ErrNoXattr
+		return nfsstatus.ErrNoXattr
 	case c.kind == opsRemoveXattr:
 		delete(n.xattrs, c.name)
-		return OK
+		return nfsstatus.OK
 	case found && namespace.XattrMode(c.off%3) == namespace.XattrCreate:
-		return ErrExist
+		return nfsstatus.ErrExist
 	case n.xattrs == nil:
 		n.xattrs = map[string]string{}
 	}
 	n.xattrs[c.name] = string(c.data)
-	return OK
+	return nfsstatus.OK
 }
 
-func (m *model) runName(c *opsCall, dir *modelNode) (made Ino, errno Errno) {
+func (m *model) runName(c *opsCall, dir *modelNode) (made schema.Ino, errno nfsstatus.Status) {
 	if c.kind == opsLink && m.nodes[c.ino] == nil || c.kind == opsRename && m.nodes[c.dir2] == nil {
-		return 0, ErrStale
+		return 0, nfsstatus.ErrStale
 	}
-	if dir.typ != TypeDir || c.kind == opsRename && m.nodes[c.dir2].typ != TypeDir {
-		return 0, ErrNotDir
+	if dir.typ != schema.TypeDir || c.kind == opsRename && m.nodes[c.dir2].typ != schema.TypeDir {
+		return 0, nfsstatus.ErrNotDir
 	}
 	ino, taken := dir.children[c.name]
 	switch c.kind {
 	case opsLookup:
 		if !taken {
-			return 0, ErrNoEnt
+			return 0, nfsstatus.ErrNoEnt
 		}
-		return ino, OK
+		return ino, nfsstatus.OK
 	case opsRemove:
 		if !taken {
-			return 0, ErrNoEnt
+			return 0, nfsstatus.ErrNoEnt
 		}
 		if len(m.nodes[ino].children) > 0 {
-			return 0, ErrNotEmpty
+			return 0, nfsstatus.ErrNotEmpty
 		}
 		m.unlink(dir, c.name)
-		return 0, OK
+		return 0, nfsstatus.OK
 	case opsRename:
 		return 0, m.rename(c, dir, m.nodes[c.dir2])
 	}
 	if taken {
-		return 0, ErrExist
+		return 0, nfsstatus.ErrExist
 	}
 	if c.kind == opsLink {
 		n := m.nodes[c.ino]
-		if n.typ == TypeDir {
-			return 0, ErrIsDir
+		if n.typ == schema.TypeDir {
+			return 0, nfsstatus.ErrIsDir
 		}
 		if n.nlink == 0 {
-			return 0, ErrNoEnt
+			return 0, nfsstatus.ErrNoEnt
 		}
 		n.nlink++
 		dir.children[c.name] = c.ino
-		return c.ino, OK
+		return c.ino, nfsstatus.OK
 	}
-	n := &modelNode{typ: TypeFile, nlink: 1}
+	n := &modelNode{typ: schema.TypeFile, nlink: 1}
 	switch c.kind {
 	case opsMkdir:
-		n = &modelNode{typ: TypeDir, nlink: 2, parent: c.dir, children: map[string]Ino{}}
+		n = &modelNode{typ: schema.TypeDir, nlink: 2, parent: c.dir, children: map[string]schema.Ino{}}
 		dir.nlink++
 	case opsSymlink:
-		n = &modelNode{typ: TypeSymlink, nlink: 1, target: c.name2}
+		n = &modelNode{typ: schema.TypeSymlink, nlink: 1, target: c.name2}
 	}
 	ino = m.next
 	m.next++
 	m.nodes[ino] = n
 	dir.children[c.name] = ino
-	return ino, OK
+	return ino, nfsstatus.OK
 }
 
 func (m *model) unlink(dir *modelNode, name string) {
@@ -186,31 +187,31 @@ func (m *model) unlink(dir *modelNode, name string) {
 	delete(dir.children, name)
 	n := m.nodes[ino]
 	n.nlink--
-	if n.typ == TypeDir {
+	if n.typ == schema.TypeDir {
 		dir.nlink--
 		n.nlink = 0
 	}
-	if n.nlink == 0 && (n.typ == TypeDir || !m.open[ino]) {
+	if n.nlink == 0 && (n.typ == schema.TypeDir || !m.open[ino]) {
 		delete(m.nodes, ino)
 	}
 }
 
-func (m *model) rename(c *opsCall, from, to *modelNode) Errno {
+func (m *model) rename(c *opsCall, from, to *modelNode) nfsstatus.Status {
 	ino, ok := from.children[c.name]
 	if !ok {
-		return ErrNoEnt
+		return nfsstatus.ErrNoEnt
 	}
 	n := m.nodes[ino]
 	oldIno, replaces := to.children[c.name2]
 	if replaces && oldIno == ino {
-		return OK
+		return nfsstatus.OK
 	}
-	if n.typ == TypeDir && from != to {
+	if n.typ == schema.TypeDir && from != to {
 		for at := c.dir2; ; at = m.nodes[at].parent {
 			if at == ino {
-				return ErrInval
+				return nfsstatus.ErrInval
 			}
-			if at == RootIno {
+			if at == schema.RootIno {
 				break
 			}
 		}
@@ -218,23 +219,23 @@ func (m *model) rename(c *opsCall, from, to *modelNode) Errno {
 	if replaces {
 		old := m.nodes[oldIno]
 		switch {
-		case n.typ == TypeDir && old.typ != TypeDir:
-			return ErrNotDir
-		case n.typ != TypeDir && old.typ == TypeDir:
-			return ErrIsDir
+		case n.typ == schema.TypeDir && old.typ != schema.TypeDir:
+			return nfsstatus.ErrNotDir
+		case n.typ != schema.TypeDir && old.typ == schema.TypeDir:
+			return nfsstatus.ErrIsDir
 		case len(old.children) > 0:
-			return ErrNotEmpty
+			return nfsstatus.ErrNotEmpty
 		}
 		m.unlink(to, c.name2)
 	}
 	delete(from.children, c.name)
 	to.children[c.name2] = ino
-	if n.typ == TypeDir {
+	if n.typ == schema.TypeDir {
 		from.nlink--
 		to.nlink++
 		n.parent = c.dir2
 	}
-	return OK
+	return nfsstatus.OK
 }
 
 // compare checks the whole volume against the model.
@@ -247,7 +248,7 @@ func (m *model) compare(t *testing.T, v *Volume) {
 		checkUsage(t, tx)
 		for ino, want := range m.nodes {
 			n, errno := tx.Inode(ino, 0)
-			if errno != OK {
+			if errno != nfsstatus.OK {
 				t.Fatalf("inode %d: %v", ino, errno)
 			}
 			if n.Type != want.typ || n.Nlink != want.nlink || n.Target != want.target || n.Entries != uint64(len(want.children)) {
@@ -255,15 +256,15 @@ func (m *model) compare(t *testing.T, v *Volume) {
 			}
 			compareXattrs(t, tx, n, want.xattrs)
 			switch n.Type {
-			case TypeDir:
+			case schema.TypeDir:
 				m.compareDir(t, tx, n, want)
-			case TypeFile:
+			case schema.TypeFile:
 				if n.Size != uint64(len(want.data)) {
 					t.Fatalf("inode %d: size %d, want %d", ino, n.Size, len(want.data))
 				}
 				got := make([]byte, n.Size+10)
 				count, eof, errno := tx.Files.Read(n, 0, got)
-				if errno != OK || !eof || !bytes.Equal(got[:count], want.data) {
+				if errno != nfsstatus.OK || !eof || !bytes.Equal(got[:count], want.data) {
 					t.Fatalf("inode %d: content differs (%d bytes, eof %v, %v)", ino, count, eof, errno)
 				}
 				if n.Used < allocatedAtLeast(want.data, n) || n.Used > schema.RoundUp(n.Size, content.BlockBytes) {
@@ -275,7 +276,7 @@ func (m *model) compare(t *testing.T, v *Volume) {
 }
 
 // allocatedAtLeast is the storage that the nonzero blocks of data need.
-func allocatedAtLeast(data []byte, n *Inode) (used uint64) {
+func allocatedAtLeast(data []byte, n *schema.Inode) (used uint64) {
 	if n.Inline {
 		return n.Size
 	}
@@ -287,20 +288,20 @@ func allocatedAtLeast(data []byte, n *Inode) (used uint64) {
 	return used
 }
 
-func compareXattrs(t *testing.T, tx *Tx, n *Inode, want map[string]string) {
+func compareXattrs(t *testing.T, tx *Tx, n *schema.Inode, want map[string]string) {
 	t.Helper()
 	names, errno := tx.Tree.Xattrs(nil, n)
-	if errno != OK || !slices.Equal(names, slices.Sorted(maps.Keys(want))) {
+	if errno != nfsstatus.OK || !slices.Equal(names, slices.Sorted(maps.Keys(want))) {
 		t.Fatalf("inode %d: extended attributes %q, want %q, %v", n.Ino, names, want, errno)
 	}
 	for name, value := range want {
-		if got, errno := tx.Tree.Xattr(nil, n, name); errno != OK || string(got) != value {
+		if got, errno := tx.Tree.Xattr(nil, n, name); errno != nfsstatus.OK || string(got) != value {
 			t.Fatalf("inode %d: extended attribute %s is %q, want %q, %v", n.Ino, name, got, value, errno)
 		}
 	}
 }
 
-func (m *model) compareDir(t *testing.T, tx *Tx, n *Inode, want *modelNode) {
+func (m *model) compareDir(t *testing.T, tx *Tx, n *schema.Inode, want *modelNode) {
 	t.Helper()
 	if n.Parent != want.parent {
 		t.Fatalf("inode %d: parent %d, want %d", n.Ino, n.Parent, want.parent)
@@ -310,8 +311,8 @@ func (m *model) compareDir(t *testing.T, tx *Tx, n *Inode, want *modelNode) {
 	// In steps of two entries, each from a cookie, as clients do.
 	for eof := false; !eof; {
 		count := 0
-		var errno Errno
-		eof, errno = tx.Tree.ReadDir(n, last, func(e DirEntry) bool {
+		var errno nfsstatus.Status
+		eof, errno = tx.Tree.ReadDir(n, last, func(e schema.DirEntry) bool {
 			if count == 2 {
 				return false
 			}
@@ -322,7 +323,7 @@ func (m *model) compareDir(t *testing.T, tx *Tx, n *Inode, want *modelNode) {
 			last = e.Cookie
 			return true
 		})
-		if errno != OK {
+		if errno != nfsstatus.OK {
 			t.Fatal(errno)
 		}
 		seen += count
@@ -331,15 +332,15 @@ func (m *model) compareDir(t *testing.T, tx *Tx, n *Inode, want *modelNode) {
 		t.Fatalf("directory %d: listed %d of %d entries", n.Ino, seen, len(want.children))
 	}
 	for name, ino := range want.children {
-		if got, errno := tx.Tree.Lookup(nil, n, name); errno != OK || got.Ino != ino {
+		if got, errno := tx.Tree.Lookup(nil, n, name); errno != nfsstatus.OK || got.Ino != ino {
 			t.Fatalf("lookup %q in %d: %v %v", name, n.Ino, got, errno)
 		}
 	}
 }
 
-func (tx *Tx) mustType(t *testing.T, ino Ino) FileType {
+func (tx *Tx) mustType(t *testing.T, ino schema.Ino) schema.FileType {
 	n, errno := tx.Inode(ino, 0)
-	if errno != OK {
+	if errno != nfsstatus.OK {
 		t.Fatalf("inode %d of an entry: %v", ino, errno)
 	}
 	return n.Type
@@ -355,7 +356,7 @@ func TestRandomOperationsMatchModel(t *testing.T) {
 			if res.errno != errno {
 				t.Fatalf("seed %d, step %d: %v: %v, want %v", seed, i, c, res.errno, errno)
 			}
-			if res.n != nil && errno == OK && res.n.Ino != made {
+			if res.n != nil && errno == nfsstatus.OK && res.n.Ino != made {
 				t.Fatalf("seed %d, step %d: %v: inode %d, want %d", seed, i, c, res.n.Ino, made)
 			}
 			g.seen(res)

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -20,7 +21,7 @@ import (
 // opsProgram runs file system operations that are encoded in its calls, so that log entries are
 // bytes as in production. It keeps a counter of its own and a set of open files as program state.
 type opsProgram struct {
-	open map[Ino]bool
+	open map[schema.Ino]bool
 }
 
 const opsProg = 0x20000002
@@ -51,8 +52,8 @@ const (
 // opsCall is one operation.
 type opsCall struct {
 	kind        uint32
-	dir, ino    Ino // directory, object
-	dir2        Ino
+	dir, ino    schema.Ino // directory, object
+	dir2        schema.Ino
 	name, name2 string
 	off, length uint64
 	data        []byte
@@ -80,7 +81,7 @@ func (c *opsCall) decode(req *Request) error {
 	d := xdr.NewDecoder(req.Call.Args)
 	*c = opsCall{
 		kind: req.Call.Proc,
-		dir:  Ino(d.Uint64()), ino: Ino(d.Uint64()), dir2: Ino(d.Uint64()),
+		dir:  schema.Ino(d.Uint64()), ino: schema.Ino(d.Uint64()), dir2: schema.Ino(d.Uint64()),
 		name: d.String(1000), name2: d.String(5000),
 		off: d.Uint64(), length: d.Uint64(), data: d.Opaque(1 << 20),
 	}
@@ -92,9 +93,9 @@ func (c *opsCall) entry(now int64) []byte {
 	return e.Encode()
 }
 
-func (p *opsProgram) Number() (uint32, uint32) { return opsProg, 2 }
-func (p *opsProgram) Mutates(*Request) bool    { return true }
-func (p *opsProgram) InUse(ino Ino) bool       { return p.open[ino] }
+func (p *opsProgram) Number() (uint32, uint32)  { return opsProg, 2 }
+func (p *opsProgram) Mutates(*Request) bool     { return true }
+func (p *opsProgram) InUse(ino schema.Ino) bool { return p.open[ino] }
 
 func (p *opsProgram) Command(tx *Tx, payload []byte) error {
 	tx.Put(9, []byte("command"), payload)
@@ -102,7 +103,7 @@ func (p *opsProgram) Command(tx *Tx, payload []byte) error {
 }
 
 func (p *opsProgram) Load(tx *Tx) error {
-	p.open = map[Ino]bool{}
+	p.open = map[schema.Ino]bool{}
 	return tx.ScanState(9, func(key, value []byte) error {
 		if len(key) == 8 {
 			p.open[schema.InoOfKey(append([]byte{0}, key...))] = true
@@ -118,7 +119,7 @@ func (p *opsProgram) Execute(tx *Tx, req *Request, reply *xdr.Encoder) rpc.Accep
 	}
 	n, data, errno := p.run(tx, &c)
 	reply.Uint32(uint32(errno))
-	if errno == OK && n != nil {
+	if errno == nfsstatus.OK && n != nil {
 		reply.Uint64(uint64(n.Ino))
 		reply.Opaque(schema.EncodeInode(n))
 	}
@@ -126,10 +127,10 @@ func (p *opsProgram) Execute(tx *Tx, req *Request, reply *xdr.Encoder) rpc.Accep
 	return rpc.Success
 }
 
-func (p *opsProgram) run(tx *Tx, c *opsCall) (n *Inode, data []byte, errno Errno) {
-	obj := func(ino Ino) *Inode {
+func (p *opsProgram) run(tx *Tx, c *opsCall) (n *schema.Inode, data []byte, errno nfsstatus.Status) {
+	obj := func(ino schema.Ino) *schema.Inode {
 		n, e := tx.Inode(ino, 0)
-		if e != OK && errno == OK {
+		if e != nfsstatus.OK && errno == nfsstatus.OK {
 			errno = e
 		}
 		return n
@@ -137,12 +138,12 @@ func (p *opsProgram) run(tx *Tx, c *opsCall) (n *Inode, data []byte, errno Errno
 	switch c.kind {
 	case opsCreate, opsMkdir, opsSymlink, opsLookup, opsRemove, opsLink, opsRename:
 		dir := obj(c.dir)
-		if errno != OK {
+		if errno != nfsstatus.OK {
 			return nil, nil, errno
 		}
 		return p.runName(tx, c, dir, obj)
 	}
-	if n = obj(c.ino); errno != OK {
+	if n = obj(c.ino); errno != nfsstatus.OK {
 		return nil, nil, errno
 	}
 	switch c.kind {
@@ -181,32 +182,32 @@ func (p *opsProgram) run(tx *Tx, c *opsCall) (n *Inode, data []byte, errno Errno
 			data = buf[:count]
 		}
 	default:
-		errno = ErrNotSupp
+		errno = nfsstatus.ErrNotSupp
 	}
 	return n, data, errno
 }
 
-func (p *opsProgram) runName(tx *Tx, c *opsCall, dir *Inode, obj func(Ino) *Inode) (n *Inode, data []byte, errno Errno) {
+func (p *opsProgram) runName(tx *Tx, c *opsCall, dir *schema.Inode, obj func(schema.Ino) *schema.Inode) (n *schema.Inode, data []byte, errno nfsstatus.Status) {
 	switch c.kind {
 	case opsCreate:
-		n, errno = tx.Tree.Create(nil, dir, c.name, TypeFile, namespace.CreateAttr{})
+		n, errno = tx.Tree.Create(nil, dir, c.name, schema.TypeFile, namespace.CreateAttr{})
 	case opsMkdir:
 		n, errno = tx.Tree.Mkdir(nil, dir, c.name, namespace.SetAttr{})
 	case opsSymlink:
-		n, errno = tx.Tree.Create(nil, dir, c.name, TypeSymlink, namespace.CreateAttr{Target: c.name2})
+		n, errno = tx.Tree.Create(nil, dir, c.name, schema.TypeSymlink, namespace.CreateAttr{Target: c.name2})
 	case opsLookup:
 		n, errno = tx.Tree.Lookup(nil, dir, c.name)
 	case opsRemove:
 		errno = tx.Tree.Remove(nil, dir, c.name, namespace.RemoveAny)
 	case opsLink:
 		if n = obj(c.ino); n == nil {
-			return nil, nil, ErrStale
+			return nil, nil, nfsstatus.ErrStale
 		}
 		errno = tx.Tree.Link(nil, n, dir, c.name)
 	case opsRename:
 		to := obj(c.dir2)
 		if to == nil {
-			return nil, nil, ErrStale
+			return nil, nil, nfsstatus.ErrStale
 		}
 		errno = tx.Tree.Rename(nil, dir, c.name, to, c.name2)
 	}
@@ -264,8 +265,8 @@ func (r *replica) checksum() Digest {
 
 // result is a decoded reply of opsProgram.
 type result struct {
-	errno Errno
-	n     *Inode
+	errno nfsstatus.Status
+	n     *schema.Inode
 	data  []byte
 }
 
@@ -275,9 +276,9 @@ func decodeResult(t testing.TB, kind uint32, reply []byte) result {
 	for range 6 {
 		d.Uint32()
 	}
-	r := result{errno: Errno(d.Uint32())}
-	if r.errno == OK && d.Remaining() > 4 && kind != opsRemove && kind != opsRename {
-		ino := Ino(d.Uint64())
+	r := result{errno: nfsstatus.Status(d.Uint32())}
+	if r.errno == nfsstatus.OK && d.Remaining() > 4 && kind != opsRemove && kind != opsRename {
+		ino := schema.Ino(d.Uint64())
 		n, err := schema.DecodeInode(ino, d.Opaque(10000))
 		if err != nil {
 			t.Fatal(err)
@@ -295,16 +296,16 @@ func decodeResult(t testing.TB, kind uint32, reply []byte) result {
 // existing files.
 type randomOps struct {
 	rnd  *rand.Rand
-	inos []Ino
+	inos []schema.Ino
 }
 
 func newRandomOps(seed uint64) *randomOps {
-	return &randomOps{rnd: rand.New(rand.NewPCG(seed, 7)), inos: []Ino{RootIno}}
+	return &randomOps{rnd: rand.New(rand.NewPCG(seed, 7)), inos: []schema.Ino{schema.RootIno}}
 }
 
-func (g *randomOps) ino() Ino {
+func (g *randomOps) ino() schema.Ino {
 	if g.rnd.IntN(4) == 0 {
-		return RootIno
+		return schema.RootIno
 	}
 	return g.inos[max(0, len(g.inos)-1-g.rnd.IntN(25))]
 }

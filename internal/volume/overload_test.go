@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"holdfast/internal/base/abridge"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/dataset"
@@ -14,6 +15,7 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // commitMeter notes the size of the largest commit.
@@ -36,21 +38,21 @@ func newMeteredSite(t *testing.T, version uint32) (*site, *commitMeter) {
 	meter := &commitMeter{Store: s.store}
 	s.store = meter
 	s.open()
-	s.propose(Entry{Kind: EntryVersion, Payload: VersionPayload(version, Secret{1})}, nil)
+	s.propose(Entry{Kind: EntryVersion, Payload: VersionPayload(version, schema.Secret{1})}, nil)
 	s.export("/x")
 	return s, meter
 }
 
 // putXattrs creates a file with extended attributes.
-func (s *site) putXattrs(path string, count, size int) (ino Ino) {
+func (s *site) putXattrs(path string, count, size int) (ino schema.Ino) {
 	s.ok(s.put(path, 0, nil))
-	s.ok(s.at(path, func(tx *Tx, n *Inode) Errno {
+	s.ok(s.at(path, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 		ino = n.Ino
 		value := make([]byte, size)
 		for i := range count {
 			must(s.t)(tx.Tree.SetXattr(nil, n, fmt.Sprint(i), value, namespace.XattrEither))
 		}
-		return OK
+		return nfsstatus.OK
 	}))
 	return ino
 }
@@ -58,8 +60,8 @@ func (s *site) putXattrs(path string, count, size int) (ino Ino) {
 const heavyFiles = 16
 
 // putHeavyFiles fills /x/d with files that have the largest attributes, and returns their paths.
-func (s *site) putHeavyFiles() map[Ino]string {
-	paths := map[Ino]string{}
+func (s *site) putHeavyFiles() map[schema.Ino]string {
+	paths := map[schema.Ino]string{}
 	for i := range heavyFiles {
 		path := fmt.Sprint("/x/d/", i)
 		paths[s.putXattrs(path, 15, schema.MaxXattrBytes)] = path
@@ -137,7 +139,7 @@ func trimHeavyFiles(s *site) {
 
 func closeHeavyOrphans(s *site) {
 	files := s.putHeavyFiles()
-	s.inUse = map[Ino]bool{}
+	s.inUse = map[schema.Ino]bool{}
 	for ino, path := range files {
 		s.inUse[ino] = true
 		s.unlink(path)
@@ -171,7 +173,7 @@ func mirrorHeavyRemovals(mirror *site) {
 
 	// Each repetition of the one batch must get further.
 	err := send(source, o, mirror, "/x", "t", nil)
-	for i := 0; i < heavyFiles && errors.Is(err, ErrBusy); i++ {
+	for i := 0; i < heavyFiles && errors.Is(err, cause.Busy); i++ {
 		err = send(source, o, mirror, "/x", "t", nil)
 	}
 	check(mirror.t, err)
@@ -210,13 +212,13 @@ func TestReportsOfLongPaths(t *testing.T) {
 	s.ok(s.put(deep+"/first", 0, nil))
 	s.snapshot("/x", "s")
 
-	var inos []Ino
-	s.ok(s.at(deep, func(tx *Tx, dir *Inode) Errno {
+	var inos []schema.Ino
+	s.ok(s.at(deep, func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
 		for i := range files {
-			n := must(t)(tx.Tree.Create(nil, dir, fmt.Sprint(i), TypeFile, namespace.CreateAttr{}))
+			n := must(t)(tx.Tree.Create(nil, dir, fmt.Sprint(i), schema.TypeFile, namespace.CreateAttr{}))
 			inos = append(inos, n.Ino)
 		}
-		return OK
+		return nfsstatus.OK
 	}))
 
 	paths, err := s.v.Paths(t.Context(), inos)

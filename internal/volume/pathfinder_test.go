@@ -8,31 +8,33 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/locate"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func TestPathFinder(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()
-	var dir, gone *Inode
-	var files []Ino
-	want := map[Ino]string{RootIno: "/"}
+	var dir, gone *schema.Inode
+	var files []schema.Ino
+	want := map[schema.Ino]string{schema.RootIno: "/"}
 	h.do(func(tx *Tx) {
 		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Tree.Mkdir(nil, root, "a", namespace.SetAttr{})), "b", namespace.SetAttr{}))
 		for i := range 10 * locate.SearchBatch {
-			n := must(t)(tx.Tree.Create(nil, dir, fmt.Sprint(i), TypeFile, namespace.CreateAttr{}))
+			n := must(t)(tx.Tree.Create(nil, dir, fmt.Sprint(i), schema.TypeFile, namespace.CreateAttr{}))
 			if i%50 == 0 {
 				files, want[n.Ino] = append(files, n.Ino), fmt.Sprint("/a/b/", i)
 			}
 		}
-		gone = must(t)(tx.Tree.Create(nil, dir, "gone", TypeFile, namespace.CreateAttr{}))
-		if errno := tx.Tree.Remove(nil, dir, "gone", namespace.RemoveFile); errno != OK {
+		gone = must(t)(tx.Tree.Create(nil, dir, "gone", schema.TypeFile, namespace.CreateAttr{}))
+		if errno := tx.Tree.Remove(nil, dir, "gone", namespace.RemoveFile); errno != nfsstatus.OK {
 			t.Fatal(errno)
 		}
 	})
 	var f locate.Finder
 	// find permits a number of steps of the search, and reports whether more were wanted.
-	find := func(steps int, inos ...Ino) (map[Ino]string, bool) {
+	find := func(steps int, inos ...schema.Ino) (map[schema.Ino]string, bool) {
 		t.Helper()
 		got, err := h.v.FindPaths(&f, inos, func() bool { steps--; return steps >= 0 })
 		if err != nil {
@@ -40,7 +42,7 @@ func TestPathFinder(t *testing.T) {
 		}
 		return got, steps < 0
 	}
-	all := append(files, RootIno, gone.Ino)
+	all := append(files, schema.RootIno, gone.Ino)
 	calls := 0
 	for more := true; more; calls++ {
 		if _, more = find(2, all...); calls > 30 {
@@ -53,7 +55,7 @@ func TestPathFinder(t *testing.T) {
 
 	rename := func(from, to string) {
 		h.do(func(tx *Tx) {
-			if errno := tx.Tree.Rename(nil, dir, from, root, to); errno != OK {
+			if errno := tx.Tree.Rename(nil, dir, from, root, to); errno != nfsstatus.OK {
 				t.Fatal(errno)
 			}
 		})

@@ -7,33 +7,35 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func TestPaths(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	var deep, top, linked, gone *Inode
+	var deep, top, linked, gone *schema.Inode
 	root := h.root()
 	h.do(func(tx *Tx) {
 		dir := root
 		for _, name := range []string{"a", "b", "c"} {
 			dir = must(t)(tx.Tree.Mkdir(nil, dir, name, namespace.SetAttr{}))
 		}
-		deep = must(t)(tx.Tree.Create(nil, dir, "deep", TypeFile, namespace.CreateAttr{}))
-		top = must(t)(tx.Tree.Create(nil, root, "top", TypeFile, namespace.CreateAttr{}))
-		linked = must(t)(tx.Tree.Create(nil, dir, "one", TypeFile, namespace.CreateAttr{}))
-		gone = must(t)(tx.Tree.Create(nil, dir, "gone", TypeFile, namespace.CreateAttr{}))
-		if errno := tx.Tree.Remove(nil, dir, "gone", namespace.RemoveFile); errno != OK {
+		deep = must(t)(tx.Tree.Create(nil, dir, "deep", schema.TypeFile, namespace.CreateAttr{}))
+		top = must(t)(tx.Tree.Create(nil, root, "top", schema.TypeFile, namespace.CreateAttr{}))
+		linked = must(t)(tx.Tree.Create(nil, dir, "one", schema.TypeFile, namespace.CreateAttr{}))
+		gone = must(t)(tx.Tree.Create(nil, dir, "gone", schema.TypeFile, namespace.CreateAttr{}))
+		if errno := tx.Tree.Remove(nil, dir, "gone", namespace.RemoveFile); errno != nfsstatus.OK {
 			t.Fatal(errno)
 		}
 	})
-	got, err := h.v.Paths(t.Context(), []Ino{deep.Ino, top.Ino, linked.Ino, gone.Ino})
-	want := map[Ino]string{deep.Ino: "/a/b/c/deep", top.Ino: "/top", linked.Ino: "/a/b/c/one"}
+	got, err := h.v.Paths(t.Context(), []schema.Ino{deep.Ino, top.Ino, linked.Ino, gone.Ino})
+	want := map[schema.Ino]string{deep.Ino: "/a/b/c/deep", top.Ino: "/top", linked.Ino: "/a/b/c/one"}
 	if err != nil || !maps.Equal(got, want) {
 		t.Errorf("%v, %v; want %v", got, err, want)
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := h.v.Paths(ended, []Ino{gone.Ino}); err != nil {
+	if _, err := h.v.Paths(ended, []schema.Ino{gone.Ino}); err != nil {
 		t.Errorf("a search that was ended: %v", err)
 	}
 }

@@ -5,9 +5,11 @@ import (
 	"net/netip"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/predecessor"
 )
 
@@ -32,10 +34,10 @@ func (v *Volume) Inherited() uint64 {
 func (v *Volume) Translate(old []byte) (own []byte, err error) {
 	err = v.readYielding(0, func(tx *Tx) {
 		own = nil
-		if h, valid := tx.meta.Switch.Translate(old); h != (Handle{}) {
-			own = tx.Handles().Append(make([]byte, 0, HandleBytes), h)
+		if h, valid := tx.meta.Switch.Translate(old); h != (schema.Handle{}) {
+			own = tx.Handles().Append(make([]byte, 0, schema.HandleBytes), h)
 			if !valid { // with a broken seal, it only lets a client release what it holds
-				own[HandleBytes-1] ^= 1
+				own[schema.HandleBytes-1] ^= 1
 			}
 		}
 		tx.meta.Status()
@@ -45,7 +47,7 @@ func (v *Volume) Translate(old []byte) (own []byte, err error) {
 
 // AppendHandle appends the handle that the client must be given for h. A client takes a file with
 // another handle for another file, so that is the old one for as long as it is valid.
-func (tx *Tx) AppendHandle(b []byte, h Handle) []byte {
+func (tx *Tx) AppendHandle(b []byte, h schema.Handle) []byte {
 	if h.Via != 0 {
 		if old := tx.meta.Switch.OldHandle(h); old != "" {
 			return append(b, old...)
@@ -58,7 +60,7 @@ func (tx *Tx) AppendHandle(b []byte, h Handle) []byte {
 func (v *Volume) ClientHandle(own string) (handle string) {
 	if handle = own; v.Predecessor() != nil {
 		v.Peek(func(tx *Tx) {
-			if h, errno := tx.Handles().Decode([]byte(own)); errno == OK {
+			if h, errno := tx.Handles().Decode([]byte(own)); errno == nfsstatus.OK {
 				handle = string(tx.AppendHandle(nil, h))
 			}
 		})
@@ -67,24 +69,24 @@ func (v *Volume) ClientHandle(own string) (handle string) {
 }
 
 // HandleIn returns the handle of n in an export, for a client that comes from the handle from.
-func (tx *Tx) HandleIn(export uint32, from Handle, n *Inode) Handle {
-	return Handle{Export: export, Ino: n.Ino, Gen: tx.Generation(n), Via: tx.meta.Switch.Via(from.Via, n)}
+func (tx *Tx) HandleIn(export uint32, from schema.Handle, n *schema.Inode) schema.Handle {
+	return schema.Handle{Export: export, Ino: n.Ino, Gen: tx.Generation(n), Via: tx.meta.Switch.Via(from.Via, n)}
 }
 
 // setPredecessor applies a SetPredecessor.
-func (tx *Tx) setPredecessor(c *dataset.SetPredecessor) *schema.Refusal {
+func (tx *Tx) setPredecessor(c *dataset.SetPredecessor) *cause.Error {
 	p, name := tx.Predecessor(), tx.v.base.Name
 	switch err := c.Server.Check(); {
 	case err != nil:
-		return schema.Refuse(ErrBadCommand, "%v", err)
+		return schema.Refuse(cause.Invalid, "%v", err)
 	case p.In(predecessor.Grace, predecessor.Switched) && c.Switch && p.Stopped == c.Server.Stopped:
 		return nil // its reply was lost
 	case p != nil && !p.In(predecessor.Copying, predecessor.Withdrawn):
-		return schema.Refuse(ErrConflict, "volume %s has already taken over from %s", name, p.Name)
+		return schema.Refuse(cause.Conflict, "volume %s has already taken over from %s", name, p.Name)
 	case p == nil && tx.holdsFiles():
-		return schema.Refuse(ErrConflict, "volume %s has files of its own: copy into a new volume", name)
+		return schema.Refuse(cause.Conflict, "volume %s has files of its own: copy into a new volume", name)
 	case c.Switch && (p == nil || tx.transferring()):
-		return schema.Refuse(ErrBusy, "the copy into volume %s is not complete", name)
+		return schema.Refuse(cause.Busy, "the copy into volume %s is not complete", name)
 	}
 	for i := uint32(0); p != nil && i < p.Reports; i++ {
 		tx.meta.Records.Delete(schema.ReclaimKey(i))
@@ -114,11 +116,11 @@ func (tx *Tx) holdsFiles() bool {
 }
 
 // setStage applies a SetStage.
-func (tx *Tx) setStage(stage predecessor.Stage) *schema.Refusal {
+func (tx *Tx) setStage(stage predecessor.Stage) *cause.Error {
 	p, name := tx.Predecessor(), tx.v.base.Name
 	switch {
 	case p == nil:
-		return schema.Refuse(ErrNotFound, "volume %s has not taken over from another server", name)
+		return schema.Refuse(cause.NotFound, "volume %s has not taken over from another server", name)
 	case p.Stage == stage, stage == predecessor.Switched && p.Stage != predecessor.Grace:
 	case stage == predecessor.Switched:
 		tx.meta.Switch.Edit().Stage = stage
@@ -126,17 +128,17 @@ func (tx *Tx) setStage(stage predecessor.Stage) *schema.Refusal {
 			tx.meta.Jobs.Add(schema.JobKey{Kind: schema.JobOrphans})
 		}
 	case stage == predecessor.Withdrawn && p.Written:
-		return schema.Refuse(ErrConflict, "clients have changed files in volume %s, and %s lacks those changes", name, p.Name)
+		return schema.Refuse(cause.Conflict, "clients have changed files in volume %s, and %s lacks those changes", name, p.Name)
 	case stage == predecessor.Withdrawn && p.Stage != predecessor.Retired:
 		tx.meta.Switch.Edit().Stage = stage
 	case stage == predecessor.Retired && tx.transferring() && p.Stage != predecessor.Switched:
-		return schema.Refuse(ErrConflict, "the copy into volume %s is not complete", name)
+		return schema.Refuse(cause.Conflict, "the copy into volume %s is not complete", name)
 	case stage == predecessor.Retired && p.Stage == predecessor.Grace:
-		return schema.Refuse(ErrConflict, "the clients of volume %s are still reclaiming their locks: wait until the grace period has ended", name)
+		return schema.Refuse(cause.Conflict, "the clients of volume %s are still reclaiming their locks: wait until the grace period has ended", name)
 	case stage == predecessor.Retired:
 		tx.meta.Switch.Retire()
 	default:
-		return schema.Refuse(ErrConflict, "the switch of volume %s cannot go from the stage %s to %s", name, p.Stage, stage)
+		return schema.Refuse(cause.Conflict, "the switch of volume %s cannot go from the stage %s to %s", name, p.Stage, stage)
 	}
 	return nil
 }
@@ -163,10 +165,12 @@ type Grace struct {
 func (g *Grace) Active() bool { return g.tx.Switch.Predecessor.In(predecessor.Grace) }
 
 // Covers reports whether a client may have n open without having said so yet.
-func (g *Grace) Covers(n *Inode) bool { return n.Former != "" && g.Active() && !n.Ino.IsVirtual() }
+func (g *Grace) Covers(n *schema.Inode) bool {
+	return n.Former != "" && g.Active() && !n.Ino.IsVirtual()
+}
 
 // DefersLock reports whether a new lock on n, or a test for one, must wait.
-func (g *Grace) DefersLock(n *Inode, write bool) bool {
+func (g *Grace) DefersLock(n *schema.Inode, write bool) bool {
 	p := g.tx.Switch.Predecessor
 	return g.Covers(n) && (!p.ClaimsKnown || p.PendingClaim(n.Number(), func(c *predecessor.Claim) bool {
 		return write || c.Kind != predecessor.ReadLock && c.Kind != predecessor.ReadDelegation
@@ -175,7 +179,7 @@ func (g *Grace) DefersLock(n *Inode, write bool) bool {
 
 // DefersAccess reports whether a client must wait before it opens or changes n, because another has
 // a delegation or a share reservation.
-func (g *Grace) DefersAccess(n *Inode, client netip.Addr, write bool) bool {
+func (g *Grace) DefersAccess(n *schema.Inode, client netip.Addr, write bool) bool {
 	return g.Covers(n) && g.tx.Switch.Predecessor.PendingClaim(n.Number(), func(c *predecessor.Claim) bool {
 		return !c.Kind.IsLock() && c.Client != client && (write || c.Kind != predecessor.ReadDelegation)
 	}) >= 0
@@ -183,7 +187,7 @@ func (g *Grace) DefersAccess(n *Inode, client netip.Addr, write bool) bool {
 
 // Reclaimed records that a client has got a lock or a share reservation back. It must not be called
 // for one that the owner has reclaimed before, which would count for another owner's.
-func (g *Grace) Reclaimed(n *Inode, got predecessor.Claim) {
+func (g *Grace) Reclaimed(n *schema.Inode, got predecessor.Claim) {
 	p := g.tx.Switch.Predecessor
 	i := p.PendingClaim(got.Number, func(c *predecessor.Claim) bool { return *c == got })
 	if anyone := got; i < 0 {
@@ -202,7 +206,7 @@ func (g *Grace) Reclaimed(n *Inode, got predecessor.Claim) {
 // Released records that a client has unlocked n from an offset on, for an owner that has reclaimed
 // nothing of it. A client does not reclaim a lock that a program released while it was waiting. The
 // claim is dropped only if it cannot be another's.
-func (g *Grace) Released(n *Inode, client netip.Addr, from uint64) {
+func (g *Grace) Released(n *schema.Inode, client netip.Addr, from uint64) {
 	p := g.tx.Switch.Predecessor
 	own := func(c *predecessor.Claim) bool { return c.Kind.IsLock() && c.Client == client }
 	i := p.PendingClaim(n.Number(), own)
@@ -228,7 +232,7 @@ func (g *Grace) Finished(r *schema.Reclaimer) {
 // Reclaim is a claim that a client has got back.
 type Reclaim struct {
 	predecessor.Claim
-	Ino Ino `json:"ino"`
+	Ino schema.Ino `json:"ino"`
 }
 
 // Reclaims returns what the clients of the predecessor have reclaimed.

@@ -5,16 +5,18 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/predecessor"
 )
 
 var oldServer = predecessor.Server{Name: "old", Exports: []predecessor.Export{{Path: "/a"}}}
 
-func formerOf(id FileID, handle string) snapdiff.Change {
+func formerOf(id schema.FileID, handle string) snapdiff.Change {
 	f := schema.FormerFile{Number: 5000 - uint64(id), Stamp: "stamp", Handles: []schema.FormerHandle{{Via: 1, Export: exportfs.ID("/a"), Bytes: handle}}}
 	return snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: id, Attr: snapdiff.FileAttr{Former: f.Encode()}}
 }
@@ -27,21 +29,21 @@ func newCopy(t *testing.T, meanwhile func(s *site)) *site {
 	s.export("/a")
 	s.run(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer}})
 	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/a", ID: "t"}})
-	first, second := []snapdiff.Change{formerOf(RootID, "a")}, []snapdiff.Change{}
-	for id := FileID(2); id <= 40; id++ {
-		name, typ := fmt.Sprint(id), TypeFile
+	first, second := []snapdiff.Change{formerOf(schema.RootID, "a")}, []snapdiff.Change{}
+	for id := schema.FileID(2); id <= 40; id++ {
+		name, typ := fmt.Sprint(id), schema.TypeFile
 		if id == 2 {
-			name, typ = "d", TypeDir
+			name, typ = "d", schema.TypeDir
 		}
 		first = append(first, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ, Mode: 0o777}},
-			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: RootID, Name: name, Child: id}, formerOf(id, name+"was"[:id%2*3]))
+			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: name, Child: id}, formerOf(id, name+"was"[:id%2*3]))
 		second = append(second, formerOf(id, name))
 	}
 	for _, changes := range [][]snapdiff.Change{first, second} {
 		meanwhile(s)
 		check(t, s.execEntry(EntryReceive, (&snapdiff.Batch{Path: "/a", Transfer: "t", Changes: changes}).Encode()))
 	}
-	s.refuses(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer, Switch: true}}, ErrBusy, "not complete")
+	s.refuses(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer, Switch: true}}, cause.Busy, "not complete")
 	s.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/a", ID: "t"}})
 	s.settle()
 	return s
@@ -62,12 +64,12 @@ func (s *site) honors(old, p string) bool {
 	n, errno := s.openHandle(own)
 	want, given := s.inodeAt(p), ""
 	s.v.View(func(tx *Tx) {
-		given = string(tx.AppendHandle(nil, tx.HandleIn(exportfs.ID("/a"), Handle{Via: 1}, want)))
+		given = string(tx.AppendHandle(nil, tx.HandleIn(exportfs.ID("/a"), schema.Handle{Via: 1}, want)))
 	})
-	if errno == OK && n.Ino != want.Ino || (errno == OK) != (given == old) {
+	if errno == nfsstatus.OK && n.Ino != want.Ino || (errno == nfsstatus.OK) != (given == old) {
 		s.t.Errorf("the handle %q opens %+v (%v), and that of %s is %q", old, n, errno, p, given)
 	}
-	return errno == OK
+	return errno == nfsstatus.OK
 }
 
 func TestLifeOfOldHandles(t *testing.T) {
@@ -89,7 +91,7 @@ func TestLifeOfOldHandles(t *testing.T) {
 		"lost entries":        {func(s *site) *site { s.propose(Entry{Kind: EntryLoss}, nil); return s }, true, true, false, 40},
 		"restored":            {(*site).successor, true, true, false, 2},
 		"recovered":           {newEpoch(takeOver), true, true, false, 2},
-		"another secret":      {newEpoch(Epoch{Now: 1, Version: takeOver.Version, Secret: Secret{9}}), false, false, false, 40},
+		"another secret":      {newEpoch(Epoch{Now: 1, Version: takeOver.Version, Secret: schema.Secret{9}}), false, false, false, 40},
 		"retired":             {func(s *site) *site { retire(s); s.settle(); return s }, false, false, false, 0},
 		"retired, restored":   {func(s *site) *site { retire(s); return s.successor() }, false, false, false, 2},
 		"retired with a past": {func(s *site) *site { s.snapshot("/a", "s"); s.unlink("/a/9"); retire(s); s.settle(); return s }, false, false, false, 0},
@@ -136,29 +138,29 @@ func TestStagesOfSwitch(t *testing.T) {
 	used := newKeyedSite(t)
 	used.export("/a")
 	used.ok(used.put("/a/f", 0, nil))
-	used.refuses(copying, ErrConflict, "files of its own")
-	used.refuses(stage(predecessor.Retired), ErrNotFound, "has not taken over")
+	used.refuses(copying, cause.Conflict, "files of its own")
+	used.refuses(stage(predecessor.Retired), cause.NotFound, "has not taken over")
 	used.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/b", ID: "t"}})
-	if used.execEntry(EntryReceive, (&snapdiff.Batch{Path: "/b", Transfer: "t", Changes: []snapdiff.Change{formerOf(RootID, "a")}}).Encode()) == nil {
+	if used.execEntry(EntryReceive, (&snapdiff.Batch{Path: "/b", Transfer: "t", Changes: []snapdiff.Change{formerOf(schema.RootID, "a")}}).Encode()) == nil {
 		t.Error("an ordinary transfer has planted a handle")
 	}
 
 	s := newCopy(t, func(*site) {})
-	write := func() Errno { return s.write(s.inodeAt("/a/3").Ino, 0, []byte("x"), false) }
-	if s.honors("3", "/a/3") || write() != ErrROFS {
+	write := func() nfsstatus.Status { return s.write(s.inodeAt("/a/3").Ino, 0, []byte("x"), false) }
+	if s.honors("3", "/a/3") || write() != nfsstatus.ErrROFS {
 		t.Error("an unfinished copy can be changed, or has valid handles")
 	}
 	kept := newCopy(t, func(*site) {})
 	kept.run(stage(predecessor.Retired))
 	kept.ok(kept.put("/a/new", 0, nil))
 	ino := s.inodeAt("/a/3").Ino
-	s.switchOver().refuses(copying, ErrConflict, "already taken over")
-	if s.run(stage(predecessor.Withdrawn)); s.write(ino, 0, []byte("x"), false) != ErrDelay {
+	s.switchOver().refuses(copying, cause.Conflict, "already taken over")
+	if s.run(stage(predecessor.Withdrawn)); s.write(ino, 0, []byte("x"), false) != nfsstatus.ErrDelay {
 		t.Error("a write that was on its way is executed after the clients were given back")
 	}
 	s.run(copying)
 	s.switchOver().ok(write())
-	s.refuses(stage(predecessor.Withdrawn), ErrConflict, "lacks those changes")
+	s.refuses(stage(predecessor.Withdrawn), cause.Conflict, "lacks those changes")
 	if s.ok(s.put("/a/new", 0, nil)); s.inodeAt("/a/new").Number() < 5000 {
 		t.Errorf("a new file has the number %d, which an old one may have", s.inodeAt("/a/new").Number())
 	}

@@ -3,6 +3,8 @@ package volume
 import (
 	"slices"
 
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -29,7 +31,7 @@ type Program interface {
 	Load(tx *Tx) error
 	// InUse reports whether the program holds ino open, so that its content must outlive its last
 	// name.
-	InUse(ino Ino) bool
+	InUse(ino schema.Ino) bool
 }
 
 // Guard is a Program whose clients may hold delegations, which promise that a file does not change
@@ -37,21 +39,21 @@ type Program interface {
 type Guard interface {
 	// Retains is called in Apply before a file that has no name and is not in use is freed. If the
 	// result is true, the file stays as an orphan, and the Guard must release it later.
-	Retains(tx *Tx, ino Ino) bool
+	Retains(tx *Tx, ino schema.Ino) bool
 	// BreakDelegations is called in Apply before a request changes ino. Tx.Client identifies the
 	// requesting client. Any result other than OK is sent as the reply; the request has then
 	// changed nothing and must be retried.
-	BreakDelegations(tx *Tx, ino Ino) Errno
+	BreakDelegations(tx *Tx, ino schema.Ino) nfsstatus.Status
 }
 
 // BreakDelegations must be called before changing a regular file or allowing a client to change it,
 // so that delegation holders are notified first. ErrDelay means that the request must be retried.
-func (tx *Tx) BreakDelegations(n *Inode) Errno {
-	if tx.v.guard == nil || n == nil || n.Type != TypeFile {
-		return OK
+func (tx *Tx) BreakDelegations(n *schema.Inode) nfsstatus.Status {
+	if tx.v.guard == nil || n == nil || n.Type != schema.TypeFile {
+		return nfsstatus.OK
 	}
 	if !tx.meta.Internal && tx.Grace.DefersAccess(n, tx.Grace.caller, true) {
-		return ErrDelay
+		return nfsstatus.ErrDelay
 	}
 	return tx.v.guard.BreakDelegations(tx, n.Ino)
 }
@@ -60,7 +62,7 @@ func (tx *Tx) BreakDelegations(n *Inode) Errno {
 // change.
 type Changer interface {
 	// Changes calls fn for each such file that it can identify. tx is read-only.
-	Changes(tx *Tx, req *Request, fn func(n *Inode))
+	Changes(tx *Tx, req *Request, fn func(n *schema.Inode))
 }
 
 // Previewer is a Program that can predict what a mutating call will read.
@@ -68,7 +70,7 @@ type Previewer interface {
 	// Preview reads the records that the call will need, so that Apply does not wait for the disk.
 	// It calls fn for each file whose opens decide the outcome: one that may lose its last name, or
 	// for which the call asks for a share reservation (denies). tx is read-only.
-	Preview(tx *Tx, req *Request, fn func(n *Inode, denies bool))
+	Preview(tx *Tx, req *Request, fn func(n *schema.Inode, denies bool))
 }
 
 // Notes returns Entry.Notes of the entry that is being applied.
@@ -78,7 +80,7 @@ func (tx *Tx) Notes() []byte { return tx.notes }
 func (tx *Tx) SetNotes(notes []byte) { tx.notes = notes }
 
 // NextIno returns the number that the next new file will get.
-func (tx *Tx) NextIno() Ino { return tx.v.base.State.NextIno }
+func (tx *Tx) NextIno() schema.Ino { return tx.v.base.State.NextIno }
 
 // execute appends the whole reply record of req to reply.
 func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
@@ -120,12 +122,14 @@ type registeredProgram struct {
 // programClients implements txn.Clients by asking the programs.
 type programClients struct{ tx *Tx }
 
-func (c programClients) BreakDelegations(n *Inode) Errno { return c.tx.BreakDelegations(n) }
+func (c programClients) BreakDelegations(n *schema.Inode) nfsstatus.Status {
+	return c.tx.BreakDelegations(n)
+}
 
-func (c programClients) InUse(ino Ino) bool {
+func (c programClients) InUse(ino schema.Ino) bool {
 	return slices.ContainsFunc(c.tx.v.programs, func(p registeredProgram) bool { return p.InUse(ino) })
 }
 
-func (c programClients) Retains(ino Ino) bool {
+func (c programClients) Retains(ino schema.Ino) bool {
 	return c.tx.v.guard != nil && c.tx.v.guard.Retains(c.tx, ino)
 }

@@ -9,7 +9,9 @@ import (
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/locate"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // Datasets returns all datasets; see dataset.Catalog.
@@ -32,7 +34,7 @@ func (v *Volume) Snapshots(path string) (all []dataset.Snapshot, err error) {
 func (v *Volume) Locks() (map[string]dataset.Locks, error) { return v.catalog.Locks() }
 
 // Owners lists the users and groups that own files in a dataset; see dataset.Catalog.
-func (v *Volume) Owners(path string, fn func(u OwnerUsage) bool) error {
+func (v *Volume) Owners(path string, fn func(u schema.OwnerUsage) bool) error {
 	return v.catalog.Owners(path, fn)
 }
 
@@ -63,12 +65,12 @@ func (v *Volume) Diff(ctx context.Context, path, from, to string, limit int) (fo
 }
 
 // Paths finds a path for each of the inodes; see locate.Paths.
-func (v *Volume) Paths(ctx context.Context, inos []Ino) (map[Ino]string, error) {
+func (v *Volume) Paths(ctx context.Context, inos []schema.Ino) (map[schema.Ino]string, error) {
 	return locate.Paths(ctx, &v.base, inos)
 }
 
 // Holders says what needs the given blocks; see locate.Holders.
-func (v *Volume) Holders(ctx context.Context, blocks []content.Range) (map[Ino]string, error) {
+func (v *Volume) Holders(ctx context.Context, blocks []content.Range) (map[schema.Ino]string, error) {
 	return locate.Holders(ctx, &v.base, blocks)
 }
 
@@ -76,7 +78,7 @@ func (v *Volume) Holders(ctx context.Context, blocks []content.Range) (map[Ino]s
 func (v *Volume) Audit() error { return fsck.All(&v.base) }
 
 // FindPaths is like Paths, at limited cost; see locate.Finder.Find.
-func (v *Volume) FindPaths(f *locate.Finder, inos []Ino, search func() bool) (map[Ino]string, error) {
+func (v *Volume) FindPaths(f *locate.Finder, inos []schema.Ino, search func() bool) (map[schema.Ino]string, error) {
 	return f.Find(&v.base, inos, search)
 }
 
@@ -86,15 +88,15 @@ func (v *Volume) CheckExportPath(p string) (err error) {
 	v.View(func(tx *Tx) {
 		tx.meta.Internal = true
 		at := ""
-		dir, errno := tx.meta.Newest(RootIno)
+		dir, errno := tx.meta.Newest(schema.RootIno)
 		for name := range strings.SplitSeq(strings.Trim(p, "/"), "/") {
-			if errno != OK || name == "" {
+			if errno != nfsstatus.OK || name == "" {
 				return
 			}
 			at += "/" + name
 			switch dir, errno = tx.Tree.Lookup(nil, dir, name); {
-			case errno != OK || dir.Type == TypeDir:
-			case dir.Type == TypeSymlink:
+			case errno != nfsstatus.OK || dir.Type == schema.TypeDir:
+			case dir.Type == schema.TypeSymlink:
 				err = fmt.Errorf("%s is a symbolic link; export the directory that it points to", at)
 				return
 			default:

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc/rpctest"
 )
 
@@ -36,7 +37,7 @@ func randomLog(t testing.TB, seed uint64, length int) (log, replies [][]byte, r 
 		case 11:
 			entry = (&Entry{Kind: EntryCommand, Payload: CommandPayload(opsProg, 2, []byte{byte(i)})}).Encode()
 		case 13:
-			entry = (&Entry{Kind: EntryExports, Payload: schema.EncodeExports([]ExportSpec{{Path: "/x/y"}, {Path: "/a", Mode: 0o700}})}).Encode()
+			entry = (&Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: "/x/y"}, {Path: "/a", Mode: 0o700}})}).Encode()
 		case 17:
 			entry = (&Entry{Kind: EntrySpace, Payload: SpacePayload(1<<40, 1<<30+uint64(i), 1<<30)}).Encode()
 		case 19: // sometimes tight, and sometimes below the usage
@@ -158,10 +159,10 @@ func TestStartEpochAfterCrashes(t *testing.T) {
 			log = append(log, c.entry(0))
 			return decodeResult(t, c.kind, want.apply(log[len(log)-1]))
 		}
-		held := do(opsCall{kind: opsCreate, dir: RootIno, name: "held"}).n.Ino
+		held := do(opsCall{kind: opsCreate, dir: schema.RootIno, name: "held"}).n.Ino
 		do(opsCall{kind: opsOpen, ino: held})
-		do(opsCall{kind: opsWriteFile, ino: held, data: make([]byte, 3*InlineBytes)})
-		do(opsCall{kind: opsRemove, dir: RootIno, name: "held"})
+		do(opsCall{kind: opsWriteFile, ino: held, data: make([]byte, 3*schema.InlineBytes)})
+		do(opsCall{kind: opsRemove, dir: schema.RootIno, name: "held"})
 		if err := want.v.StartEpoch(uint64(len(log)), takeOver); err != nil {
 			t.Fatal(err)
 		}
@@ -353,7 +354,7 @@ func TestInstallFailure(t *testing.T) {
 			t.Fatalf("snapshot of an invalid state: %v", err)
 		}
 		r.v.View(func(tx *Tx) {
-			if _, errno := tx.Inode(RootIno, 0); errno != ErrStale {
+			if _, errno := tx.Inode(schema.RootIno, 0); errno != nfsstatus.ErrStale {
 				t.Fatalf("an invalid state shows its root: %v", errno)
 			}
 		})
@@ -428,8 +429,8 @@ func TestDiskErrorStopsApply(t *testing.T) {
 	s := &failingStore{Store: store.NewMem()}
 	h := newHarness(t, s)
 	root := h.root()
-	var f *Inode
-	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
+	var f *schema.Inode
+	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	before := h.v.Applied()
 	s.err = errors.New("disk on fire")
 	h.fn = func(tx *Tx) { must(t)(tx.Files.Write(nil, f, 0, make([]byte, 10000))) }

@@ -17,9 +17,10 @@ import (
 	"holdfast/internal/volume/fsck"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
-func blocksOf(ino Ino, first, end uint64) content.Range {
+func blocksOf(ino schema.Ino, first, end uint64) content.Range {
 	return content.Range{File: uint64(ino), First: first, End: end}
 }
 
@@ -39,7 +40,7 @@ func repair(t testing.TB, v, from *Volume, ranges ...content.Range) (out content
 }
 
 // twoSites returns two replicas of a file of 7.5 blocks.
-func twoSites(t testing.TB) (s, good *site, f Ino, data []byte) {
+func twoSites(t testing.TB) (s, good *site, f schema.Ino, data []byte) {
 	s, good = newSite(t), newSite(t)
 	f, data = s.create("f"), noise(1, 7*content.BlockBytes+content.BlockBytes/2)
 	s.ok(s.write(f, 0, data, false))
@@ -62,7 +63,7 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 		{"lost write", func(s *site, id uint64, data []byte) error {
 			old := bytes.Clone(data[content.BlockBytes : 3*content.BlockBytes])
 			copy(data[content.BlockBytes:], noise(2, len(old)))
-			s.ok(s.write(Ino(id), content.BlockBytes, noise(2, len(old)), false))
+			s.ok(s.write(schema.Ino(id), content.BlockBytes, noise(2, len(old)), false))
 			return s.mem.WriteObject(id, content.BlockBytes, old)
 		}, 1, 3},
 	} {
@@ -76,10 +77,10 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 			}
 			var bad *filedata.BlockError
 			got, errno, err := s.read(f, 0, len(data))
-			if !bytes.Equal(got, data[:tt.first*content.BlockBytes]) || (errno == ErrIO) != (tt.first == 0) || !errors.As(err, &bad) || !slices.Equal(bad.Damaged, want) {
+			if !bytes.Equal(got, data[:tt.first*content.BlockBytes]) || (errno == nfsstatus.ErrIO) != (tt.first == 0) || !errors.As(err, &bad) || !slices.Equal(bad.Damaged, want) {
 				t.Fatalf("read %d bytes: %v, %v", len(got), errno, err)
 			}
-			if got, errno, _ := s.read(f, tt.first*content.BlockBytes+7, 10); len(got) > 0 || errno != ErrIO {
+			if got, errno, _ := s.read(f, tt.first*content.BlockBytes+7, 10); len(got) > 0 || errno != nfsstatus.ErrIO {
 				t.Errorf("read %d bytes of a damaged block: %v", len(got), errno)
 			}
 			if out := repair(t, good.v, s.v, want...); !slices.Equal(out.Lacking, want) || len(out.Written) > 0 {
@@ -96,19 +97,23 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 // TestDamageIsNotLaundered changes part of a rotten block. The rest must not get a valid checksum.
 func TestDamageIsNotLaundered(t *testing.T) {
 	const last = 7 * content.BlockBytes
-	for name, change := range map[string]func(s *site, f Ino) Errno{
-		"overwrite":         func(s *site, f Ino) Errno { return s.write(f, last+100, []byte("new"), false) },
-		"append":            func(s *site, f Ino) Errno { return s.write(f, last+content.BlockBytes/2, []byte("new"), false) },
-		"append over a gap": func(s *site, f Ino) Errno { return s.write(f, last+3000, noise(2, 2*content.BlockBytes), true) },
-		"truncation":        func(s *site, f Ino) Errno { return s.truncate(f, last+100) },
-		"punch":             func(s *site, f Ino) Errno { return s.punch(f, last+100, 10) },
+	for name, change := range map[string]func(s *site, f schema.Ino) nfsstatus.Status{
+		"overwrite": func(s *site, f schema.Ino) nfsstatus.Status { return s.write(f, last+100, []byte("new"), false) },
+		"append": func(s *site, f schema.Ino) nfsstatus.Status {
+			return s.write(f, last+content.BlockBytes/2, []byte("new"), false)
+		},
+		"append over a gap": func(s *site, f schema.Ino) nfsstatus.Status {
+			return s.write(f, last+3000, noise(2, 2*content.BlockBytes), true)
+		},
+		"truncation": func(s *site, f schema.Ino) nfsstatus.Status { return s.truncate(f, last+100) },
+		"punch":      func(s *site, f schema.Ino) nfsstatus.Status { return s.punch(f, last+100, 10) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, good, f, _ := twoSites(t)
 			s.mem.FlipObject(uint64(f), last+5, 0)
 			s.ok(change(s, f))
 			s.fold()
-			if got, errno, _ := s.read(f, last, 10); errno != ErrIO {
+			if got, errno, _ := s.read(f, last, 10); errno != nfsstatus.ErrIO {
 				t.Fatalf("read %x, %v", got, errno)
 			}
 			good.follow(s.log, s.v.Applied())
@@ -190,21 +195,21 @@ func TestReadDuringInstall(t *testing.T) {
 		slow.during = nil
 		_ = s.v.Install(streamOf(pairs[:cut+1], false))
 	}
-	if got, errno, _ := s.read(f, 0, 100); errno == OK && !bytes.Equal(got, data[:100]) {
+	if got, errno, _ := s.read(f, 0, 100); errno == nfsstatus.OK && !bytes.Equal(got, data[:100]) {
 		t.Errorf("read %x", got)
 	}
 }
 
 // adoptedPair returns a replica that has adopted one file, and a copy of it.
-func adoptedPair(t *testing.T, data []byte) (h, other *harness, f Ino) {
+func adoptedPair(t *testing.T, data []byte) (h, other *harness, f schema.Ino) {
 	mem := store.NewMem()
-	b, err := NewBuilder(mem, Epoch{Now: 1e18, Random: 1, Version: clusterversion.Newest, Secret: Secret{1}})
+	b, err := NewBuilder(mem, Epoch{Now: 1e18, Random: 1, Version: clusterversion.Newest, Secret: schema.Secret{1}})
 	check(t, err)
 	f = b.Next()
 	check(t, mem.WriteObject(uint64(f), 0, data))
-	check(t, b.Put(&Inode{Ino: f, Type: TypeFile, Mode: 0o600, Nlink: 1, Size: uint64(len(data))}, nil, nil))
-	check(t, b.PutNames(RootIno, []DirEntry{{Name: "f", Ino: f, Type: TypeFile}}))
-	check(t, b.Put(&Inode{Ino: RootIno, Parent: RootIno, Type: TypeDir, Mode: 0o755, Nlink: 2, Entries: 1}, nil, nil))
+	check(t, b.Put(&schema.Inode{Ino: f, Type: schema.TypeFile, Mode: 0o600, Nlink: 1, Size: uint64(len(data))}, nil, nil))
+	check(t, b.PutNames(schema.RootIno, []schema.DirEntry{{Name: "f", Ino: f, Type: schema.TypeFile}}))
+	check(t, b.Put(&schema.Inode{Ino: schema.RootIno, Parent: schema.RootIno, Type: schema.TypeDir, Mode: 0o755, Nlink: 2, Entries: 1}, nil, nil))
 	_, err = b.Finish(Config{ID: 7, Name: "test", Store: mem})
 	check(t, err)
 	h, other = newHarness(t, mem), newHarness(t, store.NewMem())
@@ -262,22 +267,22 @@ func TestSeals(t *testing.T) {
 // again. The hole that this leaves must be neither served nor sealed.
 func TestLostAdoptedFile(t *testing.T) {
 	data := noise(1, 100*content.BlockBytes)
-	change := func(op func(tx *Tx, n *Inode) (*Inode, Errno)) func(h, other *harness, f Ino) {
-		return func(h, other *harness, f Ino) {
+	change := func(op func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status)) func(h, other *harness, f schema.Ino) {
+		return func(h, other *harness, f schema.Ino) {
 			for _, r := range []*harness{h, other} {
 				r.do(func(tx *Tx) { must(t)(op(tx, r.inodeIn(tx, f))) })
 			}
 		}
 	}
-	for name, extend := range map[string]func(h, other *harness, f Ino){
-		"repair": func(h, other *harness, f Ino) { repair(t, h.v, other.v, blocksOf(f, 90, 91)) },
-		"write": change(func(tx *Tx, n *Inode) (*Inode, Errno) {
+	for name, extend := range map[string]func(h, other *harness, f schema.Ino){
+		"repair": func(h, other *harness, f schema.Ino) { repair(t, h.v, other.v, blocksOf(f, 90, 91)) },
+		"write": change(func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 			return tx.Files.Write(nil, n, 90*content.BlockBytes, data[:content.BlockBytes])
 		}),
-		"truncation": change(func(tx *Tx, n *Inode) (*Inode, Errno) {
+		"truncation": change(func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 			return tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: ptr(uint64(90 * content.BlockBytes))}, false)
 		}),
-		"image": func(h, other *harness, f Ino) {
+		"image": func(h, other *harness, f schema.Ino) {
 			other.do(func(tx *Tx) {
 				must(t)(tx.Files.Deallocate(nil, other.inodeIn(tx, f), 90*content.BlockBytes, content.BlockBytes))
 			})
@@ -289,7 +294,7 @@ func TestLostAdoptedFile(t *testing.T) {
 			h, other, f := adoptedPair(t, data)
 			check(t, h.store.RemoveObject(uint64(f)))
 			extend(h, other, f)
-			if got, errno, _ := h.read(f, 0, 10); errno != ErrIO {
+			if got, errno, _ := h.read(f, 0, 10); errno != nfsstatus.ErrIO {
 				t.Errorf("read %x, %v", got, errno)
 			}
 			seal(h, other)
@@ -330,7 +335,7 @@ func TestReadersAgainstWriters(t *testing.T) {
 					if faults, err := s.v.Blocks.Verify(blocksOf(f, 0, 6), content.Disk); err != nil || faults.Any() {
 						t.Errorf("verify: %+v, %v", faults, err)
 					}
-				} else if got, errno, err := s.read(f, off, size); errno != OK || err != nil || len(got) != size || bytes.Count(got, got[:1]) != size {
+				} else if got, errno, err := s.read(f, off, size); errno != nfsstatus.OK || err != nil || len(got) != size || bytes.Count(got, got[:1]) != size {
 					t.Errorf("read %d bytes, which may be mixed: %v, %v", len(got), errno, err)
 				}
 			}
@@ -353,7 +358,7 @@ func TestReadersAgainstWriters(t *testing.T) {
 
 // FuzzFoldsAndSeals applies any payload. It may change the content, but not the structure.
 func FuzzFoldsAndSeals(f *testing.F) {
-	patched := func(t testing.TB) (*site, Ino) {
+	patched := func(t testing.TB) (*site, schema.Ino) {
 		s, _, file, _ := twoSites(t)
 		s.ok(s.write(file, 10, []byte("patch"), false))
 		return s, file

@@ -3,33 +3,34 @@ package volume
 import (
 	"net/netip"
 
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
 // Rule returns the rule for an export, and false if the client has no access to it or the request
 // lacks the protection that the export demands.
-func (r *Request) Rule(export uint32) (Rule, bool) {
+func (r *Request) Rule(export uint32) (exportfs.Rule, bool) {
 	listed, ok := r.Listed(export)
 	if !ok {
-		return Rule{}, false
+		return exportfs.Rule{}, false
 	}
 	return r.Apply(listed)
 }
 
 // Apply returns a result of Listed as it applies to the request, and false if the request lacks the
 // protection that it demands.
-func (r *Request) Apply(listed Rule) (Rule, bool) {
+func (r *Request) Apply(listed exportfs.Rule) (exportfs.Rule, bool) {
 	if rule, ok := listed.For(r.Call.Auth.Flavor); ok && !listed.Security.Refused.Has(r.Transport) {
 		return rule, true
 	}
-	return Rule{}, false
+	return exportfs.Rule{}, false
 }
 
 // Listed returns the rule for an export whose client list has the client, regardless of the
 // request's protection. It gives no right to the export's files. A long list of rules must be
 // sorted by export, as the leader's are.
-func (r *Request) Listed(export uint32) (Rule, bool) {
+func (r *Request) Listed(export uint32) (exportfs.Rule, bool) {
 	rules := r.Rules
 	for len(rules) > 16 {
 		if half := len(rules) / 2; rules[half].Export <= export {
@@ -43,7 +44,7 @@ func (r *Request) Listed(export uint32) (Rule, bool) {
 			return rules[i], true
 		}
 	}
-	return Rule{}, false
+	return exportfs.Rule{}, false
 }
 
 // Request is one RPC call as a Program sees it. It holds everything that the outcome may depend on,
@@ -53,9 +54,9 @@ type Request struct {
 	Client netip.AddrPort
 	// Transport is the protection of the client's connection.
 	Transport exportfs.Transport
-	Time      int64  // nanoseconds since the epoch, stamped by the leader
-	Index     uint64 // log index; 0 for a read-only request
-	Rules     []Rule // for the exports that the client may use
+	Time      int64           // nanoseconds since the epoch, stamped by the leader
+	Index     uint64          // log index; 0 for a read-only request
+	Rules     []exportfs.Rule // for the exports that the client may use
 	// Groups lists all of the caller's groups if the leader has looked them up. If it is nil, the
 	// groups in the call apply.
 	Groups []uint32
@@ -84,17 +85,17 @@ type Request struct {
 	// BytesRead is set by Volume.Read to the amount of file data in the reply.
 	BytesRead uint32
 	// Audit is set by Volume.Read to the request's records for the audit log.
-	Audit []AuditRecord
+	Audit []schema.AuditRecord
 }
 
 // Cred returns the identity that the request runs as within an export: that of the caller,
 // squashed according to the rule.
-func (r *Request) Cred(rule Rule) Cred {
+func (r *Request) Cred(rule exportfs.Rule) schema.Cred {
 	a := &r.Call.Auth
 	if !a.HasUser() || rule.Squash == exportfs.SquashAll {
-		return Cred{UID: rule.AnonUID, GID: rule.AnonGID, Export: rule.Export, NoSnapshotDir: rule.NoSnapshotDir}
+		return schema.Cred{UID: rule.AnonUID, GID: rule.AnonGID, Export: rule.Export, NoSnapshotDir: rule.NoSnapshotDir}
 	}
-	c := Cred{UID: a.UID, GID: a.GID, Groups: a.Groups, Export: rule.Export, NoSnapshotDir: rule.NoSnapshotDir}
+	c := schema.Cred{UID: a.UID, GID: a.GID, Groups: a.Groups, Export: rule.Export, NoSnapshotDir: rule.NoSnapshotDir}
 	if r.Groups != nil && !rule.NamedGroups {
 		c.Groups = r.Groups
 	}

@@ -9,17 +9,18 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/predecessor"
 )
 
 // Identity is what clients recognize a volume by, apart from the numbers of its files. Its JSON is
 // part of the format of backups.
 type Identity struct {
-	ID     uint32 `json:"id"`
-	Secret Secret `json:"secret"`
+	ID     uint32        `json:"id"`
+	Secret schema.Secret `json:"secret"`
 	// Applied and NextIno bound the log indexes and the inode numbers in earlier snapshots.
 	Applied uint64           `json:"applied"`
-	NextIno Ino              `json:"next_ino"`
+	NextIno schema.Ino       `json:"next_ino"`
 	Exports []ExportIdentity `json:"exports"`
 	// Clients are woken by a successor, because they may still be waiting for the former leader.
 	Clients []netip.AddrPort `json:"clients,omitempty"`
@@ -30,9 +31,9 @@ type Identity struct {
 
 // ExportIdentity holds the fields of an Export that its handles depend on.
 type ExportIdentity struct {
-	Path  string `json:"path"`
-	Root  Ino    `json:"root"`
-	Since uint64 `json:"since"`
+	Path  string     `json:"path"`
+	Root  schema.Ino `json:"root"`
+	Since uint64     `json:"since"`
 }
 
 // Identity returns the volume's identity, which includes the secret of its file handles.
@@ -64,7 +65,7 @@ type Restorer struct {
 
 // NewRestorer starts a restore into an empty store.
 func NewRestorer(cfg Config, former *Identity, epoch Epoch) (*Restorer, error) {
-	if former.Secret == (Secret{}) || former.NextIno <= RootIno || former.NextIno >= 1<<schema.RealBits || former.Applied >= 1<<62 {
+	if former.Secret == (schema.Secret{}) || former.NextIno <= schema.RootIno || former.NextIno >= 1<<schema.RealBits || former.Applied >= 1<<62 {
 		return nil, errors.New("the backup has no valid identity of its volume")
 	}
 	v, err := Open(cfg)
@@ -123,11 +124,11 @@ func (r *Restorer) Finish() (*Volume, error) {
 
 // restoreExports exports the restored directories, with the seals that their handles had.
 func (r *Restorer) restoreExports(tx *Tx) error {
-	var specs []ExportSpec
+	var specs []schema.ExportSpec
 	since := map[string]uint64{}
 	for _, x := range r.former.Exports {
-		if _, errno := tx.meta.Newest(x.Root); errno == OK {
-			specs, since[x.Path] = append(specs, ExportSpec{Path: x.Path}), x.Since
+		if _, errno := tx.meta.Newest(x.Root); errno == nfsstatus.OK {
+			specs, since[x.Path] = append(specs, schema.ExportSpec{Path: x.Path}), x.Since
 		}
 	}
 	err := tx.datasets.SetExports(schema.EncodeExports(specs))

@@ -11,10 +11,12 @@ import (
 	"slices"
 	"testing"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // sendLive yields the current files of a dataset.
@@ -41,14 +43,14 @@ func (s *site) successor() *site {
 	return next
 }
 
-func (s *site) inodeAt(p string) (n *Inode) {
+func (s *site) inodeAt(p string) (n *schema.Inode) {
 	s.v.View(func(tx *Tx) { n = must(s.t)(lookupPath(tx, p)) })
 	return n
 }
 
 func newKeyedSite(t *testing.T) *site {
 	s := newSite(t)
-	s.propose(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})}, nil)
+	s.propose(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})}, nil)
 	return s
 }
 
@@ -62,7 +64,7 @@ func TestRestoreKeepsHandles(t *testing.T) {
 				s.ok(s.put(fmt.Sprintf("/top/a/%s/%d", []string{"d/e", "x/inner/d"}[i%2], i), 7, noise(uint64(i), i*500)))
 			}
 			s.hardLink("/top/a/d/e/20", "/top/a/link")
-			s.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]ExportSpec{{Path: top}, {Path: "/top/a/x/inner"}})}, nil)
+			s.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: top}, {Path: "/top/a/x/inner"}})}, nil)
 			if settled {
 				s.settle()
 				s.snapshot(top, "s")
@@ -77,8 +79,8 @@ func TestRestoreKeepsHandles(t *testing.T) {
 				next.wantListed(x.Path, plain(next.list(x.Path), false), plain(s.list(x.Path), false))
 				for p := range s.list(x.Path) {
 					was, is := s.inodeAt(path.Join(x.Path, p)), next.inodeAt(path.Join(x.Path, p))
-					_, errno := next.openHandle(s.v.Handles().Append(nil, Handle{Export: x.ID, Ino: was.Ino, Gen: was.Gen}))
-					if was.Ino != is.Ino || is.Type == TypeFile && errno != ErrStale || is.Type == TypeDir && (errno != OK || is.Change != next.v.Applied()) {
+					_, errno := next.openHandle(s.v.Handles().Append(nil, schema.Handle{Export: x.ID, Ino: was.Ino, Gen: was.Gen}))
+					if was.Ino != is.Ino || is.Type == schema.TypeFile && errno != nfsstatus.ErrStale || is.Type == schema.TypeDir && (errno != nfsstatus.OK || is.Change != next.v.Applied()) {
 						t.Errorf("%s in %s was %+v and is %+v; its handle: %v", p, x.Path, was, is, errno)
 					}
 				}
@@ -128,7 +130,7 @@ func TestLiveFilesChange(t *testing.T) {
 		s.v.base.OnDamage = func(err error, _ bool) { t.Errorf("%s: %v", name, err) }
 		s.export("/a")
 		s.ok(s.put("/a/d/f", 0, noise(1, snapdiff.MaxBatchData+1)))
-		if err := s.sendLive("/a", func([]snapdiff.Change) error { change(s); return nil }); !errors.Is(err, ErrBusy) {
+		if err := s.sendLive("/a", func([]snapdiff.Change) error { change(s); return nil }); !errors.Is(err, cause.Busy) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Scope is the set of export IDs, at most two, that a call refers to. Unused slots are 0.
@@ -32,9 +33,9 @@ type Scoped interface {
 
 // Of selects the rules for the exports in s from a client's full list of rules, which must be
 // sorted by export. The result is also sorted and may alias the argument.
-func (s Scope) Of(all []Rule) []Rule {
-	find := func(export uint32) []Rule {
-		i, ok := slices.BinarySearchFunc(all, export, func(r Rule, export uint32) int { return cmp.Compare(r.Export, export) })
+func (s Scope) Of(all []exportfs.Rule) []exportfs.Rule {
+	find := func(export uint32) []exportfs.Rule {
+		i, ok := slices.BinarySearchFunc(all, export, func(r exportfs.Rule, export uint32) int { return cmp.Compare(r.Export, export) })
 		if !ok {
 			return nil
 		}
@@ -54,7 +55,7 @@ func (s Scope) Of(all []Rule) []Rule {
 // is the directory. It is the zero value if the call has no file handle.
 type Target struct {
 	Export uint32
-	Ino    Ino
+	Ino    schema.Ino
 	// Writes is the amount of file data that the call carries. Reads is the amount that it asks
 	// for, and is set only by protocols that can read in a logged call.
 	Reads, Writes uint32

@@ -23,23 +23,23 @@ import (
 type diskSite struct{ *harness }
 
 // newDiskSite returns a volume that exports /, with the files that build adds to the root.
-func newDiskSite(b testing.TB, build func(vb *Builder) []DirEntry) diskSite {
+func newDiskSite(b testing.TB, build func(vb *Builder) []schema.DirEntry) diskSite {
 	s, err := diskstore.Open(b.TempDir(), diskstore.Options{})
 	check(b, err)
 	b.Cleanup(func() { check(b, s.Close()) })
 	vb, err := NewBuilder(s, Epoch{Version: clusterversion.Newest})
 	check(b, err)
 	entries := build(vb)
-	root := &Inode{Ino: RootIno, Type: TypeDir, Mode: 0o755, Nlink: 2, Parent: RootIno, Entries: uint64(len(entries))}
+	root := &schema.Inode{Ino: schema.RootIno, Type: schema.TypeDir, Mode: 0o755, Nlink: 2, Parent: schema.RootIno, Entries: uint64(len(entries))}
 	for _, e := range entries {
-		root.Nlink += uint32(schema.Bit(e.Type == TypeDir))
+		root.Nlink += uint32(schema.Bit(e.Type == schema.TypeDir))
 	}
 	check(b, vb.Put(root, nil, nil))
-	check(b, vb.PutNames(RootIno, entries))
+	check(b, vb.PutNames(schema.RootIno, entries))
 	_, err = vb.Finish(Config{})
 	check(b, err)
 	d := diskSite{newHarness(b, s)}
-	d.apply(EntryExports, schema.EncodeExports([]ExportSpec{{Path: "/"}}))
+	d.apply(EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/"}}))
 	return d
 }
 
@@ -84,14 +84,14 @@ func threadTime(t testing.TB) time.Duration {
 func BenchmarkManySnapshots(b *testing.B) {
 	const blocks = 16 << 10
 	for _, snapshots := range []int{0, 1000} {
-		d, rnd := newDiskSite(b, func(*Builder) []DirEntry { return nil }), rand.New(rand.NewPCG(1, 2))
-		var ino Ino
+		d, rnd := newDiskSite(b, func(*Builder) []schema.DirEntry { return nil }), rand.New(rand.NewPCG(1, 2))
+		var ino schema.Ino
 		data := noise(1, 1<<20)
 		write := func(block uint64, data []byte) {
 			d.do(func(tx *Tx) { must(b)(tx.Files.Write(nil, d.inodeIn(tx, ino), block*content.BlockBytes, data)) })
 		}
 		d.do(func(tx *Tx) {
-			ino = must(b)(tx.Tree.Create(nil, d.inodeIn(tx, RootIno), "f", TypeFile, namespace.CreateAttr{})).Ino
+			ino = must(b)(tx.Tree.Create(nil, d.inodeIn(tx, schema.RootIno), "f", schema.TypeFile, namespace.CreateAttr{})).Ino
 		})
 		for block := uint64(0); block < blocks; block += 256 {
 			write(block, data)
@@ -124,7 +124,7 @@ func BenchmarkManySnapshots(b *testing.B) {
 			{"create", func() {
 				files++
 				d.do(func(tx *Tx) {
-					must(b)(tx.Tree.Create(nil, d.inodeIn(tx, RootIno), fmt.Sprint(files), TypeFile, namespace.CreateAttr{}))
+					must(b)(tx.Tree.Create(nil, d.inodeIn(tx, schema.RootIno), fmt.Sprint(files), schema.TypeFile, namespace.CreateAttr{}))
 				})
 			}},
 		} {
@@ -145,11 +145,11 @@ func BenchmarkManySnapshots(b *testing.B) {
 // BenchmarkLargeFile clones and overwrites a file that has the records of 100 GB of data.
 func BenchmarkLargeFile(b *testing.B) {
 	for b.Loop() {
-		d := newDiskSite(b, func(vb *Builder) []DirEntry {
-			n := &Inode{Ino: vb.Next(), Type: TypeFile, Nlink: 1, Size: 100e9}
+		d := newDiskSite(b, func(vb *Builder) []schema.DirEntry {
+			n := &schema.Inode{Ino: vb.Next(), Type: schema.TypeFile, Nlink: 1, Size: 100e9}
 			check(b, vb.Put(n, nil, nil))
 			check(b, vb.store.TruncateObject(uint64(n.Ino), int64(n.Size)))
-			return []DirEntry{{Name: "f", Ino: n.Ino, Type: TypeFile}}
+			return []schema.DirEntry{{Name: "f", Ino: n.Ino, Type: schema.TypeFile}}
 		})
 		d.snapshot("s")
 		before, _ := d.v.Usage()
@@ -160,13 +160,15 @@ func BenchmarkLargeFile(b *testing.B) {
 		b.ReportMetric(float64(after-before), "overwrite-bytes")
 		began := time.Now()
 		d.do(func(tx *Tx) {
-			dst := must(b)(tx.Tree.Create(nil, d.inodeIn(tx, RootIno), "copy", TypeFile, namespace.CreateAttr{}))
+			dst := must(b)(tx.Tree.Create(nil, d.inodeIn(tx, schema.RootIno), "copy", schema.TypeFile, namespace.CreateAttr{}))
 			_, _, errno := tx.Files.CloneRange(nil, dst, 0, must(b)(lookupPath(tx, "/f")), 0, 0, false)
 			must(b)(nil, errno)
 		})
 		b.ReportMetric(time.Since(began).Seconds()*1e3, "clone-ms")
 		for _, name := range []string{"f", "copy"} {
-			d.do(func(tx *Tx) { must(b)(nil, tx.Tree.Remove(nil, d.inodeIn(tx, RootIno), name, namespace.RemoveAny)) })
+			d.do(func(tx *Tx) {
+				must(b)(nil, tx.Tree.Remove(nil, d.inodeIn(tx, schema.RootIno), name, namespace.RemoveAny))
+			})
 		}
 		d.apply(EntryDataset, (&dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/", Name: "s"}}).Encode())
 		d.settle(b, "free")
@@ -177,18 +179,18 @@ func BenchmarkLargeFile(b *testing.B) {
 func BenchmarkMillionFiles(b *testing.B) {
 	const dirs, files = 1000, 1000
 	for b.Loop() {
-		d := newDiskSite(b, func(vb *Builder) (top []DirEntry) {
+		d := newDiskSite(b, func(vb *Builder) (top []schema.DirEntry) {
 			for i := range dirs {
-				dir := &Inode{Ino: vb.Next(), Type: TypeDir, Nlink: 2, Parent: RootIno, Entries: files}
-				var entries []DirEntry
+				dir := &schema.Inode{Ino: vb.Next(), Type: schema.TypeDir, Nlink: 2, Parent: schema.RootIno, Entries: files}
+				var entries []schema.DirEntry
 				for j := range files {
-					n := &Inode{Ino: vb.Next(), Type: TypeFile, Nlink: 1}
-					entries = append(entries, DirEntry{Name: fmt.Sprint(j), Ino: n.Ino, Type: TypeFile})
+					n := &schema.Inode{Ino: vb.Next(), Type: schema.TypeFile, Nlink: 1}
+					entries = append(entries, schema.DirEntry{Name: fmt.Sprint(j), Ino: n.Ino, Type: schema.TypeFile})
 					check(b, vb.Put(n, nil, nil))
 				}
 				check(b, vb.Put(dir, nil, nil))
 				check(b, vb.PutNames(dir.Ino, entries))
-				top = append(top, DirEntry{Name: fmt.Sprint(i), Ino: dir.Ino, Type: TypeDir})
+				top = append(top, schema.DirEntry{Name: fmt.Sprint(i), Ino: dir.Ino, Type: schema.TypeDir})
 			}
 			return top
 		})

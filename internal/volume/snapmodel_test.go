@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
@@ -23,6 +24,7 @@ import (
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc/rpctest"
 )
 
@@ -41,7 +43,7 @@ func (s *site) execEntry(kind EntryKind, payload []byte) error {
 func (s *site) patiently(kind EntryKind, payload []byte) error {
 	s.t.Helper()
 	for {
-		if err := s.execEntry(kind, payload); !errors.Is(err, ErrBusy) || !s.v.HasWork() {
+		if err := s.execEntry(kind, payload); !errors.Is(err, cause.Busy) || !s.v.HasWork() {
 			return err
 		}
 		s.step()
@@ -56,7 +58,7 @@ func (s *site) run(c dataset.Command) {
 
 func (s *site) step() {
 	s.t.Helper()
-	if err := s.execEntry(EntryWork, nil); !errors.Is(err, ErrBusy) { // a step may leave a file to be trimmed
+	if err := s.execEntry(EntryWork, nil); !errors.Is(err, cause.Busy) { // a step may leave a file to be trimmed
 		check(s.t, err)
 	}
 }
@@ -72,18 +74,18 @@ func (s *site) settle() (steps int) {
 
 func (s *site) export(paths ...string) {
 	s.t.Helper()
-	var specs []ExportSpec
+	var specs []schema.ExportSpec
 	for _, p := range paths {
-		specs = append(specs, ExportSpec{Path: p})
+		specs = append(specs, schema.ExportSpec{Path: p})
 	}
 	s.exportSpecs(specs...)
 }
 
-func (s *site) exportSpecs(specs ...ExportSpec) {
+func (s *site) exportSpecs(specs ...schema.ExportSpec) {
 	s.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports(specs), Random: s.random + uint64(len(s.log))}, nil)
 }
 
-func named(name string) SnapshotSpec { return SnapshotSpec{Name: name, ID: "id-" + name} }
+func named(name string) schema.SnapshotSpec { return schema.SnapshotSpec{Name: name, ID: "id-" + name} }
 
 func (s *site) snapshot(path, name string) {
 	s.t.Helper()
@@ -91,11 +93,11 @@ func (s *site) snapshot(path, name string) {
 }
 
 // lookupPath looks up a path as a client would, with a new handle at each step.
-func lookupPath(tx *Tx, p string) (*Inode, Errno) {
-	n, errno := tx.Inode(RootIno, 0)
+func lookupPath(tx *Tx, p string) (*schema.Inode, nfsstatus.Status) {
+	n, errno := tx.Inode(schema.RootIno, 0)
 	for name := range strings.SplitSeq(p, "/") {
-		if errno == OK && name != "" {
-			if n, errno = tx.Tree.Lookup(nil, n, name); errno == OK {
+		if errno == nfsstatus.OK && name != "" {
+			if n, errno = tx.Tree.Lookup(nil, n, name); errno == nfsstatus.OK {
 				n, errno = tx.Inode(n.Ino, tx.Generation(n))
 			}
 		}
@@ -104,11 +106,11 @@ func lookupPath(tx *Tx, p string) (*Inode, Errno) {
 }
 
 // at runs an operation on the file at a path as one entry.
-func (s *site) at(p string, op func(tx *Tx, n *Inode) Errno) (errno Errno) {
+func (s *site) at(p string, op func(tx *Tx, n *schema.Inode) nfsstatus.Status) (errno nfsstatus.Status) {
 	s.t.Helper()
 	s.call(func(tx *Tx) {
-		var n *Inode
-		if n, errno = lookupPath(tx, p); errno == OK {
+		var n *schema.Inode
+		if n, errno = lookupPath(tx, p); errno == nfsstatus.OK {
 			errno = op(tx, n)
 		}
 	})
@@ -117,7 +119,7 @@ func (s *site) at(p string, op func(tx *Tx, n *Inode) Errno) (errno Errno) {
 
 // listed is what a client sees of a file.
 type listed struct {
-	Type            FileType
+	Type            schema.FileType
 	Mode, UID       uint32
 	Links           uint32 // 0 for a directory
 	Size            uint64
@@ -132,14 +134,14 @@ type listed struct {
 func (h *harness) list(top string) map[string]listed {
 	h.t.Helper()
 	all := map[string]listed{}
-	var walk func(tx *Tx, p string, n *Inode)
-	walk = func(tx *Tx, p string, n *Inode) {
+	var walk func(tx *Tx, p string, n *schema.Inode)
+	walk = func(tx *Tx, p string, n *schema.Inode) {
 		l := listed{Type: n.Type, Mode: n.Mode, UID: n.UID, Size: n.Size, Mtime: n.Mtime, Ctime: n.Ctime, Used: n.Used, Links: n.Nlink, ACL: n.ACL, DefaultACL: n.DefaultACL}
 		value, _ := tx.Tree.Xattr(nil, n, "x")
 		switch l.Xattr = string(value); n.Type {
-		case TypeFile:
+		case schema.TypeFile:
 			data := bytes.Repeat([]byte{0xee}, int(n.Size))
-			if count, _, errno := tx.Files.Read(n, 0, data); errno != OK || count != len(data) {
+			if count, _, errno := tx.Files.Read(n, 0, data); errno != nfsstatus.OK || count != len(data) {
 				h.t.Fatalf("at %d: read %s%s: %d bytes, %v, %v", tx.meta.Index, top, p, count, errno, tx.Files.Failure())
 			}
 			l.Sum = crc32.ChecksumIEEE(data)
@@ -152,20 +154,20 @@ func (h *harness) list(top string) map[string]listed {
 					h.t.Fatalf("at %d: %s%s has data in the hole from %d to %d", tx.meta.Index, top, p, hole, off)
 				}
 			}
-		case TypeSymlink:
+		case schema.TypeSymlink:
 			l.Sum = crc32.ChecksumIEEE([]byte(n.Target))
-		case TypeDir:
+		case schema.TypeDir:
 			l.Links = 0
-			var entries []DirEntry
+			var entries []schema.DirEntry
 			for eof, cookie := false, uint64(0); !eof; {
 				room := 3
-				var errno Errno
-				if eof, errno = tx.Tree.ReadDir(n, cookie, func(e DirEntry) bool {
+				var errno nfsstatus.Status
+				if eof, errno = tx.Tree.ReadDir(n, cookie, func(e schema.DirEntry) bool {
 					if room--; room >= 0 {
 						entries, cookie = append(entries, e), e.Cookie
 					}
 					return room >= 0
-				}); errno != OK {
+				}); errno != nfsstatus.OK {
 					h.t.Fatalf("at %d: list %s%s: %v", tx.meta.Index, top, p, errno)
 				}
 			}
@@ -204,7 +206,7 @@ func (h *harness) wantListed(what string, got, want map[string]listed) {
 
 // modelFile is a file of a modelTree. Hard links share it.
 type modelFile struct {
-	typ       FileType
+	typ       schema.FileType
 	mode, uid uint32
 	data      []byte
 	xattr     string
@@ -235,7 +237,7 @@ func (t modelTree) list() map[string]listed {
 	all := map[string]listed{}
 	for p, f := range t {
 		l := listed{Type: f.typ, Mode: f.mode, UID: f.uid, Xattr: f.xattr, ACL: f.acl.WithMode(f.mode), DefaultACL: f.defaultACL}
-		if f.typ != TypeDir {
+		if f.typ != schema.TypeDir {
 			l.Links, l.Size, l.Sum = links[f], uint64(len(f.data)), crc32.ChecksumIEEE(f.data)
 		}
 		all[p] = l
@@ -295,7 +297,7 @@ func (m *snapshotModel) exportAll() {
 }
 
 // choose returns a path of the given type, or false.
-func (m *snapshotModel) choose(t modelTree, typ FileType) (string, bool) {
+func (m *snapshotModel) choose(t modelTree, typ schema.FileType) (string, bool) {
 	paths := slices.DeleteFunc(slices.Sorted(maps.Keys(t)), func(p string) bool { return typ != 0 && t[p].typ != typ })
 	if len(paths) == 0 {
 		return "", false
@@ -304,18 +306,18 @@ func (m *snapshotModel) choose(t modelTree, typ FileType) (string, bool) {
 }
 
 // retry runs an operation until background work no longer delays it.
-func (m *snapshotModel) retry(op func() Errno) Errno {
+func (m *snapshotModel) retry(op func() nfsstatus.Status) nfsstatus.Status {
 	for {
-		if errno := op(); errno != ErrDelay {
+		if errno := op(); errno != nfsstatus.ErrDelay {
 			return errno
 		}
 		m.step()
 	}
 }
 
-func (m *snapshotModel) must(p string, op func(tx *Tx, n *Inode) Errno) {
+func (m *snapshotModel) must(p string, op func(tx *Tx, n *schema.Inode) nfsstatus.Status) {
 	m.t.Helper()
-	if errno := m.retry(func() Errno { return m.at(p, op) }); errno != OK {
+	if errno := m.retry(func() nfsstatus.Status { return m.at(p, op) }); errno != nfsstatus.OK {
 		m.t.Fatalf("at %d: %s: %v", m.v.Applied(), p, errno)
 	}
 }
@@ -329,7 +331,7 @@ func (m *snapshotModel) offset() uint64 {
 }
 
 func (m *snapshotModel) changeData(ds *modelDataset) {
-	p, ok := m.choose(ds.tree, TypeFile)
+	p, ok := m.choose(ds.tree, schema.TypeFile)
 	if !ok {
 		return
 	}
@@ -345,10 +347,10 @@ func (m *snapshotModel) changeData(ds *modelDataset) {
 		if k < 20 {
 			e.Bulk = BulkOf(e.Call.Args, e.Call.Args, off)
 		}
-		m.ok(m.retry(func() (errno Errno) {
+		m.ok(m.retry(func() (errno nfsstatus.Status) {
 			m.propose(e, func(tx *Tx) {
-				var n *Inode
-				if n, errno = lookupPath(tx, full); errno == OK {
+				var n *schema.Inode
+				if n, errno = lookupPath(tx, full); errno == nfsstatus.OK {
 					_, errno = tx.Files.Write(nil, n, off, tx.meta.Entry[len(tx.meta.Entry)-len(data):])
 				}
 			})
@@ -358,8 +360,8 @@ func (m *snapshotModel) changeData(ds *modelDataset) {
 		copy(f.data[off:], data)
 	case k < 48: // more extents than a truncation drops at once
 		block := noise(m.rnd.Uint64(), content.BlockBytes)
-		m.must(full, func(tx *Tx, n *Inode) (errno Errno) {
-			for i := uint64(0); i < filedata.TrimExtents+10 && errno == OK; i++ {
+		m.must(full, func(tx *Tx, n *schema.Inode) (errno nfsstatus.Status) {
+			for i := uint64(0); i < filedata.TrimExtents+10 && errno == nfsstatus.OK; i++ {
 				_, errno = tx.Files.Write(nil, n, 2*i*content.BlockBytes, block)
 			}
 			return errno
@@ -370,16 +372,18 @@ func (m *snapshotModel) changeData(ds *modelDataset) {
 		}
 	case k < 60:
 		size := off * uint64(min(m.rnd.IntN(3), 1))
-		m.must(full, func(tx *Tx, n *Inode) Errno {
+		m.must(full, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, false))
 		})
 		f.grow(size)
 		f.data = f.data[:size]
 	case k < 70:
-		m.must(full, func(tx *Tx, n *Inode) Errno { return second(tx.Files.Deallocate(nil, n, off, length)) })
+		m.must(full, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Deallocate(nil, n, off, length))
+		})
 		clear(f.data[min(off, uint64(len(f.data))):min(off+length, uint64(len(f.data)))])
 	case k < 77:
-		m.must(full, func(tx *Tx, n *Inode) Errno { return second(tx.Files.Allocate(nil, n, off, length)) })
+		m.must(full, func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Files.Allocate(nil, n, off, length)) })
 		f.grow(off + length)
 	case !m.unshared:
 		m.cloneRange(full, f, off/content.BlockBytes*content.BlockBytes, length)
@@ -392,9 +396,9 @@ func (m *snapshotModel) cloneRange(dst string, f *modelFile, dstOff, length uint
 	top, tree := from.path, from.tree
 	if len(from.snapshots) > 0 && m.rnd.IntN(2) == 0 {
 		s := pick(m.rnd, from.snapshots)
-		top, tree = path.Join(top, SnapshotDir, s.name), s.tree
+		top, tree = path.Join(top, schema.SnapshotDir, s.name), s.tree
 	}
-	p, ok := m.choose(tree, TypeFile)
+	p, ok := m.choose(tree, schema.TypeFile)
 	if !ok {
 		return
 	}
@@ -407,21 +411,21 @@ func (m *snapshotModel) cloneRange(dst string, f *modelFile, dstOff, length uint
 		return
 	}
 	var count uint64
-	errno := m.retry(func() Errno {
-		return m.at(dst, func(tx *Tx, n *Inode) Errno {
+	errno := m.retry(func() nfsstatus.Status {
+		return m.at(dst, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			src, errno := lookupPath(tx, top+p)
-			if errno == OK {
+			if errno == nfsstatus.OK {
 				_, count, errno = tx.Files.CloneRange(nil, n, dstOff, src, off, length, true)
 			}
 			return errno
 		})
 	})
 	switch {
-	case errno == OK && count > 0 && count+content.BlockBytes > length:
+	case errno == nfsstatus.OK && count > 0 && count+content.BlockBytes > length:
 		part := bytes.Clone(data[off : off+count])
 		f.grow(dstOff + count)
 		copy(f.data[dstOff:], part)
-	case errno == ErrInval && tree[p] == f, errno == ErrNotSupp && length < content.BlockBytes:
+	case errno == nfsstatus.ErrInval && tree[p] == f, errno == nfsstatus.ErrNotSupp && length < content.BlockBytes:
 	default:
 		m.t.Fatalf("at %d: cloned %d of %d bytes: %v", m.v.Applied(), count, length, errno)
 	}
@@ -429,7 +433,7 @@ func (m *snapshotModel) cloneRange(dst string, f *modelFile, dstOff, length uint
 
 func (m *snapshotModel) changeNames(ds *modelDataset) {
 	t := ds.tree
-	dir, _ := m.choose(t, TypeDir)
+	dir, _ := m.choose(t, schema.TypeDir)
 	name := pick(m.rnd, []string{"a", "b", "c", "d", "e", "f"})
 	to := dir + "/" + name
 	p, _ := m.choose(t, 0)
@@ -437,62 +441,64 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 	empty := !slices.ContainsFunc(slices.Collect(maps.Keys(t)), func(q string) bool { return strings.HasPrefix(q, p+"/") })
 	switch k := m.rnd.IntN(100); {
 	case k < 35 && t[to] == nil && len(t) < 25:
-		f := &modelFile{typ: pick(m.rnd, []FileType{TypeFile, TypeFile, TypeFile, TypeDir, TypeDir, TypeSymlink}), mode: 0o777, uid: m.rnd.Uint32N(3)}
+		f := &modelFile{typ: pick(m.rnd, []schema.FileType{schema.TypeFile, schema.TypeFile, schema.TypeFile, schema.TypeDir, schema.TypeDir, schema.TypeSymlink}), mode: 0o777, uid: m.rnd.Uint32N(3)}
 		attr := namespace.CreateAttr{SetAttr: namespace.SetAttr{Mode: new(f.mode), UID: new(f.uid)}}
-		if t[to] = f; f.typ == TypeSymlink {
+		if t[to] = f; f.typ == schema.TypeSymlink {
 			attr.Target = m.name("target")
 			f.data = []byte(attr.Target)
 		} else if f.acl = t[dir].defaultACL; f.acl != "" {
-			if f.mode = f.acl.Mode(); f.typ == TypeDir {
+			if f.mode = f.acl.Mode(); f.typ == schema.TypeDir {
 				f.defaultACL = f.acl
 			}
 		}
-		m.must(ds.path+dir, func(tx *Tx, n *Inode) Errno {
-			if f.typ == TypeDir {
+		m.must(ds.path+dir, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			if f.typ == schema.TypeDir {
 				return second(tx.Tree.Mkdir(nil, n, name, attr.SetAttr))
 			}
 			return second(tx.Tree.Create(nil, n, name, f.typ, attr))
 		})
-	case k < 45 && t[to] == nil && f.typ != TypeDir:
+	case k < 45 && t[to] == nil && f.typ != schema.TypeDir:
 		t[to] = f
-		m.must(ds.path+dir, func(tx *Tx, n *Inode) Errno { return tx.Tree.Link(nil, must(m.t)(lookupPath(tx, ds.path+p)), n, name) })
+		m.must(ds.path+dir, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			return tx.Tree.Link(nil, must(m.t)(lookupPath(tx, ds.path+p)), n, name)
+		})
 	case k < 60 && p != "" && empty:
 		delete(t, p)
-		m.must(ds.path+path.Dir(p), func(tx *Tx, n *Inode) Errno {
-			if child, errno := tx.Tree.Lookup(nil, n, path.Base(p)); errno == OK && m.orphans && k%2 == 0 {
+		m.must(ds.path+path.Dir(p), func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			if child, errno := tx.Tree.Lookup(nil, n, path.Base(p)); errno == nfsstatus.OK && m.orphans && k%2 == 0 {
 				m.inUse[child.Ino] = true
 			}
 			return tx.Tree.Remove(nil, n, path.Base(p), namespace.RemoveAny)
 		})
-	case k < 80 && p != "" && t[to] != f && !strings.HasPrefix(to, p+"/") && (t[to] == nil || t[to].typ != TypeDir && f.typ != TypeDir):
+	case k < 80 && p != "" && t[to] != f && !strings.HasPrefix(to, p+"/") && (t[to] == nil || t[to].typ != schema.TypeDir && f.typ != schema.TypeDir):
 		for q, f := range maps.Clone(t) {
 			if q == p || strings.HasPrefix(q, p+"/") {
 				delete(t, q)
 				t[to+q[len(p):]] = f
 			}
 		}
-		m.must(ds.path+dir, func(tx *Tx, n *Inode) Errno {
+		m.must(ds.path+dir, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			return tx.Tree.Rename(nil, must(m.t)(lookupPath(tx, ds.path+path.Dir(p))), path.Base(p), n, name)
 		})
-	case k < 88 && k%2 == 0 && f.typ != TypeSymlink:
+	case k < 88 && k%2 == 0 && f.typ != schema.TypeSymlink:
 		if f.acl = *aclWith(m.t, f.mode, acl.Entry{Tag: acl.User, ID: m.rnd.Uint32N(99)}); m.rnd.IntN(4) == 0 {
 			f.acl = ""
 		}
-		if f.typ == TypeDir {
+		if f.typ == schema.TypeDir {
 			f.defaultACL = f.acl.WithMode(m.rnd.Uint32())
 		}
 		attr := namespace.SetAttr{ACL: new(f.acl), DefaultACL: new(f.defaultACL)}
-		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno { return second(tx.Tree.SetAttr(nil, n, attr, false)) })
-	case k < 88 && f.typ != TypeSymlink:
+		m.must(ds.path+p, func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Tree.SetAttr(nil, n, attr, false)) })
+	case k < 88 && f.typ != schema.TypeSymlink:
 		f.xattr = m.name("value")
 		value := []byte(f.xattr)
-		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno {
+		m.must(ds.path+p, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			return second(tx.Tree.SetXattr(nil, n, "x", value, namespace.XattrEither))
 		})
 	case k < 95:
 		f.mode, f.uid = m.rnd.Uint32N(0o777), m.rnd.Uint32N(3)
 		attr := namespace.SetAttr{Mode: new(f.mode), UID: new(f.uid)}
-		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno { return second(tx.Tree.SetAttr(nil, n, attr, false)) })
+		m.must(ds.path+p, func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Tree.SetAttr(nil, n, attr, false)) })
 	default:
 		m.closeAll()
 	}
@@ -511,7 +517,7 @@ func (m *snapshotModel) closeAll() {
 
 // noteSnapshot adds the model of a snapshot that has just been taken.
 func (m *snapshotModel) noteSnapshot(ds *modelDataset, name string, tree modelTree) *modelSnapshot {
-	s := &modelSnapshot{name, tree.clone(), m.list(path.Join(ds.path, SnapshotDir, name))}
+	s := &modelSnapshot{name, tree.clone(), m.list(path.Join(ds.path, schema.SnapshotDir, name))}
 	m.wantListed("a new snapshot of "+ds.path, plain(s.listed, false), tree.list())
 	ds.snapshots = append(ds.snapshots, s)
 	return s
@@ -665,7 +671,7 @@ func (m *snapshotModel) compare(s *site) {
 	for _, ds := range m.datasets {
 		s.wantListed(ds.path, plain(s.list(ds.path), false), ds.tree.list())
 		for _, snap := range ds.snapshots {
-			s.wantListed(ds.path+"@"+snap.name, s.list(path.Join(ds.path, SnapshotDir, snap.name)), snap.listed)
+			s.wantListed(ds.path+"@"+snap.name, s.list(path.Join(ds.path, schema.SnapshotDir, snap.name)), snap.listed)
 		}
 	}
 }
@@ -681,7 +687,7 @@ func (s *site) wantNoLeak() {
 	}
 	check(s.t, s.mem.ListObjects(func(id uint64) bool { s.t.Errorf("object %x is left", id); return true }))
 	check(s.t, s.mem.Scan([]byte{0}, []byte{0xff}, func(key, _ []byte) bool {
-		if !strings.ContainsRune("emux", rune(key[0])) && (key[0] != schema.PrefixInode && key[0] != schema.PrefixCounter || schema.InoOfKey(key) != RootIno) {
+		if !strings.ContainsRune("emux", rune(key[0])) && (key[0] != schema.PrefixInode && key[0] != schema.PrefixCounter || schema.InoOfKey(key) != schema.RootIno) {
 			s.t.Errorf("record %c %x is left", key[0], key[1:])
 		}
 		return true

@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"testing"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // TestRewritesOfThinImage writes the same range of a file with many extents again and again. That
@@ -30,7 +32,7 @@ func TestRewritesOfThinImage(t *testing.T) {
 	if s.sweep(); s.inode(f).Used != 316*content.BlockBytes || s.hostBytes() != 316*content.BlockBytes {
 		t.Errorf("used %d, stored %d", s.inode(f).Used, s.hostBytes())
 	}
-	if errno := s.write(f, 2<<20, data[:1], false); errno != ErrNoSpace {
+	if errno := s.write(f, 2<<20, data[:1], false); errno != nfsstatus.ErrNoSpace {
 		t.Errorf("a write into a hole: %v", errno)
 	}
 	if s.ok(s.punch(f, 1<<20, 1<<20)); s.inode(f).Used != 300*content.BlockBytes {
@@ -47,17 +49,17 @@ func TestAllocateCeiling(t *testing.T) {
 	used, _ := s.v.Usage()
 	s.room.Ceiling = used + 10*mib
 	for i, tt := range []struct {
-		file        Ino
+		file        schema.Ino
 		off, length uint64
 		full        bool
-		want        Errno
+		want        nfsstatus.Status
 	}{
-		{a, 0, 9 * mib, false, OK},
-		{b, 0, 9 * mib, false, ErrNoSpace},
-		{a, 0, 9*mib + 1, true, ErrNoSpace},
-		{a, 0, 10*mib + 1, false, ErrNoSpace},
-		{a, mib, 9 * mib, false, OK},
-		{a, 0, 10 * mib, true, OK},
+		{a, 0, 9 * mib, false, nfsstatus.OK},
+		{b, 0, 9 * mib, false, nfsstatus.ErrNoSpace},
+		{a, 0, 9*mib + 1, true, nfsstatus.ErrNoSpace},
+		{a, 0, 10*mib + 1, false, nfsstatus.ErrNoSpace},
+		{a, mib, 9 * mib, false, nfsstatus.OK},
+		{a, 0, 10 * mib, true, nfsstatus.OK},
 	} {
 		s.room.Full = tt.full
 		if errno := s.allocate(tt.file, tt.off, tt.length); errno != tt.want {
@@ -80,36 +82,42 @@ func (withoutData) ShareObject(uint64, int64, []byte, string) error { return nil
 // which a snapshot copies at the first change.
 func TestRoom(t *testing.T) {
 	const growth, overwrite, trim, removal = 0, 1, 2, 3 // a trim leaves its inode
-	type change = func(tx *Tx, n *Inode) Errno
+	type change = func(tx *Tx, n *schema.Inode) nfsstatus.Status
 	block, value := noise(1, content.BlockBytes), noise(2, 20000)
 	write := func(off uint64, size int) change {
-		return func(tx *Tx, n *Inode) Errno { return second(tx.Files.Write(nil, n, off, block[:size])) }
+		return func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Write(nil, n, off, block[:size]))
+		}
 	}
 	set := func(a namespace.SetAttr) change {
-		return func(tx *Tx, n *Inode) Errno { return second(tx.Tree.SetAttr(nil, n, a, true)) }
+		return func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Tree.SetAttr(nil, n, a, true)) }
 	}
 	setXattr := func(name string) change {
-		return func(tx *Tx, n *Inode) Errno {
+		return func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			return second(tx.Tree.SetXattr(nil, n, name, value, namespace.XattrEither))
 		}
 	}
 	rename := func(to string) change {
-		return func(tx *Tx, n *Inode) Errno { return tx.Tree.Rename(nil, n, "small", n, to) }
+		return func(tx *Tx, n *schema.Inode) nfsstatus.Status { return tx.Tree.Rename(nil, n, "small", n, to) }
 	}
 	for _, op := range []struct {
 		name, path string
 		kind       int
 		do         change
 	}{
-		{"create", "", growth, func(tx *Tx, n *Inode) Errno {
-			return second(tx.Tree.Create(nil, n, "n", TypeFile, namespace.CreateAttr{}))
+		{"create", "", growth, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			return second(tx.Tree.Create(nil, n, "n", schema.TypeFile, namespace.CreateAttr{}))
 		}},
-		{"mkdir", "", growth, func(tx *Tx, n *Inode) Errno { return second(tx.Tree.Mkdir(nil, n, "n", namespace.SetAttr{})) }},
-		{"link", "/small", growth, func(tx *Tx, n *Inode) Errno { return tx.Tree.Link(nil, n, must(t)(lookupPath(tx, "/x")), "n") }},
+		{"mkdir", "", growth, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			return second(tx.Tree.Mkdir(nil, n, "n", namespace.SetAttr{}))
+		}},
+		{"link", "/small", growth, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			return tx.Tree.Link(nil, n, must(t)(lookupPath(tx, "/x")), "n")
+		}},
 		{"append", "/large", growth, write(2*content.BlockBytes, content.BlockBytes)},
-		{"extend inline", "/small", growth, set(namespace.SetAttr{Size: new(uint64(InlineBytes))})},
-		{"allocate", "/large", growth, func(tx *Tx, n *Inode) Errno { return second(tx.Files.Allocate(nil, n, 0, 1<<20)) }},
-		{"clone", "/large", growth, func(tx *Tx, n *Inode) Errno {
+		{"extend inline", "/small", growth, set(namespace.SetAttr{Size: new(uint64(schema.InlineBytes))})},
+		{"allocate", "/large", growth, func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Files.Allocate(nil, n, 0, 1<<20)) }},
+		{"clone", "/large", growth, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			_, _, errno := tx.Files.CloneRange(nil, n, content.BlockBytes, n, 0, content.BlockBytes, false)
 			return errno
 		}},
@@ -117,15 +125,19 @@ func TestRoom(t *testing.T) {
 		{"overwrite", "/large", overwrite, write(0, content.BlockBytes)},
 		{"patch", "/large", overwrite, write(7, 100)},
 		{"overwrite inline", "/small", overwrite, write(0, 3000)},
-		{"allocate again", "/large", overwrite, func(tx *Tx, n *Inode) Errno { return second(tx.Files.Allocate(nil, n, 0, 1)) }},
+		{"allocate again", "/large", overwrite, func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Files.Allocate(nil, n, 0, 1)) }},
 		{"replace xattr", "/small", overwrite, setXattr("a")},
 		{"chmod", "/small", overwrite, set(namespace.SetAttr{Mode: new(uint32(0o400))})},
 		{"rename", "", overwrite, rename("n")},
 		{"remove while open", "", trim, rename(".nfs0001")},
 		{"truncate", "/large", trim, set(namespace.SetAttr{Size: new(uint64(0))})},
-		{"punch", "/large", trim, func(tx *Tx, n *Inode) Errno { return second(tx.Files.Deallocate(nil, n, 0, content.BlockBytes)) }},
-		{"remove xattr", "/small", trim, func(tx *Tx, n *Inode) Errno { return second(tx.Tree.RemoveXattr(nil, n, "a")) }},
-		{"remove", "", removal, func(tx *Tx, n *Inode) Errno { return tx.Tree.Remove(nil, n, "small", namespace.RemoveAny) }},
+		{"punch", "/large", trim, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Deallocate(nil, n, 0, content.BlockBytes))
+		}},
+		{"remove xattr", "/small", trim, func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Tree.RemoveXattr(nil, n, "a")) }},
+		{"remove", "", removal, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
+			return tx.Tree.Remove(nil, n, "small", namespace.RemoveAny)
+		}},
 	} {
 		for _, tt := range []struct {
 			room     txn.Room
@@ -149,12 +161,12 @@ func TestRoom(t *testing.T) {
 				s.snapshot("/x", "s")
 			}
 			s.room = tt.room
-			before, want := s.v.Footprint().Used, OK
+			before, want := s.v.Footprint().Used, nfsstatus.OK
 			if op.kind < tt.admits {
-				want = ErrNoSpace
+				want = nfsstatus.ErrNoSpace
 			}
 			got := s.at("/x"+op.path, op.do)
-			if after := s.v.Footprint().Used; got != want || got != OK && after != before || op.kind == removal && after > before+2*schema.InodeCost {
+			if after := s.v.Footprint().Used; got != want || got != nfsstatus.OK && after != before || op.kind == removal && after > before+2*schema.InodeCost {
 				t.Errorf("%s with %+v: %v, want %v; the usage went from %d to %d", op.name, tt, got, want, before, after)
 			}
 		}
@@ -171,13 +183,13 @@ func TestFrees(t *testing.T) {
 			s.ok(s.put(name, 0, noise(1, 400*content.BlockBytes)))
 		}
 		s.ok(s.put("/x/copy", 0, nil))
-		s.ok(s.at("/x/copy", func(tx *Tx, n *Inode) Errno {
+		s.ok(s.at("/x/copy", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			_, _, errno := tx.Files.CloneRange(nil, n, 0, must(t)(lookupPath(tx, "/x/cloned")), 0, 0, false)
 			return errno
 		}))
 		s.snapshot("/x", "a")
 		for i := range uint64(200) {
-			s.ok(s.at("/x/early", func(tx *Tx, n *Inode) Errno {
+			s.ok(s.at("/x/early", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 				return second(tx.Files.Deallocate(nil, n, 2*i*content.BlockBytes, content.BlockBytes))
 			}))
 		}
@@ -187,7 +199,7 @@ func TestFrees(t *testing.T) {
 		s.settle()
 		before := s.v.Footprint().Used
 		s.room = txn.Room{Full: true, Brim: before + 1000}
-		s.refuses(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "a", Undo: SnapshotSpec{ID: "u"}}}, ErrFull, "too full")
+		s.refuses(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "a", Undo: schema.SnapshotSpec{ID: "u"}}}, cause.NoSpace, "too full")
 		predicted, err := s.v.Frees(t.Context(), "/x", names, 1<<30)
 		check(t, err)
 		for _, name := range names {

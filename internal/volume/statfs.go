@@ -6,6 +6,8 @@ import (
 
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // Footprint holds the figures from which a replica's need for disk space follows.
@@ -28,16 +30,16 @@ type FSStat struct {
 func LimitPayload(bytes uint64) []byte { return binary.BigEndian.AppendUint64(nil, bytes) }
 
 // OwnerUsage returns the usage and the limit of one user or group in an export.
-func (tx *Tx) OwnerUsage(x Export, kind schema.OwnerKind, id uint32) OwnerUsage {
+func (tx *Tx) OwnerUsage(x schema.Export, kind schema.OwnerKind, id uint32) schema.OwnerUsage {
 	key := schema.OwnerKey(x.Root, kind, id)
-	return OwnerUsage{Kind: kind, ID: id, Usage: tx.meta.Space.Counter(key), Limit: schema.LimitOf(&x.Quota, key)}
+	return schema.OwnerUsage{Kind: kind, ID: id, Usage: tx.meta.Space.Counter(key), Limit: schema.LimitOf(&x.Quota, key)}
 }
 
 // ExportStat is like FSStat, but takes the quota of an export into account.
 func (tx *Tx) ExportStat(export uint32) FSStat {
 	s := tx.FSStat()
 	x, ok := tx.Handles().Export(export)
-	if !ok || x.Quota.Total == (Usage{}) {
+	if !ok || x.Quota.Total == (exportfs.Usage{}) {
 		return s
 	}
 	limit, used := x.Quota.Total, tx.meta.Space.Counter(schema.CounterKey{Dataset: x.Root})
@@ -51,7 +53,7 @@ func (tx *Tx) ExportStat(export uint32) FSStat {
 // SpaceFor is like ExportStat, but counts as available only what the caller's quotas allow for new
 // files in the directory h. Root and machines get the figures of the export even if they are
 // squashed, because monitoring runs as them.
-func (tx *Tx) SpaceFor(req *Request, h Handle) FSStat {
+func (tx *Tx) SpaceFor(req *Request, h schema.Handle) FSStat {
 	s := tx.ExportStat(h.Export)
 	x, exists := tx.Handles().Export(h.Export)
 	rule, admitted := req.Rule(h.Export)
@@ -59,10 +61,10 @@ func (tx *Tx) SpaceFor(req *Request, h Handle) FSStat {
 		return s
 	}
 	c := req.Cred(rule)
-	if dir, errno := tx.Inode(h.Ino, h.Gen); errno == OK && dir.Mode&schema.ModeSetGID != 0 {
+	if dir, errno := tx.Inode(h.Ino, h.Gen); errno == nfsstatus.OK && dir.Mode&schema.ModeSetGID != 0 {
 		c.GID = dir.GID
 	}
-	for _, u := range [...]OwnerUsage{tx.OwnerUsage(x, User, c.UID), tx.OwnerUsage(x, Group, c.GID)} {
+	for _, u := range [...]schema.OwnerUsage{tx.OwnerUsage(x, schema.User, c.UID), tx.OwnerUsage(x, schema.Group, c.GID)} {
 		if limit := u.Limit.Bytes; limit > 0 {
 			s.AvailBytes = min(s.AvailBytes, limit-min(limit, u.Usage.Bytes))
 		}
@@ -78,10 +80,10 @@ func (tx *Tx) SpaceFor(req *Request, h Handle) FSStat {
 func (v *Volume) WriteGrows(p Previewer, req *Request) (grows bool) {
 	_ = v.readYielding(0, func(tx *Tx) { // Apply reports any damage
 		seen := false
-		tx.Files.OnWrite = func(n *Inode, off, end uint64) {
+		tx.Files.OnWrite = func(n *schema.Inode, off, end uint64) {
 			switch {
 			case seen:
-			case n.Type != TypeFile || n.View != nil || off >= end || end > MaxFileBytes:
+			case n.Type != schema.TypeFile || n.View != nil || off >= end || end > schema.MaxFileBytes:
 				grows = true
 			default:
 				_, space := tx.Files.Needs(n, off, end)
@@ -89,7 +91,7 @@ func (v *Volume) WriteGrows(p Previewer, req *Request) (grows bool) {
 			}
 			seen = true
 		}
-		p.Preview(tx, req, func(*Inode, bool) {})
+		p.Preview(tx, req, func(*schema.Inode, bool) {})
 	})
 	return grows
 }

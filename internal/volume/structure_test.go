@@ -27,14 +27,14 @@ type pieces []Piece
 func sample(t testing.TB) pieces {
 	t.Helper()
 	fill := func(tx *Tx) {
-		root, _ := tx.Inode(RootIno, 0)
+		root, _ := tx.Inode(schema.RootIno, 0)
 		outer, _ := tx.Tree.Mkdir(nil, root, "outer", namespace.SetAttr{})
 		tx.Tree.Mkdir(nil, outer, "inner", namespace.SetAttr{})
-		small, _ := tx.Tree.Create(nil, root, "1", TypeFile, namespace.CreateAttr{})
+		small, _ := tx.Tree.Create(nil, root, "1", schema.TypeFile, namespace.CreateAttr{})
 		tx.Files.Write(nil, small, 0, []byte("content"))
 		tx.Tree.SetXattr(nil, small, "0", []byte("value"), namespace.XattrEither)
-		tx.Tree.Create(nil, root, "2", TypeSymlink, namespace.CreateAttr{Target: "1"})
-		large, _ := tx.Tree.Create(nil, root, "3", TypeFile, namespace.CreateAttr{})
+		tx.Tree.Create(nil, root, "2", schema.TypeSymlink, namespace.CreateAttr{Target: "1"})
+		large, _ := tx.Tree.Create(nil, root, "3", schema.TypeFile, namespace.CreateAttr{})
 		tx.Files.Write(nil, large, 20_000, []byte("content"))
 	}
 	h := newHarness(t, store.NewMem())
@@ -108,7 +108,7 @@ func TestStructure(t *testing.T) {
 		"name of dots":             rename(".."),
 		"empty name":               rename(""),
 		"name in the wrong place":  rename("other"),
-		"entry of another type":    func(ps pieces) { ps.record('d', inoSmall).Data[8] = byte(TypeDir) },
+		"entry of another type":    func(ps pieces) { ps.record('d', inoSmall).Data[8] = byte(schema.TypeDir) },
 		"short key":                func(ps pieces) { ps.record('i', inoLink).Key = []byte("i") },
 		"unknown type":             func(ps pieces) { ps.record('i', inoLarge).Data[atType] = 9 },
 		"invalid mode":             func(ps pieces) { ps.set32(inoLarge, atMode, 1<<20) },

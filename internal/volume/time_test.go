@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 )
 
 // TestTimes applies entries stamped by skewed clocks and by a stepped clock.
@@ -31,7 +32,7 @@ func TestTimes(t *testing.T) {
 			h := newHarness(t, store.NewMem())
 			root := h.root()
 			h.now = at - 3*sec
-			h.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
+			h.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 			for i, now := range test.stamped {
 				h.now = now - sec // do adds it
 				h.do(func(tx *Tx) {

@@ -6,8 +6,11 @@ import (
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // Tx is one request's access to the volume: read-only in Read and View, read-write in Apply. It is
@@ -104,31 +107,33 @@ func (tx *Tx) Tick() {
 }
 
 // Resolve returns the inode of a handle that a client with a rule presents, or ErrStale.
-func (tx *Tx) Resolve(h Handle, rule Rule) (*Inode, Errno) {
+func (tx *Tx) Resolve(h schema.Handle, rule exportfs.Rule) (*schema.Inode, nfsstatus.Status) {
 	if rule.NoSnapshotDir && h.Ino.IsVirtual() {
-		return nil, ErrStale
+		return nil, nfsstatus.ErrStale
 	}
 	return tx.Inode(h.Ino, h.Gen)
 }
 
 // Inode returns an inode as clients see it, or ErrStale if there is none. gen is the result of
 // Generation, or 0 to match any.
-func (tx *Tx) Inode(ino Ino, gen uint32) (*Inode, Errno) { return tx.meta.Inode(ino, gen) }
+func (tx *Tx) Inode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus.Status) {
+	return tx.meta.Inode(ino, gen)
+}
 
 // Generation returns the generation for the handles of n.
-func (tx *Tx) Generation(n *Inode) uint32 { return tx.meta.Generation(n) }
+func (tx *Tx) Generation(n *schema.Inode) uint32 { return tx.meta.Generation(n) }
 
 // Immutable reports whether clients cannot change n, because it is in a snapshot or a mirror.
-func (tx *Tx) Immutable(n *Inode) bool { return tx.meta.Immutable(n) }
+func (tx *Tx) Immutable(n *schema.Inode) bool { return tx.meta.Immutable(n) }
 
 // Internal reports whether tx does the volume's own work, rather than that of a program.
 func (tx *Tx) Internal() bool { return tx.meta.Internal }
 
 // Exports returns the replicated export table, sorted by path. It must not be changed.
-func (tx *Tx) Exports() []Export { return tx.meta.Exports() }
+func (tx *Tx) Exports() []schema.Export { return tx.meta.Exports() }
 
 // Handles returns the codec for the volume's file handles.
-func (tx *Tx) Handles() *Handles { return tx.meta.Handles() }
+func (tx *Tx) Handles() *schema.Handles { return tx.meta.Handles() }
 
 // Hold must precede any effect of a read-only request other than its reply; see txn.Tx.Hold.
 func (tx *Tx) Hold() bool { return tx.meta.Hold() }

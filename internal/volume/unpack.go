@@ -19,11 +19,11 @@ const unpackStep = 16 << 20
 // are damaged or missing, by file. progress is called with the bytes verified so far.
 //
 // Nothing else may change the volume meanwhile. Unpack can be repeated after a crash.
-func (v *Volume) Unpack(ctx context.Context, progress func(bytes uint64)) (lost map[Ino][]content.Range, err error) {
-	u := unpacker{v: v, lost: map[Ino][]content.Range{}, buf: new(filedata.RangeBuffer)}
+func (v *Volume) Unpack(ctx context.Context, progress func(bytes uint64)) (lost map[schema.Ino][]content.Range, err error) {
+	u := unpacker{v: v, lost: map[schema.Ino][]content.Range{}, buf: new(filedata.RangeBuffer)}
 	// Replaying the log would write to the old places.
 	if _, err = v.Checkpoint(ctx); err == nil {
-		err = eachInode(v.base.Store, 0, schema.AllInodes, func(n *Inode) error {
+		err = eachInode(v.base.Store, 0, schema.AllInodes, func(n *schema.Inode) error {
 			if !n.HasBlocks() {
 				return nil
 			}
@@ -42,12 +42,12 @@ func (v *Volume) Unpack(ctx context.Context, progress func(bytes uint64)) (lost 
 type unpacker struct {
 	v        *Volume
 	buf      *filedata.RangeBuffer
-	lost     map[Ino][]content.Range
+	lost     map[schema.Ino][]content.Range
 	copied   []content.Range // since the last call of free
 	verified uint64
 }
 
-func (u *unpacker) file(ctx context.Context, n *Inode, progress func(bytes uint64)) error {
+func (u *unpacker) file(ctx context.Context, n *schema.Inode, progress func(bytes uint64)) error {
 	v, f := u.v, n.File()
 	for rest := (content.Range{File: f.ID, End: content.BlocksTo(f.Size)}); rest.First < rest.End; {
 		var ranges []content.Range

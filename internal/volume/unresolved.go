@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -12,7 +14,7 @@ import (
 // client list has been resolved. It would replace the client's current rule for that export, if
 // there is one.
 type UnresolvedRule struct {
-	Rule
+	exportfs.Rule
 	// Denied means that this rule would deny the client all access to the export.
 	Denied bool
 }
@@ -23,7 +25,7 @@ type Postponer interface {
 	// Enters reports whether a call may reach the export target, an element of exports. It may
 	// ignore exports that the call names directly by handle, provided that Scoped.Scope reports
 	// them.
-	Enters(req *Request, exports []Export, target Export) bool
+	Enters(req *Request, exports []schema.Export, target schema.Export) bool
 	// Writes reports whether a call modifies an export, and is therefore rejected if the export is
 	// read-only.
 	Writes(req *Request) bool
@@ -34,7 +36,7 @@ type Postponer interface {
 
 // Affects reports whether the outcome of a request could differ if d replaced the client's current
 // rule. The now argument is the result of Request.Rule, and writes is that of Postponer.Writes.
-func (d *UnresolvedRule) Affects(req *Request, now Rule, writes bool) bool {
+func (d *UnresolvedRule) Affects(req *Request, now exportfs.Rule, writes bool) bool {
 	then, ok := req.Apply(d.Rule)
 	if d.Denied || !ok || writes && then.ReadOnly != now.ReadOnly || d.NamedGroups != now.NamedGroups && len(req.Call.Auth.Groups) >= rpc.MaxGroups {
 		return true
@@ -47,8 +49,8 @@ func (d *UnresolvedRule) Affects(req *Request, now Rule, writes bool) bool {
 func (s Scope) Has(export uint32) bool { return export != 0 && (s[0] == export || s[1] == export) }
 
 // Within reports whether inner is nested in the export with the ID outer.
-func Within(exports []Export, outer uint32, inner Export) bool {
-	return slices.ContainsFunc(exports, func(x Export) bool {
+func Within(exports []schema.Export, outer uint32, inner schema.Export) bool {
+	return slices.ContainsFunc(exports, func(x schema.Export) bool {
 		return x.ID == outer && x.ID != inner.ID && (x.Path == "/" || strings.HasPrefix(inner.Path, x.Path+"/"))
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // checkUsage compares the usage in the state with the cost of its inodes. tx must have no pending
@@ -18,7 +19,7 @@ import (
 func checkUsage(t *testing.T, tx *Tx) {
 	t.Helper()
 	want := uint64(0)
-	if err := scanInodes(tx.meta.Store, func(n *Inode) error { want += n.Cost(); return nil }); err != nil {
+	if err := scanInodes(tx.meta.Store, func(n *schema.Inode) error { want += n.Cost(); return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if got := tx.v.base.State.Used; got != want {
@@ -32,9 +33,9 @@ func (h *harness) setLimit(bytes uint64) {
 }
 
 // expect runs fn as an entry and fails the test unless it returns want.
-func (h *harness) expect(detail string, want Errno, fn func(tx *Tx) Errno) {
+func (h *harness) expect(detail string, want nfsstatus.Status, fn func(tx *Tx) nfsstatus.Status) {
 	h.t.Helper()
-	var got Errno
+	var got nfsstatus.Status
 	h.do(func(tx *Tx) { got = fn(tx) })
 	if got != want {
 		h.t.Errorf("%s: %v, want %v", detail, got, want)
@@ -44,56 +45,62 @@ func (h *harness) expect(detail string, want Errno, fn func(tx *Tx) Errno) {
 func TestLimit(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()
-	var small, large, sparse *Inode
+	var small, large, sparse *schema.Inode
 	h.do(func(tx *Tx) {
-		small = must(t)(tx.Tree.Create(nil, root, "small", TypeFile, namespace.CreateAttr{}))
+		small = must(t)(tx.Tree.Create(nil, root, "small", schema.TypeFile, namespace.CreateAttr{}))
 		small = must(t)(tx.Files.Write(nil, small, 0, make([]byte, 500)))
-		large = must(t)(tx.Tree.Create(nil, root, "large", TypeFile, namespace.CreateAttr{}))
+		large = must(t)(tx.Tree.Create(nil, root, "large", schema.TypeFile, namespace.CreateAttr{}))
 		large = must(t)(tx.Files.Write(nil, large, 0, make([]byte, 64<<10)))
-		sparse = must(t)(tx.Tree.Create(nil, root, "sparse", TypeFile, namespace.CreateAttr{}))
+		sparse = must(t)(tx.Tree.Create(nil, root, "sparse", schema.TypeFile, namespace.CreateAttr{}))
 		sparse = must(t)(tx.Files.Write(nil, sparse, 1<<30, make([]byte, 4096)))
 	})
 	used, limit := h.v.Usage()
 	if want := uint64(4*schema.InodeCost + 3*schema.NameCost + 512 + 64<<10 + 4096); used != want || limit != 0 {
 		t.Fatalf("uses %d of %d, want %d of 0", used, limit, want)
 	}
-	write := func(n *Inode, off uint64, length int) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { _, errno := tx.Files.Write(nil, n, off, make([]byte, length)); return errno }
+	write := func(n *schema.Inode, off uint64, length int) func(tx *Tx) nfsstatus.Status {
+		return func(tx *Tx) nfsstatus.Status {
+			_, errno := tx.Files.Write(nil, n, off, make([]byte, length))
+			return errno
+		}
 	}
-	resize := func(n *Inode, size uint64) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno {
+	resize := func(n *schema.Inode, size uint64) func(tx *Tx) nfsstatus.Status {
+		return func(tx *Tx) nfsstatus.Status {
 			_, errno := tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, true)
 			return errno
 		}
 	}
-	allocate := func(n *Inode, off, length uint64) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { _, errno := tx.Files.Allocate(nil, n, off, length); return errno }
+	allocate := func(n *schema.Inode, off, length uint64) func(tx *Tx) nfsstatus.Status {
+		return func(tx *Tx) nfsstatus.Status { _, errno := tx.Files.Allocate(nil, n, off, length); return errno }
 	}
-	create := func(name string, typ FileType, attr namespace.CreateAttr) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { _, errno := tx.Tree.Create(nil, root, name, typ, attr); return errno }
+	create := func(name string, typ schema.FileType, attr namespace.CreateAttr) func(tx *Tx) nfsstatus.Status {
+		return func(tx *Tx) nfsstatus.Status { _, errno := tx.Tree.Create(nil, root, name, typ, attr); return errno }
 	}
-	remove := func(name string) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { return tx.Tree.Remove(nil, root, name, namespace.RemoveAny) }
+	remove := func(name string) func(tx *Tx) nfsstatus.Status {
+		return func(tx *Tx) nfsstatus.Status { return tx.Tree.Remove(nil, root, name, namespace.RemoveAny) }
 	}
 
 	h.setLimit(used)
-	h.expect("write over", OK, write(large, 0, 64<<10))
-	h.expect("write over a small file", OK, write(small, 100, 400))
-	h.expect("append within the last block", OK, write(small, 500, 12))
-	h.expect("append", ErrNoSpace, write(large, 64<<10, 1))
-	h.expect("append to a small file", ErrNoSpace, write(small, 512, 1))
-	h.expect("write that turns a small file into a large one", ErrNoSpace, write(small, 4096, 1))
-	h.expect("write into a hole", ErrNoSpace, write(sparse, 0, 1))
-	h.expect("extend by a hole", OK, resize(sparse, 2<<30))
-	h.expect("extend a small file", ErrNoSpace, resize(small, 2000))
-	h.expect("extend a small file beyond inline", ErrNoSpace, resize(small, 1<<20))
-	h.expect("allocate", ErrNoSpace, allocate(large, 64<<10, 4096))
-	h.expect("allocate what is there", OK, allocate(large, 0, 64<<10))
-	h.expect("create", ErrNoSpace, create("new", TypeFile, namespace.CreateAttr{}))
-	h.expect("link", ErrNoSpace, func(tx *Tx) Errno { return tx.Tree.Link(nil, large, root, "link") })
-	h.expect("mkdir", ErrNoSpace, func(tx *Tx) Errno { _, errno := tx.Tree.Mkdir(nil, root, "dir", namespace.SetAttr{}); return errno })
-	h.expect("rename", OK, func(tx *Tx) Errno { return tx.Tree.Rename(nil, root, "large", root, "big") })
-	h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]ExportSpec{{Path: "/export"}})})
+	h.expect("write over", nfsstatus.OK, write(large, 0, 64<<10))
+	h.expect("write over a small file", nfsstatus.OK, write(small, 100, 400))
+	h.expect("append within the last block", nfsstatus.OK, write(small, 500, 12))
+	h.expect("append", nfsstatus.ErrNoSpace, write(large, 64<<10, 1))
+	h.expect("append to a small file", nfsstatus.ErrNoSpace, write(small, 512, 1))
+	h.expect("write that turns a small file into a large one", nfsstatus.ErrNoSpace, write(small, 4096, 1))
+	h.expect("write into a hole", nfsstatus.ErrNoSpace, write(sparse, 0, 1))
+	h.expect("extend by a hole", nfsstatus.OK, resize(sparse, 2<<30))
+	h.expect("extend a small file", nfsstatus.ErrNoSpace, resize(small, 2000))
+	h.expect("extend a small file beyond inline", nfsstatus.ErrNoSpace, resize(small, 1<<20))
+	h.expect("allocate", nfsstatus.ErrNoSpace, allocate(large, 64<<10, 4096))
+	h.expect("allocate what is there", nfsstatus.OK, allocate(large, 0, 64<<10))
+	h.expect("create", nfsstatus.ErrNoSpace, create("new", schema.TypeFile, namespace.CreateAttr{}))
+	h.expect("link", nfsstatus.ErrNoSpace, func(tx *Tx) nfsstatus.Status { return tx.Tree.Link(nil, large, root, "link") })
+	h.expect("mkdir", nfsstatus.ErrNoSpace, func(tx *Tx) nfsstatus.Status {
+		_, errno := tx.Tree.Mkdir(nil, root, "dir", namespace.SetAttr{})
+		return errno
+	})
+	h.expect("rename", nfsstatus.OK, func(tx *Tx) nfsstatus.Status { return tx.Tree.Rename(nil, root, "large", root, "big") })
+	h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: "/export"}})})
 	if len(h.v.Exports()) != 1 {
 		t.Error("an export of a full volume was not made")
 	}
@@ -101,20 +108,20 @@ func TestLimit(t *testing.T) {
 	// There is space for a name, but not for the rest of the new file.
 	used, _ = h.v.Usage()
 	h.setLimit(used + schema.InodeCost + schema.NameCost + 100)
-	h.expect("long symlink", ErrNoSpace, create("s", TypeSymlink, namespace.CreateAttr{Target: strings.Repeat("x", 101)}))
-	h.expect("create with a size", ErrNoSpace, create("s", TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{Size: ptr(uint64(4000))}}))
-	h.expect("short symlink", OK, create("s", TypeSymlink, namespace.CreateAttr{Target: "x"}))
+	h.expect("long symlink", nfsstatus.ErrNoSpace, create("s", schema.TypeSymlink, namespace.CreateAttr{Target: strings.Repeat("x", 101)}))
+	h.expect("create with a size", nfsstatus.ErrNoSpace, create("s", schema.TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{Size: ptr(uint64(4000))}}))
+	h.expect("short symlink", nfsstatus.OK, create("s", schema.TypeSymlink, namespace.CreateAttr{Target: "x"}))
 
 	h.setLimit(1)
-	h.expect("write over beyond the limit", OK, write(large, 0, 100))
-	h.expect("append beyond the limit", ErrNoSpace, write(large, 64<<10, 1))
-	h.expect("truncate beyond the limit", OK, resize(large, 4096))
-	h.expect("punch beyond the limit", OK, func(tx *Tx) Errno { _, errno := tx.Files.Deallocate(nil, sparse, 0, 1<<31); return errno })
-	h.expect("remove beyond the limit", OK, remove("big"))
+	h.expect("write over beyond the limit", nfsstatus.OK, write(large, 0, 100))
+	h.expect("append beyond the limit", nfsstatus.ErrNoSpace, write(large, 64<<10, 1))
+	h.expect("truncate beyond the limit", nfsstatus.OK, resize(large, 4096))
+	h.expect("punch beyond the limit", nfsstatus.OK, func(tx *Tx) nfsstatus.Status { _, errno := tx.Files.Deallocate(nil, sparse, 0, 1<<31); return errno })
+	h.expect("remove beyond the limit", nfsstatus.OK, remove("big"))
 	for _, name := range []string{"small", "sparse", "s", "export"} {
-		want := OK
+		want := nfsstatus.OK
 		if name == "export" {
-			want = ErrAccess
+			want = nfsstatus.ErrAccess
 		}
 		h.expect("remove "+name, want, remove(name))
 	}
@@ -122,7 +129,7 @@ func TestLimit(t *testing.T) {
 		t.Errorf("an empty volume uses %d of %d", used, limit)
 	}
 	h.setLimit(0)
-	h.expect("create without a limit", OK, create("new", TypeFile, namespace.CreateAttr{}))
+	h.expect("create without a limit", nfsstatus.OK, create("new", schema.TypeFile, namespace.CreateAttr{}))
 	h.open()
 	if used, limit := h.v.Usage(); used != 3*schema.InodeCost+2*schema.NameCost || limit != 0 {
 		t.Errorf("after reopening it uses %d of %d", used, limit)
@@ -143,7 +150,7 @@ func TestLimitIsNeverPassed(t *testing.T) {
 			c := g.next()
 			res := decodeResult(t, c.kind, r.apply(c.entry(int64(i))))
 			g.seen(res)
-			if res.errno == ErrNoSpace {
+			if res.errno == nfsstatus.ErrNoSpace {
 				refused++
 			}
 			if used, limit := r.v.Usage(); limit > 0 && used > limit {
@@ -269,19 +276,21 @@ func TestStateRecords(t *testing.T) {
 func TestFullRefusesToSpill(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()
-	var small, empty *Inode
+	var small, empty *schema.Inode
 	h.do(func(tx *Tx) {
-		small = must(t)(tx.Tree.Create(nil, root, "small", TypeFile, namespace.CreateAttr{}))
+		small = must(t)(tx.Tree.Create(nil, root, "small", schema.TypeFile, namespace.CreateAttr{}))
 		small = must(t)(tx.Files.Write(nil, small, 0, make([]byte, 500)))
-		empty = must(t)(tx.Tree.Create(nil, root, "empty", TypeFile, namespace.CreateAttr{}))
+		empty = must(t)(tx.Tree.Create(nil, root, "empty", schema.TypeFile, namespace.CreateAttr{}))
 	})
 	h.room.Full = true
-	resize := func(n *Inode, size uint64) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, true)) }
+	resize := func(n *schema.Inode, size uint64) func(tx *Tx) nfsstatus.Status {
+		return func(tx *Tx) nfsstatus.Status {
+			return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, true))
+		}
 	}
-	h.expect("a small file that stays small", OK, resize(small, 510))
-	h.expect("an empty file", OK, resize(empty, 1<<20))
-	h.expect("a small file that becomes a large one", ErrNoSpace, resize(small, 1<<20))
+	h.expect("a small file that stays small", nfsstatus.OK, resize(small, 510))
+	h.expect("an empty file", nfsstatus.OK, resize(empty, 1<<20))
+	h.expect("a small file that becomes a large one", nfsstatus.ErrNoSpace, resize(small, 1<<20))
 }
 
 // TestFullOverwrites overwrites existing data on a full disk. That needs no space, even if the
@@ -290,16 +299,16 @@ func TestFullOverwrites(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()
 	const part = 64 << 10
-	var f *Inode
-	write := func(at uint64) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { return second(tx.Files.Write(nil, f, at*part, make([]byte, part))) }
+	var f *schema.Inode
+	write := func(at uint64) func(tx *Tx) nfsstatus.Status {
+		return func(tx *Tx) nfsstatus.Status { return second(tx.Files.Write(nil, f, at*part, make([]byte, part))) }
 	}
-	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
+	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	for _, at := range []uint64{1, 0, 3} {
-		h.expect("a write with room", OK, write(at))
+		h.expect("a write with room", nfsstatus.OK, write(at))
 	}
 	h.room.Full = true
-	h.expect("a write where there is data", OK, write(0))
-	h.expect("a write into a hole", ErrNoSpace, write(2))
-	h.expect("a write behind the end", ErrNoSpace, write(4))
+	h.expect("a write where there is data", nfsstatus.OK, write(0))
+	h.expect("a write into a hole", nfsstatus.ErrNoSpace, write(2))
+	h.expect("a write behind the end", nfsstatus.ErrNoSpace, write(4))
 }

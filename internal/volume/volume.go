@@ -45,7 +45,7 @@ type Config struct {
 	OnIO func(read, written int)
 	// OnAudit, if not nil, is called with the audit records of each applied call. It must not
 	// block, use the volume or retain the slice.
-	OnAudit func([]AuditRecord)
+	OnAudit func([]schema.AuditRecord)
 }
 
 // Volume is one replica's copy of the state machine.
@@ -61,7 +61,7 @@ type Volume struct {
 	catalog  dataset.Catalog
 	programs []registeredProgram
 	guard    Guard // the program that is a Guard, or nil
-	onAudit  func([]AuditRecord)
+	onAudit  func([]schema.AuditRecord)
 
 	checkpointed atomic.Uint64 // see Footprint
 
@@ -85,7 +85,7 @@ type cachedStatus struct {
 	mu      sync.Mutex
 	valid   bool
 	state   schema.State
-	exports []Export
+	exports []schema.Export
 }
 
 // updateStatus updates the cached status. Mu must be held.
@@ -97,7 +97,7 @@ func (v *Volume) updateStatus() {
 }
 
 // loadStatus returns the cached status.
-func (v *Volume) loadStatus() (valid bool, st schema.State, exports []Export) {
+func (v *Volume) loadStatus() (valid bool, st schema.State, exports []schema.Export) {
 	s := &v.cachedStatus
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -236,13 +236,13 @@ func (v *Volume) Version() uint32 {
 }
 
 // Exports returns the replicated export table, sorted by path. The slice is never changed.
-func (v *Volume) Exports() []Export {
+func (v *Volume) Exports() []schema.Export {
 	_, _, exports := v.loadStatus()
 	return exports
 }
 
 // Handles returns the current codec for the volume's file handles.
-func (v *Volume) Handles() *Handles {
+func (v *Volume) Handles() *schema.Handles {
 	v.base.Mu.RLock()
 	defer v.base.Mu.RUnlock()
 	return v.base.Handles

@@ -3,9 +3,11 @@ package volume
 import (
 	"cmp"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // scheduler divides the budget of one EntryWork among the jobs.
@@ -14,14 +16,14 @@ type scheduler struct {
 	worker   *dataset.Worker
 	progress bool
 	// refused is why a job could not continue.
-	refused *schema.Refusal
+	refused *cause.Error
 }
 
 // HasWork reports whether an EntryWork would do anything. It never waits for the disk.
 func (v *Volume) HasWork() bool { return v.base.Working.Load() }
 
 // work applies an EntryWork.
-func (tx *Tx) work() *schema.Refusal {
+func (tx *Tx) work() *cause.Error {
 	var turn [2]schema.JobKey
 	if b := tx.meta.Records.Get(schema.KeyWork); len(b) > 0 {
 		turn[0], _ = schema.DecodeJobKey(b[:len(b)/2])
@@ -52,7 +54,7 @@ func (s *scheduler) takeTurns(lo, from, hi schema.JobKey) schema.JobKey {
 		from = lo
 	}
 	unfinished := map[schema.JobKey]bool{}
-	for w.Budget > 0 && tx.meta.Status() == OK {
+	for w.Budget > 0 && tx.meta.Status() == nfsstatus.OK {
 		k, at, found := tx.meta.Jobs.Next(lo, from, hi)
 		if !found || unfinished[k.Group()] {
 			break
@@ -71,7 +73,7 @@ func (s *scheduler) takeTurns(lo, from, hi schema.JobKey) schema.JobKey {
 }
 
 // run continues a job. Each kind makes some progress even if the budget is used up.
-func (s *scheduler) run(k schema.JobKey, at *txn.JobPosition) (done bool, r *schema.Refusal) {
+func (s *scheduler) run(k schema.JobKey, at *txn.JobPosition) (done bool, r *cause.Error) {
 	tx, w := s.tx, s.worker
 	switch k.Kind {
 	case schema.JobTrim:

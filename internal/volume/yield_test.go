@@ -7,7 +7,9 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // coldStore calls wait wherever a real store might wait for its disk.
@@ -44,7 +46,7 @@ func coldHarness(t *testing.T, n int, during func(h *harness, unlocked bool)) *h
 	root := h.root()
 	for i := range n {
 		h.do(func(tx *Tx) {
-			f := must(t)(tx.Tree.Create(nil, root, fmt.Sprint(i), TypeFile, namespace.CreateAttr{}))
+			f := must(t)(tx.Tree.Create(nil, root, fmt.Sprint(i), schema.TypeFile, namespace.CreateAttr{}))
 			must(t)(tx.Files.Write(nil, f, 0, fmt.Append(nil, i)))
 		})
 	}
@@ -66,12 +68,12 @@ func coldHarness(t *testing.T, n int, during func(h *harness, unlocked bool)) *h
 }
 
 // readByName looks up a file in the root and reads it.
-func readByName(tx *Tx, name string) (string, Errno) {
-	n, errno := tx.Inode(RootIno, 0)
-	if errno == OK {
+func readByName(tx *Tx, name string) (string, nfsstatus.Status) {
+	n, errno := tx.Inode(schema.RootIno, 0)
+	if errno == nfsstatus.OK {
 		n, errno = tx.Tree.Lookup(nil, n, name)
 	}
-	if errno != OK {
+	if errno != nfsstatus.OK {
 		return "", errno
 	}
 	buf := make([]byte, 100)
@@ -80,16 +82,16 @@ func readByName(tx *Tx, name string) (string, Errno) {
 }
 
 // listRoot returns the names in the root.
-func listRoot(tx *Tx) (names []string, errno Errno) {
-	root, errno := tx.Inode(RootIno, 0)
-	if errno != OK {
+func listRoot(tx *Tx) (names []string, errno nfsstatus.Status) {
+	root, errno := tx.Inode(schema.RootIno, 0)
+	if errno != nfsstatus.OK {
 		return nil, errno
 	}
-	var failed Errno
-	_, errno = tx.Tree.ReadDirPlus(root, 0, func(e DirEntry) bool {
+	var failed nfsstatus.Status
+	_, errno = tx.Tree.ReadDirPlus(root, 0, func(e schema.DirEntry) bool {
 		_, failed = tx.Inode(e.Ino, e.Gen)
 		names = append(names, e.Name)
-		return failed == OK
+		return failed == nfsstatus.OK
 	})
 	return names, max(errno, failed)
 }
@@ -102,10 +104,10 @@ func TestColdReadsDoNotHoldUpApply(t *testing.T) {
 		}
 	})
 	h.v.Peek(func(tx *Tx) {
-		if got, errno := readByName(tx, "1"); got != "1" || errno != OK {
+		if got, errno := readByName(tx, "1"); got != "1" || errno != nfsstatus.OK {
 			t.Errorf("read %q, %v", got, errno)
 		}
-		if names, errno := listRoot(tx); len(names) != 3*txn.ListAhead || errno != OK {
+		if names, errno := listRoot(tx); len(names) != 3*txn.ListAhead || errno != nfsstatus.OK {
 			t.Errorf("listed %d names, %v", len(names), errno)
 		}
 	})
@@ -122,8 +124,8 @@ func replaceAt(t *testing.T, wait int, replaced *bool) func(*harness, bool) {
 		}
 		*replaced = true
 		h.do(func(tx *Tx) {
-			root := must(t)(tx.Inode(RootIno, 0))
-			if errno := tx.Tree.Rename(nil, root, "1", root, "0"); errno != OK {
+			root := must(t)(tx.Inode(schema.RootIno, 0))
+			if errno := tx.Tree.Rename(nil, root, "1", root, "0"); errno != nfsstatus.OK {
 				t.Fatal(errno)
 			}
 		})
@@ -136,12 +138,12 @@ func TestReadSeesOneState(t *testing.T) {
 		replaced = false
 		h := coldHarness(t, 2, replaceAt(t, at, &replaced))
 		var got string
-		var errno Errno
+		var errno nfsstatus.Status
 		h.v.Peek(func(tx *Tx) { got, errno = readByName(tx, "0") })
-		if want := map[bool]string{false: "0", true: "1"}[replaced]; got != want || errno != OK {
+		if want := map[bool]string{false: "0", true: "1"}[replaced]; got != want || errno != nfsstatus.OK {
 			t.Errorf("wait %d: read %q, %v, want %q", at, got, errno, want)
 		}
-		if replaced && h.inode(RootIno+1) != nil {
+		if replaced && h.inode(schema.RootIno+1) != nil {
 			t.Errorf("wait %d: the replaced file is still in the cache", at)
 		}
 	}
@@ -153,8 +155,8 @@ func TestListingKeepsReplacedName(t *testing.T) {
 		replaced = false
 		h := coldHarness(t, 2, replaceAt(t, at, &replaced))
 		var names []string
-		var errno Errno
-		if h.v.Peek(func(tx *Tx) { names, errno = listRoot(tx) }); !slices.Contains(names, "0") || errno != OK {
+		var errno nfsstatus.Status
+		if h.v.Peek(func(tx *Tx) { names, errno = listRoot(tx) }); !slices.Contains(names, "0") || errno != nfsstatus.OK {
 			t.Errorf("wait %d: listed %q, %v", at, names, errno)
 		}
 	}
@@ -170,7 +172,7 @@ func TestReadsFinishUnderConstantChange(t *testing.T) {
 		}
 		h.do(func(tx *Tx) {
 			if removed < files/2 {
-				if errno := tx.Tree.Remove(nil, must(t)(tx.Inode(RootIno, 0)), fmt.Sprint(removed), namespace.RemoveAny); errno != OK {
+				if errno := tx.Tree.Remove(nil, must(t)(tx.Inode(schema.RootIno, 0)), fmt.Sprint(removed), namespace.RemoveAny); errno != nfsstatus.OK {
 					t.Fatal(errno)
 				}
 				removed++
@@ -179,15 +181,15 @@ func TestReadsFinishUnderConstantChange(t *testing.T) {
 	})
 	var names []string
 	var got string
-	var errno Errno
+	var errno nfsstatus.Status
 	h.v.Peek(func(tx *Tx) { names, errno = listRoot(tx) })
 	for i := files / 2; i < files; i++ {
-		if errno != OK || !slices.Contains(names, fmt.Sprint(i)) {
+		if errno != nfsstatus.OK || !slices.Contains(names, fmt.Sprint(i)) {
 			t.Fatalf("listed %q, %v", names, errno)
 		}
 	}
 	h.v.Peek(func(tx *Tx) { got, errno = readByName(tx, fmt.Sprint(files-1)) })
-	if got != fmt.Sprint(files-1) || errno != OK {
+	if got != fmt.Sprint(files-1) || errno != nfsstatus.OK {
 		t.Errorf("read %q, %v", got, errno)
 	}
 }

@@ -75,9 +75,9 @@ func largeRoutes() []apiserver.Route {
 		datasets = append(datasets, api.Dataset{Path: fmt.Sprint("/home/", i), Exported: true, Used: api.Usage{Bytes: i << 20, Files: i}, Limit: api.Usage{Bytes: 5 << 30}})
 	}
 	history := api.History{Step: 10 * time.Second}
-	var events []cluster.Event
+	var events []event.Event
 	for i := range 1000 {
-		events = append(events, cluster.Event{Seq: uint64(i), Time: s.Time, Kind: event.Config, Volume: s.Volumes[i%100].Name, By: "root", Text: fmt.Sprint("change number ", i)})
+		events = append(events, event.Event{Seq: uint64(i), Time: s.Time, Kind: event.Config, Volume: s.Volumes[i%100].Name, By: "root", Text: fmt.Sprint("change number ", i)})
 		if load := float64(400 + i*7%90); i < 360 && i/10 != 20 {
 			history.Points = append(history.Points, api.HistoryPoint{
 				Time: s.Time.Add(time.Duration(i-359) * history.Step), Load: api.Load{Ops: load, ReadBytes: load * 3e5, WrittenBytes: load * 1e5, Latency: time.Duration(load * 4e3)},

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/doctor"
 )
 
 // TestLinks breaks the network between nodes in every way. A writing client continues, and the
@@ -72,11 +71,11 @@ func awaitDoctor(t *testing.T, n *Node, any ...string) {
 	for {
 		// An error means that it found a problem.
 		out, _ := n.Holdfast(t.Context(), "doctor", "-o", "json")
-		var results []doctor.Result
+		var results []api.Finding
 		if err := json.Unmarshal([]byte(out), &results); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		at := slices.IndexFunc(results, func(r doctor.Result) bool { return r.ID == "alerts" })
+		at := slices.IndexFunc(results, func(r api.Finding) bool { return r.ID == "alerts" })
 		if at < 0 {
 			t.Fatalf("nothing about links: %s", out)
 		}

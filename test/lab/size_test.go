@@ -291,27 +291,27 @@ func backUpEmptyFiles(t *testing.T, path string, dirs int) {
 	s, err := diskstore.Open(t.TempDir(), diskstore.Options{})
 	mustAll(t, err)
 	defer s.Close()
-	b, err := volume.NewBuilder(s, volume.Epoch{Now: time.Now().UnixNano(), Version: clusterversion.Newest, Secret: volume.Secret{1}})
+	b, err := volume.NewBuilder(s, volume.Epoch{Now: time.Now().UnixNano(), Version: clusterversion.Newest, Secret: schema.Secret{1}})
 	mustAll(t, err)
-	putDir := func(ino, parent volume.Ino, entries []volume.DirEntry, subdirs int) {
-		n := volume.Inode{Ino: ino, Type: volume.TypeDir, Mode: 0o777, Nlink: uint32(2 + subdirs), Parent: parent, Entries: uint64(len(entries))}
+	putDir := func(ino, parent schema.Ino, entries []schema.DirEntry, subdirs int) {
+		n := schema.Inode{Ino: ino, Type: schema.TypeDir, Mode: 0o777, Nlink: uint32(2 + subdirs), Parent: parent, Entries: uint64(len(entries))}
 		mustAll(t, b.Put(&n, nil, nil), b.PutNames(ino, entries))
 	}
-	export, top := b.Next(), []volume.DirEntry(nil)
+	export, top := b.Next(), []schema.DirEntry(nil)
 	for d := range dirs {
-		dir, files := b.Next(), make([]volume.DirEntry, 1000)
+		dir, files := b.Next(), make([]schema.DirEntry, 1000)
 		for i := range files {
-			files[i] = volume.DirEntry{Name: fmt.Sprint(i), Ino: b.Next(), Type: volume.TypeFile}
-			mustAll(t, b.Put(&volume.Inode{Ino: files[i].Ino, Type: volume.TypeFile, Mode: 0o644, Nlink: 1}, nil, nil))
+			files[i] = schema.DirEntry{Name: fmt.Sprint(i), Ino: b.Next(), Type: schema.TypeFile}
+			mustAll(t, b.Put(&schema.Inode{Ino: files[i].Ino, Type: schema.TypeFile, Mode: 0o644, Nlink: 1}, nil, nil))
 		}
 		putDir(dir, export, files, 0)
-		top = append(top, volume.DirEntry{Name: fmt.Sprint(d), Ino: dir, Type: volume.TypeDir})
+		top = append(top, schema.DirEntry{Name: fmt.Sprint(d), Ino: dir, Type: schema.TypeDir})
 	}
-	putDir(export, volume.RootIno, top, dirs)
-	putDir(volume.RootIno, volume.RootIno, []volume.DirEntry{{Name: filepath.Base(demo.Export), Ino: export, Type: volume.TypeDir}}, 1)
+	putDir(export, schema.RootIno, top, dirs)
+	putDir(schema.RootIno, schema.RootIno, []schema.DirEntry{{Name: filepath.Base(demo.Export), Ino: export, Type: schema.TypeDir}}, 1)
 	v, err := b.Finish(volume.Config{ID: 1, Name: demo.Volume})
 	mustAll(t, err)
-	e := volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports([]volume.ExportSpec{{Path: demo.Export}})}
+	e := volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: demo.Export}})}
 	_, err = v.Apply(v.Applied()+1, e.Encode())
 	mustAll(t, err)
 	_, err = offsite.NewHost("").BackUp(t.Context(), &offsite.Copy{Volume: v}, &config.Repository{Location: path}, func(string) {})

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // timeout is how long an outage may last while some node could serve.
@@ -97,7 +97,7 @@ func (w *World) couldServe(since int64) []uint64 {
 			}
 			last := n.lastEntry()
 			newest = later(newest, last)
-			if !replica.IsWitness(n.id) {
+			if !durable.IsWitness(n.id) {
 				data = later(data, last)
 			}
 			able = append(able, n.id)

@@ -10,8 +10,6 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-type rpcAuth = rpc.Auth
-
 // client is a machine that mounts the export, with its connection and outstanding calls. Like the
 // kernel's client with a hard mount, it retries forever, reconnecting from a new source port each
 // time.

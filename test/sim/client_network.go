@@ -7,7 +7,6 @@ import (
 	"holdfast/internal/network/reach"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/core"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/server/placement"
 )
@@ -180,7 +179,7 @@ func (l *serverProcess) observe(self *reach.Leader) {
 		a.since = l.w.now
 	}
 	self.Settled = l.w.now-a.since > settleTime
-	doubt := len(self.Lost)+len(self.Doubtful) > 0 || slices.ContainsFunc(l.manual.Core.Status(l.n.clock()).Peers, func(p replica.PeerStatus) bool {
+	doubt := len(self.Lost)+len(self.Doubtful) > 0 || slices.ContainsFunc(l.manual.Core.Status(l.n.clock()).Peers, func(p core.PeerStatus) bool {
 		r, _ := peerreport.Decode(p.Report)
 		view, _ := reach.DecodeView([]byte(r.View))
 		return view.Answer == reach.Silent

@@ -15,7 +15,9 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -37,7 +39,7 @@ const (
 type listing map[string]listedFile
 
 type listedFile struct {
-	typ        volume.FileType
+	typ        schema.FileType
 	mode       uint32
 	size       uint64
 	mtime      int64
@@ -82,18 +84,18 @@ func (w *World) drawAdministrator() {
 // files by inode number, which different files or versions must not share.
 func (a *administrator) list(v *volume.Volume, top string, numbered map[uint64]listedFile) (all listing, ok bool) {
 	all = listing{}
-	var walk func(tx *volume.Tx, p string, n *volume.Inode) bool
-	walk = func(tx *volume.Tx, p string, n *volume.Inode) bool {
+	var walk func(tx *volume.Tx, p string, n *schema.Inode) bool
+	walk = func(tx *volume.Tx, p string, n *schema.Inode) bool {
 		f := listedFile{typ: n.Type, mode: n.Mode, size: n.Size, mtime: n.Mtime}
 		names, errno := tx.Tree.Xattrs(nil, n)
 		for _, name := range names {
 			value, failed := tx.Tree.Xattr(nil, n, name)
 			f.attr, errno = f.attr+name+string(value), max(errno, failed)
 		}
-		var entries []volume.DirEntry
-		var failed volume.Errno
-		if n.Type == volume.TypeDir {
-			_, failed = tx.Tree.ReadDir(n, 0, func(e volume.DirEntry) bool { entries = append(entries, e); return true })
+		var entries []schema.DirEntry
+		var failed nfsstatus.Status
+		if n.Type == schema.TypeDir {
+			_, failed = tx.Tree.ReadDir(n, 0, func(e schema.DirEntry) bool { entries = append(entries, e); return true })
 		} else {
 			buf := make([]byte, min(n.Size, 1<<20))
 			count := 0
@@ -102,25 +104,25 @@ func (a *administrator) list(v *volume.Volume, top string, numbered map[uint64]l
 			}
 			f.data = string(buf)
 		}
-		if all[p] = f; errno == volume.OK && failed == volume.OK {
+		if all[p] = f; errno == nfsstatus.OK && failed == nfsstatus.OK {
 			if other, ok := numbered[n.Number()]; ok && other != f {
 				a.w.fail("%s%s has the inode number of a different file", top, p)
 			}
 			numbered[n.Number()] = f
 		}
-		return errno == volume.OK && failed == volume.OK && !slices.ContainsFunc(entries, func(e volume.DirEntry) bool {
+		return errno == nfsstatus.OK && failed == nfsstatus.OK && !slices.ContainsFunc(entries, func(e schema.DirEntry) bool {
 			child, errno := tx.Inode(e.Ino, e.Gen)
-			return errno != volume.OK || !walk(tx, p+"/"+e.Name, child)
+			return errno != nfsstatus.OK || !walk(tx, p+"/"+e.Name, child)
 		})
 	}
 	v.View(func(tx *volume.Tx) {
-		n, errno := tx.Inode(volume.RootIno, 0)
+		n, errno := tx.Inode(schema.RootIno, 0)
 		for name := range strings.SplitSeq(top[1:], "/") {
-			if errno == volume.OK {
+			if errno == nfsstatus.OK {
 				n, errno = tx.Tree.Lookup(nil, n, name)
 			}
 		}
-		ok = errno == volume.OK && walk(tx, "", n)
+		ok = errno == nfsstatus.OK && walk(tx, "", n)
 	})
 	return all, ok
 }
@@ -195,7 +197,7 @@ func (a *administrator) check(replica string, v *volume.Volume, intact bool) {
 			continue
 		}
 		for _, name := range slices.Sorted(maps.Keys(a.snapshots[p])) {
-			compare(path.Join(p, volume.SnapshotDir, name), a.snapshots[p][name])
+			compare(path.Join(p, schema.SnapshotDir, name), a.snapshots[p][name])
 		}
 	}
 	for _, p := range slices.Sorted(maps.Keys(a.clones)) {
@@ -234,9 +236,9 @@ func (a *administrator) name(prefix string) string {
 	return fmt.Sprint(prefix, a.serial)
 }
 
-func (a *administrator) spec() volume.SnapshotSpec {
+func (a *administrator) spec() schema.SnapshotSpec {
 	name := a.name("s")
-	return volume.SnapshotSpec{Name: name, ID: name}
+	return schema.SnapshotSpec{Name: name, ID: name}
 }
 
 // anySnapshot returns the name of a snapshot of a dataset, or "".
@@ -262,10 +264,10 @@ func (a *administrator) next(d *dataset.Info, datasets int) (volume.EntryKind, [
 		c.LockSnapshot = &dataset.LockSnapshot{Path: d.Path, Name: some, Until: int64(a.serial + 2)}
 	case a.cleaning:
 		c.DeleteSnapshot = &dataset.DeleteSnapshot{Path: d.Path, Name: some}
-	case t != nil && t.Kind == volume.TransferReceive && !t.Finishing && k >= 6:
+	case t != nil && t.Kind == schema.TransferReceive && !t.Finishing && k >= 6:
 		return a.continueTransfer(d)
 	case isClone && some != "" && k < 15:
-		c.Rollback = &dataset.Rollback{Path: d.Path, Name: some, Undo: volume.SnapshotSpec{ID: a.name("undo")}}
+		c.Rollback = &dataset.Rollback{Path: d.Path, Name: some, Undo: schema.SnapshotSpec{ID: a.name("undo")}}
 	case isClone && !d.Mirror:
 		c.SetMirror = &dataset.SetMirror{Path: d.Path, Mirror: true}
 	case isClone && d.Matches != "" && t == nil && k < 70:
@@ -317,7 +319,7 @@ func (a *administrator) continueTransfer(d *dataset.Info) (volume.EntryKind, []b
 		b := snapdiff.Batch{Path: d.Path, Transfer: t.ID, After: t.Cursor, Cursor: make([]byte, len(t.Cursor)+1), Changes: batches[len(t.Cursor)]}
 		return volume.EntryReceive, b.Encode()
 	}
-	c := dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: d.Path, ID: t.ID, Cursor: t.Cursor, Snapshot: &volume.SnapshotSpec{Name: t.ID, ID: t.ID}}}
+	c := dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: d.Path, ID: t.ID, Cursor: t.Cursor, Snapshot: &schema.SnapshotSpec{Name: t.ID, ID: t.ID}}}
 	return volume.EntryDataset, c.Encode()
 }
 
@@ -367,7 +369,7 @@ func (p *process) useSnapshot(then func()) {
 	gone := func(st status) bool {
 		return st == stLost || (st == stNoEnt || st == stStale) && w.admin.snapshots[exportPath][name] == nil
 	}
-	p.lookupPath(w.oracle.tree.root, []string{volume.SnapshotDir, name, f.name}, func(st status, fh string) {
+	p.lookupPath(w.oracle.tree.root, []string{schema.SnapshotDir, name, f.name}, func(st status, fh string) {
 		switch {
 		case gone(st):
 			then()

@@ -10,6 +10,8 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -302,11 +304,11 @@ type delegationMutant struct {
 // forgetfulEntries is the number of entries for which a new leader ignores delegations.
 const forgetfulEntries = 200
 
-func (h delegationMutant) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
+func (h delegationMutant) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Status {
 	forgets := func(since uint64) bool { return tx.Index() > since && tx.Index() <= since+forgetfulEntries }
 	m := h.w.cfg.Mutation
 	if m == IgnoreDelegations || m == ForgetDelegations && slices.ContainsFunc(h.w.takeovers, forgets) {
-		return volume.OK
+		return nfsstatus.OK
 	}
 	return h.Guard.BreakDelegations(tx, ino)
 }

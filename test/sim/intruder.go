@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"holdfast/internal/nfs/gateway"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -15,8 +15,8 @@ import (
 var intruders = netip.MustParsePrefix("203.0.113.0/24")
 
 // rulesOf returns the access rules for a client, which may use one export.
-func (w *World) rulesOf(rules []volume.Rule) func(netip.AddrPort) []volume.Rule {
-	return func(client netip.AddrPort) []volume.Rule {
+func (w *World) rulesOf(rules []exportfs.Rule) func(netip.AddrPort) []exportfs.Rule {
+	return func(client netip.AddrPort) []exportfs.Rule {
 		if intruders.Contains(client.Addr()) && w.cfg.Mutation != AdmitUnlistedClients {
 			return nil
 		}

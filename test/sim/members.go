@@ -6,7 +6,6 @@ import (
 
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/raft/replica"
 )
 
 // Kind is the kind of cluster that a World simulates.
@@ -79,7 +78,7 @@ func (w *World) populate() {
 func (w *World) newNumber(witness bool) uint64 {
 	w.numbers++
 	if witness {
-		return w.numbers | replica.WitnessBit
+		return w.numbers | durable.WitnessBit
 	}
 	return w.numbers
 }
@@ -98,7 +97,7 @@ func (w *World) dataNodes() []*node {
 	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.witness() })
 }
 
-func (n *node) witness() bool { return replica.IsWitness(n.id) }
+func (n *node) witness() bool { return durable.IsWitness(n.id) }
 
 // wantMembers starts a membership change that removes gone and adds fresh.
 func (w *World) wantMembers(gone *node, fresh ...*node) {
@@ -190,7 +189,7 @@ func (l *serverProcess) changeMembers() {
 			l.changeTo = w.want
 			var err error
 			if l.change, err = member.NewMemberChange(w.want); err != nil {
-				if !errors.Is(err, replica.ErrNotLeader) {
+				if !errors.Is(err, core.ErrNotLeader) {
 					w.fail("node %d cannot change the members to %v: %v", l.n.id, w.want, err)
 				}
 				return

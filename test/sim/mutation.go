@@ -10,11 +10,11 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // Mutation is a deliberate bug that shows that the checks detect it.
@@ -170,11 +170,11 @@ func ParseMutation(name string) (Mutation, bool) {
 
 // forgeAck forges a follower's acknowledgment of entries that it has not received
 // (AckBeforeMajority).
-func forgeAck(m replica.Message) (replica.Message, bool) {
+func forgeAck(m raftpb.Message) (raftpb.Message, bool) {
 	if m.Type != raftpb.MsgApp || len(m.Entries) == 0 {
 		return m, false
 	}
-	return replica.Message{Type: raftpb.MsgAppResp, From: m.To, To: m.From, Term: m.Term, Index: m.Entries[len(m.Entries)-1].Index}, true
+	return raftpb.Message{Type: raftpb.MsgAppResp, From: m.To, To: m.From, Term: m.Term, Index: m.Entries[len(m.Entries)-1].Index}, true
 }
 
 // cutLog truncates the log at a damaged record and reports whether it did (IgnoreDamage).
@@ -224,7 +224,7 @@ func (m Mutation) loses(op store.Op) bool {
 	case SkipReclaim:
 		return prefix == 'w'
 	case MiscountUsage:
-		return prefix == 'y' && len(op.Key) > 9 && op.Key[9] == byte(volume.User)
+		return prefix == 'y' && len(op.Key) > 9 && op.Key[9] == byte(schema.User)
 	}
 	return false
 }

@@ -3,8 +3,9 @@ package sim
 import (
 	"slices"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"holdfast/internal/raft/core"
-	"holdfast/internal/raft/replica"
 )
 
 // station is a link endpoint: a node ID, or a client number offset by clientStations.
@@ -64,7 +65,7 @@ func (n *network) delay(a, b station) int64 {
 }
 
 // send sends a Raft message.
-func (n *network) send(m replica.Message) {
+func (n *network) send(m raftpb.Message) {
 	w := n.w
 	w.note("send", m.From, m.To, uint64(m.Type), m.Term, m.Index, m.Commit)
 	if ack, ok := forgeAck(m); ok && w.cfg.Mutation == AckBeforeMajority && w.chaos {

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"holdfast/internal/network/reach"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/mount"
@@ -28,6 +30,7 @@ import (
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -158,7 +161,7 @@ type serverProcess struct {
 	applies         []core.ApplyWork
 	writing         []core.AppendWork // handed to the disk
 	applying        bool
-	events          []replica.Event
+	events          []core.Event
 	handling        bool
 	open            bool     // proposals are accepted
 	stale           bool     // keeps serving until it learns of another leader (mutation)
@@ -298,7 +301,7 @@ func (l *serverProcess) begin() (err error) {
 	if n.marked {
 		l.after(0, l.stepAside)
 	}
-	rules := []volume.Rule{{Export: exportfs.ID(exportPath), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534}}
+	rules := []exportfs.Rule{{Export: exportfs.ID(exportPath), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534}}
 	l.gate = gateway.New(gateway.Config{
 		Volume: l.volume, Raft: raft{l}, NFS4: p4, Programs: programs, Clock: processClock{l}, Node: n.id,
 		Rules: n.w.rulesOf(rules), MinPackBytes: n.w.minPackBytes(),
@@ -365,7 +368,7 @@ func (l *serverProcess) join(fsys simFS, sm durable.StateMachine) (err error) {
 	}
 	log, meta := l.waiting(durable.MetaFile{FS: fsys, Name: n.dir() + "/replica.json"})
 	l.manual, err = replica.NewManual(n.clock(), replica.Config{
-		ID: replica.MemberID(n.id), Peers: durable.MemberIDs(n.w.first), Fresh: n.fresh, Incarnations: incarnations{n}, Log: log, Meta: meta, StateMachine: sm,
+		ID: transport.MemberID(n.id), Peers: durable.MemberIDs(n.w.first), Fresh: n.fresh, Incarnations: incarnations{n}, Log: log, Meta: meta, StateMachine: sm,
 		Transport: noTransport{}, Clock: processClock{l}, Applied: l.applied, Fatal: l.fatal, Logger: quiet, Incomplete: l.rebuilding,
 		MayBuffer: volume.MayBuffer, LossEntry: l.lossEntry, Boot: n.boot(),
 		CheckpointBytes: 64 << 10, RetainBytes: retain, RetainMaxBytes: 2 * retain, MaxEntryBytes: 30 << 10,
@@ -482,12 +485,12 @@ func (l *serverProcess) dispatch() {
 	out := l.manual.Core.Take()
 	for _, e := range out.Events {
 		switch e.Kind {
-		case replica.LeaderReady:
+		case core.LeaderReady:
 			l.open = true
 			l.w.oracle.leads(l.n.id, e.Term)
-		case replica.MayHaveLost:
+		case core.MayHaveLost:
 			l.mayHaveLost()
-		case replica.LeaderLost:
+		case core.LeaderLost:
 			l.open, l.pending = false, nil
 			l.turns.Drop()
 			l.stale = l.w.cfg.Mutation == ServeAfterLease && l.w.chaos
@@ -643,7 +646,7 @@ func (n *node) whole() bool {
 // hasAll reports whether a running member has everything that it had before its disk was lost.
 func (n *node) hasAll() bool {
 	st := n.up.manual.Core.Status(n.clock())
-	return st.Role != replica.RoleBlank && !st.NeedsSnapshot && !st.Recovering && st.Last >= n.had
+	return st.Role != core.RoleBlank && !st.NeedsSnapshot && !st.Recovering && st.Last >= n.had
 }
 
 // machine adapts the volume to the Raft group's state machine interface.
@@ -690,8 +693,8 @@ func (m machine) Snapshot(since uint64) (durable.Snapshot, error) {
 // noTransport is for replica.Config; Manual does not use it.
 type noTransport struct{}
 
-func (noTransport) Send([]replica.Message) {}
-func (noTransport) OpenSnapshot(context.Context, replica.MemberID) (transport.Stream, error) {
+func (noTransport) Send([]raftpb.Message) {}
+func (noTransport) OpenSnapshot(context.Context, transport.MemberID) (transport.Stream, error) {
 	return nil, errors.New("sim: no transport")
 }
 
@@ -722,7 +725,7 @@ func (r raft) ServingTerm() uint64 {
 func (r raft) Propose(entry []byte) error {
 	l := r.l
 	if !l.open || l.ended || l.failed != nil {
-		return replica.ErrNotLeader
+		return core.ErrNotLeader
 	}
 	l.pending = append(l.pending, entry)
 	l.after(0, func() { l.turn(func(*core.Core, int64) {}) })
@@ -745,7 +748,7 @@ func (w *World) format(st *simStore) error {
 		return nil
 	}
 	var batch store.Batch
-	batch.Set([]byte("msecret"), make([]byte, len(volume.Secret{})))
+	batch.Set([]byte("msecret"), make([]byte, len(schema.Secret{})))
 	if err := st.Mem.Commit(&batch); err != nil {
 		return fmt.Errorf("format: %w", err)
 	}

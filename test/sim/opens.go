@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -305,7 +306,7 @@ func (w *World) checkNotesReleased() {
 			c.session.ready(func() {})
 		}
 	}
-	left := func(match func(p4 *nfs4.Program, tx *volume.Tx, ino volume.Ino) bool) (n int) {
+	left := func(match func(p4 *nfs4.Program, tx *volume.Tx, ino schema.Ino) bool) (n int) {
 		lead := w.leader()
 		if lead == nil || !w.clientsIdle() {
 			return -1
@@ -320,10 +321,10 @@ func (w *World) checkNotesReleased() {
 		})
 		return n
 	}
-	open := func(p4 *nfs4.Program, _ *volume.Tx, ino volume.Ino) bool { return p4.InUse(ino) }
-	orphan := func(_ *nfs4.Program, tx *volume.Tx, ino volume.Ino) bool {
+	open := func(p4 *nfs4.Program, _ *volume.Tx, ino schema.Ino) bool { return p4.InUse(ino) }
+	orphan := func(_ *nfs4.Program, tx *volume.Tx, ino schema.Ino) bool {
 		n, errno := tx.Inode(ino, 0)
-		return errno == volume.OK && n.Nlink == 0
+		return errno == nfsstatus.OK && n.Nlink == 0
 	}
 	w.runFor(200 * msec) // an open that only the leader knows is logged meanwhile
 	if w.runUntil(settleBound, func() bool { return left(open) >= 0 }) && left(open) > 0 {
@@ -343,7 +344,7 @@ type opensMutant struct {
 }
 
 // Retains implements volume.Guard.
-func (m opensMutant) Retains(tx *volume.Tx, ino volume.Ino) bool {
+func (m opensMutant) Retains(tx *volume.Tx, ino schema.Ino) bool {
 	return m.w.cfg.Mutation != FreeUnsettled && m.Program.Retains(tx, ino)
 }
 
@@ -414,7 +415,7 @@ func (m opensMutant) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Enco
 	}
 	var sum nfs4.Summary
 	if sum.Decode(new(*req)); m.w.cfg.Mutation == DenyUnsettled && sum.Operation == opOpen && !tx.ReadOnly() {
-		var all []volume.Ino
+		var all []schema.Ino
 		for ino := range tx.NextIno() {
 			all = append(all, ino)
 		}

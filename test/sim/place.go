@@ -6,7 +6,6 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/core"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/server/placement"
 )
@@ -27,7 +26,7 @@ func (l *serverProcess) fitness() peerreport.Report {
 // does. The simulated cluster has no standby and no preferences.
 func (l *serverProcess) decide() placement.Decision {
 	st := l.manual.Core.Status(l.n.clock())
-	if st.Role != replica.RoleLeader {
+	if st.Role != core.RoleLeader {
 		return placement.Decision{}
 	}
 	state, v := &cluster.State{}, &cluster.Volume{}

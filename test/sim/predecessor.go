@@ -56,15 +56,15 @@ func (st *setup) nextOfCopy(v *volume.Volume, files []*file) (volume.EntryKind, 
 	server.Clients, server.ClientsKnown, server.ClaimsKnown = []predecessor.Client{{Addr: owner.addr, Version: "3"}}, true, true
 	former := func(i int, name string) snapdiff.Change {
 		f := schema.FormerFile{Number: uint64(1000 - i), Handles: []schema.FormerHandle{{Via: 1, Export: exportfs.ID(exportPath), Bytes: oldHandle(name)}}}
-		return snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: volume.FileID(i), Attr: snapdiff.FileAttr{Former: f.Encode()}}
+		return snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: schema.FileID(i), Attr: snapdiff.FileAttr{Former: f.Encode()}}
 	}
-	batch := snapdiff.Batch{Path: exportPath, Transfer: id, Cursor: []byte{1}, Changes: []snapdiff.Change{former(int(volume.RootID), "/")}}
+	batch := snapdiff.Batch{Path: exportPath, Transfer: id, Cursor: []byte{1}, Changes: []snapdiff.Change{former(int(schema.RootID), "/")}}
 	t.root = oldHandle("/")
 	for i, f := range files {
 		c := former(i+2, f.name)
 		batch.Changes = append(batch.Changes,
-			snapdiff.Change{Kind: snapdiff.ChangeInode, ID: c.ID, Attr: snapdiff.FileAttr{Type: volume.TypeFile, Mode: 0o666}},
-			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: f.name, Child: c.ID}, c)
+			snapdiff.Change{Kind: snapdiff.ChangeInode, ID: c.ID, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o666}},
+			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: f.name, Child: c.ID}, c)
 		if f.fh = oldHandle(f.name); f == &t.counters[0] && st.w.cfg.Mutation != SkipGrace {
 			server.Claims = append(server.Claims, predecessor.Lock(c.Attr.Former.Number(), owner.addr, 0, true))
 		}

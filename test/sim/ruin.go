@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // In a ruin, most members simultaneously lose their disks or suffer log damage. Acknowledged data
@@ -118,7 +118,7 @@ func (n *node) reportsLoss() bool {
 		return true // it refuses to start, and all other faults have ended
 	}
 	st := n.up.manual.Core.Status(n.clock())
-	return st.Role == replica.RoleBlank || st.Recovering
+	return st.Role == core.RoleBlank || st.Recovering
 }
 
 // checkNotServing checks that a ruined cluster does not serve.

@@ -8,10 +8,11 @@ import (
 
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/rpc"
 )
 
 // service holds the client connections, the address and the waiting requests, as in package node.
@@ -54,16 +55,16 @@ func (l *serverProcess) handleEvents() {
 }
 
 // event forwards an event as package node does, or withholds a loss of leadership (mutation).
-func (l *serverProcess) event(e replica.Event) {
+func (l *serverProcess) event(e core.Event) {
 	if l.gate == nil {
 		return // a witness
 	}
 	if l.stale {
-		other := e.Kind == replica.LeaderChanged && e.Leader != 0 && e.Leader.Node() != l.n.id
-		if other || e.Kind == replica.LeaderReady {
+		other := e.Kind == core.LeaderChanged && e.Leader != 0 && e.Leader.Node() != l.n.id
+		if other || e.Kind == core.LeaderReady {
 			l.stale = false
-			l.serve.Event(replica.Event{Kind: replica.LeaderLost, Term: l.serve.Term()})
-		} else if e.Kind == replica.LeaderLost {
+			l.serve.Event(core.Event{Kind: core.LeaderLost, Term: l.serve.Term()})
+		} else if e.Kind == core.LeaderLost {
 			return
 		}
 	}
@@ -84,7 +85,7 @@ func (h host) Prepare(term uint64) {
 			l.serve.Prepared(term, l.newFront())
 		default:
 			if !proposed {
-				spec := []volume.ExportSpec{{Path: exportPath, Mode: 0o777, NFS4Root: l.w.exportIsRoot(), Traits: exportfs.Traits{Audit: l.w.auditLevel()}}}
+				spec := []schema.ExportSpec{{Path: exportPath, Mode: 0o777, NFS4Root: l.w.exportIsRoot(), Traits: exportfs.Traits{Audit: l.w.auditLevel()}}}
 				proposed = l.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(spec)) == nil
 			}
 			l.after(msec, look)
@@ -195,7 +196,7 @@ func (c *conn) Ended() bool { return c.gone }
 func (c *conn) RemoteAddr() netip.AddrPort { return c.addr }
 
 // Call implements nfs4.BackChannel. The simulated clients have no back channel.
-func (c *conn) Call(context.Context, uint32, uint32, uint32, *rpcAuth, []byte) ([]byte, error) {
+func (c *conn) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []byte) ([]byte, error) {
 	return nil, errors.New("sim: no back channel")
 }
 

@@ -8,7 +8,6 @@ import (
 
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 )
@@ -172,7 +171,7 @@ func (t *fullCopy) accepted() {
 
 // capture takes the snapshot and returns its index.
 func (t *fullCopy) capture() (uint64, error) {
-	if replica.IsWitness(t.work.To) {
+	if durable.IsWitness(t.work.To) {
 		t.snap = durable.SnapshotForWitness(t.work.Index)
 		return t.work.Index, nil
 	}

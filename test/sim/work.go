@@ -7,7 +7,6 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/core"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 )
 
@@ -111,7 +110,7 @@ func (l *serverProcess) checkpoint() {
 }
 
 func (l *serverProcess) checkpointNow() {
-	if l.failed != nil || l.n.hangs() || l.installing() || l.manual.Core.Status(l.n.clock()).Role == replica.RoleBlank {
+	if l.failed != nil || l.n.hangs() || l.installing() || l.manual.Core.Status(l.n.clock()).Role == core.RoleBlank {
 		return
 	}
 	if l.diskShare.checkpointing {

@@ -16,7 +16,7 @@ func TestLogIsBoundedAndRedacted(t *testing.T) {
 	const odd = `a "SECRET" \ b`
 	r := NewRedactor(&cluster.State{
 		Nodes:  []cluster.Node{{Fence: config.Fence{With: []string{"ip=10.0.9.1", "community=" + odd, "x=SECRET"}}}},
-		Events: []cluster.Event{{Kind: event.Config, Text: "with: [passwd=oldSECRET, a=b]"}},
+		Events: []event.Event{{Kind: event.Config, Text: "with: [passwd=oldSECRET, a=b]"}},
 	}, "fileSECRET")
 	var tail Tail
 	log := tail.Attach(slog.New(slog.DiscardHandler))

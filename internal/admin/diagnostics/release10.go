@@ -59,7 +59,7 @@ func addRelease10(known secret.Known, s *cluster.State) {
 }
 
 // cutDefinitions returns an event's text up to the first parameter or command that it quotes.
-func cutDefinitions(e *cluster.Event) string {
+func cutDefinitions(e *event.Event) string {
 	if at := definition.FindStringIndex(e.Text); at != nil && (e.Kind == event.Config || e.Kind == event.Node) {
 		return e.Text[:at[1]] + " " + hidden
 	}

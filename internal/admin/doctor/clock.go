@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/client/api"
 )
 
 // clockDaemons are the process names of time daemons, truncated to 15 characters.
@@ -50,10 +52,10 @@ func evaluateClock(s clockState) []finding {
 	case s.synchronized:
 		all = append(all, fine("The clock is synchronized, to within %v.", s.maxError.Round(time.Millisecond)))
 	case daemonNames != "":
-		all = append(all, finding{Warning, fmt.Sprintf("The clock is not synchronized, although %s is running.", daemonNames),
+		all = append(all, finding{api.FindingWarning, fmt.Sprintf("The clock is not synchronized, although %s is running.", daemonNames),
 			"If it was just started, wait a minute. Otherwise check that it can reach its time servers (chronyc sources, timedatectl timesync-status)."})
 	default:
-		all = append(all, finding{Warning, "The clock is not synchronized, and no time daemon is running.",
+		all = append(all, finding{api.FindingWarning, "The clock is not synchronized, and no time daemon is running.",
 			"Install chrony: file times and the timestamps in the nodes' logs come from this clock."})
 	}
 	return all

@@ -28,20 +28,6 @@ import (
 // system, is reported as a problem.
 const Limit = 2 * time.Second
 
-// Result is the outcome of one check.
-type Result = api.Finding
-
-// Status ranks a Result.
-type Status = api.FindingStatus
-
-// The values of Status.
-const (
-	OK      = api.FindingOK
-	Warning = api.FindingWarning
-	Problem = api.FindingProblem
-	Skipped = api.FindingSkipped
-)
-
 // Peer is another node.
 type Peer struct {
 	Name string
@@ -145,13 +131,15 @@ func (h *host) read(name string) string {
 
 // finding is one observation of a check.
 type finding struct {
-	status        Status
+	status        api.FindingStatus
 	found, advice string
 }
 
-func fine(format string, arg ...any) finding { return finding{OK, fmt.Sprintf(format, arg...), ""} }
+func fine(format string, arg ...any) finding {
+	return finding{api.FindingOK, fmt.Sprintf(format, arg...), ""}
+}
 func skip(format string, arg ...any) finding {
-	return finding{Skipped, fmt.Sprintf(format, arg...), ""}
+	return finding{api.FindingSkipped, fmt.Sprintf(format, arg...), ""}
 }
 
 // check is a single check. Its run function returns at least one finding, and returns promptly once
@@ -184,7 +172,7 @@ var checks = []check{
 
 // Run runs all checks and returns their results, always in the same order. It returns when every
 // check has finished or timed out.
-func Run(ctx context.Context, cfg Config) []Result {
+func Run(ctx context.Context, cfg Config) []api.Finding {
 	if cfg.Resolver == nil {
 		cfg.Resolver = platform.From(ctx)
 	}
@@ -192,7 +180,7 @@ func Run(ctx context.Context, cfg Config) []Result {
 }
 
 // RunPorts runs only the checks of the ports and the firewall, which change nothing.
-func RunPorts(ctx context.Context, cfg Config) []Result {
+func RunPorts(ctx context.Context, cfg Config) []api.Finding {
 	h := realHost()
 	h.limit = 20 * time.Second // another server keeps the machine busy, and a timeout stops a switch
 	return run(ctx, h, &cfg, slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.id != "ports" && c.id != "firewall" }))
@@ -224,44 +212,44 @@ func diskChecks(disks map[string]string) (all []check) {
 	return all
 }
 
-func run(ctx context.Context, h *host, cfg *Config, checks []check) []Result {
-	return wait.Each(checks, func(c check) Result { return c.result(ctx, h, cfg) })
+func run(ctx context.Context, h *host, cfg *Config, checks []check) []api.Finding {
+	return wait.Each(checks, func(c check) api.Finding { return c.result(ctx, h, cfg) })
 }
 
 // grace is how long a check may take to return after its deadline.
 const grace = 200 * time.Millisecond
 
 // result runs a check. A hung system call is abandoned because it cannot be interrupted.
-func (c check) result(ctx context.Context, h *host, cfg *Config) Result {
+func (c check) result(ctx context.Context, h *host, cfg *Config) api.Finding {
 	start := time.Now()
 	limited, cancel := context.WithTimeout(ctx, h.limit-min(grace, h.limit/2))
 	defer cancel()
 	done := make(chan []finding, 1)
 	go func() { done <- c.run(limited, h, cfg) }()
-	r := Result{ID: c.id, Name: c.name}
+	r := api.Finding{ID: c.id, Name: c.name}
 	select {
 	case f := <-done:
 		summarize(&r, f)
 	case <-time.After(h.limit):
-		summarize(&r, []finding{{Problem, fmt.Sprintf("The check took more than %v.", h.limit), "Check whether the disk or a network file system is hanging."}})
+		summarize(&r, []finding{{api.FindingProblem, fmt.Sprintf("The check took more than %v.", h.limit), "Check whether the disk or a network file system is hanging."}})
 	}
 	r.Took = time.Since(start)
 	return r
 }
 
 // severity orders the statuses. Skipped ranks lowest so that it does not hide an OK finding.
-var severity = []Status{Skipped, OK, Warning, Problem}
+var severity = []api.FindingStatus{api.FindingSkipped, api.FindingOK, api.FindingWarning, api.FindingProblem}
 
 // summarize combines findings, worst first. If there is a warning or a problem, it omits OK and
 // skipped findings that have no advice.
-func summarize(r *Result, all []finding) {
+func summarize(r *api.Finding, all []finding) {
 	rank := func(f finding) int { return slices.Index(severity, f.status) }
 	all = slices.Clone(all)
 	slices.SortStableFunc(all, func(a, b finding) int { return rank(b) - rank(a) })
 	r.Status = all[0].status
 	var found, advice []string
 	for _, f := range all {
-		if r.Status != OK && r.Status != Skipped && rank(f) <= slices.Index(severity, OK) && f.advice == "" {
+		if r.Status != api.FindingOK && r.Status != api.FindingSkipped && rank(f) <= slices.Index(severity, api.FindingOK) && f.advice == "" {
 			continue
 		}
 		found = appendNew(found, f.found)

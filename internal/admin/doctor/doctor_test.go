@@ -45,12 +45,12 @@ func TestRun(t *testing.T) {
 	h.limit = time.Minute // a busy machine can exceed Limit; TestHang checks that the limit is enforced
 	cfg.Resolver = noNames{}
 	results := run(t.Context(), h, &cfg, checks)
-	byID := make(map[string]Result)
+	byID := make(map[string]api.Finding)
 	for i, r := range results {
 		if r.ID != checks[i].id || r.Name == "" || r.Found == "" || !slices.Contains(severity, r.Status) {
 			t.Errorf("result %d is %+v", i, r)
 		}
-		if (r.Status == Warning || r.Status == Problem) && r.Advice == "" {
+		if (r.Status == api.FindingWarning || r.Status == api.FindingProblem) && r.Advice == "" {
 			t.Errorf("%s is a %s without advice", r.ID, r.Status)
 		}
 		if strings.Contains(r.Found, "%!") || strings.Contains(r.Advice, "%!") {
@@ -61,7 +61,7 @@ func TestRun(t *testing.T) {
 	if len(byID) != len(checks) {
 		t.Errorf("%d checks have %d names", len(checks), len(byID))
 	}
-	for id, want := range map[string]Status{"peers": Problem, "ports": Problem, "alerts": Warning, "inodes": OK} {
+	for id, want := range map[string]api.FindingStatus{"peers": api.FindingProblem, "ports": api.FindingProblem, "alerts": api.FindingWarning, "inodes": api.FindingOK} {
 		if got := byID[id]; got.Status != want {
 			t.Errorf("%s is %s (%s), want %s", id, got.Status, got.Found, want)
 		}
@@ -76,7 +76,7 @@ func TestRun(t *testing.T) {
 		t.Errorf("left in the data directory: %v, %v", left, err)
 	}
 
-	b, err := json.Marshal(Result{ID: "clock", Name: "Clock", Status: OK, Found: "x", Took: 5})
+	b, err := json.Marshal(api.Finding{ID: "clock", Name: "Clock", Status: api.FindingOK, Found: "x", Took: 5})
 	if want := `{"id":"clock","name":"Clock","status":"ok","found":"x","took_ns":5}`; err != nil || string(b) != want {
 		t.Errorf("JSON is %s, %v", b, err)
 	}
@@ -87,7 +87,7 @@ func TestNothingKnown(t *testing.T) {
 	h := realHost()
 	h.limit = time.Minute
 	for _, r := range run(t.Context(), h, &Config{Resolver: noNames{}}, checks) {
-		if slices.Contains([]string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "alerts"}, r.ID) && r.Status != Skipped {
+		if slices.Contains([]string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "alerts"}, r.ID) && r.Status != api.FindingSkipped {
 			t.Errorf("%s is %s: %s", r.ID, r.Status, r.Found)
 		}
 	}
@@ -106,7 +106,7 @@ func testHang(t *testing.T) {
 		{"hangs", "Hangs", func(context.Context, *host, *Config) []finding { <-hang; return nil }},
 		{"waits", "Waits", func(ctx context.Context, _ *host, _ *Config) []finding { <-ctx.Done(); return []finding{fine("done")} }},
 	})
-	if got[0].Status != Problem || got[0].Advice == "" || got[1].Status != OK {
+	if got[0].Status != api.FindingProblem || got[0].Advice == "" || got[1].Status != api.FindingOK {
 		t.Errorf("results are %+v", got)
 	}
 	if took := time.Since(start); took != h.limit {
@@ -117,16 +117,16 @@ func testHang(t *testing.T) {
 func TestSum(t *testing.T) {
 	tests := []struct {
 		in   []finding
-		want Result
+		want api.Finding
 	}{
-		{[]finding{fine("a."), fine("b.")}, Result{Status: OK, Found: "a. b."}},
-		{[]finding{fine("a."), skip("b.")}, Result{Status: OK, Found: "a. b."}},
-		{[]finding{skip("b.")}, Result{Status: Skipped, Found: "b."}},
-		{[]finding{fine("a."), {Warning, "w.", "do w."}, {Problem, "p.", "do p."}}, Result{Status: Problem, Found: "p. w.", Advice: "do p. do w."}},
-		{[]finding{{OK, "a.", "note."}, {Warning, "w.", "do."}, {Warning, "v.", "do."}}, Result{Status: Warning, Found: "w. v. a.", Advice: "do. note."}},
+		{[]finding{fine("a."), fine("b.")}, api.Finding{Status: api.FindingOK, Found: "a. b."}},
+		{[]finding{fine("a."), skip("b.")}, api.Finding{Status: api.FindingOK, Found: "a. b."}},
+		{[]finding{skip("b.")}, api.Finding{Status: api.FindingSkipped, Found: "b."}},
+		{[]finding{fine("a."), {api.FindingWarning, "w.", "do w."}, {api.FindingProblem, "p.", "do p."}}, api.Finding{Status: api.FindingProblem, Found: "p. w.", Advice: "do p. do w."}},
+		{[]finding{{api.FindingOK, "a.", "note."}, {api.FindingWarning, "w.", "do."}, {api.FindingWarning, "v.", "do."}}, api.Finding{Status: api.FindingWarning, Found: "w. v. a.", Advice: "do. note."}},
 	}
 	for _, tt := range tests {
-		var got Result
+		var got api.Finding
 		if summarize(&got, tt.in); got != tt.want {
 			t.Errorf("%+v sum up to %+v, want %+v", tt.in, got, tt.want)
 		}

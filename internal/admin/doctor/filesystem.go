@@ -13,6 +13,8 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
+
+	"holdfast/client/api"
 )
 
 const (
@@ -28,7 +30,7 @@ const (
 // fsKind describes the suitability of a file system type.
 type fsKind struct {
 	name   string
-	status Status
+	status api.FindingStatus
 	why    string
 }
 
@@ -39,24 +41,24 @@ const (
 
 // fsKinds is keyed by the magic number from statfs(2).
 var fsKinds = map[uint32]fsKind{
-	unix.EXT4_SUPER_MAGIC:      {"ext4", OK, ""}, // ext2 and ext3 have the same number
-	unix.XFS_SUPER_MAGIC:       {"xfs", OK, ""},
-	unix.BTRFS_SUPER_MAGIC:     {"btrfs", Warning, "copies every block that is overwritten, which makes a log slow and files fragmented"},
-	0x2fc12fc1:                 {"zfs", Warning, "writes data twice and is not tested with Holdfast"},
-	unix.F2FS_SUPER_MAGIC:      {"f2fs", Warning, "is not tested with Holdfast"},
-	0xca451a4e:                 {"bcachefs", Warning, "is not tested with Holdfast"},
-	unix.NFS_SUPER_MAGIC:       {"nfs", Problem, networkFS},
-	unix.SMB_SUPER_MAGIC:       {"smb", Problem, networkFS},
-	unix.SMB2_SUPER_MAGIC:      {"smb", Problem, networkFS},
-	unix.CIFS_SUPER_MAGIC:      {"cifs", Problem, networkFS},
-	unix.CEPH_SUPER_MAGIC:      {"ceph", Problem, networkFS},
-	unix.V9FS_MAGIC:            {"9p", Problem, networkFS},
-	unix.TMPFS_MAGIC:           {"tmpfs", Problem, memoryFS},
-	unix.RAMFS_MAGIC:           {"ramfs", Problem, memoryFS},
-	unix.OVERLAYFS_SUPER_MAGIC: {"overlay", Problem, "belongs to a container and is deleted with it: mount a volume for the data"},
-	unix.FUSE_SUPER_MAGIC:      {"fuse", Problem, "is implemented by a program whose fsync guarantees are unknown"},
-	unix.ECRYPTFS_SUPER_MAGIC:  {"ecryptfs", Problem, "has no sparse files: use dm-crypt below ext4 or xfs"},
-	unix.MSDOS_SUPER_MAGIC:     {"vfat", Problem, "has no sparse files and no journal"},
+	unix.EXT4_SUPER_MAGIC:      {"ext4", api.FindingOK, ""}, // ext2 and ext3 have the same number
+	unix.XFS_SUPER_MAGIC:       {"xfs", api.FindingOK, ""},
+	unix.BTRFS_SUPER_MAGIC:     {"btrfs", api.FindingWarning, "copies every block that is overwritten, which makes a log slow and files fragmented"},
+	0x2fc12fc1:                 {"zfs", api.FindingWarning, "writes data twice and is not tested with Holdfast"},
+	unix.F2FS_SUPER_MAGIC:      {"f2fs", api.FindingWarning, "is not tested with Holdfast"},
+	0xca451a4e:                 {"bcachefs", api.FindingWarning, "is not tested with Holdfast"},
+	unix.NFS_SUPER_MAGIC:       {"nfs", api.FindingProblem, networkFS},
+	unix.SMB_SUPER_MAGIC:       {"smb", api.FindingProblem, networkFS},
+	unix.SMB2_SUPER_MAGIC:      {"smb", api.FindingProblem, networkFS},
+	unix.CIFS_SUPER_MAGIC:      {"cifs", api.FindingProblem, networkFS},
+	unix.CEPH_SUPER_MAGIC:      {"ceph", api.FindingProblem, networkFS},
+	unix.V9FS_MAGIC:            {"9p", api.FindingProblem, networkFS},
+	unix.TMPFS_MAGIC:           {"tmpfs", api.FindingProblem, memoryFS},
+	unix.RAMFS_MAGIC:           {"ramfs", api.FindingProblem, memoryFS},
+	unix.OVERLAYFS_SUPER_MAGIC: {"overlay", api.FindingProblem, "belongs to a container and is deleted with it: mount a volume for the data"},
+	unix.FUSE_SUPER_MAGIC:      {"fuse", api.FindingProblem, "is implemented by a program whose fsync guarantees are unknown"},
+	unix.ECRYPTFS_SUPER_MAGIC:  {"ecryptfs", api.FindingProblem, "has no sparse files: use dm-crypt below ext4 or xfs"},
+	unix.MSDOS_SUPER_MAGIC:     {"vfat", api.FindingProblem, "has no sparse files and no journal"},
 }
 
 // nearestExistingDir returns the directory or its nearest existing ancestor, with symbolic links
@@ -86,7 +88,7 @@ func statfs(cfg *Config) (dir string, st unix.Statfs_t, bad []finding) {
 		err = unix.Statfs(dir, &st)
 	}
 	if err != nil {
-		return "", st, []finding{{Problem, fmt.Sprintf("The %s %s cannot be accessed: %v.", cfg.directory(), cfg.Data, err), "Check the permissions of the directory and its parents."}}
+		return "", st, []finding{{api.FindingProblem, fmt.Sprintf("The %s %s cannot be accessed: %v.", cfg.directory(), cfg.Data, err), "Check the permissions of the directory and its parents."}}
 	}
 	return dir, st, nil
 }
@@ -98,7 +100,7 @@ func checkFilesystem(_ context.Context, h *host, cfg *Config) []finding {
 	}
 	all := evaluateKind(cfg.directory(), uint32(st.Type))
 	if st.Flags&unix.ST_RDONLY != 0 {
-		return append(all, finding{Problem, fmt.Sprintf("It is mounted read-only at %s.", dir), "Check the kernel log for disk errors, then remount it."})
+		return append(all, finding{api.FindingProblem, fmt.Sprintf("It is mounted read-only at %s.", dir), "Check the kernel log for disk errors, then remount it."})
 	}
 	if m, ok := findMount(h.mounts(), dir); ok {
 		all = append(all, evaluateMount(m)...)
@@ -110,8 +112,8 @@ func evaluateKind(directory string, magic uint32) []finding {
 	k, ok := fsKinds[magic]
 	switch {
 	case !ok:
-		return []finding{{Warning, fmt.Sprintf("The %s is on a file system of unknown type (%#x).", directory, magic), "Use ext4 or xfs."}}
-	case k.status == OK:
+		return []finding{{api.FindingWarning, fmt.Sprintf("The %s is on a file system of unknown type (%#x).", directory, magic), "Use ext4 or xfs."}}
+	case k.status == api.FindingOK:
 		return []finding{fine("The %s is on %s.", directory, k.name)}
 	default:
 		return []finding{{k.status, fmt.Sprintf("The %s is on %s, which %s.", directory, k.name, k.why), "Use ext4 or xfs on a local disk."}}
@@ -122,12 +124,12 @@ func evaluateKind(directory string, magic uint32) []finding {
 func checkLongFile(dir string) []finding {
 	f, err := os.CreateTemp(dir, ".holdfast-doctor-*")
 	if err != nil {
-		return []finding{{Problem, fmt.Sprintf("Cannot create a file in %s: %v.", dir, err), "Run this as the user that Holdfast runs as, and check the directory's permissions."}}
+		return []finding{{api.FindingProblem, fmt.Sprintf("Cannot create a file in %s: %v.", dir, err), "Run this as the user that Holdfast runs as, and check the directory's permissions."}}
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
 	if err := unix.Ftruncate(int(f.Fd()), longestFile); err != nil {
-		return []finding{{Problem, fmt.Sprintf("A file cannot grow to %s here: %v.", humanize.IBytes(longestFile), err),
+		return []finding{{api.FindingProblem, fmt.Sprintf("A file cannot grow to %s here: %v.", humanize.IBytes(longestFile), err),
 			"Create the file system with 4 KiB blocks, and make sure that no file size limit is set (ulimit -f)."}}
 	}
 	return nil
@@ -178,14 +180,14 @@ func evaluateMount(m mount) []finding {
 	var all []finding
 	for _, o := range []string{"nobarrier", "barrier=0"} {
 		if slices.Contains(m.options, o) {
-			all = append(all, finding{Problem, fmt.Sprintf("%s is mounted with %s: a power cut loses writes that were acknowledged.", m.point, o), "Mount it without that option."})
+			all = append(all, finding{api.FindingProblem, fmt.Sprintf("%s is mounted with %s: a power cut loses writes that were acknowledged.", m.point, o), "Mount it without that option."})
 		}
 	}
 	if slices.Contains(m.options, "sync") {
-		all = append(all, finding{Warning, fmt.Sprintf("%s is mounted with sync, which makes every write slow.", m.point), "Mount it without that option: Holdfast syncs its own writes."})
+		all = append(all, finding{api.FindingWarning, fmt.Sprintf("%s is mounted with sync, which makes every write slow.", m.point), "Mount it without that option: Holdfast syncs its own writes."})
 	}
 	if m.point == "/" {
-		all = append(all, finding{OK, "It is the root file system.", "A dedicated file system would keep logs and packages from filling it."})
+		all = append(all, finding{api.FindingOK, "It is the root file system.", "A dedicated file system would keep logs and packages from filling it."})
 	}
 	return all
 }
@@ -206,9 +208,9 @@ func evaluateSpace(free, total, reserve uint64) []finding {
 	f := fine("%s of %s are free; %s are kept in reserve.", humanize.IBytes(free), humanize.IBytes(total), humanize.IBytes(reserve))
 	switch {
 	case free < reserve:
-		f.status, f.advice = Problem, "Free up space: clients cannot write new data while a node is below its reserve."
+		f.status, f.advice = api.FindingProblem, "Free up space: clients cannot write new data while a node is below its reserve."
 	case free-reserve < reserve || percent < spaceWarningPercent:
-		f.status, f.advice = Warning, "Free up space: clients cannot write new data once the reserve is reached."
+		f.status, f.advice = api.FindingWarning, "Free up space: clients cannot write new data once the reserve is reached."
 	}
 	return []finding{f}
 }
@@ -228,11 +230,11 @@ func evaluateInodes(free, total uint64) []finding {
 	f := fine("%d of %d inodes are free.", free, total)
 	switch {
 	case free < inodesProblem:
-		f.status = Problem
+		f.status = api.FindingProblem
 	case free*100 < total*inodesWarningPercent:
-		f.status = Warning
+		f.status = api.FindingWarning
 	}
-	if f.status != OK {
+	if f.status != api.FindingOK {
 		f.advice = "Delete files, or recreate the file system with more inodes (mkfs.ext4 -i) or as xfs: every large file in a volume uses an inode."
 	}
 	return []finding{f}

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"holdfast/client/api"
 )
 
 // Firewall rules can be read, but their effect on a packet depends on things that are unknown here,
@@ -47,7 +49,7 @@ func checkFirewall(ctx context.Context, h *host, cfg *Config) []finding {
 	all, found, failed := h.rules(ctx)
 	switch {
 	case !found && failed != nil:
-		return []finding{{Skipped, fmt.Sprintf("The firewall rules cannot be read (%v).", failed), "Run this as root."}}
+		return []finding{{api.FindingSkipped, fmt.Sprintf("The firewall rules cannot be read (%v).", failed), "Run this as root."}}
 	case !found:
 		return []finding{skip("Neither nft nor iptables is installed. A separate check tests whether other nodes respond.")}
 	}
@@ -107,11 +109,11 @@ func evaluateFirewall(r ruleset, want []requiredPort) []finding {
 		}
 		switch {
 		case dropped && !accepted:
-			all = append(all, finding{Warning, fmt.Sprintf("A rule drops packets for port %d (%s).", w.port, w.purpose), open})
+			all = append(all, finding{api.FindingWarning, fmt.Sprintf("A rule drops packets for port %d (%s).", w.port, w.purpose), open})
 		case r.closed && !accepted && unsure:
 			all = append(all, fine("Incoming packets are dropped by default; whether port %d (%s) is allowed depends on named sets.", w.port, w.purpose))
 		case r.closed && !accepted:
-			all = append(all, finding{Warning, fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).", w.port, w.purpose), open})
+			all = append(all, finding{api.FindingWarning, fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).", w.port, w.purpose), open})
 		}
 	}
 	switch {

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/client/api"
 )
 
 const (
@@ -64,7 +66,7 @@ func checkSync(ctx context.Context, h *host, cfg *Config) []finding {
 	}
 	times, err := measureSync(ctx, dir)
 	if err != nil {
-		return []finding{{Problem, fmt.Sprintf("The disk could not be measured: %v.", err), "Run this as the user that Holdfast runs as, and check the kernel log for disk errors."}}
+		return []finding{{api.FindingProblem, fmt.Sprintf("The disk could not be measured: %v.", err), "Run this as the user that Holdfast runs as, and check the kernel log for disk errors."}}
 	}
 	return evaluateSync(times, h.diskOf(dir))
 }
@@ -117,17 +119,17 @@ func evaluateSync(times []time.Duration, d disk) []finding {
 		"writethrough, never unsafe). A controller with a battery-backed cache is safe."
 	switch {
 	case median < syncFast && (d.rotational || d.virtual && d.cached):
-		f.status, f.advice = Problem, liar
+		f.status, f.advice = api.FindingProblem, liar
 		f.found += " No disk of this kind is that fast: it acknowledges data that it has not written."
 	case median < syncFast && d.cached, median < syncPlatter && d.rotational:
-		f.status, f.advice = Warning, liar
+		f.status, f.advice = api.FindingWarning, liar
 		f.found += " That is unusually fast for this kind of disk."
 	case median > syncVerySlow:
-		f.status, f.advice = Problem, "Use a faster disk with power-loss protection: every client write waits for the disk."
+		f.status, f.advice = api.FindingProblem, "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case median > syncSlow:
-		f.status, f.advice = Warning, "Use a faster disk with power-loss protection: every client write waits for the disk."
+		f.status, f.advice = api.FindingWarning, "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case longest > syncStall:
-		f.status, f.advice = Warning, "Check what else is using the disk: clients notice these stalls."
+		f.status, f.advice = api.FindingWarning, "Check what else is using the disk: clients notice these stalls."
 	}
 	return []finding{f}
 }

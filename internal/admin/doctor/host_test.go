@@ -10,10 +10,12 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"holdfast/client/api"
 )
 
 // summed returns the result of a check on a host.
-func summed(t *testing.T, h *host, cfg *Config, id string) Result {
+func summed(t *testing.T, h *host, cfg *Config, id string) api.Finding {
 	t.Helper()
 	for _, c := range checks {
 		if c.id == id {
@@ -21,7 +23,7 @@ func summed(t *testing.T, h *host, cfg *Config, id string) Result {
 		}
 	}
 	t.Fatalf("there is no check %s", id)
-	return Result{}
+	return api.Finding{}
 }
 
 const (
@@ -40,24 +42,24 @@ func TestPorts(t *testing.T) {
 		name  string
 		files map[string]string
 		cfg   Config
-		want  Status
+		want  api.FindingStatus
 		says  string
 	}{
-		{"free", nil, Config{Listen: ":7420", NFS: []string{":2049"}}, OK, "Port 2049 (NFS) is free"},
-		{"kernel", map[string]string{"proc/net/tcp": tcpSockets}, Config{NFS: []string{":2049"}}, Problem, "by the kernel"},
+		{"free", nil, Config{Listen: ":7420", NFS: []string{":2049"}}, api.FindingOK, "Port 2049 (NFS) is free"},
+		{"kernel", map[string]string{"proc/net/tcp": tcpSockets}, Config{NFS: []string{":2049"}}, api.FindingProblem, "by the kernel"},
 		{"ganesha", map[string]string{"proc/net/tcp": tcpSockets, "proc/77/comm": "ganesha.nfsd\n", "proc/77/fd/5": "-> socket:[1001]"},
-			Config{NFS: []string{":2049"}}, Problem, "ganesha.nfsd"},
+			Config{NFS: []string{":2049"}}, api.FindingProblem, "ganesha.nfsd"},
 		{"holdfast", map[string]string{"proc/net/tcp": tcpSockets, "proc/77/comm": "holdfast\n", "proc/77/fd/5": "-> socket:[1001]"},
-			Config{NFS: []string{"192.0.2.1:2049"}}, OK, "Holdfast is listening on port 2049"},
-		{"another address", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: "192.0.2.1:7420"}, OK, "7420 (other nodes) is free"},
-		{"any address", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: ":7420"}, Problem, "7420"},
-		{"a name", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: "n1.example:7420"}, Problem, "7420"},
+			Config{NFS: []string{"192.0.2.1:2049"}}, api.FindingOK, "Holdfast is listening on port 2049"},
+		{"another address", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: "192.0.2.1:7420"}, api.FindingOK, "7420 (other nodes) is free"},
+		{"any address", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: ":7420"}, api.FindingProblem, "7420"},
+		{"a name", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: "n1.example:7420"}, api.FindingProblem, "7420"},
 		{"rpcbind", map[string]string{"proc/net/tcp": tcpSockets, "proc/net/tcp6": tcp6Sockets, "proc/9/comm": "rpcbind\n", "proc/9/fd/4": "-> socket:[1004]"},
-			Config{Portmap: true}, OK, "rpcbind has port 111"},
+			Config{Portmap: true}, api.FindingOK, "rpcbind has port 111"},
 		{"something else for port 111", map[string]string{"proc/net/tcp": tcpSockets, "proc/net/tcp6": tcp6Sockets, "proc/9/comm": "nc\n", "proc/9/fd/4": "-> socket:[1004]"},
-			Config{Portmap: true}, Warning, "by nc"},
-		{"a connection only", map[string]string{"proc/net/tcp": tcpSockets}, Config{Portmap: true}, OK, "111"},
-		{"nonsense", nil, Config{Listen: "here"}, Problem, `"here"`},
+			Config{Portmap: true}, api.FindingWarning, "by nc"},
+		{"a connection only", map[string]string{"proc/net/tcp": tcpSockets}, Config{Portmap: true}, api.FindingOK, "111"},
+		{"nonsense", nil, Config{Listen: "here"}, api.FindingProblem, `"here"`},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -72,14 +74,14 @@ func TestPorts(t *testing.T) {
 func TestServers(t *testing.T) {
 	for _, tt := range []struct {
 		files map[string]string
-		want  Status
+		want  api.FindingStatus
 		says  string
 	}{
-		{map[string]string{"proc/1/comm": "systemd\n"}, OK, "none"},
-		{map[string]string{"proc/fs/nfsd/threads": "0\n"}, OK, "none"},
-		{map[string]string{"proc/fs/nfsd/threads": "8\n"}, Warning, "8 threads"},
-		{map[string]string{"proc/5/comm": "ganesha.nfsd\n", "proc/6/comm": "ganesha.nfsd\n"}, Warning, "Ganesha"},
-		{map[string]string{"proc/5/comm": "rpcbind\n"}, OK, "rpcbind is running"},
+		{map[string]string{"proc/1/comm": "systemd\n"}, api.FindingOK, "none"},
+		{map[string]string{"proc/fs/nfsd/threads": "0\n"}, api.FindingOK, "none"},
+		{map[string]string{"proc/fs/nfsd/threads": "8\n"}, api.FindingWarning, "8 threads"},
+		{map[string]string{"proc/5/comm": "ganesha.nfsd\n", "proc/6/comm": "ganesha.nfsd\n"}, api.FindingWarning, "Ganesha"},
+		{map[string]string{"proc/5/comm": "rpcbind\n"}, api.FindingOK, "rpcbind is running"},
 	} {
 		if r := summed(t, fakeHost(t, tt.files), &Config{}, "servers"); r.Status != tt.want || !strings.Contains(r.Found, tt.says) {
 			t.Errorf("%v: %s, %q", tt.files, r.Status, r.Found)
@@ -124,9 +126,9 @@ func TestMounts(t *testing.T) {
 			t.Errorf("%s is on %+v, want %s", dir, got, want)
 		}
 	}
-	for dir, want := range map[string]Status{"/var": OK, "/srv": Problem, "/srv/my data": Warning} {
+	for dir, want := range map[string]api.FindingStatus{"/var": api.FindingOK, "/srv": api.FindingProblem, "/srv/my data": api.FindingWarning} {
 		m, _ := findMount(all, dir)
-		var r Result
+		var r api.Finding
 		if summarize(&r, evaluateMount(m)); r.Status != want {
 			t.Errorf("%s is %s: %s", dir, r.Status, r.Found)
 		}
@@ -151,18 +153,18 @@ func TestExisting(t *testing.T) {
 
 func TestClock(t *testing.T) {
 	h := fakeHost(t, map[string]string{"proc/7/comm": "chronyd\n"})
-	if r := summed(t, h, &Config{}, "clock"); !strings.Contains(r.Found, "chronyd") && r.Status != Skipped {
+	if r := summed(t, h, &Config{}, "clock"); !strings.Contains(r.Found, "chronyd") && r.Status != api.FindingSkipped {
 		t.Errorf("clock: %+v", r)
 	}
 }
 
 func TestLowPortIsAllowed(t *testing.T) {
 	files := map[string]string{"proc/self/status": "Name:\tx\nCapEff:\t0000000000000000\n", "proc/sys/net/ipv4/ip_unprivileged_port_start": "0\n"}
-	if r := summed(t, fakeHost(t, files), &Config{Portmap: true}, "capabilities"); r.Status != OK {
+	if r := summed(t, fakeHost(t, files), &Config{Portmap: true}, "capabilities"); r.Status != api.FindingOK {
 		t.Errorf("%s: %s", r.Status, r.Found)
 	}
 	delete(files, "proc/sys/net/ipv4/ip_unprivileged_port_start")
-	if r := summed(t, fakeHost(t, files), &Config{Portmap: true}, "capabilities"); r.Status != Problem {
+	if r := summed(t, fakeHost(t, files), &Config{Portmap: true}, "capabilities"); r.Status != api.FindingProblem {
 		t.Errorf("%s: %s", r.Status, r.Found)
 	}
 }
@@ -190,25 +192,25 @@ func TestFirewall(t *testing.T) {
 	tests := []struct {
 		name    string
 		outputs map[string]string
-		want    Status
+		want    api.FindingStatus
 		says    string
 	}{
-		{"none", nil, Skipped, "Neither"},
-		{"not allowed to look", map[string]string{"nft": "denied"}, Skipped, "cannot be read"},
-		{"empty", map[string]string{"nft": ""}, OK, "No incoming packets for Holdfast's ports are dropped"},
-		{"open", map[string]string{"nft": read("nft-open")}, OK, "allow Holdfast's ports"},
-		{"closed", map[string]string{"nft": read("nft-closed")}, Warning, "no rule allows port 2049"},
-		{"sets", map[string]string{"nft": read("nft-sets")}, OK, "named sets"},
-		{"last rule", map[string]string{"nft": read("nft-last")}, Warning, "no rule allows port 7420"},
-		{"drops", map[string]string{"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\ntcp dport { 111, 2000-2100 } drop\n}\n}\n"}, Warning, "drops packets for port 2049"},
-		{"other port", map[string]string{"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\nudp dport 2049 drop\n}\n}\n"}, OK, "No incoming packets for Holdfast's ports are dropped"},
-		{"iptables closed", map[string]string{"iptables": "-P INPUT DROP\n-P OUTPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n"}, Warning, "no rule allows port 7420"},
-		{"iptables open", map[string]string{"iptables": "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 22,2049,7000:8000 -j ACCEPT\n"}, OK, "allow Holdfast's ports"},
-		{"iptables last rule", map[string]string{"iptables": "-P INPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n-A INPUT -j REJECT --reject-with icmp-host-prohibited\n"}, Warning, "port 2049"},
+		{"none", nil, api.FindingSkipped, "Neither"},
+		{"not allowed to look", map[string]string{"nft": "denied"}, api.FindingSkipped, "cannot be read"},
+		{"empty", map[string]string{"nft": ""}, api.FindingOK, "No incoming packets for Holdfast's ports are dropped"},
+		{"open", map[string]string{"nft": read("nft-open")}, api.FindingOK, "allow Holdfast's ports"},
+		{"closed", map[string]string{"nft": read("nft-closed")}, api.FindingWarning, "no rule allows port 2049"},
+		{"sets", map[string]string{"nft": read("nft-sets")}, api.FindingOK, "named sets"},
+		{"last rule", map[string]string{"nft": read("nft-last")}, api.FindingWarning, "no rule allows port 7420"},
+		{"drops", map[string]string{"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\ntcp dport { 111, 2000-2100 } drop\n}\n}\n"}, api.FindingWarning, "drops packets for port 2049"},
+		{"other port", map[string]string{"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\nudp dport 2049 drop\n}\n}\n"}, api.FindingOK, "No incoming packets for Holdfast's ports are dropped"},
+		{"iptables closed", map[string]string{"iptables": "-P INPUT DROP\n-P OUTPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n"}, api.FindingWarning, "no rule allows port 7420"},
+		{"iptables open", map[string]string{"iptables": "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 22,2049,7000:8000 -j ACCEPT\n"}, api.FindingOK, "allow Holdfast's ports"},
+		{"iptables last rule", map[string]string{"iptables": "-P INPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n-A INPUT -j REJECT --reject-with icmp-host-prohibited\n"}, api.FindingWarning, "port 2049"},
 		{"iptables below nft", map[string]string{
 			"nft":      "table ip filter {\nchain INPUT {\ntype filter hook input priority 0; policy drop;\nmeta l4proto tcp xt match \"multiport\" counter packets 0 bytes 0 accept\n}\n}\n",
 			"iptables": "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 2049,7420 -j ACCEPT\n",
-		}, OK, "allow Holdfast's ports"},
+		}, api.FindingOK, "allow Holdfast's ports"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/wire/krb5"
 )
 
@@ -44,14 +45,14 @@ func checkKerberosVolume(ctx context.Context, r Resolver, v *KerberosVolume) (al
 	give := "Run `holdfast volume keys set " + v.Name + " --keytab FILE`."
 	switch {
 	case v.Err != nil:
-		return []finding{{Problem, fmt.Sprintf("The keytab of volume %s is unreadable: %v.", v.Name, v.Err), give}}
+		return []finding{{api.FindingProblem, fmt.Sprintf("The keytab of volume %s is unreadable: %v.", v.Name, v.Err), give}}
 	case len(v.Keys) == 0:
-		return []finding{{Problem, "Volume " + v.Name + " has an export with Kerberos, but no keytab.", give}}
+		return []finding{{api.FindingProblem, "Volume " + v.Name + " has an export with Kerberos, but no keytab.", give}}
 	}
 	if skew := v.ClientAhead.Abs(); skew > krb5.MaxSkew/5 {
-		f := finding{Warning, fmt.Sprintf("The clock of the last client of volume %s differed by %v, and Kerberos allows %v.", v.Name, skew.Round(time.Second), krb5.MaxSkew), synchronize}
+		f := finding{api.FindingWarning, fmt.Sprintf("The clock of the last client of volume %s differed by %v, and Kerberos allows %v.", v.Name, skew.Round(time.Second), krb5.MaxSkew), synchronize}
 		if skew > krb5.MaxSkew {
-			f.status = Problem
+			f.status = api.FindingProblem
 		}
 		all = append(all, f)
 	}
@@ -64,14 +65,14 @@ func checkKerberosVolume(ctx context.Context, r Resolver, v *KerberosVolume) (al
 		return slices.ContainsFunc(addrs, func(a netip.Addr) bool { return len(v.Addresses) == 0 || slices.Contains(v.Addresses, a.Unmap()) })
 	})
 	if at < 0 {
-		return append(all, finding{Warning, fmt.Sprintf("The keytab of volume %s is for %s, which does not resolve to the volume's address here.", v.Name, strings.Join(hosts, ", ")),
+		return append(all, finding{api.FindingWarning, fmt.Sprintf("The keytab of volume %s is for %s, which does not resolve to the volume's address here.", v.Name, strings.Join(hosts, ", ")),
 			"Clients must mount the name in the principal: add it to DNS."})
 	}
 	if reverse, ok := r.(reverseResolver); ok {
 		for _, addr := range v.Addresses {
 			names, _ := reverse.LookupAddr(ctx, addr.String()) // without a name, clients keep the one that they mount
 			if len(names) > 0 && !slices.Contains(hosts, strings.ToLower(strings.TrimSuffix(names[0], "."))) {
-				all = append(all, finding{Warning, fmt.Sprintf("The address %v of volume %s resolves to %s, for which the keytab has no key.", addr, v.Name, strings.TrimSuffix(names[0], ".")),
+				all = append(all, finding{api.FindingWarning, fmt.Sprintf("The address %v of volume %s resolves to %s, for which the keytab has no key.", addr, v.Name, strings.TrimSuffix(names[0], ".")),
 					"Correct the reverse record, or set rdns = false in the clients' krb5.conf."})
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"holdfast/client/api"
 	"holdfast/internal/wire/krb5"
 )
 
@@ -26,16 +27,16 @@ func (r oneRecord) LookupAddr(context.Context, string) ([]string, error) {
 func TestKerberos(t *testing.T) {
 	for _, tt := range []struct {
 		change func(*Config, *KerberosVolume)
-		status Status
+		status api.FindingStatus
 		found  string
 	}{
-		{func(*Config, *KerberosVolume) {}, OK, "has a key for nfs/files.example.com"},
+		{func(*Config, *KerberosVolume) {}, api.FindingOK, "has a key for nfs/files.example.com"},
 	} {
 		cfg := Config{Resolver: oneRecord("Files.example.com."), Kerberos: []KerberosVolume{
 			{Name: "main", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.50")}, Keys: []krb5.Key{{Host: "files.example.com"}}},
 		}}
 		tt.change(&cfg, &cfg.Kerberos[0])
-		var r Result
+		var r api.Finding
 		if summarize(&r, checkKerberos(t.Context(), nil, &cfg)); r.Status != tt.status || !strings.Contains(r.Found, tt.found) {
 			t.Errorf("%s: %s; want %s: %s", r.Status, r.Found, tt.status, tt.found)
 		}

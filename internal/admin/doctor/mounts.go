@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/client/api"
 	"holdfast/internal/network/address"
 )
 
@@ -26,7 +27,7 @@ func evaluateMounts(table string, moving []netip.Addr, checkAbort func() error) 
 		}
 		if err := checkAbort(); err != nil {
 			all = append(all, finding{
-				Warning, fmt.Sprintf("%s will hang when the address of %s leaves this machine, as its connection cannot be aborted: %v.", f[1], f[0], err),
+				api.FindingWarning, fmt.Sprintf("%s will hang when the address of %s leaves this machine, as its connection cannot be aborted: %v.", f[1], f[0], err),
 				"Give the volume a node port (`holdfast volume set --node-port`), and mount this machine's own address.",
 			})
 		}

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"net/netip"
 	"testing"
+
+	"holdfast/client/api"
 )
 
 func TestJudgeMounts(t *testing.T) {
@@ -11,11 +13,11 @@ func TestJudgeMounts(t *testing.T) {
 	for _, tt := range []struct {
 		options string
 		abort   error
-		want    Status
+		want    api.FindingStatus
 	}{
-		{"rw,addr=10.0.0.5", errors.ErrUnsupported, Warning},
-		{"rw,addr=10.0.0.5", nil, OK},
-		{"rw,clientaddr=10.0.0.5,addr=10.0.0.50", errors.ErrUnsupported, OK},
+		{"rw,addr=10.0.0.5", errors.ErrUnsupported, api.FindingWarning},
+		{"rw,addr=10.0.0.5", nil, api.FindingOK},
+		{"rw,clientaddr=10.0.0.5,addr=10.0.0.50", errors.ErrUnsupported, api.FindingOK},
 	} {
 		if got := evaluateMounts("files:/data /mnt nfs4 "+tt.options+" 0 0\n", moving, func() error { return tt.abort }); got[0].status != tt.want {
 			t.Errorf("%s, %v: %+v", tt.options, tt.abort, got)

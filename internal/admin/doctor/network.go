@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/network/address"
@@ -80,9 +81,9 @@ func evaluateSelf(self string, own []netip.Prefix, err error) finding {
 	at, notIP := netip.ParseAddrPort(self)
 	switch {
 	case notIP == nil && !address.Has(own, at.Addr()):
-		return finding{Problem, fmt.Sprintf("The other nodes contact this node at %s, an address that this machine does not have.", self), advice}
+		return finding{api.FindingProblem, fmt.Sprintf("The other nodes contact this node at %s, an address that this machine does not have.", self), advice}
 	case err != nil:
-		return finding{Warning, fmt.Sprintf("The other nodes contact this node at %s, which is unreachable from here: %v.", self, err),
+		return finding{api.FindingWarning, fmt.Sprintf("The other nodes contact this node at %s, which is unreachable from here: %v.", self, err),
 			"If they cannot reach it either (run `holdfast status` there): " + advice}
 	}
 	return fine("The other nodes contact this node at %s, which is correct.", self)
@@ -93,22 +94,22 @@ func evaluatePeer(p Peer, rtt time.Duration, err error) []finding {
 	var netErr net.Error
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return []finding{{Problem, fmt.Sprintf("%s refuses connections at %s.", p.Name, p.Address), "Start Holdfast there. If it is running, check that it listens on that address and that no firewall rejects the connection."}}
+		return []finding{{api.FindingProblem, fmt.Sprintf("%s refuses connections at %s.", p.Name, p.Address), "Start Holdfast there. If it is running, check that it listens on that address and that no firewall rejects the connection."}}
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
-		return []finding{{Problem, fmt.Sprintf("%s cannot be reached: there is no route to %s.", p.Name, p.Address), "Check that the machine is on, and check the addresses and routes of both nodes."}}
+		return []finding{{api.FindingProblem, fmt.Sprintf("%s cannot be reached: there is no route to %s.", p.Name, p.Address), "Check that the machine is on, and check the addresses and routes of both nodes."}}
 	case errors.As(err, &dns):
-		return []finding{{Problem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "Add the name to /etc/hosts on all nodes, or use addresses."}}
+		return []finding{{api.FindingProblem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "Add the name to /etc/hosts on all nodes, or use addresses."}}
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &netErr) && netErr.Timeout():
-		return []finding{{Problem, fmt.Sprintf("%s is not responding at %s.", p.Name, p.Address), "Check that the machine is on and that no firewall between the nodes blocks the port."}}
+		return []finding{{api.FindingProblem, fmt.Sprintf("%s is not responding at %s.", p.Name, p.Address), "Check that the machine is on and that no firewall between the nodes blocks the port."}}
 	case err != nil:
-		return []finding{{Problem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "Check the network between the nodes."}}
+		return []finding{{api.FindingProblem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "Check the network between the nodes."}}
 	}
 	f := fine("%s responds in %v.", p.Name, rtt.Round(10*time.Microsecond))
 	switch {
 	case rtt > rttProblem:
-		f.status, f.advice = Problem, "Nodes this far apart lose their leader at every network hiccup: move them closer together."
+		f.status, f.advice = api.FindingProblem, "Nodes this far apart lose their leader at every network hiccup: move them closer together."
 	case rtt > rttWarning:
-		f.status, f.advice = Warning, "Every write waits for a round trip to another data node, so expect slower writes. This does not matter for a witness."
+		f.status, f.advice = api.FindingWarning, "Every write waits for a round trip to another data node, so expect slower writes. This does not matter for a witness."
 	}
 	return []finding{f}
 }
@@ -120,7 +121,7 @@ func checkAlerts(_ context.Context, _ *host, cfg *Config) []finding {
 	}
 	all := []finding{fine("There are none.")}
 	for _, a := range cfg.Alerts {
-		all = append(all, finding{Warning, a.Text + ".", "`holdfast status` gives the remedies."})
+		all = append(all, finding{api.FindingWarning, a.Text + ".", "`holdfast status` gives the remedies."})
 	}
 	return all
 }

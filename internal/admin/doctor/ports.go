@@ -11,6 +11,8 @@ import (
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
+
+	"holdfast/client/api"
 )
 
 // portmapPort is the port of rpcbind (RFC 1833).
@@ -33,7 +35,7 @@ func requiredPorts(cfg *Config) (all []requiredPort, bad []finding) {
 		h, p, err := net.SplitHostPort(listen)
 		port, pErr := strconv.ParseUint(p, 10, 16)
 		if err != nil || pErr != nil {
-			bad = append(bad, finding{Problem, fmt.Sprintf("%q is not a valid listen address.", listen), "Use host:port, or :port for all addresses."})
+			bad = append(bad, finding{api.FindingProblem, fmt.Sprintf("%q is not a valid listen address.", listen), "Use host:port, or :port for all addresses."})
 			return
 		}
 		addr, err := netip.ParseAddr(h)
@@ -72,7 +74,7 @@ func (l listener) clashes(w requiredPort) bool {
 func checkPorts(_ context.Context, h *host, cfg *Config) []finding {
 	want, bad := requiredPorts(cfg)
 	if cfg.MetricsProblem != "" {
-		bad = append(bad, finding{Warning, fmt.Sprintf("There are no metrics: %s.", cfg.MetricsProblem), "Free that port, or correct `metrics` in the node's configuration file and restart the service."})
+		bad = append(bad, finding{api.FindingWarning, fmt.Sprintf("There are no metrics: %s.", cfg.MetricsProblem), "Free that port, or correct `metrics` in the node's configuration file and restart the service."})
 	}
 	if len(want) == 0 {
 		return append(bad, skip("The node's ports are not known."))
@@ -93,15 +95,15 @@ func evaluatePorts(want []requiredPort, have []listener) []finding {
 				f = fine("Holdfast is listening on port %d (%s).", w.port, w.purpose)
 				continue
 			case "":
-				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by the kernel or a process that cannot be seen.", w.port, w.purpose),
+				f = finding{api.FindingProblem, fmt.Sprintf("Port %d (%s) is taken by the kernel or a process that cannot be seen.", w.port, w.purpose),
 					"On port 2049 that is most likely the kernel's NFS server; see below. Only root can see the processes of other users."}
 			default:
-				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by %s.", w.port, w.purpose, l.owner), fmt.Sprintf("Stop %s, or give Holdfast another port.", l.owner)}
+				f = finding{api.FindingProblem, fmt.Sprintf("Port %d (%s) is taken by %s.", w.port, w.purpose, l.owner), fmt.Sprintf("Stop %s, or give Holdfast another port.", l.owner)}
 				switch {
 				case w.port == portmapPort && (l.owner == "rpcbind" || l.owner == "systemd"): // systemd holds the socket until the first request
 					f = fine("rpcbind has port %d: Holdfast registers its ports there for NFSv3 clients.", w.port)
 				case w.port == portmapPort:
-					f.status, f.advice = Warning, fmt.Sprintf("Holdfast cannot answer the port queries of NFSv3 clients: stop %s if nothing else needs it.", l.owner)
+					f.status, f.advice = api.FindingWarning, fmt.Sprintf("Holdfast cannot answer the port queries of NFSv3 clients: stop %s if nothing else needs it.", l.owner)
 				}
 			}
 			break
@@ -164,16 +166,16 @@ func (h *host) findOwners(sockets map[string]string) {
 
 // otherServers lists other NFS servers and related programs by process name.
 var otherServers = map[string]finding{
-	"ganesha.nfsd": {Warning, "NFS-Ganesha is running (ganesha.nfsd).", "Once its clients have moved, stop it if Holdfast needs the same port: systemctl disable --now nfs-ganesha."},
-	"rpcbind":      {OK, "rpcbind is running.", "It directs NFSv3 clients to Holdfast."},
-	"unfsd":        {Warning, "UNFS3 is running (unfsd).", "Stop it if Holdfast needs the same port."},
-	"corosync":     {OK, "Corosync is running.", "Do not let Pacemaker manage Holdfast or its addresses: both would move them."},
+	"ganesha.nfsd": {api.FindingWarning, "NFS-Ganesha is running (ganesha.nfsd).", "Once its clients have moved, stop it if Holdfast needs the same port: systemctl disable --now nfs-ganesha."},
+	"rpcbind":      {api.FindingOK, "rpcbind is running.", "It directs NFSv3 clients to Holdfast."},
+	"unfsd":        {api.FindingWarning, "UNFS3 is running (unfsd).", "Stop it if Holdfast needs the same port."},
+	"corosync":     {api.FindingOK, "Corosync is running.", "Do not let Pacemaker manage Holdfast or its addresses: both would move them."},
 }
 
 func checkServers(_ context.Context, h *host, _ *Config) []finding {
 	var all []finding
 	if n, err := strconv.Atoi(h.read("/proc/fs/nfsd/threads")); err == nil && n > 0 {
-		all = append(all, finding{Warning, fmt.Sprintf("The kernel's NFS server is running with %d threads.", n),
+		all = append(all, finding{api.FindingWarning, fmt.Sprintf("The kernel's NFS server is running with %d threads.", n),
 			"If it has clients, leave it running: form the cluster, and `holdfast switch` takes them over. Otherwise: systemctl disable --now nfs-server rpc-statd."})
 	}
 	seen := make(map[string]bool)

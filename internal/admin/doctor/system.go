@@ -11,6 +11,8 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
+
+	"holdfast/client/api"
 )
 
 const (
@@ -37,7 +39,7 @@ func checkMemory(_ context.Context, h *host, cfg *Config) []finding {
 	m := parseMeminfo(h.read("/proc/meminfo"))
 	all := evaluateMemory(m)
 	if total := m["MemTotal"]; total > 0 && cfg.Cache > total/2 {
-		all = append(all, finding{Warning, fmt.Sprintf("The cache may use up to %s of it.", humanize.IBytes(cfg.Cache)), "Lower `cache` in the node's configuration file, and restart the service."})
+		all = append(all, finding{api.FindingWarning, fmt.Sprintf("The cache may use up to %s of it.", humanize.IBytes(cfg.Cache)), "Lower `cache` in the node's configuration file, and restart the service."})
 	}
 	return all
 }
@@ -65,13 +67,13 @@ func evaluateMemory(m map[string]uint64) []finding {
 	f := fine("%s, of which %s are available.", humanize.IBytes(total), humanize.IBytes(available))
 	switch {
 	case available < memoryProblem:
-		f.status, f.advice = Problem, "Add memory, or stop other programs: the kernel kills processes when memory runs out."
+		f.status, f.advice = api.FindingProblem, "Add memory, or stop other programs: the kernel kills processes when memory runs out."
 	case total < memoryWarning:
-		f.status, f.advice = Warning, "Less than 1 GiB is too little for a data node, whose speed depends on caches. It is plenty for a witness."
+		f.status, f.advice = api.FindingWarning, "Less than 1 GiB is too little for a data node, whose speed depends on caches. It is plenty for a witness."
 	}
 	all := []finding{f}
 	if swapped := m["SwapTotal"] - min(m["SwapFree"], m["SwapTotal"]); swapped*100 > total*swapWarningPercent {
-		all = append(all, finding{Warning, fmt.Sprintf("%s are swapped out.", humanize.IBytes(swapped)), "A node that waits for swapped-out memory loses leadership: add memory, or turn swap off."})
+		all = append(all, finding{api.FindingWarning, fmt.Sprintf("%s are swapped out.", humanize.IBytes(swapped)), "A node that waits for swapped-out memory loses leadership: add memory, or turn swap off."})
 	}
 	return all
 }
@@ -86,7 +88,7 @@ func evaluateKernel(release string) []finding {
 		return []finding{skip("The kernel version is not known (%q).", release)}
 	}
 	if major < oldestKernel[0] || major == oldestKernel[0] && minor < oldestKernel[1] {
-		return []finding{{Warning, fmt.Sprintf("Linux %s is older than %d.%d.", release, oldestKernel[0], oldestKernel[1]), "Holdfast is not tested on kernels that old: upgrade the distribution."}}
+		return []finding{{api.FindingWarning, fmt.Sprintf("Linux %s is older than %d.%d.", release, oldestKernel[0], oldestKernel[1]), "Holdfast is not tested on kernels that old: upgrade the distribution."}}
 	}
 	return []finding{fine("Linux %s.", release)}
 }
@@ -105,11 +107,11 @@ func evaluateFiles(limit uint64) []finding {
 	f := fine("Up to %d.", limit)
 	switch {
 	case limit < filesProblem:
-		f.status = Problem
+		f.status = api.FindingProblem
 	case limit < filesWarning:
-		f.status = Warning
+		f.status = api.FindingWarning
 	}
-	if f.status != OK {
+	if f.status != api.FindingOK {
 		f.advice = fmt.Sprintf("Allow %d or more (LimitNOFILE in the systemd unit, ulimit -Hn otherwise): each connection and open file uses a descriptor.", filesWarning)
 	}
 	return []finding{f}
@@ -175,18 +177,18 @@ func evaluateCapabilities(effective uint64, lowest uint16, want []requiredPort, 
 	var all []finding
 	const give = "Run this the way Holdfast runs; its systemd unit grants the capabilities (AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_NET_BIND_SERVICE)."
 	if addresses && !has(capNetAdmin) {
-		all = append(all, finding{Problem, "CAP_NET_ADMIN is missing: addresses cannot be moved.", give})
+		all = append(all, finding{api.FindingProblem, "CAP_NET_ADMIN is missing: addresses cannot be moved.", give})
 	}
 	if addresses && !has(capNetRaw) {
-		all = append(all, finding{Problem, "CAP_NET_RAW is missing: clients and switches are not notified when an address moves.", give})
+		all = append(all, finding{api.FindingProblem, "CAP_NET_RAW is missing: clients and switches are not notified when an address moves.", give})
 	}
 	for _, w := range want {
 		if w.port < lowest && !has(capNetBindService) {
-			all = append(all, finding{Problem, fmt.Sprintf("CAP_NET_BIND_SERVICE is missing: cannot listen on port %d (%s).", w.port, w.purpose), give})
+			all = append(all, finding{api.FindingProblem, fmt.Sprintf("CAP_NET_BIND_SERVICE is missing: cannot listen on port %d (%s).", w.port, w.purpose), give})
 		}
 	}
 	if addresses && tun != nil {
-		all = append(all, finding{Warning, fmt.Sprintf("/dev/net/tun cannot be opened (%v): a floating IPv4 address briefly outlives a killed node, which delays clients by a few seconds.", tun),
+		all = append(all, finding{api.FindingWarning, fmt.Sprintf("/dev/net/tun cannot be opened (%v): a floating IPv4 address briefly outlives a killed node, which delays clients by a few seconds.", tun),
 			"Load the module (modprobe tun), pass the device to the container if there is one, and let all users open it (chmod 666 /dev/net/tun), as udev does."})
 	}
 	if all == nil {

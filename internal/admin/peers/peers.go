@@ -19,7 +19,7 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/link"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // Peers holds the other nodes' addresses and API clients. Requests that are forwarded on behalf of
@@ -67,7 +67,7 @@ func (p *Peers) BulkClient(number uint64, by string) (*peerapi.Client, error) {
 }
 
 func (p *Peers) dataClient(key client) (*peerapi.Client, error) {
-	if number := key.node; replica.IsWitness(number) {
+	if number := key.node; durable.IsWitness(number) {
 		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose responses are not trusted: ask a data node", p.cfg.State().NodeName(number))
 	}
 	return p.client(key)
@@ -116,7 +116,7 @@ func (p *Peers) client(key client) (*peerapi.Client, error) {
 		}
 		return conn, nil
 	})
-	if replica.IsWitness(number) {
+	if durable.IsWitness(number) {
 		c.Distrust()
 	}
 	p.clients[key] = c
@@ -162,7 +162,7 @@ func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[ui
 		c := peerapi.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
 			return p.cfg.Dialer.Dial(ctx, address, number, link.ProtoAPI)
 		})
-		if replica.IsWitness(number) {
+		if durable.IsWitness(number) {
 			c.Distrust()
 		}
 		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
@@ -171,7 +171,7 @@ func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[ui
 		c.Close()
 		for _, n := range s.Nodes[:min(len(s.Nodes), 2*cluster.MaxNodes)] {
 			_, named := reported[n.ID]
-			if named && replica.IsWitness(number) {
+			if named && durable.IsWitness(number) {
 				continue // only a data node's response has serial numbers
 			}
 			reported[n.ID] = Contact{Address: n.Peer, Serial: n.Serial}

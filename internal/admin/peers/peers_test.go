@@ -4,11 +4,11 @@ import (
 	"testing"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 func TestWitnessIsAskedOnlyForItsStatus(t *testing.T) {
-	const data, witness = 2, replica.WitnessBit | 3
+	const data, witness = 2, durable.WitnessBit | 3
 	p := New(Config{Self: 1, State: func() *cluster.State {
 		return &cluster.State{Nodes: []cluster.Node{{Number: data}, {Number: witness}}}
 	}})

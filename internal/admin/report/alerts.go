@@ -23,7 +23,7 @@ func EventAlerts(s *api.Status) []cluster.AlertKey {
 
 // Events returns the events that bring the recorded alerts up to date. An alert is raised or
 // cleared when two consecutive checks agree on it. last is nil on the first check.
-func Events(state *cluster.State, last, now []cluster.AlertKey, s *api.Status) []cluster.Event {
+func Events(state *cluster.State, last, now []cluster.AlertKey, s *api.Status) []event.Event {
 	written, alerts, mayLast := state.Alerts, s.Alerts, alert.MayLast(s)
 	events := outdatedHolds(state, s)
 	for _, o := range now {
@@ -37,14 +37,14 @@ func Events(state *cluster.State, last, now []cluster.AlertKey, s *api.Status) [
 		if detail := alerts[at].Detail; detail != "" {
 			text += " (" + detail + ")" // the status no longer has it once the alert has cleared
 		}
-		events = append(events, cluster.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: text})
+		events = append(events, event.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: text})
 	}
 	for _, o := range written {
 		if o.Code == api.AlertClientsHeld {
 			continue // the switch records it
 		}
 		if last != nil && !slices.Contains(now, o) && !slices.Contains(last, o) && !mayLast(o) {
-			events = append(events, cluster.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + raisedText(state, o)})
+			events = append(events, event.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + raisedText(state, o)})
 		}
 	}
 	return events

@@ -13,7 +13,7 @@ func TestAlertEvents(t *testing.T) {
 	type open = []cluster.AlertKey
 	silent, full := cluster.AlertKey{Code: "node-silent", Node: "b"}, cluster.AlertKey{Code: "volume-full", Volume: "main"}
 	alerts := []api.Alert{{Code: "node-silent", Node: "b", Text: "node b does not answer"}, {Code: "volume-full", Volume: "main", Text: "it is full"}}
-	said := []cluster.Event{{Kind: event.Alert, Node: "b", Alert: "node-silent", Text: "node b does not answer at 10.0.0.12:7420"}}
+	said := []event.Event{{Kind: event.Alert, Node: "b", Alert: "node-silent", Text: "node b does not answer at 10.0.0.12:7420"}}
 	for _, tt := range []struct {
 		name               string
 		written, last, now open

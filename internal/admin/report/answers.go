@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // Answers holds the results of querying the other nodes, by node number. A node that appears in no
@@ -88,7 +88,7 @@ func (a *Answers) Merge(s *api.Status) {
 			if o.UnservedFor > 0 && (unserved == 0 || o.UnservedFor < unserved) {
 				unserved = o.UnservedFor
 			}
-			better := o.Role == replica.RoleLeader.String() && (v.Role != replica.RoleLeader.String() || o.Term > v.Term)
+			better := o.Role == core.RoleLeader.String() && (v.Role != core.RoleLeader.String() || o.Term > v.Term)
 			if better {
 				*v = o
 			} else if v.Leader == "" && o.Leader != "" && o.Term >= v.Term {
@@ -96,10 +96,10 @@ func (a *Answers) Merge(s *api.Status) {
 			}
 		}
 		// Only its leader knows whether a volume is safe and served.
-		if v.Role != replica.RoleLeader.String() && (v.Leader != "" || len(a.Nodes) == 0 && len(s.Nodes) > 1) {
+		if v.Role != core.RoleLeader.String() && (v.Leader != "" || len(a.Nodes) == 0 && len(s.Nodes) > 1) {
 			v.Safety = api.SafetyUnknown
 		}
-		if !v.Serving && (v.Leader == "" || v.Role == replica.RoleLeader.String()) {
+		if !v.Serving && (v.Leader == "" || v.Role == core.RoleLeader.String()) {
 			v.UnservedFor = unserved
 		}
 		v.Faults, v.Probes, v.Scrubs, v.LostFiles = faults, answers, scrubs, lost
@@ -194,7 +194,7 @@ func (r *refusers) remember(a *Answers) {
 // mergeVotes merges the other nodes' views of the cluster's Raft group. The leader's view takes
 // precedence. If there is no leader, mergeVotes can only determine which voters are responding.
 func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
-	leads := func(g *api.Quorum) bool { return g.Role == replica.RoleLeader.String() && g.Serving }
+	leads := func(g *api.Quorum) bool { return g.Role == core.RoleLeader.String() && g.Serving }
 	for _, a := range answers {
 		if leads(&a.Quorum) && (!leads(&s.Quorum) || a.Quorum.Term > s.Quorum.Term) {
 			s.Quorum, s.ClusterLeader, s.Groups = a.Quorum, a.Node, a.Groups

@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // statusTimeout is how long other nodes may take to report their status.
@@ -154,11 +154,11 @@ func Inquire(
 }
 
 // Member is a member of a Raft group that can report its status.
-type Member interface{ Status() replica.Status }
+type Member interface{ Status() core.Status }
 
 // heard reports whether a message from a peer has arrived since the inquiry started. Messages that
 // arrive during the first tick do not count, because they may have been sent before the inquiry.
-func (q Inquiry) heard(p *replica.PeerStatus, since time.Duration) bool {
+func (q Inquiry) heard(p *core.PeerStatus, since time.Duration) bool {
 	if q.connected != nil {
 		return q.connected(p.ID.Node())
 	}
@@ -166,18 +166,18 @@ func (q Inquiry) heard(p *replica.PeerStatus, since time.Duration) bool {
 }
 
 // answered reports whether there is nothing left to wait for. since is the age of the inquiry.
-func (q Inquiry) answered(st *replica.Status, since time.Duration) bool {
-	return st.Role != replica.RoleLeader || !slices.ContainsFunc(st.Peers, func(p replica.PeerStatus) bool { return p.Active && !q.heard(&p, since) })
+func (q Inquiry) answered(st *core.Status, since time.Duration) bool {
+	return st.Role != core.RoleLeader || !slices.ContainsFunc(st.Peers, func(p core.PeerStatus) bool { return p.Active && !q.heard(&p, since) })
 }
 
 // Known returns the confirmed status of a group. Peers that have been silent since the inquiry
 // started are marked inactive.
-func (q Inquiry) Known(m Member) replica.Status {
+func (q Inquiry) Known(m Member) core.Status {
 	st := m.Status()
 	return q.without(st, time.Since(q.began))
 }
 
-func (q Inquiry) without(st replica.Status, since time.Duration) replica.Status {
+func (q Inquiry) without(st core.Status, since time.Duration) core.Status {
 	st.Peers = slices.Clone(st.Peers)
 	for i := range st.Peers {
 		if p := &st.Peers[i]; !q.heard(p, since) {

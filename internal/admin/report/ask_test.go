@@ -5,7 +5,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/transport"
 )
 
 // TestInquiry checks which messages count as received since a query, and that stale information is
@@ -13,10 +14,10 @@ import (
 func TestInquiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := Inquiry{began: time.Now(), tick: 20 * time.Millisecond}
-		status := func(seen ...time.Duration) replica.Status {
-			st := replica.Status{Role: replica.RoleLeader}
+		status := func(seen ...time.Duration) core.Status {
+			st := core.Status{Role: core.RoleLeader}
 			for i, s := range seen {
-				st.Peers = append(st.Peers, replica.PeerStatus{ID: replica.MemberID(i + 2), SeenNS: int64(s), Active: s >= 0 && s < 200*time.Millisecond, InSync: s >= 0})
+				st.Peers = append(st.Peers, core.PeerStatus{ID: transport.MemberID(i + 2), SeenNS: int64(s), Active: s >= 0 && s < 200*time.Millisecond, InSync: s >= 0})
 			}
 			return st
 		}
@@ -48,7 +49,7 @@ func TestInquiry(t *testing.T) {
 			}
 		}
 		follower := status(300 * ms)
-		follower.Role = replica.RoleFollower
+		follower.Role = core.RoleFollower
 		if !q.answered(&follower, 0) {
 			t.Error("a follower waits for others")
 		}

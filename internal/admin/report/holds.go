@@ -31,7 +31,7 @@ func Holds(state *cluster.State) []api.Hold {
 }
 
 // HoldEvents returns the events that replace the record of a machine's hold.
-func HoldEvents(state *cluster.State, hold api.Hold) []cluster.Event {
+func HoldEvents(state *cluster.State, hold api.Hold) []event.Event {
 	var recorded []string
 	for _, old := range Holds(state) {
 		if old.Machine == hold.Machine {
@@ -39,7 +39,7 @@ func HoldEvents(state *cluster.State, hold api.Hold) []cluster.Event {
 		}
 	}
 
-	var events []cluster.Event
+	var events []event.Event
 	for _, volume := range hold.Volumes {
 		if !slices.Contains(recorded, volume) {
 			events = append(events, holdEvent(hold.Machine, volume, false))
@@ -55,8 +55,8 @@ func HoldEvents(state *cluster.State, hold api.Hold) []cluster.Event {
 
 // outdatedHolds returns the events that end the holds of volumes to which a client has written.
 // Their switch could not report its end, and its machine may never be used again.
-func outdatedHolds(state *cluster.State, s *api.Status) []cluster.Event {
-	var events []cluster.Event
+func outdatedHolds(state *cluster.State, s *api.Status) []event.Event {
+	var events []event.Event
 	for _, hold := range Holds(state) {
 		for _, name := range hold.Volumes {
 			if v := s.Volume(name); v != nil && v.Predecessor != nil && v.Predecessor.Written {
@@ -67,12 +67,12 @@ func outdatedHolds(state *cluster.State, s *api.Status) []cluster.Event {
 	return events
 }
 
-func holdEvent(machine, volume string, over bool) cluster.Event {
+func holdEvent(machine, volume string, over bool) event.Event {
 	text := "a switch on " + machine + " is holding clients back"
 	if over {
 		text = "over: " + text
 	}
-	return cluster.Event{
+	return event.Event{
 		Kind: event.Alert, Alert: api.AlertClientsHeld, Over: over,
 		Node: machine, Volume: volume, Text: text,
 	}

@@ -6,7 +6,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // Safety rates the volume's ability to survive further failures.
@@ -100,7 +100,7 @@ func hasSuccessor(v *api.VolumeStatus, cut map[[2]string]bool) bool {
 
 // IsServed reports whether the volume has a known leader that is able to serve it.
 func IsServed(v *api.VolumeStatus) bool {
-	return v.Leader != "" && (v.Role != replica.RoleLeader.String() || v.Serving)
+	return v.Leader != "" && (v.Role != core.RoleLeader.String() || v.Serving)
 }
 
 // applyGroupStatus completes the status of a volume that is stored in a failover group, using

@@ -8,7 +8,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // These are the kinds of fault that a witness may report for its machine and for its volume
@@ -59,13 +59,13 @@ func witnessText(text string) string {
 // from "down" to "unknown", but never to "served".
 func (a *Answers) sanitizeWitnesses(state *cluster.State) {
 	dataNode := func(name string) string {
-		if n := state.NodeNamed(name); n == nil || replica.IsWitness(n.Number) {
+		if n := state.NodeNamed(name); n == nil || durable.IsWitness(n.Number) {
 			return ""
 		}
 		return name
 	}
 	for number, said := range a.Nodes {
-		if !replica.IsWitness(number) {
+		if !durable.IsWitness(number) {
 			continue
 		}
 		name := state.NodeName(number)

@@ -18,14 +18,15 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 )
 
 // TestWitnessStatusIsNotBelieved has a witness claim to lead everything and blame a data node.
 func TestWitnessStatusIsNotBelieved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const w = 3 | replica.WitnessBit
-		leader := replica.RoleLeader.String()
+		const w = 3 | durable.WitnessBit
+		leader := core.RoleLeader.String()
 		own, blame := api.Fault{Kind: api.FaultFilesGone, Node: "w"}, api.Fault{Kind: api.FaultFilesGone, Node: "a"}
 		lie := api.Status{
 			Node: "a", Release: "1.0", ClusterLeader: "w", Quorum: api.Quorum{Role: leader, Serving: true, Term: 99},

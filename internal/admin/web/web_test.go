@@ -142,7 +142,7 @@ func TestEveryRoute(t *testing.T) {
 func TestViewersSeeNoPasswords(t *testing.T) {
 	s := newSite(t)
 	s.state.Nodes = []cluster.Node{{Name: "a", Fence: config.Fence{Agent: "fence_ipmilan", With: []string{"ip=10.0.9.1", "password=name", `community=<"SECRET">`}}}}
-	s.state.Events = []cluster.Event{
+	s.state.Events = []event.Event{
 		{Kind: event.Config, Text: "monitors: command mysqladmin -pSECRET ping -> command /bin/ping-db"},
 		{Kind: event.Member, Text: "failed on node a: exec /opt/mnt -p SECRET: exit status 1"},
 		{Kind: event.Member, Text: `failed on node a: monitor "command mysqladmin -pSECRET ping": exit status 1`},
@@ -152,7 +152,7 @@ func TestViewersSeeNoPasswords(t *testing.T) {
 			apiserver.Progress(ctx, s.state.Events[1].Text)
 			return none, api.Errorf(http.StatusConflict, "the group %s", s.state.Events[1].Text)
 		}),
-		apiserver.Handle(api.OpEvents, func(context.Context, api.EventOptions) ([]cluster.Event, error) { return s.state.Events, nil }),
+		apiserver.Handle(api.OpEvents, func(context.Context, api.EventOptions) ([]event.Event, error) { return s.state.Events, nil }),
 		apiserver.Handle(api.Declare[api.None, *config.Spec]("GET /v1/config", right.Read), func(context.Context, api.None) (*config.Spec, error) { return s.state.Spec(), nil }),
 	})
 	viewer, admin := s.send("GET /v1/config", "", s.token(cluster.UserViewer)), s.send("GET /v1/config", "", s.token(cluster.UserAdministrator))

@@ -5,7 +5,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // AutomaticRebuilds returns the rebuilds that need no administrator, because a checksum or the disk
@@ -99,7 +99,7 @@ func othersHealthy(state *cluster.State, s *api.Status, v *cluster.Volume, vs *a
 			continue
 		}
 		healthy := func(r api.ReplicaStatus) bool {
-			return r.ID == m && r.Active && !r.Learner && (replica.IsWitness(m) || r.InSync && !r.FullCopy)
+			return r.ID == m && r.Active && !r.Learner && (durable.IsWitness(m) || r.InSync && !r.FullCopy)
 		}
 		if d := n.Disk(v.Spec.Disk); d != nil && d.Failed || slices.ContainsFunc(n.Faults, inDoubt) || !slices.ContainsFunc(vs.Replicas, healthy) {
 			return false

@@ -12,7 +12,6 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/volume/dataset"
 )
@@ -72,11 +71,11 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 
 // record records what the caller did to a volume's data.
 func (w Volumes) record(ctx context.Context, name, format string, args ...any) {
-	w.Record(cluster.Event{Kind: event.Data, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
+	w.Record(event.Event{Kind: event.Data, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
 }
 
 // refuse records that a lock has stopped the caller, and returns the reason as an error.
 func (w Volumes) refuse(ctx context.Context, name, format string, args ...any) error {
-	w.Record(cluster.Event{Kind: event.Refused, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
+	w.Record(event.Event{Kind: event.Refused, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
 	return cause.Errorf(cause.Locked, format, args...).With(cause.Fields{Volume: name})
 }

@@ -15,7 +15,6 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 )
@@ -25,7 +24,7 @@ const nameLayout = "2006-01-02_150405"
 
 // CreateSnapshot takes a snapshot of one export, or of all at one instant.
 func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.SnapshotRequest) ([]api.Snapshot, error) {
-	create := &dataset.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: q.Name, ID: rand.Text()}}
+	create := &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: q.Name, ID: rand.Text()}}
 	if q.ForClone {
 		create.Owner = "clone"
 	}
@@ -164,7 +163,7 @@ func (w Volumes) DeleteSnapshots(ctx context.Context, name string, o api.DeleteS
 			doomed = append(doomed, all[:1+slices.IndexFunc(all, func(s api.Snapshot) bool { return s.Name == o.Name })]...)
 		}
 	}
-	if i := slices.IndexFunc(doomed, func(s api.Snapshot) bool { return s.Owner == volume.MirrorOwner && s.Name != o.Name }); i >= 0 {
+	if i := slices.IndexFunc(doomed, func(s api.Snapshot) bool { return s.Owner == schema.MirrorOwner && s.Name != o.Name }); i >= 0 {
 		return nil, api.Errorf(http.StatusConflict, "nothing was deleted, because the mirror of %s may need a full copy without the older snapshot %s: run `holdfast mirror sync`, which replaces it, or delete it by name first", doomed[i].Path, doomed[i].Name)
 	}
 	if err := w.refuseLocked(ctx, name, doomed); err != nil {
@@ -241,7 +240,7 @@ func (w Volumes) Rollback(ctx context.Context, name string, q api.RollbackReques
 		}
 	}
 	id := rand.Text()
-	undo := volume.SnapshotSpec{ID: id, Name: "before-rollback." + time.Now().UTC().Format(nameLayout) + "." + strings.ToLower(id[:4])}
+	undo := schema.SnapshotSpec{ID: id, Name: "before-rollback." + time.Now().UTC().Format(nameLayout) + "." + strings.ToLower(id[:4])}
 	// Exports that belong together must not be left half rolled back because the caller has gone.
 	begun, err := w.each(ctx, name, "the rollback", found, func(s api.Snapshot) error {
 		ctx := ctx

@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 )
 
 // Cluster is a node's view of the cluster.
@@ -41,7 +42,7 @@ type Env struct {
 	OnLeader func(ctx context.Context, op *api.Operation, volume string, options, result any) error
 	// Record records an event in the background, because snapshots must not depend on the cluster's
 	// majority.
-	Record func(e cluster.Event)
+	Record func(e event.Event)
 }
 
 // onLeader is Env.OnLeader with static types.

@@ -20,11 +20,13 @@ import (
 	"holdfast/internal/backup/bucket"
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/base/abridge"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/exportfs"
 )
@@ -254,7 +256,7 @@ func (b *backupJob) snapshots() (map[string][]dataset.Snapshot, error) {
 	own := map[string][]dataset.Snapshot{}
 	for _, d := range all {
 		// An export that is being restored or cloned would hold up the others for hours.
-		incoming := d.Mirror || d.Transfer != nil && d.Transfer.Kind != volume.TransferRollback
+		incoming := d.Mirror || d.Transfer != nil && d.Transfer.Kind != schema.TransferRollback
 		covered := slices.Contains(b.spec.Exports, d.Path) || len(b.spec.Exports) == 0 && d.Exported && !incoming
 		// Clients see the files of a former export as part of the enclosing one, but its snapshots
 		// do not.
@@ -262,7 +264,7 @@ func (b *backupJob) snapshots() (map[string][]dataset.Snapshot, error) {
 			covered = slices.ContainsFunc(slices.Collect(maps.Keys(own)), func(outer string) bool { return exportfs.IsBelow(d.Path, outer) })
 		}
 		if covered {
-			if own[d.Path], err = b.owned(d.Path, backupOwner+b.spec.Name); errors.Is(err, volume.ErrNotFound) {
+			if own[d.Path], err = b.owned(d.Path, backupOwner+b.spec.Name); errors.Is(err, cause.NotFound) {
 				delete(own, d.Path)
 			} else if err != nil {
 				return nil, err
@@ -324,7 +326,7 @@ func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, base str
 		return next, err
 	}
 	b.say("taking snapshots")
-	spec := volume.SnapshotSpec{Name: "backup-" + b.spec.Name + "-" + next.Name, ID: next.ID, Owner: backupOwner + b.spec.Name}
+	spec := schema.SnapshotSpec{Name: "backup-" + b.spec.Name + "-" + next.Name, ID: next.ID, Owner: backupOwner + b.spec.Name}
 	if err := b.withRemaining(paths, next.ID, func(paths []string) error {
 		return b.command(ctx, dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
 	}); err != nil {
@@ -379,7 +381,7 @@ func (b *backupJob) remaining(own map[string][]dataset.Snapshot, paths []string,
 			if s := findSnapshot(own[outer], id); s != nil && s.LacksMerged {
 				return nil
 			}
-			if err := b.Volume.CheckVacant(p); err != nil && !errors.Is(err, volume.ErrNotFound) {
+			if err := b.Volume.CheckVacant(p); err != nil && !errors.Is(err, cause.NotFound) {
 				return nil
 			}
 		}
@@ -392,7 +394,7 @@ func (b *backupJob) remaining(own map[string][]dataset.Snapshot, paths []string,
 func (b *backupJob) withRemaining(paths []string, id string, f func(paths []string) error) error {
 	for {
 		err := f(paths)
-		if !errors.Is(err, volume.ErrNotFound) {
+		if !errors.Is(err, cause.NotFound) {
 			return err
 		}
 		own, listErr := b.snapshots()

@@ -11,10 +11,12 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/backup/repository"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 )
 
@@ -97,9 +99,9 @@ func (h *Host) BackUp(ctx context.Context, c *Copy, where *config.Repository, sa
 	if err == nil && res.LostBytes > 0 {
 		next.Damaged, err = true, s.MarkDamaged(ctx, next, errors.New("some data was unreadable in the volume"))
 	}
-	if res.Backup = describe(next); errors.Is(err, volume.ErrBusy) {
+	if res.Backup = describe(next); errors.Is(err, cause.Busy) {
 		err = fmt.Errorf("%w, so the volume has a leader: back it up without --as-is, or stop the clients' writes first", err)
-	} else if errors.Is(err, volume.ErrNotFound) {
+	} else if errors.Is(err, cause.NotFound) {
 		err = fmt.Errorf("%w. The volume may have moved, which ends a backup without a job: try again", err)
 	}
 	return res, err
@@ -107,7 +109,7 @@ func (h *Host) BackUp(ctx context.Context, c *Copy, where *config.Repository, sa
 
 // snapshot has the leader take snapshots, and waits until the copy has them.
 func (c *Copy) snapshot(ctx context.Context, id string) error {
-	create := &dataset.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "backup-" + id, ID: id, Owner: backupOwner}}
+	create := &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "backup-" + id, ID: id, Owner: backupOwner}}
 	all, err := c.Volume.Datasets()
 	for _, d := range all {
 		if !d.Mirror && d.Transfer == nil && !strings.HasPrefix(d.Path, scratchPrefix) {
@@ -148,7 +150,7 @@ func (c *Copy) exports(ctx context.Context, b *repository.Backup, applied uint64
 			o.Live = applied
 		case b.AsIs && d.Matches != "": // the last complete state of a mirror
 			o.Target = d.Matches
-		case b.AsIs && d.Transfer.Kind == volume.TransferRollback: // the state before it
+		case b.AsIs && d.Transfer.Kind == schema.TransferRollback: // the state before it
 			o.Target = d.Transfer.ID
 		default:
 			b.Omitted = append(b.Omitted, d.Path)

@@ -17,13 +17,13 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 )
 
 // mirrorOwner owns a mirror's snapshots on both sides.
-const mirrorOwner = volume.MirrorOwner
+const mirrorOwner = schema.MirrorOwner
 
 type mirrorJob struct {
 	*job
@@ -115,7 +115,7 @@ func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
 		return err
 	}
 	now := time.Now()
-	next := volume.SnapshotSpec{Name: mirrorOwner + "-" + now.UTC().Format("2006-01-02T15:04:05.000Z"), ID: m.origin() + rand.Text(), Owner: mirrorOwner, Time: now.UnixNano()}
+	next := schema.SnapshotSpec{Name: mirrorOwner + "-" + now.UTC().Format("2006-01-02T15:04:05.000Z"), ID: m.origin() + rand.Text(), Owner: mirrorOwner, Time: now.UnixNano()}
 	if err := m.command(ctx, dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{m.spec.Export}, SnapshotSpec: next}}); err != nil {
 		return fmt.Errorf("take a snapshot: %w", err)
 	}
@@ -137,7 +137,7 @@ func (m *mirrorJob) keepOnly(ctx context.Context, id string) error {
 	})
 }
 
-func (m *mirrorJob) transfer(ctx context.Context, p *peer, base string, target volume.SnapshotSpec) error {
+func (m *mirrorJob) transfer(ctx context.Context, p *peer, base string, target schema.SnapshotSpec) error {
 	m.say("waiting for cluster " + p.state.Cluster)
 	own, err := m.owned(m.spec.Export, mirrorOwner)
 	if err != nil || findSnapshot(own, target.ID) == nil {

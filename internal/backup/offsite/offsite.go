@@ -41,6 +41,7 @@ import (
 	"holdfast/internal/server/quarantine"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 )
 
@@ -494,7 +495,7 @@ func (js *Jobs) exec(ctx context.Context, kind volume.EntryKind, payload []byte)
 			return true, context.Cause(ctx)
 		}
 		err := js.Volume.Exec(js.ctx, kind, payload)
-		if errors.Is(err, volume.ErrBusy) && time.Since(begin) < busyTimeout {
+		if errors.Is(err, cause.Busy) && time.Since(begin) < busyTimeout {
 			return false, nil
 		}
 		return true, err
@@ -514,7 +515,7 @@ func (js *Jobs) settled(ctx context.Context, path string) (d dataset.Info, err e
 		if stall := d.Stall(); stall != nil {
 			err = errStalled(path, stall)
 		}
-		return t == nil || t.Kind == volume.TransferReceive && !t.Finishing, err
+		return t == nil || t.Kind == schema.TransferReceive && !t.Finishing, err
 	})
 	return d, err
 }
@@ -537,13 +538,13 @@ func (js *Jobs) owned(path, owner string) ([]dataset.Snapshot, error) {
 // use. The dataset need not exist.
 func (js *Jobs) dropSnapshots(ctx context.Context, path string, drop func(s *dataset.Snapshot) bool) error {
 	all, err := js.Volume.Snapshots(path)
-	if errors.Is(err, volume.ErrNotFound) {
+	if errors.Is(err, cause.NotFound) {
 		return nil
 	}
 	for i := 0; i < len(all) && err == nil; i++ {
 		if drop(&all[i]) {
 			c := dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: all[i].Name}}
-			if err = js.Volume.Exec(ctx, volume.EntryDataset, c.Encode()); errors.Is(err, volume.ErrConflict) || errors.Is(err, volume.ErrBusy) || errors.Is(err, volume.ErrNotFound) {
+			if err = js.Volume.Exec(ctx, volume.EntryDataset, c.Encode()); errors.Is(err, cause.Conflict) || errors.Is(err, cause.Busy) || errors.Is(err, cause.NotFound) {
 				err = nil
 			}
 		}

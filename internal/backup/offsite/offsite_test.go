@@ -31,6 +31,7 @@ import (
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/test/seed"
 )
 
@@ -61,9 +62,9 @@ func newTestVolume(t *testing.T, exports ...string) *testVolume {
 	v, err := volume.Open(volume.Config{ID: 1, Name: "v", Store: store.NewMem()})
 	check(t, err)
 	tv := &testVolume{Volume: v, t: t, rand: seed.Rand(t), spec: config.NewVolume("v")}
-	var specs []volume.ExportSpec
+	var specs []schema.ExportSpec
 	for _, path := range exports {
-		specs, tv.spec.Exports = append(specs, volume.ExportSpec{Path: path}), append(tv.spec.Exports, config.NewExport(path))
+		specs, tv.spec.Exports = append(specs, schema.ExportSpec{Path: path}), append(tv.spec.Exports, config.NewExport(path))
 	}
 	tv.apply(volume.EntryExports, schema.EncodeExports(specs))
 	return tv
@@ -135,10 +136,10 @@ func (v *testVolume) do(c dataset.Command) {
 func (v *testVolume) fill(path string, files, size int) {
 	v.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: path, ID: "fill"}})
 	for i := range files {
-		id := volume.FileID(2 + i)
+		id := schema.FileID(2 + i)
 		b := snapdiff.Batch{Path: path, Transfer: "fill", Changes: []snapdiff.Change{
-			{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: volume.TypeFile, Mode: 0o644, Size: uint64(size)}},
-			{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: fmt.Sprint("f", i), Child: id},
+			{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o644, Size: uint64(size)}},
+			{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: fmt.Sprint("f", i), Child: id},
 			{Kind: snapdiff.ChangeData, ID: id, Data: bytes.Repeat([]byte{byte(i + len(path))}, size)},
 		}}
 		check(v.t, volume.Outcome(v.apply(volume.EntryReceive, b.Encode())))
@@ -148,9 +149,9 @@ func (v *testVolume) fill(path string, files, size int) {
 
 // contents returns the sum of the bytes of each file of an export, by name.
 func (v *testVolume) contents(path string) map[string]int {
-	v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{path}, SnapshotSpec: volume.SnapshotSpec{Name: "look", ID: "look"}}})
+	v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{path}, SnapshotSpec: schema.SnapshotSpec{Name: "look", ID: "look"}}})
 	defer v.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: "look"}})
-	sums, names := map[volume.FileID]int{}, map[volume.FileID]string{}
+	sums, names := map[schema.FileID]int{}, map[schema.FileID]string{}
 	check(v.t, v.Volume.Send(v.t.Context(), snapdiff.SendOptions{Path: path, Target: "look"}, func(changes []snapdiff.Change, _ []byte) error {
 		for _, c := range changes {
 			if c.Kind == snapdiff.ChangeLink {
@@ -277,7 +278,7 @@ func TestInterruptions(t *testing.T) {
 		}
 
 		w := newTestVolume(t, "/a", "/b")
-		w.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "hourly", ID: "1", Owner: "schedule"}}})
+		w.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "hourly", ID: "1", Owner: "schedule"}}})
 		w.pace = time.Second
 		q := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}
 		js, stop = w.lead()
@@ -318,7 +319,7 @@ func TestDeletedExports(t *testing.T) {
 		job := v.addJob()
 		v.pace, v.commit = time.Second, time.Millisecond
 		js, _ := v.lead()
-		remaining := []volume.ExportSpec{{Path: "/a"}, {Path: "/e"}, {Path: "/d"}, {Path: "/b"}, {Path: "/c"}}
+		remaining := []schema.ExportSpec{{Path: "/a"}, {Path: "/e"}, {Path: "/d"}, {Path: "/b"}, {Path: "/c"}}
 		for _, progress := range []string{"taking snapshots", "saving /b", "saving /b"} {
 			for s := backupState(js); !strings.HasPrefix(s.Progress, progress); s = backupState(js) {
 				if time.Sleep(v.pace / 7); s.Error != "" || !s.Newest.IsZero() {
@@ -364,7 +365,7 @@ func TestRemovedNestedExport(t *testing.T) {
 				js, _ := v.lead()
 				all, err := v.Snapshots("/a/b")
 				check(t, err)
-				v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}}))
+				v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}}))
 				if kept {
 					v.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/a/b", Name: all[0].Name}})
 				} else {
@@ -373,7 +374,7 @@ func TestRemovedNestedExport(t *testing.T) {
 				if name == "renamed" { // a graft renames, but not within an export
 					v.apply(volume.EntryExports, schema.EncodeExports(nil))
 					v.do(dataset.Command{Graft: &dataset.Graft{Path: "/a", Name: "b", To: "/a/c"}})
-					v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}}))
+					v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}}))
 				}
 				time.Sleep(time.Hour)
 				got, err := verifyNewest(t, js)
@@ -392,11 +393,11 @@ func TestDeepTree(t *testing.T) {
 		const levels = snapdiff.MaxCursorBytes/16 + 100
 		v := newTestVolume(t, "/a")
 		v.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/a", ID: "fill"}})
-		last := volume.RootID
-		mkdir := func(dir volume.FileID, name string) {
+		last := schema.RootID
+		mkdir := func(dir schema.FileID, name string) {
 			last++
 			b := snapdiff.Batch{Path: "/a", Transfer: "fill", Changes: []snapdiff.Change{
-				{Kind: snapdiff.ChangeInode, ID: last, Attr: snapdiff.FileAttr{Type: volume.TypeDir}},
+				{Kind: snapdiff.ChangeInode, ID: last, Attr: snapdiff.FileAttr{Type: schema.TypeDir}},
 				{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: last},
 			}}
 			check(t, volume.Outcome(v.apply(volume.EntryReceive, b.Encode())))
@@ -405,9 +406,9 @@ func TestDeepTree(t *testing.T) {
 			mkdir(last, "d")
 		}
 		for i := range 400 { // several pages in each of the outer directories
-			mkdir(volume.RootID+volume.FileID(i%2), fmt.Sprint(i))
+			mkdir(schema.RootID+schema.FileID(i%2), fmt.Sprint(i))
 		}
-		v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/a", ID: "fill", Snapshot: &volume.SnapshotSpec{Name: "s", ID: "s"}}})
+		v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/a", ID: "fill", Snapshot: &schema.SnapshotSpec{Name: "s", ID: "s"}}})
 		v.do(dataset.Command{Clone: &dataset.Clone{Path: "/a", Name: "s", To: "/clone", ID: "clone"}})
 		v.addJob()
 		js, _ := v.lead()
@@ -444,7 +445,7 @@ func TestRestore(t *testing.T) {
 		v := newTestVolume(t, "/a")
 		v.fill("/a", 2, 5000)
 		v.spec.Exports = append(v.spec.Exports, config.NewExport("/a/inner"))
-		v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+		v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
 		v.fill("/a/inner", 1, 10)
 		job := v.addJob()
 		js, _ := v.lead()
@@ -474,7 +475,7 @@ func TestRestore(t *testing.T) {
 			w := newTestVolume(t, "/a")
 			if exported {
 				w.spec.Exports = v.spec.Exports
-				w.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+				w.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
 			}
 			other, _ := w.lead()
 			res, err := other.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
@@ -511,7 +512,7 @@ func TestRepeatedRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTestVolume(t, "/a")
 		v.fill("/a", 1, 10)
-		v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+		v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
 		v.fill("/a/inner", 1, 10)
 		from := api.BackupSource{Repository: v.addJob().Repository}
 		source, _ := v.lead()
@@ -625,28 +626,28 @@ func TestOmittedExport(t *testing.T) {
 
 // TestMirrorQuota receives from a side that announces no usage.
 func TestMirrorQuota(t *testing.T) {
-	for _, limit := range []volume.Usage{{Bytes: 5 << 16}, {Files: 5}} {
+	for _, limit := range []exportfs.Usage{{Bytes: 5 << 16}, {Files: 5}} {
 		synctest.Test(t, func(t *testing.T) {
 			v := newTestVolume(t, "/m")
-			v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/m", Quota: volume.Quota{Total: limit}}}))
+			v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/m", Quota: exportfs.Quota{Total: limit}}}))
 			v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
 			v.spec.Mirrors = []config.Mirror{{Export: "/m", Accept: "a"}}
 			js, _ := v.lead()
 			m, err := js.findMirror(t.Context(), "/m")
 			check(t, err)
-			base, first, next := "", volume.FileID(2), volume.FileID(2)
+			base, first, next := "", schema.FileID(2), schema.FileID(2)
 			for i, c := range []struct {
-				add, remove volume.FileID
+				add, remove schema.FileID
 				fits        bool
 			}{{12, 0, false}, {5, 0, false}, {4, 0, true}, {4, 4, true}, {1, 0, false}, {12, 4, false}, {0, 1, true}} {
 				var b snapdiff.Batch
 				for id := first; id < first+c.remove; id++ {
-					b.Changes = append(b.Changes, snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: volume.RootID, Name: fmt.Sprint(id)})
+					b.Changes = append(b.Changes, snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: schema.RootID, Name: fmt.Sprint(id)})
 				}
 				for id := next; id < next+c.add; id++ {
 					b.Changes = append(b.Changes,
-						snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: volume.TypeFile, Size: 1 << 16}},
-						snapdiff.Change{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: fmt.Sprint(id), Child: id},
+						snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: 1 << 16}},
+						snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: fmt.Sprint(id), Child: id},
 						snapdiff.Change{Kind: snapdiff.ChangeData, ID: id, Data: bytes.Repeat([]byte{1}, 1<<16)})
 				}
 				var stream bytes.Buffer
@@ -676,7 +677,7 @@ func TestRestoreQuota(t *testing.T) {
 			w := newTestVolume(t, "/a")
 			js, _ := w.lead()
 			for _, files := range []uint64{4, 6} {
-				w.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a", Quota: volume.Quota{Total: volume.Usage{Files: files}}}}))
+				w.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a", Quota: exportfs.Quota{Total: exportfs.Usage{Files: files}}}}))
 				if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: to}, quiet); (err == nil) != (files == 6) {
 					t.Errorf("to %s with room for %d files: %v", to, files, err)
 				}
@@ -743,8 +744,8 @@ func TestUnusualExports(t *testing.T) {
 		v.fill("/former", 1, 10)
 		v.fill("/m", 2, 10)
 		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
-		v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/former", "/m"}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
-		v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/"}, {Path: "/m"}}))
+		v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/former", "/m"}, SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
+		v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/"}, {Path: "/m"}}))
 		v.addJob().Exports = []string{"/", "/m"}
 		js, _ := v.lead()
 		if got, err := verifyNewest(t, js); err != nil || got.ReadBytes != 30 {

@@ -19,8 +19,8 @@ import (
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 )
 
@@ -224,7 +224,7 @@ func (p *peer) begin(ctx context.Context, base string, target *dataset.Snapshot)
 }
 
 // stream sends the batches that produce writes, and returns when the other side has the snapshot.
-func (p *peer) stream(ctx context.Context, target volume.SnapshotSpec, produce func(ctx context.Context, write func(*snapdiff.Batch) error) error) error {
+func (p *peer) stream(ctx context.Context, target schema.SnapshotSpec, produce func(ctx context.Context, write func(*snapdiff.Batch) error) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(stallTimeout, func() { cancel(fmt.Errorf("no progress for %v", stallTimeout)) })

@@ -15,18 +15,19 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 )
 
 // image is an export as Volume.Send yields it from nothing.
 type image struct {
-	attrs map[volume.FileID]snapdiff.FileAttr
-	data  map[volume.FileID][]byte
+	attrs map[schema.FileID]snapdiff.FileAttr
+	data  map[schema.FileID][]byte
 	links []snapdiff.Change
 }
 
 func (v *testVolume) image(path, snapshot string) image {
-	m := image{attrs: map[volume.FileID]snapdiff.FileAttr{}, data: map[volume.FileID][]byte{}}
+	m := image{attrs: map[schema.FileID]snapdiff.FileAttr{}, data: map[schema.FileID][]byte{}}
 	check(v.t, v.Volume.Send(v.t.Context(), snapdiff.SendOptions{Path: path, Target: snapshot}, func(changes []snapdiff.Change, _ []byte) error {
 		for _, c := range changes {
 			switch c.Kind {
@@ -56,21 +57,21 @@ func (m image) entries() map[string]string {
 // randomChanges returns changes that fit an image. Directories are never moved or removed.
 func randomChanges(r *rand.Rand, m image, round int) (changes []snapdiff.Change) {
 	ids := slices.Sorted(maps.Keys(m.attrs))
-	dirs := slices.DeleteFunc(slices.Clone(ids), func(id volume.FileID) bool { return m.attrs[id].Type != volume.TypeDir })
-	link := func(id volume.FileID) {
+	dirs := slices.DeleteFunc(slices.Clone(ids), func(id schema.FileID) bool { return m.attrs[id].Type != schema.TypeDir })
+	link := func(id schema.FileID) {
 		changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dirs[r.IntN(len(dirs))], Name: fmt.Sprint(round, "-", len(changes)), Child: id})
 	}
-	for i := range volume.FileID(3) {
-		ids = append(ids, volume.FileID(10*round+10)+i)
+	for i := range schema.FileID(3) {
+		ids = append(ids, schema.FileID(10*round+10)+i)
 	}
 	for _, id := range ids {
 		attr, exists := m.attrs[id]
-		if exists && (attr.Type != volume.TypeFile || r.IntN(2) == 0) {
+		if exists && (attr.Type != schema.TypeFile || r.IntN(2) == 0) {
 			continue
 		}
-		attr = snapdiff.FileAttr{Type: volume.TypeFile, Mode: 0o644, Mtime: r.Int64(), Size: 1 + r.Uint64N([]uint64{4096, 40000}[r.IntN(2)])}
+		attr = snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o644, Mtime: r.Int64(), Size: 1 + r.Uint64N([]uint64{4096, 40000}[r.IntN(2)])}
 		if !exists && r.IntN(4) == 0 {
-			attr.Type, attr.Size = volume.TypeDir, 0
+			attr.Type, attr.Size = schema.TypeDir, 0
 		}
 		changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr, Fresh: r.IntN(8) == 0})
 		for i := r.IntN(4); i > 0 && attr.Size > 0; i-- {
@@ -85,7 +86,7 @@ func randomChanges(r *rand.Rand, m image, round int) (changes []snapdiff.Change)
 		}
 	}
 	for _, l := range m.links {
-		if m.attrs[l.Child].Type == volume.TypeFile && r.IntN(8) == 0 {
+		if m.attrs[l.Child].Type == schema.TypeFile && r.IntN(8) == 0 {
 			changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: l.ID, Name: l.Name})
 		}
 	}
@@ -99,8 +100,8 @@ func TestRandomBackups(t *testing.T) {
 		const rounds = 13
 		r, v := rand.New(rand.NewPCG(1, 2)), newTestVolume(t, "/m")
 		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
-		v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/m"}, SnapshotSpec: volume.SnapshotSpec{Name: "0", ID: "0"}}})
-		v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: "0", Undo: volume.SnapshotSpec{ID: "undo"}}})
+		v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/m"}, SnapshotSpec: schema.SnapshotSpec{Name: "0", ID: "0"}}})
+		v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: "0", Undo: schema.SnapshotSpec{ID: "undo"}}})
 		job := v.addJob()
 		job.Exports, job.Keep = []string{"/m"}, config.Retention{Last: 2}
 		js, _ := v.lead()
@@ -108,19 +109,19 @@ func TestRandomBackups(t *testing.T) {
 			base, id := fmt.Sprint(round-1), fmt.Sprint(round)
 			if round%6 == 0 {
 				base = fmt.Sprint(round - 4)
-				v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: base, Undo: volume.SnapshotSpec{ID: "undo" + id}}})
+				v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: base, Undo: schema.SnapshotSpec{ID: "undo" + id}}})
 			}
 			v.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/m", ID: id, Base: base}})
 			batch := snapdiff.Batch{Path: "/m", Transfer: id, Changes: randomChanges(r, v.image("/m", base), round)}
 			check(t, v.Exec(t.Context(), volume.EntryReceive, batch.Encode()))
-			v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/m", ID: id, Snapshot: &volume.SnapshotSpec{Name: id, ID: id}}})
+			v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/m", ID: id, Snapshot: &schema.SnapshotSpec{Name: id, ID: id}}})
 
 			_, err := js.Backup(t.Context(), api.BackupRequest{}, quiet)
 			check(t, err)
 			to := "/restored" + id
 			_, err = js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m", To: to}, quiet)
 			check(t, err)
-			v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{to}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
+			v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{to}, SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
 			want := v.image("/m", id).entries()
 			if diff := cmp.Diff(want, v.image(to, "s").entries()); diff != "" || len(want) == 0 {
 				t.Fatalf("round %d (-want +got):\n%s", round, diff)

@@ -18,7 +18,9 @@ import (
 	"holdfast/internal/server/quarantine"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/exportfs"
 )
 
 // keptSnapshots is how many of its snapshots a mirror's read-only side keeps. The newest is enough,
@@ -106,7 +108,7 @@ func (m *mirrorJob) begin(ctx context.Context, q *beginRequest) (res beginResult
 	if err != nil || d.Mirror && d.Matches == q.Target && q.Target != "" {
 		return beginResult{Complete: true}, err
 	}
-	if err := m.checkQuota(&d, volume.Usage{Bytes: q.Bytes, Files: q.Files}); err != nil {
+	if err := m.checkQuota(&d, exportfs.Usage{Bytes: q.Bytes, Files: q.Files}); err != nil {
 		return res, err
 	}
 	resumed := d.Transfer != nil && d.Transfer.ID == q.Target && d.Matches == q.Base
@@ -133,7 +135,7 @@ func (m *mirrorJob) begin(ctx context.Context, q *beginRequest) (res beginResult
 
 // checkQuota refuses a snapshot that will not fit. The state machine enforces the quota whatever
 // the other side has announced.
-func (m *mirrorJob) checkQuota(d *dataset.Info, next volume.Usage) error {
+func (m *mirrorJob) checkQuota(d *dataset.Info, next exportfs.Usage) error {
 	own, err := m.owned(d.Path, mirrorOwner)
 	if err != nil || !d.Mirror || d.Limit.Allows(cmp.Or(findSnapshot(own, d.Matches), &dataset.Snapshot{}).Usage, next) {
 		return err
@@ -149,7 +151,7 @@ func (m *mirrorJob) checkQuota(d *dataset.Info, next volume.Usage) error {
 
 // noteRoom shows a lack of room in this side's status, until a transfer succeeds. It returns err.
 func (m *mirrorJob) noteRoom(err error) error {
-	if err == nil || errors.Is(err, volume.ErrFull) {
+	if err == nil || errors.Is(err, cause.NoSpace) {
 		m.update(func() { m.refused = err })
 		return m.report(err)
 	}
@@ -172,7 +174,7 @@ func (m *mirrorJob) rollBack(ctx context.Context, d *dataset.Info, id string) er
 			return err
 		}
 	}
-	undo := volume.SnapshotSpec{ID: rand.Text()}
+	undo := schema.SnapshotSpec{ID: rand.Text()}
 	if d.Matches != id {
 		if changed, err := m.changedSince(ctx, base); err != nil {
 			return err
@@ -208,7 +210,7 @@ func (m *mirrorJob) receive(ctx context.Context, o *streamOptions, r io.Reader) 
 	}); err != nil {
 		return err
 	}
-	snapshot := &volume.SnapshotSpec{Name: o.Name, ID: o.Target, Owner: mirrorOwner, Time: int64(o.Time)}
+	snapshot := &schema.SnapshotSpec{Name: o.Name, ID: o.Target, Owner: mirrorOwner, Time: int64(o.Time)}
 	if err := m.whileReadOnly(ctx, dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: o.Export, ID: o.Target, Cursor: cursor, Snapshot: snapshot}}); err != nil {
 		return err
 	}

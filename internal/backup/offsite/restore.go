@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/exportfs"
 )
@@ -200,7 +201,7 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 		p := &parts[i]
 		p.id = restoreID(rd.Backup, q) + digest(p.to)
 		d, err := js.Volume.Dataset(p.to)
-		if err != nil && !errors.Is(err, volume.ErrNotFound) {
+		if err != nil && !errors.Is(err, cause.NotFound) {
 			return nil, err
 		}
 		isDataset := err == nil
@@ -242,7 +243,7 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 				continue
 			}
 		}
-		if errors.Is(err, volume.ErrNotFound) {
+		if errors.Is(err, cause.NotFound) {
 			return nil, conflict("%v: create that directory, or restore to another path with --to", err)
 		} else if err != nil {
 			return nil, conflict("%v, and a restore replaces nothing: restore to another path with --to", err)
@@ -272,7 +273,7 @@ func (js *Jobs) finished(p *part) bool {
 func (js *Jobs) grafted(p *part) bool {
 	d, err := js.Volume.Dataset(p.dataset)
 	return err == nil && d.Transfer == nil && js.Volume.CheckVacant(path.Join(p.dataset, scratchName)) == nil &&
-		errors.Is(js.Volume.CheckVacant(p.to), volume.ErrConflict)
+		errors.Is(js.Volume.CheckVacant(p.to), cause.Conflict)
 }
 
 // discard deletes a part's scratch dataset.
@@ -338,13 +339,13 @@ func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say
 	if p.dataset != p.to {
 		if js.grafted(p) {
 			return reread(ctx, rd, p, say)
-		} else if err := js.Volume.CheckVacant(p.to); errors.Is(err, volume.ErrConflict) {
+		} else if err := js.Volume.CheckVacant(p.to); errors.Is(err, cause.Conflict) {
 			return conflict("%v, so export %s of the backup was not restored: move that away, and repeat the command", err, p.from.Export)
 		}
 	}
 	d, err := js.settled(ctx, p.dataset)
-	complete := d.Transfer == nil && (js.finished(p) || p.dataset != p.to && errors.Is(js.Volume.CheckVacant(path.Join(p.dataset, scratchName)), volume.ErrConflict))
-	if errors.Is(err, volume.ErrNotFound) || err == nil && !complete {
+	complete := d.Transfer == nil && (js.finished(p) || p.dataset != p.to && errors.Is(js.Volume.CheckVacant(path.Join(p.dataset, scratchName)), cause.Conflict))
+	if errors.Is(err, cause.NotFound) || err == nil && !complete {
 		err = js.receiveBackup(ctx, rd, p, say)
 	} else if err == nil {
 		err = reread(ctx, rd, p, say)
@@ -355,7 +356,7 @@ func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say
 	if err == nil {
 		err = js.command(ctx, dataset.Command{Graft: &dataset.Graft{Path: p.dataset, Name: scratchName, To: p.to}})
 	}
-	if errors.Is(err, repository.ErrDamageChanged) || errors.Is(err, volume.ErrFull) || errors.Is(err, volume.ErrConflict) {
+	if errors.Is(err, repository.ErrDamageChanged) || errors.Is(err, cause.NoSpace) || errors.Is(err, cause.Conflict) {
 		js.discard(ctx, p)
 	}
 	return err
@@ -399,7 +400,7 @@ func (js *Jobs) receiveBackup(ctx context.Context, rd *repository.Reader, p *par
 	}
 	finish := &dataset.FinishTransfer{Path: p.dataset, ID: p.id, Cursor: cursor}
 	if p.dataset == p.to {
-		finish.Snapshot = &volume.SnapshotSpec{Name: "restored-" + rd.Name, ID: p.id, Owner: restoreOwner}
+		finish.Snapshot = &schema.SnapshotSpec{Name: "restored-" + rd.Name, ID: p.id, Owner: restoreOwner}
 	}
 	if err = js.command(ctx, dataset.Command{FinishTransfer: finish}); err == nil {
 		_, err = js.settled(ctx, p.dataset)

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"holdfast/internal/base/abridge"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 )
 
@@ -110,9 +110,9 @@ func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes
 	w.yield = yield
 	if w.path = []string{sel.Export, sel.Path}; sel.As == "" {
 		err = w.file(ctx, top, 0, "")
-	} else if err = w.emit(ctx, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: volume.RootID, Attr: snapdiff.FileAttr{Type: volume.TypeDir, Mode: 0o700}}, nil); err == nil {
+	} else if err = w.emit(ctx, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: schema.RootID, Attr: snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o700}}, nil); err == nil {
 		w.shift = 1 // makes room for that directory
-		err = w.file(ctx, top, volume.RootID, sel.As)
+		err = w.file(ctx, top, schema.RootID, sel.As)
 	}
 	for err == nil && len(w.dirs) > 0 {
 		err = w.step(ctx)
@@ -140,16 +140,16 @@ func (rd *Reader) Check(ctx context.Context, sel Selection) error {
 }
 
 // find returns the top file of a selection.
-func (rd *Reader) find(ctx context.Context, sel Selection) (w *walker, id volume.FileID, err error) {
+func (rd *Reader) find(ctx context.Context, sel Selection) (w *walker, id schema.FileID, err error) {
 	t := findTree(rd.trees, sel.Export)
 	if t == nil {
 		return nil, 0, fmt.Errorf("export %s %w in backup %s", sel.Export, ErrNotFound, rd.Name)
 	}
-	w = &walker{f: rd.f, intact: rd.intact, after: sel.After, lost: sel.Lost, holes: map[volume.FileID][]Loss{}, seen: map[volume.FileID]uint64{}, above: map[volume.FileID]bool{}}
+	w = &walker{f: rd.f, intact: rd.intact, after: sel.After, lost: sel.Lost, holes: map[schema.FileID][]Loss{}, seen: map[schema.FileID]uint64{}, above: map[schema.FileID]bool{}}
 	if w.stack, err = rd.f.indexes(ctx, t.Tables); err != nil {
 		return nil, 0, err
 	}
-	id = volume.RootID
+	id = schema.RootID
 	for _, name := range strings.FieldsFunc(sel.Path, func(r rune) bool { return r == '/' }) {
 		records, want := rd.f.scan(ctx, w.stack, id, id), key{id: id, kind: kindEntry, name: name}
 		r, err := records()
@@ -187,10 +187,10 @@ const (
 type walker struct {
 	f     *frameReader
 	stack []*index
-	shift volume.FileID            // is added to the IDs
-	seen  map[volume.FileID]uint64 // a bitmap of the files that were sent
+	shift schema.FileID            // is added to the IDs
+	seen  map[schema.FileID]uint64 // a bitmap of the files that were sent
 	dirs  []directory              // the directories that are being visited, outermost first
-	above map[volume.FileID]bool   // their IDs
+	above map[schema.FileID]bool   // their IDs
 	path  []string
 	// held is the memory of the entries in dirs. The first unloaded of dirs have none; see unload.
 	held, unloaded int
@@ -198,7 +198,7 @@ type walker struct {
 	intact map[string]int
 	lost   func(Loss)
 	losses uint64
-	holes  map[volume.FileID][]Loss // for the other names of the files that have lost data
+	holes  map[schema.FileID][]Loss // for the other names of the files that have lost data
 
 	after, done Position
 	batch       []snapdiff.Change
@@ -208,7 +208,7 @@ type walker struct {
 
 // directory is what remains to be visited of a directory.
 type directory struct {
-	id      volume.FileID
+	id      schema.FileID
 	depth   int     // the length of its walker.path
 	entries []entry // the rest of the current page
 	records source  // nil after the last
@@ -219,18 +219,18 @@ type directory struct {
 
 type entry struct {
 	name  string
-	child volume.FileID
+	child schema.FileID
 }
 
 // file sends a file and its name in the directory parent, if there is one. It leaves a directory's
 // entries to step.
-func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string) error {
+func (w *walker) file(ctx context.Context, id, parent schema.FileID, name string) error {
 	link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: name, Child: id + w.shift}
 	n, records, err := w.inode(ctx, id)
 	if err != nil {
 		return w.lose(Loss{Kind: LostFile, Err: err})
 	}
-	if seen := w.visit(id); w.above[id] || seen && n.attr.Type == volume.TypeDir {
+	if seen := w.visit(id); w.above[id] || seen && n.attr.Type == schema.TypeDir {
 		return w.lose(Loss{Kind: LostFile, Err: damaged("the directory has two names")})
 	} else if seen {
 		for _, l := range w.holes[id] {
@@ -238,14 +238,14 @@ func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string
 		}
 		return w.emit(ctx, link, nil)
 	}
-	err = w.emit(ctx, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id + w.shift, Attr: *n.attr, Fresh: n.attr.Type == volume.TypeFile}, nil)
+	err = w.emit(ctx, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id + w.shift, Attr: *n.attr, Fresh: n.attr.Type == schema.TypeFile}, nil)
 	if err == nil && parent != 0 {
 		err = w.emit(ctx, link, nil)
 	}
 	if err != nil {
 		return err
 	}
-	if n.attr.Type == volume.TypeDir {
+	if n.attr.Type == schema.TypeDir {
 		w.dirs, w.above[id] = append(w.dirs, directory{id: id, depth: len(w.path), records: records}), true
 		return nil
 	}
@@ -272,7 +272,7 @@ func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string
 }
 
 // inode returns the first record of a file, and the others.
-func (w *walker) inode(ctx context.Context, id volume.FileID) (*record, source, error) {
+func (w *walker) inode(ctx context.Context, id schema.FileID) (*record, source, error) {
 	records := w.f.scan(ctx, w.stack, id, id)
 	n, err := records()
 	if err == nil && (n == nil || n.attr == nil) {
@@ -302,7 +302,7 @@ func (w *walker) report(l Loss) {
 }
 
 // visit marks a file as seen, and reports whether it already was.
-func (w *walker) visit(id volume.FileID) bool {
+func (w *walker) visit(id schema.FileID) bool {
 	if len(w.seen) == maxSeenWords {
 		clear(w.seen)
 	}

@@ -5,7 +5,6 @@ import (
 	"math"
 	"strings"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
@@ -23,7 +22,7 @@ const (
 
 // key orders the records of a table.
 type key struct {
-	id   volume.FileID
+	id   schema.FileID
 	kind kind
 	name string // of an entry
 	off  uint64 // of an extent
@@ -47,7 +46,7 @@ type record struct {
 	wipe bool
 
 	// child is 0 for a removed entry.
-	child volume.FileID
+	child schema.FileID
 
 	// An extent's len bytes follow the first skip bytes of a frame. A hole has no frame. Neither
 	// has data that was unreadable in the volume, whose skip is skipLost.
@@ -94,10 +93,10 @@ func (k *key) encode(e *xdr.Encoder) {
 }
 
 func decodeKey(d *xdr.Decoder) key {
-	k := key{id: volume.FileID(d.Uint64()), kind: kind(min(d.Uint32(), math.MaxUint8))}
+	k := key{id: schema.FileID(d.Uint64()), kind: kind(min(d.Uint32(), math.MaxUint8))}
 	switch k.kind {
 	case kindEntry:
-		k.name = d.String(volume.MaxNameBytes)
+		k.name = d.String(schema.MaxNameBytes)
 	case kindExtent:
 		k.off = d.Uint64()
 	}
@@ -177,17 +176,17 @@ func encodeAttr(e *xdr.Encoder, a *snapdiff.FileAttr) {
 func decodeAttr(d *xdr.Decoder) *snapdiff.FileAttr {
 	typ := d.Uint32()
 	a := &snapdiff.FileAttr{
-		Type: volume.FileType(typ &^ (withACLs | withNumber | withFormer)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
-		Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(), Target: d.String(volume.MaxSymlinkBytes),
+		Type: schema.FileType(typ &^ (withACLs | withNumber | withFormer)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
+		Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(), Target: d.String(schema.MaxSymlinkBytes),
 	}
 	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
-		a.Xattrs = append(a.Xattrs, volume.Xattr{Name: d.String(volume.MaxNameBytes), Value: d.Opaque(volume.MaxXattrBytes)})
+		a.Xattrs = append(a.Xattrs, schema.Xattr{Name: d.String(schema.MaxNameBytes), Value: d.Opaque(schema.MaxXattrBytes)})
 	}
 	if typ&withACLs != 0 {
 		a.ACL, a.DefaultACL = acl.ACL(d.String(acl.MaxBytes)), acl.ACL(d.String(acl.MaxBytes))
 	}
 	if typ&withNumber != 0 {
-		a.Ino, a.Gen = volume.Ino(d.Uint64()), d.Uint32()
+		a.Ino, a.Gen = schema.Ino(d.Uint64()), d.Uint32()
 	}
 	if typ&withFormer != 0 {
 		a.Former = schema.Former(d.String(schema.MaxFormerBytes))
@@ -205,12 +204,12 @@ func decodeBlock(b []byte) (all []record, err error) {
 				r.attr = decodeAttr(d)
 			}
 		case kindEntry:
-			r.child = volume.FileID(d.Uint64())
+			r.child = schema.FileID(d.Uint64())
 		case kindExtent:
 			r.len, r.at, r.skip = d.Uint64(), decodePlace(d), d.Uint32()
 		}
 		inOrder := len(all) == 0 || all[len(all)-1].compare(&r.key) < 0
-		if d.Err() != nil || !inOrder || r.kind < kindInode || r.kind > kindExtent || r.off > volume.MaxFileBytes || r.len > volume.MaxFileBytes-r.off {
+		if d.Err() != nil || !inOrder || r.kind < kindInode || r.kind > kindExtent || r.off > schema.MaxFileBytes || r.len > schema.MaxFileBytes-r.off {
 			return nil, damaged("a table has a malformed record")
 		}
 		all = append(all, r)
@@ -229,7 +228,7 @@ type overlay struct {
 
 	// The newer table hides these parts of the file id: its data outside [covered, cut), and with
 	// wipe its entries.
-	id           volume.FileID
+	id           schema.FileID
 	covered, cut uint64
 	wipe         bool
 }

@@ -24,6 +24,7 @@ import (
 	"holdfast/internal/backup/bucket"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/xdr"
 )
@@ -99,12 +100,12 @@ func (m *memory) size() (n int) {
 }
 
 // model is a dataset to which changes are applied in the plainest way.
-type model map[volume.FileID]*modelFile
+type model map[schema.FileID]*modelFile
 
 type modelFile struct {
 	attr    snapdiff.FileAttr
 	data    []byte
-	entries map[string]volume.FileID
+	entries map[string]schema.FileID
 }
 
 func (m model) apply(c snapdiff.Change) {
@@ -112,7 +113,7 @@ func (m model) apply(c snapdiff.Change) {
 	switch c.Kind {
 	case snapdiff.ChangeInode:
 		if f == nil {
-			f = &modelFile{entries: map[string]volume.FileID{}}
+			f = &modelFile{entries: map[string]schema.FileID{}}
 			m[c.ID] = f
 		}
 		if c.Fresh {
@@ -133,7 +134,7 @@ func (m model) apply(c snapdiff.Change) {
 }
 
 // paths describes each name below a file.
-func (m model) paths(id volume.FileID, path string, into map[string]string) map[string]string {
+func (m model) paths(id schema.FileID, path string, into map[string]string) map[string]string {
 	f := m[id]
 	into[path] = fmt.Sprintf("%v %x", f.attr, checksum(nil, f.data)[:6])
 	for name, child := range f.entries {
@@ -142,7 +143,7 @@ func (m model) paths(id volume.FileID, path string, into map[string]string) map[
 	return into
 }
 
-func (m model) tree() map[string]string { return m.paths(volume.RootID, "", map[string]string{}) }
+func (m model) tree() map[string]string { return m.paths(schema.RootID, "", map[string]string{}) }
 
 // history makes random changes to a model, and remembers the state at each backup.
 type history struct {
@@ -157,7 +158,7 @@ type history struct {
 
 func newHistory(seed uint64) *history {
 	h := &history{rand: rand.New(rand.NewPCG(seed, 0)), model: model{}, ends: map[string]int{}, states: map[string]map[string]string{}}
-	h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: volume.RootID, Attr: snapdiff.FileAttr{Type: volume.TypeDir}})
+	h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: schema.RootID, Attr: snapdiff.FileAttr{Type: schema.TypeDir}})
 	return h
 }
 
@@ -176,7 +177,7 @@ func (h *history) bytes(n uint64) []byte {
 	return b
 }
 
-func (h *history) remove(id volume.FileID) {
+func (h *history) remove(id schema.FileID) {
 	for _, dir := range slices.Sorted(maps.Keys(h.model)) {
 		for _, name := range slices.Sorted(maps.Keys(h.model[dir].entries)) {
 			if h.model[dir].entries[name] == id {
@@ -190,23 +191,23 @@ func (h *history) remove(id volume.FileID) {
 // churn uses few IDs, so that files return after they were deleted, as after a rollback.
 func (h *history) churn(steps int) {
 	for range steps {
-		id, dir := volume.FileID(2+h.rand.IntN(24)), volume.FileID(1+h.rand.IntN(4))
+		id, dir := schema.FileID(2+h.rand.IntN(24)), schema.FileID(1+h.rand.IntN(4))
 		if h.model[dir] == nil {
-			dir = volume.RootID
+			dir = schema.RootID
 		}
-		attr := snapdiff.FileAttr{Type: volume.TypeFile, Size: 1 + h.rand.Uint64N(2000), Mtime: int64(len(h.changes)), Xattrs: []volume.Xattr{{Name: "x", Value: h.bytes(3)}}}
+		attr := snapdiff.FileAttr{Type: schema.TypeFile, Size: 1 + h.rand.Uint64N(2000), Mtime: int64(len(h.changes)), Xattrs: []schema.Xattr{{Name: "x", Value: h.bytes(3)}}}
 		link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: fmt.Sprint(id, "-", h.rand.IntN(2)), Child: id}
 		if id <= 4 {
-			attr.Type, attr.Size = volume.TypeDir, 0
+			attr.Type, attr.Size = schema.TypeDir, 0
 		}
 		if !h.early {
-			attr.Ino, attr.Gen = volume.Ino(100+id), uint32(id)
+			attr.Ino, attr.Gen = schema.Ino(100+id), uint32(id)
 		}
 		if id%2 == 0 && !h.early {
 			attr.ACL, _ = acl.New([]acl.Entry{
 				{Tag: acl.Owner}, {Tag: acl.User, ID: uint32(attr.Mtime)}, {Tag: acl.OwningGroup}, {Tag: acl.Mask}, {Tag: acl.Other},
 			})
-			if attr.Type == volume.TypeDir {
+			if attr.Type == schema.TypeDir {
 				attr.DefaultACL = acl.FromMode(uint32(id))
 			}
 		}
@@ -431,14 +432,14 @@ func TestFormerWriter(t *testing.T) {
 // TestRetentionFreesSpace deletes most files of every pack.
 func TestRetentionFreesSpace(t *testing.T) {
 	h, b := newHistory(3), newMemory()
-	for id := volume.FileID(2); id < 202; id++ {
-		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: volume.TypeFile, Size: 600}},
-			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: fmt.Sprint(id), Child: id},
+	for id := schema.FileID(2); id < 202; id++ {
+		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: 600}},
+			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: fmt.Sprint(id), Child: id},
 			snapdiff.Change{Kind: snapdiff.ChangeData, ID: id, Data: h.bytes(600)})
 	}
 	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
 	full := b.size()
-	for id := volume.FileID(2); id < 202; id++ {
+	for id := schema.FileID(2); id < 202; id++ {
 		if id%5 != 0 {
 			h.remove(id)
 		}
@@ -455,8 +456,8 @@ func TestRetentionFreesSpace(t *testing.T) {
 func TestDamageIsFound(t *testing.T) {
 	for _, key := range [][]byte{nil, testKey} {
 		h, b := newHistory(4), newMemory()
-		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: volume.TypeFile, Size: 9000}},
-			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: "a secret name", Child: 2},
+		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: 9000}},
+			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: "a secret name", Child: 2},
 			snapdiff.Change{Kind: snapdiff.ChangeData, ID: 2, Data: h.bytes(9000)})
 		check(t, h.save(t.Context(), b, key, h.snapshot(), 1))
 		verify := func() error {
@@ -539,8 +540,8 @@ func TestDeepTree(t *testing.T) {
 	const depth = 5000
 	defer debug.SetMaxStack(debug.SetMaxStack(1 << 20))
 	h, b := newHistory(9), newMemory()
-	for id := volume.RootID; id <= depth; id++ {
-		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id + 1, Attr: snapdiff.FileAttr{Type: volume.TypeDir}}, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: id, Name: "d", Child: id + 1})
+	for id := schema.RootID; id <= depth; id++ {
+		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id + 1, Attr: snapdiff.FileAttr{Type: schema.TypeDir}}, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: id, Name: "d", Child: id + 1})
 	}
 	h.ends["b"] = len(h.changes)
 	r, m := ok(OpenAs(t.Context(), b, nil, testOwner))(t), model{}
@@ -589,7 +590,7 @@ func TestSelection(t *testing.T) {
 				want[p] = text
 			}
 		}
-		if diff := cmp.Diff(want, got.paths(got[volume.RootID].entries["it"], path, map[string]string{})); diff != "" {
+		if diff := cmp.Diff(want, got.paths(got[schema.RootID].entries["it"], path, map[string]string{})); diff != "" {
 			t.Fatalf("%s (-want +got):\n%s", path, diff)
 		}
 	}
@@ -617,7 +618,7 @@ func TestStoredBackups(t *testing.T) {
 	for name, source := range map[string]*Source{
 		"format1": nil,
 		"format1-source": {Settings: []byte(`{"name":"v"}`), Identity: volume.Identity{
-			ID: 1, Secret: volume.Secret{2, 3}, Applied: 4, NextIno: 500,
+			ID: 1, Secret: schema.Secret{2, 3}, Applied: 4, NextIno: 500,
 			Exports: []volume.ExportIdentity{{Path: "/x", Root: 6, Since: 7}},
 			Clients: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:700")},
 		}},
@@ -649,7 +650,7 @@ func TestStoredBackups(t *testing.T) {
 
 func FuzzDecode(f *testing.F) {
 	e := xdr.NewEncoder(nil)
-	(&record{key: key{id: 1, kind: kindInode}, attr: &snapdiff.FileAttr{Xattrs: []volume.Xattr{{Name: "a"}}}}).encode(e)
+	(&record{key: key{id: 1, kind: kindInode}, attr: &snapdiff.FileAttr{Xattrs: []schema.Xattr{{Name: "a"}}}}).encode(e)
 	(&record{key: key{id: 1, kind: kindEntry, name: "a"}, child: 2}).encode(e)
 	(&record{key: key{id: 2, kind: kindExtent}, len: 5}).encode(e)
 	r := ok(newRepository(newMemory(), format{}, nil))(f)

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"holdfast/internal/base/lists"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/exportfs"
 )
 
 // ErrSuperseded means that another writer has claimed the repository.
@@ -191,7 +191,7 @@ func (s *Session) markDamaged(b Backup, why error) {
 // Export is an export of which a snapshot is to be saved.
 type Export struct {
 	Path  string
-	Usage volume.Usage
+	Usage exportfs.Usage
 	// HasBase means that the snapshot of the newest backup still exists, and is to be used.
 	HasBase bool
 	// Send is snapdiff.Send for this export and snapshot.

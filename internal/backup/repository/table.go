@@ -8,7 +8,7 @@ import (
 	"slices"
 	"sort"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/xdr"
 )
@@ -110,7 +110,7 @@ func decodedBytes(block []byte, records []record) int {
 }
 
 // scan returns the records of the files from first to last in a stack of tables.
-func (f *frameReader) scan(ctx context.Context, stack []*index, first, last volume.FileID) source {
+func (f *frameReader) scan(ctx context.Context, stack []*index, first, last schema.FileID) source {
 	var sources []source
 	for _, x := range stack {
 		start := key{id: first, kind: kindInode}
@@ -273,22 +273,22 @@ func (s *Session) compact(ctx context.Context, t *tree, usage uint64) error {
 
 // memtable collects changes as the records of a table.
 type memtable struct {
-	files map[volume.FileID]*fileRecords
+	files map[schema.FileID]*fileRecords
 	bytes int
 }
 
 type fileRecords struct {
 	inode   *record
-	entries map[string]volume.FileID
+	entries map[string]schema.FileID
 	extents []record // sorted
 }
 
-func (m *memtable) file(id volume.FileID) *fileRecords {
+func (m *memtable) file(id schema.FileID) *fileRecords {
 	m.bytes += 2 * recordBytes
 	f := m.files[id]
 	if f == nil {
 		if f = new(fileRecords); m.files == nil {
-			m.files = map[volume.FileID]*fileRecords{}
+			m.files = map[schema.FileID]*fileRecords{}
 		}
 		m.files[id] = f
 	}
@@ -317,10 +317,10 @@ func (m *memtable) setInode(c *snapdiff.Change) {
 	f.inode = r
 }
 
-func (m *memtable) setEntry(dir volume.FileID, name string, child volume.FileID) {
+func (m *memtable) setEntry(dir schema.FileID, name string, child schema.FileID) {
 	f := m.file(dir)
 	if f.entries == nil {
-		f.entries = map[string]volume.FileID{}
+		f.entries = map[string]schema.FileID{}
 	}
 	f.entries[name] = child
 	m.bytes += len(name)

@@ -5,34 +5,34 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 )
 
 // TestNestedLargeDirectories walks with memory for only one directory, which must not change the
 // order. The top directory has two pages, with a subdirectory in each.
 func TestNestedLargeDirectories(t *testing.T) {
-	const file, width, depth = volume.FileID(1000), 100, 10
-	h, last := newHistory(9), volume.RootID
-	create := func(id volume.FileID, typ volume.FileType) {
+	const file, width, depth = schema.FileID(1000), 100, 10
+	h, last := newHistory(9), schema.RootID
+	create := func(id schema.FileID, typ schema.FileType) {
 		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ}})
 	}
-	link := func(dir volume.FileID, name string, child volume.FileID) {
+	link := func(dir schema.FileID, name string, child schema.FileID) {
 		h.do(snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: child})
 	}
-	fill := func(dir volume.FileID, count int) {
+	fill := func(dir schema.FileID, count int) {
 		for i := range count {
 			link(dir, fmt.Sprint("f", i), file)
 		}
 	}
 
-	create(file, volume.TypeFile)
-	fill(volume.RootID, entriesAtOnce+width)
+	create(file, schema.TypeFile)
+	fill(schema.RootID, entriesAtOnce+width)
 	for _, name := range []string{"a", "z"} {
-		parent := volume.RootID
+		parent := schema.RootID
 		for range depth {
 			last++
-			create(last, volume.TypeDir)
+			create(last, schema.TypeDir)
 			link(parent, name, last)
 			fill(last, width)
 			parent = last

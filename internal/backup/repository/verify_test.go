@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/backup/bucket"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 )
 
@@ -102,8 +102,8 @@ func TestFormatIsRepaired(t *testing.T) {
 // TestResumesPastDamage lists the losses from before an interruption, or refuses to continue.
 func TestResumesPastDamage(t *testing.T) {
 	h, intact := newHistory(11), newMemory()
-	h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: volume.TypeFile, Size: 9000}},
-		snapdiff.Change{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: "f", Child: 2},
+	h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: 9000}},
+		snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: "f", Child: 2},
 		snapdiff.Change{Kind: snapdiff.ChangeData, ID: 2, Data: h.bytes(9000)})
 	check(t, h.save(t.Context(), intact, nil, h.snapshot(), 1))
 	b := intact.flipped(100, packsDir+"/"+ok(intact.List(t.Context(), packsDir))(t)[0])

@@ -29,7 +29,7 @@ import (
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -181,7 +181,7 @@ func direct(data string, n *cluster.Node) (*client.Client, error) {
 		}
 		return conn, nil
 	})
-	if replica.IsWitness(n.Number) {
+	if durable.IsWitness(n.Number) {
 		c.Distrust()
 	}
 	return c.Client, nil

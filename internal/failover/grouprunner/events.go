@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 )
 
 // followEvents triggers an immediate lease request whenever a group event occurs, until ctx is
@@ -19,7 +19,7 @@ func (r *Runner) followEvents(ctx context.Context) {
 			continue
 		}
 		after = events[len(events)-1].Seq
-		if slices.ContainsFunc(events, func(e cluster.Event) bool { return e.Group != "" }) {
+		if slices.ContainsFunc(events, func(e event.Event) bool { return e.Group != "" }) {
 			r.callAndReport(ctx, func() {})
 		}
 	}

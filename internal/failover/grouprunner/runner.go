@@ -22,7 +22,7 @@ import (
 	"holdfast/internal/base/clock"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/failover"
 	"holdfast/internal/failover/pair"
 	"holdfast/internal/network/address"
@@ -37,7 +37,7 @@ type Config struct {
 	Ask func(ctx context.Context, r failover.Report) (failover.Answer, error)
 	// Events waits for cluster events after the given sequence number; see peerapi.Client. It may
 	// be nil.
-	Events func(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
+	Events func(ctx context.Context, after uint64, wait bool) ([]event.Event, error)
 	// Inspections returns the result of the last inspection to the node, and waits for the next
 	// one. It may be nil.
 	Inspections func(ctx context.Context, last failover.Inspected) (failover.Inspection, error)

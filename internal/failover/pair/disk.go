@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // While the disk of one node of a pair hangs, nothing can be committed, yet that node still
@@ -18,7 +18,7 @@ func (v *View) DiskTimeout() time.Duration { return 2 * v.Hold }
 // fit computes Response.Fit.
 func (n *Node) fit(v *View, s *survey) bool {
 	for _, st := range s.status {
-		if st.DiskHangs || st.State == replica.PairBehind {
+		if st.DiskHangs || st.State == core.PairBehind {
 			return false
 		}
 	}
@@ -28,7 +28,7 @@ func (n *Node) fit(v *View, s *survey) bool {
 // updateBlocking maintains Node.blockingSince. If both disks hang, for example because they are on
 // one array, neither node counts as blocking.
 func (n *Node) updateBlocking(v *View, s *survey) {
-	holdsUp := slices.ContainsFunc(slices.Concat(s.groups[replica.PairReady], s.groups[replica.PairBehind]), func(id uint32) bool {
+	holdsUp := slices.ContainsFunc(slices.Concat(s.groups[core.PairReady], s.groups[core.PairBehind]), func(id uint32) bool {
 		return s.status[id].DiskHangs && !slices.Contains(n.lastResponse.Alone, id)
 	})
 	if holdsUp && n.Dispensable(v) {

@@ -10,13 +10,13 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // Member is a node's member of a Raft group. *replica.Replica implements it.
 type Member interface {
-	PairStatus() replica.PairStatus
-	Redeem(replica.Voucher) bool
+	PairStatus() core.PairStatus
+	Redeem(core.Voucher) bool
 	RevokeVouchers()
 	Resume()
 	ContinueAlone() bool
@@ -111,13 +111,13 @@ func New(incarnation string, now time.Duration) *Node {
 
 // survey holds the status of a node's members.
 type survey struct {
-	status map[uint32]replica.PairStatus
-	groups map[replica.PairState][]uint32 // group IDs by state, sorted
+	status map[uint32]core.PairStatus
+	groups map[core.PairState][]uint32 // group IDs by state, sorted
 	silent time.Duration
 }
 
 // own returns this node's state in the cluster's Raft group.
-func (s *survey) own() replica.PairState { return s.status[cluster.OwnGroup].State }
+func (s *survey) own() core.PairState { return s.status[cluster.OwnGroup].State }
 
 // poll collects the members' status and discards state that is no longer valid.
 func (n *Node) poll(v *View) *survey {
@@ -125,7 +125,7 @@ func (n *Node) poll(v *View) *survey {
 		n.devices = v.Devices
 		n.dropVouchers(v)
 	}
-	s := &survey{status: map[uint32]replica.PairStatus{}, groups: map[replica.PairState][]uint32{}, silent: v.Now - n.lastContact}
+	s := &survey{status: map[uint32]core.PairStatus{}, groups: map[core.PairState][]uint32{}, silent: v.Now - n.lastContact}
 	for _, id := range slices.Sorted(maps.Keys(v.Members)) {
 		st := v.Members[id].PairStatus()
 		s.status[id], s.groups[st.State], s.silent = st, append(s.groups[st.State], id), min(s.silent, st.SilentFor)
@@ -160,7 +160,7 @@ func (n *Node) Answer(v *View, q Question) Response {
 	}
 	w := Response{
 		Incarnation: n.incarnation, Devices: n.devices, Key: n.disk.Key, Leaving: n.leaving, Fit: n.fit(v, s),
-		Vouchers: map[uint32]replica.Voucher{}, Alone: slices.Concat(s.groups[replica.PairAlone], s.groups[replica.PairWaits]),
+		Vouchers: map[uint32]core.Voucher{}, Alone: slices.Concat(s.groups[core.PairAlone], s.groups[core.PairWaits]),
 	}
 	for id, st := range s.status {
 		if st.Voucher.Index != 0 {
@@ -175,7 +175,7 @@ func (n *Node) Answer(v *View, q Question) Response {
 func (n *Node) HandleResponse(v *View, asked time.Duration, w Response) (went Reason) {
 	n.lastContact, n.lastResponse = v.Now, w
 	s := n.poll(v)
-	for _, id := range s.groups[replica.PairWaits] {
+	for _, id := range s.groups[core.PairWaits] {
 		if !slices.Contains(w.Alone, id) {
 			v.Members[id].Resume()
 		}
@@ -214,7 +214,7 @@ func (n *Node) HandleReport(v *View, r Report) (o Order, went Reason) {
 		n.order = ""
 		return o, 0
 	}
-	if s.own() == replica.PairReady && s.silent > failover.Leaderless(v.Lease) {
+	if s.own() == core.PairReady && s.silent > failover.Leaderless(v.Lease) {
 		o.Keep = v.Hold
 	}
 	switch obeyed := n.order != "" && r.Order == n.order; {
@@ -234,7 +234,7 @@ func (n *Node) HandleReport(v *View, r Report) (o Order, went Reason) {
 
 // mayFence reports whether this node would fence the other node if it were lost.
 func (n *Node) mayFence(v *View, s *survey) bool {
-	return !v.Device.IsZero() && !n.leaving && s.own() != replica.PairBehind && s.own() != replica.PairWaits && len(s.groups[replica.PairReady]) > 0
+	return !v.Device.IsZero() && !n.leaving && s.own() != core.PairBehind && s.own() != core.PairWaits && len(s.groups[core.PairReady]) > 0
 }
 
 // timeout returns how long this node waits before it fences. If both nodes are alive, the better
@@ -245,9 +245,9 @@ func timeout(v *View, s *survey, off bool) time.Duration {
 	switch {
 	case off:
 		return v.silence()
-	case len(s.groups[replica.PairBehind]) > 0:
+	case len(s.groups[core.PairBehind]) > 0:
 		turns = 4
-	case slices.ContainsFunc(s.groups[replica.PairReady], func(id uint32) bool { return s.status[id].LowPriority }):
+	case slices.ContainsFunc(s.groups[core.PairReady], func(id uint32) bool { return s.status[id].LowPriority }):
 		turns = 2
 	}
 	if !v.First {
@@ -265,7 +265,7 @@ func (n *Node) continueAlone(v *View, s *survey, why Reason) Reason {
 	if why != LockedOut {
 		n.offSince = v.Now
 	}
-	for _, id := range s.groups[replica.PairReady] {
+	for _, id := range s.groups[core.PairReady] {
 		v.Members[id].ContinueAlone()
 	}
 	return why
@@ -283,15 +283,15 @@ var (
 // replica is missing data.
 func (n *Node) Confirm(v *View) error {
 	s := n.poll(v)
-	switch ready := len(s.groups[replica.PairReady]) > 0; {
+	switch ready := len(s.groups[core.PairReady]) > 0; {
 	case s.silent <= v.silence():
 		return ErrResponding
-	case s.own() == replica.PairBehind, n.leaving, ready && v.Device.IsZero():
+	case s.own() == core.PairBehind, n.leaving, ready && v.Device.IsZero():
 		return ErrBehind
 	case ready && !v.Device.PowersOff():
 		return ErrDisk
 	}
-	for _, id := range s.groups[replica.PairWaits] {
+	for _, id := range s.groups[core.PairWaits] {
 		v.Members[id].Resume()
 	}
 	n.continueAlone(v, s, Confirmed)
@@ -328,10 +328,10 @@ type Status struct {
 func (n *Node) Status(v *View) Status {
 	s := n.poll(v)
 	st := Status{
-		Behind: s.groups[replica.PairBehind], Alone: s.groups[replica.PairAlone], Waits: s.groups[replica.PairWaits],
+		Behind: s.groups[core.PairBehind], Alone: s.groups[core.PairAlone], Waits: s.groups[core.PairWaits],
 		Lost: s.silent > v.silence(), Off: n.offSince != 0, Problem: n.problem,
 		Blocking: n.blockingSince != 0 && v.Now-n.blockingSince > v.DiskTimeout(),
-		Vouches:  !slices.ContainsFunc(slices.Concat(s.groups[replica.PairReady], s.groups[replica.PairBehind]), func(id uint32) bool { return s.status[id].Voucher.Index == 0 }),
+		Vouches:  !slices.ContainsFunc(slices.Concat(s.groups[core.PairReady], s.groups[core.PairBehind]), func(id uint32) bool { return s.status[id].Voucher.Index == 0 }),
 	}
 	if st.Lost && n.mayFence(v, s) {
 		st.FencingFor = s.silent

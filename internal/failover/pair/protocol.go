@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // Question is the request that each node sends to the other several times a second.
@@ -21,8 +21,8 @@ type Response struct {
 	Key     string `json:"key,omitempty"`
 	// Vouchers is keyed by Raft group ID. Alone lists the groups in which the node has continued
 	// alone.
-	Vouchers map[uint32]replica.Voucher `json:"vouchers,omitempty"`
-	Alone    []uint32                   `json:"alone,omitempty"`
+	Vouchers map[uint32]core.Voucher `json:"vouchers,omitempty"`
+	Alone    []uint32                `json:"alone,omitempty"`
 	// Fit means that the node is missing no data and its disk works.
 	Fit bool `json:"fit,omitempty"`
 	// Leaving means that the node is shutting down and will not continue alone in this incarnation.

@@ -3,25 +3,25 @@ package pair
 import (
 	"testing"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // staticMember is a member that only reports a fixed status.
 type staticMember struct {
 	Member
-	status replica.PairStatus
+	status core.PairStatus
 }
 
-func (m staticMember) PairStatus() replica.PairStatus { return m.status }
+func (m staticMember) PairStatus() core.PairStatus { return m.status }
 
 // TestVouches checks that a node that is shutting down owes the other node a voucher, even if it
 // has not received one yet.
 func TestVouches(t *testing.T) {
-	for status, want := range map[replica.PairStatus]bool{
-		{State: replica.PairReady}:                                      false,
-		{State: replica.PairBehind}:                                     false,
-		{State: replica.PairBehind, Voucher: replica.Voucher{Index: 1}}: true,
-		{State: replica.PairSingle}:                                     true,
+	for status, want := range map[core.PairStatus]bool{
+		{State: core.PairReady}:                                   false,
+		{State: core.PairBehind}:                                  false,
+		{State: core.PairBehind, Voucher: core.Voucher{Index: 1}}: true,
+		{State: core.PairSingle}:                                  true,
 	} {
 		v := &View{Members: map[uint32]Member{0: staticMember{status: status}}}
 		if got := New("a", 0).Status(v).Vouches; got != want {

@@ -42,7 +42,7 @@ type Config struct {
 	Mute func()
 	Fail func(error)
 	// Note records an event in the background, as soon as the cluster can accept it.
-	Note  func(cluster.Event)
+	Note  func(event.Event)
 	Clock Clock
 	Log   *slog.Logger
 }
@@ -147,7 +147,7 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	}
 	text := fmt.Sprintf("is continuing alone: node %s %s", other.Name, reasons[went])
 	c.cfg.Log.Warn("this node " + text)
-	c.cfg.Note(cluster.Event{Kind: event.Node, Node: c.cfg.Name, Text: text})
+	c.cfg.Note(event.Event{Kind: event.Node, Node: c.cfg.Name, Text: text})
 }
 
 // ErrDiskHangs is the error that stops a node of a pair when its disk hangs.

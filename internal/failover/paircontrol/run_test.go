@@ -18,8 +18,9 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/failover/pair"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // bubbleClock follows the time of a synctest bubble. It starts above 0, which means "never".
@@ -36,7 +37,7 @@ var (
 	noDevice [2]config.Fence
 )
 
-var voucher = replica.Voucher{Index: 7, Term: 1}
+var voucher = core.Voucher{Index: 7, Term: 1}
 
 // world is the environment of node a's controller: its Raft member, the cluster and node b.
 type world struct {
@@ -45,7 +46,7 @@ type world struct {
 	state *cluster.State
 
 	mu     sync.Mutex
-	member replica.PairStatus
+	member core.PairStatus
 	leader uint64
 	silent bool          // node b does not respond
 	delay  time.Duration // delay of node b's responses
@@ -56,7 +57,7 @@ type world struct {
 func start(t *testing.T, devices [2]config.Fence, setup func(*world)) *world {
 	w := &world{
 		ctx:    t.Context(),
-		member: replica.PairStatus{Voucher: voucher, SilentFor: time.Hour},
+		member: core.PairStatus{Voucher: voucher, SilentFor: time.Hour},
 		state: &cluster.State{Version: clusterversion.Newest, Nodes: []cluster.Node{
 			{Number: 1, Name: "a", Role: cluster.RoleData, Fence: devices[0]},
 			{Number: 2, Name: "b", Role: cluster.RoleData, Fence: devices[1]},
@@ -71,7 +72,7 @@ func start(t *testing.T, devices [2]config.Fence, setup func(*world)) *world {
 		Off:     func(node uint64) { w.record(fmt.Sprint("off ", node)) },
 		Mute:    sync.OnceFunc(func() { w.record("mute") }),
 		Fail:    func(error) { w.record("fail") },
-		Note:    func(cluster.Event) { w.record("event") },
+		Note:    func(event.Event) { w.record("event") },
 	})
 	var running sync.WaitGroup
 	running.Go(func() { w.Run(t.Context()) })
@@ -111,16 +112,16 @@ func (w *world) Client(uint64, string) (*peerapi.Client, error) {
 		}
 		devices := w.Answer(pair.Question{Incarnation: "life-of-b"}).Devices
 		time.Sleep(delay)
-		return pair.Response{Incarnation: "life-of-b", Devices: devices, Key: "b", Fit: true, Vouchers: map[uint32]replica.Voucher{cluster.OwnGroup: voucher}}, nil
+		return pair.Response{Incarnation: "life-of-b", Devices: devices, Key: "b", Fit: true, Vouchers: map[uint32]core.Voucher{cluster.OwnGroup: voucher}}, nil
 	}), nil
 }
 
-func (w *world) PairStatus() (st replica.PairStatus) {
+func (w *world) PairStatus() (st core.PairStatus) {
 	w.with(func() { st = w.member })
 	return st
 }
 
-func (w *world) move(from, to replica.PairState) (moved bool) {
+func (w *world) move(from, to core.PairState) (moved bool) {
 	w.with(func() {
 		if moved = w.member.State == from; moved {
 			w.member.State = to
@@ -129,17 +130,17 @@ func (w *world) move(from, to replica.PairState) (moved bool) {
 	return moved
 }
 
-func (w *world) RevokeVouchers() { w.move(replica.PairReady, replica.PairBehind) }
-func (w *world) Resume()         { w.move(replica.PairWaits, replica.PairAlone) }
+func (w *world) RevokeVouchers() { w.move(core.PairReady, core.PairBehind) }
+func (w *world) Resume()         { w.move(core.PairWaits, core.PairAlone) }
 
-func (w *world) Redeem(replica.Voucher) bool {
-	w.move(replica.PairBehind, replica.PairReady)
-	return w.PairStatus().State == replica.PairReady
+func (w *world) Redeem(core.Voucher) bool {
+	w.move(core.PairBehind, core.PairReady)
+	return w.PairStatus().State == core.PairReady
 }
 
 func (w *world) ContinueAlone() bool {
 	w.record("alone")
-	return w.move(replica.PairReady, replica.PairAlone)
+	return w.move(core.PairReady, core.PairAlone)
 }
 
 var registered = pair.Disk{Registration: "first", Key: "a", Others: []string{"b"}}
@@ -209,11 +210,11 @@ func TestVoucherInFlight(t *testing.T) {
 		time.Sleep(time.Second / 2)
 		w.Turn(pair.Report{Disk: registered})
 		time.Sleep(time.Second)
-		if st := w.PairStatus().State; st != replica.PairBehind {
+		if st := w.PairStatus().State; st != core.PairBehind {
 			t.Errorf("after a stale voucher the member is in state %v", st)
 		}
 		time.Sleep(time.Second)
-		if st := w.PairStatus().State; st != replica.PairReady {
+		if st := w.PairStatus().State; st != core.PairReady {
 			t.Errorf("after a fresh voucher the member is in state %v", st)
 		}
 		w.with(func() { w.silent = true })
@@ -228,16 +229,16 @@ func TestResume(t *testing.T) {
 		devices [2]config.Fence
 		silent  bool
 		leader  uint64
-		want    replica.PairState
+		want    core.PairState
 	}{
-		{"the partner answers", power, false, 0, replica.PairAlone},
-		{"the partner is silent", power, true, 1, replica.PairWaits},
-		{"no longer a pair, with a leader", noDevice, true, 1, replica.PairAlone},
-		{"no longer a pair, without a leader", noDevice, true, 0, replica.PairWaits},
+		{"the partner answers", power, false, 0, core.PairAlone},
+		{"the partner is silent", power, true, 1, core.PairWaits},
+		{"no longer a pair, with a leader", noDevice, true, 1, core.PairAlone},
+		{"no longer a pair, without a leader", noDevice, true, 0, core.PairWaits},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := start(t, tt.devices, func(w *world) { w.member.State, w.silent, w.leader = replica.PairWaits, tt.silent, tt.leader })
+				w := start(t, tt.devices, func(w *world) { w.member.State, w.silent, w.leader = core.PairWaits, tt.silent, tt.leader })
 				time.Sleep(time.Minute)
 				if got := w.PairStatus().State; got != tt.want {
 					t.Errorf("the member is in state %v, want %v", got, tt.want)
@@ -288,7 +289,7 @@ func TestConfirmOff(t *testing.T) {
 // node is leaving, so by then the node must have a voucher to give and its members must be muted.
 func TestLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := start(t, power, func(w *world) { w.member.Voucher = replica.Voucher{} })
+		w := start(t, power, func(w *world) { w.member.Voucher = core.Voucher{} })
 		time.Sleep(time.Second)
 		ask := func() pair.Response { return w.Answer(pair.Question{Incarnation: "life-of-b"}) }
 		w.with(func() { w.silent = true }) // from now on the test sends node b's questions

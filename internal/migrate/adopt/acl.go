@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/schema"
 )
 
 // The format of a POSIX ACL in an extended attribute: a version, and then entries of a tag,
@@ -64,7 +64,7 @@ func (f *file) permissions(a *attributes) (mode uint32, access acl.ACL) {
 
 // setACLs gives a host file without ACLs those of n, and returns the mode that it must then get.
 // That leaves the file to its owner if the administrator accepts the loss of its access ACL.
-func (w *releaser) setACLs(path, short string, n *volume.Inode) (mode uint32, err error) {
+func (w *releaser) setACLs(path, short string, n *schema.Inode) (mode uint32, err error) {
 	set := func(name string, a acl.ACL) error {
 		if a == "" {
 			return nil

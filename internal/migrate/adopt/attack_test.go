@@ -19,7 +19,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // attacked returns a fixture with a compromised service. The test fails if the directory victim is
@@ -248,7 +248,7 @@ func TestLossyRelease(t *testing.T) {
 	if err := unix.Setxattr(o.Dir+"/hello", "user.large", []byte("small at first"), 0); err != nil {
 		t.Fatal("needs TMPDIR on a file system with extended attributes:", err)
 	}
-	forgeName(t, o.startRelease(t), "small at first", strings.Repeat("x", volume.MaxXattrBytes+1))
+	forgeName(t, o.startRelease(t), "small at first", strings.Repeat("x", schema.MaxXattrBytes+1))
 	refused(t, o.finish(KeepPrivileged, nil), "add --lossy")
 	r, err := o.site.FindRelease("files")
 	must(t, err)

@@ -15,6 +15,7 @@ import (
 
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // builder builds a volume's metadata from a directory walk and hard-links the files into the
@@ -31,7 +32,7 @@ type builder struct {
 // multiLink is a file with several hard links. Its inode is stored after the walk, when all links
 // have been counted.
 type multiLink struct {
-	inode *volume.Inode
+	inode *schema.Inode
 	found *found
 }
 
@@ -70,7 +71,7 @@ func (o *Options) build(ctx context.Context, top *dir, st *diskstore.Disk, b *vo
 }
 
 // inherit gives n the identity that a file had as the entry name of dir.
-func (w *builder) inherit(n *volume.Inode, dir *dir, name string, f *file) error {
+func (w *builder) inherit(n *schema.Inode, dir *dir, name string, f *file) error {
 	if w.o.Predecessor == nil {
 		return nil
 	}
@@ -88,15 +89,15 @@ func (w *builder) attributes(path string) (attributes, error) {
 
 // createParents creates the ancestors of the adopted directory, and returns the inode numbers of
 // that directory and its parent.
-func (w *builder) createParents() (ino, parent volume.Ino, err error) {
-	ino, parent = volume.RootIno, volume.RootIno
+func (w *builder) createParents() (ino, parent schema.Ino, err error) {
+	ino, parent = schema.RootIno, schema.RootIno
 	above := "/"
 	for _, name := range strings.Split(strings.Trim(w.o.At, "/"), "/") {
 		if name == "" {
 			break
 		}
 		now := w.o.Epoch.Now
-		n := &volume.Inode{Ino: ino, Parent: parent, Type: volume.TypeDir, Mode: 0o755, Nlink: 3, Entries: 1, Atime: now, Mtime: now, Ctime: now, Btime: now}
+		n := &schema.Inode{Ino: ino, Parent: parent, Type: schema.TypeDir, Mode: 0o755, Nlink: 3, Entries: 1, Atime: now, Mtime: now, Ctime: now, Btime: now}
 		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // so that the user who adopts the directory can also release it
 		if w.o.Predecessor != nil {                               // which may have exported it
 			host, err := statAt(unix.AT_FDCWD, above)
@@ -112,7 +113,7 @@ func (w *builder) createParents() (ino, parent volume.Ino, err error) {
 		}
 		above = filepath.Join(above, name)
 		parent, ino = ino, w.b.Next()
-		if err := w.b.PutNames(parent, []volume.DirEntry{{Name: name, Ino: ino, Type: volume.TypeDir}}); err != nil {
+		if err := w.b.PutNames(parent, []schema.DirEntry{{Name: name, Ino: ino, Type: schema.TypeDir}}); err != nil {
 			return 0, 0, err
 		}
 	}
@@ -122,7 +123,7 @@ func (w *builder) createParents() (ino, parent volume.Ino, err error) {
 // dir adopts a directory and its entries. Subdirectories only get their inode numbers here and are
 // visited later.
 func (w *builder) dir(dir *file, entries []*file) error {
-	names := make([]volume.DirEntry, 0, len(entries))
+	names := make([]schema.DirEntry, 0, len(entries))
 	dirs := uint32(0)
 	for _, f := range entries {
 		w.sum.add(dir, f)
@@ -132,7 +133,7 @@ func (w *builder) dir(dir *file, entries []*file) error {
 		} else if err := w.file(dir.open, f); err != nil {
 			return err
 		}
-		names = append(names, volume.DirEntry{Name: f.name, Ino: f.ino, Type: f.kind()})
+		names = append(names, schema.DirEntry{Name: f.name, Ino: f.ino, Type: f.kind()})
 	}
 	if err := w.b.PutNames(dir.ino, names); err != nil {
 		return fmt.Errorf("%s: %w", dir.open.name, err)
@@ -169,11 +170,11 @@ func (w *builder) file(dir *dir, f *file) error {
 		return err
 	}
 	switch n.Type {
-	case volume.TypeSymlink:
+	case schema.TypeSymlink:
 		if n.Target, err = os.Readlink(path); err != nil {
 			return err
 		}
-	case volume.TypeFile:
+	case schema.TypeFile:
 		if n.Size == 0 {
 			break
 		}
@@ -209,36 +210,36 @@ func (w *builder) link(path string, f *file) error {
 }
 
 // kind returns the type of the file.
-func (f *file) kind() volume.FileType {
+func (f *file) kind() schema.FileType {
 	switch f.mode & unix.S_IFMT {
 	case unix.S_IFDIR:
-		return volume.TypeDir
+		return schema.TypeDir
 	case unix.S_IFBLK:
-		return volume.TypeBlock
+		return schema.TypeBlock
 	case unix.S_IFCHR:
-		return volume.TypeChar
+		return schema.TypeChar
 	case unix.S_IFLNK:
-		return volume.TypeSymlink
+		return schema.TypeSymlink
 	case unix.S_IFSOCK:
-		return volume.TypeSocket
+		return schema.TypeSocket
 	case unix.S_IFIFO:
-		return volume.TypeFIFO
+		return schema.TypeFIFO
 	}
-	return volume.TypeFile
+	return schema.TypeFile
 }
 
 // inode converts the host's attributes of the file to a volume inode.
-func (f *file) inode(a *attributes) *volume.Inode {
-	n := &volume.Inode{
+func (f *file) inode(a *attributes) *schema.Inode {
+	n := &schema.Inode{
 		Ino: f.ino, Type: f.kind(), UID: f.uid, GID: f.gid,
 		Atime: f.atime, Mtime: f.mtime, Ctime: f.ctime, Btime: f.btime,
 	}
 	switch n.Mode, n.ACL = f.permissions(a); n.Type {
-	case volume.TypeDir:
+	case schema.TypeDir:
 		n.DefaultACL = a.defaultACL
-	case volume.TypeFile:
+	case schema.TypeFile:
 		n.Size = f.size
-	case volume.TypeBlock, volume.TypeChar:
+	case schema.TypeBlock, schema.TypeChar:
 		n.Rdev = f.rdev
 	}
 	return n

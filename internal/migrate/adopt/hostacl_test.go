@@ -13,6 +13,8 @@ import (
 
 	"holdfast/internal/storage/vfs/vfstest"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // TestACL adopts a file with an ACL. The volume must have it, and an undo must leave it intact.
@@ -36,13 +38,13 @@ func TestACL(t *testing.T) {
 	}
 	err = plainCopy{a.restored()}.Read(ctx, func(_ context.Context, v *volume.Volume, _ time.Time) error {
 		v.View(func(tx *volume.Tx) {
-			n, errno := tx.Inode(volume.RootIno, 0)
+			n, errno := tx.Inode(schema.RootIno, 0)
 			for _, name := range []string{"srv", "files", "team", "large"} {
-				if errno == volume.OK {
+				if errno == nfsstatus.OK {
 					n, errno = tx.Tree.Lookup(nil, n, name)
 				}
 			}
-			if errno != volume.OK || n.Mode != 0o770 || n.ACL.String() != "u::rwx,u:1000:rwx,g::r--,m::rwx,o::---" {
+			if errno != nfsstatus.OK || n.Mode != 0o770 || n.ACL.String() != "u::rwx,u:1000:rwx,g::r--,m::rwx,o::---" {
 				t.Errorf("in the volume: %+v, %v", n, errno)
 			}
 		})

@@ -14,6 +14,8 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // Privileged selects how to treat files that grant privileges on this machine: setuid and setgid
@@ -36,8 +38,8 @@ type releaser struct {
 	privileged Privileged
 	lose       func(what error)
 	undecided  findings
-	names      map[volume.Ino]string          // paths of directories, and the first path of each hard-linked file
-	lost       map[volume.Ino][]content.Range // damaged blocks
+	names      map[schema.Ino]string          // paths of directories, and the first path of each hard-linked file
+	lost       map[schema.Ino][]content.Range // damaged blocks
 	files      int
 	say        func(string)
 }
@@ -45,13 +47,13 @@ type releaser struct {
 // releasedDir is a directory whose attributes are set after it has been populated.
 type releasedDir struct {
 	path string
-	n    *volume.Inode
+	n    *schema.Inode
 }
 
 // entry is a directory entry with its inode and the other metadata that the volume stores for it.
 type entry struct {
 	name    string
-	n       *volume.Inode
+	n       *schema.Inode
 	xattrs  map[string][]byte
 	content []byte // for an inline file
 	// incomplete is set for the directory of a restore, a clone or a deletion that has not
@@ -61,13 +63,13 @@ type entry struct {
 
 func (w *releaser) run(ctx context.Context) error {
 	top := w.top
-	root := entry{n: &volume.Inode{Ino: volume.RootIno}}
-	var errno volume.Errno
+	root := entry{n: &schema.Inode{Ino: schema.RootIno}}
+	var errno nfsstatus.Status
 	w.v.View(func(tx *volume.Tx) { errno = root.read(tx) })
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return fmt.Errorf("read the volume's root: %w", errno)
 	}
-	if root.n.Type != volume.TypeDir {
+	if root.n.Type != schema.TypeDir {
 		return errors.New("the volume is damaged or forged: its root is not a directory")
 	}
 	all := []releasedDir{{top, root.n}}
@@ -80,7 +82,7 @@ func (w *releaser) run(ctx context.Context) error {
 			return fmt.Errorf("read directory %s: %w", all[i].path, err)
 		}
 		for _, e := range entries {
-			if !isName(e.name) || e.n.Type == volume.TypeDir && w.names[e.n.Ino] != "" {
+			if !isName(e.name) || e.n.Type == schema.TypeDir && w.names[e.n.Ino] != "" {
 				return fmt.Errorf("the volume is damaged or forged: invalid entry %q in %q", e.name, all[i].path)
 			}
 			path := filepath.Join(all[i].path, e.name)
@@ -90,7 +92,7 @@ func (w *releaser) run(ctx context.Context) error {
 				}
 				continue
 			}
-			if e.n.Type == volume.TypeDir {
+			if e.n.Type == schema.TypeDir {
 				w.names[e.n.Ino] = path
 				if err := w.dir(path, &e); err != nil {
 					return err
@@ -184,16 +186,16 @@ func isName(name string) bool {
 
 // safeAttributes returns the attributes that a file may safely have on this machine, according to
 // the Privileged setting.
-func (w *releaser) safeAttributes(path string, n *volume.Inode) *volume.Inode {
+func (w *releaser) safeAttributes(path string, n *schema.Inode) *schema.Inode {
 	safe := *n
 	switch {
 	case w.privileged == KeepPrivileged:
 		return n
-	case n.Type == volume.TypeFile && runsAsOwner(n.Mode):
+	case n.Type == schema.TypeFile && runsAsOwner(n.Mode):
 		safe.Mode &^= setID
-	case n.Type == volume.TypeBlock || n.Type == volume.TypeChar:
+	case n.Type == schema.TypeBlock || n.Type == schema.TypeChar:
 		safe.UID, safe.Mode, safe.ACL = 0, n.Mode&0o700, ""
-	case n.Type == volume.TypeDir && (isPrivate(n.UID, n.Mode) || n.UID == sameOwner):
+	case n.Type == schema.TypeDir && (isPrivate(n.UID, n.Mode) || n.UID == sameOwner):
 		safe.Mode &^= unix.S_ISVTX // otherwise it could pass for the private work directory
 	default:
 		return n
@@ -218,42 +220,42 @@ func create(path string, data []byte) error {
 }
 
 // read reads a directory of the volume, including all metadata of its entries.
-func (w *releaser) read(dir *volume.Inode) (entries []entry, err error) {
+func (w *releaser) read(dir *schema.Inode) (entries []entry, err error) {
 	w.v.View(func(tx *volume.Tx) {
-		_, errno := tx.Tree.ReadDir(dir, 0, func(e volume.DirEntry) bool {
-			entries = append(entries, entry{name: e.Name, n: &volume.Inode{Ino: e.Ino}})
+		_, errno := tx.Tree.ReadDir(dir, 0, func(e schema.DirEntry) bool {
+			entries = append(entries, entry{name: e.Name, n: &schema.Inode{Ino: e.Ino}})
 			return true
 		})
 		for i := range entries {
-			if errno != volume.OK {
+			if errno != nfsstatus.OK {
 				break
 			}
 			errno = entries[i].read(tx)
 		}
-		if errno != volume.OK {
+		if errno != nfsstatus.OK {
 			err = errno
 		}
 	})
 	return entries, err
 }
 
-func (e *entry) read(tx *volume.Tx) (errno volume.Errno) {
-	if e.n, errno = tx.Inode(e.n.Ino, 0); errno != volume.OK {
+func (e *entry) read(tx *volume.Tx) (errno nfsstatus.Status) {
+	if e.n, errno = tx.Inode(e.n.Ino, 0); errno != nfsstatus.OK {
 		return errno
 	}
 	names, errno := tx.Tree.Xattrs(nil, e.n)
-	if e.incomplete = errno == volume.ErrDelay || errno == volume.ErrAccess; e.incomplete {
-		return volume.OK
+	if e.incomplete = errno == nfsstatus.ErrDelay || errno == nfsstatus.ErrAccess; e.incomplete {
+		return nfsstatus.OK
 	}
 	for _, name := range names {
 		if e.xattrs == nil {
 			e.xattrs = map[string][]byte{}
 		}
-		if e.xattrs[name], errno = tx.Tree.Xattr(nil, e.n, name); errno != volume.OK {
+		if e.xattrs[name], errno = tx.Tree.Xattr(nil, e.n, name); errno != nfsstatus.OK {
 			return errno
 		}
 	}
-	if errno == volume.OK && e.n.Type == volume.TypeFile && e.n.Inline {
+	if errno == nfsstatus.OK && e.n.Type == schema.TypeFile && e.n.Inline {
 		e.content = make([]byte, e.n.Size)
 		_, _, errno = tx.Files.Read(e.n, 0, e.content)
 	}
@@ -281,17 +283,17 @@ func (w *releaser) file(path, short string, e *entry) error {
 	w.files++
 	var err error
 	switch n.Type {
-	case volume.TypeFile:
+	case schema.TypeFile:
 		if err = w.content(path, short, e); err == nil {
 			err = w.setXattrs(path, short, e.xattrs)
 		}
-	case volume.TypeSymlink:
+	case schema.TypeSymlink:
 		if err = os.Symlink(n.Target, short); errors.Is(err, unix.ENAMETOOLONG) {
 			delete(w.names, n.Ino)
 			return w.leaveOut("the symbolic link", path, err)
 		}
 	default:
-		kinds := map[volume.FileType]uint32{volume.TypeBlock: unix.S_IFBLK, volume.TypeChar: unix.S_IFCHR, volume.TypeFIFO: unix.S_IFIFO, volume.TypeSocket: unix.S_IFSOCK}
+		kinds := map[schema.FileType]uint32{schema.TypeBlock: unix.S_IFBLK, schema.TypeChar: unix.S_IFCHR, schema.TypeFIFO: unix.S_IFIFO, schema.TypeSocket: unix.S_IFSOCK}
 		if kinds[n.Type] == 0 {
 			return fmt.Errorf("the volume is damaged or forged: there are no files of type %d", n.Type)
 		}
@@ -337,7 +339,7 @@ func (w *releaser) content(path, short string, e *entry) error {
 }
 
 // copy creates a regular file whose blocks may be shared with others.
-func (w *releaser) copy(path, short string, n *volume.Inode) (err error) {
+func (w *releaser) copy(path, short string, n *schema.Inode) (err error) {
 	f, err := os.OpenFile(short, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -347,13 +349,13 @@ func (w *releaser) copy(path, short string, n *volume.Inode) (err error) {
 	buf := make([]byte, min(n.Size, 1<<20))
 	for off := uint64(0); off < n.Size; {
 		var count int
-		var errno volume.Errno
+		var errno nfsstatus.Status
 		w.v.View(func(tx *volume.Tx) {
-			if off, _, errno = tx.Files.Seek(n, off, false); errno == volume.OK {
+			if off, _, errno = tx.Files.Seek(n, off, false); errno == nfsstatus.OK {
 				count, _, errno = tx.Files.Read(n, off, buf)
 			}
 		})
-		if block := off / content.BlockBytes; errno != volume.OK {
+		if block := off / content.BlockBytes; errno != nfsstatus.OK {
 			lost, off = append(lost, content.Range{First: block, End: block + 1}), (block+1)*content.BlockBytes
 		} else if _, err := f.WriteAt(buf[:count], int64(off)); err != nil {
 			return fmt.Errorf("copy a file that shares data with a snapshot or a clone: %w", err)
@@ -368,7 +370,7 @@ func (w *releaser) copy(path, short string, n *volume.Inode) (err error) {
 
 // zeroLost overwrites the damaged blocks of a file with zeros, if the administrator has accepted
 // losses.
-func (w *releaser) zeroLost(path, short string, n *volume.Inode, lost []content.Range) (err error) {
+func (w *releaser) zeroLost(path, short string, n *schema.Inode, lost []content.Range) (err error) {
 	damage := fmt.Errorf("%s of %s is damaged, from offset %d", humanize.IBytes(content.Bytes(lost)), w.inVolume(path), lost[0].First*content.BlockBytes)
 	if w.lose == nil {
 		return fmt.Errorf("%w. Add --lossy to replace the damaged blocks with zeros", damage)
@@ -418,11 +420,11 @@ func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 }
 
 // setAttributes sets the owner, ACLs, mode and times that the file has in the volume.
-func (w *releaser) setAttributes(path, short string, n *volume.Inode) error {
+func (w *releaser) setAttributes(path, short string, n *schema.Inode) error {
 	if err := os.Lchown(short, int(n.UID), int(n.GID)); err != nil {
 		return err
 	}
-	if n.Type != volume.TypeSymlink {
+	if n.Type != schema.TypeSymlink {
 		mode, err := w.setACLs(path, short, n)
 		if err != nil {
 			return err

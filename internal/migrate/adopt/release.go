@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // Release is the conversion of a volume's replica into a plain directory, the reverse of an
@@ -90,7 +91,7 @@ type Copy interface {
 	Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) error
 	// Object returns the host file that holds the content of a non-inline file. whole reports
 	// whether that host file holds all of the content.
-	Object(ino volume.Ino) (path string, whole bool)
+	Object(ino schema.Ino) (path string, whole bool)
 }
 
 // CheckRelease returns an error if the replica cannot be turned into a directory. It runs while the
@@ -268,7 +269,7 @@ func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say 
 		return err
 	}
 	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
-		w := &releaser{c: c, v: v, top: r.dir(plainDir), privileged: privileged, lose: r.Lose, names: map[volume.Ino]string{}, say: say}
+		w := &releaser{c: c, v: v, top: r.dir(plainDir), privileged: privileged, lose: r.Lose, names: map[schema.Ino]string{}, say: say}
 		var err error
 		w.lost, err = v.Unpack(ctx, func(bytes uint64) { say("verifying the file data: " + humanize.IBytes(bytes)) })
 		if err != nil {

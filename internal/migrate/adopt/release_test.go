@@ -36,7 +36,7 @@ func (c plainCopy) Read(ctx context.Context, use func(ctx context.Context, v *vo
 	return errors.Join(err, st.Close())
 }
 
-func (c plainCopy) Object(ino volume.Ino) (path string, whole bool) {
+func (c plainCopy) Object(ino schema.Ino) (path string, whole bool) {
 	return diskstore.ObjectFile(filepath.Join(c.dir, "store"), uint64(ino))
 }
 
@@ -209,10 +209,10 @@ func TestReleaseSharedFile(t *testing.T) {
 			apply(volume.EntryWork, nil)
 		}
 	}
-	apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/"}}))
+	apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/"}}))
 	for _, c := range []dataset.Command{
 		{SetMirror: &dataset.SetMirror{Path: "/", Mirror: true}},
-		{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/"}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}},
+		{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/"}, SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}},
 		{BeginTransfer: &dataset.BeginTransfer{Path: "/", ID: "t", Base: "s"}},
 	} {
 		apply(volume.EntryDataset, c.Encode())
@@ -225,7 +225,7 @@ func TestReleaseSharedFile(t *testing.T) {
 		return nil
 	}))
 	apply(volume.EntryReceive, b.Encode())
-	apply(volume.EntryDataset, (&dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/", ID: "t", Snapshot: &volume.SnapshotSpec{Name: "t", ID: "t"}}}).Encode())
+	apply(volume.EntryDataset, (&dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/", ID: "t", Snapshot: &schema.SnapshotSpec{Name: "t", ID: "t"}}}).Encode())
 	settle()
 	_, err = v.Checkpoint(t.Context())
 	must(t, err, st.Close())

@@ -12,6 +12,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/schema"
 )
 
 // file holds the host's attributes of a file.
@@ -37,7 +38,7 @@ type file struct {
 	mounted   bool // a mount point of another file system, or a bind mount
 	// ino is the inode number in the volume. For a directory, parent is the inode number of its
 	// parent.
-	ino, parent volume.Ino
+	ino, parent schema.Ino
 }
 
 func (f *file) isDir() bool     { return f.mode&unix.S_IFMT == unix.S_IFDIR }

@@ -28,6 +28,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
@@ -91,14 +92,14 @@ func Run(ctx context.Context, c Config, q api.CopyRequest) (res api.CopyResult, 
 		switch {
 		case lostSession(err) && restarts < maxRestarts:
 			restarts++
-		case !errors.Is(err, volume.ErrFull):
+		case !errors.Is(err, cause.NoSpace):
 			return res, err
 		case pruned:
 			return res, fmt.Errorf("%w. What has been copied is kept: make room, and run the command again", err)
 		default: // what the predecessor no longer has may be taking the space
 			pruned = true
 			removed, err := c.run(ctx, q, pruning)
-			if res.Changed += removed.Changed; err != nil && !errors.Is(err, volume.ErrFull) {
+			if res.Changed += removed.Changed; err != nil && !errors.Is(err, cause.NoSpace) {
 				return res, err
 			}
 		}
@@ -331,7 +332,7 @@ func (p *pass) excuse(path string, err error) error {
 // exec repeats an entry while the volume is busy.
 func (p *pass) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	for began := time.Now(); p.mode != counting; {
-		if err := p.Exec(ctx, kind, payload); !errors.Is(err, volume.ErrBusy) || time.Since(began) > callTimeout {
+		if err := p.Exec(ctx, kind, payload); !errors.Is(err, cause.Busy) || time.Since(began) > callTimeout {
 			return err
 		}
 		if !wait.Pause(ctx, 10*time.Millisecond) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
@@ -340,7 +341,7 @@ func TestQuota(t *testing.T) {
 		w.pass() // there is room only once the former files are gone
 		w.same("/srv")
 		fill("/srv/c")
-		if _, err := w.try(api.CopyRequest{}); !errors.Is(err, volume.ErrFull) {
+		if _, err := w.try(api.CopyRequest{}); !errors.Is(err, cause.NoSpace) {
 			t.Fatal(err)
 		}
 		w.setQuota(0)

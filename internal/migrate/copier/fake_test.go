@@ -71,7 +71,7 @@ func newWorld(t *testing.T, exports ...string) *world {
 	must(t, err)
 	w := &world{t: t, rand: seed.Rand(t), v: v, spec: config.NewVolume("v"), nodes: map[uint64]*node{}, tick: time.Millisecond}
 	w.root = w.newNode(nfsclient.TypeDir)
-	w.apply(volume.EntryVersion, volume.VersionPayload(1, volume.Secret{1}))
+	w.apply(volume.EntryVersion, volume.VersionPayload(1, schema.Secret{1}))
 	for _, at := range exports {
 		w.spec.Exports = append(w.spec.Exports, config.NewExport(at))
 		w.mkdir(at)
@@ -81,9 +81,9 @@ func newWorld(t *testing.T, exports ...string) *world {
 }
 
 func (w *world) setQuota(bytes uint64) {
-	var specs []volume.ExportSpec
+	var specs []schema.ExportSpec
 	for _, e := range w.spec.Exports {
-		specs = append(specs, volume.ExportSpec{Path: e.Path})
+		specs = append(specs, schema.ExportSpec{Path: e.Path})
 		specs[len(specs)-1].Quota.Total.Bytes = bytes
 	}
 	w.apply(volume.EntryExports, schema.EncodeExports(specs))
@@ -226,9 +226,9 @@ func each(n *node, at string, fn func(at string, n *node)) {
 }
 
 // find returns the volume's file at a path, or nil.
-func (w *world) find(at string) (n *volume.Inode) {
+func (w *world) find(at string) (n *schema.Inode) {
 	w.v.View(func(tx *volume.Tx) {
-		n, _ = tx.Inode(volume.RootIno, 0)
+		n, _ = tx.Inode(schema.RootIno, 0)
 		for name := range strings.SplitSeq(at[1:], "/") {
 			if n != nil && name != "" {
 				n, _ = tx.Tree.Lookup(nil, n, name)
@@ -242,7 +242,7 @@ func (w *world) find(at string) (n *volume.Inode) {
 func (w *world) same(top string) {
 	w.t.Helper()
 	must(w.t, w.v.Audit())
-	files := map[volume.Ino]bool{}
+	files := map[schema.Ino]bool{}
 	each(w.mkdir(top), top, func(at string, want *node) {
 		n := w.find(at)
 		if n == nil {

@@ -15,7 +15,6 @@ import (
 	"testing"
 
 	"holdfast/internal/nfs/export"
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
@@ -99,7 +98,7 @@ func kernelRights(t *testing.T, etab, path string, client netip.Addr) rights {
 }
 
 func holdfastRights(table *export.Table, path string, client netip.Addr) rights {
-	isPath := func(r volume.Rule) bool { return r.Export == exportfs.ID(path) }
+	isPath := func(r exportfs.Rule) bool { return r.Export == exportfs.ID(path) }
 	rules := table.Rules(client)
 	i := slices.IndexFunc(rules, isPath)
 	if i < 0 {

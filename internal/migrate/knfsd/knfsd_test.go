@@ -37,7 +37,7 @@ callback address: 10.0.0.9:0
 )
 
 func newHoldings() *Holdings {
-	return &Holdings{state: predecessor.State{ClientsKnown: true, ClaimsKnown: true}, claims: map[string][]claim{}, lockers: map[file][]netip.Addr{}}
+	return &Holdings{state: predecessor.State{ClientsKnown: true, ClaimsKnown: true}, claims: map[string][]predecessor.Claim{}, lockers: map[file][]netip.Addr{}}
 }
 
 func TestExports(t *testing.T) {
@@ -54,7 +54,7 @@ func TestHoldings(t *testing.T) {
 	h.addLocks(locks, []netip.Addr{v3}, func(pid string, _ file) owner { return map[string]owner{"871": nfsdOwner, "900": localOwner}[pid] })
 	want := predecessor.State{
 		ClientsKnown: true, Clients: []predecessor.Client{{Addr: v4, Version: "4.2", Owner: []byte("Linux NFSv4.2 \"b\"\n")}},
-		ClaimsKnown: true, Claims: []claim{
+		ClaimsKnown: true, Claims: []predecessor.Claim{
 			{Kind: predecessor.ReadDelegation, Number: 134, Client: v4}, {Kind: predecessor.Share, Number: 135, Client: v4},
 			predecessor.Lock(135, v4, 50, false), predecessor.Lock(135, netip.Addr{}, 5, true), predecessor.Lock(136, v3, 0, true),
 		},

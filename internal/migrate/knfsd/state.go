@@ -32,16 +32,14 @@ type file struct {
 
 // Holdings is what the server's clients hold. It is exact only behind a closed Gate.
 type Holdings struct {
-	state   predecessor.State     // without its claims
-	claims  map[string][]claim    // by device
-	lockers map[file][]netip.Addr // the NFSv4 clients that have locked a file, now or earlier
+	state   predecessor.State              // without its claims
+	claims  map[string][]predecessor.Claim // by device
+	lockers map[file][]netip.Addr          // the NFSv4 clients that have locked a file, now or earlier
 }
-
-type claim = predecessor.Claim
 
 // ReadHoldings reads the server's tables.
 func ReadHoldings(ctx context.Context) (*Holdings, error) {
-	h := &Holdings{claims: map[string][]claim{}, lockers: map[file][]netip.Addr{}}
+	h := &Holdings{claims: map[string][]predecessor.Claim{}, lockers: map[file][]netip.Addr{}}
 	lease := uint32(number(read(nfsdDir + "nfsv4leasetime")))
 	h.state = predecessor.State{
 		Stopped:      time.Now().UnixNano(),
@@ -104,7 +102,7 @@ func (h *Holdings) addClient(info, states string) {
 	h.state.Clients = append(h.state.Clients, predecessor.Client{Addr: addr, Version: "4." + field["minor version"], Owner: []byte(owner)})
 	for _, m := range stateLine.FindAllStringSubmatch(states, -1) {
 		f := file{m[4], number(m[5])}
-		c := claim{Number: f.number, Client: addr}
+		c := predecessor.Claim{Number: f.number, Client: addr}
 		switch kind, access, deny := m[1], m[2], m[3]; {
 		case kind == "lock" && !slices.Contains(h.lockers[f], addr):
 			h.lockers[f] = append(h.lockers[f], addr)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -37,11 +36,11 @@ func TestRules(t *testing.T) {
 	}
 	data, lan := exportfs.ID("/data"), exportfs.ID("/lan")
 	const nobody = 65534
-	anyone := volume.Rule{Export: data, ReadOnly: true, AnonUID: nobody, AnonGID: nobody}
-	onLAN := volume.Rule{Export: lan, AnonUID: nobody, AnonGID: nobody}
-	network := volume.Rule{Export: data, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: nobody, AnonGID: nobody}
-	host := volume.Rule{Export: data, Squash: exportfs.SquashNone, AnonUID: nobody, AnonGID: nobody}
-	for addr, want := range map[string][]volume.Rule{
+	anyone := exportfs.Rule{Export: data, ReadOnly: true, AnonUID: nobody, AnonGID: nobody}
+	onLAN := exportfs.Rule{Export: lan, AnonUID: nobody, AnonGID: nobody}
+	network := exportfs.Rule{Export: data, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: nobody, AnonGID: nobody}
+	host := exportfs.Rule{Export: data, Squash: exportfs.SquashNone, AnonUID: nobody, AnonGID: nobody}
+	for addr, want := range map[string][]exportfs.Rule{
 		"192.0.2.1":       {anyone},
 		"10.9.9.9":        {network, onLAN},
 		"10.1.9.9":        {network, onLAN}, // the first network listed, not the narrowest

@@ -36,7 +36,7 @@ func TestSecurity(t *testing.T) {
 		for f := exportfs.FlavorNone; f <= exportfs.FlavorKrb5p; f++ {
 			right := "-"
 			for transport := range exportfs.TransportMutualTLS + 1 {
-				req := volume.Request{Rules: []volume.Rule{o.Rule(1)}, Transport: transport, Call: rpc.Call{Prog: rpc.ProgNFS, Auth: rpc.Auth{Flavor: f.Number()}}}
+				req := volume.Request{Rules: []exportfs.Rule{o.Rule(1)}, Transport: transport, Call: rpc.Call{Prog: rpc.ProgNFS, Auth: rpc.Auth{Flavor: f.Number()}}}
 				if f.Kerberos() {
 					req.Call.Auth.Principal = "root@EXAMPLE.COM"
 				}

@@ -44,7 +44,7 @@ type member struct {
 // answer holds a client's rules for ports below firstUnprivilegedPort (reserved) and for any port
 // (open). The unresolved rules may apply instead, depending on names that have not been resolved.
 type answer struct {
-	reserved, open                     []volume.Rule
+	reserved, open                     []exportfs.Rule
 	reservedUnresolved, openUnresolved []volume.UnresolvedRule
 }
 
@@ -120,11 +120,11 @@ func (t *Table) ClientList(path string) []string {
 
 // Rules returns one rule for each export that the client at addr may use from a port below 1024,
 // sorted by export. It never blocks. The caller must not modify the result.
-func (t *Table) Rules(addr netip.Addr) []volume.Rule { return t.answer(addr).reserved }
+func (t *Table) Rules(addr netip.Addr) []exportfs.Rule { return t.answer(addr).reserved }
 
 // RulesFrom is like Rules, but takes the client's port into account. Only exports marked "insecure"
 // admit requests from unprivileged ports.
-func (t *Table) RulesFrom(client netip.AddrPort) []volume.Rule {
+func (t *Table) RulesFrom(client netip.AddrPort) []exportfs.Rule {
 	a := t.answer(client.Addr())
 	if isUnprivileged(client) {
 		return a.open

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"holdfast/internal/nfs/nfs4"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -62,7 +62,7 @@ func TestAdvertisedAttributes(t *testing.T) {
 				if !writeOnly[attr] && attr != acl && (attr != 33 || how != "link") {
 					ops = append(ops, list{37, attrs})
 				}
-				if st, _ := s.call4(ops...); st != volume.OK {
+				if st, _ := s.call4(ops...); st != nfsstatus.OK {
 					t.Errorf("minor version %d: attribute %d in %s: %v", minor, attr, how, st)
 				}
 			}

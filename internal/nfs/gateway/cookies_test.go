@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/predecessor"
 )
 
@@ -17,10 +17,10 @@ func TestOldCookiesFailTheListing(t *testing.T) {
 	check := func() {
 		for _, cookie := range []uint64{12, 4096, 0x3a51c07e9b2d4411, 0x3a51c07e9b2d4400, 1<<63 | 5} {
 			for _, verifier := range []uint64{0, 77, ours} {
-				c.want(volume.ErrIO)(c.call3(16, oldRoot, cookie, verifier, 4096))
-				c.want(volume.ErrIO)(c.call3(17, oldRoot, cookie, verifier, 4096, 4096))
-				c.want(volume.ErrIO)(c.on(oldRoot, 26, cookie, verifier, 4096, 4096, bitmap(20)))
-				c.want(volume.ErrIO)(c.on("pseudo", 26, cookie, verifier, 4096, 4096, bitmap(20)))
+				c.want(nfsstatus.ErrIO)(c.call3(16, oldRoot, cookie, verifier, 4096))
+				c.want(nfsstatus.ErrIO)(c.call3(17, oldRoot, cookie, verifier, 4096, 4096))
+				c.want(nfsstatus.ErrIO)(c.on(oldRoot, 26, cookie, verifier, 4096, 4096, bitmap(20)))
+				c.want(nfsstatus.ErrIO)(c.on("pseudo", 26, cookie, verifier, 4096, 4096, bitmap(20)))
 			}
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 )
@@ -19,8 +20,8 @@ func TestExec(t *testing.T) {
 	}{
 		{name: "applied", after: func(h *harness, _ func()) { h.g.Applied(h.raft.entries[0], []byte{0}, false) }},
 		{name: "refused", after: func(h *harness, _ func()) {
-			h.g.Applied(h.raft.entries[0], schema.Reply(schema.Refuse(schema.ErrNotFound, "x")), false)
-		}, want: volume.ErrNotFound},
+			h.g.Applied(h.raft.entries[0], schema.Reply(schema.Refuse(cause.NotFound, "x")), false)
+		}, want: cause.NotFound},
 		{name: "deposed", after: func(h *harness, _ func()) { h.g.Follow() }, want: ErrInterrupted},
 		{name: "canceled", after: func(_ *harness, cancel func()) { cancel() }, want: context.Canceled},
 		{name: "follower", before: func(h *harness) { h.g.Follow() }, want: ErrNotServing},

@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
 )
 
 func (h *harness) admin(c dataset.Command) {
@@ -45,14 +46,14 @@ func delegated(t *testing.T) (*harness, *session4) {
 func TestChangedExportRecalls(t *testing.T) {
 	for name, change := range map[string]func(*harness){
 		"nothing changes":            nil,
-		"the holder is locked out":   func(h *harness) { h.rules = []volume.Rule{{Export: 1}} },
+		"the holder is locked out":   func(h *harness) { h.rules = []exportfs.Rule{{Export: 1}} },
 		"delegations are turned off": func(h *harness) { h.noDelegations = true },
 		"a rollback leaves the file alone": func(h *harness) {
 			h.admin(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
 			h.admin(dataset.Command{Rollback: &dataset.Rollback{Path: testExport, Name: "s", Undo: schema.SnapshotSpec{ID: "u"}}})
 		},
 		"the export is removed": func(h *harness) {
-			h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports([]volume.ExportSpec{{Path: "/other", Mode: 0o777}})))
+			h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports([]schema.ExportSpec{{Path: "/other", Mode: 0o777}})))
 			h.applyAll()
 		},
 	} {

@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -112,7 +113,7 @@ type Config struct {
 	// Node is this node's ID, which is part of every proposal number.
 	Node uint64
 	// Rules returns a client's access rules, sorted by export.
-	Rules func(client netip.AddrPort) []volume.Rule
+	Rules func(client netip.AddrPort) []exportfs.Rule
 	// UnresolvedRules, if set, returns the rules that may apply to the client instead, depending on
 	// host names that are not resolved yet.
 	UnresolvedRules func(client netip.AddrPort) []volume.UnresolvedRule
@@ -134,7 +135,7 @@ type Config struct {
 	// OnRefusal, if set, is called for each client that is refused a mount or all access.
 	OnRefusal func(Refusal)
 	// OnAudit, if set, receives the audit records of requests that are not logged.
-	OnAudit func([]volume.AuditRecord)
+	OnAudit func([]schema.AuditRecord)
 }
 
 // DefaultMinPackBytes is the default of Config.MinPackBytes. A pack costs a second flush and moves
@@ -154,7 +155,7 @@ type Refusal struct {
 	Unsupported Unsupported
 	// Unprotected, if its Export is not 0, is the rule of an export that admits the client, but
 	// demands another flavor or transport than those of the call, Flavor and Transport.
-	Unprotected volume.Rule
+	Unprotected exportfs.Rule
 	Flavor      uint32
 	Transport   exportfs.Transport
 }
@@ -415,7 +416,7 @@ func (r *Request) awaitsNames() bool {
 func (g *Gateway) resolveGroups(req *Request) {
 	a := &req.Call.Auth
 	if g.cfg.Groups == nil || len(a.Groups) < rpc.MaxGroups || a.Principal != "" ||
-		!slices.ContainsFunc(req.Rules, func(r volume.Rule) bool { return !r.NamedGroups }) {
+		!slices.ContainsFunc(req.Rules, func(r exportfs.Rule) bool { return !r.NamedGroups }) {
 		return
 	}
 	var known []uint32

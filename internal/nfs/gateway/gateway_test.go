@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -651,9 +652,9 @@ func BenchmarkRead(b *testing.B) {
 // withExports gives the client rules for n more exports.
 func (h *harness) withExports(n int) {
 	for i := range n {
-		h.rules = append(h.rules, volume.Rule{Export: exportfs.ID(fmt.Sprint("/more/", i)), ReadOnly: true})
+		h.rules = append(h.rules, exportfs.Rule{Export: exportfs.ID(fmt.Sprint("/more/", i)), ReadOnly: true})
 	}
-	slices.SortFunc(h.rules, func(a, b volume.Rule) int { return cmp.Compare(a.Export, b.Export) })
+	slices.SortFunc(h.rules, func(a, b exportfs.Rule) int { return cmp.Compare(a.Export, b.Export) })
 }
 
 // TestScope checks which rules are logged with a request from a client that has many exports. The
@@ -765,15 +766,15 @@ func TestManyGroups(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		named int // groups in the call
-		rule  volume.Rule
+		rule  exportfs.Rule
 		known []uint32
-		want  volume.Errno
+		want  nfsstatus.Status
 	}{
-		{"looked up", rpc.MaxGroups, volume.Rule{}, all, volume.OK},
-		{"root squashed", rpc.MaxGroups, volume.Rule{Squash: exportfs.SquashRoot}, all, volume.OK},
-		{"unknown here", rpc.MaxGroups, volume.Rule{}, nil, volume.ErrAccess},
-		{"all are in the call", rpc.MaxGroups - 1, volume.Rule{}, all, volume.ErrAccess},
-		{"no_manage_gids", rpc.MaxGroups, volume.Rule{NamedGroups: true}, all, volume.ErrAccess},
+		{"looked up", rpc.MaxGroups, exportfs.Rule{}, all, nfsstatus.OK},
+		{"root squashed", rpc.MaxGroups, exportfs.Rule{Squash: exportfs.SquashRoot}, all, nfsstatus.OK},
+		{"unknown here", rpc.MaxGroups, exportfs.Rule{}, nil, nfsstatus.ErrAccess},
+		{"all are in the call", rpc.MaxGroups - 1, exportfs.Rule{}, all, nfsstatus.ErrAccess},
+		{"no_manage_gids", rpc.MaxGroups, exportfs.Rule{NamedGroups: true}, all, nfsstatus.ErrAccess},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			h := newHarness(t)
@@ -801,7 +802,7 @@ func TestManyGroups(t *testing.T) {
 			}
 			h.must(h.g.Propose(h.conn, req, buf, nil))
 			h.applyAll()
-			if got := volume.Errno(h.status(h.lastReply())); got != tt.want {
+			if got := nfsstatus.Status(h.status(h.lastReply())); got != tt.want {
 				t.Errorf("status %d, want %d", got, tt.want)
 			}
 		})

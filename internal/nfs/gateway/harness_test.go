@@ -22,6 +22,7 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -123,7 +124,7 @@ type harness struct {
 	volume *volume.Volume
 	store  *corruptStore
 	conn   *fakeConn
-	rules  []volume.Rule
+	rules  []exportfs.Rule
 	full   bool
 	auth   rpc.Auth
 	index  uint64
@@ -147,22 +148,22 @@ func newHarness(t testing.TB) *harness {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.rules = []volume.Rule{{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}}
+	h.rules = []exportfs.Rule{{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}}
 	h.g = New(Config{
 		Volume: h.volume, Raft: h.raft, NFS4: p4, Programs: programs, Clock: h.clock, Node: testNode,
-		Rules: func(netip.AddrPort) []volume.Rule { return h.rules }, Budget: func() Budget { return Budget{Room: txn.Room{Full: h.full}} },
+		Rules: func(netip.AddrPort) []exportfs.Rule { return h.rules }, Budget: func() Budget { return Budget{Room: txn.Room{Full: h.full}} },
 	})
 	h.g.Lead(1, h.g.NewLeader())
-	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(clusterversion.Newest, volume.Secret{1})))
-	h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})))
+	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(clusterversion.Newest, schema.Secret{1})))
+	h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports([]schema.ExportSpec{{Path: testExport, Mode: 0o777}})))
 	h.applyAll()
 	root := h.volume.Exports()[0].Root
 	h.volume.View(func(tx *volume.Tx) {
 		n, errno := tx.Inode(root, 0)
-		if errno != volume.OK {
+		if errno != nfsstatus.OK {
 			t.Fatal(errno)
 		}
-		h.fh = tx.Handles().Append(nil, volume.Handle{Export: exportfs.ID(testExport), Ino: root, Gen: n.Gen})
+		h.fh = tx.Handles().Append(nil, schema.Handle{Export: exportfs.ID(testExport), Ino: root, Gen: n.Gen})
 	})
 	return h
 }

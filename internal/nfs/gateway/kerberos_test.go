@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"testing"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
@@ -13,7 +12,7 @@ import (
 )
 
 // verified sends a call as if package gss had verified it, and returns the status of its reply.
-func (h *harness) verified(call rpc.Call, identified bool) volume.Errno {
+func (h *harness) verified(call rpc.Call, identified bool) nfsstatus.Status {
 	h.t.Helper()
 	h.rules[0].Security.Grants[0] = exportfs.Grant{Flavor: exportfs.FlavorKrb5p, Squash: exportfs.SquashNone}
 	call.Auth.Flavor, call.Auth.Principal = rpc.AuthKrb5p, "alice@EXAMPLE.COM"
@@ -34,7 +33,7 @@ func (h *harness) verified(call rpc.Call, identified bool) volume.Errno {
 	if err != nil || xid != call.XID {
 		h.t.Fatalf("the reply to %d is %x: %v", call.XID, reply, err)
 	}
-	return volume.Errno(binary.BigEndian.Uint32(results))
+	return nfsstatus.Status(binary.BigEndian.Uint32(results))
 }
 
 func TestRetryWithNewXID(t *testing.T) {
@@ -59,7 +58,7 @@ func TestRetryWithNewXID(t *testing.T) {
 			e.String("d")
 			words(0, 0, 0, 0, 0, 0)
 		}
-		mkdir := func(xid, uid uint32, identified bool, want volume.Errno) {
+		mkdir := func(xid, uid uint32, identified bool, want nfsstatus.Status) {
 			t.Helper()
 			call := rpc.Call{XID: xid, Prog: rpc.ProgNFS, Vers: version, Proc: proc, Args: e.Bytes(), Auth: rpc.Auth{UID: uid}}
 			if got := h.verified(call, identified); got != want {
@@ -73,21 +72,21 @@ func TestRetryWithNewXID(t *testing.T) {
 			h.g.Rejected(h.conn.addr, retransmitted)
 		}
 		pass := func(ns int64) { h.clock.now += ns; h.g.Tick(); h.applyAll() }
-		mkdir(1, 0, true, volume.OK)
+		mkdir(1, 0, true, nfsstatus.OK)
 		failover(1)
-		mkdir(2, rpc.NoID, false, volume.ErrDelay)
+		mkdir(2, rpc.NoID, false, nfsstatus.ErrDelay)
 		pass(rejectionTTL / 2)
-		mkdir(3, 5, true, volume.OK) // this leader has another UID for the principal
-		mkdir(3, 5, true, volume.OK)
-		mkdir(4, 0, true, volume.ErrExist)
+		mkdir(3, 5, true, nfsstatus.OK) // this leader has another UID for the principal
+		mkdir(3, 5, true, nfsstatus.OK)
+		mkdir(4, 0, true, nfsstatus.ErrExist)
 		failover(3)
-		mkdir(5, 0, true, volume.OK)
+		mkdir(5, 0, true, nfsstatus.OK)
 		failover(5)
-		mkdir(5, 0, true, volume.OK) // this client keeps its XID
-		mkdir(999, 0, true, volume.ErrExist)
+		mkdir(5, 0, true, nfsstatus.OK) // this client keeps its XID
+		mkdir(999, 0, true, nfsstatus.ErrExist)
 		failover(5)
 		pass(rejectionTTL + 1)
-		mkdir(6, 0, true, volume.ErrExist)
+		mkdir(6, 0, true, nfsstatus.ErrExist)
 	}
 }
 

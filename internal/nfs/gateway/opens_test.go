@@ -11,7 +11,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/nfs/nfs4"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -420,7 +420,7 @@ func TestUnloggedOpens(t *testing.T) {
 		},
 		"a file can be closed without access": func(h *harness, a, _ *session4) {
 			o := a.open("f", read)
-			h.rules = []volume.Rule{{Export: 1}}
+			h.rules = []exportfs.Rule{{Export: 1}}
 			o.close(ok)
 			h.loggedOpens(0)
 		},

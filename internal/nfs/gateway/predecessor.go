@@ -34,7 +34,7 @@ func (g *Gateway) translate(req *Request, p *schema.Predecessor) bool {
 			return
 		}
 		if req.Inherited = true; done == 0 {
-			e.Reset(buffers.Get(headroom + len(args) + 2*volume.HandleBytes)[:headroom])
+			e.Reset(buffers.Get(headroom + len(args) + 2*schema.HandleBytes)[:headroom])
 		}
 		e.Raw(args[done : at-4])
 		e.Opaque(own)

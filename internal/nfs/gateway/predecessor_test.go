@@ -45,11 +45,11 @@ func newSwitch(t testing.TB, state predecessor.State) *scene {
 	s.admin(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: server}})
 	s.admin(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: testExport, ID: "t"}})
 	batch := snapdiff.Batch{Path: testExport, Transfer: "t"}
-	add := func(name string, typ volume.FileType, number uint64, handles ...schema.FormerHandle) {
-		id := volume.FileID(len(batch.Changes) + 1)
+	add := func(name string, typ schema.FileType, number uint64, handles ...schema.FormerHandle) {
+		id := schema.FileID(len(batch.Changes) + 1)
 		if name != "" {
 			batch.Changes = append(batch.Changes, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ, Mode: 0o777}},
-				snapdiff.Change{Kind: snapdiff.ChangeLink, ID: volume.RootID, Name: name, Child: id})
+				snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: name, Child: id})
 		}
 		former := schema.FormerFile{Number: number, Handles: handles}
 		batch.Changes = append(batch.Changes, snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: id, Attr: snapdiff.FileAttr{Former: former.Encode()}})
@@ -57,14 +57,14 @@ func newSwitch(t testing.TB, state predecessor.State) *scene {
 	old := func(via uint16, export, bytes string) schema.FormerHandle {
 		return schema.FormerHandle{Via: via, Export: exportfs.ID(export), Bytes: bytes}
 	}
-	add("", volume.TypeDir, rootNumber, old(1, testExport, oldRoot))
-	add("locked", volume.TypeFile, lockedNumber, old(1, testExport, oldLocked))
-	add("free", volume.TypeFile, freeNumber, old(1, testExport, "free"))
-	add("inner", volume.TypeDir, innerNumber, old(1, innerExport, "inner from outside"), old(2, innerExport, "inner"))
+	add("", schema.TypeDir, rootNumber, old(1, testExport, oldRoot))
+	add("locked", schema.TypeFile, lockedNumber, old(1, testExport, oldLocked))
+	add("free", schema.TypeFile, freeNumber, old(1, testExport, "free"))
+	add("inner", schema.TypeDir, innerNumber, old(1, innerExport, "inner from outside"), old(2, innerExport, "inner"))
 	s.must(s.g.Command(volume.EntryReceive, netip.AddrPort{}, batch.Encode()))
 	s.applyAll()
 	s.admin(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: testExport, ID: "t"}})
-	s.must(s.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports([]volume.ExportSpec{{Path: testExport}, {Path: innerExport}})))
+	s.must(s.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports([]schema.ExportSpec{{Path: testExport}, {Path: innerExport}})))
 	s.applyAll()
 	s.work()
 	s.want(nfsstatus.ErrDelay)(s.call3(1, oldRoot))
@@ -76,13 +76,13 @@ func newSwitch(t testing.TB, state predecessor.State) *scene {
 func (s *scene) allow(paths ...string) {
 	s.rules = nil
 	for _, p := range paths {
-		s.rules = append(s.rules, volume.Rule{Export: exportfs.ID(p), Squash: exportfs.SquashNone})
+		s.rules = append(s.rules, exportfs.Rule{Export: exportfs.ID(p), Squash: exportfs.SquashNone})
 	}
-	slices.SortFunc(s.rules, func(a, b volume.Rule) int { return cmp.Compare(a.Export, b.Export) })
+	slices.SortFunc(s.rules, func(a, b exportfs.Rule) int { return cmp.Compare(a.Export, b.Export) })
 }
 
-func (s *scene) want(want volume.Errno) func(volume.Errno, *xdr.Decoder) {
-	return func(st volume.Errno, _ *xdr.Decoder) {
+func (s *scene) want(want nfsstatus.Status) func(nfsstatus.Status, *xdr.Decoder) {
+	return func(st nfsstatus.Status, _ *xdr.Decoder) {
 		s.t.Helper()
 		if st != want {
 			s.t.Errorf("the status is %v, want %v", st, want)
@@ -127,7 +127,7 @@ func (c *formerClient) finish() *formerClient {
 }
 
 // openFile opens a file for a new owner.
-func (c *formerClient) openFile(fh string, access, deny int, reclaim bool) volume.Errno {
+func (c *formerClient) openFile(fh string, access, deny int, reclaim bool) nfsstatus.Status {
 	c.use()
 	c.owners++
 	dir, claim := oldRoot, list{0, strings.TrimRight(fh, "-")}
@@ -135,18 +135,18 @@ func (c *formerClient) openFile(fh string, access, deny int, reclaim bool) volum
 		dir, claim = fh, list{1, 0}
 	}
 	st, d := c.on(dir, 18, 0, access, deny, c.client, fmt.Sprint(c.owners), 0, claim)
-	if c.open = d.Fixed(16); st == volume.OK && c.minor == 0 && !reclaim {
+	if c.open = d.Fixed(16); st == nfsstatus.OK && c.minor == 0 && !reclaim {
 		c.open = c.ok(c.on(fh, 20, c.open, 1)).Fixed(16)
 	}
 	return st
 }
 
 // lockFile locks the first byte of a file for a new owner.
-func (c *formerClient) lockFile(fh string, write, reclaim bool) volume.Errno {
+func (c *formerClient) lockFile(fh string, write, reclaim bool) nfsstatus.Status {
 	w, r := int(schema.Bit(write)), int(schema.Bit(reclaim))
 	if c.minor != 3 {
 		st := c.openFile(fh, 3, 0, reclaim)
-		if st == volume.OK {
+		if st == nfsstatus.OK {
 			st, _ = c.on(fh, 12, 1+w, r, zero, one, 1, 2-r, c.open, 0, c.client, fmt.Sprint(c.owners))
 		}
 		return st
@@ -154,7 +154,7 @@ func (c *formerClient) lockFile(fh string, write, reclaim bool) volume.Errno {
 	c.use()
 	_, d := c.send(rpc.ProgNLM, 4, 2, "", 0, w, "name", fh, "oh", c.owners, zero, one, r, 1)
 	d.String(0)
-	return map[uint32]volume.Errno{0: volume.OK, 1: nfsstatus.ErrDenied, 4: nfsstatus.ErrGrace, 7: volume.ErrStale}[d.Uint32()]
+	return map[uint32]nfsstatus.Status{0: nfsstatus.OK, 1: nfsstatus.ErrDenied, 4: nfsstatus.ErrGrace, 7: nfsstatus.ErrStale}[d.Uint32()]
 }
 
 // stat3 returns the fsid and the fileid of NFSv3.
@@ -199,14 +199,14 @@ func TestOldHandlesOverNFS3(t *testing.T) {
 		t.Error("the data of a write with an old handle is wrong")
 	}
 
-	s.want(volume.ErrStale)(s.call3(1, "never given out"))
+	s.want(nfsstatus.ErrStale)(s.call3(1, "never given out"))
 	s.allow(testExport)
-	s.want(volume.ErrAccess)(s.call3(1, "inner from outside"))
+	s.want(nfsstatus.ErrAccess)(s.call3(1, "inner from outside"))
 	s.rules[0].ReadOnly = true
-	s.want(volume.ErrROFS)(s.call3(7, oldLocked, zero, 1, 0, "x"))
+	s.want(nfsstatus.ErrROFS)(s.call3(7, oldLocked, zero, 1, 0, "x"))
 	s.admin(dataset.Command{SetStage: predecessor.Switched})
 	s.admin(dataset.Command{SetStage: predecessor.Retired})
-	s.want(volume.ErrStale)(s.call3(1, oldRoot))
+	s.want(nfsstatus.ErrStale)(s.call3(1, oldRoot))
 	s.stat3(own)
 }
 
@@ -252,26 +252,26 @@ func TestReclaim(t *testing.T) {
 					state = predecessor.State{Clients: []predecessor.Client{{Addr: holder, Version: version}}, ClientsKnown: true, Claims: []predecessor.Claim{lock, lock}, ClaimsKnown: true}
 				}
 				s := newSwitch(t, state)
-				want := func(what string, got, want volume.Errno) {
+				want := func(what string, got, want nfsstatus.Status) {
 					t.Helper()
 					if got != want {
 						t.Fatalf("%s: %v, want %v", what, got, want)
 					}
 				}
-				unless := func(st volume.Errno) volume.Errno { return map[bool]volume.Errno{false: st}[known] }
+				unless := func(st nfsstatus.Status) nfsstatus.Status { return map[bool]nfsstatus.Status{false: st}[known] }
 				a, b := s.connect(holder, minor), s.connect(other, minor)
 				if known {
-					want("an unknown client's reclaim", b.lockFile(oldLocked, true, true), map[bool]volume.Errno{false: nfsstatus.ErrNoGrace, true: nfsstatus.ErrGrace}[minor == 3])
+					want("an unknown client's reclaim", b.lockFile(oldLocked, true, true), map[bool]nfsstatus.Status{false: nfsstatus.ErrNoGrace, true: nfsstatus.ErrGrace}[minor == 3])
 				}
 				want("a lock before the reclaim", b.finish().lockFile(oldLocked, true, false), nfsstatus.ErrGrace)
 				want("a lock on another file", b.lockFile("free", true, false), unless(nfsstatus.ErrGrace))
-				want("the first reclaim", a.lockFile(oldLocked, false, true), volume.OK)
+				want("the first reclaim", a.lockFile(oldLocked, false, true), nfsstatus.OK)
 				if minor == 3 {
-					want("its repetition", a.lockFile(oldLocked, false, true), volume.OK)
+					want("its repetition", a.lockFile(oldLocked, false, true), nfsstatus.OK)
 				}
 				want("a lock between the reclaims", b.lockFile(oldLocked, true, false), nfsstatus.ErrGrace)
 				a.owners++
-				want("the second reclaim", a.lockFile(oldLocked, false, true), volume.OK)
+				want("the second reclaim", a.lockFile(oldLocked, false, true), nfsstatus.OK)
 				want("a lock after them", b.lockFile(oldLocked, true, false), cmp.Or(unless(nfsstatus.ErrGrace), nfsstatus.ErrDenied))
 				a.finish()
 				if reclaims, _ := s.volume.Reclaims(); len(reclaims) != 2 || s.volume.Predecessor().Settled() != (known && minor != 0) || s.volume.Predecessor().Written {
@@ -289,28 +289,28 @@ func TestReclaim(t *testing.T) {
 
 // TestGraceForDelegations has a holder whose delegation lets it trust its cache and lock locally.
 func TestGraceForDelegations(t *testing.T) {
-	for kind, reading := range map[predecessor.ClaimKind]volume.Errno{
-		predecessor.ReadDelegation: volume.OK, predecessor.WriteDelegation: nfsstatus.ErrGrace, predecessor.Share: nfsstatus.ErrGrace,
+	for kind, reading := range map[predecessor.ClaimKind]nfsstatus.Status{
+		predecessor.ReadDelegation: nfsstatus.OK, predecessor.WriteDelegation: nfsstatus.ErrGrace, predecessor.Share: nfsstatus.ErrGrace,
 	} {
 		s := newSwitch(t, predecessor.State{
 			Clients: []predecessor.Client{{Addr: holder, Version: "4.2", Owner: []byte(holder.String())}}, ClientsKnown: true,
 			Claims: []predecessor.Claim{{Kind: kind, Number: lockedNumber, Client: holder}}, ClaimsKnown: true,
 		})
 		a, b := s.connect(holder, 2), s.connect(other, 2).finish()
-		attempts := func() (all [5]volume.Errno) {
+		attempts := func() (all [5]nfsstatus.Status) {
 			all[0], all[1], all[2] = b.openFile(oldLocked, 1, 0, false), b.openFile(oldLocked, 3, 0, false), b.openFile("free", 3, 0, false)
 			all[3], _ = b.call3(7, oldLocked, zero, 1, 0, "x")
 			all[4] = s.connect(other, 3).lockFile(oldLocked, true, false)
 			return all
 		}
-		if got := attempts(); got != [...]volume.Errno{reading, nfsstatus.ErrGrace, volume.OK, nfsstatus.ErrDelay, nfsstatus.ErrGrace} {
+		if got := attempts(); got != [...]nfsstatus.Status{reading, nfsstatus.ErrGrace, nfsstatus.OK, nfsstatus.ErrDelay, nfsstatus.ErrGrace} {
 			t.Errorf("%s: before the holder has finished: %v", kind, got)
 		}
-		if st := a.openFile(oldLocked, 3, 0, true); st != volume.OK {
+		if st := a.openFile(oldLocked, 3, 0, true); st != nfsstatus.OK {
 			t.Errorf("%s: the reclaim: %v", kind, st)
 		}
 		a.ok(a.on(oldLocked, 38, a.open, zero, 0, "x"))
-		if a.finish(); attempts() != [5]volume.Errno{} {
+		if a.finish(); attempts() != [5]nfsstatus.Status{} {
 			t.Errorf("%s: requests still wait", kind)
 		}
 	}
@@ -319,7 +319,7 @@ func TestGraceForDelegations(t *testing.T) {
 func TestReclaimedShareReservation(t *testing.T) {
 	s := newSwitch(t, predecessor.State{})
 	a, b := s.connect(holder, 1), s.connect(other, 1).finish()
-	if got := [...]volume.Errno{b.openFile(oldLocked, 1, 2, false), a.openFile(oldLocked, 3, 2, true), b.openFile(oldLocked, 2, 0, false)}; got != [...]volume.Errno{nfsstatus.ErrGrace, volume.OK, nfsstatus.ErrShareDenied} {
+	if got := [...]nfsstatus.Status{b.openFile(oldLocked, 1, 2, false), a.openFile(oldLocked, 3, 2, true), b.openFile(oldLocked, 2, 0, false)}; got != [...]nfsstatus.Status{nfsstatus.ErrGrace, nfsstatus.OK, nfsstatus.ErrShareDenied} {
 		t.Error(got)
 	}
 }
@@ -352,13 +352,13 @@ func TestFileRemovedBeforeReclaim(t *testing.T) {
 	s.ok(s.call3(12, oldRoot, "locked"))
 	s.ok(s.call3(12, oldRoot, "free"))
 	s.pass(time.Second)
-	if st := a.openFile(oldLocked, 3, 0, true); st != volume.OK {
+	if st := a.openFile(oldLocked, 3, 0, true); st != nfsstatus.OK {
 		t.Fatal(st)
 	}
 	s.admin(dataset.Command{SetStage: predecessor.Switched})
 	s.settle()
-	s.want(volume.OK)(s.call3(1, oldLocked))
-	s.want(volume.ErrStale)(s.call3(1, "free"))
+	s.want(nfsstatus.OK)(s.call3(1, oldLocked))
+	s.want(nfsstatus.ErrStale)(s.call3(1, "free"))
 }
 
 func TestUnlockWithOldHandle(t *testing.T) {
@@ -371,16 +371,16 @@ func TestUnlockWithOldHandle(t *testing.T) {
 	if unlock(b); b.lockFile(oldLocked, true, false) != nfsstatus.ErrGrace {
 		t.Error("another client's unlock has ended the wait")
 	}
-	if unlock(a); b.lockFile(oldLocked, true, false) != volume.OK {
+	if unlock(a); b.lockFile(oldLocked, true, false) != nfsstatus.OK {
 		t.Error("a lock that was released instead of reclaimed is still awaited")
 	}
 	// The old handles become stale, but the lock must not stay.
-	for _, specs := range [][]volume.ExportSpec{nil, {{Path: testExport}}} {
+	for _, specs := range [][]schema.ExportSpec{nil, {{Path: testExport}}} {
 		s.must(s.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(specs)))
 		s.applyAll()
 	}
-	s.want(volume.ErrStale)(s.call3(1, oldLocked))
-	if unlock(b); a.lockFile(s.ok(s.call3(3, oldRoot, "locked")).String(64), true, false) != volume.OK {
+	s.want(nfsstatus.ErrStale)(s.call3(1, oldLocked))
+	if unlock(b); a.lockFile(s.ok(s.call3(3, oldRoot, "locked")).String(64), true, false) != nfsstatus.OK {
 		t.Error("a stale handle cannot release its lock")
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nlm"
 	"holdfast/internal/nfs/rquota"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
@@ -46,7 +46,7 @@ type probe struct {
 	// args are those of the procedure. For NFSv4, before has the preceding operations.
 	args, before list
 	// also is a status that counts as success, because the scene has no state for the call.
-	also volume.Errno
+	also nfsstatus.Status
 }
 
 func (s *scene) probes() (all []probe) {
@@ -63,12 +63,12 @@ func (s *scene) probes() (all []probe) {
 	protocol = "MOUNT"
 	add(1, listed, "/data")
 	add(1, reads, "/data/d")
-	add(1, reads, "/data/f").also = volume.ErrNotDir
-	add(1, reads, "/data/l").also = volume.ErrNotDir
-	add(1, reads, "/data/missing").also = volume.ErrNoEnt
+	add(1, reads, "/data/f").also = nfsstatus.ErrNotDir
+	add(1, reads, "/data/l").also = nfsstatus.ErrNotDir
+	add(1, reads, "/data/missing").also = nfsstatus.ErrNoEnt
 	add(1, reads|browses, "/data/.snapshot/s")
 	add(1, overrides, "/data/unsearchable/d")
-	add(1, overrides, "/data/unsearchable/missing").also = volume.ErrNoEnt
+	add(1, overrides, "/data/unsearchable/missing").also = nfsstatus.ErrNoEnt
 	for proc := 2; proc <= 5; proc++ {
 		add(proc, 0, "/data")
 	}
@@ -112,7 +112,7 @@ func (s *scene) probes() (all []probe) {
 	}
 	add(2, writes, s.file, noSattr, 0)
 	add(3, reads, s.root, "f")
-	add(3, reads|browses, s.root, volume.SnapshotDir)
+	add(3, reads|browses, s.root, schema.SnapshotDir)
 	add(3, overrides, s.unsearchable, "d")
 	add(4, reads, s.root, 1)
 	add(5, reads, s.link)
@@ -161,8 +161,8 @@ func (s *scene) probes() (all []probe) {
 	before = list{list{22, s.root}}
 	add(6, writes, 2, "new", 0, 0)
 	add(15, reads, "f")
-	add(15, reads, "missing").also = volume.ErrNoEnt
-	add(15, reads|browses, volume.SnapshotDir)
+	add(15, reads, "missing").also = nfsstatus.ErrNoEnt
+	add(15, reads|browses, schema.SnapshotDir)
 	add(18, reads, 0, 1, 0, s.client, "p", 0, 0, "f")
 	add(18, writes, 0, 2, 0, s.client, "p", 0, 0, "f")
 	add(18, writes, 0, 1, 3, s.client, "p", 0, 0, "f").also = nfsstatus.ErrShareDenied
@@ -218,7 +218,7 @@ func (s *scene) probes() (all []probe) {
 var lastOperation = [...]int{39, 58, 75}
 
 // try sends a probe, and returns its status.
-func (s *scene) try(p probe) (st volume.Errno) {
+func (s *scene) try(p probe) (st nfsstatus.Status) {
 	var d *xdr.Decoder
 	switch p.protocol {
 	case "MOUNT":
@@ -236,7 +236,7 @@ func (s *scene) try(p probe) (st volume.Errno) {
 		st, _ = withStatus(s.send(rpc.ProgNFSACL, 3, p.proc, p.args))
 	case "RQUOTA":
 		if st, _ = withStatus(s.send(rpc.ProgRquota, rquota.ExtendedVersion, p.proc, p.args)); st == 1 { // Q_OK
-			return volume.OK
+			return nfsstatus.OK
 		}
 	case "NFSv3":
 		st, _ = s.call3(p.proc, p.args)
@@ -295,7 +295,7 @@ func TestProtection(t *testing.T) {
 					s.export(tc.path, tc.options)
 					s.conn.transport, s.conn.addr = tc.transport, netip.AddrPortFrom(s.conn.addr.Addr(), cmp.Or(tc.port, s.conn.addr.Port()))
 					st := s.try(p)
-					if want := p.needs&^tc.has == 0; want != (st == volume.OK || st == p.also) {
+					if want := p.needs&^tc.has == 0; want != (st == nfsstatus.OK || st == p.also) {
 						t.Errorf("%s %d (minor version %d) with %.16q: %v, but success should be %t", p.protocol, p.proc, minor, p.args, st, want)
 					}
 				}
@@ -309,7 +309,7 @@ func TestProtection(t *testing.T) {
 func TestProbesAreComplete(t *testing.T) {
 	for minor, last := range lastOperation {
 		s := newScene(t, minor, caller(rpc.AuthSys, 0))
-		check := func(protocol string, procs int, refusals ...volume.Errno) {
+		check := func(protocol string, procs int, refusals ...nfsstatus.Status) {
 			for proc := range procs {
 				if slices.ContainsFunc(s.probes(), func(p probe) bool { return p.protocol == protocol && p.proc == proc }) {
 					continue
@@ -319,7 +319,7 @@ func TestProbesAreComplete(t *testing.T) {
 				}
 			}
 		}
-		if check("NFSv4", last+2, volume.ErrNotSupp, nfsstatus.ErrOpIllegal, nfsstatus.ErrLayoutUnavailable); minor == 2 {
+		if check("NFSv4", last+2, nfsstatus.ErrNotSupp, nfsstatus.ErrOpIllegal, nfsstatus.ErrLayoutUnavailable); minor == 2 {
 			check("MOUNT", len(mount.ProcedureNames))
 			check("NLM", len(nlm.ProcedureNames), rejected)
 			check("NFSACL", len(nfs3.ACLProcedureNames))
@@ -357,7 +357,7 @@ func TestRootMountsBelowPrivateDirectories(t *testing.T) {
 	s.ok(s.call3(9, s.dir, "sub", noSattr))
 	s.ok(s.on(s.dir, 34, noStateid, attribute(33, 0o700)))
 	s.auth = caller(rpc.AuthSys, 0)
-	for options, want := range map[string]volume.Errno{"root_squash": volume.OK, "all_squash": volume.ErrAccess} {
+	for options, want := range map[string]nfsstatus.Status{"root_squash": nfsstatus.OK, "all_squash": nfsstatus.ErrAccess} {
 		s.export(testExport, options)
 		if got := s.try(probe{protocol: "MOUNT", proc: 1, args: list{"/data/d/sub"}}); got != want {
 			t.Errorf("%s: %v, want %v", options, got, want)

@@ -10,7 +10,9 @@ import (
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -55,7 +57,7 @@ func attribute(number int, value ...any) list {
 const (
 	zero, one = uint64(0), uint64(1)
 	// rejected stands for the status of a call that the RPC layer has refused.
-	rejected = volume.Errno(math.MaxUint32)
+	rejected = nfsstatus.Status(math.MaxUint32)
 )
 
 var (
@@ -90,11 +92,11 @@ func newScene(t *testing.T, minor int, auth rpc.Auth) *scene {
 	s.auth = auth
 	s.dir, s.file, s.link = create(9, s.root, "d", mode(0o777)), create(8, s.root, "f", 0, mode(0o666)), create(10, s.root, "l", noSattr, "f")
 	s.ok(s.call3(7, s.file, zero, 5000, 0, strings.Repeat("x", 5000)))
-	take := dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}}
+	take := dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}}
 	s.must(s.g.Command(volume.EntryDataset, netip.AddrPort{}, take.Encode()))
 	s.applyAll()
 	s.old = s.root
-	for _, name := range []string{volume.SnapshotDir, "s", "f"} {
+	for _, name := range []string{schema.SnapshotDir, "s", "f"} {
 		s.old = s.ok(s.call3(3, s.old, name)).String(64)
 	}
 
@@ -127,16 +129,16 @@ func (s *scene) export(path, options string) {
 	s.g.cfg.Rules = table.RulesFrom
 }
 
-func (s *scene) ok(st volume.Errno, d *xdr.Decoder) *xdr.Decoder {
+func (s *scene) ok(st nfsstatus.Status, d *xdr.Decoder) *xdr.Decoder {
 	s.t.Helper()
-	if st != volume.OK {
+	if st != nfsstatus.OK {
 		s.t.Fatal(st)
 	}
 	return d
 }
 
 // send makes a call, and returns OK and its results, or rejected.
-func (s *scene) send(prog, vers uint32, proc int, args ...any) (volume.Errno, *xdr.Decoder) {
+func (s *scene) send(prog, vers uint32, proc int, args ...any) (nfsstatus.Status, *xdr.Decoder) {
 	s.xid++
 	var req Request
 	call := rpc.Call{XID: s.xid, Prog: prog, Vers: vers, Proc: uint32(proc), Auth: s.auth, Args: list(args).bytes()}
@@ -162,27 +164,27 @@ func (s *scene) send(prog, vers uint32, proc int, args ...any) (volume.Errno, *x
 	if err != nil {
 		return rejected, xdr.NewDecoder(nil)
 	}
-	return volume.OK, xdr.NewDecoder(results)
+	return nfsstatus.OK, xdr.NewDecoder(results)
 }
 
 // withStatus reads the status with which results start.
-func withStatus(st volume.Errno, d *xdr.Decoder) (volume.Errno, *xdr.Decoder) {
-	return max(st, volume.Errno(d.Uint32())), d
+func withStatus(st nfsstatus.Status, d *xdr.Decoder) (nfsstatus.Status, *xdr.Decoder) {
+	return max(st, nfsstatus.Status(d.Uint32())), d
 }
 
-func (s *scene) call3(proc int, args ...any) (volume.Errno, *xdr.Decoder) {
+func (s *scene) call3(proc int, args ...any) (nfsstatus.Status, *xdr.Decoder) {
 	return withStatus(s.send(rpc.ProgNFS, 3, proc, args...))
 }
 
 // alone sends one operation without a session.
-func (s *scene) alone(op ...any) (volume.Errno, *xdr.Decoder) {
+func (s *scene) alone(op ...any) (nfsstatus.Status, *xdr.Decoder) {
 	st, d := withStatus(s.send(rpc.ProgNFS, 4, 1, "", s.minor, 1, list(op)))
 	d.Fixed(16)
 	return st, d
 }
 
 // call4 sends operations. The decoder is at the last result if the others have only a status.
-func (s *scene) call4(ops ...any) (volume.Errno, *xdr.Decoder) {
+func (s *scene) call4(ops ...any) (nfsstatus.Status, *xdr.Decoder) {
 	skip := 8 + 8*len(ops)
 	if s.minor > 0 {
 		s.seq++
@@ -194,6 +196,6 @@ func (s *scene) call4(ops ...any) (volume.Errno, *xdr.Decoder) {
 }
 
 // on sends one operation for a file.
-func (s *scene) on(fh string, op ...any) (volume.Errno, *xdr.Decoder) {
+func (s *scene) on(fh string, op ...any) (nfsstatus.Status, *xdr.Decoder) {
 	return s.call4(list{22, fh}, list(op))
 }

@@ -36,13 +36,13 @@ func TestUnresolvedRules(t *testing.T) {
 	h.auth.UID, h.auth.GID = 1000, 1000
 
 	export := exportfs.ID(testExport)
-	rule := volume.Rule{Export: export, Squash: exportfs.SquashRoot, AnonUID: 65534, AnonGID: 65534}
+	rule := exportfs.Rule{Export: export, Squash: exportfs.SquashRoot, AnonUID: 65534, AnonGID: 65534}
 	readOnly, rooted, elsewhere := rule, rule, rule
 	readOnly.ReadOnly, rooted.Squash, elsewhere.Export = true, exportfs.SquashNone, exportfs.ID("/other")
-	only, none := []volume.Rule{rule}, []volume.Rule(nil)
+	only, none := []exportfs.Rule{rule}, []exportfs.Rule(nil)
 	for _, tt := range []struct {
 		name   string
-		rules  []volume.Rule
+		rules  []exportfs.Rule
 		doubt  volume.UnresolvedRule
 		record []byte
 		later  bool
@@ -59,7 +59,7 @@ func TestUnresolvedRules(t *testing.T) {
 		{"the name restricts: writing, by the path", only, volume.UnresolvedRule{Rule: readOnly}, s.next(root, data, mkdir4("x")), true},
 		{"the name restricts: writing, by another directory", only, volume.UnresolvedRule{Rule: readOnly}, s.next(root, other, s.putfh(), mkdir4("x")), true},
 		{"the name restricts: a mount", only, volume.UnresolvedRule{Rule: readOnly}, mnt(testExport), false},
-		{"the name squashes root: another user", []volume.Rule{rooted}, volume.UnresolvedRule{Rule: rule}, h.getattr(), false},
+		{"the name squashes root: another user", []exportfs.Rule{rooted}, volume.UnresolvedRule{Rule: rule}, h.getattr(), false},
 		{"the name keeps out", only, volume.UnresolvedRule{Rule: rule, Denied: true}, h.getattr(), true},
 		{"another export: reading and writing here", only, volume.UnresolvedRule{Rule: elsewhere}, h.mkdir("x"), false},
 		{"another export: the way here", only, volume.UnresolvedRule{Rule: elsewhere}, s.next(root, data, getattr4()), false},
@@ -85,7 +85,7 @@ func TestUnresolvedRules(t *testing.T) {
 
 	// Root's calls are postponed if the unresolved rule would squash root.
 	h.auth.UID = 0
-	h.rules = []volume.Rule{rooted}
+	h.rules = []exportfs.Rule{rooted}
 	h.g.cfg.UnresolvedRules = func(netip.AddrPort) []volume.UnresolvedRule { return []volume.UnresolvedRule{{Rule: rule}} }
 	var req Request
 	if _, err := h.g.Decode(h.conn, h.getattr(), &req); err != nil || !req.Postponed {
@@ -123,7 +123,7 @@ func TestUnresolvableClient(t *testing.T) {
 	})
 	h.rules = nil
 	h.g.cfg.UnresolvedRules = func(netip.AddrPort) []volume.UnresolvedRule {
-		return []volume.UnresolvedRule{{Rule: volume.Rule{Export: exportfs.ID(testExport)}}}
+		return []volume.UnresolvedRule{{Rule: exportfs.Rule{Export: exportfs.ID(testExport)}}}
 	}
 	for _, unresolvable := range []bool{false, true} {
 		h.g.cfg.Unresolvable = func(netip.Addr) bool { return unresolvable }

@@ -1,14 +1,18 @@
 package locks
 
-import "testing"
+import (
+	"testing"
+
+	"holdfast/internal/wire/nfsstatus"
+)
 
 func BenchmarkCheckIO(b *testing.B) {
 	ts, id := benchWorld(b)
 	kv := &discard{}
 	var sid StateID
 	for ino := range 10000 {
-		var st Status
-		if sid, st = ts.Opens.Open(kv, &OpenArgs{Client: id, Owner: []byte("oo"), Ino: inoOf(ino), Access: AccessBoth}); st != OK {
+		var st nfsstatus.Status
+		if sid, st = ts.Opens.Open(kv, &OpenArgs{Client: id, Owner: []byte("oo"), Ino: inoOf(ino), Access: AccessBoth}); st != nfsstatus.OK {
 			b.Fatal(st)
 		}
 	}
@@ -16,7 +20,7 @@ func BenchmarkCheckIO(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if st := ts.Opens.CheckIO(id, 9999, sid, AccessWrite); st != OK {
+				if st := ts.Opens.CheckIO(id, 9999, sid, AccessWrite); st != nfsstatus.OK {
 					b.Fatal(st)
 				}
 			}
@@ -31,10 +35,10 @@ func BenchmarkOpenClose(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		sid, st := ts.Opens.Open(kv, &OpenArgs{Client: id, Owner: owner, Ino: 7, Access: AccessBoth})
-		if st != OK {
+		if st != nfsstatus.OK {
 			b.Fatal(st)
 		}
-		if _, st = ts.Opens.Close(kv, id, 7, sid); st != OK {
+		if _, st = ts.Opens.Close(kv, id, 7, sid); st != nfsstatus.OK {
 			b.Fatal(st)
 		}
 	}
@@ -45,17 +49,17 @@ func BenchmarkLockUnlock(b *testing.B) {
 	kv := &discard{}
 	o, _ := ts.Opens.Open(kv, &OpenArgs{Client: id, Owner: []byte("oo"), Ino: 7, Access: AccessBoth})
 	l, st := ts.Opens.Lock(kv, &LockArgs{Client: id, Ino: 7, Type: LockRead, Offset: 1 << 40, Length: 1, NewOwner: true, StateID: o, Owner: []byte("lo")})
-	if st != OK {
+	if st != nfsstatus.OK {
 		b.Fatal(st)
 	}
 	args := LockArgs{Client: id, Ino: 7, Type: LockWrite, Length: 10, StateID: l.StateID}
 	b.ReportAllocs()
 	for b.Loop() {
 		r, st := ts.Opens.Lock(kv, &args)
-		if st != OK {
+		if st != nfsstatus.OK {
 			b.Fatal(st)
 		}
-		if args.StateID, _, st = ts.Opens.Unlock(kv, id, 7, r.StateID, 0, 10); st != OK {
+		if args.StateID, _, st = ts.Opens.Unlock(kv, id, 7, r.StateID, 0, 10); st != nfsstatus.OK {
 			b.Fatal(st)
 		}
 	}

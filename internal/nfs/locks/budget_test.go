@@ -3,6 +3,8 @@ package locks
 import (
 	"fmt"
 	"testing"
+
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // TestBudget has one address use up its share while another client keeps working.
@@ -11,12 +13,12 @@ func TestBudget(t *testing.T) {
 	w.Budget.Set(w.kv, 1<<20)
 	greedy := w.clientAt("greedy", "192.0.2.1:700")
 	honest := w.clientAt("honest", "192.0.2.2:700")
-	open := func(c ClientID, i int) Status {
+	open := func(c ClientID, i int) nfsstatus.Status {
 		_, st := w.Opens.Open(w.kv, &OpenArgs{Client: c, Owner: fmt.Append(nil, "o", i), Ino: inoOf(i), Access: AccessRead})
 		return st
 	}
 	taken := 0
-	for ; open(greedy, taken) == OK; taken++ {
+	for ; open(greedy, taken) == nfsstatus.OK; taken++ {
 		if taken > 1<<20/openBytes {
 			t.Fatal("there is no end to it")
 		}
@@ -29,13 +31,13 @@ func TestBudget(t *testing.T) {
 		t.Errorf("another client at that address hits the limit %q", l)
 	}
 	for i := range taken / 2 {
-		if st := open(honest, i); st != OK {
+		if st := open(honest, i); st != nfsstatus.OK {
 			t.Fatalf("open %d of another address: status %d", i, st)
 		}
 	}
 	w.check() // also reloads the state
 	w.ExpireClient(w.kv, greedy)
-	if st := open(w.clientAt("after", "192.0.2.1:1"), 0); st != OK {
+	if st := open(w.clientAt("after", "192.0.2.1:1"), 0); st != nfsstatus.OK {
 		t.Errorf("after the greedy client is gone: status %d", st)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"holdfast/internal/nfs/rangelock"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // A client whose lease has expired is kept as a courtesy client, so that a rebooting switch or a
@@ -130,7 +130,7 @@ func (t *Table) RevokeOpens(kv KV, a *OpenArgs) (d DropResult, revoked bool) {
 		t.Opens.dropOpen(kv, o)
 	}
 	if !t.index.inUse(f.ino) {
-		d.Closed = []volume.Ino{f.ino}
+		d.Closed = []schema.Ino{f.ino}
 	}
 	d.Notify = t.Queue.wake(kv, f)
 	return d, true
@@ -153,7 +153,7 @@ func (f *file) conflict(owner *lockOwner, r rangelock.Range, write bool) (rangel
 
 // RevokeLock revokes the lock stateid that caused a denial if it belongs to a courtesy client. It
 // reports whether the request should be retried.
-func (t *Table) RevokeLock(kv KV, ino volume.Ino, by *LockConflict) (d DropResult, revoked bool) {
+func (t *Table) RevokeLock(kv KV, ino schema.Ino, by *LockConflict) (d DropResult, revoked bool) {
 	c, f := t.courtesy[by.Client], t.index.files[ino]
 	if c == nil || f == nil || by.offered {
 		return d, false
@@ -242,10 +242,10 @@ type Revocation struct {
 	Owner, Addr string
 	Kind        Revoked
 	// Ino is the file; 0 with RevokedAll.
-	Ino volume.Ino
+	Ino schema.Ino
 }
 
-func (t *index) recordRevocation(c *Client, ino volume.Ino, what Revoked) {
+func (t *index) recordRevocation(c *Client, ino schema.Ino, what Revoked) {
 	t.revocations = append(t.revocations, Revocation{Owner: c.owner, Addr: c.addr, Kind: what, Ino: ino})
 }
 

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -82,7 +82,7 @@ type Recall struct {
 	// ID uniquely identifies the delegation.
 	ID      uint64
 	Client  ClientID
-	Ino     volume.Ino // 0 if Revoked
+	Ino     schema.Ino // 0 if Revoked
 	StateID StateID
 	// Handle is the file handle that the client opened the file with.
 	Handle string
@@ -98,7 +98,7 @@ type Recall struct {
 // Delegate grants a read delegation to a client that has just opened a file for reading, if the
 // delegation is likely to last. handle is the file handle that the client used, and now is the
 // entry's time.
-func (t *Delegations) Delegate(kv KV, id ClientID, ino volume.Ino, handle []byte, now int64) (StateID, bool) {
+func (t *Delegations) Delegate(kv KV, id ClientID, ino schema.Ino, handle []byte, now int64) (StateID, bool) {
 	if d := t.delegate(kv, id, t.index.files[ino], &delegation{handle: string(handle)}, now); d != nil {
 		return d.stateID(), true
 	}
@@ -142,7 +142,7 @@ func (t *Delegations) mayDelegate(c *Client, f *file, handleBytes int) bool {
 // client (by), and reports whether the request must wait for them. It is called for a request that
 // changes the file or opens it for writing. Delegations that are overdue or belong to courtesy
 // clients are revoked.
-func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now int64) (out bool, d DropResult) {
+func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino schema.Ino, now int64) (out bool, d DropResult) {
 	f := t.index.files[ino]
 	if f == nil || len(f.delegations) == 0 {
 		return false, d
@@ -172,19 +172,19 @@ func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now i
 }
 
 // ReturnDelegation is DELEGRETURN (RFC 8881 section 18.6).
-func (t *Delegations) ReturnDelegation(kv KV, id ClientID, ino volume.Ino, sid StateID) (DropResult, Status) {
-	if st := t.CheckDelegation(id, ino, sid); st != OK {
+func (t *Delegations) ReturnDelegation(kv KV, id ClientID, ino schema.Ino, sid StateID) (DropResult, nfsstatus.Status) {
+	if st := t.CheckDelegation(id, ino, sid); st != nfsstatus.OK {
 		return DropResult{}, st
 	}
 	d, _ := t.findDelegation(id, sid)
-	return t.dropDelegation(kv, d), OK
+	return t.dropDelegation(kv, d), nfsstatus.OK
 }
 
 // CheckDelegation returns OK if sid is the client's delegation of the file.
-func (t *Delegations) CheckDelegation(id ClientID, ino volume.Ino, sid StateID) Status {
+func (t *Delegations) CheckDelegation(id ClientID, ino schema.Ino, sid StateID) nfsstatus.Status {
 	d, st := t.findDelegation(id, sid)
-	if st == OK && d.file.ino != ino {
-		return ErrBadStateID
+	if st == nfsstatus.OK && d.file.ino != ino {
+		return nfsstatus.ErrBadStateID
 	}
 	return st
 }
@@ -243,12 +243,12 @@ func (t *Delegations) Export(id uint64) uint32 {
 
 func (d *delegation) stale(handles *schema.Handles) bool {
 	_, errno := handles.Decode([]byte(d.handle))
-	return errno != volume.OK
+	return errno != nfsstatus.OK
 }
 
 // allStale reports whether all delegations of a delegated file were granted with handles that are
 // stale now.
-func (t *Delegations) allStale(ino volume.Ino, handles *schema.Handles) bool {
+func (t *Delegations) allStale(ino schema.Ino, handles *schema.Handles) bool {
 	for _, d := range t.index.files[ino].delegations {
 		if !d.stale(handles) {
 			return false
@@ -286,7 +286,7 @@ func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr strin
 
 // RecallExports recalls all delegations of the exports through which a file is delegated, unless
 // the file's are being recalled already.
-func (t *Delegations) RecallExports(kv KV, ino volume.Ino) {
+func (t *Delegations) RecallExports(kv KV, ino schema.Ino) {
 	f := t.index.files[ino]
 	if f == nil || f.recallCount > 0 {
 		return
@@ -382,7 +382,7 @@ func (t *Delegations) HasDelegations() bool { return len(t.byID) > 0 }
 // of the file, and whether all such delegations are being recalled. It ignores delegations that
 // BreakDelegations would revoke. Revocation is left to the request itself, which may still fail its
 // permission check.
-func (t *Delegations) DelegatedToOthers(by ClientID, ino volume.Ino) (others, all bool) {
+func (t *Delegations) DelegatedToOthers(by ClientID, ino schema.Ino) (others, all bool) {
 	f := t.index.files[ino]
 	if f == nil || len(f.delegations) == 0 {
 		return false, false
@@ -398,44 +398,44 @@ func (t *Delegations) DelegatedToOthers(by ClientID, ino volume.Ino) (others, al
 }
 
 // AnyDelegated reports whether there are delegations of a file.
-func (t *Delegations) AnyDelegated(ino volume.Ino) bool {
+func (t *Delegations) AnyDelegated(ino schema.Ino) bool {
 	f := t.index.files[ino]
 	return f != nil && len(f.delegations) > 0
 }
 
 // Delegated reports whether a client has a delegation of a file.
-func (t *Delegations) Delegated(id ClientID, ino volume.Ino) bool {
+func (t *Delegations) Delegated(id ClientID, ino schema.Ino) bool {
 	c, f := t.index.clients[id], t.index.files[ino]
 	return c != nil && f != nil && f.delegations[c] != nil
 }
 
 // findDelegation returns the delegation for a stateid.
-func (t *Delegations) findDelegation(id ClientID, sid StateID) (*delegation, Status) {
+func (t *Delegations) findDelegation(id ClientID, sid StateID) (*delegation, nfsstatus.Status) {
 	d := t.byID[sid.Counter()]
 	if d == nil || d.client.id != id || !sid.belongsTo(id) {
-		return nil, ErrBadStateID
+		return nil, nfsstatus.ErrBadStateID
 	}
 	switch d.phase {
 	case revoked:
-		return d, ErrDelegRevoked
+		return d, nfsstatus.ErrDelegRevoked
 	case expired:
-		return d, ErrExpired
+		return d, nfsstatus.ErrExpired
 	}
 	return d, compareSeqid(sid.Seqid, 1)
 }
 
 // checkIO implements Opens.CheckIO for a delegation stateid. st is the result of looking up the
 // stateid.
-func (d *delegation) checkIO(ino volume.Ino, access uint32, st Status) Status {
+func (d *delegation) checkIO(ino schema.Ino, access uint32, st nfsstatus.Status) nfsstatus.Status {
 	switch {
-	case st != OK:
+	case st != nfsstatus.OK:
 		return st
 	case d.file.ino != ino:
-		return ErrBadStateID
+		return nfsstatus.ErrBadStateID
 	case access != AccessRead:
-		return ErrOpenMode
+		return nfsstatus.ErrOpenMode
 	}
-	return OK
+	return nfsstatus.OK
 }
 
 // addDelegation adds a delegation to the indexes. A revoked delegation has no file.
@@ -545,7 +545,7 @@ func (t *Delegations) TakeReturned() bool {
 }
 
 // recordRecall records that a delegation of a file was recalled.
-func (t *Delegations) recordRecall(kv KV, ino volume.Ino, now int64) {
+func (t *Delegations) recordRecall(kv KV, ino schema.Ino, now int64) {
 	if t.recentRecalls[ino] == now {
 		return
 	}
@@ -570,7 +570,7 @@ func oldest[K cmp.Ordered](times map[K]int64) (first K) {
 
 // recentlyRecalled reports whether a delegation of a file was recalled recently. A client that
 // shares a file with writers would lose each new delegation immediately.
-func (t *Delegations) recentlyRecalled(kv KV, ino volume.Ino, now int64) bool {
+func (t *Delegations) recentlyRecalled(kv KV, ino schema.Ino, now int64) bool {
 	at, ok := t.recentRecalls[ino]
 	if ok && (now-at >= t.limits.RecallBackoff || now < at) {
 		t.clearRecentRecall(kv, ino)
@@ -579,7 +579,7 @@ func (t *Delegations) recentlyRecalled(kv KV, ino volume.Ino, now int64) bool {
 	return ok
 }
 
-func (t *Delegations) clearRecentRecall(kv KV, ino volume.Ino) {
+func (t *Delegations) clearRecentRecall(kv KV, ino schema.Ino) {
 	delete(t.recentRecalls, ino)
 	kv.Del(t.mirror.numberKey(keyRecentRecall, uint64(ino)))
 }
@@ -601,7 +601,7 @@ func (t *mirror) putDelegation(kv KV, d *delegation) {
 		word |= offeredBit
 	}
 	e.Uint32(word)
-	ino := volume.Ino(0)
+	ino := schema.Ino(0)
 	if d.file != nil {
 		ino = d.file.ino
 	}
@@ -616,7 +616,7 @@ func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	word := d.Uint32()
 	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(word &^ (overdueBit | offeredBit))}
 	del.overdue, del.offered = word&overdueBit != 0, word&offeredBit != 0
-	ino := volume.Ino(d.Uint64())
+	ino := schema.Ino(d.Uint64())
 	del.handle = d.String(MaxStoredBytes)
 	if c == nil || d.Err() != nil || del.phase > expired {
 		return Corrupt(key, "client not found, or invalid value")

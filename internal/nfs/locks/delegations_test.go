@@ -3,7 +3,8 @@ package locks
 import (
 	"testing"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 const second = int64(1e9)
@@ -21,7 +22,7 @@ func delegated(t *testing.T, owners ...string) (w *world, ids []ClientID, sids [
 			t.Fatalf("%s gets no delegation", owner)
 		}
 		_, st := w.Opens.Close(w.kv, id, 5, open)
-		w.want("Close", st, OK)
+		w.want("Close", st, nfsstatus.OK)
 		ids, sids = append(ids, id), append(sids, sid)
 	}
 	return w, ids, sids
@@ -41,7 +42,7 @@ func TestDelegationEligibility(t *testing.T) {
 		{"with an open that denies writing", func(w *world, _, other ClientID) { w.open(other, "x", 5, AccessRead, DenyWrite) }, false},
 		{"with a lock of NFSv3", func(w *world, _, _ ClientID) {
 			_, _, st := w.V3.LockV3(w.kv, &V3Request{V3Lock: V3Lock{V3Owner: V3Owner{Addr: "10.0.0.9", Name: "ws"}, Ino: 5}})
-			w.want("LockV3", st, OK)
+			w.want("LockV3", st, nfsstatus.OK)
 		}, false},
 		{"twice", func(w *world, id, _ ClientID) { w.Delegations.Delegate(w.kv, id, 5, handle, 100*second) }, false},
 		{"after a recall", func(w *world, id, other ClientID) {
@@ -59,7 +60,7 @@ func TestDelegationEligibility(t *testing.T) {
 			w.Delegations.BreakDelegations(w.kv, other, 5, 40*second)
 			w.Delegations.MarkOverdue(w.kv, w.delegationOf(id))
 			w.Delegations.BreakDelegations(w.kv, other, 5, 40*second)
-			w.want("FreeStateID", w.Opens.FreeStateID(w.kv, id, w.Delegations.Recalls()[0].StateID), OK)
+			w.want("FreeStateID", w.Opens.FreeStateID(w.kv, id, w.Delegations.Recalls()[0].StateID), nfsstatus.OK)
 		}, false},
 		{"with too many", func(w *world, _, _ ClientID) { w.limits.DelegationsPerClient = 0 }, false},
 		{"with half of the budget taken", func(w *world, _, _ ClientID) { w.Budget.Set(w.kv, uint64(w.Budget.bytes*2)) }, false},
@@ -92,16 +93,16 @@ func TestRecall(t *testing.T) {
 	w.check()
 	for i, id := range ids {
 		_, st := w.Delegations.ReturnDelegation(w.kv, ids[1-i], 5, sids[i])
-		w.want("GiveBack of another's", st, ErrBadStateID)
+		w.want("GiveBack of another's", st, nfsstatus.ErrBadStateID)
 		_, st = w.Delegations.ReturnDelegation(w.kv, id, 6, sids[i])
-		w.want("GiveBack for another file", st, ErrBadStateID)
+		w.want("GiveBack for another file", st, nfsstatus.ErrBadStateID)
 		d, st := w.Delegations.ReturnDelegation(w.kv, id, 5, sids[i])
-		w.want("GiveBack", st, OK)
+		w.want("GiveBack", st, nfsstatus.OK)
 		if closed := len(d.Closed) == 1; closed != (i == 1) {
 			t.Errorf("return %d: the file is let go: %v", i, closed)
 		}
 		_, st = w.Delegations.ReturnDelegation(w.kv, id, 5, sids[i])
-		w.want("GiveBack again", st, ErrBadStateID)
+		w.want("GiveBack again", st, nfsstatus.ErrBadStateID)
 	}
 	if out, _ := w.Delegations.BreakDelegations(w.kv, 0, 5, 102*second); out || w.InUse(5) {
 		t.Error("something is left of the delegations")
@@ -112,10 +113,10 @@ func TestRecall(t *testing.T) {
 func TestRevocation(t *testing.T) {
 	w, ids, sids := delegated(t, "a", "b")
 	w.Delegations.MarkOverdue(w.kv, w.delegationOf(ids[0])) // it is not recalled yet
-	w.want("TestStateID", w.Opens.TestStateID(ids[0], sids[0]), OK)
-	w.want("FreeStateID", w.Opens.FreeStateID(w.kv, ids[0], sids[0]), ErrLocksHeld)
-	w.want("read", w.Opens.CheckIO(ids[0], 5, sids[0], AccessRead), OK)
-	w.want("write", w.Opens.CheckIO(ids[0], 5, sids[0], AccessWrite), ErrOpenMode)
+	w.want("TestStateID", w.Opens.TestStateID(ids[0], sids[0]), nfsstatus.OK)
+	w.want("FreeStateID", w.Opens.FreeStateID(w.kv, ids[0], sids[0]), nfsstatus.ErrLocksHeld)
+	w.want("read", w.Opens.CheckIO(ids[0], 5, sids[0], AccessRead), nfsstatus.OK)
+	w.want("write", w.Opens.CheckIO(ids[0], 5, sids[0], AccessWrite), nfsstatus.ErrOpenMode)
 	w.Delegations.BreakDelegations(w.kv, 0, 5, 100*second)
 	for i, r := range w.Delegations.Recalls() {
 		w.Delegations.MarkOverdue(w.kv, r.ID)
@@ -127,14 +128,14 @@ func TestRevocation(t *testing.T) {
 	if out, _ := w.Delegations.BreakDelegations(w.kv, 0, 5, 101*second); out {
 		t.Error("a revoked delegation is in the way")
 	}
-	w.want("TestStateID", w.Opens.TestStateID(ids[0], sids[0]), ErrDelegRevoked)
-	w.want("read", w.Opens.CheckIO(ids[0], 5, sids[0], AccessRead), ErrDelegRevoked)
+	w.want("TestStateID", w.Opens.TestStateID(ids[0], sids[0]), nfsstatus.ErrDelegRevoked)
+	w.want("read", w.Opens.CheckIO(ids[0], 5, sids[0], AccessRead), nfsstatus.ErrDelegRevoked)
 	_, st := w.Delegations.ReturnDelegation(w.kv, ids[0], 5, sids[0])
-	w.want("GiveBack", st, ErrDelegRevoked)
+	w.want("GiveBack", st, nfsstatus.ErrDelegRevoked)
 	if w.Delegations.StatusFlags(ids[0]) != StatusRevoked {
 		t.Error("the client is not told")
 	}
-	w.want("FreeStateID", w.Opens.FreeStateID(w.kv, ids[0], sids[0]), OK)
+	w.want("FreeStateID", w.Opens.FreeStateID(w.kv, ids[0], sids[0]), nfsstatus.OK)
 	w.Delegations.ForgetRevoked(w.kv, w.Delegations.Recalls()[0].ID)
 	if w.Delegations.StatusFlags(ids[0]) != 0 || w.Delegations.StatusFlags(ids[1]) != 0 || len(w.Delegations.byID) != 0 {
 		t.Error("it is remembered after the client has said that it knows")
@@ -147,7 +148,7 @@ func TestRevocation(t *testing.T) {
 func TestLateClientReturnsAll(t *testing.T) {
 	w := newWorld(t)
 	id := w.client("a")
-	for ino := range volume.Ino(3) {
+	for ino := range schema.Ino(3) {
 		w.open(id, "o", ino, AccessRead, 0)
 		if _, ok := w.Delegations.Delegate(w.kv, id, ino, []byte("fh"), 100*second); !ok {
 			t.Fatal("no delegation is given")
@@ -175,7 +176,7 @@ func TestReturningHolderIsNotOverdue(t *testing.T) {
 		t.Error("the recall is not repeated")
 	}
 	w.Delegations.BreakDelegations(w.kv, 0, 5, 101*second)
-	w.want("TestStateID", w.Opens.TestStateID(ids[0], sids[0]), OK)
+	w.want("TestStateID", w.Opens.TestStateID(ids[0], sids[0]), nfsstatus.OK)
 	w.check()
 }
 
@@ -192,17 +193,17 @@ func (w *world) delegationOf(id ClientID) uint64 {
 func TestCourtesyClientsLoseDelegations(t *testing.T) {
 	w, ids, sids := delegated(t, "a", "b")
 	w.Lapse(w.kv, ids[0], 100*second)
-	w.want("a's uncontended delegation", w.Opens.TestStateID(ids[0], sids[0]), OK)
+	w.want("a's uncontended delegation", w.Opens.TestStateID(ids[0], sids[0]), nfsstatus.OK)
 	if out, _ := w.Delegations.BreakDelegations(w.kv, ids[1], 5, 100*second); out {
 		t.Error("a courtesy client's delegation is waited for")
 	}
-	w.want("a's", w.Opens.TestStateID(ids[0], sids[0]), ErrDelegRevoked)
+	w.want("a's", w.Opens.TestStateID(ids[0], sids[0]), nfsstatus.ErrDelegRevoked)
 	if out, _ := w.Delegations.BreakDelegations(w.kv, 0, 5, 100*second); !out {
 		t.Error("b's is not waited for")
 	}
 	w.Lapse(w.kv, ids[1], 100*second)
 	_, d := w.Delegations.BreakDelegations(w.kv, 0, 5, 100*second)
-	if w.want("b's", w.Opens.TestStateID(ids[1], sids[1]), ErrDelegRevoked); len(d.Closed) != 1 {
+	if w.want("b's", w.Opens.TestStateID(ids[1], sids[1]), nfsstatus.ErrDelegRevoked); len(d.Closed) != 1 {
 		t.Error("the file is not let go")
 	}
 	w.check()
@@ -211,7 +212,7 @@ func TestCourtesyClientsLoseDelegations(t *testing.T) {
 // A machine that ignores recalls cannot block other clients again under a different name.
 func TestOverdueAddress(t *testing.T) {
 	w := newWorld(t)
-	delegate := func(id ClientID, ino volume.Ino, now int64) bool {
+	delegate := func(id ClientID, ino schema.Ino, now int64) bool {
 		w.open(id, "o", ino, AccessRead, 0)
 		_, ok := w.Delegations.Delegate(w.kv, id, ino, []byte("fh"), now)
 		return ok
@@ -241,7 +242,7 @@ func TestOverdueAddress(t *testing.T) {
 func TestRecentRecallsAreBounded(t *testing.T) {
 	w := newWorld(t)
 	for i := range int64(2 * maxRecentRecalls) {
-		w.Delegations.recordRecall(w.kv, volume.Ino(i+1), i)
+		w.Delegations.recordRecall(w.kv, schema.Ino(i+1), i)
 	}
 	if len(w.Delegations.recentRecalls) != maxRecentRecalls || w.Delegations.recentRecalls[maxRecentRecalls] != 0 || w.Delegations.recentRecalls[maxRecentRecalls+1] == 0 {
 		t.Errorf("%d files are remembered, not the latest %d", len(w.Delegations.recentRecalls), maxRecentRecalls)

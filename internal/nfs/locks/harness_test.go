@@ -8,7 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // mapKV is a KV that fails the test when a missing key is deleted, because the mirror and memory
@@ -367,25 +368,25 @@ func newWorld(t testing.TB, change ...func(*Limits)) *world {
 	return w
 }
 
-func (w *world) want(what string, got, want Status) {
+func (w *world) want(what string, got, want nfsstatus.Status) {
 	w.t.Helper()
 	if got != want {
 		w.t.Fatalf("%s: status %d, want %d", what, got, want)
 	}
 }
 
-func (w *world) open(id ClientID, owner string, ino volume.Ino, access, deny uint32) StateID {
+func (w *world) open(id ClientID, owner string, ino schema.Ino, access, deny uint32) StateID {
 	w.t.Helper()
 	sid, st := w.Opens.Open(w.kv, &OpenArgs{Client: id, Owner: []byte(owner), Ino: ino, Access: access, Deny: deny})
-	w.want("Open", st, OK)
+	w.want("Open", st, nfsstatus.OK)
 	return sid
 }
 
-func (w *world) lockNew(id ClientID, ino volume.Ino, open StateID, owner string, typ LockType, off, length uint64) (LockResult, Status) {
+func (w *world) lockNew(id ClientID, ino schema.Ino, open StateID, owner string, typ LockType, off, length uint64) (LockResult, nfsstatus.Status) {
 	return w.Opens.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, NewOwner: true, StateID: open, Owner: []byte(owner)})
 }
 
-func (w *world) lockOld(id ClientID, ino volume.Ino, sid StateID, typ LockType, off, length uint64) (LockResult, Status) {
+func (w *world) lockOld(id ClientID, ino schema.Ino, sid StateID, typ LockType, off, length uint64) (LockResult, nfsstatus.Status) {
 	return w.Opens.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, StateID: sid})
 }
 

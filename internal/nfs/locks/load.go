@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	"holdfast/internal/nfs/rangelock"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -88,7 +88,7 @@ func (l *loader) record(key, value []byte) error {
 	case keyDelegation:
 		err = l.delegation(key, d)
 	case keyRecentRecall:
-		l.t.Delegations.recentRecalls[volume.Ino(binary.BigEndian.Uint64(key[1:]))] = d.Int64()
+		l.t.Delegations.recentRecalls[schema.Ino(binary.BigEndian.Uint64(key[1:]))] = d.Int64()
 	case keyOverdue:
 		l.t.Delegations.overdue[string(key[1:])] = d.Int64()
 	case keyBudget:
@@ -119,7 +119,7 @@ func (l *loader) client(key []byte, d *xdr.Decoder) {
 
 func (l *loader) open(key []byte, d *xdr.Decoder) error {
 	c := l.t.index.clients[ClientID(d.Uint64())]
-	ino := volume.Ino(d.Uint64())
+	ino := schema.Ino(d.Uint64())
 	o := &open{id: binary.BigEndian.Uint64(key[1:]), client: c, seqid: d.Uint32(), combos: uint16(d.Uint32())}
 	o.owner, o.adopted, o.certainty = d.String(MaxStoredBytes), d.Bool(), certainty(d.Uint32())
 	if c == nil || o.certainty > doubtful || d.Err() != nil {
@@ -147,12 +147,12 @@ func (l *loader) lock(key []byte, d *xdr.Decoder) error {
 }
 
 func (l *loader) lockRange(key []byte, d *xdr.Decoder) error {
-	f := l.t.index.files[volume.Ino(binary.BigEndian.Uint64(key[1:]))]
+	f := l.t.index.files[schema.Ino(binary.BigEndian.Uint64(key[1:]))]
 	owner := l.owners[binary.BigEndian.Uint64(key[9:])]
 	r := rangelock.Range{Start: binary.BigEndian.Uint64(key[17:]), End: d.Uint64()}
 	write := d.Bool()
 	if f == nil && owner != nil && owner.client.v3 != nil { // no client has the file open
-		f = l.t.index.fileFor(volume.Ino(binary.BigEndian.Uint64(key[1:])))
+		f = l.t.index.fileFor(schema.Ino(binary.BigEndian.Uint64(key[1:])))
 	}
 	if f == nil || owner == nil || r.End < r.Start {
 		return Corrupt(key, "file or lock owner not found, or invalid range")

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // stateKey identifies the table's records among the volume's protocol state.
@@ -48,16 +50,16 @@ func NewManager(limits Limits, observer Observer) *Manager {
 
 // BreakDelegations starts recalling the delegations that conflict with a change,
 // and tells the requesting client to retry.
-func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
+func (m *Manager) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Status {
 	if tx.ReadOnly() || !m.Table.Delegations.AnyDelegated(ino) {
-		return volume.OK
+		return nfsstatus.OK
 	}
 	if tx.Internal() { // a rollback or a restore, which would otherwise wait for one file after another
 		m.Table.Delegations.RecallExports(&TxKV{tx}, ino)
 		// After a rollback the handles are stale. All readers would wait with it for a dead holder.
 		if m.Table.Delegations.allStale(ino, tx.Handles()) {
 			m.observer.DelegationsChanged()
-			return volume.OK
+			return nfsstatus.OK
 		}
 	}
 	out, dropped := m.Table.Delegations.BreakDelegations(&TxKV{tx}, ClientID(tx.Client()), ino, tx.Now())
@@ -66,7 +68,7 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	}
 	m.observer.DelegationsChanged()
 	if out {
-		return volume.ErrDelay
+		return nfsstatus.ErrDelay
 	}
 	// An unlinked file is deleted with its last delegation.
 	_, errno := tx.Inode(ino, 0)
@@ -76,16 +78,16 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 // LockV3 acquires a lock or queues for it. The holder of a delegation may have locked the file
 // locally, so the delegation must be returned first. Until then LockV3 returns the grace period
 // status, which makes clients retry.
-func (m *Manager) LockV3(tx *volume.Tx, a *V3Request) Status {
-	if a.Write && m.BreakDelegations(tx, a.Ino) != OK {
-		return ErrGrace
+func (m *Manager) LockV3(tx *volume.Tx, a *V3Request) nfsstatus.Status {
+	if a.Write && m.BreakDelegations(tx, a.Ino) != nfsstatus.OK {
+		return nfsstatus.ErrGrace
 	}
-	return m.serveV3(tx, a.Addr, func(kv KV) (DropResult, Status) {
+	return m.serveV3(tx, a.Addr, func(kv KV) (DropResult, nfsstatus.Status) {
 		var all DropResult
 		for {
 			denied, d, st := m.Table.V3.LockV3(kv, a)
 			all.Add(d)
-			if st != ErrDenied && st != ErrNoSpace {
+			if st != nfsstatus.ErrDenied && st != nfsstatus.ErrNoSpace {
 				return all, st
 			}
 			d, dropped := m.Table.RevokeLock(kv, a.Ino, &denied)
@@ -98,26 +100,26 @@ func (m *Manager) LockV3(tx *volume.Tx, a *V3Request) Status {
 }
 
 // UnlockV3 releases a lock.
-func (m *Manager) UnlockV3(tx *volume.Tx, l *V3Lock) Status {
-	return m.serveV3(tx, l.Addr, func(kv KV) (DropResult, Status) { return m.Table.V3.UnlockV3(kv, l) })
+func (m *Manager) UnlockV3(tx *volume.Tx, l *V3Lock) nfsstatus.Status {
+	return m.serveV3(tx, l.Addr, func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.UnlockV3(kv, l) })
 }
 
 // CancelV3 cancels the wait for a lock.
-func (m *Manager) CancelV3(tx *volume.Tx, l *V3Lock) Status {
-	return m.serveV3(tx, l.Addr, func(kv KV) (DropResult, Status) { return m.Table.V3.CancelV3(kv, l) })
+func (m *Manager) CancelV3(tx *volume.Tx, l *V3Lock) nfsstatus.Status {
+	return m.serveV3(tx, l.Addr, func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.CancelV3(kv, l) })
 }
 
 // ShareV3 creates a share reservation.
-func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) Status {
+func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) nfsstatus.Status {
 	if a.Deny != 0 && !m.Table.Opens.Settled(tx, a.Ino) {
-		return ErrGrace
+		return nfsstatus.ErrGrace
 	}
-	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0) && m.BreakDelegations(tx, a.Ino) != OK {
-		return ErrGrace
+	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0) && m.BreakDelegations(tx, a.Ino) != nfsstatus.OK {
+		return nfsstatus.ErrGrace
 	}
-	return m.serveV3(tx, a.Addr, func(kv KV) (all DropResult, st Status) {
+	return m.serveV3(tx, a.Addr, func(kv KV) (all DropResult, st nfsstatus.Status) {
 		st = m.Table.V3.ShareV3(kv, a)
-		if st != ErrShareDenied {
+		if st != nfsstatus.ErrShareDenied {
 			return all, st
 		}
 		all, _ = m.Table.RevokeOpens(kv, &OpenArgs{Ino: a.Ino, Access: a.Access, Deny: a.Deny})
@@ -127,13 +129,13 @@ func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) Status {
 
 // UnshareV3 releases a share reservation.
 func (m *Manager) UnshareV3(tx *volume.Tx, a *V3Share) {
-	m.serveV3(tx, a.Addr, func(kv KV) (DropResult, Status) { return m.Table.V3.UnshareV3(kv, a), OK })
+	m.serveV3(tx, a.Addr, func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.UnshareV3(kv, a), nfsstatus.OK })
 }
 
 // RestartedV3 releases the state that a client held before it restarted.
 func (m *Manager) RestartedV3(tx *volume.Tx, addr, name string, nsmState int32) {
-	m.serveV3(tx, addr, func(kv KV) (DropResult, Status) {
-		return m.Table.V3.RestartedV3(kv, addr, name, nsmState), OK
+	m.serveV3(tx, addr, func(kv KV) (DropResult, nfsstatus.Status) {
+		return m.Table.V3.RestartedV3(kv, addr, name, nsmState), nfsstatus.OK
 	})
 }
 
@@ -142,12 +144,12 @@ func (m *Manager) AckGrantV3(tx *volume.Tx, id uint64) { m.Table.Queue.AckGrant(
 
 // RevokeGrantV3 revokes a granted lock whose notification cannot have reached the client.
 func (m *Manager) RevokeGrantV3(tx *volume.Tx, id uint64) {
-	m.serveV3(tx, "", func(kv KV) (DropResult, Status) { return m.Table.V3.RevokeGrant(kv, id), OK })
+	m.serveV3(tx, "", func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.RevokeGrant(kv, id), nfsstatus.OK })
 }
 
 // RemovedV3 returns the unlinked files that are held only by NFSv3 clients and have not changed
 // since the given time.
-func (m *Manager) RemovedV3(v *volume.Volume, since int64) (out []volume.Ino) {
+func (m *Manager) RemovedV3(v *volume.Volume, since int64) (out []schema.Ino) {
 	v.View(func(tx *volume.Tx) {
 		for _, ino := range tx.Tree.Orphans() {
 			if m.removedV3(tx, ino, since) {
@@ -158,29 +160,29 @@ func (m *Manager) RemovedV3(v *volume.Volume, since int64) (out []volume.Ino) {
 	return out
 }
 
-func (m *Manager) removedV3(tx *volume.Tx, ino volume.Ino, since int64) bool {
+func (m *Manager) removedV3(tx *volume.Tx, ino schema.Ino, since int64) bool {
 	if !m.Table.V3.OnlyV3(ino) {
 		return false
 	}
 	n, errno := tx.Inode(ino, 0)
-	return errno == volume.OK && n.Nlink == 0 && n.Ctime < since
+	return errno == nfsstatus.OK && n.Nlink == 0 && n.Ctime < since
 }
 
 // ForgetRemovedV3 releases a file returned by RemovedV3.
-func (m *Manager) ForgetRemovedV3(tx *volume.Tx, ino volume.Ino, since int64) {
+func (m *Manager) ForgetRemovedV3(tx *volume.Tx, ino schema.Ino, since int64) {
 	if m.removedV3(tx, ino, since) {
-		m.serveV3(tx, "", func(kv KV) (DropResult, Status) { return m.Table.V3.ForgetFileV3(kv, ino), OK })
+		m.serveV3(tx, "", func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.ForgetFileV3(kv, ino), nfsstatus.OK })
 	}
 }
 
 // serveV3 calls fn to change the tables, then releases orphans and notifies waiters. If fn hits a
 // limit, serveV3 evicts courtesy clients and retries.
-func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (DropResult, Status)) Status {
+func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (DropResult, nfsstatus.Status)) nfsstatus.Status {
 	kv := &TxKV{tx}
 	m.Table.SetTime(tx.Now())
 	addr, _ := netip.ParseAddr(client) // the zero value for a command
 	all, st := fn(kv)
-	for st == ErrDelay {
+	for st == nfsstatus.ErrDelay {
 		d, dropped := m.Table.EvictCourtesyClient(kv, addr)
 		if !dropped {
 			break
@@ -200,7 +202,7 @@ func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (DropResu
 
 // TestV3 checks whether a lock is available. svid is the process that holds the conflicting lock,
 // if it belongs to an NFSv3 client.
-func (m *Manager) TestV3(l *V3Lock) (d LockConflict, svid int32, st Status) {
+func (m *Manager) TestV3(l *V3Lock) (d LockConflict, svid int32, st nfsstatus.Status) {
 	return m.Table.V3.TestV3(l)
 }
 

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 
 	"holdfast/internal/nfs/rangelock"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // A key is one byte for the table followed by big-endian fields. A scan in key order therefore
@@ -45,7 +45,7 @@ func (t *mirror) clientKey(id ClientID) []byte { return t.numberKey(keyClient, u
 func (t *mirror) openKey(id uint64) []byte     { return t.numberKey(keyOpen, id) }
 func (t *mirror) lockKey(id uint64) []byte     { return t.numberKey(keyLock, id) }
 
-func (t *mirror) rangeKey(ino volume.Ino, owner, start uint64) []byte {
+func (t *mirror) rangeKey(ino schema.Ino, owner, start uint64) []byte {
 	t.numberKey(keyRange, uint64(ino))
 	t.key = binary.BigEndian.AppendUint64(t.key, owner)
 	t.key = binary.BigEndian.AppendUint64(t.key, start)
@@ -112,7 +112,7 @@ func (t *mirror) putLockState(kv KV, l *lockState) {
 	kv.Put(t.lockKey(l.id), e.Bytes())
 }
 
-func (t *mirror) putRange(kv KV, ino volume.Ino, l rangelock.Lock[*lockOwner]) {
+func (t *mirror) putRange(kv KV, ino schema.Ino, l rangelock.Lock[*lockOwner]) {
 	e := &t.value
 	e.Reset(e.Bytes()[:0])
 	e.Uint64(l.End)

@@ -1,6 +1,9 @@
 package locks
 
-import "holdfast/internal/volume"
+import (
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
+)
 
 // combo returns the bit that represents a pair of share access and deny modes in open.combos.
 func combo(access, deny uint32) uint16 { return 1 << (access<<2 | deny) }
@@ -56,22 +59,22 @@ func anyCounted(counts [2]int, bits uint32) bool {
 
 // CheckOpen performs the checks of Open without changing anything. It is used before an OPEN
 // truncates.
-func (t *Opens) CheckOpen(a *OpenArgs) Status {
+func (t *Opens) CheckOpen(a *OpenArgs) nfsstatus.Status {
 	_, _, st := t.checkOpen(a)
 	return st
 }
 
 // checkOpen is like CheckOpen, but also returns the client and the existing open that the request
 // would upgrade, if any.
-func (t *Opens) checkOpen(a *OpenArgs) (*Client, *open, Status) {
+func (t *Opens) checkOpen(a *OpenArgs) (*Client, *open, nfsstatus.Status) {
 	c := t.index.clients[a.Client]
 	if c == nil {
-		return nil, nil, ErrStaleClientID
+		return nil, nil, nfsstatus.ErrStaleClientID
 	}
 	if !validShare(a.Access, a.Deny) || len(a.Owner) > t.limits.OwnerBytes {
-		return nil, nil, ErrInval
+		return nil, nil, nfsstatus.ErrInval
 	}
-	if st := c.mayLock(a.Reclaim); st != OK {
+	if st := c.mayLock(a.Reclaim); st != nfsstatus.OK {
 		return nil, nil, st
 	}
 	o := c.opens[openKey{owner: string(a.Owner), ino: a.Ino}]
@@ -79,24 +82,24 @@ func (t *Opens) checkOpen(a *OpenArgs) (*Client, *open, Status) {
 		o = c.opens[openKey{ino: a.Ino, adopted: true, tag: TagOf(a.Owner)}]
 	}
 	if f := t.index.files[a.Ino]; f != nil && (f.denies(a.Access) || f.hasAccess(a.Deny)) {
-		return nil, nil, ErrShareDenied
+		return nil, nil, nfsstatus.ErrShareDenied
 	}
 	if o == nil && (len(c.opens) >= t.limits.OpensPerClient || len(t.byID) >= t.limits.Opens) {
 		t.budget.RecordLimit(LimitOpens)
-		return nil, nil, ErrNoSpace
+		return nil, nil, nfsstatus.ErrNoSpace
 	}
 	if o == nil && !t.budget.hasSpace(c.host, openBytes+len(a.Owner)) {
-		return nil, nil, ErrNoSpace
+		return nil, nil, nfsstatus.ErrNoSpace
 	}
-	return c, o, OK
+	return c, o, nfsstatus.OK
 }
 
 // Open adds an open, or upgrades the owner's existing open of the file (RFC 8881 section 18.16.3).
 // It can fail with NFS4ERR_SHARE_DENIED, NFS4ERR_GRACE (also before the client's RECLAIM_COMPLETE),
 // NFS4ERR_INVAL for bad share bits, or NFS4ERR_NOSPC at a limit.
-func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, Status) {
+func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, nfsstatus.Status) {
 	c, o, st := t.checkOpen(a)
-	if st != OK {
+	if st != nfsstatus.OK {
 		return StateID{}, st
 	}
 	// A client cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5
@@ -123,11 +126,11 @@ func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, Status) {
 		o.reserve(o.combos | combo(a.Access, a.Deny))
 	}
 	t.mirror.putOpen(kv, o)
-	return o.stateID(), OK
+	return o.stateID(), nfsstatus.OK
 }
 
 // addOpen adds an open to the indexes. o.combos must be set.
-func (t *Opens) addOpen(o *open, ino volume.Ino) {
+func (t *Opens) addOpen(o *open, ino schema.Ino) {
 	o.file = t.index.fileFor(ino)
 	o.file.opens++
 	t.index.users[clientOnFile{o.file, o.client}]++
@@ -149,38 +152,38 @@ func (o *open) reserve(combos uint16) {
 
 // Downgrade is OPEN_DOWNGRADE. It returns NFS4ERR_INVAL unless access and deny are the union of
 // some of the opens in effect (RFC 8881 section 18.18.3). Opens that asked for more are removed.
-func (t *Opens) Downgrade(kv KV, client ClientID, ino volume.Ino, sid StateID, access, deny uint32) (StateID, Status) {
+func (t *Opens) Downgrade(kv KV, client ClientID, ino schema.Ino, sid StateID, access, deny uint32) (StateID, nfsstatus.Status) {
 	o, l, st := t.resolve(client, ino, sid)
 	switch {
-	case st != OK:
+	case st != nfsstatus.OK:
 		return StateID{}, st
 	case l != nil:
-		return StateID{}, ErrBadStateID
+		return StateID{}, nfsstatus.ErrBadStateID
 	case !validShare(access, deny):
-		return StateID{}, ErrInval
+		return StateID{}, nfsstatus.ErrInval
 	}
 	left := within(o.combos, access, deny)
 	if a, d := union(left); a != access || d != deny {
-		return StateID{}, ErrInval
+		return StateID{}, nfsstatus.ErrInval
 	}
 	t.observe(kv, o, sid)
 	o.seqid = nextSeqid(o.seqid)
 	o.reserve(left)
 	t.mirror.putOpen(kv, o)
-	return o.stateID(), OK
+	return o.stateID(), nfsstatus.OK
 }
 
 // Close is CLOSE (RFC 8881 section 18.2): it frees the open, its lock stateids and their locks.
-func (t *Opens) Close(kv KV, client ClientID, ino volume.Ino, sid StateID) (CloseResult, Status) {
+func (t *Opens) Close(kv KV, client ClientID, ino schema.Ino, sid StateID) (CloseResult, nfsstatus.Status) {
 	o, l, st := t.resolve(client, ino, sid)
 	switch {
-	case st != OK:
+	case st != nfsstatus.OK:
 		return CloseResult{}, st
 	case l != nil:
-		return CloseResult{}, ErrBadStateID
+		return CloseResult{}, nfsstatus.ErrBadStateID
 	}
 	t.dropOpen(kv, o)
-	return CloseResult{StateID: InvalidStateID, LastClose: !t.index.inUse(ino), Notify: t.queue.wake(kv, o.file)}, OK
+	return CloseResult{StateID: InvalidStateID, LastClose: !t.index.inUse(ino), Notify: t.queue.wake(kv, o.file)}, nfsstatus.OK
 }
 
 // dropOpen removes an open and its lock states. The caller must wake the file's waiters, but only

@@ -3,6 +3,8 @@ package locks
 import (
 	"strings"
 	"testing"
+
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // RFC 8881 section 9.7: share reservations between owners, of one client or of two.
@@ -11,21 +13,21 @@ func TestShareReservations(t *testing.T) {
 	tests := []struct {
 		access, deny uint32 // held
 		wantA, wantD uint32 // asked for
-		st           Status
+		st           nfsstatus.Status
 	}{
-		{r, 0, r, 0, OK},
-		{b, 0, b, 0, OK},
-		{r, DenyWrite, r, 0, OK},
-		{r, DenyWrite, w, 0, ErrShareDenied},
-		{r, DenyWrite, b, 0, ErrShareDenied},
-		{r, DenyRead, r, 0, ErrShareDenied},
-		{r, DenyRead, w, 0, OK},
-		{w, 0, r, DenyWrite, ErrShareDenied},
-		{w, 0, r, DenyRead, OK},
-		{b, 0, r, DenyBoth, ErrShareDenied},
-		{r, DenyBoth, r, 0, ErrShareDenied},
-		{r, DenyWrite, r, DenyWrite, OK},
-		{b, DenyBoth, b, DenyBoth, ErrShareDenied},
+		{r, 0, r, 0, nfsstatus.OK},
+		{b, 0, b, 0, nfsstatus.OK},
+		{r, DenyWrite, r, 0, nfsstatus.OK},
+		{r, DenyWrite, w, 0, nfsstatus.ErrShareDenied},
+		{r, DenyWrite, b, 0, nfsstatus.ErrShareDenied},
+		{r, DenyRead, r, 0, nfsstatus.ErrShareDenied},
+		{r, DenyRead, w, 0, nfsstatus.OK},
+		{w, 0, r, DenyWrite, nfsstatus.ErrShareDenied},
+		{w, 0, r, DenyRead, nfsstatus.OK},
+		{b, 0, r, DenyBoth, nfsstatus.ErrShareDenied},
+		{r, DenyBoth, r, 0, nfsstatus.ErrShareDenied},
+		{r, DenyWrite, r, DenyWrite, nfsstatus.OK},
+		{b, DenyBoth, b, DenyBoth, nfsstatus.ErrShareDenied},
 	}
 	for _, tt := range tests {
 		w := newWorld(t)
@@ -38,11 +40,11 @@ func TestShareReservations(t *testing.T) {
 		if st != tt.st {
 			t.Errorf("held %d/%d, asked %d/%d: %d, want %d", tt.access, tt.deny, tt.wantA, tt.wantD, st, tt.st)
 		}
-		if st != OK {
+		if st != nfsstatus.OK {
 			_, st = w.Opens.Close(w.kv, one, 7, sid)
-			w.want("Close", st, OK)
+			w.want("Close", st, nfsstatus.OK)
 			_, st = w.Opens.Open(w.kv, args)
-			w.want("Open after the other's close", st, OK)
+			w.want("Open after the other's close", st, nfsstatus.OK)
 		}
 		w.check()
 	}
@@ -52,13 +54,13 @@ func TestShareReservations(t *testing.T) {
 func TestOwnersDeny(t *testing.T) {
 	for _, tt := range []struct {
 		access, deny, wantA, wantD uint32
-		st                         Status
+		st                         nfsstatus.Status
 	}{
-		{AccessBoth, DenyWrite, AccessWrite, 0, ErrShareDenied},
-		{AccessRead, DenyRead, AccessRead, 0, ErrShareDenied},
-		{AccessRead, 0, AccessRead, DenyRead, ErrShareDenied},
-		{AccessRead, DenyWrite, AccessRead, DenyWrite, OK},
-		{AccessRead, 0, AccessWrite, 0, OK},
+		{AccessBoth, DenyWrite, AccessWrite, 0, nfsstatus.ErrShareDenied},
+		{AccessRead, DenyRead, AccessRead, 0, nfsstatus.ErrShareDenied},
+		{AccessRead, 0, AccessRead, DenyRead, nfsstatus.ErrShareDenied},
+		{AccessRead, DenyWrite, AccessRead, DenyWrite, nfsstatus.OK},
+		{AccessRead, 0, AccessWrite, 0, nfsstatus.OK},
 	} {
 		w := newWorld(t)
 		id := w.client("one")
@@ -74,17 +76,17 @@ func TestOpenArguments(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		args OpenArgs
-		st   Status
+		st   nfsstatus.Status
 	}{
-		{"no access", OpenArgs{Client: id, Ino: 7}, ErrInval},
-		{"access beyond", OpenArgs{Client: id, Ino: 7, Access: 4}, ErrInval},
-		{"deny beyond", OpenArgs{Client: id, Ino: 7, Access: 1, Deny: 4}, ErrInval},
-		{"long owner", OpenArgs{Client: id, Ino: 7, Access: 1, Owner: []byte(strings.Repeat("x", 1025))}, ErrInval},
-		{"no client", OpenArgs{Client: 1, Ino: 7, Access: 1}, ErrStaleClientID},
-		{"empty owner", OpenArgs{Client: id, Ino: 7, Access: 1}, OK},
-		{"the limit's last", OpenArgs{Client: id, Ino: 8, Access: 1}, OK},
-		{"beyond the limit", OpenArgs{Client: id, Ino: 9, Access: 1}, ErrNoSpace},
-		{"an upgrade at the limit", OpenArgs{Client: id, Ino: 8, Access: 2}, OK},
+		{"no access", OpenArgs{Client: id, Ino: 7}, nfsstatus.ErrInval},
+		{"access beyond", OpenArgs{Client: id, Ino: 7, Access: 4}, nfsstatus.ErrInval},
+		{"deny beyond", OpenArgs{Client: id, Ino: 7, Access: 1, Deny: 4}, nfsstatus.ErrInval},
+		{"long owner", OpenArgs{Client: id, Ino: 7, Access: 1, Owner: []byte(strings.Repeat("x", 1025))}, nfsstatus.ErrInval},
+		{"no client", OpenArgs{Client: 1, Ino: 7, Access: 1}, nfsstatus.ErrStaleClientID},
+		{"empty owner", OpenArgs{Client: id, Ino: 7, Access: 1}, nfsstatus.OK},
+		{"the limit's last", OpenArgs{Client: id, Ino: 8, Access: 1}, nfsstatus.OK},
+		{"beyond the limit", OpenArgs{Client: id, Ino: 9, Access: 1}, nfsstatus.ErrNoSpace},
+		{"an upgrade at the limit", OpenArgs{Client: id, Ino: 8, Access: 2}, nfsstatus.OK},
 	} {
 		_, st := w.Opens.Open(w.kv, &tt.args)
 		w.want(tt.name, st, tt.st)
@@ -103,18 +105,18 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 		name  string
 		opens []share
 		to    share
-		st    Status
+		st    nfsstatus.Status
 		then  share // another downgrade after a good one
-		st2   Status
+		st2   nfsstatus.Status
 	}{
-		{"back to read", []share{{1, 0}, {2, 0}}, share{1, 0}, OK, share{2, 0}, ErrInval},
-		{"to the same", []share{{1, 0}}, share{1, 0}, OK, share{1, 0}, OK},
-		{"part of BOTH", []share{{3, 0}}, share{1, 0}, ErrInval, share{}, 0},
-		{"read beside BOTH", []share{{1, 0}, {3, 0}}, share{1, 0}, OK, share{3, 0}, ErrInval},
-		{"union of two", []share{{1, 0}, {2, 0}, {3, 0}}, share{3, 0}, OK, share{1, 0}, OK},
-		{"deny that was never there", []share{{1, 0}, {2, 0}}, share{1, 2}, ErrInval, share{}, 0},
-		{"access without its deny", []share{{1, 1}, {2, 0}}, share{1, 0}, ErrInval, share{}, 0},
-		{"no access", []share{{1, 0}}, share{0, 0}, ErrInval, share{}, 0},
+		{"back to read", []share{{1, 0}, {2, 0}}, share{1, 0}, nfsstatus.OK, share{2, 0}, nfsstatus.ErrInval},
+		{"to the same", []share{{1, 0}}, share{1, 0}, nfsstatus.OK, share{1, 0}, nfsstatus.OK},
+		{"part of BOTH", []share{{3, 0}}, share{1, 0}, nfsstatus.ErrInval, share{}, 0},
+		{"read beside BOTH", []share{{1, 0}, {3, 0}}, share{1, 0}, nfsstatus.OK, share{3, 0}, nfsstatus.ErrInval},
+		{"union of two", []share{{1, 0}, {2, 0}, {3, 0}}, share{3, 0}, nfsstatus.OK, share{1, 0}, nfsstatus.OK},
+		{"deny that was never there", []share{{1, 0}, {2, 0}}, share{1, 2}, nfsstatus.ErrInval, share{}, 0},
+		{"access without its deny", []share{{1, 1}, {2, 0}}, share{1, 0}, nfsstatus.ErrInval, share{}, 0},
+		{"no access", []share{{1, 0}}, share{0, 0}, nfsstatus.ErrInval, share{}, 0},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -129,13 +131,13 @@ func TestUpgradeAndDowngrade(t *testing.T) {
 					t.Errorf("open %d has seqid %d", i, sid.Seqid)
 				}
 			}
-			if got, st := w.OpenAccess(id, 7, sid); got != access || st != OK {
+			if got, st := w.OpenAccess(id, 7, sid); got != access || st != nfsstatus.OK {
 				t.Errorf("access %d, %d, want %d", got, st, access)
 			}
 			next, st := w.Opens.Downgrade(w.kv, id, 7, sid, tt.to.access, tt.to.deny)
 			w.want("Downgrade", st, tt.st)
 			w.check()
-			if st != OK {
+			if st != nfsstatus.OK {
 				return
 			}
 			if next.Seqid != sid.Seqid+1 || next.Other != sid.Other {
@@ -159,10 +161,10 @@ func TestDowngradeAllowsOtherOpens(t *testing.T) {
 	w.open(a, "oo", 7, 1, 0)
 	sid := w.open(a, "oo", 7, 3, 2)
 	args := &OpenArgs{Client: b, Ino: 7, Access: 2}
-	w.want("before", w.Opens.CheckOpen(args), ErrShareDenied)
+	w.want("before", w.Opens.CheckOpen(args), nfsstatus.ErrShareDenied)
 	_, st := w.Opens.Downgrade(w.kv, a, 7, sid, 1, 0)
-	w.want("Downgrade", st, OK)
-	w.want("after", w.Opens.CheckOpen(args), OK)
+	w.want("Downgrade", st, nfsstatus.OK)
+	w.want("after", w.Opens.CheckOpen(args), nfsstatus.OK)
 }
 
 func TestClose(t *testing.T) {
@@ -171,23 +173,23 @@ func TestClose(t *testing.T) {
 	b := w.client("b")
 	sa, sb := w.open(a, "oo", 7, 3, 0), w.open(b, "oo", 7, 3, 0)
 	lock, st := w.lockNew(a, 7, sa, "lo", LockWrite, 0, 10)
-	w.want("Lock", st, OK)
+	w.want("Lock", st, nfsstatus.OK)
 	_, st = w.lockNew(b, 7, sb, "wants", LockReadW, 0, 5)
-	w.want("Lock by b", st, ErrDenied)
+	w.want("Lock by b", st, nfsstatus.ErrDenied)
 	_, st = w.Opens.Close(w.kv, a, 7, lock.StateID)
-	w.want("Close of a lock stateid", st, ErrBadStateID)
+	w.want("Close of a lock stateid", st, nfsstatus.ErrBadStateID)
 	_, st = w.Opens.Close(w.kv, b, 7, sa)
-	w.want("Close by another client", st, ErrBadStateID)
+	w.want("Close by another client", st, nfsstatus.ErrBadStateID)
 	_, st = w.Opens.Close(w.kv, a, 8, sa)
-	w.want("Close of another file", st, ErrBadStateID)
+	w.want("Close of another file", st, nfsstatus.ErrBadStateID)
 	r, st := w.Opens.Close(w.kv, a, 7, sa)
-	w.want("Close", st, OK)
+	w.want("Close", st, nfsstatus.OK)
 	if r.StateID != InvalidStateID || r.LastClose || len(r.Notify) != 1 || r.Notify[0].Client != b || r.Notify[0].Owner != "wants" {
 		t.Errorf("Close = %+v", r)
 	}
-	w.want("the lock stateid after its open", w.Opens.TestStateID(a, lock.StateID), ErrBadStateID)
+	w.want("the lock stateid after its open", w.Opens.TestStateID(a, lock.StateID), nfsstatus.ErrBadStateID)
 	_, st = w.Opens.Close(w.kv, a, 7, sa)
-	w.want("Close again", st, ErrBadStateID)
+	w.want("Close again", st, nfsstatus.ErrBadStateID)
 	if r, _ := w.Opens.Close(w.kv, b, 7, sb); !r.LastClose || w.InUse(7) {
 		t.Error("the last close was not noticed")
 	}
@@ -198,10 +200,10 @@ func TestClose(t *testing.T) {
 func TestCompareSeqid(t *testing.T) {
 	for _, tt := range []struct {
 		presented, current uint32
-		want               Status
+		want               nfsstatus.Status
 	}{
-		{0, 1, OK}, {0, ^uint32(0), OK}, {5, 5, OK}, {4, 5, ErrOldStateID}, {6, 5, ErrBadStateID},
-		{^uint32(0), 1, ErrOldStateID}, {1, ^uint32(0), ErrBadStateID}, {2, ^uint32(0) - 3, ErrBadStateID}, {^uint32(0) - 3, 2, ErrOldStateID},
+		{0, 1, nfsstatus.OK}, {0, ^uint32(0), nfsstatus.OK}, {5, 5, nfsstatus.OK}, {4, 5, nfsstatus.ErrOldStateID}, {6, 5, nfsstatus.ErrBadStateID},
+		{^uint32(0), 1, nfsstatus.ErrOldStateID}, {1, ^uint32(0), nfsstatus.ErrBadStateID}, {2, ^uint32(0) - 3, nfsstatus.ErrBadStateID}, {^uint32(0) - 3, 2, nfsstatus.ErrOldStateID},
 	} {
 		if got := compareSeqid(tt.presented, tt.current); got != tt.want {
 			t.Errorf("compareSeqid(%d, %d) = %d, want %d", tt.presented, tt.current, got, tt.want)
@@ -223,8 +225,8 @@ func TestStateIDWraparound(t *testing.T) {
 	}
 	before := last
 	before.Seqid = ^uint32(0)
-	w.want("the one before", w.Opens.CheckIO(id, 7, before, AccessRead), ErrOldStateID)
-	w.want("the last", w.Opens.CheckIO(id, 7, last, AccessRead), OK)
+	w.want("the one before", w.Opens.CheckIO(id, 7, before, AccessRead), nfsstatus.ErrOldStateID)
+	w.want("the last", w.Opens.CheckIO(id, 7, last, AccessRead), nfsstatus.OK)
 }
 
 // RFC 8881 sections 8.2.3, 9.1.2 and 9.7.
@@ -236,7 +238,7 @@ func TestCheckIO(t *testing.T) {
 	wo := w.open(a, "wo", 7, AccessWrite, 0)
 	rw := w.open(a, "rw", 7, AccessBoth, 0)
 	lock, st := w.lockNew(a, 7, wo, "lo", LockWrite, 0, 1)
-	w.want("Lock", st, OK)
+	w.want("Lock", st, nfsstatus.OK)
 	denyW := w.open(b, "dw", 8, AccessRead, DenyWrite)
 	w.open(b, "dr", 9, AccessWrite, DenyRead)
 	zero := func(s StateID) StateID { s.Seqid = 0; return s }
@@ -250,31 +252,31 @@ func TestCheckIO(t *testing.T) {
 		ino    int
 		sid    StateID
 		access uint32
-		st     Status
+		st     nfsstatus.Status
 	}{
-		{"read by reader", a, 7, ro, r, OK},
-		{"write by reader", a, 7, ro, wr, ErrOpenMode},
-		{"read by writer", a, 7, wo, r, ErrOpenMode},
-		{"write by writer", a, 7, wo, wr, OK},
-		{"both", a, 7, rw, r | wr, OK},
-		{"seqid 0", a, 7, zero(rw), wr, OK},
-		{"seqid ahead", a, 7, ahead(rw), wr, ErrBadStateID},
-		{"lock stateid has the open's mode", a, 7, lock.StateID, wr, OK},
-		{"lock stateid beyond the open's mode", a, 7, lock.StateID, r, ErrOpenMode},
-		{"another's stateid", b, 7, rw, r, ErrBadStateID},
-		{"another file's", b, 7, denyW, r, ErrBadStateID},
-		{"never given out", a, 7, forged, r, ErrBadStateID},
-		{"anonymous", a, 7, AnonymousStateID, r, OK},
-		{"anonymous write", a, 7, AnonymousStateID, wr, OK},
-		{"anonymous, file not open", a, 70, AnonymousStateID, wr, OK},
-		{"anonymous write where denied", a, 8, AnonymousStateID, wr, ErrLocked},
-		{"anonymous read where write is denied", a, 8, AnonymousStateID, r, OK},
-		{"anonymous read where denied", a, 9, AnonymousStateID, r, ErrLocked},
-		{"bypass read where denied", a, 9, BypassStateID, r, OK},
-		{"bypass write where denied", a, 8, BypassStateID, wr, ErrLocked},
-		{"bypass write where read is denied", a, 9, BypassStateID, wr, OK},
-		{"current, unresolved", a, 7, CurrentStateID, r, ErrBadStateID},
-		{"invalid", a, 7, InvalidStateID, r, ErrBadStateID},
+		{"read by reader", a, 7, ro, r, nfsstatus.OK},
+		{"write by reader", a, 7, ro, wr, nfsstatus.ErrOpenMode},
+		{"read by writer", a, 7, wo, r, nfsstatus.ErrOpenMode},
+		{"write by writer", a, 7, wo, wr, nfsstatus.OK},
+		{"both", a, 7, rw, r | wr, nfsstatus.OK},
+		{"seqid 0", a, 7, zero(rw), wr, nfsstatus.OK},
+		{"seqid ahead", a, 7, ahead(rw), wr, nfsstatus.ErrBadStateID},
+		{"lock stateid has the open's mode", a, 7, lock.StateID, wr, nfsstatus.OK},
+		{"lock stateid beyond the open's mode", a, 7, lock.StateID, r, nfsstatus.ErrOpenMode},
+		{"another's stateid", b, 7, rw, r, nfsstatus.ErrBadStateID},
+		{"another file's", b, 7, denyW, r, nfsstatus.ErrBadStateID},
+		{"never given out", a, 7, forged, r, nfsstatus.ErrBadStateID},
+		{"anonymous", a, 7, AnonymousStateID, r, nfsstatus.OK},
+		{"anonymous write", a, 7, AnonymousStateID, wr, nfsstatus.OK},
+		{"anonymous, file not open", a, 70, AnonymousStateID, wr, nfsstatus.OK},
+		{"anonymous write where denied", a, 8, AnonymousStateID, wr, nfsstatus.ErrLocked},
+		{"anonymous read where write is denied", a, 8, AnonymousStateID, r, nfsstatus.OK},
+		{"anonymous read where denied", a, 9, AnonymousStateID, r, nfsstatus.ErrLocked},
+		{"bypass read where denied", a, 9, BypassStateID, r, nfsstatus.OK},
+		{"bypass write where denied", a, 8, BypassStateID, wr, nfsstatus.ErrLocked},
+		{"bypass write where read is denied", a, 9, BypassStateID, wr, nfsstatus.OK},
+		{"current, unresolved", a, 7, CurrentStateID, r, nfsstatus.ErrBadStateID},
+		{"invalid", a, 7, InvalidStateID, r, nfsstatus.ErrBadStateID},
 	}
 	for _, tt := range tests {
 		if st := w.Opens.CheckIO(tt.client, inoOf(tt.ino), tt.sid, tt.access); st != tt.st {
@@ -282,8 +284,8 @@ func TestCheckIO(t *testing.T) {
 		}
 	}
 	newer := w.open(a, "ro", 7, AccessRead, 0)
-	w.want("an older seqid", w.Opens.CheckIO(a, 7, ro, r), ErrOldStateID)
-	w.want("the newer", w.Opens.CheckIO(a, 7, newer, r), OK)
+	w.want("an older seqid", w.Opens.CheckIO(a, 7, ro, r), nfsstatus.ErrOldStateID)
+	w.want("the newer", w.Opens.CheckIO(a, 7, newer, r), nfsstatus.OK)
 }
 
 // RFC 8881 sections 18.48 and 18.38.
@@ -293,28 +295,28 @@ func TestTestAndFree(t *testing.T) {
 	b := w.client("b")
 	o := w.open(a, "oo", 7, 3, 0)
 	l, st := w.lockNew(a, 7, o, "lo", LockWrite, 0, 10)
-	w.want("Lock", st, OK)
+	w.want("Lock", st, nfsstatus.OK)
 	for _, tt := range []struct {
 		name       string
 		client     ClientID
 		sid        StateID
-		test, free Status
+		test, free nfsstatus.Status
 	}{
-		{"open", a, o, OK, ErrLocksHeld},
-		{"lock with locks", a, l.StateID, OK, ErrLocksHeld},
-		{"another client's", b, o, ErrBadStateID, ErrBadStateID},
-		{"anonymous", a, AnonymousStateID, ErrBadStateID, ErrBadStateID},
-		{"bypass", a, BypassStateID, ErrBadStateID, ErrBadStateID},
-		{"invalid", a, InvalidStateID, ErrBadStateID, ErrBadStateID},
+		{"open", a, o, nfsstatus.OK, nfsstatus.ErrLocksHeld},
+		{"lock with locks", a, l.StateID, nfsstatus.OK, nfsstatus.ErrLocksHeld},
+		{"another client's", b, o, nfsstatus.ErrBadStateID, nfsstatus.ErrBadStateID},
+		{"anonymous", a, AnonymousStateID, nfsstatus.ErrBadStateID, nfsstatus.ErrBadStateID},
+		{"bypass", a, BypassStateID, nfsstatus.ErrBadStateID, nfsstatus.ErrBadStateID},
+		{"invalid", a, InvalidStateID, nfsstatus.ErrBadStateID, nfsstatus.ErrBadStateID},
 	} {
 		w.want("TEST "+tt.name, w.Opens.TestStateID(tt.client, tt.sid), tt.test)
 		w.want("FREE "+tt.name, w.Opens.FreeStateID(w.kv, tt.client, tt.sid), tt.free)
 	}
 	sid, _, st := w.Opens.Unlock(w.kv, a, 7, l.StateID, 0, toEOF)
-	w.want("Unlock", st, OK)
-	w.want("TEST the old seqid", w.Opens.TestStateID(a, l.StateID), ErrOldStateID)
-	w.want("FREE the old seqid", w.Opens.FreeStateID(w.kv, a, l.StateID), ErrOldStateID)
-	w.want("FREE", w.Opens.FreeStateID(w.kv, a, sid), OK)
-	w.want("FREE again", w.Opens.FreeStateID(w.kv, a, sid), ErrBadStateID)
+	w.want("Unlock", st, nfsstatus.OK)
+	w.want("TEST the old seqid", w.Opens.TestStateID(a, l.StateID), nfsstatus.ErrOldStateID)
+	w.want("FREE the old seqid", w.Opens.FreeStateID(w.kv, a, l.StateID), nfsstatus.ErrOldStateID)
+	w.want("FREE", w.Opens.FreeStateID(w.kv, a, sid), nfsstatus.OK)
+	w.want("FREE again", w.Opens.FreeStateID(w.kv, a, sid), nfsstatus.ErrBadStateID)
 	w.check()
 }

@@ -4,21 +4,22 @@ import (
 	"maps"
 	"testing"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // TestOverviewIsFair has a client with many locks on the files that are listed first.
 func TestOverviewIsFair(t *testing.T) {
 	w := newWorld(t)
 	greedy, modest := w.client("greedy"), w.client("modest")
-	for ino := volume.Ino(10); ino < 33; ino++ {
+	for ino := schema.Ino(10); ino < 33; ino++ {
 		client := greedy
 		if ino >= 30 {
 			client = modest
 		}
 		open := w.open(client, "owner", ino, AccessBoth, 0)
 		_, status := w.lockNew(client, ino, open, "owner", LockWrite, 0, 1)
-		w.want("Lock", status, OK)
+		w.want("Lock", status, nfsstatus.OK)
 	}
 
 	type counts struct{ listed, omitted int }

@@ -3,7 +3,8 @@ package locks
 import (
 	"encoding/binary"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // NFSv4.0 orders requests by open-owner and lock-owner. It keeps their sequence numbers itself, and
@@ -16,16 +17,16 @@ type Owner struct {
 }
 
 // OwnerOf returns the owner of an open or lock stateid, whatever its seqid is.
-func (t *Opens) OwnerOf(client ClientID, sid StateID) (Owner, Status) {
+func (t *Opens) OwnerOf(client ClientID, sid StateID) (Owner, nfsstatus.Status) {
 	sid.Seqid = 0
 	o, l, st := t.find(client, sid)
 	switch {
-	case st != OK:
+	case st != nfsstatus.OK:
 		return Owner{}, st
 	case l != nil:
-		return Owner{Name: l.owner.owner, Lock: true}, OK
+		return Owner{Name: l.owner.owner, Lock: true}, nfsstatus.OK
 	}
-	return Owner{Name: o.owner}, OK
+	return Owner{Name: o.owner}, nfsstatus.OK
 }
 
 // LockOwnersOf returns the owners that have a lock stateid under an open stateid.
@@ -42,7 +43,7 @@ func (t *Opens) LockOwnersOf(sid StateID) (all []Owner) {
 func (c *Client) HasLockOwner(name string) bool { return c.lockOwners[name] != nil }
 
 // OpenOf returns the stateid with which an open-owner has a file open, or InvalidStateID.
-func (c *Client) OpenOf(owner string, ino volume.Ino) StateID {
+func (c *Client) OpenOf(owner string, ino schema.Ino) StateID {
 	if o := c.opens[openKey{owner: owner, ino: ino}]; o != nil {
 		return o.stateID()
 	}
@@ -56,33 +57,33 @@ func (c *Client) OpenCount() int { return len(c.opens) }
 func (c *Client) LostState() bool { return c.expiredCount > 0 }
 
 // Confirm advances the seqid of an open stateid, as OPEN_CONFIRM does (RFC 7530 section 16.18).
-func (t *Opens) Confirm(kv KV, client ClientID, ino volume.Ino, sid StateID) (StateID, Status) {
+func (t *Opens) Confirm(kv KV, client ClientID, ino schema.Ino, sid StateID) (StateID, nfsstatus.Status) {
 	o, l, st := t.resolve(client, ino, sid)
 	switch {
-	case st != OK:
+	case st != nfsstatus.OK:
 		return StateID{}, st
 	case l != nil:
-		return StateID{}, ErrBadStateID
+		return StateID{}, nfsstatus.ErrBadStateID
 	}
 	o.seqid = nextSeqid(o.seqid)
 	t.mirror.putOpen(kv, o)
-	return o.stateID(), OK
+	return o.stateID(), nfsstatus.OK
 }
 
 // ReleaseLockOwner frees all stateids of a lock-owner (RFC 7530 section 16.37). It returns
 // NFS4ERR_LOCKS_HELD, and frees none, if the owner has a lock.
-func (t *Opens) ReleaseLockOwner(kv KV, c *Client, name string) Status {
+func (t *Opens) ReleaseLockOwner(kv KV, c *Client, name string) nfsstatus.Status {
 	owner := c.lockOwners[name]
 	if owner == nil {
-		return OK
+		return nfsstatus.OK
 	}
 	for l := owner.newest; l != nil; l = l.older {
 		if l.open.file.locks.Held(owner) {
-			return ErrLocksHeld
+			return nfsstatus.ErrLocksHeld
 		}
 	}
 	for owner.newest != nil {
 		t.dropLockState(kv, owner.newest)
 	}
-	return OK
+	return nfsstatus.OK
 }

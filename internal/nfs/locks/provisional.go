@@ -4,7 +4,8 @@ import (
 	"maps"
 	"slices"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // The open that creates a file is in the table from the start, but for a moment the leader may
@@ -49,12 +50,12 @@ func (t *Opens) endProvisional(kv KV, below uint64, c certainty) {
 func (t *Opens) NextCounter() uint64 { return t.mirror.next }
 
 // Provisional returns the tag of the owner, if sid is a client's provisional open of a file.
-func (t *Opens) Provisional(client ClientID, ino volume.Ino, sid StateID) (Tag, bool) {
+func (t *Opens) Provisional(client ClientID, ino schema.Ino, sid StateID) (Tag, bool) {
 	if t.provisional[sid.Counter()] == nil {
 		return 0, false
 	}
 	o, _, st := t.resolve(client, ino, sid)
-	if st != OK || !o.is(provisional) {
+	if st != nfsstatus.OK || !o.is(provisional) {
 		return 0, false
 	}
 	return o.tag(), true
@@ -95,7 +96,7 @@ func (t *Opens) LogClose(kv KV, counter uint64) (d DropResult) {
 		return d
 	}
 	if t.dropOpen(kv, o); !t.index.inUse(o.file.ino) {
-		d.Closed = []volume.Ino{o.file.ino}
+		d.Closed = []schema.Ino{o.file.ino}
 	}
 	d.Notify = t.queue.wake(kv, o.file)
 	return d

@@ -6,7 +6,8 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/tier"
 )
 
@@ -32,15 +33,15 @@ func pick[T any](r *randomOps, from []T) (v T) {
 
 func (r *randomOps) note(args ...any) { r.log = append(r.log, fmt.Sprint(args...)) }
 
-func (r *randomOps) keep(sid StateID, st Status) {
-	if st == OK {
+func (r *randomOps) keep(sid StateID, st nfsstatus.Status) {
+	if st == nfsstatus.OK {
 		r.sids = append(r.sids, sid)
 	}
 }
 
 func (r *randomOps) lock() {
 	a := &LockArgs{
-		Client: pick(r, r.clients), Ino: volume.Ino(r.rng.IntN(5)), Handle: []byte("fh"), Type: LockType(1 + r.rng.IntN(4)),
+		Client: pick(r, r.clients), Ino: schema.Ino(r.rng.IntN(5)), Handle: []byte("fh"), Type: LockType(1 + r.rng.IntN(4)),
 		Offset: uint64(r.rng.IntN(50)), Length: uint64(1 + r.rng.IntN(20)), NewOwner: r.rng.IntN(3) > 0,
 		StateID: pick(r, r.sids), Owner: []byte{byte('a' + r.rng.IntN(4))},
 	}
@@ -56,7 +57,7 @@ func (r *randomOps) lock() {
 
 // aim usually sets the client and inode to match the stateid. Otherwise hardly any request would
 // succeed.
-func (r *randomOps) aim(sid StateID, id *ClientID, ino *volume.Ino) {
+func (r *randomOps) aim(sid StateID, id *ClientID, ino *schema.Ino) {
 	o := r.Opens.byID[stateCounter(sid)]
 	if l := r.Opens.lockStates[stateCounter(sid)]; l != nil {
 		o = l.open
@@ -68,7 +69,7 @@ func (r *randomOps) aim(sid StateID, id *ClientID, ino *volume.Ino) {
 
 // lockV3 sends a request from one of a few NFSv3 clients.
 func (r *randomOps) lockV3() {
-	ino := volume.Ino(r.rng.IntN(5))
+	ino := schema.Ino(r.rng.IntN(5))
 	addr, name := fmt.Sprint("10.0.1.", r.rng.IntN(2)), fmt.Sprint("ws", r.rng.IntN(2), ".example")
 	l := V3Lock{V3Owner{addr, name, int32(r.rng.IntN(3))}, ino, r.rng.IntN(2) == 0, uint64(r.rng.IntN(50)), uint64(r.rng.IntN(20))}
 	state := int32(1 + 2*r.rng.IntN(2))
@@ -109,13 +110,13 @@ func (r *randomOps) lockV3() {
 // delegation grants, recalls, returns or revokes a delegation.
 func (r *randomOps) delegation() {
 	r.now += int64(r.rng.IntN(20e9))
-	id, ino := pick(r, r.clients), volume.Ino(r.rng.IntN(5))
+	id, ino := pick(r, r.clients), schema.Ino(r.rng.IntN(5))
 	switch n := r.rng.IntN(100); {
 	case n < 55:
 		sid, ok := r.Delegations.Delegate(r.kv, id, ino, []byte("fh"), r.now)
 		r.note("delegate", sid, ok)
 		if ok {
-			r.keep(sid, OK)
+			r.keep(sid, nfsstatus.OK)
 		}
 	case n < 58:
 		for _, held := range r.Delegations.Held(id) {
@@ -165,7 +166,7 @@ func (r *randomOps) delegation() {
 func (r *randomOps) step() {
 	r.now += int64(r.rng.IntN(offerTimeout / 4))
 	r.SetTime(r.now)
-	id, ino, sid := pick(r, r.clients), volume.Ino(r.rng.IntN(5)), pick(r, r.sids)
+	id, ino, sid := pick(r, r.clients), schema.Ino(r.rng.IntN(5)), pick(r, r.sids)
 	switch n := r.rng.IntN(100); {
 	case r.rng.IntN(4) == 0:
 		r.delegation()

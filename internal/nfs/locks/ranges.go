@@ -2,7 +2,8 @@ package locks
 
 import (
 	"holdfast/internal/nfs/rangelock"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // maxHandleBytes is NFS4_FHSIZE.
@@ -11,23 +12,23 @@ const maxHandleBytes = 128
 // Lock is LOCK (RFC 8881 section 18.10). It can fail with NFS4ERR_DENIED and the conflicting lock,
 // NFS4ERR_DEADLOCK, NFS4ERR_INVAL for a bad type or range, NFS4ERR_OPENMODE, NFS4ERR_GRACE,
 // NFS4ERR_DELAY at a limit, or a stateid error.
-func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
+func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, nfsstatus.Status) {
 	r, ok := rangelock.FromOffset(a.Offset, a.Length)
 	if !ok || !a.Type.Valid() || a.NewOwner && len(a.Owner) > t.limits.OwnerBytes {
-		return LockResult{}, ErrInval
+		return LockResult{}, nfsstatus.ErrInval
 	}
 	o, l, st := t.resolve(a.Client, a.Ino, a.StateID)
-	if st != OK {
+	if st != nfsstatus.OK {
 		return LockResult{}, st
 	}
 	if a.NewOwner != (l == nil) {
-		return LockResult{}, ErrBadStateID // an open stateid instead of a lock stateid, or vice versa
+		return LockResult{}, nfsstatus.ErrBadStateID // an open stateid instead of a lock stateid, or vice versa
 	}
-	if st := o.client.mayLock(a.Reclaim); st != OK {
+	if st := o.client.mayLock(a.Reclaim); st != nfsstatus.OK {
 		return LockResult{}, st
 	}
 	if need := requiredAccess(a.Type); need&^o.access != 0 {
-		return LockResult{}, ErrOpenMode
+		return LockResult{}, nfsstatus.ErrOpenMode
 	}
 	if l == nil {
 		t.observe(kv, o, a.StateID)
@@ -55,7 +56,7 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 		conflicting, ok = t.queue.conflictingOffer(o.file, o.client.id, name, r, a.Type.write())
 	}
 	if ok {
-		st := ErrDenied
+		st := nfsstatus.ErrDenied
 		if waits {
 			var more []Waiter
 			more, st = t.queue.wait(kv, o.file, o.client, name, a)
@@ -66,10 +67,10 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	c := o.client
 	if l == nil && (c.lockStates >= t.limits.LocksPerClient || len(t.lockStates) >= t.limits.Locks) {
 		t.budget.RecordLimit(LimitLocks)
-		return LockResult{Notify: toNotify}, ErrDelay
+		return LockResult{Notify: toNotify}, nfsstatus.ErrDelay
 	}
 	if !t.index.hasSpaceForRanges(c, 2) || l == nil && !t.budget.hasSpace(c.host, lockStateBytes+lockOwnerBytes+len(name)) {
-		return LockResult{Notify: toNotify}, ErrDelay
+		return LockResult{Notify: toNotify}, nfsstatus.ErrDelay
 	}
 	if l == nil {
 		l = t.newLockState(kv, o, owner, name)
@@ -86,7 +87,7 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	if shrunk || offered { // a downgrade, or the end of this owner's offer, may unblock other waiters
 		toNotify = append(toNotify, t.queue.wake(kv, o.file)...)
 	}
-	return LockResult{StateID: l.stateID(), Notify: toNotify, Repeated: repeated}, OK
+	return LockResult{StateID: l.stateID(), Notify: toNotify, Repeated: repeated}, nfsstatus.OK
 }
 
 // requiredAccess returns the share access that an open must have to acquire a lock of the given
@@ -115,48 +116,48 @@ func conflictFrom(l rangelock.Lock[*lockOwner]) LockConflict {
 
 // TestLock is LOCKT (RFC 8881 section 18.11). It returns ErrDenied and the conflicting lock, or OK.
 // A courtesy client's lock is ignored because LOCK would succeed, but the test does not revoke it.
-func (t *Opens) TestLock(client ClientID, ino volume.Ino, typ LockType, offset, length uint64, owner []byte) (LockConflict, Status) {
+func (t *Opens) TestLock(client ClientID, ino schema.Ino, typ LockType, offset, length uint64, owner []byte) (LockConflict, nfsstatus.Status) {
 	r, ok := rangelock.FromOffset(offset, length)
 	if !ok || !typ.Valid() || len(owner) > t.limits.OwnerBytes {
-		return LockConflict{}, ErrInval
+		return LockConflict{}, nfsstatus.ErrInval
 	}
 	c := t.index.clients[client]
 	if c == nil {
-		return LockConflict{}, ErrStaleClientID
+		return LockConflict{}, nfsstatus.ErrStaleClientID
 	}
 	f := t.index.files[ino]
 	if f == nil {
-		return LockConflict{}, OK
+		return LockConflict{}, nfsstatus.OK
 	}
 	if held, ok := f.conflict(c.lockOwners[string(owner)], r, typ.write()); ok && held.Owner.client.lapsedAt == 0 {
-		return conflictFrom(held), ErrDenied
+		return conflictFrom(held), nfsstatus.ErrDenied
 	}
-	return LockConflict{}, OK
+	return LockConflict{}, nfsstatus.OK
 }
 
 // Unlock is LOCKU (RFC 8881 section 18.12). Unlocking an unlocked range is not an error. It returns
 // NFS4ERR_DELAY if splitting a lock would exceed the limit.
-func (t *Opens) Unlock(kv KV, client ClientID, ino volume.Ino, sid StateID, offset, length uint64) (StateID, []Waiter, Status) {
+func (t *Opens) Unlock(kv KV, client ClientID, ino schema.Ino, sid StateID, offset, length uint64) (StateID, []Waiter, nfsstatus.Status) {
 	r, ok := rangelock.FromOffset(offset, length)
 	if !ok {
-		return StateID{}, nil, ErrInval
+		return StateID{}, nil, nfsstatus.ErrInval
 	}
 	o, l, st := t.resolve(client, ino, sid)
-	if st != OK {
+	if st != nfsstatus.OK {
 		return StateID{}, nil, st
 	}
 	if l == nil {
-		return StateID{}, nil, ErrBadStateID
+		return StateID{}, nil, nfsstatus.ErrBadStateID
 	}
 	if !t.index.hasSpaceForRanges(o.client, 1) && o.file.locks.Splits(l.owner, r) {
-		return StateID{}, nil, ErrDelay
+		return StateID{}, nil, nfsstatus.ErrDelay
 	}
 	l.seqid = nextSeqid(l.seqid)
 	t.mirror.putLockState(kv, l)
 	t.index.changes.Reset()
 	o.file.locks.Unlock(l.owner, r, &t.index.changes)
 	t.index.mirrorRanges(kv, o.file, o.client)
-	return l.stateID(), t.queue.wake(kv, o.file), OK
+	return l.stateID(), t.queue.wake(kv, o.file), nfsstatus.OK
 }
 
 // newLockState creates a lock state, and its owner if owner is nil.

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // TestLargeState checks that the work grows about linearly with a client's state, because a slow
@@ -60,11 +62,11 @@ func largeState(t testing.TB, many int) {
 		for i := range many {
 			ino := inoOf(10 + shape.files(i))
 			sid, st := w.Opens.Open(kv, &OpenArgs{Client: id, Owner: owner("open", shape.opens(i)), Ino: ino, Access: AccessBoth})
-			if st != OK {
+			if st != nfsstatus.OK {
 				t.Fatalf("open %d: %v", i, st)
 			}
 			a := LockArgs{Client: id, Ino: ino, Type: shape.typ, Offset: uint64(2 * i), Length: 1, NewOwner: true, StateID: sid, Owner: owner("lock", shape.lockers(i))}
-			if _, st := w.Opens.Lock(kv, &a); st != OK {
+			if _, st := w.Opens.Lock(kv, &a); st != nfsstatus.OK {
 				t.Fatalf("lock %d: %v", i, st)
 			}
 		}
@@ -79,7 +81,7 @@ func largeState(t testing.TB, many int) {
 func waitForManyLocks(t testing.TB, many int) {
 	w := newWorld(t)
 	kv := &discard{}
-	ask := func(host string, ino int, want Status) {
+	ask := func(host string, ino int, want nfsstatus.Status) {
 		t.Helper()
 		l := v3Lock(host, 1, true, 0, 0)
 		l.Ino = inoOf(ino)
@@ -87,11 +89,11 @@ func waitForManyLocks(t testing.TB, many int) {
 		w.want("lock", st, want)
 	}
 	for i := range many {
-		ask("greedy", 10+i, OK)
+		ask("greedy", 10+i, nfsstatus.OK)
 	}
-	ask("other", 5, OK)
+	ask("other", 5, nfsstatus.OK)
 	for range many / 10 {
-		ask("other", 10, ErrDenied)
+		ask("other", 10, nfsstatus.ErrDenied)
 	}
 }
 

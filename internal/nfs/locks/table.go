@@ -4,7 +4,8 @@ import (
 	"cmp"
 
 	"holdfast/internal/nfs/rangelock"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -64,7 +65,7 @@ type Delegations struct {
 	parts
 	byID          map[uint64]*delegation
 	recalls       map[uint64]*delegation // recalled or revoked
-	recentRecalls map[volume.Ino]int64   // the time of each file's last recall
+	recentRecalls map[schema.Ino]int64   // the time of each file's last recall
 	overdue       map[string]int64       // when each address failed to return a delegation in time
 	recalling     bool                   // there are new recalls
 	returned      bool                   // delegations have ended
@@ -90,7 +91,7 @@ type index struct {
 	budget *Budget
 	mirror *mirror
 
-	files   map[volume.Ino]*file
+	files   map[schema.Ino]*file
 	clients map[ClientID]*Client
 	users   map[clientOnFile]int32 // the number of a client's opens of a file
 	ranges  int                    // locked byte ranges in all files
@@ -123,12 +124,12 @@ func NewTable(limits Limits) *Table {
 	budget := &Budget{mirror: m, limit: DefaultBudget, hosts: make(map[string]*host)}
 	p := parts{limits: &limits, budget: budget, mirror: m, index: &index{
 		limits: &limits, budget: budget, mirror: m,
-		files: make(map[volume.Ino]*file), clients: make(map[ClientID]*Client), users: make(map[clientOnFile]int32),
+		files: make(map[schema.Ino]*file), clients: make(map[ClientID]*Client), users: make(map[clientOnFile]int32),
 	}}
 	queue := &Queue{parts: p, offers: make(map[uint64]*Waiter), waits: make(map[waiterName][]*Waiter), grants: make(map[uint64]*v3Waiter)}
 	delegations := &Delegations{
 		parts: p, byID: make(map[uint64]*delegation), recalls: make(map[uint64]*delegation),
-		recentRecalls: make(map[volume.Ino]int64), overdue: make(map[string]int64),
+		recentRecalls: make(map[schema.Ino]int64), overdue: make(map[string]int64),
 	}
 	return &Table{
 		V3: &V3{parts: p, queue: queue, clients: make(map[v3Name]*Client)},
@@ -143,9 +144,9 @@ func NewTable(limits Limits) *Table {
 }
 
 // InUse reports whether the inode is open, delegated, or locked by an NFSv3 client.
-func (t *Table) InUse(ino volume.Ino) bool { return t.index.inUse(ino) }
+func (t *Table) InUse(ino schema.Ino) bool { return t.index.inUse(ino) }
 
-func (t *index) inUse(ino volume.Ino) bool { return t.files[ino] != nil }
+func (t *index) inUse(ino schema.Ino) bool { return t.files[ino] != nil }
 
 // SetTime sets the time of the entry that is about to change the table, as Unix time in
 // nanoseconds.
@@ -194,7 +195,7 @@ type clientOnFile struct {
 
 type openKey struct {
 	owner string
-	ino   volume.Ino
+	ino   schema.Ino
 	// An adopted open has a tag in place of its owner.
 	adopted bool
 	tag     Tag
@@ -203,7 +204,7 @@ type openKey struct {
 // file is an inode that is open, delegated, or locked by an NFSv3 client. It is removed when none
 // of these applies.
 type file struct {
-	ino     volume.Ino
+	ino     schema.Ino
 	opens   int
 	access  [2]int // number of opens with read access and with write access
 	deny    [2]int // number of opens that deny reading and that deny writing
@@ -261,7 +262,7 @@ type lockState struct {
 }
 
 // HasOpen reports whether a client has the inode open.
-func (t *Opens) HasOpen(id ClientID, ino volume.Ino) bool {
+func (t *Opens) HasOpen(id ClientID, ino schema.Ino) bool {
 	return t.index.users[clientOnFile{t.index.files[ino], t.index.clients[id]}] > 0
 }
 
@@ -273,7 +274,7 @@ func (t *mirror) nextID() uint64 {
 }
 
 // fileFor returns the entry for an inode that is about to be opened, creating it if needed.
-func (t *index) fileFor(ino volume.Ino) *file {
+func (t *index) fileFor(ino schema.Ino) *file {
 	f := t.files[ino]
 	if f == nil {
 		f = &file{ino: ino, locks: rangelock.New(compareLockOwners)}
@@ -289,11 +290,11 @@ var noOwner = &lockOwner{id: ^uint64(0)}
 
 // mayLock checks a request that creates locking state. Unless it is a reclaim, the client must have
 // sent RECLAIM_COMPLETE (RFC 8881 section 18.51.3).
-func (c *Client) mayLock(reclaim bool) Status {
+func (c *Client) mayLock(reclaim bool) nfsstatus.Status {
 	if !reclaim && !c.ready {
-		return ErrGrace
+		return nfsstatus.ErrGrace
 	}
-	return OK
+	return nfsstatus.OK
 }
 
 // Ready reports whether the client may create state other than by reclaiming it.

@@ -2,7 +2,7 @@ package locks
 
 import (
 	"holdfast/internal/nfs/rangelock"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // KV receives every change to the tables as it happens. It is implemented by volume.Tx.Put and Del
@@ -111,7 +111,7 @@ var DefaultLimits = Limits{
 type DropResult struct {
 	// Closed lists, in ascending order, the inodes whose last open was removed. They are candidates
 	// for Tree.ReleaseOrphan.
-	Closed []volume.Ino
+	Closed []schema.Ino
 	// Notify lists the waiters whose locks may now be granted.
 	Notify []Waiter
 }
@@ -120,7 +120,7 @@ type DropResult struct {
 type Waiter struct {
 	ID     uint64 // determines its position in the queue
 	Client ClientID
-	Ino    volume.Ino
+	Ino    schema.Ino
 	// Handle is the file handle that the client used, as given in LockArgs.
 	Handle string
 	Owner  string
@@ -140,7 +140,7 @@ type Waiter struct {
 type OpenArgs struct {
 	Client       ClientID
 	Owner        []byte
-	Ino          volume.Ino
+	Ino          schema.Ino
 	Access, Deny uint32
 	// Reclaim is true for a CLAIM_PREVIOUS that the caller has found to be permitted.
 	Reclaim bool
@@ -159,7 +159,7 @@ type CloseResult struct {
 // LockArgs holds the arguments of LOCK (RFC 8881 section 18.10).
 type LockArgs struct {
 	Client  ClientID
-	Ino     volume.Ino
+	Ino     schema.Ino
 	Handle  []byte // kept for CB_NOTIFY_LOCK; at most 128 bytes
 	Type    LockType
 	Reclaim bool

@@ -6,6 +6,8 @@ import (
 	"math"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -65,7 +67,7 @@ func (id OpenID) Within(first, count uint32) bool {
 func (id OpenID) check(of uint64) uint16 { return uint16(mix(mix(uint64(id)) ^ of)) }
 
 // StateID returns the open's stateid.
-func (id OpenID) StateID(client ClientID, ino volume.Ino, seqid uint32) StateID {
+func (id OpenID) StateID(client ClientID, ino schema.Ino, seqid uint32) StateID {
 	s := StateID{Seqid: seqid}
 	binary.BigEndian.PutUint16(s.Other[:], id.check(uint64(client)))
 	binary.BigEndian.PutUint16(s.Other[2:], id.check(uint64(ino)))
@@ -80,7 +82,7 @@ func (s StateID) OpenID(client ClientID) (OpenID, bool) {
 }
 
 // OpenIDOf is like OpenID, but also requires s to name the file ino.
-func (s StateID) OpenIDOf(client ClientID, ino volume.Ino) (OpenID, bool) {
+func (s StateID) OpenIDOf(client ClientID, ino schema.Ino) (OpenID, bool) {
 	id, ok := s.OpenID(client)
 	return id, ok && id.StateID(client, ino, s.Seqid) == s
 }
@@ -89,7 +91,7 @@ func (s StateID) OpenIDOf(client ClientID, ino volume.Ino) (OpenID, bool) {
 type UnloggedOpen struct {
 	ID     OpenID
 	Client ClientID
-	Ino    volume.Ino
+	Ino    schema.Ino
 	Owner  string
 	Seqid  uint32
 	// Modes has the bit 1<<access for each access mode that was requested.
@@ -108,15 +110,15 @@ func (o *UnloggedOpen) Upgrade(access uint32) {
 }
 
 // CheckSeqid checks the seqid with which the client has presented the open's stateid.
-func (o *UnloggedOpen) CheckSeqid(seqid uint32) Status {
+func (o *UnloggedOpen) CheckSeqid(seqid uint32) nfsstatus.Status {
 	return compareOpenSeqid(seqid, o.Seqid, o.Adopted)
 }
 
 // compareOpenSeqid is compareSeqid for an open. The true seqid of an adopted one may be higher.
-func compareOpenSeqid(presented, current uint32, adopted bool) Status {
+func compareOpenSeqid(presented, current uint32, adopted bool) nfsstatus.Status {
 	st := compareSeqid(presented, current)
-	if adopted && st == ErrBadStateID {
-		return OK
+	if adopted && st == nfsstatus.ErrBadStateID {
+		return nfsstatus.OK
 	}
 	return st
 }
@@ -146,14 +148,14 @@ func (t *Opens) EndUnlogged(kv KV, finished bool) {
 func (t *Opens) Unfinished(id OpenID) bool { return t.unfinished[id>>generationShift&generationMask] }
 
 // Settled reports whether the table has all opens of a file while the entry of tx is applied.
-func (t *Opens) Settled(tx *volume.Tx, ino volume.Ino) bool {
+func (t *Opens) Settled(tx *volume.Tx, ino schema.Ino) bool {
 	if !t.unlogged || ino.CreatedSince(tx.NextIno()) {
 		return true
 	}
 	var d xdr.Decoder
 	d.Reset(tx.Notes())
 	for list := CutSettled(&d); len(list) > 0; list = list[8:] {
-		if volume.Ino(binary.BigEndian.Uint64(list)) == ino {
+		if schema.Ino(binary.BigEndian.Uint64(list)) == ino {
 			return true
 		}
 	}
@@ -162,7 +164,7 @@ func (t *Opens) Settled(tx *volume.Tx, ino volume.Ino) bool {
 
 // AppendSettled appends the list with which the notes of any entry begin, unless they are empty:
 // the files that have no unlogged opens, and get none before the entry is applied.
-func AppendSettled(b []byte, files []volume.Ino) []byte {
+func AppendSettled(b []byte, files []schema.Ino) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(files)))
 	for _, ino := range files {
 		b = binary.BigEndian.AppendUint64(b, uint64(ino))
@@ -184,13 +186,13 @@ func (t *Opens) Knows(id OpenID) bool {
 }
 
 // HasOwner reports whether an owner with the given tag has the file open.
-func (t *Opens) HasOwner(client ClientID, ino volume.Ino, owner Tag) bool {
+func (t *Opens) HasOwner(client ClientID, ino schema.Ino, owner Tag) bool {
 	return t.tags[tagOnFile{t.index.clients[client], ino, owner}] > 0
 }
 
 // Admits reports whether a client may have an unlogged open of a file, in addition to the given
 // number of them: nothing conflicts with it, and the table has space for all.
-func (t *Opens) Admits(client ClientID, ino volume.Ino, access uint32, ownerBytes, others int) bool {
+func (t *Opens) Admits(client ClientID, ino schema.Ino, access uint32, ownerBytes, others int) bool {
 	c := t.index.clients[client]
 	if c == nil || !c.ready || ownerBytes > t.limits.OwnerBytes {
 		return false
@@ -222,7 +224,7 @@ func (t *Opens) Log(kv KV, u *UnloggedOpen) {
 // tagOnFile identifies the owners with one tag that have a file open.
 type tagOnFile struct {
 	client *Client
-	ino    volume.Ino
+	ino    schema.Ino
 	tag    Tag
 }
 
@@ -234,7 +236,7 @@ func (o *open) tag() Tag {
 }
 
 // key returns the key of an open of ino in Client.opens.
-func (o *open) key(ino volume.Ino) openKey {
+func (o *open) key(ino schema.Ino) openKey {
 	if o.adopted {
 		return openKey{ino: ino, adopted: true, tag: o.tag()}
 	}

@@ -1,6 +1,10 @@
 package locks
 
-import "testing"
+import (
+	"testing"
+
+	"holdfast/internal/wire/nfsstatus"
+)
 
 func TestGenerations(t *testing.T) {
 	w := newWorld(t)
@@ -38,16 +42,16 @@ func TestAdoptedOpen(t *testing.T) {
 			w.check()
 			if tt.lockWith != 0 {
 				_, st := w.lockNew(u.Client, ino, u.ID.StateID(u.Client, ino, tt.lockWith), "locker", LockWrite, 0, 1)
-				w.want("LOCK", st, OK)
+				w.want("LOCK", st, nfsstatus.OK)
 			}
 			sid := w.open(u.Client, owner, ino, AccessRead, 0)
 			if sid.Seqid != tt.want || (sid.Other != u.StateID().Other) != tt.replaced {
 				t.Errorf("stateid %x after %x", sid, u.StateID())
 			}
-			w.want("WRITE", w.Opens.CheckIO(u.Client, ino, sid, AccessWrite), OK)
+			w.want("WRITE", w.Opens.CheckIO(u.Client, ino, sid, AccessWrite), nfsstatus.OK)
 			w.check()
 			res, st := w.Opens.Close(w.kv, u.Client, ino, sid)
-			if w.want("CLOSE", st, OK); !res.LastClose || len(w.Opens.tags) > 0 {
+			if w.want("CLOSE", st, nfsstatus.OK); !res.LastClose || len(w.Opens.tags) > 0 {
 				t.Error("an open is left")
 			}
 		})

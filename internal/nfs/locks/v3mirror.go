@@ -3,7 +3,7 @@ package locks
 import (
 	"encoding/binary"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -77,7 +77,7 @@ func (l *loader) v3Owner(key []byte, d *xdr.Decoder) error {
 }
 
 func (l *loader) share(key []byte, d *xdr.Decoder) error {
-	s := &v3Share{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], file: l.t.index.fileFor(volume.Ino(d.Uint64()))}
+	s := &v3Share{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], file: l.t.index.fileFor(schema.Ino(d.Uint64()))}
 	s.oh, s.access, s.deny = d.String(MaxStoredBytes), d.Uint32(), d.Uint32()
 	if s.client == nil {
 		return Corrupt(key, "client not found")
@@ -87,7 +87,7 @@ func (l *loader) share(key []byte, d *xdr.Decoder) error {
 }
 
 func (l *loader) v3Waiter(key []byte, d *xdr.Decoder) error {
-	w := &v3Waiter{id: binary.BigEndian.Uint64(key[1:]), owner: l.owners[d.Uint64()], file: l.t.index.fileFor(volume.Ino(d.Uint64()))}
+	w := &v3Waiter{id: binary.BigEndian.Uint64(key[1:]), owner: l.owners[d.Uint64()], file: l.t.index.fileFor(schema.Ino(d.Uint64()))}
 	w.write, w.offset, w.length = d.Bool(), d.Uint64(), d.Uint64()
 	w.handle, w.oh = d.String(MaxStoredBytes), d.String(MaxStoredBytes)
 	w.granted, w.held = d.Bool(), d.Bool()

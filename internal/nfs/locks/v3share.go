@@ -5,14 +5,15 @@ import (
 	"maps"
 	"slices"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // V3Share is an NLM share reservation (nlm4_share). Access and Deny have the same bits as in NFSv4;
 // either may be 0.
 type V3Share struct {
 	Addr, Name   string
-	Ino          volume.Ino
+	Ino          schema.Ino
 	OH           []byte
 	Access, Deny uint32
 }
@@ -20,14 +21,14 @@ type V3Share struct {
 // ShareV3 implements NLM_SHARE. It replaces the owner's previous reservation on the file. It
 // returns ErrShareDenied if another reservation or an NFSv4 open conflicts, ErrInval for invalid
 // arguments, and ErrDelay if a limit is reached.
-func (t *V3) ShareV3(kv KV, a *V3Share) Status {
+func (t *V3) ShareV3(kv KV, a *V3Share) nfsstatus.Status {
 	switch {
 	case a.Access > AccessBoth || a.Deny > DenyBoth || len(a.OH) > t.limits.OwnerBytes:
-		return ErrInval
+		return nfsstatus.ErrInval
 	}
 	c := t.clientV3(kv, &V3Owner{Addr: a.Addr, Name: a.Name}, shareBytes+len(a.OH))
 	if c == nil {
-		return ErrDelay
+		return nfsstatus.ErrDelay
 	}
 	defer t.pruneClient(kv, c)
 	own := c.v3.shares[shareKey{a.Ino, string(a.OH)}]
@@ -40,7 +41,7 @@ func (t *V3) ShareV3(kv KV, a *V3Share) Status {
 			f.count(own.access, own.deny, 1)
 		}
 		if refused {
-			return ErrShareDenied
+			return nfsstatus.ErrShareDenied
 		}
 	}
 	if own != nil {
@@ -48,13 +49,13 @@ func (t *V3) ShareV3(kv KV, a *V3Share) Status {
 		own.access, own.deny = a.Access, a.Deny
 		own.file.count(own.access, own.deny, 1)
 		t.mirror.putShare(kv, own)
-		return OK
+		return nfsstatus.OK
 	}
 	s := &v3Share{id: t.mirror.nextID(), client: c, file: t.index.fileFor(a.Ino), oh: string(a.OH), access: a.Access, deny: a.Deny}
 	t.mirror.putMeta(kv)
 	t.addShare(s)
 	t.mirror.putShare(kv, s)
-	return OK
+	return nfsstatus.OK
 }
 
 // UnshareV3 is NLM_UNSHARE. It is not an error if the reservation does not exist.

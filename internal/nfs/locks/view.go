@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"holdfast/internal/nfs/rangelock"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // ClientView describes a client for status output.
@@ -58,7 +58,7 @@ type LockView struct {
 	Recalled       bool
 	Client         ClientID
 	Owner          string
-	Ino            volume.Ino
+	Ino            schema.Ino
 	Type           LockType
 	Offset, Length uint64
 	// Waits is true if the client is waiting for the lock. In that case, the field For identifies

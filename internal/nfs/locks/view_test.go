@@ -5,7 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // opensOf returns the opens of a file, by age.
@@ -31,12 +32,12 @@ func (t *Table) Counts() Counts {
 }
 
 // OpenAccess returns the share access of the open behind an open or lock stateid of the file.
-func (t *Table) OpenAccess(client ClientID, ino volume.Ino, sid StateID) (access uint32, st Status) {
+func (t *Table) OpenAccess(client ClientID, ino schema.Ino, sid StateID) (access uint32, st nfsstatus.Status) {
 	o, _, st := t.Opens.resolve(client, ino, sid)
-	if st != OK {
+	if st != nfsstatus.OK {
 		return 0, st
 	}
-	return o.access, OK
+	return o.access, nfsstatus.OK
 }
 
 func TestReservations(t *testing.T) {
@@ -44,7 +45,7 @@ func TestReservations(t *testing.T) {
 	w.Delegations.Recall(w.kv, w.delegationOf(ids[0]))
 	w.open(ids[0], "plain", 6, AccessRead, 0)
 	w.open(ids[0], "denies", 6, AccessRead, DenyWrite)
-	w.want("ShareV3", w.V3.ShareV3(w.kv, &V3Share{Addr: "10.0.0.9", Name: "ws", Ino: 4, Access: AccessBoth, Deny: DenyBoth}), OK)
+	w.want("ShareV3", w.V3.ShareV3(w.kv, &V3Share{Addr: "10.0.0.9", Name: "ws", Ino: 4, Access: AccessBoth, Deny: DenyBoth}), nfsstatus.OK)
 	want := []LockView{
 		{Kind: KindShare, Client: w.Clients()[1].ID, Ino: 4, Access: AccessBoth, Deny: DenyBoth},
 		{Kind: KindDelegation, Client: ids[0], Ino: 5, Type: LockRead, Recalled: true},

@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"holdfast/internal/nfs/rangelock"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -98,7 +99,7 @@ func (t *Queue) skip(kv KV, w *Waiter) {
 // wait adds a denied request to the queue, or keeps its existing position. A request that cannot be
 // queued is not notified and must poll. wait returns the waiters to notify, and ErrDeadlock if
 // waiting would deadlock.
-func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Waiter, Status) {
+func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Waiter, nfsstatus.Status) {
 	r, _ := rangelock.FromOffset(a.Offset, a.Length)
 	var before *Waiter
 	asked := uint64(0)
@@ -113,14 +114,14 @@ func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Wa
 		if t.removeWaiter(kv, f, c.id, owner) {
 			toNotify = t.wake(kv, f)
 		}
-		return toNotify, ErrDeadlock
+		return toNotify, nfsstatus.ErrDeadlock
 	case before == nil:
 		offered := t.removeWaiter(kv, f, c.id, owner)
 		t.enqueueV4(kv, f, c, owner, a, r)
 		if offered {
 			toNotify = append(toNotify, t.wake(kv, f)...)
 		}
-		return toNotify, ErrDenied
+		return toNotify, nfsstatus.ErrDenied
 	}
 	offered := before.offered
 	before.lastRequest, before.offered, before.Skipped = t.mirror.nextID(), false, false
@@ -130,7 +131,7 @@ func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Wa
 	if offered { // another request took the lock first
 		toNotify = append(toNotify, t.wake(kv, f)...)
 	}
-	return toNotify, ErrDenied
+	return toNotify, nfsstatus.ErrDenied
 }
 
 func (t *Queue) enqueueV4(kv KV, f *file, c *Client, owner string, a *LockArgs, r rangelock.Range) {
@@ -297,7 +298,7 @@ func (t *mirror) putWaiter(kv KV, w *Waiter) {
 }
 
 func (l *loader) waiter(key []byte, d *xdr.Decoder) error {
-	w := &Waiter{ID: binary.BigEndian.Uint64(key[1:]), Client: ClientID(d.Uint64()), Ino: volume.Ino(d.Uint64())}
+	w := &Waiter{ID: binary.BigEndian.Uint64(key[1:]), Client: ClientID(d.Uint64()), Ino: schema.Ino(d.Uint64())}
 	w.Handle, w.Owner, w.Type = d.String(MaxStoredBytes), d.String(MaxStoredBytes), LockType(d.Uint32())
 	w.byteRange = rangelock.Range{Start: d.Uint64(), End: d.Uint64()}
 	w.offered, w.Skipped, w.lastRequest, w.offeredAt = d.Bool(), d.Bool(), d.Uint64(), d.Int64()

@@ -4,7 +4,8 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // lockClients is a set of clients of both protocols that lock a whole file or byte ranges of it.
@@ -24,7 +25,7 @@ func newLockClients(t *testing.T, names ...string) *lockClients {
 }
 
 // lock sends a blocking NFSv4 request and returns the waiters that are notified.
-func (p *lockClients) lock(name string, at uint64, want Status) (told []string) {
+func (p *lockClients) lock(name string, at uint64, want nfsstatus.Status) (told []string) {
 	p.t.Helper()
 	r, st := p.lockNew(p.ids[name], 7, p.opens[name], name, LockWriteW, at, 1)
 	p.want("lock by "+name, st, want)
@@ -44,7 +45,7 @@ func (p *lockClients) unlock(name string, at uint64) (told []string) {
 	for _, l := range p.Opens.lockStates {
 		if l.owner == c.lockOwners[name] {
 			_, woken, st := p.Opens.Unlock(p.kv, c.id, 7, l.stateID(), at, 1)
-			p.want("unlock by "+name, st, OK)
+			p.want("unlock by "+name, st, nfsstatus.OK)
 			return owners(woken)
 		}
 	}
@@ -57,14 +58,14 @@ func (p *lockClients) unlock(name string, at uint64) (told []string) {
 func TestQueueIsFair(t *testing.T) {
 	p := newLockClients(t, "a", "b", "late")
 	third := v3Lock("third", 1, true, 0, 1)
-	p.lock("a", 0, OK)
-	p.lock("b", 0, ErrDenied)
-	p.want("third", p.lockV3(third), ErrDenied)
+	p.lock("a", 0, nfsstatus.OK)
+	p.lock("b", 0, nfsstatus.ErrDenied)
+	p.want("third", p.lockV3(third), nfsstatus.ErrDenied)
 	if told := p.unlock("a", 0); !slices.Equal(told, []string{"b"}) || len(p.granted()) > 0 {
 		t.Fatalf("told are %q, granted %q; it is the turn of b", told, p.granted())
 	}
-	p.lock("late", 0, ErrDenied)
-	p.want("the late by v3", p.lockV3(v3Lock("late by v3", 1, true, 0, 1)), ErrDenied)
+	p.lock("late", 0, nfsstatus.ErrDenied)
+	p.want("the late by v3", p.lockV3(v3Lock("late by v3", 1, true, 0, 1)), nfsstatus.ErrDenied)
 	var seen []string
 	for _, l := range p.Locks() {
 		if !l.Waits || l.For != p.ids["b"] && l.Client != p.ids["b"] {
@@ -76,21 +77,21 @@ func TestQueueIsFair(t *testing.T) {
 		t.Errorf("listed are %q", seen)
 	}
 	p.check()
-	p.lock("b", 0, OK)
+	p.lock("b", 0, nfsstatus.OK)
 	if p.unlock("b", 0); !slices.Equal(p.granted(), []string{"third"}) {
 		t.Fatalf("granted %q", p.granted())
 	}
 	d, st := p.V3.UnlockV3(p.kv, &third)
-	if p.want("unlock by third", st, OK); !slices.Equal(owners(d.Notify), []string{"late"}) {
+	if p.want("unlock by third", st, nfsstatus.OK); !slices.Equal(owners(d.Notify), []string{"late"}) {
 		t.Fatalf("told are %q", owners(d.Notify))
 	}
 	// A non-blocking request is not denied a lock that no client holds.
 	r, st := p.lockNew(p.ids["a"], 7, p.opens["a"], "a", LockWrite, 0, 1)
-	p.want("non-blocking lock", st, OK)
+	p.want("non-blocking lock", st, nfsstatus.OK)
 	if len(r.Notify) > 0 {
 		t.Errorf("told are %q", owners(r.Notify))
 	}
-	p.lock("late", 0, ErrDenied)
+	p.lock("late", 0, nfsstatus.ErrDenied)
 	if told := p.unlock("a", 0); !slices.Equal(told, []string{"late"}) {
 		t.Errorf("notified %q: the overtaken waiter kept its position", told)
 	}
@@ -104,12 +105,12 @@ func TestQueueIsFair(t *testing.T) {
 func TestFullQueue(t *testing.T) {
 	p := newLockClients(t, "a", "b", "c", "d")
 	p.limits.WaitersPerFile = 2
-	p.lock("a", 0, OK)
-	p.lock("b", 0, ErrDenied)
-	p.lock("c", 0, ErrDenied)
-	p.lock("d", 0, ErrDenied)
+	p.lock("a", 0, nfsstatus.OK)
+	p.lock("b", 0, nfsstatus.ErrDenied)
+	p.lock("c", 0, nfsstatus.ErrDenied)
+	p.lock("d", 0, nfsstatus.ErrDenied)
 	p.unlock("a", 0)
-	p.lock("d", 0, OK)
+	p.lock("d", 0, nfsstatus.OK)
 	p.check()
 }
 
@@ -117,9 +118,9 @@ func TestFullQueue(t *testing.T) {
 // retries.
 func TestUnreachableWaiter(t *testing.T) {
 	p := newLockClients(t, "a", "away", "next")
-	p.lock("a", 0, OK)
-	p.lock("away", 0, ErrDenied)
-	p.lock("next", 0, ErrDenied)
+	p.lock("a", 0, nfsstatus.OK)
+	p.lock("away", 0, nfsstatus.ErrDenied)
+	p.lock("next", 0, nfsstatus.ErrDenied)
 	p.unlock("a", 0)
 	if d := p.Queue.SkipWaiter(p.kv, p.Queue.Offers()[0].ID, false); !slices.Equal(owners(d.Notify), []string{"next"}) {
 		t.Fatalf("told are %q", owners(d.Notify))
@@ -128,9 +129,9 @@ func TestUnreachableWaiter(t *testing.T) {
 	if offers := owners(p.Queue.Offers()); !slices.Equal(offers, []string{"away", "next"}) {
 		t.Errorf("it is the turn of %q", offers)
 	}
-	p.lock("next", 0, OK)
-	p.lock("a", 0, ErrDenied)
-	p.lock("away", 0, ErrDenied)
+	p.lock("next", 0, nfsstatus.OK)
+	p.lock("a", 0, nfsstatus.ErrDenied)
+	p.lock("away", 0, nfsstatus.ErrDenied)
 	if told := p.unlock("next", 0); !slices.Equal(told, []string{"away"}) {
 		t.Errorf("told are %q", told)
 	}
@@ -140,33 +141,33 @@ func TestUnreachableWaiter(t *testing.T) {
 // Applications that time out leave stale waiters behind. The next request gets a free lock after at
 // most one offer timeout, and the remaining waiters are notified.
 func TestAbandonedWaiters(t *testing.T) {
-	for name, ask := range map[string]func(p *lockClients) Status{
-		"by NFSv4": func(p *lockClients) Status {
+	for name, ask := range map[string]func(p *lockClients) nfsstatus.Status{
+		"by NFSv4": func(p *lockClients) nfsstatus.Status {
 			_, st := p.lockNew(p.ids["next"], 7, p.opens["next"], "next", LockWriteW, 0, 1)
 			return st
 		},
-		"by NFSv3": func(p *lockClients) Status { return p.lockV3(v3Lock("next", 1, true, 0, 1)) },
+		"by NFSv3": func(p *lockClients) nfsstatus.Status { return p.lockV3(v3Lock("next", 1, true, 0, 1)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newLockClients(t, "a", "gone", "alive", "next")
 			p.SetTime(1000 * second)
-			p.lock("a", 0, OK)
+			p.lock("a", 0, nfsstatus.OK)
 			for i := range 10 {
 				_, st := p.lockNew(p.ids["gone"], 7, p.opens["gone"], string(rune('A'+i)), LockWriteW, 0, 1)
-				p.want("lock by an owner that abandons its wait", st, ErrDenied)
+				p.want("lock by an owner that abandons its wait", st, nfsstatus.ErrDenied)
 			}
-			p.lock("alive", 0, ErrDenied)
+			p.lock("alive", 0, nfsstatus.ErrDenied)
 			if told := p.unlock("a", 0); !slices.Equal(told, []string{"A"}) {
 				t.Fatalf("told are %q", told)
 			}
 			p.SetTime(1000*second + offerTimeout/2)
-			p.want("at once", ask(p), ErrDenied)
+			p.want("at once", ask(p), nfsstatus.ErrDenied)
 			p.SetTime(1000*second + offerTimeout)
-			p.want("later", ask(p), OK)
+			p.want("later", ask(p), nfsstatus.OK)
 			if told := owners(p.Queue.Offers()); !slices.Contains(told, "alive") {
 				t.Errorf("notified %q: the earlier waiter is missing", told)
 			}
-			p.lock("alive", 0, ErrDenied)
+			p.lock("alive", 0, nfsstatus.ErrDenied)
 			p.check()
 		})
 	}
@@ -177,9 +178,9 @@ func TestAbandonedWaiters(t *testing.T) {
 func TestSkipWaiter(t *testing.T) {
 	p := newLockClients(t, "a", "gone", "b", "c")
 	for _, name := range []string{"a", "gone", "b", "c"} {
-		want := ErrDenied
+		want := nfsstatus.ErrDenied
 		if name == "a" {
-			want = OK
+			want = nfsstatus.OK
 		}
 		p.lock(name, 0, want)
 	}
@@ -188,9 +189,9 @@ func TestSkipWaiter(t *testing.T) {
 		t.Fatalf("told are %q", owners(d.Notify))
 	}
 	p.check()
-	p.lock("c", 0, OK)
-	p.lock("b", 0, ErrDenied)
-	p.lock("a", 0, ErrDenied)
+	p.lock("c", 0, nfsstatus.OK)
+	p.lock("b", 0, nfsstatus.ErrDenied)
+	p.lock("a", 0, nfsstatus.ErrDenied)
 	if told := p.unlock("c", 0); !slices.Equal(told, []string{"b"}) {
 		t.Errorf("told are %q", told)
 	}
@@ -203,11 +204,11 @@ func TestWaitsOfOneOwner(t *testing.T) {
 	w := newWorld(t)
 	holder := w.client("holder")
 	waiter := w.client("waiter")
-	for ino := range volume.Ino(2 * w.limits.WaitersPerOwner) {
+	for ino := range schema.Ino(2 * w.limits.WaitersPerOwner) {
 		_, st := w.lockNew(holder, ino, w.open(holder, "o", ino, AccessBoth, 0), "h", LockWrite, 0, 1)
-		w.want("lock", st, OK)
+		w.want("lock", st, nfsstatus.OK)
 		_, st = w.lockNew(waiter, ino, w.open(waiter, "o", ino, AccessBoth, 0), "w", LockWriteW, 0, 1)
-		w.want("wait", st, ErrDenied)
+		w.want("wait", st, nfsstatus.ErrDenied)
 	}
 	if w.Queue.v4Waits != w.limits.WaitersPerOwner {
 		t.Errorf("%d waits are remembered, want %d", w.Queue.v4Waits, w.limits.WaitersPerOwner)
@@ -217,17 +218,17 @@ func TestWaitsOfOneOwner(t *testing.T) {
 
 func TestDeadlock(t *testing.T) {
 	p := newLockClients(t, "a", "b", "c")
-	p.lock("a", 0, OK)
-	p.lock("b", 1, OK)
-	p.lock("c", 2, OK)
-	p.lock("a", 1, ErrDenied)
-	p.lock("b", 2, ErrDenied)
-	if told := p.lock("c", 0, ErrDenied); !slices.Contains(told, "a") || !slices.Contains(told, "b") {
+	p.lock("a", 0, nfsstatus.OK)
+	p.lock("b", 1, nfsstatus.OK)
+	p.lock("c", 2, nfsstatus.OK)
+	p.lock("a", 1, nfsstatus.ErrDenied)
+	p.lock("b", 2, nfsstatus.ErrDenied)
+	if told := p.lock("c", 0, nfsstatus.ErrDenied); !slices.Contains(told, "a") || !slices.Contains(told, "b") {
 		t.Fatalf("told are %q: a and b have to say that they still wait", told)
 	}
 	p.check()
-	p.lock("b", 2, ErrDenied) // a has not retried since
-	p.lock("a", 1, ErrDeadlock)
+	p.lock("b", 2, nfsstatus.ErrDenied) // a has not retried since
+	p.lock("a", 1, nfsstatus.ErrDeadlock)
 	if told := p.unlock("a", 0); !slices.Equal(told, []string{"c"}) {
 		t.Errorf("told are %q", told)
 	}
@@ -240,10 +241,10 @@ func TestDeadlockOfReaders(t *testing.T) {
 	for _, second := range []string{"a", "b", "c"} {
 		w := newWorld(t)
 		for _, name := range []string{"a", "b", "c", "d"} {
-			w.want("read", w.lockV3(v3Lock(name, 1, false, 0, 10)), OK)
+			w.want("read", w.lockV3(v3Lock(name, 1, false, 0, 10)), nfsstatus.OK)
 		}
-		w.want("write", w.lockV3(v3Lock("d", 1, true, 0, 10)), ErrDenied)
-		w.want("write by "+second, w.lockV3(v3Lock(second, 1, true, 0, 10)), ErrDeadlock)
+		w.want("write", w.lockV3(v3Lock("d", 1, true, 0, 10)), nfsstatus.ErrDenied)
+		w.want("write by "+second, w.lockV3(v3Lock(second, 1, true, 0, 10)), nfsstatus.ErrDeadlock)
 		w.check()
 	}
 }
@@ -252,21 +253,21 @@ func TestDeadlockOfReaders(t *testing.T) {
 func TestDeadlockV3(t *testing.T) {
 	p := newLockClients(t, "four")
 	at := func(name string, offset uint64) V3Lock { return v3Lock(name, 1, true, offset, 1) }
-	p.want("a", p.lockV3(at("a", 0)), OK)
-	p.want("b", p.lockV3(at("b", 1)), OK)
-	p.want("a waits", p.lockV3(at("a", 1)), ErrDenied)
-	p.want("b would for ever", p.lockV3(at("b", 0)), ErrDeadlock)
+	p.want("a", p.lockV3(at("a", 0)), nfsstatus.OK)
+	p.want("b", p.lockV3(at("b", 1)), nfsstatus.OK)
+	p.want("a waits", p.lockV3(at("a", 1)), nfsstatus.ErrDenied)
+	p.want("b would for ever", p.lockV3(at("b", 0)), nfsstatus.ErrDeadlock)
 	elsewhere := at("b", 0)
 	elsewhere.Ino = 8
-	p.want("b elsewhere", p.lockV3(elsewhere), OK)
+	p.want("b elsewhere", p.lockV3(elsewhere), nfsstatus.OK)
 	wait := at("a", 1)
 	_, st := p.V3.CancelV3(p.kv, &wait)
-	p.want("a gives up", st, OK)
-	p.want("b waits", p.lockV3(at("b", 0)), ErrDenied)
+	p.want("a gives up", st, nfsstatus.OK)
+	p.want("b waits", p.lockV3(at("b", 0)), nfsstatus.ErrDenied)
 
-	p.lock("four", 2, OK)
-	p.want("a waits for four", p.lockV3(at("a", 2)), ErrDenied)
-	p.lock("four", 0, ErrDeadlock)
-	p.lock("four", 1, ErrDeadlock) // b, a, four
+	p.lock("four", 2, nfsstatus.OK)
+	p.want("a waits for four", p.lockV3(at("a", 2)), nfsstatus.ErrDenied)
+	p.lock("four", 0, nfsstatus.ErrDeadlock)
+	p.lock("four", 1, nfsstatus.ErrDeadlock) // b, a, four
 	p.check()
 }

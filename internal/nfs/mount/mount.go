@@ -10,6 +10,9 @@ import (
 	"strings"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -82,7 +85,7 @@ func (p *Program) Command(*volume.Tx, []byte) error {
 func (p *Program) Load(*volume.Tx) error { return nil }
 
 // InUse implements volume.Program.
-func (p *Program) InUse(volume.Ino) bool { return false }
+func (p *Program) InUse(schema.Ino) bool { return false }
 
 // Execute implements volume.Program.
 func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
@@ -142,45 +145,45 @@ func Refused(req *volume.Request, reply []byte) (dir string, refused bool) {
 
 // resolve returns the handle of dir. The directory must be at or below the root of an export that
 // the client may use.
-func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volume.Handle, status) {
+func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schema.Handle, status) {
 	if !path.IsAbs(dir) || strings.IndexByte(dir, 0) >= 0 {
-		return volume.Handle{}, stInval
+		return schema.Handle{}, stInval
 	}
 	for range maxLinks {
 		export, below, ok := Find(tx.Exports(), path.Clean(dir))
 		if !ok {
-			return volume.Handle{}, stNoEnt
+			return schema.Handle{}, stNoEnt
 		}
 		// Clients send MNT with AUTH_SYS and without TLS whatever the mount uses (RFC 2623 section
 		// 2.7). Such a call learns nothing of the names within the export.
 		listed, ok := req.Listed(export.ID)
 		rule, protected := req.Apply(listed)
 		if !ok || !protected && below != "" {
-			if tx.Refuses(export.ID, volume.ErrAccess) {
-				tx.NoteRefusal("mount", volume.ErrAccess, volume.Handle{Export: export.ID, Ino: export.Root}, nil)
+			if tx.Refuses(export.ID, nfsstatus.ErrAccess) {
+				tx.NoteRefusal("mount", nfsstatus.ErrAccess, schema.Handle{Export: export.ID, Ino: export.Root}, nil)
 			}
-			return volume.Handle{}, stAccess
+			return schema.Handle{}, stAccess
 		}
 		if export.Traits.Referral.IsSet() { // the client would find an empty directory
 			// MNT3ERR_NOTSUPP would fit better, but Linux prints it as "Unknown error 524".
 			req.MountsReferral = true
-			return volume.Handle{}, stAccess
+			return schema.Handle{}, stAccess
 		}
 		n, instead, st := walk(tx, req, rule, export, below)
 		if st != stOK {
-			return volume.Handle{}, st
+			return schema.Handle{}, st
 		}
 		if n != nil {
-			return volume.Handle{Export: export.ID, Ino: n.Ino, Gen: n.Gen}, stOK
+			return schema.Handle{Export: export.ID, Ino: n.Ino, Gen: n.Gen}, stOK
 		}
 		dir = instead
 	}
-	return volume.Handle{}, stInval
+	return schema.Handle{}, stInval
 }
 
 // Find returns the export that contains dir and the path from its root to dir. With nested exports,
 // the innermost export wins.
-func Find(exports []volume.Export, dir string) (best volume.Export, below string, ok bool) {
+func Find(exports []schema.Export, dir string) (best schema.Export, below string, ok bool) {
 	for _, e := range exports {
 		rest, inside := strings.CutPrefix(dir, strings.TrimSuffix(e.Path, "/"))
 		if !inside || rest != "" && rest[0] != '/' {
@@ -195,16 +198,16 @@ func Find(exports []volume.Export, dir string) (best volume.Export, below string
 
 // walk follows a path of directories from the root of an export. If it reaches a symbolic link, it
 // returns a nil inode and the path to try instead, which may be in another export.
-func walk(tx *volume.Tx, req *volume.Request, rule volume.Rule, export volume.Export, below string) (n *volume.Inode, instead string, st status) {
+func walk(tx *volume.Tx, req *volume.Request, rule exportfs.Rule, export schema.Export, below string) (n *schema.Inode, instead string, st status) {
 	n, errno := tx.Inode(export.Root, 0)
-	for rest := below; errno == volume.OK && rest != ""; {
+	for rest := below; errno == nfsstatus.OK && rest != ""; {
 		passed := below[:len(below)-len(rest)]
 		var name string
 		name, rest, _ = strings.Cut(rest, "/")
 		switch n, errno = lookup(tx, req, rule, n, name); {
-		case errno != volume.OK, n.Type == volume.TypeDir:
-		case n.Type != volume.TypeSymlink:
-			errno = volume.ErrNotDir
+		case errno != nfsstatus.OK, n.Type == schema.TypeDir:
+		case n.Type != schema.TypeSymlink:
+			errno = nfsstatus.ErrNotDir
 		case path.IsAbs(n.Target):
 			return nil, path.Join(n.Target, rest), stOK
 		default:
@@ -216,9 +219,9 @@ func walk(tx *volume.Tx, req *volume.Request, rule volume.Rule, export volume.Ex
 
 // lookup finds a name with no more rights than NFS would give the caller. Root on a client mounts
 // the private directories of its users, and without Kerberos it could claim to be their owner.
-func lookup(tx *volume.Tx, req *volume.Request, rule volume.Rule, dir *volume.Inode, name string) (*volume.Inode, volume.Errno) {
+func lookup(tx *volume.Tx, req *volume.Request, rule exportfs.Rule, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
 	n, errno := tx.Tree.Lookup(new(req.Cred(rule)), dir, name)
-	if a := &req.Call.Auth; errno != volume.ErrAccess || a.Principal != "" || a.HasUser() && a.UID != 0 {
+	if a := &req.Call.Auth; errno != nfsstatus.ErrAccess || a.Principal != "" || a.HasUser() && a.UID != 0 {
 		return n, errno
 	}
 	owner := volume.Request{Call: rpc.Call{Auth: rpc.Auth{Flavor: rpc.AuthSys, UID: dir.UID, GID: dir.GID}}}
@@ -226,21 +229,21 @@ func lookup(tx *volume.Tx, req *volume.Request, rule volume.Rule, dir *volume.In
 }
 
 // statusOf converts a volume error to a mountstat3.
-func statusOf(e volume.Errno) status {
+func statusOf(e nfsstatus.Status) status {
 	switch e {
-	case volume.OK:
+	case nfsstatus.OK:
 		return stOK
-	case volume.ErrNoEnt, volume.ErrStale:
+	case nfsstatus.ErrNoEnt, nfsstatus.ErrStale:
 		return stNoEnt
-	case volume.ErrIO:
+	case nfsstatus.ErrIO:
 		return stIO
-	case volume.ErrAccess, volume.ErrPerm:
+	case nfsstatus.ErrAccess, nfsstatus.ErrPerm:
 		return stAccess
-	case volume.ErrNotDir, volume.ErrSymlink:
+	case nfsstatus.ErrNotDir, nfsstatus.ErrSymlink:
 		return stNotDir
-	case volume.ErrInval:
+	case nfsstatus.ErrInval:
 		return stInval
-	case volume.ErrNameTooLong:
+	case nfsstatus.ErrNameTooLong:
 		return stNameTooLong
 	}
 	return stServerFault
@@ -273,13 +276,13 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 // isHiddenNested reports whether the client may not use inner but may use an export that contains
 // it. Such an export is not listed, because autofs would put a trigger on its directory, fail to
 // look it up, and then abandon the outer export too. exports is sorted by path.
-func isHiddenNested(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
+func isHiddenNested(exports []schema.Export, inner schema.Export, req *volume.Request) bool {
 	if _, open := req.Listed(inner.ID); open {
 		return false
 	}
 	for dir := inner.Path; dir != "/"; {
 		dir = path.Dir(dir)
-		if i, ok := slices.BinarySearchFunc(exports, dir, func(e volume.Export, dir string) int { return strings.Compare(e.Path, dir) }); ok {
+		if i, ok := slices.BinarySearchFunc(exports, dir, func(e schema.Export, dir string) int { return strings.Compare(e.Path, dir) }); ok {
 			if _, open := req.Listed(exports[i].ID); open {
 				return true
 			}

@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -28,7 +29,7 @@ const testVolume = 7
 type server struct {
 	t     testing.TB
 	v     *volume.Volume
-	rules []volume.Rule
+	rules []exportfs.Rule
 }
 
 // seeder creates the files, which MOUNT itself cannot do.
@@ -42,11 +43,11 @@ func (seeder) Command(tx *volume.Tx, _ []byte) error {
 	sub, _ := tx.Tree.Mkdir(nil, data, "sub", namespace.SetAttr{})
 	tx.Tree.Mkdir(nil, sub, "below", namespace.SetAttr{})
 	tx.Tree.Mkdir(nil, data, "private", namespace.SetAttr{Mode: &mode})
-	tx.Tree.Create(nil, data, "file", volume.TypeFile, namespace.CreateAttr{})
-	tx.Tree.Create(nil, data, "loop", volume.TypeSymlink, namespace.CreateAttr{Target: "/data/loop"})
-	tx.Tree.Create(nil, data, "escape", volume.TypeSymlink, namespace.CreateAttr{Target: "../hidden"})
-	_, errno := tx.Tree.Create(nil, data, "link", volume.TypeSymlink, namespace.CreateAttr{Target: "sub"})
-	if errno != volume.OK {
+	tx.Tree.Create(nil, data, "file", schema.TypeFile, namespace.CreateAttr{})
+	tx.Tree.Create(nil, data, "loop", schema.TypeSymlink, namespace.CreateAttr{Target: "/data/loop"})
+	tx.Tree.Create(nil, data, "escape", schema.TypeSymlink, namespace.CreateAttr{Target: "../hidden"})
+	_, errno := tx.Tree.Create(nil, data, "link", schema.TypeSymlink, namespace.CreateAttr{Target: "sub"})
+	if errno != nfsstatus.OK {
 		return errno
 	}
 	return nil
@@ -61,9 +62,9 @@ func newServer(t testing.TB) *server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	specs := []volume.ExportSpec{{Path: "/data"}, {Path: "/deep/er"}, {Path: "/hidden"}}
+	specs := []schema.ExportSpec{{Path: "/data"}, {Path: "/deep/er"}, {Path: "/hidden"}}
 	for i, e := range []volume.Entry{
-		{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})},
+		{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, schema.Secret{1})},
 		{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)},
 		{Kind: volume.EntryCommand, Payload: volume.CommandPayload(1, 1, nil)},
 	} {
@@ -71,7 +72,7 @@ func newServer(t testing.TB) *server {
 			t.Fatal(err)
 		}
 	}
-	return &server{t: t, v: v, rules: []volume.Rule{{Export: exportfs.ID("/data")}, {Export: exportfs.ID("/deep/er")}}}
+	return &server{t: t, v: v, rules: []exportfs.Rule{{Export: exportfs.ID("/data")}, {Export: exportfs.ID("/deep/er")}}}
 }
 
 // call makes a call and returns accept_stat and results.
@@ -119,7 +120,7 @@ func (s *server) handle(names ...string) []byte {
 		for _, name := range names {
 			n, _ = tx.Tree.Lookup(nil, n, name)
 		}
-		h = tx.Handles().Append(nil, volume.Handle{Export: exportfs.ID("/data"), Ino: n.Ino, Gen: n.Gen})
+		h = tx.Handles().Append(nil, schema.Handle{Export: exportfs.ID("/data"), Ino: n.Ino, Gen: n.Gen})
 	})
 	return h
 }
@@ -170,7 +171,7 @@ func TestMnt(t *testing.T) {
 }
 
 func TestFind(t *testing.T) {
-	table := []volume.Export{{ID: 1, Path: "/"}, {ID: 2, Path: "/a"}, {ID: 3, Path: "/a/b"}}
+	table := []schema.Export{{ID: 1, Path: "/"}, {ID: 2, Path: "/a"}, {ID: 3, Path: "/a/b"}}
 	for path, want := range map[string]struct {
 		id    uint32
 		below string
@@ -241,7 +242,7 @@ func FuzzCall(f *testing.F) {
 		}
 		if ok, is := decode(t, results, mount.ReadMountres3).(*mount.Mountres3_MNT3_OK); is {
 			h, errno := s.v.Handles().Decode(ok.Mountinfo.Fhandle)
-			if errno != volume.OK || h.Export == exportfs.ID("/hidden") {
+			if errno != nfsstatus.OK || h.Export == exportfs.ID("/hidden") {
 				t.Errorf("handle %+v (%v)", h, errno)
 			}
 		}
@@ -250,13 +251,13 @@ func FuzzCall(f *testing.F) {
 
 func TestClosedInnerExportIsNotListed(t *testing.T) {
 	s := newServer(t)
-	specs := []volume.ExportSpec{{Path: "/data"}, {Path: "/data/sub"}, {Path: "/database"}}
+	specs := []schema.ExportSpec{{Path: "/data"}, {Path: "/data/sub"}, {Path: "/database"}}
 	e := volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)}
 	if _, err := s.v.Apply(s.v.Applied()+1, e.Encode()); err != nil {
 		t.Fatal(err)
 	}
 	for open, want := range map[string]int{"/data": 2, "/data/sub": 3, "/database": 3} {
-		s.rules = []volume.Rule{{Export: exportfs.ID(open)}}
+		s.rules = []exportfs.Rule{{Export: exportfs.ID(open)}}
 		_, results := s.call(procExport, nil)
 		var paths []string
 		for e := decode(t, results, mount.ReadExports); e != nil; e = e.ExNext {

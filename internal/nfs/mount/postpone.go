@@ -4,13 +4,14 @@ import (
 	"path"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
 var _ volume.Postponer = (*Program)(nil)
 
 // Enters implements volume.Postponer.
-func (p *Program) Enters(req *volume.Request, exports []volume.Export, target volume.Export) bool {
+func (p *Program) Enters(req *volume.Request, exports []schema.Export, target schema.Export) bool {
 	if req.Call.Proc != procMnt {
 		return false
 	}

@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -80,7 +81,7 @@ func (ACLProgram) Command(*volume.Tx, []byte) error { return errNoCommand }
 func (ACLProgram) Load(*volume.Tx) error { return nil }
 
 // InUse implements volume.Program.
-func (ACLProgram) InUse(volume.Ino) bool { return false }
+func (ACLProgram) InUse(schema.Ino) bool { return false }
 
 // Scope implements volume.Scoped.
 func (ACLProgram) Scope(req *volume.Request) (s volume.Scope, ok bool) {
@@ -97,7 +98,7 @@ func (ACLProgram) EachHandle(req *volume.Request, fn func(handle []byte)) { fn(f
 func (ACLProgram) Target(req *volume.Request) volume.Target { return volume.TargetOf(firstHandle(req)) }
 
 // Enters implements volume.Postponer.
-func (ACLProgram) Enters(*volume.Request, []volume.Export, volume.Export) bool { return false }
+func (ACLProgram) Enters(*volume.Request, []schema.Export, schema.Export) bool { return false }
 
 // Writes implements volume.Postponer.
 func (ACLProgram) Writes(req *volume.Request) bool { return req.Call.Proc == procSetACL }
@@ -110,14 +111,14 @@ func (ACLProgram) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 }
 
 // Changes implements volume.Changer.
-func (ACLProgram) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
-	if n := peekHandle(tx, xdr.NewDecoder(req.Call.Args)); n != nil && n.Type == volume.TypeFile {
+func (ACLProgram) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
+	if n := peekHandle(tx, xdr.NewDecoder(req.Call.Args)); n != nil && n.Type == schema.TypeFile {
 		fn(n)
 	}
 }
 
 // Preview implements volume.Previewer.
-func (ACLProgram) Preview(tx *volume.Tx, req *volume.Request, _ func(*volume.Inode, bool)) {
+func (ACLProgram) Preview(tx *volume.Tx, req *volume.Request, _ func(*schema.Inode, bool)) {
 	peekHandle(tx, xdr.NewDecoder(req.Call.Args))
 }
 
@@ -143,7 +144,7 @@ func (c *call) getACL() bool {
 }
 
 // putACL appends the number of entries of an ACL of n, and the array of those entries.
-func (c *call) putACL(n *volume.Inode, a acl.ACL, flag uint32, wantEntries, wantCount bool) {
+func (c *call) putACL(n *schema.Inode, a acl.ACL, flag uint32, wantEntries, wantCount bool) {
 	var entries []acl.Entry
 	if wantEntries || wantCount {
 		entries = slices.Collect(a.All())
@@ -181,7 +182,7 @@ func (c *call) setACL() bool {
 		return c.fail(st, &o)
 	}
 	after, errno := c.tx.Tree.SetAttr(&o.cred, o.n, namespace.SetAttr{ACL: access, DefaultACL: defaults}, false)
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return c.fail(statusOf(errno), &o)
 	}
 	c.e.Uint32(uint32(stOK))

@@ -3,8 +3,9 @@ package nfs3
 import (
 	"encoding/binary"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // fattrBytes is the length of an encoded fattr3 (RFC 1813 section 2.6).
@@ -26,7 +27,7 @@ func putTime(b []byte, ns int64) {
 
 // fattr appends fattr3. The file system ID identifies both the volume and the export, so that
 // clients can tell exports apart.
-func (c *call) fattr(o *object, n *volume.Inode) {
+func (c *call) fattr(o *object, n *schema.Inode) {
 	b := c.e.Extend(fattrBytes)
 	binary.BigEndian.PutUint32(b[0:], uint32(n.Type))
 	binary.BigEndian.PutUint32(b[4:], n.Mode)
@@ -50,7 +51,7 @@ func (c *call) fattr(o *object, n *volume.Inode) {
 }
 
 // postOp appends post_op_attr with the attributes of n. It omits them if n is nil.
-func (c *call) postOp(o *object, n *volume.Inode) {
+func (c *call) postOp(o *object, n *schema.Inode) {
 	c.e.Bool(n != nil)
 	if n != nil {
 		c.fattr(o, n)
@@ -58,7 +59,7 @@ func (c *call) postOp(o *object, n *volume.Inode) {
 }
 
 // postHandle appends post_op_fh3 for an object that the call created.
-func (c *call) postHandle(o *object, n *volume.Inode) {
+func (c *call) postHandle(o *object, n *schema.Inode) {
 	c.e.Bool(true)
 	c.putHandle(o, n)
 }
@@ -75,7 +76,7 @@ func (c *call) wcc(o *object) {
 }
 
 // wccAfter is like wcc, but takes the inode's state after the call as an argument.
-func (c *call) wccAfter(o *object, after *volume.Inode) {
+func (c *call) wccAfter(o *object, after *schema.Inode) {
 	c.e.Bool(true)
 	b := c.e.Extend(24)
 	binary.BigEndian.PutUint64(b, o.n.Size)
@@ -192,7 +193,7 @@ func (c *call) setAttr() bool {
 		}
 	}
 	after, errno := c.applyAttr(&o, o.n, attr)
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return c.failWcc(statusOf(errno), &o)
 	}
 	c.e.Uint32(uint32(stOK))
@@ -202,15 +203,15 @@ func (c *call) setAttr() bool {
 
 // applyAttr sets attributes of n. As with WRITE, the owner of a file may truncate it regardless of
 // its mode, because version 3 has no open that could have checked the permission earlier.
-func (c *call) applyAttr(o *object, n *volume.Inode, attr namespace.SetAttr) (*volume.Inode, volume.Errno) {
+func (c *call) applyAttr(o *object, n *schema.Inode, attr namespace.SetAttr) (*schema.Inode, nfsstatus.Status) {
 	if attr.Size != nil {
-		if n.Type != volume.TypeFile {
-			return nil, volume.ErrInval
+		if n.Type != schema.TypeFile {
+			return nil, nfsstatus.ErrInval
 		}
-		if errno := c.tx.Tree.MayOpen(&o.cred, n, false, true); errno != volume.OK {
+		if errno := c.tx.Tree.MayOpen(&o.cred, n, false, true); errno != nfsstatus.OK {
 			return nil, errno
 		}
-		c.tx.NoteAccess(volume.Handle{Export: o.h.Export, Ino: n.Ino}, true)
+		c.tx.NoteAccess(schema.Handle{Export: o.h.Export, Ino: n.Ino}, true)
 	}
 	return c.tx.Tree.SetAttr(&o.cred, n, attr, attr.Size != nil)
 }

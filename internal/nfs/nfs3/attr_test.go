@@ -6,8 +6,8 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv3"
 	"github.com/google/go-cmp/cmp"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
@@ -59,11 +59,11 @@ func TestHandles(t *testing.T) {
 	}{
 		{"empty", nfsv3.NfsFh3{Data: []byte{}}, stStale},
 		{"garbage", nfsv3.NfsFh3{Data: make([]byte, 28)}, stStale},
-		{"of no inode", s.encoded(volume.Handle{Export: data, Ino: 999, Gen: 1}), stStale},
-		{"of an older generation", s.encoded(volume.Handle{Export: data, Ino: 1, Gen: 5}), stStale},
+		{"of no inode", s.encoded(schema.Handle{Export: data, Ino: 999, Gen: 1}), stStale},
+		{"of an older generation", s.encoded(schema.Handle{Export: data, Ino: 1, Gen: 5}), stStale},
 		{"of an export without access", s.root("/hidden"), stAccess},
-		{"of an export that is gone", s.encoded(volume.Handle{Export: 1, Ino: 1, Gen: 1}), stStale},
-		{"of the pseudo file system", s.encoded(volume.Handle{Ino: 1, Gen: 1}), stStale},
+		{"of an export that is gone", s.encoded(schema.Handle{Export: 1, Ino: 1, Gen: 1}), stStale},
+		{"of the pseudo file system", s.encoded(schema.Handle{Ino: 1, Gen: 1}), stStale},
 	} {
 		res := do(s, procGetAttr, &nfsv3.Getattr3args{Object: c.handle}, nfsv3.ReadGetattr3res)
 		wantStatus(t, c.name, res, c.want)
@@ -155,7 +155,7 @@ func TestSquash(t *testing.T) {
 		t.Errorf("owner is %d:%d, want 99:99", a.Uid, a.Gid)
 	}
 	s.auth = rpc.Auth{Flavor: rpc.AuthNone}
-	s.rules[0] = volume.Rule{Export: s.rules[0].Export, Squash: exportfs.SquashRoot, AnonUID: 5, AnonGID: 6}
+	s.rules[0] = exportfs.Rule{Export: s.rules[0].Export, Squash: exportfs.SquashRoot, AnonUID: 5, AnonGID: 6}
 	if a := s.getattr(s.create(s.root("/data"), "f", attrs{})); a.Uid != 5 || a.Gid != 6 {
 		t.Errorf("owner is %d:%d, want 5:6 for a caller without credentials", a.Uid, a.Gid)
 	}

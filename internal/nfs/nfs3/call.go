@@ -5,6 +5,8 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -24,10 +26,10 @@ type call struct {
 // object is a resolved file handle argument, together with the export rule and credentials that
 // apply to it.
 type object struct {
-	h    volume.Handle
-	rule volume.Rule
-	cred volume.Cred
-	n    *volume.Inode // nil if the handle could not be resolved
+	h    schema.Handle
+	rule exportfs.Rule
+	cred schema.Cred
+	n    *schema.Inode // nil if the handle could not be resolved
 }
 
 // null is NFSPROC3_NULL (RFC 1813 section 3.3.0).
@@ -51,7 +53,7 @@ func (c *call) text() []byte { return c.d.Opaque(^uint32(0)) }
 // resolve finds the object for a handle, for a procedure that changes nothing.
 func (c *call) resolve(handle []byte, o *object) status {
 	h, errno := c.tx.Handles().Decode(handle)
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return statusOf(errno)
 	}
 	rule, ok := c.req.Rule(h.Export)
@@ -61,7 +63,7 @@ func (c *call) resolve(handle []byte, o *object) status {
 		}
 	}
 	n, errno := c.tx.Resolve(h, rule)
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return statusOf(errno)
 	}
 	*o = object{h: h, rule: rule, cred: c.req.Cred(rule), n: n}
@@ -94,7 +96,7 @@ func (c *call) resolveDirForChange(handle []byte, o *object) status {
 }
 
 func wantDir(st status, o *object) status {
-	if st == stOK && o.n.Type != volume.TypeDir {
+	if st == stOK && o.n.Type != schema.TypeDir {
 		return stNotDir
 	}
 	return st
@@ -103,7 +105,7 @@ func wantDir(st status, o *object) status {
 // ruleForMounting returns a rule for the calls with which a client examines the root of an export
 // when it mounts. An automounter has no Kerberos ticket, so they may have any flavor (RFC 2623
 // section 2.3.2).
-func (c *call) ruleForMounting(h volume.Handle) (volume.Rule, bool) {
+func (c *call) ruleForMounting(h schema.Handle) (exportfs.Rule, bool) {
 	rule, listed := c.req.Listed(h.Export)
 	x, _ := c.tx.Handles().Export(h.Export)
 	call := &c.req.Call
@@ -124,7 +126,7 @@ func (c *call) refuse(export uint32) status {
 }
 
 // noteRefusal adds a failed call to the audit log, if that records it.
-func (c *call) noteRefusal(st volume.Errno) {
+func (c *call) noteRefusal(st nfsstatus.Status) {
 	c.d.Reset(c.req.Call.Args)
 	handle, proc := c.handle(), c.req.Call.Proc
 	if !c.tx.Refuses(volume.TargetOf(handle).Export, st) {
@@ -133,7 +135,7 @@ func (c *call) noteRefusal(st volume.Errno) {
 	h, forged := c.tx.Handles().Decode(handle)
 	op, name := strings.ToLower(ProcedureNames[proc]), []byte(nil)
 	switch {
-	case forged != volume.OK:
+	case forged != nfsstatus.OK:
 		return
 	case c.req.Call.Prog == rpc.ProgNFSACL:
 		op = strings.ToLower(ACLProcedureNames[proc])
@@ -154,14 +156,14 @@ func (c *call) isExportRoot(o *object) bool {
 }
 
 // putHandle appends the file handle of n within the export that o belongs to.
-func (c *call) putHandle(o *object, n *volume.Inode) {
+func (c *call) putHandle(o *object, n *schema.Inode) {
 	var buf [maxHandleBytes]byte
 	c.e.Opaque(c.tx.AppendHandle(buf[:0], c.tx.HandleIn(o.h.Export, o.h, n)))
 }
 
 // latest returns the current version of the inode, or nil if it is gone.
-func (c *call) latest(n *volume.Inode) *volume.Inode {
-	if now, errno := c.tx.Inode(n.Ino, c.tx.Generation(n)); errno == volume.OK {
+func (c *call) latest(n *schema.Inode) *schema.Inode {
+	if now, errno := c.tx.Inode(n.Ino, c.tx.Generation(n)); errno == nfsstatus.OK {
 		return now
 	}
 	return nil
@@ -170,7 +172,7 @@ func (c *call) latest(n *volume.Inode) *volume.Inode {
 // checkName rejects names that no directory entry can have. Any other byte sequence is a valid
 // name.
 func checkName(name []byte) status {
-	if len(name) > volume.MaxNameBytes {
+	if len(name) > schema.MaxNameBytes {
 		return stNameTooLong
 	}
 	if len(name) == 0 {

@@ -3,20 +3,21 @@ package nfs3
 import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
 var _ volume.Changer = (*Program)(nil)
 
 // Changes implements volume.Changer.
-func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
+func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
 	export, _ := schema.HandleExport(xdr.NewDecoder(req.Call.Args).Opaque(maxHandleBytes))
 	if rule, ok := req.Rule(export); !ok || rule.ReadOnly { // the change will be refused
 		return
 	}
 	d := xdr.NewDecoder(req.Call.Args)
-	changes := func(n *volume.Inode) {
-		if n != nil && n.Type == volume.TypeFile {
+	changes := func(n *schema.Inode) {
+		if n != nil && n.Type == schema.TypeFile {
 			fn(n)
 		}
 	}
@@ -33,22 +34,22 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 	}
 }
 
-func peekHandle(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
+func peekHandle(tx *volume.Tx, d *xdr.Decoder) *schema.Inode {
 	h, errno := tx.Handles().Decode(d.Opaque(maxHandleBytes))
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return nil
 	}
 	n, errno := tx.Inode(h.Ino, h.Gen)
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return nil
 	}
 	return n
 }
 
-func peekName(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
+func peekName(tx *volume.Tx, d *xdr.Decoder) *schema.Inode {
 	dir := peekHandle(tx, d)
-	name := d.Opaque(volume.MaxNameBytes)
-	if dir == nil || d.Err() != nil || dir.Type != volume.TypeDir {
+	name := d.Opaque(schema.MaxNameBytes)
+	if dir == nil || d.Err() != nil || dir.Type != schema.TypeDir {
 		return nil
 	}
 	n, _ := tx.Tree.Lookup(nil, dir, string(name))
@@ -56,9 +57,9 @@ func peekName(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
 }
 
 // Preview implements volume.Previewer.
-func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.Inode, denies bool)) {
+func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.Inode, denies bool)) {
 	d := xdr.NewDecoder(req.Call.Args)
-	var removed *volume.Inode
+	var removed *schema.Inode
 	switch req.Call.Proc {
 	case procSetAttr:
 		peekHandle(tx, d)

@@ -1,8 +1,9 @@
 package nfs3
 
 import (
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // How CREATE treats an existing name (createmode3, RFC 1813 section 3.3.8).
@@ -30,7 +31,7 @@ func setDefaultMode(a *namespace.SetAttr, mode uint32) {
 
 // makeObject executes a procedure that creates an object. bad is the status from decoding its
 // attributes.
-func (c *call) makeObject(arg dirOp, bad status, create func(dir *object, name string) (*volume.Inode, volume.Errno)) bool {
+func (c *call) makeObject(arg dirOp, bad status, create func(dir *object, name string) (*schema.Inode, nfsstatus.Status)) bool {
 	if c.d.Err() != nil {
 		return false
 	}
@@ -46,7 +47,7 @@ func (c *call) makeObject(arg dirOp, bad status, create func(dir *object, name s
 		return c.failWcc(st, &dir)
 	}
 	n, errno := create(&dir, string(arg.name))
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return c.failWcc(statusOf(errno), &dir)
 	}
 	c.e.Uint32(uint32(stOK))
@@ -71,34 +72,34 @@ func (c *call) create() bool {
 	default:
 		return false
 	}
-	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
+	return c.makeObject(arg, bad, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
 		return c.openOrCreate(dir, name, how, attr)
 	})
 }
 
 // openOrCreate creates a file, or returns the existing file if the create mode allows.
-func (c *call) openOrCreate(dir *object, name string, how uint32, attr namespace.CreateAttr) (*volume.Inode, volume.Errno) {
+func (c *call) openOrCreate(dir *object, name string, how uint32, attr namespace.CreateAttr) (*schema.Inode, nfsstatus.Status) {
 	n, errno := c.tx.Tree.Lookup(&dir.cred, dir.n, name)
 	switch {
-	case errno == volume.ErrNoEnt:
+	case errno == nfsstatus.ErrNoEnt:
 		if how == createExclusive {
 			setDefaultMode(&attr.SetAttr, defaultExclusiveMode)
 		}
 		setDefaultMode(&attr.SetAttr, defaultFileMode)
-		return c.tx.Tree.Create(&dir.cred, dir.n, name, volume.TypeFile, attr)
-	case errno != volume.OK:
+		return c.tx.Tree.Create(&dir.cred, dir.n, name, schema.TypeFile, attr)
+	case errno != nfsstatus.OK:
 		return nil, errno
-	case n.Type != volume.TypeFile:
-		return nil, volume.ErrExist
+	case n.Type != schema.TypeFile:
+		return nil, nfsstatus.ErrExist
 	case how == createUnchecked && attr.Size != nil:
 		// For an existing file only the size applies, as in an open with O_CREAT and O_TRUNC.
 		return c.applyAttr(dir, n, namespace.SetAttr{Size: attr.Size})
 	case how == createUnchecked:
-		return n, volume.OK
+		return n, nfsstatus.OK
 	case how == createExclusive && n.HasVerifier && n.Verifier == *attr.Verifier:
-		return n, volume.OK
+		return n, nfsstatus.OK
 	}
-	return nil, volume.ErrExist
+	return nil, nfsstatus.ErrExist
 }
 
 // mkdir is NFSPROC3_MKDIR (RFC 1813 section 3.3.9).
@@ -108,7 +109,7 @@ func (c *call) mkdir() bool {
 	bad := c.sattr(&attr)
 	attr.Size = nil
 	setDefaultMode(&attr, defaultDirMode)
-	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
+	return c.makeObject(arg, bad, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
 		return c.tx.Tree.Mkdir(&dir.cred, dir.n, name, attr)
 	})
 }
@@ -125,8 +126,8 @@ func (c *call) symlink() bool {
 	attr.Size = nil
 	setDefaultMode(&attr.SetAttr, defaultSymlinkMode)
 	attr.Target = string(target)
-	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
-		return c.tx.Tree.Create(&dir.cred, dir.n, name, volume.TypeSymlink, attr)
+	return c.makeObject(arg, bad, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
+		return c.tx.Tree.Create(&dir.cred, dir.n, name, schema.TypeSymlink, attr)
 	})
 }
 
@@ -134,7 +135,7 @@ func checkTarget(target []byte) status {
 	switch {
 	case len(target) == 0:
 		return stInval
-	case len(target) > volume.MaxSymlinkBytes:
+	case len(target) > schema.MaxSymlinkBytes:
 		return stNameTooLong
 	}
 	return stOK
@@ -147,17 +148,17 @@ func (c *call) mknod() bool {
 	arg := c.dirOp()
 	typ := c.d.Uint32()
 	switch typ {
-	case uint32(volume.TypeChar), uint32(volume.TypeBlock):
+	case uint32(schema.TypeChar), uint32(schema.TypeBlock):
 		bad = c.sattr(&attr.SetAttr)
 		attr.Rdev = c.d.Uint64() // specdata3: major, minor
-	case uint32(volume.TypeSocket), uint32(volume.TypeFIFO):
+	case uint32(schema.TypeSocket), uint32(schema.TypeFIFO):
 		bad = c.sattr(&attr.SetAttr)
 	default:
 		bad = stBadType // the protocol's union has no data for the other types
 	}
 	attr.Size = nil
 	setDefaultMode(&attr.SetAttr, defaultFileMode)
-	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
-		return c.tx.Tree.Create(&dir.cred, dir.n, name, volume.FileType(typ), attr)
+	return c.makeObject(arg, bad, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
+		return c.tx.Tree.Create(&dir.cred, dir.n, name, schema.FileType(typ), attr)
 	})
 }

@@ -12,7 +12,9 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 )
@@ -58,15 +60,15 @@ func (s *server) status(reply []byte) status {
 func (s *server) snapshot() string {
 	s.t.Helper()
 	var b bytes.Buffer
-	var walk func(tx *volume.Tx, n *volume.Inode, path string)
-	walk = func(tx *volume.Tx, n *volume.Inode, path string) {
+	var walk func(tx *volume.Tx, n *schema.Inode, path string)
+	walk = func(tx *volume.Tx, n *schema.Inode, path string) {
 		fmt.Fprintf(&b, "%s %+v\n", path, *n)
-		if n.Type != volume.TypeDir {
+		if n.Type != schema.TypeDir {
 			return
 		}
-		tx.Tree.ReadDir(n, 0, func(e volume.DirEntry) bool {
+		tx.Tree.ReadDir(n, 0, func(e schema.DirEntry) bool {
 			child, errno := tx.Inode(e.Ino, 0)
-			if errno != volume.OK {
+			if errno != nfsstatus.OK {
 				s.t.Fatalf("%s/%s: %v", path, e.Name, errno)
 			}
 			walk(tx, child, path+"/"+e.Name)
@@ -74,7 +76,7 @@ func (s *server) snapshot() string {
 		})
 	}
 	s.v.View(func(tx *volume.Tx) {
-		root, _ := tx.Inode(volume.RootIno, 0)
+		root, _ := tx.Inode(schema.RootIno, 0)
 		walk(tx, root, "")
 	})
 	return b.String()

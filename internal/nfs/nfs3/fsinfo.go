@@ -1,6 +1,6 @@
 package nfs3
 
-import "holdfast/internal/volume"
+import "holdfast/internal/volume/schema"
 
 // Properties of FSINFO (RFC 1813 section 3.3.19).
 const (
@@ -60,8 +60,8 @@ func (c *call) pathConf() bool {
 	if ok, done := c.beginInfo(&o); done {
 		return ok
 	}
-	c.e.Uint32(volume.MaxLinks)
-	c.e.Uint32(volume.MaxNameBytes)
+	c.e.Uint32(schema.MaxLinks)
+	c.e.Uint32(schema.MaxNameBytes)
 	c.e.Bool(true)  // no_trunc: an overlong name is an error
 	c.e.Bool(true)  // chown_restricted
 	c.e.Bool(false) // case_insensitive

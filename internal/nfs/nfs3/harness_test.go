@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -34,7 +35,7 @@ type server struct {
 	xid    uint32
 	client netip.AddrPort
 	auth   rpc.Auth
-	rules  []volume.Rule
+	rules  []exportfs.Rule
 	full   bool
 	// entries is the log, for other replicas to replay.
 	entries [][]byte
@@ -50,13 +51,13 @@ func newServer(t testing.TB) *server {
 		auth:   rpc.Auth{Flavor: rpc.AuthSys},
 	}
 	s.open()
-	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})})
-	var specs []volume.ExportSpec
+	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, schema.Secret{1})})
+	var specs []schema.ExportSpec
 	for _, path := range []string{"/data", "/other", "/ro", "/squashed", "/hidden"} {
-		specs = append(specs, volume.ExportSpec{Path: path, Mode: 0o777})
+		specs = append(specs, schema.ExportSpec{Path: path, Mode: 0o777})
 	}
 	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)})
-	s.rules = []volume.Rule{
+	s.rules = []exportfs.Rule{
 		{Export: exportfs.ID("/data"), Squash: exportfs.SquashNone},
 		{Export: exportfs.ID("/other"), Squash: exportfs.SquashNone},
 		{Export: exportfs.ID("/ro"), Squash: exportfs.SquashNone, ReadOnly: true},
@@ -183,7 +184,7 @@ func (s *server) root(path string) nfsv3.NfsFh3 {
 	s.t.Helper()
 	for _, e := range s.v.Exports() {
 		if e.Path == path {
-			return s.encoded(volume.Handle{Export: e.ID, Ino: e.Root, Gen: s.inode(e.Root).Gen})
+			return s.encoded(schema.Handle{Export: e.ID, Ino: e.Root, Gen: s.inode(e.Root).Gen})
 		}
 	}
 	s.t.Fatalf("no export %s", path)
@@ -191,17 +192,17 @@ func (s *server) root(path string) nfsv3.NfsFh3 {
 }
 
 // encoded returns the handle that the server itself would give out.
-func (s *server) encoded(h volume.Handle) nfsv3.NfsFh3 {
+func (s *server) encoded(h schema.Handle) nfsv3.NfsFh3 {
 	return nfsv3.NfsFh3{Data: s.v.Handles().Append(nil, h)}
 }
 
 // inode returns an inode as it is in the volume.
-func (s *server) inode(ino volume.Ino) *volume.Inode {
+func (s *server) inode(ino schema.Ino) *schema.Inode {
 	s.t.Helper()
-	var n *volume.Inode
+	var n *schema.Inode
 	s.v.View(func(tx *volume.Tx) {
-		var errno volume.Errno
-		if n, errno = tx.Inode(ino, 0); errno != volume.OK {
+		var errno nfsstatus.Status
+		if n, errno = tx.Inode(ino, 0); errno != nfsstatus.OK {
 			s.t.Fatalf("inode %d: %v", ino, errno)
 		}
 	})

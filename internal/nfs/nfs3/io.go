@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -44,9 +46,9 @@ func (c *call) read() bool {
 	c.e.Extend(12)
 	got, eof := 0, off >= o.n.Size
 	if n := readLength(o.n.Size, off, count); n > 0 {
-		var errno volume.Errno
+		var errno nfsstatus.Status
 		got, eof, errno = c.tx.Files.Read(o.n, off, c.e.Extend(n))
-		if errno != volume.OK {
+		if errno != nfsstatus.OK {
 			c.e.Truncate(base)
 			return c.fail(statusOf(errno), &o)
 		}
@@ -97,7 +99,7 @@ func readLength(size, off uint64, count uint32) int {
 // permission, because a client must read a program to run it and version 3 cannot express that
 // intent (RFC 1813 section 4.4).
 func (c *call) mayRead(o *object) status {
-	if o.n.Type != volume.TypeFile {
+	if o.n.Type != schema.TypeFile {
 		return stInval
 	}
 	return statusOf(c.tx.Tree.MayOpen(&o.cred, o.n, true, false))
@@ -122,8 +124,8 @@ func (c *call) write() bool {
 	c.noteOpen(&o, off, true)
 	after := o.n
 	if len(data) > 0 {
-		var errno volume.Errno
-		if after, errno = c.tx.Files.Write(&o.cred, o.n, off, data); errno != volume.OK {
+		var errno nfsstatus.Status
+		if after, errno = c.tx.Files.Write(&o.cred, o.n, off, data); errno != nfsstatus.OK {
 			return c.failWcc(statusOf(errno), &o)
 		}
 	}
@@ -137,9 +139,9 @@ func (c *call) write() bool {
 
 func (c *call) mayWrite(o *object, off uint64, count uint32, data []byte) status {
 	switch {
-	case o.n.Type != volume.TypeFile, uint64(count) != uint64(len(data)):
+	case o.n.Type != schema.TypeFile, uint64(count) != uint64(len(data)):
 		return stInval
-	case off > volume.MaxFileBytes || uint64(len(data)) > volume.MaxFileBytes-off:
+	case off > schema.MaxFileBytes || uint64(len(data)) > schema.MaxFileBytes-off:
 		return stFBig
 	}
 	return statusOf(c.tx.Tree.MayOpen(&o.cred, o.n, false, true))
@@ -156,7 +158,7 @@ func (c *call) commit() bool {
 	}
 	var o object
 	st := c.resolve(handle, &o)
-	if st == stOK && o.n.Type != volume.TypeFile {
+	if st == stOK && o.n.Type != schema.TypeFile {
 		st = stInval
 	}
 	if st != stOK {

@@ -8,6 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv3"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -77,7 +78,7 @@ func TestWriteErrors(t *testing.T) {
 	root := s.root("/data")
 	file := s.create(root, "f", attrs{mode: p32(0o644)})
 	wantStatus(t, "to a directory", s.write(root, 0, []byte("x")), stInval)
-	wantStatus(t, "beyond the largest offset", s.write(file, volume.MaxFileBytes, []byte("x")), stFBig)
+	wantStatus(t, "beyond the largest offset", s.write(file, schema.MaxFileBytes, []byte("x")), stFBig)
 	wantStatus(t, "at an offset that wraps", s.write(file, math.MaxUint64, []byte("xy")), stFBig)
 	s.as(5, 5, func() {
 		res := s.write(file, 0, []byte("x"))

@@ -3,7 +3,8 @@ package nfs3
 import (
 	"errors"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // errBadUnion is the decoder's error for a discriminant that the protocol does not define.
@@ -24,7 +25,7 @@ func (c *call) lookup() bool {
 		return c.fail(st, &dir)
 	}
 	n, errno := c.find(&dir, arg.name)
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return c.fail(statusOf(errno), &dir)
 	}
 	found := dir
@@ -44,13 +45,13 @@ func (c *call) lookup() bool {
 
 // find looks up any name, including "." and "..". The ".." of an export's root is the root itself,
 // so that clients cannot escape from the export.
-func (c *call) find(dir *object, name []byte) (*volume.Inode, volume.Errno) {
+func (c *call) find(dir *object, name []byte) (*schema.Inode, nfsstatus.Status) {
 	switch string(name) {
 	case ".":
-		return dir.n, volume.OK
+		return dir.n, nfsstatus.OK
 	case "..":
 		if c.isExportRoot(dir) {
-			return dir.n, volume.OK
+			return dir.n, nfsstatus.OK
 		}
 		return c.tx.Tree.Parent(&dir.cred, dir.n)
 	}
@@ -65,7 +66,7 @@ func (c *call) readlink() bool {
 	}
 	var o object
 	st := c.resolve(handle, &o)
-	if st == stOK && o.n.Type != volume.TypeSymlink {
+	if st == stOK && o.n.Type != schema.TypeSymlink {
 		st = stInval
 	}
 	if st != stOK {

@@ -11,7 +11,7 @@ import (
 var _ volume.Postponer = (*Program)(nil)
 
 // Enters implements volume.Postponer. LOOKUP can enter a nested export.
-func (p *Program) Enters(req *volume.Request, exports []volume.Export, target volume.Export) bool {
+func (p *Program) Enters(req *volume.Request, exports []schema.Export, target schema.Export) bool {
 	if req.Call.Proc != procLookup {
 		return false
 	}

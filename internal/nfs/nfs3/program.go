@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -236,7 +237,7 @@ func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply
 	start := reply.Len()
 	ok := proc.run(c)
 	if results := reply.Bytes()[start:]; ok && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) != stOK {
-		c.noteRefusal(volume.Errno(binary.BigEndian.Uint32(results)))
+		c.noteRefusal(nfsstatus.Status(binary.BigEndian.Uint32(results)))
 	}
 	*c = call{}
 	calls.Put(c)
@@ -262,4 +263,4 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 func (p *Program) Load(tx *volume.Tx) error { return p.drc.load(tx) }
 
 // InUse implements volume.Program. Version 3 has no open files.
-func (p *Program) InUse(volume.Ino) bool { return false }
+func (p *Program) InUse(schema.Ino) bool { return false }

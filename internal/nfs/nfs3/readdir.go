@@ -3,6 +3,8 @@ package nfs3
 import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -23,7 +25,7 @@ const maxReaddirBytes = 128 << 10
 const (
 	listingTailBytes = 8                                                                                  // no further entry, eof
 	entryFixedBytes  = 4 + 8 + 4 + 8                                                                      // an entry follows, fileid, name length, cookie
-	plusFixedBytes   = entryFixedBytes + 4 + fattrBytes + 4 + 4 + volume.HandleBytes                      // with attributes and handle
+	plusFixedBytes   = entryFixedBytes + 4 + fattrBytes + 4 + 4 + schema.HandleBytes                      // with attributes and handle
 	plusBareBytes    = entryFixedBytes + 4 + 4                                                            // without either
 	listingHeadBytes = 4 + fattrBytes + 8                                                                 // directory attributes, verifier
 	_                = uint(maxReaddirBytes - listingHeadBytes - listingTailBytes - plusFixedBytes - 256) // at least one entry fits
@@ -84,7 +86,7 @@ func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount u
 	c.e.Uint64(cookies.Verifier)
 	eof, errno := l.fill(cookie)
 	switch {
-	case errno != volume.OK:
+	case errno != nfsstatus.OK:
 		c.e.Truncate(base)
 		return c.fail(statusOf(errno), &dir)
 	case l.full && l.count == 0:
@@ -104,7 +106,7 @@ func (c *call) mayList(dir *object, cookies *volume.Cookies, cookie, verifier ui
 	if cookie <= cookieDotDot { // all names are still to come, whichever server gave it out
 		return stOK
 	}
-	if errno := cookies.Check(cookie, verifier); errno != volume.OK {
+	if errno := cookies.Check(cookie, verifier); errno != nfsstatus.OK {
 		return statusOf(errno)
 	}
 	if cookie < firstCookie {
@@ -114,14 +116,14 @@ func (c *call) mayList(dir *object, cookies *volume.Cookies, cookie, verifier ui
 }
 
 // fill adds the entries after cookie until the listing is full.
-func (l *listing) fill(cookie uint64) (eof bool, errno volume.Errno) {
+func (l *listing) fill(cookie uint64) (eof bool, errno nfsstatus.Status) {
 	self, parent := l.dir.n.Dots()
 	if l.c.isExportRoot(l.dir) {
 		parent.Ino = self.Ino
 	}
 	self.Cookie, parent.Cookie = cookieDot, cookieDotDot
 	if cookie < cookieDot && !l.add(self) || cookie < cookieDotDot && !l.add(parent) {
-		return false, volume.OK
+		return false, nfsstatus.OK
 	}
 	if cookie <= cookieDotDot {
 		cookie = 0
@@ -133,21 +135,21 @@ func (l *listing) fill(cookie uint64) (eof bool, errno volume.Errno) {
 }
 
 // add appends one entry, or returns false if there is no space for it.
-func (l *listing) add(e volume.DirEntry) bool {
+func (l *listing) add(e schema.DirEntry) bool {
 	l.cookies.Advance(l.c.e, e.Cookie)
 	name := len(e.Name) + xdr.Pad(len(e.Name))
 	size, info := entryFixedBytes+name, entryFixedBytes+name
-	var n *volume.Inode
+	var n *schema.Inode
 	if l.plus {
 		size = plusBareBytes + name
-		var errno volume.Errno
+		var errno nfsstatus.Status
 		// Omit the attributes and handle of a directory that is a separate export. The client must
 		// use LOOKUP to get them.
 		if x, inner := l.c.tx.Handles().Inner(e.Ino); inner && x.ID != l.dir.h.Export || !l.mayLookUp {
 			n = nil
-		} else if n, errno = l.c.tx.Inode(e.Ino, e.Gen); errno == volume.OK {
+		} else if n, errno = l.c.tx.Inode(e.Ino, e.Gen); errno == nfsstatus.OK {
 			if size = plusFixedBytes + name; n.Former != "" {
-				size += maxHandleBytes - volume.HandleBytes
+				size += maxHandleBytes - schema.HandleBytes
 			}
 		}
 	}
@@ -169,7 +171,7 @@ func (l *listing) add(e volume.DirEntry) bool {
 	return true
 }
 
-func (l *listing) addPlus(n *volume.Inode) {
+func (l *listing) addPlus(n *schema.Inode) {
 	if n == nil {
 		l.c.e.Bool(false)
 		l.c.e.Bool(false)

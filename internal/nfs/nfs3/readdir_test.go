@@ -180,12 +180,12 @@ func TestReaddirplus(t *testing.T) {
 // A nested export's own rules also apply to clients that mounted the outer export.
 func TestNestedExport(t *testing.T) {
 	s := newServer(t)
-	var specs []volume.ExportSpec
+	var specs []schema.ExportSpec
 	for _, path := range []string{"/data", "/data/closed", "/data/ro"} {
-		specs = append(specs, volume.ExportSpec{Path: path, Mode: 0o777})
+		specs = append(specs, schema.ExportSpec{Path: path, Mode: 0o777})
 	}
 	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)})
-	s.rules = append(s.rules, volume.Rule{Export: exportfs.ID("/data/ro"), ReadOnly: true})
+	s.rules = append(s.rules, exportfs.Rule{Export: exportfs.ID("/data/ro"), ReadOnly: true})
 	data := s.root("/data")
 	wantStatus(t, "LOOKUP of one that is for others", s.lookup(data, "closed"), stAccess)
 	found := s.lookup(data, "ro").(*nfsv3.Lookup3res_NFS3_OK).Resok

@@ -1,8 +1,8 @@
 package nfs3
 
 import (
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 )
 
 // remove is NFSPROC3_REMOVE (RFC 1813 section 3.3.12).
@@ -101,7 +101,7 @@ func (c *call) link() bool {
 		st = statusOf(c.tx.Tree.Link(&dir.cred, file.n, dir.n, string(arg.name)))
 	}
 	c.e.Uint32(uint32(st))
-	var after *volume.Inode
+	var after *schema.Inode
 	if file.n != nil {
 		after = c.latest(file.n)
 	}

@@ -3,8 +3,9 @@ package nfs4
 import (
 	"errors"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -21,8 +22,8 @@ var (
 )
 
 // encodeACL appends the acl attribute of n.
-func encodeACL(e *xdr.Encoder, owners *Owners, n *volume.Inode) {
-	aces := acl.ToNFS4(n.AccessACL(), n.DefaultACL, n.Type == volume.TypeDir)
+func encodeACL(e *xdr.Encoder, owners *Owners, n *schema.Inode) {
+	aces := acl.ToNFS4(n.AccessACL(), n.DefaultACL, n.Type == schema.TypeDir)
 	e.Uint32(uint32(len(aces)))
 	for _, ace := range aces {
 		e.Uint32(ace.Type)
@@ -37,50 +38,50 @@ func encodeACL(e *xdr.Encoder, owners *Owners, n *volume.Inode) {
 }
 
 // readACEs reads an acl attribute. It calls fn for each ACE, and leaves its name to fn.
-func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, name []byte) status) status {
+func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, name []byte) nfsstatus.Status) nfsstatus.Status {
 	count := d.Count(maxAttrBytes, minACEBytes)
 	if count > acl.MaxACEs {
-		return volume.ErrFBig
+		return nfsstatus.ErrFBig
 	}
 	for range count {
 		ace := acl.ACE{Type: d.Uint32(), Flags: d.Uint32(), Access: d.Uint32()}
 		name := d.Opaque(maxOwnerBytes)
 		if d.Err() != nil {
-			return errBadXDR
+			return nfsstatus.ErrBadXDR
 		}
 		if ace.Tag = specialTags[string(name)]; ace.Tag == 0 {
 			if ace.Tag = acl.User; ace.Flags&acl.IdentifierGroup != 0 {
 				ace.Tag = acl.Group
 			}
 		}
-		if st := fn(ace, name); st != statusOK {
+		if st := fn(ace, name); st != nfsstatus.OK {
 			return st
 		}
 	}
-	return statusOK
+	return nfsstatus.OK
 }
 
 // decodeACL reads the acl attribute of a file of the given type.
-func (s *setAttrs) decodeACL(d *xdr.Decoder, typ volume.FileType) status {
+func (s *setAttrs) decodeACL(d *xdr.Decoder, typ schema.FileType) nfsstatus.Status {
 	var aces []acl.ACE
-	st := readACEs(d, func(ace acl.ACE, name []byte) (st status) {
+	st := readACEs(d, func(ace acl.ACE, name []byte) (st nfsstatus.Status) {
 		if ace.Tag.Named() {
 			ace.ID, st = parseOwner(s.owners, name, ace.Tag == acl.Group)
 		}
 		aces = append(aces, ace)
 		return st
 	})
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	var err error
-	switch s.acl, s.defaultACL, err = acl.FromNFS4(aces, typ == volume.TypeDir); {
+	switch s.acl, s.defaultACL, err = acl.FromNFS4(aces, typ == schema.TypeDir); {
 	case errors.Is(err, acl.ErrTooLong):
-		return volume.ErrFBig
+		return nfsstatus.ErrFBig
 	case err != nil:
 		// RFC 8881 section 6.2.1 asks for NFS4ERR_ATTRNOTSUPP, but that also says that the server
 		// has no ACLs, and Linux reports it as an I/O error.
-		return volume.ErrInval
+		return nfsstatus.ErrInval
 	}
-	return statusOK
+	return nfsstatus.OK
 }

@@ -6,7 +6,8 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -35,7 +36,7 @@ func TestACL(t *testing.T) {
 	shown := aclAttr(testACE{0, 0, 0x160187, "OWNER@"}, testACE{0, 0, 0x120080, "GROUP@"}, testACE{0, 0x40, 0x120081, "7"}, testACE{0, 0, 0x120080, "EVERYONE@"})
 	verify := &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: shown}}
 	fh := c.create("f", "")
-	c.want(errNotSame, putfh(fh), verify)
+	c.want(nfsstatus.ErrNotSame, putfh(fh), verify)
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, asked), verify)
 	c.ok(putfh(c.data()), open("o", "g", 3, 0, guarded(asked)), verify)
 	if mode := attrsOf(c.ok(putfh(fh), getattr(attrMode))[1]); !bytes.Equal(mode.AttrVals, modeAttr(0o640).AttrVals) {
@@ -45,8 +46,8 @@ func TestACL(t *testing.T) {
 	if len(entries) != 2 || !bytes.Equal(entries[0].Attrs.AttrVals, shown.AttrVals) {
 		t.Errorf("READDIR: %+v", entries)
 	}
-	for ace, want := range map[testACE]status{
-		{0, 0, 1, "staff@example.org"}: errBadOwner, {0, 0, 1, "NETWORK@"}: errBadOwner, {2, 0, 1, "OWNER@"}: errInval, {0, 3, 1, "OWNER@"}: errInval,
+	for ace, want := range map[testACE]nfsstatus.Status{
+		{0, 0, 1, "staff@example.org"}: nfsstatus.ErrBadOwner, {0, 0, 1, "NETWORK@"}: nfsstatus.ErrBadOwner, {2, 0, 1, "OWNER@"}: nfsstatus.ErrInval, {0, 3, 1, "OWNER@"}: nfsstatus.ErrInval,
 	} {
 		c.want(want, putfh(fh), setattr(nfsv4.Stateid4{}, aclAttr(ace)))
 	}
@@ -60,14 +61,14 @@ func FuzzDecodeACL(f *testing.F) {
 		owners := &Owners{LookUp: func(Owner) string { return "7" }}
 		eachOwner(attrs, func([]byte, bool) {})
 		var s setAttrs
-		if s.decode(owners, attrs, 2, attrsSettable, volume.TypeDir) != statusOK {
+		if s.decode(owners, attrs, 2, attrsSettable, schema.TypeDir) != nfsstatus.OK {
 			return
 		}
 		var e xdr.Encoder
-		encodeACL(&e, owners, &volume.Inode{Type: volume.TypeDir, ACL: s.acl, DefaultACL: s.defaultACL})
+		encodeACL(&e, owners, &schema.Inode{Type: schema.TypeDir, ACL: s.acl, DefaultACL: s.defaultACL})
 		attrs.vals = e.Bytes()
 		before := s
-		if st := s.decode(owners, attrs, 2, attrsSettable, volume.TypeDir); st != statusOK || s.acl != before.acl || s.defaultACL != before.defaultACL {
+		if st := s.decode(owners, attrs, 2, attrsSettable, schema.TypeDir); st != nfsstatus.OK || s.acl != before.acl || s.defaultACL != before.defaultACL {
 			t.Errorf("%v and %v became %v and %v: %v", before.acl, before.defaultACL, s.acl, s.defaultACL, st)
 		}
 	})

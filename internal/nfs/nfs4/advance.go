@@ -7,6 +7,8 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -31,7 +33,7 @@ const (
 type delegationOffers struct {
 	byFile map[clientFile]*delegationOffer
 	// proposed holds the files whose offers are on their way through the log.
-	proposed map[volume.Ino]bool
+	proposed map[schema.Ino]bool
 	wishes   []wish
 	// contended is set when a delegation has been in the way of a change.
 	contended bool
@@ -42,7 +44,7 @@ type delegationOffers struct {
 
 type clientFile struct {
 	client locks.ClientID
-	ino    volume.Ino
+	ino    schema.Ino
 }
 
 type delegationOffer struct {
@@ -54,8 +56,8 @@ type delegationOffer struct {
 // wish is an OPEN that found no offer.
 type wish struct {
 	client    locks.ClientID
-	h         volume.Handle
-	cred      volume.Cred
+	h         schema.Handle
+	cred      schema.Cred
 	neighbors bool
 }
 
@@ -67,7 +69,7 @@ type offerList struct {
 
 type begunOffer struct {
 	client locks.ClientID
-	h      volume.Handle
+	h      schema.Handle
 }
 
 type endedOffer struct {
@@ -94,10 +96,10 @@ func (l *offerList) encode(e *xdr.Encoder) {
 
 func decodeOffers(d *xdr.Decoder) (l offerList) {
 	for range d.Count(many, 28) {
-		l.begun = append(l.begun, begunOffer{locks.ClientID(d.Uint64()), volume.Handle{Export: d.Uint32(), Ino: volume.Ino(d.Uint64()), Gen: d.Uint32(), Via: uint16(d.Uint32())}})
+		l.begun = append(l.begun, begunOffer{locks.ClientID(d.Uint64()), schema.Handle{Export: d.Uint32(), Ino: schema.Ino(d.Uint64()), Gen: d.Uint32(), Via: uint16(d.Uint32())}})
 	}
 	for range d.Count(many, 20) {
-		l.ended = append(l.ended, endedOffer{clientFile{locks.ClientID(d.Uint64()), volume.Ino(d.Uint64())}, d.Bool()})
+		l.ended = append(l.ended, endedOffer{clientFile{locks.ClientID(d.Uint64()), schema.Ino(d.Uint64())}, d.Bool()})
 	}
 	return l
 }
@@ -109,7 +111,7 @@ func (p *Program) applyOffers(kv *locks.TxKV, l *offerList) {
 			tx.Tree.ReleaseOrphan(ino)
 		}
 	}
-	var buf [volume.HandleBytes]byte
+	var buf [schema.HandleBytes]byte
 	for _, o := range l.begun {
 		t.Offer(kv, o.client, o.h.Ino, tx.Handles().Append(buf[:0], o.h), tx.Now())
 	}
@@ -144,7 +146,7 @@ func (b *bypass) takeOffer(fh *filehandle, handle []byte) (locks.StateID, bool) 
 }
 
 // mayOffer reports whether a delegation can be offered. The caller holds the volume's lock.
-func (u *unloggedOpens) mayOffer(p *Program, client locks.ClientID, h volume.Handle) bool {
+func (u *unloggedOpens) mayOffer(p *Program, client locks.ClientID, h schema.Handle) bool {
 	writes := func(o *unloggedOpen) bool { return o.ID.Access()&locks.AccessWrite != 0 }
 	return len(u.offers.byFile) < maxOffers && u.offers.byFile[clientFile{client, h.Ino}] == nil &&
 		(u.knowsAll(h.Ino) || p.unwritable(h.Export)) && !slices.ContainsFunc(u.byFile[h.Ino], writes) &&
@@ -171,12 +173,12 @@ func (f *Leader) findOffers() (found []begunOffer) {
 
 // appendNeighbors appends the nearby files that the caller could have found and opened. A recall
 // would reveal the handle of any other.
-func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood volume.Ino) []begunOffer {
+func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood schema.Ino) []begunOffer {
 	export, _ := tx.Handles().Export(w.h.Export)
-	listable := func(ino volume.Ino) bool {
+	listable := func(ino schema.Ino) bool {
 		for range maxDepth {
 			dir, st := tx.Inode(ino, 0)
-			if st != statusOK || tx.Tree.Access(&w.cred, dir, accessRead|accessLookup) != accessRead|accessLookup {
+			if st != nfsstatus.OK || tx.Tree.Access(&w.cred, dir, accessRead|accessLookup) != accessRead|accessLookup {
 				return false
 			}
 			if _, inner := tx.Handles().Inner(ino); inner || ino == export.Root || ino == dir.Parent {
@@ -186,10 +188,10 @@ func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood v
 		}
 		return ino == export.Root
 	}
-	dirs := make(map[volume.Ino]bool)
+	dirs := make(map[schema.Ino]bool)
 	for ino := max(w.h.Ino, neighborhood+1) - neighborhood; ino < min(w.h.Ino+neighborhood, tx.NextIno()); ino++ {
 		n, st := tx.Inode(ino, 0)
-		if st != statusOK || n.Type != volume.TypeFile || n.Nlink != 1 || tx.Immutable(n) || tx.Tree.Access(&w.cred, n, accessRead) == 0 {
+		if st != nfsstatus.OK || n.Type != schema.TypeFile || n.Nlink != 1 || tx.Immutable(n) || tx.Tree.Access(&w.cred, n, accessRead) == 0 {
 			continue
 		}
 		if _, known := dirs[n.Parent]; !known {
@@ -252,7 +254,7 @@ func (f *Leader) offersSettled(l *offerList, applied bool) {
 }
 
 // proposesOffer reports whether an offer for a file is on its way through the log.
-func (u *unloggedOpens) proposesOffer(ino volume.Ino) bool {
+func (u *unloggedOpens) proposesOffer(ino schema.Ino) bool {
 	if !u.offering.Load() {
 		return false
 	}

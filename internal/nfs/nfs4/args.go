@@ -6,7 +6,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -111,10 +111,10 @@ func decodeSetattr(a *args, d *xdr.Decoder) {
 func decodeCreate(a *args, d *xdr.Decoder) {
 	a.typ = d.Uint32()
 	a.link, a.rdev = nil, 0
-	switch volume.FileType(a.typ) {
-	case volume.TypeSymlink:
+	switch schema.FileType(a.typ) {
+	case schema.TypeSymlink:
 		a.link = d.Opaque(maxLinkOnWire)
-	case volume.TypeBlock, volume.TypeChar:
+	case schema.TypeBlock, schema.TypeChar:
 		a.rdev = d.Uint64() // specdata1 (major), specdata2 (minor)
 	}
 	a.name = d.Opaque(maxNameOnWire)

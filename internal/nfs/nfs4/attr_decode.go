@@ -4,9 +4,10 @@ import (
 	"math"
 	"time"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -29,13 +30,13 @@ type setAttrs struct {
 // decode reads the attributes f for a file of the given type. They may be only those in allowed. It
 // returns NFS4ERR_ATTRNOTSUPP for attributes that this minor version does not support, and
 // NFS4ERR_INVAL for attributes that cannot be set (RFC 8881 section 18.30.3).
-func (s *setAttrs) decode(owners *Owners, f fattr, minor uint32, allowed bitmap, typ volume.FileType) status {
+func (s *setAttrs) decode(owners *Owners, f fattr, minor uint32, allowed bitmap, typ schema.FileType) nfsstatus.Status {
 	*s = setAttrs{owners: owners, mask: f.mask, modeMask: 0o7777}
 	if !f.mask.without(supported(minor)).empty() {
-		return errAttrNotSupp
+		return nfsstatus.ErrAttrNotSupp
 	}
 	if !f.mask.without(allowed).empty() {
-		return volume.ErrInval
+		return nfsstatus.ErrInval
 	}
 	modes := 0
 	for _, a := range [...]uint{attrMode, attrModeSetMasked, attrModeUmask} {
@@ -44,28 +45,28 @@ func (s *setAttrs) decode(owners *Owners, f fattr, minor uint32, allowed bitmap,
 		}
 	}
 	if modes > 1 {
-		return volume.ErrInval
+		return nfsstatus.ErrInval
 	}
 	d := xdr.NewDecoder(f.vals)
-	st := statusOK
+	st := nfsstatus.OK
 	f.mask.each(func(attr uint) bool {
 		st = s.decodeOne(d, attr, typ)
-		return st == statusOK && d.Err() == nil
+		return st == nfsstatus.OK && d.Err() == nil
 	})
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	if d.Err() != nil || d.Remaining() != 0 {
-		return errBadXDR
+		return nfsstatus.ErrBadXDR
 	}
-	return statusOK
+	return nfsstatus.OK
 }
 
-func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ volume.FileType) (st status) {
+func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ schema.FileType) (st nfsstatus.Status) {
 	switch attr {
 	case attrSize:
-		if s.size = d.Uint64(); s.size > volume.MaxFileBytes {
-			return volume.ErrFBig
+		if s.size = d.Uint64(); s.size > schema.MaxFileBytes {
+			return nfsstatus.ErrFBig
 		}
 	case attrACL:
 		return s.decodeACL(d, typ)
@@ -92,11 +93,11 @@ func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ volume.FileType) (st
 	return st
 }
 
-func checkMode(mode uint32) status {
+func checkMode(mode uint32) nfsstatus.Status {
 	if mode&^0o7777 != 0 {
-		return volume.ErrInval
+		return nfsstatus.ErrInval
 	}
-	return statusOK
+	return nfsstatus.OK
 }
 
 // toSetAttr returns the changes to apply to an object with the given current mode (0 at creation).
@@ -135,34 +136,34 @@ func (s *setAttrs) toSetAttr(mode uint32) namespace.SetAttr {
 }
 
 // decodeOwner reads a user or a group.
-func (s *setAttrs) decodeOwner(d *xdr.Decoder, group bool) (uint32, status) {
+func (s *setAttrs) decodeOwner(d *xdr.Decoder, group bool) (uint32, nfsstatus.Status) {
 	b := d.Opaque(maxOwnerBytes)
 	if d.Err() != nil {
-		return 0, errBadXDR
+		return 0, nfsstatus.ErrBadXDR
 	}
 	return parseOwner(s.owners, b, group)
 }
 
 // decodeSetTime reads a settime4 (RFC 8881 section 3.3.2).
-func decodeSetTime(d *xdr.Decoder) (ns int64, now bool, st status) {
+func decodeSetTime(d *xdr.Decoder) (ns int64, now bool, st nfsstatus.Status) {
 	switch d.Uint32() {
 	case 0: // SET_TO_SERVER_TIME4
-		return 0, true, statusOK
+		return 0, true, nfsstatus.OK
 	case 1: // SET_TO_CLIENT_TIME4
 		ns, st = decodeTime(d)
 		return ns, false, st
 	}
-	return 0, false, errBadXDR
+	return 0, false, nfsstatus.ErrBadXDR
 }
 
 // decodeTime reads an nfstime4. An out-of-range time is clamped, as in all Linux file systems: copy
 // tools set the mode after the times, and an error would make them skip that step.
-func decodeTime(d *xdr.Decoder) (ns int64, st status) {
+func decodeTime(d *xdr.Decoder) (ns int64, st nfsstatus.Status) {
 	sec, nsec := d.Int64(), d.Uint32()
 	const limit = math.MaxInt64/int64(time.Second) - 1
 	if nsec >= uint32(time.Second) {
-		return 0, volume.ErrInval
+		return 0, nfsstatus.ErrInval
 	}
 	sec = min(max(sec, -limit), limit)
-	return sec*int64(time.Second) + int64(nsec), statusOK
+	return sec*int64(time.Second) + int64(nsec), nfsstatus.OK
 }

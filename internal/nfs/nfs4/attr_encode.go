@@ -7,32 +7,34 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
 // object is the source of attribute values: an inode, or a pseudo node if n is nil.
 type object struct {
 	fh *filehandle
-	n  *volume.Inode
+	n  *schema.Inode
 	// space holds the volume's space statistics if the request asked for any.
 	space volume.FSStat
 	// attrError is the value of rdattr_error.
-	attrError status
+	attrError nfsstatus.Status
 }
 
 // object returns the source of attribute values for fh.
-func (c *compound) object(fh *filehandle, want bitmap) (object, status) {
+func (c *compound) object(fh *filehandle, want bitmap) (object, nfsstatus.Status) {
 	if !fh.set {
-		return object{}, errNoFileHandle
+		return object{}, nfsstatus.ErrNoFileHandle
 	}
 	o := object{fh: fh}
 	if !want.and(attrsSpace).empty() {
 		o.space = c.tx.SpaceFor(c.req, fh.h)
 	}
 	if fh.pseudo() {
-		return o, statusOK
+		return o, nfsstatus.OK
 	}
-	var st status
+	var st nfsstatus.Status
 	o.n, st = c.node(fh)
 	return o, st
 }
@@ -110,9 +112,9 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrMaxFileSize:
 		e.Uint64(c.tx.Files.MaxFile())
 	case attrMaxLink:
-		e.Uint32(volume.MaxLinks)
+		e.Uint32(schema.MaxLinks)
 	case attrMaxName:
-		e.Uint32(volume.MaxNameBytes)
+		e.Uint32(schema.MaxNameBytes)
 	case attrMaxRead, attrMaxWrite:
 		e.Uint64(uint64(cmp.Or(c.tx.Handles().Traits(o.fh.h.Export).MaxIOBytes, MaxIOBytes)))
 	case attrCloneBlksize:
@@ -204,7 +206,7 @@ const pseudoMode = 0o555
 func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, fh *filehandle) {
 	switch path := fh.path; attr {
 	case attrType:
-		e.Uint32(uint32(volume.TypeDir))
+		e.Uint32(uint32(schema.TypeDir))
 	case attrChange:
 		e.Uint64(c.pseudo.change(path))
 	case attrSize, attrSpaceUsed:
@@ -219,7 +221,7 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, fh *filehandle) {
 			e.Uint64(x.Number)
 		}
 	case attrACL:
-		encodeACL(e, &c.notes.Owners, &volume.Inode{Type: volume.TypeDir, Mode: pseudoMode})
+		encodeACL(e, &c.notes.Owners, &schema.Inode{Type: schema.TypeDir, Mode: pseudoMode})
 	case attrMode:
 		e.Uint32(pseudoMode)
 	case attrNumLinks:
@@ -238,7 +240,7 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, fh *filehandle) {
 // mountedOn returns mounted_on_fileid (RFC 8881 section 5.8.2.23). For an export's root, this is
 // the fileid of the mount point. The mount point is a pseudo node or, if the client reaches it
 // through an enclosing export, the same directory in that export.
-func (c *compound) mountedOn(n *volume.Inode, fh *filehandle) uint64 {
+func (c *compound) mountedOn(n *schema.Inode, fh *filehandle) uint64 {
 	x, ok := c.tx.Handles().Export(fh.h.Export)
 	if !ok || x.Root != n.Ino || x.Path == pseudoRoot || x.NFS4Root {
 		return n.Number()

@@ -5,8 +5,8 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/locate"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -14,7 +14,7 @@ func TestAccessWithoutOpenIsAudited(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	file := c.create("secret", "text")
-	s.setExports(volume.ExportSpec{Path: "/data", Mode: 0o777, Traits: exportfs.Traits{Audit: exportfs.AuditOpens}})
+	s.setExports(schema.ExportSpec{Path: "/data", Mode: 0o777, Traits: exportfs.Traits{Audit: exportfs.AuditOpens}})
 	stored, _ := s.v.AuditPosition()
 
 	var anonymous nfsv4.Stateid4
@@ -40,7 +40,7 @@ func TestAccessWithoutOpenIsAudited(t *testing.T) {
 func TestAuditPathsInABacklog(t *testing.T) {
 	const changes = 5000
 	s := newServer(t)
-	s.setExports(volume.ExportSpec{Path: "/data", Mode: 0o777, Traits: exportfs.Traits{Audit: exportfs.AuditChanges}})
+	s.setExports(schema.ExportSpec{Path: "/data", Mode: 0o777, Traits: exportfs.Traits{Audit: exportfs.AuditChanges}})
 	c := s.newClient("a")
 	file := c.create("before", "text")
 	created, _ := s.v.AuditPosition()

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -57,15 +58,15 @@ func (b *backSlot) call(ctx context.Context, conn BackChannel, id state.SessionI
 			return nil, err
 		}
 		switch st {
-		case statusOK, errSeqFalseRetry, errRetryUncachedRep, errSeqMisordered:
+		case nfsstatus.OK, nfsstatus.ErrSeqFalseRetry, nfsstatus.ErrRetryUncachedRep, nfsstatus.ErrSeqMisordered:
 			b.last.Add(1)
-			b.exact = st != errSeqMisordered
+			b.exact = st != nfsstatus.ErrSeqMisordered
 		default:
 			return nil, fmt.Errorf("%w: CB_SEQUENCE: %w", errCallbackRefused, st)
 		}
 		switch {
-		case sent == nil || st != statusOK:
-		case overall != statusOK:
+		case sent == nil || st != nfsstatus.OK:
+		case overall != nfsstatus.OK:
 			return nil, fmt.Errorf("%w: %w", errCallbackRefused, overall)
 		default:
 			return result, nil
@@ -76,7 +77,7 @@ func (b *backSlot) call(ctx context.Context, conn BackChannel, id state.SessionI
 
 // try sends the compound once. It returns the status of CB_SEQUENCE, the overall status, and the
 // result of op, which may be nil (RFC 8881 sections 20.2 and 20.9).
-func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte) (seq, overall status, result []byte, err error) {
+func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte) (seq, overall nfsstatus.Status, result []byte, err error) {
 	minor, auth := decodeCallbackSec(info.CBSec)
 	e := xdr.NewEncoder(make([]byte, 0, 128+len(op)))
 	e.String("") // tag
@@ -96,19 +97,19 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 		return 0, 0, nil, fmt.Errorf("nfs4: callback: %w", err)
 	}
 	d := xdr.NewDecoder(reply)
-	overall = status(d.Uint32())
+	overall = nfsstatus.Status(d.Uint32())
 	d.Opaque(maxTagBytes)
 	if n := d.Uint32(); d.Err() == nil && n == 0 {
 		return 0, 0, nil, fmt.Errorf("%w: CB_COMPOUND: %w", errCallbackRefused, overall)
 	}
-	opnum, seq := d.Uint32(), status(d.Uint32())
+	opnum, seq := d.Uint32(), nfsstatus.Status(d.Uint32())
 	if d.Err() != nil || opnum != opnumCBSequence {
 		return 0, 0, nil, fmt.Errorf("%w: malformed reply", errCallbackRefused)
 	}
-	if seq == statusOK && overall == errRetryUncachedRep { // Linux reports this on the operation after CB_SEQUENCE
+	if seq == nfsstatus.OK && overall == nfsstatus.ErrRetryUncachedRep { // Linux reports this on the operation after CB_SEQUENCE
 		seq = overall
 	}
-	if seq == statusOK {
+	if seq == nfsstatus.OK {
 		d.Fixed(cbSequenceBytes)
 	}
 	return seq, overall, d.Rest(), nil
@@ -119,7 +120,7 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 func (f *Leader) callbackSeqCommand() (command []byte) {
 	var busy []state.SessionID
 	for id, s := range f.sessions {
-		if info, st := f.p.sessions.Session(id); st == statusOK && s.back.last.Load()-info.CBSeq >= callbackSeqInterval {
+		if info, st := f.p.sessions.Session(id); st == nfsstatus.OK && s.back.last.Load()-info.CBSeq >= callbackSeqInterval {
 			busy = append(busy, id)
 		}
 	}

@@ -7,16 +7,16 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func TestDestroySessionNeedsBoundConn(t *testing.T) {
 	s := newLeaderServer(t)
 	conn := newFakeConn(t)
 	a, idle := s.session(conn, "a"), s.session(conn, "idle")
-	want := func(st status, ops ...nfsv4.NfsArgop4) {
+	want := func(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) {
 		t.Helper()
-		if got := status(s.through(conn, ops...).Status); got != st {
+		if got := nfsstatus.Status(s.through(conn, ops...).Status); got != st {
 			t.Errorf("status %v, want %v", got, st)
 		}
 	}
@@ -24,13 +24,13 @@ func TestDestroySessionNeedsBoundConn(t *testing.T) {
 		return &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: c.session}}
 	}
 	s.from = netip.MustParseAddrPort("192.0.2.1:701")
-	want(errConnNotBound, destroy(a))
-	want(statusOK, a.sequence())
-	want(statusOK, destroy(a))
+	want(nfsstatus.ErrConnNotBound, destroy(a))
+	want(nfsstatus.OK, a.sequence())
+	want(nfsstatus.OK, destroy(a))
 	a.seq += 5
-	want(state.ErrBadSession, a.sequence())
+	want(nfsstatus.ErrBadSession, a.sequence())
 	s.f = NewLeader(s.p, s.v, 0)
-	want(statusOK, destroy(idle))
+	want(nfsstatus.OK, destroy(idle))
 }
 
 func TestCallbackOnAnUnusedSession(t *testing.T) {

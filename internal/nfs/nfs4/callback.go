@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -133,13 +134,13 @@ func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte) ([]
 	s := f.sessions[id]
 	f.mu.Unlock()
 	var info state.SessionInfo
-	st := state.ErrBadSession
+	st := nfsstatus.ErrBadSession
 	f.v.View(func(*volume.Tx) {
-		if info, st = f.p.sessions.Session(id); st == statusOK {
+		if info, st = f.p.sessions.Session(id); st == nfsstatus.OK {
 			info.CBSec = append([]byte(nil), info.CBSec...)
 		}
 	})
-	if s == nil || st != statusOK {
+	if s == nil || st != nfsstatus.OK {
 		return nil, errNoBackChannel
 	}
 	ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
@@ -156,7 +157,7 @@ func (f *Leader) null(ctx context.Context, client locks.ClientID) error {
 	var program uint32
 	var sec []byte
 	f.v.View(func(*volume.Tx) {
-		if info, st := f.p.sessions.Session(id); st == statusOK {
+		if info, st := f.p.sessions.Session(id); st == nfsstatus.OK {
 			program, sec = info.CBProgram, append(sec, info.CBSec...)
 		}
 	})

@@ -5,7 +5,8 @@ import (
 	"time"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -83,7 +84,7 @@ func (p *Program) applyCloses(kv *locks.TxKV, l *closeList) {
 }
 
 // closeProvisional closes an open that is in the table. The caller has claimed the slot.
-func (b *bypass) closeProvisional(n *volume.Inode, sid locks.StateID) status {
+func (b *bypass) closeProvisional(n *schema.Inode, sid locks.StateID) nfsstatus.Status {
 	c, u := b.c, b.opens
 	owner, ok := c.p.table.Opens.Provisional(c.client, n.Ino, sid)
 	own := 0
@@ -98,7 +99,7 @@ func (b *bypass) closeProvisional(n *volume.Inode, sid locks.StateID) status {
 	}
 	u.closes = append(u.closes, unloggedClose{fenceKey: fenceKey{n.Ino, c.client, owner}, counter: sid.Counter(), slot: slotID{c.seq.session, c.seq.slot}, seq: c.seq.seqid})
 	u.wake()
-	return statusOK
+	return nfsstatus.OK
 }
 
 // closedUnlogged reports whether sid belongs to an open that only the leader knows to be closed. In

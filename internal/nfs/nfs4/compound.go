@@ -6,6 +6,9 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -52,8 +55,8 @@ type compound struct {
 	curStateSet        bool
 	savedStateSet      bool
 	pseudo             pseudoFS
-	credBuf            volume.Cred
-	credRule           volume.Rule
+	credBuf            schema.Cred
+	credRule           exportfs.Rule
 	credSet            bool
 	inSession          bool
 	client             locks.ClientID
@@ -72,7 +75,7 @@ type compound struct {
 	v40         compound40
 	kv          locks.TxKV
 	notify      []locks.Waiter
-	closedFiles []volume.Ino
+	closedFiles []schema.Ino
 }
 
 var compoundPool = sync.Pool{New: func() any { return new(compound) }}
@@ -138,11 +141,11 @@ func (c *compound) run() rpc.AcceptStat {
 		c.v40.run(h.tag)
 		return rpc.Success
 	}
-	c.e.Uint32(uint32(statusOK))
+	c.e.Uint32(uint32(nfsstatus.OK))
 	c.e.Opaque(h.tag)
 	countAt := c.e.Len()
 	c.e.Uint32(0)
-	st, done := errMinorVersMismatch, uint32(0)
+	st, done := nfsstatus.ErrMinorVersMismatch, uint32(0)
 	if servedMinor(h.minor) {
 		st, done = c.runOps()
 	}
@@ -157,7 +160,7 @@ func (c *compound) run() rpc.AcceptStat {
 		c.refreshFlags()
 		return rpc.Success
 	}
-	if c.record && (st == statusOK || done > 1) { // a failed SEQUENCE leaves its slot unchanged
+	if c.record && (st == nfsstatus.OK || done > 1) { // a failed SEQUENCE leaves its slot unchanged
 		if c.unrepeatable {
 			c.p.sessions.RecordUncached(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.requestFingerprint)
 		} else {
@@ -181,24 +184,24 @@ func (c *compound) finish() {
 
 // runOps executes operations until one fails, and returns its status and how many results were
 // appended.
-func (c *compound) runOps() (st status, done uint32) {
+func (c *compound) runOps() (st nfsstatus.Status, done uint32) {
 	for i := range c.ops {
 		st = c.runOp(i)
 		if c.replay {
-			return statusOK, 0
+			return nfsstatus.OK, 0
 		}
-		if st != statusOK {
+		if st != nfsstatus.OK {
 			return st, i + 1
 		}
 	}
-	return statusOK, c.ops
+	return nfsstatus.OK, c.ops
 }
 
 // runOp executes operation i and appends its nfs_resop4.
-func (c *compound) runOp(i uint32) status {
+func (c *compound) runOp(i uint32) nfsstatus.Status {
 	op := c.d.Uint32()
 	if c.d.Err() != nil { // fewer operations than the count announced
-		return c.result(opnumIllegal, errBadXDR)
+		return c.result(opnumIllegal, nfsstatus.ErrBadXDR)
 	}
 	info := opOf(op, c.minor)
 	if info == &illegalOp {
@@ -206,21 +209,21 @@ func (c *compound) runOp(i uint32) status {
 	}
 	c.e.Uint32(op)
 	statusAt := c.e.Len()
-	c.e.Uint32(uint32(statusOK))
+	c.e.Uint32(uint32(nfsstatus.OK))
 	st := checkPosition(info, op, i, c.ops)
-	if st == statusOK && c.req.Metered {
+	if st == nfsstatus.OK && c.req.Metered {
 		st = c.executeMetered(op, info)
-	} else if st == statusOK {
+	} else if st == nfsstatus.OK {
 		st = c.execute(op, info)
 	}
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		c.noteRefusal(op, info, st)
 	}
 	body := statusAt + 4
 	if c.e.Len()-c.start > c.limit && !c.replay {
 		st, c.keepResult = c.tooBig(), false
 	}
-	if st != statusOK && !c.keepResult {
+	if st != nfsstatus.OK && !c.keepResult {
 		c.e.Truncate(body)
 		if op == opnumSetattr { // SETATTR4res includes attrsset regardless of the status
 			bitmap{}.encode(c.e)
@@ -231,21 +234,21 @@ func (c *compound) runOp(i uint32) status {
 	return st
 }
 
-func (c *compound) execute(op uint32, info *opInfo) status {
+func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	if len(c.steps) > 0 {
 		c.d.Reset(c.steps[0].rest)
 		c.a, c.steps = c.steps[0].args, c.steps[1:]
 	} else if info.decode(&c.a, &c.d); c.d.Err() != nil {
-		return errBadXDR
+		return nfsstatus.ErrBadXDR
 	}
 	if c.cur.unprotected && !c.mayRunUnprotected(op) {
 		return c.wrongSecurity()
 	}
-	if c.cur.accessErr != statusOK && info.flags&opReleases == 0 {
+	if c.cur.accessErr != nfsstatus.OK && info.flags&opReleases == 0 {
 		return c.cur.accessErr
 	}
 	if c.cur.absent && !c.mayRunAbsent(op) {
-		return errMoved
+		return nfsstatus.ErrMoved
 	}
 	if info.flags&opMutates != 0 {
 		if c.tx.ReadOnly() && c.bypass.opens == nil {
@@ -260,14 +263,14 @@ func (c *compound) execute(op uint32, info *opInfo) status {
 		c.tx.Tick()
 	}
 	st := info.run(c)
-	if st == statusOK && c.cur.unprotected && info.flags&opNavigates != 0 {
+	if st == nfsstatus.OK && c.cur.unprotected && info.flags&opNavigates != 0 {
 		return c.checkSecurity(op)
 	}
 	return st
 }
 
 // noteRefusal adds a failed operation to the audit log, if that records it.
-func (c *compound) noteRefusal(op uint32, info *opInfo, st status) {
+func (c *compound) noteRefusal(op uint32, info *opInfo, st nfsstatus.Status) {
 	h, name := c.cur.h, []byte(nil)
 	switch op {
 	case opnumPutFH:
@@ -287,7 +290,7 @@ func (c *compound) noteRefusal(op uint32, info *opInfo, st status) {
 }
 
 // result appends an nfs_resop4 that holds a status only.
-func (c *compound) result(op uint32, st status) status {
+func (c *compound) result(op uint32, st nfsstatus.Status) nfsstatus.Status {
 	c.e.Uint32(op)
 	c.e.Uint32(uint32(st))
 	return st
@@ -299,38 +302,38 @@ func (c *compound) fits(n int) bool { return n <= c.spaceLeft() }
 func (c *compound) spaceLeft() int { return c.limit - (c.e.Len() - c.start) }
 
 // tooBig returns the error for a result that does not fit (RFC 8881 section 2.10.6.4).
-func (c *compound) tooBig() status {
+func (c *compound) tooBig() nfsstatus.Status {
 	if c.cache {
-		return errRepTooBigToCache
+		return nfsstatus.ErrRepTooBigToCache
 	}
-	return errRepTooBig
+	return nfsstatus.ErrRepTooBig
 }
 
 // tooCostly returns the error for an operation that must be sent again in another compound.
 // NFSv4.1 has no NFS4ERR_RESOURCE (RFC 7530 section 13.1.3.4).
-func (c *compound) tooCostly() status {
+func (c *compound) tooCostly() nfsstatus.Status {
 	if c.minor == 0 {
-		return errResource
+		return nfsstatus.ErrResource
 	}
-	return errDelay
+	return nfsstatus.ErrDelay
 }
 
 // stateidArg returns the operation's stateid, resolving the special "current" stateid (RFC 8881
 // section 16.2.3.1.2).
-func (c *compound) stateidArg() (locks.StateID, status) {
+func (c *compound) stateidArg() (locks.StateID, nfsstatus.Status) {
 	if c.a.stateid != locks.CurrentStateID {
-		return c.a.stateid, statusOK
+		return c.a.stateid, nfsstatus.OK
 	}
 	if !c.curStateSet {
-		return locks.StateID{}, errBadStateid
+		return locks.StateID{}, nfsstatus.ErrBadStateID
 	}
-	return c.curState, statusOK
+	return c.curState, nfsstatus.OK
 }
 
 // regularAndStateid returns the current regular file and the operation's stateid.
-func (c *compound) regularAndStateid() (*volume.Inode, locks.StateID, status) {
+func (c *compound) regularAndStateid() (*schema.Inode, locks.StateID, nfsstatus.Status) {
 	n, st := c.regularFile()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return nil, locks.StateID{}, st
 	}
 	sid, st := c.stateidArg()
@@ -352,30 +355,30 @@ func (c *compound) encodeStateid(sid locks.StateID) {
 // checkIO checks that sid allows access (locks.AccessRead or AccessWrite) to n, and that the user
 // has that permission. One user's open does not grant access to other users of the same client (RFC
 // 8881 section 18.32.3).
-func (c *compound) checkIO(n *volume.Inode, sid locks.StateID, access uint32) status {
+func (c *compound) checkIO(n *schema.Inode, sid locks.StateID, access uint32) nfsstatus.Status {
 	if id, ok := sid.OpenIDOf(c.client, n.Ino); ok && c.notes.Unlogged && !c.p.table.Opens.Knows(id) {
 		if access&^id.Access() != 0 {
-			return locks.ErrOpenMode
+			return nfsstatus.ErrOpenMode
 		}
 		sid = locks.AnonymousStateID
 	}
 	st := c.p.table.Opens.CheckIO(c.client, n.Ino, sid, access)
-	if st == statusOK && c.closedUnlogged(sid) {
-		return errBadStateid
+	if st == nfsstatus.OK && c.closedUnlogged(sid) {
+		return nfsstatus.ErrBadStateID
 	}
-	if st == statusOK && !c.tx.ReadOnly() {
+	if st == nfsstatus.OK && !c.tx.ReadOnly() {
 		c.p.table.Opens.NoteUse(&c.kv, sid)
 	}
-	if st == locks.ErrLocked && c.revokeOpens(&locks.OpenArgs{Client: c.client, Ino: n.Ino, Access: access}) {
-		st = statusOK
+	if st == nfsstatus.ErrLocked && c.revokeOpens(&locks.OpenArgs{Client: c.client, Ino: n.Ino, Access: access}) {
+		st = nfsstatus.OK
 	}
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 
 	writes := access&locks.AccessWrite != 0
 	st = c.tx.Tree.MayOpen(c.cred(c.cur.rule), n, access&locks.AccessRead != 0, writes)
-	if st == statusOK {
+	if st == nfsstatus.OK {
 		// The stateid may be a special one, that of another user, or older than the audit log.
 		c.tx.NoteAccess(c.cur.h, writes)
 	}

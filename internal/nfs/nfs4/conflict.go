@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // MaxConflictWait is how long a request waits for delegations before its client is told to retry.
@@ -20,7 +21,7 @@ const MaxConflictWait = 500 * time.Millisecond
 type Conflict struct {
 	f      *Leader
 	client locks.ClientID
-	files  []volume.Ino
+	files  []schema.Ino
 	// Recall is the payload of the command (Program.Command) that starts the recall, or nil if the
 	// recall is already in progress.
 	Recall []byte
@@ -33,11 +34,11 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *
 		return nil
 	}
 	c := Conflict{f: f, client: sum.client()}
-	var asked []volume.Ino
+	var asked []schema.Ino
 	offered := false
 	f.v.Peek(func(tx *volume.Tx) {
 		c.files, asked = nil, nil
-		p.Changes(tx, req, func(n *volume.Inode) {
+		p.Changes(tx, req, func(n *schema.Inode) {
 			others, all := f.p.table.Delegations.DelegatedToOthers(c.client, n.Ino)
 			coming := f.opens.proposesOffer(n.Ino)
 			offered = offered || coming || f.p.table.Delegations.AnyOffered(n.Ino)
@@ -84,7 +85,7 @@ func (c *Conflict) Wait(ctx context.Context) {
 // Remains reports whether some of the delegations have not been returned yet.
 func (c *Conflict) Remains() (remains bool) {
 	c.f.v.View(func(*volume.Tx) {
-		remains = slices.ContainsFunc(c.files, func(ino volume.Ino) bool {
+		remains = slices.ContainsFunc(c.files, func(ino schema.Ino) bool {
 			others, _ := c.f.p.table.Delegations.DelegatedToOthers(c.client, ino)
 			return others || c.f.opens.proposesOffer(ino)
 		})

@@ -6,14 +6,15 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
 func TestFenceFlagNeedsMinorVersion2(t *testing.T) {
-	for minor, want := range map[uint32]status{1: errInval, 2: statusOK} {
-		if got := status(newServer(t).compound(minor, exchangeID("a", [8]byte{1}, exchangeSuppFenceOps)).Status); got != want {
+	for minor, want := range map[uint32]nfsstatus.Status{1: nfsstatus.ErrInval, 2: nfsstatus.OK} {
+		if got := nfsstatus.Status(newServer(t).compound(minor, exchangeID("a", [8]byte{1}, exchangeSuppFenceOps)).Status); got != want {
 			t.Errorf("minor version %d: %v, want %v", minor, got, want)
 		}
 	}
@@ -25,11 +26,11 @@ func TestCreateSessionAfterTooSmall(t *testing.T) {
 		small := createSession(c.id, 2).(*nfsv4.NfsArgop4_OP_CREATE_SESSION)
 		small.OpcreateSession.CsaForeChanAttrs.CaMaxrequestsize = 1
 		for range 2 {
-			if got := status(c.compound(2, small).Status); got != errTooSmall {
+			if got := nfsstatus.Status(c.compound(2, small).Status); got != nfsstatus.ErrTooSmall {
 				t.Fatalf("a channel that is too small: %v", got)
 			}
 		}
-		if got := status(c.compound(2, createSession(c.id, next)).Status); got != statusOK {
+		if got := nfsstatus.Status(c.compound(2, createSession(c.id, next)).Status); got != nfsstatus.OK {
 			t.Errorf("sequence number %d: %v", next, got)
 		}
 	}
@@ -37,7 +38,7 @@ func TestCreateSessionAfterTooSmall(t *testing.T) {
 
 func TestFailedSetattrSetsNothing(t *testing.T) {
 	for _, attr := range []uint{attrOwner, attrOwnerGroup} {
-		for owner, want := range map[string]status{"": errInval, "unknown": errBadOwner, "5": volume.ErrPerm} {
+		for owner, want := range map[string]nfsstatus.Status{"": nfsstatus.ErrInval, "unknown": nfsstatus.ErrBadOwner, "5": nfsstatus.ErrPerm} {
 			c := newServer(t).newClient("a")
 			fh := c.create("f", "content")
 			c.auth.UID = 7
@@ -56,7 +57,7 @@ func TestLockTestNeedsAccess(t *testing.T) {
 	fh := c.create("f", "content")
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	c.auth.UID = 7
-	c.want(volume.ErrAccess, putfh(fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: nfsv4.Lockt4args{Locktype: 1, Length: 1}})
+	c.want(nfsstatus.ErrAccess, putfh(fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: nfsv4.Lockt4args{Locktype: 1, Length: 1}})
 }
 
 func TestEachWriteHasItsOwnTime(t *testing.T) {
@@ -69,7 +70,7 @@ func TestEachWriteHasItsOwnTime(t *testing.T) {
 
 func TestAvailableSpaceIsTheCallers(t *testing.T) {
 	s := newServer(t)
-	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o777, Quota: volume.Quota{Total: volume.Usage{Bytes: 50 << 20, Files: 50}, EachUser: volume.Usage{Bytes: 10 << 20, Files: 10}}})
+	s.setExports(schema.ExportSpec{Path: testDir, Mode: 0o777, Quota: exportfs.Quota{Total: exportfs.Usage{Bytes: 50 << 20, Files: 50}, EachUser: exportfs.Usage{Bytes: 10 << 20, Files: 10}}})
 	c := s.newClient("a")
 	c.auth.UID, c.rules[0].Squash = 7, exportfs.SquashRoot
 	c.create("f", "content")

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // recordBytes is what a rate limit charges for a record that maps the blocks of a file. Sharing,
@@ -107,7 +108,7 @@ func (s *Summary) Demand() volume.Demand {
 func (s *Summary) CarriedBytes() int { return s.estimate.carried + len(s.Notes.source.data) }
 
 // executeMetered is execute, and adds the work of the operation to the request's costs.
-func (c *compound) executeMetered(op uint32, info *opInfo) status {
+func (c *compound) executeMetered(op uint32, info *opInfo) nfsstatus.Status {
 	files, costs := &c.tx.Files, &c.req.Costs
 	export := c.cur.h.Export
 	if c.counter.starts(op) {
@@ -126,7 +127,7 @@ func (c *compound) executeMetered(op uint32, info *opInfo) status {
 	case opnumReaddir, opnumGetXattr, opnumListXattrs:
 		costs.Add(volume.MetadataCost(export, c.e.Len()-replyBefore))
 	case opnumSetXattr:
-		if st == statusOK {
+		if st == nfsstatus.OK {
 			costs.Add(volume.MetadataCost(export, len(c.a.data)))
 		}
 	case opnumCopy, opnumClone, opnumAllocate, opnumDeallocate:

@@ -8,6 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc/rpctest"
 )
@@ -18,8 +19,8 @@ func TestCosts(t *testing.T) {
 
 	s := newServer(t)
 	s.setExports(
-		volume.ExportSpec{Path: testDir, Mode: 0o777},
-		volume.ExportSpec{Path: "/other", Mode: 0o777})
+		schema.ExportSpec{Path: testDir, Mode: 0o777},
+		schema.ExportSpec{Path: "/other", Mode: 0o777})
 	here, there := exportfs.ID(testDir), exportfs.ID("/other")
 
 	c := s.newClient("a")

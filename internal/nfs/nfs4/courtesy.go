@@ -2,7 +2,8 @@ package nfs4
 
 import (
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // A request that conflicts with a courtesy client's state (locks.Table.Lapse) revokes that state
@@ -32,7 +33,7 @@ func (c *compound) revokeOpens(a *locks.OpenArgs) bool {
 
 // revokeLock revokes the lock that caused a denial if a courtesy client holds it, and reports
 // whether it did.
-func (c *compound) revokeLock(ino volume.Ino, by *locks.LockConflict) bool {
+func (c *compound) revokeLock(ino schema.Ino, by *locks.LockConflict) bool {
 	d, revoked := c.p.table.RevokeLock(&c.kv, ino, by)
 	c.addDropResult(&d)
 	return revoked
@@ -47,10 +48,10 @@ func (c *compound) evictCourtesyClient() bool {
 }
 
 // checkOpen calls locks.Opens.CheckOpen, revoking the state of courtesy clients as needed.
-func (c *compound) checkOpen(a *locks.OpenArgs) status {
+func (c *compound) checkOpen(a *locks.OpenArgs) nfsstatus.Status {
 	for {
 		st := c.p.table.Opens.CheckOpen(a)
-		again := st == errShareDenied && c.revokeOpens(a) || st == volume.ErrNoSpace && c.evictCourtesyClient()
+		again := st == nfsstatus.ErrShareDenied && c.revokeOpens(a) || st == nfsstatus.ErrNoSpace && c.evictCourtesyClient()
 		if !again {
 			return st
 		}

@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
@@ -49,7 +50,7 @@ func (h *courtesyHolder) pass(d time.Duration) {
 	h.t.Helper()
 	for end := h.mono + int64(d); h.mono < end; {
 		h.mono += int64(10 * time.Second)
-		h.want(statusOK, noBackChannel, h.through(h.conn, h.other.sequence(), putrootfh()))
+		h.want(nfsstatus.OK, noBackChannel, h.through(h.conn, h.other.sequence(), putrootfh()))
 		for _, payload := range h.f.Expired(h.mono) {
 			h.apply(commandEntry(payload))
 		}
@@ -94,11 +95,11 @@ func TestCourtesyWithRequestInFlight(t *testing.T) {
 func TestCourtesyReadTwice(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
-	ops := []nfsv4.NfsArgop4{putfh(c.create("f", strings.Repeat("a", 2*volume.InlineBytes))), read(nfsv4.Stateid4{}, 0, 20)}
+	ops := []nfsv4.NfsArgop4{putfh(c.create("f", strings.Repeat("a", 2*schema.InlineBytes))), read(nfsv4.Stateid4{}, 0, 20)}
 	c.cache, s.logged = false, true
 	c.ok(ops...)
 	c.seq--
-	if st := status(c.do(ops...).Status); st != errDelay {
+	if st := nfsstatus.Status(c.do(ops...).Status); st != nfsstatus.ErrDelay {
 		t.Errorf("the retry answers %d, want NFS4ERR_DELAY", st)
 	}
 }
@@ -122,7 +123,7 @@ func TestCourtesy(t *testing.T) {
 	if h.isCourtesy(h.silent) {
 		t.Error("a client that came back still counts as silent")
 	}
-	h.other.want(errDenied, putfh(h.fh), lock(2, 50, 10, h.open, "l"))
+	h.other.want(nfsstatus.ErrDenied, putfh(h.fh), lock(2, 50, 10, h.open, "l"))
 	h.silent.ok(putfh(h.fh), locku(0, 100, h.lock))
 }
 
@@ -147,14 +148,14 @@ func TestCourtesyEnds(t *testing.T) {
 	t.Run("asked for without wanting it", func(t *testing.T) {
 		h := newSilentHolder(t)
 		args := nfsv4.Lockt4args{Locktype: 2, Length: 1, Owner: nfsv4.LockOwner4{Clientid: h.other.id, Owner: []byte("x")}}
-		h.want(statusOK, noBackChannel, h.through(h.conn, h.other.sequence(), putfh(h.fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: args}))
+		h.want(nfsstatus.OK, noBackChannel, h.through(h.conn, h.other.sequence(), putfh(h.fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: args}))
 		h.pass(10 * time.Second)
 		h.silent.ok(putfh(h.fh), write(h.lock, 0, "x"))
 	})
 	t.Run("after a day", func(t *testing.T) {
 		h := newSilentHolder(t)
 		h.pass(25 * time.Hour)
-		if st := status(h.silent.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
+		if st := nfsstatus.Status(h.silent.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
 			t.Errorf("status %d, want NFS4ERR_BADSESSION", st)
 		}
 	})

@@ -6,6 +6,8 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // delegate grants the client a delegation of the file that it has just opened, and appends an
@@ -39,7 +41,7 @@ func (g *opener) newDelegation() (locks.StateID, bool) {
 	if !g.mayDelegate() || unlogged && !c.notes.Offer || !unlogged && !(c.notes.Delegate && c.p.table.Opens.Settled(c.tx, g.n.Ino)) {
 		return locks.StateID{}, false
 	}
-	var buf [volume.HandleBytes]byte
+	var buf [schema.HandleBytes]byte
 	handle := c.tx.Handles().Append(buf[:0], g.fh.h)
 	if unlogged {
 		return c.bypass.takeOffer(&g.fh, handle)
@@ -87,12 +89,12 @@ func (p *Program) leaseOf(id locks.ClientID) time.Duration {
 }
 
 // opDelegReturn is DELEGRETURN (RFC 8881 section 18.6).
-func opDelegReturn(c *compound) status {
+func opDelegReturn(c *compound) nfsstatus.Status {
 	if !c.cur.set {
-		return errNoFileHandle
+		return nfsstatus.ErrNoFileHandle
 	}
 	sid, st := c.stateidArg()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	dropped, st := c.p.table.Delegations.ReturnDelegation(&c.kv, c.client, c.cur.h.Ino, sid)
@@ -103,7 +105,7 @@ func opDelegReturn(c *compound) status {
 // openHistoryKey identifies an OPEN by client and file, for Leader.ShouldDelegate.
 type openHistoryKey struct {
 	client locks.ClientID
-	ino    volume.Ino
+	ino    schema.Ino
 	name   []byte
 }
 
@@ -124,6 +126,6 @@ func (w openHistoryKey) digest() uint64 {
 }
 
 // BreakDelegations implements volume.Guard.
-func (p *Program) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
+func (p *Program) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Status {
 	return p.locks.BreakDelegations(tx, ino)
 }

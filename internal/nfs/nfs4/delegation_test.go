@@ -127,7 +127,7 @@ func TestWhatRecallsADelegation(t *testing.T) {
 			sid := a.reader(t, "f")
 			b.ok(putfh(fh), read(anyone, 0, 10), getattr(attrSize))
 			before := attrsOf(b.ok(putfh(fh), getattr(attrChange))[1])
-			b.want(errDelay, ops(dir, fh)...)
+			b.want(nfsstatus.ErrDelay, ops(dir, fh)...)
 			if after := attrsOf(b.ok(putfh(fh), getattr(attrChange))[1]); uintAttr(t, after) != uintAttr(t, before) {
 				t.Error("the file has changed all the same")
 			}
@@ -152,11 +152,11 @@ func TestXattrsRecallADelegation(t *testing.T) {
 	fh := a.create("f", "content")
 	for _, call := range []xattrCall{{op: opnumSetXattr, name: "n", value: "v"}, {op: opnumRemoveXattr, name: "n"}} {
 		sid := a.reader(t, "f")
-		if st, _ := call.do(b, fh); st != errDelay {
+		if st, _ := call.do(b, fh); st != nfsstatus.ErrDelay {
 			t.Errorf("operation %d: %v", call.op, st)
 		}
 		a.ok(putfh(fh), delegReturn(sid))
-		if st, _ := call.do(b, fh); st != statusOK {
+		if st, _ := call.do(b, fh); st != nfsstatus.OK {
 			t.Errorf("operation %d after the return: %v", call.op, st)
 		}
 		s.now += 2 * state.DefaultLimits.RecallBackoff
@@ -170,18 +170,18 @@ func TestReturnOfADelegation(t *testing.T) {
 	fh, dir := a.create("f", "content"), a.data()
 	sid := a.reader(t, "f")
 	a.ok(putfh(fh), read(sid, 0, 10))
-	a.want(errOpenMode, putfh(fh), write(sid, 0, "x"))
-	b.want(errDelay, putfh(dir), open("o", "f", 3, 0, noCreate()))
+	a.want(nfsstatus.ErrOpenMode, putfh(fh), write(sid, 0, "x"))
+	b.want(nfsstatus.ErrDelay, putfh(dir), open("o", "f", 3, 0, noCreate()))
 	claim := open("o", "", 1, 0, noCreate()).(*nfsv4.NfsArgop4_OP_OPEN)
 	claim.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_DELEG_CUR_FH{OcDelegateStateid: sid}
 	a.ok(putfh(fh), claim)
 	claim.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_DELEGATE_CUR{DelegateCurInfo: nfsv4.OpenClaimDelegateCur4{DelegateStateid: sid, File: "f"}}
 	a.ok(putfh(dir), claim)
-	b.want(errBadStateid, putfh(dir), claim)
-	b.want(errBadStateid, putfh(fh), delegReturn(sid))
+	b.want(nfsstatus.ErrBadStateID, putfh(dir), claim)
+	b.want(nfsstatus.ErrBadStateID, putfh(fh), delegReturn(sid))
 	a.ok(putfh(fh), delegReturn(sid))
-	a.want(errBadStateid, putfh(fh), delegReturn(sid))
-	a.want(errBadStateid, putfh(dir), claim)
+	a.want(nfsstatus.ErrBadStateID, putfh(fh), delegReturn(sid))
+	a.want(nfsstatus.ErrBadStateID, putfh(dir), claim)
 	b.ok(putfh(dir), open("o", "f", 3, 0, noCreate()))
 }
 
@@ -243,7 +243,7 @@ func TestRecallOutlivesTheLeader(t *testing.T) {
 	}
 	stop := s.run()
 	b := s.newClient("b")
-	b.want(errDelay, putfh(b.data()), remove("f"))
+	b.want(nfsstatus.ErrDelay, putfh(b.data()), remove("f"))
 	recalled(conn)
 	stop()
 
@@ -271,7 +271,7 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 	renew := func(flags uint32) {
 		t.Helper()
 		for _, c := range []*client{c, b} {
-			s.want(statusOK, flags, s.through(conn, c.sequence(), putrootfh()))
+			s.want(nfsstatus.OK, flags, s.through(conn, c.sequence(), putrootfh()))
 			flags = 0
 		}
 	}
@@ -288,7 +288,7 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 	}
 	s.mono = 1
 	renew(0)
-	b.want(errDelay, putfh(b.data()), remove("f"))
+	b.want(nfsstatus.ErrDelay, putfh(b.data()), remove("f"))
 	if pass(85) != 0 {
 		t.Error("something ends within a lease")
 	}
@@ -301,7 +301,7 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 	renew(locks.StatusRevoked)
 	c.want(nfsstatus.ErrStale, putfh(fh))
 	res := c.ok(&nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{sid}}})
-	if got := res[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; status(got) != locks.ErrDelegRevoked {
+	if got := res[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; nfsstatus.Status(got) != nfsstatus.ErrDelegRevoked {
 		t.Errorf("TEST_STATEID: %d", got)
 	}
 	for range 3 { // a client that does not acknowledge the revocation

@@ -11,7 +11,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -36,32 +36,32 @@ func TestCreateRemoveRenameLink(t *testing.T) {
 		t.Errorf("link %q", got)
 	}
 	c.ok(putfh(dir), mkdir("d", 0o755))
-	c.want(volume.ErrExist, putfh(dir), mkdir("d", 0o755))
-	c.want(volume.ErrBadType, putfh(dir), create("x", &nfsv4.Createtype4_default{Type: 1}))
-	c.want(errInval, putfh(dir), create("x", &nfsv4.Createtype4_NF4LNK{}))
-	c.want(volume.ErrNameTooLong, putfh(dir), create("x", &nfsv4.Createtype4_NF4LNK{Linkdata: make([]byte, 4097)}))
-	c.want(errBadName, putfh(dir), mkdir("..", 0o755))
-	c.want(errBadChar, putfh(dir), mkdir("a\x00", 0o755))
+	c.want(nfsstatus.ErrExist, putfh(dir), mkdir("d", 0o755))
+	c.want(nfsstatus.ErrBadType, putfh(dir), create("x", &nfsv4.Createtype4_default{Type: 1}))
+	c.want(nfsstatus.ErrInval, putfh(dir), create("x", &nfsv4.Createtype4_NF4LNK{}))
+	c.want(nfsstatus.ErrNameTooLong, putfh(dir), create("x", &nfsv4.Createtype4_NF4LNK{Linkdata: make([]byte, 4097)}))
+	c.want(nfsstatus.ErrBadName, putfh(dir), mkdir("..", 0o755))
+	c.want(nfsstatus.ErrBadChar, putfh(dir), mkdir("a\x00", 0o755))
 	// go-xdr refuses to send names that are not UTF-8, but real clients send them.
 	latin1 := encodeCompound(t, 2, []nfsv4.NfsArgop4{c.sequence(), putfh(dir), mkdir("caf?", 0o755), putfh(dir), lookup("caf?")})
-	if st := status(s.decode(s.raw(bytes.ReplaceAll(latin1, []byte("caf?"), []byte("caf\xe9")))).Status); st != statusOK {
+	if st := nfsstatus.Status(s.decode(s.raw(bytes.ReplaceAll(latin1, []byte("caf?"), []byte("caf\xe9")))).Status); st != nfsstatus.OK {
 		t.Errorf("name in Latin-1: status %d", st)
 	}
 
 	c.ok(putfh(dir), lookup("f"), savefh(), putfh(dir), lookup("d"), link("g"))
-	c.want(volume.ErrIsDir, putfh(dir), lookup("d"), savefh(), putfh(dir), link("d2"))
-	c.want(volume.ErrNotEmpty, putfh(dir), remove("d"))
+	c.want(nfsstatus.ErrIsDir, putfh(dir), lookup("d"), savefh(), putfh(dir), link("d2"))
+	c.want(nfsstatus.ErrNotEmpty, putfh(dir), remove("d"))
 	res = c.ok(putfh(dir), savefh(), lookup("d"), rename("f", "g2"))
 	ren := res[3].(*nfsv4.NfsResop4_OP_RENAME).Oprename.(*nfsv4.Rename4res_NFS4_OK).Resok4
 	if !ren.SourceCinfo.Atomic || ren.SourceCinfo.Before == ren.SourceCinfo.After || ren.TargetCinfo.Before == ren.TargetCinfo.After {
 		t.Errorf("rename: %+v", ren)
 	}
-	c.want(volume.ErrNoEnt, putfh(dir), lookup("f"))
-	c.want(errNoFileHandle, putfh(dir), rename("d", "e"))
-	c.want(volume.ErrNotDir, putfh(dir), lookup("sock"), remove("x"))
-	c.want(volume.ErrSymlink, putfh(dir), lookup("sym"), lookup("x"))
+	c.want(nfsstatus.ErrNoEnt, putfh(dir), lookup("f"))
+	c.want(nfsstatus.ErrNoFileHandle, putfh(dir), rename("d", "e"))
+	c.want(nfsstatus.ErrNotDir, putfh(dir), lookup("sock"), remove("x"))
+	c.want(nfsstatus.ErrSymlink, putfh(dir), lookup("sym"), lookup("x"))
 	c.ok(putfh(dir), lookup("d"), remove("g"), remove("g2"), putfh(dir), remove("d"), remove("sym"), remove("sock"), remove("dev"))
-	c.want(volume.ErrNoEnt, putfh(dir), remove("d"))
+	c.want(nfsstatus.ErrNoEnt, putfh(dir), remove("d"))
 }
 
 func TestReaddirPages(t *testing.T) {
@@ -114,15 +114,15 @@ func TestReaddirPages(t *testing.T) {
 			}
 		})
 	}
-	c.want(errTooSmall, putfh(dir), readdirOp(0, 0, 30))
-	c.want(volume.ErrBadCookie, putfh(dir), readdirOp(1, 0, 4096))
-	c.want(errInval, putfh(dir), readdirOp(0, 0, 4096, attrTimeModifySet))
+	c.want(nfsstatus.ErrTooSmall, putfh(dir), readdirOp(0, 0, 30))
+	c.want(nfsstatus.ErrBadCookie, putfh(dir), readdirOp(1, 0, 4096))
+	c.want(nfsstatus.ErrInval, putfh(dir), readdirOp(0, 0, 4096, attrTimeModifySet))
 	bad := readdirOp(600, 0, 4096).(*nfsv4.NfsArgop4_OP_READDIR)
 	bad.Opreaddir.Cookieverf[0] = 1
-	c.want(errNotSame, putfh(dir), bad)
+	c.want(nfsstatus.ErrNotSame, putfh(dir), bad)
 	c.ok(putfh(dir), lookup(slices.Sorted(maps.Keys(want))[0]), setattr(nfsv4.Stateid4{}, modeAttr(0o700)))
 	s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000}
-	c.want(volume.ErrAccess, putfh(dir), lookup(slices.Sorted(maps.Keys(want))[0]), readdirOp(0, 0, 4096))
+	c.want(nfsstatus.ErrAccess, putfh(dir), lookup(slices.Sorted(maps.Keys(want))[0]), readdirOp(0, 0, 4096))
 }
 
 func TestSetattrAndVerify(t *testing.T) {
@@ -140,7 +140,7 @@ func TestSetattrAndVerify(t *testing.T) {
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, owner("123")))
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, owner("124")))
 	for _, bad := range []string{"root", "-1", "4294967295", "99999999999", "007", "@x"} {
-		c.want(errBadOwner, putfh(fh), setattr(nfsv4.Stateid4{}, owner(bad)))
+		c.want(nfsstatus.ErrBadOwner, putfh(fh), setattr(nfsv4.Stateid4{}, owner(bad)))
 	}
 	if got := string(attrsOf(c.ok(putfh(fh), getattr(attrOwner))[1]).AttrVals[4:7]); got != "124" {
 		t.Errorf("owner %q", got)
@@ -152,18 +152,18 @@ func TestSetattrAndVerify(t *testing.T) {
 		return &nfsv4.NfsArgop4_OP_NVERIFY{Opnverify: nfsv4.Nverify4args{ObjAttributes: f}}
 	}
 	c.ok(putfh(fh), verify(owner("124")), nverify(owner("125")))
-	c.want(errNotSame, putfh(fh), verify(owner("125")))
-	c.want(errSame, putfh(fh), nverify(owner("124")))
-	c.want(errInval, putfh(fh), verify(nfsv4.Fattr4{Attrmask: []uint32{1 << attrRdattrError}}))
-	c.want(errAttrNotSupp, putfh(fh), verify(nfsv4.Fattr4{Attrmask: []uint32{1 << 14}}))
+	c.want(nfsstatus.ErrNotSame, putfh(fh), verify(owner("125")))
+	c.want(nfsstatus.ErrSame, putfh(fh), nverify(owner("124")))
+	c.want(nfsstatus.ErrInval, putfh(fh), verify(nfsv4.Fattr4{Attrmask: []uint32{1 << attrRdattrError}}))
+	c.want(nfsstatus.ErrAttrNotSupp, putfh(fh), verify(nfsv4.Fattr4{Attrmask: []uint32{1 << 14}}))
 
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, sizeAttr(3)))
 	if got, _ := dataOf(c.ok(putfh(fh), read(nfsv4.Stateid4{}, 0, 10))[1]); got != "con" {
 		t.Errorf("after truncation %q", got)
 	}
-	c.want(volume.ErrIsDir, putfh(c.data()), setattr(nfsv4.Stateid4{}, sizeAttr(3)))
-	c.want(volume.ErrFBig, putfh(fh), setattr(nfsv4.Stateid4{}, sizeAttr(1<<63)))
-	c.want(errBadStateid, putfh(fh), setattr(nfsv4.Stateid4{Seqid: 1, Other: [12]byte{9}}, sizeAttr(3)))
+	c.want(nfsstatus.ErrIsDir, putfh(c.data()), setattr(nfsv4.Stateid4{}, sizeAttr(3)))
+	c.want(nfsstatus.ErrFBig, putfh(fh), setattr(nfsv4.Stateid4{}, sizeAttr(1<<63)))
+	c.want(nfsstatus.ErrBadStateID, putfh(fh), setattr(nfsv4.Stateid4{Seqid: 1, Other: [12]byte{9}}, sizeAttr(3)))
 
 	times := nfsv4.Fattr4{Attrmask: []uint32{0, 1<<(attrTimeAccessSet-32) | 1<<(attrTimeModifySet-32)}}
 	times.AttrVals = binary.BigEndian.AppendUint32(nil, 0) // access: now
@@ -179,7 +179,7 @@ func TestSetattrAndVerify(t *testing.T) {
 		t.Errorf("attrsset %x, want %x", set.Attrsset, times.Attrmask)
 	}
 	times.AttrVals[len(times.AttrVals)-4] = 0x7f // nanoseconds beyond a second
-	c.want(errInval, putfh(fh), setattr(nfsv4.Stateid4{}, times))
+	c.want(nfsstatus.ErrInval, putfh(fh), setattr(nfsv4.Stateid4{}, times))
 
 	masked := nfsv4.Fattr4{Attrmask: []uint32{0, 0, 1 << (attrModeSetMasked - 64)}, AttrVals: []byte{0, 0, 0, 0o111, 0, 0, 0, 0o111}}
 	res = c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, masked), getattr(attrMode))
@@ -205,7 +205,7 @@ func TestEveryAttribute(t *testing.T) {
 			t.Errorf("attributes %x, want %x", f.Attrmask, all)
 		}
 		// VERIFY matches the values from GETATTR, both individually and all together.
-		c.want(errInval, h, &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: f}})
+		c.want(nfsstatus.ErrInval, h, &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: f}})
 		all.each(func(attr uint) bool {
 			if attr == attrRdattrError {
 				return true
@@ -218,7 +218,7 @@ func TestEveryAttribute(t *testing.T) {
 			return true
 		})
 	}
-	c.want(errInval, putfh(fh), getattr(attrTimeAccessSet))
+	c.want(nfsstatus.ErrInval, putfh(fh), getattr(attrTimeAccessSet))
 	if f := attrsOf(c.ok(putfh(fh), getattr(14, 90))[1]); len(f.AttrVals) != 0 || len(f.Attrmask) != 0 {
 		t.Errorf("unsupported attributes: %+v", f)
 	}
@@ -265,8 +265,8 @@ func TestIO(t *testing.T) {
 	if r := seek(0, 1); r.SrOffset != 0 {
 		t.Errorf("first hole at %d", r.SrOffset)
 	}
-	c.want(volume.ErrNXIO, putfh(fh), &nfsv4.NfsArgop4_OP_SEEK{Opseek: nfsv4.Seek4args{SaStateid: sid, SaOffset: 1 << 20}})
-	c.want(errUnionNotSupp, putfh(fh), &nfsv4.NfsArgop4_OP_SEEK{Opseek: nfsv4.Seek4args{SaStateid: sid, SaWhat: 2}})
+	c.want(nfsstatus.ErrNXIO, putfh(fh), &nfsv4.NfsArgop4_OP_SEEK{Opseek: nfsv4.Seek4args{SaStateid: sid, SaOffset: 1 << 20}})
+	c.want(nfsstatus.ErrUnionNotSupp, putfh(fh), &nfsv4.NfsArgop4_OP_SEEK{Opseek: nfsv4.Seek4args{SaStateid: sid, SaWhat: 2}})
 	size := func() uint64 { return uintAttr(t, attrsOf(c.ok(putfh(fh), getattr(attrSize))[1])) }
 	c.ok(putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaStateid: sid, AaLength: 200_000}})
 	if size() != 200_000 {
@@ -276,14 +276,14 @@ func TestIO(t *testing.T) {
 	if got, _ := dataOf(c.ok(putfh(fh), read(sid, 100_000, 3))[1]); got != "\x00ar" {
 		t.Errorf("after DEALLOCATE %q", got)
 	}
-	c.want(errInval, putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaStateid: sid}})
-	c.want(volume.ErrFBig, putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaStateid: sid, AaOffset: 1 << 63, AaLength: 1}})
+	c.want(nfsstatus.ErrInval, putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaStateid: sid}})
+	c.want(nfsstatus.ErrFBig, putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaStateid: sid, AaOffset: 1 << 63, AaLength: 1}})
 	c.ok(putfh(fh), &nfsv4.NfsArgop4_OP_IO_ADVISE{OpioAdvise: nfsv4.IoAdvise4args{IaaStateid: sid}})
-	c.want(volume.ErrIsDir, putfh(c.data()), read(nfsv4.Stateid4{}, 0, 1))
-	c.want(volume.ErrIsDir, putrootfh(), read(nfsv4.Stateid4{}, 0, 1))
-	c.want(errWrongType, putfh(fh), &nfsv4.NfsArgop4_OP_READLINK{})
+	c.want(nfsstatus.ErrIsDir, putfh(c.data()), read(nfsv4.Stateid4{}, 0, 1))
+	c.want(nfsstatus.ErrIsDir, putrootfh(), read(nfsv4.Stateid4{}, 0, 1))
+	c.want(nfsstatus.ErrWrongType, putfh(fh), &nfsv4.NfsArgop4_OP_READLINK{})
 	c.full = true
-	c.want(volume.ErrNoSpace, putfh(fh), write(sid, 1<<20, "no growth"))
+	c.want(nfsstatus.ErrNoSpace, putfh(fh), write(sid, 1<<20, "no growth"))
 }
 
 func TestLocks(t *testing.T) {
@@ -295,25 +295,25 @@ func TestLocks(t *testing.T) {
 	}
 	sa, sb := openBoth(a), openBoth(b)
 	la := lockOf(a.ok(putfh(fh), lock(2, 0, 100, sa, "pa"))[1])
-	res := b.want(errDenied, putfh(fh), lock(4, 50, 100, sb, "pb"))
+	res := b.want(nfsstatus.ErrDenied, putfh(fh), lock(4, 50, 100, sb, "pb"))
 	denied := res[1].(*nfsv4.NfsResop4_OP_LOCK).Oplock.(*nfsv4.Lock4res_NFS4ERR_DENIED).Denied
 	if denied.Offset != 0 || denied.Length != 100 || denied.Locktype != 2 || denied.Owner.Clientid != 0 || string(denied.Owner.Owner) != "pa" {
 		t.Errorf("denied by %+v", denied)
 	}
 	lockt := &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: nfsv4.Lockt4args{Locktype: 1, Offset: 99, Length: 1, Owner: nfsv4.StateOwner4{Owner: []byte("pb")}}}
-	b.want(errDenied, putfh(fh), lockt)
+	b.want(nfsstatus.ErrDenied, putfh(fh), lockt)
 	a.ok(putfh(fh), locku(50, 50, la)) // split
 	b.ok(putfh(fh), lockt)
 	b.ok(putfh(fh), lock(2, 50, 1<<64-1, sb, "pb"))
-	b.want(errInval, putfh(fh), lock(2, 50, 0, sb, "pb"))
+	b.want(nfsstatus.ErrInval, putfh(fh), lock(2, 50, 0, sb, "pb"))
 	test := a.ok(&nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{sa, sb}}})
 	codes := test[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes
-	if len(codes) != 2 || codes[0] != 0 || status(codes[1]) != errBadStateid {
+	if len(codes) != 2 || codes[0] != 0 || nfsstatus.Status(codes[1]) != nfsstatus.ErrBadStateID {
 		t.Errorf("TEST_STATEID of an own and a foreign stateid: %v", codes)
 	}
 	// Locks survive a restart of the replica.
 	s.open()
-	b.want(errDenied, putfh(fh), lock(2, 0, 10, sb, "pb"))
+	b.want(nfsstatus.ErrDenied, putfh(fh), lock(2, 0, 10, sb, "pb"))
 	a.ok(putfh(fh), closeOp(sa))
 	b.ok(putfh(fh), lock(2, 0, 10, sb, "pb"))
 }

@@ -40,7 +40,7 @@ func TestDuplicateOwners(t *testing.T) {
 			verifier := [8]byte([]byte(strings.Repeat(word[1:], 8)))
 			res := s.compound(2, exchangeID("web", verifier, 0))
 			ok := res.Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
-			if st := status(s.compound(2, createSession(ok.EirClientid, ok.EirSequenceid)).Status); st != statusOK {
+			if st := nfsstatus.Status(s.compound(2, createSession(ok.EirClientid, ok.EirSequenceid)).Status); st != nfsstatus.OK {
 				t.Fatalf("%s: %s: status %d", test.name, word, st)
 			}
 			s.now += int64(test.pause)
@@ -68,17 +68,17 @@ func TestOwnerInUse(t *testing.T) {
 	defer func() { cancel(); <-done }()
 
 	s.from = netip.MustParseAddrPort("192.0.2.2:700")
-	come := func() (uint64, uint32, status) {
+	come := func() (uint64, uint32, nfsstatus.Status) {
 		s.mono += int64(time.Second)
 		res := s.through(other, exchangeID("web", [8]byte{2}, 0))
 		if res.Status != nfsv4.NFS4_OK {
-			return 0, 0, status(res.Status)
+			return 0, 0, nfsstatus.Status(res.Status)
 		}
 		ok := res.Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
-		return ok.EirClientid, ok.EirSequenceid, statusOK
+		return ok.EirClientid, ok.EirSequenceid, nfsstatus.OK
 	}
 	for range 5 {
-		if _, _, st := come(); st != errDelay {
+		if _, _, st := come(); st != nfsstatus.ErrDelay {
 			t.Fatalf("status %d while the other is there", st)
 		}
 		conn.nulls <- nil
@@ -91,28 +91,28 @@ func TestOwnerInUse(t *testing.T) {
 	// The original briefly loses its connection. The new machine gets only an unconfirmed record.
 	s.f.ConnClosed(conn)
 	id, seq, st := come()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		t.Fatalf("status %d while the other is not there", st)
 	}
 	bind := &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: web.session, BctsaDir: 3}}
 	s.through(conn, bind)
-	if st := status(s.through(other, createSession(id, seq)).Status); st != errDelay {
+	if st := nfsstatus.Status(s.through(other, createSession(id, seq)).Status); st != nfsstatus.ErrDelay {
 		t.Errorf("CREATE_SESSION: status %d", st)
 	}
 	conn.nulls <- nil
 	s.await(func() bool { return !s.f.probes[locks.ClientID(web.id)].pending })
-	s.want(statusOK, 0, s.through(conn, web.sequence(), putrootfh()))
+	s.want(nfsstatus.OK, 0, s.through(conn, web.sequence(), putrootfh()))
 
 	// The original disappears without notifying the server.
-	if _, _, st = come(); st != errDelay {
+	if _, _, st = come(); st != nfsstatus.ErrDelay {
 		t.Errorf("status %d", st)
 	}
 	conn.nulls <- errors.New("no answer")
 	s.await(func() bool { return s.f.probes[locks.ClientID(web.id)].failed })
-	if id, seq, st = come(); st != statusOK {
+	if id, seq, st = come(); st != nfsstatus.OK {
 		t.Fatalf("status %d although the existing client does not respond", st)
 	}
-	if st := status(s.through(other, createSession(id, seq)).Status); st != statusOK {
+	if st := nfsstatus.Status(s.through(other, createSession(id, seq)).Status); st != nfsstatus.OK {
 		t.Errorf("CREATE_SESSION: status %d", st)
 	}
 	s.want(nfsstatus.ErrBadSession, 0, s.through(conn, web.sequence(), putrootfh()))

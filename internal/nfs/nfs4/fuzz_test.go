@@ -11,6 +11,8 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -90,7 +92,7 @@ func FuzzCompound(f *testing.F) {
 			if reply, done := NewLeader(c.p, c.v, 0).Admit(nil, &req, summarize(&req), mutates, 1); done && len(reply) == 0 {
 				t.Error("the front has an empty answer")
 			}
-			c.v.View(func(tx *volume.Tx) { c.p.Changes(tx, &req, func(*volume.Inode) {}) })
+			c.v.View(func(tx *volume.Tx) { c.p.Changes(tx, &req, func(*schema.Inode) {}) })
 			replies[i] = c.execute(args)
 			sums[i] = c.checksum()
 			if !mutates && sums[i] != before {
@@ -163,7 +165,7 @@ func checkFuzzReply(t *testing.T, reply []byte) {
 		t.Fatalf("%d bytes after the reply %x", r.Len(), results)
 	}
 	for _, op := range res.Resarray {
-		if statusOf(t, op) == volume.ErrServerFault {
+		if statusOf(t, op) == nfsstatus.ErrServerFault {
 			t.Fatalf("NFS4ERR_SERVERFAULT in %x", results)
 		}
 	}

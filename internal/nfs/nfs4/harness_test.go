@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -31,7 +32,7 @@ type server struct {
 	p      *Program
 	v      *volume.Volume
 	now    int64
-	rules  []volume.Rule
+	rules  []exportfs.Rule
 	auth   rpc.Auth
 	calls  uint32 // added to the XID
 	flags  uint32
@@ -44,7 +45,7 @@ type server struct {
 	// numbers, if set, maps the user and group names that the leader knows to IDs.
 	numbers func(name string, group bool) (uint32, bool)
 	// audited has the records for the audit log that the leader has been given.
-	audited []volume.AuditRecord
+	audited []schema.AuditRecord
 }
 
 const (
@@ -56,15 +57,15 @@ var rootAuth = rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}
 
 // newServer returns a server with one export, /data, that squashes no users.
 func newServer(t testing.TB) *server {
-	return newServerWithSecret(t, volume.Secret{1})
+	return newServerWithSecret(t, schema.Secret{1})
 }
 
-func newServerWithSecret(t testing.TB, secret volume.Secret) *server {
+func newServerWithSecret(t testing.TB, secret schema.Secret) *server {
 	t.Helper()
 	s := &server{t: t, store: store.NewMem(), now: 1_700_000_000e9, auth: rootAuth}
 	s.open()
 	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, secret)})
-	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o777})
+	s.setExports(schema.ExportSpec{Path: testDir, Mode: 0o777})
 	return s
 }
 
@@ -72,7 +73,7 @@ func (s *server) open() {
 	s.t.Helper()
 	replies := nfs3.New()
 	s.p = New(Config{Replies: replies})
-	audit := func(records []volume.AuditRecord) { s.audited = append(s.audited, records...) }
+	audit := func(records []schema.AuditRecord) { s.audited = append(s.audited, records...) }
 	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p, replies}, OnAudit: audit})
 	if err != nil {
 		s.t.Fatal(err)
@@ -80,12 +81,12 @@ func (s *server) open() {
 	s.v = v
 }
 
-func (s *server) setExports(specs ...volume.ExportSpec) {
+func (s *server) setExports(specs ...schema.ExportSpec) {
 	s.t.Helper()
 	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)})
 	s.rules = nil
 	for _, spec := range specs {
-		s.rules = append(s.rules, volume.Rule{Export: exportfs.ID(spec.Path), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534})
+		s.rules = append(s.rules, exportfs.Rule{Export: exportfs.ID(spec.Path), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534})
 	}
 }
 
@@ -188,13 +189,13 @@ func (s *server) decode(results []byte) *nfsv4.Compound4res {
 }
 
 // statusOf returns the status of one result.
-func statusOf(t testing.TB, r nfsv4.NfsResop4) status {
+func statusOf(t testing.TB, r nfsv4.NfsResop4) nfsstatus.Status {
 	t.Helper()
 	var b bytes.Buffer
 	if _, err := r.WriteTo(&b); err != nil {
 		t.Fatal(err)
 	}
-	return status(binary.BigEndian.Uint32(b.Bytes()[4:]))
+	return nfsstatus.Status(binary.BigEndian.Uint32(b.Bytes()[4:]))
 }
 
 // client is a client with one session.
@@ -237,20 +238,20 @@ func (c *client) do(ops ...nfsv4.NfsArgop4) *nfsv4.Compound4res {
 // ok is do for compounds that must succeed; it returns the results without SEQUENCE's.
 func (c *client) ok(ops ...nfsv4.NfsArgop4) []nfsv4.NfsResop4 {
 	c.t.Helper()
-	return c.want(statusOK, ops...)
+	return c.want(nfsstatus.OK, ops...)
 }
 
 // want is do for compounds whose last result must have status st.
-func (c *client) want(st status, ops ...nfsv4.NfsArgop4) []nfsv4.NfsResop4 {
+func (c *client) want(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) []nfsv4.NfsResop4 {
 	c.t.Helper()
 	res := c.do(ops...)
-	if status(res.Status) != st {
+	if nfsstatus.Status(res.Status) != st {
 		c.t.Fatalf("compound of %d operations: status %d after %d results, want %d", len(ops)+1, res.Status, len(res.Resarray), st)
 	}
 	if got := statusOf(c.t, res.Resarray[len(res.Resarray)-1]); got != st {
 		c.t.Fatalf("last result has status %d, the compound %d", got, st)
 	}
-	if st == statusOK && len(res.Resarray) != len(ops)+1 {
+	if st == nfsstatus.OK && len(res.Resarray) != len(ops)+1 {
 		c.t.Fatalf("%d results of %d operations", len(res.Resarray), len(ops)+1)
 	}
 	return res.Resarray[1:]

@@ -1,8 +1,8 @@
 package nfs4
 
 import (
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // resolveHeld handles a PUTFH that resolve has rejected with status why. A handle can become
@@ -11,7 +11,7 @@ import (
 // other clients for as long as it is running. The handle is therefore accepted if the client has
 // the file open, but only for releasing that state (see opReleases; Linux requests attributes
 // before it closes a file).
-func (c *compound) resolveHeld(b []byte, why status) (filehandle, status) {
+func (c *compound) resolveHeld(b []byte, why nfsstatus.Status) (filehandle, nfsstatus.Status) {
 	if c.tx.ReadOnly() {
 		return filehandle{}, why
 	}
@@ -19,5 +19,5 @@ func (c *compound) resolveHeld(b []byte, why status) (filehandle, status) {
 	if !ok || !c.p.table.Opens.HasOpen(c.client, ino) && !c.p.table.Delegations.Delegated(c.client, ino) {
 		return filehandle{}, why
 	}
-	return filehandle{set: true, h: volume.Handle{Ino: ino}, accessErr: why}, statusOK
+	return filehandle{set: true, h: schema.Handle{Ino: ino}, accessErr: why}, nfsstatus.OK
 }

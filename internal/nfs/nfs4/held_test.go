@@ -3,7 +3,7 @@ package nfs4
 import (
 	"testing"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -11,14 +11,14 @@ import (
 // then only release the file, which frees the lock.
 func TestHeldFiles(t *testing.T) {
 	const other = "/other"
-	both := []volume.ExportSpec{{Path: testDir, Mode: 0o777}, {Path: other}}
+	both := []schema.ExportSpec{{Path: testDir, Mode: 0o777}, {Path: other}}
 	for _, tc := range []struct {
 		name string
 		end  func(s *server)
-		want status
+		want nfsstatus.Status
 	}{
 		{"the export is taken away", func(s *server) { s.setExports(both[1]) }, nfsstatus.ErrStale},
-		{"the client has no right to it any more", func(s *server) { s.rules = s.rules[1:] }, volume.ErrAccess},
+		{"the client has no right to it any more", func(s *server) { s.rules = s.rules[1:] }, nfsstatus.ErrAccess},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := newServer(t)

@@ -67,7 +67,7 @@ func TestDelegationSurvivesWithoutConflict(t *testing.T) {
 		},
 		"cut off for less than a lease while another client wants the file": func(s *leaderServer, _, other *client, fh []byte) {
 			for range 17 {
-				other.want(errDelay, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
+				other.want(nfsstatus.ErrDelay, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
 				s.elapse(5*time.Second, other)
 			}
 		},
@@ -93,7 +93,7 @@ func TestUnresponsiveHolderDelaysOnce(t *testing.T) {
 		holder.create(name, "content")
 		holder.reader(t, name)
 	}
-	other.want(errDelay, putfh(other.data()), remove("f"))
+	other.want(nfsstatus.ErrDelay, putfh(other.data()), remove("f"))
 	s.elapse(100*time.Second, holder, other)
 	other.ok(putfh(other.data()), remove("f"))
 	other.ok(putfh(other.data()), remove("g"))
@@ -113,14 +113,14 @@ func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
 	s.open() // as a restarted replica sees it
 
 	a.seq-- // even a replayed reply reports the loss
-	if res := a.do(last...); status(res.Status) != statusOK || flagsOf(res) != 0x10 {
+	if res := a.do(last...); nfsstatus.Status(res.Status) != nfsstatus.OK || flagsOf(res) != 0x10 {
 		t.Fatalf("reply %+v, want SEQ4_STATUS_EXPIRED_SOME_STATE_REVOKED", res.Resarray[0])
 	}
 	a.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
 	a.want(nfsstatus.ErrExpired, putfh(f), locku(0, 10, wanted))
 	a.ok(putfh(f), write(beside, 100, "x"))
 	a.ok(putfh(g), write(elsewhere, 0, "x"))
-	b.want(errDenied, putfh(g), lock(2, 0, 10, b.openForWriting("g"), "l"))
+	b.want(nfsstatus.ErrDenied, putfh(g), lock(2, 0, 10, b.openForWriting("g"), "l"))
 	a.ok(&nfsv4.NfsArgop4_OP_FREE_STATEID{OpfreeStateid: nfsv4.FreeStateid4args{FsaStateid: wanted}})
 	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
 		t.Errorf("flags %#x after FREE_STATEID", flags)
@@ -145,13 +145,13 @@ func TestLinuxLearnsOfLossAtNextUse(t *testing.T) {
 func TestFailingRequestRevokesNothing(t *testing.T) {
 	for name, request := range map[string]func(c *client, fh []byte){
 		"a lock that a live client denies": func(c *client, fh []byte) {
-			c.want(errDenied, putfh(fh), lock(2, 0, 200, c.openForWriting("f"), "l"))
+			c.want(nfsstatus.ErrDenied, putfh(fh), lock(2, 0, 200, c.openForWriting("f"), "l"))
 		},
 		"an open that a live client denies": func(c *client, _ []byte) {
-			c.want(errShareDenied, putfh(c.data()), open("o", "f", 1, 2, noCreate()))
+			c.want(nfsstatus.ErrShareDenied, putfh(c.data()), open("o", "f", 1, 2, noCreate()))
 		},
 		"more sessions than one client may have": func(c *client, _ []byte) {
-			for seq := uint32(2); status(c.compound(2, createSession(c.id, seq)).Status) == statusOK; {
+			for seq := uint32(2); nfsstatus.Status(c.compound(2, createSession(c.id, seq)).Status) == nfsstatus.OK; {
 				seq++
 			}
 		},

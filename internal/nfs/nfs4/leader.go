@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -81,20 +82,20 @@ const sequenceResultBytes = 3*4 + 2*4 + 16 + 5*4
 
 // fits checks a compound against the limits of its session. A compound that exceeds them must leave
 // the slot unchanged (RFC 8881 section 18.46.3), so this check precedes the slot check.
-func (s *leaderSession) fits(op *firstOp, argBytes int) status {
+func (s *leaderSession) fits(op *firstOp, argBytes int) nfsstatus.Status {
 	switch {
 	case op.ops > s.fore.MaxOps:
-		return errTooManyOps
+		return nfsstatus.ErrTooManyOps
 	case argBytes > int(s.fore.MaxRequest):
-		return errReqTooBig
+		return nfsstatus.ErrReqTooBig
 	}
 	switch limit, cache := op.seq.replyLimit(&s.fore); {
 	case sequenceResultBytes+len(op.tag) <= limit:
-		return statusOK
+		return nfsstatus.OK
 	case cache:
-		return errRepTooBigToCache
+		return nfsstatus.ErrRepTooBigToCache
 	}
-	return errRepTooBig
+	return nfsstatus.ErrRepTooBig
 }
 
 // pendingSession is an admitted CREATE_SESSION. RFC 8881 section 18.36.3 binds its connection to
@@ -142,7 +143,7 @@ func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
 // slotRecorder reads the replicated slots under the volume's lock.
 type slotRecorder struct{ f *Leader }
 
-func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo, st locks.Status) {
+func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo, st nfsstatus.Status) {
 	r.f.v.View(func(*volume.Tx) { info, st = r.f.p.sessions.Slot(id, slot) })
 	return info, st
 }
@@ -154,7 +155,7 @@ func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo
 func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logged bool, nowNS int64) (reply []byte, done bool) {
 	op := &sum.first
 	if sum.v40 != nil {
-		if st := f.admit40(req, sum.v40, logged, nowNS); st != statusOK {
+		if st := f.admit40(req, sum.v40, logged, nowNS); st != nfsstatus.OK {
 			return firstOpError(req, op, st), true
 		}
 		return nil, false
@@ -163,19 +164,19 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 	case opnumSequence:
 		s := &op.seq
 		if known := f.session(s.session, nowNS); known != nil {
-			if st := f.admitProtected(req, op, known); st != statusOK {
+			if st := f.admitProtected(req, op, known); st != nfsstatus.OK {
 				return firstOpError(req, op, st), true
 			}
 			if known.machine == nil {
 				known.users.add(req.Client)
 			}
-			if st := known.fits(op, len(req.Call.Args)); st != statusOK {
+			if st := known.fits(op, len(req.Call.Args)); st != nfsstatus.OK {
 				return firstOpError(req, op, st), true
 			}
 		}
 		args := state.SequenceArgs{Session: s.session, Slot: s.slot, Highest: s.highest, Seq: s.seqid}
-		if st := f.leases.Admit(slotRecorder{f}, args, nowNS, sum.Mutates, logged); st != statusOK {
-			if _, gone := (slotRecorder{f}).Slot(s.session, s.slot); gone == state.ErrBadSession {
+		if st := f.leases.Admit(slotRecorder{f}, args, nowNS, sum.Mutates, logged); st != nfsstatus.OK {
+			if _, gone := (slotRecorder{f}).Slot(s.session, s.slot); gone == nfsstatus.ErrBadSession {
 				st = gone // takes precedence over slot errors: only this status makes the client create a new session
 			}
 			return firstOpError(req, op, st), true
@@ -186,7 +187,7 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 		if known == nil {
 			break
 		}
-		if st := f.admitProtected(req, op, known); st != statusOK {
+		if st := f.admitProtected(req, op, known); st != nfsstatus.OK {
 			return firstOpError(req, op, st), true
 		}
 		if known.users.add(req.Client); op.channels != bindFore {
@@ -195,17 +196,17 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 		}
 	case opnumDestroySession:
 		if known := f.session(op.session, nowNS); known != nil && op.ops == 1 && !known.users.has(req.Client) {
-			return firstOpError(req, op, errConnNotBound), true
+			return firstOpError(req, op, nfsstatus.ErrConnNotBound), true
 		}
 	case opnumExchangeID:
 		if x := &op.exchange; x.flags&exchangeUpdateConfirmed == 0 && f.ownerInUse(string(x.owner), state.Machine{Verifier: x.verifier, Addr: req.Client.String()}, req.Time, nowNS) {
-			return firstOpError(req, op, errDelay), true
+			return firstOpError(req, op, nfsstatus.ErrDelay), true
 		}
 	case opnumCreateSession:
 		if f.wouldReplaceLiveClient(op.client, req.Time, nowNS) {
-			return firstOpError(req, op, errDelay), true
+			return firstOpError(req, op, nfsstatus.ErrDelay), true
 		}
-		if st := f.admitCreateSession(conn, req, op.client, nowNS); st != statusOK {
+		if st := f.admitCreateSession(conn, req, op.client, nowNS); st != nfsstatus.OK {
 			return firstOpError(req, op, st), true
 		}
 	}
@@ -235,19 +236,19 @@ func (f *Leader) FromCourtesyClient(sum *Summary) bool {
 
 // admitCreateSession records the connection of a CREATE_SESSION and renews the client's lease. If
 // the result is not OK, the request must not be proposed.
-func (f *Leader) admitCreateSession(conn BackChannel, req *volume.Request, id locks.ClientID, nowNS int64) status {
+func (f *Leader) admitCreateSession(conn BackChannel, req *volume.Request, id locks.ClientID, nowNS int64) nfsstatus.Status {
 	known := false
 	var next uint64
 	f.v.View(func(*volume.Tx) {
 		next = f.p.sessions.NextCounter()
 		_, _, st := f.p.sessions.BeginCreateSession(id, 0)
 		machine, protected := f.p.sessions.MachineCredential(id)
-		known = st != state.ErrStaleClientID && (!protected || machine == principalOf(&req.Call.Auth))
+		known = st != nfsstatus.ErrStaleClientID && (!protected || machine == principalOf(&req.Call.Auth))
 	})
 	if !known {
-		return statusOK
+		return nfsstatus.OK
 	}
-	if st := f.leases.Renew(id, nowNS, true); st != statusOK {
+	if st := f.leases.Renew(id, nowNS, true); st != nfsstatus.OK {
 		return st
 	}
 	f.mu.Lock()
@@ -255,7 +256,7 @@ func (f *Leader) admitCreateSession(conn BackChannel, req *volume.Request, id lo
 	if _, ok := f.pendingSessions[id]; ok || len(f.pendingSessions) < maxPendingSessions {
 		f.pendingSessions[id] = pendingSession{conn: conn, from: req.Client, next: next}
 	}
-	return statusOK
+	return nfsstatus.OK
 }
 
 // session returns the Leader's entry for a session, or nil if the tables have no such session. On
@@ -268,9 +269,9 @@ func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
 		return s
 	}
 	var info state.SessionInfo
-	var st locks.Status
+	var st nfsstatus.Status
 	f.v.View(func(*volume.Tx) { info, st = f.p.sessions.Session(id) })
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return nil
 	}
 	f.mu.Lock()
@@ -297,7 +298,7 @@ func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
 
 // firstOpError returns the complete reply record for a compound whose first operation, such as
 // SEQUENCE or CREATE_SESSION, failed.
-func firstOpError(req *volume.Request, op *firstOp, st status) []byte {
+func firstOpError(req *volume.Request, op *firstOp, st nfsstatus.Status) []byte {
 	e := xdr.NewEncoder(make([]byte, 0, 64+len(op.tag)))
 	rpc.AppendAccepted(e, req.Call.XID, rpc.Success)
 	failFirstOp(e, op.tag, op.op, st)
@@ -305,7 +306,7 @@ func firstOpError(req *volume.Request, op *firstOp, st status) []byte {
 }
 
 // failFirstOp appends the COMPOUND4res of a compound whose first operation failed.
-func failFirstOp(e *xdr.Encoder, tag []byte, op uint32, st status) {
+func failFirstOp(e *xdr.Encoder, tag []byte, op uint32, st nfsstatus.Status) {
 	e.Uint32(uint32(st))
 	e.Opaque(tag)
 	e.Uint32(1)
@@ -313,7 +314,7 @@ func failFirstOp(e *xdr.Encoder, tag []byte, op uint32, st status) {
 }
 
 // failOp appends the nfs_resop4 of an operation that failed.
-func failOp(e *xdr.Encoder, op uint32, st status) {
+func failOp(e *xdr.Encoder, op uint32, st nfsstatus.Status) {
 	e.Uint32(op)
 	e.Uint32(uint32(st))
 	if op == opnumSetattr { // SETATTR4res includes attrsset regardless of the status
@@ -365,7 +366,7 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 			out = append(out, command)
 		}
 		for id := range f.sessions {
-			if _, st := f.p.sessions.Session(id); st != statusOK {
+			if _, st := f.p.sessions.Session(id); st != nfsstatus.OK {
 				delete(f.sessions, id)
 			}
 		}

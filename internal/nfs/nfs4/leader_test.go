@@ -54,7 +54,7 @@ func (f *fakeConn) Call(_ context.Context, prog, vers, proc uint32, auth *rpc.Au
 	}
 	f.compounds++
 	seq := a.Argarray[0].(*nfsv4.NfsCbArgop4_OP_CB_SEQUENCE).Opcbsequence
-	st := nfsv4.Nfsstat4(errSeqMisordered)
+	st := nfsv4.Nfsstat4(nfsstatus.ErrSeqMisordered)
 	switch slot := &f.slots[seq.CsaSlotid]; seq.CsaSequenceid {
 	case *slot + 1:
 		*slot++
@@ -63,7 +63,7 @@ func (f *fakeConn) Call(_ context.Context, prog, vers, proc uint32, auth *rpc.Au
 			f.calls <- &a
 		}
 	case *slot:
-		if st = nfsv4.Nfsstat4(errRetryUncachedRep); f.caches {
+		if st = nfsv4.Nfsstat4(nfsstatus.ErrRetryUncachedRep); f.caches {
 			st = nfsv4.NFS4_OK
 		}
 	}
@@ -126,14 +126,14 @@ func (s *leaderServer) session(conn BackChannel, owner string, change ...func(*n
 	}
 	res := s.through(conn, create)
 	c.session = res.Resarray[0].(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession.(*nfsv4.CreateSession4res_NFS4_OK).CsrResok4.CsrSessionid
-	s.want(statusOK, 0, s.through(conn, c.sequence(), &nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{}))
+	s.want(nfsstatus.OK, 0, s.through(conn, c.sequence(), &nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{}))
 	return c
 }
 
 // want checks a reply's status and SEQUENCE's flags.
-func (s *leaderServer) want(st status, flags uint32, res *nfsv4.Compound4res) {
+func (s *leaderServer) want(st nfsstatus.Status, flags uint32, res *nfsv4.Compound4res) {
 	s.t.Helper()
-	if status(res.Status) != st {
+	if nfsstatus.Status(res.Status) != st {
 		s.t.Fatalf("status %d, want %d", res.Status, st)
 	}
 	if ok, is := res.Resarray[0].(*nfsv4.NfsResop4_OP_SEQUENCE).Opsequence.(*nfsv4.Sequence4res_NFS4_OK); is && ok.SrResok4.SrStatusFlags != flags {
@@ -146,16 +146,16 @@ func TestLeaderAdmitsInOrder(t *testing.T) {
 	conn := newFakeConn(t)
 	c := s.session(conn, "a")
 	seq := c.sequence()
-	s.want(statusOK, 0, s.through(conn, seq, putrootfh()))
-	s.want(statusOK, 0, s.through(conn, seq, putrootfh())) // a read that is retried
+	s.want(nfsstatus.OK, 0, s.through(conn, seq, putrootfh()))
+	s.want(nfsstatus.OK, 0, s.through(conn, seq, putrootfh())) // a read that is retried
 	c.seq += 5
-	s.want(errSeqMisordered, 0, s.through(conn, c.sequence(), putrootfh()))
+	s.want(nfsstatus.ErrSeqMisordered, 0, s.through(conn, c.sequence(), putrootfh()))
 	unknown := &nfsv4.NfsArgop4_OP_SEQUENCE{Opsequence: nfsv4.Sequence4args{SaSequenceid: 1}}
 	s.want(nfsstatus.ErrBadSession, 0, s.through(conn, unknown))
 
 	// A new leader accepts the first sequence number that it sees on each slot.
 	s.f = NewLeader(s.p, s.v, 0)
-	s.want(statusOK, state.StatusCBPathDown|state.StatusCBPathDownSession, s.through(conn, c.sequence(), putrootfh()))
+	s.want(nfsstatus.OK, state.StatusCBPathDown|state.StatusCBPathDownSession, s.through(conn, c.sequence(), putrootfh()))
 }
 
 func TestLeaderBindsConnections(t *testing.T) {
@@ -164,7 +164,7 @@ func TestLeaderBindsConnections(t *testing.T) {
 	first, second := newFakeConn(t), newFakeConn(t)
 	c := s.session(first, "a") // CREATE_SESSION's connection is bound
 	s.f.ConnClosed(first)
-	s.want(statusOK, down, s.through(second, c.sequence()))
+	s.want(nfsstatus.OK, down, s.through(second, c.sequence()))
 	bind := func(dir nfsv4.ChannelDirFromClient4) nfsv4.NfsArgop4 {
 		return &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: c.session, BctsaDir: dir}}
 	}
@@ -172,9 +172,9 @@ func TestLeaderBindsConnections(t *testing.T) {
 	if got := res.Resarray[0].(*nfsv4.NfsResop4_OP_BIND_CONN_TO_SESSION).OpbindConnToSession.(*nfsv4.BindConnToSession4res_NFS4_OK).BctsrResok4.BctsrDir; got != bindFore {
 		t.Errorf("granted direction %d", got)
 	}
-	s.want(statusOK, down, s.through(second, c.sequence()))
+	s.want(nfsstatus.OK, down, s.through(second, c.sequence()))
 	s.through(second, bind(bindBackOrBoth))
-	s.want(statusOK, 0, s.through(second, c.sequence()))
+	s.want(nfsstatus.OK, 0, s.through(second, c.sequence()))
 }
 
 func TestLeaderExpiresClients(t *testing.T) {
@@ -184,13 +184,13 @@ func TestLeaderExpiresClients(t *testing.T) {
 	step := int64(10 * time.Second)
 	var commands [][]byte
 	for s.mono = 0; s.mono < int64(DefaultLease)*2; s.mono += step {
-		s.want(statusOK, 0, s.through(conn, busy.sequence(), putrootfh()))
+		s.want(nfsstatus.OK, 0, s.through(conn, busy.sequence(), putrootfh()))
 		for _, payload := range s.f.Expired(s.mono) {
 			if commands = append(commands, payload); len(commands) == 1 {
 				continue // the command is lost
 			}
-			s.want(errDelay, 0, s.through(conn, idle.sequence(), putrootfh())) // the expiry may be applied at any moment
-			if st := status(s.through(conn, createSession(idle.id, 2)).Status); st != errDelay {
+			s.want(nfsstatus.ErrDelay, 0, s.through(conn, idle.sequence(), putrootfh())) // the expiry may be applied at any moment
+			if st := nfsstatus.Status(s.through(conn, createSession(idle.id, 2)).Status); st != nfsstatus.ErrDelay {
 				t.Errorf("CREATE_SESSION: status %d", st)
 			}
 			s.apply(commandEntry(payload))
@@ -199,7 +199,7 @@ func TestLeaderExpiresClients(t *testing.T) {
 	if len(commands) != 2 || !bytes.Equal(commands[0], commands[1]) || !bytes.Equal(commands[0], clientCommand(commandLapse, locks.ClientID(idle.id))) {
 		t.Fatalf("commands %x, want the one for client %x twice", commands, idle.id)
 	}
-	s.want(statusOK, 0, s.through(conn, busy.sequence(), putrootfh()))
+	s.want(nfsstatus.OK, 0, s.through(conn, busy.sequence(), putrootfh()))
 }
 
 // A waiter is notified of a released lock, even by a leader that does not know the callback slots'
@@ -225,7 +225,7 @@ func TestNotifyLock(t *testing.T) {
 		done := make(chan struct{})
 		go func() { defer close(done); s.f.Run(ctx) }()
 		held := lockOf(holder.ok(putfh(fh), lock(2, 0, 100, sh, "h"))[1])
-		waiter.want(errDenied, putfh(fh), lock(4, 0, 10, sw, "w"))
+		waiter.want(nfsstatus.ErrDenied, putfh(fh), lock(4, 0, 10, sw, "w"))
 		holder.ok(putfh(fh), locku(0, 100, held))
 		held.Seqid = 0 // the latest
 		holder.ok(&nfsv4.NfsArgop4_OP_FREE_STATEID{OpfreeStateid: nfsv4.FreeStateid4args{FsaStateid: held}})
@@ -255,7 +255,7 @@ func TestNotifyMany(t *testing.T) {
 	held, opened := lockOf(holder.ok(putfh(fh), lock(2, 0, 100, open(holder), "h"))[1]), open(waiter)
 	const readers = 30
 	for i := range readers {
-		waiter.want(errDenied, putfh(fh), lock(3, 0, 10, opened, fmt.Sprint(i)))
+		waiter.want(nfsstatus.ErrDenied, putfh(fh), lock(3, 0, 10, opened, fmt.Sprint(i)))
 	}
 	defer s.run()()
 	holder.ok(putfh(fh), locku(0, 100, held))
@@ -284,7 +284,7 @@ func TestOffersAfterLeaderChange(t *testing.T) {
 	var conns []*fakeConn
 	for _, name := range []string{"first", "second"} {
 		c := s.session(newFakeConn(t), name)
-		c.want(errDenied, putfh(fh), lock(4, 0, 10, open(c), name))
+		c.want(nfsstatus.ErrDenied, putfh(fh), lock(4, 0, 10, open(c), name))
 		waiters = append(waiters, c)
 	}
 	s.f = NewLeader(s.p, s.v, 0) // is replaced before it sends any notification
@@ -354,12 +354,12 @@ func TestRefusedSequenceKeepsSlot(t *testing.T) {
 		for range 70 {
 			ops = append(ops, putrootfh())
 		}
-		h.want(errTooManyOps, 0, h.through(conn, ops...))
+		h.want(nfsstatus.ErrTooManyOps, 0, h.through(conn, ops...))
 		c.seq--
 		ops[0] = c.sequence()
 		ops[0].(*nfsv4.NfsArgop4_OP_SEQUENCE).Opsequence.SaCachethis = true
-		h.want(errRepTooBigToCache, 0, h.through(conn, ops[0]))
+		h.want(nfsstatus.ErrRepTooBigToCache, 0, h.through(conn, ops[0]))
 		c.seq--
-		h.want(statusOK, state.StatusCBPathDown|state.StatusCBPathDownSession, h.through(conn, append([]nfsv4.NfsArgop4{c.sequence()}, next...)...))
+		h.want(nfsstatus.OK, state.StatusCBPathDown|state.StatusCBPathDownSession, h.through(conn, append([]nfsv4.NfsArgop4{c.sequence()}, next...)...))
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"sync"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -74,7 +76,7 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *a
 	for i := range h.ops {
 		op := w.d.Uint32()
 		info := opOf(op, h.minor)
-		if w.d.Err() != nil || info.flags&opRefused != 0 || checkPosition(info, op, i, h.ops) != statusOK {
+		if w.d.Err() != nil || info.flags&opRefused != 0 || checkPosition(info, op, i, h.ops) != nfsstatus.OK {
 			return
 		}
 		s := &w.steps[min(i, maxSteps-1)]
@@ -125,9 +127,9 @@ func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
 
 // Changes implements volume.Changer. WRITE is not listed because it follows an OPEN, which cannot
 // succeed while another client has a delegation.
-func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
-	changes := func(n *volume.Inode) {
-		if n != nil && n.Type == volume.TypeFile {
+func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
+	changes := func(n *schema.Inode) {
+		if n != nil && n.Type == schema.TypeFile {
 			fn(n)
 		}
 	}
@@ -178,7 +180,7 @@ func (p *Program) peekFiles(tx *volume.Tx, req *volume.Request, fn func(c *compo
 		if info.flags&opNavigates != 0 {
 			st := info.run(c)
 			visit(c)
-			return st == statusOK
+			return st == nfsstatus.OK
 		}
 		if op == opnumOpen && (a.open.claim == claimNull || a.open.claim == claimDelegateCur) {
 			c.cur, _ = c.lookup(a.open.name)
@@ -192,7 +194,7 @@ func (p *Program) peekFiles(tx *volume.Tx, req *volume.Request, fn func(c *compo
 }
 
 // peekFile returns the inode of fh, or nil.
-func (c *compound) peekFile(fh *filehandle) *volume.Inode {
+func (c *compound) peekFile(fh *filehandle) *schema.Inode {
 	if fh.pseudo() {
 		return nil
 	}
@@ -201,9 +203,9 @@ func (c *compound) peekFile(fh *filehandle) *volume.Inode {
 }
 
 // peekName returns the inode that has a name in the directory fh, or nil.
-func (c *compound) peekName(fh *filehandle, name []byte) *volume.Inode {
+func (c *compound) peekName(fh *filehandle, name []byte) *schema.Inode {
 	dir := c.peekFile(fh)
-	if dir == nil || dir.Type != volume.TypeDir || checkName(name) != statusOK {
+	if dir == nil || dir.Type != schema.TypeDir || checkName(name) != nfsstatus.OK {
 		return nil
 	}
 	n, _ := c.tx.Tree.Lookup(c.cred(fh.rule), dir, string(name))

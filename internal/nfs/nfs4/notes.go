@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -13,7 +13,7 @@ import (
 // volume.Entry.Notes.
 type Notes struct {
 	// Settled is for locks.AppendSettled. It is the only note that calls of other programs have.
-	Settled []volume.Ino
+	Settled []schema.Ino
 	// SeqFlags are the sr_status_flags of SEQUENCE (RFC 8881 section 18.46.3) that only the leader
 	// knows.
 	SeqFlags uint32
@@ -33,7 +33,7 @@ type Notes struct {
 // sourceData is the start of a range that the leader has read for a COPY that cannot share blocks,
 // because apply reads no file data.
 type sourceData struct {
-	ino  volume.Ino
+	ino  schema.Ino
 	data []byte
 }
 
@@ -73,7 +73,7 @@ func (n *Notes) decode(b []byte) (ok bool) {
 	n.SeqFlags, n.Delegate, n.Unlogged = d.Uint32(), d.Bool(), d.Bool()
 	n.closes = decodeCloses(&d)
 	if n.source.data = d.Opaque(limit); len(n.source.data) > 0 {
-		n.source.ino = volume.Ino(d.Uint64())
+		n.source.ino = schema.Ino(d.Uint64())
 	}
 	for d.Err() == nil && d.Remaining() > 0 {
 		n.Owners.add(Owner{d.Bool(), d.String(limit)}, d.String(limit))

@@ -4,8 +4,9 @@ import (
 	"bytes"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // ACCESS4_* bits (RFC 8881 section 18.1.1).
@@ -22,18 +23,18 @@ const (
 )
 
 // opAccess is ACCESS (RFC 8881 section 18.1).
-func opAccess(c *compound) status {
+func opAccess(c *compound) nfsstatus.Status {
 	if !c.cur.set {
-		return errNoFileHandle
+		return nfsstatus.ErrNoFileHandle
 	}
 	want := c.a.count
 	if c.cur.pseudo() {
 		c.e.Uint32(want & accessDirBits)
 		c.e.Uint32(want & (accessRead | accessLookup))
-		return statusOK
+		return nfsstatus.OK
 	}
 	n, st := c.node(&c.cur)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	means := namespace.AccessSupported(n.Type)
@@ -47,112 +48,112 @@ func opAccess(c *compound) status {
 	}
 	c.e.Uint32(want)
 	c.e.Uint32(granted)
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opGetattr is GETATTR (RFC 8881 section 18.7).
-func opGetattr(c *compound) status {
+func opGetattr(c *compound) nfsstatus.Status {
 	want := c.a.bits
 	if !want.and(attrsWriteOnly).empty() {
-		return volume.ErrInval
+		return nfsstatus.ErrInval
 	}
 	if c.hidesAttributes() { // an error would keep the CLOSE that follows from running
 		want = bitmap{}
 	}
 	o, st := c.object(&c.cur, want)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	c.encodeFattr(c.e, want, &o)
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opSetattr is SETATTR (RFC 8881 section 18.30). The result always carries the attributes that were
 // set: all of them or none.
-func opSetattr(c *compound) status {
+func opSetattr(c *compound) nfsstatus.Status {
 	if !c.cur.set {
-		return errNoFileHandle
+		return nfsstatus.ErrNoFileHandle
 	}
 	if c.cur.pseudo() || c.cur.rule.ReadOnly {
-		return volume.ErrROFS
+		return nfsstatus.ErrROFS
 	}
 	n, st := c.node(&c.cur)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
-	if st := c.set.decode(&c.notes.Owners, c.a.attrs, c.minor, attrsSettable, n.Type); st != statusOK {
+	if st := c.set.decode(&c.notes.Owners, c.a.attrs, c.minor, attrsSettable, n.Type); st != nfsstatus.OK {
 		return st
 	}
-	if n.Type == volume.TypeSymlink && c.set.mask.has(attrACL) {
-		return volume.ErrInval
+	if n.Type == schema.TypeSymlink && c.set.mask.has(attrACL) {
+		return nfsstatus.ErrInval
 	}
 	canWrite := false
 	if c.set.mask.has(attrSize) {
-		if n.Type == volume.TypeDir {
-			return volume.ErrIsDir
+		if n.Type == schema.TypeDir {
+			return nfsstatus.ErrIsDir
 		}
-		if n.Type != volume.TypeFile {
-			return volume.ErrInval
+		if n.Type != schema.TypeFile {
+			return nfsstatus.ErrInval
 		}
-		if canWrite, st = c.checkWriteStateid(n); st != statusOK {
+		if canWrite, st = c.checkWriteStateid(n); st != nfsstatus.OK {
 			return st
 		}
 	}
-	if _, st := c.tx.Tree.SetAttr(c.cred(c.cur.rule), n, c.set.toSetAttr(n.Mode), canWrite); st != statusOK {
+	if _, st := c.tx.Tree.SetAttr(c.cred(c.cur.rule), n, c.set.toSetAttr(n.Mode), canWrite); st != nfsstatus.OK {
 		return st
 	}
 	c.set.mask.encode(c.e)
-	return statusOK
+	return nfsstatus.OK
 }
 
 // checkWriteStateid validates the stateid of a SETATTR that sets the size, and reports whether it
 // proves write access. If it does not, the permission bits decide.
-func (c *compound) checkWriteStateid(n *volume.Inode) (bool, status) {
+func (c *compound) checkWriteStateid(n *schema.Inode) (bool, nfsstatus.Status) {
 	sid, st := c.stateidArg()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return false, st
 	}
-	if st := c.checkIO(n, sid, locks.AccessWrite); st != statusOK {
+	if st := c.checkIO(n, sid, locks.AccessWrite); st != nfsstatus.OK {
 		return false, st
 	}
-	return !sid.Special(), statusOK
+	return !sid.Special(), nfsstatus.OK
 }
 
 // opVerify is VERIFY (RFC 8881 section 18.31).
-func opVerify(c *compound) status {
+func opVerify(c *compound) nfsstatus.Status {
 	same, st := c.sameAttrs()
-	if st == statusOK && !same {
-		return errNotSame
+	if st == nfsstatus.OK && !same {
+		return nfsstatus.ErrNotSame
 	}
 	return st
 }
 
 // opNverify is NVERIFY (RFC 8881 section 18.15).
-func opNverify(c *compound) status {
+func opNverify(c *compound) nfsstatus.Status {
 	same, st := c.sameAttrs()
-	if st == statusOK && same {
-		return errSame
+	if st == nfsstatus.OK && same {
+		return nfsstatus.ErrSame
 	}
 	return st
 }
 
 // sameAttrs reports whether the given attributes equal the object's. It compares their encodings,
 // because each value has only one encoding.
-func (c *compound) sameAttrs() (bool, status) {
+func (c *compound) sameAttrs() (bool, nfsstatus.Status) {
 	mask := c.a.attrs.mask
 	if !mask.without(c.supported()).empty() {
-		return false, errAttrNotSupp
+		return false, nfsstatus.ErrAttrNotSupp
 	}
 	if !mask.and(attrsWriteOnly.or(bitmapOf(attrRdattrError))).empty() {
-		return false, volume.ErrInval
+		return false, nfsstatus.ErrInval
 	}
 	o, st := c.object(&c.cur, mask)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return false, st
 	}
 	at := c.e.Len()
 	c.encodeAttrs(c.e, mask, &o)
 	same := bytes.Equal(c.e.Bytes()[at:], c.a.attrs.vals)
 	c.e.Truncate(at)
-	return same, statusOK
+	return same, nfsstatus.OK
 }

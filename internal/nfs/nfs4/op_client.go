@@ -6,7 +6,6 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
@@ -44,16 +43,16 @@ func (c *compound) serverOwner() string {
 }
 
 // opExchangeID is EXCHANGE_ID (RFC 8881 section 18.35).
-func opExchangeID(c *compound) status {
+func opExchangeID(c *compound) nfsstatus.Status {
 	x := &c.a.exchange
 	if x.flags&^uint32(exchangeArgFlags) != 0 || c.minor < 2 && x.flags&exchangeSuppFenceOps != 0 {
-		return errInval
+		return nfsstatus.ErrInval
 	}
 	switch {
 	case x.protect == protectMachCred && c.principal().Flavor != rpc.AuthGSS:
-		return errInval
+		return nfsstatus.ErrInval
 	case x.protect == protectSSV:
-		return errEncrAlgUnsupp
+		return nfsstatus.ErrEncrAlgUnsupp
 	}
 	args := state.ExchangeArgs{
 		Owner:     x.owner,
@@ -67,11 +66,11 @@ func opExchangeID(c *compound) status {
 	}
 	res, st := c.p.sessions.ExchangeID(&c.kv, &args)
 	c.addDropResult(&res.Dropped)
-	for st == errDelay && c.evictCourtesyClient() {
+	for st == nfsstatus.ErrDelay && c.evictCourtesyClient() {
 		res, st = c.p.sessions.ExchangeID(&c.kv, &args)
 		c.addDropResult(&res.Dropped)
 	}
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	flags := uint32(exchangeUseNonPNFS | exchangeSuppMovedRefer)
@@ -101,16 +100,16 @@ func opExchangeID(c *compound) status {
 	e.String(implName)
 	e.Int64(0) // nii_date
 	e.Uint32(0)
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opDestroyClientID is DESTROY_CLIENTID (RFC 8881 section 18.50).
-func opDestroyClientID(c *compound) status {
+func opDestroyClientID(c *compound) nfsstatus.Status {
 	id := locks.ClientID(c.a.clientID)
 	if c.inSession && id == c.client {
-		return errClientIDBusy
+		return nfsstatus.ErrClientIDBusy
 	}
-	if st := c.checkMachine(id); st != statusOK {
+	if st := c.checkMachine(id); st != nfsstatus.OK {
 		return st
 	}
 	dropped, st := c.p.sessions.DestroyClientID(&c.kv, id)
@@ -120,15 +119,15 @@ func opDestroyClientID(c *compound) status {
 
 // opReclaimComplete is RECLAIM_COMPLETE (RFC 8881 section 18.51). File systems never migrate to
 // another server, so the rca_one_fs form does nothing.
-func opReclaimComplete(c *compound) status {
+func opReclaimComplete(c *compound) nfsstatus.Status {
 	if c.a.flag {
 		if !c.cur.set {
-			return errNoFileHandle
+			return nfsstatus.ErrNoFileHandle
 		}
-		return statusOK
+		return nfsstatus.OK
 	}
 	st := c.p.sessions.ReclaimComplete(&c.kv, c.client)
-	if st == statusOK {
+	if st == nfsstatus.OK {
 		r, _ := c.reclaimer()
 		c.tx.Grace.Finished(&r)
 	}
@@ -146,9 +145,9 @@ func (c *compound) reclaimer() (r schema.Reclaimer, may bool) {
 func (c *compound) addr() netip.Addr { return c.req.Client.Addr().Unmap().WithZone("") }
 
 // checkReclaim returns the status of an attempt to reclaim state for n.
-func (c *compound) checkReclaim(n *volume.Inode) status {
+func (c *compound) checkReclaim(n *schema.Inode) nfsstatus.Status {
 	if _, may := c.reclaimer(); !may || !c.tx.Grace.Covers(n) {
 		return nfsstatus.ErrNoGrace
 	}
-	return statusOK
+	return nfsstatus.OK
 }

@@ -6,6 +6,8 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -42,19 +44,19 @@ func decodeCopy(a *args, d *xdr.Decoder) {
 }
 
 // opClone is CLONE (RFC 7862 section 15.13).
-func opClone(c *compound) status {
+func opClone(c *compound) nfsstatus.Status {
 	_, st := c.cloneRange(false)
 	return st
 }
 
 // opCopy is COPY (RFC 7862 section 15.2). It shares blocks as CLONE does where it can, and may copy
 // less than was asked.
-func opCopy(c *compound) status {
+func opCopy(c *compound) nfsstatus.Status {
 	if c.a.source.remote {
-		return errOffloadDenied
+		return nfsstatus.ErrOffloadDenied
 	}
 	count, st := c.cloneRange(true)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	c.e.Uint32(0) // no callback
@@ -63,36 +65,36 @@ func opCopy(c *compound) status {
 	c.e.Fixed(writeVerifier[:])
 	c.e.Bool(true) // consecutive
 	c.e.Bool(true) // synchronous
-	return statusOK
+	return nfsstatus.OK
 }
 
 // cloneRange clones from the saved file to the current one. It never returns NFS4ERR_NOTSUPP, after
 // which Linux would not try the operation again on that mount.
-func (c *compound) cloneRange(partial bool) (count uint64, st status) {
+func (c *compound) cloneRange(partial bool) (count uint64, st nfsstatus.Status) {
 	src, st := c.copySource()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return 0, st
 	}
 	dst, st := c.writableFile()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return 0, st
 	}
 	sid, st := c.stateidArg()
-	if st == statusOK {
+	if st == nfsstatus.OK {
 		st = c.checkIO(dst, sid, locks.AccessWrite)
 	}
-	if st == statusOK {
+	if st == nfsstatus.OK {
 		_, count, st = c.tx.Files.CloneRange(c.cred(c.cur.rule), dst, c.a.offset, src, c.a.source.offset, c.a.length, partial)
 	}
 	source := c.notes.source
 	c.notes.source = sourceData{} // it is for the first COPY only
 	switch {
-	case st != volume.ErrNotSupp:
+	case st != nfsstatus.ErrNotSupp:
 		return count, st
 	case !partial:
-		return 0, volume.ErrInval
+		return 0, nfsstatus.ErrInval
 	case source.ino != src.Ino:
-		return 0, volume.ErrXDev // the client then copies this one range itself
+		return 0, nfsstatus.ErrXDev // the client then copies this one range itself
 	}
 	_, st = c.tx.Files.Write(c.cred(c.cur.rule), dst, c.a.offset, source.data)
 	return uint64(len(source.data)), st
@@ -125,7 +127,7 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 		first = false
 		src, dst, from := c.peekFile(&c.saved), c.peekFile(&c.cur), c.a.source.offset
 		if src == nil || dst == nil || from >= src.Size || c.saved.unprotected || c.cur.rule.ReadOnly ||
-			tx.Tree.MayOpen(c.cred(c.saved.rule), src, true, false) != statusOK || tx.Tree.MayOpen(c.cred(c.cur.rule), dst, false, true) != statusOK {
+			tx.Tree.MayOpen(c.cred(c.saved.rule), src, true, false) != nfsstatus.OK || tx.Tree.MayOpen(c.cred(c.cur.rule), dst, false, true) != nfsstatus.OK {
 			return
 		}
 		length := min(cmp.Or(c.a.length, src.Size), src.Size-from)
@@ -135,7 +137,7 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 			}
 		}
 		data := make([]byte, min(length, uint64(limit)))
-		if count, _, st := tx.Files.Read(src, from, data); st == statusOK && count > 0 {
+		if count, _, st := tx.Files.Read(src, from, data); st == nfsstatus.OK && count > 0 {
 			source = sourceData{src.Ino, data[:count]}
 		}
 	})
@@ -143,21 +145,21 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 }
 
 // copySource returns the saved file, after the checks of a READ under the rules of its own export.
-func (c *compound) copySource() (*volume.Inode, status) {
-	if c.saved.accessErr != statusOK {
+func (c *compound) copySource() (*schema.Inode, nfsstatus.Status) {
+	if c.saved.accessErr != nfsstatus.OK {
 		return nil, c.saved.accessErr
 	}
 	sid := c.a.source.stateid
 	if sid == locks.CurrentStateID {
 		if sid = c.savedState; !c.savedStateSet {
-			return nil, errBadStateid
+			return nil, nfsstatus.ErrBadStateID
 		}
 	}
 	cur := c.cur
 	defer func() { c.cur = cur }()
 	c.cur = c.saved
 	n, st := c.regularFile()
-	if st == statusOK {
+	if st == nfsstatus.OK {
 		st = c.checkIO(n, sid, locks.AccessRead)
 	}
 	return n, st

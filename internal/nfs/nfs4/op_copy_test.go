@@ -9,7 +9,9 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func cloneOp(from, to, count uint64) nfsv4.NfsArgop4 {
@@ -48,29 +50,29 @@ func TestCloneAndCopy(t *testing.T) {
 		name      string
 		op        nfsv4.NfsArgop4
 		old, want string
-		st        status
+		st        nfsstatus.Status
 		copied    uint64
 	}{
 		{name: "a whole file", op: cloneOp(0, 0, 0), want: source},
 		{name: "a block", op: cloneOp(4096, 4096, 4096), old: old, want: old[:4096] + source[4096:8192] + old[:4096]},
 		{name: "beyond the end", op: cloneOp(8192, 4096, 0), want: strings.Repeat("\x00", 4096) + "tail"},
-		{name: "unaligned", op: cloneOp(1, 1, 4096), st: volume.ErrInval},
-		{name: "a tail into the middle", op: cloneOp(0, 0, 0), old: old, want: old, st: volume.ErrInval},
-		{name: "more than the source", op: cloneOp(0, 0, 1<<20), st: volume.ErrInval},
-		{name: "too far", op: cloneOp(0, 1<<62, 0), st: volume.ErrFBig},
+		{name: "unaligned", op: cloneOp(1, 1, 4096), st: nfsstatus.ErrInval},
+		{name: "a tail into the middle", op: cloneOp(0, 0, 0), old: old, want: old, st: nfsstatus.ErrInval},
+		{name: "more than the source", op: cloneOp(0, 0, 1<<20), st: nfsstatus.ErrInval},
+		{name: "too far", op: cloneOp(0, 1<<62, 0), st: nfsstatus.ErrFBig},
 		{name: "a copy", op: copyOp(0, 0, 0), want: source, copied: 8196},
 		{name: "a short copy", op: copyOp(0, 0, 0), old: old, want: source[:8192] + old[:4096], copied: 8192},
 		{name: "an unaligned copy", op: copyOp(1, 0, 5000), want: source[1:5001], copied: 5000},
 		{name: "an appended copy", op: copyOp(0, 3, 0), old: "old", want: "old" + source, copied: 8196},
 		{name: "a copy up to the first whole block", op: copyOp(3, 3, 0), old: "old", want: "old" + source[3:4096], copied: 4093},
 		{name: "a copy of a tail into the middle", op: copyOp(8192, 0, 0), old: old, want: "tail" + old[4:], copied: 4},
-		{name: "a copy from another server", op: copyOp(0, 0, 0, &nfsv4.Netloc4_NL4_NAME{NlName: "other"}), st: errOffloadDenied},
+		{name: "a copy from another server", op: copyOp(0, 0, 0, &nfsv4.Netloc4_NL4_NAME{NlName: "other"}), st: nfsstatus.ErrOffloadDenied},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c := newServer(t).newClient("a")
 			src, dst := c.fill("src", source), c.fill("dst", tc.old)
 			res := c.want(tc.st, putfh(src), savefh(), putfh(dst), tc.op)
-			if r, ok := res[3].(*nfsv4.NfsResop4_OP_COPY); ok && tc.st == statusOK {
+			if r, ok := res[3].(*nfsv4.NfsResop4_OP_COPY); ok && tc.st == nfsstatus.OK {
 				if got := r.Opcopy.(*nfsv4.Copy4res_NFS4_OK).CrResok4.CrResponse; got.WrCount != tc.copied || got.WrCommitted != nfsv4.FILE_SYNC4 {
 					t.Errorf("the response is %+v, want %d stable bytes", got, tc.copied)
 				}
@@ -86,20 +88,23 @@ func TestCloneAndCopy(t *testing.T) {
 // TestCloneNeedsRights checks each file under the rules of its own export.
 func TestCloneNeedsRights(t *testing.T) {
 	s := newServer(t)
-	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o777}, volume.ExportSpec{Path: "/other", Mode: 0o777})
+	s.setExports(schema.ExportSpec{Path: testDir, Mode: 0o777}, schema.ExportSpec{Path: "/other", Mode: 0o777})
 	c := s.newClient("a")
 	src := c.fill("src", "secret")
 	c.ok(putfh(src), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	dst := fhOf(c.ok(putrootfh(), lookup("other"), open("o", "dst", 2, 0, unchecked(modeAttr(0o666))), getfh())[3])
-	clone := func(want status) { t.Helper(); c.want(want, putfh(src), savefh(), putfh(dst), cloneOp(0, 0, 0)) }
+	clone := func(want nfsstatus.Status) {
+		t.Helper()
+		c.want(want, putfh(src), savefh(), putfh(dst), cloneOp(0, 0, 0))
+	}
 	s.rules[0].Squash = exportfs.SquashRoot
-	clone(volume.ErrAccess)
+	clone(nfsstatus.ErrAccess)
 	s.rules[0].Squash, s.rules[1].ReadOnly = exportfs.SquashNone, true
-	clone(volume.ErrROFS)
+	clone(nfsstatus.ErrROFS)
 	s.rules[0].ReadOnly, s.rules[1].ReadOnly = true, false
-	clone(statusOK)
-	c.want(errNoFileHandle, putfh(dst), cloneOp(0, 0, 0))
-	c.want(volume.ErrIsDir, putfh(c.data()), savefh(), putfh(dst), cloneOp(0, 0, 0))
+	clone(nfsstatus.OK)
+	c.want(nfsstatus.ErrNoFileHandle, putfh(dst), cloneOp(0, 0, 0))
+	c.want(nfsstatus.ErrIsDir, putfh(c.data()), savefh(), putfh(dst), cloneOp(0, 0, 0))
 }
 
 func TestReadPlus(t *testing.T) {
@@ -150,17 +155,17 @@ func TestRollbackAndClientState(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	root, fh := c.data(), c.create("f", "before")
-	s.administer(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
+	s.administer(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
 	sid := openOf(c.ok(putfh(root), open("o", "f", 3, 0, noCreate()))[1]).Stateid
 	c.ok(putfh(fh), write(sid, 0, "after!"))
-	c.want(volume.ErrROFS, putfh(root), lookup(volume.SnapshotDir), lookup("s"), open("o", "f", 3, 0, noCreate()))
+	c.want(nfsstatus.ErrROFS, putfh(root), lookup(schema.SnapshotDir), lookup("s"), open("o", "f", 3, 0, noCreate()))
 
-	s.administer(dataset.Command{Rollback: &dataset.Rollback{Path: testDir, Name: "s", Undo: volume.SnapshotSpec{ID: "undo"}}})
-	c.want(errDelay, putfh(root), lookup("f"))
+	s.administer(dataset.Command{Rollback: &dataset.Rollback{Path: testDir, Name: "s", Undo: schema.SnapshotSpec{ID: "undo"}}})
+	c.want(nfsstatus.ErrDelay, putfh(root), lookup("f"))
 	for s.v.HasWork() {
 		s.apply(&volume.Entry{Kind: volume.EntryWork})
 	}
-	c.want(volume.ErrStale, putfh(fh), write(sid, 0, "stale!"))
+	c.want(nfsstatus.ErrStale, putfh(fh), write(sid, 0, "stale!"))
 	c.ok(putfh(fh), closeOp(sid))
 	if got := c.content(fhOf(c.ok(putfh(root), lookup("f"), getfh())[2])); got != "before" {
 		t.Errorf("the file has %q", got)

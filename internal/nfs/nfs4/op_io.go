@@ -2,7 +2,8 @@ package nfs4
 
 import (
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // MaxIOBytes is the maximum size of one READ or WRITE (maxread and maxwrite, RFC 8881 sections
@@ -18,9 +19,9 @@ const (
 )
 
 // opRead is READ (RFC 8881 section 18.22). The data is read straight into the reply.
-func opRead(c *compound) status {
+func opRead(c *compound) nfsstatus.Status {
 	n, count, st := c.beginRead(16)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	at := c.e.Len()
@@ -34,16 +35,16 @@ func opRead(c *compound) status {
 
 // opReadPlus is READ_PLUS (RFC 7862 section 15.10). It reports a hole only at the start of the
 // range, which spares the client the long ones and costs one lookup.
-func opReadPlus(c *compound) status {
+func opReadPlus(c *compound) nfsstatus.Status {
 	const contentData, contentHole = 0, 1
 	n, count, st := c.beginRead(48)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	off, end := c.a.offset, c.a.offset+count
 	data := off
 	if count > 0 && n.Used < n.Size {
-		if data, _, st = c.tx.Files.Seek(n, off, false); st != statusOK {
+		if data, _, st = c.tx.Files.Seek(n, off, false); st != nfsstatus.OK {
 			return st
 		}
 		data = min(data, end)
@@ -71,12 +72,12 @@ func opReadPlus(c *compound) status {
 
 // beginRead makes the checks of a read whose result has overhead bytes besides the data. It returns
 // the file and the number of bytes to read.
-func (c *compound) beginRead(overhead int) (n *volume.Inode, count uint64, st status) {
+func (c *compound) beginRead(overhead int) (n *schema.Inode, count uint64, st nfsstatus.Status) {
 	n, sid, st := c.regularAndStateid()
-	if st == statusOK {
+	if st == nfsstatus.OK {
 		st = c.checkIO(n, sid, locks.AccessRead)
 	}
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return nil, 0, st
 	}
 	count = min(uint64(min(c.a.count, MaxIOBytes)), n.Size-min(n.Size, c.a.offset))
@@ -90,10 +91,10 @@ func (c *compound) beginRead(overhead int) (n *volume.Inode, count uint64, st st
 }
 
 // readData appends up to count bytes of a file as an opaque value.
-func (c *compound) readData(n *volume.Inode, off, count uint64) (eof bool, st status) {
+func (c *compound) readData(n *schema.Inode, off, count uint64) (eof bool, st nfsstatus.Status) {
 	at := c.e.Len()
 	if c.e.Uint32(0); count == 0 {
-		return off >= n.Size, statusOK
+		return off >= n.Size, nfsstatus.OK
 	}
 	got, eof, st := c.tx.Files.Read(n, off, c.e.Extend(int(count)))
 	c.e.Truncate(at + 4 + got)
@@ -106,82 +107,82 @@ func (c *compound) readData(n *volume.Inode, off, count uint64) (eof bool, st st
 // replica may be unable to read the content of a large file (volume.Files.Read), so the cached
 // replies would differ between replicas. A client that requires the reply to be cached gets
 // NFS4ERR_REP_TOO_BIG_TO_CACHE regardless of the file's state, so that all replicas agree.
-func (c *compound) readInApply() status {
+func (c *compound) readInApply() nfsstatus.Status {
 	if c.seq.cache {
-		return errRepTooBigToCache
+		return nfsstatus.ErrRepTooBigToCache
 	}
 	c.unrepeatable = true
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opWrite is WRITE (RFC 8881 section 18.32). It always returns FILE_SYNC4, because the reply is
 // sent only after the log entry is on a majority of disks.
-func opWrite(c *compound) status {
+func opWrite(c *compound) nfsstatus.Status {
 	n, st := c.writableFile()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	sid, st := c.stateidArg()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
-	if st := c.checkIO(n, sid, locks.AccessWrite); st != statusOK {
+	if st := c.checkIO(n, sid, locks.AccessWrite); st != nfsstatus.OK {
 		return st
 	}
 	data := c.a.data[:min(len(c.a.data), MaxIOBytes)]
 	if len(data) > 0 {
-		if _, st := c.tx.Files.Write(c.cred(c.cur.rule), n, c.a.offset, data); st != statusOK {
+		if _, st := c.tx.Files.Write(c.cred(c.cur.rule), n, c.a.offset, data); st != nfsstatus.OK {
 			return st
 		}
 	}
 	c.e.Uint32(uint32(len(data)))
 	c.e.Uint32(fileSync)
 	c.e.Fixed(writeVerifier[:])
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opCommit is COMMIT (RFC 8881 section 18.3): there is never anything left to commit.
-func opCommit(c *compound) status {
-	if _, st := c.regularFile(); st != statusOK {
+func opCommit(c *compound) nfsstatus.Status {
+	if _, st := c.regularFile(); st != nfsstatus.OK {
 		return st
 	}
 	if c.a.offset+uint64(c.a.count) < c.a.offset {
-		return volume.ErrInval
+		return nfsstatus.ErrInval
 	}
 	c.e.Fixed(writeVerifier[:])
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opSeek is SEEK (RFC 7862 section 15.11).
-func opSeek(c *compound) status {
+func opSeek(c *compound) nfsstatus.Status {
 	const contentData, contentHole = 0, 1
 	n, st := c.regularFile()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	if c.a.typ != contentData && c.a.typ != contentHole {
-		return errUnionNotSupp
+		return nfsstatus.ErrUnionNotSupp
 	}
 	sid, st := c.stateidArg()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
-	if st := c.checkIO(n, sid, locks.AccessRead); st != statusOK {
+	if st := c.checkIO(n, sid, locks.AccessRead); st != nfsstatus.OK {
 		return st
 	}
 	at, eof, st := c.tx.Files.Seek(n, c.a.offset, c.a.typ == contentHole)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	c.e.Bool(eof)
 	c.e.Uint64(at)
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opAllocate is ALLOCATE (RFC 7862 section 15.1).
-func opAllocate(c *compound) status {
+func opAllocate(c *compound) nfsstatus.Status {
 	n, st := c.rangeToWrite()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	_, st = c.tx.Files.Allocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
@@ -189,9 +190,9 @@ func opAllocate(c *compound) status {
 }
 
 // opDeallocate is DEALLOCATE (RFC 7862 section 15.4).
-func opDeallocate(c *compound) status {
+func opDeallocate(c *compound) nfsstatus.Status {
 	n, st := c.rangeToWrite()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	_, st = c.tx.Files.Deallocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
@@ -199,19 +200,19 @@ func opDeallocate(c *compound) status {
 }
 
 // rangeToWrite checks the arguments that ALLOCATE and DEALLOCATE share.
-func (c *compound) rangeToWrite() (*volume.Inode, status) {
+func (c *compound) rangeToWrite() (*schema.Inode, nfsstatus.Status) {
 	n, st := c.writableFile()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return nil, st
 	}
 	if c.a.length == 0 {
-		return nil, volume.ErrInval
+		return nil, nfsstatus.ErrInval
 	}
-	if c.a.offset > volume.MaxFileBytes || c.a.length > volume.MaxFileBytes-c.a.offset {
-		return nil, volume.ErrFBig
+	if c.a.offset > schema.MaxFileBytes || c.a.length > schema.MaxFileBytes-c.a.offset {
+		return nil, nfsstatus.ErrFBig
 	}
 	sid, st := c.stateidArg()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return nil, st
 	}
 	return n, c.checkIO(n, sid, locks.AccessWrite)
@@ -219,32 +220,32 @@ func (c *compound) rangeToWrite() (*volume.Inode, status) {
 
 // opIOAdvise is IO_ADVISE (RFC 7862 section 15.5). It ignores all hints and returns an empty bitmap
 // to say so.
-func opIOAdvise(c *compound) status {
-	if _, st := c.regularFile(); st != statusOK {
+func opIOAdvise(c *compound) nfsstatus.Status {
+	if _, st := c.regularFile(); st != nfsstatus.OK {
 		return st
 	}
 	bitmap{}.encode(c.e)
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opReadlink is READLINK (RFC 8881 section 18.24).
-func opReadlink(c *compound) status {
+func opReadlink(c *compound) nfsstatus.Status {
 	if !c.cur.set {
-		return errNoFileHandle
+		return nfsstatus.ErrNoFileHandle
 	}
 	if c.cur.pseudo() {
-		return errWrongType
+		return nfsstatus.ErrWrongType
 	}
 	n, st := c.node(&c.cur)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
-	if n.Type != volume.TypeSymlink {
-		return errWrongType
+	if n.Type != schema.TypeSymlink {
+		return nfsstatus.ErrWrongType
 	}
 	if !c.fits(len(n.Target) + 8) {
 		return c.tooBig()
 	}
 	c.e.String(n.Target)
-	return statusOK
+	return nfsstatus.OK
 }

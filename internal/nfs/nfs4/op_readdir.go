@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // readdir is a READDIR being answered.
@@ -19,7 +20,7 @@ type readdir struct {
 	dirBytes  int
 	count     int
 	full      bool
-	errStatus status
+	errStatus nfsstatus.Status
 	space     volume.FSStat
 }
 
@@ -27,33 +28,33 @@ type readdir struct {
 const readdirTail = 8
 
 // opReaddir is READDIR (RFC 8881 section 18.23).
-func opReaddir(c *compound) status {
+func opReaddir(c *compound) nfsstatus.Status {
 	a := &c.a
 	if !c.cur.set {
-		return errNoFileHandle
+		return nfsstatus.ErrNoFileHandle
 	}
 	if !a.bits.and(attrsWriteOnly).empty() {
-		return volume.ErrInval
+		return nfsstatus.ErrInval
 	}
 	if a.length == 1 || a.length == 2 {
-		return volume.ErrBadCookie
+		return nfsstatus.ErrBadCookie
 	}
 
 	presented := binary.BigEndian.Uint64(a.verifier)
 	cookies := c.tx.Cookies(c.cur.h, c.peekFile(&c.cur))
 	if !cookies.Inherited { // otherwise the result depends on the names, which takes permission
-		if st := cookies.Check(a.length, presented); st != statusOK {
+		if st := cookies.Check(a.length, presented); st != nfsstatus.OK {
 			return st
 		}
 	}
 	otherVerifier := presented != cookies.Verifier && presented != 0
 	if a.length != 0 && otherVerifier && !cookies.Inherited {
-		return errNotSame
+		return nfsstatus.ErrNotSame
 	}
 	return c.readdir(cookies)
 }
 
-func (c *compound) readdir(cookies volume.Cookies) status {
+func (c *compound) readdir(cookies volume.Cookies) nfsstatus.Status {
 	a := &c.a
 	r := readdir{c: c, start: c.e.Len(), limit: int(min(a.count, MaxIOBytes)), dirLimit: int(min(a.dirCount, MaxIOBytes))}
 	r.limit = min(r.limit, c.spaceLeft())
@@ -64,38 +65,38 @@ func (c *compound) readdir(cookies volume.Cookies) status {
 	c.e.Uint64(cookies.Verifier)
 	eof, st := r.list()
 	switch {
-	case st != statusOK:
+	case st != nfsstatus.OK:
 		return st
-	case r.errStatus != statusOK:
+	case r.errStatus != nfsstatus.OK:
 		return r.errStatus
 	case r.full && r.count == 0, r.limit < 8+readdirTail:
-		return errTooSmall
+		return nfsstatus.ErrTooSmall
 	}
 	c.e.Bool(false)
 	c.e.Bool(eof && !r.full)
-	return statusOK
+	return nfsstatus.OK
 }
 
-func (r *readdir) list() (eof bool, st status) {
+func (r *readdir) list() (eof bool, st nfsstatus.Status) {
 	c := r.c
 	if c.cur.pseudo() {
 		if r.cookies.Inherited && !r.isPseudoCookie(c.a.length) {
 			return false, volume.ErrForeignCookie
 		}
 		r.listPseudo()
-		return true, statusOK
+		return true, nfsstatus.OK
 	}
 	dir, st := c.node(&c.cur)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return false, st
 	}
-	if st := wantDir(dir); st != statusOK {
+	if st := wantDir(dir); st != nfsstatus.OK {
 		return false, st
 	}
 	if c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessRead) == 0 {
-		return false, volume.ErrAccess
+		return false, nfsstatus.ErrAccess
 	}
-	if st := r.cookies.Check(c.a.length, binary.BigEndian.Uint64(c.a.verifier)); st != statusOK {
+	if st := r.cookies.Check(c.a.length, binary.BigEndian.Uint64(c.a.verifier)); st != nfsstatus.OK {
 		return false, st
 	}
 	needsInodes := !c.a.bits.without(attrsFromEntry).and(c.supported()).empty()
@@ -109,8 +110,8 @@ func (r *readdir) list() (eof bool, st status) {
 }
 
 // addEntry appends an entry whose requested attributes are all stored in the directory.
-func (r *readdir) addEntry(ent volume.DirEntry) bool {
-	n := volume.Inode{Ino: volume.Ino(r.c.tx.Tree.EntryNumber(ent)), Type: ent.Type}
+func (r *readdir) addEntry(ent schema.DirEntry) bool {
+	n := schema.Inode{Ino: schema.Ino(r.c.tx.Tree.EntryNumber(ent)), Type: ent.Type}
 	if r.c.tx.Predecessor() != nil && !ent.Ino.IsVirtual() {
 		n.Ino, n.Former = ent.Ino, (&schema.FormerFile{Number: uint64(n.Ino)}).Encode()
 	}
@@ -119,22 +120,22 @@ func (r *readdir) addEntry(ent volume.DirEntry) bool {
 }
 
 // addInode appends an entry with attributes of its inode.
-func (r *readdir) addInode(ent volume.DirEntry) bool {
+func (r *readdir) addInode(ent schema.DirEntry) bool {
 	n, st := r.c.tx.Inode(ent.Ino, ent.Gen)
-	if st == volume.ErrAccess { // a directory of a snapshot that has been exported since
+	if st == nfsstatus.ErrAccess { // a directory of a snapshot that has been exported since
 		return r.addInaccessible(ent, st)
 	}
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return r.addAttrError(ent.Cookie, ent.Name, st)
 	}
 	fh, st := r.c.childHandle(n, r.c.cur.rule)
-	if st == volume.ErrAccess && r.c.hidesRefused(n) {
+	if st == nfsstatus.ErrAccess && r.c.hidesRefused(n) {
 		return true
 	}
 	if fh.unprotected {
-		st = errWrongSec
+		st = nfsstatus.ErrWrongSec
 	}
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return r.addInaccessible(ent, st)
 	}
 	if fh.pseudo() {
@@ -145,7 +146,7 @@ func (r *readdir) addInode(ent volume.DirEntry) bool {
 
 // addInaccessible appends an entry for an export that does not admit the client. Such an entry must
 // not make the whole listing fail, even if the client did not request rdattr_error.
-func (r *readdir) addInaccessible(ent volume.DirEntry, st status) bool {
+func (r *readdir) addInaccessible(ent schema.DirEntry, st nfsstatus.Status) bool {
 	if r.c.a.bits.has(attrRdattrError) {
 		return r.addAttrError(ent.Cookie, ent.Name, st)
 	}
@@ -153,7 +154,7 @@ func (r *readdir) addInaccessible(ent volume.DirEntry, st status) bool {
 }
 
 // addBare appends an entry without the attributes of its inode.
-func (r *readdir) addBare(ent volume.DirEntry) bool {
+func (r *readdir) addBare(ent schema.DirEntry) bool {
 	want := r.c.a.bits
 	defer func() { r.c.a.bits = want }()
 	r.c.a.bits = want.and(attrsFromEntry)
@@ -176,19 +177,19 @@ func (r *readdir) listPseudo() {
 		if fh.unprotected { // like a mount point, whose attributes are those of the directory below
 			fh = r.c.atPseudo(ent.path)
 			if r.c.a.bits.has(attrRdattrError) {
-				st = errWrongSec
+				st = nfsstatus.ErrWrongSec
 			} else if r.c.a.bits.has(attrFilehandle) {
 				continue
 			}
 		}
-		if st != statusOK {
+		if st != nfsstatus.OK {
 			if !r.addAttrError(ent.cookie, ent.name, st) {
 				return
 			}
 			continue
 		}
 		o, st := r.c.object(&fh, r.c.a.bits)
-		if st != statusOK || !r.add(ent.cookie, ent.name, &o) {
+		if st != nfsstatus.OK || !r.add(ent.cookie, ent.name, &o) {
 			return
 		}
 	}
@@ -197,8 +198,8 @@ func (r *readdir) listPseudo() {
 // add appends one entry4 and reports whether it fit.
 func (r *readdir) add(cookie uint64, name string, o *object) bool {
 	if want := r.c.a.bits; o.fh.absent && !want.has(attrFSLocations) && !want.without(attrsAbsent).empty() {
-		if o.attrError = errMoved; !want.has(attrRdattrError) { // RFC 8881 section 11.4.2
-			r.errStatus = errMoved
+		if o.attrError = nfsstatus.ErrMoved; !want.has(attrRdattrError) { // RFC 8881 section 11.4.2
+			r.errStatus = nfsstatus.ErrMoved
 			return false
 		}
 	}
@@ -211,7 +212,7 @@ func (r *readdir) add(cookie uint64, name string, o *object) bool {
 
 // addAttrError appends an entry whose attributes are unavailable. It uses rdattr_error if the
 // client requested that attribute. Otherwise the whole READDIR fails (RFC 8881 section 5.8.1.12).
-func (r *readdir) addAttrError(cookie uint64, name string, st status) bool {
+func (r *readdir) addAttrError(cookie uint64, name string, st nfsstatus.Status) bool {
 	if !r.c.a.bits.has(attrRdattrError) {
 		r.errStatus = st
 		return false

@@ -6,7 +6,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -14,35 +14,35 @@ import (
 // opSequence is SEQUENCE (RFC 8881 section 18.46). In apply, it asks the tables whether the
 // compound is a retry. On a read-only Tx it leaves the slot alone: the Leader has already checked
 // the sequence number, and running a read twice is harmless.
-func opSequence(c *compound) status {
+func opSequence(c *compound) nfsstatus.Status {
 	c.seq = c.a.seq
 	s := &c.seq
 	info, st := c.p.sessions.Session(s.session)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	if s.slot >= info.Fore.MaxRequests {
-		return errBadSlot
+		return nfsstatus.ErrBadSlot
 	}
 	if c.ops > info.Fore.MaxOps {
-		return errTooManyOps
+		return nfsstatus.ErrTooManyOps
 	}
 	if len(c.req.Call.Args) > int(info.Fore.MaxRequest) {
-		return errReqTooBig
+		return nfsstatus.ErrReqTooBig
 	}
 	if !c.tx.ReadOnly() {
 		c.reinstate(info.Client)
 		c.requestFingerprint = c.fingerprint()
 		verdict, reply, st := c.p.sessions.BeginMutating(s.session, s.slot, s.seqid, c.requestFingerprint)
-		if st == errRetryUncachedRep && !c.p.Mutates(c.req) {
-			return errDelay // a courtesy client's read; its retry bypasses the log and is executed
+		if st == nfsstatus.ErrRetryUncachedRep && !c.p.Mutates(c.req) {
+			return nfsstatus.ErrDelay // a courtesy client's read; its retry bypasses the log and is executed
 		}
-		if st != statusOK {
+		if st != nfsstatus.OK {
 			return st
 		}
 		if verdict == state.Replay {
 			c.replay, c.cachedReply = true, reply
-			return statusOK
+			return nfsstatus.OK
 		}
 		c.record = true
 	} else if c.req.Bypass {
@@ -60,7 +60,7 @@ func opSequence(c *compound) status {
 	c.e.Uint32(last) // sr_highest_slotid
 	c.e.Uint32(last) // sr_target_highest_slotid
 	c.e.Uint32(c.notes.SeqFlags | c.p.table.Delegations.StatusFlags(info.Client))
-	return statusOK
+	return nfsstatus.OK
 }
 
 // refreshFlags updates the status flags in a replayed reply, to report state that the client has
@@ -130,37 +130,37 @@ var fingerprintTable = crc32.MakeTable(crc32.Castagnoli)
 
 // opCreateSession is CREATE_SESSION (RFC 8881 section 18.36). Retries are recognized by
 // csa_sequence. The whole result is recorded, even if it is an error.
-func opCreateSession(c *compound) status {
+func opCreateSession(c *compound) nfsstatus.Status {
 	const knownFlags = state.SessionPersist | state.SessionBackChan | state.SessionRDMA
 	a := &c.a.create
 	id := locks.ClientID(c.a.clientID)
-	if st := c.checkMachine(id); st != statusOK {
+	if st := c.checkMachine(id); st != nfsstatus.OK {
 		return st
 	}
 	verdict, recorded, st := c.p.sessions.BeginCreateSession(id, a.sequence)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	// After NFS4ERR_TOOSMALL the client may use the next sequence number, as the RFC specifies, or
 	// the same one, as knfsd expects. A true retry fails in the same way when it is executed again.
 	if d := xdr.NewDecoder(recorded); verdict == state.Replay {
-		if st := status(d.Uint32()); st != errTooSmall {
+		if st := nfsstatus.Status(d.Uint32()); st != nfsstatus.ErrTooSmall {
 			c.e.Raw(d.Rest())
 			return st
 		}
 	}
 	at := c.e.Len()
-	if st = errInval; a.flags&^uint32(knownFlags) == 0 {
+	if st = nfsstatus.ErrInval; a.flags&^uint32(knownFlags) == 0 {
 		st = c.createSession(id)
 	}
-	if st != errDelay {
+	if st != nfsstatus.ErrDelay {
 		result := append(binary.BigEndian.AppendUint32(nil, uint32(st)), c.e.Bytes()[at:]...)
 		c.p.sessions.RecordCreateSession(&c.kv, id, a.sequence, result)
 	}
 	return st
 }
 
-func (c *compound) createSession(id locks.ClientID) status {
+func (c *compound) createSession(id locks.ClientID) nfsstatus.Status {
 	a := &c.a.create
 	flags := a.flags
 	if !a.sec.usable {
@@ -177,10 +177,10 @@ func (c *compound) createSession(id locks.ClientID) status {
 	}
 	c.reinstate(id)
 	res, st := c.p.sessions.CreateSession(&c.kv, &args)
-	for st == volume.ErrNoSpace && c.evictCourtesyClient() {
+	for st == nfsstatus.ErrNoSpace && c.evictCourtesyClient() {
 		res, st = c.p.sessions.CreateSession(&c.kv, &args)
 	}
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	c.addDropResult(&res.Dropped)
@@ -195,7 +195,7 @@ func (c *compound) createSession(id locks.ClientID) status {
 	c.e.Uint32(res.Flags)
 	encodeChannel(c.e, &res.Fore)
 	encodeChannel(c.e, &res.Back)
-	return statusOK
+	return nfsstatus.OK
 }
 
 func encodeChannel(e *xdr.Encoder, a *state.ChannelAttrs) {
@@ -241,11 +241,11 @@ func (c *compound) addDropResult(d *locks.DropResult) {
 
 // opDestroySession is DESTROY_SESSION (RFC 8881 section 18.37). If it destroys the compound's own
 // session, it must be the last operation.
-func opDestroySession(c *compound) status {
+func opDestroySession(c *compound) nfsstatus.Status {
 	if c.inSession && c.a.session == c.seq.session && c.d.Remaining() != 0 {
-		return errNotOnlyOp
+		return nfsstatus.ErrNotOnlyOp
 	}
-	if st := c.checkMachine(c.a.session.Client()); st != statusOK {
+	if st := c.checkMachine(c.a.session.Client()); st != nfsstatus.OK {
 		return st
 	}
 	return c.p.sessions.DestroySession(&c.kv, c.a.session)
@@ -262,8 +262,8 @@ const (
 // opBindConn is BIND_CONN_TO_SESSION (RFC 8881 section 18.34). The Leader does the actual binding,
 // because connections are not part of the replicated state. Every connection may carry both
 // channels.
-func opBindConn(c *compound) status {
-	if _, st := c.p.sessions.Session(c.a.session); st != statusOK {
+func opBindConn(c *compound) nfsstatus.Status {
+	if _, st := c.p.sessions.Session(c.a.session); st != nfsstatus.OK {
 		return st
 	}
 	const both = 3 // CDFS4_BOTH
@@ -274,14 +274,14 @@ func opBindConn(c *compound) status {
 	c.e.Fixed(c.a.session[:])
 	c.e.Uint32(granted)
 	c.e.Bool(false) // RDMA mode
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opBackchannelCtl is BACKCHANNEL_CTL (RFC 8881 section 18.33).
-func opBackchannelCtl(c *compound) status {
+func opBackchannelCtl(c *compound) nfsstatus.Status {
 	sec := &c.a.create.sec
 	if sec.offered && !sec.usable {
-		return errInval
+		return nfsstatus.ErrInval
 	}
 	return c.p.sessions.BackChannel(&c.kv, c.seq.session, c.a.create.cbProgram, sec.encode(c.minor))
 }

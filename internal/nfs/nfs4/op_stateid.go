@@ -1,26 +1,29 @@
 package nfs4
 
-import "holdfast/internal/volume"
+import (
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
+)
 
 // opTestStateid is TEST_STATEID (RFC 8881 section 18.48).
-func opTestStateid(c *compound) status {
+func opTestStateid(c *compound) nfsstatus.Status {
 	c.e.Uint32(uint32(len(c.a.stateids)))
 	for _, sid := range c.a.stateids {
 		st := c.p.table.Opens.TestStateID(c.client, sid)
-		if st == errBadStateid {
+		if st == nfsstatus.ErrBadStateID {
 			st = c.testUnlogged(sid)
 		} else if c.closedUnlogged(sid) {
-			st = errBadStateid
+			st = nfsstatus.ErrBadStateID
 		}
 		c.e.Uint32(uint32(st))
 	}
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opFreeStateid is FREE_STATEID (RFC 8881 section 18.38).
-func opFreeStateid(c *compound) status {
+func opFreeStateid(c *compound) nfsstatus.Status {
 	sid, st := c.stateidArg()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	return c.p.table.Opens.FreeStateID(&c.kv, c.client, sid)
@@ -28,21 +31,21 @@ func opFreeStateid(c *compound) status {
 
 // opGetDirDelegation is GET_DIR_DELEGATION (RFC 8881 section 18.39). It always reports that no
 // delegation is available and that the server will not signal availability.
-func opGetDirDelegation(c *compound) status {
+func opGetDirDelegation(c *compound) nfsstatus.Status {
 	const unavailable = 1 // GDD4_UNAVAIL
 	if !c.cur.set {
-		return errNoFileHandle
+		return nfsstatus.ErrNoFileHandle
 	}
 	if !c.cur.pseudo() {
 		n, st := c.node(&c.cur)
-		if st != statusOK {
+		if st != nfsstatus.OK {
 			return st
 		}
-		if n.Type != volume.TypeDir {
-			return volume.ErrNotDir
+		if n.Type != schema.TypeDir {
+			return nfsstatus.ErrNotDir
 		}
 	}
 	c.e.Uint32(unavailable)
 	c.e.Bool(false)
-	return statusOK
+	return nfsstatus.OK
 }

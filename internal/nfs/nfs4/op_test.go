@@ -20,7 +20,7 @@ func TestMoreOperationsCountedThanSent(t *testing.T) {
 	const countAt = 4 + 4 + 4 // after the tag and the minor version
 	binary.BigEndian.PutUint32(args[countAt:], 3)
 	res := s.decode(s.raw(args))
-	if status(res.Status) != errBadXDR || len(res.Resarray) != 3 {
+	if nfsstatus.Status(res.Status) != nfsstatus.ErrBadXDR || len(res.Resarray) != 3 {
 		t.Errorf("status %d, %d results", res.Status, len(res.Resarray))
 	}
 }
@@ -63,23 +63,23 @@ func TestSecinfo(t *testing.T) {
 	}
 	parent := &nfsv4.NfsArgop4_OP_SECINFO_NO_NAME{OpsecinfoNoName: 1}
 	c.ok(putfh(c.data()), parent)
-	c.want(volume.ErrNoEnt, putrootfh(), parent)
-	c.want(volume.ErrNoEnt, putrootfh(), secinfo("missing"))
-	c.want(errNoFileHandle, putrootfh(), secinfo("data"), getfh()) // it consumes the filehandle
+	c.want(nfsstatus.ErrNoEnt, putrootfh(), parent)
+	c.want(nfsstatus.ErrNoEnt, putrootfh(), secinfo("missing"))
+	c.want(nfsstatus.ErrNoFileHandle, putrootfh(), secinfo("data"), getfh()) // it consumes the filehandle
 }
 
 func TestExchangeIDProtection(t *testing.T) {
 	s := newServer(t)
 	for _, tc := range []struct {
 		protect nfsv4.StateProtect4A
-		want    status
+		want    nfsstatus.Status
 	}{
-		{&nfsv4.StateProtect4A_SP4_MACH_CRED{}, errInval},
-		{&nfsv4.StateProtect4A_SP4_SSV{SpaSsvParms: nfsv4.SsvSpParms4{SspHashAlgs: [][]byte{{1}}, SspEncrAlgs: [][]byte{{2}}}}, errEncrAlgUnsupp},
+		{&nfsv4.StateProtect4A_SP4_MACH_CRED{}, nfsstatus.ErrInval},
+		{&nfsv4.StateProtect4A_SP4_SSV{SpaSsvParms: nfsv4.SsvSpParms4{SspHashAlgs: [][]byte{{1}}, SspEncrAlgs: [][]byte{{2}}}}, nfsstatus.ErrEncrAlgUnsupp},
 	} {
 		op := exchangeID("a", [8]byte{1}, 0).(*nfsv4.NfsArgop4_OP_EXCHANGE_ID)
 		op.OpexchangeId.EiaStateProtect = tc.protect
-		if got := status(s.compound(2, op).Status); got != tc.want {
+		if got := nfsstatus.Status(s.compound(2, op).Status); got != tc.want {
 			t.Errorf("%T: status %d, want %d", tc.protect, got, tc.want)
 		}
 	}
@@ -122,13 +122,13 @@ func TestRestored(t *testing.T) {
 	if err := s.v.StartEpoch(s.v.Applied(), volume.Epoch{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}); err != nil {
 		t.Fatal(err)
 	}
-	if st := status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
+	if st := nfsstatus.Status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
 		t.Fatalf("old session: status %d, want NFS4ERR_BADSESSION", st)
 	}
 	again, other := s.reclaimer("a"), s.reclaimer("b")
 	other.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
 	other.ok(putfh(other.data()), open("o", "new", 2, 0, unchecked(nfsv4.Fattr4{})))
-	again.want(volume.ErrStale, putfh(fh), reclaimOpen("o")) // the unlinked file has been released
+	again.want(nfsstatus.ErrStale, putfh(fh), reclaimOpen("o")) // the unlinked file has been released
 }
 
 // reclaimer is a client that starts over after a restore.

@@ -6,8 +6,9 @@ import (
 	"math"
 	"slices"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -24,43 +25,43 @@ func decodeSetXattr(a *args, d *xdr.Decoder) {
 func decodeListXattrs(a *args, d *xdr.Decoder) { a.length, a.count = d.Uint64(), d.Uint32() }
 
 // xattrInode returns the inode whose extended attributes an operation accesses.
-func (c *compound) xattrInode(changes bool) (*volume.Inode, status) {
+func (c *compound) xattrInode(changes bool) (*schema.Inode, nfsstatus.Status) {
 	switch {
 	case !c.cur.set:
-		return nil, errNoFileHandle
+		return nil, nfsstatus.ErrNoFileHandle
 	case c.cur.pseudo():
-		return nil, volume.ErrNotSupp
+		return nil, nfsstatus.ErrNotSupp
 	case changes && c.cur.rule.ReadOnly:
-		return nil, volume.ErrROFS
+		return nil, nfsstatus.ErrROFS
 	}
 	return c.node(&c.cur)
 }
 
 // opGetXattr is GETXATTR (RFC 8276 section 8.4.1).
-func opGetXattr(c *compound) status {
+func opGetXattr(c *compound) nfsstatus.Status {
 	n, st := c.xattrInode(false)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	value, st := c.tx.Tree.Xattr(c.cred(c.cur.rule), n, string(c.a.name))
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	c.e.Opaque(value)
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opSetXattr is SETXATTR (RFC 8276 section 8.4.2).
-func opSetXattr(c *compound) status {
+func opSetXattr(c *compound) nfsstatus.Status {
 	n, st := c.xattrInode(true)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
-	if _, st := c.tx.Tree.SetXattr(c.cred(c.cur.rule), n, string(c.a.name), c.a.data, namespace.XattrMode(c.a.typ)); st != statusOK {
+	if _, st := c.tx.Tree.SetXattr(c.cred(c.cur.rule), n, string(c.a.name), c.a.data, namespace.XattrMode(c.a.typ)); st != nfsstatus.OK {
 		return st
 	}
 	c.changeInfo(n)
-	return statusOK
+	return nfsstatus.OK
 }
 
 // xattrCookie returns the position of a name in a listing. It is a hash, so that it holds while
@@ -72,13 +73,13 @@ func xattrCookie(name string) uint64 {
 }
 
 // opListXattrs is LISTXATTRS (RFC 8276 section 8.4.3).
-func opListXattrs(c *compound) status {
+func opListXattrs(c *compound) nfsstatus.Status {
 	n, st := c.xattrInode(false)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	names, st := c.tx.Tree.Xattrs(c.cred(c.cur.rule), n)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	cookie := c.a.length
@@ -96,7 +97,7 @@ func opListXattrs(c *compound) status {
 		fit++
 	}
 	if room < 0 || fit == 0 && len(left) > 0 {
-		return errTooSmall
+		return nfsstatus.ErrTooSmall
 	}
 	c.e.Uint64(cookie)
 	c.e.Uint32(uint32(fit))
@@ -104,18 +105,18 @@ func opListXattrs(c *compound) status {
 		c.e.String(name)
 	}
 	c.e.Bool(fit == len(left))
-	return statusOK
+	return nfsstatus.OK
 }
 
 // opRemoveXattr is REMOVEXATTR (RFC 8276 section 8.4.4).
-func opRemoveXattr(c *compound) status {
+func opRemoveXattr(c *compound) nfsstatus.Status {
 	n, st := c.xattrInode(true)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
-	if _, st := c.tx.Tree.RemoveXattr(c.cred(c.cur.rule), n, string(c.a.name)); st != statusOK {
+	if _, st := c.tx.Tree.RemoveXattr(c.cred(c.cur.rule), n, string(c.a.name)); st != nfsstatus.OK {
 		return st
 	}
 	c.changeInfo(n)
-	return statusOK
+	return nfsstatus.OK
 }

@@ -6,8 +6,6 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -22,28 +20,28 @@ func TestOpenCreateModes(t *testing.T) {
 	for _, tc := range []struct {
 		name, file string
 		how        nfsv4.Openflag4
-		want       status
+		want       nfsstatus.Status
 	}{
-		{"no create, missing", "missing", noCreate(), volume.ErrNoEnt},
-		{"no create, existing", "existing", noCreate(), statusOK},
-		{"unchecked, existing", "existing", unchecked(mode), statusOK},
-		{"unchecked, new", "new1", unchecked(mode), statusOK},
-		{"guarded, existing", "existing", guarded(mode), volume.ErrExist},
-		{"guarded, new", "new2", guarded(mode), statusOK},
-		{"exclusive4, existing", "existing", exclusive(1), volume.ErrExist},
-		{"exclusive4, new", "new3", exclusive(1), statusOK},
-		{"exclusive4, again", "new3", exclusive(1), statusOK},
-		{"exclusive4, other verifier", "new3", exclusive(2), volume.ErrExist},
-		{"exclusive4_1, new", "new4", exclusive41(1, mode), statusOK},
-		{"exclusive4_1, again", "new4", exclusive41(1, mode), statusOK},
-		{"exclusive4_1, other verifier", "new4", exclusive41(2, mode), volume.ErrExist},
-		{"empty name", "", unchecked(mode), errInval},
-		{"dot", ".", unchecked(mode), errBadName},
-		{"slash", "a/b", unchecked(mode), errBadChar},
-		{"long name", string(make([]byte, 256)), unchecked(mode), volume.ErrNameTooLong},
-		{"read-only attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: []uint32{1 << attrChange}, AttrVals: make([]byte, 8)}), errInval},
-		{"unknown attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: []uint32{1 << 14}, AttrVals: make([]byte, 4)}), errAttrNotSupp},
-		{"truncated attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: mode.Attrmask}), errBadXDR},
+		{"no create, missing", "missing", noCreate(), nfsstatus.ErrNoEnt},
+		{"no create, existing", "existing", noCreate(), nfsstatus.OK},
+		{"unchecked, existing", "existing", unchecked(mode), nfsstatus.OK},
+		{"unchecked, new", "new1", unchecked(mode), nfsstatus.OK},
+		{"guarded, existing", "existing", guarded(mode), nfsstatus.ErrExist},
+		{"guarded, new", "new2", guarded(mode), nfsstatus.OK},
+		{"exclusive4, existing", "existing", exclusive(1), nfsstatus.ErrExist},
+		{"exclusive4, new", "new3", exclusive(1), nfsstatus.OK},
+		{"exclusive4, again", "new3", exclusive(1), nfsstatus.OK},
+		{"exclusive4, other verifier", "new3", exclusive(2), nfsstatus.ErrExist},
+		{"exclusive4_1, new", "new4", exclusive41(1, mode), nfsstatus.OK},
+		{"exclusive4_1, again", "new4", exclusive41(1, mode), nfsstatus.OK},
+		{"exclusive4_1, other verifier", "new4", exclusive41(2, mode), nfsstatus.ErrExist},
+		{"empty name", "", unchecked(mode), nfsstatus.ErrInval},
+		{"dot", ".", unchecked(mode), nfsstatus.ErrBadName},
+		{"slash", "a/b", unchecked(mode), nfsstatus.ErrBadChar},
+		{"long name", string(make([]byte, 256)), unchecked(mode), nfsstatus.ErrNameTooLong},
+		{"read-only attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: []uint32{1 << attrChange}, AttrVals: make([]byte, 8)}), nfsstatus.ErrInval},
+		{"unknown attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: []uint32{1 << 14}, AttrVals: make([]byte, 4)}), nfsstatus.ErrAttrNotSupp},
+		{"truncated attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: mode.Attrmask}), nfsstatus.ErrBadXDR},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c.t = t
@@ -95,8 +93,8 @@ func TestOpenTruncates(t *testing.T) {
 	}
 	// A conflicting share reservation prevents the truncation.
 	c.ok(putfh(dir), open("denier", "f", 1, 2, noCreate()))
-	c.want(errShareDenied, putfh(dir), open("o", "f", 2, 0, unchecked(sizeAttr(0))))
-	c.want(errShareDenied, putfh(dir), open("o", "f", 1, 0, unchecked(sizeAttr(0))))
+	c.want(nfsstatus.ErrShareDenied, putfh(dir), open("o", "f", 2, 0, unchecked(sizeAttr(0))))
+	c.want(nfsstatus.ErrShareDenied, putfh(dir), open("o", "f", 1, 0, unchecked(sizeAttr(0))))
 	if size() != 7 {
 		t.Errorf("size %d after a denied open, want 7", size())
 	}
@@ -114,12 +112,12 @@ func TestOpenClaims(t *testing.T) {
 		t.Errorf("read %q under the current stateid", got)
 	}
 	c.want(nfsstatus.ErrNoGrace, putfh(fh), claim(&nfsv4.OpenClaim4_CLAIM_PREVIOUS{}))
-	c.want(errBadStateid, putfh(fh), claim(&nfsv4.OpenClaim4_CLAIM_DELEG_CUR_FH{}))
+	c.want(nfsstatus.ErrBadStateID, putfh(fh), claim(&nfsv4.OpenClaim4_CLAIM_DELEG_CUR_FH{}))
 	c.want(nfsstatus.ErrNotSupp, putfh(fh), claim(&nfsv4.OpenClaim4_CLAIM_DELEG_PREV_FH{}))
-	c.want(errBadStateid, putfh(c.data()), claim(&nfsv4.OpenClaim4_CLAIM_DELEGATE_CUR{DelegateCurInfo: nfsv4.OpenClaimDelegateCur4{File: "f"}}))
+	c.want(nfsstatus.ErrBadStateID, putfh(c.data()), claim(&nfsv4.OpenClaim4_CLAIM_DELEGATE_CUR{DelegateCurInfo: nfsv4.OpenClaimDelegateCur4{File: "f"}}))
 	c.want(nfsstatus.ErrNotSupp, putfh(c.data()), claim(&nfsv4.OpenClaim4_CLAIM_DELEGATE_PREV{FileDelegatePrev: "f"}))
-	c.want(volume.ErrIsDir, putfh(c.data()), claim(&nfsv4.OpenClaim4_CLAIM_FH{}))
-	c.want(errBadStateid, putfh(fh), read(nfsv4.Stateid4{Seqid: 1}, 0, 100)) // no current stateid
+	c.want(nfsstatus.ErrIsDir, putfh(c.data()), claim(&nfsv4.OpenClaim4_CLAIM_FH{}))
+	c.want(nfsstatus.ErrBadStateID, putfh(fh), read(nfsv4.Stateid4{Seqid: 1}, 0, 100)) // no current stateid
 }
 
 func TestOpenNonRegularFile(t *testing.T) {
@@ -129,14 +127,14 @@ func TestOpenNonRegularFile(t *testing.T) {
 	c.ok(putfh(dir), mkdir("d", 0o755))
 	c.ok(putfh(dir), &nfsv4.NfsArgop4_OP_CREATE{Opcreate: nfsv4.Create4args{Objtype: &nfsv4.Createtype4_NF4LNK{Linkdata: []byte("t")}, Objname: "l"}})
 	c.ok(putfh(dir), &nfsv4.NfsArgop4_OP_CREATE{Opcreate: nfsv4.Create4args{Objtype: &nfsv4.Createtype4_NF4FIFO{}, Objname: "p"}})
-	c.want(volume.ErrIsDir, putfh(dir), open("o", "d", 1, 0, noCreate()))
-	c.want(volume.ErrSymlink, putfh(dir), open("o", "l", 1, 0, noCreate()))
-	c.want(volume.ErrSymlink, putfh(dir), open("o", "p", 1, 0, noCreate()))
-	c.want(volume.ErrIsDir, putrootfh(), open("o", "data", 1, 0, noCreate()))
-	c.want(volume.ErrROFS, putrootfh(), open("o", "new", 1, 0, unchecked(nfsv4.Fattr4{})))
-	c.want(errInval, putfh(dir), open("o", "d", 0, 0, noCreate()))
-	c.want(errInval, putfh(dir), open("o", "d", 1, 4, noCreate()))
-	c.want(errInval, putfh(dir), open("o", "d", 1|1<<30, 0, noCreate()))
+	c.want(nfsstatus.ErrIsDir, putfh(dir), open("o", "d", 1, 0, noCreate()))
+	c.want(nfsstatus.ErrSymlink, putfh(dir), open("o", "l", 1, 0, noCreate()))
+	c.want(nfsstatus.ErrSymlink, putfh(dir), open("o", "p", 1, 0, noCreate()))
+	c.want(nfsstatus.ErrIsDir, putrootfh(), open("o", "data", 1, 0, noCreate()))
+	c.want(nfsstatus.ErrROFS, putrootfh(), open("o", "new", 1, 0, unchecked(nfsv4.Fattr4{})))
+	c.want(nfsstatus.ErrInval, putfh(dir), open("o", "d", 0, 0, noCreate()))
+	c.want(nfsstatus.ErrInval, putfh(dir), open("o", "d", 1, 4, noCreate()))
+	c.want(nfsstatus.ErrInval, putfh(dir), open("o", "d", 1|1<<30, 0, noCreate()))
 }
 
 func TestShareReservations(t *testing.T) {
@@ -144,17 +142,17 @@ func TestShareReservations(t *testing.T) {
 	a, b := s.newClient("a"), s.newClient("b")
 	fh := a.create("f", "content")
 	dir := a.data()
-	sid := openOf(a.ok(putfh(dir), open("o", "f", 3, 2, noCreate()))[1]).Stateid // deny write
-	a.want(errShareDenied, putfh(dir), open("o", "f", 3, 2, noCreate()))         // its own open denies it, too
-	b.want(errShareDenied, putfh(dir), open("o", "f", 2, 0, noCreate()))
+	sid := openOf(a.ok(putfh(dir), open("o", "f", 3, 2, noCreate()))[1]).Stateid   // deny write
+	a.want(nfsstatus.ErrShareDenied, putfh(dir), open("o", "f", 3, 2, noCreate())) // its own open denies it, too
+	b.want(nfsstatus.ErrShareDenied, putfh(dir), open("o", "f", 2, 0, noCreate()))
 	b.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
-	b.want(locks.ErrLocked, putfh(fh), write(nfsv4.Stateid4{}, 0, "x")) // anonymous, so it conflicts with the deny
+	b.want(nfsstatus.ErrLocked, putfh(fh), write(nfsv4.Stateid4{}, 0, "x")) // anonymous, so it conflicts with the deny
 	a.ok(putfh(fh), closeOp(sid))
 	a.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
 	sid = openOf(a.ok(putfh(dir), open("o", "f", 3, 0, noCreate()))[1]).Stateid
 	res := a.ok(putfh(fh), &nfsv4.NfsArgop4_OP_OPEN_DOWNGRADE{OpopenDowngrade: nfsv4.OpenDowngrade4args{OpenStateid: sid, ShareAccess: 1}})
 	down := res[1].(*nfsv4.NfsResop4_OP_OPEN_DOWNGRADE).OpopenDowngrade.(*nfsv4.OpenDowngrade4res_NFS4_OK).Resok4.OpenStateid
-	a.want(errOpenMode, putfh(fh), write(down, 0, "x"))
+	a.want(nfsstatus.ErrOpenMode, putfh(fh), write(down, 0, "x"))
 	a.want(nfsstatus.ErrOldStateID, putfh(fh), write(sid, 0, "x"))
 	a.ok(putfh(fh), closeOp(down))
 	b.ok(putfh(dir), open("o", "f", 2, 0, noCreate()))
@@ -167,16 +165,16 @@ func TestOpenChecksPermissions(t *testing.T) {
 	c.create("secret", "content") // root's, 0644
 	c.ok(putfh(dir), lookup("secret"), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000}
-	c.want(volume.ErrAccess, putfh(dir), open("o", "secret", 1, 0, noCreate()))
+	c.want(nfsstatus.ErrAccess, putfh(dir), open("o", "secret", 1, 0, noCreate()))
 	res := c.ok(putfh(dir), open("o", "own", 2, 0, guarded(modeAttr(0o400))), getfh())
 	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
 	c.ok(putfh(fh), write(sid, 0, "written by the file's creator"))
 	c.ok(putfh(fh), closeOp(sid))
-	c.want(volume.ErrAccess, putfh(dir), open("o", "own", 2, 0, noCreate())) // 0400: not writable, even by its owner
+	c.want(nfsstatus.ErrAccess, putfh(dir), open("o", "own", 2, 0, noCreate())) // 0400: not writable, even by its owner
 	c.ok(putfh(dir), open("o", "own", 1, 0, noCreate()))
-	c.want(volume.ErrAccess, putfh(dir), open("o", "secret", 2, 0, unchecked(sizeAttr(0))))
+	c.want(nfsstatus.ErrAccess, putfh(dir), open("o", "secret", 2, 0, unchecked(sizeAttr(0))))
 	s.auth.UID = 1001
-	c.want(volume.ErrAccess, putfh(fh), read(nfsv4.Stateid4{}, 0, 10))
+	c.want(nfsstatus.ErrAccess, putfh(fh), read(nfsv4.Stateid4{}, 0, 10))
 }
 
 func TestUnlinkedFileLivesUntilClose(t *testing.T) {
@@ -203,9 +201,9 @@ func TestModeUmask(t *testing.T) {
 	if mode := uintAttr(t, attrsOf(res[2])); mode != 0o640 {
 		t.Errorf("mode %o, want 640", mode)
 	}
-	c.want(errInval, putfh(c.data()), lookup("f"), setattr(nfsv4.Stateid4{}, attr))
+	c.want(nfsstatus.ErrInval, putfh(c.data()), lookup("f"), setattr(nfsv4.Stateid4{}, attr))
 	old := s.newClientMinor("old", 1)
-	old.want(errAttrNotSupp, putfh(old.data()), open("o", "g", 2, 0, unchecked(attr)))
+	old.want(nfsstatus.ErrAttrNotSupp, putfh(old.data()), open("o", "g", 2, 0, unchecked(attr)))
 }
 
 func TestLeaderDecodesAnOpenOnce(t *testing.T) {

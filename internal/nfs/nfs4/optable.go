@@ -1,7 +1,7 @@
 package nfs4
 
 import (
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -111,12 +111,14 @@ type opInfo struct {
 	minor  uint32 // the first minor version that has it in this form
 	flags  opFlags
 	decode func(*args, *xdr.Decoder)
-	run    func(*compound) status
+	run    func(*compound) nfsstatus.Status
 }
 
-func refuse(st status) func(*compound) status { return func(*compound) status { return st } }
+func refuse(st nfsstatus.Status) func(*compound) nfsstatus.Status {
+	return func(*compound) nfsstatus.Status { return st }
+}
 
-func refused(name string, minor uint32, st status) opInfo {
+func refused(name string, minor uint32, st nfsstatus.Status) opInfo {
 	return opInfo{name: name, minor: minor, flags: opRefused, decode: decodeNothing, run: refuse(st)}
 }
 
@@ -125,7 +127,7 @@ var opTable [lastOpnum + 1]opInfo
 // The table is filled here rather than in its declaration because the run functions refer to it.
 func init() {
 	const none opFlags = 0
-	notSupp := func(name string, minor uint32) opInfo { return refused(name, minor, volume.ErrNotSupp) }
+	notSupp := func(name string, minor uint32) opInfo { return refused(name, minor, nfsstatus.ErrNotSupp) }
 	opTable = [lastOpnum + 1]opInfo{
 		3:  {"ACCESS", 1, opReports, decodeCountOnly, opAccess},
 		4:  {"CLOSE", 1, opMutates | opReleases | opUsesState, decodeClose, opClose},
@@ -174,7 +176,7 @@ func init() {
 		47: notSupp("GETDEVICEINFO", 1),
 		48: notSupp("GETDEVICELIST", 1),
 		49: notSupp("LAYOUTCOMMIT", 1),
-		50: refused("LAYOUTGET", 1, errLayoutUnavailable),
+		50: refused("LAYOUTGET", 1, nfsstatus.ErrLayoutUnavailable),
 		51: notSupp("LAYOUTRETURN", 1),
 		52: {"SECINFO_NO_NAME", 1, opLeavesExport, decodeSecinfoNoName, opSecinfoNoName},
 		53: {"SEQUENCE", 1, none, decodeSequence, opSequence},
@@ -204,7 +206,7 @@ func init() {
 	initOpTable40()
 }
 
-var illegalOp = refused("ILLEGAL", 0, errOpIllegal)
+var illegalOp = refused("ILLEGAL", 0, nfsstatus.ErrOpIllegal)
 
 // opOf returns the description of op in a minor version, or illegalOp if op is not defined there.
 func opOf(op, minor uint32) *opInfo {
@@ -220,19 +222,19 @@ func opOf(op, minor uint32) *opInfo {
 
 // checkPosition checks whether an operation may appear at position i in a compound of n operations
 // (RFC 8881 section 2.10.6.1 and the descriptions of the individual operations).
-func checkPosition(info *opInfo, op uint32, i, n uint32) status {
+func checkPosition(info *opInfo, op uint32, i, n uint32) nfsstatus.Status {
 	switch {
 	case i == 0 && (op == opnumSequence || info == &illegalOp):
-		return statusOK
+		return nfsstatus.OK
 	case info.flags&opV40 != 0 && n > maxOps40:
-		return errResource
+		return nfsstatus.ErrResource
 	case info.flags&opV40 != 0:
 	case i == 0 && info.flags&opAlone == 0:
-		return errOpNotInSession
+		return nfsstatus.ErrOpNotInSession
 	case i == 0 && n != 1, i > 0 && info.flags&opNeverWithSequence != 0:
-		return errNotOnlyOp
+		return nfsstatus.ErrNotOnlyOp
 	case i > 0 && op == opnumSequence:
-		return errSequencePos
+		return nfsstatus.ErrSequencePos
 	}
-	return statusOK
+	return nfsstatus.OK
 }

@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -63,9 +64,9 @@ const maxOwnerBytes = 1024
 
 // parseOwner returns the ID of an owner, which is a number or a name that the leader knows (RFC
 // 8881 section 5.9).
-func parseOwner(owners *Owners, b []byte, group bool) (uint32, status) {
+func parseOwner(owners *Owners, b []byte, group bool) (uint32, nfsstatus.Status) {
 	if len(b) == 0 {
-		return 0, volume.ErrInval
+		return 0, nfsstatus.ErrInval
 	}
 	text := string(b)
 	if at := bytes.LastIndexByte(b, '@'); at > 0 && at < len(b)-1 { // not a special name such as SERVICE@
@@ -75,9 +76,9 @@ func parseOwner(owners *Owners, b []byte, group bool) (uint32, status) {
 	// (uid_t)-1 means "unchanged" to every Unix.
 	id, err := strconv.ParseUint(text, 10, 32)
 	if err != nil || id == math.MaxUint32 || len(text) > 1 && text[0] == '0' {
-		return 0, errBadOwner
+		return 0, nfsstatus.ErrBadOwner
 	}
-	return uint32(id), statusOK
+	return uint32(id), nfsstatus.OK
 }
 
 // ownerName returns the name for an ID in a reply, or "" to send the number. Only with Kerberos may
@@ -121,7 +122,7 @@ func (f *Leader) NameOwners(req *volume.Request, sum *Summary) {
 	owners := &sum.Notes.Owners
 	for _, attrs := range sum.ownerAttrs {
 		eachOwner(attrs, func(owner []byte, group bool) {
-			if id, st := parseOwner(owners, owner, group); st == statusOK {
+			if id, st := parseOwner(owners, owner, group); st == nfsstatus.OK {
 				ownerName(owners, id, group)
 			}
 		})
@@ -161,13 +162,13 @@ func eachOwner(attrs fattr, fn func(owner []byte, group bool)) {
 		case attrOwner, attrOwnerGroup:
 			fn(d.Opaque(maxOwnerBytes), attr == attrOwnerGroup)
 		case attrACL:
-			st := readACEs(d, func(ace acl.ACE, name []byte) status {
+			st := readACEs(d, func(ace acl.ACE, name []byte) nfsstatus.Status {
 				if ace.Tag.Named() {
 					fn(name, ace.Tag == acl.Group)
 				}
-				return statusOK
+				return nfsstatus.OK
 			})
-			if st != statusOK {
+			if st != nfsstatus.OK {
 				return
 			}
 		default: // nothing else can be set

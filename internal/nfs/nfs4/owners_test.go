@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // Clients may use owner names in all operations that set a file's owner.
@@ -48,7 +50,7 @@ func TestNumberOwners(t *testing.T) {
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, owned("-@x.org", "7")))
 	check("0 7 ", fh)
 	for _, bad := range []string{"9@example.org", "carol@example.org", "alice", "@example.org"} {
-		c.want(errBadOwner, putfh(fh), setattr(nfsv4.Stateid4{}, owned(bad, "1")))
+		c.want(nfsstatus.ErrBadOwner, putfh(fh), setattr(nfsv4.Stateid4{}, owned(bad, "1")))
 	}
 	check("0 7 ", fh)
 	c.ok(putfh(c.data()), open("o", "g", 3, 0, unchecked(owned("bob@x", "8@example.org"))))

@@ -8,6 +8,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -15,7 +16,7 @@ var _ volume.Postponer = (*Program)(nil)
 
 // Enters implements volume.Postponer. A compound may also enter the export through the pseudo file
 // system or from an enclosing export.
-func (p *Program) Enters(req *volume.Request, exports []volume.Export, target volume.Export) bool {
+func (p *Program) Enters(req *volume.Request, exports []schema.Export, target schema.Export) bool {
 	enters := false
 	var from, saved uint32 // the compound's current export; 0 is the pseudo file system
 	walk(req, func(op uint32, _ *opInfo, a *args) bool {
@@ -43,7 +44,7 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 // decidingComponent returns the path component whose lookup depends on the client's access to
 // target. This is the first component of target's path that is not shared with an export that the
 // client can already use.
-func decidingComponent(req *volume.Request, exports []volume.Export, target volume.Export) string {
+func decidingComponent(req *volume.Request, exports []schema.Export, target schema.Export) string {
 	if _, ok := req.Rule(target.ID); ok {
 		return path.Base(target.Path)
 	}
@@ -88,9 +89,9 @@ func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 		return false
 	}
 	op := d.Uint32()
-	if info := opOf(op, h.minor); d.Err() != nil || checkPosition(info, op, 0, h.ops) != statusOK || info.flags&opRefused != 0 {
+	if info := opOf(op, h.minor); d.Err() != nil || checkPosition(info, op, 0, h.ops) != nfsstatus.OK || info.flags&opRefused != 0 {
 		return false
 	}
-	failFirstOp(reply, h.tag, op, errDelay)
+	failFirstOp(reply, h.tag, op, nfsstatus.ErrDelay)
 	return true
 }

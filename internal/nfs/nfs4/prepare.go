@@ -6,11 +6,13 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // fenceKey selects the opens of a file: those of one owner, or all if client is 0.
 type fenceKey struct {
-	ino    volume.Ino
+	ino    schema.Ino
 	client locks.ClientID
 	owner  locks.Tag
 }
@@ -35,7 +37,7 @@ const (
 	strictTime = int64(time.Hour)
 )
 
-func (u *unloggedOpens) fenced(client locks.ClientID, ino volume.Ino, owner locks.Tag) bool {
+func (u *unloggedOpens) fenced(client locks.ClientID, ino schema.Ino, owner locks.Tag) bool {
 	_, file := u.fences[fenceKey{ino: ino}]
 	_, own := u.fences[fenceKey{ino, client, owner}]
 	return file || own
@@ -89,11 +91,11 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 	if p != nil {
 		f.v.Peek(func(tx *volume.Tx) {
 			keys, denies = keys[:0], false
-			all := func(n *volume.Inode, deny bool) {
+			all := func(n *schema.Inode, deny bool) {
 				keys, denies = append(keys, fenceKey{ino: n.Ino}), denies || deny
 			}
 			if v4, ok := p.(*Program); ok {
-				v4.preview(tx, req, all, func(ino volume.Ino, owner []byte) {
+				v4.preview(tx, req, all, func(ino schema.Ino, owner []byte) {
 					if client := sum.client(); client != 0 { // an NFSv4.0 client has no unlogged opens
 						keys = append(keys, fenceKey{ino, client, locks.TagOf(owner)})
 					}
@@ -168,7 +170,7 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 
 // adoption is what a request proves about an open that an earlier leader may have granted.
 type adoption struct {
-	ino    volume.Ino
+	ino    schema.Ino
 	access uint32 // the part of the open's access that the caller is permitted
 }
 
@@ -234,7 +236,7 @@ func (f *Leader) prepareUse(client locks.ClientID, use *stateUse, adoptions map[
 			return true
 		}
 	}
-	if !use.checks || o.CheckSeqid(use.stateid.Seqid) != statusOK || o.Adopted && u.full(client) {
+	if !use.checks || o.CheckSeqid(use.stateid.Seqid) != nfsstatus.OK || o.Adopted && u.full(client) {
 		needs(o)
 	}
 	return true
@@ -261,15 +263,15 @@ func (u *unloggedOpens) adopt(t *locks.Opens, key clientOpen, seqid uint32, a ad
 }
 
 // Preview implements volume.Previewer.
-func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.Inode, denies bool)) {
-	p.preview(tx, req, fn, func(volume.Ino, []byte) {})
+func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.Inode, denies bool)) {
+	p.preview(tx, req, fn, func(schema.Ino, []byte) {})
 }
 
 // preview implements Preview. It also calls opens for each OPEN that depends only on its owner's
 // earlier open of the file.
-func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.Inode, denies bool), opens func(ino volume.Ino, owner []byte)) {
+func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.Inode, denies bool), opens func(ino schema.Ino, owner []byte)) {
 	p.peek(tx, req, func(c *compound, op uint32) {
-		var removed *volume.Inode
+		var removed *schema.Inode
 		switch a, cur := &c.a, c.peekFile(&c.cur); {
 		case cur == nil:
 		case op == opnumOpen && (a.open.deny != 0 || c.notes.Delegate) && c.mightOpen(cur):
@@ -295,7 +297,7 @@ func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.
 }
 
 // mightOpen reports whether the OPEN in c.a is valid, and its caller may open the current file n.
-func (c *compound) mightOpen(n *volume.Inode) bool {
+func (c *compound) mightOpen(n *schema.Inode) bool {
 	o := &c.a.open
 	return o.valid() && (o.claim == claimNull || o.claim == claimFH || o.claim == claimDelegateCur || o.claim == claimDelegCurFH ||
 		o.claim == claimPrevious && c.tx.Grace.Covers(n)) &&
@@ -303,8 +305,8 @@ func (c *compound) mightOpen(n *volume.Inode) bool {
 }
 
 // mayHaveOpen reports whether the caller could have the file n of fh open with the given access.
-func (c *compound) mayHaveOpen(fh *filehandle, n *volume.Inode, access uint32) bool {
+func (c *compound) mayHaveOpen(fh *filehandle, n *schema.Inode, access uint32) bool {
 	writes := access&locks.AccessWrite != 0
-	return n.Type == volume.TypeFile && !(writes && fh.rule.ReadOnly) &&
-		c.tx.Tree.MayOpen(c.cred(fh.rule), n, access&locks.AccessRead != 0, writes) == statusOK
+	return n.Type == schema.TypeFile && !(writes && fh.rule.ReadOnly) &&
+		c.tx.Tree.MayOpen(c.cred(fh.rule), n, access&locks.AccessRead != 0, writes) == nfsstatus.OK
 }

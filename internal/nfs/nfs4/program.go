@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -48,7 +49,7 @@ type Config struct {
 	Admits func(addr netip.Addr, export uint32) bool
 	// Neighborhood is how many inode numbers on each side of an opened file the leader offers
 	// delegations for. Zero means 256.
-	Neighborhood volume.Ino
+	Neighborhood schema.Ino
 }
 
 // Program implements NFS version 4 as a volume.Program.
@@ -130,7 +131,7 @@ func (p *Program) Load(tx *volume.Tx) error {
 }
 
 // InUse reports whether any client has ino open.
-func (p *Program) InUse(ino volume.Ino) bool { return p.table.InUse(ino) }
+func (p *Program) InUse(ino schema.Ino) bool { return p.table.InUse(ino) }
 
 // Command kinds. The values are part of the log format.
 const (
@@ -210,7 +211,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	case commandRecall:
 		tx.SetClient(d.Uint64())
 		for d.Err() == nil && d.Remaining() > 0 {
-			p.BreakDelegations(tx, volume.Ino(d.Uint64()))
+			p.BreakDelegations(tx, schema.Ino(d.Uint64()))
 		}
 	case commandReturn:
 		for d.Err() == nil && d.Remaining() > 0 {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
@@ -17,7 +17,7 @@ import (
 // be distinct even if they have the same name and number.
 func TestServerOwnersAreDistinct(t *testing.T) {
 	owner := func(secret byte) string {
-		s := newServerWithSecret(t, volume.Secret{secret})
+		s := newServerWithSecret(t, schema.Secret{secret})
 		res := s.compound(2, exchangeID("c", [8]byte{1}, 0))
 		ok := res.Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
 		if string(ok.EirServerOwner.SoMajorId) != string(ok.EirServerScope) || ok.EirServerOwner.SoMinorId != 0 {
@@ -48,7 +48,7 @@ func TestSessionsCannotBeGuessed(t *testing.T) {
 		n := binary.BigEndian.Uint64(id[8:]) - uint64(i) - 1
 		binary.BigEndian.PutUint64(id[8:], n)
 		res := s.compound(2, &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: id}})
-		if status(res.Status) != nfsstatus.ErrBadSession {
+		if nfsstatus.Status(res.Status) != nfsstatus.ErrBadSession {
 			t.Fatalf("destroyed session %x", id)
 		}
 	}
@@ -101,7 +101,7 @@ func TestFingerprintOfWrites(t *testing.T) {
 	seq := c.sequence()
 	first := s.raw(encodeCompound(t, 2, []nfsv4.NfsArgop4{seq, putfh(fh), write(nfsv4.Stateid4{}, 0, "one")}))
 	again := s.raw(encodeCompound(t, 2, []nfsv4.NfsArgop4{seq, putfh(fh), write(nfsv4.Stateid4{}, 0, "two")}))
-	if string(first) != string(again) || status(s.decode(first).Status) != statusOK {
+	if string(first) != string(again) || nfsstatus.Status(s.decode(first).Status) != nfsstatus.OK {
 		t.Errorf("answers %x and %x", first, again)
 	}
 }
@@ -157,7 +157,7 @@ func TestStateidsOfOtherUsers(t *testing.T) {
 	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
 	for _, op := range []nfsv4.NfsArgop4{read(sid, 0, 10), write(sid, 0, "x"), setattr(sid, sizeAttr(0)), lock(2, 0, 1, sid, "other")} {
 		s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 3912, GID: 3912}
-		c.want(volume.ErrAccess, putfh(fh), op)
+		c.want(nfsstatus.ErrAccess, putfh(fh), op)
 		s.auth = rootAuth
 	}
 	// The mode does not revoke the owner's access to an open file, nor the access that a group has.
@@ -177,8 +177,8 @@ func TestImpossibleBackChannel(t *testing.T) {
 	create := createSession(ok.EirClientid, ok.EirSequenceid).(*nfsv4.NfsArgop4_OP_CREATE_SESSION)
 	create.OpcreateSession.CsaFlags = 0
 	create.OpcreateSession.CsaBackChanAttrs = nfsv4.ChannelAttrs4{CaMaxrequestsize: 10, CaMaxoperations: 1}
-	if got := status(s.compound(2, create).Status); got != errTooSmall {
-		t.Errorf("status %d, want %d", got, errTooSmall)
+	if got := nfsstatus.Status(s.compound(2, create).Status); got != nfsstatus.ErrTooSmall {
+		t.Errorf("status %d, want %d", got, nfsstatus.ErrTooSmall)
 	}
 }
 
@@ -193,6 +193,6 @@ func TestLongBitmaps(t *testing.T) {
 	if got := attrsOf(res[1]); len(got.Attrmask)+len(got.AttrVals) != 0 {
 		t.Errorf("attributes %v", got)
 	}
-	c.want(errAttrNotSupp, putfh(c.data()), &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: nfsv4.Fattr4{Attrmask: far}}})
-	c.want(errAttrNotSupp, putfh(c.data()), setattr(nfsv4.Stateid4{}, nfsv4.Fattr4{Attrmask: far}))
+	c.want(nfsstatus.ErrAttrNotSupp, putfh(c.data()), &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: nfsv4.Fattr4{Attrmask: far}}})
+	c.want(nfsstatus.ErrAttrNotSupp, putfh(c.data()), setattr(nfsv4.Stateid4{}, nfsv4.Fattr4{Attrmask: far}))
 }

@@ -22,7 +22,7 @@ type pseudoFS struct {
 	tx  *volume.Tx
 	req *volume.Request
 	// usableExports caches the result of usable if usableSet is true.
-	usableExports []volume.Export
+	usableExports []schema.Export
 	usableSet     bool
 }
 
@@ -31,7 +31,7 @@ func (fs *pseudoFS) root() string { return schema.NFS4Root(fs.tx.Exports()) }
 
 // pseudoFileID returns the fileid of the pseudo node at path. It uses 31 bits of the node's number,
 // because 32-bit programs cannot read longer IDs.
-func pseudoFileID(path string) volume.Ino {
+func pseudoFileID(path string) schema.Ino {
 	return schema.PseudoIno(path)>>32 | 1
 }
 
@@ -59,7 +59,7 @@ func parentPseudo(path string) string {
 }
 
 // usable returns the exports that the client has a rule for, in the table's order (by path).
-func (fs *pseudoFS) usable() []volume.Export {
+func (fs *pseudoFS) usable() []schema.Export {
 	if fs.usableSet {
 		return fs.usableExports
 	}
@@ -74,20 +74,20 @@ func (fs *pseudoFS) usable() []volume.Export {
 }
 
 // exportAt returns the usable export whose path is path.
-func (fs *pseudoFS) exportAt(path string) (volume.Export, bool) {
+func (fs *pseudoFS) exportAt(path string) (schema.Export, bool) {
 	if x, ok := exportIn(fs.tx.Exports(), path); ok {
 		if _, ok := fs.req.Listed(x.ID); ok {
 			return x, true
 		}
 	}
-	return volume.Export{}, false
+	return schema.Export{}, false
 }
 
 // exportIn returns the export whose path is path from a table that is sorted by path.
-func exportIn(table []volume.Export, path string) (volume.Export, bool) {
-	i, ok := slices.BinarySearchFunc(table, path, func(x volume.Export, path string) int { return strings.Compare(x.Path, path) })
+func exportIn(table []schema.Export, path string) (schema.Export, bool) {
+	i, ok := slices.BinarySearchFunc(table, path, func(x schema.Export, path string) int { return strings.Compare(x.Path, path) })
 	if !ok {
-		return volume.Export{}, false
+		return schema.Export{}, false
 	}
 	return table[i], true
 }
@@ -107,7 +107,7 @@ func (fs *pseudoFS) has(path string) bool {
 }
 
 // path returns the path of the node with number ino.
-func (fs *pseudoFS) path(ino volume.Ino) (string, bool) {
+func (fs *pseudoFS) path(ino schema.Ino) (string, bool) {
 	if root := fs.root(); ino == schema.PseudoIno(root) {
 		return root, true
 	}
@@ -126,8 +126,8 @@ func (fs *pseudoFS) path(ino volume.Ino) (string, bool) {
 
 // enclosing returns the listed rule of the innermost export that strictly contains path, if that
 // export admits the client. The client then reaches path through it.
-func (fs *pseudoFS) enclosing(path string) (volume.Rule, bool) {
-	var around volume.Export
+func (fs *pseudoFS) enclosing(path string) (exportfs.Rule, bool) {
+	var around schema.Export
 	for dir := path; dir != pseudoRoot && around.ID == 0; {
 		dir = parentPseudo(dir)
 		around, _ = exportIn(fs.tx.Exports(), dir)

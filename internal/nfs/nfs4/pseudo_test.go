@@ -7,7 +7,6 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
@@ -15,7 +14,7 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-func exportAt(path string) volume.ExportSpec { return volume.ExportSpec{Path: path, Mode: 0o777} }
+func exportAt(path string) schema.ExportSpec { return schema.ExportSpec{Path: path, Mode: 0o777} }
 
 func (c *client) list(ops ...nfsv4.NfsArgop4) []string {
 	c.t.Helper()
@@ -48,7 +47,7 @@ func (c *client) fsid(ops ...nfsv4.NfsArgop4) uint32 {
 func TestPseudoTree(t *testing.T) {
 	s := newServer(t)
 	s.setExports(exportAt("/a/b"), exportAt("/a-c"), exportAt("/a/b/in/ner"), exportAt("/x/y/z"), exportAt("/hidden/h"))
-	s.rules = slices.DeleteFunc(s.rules, func(r volume.Rule) bool { return r.Export == exportfs.ID("/hidden/h") })
+	s.rules = slices.DeleteFunc(s.rules, func(r exportfs.Rule) bool { return r.Export == exportfs.ID("/hidden/h") })
 	c := s.newClient("a")
 	root := putrootfh()
 	if got := c.list(root); !slices.Equal(got, []string{"a", "a-c", "x"}) {
@@ -84,7 +83,7 @@ func TestPseudoTree(t *testing.T) {
 	}
 	up = append(up, lookupp())
 	c.ok(up...)
-	c.want(volume.ErrNoEnt, append(up, lookupp())...)
+	c.want(nfsstatus.ErrNoEnt, append(up, lookupp())...)
 
 	// The mounted_on_fileid of an export's root matches the fileid that READDIR of the parent
 	// returns.
@@ -96,13 +95,13 @@ func TestPseudoTree(t *testing.T) {
 		t.Errorf("mounted_on_fileid of a nested export %d, want %d", got, want)
 	}
 
-	c.want(volume.ErrNoEnt, root, lookup("hidden"))
-	c.want(volume.ErrNoEnt, root, lookup("missing"))
-	c.want(volume.ErrROFS, root, mkdir("d", 0o755))
-	c.want(volume.ErrROFS, root, remove("a"))
-	c.want(volume.ErrROFS, root, savefh(), rename("a", "b"))
-	c.want(volume.ErrROFS, root, setattr(nfsv4.Stateid4{}, modeAttr(0o700)))
-	c.want(volume.ErrXDev, root, lookup("a-c"), savefh(), root, lookup("a"), lookup("b"), rename("x", "y"))
+	c.want(nfsstatus.ErrNoEnt, root, lookup("hidden"))
+	c.want(nfsstatus.ErrNoEnt, root, lookup("missing"))
+	c.want(nfsstatus.ErrROFS, root, mkdir("d", 0o755))
+	c.want(nfsstatus.ErrROFS, root, remove("a"))
+	c.want(nfsstatus.ErrROFS, root, savefh(), rename("a", "b"))
+	c.want(nfsstatus.ErrROFS, root, setattr(nfsv4.Stateid4{}, modeAttr(0o700)))
+	c.want(nfsstatus.ErrXDev, root, lookup("a-c"), savefh(), root, lookup("a"), lookup("b"), rename("x", "y"))
 	access := c.ok(root, &nfsv4.NfsArgop4_OP_ACCESS{Opaccess: nfsv4.Access4args{Access: 0x3f}})
 	if got := access[1].(*nfsv4.NfsResop4_OP_ACCESS).Opaccess.(*nfsv4.Access4res_NFS4_OK).Resok4; got.Access != accessRead|accessLookup {
 		t.Errorf("ACCESS on the root: %+v", got)
@@ -126,7 +125,7 @@ func TestPseudoHandlesSurviveOtherExports(t *testing.T) {
 
 func TestExportOfTheWholeVolume(t *testing.T) {
 	s := newServer(t)
-	s.setExports(volume.ExportSpec{Path: "/"})
+	s.setExports(schema.ExportSpec{Path: "/"})
 	c := s.newClient("a")
 	if got := c.fsid(putrootfh()); got != exportfs.ID("/") {
 		t.Errorf("root has fsid %d", got)
@@ -134,7 +133,7 @@ func TestExportOfTheWholeVolume(t *testing.T) {
 	if got := c.list(putrootfh()); !slices.Equal(got, []string{"data"}) {
 		t.Errorf("root lists %q", got)
 	}
-	c.want(volume.ErrNoEnt, putrootfh(), lookupp())
+	c.want(nfsstatus.ErrNoEnt, putrootfh(), lookupp())
 }
 
 func TestHandleChecks(t *testing.T) {
@@ -143,19 +142,19 @@ func TestHandleChecks(t *testing.T) {
 	c := s.newClient("a")
 	fh := c.create("f", "x")
 	h, _ := s.v.Handles().Decode(fh)
-	variant := func(change func(*volume.Handle)) []byte {
+	variant := func(change func(*schema.Handle)) []byte {
 		v := h
 		change(&v)
 		return s.v.Handles().Append(nil, v)
 	}
 	c.want(nfsstatus.ErrStale, putfh([]byte("nonsense")))
-	c.want(volume.ErrBadHandle, putfh(nil))
-	c.want(nfsstatus.ErrStale, putfh(variant(func(h *volume.Handle) { h.Ino += 1000 })))
-	c.want(nfsstatus.ErrStale, putfh(variant(func(h *volume.Handle) { h.Gen++ })))
-	c.want(nfsstatus.ErrStale, putfh(variant(func(h *volume.Handle) { h.Export++ })))
-	c.want(nfsstatus.ErrStale, putfh(variant(func(h *volume.Handle) { h.Export = 0 })))
+	c.want(nfsstatus.ErrBadHandle, putfh(nil))
+	c.want(nfsstatus.ErrStale, putfh(variant(func(h *schema.Handle) { h.Ino += 1000 })))
+	c.want(nfsstatus.ErrStale, putfh(variant(func(h *schema.Handle) { h.Gen++ })))
+	c.want(nfsstatus.ErrStale, putfh(variant(func(h *schema.Handle) { h.Export++ })))
+	c.want(nfsstatus.ErrStale, putfh(variant(func(h *schema.Handle) { h.Export = 0 })))
 	s.rules = s.rules[1:] // no longer /data
-	c.want(volume.ErrAccess, putfh(fh))
+	c.want(nfsstatus.ErrAccess, putfh(fh))
 }
 
 func TestReadOnlyExport(t *testing.T) {
@@ -164,18 +163,18 @@ func TestReadOnlyExport(t *testing.T) {
 	fh := c.create("f", "content")
 	dir := c.data()
 	s.rules[0].ReadOnly = true
-	c.want(volume.ErrROFS, putfh(dir), mkdir("d", 0o755))
-	c.want(volume.ErrROFS, putfh(dir), remove("f"))
-	c.want(volume.ErrROFS, putfh(dir), open("o", "f", 2, 0, noCreate()))
-	c.want(volume.ErrROFS, putfh(dir), open("o", "g", 1, 0, unchecked(nfsv4.Fattr4{})))
-	c.want(volume.ErrROFS, putfh(dir), open("o", "f", 1, 0, unchecked(sizeAttr(0))))
-	c.want(volume.ErrROFS, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
-	c.want(volume.ErrROFS, putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
-	c.want(volume.ErrROFS, putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaLength: 1}})
-	c.want(volume.ErrROFS, putfh(fh), savefh(), putfh(dir), &nfsv4.NfsArgop4_OP_LINK{Oplink: nfsv4.Link4args{Newname: "l"}})
+	c.want(nfsstatus.ErrROFS, putfh(dir), mkdir("d", 0o755))
+	c.want(nfsstatus.ErrROFS, putfh(dir), remove("f"))
+	c.want(nfsstatus.ErrROFS, putfh(dir), open("o", "f", 2, 0, noCreate()))
+	c.want(nfsstatus.ErrROFS, putfh(dir), open("o", "g", 1, 0, unchecked(nfsv4.Fattr4{})))
+	c.want(nfsstatus.ErrROFS, putfh(dir), open("o", "f", 1, 0, unchecked(sizeAttr(0))))
+	c.want(nfsstatus.ErrROFS, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
+	c.want(nfsstatus.ErrROFS, putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
+	c.want(nfsstatus.ErrROFS, putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaLength: 1}})
+	c.want(nfsstatus.ErrROFS, putfh(fh), savefh(), putfh(dir), &nfsv4.NfsArgop4_OP_LINK{Oplink: nfsv4.Link4args{Newname: "l"}})
 	c.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
 	access := c.ok(putfh(fh), &nfsv4.NfsArgop4_OP_ACCESS{Opaccess: nfsv4.Access4args{Access: 0x3f}})
-	if got := access[1].(*nfsv4.NfsResop4_OP_ACCESS).Opaccess.(*nfsv4.Access4res_NFS4_OK).Resok4; got.Access != accessRead || got.Supported != namespace.AccessSupported(volume.TypeFile) {
+	if got := access[1].(*nfsv4.NfsResop4_OP_ACCESS).Opaccess.(*nfsv4.Access4res_NFS4_OK).Resok4; got.Access != accessRead || got.Supported != namespace.AccessSupported(schema.TypeFile) {
 		t.Errorf("ACCESS: %+v", got)
 	}
 }
@@ -221,26 +220,26 @@ func TestNestedExport(t *testing.T) {
 	in, below := []nfsv4.NfsArgop4{putrootfh(), lookup("data"), lookup("way"), lookup("in")}, "/data/way/in/below"
 	s.setExports(exportAt("/data"), exportAt("/data/way/in"))
 	all := s.rules
-	s.rules = []volume.Rule{all[0], {Export: all[1].Export, ReadOnly: true}}
-	c.want(volume.ErrROFS, append(in, mkdir("new", 0o700))...)
+	s.rules = []exportfs.Rule{all[0], {Export: all[1].Export, ReadOnly: true}}
+	c.want(nfsstatus.ErrROFS, append(in, mkdir("new", 0o700))...)
 	c.want(nfsstatus.ErrStale, putfh(before))
-	c.want(volume.ErrAccess, putrootfh(), lookup("data"), savefh(), rename("way", "gone"))
+	c.want(nfsstatus.ErrAccess, putrootfh(), lookup("data"), savefh(), rename("way", "gone"))
 
 	s.rules = all[:1] // the client has no rule for the inner export
-	c.want(volume.ErrAccess, in...)
+	c.want(nfsstatus.ErrAccess, in...)
 	if got := c.list(putrootfh(), lookup("data"), lookup("way")); !slices.Equal(got, []string{"in"}) {
 		t.Errorf("above it, %q is listed", got)
 	}
 	c.want(nfsstatus.ErrStale, putfh(before))
-	c.want(volume.ErrIsDir, putrootfh(), lookup("data"), lookup("way"), open("o", "in", 1, 0, noCreate()))
+	c.want(nfsstatus.ErrIsDir, putrootfh(), lookup("data"), lookup("way"), open("o", "in", 1, 0, noCreate()))
 
 	// A deeper export admits the client, which then sees only the path to that export.
 	s.setExports(exportAt("/data"), exportAt("/data/way/in"), exportAt(below))
-	s.rules = []volume.Rule{s.rules[0], s.rules[2]}
+	s.rules = []exportfs.Rule{s.rules[0], s.rules[2]}
 	if got := c.list(in...); !slices.Equal(got, []string{"below"}) {
 		t.Errorf("on the way %q is listed", got)
 	}
-	c.want(volume.ErrROFS, append(in, mkdir("new", 0o700))...)
+	c.want(nfsstatus.ErrROFS, append(in, mkdir("new", 0o700))...)
 	c.ok(append(in, lookup("below"), mkdir("new", 0o700))...)
 	if got := c.list(append(in, lookup("below"), lookupp())...); !slices.Equal(got, []string{"below"}) {
 		t.Errorf("upwards from there, %q is listed", got)
@@ -265,11 +264,11 @@ func TestNFS4Root(t *testing.T) {
 		if a, b := c.fsid(root), c.fsid(root, lookup("home"), up); a != rootID || b != rootID {
 			t.Errorf("the root has the fsid %d, and %d from below; want %d", a, b, rootID)
 		}
-		c.want(volume.ErrNoEnt, root, up)
-		c.want(volume.ErrNoEnt, root, lookup("other"))
+		c.want(nfsstatus.ErrNoEnt, root, up)
+		c.want(nfsstatus.ErrNoEnt, root, lookup("other"))
 	}
 	check(exportfs.ID(top.Path))
 	// A client that may use only the inner export passes through a pseudo node.
-	s.rules = slices.DeleteFunc(s.rules, func(r volume.Rule) bool { return r.Export == exportfs.ID(top.Path) })
+	s.rules = slices.DeleteFunc(s.rules, func(r exportfs.Rule) bool { return r.Export == exportfs.ID(top.Path) })
 	check(0)
 }

@@ -7,7 +7,8 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -33,10 +34,10 @@ func TestRecordedReplyHoldsNoFileData(t *testing.T) {
 	for i := range states {
 		s := newServer(t)
 		c := s.newClient("a")
-		fh := c.create("f", strings.Repeat("a", 2*volume.InlineBytes))
+		fh := c.create("f", strings.Repeat("a", 2*schema.InlineBytes))
 		if i == 1 {
 			h, errno := s.v.Handles().Decode(fh)
-			if errno != volume.OK {
+			if errno != nfsstatus.OK {
 				t.Fatal(errno)
 			}
 			if err := s.store.WriteObject(uint64(h.Ino), 0, []byte("from the future")); err != nil {
@@ -44,7 +45,7 @@ func TestRecordedReplyHoldsNoFileData(t *testing.T) {
 			}
 		}
 		ops := []nfsv4.NfsArgop4{putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)), read(nfsv4.Stateid4{}, 0, 20)}
-		c.want(errRepTooBigToCache, ops...)
+		c.want(nfsstatus.ErrRepTooBigToCache, ops...)
 		c.cache = false
 		if i == 1 {
 			reply := s.execute(encodeCompound(t, c.minor, append([]nfsv4.NfsArgop4{c.sequence()}, ops...)))
@@ -56,7 +57,7 @@ func TestRecordedReplyHoldsNoFileData(t *testing.T) {
 		}
 		states[i] = s.keys()
 		c.seq--
-		if res := c.do(ops...); status(res.Status) != errRetryUncachedRep {
+		if res := c.do(ops...); nfsstatus.Status(res.Status) != nfsstatus.ErrRetryUncachedRep {
 			t.Errorf("the retry answers %d", res.Status)
 		}
 	}

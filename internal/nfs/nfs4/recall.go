@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -120,7 +121,7 @@ func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map
 			case err == nil:
 				told[r.ID] = true
 				continue
-			case !errors.Is(err, errBadStateid) && !errors.Is(err, volume.ErrBadHandle):
+			case !errors.Is(err, nfsstatus.ErrBadStateID) && !errors.Is(err, nfsstatus.ErrBadHandle):
 			case known:
 				f.Disowned(&r)
 			default:

@@ -11,6 +11,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func (s *leaderServer) propose(command []byte) error {
@@ -110,7 +111,7 @@ func TestDeadWaiterDoesNotDelayTheNext(t *testing.T) {
 		fh := holder.create("f", "content")
 		sid := lockOf(holder.ok(putfh(fh), lock(2, 0, 10, holder.openForWriting("f"), "l"))[1])
 		for _, c := range []*client{s.session(new(deadConn), "dead 1"), s.session(new(deadConn), "dead 2"), live} {
-			c.want(errDenied, putfh(fh), lock(4, 0, 10, c.openForWriting("f"), "l"))
+			c.want(nfsstatus.ErrDenied, putfh(fh), lock(4, 0, 10, c.openForWriting("f"), "l"))
 		}
 		defer s.run()()
 		holder.ok(putfh(fh), locku(0, 10, sid))

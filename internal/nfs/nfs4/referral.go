@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"holdfast/internal/base/clusterversion"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -25,7 +25,7 @@ func (c *compound) referralsByClient() bool {
 
 // hidesRefused reports whether a listing leaves out the root of an export that does not admit the
 // client. Only a referral is left out: a program that copies a tree must learn that it lacks files.
-func (c *compound) hidesRefused(root *volume.Inode) bool {
+func (c *compound) hidesRefused(root *schema.Inode) bool {
 	export, isRoot := c.tx.Handles().Inner(root.Ino)
 	return isRoot && c.tx.Handles().Traits(export.ID).Referral.IsSet() && c.referralsByClient()
 }

@@ -8,6 +8,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -27,7 +28,7 @@ func TestReferralsByClient(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			s := &server{t: t, store: store.NewMem(), now: 1_700_000_000e9, auth: rootAuth}
 			s.open()
-			version := volume.VersionPayload(test.version, volume.Secret{1})
+			version := volume.VersionPayload(test.version, schema.Secret{1})
 			s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: version})
 
 			home := exportAt("/org/home")

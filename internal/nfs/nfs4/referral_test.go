@@ -6,8 +6,8 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func TestReferral(t *testing.T) {
@@ -26,7 +26,7 @@ func TestReferral(t *testing.T) {
 		c.ok(at(putrootfh(), getfh())...)
 		c.ok(putfh(old), getattr(attrSize))
 		for _, op := range []nfsv4.NfsArgop4{getfh(), getattr(attrFSID), lookup("x"), lookupp(), savefh(), mkdir("x", 0o755), readdirOp(0, 0, 4096)} {
-			c.want(errMoved, at(op)...)
+			c.want(nfsstatus.ErrMoved, at(op)...)
 		}
 
 		got := attrsOf(c.ok(at(getattr(attrSize, attrFSLocations))...)[3])
@@ -39,14 +39,14 @@ func TestReferral(t *testing.T) {
 			t.Errorf("in %s: attributes %x are %q, want %q", outer, got.Attrmask, got.AttrVals, want)
 		}
 
-		list := func(st status, attrs ...uint) []nfsv4.NfsResop4 {
+		list := func(st nfsstatus.Status, attrs ...uint) []nfsv4.NfsResop4 {
 			return c.want(st, putrootfh(), lookup("org"), readdirOp(0, 0, 4096, attrs...))
 		}
-		list(errMoved, attrSize)
-		list(volume.OK, attrMountedOnFileID)
-		list(volume.OK, attrSize, attrFSLocations)
-		for _, e := range entriesOf(list(volume.OK, attrSize, attrRdattrError)[2]) {
-			if e.Name == "home" && status(uintAttr(t, e.Attrs)) != errMoved {
+		list(nfsstatus.ErrMoved, attrSize)
+		list(nfsstatus.OK, attrMountedOnFileID)
+		list(nfsstatus.OK, attrSize, attrFSLocations)
+		for _, e := range entriesOf(list(nfsstatus.OK, attrSize, attrRdattrError)[2]) {
+			if e.Name == "home" && nfsstatus.Status(uintAttr(t, e.Attrs)) != nfsstatus.ErrMoved {
 				t.Errorf("in %s: the entry has %+v", outer, e.Attrs)
 			}
 		}

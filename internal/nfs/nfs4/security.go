@@ -6,16 +6,18 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
 
 // inExport returns the filehandle of h, given the result of Request.Listed for its export.
-func (c *compound) inExport(h volume.Handle, listed volume.Rule) filehandle {
+func (c *compound) inExport(h schema.Handle, listed exportfs.Rule) filehandle {
 	rule, ok := c.req.Apply(listed)
 	if !ok {
-		rule = volume.Rule{Export: listed.Export, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: rpc.NoID, AnonGID: rpc.NoID, Security: listed.Security}
+		rule = exportfs.Rule{Export: listed.Export, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: rpc.NoID, AnonGID: rpc.NoID, Security: listed.Security}
 	}
 	return filehandle{set: true, h: h, rule: rule, unprotected: !ok}
 }
@@ -51,65 +53,65 @@ func (c *compound) hidesAttributes() bool {
 // checkSecurity returns the status of an operation that has made an unprotected filehandle the
 // current one (RFC 8881 section 2.6.3.1). An operation that replaces the filehandle leaves the
 // error to the next operation, if that is allowed to report it.
-func (c *compound) checkSecurity(op uint32) status {
+func (c *compound) checkSecurity(op uint32) nfsstatus.Status {
 	if replacesFH(op) {
 		d := xdr.NewDecoder(c.d.Rest())
 		next := d.Uint32()
 		// In NFSv4.0, an OPEN that fails this early would not advance its owner's sequence number.
 		reports := next == opnumLookupP || next == opnumOpen && c.minor > 0
 		if d.Err() != nil || reports || c.mayRunUnprotected(next) {
-			return statusOK
+			return nfsstatus.OK
 		}
 	}
 	return c.wrongSecurity()
 }
 
-func (c *compound) wrongSecurity() status {
+func (c *compound) wrongSecurity() nfsstatus.Status {
 	c.req.Unprotected = c.cur.h.Export
-	return errWrongSec
+	return nfsstatus.ErrWrongSec
 }
 
 // nestedExport looks a name up in an unprotected directory. Such a request may learn only of the
 // exports in it that admit the client, which have their own demands.
 func (c *compound) nestedExport(name []byte) (filehandle, bool) {
 	dir, st := c.node(&c.cur)
-	if st != statusOK || dir.Type != volume.TypeDir || checkName(name) != statusOK {
+	if st != nfsstatus.OK || dir.Type != schema.TypeDir || checkName(name) != nfsstatus.OK {
 		return filehandle{}, false
 	}
-	n, st := c.tx.Tree.Lookup(&volume.Cred{}, dir, string(name))
-	if st != statusOK {
+	n, st := c.tx.Tree.Lookup(&schema.Cred{}, dir, string(name))
+	if st != nfsstatus.OK {
 		return filehandle{}, false
 	}
 	fh, st := c.childHandle(n, c.cur.rule)
-	return fh, st == statusOK && fh.h.Export != c.cur.h.Export
+	return fh, st == nfsstatus.OK && fh.h.Export != c.cur.h.Export
 }
 
 // opSecinfo is SECINFO (RFC 8881 section 18.29). Linux sends it with its machine credential, which
 // the directory may not accept.
-func opSecinfo(c *compound) status {
+func opSecinfo(c *compound) nfsstatus.Status {
 	fh, st := c.lookup(c.a.name)
-	if st == errWrongSec {
+	if st == nfsstatus.ErrWrongSec {
 		c.req.Unprotected = 0
 		return c.secinfo(&c.cur)
 	}
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	return c.secinfo(&fh)
 }
 
 // opSecinfoNoName is SECINFO_NO_NAME (RFC 8881 section 18.45).
-func opSecinfoNoName(c *compound) status {
+func opSecinfoNoName(c *compound) nfsstatus.Status {
 	const styleParent = 1
 	if !c.cur.set {
-		return errNoFileHandle
+		return nfsstatus.ErrNoFileHandle
 	}
 	x, _ := c.tx.Handles().Export(c.cur.h.Export)
 	if c.a.count != styleParent || c.cur.unprotected && x.Root != c.cur.h.Ino {
 		return c.secinfo(&c.cur)
 	}
 	fh, st := c.parent()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	return c.secinfo(&fh)
@@ -120,7 +122,7 @@ const kerberosOID = "\x2a\x86\x48\x86\xf7\x12\x01\x02\x02"
 
 // secinfo appends the flavors of a filehandle, the preferred one first, and consumes the current
 // filehandle.
-func (c *compound) secinfo(fh *filehandle) status {
+func (c *compound) secinfo(fh *filehandle) nfsstatus.Status {
 	flavors := fh.rule.Security.Flavors()
 	if fh.pseudo() {
 		flavors = c.pseudoFlavors()
@@ -137,7 +139,7 @@ func (c *compound) secinfo(fh *filehandle) status {
 		c.e.Uint32(uint32(f-exportfs.FlavorKrb5) + 1) // rpc_gss_svc_t
 	}
 	c.setCurrent(filehandle{})
-	return statusOK
+	return nfsstatus.OK
 }
 
 // pseudoFlavors returns the flavors to offer for the pseudo file system, which accepts all. A
@@ -180,32 +182,32 @@ func (c *compound) principal() state.Principal { return principalOf(&c.req.Call.
 
 // checkMachine returns NFS4ERR_WRONG_CRED if a client has state protection, and the request does
 // not have its machine credential.
-func (c *compound) checkMachine(id locks.ClientID) status {
+func (c *compound) checkMachine(id locks.ClientID) nfsstatus.Status {
 	if machine, ok := c.p.sessions.MachineCredential(id); ok && machine != c.principal() {
-		return errWrongCred
+		return nfsstatus.ErrWrongCred
 	}
-	return statusOK
+	return nfsstatus.OK
 }
 
 // admitProtected checks the first operation of a request against the state protection of its
 // client, before the request can disturb the client's slots or connections.
-func (f *Leader) admitProtected(req *volume.Request, op *firstOp, known *leaderSession) status {
+func (f *Leader) admitProtected(req *volume.Request, op *firstOp, known *leaderSession) nfsstatus.Status {
 	if known == nil || known.machine == nil {
-		return statusOK
+		return nfsstatus.OK
 	}
 	if op.op != opnumSequence {
 		if *known.machine != principalOf(&req.Call.Auth) {
-			return errWrongCred
+			return nfsstatus.ErrWrongCred
 		}
-		return statusOK
+		return nfsstatus.OK
 	}
 	// A new connection is not bound. A request that was or is being executed must get its reply
 	// there nonetheless, because the client would send it again on another slot.
 	if known.users.contains(req.Client) || f.leases.IsProposed(op.seq.session, op.seq.slot, op.seq.seqid) {
-		return statusOK
+		return nfsstatus.OK
 	}
-	if slot, st := (slotRecorder{f}).Slot(op.seq.session, op.seq.slot); st != statusOK || slot.Used && slot.Seq == op.seq.seqid {
-		return statusOK
+	if slot, st := (slotRecorder{f}).Slot(op.seq.session, op.seq.slot); st != nfsstatus.OK || slot.Used && slot.Seq == op.seq.seqid {
+		return nfsstatus.OK
 	}
-	return errConnNotBound
+	return nfsstatus.ErrConnNotBound
 }

@@ -9,7 +9,9 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -47,7 +49,7 @@ func TestWrongSecurity(t *testing.T) {
 			{[]nfsv4.NfsArgop4{putfh(dir), open("o", "f", 1, 0, noCreate())}, 1},
 			{[]nfsv4.NfsArgop4{putfh(dir), remove("f")}, 0},
 		} {
-			if got := len(c.want(errWrongSec, tt.ops...)) - 1; got != tt.failed {
+			if got := len(c.want(nfsstatus.ErrWrongSec, tt.ops...)) - 1; got != tt.failed {
 				t.Errorf("flavor %d, compound %d: operation %d failed, want %d", s.auth.Flavor, i, got, tt.failed)
 			}
 		}
@@ -66,13 +68,13 @@ func TestWrongSecurity(t *testing.T) {
 	c.ok(putfh(file), read(nfsv4.Stateid4{}, 0, 10))
 	c.ok(putfh(dir), mkdir("d", 0o700))
 	s.rules[0].Security.Refused = 1 << exportfs.TransportPlain
-	c.want(errWrongSec, putfh(file), read(nfsv4.Stateid4{}, 0, 10))
-	c.want(errWrongSec, putfh(dir), mkdir("e", 0o700))
+	c.want(nfsstatus.ErrWrongSec, putfh(file), read(nfsv4.Stateid4{}, 0, 10))
+	c.want(nfsstatus.ErrWrongSec, putfh(dir), mkdir("e", 0o700))
 }
 
 func TestSecinfoOfNestedExport(t *testing.T) {
 	s := newServer(t)
-	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o700}, volume.ExportSpec{Path: testDir + "/secret", Mode: 0o700})
+	s.setExports(schema.ExportSpec{Path: testDir, Mode: 0o700}, schema.ExportSpec{Path: testDir + "/secret", Mode: 0o700})
 	s.rules[1].Security.Grants[0].Flavor = exportfs.FlavorKrb5p
 	c := s.newClient("a")
 	dir := c.data()
@@ -83,11 +85,11 @@ func TestSecinfoOfNestedExport(t *testing.T) {
 			t.Errorf("%s has the flavors %v", name, got)
 		}
 	}
-	c.want(errWrongSec, putfh(dir), lookup("secret"))
+	c.want(nfsstatus.ErrWrongSec, putfh(dir), lookup("secret"))
 	s.auth = rootAuth
 	c.ok(putfh(dir), mkdir("plain", 0o777))
 	s.auth = kerberos(rpc.AuthKrb5p, "alice")
-	c.want(errWrongSec, putfh(dir), lookup("plain"))
+	c.want(nfsstatus.ErrWrongSec, putfh(dir), lookup("plain"))
 	c.ok(putfh(dir), lookup("secret"), getattr(attrType))
 }
 
@@ -95,33 +97,33 @@ func TestStateProtection(t *testing.T) {
 	s, machine := newServer(t), kerberos(rpc.AuthKrb5i, "host/a")
 	exchange := exchangeID("a", [8]byte{1}, 0).(*nfsv4.NfsArgop4_OP_EXCHANGE_ID)
 	exchange.OpexchangeId.EiaStateProtect = &nfsv4.StateProtect4A_SP4_MACH_CRED{SpaMachOps: nfsv4.StateProtectOps4{SpoMustAllow: []uint32{1 << opnumClose, 1 << (opnumWrite - 32)}}}
-	want := func(st status, op nfsv4.NfsArgop4) nfsv4.NfsResop4 {
+	want := func(st nfsstatus.Status, op nfsv4.NfsArgop4) nfsv4.NfsResop4 {
 		t.Helper()
 		res := s.compound(2, op)
-		if status(res.Status) != st {
+		if nfsstatus.Status(res.Status) != st {
 			t.Fatalf("%T as %+v: status %d, want %d", op, s.auth, res.Status, st)
 		}
 		return res.Resarray[0]
 	}
 	s.auth = kerberos(rpc.AuthKrb5, "host/a")
-	want(errInval, exchange)
+	want(nfsstatus.ErrInval, exchange)
 	s.auth = machine
-	ok := want(statusOK, exchange).(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
+	ok := want(nfsstatus.OK, exchange).(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
 	if allowed := ok.EirStateProtect.(*nfsv4.StateProtect4R_SP4_MACH_CRED).SprMachOps.SpoMustAllow; !slices.Equal(allowed, []uint32{1 << opnumClose}) {
 		t.Errorf("spo_must_allow is %x", allowed)
 	}
 	others := []rpc.Auth{rootAuth, kerberos(rpc.AuthKrb5, "host/a"), kerberos(rpc.AuthKrb5p, "alice")}
 	for _, s.auth = range others {
-		want(errWrongCred, createSession(ok.EirClientid, ok.EirSequenceid))
+		want(nfsstatus.ErrWrongCred, createSession(ok.EirClientid, ok.EirSequenceid))
 	}
 	s.auth = machine
 	c := &client{server: s, minor: 2, id: ok.EirClientid, cache: true}
-	c.session = want(statusOK, createSession(c.id, ok.EirSequenceid)).(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession.(*nfsv4.CreateSession4res_NFS4_OK).CsrResok4.CsrSessionid
+	c.session = want(nfsstatus.OK, createSession(c.id, ok.EirSequenceid)).(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession.(*nfsv4.CreateSession4res_NFS4_OK).CsrResok4.CsrSessionid
 	c.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
 	s.open() // the protection is stored
 	for _, s.auth = range others {
-		want(errWrongCred, &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: c.session}})
-		want(errWrongCred, &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: nfsv4.DestroyClientid4args{DcaClientid: c.id}})
+		want(nfsstatus.ErrWrongCred, &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: c.session}})
+		want(nfsstatus.ErrWrongCred, &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: nfsv4.DestroyClientid4args{DcaClientid: c.id}})
 	}
 
 	// The machine closes a user's file in an export that does not accept its flavor.
@@ -130,22 +132,22 @@ func TestStateProtection(t *testing.T) {
 	closeOp := &nfsv4.NfsArgop4_OP_CLOSE{Opclose: nfsv4.Close4args{OpenStateid: results[2].(*nfsv4.NfsResop4_OP_OPEN).Opopen.(*nfsv4.Open4res_NFS4_OK).Resok4.Stateid}}
 	file := results[3].(*nfsv4.NfsResop4_OP_GETFH).Opgetfh.(*nfsv4.Getfh4res_NFS4_OK).Resok4.Object
 	s.auth = kerberos(rpc.AuthKrb5i, "alice")
-	c.want(errWrongSec, putfh(file), getattr(attrSize), closeOp)
+	c.want(nfsstatus.ErrWrongSec, putfh(file), getattr(attrSize), closeOp)
 	s.auth = machine
-	c.want(errWrongSec, putfh(file), getattr(attrSize), read(nfsv4.Stateid4{}, 0, 1))
-	c.want(errWrongSec, putfh(file), getattr(attrSize))
+	c.want(nfsstatus.ErrWrongSec, putfh(file), getattr(attrSize), read(nfsv4.Stateid4{}, 0, 1))
+	c.want(nfsstatus.ErrWrongSec, putfh(file), getattr(attrSize))
 	if got := attrsOf(c.ok(putfh(file), getattr(attrSize), closeOp)[1]); len(got.AttrVals) > 0 {
 		t.Errorf("the machine has learned the attributes %+v", got)
 	}
 
 	// A new leader answers only retries on a connection that the machine has not bound.
 	leader := NewLeader(s.p, s.v, 0)
-	admit := func(want status, auth rpc.Auth, port uint16, ops ...nfsv4.NfsArgop4) {
+	admit := func(want nfsstatus.Status, auth rpc.Auth, port uint16, ops ...nfsv4.NfsArgop4) {
 		t.Helper()
 		req := volume.Request{Client: netip.AddrPortFrom(testClient.Addr(), port), Call: rpc.Call{Prog: rpc.ProgNFS, Vers: 4, Proc: 1, Auth: auth, Args: encodeCompound(t, 2, ops)}}
-		got := statusOK
+		got := nfsstatus.OK
 		if reply, done := leader.Admit(nil, &req, summarize(&req), true, 0); done {
-			got = status(binary.BigEndian.Uint32(reply[rpcReplyBytes:]))
+			got = nfsstatus.Status(binary.BigEndian.Uint32(reply[rpcReplyBytes:]))
 		}
 		if got != want {
 			t.Errorf("%T from port %d: status %d, want %d", ops[0], port, got, want)
@@ -153,14 +155,14 @@ func TestStateProtection(t *testing.T) {
 	}
 	bind := &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: c.session, BctsaDir: bindFore}}
 	c.seq--
-	admit(statusOK, machine, 1, c.sequence(), putfh(file), getattr(attrSize), closeOp)
+	admit(nfsstatus.OK, machine, 1, c.sequence(), putfh(file), getattr(attrSize), closeOp)
 	next := c.sequence()
-	admit(errConnNotBound, rootAuth, 1, next)
-	admit(errWrongCred, rootAuth, 1, bind)
-	admit(statusOK, machine, 1, bind)
-	admit(errConnNotBound, rootAuth, 2, next)
-	admit(statusOK, rootAuth, 1, next)
+	admit(nfsstatus.ErrConnNotBound, rootAuth, 1, next)
+	admit(nfsstatus.ErrWrongCred, rootAuth, 1, bind)
+	admit(nfsstatus.OK, machine, 1, bind)
+	admit(nfsstatus.ErrConnNotBound, rootAuth, 2, next)
+	admit(nfsstatus.OK, rootAuth, 1, next)
 	next = c.sequence()
-	admit(statusOK, rootAuth, 1, next, putfh(file), remove("f"))
-	admit(statusOK, rootAuth, 2, next, putfh(file), remove("f")) // before it is applied
+	admit(nfsstatus.OK, rootAuth, 1, next, putfh(file), remove("f"))
+	admit(nfsstatus.OK, rootAuth, 2, next, putfh(file), remove("f")) // before it is applied
 }

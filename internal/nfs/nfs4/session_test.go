@@ -7,7 +7,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -15,7 +15,7 @@ func TestMountLikeLinux(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("linux")
 	res := c.ok(putrootfh(), getfh(), getattr(attrSupportedAttrs, attrType, attrFSID, attrLeaseTime))
-	if len(fhOf(res[1])) != volume.HandleBytes {
+	if len(fhOf(res[1])) != schema.HandleBytes {
 		t.Errorf("root handle %x", fhOf(res[1]))
 	}
 	c.ok(putrootfh(), &nfsv4.NfsArgop4_OP_SECINFO_NO_NAME{})
@@ -33,7 +33,7 @@ func TestExactlyOnce(t *testing.T) {
 	dir := c.data()
 	args := encodeCompound(t, 2, []nfsv4.NfsArgop4{c.sequence(), putfh(dir), mkdir("d", 0o755), getfh()})
 	first := s.raw(args)
-	if st := status(s.decode(first).Status); st != statusOK {
+	if st := nfsstatus.Status(s.decode(first).Status); st != nfsstatus.OK {
 		t.Fatal(st)
 	}
 	count := func() int { return len(entriesOf(c.ok(putfh(dir), readdirOp(0, 8192, 8192))[1])) }
@@ -50,7 +50,7 @@ func TestExactlyOnce(t *testing.T) {
 	// The same sequence number with different operations is not a retry (RFC 8881 section
 	// 2.10.6.1.3.1).
 	c.seq -= 2
-	c.want(errSeqFalseRetry, putfh(dir), mkdir("e", 0o755), getfh())
+	c.want(nfsstatus.ErrSeqFalseRetry, putfh(dir), mkdir("e", 0o755), getfh())
 }
 
 func TestCompoundRules(t *testing.T) {
@@ -69,39 +69,39 @@ func TestCompoundRules(t *testing.T) {
 		name    string
 		minor   uint32
 		ops     []nfsv4.NfsArgop4
-		want    status
+		want    nfsstatus.Status
 		results int
 	}{
-		{"minor 0", 0, []nfsv4.NfsArgop4{putrootfh()}, statusOK, 1},
-		{"SEQUENCE in minor 0", 0, []nfsv4.NfsArgop4{seq()}, errOpIllegal, 1},
-		{"minor 3", 3, []nfsv4.NfsArgop4{seq()}, errMinorVersMismatch, 0},
-		{"no operations", 2, nil, statusOK, 0},
-		{"no SEQUENCE", 2, []nfsv4.NfsArgop4{putrootfh()}, errOpNotInSession, 1},
-		{"mutating, no SEQUENCE", 2, []nfsv4.NfsArgop4{remove("x")}, errOpNotInSession, 1},
-		{"second SEQUENCE", 2, []nfsv4.NfsArgop4{seq(), putrootfh(), seq()}, errSequencePos, 3},
-		{"EXCHANGE_ID not alone", 2, []nfsv4.NfsArgop4{exchangeID("b", [8]byte{}, 0), putrootfh()}, errNotOnlyOp, 1},
-		{"CREATE_SESSION not alone", 2, []nfsv4.NfsArgop4{createSession(1, 1), putrootfh()}, errNotOnlyOp, 1},
-		{"DESTROY_SESSION not alone", 2, []nfsv4.NfsArgop4{destroy, putrootfh()}, errNotOnlyOp, 1},
-		{"DESTROY_SESSION of its own not last", 2, []nfsv4.NfsArgop4{seq(), destroy, putrootfh()}, errNotOnlyOp, 2},
-		{"BIND_CONN_TO_SESSION after SEQUENCE", 2, []nfsv4.NfsArgop4{seq(), bind}, errNotOnlyOp, 2},
-		{"BIND_CONN_TO_SESSION", 2, []nfsv4.NfsArgop4{bind}, statusOK, 1},
+		{"minor 0", 0, []nfsv4.NfsArgop4{putrootfh()}, nfsstatus.OK, 1},
+		{"SEQUENCE in minor 0", 0, []nfsv4.NfsArgop4{seq()}, nfsstatus.ErrOpIllegal, 1},
+		{"minor 3", 3, []nfsv4.NfsArgop4{seq()}, nfsstatus.ErrMinorVersMismatch, 0},
+		{"no operations", 2, nil, nfsstatus.OK, 0},
+		{"no SEQUENCE", 2, []nfsv4.NfsArgop4{putrootfh()}, nfsstatus.ErrOpNotInSession, 1},
+		{"mutating, no SEQUENCE", 2, []nfsv4.NfsArgop4{remove("x")}, nfsstatus.ErrOpNotInSession, 1},
+		{"second SEQUENCE", 2, []nfsv4.NfsArgop4{seq(), putrootfh(), seq()}, nfsstatus.ErrSequencePos, 3},
+		{"EXCHANGE_ID not alone", 2, []nfsv4.NfsArgop4{exchangeID("b", [8]byte{}, 0), putrootfh()}, nfsstatus.ErrNotOnlyOp, 1},
+		{"CREATE_SESSION not alone", 2, []nfsv4.NfsArgop4{createSession(1, 1), putrootfh()}, nfsstatus.ErrNotOnlyOp, 1},
+		{"DESTROY_SESSION not alone", 2, []nfsv4.NfsArgop4{destroy, putrootfh()}, nfsstatus.ErrNotOnlyOp, 1},
+		{"DESTROY_SESSION of its own not last", 2, []nfsv4.NfsArgop4{seq(), destroy, putrootfh()}, nfsstatus.ErrNotOnlyOp, 2},
+		{"BIND_CONN_TO_SESSION after SEQUENCE", 2, []nfsv4.NfsArgop4{seq(), bind}, nfsstatus.ErrNotOnlyOp, 2},
+		{"BIND_CONN_TO_SESSION", 2, []nfsv4.NfsArgop4{bind}, nfsstatus.OK, 1},
 		{"unknown session", 2, []nfsv4.NfsArgop4{badSession, putrootfh()}, nfsstatus.ErrBadSession, 1},
-		{"slot out of range", 2, []nfsv4.NfsArgop4{badSlot, putrootfh()}, errBadSlot, 1},
-		{"too many operations", 2, many, errTooManyOps, 1},
-		{"4.2 operation in 4.1", 1, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_SEEK{}}, errOpIllegal, 2},
+		{"slot out of range", 2, []nfsv4.NfsArgop4{badSlot, putrootfh()}, nfsstatus.ErrBadSlot, 1},
+		{"too many operations", 2, many, nfsstatus.ErrTooManyOps, 1},
+		{"4.2 operation in 4.1", 1, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_SEEK{}}, nfsstatus.ErrOpIllegal, 2},
 		{"operation of 4.0", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_RENEW{}}, nfsstatus.ErrNotSupp, 2},
 		{"offload", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_OFFLOAD_STATUS{}}, nfsstatus.ErrNotSupp, 2},
-		{"layout", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_LAYOUTGET{Oplayoutget: nfsv4.Layoutget4args{LogaIomode: 1, LogaLayoutType: 1}}}, errLayoutUnavailable, 2},
-		{"illegal", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_ILLEGAL{}}, errOpIllegal, 2},
-		{"no filehandle", 2, []nfsv4.NfsArgop4{seq(), getfh()}, errNoFileHandle, 2},
-		{"nothing saved", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_RESTOREFH{}}, errRestoreFH, 2},
-		{"own client id", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: nfsv4.DestroyClientid4args{DcaClientid: c.id}}}, errClientIDBusy, 2},
-		{"DELEGRETURN", 2, []nfsv4.NfsArgop4{seq(), putrootfh(), &nfsv4.NfsArgop4_OP_DELEGRETURN{}}, errBadStateid, 3},
-		{"GET_DIR_DELEGATION", 2, []nfsv4.NfsArgop4{seq(), putrootfh(), &nfsv4.NfsArgop4_OP_GET_DIR_DELEGATION{}}, statusOK, 3},
+		{"layout", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_LAYOUTGET{Oplayoutget: nfsv4.Layoutget4args{LogaIomode: 1, LogaLayoutType: 1}}}, nfsstatus.ErrLayoutUnavailable, 2},
+		{"illegal", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_ILLEGAL{}}, nfsstatus.ErrOpIllegal, 2},
+		{"no filehandle", 2, []nfsv4.NfsArgop4{seq(), getfh()}, nfsstatus.ErrNoFileHandle, 2},
+		{"nothing saved", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_RESTOREFH{}}, nfsstatus.ErrRestoreFH, 2},
+		{"own client id", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: nfsv4.DestroyClientid4args{DcaClientid: c.id}}}, nfsstatus.ErrClientIDBusy, 2},
+		{"DELEGRETURN", 2, []nfsv4.NfsArgop4{seq(), putrootfh(), &nfsv4.NfsArgop4_OP_DELEGRETURN{}}, nfsstatus.ErrBadStateID, 3},
+		{"GET_DIR_DELEGATION", 2, []nfsv4.NfsArgop4{seq(), putrootfh(), &nfsv4.NfsArgop4_OP_GET_DIR_DELEGATION{}}, nfsstatus.OK, 3},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			res := s.compound(tc.minor, tc.ops...)
-			if status(res.Status) != tc.want || len(res.Resarray) != tc.results {
+			if nfsstatus.Status(res.Status) != tc.want || len(res.Resarray) != tc.results {
 				t.Fatalf("status %d, %d results; want %d, %d", res.Status, len(res.Resarray), tc.want, tc.results)
 			}
 			if tc.results > 0 && statusOf(t, res.Resarray[tc.results-1]) != tc.want {
@@ -116,7 +116,7 @@ func TestMalformedOperation(t *testing.T) {
 	c := s.newClient("a")
 	args := encodeCompound(t, 2, []nfsv4.NfsArgop4{c.sequence(), putrootfh(), remove("some name")})
 	res := s.decode(s.raw(args[:len(args)-4]))
-	if status(res.Status) != errBadXDR || len(res.Resarray) != 3 {
+	if nfsstatus.Status(res.Status) != nfsstatus.ErrBadXDR || len(res.Resarray) != 3 {
 		t.Errorf("status %d, %d results; want NFS4ERR_BADXDR and 3", res.Status, len(res.Resarray))
 	}
 }
@@ -132,11 +132,11 @@ func TestCreateSessionReplay(t *testing.T) {
 	bad := createSession(ok.EirClientid, ok.EirSequenceid+1).(*nfsv4.NfsArgop4_OP_CREATE_SESSION)
 	bad.OpcreateSession.CsaFlags = 1 << 20
 	for range 2 { // an error is recorded and replayed as well
-		if st := status(s.compound(2, bad).Status); st != errInval {
+		if st := nfsstatus.Status(s.compound(2, bad).Status); st != nfsstatus.ErrInval {
 			t.Errorf("unknown flag: status %d, want NFS4ERR_INVAL", st)
 		}
 	}
-	if st := status(s.compound(2, createSession(ok.EirClientid, ok.EirSequenceid+2)).Status); st != statusOK {
+	if st := nfsstatus.Status(s.compound(2, createSession(ok.EirClientid, ok.EirSequenceid+2)).Status); st != nfsstatus.OK {
 		t.Errorf("next session: status %d", st)
 	}
 }
@@ -148,7 +148,7 @@ func TestExchangeIDIsConsistent(t *testing.T) {
 		t.Errorf("two replicas answer\n%x\n%x", a, b)
 	}
 	s := newServer(t)
-	if st := status(s.compound(2, exchangeID("a", [8]byte{1}, 1<<31)).Status); st != errInval {
+	if st := nfsstatus.Status(s.compound(2, exchangeID("a", [8]byte{1}, 1<<31)).Status); st != nfsstatus.ErrInval {
 		t.Errorf("CONFIRMED_R in a request: status %d, want NFS4ERR_INVAL", st)
 	}
 }
@@ -159,8 +159,8 @@ func TestReplyLimits(t *testing.T) {
 	fh := c.create("f", string(make([]byte, 8192)))
 	// A reply that the client wants cached must fit in the cache (ca_maxresponsesize_cached is
 	// 4096). No operation runs after the one that exceeds the limit.
-	c.want(errRepTooBigToCache, putfh(fh), read(nfsv4.Stateid4{}, 0, 8192))
-	c.want(errRepTooBigToCache, putfh(fh), read(nfsv4.Stateid4{}, 0, 8192), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
+	c.want(nfsstatus.ErrRepTooBigToCache, putfh(fh), read(nfsv4.Stateid4{}, 0, 8192))
+	c.want(nfsstatus.ErrRepTooBigToCache, putfh(fh), read(nfsv4.Stateid4{}, 0, 8192), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	c.cache = false
 	c.ok(putfh(fh), read(nfsv4.Stateid4{}, 0, 8192), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	// Many results of 64 KiB that exceed ca_maxresponsesize together.
@@ -169,21 +169,21 @@ func TestReplyLimits(t *testing.T) {
 	for range 3 {
 		ops = append(ops, read(nfsv4.Stateid4{}, 0, 1<<20))
 	}
-	c.want(errRepTooBig, ops...)
+	c.want(nfsstatus.ErrRepTooBig, ops...)
 }
 
 func TestDestroy(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	destroyClient := &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: nfsv4.DestroyClientid4args{DcaClientid: c.id}}
-	if st := status(s.compound(2, destroyClient).Status); st != errClientIDBusy {
+	if st := nfsstatus.Status(s.compound(2, destroyClient).Status); st != nfsstatus.ErrClientIDBusy {
 		t.Errorf("DESTROY_CLIENTID with a session: status %d, want NFS4ERR_CLIENTID_BUSY", st)
 	}
 	c.ok(&nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: c.session}})
-	if st := status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
+	if st := nfsstatus.Status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
 		t.Errorf("after DESTROY_SESSION: status %d, want NFS4ERR_BADSESSION", st)
 	}
-	if st := status(s.compound(2, destroyClient).Status); st != statusOK {
+	if st := nfsstatus.Status(s.compound(2, destroyClient).Status); st != nfsstatus.OK {
 		t.Errorf("DESTROY_CLIENTID: status %d", st)
 	}
 }
@@ -198,7 +198,7 @@ func TestExpireCommand(t *testing.T) {
 	c.ok(putfh(fh), write(sid, 0, "still here"))
 	expire := commandEntry(ExpireCommand(locks.ClientID(c.id)))
 	s.apply(expire)
-	if st := status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
+	if st := nfsstatus.Status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
 		t.Errorf("session of an expired client: status %d, want NFS4ERR_BADSESSION", st)
 	}
 	s.newClient("b").want(nfsstatus.ErrStale, putfh(fh))

@@ -12,6 +12,8 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -33,7 +35,7 @@ type settlement struct {
 	// replies are those of the OPENs, for a client that has to retry one with the next leader.
 	replies []settledReply
 	// released lists removed files that have no unlogged opens but those in opens.
-	released []volume.Ino
+	released []schema.Ino
 	offers   offerList
 	closes   closeList
 	// confirmBelow is for locks.Opens.ConfirmBelow.
@@ -74,7 +76,7 @@ func decodeReplies(d *xdr.Decoder) (replies []settledReply) {
 // recordReplies stores replies in their slots, unless those have later ones.
 func (p *Program) recordReplies(kv locks.KV, replies []settledReply) {
 	for _, r := range replies {
-		if verdict, _, st := p.sessions.BeginMutating(r.session, r.slot, r.seq, r.fingerprint); st == statusOK && verdict == state.New {
+		if verdict, _, st := p.sessions.BeginMutating(r.session, r.slot, r.seq, r.fingerprint); st == nfsstatus.OK && verdict == state.New {
 			p.sessions.Record(kv, r.session, r.slot, r.seq, r.fingerprint, r.reply)
 		}
 	}
@@ -114,13 +116,13 @@ func (s *settlement) encode() []byte {
 func (s *settlement) decode(d *xdr.Decoder) {
 	for range d.Count(many, 40) {
 		s.opens = append(s.opens, locks.UnloggedOpen{
-			ID: locks.OpenID(d.Uint64()), Client: locks.ClientID(d.Uint64()), Ino: volume.Ino(d.Uint64()),
+			ID: locks.OpenID(d.Uint64()), Client: locks.ClientID(d.Uint64()), Ino: schema.Ino(d.Uint64()),
 			Owner: d.String(locks.MaxStoredBytes), Seqid: d.Uint32(), Modes: d.Uint32(), Adopted: d.Bool(),
 		})
 	}
 	s.replies = decodeReplies(d)
 	for range d.Count(many, 8) {
-		s.released = append(s.released, volume.Ino(d.Uint64()))
+		s.released = append(s.released, schema.Ino(d.Uint64()))
 	}
 	s.closes, s.confirmBelow, s.offers = decodeCloses(d), d.Uint64(), decodeOffers(d)
 	s.begin, s.end, s.finished = d.Bool(), d.Bool(), d.Bool()
@@ -236,11 +238,11 @@ func (f *Leader) findOrphans(nowNS int64) {
 	if !scan {
 		return
 	}
-	var found []volume.Ino
+	var found []schema.Ino
 	f.v.Peek(func(tx *volume.Tx) { found = slices.DeleteFunc(tx.Tree.Orphans(), f.p.InUse) })
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.orphans = append(u.orphans, slices.DeleteFunc(found, func(ino volume.Ino) bool { return !u.knowsAll(ino) })...)
+	u.orphans = append(u.orphans, slices.DeleteFunc(found, func(ino schema.Ino) bool { return !u.knowsAll(ino) })...)
 }
 
 // advance runs the timers of opens and fences.
@@ -287,7 +289,7 @@ func (u *unloggedOpens) takeDue(s *settlement, nowNS int64, all bool) []*unlogge
 
 // takeOrphans selects the removed files for the next command. A file that still has unlogged opens
 // waits until they have been logged.
-func (u *unloggedOpens) takeOrphans(nowNS int64) (released []volume.Ino) {
+func (u *unloggedOpens) takeOrphans(nowNS int64) (released []schema.Ino) {
 	next := u.orphans[:min(len(u.orphans), maxReleased)]
 	u.orphans = u.orphans[len(next):]
 	for _, ino := range next {

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // A request such as GETATTR presents no stateid, so the leader cannot adopt the open behind it. A
@@ -33,7 +33,7 @@ func (f *Leader) noteUse(sum *Summary, nowNS int64) {
 }
 
 // keep reports whether a removed file is a suspect, and if so keeps it.
-func (u *unloggedOpens) keep(ino volume.Ino, nowNS int64) bool {
+func (u *unloggedOpens) keep(ino schema.Ino, nowNS int64) bool {
 	if _, ok := u.kept[ino]; !ok && u.suspects[ino] {
 		u.kept[ino] = nowNS
 		u.suspecting.Store(true)

@@ -11,6 +11,8 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // An OPEN that creates, truncates and denies nothing is granted from the leader's memory, and so is
@@ -34,7 +36,7 @@ type unloggedOpens struct {
 	// firstGeneration is the first generation of opens that this leader grants, and firstIno the
 	// first file that was created under it.
 	firstGeneration uint32
-	firstIno        volume.Ino
+	firstIno        schema.Ino
 	// work is signaled when Leader.Settle has something to do, and changed when a request that
 	// Leader.Prepare has held back may be able to proceed.
 	work    chan struct{}
@@ -57,7 +59,7 @@ type unloggedOpens struct {
 	serial         uint32
 
 	byID      map[clientOpen]*unloggedOpen
-	byFile    map[volume.Ino][]*unloggedOpen
+	byFile    map[schema.Ino][]*unloggedOpen
 	perClient map[locks.ClientID]int
 	// closed holds the opens of earlier leaders that were closed, so that they are not adopted.
 	closed map[clientOpen]bool
@@ -68,7 +70,7 @@ type unloggedOpens struct {
 	agedAt    int64 // when the records were last marked as stale
 	// orphans lists the files that were retained because they might have unlogged opens. If
 	// findOrphans is set, the list is incomplete.
-	orphans     []volume.Ino
+	orphans     []schema.Ino
 	findOrphans bool
 
 	// closes holds the unlogged CLOSEs, oldest first. No open with a counter below confirmedBelow
@@ -84,8 +86,8 @@ type unloggedOpens struct {
 
 	// suspects is described in suspects.go. kept has the time of the last use of those that were
 	// removed, and is not checked again before keptUntil.
-	suspects  map[volume.Ino]bool
-	kept      map[volume.Ino]int64
+	suspects  map[schema.Ino]bool
+	kept      map[schema.Ino]int64
 	keptUntil int64
 
 	offers delegationOffers
@@ -128,16 +130,16 @@ func newUnloggedOpens(p *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 		inherited:       inherited,
 		inheritedUntil:  nowNS + int64(p.cfg.Lease),
 		byID:            make(map[clientOpen]*unloggedOpen),
-		byFile:          make(map[volume.Ino][]*unloggedOpen),
+		byFile:          make(map[schema.Ino][]*unloggedOpen),
 		perClient:       make(map[locks.ClientID]int),
 		closed:          make(map[clientOpen]bool),
 		fences:          make(map[fenceKey]fence),
 		slots:           make(map[state.SessionID]map[uint32]slotRecord),
 		findOrphans:     true,
-		suspects:        make(map[volume.Ino]bool),
-		kept:            make(map[volume.Ino]int64),
+		suspects:        make(map[schema.Ino]bool),
+		kept:            make(map[schema.Ino]int64),
 	}
-	u.offers = delegationOffers{byFile: make(map[clientFile]*delegationOffer), proposed: make(map[volume.Ino]bool), scansUntil: nowNS}
+	u.offers = delegationOffers{byFile: make(map[clientFile]*delegationOffer), proposed: make(map[schema.Ino]bool), scansUntil: nowNS}
 	u.aging.until, u.keptUntil = nowNS, nowNS
 	if next := p.table.Opens.NextCounter(); p.table.Opens.AnyProvisional(next) {
 		u.doubtBelow = next
@@ -174,7 +176,7 @@ func (u *unloggedOpens) full(client locks.ClientID) bool {
 }
 
 // ofOwner returns the open of a file by an owner with the given tag, or nil.
-func (u *unloggedOpens) ofOwner(client locks.ClientID, ino volume.Ino, owner locks.Tag) *unloggedOpen {
+func (u *unloggedOpens) ofOwner(client locks.ClientID, ino schema.Ino, owner locks.Tag) *unloggedOpen {
 	for _, o := range u.byFile[ino] {
 		if o.Client == client && o.ID.Tag() == owner {
 			return o
@@ -208,7 +210,7 @@ func (u *unloggedOpens) noteClosed(t *locks.Opens, o clientOpen) {
 }
 
 // knowsAll reports whether this leader has all unlogged opens of a file.
-func (u *unloggedOpens) knowsAll(ino volume.Ino) bool {
+func (u *unloggedOpens) knowsAll(ino schema.Ino) bool {
 	return !u.inherited || ino.CreatedSince(u.firstIno)
 }
 
@@ -216,7 +218,7 @@ func (u *unloggedOpens) knowsAll(ino volume.Ino) bool {
 const maxOrphans = 1 << 16
 
 // Retains implements volume.Guard.
-func (p *Program) Retains(tx *volume.Tx, ino volume.Ino) bool {
+func (p *Program) Retains(tx *volume.Tx, ino schema.Ino) bool {
 	if p.table.Opens.Settled(tx, ino) {
 		return false
 	}
@@ -237,7 +239,7 @@ func (p *Program) Retains(tx *volume.Tx, ino volume.Ino) bool {
 // noteLogged is called in apply after an OPEN. The leader normally has the owner's unlogged open of
 // the file logged first, but a concurrent RENAME can make it look at another file. The client has
 // now been given a new stateid, and will never close the old one.
-func (c *compound) noteLogged(ino volume.Ino) {
+func (c *compound) noteLogged(ino schema.Ino) {
 	f := c.p.leader.Load()
 	if f == nil {
 		return
@@ -314,10 +316,10 @@ func (b *bypass) claimSlot() bool {
 }
 
 // end records the compound's reply, or that it is left to the log. st is its status.
-func (b *bypass) end(st status) {
+func (b *bypass) end(st nfsstatus.Status) {
 	c := b.c
 	// After a failed read, the compound is executed again.
-	if !b.locked && st != volume.ErrIO {
+	if !b.locked && st != nfsstatus.ErrIO {
 		// In the log, a CLOSE works even if its file handle no longer does; see resolveHeld.
 		c.req.NeedsLog = c.req.NeedsLog || !b.opening
 		b.claimSlot()
@@ -347,16 +349,16 @@ func (u *unloggedOpens) record(id slotID, r slotRecord) {
 }
 
 // needsLog abandons a compound that has turned out to change replicated state.
-func (c *compound) needsLog() status {
+func (c *compound) needsLog() nfsstatus.Status {
 	c.req.NeedsLog = true
-	return errDelay
+	return nfsstatus.ErrDelay
 }
 
 // open grants an open that has passed all checks of the file system.
-func (b *bypass) open(n *volume.Inode, a *locks.OpenArgs) (locks.StateID, status) {
+func (b *bypass) open(n *schema.Inode, a *locks.OpenArgs) (locks.StateID, nfsstatus.Status) {
 	c := b.c
 	if !b.claimSlot() {
-		return locks.StateID{}, errDelay
+		return locks.StateID{}, nfsstatus.ErrDelay
 	}
 	u, t, owner := b.opens, c.p.table.Opens, locks.TagOf(a.Owner)
 	_, generation := t.Unlogged()
@@ -382,14 +384,14 @@ func (b *bypass) open(n *volume.Inode, a *locks.OpenArgs) (locks.StateID, status
 	if slot := (slotID{c.seq.session, c.seq.slot}); !slices.Contains(o.slots, slot) {
 		o.slots = append(o.slots, slot)
 	}
-	return o.StateID(), statusOK
+	return o.StateID(), nfsstatus.OK
 }
 
 // close closes an open that is not in the table, or is provisional.
-func (b *bypass) close(n *volume.Inode, sid locks.StateID) status {
+func (b *bypass) close(n *schema.Inode, sid locks.StateID) nfsstatus.Status {
 	c := b.c
 	if !b.claimSlot() {
-		return errDelay
+		return nfsstatus.ErrDelay
 	}
 	u, t := b.opens, c.p.table.Opens
 	id, ok := sid.OpenIDOf(c.client, n.Ino)
@@ -403,23 +405,23 @@ func (b *bypass) close(n *volume.Inode, sid locks.StateID) status {
 	}
 	switch {
 	case o == nil && !u.adoptable(t, key):
-		return errBadStateid
+		return nfsstatus.ErrBadStateID
 	case o != nil:
-		if st := o.CheckSeqid(sid.Seqid); st != statusOK {
+		if st := o.CheckSeqid(sid.Seqid); st != nfsstatus.OK {
 			return st
 		}
 		u.remove(o)
 	}
 	u.noteClosed(t, key)
-	return statusOK
+	return nfsstatus.OK
 }
 
 // testUnlogged implements TEST_STATEID for a stateid that is not in the table.
-func (c *compound) testUnlogged(sid locks.StateID) status {
+func (c *compound) testUnlogged(sid locks.StateID) nfsstatus.Status {
 	id, ok := sid.OpenID(c.client)
 	f := c.p.leader.Load()
 	if !ok || f == nil || !c.tx.ReadOnly() || c.p.table.Opens.Knows(id) {
-		return errBadStateid
+		return nfsstatus.ErrBadStateID
 	}
 	u, key := f.opens, clientOpen{c.client, id}
 	u.mu.Lock()
@@ -428,9 +430,9 @@ func (c *compound) testUnlogged(sid locks.StateID) status {
 		return o.CheckSeqid(sid.Seqid)
 	}
 	if u.adoptable(c.p.table.Opens, key) {
-		return statusOK
+		return nfsstatus.OK
 	}
-	return errBadStateid
+	return nfsstatus.ErrBadStateID
 }
 
 // slotRecordAge is the age from which records are dropped while there are too many.
@@ -446,7 +448,7 @@ func (u *unloggedOpens) pruneSlots(sessions *state.Tables, nowNS int64) {
 		u.agedAt = nowNS
 	}
 	for id, slots := range u.slots {
-		if _, st := sessions.Session(id); st != statusOK {
+		if _, st := sessions.Session(id); st != nfsstatus.OK {
 			u.slotCount -= len(slots)
 			delete(u.slots, id)
 		} else if age {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -39,12 +40,12 @@ var opTable40 [lastOpnum40 + 1]opInfo
 func initOpTable40() {
 	t := &opTable40
 	copy(t[:], opTable[:])
-	wrap := func(op uint32, flags opFlags, wrapper func(v *compound40, run func(*compound) status) status) {
+	wrap := func(op uint32, flags opFlags, wrapper func(v *compound40, run func(*compound) nfsstatus.Status) nfsstatus.Status) {
 		run := t[op].run
 		t[op].flags |= flags
-		t[op].run = func(c *compound) status { return wrapper(&c.v40, run) }
+		t[op].run = func(c *compound) nfsstatus.Status { return wrapper(&c.v40, run) }
 	}
-	own := func(op uint32, flags opFlags, decode func(*args, *xdr.Decoder), run func(*compound) status) {
+	own := func(op uint32, flags opFlags, decode func(*args, *xdr.Decoder), run func(*compound) nfsstatus.Status) {
 		t[op] = opInfo{name: t[op].name, flags: flags, decode: decode, run: run}
 	}
 	own(opnumSetClientID, opMutates, decodeSetClientID, opSetClientID)
@@ -87,12 +88,12 @@ func (v *compound40) run(tag []byte) {
 func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	c := v.c
 	c.limit = maxReplyBytes40
-	c.e.Uint32(uint32(statusOK))
+	c.e.Uint32(uint32(nfsstatus.OK))
 	c.e.Opaque(tag)
 	countAt := c.e.Len()
 	c.e.Uint32(0)
-	st, done, mutated := statusOK, uint32(0), false
-	for st == statusOK && done < c.ops {
+	st, done, mutated := nfsstatus.OK, uint32(0), false
+	for st == nfsstatus.OK && done < c.ops {
 		at := c.e.Len()
 		st = status40(c.runOp(done))
 		c.e.PutUint32(at+4, uint32(st))
@@ -103,8 +104,8 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 		if recorded == nil && !c.tx.ReadOnly() && (c.unrepeatable || c.e.Len()-c.start > maxRecordedBytes40) {
 			e := xdr.NewEncoder(nil)
 			e.Raw(c.e.Bytes()[c.start:at])
-			failOp(e, op, errResource)
-			e.PutUint32(0, uint32(errResource))
+			failOp(e, op, nfsstatus.ErrResource)
+			e.PutUint32(0, uint32(nfsstatus.ErrResource))
 			e.PutUint32(countAt-c.start, done)
 			recorded = e.Bytes()
 		}
@@ -121,18 +122,18 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 }
 
 // status40 replaces the statuses that later minor versions introduced.
-func status40(st status) status {
+func status40(st nfsstatus.Status) nfsstatus.Status {
 	switch st {
-	case errWrongType:
-		return errInval
-	case errRepTooBig:
-		return errResource
+	case nfsstatus.ErrWrongType:
+		return nfsstatus.ErrInval
+	case nfsstatus.ErrRepTooBig:
+		return nfsstatus.ErrResource
 	}
 	return st
 }
 
 // secinfo keeps the current filehandle, which later versions consume (RFC 7530 section 16.31.4).
-func (v *compound40) secinfo(run func(*compound) status) status {
+func (v *compound40) secinfo(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	cur := v.c.cur
 	st := run(v.c)
 	v.c.cur = cur
@@ -140,10 +141,10 @@ func (v *compound40) secinfo(run func(*compound) status) status {
 }
 
 // putFH lets resolveHeld know the client, which only a later operation names.
-func (v *compound40) putFH(run func(*compound) status) status {
+func (v *compound40) putFH(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
 	st := run(c)
-	if st == statusOK || c.tx.ReadOnly() {
+	if st == nfsstatus.OK || c.tx.ReadOnly() {
 		return st
 	}
 	walk(c.req, func(_ uint32, info *opInfo, a *args) bool {

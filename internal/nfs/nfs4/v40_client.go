@@ -7,6 +7,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -23,7 +24,7 @@ func decodeSetClientID(a *args, d *xdr.Decoder) {
 func decodeConfirmClientID(a *args, d *xdr.Decoder) { a.clientID, a.verifier = d.Uint64(), d.Fixed(8) }
 
 // opSetClientID is SETCLIENTID (RFC 7530 section 16.33).
-func opSetClientID(c *compound) status {
+func opSetClientID(c *compound) nfsstatus.Status {
 	ids := c.v40.ids()
 	random := c.req.Random + c.tx.Index()
 	low := uint32(random)
@@ -36,14 +37,14 @@ func opSetClientID(c *compound) status {
 		Confirm:   ids.keys.Digest(digestConfirm, random),
 	}
 	id, st := c.p.sessions.SetClientID(&c.kv, &args)
-	for st == errDelay && c.evictCourtesyClient() {
+	for st == nfsstatus.ErrDelay && c.evictCourtesyClient() {
 		id, st = c.p.sessions.SetClientID(&c.kv, &args)
 	}
 	switch st {
-	case statusOK:
+	case nfsstatus.OK:
 		c.e.Uint64(uint64(id))
 		c.e.Uint64(args.Confirm)
-	case errClientInUse: // the other client's address is withheld
+	case nfsstatus.ErrClientInUse: // the other client's address is withheld
 		c.e.String("")
 		c.e.String("")
 		c.keepResult = true
@@ -52,7 +53,7 @@ func opSetClientID(c *compound) status {
 }
 
 // opConfirmClientID is SETCLIENTID_CONFIRM (RFC 7530 section 16.34).
-func opConfirmClientID(c *compound) status {
+func opConfirmClientID(c *compound) nfsstatus.Status {
 	id, confirm := locks.ClientID(c.a.clientID), binary.BigEndian.Uint64(c.a.verifier)
 	if c.p.sessions.Client40(id) != nil {
 		c.v40.useClient(id) // a courtesy client is reinstated or dropped
@@ -66,20 +67,20 @@ func opConfirmClientID(c *compound) status {
 }
 
 // opRenew is RENEW (RFC 7530 section 16.28). The Leader has renewed the lease.
-func opRenew(c *compound) status {
+func opRenew(c *compound) nfsstatus.Status {
 	_, st := c.v40.useClient(locks.ClientID(c.a.clientID))
 	return st
 }
 
 // useClient makes the operation act for a client.
-func (v *compound40) useClient(id locks.ClientID) (*state.Client40, status) {
+func (v *compound40) useClient(id locks.ClientID) (*state.Client40, nfsstatus.Status) {
 	c := v.c
 	client := c.p.sessions.Client40(id)
 	switch {
 	case client == nil && v.ids().issued(id):
-		return nil, errExpired
+		return nil, nfsstatus.ErrExpired
 	case client == nil:
-		return nil, errStaleClientID
+		return nil, nfsstatus.ErrStaleClientID
 	case client.LostState():
 		// An NFSv4.0 client can be told that its lease has expired, but not that it has lost a part
 		// of its state. It would go on trusting a lock under which it does no I/O.
@@ -87,11 +88,11 @@ func (v *compound40) useClient(id locks.ClientID) (*state.Client40, status) {
 			dropped, _ := c.p.table.ExpireClient(&c.kv, id)
 			c.addDropResult(&dropped)
 		}
-		return nil, errExpired
+		return nil, nfsstatus.ErrExpired
 	}
 	c.reinstate(id)
 	c.client = id
-	return client, statusOK
+	return client, nfsstatus.OK
 }
 
 // summary40 is the part of a Summary that is about NFSv4.0 clients.
@@ -139,28 +140,28 @@ func (f *Leader) clients40(v *summary40) []locks.ClientID {
 
 // admit40 is Admit for NFSv4.0. If the result is not OK, it is that of the compound's first
 // operation, so that no owner's sequence number advances.
-func (f *Leader) admit40(req *volume.Request, v *summary40, logged bool, nowNS int64) status {
+func (f *Leader) admit40(req *volume.Request, v *summary40, logged bool, nowNS int64) nfsstatus.Status {
 	for _, x := range v.sets {
 		if f.ownerInUse(string(x.owner), state.Machine{Verifier: x.verifier, Addr: req.Client.String()}, req.Time, nowNS) {
-			return errDelay
+			return nfsstatus.ErrDelay
 		}
 	}
 	for _, id := range v.confirms {
 		if f.wouldReplaceLiveClient(id, req.Time, nowNS) {
-			return errDelay
+			return nfsstatus.ErrDelay
 		}
 	}
 	if !logged && !f.renew40(v, nowNS, false) {
-		return errDelay
+		return nfsstatus.ErrDelay
 	}
-	return statusOK
+	return nfsstatus.OK
 }
 
 // renew40 renews the leases of a compound's clients. It returns false if the expiry of one is on
 // its way through the log.
 func (f *Leader) renew40(v *summary40, nowNS int64, logged bool) bool {
 	for _, id := range f.clients40(v) {
-		if f.leases.Renew(id, nowNS, logged) != statusOK {
+		if f.leases.Renew(id, nowNS, logged) != nfsstatus.OK {
 			return false
 		}
 	}

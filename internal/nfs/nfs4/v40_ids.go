@@ -4,13 +4,13 @@ import (
 	"encoding/binary"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // ids40 makes and recognizes the client IDs and stateids of NFSv4.0. Without a session, knowing one
 // is all that a request needs to act for a client, so they derive from the volume's secret. That
 // also tells an ID whose client has expired from one that this volume never gave out.
-type ids40 struct{ keys *volume.Handles }
+type ids40 struct{ keys *schema.Handles }
 
 func (v *compound40) ids() ids40 { return ids40{v.c.tx.Handles()} }
 

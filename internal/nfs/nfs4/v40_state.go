@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -31,20 +32,20 @@ func decodeReleaseOwner(a *args, d *xdr.Decoder) { a.lock.owner = a.decodeOwner(
 // useStateid replaces the operation's stateid with the table's form of it, and makes the
 // operation act for its client. It returns the stateid's owner, which for a stateid that was just
 // closed is the one that closed it.
-func (v *compound40) useStateid() (*state.Client40, *state.Owner, status) {
+func (v *compound40) useStateid() (*state.Client40, *state.Owner, nfsstatus.Status) {
 	c := v.c
 	if !c.cur.set {
-		return nil, nil, errNoFileHandle
+		return nil, nil, nfsstatus.ErrNoFileHandle
 	}
 	if other := c.a.stateid.Other; other == locks.AnonymousStateID.Other || other == locks.BypassStateID.Other {
-		return nil, nil, errBadStateid
+		return nil, nil, nfsstatus.ErrBadStateID
 	}
 	id, sid, ok := v.ids().unseal(c.a.stateid)
 	if !ok {
-		return nil, nil, errStaleStateid
+		return nil, nil, nfsstatus.ErrStaleStateID
 	}
 	client, st := v.useClient(id)
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return nil, nil, st
 	}
 	if sid.Seqid == 0 { // it precedes 1; only later versions take it for the current seqid
@@ -52,24 +53,24 @@ func (v *compound40) useStateid() (*state.Client40, *state.Owner, status) {
 	}
 	c.a.stateid = sid
 	owner := client.Closer(sid)
-	if name, st := c.p.table.Opens.OwnerOf(id, sid); st == statusOK {
+	if name, st := c.p.table.Opens.OwnerOf(id, sid); st == nfsstatus.OK {
 		owner = client.StateOwner(name)
 	}
 	if owner == nil {
-		return nil, nil, errBadStateid
+		return nil, nil, nfsstatus.ErrBadStateID
 	}
-	return client, owner, statusOK
+	return client, owner, nfsstatus.OK
 }
 
 // io runs an operation that only checks what its stateid permits.
-func (v *compound40) io(run func(*compound) status) status {
+func (v *compound40) io(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	if !v.c.a.stateid.Special() {
 		_, owner, st := v.useStateid()
-		if st != statusOK {
+		if st != nfsstatus.OK {
 			return st
 		}
 		if !owner.Confirmed {
-			return errBadStateid
+			return nfsstatus.ErrBadStateID
 		}
 	}
 	return run(v.c)
@@ -77,9 +78,9 @@ func (v *compound40) io(run func(*compound) status) status {
 
 // read also accepts an open for writing only, with which clients read to fill their caches (RFC
 // 7530 section 9.1.6).
-func (v *compound40) read(run func(*compound) status) status {
+func (v *compound40) read(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	st := v.io(run)
-	if st == errOpenMode {
+	if st == nfsstatus.ErrOpenMode {
 		v.c.a.stateid = locks.AnonymousStateID
 		st = run(v.c)
 	}
@@ -87,7 +88,7 @@ func (v *compound40) read(run func(*compound) status) status {
 }
 
 // setattr ignores the stateid unless the size is set.
-func (v *compound40) setattr(run func(*compound) status) status {
+func (v *compound40) setattr(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	if !v.c.a.attrs.mask.has(attrSize) {
 		if id, _, ok := v.ids().unseal(v.c.a.stateid); ok {
 			v.useClient(id) // a courtesy client is reinstated or dropped
@@ -97,8 +98,8 @@ func (v *compound40) setattr(run func(*compound) status) status {
 	return v.io(run)
 }
 
-func (v *compound40) testLock(run func(*compound) status) status {
-	if _, st := v.useClient(locks.ClientID(v.c.a.clientID)); st != statusOK {
+func (v *compound40) testLock(run func(*compound) nfsstatus.Status) nfsstatus.Status {
+	if _, st := v.useClient(locks.ClientID(v.c.a.clientID)); st != nfsstatus.OK {
 		return st
 	}
 	return run(v.c)
@@ -106,9 +107,9 @@ func (v *compound40) testLock(run func(*compound) status) status {
 
 // advances reports whether a request with the given outcome uses up its sequence number (RFC 7530
 // section 9.1.7).
-func advances(st status) bool {
+func advances(st nfsstatus.Status) bool {
 	switch st {
-	case errStaleClientID, errStaleStateid, errBadStateid, errBadSeqid, errBadXDR, errResource, errNoFileHandle:
+	case nfsstatus.ErrStaleClientID, nfsstatus.ErrStaleStateID, nfsstatus.ErrBadStateID, nfsstatus.ErrBadSeqID, nfsstatus.ErrBadXDR, nfsstatus.ErrResource, nfsstatus.ErrNoFileHandle:
 		return false
 	}
 	return true
@@ -148,31 +149,31 @@ func (v *compound40) requestDigest(op uint32) uint32 {
 // sequenced executes an operation of a state-owner exactly once. last is the owner's record, which
 // is new if it has no Index. run gets the next record, with the sequence number filled in. If run
 // succeeds, its result must begin with one of the table's stateids or with locks.InvalidStateID.
-func (v *compound40) sequenced(op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) status) status {
+func (v *compound40) sequenced(op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
 	digest, known := v.requestDigest(op), last.Index != 0
 	switch repeated := known && c.a.seqid == last.Seqid && digest == last.Fingerprint; {
 	case !c.fits(sequencedResultBytes):
-		return errResource
-	case repeated && last.Status == errDelay: // macOS retries with the same number, Linux with the next
+		return nfsstatus.ErrResource
+	case repeated && last.Status == nfsstatus.ErrDelay: // macOS retries with the same number, Linux with the next
 	case repeated:
 		return v.replay(last)
 	case known && c.a.seqid != last.Seqid+1:
-		return errBadSeqid
+		return nfsstatus.ErrBadSeqID
 	}
 	next := state.Owner{
 		Owner: last.Owner, Confirmed: last.Confirmed, Opens: last.Opens, First: last.First,
 		Seqid: c.a.seqid, Fingerprint: digest, Index: c.tx.Index(),
 	}
 	at, opens := c.e.Len(), client.OpenCount()
-	if next.Status = run(&next); !advances(next.Status) || !known && next.Status != statusOK {
+	if next.Status = run(&next); !advances(next.Status) || !known && next.Status != nfsstatus.OK {
 		return next.Status
 	}
 	result := c.e.Bytes()[at:]
-	if next.Status == statusOK && op != opnumClose {
+	if next.Status == nfsstatus.OK && op != opnumClose {
 		v.ids().seal(result[4:16])
 	}
-	if next.Status == statusOK || c.keepResult {
+	if next.Status == nfsstatus.OK || c.keepResult {
 		next.Result = string(result)
 	}
 	next.Opens += client.OpenCount() - opens
@@ -181,11 +182,11 @@ func (v *compound40) sequenced(op uint32, client *state.Client40, last *state.Ow
 }
 
 // replay repeats the result of an owner's last operation.
-func (v *compound40) replay(last *state.Owner) status {
+func (v *compound40) replay(last *state.Owner) nfsstatus.Status {
 	c := v.c
 	if last.Handle != "" {
 		fh, st := c.resolve([]byte(last.Handle))
-		if st != statusOK {
+		if st != nfsstatus.OK {
 			return st
 		}
 		c.setCurrent(fh)
@@ -196,13 +197,13 @@ func (v *compound40) replay(last *state.Owner) status {
 }
 
 // open is OPEN (RFC 7530 section 16.16).
-func (v *compound40) open(run func(*compound) status) status {
+func (v *compound40) open(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
 	if !c.cur.set {
-		return errNoFileHandle
+		return nfsstatus.ErrNoFileHandle
 	}
 	client, st := v.useClient(locks.ClientID(c.a.clientID))
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	name := locks.Owner{Name: string(c.a.open.owner)}
@@ -214,12 +215,12 @@ func (v *compound40) open(run func(*compound) status) status {
 	if last == nil {
 		last = &state.Owner{Owner: name}
 	}
-	return v.sequenced(opnumOpen, client, last, func(next *state.Owner) status {
+	return v.sequenced(opnumOpen, client, last, func(next *state.Owner) nfsstatus.Status {
 		if c.a.open.access&^locks.AccessBoth != 0 {
-			return errInval
+			return nfsstatus.ErrInval
 		}
 		at := c.e.Len()
-		if st := run(c); st != statusOK {
+		if st := run(c); st != nfsstatus.OK {
 			return st
 		}
 		flags := uint32(openPOSIXLocks)
@@ -229,7 +230,7 @@ func (v *compound40) open(run func(*compound) status) status {
 		}
 		c.e.PutUint32(at+openFlagsAt, flags)
 		next.Handle = string(c.tx.Handles().Append(nil, c.cur.h))
-		return statusOK
+		return nfsstatus.OK
 	})
 }
 
@@ -241,27 +242,27 @@ func (v *compound40) abandon(client *state.Client40, owner *state.Owner) {
 }
 
 // byStateid executes an operation of the owner of its stateid. lock selects a lock-owner.
-func (v *compound40) byStateid(op uint32, lock bool, run func(*state.Client40, *state.Owner) status) status {
+func (v *compound40) byStateid(op uint32, lock bool, run func(*state.Client40, *state.Owner) nfsstatus.Status) nfsstatus.Status {
 	client, owner, st := v.useStateid()
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	if owner.Lock != lock {
-		return errBadStateid
+		return nfsstatus.ErrBadStateID
 	}
-	return v.sequenced(op, client, owner, func(next *state.Owner) status {
+	return v.sequenced(op, client, owner, func(next *state.Owner) nfsstatus.Status {
 		if owner.Confirmed == (op == opnumOpenConfirm) {
-			return errBadStateid
+			return nfsstatus.ErrBadStateID
 		}
 		return run(client, next)
 	})
 }
 
 // opOpenConfirm is OPEN_CONFIRM (RFC 7530 section 16.18).
-func opOpenConfirm(c *compound) status {
-	return c.v40.byStateid(opnumOpenConfirm, false, func(_ *state.Client40, next *state.Owner) status {
+func opOpenConfirm(c *compound) nfsstatus.Status {
+	return c.v40.byStateid(opnumOpenConfirm, false, func(_ *state.Client40, next *state.Owner) nfsstatus.Status {
 		sid, st := c.p.table.Opens.Confirm(&c.kv, c.client, c.cur.h.Ino, c.a.stateid)
-		if st == statusOK {
+		if st == nfsstatus.OK {
 			next.Confirmed = true
 			c.encodeStateid(sid)
 		}
@@ -270,22 +271,22 @@ func opOpenConfirm(c *compound) status {
 }
 
 // downgrade is OPEN_DOWNGRADE (RFC 7530 section 16.19).
-func (v *compound40) downgrade(run func(*compound) status) status {
-	return v.byStateid(opnumOpenDowngrade, false, func(*state.Client40, *state.Owner) status {
+func (v *compound40) downgrade(run func(*compound) nfsstatus.Status) nfsstatus.Status {
+	return v.byStateid(opnumOpenDowngrade, false, func(*state.Client40, *state.Owner) nfsstatus.Status {
 		if v.c.a.open.access&^locks.AccessBoth != 0 {
-			return errInval
+			return nfsstatus.ErrInval
 		}
 		return run(v.c)
 	})
 }
 
 // close is CLOSE (RFC 7530 section 16.2).
-func (v *compound40) close(run func(*compound) status) status {
+func (v *compound40) close(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
-	return v.byStateid(opnumClose, false, func(client *state.Client40, next *state.Owner) status {
+	return v.byStateid(opnumClose, false, func(client *state.Client40, next *state.Owner) nfsstatus.Status {
 		lockOwners := c.p.table.Opens.LockOwnersOf(c.a.stateid)
 		st := run(c)
-		if st == statusOK {
+		if st == nfsstatus.OK {
 			next.Closed = c.a.stateid.Other
 			for _, name := range lockOwners {
 				client.PruneLockOwner(&c.kv, name)
@@ -296,10 +297,10 @@ func (v *compound40) close(run func(*compound) status) status {
 }
 
 // lock is LOCK (RFC 7530 section 16.10).
-func (v *compound40) lock(run func(*compound) status) status {
+func (v *compound40) lock(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
 	l := &c.a.lock
-	return v.byStateid(opnumLock, !l.newOwner, func(client *state.Client40, next *state.Owner) status {
+	return v.byStateid(opnumLock, !l.newOwner, func(client *state.Client40, next *state.Owner) nfsstatus.Status {
 		// The client cannot be told that a lock is free, so it gets no place in the queue, where it
 		// would hold up the others until it happens to ask again.
 		switch l.typ {
@@ -312,15 +313,15 @@ func (v *compound40) lock(run func(*compound) status) status {
 			return run(c)
 		}
 		if id := locks.ClientID(c.a.clientID); !v.ids().issued(id) {
-			return errStaleClientID
+			return nfsstatus.ErrStaleClientID
 		} else if id != c.client {
-			return errBadStateid
+			return nfsstatus.ErrBadStateID
 		}
 		st := run(c)
 		// The open-owner orders this request and has its result. The lock-owner starts over.
 		if name := string(l.owner); advances(st) && client.HasLockOwner(name) {
 			client.PutOwner(&c.kv, state.Owner{
-				Owner: locks.Owner{Name: name, Lock: true}, Confirmed: true, Seqid: l.seqid, Index: next.Index, Status: errBadSeqid,
+				Owner: locks.Owner{Name: name, Lock: true}, Confirmed: true, Seqid: l.seqid, Index: next.Index, Status: nfsstatus.ErrBadSeqID,
 			})
 		}
 		return st
@@ -328,14 +329,14 @@ func (v *compound40) lock(run func(*compound) status) status {
 }
 
 // unlock is LOCKU (RFC 7530 section 16.12).
-func (v *compound40) unlock(run func(*compound) status) status {
-	return v.byStateid(opnumLockU, true, func(*state.Client40, *state.Owner) status { return run(v.c) })
+func (v *compound40) unlock(run func(*compound) nfsstatus.Status) nfsstatus.Status {
+	return v.byStateid(opnumLockU, true, func(*state.Client40, *state.Owner) nfsstatus.Status { return run(v.c) })
 }
 
 // opReleaseOwner is RELEASE_LOCKOWNER (RFC 7530 section 16.37).
-func opReleaseOwner(c *compound) status {
+func opReleaseOwner(c *compound) nfsstatus.Status {
 	client, st := c.v40.useClient(locks.ClientID(c.a.clientID))
-	if st != statusOK {
+	if st != nfsstatus.OK {
 		return st
 	}
 	name := locks.Owner{Name: string(c.a.lock.owner), Lock: true}

@@ -55,13 +55,13 @@ func (s *leaderServer) resend40(ops ...nfsv4.NfsArgop4) *nfsv4.Compound4res {
 }
 
 // want40 executes ops under a new XID, and returns the last result.
-func (s *leaderServer) want40(st status, ops ...nfsv4.NfsArgop4) nfsv4.NfsResop4 {
+func (s *leaderServer) want40(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) nfsv4.NfsResop4 {
 	s.t.Helper()
 	s.calls++
 	res := s.resend40(ops...)
 	last := res.Resarray[len(res.Resarray)-1]
-	if status(res.Status) != st || statusOf(s.t, last) != st {
-		s.t.Fatalf("%v after %d of %d operations, want %v", status(res.Status), len(res.Resarray), len(ops), st)
+	if nfsstatus.Status(res.Status) != st || statusOf(s.t, last) != st {
+		s.t.Fatalf("%v after %d of %d operations, want %v", nfsstatus.Status(res.Status), len(res.Resarray), len(ops), st)
 	}
 	return last
 }
@@ -97,7 +97,7 @@ func setClientID(owner string, verifier byte) nfsv4.NfsArgop4 {
 
 func (s *leaderServer) setClientID(owner string, verifier byte) nfsv4.Setclientid4resok {
 	s.t.Helper()
-	res := s.want40(statusOK, setClientID(owner, verifier))
+	res := s.want40(nfsstatus.OK, setClientID(owner, verifier))
 	return res.(*nfsv4.NfsResop4_OP_SETCLIENTID).Opsetclientid.(*nfsv4.Setclientid4res_NFS4_OK).Resok4
 }
 
@@ -108,8 +108,8 @@ func confirmClientID(r nfsv4.Setclientid4resok) nfsv4.NfsArgop4 {
 func (s *leaderServer) newClient40(owner string, verifier byte) *client40 {
 	s.t.Helper()
 	r := s.setClientID(owner, verifier)
-	s.want40(statusOK, confirmClientID(r))
-	return &client40{s, r.Clientid, fhOf(s.want40(statusOK, putrootfh(), lookup("data"), getfh()))}
+	s.want40(nfsstatus.OK, confirmClientID(r))
+	return &client40{s, r.Clientid, fhOf(s.want40(nfsstatus.OK, putrootfh(), lookup("data"), getfh()))}
 }
 
 func renew(id uint64) nfsv4.NfsArgop4 {
@@ -164,18 +164,18 @@ func (c *client40) testOp() nfsv4.NfsArgop4 {
 // begin opens or creates a file for a new owner, and does not confirm the open.
 func (c *client40) begin(owner, name string, access uint32) ([]byte, nfsv4.Stateid4) {
 	c.t.Helper()
-	ok := openOf(c.want40(statusOK, putfh(c.dir), c.openOp(0, owner, name, access, 0, unchecked(modeAttr(0o644)))))
+	ok := openOf(c.want40(nfsstatus.OK, putfh(c.dir), c.openOp(0, owner, name, access, 0, unchecked(modeAttr(0o644)))))
 	if ok.Rflags != openPOSIXLocks|openNeedsConfirm {
 		c.t.Fatalf("flags %#x for a new owner", ok.Rflags)
 	}
-	return fhOf(c.want40(statusOK, putfh(c.dir), lookup(name), getfh())), ok.Stateid
+	return fhOf(c.want40(nfsstatus.OK, putfh(c.dir), lookup(name), getfh())), ok.Stateid
 }
 
 // confirmed is begin with OPEN_CONFIRM. The owner's next seqid is 2.
 func (c *client40) confirmed(owner, name string, access uint32) ([]byte, nfsv4.Stateid4) {
 	c.t.Helper()
 	fh, sid := c.begin(owner, name, access)
-	res := c.want40(statusOK, putfh(fh), confirmOp(1, sid))
+	res := c.want40(nfsstatus.OK, putfh(fh), confirmOp(1, sid))
 	return fh, res.(*nfsv4.NfsResop4_OP_OPEN_CONFIRM).OpopenConfirm.(*nfsv4.OpenConfirm4res_NFS4_OK).Resok4.OpenStateid
 }
 
@@ -188,7 +188,7 @@ func encoded(t testing.TB, res nfsv4.NfsResop4) []byte {
 }
 
 // twice executes ops, and again under another XID after a failover. The results must be equal.
-func (c *client40) twice(st status, ops ...nfsv4.NfsArgop4) nfsv4.NfsResop4 {
+func (c *client40) twice(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) nfsv4.NfsResop4 {
 	c.t.Helper()
 	first := c.want40(st, ops...)
 	c.failOver()
@@ -200,15 +200,15 @@ func (c *client40) twice(st status, ops ...nfsv4.NfsArgop4) nfsv4.NfsResop4 {
 
 func TestV40ClientIDs(t *testing.T) {
 	s := newLeaderServer(t)
-	s.want40(errStaleClientID, renew(0))
-	s.want40(errStaleClientID, confirmClientID(nfsv4.Setclientid4resok{}))
+	s.want40(nfsstatus.ErrStaleClientID, renew(0))
+	s.want40(nfsstatus.ErrStaleClientID, confirmClientID(nfsv4.Setclientid4resok{}))
 	replaced, first := s.setClientID("a", 1), s.setClientID("a", 1)
-	s.want40(errStaleClientID, confirmClientID(replaced))
-	s.want40(errExpired, renew(first.Clientid)) // not confirmed yet
-	s.want40(errStaleClientID, confirmClientID(nfsv4.Setclientid4resok{Clientid: first.Clientid}))
+	s.want40(nfsstatus.ErrStaleClientID, confirmClientID(replaced))
+	s.want40(nfsstatus.ErrExpired, renew(first.Clientid)) // not confirmed yet
+	s.want40(nfsstatus.ErrStaleClientID, confirmClientID(nfsv4.Setclientid4resok{Clientid: first.Clientid}))
 	s.failOver()
-	s.want40(statusOK, confirmClientID(first))
-	s.want40(statusOK, confirmClientID(first))
+	s.want40(nfsstatus.OK, confirmClientID(first))
+	s.want40(nfsstatus.OK, confirmClientID(first))
 
 	c := s.newClient40("a", 1)
 	fh, sid := c.confirmed("o", "f", 3)
@@ -216,50 +216,50 @@ func TestV40ClientIDs(t *testing.T) {
 	if c.id != first.Clientid || update.Clientid != c.id || update.SetclientidConfirm == first.SetclientidConfirm {
 		t.Errorf("%+v, then ID %d, then %+v for the same incarnation", first, c.id, update)
 	}
-	s.want40(statusOK, confirmClientID(update))
+	s.want40(nfsstatus.OK, confirmClientID(update))
 
 	s.auth.UID = 5
-	s.want40(errClientInUse, setClientID("a", 2))
-	s.want40(errClientInUse, confirmClientID(update))
+	s.want40(nfsstatus.ErrClientInUse, setClientID("a", 2))
+	s.want40(nfsstatus.ErrClientInUse, confirmClientID(update))
 	s.auth.UID = 0
-	if st := status(s.compound(1, createSession(c.id, 1)).Status); st != errStaleClientID {
+	if st := nfsstatus.Status(s.compound(1, createSession(c.id, 1)).Status); st != nfsstatus.ErrStaleClientID {
 		t.Errorf("CREATE_SESSION for an NFSv4.0 client: %v", st)
 	}
-	s.want40(errStaleClientID, renew(s.newClient("b").id))
-	s.want40(errClientInUse, setClientID("b", 1))
+	s.want40(nfsstatus.ErrStaleClientID, renew(s.newClient("b").id))
+	s.want40(nfsstatus.ErrClientInUse, setClientID("b", 1))
 
 	restarted := s.setClientID("a", 2)
-	s.want40(statusOK, putfh(fh), write(sid, 0, "x"))
-	s.want40(statusOK, confirmClientID(restarted))
-	s.want40(errExpired, putfh(fh), closeOp40(2, sid))
-	s.want40(errExpired, renew(c.id))
+	s.want40(nfsstatus.OK, putfh(fh), write(sid, 0, "x"))
+	s.want40(nfsstatus.OK, confirmClientID(restarted))
+	s.want40(nfsstatus.ErrExpired, putfh(fh), closeOp40(2, sid))
+	s.want40(nfsstatus.ErrExpired, renew(c.id))
 }
 
 // TestV40Replay repeats each operation that has a sequence number with the next leader.
 func TestV40Replay(t *testing.T) {
 	c := newLeaderServer(t).newClient40("a", 1)
 	create := c.openOp(7, "o", "f", 1, 0, guarded(modeAttr(0o644)))
-	fh := fhOf(c.twice(statusOK, putfh(c.dir), create, getfh()))
-	sid := openOf(c.want40(statusOK, putfh(c.dir), create)).Stateid
-	c.twice(statusOK, putfh(fh), confirmOp(8, sid))
-	c.twice(volume.ErrNoEnt, putfh(c.dir), c.openOp(9, "o", "missing", 1, 0, noCreate()))
-	upgrade := openOf(c.twice(statusOK, putfh(c.dir), c.openOp(10, "o", "f", 3, 0, noCreate())))
+	fh := fhOf(c.twice(nfsstatus.OK, putfh(c.dir), create, getfh()))
+	sid := openOf(c.want40(nfsstatus.OK, putfh(c.dir), create)).Stateid
+	c.twice(nfsstatus.OK, putfh(fh), confirmOp(8, sid))
+	c.twice(nfsstatus.ErrNoEnt, putfh(c.dir), c.openOp(9, "o", "missing", 1, 0, noCreate()))
+	upgrade := openOf(c.twice(nfsstatus.OK, putfh(c.dir), c.openOp(10, "o", "f", 3, 0, noCreate())))
 	if sid = upgrade.Stateid; sid.Seqid != 3 || upgrade.Rflags != openPOSIXLocks {
 		t.Errorf("the second OPEN returns %+v", upgrade)
 	}
-	held := lockOf(c.twice(statusOK, putfh(fh), c.lockOp(11, sid, "l", 0)))
-	c.twice(errDenied, putfh(fh), c.lockOp(12, sid, "other", 0))
+	held := lockOf(c.twice(nfsstatus.OK, putfh(fh), c.lockOp(11, sid, "l", 0)))
+	c.twice(nfsstatus.ErrDenied, putfh(fh), c.lockOp(12, sid, "other", 0))
 	if all := c.p.Locks(c.v); len(all) != 1 {
 		t.Errorf("an NFSv4.0 client has a place in the queue: %+v", all)
 	}
-	held = lockOf(c.twice(statusOK, putfh(fh), relockOp(1, held, 20)))
-	c.twice(statusOK, putfh(fh), unlockOp(2, held))
-	c.twice(statusOK, putfh(fh), downgradeOp(13, sid, 1))
+	held = lockOf(c.twice(nfsstatus.OK, putfh(fh), relockOp(1, held, 20)))
+	c.twice(nfsstatus.OK, putfh(fh), unlockOp(2, held))
+	c.twice(nfsstatus.OK, putfh(fh), downgradeOp(13, sid, 1))
 	sid.Seqid++
-	c.twice(statusOK, putfh(fh), closeOp40(14, sid))
-	c.want40(errBadStateid, putfh(fh), closeOp40(15, sid))
-	c.want40(errBadStateid, putfh(fh), read(sid, 0, 1))
-	c.want40(errBadStateid, putfh(fh), unlockOp(3, held))
+	c.twice(nfsstatus.OK, putfh(fh), closeOp40(14, sid))
+	c.want40(nfsstatus.ErrBadStateID, putfh(fh), closeOp40(15, sid))
+	c.want40(nfsstatus.ErrBadStateID, putfh(fh), read(sid, 0, 1))
+	c.want40(nfsstatus.ErrBadStateID, putfh(fh), unlockOp(3, held))
 	if c.p.sessions.Client40(locks.ClientID(c.id)).StateOwner(locks.Owner{Name: "l", Lock: true}) != nil {
 		t.Error("the lock-owner has outlived its stateids")
 	}
@@ -276,44 +276,44 @@ func TestV40Errors(t *testing.T) {
 	type ops = []nfsv4.NfsArgop4
 	for name, tt := range map[string]struct {
 		ops      func(s scene) ops
-		want     status
+		want     nfsstatus.Status
 		advances bool
 	}{
-		"seqid ahead":     {func(s scene) ops { return ops{putfh(s.fh), closeOp40(4, s.sid)} }, errBadSeqid, false},
-		"seqid behind":    {func(s scene) ops { return ops{putfh(s.fh), closeOp40(1, s.sid)} }, errBadSeqid, false},
-		"seqid reused":    {func(s scene) ops { return ops{putfh(s.fh), s.lockOp(2, s.sid, "l", 50)} }, errBadSeqid, false},
-		"OPEN's seqid":    {func(s scene) ops { return ops{putfh(s.dir), s.openOp(4, "o", "f", 1, 0, noCreate())} }, errBadSeqid, false},
-		"lock seqid":      {func(s scene) ops { return ops{putfh(s.fh), unlockOp(0, s.lock)} }, errBadSeqid, false},
-		"no handle":       {func(s scene) ops { return ops{closeOp40(3, s.sid)} }, errNoFileHandle, false},
-		"another file":    {func(s scene) ops { return ops{putfh(s.other), closeOp40(3, s.sid)} }, errBadStateid, false},
-		"anonymous":       {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, nfsv4.Stateid4{})} }, errBadStateid, false},
-		"current stateid": {func(s scene) ops { return ops{putfh(s.fh), read(nfsv4.Stateid4{Seqid: 1}, 0, 1)} }, errBadStateid, false},
-		"lock stateid":    {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, s.lock)} }, errBadStateid, false},
-		"future stateid":  {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, withSeqid(s.sid, 3))} }, errBadStateid, false},
+		"seqid ahead":     {func(s scene) ops { return ops{putfh(s.fh), closeOp40(4, s.sid)} }, nfsstatus.ErrBadSeqID, false},
+		"seqid behind":    {func(s scene) ops { return ops{putfh(s.fh), closeOp40(1, s.sid)} }, nfsstatus.ErrBadSeqID, false},
+		"seqid reused":    {func(s scene) ops { return ops{putfh(s.fh), s.lockOp(2, s.sid, "l", 50)} }, nfsstatus.ErrBadSeqID, false},
+		"OPEN's seqid":    {func(s scene) ops { return ops{putfh(s.dir), s.openOp(4, "o", "f", 1, 0, noCreate())} }, nfsstatus.ErrBadSeqID, false},
+		"lock seqid":      {func(s scene) ops { return ops{putfh(s.fh), unlockOp(0, s.lock)} }, nfsstatus.ErrBadSeqID, false},
+		"no handle":       {func(s scene) ops { return ops{closeOp40(3, s.sid)} }, nfsstatus.ErrNoFileHandle, false},
+		"another file":    {func(s scene) ops { return ops{putfh(s.other), closeOp40(3, s.sid)} }, nfsstatus.ErrBadStateID, false},
+		"anonymous":       {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, nfsv4.Stateid4{})} }, nfsstatus.ErrBadStateID, false},
+		"current stateid": {func(s scene) ops { return ops{putfh(s.fh), read(nfsv4.Stateid4{Seqid: 1}, 0, 1)} }, nfsstatus.ErrBadStateID, false},
+		"lock stateid":    {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, s.lock)} }, nfsstatus.ErrBadStateID, false},
+		"future stateid":  {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, withSeqid(s.sid, 3))} }, nfsstatus.ErrBadStateID, false},
 		"old stateid":     {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, withSeqid(s.sid, 1))} }, nfsstatus.ErrOldStateID, true},
 		"seqid zero":      {func(s scene) ops { return ops{putfh(s.fh), write(withSeqid(s.sid, 0), 0, "x")} }, nfsstatus.ErrOldStateID, false},
-		"foreign stateid": {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, nfsv4.Stateid4{Other: [12]byte{3: 1}})} }, errStaleStateid, false},
-		"confirmed twice": {func(s scene) ops { return ops{putfh(s.fh), confirmOp(3, s.sid)} }, errBadStateid, false},
-		"never opened so": {func(s scene) ops { return ops{putfh(s.fh), downgradeOp(3, s.sid, 1)} }, errInval, true},
-		"delegation wish": {func(s scene) ops { return ops{putfh(s.dir), s.openOp(3, "o", "f", 1|wantRead, 0, noCreate())} }, errInval, true},
-		"EXCLUSIVE4_1":    {func(s scene) ops { return ops{putfh(s.dir), s.openOp(3, "o", "g", 1, 0, exclusive41(1, modeAttr(0)))} }, errBadXDR, false},
-		"unknown client":  {func(s scene) ops { return ops{putfh(s.fh), (&client40{}).lockOp(3, s.sid, "m", 50)} }, errStaleClientID, false},
-		"LOCKT's client":  {func(s scene) ops { return ops{putfh(s.fh), (&client40{}).testOp()} }, errStaleClientID, false},
+		"foreign stateid": {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, nfsv4.Stateid4{Other: [12]byte{3: 1}})} }, nfsstatus.ErrStaleStateID, false},
+		"confirmed twice": {func(s scene) ops { return ops{putfh(s.fh), confirmOp(3, s.sid)} }, nfsstatus.ErrBadStateID, false},
+		"never opened so": {func(s scene) ops { return ops{putfh(s.fh), downgradeOp(3, s.sid, 1)} }, nfsstatus.ErrInval, true},
+		"delegation wish": {func(s scene) ops { return ops{putfh(s.dir), s.openOp(3, "o", "f", 1|wantRead, 0, noCreate())} }, nfsstatus.ErrInval, true},
+		"EXCLUSIVE4_1":    {func(s scene) ops { return ops{putfh(s.dir), s.openOp(3, "o", "g", 1, 0, exclusive41(1, modeAttr(0)))} }, nfsstatus.ErrBadXDR, false},
+		"unknown client":  {func(s scene) ops { return ops{putfh(s.fh), (&client40{}).lockOp(3, s.sid, "m", 50)} }, nfsstatus.ErrStaleClientID, false},
+		"LOCKT's client":  {func(s scene) ops { return ops{putfh(s.fh), (&client40{}).testOp()} }, nfsstatus.ErrStaleClientID, false},
 		"locks held":      {func(s scene) ops { return ops{s.releaseOp("l")} }, nfsstatus.ErrLocksHeld, false},
-		"wrong type":      {func(s scene) ops { return ops{putfh(s.fh), &nfsv4.NfsArgop4_OP_READLINK{}} }, errInval, false},
-		"too long":        {func(scene) ops { return slices.Repeat(ops{putrootfh()}, maxOps40+1) }, errResource, false},
+		"wrong type":      {func(s scene) ops { return ops{putfh(s.fh), &nfsv4.NfsArgop4_OP_READLINK{}} }, nfsstatus.ErrInval, false},
+		"too long":        {func(scene) ops { return slices.Repeat(ops{putrootfh()}, maxOps40+1) }, nfsstatus.ErrResource, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := scene{client40: newLeaderServer(t).newClient40("a", 1)}
 			s.other, _ = s.confirmed("p", "other", 3)
 			s.fh, s.sid = s.confirmed("o", "f", 3)
-			s.lock = lockOf(s.want40(statusOK, putfh(s.fh), s.lockOp(2, s.sid, "l", 0)))
+			s.lock = lockOf(s.want40(nfsstatus.OK, putfh(s.fh), s.lockOp(2, s.sid, "l", 0)))
 			s.want40(tt.want, tt.ops(s)...)
 			next := uint32(3)
 			if tt.advances {
 				next++
 			}
-			s.want40(statusOK, putfh(s.fh), closeOp40(next, s.sid))
+			s.want40(nfsstatus.OK, putfh(s.fh), closeOp40(next, s.sid))
 		})
 	}
 }
@@ -321,12 +321,12 @@ func TestV40Errors(t *testing.T) {
 func TestV40UnconfirmedOpen(t *testing.T) {
 	c := newLeaderServer(t).newClient40("a", 1)
 	fh, sid := c.begin("o", "f", 3)
-	c.want40(errBadStateid, putfh(fh), write(sid, 0, "x"))
-	c.want40(errBadStateid, putfh(fh), closeOp40(1, sid))
-	c.want40(errBadSeqid, putfh(fh), confirmOp(2, sid))
+	c.want40(nfsstatus.ErrBadStateID, putfh(fh), write(sid, 0, "x"))
+	c.want40(nfsstatus.ErrBadStateID, putfh(fh), closeOp40(1, sid))
+	c.want40(nfsstatus.ErrBadSeqID, putfh(fh), confirmOp(2, sid))
 	c.failOver()
 	c.confirmed("o", "g", 3)
-	c.want40(errBadStateid, putfh(fh), confirmOp(2, sid))
+	c.want40(nfsstatus.ErrBadStateID, putfh(fh), confirmOp(2, sid))
 	if ino, _ := schema.HandleInode(fh); c.p.InUse(ino) {
 		t.Error("the open that was never confirmed remains")
 	}
@@ -339,17 +339,17 @@ func TestV40ReleaseLockOwner(t *testing.T) {
 	for i := range files {
 		var sid nfsv4.Stateid4
 		files[i], sid = c.confirmed(fmt.Sprint(i), fmt.Sprint(i), 3)
-		if held[i] = lockOf(c.want40(statusOK, putfh(files[i]), c.lockOp(2, sid, "l", 0))); i == 1 {
-			c.want40(statusOK, putfh(files[i]), closeOp40(3, sid))
+		if held[i] = lockOf(c.want40(nfsstatus.OK, putfh(files[i]), c.lockOp(2, sid, "l", 0))); i == 1 {
+			c.want40(nfsstatus.OK, putfh(files[i]), closeOp40(3, sid))
 		}
 	}
-	c.want40(statusOK, putfh(files[2]), unlockOp(1, held[2]))
+	c.want40(nfsstatus.OK, putfh(files[2]), unlockOp(1, held[2]))
 	c.want40(nfsstatus.ErrLocksHeld, c.releaseOp("l"))
-	c.want40(statusOK, putfh(files[0]), unlockOp(2, held[0]))
-	c.want40(statusOK, c.releaseOp("l"))
-	c.want40(statusOK, c.releaseOp("l"))
+	c.want40(nfsstatus.OK, putfh(files[0]), unlockOp(2, held[0]))
+	c.want40(nfsstatus.OK, c.releaseOp("l"))
+	c.want40(nfsstatus.OK, c.releaseOp("l"))
 	for _, i := range []int{0, 2} {
-		c.want40(errBadStateid, putfh(files[i]), unlockOp(3, held[i]))
+		c.want40(nfsstatus.ErrBadStateID, putfh(files[i]), unlockOp(3, held[i]))
 	}
 	c.failOver()
 }
@@ -358,26 +358,26 @@ func TestV40ReleaseLockOwner(t *testing.T) {
 func TestV40Retransmission(t *testing.T) {
 	c := newLeaderServer(t).newClient40("a", 1)
 	fh, sid := c.confirmed("o", "f", 3)
-	c.want40(statusOK, putfh(fh), write(sid, 0, strings.Repeat("a", 2*volume.InlineBytes)))
+	c.want40(nfsstatus.OK, putfh(fh), write(sid, 0, strings.Repeat("a", 2*schema.InlineBytes)))
 	for _, tt := range []struct {
 		ops  []nfsv4.NfsArgop4
-		want status
+		want nfsstatus.Status
 	}{
-		{[]nfsv4.NfsArgop4{putfh(c.dir), mkdir("d", 0o755)}, statusOK},
-		{[]nfsv4.NfsArgop4{putfh(c.dir), savefh(), rename("d", "e")}, statusOK},
-		{[]nfsv4.NfsArgop4{putfh(c.dir), remove("e")}, statusOK},
-		{[]nfsv4.NfsArgop4{putfh(fh), write(sid, 0, "b")}, statusOK},
-		{[]nfsv4.NfsArgop4{putfh(fh), setattr(sid, modeAttr(0o600))}, statusOK},
+		{[]nfsv4.NfsArgop4{putfh(c.dir), mkdir("d", 0o755)}, nfsstatus.OK},
+		{[]nfsv4.NfsArgop4{putfh(c.dir), savefh(), rename("d", "e")}, nfsstatus.OK},
+		{[]nfsv4.NfsArgop4{putfh(c.dir), remove("e")}, nfsstatus.OK},
+		{[]nfsv4.NfsArgop4{putfh(fh), write(sid, 0, "b")}, nfsstatus.OK},
+		{[]nfsv4.NfsArgop4{putfh(fh), setattr(sid, modeAttr(0o600))}, nfsstatus.OK},
 		// Replicas may differ in what they can read, and a long reply is not kept.
-		{[]nfsv4.NfsArgop4{putfh(c.dir), mkdir("g", 0o755), putfh(fh), read(sid, 0, 1)}, errResource},
-		{append([]nfsv4.NfsArgop4{putfh(c.dir), mkdir("h", 0o755)}, slices.Repeat([]nfsv4.NfsArgop4{getfh()}, 60)...), errResource},
+		{[]nfsv4.NfsArgop4{putfh(c.dir), mkdir("g", 0o755), putfh(fh), read(sid, 0, 1)}, nfsstatus.ErrResource},
+		{append([]nfsv4.NfsArgop4{putfh(c.dir), mkdir("h", 0o755)}, slices.Repeat([]nfsv4.NfsArgop4{getfh()}, 60)...), nfsstatus.ErrResource},
 	} {
-		c.want40(statusOK, tt.ops...)
+		c.want40(nfsstatus.OK, tt.ops...)
 		c.failOver()
 		change := func() uint64 { return uintAttr(t, attrsOf(c.resend40(tt.ops[0], getattr(attrChange)).Resarray[1])) }
 		before, res := change(), c.resend40(tt.ops...)
-		if status(res.Status) != tt.want || statusOf(t, res.Resarray[1]) != statusOK || change() != before {
-			t.Errorf("%T is executed again, or answers %v", tt.ops[1], status(res.Status))
+		if nfsstatus.Status(res.Status) != tt.want || statusOf(t, res.Resarray[1]) != nfsstatus.OK || change() != before {
+			t.Errorf("%T is executed again, or answers %v", tt.ops[1], nfsstatus.Status(res.Status))
 		}
 	}
 }
@@ -386,9 +386,9 @@ func TestV40Leases(t *testing.T) {
 	s := newLeaderServer(t)
 	silent, reader, idle := s.newClient40("silent", 1), s.newClient40("reader", 1), s.newClient40("idle", 1)
 	fh, sid := silent.confirmed("o", "f", 3)
-	held := lockOf(s.want40(statusOK, putfh(fh), silent.lockOp(2, sid, "l", 0)))
+	held := lockOf(s.want40(nfsstatus.OK, putfh(fh), silent.lockOp(2, sid, "l", 0)))
 	_, other := reader.confirmed("o", "f", 3)
-	reads := func() { s.want40(statusOK, putfh(fh), read(other, 0, 1)) }
+	reads := func() { s.want40(nfsstatus.OK, putfh(fh), read(other, 0, 1)) }
 	lapsed := func() (all []string) {
 		for _, c := range s.p.Clients(s.v) {
 			if c.Lapsed != 0 {
@@ -400,17 +400,17 @@ func TestV40Leases(t *testing.T) {
 	if s.pass40(time.Hour, reads); !slices.Equal(lapsed(), []string{"silent"}) {
 		t.Fatalf("the courtesy clients are %q", lapsed())
 	}
-	s.want40(errExpired, renew(idle.id))
-	if s.want40(statusOK, renew(silent.id)); lapsed() != nil {
+	s.want40(nfsstatus.ErrExpired, renew(idle.id))
+	if s.want40(nfsstatus.OK, renew(silent.id)); lapsed() != nil {
 		t.Fatalf("the courtesy clients are %q after RENEW", lapsed())
 	}
-	s.want40(errDenied, putfh(fh), reader.lockOp(2, other, "l", 0))
+	s.want40(nfsstatus.ErrDenied, putfh(fh), reader.lockOp(2, other, "l", 0))
 
 	s.pass40(2*DefaultLease, reads)
-	s.want40(statusOK, putfh(fh), reader.lockOp(3, other, "l", 0))
+	s.want40(nfsstatus.OK, putfh(fh), reader.lockOp(3, other, "l", 0))
 	s.failOver()
-	s.want40(errExpired, renew(silent.id))
-	s.want40(errExpired, putfh(fh), write(held, 0, "x"))
+	s.want40(nfsstatus.ErrExpired, renew(silent.id))
+	s.want40(nfsstatus.ErrExpired, putfh(fh), write(held, 0, "x"))
 	if all := s.p.Clients(s.v); len(all) != 1 {
 		t.Errorf("clients %+v", all)
 	}
@@ -420,12 +420,12 @@ func TestV40StartsOverAfterLosingLock(t *testing.T) {
 	s := newLeaderServer(t)
 	silent, other := s.newClient40("silent", 1), s.newClient40("other", 1)
 	fh, sid := silent.confirmed("o", "f", 3)
-	s.want40(statusOK, putfh(fh), silent.lockOp(2, sid, "l", 0))
+	s.want40(nfsstatus.OK, putfh(fh), silent.lockOp(2, sid, "l", 0))
 	_, sid = other.confirmed("o", "f", 3)
-	s.pass40(2*DefaultLease, func() { s.want40(statusOK, renew(other.id)) })
-	s.want40(statusOK, putfh(fh), other.lockOp(2, sid, "l", 0))
-	s.want40(statusOK, renew(s.newClient40("silent", 1).id))
-	s.want40(errExpired, renew(silent.id))
+	s.pass40(2*DefaultLease, func() { s.want40(nfsstatus.OK, renew(other.id)) })
+	s.want40(nfsstatus.OK, putfh(fh), other.lockOp(2, sid, "l", 0))
+	s.want40(nfsstatus.OK, renew(s.newClient40("silent", 1).id))
+	s.want40(nfsstatus.ErrExpired, renew(silent.id))
 }
 
 // TestV40ExpiryInFlight sends requests while the expiry of their client is on its way to the log.
@@ -435,7 +435,7 @@ func TestV40ExpiryInFlight(t *testing.T) {
 	c.pass40(DefaultLease*3/2, func() {})
 	c.mono += int64(time.Second)
 	commands := c.f.Expired(c.mono)
-	c.want40(errDelay, renew(c.id))
+	c.want40(nfsstatus.ErrDelay, renew(c.id))
 	req := c.request40(putfh(fh), write(sid, 0, "x"))
 	_, done := c.f.Admit(nil, req, summarize(req), true, c.mono)
 	_, retry := c.f.Prepare(req, summarize(req), c.p, c.mono)
@@ -448,7 +448,7 @@ func TestV40ExpiryInFlight(t *testing.T) {
 	default:
 		t.Fatal("the WRITE still waits")
 	}
-	c.want40(statusOK, putfh(fh), write(sid, 0, "x"))
+	c.want40(nfsstatus.OK, putfh(fh), write(sid, 0, "x"))
 }
 
 func TestV40OwnerInUse(t *testing.T) {
@@ -457,17 +457,17 @@ func TestV40OwnerInUse(t *testing.T) {
 	s.from = netip.MustParseAddrPort("192.0.2.2:700")
 	early := s.setClientID("web", 2)
 	c.confirmed("o", "f", 3)
-	s.want40(errDelay, confirmClientID(early))
-	clone := func() { s.want40(errDelay, setClientID("web", 2)) }
+	s.want40(nfsstatus.ErrDelay, confirmClientID(early))
+	clone := func() { s.want40(nfsstatus.ErrDelay, setClientID("web", 2)) }
 	if s.pass40(DefaultLease, clone); s.p.DuplicateOwners() != nil {
 		t.Error("a machine that may have moved is reported")
 	}
-	if s.pass40(5*DefaultLease, func() { s.want40(statusOK, renew(c.id)); clone() }); len(s.p.DuplicateOwners()) != 1 {
+	if s.pass40(5*DefaultLease, func() { s.want40(nfsstatus.OK, renew(c.id)); clone() }); len(s.p.DuplicateOwners()) != 1 {
 		t.Error("two running machines are not reported")
 	}
 	s.pass40(2*DefaultLease, func() {})
 	s.newClient40("web", 2)
-	s.want40(errExpired, renew(c.id))
+	s.want40(nfsstatus.ErrExpired, renew(c.id))
 }
 
 func TestV40IdleOwnersAreBounded(t *testing.T) {
@@ -477,7 +477,7 @@ func TestV40IdleOwnersAreBounded(t *testing.T) {
 	come := func(from, to int) uint64 {
 		for i := from; i < to; i++ {
 			_, sid := c.confirmed(fmt.Sprint(1000+i), "f", 1)
-			c.want40(statusOK, putfh(fh), closeOp40(2, sid))
+			c.want40(nfsstatus.OK, putfh(fh), closeOp40(2, sid))
 		}
 		return used()
 	}
@@ -486,9 +486,9 @@ func TestV40IdleOwnersAreBounded(t *testing.T) {
 		t.Errorf("%d bytes after 100 owners, and %d after 200", full, used())
 	}
 	c.confirmed("1000", "f", 1) // it was dropped, and starts over
-	c.want40(errBadSeqid, putfh(c.dir), c.openOp(0, "1199", "f", 1, 0, noCreate()))
+	c.want40(nfsstatus.ErrBadSeqID, putfh(c.dir), c.openOp(0, "1199", "f", 1, 0, noCreate()))
 	c.apply(commandEntry(BudgetCommand(full)))
-	if c.want40(statusOK, putfh(fh), closeOp40(2, busy)); used() > full/4 {
+	if c.want40(nfsstatus.OK, putfh(fh), closeOp40(2, busy)); used() > full/4 {
 		t.Errorf("%d bytes of a budget of %d are held", used(), full)
 	}
 	c.apply(commandEntry(ExpireCommand(locks.ClientID(c.id))))
@@ -499,45 +499,45 @@ func TestV40IdleOwnersAreBounded(t *testing.T) {
 
 func TestV40StateidsAreSecret(t *testing.T) {
 	first := func(secret byte) (*client40, []byte, nfsv4.Stateid4) {
-		s := newServerWithSecret(t, volume.Secret{secret})
+		s := newServerWithSecret(t, schema.Secret{secret})
 		c := (&leaderServer{server: s, f: NewLeader(s.p, s.v, 0)}).newClient40("a", 1)
 		fh, sid := c.confirmed("o", "f", 3)
 		return c, fh, sid
 	}
 	c, fh, sid := first(1)
 	_, _, elsewhere := first(2)
-	c.want40(errStaleStateid, putfh(fh), write(elsewhere, 0, "x"))
+	c.want40(nfsstatus.ErrStaleStateID, putfh(fh), write(elsewhere, 0, "x"))
 	for bit := range 96 {
 		guess := sid
 		guess.Other[bit/8] ^= 1 << (bit % 8)
-		c.want40(errStaleStateid, putfh(fh), write(guess, 0, "x"))
+		c.want40(nfsstatus.ErrStaleStateID, putfh(fh), write(guess, 0, "x"))
 	}
 	session := c.newClient("b")
-	session.want(errBadStateid, putfh(fh), write(sid, 0, "x"))
-	c.want40(errStaleStateid, putfh(fh), write(openOf(session.ok(putfh(c.dir), open("o", "f", 3, 0, noCreate()))[1]).Stateid, 0, "x"))
+	session.want(nfsstatus.ErrBadStateID, putfh(fh), write(sid, 0, "x"))
+	c.want40(nfsstatus.ErrStaleStateID, putfh(fh), write(openOf(session.ok(putfh(c.dir), open("o", "f", 3, 0, noCreate()))[1]).Stateid, 0, "x"))
 
 	// A stateid confers nothing that the user and the export's rule do not.
 	c.auth.UID = 5
-	c.want40(volume.ErrAccess, putfh(fh), write(sid, 0, "x"))
+	c.want40(nfsstatus.ErrAccess, putfh(fh), write(sid, 0, "x"))
 	c.auth.UID, c.rules[0].ReadOnly = 0, true
-	c.want40(volume.ErrROFS, putfh(fh), write(sid, 0, "x"))
+	c.want40(nfsstatus.ErrROFS, putfh(fh), write(sid, 0, "x"))
 	c.rules[0].Export++
-	c.want40(volume.ErrAccess, putfh(fh), read(sid, 0, 1))
-	c.want40(volume.ErrAccess, putfh(fh), write(sid, 0, "x"))
-	c.want40(volume.ErrAccess, putfh(fh), getattr(attrSize), closeOp40(2, elsewhere))
-	c.want40(statusOK, putfh(fh), getattr(attrSize), closeOp40(2, sid))
+	c.want40(nfsstatus.ErrAccess, putfh(fh), read(sid, 0, 1))
+	c.want40(nfsstatus.ErrAccess, putfh(fh), write(sid, 0, "x"))
+	c.want40(nfsstatus.ErrAccess, putfh(fh), getattr(attrSize), closeOp40(2, elsewhere))
+	c.want40(nfsstatus.OK, putfh(fh), getattr(attrSize), closeOp40(2, sid))
 }
 
 func TestV40Differences(t *testing.T) {
 	c := newLeaderServer(t).newClient40("a", 1)
 	fh, sid := c.confirmed("o", "f", 2)
-	c.want40(statusOK, putfh(fh), read(sid, 0, 1))
-	c.want40(statusOK, putfh(c.dir), &nfsv4.NfsArgop4_OP_SECINFO{Opsecinfo: nfsv4.Secinfo4args{Name: "f"}}, getfh())
-	if got := attrsOf(c.want40(statusOK, putfh(fh), getattr(attrMountedOnFileID, attrFSLayoutTypes, attrSuppattrExclcreat))); len(got.AttrVals) != 8 {
+	c.want40(nfsstatus.OK, putfh(fh), read(sid, 0, 1))
+	c.want40(nfsstatus.OK, putfh(c.dir), &nfsv4.NfsArgop4_OP_SECINFO{Opsecinfo: nfsv4.Secinfo4args{Name: "f"}}, getfh())
+	if got := attrsOf(c.want40(nfsstatus.OK, putfh(fh), getattr(attrMountedOnFileID, attrFSLayoutTypes, attrSuppattrExclcreat))); len(got.AttrVals) != 8 {
 		t.Errorf("attributes of later versions: %+v", got)
 	}
-	c.want40(statusOK, putfh(fh), write(sid, 0, strings.Repeat("a", MaxIOBytes)))
-	c.want40(errResource, putfh(fh), read(sid, 0, MaxIOBytes), read(sid, 0, MaxIOBytes))
+	c.want40(nfsstatus.OK, putfh(fh), write(sid, 0, strings.Repeat("a", MaxIOBytes)))
+	c.want40(nfsstatus.ErrResource, putfh(fh), read(sid, 0, MaxIOBytes), read(sid, 0, MaxIOBytes))
 	if c.p.sessions.AnySessionClient() {
 		t.Error("NFSv4.0 clients make the leader allow for unlogged opens")
 	}
@@ -550,21 +550,21 @@ func TestV40RecallsDelegations(t *testing.T) {
 	fh := holder.create("f", "content")
 	s.delegate = true
 	given := openOf(holder.ok(putfh(c.dir), open("o", "f", 1|wantRead, 0, noCreate()))[1]).Delegation
-	if got := openOf(c.want40(statusOK, putfh(c.dir), c.openOp(0, "r", "f", 1, 0, noCreate()))).Delegation; got.GetDelegationType() != nfsv4.OPEN_DELEGATE_NONE {
+	if got := openOf(c.want40(nfsstatus.OK, putfh(c.dir), c.openOp(0, "r", "f", 1, 0, noCreate()))).Delegation; got.GetDelegationType() != nfsv4.OPEN_DELEGATE_NONE {
 		t.Errorf("an NFSv4.0 client gets %+v", got)
 	}
 	s.delegate = false
-	c.want40(errDelay, putfh(c.dir), c.openOp(0, "o", "f", 3, 0, noCreate()))
+	c.want40(nfsstatus.ErrDelay, putfh(c.dir), c.openOp(0, "o", "f", 3, 0, noCreate()))
 	c.confirmed("known", "other", 3)
-	c.want40(errDelay, putfh(c.dir), c.openOp(2, "known", "f", 3, 0, noCreate()))
-	c.want40(errDelay, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
+	c.want40(nfsstatus.ErrDelay, putfh(c.dir), c.openOp(2, "known", "f", 3, 0, noCreate()))
+	c.want40(nfsstatus.ErrDelay, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
 	if len(s.f.Recalls()) != 1 {
 		t.Fatalf("recalls %+v", s.f.Recalls())
 	}
 	sid := given.(*nfsv4.OpenDelegation4_OPEN_DELEGATE_READ).Read.Stateid
 	holder.ok(putfh(fh), &nfsv4.NfsArgop4_OP_DELEGRETURN{Opdelegreturn: nfsv4.Delegreturn4args{DelegStateid: sid}})
 	c.confirmed("o", "f", 3)
-	c.want40(statusOK, putfh(c.dir), c.openOp(2, "known", "f", 3, 0, noCreate())) // as macOS retries
+	c.want40(nfsstatus.OK, putfh(c.dir), c.openOp(2, "known", "f", 3, 0, noCreate())) // as macOS retries
 }
 
 // fuzzScene40 returns a client with an open and a lock, and the seeds that use them.
@@ -572,7 +572,7 @@ func fuzzScene40(t testing.TB) (*client40, [][]nfsv4.NfsArgop4) {
 	s := newServer(t)
 	c := (&leaderServer{server: s, f: NewLeader(s.p, s.v, 0)}).newClient40("a", 1)
 	fh, sid := c.confirmed("o", "f", 3)
-	held := lockOf(c.want40(statusOK, putfh(fh), c.lockOp(2, sid, "l", 0)))
+	held := lockOf(c.want40(nfsstatus.OK, putfh(fh), c.lockOp(2, sid, "l", 0)))
 	_, unconfirmed := c.begin("new", "f", 1)
 	restart := c.setClientID("a", 2)
 	s.calls++
@@ -592,7 +592,7 @@ func FuzzV40(f *testing.F) {
 	_, seeds := fuzzScene40(f)
 	for _, ops := range seeds {
 		c, _ := fuzzScene40(f)
-		c.want40(statusOK, ops...) // so that the fuzzer starts past the checks
+		c.want40(nfsstatus.OK, ops...) // so that the fuzzer starts past the checks
 		f.Add(encodeCompound(f, 0, ops))
 	}
 	f.Fuzz(func(t *testing.T, args []byte) {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -45,7 +45,7 @@ func (x xattrCall) compound(c *client, fh []byte) []byte {
 }
 
 // do executes the operation and returns its result.
-func (x xattrCall) do(c *client, fh []byte) (status, *xdr.Decoder) {
+func (x xattrCall) do(c *client, fh []byte) (nfsstatus.Status, *xdr.Decoder) {
 	c.t.Helper()
 	c.seq++
 	d := xdr.NewDecoder(c.raw(x.compound(c, fh)))
@@ -58,7 +58,7 @@ func (x xattrCall) do(c *client, fh []byte) (status, *xdr.Decoder) {
 	if op := d.Uint32(); op != x.op && op != opnumIllegal {
 		c.t.Fatalf("result of operation %d", op)
 	}
-	return status(d.Uint32()), d
+	return nfsstatus.Status(d.Uint32()), d
 }
 
 // hasXattrs reports whether a compound has operations of RFC 8276.
@@ -81,33 +81,33 @@ func TestXattrs(t *testing.T) {
 	before := change()
 	for _, step := range []struct {
 		xattrCall
-		want status
+		want nfsstatus.Status
 	}{
-		{xattrCall{op: 72, name: "a"}, volume.ErrNoXattr},
-		{xattrCall{op: 73, name: "a", option: 2}, volume.ErrNoXattr},
-		{xattrCall{op: 73, name: "a", option: 1, value: "one"}, statusOK},
-		{xattrCall{op: 73, name: "a", option: 1}, volume.ErrExist},
-		{xattrCall{op: 73, name: "a", option: 2, value: "two"}, statusOK},
-		{xattrCall{op: 73, name: "b", option: 3}, errBadXDR},
-		{xattrCall{op: 73, name: "long", value: strings.Repeat("v", 65537)}, volume.ErrXattrTooBig},
-		{xattrCall{op: 73, name: "empty"}, statusOK},
-		{xattrCall{op: 75, name: "b"}, volume.ErrNoXattr},
+		{xattrCall{op: 72, name: "a"}, nfsstatus.ErrNoXattr},
+		{xattrCall{op: 73, name: "a", option: 2}, nfsstatus.ErrNoXattr},
+		{xattrCall{op: 73, name: "a", option: 1, value: "one"}, nfsstatus.OK},
+		{xattrCall{op: 73, name: "a", option: 1}, nfsstatus.ErrExist},
+		{xattrCall{op: 73, name: "a", option: 2, value: "two"}, nfsstatus.OK},
+		{xattrCall{op: 73, name: "b", option: 3}, nfsstatus.ErrBadXDR},
+		{xattrCall{op: 73, name: "long", value: strings.Repeat("v", 65537)}, nfsstatus.ErrXattrTooBig},
+		{xattrCall{op: 73, name: "empty"}, nfsstatus.OK},
+		{xattrCall{op: 75, name: "b"}, nfsstatus.ErrNoXattr},
 	} {
 		st, d := step.do(c, fh)
 		if st != step.want {
 			t.Errorf("%+v: %v, want %v", step.xattrCall, st, step.want)
 		}
-		if st == statusOK {
+		if st == nfsstatus.OK {
 			if atomic, from, to := d.Bool(), d.Uint64(), d.Uint64(); !atomic || from != before || to != change() || to <= from {
 				t.Errorf("%+v: changes from %d to %d, before it was %d", step.xattrCall, from, to, before)
 			}
 			before = change()
 		}
 	}
-	if st, d := (xattrCall{op: 72, name: "a"}).do(c, fh); st != statusOK || string(d.Opaque(100)) != "two" {
+	if st, d := (xattrCall{op: 72, name: "a"}).do(c, fh); st != nfsstatus.OK || string(d.Opaque(100)) != "two" {
 		t.Errorf("GETXATTR: %v", st)
 	}
-	if st, _ := (xattrCall{op: 74, count: 7}).do(c, fh); st != errTooSmall {
+	if st, _ := (xattrCall{op: 74, count: 7}).do(c, fh); st != nfsstatus.ErrTooSmall {
 		t.Errorf("a list without room for a name: %v", st)
 	}
 	var names []string
@@ -117,10 +117,10 @@ func TestXattrs(t *testing.T) {
 		for range d.Count(100, 4) {
 			names = append(names, d.String(100))
 		}
-		if eof = d.Bool(); st != statusOK || d.Err() != nil || len(names) > 2 {
+		if eof = d.Bool(); st != nfsstatus.OK || d.Err() != nil || len(names) > 2 {
 			t.Fatalf("LISTXATTRS: %v, %v, %q", st, d.Err(), names)
 		}
-		if st, _ := (xattrCall{op: 75, name: names[len(names)-1]}).do(c, fh); st != statusOK { // it must not shift the others
+		if st, _ := (xattrCall{op: 75, name: names[len(names)-1]}).do(c, fh); st != nfsstatus.OK { // it must not shift the others
 			t.Errorf("REMOVEXATTR: %v", st)
 		}
 	}
@@ -128,7 +128,7 @@ func TestXattrs(t *testing.T) {
 		t.Errorf("listed are %q", names)
 	}
 	c.rules[0].ReadOnly = true
-	if st, _ := (xattrCall{op: 73, name: "a"}).do(c, fh); st != volume.ErrROFS {
+	if st, _ := (xattrCall{op: 73, name: "a"}).do(c, fh); st != nfsstatus.ErrROFS {
 		t.Errorf("SETXATTR where nothing may be written: %v", st)
 	}
 }

@@ -2,7 +2,7 @@ package nlm
 
 import (
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -59,14 +59,14 @@ func (a *args) decode(proc uint32, b []byte) bool {
 }
 
 // lock returns the lock on ino that the arguments describe.
-func (a *args) lock(addr string, ino volume.Ino) locks.V3Lock {
+func (a *args) lock(addr string, ino schema.Ino) locks.V3Lock {
 	return locks.V3Lock{
 		V3Owner: locks.V3Owner{Addr: addr, Name: a.name, Svid: a.svid}, Ino: ino, Write: a.exclusive, Offset: a.offset, Length: a.length,
 	}
 }
 
 // share returns the share reservation that the arguments describe.
-func (a *args) share(addr string, ino volume.Ino) *locks.V3Share {
+func (a *args) share(addr string, ino schema.Ino) *locks.V3Share {
 	return &locks.V3Share{Addr: addr, Name: a.name, Ino: ino, OH: a.oh, Access: a.access, Deny: a.mode}
 }
 

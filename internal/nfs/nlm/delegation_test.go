@@ -9,6 +9,8 @@ import (
 
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -28,7 +30,7 @@ func (s *server) reader() (giveBack func()) {
 		e := xdr.NewEncoder(nil)
 		rpc.AppendCall(e, 1, rpc.ProgNFS, 4, 1, &rpc.Auth{})
 		e.Raw(encode(s.t, &nfsv4.Compound4args{Minorversion: 1, Argarray: ops}))
-		_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Notes: (&nfs4.Notes{Delegate: true}).Encode(), Random: 5, Call: rpctest.MustParse(e.Bytes())}))
+		_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []exportfs.Rule{s.rule}, Notes: (&nfs4.Notes{Delegate: true}).Encode(), Random: 5, Call: rpctest.MustParse(e.Bytes())}))
 		var res nfsv4.Compound4res
 		if err == nil {
 			_, err = res.ReadFrom(bytes.NewReader(results))
@@ -90,14 +92,14 @@ func TestSetACLWithDelegation(t *testing.T) {
 	for _, v := range []uint32{1, 3, 3, 1, 0, 6, 4, 0, 0, 32, 0, 0, 0, 0} { // u::rw-,g::---,o::---
 		e.Uint32(v)
 	}
-	set := func() volume.Errno {
-		return volume.Errno(xdr.NewDecoder(s.log(rpc.ProgNFSACL, 3, 2, e.Bytes())).Uint32())
+	set := func() nfsstatus.Status {
+		return nfsstatus.Status(xdr.NewDecoder(s.log(rpc.ProgNFSACL, 3, 2, e.Bytes())).Uint32())
 	}
-	if st := set(); st != volume.ErrDelay {
+	if st := set(); st != nfsstatus.ErrDelay {
 		t.Errorf("during the delegation: %v", st)
 	}
 	giveBack()
-	if st := set(); st != volume.OK {
+	if st := set(); st != nfsstatus.OK {
 		t.Errorf("after the return: %v", st)
 	}
 }

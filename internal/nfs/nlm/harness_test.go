@@ -37,7 +37,7 @@ type server struct {
 	p         *Program
 	m         *Monitor
 	v         *volume.Volume
-	rule      volume.Rule
+	rule      exportfs.Rule
 	client    netip.AddrPort
 	auth      rpc.Auth
 	transport exportfs.Transport
@@ -59,13 +59,13 @@ func newServer(t *testing.T) *server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.rule = volume.Rule{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}
-	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})})
-	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})})
+	s.rule = exportfs.Rule{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}
+	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, schema.Secret{1})})
+	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: testExport, Mode: 0o777}})})
 	s.v.View(func(tx *volume.Tx) {
 		x := tx.Exports()[0]
 		n, _ := tx.Inode(x.Root, 0)
-		s.root = tx.Handles().Append(nil, volume.Handle{Export: s.rule.Export, Ino: x.Root, Gen: n.Gen})
+		s.root = tx.Handles().Append(nil, schema.Handle{Export: s.rule.Export, Ino: x.Root, Gen: n.Gen})
 	})
 	e := xdr.NewEncoder(nil)
 	e.Opaque(s.root)
@@ -93,7 +93,7 @@ func (s *server) remove() {
 }
 
 // ino is the file's number.
-func (s *server) ino() volume.Ino {
+func (s *server) ino() schema.Ino {
 	ino, ok := schema.HandleInode(s.fh)
 	if !ok {
 		s.t.Fatal("the handle names no inode")
@@ -128,7 +128,7 @@ func (s *server) again(prog, vers, proc uint32, args []byte) []byte {
 	e := xdr.NewEncoder(nil)
 	rpc.AppendCall(e, s.xid, prog, vers, proc, &s.auth)
 	e.Raw(args)
-	_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Transport: s.transport, Rules: []volume.Rule{s.rule}, Call: rpctest.MustParse(e.Bytes())}))
+	_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Transport: s.transport, Rules: []exportfs.Rule{s.rule}, Call: rpctest.MustParse(e.Bytes())}))
 	if err != nil {
 		s.t.Fatalf("procedure %d: %v", proc, err)
 	}
@@ -138,7 +138,7 @@ func (s *server) again(prog, vers, proc uint32, args []byte) []byte {
 // read executes a call that does not mutate.
 func (s *server) read(proc uint32, args []byte) []byte {
 	s.t.Helper()
-	req := volume.Request{Client: s.client, Rules: []volume.Rule{s.rule}, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: proc, Auth: s.auth, Args: args}}
+	req := volume.Request{Client: s.client, Rules: []exportfs.Rule{s.rule}, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: proc, Auth: s.auth, Args: args}}
 	if s.p.Mutates(&req) {
 		s.t.Fatalf("procedure %d mutates", proc)
 	}

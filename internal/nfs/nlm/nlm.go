@@ -22,6 +22,8 @@ import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/predecessor"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -137,7 +139,7 @@ func (p *Program) Mutates(req *volume.Request) bool {
 // ruleFor returns the rule for a procedure. Clients lock with AUTH_SYS and without TLS whatever the
 // mount uses (RFC 2623 section 2.5), so locks, which are advisory, get the widest rights of any
 // flavor. A share reservation keeps others out, and needs the protection that the export demands.
-func ruleFor(req *volume.Request, proc, export uint32) (volume.Rule, bool) {
+func ruleFor(req *volume.Request, proc, export uint32) (exportfs.Rule, bool) {
 	if proc == procShare {
 		return req.Rule(export)
 	}
@@ -189,7 +191,7 @@ func (p *Program) Target(req *volume.Request) volume.Target {
 
 // Changes implements volume.Changer. A delegation must be returned before another client gets an
 // exclusive lock. If the server did not wait for that, Linux would retry only after 5 s.
-func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
+func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
 	var a args
 	proc, _ := syncProc(req.Call.Proc)
 	if proc != procLock && proc != procNMLock && proc != procShare || !a.decode(proc, req.Call.Args) {
@@ -203,7 +205,7 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 }
 
 // Preview implements volume.Previewer.
-func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.Inode, denies bool)) {
+func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.Inode, denies bool)) {
 	c := call{p: p, tx: tx, req: req}
 	if c.proc, _ = syncProc(req.Call.Proc); c.proc != procShare || !c.a.decode(c.proc, req.Call.Args) {
 		return
@@ -297,9 +299,9 @@ func (c *call) run() rpc.AcceptStat {
 
 // file finds the file for a lock, test or share reservation, and checks the caller's access as
 // NFSv4 would for the corresponding open.
-func (c *call) file() (*volume.Inode, status) {
+func (c *call) file() (*schema.Inode, status) {
 	h, errno := c.tx.Handles().Decode(c.a.handle)
-	if errno != volume.OK {
+	if errno != nfsstatus.OK {
 		return nil, staleHandle
 	}
 	rule, ok := ruleFor(c.req, c.proc, h.Export)
@@ -319,13 +321,13 @@ func (c *call) file() (*volume.Inode, status) {
 	cred := c.req.Cred(rule)
 	n, errno := c.tx.Resolve(h, rule)
 	switch {
-	case errno == volume.ErrStale:
+	case errno == nfsstatus.ErrStale:
 		return nil, staleHandle
-	case errno != volume.OK || n.Type != volume.TypeFile:
+	case errno != nfsstatus.OK || n.Type != schema.TypeFile:
 		return nil, failed
 	case rule.ReadOnly && write:
 		return nil, readOnlyFS
-	case c.tx.Tree.MayOpen(&cred, n, read, write) != volume.OK, !c.tx.Tree.MayOpenAtAll(&cred, n, rule):
+	case c.tx.Tree.MayOpen(&cred, n, read, write) != nfsstatus.OK, !c.tx.Tree.MayOpenAtAll(&cred, n, rule):
 		return nil, failed // NLM has no status for EACCES; knfsd answers the same
 	}
 	return n, granted
@@ -342,17 +344,17 @@ func (c *call) lock() status {
 	}
 	first := reclaims && !c.p.locks.Table.V3.HoldsV3(&l)
 	got := c.p.locks.LockV3(c.tx, &locks.V3Request{V3Lock: l, State: c.a.state, Wait: c.a.block, Handle: c.a.handle, OH: c.a.oh})
-	if got == locks.ErrDenied && c.a.block {
+	if got == nfsstatus.ErrDenied && c.a.block {
 		return blocked
 	}
-	if got == locks.OK && first {
+	if got == nfsstatus.OK && first {
 		c.tx.Grace.Reclaimed(n, predecessor.Lock(n.Number(), clientAddr(c.req), l.Offset, l.Write))
 	}
 	return statusOf(got)
 }
 
 // reclaims reports whether the call may go ahead of others in the grace period.
-func (c *call) reclaims(n *volume.Inode) bool {
+func (c *call) reclaims(n *schema.Inode) bool {
 	return c.a.reclaim && c.tx.Grace.Covers(n) && c.tx.Predecessor().MayReclaim(&schema.Reclaimer{Addr: clientAddr(c.req), Version: "3"})
 }
 
@@ -360,10 +362,10 @@ func (c *call) reclaims(n *volume.Inode) bool {
 // state from a privileged port, even if it has lost access to the export or the handle is no longer
 // valid. A call from an unprivileged port requires both access and a valid handle, because any user
 // on the machine could have sent it. So does a datagram, which anyone could have sent.
-func (c *call) fileToRelease() (volume.Ino, status) {
+func (c *call) fileToRelease() (schema.Ino, status) {
 	if !fromRoot(c.req) {
 		h, errno := c.tx.Handles().Decode(c.a.handle)
-		if errno != volume.OK {
+		if errno != nfsstatus.OK {
 			return 0, staleHandle
 		}
 		if _, ok := c.req.Listed(h.Export); !ok {
@@ -378,14 +380,14 @@ func (c *call) fileToRelease() (volume.Ino, status) {
 }
 
 // release implements NLM_UNLOCK and NLM_CANCEL.
-func (c *call) release(how func(*volume.Tx, *locks.V3Lock) locks.Status) status {
+func (c *call) release(how func(*volume.Tx, *locks.V3Lock) nfsstatus.Status) status {
 	ino, st := c.fileToRelease()
 	if st != granted {
 		return st
 	}
 	l := c.a.lock(address(c.req), ino)
 	if c.proc == procUnlock && l.Length == 0 && c.tx.Grace.Active() && !c.p.locks.Table.V3.KnowsV3(&l.V3Owner) {
-		if n, errno := c.tx.Inode(ino, 0); errno == volume.OK && c.tx.Grace.Covers(n) && fromRoot(c.req) {
+		if n, errno := c.tx.Inode(ino, 0); errno == nfsstatus.OK && c.tx.Grace.Covers(n) && fromRoot(c.req) {
 			c.tx.Grace.Released(n, clientAddr(c.req), l.Offset)
 		}
 	}
@@ -406,7 +408,7 @@ func (c *call) test() {
 	l := c.a.lock(address(c.req), n.Ino)
 	held, svid, got := c.p.locks.TestV3(&l)
 	c.e.Uint32(uint32(statusOf(got)))
-	if got != locks.ErrDenied {
+	if got != nfsstatus.ErrDenied {
 		return
 	}
 	c.e.Bool(held.Type == locks.LockWrite)
@@ -439,17 +441,17 @@ func (c *call) share() status {
 }
 
 // statusOf maps a status of the tables to an NLM status.
-func statusOf(st locks.Status) status {
+func statusOf(st nfsstatus.Status) status {
 	switch st {
-	case locks.OK:
+	case nfsstatus.OK:
 		return granted
-	case locks.ErrDenied, locks.ErrShareDenied:
+	case nfsstatus.ErrDenied, nfsstatus.ErrShareDenied:
 		return denied
-	case locks.ErrGrace:
+	case nfsstatus.ErrGrace:
 		return deniedGrace
-	case locks.ErrDeadlock:
+	case nfsstatus.ErrDeadlock:
 		return deadlock
-	case locks.ErrDelay, locks.ErrNoSpace:
+	case nfsstatus.ErrDelay, nfsstatus.ErrNoSpace:
 		return deniedNoLocks
 	}
 	return failed
@@ -487,7 +489,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	case commandRevokeGrant:
 		p.locks.RevokeGrantV3(tx, number)
 	case commandForget:
-		p.locks.ForgetRemovedV3(tx, volume.Ino(number), tx.Now()-int64(removedFileTTL))
+		p.locks.ForgetRemovedV3(tx, schema.Ino(number), tx.Now()-int64(removedFileTTL))
 	default:
 		return fmt.Errorf("nlm: unknown command kind %d", payload[0])
 	}
@@ -499,7 +501,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 func (p *Program) Load(*volume.Tx) error { return nil }
 
 // InUse implements volume.Program. Package nfs4 tracks which files are in use.
-func (p *Program) InUse(volume.Ino) bool { return false }
+func (p *Program) InUse(schema.Ino) bool { return false }
 
 // answerMessage sends the results of a _MSG call if this node is the leader.
 func (p *Program) answerMessage(req *volume.Request, proc uint32, results []byte) {

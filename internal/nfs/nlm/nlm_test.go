@@ -9,6 +9,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -53,9 +54,9 @@ func TestChanges(t *testing.T) {
 	for _, exclusive := range []bool{false, true} {
 		lock := encode(t, &nlm.Nlm4Lockargs{Exclusive: exclusive, Alock: s.lock("a", 1)})
 		for proc, changes := range map[uint32]bool{procLock: exclusive, procLock + messageStep: exclusive, procUnlock: false} {
-			var files []volume.Ino
+			var files []schema.Ino
 			s.v.View(func(tx *volume.Tx) {
-				s.p.Changes(tx, &volume.Request{Rules: []volume.Rule{s.rule}, Call: rpc.Call{Proc: proc, Args: lock}}, func(n *volume.Inode) { files = append(files, n.Ino) })
+				s.p.Changes(tx, &volume.Request{Rules: []exportfs.Rule{s.rule}, Call: rpc.Call{Proc: proc, Args: lock}}, func(n *schema.Inode) { files = append(files, n.Ino) })
 			})
 			if len(files) > 0 != changes || changes && files[0] != s.ino() {
 				t.Errorf("procedure %d, exclusive %v: changes %v", proc, exclusive, files)
@@ -113,7 +114,7 @@ func TestNotify(t *testing.T) {
 func TestReleasePermissions(t *testing.T) {
 	s := newServer(t)
 	root, user, rule := s.client, netip.MustParseAddrPort("127.0.0.1:40000"), s.rule
-	none := volume.Rule{Export: exportfs.ID("/other")}
+	none := exportfs.Rule{Export: exportfs.ID("/other")}
 	wantStat(t, "root's lock", s.locks("a", 1, false), nlm.NLM4_GRANTED)
 	s.client, s.rule = user, none
 	wantStat(t, "unlock by a user", s.unlocks("a", 1), nlm.NLM4_FAILED)

@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -116,7 +117,7 @@ func (m *Monitor) Command(*volume.Tx, []byte) error { return errNoCommand }
 func (m *Monitor) Load(*volume.Tx) error { return nil }
 
 // InUse implements volume.Program.
-func (m *Monitor) InUse(volume.Ino) bool { return false }
+func (m *Monitor) InUse(schema.Ino) bool { return false }
 
 // NotifyRestart tells a client's status monitor that the server with one of the given names has
 // restarted, so that the client reclaims its locks. It does so once for each state number, which

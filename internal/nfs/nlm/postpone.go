@@ -2,13 +2,14 @@ package nlm
 
 import (
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
 var _ volume.Postponer = (*Program)(nil)
 
 // Enters implements volume.Postponer. NLM refers to files only by handle.
-func (p *Program) Enters(*volume.Request, []volume.Export, volume.Export) bool { return false }
+func (p *Program) Enters(*volume.Request, []schema.Export, schema.Export) bool { return false }
 
 // Writes implements volume.Postponer. Files that cannot be written can still be locked.
 func (p *Program) Writes(*volume.Request) bool { return false }

@@ -8,7 +8,9 @@ import (
 
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -44,7 +46,7 @@ func HasValidHandle(v *volume.Volume, c *rpc.Call) (valid bool) {
 		v.Peek(func(tx *volume.Tx) {    // the handle of an export's directory is too easy to guess
 			h, errno := tx.Handles().Decode(own)
 			n, _ := tx.Inode(h.Ino, h.Gen)
-			valid = errno == volume.OK && n != nil && n.Type == volume.TypeFile
+			valid = errno == nfsstatus.OK && n != nil && n.Type == schema.TypeFile
 		})
 	}
 	return valid
@@ -52,7 +54,7 @@ func HasValidHandle(v *volume.Volume, c *rpc.Call) (valid bool) {
 
 func (a *args) validHandle(tx *volume.Tx) bool {
 	_, errno := tx.Handles().Decode(a.handle)
-	return errno == volume.OK
+	return errno == nfsstatus.OK
 }
 
 // ReportsRestart reports whether a call is SM_NOTIFY or NLM_FREE_ALL.

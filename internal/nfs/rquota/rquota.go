@@ -70,7 +70,7 @@ func (Program) Command(*volume.Tx, []byte) error {
 func (Program) Load(*volume.Tx) error { return nil }
 
 // InUse implements volume.Program.
-func (Program) InUse(volume.Ino) bool { return false }
+func (Program) InUse(schema.Ino) bool { return false }
 
 // Execute implements volume.Program.
 func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
@@ -99,7 +99,7 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 }
 
 // get returns a user's or group's figures if the caller may see them.
-func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (u volume.OwnerUsage, status uint32) {
+func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (u schema.OwnerUsage, status uint32) {
 	x, ok := exportOf(tx.Exports(), dir)
 	listed, admitted := req.Listed(x.ID)
 	if !ok || !admitted || kind != typeUser && kind != typeGroup {
@@ -113,13 +113,13 @@ func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (u vol
 	cred, claimed := req.Cred(rule), &req.Call.Auth
 	switch named := claimed.Flavor == rpc.AuthSys; {
 	case kind == typeUser && (id == cred.UID || named && id == claimed.UID):
-		return tx.OwnerUsage(x, volume.User, cred.UID), statusOK
+		return tx.OwnerUsage(x, schema.User, cred.UID), statusOK
 	case kind == typeGroup && named && id == claimed.GID:
-		return tx.OwnerUsage(x, volume.Group, cred.GID), statusOK
+		return tx.OwnerUsage(x, schema.Group, cred.GID), statusOK
 	case kind == typeGroup && (cred.UID == 0 || cred.InGroup(id)):
-		return tx.OwnerUsage(x, volume.Group, id), statusOK
+		return tx.OwnerUsage(x, schema.Group, id), statusOK
 	case cred.UID == 0:
-		return tx.OwnerUsage(x, volume.User, id), statusOK
+		return tx.OwnerUsage(x, schema.User, id), statusOK
 	case kind == typeGroup && slices.Contains(claimed.Groups, id):
 		return u, statusNoQuota // the group is squashed, which is no reason for an error message
 	}
@@ -128,7 +128,7 @@ func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (u vol
 
 // exportOf returns the export that contains a mounted path. The paths of NFSv4 mounts start at the
 // NFSv4 root, and some clients omit their first slash.
-func exportOf(exports []volume.Export, dir string) (volume.Export, bool) {
+func exportOf(exports []schema.Export, dir string) (schema.Export, bool) {
 	if strings.HasPrefix(dir, "/") {
 		if x, _, ok := mount.Find(exports, path.Clean(dir)); ok && x.Path != "/" {
 			return x, true
@@ -140,7 +140,7 @@ func exportOf(exports []volume.Export, dir string) (volume.Export, bool) {
 
 // appendQuota appends a struct rquota. Its counts have 32 bits, so large figures need large blocks.
 // There are no soft limits and no grace periods.
-func appendQuota(e *xdr.Encoder, u volume.OwnerUsage) {
+func appendQuota(e *xdr.Encoder, u schema.OwnerUsage) {
 	block := uint64(1024)
 	for max(u.Usage.Bytes, u.Limit.Bytes)/block >= math.MaxUint32 && block < 1<<30 {
 		block *= 2

@@ -26,14 +26,14 @@ func newVolume(t testing.TB) *volume.Volume {
 	if err != nil {
 		t.Fatal(err)
 	}
-	home := volume.Quota{
-		EachUser: volume.Usage{Files: 10},
-		Users:    map[uint32]volume.Usage{1000: {Bytes: 1 << 20, Files: 11}, 1001: {Bytes: 8 << 40, Files: 1 << 40}, nobody: {Files: 13}},
-		Groups:   map[uint32]volume.Usage{100: {Files: 20}, 101: {Files: 21}, nobody: {Files: 23}},
+	home := exportfs.Quota{
+		EachUser: exportfs.Usage{Files: 10},
+		Users:    map[uint32]exportfs.Usage{1000: {Bytes: 1 << 20, Files: 11}, 1001: {Bytes: 8 << 40, Files: 1 << 40}, nobody: {Files: 13}},
+		Groups:   map[uint32]exportfs.Usage{100: {Files: 20}, 101: {Files: 21}, nobody: {Files: 23}},
 	}
-	specs := []volume.ExportSpec{{Path: "/srv", NFS4Root: true, Quota: volume.Quota{EachUser: volume.Usage{Files: 30}}}, {Path: "/srv/home", UID: 1000, Quota: home}, {Path: "/hidden"}}
+	specs := []schema.ExportSpec{{Path: "/srv", NFS4Root: true, Quota: exportfs.Quota{EachUser: exportfs.Usage{Files: 30}}}, {Path: "/srv/home", UID: 1000, Quota: home}, {Path: "/hidden"}}
 	for i, e := range []volume.Entry{
-		{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})},
+		{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, schema.Secret{1})},
 		{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)},
 	} {
 		if _, err := v.Apply(uint64(i+1), e.Encode()); err != nil {
@@ -48,7 +48,7 @@ func call(v *volume.Volume, c rpc.Call, squash exportfs.SquashMode) (words []uin
 	c.Prog = rpc.ProgRquota
 	req := volume.Request{Call: c}
 	for _, path := range []string{"/srv", "/srv/home"} {
-		req.Rules = append(req.Rules, volume.Rule{Export: exportfs.ID(path), Squash: squash, AnonUID: nobody, AnonGID: nobody})
+		req.Rules = append(req.Rules, exportfs.Rule{Export: exportfs.ID(path), Squash: squash, AnonUID: nobody, AnonGID: nobody})
 	}
 	var reply xdr.Encoder
 	v.Read(&req, &reply)

@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume/filedata"
 )
@@ -29,7 +30,7 @@ type driver struct {
 
 func newDriver(t *testing.T, err error) *driver {
 	d := &driver{fake: newFake(), t: t}
-	d.happen(replica.LeaderReady)
+	d.happen(core.LeaderReady)
 	d.err = err
 	return d
 }
@@ -41,7 +42,7 @@ func (d *driver) Begin()                      { d.note("begin") }
 func (d *driver) Done([]byte)                 { d.note("done") }
 func (d *driver) Answer([]byte, func([]byte)) { d.note("answer") }
 
-func (d *driver) happen(kinds ...replica.EventKind) {
+func (d *driver) happen(kinds ...core.EventKind) {
 	for _, kind := range kinds {
 		event(kind, 5)(d.fake)
 	}
@@ -66,8 +67,8 @@ func (d *driver) expect(calls string, want gateway.Wait) {
 }
 
 func TestRefusedRequests(t *testing.T) {
-	type events = []replica.EventKind
-	lapsed := events{replica.LeaseLapsed}
+	type events = []core.EventKind
+	lapsed := events{core.LeaseLapsed}
 	for kind, served := range map[string]string{"read": "read, done, answer", "propose": "propose"} {
 		for _, tt := range []struct {
 			name    string
@@ -80,9 +81,9 @@ func TestRefusedRequests(t *testing.T) {
 		}{
 			{"a little before the event", nil, gateway.AwaitRetry, nil, false, served, gateway.Finished},
 			{"the lease lapses", lapsed, gateway.AwaitLease, nil, false, "", gateway.AwaitLease},
-			{"the lease is back", lapsed, gateway.AwaitLease, events{replica.LeaseRegained}, false, served, gateway.Finished},
-			{"another node leads in the end", lapsed, gateway.AwaitLease, events{replica.LeaderLost}, false, "done", gateway.Finished},
-			{"of an earlier leadership", lapsed, gateway.AwaitLease, events{replica.LeaderLost, replica.LeaderReady}, true, "done", gateway.Finished},
+			{"the lease is back", lapsed, gateway.AwaitLease, events{core.LeaseRegained}, false, served, gateway.Finished},
+			{"another node leads in the end", lapsed, gateway.AwaitLease, events{core.LeaderLost}, false, "done", gateway.Finished},
+			{"of an earlier leadership", lapsed, gateway.AwaitLease, events{core.LeaderLost, core.LeaderReady}, true, "done", gateway.Finished},
 			{"the client is gone", nil, gateway.AwaitRetry, nil, true, "done", gateway.Finished},
 		} {
 			t.Run(tt.name+"/"+kind, func(t *testing.T) {
@@ -97,7 +98,7 @@ func TestRefusedRequests(t *testing.T) {
 		}
 		d := newDriver(t, gateway.ErrNotServing)
 		d.Mutates = kind == "propose"
-		d.happen(replica.LeaderLost)
+		d.happen(core.LeaderLost)
 		if d.expect("begin, "+kind+", done", gateway.Finished); d.conn.ended {
 			t.Error("the connection was reset before the address was released")
 		}
@@ -135,9 +136,9 @@ func TestDamagedReads(t *testing.T) {
 		d.expect("", gateway.AwaitSource)
 		d.expect("read", gateway.AwaitRepair)
 		d.RepairErr = filedata.ErrBlockLost
-		d.happen(replica.LeaseLapsed)
+		d.happen(core.LeaseLapsed)
 		d.expect("", gateway.AwaitSource)
-		d.happen(replica.LeaseRegained)
+		d.happen(core.LeaseRegained)
 		d.expect("read", gateway.AwaitRepair)
 		d.expect("done, answer", gateway.Finished)
 	})

@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/base/limit"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -91,20 +91,20 @@ func (s *Server) Phase() Phase { return Phase(s.phase.Load()) }
 func (s *Server) Term() uint64 { return s.term }
 
 // Event handles a Raft event for this node's replica.
-func (s *Server) Event(e replica.Event) {
+func (s *Server) Event(e core.Event) {
 	if s.stopped {
 		return
 	}
 	switch e.Kind {
-	case replica.LeaderReady:
+	case core.LeaderReady:
 		s.term, s.lapsed = e.Term, false
 		s.host.Prepare(e.Term)
-	case replica.LeaderLost:
+	case core.LeaderLost:
 		s.follow()
-	case replica.LeaseLapsed:
+	case core.LeaseLapsed:
 		s.lapsed = true
 		s.updatePhase()
-	case replica.LeaseRegained:
+	case core.LeaseRegained:
 		s.lapsed = false
 		s.updatePhase()
 		if s.leads {

@@ -7,7 +7,7 @@ import (
 
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -71,13 +71,13 @@ func (f *fake) took() string {
 	return s
 }
 
-func event(kind replica.EventKind, term uint64) func(*fake) {
-	return func(f *fake) { f.server.Event(replica.Event{Kind: kind, Term: term}) }
+func event(kind core.EventKind, term uint64) func(*fake) {
+	return func(f *fake) { f.server.Event(core.Event{Kind: kind, Term: term}) }
 }
 
 func TestLeadership(t *testing.T) {
-	ready, lost := event(replica.LeaderReady, 5), event(replica.LeaderLost, 5)
-	lapsed, regained := event(replica.LeaseLapsed, 5), event(replica.LeaseRegained, 5)
+	ready, lost := event(core.LeaderReady, 5), event(core.LeaderLost, 5)
+	lapsed, regained := event(core.LeaseLapsed, 5), event(core.LeaseRegained, 5)
 	slow := func(f *fake) { f.prepares = false }
 	prepared := func(f *fake) { f.server.Prepared(5, nil) }
 	const begins = "gateway leads in 5, serving, lead, take"
@@ -95,7 +95,7 @@ func TestLeadership(t *testing.T) {
 		{"prepared twice", []func(*fake){slow, ready, prepared, prepared}, "", Serving},
 		{"over before it was prepared", []func(*fake){slow, ready, lost}, "unlead", Following},
 		{"prepared after the end", []func(*fake){slow, ready, lost, prepared}, "", Following},
-		{"prepared for an earlier term", []func(*fake){slow, ready, lost, event(replica.LeaderReady, 6), prepared}, "", Following},
+		{"prepared for an earlier term", []func(*fake){slow, ready, lost, event(core.LeaderReady, 6), prepared}, "", Following},
 		{"lease lapses", []func(*fake){ready, lapsed}, "pausing", Pausing},
 		{"lease comes back", []func(*fake){ready, lapsed, regained}, "serving, take", Serving},
 		{"end without lease", []func(*fake){ready, lapsed, lost}, ends, Following},

@@ -20,7 +20,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // Cluster is this node's view of the cluster.
@@ -111,7 +111,7 @@ func (o *Service) Admit(ctx context.Context, r *join.Request) (*join.Response, e
 		Number: result.Number, Role: cluster.RoleData, ClusterID: s.ID, ClusterName: s.Name, Certificate: string(cert), CA: s.CA,
 		Hints: join.Hints{Peers: map[uint64]string{}, Serials: map[uint64]string{}, Timing: s.Timing},
 	}
-	if replica.IsWitness(result.Number) {
+	if durable.IsWitness(result.Number) {
 		resp.Role = cluster.RoleWitness
 	} else {
 		resp.ClusterKey = o.id.ClusterKey

@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -65,7 +65,7 @@ func (g *Member) loadAlone() error {
 
 // forceQuorum makes this node the only member of the cluster's Raft group if a decision to continue
 // alone is pending. It must run before the member starts.
-func (g *Member) forceQuorum(sm durable.StateMachine, meta durable.MetaStore, member replica.MemberID) error {
+func (g *Member) forceQuorum(sm durable.StateMachine, meta durable.MetaStore, member transport.MemberID) error {
 	if g.aloneDecision.Load() == nil {
 		return nil
 	}

@@ -17,9 +17,11 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
@@ -72,7 +74,7 @@ func (n *founder) start(opened func()) {
 	n.must(ledgerErr, hintsErr, err)
 	n.Member, err = Open(ctx, Config{
 		Identity: n.id, Data: n.data, Disk: &capacity.Disk{Data: n.data, Log: quiet}, Ledger: book, Clock: platform.From(ctx), Log: quiet, Peers: noPeers{},
-		Fail: func(err error) { n.t.Error(err) }, Note: func(cluster.Event) {}, MayConfirm: func(*cluster.GroupEnded) error { return errStillRuns },
+		Fail: func(err error) { n.t.Error(err) }, Note: func(event.Event) {}, MayConfirm: func(*cluster.GroupEnded) error { return errStillRuns },
 	})
 	n.must(err)
 	opened()
@@ -110,7 +112,7 @@ func (n *founder) mustDo(cmd cluster.Command) {
 
 func TestHugeCommandIsRefused(t *testing.T) {
 	withFounder(t, func(t *testing.T, n *founder) {
-		huge := cluster.Command{Note: &cluster.Event{Text: strings.Repeat("x", segmentBytes)}}
+		huge := cluster.Command{Note: &event.Event{Text: strings.Repeat("x", segmentBytes)}}
 		if _, err := n.Do(t.Context(), "test", huge); !errors.Is(err, replica.ErrTooLarge) {
 			t.Errorf("a command that fits no segment: %v", err)
 		}
@@ -181,7 +183,7 @@ func TestOutcomeIsUnknown(t *testing.T) {
 		cmd := token("lost")
 		cmd.ID = "in flight"
 		n.commands.begin(cmd.ID)
-		time.AfterFunc(time.Second, func() { n.event(replica.Event{Kind: replica.LeaderLost}) })
+		time.AfterFunc(time.Second, func() { n.event(core.Event{Kind: core.LeaderLost}) })
 		ctx, cancel := context.WithTimeout(t.Context(), LeaderTimeout)
 		defer cancel()
 		if _, err := n.Propose(ctx, cmd); !errors.Is(err, ErrUnknownOutcome) || ctx.Err() != nil || n.Leads() {

@@ -28,6 +28,7 @@ import (
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -50,7 +51,7 @@ type Config struct {
 	// Fail is called with errors that must stop the node.
 	Fail func(error)
 	// Note records an event in the background, as soon as the cluster can accept it.
-	Note func(cluster.Event)
+	Note func(event.Event)
 	// MayConfirm checks an administrator's statement that a failover group has stopped, and returns
 	// an error if the statement is implausible. It is called on the cluster leader.
 	MayConfirm func(*cluster.GroupEnded) error
@@ -65,8 +66,8 @@ type Peers interface {
 }
 
 // Timing converts the cluster's timing settings to their Raft form.
-func Timing(t config.Timing) replica.Timing {
-	return replica.Timing{Tick: time.Duration(t.Tick), ElectionTicks: t.Election, Lease: time.Duration(t.Lease), Drift: time.Duration(t.Drift)}
+func Timing(t config.Timing) core.Timing {
+	return core.Timing{Tick: time.Duration(t.Tick), ElectionTicks: t.Election, Lease: time.Duration(t.Lease), Drift: time.Duration(t.Drift)}
 }
 
 // segmentBytes is the segment size of the cluster's log, whose entries are small and few.
@@ -93,7 +94,7 @@ type Member struct {
 	slack time.Duration
 	// leading is set while this node is the leader and ready to execute commands.
 	leading    atomic.Bool
-	succession atomic.Pointer[replica.Succession] // of its latest leadership
+	succession atomic.Pointer[core.Succession] // of its latest leadership
 	// leaderless tracks how long this node has been without a known leader.
 	leaderless clock.Condition
 	// remoteLeader is the last node that was known to lead; see FindLeader.
@@ -136,7 +137,7 @@ func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
 	_, known := g.cfg.Ledger.Get(cluster.OwnGroup)
 	sm := machine{g.machine, g}
 	meta := g.waiter.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(g.cfg.Data), metaFile)})
-	member := replica.MemberID(g.cfg.Identity.Node) // in this group a node has only one generation
+	member := transport.MemberID(g.cfg.Identity.Node) // in this group a node has only one generation
 	err := g.forceQuorum(sm, meta, member)
 	if err != nil {
 		return err
@@ -144,11 +145,11 @@ func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
 	var link groupLink
 	g.replica, err = replica.New(replica.Config{
 		// The witness needs the state to know the nodes and its volumes. It holds no file data.
-		ID: member, Peers: []replica.MemberID{1}, Fresh: !known, WitnessState: true, Timing: Timing(agreed),
+		ID: member, Peers: []transport.MemberID{1}, Fresh: !known, WitnessState: true, Timing: Timing(agreed),
 		Log: g.waiter.Log(g.wal), Meta: meta,
 		Incarnations: g.cfg.Ledger.Incarnations(cluster.OwnGroup),
 		StateMachine: sm, Transport: &link, Clock: g.cfg.Clock, Seed: g.cfg.Clock.Random(), Ticks: g.cfg.Ticks,
-		Applied: g.applied, Event: g.event, Fatal: g.waiter.Fail, Logger: g.cfg.Log.With("raft", "cluster"), Name: func(member replica.MemberID) string { return g.State().NodeName(member.Node()) },
+		Applied: g.applied, Event: g.event, Fatal: g.waiter.Fail, Logger: g.cfg.Log.With("raft", "cluster"), Name: func(member transport.MemberID) string { return g.State().NodeName(member.Node()) },
 		RetainBytes: segmentBytes, CheckpointBytes: segmentBytes,
 	})
 	if err != nil {
@@ -195,7 +196,7 @@ func (g *Member) Checkpoint(ctx context.Context) (uint64, error) {
 }
 
 // Status returns the Raft status.
-func (g *Member) Status() replica.Status { return g.replica.Status() }
+func (g *Member) Status() core.Status { return g.replica.Status() }
 
 // Member returns the underlying Raft replica.
 func (g *Member) Member() *replica.Replica { return g.replica }
@@ -214,7 +215,7 @@ func (g *Member) ServingTerm() uint64 {
 // Leaderless returns how long this node has been without a known leader that has a majority.
 func (g *Member) Leaderless() time.Duration {
 	st := g.replica.Status()
-	return g.leaderless.Observe(st.Leader == 0 || st.Role == replica.RoleLeader && !st.Serving)
+	return g.leaderless.Observe(st.Leader == 0 || st.Role == core.RoleLeader && !st.Serving)
 }
 
 // Close stops this node's member.
@@ -247,18 +248,18 @@ func (g *Member) HandOver(ctx context.Context) {
 }
 
 // event handles Raft events of the cluster's group.
-func (g *Member) event(e replica.Event) {
+func (g *Member) event(e core.Event) {
 	switch e.Kind {
-	case replica.LeaderReady:
+	case core.LeaderReady:
 		g.succession.Store(e.Succession)
 		g.leading.Store(true)
 		g.cfg.Log.Info("this node is now the cluster leader", "term", e.Term)
-	case replica.LeaderLost:
+	case core.LeaderLost:
 		g.leading.Store(false)
 		g.commands.abandon()
 	}
 	if text := report.RollbackText(e.Kind, g.cfg.Identity.Name, func() time.Time { return time.Time{} }); text != "" {
-		g.cfg.Note(cluster.Event{Kind: event.Member, Node: g.cfg.Identity.Name, Text: text})
+		g.cfg.Note(event.Event{Kind: event.Member, Node: g.cfg.Identity.Name, Text: text})
 	}
 	g.Changes.Signal()
 }
@@ -332,7 +333,7 @@ func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluste
 			return r, nil // it was relayed, and this node receives no entries
 		case err == nil:
 			return r, g.awaitIndex(limited, r.Index)
-		case errors.Is(err, replica.ErrNotLeader), errors.Is(err, replica.ErrTransferring):
+		case errors.Is(err, core.ErrNotLeader), errors.Is(err, core.ErrTransferring):
 		case errors.As(err, &unreached): // there will be another leader
 		case errors.Is(err, ErrUnknownOutcome) && limited.Err() == nil: // the next leader knows the outcome
 		case api.HTTPStatus(err) == http.StatusServiceUnavailable:
@@ -356,7 +357,7 @@ func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluste
 // leader.
 func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	if g.State().ID == "" {
-		return cluster.Result{}, replica.ErrNotLeader // the cluster is being created, or this node has just joined
+		return cluster.Result{}, core.ErrNotLeader // the cluster is being created, or this node has just joined
 	}
 	if err := g.State().CheckSettings(&cmd); err != nil {
 		return cluster.Result{}, err
@@ -374,11 +375,11 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 		leader = g.ReportedLeader() // DRBD has suspended all writes until this command succeeds
 	}
 	if leader == 0 || leader == g.cfg.Identity.Node {
-		return cluster.Result{}, replica.ErrNotLeader
+		return cluster.Result{}, core.ErrNotLeader
 	}
 	c, err := g.cfg.Peers.Client(leader, by)
 	if err != nil {
-		return cluster.Result{}, replica.ErrNotLeader
+		return cluster.Result{}, core.ErrNotLeader
 	}
 	// A leader that hangs or has lost its power never closes the connection.
 	known := g.Leader()

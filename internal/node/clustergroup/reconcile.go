@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/raft/replica"
 )
 
 // reconcileInterval is the delay before the cluster leader retries a failed step.
@@ -87,7 +87,7 @@ func (g *Member) reconcileMembers(ctx context.Context, s *cluster.State) error {
 	there := slices.DeleteFunc(slices.Clone(want), func(m uint64) bool {
 		return !slices.Contains(have, m) && !g.cfg.Peers.Answers(limited, m)
 	})
-	if len(there) == 1 && len(want) > 1 && g.replica.PairStatus().State == replica.PairAlone {
+	if len(there) == 1 && len(want) > 1 && g.replica.PairStatus().State == core.PairAlone {
 		return nil // the other node of the pair stays a learner until it is back
 	}
 	return g.replica.SetMembers(limited, durable.MemberIDs(there))

@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
@@ -140,7 +141,7 @@ func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.ReplicaFiles) erro
 	}
 	s.log.Warn("the volume may be missing acknowledged writes: clients must reopen their files", "volume", v.Spec.Name, "complete_until", volumeserver.CompleteUntil(f.Log))
 	files := s.files(v)
-	if err := f.ContinueInNewEpoch([]replica.MemberID{files.Member}, files, s.cfg.NewEpoch(true)); err != nil {
+	if err := f.ContinueInNewEpoch([]transport.MemberID{files.Member}, files, s.cfg.NewEpoch(true)); err != nil {
 		return err
 	}
 	return vfs.WriteFile(vfs.OS(), file, []byte(want))
@@ -161,12 +162,12 @@ func (s *storage) becomeMember(v *cluster.Volume, f *volumeserver.ReplicaFiles) 
 	case f.Volume.Applied() == 0:
 		return errors.New("its initial files are incomplete: delete the volume and restore it again")
 	}
-	return f.InitLog([]replica.MemberID{files.Member}, files)
+	return f.InitLog([]transport.MemberID{files.Member}, files)
 }
 
 // files returns the identity with which a volume's files are labeled while this node holds them.
 func (s *storage) files(v *cluster.Volume) durable.Files {
-	return durable.Files{Group: s.cfg.Host.State().RaftName(v), Member: replica.MemberID(s.cfg.Self)}
+	return durable.Files{Group: s.cfg.Host.State().RaftName(v), Member: transport.MemberID(s.cfg.Self)}
 }
 
 // commandTimeout limits one attempt to execute a cluster command.
@@ -267,9 +268,9 @@ func (h host) Trash(dir, name string) error { return h.s.dir.ToTrash(dir, name) 
 
 func (h host) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
 	files := h.s.files(v)
-	cfg.ID, cfg.Peers, cfg.Group, cfg.Fresh = files.Member, []replica.MemberID{files.Member}, files.Group, !v.Begun
+	cfg.ID, cfg.Peers, cfg.Group, cfg.Fresh = files.Member, []transport.MemberID{files.Member}, files.Group, !v.Begun
 	cfg.Timing, cfg.Ticks = clustergroup.Timing(h.State().Timing), &h.s.ticks
 	cfg.Solitary = true
-	cfg.Name = func(m replica.MemberID) string { return h.State().NodeName(m.Node()) }
+	cfg.Name = func(m transport.MemberID) string { return h.State().NodeName(m.Node()) }
 	return replica.New(cfg)
 }

@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/link/linktest"
 	"holdfast/internal/node/atrest"
@@ -50,7 +51,7 @@ type site struct {
 	state *cluster.State
 }
 
-func (s *site) Note(cluster.Event)          {}
+func (s *site) Note(event.Event)            {}
 func (s *site) Report(cluster.Report)       {}
 func (s *site) Changed()                    { s.changes.Signal() }
 func (s *site) PeerAddresses() []netip.Addr { return nil }

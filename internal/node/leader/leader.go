@@ -19,7 +19,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/backing"
 )
 
@@ -81,7 +81,7 @@ func Handle[S Server, In, Out any](r *Router[S], op api.Op[In, Out], f func(S, c
 // Do runs an operation on a volume's leader, and stores what it returns in result. It fails with
 // status 503 if no node serves the volume.
 func (r *Router[S]) Do(ctx context.Context, op *api.Operation, volume string, options, result any) error {
-	if replica.IsWitness(r.Self) {
+	if durable.IsWitness(r.Self) {
 		return cluster.PartyWitness.May(op.Right)
 	}
 	if apiserver.Forwarded(ctx) {

@@ -10,7 +10,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/backing"
 )
 
@@ -114,7 +114,7 @@ func (p *plan) healthyMembers(v *cluster.Volume) int {
 		m := &p.status.Nodes[i]
 		up := slices.Contains(v.Members, m.ID) && (m.State == api.NodeAnswers || m.State == api.NodeSelf)
 		has := slices.ContainsFunc(p.copies, func(c api.LastCopy) bool { return c.Group == v.ID && c.ID == m.ID && c.Problem == "" })
-		if up && (has || replica.IsWitness(m.ID)) {
+		if up && (has || durable.IsWitness(m.ID)) {
 			count++
 		}
 	}

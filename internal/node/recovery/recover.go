@@ -23,7 +23,8 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 )
 
 const (
@@ -77,7 +78,7 @@ func New(c Config) *Recoverer { return &Recoverer{cfg: c} }
 
 // Recover implements api.OpRecover.
 func (r *Recoverer) Recover(ctx context.Context, by string, q api.RecoverRequest) (api.Recovery, error) {
-	if replica.IsWitness(r.cfg.Self) {
+	if durable.IsWitness(r.cfg.Self) {
 		return api.Recovery{}, api.Errorf(http.StatusConflict, "node %s is a witness and holds no data: run this on a remaining data node", r.cfg.Name)
 	}
 	if q.Volume != "" {
@@ -130,7 +131,7 @@ func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool,
 			v := &s.Volumes[i]
 			between = between || !report.IsServed(v) && v.UnservedFor > 0 && v.UnservedFor < longestElection
 			// Followers briefly remember a leader that is gone.
-			secondhand := v.Leader != "" && v.Role != replica.RoleLeader.String()
+			secondhand := v.Leader != "" && v.Role != core.RoleLeader.String()
 			between = between || secondhand && time.Since(began) < longestElection
 		}
 		for i := range s.Nodes {
@@ -154,7 +155,7 @@ func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.L
 	var wg sync.WaitGroup
 	for i := range state.Nodes {
 		number := state.Nodes[i].Number
-		if number == r.cfg.Self || replica.IsWitness(number) {
+		if number == r.cfg.Self || durable.IsWitness(number) {
 			continue
 		}
 		c, err := r.cfg.Peers.Client(number, "")

@@ -18,7 +18,7 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 )
 
 // world is node a's view of a cluster of nodes a, b and c. The cluster and its volume have had no
@@ -127,7 +127,7 @@ func TestRecover(t *testing.T) {
 		{name: "dry run with force", request: api.RecoverRequest{Force: true}},
 		{name: "complete copy", setup: setup{copyAt(1, api.LastCopy{Complete: true})}, request: do, change: "alone: [5], whole [5]"},
 		{name: "damaged copy", setup: setup{copyAt(1, api.LastCopy{Problem: "damaged"})}, request: do, change: "alone: [], whole []", lost: true},
-		{name: "witness", setup: setup{func(w *world) { w.self |= replica.WitnessBit }}, request: force, refusal: "is a witness"},
+		{name: "witness", setup: setup{func(w *world) { w.self |= durable.WitnessBit }}, request: force, refusal: "is a witness"},
 		{name: "unknown volume", request: api.RecoverRequest{Volume: "mian", Do: true}, refusal: "no such volume"},
 		{name: "newer copy elsewhere", setup: setup{newer}, request: do, refusal: "node b has a newer or more complete copy"},
 		{name: "newer copy elsewhere, forced", setup: setup{newer}, request: force, change: alone},

@@ -55,7 +55,7 @@ func (bl *blank) onTick() {
 		if _, ok := bl.replies[id]; ok || id == bl.cfg.ID {
 			continue
 		}
-		bl.out.Messages = append(bl.out.Messages, Message{
+		bl.out.Messages = append(bl.out.Messages, raftpb.Message{
 			Type: MsgProbe, From: bl.cfg.ID, To: id, LogTerm: bl.hash,
 			Context: encodeNonce(bl.nonce),
 		})
@@ -66,7 +66,7 @@ func (bl *blank) onTick() {
 // Raft's in-memory values, which are at least those on disk and cover everything this replica ever
 // acknowledged. That does not hold for a replica that is itself recovering, so such a replica never
 // reports its log as empty.
-func (bl *blank) answerProbe(m *Message) {
+func (bl *blank) answerProbe(m *raftpb.Message) {
 	if _, ok := decodeNonce(m.Context); !ok {
 		return
 	}
@@ -78,7 +78,7 @@ func (bl *blank) answerProbe(m *Message) {
 		bl.warnMembers(m.From)
 		return
 	}
-	r := Message{Type: MsgProbeReply, From: bl.cfg.ID, To: m.From, LogTerm: members, Context: m.Context}
+	r := raftpb.Message{Type: MsgProbeReply, From: bl.cfg.ID, To: m.From, LogTerm: members, Context: m.Context}
 	if bl.rn != nil {
 		r.Term, r.Index = bl.state.term, bl.last
 		r.Reject = bl.recover != 0 // Raft does not use this field here
@@ -117,7 +117,7 @@ func (bl *blank) warnMembers(from uint64) {
 	}
 }
 
-func (bl *blank) stepProbeReply(m *Message) {
+func (bl *blank) stepProbeReply(m *raftpb.Message) {
 	if nonce, ok := decodeNonce(m.Context); bl.rn != nil || bl.entered || !ok || nonce != bl.nonce {
 		return
 	}

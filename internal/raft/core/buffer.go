@@ -118,7 +118,7 @@ func (b *buffering) allows(entries []raftpb.Entry) bool {
 }
 
 // offer marks an outgoing MsgApp whose entries may be buffered.
-func (b *buffering) offer(m *Message) {
+func (b *buffering) offer(m *raftpb.Message) {
 	if m.Term == b.state.term && b.allows(m.Entries) && !durable.IsWitness(m.To) {
 		m.Vote = mayBuffer
 	}

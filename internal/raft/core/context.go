@@ -3,6 +3,8 @@ package core
 import (
 	"encoding/binary"
 	"slices"
+
+	"holdfast/internal/raft/transport"
 )
 
 // This file has the encodings of everything that travels in Message.Context. Integers are
@@ -180,7 +182,7 @@ func decodeTestimony(b []byte, now int64) (t testimony, ok bool) {
 	age := func(i int) int64 { return int64(min(word(i), maxAge)) }
 	flags := b[testimonyBytes-1]
 	t = testimony{term: word(1), last: word(2), Succession: Succession{
-		From: MemberID(word(0)), LastServed: now - age(3), DiskHungNS: age(5), Note: string(b[testimonyBytes:]),
+		From: transport.MemberID(word(0)), LastServed: now - age(3), DiskHungNS: age(5), Note: string(b[testimonyBytes:]),
 		Gone: flags&testimonyGone != 0, HandedOver: flags&testimonyHandedOver != 0, Resigned: flags&testimonyResigned != 0,
 	}}
 	if flags&testimonyCampaigned != 0 {

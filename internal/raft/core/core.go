@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 )
 
 // Errors of a Core.
@@ -316,7 +317,7 @@ func (c *Core) Tick(now int64) {
 }
 
 // Step processes a message from another replica. Invalid messages are dropped.
-func (c *Core) Step(now int64, m Message) {
+func (c *Core) Step(now int64, m raftpb.Message) {
 	c.now = now
 	if m.To != c.cfg.ID || !c.validSender(m.From) {
 		return
@@ -355,7 +356,7 @@ func (c *Core) Step(now int64, m Message) {
 }
 
 // admit reports whether a message may be passed to Raft.
-func (c *Core) admit(m *Message) bool {
+func (c *Core) admit(m *raftpb.Message) bool {
 	switch m.Type {
 	case raftpb.MsgApp:
 		c.outbox.sums.learn(m)
@@ -439,7 +440,7 @@ func (c *Core) afterStep() {
 		if now.lead != was.lead && now.lead != 0 {
 			c.election.leaderGone = false
 		}
-		c.out.Events = append(c.out.Events, Event{Kind: LeaderChanged, Term: now.term, Leader: MemberID(now.lead)})
+		c.out.Events = append(c.out.Events, Event{Kind: LeaderChanged, Term: now.term, Leader: transport.MemberID(now.lead)})
 	}
 	c.lease.emitEvents()
 	c.collect()
@@ -516,7 +517,7 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 		for i, d := range data[taken : taken+n] {
 			entries[i].Data = d
 		}
-		if err := c.rn.Step(Message{Type: raftpb.MsgProp, From: c.cfg.ID, Entries: entries}); err != nil {
+		if err := c.rn.Step(raftpb.Message{Type: raftpb.MsgProp, From: c.cfg.ID, Entries: entries}); err != nil {
 			break // Raft's own limit; retry after more entries are applied
 		}
 		c.proposedBytes += size

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/wal"
 )
 
@@ -234,7 +235,7 @@ func TestLateTimeoutNowIsDropped(t *testing.T) {
 	s := calm(t, 5, 3)
 	l := s.leader()
 	f := s.nodes[l.id%3]
-	for _, m := range []Message{
+	for _, m := range []raftpb.Message{
 		{Type: raftpb.MsgTimeoutNow, From: l.id, To: f.id, Term: l.core.state.term - 1},
 		{Type: raftpb.MsgTimeoutNow, From: 6 - l.id - f.id, To: f.id, Term: l.core.state.term},
 	} {
@@ -286,7 +287,7 @@ func TestPromiseKeepsOthersOut(t *testing.T) {
 	s := calm(t, 8, 3)
 	l := s.leader()
 	f, o := s.nodes[l.id%3], s.nodes[(l.id+1)%3]
-	vote := Message{Type: raftpb.MsgVote, From: o.id, To: f.id, Term: f.core.state.term + 1, Index: f.core.last, LogTerm: f.core.state.term}
+	vote := raftpb.Message{Type: raftpb.MsgVote, From: o.id, To: f.id, Term: f.core.state.term + 1, Index: f.core.last, LogTerm: f.core.state.term}
 	f.core.Step(f.clock(), vote)
 	if f.core.state.term != l.core.state.term {
 		t.Fatal("a promised follower hears a candidate")
@@ -307,7 +308,7 @@ func TestStartedReplicaWaitsOneLease(t *testing.T) {
 	f.crash()
 	f.start()
 	began := f.clock()
-	f.core.Step(began, Message{Type: raftpb.MsgVote, From: o.id, To: f.id, Term: f.core.state.term + 1, Index: 1 << 20, LogTerm: 1 << 20})
+	f.core.Step(began, raftpb.Message{Type: raftpb.MsgVote, From: o.id, To: f.id, Term: f.core.state.term + 1, Index: 1 << 20, LogTerm: 1 << 20})
 	if f.core.state.term != l.core.state.term {
 		t.Error("a replica votes right after its start, although it may have promised not to")
 	}
@@ -382,7 +383,7 @@ func TestInvalidMessagesAreIgnored(t *testing.T) {
 	s := calm(t, 12, 3)
 	c := s.nodes[0].core
 	before := c.state
-	for _, m := range []Message{
+	for _, m := range []raftpb.Message{
 		{Type: raftpb.MsgApp, From: 1, To: 1, Term: 99},
 		{Type: raftpb.MsgApp, From: 0, To: 1, Term: 99},
 		{Type: raftpb.MsgApp, From: 2, To: 3, Term: 99},
@@ -410,7 +411,7 @@ func TestEventKindsHaveNames(t *testing.T) {
 // TestHasAll checks that a member counts as complete only if nothing could have been acknowledged
 // without it.
 func TestHasAll(t *testing.T) {
-	two := []MemberID{1, 2}
+	two := []transport.MemberID{1, 2}
 	for _, test := range []struct {
 		name   string
 		st     Status
@@ -420,7 +421,7 @@ func TestHasAll(t *testing.T) {
 	}{
 		{name: "two", st: Status{Voters: two, Term: 3, Applied: 4}, opened: 2, want: true},
 		{name: "two, not all applied", st: Status{Voters: two, Term: 3, Applied: 2}, opened: 2, want: true},
-		{name: "three", st: Status{Voters: []MemberID{1, 2, 3}, Term: 3, Applied: 4}, opened: 2},
+		{name: "three", st: Status{Voters: []transport.MemberID{1, 2, 3}, Term: 3, Applied: 4}, opened: 2},
 		{name: "two, which were others", st: Status{Voters: two, Term: 3, Applied: 4, ConfIndex: 2}, opened: 2},
 		{name: "two, and soon others", st: Status{Voters: two, Term: 3, Applied: 3}, opened: 2, change: true},
 		{name: "started again since", st: Status{Voters: two, Term: 3, Applied: 4}, opened: 3},

@@ -26,10 +26,10 @@ type election struct {
 	formerLeader uint64
 	// deferred holds the vote requests that arrived while a promise to another member was in force,
 	// at most one per member.
-	deferred []Message
+	deferred []raftpb.Message
 	// unanswered holds this candidate's vote requests that were sent but not answered. They are
 	// resent at askAt.
-	unanswered []Message
+	unanswered []raftpb.Message
 	askAt      int64
 }
 
@@ -81,17 +81,17 @@ func (el *election) onTick(mayLead bool) {
 }
 
 // trackRequest remembers the outgoing message m if it requests a vote in the current campaign.
-func (el *election) trackRequest(m *Message) {
+func (el *election) trackRequest(m *raftpb.Message) {
 	if !el.campaignsWith(m) {
 		return
 	}
-	el.unanswered = append(slices.DeleteFunc(el.unanswered, func(u Message) bool { return u.To == m.To }), *m)
+	el.unanswered = append(slices.DeleteFunc(el.unanswered, func(u raftpb.Message) bool { return u.To == m.To }), *m)
 	el.askAt = el.now + el.electionTimeout()/2
 }
 
 // trackAnswer forgets the request that m answers.
-func (el *election) trackAnswer(m *Message) {
-	el.unanswered = slices.DeleteFunc(el.unanswered, func(u Message) bool {
+func (el *election) trackAnswer(m *raftpb.Message) {
+	el.unanswered = slices.DeleteFunc(el.unanswered, func(u raftpb.Message) bool {
 		return u.To == m.From && (u.Type == raftpb.MsgVote) == (m.Type == raftpb.MsgVoteResp)
 	})
 }
@@ -102,7 +102,7 @@ func (el *election) resendRequests() {
 	if el.now < el.askAt {
 		return
 	}
-	el.unanswered = slices.DeleteFunc(el.unanswered, func(u Message) bool { return !el.campaignsWith(&u) })
+	el.unanswered = slices.DeleteFunc(el.unanswered, func(u raftpb.Message) bool { return !el.campaignsWith(&u) })
 	for _, m := range slices.Clone(el.unanswered) {
 		el.trackRequest(&m)
 		el.out.Messages = append(el.out.Messages, m)
@@ -118,7 +118,7 @@ type voteRequest struct {
 // answering reports whether m is a duplicate of a vote request that this replica may still be
 // answering, because the response is waiting for a disk write. A second response would only queue
 // behind the first.
-func (el *election) answering(m *Message) bool {
+func (el *election) answering(m *raftpb.Message) bool {
 	if m.Type != raftpb.MsgVote && m.Type != raftpb.MsgPreVote {
 		return false
 	}
@@ -129,7 +129,7 @@ func (el *election) answering(m *Message) bool {
 }
 
 // campaignsWith reports whether m is a vote request of this replica's current campaign.
-func (el *election) campaignsWith(m *Message) bool {
+func (el *election) campaignsWith(m *raftpb.Message) bool {
 	return m.Type == raftpb.MsgPreVote && el.state.role == raft.StatePreCandidate && m.Term == el.state.term+1 ||
 		m.Type == raftpb.MsgVote && el.state.role == raft.StateCandidate && m.Term == el.state.term
 }
@@ -186,7 +186,7 @@ func (c *Core) PeerGone(now int64, id uint64) {
 // replica has an unexpired promise to a member other than the candidate. A request that is part of
 // a leadership transfer is processed immediately, because the old leader has released its lease
 // (DESIGN.md, "Leadership transfer").
-func (el *election) admitVote(m *Message) bool {
+func (el *election) admitVote(m *raftpb.Message) bool {
 	if m.Index < el.memory.acked[m.From] {
 		el.memory.sendRolledBack(m.From)
 	}
@@ -197,7 +197,7 @@ func (el *election) admitVote(m *Message) bool {
 		return true
 	}
 	if el.now < el.lease.promisedUntil && el.lease.promisedTo != m.From {
-		el.deferred = slices.DeleteFunc(el.deferred, func(d Message) bool { return d.From == m.From })
+		el.deferred = slices.DeleteFunc(el.deferred, func(d raftpb.Message) bool { return d.From == m.From })
 		el.deferred = append(el.deferred, *m)
 		return false
 	}
@@ -207,7 +207,7 @@ func (el *election) admitVote(m *Message) bool {
 
 // attachCommit adds this replica's commit position to a vote request or vote rejection: the index
 // in Commit and its term in RejectHint. Raft uses neither field in those messages.
-func (el *election) attachCommit(m *Message) {
+func (el *election) attachCommit(m *raftpb.Message) {
 	commit := el.rn.BasicStatus().Commit
 	if term, err := el.log.Term(commit); err == nil {
 		m.Commit, m.RejectHint = commit, term
@@ -223,7 +223,7 @@ func (el *election) attachCommit(m *Message) {
 //   - A candidate has the entry that made it the only voter, but does not know that the entry is
 //     committed. It requests a vote from a former voter with a longer log, and learns of the commit
 //     from the rejection.
-func (el *election) learnCommit(m *Message) {
+func (el *election) learnCommit(m *raftpb.Message) {
 	index, term := m.Commit, m.RejectHint
 	m.Commit, m.RejectHint = 0, 0
 	if el.state.role == raft.StateLeader || el.state.lead != 0 || !el.hasUncommitted(index, term) {
@@ -231,7 +231,7 @@ func (el *election) learnCommit(m *Message) {
 	}
 	// Raft accepts a commit index only from the leader of the term, so fake a message from a leader
 	// and then make Raft forget that leader.
-	el.pass(Message{Type: raftpb.MsgApp, From: m.From, To: el.cfg.ID, Term: el.state.term, Index: index, LogTerm: term, Commit: index})
+	el.pass(raftpb.Message{Type: raftpb.MsgApp, From: m.From, To: el.cfg.ID, Term: el.state.term, Index: index, LogTerm: term, Commit: index})
 	_ = el.rn.ForgetLeader()
 }
 
@@ -255,14 +255,14 @@ func (mb *member) onlyOther(id uint64) bool {
 // forgetLeader lets Raft process a vote request even though it still has a leader. Raft would
 // ignore the request until its own tick-based lease runs out, but the promise replaces that lease
 // and has already expired.
-func (el *election) forgetLeader(m *Message) {
+func (el *election) forgetLeader(m *raftpb.Message) {
 	if el.state.role == raft.StateFollower && el.state.lead != 0 && m.Term > el.state.term {
 		_ = el.rn.ForgetLeader() // fails only with lease-based ReadIndex, which is disabled
 	}
 }
 
 // step passes a message to Raft and records what the message reveals about the leader.
-func (el *election) step(m Message) {
+func (el *election) step(m raftpb.Message) {
 	if el.answering(&m) {
 		return
 	}
@@ -290,13 +290,13 @@ func (el *election) step(m Message) {
 
 // outranks reports whether this replica is a better candidate than the sender of a vote request:
 // its log is more up to date (Raft paper, section 5.4.1), or equal and its ID is lower.
-func (el *election) outranks(m *Message) bool {
+func (el *election) outranks(m *raftpb.Message) bool {
 	term, err := el.log.Term(el.last)
 	return err == nil && cmp.Or(cmp.Compare(term, m.LogTerm), cmp.Compare(el.last, m.Index), cmp.Compare(m.From, el.cfg.ID)) > 0
 }
 
 // onLeaderMessage records a message from the leader that this replica follows.
-func (el *election) onLeaderMessage(m *Message) {
+func (el *election) onLeaderMessage(m *raftpb.Message) {
 	el.lease.succession.heard(m)
 	el.leaderGone, el.tries = false, 0
 	el.reset()

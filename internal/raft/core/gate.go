@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 
 	"holdfast/internal/raft/durable"
@@ -13,12 +14,12 @@ import (
 // gate holds back a leader's MsgApps to a witness until the leader's disk and all in-sync data
 // members have the entries (DESIGN.md, "The witness"). It keeps them in the order in which Raft
 // sent them.
-type gate []Message
+type gate []raftpb.Message
 
 // hold queues a MsgApp for a witness. Raft sends entries in order, and returns to an earlier index
 // only to resend entries that may have been lost. Such a resend replaces the queued messages from
 // that index on.
-func (s *insync) hold(m Message) {
+func (s *insync) hold(m raftpb.Message) {
 	held := s.gates[m.To]
 	n := len(held)
 	for n > 0 && held[n-1].Index >= m.Index {
@@ -32,7 +33,7 @@ func (s *insync) hold(m Message) {
 
 // release sends the held messages that may now pass their gates. The leader's own log is durable
 // up to the given index.
-func (s *insync) release(durableUpTo uint64, send func(Message)) {
+func (s *insync) release(durableUpTo uint64, send func(raftpb.Message)) {
 	if len(s.gates) == 0 || s.state.role != raft.StateLeader {
 		return
 	}
@@ -49,7 +50,7 @@ func (s *insync) release(durableUpTo uint64, send func(Message)) {
 }
 
 // releaseUpTo sends the held entries up to index limit, and returns the rest.
-func (s *insync) releaseUpTo(limit uint64, held gate, send func(Message)) gate {
+func (s *insync) releaseUpTo(limit uint64, held gate, send func(raftpb.Message)) gate {
 	passed := 0
 	for i := range held {
 		m := &held[i]

@@ -225,7 +225,7 @@ func (c *Core) stepDown() {
 	// Force the new term with a fake vote request from a candidate with an empty log, which is
 	// never granted. A response with a higher term would also work, but Raft accepts responses only
 	// from members, and this replica may no longer be a member.
-	m := Message{Type: raftpb.MsgVote, From: c.handover.anyOther(), To: c.cfg.ID, Term: c.state.term + 1, Context: []byte(campaignTransfer)}
+	m := raftpb.Message{Type: raftpb.MsgVote, From: c.handover.anyOther(), To: c.cfg.ID, Term: c.state.term + 1, Context: []byte(campaignTransfer)}
 	if err := c.rn.Step(m); err != nil {
 		panic(fmt.Sprintf("replica: cannot step down: %v", err))
 	}

@@ -173,7 +173,7 @@ func (c *Core) skipHeldWork() {
 // that of a snapshot that the sender has installed in part. The sender cannot continue with an
 // older one, and the leader may be unable to commit without it. Raft lets only a follower adopt a
 // commit index, so the leader steps down and campaigns again. It reports whether that has happened.
-func (c *Core) learnUnfinished(m *Message) bool {
+func (c *Core) learnUnfinished(m *raftpb.Message) bool {
 	if c.state.role != raft.StateLeader || m.Term != c.state.term || !c.election.hasUncommitted(m.Commit, m.RejectHint) {
 		return false
 	}
@@ -205,7 +205,7 @@ func (in *install) sendMatch(leader, term uint64) {
 	if term != in.state.term || leader != in.state.lead {
 		return
 	}
-	in.out.Messages = append(in.out.Messages, Message{Type: raftpb.MsgAppResp, From: in.cfg.ID, To: leader, Term: term, Index: in.applied})
+	in.out.Messages = append(in.out.Messages, raftpb.Message{Type: raftpb.MsgAppResp, From: in.cfg.ID, To: leader, Term: term, Index: in.applied})
 }
 
 // Installable reports whether the snapshot can be installed now, which requires all outstanding
@@ -234,7 +234,7 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 	conf, confIndex := c.conf, c.confIndex
 	c.conf, c.confIndex = meta.Conf, meta.ConfIndex
 	lead := c.state.lead
-	m := Message{Type: raftpb.MsgSnap, From: from, To: c.cfg.ID, Term: c.state.term, Snapshot: &raftpb.Snapshot{
+	m := raftpb.Message{Type: raftpb.MsgSnap, From: from, To: c.cfg.ID, Term: c.state.term, Snapshot: &raftpb.Snapshot{
 		Metadata: raftpb.SnapshotMetadata{Index: meta.Index, Term: meta.Term, ConfState: meta.Conf.Raft()},
 	}}
 	if err := c.rn.Step(m); err != nil {

@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 )
 
 // insync is a leader's view of which data members have all committed entries, in a group with a
@@ -192,12 +193,12 @@ func (s *insync) confChanged() {
 	maps.DeleteFunc(s.gates, func(id uint64, _ gate) bool { return !slices.Contains(s.witnesses, id) })
 	for _, id := range s.conf.Out {
 		if !slices.Contains(s.shownOut, id) {
-			s.out.Events = append(s.out.Events, Event{Kind: OutOfSync, Term: s.state.term, Peer: MemberID(id)})
+			s.out.Events = append(s.out.Events, Event{Kind: OutOfSync, Term: s.state.term, Peer: transport.MemberID(id)})
 		}
 	}
 	for _, id := range s.shownOut {
 		if !slices.Contains(s.conf.Out, id) {
-			s.out.Events = append(s.out.Events, Event{Kind: InSync, Term: s.state.term, Peer: MemberID(id)})
+			s.out.Events = append(s.out.Events, Event{Kind: InSync, Term: s.state.term, Peer: transport.MemberID(id)})
 		}
 	}
 	s.shownOut = s.conf.Out

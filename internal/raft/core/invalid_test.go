@@ -361,11 +361,11 @@ func TestEmptyAcknowledgement(t *testing.T) {
 	lead := s.leader()
 	next := func() uint64 { return lead.core.rn.Status().Progress[silent.id].Next }
 	term, before := lead.core.Term(), next()
-	lead.core.Step(lead.clock(), Message{Type: raftpb.MsgAppResp, From: silent.id, To: lead.id, Term: term})
+	lead.core.Step(lead.clock(), raftpb.Message{Type: raftpb.MsgAppResp, From: silent.id, To: lead.id, Term: term})
 	if after := next(); before < 10 || after != before {
 		t.Errorf("what the leader sends next is entry %d, and was %d", after, before)
 	}
-	lead.core.Step(lead.clock(), Message{Type: raftpb.MsgAppResp, From: silent.id, To: lead.id, Term: term + 1})
+	lead.core.Step(lead.clock(), raftpb.Message{Type: raftpb.MsgAppResp, From: silent.id, To: lead.id, Term: term + 1})
 	if got := lead.core.Term(); got != term+1 {
 		t.Errorf("a leader of an earlier term stays in term %d", got)
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // lease holds both sides of the leader lease: the promise that this replica made, and the promises
@@ -66,7 +67,7 @@ func (mb *member) strays() int {
 }
 
 // takeEcho records a heartbeat response.
-func (l *lease) takeEcho(m *Message) {
+func (l *lease) takeEcho(m *raftpb.Message) {
 	e, ok := decodeEcho(m.Context)
 	if !ok || l.state.role != raft.StateLeader || m.Term != l.state.term {
 		return

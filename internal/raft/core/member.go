@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
 )
@@ -108,7 +109,7 @@ type peer struct {
 	// sent is the index of the last entry sent to the peer in this term, or 0 if none was sent.
 	// commit is a held-back message of this term; see holdCommit.
 	sent   uint64
-	commit *Message
+	commit *raftpb.Message
 	acks   acks
 	denial denial
 }
@@ -124,7 +125,7 @@ func (mb *member) peer(id uint64) *peer {
 }
 
 // pass gives a message to Raft, and reports whether Raft accepted it.
-func (mb *member) pass(m Message) bool {
+func (mb *member) pass(m raftpb.Message) bool {
 	err := mb.rn.Step(m)
 	if err != nil {
 		mb.cfg.Logger.Debug("Raft ignored a message", "type", m.Type.String(), "from", m.From, "err", err)
@@ -151,7 +152,7 @@ func (mb *member) diskHangs() bool { return mb.disk.stalledFor(mb.now) >= int64(
 
 // stepOwn passes Raft a response that it addressed to itself, once the corresponding work is done.
 // Raft rejects the response if this replica has been removed from the group in the meantime.
-func (mb *member) stepOwn(m Message) {
+func (mb *member) stepOwn(m raftpb.Message) {
 	if err := mb.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
 		panic(fmt.Sprintf("replica: Raft refused its own %v: %v", m.Type, err))
 	}

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 )
 
 // ErrBadMembers is returned for an invalid set of members.
@@ -138,7 +139,7 @@ func (m *MemberChange) propose(cc raftpb.ConfChangeV2) error {
 // MembersOn returns the members hosted on a node, including the leader if it is there. There is
 // usually one.
 func (c *Core) MembersOn(node uint64) []uint64 {
-	ids := slices.DeleteFunc(append(slices.Clone(c.members), c.state.lead), func(id uint64) bool { return MemberID(id).Node() != node })
+	ids := slices.DeleteFunc(append(slices.Clone(c.members), c.state.lead), func(id uint64) bool { return transport.MemberID(id).Node() != node })
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }

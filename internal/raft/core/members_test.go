@@ -167,7 +167,7 @@ func TestNonMemberVotes(t *testing.T) {
 		if st := n.core.Status(n.clock()); n == joiner && st.Role != RoleFollower {
 			t.Errorf("%d, which was never a member, campaigns: %+v", n.id, st)
 		}
-		n.core.Step(n.clock(), Message{Type: raftpb.MsgVote, From: 1, To: n.id, Term: 50, Index: 1000, LogTerm: 49})
+		n.core.Step(n.clock(), raftpb.Message{Type: raftpb.MsgVote, From: 1, To: n.id, Term: 50, Index: 1000, LogTerm: 49})
 		if st := n.core.Status(n.clock()); st.Term != 50 {
 			t.Errorf("%d does not vote: %+v", n.id, st)
 		}

@@ -25,7 +25,7 @@ type outbox struct {
 }
 
 // emit routes an outgoing Raft message.
-func (o *outbox) emit(m Message) {
+func (o *outbox) emit(m raftpb.Message) {
 	if m.Type == raftpb.MsgApp && durable.IsWitness(m.To) {
 		o.insync.hold(m)
 		return
@@ -34,13 +34,13 @@ func (o *outbox) emit(m Message) {
 }
 
 // send adds a message to the output.
-func (o *outbox) send(m Message) {
+func (o *outbox) send(m raftpb.Message) {
 	o.annotate(&m)
 	o.out.Messages = append(o.out.Messages, m)
 }
 
 // annotate adds this package's extensions to an outgoing Raft message.
-func (o *outbox) annotate(m *Message) {
+func (o *outbox) annotate(m *raftpb.Message) {
 	switch m.Type {
 	case raftpb.MsgApp:
 		o.sums.attach(m)
@@ -71,7 +71,7 @@ func (o *outbox) annotate(m *Message) {
 // When clients send one request at a time, these messages outnumber those that carry entries. The
 // commit index goes out with the next entries instead, or at the next tick at the latest. Followers
 // apply slightly later as a result, which delays no client.
-func (o *outbox) holdCommit(m *Message) bool {
+func (o *outbox) holdCommit(m *raftpb.Message) bool {
 	p := o.peer(m.To)
 	if n := len(m.Entries); n > 0 {
 		if m.Index < p.sent {

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	"holdfast/internal/raft/transport"
 )
 
 // hang makes the disks of nodes hang and triggers a write.
@@ -43,7 +45,7 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 				if d := time.Duration(s.now - began); d > 1100*time.Millisecond {
 					t.Errorf("another serves after %v", d)
 				}
-				if got := s.successorOf(l).succession; got.From != MemberID(l.id) || !got.Resigned || got.DiskHungNS < int64(DefaultDiskTimeout) {
+				if got := s.successorOf(l).succession; got.From != transport.MemberID(l.id) || !got.Resigned || got.DiskHungNS < int64(DefaultDiskTimeout) {
 					t.Errorf("why it leads is not known: %+v", got)
 				}
 				s.mustPropose()

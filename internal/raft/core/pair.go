@@ -188,7 +188,7 @@ func (p *pairTracker) isolated() bool { return p.droppedVoter != 0 || p.waits() 
 // ignores reports whether m must be dropped because this member is continuing alone. That includes
 // messages in which the other member, now a learner, acts as leader. They mean that both members
 // continued alone because a machine was wrongly declared off, and the two logs must not be mixed.
-func (p *pairTracker) ignores(m *Message) bool {
+func (p *pairTracker) ignores(m *raftpb.Message) bool {
 	leads := m.Type == raftpb.MsgApp || m.Type == raftpb.MsgHeartbeat
 	return p.isolated() || leads && p.conf.Alone && p.state.role == raft.StateLeader
 }

@@ -21,7 +21,7 @@ func TestPairHalfInstalled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var m Message
+		var m raftpb.Message
 		m.Type = raftpb.MsgHeartbeat
 		if got := c.PairStatus(s.now).State; got != want || c.pair.ignores(&m) == invalid || c.mayLead() {
 			t.Errorf("invalid: %v; its state is %v, it shuns the other: %v, it may lead: %v", invalid, got, c.pair.ignores(&m), c.mayLead())

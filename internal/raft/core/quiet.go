@@ -142,7 +142,7 @@ func (c *Core) tickQuietly() bool {
 	}
 	for _, id := range c.members {
 		if id != c.cfg.ID {
-			c.outbox.emit(Message{Type: raftpb.MsgHeartbeat, From: c.cfg.ID, To: id, Term: c.state.term, Commit: c.last})
+			c.outbox.emit(raftpb.Message{Type: raftpb.MsgHeartbeat, From: c.cfg.ID, To: id, Term: c.state.term, Commit: c.last})
 		}
 	}
 	return true
@@ -150,14 +150,14 @@ func (c *Core) tickQuietly() bool {
 
 // stepQuietly handles a heartbeat or heartbeat response for a quiescent member. It returns false if
 // the message must go to Raft.
-func (c *Core) stepQuietly(m *Message) bool {
+func (c *Core) stepQuietly(m *raftpb.Message) bool {
 	if !c.quiet.on || m.Term != c.state.term || !c.quiet.idle() {
 		return false
 	}
 	switch {
 	case m.Type == raftpb.MsgHeartbeat && m.From == c.state.lead && m.Commit == c.last:
 		c.election.onLeaderMessage(m)
-		c.outbox.emit(Message{Type: raftpb.MsgHeartbeatResp, From: c.cfg.ID, To: m.From, Term: m.Term, Context: m.Context})
+		c.outbox.emit(raftpb.Message{Type: raftpb.MsgHeartbeatResp, From: c.cfg.ID, To: m.From, Term: m.Term, Context: m.Context})
 	case m.Type == raftpb.MsgHeartbeatResp && c.Serving(c.now):
 		c.lease.takeEcho(m)
 	default:

@@ -21,7 +21,7 @@ func (c *Core) Take() Output {
 }
 
 // Recycle gives the Core an empty slice to use for the Messages of the next Output.
-func (c *Core) Recycle(msgs []Message) {
+func (c *Core) Recycle(msgs []raftpb.Message) {
 	if c.out.Messages == nil {
 		c.out.Messages = msgs
 	}
@@ -31,7 +31,7 @@ func (c *Core) Recycle(msgs []Message) {
 func (c *Core) collect() {
 	for c.rn.HasReady() {
 		rd := c.rn.Ready()
-		var votes []Message
+		var votes []raftpb.Message
 		c.memory.stampLoss(rd.Entries)
 		c.buffer.classify(rd.Entries)
 		for _, m := range rd.Messages {
@@ -87,7 +87,7 @@ func (c *Core) collect() {
 	}
 }
 
-func (c *Core) appendWork(m Message, votes []Message) AppendWork {
+func (c *Core) appendWork(m raftpb.Message, votes []raftpb.Message) AppendWork {
 	w := AppendWork{Entries: m.Entries, Sums: c.outbox.sums.Sums, responses: append(votes, m.Responses...)}
 	if hs := (raftpb.HardState{Term: m.Term, Vote: m.Vote, Commit: m.Commit}); !raft.IsEmptyHardState(hs) {
 		w.HardState = hs

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // resignation describes the previous leader's resignation, if it resigned because it could not
@@ -134,7 +135,7 @@ func (h *handover) tickDisk() {
 }
 
 // attachResignation records in a MsgTimeoutNow whether it comes from a leader that resigned.
-func (h *handover) attachResignation(m *Message) {
+func (h *handover) attachResignation(m *raftpb.Message) {
 	if !h.resigned {
 		m.Context = encodeResignation(0, false)
 		return
@@ -147,7 +148,7 @@ func (h *handover) attachResignation(m *Message) {
 }
 
 // learnResigned consumes the information added by attachResignation.
-func (h *handover) learnResigned(m *Message) {
+func (h *handover) learnResigned(m *raftpb.Message) {
 	h.streak = resignation{}
 	count, disk, rest := cutResignation(m.Context)
 	if count > 0 {

@@ -51,7 +51,7 @@ type memory struct {
 	// ballots holds the vote responses received in the current campaign. suspect holds the votes
 	// from rolled-back members, which do not count yet.
 	ballots      map[uint64]ballot
-	suspectVotes []Message
+	suspectVotes []raftpb.Message
 }
 
 // ballot is the end of a voter's log, as sent with a vote or a vote rejection.
@@ -120,13 +120,13 @@ func (mem *memory) markRolledBack(term uint64) {
 
 	// Raft adopts the term of any message, but accepts responses only from members, and this
 	// replica may have forgotten that it is one.
-	mem.pass(Message{Type: raftpb.MsgForgetLeader, From: mem.cfg.ID, To: mem.cfg.ID, Term: term})
+	mem.pass(raftpb.Message{Type: raftpb.MsgForgetLeader, From: mem.cfg.ID, To: mem.cfg.ID, Term: term})
 }
 
 // limitCommit keeps a heartbeat from committing entries unless the log ends in one of its sender.
 // Raft assumes that the log still matches as far as it was acknowledged, but a rollback may have
 // brought back entries that were since overwritten. A MsgApp checks that, and commits them instead.
-func (mem *memory) limitCommit(m *Message) {
+func (mem *memory) limitCommit(m *raftpb.Message) {
 	if mem.lastTerm < m.Term {
 		m.Commit = 0
 	}
@@ -144,7 +144,7 @@ type denial struct {
 
 // deniesAck reports whether the MsgAppResp m shows this leader that its sender has lost an
 // acknowledged entry. Raft never probes below such an entry, so only a new term helps.
-func (mem *memory) deniesAck(m *Message) bool {
+func (mem *memory) deniesAck(m *raftpb.Message) bool {
 	if !m.Reject || mem.state.role != raft.StateLeader || m.Term != mem.state.term {
 		return false
 	}
@@ -162,7 +162,7 @@ func (mem *memory) deniesAck(m *Message) bool {
 // attachLogEnd adds the end of this replica's log, and whether it was rolled back, to a vote
 // response, in fields that Raft does not use there. Index is one more than the last index, or 0 if
 // that is unknown.
-func (mem *memory) attachLogEnd(m *Message) {
+func (mem *memory) attachLogEnd(m *raftpb.Message) {
 	if term, err := mem.log.Term(mem.cfg.Log.LastIndex()); err == nil {
 		m.Index, m.LogTerm = mem.cfg.Log.LastIndex()+1, term
 	}
@@ -176,7 +176,7 @@ func (mem *memory) attachLogEnd(m *Message) {
 
 // admitBallot reports whether a vote response to this candidate counts now. If the candidate itself
 // has lost power, its own vote is suspect, so all votes wait.
-func (mem *memory) admitBallot(m *Message) bool {
+func (mem *memory) admitBallot(m *raftpb.Message) bool {
 	b := ballot{kind: m.Type, term: m.LogTerm, last: m.Index, suspect: m.Vote != 0, powerLost: m.Vote == voterLostPower}
 	m.Index, m.LogTerm, m.Vote = 0, 0, 0
 	if mem.state.role != raft.StateCandidate && mem.state.role != raft.StatePreCandidate {
@@ -207,7 +207,7 @@ func (mem *memory) admitBallot(m *Message) bool {
 
 // releaseSuspectVotes releases the votes of rolled-back members once all other voters have
 // responded and none has a longer log than this candidate. At that point no member remembers more.
-func (mem *memory) releaseSuspectVotes() []Message {
+func (mem *memory) releaseSuspectVotes() []raftpb.Message {
 	votes := mem.suspectVotes
 	if len(votes) == 0 {
 		return nil
@@ -229,12 +229,12 @@ func (mem *memory) releaseSuspectVotes() []Message {
 			}
 		}
 	}
-	if slices.ContainsFunc(votes, func(m Message) bool { b := mem.ballots[m.From]; return b.suspect && !b.powerLost }) {
+	if slices.ContainsFunc(votes, func(m raftpb.Message) bool { b := mem.ballots[m.From]; return b.suspect && !b.powerLost }) {
 		mem.cfg.Logger.Warn("members were rolled back to an earlier state, and no other member has more data than this one; data acknowledged since then may be missing", "members", len(votes))
 		mem.event(NoNewerReplica, mem.state.term)
 	}
 	mem.suspectVotes = nil
-	return slices.DeleteFunc(votes, func(m Message) bool { return m.Type != kind })
+	return slices.DeleteFunc(votes, func(m raftpb.Message) bool { return m.Type != kind })
 }
 
 // startTerm checks whether this new leader may be missing buffered entries, and if so makes its
@@ -282,12 +282,12 @@ func (mem *memory) forgetBallots() { mem.ballots, mem.suspectVotes = nil, nil }
 
 // sendRolledBack notifies a member that it has fewer entries than it acknowledged.
 func (mem *memory) sendRolledBack(to uint64) {
-	mem.out.Messages = append(mem.out.Messages, Message{Type: MsgRolledBack, From: mem.cfg.ID, To: to, Term: mem.state.term, Index: mem.acked[to]})
+	mem.out.Messages = append(mem.out.Messages, raftpb.Message{Type: MsgRolledBack, From: mem.cfg.ID, To: to, Term: mem.state.term, Index: mem.acked[to]})
 }
 
 // stepRolledBack handles a MsgRolledBack from another member. A replica that is recovering gets one
 // in every election, and would disrupt each by raising the term.
-func (c *Core) stepRolledBack(m *Message) {
+func (c *Core) stepRolledBack(m *raftpb.Message) {
 	if c.rn != nil && c.recover == 0 && c.inVoters(m.From) && m.Index > c.last {
 		c.memory.markRolledBack(m.Term)
 		c.afterStep()
@@ -297,7 +297,7 @@ func (c *Core) stepRolledBack(m *Message) {
 // contradicts reports whether a leader's message conflicts with entries applied here. That is
 // possible only if enough members were rolled back to form a majority without the entries that they
 // lost.
-func (mem *memory) contradicts(m *Message) bool {
+func (mem *memory) contradicts(m *raftpb.Message) bool {
 	if m.Term < mem.state.term || mem.install.active || mem.install.resetting {
 		return false
 	}

@@ -19,6 +19,7 @@ import (
 
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/wal"
 	"holdfast/test/tier"
 )
@@ -83,7 +84,7 @@ type simNode struct {
 	succession *Succession // from its last LeaderReady
 	appends    []AppendWork
 	applies    []ApplyWork
-	sending    []*Message // messages with entries that have not arrived yet
+	sending    []*raftpb.Message // messages with entries that have not arrived yet
 	writing    bool
 	applying   bool
 	commit     raftpb.HardState
@@ -226,7 +227,7 @@ func (n *simNode) start() {
 		n.witness = durable.NewWitnessStateMachine(n.log)
 	}
 	_ = n.log.Sync() // as opening a log does
-	cfg, err := load(durable.Config{ID: MemberID(n.id), Peers: durable.MemberIDs(s.first), Fresh: n.fresh, Boot: n.boot(), Log: n.log, Meta: n.meta, StateMachine: n.machine()})
+	cfg, err := load(durable.Config{ID: transport.MemberID(n.id), Peers: durable.MemberIDs(s.first), Fresh: n.fresh, Boot: n.boot(), Log: n.log, Meta: n.meta, StateMachine: n.machine()})
 	if err != nil {
 		s.t.Fatalf("node %d: %v", n.id, err)
 	}
@@ -521,7 +522,7 @@ func (n *simNode) apply(entries []raftpb.Entry) {
 	}
 }
 
-func (s *sim) send(m Message) {
+func (s *sim) send(m raftpb.Message) {
 	if m.Type == raftpb.MsgHeartbeat {
 		s.stats.beats++
 	}
@@ -543,7 +544,7 @@ func (s *sim) send(m Message) {
 			d += s.rng.Int64N(500 * simMS)
 		}
 		s.after(d, func() {
-			from.sending = slices.DeleteFunc(from.sending, func(other *Message) bool { return other == &m })
+			from.sending = slices.DeleteFunc(from.sending, func(other *raftpb.Message) bool { return other == &m })
 			to := s.byID[m.To]
 			if to.core == nil {
 				return

@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 )
 
 // Role is a replica's role in its group.
@@ -29,10 +30,10 @@ func (r Role) String() string {
 
 // Status describes a replica at one moment.
 type Status struct {
-	ID     MemberID
+	ID     transport.MemberID
 	Role   Role
 	Term   uint64
-	Leader MemberID // 0 if unknown
+	Leader transport.MemberID // 0 if unknown
 	// First and Last are the bounds of the log. Commit is the last index known to be on a majority,
 	// and Applied is the state machine's applied index.
 	First, Last, Commit, Applied uint64
@@ -55,7 +56,7 @@ type Status struct {
 	// Voters and Learners are the configuration as of entry ConfIndex. If Joint is set, the group
 	// is changing its voters, Outgoing lists the previous voters, and decisions require a majority
 	// of both sets.
-	Voters, Outgoing, Learners []MemberID
+	Voters, Outgoing, Learners []transport.MemberID
 	Joint                      bool
 	ConfIndex                  uint64
 	// SelfSufficient means that this replica is the leader, and that former members may be deleted.
@@ -66,7 +67,7 @@ type Status struct {
 	// It is based on the log and, on the leader, also on the leader's own tracking. OneCopy means
 	// that the newest data is on only one replica, so losing that replica loses data. InSync means
 	// that every data member has all committed entries.
-	Out             []MemberID
+	Out             []transport.MemberID
 	OneCopy, InSync bool
 	Peers           []PeerStatus
 	// DiskHangsNS is how long the log's disk or the state machine has made no progress on pending
@@ -84,7 +85,7 @@ type Status struct {
 
 // PeerStatus is a replica's view of another member. Most fields are known only on the leader.
 type PeerStatus struct {
-	ID MemberID
+	ID transport.MemberID
 	// Active means that a message from the member arrived within the election timeout. SeenNS is
 	// the time since its last message, or -1 if there was none.
 	Active bool
@@ -123,7 +124,7 @@ type PeerStatus struct {
 // Status describes the replica at now.
 func (c *Core) Status(now int64) Status {
 	s := Status{
-		ID: MemberID(c.cfg.ID), Role: c.Role(), Term: c.state.term, Leader: MemberID(c.state.lead),
+		ID: transport.MemberID(c.cfg.ID), Role: c.Role(), Term: c.state.term, Leader: transport.MemberID(c.state.lead),
 		First: c.cfg.Log.FirstIndex(), Last: c.last, Applied: c.applied,
 		Serving: c.Serving(now), Transferring: c.handover.active,
 		NeedsSnapshot: c.install.needed, Recovering: c.recover != 0, RolledBack: c.memory.rolledBack, Ahead: c.memory.ahead, Installing: c.install.active,
@@ -151,14 +152,14 @@ func (c *Core) Status(now int64) Status {
 	}
 	if s.Role == RoleLeader {
 		c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-			s.addProgress(MemberID(id), &pr, c.keepsUp(now, id), c.handover.maySucceed(now, id, typ, &pr, flagsMild))
+			s.addProgress(transport.MemberID(id), &pr, c.keepsUp(now, id), c.handover.maySucceed(now, id, typ, &pr, flagsMild))
 		})
 	}
 	return s
 }
 
 // addProgress adds the leader's view of a member's log to s.
-func (s *Status) addProgress(id MemberID, pr *tracker.Progress, keepsUp, ready bool) {
+func (s *Status) addProgress(id transport.MemberID, pr *tracker.Progress, keepsUp, ready bool) {
 	for i := range s.Peers {
 		if ps := &s.Peers[i]; ps.ID == id {
 			ps.Match, ps.Ready = pr.Match, ready
@@ -171,7 +172,7 @@ func (s *Status) addProgress(id MemberID, pr *tracker.Progress, keepsUp, ready b
 }
 
 func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
-	ps := PeerStatus{ID: MemberID(id), SeenNS: -1, Voter: c.inVoters(id), Learner: slices.Contains(c.conf.Learners, id), Witness: durable.IsWitness(id)}
+	ps := PeerStatus{ID: transport.MemberID(id), SeenNS: -1, Voter: c.inVoters(id), Learner: slices.Contains(c.conf.Learners, id), Witness: durable.IsWitness(id)}
 	if p := c.peers[id]; p != nil && p.lastSeen != 0 {
 		ps.SeenNS = now - p.lastSeen
 		ps.Active = ps.SeenNS < c.electionTimeout()
@@ -232,7 +233,7 @@ func (c *Core) LastIndex() uint64 { return c.last }
 func (c *Core) Applied() uint64 { return c.applied }
 
 // Voters returns the sorted voters, or the initial members while this replica is blank.
-func (c *Core) Voters() []MemberID {
+func (c *Core) Voters() []transport.MemberID {
 	if c.rn == nil {
 		return durable.MemberIDs(c.cfg.Peers)
 	}

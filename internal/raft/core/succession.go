@@ -4,6 +4,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 )
 
 // Succession describes how a leader came to replace the last leader that served. It exists only for
@@ -11,7 +12,7 @@ import (
 type Succession struct {
 	// From is the last leader that served, which may be this replica. It is 0 if there was none, or
 	// if neither this replica nor its voters have run without a restart since then.
-	From MemberID
+	From transport.MemberID
 	// LastServed is when From released its lease or, if it did not, sent its last message. If From
 	// is 0, it is when this replica started.
 	LastServed int64
@@ -46,13 +47,13 @@ type succession struct {
 }
 
 // heard records a message from the leader that this replica follows.
-func (s *succession) heard(m *Message) {
+func (s *succession) heard(m *raftpb.Message) {
 	if m.Term != s.term {
 		// A leader that has committed nothing has not served, so the outage continues.
 		if term, err := s.log.Term(s.rn.BasicStatus().Commit); err != nil || term != m.Term {
 			return
 		}
-		*s = succession{member: s.member, term: m.Term, facts: Succession{From: MemberID(m.From)}}
+		*s = succession{member: s.member, term: m.Term, facts: Succession{From: transport.MemberID(m.From)}}
 	}
 	if s.facts.HandedOver {
 		return
@@ -77,7 +78,7 @@ func (s *succession) heard(m *Message) {
 
 // peerGone records that a member's process is dead.
 func (s *succession) peerGone(id uint64) {
-	s.facts.Gone = s.facts.Gone || MemberID(id) == s.facts.From
+	s.facts.Gone = s.facts.Gone || transport.MemberID(id) == s.facts.From
 }
 
 // campaigning records a campaign.
@@ -95,7 +96,7 @@ func (s *succession) complete() *Succession {
 	}
 	f.Campaigned = max(f.Campaigned, f.LastServed)
 	f.Elected = max(f.Elected, f.Campaigned)
-	*s = succession{member: s.member, term: s.state.term, serving: true, facts: Succession{From: MemberID(s.cfg.ID)}}
+	*s = succession{member: s.member, term: s.state.term, serving: true, facts: Succession{From: transport.MemberID(s.cfg.ID)}}
 	return &f
 }
 
@@ -115,20 +116,20 @@ func (s *succession) released(t *transfer) {
 }
 
 // attach appends the facts to the context of a vote or a MsgTimeoutNow.
-func (s *succession) attach(m *Message) {
+func (s *succession) attach(m *raftpb.Message) {
 	if s.facts.From != 0 && !s.serving {
 		m.Context = testimony{s.facts, s.term, s.last}.append(m.Context, s.now)
 	}
 }
 
 // learn consumes the information added by attach. A witness is not believed.
-func (s *succession) learn(m *Message) {
+func (s *succession) learn(m *raftpb.Message) {
 	t, ok := decodeTestimony(m.Context, s.now)
 	m.Context = nil
 	if !ok || s.serving || durable.IsWitness(m.From) || t.term < s.term {
 		return
 	}
-	own, firsthand := s.facts, t.From == MemberID(m.From)
+	own, firsthand := s.facts, t.From == transport.MemberID(m.From)
 	switch lastTerm, _ := s.log.Term(s.last); {
 	case t.term == s.term && !firsthand:
 		if !own.HandedOver {

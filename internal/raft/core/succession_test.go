@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/transport"
 )
 
 // TestSuccession checks that a new leader knows when and why its predecessor stopped serving,
@@ -48,7 +50,7 @@ func TestSuccession(t *testing.T) {
 				}
 				n := s.leader()
 				got, want := time.Duration(float64(n.clock()-n.succession.LastServed)/n.rate), time.Duration(s.now-began)
-				if f := n.succession; f.From != MemberID(l.id) || f.Note != tt.note || f.HandedOver != (tt.note != "") || (got-want).Abs() > 60*time.Millisecond+want/16 {
+				if f := n.succession; f.From != transport.MemberID(l.id) || f.Note != tt.note || f.HandedOver != (tt.note != "") || (got-want).Abs() > 60*time.Millisecond+want/16 {
 					t.Errorf("seed %d: an outage of %v is known as %v: %+v", seed, want, got, f)
 				}
 			}
@@ -73,7 +75,7 @@ func TestLateHeartbeat(t *testing.T) {
 	s := succession{member: &member{}, term: 1}
 	for _, beat := range []struct{ sent, received time.Duration }{{time.Hour, time.Second}, {time.Hour + 16*time.Millisecond, time.Minute}} {
 		s.now = int64(beat.received)
-		s.heard(&Message{Type: raftpb.MsgHeartbeat, Term: 1, Context: heartbeat{sent: int64(beat.sent)}.encode()})
+		s.heard(&raftpb.Message{Type: raftpb.MsgHeartbeat, Term: 1, Context: heartbeat{sent: int64(beat.sent)}.encode()})
 	}
 	if got := time.Duration(s.facts.LastServed); got != 1017*time.Millisecond {
 		t.Errorf("the leader last served at %v", got)

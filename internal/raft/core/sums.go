@@ -1,6 +1,8 @@
 package core
 
 import (
+	"go.etcd.io/raft/v3/raftpb"
+
 	"holdfast/internal/storage/wal"
 )
 
@@ -24,7 +26,7 @@ func (cs *checksums) compute(data [][]byte) {
 }
 
 // attach adds the checksums of its large entries to a MsgApp, if all of them are known.
-func (cs *checksums) attach(m *Message) {
+func (cs *checksums) attach(m *raftpb.Message) {
 	var context []byte
 	for i := range m.Entries {
 		if d := m.Entries[i].Data; len(d) >= minChecksumBytes {
@@ -39,7 +41,7 @@ func (cs *checksums) attach(m *Message) {
 }
 
 // learn caches the checksums from a MsgApp until the end of the current call.
-func (cs *checksums) learn(m *Message) {
+func (cs *checksums) learn(m *raftpb.Message) {
 	context := m.Context
 	for i := range m.Entries {
 		if d := m.Entries[i].Data; len(d) >= minChecksumBytes {

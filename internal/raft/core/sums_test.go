@@ -12,13 +12,13 @@ import (
 func TestSumsTravel(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
-		change func(m *Message)
+		change func(m *raftpb.Message)
 		known  bool
 	}{
-		{"as it was sent", func(*Message) {}, true},
-		{"damaged on its way", func(m *Message) { m.Entries[0].Data[9]++ }, true},
-		{"without checksums", func(m *Message) { m.Context = nil }, false},
-		{"cut off", func(m *Message) { m.Context = m.Context[:3] }, false},
+		{"as it was sent", func(*raftpb.Message) {}, true},
+		{"damaged on its way", func(m *raftpb.Message) { m.Entries[0].Data[9]++ }, true},
+		{"without checksums", func(m *raftpb.Message) { m.Context = nil }, false},
+		{"cut off", func(m *raftpb.Message) { m.Context = m.Context[:3] }, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			g := calm(t, 1, 2)

@@ -15,7 +15,7 @@ const maxWitnessTermStep = 1 << 20
 // admitWitness reports whether a message from a witness may be processed, and strips the fields
 // that a witness may not set. A witness is the least trusted machine of a cluster: it may vote,
 // promise, and acknowledge the entries that it was sent, and nothing else.
-func (c *Core) admitWitness(m *Message) bool {
+func (c *Core) admitWitness(m *raftpb.Message) bool {
 	if m.Term > c.state.term+maxWitnessTermStep {
 		return false
 	}

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 )
 
 const theWitness = durable.WitnessBit | 3
@@ -203,7 +204,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 				for _, term := range []uint64{0, c.state.term, c.state.term + 1, math.MaxUint64} {
 					for _, index := range []uint64{0, c.last, c.last + 1, math.MaxUint64} {
 						before, last, commit := c.state, c.last, c.rn.BasicStatus().Commit
-						c.Step(n.clock(), Message{
+						c.Step(n.clock(), raftpb.Message{
 							Type: kind, From: theWitness, To: n.id, Term: term, LogTerm: before.term, Index: index, Commit: index,
 							Context: []byte(campaignTransfer), Entries: []raftpb.Entry{{Term: term, Index: index + 1, Data: []byte("forged")}},
 						})
@@ -233,7 +234,7 @@ func TestWitnessCommitsNothing(t *testing.T) {
 	if c.rn.BasicStatus().Commit == last || l.log.LastIndex() != last {
 		t.Fatal("no entry waits for the other copy")
 	}
-	for _, m := range []Message{
+	for _, m := range []raftpb.Message{
 		{Type: raftpb.MsgAppResp, Term: term, Index: last},
 		{Type: raftpb.MsgAppResp, Index: last}, // Raft treats term 0 as the current term
 		{Type: raftpb.MsgHeartbeatResp, Term: term + 1},
@@ -265,7 +266,7 @@ func TestPeerGoesOutOfSync(t *testing.T) {
 		if detected && took > 20*time.Millisecond || took > 300*time.Millisecond {
 			t.Errorf("the next entry is committed after %v", took)
 		}
-		if st := l.core.Status(l.clock()); st.InSync || !st.OneCopy || !slices.Equal(st.Out, []MemberID{MemberID(dead.id)}) {
+		if st := l.core.Status(l.clock()); st.InSync || !st.OneCopy || !slices.Equal(st.Out, []transport.MemberID{transport.MemberID(dead.id)}) {
 			t.Errorf("the leader says %+v", st)
 		}
 		if !s.until(time.Second, func() bool { return w.core.Status(w.clock()).OneCopy && l.outs == 1 && w.outs == 1 }) {
@@ -478,7 +479,7 @@ func TestTransferToOneThatCameBack(t *testing.T) {
 func TestWitnessAnswersAreBounded(t *testing.T) {
 	for _, n := range calmWitness(t, 7).nodes[:2] {
 		before := n.core.state
-		m := Message{Type: raftpb.MsgHeartbeatResp, From: theWitness, To: n.id, Term: before.term, Context: make([]byte, echoBytes+8)}
+		m := raftpb.Message{Type: raftpb.MsgHeartbeatResp, From: theWitness, To: n.id, Term: before.term, Context: make([]byte, echoBytes+8)}
 		if n.core.Step(n.clock(), m); len(n.core.peer(theWitness).report.report) != 0 {
 			t.Errorf("node %d keeps the report of a witness", n.id)
 		}

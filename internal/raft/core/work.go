@@ -4,12 +4,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/wal"
 )
-
-// Message is a message between the replicas of a group: one of Raft's own types, or one of the
-// additional types below.
-type Message = raftpb.Message
 
 // Message types in addition to Raft's own. Their values are part of the wire format.
 const (
@@ -54,7 +51,7 @@ type AppendWork struct {
 	// Cached is wal.Batch.Cached.
 	Cached bool
 
-	responses []Message
+	responses []raftpb.Message
 	conf      uint64 // index of a membership change that HardState marks as committed
 }
 
@@ -69,7 +66,7 @@ func (w *AppendWork) CommitOnly() bool {
 type ApplyWork struct {
 	Entries []raftpb.Entry
 
-	responses []Message
+	responses []raftpb.Message
 }
 
 // SnapshotWork asks for a snapshot to be sent. It ends with a call of SnapshotDone.
@@ -131,15 +128,15 @@ func (k EventKind) String() string {
 type Event struct {
 	Kind       EventKind
 	Term       uint64
-	Leader     MemberID    // LeaderChanged only
-	Peer       MemberID    // OutOfSync and InSync only
-	Succession *Succession // LeaderReady only
+	Leader     transport.MemberID // LeaderChanged only
+	Peer       transport.MemberID // OutOfSync and InSync only
+	Succession *Succession        // LeaderReady only
 }
 
 // Output is the work that a Core requests. Messages may be sent immediately and may be lost. Work
 // items must be performed as documented on their types.
 type Output struct {
-	Messages  []Message
+	Messages  []raftpb.Message
 	Appends   []AppendWork
 	Applies   []ApplyWork
 	Snapshots []SnapshotWork
@@ -153,6 +150,3 @@ type Output struct {
 	// FlushDone.
 	Flush bool
 }
-
-// MemberID identifies a member of a group. Raft and Core represent it as a uint64.
-type MemberID = durable.MemberID

@@ -3,6 +3,8 @@ package durable
 import (
 	"errors"
 	"fmt"
+
+	"holdfast/internal/raft/transport"
 )
 
 // IncarnationStore stores, separately from a member's files, how many times the member has rejoined
@@ -19,8 +21,8 @@ type IncarnationStore interface {
 // Files identifies the owner of a replica's files.
 type Files struct {
 	// Group is Config.Group, and Member is Config.ID.
-	Group  string   `json:"group,omitempty"`
-	Member MemberID `json:"member,omitempty"`
+	Group  string             `json:"group,omitempty"`
+	Member transport.MemberID `json:"member,omitempty"`
 	// Incarnation is how many times the member had rejoined without its files when these files were
 	// created. See IncarnationStore.
 	Incarnation uint64 `json:"incarnation,omitempty"`

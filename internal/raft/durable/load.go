@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/wal"
 )
 
@@ -22,11 +23,11 @@ var (
 // Config names a member and its storage.
 type Config struct {
 	// ID is the member's ID, and Peers lists the group's initial members.
-	ID    MemberID
-	Peers []MemberID
+	ID    transport.MemberID
+	Peers []transport.MemberID
 	// Group is the group's globally unique name. Name returns a member's name for errors.
 	Group string
-	Name  func(member MemberID) string
+	Name  func(member transport.MemberID) string
 	// Fresh marks the member as new, so that it is not blank although it has no files.
 	Fresh bool
 	// Stateless marks a witness that stores no payloads and no state.

@@ -10,8 +10,10 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/wal"
 )
 
@@ -41,10 +43,10 @@ func TestContinueAlone(t *testing.T) {
 		}
 		led := make(chan struct{})
 		cfg := Config{
-			ID: 7, Peers: []MemberID{7}, Group: "new", Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: wallClock{}, Logger: quiet,
+			ID: 7, Peers: []transport.MemberID{7}, Group: "new", Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: wallClock{}, Logger: quiet,
 			Fatal: func(err error) { t.Error(err) },
-			Event: func(e Event) {
-				if e.Kind == LeaderReady {
+			Event: func(e core.Event) {
+				if e.Kind == core.LeaderReady {
 					close(led)
 				}
 			},
@@ -61,7 +63,7 @@ func TestContinueAlone(t *testing.T) {
 		case <-time.After(10 * time.Second):
 			t.Fatalf("it does not lead: %+v", r.Status())
 		}
-		if st := currentStatus(t, r); st.Applied < 5 || !slices.Equal(st.Voters, []MemberID{7}) || len(st.Learners) != 0 {
+		if st := currentStatus(t, r); st.Applied < 5 || !slices.Equal(st.Voters, []transport.MemberID{7}) || len(st.Learners) != 0 {
 			t.Errorf("it leads with %+v", st)
 		}
 		if err := r.Propose(context.Background(), []byte("x")); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/raft/transport"
 )
 
 var greedy, modest = netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")
@@ -42,7 +43,7 @@ func newSlowDisk(t *testing.T, latency time.Duration, rate int64) *slowDisk {
 	d := &slowDisk{latency: latency, rate: rate, now: 1, turns: core.FairQueue{Sender: senderByte}, applied: func([]byte) {}}
 	var err error
 	d.Manual, err = NewManual(d.now, Config{
-		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: new(durabletest.MemLog), Meta: new(durabletest.MemMeta), StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
+		ID: 1, Peers: []transport.MemberID{1}, Fresh: true, Log: new(durabletest.MemLog), Meta: new(durabletest.MemMeta), StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
 		Applied: func(_ uint64, entry, _ []byte, _ bool) { d.applied(entry) }, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
 	}, 1)
 	if err != nil {

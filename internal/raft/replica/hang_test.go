@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
 )
@@ -63,7 +64,7 @@ func TestReplicaWhoseDiskHangs(t *testing.T) {
 					time.Sleep(time.Millisecond)
 				}
 				if tt.leave != nil {
-					if err := tt.leave(ctx, l.replica); err != nil && !errors.Is(err, ErrNotTakenOver) && !errors.Is(err, ErrNotLeader) {
+					if err := tt.leave(ctx, l.replica); err != nil && !errors.Is(err, core.ErrNotTakenOver) && !errors.Is(err, core.ErrNotLeader) {
 						t.Errorf("the leader does not go: %v", err)
 					}
 				}

@@ -6,6 +6,7 @@ import (
 
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/raft/transport"
 )
 
 // memIncarnations is an IncarnationStore in memory.
@@ -27,7 +28,7 @@ func (m *memIncarnations) SetIncarnation(n uint64) error {
 // another incarnation.
 func TestIncarnations(t *testing.T) {
 	broken := errors.New("disk is broken")
-	files := func(group string, member MemberID, incarnation uint64) *durable.Meta {
+	files := func(group string, member transport.MemberID, incarnation uint64) *durable.Meta {
 		return &durable.Meta{Files: durable.Files{Group: group, Member: member, Incarnation: incarnation}}
 	}
 	for _, tt := range []struct {
@@ -54,7 +55,7 @@ func TestIncarnations(t *testing.T) {
 				tt.meta.Conf.Voters = []uint64{1, 2, 3}
 			}
 			cfg, err := Config{
-				Group: "g", ID: 1, Peers: []MemberID{1, 2, 3}, Log: log, Meta: meta, Incarnations: &tt.known,
+				Group: "g", ID: 1, Peers: []transport.MemberID{1, 2, 3}, Log: log, Meta: meta, Incarnations: &tt.known,
 				StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet,
 			}.withDefaults()
 			if err != nil {

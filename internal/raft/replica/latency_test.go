@@ -11,7 +11,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/storage/wal"
@@ -104,10 +107,10 @@ type cloudNetwork struct {
 
 type delivery struct {
 	due  time.Time
-	msgs []Message
+	msgs []raftpb.Message
 }
 
-func (n cloudNetwork) Send(msgs []Message) {
+func (n cloudNetwork) Send(msgs []raftpb.Message) {
 	n.queue <- delivery{time.Now().Add(cloudRoundTrip / 2), slices.Clone(msgs)}
 }
 
@@ -134,14 +137,14 @@ func cloudGroup(t *testing.T, clients int, buffering bool) (propose func(entry [
 		close(network.queue)
 		time.Sleep(time.Second) // for the last ticks and deliveries
 	})
-	for id := range MemberID(3) {
+	for id := range transport.MemberID(3) {
 		disk := &cloudDisk{FS: simdisk.New(1)}
 		log, err := wal.Open(disk, "/log", wal.Options{FirstBytes: 1 << 20, Bulk: func(data []byte) (int, int) { return 0, len(data) &^ 4095 }})
 		if err != nil {
 			t.Fatal(err)
 		}
 		r, err := New(Config{
-			ID: id + 1, Peers: []MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: new(durabletest.MemMeta), StateMachine: counter{durabletest.NewToySM()},
+			ID: id + 1, Peers: []transport.MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: new(durabletest.MemMeta), StateMachine: counter{durabletest.NewToySM()},
 			Transport: network, Clock: wallClock{}, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
 			Boot: "first", MayBuffer: func([]byte) bool { return true }, BurstPause: time.Hour, CheckpointBytes: 1 << 40,
 			Applied: func(_ uint64, entry, _ []byte, _ bool) {
@@ -160,7 +163,7 @@ func cloudGroup(t *testing.T, clients int, buffering bool) (propose func(entry [
 		for d := range network.queue {
 			time.Sleep(time.Until(d.due))
 			for _, m := range d.msgs {
-				replicas[m.To-1].Receive([]Message{m})
+				replicas[m.To-1].Receive([]raftpb.Message{m})
 			}
 		}
 	}()

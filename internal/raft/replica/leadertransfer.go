@@ -3,6 +3,9 @@ package replica
 import (
 	"context"
 	"fmt"
+
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/transport"
 )
 
 // Transfer transfers leadership to the given member, or to the best candidate if to is 0, and
@@ -12,7 +15,7 @@ import (
 // that the transfer does not wait for one client's whole backlog. If Transfer fails after the lease
 // was released, this or another member becomes the leader shortly. The next leader receives
 // note in its Succession.
-func (r *Replica) Transfer(ctx context.Context, to MemberID, note string) error {
+func (r *Replica) Transfer(ctx context.Context, to transport.MemberID, note string) error {
 	return r.handOver(r.transferCall(ctx, uint64(to), note))
 }
 
@@ -31,11 +34,11 @@ func (r *Replica) transferCall(ctx context.Context, to uint64, note string) *tra
 // If there is no successor, Resign returns ErrNoSuccessor and this member remains the leader. The
 // same happens after several leaders in a row have resigned, so that a disk fault shared by all
 // members does not keep leadership circulating.
-func (r *Replica) Resign(ctx context.Context, to MemberID, why, note string) error {
+func (r *Replica) Resign(ctx context.Context, to transport.MemberID, why, note string) error {
 	return r.handOver(&transferCall{r: r, ctx: ctx, result: make(chan error, 1), resign: true, begin: func(now int64) error {
 		to, err := r.core.Resign(now, uint64(to), note)
 		if err == nil {
-			r.cfg.Logger.Warn("resigning leadership", "why", why, "successor", r.cfg.Name(MemberID(to)))
+			r.cfg.Logger.Warn("resigning leadership", "why", why, "successor", r.cfg.Name(transport.MemberID(to)))
 		}
 		return err
 	}})
@@ -46,7 +49,7 @@ func (r *Replica) handOver(t *transferCall) error {
 	err := r.do(func(int64) {
 		if !t.resign {
 			if !r.leading() && !r.core.LeadsHung() {
-				t.result <- ErrNotLeader
+				t.result <- core.ErrNotLeader
 				return
 			}
 			r.proposals.pause()
@@ -88,7 +91,7 @@ func (t *transferCall) advance() bool {
 	hung := t.resign || r.core.LeadsHung()
 	switch {
 	case !hung && !r.leading():
-		return t.end(ErrNotLeader)
+		return t.end(core.ErrNotLeader)
 	case t.ctx.Err() != nil:
 		return t.end(t.ctx.Err())
 	}
@@ -112,7 +115,7 @@ func (t *transferCall) finish() bool {
 	case lead == 0:
 		return false
 	case lead == uint64(t.r.cfg.ID):
-		return t.end(ErrNotTakenOver)
+		return t.end(core.ErrNotTakenOver)
 	}
 	return t.end(nil)
 }

@@ -14,6 +14,7 @@ import (
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/transport"
 )
 
 // inbox holds the input for the next loop iteration. After adding input, a goroutine either calls
@@ -24,7 +25,7 @@ type inbox struct {
 	puts atomic.Uint64
 
 	mu       sync.Mutex
-	messages []Message
+	messages []raftpb.Message
 	bytes    int64 // total size of messages
 	appended []core.AppendWork
 	applied  []core.ApplyWork
@@ -50,7 +51,7 @@ func (b *inbox) call(f func(now int64)) {
 	b.puts.Add(1)
 }
 
-func (b *inbox) receive(msgs []Message) {
+func (b *inbox) receive(msgs []raftpb.Message) {
 	b.mu.Lock()
 	for i := range msgs {
 		size := int64(64)
@@ -95,7 +96,7 @@ func (b *inbox) tickDue(round uint64) (missed, alone bool) {
 
 // iteration is the input of one loop iteration.
 type iteration struct {
-	messages []Message
+	messages []raftpb.Message
 	appended []core.AppendWork
 	applied  []core.ApplyWork
 	calls    []func(now int64)
@@ -104,7 +105,7 @@ type iteration struct {
 }
 
 // take empties the inbox and gives it spare as the buffer for the next messages.
-func (b *inbox) take(spare []Message) iteration {
+func (b *inbox) take(spare []raftpb.Message) iteration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	t := iteration{b.messages, b.appended, b.applied, b.calls, b.tick, b.round}
@@ -229,10 +230,10 @@ func (r *Replica) dispatch(now int64) {
 	}
 	for _, e := range out.Events {
 		switch e.Kind {
-		case LeaderReady:
+		case core.LeaderReady:
 			r.proposals.open()
-		case LeaderLost:
-			r.proposals.close(ErrNotLeader)
+		case core.LeaderLost:
+			r.proposals.close(core.ErrNotLeader)
 			r.fairQueue.Drop()
 			r.timeline.forget(math.MaxUint64)
 			r.queued.Store(false)
@@ -248,7 +249,7 @@ func (r *Replica) dispatch(now int64) {
 		r.recordMilestone(entryCommitted, out.Applies[i].Entries, now)
 	}
 	done := r.putAppends(out.Appends)
-	r.putApplies(out.Applies, r.core.Role() == RoleFollower)
+	r.putApplies(out.Applies, r.core.Role() == core.RoleFollower)
 	if out.Flush {
 		r.flushes.put([]struct{}{{}})
 	}
@@ -289,7 +290,7 @@ func (r *Replica) dispatch(now int64) {
 
 // recordMilestone adds entries to the timeline if clients may be waiting for them.
 func (r *Replica) recordMilestone(milestone int, entries []raftpb.Entry, now int64) {
-	if r.core.Role() == RoleLeader {
+	if r.core.Role() == core.RoleLeader {
 		r.timeline.reach(milestone, entries, now)
 	}
 }
@@ -348,7 +349,7 @@ func (r *Replica) wakeApplies() {
 
 // eventWorker calls Config.Event.
 func (r *Replica) eventWorker() {
-	r.events.serve(r.ctx.Done(), func(events []Event) bool {
+	r.events.serve(r.ctx.Done(), func(events []core.Event) bool {
 		for _, e := range events {
 			r.cfg.Event(e)
 		}
@@ -357,7 +358,7 @@ func (r *Replica) eventWorker() {
 }
 
 // Receive accepts messages from the transport. It implements transport.Handler.
-func (r *Replica) Receive(msgs []Message) {
+func (r *Replica) Receive(msgs []raftpb.Message) {
 	r.inbox.receive(msgs)
 	r.work()
 }
@@ -373,7 +374,7 @@ func (r *Replica) Unreachable(node uint64) {
 
 // PeerGone is called by the transport when a node's process is dead.
 func (r *Replica) PeerGone(node uint64) {
-	r.cfg.Logger.Info("a member's process has exited", "peer", r.cfg.Name(MemberID(node)))
+	r.cfg.Logger.Info("a member's process has exited", "peer", r.cfg.Name(transport.MemberID(node)))
 	r.call(func(now int64) {
 		for _, id := range r.core.MembersOn(node) {
 			r.core.PeerGone(now, id)
@@ -383,7 +384,7 @@ func (r *Replica) PeerGone(node uint64) {
 
 // resetForReuse clears msgs and returns it for reuse. It returns nil if the slice is too large to
 // be worth keeping.
-func resetForReuse(msgs []Message) []Message {
+func resetForReuse(msgs []raftpb.Message) []raftpb.Message {
 	if cap(msgs) > 16 {
 		return nil
 	}

@@ -53,7 +53,7 @@ func (m *Manual) Apply(entries []raftpb.Entry) error { return m.r.apply(entries)
 
 // Complete loads the entry data of msg from the log, and must be called before msg is sent. If it
 // returns false, msg must be dropped.
-func (m *Manual) Complete(msg *Message) (bool, error) { return m.r.complete(msg) }
+func (m *Manual) Complete(msg *raftpb.Message) (bool, error) { return m.r.complete(msg) }
 
 // Checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
 func (m *Manual) Checkpoint(ctx context.Context, now int64) error {

@@ -6,6 +6,7 @@ import (
 
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 )
 
 // SetMembers changes the group's voters to want, and returns once the change is complete and all
@@ -14,7 +15,7 @@ import (
 // want, it transfers leadership to a remaining member and returns an error that wraps ErrNotLeader;
 // the call must then be repeated on the new leader. If ctx is done first, the completed steps
 // remain in effect. Status reports the progress. Calls must not overlap.
-func (r *Replica) SetMembers(ctx context.Context, want []MemberID) error {
+func (r *Replica) SetMembers(ctx context.Context, want []transport.MemberID) error {
 	call := &memberCall{r: r, ctx: ctx, result: make(chan error, 1)}
 	err := r.do(func(int64) {
 		change, err := r.core.NewMemberChange(durable.RaftIDs(want))
@@ -83,7 +84,7 @@ func (m *memberCall) handOver() bool {
 	}
 	err := <-m.transfer.result
 	if err == nil {
-		err = fmt.Errorf("%w anymore: transferred leadership to %s because this member is being removed", ErrNotLeader, m.r.cfg.Name(MemberID(m.to)))
+		err = fmt.Errorf("%w anymore: transferred leadership to %s because this member is being removed", core.ErrNotLeader, m.r.cfg.Name(transport.MemberID(m.to)))
 	}
 	return m.end(err)
 }

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/raft/transport"
 )
 
 // A joining member that saved only its Meta is fresh again. If it is not marked fresh it is
@@ -19,7 +20,7 @@ import (
 func TestJoinerThatDiedImmediately(t *testing.T) {
 	meta, log := &durabletest.MemMeta{}, &durabletest.MemLog{}
 	cfg := Config{
-		ID: 9, Peers: []MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
+		ID: 9, Peers: []transport.MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
 		Fatal: func(error) {}, Logger: quiet,
 	}
 	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: cfg.ID}, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
@@ -35,7 +36,7 @@ func TestJoinerThatDiedImmediately(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if st := r.core.Status(0); st.Role != RoleFollower || st.Term != 1 || !slices.Equal(st.Voters, cfg.Peers) {
+		if st := r.core.Status(0); st.Role != core.RoleFollower || st.Term != 1 || !slices.Equal(st.Voters, cfg.Peers) {
 			t.Errorf("it starts as %+v", st)
 		}
 		if !slices.Equal(r.Voters(), cfg.Peers) {
@@ -55,10 +56,10 @@ func TestSetMembers(t *testing.T) {
 		for range 100 {
 			l = c.mustDo(l, 1000)
 		}
-		want, old := []MemberID{4}, l
+		want, old := []transport.MemberID{4}, l
 		for _, n := range c.all() {
 			if n != old {
-				want = append(want, MemberID(n.id))
+				want = append(want, transport.MemberID(n.id))
 			}
 		}
 		if err := l.replica.SetMembers(ctx, nil); !errors.Is(err, core.ErrBadMembers) {
@@ -79,7 +80,7 @@ func TestSetMembers(t *testing.T) {
 		if err := l.replica.SetMembers(short, want); !errors.Is(err, context.Canceled) {
 			t.Fatalf("a member that is not there comes in: %v", err)
 		}
-		if st := currentStatus(t, l.replica); !slices.Equal(st.Learners, []MemberID{4}) {
+		if st := currentStatus(t, l.replica); !slices.Equal(st.Learners, []transport.MemberID{4}) {
 			t.Errorf("the newcomer is no learner: %+v", st)
 		}
 		c.start(4, nil, durabletest.NewToySM())
@@ -91,7 +92,7 @@ func TestSetMembers(t *testing.T) {
 				}
 				break
 			}
-			if !errors.Is(err, ErrNotLeader) {
+			if !errors.Is(err, core.ErrNotLeader) {
 				t.Fatal(err)
 			}
 			l = c.leader()

@@ -1,14 +1,18 @@
 package replica
 
-import "math"
+import (
+	"math"
+
+	"holdfast/internal/raft/core"
+)
 
 // PairStatus returns the result of Core.PairStatus. A replica that has stopped reports PairBehind.
-func (r *Replica) PairStatus() PairStatus {
-	return inLoop(r, PairStatus{SilentFor: math.MaxInt64}, r.core.PairStatus)
+func (r *Replica) PairStatus() core.PairStatus {
+	return inLoop(r, core.PairStatus{SilentFor: math.MaxInt64}, r.core.PairStatus)
 }
 
 // Redeem accepts the other member's voucher; see Core.Redeem.
-func (r *Replica) Redeem(v Voucher) bool {
+func (r *Replica) Redeem(v core.Voucher) bool {
 	return inLoop(r, false, func(int64) bool { return r.core.Redeem(v) })
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
 )
@@ -93,9 +94,9 @@ func TestProposalsKeepToOneLeadership(t *testing.T) {
 		result := make(chan error)
 		go func() { result <- p.add(ctx, make([]byte, 1)) }()
 		<-ctx.waiting
-		p.close(ErrNotLeader)
+		p.close(core.ErrNotLeader)
 		p.open()
-		if err := <-result; !errors.Is(err, ErrNotLeader) {
+		if err := <-result; !errors.Is(err, core.ErrNotLeader) {
 			t.Fatalf("a proposal of an earlier leadership: %v", err)
 		}
 	}
@@ -104,7 +105,7 @@ func TestProposalsKeepToOneLeadership(t *testing.T) {
 func TestProposalsWaitForSpace(t *testing.T) {
 	p := proposals{limit: 10, wake: func(int64) {}, space: make(chan struct{})}
 	ctx := context.Background()
-	if err := p.add(ctx, make([]byte, 1)); !errors.Is(err, ErrNotLeader) {
+	if err := p.add(ctx, make([]byte, 1)); !errors.Is(err, core.ErrNotLeader) {
 		t.Fatalf("closed from the start: %v", err)
 	}
 	p.open()
@@ -126,8 +127,8 @@ func TestProposalsWaitForSpace(t *testing.T) {
 		t.Fatal(err)
 	}
 	go func() { result <- p.add(ctx, make([]byte, 10)) }()
-	p.close(ErrNotLeader)
-	if err := <-result; !errors.Is(err, ErrNotLeader) {
+	p.close(core.ErrNotLeader)
+	if err := <-result; !errors.Is(err, core.ErrNotLeader) {
 		t.Fatalf("a waiter of a queue that closes gets %v", err)
 	}
 	if n := len(p.take()); n != 0 {

@@ -3,6 +3,8 @@ package replica
 import (
 	"context"
 	"sync"
+
+	"holdfast/internal/raft/core"
 )
 
 // proposals is the queue of entries waiting for the run loop. It is open while this replica is the
@@ -32,7 +34,7 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 			if p.reason != nil {
 				return p.reason
 			}
-			return ErrNotLeader
+			return core.ErrNotLeader
 		}
 		if p.bytes == 0 || p.bytes+int64(len(data)) <= p.limit {
 			p.bytes += int64(len(data))
@@ -84,7 +86,7 @@ func (p *proposals) pause() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.opened {
-		p.opened, p.reason = false, ErrTransferring
+		p.opened, p.reason = false, core.ErrTransferring
 		p.wakeWaitersLocked()
 	}
 }

@@ -29,15 +29,15 @@ const maxReads = 4096
 // send sends msgs, overwriting the slice in the process. Messages whose entries must be read from
 // disk go through the read worker. To keep entries in order, so does any later MsgApp for the same
 // member.
-func (r *Replica) send(now int64, msgs []Message) {
-	msgs = slices.DeleteFunc(msgs, func(m Message) bool {
+func (r *Replica) send(now int64, msgs []raftpb.Message) {
+	msgs = slices.DeleteFunc(msgs, func(m raftpb.Message) bool {
 		if m.Type != raftpb.MsgApp || r.pendingReads[m.To] == 0 && !wal.IsOutline(m.Entries) {
 			return false
 		}
 		if r.pendingReads[m.To] < maxReads {
 			r.pendingReads[m.To]++
 			r.core.ReadStarted(now)
-			r.reads.put([]Message{m})
+			r.reads.put([]raftpb.Message{m})
 		}
 		return true
 	})
@@ -48,7 +48,7 @@ func (r *Replica) send(now int64, msgs []Message) {
 
 // readWorker reads the entries that lagging members are missing, and sends them.
 func (r *Replica) readWorker() {
-	r.reads.serve(r.ctx.Done(), func(msgs []Message) bool {
+	r.reads.serve(r.ctx.Done(), func(msgs []raftpb.Message) bool {
 		for _, m := range msgs {
 			if r.ctx.Err() != nil {
 				return false
@@ -59,7 +59,7 @@ func (r *Replica) readWorker() {
 				return false
 			}
 			if ok {
-				r.cfg.Transport.Send([]Message{m})
+				r.cfg.Transport.Send([]raftpb.Message{m})
 			}
 			r.call(func(now int64) {
 				r.core.ReadDone(now)
@@ -77,7 +77,7 @@ func (r *Replica) readWorker() {
 
 // complete loads the entry data of m from the log. It returns false if the log no longer has the
 // entries, or is about to drop them because they are damaged.
-func (r *Replica) complete(m *Message) (bool, error) {
+func (r *Replica) complete(m *raftpb.Message) (bool, error) {
 	entries, err := r.cfg.Log.Complete(m.Entries)
 	switch {
 	case errors.Is(err, raft.ErrCompacted), errors.Is(err, raft.ErrUnavailable):

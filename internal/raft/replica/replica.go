@@ -38,9 +38,9 @@ type Clock interface{ MonotonicNS() int64 }
 type Transport interface {
 	// Send queues messages and never blocks. Undeliverable messages are dropped, and the handler's
 	// Unreachable is called. Send must not retain the slice.
-	Send(msgs []Message)
+	Send(msgs []raftpb.Message)
 	// OpenSnapshot connects to a member for sending a snapshot.
-	OpenSnapshot(ctx context.Context, to MemberID) (transport.Stream, error)
+	OpenSnapshot(ctx context.Context, to transport.MemberID) (transport.Stream, error)
 }
 
 // Config configures a Replica. ID, Peers, Log, Meta, StateMachine, Transport, Clock and Fatal must
@@ -48,8 +48,8 @@ type Transport interface {
 type Config struct {
 	// ID is this member's ID. Peers lists the group's initial members; it is the same on all
 	// members and never changes. Later membership changes are in the log (SetMembers).
-	ID    MemberID
-	Peers []MemberID
+	ID    transport.MemberID
+	Peers []transport.MemberID
 	// Fresh marks this member as new, so that it starts normally without state. A stateless replica
 	// that is not marked fresh is assumed to have lost its state, and probes all other members
 	// first (core/DESIGN.md, "A blank replica"). If ID is not among Peers, the member joins the
@@ -72,7 +72,7 @@ type Config struct {
 	// core.DefaultDiskTimeout.
 	DiskTimeout time.Duration
 	// Timing must be the same on all members. Zero fields default to DefaultTiming.
-	Timing Timing
+	Timing core.Timing
 	// Ticks is shared by all replicas of the process. If it is nil, this replica uses its own.
 	Ticks        *Ticks
 	Log          durable.Log
@@ -103,7 +103,7 @@ type Config struct {
 	// Event is called for each event, in order, from a dedicated goroutine. By the time LeaderLost
 	// is delivered, no proposal of that term is still waiting, and accepted proposals may or may
 	// not be applied eventually.
-	Event func(Event)
+	Event func(core.Event)
 	// Fatal is called once if the replica cannot continue because storage failed or an invariant
 	// was violated. The owner should close the replica, but not from within Fatal.
 	Fatal func(error)
@@ -116,7 +116,7 @@ type Config struct {
 	// Logger defaults to slog.Default(). Name returns the name of a member for the log, and
 	// defaults to the member's ID.
 	Logger *slog.Logger
-	Name   func(member MemberID) string
+	Name   func(member transport.MemberID) string
 
 	// CheckpointBytes and CheckpointInterval control how often the state machine is checkpointed:
 	// after that many bytes are logged, or after that much time if anything was logged.
@@ -168,11 +168,11 @@ func (c Config) withDefaults() (Config, error) {
 		c.Applied = func(uint64, []byte, []byte, bool) {}
 	}
 	if c.Event == nil {
-		c.Event = func(Event) {}
+		c.Event = func(core.Event) {}
 	}
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	if c.Name == nil {
-		c.Name = func(member MemberID) string { return strconv.FormatUint(uint64(member), 10) }
+		c.Name = func(member transport.MemberID) string { return strconv.FormatUint(uint64(member), 10) }
 	}
 	c.CheckpointBytes = cmp.Or(c.CheckpointBytes, DefaultCheckpointBytes)
 	c.CheckpointInterval = cmp.Or(c.CheckpointInterval, DefaultCheckpointInterval)
@@ -202,8 +202,8 @@ type Replica struct {
 	appends   queue[core.AppendWork]
 	applies   queue[core.ApplyWork]
 	flushes   queue[struct{}]
-	events    queue[Event]
-	reads     queue[Message]
+	events    queue[core.Event]
+	reads     queue[raftpb.Message]
 	meta      metaManager
 	timeline  timeline
 	// unwritten is a hard state that is waiting to be saved with the next write. Only the appending
@@ -224,11 +224,11 @@ type Replica struct {
 	missedTicks atomic.Uint64
 	quiescent   atomic.Bool  // Core.Quiescent as of the last iteration
 	diskLatency atomic.Int64 // see DiskLatency
-	lastStatus  atomic.Pointer[Status]
+	lastStatus  atomic.Pointer[core.Status]
 	news        wait.Changes
 	// voters holds the configuration's voters as of the last iteration. It is never nil and never
 	// modified in place.
-	voters atomic.Pointer[[]MemberID]
+	voters atomic.Pointer[[]transport.MemberID]
 	// checkpointNow is signaled when enough has been logged for a checkpoint.
 	checkpointNow  chan struct{}
 	uncheckpointed atomic.Int64
@@ -257,7 +257,7 @@ type Replica struct {
 	core         *core.Core
 	commit       raftpb.HardState // from commit-only work items; goes out with the next write
 	fairQueue    core.FairQueue   // proposals that Raft has no capacity for yet
-	spare        []Message        // buffer for the inbox
+	spare        []raftpb.Message // buffer for the inbox
 	unapplied    int              // entries for which the apply worker has not been woken
 	pendingReads map[uint64]int   // how many messages the read worker has for each member
 	waiters      []func() bool
@@ -477,7 +477,7 @@ func (r *Replica) SetBuffering(on bool) {
 }
 
 // Voters returns the voters of the current configuration, sorted. It is cheap.
-func (r *Replica) Voters() []MemberID { return *r.voters.Load() }
+func (r *Replica) Voters() []transport.MemberID { return *r.voters.Load() }
 
 // DiskLatency returns Status.DiskLatencyNS. It is cheap.
 func (r *Replica) DiskLatency() time.Duration { return time.Duration(r.diskLatency.Load()) }
@@ -488,8 +488,8 @@ const statusTimeout = 200 * time.Millisecond
 
 // Status describes the replica. If the loop does not respond within statusTimeout, Status returns
 // the previous result, with Serving false because the lease has expired by then.
-func (r *Replica) Status() Status {
-	got := make(chan *Status, 1)
+func (r *Replica) Status() core.Status {
+	got := make(chan *core.Status, 1)
 	r.call(func(now int64) {
 		s := r.status(now)
 		r.lastStatus.Store(&s)
@@ -514,10 +514,10 @@ func (r *Replica) Status() Status {
 		}
 	case <-r.ctx.Done():
 	}
-	return Status{ID: r.cfg.ID, MissedTicks: r.missedTicks.Load()}
+	return core.Status{ID: r.cfg.ID, MissedTicks: r.missedTicks.Load()}
 }
 
-func (r *Replica) status(now int64) Status {
+func (r *Replica) status(now int64) core.Status {
 	s := r.core.Status(now)
 	s.MissedTicks = r.missedTicks.Load()
 	s.InstalledBytes = r.installedBytes.Load()
@@ -542,7 +542,7 @@ func (r *Replica) do(f func(now int64)) error {
 }
 
 // stateless reports whether this member is a witness that gets neither payloads nor state.
-func (c Config) stateless() bool { return IsWitness(c.ID.Node()) && !c.WitnessState }
+func (c Config) stateless() bool { return durable.IsWitness(c.ID.Node()) && !c.WitnessState }
 
 // Defaults for a witness, whose entries count as entryOverhead bytes each.
 const (

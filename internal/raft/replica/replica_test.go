@@ -17,11 +17,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/identity/identitytest"
 	"holdfast/internal/network/link"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/durable/durabletest"
 	"holdfast/internal/raft/transport"
@@ -53,7 +56,7 @@ type clusterNode struct {
 	log     *wal.Log
 	sm      *durabletest.ToySM
 	replica *Replica
-	events  chan Event
+	events  chan core.Event
 	mu      sync.Mutex
 	waiting map[uint64]chan struct{}
 	fatal   atomic.Pointer[error]
@@ -99,7 +102,7 @@ func (c *cluster) start(id uint64, ln net.Listener, sm *durabletest.ToySM) *clus
 	if ln == nil {
 		ln = platformtest.Listen(c.ctx, c.t, c.addrs[id])
 	}
-	n := &clusterNode{id: id, sm: sm, events: make(chan Event, 1000), waiting: map[uint64]chan struct{}{}}
+	n := &clusterNode{id: id, sm: sm, events: make(chan core.Event, 1000), waiting: map[uint64]chan struct{}{}}
 	dir := filepath.Join(c.dir, fmt.Sprint(id))
 	var err error
 	if n.log, err = wal.Open(vfs.OS(), dir+"/log", wal.Options{SegmentBytes: 16 << 20, Spares: 2}); err != nil {
@@ -111,9 +114,9 @@ func (c *cluster) start(id uint64, ln net.Listener, sm *durabletest.ToySM) *clus
 	}
 	lateGroup := &lateTransport{}
 	cfg := Config{
-		ID: MemberID(id), Peers: durable.MemberIDs(c.first), Fresh: !c.begun[id], Log: n.log, Meta: durable.MetaFile{FS: vfs.OS(), Name: dir + "/replica.json"}, StateMachine: sm,
+		ID: transport.MemberID(id), Peers: durable.MemberIDs(c.first), Fresh: !c.begun[id], Log: n.log, Meta: durable.MetaFile{FS: vfs.OS(), Name: dir + "/replica.json"}, StateMachine: sm,
 		Seed: seed.Rand(c.t).Uint64(), Transport: lateGroup, Clock: wallClock{}, Applied: n.applied, Logger: quiet,
-		Event: func(e Event) {
+		Event: func(e core.Event) {
 			n.events <- e
 		},
 		Fatal: func(err error) { n.fatal.Store(&err) },
@@ -125,7 +128,7 @@ func (c *cluster) start(id uint64, ln net.Listener, sm *durabletest.ToySM) *clus
 		c.t.Fatal(err)
 	}
 	c.begun[id] = true
-	n.group = n.tr.Join(7, MemberID(id), n.replica)
+	n.group = n.tr.Join(7, transport.MemberID(id), n.replica)
 	lateGroup.Group = n.group
 	n.replica.Start()
 	c.mu.Lock()
@@ -222,7 +225,7 @@ func (n *clusterNode) applied(_ uint64, entry, _ []byte, _ bool) {
 
 // currentStatus waits for the run loop, unlike Status, which waits only briefly and then returns an
 // earlier status.
-func currentStatus(t testing.TB, r *Replica) (s Status) {
+func currentStatus(t testing.TB, r *Replica) (s core.Status) {
 	t.Helper()
 	if err := r.do(func(now int64) { s = r.status(now) }); err != nil {
 		t.Fatal(err)
@@ -272,7 +275,7 @@ func (c *cluster) agree() {
 		want, hash := l.sm.Hash()
 		same := true
 		for _, n := range c.all() {
-			if IsWitness(n.id) {
+			if durable.IsWitness(n.id) {
 				continue
 			}
 			a, h := n.sm.Hash()
@@ -328,7 +331,7 @@ func TestReplicasHandOver(t *testing.T) {
 			for range 4 {
 				load.Go(func() {
 					for ; ctx.Err() == nil; time.Sleep(100 * time.Microsecond) {
-						if err := l.do(ctx, 1000); err != nil && !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrTransferring) && ctx.Err() == nil {
+						if err := l.do(ctx, 1000); err != nil && !errors.Is(err, core.ErrNotLeader) && !errors.Is(err, core.ErrTransferring) && ctx.Err() == nil {
 							t.Error(err)
 						}
 					}
@@ -355,7 +358,7 @@ func TestReplicaKeepsLeadershipWithoutSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		l := c.leader()
-		if err := l.replica.Transfer(t.Context(), 0, ""); !errors.Is(err, ErrNoSuccessor) {
+		if err := l.replica.Transfer(t.Context(), 0, ""); !errors.Is(err, core.ErrNoSuccessor) {
 			t.Errorf("Transfer returns %v", err)
 		}
 		c.mustDo(l, 100)
@@ -430,7 +433,7 @@ func TestReplicaThatLostItsDisk(t *testing.T) {
 		}
 		back := c.start(victim, nil, durabletest.NewToySM())
 		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
-			if s := back.replica.Status(); s.Role == RoleFollower && !s.Recovering && s.Applied > 10 {
+			if s := back.replica.Status(); s.Role == core.RoleFollower && !s.Recovering && s.Applied > 10 {
 				break
 			}
 			if time.Now().After(deadline) {
@@ -447,7 +450,7 @@ func TestReplicaStopsWhenItsLogFails(t *testing.T) {
 		broken := errors.New("disk is broken")
 		log, fatal := &durabletest.MemLog{}, make(chan error, 1)
 		r, err := New(Config{
-			ID: 1, Peers: []MemberID{1}, Fresh: true, Log: log, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
+			ID: 1, Peers: []transport.MemberID{1}, Fresh: true, Log: log, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
 			Fatal: func(err error) { fatal <- err }, Logger: quiet,
 		})
 		if err != nil {
@@ -481,14 +484,14 @@ func TestReplicaStopsWhenItsLogFails(t *testing.T) {
 
 type noTransport struct{}
 
-func (noTransport) Send([]Message) {}
-func (noTransport) OpenSnapshot(context.Context, MemberID) (transport.Stream, error) {
+func (noTransport) Send([]raftpb.Message) {}
+func (noTransport) OpenSnapshot(context.Context, transport.MemberID) (transport.Stream, error) {
 	return nil, errors.New("no transport")
 }
 
 func TestStartRefusesMissingFiles(t *testing.T) {
 	config := func() Config {
-		return Config{ID: 1, Peers: []MemberID{1}, Log: &durabletest.MemLog{}, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}
+		return Config{ID: 1, Peers: []transport.MemberID{1}, Log: &durabletest.MemLog{}, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}
 	}
 	tests := []struct {
 		name  string
@@ -552,9 +555,9 @@ func BenchmarkPropose(b *testing.B) {
 // witness needs no state machine, and either data member may be lost.
 func TestReplicasWithWitness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const theWitness = WitnessBit | 3
+		const theWitness = durable.WitnessBit | 3
 		c := newClusterOf(t, []uint64{1, 2, theWitness}, func(cfg *Config) {
-			if IsWitness(cfg.ID.Node()) {
+			if durable.IsWitness(cfg.ID.Node()) {
 				cfg.StateMachine = nil
 				cfg.CheckpointBytes, cfg.RetainBytes = 1<<10, 1<<10
 			}

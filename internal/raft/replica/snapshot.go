@@ -168,7 +168,7 @@ type snapshotSend struct {
 // sendSnapshot performs a SnapshotWork.
 func (r *Replica) sendSnapshot(ctx context.Context, w core.SnapshotWork, sent *atomic.Int64) {
 	began := r.cfg.Clock.MonotonicNS()
-	log := r.cfg.Logger.With("peer", r.cfg.Name(MemberID(w.To)))
+	log := r.cfg.Logger.With("peer", r.cfg.Name(transport.MemberID(w.To)))
 	log.Info("sending a full copy", "index", w.Index)
 	index, err := r.trySnapshot(ctx, w, sent)
 	if err != nil {
@@ -186,7 +186,7 @@ func (r *Replica) sendSnapshot(ctx context.Context, w core.SnapshotWork, sent *a
 }
 
 func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *atomic.Int64) (index uint64, err error) {
-	s, err := r.cfg.Transport.OpenSnapshot(ctx, MemberID(w.To))
+	s, err := r.cfg.Transport.OpenSnapshot(ctx, transport.MemberID(w.To))
 	if err != nil {
 		return 0, err
 	}
@@ -229,7 +229,7 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 
 // takeSnapshot captures the state needed by the receiver that gave the answer.
 func (r *Replica) takeSnapshot(w core.SnapshotWork, answer snapshotAnswer) (durable.Snapshot, error) {
-	if IsWitness(w.To) && !r.cfg.WitnessState {
+	if durable.IsWitness(w.To) && !r.cfg.WitnessState {
 		return durable.SnapshotForWitness(w.Index), nil
 	}
 	if sm, ok := r.cfg.StateMachine.(durable.Resumer); ok && len(answer.Resume) > 0 {
@@ -266,7 +266,7 @@ func (r *Replica) snapshotMeta(ctx context.Context, index uint64) (durable.Snaps
 
 // ReceiveSnapshot receives a snapshot from another member, and returns when it has finished with
 // the stream. It implements transport.Handler.
-func (r *Replica) ReceiveSnapshot(ctx context.Context, from MemberID, s transport.Stream) error {
+func (r *Replica) ReceiveSnapshot(ctx context.Context, from transport.MemberID, s transport.Stream) error {
 	if !r.enter() {
 		return ErrStopped
 	}
@@ -295,7 +295,7 @@ func (r *Replica) ReceiveSnapshot(ctx context.Context, from MemberID, s transpor
 
 // beginInstall asks the Core for permission to install, and waits until no entries are being
 // applied.
-func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, from MemberID, offer snapshotOffer) error {
+func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, from transport.MemberID, offer snapshotOffer) error {
 	result := make(chan error, 1)
 	err := r.do(func(now int64) {
 		if r.core.ContradictsOffer(uint64(from), offer.Term, offer.Index, offer.Past) {
@@ -304,7 +304,7 @@ func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, fro
 		}
 		for _, send := range r.sends {
 			// A replica cannot install while it sends, and its receiver may pause for minutes.
-			if send.term < offer.Term && !IsWitness(from.Node()) {
+			if send.term < offer.Term && !durable.IsWitness(from.Node()) {
 				send.stop()
 			}
 		}
@@ -333,7 +333,7 @@ func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, fro
 }
 
 // receive installs the snapshot from the stream. On failure it returns nil and an error.
-func (r *Replica) receive(from MemberID, s transport.Stream) (*durable.SnapshotMeta, error) {
+func (r *Replica) receive(from transport.MemberID, s transport.Stream) (*durable.SnapshotMeta, error) {
 	since := r.cfg.StateMachine.Applied()
 	r.installedBytes.Store(0)
 	r.cfg.Logger.Info("receiving a full copy", "peer", r.cfg.Name(from), "since", since)
@@ -387,7 +387,7 @@ func (r *Replica) installStream(in durable.SnapshotMeta, since uint64, stream io
 	return &in, nil
 }
 
-func (r *Replica) endInstall(from MemberID, meta *durable.SnapshotMeta) {
+func (r *Replica) endInstall(from transport.MemberID, meta *durable.SnapshotMeta) {
 	_ = r.do(func(now int64) { r.endInstallNow(now, uint64(from), meta) })
 }
 

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/wal"
 )
 
@@ -18,7 +19,7 @@ import (
 // that keeps it from voting twice, so it must probe all other members again.
 func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 	meta := &durabletest.MemMeta{}
-	cfg := Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: &durabletest.MemLog{}, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}
+	cfg := Config{ID: 1, Peers: []transport.MemberID{1, 2, 3}, Log: &durabletest.MemLog{}, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}
 	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: cfg.ID}, Recover: 8, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
 		t.Fatal(err)
 	}
@@ -26,14 +27,14 @@ func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if st := r.core.Status(0); st.Role != RoleBlank {
+	if st := r.core.Status(0); st.Role != core.RoleBlank {
 		t.Errorf("it starts as a %v in term %d", st.Role, st.Term)
 	}
 	cfg.Log.(*durabletest.MemLog).State.Term, cfg.Log.(*durabletest.MemLog).State.Vote = 8, 1
 	if r, err = New(cfg); err != nil {
 		t.Fatal(err)
 	}
-	if st := r.core.Status(0); st.Role != RoleFollower || st.Term != 8 || !st.Recovering {
+	if st := r.core.Status(0); st.Role != core.RoleFollower || st.Term != 8 || !st.Recovering {
 		t.Errorf("with its hard state it starts as a %v in term %d, recovering %v", st.Role, st.Term, st.Recovering)
 	}
 }
@@ -43,7 +44,7 @@ func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 func TestMembershipOutlivesItsEntry(t *testing.T) {
 	log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
 	cfg := Config{
-		ID: 2, Peers: []MemberID{1}, Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet,
+		ID: 2, Peers: []transport.MemberID{1}, Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet,
 		RetainBytes: 1, RetainMaxBytes: 1,
 	}
 	cc := raftpb.ConfChangeV2{Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddNode, NodeID: 2}}}

@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/wal"
 )
 
@@ -33,7 +34,7 @@ func TestAheadOfSnapshot(t *testing.T) {
 		for i := range entries {
 			sm.Advance(uint64(i+1), nil)
 		}
-		m, err := NewManual(0, Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}, 1)
+		m, err := NewManual(0, Config{ID: 1, Peers: []transport.MemberID{1, 2, 3}, Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}, 1)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -3,6 +3,8 @@ package replica
 import (
 	"testing"
 	"time"
+
+	"holdfast/internal/raft/core"
 )
 
 // TestTicks lets two replicas share their ticks until both have left.
@@ -10,7 +12,7 @@ func TestTicks(t *testing.T) {
 	const interval = time.Hour
 	ticks := new(Ticks)
 	replicaOf := func() *Replica {
-		r := &Replica{cfg: Config{Timing: Timing{Tick: interval}}}
+		r := &Replica{cfg: Config{Timing: core.Timing{Tick: interval}}}
 		r.inbox.wake = make(chan struct{}, 1)
 		return r
 	}

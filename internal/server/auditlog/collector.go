@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // These limit the bytes of the records that wait for the Raft log. A client is slowed down long
@@ -49,7 +50,7 @@ const (
 type Collector struct {
 	Volume interface {
 		Name() string
-		Exports() []volume.Export
+		Exports() []schema.Export
 		AuditPosition() (seq, event uint64)
 	}
 	// Exec logs an EntryAudit, and waits until it is applied.
@@ -65,7 +66,7 @@ type Collector struct {
 	flowing atomic.Bool
 
 	mu      sync.Mutex // guards the following fields
-	records []volume.AuditRecord
+	records []schema.AuditRecord
 	waiting tally // the bytes of records
 	stuck   bool  // the last entry could not be logged
 	// refusals counts those in the second refusalsAt.
@@ -84,14 +85,14 @@ type caller struct {
 	user   string
 }
 
-func callerOf(r *volume.AuditRecord) caller {
+func callerOf(r *schema.AuditRecord) caller {
 	return caller{r.Client, cmp.Or(r.Principal, r.User)}
 }
 
 // open is a caller's use of a file.
 type open struct {
 	caller
-	file   volume.Ino
+	file   schema.Ino
 	writes bool
 }
 
@@ -124,23 +125,23 @@ func (t *tally) below(c caller, ofCaller, ofClient, total int) bool {
 	return t.callers[c] < ofCaller && t.clients[c.client] < ofClient && t.total < total
 }
 
-func sizeOf(r *volume.AuditRecord) int {
+func sizeOf(r *schema.AuditRecord) int {
 	return recordBytes + len(r.Export) + len(r.Principal) + len(r.At.Name) + len(r.Detail)
 }
 
 // Begin marks the change of leader.
 func (c *Collector) Begin(node string) {
 	if volume.Audited(c.Volume.Exports()) {
-		c.Add([]volume.AuditRecord{c.gap("node %s has taken over; the last opens and refusals before that may be missing, but no changes", node)})
+		c.Add([]schema.AuditRecord{c.gap("node %s has taken over; the last opens and refusals before that may be missing, but no changes", node)})
 	}
 }
 
-func (c *Collector) gap(format string, args ...any) volume.AuditRecord {
-	return volume.AuditRecord{Time: c.Now().UnixNano(), Op: schema.AuditGap, Detail: fmt.Sprintf(format, args...)}
+func (c *Collector) gap(format string, args ...any) schema.AuditRecord {
+	return schema.AuditRecord{Time: c.Now().UnixNano(), Op: schema.AuditGap, Detail: fmt.Sprintf(format, args...)}
 }
 
 // Add collects the records of a request that was not logged. It does not block.
-func (c *Collector) Add(records []volume.AuditRecord) {
+func (c *Collector) Add(records []schema.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := range records {
@@ -150,7 +151,7 @@ func (c *Collector) Add(records []volume.AuditRecord) {
 
 // Applied is like Add for a request that was logged. Apply has stored its records, except for the
 // implied opens.
-func (c *Collector) Applied(records []volume.AuditRecord) {
+func (c *Collector) Applied(records []schema.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := range records {
@@ -162,7 +163,7 @@ func (c *Collector) Applied(records []volume.AuditRecord) {
 	}
 }
 
-func (c *Collector) admit(r *volume.AuditRecord) {
+func (c *Collector) admit(r *schema.AuditRecord) {
 	from := callerOf(r)
 	if r.Implied {
 		at, known := c.opens[open{from, r.Ino, r.Writes}]
@@ -171,7 +172,7 @@ func (c *Collector) admit(r *volume.AuditRecord) {
 		}
 	}
 
-	if r.Status != volume.OK {
+	if r.Status != nfsstatus.OK {
 		if !c.admitRefusal(from) {
 			c.omittedRefusals++
 			return
@@ -206,8 +207,8 @@ func (c *Collector) admitRefusal(from caller) bool {
 	return true
 }
 
-func (c *Collector) rememberOpen(r *volume.AuditRecord) {
-	if r.Op != schema.AuditOpen || r.Status != volume.OK {
+func (c *Collector) rememberOpen(r *schema.AuditRecord) {
+	if r.Op != schema.AuditOpen || r.Status != nfsstatus.OK {
 		return
 	}
 	if c.opens == nil || len(c.opens) >= maxOpens {
@@ -218,7 +219,7 @@ func (c *Collector) rememberOpen(r *volume.AuditRecord) {
 	c.opens[open{callerOf(r), r.Ino, r.Writes}] = r.Time
 }
 
-func (c *Collector) enqueue(r volume.AuditRecord) {
+func (c *Collector) enqueue(r schema.AuditRecord) {
 	c.records = append(c.records, r)
 	c.waiting.add(callerOf(&r), sizeOf(&r))
 	c.flowing.Store(!c.stuck && c.waiting.total >= entryBytes)
@@ -270,7 +271,7 @@ func (c *Collector) Flush(ctx context.Context) error {
 func (c *Collector) Idle() { c.dequeue(0) }
 
 // pending returns the records that wait, with gaps for those that were omitted.
-func (c *Collector) pending() []volume.AuditRecord {
+func (c *Collector) pending() []schema.AuditRecord {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -312,7 +313,7 @@ func (c *Collector) dequeue(count int) {
 
 // actions returns the administrators' actions among the events after the one with the number
 // logged, and the number to continue from. That is 0 while there is no audit log.
-func (c *Collector) actions(logged uint64) (records []volume.AuditRecord, last uint64) {
+func (c *Collector) actions(logged uint64) (records []schema.AuditRecord, last uint64) {
 	events, name, audited := c.Events(), c.Volume.Name(), volume.Audited(c.Volume.Exports())
 	if logged == 0 && !audited || len(events) == 0 {
 		return nil, logged
@@ -330,9 +331,9 @@ func (c *Collector) actions(logged uint64) (records []volume.AuditRecord, last u
 	for _, e := range events {
 		// Apply records the commands that event.Data describes.
 		if e.Seq > logged && e.By != "" && (e.Volume == name || e.Volume == "") && e.Kind != event.Data && e.Kind != event.Alert {
-			r := volume.AuditRecord{Time: e.Time.UnixNano(), Op: schema.AuditAdmin, User: e.By}
+			r := schema.AuditRecord{Time: e.Time.UnixNano(), Op: schema.AuditAdmin, User: e.By}
 			if e.Kind == event.Refused {
-				r.Status = volume.ErrPerm
+				r.Status = nfsstatus.ErrPerm
 			}
 			// A long change takes several records, so that none of it is cut.
 			for part := range slices.Chunk([]rune(e.Sentence()), actionCharacters) {

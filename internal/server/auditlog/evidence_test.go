@@ -15,11 +15,12 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/abridge"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/locate"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func host(n int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, byte(n >> 8), byte(n)}) }
@@ -156,7 +157,7 @@ func TestSearchFindsEveryRemoval(t *testing.T) {
 		a := r.record(1, 1, schema.AuditRename, from)
 		a.NewPath = to
 		a.Detail = kind
-		a.Ino = volume.Ino(100 + a.Seq)
+		a.Ino = schema.Ino(100 + a.Seq)
 		return a
 	}
 	rename("/data/new", "/data/replaced", "file").Replaced = 7
@@ -168,7 +169,7 @@ func TestSearchFindsEveryRemoval(t *testing.T) {
 	rename("/data/d2", "/data/d3", "directory")
 	r.record(1, 1, schema.AuditRemove, "/data/d3/below")
 	r.record(1, 1, schema.AuditRemove, "inode 9/too-deep").Export = "/deep"
-	r.record(1, 1, schema.AuditAdmin, "/rolled").Replaced = volume.RootIno
+	r.record(1, 1, schema.AuditAdmin, "/rolled").Replaced = schema.RootIno
 	r.apply(r.applied)
 
 	for path, want := range map[string]string{
@@ -259,7 +260,7 @@ func TestBacklogSlowsItsClient(t *testing.T) {
 	}
 }
 
-func (r *replica) Exports() []volume.Export { return nil }
+func (r *replica) Exports() []schema.Export { return nil }
 
 func TestFloodOfOpensHidesNoOthers(t *testing.T) {
 	var logErr error
@@ -277,25 +278,25 @@ func TestFloodOfOpensHidesNoOthers(t *testing.T) {
 			return logErr
 		},
 	}
-	opens := func(count int, user string, status volume.Errno) {
+	opens := func(count int, user string, status nfsstatus.Status) {
 		for range count {
-			c.Add([]volume.AuditRecord{{Op: schema.AuditOpen, Client: host(1), User: user, Status: status}})
+			c.Add([]schema.AuditRecord{{Op: schema.AuditOpen, Client: host(1), User: user, Status: status}})
 		}
 	}
 
-	opens(2000, "mallory", volume.ErrAccess)
-	opens(2000, "mallory", volume.OK)
+	opens(2000, "mallory", nfsstatus.ErrAccess)
+	opens(2000, "mallory", nfsstatus.OK)
 	if !c.Outruns(host(1)) || c.Outruns(host(2)) {
 		t.Error("the busy client should be slowed, and no other")
 	}
 
-	logErr = volume.ErrFull
+	logErr = cause.NoSpace
 	if c.Flush(t.Context()) == nil || c.Outruns(host(1)) {
 		t.Error("a client waits for a full disk")
 	}
-	opens(100_000, "mallory", volume.OK)
-	opens(1, "alice", volume.OK)
-	opens(1, "alice", volume.ErrAccess)
+	opens(100_000, "mallory", nfsstatus.OK)
+	opens(1, "alice", nfsstatus.OK)
+	opens(1, "alice", nfsstatus.ErrAccess)
 
 	logErr = nil
 	if err := errors.Join(c.Flush(t.Context()), c.Flush(t.Context())); err != nil {

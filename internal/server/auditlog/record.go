@@ -14,9 +14,9 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/abridge"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/locate"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // minTextBytes is a length at which all texts of a record fit into api.MaxAuditRecordBytes.
@@ -50,7 +50,7 @@ func describe(r *locate.Audited) api.AuditRecord {
 	}
 	if r.Op == schema.AuditGap {
 		record.Result = ""
-	} else if r.Status != volume.OK {
+	} else if r.Status != nfsstatus.OK {
 		record.Result = r.Status.String()
 	}
 	return record

@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"holdfast/internal/nfs/gateway"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume"
 )
@@ -46,7 +46,7 @@ const pacedLag = 16 << 20
 //
 // Any of them can stop growth. Overwriting goes on if a majority can take it. An exhausted replica
 // may then fall behind, from when it holds up nothing, and it catches up once it has space.
-func Decide(own NodeSpace, now volume.Footprint, st *replica.Status) Verdict {
+func Decide(own NodeSpace, now volume.Footprint, st *core.Status) Verdict {
 	v := Verdict{Least: own}
 	v.add(own, now, true)
 	voters, responding, exhausted := 1, 1, 0

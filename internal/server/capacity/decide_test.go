@@ -3,7 +3,7 @@ package capacity
 import (
 	"testing"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume"
 )
@@ -14,14 +14,14 @@ func TestDecide(t *testing.T) {
 	full := peerreport.Space{Free: 90, Total: 1000, Reserve: 100, Below: true, Ceiling: 40, LogEnd: at + 1}
 	exhausted, behind := full, roomy
 	exhausted.Exhausted, behind.LogEnd = true, 5
-	peer := func(s peerreport.Space, inSync bool) replica.PeerStatus {
-		return replica.PeerStatus{Active: true, InSync: inSync, Report: (&peerreport.Report{Space: s}).Encode()}
+	peer := func(s peerreport.Space, inSync bool) core.PeerStatus {
+		return core.PeerStatus{Active: true, InSync: inSync, Report: (&peerreport.Report{Space: s}).Encode()}
 	}
 	down, learner := peer(full, false), peer(full, true)
 	down.Active, learner.Learner = false, true
 	for _, tt := range []struct {
 		name            string
-		b, c            replica.PeerStatus
+		b, c            core.PeerStatus
 		full, exhausted bool
 		end             uint64
 	}{
@@ -34,7 +34,7 @@ func TestDecide(t *testing.T) {
 		{"one is exhausted and has fallen behind", peer(roomy, true), peer(exhausted, false), false, false, at + 9},
 		{"the majority needs the exhausted one", down, peer(exhausted, false), true, true, at + 9},
 	} {
-		v := Decide(NodeSpace{Space: roomy}, volume.Footprint{Used: 50, Logged: at}, &replica.Status{Peers: []replica.PeerStatus{tt.b, tt.c}})
+		v := Decide(NodeSpace{Space: roomy}, volume.Footprint{Used: 50, Logged: at}, &core.Status{Peers: []core.PeerStatus{tt.b, tt.c}})
 		if v.Full != tt.full || v.Exhausted != tt.exhausted || v.LogEnd != tt.end || (len(v.Short) > 0) != tt.full || (v.Available() == 800) == tt.full {
 			t.Errorf("%s: %+v", tt.name, v)
 		}

@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 )
 
@@ -58,7 +59,7 @@ type Owner interface {
 type Volume interface {
 	Valid() bool
 	Applied() uint64
-	Holders(ctx context.Context, blocks []content.Range) (map[volume.Ino]string, error)
+	Holders(ctx context.Context, blocks []content.Range) (map[schema.Ino]string, error)
 }
 
 // Blocks is the part of filedata.Blocks that a Healer uses.

@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
 )
 
 const fileIno = 2
@@ -117,9 +118,9 @@ func adopted(t *testing.T, size int) *testReplica {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // never fails
 	must(t, errors.Join(
 		r.store.WriteObject(fileIno, 0, data),
-		b.Put(&volume.Inode{Ino: b.Next(), Type: volume.TypeFile, Nlink: 1, Size: uint64(size)}, nil, nil),
-		b.Put(&volume.Inode{Ino: volume.RootIno, Type: volume.TypeDir, Nlink: 2, Parent: volume.RootIno, Entries: 1}, nil, nil),
-		b.PutNames(volume.RootIno, []volume.DirEntry{{Name: "f", Ino: fileIno, Type: volume.TypeFile}}),
+		b.Put(&schema.Inode{Ino: b.Next(), Type: schema.TypeFile, Nlink: 1, Size: uint64(size)}, nil, nil),
+		b.Put(&schema.Inode{Ino: schema.RootIno, Type: schema.TypeDir, Nlink: 2, Parent: schema.RootIno, Entries: 1}, nil, nil),
+		b.PutNames(schema.RootIno, []schema.DirEntry{{Name: "f", Ino: fileIno, Type: schema.TypeFile}}),
 	))
 	v, err := b.Finish(volume.Config{})
 	must(t, err)

@@ -11,8 +11,8 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/internal/storage/vfs"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // state is what a Healer keeps across restarts. Losing it costs one pass of the scrub.
@@ -51,7 +51,7 @@ func (h *Healer) scrubDueLocked(now time.Time) bool {
 
 // LostFile is a file with blocks that no replica could supply.
 type LostFile struct {
-	Ino  volume.Ino
+	Ino  schema.Ino
 	Path string // "" if it is not known; see volume.Volume.Holders
 	// Offset is the first lost byte, unless the file has shared blocks, and Bytes is the number of
 	// lost bytes that are known.
@@ -61,8 +61,8 @@ type LostFile struct {
 // lostFiles returns the lost blocks by file.
 func (s *state) lostFiles() (files []LostFile) {
 	for _, r := range s.Lost {
-		if n := len(files); n == 0 || files[n-1].Ino != volume.Ino(r.File) {
-			files = append(files, LostFile{Ino: volume.Ino(r.File), Path: s.Paths[r.File], Offset: r.First * content.BlockBytes})
+		if n := len(files); n == 0 || files[n-1].Ino != schema.Ino(r.File) {
+			files = append(files, LostFile{Ino: schema.Ino(r.File), Path: s.Paths[r.File], Offset: r.First * content.BlockBytes})
 		}
 		files[len(files)-1].Bytes += r.Blocks() * content.BlockBytes
 	}
@@ -233,7 +233,7 @@ func (h *Healer) retryLost(ctx context.Context) error {
 func (h *Healer) nameLost(ctx context.Context) {
 	h.mu.Lock()
 	paths := map[uint64]string{}
-	var inos []volume.Ino
+	var inos []schema.Ino
 	for _, f := range h.state.lostFiles() {
 		if path, known := h.state.Paths[uint64(f.Ino)]; known {
 			paths[uint64(f.Ino)] = path
@@ -241,7 +241,7 @@ func (h *Healer) nameLost(ctx context.Context) {
 			inos = append(inos, f.Ino)
 		}
 	}
-	blocks := slices.DeleteFunc(slices.Clone(h.state.Lost), func(r content.Range) bool { return !slices.Contains(inos, volume.Ino(r.File)) })
+	blocks := slices.DeleteFunc(slices.Clone(h.state.Lost), func(r content.Range) bool { return !slices.Contains(inos, schema.Ino(r.File)) })
 	h.mu.Unlock()
 	if len(inos) > 0 {
 		found, err := h.Volume.Holders(ctx, blocks)

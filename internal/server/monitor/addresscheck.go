@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/reach"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/peerreport"
 )
 
@@ -125,7 +125,7 @@ func (m *Monitor) suspect() bool {
 
 // canBeAsked reports whether another member is available to probe this leader as a client would.
 func (m *Monitor) canBeAsked() bool {
-	return slices.ContainsFunc(m.server.Status().Peers, func(p replica.PeerStatus) bool {
+	return slices.ContainsFunc(m.server.Status().Peers, func(p core.PeerStatus) bool {
 		told, _ := peerreport.Decode(p.Report)
 		v, known := reach.DecodeView([]byte(told.View))
 		return p.Active && !p.Witness && (!known || v.Up && len(v.Reached) > 0)

@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/reach"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/server/backing"
 	"holdfast/internal/server/capacity"
@@ -47,7 +48,7 @@ type Server interface {
 	State() *cluster.State
 	// Status returns the status of this node's member of the volume's group. It identifies members
 	// by node number.
-	Status() replica.Status
+	Status() core.Status
 	// DiskTakes returns how long a write to the log usually takes.
 	DiskTakes() time.Duration
 	// Leader returns the leader's node, or 0 if none is known, and a channel that is closed when

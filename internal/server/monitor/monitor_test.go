@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/reach"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/server/placement"
@@ -90,10 +90,10 @@ func (s *fakeServer) Clients() []netip.AddrPort         { return s.get().clients
 func (s *fakeServer) Contested() bool                   { return s.get().contested }
 func (s *fakeServer) PastObstacles() placement.Reasons  { return s.get().past }
 
-func (s *fakeServer) Status() (st replica.Status) {
+func (s *fakeServer) Status() (st core.Status) {
 	if view := s.get().peer; view != nil {
 		report := peerreport.Report{View: string(view.Encode())}
-		st.Peers = []replica.PeerStatus{{Report: report.Encode()}}
+		st.Peers = []core.PeerStatus{{Report: report.Encode()}}
 	}
 	return st
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // Handover is what a leader tells its successor about a transfer.
@@ -23,7 +23,7 @@ type Handover struct {
 func (h Handover) Note() string {
 	for {
 		b, _ := json.Marshal(h) // cannot fail
-		if len(b) <= replica.MaxNoteBytes {
+		if len(b) <= core.MaxNoteBytes {
 			return string(b)
 		}
 		longer := &h.Cause
@@ -36,7 +36,7 @@ func (h Handover) Note() string {
 
 // Describe returns a report of a succession up to now, which is on Raft's clock. from is the name
 // of the former leader's node, and self is the name of the new leader's.
-func Describe(s *replica.Succession, now int64, from, self string) event.Failover {
+func Describe(s *core.Succession, now int64, from, self string) event.Failover {
 	var h Handover
 	_ = json.Unmarshal([]byte(s.Note), &h) // Raft's own transfers have no note
 	stalled := max(h.Stalled, time.Duration(s.DiskHungNS))

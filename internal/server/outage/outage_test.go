@@ -16,7 +16,7 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 const ms = time.Millisecond
@@ -106,17 +106,17 @@ func TestRecorder(t *testing.T) {
 func TestDescribe(t *testing.T) {
 	note := func(h Handover) string { return h.Note() }
 	for _, tt := range []struct {
-		s          replica.Succession
+		s          core.Succession
 		from, want string
 	}{
-		{replica.Succession{From: 1, Gone: true}, "a", "the process on node a ended: 30ms"},
-		{replica.Succession{From: 1}, "a", "node a stopped responding: 30ms"},
-		{replica.Succession{From: 2}, "b", "node b lost contact with a majority of the volume's nodes: 30ms"},
-		{replica.Succession{}, "", "node b was started while the volume had no leader: at least 30ms"},
-		{replica.Succession{From: 1, HandedOver: true, Resigned: true, DiskHungNS: int64(time.Second)}, "a", "the disk of node a hung: 1.03s"},
-		{replica.Succession{From: 1, HandedOver: true, Note: note(Handover{Cause: "asked"})}, "a", "asked: planned 30ms"},
-		{replica.Succession{From: 1, HandedOver: true, Note: note(Handover{Cause: "no link", Failing: true})}, "a", "no link: at least 30ms"},
-		{replica.Succession{From: 1, HandedOver: true, Resigned: true, Note: note(Handover{Cause: "stuck", Failing: true, Stalled: time.Second})}, "a", "stuck: 1.03s"},
+		{core.Succession{From: 1, Gone: true}, "a", "the process on node a ended: 30ms"},
+		{core.Succession{From: 1}, "a", "node a stopped responding: 30ms"},
+		{core.Succession{From: 2}, "b", "node b lost contact with a majority of the volume's nodes: 30ms"},
+		{core.Succession{}, "", "node b was started while the volume had no leader: at least 30ms"},
+		{core.Succession{From: 1, HandedOver: true, Resigned: true, DiskHungNS: int64(time.Second)}, "a", "the disk of node a hung: 1.03s"},
+		{core.Succession{From: 1, HandedOver: true, Note: note(Handover{Cause: "asked"})}, "a", "asked: planned 30ms"},
+		{core.Succession{From: 1, HandedOver: true, Note: note(Handover{Cause: "no link", Failing: true})}, "a", "no link: at least 30ms"},
+		{core.Succession{From: 1, HandedOver: true, Resigned: true, Note: note(Handover{Cause: "stuck", Failing: true, Stalled: time.Second})}, "a", "stuck: 1.03s"},
 	} {
 		tt.s.Campaigned, tt.s.Elected = int64(10*ms), int64(20*ms)
 		r := Describe(&tt.s, int64(30*ms), tt.from, "b")
@@ -126,7 +126,7 @@ func TestDescribe(t *testing.T) {
 	}
 	var h Handover
 	long := note(Handover{Cause: strings.Repeat("<ü", 900), By: "alice"})
-	if err := json.Unmarshal([]byte(long), &h); err != nil || len(long) > replica.MaxNoteBytes || h.By != "alice" {
+	if err := json.Unmarshal([]byte(long), &h); err != nil || len(long) > core.MaxNoteBytes || h.By != "alice" {
 		t.Errorf("%s: %v", long, err)
 	}
 }

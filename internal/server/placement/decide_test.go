@@ -11,7 +11,8 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/reach"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/peerreport"
 )
 
@@ -24,7 +25,7 @@ type world struct {
 	state   cluster.State
 	volume  cluster.Volume
 	reports [c + 1]peerreport.Report
-	peers   [c + 1]replica.PeerStatus
+	peers   [c + 1]core.PeerStatus
 	network *reach.Observation
 	stall   serving.Stall
 	history History
@@ -37,7 +38,7 @@ func newWorld() *world {
 		node := uint64(i + 1)
 		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: node, Name: name})
 		w.reports[node] = peerreport.Report{Reaches: 3}
-		w.peers[node] = replica.PeerStatus{ID: replica.MemberID(node), Voter: true, Active: true, InSync: true, Ready: true}
+		w.peers[node] = core.PeerStatus{ID: transport.MemberID(node), Voter: true, Active: true, InSync: true, Ready: true}
 		w.see(node, reach.View{Up: true})
 	}
 	return w
@@ -46,7 +47,7 @@ func newWorld() *world {
 func (w *world) see(node uint64, v reach.View) { w.reports[node].View = string(v.Encode()) }
 
 func (w *world) facts() *Facts {
-	st := replica.Status{ID: a, Term: w.term, Peers: slices.Clone(w.peers[b:])}
+	st := core.Status{ID: a, Term: w.term, Peers: slices.Clone(w.peers[b:])}
 	for i := range st.Peers {
 		st.Peers[i].Report = w.reports[b+i].Encode()
 	}

@@ -8,7 +8,8 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/reach"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/peerreport"
 )
 
@@ -46,7 +47,7 @@ type Facts struct {
 
 // Gather assesses the members of volume v from the cluster state, the leader's own report, and the
 // leader's Raft status. The caller adds Network and Stall.
-func Gather(now time.Time, state *cluster.State, v *cluster.Volume, own *peerreport.Report, st *replica.Status) *Facts {
+func Gather(now time.Time, state *cluster.State, v *cluster.Volume, own *peerreport.Report, st *core.Status) *Facts {
 	f, peers := &Facts{Now: now, Term: st.Term, State: state, Volume: v}, st.Peers
 	f.Leader = f.member(st.ID.Node(), own)
 	nodes := make([]uint64, len(peers))
@@ -85,10 +86,10 @@ func (f *Facts) member(node uint64, r *peerreport.Report) Member {
 }
 
 // peer assesses a member other than the leader.
-func (f *Facts) peer(p *replica.PeerStatus) Member {
+func (f *Facts) peer(p *core.PeerStatus) Member {
 	node := p.ID.Node()
 	switch {
-	case replica.IsWitness(node):
+	case durable.IsWitness(node):
 		return Member{Node: node, Reasons: Witness, Links: -1}
 	case !p.Active: // its last report is stale
 		return Member{Node: node, Reasons: Silent, Links: -1}

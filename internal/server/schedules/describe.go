@@ -15,8 +15,8 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 )
 
@@ -28,7 +28,7 @@ type Volume interface {
 	Snapshots(path string) ([]dataset.Snapshot, error)
 	Locks() (map[string]dataset.Locks, error)
 	Frees(ctx context.Context, path string, names []string, enough uint64) (uint64, error)
-	Owners(path string, fn func(u volume.OwnerUsage) bool) error
+	Owners(path string, fn func(u schema.OwnerUsage) bool) error
 	Diff(ctx context.Context, path, from, to string, limit int) ([]snapdiff.Difference, bool, error)
 }
 
@@ -104,7 +104,7 @@ func Snapshots(ctx context.Context, v Volume, o api.SnapshotOptions) ([]api.Snap
 
 // unlessGone ignores the error for something that was deleted a moment ago.
 func unlessGone(err error) error {
-	if errors.Is(err, volume.ErrNotFound) {
+	if errors.Is(err, cause.NotFound) {
 		return nil
 	}
 	return err
@@ -121,7 +121,7 @@ func Owners(_ context.Context, v Volume, o api.UsageOptions) ([]api.OwnerUsage, 
 
 	list := []api.OwnerUsage{}
 	total := 0
-	err := v.Owners(o.Path, func(u volume.OwnerUsage) bool {
+	err := v.Owners(o.Path, func(u schema.OwnerUsage) bool {
 		list = append(list, api.OwnerUsage{Kind: kindOf(u), ID: u.ID, Used: api.Usage(u.Usage), Limit: api.Usage(u.Limit)})
 		total++
 		if len(list) == maxOwners+maxOwners/2 {
@@ -146,8 +146,8 @@ func largestOwners(list []api.OwnerUsage) []api.OwnerUsage {
 	return list[:maxOwners]
 }
 
-func kindOf(u volume.OwnerUsage) string {
-	if u.Kind == volume.Group {
+func kindOf(u schema.OwnerUsage) string {
+	if u.Kind == schema.Group {
 		return api.OwnerGroup
 	}
 	return api.OwnerUser
@@ -164,7 +164,7 @@ func Diff(ctx context.Context, v Volume, o api.DiffOptions) (api.Diff, error) {
 	found, more, err := v.Diff(ctx, o.Path, o.From, o.To, int(min(cmp.Or(o.Limit, defaultDifferences), maxDifferences)))
 	diff := api.Diff{Differences: make([]api.Difference, len(found)), More: more}
 	for i, d := range found {
-		diff.Differences[i] = api.Difference{Kind: string(d.Kind), Path: d.Path, OldPath: d.OldPath, Directory: d.Type == volume.TypeDir}
+		diff.Differences[i] = api.Difference{Kind: string(d.Kind), Path: d.Path, OldPath: d.OldPath, Directory: d.Type == schema.TypeDir}
 	}
 	return diff, err
 }

@@ -17,8 +17,8 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/server/quarantine"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 )
 
 const (
@@ -206,12 +206,12 @@ func (s *scheduler) lockTime(ctx context.Context, exports []*config.Export, now 
 	return now
 }
 
-func (s *scheduler) plan(ctx context.Context, e *config.Export, now time.Time) (take []volume.SnapshotSpec, drop []string) {
+func (s *scheduler) plan(ctx context.Context, e *config.Export, now time.Time) (take []schema.SnapshotSpec, drop []string) {
 	if ctx.Err() != nil {
 		return nil, nil
 	}
 	d, err := s.Volume.Dataset(e.Path)
-	if errors.Is(err, volume.ErrNotFound) {
+	if errors.Is(err, cause.NotFound) {
 		err = errors.New("the export is not in effect yet")
 	}
 	var existing []dataset.Snapshot
@@ -226,7 +226,7 @@ func (s *scheduler) plan(ctx context.Context, e *config.Export, now time.Time) (
 
 // take takes the snapshots that are due, and returns the exports that may have some to delete.
 func (s *scheduler) take(ctx context.Context, exports []*config.Export, now time.Time) (changed []*config.Export) {
-	due := map[volume.SnapshotSpec][]string{}
+	due := map[schema.SnapshotSpec][]string{}
 	for _, e := range exports {
 		take, drop := s.plan(ctx, e, now)
 		for _, spec := range take {
@@ -236,11 +236,11 @@ func (s *scheduler) take(ctx context.Context, exports []*config.Export, now time
 			changed = append(changed, e)
 		}
 	}
-	create := func(spec volume.SnapshotSpec, paths ...string) error {
+	create := func(spec schema.SnapshotSpec, paths ...string) error {
 		spec.ID = rand.Text()
 		return s.Exec(ctx, dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
 	}
-	for _, spec := range slices.SortedFunc(maps.Keys(due), func(a, b volume.SnapshotSpec) int { return cmp.Compare(b.Name, a.Name) }) {
+	for _, spec := range slices.SortedFunc(maps.Keys(due), func(a, b schema.SnapshotSpec) int { return cmp.Compare(b.Name, a.Name) }) {
 		if len(due[spec]) > 1 && create(spec, due[spec]...) == nil {
 			continue
 		}

@@ -14,9 +14,11 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
 )
 
 func at(text string) time.Time {
@@ -30,7 +32,7 @@ func at(text string) time.Time {
 // scheduled returns the snapshot that a schedule has taken under a name.
 func scheduled(name string) dataset.Snapshot {
 	period, start, _ := strings.Cut(name, ".")
-	return dataset.Snapshot{SnapshotSpec: volume.SnapshotSpec{Name: name, Owner: "schedule:" + period, Time: at(start).UnixNano()}}
+	return dataset.Snapshot{SnapshotSpec: schema.SnapshotSpec{Name: name, Owner: "schedule:" + period, Time: at(start).UnixNano()}}
 }
 
 func TestPlan(t *testing.T) {
@@ -122,7 +124,7 @@ func (f *fakeVolume) Dataset(path string) (dataset.Info, error) {
 func (f *fakeVolume) DatasetsIn(string) (all []dataset.Info, _ error) {
 	f.with(func() { f.reads++ })
 	for i, e := range f.spec.Exports {
-		all = append(all, dataset.Info{Path: e.Path, Usage: volume.Usage{Bytes: uint64(i)}, Limit: volume.Usage{Bytes: uint64(len(f.spec.Exports))}})
+		all = append(all, dataset.Info{Path: e.Path, Usage: exportfs.Usage{Bytes: uint64(i)}, Limit: exportfs.Usage{Bytes: uint64(len(f.spec.Exports))}})
 	}
 	return all, nil
 }
@@ -174,7 +176,7 @@ func (f *fakeVolume) exec(_ context.Context, cmd dataset.Command) error {
 	}
 	c := cmd.CreateSnapshot
 	if slices.Contains(c.Paths, f.refused) {
-		return volume.ErrFull
+		return cause.NoSpace
 	}
 	c.Time = cmp.Or(c.Time, f.now().UnixNano())
 	for _, path := range c.Paths {
@@ -313,7 +315,7 @@ func TestReclaim(t *testing.T) {
 		}
 		if tc.locked > 0 {
 			mirrored := slices.Clone(all)
-			mirrored[tc.locked-1].SnapshotSpec = volume.SnapshotSpec{Owner: volume.MirrorOwner}
+			mirrored[tc.locked-1].SnapshotSpec = schema.SnapshotSpec{Owner: schema.MirrorOwner}
 			if got := fmt.Sprint(candidates(mirrored, "", 10)); got != tc.want {
 				t.Errorf("with a mirror's snapshot: got %+v, want %+v", got, tc.want)
 			}

@@ -4,7 +4,8 @@ import (
 	"testing"
 
 	"holdfast/client/api"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
 )
 
 // manyOwners is a volume in which each owner uses as many bytes as its ID says.
@@ -13,9 +14,9 @@ type manyOwners struct {
 	count uint32
 }
 
-func (v manyOwners) Owners(_ string, fn func(volume.OwnerUsage) bool) error {
+func (v manyOwners) Owners(_ string, fn func(schema.OwnerUsage) bool) error {
 	for id := range v.count {
-		fn(volume.OwnerUsage{ID: id, Usage: volume.Usage{Bytes: uint64(id)}})
+		fn(schema.OwnerUsage{ID: id, Usage: exportfs.Usage{Bytes: uint64(id)}})
 	}
 	return nil
 }

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 )
 
 // periods holds the lengths of config.SnapshotPeriods. Time.Truncate counts from a Monday.
@@ -21,13 +21,13 @@ const maxSkew = 30 * time.Minute
 // Names identify periods, so every leader agrees on whether a snapshot is due. Retention counts
 // snapshots and ignores their age, so a clock that jumps costs only one for each kind of period.
 // Only existing snapshots count, so none is deleted for a successor that cannot be taken.
-func plan(s config.SnapshotSchedule, existing []dataset.Snapshot, now, agreed time.Time) (take []volume.SnapshotSpec, drop []string) {
+func plan(s config.SnapshotSchedule, existing []dataset.Snapshot, now, agreed time.Time) (take []schema.SnapshotSpec, drop []string) {
 	for i, keep := range s.Keeps() {
 		if keep == 0 {
 			continue
 		}
 		period := config.SnapshotPeriods[i]
-		next := volume.SnapshotSpec{Owner: volume.ScheduleOwner + period, Name: period + "." + now.UTC().Truncate(periods[i]).Format("2006-01-02_1504")}
+		next := schema.SnapshotSpec{Owner: schema.ScheduleOwner + period, Name: period + "." + now.UTC().Truncate(periods[i]).Format("2006-01-02_1504")}
 		own := slices.DeleteFunc(slices.Clone(existing), func(s dataset.Snapshot) bool { return s.Owner != next.Owner })
 		if !slices.ContainsFunc(own, func(s dataset.Snapshot) bool {
 			ahead := time.Unix(0, s.Time).Sub(now)

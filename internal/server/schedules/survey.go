@@ -9,8 +9,8 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
 )
 
 // findings is the result of a survey.
@@ -65,7 +65,7 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64
 		if q := &e.Quota; q.EachUser == (config.Limit{}) && q.EachGroup == (config.Limit{}) && len(q.Users)+len(q.Groups) == 0 {
 			continue
 		}
-		err := v.Owners(e.Path, func(u volume.OwnerUsage) bool {
+		err := v.Owners(e.Path, func(u schema.OwnerUsage) bool {
 			addQuota(&s.OwnerQuotas, api.QuotaUse{Path: e.Path, Kind: kindOf(u), ID: u.ID, Used: api.Usage(u.Usage), Limit: api.Usage(u.Limit)})
 			return ctx.Err() == nil
 		})
@@ -117,7 +117,7 @@ func runningTransfer(d *dataset.Info) error {
 // one that its other side has.
 func candidates(snapshots []dataset.Snapshot, needed string, lacks uint64) (sets [][]string) {
 	locked := func(s dataset.Snapshot) bool {
-		return s.LockedUntil != 0 || needed != "" && s.ID == needed || s.Owner == volume.MirrorOwner
+		return s.LockedUntil != 0 || needed != "" && s.ID == needed || s.Owner == schema.MirrorOwner
 	}
 	most := lacks - 1
 	for _, s := range snapshots {

@@ -10,10 +10,11 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/server/auditlog"
 	"holdfast/internal/server/quarantine"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 const (
@@ -59,7 +60,7 @@ func (a *auditor) tick() {
 }
 
 // collect implements gateway.Config.OnAudit.
-func (a *auditor) collect(records []volume.AuditRecord) {
+func (a *auditor) collect(records []schema.AuditRecord) {
 	if c := a.collector.Load(); c != nil {
 		c.Add(records)
 		a.flushIfDue(c)
@@ -67,7 +68,7 @@ func (a *auditor) collect(records []volume.AuditRecord) {
 }
 
 // applied implements volume.Config.OnAudit.
-func (a *auditor) applied(records []volume.AuditRecord) {
+func (a *auditor) applied(records []schema.AuditRecord) {
 	if c := a.collector.Load(); c != nil {
 		c.Applied(records)
 		a.flushIfDue(c)
@@ -113,7 +114,7 @@ func (a *auditor) faults() []api.Fault {
 // lead starts to collect records for a leadership that ends with ctx.
 func (a *auditor) lead(ctx context.Context) {
 	c := &auditlog.Collector{
-		Volume: a.volume, Events: func() []cluster.Event { return a.host.State().Events }, Now: a.platform.Now,
+		Volume: a.volume, Events: func() []event.Event { return a.host.State().Events }, Now: a.platform.Now,
 		Exec:   func(ctx context.Context, payload []byte) error { return a.space.exec(ctx, volume.EntryAudit, payload) },
 		OnLoss: a.writer.NoteLoss,
 	}

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/right"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/auditlog"
 	"holdfast/internal/server/quarantine"
 )
@@ -53,7 +53,7 @@ func (a *auditor) fetch(ctx context.Context) (failed map[uint64]error, err error
 
 	peers := map[uint64]auditlog.Peer{}
 	for _, node := range slices.Concat(v.Members, v.Former) {
-		if node == a.node.Number || replica.IsWitness(node) || state.Node(node) == nil {
+		if node == a.node.Number || durable.IsWitness(node) || state.Node(node) == nil {
 			continue
 		}
 		peers[node] = func(ctx context.Context, wanted auditlog.Range) (auditlog.Page, error) {

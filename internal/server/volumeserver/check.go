@@ -16,7 +16,9 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/node/leader"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/heal"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/server/quarantine"
@@ -193,7 +195,7 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 }
 
 // isLeader reports whether this node is the leader, with or without the lease.
-func (in *instance) isLeader() bool { return in.replica.Status().Role == replica.RoleLeader }
+func (in *instance) isLeader() bool { return in.replica.Status().Role == core.RoleLeader }
 
 // await waits for the results of a mark after floor, and compares them.
 func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult, err error) {
@@ -215,7 +217,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult
 				return res, nil
 			}
 		}
-		if st.Role != replica.RoleLeader || st.Term != term {
+		if st.Role != core.RoleLeader || st.Term != term {
 			return res, api.Errorf(leader.StatusNotLeader, "volume %s: this node stopped leading during the check", ch.name)
 		}
 		ch.showProgress(own, st.Peers)
@@ -226,7 +228,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult
 }
 
 // showProgress puts the progress of the slowest replica in the status.
-func (ch *checker) showProgress(own peerreport.Report, peers []replica.PeerStatus) {
+func (ch *checker) showProgress(own peerreport.Report, peers []core.PeerStatus) {
 	least := own.Checked
 	for _, p := range peers {
 		if r, ok := peerreport.Decode(p.Report); ok && p.Active && r.DigestIndex == own.DigestIndex && r.Digesting {
@@ -240,12 +242,12 @@ func (ch *checker) showProgress(own peerreport.Report, peers []replica.PeerStatu
 
 // silentMembers tracks the members that have applied a check's mark but not reported a digest, with
 // the time when each was first seen in that state.
-type silentMembers map[replica.MemberID]time.Time
+type silentMembers map[transport.MemberID]time.Time
 
 // timedOut reports whether a member has been past the mark for the timeout without reporting a
 // digest in progress. Such a member has skipped the mark, because it received a snapshot or was
 // restarted.
-func (p *silentMembers) timedOut(id replica.MemberID, passed bool, timeout time.Duration) bool {
+func (p *silentMembers) timedOut(id transport.MemberID, passed bool, timeout time.Duration) bool {
 	if *p == nil {
 		*p = silentMembers{}
 	}
@@ -262,13 +264,13 @@ func (p *silentMembers) timedOut(id replica.MemberID, passed bool, timeout time.
 }
 
 // checkProgress holds the bytes that each member has checked, and when that figure was first seen.
-type checkProgress map[replica.MemberID]struct {
+type checkProgress map[transport.MemberID]struct {
 	bytes uint64
 	since time.Time
 }
 
 // stalled records a member's figure, and reports whether it has been the same for leaverStall.
-func (c checkProgress) stalled(id replica.MemberID, bytes uint64) bool {
+func (c checkProgress) stalled(id transport.MemberID, bytes uint64) bool {
 	if p, ok := c[id]; !ok || p.bytes != bytes {
 		p.bytes, p.since = bytes, time.Now()
 		c[id] = p
@@ -281,7 +283,7 @@ var errDigestDamaged = errors.New("it could not be digested")
 
 // compare compares the peers' digests with this replica's digest. done is false while digests are
 // outstanding.
-func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, skipped *silentMembers, progress checkProgress) (res api.CheckResult, done bool) {
+func (ch *checker) compare(own peerreport.Report, peers []core.PeerStatus, skipped *silentMembers, progress checkProgress) (res api.CheckResult, done bool) {
 	res.Volume, res.Equal = ch.name, true
 	var first *volume.Digest // first digest of a readable replica
 	add := func(id uint64, r peerreport.Report) {
@@ -311,7 +313,7 @@ func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, sk
 		add(ch.node.Number, own)
 	}
 	for _, p := range peers {
-		if replica.IsWitness(p.ID.Node()) {
+		if durable.IsWitness(p.ID.Node()) {
 			continue
 		}
 		r, ok := peerreport.Decode(p.Report)

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/heal"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/storage/store"
@@ -26,7 +26,7 @@ func TestCompare(t *testing.T) {
 	second := int64(time.Second)
 	for _, tt := range []struct {
 		name        string
-		peer        replica.PeerStatus
+		peer        core.PeerStatus
 		report      peerreport.Report
 		equal, done bool
 		missing     bool
@@ -34,29 +34,29 @@ func TestCompare(t *testing.T) {
 		// than checkSilence.
 		doneLater bool
 	}{
-		{"same", replica.PeerStatus{}, own, true, true, false, true},
-		{"differs", replica.PeerStatus{}, other, false, true, false, true},
-		{"damaged there", replica.PeerStatus{}, damaged, false, true, false, true},
-		{"data lost there", replica.PeerStatus{}, lost, false, true, false, true},
-		{"incomplete", replica.PeerStatus{Active: true, Incomplete: true}, own, false, true, true, true},
-		{"not there yet", replica.PeerStatus{Applied: 49}, peerreport.Report{DigestIndex: 3}, false, false, false, false},
-		{"digesting", replica.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 50, Digesting: true}, false, false, false, false},
-		{"at a later check", replica.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 55, Digesting: true}, false, false, false, false},
-		{"passed over the mark", replica.PeerStatus{Applied: 50}, peerreport.Report{}, false, false, false, true},
-		{"silent", replica.PeerStatus{SeenNS: 4 * second}, peerreport.Report{}, false, true, true, true},
-		{"never heard of", replica.PeerStatus{SeenNS: -1}, peerreport.Report{}, false, true, true, true},
+		{"same", core.PeerStatus{}, own, true, true, false, true},
+		{"differs", core.PeerStatus{}, other, false, true, false, true},
+		{"damaged there", core.PeerStatus{}, damaged, false, true, false, true},
+		{"data lost there", core.PeerStatus{}, lost, false, true, false, true},
+		{"incomplete", core.PeerStatus{Active: true, Incomplete: true}, own, false, true, true, true},
+		{"not there yet", core.PeerStatus{Applied: 49}, peerreport.Report{DigestIndex: 3}, false, false, false, false},
+		{"digesting", core.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 50, Digesting: true}, false, false, false, false},
+		{"at a later check", core.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 55, Digesting: true}, false, false, false, false},
+		{"passed over the mark", core.PeerStatus{Applied: 50}, peerreport.Report{}, false, false, false, true},
+		{"silent", core.PeerStatus{SeenNS: 4 * second}, peerreport.Report{}, false, true, true, true},
+		{"never heard of", core.PeerStatus{SeenNS: -1}, peerreport.Report{}, false, true, true, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := &checker{instance: &instance{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}), node: Node{1, "a"}, name: "v"}}
 				tt.peer.ID, tt.peer.Report = 2, tt.report.Encode()
 				var skipped silentMembers
-				res, done := s.compare(own, []replica.PeerStatus{tt.peer}, &skipped, checkProgress{})
+				res, done := s.compare(own, []core.PeerStatus{tt.peer}, &skipped, checkProgress{})
 				if done != tt.done || done && (res.Equal != tt.equal || (len(res.Missing) == 1) != tt.missing || len(res.Replicas) != 2) {
 					t.Errorf("%+v, done %t", res, done)
 				}
 				time.Sleep(checkSilence + time.Millisecond)
-				res, done = s.compare(own, []replica.PeerStatus{tt.peer}, &skipped, checkProgress{})
+				res, done = s.compare(own, []core.PeerStatus{tt.peer}, &skipped, checkProgress{})
 				if done != tt.doneLater || done && !tt.done && (res.Equal || len(res.Missing) != 1) {
 					t.Errorf("later: %+v, done %t", res, done)
 				}
@@ -104,7 +104,7 @@ func TestCompareDamagedHere(t *testing.T) {
 	for _, third := range []peerreport.Report{good, bad} {
 		var skipped silentMembers
 		res, done := s.compare(peerreport.Report{DigestIndex: 50, Unreadable: true},
-			[]replica.PeerStatus{{ID: 2, Report: good.Encode()}, {ID: 3, Report: third.Encode()}}, &skipped, checkProgress{})
+			[]core.PeerStatus{{ID: 2, Report: good.Encode()}, {ID: 3, Report: third.Encode()}}, &skipped, checkProgress{})
 		if !done || res.Equal || len(res.Missing) != 0 || len(res.Replicas) != 3 || !res.Replicas[0].Damaged || res.Replicas[0].Digest != "" {
 			t.Errorf("%+v, done %t", res, done)
 		}

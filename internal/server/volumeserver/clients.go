@@ -20,7 +20,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nfs4/state"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 const (
@@ -117,7 +117,7 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 		holders[c.ID] = c
 	}
 	views, silent := cl.nfs4.Locks(cl.volume), cl.conns.silences()
-	var inos []volume.Ino
+	var inos []schema.Ino
 	for _, l := range views {
 		inos = append(inos, l.Ino)
 	}
@@ -152,12 +152,12 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 
 // dropCostlyPaths deletes the longest paths until the others fit in maxLockPathBytes. Their files
 // are then shown by number.
-func dropCostlyPaths(paths map[volume.Ino]string, views []locks.LockView) {
-	uses := map[volume.Ino]int{}
+func dropCostlyPaths(paths map[schema.Ino]string, views []locks.LockView) {
+	uses := map[schema.Ino]int{}
 	for _, l := range views {
 		uses[l.Ino]++
 	}
-	shortestFirst := slices.SortedFunc(maps.Keys(paths), func(a, b volume.Ino) int {
+	shortestFirst := slices.SortedFunc(maps.Keys(paths), func(a, b schema.Ino) int {
 		return cmp.Or(cmp.Compare(len(paths[a]), len(paths[b])), cmp.Compare(a, b))
 	})
 
@@ -192,7 +192,7 @@ func (cl *clientState) release(ctx context.Context, by, which string) ([]api.Cli
 		if cl.changes.Until(limited, func() bool { return !cl.knows(c.ID) }) != nil {
 			return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: check `holdfast status` and try again", which, releaseTimeout)
 		}
-		note := cluster.Event{
+		note := event.Event{
 			Kind: event.Client, Volume: cl.name, Node: cl.node.Name,
 			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", abridge.Name(c.Owner), c.Addr, c.Opens, c.Locks, c.Delegations),
 		}

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nlm"
 	"holdfast/internal/nfs/rquota"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -65,7 +65,7 @@ func (q *requests) count(r *request, reply []byte) {
 	switch {
 	case reply == nil:
 		q.metrics.Dropped()
-	case st == volume.OK:
+	case st == nfsstatus.OK:
 		q.metrics.Answered(u.protocol, u.operation, took, "")
 	default:
 		q.metrics.Answered(u.protocol, u.operation, took, st.String())
@@ -73,7 +73,7 @@ func (q *requests) count(r *request, reply []byte) {
 	if u.probe {
 		return
 	}
-	q.inheritance.answered(r, reply != nil && st == volume.OK, u.at.Add(took))
+	q.inheritance.answered(r, reply != nil && st == nfsstatus.OK, u.at.Add(took))
 	load := r.load(st, len(reply))
 	load.Took = u.at.Sub(r.arrived) + took
 	unintended := load.Took
@@ -90,16 +90,16 @@ func (q *requests) count(r *request, reply []byte) {
 }
 
 // load returns the sources and the bytes of a request, given its reply's status and length.
-func (r *request) load(st volume.Errno, replyBytes int) activity.Request {
+func (r *request) load(st nfsstatus.Status, replyBytes int) activity.Request {
 	load := activity.Request{Client: r.Client.Addr(), User: activity.Anonymous, Read: r.BytesRead}
 	if r.Call.Auth.HasUser() {
 		load.User = activity.User(r.Call.Auth.UID)
 	}
 	// A stale handle may be forged, and export 0 is the pseudo file system.
-	if t := &r.Target; st != volume.ErrStale && t.Export != 0 {
+	if t := &r.Target; st != nfsstatus.ErrStale && t.Export != 0 {
 		load.Export, load.File = t.Export, uint64(t.Ino)
 	}
-	if st == volume.OK && r.Mutates {
+	if st == nfsstatus.OK && r.Mutates {
 		// A logged request is executed from a copy, so its bytes are taken from its arguments.
 		load.Read, load.Written = min(r.Target.Reads, uint32(replyBytes)), r.Target.Writes
 	}
@@ -117,12 +117,12 @@ func (in *instance) countData(read, written int) {
 
 // status returns the status at the start of an NFS reply's results, or OK if there is none. In an
 // accepted reply, the results follow a six-word header (RFC 5531 section 9).
-func status(u *pendingRequest, reply []byte) volume.Errno {
+func status(u *pendingRequest, reply []byte) nfsstatus.Status {
 	const results = 24
 	if u.protocol > metrics.NFS3 || len(reply) < results+4 {
-		return volume.OK
+		return nfsstatus.OK
 	}
-	return volume.Errno(binary.BigEndian.Uint32(reply[results:]))
+	return nfsstatus.Status(binary.BigEndian.Uint32(reply[results:]))
 }
 
 // initMetrics initializes the commonly watched metrics to zero.

@@ -5,11 +5,10 @@ import (
 	"fmt"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // prepareHandover asks clients to return their delegations before a planned move, and logs the
@@ -38,7 +37,7 @@ func (cl *clientState) reportLosses() {
 		return
 	}
 	cl.work.Go(func() {
-		var inos []volume.Ino
+		var inos []schema.Ino
 		for _, l := range losses {
 			if l.Ino != 0 {
 				inos = append(inos, l.Ino)
@@ -48,7 +47,7 @@ func (cl *clientState) reportLosses() {
 		for _, l := range losses {
 			text := lossText(&l, paths[l.Ino])
 			cl.log.Warn(text)
-			cl.host.Note(cluster.Event{Kind: event.Client, Volume: cl.name, Node: cl.node.Name, Text: text})
+			cl.host.Note(event.Event{Kind: event.Client, Volume: cl.name, Node: cl.node.Name, Text: text})
 		}
 	})
 }

@@ -5,7 +5,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 )
@@ -16,7 +16,7 @@ func (s *Server) setDurability(spec *config.VolumeSpec) {
 }
 
 // describeDurability reports what is in effect, which lags behind the configuration.
-func (s *Server) describeDurability(vs *api.VolumeStatus, st *replica.Status) {
+func (s *Server) describeDurability(vs *api.VolumeStatus, st *core.Status) {
 	vs.Buffering, vs.Losses = st.Buffering, s.volume.Losses()
 	if st.Buffering {
 		vs.Durability = config.DurabilityMemory

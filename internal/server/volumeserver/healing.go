@@ -11,7 +11,8 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/heal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
@@ -44,7 +45,7 @@ func (o *healOwner) Sources() (sources []heal.Source) {
 	}
 	for _, p := range st.Peers {
 		switch node := p.ID.Node(); {
-		case st.Role == replica.RoleLeader && (!p.Active || p.DiskHangs):
+		case st.Role == core.RoleLeader && (!p.Active || p.DiskHangs):
 			rank[node] = silent
 		case p.Learner || p.Incomplete:
 			rank[node] = incomplete
@@ -56,11 +57,11 @@ func (o *healOwner) Sources() (sources []heal.Source) {
 	}
 	for _, node := range slices.Sorted(maps.Keys(rank)) {
 		member := state.Node(node)
-		if replica.IsWitness(node) || node == o.node.Number || member == nil {
+		if durable.IsWitness(node) || node == o.node.Number || member == nil {
 			continue
 		}
 		lost := (member.Lost || slices.Contains(replaced, node)) && node != st.Leader.Node()
-		left := slices.Contains(former, node) && len(st.Voters) > 0 && !slices.ContainsFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID.Node() == node })
+		left := slices.Contains(former, node) && len(st.Voters) > 0 && !slices.ContainsFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID.Node() == node })
 		sources = append(sources, heal.Source{Node: node, Lost: lost, Former: left, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
 			c, err := o.host.Peer(node)
 			if err != nil {

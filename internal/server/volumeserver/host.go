@@ -30,6 +30,7 @@ import (
 	"holdfast/internal/backup/offsite"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/raft/replica"
@@ -49,7 +50,7 @@ type Host interface {
 	// AgreedTime returns a time that the clocks of a majority of the nodes have reached.
 	AgreedTime(ctx context.Context) (time.Time, error)
 	// Note records an event in the background, as soon as the cluster can accept it.
-	Note(e cluster.Event)
+	Note(e event.Event)
 	// Report records a failover report in the background, as soon as the cluster can accept it.
 	Report(r cluster.Report)
 	// Changed notifies watchers that this node's activity has changed.

@@ -249,7 +249,7 @@ func (s *Server) predecessor(ctx context.Context, _ api.None) (status api.Predec
 		if err != nil {
 			return err
 		}
-		var inos []volume.Ino
+		var inos []schema.Ino
 		reclaims = reclaims[:min(len(reclaims), int(p.Reports))]
 		for _, r := range reclaims {
 			inos = append(inos, r.Ino)

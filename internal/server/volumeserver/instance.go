@@ -14,19 +14,20 @@ import (
 	"holdfast/internal/backup/offsite"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/heal"
 	"holdfast/internal/server/schedules"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // instance is the open replica of a volume, on which all parts of a Server work. Its fields do not
@@ -90,11 +91,11 @@ func (in *instance) fault(kind api.FaultKind, detail string) api.Fault {
 // leads reports whether this node is the leader in the given term, with or without the lease.
 func (in *instance) leads(term uint64) bool {
 	st := in.replica.Status()
-	return st.Role == replica.RoleLeader && st.Term == term
+	return st.Role == core.RoleLeader && st.Term == term
 }
 
 // names returns the names of members' nodes.
-func (in *instance) names(members []replica.MemberID) []string {
+func (in *instance) names(members []transport.MemberID) []string {
 	var names []string
 	for _, id := range members {
 		names = append(names, in.nodeName(id.Node()))
@@ -104,11 +105,11 @@ func (in *instance) names(members []replica.MemberID) []string {
 
 // recordEvent records an event about this replica in the background.
 func (in *instance) recordEvent(text string) {
-	in.host.Note(cluster.Event{Kind: event.Member, Volume: in.name, Node: in.node.Name, Text: text})
+	in.host.Note(event.Event{Kind: event.Member, Volume: in.name, Node: in.node.Name, Text: text})
 }
 
 // paths finds a name for as many of the given files as it can within pathSearch.
-func (in *instance) paths(ctx context.Context, inos []volume.Ino) (paths map[volume.Ino]string, err error) {
+func (in *instance) paths(ctx context.Context, inos []schema.Ino) (paths map[schema.Ino]string, err error) {
 	limited, cancel := context.WithTimeout(ctx, pathSearch)
 	defer cancel()
 	slices.Sort(inos)

@@ -9,7 +9,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 )
 
@@ -24,7 +23,7 @@ func (s *Server) LastCopy() api.LastCopy {
 	}
 	c.Until, c.MissingBytes = s.CompleteUntil(), s.healer.Status().Missing
 	switch {
-	case st.Role == replica.RoleBlank:
+	case st.Role == core.RoleBlank:
 		c.Problem = "its files are gone"
 	case !s.volume.Valid() || st.NeedsSnapshot || st.Installing:
 		c.Problem = "it was being rebuilt when the other copies were lost, and is incomplete"

@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/monitor"
 )
 
@@ -28,9 +28,9 @@ type leadership struct {
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.
 	mu         *wait.Mutex
-	succession *replica.Succession // from the last LeaderReady
-	leading    *tenure             // nil while this node does not lead
-	leadCtx    context.Context     // canceled with leading; nil until clients are admitted
+	succession *core.Succession // from the last LeaderReady
+	leading    *tenure          // nil while this node does not lead
+	leadCtx    context.Context  // canceled with leading; nil until clients are admitted
 	// reconcileDone is closed when the last run of the reconciler has returned, which may be long
 	// after its term ended if a disk hangs.
 	reconcileDone chan struct{}
@@ -39,24 +39,24 @@ type leadership struct {
 // tenure is one term in which this node leads a volume.
 type tenure struct {
 	term       uint64
-	succession *replica.Succession
+	succession *core.Succession
 	ctx        context.Context
 	stop       context.CancelFunc
 }
 
 // handleEvent handles this replica's Raft events. It is called from a single goroutine.
-func (ld *leadership) handleEvent(e replica.Event) {
+func (ld *leadership) handleEvent(e core.Event) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
 	switch e.Kind {
-	case replica.LeaderReady:
+	case core.LeaderReady:
 		ld.succession = e.Succession
-	case replica.LeaseLapsed:
+	case core.LeaseLapsed:
 		ld.volumeMetrics.Lapses.Inc()
 		ld.log.Warn("lease expired because too few nodes are responding; clients are waiting", "term", e.Term)
-	case replica.LeaseRegained:
+	case core.LeaseRegained:
 		ld.log.Info("lease regained", "term", e.Term)
-	case replica.LeaderChanged:
+	case core.LeaderChanged:
 		leader := e.Leader.Node()
 		ld.log.Info("leader", "node", ld.nodeName(leader), "term", e.Term)
 		ld.leader.Set(leader)

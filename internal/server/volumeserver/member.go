@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/outage"
 )
 
@@ -22,11 +23,11 @@ func (m Member) Resign(ctx context.Context, node uint64, h outage.Handover) erro
 }
 
 // voterAt returns the voter on a node. If there is none, it returns an ID that Raft rejects.
-func (m Member) voterAt(node uint64) replica.MemberID {
+func (m Member) voterAt(node uint64) transport.MemberID {
 	for _, id := range m.Voters() {
 		if id.Node() == node {
 			return id
 		}
 	}
-	return replica.MemberID(node)
+	return transport.MemberID(node)
 }

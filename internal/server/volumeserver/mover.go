@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/monitor"
 	"holdfast/internal/server/outage"
 	"holdfast/internal/server/peerreport"
@@ -62,7 +62,7 @@ func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResul
 	mv.prepare(ctx, d.To)
 	began := time.Now()
 	switch err := transferLeadership(ctx, mv.replica, mv.node.Number, d.To, number == 0, outage.Handover{Cause: d.Why, By: by}, mv.slack()); {
-	case errors.Is(err, replica.ErrNoSuccessor):
+	case errors.Is(err, core.ErrNoSuccessor):
 		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: node %s fell behind just now; try again", mv.name, mv.node.Name, mv.nodeName(d.To))
 	case err != nil:
 		return none, fmt.Errorf("volume %s: %w", mv.name, err)
@@ -90,10 +90,10 @@ const (
 // awaitApplied waits until a node is about as far with applying entries as it can get. A node that
 // has just returned has the whole log long before that, and as the leader it would make clients
 // wait for the rest.
-func awaitApplied(ctx context.Context, status func() replica.Status, node uint64) {
+func awaitApplied(ctx context.Context, status func() core.Status, node uint64) {
 	for before := prepareTimeout; ; {
 		began, commit := time.Now(), status().Commit
-		behind := func(p replica.PeerStatus) bool { return p.ID.Node() == node && p.Active && p.Applied < commit }
+		behind := func(p core.PeerStatus) bool { return p.ID.Node() == node && p.Active && p.Applied < commit }
 		for slices.ContainsFunc(status().Peers, behind) {
 			if !wait.Pause(ctx, shortLag/10) {
 				return
@@ -175,7 +175,7 @@ func (mv *mover) members(v *cluster.Volume) []string {
 func transferLeadership(ctx context.Context, r transferrer, self, to uint64, anyNode bool, h outage.Handover, slack time.Duration) error {
 	for try := 1; ; try++ {
 		err := r.Transfer(ctx, to, h)
-		if !errors.Is(err, replica.ErrNotTakenOver) {
+		if !errors.Is(err, core.ErrNotTakenOver) {
 			return err
 		}
 		switch leader := awaitElection(ctx, r, self, electionTimeout+slack); {
@@ -213,7 +213,7 @@ const moveTries = 3
 // implements it.
 type transferrer interface {
 	Transfer(ctx context.Context, node uint64, h outage.Handover) error
-	Status() replica.Status
+	Status() core.Status
 	Serving() bool
 	News() *wait.Changes
 }
@@ -235,14 +235,14 @@ func (mv *mover) escape(err error) bool {
 func (mv *mover) facts() *placement.Facts {
 	state, st := mv.host.State(), mv.replica.Status()
 	v := state.VolumeByID(mv.number)
-	if v == nil || st.Role != replica.RoleLeader {
+	if v == nil || st.Role != core.RoleLeader {
 		return nil
 	}
 	return mv.factsOf(state, v, &st)
 }
 
 // factsOf gathers the facts from the leader's status.
-func (mv *mover) factsOf(state *cluster.State, v *cluster.Volume, st *replica.Status) *placement.Facts {
+func (mv *mover) factsOf(state *cluster.State, v *cluster.Volume, st *core.Status) *placement.Facts {
 	var own peerreport.Report
 	mv.reporter.fitness(&own)
 	f := placement.Gather(time.Now(), state, v, &own, st)

@@ -8,7 +8,8 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/outage"
 )
 
@@ -31,16 +32,16 @@ func (e *election) Transfer(context.Context, uint64, outage.Handover) error {
 	if e.fails != nil {
 		return e.fails
 	}
-	return replica.ErrNotTakenOver
+	return core.ErrNotTakenOver
 }
 
-func (e *election) Status() replica.Status {
+func (e *election) Status() core.Status {
 	if e.quiet > 0 {
 		e.quiet--
 		e.news.Signal()
-		return replica.Status{}
+		return core.Status{}
 	}
-	return replica.Status{Leader: replica.MemberID(e.leader)}
+	return core.Status{Leader: transport.MemberID(e.leader)}
 }
 
 func (e *election) News() *wait.Changes {
@@ -63,10 +64,10 @@ func TestSlowSuccessor(t *testing.T) {
 	}{
 		{"it leads in the end", election{wins: []uint64{2}}, 2, 1, nil},
 		{"the old leader leads, then the successor", election{wins: []uint64{1, 1, 2}}, 2, 3, nil},
-		{"the old leader leads, whatever is tried", election{wins: []uint64{1, 1, 1}}, 2, moveTries, replica.ErrNotTakenOver},
-		{"a third leads", election{wins: []uint64{3}}, 2, 1, replica.ErrNotTakenOver},
+		{"the old leader leads, whatever is tried", election{wins: []uint64{1, 1, 1}}, 2, moveTries, core.ErrNotTakenOver},
+		{"a third leads", election{wins: []uint64{3}}, 2, 1, core.ErrNotTakenOver},
 		{"a third leads and any will do", election{wins: []uint64{1, 3}}, 0, 2, nil},
-		{"another error", election{fails: replica.ErrNoSuccessor}, 2, 1, replica.ErrNoSuccessor},
+		{"another error", election{fails: core.ErrNoSuccessor}, 2, 1, core.ErrNoSuccessor},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if err := transferLeadership(t.Context(), &tt.e, 1, 2, tt.to == 0, outage.Handover{}, 0); !errors.Is(err, tt.want) || tt.e.tries != tt.tries {
@@ -76,7 +77,7 @@ func TestSlowSuccessor(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false, outage.Handover{}, 0); !errors.Is(err, replica.ErrNotTakenOver) {
+	if err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false, outage.Handover{}, 0); !errors.Is(err, core.ErrNotTakenOver) {
 		t.Errorf("with no leader: %v", err)
 	}
 }
@@ -85,9 +86,9 @@ func TestSlowSuccessor(t *testing.T) {
 func TestAwaitApplied(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		status := func() replica.Status {
+		status := func() core.Status {
 			ms := uint64(time.Since(began).Milliseconds())
-			return replica.Status{Commit: 600 + ms, Peers: []replica.PeerStatus{{ID: 2, Active: true, Applied: min(2*ms, 600+ms)}, {ID: 3, Active: true}}}
+			return core.Status{Commit: 600 + ms, Peers: []core.PeerStatus{{ID: 2, Active: true, Applied: min(2*ms, 600+ms)}, {ID: 3, Active: true}}}
 		}
 		awaitApplied(t.Context(), status, 2)
 		if st := status(); st.Commit-st.Peers[0].Applied > 50 || time.Since(began) > time.Second {

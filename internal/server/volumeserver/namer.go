@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/locate"
+	"holdfast/internal/volume/schema"
 )
 
 const (
@@ -101,11 +101,11 @@ func (n *namer) FilePaths(ctx context.Context, files []uint64) map[uint64]string
 }
 
 func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
-	inos := make([]volume.Ino, len(files))
+	inos := make([]schema.Ino, len(files))
 	for i, file := range files {
-		inos[i] = volume.Ino(file)
+		inos[i] = schema.Ino(file)
 	}
-	var found map[volume.Ino]string
+	var found map[schema.Ino]string
 	// Files without a path are shown by number. Requests and the scrub report unreadable metadata.
 	_ = n.users.Do(ctx, func(ctx context.Context) (err error) {
 		var began time.Time // of the search, if one is needed

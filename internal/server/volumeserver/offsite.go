@@ -7,7 +7,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/backup/offsite"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/leader"
 	"holdfast/internal/volume"
@@ -34,7 +33,7 @@ func (in *instance) runOffsite(ctx context.Context) {
 	jobs := offsite.New(ctx, offsite.Config{
 		Host: in.offsiteHost, Volume: openVolume{in}, Spec: in.spec.Load, Log: in.log, Slack: in.slack(),
 		ID: offsite.VolumeID(state, v), Cluster: state.Name, Admit: func(dir string, bytes int) error { return in.space.guard().AdmitIn(dir, bytes) },
-		Note: func(text string) { in.host.Note(cluster.Event{Kind: event.Config, Volume: in.name, Text: text}) },
+		Note: func(text string) { in.host.Note(event.Event{Kind: event.Config, Volume: in.name, Text: text}) },
 	})
 	in.offsite.Store(jobs)
 	defer in.offsite.CompareAndSwap(jobs, nil)

@@ -14,8 +14,8 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/peerreport"
@@ -117,7 +117,7 @@ func (ps *peerSpace) shortfall(free uint64, begun bool) string {
 
 // peerShortfall explains why a member's node has no space for the snapshot it needs. It returns ""
 // if the node has space or its space is unknown.
-func (ps *peerSpace) peerShortfall(p *replica.PeerStatus) string {
+func (ps *peerSpace) peerShortfall(p *core.PeerStatus) string {
 	r, ok := peerreport.Decode(p.Report)
 	switch {
 	case !ok || !p.Active:
@@ -177,16 +177,16 @@ func (ps *peerSpace) note(node uint64, why string) {
 		return
 	}
 	ps.log.Warn("a node has too little space for its copy and will not receive it until it has enough", "node", ps.nodeName(node), "why", why)
-	ps.host.Note(cluster.Event{Kind: event.Member, Volume: ps.name, Node: ps.nodeName(node), Text: "not starting a copy on node " + ps.nodeName(node) + ": " + why})
+	ps.host.Note(event.Event{Kind: event.Member, Volume: ps.name, Node: ps.nodeName(node), Text: "not starting a copy on node " + ps.nodeName(node) + ": " + why})
 }
 
 // membersWithSpace returns the membership that the group can change to now. That is want, unless
 // some new nodes have no space for a replica; they are then left out and the current members stay.
-func (ps *peerSpace) membersWithSpace(ctx context.Context, st *replica.Status, want []replica.MemberID) []replica.MemberID {
-	var lacking []replica.MemberID
+func (ps *peerSpace) membersWithSpace(ctx context.Context, st *core.Status, want []transport.MemberID) []transport.MemberID {
+	var lacking []transport.MemberID
 	for _, id := range want {
 		node := id.Node()
-		if slices.Contains(st.Voters, id) || replica.IsWitness(node) || node == ps.node.Number {
+		if slices.Contains(st.Voters, id) || durable.IsWitness(node) || node == ps.node.Number {
 			continue
 		}
 		why, asked := ps.fullNodes.get(node)
@@ -197,7 +197,7 @@ func (ps *peerSpace) membersWithSpace(ctx context.Context, st *replica.Status, w
 				ps.note(node, why)
 			}
 		}
-		takesPart := slices.ContainsFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID == id && p.Active })
+		takesPart := slices.ContainsFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID == id && p.Active })
 		if !asked && !takesPart {
 			why = ps.ask(ctx, node)
 			ps.note(node, why)
@@ -212,14 +212,14 @@ func (ps *peerSpace) membersWithSpace(ctx context.Context, st *replica.Status, w
 // withSpace returns the desired members minus those that have no space. If any have no space, it
 // also keeps all current members. The current and desired lists must be sorted, and the result is
 // sorted.
-func withSpace(have, want, lacking []replica.MemberID) []replica.MemberID {
+func withSpace(have, want, lacking []transport.MemberID) []transport.MemberID {
 	if len(lacking) == 0 {
 		return want
 	}
-	var fit []replica.MemberID
+	var fit []transport.MemberID
 	for _, id := range want {
 		// Do not add a witness yet, because it is useless without two replicas.
-		if !slices.Contains(lacking, id) && (slices.Contains(have, id) || !replica.IsWitness(id.Node())) {
+		if !slices.Contains(lacking, id) && (slices.Contains(have, id) || !durable.IsWitness(id.Node())) {
 			fit = append(fit, id)
 		}
 	}
@@ -241,7 +241,7 @@ type volumeLink struct {
 }
 
 // OpenSnapshot implements replica.Transport.
-func (l *volumeLink) OpenSnapshot(ctx context.Context, to replica.MemberID) (transport.Stream, error) {
+func (l *volumeLink) OpenSnapshot(ctx context.Context, to transport.MemberID) (transport.Stream, error) {
 	if err := l.space.await(ctx, to); err != nil {
 		return nil, err
 	}
@@ -250,15 +250,15 @@ func (l *volumeLink) OpenSnapshot(ctx context.Context, to replica.MemberID) (tra
 
 // await waits a limited time for a member to have space for a snapshot. It stops waiting if
 // this node loses leadership or the member is removed.
-func (ps *peerSpace) await(ctx context.Context, to replica.MemberID) error {
-	if replica.IsWitness(to.Node()) {
+func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
+	if durable.IsWitness(to.Node()) {
 		return nil
 	}
 	end, waiting := time.Now().Add(spaceTimeout), false
 	for {
 		news := ps.replica.News().Next()
 		st := ps.replica.Status()
-		at := slices.IndexFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID == to })
+		at := slices.IndexFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID == to })
 		if at < 0 {
 			return fmt.Errorf("%d is no longer a member", to)
 		}
@@ -278,7 +278,7 @@ func (ps *peerSpace) await(ctx context.Context, to replica.MemberID) error {
 		if !waiting {
 			ps.kick() // a member without a vote can be removed in the meantime
 		}
-		if !waiting && !ps.fullNodes.waitMu.TryLock() || st.Role != replica.RoleLeader || time.Now().After(end) {
+		if !waiting && !ps.fullNodes.waitMu.TryLock() || st.Role != core.RoleLeader || time.Now().After(end) {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 		}
 		if !waiting {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/backing"
 	"holdfast/internal/server/placement"
 )
@@ -109,14 +109,14 @@ func (p *placer) place(r *round) (failed bool) {
 		return false
 	}
 	err := p.ops.move(d)
-	if errors.Is(err, replica.ErrNotLeader) || errors.Is(err, replica.ErrTransferring) {
+	if errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrTransferring) {
 		return true // Raft is between leaders
 	}
 	if err != nil && d.Cause != p.loggedCause {
 		p.log.Warn("failed to transfer leadership; retrying", "to", f.State.NodeName(d.To), "why", d.Why, "err", err)
 		p.loggedCause = d.Cause
 	}
-	if !errors.Is(err, replica.ErrNoSuccessor) { // with ErrNoSuccessor, clients were not disrupted
+	if !errors.Is(err, core.ErrNoSuccessor) { // with ErrNoSuccessor, clients were not disrupted
 		p.mu.Lock()
 		p.history.Moved(time.Now(), d)
 		p.mu.Unlock()
@@ -150,7 +150,7 @@ func (p *placer) request(ctx context.Context, news *wait.Changes, node uint64, s
 		changed := news.Next()
 		f := p.ops.facts()
 		if f == nil {
-			return placement.Decision{}, replica.ErrNotLeader
+			return placement.Decision{}, core.ErrNotLeader
 		}
 		d, waitable := placement.Request(f, node)
 		if !waitable || limited.Err() != nil {

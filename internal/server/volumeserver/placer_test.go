@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/placement"
 )
 
@@ -113,9 +113,9 @@ func TestPlacerFailures(t *testing.T) {
 		err          error
 		fewest, most int
 	}{
-		{replica.ErrNoSuccessor, 100, 130},
-		{replica.ErrTransferring, 100, 130},
-		{replica.ErrNotTakenOver, 4, 6},
+		{core.ErrNoSuccessor, 100, 130},
+		{core.ErrTransferring, 100, 130},
+		{core.ErrNotTakenOver, 4, 6},
 		{context.DeadlineExceeded, 4, 6},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -137,7 +137,7 @@ func TestStranded(t *testing.T) {
 	}{
 		{"a fit copy", 0, nil, false},
 		{"a node in standby", placement.Standby, nil, false},
-		{"a transfer that fails", 0, replica.ErrNotTakenOver, false},
+		{"a transfer that fails", 0, core.ErrNotTakenOver, false},
 		{"a damaged copy", placement.Damaged, nil, true},
 		{"a silent node", placement.Silent, nil, true},
 	} {
@@ -179,7 +179,7 @@ func TestMoveRequest(t *testing.T) {
 				t.Errorf("%s: %+v, %v after %v", tt.name, d, err, time.Since(began))
 			}
 			l.after(0, func() { l.follows = true })
-			if _, err := l.request(t.Context(), news, 2, 0); !errors.Is(err, replica.ErrNotLeader) {
+			if _, err := l.request(t.Context(), news, 2, 0); !errors.Is(err, core.ErrNotLeader) {
 				t.Errorf("at a follower: %v", err)
 			}
 		})

@@ -27,10 +27,10 @@ const publishTimeout = 5 * time.Second
 
 // exportTable returns the desired replicated export table: the configured exports, except for any
 // that the volume would reject. It records the rejected exports for the status.
-func (rc *reconciler) exportTable() []volume.ExportSpec {
+func (rc *reconciler) exportTable() []schema.ExportSpec {
 	var faults []api.Fault
 	have, configured, referrals := rc.volume.Exports(), rc.exports.Exports(), rc.referrals()
-	want := make([]volume.ExportSpec, 0, len(configured))
+	want := make([]schema.ExportSpec, 0, len(configured))
 	for i := range configured {
 		e := &configured[i]
 		if exportIn(have, e.Path) == nil {
@@ -39,13 +39,13 @@ func (rc *reconciler) exportTable() []volume.ExportSpec {
 				continue
 			}
 		}
-		spec := volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode, NFS4Root: e.NFS4Root, Quota: e.Quota, Traits: e.Traits}
+		spec := schema.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode, NFS4Root: e.NFS4Root, Quota: e.Quota, Traits: e.Traits}
 		spec.Traits.Referral = referrals[e.Path]
 		want = append(want, spec)
 	}
 	rc.unexported.Store(&faults)
 	rc.changes.Signal()
-	slices.SortFunc(want, func(a, b volume.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
+	slices.SortFunc(want, func(a, b schema.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
 	return want
 }
 
@@ -61,7 +61,7 @@ func (in *instance) referrals() map[string]exportfs.Referral {
 }
 
 // exportIn returns the export with the given path from a volume's table, or nil.
-func exportIn(table []volume.Export, path string) *volume.Export {
+func exportIn(table []schema.Export, path string) *schema.Export {
 	i := sort.Search(len(table), func(i int) bool { return table[i].Path >= path })
 	if i == len(table) || table[i].Path != path {
 		return nil
@@ -72,7 +72,7 @@ func exportIn(table []volume.Export, path string) *volume.Export {
 // exportTables holds the configured and the replicated table. Neither is ever modified.
 type exportTables struct {
 	configured []exportfs.Export
-	replicated []volume.Export
+	replicated []schema.Export
 	spec       *config.VolumeSpec
 	// revision is that of the cluster's configuration, on which referrals depend.
 	revision uint64
@@ -123,8 +123,8 @@ func (rc *reconciler) publishExports(term uint64) error {
 
 // published reports whether the replicated export table has exactly the paths and the settings
 // in want. want must be sorted.
-func (rc *reconciler) published(want []volume.ExportSpec) bool {
-	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), func(w volume.ExportSpec, x volume.Export) bool {
+func (rc *reconciler) published(want []schema.ExportSpec) bool {
+	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), func(w schema.ExportSpec, x schema.Export) bool {
 		return w.Path == x.Path && w.NFS4Root == x.NFS4Root && w.Traits == x.Traits && w.Quota.Equal(&x.Quota)
 	})
 }
@@ -159,7 +159,7 @@ func (rc *reconciler) publishVersion() error {
 }
 
 // NewSecret generates the secret with which a volume's file handles are sealed.
-func NewSecret() (s volume.Secret) {
+func NewSecret() (s schema.Secret) {
 	rand.Read(s[:]) // never fails
 	return s
 }

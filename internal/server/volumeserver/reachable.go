@@ -6,7 +6,7 @@ import (
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/placement"
 	"holdfast/internal/wire/rpc"
 )
@@ -18,7 +18,7 @@ func (r monitorAdapter) Configured() *config.VolumeSpec { return r.s.spec.Load()
 
 func (r monitorAdapter) State() *cluster.State { return r.s.host.State() }
 
-func (r monitorAdapter) Status() replica.Status { return r.s.replica.Status() }
+func (r monitorAdapter) Status() core.Status { return r.s.replica.Status() }
 
 func (r monitorAdapter) DiskTakes() time.Duration { return r.s.replica.DiskLatency() }
 

@@ -53,7 +53,7 @@ type receiver struct {
 }
 
 // ReceiveSnapshot implements transport.Handler.
-func (r receiver) ReceiveSnapshot(ctx context.Context, from replica.MemberID, st transport.Stream) error {
+func (r receiver) ReceiveSnapshot(ctx context.Context, from transport.MemberID, st transport.Stream) error {
 	disk := r.in.disk
 	free, total, err := disk.Space()
 	if err != nil {
@@ -169,7 +169,7 @@ func (in *intake) mayFetch() bool {
 // votes reports whether this replica is a voter.
 func (in *instance) votes() bool {
 	r := in.replica.Replica
-	return r != nil && slices.ContainsFunc(r.Voters(), func(id replica.MemberID) bool { return id.Node() == in.node.Number })
+	return r != nil && slices.ContainsFunc(r.Voters(), func(id transport.MemberID) bool { return id.Node() == in.node.Number })
 }
 
 // learnerLog is a log whose writes block while the replica is a learner and its disk is nearly

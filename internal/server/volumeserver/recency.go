@@ -4,7 +4,8 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/transport"
 )
 
 // recency tracks the age of the newest data on a volume's other replicas. The number of missing
@@ -15,19 +16,19 @@ type recency struct {
 	at     time.Time
 	commit uint64
 	// caughtUpAt holds the last time at which each replica had all committed entries.
-	caughtUpAt map[replica.MemberID]time.Time
+	caughtUpAt map[transport.MemberID]time.Time
 }
 
 // update samples the volume's status on its leader. It must be called regularly.
-func (r *recency) update(st *replica.Status) {
+func (r *recency) update(st *core.Status) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	if st.Role != replica.RoleLeader {
+	if st.Role != core.RoleLeader {
 		r.caughtUpAt, r.at = nil, time.Time{}
 		return
 	}
-	caught := make(map[replica.MemberID]time.Time, len(st.Peers))
+	caught := make(map[transport.MemberID]time.Time, len(st.Peers))
 	for i := range st.Peers {
 		p := &st.Peers[i]
 		was, known := r.caughtUpAt[p.ID]
@@ -45,7 +46,7 @@ func (r *recency) update(st *replica.Status) {
 
 // behind returns how long a replica has been missing at least one committed entry, or 0 if it is
 // not known to be behind.
-func (r *recency) behind(p *replica.PeerStatus, commit uint64) time.Duration {
+func (r *recency) behind(p *core.PeerStatus, commit uint64) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if at, known := r.caughtUpAt[p.ID]; known && p.Match < commit {
@@ -59,11 +60,11 @@ func (r *recency) behind(p *replica.PeerStatus, commit uint64) time.Duration {
 func (s *Server) Observe() {
 	st := s.replica.Status()
 	s.unserved.Observe(s.servesNone(&st))
-	s.listeners.watch(st.Role == replica.RoleLeader)
+	s.listeners.watch(st.Role == core.RoleLeader)
 	s.recency.update(&st)
 }
 
 // servesNone reports whether no node is serving the volume, as far as this node knows.
-func (s *Server) servesNone(st *replica.Status) bool {
-	return st.Leader == 0 || st.Role == replica.RoleLeader && !s.IsServing()
+func (s *Server) servesNone(st *core.Status) bool {
+	return st.Leader == 0 || st.Role == core.RoleLeader && !s.IsServing()
 }

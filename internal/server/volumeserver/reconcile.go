@@ -11,7 +11,6 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/export"
-	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/backing"
 )
@@ -119,14 +118,14 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 
 // memberChange is a membership change in progress, which may take a long time.
 type memberChange struct {
-	want   []replica.MemberID
+	want   []transport.MemberID
 	cancel context.CancelFunc
 	done   chan struct{}
 }
 
 // inProgress reports whether the change is still running. If want has changed, it cancels the
 // change, and the leader continues from the group's current membership.
-func (m *memberChange) inProgress(want []replica.MemberID) bool {
+func (m *memberChange) inProgress(want []transport.MemberID) bool {
 	select {
 	case <-m.done:
 		return false

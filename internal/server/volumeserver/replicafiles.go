@@ -9,7 +9,7 @@ import (
 
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
@@ -103,7 +103,7 @@ func (f *ReplicaFiles) meta() durable.MetaFile {
 
 // InitLog creates the Raft log and membership for a volume that starts a new epoch. The group
 // consists of only the given voters.
-func (f *ReplicaFiles) InitLog(voters []replica.MemberID, files durable.Files) error {
+func (f *ReplicaFiles) InitLog(voters []transport.MemberID, files durable.Files) error {
 	index := f.Volume.Applied()
 	if err := f.Log.Reset(index, f.Log.HardState().Term+1); err != nil {
 		return fmt.Errorf("reset its log: %w", err)
@@ -126,7 +126,7 @@ func (f *ReplicaFiles) ContinueIntact(files durable.Files) error {
 // ContinueInNewEpoch continues with a replica that may be missing writes that clients and backups
 // have seen. The volume starts a new epoch, as it does when a restored backup replaces the original
 // volume.
-func (f *ReplicaFiles) ContinueInNewEpoch(voters []replica.MemberID, files durable.Files, epoch volume.Epoch) error {
+func (f *ReplicaFiles) ContinueInNewEpoch(voters []transport.MemberID, files durable.Files, epoch volume.Epoch) error {
 	if err := durable.ApplyLog(f.Log, stateMachine{f.Volume}, f.meta()); err != nil {
 		return err
 	}

@@ -12,7 +12,8 @@ import (
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 )
 
 // A replica that is in sync may have damage that no read or scrub has found yet. Before a replica
@@ -43,7 +44,7 @@ type retirement struct {
 // retiring returns the former members whose replicas will be deleted rather than set aside.
 func retiring(state *cluster.State, v *cluster.Volume) []uint64 {
 	return slices.DeleteFunc(slices.Clone(v.Former), func(node uint64) bool {
-		return state.Node(node) == nil || replica.IsWitness(node) || slices.Contains(v.Rebuild, node) && !v.Discard
+		return state.Node(node) == nil || durable.IsWitness(node) || slices.Contains(v.Rebuild, node) && !v.Discard
 	})
 }
 
@@ -59,7 +60,7 @@ func (rc *reconciler) worthWaiting(ctx context.Context, v *cluster.Volume) bool 
 }
 
 // newcomers counts the replicas that have no vote yet.
-func newcomers(v *cluster.Volume, st *replica.Status) (count int) {
+func newcomers(v *cluster.Volume, st *core.Status) (count int) {
 	for _, node := range v.DataMembers() {
 		if !slices.Contains(st.Voters, v.MemberID(node)) {
 			count++
@@ -69,7 +70,7 @@ func newcomers(v *cluster.Volume, st *replica.Status) (count int) {
 }
 
 // checksFirst reports whether a check must precede the change of the Raft group.
-func (rc *reconciler) checksFirst(state *cluster.State, v *cluster.Volume, st *replica.Status) bool {
+func (rc *reconciler) checksFirst(state *cluster.State, v *cluster.Volume, st *core.Status) bool {
 	votes := func(node uint64) bool { return slices.Contains(st.Voters, v.MemberID(node)) }
 	added := newcomers(v, st)
 	if st.Joint || len(v.Rebuild) > 0 || added > 0 && (len(v.DataMembers())-added > 1 || len(st.Voters) == 1 || len(st.Learners) > 0) {
@@ -79,11 +80,11 @@ func (rc *reconciler) checksFirst(state *cluster.State, v *cluster.Volume, st *r
 }
 
 // isWorking reports whether a member responds and has all file data.
-func (rc *reconciler) isWorking(st *replica.Status, node uint64) bool {
+func (rc *reconciler) isWorking(st *core.Status, node uint64) bool {
 	if node == rc.node.Number {
 		return !rc.healer.Incomplete()
 	}
-	return slices.ContainsFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID.Node() == node && p.Active && !p.Incomplete })
+	return slices.ContainsFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID.Node() == node && p.Active && !p.Incomplete })
 }
 
 // mayRetire reports whether the former members can be given up. If not, it starts to find out.

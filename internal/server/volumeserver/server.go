@@ -26,7 +26,7 @@ import (
 	"holdfast/internal/nfs/nlm"
 	"holdfast/internal/nfs/rquota"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/heal"
@@ -371,7 +371,7 @@ func (s *Server) Close() error {
 }
 
 // event handles this replica's Raft events.
-func (s *Server) event(e replica.Event) {
+func (s *Server) event(e core.Event) {
 	s.leadership.handleEvent(e)
 	s.changes.Signal()
 	s.mover.placer.wake()

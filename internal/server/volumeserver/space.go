@@ -11,7 +11,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/server/quarantine"
@@ -123,8 +123,8 @@ func (sp *space) check() {
 }
 
 // decide brings the budget, and the free space that clients see, up to date with the reports.
-func (sp *space) decide(st replica.Status) *capacity.Verdict {
-	if st.Role != replica.RoleLeader {
+func (sp *space) decide(st core.Status) *capacity.Verdict {
+	if st.Role != core.RoleLeader {
 		st.Peers = nil
 	}
 	v := capacity.Decide(capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}, sp.volume.Footprint(), &st)
@@ -241,11 +241,11 @@ func (sp *space) lacks() uint64 {
 }
 
 // status describes the space. Only a leader has the reports of the other replicas.
-func (sp *space) status(st *replica.Status) api.SpaceStatus {
+func (sp *space) status(st *core.Status) api.SpaceStatus {
 	v := sp.decide(*st)
 	s := api.SpaceStatus{
 		Node: sp.nodeName(v.Least.Node), FreeBytes: v.Least.Free, TotalBytes: v.Least.Total, ReserveBytes: v.Least.Reserve,
-		Full: v.Full, Exhausted: v.Exhausted && st.Role == replica.RoleLeader,
+		Full: v.Full, Exhausted: v.Exhausted && st.Role == core.RoleLeader,
 	}
 	for _, short := range v.Short {
 		s.LowNodes = append(s.LowNodes, sp.nodeName(short.Node))

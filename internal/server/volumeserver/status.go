@@ -11,13 +11,14 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume"
 )
 
 // Describe adds this replica's information to the volume's status.
-func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume, st *replica.Status) {
+func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume, st *core.Status) {
 	if s.intake.spaceWait.any() {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultNoSpace, "its disk is nearly full, and the copy is waiting for more space"))
 	}
@@ -45,7 +46,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	vs.Space = s.space.status(st)
 	l := s.wal.Stats()
 	vs.Raft.Log = api.LogStatus{Segments: l.Segments, Bytes: uint64(l.DiskBytes() + l.NextBytes), LastSyncUS: l.LastSync.Microseconds()}
-	if st.Role != replica.RoleLeader {
+	if st.Role != core.RoleLeader {
 		if st.Leader != 0 {
 			vs.Safety = api.SafetyUnknown
 		}
@@ -84,7 +85,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	}
 	if stall := s.requests.stalls.current.Load(); stall != nil {
 		vs.WaitingFor = stall.StalledFor()
-	} else if kept := time.Duration(s.requests.stalls.total.Load()); kept >= serving.OldestTimeout && st.Role == replica.RoleLeader {
+	} else if kept := time.Duration(s.requests.stalls.total.Load()); kept >= serving.OldestTimeout && st.Role == core.RoleLeader {
 		vs.WaitingFor = kept
 	}
 	if jobs := s.offsite.Load(); jobs != nil {
@@ -115,7 +116,7 @@ func (s *Server) health(ctx context.Context, _ api.None) (h api.Health, err erro
 	err = s.readAsLeader(ctx, func(context.Context, *volume.Volume) error {
 		state, st := s.host.State(), s.replica.Status()
 		v := state.VolumeByID(s.number)
-		if v == nil || st.Role != replica.RoleLeader {
+		if v == nil || st.Role != core.RoleLeader {
 			return gateway.ErrNotServing
 		}
 		s.Describe(&vs, state, v, &st)
@@ -139,10 +140,10 @@ func (s *Server) health(ctx context.Context, _ api.None) (h api.Health, err erro
 }
 
 // replicaStatus returns the leader's view of another replica.
-func (s *Server) replicaStatus(state *cluster.State, p *replica.PeerStatus, vs *api.VolumeStatus) api.ReplicaStatus {
+func (s *Server) replicaStatus(state *cluster.State, p *core.PeerStatus, vs *api.VolumeStatus) api.ReplicaStatus {
 	r := api.ReplicaStatus{
 		Node: state.NodeName(p.ID.Node()), ID: p.ID.Node(), Role: "follower", Match: p.Match, Lag: p.Lag, Active: p.Active, InSync: p.InSync,
-		Learner: p.Learner, Witness: replica.IsWitness(p.ID.Node()), FullCopy: p.Snapshot, Behind: s.recency.behind(p, vs.Raft.Commit),
+		Learner: p.Learner, Witness: durable.IsWitness(p.ID.Node()), FullCopy: p.Snapshot, Behind: s.recency.behind(p, vs.Raft.Commit),
 	}
 	switch {
 	case r.Witness:

@@ -5,14 +5,14 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 )
 
 // TestReceivingReplicaDoesNotCount has members whose logs keep up while they receive a copy.
 func TestReceivingReplicaDoesNotCount(t *testing.T) {
 	for _, snapshot := range []bool{false, true} {
 		for _, incomplete := range []bool{false, true} {
-			p := replica.PeerStatus{Active: true, InSync: true, Snapshot: snapshot, Incomplete: incomplete}
+			p := core.PeerStatus{Active: true, InSync: true, Snapshot: snapshot, Incomplete: incomplete}
 			r := new(Server).replicaStatus(new(cluster.State), &p, new(api.VolumeStatus))
 			if receives := snapshot || incomplete; r.Counts() == receives || r.FullCopy != receives {
 				t.Errorf("snapshot %t, incomplete %t: %+v", snapshot, incomplete, r)

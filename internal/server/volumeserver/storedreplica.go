@@ -9,7 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"holdfast/internal/base/platform"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -17,6 +20,7 @@ import (
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // A copy that was set aside can still be read. It becomes the only member of a private group, which
@@ -25,9 +29,9 @@ import (
 // noTransport is the transport of a group without other members.
 type noTransport struct{}
 
-func (noTransport) Send([]replica.Message) {}
+func (noTransport) Send([]raftpb.Message) {}
 
-func (noTransport) OpenSnapshot(context.Context, replica.MemberID) (transport.Stream, error) {
+func (noTransport) OpenSnapshot(context.Context, transport.MemberID) (transport.Stream, error) {
 	return nil, errors.New("there is no other member")
 }
 
@@ -52,7 +56,7 @@ type StoredReplica struct {
 
 // Object returns the path of the host file that stores a file's content, for files whose content is
 // not stored in the metadata. whole reports whether the host file holds all of the content.
-func (c *StoredReplica) Object(ino volume.Ino) (path string, whole bool) {
+func (c *StoredReplica) Object(ino schema.Ino) (path string, whole bool) {
 	return diskstore.ObjectFile(filepath.Join(c.Dir, storeDir), uint64(ino))
 }
 
@@ -124,10 +128,10 @@ func (k *openCopy) open(ctx context.Context, c *StoredReplica, fail context.Canc
 	}
 	ready := sync.OnceFunc(func() { close(k.ready) })
 	k.replica, err = replica.New(replica.Config{
-		ID: member, Peers: []replica.MemberID{member}, Group: group, Log: k.files.Log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: platform.From(ctx), Fatal: fail,
+		ID: member, Peers: []transport.MemberID{member}, Group: group, Log: k.files.Log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: platform.From(ctx), Fatal: fail,
 		Logger: c.Log,
-		Event: func(e replica.Event) {
-			if e.Kind == replica.LeaderReady {
+		Event: func(e core.Event) {
+			if e.Kind == core.LeaderReady {
 				ready()
 			}
 		},

@@ -8,7 +8,7 @@ import (
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/replica"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/server/outage"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume"
@@ -41,7 +41,7 @@ func (ld *leadership) newTracker(l *tenure) *outage.Tracker {
 	}
 	r := cluster.Report{VolumeID: ld.number}
 	r.Failover = outage.Describe(s, ld.platform.MonotonicNS(), state.NodeName(s.From.Node()), ld.node.Name)
-	if s.DiskHungNS > 0 && slices.ContainsFunc(ld.replica.Status().Peers, func(p replica.PeerStatus) bool {
+	if s.DiskHungNS > 0 && slices.ContainsFunc(ld.replica.Status().Peers, func(p core.PeerStatus) bool {
 		report, _ := peerreport.Decode(p.Report)
 		return p.ID == s.From && report.Exhausted
 	}) {

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/base/cause"
 )
 
 func TestWorkerPace(t *testing.T) {
@@ -21,7 +21,7 @@ func TestWorkerPace(t *testing.T) {
 		{name: "fast disk", commit: 2 * ms, apply: 4 * ms, steps: 250},
 		{name: "slow commit", commit: 96 * ms, apply: 4 * ms, steps: 30},
 		{name: "slow apply", commit: 2 * ms, apply: 100 * ms, steps: 10},
-		{name: "refused", outcome: volume.ErrFull, steps: 8},
+		{name: "refused", outcome: cause.NoSpace, steps: 8},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
@@ -145,21 +146,21 @@ func (dm *Manager) Counting() map[string]bool {
 
 // Settled checks that a snapshot of ds would have all its files and no others. It starts the check
 // for foreign links if that is due.
-func (dm *Manager) Settled(ds *schema.Dataset, counting map[string]bool) *schema.Refusal {
+func (dm *Manager) Settled(ds *schema.Dataset, counting map[string]bool) *cause.Error {
 	switch {
 	case counting[ds.Path]:
-		return schema.Refuse(schema.ErrBusy, "the files of %s are still being counted", ds.Path)
+		return schema.Refuse(cause.Busy, "the files of %s are still being counted", ds.Path)
 	case dm.tx.Records.Get(schema.JobKey{Kind: schema.JobSweep, Dataset: ds.Root}.Encode()) != nil:
-		return schema.Refuse(schema.ErrBusy, "a directory in %s is still being deleted", ds.Path)
+		return schema.Refuse(cause.Busy, "a directory in %s is still being deleted", ds.Path)
 	case ds.Problem.Exists() && len(ds.Snapshots) == 0 && dm.tx.Jobs.Has(schema.JobReclaim, ds.Root):
-		return schema.Refuse(schema.ErrBusy, "the exports in %s are waiting for its deleted snapshots to be freed", ds.Path)
+		return schema.Refuse(cause.Busy, "the exports in %s are waiting for its deleted snapshots to be freed", ds.Path)
 	case ds.Links == schema.LinksOwn:
 		return nil
 	}
 	if l := ds.Foreign; l != nil {
 		_, d, found, _ := dm.tx.Dirents.Find(l.Dir, string(l.Name))
 		if n, errno := dm.tx.Newest(d.Ino); found && errno == nfsstatus.OK && n.Dataset != ds.Root {
-			return schema.Refuse(schema.ErrConflict, "%q in %s (inode %d) is a hard link to a file of another export, and snapshots would lack it: replace it by a copy, for example with `cp -p --reflink`", l.Name, ds.Path, d.Ino)
+			return schema.Refuse(cause.Conflict, "%q in %s (inode %d) is a hard link to a file of another export, and snapshots would lack it: replace it by a copy, for example with `cp -p --reflink`", l.Name, ds.Path, d.Ino)
 		}
 	}
 	if ds.Links == schema.LinksSuspect {
@@ -167,7 +168,7 @@ func (dm *Manager) Settled(ds *schema.Dataset, counting map[string]bool) *schema
 		ds.Links, ds.Foreign = schema.LinksChecking, nil
 		dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobLinks, Dataset: ds.Root})
 	}
-	return schema.Refuse(schema.ErrBusy, "%s is being checked for hard links to other exports", ds.Path)
+	return schema.Refuse(cause.Busy, "%s is being checked for hard links to other exports", ds.Path)
 }
 
 // CheckLinks reads the directories in order of number, which renames cannot disturb.
@@ -209,29 +210,29 @@ func (w *Worker) CheckLinks(root schema.Ino, at *txn.JobPosition) (done bool) {
 }
 
 // Graft applies a Graft command.
-func (dm *Manager) Graft(c *Graft) *schema.Refusal {
+func (dm *Manager) Graft(c *Graft) *cause.Error {
 	from, r := dm.resolvePath(c.Path)
 	if r != nil {
 		return r
 	}
 	if err := schema.CheckPath(c.To); err != nil {
-		return schema.Refuse(schema.ErrBadCommand, "%v", err)
+		return schema.Refuse(cause.Invalid, "%v", err)
 	}
 	to, r := dm.resolvePath(path.Dir(c.To))
 	if r != nil {
 		return r
 	}
 	if dm.tx.Datasets.Exported(c.Path) {
-		return schema.Refuse(schema.ErrConflict, "%s is exported", c.Path)
+		return schema.Refuse(cause.Conflict, "%s is exported", c.Path)
 	}
 	if r := cmp.Or(dm.changeable(from), dm.changeable(to)); r != nil {
 		return r
 	}
 	if _, errno := dm.tree.Lookup(nil, from, c.Name); errno != nfsstatus.OK {
-		return schema.Refuse(schema.ErrNotFound, "%s has no entry %q", c.Path, c.Name)
+		return schema.Refuse(cause.NotFound, "%s has no entry %q", c.Path, c.Name)
 	}
 	if _, errno := dm.tree.Lookup(nil, to, path.Base(c.To)); errno == nfsstatus.OK {
-		return schema.Refuse(schema.ErrConflict, "%s exists: choose another path, or move that away", c.To)
+		return schema.Refuse(cause.Conflict, "%s exists: choose another path, or move that away", c.To)
 	}
 	if used := dm.tx.Space.Counter(schema.CounterKey{Dataset: to.Dataset}); from.Dataset == from.Ino && from.Entries == 1 && from.Dataset != to.Dataset {
 		moved := dm.tx.Space.Counter(schema.CounterKey{Dataset: from.Dataset}).Minus(exportfs.Usage{Bytes: schema.InodeCost, Files: 1})
@@ -240,7 +241,7 @@ func (dm *Manager) Graft(c *Graft) *schema.Refusal {
 		}
 	}
 	if errno := dm.tree.Rename(nil, from, c.Name, to, path.Base(c.To)); errno != nfsstatus.OK {
-		return schema.Refuse(schema.ErrConflict, "%s cannot be created: %v", c.To, errno)
+		return schema.Refuse(cause.Conflict, "%s cannot be created: %v", c.To, errno)
 	}
 	return nil
 }

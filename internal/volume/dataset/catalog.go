@@ -38,11 +38,11 @@ func (cat *Catalog) CheckVacant(p string) error {
 			return r
 		}
 		if _, r = dm.resolvePath(p); r == nil {
-			return schema.Refuse(schema.ErrConflict, "%s exists", p)
+			return schema.Refuse(cause.Conflict, "%s exists", p)
 		} else if dir.Type != schema.TypeDir {
-			return schema.Refuse(schema.ErrConflict, "%s is not a directory", path.Dir(p))
+			return schema.Refuse(cause.Conflict, "%s is not a directory", path.Dir(p))
 		}
-		if r := dm.changeable(dir); r != nil && r.Code != schema.ErrBusy {
+		if r := dm.changeable(dir); r != nil && r.Code != cause.Busy {
 			return r
 		}
 		return nil
@@ -151,7 +151,7 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 				continue
 			}
 			if n, r := dm.resolvePath(p); r == nil && n.Type == schema.TypeDir && !dm.splittable(n) && tx.Datasets.Get(n.Dataset).Latest() != 0 {
-				return schema.Refuse(schema.ErrConflict, "%s", splitProblem(tx.Datasets.Get(n.Dataset).Path, p))
+				return schema.Refuse(cause.Conflict, "%s", splitProblem(tx.Datasets.Get(n.Dataset).Path, p))
 			}
 		}
 		for _, ds := range cat.base.Datasets.ByRoot {
@@ -159,7 +159,7 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 				continue
 			}
 			if outer := schema.Enclosing(ds.Path, func(p string) bool { return wanted[p] }); outer != "" {
-				return schema.Refuse(schema.ErrConflict, "%s", mergeProblem(ds.Path, outer))
+				return schema.Refuse(cause.Conflict, "%s", mergeProblem(ds.Path, outer))
 			}
 		}
 		return nil
@@ -312,7 +312,7 @@ func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enou
 func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
 	var ds *schema.Dataset
 	err = cat.base.Inspect(func(tx *txn.Tx) error {
-		var r *schema.Refusal
+		var r *cause.Error
 		if ds, r = tx.Datasets.At(path); r != nil {
 			return r
 		}

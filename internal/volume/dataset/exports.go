@@ -5,6 +5,7 @@ import (
 	"sort"
 	"strings"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
@@ -133,9 +134,9 @@ func (dm *Manager) ExportDir(s *schema.ExportSpec) (*schema.Inode, nfsstatus.Sta
 }
 
 // resolvePath returns the inode at a path of the volume.
-func (dm *Manager) resolvePath(p string) (*schema.Inode, *schema.Refusal) {
+func (dm *Manager) resolvePath(p string) (*schema.Inode, *cause.Error) {
 	if err := schema.CheckPath(p); err != nil {
-		return nil, schema.Refuse(schema.ErrBadCommand, "%v", err)
+		return nil, schema.Refuse(cause.Invalid, "%v", err)
 	}
 	n, errno := dm.tx.Newest(schema.RootIno)
 	for name := range strings.SplitSeq(p[1:], "/") {
@@ -144,18 +145,18 @@ func (dm *Manager) resolvePath(p string) (*schema.Inode, *schema.Refusal) {
 		}
 	}
 	if errno != nfsstatus.OK {
-		return nil, schema.Refuse(schema.ErrNotFound, "volume %s has no %s", dm.tx.Base.Name, p)
+		return nil, schema.Refuse(cause.NotFound, "volume %s has no %s", dm.tx.Base.Name, p)
 	}
 	return n, nil
 }
 
 // changeable checks that an administrator's command may add or remove an entry of dir.
-func (dm *Manager) changeable(dir *schema.Inode) *schema.Refusal {
+func (dm *Manager) changeable(dir *schema.Inode) *cause.Error {
 	switch ds := dm.tx.Datasets.Get(dir.Dataset); {
 	case ds == nil:
 		return nil
 	case ds.Mirror:
-		return schema.Refuse(schema.ErrConflict, "%s is a mirror, and cannot be changed", ds.Path)
+		return schema.Refuse(cause.Conflict, "%s is a mirror, and cannot be changed", ds.Path)
 	default:
 		return ds.Idle()
 	}

@@ -5,6 +5,7 @@ import (
 	"path"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/schema"
@@ -142,7 +143,7 @@ func (w *Worker) Sweep(k schema.JobKey, cookie *uint64) (done bool) {
 }
 
 // Destroy applies a Destroy command.
-func (dm *Manager) Destroy(c *Destroy) *schema.Refusal {
+func (dm *Manager) Destroy(c *Destroy) *cause.Error {
 	p := c.Path
 	if c.Prepare {
 		ds, r := dm.tx.Datasets.At(p)
@@ -156,15 +157,15 @@ func (dm *Manager) Destroy(c *Destroy) *schema.Refusal {
 	case r != nil:
 		return r
 	case n.Type != schema.TypeDir || n.Ino == schema.RootIno:
-		return schema.Refuse(schema.ErrBadCommand, "only a directory below / can be deleted, and %s is none", p)
+		return schema.Refuse(cause.Invalid, "only a directory below / can be deleted, and %s is none", p)
 	}
 	inside := func(other string) bool { return other == p || exportfs.IsBelow(other, p) }
 	if i := slices.IndexFunc(dm.tx.Exports(), func(x schema.Export) bool { return inside(x.Path) }); i >= 0 {
-		return schema.Refuse(schema.ErrConflict, "%s is exported: remove that export first", dm.tx.Exports()[i].Path)
+		return schema.Refuse(cause.Conflict, "%s is exported: remove that export first", dm.tx.Exports()[i].Path)
 	}
 	dir, errno := dm.tx.Newest(n.Parent)
 	if errno != nfsstatus.OK {
-		return schema.Refuse(schema.ErrNotFound, "%s has no parent", p)
+		return schema.Refuse(cause.NotFound, "%s has no parent", p)
 	}
 	if r := dm.changeable(dir); r != nil {
 		return r

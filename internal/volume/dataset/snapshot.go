@@ -13,7 +13,7 @@ import (
 )
 
 // SnapshotAt returns a dataset and one of its snapshots.
-func (dm *Manager) SnapshotAt(path, name string) (*schema.Dataset, *schema.Snapshot, *schema.Refusal) {
+func (dm *Manager) SnapshotAt(path, name string) (*schema.Dataset, *schema.Snapshot, *cause.Error) {
 	ds, r := dm.tx.Datasets.At(path)
 	if r != nil {
 		return nil, nil, r
@@ -27,7 +27,7 @@ func (dm *Manager) SnapshotAt(path, name string) (*schema.Dataset, *schema.Snaps
 }
 
 // CreateSnapshots applies a CreateSnapshot command.
-func (dm *Manager) CreateSnapshots(c *CreateSnapshot) *schema.Refusal {
+func (dm *Manager) CreateSnapshots(c *CreateSnapshot) *cause.Error {
 	if r := c.Check(); r != nil {
 		return r
 	}
@@ -48,7 +48,7 @@ func (dm *Manager) CreateSnapshots(c *CreateSnapshot) *schema.Refusal {
 	}
 	switch {
 	case len(all) == 0:
-		return schema.Refuse(schema.ErrNotFound, "volume %s has no exports, or only mirrors", dm.tx.Base.Name)
+		return schema.Refuse(cause.NotFound, "volume %s has no exports, or only mirrors", dm.tx.Base.Name)
 	case slices.ContainsFunc(all, func(ds *schema.Dataset) bool { return ds.WithID(c.ID) != nil && ds.WithID(c.ID).Name == c.Name }):
 		return nil // the command is a repetition
 	}
@@ -106,13 +106,13 @@ func (dm *Manager) countNested(ds *schema.Dataset) map[schema.Ino]uint32 {
 }
 
 // LockSnapshot applies a LockSnapshot command.
-func (dm *Manager) LockSnapshot(c *LockSnapshot) *schema.Refusal {
+func (dm *Manager) LockSnapshot(c *LockSnapshot) *cause.Error {
 	ds, s, r := dm.SnapshotAt(c.Path, c.Name)
 	switch {
 	case r != nil:
 		return r
 	case c.Until < s.LockedUntil:
-		return schema.Refuse(schema.ErrConflict, "snapshot %s of %s is locked until %s, and a lock cannot be shortened", s.Name, ds.Path, formatTime(s.LockedUntil))
+		return schema.Refuse(cause.Conflict, "snapshot %s of %s is locked until %s, and a lock cannot be shortened", s.Name, ds.Path, formatTime(s.LockedUntil))
 	}
 	dm.setLocks(ds, c.Until, func(other *schema.Snapshot) bool { return other == s })
 	return nil
@@ -144,15 +144,15 @@ func formatTime(ns int64) string { return time.Unix(0, ns).UTC().Format(time.RFC
 
 // mayDelete checks that a snapshot is not locked, and that no other dataset is being cloned from
 // it.
-func (dm *Manager) mayDelete(ds *schema.Dataset, s *schema.Snapshot) (r *schema.Refusal) {
+func (dm *Manager) mayDelete(ds *schema.Dataset, s *schema.Snapshot) (r *cause.Error) {
 	if s.LockedUntil != 0 {
-		return schema.Refuse(schema.ErrConflict, "snapshot %s of %s is locked until %s", s.Name, ds.Path, formatTime(s.LockedUntil))
+		return schema.Refuse(cause.Conflict, "snapshot %s of %s is locked until %s", s.Name, ds.Path, formatTime(s.LockedUntil))
 	}
 	dm.tx.Jobs.Scan(schema.JobKey{Kind: schema.JobTransfer}, schema.JobKey{Kind: schema.JobTransfer + 1}, func(k schema.JobKey, _ []byte) bool {
 		if to := dm.tx.Datasets.Get(k.Dataset); to != nil && to.Root != ds.Root && to.Transfer.Source == ds.Root && to.Transfer.Target == s.Index {
-			r = schema.Refuse(schema.ErrBusy, "snapshot %s of %s is being cloned to %s", s.Name, ds.Path, to.Path)
+			r = schema.Refuse(cause.Busy, "snapshot %s of %s is being cloned to %s", s.Name, ds.Path, to.Path)
 			if dm.tx.Space.CheckRoom(schema.InodeCost) != nil { // waiting for the clone would never end
-				r = schema.Refuse(schema.ErrConflict, "%s, which is waiting for space: discard the clone first, with `holdfast export remove %s %s --delete-data`", r.Message, dm.tx.Base.Name, to.Path)
+				r = schema.Refuse(cause.Conflict, "%s, which is waiting for space: discard the clone first, with `holdfast export remove %s %s --delete-data`", r.Message, dm.tx.Base.Name, to.Path)
 			}
 		}
 		return r == nil
@@ -161,16 +161,16 @@ func (dm *Manager) mayDelete(ds *schema.Dataset, s *schema.Snapshot) (r *schema.
 }
 
 // DeleteSnapshot applies a DeleteSnapshot command.
-func (dm *Manager) DeleteSnapshot(c *DeleteSnapshot) *schema.Refusal {
+func (dm *Manager) DeleteSnapshot(c *DeleteSnapshot) *cause.Error {
 	ds, s, r := dm.SnapshotAt(c.Path, c.Name)
 	if r != nil {
 		return r
 	}
 	switch t := ds.Transfer; {
 	case s.Index == ds.Matches:
-		return schema.Refuse(schema.ErrConflict, "the mirror %s is at snapshot %s, and needs it for the next transfer", ds.Path, s.Name)
+		return schema.Refuse(cause.Conflict, "the mirror %s is at snapshot %s, and needs it for the next transfer", ds.Path, s.Name)
 	case t != nil && t.Kind == schema.TransferRollback && (t.Base == s.Index || t.Target == s.Index):
-		return schema.Refuse(schema.ErrBusy, "the rollback of %s needs snapshot %s", ds.Path, s.Name)
+		return schema.Refuse(cause.Busy, "the rollback of %s needs snapshot %s", ds.Path, s.Name)
 	}
 	if r := dm.mayDelete(ds, s); r != nil {
 		return r

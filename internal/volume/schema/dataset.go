@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -177,21 +178,21 @@ func (ds *Dataset) Named(name string) *Snapshot {
 }
 
 // HasRoom checks that a snapshot can be added. Hidden ones do not count against the limit.
-func (ds *Dataset) HasRoom(s *SnapshotSpec) *Refusal {
+func (ds *Dataset) HasRoom(s *SnapshotSpec) *cause.Error {
 	switch {
 	case ds.Named(s.Name) != nil || ds.WithID(s.ID) != nil:
-		return Refuse(ErrConflict, "%s already has a snapshot %q: choose another name, or delete that one", ds.Path, s.Name)
+		return Refuse(cause.Conflict, "%s already has a snapshot %q: choose another name, or delete that one", ds.Path, s.Name)
 	case s.Name != "" && len(ds.Snapshots) >= MaxSnapshots:
-		return Refuse(ErrConflict, "%s has %d snapshots, which is the limit: delete some", ds.Path, len(ds.Snapshots))
+		return Refuse(cause.Conflict, "%s has %d snapshots, which is the limit: delete some", ds.Path, len(ds.Snapshots))
 	}
 	return nil
 }
 
 // Idle checks that no transfer is changing the dataset.
-func (ds *Dataset) Idle() *Refusal {
+func (ds *Dataset) Idle() *cause.Error {
 	if t := ds.Transfer; t != nil {
 		what := map[TransferKind]string{TransferRollback: "being rolled back", TransferClone: "being cloned", TransferReceive: "receiving data"}
-		return Refuse(ErrBusy, "%s is %s", ds.Path, what[t.Kind])
+		return Refuse(cause.Busy, "%s is %s", ds.Path, what[t.Kind])
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/xdr"
 )
@@ -77,9 +78,9 @@ func CheckSnapshotName(name string) error {
 }
 
 // CheckID checks the ID of a snapshot or a transfer.
-func CheckID(id string) *Refusal {
+func CheckID(id string) *cause.Error {
 	if id == "" || len(id) > MaxIDBytes {
-		return Refuse(ErrBadCommand, "an ID must have 1 to %d bytes", MaxIDBytes)
+		return Refuse(cause.Invalid, "an ID must have 1 to %d bytes", MaxIDBytes)
 	}
 	return nil
 }
@@ -109,12 +110,12 @@ func (s *Snapshot) Encode() []byte {
 }
 
 // Check checks the name, the owner and the ID.
-func (s *SnapshotSpec) Check() *Refusal {
+func (s *SnapshotSpec) Check() *cause.Error {
 	if err := CheckSnapshotName(s.Name); err != nil {
-		return Refuse(ErrBadCommand, "%v", err)
+		return Refuse(cause.Invalid, "%v", err)
 	}
 	if len(s.Owner) > MaxSymlinkBytes {
-		return Refuse(ErrBadCommand, "the owner of the snapshot is too long")
+		return Refuse(cause.Invalid, "the owner of the snapshot is too long")
 	}
 	return CheckID(s.ID)
 }

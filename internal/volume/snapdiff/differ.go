@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/schema"
@@ -31,7 +32,7 @@ type differ struct {
 	// sent is not nil if data is copied rather than shared. Holes are then left out, and it lists
 	// the files with several names that need not be sent again.
 	sent    sentFiles
-	refused *schema.Refusal
+	refused *cause.Error
 	live    uint64 // SendOptions.Live
 }
 
@@ -176,7 +177,7 @@ func (d *differ) nextEntries() bool {
 	top := &at.stack[len(at.stack)-1]
 	dir := d.version(top.Dir, d.target)
 	if dir == nil || dir.Type != schema.TypeDir || at.ino != 0 && top.Cookie >= schema.EndCookie {
-		d.refused = cmp.Or(d.refused, schema.Refuse(schema.ErrConflict, "the position in the snapshot of %s is invalid", d.ds.Path))
+		d.refused = cmp.Or(d.refused, schema.Refuse(cause.Conflict, "the position in the snapshot of %s is invalid", d.ds.Path))
 		return false
 	}
 	entries, next := d.walkPage(dir, top.Cookie)

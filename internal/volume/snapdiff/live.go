@@ -3,6 +3,7 @@ package snapdiff
 import (
 	"cmp"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/nfsstatus"
@@ -16,12 +17,12 @@ import (
 var liveTarget = &schema.Snapshot{Index: schema.LiveEpoch}
 
 // checkUnchanged checks that an inode has not changed after an index.
-func checkUnchanged(tx *txn.Tx, ino schema.Ino, index uint64) *schema.Refusal {
+func checkUnchanged(tx *txn.Tx, ino schema.Ino, index uint64) *cause.Error {
 	// A change attribute can be slightly ahead of the log.
 	if n, errno := tx.Newest(ino); tx.Base.State.Applied == index || errno == nfsstatus.OK && n.Change <= index {
 		return nil
 	}
-	return schema.Refuse(schema.ErrBusy, "files have changed while they were read")
+	return schema.Refuse(cause.Busy, "files have changed while they were read")
 }
 
 // liveInode returns the current version of an inode, or nil.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
@@ -48,7 +49,7 @@ func (in *receiver) existing(id schema.FileID, typ schema.FileType) *schema.Inod
 
 // checkReceived stops a stream that has added more than the whole quota. The files that a mirror's
 // transfer removes are freed only at its end, so the exact check is in End.
-func (in *receiver) checkReceived() *schema.Refusal {
+func (in *receiver) checkReceived() *cause.Error {
 	if in.t.Kind != schema.TransferReceive {
 		return nil
 	}
@@ -57,23 +58,23 @@ func (in *receiver) checkReceived() *schema.Refusal {
 }
 
 // misfit is the refusal of a change that does not fit the state.
-func (in *receiver) misfit(c *Change, why string) *schema.Refusal {
-	return schema.Refuse(schema.ErrConflict, "the changes do not fit the files in %s: file %x %s", in.ds.Path, c.ID, why)
+func (in *receiver) misfit(c *Change, why string) *cause.Error {
+	return schema.Refuse(cause.Conflict, "the changes do not fit the files in %s: file %x %s", in.ds.Path, c.ID, why)
 }
 
 // outcome converts the result of an operation on a file.
-func (in *receiver) outcome(c *Change, errno nfsstatus.Status) *schema.Refusal {
+func (in *receiver) outcome(c *Change, errno nfsstatus.Status) *cause.Error {
 	switch errno {
 	case nfsstatus.OK:
 		return nil
 	case nfsstatus.ErrDelay:
-		return schema.Refuse(schema.ErrBusy, "a file in %s is delegated to a client, or is still being truncated", in.ds.Path)
+		return schema.Refuse(cause.Busy, "a file in %s is delegated to a client, or is still being truncated", in.ds.Path)
 	}
 	return in.misfit(c, "cannot be changed: "+errno.String())
 }
 
 // apply applies a change. It may shorten a ChangeData that has a source.
-func (in *receiver) apply(c *Change) *schema.Refusal {
+func (in *receiver) apply(c *Change) *cause.Error {
 	// A rollback was admitted as a whole.
 	if grows := c.Kind == ChangeInode || c.Kind == ChangeData || c.Kind == ChangeLink || c.Kind == ChangeFormer; grows && in.t.Kind != schema.TransferRollback {
 		if r := in.checkReceived(); r != nil {
@@ -98,11 +99,11 @@ func (in *receiver) apply(c *Change) *schema.Refusal {
 	return nil
 }
 
-func (in *receiver) setFormer(c *Change) *schema.Refusal {
+func (in *receiver) setFormer(c *Change) *cause.Error {
 	n := in.resolve(c.ID)
 	switch {
 	case !in.tx.Switch.Predecessor.In(predecessor.Copying) || in.ds.Mirror: // another cluster must not plant handles
-		return schema.Refuse(schema.ErrConflict, "%s is not being copied from another server", in.ds.Path)
+		return schema.Refuse(cause.Conflict, "%s is not being copied from another server", in.ds.Path)
 	case n == nil || n.Remnant:
 		return in.misfit(c, "is missing")
 	}
@@ -113,7 +114,7 @@ func (in *receiver) setFormer(c *Change) *schema.Refusal {
 	return nil
 }
 
-func (in *receiver) setInode(c *Change) *schema.Refusal {
+func (in *receiver) setInode(c *Change) *cause.Error {
 	a, n := &c.Attr, in.resolve(c.ID)
 	switch {
 	case n == nil:
@@ -171,7 +172,7 @@ func (in *receiver) setInode(c *Change) *schema.Refusal {
 	return nil
 }
 
-func (in *receiver) setData(c *Change) *schema.Refusal {
+func (in *receiver) setData(c *Change) *cause.Error {
 	n := in.existing(c.ID, schema.TypeFile)
 	switch {
 	case n == nil || c.Off+c.Len > n.Size:
@@ -214,7 +215,7 @@ func (in *receiver) setData(c *Change) *schema.Refusal {
 	return nil
 }
 
-func (in *receiver) unlink(c *Change) *schema.Refusal {
+func (in *receiver) unlink(c *Change) *cause.Error {
 	dir := in.existing(c.ID, schema.TypeDir)
 	if dir == nil {
 		return nil
@@ -240,7 +241,7 @@ func (in *receiver) unlink(c *Change) *schema.Refusal {
 	return in.outcome(c, errno)
 }
 
-func (in *receiver) link(c *Change) *schema.Refusal {
+func (in *receiver) link(c *Change) *cause.Error {
 	dir, n := in.existing(c.ID, schema.TypeDir), in.resolve(c.Child)
 	if dir == nil || n == nil || n.Remnant {
 		return in.misfit(c, "or its entry is missing")

@@ -3,6 +3,7 @@ package snapdiff
 import (
 	"path"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 )
@@ -14,7 +15,7 @@ func (tr *Runner) Restore(export string, changes []Change) error {
 		return err
 	}
 	in := receiver{tr.tx, tr.files, tr.tree, tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[export]), schema.TransferRecord{}}
-	var r *schema.Refusal
+	var r *cause.Error
 	if in.t.Kind = schema.TransferReceive; in.ds == nil {
 		in.ds, r = tr.restoreDataset(export, changes[0].Attr.Ino)
 	}
@@ -39,7 +40,7 @@ func (tr *Runner) Restore(export string, changes []Change) error {
 }
 
 // restoreDataset creates an empty dataset.
-func (tr *Runner) restoreDataset(export string, root schema.Ino) (ds *schema.Dataset, r *schema.Refusal) {
+func (tr *Runner) restoreDataset(export string, root schema.Ino) (ds *schema.Dataset, r *cause.Error) {
 	tr.datasets.ExportDir(&schema.ExportSpec{Path: path.Dir(export)}) // emptyDataset meets the same error
 	if tr.numbered(root, func() { ds, r = tr.emptyDataset(export, false) }); r == nil {
 		// Handles into the lost snapshots must not open new ones.

@@ -32,7 +32,7 @@ func NewRunner(tx *txn.Tx, files *filedata.Files, tree *namespace.Tree, datasets
 }
 
 // Rollback starts a rollback.
-func (tr *Runner) Rollback(c *dataset.Rollback) *schema.Refusal {
+func (tr *Runner) Rollback(c *dataset.Rollback) *cause.Error {
 	ds, s, r := tr.datasets.SnapshotAt(c.Path, c.Name)
 	if r = cmp.Or(r, schema.CheckID(c.Undo.ID)); r == nil && c.Undo.Name != "" {
 		r = c.Undo.Check()
@@ -49,11 +49,11 @@ func (tr *Runner) Rollback(c *dataset.Rollback) *schema.Refusal {
 		return r
 	}
 	if ds.MergedFrom <= s.Index && s.Index < ds.Merged && !ds.Mirror { // a mirror keeps what it had in Undo
-		return schema.Refuse(schema.ErrConflict, "snapshot %s lacks the files of an export that was nested in %s at the time, and a rollback would remove them: copy the files that you need from %s instead", s.Name, ds.Path, schema.SnapshotDir)
+		return schema.Refuse(cause.Conflict, "snapshot %s lacks the files of an export that was nested in %s at the time, and a rollback would remove them: copy the files that you need from %s instead", s.Name, ds.Path, schema.SnapshotDir)
 	}
 	for _, inner := range tr.tx.Datasets.All() {
 		if exportfs.IsBelow(inner.Path, ds.Path) && inner.Created > s.Index && !tr.sameParents(inner, ds, s) {
-			return schema.Refuse(schema.ErrConflict, "the directories that lead to the export %s are newer than snapshot %s, and cannot be removed: copy the files that you need from %s instead", inner.Path, s.Name, schema.SnapshotDir)
+			return schema.Refuse(cause.Conflict, "the directories that lead to the export %s are newer than snapshot %s, and cannot be removed: copy the files that you need from %s instead", inner.Path, s.Name, schema.SnapshotDir)
 		}
 	}
 	tr.startRollback(ds, s, c.Undo)
@@ -112,26 +112,26 @@ func (tr *Runner) abandon(ds *schema.Dataset) {
 
 // emptyDataset returns the dataset at a path, which it creates if necessary. It must have no files
 // and no snapshots, and may contain other datasets only if nesting is set.
-func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *schema.Refusal) {
+func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *cause.Error) {
 	if err := schema.CheckPath(path); err != nil {
-		return nil, schema.Refuse(schema.ErrBadCommand, "%v", err)
+		return nil, schema.Refuse(cause.Invalid, "%v", err)
 	}
 	for dir := range schema.Ancestors(path) {
 		if outer := tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[dir]); outer != nil && outer.Transfer != nil {
 			return nil, outer.Idle()
 		}
 	}
-	occupied := schema.Refuse(schema.ErrConflict, "%s exists and is not empty: choose another path", path)
+	occupied := schema.Refuse(cause.Conflict, "%s exists and is not empty: choose another path", path)
 	root, errno := tr.datasets.ExportDir(&schema.ExportSpec{Path: path})
 	switch {
 	case errno != nfsstatus.OK:
-		return nil, schema.Refuse(schema.ErrConflict, "%s cannot be created: %v", path, errno)
+		return nil, schema.Refuse(cause.Conflict, "%s cannot be created: %v", path, errno)
 	case root.Entries > 0 && !(nesting && tr.onlyDatasets(root)):
 		return nil, occupied
 	}
 	ds := tr.datasets.Split(root.Ino, path)
 	if ds == nil || ds.Root != root.Ino || ds.Find(func(s *schema.Snapshot) bool { return !s.Hidden() }) != nil {
-		return nil, schema.Refuse(schema.ErrConflict, "%s has snapshots or is part of one: choose another path", path)
+		return nil, schema.Refuse(cause.Conflict, "%s has snapshots or is part of one: choose another path", path)
 	}
 	if r := cmp.Or(ds.Idle(), tr.datasets.Settled(ds, tr.datasets.Counting())); r != nil {
 		return nil, r
@@ -148,7 +148,7 @@ func (tr *Runner) onlyDatasets(dir *schema.Inode) bool {
 }
 
 // Clone starts a clone.
-func (tr *Runner) Clone(c *dataset.Clone) *schema.Refusal {
+func (tr *Runner) Clone(c *dataset.Clone) *cause.Error {
 	from, s, r := tr.datasets.SnapshotAt(c.Path, c.Name)
 	if r = cmp.Or(r, schema.CheckID(c.ID)); r != nil || tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[c.To]).Repeats(c.ID) {
 		return r
@@ -161,7 +161,7 @@ func (tr *Runner) Clone(c *dataset.Clone) *schema.Refusal {
 		return r
 	}
 	if ds.Mirror {
-		return schema.Refuse(schema.ErrConflict, "%s is a mirror: choose another path", c.To)
+		return schema.Refuse(cause.Conflict, "%s is a mirror: choose another path", c.To)
 	}
 	tr.tx.Datasets.Edit(ds).Transfer = &schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferClone, ID: c.ID}, Source: from.Root, Target: s.Index}
 	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTransfer, Dataset: ds.Root})
@@ -169,7 +169,7 @@ func (tr *Runner) Clone(c *dataset.Clone) *schema.Refusal {
 }
 
 // SetMirror applies a SetMirror command.
-func (tr *Runner) SetMirror(c *dataset.SetMirror) *schema.Refusal {
+func (tr *Runner) SetMirror(c *dataset.SetMirror) *cause.Error {
 	ds, r := tr.tx.Datasets.At(c.Path)
 	switch {
 	case r != nil || ds.Mirror == c.Mirror:
@@ -177,7 +177,7 @@ func (tr *Runner) SetMirror(c *dataset.SetMirror) *schema.Refusal {
 	case c.Mirror && ds.Transfer != nil, !c.Mirror && ds.Transfer != nil && !ds.Receiving():
 		return ds.Idle()
 	case !c.Mirror && ds.Matches != 0 && ds.WithIndex(ds.Matches).Hidden():
-		return schema.Refuse(schema.ErrConflict, "the mirror %s has not received a complete copy yet", ds.Path)
+		return schema.Refuse(cause.Conflict, "the mirror %s has not received a complete copy yet", ds.Path)
 	case ds.Receiving():
 		tr.abandon(ds)
 	}
@@ -187,15 +187,15 @@ func (tr *Runner) SetMirror(c *dataset.SetMirror) *schema.Refusal {
 }
 
 // Begin prepares a dataset for batches of changes.
-func (tr *Runner) Begin(c *dataset.BeginTransfer) *schema.Refusal {
+func (tr *Runner) Begin(c *dataset.BeginTransfer) *cause.Error {
 	ds := tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[c.Path])
 	if r := schema.CheckID(c.ID); r != nil || ds != nil && ds.Transfer != nil && ds.Transfer.ID == c.ID {
 		return r
 	}
-	var r *schema.Refusal
+	var r *cause.Error
 	switch {
 	case c.Copy && (!tr.copying() || ds != nil && ds.Mirror):
-		r = schema.Refuse(schema.ErrConflict, "%s is not being copied from another server", c.Path)
+		r = schema.Refuse(cause.Conflict, "%s is not being copied from another server", c.Path)
 	case ds != nil && ds.Mirror && ds.Receiving():
 		tr.abandon(ds)
 		return tr.tx.Datasets.Get(ds.Root).Idle()
@@ -208,9 +208,9 @@ func (tr *Runner) Begin(c *dataset.BeginTransfer) *schema.Refusal {
 	case c.Copy:
 		r = tr.datasets.Settled(ds, tr.datasets.Counting())
 	case !ds.Mirror:
-		r = schema.Refuse(schema.ErrConflict, "%s is not a mirror", c.Path)
+		r = schema.Refuse(cause.Conflict, "%s is not a mirror", c.Path)
 	case ds.Matches == 0 || ds.WithIndex(ds.Matches).ID != c.Base:
-		r = schema.Refuse(schema.ErrConflict, "the mirror %s is not at the snapshot that the changes start from", c.Path)
+		r = schema.Refuse(cause.Conflict, "the mirror %s is not at the snapshot that the changes start from", c.Path)
 	default:
 		r = tr.datasets.Settled(ds, tr.datasets.Counting())
 	}
@@ -230,24 +230,24 @@ func (tr *Runner) copying() bool { return tr.tx.Switch.Predecessor.In(predecesso
 
 // receivingAt returns the dataset that is receiving the transfer id, if that is at the given
 // cursor.
-func (tr *Runner) receivingAt(path, id string, cursor []byte) (*schema.Dataset, *schema.Refusal) {
+func (tr *Runner) receivingAt(path, id string, cursor []byte) (*schema.Dataset, *cause.Error) {
 	switch ds, r := tr.tx.Datasets.At(path); {
 	case r != nil:
 		return nil, r
 	case !ds.Receiving() || ds.Transfer.ID != id:
-		return nil, schema.Refuse(schema.ErrConflict, "%s is not receiving this transfer", path)
+		return nil, schema.Refuse(cause.Conflict, "%s is not receiving this transfer", path)
 	case !bytes.Equal(ds.Transfer.Cursor, cursor):
-		return nil, schema.Refuse(schema.ErrConflict, "the transfer to %s is at another position", path)
+		return nil, schema.Refuse(cause.Conflict, "the transfer to %s is at another position", path)
 	default:
 		return ds, nil
 	}
 }
 
 // ApplyBatch applies an EntryReceive.
-func (tr *Runner) ApplyBatch(payload []byte) *schema.Refusal {
+func (tr *Runner) ApplyBatch(payload []byte) *cause.Error {
 	b, err := DecodeBatch(payload)
 	if err != nil {
-		return schema.Refuse(schema.ErrBadCommand, "%v", err)
+		return schema.Refuse(cause.Invalid, "%v", err)
 	}
 	ds, r := tr.receivingAt(b.Path, b.Transfer, b.After)
 	if r != nil {
@@ -262,7 +262,7 @@ func (tr *Runner) ApplyBatch(payload []byte) *schema.Refusal {
 	}
 	for i := range b.Changes {
 		if tr.tx.Overloaded() {
-			return schema.Refuse(schema.ErrBusy, "the extended attributes in %s need another step", ds.Path)
+			return schema.Refuse(cause.Busy, "the extended attributes in %s need another step", ds.Path)
 		}
 		if r := in.apply(&b.Changes[i]); r != nil {
 			return r
@@ -274,7 +274,7 @@ func (tr *Runner) ApplyBatch(payload []byte) *schema.Refusal {
 }
 
 // Finish accepts the end of the batches, and leaves the rest to a job.
-func (tr *Runner) Finish(c *dataset.FinishTransfer) *schema.Refusal {
+func (tr *Runner) Finish(c *dataset.FinishTransfer) *cause.Error {
 	if ds := tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[c.Path]); c.ID != "" && ds.Repeats(c.ID) && !ds.Receiving() {
 		return nil
 	}
@@ -284,7 +284,7 @@ func (tr *Runner) Finish(c *dataset.FinishTransfer) *schema.Refusal {
 	case c.Snapshot != nil:
 		r = cmp.Or(c.Snapshot.Check(), ds.HasRoom(c.Snapshot))
 	case ds.Mirror:
-		r = schema.Refuse(schema.ErrBadCommand, "a transfer to a mirror must end with a snapshot")
+		r = schema.Refuse(cause.Invalid, "a transfer to a mirror must end with a snapshot")
 	}
 	if r == nil && !ds.Mirror && !tr.copying() { // only its end frees what a pass has removed
 		r = tr.tx.Space.CheckTotal(ds, exportfs.Usage{}, tr.tx.Space.Counter(schema.CounterKey{Dataset: ds.Root}))
@@ -300,7 +300,7 @@ func (tr *Runner) Finish(c *dataset.FinishTransfer) *schema.Refusal {
 }
 
 // Continue applies the next changes of a rollback or a clone.
-func (tr *Runner) Continue(w *dataset.Worker, root schema.Ino) (done bool, r *schema.Refusal) {
+func (tr *Runner) Continue(w *dataset.Worker, root schema.Ino) (done bool, r *cause.Error) {
 	ds := tr.tx.Datasets.Get(root)
 	if ds == nil {
 		return true, nil
@@ -323,8 +323,8 @@ func (tr *Runner) Continue(w *dataset.Worker, root schema.Ino) (done bool, r *sc
 	}
 	done = d.run()
 	w.Budget, r = d.budget, cmp.Or(r, d.refused)
-	if in.t.Cursor, in.t.Finishing, in.t.Stalled = d.at.encode(), done, ""; r != nil && r.Code != schema.ErrBusy {
-		if in.t.Stalled = schema.StalledRefused; r.Code == schema.ErrFull {
+	if in.t.Cursor, in.t.Finishing, in.t.Stalled = d.at.encode(), done, ""; r != nil && r.Code != cause.Busy {
+		if in.t.Stalled = schema.StalledRefused; r.Code == cause.NoSpace {
 			in.t.Stalled = schema.StalledFull
 		}
 	}
@@ -368,7 +368,7 @@ func (tr *Runner) End(w *dataset.Worker, root schema.Ino) {
 
 // admitRollback checks that the records which a rollback to s brings back will fit. File data is
 // shared. Clients wait for a rollback, so once it has begun it is not held up.
-func (tr *Runner) admitRollback(ds *schema.Dataset, s *schema.Snapshot) *schema.Refusal {
+func (tr *Runner) admitRollback(ds *schema.Dataset, s *schema.Snapshot) *cause.Error {
 	var bytes uint64
 	tr.tx.Space.ScanCounters(schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index, Oldest: 0}, schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld + 1}, func(key schema.CounterKey, u exportfs.Usage) bool {
 		if key.Oldest != 0 && key.Oldest <= s.Index {
@@ -377,7 +377,7 @@ func (tr *Runner) admitRollback(ds *schema.Dataset, s *schema.Snapshot) *schema.
 		return true
 	})
 	if tr.tx.Space.Room.Exhausted || !txn.Within(tr.tx.Space.Room.Brim, tr.tx.State.Used, bytes) {
-		return schema.Refuse(schema.ErrFull, "a disk of volume %s is too full for the %d MiB of metadata that the rollback restores: free space first", tr.tx.Base.Name, bytes>>20+1).
+		return schema.Refuse(cause.NoSpace, "a disk of volume %s is too full for the %d MiB of metadata that the rollback restores: free space first", tr.tx.Base.Name, bytes>>20+1).
 			With(cause.Fields{Volume: tr.tx.Base.Name, Limit: cause.LimitDisk})
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/schema"
@@ -43,7 +44,7 @@ func Send(ctx context.Context, base *txn.Base, o SendOptions, yield func(changes
 	s := sender{base: base, SendOptions: &o, buf: make([]byte, MaxBatchData)}
 	d := differ{sent: sentFiles{}, emit: s.add, live: o.Live}
 	if !d.at.decode(o.Cursor) {
-		return schema.Refuse(schema.ErrBadCommand, "the position in the snapshot is malformed")
+		return schema.Refuse(cause.Invalid, "the position in the snapshot is malformed")
 	}
 	for done := false; !done; {
 		s.changes, s.room, s.full = s.changes[:0], MaxBatchData, false
@@ -78,7 +79,7 @@ func differStep(ctx context.Context, base *txn.Base, d *differ, path string, cho
 			return d.refused
 		}
 		if d.base, d.target, ok = choose(d.ds); !ok {
-			return schema.Refuse(schema.ErrNotFound, "%s has no such snapshot", path)
+			return schema.Refuse(cause.NotFound, "%s has no such snapshot", path)
 		}
 		d.tx, d.files, d.budget = tx, files, base.StepRecords
 		if done = d.run(); d.refused != nil {
@@ -175,7 +176,7 @@ func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf [
 				}
 			}
 			if damage = files.Damage; damage == nil && (errno != nfsstatus.OK || count == 0) {
-				return schema.Refuse(schema.ErrNotFound, "the snapshot of %s has been deleted", s.Path)
+				return schema.Refuse(cause.NotFound, "the snapshot of %s has been deleted", s.Path)
 			}
 			return ctx.Err()
 		})

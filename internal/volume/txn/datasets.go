@@ -96,12 +96,12 @@ func (sets *Datasets) Edit(ds *schema.Dataset) *schema.Dataset {
 }
 
 // At returns the dataset with the given path, unless the Tx has created it.
-func (sets *Datasets) At(path string) (*schema.Dataset, *schema.Refusal) {
+func (sets *Datasets) At(path string) (*schema.Dataset, *cause.Error) {
 	if ds := sets.Get(sets.tx.Base.Datasets.ByPath[path]); ds != nil {
 		return ds, nil
 	}
 	if x, ok := sets.tx.Handles().Export(exportfs.ID(path)); ok && x.Path == path {
-		return nil, schema.Refuse(schema.ErrNotFound, "%s is still part of the export that contains it: `holdfast status` says why", path)
+		return nil, schema.Refuse(cause.NotFound, "%s is still part of the export that contains it: `holdfast status` says why", path)
 	}
 	return nil, cause.Missing("export", path,
 		"volume %s has no export %s", sets.tx.Base.Name, path)

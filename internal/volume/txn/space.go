@@ -127,12 +127,12 @@ func (sp *Space) versionBytes(changing ...*schema.Inode) (bytes uint64) {
 }
 
 // CheckRoom is like Admit for the volume's own work.
-func (sp *Space) CheckRoom(bytes uint64) *schema.Refusal {
+func (sp *Space) CheckRoom(bytes uint64) *cause.Error {
 	switch {
 	case !sp.DisksHold(bytes):
 		return schema.DiskFull(sp.tx.Base.Name)
 	case sp.Admit(bytes) != nfsstatus.OK:
-		return schema.Refuse(schema.ErrFull, "volume %s has reached its size limit", sp.tx.Base.Name).
+		return schema.Refuse(cause.NoSpace, "volume %s has reached its size limit", sp.tx.Base.Name).
 			With(cause.Fields{Volume: sp.tx.Base.Name, Limit: cause.LimitSize})
 	}
 	return nil
@@ -218,11 +218,11 @@ func (sp *Space) CheckCounter(q *exportfs.Quota, key schema.CounterKey, more exp
 }
 
 // CheckTotal checks a mirror's or a restore's change of usage against the export's own limit.
-func (sp *Space) CheckTotal(ds *schema.Dataset, from, to exportfs.Usage) *schema.Refusal {
+func (sp *Space) CheckTotal(ds *schema.Dataset, from, to exportfs.Usage) *cause.Error {
 	if ds == nil || schema.LimitOf(sp.tx.Handles().Quotas[ds.Root], schema.CounterKey{Dataset: ds.Root}).Allows(from, to) {
 		return nil
 	}
-	return schema.Refuse(schema.ErrFull, "the files exceed the quota of %s: raise it with `holdfast quota set`", ds.Path).
+	return schema.Refuse(cause.NoSpace, "the files exceed the quota of %s: raise it with `holdfast quota set`", ds.Path).
 		With(cause.Fields{Volume: sp.tx.Base.Name, Path: ds.Path, Limit: cause.LimitQuota})
 }
 

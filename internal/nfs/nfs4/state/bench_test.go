@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 func benchWorld(b *testing.B) (*Tables, locks.ClientID, SessionID) {
@@ -27,7 +28,7 @@ func BenchmarkMutating(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				seq++
-				if _, _, st := ts.BeginMutating(s, seq%8, seq, 7); st != OK {
+				if _, _, st := ts.BeginMutating(s, seq%8, seq, 7); st != nfsstatus.OK {
 					b.Fatal(st)
 				}
 				ts.Record(kv, s, seq%8, seq, 7, reply)
@@ -43,7 +44,7 @@ func BenchmarkAdmit(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		seq++
-		if st := f.Admit(ts, SequenceArgs{Session: s, Seq: seq}, int64(seq), false, false); st != OK {
+		if st := f.Admit(ts, SequenceArgs{Session: s, Seq: seq}, int64(seq), false, false); st != nfsstatus.OK {
 			b.Fatal(st)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // Display strings are truncated to these lengths.
@@ -16,9 +17,9 @@ func truncate(s string, n int) string { return s[:min(len(s), n)] }
 
 // ExchangeID creates, finds or updates a client record. The numbers in the comments refer to the
 // cases of RFC 8881 section 18.35.4.
-func (t *Tables) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, Status) {
+func (t *Tables) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, nfsstatus.Status) {
 	if len(a.Owner) == 0 || len(a.Owner) > t.limits.OwnerBytes {
-		return ExchangeResult{}, ErrInval
+		return ExchangeResult{}, nfsstatus.ErrInval
 	}
 	var dropped locks.DropResult
 	recs := t.owners[string(a.Owner)]
@@ -33,40 +34,40 @@ func (t *Tables) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, Statu
 		switch {
 		case conf.principal != a.Principal:
 			if conf.busy() && !conf.Lapsed() {
-				return ExchangeResult{}, ErrClientInUse // 3. collision
+				return ExchangeResult{}, nfsstatus.ErrClientInUse // 3. collision
 			}
 			dropped = t.drop(kv, conf) // 3. collision with a stateless or courtesy client: treated as case 1
 		case conf.verifier == a.Verifier && conf.v40 == nil:
-			return conf.exchangeResult(), OK // 2. not an update: a retry, or trunking
+			return conf.exchangeResult(), nfsstatus.OK // 2. not an update: a retry, or trunking
 		}
 		// 5. the client restarted: the confirmed record stays until the new one is confirmed.
 	}
 	if recs.unconfirmed != nil {
 		t.drop(kv, recs.unconfirmed) // 4. replacement of an unconfirmed record
 	}
-	if st := t.evictForNewClient(kv, a); st != OK {
+	if st := t.evictForNewClient(kv, a); st != nfsstatus.OK {
 		return ExchangeResult{Dropped: dropped}, st
 	}
 	res := t.newClient(kv, a).exchangeResult() // 1. new owner
 	res.Dropped = dropped
-	return res, OK
+	return res, nfsstatus.OK
 }
 
 // updateClient is EXCHANGE_ID with EXCHGID4_FLAG_UPD_CONFIRMED_REC_A: cases 6 to 9 of RFC 8881
 // section 18.35.4.
-func (t *Tables) updateClient(kv locks.KV, conf *client, a *ExchangeArgs) (ExchangeResult, Status) {
+func (t *Tables) updateClient(kv locks.KV, conf *client, a *ExchangeArgs) (ExchangeResult, nfsstatus.Status) {
 	switch {
 	case conf == nil:
-		return ExchangeResult{}, ErrNoEnt // 7
+		return ExchangeResult{}, nfsstatus.ErrNoEnt // 7
 	case conf.verifier != a.Verifier:
-		return ExchangeResult{}, ErrNotSame // 8
+		return ExchangeResult{}, nfsstatus.ErrNotSame // 8
 	case conf.principal != a.Principal:
-		return ExchangeResult{}, ErrPerm // 9
+		return ExchangeResult{}, nfsstatus.ErrPerm // 9
 	}
 	conf.impl = truncate(a.Impl, maxImplBytes) // 6
 	t.locks.SetAddr(kv, conf.Client, truncate(a.Addr, maxAddrBytes))
 	t.putClient(kv, conf)
-	return conf.exchangeResult(), OK
+	return conf.exchangeResult(), nfsstatus.OK
 }
 
 func (c *client) exchangeResult() ExchangeResult {
@@ -111,15 +112,15 @@ func (t *Tables) confirm(kv locks.KV, c *client) {
 
 // DestroyClientID implements RFC 8881 section 18.50. It returns NFS4ERR_CLIENTID_BUSY while the
 // client has sessions, opens or locks.
-func (t *Tables) DestroyClientID(kv locks.KV, id locks.ClientID) (locks.DropResult, Status) {
+func (t *Tables) DestroyClientID(kv locks.KV, id locks.ClientID) (locks.DropResult, nfsstatus.Status) {
 	c := t.clients[id]
 	if c == nil || c.v40 != nil {
-		return locks.DropResult{}, ErrStaleClientID
+		return locks.DropResult{}, nfsstatus.ErrStaleClientID
 	}
 	if c.busy() {
-		return locks.DropResult{}, ErrClientIDBusy
+		return locks.DropResult{}, nfsstatus.ErrClientIDBusy
 	}
-	return t.drop(kv, c), OK
+	return t.drop(kv, c), nfsstatus.OK
 }
 
 // busy reports whether the client has state in the sense of NFS4ERR_CLID_INUSE and
@@ -129,11 +130,11 @@ func (c *client) busy() bool { return len(c.sessions) > 0 || c.HoldsFiles() }
 // evictForNewClient drops an unconfirmed record if that is needed to stay within the limits. The
 // evicted client can recreate its record with one EXCHANGE_ID. An address that has used up its
 // share of the records can evict only its own records.
-func (t *Tables) evictForNewClient(kv locks.KV, a *ExchangeArgs) Status {
+func (t *Tables) evictForNewClient(kv locks.KV, a *ExchangeArgs) nfsstatus.Status {
 	addr := truncate(a.Addr, maxAddrBytes)
 	limit, helps := t.locks.LimitForNewClient(addr, len(a.Owner))
 	if limit == "" {
-		return OK
+		return nfsstatus.OK
 	}
 	var victim *client
 	for _, c := range t.clients {
@@ -143,10 +144,10 @@ func (t *Tables) evictForNewClient(kv locks.KV, a *ExchangeArgs) Status {
 	}
 	if victim == nil {
 		t.locks.Budget.RecordLimit(limit)
-		return ErrDelay
+		return nfsstatus.ErrDelay
 	}
 	t.drop(kv, victim)
-	return OK
+	return nfsstatus.OK
 }
 
 func (t *Tables) newClient(kv locks.KV, a *ExchangeArgs) *client {
@@ -222,15 +223,15 @@ func (t *Tables) Reclaimer(id locks.ClientID) (owner string, ready bool) {
 }
 
 // ReclaimComplete implements RFC 8881 section 18.51 with rca_one_fs false.
-func (t *Tables) ReclaimComplete(kv locks.KV, id locks.ClientID) Status {
+func (t *Tables) ReclaimComplete(kv locks.KV, id locks.ClientID) nfsstatus.Status {
 	c := t.clients[id]
 	if c == nil {
-		return ErrStaleClientID
+		return nfsstatus.ErrStaleClientID
 	}
 	if !t.locks.SetReady(kv, c.Client) {
-		return ErrCompleteAlready
+		return nfsstatus.ErrCompleteAlready
 	}
-	return OK
+	return nfsstatus.OK
 }
 
 // Lapse handles the expiry of a client's lease at the Unix time now, in nanoseconds. The client

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/tier"
 )
 
@@ -126,9 +127,9 @@ func (e *exactlyOnce) isCurrent(c copyOfRequest) bool {
 func (e *exactlyOnce) arrive(c copyOfRequest) {
 	st := e.tracker.Admit(e.Tables, SequenceArgs{Session: e.session, Slot: uint32(c.slot), Highest: 0, Seq: c.seq}, 0, c.mutating, c.mutating)
 	switch {
-	case st != OK && e.isCurrent(c):
+	case st != nfsstatus.OK && e.isCurrent(c):
 		e.t.Fatalf("the request that the client waits for is refused: %+v: %d", c, st)
-	case st != OK:
+	case st != nfsstatus.OK:
 		e.stats.IsLateDuplicate++
 	case c.mutating:
 		e.pending = append(e.pending, c)
@@ -145,9 +146,9 @@ func (e *exactlyOnce) propose(c copyOfRequest) {
 	}
 	v, reply, st := e.BeginMutating(e.session, uint32(c.slot), c.seq, 0)
 	switch {
-	case st != OK && e.isCurrent(c):
+	case st != nfsstatus.OK && e.isCurrent(c):
 		e.t.Fatalf("the request that the client waits for is refused in apply: %+v: %d", c, st)
-	case st != OK:
+	case st != nfsstatus.OK:
 		e.stats.IsLateDuplicate++
 		return
 	case v == Replay:

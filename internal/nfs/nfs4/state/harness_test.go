@@ -9,7 +9,8 @@ import (
 	"testing"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // mapKV is a KV that fails the test when a missing key is deleted, because the mirror and memory
@@ -131,7 +132,7 @@ func (w *world) check() *Tables {
 }
 
 // ExchangeID supplies the number that the leader would draw.
-func (w *world) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, Status) {
+func (w *world) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, nfsstatus.Status) {
 	w.exchanges++
 	a.Random = 1<<40 + w.exchanges
 	return w.Tables.ExchangeID(kv, a)
@@ -150,7 +151,7 @@ func exchange(owner string, verifier byte) *ExchangeArgs {
 func (w *world) unconfirmed(owner string, verifier byte) locks.ClientID {
 	w.t.Helper()
 	r, st := w.ExchangeID(w.kv, exchange(owner, verifier))
-	w.want("ExchangeID "+owner, st, OK)
+	w.want("ExchangeID "+owner, st, nfsstatus.OK)
 	return r.Client
 }
 
@@ -159,12 +160,12 @@ func (w *world) session(id locks.ClientID) CreateSessionResult {
 	w.t.Helper()
 	c := w.clients[id]
 	v, _, st := w.BeginCreateSession(id, c.createSeq+1)
-	w.want("BeginCreateSession", st, OK)
+	w.want("BeginCreateSession", st, nfsstatus.OK)
 	if v != New {
 		w.t.Fatalf("BeginCreateSession: verdict %d", v)
 	}
 	r, st := w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Flags: SessionBackChan | SessionPersist, Fore: chanAttrs, Back: chanAttrs, CBProgram: 0x40000000})
-	w.want("CreateSession", st, OK)
+	w.want("CreateSession", st, nfsstatus.OK)
 	w.RecordCreateSession(w.kv, id, c.createSeq+1, r.Session[:])
 	return r
 }
@@ -174,7 +175,7 @@ func (w *world) client(owner string) (locks.ClientID, SessionID) {
 	w.t.Helper()
 	id := w.unconfirmed(owner, 1)
 	s := w.session(id)
-	w.want("ReclaimComplete", w.ReclaimComplete(w.kv, id), OK)
+	w.want("ReclaimComplete", w.ReclaimComplete(w.kv, id), nfsstatus.OK)
 	return id, s.Session
 }
 
@@ -185,20 +186,20 @@ func equalBytes(t *testing.T, what string, got, want []byte) {
 	}
 }
 
-func (w *world) want(what string, got, want Status) {
+func (w *world) want(what string, got, want nfsstatus.Status) {
 	w.t.Helper()
 	if got != want {
 		w.t.Fatalf("%s: status %d, want %d", what, got, want)
 	}
 }
 
-func (w *world) open(id locks.ClientID, owner string, ino volume.Ino, access, deny uint32) locks.StateID {
+func (w *world) open(id locks.ClientID, owner string, ino schema.Ino, access, deny uint32) locks.StateID {
 	w.t.Helper()
 	sid, st := w.locks.Opens.Open(w.kv, &locks.OpenArgs{Client: id, Owner: []byte(owner), Ino: ino, Access: access, Deny: deny})
-	w.want("Open", st, OK)
+	w.want("Open", st, nfsstatus.OK)
 	return sid
 }
 
-func (w *world) lockNew(id locks.ClientID, ino volume.Ino, open locks.StateID, owner string, typ locks.LockType, off, length uint64) (locks.LockResult, Status) {
+func (w *world) lockNew(id locks.ClientID, ino schema.Ino, open locks.StateID, owner string, typ locks.LockType, off, length uint64) (locks.LockResult, nfsstatus.Status) {
 	return w.locks.Opens.Lock(w.kv, &locks.LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, NewOwner: true, StateID: open, Owner: []byte(owner)})
 }

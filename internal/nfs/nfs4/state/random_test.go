@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // randomOps drives tables with seeded random operations, most of them valid.
@@ -36,14 +37,14 @@ func (r *randomOps) exchangeAndCreate() {
 	a.Principal.UID = uint32(r.rng.IntN(8) / 7)
 	x, st := r.ExchangeID(r.kv, a)
 	r.note("exchange", x, st)
-	if st != OK || r.rng.IntN(4) == 0 {
+	if st != nfsstatus.OK || r.rng.IntN(4) == 0 {
 		return
 	}
 	r.clients = append(r.clients, x.Client)
 	seq := x.Sequence - uint32(r.rng.IntN(5)/4)
 	v, _, st := r.BeginCreateSession(x.Client, seq)
 	r.note("begin create", v, st)
-	if st != OK || v != New {
+	if st != nfsstatus.OK || v != New {
 		return
 	}
 	attrs := chanAttrs
@@ -51,7 +52,7 @@ func (r *randomOps) exchangeAndCreate() {
 	c, st := r.CreateSession(r.kv, &CreateSessionArgs{Client: x.Client, Principal: a.Principal, Flags: uint32(r.rng.IntN(8)), Fore: attrs, Back: attrs, CBProgram: r.rng.Uint32(), CBSec: []byte("x")})
 	r.note("create", c, st)
 	r.RecordCreateSession(r.kv, x.Client, seq, c.Session[:])
-	if st == OK {
+	if st == nfsstatus.OK {
 		r.sessions = append(r.sessions, c.Session)
 	}
 	if r.rng.IntN(8) > 0 {
@@ -64,7 +65,7 @@ func (r *randomOps) slot() {
 	fingerprint := uint32(r.rng.IntN(2))
 	v, reply, st := r.BeginMutating(id, slot, seq, fingerprint)
 	r.note("mutating", v, reply, st)
-	if v == New && st == OK {
+	if v == New && st == nfsstatus.OK {
 		r.Record(r.kv, id, slot, seq, fingerprint, make([]byte, r.rng.IntN(300)))
 	}
 }

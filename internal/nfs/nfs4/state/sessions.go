@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // Size limits for CREATE_SESSION.
@@ -37,49 +38,49 @@ type session struct {
 // recorded result. If the verdict is New, the caller calls CreateSession and then, for any result
 // except NFS4ERR_DELAY, RecordCreateSession. The sequence number advances even if phase 3 or 4
 // fails, because the RFC does not consider the CREATE_SESSION slot part of the client record.
-func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []byte, Status) {
+func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []byte, nfsstatus.Status) {
 	c := t.clients[id]
 	switch {
 	case c == nil || c.v40 != nil:
-		return New, nil, ErrStaleClientID
+		return New, nil, nfsstatus.ErrStaleClientID
 	case seq == c.createSeq && c.createUsed:
-		return Replay, c.createResult, OK
+		return Replay, c.createResult, nfsstatus.OK
 	case seq == c.createSeq+1:
-		return New, nil, OK
+		return New, nil, nfsstatus.OK
 	}
-	return New, nil, ErrSeqMisordered
+	return New, nil, nfsstatus.ErrSeqMisordered
 }
 
 // CreateSession performs phases 3 and 4 of CREATE_SESSION: it confirms the client if necessary,
 // dropping its previous incarnation, and creates the session. It fails with NFS4ERR_CLID_INUSE for
 // a different principal, NFS4ERR_TOOSMALL or NFS4ERR_INVAL for unusable channel attributes, and
 // NFS4ERR_NOSPC at the session limit. A failure changes nothing.
-func (t *Tables) CreateSession(kv locks.KV, a *CreateSessionArgs) (CreateSessionResult, Status) {
+func (t *Tables) CreateSession(kv locks.KV, a *CreateSessionArgs) (CreateSessionResult, nfsstatus.Status) {
 	c := t.clients[a.Client]
 	if c == nil {
-		return CreateSessionResult{}, ErrStaleClientID
+		return CreateSessionResult{}, nfsstatus.ErrStaleClientID
 	}
 	if c.principal != a.Principal {
-		return CreateSessionResult{}, ErrClientInUse
+		return CreateSessionResult{}, nfsstatus.ErrClientInUse
 	}
 	flags := a.Flags & (SessionPersist | SessionBackChan)
 	fore, st := t.negotiateFore(a.Fore)
-	if st != OK {
+	if st != nfsstatus.OK {
 		return CreateSessionResult{}, st
 	}
 	back, st := t.negotiateBack(a.Back)
-	if st != OK {
+	if st != nfsstatus.OK {
 		return CreateSessionResult{}, st
 	}
 	if len(a.CBSec) > maxCBSecBytes {
-		return CreateSessionResult{}, ErrInval
+		return CreateSessionResult{}, nfsstatus.ErrInval
 	}
 	if len(c.sessions) >= t.limits.SessionsPerClient || len(t.sessions) >= t.limits.Sessions {
 		t.locks.Budget.RecordLimit(LimitSessions)
-		return CreateSessionResult{}, ErrNoSpace
+		return CreateSessionResult{}, nfsstatus.ErrNoSpace
 	}
 	if !t.locks.Budget.HasSpace(c.Client, sessionBytes+slotBytes*int(fore.MaxRequests)) {
-		return CreateSessionResult{}, ErrNoSpace
+		return CreateSessionResult{}, nfsstatus.ErrNoSpace
 	}
 
 	var dropped locks.DropResult
@@ -96,17 +97,17 @@ func (t *Tables) CreateSession(kv locks.KV, a *CreateSessionArgs) (CreateSession
 	binary.BigEndian.PutUint64(s.id[8:], t.nextID(kv))
 	t.addSession(s)
 	t.putSession(kv, s)
-	return CreateSessionResult{Session: s.id, Flags: flags, Fore: fore, Back: back, Dropped: dropped, Replacement: replaced}, OK
+	return CreateSessionResult{Session: s.id, Flags: flags, Fore: fore, Back: back, Dropped: dropped, Replacement: replaced}, nfsstatus.OK
 }
 
 // negotiateFore reduces the fore channel's attributes to the server's limits (RFC 8881 section
 // 18.36.3).
-func (t *Tables) negotiateFore(a ChannelAttrs) (ChannelAttrs, Status) {
+func (t *Tables) negotiateFore(a ChannelAttrs) (ChannelAttrs, nfsstatus.Status) {
 	if a.MaxRequest < minChannelBytes || a.MaxResponse < minChannelBytes {
-		return a, ErrTooSmall
+		return a, nfsstatus.ErrTooSmall
 	}
 	if a.MaxRequests == 0 || a.MaxOps == 0 {
-		return a, ErrInval
+		return a, nfsstatus.ErrInval
 	}
 	return ChannelAttrs{
 		MaxRequest:  min(a.MaxRequest, t.limits.MaxRequest),
@@ -114,25 +115,25 @@ func (t *Tables) negotiateFore(a ChannelAttrs) (ChannelAttrs, Status) {
 		MaxCached:   min(a.MaxCached, t.limits.MaxCached),
 		MaxOps:      min(a.MaxOps, t.limits.MaxOps),
 		MaxRequests: min(a.MaxRequests, t.limits.Slots),
-	}, OK
+	}, nfsstatus.OK
 }
 
 // negotiateBack reduces the back channel's attributes to the server's limits. The channel must
 // allow CB_SEQUENCE and one more operation. The attributes are checked even if the client has not
 // requested a back channel, because it may bind a connection later.
-func (t *Tables) negotiateBack(a ChannelAttrs) (ChannelAttrs, Status) {
+func (t *Tables) negotiateBack(a ChannelAttrs) (ChannelAttrs, nfsstatus.Status) {
 	if a.MaxRequest < minChannelBytes || a.MaxResponse < minChannelBytes || a.MaxOps < 2 {
-		return a, ErrTooSmall
+		return a, nfsstatus.ErrTooSmall
 	}
 	if a.MaxRequests == 0 {
-		return a, ErrInval
+		return a, nfsstatus.ErrInval
 	}
 	return ChannelAttrs{
 		MaxRequest:  min(a.MaxRequest, t.limits.MaxBackRequest),
 		MaxResponse: min(a.MaxResponse, t.limits.MaxBackRequest),
 		MaxOps:      min(a.MaxOps, t.limits.MaxOps),
 		MaxRequests: min(a.MaxRequests, maxBackRequests),
-	}, OK
+	}, nfsstatus.OK
 }
 
 func (t *Tables) addSession(s *session) {
@@ -158,13 +159,13 @@ func (t *Tables) RecordCreateSession(kv locks.KV, id locks.ClientID, seq uint32,
 
 // DestroySession removes a session. The client and its opens and locks remain (RFC 8881 section
 // 18.37).
-func (t *Tables) DestroySession(kv locks.KV, id SessionID) Status {
+func (t *Tables) DestroySession(kv locks.KV, id SessionID) nfsstatus.Status {
 	s := t.sessions[id]
 	if s == nil {
-		return ErrBadSession
+		return nfsstatus.ErrBadSession
 	}
 	t.dropSession(kv, s)
-	return OK
+	return nfsstatus.OK
 }
 
 func (t *Tables) dropSession(kv locks.KV, s *session) {
@@ -194,27 +195,27 @@ type SessionInfo struct {
 }
 
 // Session returns a session's description, or NFS4ERR_BADSESSION.
-func (t *Tables) Session(id SessionID) (SessionInfo, Status) {
+func (t *Tables) Session(id SessionID) (SessionInfo, nfsstatus.Status) {
 	s := t.sessions[id]
 	if s == nil {
-		return SessionInfo{}, ErrBadSession
+		return SessionInfo{}, nfsstatus.ErrBadSession
 	}
-	return SessionInfo{s.client.ID(), s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.cbSeq, s.client.principal, s.client.protected}, OK
+	return SessionInfo{s.client.ID(), s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.cbSeq, s.client.principal, s.client.protected}, nfsstatus.OK
 }
 
 // BackChannel replaces the callback program and security of a session (BACKCHANNEL_CTL, RFC 8881
 // section 18.33).
-func (t *Tables) BackChannel(kv locks.KV, id SessionID, program uint32, sec []byte) Status {
+func (t *Tables) BackChannel(kv locks.KV, id SessionID, program uint32, sec []byte) nfsstatus.Status {
 	s := t.sessions[id]
 	if s == nil {
-		return ErrBadSession
+		return nfsstatus.ErrBadSession
 	}
 	if len(sec) > maxCBSecBytes {
-		return ErrInval
+		return nfsstatus.ErrInval
 	}
 	s.cbProgram, s.cbSec = program, slices.Clone(sec)
 	t.putSession(kv, s)
-	return OK
+	return nfsstatus.OK
 }
 
 // SetCallbackSeq records a recent sequence number of the first slot of a session's back channel. A

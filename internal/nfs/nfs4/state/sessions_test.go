@@ -7,32 +7,33 @@ import (
 	"testing"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // RFC 8881 section 18.36.4, phase 2: the one-slot cache of CREATE_SESSION.
 func TestCreateSessionSequence(t *testing.T) {
 	w := newWorld(t)
-	begin := func(id locks.ClientID, seq uint32) (Verdict, string, Status) {
+	begin := func(id locks.ClientID, seq uint32) (Verdict, string, nfsstatus.Status) {
 		v, r, st := w.BeginCreateSession(id, seq)
 		return v, string(r), st
 	}
 	_, _, st := w.BeginCreateSession(99, 1)
-	w.want("unknown client", st, ErrStaleClientID)
+	w.want("unknown client", st, nfsstatus.ErrStaleClientID)
 	r, _ := w.ExchangeID(w.kv, exchange("a", 1))
 	if r.Sequence != 1 {
 		t.Fatalf("first sequence %d", r.Sequence)
 	}
 	for _, seq := range []uint32{0, 2, ^uint32(0)} {
-		if _, _, st := begin(r.Client, seq); st != ErrSeqMisordered {
+		if _, _, st := begin(r.Client, seq); st != nfsstatus.ErrSeqMisordered {
 			t.Errorf("sequence %d at first: %d", seq, st)
 		}
 	}
-	if v, _, st := begin(r.Client, 1); v != New || st != OK {
+	if v, _, st := begin(r.Client, 1); v != New || st != nfsstatus.OK {
 		t.Fatalf("sequence 1: %d, %d", v, st)
 	}
 	// A failure of phase 3 or 4 is recorded too.
 	w.RecordCreateSession(w.kv, r.Client, 1, []byte("failed"))
-	if v, reply, st := begin(r.Client, 1); v != Replay || reply != "failed" || st != OK {
+	if v, reply, st := begin(r.Client, 1); v != Replay || reply != "failed" || st != nfsstatus.OK {
 		t.Errorf("retry: %d %q %d", v, reply, st)
 	}
 	w.session(r.Client)
@@ -43,12 +44,12 @@ func TestCreateSessionSequence(t *testing.T) {
 	if v, reply, _ := begin(r.Client, 2); v != Replay || len(reply) != 16 {
 		t.Errorf("retry of 2 on another replica: %d, %d bytes", v, len(reply))
 	}
-	if _, _, st := begin(r.Client, 1); st != ErrSeqMisordered {
+	if _, _, st := begin(r.Client, 1); st != nfsstatus.ErrSeqMisordered {
 		t.Errorf("sequence 1 after 2: %d", st)
 	}
 	// Wraparound.
 	w.clients[r.Client].createSeq = ^uint32(0)
-	if v, _, st := begin(r.Client, 0); v != New || st != OK {
+	if v, _, st := begin(r.Client, 0); v != New || st != nfsstatus.OK {
 		t.Errorf("sequence 0 after 2^32-1: %d, %d", v, st)
 	}
 }
@@ -62,19 +63,19 @@ func TestCreateSessionPhases(t *testing.T) {
 	tests := []struct {
 		name string
 		args CreateSessionArgs
-		st   Status
+		st   nfsstatus.Status
 	}{
-		{"as it should be", change(func(*CreateSessionArgs) {}), OK},
-		{"18.36.4 phase 3: another principal", change(func(a *CreateSessionArgs) { a.Principal.UID = 5 }), ErrClientInUse},
-		{"fore request too small", change(func(a *CreateSessionArgs) { a.Fore.MaxRequest = 20 }), ErrTooSmall},
-		{"fore response too small", change(func(a *CreateSessionArgs) { a.Fore.MaxResponse = 20 }), ErrTooSmall},
-		{"no slots", change(func(a *CreateSessionArgs) { a.Fore.MaxRequests = 0 }), ErrInval},
-		{"no operations", change(func(a *CreateSessionArgs) { a.Fore.MaxOps = 0 }), ErrInval},
-		{"back channel too small", change(func(a *CreateSessionArgs) { a.Back.MaxRequest = 20 }), ErrTooSmall},
-		{"back channel of one operation", change(func(a *CreateSessionArgs) { a.Back.MaxOps = 1 }), ErrTooSmall},
-		{"no back slots", change(func(a *CreateSessionArgs) { a.Back.MaxRequests = 0 }), ErrInval},
-		{"useless back channel not wanted", change(func(a *CreateSessionArgs) { a.Flags, a.Back = 0, ChannelAttrs{} }), ErrTooSmall},
-		{"endless callback security", change(func(a *CreateSessionArgs) { a.CBSec = make([]byte, 5000) }), ErrInval},
+		{"as it should be", change(func(*CreateSessionArgs) {}), nfsstatus.OK},
+		{"18.36.4 phase 3: another principal", change(func(a *CreateSessionArgs) { a.Principal.UID = 5 }), nfsstatus.ErrClientInUse},
+		{"fore request too small", change(func(a *CreateSessionArgs) { a.Fore.MaxRequest = 20 }), nfsstatus.ErrTooSmall},
+		{"fore response too small", change(func(a *CreateSessionArgs) { a.Fore.MaxResponse = 20 }), nfsstatus.ErrTooSmall},
+		{"no slots", change(func(a *CreateSessionArgs) { a.Fore.MaxRequests = 0 }), nfsstatus.ErrInval},
+		{"no operations", change(func(a *CreateSessionArgs) { a.Fore.MaxOps = 0 }), nfsstatus.ErrInval},
+		{"back channel too small", change(func(a *CreateSessionArgs) { a.Back.MaxRequest = 20 }), nfsstatus.ErrTooSmall},
+		{"back channel of one operation", change(func(a *CreateSessionArgs) { a.Back.MaxOps = 1 }), nfsstatus.ErrTooSmall},
+		{"no back slots", change(func(a *CreateSessionArgs) { a.Back.MaxRequests = 0 }), nfsstatus.ErrInval},
+		{"useless back channel not wanted", change(func(a *CreateSessionArgs) { a.Flags, a.Back = 0, ChannelAttrs{} }), nfsstatus.ErrTooSmall},
+		{"endless callback security", change(func(a *CreateSessionArgs) { a.CBSec = make([]byte, 5000) }), nfsstatus.ErrInval},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -83,7 +84,7 @@ func TestCreateSessionPhases(t *testing.T) {
 			tt.args.Client = id
 			_, st := w.CreateSession(w.kv, &tt.args)
 			w.want("CreateSession", st, tt.st)
-			if w.clients[id].confirmed != (tt.st == OK) {
+			if w.clients[id].confirmed != (tt.st == nfsstatus.OK) {
 				t.Errorf("confirmed = %v", w.clients[id].confirmed)
 			}
 			w.check()
@@ -97,7 +98,7 @@ func TestNegotiation(t *testing.T) {
 	id := w.unconfirmed("a", 1)
 	huge := ChannelAttrs{HeaderPad: 77, MaxRequest: 1 << 30, MaxResponse: 1 << 30, MaxCached: 1 << 30, MaxOps: 1 << 20, MaxRequests: 1 << 20}
 	r, st := w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Flags: SessionPersist | SessionBackChan | SessionRDMA | 64, Fore: huge, Back: huge})
-	w.want("CreateSession", st, OK)
+	w.want("CreateSession", st, nfsstatus.OK)
 	if want := (ChannelAttrs{0, 1<<20 + 8192, 1<<20 + 8192, 64 << 10, 64, 64}); r.Fore != want {
 		t.Errorf("fore %+v, want %+v", r.Fore, want)
 	}
@@ -110,14 +111,14 @@ func TestNegotiation(t *testing.T) {
 	if r.Session.Client() != id {
 		t.Errorf("session %v is not client %x's", r.Session, id)
 	}
-	w.want("BackChannel", w.BackChannel(w.kv, r.Session, 7, []byte("sec")), OK)
+	w.want("BackChannel", w.BackChannel(w.kv, r.Session, 7, []byte("sec")), nfsstatus.OK)
 	info, st := w.Session(r.Session)
-	w.want("Session", st, OK)
+	w.want("Session", st, nfsstatus.OK)
 	if info.Client != id || info.CBProgram != 7 || string(info.CBSec) != "sec" || info.Fore != r.Fore || info.Principal != root {
 		t.Errorf("info %+v", info)
 	}
 	small, st := w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Fore: ChannelAttrs{MaxRequest: 4096, MaxResponse: 4096, MaxOps: 8, MaxRequests: 1}, Back: chanAttrs})
-	w.want("CreateSession", st, OK)
+	w.want("CreateSession", st, nfsstatus.OK)
 	if want := (ChannelAttrs{0, 4096, 4096, 0, 8, 1}); small.Fore != want {
 		t.Errorf("small fore %+v, want %+v", small.Fore, want)
 	}
@@ -130,8 +131,8 @@ func TestSessionLimit(t *testing.T) {
 	s := w.session(id)
 	w.session(id)
 	_, st := w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Fore: chanAttrs, Back: chanAttrs})
-	w.want("third session", st, ErrNoSpace)
-	w.want("DestroySession", w.DestroySession(w.kv, s.Session), OK)
+	w.want("third session", st, nfsstatus.ErrNoSpace)
+	w.want("DestroySession", w.DestroySession(w.kv, s.Session), nfsstatus.OK)
 	if again := w.session(id); again.Session == s.Session {
 		t.Error("a session id came back")
 	}
@@ -147,23 +148,23 @@ func TestBeginMutating(t *testing.T) {
 		seq         uint32
 		fingerprint uint32
 		v           Verdict
-		st          Status
+		st          nfsstatus.Status
 	}{
-		{"the next", 0, recorded + 1, 5, New, OK},
-		{"after reads", 0, recorded + 77, 5, New, OK},
-		{"a retry", 0, recorded, 5, Replay, OK},
-		{"a retry, fingerprint unknown", 0, recorded, 0, Replay, OK},
-		{"a false retry", 0, recorded, 6, New, ErrSeqFalseRetry},
-		{"just overtaken", 0, recorded - 1, 5, New, ErrSeqMisordered},
-		{"overtaken long ago", 0, recorded - 999, 5, New, ErrSeqMisordered},
-		{"overtaken before the number went around", 0, recorded - lateWindow, 5, New, ErrSeqMisordered},
-		{"around by reads", 0, recorded - lateWindow - 1, 5, New, OK},
-		{"half around", 0, recorded + 1<<31, 5, New, OK},
-		{"unused slot, first", 1, 1, 5, New, OK},
-		{"unused slot, after reads", 1, 4321, 5, New, OK},
-		{"unused slot, 0", 1, 0, 5, New, OK},
-		{"no such slot", 8, 1, 5, New, ErrBadSlot},
-		{"no such slot at all", 1 << 31, 1, 5, New, ErrBadSlot},
+		{"the next", 0, recorded + 1, 5, New, nfsstatus.OK},
+		{"after reads", 0, recorded + 77, 5, New, nfsstatus.OK},
+		{"a retry", 0, recorded, 5, Replay, nfsstatus.OK},
+		{"a retry, fingerprint unknown", 0, recorded, 0, Replay, nfsstatus.OK},
+		{"a false retry", 0, recorded, 6, New, nfsstatus.ErrSeqFalseRetry},
+		{"just overtaken", 0, recorded - 1, 5, New, nfsstatus.ErrSeqMisordered},
+		{"overtaken long ago", 0, recorded - 999, 5, New, nfsstatus.ErrSeqMisordered},
+		{"overtaken before the number went around", 0, recorded - lateWindow, 5, New, nfsstatus.ErrSeqMisordered},
+		{"around by reads", 0, recorded - lateWindow - 1, 5, New, nfsstatus.OK},
+		{"half around", 0, recorded + 1<<31, 5, New, nfsstatus.OK},
+		{"unused slot, first", 1, 1, 5, New, nfsstatus.OK},
+		{"unused slot, after reads", 1, 4321, 5, New, nfsstatus.OK},
+		{"unused slot, 0", 1, 0, 5, New, nfsstatus.OK},
+		{"no such slot", 8, 1, 5, New, nfsstatus.ErrBadSlot},
+		{"no such slot at all", 1 << 31, 1, 5, New, nfsstatus.ErrBadSlot},
 	}
 	w := newWorld(t)
 	_, s := w.client("a")
@@ -180,7 +181,7 @@ func TestBeginMutating(t *testing.T) {
 		}
 	}
 	_, _, st := w.BeginMutating(SessionID{1}, 0, 1, 0)
-	w.want("no session", st, ErrBadSession)
+	w.want("no session", st, nfsstatus.ErrBadSession)
 }
 
 func TestSlotWraparound(t *testing.T) {
@@ -188,14 +189,14 @@ func TestSlotWraparound(t *testing.T) {
 	_, s := w.client("a")
 	for i, seq := range []uint32{^uint32(0) - 1, ^uint32(0), 0, 1, 2} {
 		v, _, st := w.BeginMutating(s, 0, seq, 0)
-		if v != New || st != OK {
+		if v != New || st != nfsstatus.OK {
 			t.Fatalf("step %d: verdict %d, status %d", i, v, st)
 		}
 		w.Record(w.kv, s, 0, seq, 0, []byte{byte(i)})
 		if v, r, _ := w.BeginMutating(s, 0, seq, 0); v != Replay || r[0] != byte(i) {
 			t.Fatalf("step %d: not replayed", i)
 		}
-		if _, _, st := w.BeginMutating(s, 0, seq-1, 0); i > 0 && st != ErrSeqMisordered {
+		if _, _, st := w.BeginMutating(s, 0, seq-1, 0); i > 0 && st != nfsstatus.ErrSeqMisordered {
 			t.Fatalf("step %d: the one before: %d", i, st)
 		}
 	}
@@ -205,26 +206,26 @@ func TestSlotWraparound(t *testing.T) {
 func TestRecordLimits(t *testing.T) {
 	w := newWorld(t, func(l *Limits) { l.MaxCached, l.ReplyPerClient = 1000, 1600 })
 	_, s := w.client("a")
-	replay := func(slot uint32) Status {
+	replay := func(slot uint32) nfsstatus.Status {
 		_, _, st := w.BeginMutating(s, slot, 1, 0)
 		return st
 	}
 	w.Record(w.kv, s, 0, 1, 0, make([]byte, 1001))
-	w.want("too long", replay(0), ErrRetryUncachedRep)
+	w.want("too long", replay(0), nfsstatus.ErrRetryUncachedRep)
 	w.Record(w.kv, s, 1, 1, 0, make([]byte, 1000))
-	w.want("just right", replay(1), OK)
+	w.want("just right", replay(1), nfsstatus.OK)
 	w.Record(w.kv, s, 2, 1, 0, make([]byte, 601))
-	w.want("too much together", replay(2), ErrRetryUncachedRep)
+	w.want("too much together", replay(2), nfsstatus.ErrRetryUncachedRep)
 	w.Record(w.kv, s, 3, 1, 0, make([]byte, 600))
-	w.want("the last that fits", replay(3), OK)
+	w.want("the last that fits", replay(3), nfsstatus.OK)
 	w.Record(w.kv, s, 1, 2, 0, nil)
 	w.Record(w.kv, s, 2, 1, 0, make([]byte, 1000))
-	w.want("after room was made", replay(2), OK)
+	w.want("after room was made", replay(2), nfsstatus.OK)
 	if c := cap(w.sessions[s].slots[1]); c > slotKeepBytes {
 		t.Errorf("a slot of an empty reply keeps %d bytes", c)
 	}
 	w.check()
-	w.want("DestroySession", w.DestroySession(w.kv, s), OK)
+	w.want("DestroySession", w.DestroySession(w.kv, s), nfsstatus.OK)
 	w.Record(w.kv, s, 0, 2, 0, []byte("late")) // a compound that destroyed its own session
 	w.check()
 }
@@ -248,7 +249,7 @@ func TestLoadRejectsGarbage(t *testing.T) {
 	id, s := w.client("a")
 	sid := w.open(id, "oo", 7, locks.AccessBoth, 0)
 	_, st := w.lockNew(id, 7, sid, "lo", locks.LockRead, 0, 1)
-	w.want("Lock", st, OK)
+	w.want("Lock", st, nfsstatus.OK)
 	w.Record(w.kv, s, 0, 1, 0, []byte("reply"))
 	for key, value := range w.kv.m {
 		damage := map[string]func(m map[string]string){
@@ -327,7 +328,7 @@ func TestSmallReplies(t *testing.T) {
 	_, honest := w.client("honest")
 	w.Record(w.kv, greedy, 0, 1, 0, make([]byte, 4096))
 	w.Record(w.kv, honest, 0, 1, 0, []byte("small"))
-	if v, reply, st := w.BeginMutating(honest, 0, 1, 0); v != Replay || string(reply) != "small" || st != OK {
+	if v, reply, st := w.BeginMutating(honest, 0, 1, 0); v != Replay || string(reply) != "small" || st != nfsstatus.OK {
 		t.Errorf("verdict %d, reply %q, status %d", v, reply, st)
 	}
 }

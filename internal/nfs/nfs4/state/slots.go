@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // slot is the recorded part of a session slot: the sequence number, fingerprint and flags, 4 bytes
@@ -54,19 +55,19 @@ type SlotInfo struct {
 
 // Slot implements Recorder. It returns the recorded state of a slot, NFS4ERR_BADSESSION or
 // NFS4ERR_BADSLOT.
-func (t *Tables) Slot(id SessionID, slot uint32) (SlotInfo, Status) {
+func (t *Tables) Slot(id SessionID, slot uint32) (SlotInfo, nfsstatus.Status) {
 	s := t.sessions[id]
 	if s == nil {
-		return SlotInfo{}, ErrBadSession
+		return SlotInfo{}, nfsstatus.ErrBadSession
 	}
 	info := SlotInfo{Slots: uint32(len(s.slots))}
 	if slot >= info.Slots {
-		return info, ErrBadSlot
+		return info, nfsstatus.ErrBadSlot
 	}
 	if sl := s.slots[slot]; sl.used() {
 		info.Seq, info.Used = sl.seq(), true
 	}
-	return info, OK
+	return info, nfsstatus.OK
 }
 
 // BeginMutating decides, inside apply, whether a mutating request is new. fingerprint must be the
@@ -83,29 +84,29 @@ func (t *Tables) Slot(id SessionID, slot uint32) (SlotInfo, Status) {
 // the server proposes the request. The client retries 5 on another connection, gets its reply, and
 // continues with 6. If the first copy of 5 is proposed only now, it follows 6 in the log, and
 // treating it as new would execute it twice.
-func (t *Tables) BeginMutating(id SessionID, slot, seq, fingerprint uint32) (v Verdict, reply []byte, st Status) {
+func (t *Tables) BeginMutating(id SessionID, slot, seq, fingerprint uint32) (v Verdict, reply []byte, st nfsstatus.Status) {
 	s := t.sessions[id]
 	if s == nil {
-		return New, nil, ErrBadSession
+		return New, nil, nfsstatus.ErrBadSession
 	}
 	if uint64(slot) >= uint64(len(s.slots)) {
-		return New, nil, ErrBadSlot
+		return New, nil, nfsstatus.ErrBadSlot
 	}
 	sl := s.slots[slot]
 	switch {
 	case !sl.used():
-		return New, nil, OK
+		return New, nil, nfsstatus.OK
 	case seq != sl.seq():
 		if IsLateDuplicate(sl.seq(), seq) {
-			return New, nil, ErrSeqMisordered
+			return New, nil, nfsstatus.ErrSeqMisordered
 		}
-		return New, nil, OK
+		return New, nil, nfsstatus.OK
 	case fingerprint != 0 && sl.fingerprint() != 0 && fingerprint != sl.fingerprint():
-		return New, nil, ErrSeqFalseRetry
+		return New, nil, nfsstatus.ErrSeqFalseRetry
 	case sl.flags()&slotUncached != 0:
-		return New, nil, ErrRetryUncachedRep
+		return New, nil, nfsstatus.ErrRetryUncachedRep
 	}
-	return Replay, sl.reply(), OK
+	return Replay, sl.reply(), nfsstatus.OK
 }
 
 // Record stores a copy of the reply to a request that BeginMutating found to be new. It does

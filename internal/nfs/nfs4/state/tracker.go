@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // SequenceArgs are the SEQUENCE arguments that SessionTracker checks (RFC 8881 section 18.46.1).
@@ -20,7 +21,7 @@ type SequenceArgs struct {
 // does not hold the volume's lock must wrap Tables in a View.
 type Recorder interface {
 	// Slot returns the recorded state of a slot, or an error status if the slot does not exist.
-	Slot(id SessionID, slot uint32) (SlotInfo, Status)
+	Slot(id SessionID, slot uint32) (SlotInfo, nfsstatus.Status)
 }
 
 // DefaultLease is the lease_time attribute, in nanoseconds.
@@ -87,16 +88,16 @@ const (
 )
 
 // renew renews the lease unless it has expired. logged is true if the request goes through the log.
-func (f *SessionTracker[C]) renew(c *trackedClient, now int64, logged bool) Status {
+func (f *SessionTracker[C]) renew(c *trackedClient, now int64, logged bool) nfsstatus.Status {
 	switch {
 	case c.phase == renewable:
 		c.renewedAt = now
 	case c.phase != courtesy || !logged:
-		return ErrDelay
+		return nfsstatus.ErrDelay
 	default:
 		c.promisedUntil = now + f.lease + f.lease/2
 	}
-	return OK
+	return nfsstatus.OK
 }
 
 // trackedSlot is this leader's view of a slot.
@@ -159,28 +160,28 @@ func NewSessionTracker[C comparable](cfg TrackerConfig, next uint64, now int64) 
 //     Forward jumps are accepted from then on, because the adopted number may have come from a
 //     stale copy. A read with the recorded number is not treated as a false retry: it is a probe,
 //     or the number has wrapped. Running it is harmless, whereas rejecting it might not be.
-func (f *SessionTracker[C]) Admit(rec Recorder, a SequenceArgs, now int64, mutating, logged bool) Status {
+func (f *SessionTracker[C]) Admit(rec Recorder, a SequenceArgs, now int64, mutating, logged bool) nfsstatus.Status {
 	f.mu.Lock()
 	s := f.sessions[a.Session]
 	if s == nil || uint64(a.Slot) < uint64(len(s.slots)) && s.slots[a.Slot].seen == seenNothing || len(s.slots) == 0 {
 		f.mu.Unlock()
 		info, st := rec.Slot(a.Session, a.Slot)
-		if st != OK {
+		if st != nfsstatus.OK {
 			return st
 		}
 		f.mu.Lock()
 		s = f.loadSession(a, info, now)
 		if sl := &s.slots[a.Slot]; sl.seen == seenNothing {
 			defer f.mu.Unlock()
-			if st := f.renew(s.client, now, logged); st != OK {
+			if st := f.renew(s.client, now, logged); st != nfsstatus.OK {
 				return st
 			}
 			return sl.adopt(a, info, mutating)
 		}
 	}
-	if st := f.renew(s.client, now, logged); st != OK {
+	if st := f.renew(s.client, now, logged); st != nfsstatus.OK {
 		f.mu.Unlock()
-		if _, gone := rec.Slot(a.Session, a.Slot); gone != OK {
+		if _, gone := rec.Slot(a.Session, a.Slot); gone != nfsstatus.OK {
 			return gone
 		}
 		return st
@@ -193,10 +194,10 @@ func (f *SessionTracker[C]) Admit(rec Recorder, a SequenceArgs, now int64, mutat
 	// The last request seen was a read, and a mutating request now uses the same number. If that is
 	// the recorded number, the read was a probe that this leader admitted and this request is a
 	// late retry, which apply answers from the record.
-	if info, st := rec.Slot(a.Session, a.Slot); st == OK && info.Used && info.Seq == a.Seq {
-		return OK
+	if info, st := rec.Slot(a.Session, a.Slot); st == nfsstatus.OK && info.Used && info.Seq == a.Seq {
+		return nfsstatus.OK
 	}
-	return ErrSeqFalseRetry
+	return nfsstatus.ErrSeqFalseRetry
 }
 
 // loadSession returns the session's entry, creating or completing it from the tables. f.mu is held.
@@ -236,16 +237,16 @@ func (f *SessionTracker[C]) client(id locks.ClientID, now int64) *trackedClient 
 }
 
 // adopt accepts the first sequence number that this leader sees on a slot of an older session.
-func (sl *trackedSlot) adopt(a SequenceArgs, info SlotInfo, mutating bool) Status {
+func (sl *trackedSlot) adopt(a SequenceArgs, info SlotInfo, mutating bool) nfsstatus.Status {
 	if a.Highest >= info.Slots {
-		return ErrBadHighSlot
+		return nfsstatus.ErrBadHighSlot
 	}
 	if info.Used && IsLateDuplicate(info.Seq, a.Seq) {
-		return ErrSeqMisordered
+		return nfsstatus.ErrSeqMisordered
 	}
 	sl.see(a.Seq, mutating)
 	sl.adopted = true
-	return OK
+	return nfsstatus.OK
 }
 
 func (sl *trackedSlot) see(seq uint32, mutating bool) {
@@ -257,29 +258,29 @@ func (sl *trackedSlot) see(seq uint32, mutating bool) {
 
 // checkSeq compares a sequence number with the last one seen. If checkRecord is true, the caller
 // must also check the recorded slot.
-func (s *trackedSession[C]) checkSeq(a SequenceArgs, mutating bool) (st Status, checkRecord bool) {
+func (s *trackedSession[C]) checkSeq(a SequenceArgs, mutating bool) (st nfsstatus.Status, checkRecord bool) {
 	if uint64(a.Slot) >= uint64(len(s.slots)) {
-		return ErrBadSlot, false
+		return nfsstatus.ErrBadSlot, false
 	}
 	if uint64(a.Highest) >= uint64(len(s.slots)) {
-		return ErrBadHighSlot, false
+		return nfsstatus.ErrBadHighSlot, false
 	}
 	sl := &s.slots[a.Slot]
 	switch {
 	case a.Seq == sl.last+1, sl.adopted && int32(a.Seq-sl.last) > 0:
 		sl.see(a.Seq, mutating)
-		return OK, false
+		return nfsstatus.OK, false
 	case a.Seq != sl.last || sl.seen == seenNewSession:
-		return ErrSeqMisordered, false
+		return nfsstatus.ErrSeqMisordered, false
 	case sl.seen == seenMutating && !mutating:
-		return ErrSeqFalseRetry, false
+		return nfsstatus.ErrSeqFalseRetry, false
 	}
-	return OK, sl.seen == seenRead && mutating
+	return nfsstatus.OK, sl.seen == seenRead && mutating
 }
 
 // Renew renews a client's lease for a request without a session. It returns NFS4ERR_DELAY as Admit
 // does, in which case the request must not be executed.
-func (f *SessionTracker[C]) Renew(id locks.ClientID, now int64, logged bool) Status {
+func (f *SessionTracker[C]) Renew(id locks.ClientID, now int64, logged bool) nfsstatus.Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.renew(f.client(id, now), now, logged)

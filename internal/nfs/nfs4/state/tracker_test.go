@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // fakeRecorder answers with fixed slots.
@@ -16,16 +17,16 @@ type fakeRecorder struct {
 	asked int
 }
 
-func (r *fakeRecorder) Slot(id SessionID, slot uint32) (SlotInfo, Status) {
+func (r *fakeRecorder) Slot(id SessionID, slot uint32) (SlotInfo, nfsstatus.Status) {
 	r.asked++
 	if r.slots == 0 {
-		return SlotInfo{}, ErrBadSession
+		return SlotInfo{}, nfsstatus.ErrBadSession
 	}
 	if slot >= r.slots {
-		return SlotInfo{Slots: r.slots}, ErrBadSlot
+		return SlotInfo{Slots: r.slots}, nfsstatus.ErrBadSlot
 	}
 	seq, ok := r.seq[slot]
-	return SlotInfo{Slots: r.slots, Seq: seq, Used: ok}, OK
+	return SlotInfo{Slots: r.slots, Seq: seq, Used: ok}, nfsstatus.OK
 }
 
 func sessionOf(client locks.ClientID, counter byte) SessionID {
@@ -41,7 +42,7 @@ func TestAdmit(t *testing.T) {
 	type req struct {
 		seq      uint32
 		mutating bool
-		want     Status
+		want     nfsstatus.Status
 	}
 	const top = math.MaxUint32
 	tests := []struct {
@@ -50,24 +51,24 @@ func TestAdmit(t *testing.T) {
 		recorded uint32 // in the slot; 0: unused
 		reqs     []req
 	}{
-		{"new session starts at 1", true, 0, []req{{2, read, ErrSeqMisordered}, {0, read, ErrSeqMisordered}, {1, read, OK}, {2, mut, OK}, {3, read, OK}}},
-		{"retries of the same kind", true, 0, []req{{1, read, OK}, {1, read, OK}, {2, mut, OK}, {2, mut, OK}, {3, read, OK}}},
-		{"others are misordered", true, 0, []req{{1, read, OK}, {2, mut, OK}, {1, read, ErrSeqMisordered}, {4, read, ErrSeqMisordered}, {3, read, OK}}},
-		{"probe of an interrupted mutation", true, 0, []req{{1, mut, OK}, {1, read, ErrSeqFalseRetry}, {2, read, OK}}},
-		{"mutation under a read's number", true, 0, []req{{1, read, OK}, {1, mut, ErrSeqFalseRetry}, {2, mut, OK}}},
-		{"failover, unused slot", false, 0, []req{{4711, read, OK}, {4712, mut, OK}, {4714, mut, OK}, {4713, read, ErrSeqMisordered}}},
-		{"failover, retry of the recorded", false, 10, []req{{10, mut, OK}, {11, read, OK}, {10, mut, ErrSeqMisordered}}},
-		{"failover, after reads", false, 10, []req{{17, read, OK}, {17, read, OK}, {18, mut, OK}}},
-		{"failover, retry of a read", false, 10, []req{{14, read, OK}, {15, read, OK}}},
-		{"failover, the next mutation", false, 10, []req{{11, mut, OK}, {12, mut, OK}}},
-		{"failover, probe at the recorded", false, 10, []req{{10, read, OK}, {10, read, OK}, {11, mut, OK}}},
-		{"failover, probe at the recorded, then its retry", false, 10, []req{{10, read, OK}, {10, mut, OK}, {11, mut, OK}}},
-		{"failover, late copies", false, 10, []req{{9, mut, ErrSeqMisordered}, {8, read, ErrSeqMisordered}, {11, read, OK}}},
-		{"failover, an old read first, then the client", false, 10, []req{{12, read, OK}, {15, read, OK}, {16, read, OK}, {18, read, OK}}},
-		{"failover, no jump back", false, 10, []req{{15, read, OK}, {12, read, ErrSeqMisordered}, {16, read, OK}}},
-		{"wraparound", false, top - 1, []req{{top, mut, OK}, {0, read, OK}, {1, mut, OK}, {0, read, ErrSeqMisordered}}},
-		{"wraparound at once", false, top, []req{{0, mut, OK}, {1, read, OK}}},
-		{"wraparound, late copy", false, 3, []req{{top, mut, ErrSeqMisordered}, {4, mut, OK}}},
+		{"new session starts at 1", true, 0, []req{{2, read, nfsstatus.ErrSeqMisordered}, {0, read, nfsstatus.ErrSeqMisordered}, {1, read, nfsstatus.OK}, {2, mut, nfsstatus.OK}, {3, read, nfsstatus.OK}}},
+		{"retries of the same kind", true, 0, []req{{1, read, nfsstatus.OK}, {1, read, nfsstatus.OK}, {2, mut, nfsstatus.OK}, {2, mut, nfsstatus.OK}, {3, read, nfsstatus.OK}}},
+		{"others are misordered", true, 0, []req{{1, read, nfsstatus.OK}, {2, mut, nfsstatus.OK}, {1, read, nfsstatus.ErrSeqMisordered}, {4, read, nfsstatus.ErrSeqMisordered}, {3, read, nfsstatus.OK}}},
+		{"probe of an interrupted mutation", true, 0, []req{{1, mut, nfsstatus.OK}, {1, read, nfsstatus.ErrSeqFalseRetry}, {2, read, nfsstatus.OK}}},
+		{"mutation under a read's number", true, 0, []req{{1, read, nfsstatus.OK}, {1, mut, nfsstatus.ErrSeqFalseRetry}, {2, mut, nfsstatus.OK}}},
+		{"failover, unused slot", false, 0, []req{{4711, read, nfsstatus.OK}, {4712, mut, nfsstatus.OK}, {4714, mut, nfsstatus.OK}, {4713, read, nfsstatus.ErrSeqMisordered}}},
+		{"failover, retry of the recorded", false, 10, []req{{10, mut, nfsstatus.OK}, {11, read, nfsstatus.OK}, {10, mut, nfsstatus.ErrSeqMisordered}}},
+		{"failover, after reads", false, 10, []req{{17, read, nfsstatus.OK}, {17, read, nfsstatus.OK}, {18, mut, nfsstatus.OK}}},
+		{"failover, retry of a read", false, 10, []req{{14, read, nfsstatus.OK}, {15, read, nfsstatus.OK}}},
+		{"failover, the next mutation", false, 10, []req{{11, mut, nfsstatus.OK}, {12, mut, nfsstatus.OK}}},
+		{"failover, probe at the recorded", false, 10, []req{{10, read, nfsstatus.OK}, {10, read, nfsstatus.OK}, {11, mut, nfsstatus.OK}}},
+		{"failover, probe at the recorded, then its retry", false, 10, []req{{10, read, nfsstatus.OK}, {10, mut, nfsstatus.OK}, {11, mut, nfsstatus.OK}}},
+		{"failover, late copies", false, 10, []req{{9, mut, nfsstatus.ErrSeqMisordered}, {8, read, nfsstatus.ErrSeqMisordered}, {11, read, nfsstatus.OK}}},
+		{"failover, an old read first, then the client", false, 10, []req{{12, read, nfsstatus.OK}, {15, read, nfsstatus.OK}, {16, read, nfsstatus.OK}, {18, read, nfsstatus.OK}}},
+		{"failover, no jump back", false, 10, []req{{15, read, nfsstatus.OK}, {12, read, nfsstatus.ErrSeqMisordered}, {16, read, nfsstatus.OK}}},
+		{"wraparound", false, top - 1, []req{{top, mut, nfsstatus.OK}, {0, read, nfsstatus.OK}, {1, mut, nfsstatus.OK}, {0, read, nfsstatus.ErrSeqMisordered}}},
+		{"wraparound at once", false, top, []req{{0, mut, nfsstatus.OK}, {1, read, nfsstatus.OK}}},
+		{"wraparound, late copy", false, 3, []req{{top, mut, nfsstatus.ErrSeqMisordered}, {4, mut, nfsstatus.OK}}},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -101,15 +102,15 @@ func TestAdmitBounds(t *testing.T) {
 		}
 		for _, tt := range []struct {
 			slot, highest uint32
-			want          Status
-		}{{4, 3, ErrBadSlot}, {1 << 31, 3, ErrBadSlot}, {3, 4, ErrBadHighSlot}, {3, math.MaxUint32, ErrBadHighSlot}, {3, 3, OK}} {
+			want          nfsstatus.Status
+		}{{4, 3, nfsstatus.ErrBadSlot}, {1 << 31, 3, nfsstatus.ErrBadSlot}, {3, 4, nfsstatus.ErrBadHighSlot}, {3, math.MaxUint32, nfsstatus.ErrBadHighSlot}, {3, 3, nfsstatus.OK}} {
 			if st := f.Admit(rec, SequenceArgs{Session: id, Slot: tt.slot, Highest: tt.highest, Seq: 1}, 0, false, false); st != tt.want {
 				t.Errorf("known %v, slot %d, highest %d: %d, want %d", known, tt.slot, tt.highest, st, tt.want)
 			}
 		}
 	}
 	f := NewSessionTracker[int](TrackerConfig{}, 200, 0)
-	if st := f.Admit(&fakeRecorder{}, SequenceArgs{}, 0, false, false); st != ErrBadSession {
+	if st := f.Admit(&fakeRecorder{}, SequenceArgs{}, 0, false, false); st != nfsstatus.ErrBadSession {
 		t.Errorf("no session: %d", st)
 	}
 	if len(f.sessions) != 0 || len(f.clients) != 0 {
@@ -123,7 +124,7 @@ func TestAdmitAsksOnce(t *testing.T) {
 	f := NewSessionTracker[int](TrackerConfig{}, 200, 0)
 	for seq := range uint32(100) {
 		for slot := range uint32(2) {
-			if st := f.Admit(rec, SequenceArgs{Session: sessionOf(9, 100), Slot: slot, Seq: seq}, 0, seq%2 == 0, seq%2 == 0); st != OK {
+			if st := f.Admit(rec, SequenceArgs{Session: sessionOf(9, 100), Slot: slot, Seq: seq}, 0, seq%2 == 0, seq%2 == 0); st != nfsstatus.OK {
 				t.Fatal(st)
 			}
 		}
@@ -157,7 +158,7 @@ func TestLease(t *testing.T) {
 	}
 	want(1001)
 	want(1080)
-	if st := f.Admit(w.Tables, SequenceArgs{Session: sa, Seq: 1}, 1080*second, false, false); st != OK {
+	if st := f.Admit(w.Tables, SequenceArgs{Session: sa, Seq: 1}, 1080*second, false, false); st != nfsstatus.OK {
 		t.Fatal(st)
 	}
 	// The leases started when the tracker first saw the clients, at 1001 s.
@@ -168,10 +169,10 @@ func TestLease(t *testing.T) {
 	w.locks.ExpireClient(w.kv, b)
 	want(1094)
 	// A request that is refused renews too: the client is alive.
-	if st := f.Admit(w.Tables, SequenceArgs{Session: sa, Seq: 99}, 1160*second, false, false); st != OK {
+	if st := f.Admit(w.Tables, SequenceArgs{Session: sa, Seq: 99}, 1160*second, false, false); st != nfsstatus.OK {
 		t.Fatal(st)
 	}
-	if st := f.Admit(w.Tables, SequenceArgs{Session: sa, Seq: 50}, 1165*second, false, false); st != ErrSeqMisordered {
+	if st := f.Admit(w.Tables, SequenceArgs{Session: sa, Seq: 50}, 1165*second, false, false); st != nfsstatus.ErrSeqMisordered {
 		t.Fatal(st)
 	}
 	want(1180)
@@ -205,19 +206,19 @@ func TestLapse(t *testing.T) {
 		f.Expired(w.Tables, now)
 	}
 	for _, mutating := range []bool{false, true} {
-		if st := f.Admit(w.Tables, SequenceArgs{Session: session, Seq: 1}, 120, mutating, mutating); st != ErrDelay {
+		if st := f.Admit(w.Tables, SequenceArgs{Session: session, Seq: 1}, 120, mutating, mutating); st != nfsstatus.ErrDelay {
 			t.Errorf("SEQUENCE: status %d", st)
 		}
 	}
 	f.Bind(session, "c", 120)
-	if st := f.Renew(id, 120, true); st != ErrDelay {
+	if st := f.Renew(id, 120, true); st != nfsstatus.ErrDelay {
 		t.Errorf("CREATE_SESSION: status %d", st)
 	}
 	if got := ended(f.Expired(w.Tables, 120)); len(got) != 1 || got[0] != id {
 		t.Errorf("expired %x", got)
 	}
 	w.locks.ExpireClient(w.kv, id)
-	if st := f.Admit(w.Tables, SequenceArgs{Session: session, Seq: 1}, 121, false, false); st != ErrBadSession {
+	if st := f.Admit(w.Tables, SequenceArgs{Session: session, Seq: 1}, 121, false, false); st != nfsstatus.ErrBadSession {
 		t.Errorf("SEQUENCE after its end: status %d", st)
 	}
 }

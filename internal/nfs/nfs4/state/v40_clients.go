@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -36,14 +37,14 @@ type SetClientIDArgs struct {
 
 // SetClientID records a client's wish for an ID, and returns the ID. Nothing that the client owner
 // holds is affected before ConfirmClientID.
-func (t *Tables) SetClientID(kv locks.KV, a *SetClientIDArgs) (locks.ClientID, Status) {
+func (t *Tables) SetClientID(kv locks.KV, a *SetClientIDArgs) (locks.ClientID, nfsstatus.Status) {
 	if len(a.Owner) > t.limits.OwnerBytes {
-		return 0, ErrInval
+		return 0, nfsstatus.ErrInval
 	}
 	recs := t.owners[string(a.Owner)]
 	conf := recs.confirmed
 	if conf.refuses(a.Principal) {
-		return 0, ErrClientInUse
+		return 0, nfsstatus.ErrClientInUse
 	}
 	id := a.NewID()
 	for id == 0 || t.clients[id] != nil {
@@ -56,14 +57,14 @@ func (t *Tables) SetClientID(kv locks.KV, a *SetClientIDArgs) (locks.ClientID, S
 	if conf != nil && conf.v40 != nil && conf.verifier == a.Verifier && conf.principal == a.Principal && !conf.LostState() {
 		conf.v40.update = a.Confirm
 		conf.v40.put(kv)
-		return conf.ID(), OK
+		return conf.ID(), nfsstatus.OK
 	}
 	record := ExchangeArgs{Owner: a.Owner, Verifier: a.Verifier, Principal: a.Principal, Addr: a.Addr}
-	if st := t.evictForNewClient(kv, &record); st != OK {
+	if st := t.evictForNewClient(kv, &record); st != nfsstatus.OK {
 		return 0, st
 	}
 	t.addClient40(t.newClientWithID(kv, id, &record), a.Confirm, a.Confirm).put(kv)
-	return id, OK
+	return id, nfsstatus.OK
 }
 
 // refuses reports whether c, which may be nil, has state that an NFSv4.0 client with the same
@@ -83,32 +84,32 @@ func (t *Tables) addClient40(c *client, confirm, update uint64) *Client40 {
 
 // ConfirmClientID is SETCLIENTID_CONFIRM (RFC 7530 section 16.34). It drops the previous
 // incarnation of the client, if there is one, and describes it.
-func (t *Tables) ConfirmClientID(kv locks.KV, id locks.ClientID, confirm uint64, p Principal, addr string) (d locks.DropResult, r Replacement, st Status) {
+func (t *Tables) ConfirmClientID(kv locks.KV, id locks.ClientID, confirm uint64, p Principal, addr string) (d locks.DropResult, r Replacement, st nfsstatus.Status) {
 	c := t.clients[id]
 	switch {
 	case c == nil || c.v40 == nil:
-		return d, r, ErrStaleClientID
+		return d, r, nfsstatus.ErrStaleClientID
 	case c.principal != p:
-		return d, r, ErrClientInUse
+		return d, r, nfsstatus.ErrClientInUse
 	case confirm != c.v40.confirm && confirm != c.v40.update:
-		return d, r, ErrStaleClientID
+		return d, r, nfsstatus.ErrStaleClientID
 	case c.confirmed:
 		if confirm != c.v40.confirm {
 			c.v40.confirm = confirm
 			c.v40.put(kv)
 			t.locks.SetAddr(kv, c.Client, truncate(addr, maxAddrBytes))
 		}
-		return d, r, OK
+		return d, r, nfsstatus.OK
 	}
 	if old := t.owners[c.Owner()].confirmed; old.refuses(p) {
-		return d, r, ErrClientInUse
+		return d, r, nfsstatus.ErrClientInUse
 	} else if old != nil {
 		r = Replacement{Owner: c.Owner(), Old: Machine{old.verifier, old.Addr()}, New: Machine{c.verifier, c.Addr()}}
 		d = t.drop(kv, old)
 	}
 	t.confirm(kv, c)
 	t.locks.SetReady(kv, c.Client) // there is no RECLAIM_COMPLETE
-	return d, r, OK
+	return d, r, nfsstatus.OK
 }
 
 // Client40 returns a confirmed NFSv4.0 client, or nil.

@@ -7,7 +7,8 @@ import (
 	"slices"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -27,7 +28,7 @@ type Owner struct {
 	// Confirmed is false for an open-owner that awaits OPEN_CONFIRM.
 	Confirmed bool
 	// First is the file of an open-owner's first OPEN, which until then is its only one.
-	First volume.Ino
+	First schema.Ino
 	// Opens is the number of an open-owner's stateids.
 	Opens int
 	// Seqid is the sequence number of the last request, Fingerprint its digest and Index its
@@ -35,7 +36,7 @@ type Owner struct {
 	Seqid, Fingerprint uint32
 	Index              uint64
 	// Status and Result are the answer to it.
-	Status Status
+	Status nfsstatus.Status
 	Result string
 	// Handle is the file handle if that request was a successful OPEN.
 	Handle string
@@ -146,8 +147,8 @@ func (t *Tables) loadOwner(key []byte, d *xdr.Decoder) error {
 	}
 	o := &Owner{
 		Owner:     locks.Owner{Name: string(key[10:]), Lock: key[9] == 1},
-		Confirmed: d.Bool(), First: volume.Ino(d.Uint64()), Opens: int(d.Uint32()), Seqid: d.Uint32(), Fingerprint: d.Uint32(), Index: d.Uint64(),
-		Status: Status(d.Uint32()), Result: d.String(locks.MaxStoredBytes), Handle: d.String(locks.MaxStoredBytes),
+		Confirmed: d.Bool(), First: schema.Ino(d.Uint64()), Opens: int(d.Uint32()), Seqid: d.Uint32(), Fingerprint: d.Uint32(), Index: d.Uint64(),
+		Status: nfsstatus.Status(d.Uint32()), Result: d.String(locks.MaxStoredBytes), Handle: d.String(locks.MaxStoredBytes),
 	}
 	copy(o.Closed[:], d.Fixed(len(o.Closed)))
 	c.index(o)
