@@ -66,7 +66,8 @@ func dialNode(ctx context.Context, address string, creds *identity.Credentials) 
 		return nil, fmt.Errorf("connect to a node at %s: %w", address, identity.Explain(err, protocol))
 	}
 	peer, err := identity.PeerOf(conn.ConnectionState())
-	if err = cmp.Or(err, peer.RefuseWitness()); err != nil {
+	err = cmp.Or(err, peer.RefuseWitness())
+	if err != nil {
 		nc.Close()
 		return nil, err
 	}

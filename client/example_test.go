@@ -16,9 +16,11 @@ func Example() {
 	c := client.Local("/var/lib/holdfast")
 	defer c.Close()
 
-	spec, export := client.NewVolume("main"), client.NewExport("/data")
+	spec := client.NewVolume("main")
+	export := client.NewExport("/data")
 	export.Clients = []client.ExportClient{{Match: "10.0.0.0/24", Options: []string{"rw"}}}
-	spec.Exports, spec.Address.Kind = []client.Export{export}, client.AddressIP
+	spec.Exports = []client.Export{export}
+	spec.Address.Kind = client.AddressIP
 	if err := spec.Address.IP.UnmarshalText([]byte("10.0.0.50/24")); err != nil {
 		log.Fatal(err)
 	}

@@ -180,7 +180,8 @@ func boot(t *testing.T, image string, options ...string) string {
 	cmd.Args = append(cmd.Args, options...)
 	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
 	var out strings.Builder
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -111,7 +111,8 @@ func (s *site) boot(names ...string) {
 		s.host("mke2fs", "-q", "-t", "ext4", "-d", s.debian.root, s.image, "6G")
 	}
 	for _, name := range names {
-		system, data := filepath.Join(s.dir, name+".cow"), filepath.Join(s.dir, name+".data")
+		system := filepath.Join(s.dir, name+".cow")
+		data := filepath.Join(s.dir, name+".data")
 		if s.guests[name] == nil {
 			s.host("ip", "netns", "exec", s.netns, "sh", "-ec", "ip tuntap add tap-$0 mode tap; ip link set tap-$0 master br0 up", name)
 			s.t.Cleanup(func() { s.kill(name) })
@@ -128,7 +129,9 @@ func (s *site) boot(names ...string) {
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = console, console, &syscall.SysProcAttr{Setsid: true}
+		cmd.Stdout = console
+		cmd.Stderr = console
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 		err = cmd.Start()
 		console.Close()
 		if err != nil {
@@ -262,7 +265,8 @@ func TestAnsible(t *testing.T) {
 	release := func(version string) string {
 		return fmt.Sprintf(`--extra-vars={"holdfast_packages": [%q]}`, s.write("holdfast_"+version+".deb", string(buildPackage(t, version).deb)))
 	}
-	old, next := release("1.0.0~rc1"), release("1.0.0")
+	old := release("1.0.0~rc1")
+	next := release("1.0.0")
 	s.boot("a", "b", "w")
 	if got := s.play(old); got != "abw" {
 		t.Errorf("the first run changed %q", got)

@@ -27,7 +27,8 @@ const unitPath = "/usr/lib/systemd/system/holdfast.service"
 func TestPackage(t *testing.T) {
 	debian := newChroot(t)
 	// Release candidates come before the release: 1.0.0~rc1 < 1.0.0.
-	before, after := buildPackage(t, "1.0.0~rc1"), buildPackage(t, "1.0.0")
+	before := buildPackage(t, "1.0.0~rc1")
+	after := buildPackage(t, "1.0.0")
 	if again := buildPackage(t, "1.0.0"); !bytes.Equal(again.deb, after.deb) || !bytes.Equal(again.rpm, after.rpm) {
 		t.Error("the same version was built twice and differs")
 	}
@@ -214,7 +215,7 @@ func (c *chroot) since(before map[string]bool) []string {
 	c.t.Helper()
 	var added []string
 	for path := range c.paths() {
-		database := strings.HasPrefix(path, "/etc/") && strings.HasSuffix(path, "-") || path == "/etc/.pwd.lock"
+		database := (strings.HasPrefix(path, "/etc/") && strings.HasSuffix(path, "-")) || path == "/etc/.pwd.lock"
 		if !before[path] && !database {
 			added = append(added, path)
 		}

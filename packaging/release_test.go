@@ -21,7 +21,8 @@ var emulated = []string{"./test/compat", "./internal/backup/repository"}
 // TestRelease builds two releases, and uses their files as docs/how-to/install.md says.
 func TestRelease(t *testing.T) {
 	newKey(t)
-	checkout, dist := newCheckout(t), t.TempDir()
+	checkout := newCheckout(t)
+	dist := t.TempDir()
 	shell(t, checkout, `DIST=$1/old HOLDFAST_REGISTRY=example.org/storage ./dev release 1.0.0-rc1; DIST=$1/new ./dev release 1.0.0`, dist)
 
 	t.Run("reproducible", func(t *testing.T) {
@@ -94,7 +95,8 @@ func (u user) refuses(release, script, reason string) {
 func (u user) tampered(name, marker string, check func()) {
 	u.t.Helper()
 	original := readText(u.t, filepath.Join(u.root, name))
-	changed, at := []byte(original), len(original)/2
+	changed := []byte(original)
+	at := len(original) / 2
 	if marker != "" {
 		at = strings.Index(original, marker) + len(marker) - 1
 	}
@@ -121,7 +123,8 @@ func guide(t *testing.T, section string) string {
 }
 
 func testVerify(t *testing.T, dist string) {
-	u, verify := newUser(t, dist), guide(t, "Verify")
+	u := newUser(t, dist)
+	verify := guide(t, "Verify")
 	out := u.sh("new", verify)
 	for name := range strings.FieldsSeq(shell(t, dist+"/new", `ls --ignore 'SHA256SUMS*' --ignore repodata`)) {
 		contains(t, out, "\n"+name+": OK\n")
@@ -153,7 +156,8 @@ func (u user) lifeCycle(upgrade, downgrade, remove string) {
 }
 
 func testApt(t *testing.T, dist string) {
-	u, install := newUser(t, dist), guide(t, "With apt")
+	u := newUser(t, dist)
+	install := guide(t, "With apt")
 	const forget = "rm -rf /var/lib/apt/lists/*\n"
 	u.tampered("/srv/old/InRelease", "Origin: Holdfast", func() { u.refuses("old", forget+install, "BADSIG") })
 	u.tampered("/srv/old/Packages", "highly", func() { u.refuses("old", forget+install, "Hash Sum mismatch") })
@@ -192,7 +196,8 @@ Provides: system-release system-release(releasever) = 1 systemd coreutils grep u
 `
 
 func testDnf(t *testing.T, dist string) {
-	u, install := newUser(t, dist), guide(t, "With dnf")
+	u := newUser(t, dist)
+	install := guide(t, "With dnf")
 	u.write("/root/base.spec", []byte(baseSpec))
 	u.sh("old", "mkdir -p /etc/yum.repos.d; rpmbuild -bb /root/base.spec; rpm --install /root/rpmbuild/RPMS/noarch/*.rpm")
 	const forget = "rm -rf /var/cache/dnf\n"
@@ -209,7 +214,8 @@ func testDnf(t *testing.T, dist string) {
 }
 
 func testArchive(t *testing.T, dist string) {
-	u, install := newUser(t, dist), strings.ReplaceAll(guide(t, "From the archive"), "amd64", runtime.GOARCH)
+	u := newUser(t, dist)
+	install := strings.ReplaceAll(guide(t, "From the archive"), "amd64", runtime.GOARCH)
 	u.sh("old", install)
 	u.runs("1.0.0~rc1")
 	u.write("/etc/holdfast/holdfast.yaml", []byte("# changed"))
@@ -235,9 +241,11 @@ func testPrograms(t *testing.T, dist string) {
 			dpkg-deb --extract "$1/holdfast_1.0.0_$2.deb" deb
 			cmp {deb,holdfast}/usr/bin/holdfast`, dist+"/new", arch)
 		for _, program := range []string{"holdfast", "holdfast-aws", "holdfast-csi"} {
-			binary, prefix := program+"/usr/bin/"+program, dist+"/new/"+program+"_1.0.0"
+			binary := program + "/usr/bin/" + program
+			prefix := dist + "/new/" + program + "_1.0.0"
 			info := shell(t, dir, `go version -m "$1"`, binary)
-			sbom, licenses := readText(t, prefix+"_"+arch+".cdx.json"), readText(t, prefix+".licenses.txt")
+			sbom := readText(t, prefix+"_"+arch+".cdx.json")
+			licenses := readText(t, prefix+".licenses.txt")
 			if !json.Valid([]byte(sbom)) {
 				t.Errorf("the SBOM of %s is not JSON", program)
 			}

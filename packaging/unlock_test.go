@@ -15,7 +15,8 @@ func guideCommands(t *testing.T, section string) (script string) {
 	t.Helper()
 	page, err := os.ReadFile("../docs/how-to/encrypt-data-at-rest.md")
 	_, text, found := strings.Cut(string(page), "\n## "+section+"\n")
-	if text, _, _ = strings.Cut(text, "\n## "); !found {
+	text, _, _ = strings.Cut(text, "\n## ")
+	if !found {
 		t.Fatalf("the guide has no section %q: %v", section, err)
 	}
 	for _, m := range regexp.MustCompile(`(?m)^a# (.*)$`).FindAllStringSubmatch(text, -1) {
@@ -75,7 +76,8 @@ func TestUnlock(t *testing.T) {
 				{"served": "yes", "core dumps": "0 0", "swap": "0"},
 				{"locked": "inactive", "waits": "1", "files on the root disk": ""},
 			} {
-				if compareFindings(t, boot(t, root, "ubd1="+disk), want); t.Failed() {
+				compareFindings(t, boot(t, root, "ubd1="+disk), want)
+				if t.Failed() {
 					return
 				}
 			}

@@ -83,7 +83,8 @@ func (v *VolumeStatus) probeFailure(address string) (why string, known bool) {
 		case a.OK:
 			return "", true
 		default:
-			why, known = fmt.Sprintf("node %s gets no response from %s: %s", a.By, address, a.Detail), true
+			why = fmt.Sprintf("node %s gets no response from %s: %s", a.By, address, a.Detail)
+			known = true
 		}
 	}
 	return why, known

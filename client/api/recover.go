@@ -40,12 +40,12 @@ func (c *LastCopy) Newer(o *LastCopy) bool {
 	if (c.Problem == "") != (o.Problem == "") {
 		return c.Problem == ""
 	}
-	return c.MissingBytes < o.MissingBytes || c.MissingBytes == o.MissingBytes && c.Ahead(o)
+	return c.MissingBytes < o.MissingBytes || (c.MissingBytes == o.MissingBytes && c.Ahead(o))
 }
 
 // Ahead reports whether the log of c may have entries that o is missing.
 func (c *LastCopy) Ahead(o *LastCopy) bool {
-	return c.Term > o.Term || c.Term == o.Term && c.Index > o.Index
+	return c.Term > o.Term || (c.Term == o.Term && c.Index > o.Index)
 }
 
 // Recovery describes what `holdfast recover` does or would do.

@@ -22,7 +22,7 @@ func FuzzTunnel(f *testing.F) {
 			go io.Copy(io.Discard, node)
 			go node.Write(response)
 			tunnel, err := NewConn("a", "", func(context.Context) (net.Conn, error) { return own, nil }).Tunnel(t.Context(), "/")
-			if err == nil && bytes.IndexByte(response, TunnelOpen) < 0 || string(response) == accepted+"\x01" && (err != nil || tunnel.Node != "a") {
+			if (err == nil && bytes.IndexByte(response, TunnelOpen) < 0) || (string(response) == accepted+"\x01" && (err != nil || tunnel.Node != "a")) {
 				t.Errorf("got %v, %v", tunnel, err)
 			}
 		})

@@ -61,7 +61,8 @@ func (s *State) Try(cmd Command, now time.Time) error {
 	if err := s.CheckSettings(&cmd); err != nil {
 		return err
 	}
-	cmd.Time, cmd.Agreed = now, now
+	cmd.Time = now
+	cmd.Agreed = now
 	_, result, err := s.apply(&cmd)
 	return cmp.Or(err, result.Err())
 }
@@ -166,7 +167,9 @@ func (c *change) note(e *event.Event) {
 	c.event(e.Kind, e.Node, e.Volume, "%s", e.Text)
 	if e.Kind == event.Alert {
 		last := &c.state.Events[len(c.state.Events)-1]
-		last.Alert, last.Over, last.Group = e.Alert, e.Over, e.Group
+		last.Alert = e.Alert
+		last.Over = e.Over
+		last.Group = e.Group
 		about := AlertKey{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group}
 		open := slices.DeleteFunc(slices.Clone(c.state.Alerts), func(a AlertKey) bool { return a == about })
 		if !e.Over {
@@ -200,13 +203,22 @@ func (c *change) init(in *Init) error {
 	if n := len(in.SealedBy); n != 0 && n != ed25519.PublicKeySize {
 		return refuse(CodeInvalid, "the seal's public key must have %d bytes, not %d", ed25519.PublicKeySize, n)
 	}
-	c.state.SealedBy, c.state.Count = in.SealedBy, c.cmd.Count
-	c.state.ID, c.state.Name, c.state.CA, c.state.SealedKey, c.state.Timing = in.ID, in.Name, in.CA, in.SealedKey, in.Timing
-	c.state.Version, c.state.Created = in.Node.MaxVersion, c.cmd.Time
+	c.state.SealedBy = in.SealedBy
+	c.state.Count = c.cmd.Count
+	c.state.ID = in.ID
+	c.state.Name = in.Name
+	c.state.CA = in.CA
+	c.state.SealedKey = in.SealedKey
+	c.state.Timing = in.Timing
+	c.state.Version = in.Node.MaxVersion
+	c.state.Created = c.cmd.Time
 	n := in.Node
-	n.Role, n.Joined = RoleData, c.cmd.Time
+	n.Role = RoleData
+	n.Joined = c.cmd.Time
 	c.state.Nodes = []Node{n}
-	c.state.NextNode, c.state.NextVolume, c.state.Revision = 2, 1, 1
+	c.state.NextNode = 2
+	c.state.NextVolume = 1
+	c.state.Revision = 1
 	c.event(event.Cluster, n.Name, "", "cluster %s was created", in.Name)
 	return nil
 }

@@ -104,7 +104,8 @@ func TestGrowth(t *testing.T) {
 
 func TestReplace(t *testing.T) {
 	b := newBench(t)
-	two, three := b.join("2", RoleData), b.join("3", RoleData)
+	two := b.join("2", RoleData)
+	three := b.join("3", RoleData)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
 	if got := members(b, "v"); !slices.Equal(got, []uint64{1, two, three}) {
 		t.Fatal(got)
@@ -149,7 +150,9 @@ func TestPinned(t *testing.T) {
 				b.join(name, RoleData)
 			}
 			pinned := spec("v", "10.0.0.100/24")
-			pinned.Nodes, pinned.Copies, pinned.Prefer = tt.nodes, len(tt.nodes), []string{"b", "a"}
+			pinned.Nodes = tt.nodes
+			pinned.Copies = len(tt.nodes)
+			pinned.Prefer = []string{"b", "a"}
 			b.must(Command{AddVolume: &AddVolume{Spec: pinned}})
 			cmd := Command{RemoveNode: &RemoveNode{Name: tt.remove, Force: tt.force}}
 			if tt.replace != "" {
@@ -191,7 +194,8 @@ func TestPinnedToFive(t *testing.T) {
 		b.join(name, RoleData)
 	}
 	pinned := spec("v", "10.0.0.100/24")
-	pinned.Nodes, pinned.Copies = names, len(names)
+	pinned.Nodes = names
+	pinned.Copies = len(names)
 	b.must(Command{AddVolume: &AddVolume{Spec: pinned}})
 	if msg := b.refused(CodeConflict, Command{RemoveNode: &RemoveNode{Name: "b", Force: true}}); !strings.Contains(msg, "four copies are not supported") {
 		t.Error(msg)
@@ -203,7 +207,8 @@ func TestRebuild(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
 	b.refused(CodeConflict, Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "a"}}) // the only replica
-	two, three := b.join("2", RoleData), b.join("3", RoleData)
+	two := b.join("2", RoleData)
+	three := b.join("3", RoleData)
 	b.settle()
 	b.refused(CodeNotFound, Command{RebuildCopy: &RebuildCopy{Volume: "x", Node: "a"}})
 	b.refused(CodeNotFound, Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "z"}})
@@ -357,7 +362,8 @@ func TestDeterminism(t *testing.T) {
 			if cmd == (Command{}) {
 				continue
 			}
-			cmd.Time, cmd.By = b.now, "test"
+			cmd.Time = b.now
+			cmd.By = "test"
 			push(cmd)
 			b.index++
 			if _, err := b.m.Apply(b.index, log[b.index-1]); err != nil {
@@ -444,7 +450,8 @@ func TestPreferredReplicaNodes(t *testing.T) {
 			}
 			s.Nodes[3].Zone, s.Nodes[4].Zone = "cellar", "cellar"
 			v := Volume{Spec: spec("v", "10.0.0.100/24")}
-			v.Spec.Copies, v.Spec.Prefer = tt.copies, tt.prefer
+			v.Spec.Copies = tt.copies
+			v.Spec.Prefer = tt.prefer
 			if got := s.wantMembers(v.Resource()); !slices.Equal(got, tt.members) {
 				t.Errorf("members %v, want %v", got, tt.members)
 			}
@@ -455,7 +462,8 @@ func TestPreferredReplicaNodes(t *testing.T) {
 // TestApplyOrder checks that a new volume can take an address that another volume releases,
 // regardless of their order in the file.
 func TestApplyOrder(t *testing.T) {
-	moved, added := spec("main", "10.0.0.51/24"), spec("new", "10.0.0.50/24")
+	moved := spec("main", "10.0.0.51/24")
+	added := spec("new", "10.0.0.50/24")
 	for _, volumes := range [][]config.VolumeSpec{{moved, added}, {added, moved}} {
 		b := newBench(t)
 		b.must(Command{AddVolume: &AddVolume{Spec: spec("main", "10.0.0.50/24")}})

@@ -58,7 +58,8 @@ func (s *State) Descendants(serial string) []Certificate {
 }
 
 func (c *change) addCertificate(cert Certificate) error {
-	cert.By, cert.Issued = c.cmd.By, c.cmd.Time
+	cert.By = c.cmd.By
+	cert.Issued = c.cmd.Time
 	c.dropCertificates()
 	switch {
 	case cert.Serial == "" || cert.Name == "":
@@ -106,7 +107,7 @@ func (c *change) dropCertificates() {
 
 	full := len(c.state.Certificates) >= maxCertificates
 	c.state.Certificates = slices.DeleteFunc(c.state.Certificates, func(cert Certificate) bool {
-		return !leads[cert.Serial] && (!cert.Expires.After(c.cmd.Time) || full && c.state.IsRevoked(0, cert.Serial))
+		return !leads[cert.Serial] && (!cert.Expires.After(c.cmd.Time) || (full && c.state.IsRevoked(0, cert.Serial)))
 	})
 }
 
@@ -145,7 +146,8 @@ func (c *change) revokeIssued(r Revocation) string {
 	if r.Serial == "" {
 		return ""
 	}
-	serials, with := []string{r.Serial}, []string(nil)
+	serials := []string{r.Serial}
+	with := []string(nil)
 	for _, cert := range c.state.Descendants(r.Serial) {
 		c.addRevoked(Revocation{Serial: cert.Serial, Why: "issued with " + r.Serial + ": " + r.Why, Time: r.Time})
 		serials = append(serials, cert.Serial)

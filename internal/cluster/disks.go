@@ -19,7 +19,7 @@ func (n *Node) HasDisk(name string) bool { return name == "" || slices.Contains(
 
 // setDisks records the usable disks of a node.
 func (c *change) setDisks(n *Node, disks []string, encrypted map[string]string) error {
-	if len(disks) > maxDisks || len(disks) > 0 && n.Role != RoleData {
+	if len(disks) > maxDisks || (len(disks) > 0 && n.Role != RoleData) {
 		return refuse(CodeInvalid, "a data node can have up to %d named disks, and a witness none", maxDisks)
 	}
 	for _, name := range disks {
@@ -28,7 +28,7 @@ func (c *change) setDisks(n *Node, disks []string, encrypted map[string]string) 
 		}
 	}
 	for name, is := range encrypted {
-		if n.Role != RoleData || name != "" && !slices.Contains(disks, name) || !config.IsEncrypted(is) && is != config.EncryptedNo {
+		if n.Role != RoleData || (name != "" && !slices.Contains(disks, name)) || (!config.IsEncrypted(is) && is != config.EncryptedNo) {
 			return refuse(CodeInvalid, "the report on encryption must name the disks of a data node")
 		}
 	}
@@ -50,7 +50,7 @@ func (c *change) checkDisks(before *State) error {
 		}
 		for _, name := range v.Spec.Nodes {
 			n := c.state.NodeNamed(name)
-			if n == nil || was != nil && (slices.Contains(was.Spec.Nodes, name) || slices.Contains(was.Members, n.Number)) {
+			if n == nil || (was != nil && (slices.Contains(was.Spec.Nodes, name) || slices.Contains(was.Members, n.Number))) {
 				continue
 			}
 			if !n.HasDisk(v.Spec.Disk) {

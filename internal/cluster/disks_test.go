@@ -10,7 +10,8 @@ import (
 
 func TestDisks(t *testing.T) {
 	b := newBench(t)
-	second, third := b.join("b", RoleData), b.join("c", RoleData)
+	second := b.join("b", RoleData)
+	third := b.join("c", RoleData)
 	report := func(node uint64, disks ...string) {
 		disks = append([]string{}, disks...)
 		b.must(Command{ReportNode: &ReportNode{Number: node, Disks: &disks}})
@@ -32,7 +33,8 @@ func TestDisks(t *testing.T) {
 	moved, pinned := v, v
 	moved.Disk = ""
 	b.refused(CodeInvalid, Command{SetVolume: &SetVolume{Spec: moved}})
-	pinned.Copies, pinned.Nodes = 1, []string{"c"}
+	pinned.Copies = 1
+	pinned.Nodes = []string{"c"}
 	b.refused(CodeConflict, Command{SetVolume: &SetVolume{Spec: pinned}})
 
 	report(third, "fast")
@@ -61,7 +63,8 @@ func TestOneAutomaticRebuildAWeek(t *testing.T) {
 
 func TestEncryptedPlacement(t *testing.T) {
 	b := newBench(t)
-	second, third := b.join("b", RoleData), b.join("c", RoleData)
+	second := b.join("b", RoleData)
+	third := b.join("c", RoleData)
 	report := func(node uint64, data, fast string) {
 		encrypted := map[string]string{"": data, "fast": fast}
 		maps.DeleteFunc(encrypted, func(_, is string) bool { return is == "unknown" })
@@ -79,7 +82,9 @@ func TestEncryptedPlacement(t *testing.T) {
 		}
 	}
 	v := spec("v", "10.0.0.50/24")
-	v.Disk, v.Encryption, v.Copies = "fast", "required", 2
+	v.Disk = "fast"
+	v.Encryption = "required"
+	v.Copies = 2
 	report(1, "unknown", "unknown")
 	report(second, "no", "yes")
 	report(third, "yes", "unknown")

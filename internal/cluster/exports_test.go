@@ -11,7 +11,8 @@ func TestSetExport(t *testing.T) {
 	b := newBench(t)
 	v := spec("v", "10.0.0.50/24")
 	const root = "/data"
-	v.Exports, v.NFS4Root = []config.Export{config.NewExport(root)}, root
+	v.Exports = []config.Export{config.NewExport(root)}
+	v.NFS4Root = root
 	b.must(Command{AddVolume: &AddVolume{Spec: v}})
 	first := b.m.State()
 	e := config.NewExport("/new")
@@ -24,7 +25,8 @@ func TestSetExport(t *testing.T) {
 	added := b.m.State()
 	b.refused(CodeConflict, Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &e, Add: true}})
 	b.refused(CodeConflict, Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &limited, Base: first.Revision}})
-	if b.must(Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &e}}); b.m.State().Revision != added.Revision {
+	b.must(Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &e}})
+	if b.m.State().Revision != added.Revision {
 		t.Error("the revision has changed without the configuration")
 	}
 	b.must(Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &limited, Base: added.Revision}})

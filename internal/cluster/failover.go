@@ -266,7 +266,8 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	}
 	c.state.Revision++
 	if g.Spec.Unmanaged != spec.Unmanaged {
-		g.ListRevision, g.Unmanaged = c.state.Revision, true
+		g.ListRevision = c.state.Revision
+		g.Unmanaged = true
 	}
 	g.Spec, g.HoldTime = *spec, max(g.HoldTime, spec.Hold())
 	if spec.Stopped || spec.Unmanaged {
@@ -285,7 +286,8 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	}
 	g.ListRevision, g.Failures = c.state.Revision, nil // the new resources may not fail
 	if g.Holder != 0 && !g.Ending {
-		g.Ending, g.Next = true, g.Holder
+		g.Ending = true
+		g.Next = g.Holder
 		c.planDeparture(g, "its resources were changed")
 	}
 	return nil
@@ -364,7 +366,8 @@ func (c *change) removeGroup(name string) error {
 	}
 	c.state.Revision++
 	c.groupEvent(event.Config, "", g, "was deleted")
-	g.Deleted, g.Ending = true, true
+	g.Deleted = true
+	g.Ending = true
 	c.dropGroups()
 	return nil
 }
@@ -381,7 +384,8 @@ func (c *change) manageGroup(m *ManageGroup) error {
 	case !g.Unmanaged || g.Spec.Unmanaged || g.ListRevision != m.List:
 		return refuse(CodeConflict, "failover group %s was changed concurrently", m.Name)
 	case g.Holder != 0:
-		g.Found, g.AssignedRevision = true, g.ListRevision
+		g.Found = true
+		g.AssignedRevision = g.ListRevision
 	default: // the nodes must probe again, now that they may start cloned resources
 		c.state.Revision++
 		g.ListRevision = c.state.Revision
@@ -443,9 +447,15 @@ func (c *change) assignGroup(a *AssignGroup) error {
 		g.Behind = c.otherCopies(g, a.Node)
 	}
 	c.state.Epochs++
-	g.Epoch, g.AssignedRevision, g.Shared = c.state.Epochs, g.ListRevision, g.Spec.Storage == config.StorageShared
+	g.Epoch = c.state.Epochs
+	g.AssignedRevision = g.ListRevision
+	g.Shared = g.Spec.Storage == config.StorageShared
 	g.Found, g.HoldTime = a.Found, g.Spec.Hold()
-	g.Holder, g.Since, g.WatchdogTimeout, g.Ending, g.Next = a.Node, c.cmd.Time, a.WatchdogTimeout, false, 0
+	g.Holder = a.Node
+	g.Since = c.cmd.Time
+	g.WatchdogTimeout = a.WatchdogTimeout
+	g.Ending = false
+	g.Next = 0
 	c.groupEvent(event.Move, c.state.NodeName(a.Node), g, "was assigned to node %s%s", c.state.NodeName(a.Node), because(a.Why))
 	c.arrive(g)
 	return nil
@@ -565,7 +575,10 @@ func (c *change) groupEnded(e *GroupEnded) error {
 	}
 	c.groupEvent(event.Member, node, g, "%s", text)
 	c.depart(g, e)
-	g.Holder, g.Since, g.WatchdogTimeout, g.Ending = 0, time.Time{}, 0, false
+	g.Holder = 0
+	g.Since = time.Time{}
+	g.WatchdogTimeout = 0
+	g.Ending = false
 	c.dropGroups()
 	return nil
 }

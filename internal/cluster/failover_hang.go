@@ -27,7 +27,8 @@ func (s *State) planHanging(g *FailoverGroup, r *Runners) GroupPlan {
 	}
 	const remedy = ". Repair the storage, or power off the node"
 	others := slices.DeleteFunc(s.EligibleNodes(g, r), func(n uint64) bool { return n == g.Holder })
-	holder, needed := s.Node(g.Holder), r.node(g.Holder).NeededBy
+	holder := s.Node(g.Holder)
+	needed := r.node(g.Holder).NeededBy
 	switch {
 	case len(others) == 0:
 		return stays("no other node could take over. Repair the storage")

@@ -87,7 +87,9 @@ func (c *change) volumeLeft(l *VolumeLeft) error {
 	}
 	g := c.state.FailoverGroup(v.Spec.Group)
 	*v = Volume{ID: c.state.NextVolume, Handle: v.Handle, Spec: v.Spec, Keys: v.Keys, Created: v.Created, Restored: l.Restored, FormerStamp: v.Stamp(), LockedUntil: v.LockedUntil}
-	v.Spec.Group, v.Spec.Copies, v.Members = "", l.Copies, []uint64{g.Holder}
+	v.Spec.Group = ""
+	v.Spec.Copies = l.Copies
+	v.Members = []uint64{g.Holder}
 	v.First = v.MemberIDs()
 	c.state.NextVolume++
 	c.state.Revision++
@@ -118,7 +120,8 @@ func (c *change) checkGroupVolumes(before *State) error {
 	for i := range c.state.Volumes {
 		v := &c.state.Volumes[i]
 		name, group := v.Spec.Name, v.Spec.Group
-		was, g := before.VolumeByID(v.ID), c.state.FailoverGroup(group)
+		was := before.VolumeByID(v.ID)
+		g := c.state.FailoverGroup(group)
 		switch {
 		case was != nil && was.OnGroup() && group == "":
 			return refuse(CodeInvalid, "volume %s is on the storage of group %s; use `holdfast volume replicate %[1]s` to move it to the nodes' local disks", name, was.Spec.Group)

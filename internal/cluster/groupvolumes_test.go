@@ -11,8 +11,10 @@ import (
 func TestGroupVolumes(t *testing.T) {
 	b := newBench(t)
 	two := b.join("2", RoleData)
-	v, g := spec("v", "10.0.0.50/24"), groupSpec("x")
-	v.Group, v.Copies = "x", 1
+	v := spec("v", "10.0.0.50/24")
+	g := groupSpec("x")
+	v.Group = "x"
+	v.Copies = 1
 	b.refused(CodeNotFound, Command{AddVolume: &AddVolume{Spec: v}})
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: g}})
 	b.refused(CodeInvalid, Command{AddVolume: &AddVolume{Spec: v}})
@@ -21,7 +23,8 @@ func TestGroupVolumes(t *testing.T) {
 	b.settle()
 	give(b, two, 0)
 	s := b.m.State()
-	made, epoch := s.Volume("v"), s.FailoverGroup("x").Epoch
+	made := s.Volume("v")
+	epoch := s.FailoverGroup("x").Epoch
 	if len(made.ReplicaNodes()) > 0 || !slices.Equal(s.Servers(made), []uint64{two}) {
 		t.Errorf("kept by %v, served by %v", made.ReplicaNodes(), s.Servers(made))
 	}
@@ -48,8 +51,10 @@ func TestGroupVolumes(t *testing.T) {
 func begunOnDRBD(t *testing.T) (b *bench, two uint64, begun VolumeBegun) {
 	b = newBench(t)
 	two = b.join("2", RoleData)
-	v, g := spec("v", "10.0.0.50/24"), groupSpec("x")
-	v.Group, v.Copies = "x", 1
+	v := spec("v", "10.0.0.50/24")
+	g := groupSpec("x")
+	v.Group = "x"
+	v.Copies = 1
 	g.Resources = append(g.Resources, config.GroupResource{DRBD: "r0"}, config.GroupResource{Volumes: "/srv/holdfast"})
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: g}})
 	b.must(Command{AddVolume: &AddVolume{Spec: v}})
@@ -92,7 +97,8 @@ func TestVolumeLeft(t *testing.T) {
 func TestStorageRolledBack(t *testing.T) {
 	b, two, begun := begunOnDRBD(t)
 	released := spec("released", "10.0.0.51/24")
-	released.Group, released.Copies = "x", 1
+	released.Group = "x"
+	released.Copies = 1
 	b.must(Command{AddVolume: &AddVolume{Spec: released}})
 	b.must(Command{SetCopies: &SetCopies{Name: "x", Epoch: begun.Epoch, Behind: two, By: 1}})
 	b.must(Command{RemoveVolume: &RemoveVolume{Name: "released"}})
@@ -107,12 +113,17 @@ func TestStorageRolledBack(t *testing.T) {
 
 func TestVolumeOnGroupAddress(t *testing.T) {
 	b := newBench(t)
-	g, floating, v := groupSpec("x"), spec("v", "10.0.0.77/24"), config.NewVolume("v")
+	g := groupSpec("x")
+	floating := spec("v", "10.0.0.77/24")
+	v := config.NewVolume("v")
 	g.Resources = append(g.Resources, config.GroupResource{Address: floating.Address.IP}, config.GroupResource{Volumes: "/srv/holdfast"})
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: g}})
-	floating.Group, floating.Copies = "x", 1
+	floating.Group = "x"
+	floating.Copies = 1
 	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: floating}})
-	v.Address.Kind, v.Listen, v.Copies = config.AddressListen, "10.0.0.77:2049", 1
+	v.Address.Kind = config.AddressListen
+	v.Listen = "10.0.0.77:2049"
+	v.Copies = 1
 	v.Complete()
 	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: v}})
 	v.Group = "x"

@@ -41,7 +41,8 @@ func emptyBench(t *testing.T) *bench {
 // do applies a command.
 func (b *bench) do(cmd Command) Result {
 	b.t.Helper()
-	cmd.Time, cmd.By = b.now, "test"
+	cmd.Time = b.now
+	cmd.By = "test"
 	entry, err := cmd.Encode()
 	if err != nil {
 		b.t.Fatal(err)

@@ -11,7 +11,9 @@ import (
 func TestCheckListeners(t *testing.T) {
 	listening := func(name, listen string, nodePort uint16) config.VolumeSpec {
 		v := config.NewVolume(name)
-		v.Address.Kind, v.Listen, v.NodePort = config.AddressListen, listen, nodePort
+		v.Address.Kind = config.AddressListen
+		v.Listen = listen
+		v.NodePort = nodePort
 		v.Complete()
 		return v
 	}
@@ -49,7 +51,7 @@ func TestCheckListeners(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := s.CheckListeners(&tt.v)
-			if (err == nil) != (tt.want == "") || err != nil && !strings.HasPrefix(err.Error(), tt.want) {
+			if (err == nil) != (tt.want == "") || (err != nil && !strings.HasPrefix(err.Error(), tt.want)) {
 				t.Errorf("%v, want %q", err, tt.want)
 			}
 		})

@@ -61,8 +61,13 @@ func (c *change) addNode(a *AddNode) error {
 	case t.Role == RoleWitness && t.Replaces == "" && c.state.witness() != nil:
 		return refuse(CodeConflict, "node %s is already the witness; a cluster can have only one", c.state.witness().Name)
 	}
-	n.Number, n.Role, n.Joined = c.state.NextNode, t.Role, c.cmd.Time
-	n.Standby, n.Leaving, n.Lost, n.ReplacedBy = false, false, false, 0
+	n.Number = c.state.NextNode
+	n.Role = t.Role
+	n.Joined = c.cmd.Time
+	n.Standby = false
+	n.Leaving = false
+	n.Lost = false
+	n.ReplacedBy = 0
 	c.state.NextNode++
 	if n.Role == RoleWitness {
 		n.Number |= durable.WitnessBit
@@ -84,7 +89,9 @@ func (c *change) replaceNode(name string, n *Node) {
 	if old == nil {
 		return // it was removed in the meantime
 	}
-	old.Leaving, old.Lost, old.ReplacedBy = true, true, n.Number
+	old.Leaving = true
+	old.Lost = true
+	old.ReplacedBy = n.Number
 	if n.Zone == "" {
 		n.Zone = old.Zone
 	}
@@ -132,7 +139,8 @@ func (c *change) reportNode(r *ReportNode) error {
 		n.MaxVersion = r.MaxVersion
 	}
 	if r.Serial != "" && r.Serial != n.Serial {
-		n.Serial, n.Expires = r.Serial, r.Expires
+		n.Serial = r.Serial
+		n.Expires = r.Expires
 	}
 	if r.Disks != nil {
 		return c.setDisks(n, *r.Disks, r.Encrypted)
@@ -146,7 +154,8 @@ func (c *change) setNode(set *SetNode) error {
 		return notFound("node", set.Name, "; the nodes are "+c.state.nodeList())
 	}
 	if set.Standby != nil && *set.Standby != n.Standby {
-		n.Standby, n.StandbyBy = *set.Standby, ""
+		n.Standby = *set.Standby
+		n.StandbyBy = ""
 		c.state.Revision++
 		if n.Standby {
 			n.StandbyBy = c.cmd.By
@@ -254,9 +263,11 @@ func (c *change) rename(from, to string) {
 	for i := range c.state.Volumes {
 		spec := &c.state.Volumes[i].Spec
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
-			spec.Nodes, spec.Copies = left, len(left)
+			spec.Nodes = left
+			spec.Copies = len(left)
 		}
-		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
+		spec.Prefer = replaceName(spec.Prefer, from, to)
+		if len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
 			spec.Failback.Policy = config.FailbackManual // no preferred node is left to fail back to
 		}
 	}
@@ -265,7 +276,8 @@ func (c *change) rename(from, to string) {
 		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
 			spec.Nodes = left
 		}
-		if spec.Prefer = replaceName(spec.Prefer, from, to); len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
+		spec.Prefer = replaceName(spec.Prefer, from, to)
+		if len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
 			spec.Failback.Policy = config.FailbackManual // no preferred node is left to fail back to
 		}
 	}
@@ -361,7 +373,7 @@ const maxNameBytes = 63
 func CheckName(kind, name string) error {
 	ok := name != "" && len(name) <= maxNameBytes
 	for i, r := range name {
-		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '_'
+		letter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || r == '_'
 		ok = ok && (letter || (i > 0 && (r == '-' || r == '.')))
 	}
 	if !ok {

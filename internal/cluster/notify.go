@@ -45,7 +45,8 @@ type Notified struct {
 
 // After returns the channel as it is after a delivery.
 func (c Channel) After(n *Notified) Channel {
-	c.Open, c.Failover = n.update(c.Open), max(c.Failover, n.Failover)
+	c.Open = n.update(c.Open)
+	c.Failover = max(c.Failover, n.Failover)
 	return c
 }
 

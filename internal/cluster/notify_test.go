@@ -38,7 +38,8 @@ func TestChannels(t *testing.T) {
 		t.Errorf("%d open alerts at revision %d", got, s.Revision)
 	}
 	apply()
-	if do(Command{Notified: sent}); len(s.Channels) != 0 || len(s.Events) != 3 {
+	do(Command{Notified: sent})
+	if len(s.Channels) != 0 || len(s.Events) != 3 {
 		t.Errorf("channels %v, events %v", s.Channels, s.Events)
 	}
 }

@@ -24,7 +24,7 @@ func (s *State) IsPair() bool {
 		return false
 	}
 	a, b := s.Nodes[0].Fence, s.Nodes[1].Fence
-	return a.PowersOff() && b.PowersOff() || a.Disk() != "" && b.Disk() != ""
+	return (a.PowersOff() && b.PowersOff()) || (a.Disk() != "" && b.Disk() != "")
 }
 
 // FencesFirst returns the node of a pair that should win the fencing race when the two lose

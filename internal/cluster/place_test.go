@@ -29,23 +29,33 @@ func TestPlace(t *testing.T) {
 		{"standby", func(s *State, _ *Volume) { s.Nodes[1].Standby = true }, 2, []uint64{1, 3}, 1, 0},
 		{"standby, no other node", func(s *State, _ *Volume) { s.Nodes[1].Standby = true }, 2, nil, 0, 0},
 		{"standby, others too", func(s *State, _ *Volume) { s.Nodes[0].Standby, s.Nodes[1].Standby = true, true }, 2, []uint64{1}, 0, 0},
-		{"standby, by preference", func(s *State, v *Volume) { s.Nodes[1].Standby, v.Spec.Prefer = true, []string{"c"} }, 2, []uint64{1, 3}, 3, 0},
+		{"standby, by preference", func(s *State, v *Volume) {
+			s.Nodes[1].Standby = true
+			v.Spec.Prefer = []string{"c"}
+		}, 2, []uint64{1, 3}, 3, 0},
 		{"leaving", func(s *State, _ *Volume) { s.Nodes[1].Leaving = true }, 2, []uint64{1, 3}, 1, 0},
 		{"no member any more", func(_ *State, v *Volume) { v.Members = []uint64{1, 3} }, 2, []uint64{1, 3}, 1, 0},
 		{"manual failback", func(_ *State, v *Volume) { v.Spec.Prefer = []string{"a"} }, 2, []uint64{1, 3}, 0, 0},
 		{"failback", func(_ *State, v *Volume) {
-			v.Spec.Prefer, v.Spec.Failback = []string{"a"}, config.Failback{Policy: config.FailbackAuto, After: config.Duration(time.Minute)}
+			v.Spec.Prefer = []string{"a"}
+			v.Spec.Failback = config.Failback{Policy: config.FailbackAuto, After: config.Duration(time.Minute)}
 		}, 2, []uint64{1, 3}, 1, 0},
 		{"failback later", func(_ *State, v *Volume) {
-			v.Spec.Prefer, v.Spec.Failback = []string{"a"}, config.Failback{Policy: config.FailbackAuto, After: config.Duration(2 * time.Minute)}
+			v.Spec.Prefer = []string{"a"}
+			v.Spec.Failback = config.Failback{Policy: config.FailbackAuto, After: config.Duration(2 * time.Minute)}
 		}, 2, []uint64{1, 3}, 0, time.Minute},
 		{"failback in maintenance", func(s *State, v *Volume) {
 			s.Maintenance = &Maintenance{}
-			v.Spec.Prefer, v.Spec.Failback = []string{"a"}, config.Failback{Policy: config.FailbackAuto}
+			v.Spec.Prefer = []string{"a"}
+			v.Spec.Failback = config.Failback{Policy: config.FailbackAuto}
 		}, 2, []uint64{1, 3}, 0, 0},
-		{"standby in maintenance", func(s *State, _ *Volume) { s.Maintenance, s.Nodes[1].Standby = &Maintenance{}, true }, 2, []uint64{1}, 1, 0},
+		{"standby in maintenance", func(s *State, _ *Volume) {
+			s.Maintenance = &Maintenance{}
+			s.Nodes[1].Standby = true
+		}, 2, []uint64{1}, 1, 0},
 		{"the preferred one is not able", func(_ *State, v *Volume) {
-			v.Spec.Prefer, v.Spec.Failback = []string{"a"}, config.Failback{Policy: config.FailbackAuto}
+			v.Spec.Prefer = []string{"a"}
+			v.Spec.Failback = config.Failback{Policy: config.FailbackAuto}
 		}, 2, []uint64{3}, 0, 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -87,7 +97,8 @@ func TestHome(t *testing.T) {
 	}
 	v.Spec.Prefer = nil
 	for id := range uint32(6) {
-		if v.ID = id + 1; s.Home(v.Resource())>>32 != 0 {
+		v.ID = id + 1
+		if s.Home(v.Resource())>>32 != 0 {
 			t.Error("a volume begins at its witness")
 		}
 	}
@@ -149,7 +160,8 @@ func TestMemberGenerations(t *testing.T) {
 func TestMoveSuperseded(t *testing.T) {
 	b := newBench(t)
 	b.join("2", RoleData)
-	four, five := b.join("4", RoleData), b.join("5", RoleData)
+	four := b.join("4", RoleData)
+	five := b.join("5", RoleData)
 	nodes := func(names ...string) {
 		t.Helper()
 		v := spec("v", "10.1.0.1/24")

@@ -108,7 +108,7 @@ func (s *State) LongestExtension() time.Duration {
 // stopped. It returns false if waiting alone can never guarantee that.
 func (s *State) Expiry(g *FailoverGroup) (time.Duration, bool) {
 	wait := s.Lease(g)
-	if g.Unmanaged || (g.Found || !g.Shared && g.WatchdogTimeout == 0) && !g.Spec.MayRunTwice {
+	if g.Unmanaged || ((g.Found || (!g.Shared && g.WatchdogTimeout == 0)) && !g.Spec.MayRunTwice) {
 		return 0, false
 	}
 	if !g.Shared {
@@ -149,7 +149,8 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	if g.Holder == 0 {
 		return s.planAssignment(g, r)
 	}
-	holder, on := r.node(g.Holder), s.HolderName(g)
+	holder := r.node(g.Holder)
+	on := s.HolderName(g)
 	if ended, ok := holder.Ended[name]; ok && ended.Epoch == g.Epoch {
 		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingStopped, Failure: ended.Failure}}, Why: "the group has stopped on node " + on}
 	}
@@ -257,7 +258,8 @@ func (s *State) planAssignment(g *FailoverGroup, r *Runners) GroupPlan {
 		why = "the node was selected as the target"
 	}
 	if slices.Contains(able, there) {
-		best, why = there, "the group is already active there"
+		best = there
+		why = "the group is already active there"
 	}
 	return GroupPlan{Command: &Command{AssignGroup: &AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.ListRevision, Node: best, WatchdogTimeout: r.Nodes[best].WatchdogTimeout, Found: best == there, Why: why}}, Why: "assigning the group to node " + s.NodeName(best) + ": " + why}
 }
@@ -266,16 +268,18 @@ func (s *State) planAssignment(g *FailoverGroup, r *Runners) GroupPlan {
 // process may have started. It returns the node that may adopt them, or 0 if none are active. If
 // the group cannot be assigned yet, it returns a plan with the reason.
 func (s *State) checkStray(g *FailoverGroup, r *Runners) (there uint64, wait *GroupPlan) {
-	name, untried := g.Spec.Name, g.AssignedRevision != g.ListRevision
+	name := g.Spec.Name
+	untried := g.AssignedRevision != g.ListRevision
 	there = s.AdoptingNode(g, r)
 	for _, number := range s.groupResource(g).Members {
-		n, node := r.node(number), s.NodeName(number)
+		n := r.node(number)
+		node := s.NodeName(number)
 		found, looked := n.Probes[name]
 		looked = looked && found.List == g.ListRevision
 		runs := looked && found.ActiveResources != "" && number != there
 		silent := n.Silence > s.BaseLease()/2 || n.Problem != ""
 		switch {
-		case number == g.Holder, g.Spec.MayRunTwice, silent && (g.Spec.Storage == config.StorageShared || !untried && !runs):
+		case number == g.Holder, g.Spec.MayRunTwice, silent && (g.Spec.Storage == config.StorageShared || (!untried && !runs)):
 		case silent:
 			return 0, &GroupPlan{Stuck: n.Silence > s.BaseLease(), Why: fmt.Sprintf("node %s has not reported whether any of the group's resources, such as its file system, are active there. On %s, run `%s`, or exclude that node with `holdfast group set %s --nodes NAMES`", node, node, enableRunner, name)}
 		case untried && !looked:
@@ -335,7 +339,8 @@ func (s *State) groupsOn(number uint64) int {
 func (s *State) eligibleRunners(g *FailoverGroup, r *Runners) (able []uint64, problems []string) {
 	var unheard []string
 	for _, number := range s.groupResource(g).Members {
-		n, name := r.node(number), s.NodeName(number)
+		n := r.node(number)
+		name := s.NodeName(number)
 		_, heard := r.Nodes[number]
 		failure := slices.IndexFunc(g.Failures, func(f GroupFailure) bool { return f.Node == number && f.Active(r.Now) })
 		switch {

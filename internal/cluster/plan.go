@@ -157,7 +157,8 @@ func (s *State) bestReplicaNode(r *Resource, have []uint64) uint64 {
 		// The first preference must get a replica so that it can lead. The other preferences may
 		// list every node, so they count for less than zones.
 		if at := slices.Index(r.Prefer, n.Name); at >= 0 {
-			if cost -= preferGain; at == 0 {
+			cost -= preferGain
+			if at == 0 {
 				cost -= firstGain
 			}
 		}

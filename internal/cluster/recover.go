@@ -52,11 +52,18 @@ func (c *change) recover(r *Recover) error {
 func (c *change) recoverVolume(v *Volume, on uint64, whole bool) {
 	from := c.state.names(v.Members)
 	v.Excluded = slices.DeleteFunc(append(slices.Clone(v.Excluded), v.ReplicaNodes()...), func(n uint64) bool { return n == on || durable.IsWitness(n) || c.state.Node(n) == nil })
-	v.FormerGroups, v.Whole = append(slices.Clone(v.FormerGroups), v.ID), whole
+	v.FormerGroups = append(slices.Clone(v.FormerGroups), v.ID)
+	v.Whole = whole
 	v.ID = c.state.NextVolume
 	c.state.NextVolume++
-	v.First, v.Members, v.Former = []transport.MemberID{transport.MemberID(on)}, []uint64{on}, nil
-	v.Generations, v.Changes, v.Rebuild, v.Restored, v.LastTerm = nil, 0, nil, "", 0
+	v.First = []transport.MemberID{transport.MemberID(on)}
+	v.Members = []uint64{on}
+	v.Former = nil
+	v.Generations = nil
+	v.Changes = 0
+	v.Rebuild = nil
+	v.Restored = ""
+	v.LastTerm = 0
 	has := "changes that only other nodes had are lost, and clients must reopen their files"
 	if whole {
 		has = "the copy contains all acknowledged changes"
@@ -81,7 +88,9 @@ func (c *change) abandonOthers(on uint64) {
 	}
 	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number != on })
 	survivor := c.state.Node(on)
-	survivor.Leaving, survivor.Lost, survivor.ReplacedBy = false, false, 0
+	survivor.Leaving = false
+	survivor.Lost = false
+	survivor.ReplacedBy = 0
 	c.state.Tokens = nil
 	c.event(event.Cluster, self, "", "the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data directories: %s", self, strings.Join(names, ", "))
 	for i := range c.state.Volumes {

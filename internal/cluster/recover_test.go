@@ -11,7 +11,8 @@ import (
 // nodes get only new replicas.
 func TestRecoverVolume(t *testing.T) {
 	b := newBench(t)
-	two, three := b.join("b", RoleData), b.join("c", RoleData)
+	two := b.join("b", RoleData)
+	three := b.join("c", RoleData)
 	s := spec("v", "10.0.0.50/24")
 	s.Copies = 2
 	b.must(Command{AddVolume: &AddVolume{Spec: s}})
@@ -41,13 +42,16 @@ func TestRecoverVolume(t *testing.T) {
 // TestRecoverAlone abandons all other nodes and the volumes that only they hold.
 func TestRecoverAlone(t *testing.T) {
 	b := newBench(t)
-	two, three := b.join("b", RoleData), b.join("c", RoleData)
+	two := b.join("b", RoleData)
+	three := b.join("c", RoleData)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.50/24")}})
 	other := spec("other", "10.0.0.51/24")
-	other.Copies, other.Nodes = 1, []string{"c"}
+	other.Copies = 1
+	other.Nodes = []string{"c"}
 	b.must(Command{AddVolume: &AddVolume{Spec: other}})
 	own := spec("own", "10.0.0.52/24")
-	own.Copies, own.Nodes = 1, []string{"b"}
+	own.Copies = 1
+	own.Nodes = []string{"b"}
 	b.must(Command{AddVolume: &AddVolume{Spec: own}})
 	b.settle()
 	before := b.m.State()

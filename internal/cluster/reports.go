@@ -91,7 +91,7 @@ func (c *change) trimReports() {
 		}
 		i := slices.IndexFunc(c.state.Reports, func(r Report) bool {
 			name := r.subject()
-			return counts[name] == most && (most > 1 || c.state.Volume(name) == nil && c.state.FailoverGroup(name) == nil)
+			return counts[name] == most && (most > 1 || (c.state.Volume(name) == nil && c.state.FailoverGroup(name) == nil))
 		})
 		if i < 0 {
 			return
@@ -120,7 +120,8 @@ func (c *change) takeovers(t *Takeovers) {
 func (c *change) newLeader(v *Volume, node uint64, r Report) {
 	if r.Term > v.LastTerm {
 		r.From = cmp.Or(r.From, c.state.NodeName(v.LastLeader))
-		v.LastLeader, v.LastTerm = node, r.Term
+		v.LastLeader = node
+		v.LastTerm = r.Term
 	}
 	if r.From == "" {
 		return // the volume's first leader
@@ -181,14 +182,15 @@ func (c *change) depart(g *FailoverGroup, e *GroupEnded) {
 		}
 		g.Departure = &r
 		return
-	case g.Departure != nil && g.Ending && (!g.Departure.Planned || e.How == EndingStopped && e.Failure == ""):
+	case g.Departure != nil && g.Ending && (!g.Departure.Planned || (e.How == EndingStopped && e.Failure == "")):
 		// A failure remains the cause, however the group was then ended.
 		r = *g.Departure
 	default:
 		r.Cause = clip(e.cause(node))
 	}
 	// A new leader may date the outage before the assignment, which cannot be.
-	if r.Outage = e.Down; c.cmd.Time.After(g.Since) {
+	r.Outage = e.Down
+	if c.cmd.Time.After(g.Since) {
 		r.Outage = min(e.Down, c.cmd.Time.Sub(g.Since))
 	}
 	r.Group, r.From, r.Time, r.AtLeast = g.Spec.Name, node, c.cmd.Time.Add(-r.Outage), r.AtLeast || e.AtLeast
@@ -222,7 +224,9 @@ func (c *change) arrive(g *FailoverGroup) {
 func (c *change) reportMove(g *FailoverGroup, unfinished bool) *Report {
 	r := *g.Departure
 	i := slices.IndexFunc(c.state.Reports, func(o Report) bool { return r.Epoch != 0 && o.Epoch == r.Epoch })
-	r.To, r.Epoch, r.Unfinished = c.state.NodeName(g.Holder), g.Epoch, unfinished
+	r.To = c.state.NodeName(g.Holder)
+	r.Epoch = g.Epoch
+	r.Unfinished = unfinished
 	r.Outage = max(r.Outage, c.cmd.Time.Sub(r.Time)) // the clock may have been set back
 	c.putReport(i, r)
 	return &r

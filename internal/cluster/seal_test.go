@@ -27,10 +27,12 @@ func (b *bench) enter(entry []byte) Result {
 // commands sealed by a data node may take effect, and only once.
 func TestSealedCommands(t *testing.T) {
 	b := emptyBench(t)
-	sealer, thief := NewSealer(bytes.Repeat([]byte{1}, 32)), NewSealer(bytes.Repeat([]byte{2}, 32))
+	sealer := NewSealer(bytes.Repeat([]byte{1}, 32))
+	thief := NewSealer(bytes.Repeat([]byte{2}, 32))
 	entry := func(s *Sealer, count uint64, cmd Command) []byte {
 		t.Helper()
-		cmd.Time, cmd.Count = b.now, count
+		cmd.Time = b.now
+		cmd.Count = count
 		text, err := cmd.Encode()
 		if err != nil {
 			t.Fatal(err)
@@ -40,11 +42,13 @@ func TestSealedCommands(t *testing.T) {
 		}
 		return s.Seal(text)
 	}
-	on, off := Command{SetMaintenance: &SetMaintenance{On: true}}, Command{SetMaintenance: &SetMaintenance{}}
+	on := Command{SetMaintenance: &SetMaintenance{On: true}}
+	off := Command{SetMaintenance: &SetMaintenance{}}
 	if r := b.enter(entry(sealer, 5, Command{Init: &Init{ID: "cid", Node: Node{Number: 1, MaxVersion: clusterversion.Newest}, SealedBy: sealer.Public()}})); r.Error != "" {
 		t.Fatal(r.Error)
 	}
-	begin, end := entry(sealer, 7, on), entry(sealer, 8, off)
+	begin := entry(sealer, 7, on)
+	end := entry(sealer, 8, off)
 	changed := bytes.Replace(entry(sealer, 9, on), []byte(`"on":true`), []byte(`"on":true `), 1)
 	remove := entry(sealer, 9, Command{RemoveVolume: &RemoveVolume{Name: "later"}})
 	for _, step := range []struct {

@@ -13,7 +13,8 @@ import (
 )
 
 func specWithSecrets(password string) *config.Spec {
-	with, command := []string{"community=" + password}, "/bin/db -p"+password
+	with := []string{"community=" + password}
+	command := "/bin/db -p" + password
 	return &config.Spec{
 		Nodes:   []config.NodeSpec{{Name: "a", Fence: config.Fence{Agent: "fence_apc", With: with}}},
 		Volumes: []config.VolumeSpec{{Name: "v", Address: config.Address{Agent: "a:b", With: with}}},
@@ -30,7 +31,8 @@ func specWithSecrets(password string) *config.Spec {
 }
 
 func TestConfigurationPrintsNoSecret(t *testing.T) {
-	old, next := specWithSecrets("oldSECRET"), specWithSecrets("newSECRET")
+	old := specWithSecrets("oldSECRET")
+	next := specWithSecrets("newSECRET")
 	changes := config.RedactedDiff(old, next)
 	if len(changes) != 4 {
 		t.Errorf("got the changes %v, want the fence, the address, the resources and the monitors", changes)

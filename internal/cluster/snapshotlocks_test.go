@@ -10,7 +10,8 @@ import (
 func TestConcurrentLocks(t *testing.T) {
 	b := newBench(t)
 	id := uint32(b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.50/24")}}).Number)
-	short, long := b.now.Add(time.Hour), b.now.Add(2*time.Hour)
+	short := b.now.Add(time.Hour)
+	long := b.now.Add(2 * time.Hour)
 	for _, tt := range []struct {
 		set  SetLock
 		want time.Time

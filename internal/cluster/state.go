@@ -360,7 +360,8 @@ func (g *Group) MemberIDs() []transport.MemberID {
 // old generation must be ignored. A node that is still in Former has not been removed yet, so it
 // keeps its generation.
 func (g *Group) setMembers(members []uint64) {
-	keepers, parts := g.ReplicaNodes(), make(map[uint64]uint32)
+	keepers := g.ReplicaNodes()
+	parts := make(map[uint64]uint32)
 	maps.Copy(parts, g.Generations)
 	g.Changes++
 	for _, n := range members {

@@ -35,7 +35,8 @@ func (s *State) unmetPlacement(v *Volume) []UnmetSetting {
 		return nil
 	}
 	var all []UnmetSetting
-	members, remedy := v.DataMembers(), fmt.Sprintf("use `holdfast volume set %s --nodes` to move the copies", v.Spec.Name)
+	members := v.DataMembers()
+	remedy := fmt.Sprintf("use `holdfast volume set %s --nodes` to move the copies", v.Spec.Name)
 	if len(r.Prefer) > 0 {
 		if n := s.NodeNamed(r.Prefer[0]); n != nil && !slices.Contains(members, n.Number) {
 			all = append(all, UnmetSetting{"the preference for node " + n.Name, "that node has no copy; " + remedy})
@@ -47,7 +48,8 @@ func (s *State) unmetPlacement(v *Volume) []UnmetSetting {
 	copies, crowded := make(map[string]int), ""
 	for _, m := range members {
 		if n := s.Node(m); n != nil && n.Zone != "" {
-			if copies[n.Zone]++; 2*copies[n.Zone] > len(members) && copies[n.Zone] > 1 {
+			copies[n.Zone]++
+			if 2*copies[n.Zone] > len(members) && copies[n.Zone] > 1 {
 				crowded = n.Zone
 			}
 		}

@@ -23,7 +23,8 @@ func TestUnmet(t *testing.T) {
 			s.Nodes = append(s.Nodes, Node{Number: uint64(i + 1), Name: "abcd"[i : i+1], Role: RoleData, Zone: tt.zones[i : i+1]})
 		}
 		v := &Volume{Group: Group{Members: []uint64{1, 2, 3}}}
-		v.Spec.Copies, v.Spec.Prefer = 3, tt.prefer
+		v.Spec.Copies = 3
+		v.Spec.Prefer = tt.prefer
 		if got := append(s.UnmetSettings(v), UnmetSetting{})[0]; got.Setting != tt.want {
 			t.Errorf("%s: %+v, want %q", tt.name, got, tt.want)
 		}

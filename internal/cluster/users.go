@@ -108,12 +108,16 @@ func (c *change) setUser(set *SetUser) error {
 		return notFound("volume", next.Volume, c.state.volumeList())
 	}
 	what := "was added"
-	next.Issuers, next.Changed = nil, c.cmd.Time
+	next.Issuers = nil
+	next.Changed = c.cmd.Time
 	switch {
 	case set.New:
 	case next.Hash == "":
 		what = "was changed"
-		next.Hash, next.Token, next.Expires, next.Issuers = old.Hash, old.Token, old.Expires, old.Issuers
+		next.Hash = old.Hash
+		next.Token = old.Token
+		next.Expires = old.Expires
+		next.Issuers = old.Issuers
 	case next.Hash == old.Hash && next.Role == old.Role && next.Volume == old.Volume && next.Expires.Equal(old.Expires):
 		return nil // a chosen token was set again
 	case next.Token:

@@ -70,7 +70,8 @@ func TestEndedSessionsAreBounded(t *testing.T) {
 		t.Errorf("%d sessions, from %v", len(ended), ended[:2])
 	}
 	b.now = b.now.Add(time.Hour)
-	if end("last", "bob"); len(b.m.State().EndedSessions) != 1 {
+	end("last", "bob")
+	if len(b.m.State().EndedSessions) != 1 {
 		t.Error("expired sessions are kept")
 	}
 }

@@ -52,11 +52,13 @@ func (c *change) createVolume(a *AddVolume) error {
 		if err := CheckEncryption(&v.Spec, c.state.Node(a.On)); err != nil {
 			return err
 		}
-		v.Handle, v.Members = a.Handle, []uint64{a.On}
+		v.Handle = a.Handle
+		v.Members = []uint64{a.On}
 	}
 	where := c.state.names(v.Members)
 	if v.OnGroup() {
-		v.Members, where = []uint64{}, "the storage of group "+v.Spec.Group
+		v.Members = []uint64{}
+		where = "the storage of group " + v.Spec.Group
 	} else if err := CheckEncryption(&v.Spec, c.state.candidates(&v)...); len(v.Members) == 0 && err != nil {
 		return err
 	} else if len(v.Members) == 0 && v.Spec.Disk != "" {
@@ -308,7 +310,8 @@ func (c *change) membersDone(d *MembersDone) error {
 	for _, n := range v.Former {
 		delete(parts, n)
 	}
-	v.Generations, v.Former = parts, nil
+	v.Generations = parts
+	v.Former = nil
 	return nil
 }
 
@@ -327,7 +330,7 @@ func (c *change) rebuildCopy(r *RebuildCopy) error {
 		return refuse(CodeConflict, "node %s has no copy of volume %s, which is on %s", n.Name, v.Spec.Name, c.state.names(v.DataMembers()))
 	case slices.Equal(v.DataMembers(), []uint64{n.Number}):
 		return refuse(CodeConflict, "node %s holds the only copy of volume %s", n.Name, v.Spec.Name)
-	case r.Automatic && len(v.Former) > 0 || len(v.Rebuild) > 0: // a wrong copy holds up a move
+	case (r.Automatic && len(v.Former) > 0) || len(v.Rebuild) > 0: // a wrong copy holds up a move
 		return refuse(CodeConflict, "the copies of volume %s are moving; wait until `holdfast status` shows that they are in sync", v.Spec.Name)
 	case r.Automatic && !v.RecentRebuild(n.Number, c.cmd.Time).IsZero():
 		return refuse(CodeConflict, "the copy of volume %s on node %s was already rebuilt automatically within the last week; check its disk", v.Spec.Name, n.Name)

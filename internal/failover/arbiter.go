@@ -68,7 +68,8 @@ func Leaderless(lease time.Duration) time.Duration { return (stallThreshold + le
 // silent. If all machines were stalled together, the others still need time to stop their groups.
 func (a *Arbiter) detectStall(now time.Duration) {
 	if gap := now - a.last; gap > stallThreshold {
-		a.began, a.lastStall = a.began+gap, now
+		a.began = a.began + gap
+		a.lastStall = now
 		for _, n := range a.nodes {
 			n.lastGrant += gap
 		}
@@ -87,7 +88,8 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 	}
 	if slices.Contains(n.formerBoots, r.Boot) {
 		if at, off := a.off[node]; off && now-at > ghostAfter {
-			n.ghost, n.report.Problem = true, "the node kept running after it was reported as fenced, so its fencing device must control a different machine. Correct the fencing configuration and reboot the node"
+			n.ghost = true
+			n.report.Problem = "the node kept running after it was reported as fenced, so its fencing device must control a different machine. Correct the fencing configuration and reboot the node"
 		}
 		return Answer{} // a delayed request from before the machine rebooted
 	}
@@ -98,7 +100,8 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 	if r.Problem == "" && (n.report.Problem != "" || now-n.lastGrant > s.BaseLease()/2) {
 		n.ableSince = now
 	}
-	if n.report = r; a.denyRenewal(s, node, now) {
+	n.report = r
+	if a.denyRenewal(s, node, now) {
 		return Answer{}
 	}
 	n.lastGrant = now
@@ -110,7 +113,7 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 	for i := range s.Failover {
 		g := &s.Failover[i]
 		may := !g.Deleted && s.MayRun(g, node)
-		answer.Watchdog = answer.Watchdog || g.Spec.Storage != config.StorageShared && (may || g.Holder == node)
+		answer.Watchdog = answer.Watchdog || (g.Spec.Storage != config.StorageShared && (may || g.Holder == node))
 		if g.Holder != node {
 			if !may {
 				continue
@@ -119,7 +122,7 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 				seen = a.Observe(s, now, time.Time{})
 			}
 			there := s.AdoptingNode(g, seen)
-			answer.Others = append(answer.Others, Other{Spec: g.Spec, List: g.ListRevision, Unproven: g.Unproven(), Unmanaged: g.Unmanaged, Held: g.AssignedRevision == g.ListRevision || there != 0 && there != node})
+			answer.Others = append(answer.Others, Other{Spec: g.Spec, List: g.ListRevision, Unproven: g.Unproven(), Unmanaged: g.Unmanaged, Held: g.AssignedRevision == g.ListRevision || (there != 0 && there != node)})
 			continue
 		}
 		if said, ok := a.Report(node, g.Spec.Name, g.Epoch); ok && said.State == Ended {
@@ -197,7 +200,8 @@ func (a *Arbiter) Observe(s *cluster.State, now time.Duration, wall time.Time) *
 		}
 		for _, g := range n.report.Groups {
 			if g.Hangs && n.assessed {
-				seen.HungEpochs, seen.NeededBy = append(seen.HungEpochs, g.Epoch), n.dependents
+				seen.HungEpochs = append(seen.HungEpochs, g.Epoch)
+				seen.NeededBy = n.dependents
 			}
 			if g.State == Ended {
 				seen.Ended[g.Name] = cluster.RunResult{Epoch: g.Epoch, Failure: g.Problem}

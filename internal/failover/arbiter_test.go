@@ -40,7 +40,8 @@ func TestConfirm(t *testing.T) {
 	if a.Confirm(s, "x", 3, now) {
 		t.Error("a machine is off that has just answered")
 	}
-	if silence(time.Minute); !a.Confirm(s, "x", 3, now) {
+	silence(time.Minute)
+	if !a.Confirm(s, "x", 3, now) {
 		t.Error("a person is not believed")
 	}
 	if !order(now, "2").Over {
@@ -57,7 +58,8 @@ func TestLeaderStall(t *testing.T) {
 	}
 	for _, asked := range []bool{false, true} {
 		var a Arbiter
-		if a.Begin(1, time.Hour); asked {
+		a.Begin(1, time.Hour)
+		if asked {
 			a.Ask(s, 1, time.Hour, Report{Boot: "1"})
 		}
 		if c := a.Plan(s, 2*time.Hour, time.Time{}); len(c) > 0 {
@@ -106,7 +108,8 @@ func TestFence(t *testing.T) {
 	// All remaining machines have just booted.
 	up = time.Minute
 	pass()
-	if plan(); asks(2, "1") != "" {
+	plan()
+	if asks(2, "1") != "" {
 		t.Error("a machine that has just booted turns others off")
 	}
 	up = time.Hour
@@ -141,7 +144,8 @@ func TestFence(t *testing.T) {
 	if e := plan(); e == nil || e.How != cluster.EndingFenced {
 		t.Errorf("%+v", e)
 	}
-	if s.Failover[0].Holder = 0; a.devices(s, 3)[0].StayOff {
+	s.Failover[0].Holder = 0
+	if a.devices(s, 3)[0].StayOff {
 		t.Error("it is left off")
 	}
 }
@@ -166,7 +170,10 @@ func TestFound(t *testing.T) {
 	}
 	c := after(Report{Probes: []ProbeReport{{Name: "x", List: 1, Runs: "mount"}}})
 	g := &s.Failover[0]
-	g.Holder, g.Found, g.Epoch, g.WatchdogTimeout = c[0].AssignGroup.Node, c[0].AssignGroup.Found, 1, time.Second
+	g.Holder = c[0].AssignGroup.Node
+	g.Found = c[0].AssignGroup.Found
+	g.Epoch = 1
+	g.WatchdogTimeout = time.Second
 	for ; now < time.Minute; now += time.Second {
 		if c := a.Plan(s, now, time.Time{}); len(c) > 0 {
 			t.Fatalf("it still runs on a: %+v", c[0].GroupEnded)

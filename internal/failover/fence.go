@@ -76,7 +76,9 @@ func (a *Arbiter) fence(node uint64, now, hold time.Duration) {
 		for _, number := range slices.Sorted(maps.Keys(a.nodes)) {
 			if able(number) && !slices.Contains(f.tried, number) {
 				a.orders++
-				f.order, f.by, f.since = fmt.Sprintf("%d-%d", a.term, a.orders), number, now
+				f.order = fmt.Sprintf("%d-%d", a.term, a.orders)
+				f.by = number
+				f.since = now
 				f.tried = append(f.tried, number)
 				return
 			}
@@ -91,7 +93,9 @@ func (a *Arbiter) handleFenceReports(reports []FenceReport, now time.Duration) {
 		if f == nil || f.order == "" || r.Order != f.order {
 			continue // the target has reported since, or the order has gone to another machine
 		}
-		if f.order, f.problem = "", r.Problem; !r.Done {
+		f.order = ""
+		f.problem = r.Problem
+		if !r.Done {
 			continue
 		}
 		a.TurnedOff(r.Node, now)
@@ -122,7 +126,7 @@ func (a *Arbiter) devices(s *cluster.State, node uint64) []Fence {
 		}
 		_, off := a.off[n.Number]
 		holds := slices.ContainsFunc(s.Failover, func(g cluster.FailoverGroup) bool { return g.Holder == n.Number && !g.Shared })
-		d := Fence{Node: n.Number, Device: n.Fence, StayOff: holds || !off && s.IsPair()}
+		d := Fence{Node: n.Number, Device: n.Fence, StayOff: holds || (!off && s.IsPair())}
 		if f := a.fencing[n.Number]; f != nil && f.by == node {
 			d.Order = f.order
 		}

@@ -16,7 +16,8 @@ func (r *Report) Hangs() bool {
 // machine is not reset until its dependents have been recorded.
 func (a *Arbiter) SetDependents(node uint64, by []string) {
 	if n := a.nodes[node]; n != nil {
-		n.dependents, n.assessed = by, true
+		n.dependents = by
+		n.assessed = true
 	}
 }
 

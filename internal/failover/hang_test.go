@@ -37,11 +37,13 @@ func TestHang(t *testing.T) {
 			}
 			var a Arbiter
 			a.Begin(1, 0)
-			g, said := &s.Failover[0], GroupReport{Name: "x", Epoch: 3, State: Running, Hangs: true}
+			g := &s.Failover[0]
+			said := GroupReport{Name: "x", Epoch: 3, State: Running, Hangs: true}
 			var now, permitted time.Duration
 			for now = time.Second; now < time.Minute; now += time.Second {
 				if answer := a.Ask(s, 1, now, Report{Groups: []GroupReport{said}}); answer.For > 0 {
-					if permitted = now + answer.For; answer.Groups[0].Stop {
+					permitted = now + answer.For
+					if answer.Groups[0].Stop {
 						said.State = Stopping
 					}
 				}
@@ -49,7 +51,8 @@ func TestHang(t *testing.T) {
 				a.SetDependents(1, tt.needed)
 				a.SetDependents(2, nil)
 				for _, c := range a.Plan(s, now, time.Time{}) {
-					if g.Ending = true; c.GroupEnded == nil {
+					g.Ending = true
+					if c.GroupEnded == nil {
 						continue
 					}
 					if tt.stays != "" || now <= permitted+g.WatchdogTimeout || c.GroupEnded.Failure == "" {

@@ -79,11 +79,16 @@ func (t *LeaseHolder) HandleAnswer(asked time.Duration, a Answer) {
 			*r = run{Order: o, state: Starting}
 		}
 		if o.Unmanaged != r.Order.Unmanaged && r.state != Stopping {
-			r.state, r.begun = Starting, false
+			r.state = Starting
+			r.begun = false
 		}
-		r.Order.Behind, r.Order.Spec.Monitors = o.Behind, o.Spec.Monitors
-		r.Order.List, r.Order.Extension, r.Order.Unmanaged = o.List, o.Extension, o.Unmanaged
-		r.Order.Stop, r.Order.Over = r.Order.Stop || o.Stop, r.Order.Over || o.Over
+		r.Order.Behind = o.Behind
+		r.Order.Spec.Monitors = o.Spec.Monitors
+		r.Order.List = o.List
+		r.Order.Extension = o.Extension
+		r.Order.Unmanaged = o.Unmanaged
+		r.Order.Stop = r.Order.Stop || o.Stop
+		r.Order.Over = r.Order.Over || o.Over
 		if !r.Order.Over {
 			r.extend(asked, a.For)
 		}
@@ -107,7 +112,8 @@ func (t *LeaseHolder) Keep(asked, more time.Duration) {
 
 func (r *run) extend(asked, more time.Duration) {
 	asked += r.Order.Extension
-	r.Until, r.StopAt = max(r.Until, asked+more), max(r.StopAt, asked+more*2/3)
+	r.Until = max(r.Until, asked+more)
+	r.StopAt = max(r.StopAt, asked+more*2/3)
 }
 
 func has(a *Answer, name string) bool {
@@ -123,21 +129,22 @@ func (t *LeaseHolder) find(name string) *run {
 
 // shouldRun reports whether a group should be running.
 func (t *LeaseHolder) shouldRun(r *run, now time.Duration) bool {
-	return r.unmanaged() || now < r.StopAt && !r.Order.Stop && !r.Order.Over && r.Failure == ""
+	return r.unmanaged() || (now < r.StopAt && !r.Order.Stop && !r.Order.Over && r.Failure == "")
 }
 
 // Next returns the actions to perform now.
 func (t *LeaseHolder) Next(now time.Duration) []Action {
 	var actions []Action
 	for _, r := range t.runs {
-		if r.Ended || r.unmanaged() && r.state == Stopping { // a stop that has failed is not repeated
+		if r.Ended || (r.unmanaged() && r.state == Stopping) { // a stop that has failed is not repeated
 			continue
 		}
 		if o := &r.Order; r.state == Starting && !r.begun && !o.Unmanaged && t.shouldRun(r, now) && o.Reset > 0 && (t.Reset == 0 || t.Reset > o.Reset) {
 			r.Failure = "the watchdog that the node had when it was assigned the group is no longer available"
 		}
 		if r.state != Stopping && !t.shouldRun(r, now) {
-			r.state, r.begun = Stopping, false
+			r.state = Stopping
+			r.begun = false
 		}
 		if !r.begun && now >= r.retryAt {
 			r.begun = true
@@ -170,7 +177,8 @@ func (t *LeaseHolder) Stopped(name string, epoch uint64, now time.Duration, prob
 	}
 	r.problem = problem
 	if problem != "" {
-		r.begun, r.retryAt = false, now+stopRetryInterval
+		r.begun = false
+		r.retryAt = now + stopRetryInterval
 		return
 	}
 	r.Ended = true
@@ -264,9 +272,11 @@ func (t *LeaseHolder) Report() []GroupReport {
 	var all []GroupReport
 	for _, r := range t.runs {
 		g := GroupReport{Name: r.Order.Spec.Name, Epoch: r.Order.Epoch, State: r.state, Problem: cmp.Or(r.problem, r.Failure), CaughtUp: r.caughtUp}
-		g.List, g.Unmanaged = r.Order.List, r.Order.Unmanaged
+		g.List = r.Order.List
+		g.Unmanaged = r.Order.Unmanaged
 		if r.Ended {
-			g.State, g.Problem = Ended, r.Failure
+			g.State = Ended
+			g.Problem = r.Failure
 		}
 		all = append(all, g)
 	}

@@ -75,7 +75,8 @@ func TestAccessTimes(t *testing.T) {
 	}
 	for _, overtakes := range []bool{false, true} {
 		setBack()
-		if read(h.current(f).Ctime); !overtakes {
+		read(h.current(f).Ctime)
+		if !overtakes {
 			setBack()
 		}
 		payload := h.v.Accessed()

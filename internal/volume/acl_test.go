@@ -50,7 +50,8 @@ func TestACLAccess(t *testing.T) {
 }
 
 func TestSetACL(t *testing.T) {
-	w, list := newWorld(t), aclWith(t, 0o750, acl.Entry{Tag: acl.User, ID: 200, Perm: 7})
+	w := newWorld(t)
+	list := aclWith(t, 0o750, acl.Entry{Tag: acl.User, ID: 200, Perm: 7})
 	set := func(c *schema.Cred, path string, attr namespace.SetAttr) func(*Tx) nfsstatus.Status {
 		return func(tx *Tx) nfsstatus.Status { return second(tx.Tree.SetAttr(c, w.at(path), attr, false)) }
 	}

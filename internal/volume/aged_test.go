@@ -61,7 +61,8 @@ func agingSpool(d diskSite) func() {
 func agingImage(d diskSite) func() {
 	const blocks = 1024
 	var ino schema.Ino
-	rnd, data := rand.New(rand.NewPCG(1, 2)), noise(1, blocks*content.BlockBytes)
+	rnd := rand.New(rand.NewPCG(1, 2))
+	data := noise(1, blocks*content.BlockBytes)
 	d.do(func(tx *Tx) {
 		n := must(d.t)(tx.Tree.Create(nil, d.inodeIn(tx, schema.RootIno), "image", schema.TypeFile, namespace.CreateAttr{}))
 		ino = must(d.t)(tx.Files.Write(nil, n, 0, data)).Ino
@@ -85,7 +86,8 @@ func age(d diskSite, round func()) func() {
 	return func() {
 		round()
 		d.snapshot(fmt.Sprint("s", rounds))
-		if rounds++; rounds > 2 {
+		rounds++
+		if rounds > 2 {
 			d.apply(EntryDataset, (&dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/", Name: fmt.Sprint("s", rounds-3)}}).Encode())
 		}
 		for d.v.HasWork() {
@@ -99,7 +101,8 @@ func TestAging(t *testing.T) {
 	for _, w := range agingWorkloads {
 		t.Run(w.name, func(t *testing.T) {
 			d := newDiskSite(t, func(*Builder) []schema.DirEntry { return nil })
-			round, disk := age(d, w.start(d)), d.store.(*diskstore.Disk)
+			round := age(d, w.start(d))
+			disk := d.store.(*diskstore.Disk)
 			for range 10 {
 				round()
 			}
@@ -109,7 +112,8 @@ func TestAging(t *testing.T) {
 				round()
 			}
 			keys := float64(disk.Scanned()-before) / rounds / agingRequests
-			if t.Logf("a request visits %.1f keys", keys); keys > most {
+			t.Logf("a request visits %.1f keys", keys)
+			if keys > most {
 				t.Errorf("want at most %d", most)
 			}
 		})
@@ -122,7 +126,8 @@ func BenchmarkAging(b *testing.B) {
 		for _, rounds := range []int{0, 200} {
 			b.Run(fmt.Sprint(w.name, "/after=", rounds), func(b *testing.B) {
 				d := newDiskSite(b, func(*Builder) []schema.DirEntry { return nil })
-				round, disk := age(d, w.start(d)), d.store.(*diskstore.Disk)
+				round := age(d, w.start(d))
+				disk := d.store.(*diskstore.Disk)
 				for range rounds {
 					round()
 				}

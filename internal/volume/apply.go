@@ -172,7 +172,8 @@ func (tx *Tx) command(payload []byte) error {
 	if len(payload) < 8 {
 		return fmt.Errorf("%w: command of %d bytes", schema.ErrBadEntry, len(payload))
 	}
-	prog, vers := binary.BigEndian.Uint32(payload), binary.BigEndian.Uint32(payload[4:])
+	prog := binary.BigEndian.Uint32(payload)
+	vers := binary.BigEndian.Uint32(payload[4:])
 	for i := range tx.v.programs {
 		if p := &tx.v.programs[i]; p.prog == prog && p.vers == vers {
 			if err := p.Command(tx, payload[8:]); err != nil {

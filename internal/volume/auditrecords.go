@@ -27,7 +27,8 @@ func (tx *Tx) Refuses(export uint32, st nfsstatus.Status) bool {
 func (tx *Tx) NoteRefusal(op string, st nfsstatus.Status, h schema.Handle, name []byte) {
 	r := schema.AuditRecord{Op: op, Status: st, Ino: h.Ino}
 	if len(name) > 0 {
-		r.At, r.Ino = schema.Place{Dir: h.Ino, Name: string(name[:min(len(name), schema.MaxNameBytes)])}, 0
+		r.At = schema.Place{Dir: h.Ino, Name: string(name[:min(len(name), schema.MaxNameBytes)])}
+		r.Ino = 0
 	}
 	tx.meta.Note(h.Export, &r)
 }
@@ -53,7 +54,8 @@ func (tx *Tx) noteOpen(h schema.Handle, writes, implied bool) {
 func (tx *Tx) attribute(req *Request) []schema.AuditRecord {
 	for i := range tx.meta.Audit {
 		r, auth := &tx.meta.Audit[i], &req.Call.Auth
-		if r.Time, r.Client, r.Principal = req.Time, req.Client.Addr().Unmap(), auth.Principal; auth.HasUser() {
+		r.Time, r.Client, r.Principal = req.Time, req.Client.Addr().Unmap(), auth.Principal
+		if auth.HasUser() {
 			r.User = strconv.FormatUint(uint64(auth.UID), 10)
 		}
 	}
@@ -68,12 +70,13 @@ func Audited(exports []schema.Export) bool {
 // noteCommand records an administrator's command and its outcome.
 func (tx *Tx) noteCommand(c *dataset.Command, refusal *cause.Error) {
 	path, text := c.Describe()
-	if c.By == "" || text == "" || !Audited(tx.Exports()) || refusal != nil && refusal.Code != cause.Conflict {
+	if c.By == "" || text == "" || !Audited(tx.Exports()) || (refusal != nil && refusal.Code != cause.Conflict) {
 		return
 	}
 	r := schema.AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, User: c.By, At: schema.Place{Name: path}, Detail: text}
 	if refusal != nil {
-		r.Status, r.Detail = nfsstatus.ErrPerm, text+": "+refusal.Message
+		r.Status = nfsstatus.ErrPerm
+		r.Detail = text + ": " + refusal.Message
 	} else if c.Rollback != nil || c.Destroy != nil {
 		r.Replaced = schema.RootIno
 	}

@@ -135,7 +135,8 @@ func (s *site) follow(log []logged, index uint64) (reply []byte) {
 
 func (s *site) propose(e Entry, fn func(tx *Tx)) (reply []byte) {
 	s.t.Helper()
-	e.Time, e.Room = int64(len(s.log)), s.room
+	e.Time = int64(len(s.log))
+	e.Room = s.room
 	return s.follow(append(s.log, logged{e.Encode(), fn}), uint64(len(s.log)+1))
 }
 
@@ -289,7 +290,8 @@ const modelBlocks = 3*content.ChunkBlocks + 8
 // grow extends the file to at least end, an offset in the window.
 func (f *plainFile) grow(end uint64) {
 	if f.inline && f.base+end > schema.InlineBytes {
-		f.inline, f.data[0] = false, f.size > 0
+		f.inline = false
+		f.data[0] = f.size > 0
 	}
 	f.size = max(f.size, f.base+end)
 }
@@ -454,7 +456,8 @@ func (m *fileModel) compareAll(s *site) (stored uint64) {
 	for _, f := range m.files {
 		m.compare(s, f)
 		used, data := f.space()
-		want, stored = want+schema.InodeCost+schema.NameCost+used, stored+data
+		want = want + schema.InodeCost + schema.NameCost + used
+		stored = stored + data
 	}
 	if used, _ := s.v.Usage(); used != want {
 		m.t.Fatalf("at %d: usage %d, want %d", s.v.Applied(), used, want)

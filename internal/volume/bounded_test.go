@@ -88,7 +88,8 @@ func newHugeSite(t testing.TB, s store.Store, shape int, pieces uint64) *hugeSit
 	bulk := make([]byte, packSlotBytes)
 	for off := uint64(0); off < h.size; {
 		h.request("/a/f", func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-			tx.meta.Entry, tx.Files.Bulk = bulk, bulk
+			tx.meta.Entry = bulk
+			tx.Files.Bulk = bulk
 			for at := 0; at < len(bulk) && off < h.size; at, off = at+content.BlockBytes, off+hugePiece {
 				n = must(t)(hugeShapes[shape].fill(tx, n, off, bulk[at:][:content.BlockBytes]))
 			}
@@ -96,7 +97,8 @@ func newHugeSite(t testing.TB, s store.Store, shape int, pieces uint64) *hugeSit
 		})
 	}
 	check(t, s.FlushMeta(t.Context()))
-	h.records, h.cpu = 0, 0
+	h.records = 0
+	h.cpu = 0
 	return h
 }
 
@@ -212,7 +214,8 @@ func TestHugeFiles(t *testing.T) {
 				h.harness = &harness{t: t, store: h.meter, packs: &testPacks{}}
 				h.open()
 				want := op.run(h)
-				if h.finish(); h.records > most {
+				h.finish()
+				if h.records > most {
 					t.Errorf("an entry has read and changed %d records, want at most %d", h.records, most)
 				}
 				_, err := fsck.Structure(h.store, schema.HashName)
@@ -249,7 +252,10 @@ func TestSpaceOfHugeFile(t *testing.T) {
 // TestPendingSpace checks that a request waits for a job if, and only if, that may free its space.
 func TestPendingSpace(t *testing.T) {
 	limit := func(h *hugeSite, bytes uint64) { h.setLimit(bytes) }
-	disk := func(h *hugeSite, bytes uint64) { h.room.Full, h.room.Ceiling = true, bytes }
+	disk := func(h *hugeSite, bytes uint64) {
+		h.room.Full = true
+		h.room.Ceiling = bytes
+	}
 	quota := func(h *hugeSite, bytes uint64) {
 		h.apply(EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a", Quota: exportfs.Quota{EachUser: exportfs.Usage{Bytes: bytes}}}}))
 	}
@@ -343,7 +349,9 @@ func TestPunchOnFullDisk(t *testing.T) {
 			}
 			punch(0, h.size*3/4)
 			prepare(h)
-			h.room.Full, h.room.Ceiling, h.room.Brim = true, 1, 1
+			h.room.Full = true
+			h.room.Ceiling = 1
+			h.room.Brim = 1
 			punch(h.size*3/4, h.size/4)
 		})
 	}
@@ -358,7 +366,8 @@ type lockWatcher struct {
 }
 
 func (w *lockWatcher) Err() error {
-	w.most, w.meter.records = max(w.most, w.meter.records), 0
+	w.most = max(w.most, w.meter.records)
+	w.meter.records = 0
 	return nil
 }
 
@@ -372,7 +381,8 @@ func TestFreesOfHugeFile(t *testing.T) {
 	h.meter.records = 0
 	w := &lockWatcher{Context: t.Context(), meter: h.meter}
 	bytes, err := h.v.catalog.Frees(w, "/a", []string{"s"}, math.MaxUint64)
-	if check(t, err); bytes/content.BlockBytes != pieces || w.most > most {
+	check(t, err)
+	if bytes/content.BlockBytes != pieces || w.most > most {
 		t.Errorf("got %d blocks, and %d records in one hold; want %d, and at most %d", bytes/content.BlockBytes, w.most, pieces, most)
 	}
 }

@@ -68,7 +68,8 @@ func NewBuilder(s store.Store, epoch Epoch) (*Builder, error) {
 		failed = s.RemoveObject(id)
 		return failed == nil
 	})
-	if err = errors.Join(failed, err); err != nil {
+	err = errors.Join(failed, err)
+	if err != nil {
 		return nil, fmt.Errorf("build a volume: remove the remains of another attempt: %w", err)
 	}
 	return b, nil
@@ -85,10 +86,12 @@ func (b *Builder) Next() schema.Ino {
 // without holes.
 func (b *Builder) Put(n *schema.Inode, data []DataRange, xattrs map[string][]byte) error {
 	m := *n
-	m.Gen, m.Change = schema.RandomGeneration(b.epoch.Random, m.Ino), builtIndex
+	m.Gen = schema.RandomGeneration(b.epoch.Random, m.Ino)
+	m.Change = builtIndex
 	switch {
 	case m.Type == schema.TypeSymlink:
-		m.Size, m.Used = uint64(len(m.Target)), uint64(len(m.Target))
+		m.Size = uint64(len(m.Target))
+		m.Used = uint64(len(m.Target))
 	case m.Type != schema.TypeFile:
 	case m.Size == 0:
 		m.Inline = true
@@ -152,7 +155,8 @@ func (b *Builder) PutNames(dir schema.Ino, entries []schema.DirEntry) error {
 		if err := b.set(schema.DirentKey(dir, e.Cookie+ordinal), d.Encode()); err != nil {
 			return err
 		}
-		if ordinal++; !same {
+		ordinal++
+		if !same {
 			ordinal = 0
 		}
 	}
@@ -177,7 +181,8 @@ func (b *Builder) adopt(n *schema.Inode, data []DataRange) error {
 	}
 	for _, d := range data {
 		for from, to := d.From, min(d.To, n.Size); from < to; from += adoptStep {
-			if t.Adopt(&f, from, min(from+adoptStep, to)); t.Changes() < installChanges {
+			t.Adopt(&f, from, min(from+adoptStep, to))
+			if t.Changes() < installChanges {
 				continue
 			}
 			if err := cmp.Or(publish(), b.commit()); err != nil {

@@ -89,7 +89,8 @@ func TestBuilder(t *testing.T) {
 		}
 	})
 	// Usage must match a recount of all inodes, even after they are changed and removed.
-	root, files := h.root(), []*schema.Inode{h.inode(small), h.inode(empty), h.inode(holes)}
+	root := h.root()
+	files := []*schema.Inode{h.inode(small), h.inode(empty), h.inode(holes)}
 	h.do(func(tx *Tx) {
 		must(t)(tx.Files.Write(nil, files[0], 3, []byte("p me")))
 		must(t)(tx.Files.Write(nil, files[1], 0, []byte("now")))

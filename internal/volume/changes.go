@@ -40,7 +40,7 @@ func isReplicatedKey(key []byte) bool {
 
 // isPrefixRange reports whether all keys in [lo, hi) start with the same byte as lo.
 func isPrefixRange(lo, hi []byte) bool {
-	return len(hi) > 0 && (hi[0] <= lo[0] || hi[0] == lo[0]+1 && len(hi) == 1)
+	return len(hi) > 0 && (hi[0] <= lo[0] || (hi[0] == lo[0]+1 && len(hi) == 1))
 }
 
 // changes yields the pieces that take a copy of the metadata from an earlier state to that of a
@@ -108,7 +108,8 @@ func (c *changes) all(since func(ino schema.Ino) uint64) error {
 		if index := since(n.Ino); n.ChangedAfter(index) {
 			return c.inode(n, index)
 		}
-		if seen++; seen%aliveInodes == 0 && c.alive != nil {
+		seen++
+		if seen%aliveInodes == 0 && c.alive != nil {
 			return c.alive()
 		}
 		return c.ctx.Err()
@@ -127,7 +128,8 @@ func (c *changes) inode(n *schema.Inode, since uint64) error {
 	err := c.set(schema.InodeKey(n.Ino), schema.EncodeInode(n))
 	// replace yields the inode's records with a prefix. some is false if it cannot have any.
 	replace := func(prefix byte, some bool) {
-		lo, hi := schema.NumberKey(prefix, uint64(n.Ino)), schema.NumberKey(prefix, uint64(n.Ino)+1)
+		lo := schema.NumberKey(prefix, uint64(n.Ino))
+		hi := schema.NumberKey(prefix, uint64(n.Ino)+1)
 		if err == nil && since > 0 {
 			err = c.delete(lo, hi)
 		}
@@ -149,7 +151,7 @@ func (c *changes) inode(n *schema.Inode, since uint64) error {
 	if n.Versioned() {
 		replace(schema.PrefixVersion, true)
 	}
-	if n.Type != schema.TypeFile || n.Inline && since == 0 {
+	if n.Type != schema.TypeFile || (n.Inline && since == 0) {
 		return err
 	}
 	replace(content.PrefixAllocated, n.Unwritten > 0)

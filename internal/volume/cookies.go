@@ -60,7 +60,7 @@ func (tx *Tx) Cookies(h schema.Handle, dir *schema.Inode) Cookies {
 	// Only the replies that are recorded must be those of other releases.
 	mayTag := tx.ReadOnly() || tx.Version() >= clusterversion.ForeignCookies
 	cookies.Verifier = inheritedVerifier
-	cookies.Inherited = mayTag && (dir == nil || dir.Former != "" && dir.View == nil)
+	cookies.Inherited = mayTag && (dir == nil || (dir.Former != "" && dir.View == nil))
 	return cookies
 }
 

@@ -235,7 +235,8 @@ func (s *slowStore) ReadObject(id uint64, off int64, buf []byte) error {
 // No operation may let a user with write access modify a program and leave it setuid. A chown to -1
 // changes nothing.
 func TestPrivilegesOfChangedFiles(t *testing.T) {
-	user, nobody := &schema.Cred{UID: 7}, ^uint32(0)
+	user := &schema.Cred{UID: 7}
+	nobody := ^uint32(0)
 	for name, c := range map[string]struct {
 		change func(tx *Tx, f *schema.Inode) (*schema.Inode, nfsstatus.Status)
 		want   uint32 // the mode afterwards

@@ -35,7 +35,8 @@ func (s *site) put(p string, uid uint32, data []byte) (errno nfsstatus.Status) {
 			} else if errno == nfsstatus.ErrNoEnt {
 				next, errno = tx.Tree.Create(nil, n, name, schema.TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{UID: &uid, GID: &uid}})
 			}
-			if n = next; errno != nfsstatus.OK {
+			n = next
+			if errno != nfsstatus.OK {
 				return errno
 			}
 		}
@@ -79,7 +80,8 @@ func (s *site) wantPaths(top string, want ...string) {
 			got = append(got, p)
 		}
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		s.t.Fatalf("%s has %q, want %q", top, got, want)
 	}
 }
@@ -176,7 +178,7 @@ func TestQuotaCoversEveryGrowth(t *testing.T) {
 		errno := s.at("/x", func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
 			return op(tx, dir, must(t)(tx.Tree.Lookup(nil, dir, "small")), must(t)(tx.Tree.Lookup(nil, dir, "large")))
 		})
-		if got := s.dataset("/x").Usage; errno != nfsstatus.ErrNoSpace && errno != nfsstatus.ErrDQuot || got != used {
+		if got := s.dataset("/x").Usage; (errno != nfsstatus.ErrNoSpace && errno != nfsstatus.ErrDQuot) || got != used {
 			t.Errorf("%s: %v, and the usage is %v, was %v", name, errno, got, used)
 		}
 	}
@@ -190,7 +192,8 @@ func TestQuotaCoversEveryGrowth(t *testing.T) {
 // TestCountingUnderRenames exports existing files, and moves them about while they are counted.
 func TestCountingUnderRenames(t *testing.T) {
 	for seed := range *seeds {
-		s, rnd := newSite(t), rand.New(rand.NewPCG(seed, 1))
+		s := newSite(t)
+		rnd := rand.New(rand.NewPCG(seed, 1))
 		s.v.base.StepRecords = 4
 		s.export("/")
 		var dirs []string
@@ -208,7 +211,8 @@ func TestCountingUnderRenames(t *testing.T) {
 				t.Fatalf("a snapshot while files are counted: %v", err)
 			}
 			for i := 0; s.v.HasWork(); i++ {
-				if s.step(); i < 20 {
+				s.step()
+				if i < 20 {
 					from, to := pick(rnd, dirs), pick(rnd, dirs)
 					s.ok(s.move(from+"/sub", "/in/tmp"))
 					s.move(to+"/sub", from+"/sub")
@@ -246,7 +250,8 @@ func TestNestedExports(t *testing.T) {
 		}
 	}
 	s.export("/out", "/out/old")
-	if s.settle(); s.dataset("/out").Problem == "" || s.dataset("/out/in").Problem == "" {
+	s.settle()
+	if s.dataset("/out").Problem == "" || s.dataset("/out/in").Problem == "" {
 		t.Fatal("no problem is reported")
 	}
 	if errno := s.at("/out/.snapshot/second/old", nil); errno != nfsstatus.ErrAccess {
@@ -263,7 +268,8 @@ func TestNestedExports(t *testing.T) {
 	for _, name := range []string{"first", "second", "third"} {
 		s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/out", Name: name}})
 	}
-	if s.settle(); s.dataset("/out").Problem != "" || s.dataset("/out/old").Usage.Files != 2 {
+	s.settle()
+	if s.dataset("/out").Problem != "" || s.dataset("/out/old").Usage.Files != 2 {
 		t.Errorf("in the end: %+v", s.dataset("/out"))
 	}
 	s.export()
@@ -356,11 +362,12 @@ func TestSnapshotInodeNumbers(t *testing.T) {
 	s.export("/x")
 	s.ok(s.put("/x/d/same", 7, []byte("same")))
 	s.ok(s.put("/x/d/changed", 7, []byte("-")))
-	numbers, versions := map[string]uint64{}, map[uint64]string{}
+	numbers := map[string]uint64{}
+	versions := map[uint64]string{}
 	note := func(p, version string) {
 		s.ok(s.at(p, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			number := n.Number()
-			if was, ok := numbers[version]; ok && was != number || !ok && versions[number] != "" || number >= 1<<53 {
+			if was, ok := numbers[version]; (ok && was != number) || (!ok && versions[number] != "") || number >= 1<<53 {
 				t.Errorf("%s has the number %x, that of %q; before, it had %x", p, number, versions[number], was)
 			}
 			if got := tx.Tree.EntryNumber(schema.DirEntry{Ino: n.Ino, Type: n.Type}); got != number {
@@ -376,7 +383,8 @@ func TestSnapshotInodeNumbers(t *testing.T) {
 				return second(tx.Files.Write(nil, n, 0, []byte{byte(i)}))
 			}))
 		}
-		if s.snapshot("/x", fmt.Sprint(i)); i > 1 {
+		s.snapshot("/x", fmt.Sprint(i))
+		if i > 1 {
 			s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: fmt.Sprint(i - 2)}})
 		}
 		s.open()
@@ -506,7 +514,8 @@ func TestSnapshotSpace(t *testing.T) {
 			t.Errorf("deleting %+v has freed %d bytes", all[i], before-after)
 		}
 	}
-	if s.sweep(); s.hostBytes() != 0 {
+	s.sweep()
+	if s.hostBytes() != 0 {
 		t.Errorf("the host keeps %d bytes", s.hostBytes())
 	}
 }
@@ -554,7 +563,8 @@ func TestDiff(t *testing.T) {
 // mirrorTo transfers the changes from base to target, and returns before the end if stop says so.
 func (s *site) mirrorTo(to *site, base, target string, stop func() bool) {
 	s.t.Helper()
-	o, id := snapdiff.SendOptions{Path: "/x", Target: named(target).ID}, "to-"+target
+	o := snapdiff.SendOptions{Path: "/x", Target: named(target).ID}
+	id := "to-" + target
 	if base != "" {
 		o.Base = named(base).ID
 	}
@@ -601,7 +611,8 @@ func TestMirrorIsReversed(t *testing.T) {
 	for _, e := range a.log[before:] {
 		sent += len(e.entry)
 	}
-	if a.wantListed("the former source", plain(a.list("/x"), true), plain(b.list("/x"), true)); sent > 3*content.BlockBytes {
+	a.wantListed("the former source", plain(a.list("/x"), true), plain(b.list("/x"), true))
+	if sent > 3*content.BlockBytes {
 		t.Errorf("the reversal took %d bytes", sent)
 	}
 	a.wantPaths("/x/.snapshot/diverged", "/d", "/d/large", "/lost")
@@ -709,7 +720,8 @@ func TestFragmentedClone(t *testing.T) {
 
 // FuzzBatch checks that no changes can damage the dataset that receives them.
 func FuzzBatch(f *testing.F) {
-	dir, file := snapdiff.FileAttr{Type: schema.TypeDir}, snapdiff.FileAttr{Type: schema.TypeFile, Size: 9000, Xattrs: []schema.Xattr{{Name: "a", Value: []byte("b")}}}
+	dir := snapdiff.FileAttr{Type: schema.TypeDir}
+	file := snapdiff.FileAttr{Type: schema.TypeFile, Size: 9000, Xattrs: []schema.Xattr{{Name: "a", Value: []byte("b")}}}
 	link := func(dir schema.FileID, name string, child schema.FileID) snapdiff.Change {
 		return snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: child}
 	}
@@ -828,7 +840,8 @@ func TestDetachedDatasets(t *testing.T) {
 	closed := func() {
 		t.Helper()
 		s.export("/x")
-		if s.settle(); s.at("/x/clone/f", nil) != nfsstatus.ErrAccess {
+		s.settle()
+		if s.at("/x/clone/f", nil) != nfsstatus.ErrAccess {
 			t.Error("the clients of the outer export can reach its files")
 		}
 	}

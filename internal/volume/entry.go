@@ -176,7 +176,8 @@ var _ [5]exportfs.Grant = exportfs.Rule{}.Security.Grants
 func decodeRule(v []byte, r *exportfs.Rule) (ok bool) {
 	word := binary.BigEndian.Uint32
 	*r = exportfs.Rule{Export: word(v), ReadOnly: v[4] != 0, Squash: exportfs.SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(v[8:]), AnonGID: word(v[12:])}
-	r.Security.Refused, r.NoSnapshotDir = exportfs.TransportSet(v[7]), v[16+exportfs.Flavors] != 0
+	r.Security.Refused = exportfs.TransportSet(v[7])
+	r.NoSnapshotDir = v[16+exportfs.Flavors] != 0
 	for i, g := range v[16:][:exportfs.Flavors] {
 		if int(g>>3) > exportfs.Flavors {
 			return false
@@ -231,7 +232,8 @@ func (e *Entry) Encode() []byte {
 	if e.Kind == EntryCall {
 		payload = e.Call.Args
 	}
-	before, after := payload[:e.Omitted.Off], payload[e.Omitted.Off+e.Omitted.Len:]
+	before := payload[:e.Omitted.Off]
+	after := payload[e.Omitted.Off+e.Omitted.Len:]
 	return append(append(e.AppendHeader(make([]byte, 0, e.HeaderBytes()+len(before)+len(after))), before...), after...)
 }
 

@@ -44,7 +44,8 @@ func (tx *Tx) applyRestored(e *Entry) error {
 	if len(e.Payload) < 9 {
 		return fmt.Errorf("%w: restore entry of %d bytes", schema.ErrBadEntry, len(e.Payload))
 	}
-	backup, identity := e.Payload[:8], e.Payload[8:]
+	backup := e.Payload[:8]
+	identity := e.Payload[8:]
 	if err := tx.setIdentity(identity); err != nil {
 		return err
 	}
@@ -145,7 +146,8 @@ func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	defer v.base.Cache.Clear()
-	w, state := metaWriter{store: v.base.Store}, &v.base.State
+	w := metaWriter{store: v.base.Store}
+	state := &v.base.State
 	if err := scanInodes(meta, func(n *schema.Inode) error {
 		if n.Type == schema.TypeFile {
 			state.Inherited -= n.Inherits()
@@ -154,7 +156,8 @@ func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 			n.Gen, n.Former = schema.RandomGeneration(epoch.Random, n.Ino), n.Former.Bare()
 			state.Used += n.Cost()
 		} else {
-			n.Change, n.Ctime = index, epoch.Now
+			n.Change = index
+			n.Ctime = epoch.Now
 		}
 		if n.Former != "" { // any batch may be the last before a crash
 			w.batch.Set(schema.KeyState, state.Encode())

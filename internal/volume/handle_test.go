@@ -140,7 +140,8 @@ func TestSecretIsSetOnce(t *testing.T) {
 		t.Error("a new volume has a secret")
 	}
 	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
-	sealed, identity := h.v.Handles().Append(nil, file), h.v.Handles().Identity()
+	sealed := h.v.Handles().Append(nil, file)
+	identity := h.v.Handles().Identity()
 	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{2})})
 	h.open()
 	if _, errno := h.v.Handles().Decode(sealed); errno != nfsstatus.OK || !h.v.Handles().Keyed() {
@@ -195,7 +196,8 @@ func FuzzDecodeHandle(f *testing.F) {
 }
 
 func BenchmarkHandle(b *testing.B) {
-	s, h := testHandles(schema.Secret{1}), schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}
+	s := testHandles(schema.Secret{1})
+	h := schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}
 	b.ReportAllocs()
 	for b.Loop() {
 		var buf [schema.HandleBytes]byte

@@ -111,7 +111,8 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 	errStopped := errors.New("the stream has failed")
 	var key []byte
 	add := func(kind PieceKind, k, value []byte) error {
-		if key = append(append(key[:0], byte(kind)), k...); !out.Add(key, value) {
+		key = append(append(key[:0], byte(kind)), k...)
+		if !out.Add(key, value) {
 			return errStopped
 		}
 		return nil
@@ -218,7 +219,8 @@ func decodeResumePoint(b []byte) (p resumePoint, ok bool) {
 		if s.end <= end || s.index > p.floor {
 			return p, false
 		}
-		p.steps, end = append(p.steps, s), s.end
+		p.steps = append(p.steps, s)
+		end = s.end
 	}
 	return p, end == schema.AllInodes
 }

@@ -31,7 +31,8 @@ func (m rottenInode) Scan(lo, hi []byte, fn func(key, value []byte) bool) error 
 
 // The receiver of an image that cannot be finished may be the only intact replica.
 func TestDamagedImageSparesTheReceiver(t *testing.T) {
-	sender, receiver := newHarness(t, store.NewMem()), newHarness(t, store.NewMem())
+	sender := newHarness(t, store.NewMem())
+	receiver := newHarness(t, store.NewMem())
 	root := sender.root()
 	sender.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	installFrom(t, sender.v, receiver.v)

@@ -40,7 +40,8 @@ func streamOf(pairs []pair, whole bool) *bytes.Buffer {
 	for _, p := range pairs {
 		w.Add(p.key, p.value)
 	}
-	if w.Flush(); whole {
+	w.Flush()
+	if whole {
 		_, _ = w.Close() // a Buffer cannot fail
 	}
 	return &b
@@ -72,7 +73,8 @@ func TestInterruptedImages(t *testing.T) {
 				}
 			}
 			for round := range 5 {
-				if change(30); round > 0 || seed%3 > 0 {
+				change(30)
+				if round > 0 || seed%3 > 0 {
 					r.follow(m.log, m.v.Applied())
 				}
 				if m.rnd.IntN(2) == 0 {
@@ -91,7 +93,8 @@ func TestInterruptedImages(t *testing.T) {
 				change(15)
 				r.packs.released.Store(m.v.Applied() + packEntries) // an image replaces the log
 				installFrom(t, m.v, r.v)
-				if r.crash(m.rnd); r.digest() != m.digest() {
+				r.crash(m.rnd)
+				if r.digest() != m.digest() {
 					t.Fatalf("round %d: the digests differ", round)
 				}
 				change(10)
@@ -111,7 +114,8 @@ func TestInterruptedImages(t *testing.T) {
 			}
 			r.packs.released.Store(m.v.Applied() + packEntries)
 			installFrom(t, m.v, r.v)
-			if r.sweep(); r.hostBytes() > 0 || r.v.Blocks.Missing() > 0 {
+			r.sweep()
+			if r.hostBytes() > 0 || r.v.Blocks.Missing() > 0 {
 				t.Errorf("without files, %d bytes are stored and %d are missing", r.hostBytes(), r.v.Blocks.Missing())
 			}
 		})
@@ -145,7 +149,8 @@ func TestImageIsNotResent(t *testing.T) {
 func TestSenderKeepsTheOnlyCopy(t *testing.T) {
 	for seed := range uint64(8) {
 		s, r := newSite(t), newSite(t)
-		f, data := s.create("f"), noise(1, 2*content.BlockBytes)
+		f := s.create("f")
+		data := noise(1, 2*content.BlockBytes)
 		s.ok(s.write(f, 0, data, false))
 		installFrom(t, s.v, r.v)
 		s.crash(rand.New(rand.NewPCG(seed, 1)))
@@ -156,7 +161,9 @@ func TestSenderKeepsTheOnlyCopy(t *testing.T) {
 
 func TestOnlyChangedBlocksAreMissing(t *testing.T) {
 	s, r := newSite(t), newSite(t)
-	f, other, data := s.create("f"), s.create("other"), noise(1, 200*content.BlockBytes)
+	f := s.create("f")
+	other := s.create("other")
+	data := noise(1, 200*content.BlockBytes)
 	s.ok(s.write(f, 0, data, true))
 	s.ok(s.write(other, 0, data, false))
 	r.follow(s.log, s.v.Applied())
@@ -239,12 +246,14 @@ func TestCompleteCopySurvivesCrash(t *testing.T) {
 		installFrom(t, s.v, r.v)
 		repair(t, r.v, s.v, blocksOf(f, 1, 8))
 		s.ok(s.write(f, 0, noise(2, content.BlockBytes), false))
-		if r.follow(s.log, s.v.Applied()); r.v.Blocks.Missing() > 0 {
+		r.follow(s.log, s.v.Applied())
+		if r.v.Blocks.Missing() > 0 {
 			check(t, r.v.Blocks.Settle(t.Context()))
 		}
 		before := r.v.Blocks.Missing()
 		r.crash(rand.New(rand.NewPCG(seed, 1)))
-		if r.follow(s.log, s.v.Applied()); before > 0 || r.v.Blocks.Missing() > 0 {
+		r.follow(s.log, s.v.Applied())
+		if before > 0 || r.v.Blocks.Missing() > 0 {
 			t.Errorf("seed %d: %d bytes are missing before the crash, and %d after it", seed, before, r.v.Blocks.Missing())
 		}
 	}
@@ -252,7 +261,8 @@ func TestCompleteCopySurvivesCrash(t *testing.T) {
 
 // TestImageOfTheFuture checks that a replica keeps its state if it cannot read a full copy.
 func TestImageOfTheFuture(t *testing.T) {
-	from, to := newHarness(t, store.NewMem()), newHarness(t, store.NewMem())
+	from := newHarness(t, store.NewMem())
+	to := newHarness(t, store.NewMem())
 	from.mustApply(Entry{Kind: EntryMark})
 	pairs := imageFor(t, from.v, to.v)
 	pairs[0].value[7] = 0xff // the version

@@ -88,7 +88,7 @@ func (in *installer) put(key, value []byte) (err error) {
 	case kind == PieceGone && len(value) == 16:
 		first := schema.Ino(binary.BigEndian.Uint64(value))
 		err = in.removeInodes(first, first+schema.Ino(binary.BigEndian.Uint64(value[8:])))
-	case kind != PieceSet && kind != PieceDelete || !isReplicatedKey(key) || kind == PieceDelete && !isPrefixRange(key, value):
+	case (kind != PieceSet && kind != PieceDelete) || !isReplicatedKey(key) || (kind == PieceDelete && !isPrefixRange(key, value)):
 		return fmt.Errorf("%w: a piece of kind %d for the key %.32x", ErrBadImage, kind, key)
 	case key[0] == content.PrefixChunk && kind == PieceSet:
 		in.blocks.Install(key, bytes.Clone(value))
@@ -102,7 +102,8 @@ func (in *installer) put(key, value []byte) (err error) {
 	default:
 		in.batch.Set(key, bytes.Clone(value))
 	}
-	if in.bytes += len(key) + len(value); err == nil && in.full() {
+	in.bytes += len(key) + len(value)
+	if err == nil && in.full() {
 		err = in.commit()
 	}
 	return err
@@ -136,7 +137,8 @@ func (in *installer) begin(header []byte) error {
 		return err
 	}
 	missing, err := content.LoadMissing(in.store)
-	in.index, in.base = index, base
+	in.index = index
+	in.base = base
 	in.blocks.Begin(in.store, in.v.base.Packs, index, missing)
 	return err
 }
@@ -152,7 +154,8 @@ func (in *installer) advance(ino schema.Ino) error {
 		}
 		in.blocks.Reserve(uint64(in.done))
 	}
-	in.done, in.reserving = ino, false
+	in.done = ino
+	in.reserving = false
 	return nil
 }
 
@@ -170,7 +173,8 @@ func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 	if old != nil && in.base.since(ino) == 0 { // the image does not say which of its records are gone
 		old, err = nil, in.removeInode(old)
 	}
-	switch in.reindex(ino, cmp.Or(old, &schema.Inode{}).Former, n.Former); {
+	in.reindex(ino, cmp.Or(old, &schema.Inode{}).Former, n.Former)
+	switch {
 	case old == nil:
 		return err
 	case old.HasBlocks() && n.Inline:

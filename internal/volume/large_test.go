@@ -60,7 +60,8 @@ func TestLargeDirectory(t *testing.T) {
 				if e.Cookie <= cookie || seen[e.Name] {
 					t.Fatalf("%+v after %d", e, cookie)
 				}
-				cookie, seen[e.Name] = e.Cookie, true
+				cookie = e.Cookie
+				seen[e.Name] = true
 				return true
 			})
 			if errno != nfsstatus.OK {
@@ -101,12 +102,14 @@ func TestManyExtents(t *testing.T) {
 	const extents, perEntry = 200_000, packSlotBytes / content.BlockBytes
 	h := &harness{t: t, store: withoutData{store.NewMem()}, packs: &testPacks{}}
 	h.open()
-	root, bulk := h.root(), make([]byte, packSlotBytes)
+	root := h.root()
+	bulk := make([]byte, packSlotBytes)
 	var f *schema.Inode
 	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	for first := uint64(0); first < extents; first += perEntry {
 		h.do(func(tx *Tx) {
-			tx.meta.Entry, tx.Files.Bulk = bulk, bulk
+			tx.meta.Entry = bulk
+			tx.Files.Bulk = bulk
 			for i := range min(perEntry, extents-first) {
 				f = must(t)(tx.Files.Write(nil, f, (2*(first+i)+1)*content.BlockBytes, bulk[i*content.BlockBytes:][:content.BlockBytes]))
 			}
@@ -142,7 +145,8 @@ func TestManyExtents(t *testing.T) {
 func TestFilesMatchModel(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m, crashes := newFileModel(t, seed), seed%2 == 1
+			m := newFileModel(t, seed)
+			crashes := seed%2 == 1
 			for range 250 {
 				m.compare(m.site, m.step())
 				switch k := m.rnd.IntN(40); {
@@ -155,7 +159,8 @@ func TestFilesMatchModel(t *testing.T) {
 						m.crash(m.rnd)
 					}
 					m.follow(m.log, uint64(len(m.log)))
-					if m.compareAll(m.site); m.digest() != want {
+					m.compareAll(m.site)
+					if m.digest() != want {
 						t.Fatalf("at %d: the digest has changed in a crash", m.v.Applied())
 					}
 				}
@@ -200,11 +205,14 @@ func (m *snapshotModel) mappedFiles() (count int) {
 
 func runSnapshotModel(t *testing.T, seed uint64, unshared bool) {
 	m := &snapshotModel{site: newSite(t), mirror: newSite(t), rnd: rand.New(rand.NewPCG(seed, 30)), unshared: unshared}
-	records, crashes := pick(m.rnd, []int{2, 6, 20, txn.StepRecords}), seed%2 == 1
+	records := pick(m.rnd, []int{2, 6, 20, txn.StepRecords})
+	crashes := seed%2 == 1
 	if unshared {
 		records = 2 + 2*int(seed/2%2) // an entry frees 4 or 16 blocks
 	}
-	m.inUse, m.orphans, m.mirror.random = map[schema.Ino]bool{}, !crashes, 1<<40
+	m.inUse = map[schema.Ino]bool{}
+	m.orphans = !crashes
+	m.mirror.random = 1 << 40
 	follower := newSite(t)
 	for _, s := range []*site{m.site, m.mirror, follower} {
 		m.tune(s, records)
@@ -226,7 +234,8 @@ func runSnapshotModel(t *testing.T, seed uint64, unshared bool) {
 			want := m.digest()
 			m.crash(m.rnd)
 			m.tune(m.site, records)
-			if m.follow(m.log, uint64(len(m.log))); m.digest() != want {
+			m.follow(m.log, uint64(len(m.log)))
+			if m.digest() != want {
 				t.Fatalf("at %d: the digest has changed in a crash", m.v.Applied())
 			}
 		case k == 7:
@@ -238,7 +247,8 @@ func runSnapshotModel(t *testing.T, seed uint64, unshared bool) {
 	}
 	m.compare(m.site)
 	if unshared {
-		if m.settle(); deferred == 0 || m.mappedFiles() > 0 {
+		m.settle()
+		if deferred == 0 || m.mappedFiles() > 0 {
 			t.Errorf("files were seen mapped %d times, and %d still are; want some, and none", deferred, m.mappedFiles())
 		}
 		m.compare(m.site)

@@ -28,7 +28,8 @@ func (w *metaWriter) set(key, value []byte) error {
 
 // commitIfFull adds bytes to the size of the batch, and commits the batch once it is large enough.
 func (w *metaWriter) commitIfFull(bytes int) error {
-	if w.bytes += bytes; w.bytes < metaBatchBytes {
+	w.bytes += bytes
+	if w.bytes < metaBatchBytes {
 		return nil
 	}
 	return w.commit()

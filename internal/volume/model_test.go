@@ -98,7 +98,8 @@ func (m *model) runData(c *opsCall, n *modelNode) nfsstatus.Status {
 		if c.length == 0 {
 			return nfsstatus.ErrInval
 		}
-		if end = min(end, uint64(len(n.data))); c.off < end {
+		end = min(end, uint64(len(n.data)))
+		if c.off < end {
 			clear(n.data[c.off:end])
 		}
 	}
@@ -127,10 +128,10 @@ func (n *modelNode) runXattr(c *opsCall) nfsstatus.Status {
 }
 
 func (m *model) runName(c *opsCall, dir *modelNode) (made schema.Ino, errno nfsstatus.Status) {
-	if c.kind == opsLink && m.nodes[c.ino] == nil || c.kind == opsRename && m.nodes[c.dir2] == nil {
+	if (c.kind == opsLink && m.nodes[c.ino] == nil) || (c.kind == opsRename && m.nodes[c.dir2] == nil) {
 		return 0, nfsstatus.ErrStale
 	}
-	if dir.typ != schema.TypeDir || c.kind == opsRename && m.nodes[c.dir2].typ != schema.TypeDir {
+	if dir.typ != schema.TypeDir || (c.kind == opsRename && m.nodes[c.dir2].typ != schema.TypeDir) {
 		return 0, nfsstatus.ErrNotDir
 	}
 	ino, taken := dir.children[c.name]
@@ -348,7 +349,9 @@ func (tx *Tx) mustType(t *testing.T, ino schema.Ino) schema.FileType {
 
 func TestRandomOperationsMatchModel(t *testing.T) {
 	for seed := range uint64(20) {
-		r, m, g := newReplica(t, store.NewMem()), newModel(), newRandomOps(seed)
+		r := newReplica(t, store.NewMem())
+		m := newModel()
+		g := newRandomOps(seed)
 		for i := range 1500 {
 			c := g.next()
 			res := decodeResult(t, c.kind, r.apply(c.entry(int64(i))))

@@ -143,7 +143,8 @@ func (p *opsProgram) run(tx *Tx, c *opsCall) (n *schema.Inode, data []byte, errn
 		}
 		return p.runName(tx, c, dir, obj)
 	}
-	if n = obj(c.ino); errno != nfsstatus.OK {
+	n = obj(c.ino)
+	if errno != nfsstatus.OK {
 		return nil, nil, errno
 	}
 	switch c.kind {

@@ -45,7 +45,8 @@ func TestPathFinder(t *testing.T) {
 	all := append(files, schema.RootIno, gone.Ino)
 	calls := 0
 	for more := true; more; calls++ {
-		if _, more = find(2, all...); calls > 30 {
+		_, more = find(2, all...)
+		if calls > 30 {
 			t.Fatal("the search does not continue where it stopped")
 		}
 	}
@@ -68,7 +69,8 @@ func TestPathFinder(t *testing.T) {
 		t.Errorf("a name before the search's position: %v", got)
 	}
 
-	f, h.v.base.Places = locate.Finder{}, new(txn.Places)
+	f = locate.Finder{}
+	h.v.base.Places = new(txn.Places)
 	rename("50", "hinted")
 	h.v.View(func(tx *Tx) {
 		n := root

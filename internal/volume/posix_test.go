@@ -295,7 +295,8 @@ func TestWriteClearsPrivileges(t *testing.T) {
 			mode, want uint32
 		}{{aliceCred, 0o6755, 0o755}, {aliceCred, 0o6745, 0o2745}, {bobCred, 0o2666, 0o666}, {rootCred, 0o6755, 0o6755}} {
 			f := must(t)(tx.Tree.SetAttr(rootCred, w.at("open/file"), namespace.SetAttr{Mode: &test.mode}, false))
-			if f = must(t)(tx.Files.Write(test.c, f, 0, []byte("x"))); f.Mode != test.want {
+			f = must(t)(tx.Files.Write(test.c, f, 0, []byte("x")))
+			if f.Mode != test.want {
 				t.Errorf("mode %o after a write to %o by %d, want %o", f.Mode, test.mode, test.c.UID, test.want)
 			}
 		}
@@ -304,7 +305,8 @@ func TestWriteClearsPrivileges(t *testing.T) {
 
 func TestAccess(t *testing.T) {
 	const all = 63
-	dir, file := &schema.Inode{Type: schema.TypeDir, UID: 100, GID: 500}, &schema.Inode{Type: schema.TypeFile, UID: 100, GID: 500}
+	dir := &schema.Inode{Type: schema.TypeDir, UID: 100, GID: 500}
+	file := &schema.Inode{Type: schema.TypeFile, UID: 100, GID: 500}
 	member := &schema.Cred{UID: 300, Groups: []uint32{500}, GID: 300}
 	tests := []struct {
 		c    *schema.Cred
@@ -430,7 +432,8 @@ func TestExclusiveVerifier(t *testing.T) {
 		if !f.HasVerifier || f.Verifier != v {
 			t.Errorf("%+v", f)
 		}
-		if f = must(t)(tx.Tree.SetAttr(aliceCred, f, namespace.SetAttr{Mode: ptr(uint32(0o644))}, false)); f.HasVerifier {
+		f = must(t)(tx.Tree.SetAttr(aliceCred, f, namespace.SetAttr{Mode: ptr(uint32(0o644))}, false))
+		if f.HasVerifier {
 			t.Error("SETATTR keeps the verifier")
 		}
 	})

@@ -58,7 +58,8 @@ func (tx *Tx) AppendHandle(b []byte, h schema.Handle) []byte {
 
 // ClientHandle is like AppendHandle for an encoded handle, which a callback is about to name.
 func (v *Volume) ClientHandle(own string) (handle string) {
-	if handle = own; v.Predecessor() != nil {
+	handle = own
+	if v.Predecessor() != nil {
 		v.Peek(func(tx *Tx) {
 			if h, errno := tx.Handles().Decode([]byte(own)); errno == nfsstatus.OK {
 				handle = string(tx.AppendHandle(nil, h))
@@ -173,7 +174,7 @@ func (g *Grace) Covers(n *schema.Inode) bool {
 func (g *Grace) DefersLock(n *schema.Inode, write bool) bool {
 	p := g.tx.Switch.Predecessor
 	return g.Covers(n) && (!p.ClaimsKnown || p.PendingClaim(n.Number(), func(c *predecessor.Claim) bool {
-		return write || c.Kind != predecessor.ReadLock && c.Kind != predecessor.ReadDelegation
+		return write || (c.Kind != predecessor.ReadLock && c.Kind != predecessor.ReadDelegation)
 	}) >= 0)
 }
 
@@ -239,7 +240,8 @@ type Reclaim struct {
 func (v *Volume) Reclaims() (all []Reclaim, err error) {
 	err = v.base.Inspect(func(tx *txn.Tx) error {
 		tx.Records.Scan(schema.ReclaimKey(0), schema.ReclaimKey(predecessor.MaxClaims), func(key, value []byte) bool {
-			if all = append(all, Reclaim{}); json.Unmarshal(value, &all[len(all)-1]) != nil {
+			all = append(all, Reclaim{})
+			if json.Unmarshal(value, &all[len(all)-1]) != nil {
 				tx.Corrupt("a reclaimed lock", key)
 			}
 			return true

@@ -29,7 +29,8 @@ func newCopy(t *testing.T, meanwhile func(s *site)) *site {
 	s.export("/a")
 	s.run(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer}})
 	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/a", ID: "t"}})
-	first, second := []snapdiff.Change{formerOf(schema.RootID, "a")}, []snapdiff.Change{}
+	first := []snapdiff.Change{formerOf(schema.RootID, "a")}
+	second := []snapdiff.Change{}
 	for id := schema.FileID(2); id <= 40; id++ {
 		name, typ := fmt.Sprint(id), schema.TypeFile
 		if id == 2 {
@@ -66,7 +67,7 @@ func (s *site) honors(old, p string) bool {
 	s.v.View(func(tx *Tx) {
 		given = string(tx.AppendHandle(nil, tx.HandleIn(exportfs.ID("/a"), schema.Handle{Via: 1}, want)))
 	})
-	if errno == nfsstatus.OK && n.Ino != want.Ino || (errno == nfsstatus.OK) != (given == old) {
+	if (errno == nfsstatus.OK && n.Ino != want.Ino) || (errno == nfsstatus.OK) != (given == old) {
 		s.t.Errorf("the handle %q opens %+v (%v), and that of %s is %q", old, n, errno, p, given)
 	}
 	return errno == nfsstatus.OK
@@ -116,13 +117,15 @@ func TestOldHandlesInImages(t *testing.T) {
 		t.Helper()
 		pairs := imageFor(t, s.v, r.v)
 		_ = r.v.Install(streamOf(pairs[:len(pairs)/2], false)) // it breaks off
-		if installFrom(t, s.v, r.v); r.digest() != s.digest() {
+		installFrom(t, s.v, r.v)
+		if r.digest() != s.digest() {
 			t.Fatalf("the digests differ at %d", s.v.Applied())
 		}
 	}
 	s := newCopy(t, update).switchOver()
 	s.unlink("/a/9")
-	if update(s); !r.honors("3", "/a/3") || r.v.Inherited() != 39 {
+	update(s)
+	if !r.honors("3", "/a/3") || r.v.Inherited() != 39 {
 		t.Errorf("the replica lacks a handle, or has %d", r.v.Inherited())
 	}
 	s.run(dataset.Command{SetStage: predecessor.Retired})
@@ -155,13 +158,15 @@ func TestStagesOfSwitch(t *testing.T) {
 	kept.ok(kept.put("/a/new", 0, nil))
 	ino := s.inodeAt("/a/3").Ino
 	s.switchOver().refuses(copying, cause.Conflict, "already taken over")
-	if s.run(stage(predecessor.Withdrawn)); s.write(ino, 0, []byte("x"), false) != nfsstatus.ErrDelay {
+	s.run(stage(predecessor.Withdrawn))
+	if s.write(ino, 0, []byte("x"), false) != nfsstatus.ErrDelay {
 		t.Error("a write that was on its way is executed after the clients were given back")
 	}
 	s.run(copying)
 	s.switchOver().ok(write())
 	s.refuses(stage(predecessor.Withdrawn), cause.Conflict, "lacks those changes")
-	if s.ok(s.put("/a/new", 0, nil)); s.inodeAt("/a/new").Number() < 5000 {
+	s.ok(s.put("/a/new", 0, nil))
+	if s.inodeAt("/a/new").Number() < 5000 {
 		t.Errorf("a new file has the number %d, which an old one may have", s.inodeAt("/a/new").Number())
 	}
 }

@@ -85,7 +85,9 @@ func (tx *Tx) NextIno() schema.Ino { return tx.v.base.State.NextIno }
 // execute appends the whole reply record of req to reply.
 func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
 	at := reply.Len()
-	low, high, known := uint32(0), uint32(0), false
+	low := uint32(0)
+	high := uint32(0)
+	known := false
 	for i := range v.programs {
 		p := &v.programs[i]
 		if p.prog != req.Call.Prog {

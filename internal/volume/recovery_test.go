@@ -51,7 +51,8 @@ func randomLog(t testing.TB, seed uint64, length int) (log, replies [][]byte, r 
 			entry = c.entry(int64(i))
 			reply := r.apply(entry)
 			g.seen(decodeResult(t, c.kind, reply))
-			log, replies = append(log, entry), append(replies, reply)
+			log = append(log, entry)
+			replies = append(replies, reply)
 			continue
 		}
 		log, replies = append(log, entry), append(replies, r.apply(entry))
@@ -144,7 +145,8 @@ type dyingStore struct {
 var errDied = errors.New("the process has died")
 
 func (d *dyingStore) Commit(b *store.Batch) error {
-	if d.commits--; d.commits < 0 {
+	d.commits--
+	if d.commits < 0 {
 		return errDied
 	}
 	return d.Store.Commit(b)

@@ -44,7 +44,8 @@ func (v *Volume) Identity() (id Identity, err error) {
 			id.Exports = append(id.Exports, ExportIdentity{x.Path, x.Root, x.Since})
 		}
 		if p := tx.Switch.Predecessor; p != nil {
-			id.Predecessor, id.Switch = new(*p.Server), schema.Switch{Stage: p.Stage, Index: p.Index, Written: p.Written}
+			id.Predecessor = new(*p.Server)
+			id.Switch = schema.Switch{Stage: p.Stage, Index: p.Index, Written: p.Written}
 			id.Predecessor.State = predecessor.State{Stopped: p.Stopped}
 		}
 		secret, err := schema.Get(tx.Store, schema.KeySecret)
@@ -94,7 +95,8 @@ func (r *Restorer) change(fn func(tx *Tx) error) error {
 	if err := fn(tx); err != nil {
 		return cmp.Or(tx.meta.Err, err)
 	}
-	if tx.Files.FlushObjects(); tx.meta.Err != nil {
+	tx.Files.FlushObjects()
+	if tx.meta.Err != nil {
 		return tx.meta.Err
 	}
 	// Nothing is redone, and without a log entry the effects would hold a copy of all the data.
@@ -128,7 +130,8 @@ func (r *Restorer) restoreExports(tx *Tx) error {
 	since := map[string]uint64{}
 	for _, x := range r.former.Exports {
 		if _, errno := tx.meta.Newest(x.Root); errno == nfsstatus.OK {
-			specs, since[x.Path] = append(specs, schema.ExportSpec{Path: x.Path}), x.Since
+			specs = append(specs, schema.ExportSpec{Path: x.Path})
+			since[x.Path] = x.Since
 		}
 	}
 	err := tx.datasets.SetExports(schema.EncodeExports(specs))

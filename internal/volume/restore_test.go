@@ -58,7 +58,8 @@ func TestRestoreKeepsHandles(t *testing.T) {
 	for _, top := range []string{"/", "/top/a"} {
 		for _, settled := range []bool{true, false} { // whether the files have been assigned to their exports
 			s := newKeyedSite(t)
-			s.v.base.StepRecords, s.v.base.WalkLevels = 2, 1
+			s.v.base.StepRecords = 2
+			s.v.base.WalkLevels = 1
 			s.propose(Entry{Kind: EntryClient, Client: netip.MustParseAddrPort("10.0.0.9:700"), Payload: ClientOpened}, nil)
 			for i := range 80 {
 				s.ok(s.put(fmt.Sprintf("/top/a/%s/%d", []string{"d/e", "x/inner/d"}[i%2], i), 7, noise(uint64(i), i*500)))
@@ -78,9 +79,10 @@ func TestRestoreKeepsHandles(t *testing.T) {
 			for _, x := range s.v.Exports() {
 				next.wantListed(x.Path, plain(next.list(x.Path), false), plain(s.list(x.Path), false))
 				for p := range s.list(x.Path) {
-					was, is := s.inodeAt(path.Join(x.Path, p)), next.inodeAt(path.Join(x.Path, p))
+					was := s.inodeAt(path.Join(x.Path, p))
+					is := next.inodeAt(path.Join(x.Path, p))
 					_, errno := next.openHandle(s.v.Handles().Append(nil, schema.Handle{Export: x.ID, Ino: was.Ino, Gen: was.Gen}))
-					if was.Ino != is.Ino || is.Type == schema.TypeFile && errno != nfsstatus.ErrStale || is.Type == schema.TypeDir && (errno != nfsstatus.OK || is.Change != next.v.Applied()) {
+					if was.Ino != is.Ino || (is.Type == schema.TypeFile && errno != nfsstatus.ErrStale) || (is.Type == schema.TypeDir && (errno != nfsstatus.OK || is.Change != next.v.Applied())) {
 						t.Errorf("%s in %s was %+v and is %+v; its handle: %v", p, x.Path, was, is, errno)
 					}
 				}
@@ -91,7 +93,8 @@ func TestRestoreKeepsHandles(t *testing.T) {
 
 // TestRestoreSalvagedFiles has a damaged block, and a hard link that no snapshot could have.
 func TestRestoreSalvagedFiles(t *testing.T) {
-	s, data := newKeyedSite(t), noise(1, 5*content.BlockBytes+7)
+	s := newKeyedSite(t)
+	data := noise(1, 5*content.BlockBytes+7)
 	s.ok(s.put("/a/f", 0, data))
 	s.ok(s.put("/b/g", 0, nil))
 	s.hardLink("/a/f", "/b/link")
@@ -101,7 +104,8 @@ func TestRestoreSalvagedFiles(t *testing.T) {
 	next.wantData(next.inodeAt("/a/f").Ino, 0, data)
 	next.wantData(next.inodeAt("/b/link").Ino, 0, data)
 
-	want, got := slices.Clone(data), make([]byte, len(data))
+	want := slices.Clone(data)
+	got := make([]byte, len(data))
 	for _, block := range []int{0, 2, 5} {
 		s.mem.FlipObject(uint64(s.inodeAt("/a/f").Ino), int64(block*content.BlockBytes), 0)
 		clear(want[block*content.BlockBytes : min(len(want), (block+1)*content.BlockBytes)])
@@ -109,7 +113,8 @@ func TestRestoreSalvagedFiles(t *testing.T) {
 	var lost uint64
 	check(t, s.sendLive("/a", func(changes []snapdiff.Change) error {
 		for _, c := range changes {
-			if copy(got[c.Off:], c.Data); c.Kind == snapdiff.ChangeLost {
+			copy(got[c.Off:], c.Data)
+			if c.Kind == snapdiff.ChangeLost {
 				lost += c.Len
 			}
 		}
@@ -138,7 +143,9 @@ func TestLiveFilesChange(t *testing.T) {
 
 // TestRestoreStoresDataOnce checks that a restore needs no more space than its files.
 func TestRestoreStoresDataOnce(t *testing.T) {
-	s, next, data := newKeyedSite(t), newSite(t), noise(1, 1<<20)
+	s := newKeyedSite(t)
+	next := newSite(t)
+	data := noise(1, 1<<20)
 	s.export("/a")
 	s.ok(s.put("/a/f", 0, data))
 	id, err := s.v.Identity()

@@ -12,7 +12,7 @@ func TestRuleAmongMany(t *testing.T) {
 		req.Rules = append(req.Rules, exportfs.Rule{Export: 2*i + 1})
 	}
 	for export := range uint32(10_001) {
-		if rule, ok := req.Rule(export); ok != (export%2 == 1) || ok && rule.Export != export {
+		if rule, ok := req.Rule(export); ok != (export%2 == 1) || (ok && rule.Export != export) {
 			t.Fatalf("export %d: %+v, %v", export, rule, ok)
 		}
 	}

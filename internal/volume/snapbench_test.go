@@ -47,7 +47,8 @@ func newDiskSite(b testing.TB, build func(vb *Builder) []schema.DirEntry) diskSi
 func (d diskSite) apply(kind EntryKind, payload []byte) time.Duration {
 	began := time.Now()
 	reply, err := d.v.Apply(d.v.Applied()+1, (&Entry{Kind: kind, Payload: payload}).Encode())
-	if check(d.t, err); reply != nil {
+	check(d.t, err)
+	if reply != nil {
 		check(d.t, Outcome(reply))
 	}
 	return time.Since(began)
@@ -84,7 +85,8 @@ func threadTime(t testing.TB) time.Duration {
 func BenchmarkManySnapshots(b *testing.B) {
 	const blocks = 16 << 10
 	for _, snapshots := range []int{0, 1000} {
-		d, rnd := newDiskSite(b, func(*Builder) []schema.DirEntry { return nil }), rand.New(rand.NewPCG(1, 2))
+		d := newDiskSite(b, func(*Builder) []schema.DirEntry { return nil })
+		rnd := rand.New(rand.NewPCG(1, 2))
 		var ino schema.Ino
 		data := noise(1, 1<<20)
 		write := func(block uint64, data []byte) {

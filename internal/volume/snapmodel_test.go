@@ -138,7 +138,8 @@ func (h *harness) list(top string) map[string]listed {
 	walk = func(tx *Tx, p string, n *schema.Inode) {
 		l := listed{Type: n.Type, Mode: n.Mode, UID: n.UID, Size: n.Size, Mtime: n.Mtime, Ctime: n.Ctime, Used: n.Used, Links: n.Nlink, ACL: n.ACL, DefaultACL: n.DefaultACL}
 		value, _ := tx.Tree.Xattr(nil, n, "x")
-		switch l.Xattr = string(value); n.Type {
+		l.Xattr = string(value)
+		switch n.Type {
 		case schema.TypeFile:
 			data := bytes.Repeat([]byte{0xee}, int(n.Size))
 			if count, _, errno := tx.Files.Read(n, 0, data); errno != nfsstatus.OK || count != len(data) {
@@ -147,10 +148,11 @@ func (h *harness) list(top string) map[string]listed {
 			l.Sum = crc32.ChecksumIEEE(data)
 			for off := uint64(0); off < n.Size; { // whatever SEEK skips must be zero
 				hole, _, _ := tx.Files.Seek(n, off, true)
-				if off = n.Size; hole < n.Size {
+				off = n.Size
+				if hole < n.Size {
 					off, _, _ = tx.Files.Seek(n, hole, false)
 				}
-				if slices.Max(append(data[hole:off:off], 0)) != 0 || off == hole && off < n.Size {
+				if slices.Max(append(data[hole:off:off], 0)) != 0 || (off == hole && off < n.Size) {
 					h.t.Fatalf("at %d: %s%s has data in the hole from %d to %d", tx.meta.Index, top, p, hole, off)
 				}
 			}
@@ -163,8 +165,10 @@ func (h *harness) list(top string) map[string]listed {
 				room := 3
 				var errno nfsstatus.Status
 				if eof, errno = tx.Tree.ReadDir(n, cookie, func(e schema.DirEntry) bool {
-					if room--; room >= 0 {
-						entries, cookie = append(entries, e), e.Cookie
+					room--
+					if room >= 0 {
+						entries = append(entries, e)
+						cookie = e.Cookie
 					}
 					return room >= 0
 				}); errno != nfsstatus.OK {
@@ -189,7 +193,9 @@ func (h *harness) list(top string) map[string]listed {
 func plain(all map[string]listed, times bool) map[string]listed {
 	out := map[string]listed{}
 	for p, l := range all {
-		if l.Used, l.Ctime = 0, 0; !times {
+		l.Used = 0
+		l.Ctime = 0
+		if !times {
 			l.Mtime = 0
 		}
 		out[p] = l
@@ -218,7 +224,8 @@ type modelFile struct {
 type modelTree map[string]*modelFile
 
 func (t modelTree) clone() modelTree {
-	out, copies := modelTree{}, map[*modelFile]*modelFile{}
+	out := modelTree{}
+	copies := map[*modelFile]*modelFile{}
 	for p, f := range t {
 		if copies[f] == nil {
 			copies[f] = new(*f)
@@ -284,7 +291,8 @@ func (m *snapshotModel) name(prefix string) string {
 
 // tune makes jobs stop at odd places, walks lose their outer levels, and names collide.
 func (m *snapshotModel) tune(s *site, records int) {
-	s.v.base.StepRecords, s.v.base.WalkLevels = records, 1+records/10
+	s.v.base.StepRecords = records
+	s.v.base.WalkLevels = 1 + records/10
 	s.v.base.Hash = func(name string) uint64 { return schema.HashName(name) % 5 << 20 }
 }
 
@@ -336,7 +344,8 @@ func (m *snapshotModel) changeData(ds *modelDataset) {
 		return
 	}
 	f, full := ds.tree[p], ds.path+p
-	off, length := m.offset(), max(m.offset()/pick(m.rnd, []uint64{1, 1, 4, 50}), 1)
+	off := m.offset()
+	length := max(m.offset()/pick(m.rnd, []uint64{1, 1, 4, 50}), 1)
 	if m.rnd.IntN(5) == 0 {
 		off = uint64(len(f.data))
 	}
@@ -396,7 +405,8 @@ func (m *snapshotModel) cloneRange(dst string, f *modelFile, dstOff, length uint
 	top, tree := from.path, from.tree
 	if len(from.snapshots) > 0 && m.rnd.IntN(2) == 0 {
 		s := pick(m.rnd, from.snapshots)
-		top, tree = path.Join(top, schema.SnapshotDir, s.name), s.tree
+		top = path.Join(top, schema.SnapshotDir, s.name)
+		tree = s.tree
 	}
 	p, ok := m.choose(tree, schema.TypeFile)
 	if !ok {
@@ -404,8 +414,11 @@ func (m *snapshotModel) cloneRange(dst string, f *modelFile, dstOff, length uint
 	}
 	data := tree[p].data
 	off := min(m.offset(), uint64(len(data))) / content.BlockBytes * content.BlockBytes
-	if length = min(length, uint64(len(data))-off); m.rnd.IntN(3) == 0 {
-		dstOff, off, length = 0, 0, uint64(len(data))
+	length = min(length, uint64(len(data))-off)
+	if m.rnd.IntN(3) == 0 {
+		dstOff = 0
+		off = 0
+		length = uint64(len(data))
 	}
 	if length == 0 {
 		return
@@ -443,11 +456,13 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 	case k < 35 && t[to] == nil && len(t) < 25:
 		f := &modelFile{typ: pick(m.rnd, []schema.FileType{schema.TypeFile, schema.TypeFile, schema.TypeFile, schema.TypeDir, schema.TypeDir, schema.TypeSymlink}), mode: 0o777, uid: m.rnd.Uint32N(3)}
 		attr := namespace.CreateAttr{SetAttr: namespace.SetAttr{Mode: new(f.mode), UID: new(f.uid)}}
-		if t[to] = f; f.typ == schema.TypeSymlink {
+		t[to] = f
+		if f.typ == schema.TypeSymlink {
 			attr.Target = m.name("target")
 			f.data = []byte(attr.Target)
 		} else if f.acl = t[dir].defaultACL; f.acl != "" {
-			if f.mode = f.acl.Mode(); f.typ == schema.TypeDir {
+			f.mode = f.acl.Mode()
+			if f.typ == schema.TypeDir {
 				f.defaultACL = f.acl
 			}
 		}
@@ -470,7 +485,7 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 			}
 			return tx.Tree.Remove(nil, n, path.Base(p), namespace.RemoveAny)
 		})
-	case k < 80 && p != "" && t[to] != f && !strings.HasPrefix(to, p+"/") && (t[to] == nil || t[to].typ != schema.TypeDir && f.typ != schema.TypeDir):
+	case k < 80 && p != "" && t[to] != f && !strings.HasPrefix(to, p+"/") && (t[to] == nil || (t[to].typ != schema.TypeDir && f.typ != schema.TypeDir)):
 		for q, f := range maps.Clone(t) {
 			if q == p || strings.HasPrefix(q, p+"/") {
 				delete(t, q)
@@ -481,7 +496,8 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 			return tx.Tree.Rename(nil, must(m.t)(lookupPath(tx, ds.path+path.Dir(p))), path.Base(p), n, name)
 		})
 	case k < 88 && k%2 == 0 && f.typ != schema.TypeSymlink:
-		if f.acl = *aclWith(m.t, f.mode, acl.Entry{Tag: acl.User, ID: m.rnd.Uint32N(99)}); m.rnd.IntN(4) == 0 {
+		f.acl = *aclWith(m.t, f.mode, acl.Entry{Tag: acl.User, ID: m.rnd.Uint32N(99)})
+		if m.rnd.IntN(4) == 0 {
 			f.acl = ""
 		}
 		if f.typ == schema.TypeDir {
@@ -528,7 +544,8 @@ func (s *site) await(path string) {
 	s.t.Helper()
 	for {
 		d, err := s.v.Dataset(path)
-		if check(s.t, err); d.Transfer == nil {
+		check(s.t, err)
+		if d.Transfer == nil {
 			return
 		}
 		if !s.v.HasWork() {
@@ -563,7 +580,8 @@ func (m *snapshotModel) administer(ds *modelDataset) {
 			undo.Name = ""
 		}
 		m.run(dataset.Command{Rollback: &dataset.Rollback{Path: ds.path, Name: s.name, Undo: undo}})
-		if m.await(ds.path); undo.Name != "" {
+		m.await(ds.path)
+		if undo.Name != "" {
 			m.noteSnapshot(ds, undo.Name, ds.tree)
 		}
 		ds.tree = s.tree.clone()
@@ -598,7 +616,8 @@ func send(from *site, o snapdiff.SendOptions, to *site, path, id string, interru
 		if err := to.patiently(EntryReceive, b.Encode()); err != nil {
 			return err
 		}
-		if o.Cursor = cursor; interrupt != nil && interrupt() {
+		o.Cursor = cursor
+		if interrupt != nil && interrupt() {
 			return errInterrupted
 		}
 		return nil
@@ -625,11 +644,13 @@ func (m *snapshotModel) transfer(ds *modelDataset, s *modelSnapshot) {
 	for {
 		err := send(m.site, o, to, "/copy", id, func() bool { return m.rnd.IntN(2) == 0 })
 		to.wantListed("a mirror during a transfer", to.list("/copy"), before)
-		if check(m.t, to.v.Audit()); !errors.Is(err, errInterrupted) {
+		check(m.t, to.v.Audit())
+		if !errors.Is(err, errInterrupted) {
 			check(m.t, err)
 			break
 		}
-		if o.Cursor = to.cursor("/copy"); m.rnd.IntN(5) == 0 {
+		o.Cursor = to.cursor("/copy")
+		if m.rnd.IntN(5) == 0 {
 			return // the next transfer abandons this one
 		}
 	}
@@ -638,7 +659,8 @@ func (m *snapshotModel) transfer(ds *modelDataset, s *modelSnapshot) {
 	to.wantListed("a mirror", plain(to.list("/copy"), true), plain(s.listed, true))
 	snapshots, err := to.v.Snapshots("/copy")
 	check(m.t, err)
-	if m.mirrored = s; len(snapshots) > 2 {
+	m.mirrored = s
+	if len(snapshots) > 2 {
 		to.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/copy", Name: pick(m.rnd, snapshots[:len(snapshots)-1]).Name}})
 	}
 }
@@ -687,7 +709,7 @@ func (s *site) wantNoLeak() {
 	}
 	check(s.t, s.mem.ListObjects(func(id uint64) bool { s.t.Errorf("object %x is left", id); return true }))
 	check(s.t, s.mem.Scan([]byte{0}, []byte{0xff}, func(key, _ []byte) bool {
-		if !strings.ContainsRune("emux", rune(key[0])) && (key[0] != schema.PrefixInode && key[0] != schema.PrefixCounter || schema.InoOfKey(key) != schema.RootIno) {
+		if !strings.ContainsRune("emux", rune(key[0])) && ((key[0] != schema.PrefixInode && key[0] != schema.PrefixCounter) || schema.InoOfKey(key) != schema.RootIno) {
 			s.t.Errorf("record %c %x is left", key[0], key[1:])
 		}
 		return true
@@ -699,7 +721,8 @@ func rebuild(t testing.TB, to, from *site) {
 	t.Helper()
 	installFrom(t, from.v, to.v)
 	fill(t, to.v, from.v)
-	if to.log = slices.Clip(from.log); to.digest() != from.digest() {
+	to.log = slices.Clip(from.log)
+	if to.digest() != from.digest() {
 		t.Fatalf("at %d: the image has given another state", to.v.Applied())
 	}
 }

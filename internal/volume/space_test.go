@@ -18,7 +18,8 @@ import (
 // takes no space, so it works at the volume's limit and on a full disk.
 func TestRewritesOfThinImage(t *testing.T) {
 	s := newSite(t)
-	f, data := s.create("f"), noise(1, 16*content.BlockBytes)
+	f := s.create("f")
+	data := noise(1, 16*content.BlockBytes)
 	for i := range uint64(300) {
 		s.ok(s.write(f, i<<28, data[:content.BlockBytes], false))
 	}
@@ -29,13 +30,15 @@ func TestRewritesOfThinImage(t *testing.T) {
 		s.room.Full = i >= 10
 		s.ok(s.write(f, 1<<20, data, !s.room.Full))
 	}
-	if s.sweep(); s.inode(f).Used != 316*content.BlockBytes || s.hostBytes() != 316*content.BlockBytes {
+	s.sweep()
+	if s.inode(f).Used != 316*content.BlockBytes || s.hostBytes() != 316*content.BlockBytes {
 		t.Errorf("used %d, stored %d", s.inode(f).Used, s.hostBytes())
 	}
 	if errno := s.write(f, 2<<20, data[:1], false); errno != nfsstatus.ErrNoSpace {
 		t.Errorf("a write into a hole: %v", errno)
 	}
-	if s.ok(s.punch(f, 1<<20, 1<<20)); s.inode(f).Used != 300*content.BlockBytes {
+	s.ok(s.punch(f, 1<<20, 1<<20))
+	if s.inode(f).Used != 300*content.BlockBytes {
 		t.Errorf("after a punch, used %d", s.inode(f).Used)
 	}
 }
@@ -83,7 +86,8 @@ func (withoutData) ShareObject(uint64, int64, []byte, string) error { return nil
 func TestRoom(t *testing.T) {
 	const growth, overwrite, trim, removal = 0, 1, 2, 3 // a trim leaves its inode
 	type change = func(tx *Tx, n *schema.Inode) nfsstatus.Status
-	block, value := noise(1, content.BlockBytes), noise(2, 20000)
+	block := noise(1, content.BlockBytes)
+	value := noise(2, 20000)
 	write := func(off uint64, size int) change {
 		return func(tx *Tx, n *schema.Inode) nfsstatus.Status {
 			return second(tx.Files.Write(nil, n, off, block[:size]))
@@ -161,12 +165,13 @@ func TestRoom(t *testing.T) {
 				s.snapshot("/x", "s")
 			}
 			s.room = tt.room
-			before, want := s.v.Footprint().Used, nfsstatus.OK
+			before := s.v.Footprint().Used
+			want := nfsstatus.OK
 			if op.kind < tt.admits {
 				want = nfsstatus.ErrNoSpace
 			}
 			got := s.at("/x"+op.path, op.do)
-			if after := s.v.Footprint().Used; got != want || got != nfsstatus.OK && after != before || op.kind == removal && after > before+2*schema.InodeCost {
+			if after := s.v.Footprint().Used; got != want || (got != nfsstatus.OK && after != before) || (op.kind == removal && after > before+2*schema.InodeCost) {
 				t.Errorf("%s with %+v: %v, want %v; the usage went from %d to %d", op.name, tt, got, want, before, after)
 			}
 		}

@@ -45,7 +45,8 @@ func (tx *Tx) ExportStat(export uint32) FSStat {
 	limit, used := x.Quota.Total, tx.meta.Space.Counter(schema.CounterKey{Dataset: x.Root})
 	s = s.limited(used.Bytes, limit.Bytes)
 	if limit.Files > 0 {
-		s.TotalFiles, s.FreeFiles = limit.Files, min(s.FreeFiles, limit.Files-min(used.Files, limit.Files))
+		s.TotalFiles = limit.Files
+		s.FreeFiles = min(s.FreeFiles, limit.Files-min(used.Files, limit.Files))
 	}
 	return s
 }
@@ -70,7 +71,8 @@ func (tx *Tx) SpaceFor(req *Request, h schema.Handle) FSStat {
 		}
 		if limit := u.Limit.Files; limit > 0 { // df takes all files that are not free for used
 			free := min(s.FreeFiles, limit-min(limit, u.Usage.Files))
-			s.TotalFiles, s.FreeFiles = s.TotalFiles-s.FreeFiles+free, free
+			s.TotalFiles = s.TotalFiles - s.FreeFiles + free
+			s.FreeFiles = free
 		}
 	}
 	return s
@@ -129,18 +131,22 @@ func (tx *Tx) hostSpace() FSStat {
 	s.TotalFiles, s.FreeFiles = tx.v.base.State.Files()
 	free, total, err := tx.meta.Store.Space()
 	if err != nil {
-		free, total = tx.v.space.FreeBytes, tx.v.space.TotalBytes
+		free = tx.v.space.FreeBytes
+		total = tx.v.space.TotalBytes
 	}
 	if room := tx.v.base.Capacity.Load(); room != nil {
-		free, total = min(free, room.Free), min(total, room.Total)
+		free = min(free, room.Free)
+		total = min(total, room.Total)
 		s.AvailBytes = min(free, room.Available)
 		if room.FewInodes && room.Inodes < s.FreeFiles {
-			s.TotalFiles, s.FreeFiles = s.TotalFiles-s.FreeFiles+room.Inodes, room.Inodes
+			s.TotalFiles = s.TotalFiles - s.FreeFiles + room.Inodes
+			s.FreeFiles = room.Inodes
 		}
 	} else {
 		s.AvailBytes = free
 	}
-	s.TotalBytes, s.FreeBytes = total, free
+	s.TotalBytes = total
+	s.FreeBytes = free
 	return s
 }
 
@@ -158,7 +164,9 @@ func (host FSStat) limited(used, limit uint64) FSStat {
 	}
 	free := limit - min(used, limit)
 	out := host
-	out.TotalBytes, out.FreeBytes, out.AvailBytes = limit, free, free
+	out.TotalBytes = limit
+	out.FreeBytes = free
+	out.AvailBytes = free
 	if host.TotalBytes > 0 {
 		out.AvailBytes = min(free, host.AvailBytes)
 	}

@@ -66,10 +66,15 @@ func (v *Volume) endRead(tx *Tx) {
 func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	tx.connect(v)
 	tx.meta.BeginApply(&v.base, index, e.Time, entry)
-	tx.meta.Internal, tx.meta.Random, tx.meta.Space.Room = e.Kind != EntryCall && e.Kind != EntryCommand, e.Random, e.Room
+	tx.meta.Internal = e.Kind != EntryCall && e.Kind != EntryCommand
+	tx.meta.Random = e.Random
+	tx.meta.Space.Room = e.Room
 	tx.meta.Clients = programClients{tx}
-	tx.Files.Bulk, tx.Files.Omitted = e.Call.Args[e.Bulk.Off:][:e.Bulk.Len], e.Omitted.Len > 0
-	tx.notes, tx.space, tx.clientID = e.Notes, nil, 0
+	tx.Files.Bulk = e.Call.Args[e.Bulk.Off:][:e.Bulk.Len]
+	tx.Files.Omitted = e.Omitted.Len > 0
+	tx.notes = e.Notes
+	tx.space = nil
+	tx.clientID = 0
 }
 
 // Volume returns the volume that the Tx works on.

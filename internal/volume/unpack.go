@@ -63,7 +63,8 @@ func (u *unpacker) file(ctx context.Context, n *schema.Inode, progress func(byte
 				u.lost[n.Ino] = slices.Concat(u.lost[n.Ino], faults.Damaged, faults.Missing)
 			}
 			ops, copied := plan.CopyHome(u.buf[:], &faults)
-			if u.copied, err = append(u.copied, copied...), content.Apply(ops, v.base.Store, v.base.Packs); err == nil && content.Bytes(u.copied) >= unpackStep {
+			u.copied, err = append(u.copied, copied...), content.Apply(ops, v.base.Store, v.base.Packs)
+			if err == nil && content.Bytes(u.copied) >= unpackStep {
 				err = u.free(ctx)
 			}
 			if err != nil {
@@ -93,7 +94,8 @@ func (u *unpacker) free(ctx context.Context) error {
 		}
 	})
 	v.base.ApplyMu.Unlock()
-	if u.copied = nil; err == nil {
+	u.copied = nil
+	if err == nil {
 		_, err = v.Checkpoint(ctx)
 	}
 	return err

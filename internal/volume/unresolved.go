@@ -38,7 +38,7 @@ type Postponer interface {
 // rule. The now argument is the result of Request.Rule, and writes is that of Postponer.Writes.
 func (d *UnresolvedRule) Affects(req *Request, now exportfs.Rule, writes bool) bool {
 	then, ok := req.Apply(d.Rule)
-	if d.Denied || !ok || writes && then.ReadOnly != now.ReadOnly || d.NamedGroups != now.NamedGroups && len(req.Call.Auth.Groups) >= rpc.MaxGroups {
+	if d.Denied || !ok || (writes && then.ReadOnly != now.ReadOnly) || (d.NamedGroups != now.NamedGroups && len(req.Call.Auth.Groups) >= rpc.MaxGroups) {
 		return true
 	}
 	a, b := req.Cred(now), req.Cred(then)

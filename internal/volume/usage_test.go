@@ -140,7 +140,8 @@ func TestLimit(t *testing.T) {
 // TestLimitIsNeverPassed lets random operations run into limits.
 func TestLimitIsNeverPassed(t *testing.T) {
 	for seed := range uint64(8) {
-		r, g := newReplica(t, store.NewMem()), newRandomOps(seed)
+		r := newReplica(t, store.NewMem())
+		g := newRandomOps(seed)
 		refused := 0
 		for i := range 800 {
 			if i%100 == 50 {

@@ -92,7 +92,9 @@ type cachedStatus struct {
 func (v *Volume) updateStatus() {
 	s := &v.cachedStatus
 	s.mu.Lock()
-	s.valid, s.state, s.exports = v.base.Valid, v.base.State, v.base.Exports
+	s.valid = v.base.Valid
+	s.state = v.base.State
+	s.exports = v.base.Exports
 	s.mu.Unlock()
 }
 
@@ -117,13 +119,15 @@ func open(cfg Config, restoring bool) (*Volume, error) {
 	}}
 	v.onAudit = cfg.OnAudit
 	v.Blocks, v.catalog = filedata.NewBlocks(&v.base), dataset.NewCatalog(&v.base)
-	if v.base.Packs = cfg.Packs; v.base.Packs == nil {
+	v.base.Packs = cfg.Packs
+	if v.base.Packs == nil {
 		v.base.Packs = content.NoPacks{}
 	}
 	if v.base.OnIO == nil {
 		v.base.OnIO = func(int, int) {}
 	}
-	if v.base.Cache.Inodes = cfg.Inodes; v.base.Cache.Inodes == nil {
+	v.base.Cache.Inodes = cfg.Inodes
+	if v.base.Cache.Inodes == nil {
 		v.base.Cache.Inodes = txn.NewInodes(txn.DefaultInodesBytes)
 	}
 	for _, p := range cfg.Programs {
@@ -144,7 +148,8 @@ func open(cfg Config, restoring bool) (*Volume, error) {
 func (v *Volume) load(restoring bool) error {
 	defer v.updateStatus()
 	v.base.Reset()
-	v.checkpoint, v.space = 0, FSStat{}
+	v.checkpoint = 0
+	v.space = FSStat{}
 	v.clients.clear()
 	b, err := schema.Get(v.base.Store, schema.KeyValid)
 	if err != nil {

@@ -35,12 +35,14 @@ func (tx *Tx) work() *cause.Error {
 	w.Budget = max(w.Budget, 0) + tx.v.base.StepRecords/2
 	turn[1] = s.takeTurns(schema.JobKey{Kind: schema.JobTrim + 1}, turn[1], schema.JobKey{Kind: schema.FirstQueue})
 	_, _, more := tx.meta.Jobs.First(schema.JobKey{}, schema.JobKey{Kind: schema.FirstQueue})
-	if tx.meta.Jobs.Working = &more; more {
+	tx.meta.Jobs.Working = &more
+	if more {
 		tx.meta.Records.Set(schema.KeyWork, append(turn[0].Encode(), turn[1].Encode()...))
 	} else {
 		tx.meta.Records.Delete(schema.KeyWork)
 	}
-	if tx.meta.Status(); s.progress {
+	tx.meta.Status()
+	if s.progress {
 		return nil
 	}
 	return s.refused
@@ -61,7 +63,9 @@ func (s *scheduler) takeTurns(lo, from, hi schema.JobKey) schema.JobKey {
 		}
 		w.Budget--
 		done, r := s.run(k, &at)
-		if s.refused, s.progress = cmp.Or(s.refused, r), s.progress || r == nil; done {
+		s.refused = cmp.Or(s.refused, r)
+		s.progress = s.progress || r == nil
+		if done {
 			tx.meta.Records.Delete(k.Encode())
 		} else {
 			tx.meta.Jobs.Put(k, at)
@@ -85,10 +89,12 @@ func (s *scheduler) run(k schema.JobKey, at *txn.JobPosition) (done bool, r *cau
 	case schema.JobLinks:
 		return w.CheckLinks(k.Dataset, at), nil
 	case schema.JobRetire:
-		done, w.Budget = tx.meta.Switch.DropHandles(at, max(w.Budget, 1)), 0
+		done = tx.meta.Switch.DropHandles(at, max(w.Budget, 1))
+		w.Budget = 0
 		return done, nil
 	case schema.JobOrphans:
-		done, w.Budget = tx.Tree.ReleaseOrphans(at, max(w.Budget/8, 1)), 0
+		done = tx.Tree.ReleaseOrphans(at, max(w.Budget/8, 1))
+		w.Budget = 0
 		return done, nil
 	case schema.JobTransfer:
 		return tx.transfers.Continue(w, k.Dataset)

@@ -30,7 +30,8 @@ func (s *coldStore) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 		return true
 	})
 	for _, r := range records {
-		if s.wait(); !fn(r[0], r[1]) {
+		s.wait()
+		if !fn(r[0], r[1]) {
 			return err
 		}
 	}
@@ -99,7 +100,8 @@ func listRoot(tx *Tx) (names []string, errno nfsstatus.Status) {
 func TestColdReadsDoNotHoldUpApply(t *testing.T) {
 	waits := 0
 	h := coldHarness(t, 3*txn.ListAhead, func(_ *harness, unlocked bool) {
-		if waits++; !unlocked {
+		waits++
+		if !unlocked {
 			t.Error("a reader waits for the disk under the volume's lock")
 		}
 	})
@@ -119,7 +121,8 @@ func TestColdReadsDoNotHoldUpApply(t *testing.T) {
 // replaceAt returns a function for coldHarness that renames file 1 to 0 during the given wait.
 func replaceAt(t *testing.T, wait int, replaced *bool) func(*harness, bool) {
 	return func(h *harness, unlocked bool) {
-		if wait--; wait != -1 || !unlocked {
+		wait--
+		if wait != -1 || !unlocked {
 			return
 		}
 		*replaced = true
@@ -156,7 +159,8 @@ func TestListingKeepsReplacedName(t *testing.T) {
 		h := coldHarness(t, 2, replaceAt(t, at, &replaced))
 		var names []string
 		var errno nfsstatus.Status
-		if h.v.Peek(func(tx *Tx) { names, errno = listRoot(tx) }); !slices.Contains(names, "0") || errno != nfsstatus.OK {
+		h.v.Peek(func(tx *Tx) { names, errno = listRoot(tx) })
+		if !slices.Contains(names, "0") || errno != nfsstatus.OK {
 			t.Errorf("wait %d: listed %q, %v", at, names, errno)
 		}
 	}

@@ -47,7 +47,8 @@ func run(args []string) error {
 	push := flags.Bool("push", false, "also upload the image")
 	version := flags.String("version", "", "`version` for the image's label")
 	licenses := flags.String("licenses", "", "`file` with the licenses of the program and its libraries")
-	if _ = flags.Parse(args); flags.NArg() < 2 { // Parse exits on an error
+	_ = flags.Parse(args)
+	if flags.NArg() < 2 { // Parse exits on an error
 		return errors.New("specify REPOSITORY:TAG and ARCH=PROGRAM")
 	}
 	tag, err := name.NewTag(flags.Arg(0))

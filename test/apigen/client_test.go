@@ -83,7 +83,8 @@ func (a aliases) add(typ reflect.Type) {
 	if _, seen := a[typ]; seen {
 		return
 	}
-	if a[typ] = ""; strings.HasPrefix(typ.PkgPath(), "holdfast/internal/") {
+	a[typ] = ""
+	if strings.HasPrefix(typ.PkgPath(), "holdfast/internal/") {
 		a[typ] = cmp.Or(renamed[typ.String()], typ.Name())
 	}
 	switch typ.Kind() {
@@ -119,12 +120,16 @@ func clientSource(t *testing.T) []byte {
 		if d.Operation == api.OpOpenAPI.Operation || bytes.Contains(handwritten, []byte("*Client) "+d.ID+"(")) {
 			continue
 		}
-		params, call, options := "", "Call(ctx, c.conn()", "api.None{}"
+		params := ""
+		call := "Call(ctx, c.conn()"
+		options := "api.None{}"
 		if name := d.Wildcard(); name != "" {
-			params, call = ", "+name+" string", "CallNamed(ctx, c.conn(), "+name
+			params = ", " + name + " string"
+			call = "CallNamed(ctx, c.conn(), " + name
 		}
 		if d.Options != reflect.TypeFor[api.None]() {
-			params, options = params+", options "+types.name(d.Options), "options"
+			params = params + ", options " + types.name(d.Options)
+			options = "options"
 		}
 		comment := regexp.MustCompile(`(.{1,97})( |$)`).ReplaceAllString(d.ID+" "+d.Summary, "// $1\n")
 		fmt.Fprintf(&methods, "\n%sfunc (c *Client) %s(ctx context.Context%s) (%s, error) {\nreturn api.Op%[2]s.%[5]s, %s)\n}\n", comment, d.ID, params, types.name(d.Result), call, options)

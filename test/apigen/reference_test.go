@@ -111,7 +111,8 @@ func reflector(t *testing.T) *jsonschema.Reflector {
 		// A reader of the description knows the JSON key, not the Go name that starts the comment.
 		words := strings.Fields(text)
 		if len(words) > 2 && strings.HasSuffix(key, "."+words[0]) && words[1] != "and" {
-			if words = words[1:]; words[0] == "is" || words[0] == "are" {
+			words = words[1:]
+			if words[0] == "is" || words[0] == "are" {
 				words = words[1:]
 			}
 			words[0] = strings.ToUpper(words[0][:1]) + words[0][1:]
@@ -124,14 +125,16 @@ func reflector(t *testing.T) *jsonschema.Reflector {
 func describe(t *testing.T) *document {
 	doc := &document{OpenAPI: "3.1.0", Info: map[string]string{"title": "Holdfast", "version": "1"}, Paths: map[string]map[string]operation{}}
 	doc.Components.Schemas = jsonschema.Definitions{}
-	r, text := reflector(t), &jsonschema.Schema{Type: "string"}
+	r := reflector(t)
+	text := &jsonschema.Schema{Type: "string"}
 	bodyOf := func(description string, t reflect.Type) *body {
 		if t == reflect.TypeFor[api.Stream]() {
 			return &body{description, map[string]media{"application/octet-stream": {}}}
 		}
 		s := r.ReflectFromType(t)
 		maps.Copy(doc.Components.Schemas, s.Definitions)
-		s.Version, s.Definitions = "", nil
+		s.Version = ""
+		s.Definitions = nil
 		return &body{description, map[string]media{"application/json": {s}}}
 	}
 	for _, rt := range declarations(t) {
@@ -194,7 +197,8 @@ func (d *document) markdown(t *testing.T) string {
 	out.WriteString("\n## Requests\n\n| request | body | response | description |\n| --- | --- | --- | --- |\n")
 	for _, rt := range declarations(t) {
 		method, path, _ := strings.Cut(rt.Pattern, " ")
-		op, takes := d.Paths[path][strings.ToLower(method)], ""
+		op := d.Paths[path][strings.ToLower(method)]
+		takes := ""
 		if op.Body != nil {
 			takes = typeOf(op.Body.Content["application/json"].Schema)
 		}

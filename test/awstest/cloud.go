@@ -200,7 +200,8 @@ func (c *Cloud) Terminate(i *Instance) {
 				c.release(v)
 			}
 		}
-		i.State, i.Secondary = "terminated", nil
+		i.State = "terminated"
+		i.Secondary = nil
 		c.mirror(query("TerminateInstances", "InstanceId.1", i.ID))
 	})
 }

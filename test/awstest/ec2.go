@@ -36,7 +36,8 @@ func (c *Cloud) describeEC2(k *call) (string, *refusal) {
 	case "DescribeVolumes":
 		for _, v := range c.volumes {
 			attributes := tagged("", "tag:", v.Tags).keys
-			if attributes["volume-id"] = v.ID; selects(k.q, attributes) {
+			attributes["volume-id"] = v.ID
+			if selects(k.q, attributes) {
 				items = append(items, v.xml())
 			}
 		}
@@ -223,9 +224,15 @@ func (c *Cloud) power(k *call, i *Instance) *refusal {
 	if no := c.permit(k, i.resource()); no != nil {
 		return no
 	}
-	from, through, to, effect := "running", "stopping", "stopped", "stop"
+	from := "running"
+	through := "stopping"
+	to := "stopped"
+	effect := "stop"
 	if k.action == "StartInstances" {
-		from, through, to, effect = "stopped", "pending", "running", "start"
+		from = "stopped"
+		through = "pending"
+		to = "running"
+		effect = "start"
 	}
 	switch i.State {
 	case through, to:
@@ -261,7 +268,10 @@ func (c *Cloud) attach(k *call, v *Volume, i *Instance) *refusal {
 	case slices.ContainsFunc(c.volumes, func(o *Volume) bool { return o.Holder == i && o.Device == device }):
 		return refuse("InvalidParameterValue", "Attachment point %s is already in use", device)
 	}
-	v.State, v.Holder, v.Attachment, v.Device = "in-use", i, "attaching", device
+	v.State = "in-use"
+	v.Holder = i
+	v.Attachment = "attaching"
+	v.Device = device
 	c.later(v.Zone, func() {
 		c.effect("attach", i, v.ID, device)
 		v.Attachment = "attached"
@@ -292,7 +302,8 @@ func (c *Cloud) detach(k *call, v *Volume, i *Instance) *refusal {
 func (c *Cloud) release(v *Volume) {
 	c.effect("detach", v.Holder, v.ID, v.Device)
 	c.mirror(query("DetachVolume", "VolumeId", v.ID, "InstanceId", v.Holder.ID, "Device", v.Device))
-	v.State, v.Holder = "available", nil
+	v.State = "available"
+	v.Holder = nil
 }
 
 func (c *Cloud) createSnapshot(k *call, v *Volume) (string, *refusal) {
@@ -314,7 +325,8 @@ func (c *Cloud) createSnapshot(k *call, v *Volume) (string, *refusal) {
 	}
 	outcome := "completed"
 	if v.FailSnapshots > 0 {
-		outcome, v.FailSnapshots = "error", v.FailSnapshots-1
+		outcome = "error"
+		v.FailSnapshots = v.FailSnapshots - 1
 	}
 	time.AfterFunc(v.SnapshotTime, func() { c.later(v.Zone, func() { s.state = outcome }) })
 	return text("snapshotId", s.id), nil
@@ -351,11 +363,13 @@ func (c *Cloud) createVolume(k *call) (string, *refusal) {
 		}
 	}
 	v.ID = c.create("vol", "volumeId", k.q)
-	c.volumes, c.tokens[token] = append(c.volumes, v), v
+	c.volumes = append(c.volumes, v)
+	c.tokens[token] = v
 	c.effect("restore", nil, v.ID, v.Snapshot)
 	outcome := "available"
 	if from := c.volume(s.volume); from.FailCopies > 0 {
-		outcome, from.FailCopies = "error", from.FailCopies-1
+		outcome = "error"
+		from.FailCopies = from.FailCopies - 1
 	}
 	c.later(v.Zone, func() { v.State = outcome })
 	return text("volumeId", v.ID), nil

@@ -23,7 +23,8 @@ func (c *Cloud) toMoto(service, method, path, body string) string {
 	}
 	// moto selects the service by the credential's scope.
 	req.Header.Set("Authorization", "AWS4-HMAC-SHA256 Credential=test/20260101/"+Region+"/"+service+"/aws4_request, SignedHeaders=host, Signature=0")
-	if req.Header.Set("Content-Type", "application/x-www-form-urlencoded"); service == "route53" {
+	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	if service == "route53" {
 		req.Header.Set("Content-Type", "application/xml")
 	}
 	resp, err := http.DefaultClient.Do(req)

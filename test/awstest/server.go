@@ -88,14 +88,18 @@ func parse(r *http.Request, body []byte) *call {
 	k := &call{service: "ec2", r: r, body: body}
 	switch {
 	case r.URL.Path == metricsPath:
-		k.service, k.action = "cloudwatch", "PutMetricData"
+		k.service = "cloudwatch"
+		k.action = "PutMetricData"
 	case strings.HasPrefix(r.URL.Path, zonesPath) && r.Method == http.MethodGet:
-		k.service, k.action = "route53", "ListResourceRecordSets"
+		k.service = "route53"
+		k.action = "ListResourceRecordSets"
 	case strings.HasPrefix(r.URL.Path, zonesPath):
-		k.service, k.action = "route53", "ChangeResourceRecordSets"
+		k.service = "route53"
+		k.action = "ChangeResourceRecordSets"
 	default:
 		k.q, _ = url.ParseQuery(string(body)) // an invalid query has no action
-		if k.action = k.q.Get("Action"); k.q.Get("Version") == "2011-01-01" {
+		k.action = k.q.Get("Action")
+		if k.q.Get("Version") == "2011-01-01" {
 			k.service = "autoscaling"
 		}
 	}
@@ -121,7 +125,8 @@ func (c *Cloud) fault(action string, caller *Instance) Fault {
 func (c *Cloud) serve(w http.ResponseWriter, k *call, caller *Instance) {
 	f := c.fault(k.action, caller)
 	time.Sleep(f.Hold)
-	answer, no := "", &refusal{f.Status, f.Code, "injected"}
+	answer := ""
+	no := &refusal{f.Status, f.Code, "injected"}
 	if f.Code == "" {
 		c.Change(func() { answer, no = c.execute(k) })
 	}
@@ -129,7 +134,8 @@ func (c *Cloud) serve(w http.ResponseWriter, k *call, caller *Instance) {
 	case k.service == "cloudwatch":
 		w.Header().Set("Smithy-Protocol", "rpc-v2-cbor")
 		w.Header().Set("Content-Type", "application/cbor")
-		if answer = "\xa0"; no != nil { // CBOR: an empty map, or one with the error's type
+		answer = "\xa0"
+		if no != nil { // CBOR: an empty map, or one with the error's type
 			w.WriteHeader(no.status)
 			answer = "\xa1\x66__type\x78" + string(rune(len(no.code))) + no.code
 		}
@@ -176,7 +182,8 @@ func (c *Cloud) execute(k *call) (answer string, no *refusal) {
 		return "", no
 	}
 	// moto has no status checks that can fail.
-	if answer = el(k.action+"Response", answer); c.Moto != "" && !strings.HasSuffix(k.action, "Status") {
+	answer = el(k.action+"Response", answer)
+	if c.Moto != "" && !strings.HasSuffix(k.action, "Status") {
 		answer = c.mirror(k.q)
 	}
 	c.cache[string(k.body)] = cached{answer, time.Now()}

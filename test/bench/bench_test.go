@@ -24,7 +24,8 @@ func sampleReport(t *testing.T) *Report {
 		for _, ops := range rounds[s.name] {
 			m := Measurement{Ops: ops, Seconds: 1, Disks: []slow.Counts{{Flushes: 600}}, Requests: map[string]int{"OPEN": 200, "CLOSE": 100}}
 			if !s.inGuests {
-				m.CPUSeconds, m.CPUForeign = []float64{0.06, 0.03}, 10/ops
+				m.CPUSeconds = []float64{0.06, 0.03}
+				m.CPUForeign = 10 / ops
 			}
 			c.add("untar", m)
 		}
@@ -40,7 +41,8 @@ func TestPrint(t *testing.T) {
 		},
 		true: {"| untar, files | 100 | 200 ±120%† | - |", "| untar, files | 2.00 | - |"},
 	} {
-		r, out := sampleReport(t), new(strings.Builder)
+		r := sampleReport(t)
+		out := new(strings.Builder)
 		r.computing = computing
 		if err := r.Print(out); err != nil {
 			t.Fatal(err)

@@ -31,7 +31,8 @@ func readCPU(machines []*lab.Machine) (cpuTimes, error) {
 	if err := errors.Join(statErr, err); err != nil {
 		return cpuTimes{}, err
 	}
-	parents, seconds := map[int]int{}, map[int]float64{}
+	parents := map[int]int{}
+	seconds := map[int]float64{}
 	for _, p := range processes {
 		if s, err := p.Stat(); err == nil { // otherwise it has ended, and its parent has its time
 			parents[s.PID], seconds[s.PID] = s.PPID, float64(int(s.UTime+s.STime)+s.CUTime+s.CSTime)/ticksPerSecond
@@ -62,7 +63,8 @@ func readCPU(machines []*lab.Machine) (cpuTimes, error) {
 // watchPauses returns a function that ends the watch, and returns the longest time for which this
 // process did not run meanwhile. A host may pause its virtual machine without reporting it.
 func watchPauses() (end func() time.Duration) {
-	stop, result := make(chan struct{}), make(chan time.Duration)
+	stop := make(chan struct{})
+	result := make(chan time.Duration)
 	go func() {
 		var longest time.Duration
 		for last := time.Now(); ; last = time.Now() {

@@ -27,7 +27,8 @@ func (r *Report) Plot(out io.Writer) error {
 	y := top
 	for _, w := range r.rows() {
 		for _, server := range []string{"holdfast", "holdfast-delegations"} {
-			ours, first := r.find(server).figure(w.name, Measurement.rate), y
+			ours := r.find(server).figure(w.name, Measurement.rate)
+			first := y
 			for _, rival := range rivals {
 				theirs := r.find(rival.server).figure(w.name, Measurement.rate)
 				if ours.median == 0 || theirs.median == 0 {

@@ -56,7 +56,9 @@ func withBuilds(chosen []server, o Options) (all []server) {
 	for _, s := range chosen {
 		if s.binary != "" && o.Against != "" {
 			before := s
-			before.name, before.binary, before.peers = s.name+"-before", o.Against, nil
+			before.name = s.name + "-before"
+			before.binary = o.Against
+			before.peers = nil
 			s.peers = append([]string{before.name}, s.peers...)
 			all = append(all, before)
 		}

@@ -249,7 +249,8 @@ func (r *storageRun) transfer(count, size int, write bool, offset func(i int) in
 // p99 reads and writes random blocks in turn, 500 a second, until done returns true. It returns the
 // 99th percentile of their latency in milliseconds.
 func (r *storageRun) p99(offset func(int) int64, done func() bool) float64 {
-	all, buf := []time.Duration{}, make([]byte, 4096)
+	all := []time.Duration{}
+	buf := make([]byte, 4096)
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
 	for i := 0; r.err == nil && (i == 0 || !done()); i++ {

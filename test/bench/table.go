@@ -129,14 +129,17 @@ func (c *Column) figure(workload string, of func(Measurement) float64) (f summar
 	var values []float64
 	for _, m := range c.Rounds[workload] {
 		if value := of(m); value > 0 {
-			if values = append(values, value); m.disturbed() {
+			values = append(values, value)
+			if m.disturbed() {
 				f.disturbed++
 			}
 		}
 	}
 	if n := len(values); n > 0 {
 		slices.Sort(values)
-		f.median, f.least, f.most = (values[(n-1)/2]+values[n/2])/2, values[0], values[n-1]
+		f.median = (values[(n-1)/2] + values[n/2]) / 2
+		f.least = values[0]
+		f.most = values[n-1]
 	}
 	return f
 }
@@ -159,7 +162,8 @@ type table struct {
 }
 
 func (t *table) add(head string, cell func(workload) string) {
-	t.heads, t.cells = append(t.heads, head), append(t.cells, cell)
+	t.heads = append(t.heads, head)
+	t.cells = append(t.cells, cell)
 }
 
 func (t *table) print(w io.Writer, title string, rows []workload) {

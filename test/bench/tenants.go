@@ -64,7 +64,8 @@ func Scaling(ctx context.Context, o Options, out io.Writer) error {
 				}
 				status, err := t.holdfast(ctx, t.machines[0], "holdfast volume list -o json")
 				var all []api.Volume
-				if err = cmp.Or(err, json.Unmarshal([]byte(status), &all)); err != nil {
+				err = cmp.Or(err, json.Unmarshal([]byte(status), &all))
+				if err != nil {
 					return err
 				}
 				leaders := map[string]bool{}

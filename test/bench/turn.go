@@ -133,7 +133,9 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 	if err != nil {
 		return Delays{}, err
 	}
-	if t.client, t.machines = booted[0], booted[1:]; !t.server.inGuests {
+	t.client = booted[0]
+	t.machines = booted[1:]
+	if !t.server.inGuests {
 		if t.machines, err = t.lab.AddMachines(ctx, t.server.machines); err != nil {
 			return Delays{}, err
 		}
@@ -142,7 +144,8 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 		return Delays{}, err
 	}
 	t.profile.disk.FUA = t.server.fua
-	if t.limitTransfers(false); t.server.fua {
+	t.limitTransfers(false)
+	if t.server.fua {
 		for _, m := range t.machines {
 			if _, err := m.Shell(ctx, "cd /sys/block/sda; echo 1 >device/rescan; grep -x 1 queue/fua"); err != nil {
 				return Delays{}, err
@@ -207,8 +210,8 @@ func (t *turn) probe(ctx context.Context) (d Delays, err error) {
 		d.BetweenMS = ping(first, t.machines[1])
 	}
 	ms := func(d time.Duration) float64 { return d.Seconds() * 1e3 }
-	if err == nil && (d.FlushMS < ms(p.disk.Flush) || d.ClientMS < ms(p.toClient) || len(t.machines) > 1 && d.BetweenMS < ms(p.between) ||
-		p.disk.BytesPerSecond > 0 && d.DiskMBPerSecond*1e6 > float64(p.disk.BytesPerSecond)) {
+	if err == nil && (d.FlushMS < ms(p.disk.Flush) || d.ClientMS < ms(p.toClient) || (len(t.machines) > 1 && d.BetweenMS < ms(p.between)) ||
+		(p.disk.BytesPerSecond > 0 && d.DiskMBPerSecond*1e6 > float64(p.disk.BytesPerSecond))) {
 		err = fmt.Errorf("the server escapes the profile's delays: %+v", d)
 	}
 	return d, err
@@ -311,7 +314,8 @@ func (t *turn) count(ctx context.Context, work func() (outcome, error)) (m Measu
 	}
 	m.Requests = requests()
 	for name := range m.Requests {
-		if m.Requests[name] -= sent[name]; m.Requests[name] == 0 {
+		m.Requests[name] -= sent[name]
+		if m.Requests[name] == 0 {
 			delete(m.Requests, name)
 		}
 	}

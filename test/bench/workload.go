@@ -181,7 +181,8 @@ func (s stream) prepare(ctx context.Context, t *turn) error {
 }
 
 func (s stream) run(ctx context.Context, t *turn, timed timer) (func() error, error) {
-	g, args := t.client.Guest(), work.StreamArgs{Kind: s.kind, Dirs: onHost(s.dirs(true)...), Duration: t.duration(), Series: s.series}
+	g := t.client.Guest()
+	args := work.StreamArgs{Kind: s.kind, Dirs: onHost(s.dirs(true)...), Duration: t.duration(), Series: s.series}
 	if s.kind == work.StreamRead && t.Duration == 0 {
 		args.Duration = shortRun
 	}
@@ -193,7 +194,8 @@ func (s stream) run(ctx context.Context, t *turn, timed timer) (func() error, er
 	if s.kind == work.StreamRead { // it has stored nothing
 		return func() error { return nil }, err
 	}
-	args.Dirs, args.Counts = onHost(s.dirs(false)...), result.Counts
+	args.Dirs = onHost(s.dirs(false)...)
+	args.Counts = result.Counts
 	return func() error { return g.Run(ctx, "check-stream", args, nil) }, err
 }
 
@@ -237,7 +239,8 @@ func (beside) prepare(ctx context.Context, t *turn) error {
 }
 
 func (beside) run(ctx context.Context, t *turn, timed timer) (func() error, error) {
-	g, small := t.client.Guest(), work.StreamArgs{Kind: work.StreamSync, Dirs: onHost("/mnt/1/beside")}
+	g := t.client.Guest()
+	small := work.StreamArgs{Kind: work.StreamSync, Dirs: onHost("/mnt/1/beside")}
 	var result work.StreamResult
 	var other errgroup.Group
 	other.Go(func() error { return large{}.task(ctx, t, "stream", "/mnt/2/beside") })
@@ -268,7 +271,8 @@ pg pgbench -i --tablespace export --index-tablespace export`
 // writeInputs creates the files that the workloads expect in /tmp, in the new directory root and in
 // inputs.tar beside it.
 func writeInputs(ctx context.Context, root string, ws []workload) error {
-	files, random := map[string]string{}, rand.New(rand.NewPCG(1, 1))
+	files := map[string]string{}
+	random := rand.New(rand.NewPCG(1, 1))
 	header := func(i int) string { return fmt.Sprintf("d%d/%d.h", i%16, i) }
 	for i := range treeFiles {
 		text := fmt.Sprintf("int f%d(void); /* %*s */\n", i, random.IntN(8000), "")

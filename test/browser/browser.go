@@ -64,7 +64,8 @@ func Start(t *testing.T, network Network) *Browser {
 		t.Fatal(err)
 	}
 	cmd := network.Command(context.Background(), "chromedriver", "--port=0")
-	cmd.Env, cmd.SysProcAttr = append(os.Environ(), "HOME="+dir, "TMPDIR="+dir), &syscall.SysProcAttr{Setpgid: true}
+	cmd.Env = append(os.Environ(), "HOME="+dir, "TMPDIR="+dir)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -291,7 +292,8 @@ func (b *Browser) Audit(name string) {
 		b.t.Fatalf("%v; run `./dev setup browser`", missing)
 	}
 	var loaded bool
-	if b.Eval(`return "axe" in window`, &loaded); !loaded {
+	b.Eval(`return "axe" in window`, &loaded)
+	if !loaded {
 		b.devTools("Runtime.evaluate", object{"expression": string(source)}, nil)
 	}
 	for _, view := range []struct {

@@ -30,7 +30,8 @@ func largeStatus() api.Status {
 		n := api.NodeStatus{Name: fmt.Sprint("nfs-", i+1), ID: uint64(i + 1), Role: "data", Peer: fmt.Sprintf("10.0.0.%d:7420", 11+i), Zone: zone, State: api.NodeAnswers}
 		n.State = []api.NodeState{api.NodeSelf, api.NodeAnswers, api.NodeAnswers, api.NodeAnswers, api.NodeSilent}[i]
 		n.Disks = []api.DiskStatus{{Path: "/var/lib/holdfast", FreeBytes: 9 << 40, TotalBytes: 16 << 40}}
-		s.Nodes, s.Quorum.Voters = append(s.Nodes, n), append(s.Quorum.Voters, api.VoterStatus{Node: n.Name, ID: n.ID, State: n.State})
+		s.Nodes = append(s.Nodes, n)
+		s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: n.Name, ID: n.ID, State: n.State})
 	}
 	for i := range 100 {
 		v := api.VolumeStatus{
@@ -39,16 +40,19 @@ func largeStatus() api.Status {
 		}
 		for _, n := range []api.NodeStatus{s.Nodes[i%2], s.Nodes[2], s.Nodes[3+i/2%2]} {
 			up := n.State != api.NodeSilent
-			v.Members, v.Replicas = append(v.Members, n.Name), append(v.Replicas, api.ReplicaStatus{Node: n.Name, Active: up, InSync: up})
+			v.Members = append(v.Members, n.Name)
+			v.Replicas = append(v.Replicas, api.ReplicaStatus{Node: n.Name, Active: up, InSync: up})
 			if !up {
 				v.Safety = api.SafetyNone
 			}
 		}
-		v.Leader, v.Replicas[0].Role = v.Members[0], "leader"
+		v.Leader = v.Members[0]
+		v.Replicas[0].Role = "leader"
 		s.Volumes = append(s.Volumes, v)
 	}
 	rebuilt := &s.Volumes[0]
-	rebuilt.Safety, rebuilt.Scrubs = api.SafetyNone, []api.ScrubStatus{{Node: "nfs-1", Running: true, ReadBytes: 2 << 30}}
+	rebuilt.Safety = api.SafetyNone
+	rebuilt.Scrubs = []api.ScrubStatus{{Node: "nfs-1", Running: true, ReadBytes: 2 << 30}}
 	rebuilt.Replicas[1] = api.ReplicaStatus{Node: "nfs-3", Active: true, FullCopy: true, SentBytes: 3 << 30, MissingBytes: 5 << 30, Rate: 100 << 20, Remaining: 51}
 	rebuilt.Backups = []api.BackupStatus{{Name: "nightly", Location: "s3://backups/00", JobState: api.JobState{Error: "wrong key", MaxAge: time.Hour}}}
 	rebuilt.Mirrors = []api.MirrorStatus{{Export: "/data", ReadOnly: true, JobState: api.JobState{Newest: s.Time, Age: 40 * time.Second, MaxAge: time.Hour}}}

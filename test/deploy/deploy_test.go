@@ -74,7 +74,8 @@ func checkNode(t *testing.T, userData string) []forming.Machine {
 
 // TestExamples checks the examples with Holdfast's own parsers and with the shell.
 func TestExamples(t *testing.T) {
-	node, single := read(t, "cloud-init/node.yaml"), read(t, "cloud-init/single-instance.yaml")
+	node := read(t, "cloud-init/node.yaml")
+	single := read(t, "cloud-init/single-instance.yaml")
 	checkNode(t, node)
 	if _, err := config.ParseSpec("cluster.yaml", []byte(read(t, "ansible/cluster.yaml"))); err != nil {
 		t.Error(err)

@@ -59,7 +59,8 @@ var rootDisk = regexp.MustCompile(`(&[\w.]*BlockDeviceMapping\.1\.Ebs\.)Encrypte
 // of a root disk from the image.
 func startProxy(t *testing.T, moto string) string {
 	srv := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		r.Out.URL.Scheme, r.Out.URL.Host = "http", moto
+		r.Out.URL.Scheme = "http"
+		r.Out.URL.Host = moto
 		body, err := io.ReadAll(r.In.Body)
 		if err != nil {
 			t.Error(err)
@@ -68,7 +69,8 @@ func startProxy(t *testing.T, moto string) string {
 			body = bytes.ReplaceAll(body, []byte("&NetworkInterface.1.SecurityGroupId."), []byte("&SecurityGroupId."))
 		}
 		body = rootDisk.ReplaceAll(body, []byte("${1}VolumeSize=8$0"))
-		r.Out.Body, r.Out.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+		r.Out.Body = io.NopCloser(bytes.NewReader(body))
+		r.Out.ContentLength = int64(len(body))
 	}})
 	t.Cleanup(srv.Close)
 	return srv.URL
@@ -144,7 +146,8 @@ func TestTofu(t *testing.T) {
 	tofu := func(args ...string) []byte {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), binary, args...)
-		cmd.Dir, cmd.Env = filepath.Join(dir, "tofu/test"), env
+		cmd.Dir = filepath.Join(dir, "tofu/test")
+		cmd.Env = env
 		out, err := cmd.CombinedOutput()
 		if err != nil {
 			t.Fatalf("tofu %q: %v\n%s", args, err, out)
@@ -164,7 +167,8 @@ func TestTofu(t *testing.T) {
 	if err := json.Unmarshal(tofu("show", "-json"), &state); err != nil {
 		t.Fatal(err)
 	}
-	count, named := map[string]int{}, map[string]resource{}
+	count := map[string]int{}
+	named := map[string]resource{}
 	for _, r := range state.Values.Root.all() {
 		if r.Type == "aws_launch_template" {
 			text, err := base64.StdEncoding.DecodeString(r.Values.UserData)
@@ -228,7 +232,7 @@ func checkResource(t *testing.T, r resource) {
 		}
 		return
 	case "aws_iam_role_policy":
-		if strings.Contains(v.Policy, `:*"`) || strings.Contains(r.Address, `["w"]`) && strings.Contains(v.Policy, "ec2:") {
+		if strings.Contains(v.Policy, `:*"`) || (strings.Contains(r.Address, `["w"]`) && strings.Contains(v.Policy, "ec2:")) {
 			t.Errorf("the policy is too wide: %s", v.Policy)
 		}
 		return
@@ -248,7 +252,7 @@ func checkResource(t *testing.T, r resource) {
 		listed := false
 		machines := checkNode(t, v.UserData)
 		for _, m := range machines {
-			listed = listed || strings.HasSuffix(r.Address, `["`+m.Name+`"]`) && m.Peer == v.PrivateIP+":7420" && m.Zone == v.Zone && (m.Role == "witness") == (m.Name == "w")
+			listed = listed || (strings.HasSuffix(r.Address, `["`+m.Name+`"]`) && m.Peer == v.PrivateIP+":7420" && m.Zone == v.Zone && (m.Role == "witness") == (m.Name == "w"))
 		}
 		if !listed || len(machines) != 3 || files(t, v.UserData)["/etc/holdfast/secret"] != "" {
 			t.Errorf("the machine at %s in %s has the user data\n%s", v.PrivateIP, v.Zone, v.UserData)

@@ -100,7 +100,7 @@ func (b *book) aws(verb string, args []string) error {
 	case "state":
 		return eventually(func() (is bool) {
 			i := v.instances[args[0]]
-			v.Change(func() { is = i.State == args[1] || i.Unhealthy && args[1] == "unhealthy" })
+			v.Change(func() { is = i.State == args[1] || (i.Unhealthy && args[1] == "unhealthy") })
 			return is
 		})
 	case "reported":
@@ -406,7 +406,8 @@ func (p *probe) longestPause() (longest time.Duration, err error) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if n := len(p.successes); n > 0 && p.successes[n-1].After(now) {
-			seen, p.successes = slices.Clone(p.successes), p.successes[n-1:]
+			seen = slices.Clone(p.successes)
+			p.successes = p.successes[n-1:]
 		}
 		return seen != nil || p.ended()
 	})

@@ -154,10 +154,10 @@ func (b *book) run(s *step) error {
 	}
 	m := b.site.machine(s.machine)
 	words := strings.Fields(line)
-	again := s.awaited || len(words) > 1 && words[0] == "holdfast" && (words[1] == "status" || strings.HasPrefix(s.command, "holdfast volume check") || strings.HasPrefix(words[1], "--node")) || words[0] == "curl"
+	again := s.awaited || (len(words) > 1 && words[0] == "holdfast" && (words[1] == "status" || strings.HasPrefix(s.command, "holdfast volume check") || strings.HasPrefix(words[1], "--node"))) || words[0] == "curl"
 	for deadline := time.Now().Add(timeout); ; {
 		code, out, err := b.runLine(m, line)
-		if err == nil && (code == s.code || code == 3 && words[1] == "doctor") {
+		if err == nil && (code == s.code || (code == 3 && words[1] == "doctor")) {
 			for name, pattern := range secrets {
 				if found := pattern.FindStringSubmatch(out); found != nil {
 					b.seen[name] = found[1]

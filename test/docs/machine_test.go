@@ -179,7 +179,8 @@ func (m *machine) createDirs() error {
 // machineMain is the main function of a machine's process. It sets up the machine and runs until
 // its standard input is closed.
 func machineMain() error {
-	name, dir := os.Getenv(machineEnv), os.Getenv("DIR")
+	name := os.Getenv(machineEnv)
+	dir := os.Getenv("DIR")
 	if err := unix.Sethostname([]byte(name)); err != nil {
 		return fmt.Errorf("set the host name: %w", err)
 	}
@@ -248,11 +249,13 @@ func (m *machine) start() error {
 	defer log.Close()
 	unit := m.unit()
 	cmd := m.command(context.Background(), unit[0], unit[1:]...)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	m.node, m.done = cmd, make(chan error, 1)
+	m.node = cmd
+	m.done = make(chan error, 1)
 	done := m.done
 	go func() { done <- cmd.Wait() }()
 	return m.ready()
@@ -269,7 +272,8 @@ func (m *machine) startGroups() error {
 	}
 	defer log.Close()
 	m.second = m.command(context.Background(), "holdfast", "node", "run-groups", "--watchdog", "/run/none")
-	m.second.Stdout, m.second.Stderr = log, log
+	m.second.Stdout = log
+	m.second.Stderr = log
 	return m.second.Start()
 }
 

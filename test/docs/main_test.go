@@ -76,7 +76,8 @@ func runInNamespaces() error {
 	// The shell is PID 1 and reaps orphans.
 	cmd := exec.Command("unshare", append([]string{"--net", "--uts", "--pid", "--kill-child", "--mount-proc", "sh", "-c", `"$@"; exit $?`, "sh", self}, os.Args[1:]...)...)
 	cmd.Env = append(os.Environ(), hubEnv+"="+bin)
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return cmd.Run()
 }

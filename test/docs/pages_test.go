@@ -101,7 +101,8 @@ func steps(file, text string) ([]step, error) {
 		case block != "console":
 			return nil, fmt.Errorf("%s:%d: a command with a prompt in a block of the kind %q, which is not run: make it console", file, i+1, block)
 		default:
-			s.machine, s.command = m[1], m[2]
+			s.machine = m[1]
+			s.command = m[2]
 		}
 		for end := hereDocument(s.command); i+1 < len(lines); {
 			if cut, more := strings.CutSuffix(s.command, "\\"); more && end == "" {
@@ -147,7 +148,7 @@ func documents(t *testing.T) map[string]string {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && (name == "dist" || name != "." && strings.HasPrefix(name, ".")):
+		case entry.IsDir() && (name == "dist" || (name != "." && strings.HasPrefix(name, "."))):
 			return fs.SkipDir // build output and tool state
 		case filepath.Ext(name) != ".md":
 			return nil

@@ -45,7 +45,8 @@ type cluster struct {
 }
 
 func (c cluster) check(err error) {
-	if c.Helper(); err != nil {
+	c.Helper()
+	if err != nil {
 		c.Fatal(err)
 	}
 }

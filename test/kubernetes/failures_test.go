@@ -52,10 +52,12 @@ func (w writers) longest() (longest time.Duration) {
 				return err
 			}
 			defer resp.Body.Close()
-			if w.check(json.NewDecoder(resp.Body).Decode(&report)); report.Error != "" {
+			w.check(json.NewDecoder(resp.Body).Decode(&report))
+			if report.Error != "" {
 				w.Fatalf("the writer at %s: %s", ip, report.Error)
 			}
-			if longest = max(longest, report.Longest); goal == 0 {
+			longest = max(longest, report.Longest)
+			if goal == 0 {
 				goal = report.Rounds + 10
 			}
 			if report.Rounds < goal {

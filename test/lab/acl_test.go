@@ -142,7 +142,8 @@ func dialACLClient(t *testing.T, l *Lab, e Export) *aclClient {
 	t.Helper()
 	c := &aclClient{xid: seed.Rand(t).Uint32()}
 	dial := func(port int) {
-		if c.conn, c.err = l.Net.Dial(t.Context(), fmt.Sprintf("%s:%d", e.Addr, port)); c.err != nil {
+		c.conn, c.err = l.Net.Dial(t.Context(), fmt.Sprintf("%s:%d", e.Addr, port))
+		if c.err != nil {
 			t.Fatal(c.err)
 		}
 		conn := c.conn
@@ -150,7 +151,8 @@ func dialACLClient(t *testing.T, l *Lab, e Export) *aclClient {
 	}
 	dial(e.MountPort)
 	st, d := c.call(superuser, rpc.ProgMount, 3, 1, e.Path)
-	if c.root = d.Opaque(64); st != 0 || c.err != nil {
+	c.root = d.Opaque(64)
+	if st != 0 || c.err != nil {
 		t.Fatalf("mount %v: status %d, %v", e, st, c.err)
 	}
 	dial(e.Port)
@@ -219,7 +221,8 @@ func (c *aclClient) create(user *rpc.Auth, parent []byte, name string, dir bool,
 		proc, how = 9, nil
 	}
 	st, d := c.call(user, rpc.ProgNFS, 3, proc, parent, name, how, attrs, 0, 0, 0)
-	if c.note("%+v creates %s (directory: %v) with %o: %d", *user, name, dir, attrs, st); st != 0 || !d.Bool() {
+	c.note("%+v creates %s (directory: %v) with %o: %d", *user, name, dir, attrs, st)
+	if st != 0 || !d.Bool() {
 		return nil
 	}
 	return d.Opaque(64)
@@ -230,7 +233,7 @@ func (c *aclClient) posixACL(flag int) []any {
 	var entries []any
 	for _, tag := range []int{1, 2, 4, 8, 16, 32} {
 		for id := 4000; id < 4005; id++ {
-			if named := tag == 2 || tag == 8; named && c.rnd.IntN(3) == 0 || !named && id == 4000 {
+			if named := tag == 2 || tag == 8; (named && c.rnd.IntN(3) == 0) || (!named && id == 4000) {
 				entries = append(entries, []any{tag | flag, id, c.rnd.IntN(8)})
 			}
 		}
@@ -246,7 +249,8 @@ func (c *aclClient) nfs4ACL(dir bool) (aces []any) {
 	}
 	pick := func(from ...int) int { return from[c.rnd.IntN(len(from))] }
 	// An unused group keeps the masks from becoming empty.
-	if aces = append(aces, []any{0, 0x40, 1, "4999"}); len(flags) > 1 {
+	aces = append(aces, []any{0, 0x40, 1, "4999"})
+	if len(flags) > 1 {
 		aces = append(aces, []any{0, 0x4b, 0x67, "4999"})
 	}
 	for range c.rnd.IntN(9) {
@@ -290,7 +294,8 @@ func (c *aclClient) inspect(fh []byte, dir bool) {
 
 // try puts one file through random changes, and returns all that it has observed.
 func (c *aclClient) try(seed uint64) []string {
-	c.rnd, c.log = rand.New(rand.NewPCG(seed, 0)), nil
+	c.rnd = rand.New(rand.NewPCG(seed, 0))
+	c.log = nil
 	dir, owner := c.rnd.IntN(2) == 0, c.user()
 	fh := c.create(superuser, c.root, fmt.Sprint(seed), dir, 1, c.rnd.IntN(0o1000), 1, int(owner.UID), 1, c.id())
 	if fh == nil {

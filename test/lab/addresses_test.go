@@ -56,7 +56,8 @@ func TestAddresses(t *testing.T) {
 	var writers []*Writer
 	for i, addr := range addrs {
 		e := c.Export()
-		if e.Addr = addr; strings.Contains(addr, ":") {
+		e.Addr = addr
+		if strings.Contains(addr, ":") {
 			e.Addr = "[" + addr + "]"
 		}
 		w, err := l.startWriter(t.Context(), netns, e, fmt.Sprint("written", i))
@@ -72,7 +73,8 @@ func TestAddresses(t *testing.T) {
 		}
 	}
 
-	leader, begun := awaitHealthy(t, c), time.Now()
+	leader := awaitHealthy(t, c)
+	begun := time.Now()
 	if err := leader.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +88,8 @@ func TestAddresses(t *testing.T) {
 		begin, end func(port string) error
 	}{{"no carrier", l.Net.LinkDown, l.Net.LinkUp}, {"silent cut", l.Net.Cut, l.Net.Reconnect}} {
 		t.Run(fault.name, func(t *testing.T) {
-			leader, begun := awaitHealthy(t, c), time.Now()
+			leader := awaitHealthy(t, c)
+			begun := time.Now()
 			if err := fault.begin(second[leader]); err != nil {
 				t.Fatal(err)
 			}

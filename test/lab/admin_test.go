@@ -336,7 +336,9 @@ func nextRelease(t *testing.T, dir string) string {
 		t.Fatalf("%s defines Newest %d times; adapt this function to it", source, n)
 	}
 
-	changed, overlay, binary := filepath.Join(dir, "next.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "holdfast-next")
+	changed := filepath.Join(dir, "next.go")
+	overlay := filepath.Join(dir, "overlay.json")
+	binary := filepath.Join(dir, "holdfast-next")
 	mustAll(t, os.WriteFile(changed, bytes.Replace(text, []byte("Newest = "), []byte("Newest = 1 + "), 1), 0o600),
 		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, source, changed), 0o600),
 		run("go", "build", "-overlay", overlay, "-ldflags", "-w -X main.version=next", "-o", binary, "holdfast/cmd/holdfast"))

@@ -75,7 +75,10 @@ func startChaosLoads(t *testing.T, s Server, guests []*Guest, seed uint64) (load
 		if err := g.Mount(ctx, s.Export(), version, dir); err != nil {
 			t.Fatal(err)
 		}
-		args.Dir, args.Fills, args.Fsx, args.Seed = dir, true, 2, seed+uint64(100*len(loads))
+		args.Dir = dir
+		args.Fills = true
+		args.Fsx = 2
+		args.Seed = seed + uint64(100*len(loads))
 		l, err := g.StartLoad(t.Context(), args)
 		if err != nil {
 			t.Fatal(err)
@@ -259,7 +262,7 @@ func (x *chaos) checkRefusals() {
 		for _, at := range l.Refusals() {
 			justified := false
 			for _, f := range x.full {
-				justified = justified || !at.Before(f[0]) && at.Before(f[1])
+				justified = justified || (!at.Before(f[0]) && at.Before(f[1]))
 			}
 			if !justified {
 				x.t.Errorf("load %d was refused for lack of space at %.1fs, when no disk was full", i, at.Sub(x.start).Seconds())

@@ -42,7 +42,8 @@ func TestWallClock(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), longWait)
 			defer cancel()
 			leader := runFreely(t, c, loads)
-			start, logged := time.Now(), len(leader.Log(1<<20))
+			start := time.Now()
+			logged := len(leader.Log(1 << 20))
 			if err := leader.SetClock(ctx, test.ahead); err != nil {
 				t.Fatal(err)
 			}

@@ -269,7 +269,8 @@ func (c *Cluster) members() int {
 			data++
 		}
 	}
-	if data = min(data, c.options.Copies); data == 2 && witnesses > 0 {
+	data = min(data, c.options.Copies)
+	if data == 2 && witnesses > 0 {
 		return 3
 	}
 	return data
@@ -291,7 +292,8 @@ func (c *Cluster) Check(ctx context.Context, n *Node) error {
 func holdfast(ctx context.Context, binary, netns string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", netns, binary}, args...)...)
 	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
 		return stdout.String(), fmt.Errorf("holdfast %s: %w: %s%s", strings.Join(args, " "), err, stdout.String(), stderr.String())
 	}

@@ -35,7 +35,8 @@ func TestNothingLeavesTheDisks(t *testing.T) {
 	t.Parallel()
 	needPrograms(t, "strace", "mount.nfs")
 	l := ForTest(t)
-	traced, traces := filepath.Join(l.Dir, "traced"), filepath.Join(l.Dir, "trace")
+	traced := filepath.Join(l.Dir, "traced")
+	traces := filepath.Join(l.Dir, "trace")
 	mustAll(t, os.WriteFile(traced, fmt.Appendf(nil, tracedHoldfast, holdfastBinary(t), traces), 0o755))
 	c, err := l.FormCluster(t.Context(), ClusterOptions{Binary: traced, Roles: DataNodes(3)})
 	mustAll(t, err)
@@ -73,7 +74,8 @@ func TestNothingLeavesTheDisks(t *testing.T) {
 			}
 		}
 		log := n.Log(1 << 30)
-		if t.Logf("node %s changed %d paths, and logged %d bytes", n.Name, inside, len(log)); inside == 0 {
+		t.Logf("node %s changed %d paths, and logged %d bytes", n.Name, inside, len(log))
+		if inside == 0 {
 			t.Errorf("the trace of node %s has no writes", n.Name)
 		}
 		secrets := []string{"secret-name", "secret-content"}

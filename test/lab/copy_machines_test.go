@@ -92,7 +92,8 @@ func (s *copySite) copy() api.CopyResult {
 		s.t.Fatalf("%#v: %s", err, out)
 	}
 	res := all[clusterVolume]
-	if s.t.Logf("%+v", res); res.Unread() > 0 {
+	s.t.Logf("%+v", res)
+	if res.Unread() > 0 {
 		s.t.FailNow()
 	}
 	return res
@@ -107,7 +108,8 @@ const (
 // switcher returns a function that runs a script in which $H is holdfast, and `switch` the command
 // that takes over. It runs on the old server, which is no node.
 func (s *copySite) switcher() func(script string) string {
-	first, binary := s.c.Nodes[0], s.c.options.Binary
+	first := s.c.Nodes[0]
+	binary := s.c.options.Binary
 	if s.old.Guest() != nil {
 		cert := filepath.Join(s.lab.Dir, "admin.pem")
 		_, err := first.Holdfast(s.t.Context(), "cert", "create", "admin", "--out", cert)

@@ -58,9 +58,11 @@ func TestSwitchAfterCopy(t *testing.T) {
 				t.Errorf("the other mounts had\n%s\nand have\n%s", before, after)
 			}
 			// New mounts, because an old one has settled on the old server's features.
-			attrs, acls := "; getfattr -d old/empty", "; getfacl -nR old/shared"
+			attrs := "; getfattr -d old/empty"
+			acls := "; getfacl -nR old/shared"
 			if tt.server == "ganesha" { // Debian's build shows neither
-				if attrs, acls = "", ""; !strings.Contains(fmt.Sprint(copied.Problems), "without ACLs") || !strings.Contains(fmt.Sprint(copied.Warnings), "no extended attributes") {
+				attrs, acls = "", ""
+				if !strings.Contains(fmt.Sprint(copied.Problems), "without ACLs") || !strings.Contains(fmt.Sprint(copied.Warnings), "no extended attributes") {
 					t.Errorf("the copy must say so: %+v", copied)
 				}
 			} else if len(copied.Problems) > 0 {
@@ -87,7 +89,9 @@ func TestSwitchAfterCopy(t *testing.T) {
 // TestCopySwitchInterrupted kills the commands at each step, and undoes the switch.
 func TestCopySwitchInterrupted(t *testing.T) {
 	site, s := newCopyTest(t, "knfsd", mkfsExt4)
-	same, locked, run := s.sameFiles(), s.holdLocks("3"), site.switcher()
+	same := s.sameFiles()
+	locked := s.holdLocks("3")
+	run := site.switcher()
 	sh(t, s.clients[0], "flock -F /mnt/3/work3/held sh -c 'echo $$ >/tmp/pid; exec sleep 1h' >/dev/null 2>&1 & until [ -s /tmp/pid ]; do sleep .2; done")
 	const undo = "$H switch undo --start '" + startCopied + "'"
 	run("timeout -s KILL 4 $H switch copy -f " + site.file + " --rate 4KiB || [ $? = 137 ]")
@@ -131,7 +135,8 @@ func TestCopyWithOneVersion(t *testing.T) {
 		out := run(fmt.Sprintf(`rpc.nfsd 0; rpc.nfsd --grace-time 10 %[1]s 8
 sed 's/name: .*/name: v%[2]d/; s/ip: %[3]s/ip: 10.94.0.11%[2]d/' %[4]s >/run/v.yaml
 $H switch copy -f /run/v.yaml || [ $? = 3 ]; $H switch -f /run/v.yaml --yes --lossy --block true --stop true`, tt.flags, i, clusterAddr, site.file))
-		if t.Log(out); !strings.Contains(out, "with NFS "+tt.used+"\n") {
+		t.Log(out)
+		if !strings.Contains(out, "with NFS "+tt.used+"\n") {
 			t.Errorf("NFS %s was not used", tt.used)
 		}
 		if got := site.on(site.old, fmt.Sprintf("mkdir /tmp/%[1]d; mount -t nfs -o vers=3,nolock 10.94.0.11%[1]d:/mnt/data /tmp/%[1]d; cd /tmp/%[1]d; %s", i, describe)); got != want {

@@ -76,7 +76,8 @@ func TestCostOfWork(t *testing.T) {
 		{"write", 1.5, 2700}, // 3,300 KB if no buffer is reused
 	} {
 		t.Run(most.phase, func(t *testing.T) {
-			bytes, entries := allocated(t, c), committed(t, c)
+			bytes := allocated(t, c)
+			entries := committed(t, c)
 			var m work.Measure
 			if err := guests[0].Run(t.Context(), "bench", work.BenchArgs{Dir: "/mnt", Phase: most.phase, Size: size}, &m); err != nil {
 				t.Fatal(err)

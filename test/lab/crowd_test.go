@@ -99,14 +99,16 @@ func (c *crowd) each(t testing.TB, atOnce int, f func(i int) error) {
 		})
 	}
 	all.Wait()
-	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
+	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	if len(errs) > 0 {
 		t.Fatalf("%d clients fail, the first with: %v", len(errs), errs[0])
 	}
 }
 
 func (c *crowd) run(t *testing.T) {
 	ctx := context.Background() // all clients would contend on a cancelable context
-	clients, files := make([]nfsclient.Client, c.Clients), make([]nfsclient.File, c.Clients)
+	clients := make([]nfsclient.Client, c.Clients)
+	files := make([]nfsclient.File, c.Clients)
 	c.each(t, 64, func(i int) (err error) {
 		// As on Linux, TCP retransmits a lost SYN.
 		cfg := nfsclient.Config{Address: c.Address, From: c.From[i%len(c.From)], Export: "/data", Slots: 2, DialTimeout: time.Minute}
@@ -117,8 +119,11 @@ func (c *crowd) run(t *testing.T) {
 	})
 	runtime.GC()
 	debug.SetGCPercent(-1) // the nodes share these CPUs
-	self, waits := Processes{os.Getpid()}, make([]time.Duration, c.Clients)
-	start, nodes, own := time.Now(), c.Others.CPU(), self.CPU()
+	self := Processes{os.Getpid()}
+	waits := make([]time.Duration, c.Clients)
+	start := time.Now()
+	nodes := c.Others.CPU()
+	own := self.CPU()
 	if err := syscall.Kill(c.Leader, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}

@@ -54,7 +54,8 @@ func TestWrittenOnce(t *testing.T) {
 	checkEqual(t, c)
 	for i, after := range written() {
 		ratio := float64(after-before[i]) / size
-		if t.Logf("node %s wrote %.3f bytes for each byte", c.Nodes[i].Name, ratio); ratio < 1 || ratio > 1.2 {
+		t.Logf("node %s wrote %.3f bytes for each byte", c.Nodes[i].Name, ratio)
+		if ratio < 1 || ratio > 1.2 {
 			t.Errorf("node %s: want 1 to 1.2", c.Nodes[i].Name)
 		}
 	}

@@ -106,8 +106,10 @@ func TestReadOnlyExportIsDelegated(t *testing.T) {
 	command(t, c.Nodes[0], "export", "set", clusterVolume, "/data", "--client", "10.94.0.0/15:ro,no_root_squash")
 	mount(t, g, c.Export(), "4.2", "/mnt")
 
-	popular, seen := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 4, files-1), make(map[int]bool)
-	before, entries := requests(t, c), committed(t, c)
+	popular := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 4, files-1)
+	seen := make(map[int]bool)
+	before := requests(t, c)
+	entries := committed(t, c)
 	for range visits {
 		i := int(popular.Uint64())
 		seen[i] = true
@@ -115,7 +117,8 @@ func TestReadOnlyExportIsDelegated(t *testing.T) {
 	}
 	sent := requests(t, c)
 	for operation := range sent {
-		if sent[operation] -= before[operation]; sent[operation] == 0 {
+		sent[operation] -= before[operation]
+		if sent[operation] == 0 {
 			delete(sent, operation)
 		}
 	}

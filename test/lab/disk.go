@@ -122,7 +122,8 @@ func ioctlDir(dir string, request uint) error {
 // between. The returned function stops this.
 func (d *Disk) Crawl(hang time.Duration) (heal func() error) {
 	const moment = 5 * time.Millisecond
-	stop, done := make(chan struct{}), make(chan error, 1)
+	stop := make(chan struct{})
+	done := make(chan error, 1)
 	wait := func(t time.Duration) bool {
 		select {
 		case <-stop:
@@ -184,7 +185,8 @@ func (d *Disk) Fill(leave int64) error {
 		case err != nil:
 			return fmt.Errorf("fill %s: %w", d.Dir, err)
 		default:
-			if off += step; off >= size {
+			off += step
+			if off >= size {
 				return nil
 			}
 		}

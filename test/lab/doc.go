@@ -102,7 +102,8 @@ func (l *Lab) onClose(f func() error) {
 func (l *Lab) Close() error {
 	l.mu.Lock()
 	closers, disks := l.closers, l.disks
-	l.closers, l.disks = nil, nil
+	l.closers = nil
+	l.disks = nil
 	l.mu.Unlock()
 	var errs []error
 	for _, d := range disks { // before the nodes, because a process blocked on its disk cannot be killed

@@ -100,7 +100,8 @@ func TestEncryptedDisks(t *testing.T) {
 			create+fmt.Sprintf("on-%[1]s --group %[1]s --encryption required --address 10.94.0.%d/24", name, 103+i))
 	}
 	p.awaitStatus("d1", "only the plain group raises the alert", func(st *api.Status) bool {
-		alerts, v := slices.DeleteFunc(st.Alerts, func(a api.Alert) bool { return a.Code != "not-in-effect" }), st.Volume("on-group")
+		alerts := slices.DeleteFunc(st.Alerts, func(a api.Alert) bool { return a.Code != "not-in-effect" })
+		v := st.Volume("on-group")
 		return len(alerts) == 1 && strings.Contains(alerts[0].Detail, "group plaingroup is not known to be encrypted") && len(v.Replicas) == 1 && v.Replicas[0].Encrypted == config.EncryptedYes
 	})
 	t.Log(s.output("d1", "holdfast move main --to d1; sync; holdfast status || true"))
@@ -113,7 +114,8 @@ func TestEncryptedDisks(t *testing.T) {
 
 	holds := func(pattern string, files ...string) bool {
 		cmd := exec.Command("grep", append([]string{"-rqazE", "-D", "skip", pattern}, files...)...)
-		cmd.Dir, cmd.Env = p.l.Dir, []string{"LC_ALL=C"}
+		cmd.Dir = p.l.Dir
+		cmd.Env = []string{"LC_ALL=C"}
 		err := cmd.Run()
 		if e, ok := errors.AsType[*exec.ExitError](err); err != nil && (!ok || e.ExitCode() != 1) {
 			t.Fatalf("grep %s: %v", files, err)

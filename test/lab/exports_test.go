@@ -81,7 +81,8 @@ func TestExportsAtRunTime(t *testing.T) {
 		mount(t, g, c.Export(), "4.2", "/mnt")
 		defer unmount(t, g, "/mnt")
 		e := c.Export()
-		e.Addr, e.Path = "10.94.0.101", "/two"
+		e.Addr = "10.94.0.101"
+		e.Path = "/two"
 		addVolume(t, on, "second", e)
 		mount(t, g, e, "4.2", "/two")
 		defer unmount(t, g, "/two")
@@ -107,7 +108,8 @@ func TestExportsAtRunTime(t *testing.T) {
 	t.Run("deleted", func(t *testing.T) {
 		command(t, on, "volume", "delete", "second", "--yes=second")
 		e := c.Export()
-		e.Addr, e.Path = "10.94.0.101", "/two"
+		e.Addr = "10.94.0.101"
+		e.Path = "/two"
 		addVolume(t, on, "second", e)
 		mount(t, g, e, "4.2", "/two")
 		fileStep(t, g, work.FileStep{Path: "/two/f", Do: "size"}, "ENOENT")

@@ -251,7 +251,8 @@ func newGroupMachines(t *testing.T, count int, agent string) *groupMachines {
 func newGroupMachinesOf(t *testing.T, o ClusterOptions, agent string, reset time.Duration) *groupMachines {
 	t.Helper()
 	l := ForTest(t)
-	o.Binary, o.Tick = holdfastBinary(t), groupTick
+	o.Binary = holdfastBinary(t)
+	o.Tick = groupTick
 	c, err := l.FormNodes(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)

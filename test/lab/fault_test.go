@@ -58,7 +58,9 @@ func TestLose(t *testing.T) {
 	t.Parallel()
 	l := ForTest(t)
 	sockets := datagrams(t, l, "a", "b", "c")
-	a, b, c := sockets["a"], sockets["b"], sockets["c"]
+	a := sockets["a"]
+	b := sockets["b"]
+	c := sockets["c"]
 	const small, large, count = 100, 1450, 60 // as many as a socket holds
 	for _, s := range []struct {
 		name                       string

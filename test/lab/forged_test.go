@@ -55,7 +55,8 @@ func forgeReply(address string, to net.HardwareAddr) error {
 	if err != nil {
 		return err
 	}
-	ip, nobody := netip.MustParseAddr(address).As4(), net.HardwareAddr{2, 0, 0, 0, 0, 0x99}
+	ip := netip.MustParseAddr(address).As4()
+	nobody := net.HardwareAddr{2, 0, 0, 0, 0, 0x99}
 	frame := slices.Concat(to, nobody, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, 2}, nobody, ip[:], to, ip[:])
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

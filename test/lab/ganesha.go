@@ -49,7 +49,8 @@ type Ganesha struct {
 // StartGanesha starts Ganesha on its own node, with its data in the lab's directory.
 func (l *Lab) StartGanesha(ctx context.Context) (*Ganesha, error) {
 	dir := filepath.Join(l.Dir, "ganesha")
-	data, recovery := filepath.Join(dir, "data"), filepath.Join(dir, "recovery")
+	data := filepath.Join(dir, "data")
+	recovery := filepath.Join(dir, "recovery")
 	for _, d := range []string{data, recovery} {
 		if err := os.MkdirAll(d, 0o755); err != nil {
 			return nil, err

@@ -43,14 +43,17 @@ type diskPair struct {
 func newDiskPair(t *testing.T, l *Lab, tick time.Duration) *diskPair {
 	t.Helper()
 	p := &diskPair{t: t, at: filepath.Join(l.Dir, "private", "disk"), runners: map[*Node]*Process{}}
-	binary, image, script := filepath.Join(l.Dir, "holdfast"), filepath.Join(l.Dir, "disk.img"), filepath.Join(l.Dir, "disk.sh")
+	binary := filepath.Join(l.Dir, "holdfast")
+	image := filepath.Join(l.Dir, "disk.img")
+	script := filepath.Join(l.Dir, "disk.sh")
 	mustAll(t, os.Chmod(l.Dir, 0o755), run("install", holdfastBinary(t), binary), os.MkdirAll(p.at, 0o700),
 		run("mkfs.ext4", "-q", image, "4G"), os.WriteFile(script, fmt.Appendf(nil, diskScript, image, p.at), 0o755))
 	var err error
 	p.c, err = l.FormNodes(t.Context(), ClusterOptions{Binary: binary, Roles: TwoPlusWitness(), Tick: tick})
 	mustAll(t, err)
 	checkLogs(t, p.c)
-	p.a, p.b = p.c.Nodes[0], p.c.Nodes[1]
+	p.a = p.c.Nodes[0]
+	p.b = p.c.Nodes[1]
 	p.confine(p.a, "901")
 	p.confine(p.b, "902")
 	t.Cleanup(func() {

@@ -116,7 +116,8 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 		"uml_dir="+l.Dir, "umid="+g.Name,
 		"lab.host="+g.Name, "lab.addr="+g.Addr+"/24", "lab.addr6="+addr6(g.Addr)+"/64")
 	g.cmd.Args = append(g.cmd.Args, more...)
-	g.cmd.Stdout, g.cmd.Stderr = in, in
+	g.cmd.Stdout = in
+	g.cmd.Stderr = in
 	if err := l.spawn.start(g.cmd); err != nil {
 		out.Close()
 		return nil, fmt.Errorf("start guest: %w", err)

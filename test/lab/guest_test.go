@@ -66,7 +66,8 @@ func holdfastBinary(t testing.TB) string {
 	built.once.Do(func() {
 		// If this process is killed, the next lab treats the directory as a stale lab and removes
 		// it.
-		if built.dir, built.err = os.MkdirTemp(labsDir, fmt.Sprintf("%s%d-build-", labPrefix, os.Getpid())); built.err == nil {
+		built.dir, built.err = os.MkdirTemp(labsDir, fmt.Sprintf("%s%d-build-", labPrefix, os.Getpid()))
+		if built.err == nil {
 			built.path, built.err = build(context.Background(), built.dir, "holdfast/cmd/holdfast", "holdfast")
 		}
 	})

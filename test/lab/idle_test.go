@@ -49,7 +49,8 @@ func (x *idleLab) use(dir string) {
 	x.t.Helper()
 	fileStep(x.t, x.holder, work.FileStep{Path: dir, Do: "directory"}, "")
 	for i := range idleFiles {
-		conf, log := fmt.Sprint(dir, "/conf", i), fmt.Sprint(dir, "/log", i)
+		conf := fmt.Sprint(dir, "/conf", i)
+		log := fmt.Sprint(dir, "/log", i)
 		fileStep(x.t, x.holder, work.FileStep{Path: conf, Do: "write", Size: 100}, "")
 		for range 4 {
 			fileStep(x.t, x.holder, work.FileStep{Path: conf, Do: "read"}, "")

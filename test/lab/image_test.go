@@ -33,7 +33,8 @@ func TestArchive(t *testing.T) {
 type failingWriter struct{ left int }
 
 func (w *failingWriter) Write(p []byte) (int, error) {
-	if w.left -= len(p); w.left < 0 {
+	w.left -= len(p)
+	if w.left < 0 {
 		return 0, fmt.Errorf("full")
 	}
 	return len(p), nil

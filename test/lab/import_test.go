@@ -85,7 +85,8 @@ func observe(t *testing.T, l *Lab, server Export, paths []string) map[string]str
 		for _, version := range []string{"3", "4.1"} {
 			for _, path := range paths {
 				for _, user := range users {
-					user.Flavor, mounts = rpc.AuthSys, mounts+1
+					user.Flavor = rpc.AuthSys
+					mounts = mounts + 1
 					c, err := nfsclient.Mount(ctx, nfsclient.Config{
 						Address: server.Addr + ":2049", MountAddress: fmt.Sprint(server.Addr, ":", server.MountPort), From: netip.MustParseAddr(from),
 						Export: path, Version: version, Auth: &user, Slots: 1, DialTimeout: time.Minute,
@@ -129,7 +130,8 @@ func testImports(t *testing.T, l *Lab, source importer.Source, top string, cases
 			mustAll(t, setup.Check(v.Clone()))
 			result, asks := setup.File()
 			imported := setup.Spec().Volumes[0]
-			v.Exports, v.NFS4Root = imported.Exports, imported.NFS4Root
+			v.Exports = imported.Exports
+			v.NFS4Root = imported.NFS4Root
 			for i := range v.Exports {
 				v.Exports[i].Mode = 0o777
 			}
@@ -142,14 +144,16 @@ func testImports(t *testing.T, l *Lab, source importer.Source, top string, cases
 				paths = append(paths, "/", "/b")
 			}
 			paths = slices.Compact(slices.Sorted(slices.Values(paths)))
-			want, got := observe(t, l, old, paths), observe(t, l, Export{Addr: clusterAddr, MountPort: 2049}, paths)
+			want := observe(t, l, old, paths)
+			got := observe(t, l, Export{Addr: clusterAddr, MountPort: 2049}, paths)
 			difference := ""
 			for _, key := range slices.Sorted(slices.Values(slices.AppendSeq(slices.Collect(maps.Keys(want)), maps.Keys(got)))) {
 				if want[key] != got[key] && difference == "" {
 					difference = fmt.Sprintf("%s\nbefore: %s\nafter:  %s", key, want[key], got[key])
 				}
 			}
-			if t.Logf("%d observations; first difference: %s", len(want), difference); len(want) == 0 || (difference != "") != c.differs || (asks > 0) != c.differs {
+			t.Logf("%d observations; first difference: %s", len(want), difference)
+			if len(want) == 0 || (difference != "") != c.differs || (asks > 0) != c.differs {
 				t.Errorf("%d decisions, and a difference is expected: %t\n%s", asks, c.differs, result)
 			}
 		})

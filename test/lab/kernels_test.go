@@ -124,7 +124,8 @@ func (p *kernels) shell(name, commands string) {
 		code, _ = os.ReadFile(file)
 		return len(code) > 0, ""
 	})
-	if mustAll(p.t, os.Remove(file)); string(code) != "0\n" {
+	mustAll(p.t, os.Remove(file))
+	if string(code) != "0\n" {
 		p.t.Fatalf("on %s: %s: exit code %s", name, commands, code)
 	}
 }
@@ -146,7 +147,8 @@ func (p *kernels) timed(what string, loads []*Load, do func()) {
 		for _, m := range phaseLine.FindAllStringSubmatch(string(text), -1) {
 			ended, timeErr := time.Parse(time.RFC3339, m[1])
 			took, err := time.ParseDuration(m[4])
-			if mustAll(p.t, timeErr, err); ended.After(began) {
+			mustAll(p.t, timeErr, err)
+			if ended.After(began) {
 				phases = append(phases, fmt.Sprintf("%5.1f s: %s: %s %s, %.1f s", (ended.Sub(began)-took).Seconds(), name, m[2], m[3], took.Seconds()))
 			}
 		}

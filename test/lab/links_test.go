@@ -80,7 +80,7 @@ func awaitDoctor(t *testing.T, n *Node, any ...string) {
 			t.Fatalf("nothing about links: %s", out)
 		}
 		for _, text := range any {
-			if text == "" && !strings.Contains(results[at].Found, "nodes ") || text != "" && strings.Contains(results[at].Found, text) {
+			if (text == "" && !strings.Contains(results[at].Found, "nodes ")) || (text != "" && strings.Contains(results[at].Found, text)) {
 				t.Logf("after %v the doctor at %s says: %s", round(time.Since(began)), n.Name, results[at].Found)
 				return
 			}

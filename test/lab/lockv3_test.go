@@ -63,11 +63,14 @@ func countTogether(t *testing.T, c *Cluster, guests []*Guest) {
 	half := make(chan struct{}, len(guests))
 	var tasks []*control.Task
 	for _, g := range guests {
-		done, last, longest := 0, time.Now(), time.Duration(0)
+		done := 0
+		last := time.Now()
+		longest := time.Duration(0)
 		defer func() { t.Logf("%s waited %v at most", g.Name, longest.Round(time.Millisecond)) }()
 		task, err := g.Start(t.Context(), "count", work.CountArgs{File: "/mnt/number", Times: times}, func(json.RawMessage) {
 			longest, last = max(longest, time.Since(last)), time.Now()
-			if done++; done == times/3 {
+			done++
+			if done == times/3 {
 				half <- struct{}{}
 			}
 		})

@@ -152,7 +152,8 @@ func (l *Lab) startMachine(ctx context.Context, m *Machine) error {
 func (m *Machine) command(ctx context.Context, script string) *exec.Cmd {
 	pid := fmt.Sprint(m.init.Pid())
 	cmd := exec.CommandContext(ctx, "nsenter", "--target", pid, "--net", "--mount", "--pid=/proc/"+pid+"/ns/pid_for_children", "sh", "-euc", script)
-	cmd.Env, cmd.WaitDelay = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}, time.Minute
+	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}
+	cmd.WaitDelay = time.Minute
 	return cmd
 }
 

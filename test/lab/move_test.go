@@ -41,7 +41,8 @@ func TestMoves(t *testing.T) {
 	for range rounds(24) {
 		leader := runFreely(t, c, []*Load{load})
 		at := slices.Index(c.Nodes, leader)
-		to, from := c.Nodes[(at+1)%len(c.Nodes)], c.Nodes[(at+2)%len(c.Nodes)]
+		to := c.Nodes[(at+1)%len(c.Nodes)]
+		from := c.Nodes[(at+2)%len(c.Nodes)]
 		start := time.Now()
 		command(t, from, "move", clusterVolume, "--to", to.Name)
 		gaps = append(gaps, awaitProgress(t, []*Load{load}, start, "the move to node "+to.Name))

@@ -107,7 +107,8 @@ func (n *Network) AddNode(name, addr string) (netns string, err error) {
 // addPeerLink gives a node a second interface, eth1, on the nodes' private network, and returns its
 // address and bridge port.
 func (n *Network) addPeerLink(name, netns, addr string) (peer, port string, err error) {
-	peer, port = peerNet+addr[strings.LastIndexByte(addr, '.')+1:], name+peerSuffix
+	peer = peerNet + addr[strings.LastIndexByte(addr, '.')+1:]
+	port = name + peerSuffix
 	return peer, port, ipAll([]inNetns{
 		{n.hub, "link add name " + port + " type veth peer name eth1 netns " + netns},
 		{n.hub, "link set dev " + port + " master " + peerBridge},

@@ -60,7 +60,8 @@ func (c *Cluster) AddMachine() (*Node, error) {
 	if n.netns, err = l.Net.AddNode(n.Name, n.Addr); err != nil {
 		return nil, err
 	}
-	n.PeerAddr, n.PeerPort = n.Addr, n.Name
+	n.PeerAddr = n.Addr
+	n.PeerPort = n.Name
 	if c.options.TwoNetworks {
 		if n.PeerAddr, n.PeerPort, err = l.Net.addPeerLink(n.Name, n.netns, n.Addr); err != nil {
 			return nil, err

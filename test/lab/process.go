@@ -66,7 +66,8 @@ func startProcess(s *spawner, netns, name, logPath string, argv ...string) (*Pro
 	}
 	defer log.Close()
 	cmd := exec.Command("ip", append([]string{"netns", "exec", netns}, argv...)...)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	if err := s.start(cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}

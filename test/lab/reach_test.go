@@ -110,7 +110,7 @@ func TestLookFirst(t *testing.T) {
 		begun := time.Now()
 		out, err := c.Nodes[0].Holdfast(t.Context(), s.args...)
 		t.Logf("%v took %v: %s %v", s.args, time.Since(begun), out, err)
-		if (err == nil) != (s.want == "") || err != nil && !strings.Contains(err.Error(), s.want) {
+		if (err == nil) != (s.want == "") || (err != nil && !strings.Contains(err.Error(), s.want)) {
 			t.Errorf("%v: %v, want %q", s.args, err, s.want)
 		}
 	}

@@ -73,7 +73,9 @@ func TestReplace(t *testing.T) {
 func TestRecoverThroughCrashes(t *testing.T) {
 	t.Parallel()
 	c, guests := startCluster(t, ForTest(t), 1)
-	g, last, digest := guests[0], c.Nodes[0], work.FileStep{Path: "/mnt/f", Do: "digest"}
+	g := guests[0]
+	last := c.Nodes[0]
+	digest := work.FileStep{Path: "/mnt/f", Do: "digest"}
 	mount(t, g, c.Export(), "3", "/mnt")
 	fileStep(t, g, work.FileStep{Path: digest.Path, Do: "write", Size: 10_000}, "")
 	want := fileStep(t, g, digest, "")

@@ -113,7 +113,8 @@ func (s *secureLab) underLoad(server, options string, steps ...func(loads []*Loa
 	results := make([]work.LoadResult, len(loads))
 	for i := len(loads) - 1; i >= 0; i-- { // the holder of the lock is last
 		r, err := loads[i].Stop()
-		if results[i] = r; err != nil || r.ErrorCount > 0 {
+		results[i] = r
+		if err != nil || r.ErrorCount > 0 {
 			s.Errorf("%s: %v, %d errors, such as %q", options, err, r.ErrorCount, r.Errors)
 		}
 		s.shell(s.clients[i], "umount /mnt/a")

@@ -275,8 +275,10 @@ func drop(which func(s *scene) []Drop) begin {
 func both(port, with string, how Drop, further ...string) (all []Drop) {
 	for _, p := range append([]string{port}, further...) {
 		there, back := how, how
-		there.From, there.To = p, with
-		back.From, back.To = with, p
+		there.From = p
+		there.To = with
+		back.From = with
+		back.To = p
 		all = append(all, there, back)
 	}
 	return all

@@ -72,7 +72,9 @@ func TestClientsAreServed(t *testing.T) {
 	} {
 		t.Run(nodes.name, func(t *testing.T) {
 			l := ForTest(t)
-			nodes.options.DiskBytes, nodes.options.TwoNetworks, nodes.options.Tick = servedDisk, true, DefaultTick
+			nodes.options.DiskBytes = servedDisk
+			nodes.options.TwoNetworks = true
+			nodes.options.Tick = DefaultTick
 			c := formCluster(t, l, nodes.options)
 			w, err := l.StartWriter(t.Context(), c.Export())
 			if err != nil {
@@ -105,12 +107,13 @@ func runFault(t *testing.T, c *Cluster, w *Writer, trouble trouble) (o outcome) 
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	for since := time.Now(); ; time.Sleep(statusPollInterval) {
-		v, served := s.asked.verdict(ctx), w.last().After(since)
+		v := s.asked.verdict(ctx)
+		served := w.last().After(since)
 		if ctx.Err() != nil {
 			t.Errorf("the client is served: %v; status: %s", served, s.asked.verdict(t.Context()).Text)
 			break
 		}
-		if down := v.Code == exitDown; served && !down || !served && down && trouble.hopeless {
+		if down := v.Code == exitDown; (served && !down) || (!served && down && trouble.hopeless) {
 			break
 		}
 	}
@@ -122,7 +125,8 @@ func runFault(t *testing.T, c *Cluster, w *Writer, trouble trouble) (o outcome) 
 	}
 	awaitWrites(t, w, start)
 	o.wait = w.LongestWait(start, end)
-	if o.always = w.Waited(end) > end.Sub(start)/2; trouble.hopeless {
+	o.always = w.Waited(end) > end.Sub(start)/2
+	if trouble.hopeless {
 		o.wait = w.WaitedAfter(end)
 	}
 	o.classify(w, said)
@@ -133,7 +137,8 @@ func runFault(t *testing.T, c *Cluster, w *Writer, trouble trouble) (o outcome) 
 func setScene(t *testing.T, c *Cluster) *scene {
 	t.Helper()
 	s := &scene{Cluster: c, net: c.lab.Net, leader: awaitHealthy(t, c)}
-	s.next, s.asked = s.leader, s.leader
+	s.next = s.leader
+	s.asked = s.leader
 	switch data := len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return n.Role != cluster.RoleData })); {
 	case data > 2:
 		s.next = other(t, c, s.leader)

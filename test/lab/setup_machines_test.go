@@ -145,7 +145,8 @@ func (s *setup) output(name, commands string) string {
 	const failed = "\nthe command has failed"
 	s.shell(name, "( "+commands+"\n) >/mnt/output 2>&1 || echo \""+failed+" with exit code $?\" >>/mnt/output")
 	out, err := os.ReadFile(filepath.Join(s.shared, "output"))
-	if mustAll(s.t, err); strings.Contains(string(out), failed) {
+	mustAll(s.t, err)
+	if strings.Contains(string(out), failed) {
 		s.t.Fatalf("on %s: %s:\n%s", name, commands, out)
 	}
 	return string(out)
@@ -161,7 +162,8 @@ var (
 func (s *setup) follow(section string, only ...string) {
 	s.t.Helper()
 	_, text, found := strings.Cut(s.page, "\n## "+section+"\n")
-	if text, _, _ = strings.Cut(text, "\n## "); !found {
+	text, _, _ = strings.Cut(text, "\n## ")
+	if !found {
 		s.t.Fatalf("the page has no section %q", section)
 	}
 	for _, m := range promptLine.FindAllStringSubmatch(strings.NewReplacer(s.changes...).Replace(text), -1) {
@@ -196,7 +198,8 @@ func (s *setup) follow(section string, only ...string) {
 // startWitness runs a join command on lb, and starts its node.
 func (s *setup) startWitness(join string) {
 	s.t.Helper()
-	binary, data := holdfastBinary(s.t), filepath.Join(s.l.Dir, "witness")
+	binary := holdfastBinary(s.t)
+	data := filepath.Join(s.l.Dir, "witness")
 	_, err := holdfast(s.t.Context(), binary, s.lb, append(strings.Fields(join)[1:], "--name", "lb", "--no-start", "--data", data)...)
 	mustAll(s.t, err)
 	p, err := startProcess(s.l.spawn, s.lb, "witness", data+".log", binary, "serve", "--data", data)
@@ -253,7 +256,7 @@ func (s *setup) awaitRedundant() (holder, other string) {
 	s.t.Helper()
 	holder, other = "d1", "d2"
 	s.awaitStatus("d1", "either machine could take over", func(st *api.Status) bool {
-		if len(st.Groups) != 1 || st.Groups[0].State != api.GroupRunning || len(st.Groups[0].EligibleNodes) != 2 || st.Verdict.Severity != api.SeverityOK && st.Verdict.Severity != api.SeverityAttention {
+		if len(st.Groups) != 1 || st.Groups[0].State != api.GroupRunning || len(st.Groups[0].EligibleNodes) != 2 || (st.Verdict.Severity != api.SeverityOK && st.Verdict.Severity != api.SeverityAttention) {
 			return false
 		}
 		if st.Groups[0].Node == s.hosts["d2"] {

@@ -91,7 +91,8 @@ func (c *localCluster) await(what string, met func(v *api.VolumeStatus) bool) (*
 	for ; ; wait.Pause(ctx, 50*time.Millisecond) {
 		asked, cancel := context.WithTimeout(ctx, longWait)
 		leader, v, err := c.Leader(asked)
-		if cancel(); err == nil && leader != nil && met(&v) {
+		cancel()
+		if err == nil && leader != nil && met(&v) {
 			return leader, v
 		}
 		if ctx.Err() != nil {
@@ -221,7 +222,8 @@ func TestPowerCuts(t *testing.T) {
 func TestLargeRebuild(t *testing.T) {
 	const mib, perDir = 1 << 20, 1000
 	size := rounds(10)
-	c, ctx := startLocal(t, 3, "", 0), t.Context()
+	c := startLocal(t, 3, "", 0)
+	ctx := t.Context()
 	c.createVolume("--nodes", "a,b", "--copies", "2")
 	cl, began := c.mount(), time.Now()
 	large, err := cl.Open(ctx, cl.Root(), "large", createNew)
@@ -239,7 +241,8 @@ func TestLargeRebuild(t *testing.T) {
 	})
 	t.Logf("%d GiB and %d files were written in %v", size, size*100*perDir, round(time.Since(began)))
 
-	w, fresh := startScribbler(t, cl, "busy"), c.Nodes[2]
+	w := startScribbler(t, cl, "busy")
+	fresh := c.Nodes[2]
 	var missing, mostLog uint64
 	below := func(limit uint64) func(v *api.VolumeStatus) bool {
 		return func(v *api.VolumeStatus) bool {
@@ -297,9 +300,11 @@ func backUpEmptyFiles(t *testing.T, path string, dirs int) {
 		n := schema.Inode{Ino: ino, Type: schema.TypeDir, Mode: 0o777, Nlink: uint32(2 + subdirs), Parent: parent, Entries: uint64(len(entries))}
 		mustAll(t, b.Put(&n, nil, nil), b.PutNames(ino, entries))
 	}
-	export, top := b.Next(), []schema.DirEntry(nil)
+	export := b.Next()
+	top := []schema.DirEntry(nil)
 	for d := range dirs {
-		dir, files := b.Next(), make([]schema.DirEntry, 1000)
+		dir := b.Next()
+		files := make([]schema.DirEntry, 1000)
 		for i := range files {
 			files[i] = schema.DirEntry{Name: fmt.Sprint(i), Ino: b.Next(), Type: schema.TypeFile}
 			mustAll(t, b.Put(&schema.Inode{Ino: files[i].Ino, Type: schema.TypeFile, Mode: 0o644, Nlink: 1}, nil, nil))
@@ -324,7 +329,8 @@ func TestMemoryOfLargeVolume(t *testing.T) {
 	const extents, imageBytes = 100_000, 1 << 40
 	dirs, saved := rounds(10)*1000, t.TempDir()
 	backUpEmptyFiles(t, saved, dirs)
-	c, ctx := startLocal(t, 1, "", 0), t.Context()
+	c := startLocal(t, 1, "", 0)
+	ctx := t.Context()
 	file := filepath.Join(t.TempDir(), "cluster.yaml")
 	const spec = `volumes: [{name: %s, address: {kind: listen}, listen: %q, copies: 1, exports: [{path: %s, clients: [{match: 127.0.0.0/8, options: [rw, no_root_squash, insecure]}]}]}]`
 	mustAll(t, os.WriteFile(file, fmt.Appendf(nil, spec, demo.Volume, c.Addr, demo.Export), 0o600))

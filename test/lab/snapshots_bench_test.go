@@ -25,7 +25,8 @@ import (
 // overwritten before each.
 func BenchmarkSnapshotSpeed(b *testing.B) {
 	const size, block = 256 << 20, 4096
-	ctx, c := b.Context(), startLocal(b, 3, "", 0)
+	ctx := b.Context()
+	c := startLocal(b, 3, "", 0)
 	c.createVolume()
 	c.holdfast("export", "add", demo.Volume, "/plain", "--client", "127.0.0.0/8:rw,no_root_squash,insecure")
 	type side struct {
@@ -54,7 +55,8 @@ func BenchmarkSnapshotSpeed(b *testing.B) {
 		_, _, err := f.Read(ctx, make([]byte, bytes), offset(bytes))
 		return err
 	}
-	admin, began := client.Local(c.Nodes[0].Dir), time.Now()
+	admin := client.Local(c.Nodes[0].Dir)
+	began := time.Now()
 	for i := range 1000 {
 		parallel(b, 16, 16, func(n int) error { return write(sides[n%2].changing, block) })
 		_, err := admin.CreateSnapshot(ctx, demo.Volume, api.SnapshotRequest{Path: demo.Export, Name: fmt.Sprint("s", i)})
@@ -100,9 +102,11 @@ func BenchmarkSnapshotSpeed(b *testing.B) {
 // is taken, and while it is deleted after those files.
 func BenchmarkSnapshotWaits(b *testing.B) {
 	const dirs, files = 1000, 1000
-	ctx, c := b.Context(), startLocal(b, 3, "", 0)
+	ctx := b.Context()
+	c := startLocal(b, 3, "", 0)
 	c.createVolume()
-	cl, admin := c.mount(), client.Local(c.Nodes[0].Dir)
+	cl := c.mount()
+	admin := client.Local(c.Nodes[0].Dir)
 	handles := make([]nfsclient.Handle, dirs)
 	parallel(b, dirs, 16, func(i int) (err error) {
 		handles[i], err = cl.Mkdir(ctx, cl.Root(), fmt.Sprint(i), 0o755)

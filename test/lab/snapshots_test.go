@@ -71,7 +71,8 @@ func TestSnapshotsAcrossFailovers(t *testing.T) {
 	interrupted(5, "snapshot", "create", clusterVolume, "/data", "loaded")
 	interrupted(30, "snapshot", "clone", clusterVolume, "/data", "loaded", "/clone")
 	sh(t, g, as+"pg_ctl -w -D /mnt/pg stop; mount -t nfs -o vers=4.2 "+clusterAddr+":/clone /tmp/clone; cd /mnt/many; ls | xargs -P 8 -n 500 rm")
-	current, cloned := verify("/mnt/pg"), verify("/tmp/clone/pg")
+	current := verify("/mnt/pg")
+	cloned := verify("/tmp/clone/pg")
 	interrupted(20, "snapshot", "rollback", clusterVolume, "/data", "loaded", "--yes=loaded")
 	if back := verify("/mnt/pg"); back != cloned || cloned == current {
 		t.Errorf("%s transactions in the end, %s in the clone and %s after the rollback", current, cloned, back)
@@ -118,7 +119,8 @@ cp .snapshot/s1/d/e/f d/e/f; grep -q one d/e/f; rsync -acH .snapshot/s2/ .; grep
 		for _, name := range []string{"s1", "s2"} {
 			out = sh(t, g, env+mount+"/.snapshot/"+name+" /tmp/source; restic backup /tmp/source/d; borg create --list ::"+name+" /tmp/source/d 2>&1; umount /tmp/source")
 		}
-		if out = strings.Join(strings.Fields(out), " "); !strings.Contains(out, "1 changed, 20 unmodified") || strings.Count(out, "U /tmp") != 20 {
+		out = strings.Join(strings.Fields(out), " ")
+		if !strings.Contains(out, "1 changed, 20 unmodified") || strings.Count(out, "U /tmp") != 20 {
 			t.Errorf("version %s: 1 of 21 files has changed: %s", version, out)
 		}
 	}

@@ -62,7 +62,8 @@ func TestSoak(t *testing.T) {
 	const every = 5 * time.Second
 	pace := time.NewTicker(every) // the log size depends on the write rate
 	defer pace.Stop()
-	most, clients := make([][3]resourceUsage, len(c.Nodes)), 0
+	most := make([][3]resourceUsage, len(c.Nodes))
+	clients := 0
 	for third := range 3 {
 		for range *soakFor / 3 / every { // the same work in each third, however busy the machine is
 			<-pace.C
@@ -97,7 +98,8 @@ func useOnce(t *testing.T, cfg nfsclient.Config) {
 		}
 	}
 	const files = 100
-	ctx, data := t.Context(), make([]byte, 1<<20)
+	ctx := t.Context()
+	data := make([]byte, 1<<20)
 	c, err := nfsclient.Mount(ctx, cfg)
 	must(err)
 	for i := range files {

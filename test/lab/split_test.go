@@ -97,7 +97,8 @@ func TestSplitPair(t *testing.T) {
 	loads, check := holdLock(t, c.Export(), booted())
 	for round := range rounds(3) {
 		before := m.until(isRedundant).Groups[0]
-		began, jam := time.Now(), filepath.Join(l.Dir, "jammed-"+other(t, c, c.Node(before.Node)).Name)
+		began := time.Now()
+		jam := filepath.Join(l.Dir, "jammed-"+other(t, c, c.Node(before.Node)).Name)
 		mustAll(t, l.Net.Separate(true, c.Nodes[0].Name, c.Nodes[1].Name))
 		what := [...]string{"the holder wins", "the holder cannot fence, and loses", "the cut ends while one fences"}[round%3]
 		switch round % 3 {
@@ -148,7 +149,8 @@ func TestPairSlowDevice(t *testing.T) {
 	for s := (api.Status{}); !isAlone(&s); s, _ = left.api.Status(ctx, false) {
 		mustAll(t, left.Process.pause(ctx, 200*time.Millisecond))
 	}
-	if m.until(isRedundant); len(shots()) != 1 {
+	m.until(isRedundant)
+	if len(shots()) != 1 {
 		t.Errorf("the power was cut of %v", shots())
 	}
 }

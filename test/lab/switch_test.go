@@ -53,7 +53,8 @@ func (s *oldServer) work(version string) (progress, stop func()) {
 		s.t.Fatal("needs the package postgresql")
 	}
 	as := "setpriv --reuid 65534 --regid 65534 --clear-groups " + filepath.Dir(postgres[0]) + "/"
-	psql, dir := as+"psql -h /tmp -At postgres -c ", "/mnt/"+version
+	psql := as + "psql -h /tmp -At postgres -c "
+	dir := "/mnt/" + version
 	sh(s.t, s.clients[0], "mkdir "+dir+"/pg; chown 65534 "+dir+"/pg; cd /tmp; "+as+"initdb --no-sync --data-checksums -A trust -D "+dir+"/pg\n"+
 		as+"pg_ctl -w -t 300 -D "+dir+`/pg -l /tmp/pg.log -o "-k /tmp -c listen_addresses= -c shared_buffers=2MB -c dynamic_shared_memory_type=sysv" start
 `+psql+`'create table t (n int)'
@@ -113,7 +114,8 @@ func TestSwitchFromKnfsd(t *testing.T) {
 
 			t.Log(s.sh("holdfast switch -f /run/cluster.yaml --dry-run --stop '" + stopKnfsd + "'"))
 			out := s.sh(switchCommand)
-			if t.Log(out); strings.Count(out, " reclaimed") != len(nfsVersions) || strings.Contains(out, "idle") {
+			t.Log(out)
+			if strings.Count(out, " reclaimed") != len(nfsVersions) || strings.Contains(out, "idle") {
 				t.Error("the report must have a lock for each version, and a wait for each client")
 			}
 			progress()
@@ -140,9 +142,12 @@ func TestSwitchInterrupted(t *testing.T) {
 	s.mount("/srv/files", "/srv/files")
 	const onDisk = "cd /srv/files; find . -printf '%p %i %n %U:%G %m %T@\\n' | sort; cd /; ip xfrm policy; cat /proc/sys/fs/leases-enable /proc/sys/net/ipv4/tcp_orphan_retries"
 	const undo = "$H switch undo --start '" + startKnfsd + "'"
-	same, locked := s.sameFiles(), s.holdLocks("3")
+	same := s.sameFiles()
+	locked := s.holdLocks("3")
 	sh(t, s.clients[0], "flock -F /mnt/3/work3/held sh -c 'echo $$ >/tmp/pid; exec sleep 1h' >/dev/null 2>&1 & until [ -s /tmp/pid ]; do sleep .2; done")
-	before, user, locks := s.sh(onDisk), 1000, "4"
+	before := s.sh(onDisk)
+	user := 1000
+	locks := "4"
 	wantHeld := func(want bool) {
 		t.Helper()
 		status := s.sh("holdfast status -o json || [ $? -ge 3 ]")
@@ -198,13 +203,15 @@ func TestSwitchInterrupted(t *testing.T) {
 func TestSwitchAtOwnAddress(t *testing.T) {
 	s := newOldServer(t, "xfs", oldTree, "/srv/files"+rootAccess+",fsid=11111111-2222-3333-4444-555555555555)")
 	s.mount("/srv/files", "/srv/files")
-	same, locked := s.sameFiles(), s.holdLocks("3")
+	same := s.sameFiles()
+	locked := s.holdLocks("3")
 	sh(t, s.clients[0], "flock /mnt/3/work3/held true")
 	out := s.sh(`sed -i 's/^    address:.*/    address: {kind: listen}\n    listen: ` + clusterAddr + `:2049/' /run/cluster.yaml
 holdfast switch -f /run/cluster.yaml --dry-run || [ $? = 3 ]
 rpc.nfsd 0; rpc.nfsd --grace-time 90 8
 holdfast switch -f /run/cluster.yaml --yes --stop 'exportfs -au; rpc.nfsd 0; sleep 10'`)
-	if t.Log(out); !strings.Contains(out, "has used NFSv3 locks") {
+	t.Log(out)
+	if !strings.Contains(out, "has used NFSv3 locks") {
 		t.Error("the warning about NFSv3 locks is missing")
 	}
 	same()
@@ -234,7 +241,8 @@ echo 'rm -f /srv/filler; sleep 1; sync; fallocate -l $(($(stat -f -c "%a * %S" /
 	same()
 
 	out = s.sh("sh /run/leave 256; " + switchCommand)
-	if t.Log(out); strings.Count(out, " reclaimed") != len(nfsVersions) {
+	t.Log(out)
+	if strings.Count(out, " reclaimed") != len(nfsVersions) {
 		t.Error("the report must have a lock for each version")
 	}
 	same()

@@ -53,7 +53,8 @@ func TestReferrals(t *testing.T) {
 	needPrograms(t, "mount.nfs", "automount")
 	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
-	sh, leader := guestShell(t, guests[0]), awaitHealthy(t, c)
+	sh := guestShell(t, guests[0])
+	leader := awaitHealthy(t, c)
 	const clients = "10.94.0.0/24:rw,no_root_squash"
 	command(t, leader, "volume", "create", "homes", "--address", "10.94.0.101/24", "--device", "eth0", "--reserve", "64MiB", "--export", "/users", "--client", clients, "--prefer", leader.Name)
 	command(t, leader, "export", "add", clusterVolume, "/home", "--client", clients, "--refer", "homes:/users")

@@ -184,7 +184,8 @@ func (l *udpLockd) message(xid, proc uint32, fh []byte, svid uint32, block bool,
 	l.xid = xid
 	cookie := fmt.Append(nil, xid)
 	var e xdr.Encoder
-	if e.Opaque(cookie); proc == nlmLockMsg {
+	e.Opaque(cookie)
+	if proc == nlmLockMsg {
 		e.Bool(block)
 		e.Bool(true)
 	}

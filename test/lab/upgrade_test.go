@@ -23,7 +23,8 @@ import (
 // them holds a lock.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	old, next := previousRelease(t), holdfastBinary(t)
+	old := previousRelease(t)
+	next := holdfastBinary(t)
 	for name, options := range map[string]ClusterOptions{"three copies": {Roles: DataNodes(3)}, "witness": {Roles: TwoPlusWitness()}} {
 		t.Run(name, func(t *testing.T) { rollingUpgrade(t, options, old, next) })
 	}
@@ -114,7 +115,9 @@ func rollingUpgrade(t *testing.T, options ClusterOptions, old, next string) {
 // disk, so that the nodes have only their ballast left. The volume has a backup job.
 func TestUpgradeOnFullDisks(t *testing.T) {
 	t.Parallel()
-	old, next, l := previousRelease(t), holdfastBinary(t), ForTest(t)
+	old := previousRelease(t)
+	next := holdfastBinary(t)
+	l := ForTest(t)
 	booted := startGuests(t, l, 1)
 	c, err := l.FormCluster(t.Context(), ClusterOptions{Binary: old, Roles: DataNodes(3), DiskBytes: chaosDisk})
 	mustAll(t, err)
@@ -172,7 +175,8 @@ func previousRelease(t *testing.T) string {
 func rollAll(t *testing.T, c *Cluster, from *Node, binary, only string) string {
 	t.Helper()
 	wishes := t.TempDir()
-	served, stop := make(chan error, 1), make(chan struct{})
+	served := make(chan error, 1)
+	stop := make(chan struct{})
 	go func() { served <- serveRestartRequests(c, wishes, stop) }()
 	out, err := holdfast(t.Context(), binary, from.netns, "--data", from.Data, "node", "roll", "--timeout", "2m", "--only", only, "--run",
 		fmt.Sprintf(`touch %[1]s/{node}.wish; while [ -e %[1]s/{node}.wish ]; do sleep 0.02; done; cat %[1]s/{node}.done`, wishes))

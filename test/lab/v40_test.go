@@ -55,7 +55,9 @@ func TestV40(t *testing.T) {
 	for i, version := range []string{"3", "4.0", "4.2"} {
 		mountLocking(t, guests[i], version)
 	}
-	old, v40, recent := guests[0], guests[1], guests[2]
+	old := guests[0]
+	v40 := guests[1]
+	recent := guests[2]
 	t.Run("locks", func(t *testing.T) {
 		play(t, []*Guest{old, v40}, "30")
 		play(t, []*Guest{v40, old}, "03")
@@ -156,8 +158,10 @@ func TestLibnfs(t *testing.T) {
 	}
 	// libnfs 4.0 fails to encode an NFSv4 WRITE of more than 4 KiB, for any server.
 	for version, size := range map[string]int{"4": 3000, "3": 5<<20 + 1} {
-		content, name := seed.Bytes(t, size), "/by-"+version
-		in, out := filepath.Join(t.TempDir(), "in"), filepath.Join(t.TempDir(), "out")
+		content := seed.Bytes(t, size)
+		name := "/by-" + version
+		in := filepath.Join(t.TempDir(), "in")
+		out := filepath.Join(t.TempDir(), "out")
 		if err := os.WriteFile(in, content, 0o644); err != nil {
 			t.Fatal(err)
 		}

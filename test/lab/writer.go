@@ -142,7 +142,8 @@ func (w *Writer) LongestWait(from, to time.Time) (longest time.Duration) {
 			continue
 		}
 		longest = max(longest, last.Sub(at))
-		if last = at; !at.After(from) {
+		last = at
+		if !at.After(from) {
 			break
 		}
 	}

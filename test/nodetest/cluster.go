@@ -112,15 +112,21 @@ func NewEmpty(t testing.TB, o Options) *Cluster {
 	c.makeDir()
 	switch {
 	case !wait.Virtual():
-		c.Network, c.Options.OneMachine = c.reserveLoopback(), true
+		c.Network = c.reserveLoopback()
+		c.Options.OneMachine = true
 	case o.Beside != nil:
-		c.Net, c.Network, c.exiting = o.Beside.Net, "10.0.1", o.Beside.exiting
+		c.Net = o.Beside.Net
+		c.Network = "10.0.1"
+		c.exiting = o.Beside.exiting
 	case o.OneMachine:
-		c.Net, c.Network = platformtest.NewNetwork(t), "127.0.0"
+		c.Net = platformtest.NewNetwork(t)
+		c.Network = "127.0.0"
 	default:
-		c.Net, c.Network = platformtest.NewNetwork(t), "10.0.0"
+		c.Net = platformtest.NewNetwork(t)
+		c.Network = "10.0.0"
 	}
-	if c.Addr = c.Network + ".100:2049"; c.Net != nil {
+	c.Addr = c.Network + ".100:2049"
+	if c.Net != nil {
 		c.Clients = c.NewMachine(200)
 		c.ctx = c.Clients.Context(c.ctx)
 	}

@@ -37,7 +37,8 @@ func (d *Disk) Resize(size uint64) {
 func (d *Disk) ResizeWhen(used, size uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.after, d.shrunk = used, size
+	d.after = used
+	d.shrunk = size
 }
 
 // Space implements node.Tuning.Space.
@@ -49,7 +50,8 @@ func (d *Disk) Space(data string) (free, total uint64, err error) {
 	}
 	used := Usage(filepath.Join(data, datadir.Volumes)) + Usage(filepath.Join(data, datadir.Trash))
 	if d.after > 0 && used > d.after {
-		d.size, d.after = d.shrunk, 0
+		d.size = d.shrunk
+		d.after = 0
 	}
 	return d.size - min(d.size, used), d.size, nil
 }

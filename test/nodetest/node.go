@@ -56,7 +56,8 @@ type run struct {
 // NewNode creates a node that belongs to no cluster.
 func (c *Cluster) NewNode(name string) *Node {
 	c.T.Helper()
-	dir, number := filepath.Join(c.Dir, name), len(c.all)+1
+	dir := filepath.Join(c.Dir, name)
+	number := len(c.all) + 1
 	n := &Node{
 		Name: name, Role: cluster.RoleData, Dir: dir, File: dir + ".yaml", Log: dir + ".log", Peer: fmt.Sprintf("%s.%d:7420", c.Network, number),
 		Machine: c.Clients, cluster: c, client: peerapi.NewClient(dir),
@@ -72,7 +73,8 @@ func (c *Cluster) NewNode(name string) *Node {
 	if c.Options.Prepare != nil {
 		c.Options.Prepare(n)
 	}
-	c.Nodes, c.all = append(c.Nodes, n), append(c.all, n)
+	c.Nodes = append(c.Nodes, n)
+	c.all = append(c.all, n)
 	return n
 }
 
@@ -108,14 +110,16 @@ func (c *Cluster) Start(nodes ...*Node) {
 	for _, n := range nodes {
 		ctx, cancel := context.WithCancel(c.ctx)
 		r := &run{cancel: cancel, kill: make(chan error, 1), done: make(chan struct{})}
-		if n.run = r; n.Machine != nil {
+		n.run = r
+		if n.Machine != nil {
 			r.process = n.Machine.Start()
 			ctx = platform.With(ctx, r.process)
 		}
 		go func() {
 			defer close(r.done)
 			defer cancel()
-			if r.err = n.serve(ctx, r); r.process != nil {
+			r.err = n.serve(ctx, r)
+			if r.process != nil {
 				r.process.Kill()
 			}
 		}()
@@ -139,7 +143,8 @@ func (n *Node) serve(ctx context.Context, r *run) error {
 	t := o.Tuning
 	t.Sys = n.Dir + "-sys" // the disks of the machine that runs the test must not matter
 	if o.Tmpfs == "" {
-		t.Ballast, t.Files = lightBallast{vfs.OS()}, func(string) (free, total uint64) { return 0, 0 }
+		t.Ballast = lightBallast{vfs.OS()}
+		t.Files = func(string) (free, total uint64) { return 0, 0 }
 		if t.Space == nil {
 			t.Space = n.Disk.Space
 		}
@@ -148,10 +153,12 @@ func (n *Node) serve(ctx context.Context, r *run) error {
 	// back as they were at the crash.
 	var saved []string
 	t.Kill, t.Exit = r.kill, func() {
-		if log.Close(); r.process == nil {
+		log.Close()
+		if r.process == nil {
 			return
 		}
-		if r.process.Kill(); !n.discard.Load() {
+		r.process.Kill()
+		if !n.discard.Load() {
 			saved = slices.AppendSeq([]string{n.Dir}, maps.Values(local.Disks))
 			n.cluster.save(saved)
 		}

@@ -12,7 +12,8 @@ import (
 // serveAsProcess runs Options.Program until it ends, or is stopped or killed.
 func (n *Node) serveAsProcess(ctx context.Context, r *run, log *os.File) error {
 	cmd := exec.Command(n.cluster.Options.Program, "serve", "--config", n.File)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		return err

@@ -39,7 +39,8 @@ var (
 func use(t testing.TB) int {
 	mu.Lock()
 	defer mu.Unlock()
-	if uses[t]++; uses[t] == 1 {
+	uses[t]++
+	if uses[t] == 1 {
 		t.Cleanup(func() {
 			mu.Lock()
 			defer mu.Unlock()

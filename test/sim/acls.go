@@ -76,7 +76,8 @@ func (p *process) getACL(f *file, then func()) {
 			for range r.Count(8, 4) {
 				r.Uint32()
 			}
-			d, value := xdr.NewDecoder(r.Opaque(maxOpaque)), uint64(0)
+			d := xdr.NewDecoder(r.Opaque(maxOpaque))
+			value := uint64(0)
 			for range d.Count(acl.MaxACEs, 16) {
 				d.Fixed(12) // type, flags and mask
 				if user, err := strconv.ParseUint(d.String(100), 10, 32); err == nil {

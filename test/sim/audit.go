@@ -19,8 +19,11 @@ func (w *World) auditLevel() exportfs.AuditLevel {
 // the record and its paths are those of the other replicas.
 func (o *oracle) audited(l *serverProcess, index uint64) {
 	seq, _ := l.volume.AuditPosition()
-	follows, before := l.audit.index == index-1 && index > 1, l.audit.seq
-	if l.audit.index, l.audit.seq = index, seq; !follows || seq == before || seq%(1<<40) == 0 {
+	follows := l.audit.index == index-1 && index > 1
+	before := l.audit.seq
+	l.audit.index = index
+	l.audit.seq = seq
+	if !follows || seq == before || seq%(1<<40) == 0 {
 		return
 	}
 	var records []locate.Audited

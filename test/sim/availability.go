@@ -42,7 +42,7 @@ func (w *World) watchService() {
 
 func (w *World) lookAtService() {
 	s := &w.service
-	if l := w.leader(); l != nil && l.n.responsive() && l.phase() == serving.Serving || w.ruined != nil {
+	if l := w.leader(); (l != nil && l.n.responsive() && l.phase() == serving.Serving) || w.ruined != nil {
 		s.served = w.now
 	}
 	if w.want != nil {
@@ -122,7 +122,7 @@ func (n *node) lastEntry() [2]uint64 {
 
 // later returns the more up-to-date of two log positions.
 func later(a, b [2]uint64) [2]uint64 {
-	if b[0] > a[0] || b[0] == a[0] && b[1] > a[1] {
+	if b[0] > a[0] || (b[0] == a[0] && b[1] > a[1]) {
 		return b
 	}
 	return a

@@ -41,7 +41,8 @@ func census(s store.Store) map[blockID]blockState {
 		buf = slices.Grow(buf[:0], size)[:size]
 		plan := t.Plan(r, true)
 		faults, _ := plan.Read(s, content.Disk, buf)
-		stored, read := plan.Answer(buf, &content.Faults{}), plan.Answer(buf, &faults)
+		stored := plan.Answer(buf, &content.Faults{})
+		read := plan.Answer(buf, &faults)
 		for i, version := range read.Versions {
 			switch id := (blockID{r.File, r.First + uint64(i), version}); {
 			case version == 0:
@@ -64,7 +65,7 @@ func (st *simStore) scarred() bool { return st.scars > st.healed }
 // lacksData reports whether some of the node's blocks may be damaged or missing.
 func (n *node) lacksData() bool {
 	missing, _ := content.LoadMissing(n.store.Mem)
-	return n.store.scarred() || missing > 0 || interrupted(n.store) || n.up != nil && n.up.manual != nil && n.up.installing()
+	return n.store.scarred() || missing > 0 || interrupted(n.store) || (n.up != nil && n.up.manual != nil && n.up.installing())
 }
 
 // othersHaveData reports whether no block depends on n alone.
@@ -105,7 +106,8 @@ func (f *fault) damageStore(n *node) {
 	st.makeDurable() // Copy takes the durable state
 	trial := st.Copy()
 	damage(trial)
-	before, needed := census(st.Mem), census(trial)
+	before := census(st.Mem)
+	needed := census(trial)
 	maps.DeleteFunc(needed, func(id blockID, s blockState) bool { return s != blockDamaged || before[id] != blockIntact })
 	var keepers []*node
 	for _, o := range w.nodes {
@@ -227,7 +229,8 @@ func (n *node) checkKept() {
 			again++
 		}
 	}
-	if n.store.kept = nil; again > 0 {
+	n.store.kept = nil
+	if again > 0 {
 		n.w.fail("node %d must fetch %d blocks again that it had before a snapshot", n.id, again)
 	}
 }

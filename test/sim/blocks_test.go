@@ -40,7 +40,9 @@ func TestDamagedBlocks(t *testing.T) {
 				if seed%2 == 1 {
 					// No disk may be lost while another has damage, so leave time between the
 					// faults.
-					f.Interval, f.RebuildPause, f.Weights[faultObjectRot] = 120*time.Millisecond, 1500*time.Millisecond, 2
+					f.Interval = 120 * time.Millisecond
+					f.RebuildPause = 1500 * time.Millisecond
+					f.Weights[faultObjectRot] = 2
 				}
 				if kind == Fixed {
 					f.Weights[faultMembers] = 0

@@ -64,7 +64,8 @@ const (
 func newClient(w *World, num int, v3 bool) *client {
 	c := &client{w: w, num: num, v3: v3, addr: netip.AddrFrom4([4]byte{192, 0, 2, byte(num + 1)}), port: 700, xid: uint32(num+1) << 24, rng: w.stream("client", uint64(num))}
 	c.v40 = !v3 && w.speaks40(num)
-	c.delegations, c.writes = map[string]*delegation{}, map[string]ownWrites{}
+	c.delegations = map[string]*delegation{}
+	c.writes = map[string]ownWrites{}
 	c.returner = &process{c: c, num: slotCount, slot: slotCount}
 	c.timeout = c.rng.between(minTimeout, maxTimeout)
 	c.watch()
@@ -192,7 +193,7 @@ func (c *client) received(from *conn, record []byte) {
 	c.vague = c.w.vague[xid]
 	// Such a read fails, or ends before the block, which these clients would take for the end.
 	unrepaired := slices.Contains(from.unrepaired, xid)
-	if unrepaired || from.serverProcess.rot && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO {
+	if unrepaired || (from.serverProcess.rot && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO) {
 		// Retry a request for unreadable data. It succeeds once this node's corruption is detected,
 		// or the replica with the intact block answers.
 		if unrepaired {
@@ -509,7 +510,8 @@ func (ss *session) make() {
 	if ss.making {
 		return
 	}
-	if ss.making = true; ss.c.v40 {
+	ss.making = true
+	if ss.c.v40 {
 		ss.setClientID()
 	} else {
 		ss.exchange()
@@ -581,7 +583,8 @@ func (ss *session) complete(id string) {
 	began := ss.c.w.now
 	ss.c.send(rpc.ProgNFS, 4, 1, c.Bytes(), func(b []byte) {
 		r := parseResults(b)
-		if r.next(opSequence); r.last == stBadSession || r.last == stDelay {
+		r.next(opSequence)
+		if r.last == stBadSession || r.last == stDelay {
 			ss.c.w.after(20*msec, ss.exchange) // it has expired already, or is about to
 			return
 		}
@@ -600,7 +603,9 @@ func (ss *session) complete(id string) {
 
 // established resumes the processes that wait for a session. began is when its lease started.
 func (ss *session) established(id string, began int64) {
-	ss.id, ss.making, ss.renewed = id, false, began
+	ss.id = id
+	ss.making = false
+	ss.renewed = began
 	ss.generation++
 	ss.c.w.oracle.begins(ss.c)
 	waiting := ss.waiting
@@ -676,11 +681,14 @@ func (p *process) renew() bool {
 	if p.generation == ss.generation {
 		return false
 	}
-	p.generation, p.seq = ss.generation, 0
+	p.generation = ss.generation
+	p.seq = 0
 	if p.slot == 0 {
 		p.seq = 1 // RECLAIM_COMPLETE
 	}
-	p.opens, p.locks, p.owners = map[string]string{}, map[string]string{}, owners40{}
+	p.opens = map[string]string{}
+	p.locks = map[string]string{}
+	p.owners = owners40{}
 	return true
 }
 
@@ -743,7 +751,7 @@ func (p *process) exchange(q *request) {
 		flags := r.Uint32()
 		p.seq++
 		// Another process may have given the session up while this reply was on its way.
-		if id != ss.id && ss.id != "" || seq != p.seq || slot != p.slot {
+		if (id != ss.id && ss.id != "") || seq != p.seq || slot != p.slot {
 			p.c.w.fail("client %d slot %d: the answer to request %d is for request %d of slot %d", p.c.num, p.slot, p.seq, seq, slot)
 			return
 		}

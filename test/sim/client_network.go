@@ -172,7 +172,9 @@ func (l *serverProcess) askAddress() reach.Answer {
 func (l *serverProcess) observe(self *reach.Leader) {
 	a := &l.clientPathState
 	if l.phase() != serving.Serving {
-		a.since, a.doubtful, a.observation = 0, 0, nil
+		a.since = 0
+		a.doubtful = 0
+		a.observation = nil
 		return
 	}
 	if a.since == 0 {

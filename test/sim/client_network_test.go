@@ -21,8 +21,8 @@ func TestCutOffFromClients(t *testing.T) {
 				l := w.leader()
 				switch {
 				case !w.chaos || l == nil || w.now < w.began+3*sec:
-				case len(cuts) == 3 || at > 0 && w.stats.Calls < calls+20 && w.now < at+10*sec:
-				case len(cuts) < 2 || len(cuts) == 2 && w.now > at+3*sec:
+				case len(cuts) == 3 || (at > 0 && w.stats.Calls < calls+20 && w.now < at+10*sec):
+				case len(cuts) < 2 || (len(cuts) == 2 && w.now > at+3*sec):
 					l.n.cable = c
 					cuts = append(cuts, l.n)
 					calls, at = w.stats.Calls, w.now

@@ -118,7 +118,8 @@ func parseCut(f *file, b []byte) (s cutState, ok bool) {
 					return s, false
 				}
 			}
-			v, s.half[i] = first, true
+			v = first
+			s.half[i] = true
 		}
 		s.values[i] = v
 	}

@@ -31,7 +31,9 @@ func TestCutModel(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			// Reading a different size, a different value, or the truncated half must be invalid.
-			longer, other, whole := tt.want, tt.want, tt.want
+			longer := tt.want
+			other := tt.want
+			whole := tt.want
 			longer.halves++
 			other.values[3] = 99
 			whole.half = [cutBlocks]bool{}
@@ -87,7 +89,7 @@ func TestParseCut(t *testing.T) {
 		} {
 			t.Run(fmt.Sprintf("%s/%d", f.name, len(tt.b)), func(t *testing.T) {
 				got, ok := parseCut(f, tt.b)
-				if ok != tt.ok || ok && got != tt.want {
+				if ok != tt.ok || (ok && got != tt.want) {
 					t.Errorf("%+v, %v, want %+v, %v", got, ok, tt.want, tt.ok)
 				}
 			})

@@ -90,7 +90,8 @@ func (a *administrator) list(v *volume.Volume, top string, numbered map[uint64]l
 		names, errno := tx.Tree.Xattrs(nil, n)
 		for _, name := range names {
 			value, failed := tx.Tree.Xattr(nil, n, name)
-			f.attr, errno = f.attr+name+string(value), max(errno, failed)
+			f.attr = f.attr + name + string(value)
+			errno = max(errno, failed)
 		}
 		var entries []schema.DirEntry
 		var failed nfsstatus.Status
@@ -99,12 +100,14 @@ func (a *administrator) list(v *volume.Volume, top string, numbered map[uint64]l
 		} else {
 			buf := make([]byte, min(n.Size, 1<<20))
 			count := 0
-			if count, _, failed = tx.Files.Read(n, 0, buf); count < len(buf) {
+			count, _, failed = tx.Files.Read(n, 0, buf)
+			if count < len(buf) {
 				return false
 			}
 			f.data = string(buf)
 		}
-		if all[p] = f; errno == nfsstatus.OK && failed == nfsstatus.OK {
+		all[p] = f
+		if errno == nfsstatus.OK && failed == nfsstatus.OK {
 			if other, ok := numbered[n.Number()]; ok && other != f {
 				a.w.fail("%s%s has the inode number of a different file", top, p)
 			}
@@ -188,7 +191,7 @@ func (a *administrator) check(replica string, v *volume.Volume, intact bool) {
 		if ok {
 			a.w.stats.Compared++
 		}
-		if ok && !maps.Equal(got, want) || !ok && intact {
+		if (ok && !maps.Equal(got, want)) || (!ok && intact) {
 			a.w.fail("%s has other files in %s than it should at index %d", replica, p, v.Applied())
 		}
 	}
@@ -221,7 +224,7 @@ func (a *administrator) tick() {
 		a.check(fmt.Sprint("node ", n.id), n.up.volume, false)
 	}
 	l := w.leader()
-	if l == nil || l.phase() != serving.Serving || !w.working && !a.cleaning {
+	if l == nil || l.phase() != serving.Serving || (!w.working && !a.cleaning) {
 		return
 	}
 	all, _ := w.oracle.reference.Datasets() // its store cannot fail
@@ -253,7 +256,8 @@ func (a *administrator) anySnapshot(p string) string {
 // next chooses an entry for a dataset.
 func (a *administrator) next(d *dataset.Info, datasets int) (volume.EntryKind, []byte) {
 	var c dataset.Command
-	some, isClone := a.anySnapshot(d.Path), d.Path != exportPath
+	some := a.anySnapshot(d.Path)
+	isClone := d.Path != exportPath
 	switch k, t := a.rng.IntN(100), d.Transfer; {
 	case isClone && (a.cleaning || k < 3):
 		c.Destroy = &dataset.Destroy{Path: d.Path}
@@ -291,13 +295,17 @@ func (a *administrator) beginTransfer(d *dataset.Info) *dataset.BeginTransfer {
 	if a.snapshots[exportPath][base] == nil || !maps.Equal(a.snapshots[exportPath][base], a.snapshots[d.Path][d.Matches]) {
 		return nil
 	}
-	batches, room := [][]snapdiff.Change{nil}, batchBytes
+	batches := [][]snapdiff.Change{nil}
+	room := batchBytes
 	err := a.w.oracle.reference.Send(context.Background(), snapdiff.SendOptions{Path: exportPath, Base: base, Target: target}, func(changes []snapdiff.Change, _ []byte) error {
 		for _, c := range changes {
 			for data, first := slices.Clone(c.Data), true; first || len(data) > 0; first = false {
-				c.Data, data = data[:min(len(data), batchBytes/2)], data[min(len(data), batchBytes/2):]
-				if room -= len(c.Data) + 1024; room < 0 {
-					batches, room = append(batches, nil), batchBytes-len(c.Data)
+				c.Data = data[:min(len(data), batchBytes/2)]
+				data = data[min(len(data), batchBytes/2):]
+				room -= len(c.Data) + 1024
+				if room < 0 {
+					batches = append(batches, nil)
+					room = batchBytes - len(c.Data)
 				}
 				batches[len(batches)-1] = append(batches[len(batches)-1], c)
 				c.Off += uint64(len(c.Data))
@@ -338,9 +346,10 @@ func (a *administrator) finish() {
 		a.cleaning = last
 		settled := w.runUntil(settleBound, func() bool {
 			all, _ := reference.Datasets()
-			return !reference.HasWork() && (!last || len(all) == 1 && all[0].Snapshots == 0)
+			return !reference.HasWork() && (!last || (len(all) == 1 && all[0].Snapshots == 0))
 		})
-		if a.cleaning = false; !settled || !w.runUntil(settleBound, w.converged) {
+		a.cleaning = false
+		if !settled || !w.runUntil(settleBound, w.converged) {
 			w.fail("background work was not done within %v: %s", time.Duration(settleBound), w.describe())
 			return
 		}
@@ -357,7 +366,8 @@ func (a *administrator) finish() {
 // file.
 func (p *process) useSnapshot(then func()) {
 	w := p.c.w
-	name, f := w.admin.anySnapshot(exportPath), &w.oracle.tree.files[p.rng.IntN(len(w.oracle.tree.files))]
+	name := w.admin.anySnapshot(exportPath)
+	f := &w.oracle.tree.files[p.rng.IntN(len(w.oracle.tree.files))]
 	want, block := w.admin.snapshots[exportPath][name]["/"+f.name].data, p.rng.IntN(f.blocks)
 	off := block * f.blockBytes
 	if off >= len(want) || w.admin.takenAt[name] > w.oracle.acked { // a follower may apply it before the leader
@@ -367,7 +377,7 @@ func (p *process) useSnapshot(then func()) {
 	want = want[off:min(len(want), off+f.blockBytes)]
 	// gone reports whether the snapshot may have been deleted.
 	gone := func(st status) bool {
-		return st == stLost || (st == stNoEnt || st == stStale) && w.admin.snapshots[exportPath][name] == nil
+		return st == stLost || ((st == stNoEnt || st == stStale) && w.admin.snapshots[exportPath][name] == nil)
 	}
 	p.lookupPath(w.oracle.tree.root, []string{schema.SnapshotDir, name, f.name}, func(st status, fh string) {
 		switch {
@@ -379,7 +389,8 @@ func (p *process) useSnapshot(then func()) {
 			p.cloneBlock(fh, f, block, want, gone, then)
 		default:
 			p.readAnonymously(fh, uint64(off), len(want), func(b []byte, st status) {
-				if w.stats.SnapshotReads++; !gone(st) && (st != stOK || len(b) == 0 || !strings.HasPrefix(want, string(b))) {
+				w.stats.SnapshotReads++
+				if !gone(st) && (st != stOK || len(b) == 0 || !strings.HasPrefix(want, string(b))) {
 					w.fail("client %d read other data from %s in a snapshot than it had (status %d)", p.c.num, f.name, st)
 				}
 				then()

@@ -11,8 +11,11 @@ func TestAdministrator(t *testing.T) {
 		}
 		runs++
 		st := run(t, Config{Seed: seed}).Stats()
-		sum.Rollbacks, sum.Transfers, sum.Compared = sum.Rollbacks+st.Rollbacks, sum.Transfers+st.Transfers, sum.Compared+st.Compared
-		sum.SnapshotReads, sum.Clones = sum.SnapshotReads+st.SnapshotReads, sum.Clones+st.Clones
+		sum.Rollbacks = sum.Rollbacks + st.Rollbacks
+		sum.Transfers = sum.Transfers + st.Transfers
+		sum.Compared = sum.Compared + st.Compared
+		sum.SnapshotReads = sum.SnapshotReads + st.SnapshotReads
+		sum.Clones = sum.Clones + st.Clones
 	}
 	if min(sum.Rollbacks, sum.Transfers, sum.Compared, sum.SnapshotReads, sum.Clones) == 0 {
 		t.Errorf("some operations never happened: %+v", sum)

@@ -118,7 +118,8 @@ func (p *process) readShared(f *file, then func()) {
 // readOpened reads an open shared file and caches the result under a delegation.
 func (p *process) readOpened(f *file, id string, then func()) {
 	h := p.c.w.oracle.begin(p, registerKey(f, 0), registerOp{})
-	d, before := p.c.delegated(f), p.c.writes[f.fh]
+	d := p.c.delegated(f)
+	before := p.c.writes[f.fh]
 	p.stateful(false, func(c *compound) {
 		c.putFH(f.fh).op(opRead)
 		c.Fixed([]byte(id))
@@ -145,7 +146,8 @@ func (p *process) readOpened(f *file, id string, then func()) {
 		}
 		h.end(registerOp{value: v})
 		if d != nil && p.c.delegations[f.fh] == d && before.underWay == 0 && p.c.writes[f.fh] == before {
-			d.value, d.known = v, true
+			d.value = v
+			d.known = true
 		}
 		then()
 	})
@@ -269,7 +271,9 @@ func (l *serverProcess) recall(again bool) {
 }
 
 func (l *serverProcess) callBack(r *locks.Recall) {
-	w, from, front := l.w, station(l.n.id), l.serve.front
+	w := l.w
+	from := station(l.n.id)
+	front := l.serve.front
 	if r.Offered && w.cfg.Mutation == DisownOffers {
 		front.Disowned(r)
 		return
@@ -307,7 +311,7 @@ const forgetfulEntries = 200
 func (h delegationMutant) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Status {
 	forgets := func(since uint64) bool { return tx.Index() > since && tx.Index() <= since+forgetfulEntries }
 	m := h.w.cfg.Mutation
-	if m == IgnoreDelegations || m == ForgetDelegations && slices.ContainsFunc(h.w.takeovers, forgets) {
+	if m == IgnoreDelegations || (m == ForgetDelegations && slices.ContainsFunc(h.w.takeovers, forgets)) {
 		return nfsstatus.OK
 	}
 	return h.Guard.BreakDelegations(tx, ino)

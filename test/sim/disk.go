@@ -82,10 +82,17 @@ func (st *simStore) forgetReplies() {
 }
 
 // stopAfter makes the nth change from now, and all later changes, fail.
-func (st *simStore) stopAfter(n int) { st.left, st.failed = n, false }
+func (st *simStore) stopAfter(n int) {
+	st.left = n
+	st.failed = false
+}
 
 // restart makes the store work again.
-func (st *simStore) restart() { st.left, st.failed, st.cutting = 0, false, false }
+func (st *simStore) restart() {
+	st.left = 0
+	st.failed = false
+	st.cutting = false
+}
 
 func (st *simStore) change() error {
 	if st.left > 0 {
@@ -212,7 +219,7 @@ func (st *simStore) SyncObjects(ctx context.Context) error {
 	if err := st.change(); err != nil {
 		return err
 	}
-	if m := st.w.cfg.Mutation; m == SkipObjectSync || m == SettleWithoutSync && st.settling {
+	if m := st.w.cfg.Mutation; m == SkipObjectSync || (m == SettleWithoutSync && st.settling) {
 		return nil
 	}
 	return st.Mem.SyncObjects(ctx)

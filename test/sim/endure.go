@@ -17,7 +17,7 @@ const endureBound = 5 * sec
 // because a comparison waits for writing clients, or if a log has damage that has not been read
 // yet.
 func (w *World) endure() {
-	if w.oracle.reference != nil || w.cfg.Operations > 0 || w.cfg.Processes != nil && len(w.cfg.Processes) == 0 {
+	if w.oracle.reference != nil || w.cfg.Operations > 0 || (w.cfg.Processes != nil && len(w.cfg.Processes) == 0) {
 		return
 	}
 	for range w.cfg.Endure {
@@ -56,7 +56,7 @@ func (w *World) endure() {
 // toleratesLoss reports whether the cluster can tolerate the loss of any one node.
 func (w *World) toleratesLoss() bool {
 	l := w.leader()
-	if l == nil || w.want != nil || w.cfg.Kind == Witnessed && !l.manual.Core.Status(l.n.clock()).InSync {
+	if l == nil || w.want != nil || (w.cfg.Kind == Witnessed && !l.manual.Core.Status(l.n.clock()).InSync) {
 		return false
 	}
 	for _, n := range w.nodes {

@@ -11,7 +11,8 @@ import (
 // TestEndure loses one node after another in a cluster of three nodes, or of two and a witness,
 // each as soon as the cluster is healthy again.
 func TestEndure(t *testing.T) {
-	last, rounds := tier.Size[uint64](1, 6), tier.Size(6, 12)
+	last := tier.Size[uint64](1, 6)
+	rounds := tier.Size(6, 12)
 	f := Faults{Interval: 100 * time.Millisecond, RetainBytes: 16 << 10}
 	f.Weights[faultKill], f.Weights[faultIsolate], f.Weights[faultHeal] = 1, 1, 2
 	for _, kind := range []Kind{Fixed, Witnessed} {

@@ -188,7 +188,8 @@ func (w *World) strike() {
 	if total > 0 {
 		at := f.rng.IntN(total)
 		for k, weight := range w.faults.Weights {
-			if at -= weight; at < 0 {
+			at -= weight
+			if at < 0 {
 				f.kind = faultKind(k)
 				break
 			}
@@ -259,7 +260,7 @@ func (f *fault) down(n *node) {
 		return
 	}
 	for _, n := range nodes {
-		if f.kind == faultKill || w.faults.Memory && f.kind == faultCrashAll || !w.mayLosePower(n) {
+		if f.kind == faultKill || (w.faults.Memory && f.kind == faultCrashAll) || !w.mayLosePower(n) {
 			if n.up != nil {
 				n.stop()
 			}
@@ -383,8 +384,11 @@ func (f *fault) wallStep() int64 {
 func (w *World) heal() {
 	w.net.heal()
 	for _, n := range w.nodes {
-		n.pausedUntil, n.slowDisk, n.wallStep = 0, 0, 0
-		n.hungUntil, n.crawlUntil = 0, 0
+		n.pausedUntil = 0
+		n.slowDisk = 0
+		n.wallStep = 0
+		n.hungUntil = 0
+		n.crawlUntil = 0
 		if n.shared != nil {
 			n.shared.relieve()
 		} else {

@@ -233,7 +233,8 @@ func (v healedBlocks) Take(b *content.Blocks) (content.Outcome, error) {
 	l.n.store.repairing = true
 	defer func() { l.n.store.repairing = false }()
 	out, err := v.Blocks.Take(b)
-	h.unsynced, state.inconclusive = h.unsynced || len(out.Written) > 0, state.inconclusive || len(out.Other) > 0
+	h.unsynced = h.unsynced || len(out.Written) > 0
+	state.inconclusive = state.inconclusive || len(out.Other) > 0
 	l.w.stats.Fetched += int(content.Bytes(out.Written) / content.BlockBytes)
 	l.w.note("accept", l.n.id, b.File, b.First, b.End, content.Bytes(out.Written))
 	return out, err
@@ -249,7 +250,8 @@ func (v healedBlocks) sync(ctx context.Context, settle func(context.Context) err
 	v.h.useDisk(5 * msec)
 	l.n.store.settling = true
 	err := settle(ctx)
-	l.n.store.settling, v.h.unsynced = false, err != nil
+	l.n.store.settling = false
+	v.h.unsynced = err != nil
 	l.w.note("settle blocks", l.n.id, v.Blocks.Missing())
 	return err
 }
@@ -264,16 +266,18 @@ func (v healedBlocks) Folds(after content.Patch) (filedata.Folding, error) {
 // durable.
 func (v healedBlocks) Scrub(from []byte) (filedata.ScrubStep, error) {
 	h, st := v.h, v.h.l.n.store
-	if h.useDisk(20 * msec); from == nil {
+	h.useDisk(20 * msec)
+	if from == nil {
 		h.cleared = st.scars
 	}
 	step, err := v.Blocks.Scrub(from)
 	h.found(step.Damaged)
 	switch {
-	case err != nil || len(step.Damaged) > 0 || h.unsynced && st.scarred():
+	case err != nil || len(step.Damaged) > 0 || (h.unsynced && st.scarred()):
 		h.cleared = 0
 	case step.Next == nil:
-		st.healed, h.scrubAt = max(st.healed, h.cleared), h.l.w.now+scrubInterval
+		st.healed = max(st.healed, h.cleared)
+		h.scrubAt = h.l.w.now + scrubInterval
 	}
 	return step, err
 }

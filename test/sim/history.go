@@ -46,7 +46,10 @@ func (o *oracle) begin(p *process, key string, in any) *record {
 // end records the operation's reply.
 func (r *record) end(out any) {
 	r.o.stamp++
-	r.ret, r.out, r.state, r.until = r.o.stamp, out, recordDone, r.o.w.now
+	r.ret = r.o.stamp
+	r.out = out
+	r.state = recordDone
+	r.until = r.o.w.now
 }
 
 // lost records that the operation may have taken effect, or may still do so.
@@ -200,10 +203,11 @@ func (o *oracle) operations(key string, count int64) (ops []porcupine.Operation)
 		op := porcupine.Operation{ClientId: r.process, Input: r.in, Call: r.call, Output: r.out, Return: r.ret}
 		open := r.state != recordDone || r.ret > count
 		switch {
-		case r.state == recordDropped || r.call > count || open && readsOnly(r.in):
+		case r.state == recordDropped || r.call > count || (open && readsOnly(r.in)):
 			continue
 		case open:
-			op.Output, op.Return = nil, math.MaxInt64
+			op.Output = nil
+			op.Return = math.MaxInt64
 		}
 		ops = append(ops, op)
 	}

@@ -231,7 +231,7 @@ func (h *hoarder) read(f *hoard, done func(status)) {
 		d.Bool()
 		b := d.Opaque(maxOpaque)
 		got, whole := valueOf(b, hoardBytes)
-		if d.Err() != nil || f.value == 0 && len(b) > 0 || f.value != 0 && (!whole || got != f.value) {
+		if d.Err() != nil || (f.value == 0 && len(b) > 0) || (f.value != 0 && (!whole || got != f.value)) {
 			h.p.c.w.fail("client %d reads %d in %s, where it has written %d", h.p.c.num, got, f.name, f.value)
 			return
 		}

@@ -25,7 +25,8 @@ func (p *process) useJournal(j *journal, then func()) {
 			p.unexpected("WRITE "+j.name, st)
 			return
 		}
-		j.records, j.writing = j.records+1, false
+		j.records = j.records + 1
+		j.writing = false
 		then()
 	})
 }

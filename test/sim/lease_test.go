@@ -11,7 +11,8 @@ import (
 // TestLeasesRunOut checks that clients in runs with short leases do lose their sessions and the
 // dependent state. That requires a silent client and a leader that lasts long enough.
 func TestLeasesRunOut(t *testing.T) {
-	last, want := tier.Size[uint64](2, 60), tier.Size[int64](0, 3)
+	last := tier.Size[uint64](2, 60)
+	want := tier.Size[int64](0, 3)
 	var expired atomic.Int64
 	t.Run("seeds", func(t *testing.T) {
 		for seed := range last {

@@ -179,7 +179,7 @@ func (o *oracle) locked(p *process, f *file) {
 	}
 	if h.p != nil && h.p != p {
 		ss := h.p.c.session
-		if h.p.c.v3 || ss.generation == h.generation && ss.id != "" && o.w.now-ss.renewed < int64(o.w.cfg.Lease) {
+		if h.p.c.v3 || (ss.generation == h.generation && ss.id != "" && o.w.now-ss.renewed < int64(o.w.cfg.Lease)) {
 			o.w.fail("client %d gets the lock of %s while client %d holds it", p.c.num, f.name, h.p.c.num)
 		}
 	}
@@ -247,7 +247,8 @@ func (o *oracle) denied(p *process, f *file, sent int64) {
 // deferred records that a request was told to wait for the end of the grace period, which only the
 // inherited lock justifies.
 func (o *oracle) deferred(p *process, f *file) {
-	if o.released(p, f); !o.w.inherits || f != &o.tree.counters[0] {
+	o.released(p, f)
+	if !o.w.inherits || f != &o.tree.counters[0] {
 		o.w.fail("client %d has to wait for a grace period to lock %s", p.c.num, f.name)
 	}
 }

@@ -141,7 +141,7 @@ func (w *World) mayGo(n *node) bool {
 		return len(w.nodes) >= 3
 	}
 	l := w.leader()
-	return n.witness() || l != nil && l.manual.Core.Status(l.n.clock()).InSync
+	return n.witness() || (l != nil && l.manual.Core.Status(l.n.clock()).InSync)
 }
 
 // replace replaces a permanently lost node with a new node.
@@ -166,7 +166,8 @@ func (f *fault) changeMembers(n *node) {
 		return
 	}
 	w.stats.Faults[faultMembers]++
-	grow, shrink := len(w.nodes) < maxMembers, len(w.nodes) > 1
+	grow := len(w.nodes) < maxMembers
+	shrink := len(w.nodes) > 1
 	switch k := f.rng.IntN(3); {
 	case w.cfg.Kind == Witnessed || k == 0 || !grow || !shrink:
 		w.wantMembers(n, w.addNode(w.newNumber(n.witness())))

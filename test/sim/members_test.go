@@ -13,14 +13,14 @@ func TestKinds(t *testing.T) {
 	last := tier.Size[uint64](1, 16)
 	for _, kind := range []Kind{Elastic, Witnessed} {
 		changes, replaced := 0, 0
-		for seed := uint64(0); seed < last || changes == 0 && seed < 16; seed++ {
+		for seed := uint64(0); seed < last || (changes == 0 && seed < 16); seed++ {
 			t.Run(fmt.Sprintf("%v/seed=%d", kind, seed), func(t *testing.T) {
 				st := run(t, Config{Seed: seed, Kind: kind}).Stats()
 				changes += st.Faults[faultMembers]
 				replaced += st.Faults[faultReplace]
 			})
 		}
-		if changes == 0 || replaced == 0 && last > 10 {
+		if changes == 0 || (replaced == 0 && last > 10) {
 			t.Errorf("%v: %d changes, %d replaced", kind, changes, replaced)
 		}
 	}
@@ -36,7 +36,8 @@ func TestWitnessedWithoutFaults(t *testing.T) {
 
 func TestDeterminismOfKinds(t *testing.T) {
 	for _, kind := range []Kind{Elastic, Witnessed} {
-		a, b := run(t, Config{Seed: 5, Kind: kind}), run(t, Config{Seed: 5, Kind: kind})
+		a := run(t, Config{Seed: 5, Kind: kind})
+		b := run(t, Config{Seed: 5, Kind: kind})
 		if a.Digest() != b.Digest() {
 			t.Errorf("%v: two runs differ", kind)
 		}

@@ -258,11 +258,14 @@ func (m Mutation) faults() *Faults {
 	case WitnessAhead:
 		// Crash the only replica after the other is permanently lost, with disks slower than the
 		// network.
-		f.Interval, f.Noticed = 60*time.Millisecond, 1
+		f.Interval = 60 * time.Millisecond
+		f.Noticed = 1
 		f.Weights[faultSlowDisk], f.Weights[faultCrash], f.Weights[faultReplace], f.Weights[faultHeal] = 4, 4, 4, 1
 	case ServeAfterLease:
 		// Keep leaders unaware of their successors, and keep clients connected to them.
-		f.Interval, f.AtLeader, f.KeepClients = 250*time.Millisecond, 1, true
+		f.Interval = 250 * time.Millisecond
+		f.AtLeader = 1
+		f.KeepClients = true
 		f.Weights[faultIsolate], f.Weights[faultHeal], f.Weights[faultClientDrop] = 2, 1, 1
 	case IgnoreDamage:
 		// Cause damage that shows up soon, while other nodes are down.
@@ -270,51 +273,71 @@ func (m Mutation) faults() *Faults {
 		f.Weights[faultRot], f.Weights[faultKill], f.Weights[faultIsolate], f.Weights[faultHeal] = 4, 6, 3, 3
 	case KeepFront:
 		// Make nodes lose and regain leadership.
-		f.Interval, f.AtLeader = 100*time.Millisecond, 0.9
+		f.Interval = 100 * time.Millisecond
+		f.AtLeader = 0.9
 		f.Weights[faultTransfer], f.Weights[faultIsolate], f.Weights[faultPause], f.Weights[faultHeal] = 6, 2, 2, 4
 	case ForgetIncarnation:
 		// Lose and restore disks while other nodes are down.
-		f.Interval, f.AtLeader = 250*time.Millisecond, 0.8
+		f.Interval = 250 * time.Millisecond
+		f.AtLeader = 0.8
 		f.Weights[faultReplace], f.Weights[faultIsolate], f.Weights[faultKill], f.Weights[faultHeal] = 2, 2, 2, 6
 	case ForgetAcks:
 		// Roll back nodes while leadership changes.
-		f.Interval, f.AtLeader, f.Rollback = 150*time.Millisecond, 0.7, 0.5
+		f.Interval = 150 * time.Millisecond
+		f.AtLeader = 0.7
+		f.Rollback = 0.5
 		f.Weights[faultKill], f.Weights[faultIsolate], f.Weights[faultHeal] = 4, 3, 5
 	case ForgetDelegations, DisownOffers:
-		f.Interval, f.AtLeader = 250*time.Millisecond, 1
+		f.Interval = 250 * time.Millisecond
+		f.AtLeader = 1
 		f.Weights[faultTransfer], f.Weights[faultCrash], f.Weights[faultHeal] = 6, 2, 4
 	case SkipVerification, SkipRepair:
-		f.Interval, f.Weights[faultObjectRot] = 300*time.Millisecond, 1
+		f.Interval = 300 * time.Millisecond
+		f.Weights[faultObjectRot] = 1
 	case CutSnapshot, SettleWithoutSync, ForgetMissing, RestartSnapshot:
 		// Make nodes fall behind the log, and interrupt them while they catch up.
-		f.Interval, f.RetainBytes, f.AtLeader, f.Long = 250*time.Millisecond, 4<<10, 0.01, 0.4
+		f.Interval = 250 * time.Millisecond
+		f.RetainBytes = 4 << 10
+		f.AtLeader = 0.01
+		f.Long = 0.4
 		f.Weights[faultCrash], f.Weights[faultTransfer], f.BreakSnapshots = 4, 1, 0.1
 		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
 	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL, SkipGrace, ForgetOldHandles, ForgetAudit:
 		f.Interval = time.Second // they need no faults
 	case FreeUnsettled, DenyUnsettled, TrustPredecessor, CloseDoubtful:
-		f.Interval, f.AtLeader = 150*time.Millisecond, 1
+		f.Interval = 150 * time.Millisecond
+		f.AtLeader = 1
 		f.Weights[faultTransfer] = 1
 	case ForgetOwners:
-		f.Interval, f.AtLeader, f.EagerCheckpoints = 250*time.Millisecond, 1, true
+		f.Interval = 250 * time.Millisecond
+		f.AtLeader = 1
+		f.EagerCheckpoints = true
 		f.Weights[faultCrash] = 1
 	case ForgetXIDs:
-		f.Interval, f.Weights[faultClientDrop] = 250*time.Millisecond, 1
+		f.Interval = 250 * time.Millisecond
+		f.Weights[faultClientDrop] = 1
 	case ForgetOpenReplies, ForgetCloseReplies:
 		// Lose replies, and change the leader before the clients retry.
-		f.Interval, f.AtLeader = 50*time.Millisecond, 1
+		f.Interval = 50 * time.Millisecond
+		f.AtLeader = 1
 		f.Weights[faultTransfer], f.Weights[faultClientDrop] = 1, 1
 	case LoseOpens, KeepOrphans, NeverLogOpens, LoseCloses, DropGrantedOffers:
 		f.Interval = time.Second // they need no faults
 	case ForgetPowerLoss:
-		f.Interval, f.AtLeader, f.Memory = 400*time.Millisecond, 0.01, true
+		f.Interval = 400 * time.Millisecond
+		f.AtLeader = 0.01
+		f.Memory = true
 		f.Weights[faultCrash] = 1
 	case StoreAheadOfLog, HideLoss:
-		f.Interval, f.Memory, f.Blackout = time.Second, true, true
+		f.Interval = time.Second
+		f.Memory = true
+		f.Blackout = true
 	case LoseFile:
-		f.Interval, f.Weights[faultInodes] = 100*time.Millisecond, 1
+		f.Interval = 100 * time.Millisecond
+		f.Weights[faultInodes] = 1
 	case LeadWithoutDisk:
-		f.Interval, f.AtLeader = 3*time.Second, 1
+		f.Interval = 3 * time.Second
+		f.AtLeader = 1
 		f.Weights[faultHang] = 1
 	default:
 		return nil

@@ -40,7 +40,8 @@ func (p *process) place(space, n int) (dir, name string) {
 
 // namespace performs a namespace operation.
 func (p *process) namespace(space int, then func()) {
-	a, b := p.rng.IntN(spaceDirs*names), p.rng.IntN(spaceDirs*names)
+	a := p.rng.IntN(spaceDirs * names)
+	b := p.rng.IntN(spaceDirs * names)
 	switch k := p.rng.IntN(10); {
 	case k < 1 && !p.c.v3:
 		p.list(space, p.rng.IntN(spaceDirs), then)
@@ -133,7 +134,8 @@ func (p *process) createName(space, n int, then func()) {
 		return
 	}
 	p.create(dir, name, func(st status, fh string) {
-		op.st, op.id = st, fh
+		op.st = st
+		op.id = fh
 		p.outcome(h, op, then)
 	})
 }

@@ -120,8 +120,10 @@ func (n *node) newDisk() {
 	n.fresh = n.disks > 1 && n.w.cfg.Mutation == BeginAnew
 	n.store = newStore(n.w, n.rng)
 	n.store.share(n.shared)
-	n.outdated, n.newer = false, disk{}
-	n.hungUntil, n.crawlUntil = 0, 0
+	n.outdated = false
+	n.newer = disk{}
+	n.hungUntil = 0
+	n.crawlUntil = 0
 }
 
 // clock reads the node's monotonic clock.
@@ -491,7 +493,8 @@ func (l *serverProcess) dispatch() {
 		case core.MayHaveLost:
 			l.mayHaveLost()
 		case core.LeaderLost:
-			l.open, l.pending = false, nil
+			l.open = false
+			l.pending = nil
 			l.turns.Drop()
 			l.stale = l.w.cfg.Mutation == ServeAfterLease && l.w.chaos
 		}
@@ -628,7 +631,11 @@ func (n *node) replaceDisk() {
 	n.w.stats.Faults[faultReplace]++
 	n.keepOld()
 	n.newDisk()
-	n.damaged, n.rotten, n.marked, n.lost, n.faulty = false, false, false, true, false
+	n.damaged = false
+	n.rotten = false
+	n.marked = false
+	n.lost = true
+	n.faulty = false
 }
 
 // whole reports whether the node has everything that it had before its disk was replaced.

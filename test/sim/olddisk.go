@@ -34,7 +34,9 @@ func (n *node) keepOld() {
 	if n.bad() || n.marked || !rng.chance(chance) || slices.Contains(w.cfg.Off, faultOldDisk.String()) {
 		return
 	}
-	old, incarnation, number := disk{n.disk, n.store}, n.incarnation, n.disks+1
+	old := disk{n.disk, n.store}
+	incarnation := n.incarnation
+	number := n.disks + 1
 	n.disk.Crash()
 	var try func()
 	try = func() {
@@ -56,7 +58,8 @@ func (n *node) bringBack(old disk, incarnation uint64) {
 	w.stats.Faults[faultOldDisk]++
 	n.crash()
 	n.newer = disk{n.disk, n.store}
-	n.disk, n.store = old.files, old.store
+	n.disk = old.files
+	n.store = old.store
 	n.disks++
 	n.outdated = n.incarnation > incarnation
 	n.faulty = true // otherwise refusing to start would be a violation
@@ -71,7 +74,8 @@ func (n *node) started() {
 	if n.outdated && n.w.cfg.Mutation != ForgetIncarnation {
 		n.w.fail("node %d starts with files that it went on without", n.id)
 	}
-	n.outdated, n.newer = false, disk{}
+	n.outdated = false
+	n.newer = disk{}
 }
 
 // refusedOld handles a node that refused to start because of an old disk. Usually the newer disk is
@@ -85,9 +89,11 @@ func (n *node) refusedOld(err error) bool {
 		return false
 	}
 	n.w.note("newer disk", n.id)
-	n.disk, n.store = n.newer.files, n.newer.store
+	n.disk = n.newer.files
+	n.store = n.newer.store
 	n.disks++
-	n.outdated, n.newer = false, disk{}
+	n.outdated = false
+	n.newer = disk{}
 	return true
 }
 

@@ -12,11 +12,13 @@ import (
 func TestOldDisks(t *testing.T) {
 	f := Faults{Interval: 250 * time.Millisecond, RetainBytes: 16 << 10, Noticed: 0.01}
 	f.Weights[faultReplace], f.Weights[faultKill], f.Weights[faultHeal] = 4, 1, 1
-	found, refused, last := 0, 0, tier.Size[uint64](1, 20)
+	found := 0
+	refused := 0
+	last := tier.Size[uint64](1, 20)
 	for _, kind := range []Kind{Fixed, Elastic, Witnessed} {
 		t.Run(kind.String(), func(t *testing.T) {
 			before := refused
-			for seed := uint64(0); seed < last || refused == before && seed < 20; seed++ {
+			for seed := uint64(0); seed < last || (refused == before && seed < 20); seed++ {
 				st := run(t, Config{Seed: seed, Kind: kind, Faults: &f}).Stats()
 				found += st.Faults[faultOldDisk]
 				refused += st.Outdated

@@ -39,8 +39,8 @@ type notes struct {
 
 func newNotes(w *World) notes {
 	rng, m := w.stream("notes"), w.cfg.Mutation
-	ns := notes{values: map[string]uint64{}, denying: m == DenyUnsettled || m == NoMutation && rng.chance(0.3), share: 0.1}
-	if m >= FreeUnsettled && m <= NeverLogOpens || m >= LoseCloses && m <= CloseDoubtful || m == NoMutation && w.cfg.Faults == nil && rng.chance(0.15) {
+	ns := notes{values: map[string]uint64{}, denying: m == DenyUnsettled || (m == NoMutation && rng.chance(0.3)), share: 0.1}
+	if (m >= FreeUnsettled && m <= NeverLogOpens) || (m >= LoseCloses && m <= CloseDoubtful) || (m == NoMutation && w.cfg.Faults == nil && rng.chance(0.15)) {
 		ns.share = 0.9
 	}
 	return ns
@@ -80,7 +80,7 @@ func (o *noteOpen) held() bool {
 // adopted too late as well, which no longer protects anything.
 func (ns *notes) applied(entry []byte) {
 	for _, o := range ns.closing {
-		o.closeLogged = o.closeLogged || !o.closed && bytes.Contains(entry, []byte("\x00\x00\x00\x04\x00\x00\x00\x00"+o.id))
+		o.closeLogged = o.closeLogged || (!o.closed && bytes.Contains(entry, []byte("\x00\x00\x00\x04\x00\x00\x00\x00"+o.id)))
 	}
 	if len(entry) == 0 || volume.EntryKind(entry[0]) != volume.EntryCommand {
 		return
@@ -200,7 +200,8 @@ func (p *process) openNote(name string, then func()) {
 		c.op(opGetFH)
 	}, func(r *results) {
 		r.next(opPutFH)
-		o.id, o.generation = r.openResult(), p.generation
+		o.id = r.openResult()
+		o.generation = p.generation
 		o.fh = r.getFH()
 		switch st := r.check(); {
 		case st == stLost, st == stNoEnt, st == stShareDenied && ns.denying, st == stDelay && o.deny != 0:
@@ -219,7 +220,8 @@ func (p *process) openNote(name string, then func()) {
 // opened checks a new open against the share reservations of the others.
 func (ns *notes) opened(o *noteOpen) {
 	w := o.p.c.w
-	if o.logged = o.p.c.v40 || o.id[8]&0x80 == 0; !o.logged {
+	o.logged = o.p.c.v40 || o.id[8]&0x80 == 0
+	if !o.logged {
 		w.stats.Unlogged++
 	}
 	for _, other := range ns.open {
@@ -291,7 +293,8 @@ func (p *process) closeNote(o *noteOpen, then func()) {
 			p.unexpected("CLOSE of a note", st)
 			return
 		}
-		if o.closed = true; o.created && !o.closeLogged && r.last == stOK {
+		o.closed = true
+		if o.created && !o.closeLogged && r.last == stOK {
 			w.stats.Closes++
 		}
 		then()
@@ -355,7 +358,8 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 	if payload[0] != commandSettle {
 		return m.Program.Command(tx, payload)
 	}
-	d, e := xdr.NewDecoder(payload[1:]), xdr.NewEncoder([]byte{commandSettle})
+	d := xdr.NewDecoder(payload[1:])
+	e := xdr.NewEncoder([]byte{commandSettle})
 	m.copyList(e, d, LoseOpens, func() { d.Fixed(24); d.Opaque(maxOpaque); d.Fixed(12) })
 	m.copyList(e, d, ForgetOpenReplies, func() { d.Fixed(28); d.Opaque(maxOpaque) })
 	m.copyList(e, d, KeepOrphans, func() { d.Uint64() })
@@ -406,7 +410,8 @@ func (m opensMutant) copyCloses(e *xdr.Encoder, d *xdr.Decoder) {
 // Execute implements volume.Program.
 func (m opensMutant) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
 	if notes := tx.Notes(); len(notes) > 0 {
-		d, e := xdr.NewDecoder(notes), xdr.NewEncoder(nil)
+		d := xdr.NewDecoder(notes)
+		e := xdr.NewEncoder(nil)
 		locks.CutSettled(d)
 		d.Fixed(12)
 		e.Raw(notes[:len(notes)-d.Remaining()])
@@ -414,7 +419,8 @@ func (m opensMutant) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Enco
 		tx.SetNotes(append(e.Bytes(), d.Rest()...))
 	}
 	var sum nfs4.Summary
-	if sum.Decode(new(*req)); m.w.cfg.Mutation == DenyUnsettled && sum.Operation == opOpen && !tx.ReadOnly() {
+	sum.Decode(new(*req))
+	if m.w.cfg.Mutation == DenyUnsettled && sum.Operation == opOpen && !tx.ReadOnly() {
 		var all []schema.Ino
 		for ino := range tx.NextIno() {
 			all = append(all, ino)

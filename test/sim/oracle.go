@@ -142,7 +142,7 @@ func (w *World) leader() *serverProcess {
 // converged reports whether all nodes are running and have applied the same entries.
 func (w *World) converged() bool {
 	lead := w.leader()
-	if lead == nil || w.want != nil || w.cfg.Kind == Witnessed && !lead.manual.Core.Status(lead.n.clock()).InSync {
+	if lead == nil || w.want != nil || (w.cfg.Kind == Witnessed && !lead.manual.Core.Status(lead.n.clock()).InSync) {
 		return false
 	}
 	last := lead.manual.Core.Status(lead.n.clock()).Last

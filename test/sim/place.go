@@ -29,7 +29,8 @@ func (l *serverProcess) decide() placement.Decision {
 	if st.Role != core.RoleLeader {
 		return placement.Decision{}
 	}
-	state, v := &cluster.State{}, &cluster.Volume{}
+	state := &cluster.State{}
+	v := &cluster.Volume{}
 	for _, n := range l.w.nodes {
 		state.Nodes = append(state.Nodes, cluster.Node{Number: n.id})
 		v.Members = append(v.Members, n.id)
@@ -37,7 +38,8 @@ func (l *serverProcess) decide() placement.Decision {
 	own := l.fitness()
 	f := placement.Gather(l.monotonic(), state, v, &own, &st)
 	if l.phase() == serving.Serving {
-		f.Network, f.Stall = l.clientPathState.observation, l.serve.stall
+		f.Network = l.clientPathState.observation
+		f.Stall = l.serve.stall
 	}
 	l.clientPathState.history.Observe(f)
 	return placement.Decide(f, &l.clientPathState.history)
@@ -50,10 +52,12 @@ func (l *serverProcess) place() {
 		return
 	}
 	l.turn(func(member *core.Core, now int64) {
-		transfer, count := member.TransferLeader, &l.w.stats.Moved
+		transfer := member.TransferLeader
+		count := &l.w.stats.Moved
 		switch d.Cause {
 		case placement.Frozen, placement.Slow:
-			transfer, count = member.Resign, &l.w.stats.Stalled
+			transfer = member.Resign
+			count = &l.w.stats.Stalled
 		case placement.Unsound:
 			count = &l.w.stats.Aside
 		}

@@ -60,7 +60,7 @@ func (n *node) suspect() bool {
 		return l.manual.Core.Status(n.clock()).Recovering
 	}
 	meta, err := durable.MetaFile{FS: n.disk, Name: n.dir() + "/replica.json"}.Load()
-	return err != nil || meta != nil && (meta.Buffering != "" && meta.Buffering != strconv.Itoa(n.boots) || meta.Recover != 0)
+	return err != nil || (meta != nil && ((meta.Buffering != "" && meta.Buffering != strconv.Itoa(n.boots)) || meta.Recover != 0))
 }
 
 // mayLosePower reports whether the node can lose power without a risk to acknowledged entries.
@@ -181,7 +181,8 @@ func (w *World) blackout() {
 	w.heal()
 	w.runUntil(2*sec, buffers)
 	w.note("blackout")
-	w.dark, w.working = true, false
+	w.dark = true
+	w.working = false
 	for _, c := range w.clients {
 		c.sleep(int64(time.Hour)) // their models know of no loss
 	}
@@ -189,7 +190,8 @@ func (w *World) blackout() {
 	harsh := rng.chance(0.75) // otherwise some node usually keeps everything
 	for _, i := range rng.Perm(len(w.nodes))[rng.IntN(4)/3*(len(w.nodes)-1)/2:] {
 		n := w.nodes[i]
-		if n.disk.SetHarsh(harsh); harsh && n.up != nil {
+		n.disk.SetHarsh(harsh)
+		if harsh && n.up != nil {
 			n.up.failed = errors.New("power cut") // so that nothing more reaches the disk
 		}
 		n.crash()

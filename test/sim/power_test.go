@@ -16,10 +16,11 @@ func TestMemory(t *testing.T) {
 		f := memoryFaults()
 		f.Blackout = seed%2 == 0
 		st := run(t, Config{Seed: seed, Kind: []Kind{Fixed, Witnessed, Elastic}[seed%3], Faults: f, Duration: 3 * time.Second}).Stats()
-		flushes, lost = flushes+st.Flushes, lost+st.Lost
+		flushes = flushes + st.Flushes
+		lost = lost + st.Lost
 	}
 	t.Logf("%d flushes, %d losses", flushes, lost)
-	if flushes == 0 || lost == 0 && last > 8 {
+	if flushes == 0 || (lost == 0 && last > 8) {
 		t.Error("the runs did not reach their subject")
 	}
 }

@@ -51,9 +51,12 @@ func (st *setup) copyFrom(files []*file) {
 
 func (st *setup) nextOfCopy(v *volume.Volume, files []*file) (volume.EntryKind, []byte) {
 	const id = "copy"
-	t, owner := st.w.oracle.tree, st.w.clients[holderID/slotCount]
+	t := st.w.oracle.tree
+	owner := st.w.clients[holderID/slotCount]
 	server := predecessor.Server{Name: "old", Exports: []predecessor.Export{{Path: exportPath, FSID: [2]uint64{7, 7}, FSID3: 7}}}
-	server.Clients, server.ClientsKnown, server.ClaimsKnown = []predecessor.Client{{Addr: owner.addr, Version: "3"}}, true, true
+	server.Clients = []predecessor.Client{{Addr: owner.addr, Version: "3"}}
+	server.ClientsKnown = true
+	server.ClaimsKnown = true
 	former := func(i int, name string) snapdiff.Change {
 		f := schema.FormerFile{Number: uint64(1000 - i), Handles: []schema.FormerHandle{{Via: 1, Export: exportfs.ID(exportPath), Bytes: oldHandle(name)}}}
 		return snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: schema.FileID(i), Attr: snapdiff.FileAttr{Former: f.Encode()}}
@@ -65,7 +68,8 @@ func (st *setup) nextOfCopy(v *volume.Volume, files []*file) (volume.EntryKind, 
 		batch.Changes = append(batch.Changes,
 			snapdiff.Change{Kind: snapdiff.ChangeInode, ID: c.ID, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o666}},
 			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: f.name, Child: c.ID}, c)
-		if f.fh = oldHandle(f.name); f == &t.counters[0] && st.w.cfg.Mutation != SkipGrace {
+		f.fh = oldHandle(f.name)
+		if f == &t.counters[0] && st.w.cfg.Mutation != SkipGrace {
 			server.Claims = append(server.Claims, predecessor.Lock(c.Attr.Former.Number(), owner.addr, 0, true))
 		}
 	}
@@ -92,7 +96,8 @@ func (p *process) reclaim(then func()) {
 	w.after(p.rng.Int64N(int64(w.cfg.Duration)), func() {
 		p.reclaiming = true
 		p.callLocker(nlmLock, f, false, func(st uint32) {
-			if p.reclaiming = false; st != nlmGranted {
+			p.reclaiming = false
+			if st != nlmGranted {
 				p.unexpected("a reclaim", status(st))
 				return
 			}

@@ -53,7 +53,8 @@ func drawVolumes(cfg *Config) {
 // whole run.
 func newRack(cfg Config) *World {
 	r := &rack{disks: map[uint64]*sharedDisk{}}
-	cfg.Nodes, cfg.Kind = 3, Fixed
+	cfg.Nodes = 3
+	cfg.Kind = Fixed
 	if cfg.Duration == 0 {
 		cfg.Duration = 15 * time.Second
 	}
@@ -120,7 +121,8 @@ func (r *rack) run() error {
 		first.digest = first.digest*31 + w.digest
 		first.stats.add(&w.stats)
 		if err != nil && err == w.Err() {
-			first.err, first.class = fmt.Errorf("volume %d: %w", i+1, err), w.class
+			first.err = fmt.Errorf("volume %d: %w", i+1, err)
+			first.class = w.class
 		}
 	}
 	return first.Err()
@@ -155,7 +157,7 @@ func (r *rack) housekeeping() {
 			continue
 		}
 		have, err := d.capacity.Usage()
-		d.prepared = d.prepared || err == nil && have.Free > roomToPrepare*diskScale && have.Inodes.Free > inodesToPrepare
+		d.prepared = d.prepared || (err == nil && have.Free > roomToPrepare*diskScale && have.Inodes.Free > inodesToPrepare)
 		if w.cfg.Mutation == NoBallast {
 			continue
 		}

@@ -109,7 +109,7 @@ func (r *serverRequest) await(next gateway.Wait) {
 	case gateway.AwaitDelegations:
 		w.stats.RecallWaits++
 		deadline := w.now + int64(nfs4.MaxConflictWait)
-		r.resumeWhen(func() bool { return w.now >= deadline || !l.installing() && !r.Conflict.Remains() })
+		r.resumeWhen(func() bool { return w.now >= deadline || (!l.installing() && !r.Conflict.Remains()) })
 	case gateway.AwaitOpens:
 		r.resumeWhen(func() bool { return tryReceive(r.OpensLogged) })
 	case gateway.AwaitSlots:

@@ -101,7 +101,8 @@ func (n *node) rollBack(old disk) {
 	w.note("set back", n.id)
 	w.stats.Faults[faultRollback]++
 	n.crash()
-	n.disk, n.store = old.files, old.store
+	n.disk = old.files
+	n.store = old.store
 	n.disks++
 	n.lost = true
 	w.after(n.rng.between(10*msec, 300*msec), n.start)

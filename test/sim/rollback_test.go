@@ -11,9 +11,10 @@ import (
 func TestSetBack(t *testing.T) {
 	f := Faults{Interval: 250 * time.Millisecond, RetainBytes: 16 << 10, Rollback: 0.5}
 	f.Weights[faultKill], f.Weights[faultIsolate], f.Weights[faultHeal] = 3, 1, 2
-	last, want := tier.Size[uint64](2, 30), tier.Size(1, 10)
+	last := tier.Size[uint64](2, 30)
+	want := tier.Size(1, 10)
 	count := 0
-	for seed := uint64(0); seed < last || count < want && seed < 30; seed++ {
+	for seed := uint64(0); seed < last || (count < want && seed < 30); seed++ {
 		count += run(t, Config{Seed: seed, Kind: Fixed, Faults: &f}).Stats().Faults[faultRollback]
 	}
 	if count < want {

@@ -44,7 +44,9 @@ func (f *fault) rotMeta(n *node) {
 func (f *fault) rots(n *node) {
 	w := f.w
 	w.stats.Faults[f.kind]++
-	n.rotten, n.rottenAt, n.faulty = true, w.now, true
+	n.rotten = true
+	n.rottenAt = w.now
+	n.faulty = true
 	if n.up != nil {
 		n.up.rot = true
 	}
@@ -208,7 +210,9 @@ func (w *World) mark() {
 		w.after(checkRetry, w.mark)
 		return
 	}
-	w.checks.floor, w.checks.until, w.checks.unsent = l.volume.Applied(), w.now+sec, nil
+	w.checks.floor = l.volume.Applied()
+	w.checks.until = w.now + sec
+	w.checks.unsent = nil
 	w.after(20*msec, w.collect)
 }
 
@@ -244,7 +248,7 @@ func (w *World) othersSuffice(n *node) bool {
 	for _, base := range others {
 		for _, o := range others {
 			log, state := o.up.log, base.up.volume
-			suffice = suffice || state.Valid() && log.FirstIndex() <= state.Applied()+1 && log.LastIndex() >= n.up.volume.Applied()
+			suffice = suffice || (state.Valid() && log.FirstIndex() <= state.Applied()+1 && log.LastIndex() >= n.up.volume.Applied())
 		}
 	}
 	return suffice
@@ -254,12 +258,15 @@ func (w *World) othersSuffice(n *node) bool {
 // Either the leader cannot read its replica and no node can take over, or a node cannot start with
 // its replica or, after the faults have stopped, with its log.
 func (w *World) hopeless() bool {
-	nodes, marked, bad, down := w.dataNodes(), 0, 0, false
+	nodes := w.dataNodes()
+	marked := 0
+	bad := 0
+	down := false
 	for _, n := range nodes {
 		if n.marked {
 			marked++
 		}
-		if n.rotten || n.damaged && !w.chaos {
+		if n.rotten || (n.damaged && !w.chaos) {
 			bad++
 			down = down || n.up == nil
 		}
@@ -352,7 +359,8 @@ func (o *oracle) beginReference() {
 	if err != nil {
 		panic(fmt.Sprintf("sim: the reference does not start: %v", err)) // an empty in-memory store cannot fail
 	}
-	o.reference, o.marks = v, map[uint64]volume.Digest{}
+	o.reference = v
+	o.marks = map[uint64]volume.Digest{}
 }
 
 // refer applies an entry to the reference.

@@ -30,7 +30,7 @@ func TestRot(t *testing.T) {
 		}
 	}
 	t.Logf("%d checks, %d runs in which it spread; %d leaders stepped aside, %d calls could not be answered", sum.Checks, sum.Void, sum.Aside, sum.Unreadable)
-	if sum.Checks == 0 || sum.Faults[faultMetaRot] == 0 || last > 2 && (sum.Aside == 0 || sum.Void > 2) {
+	if sum.Checks == 0 || sum.Faults[faultMetaRot] == 0 || (last > 2 && (sum.Aside == 0 || sum.Void > 2)) {
 		t.Errorf("%+v", sum)
 	}
 }

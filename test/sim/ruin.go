@@ -23,7 +23,7 @@ const ruinBound = 10 * sec
 func (w *World) drawRuin() {
 	rng := w.stream("ruin")
 	drawn := rng.chance(ruinChance) && w.cfg.Mutation == NoMutation && w.cfg.Faults == nil
-	if !drawn && !w.cfg.Ruin && w.cfg.Mutation != BeginAnew || slices.Contains(w.cfg.Off, faultRuin.String()) {
+	if (!drawn && !w.cfg.Ruin && w.cfg.Mutation != BeginAnew) || slices.Contains(w.cfg.Off, faultRuin.String()) {
 		return
 	}
 	w.ruinAfter = rng.between(0, int64(w.cfg.Duration)*9/10)
@@ -96,7 +96,8 @@ func (n *node) damageLog(rng stream) bool {
 // member that lost data reports it, and that clients received no wrong replies.
 func (w *World) settleRuined() {
 	w.note("settle ruined")
-	w.chaos, w.working = false, false
+	w.chaos = false
+	w.working = false
 	w.heal()
 	w.runFor(ruinBound)
 	if w.err != nil {

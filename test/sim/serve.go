@@ -113,7 +113,8 @@ func (l *serverProcess) newFront() *nfs4.Leader {
 // Lead implements serving.Host.
 func (h host) Lead(term uint64) {
 	h.l.settle(term)
-	if h.l.w.stats.Leaders++; h.l.w.stats.Leaders > 1 {
+	h.l.w.stats.Leaders++
+	if h.l.w.stats.Leaders > 1 {
 		h.l.w.takeovers = append(h.l.w.takeovers, h.l.appliedIndex())
 	}
 }

@@ -214,7 +214,8 @@ func (d *sharedDisk) makeSpace() error {
 
 // down stops the machine or its process for a while, along with all its volumes.
 func (d *sharedDisk) down(now, away int64, power bool) {
-	d.awayUntil, d.started = now+away, false
+	d.awayUntil = now + away
+	d.started = false
 	for _, w := range d.rack.worlds {
 		w.now = max(w.now, now)
 		n := w.byID[d.node]
@@ -250,7 +251,8 @@ func (d *sharedDisk) crowded(rng stream) {
 func (d *sharedDisk) relieve() {
 	d.steal(false)
 	d.Take(-d.crowd.bytes)
-	d.crowd.files, d.crowd.bytes = 0, 0
+	d.crowd.files = 0
+	d.crowd.bytes = 0
 }
 
 // steal makes another program take all but a few bytes of the free space, or release it.
@@ -437,10 +439,11 @@ func (l *serverProcess) watchSpace() {
 		return
 	}
 	err := l.diskShare.account.Check(time.Unix(0, l.w.now), sharedReserve*diskScale, func(s peerreport.Space) {
-		d, changed := l.n.shared, s.Exhausted != l.diskShare.space.Exhausted
+		d := l.n.shared
+		changed := s.Exhausted != l.diskShare.space.Exhausted
 		if s.Exhausted && d.awayUntil > 0 && d.stolen == 0 {
 			// A disk that another program has exhausted may stay so after that has freed its space.
-			d.outgrown = d.outgrown || changed && d.smaller() || d.tooSmall()
+			d.outgrown = d.outgrown || (changed && d.smaller()) || d.tooSmall()
 		}
 		if changed {
 			l.w.logf("node %d: exhausted %v:%s", l.n.id, s.Exhausted, d.describe())

@@ -96,7 +96,8 @@ func (s *shrinker) keep(w *World) {
 		cfg.Faults = nil // follows from the mutation
 	}
 	cfg.Processes = w.processes()
-	s.best, s.world = cfg, w
+	s.best = cfg
+	s.world = w
 }
 
 // try keeps a smaller run if it fails in the same way after no more events.
@@ -178,7 +179,8 @@ func (s *shrinker) number(of func(*Config) *int, low, high int) {
 
 // time tries stopping the faults and the clients earlier.
 func (s *shrinker) time() {
-	low, high := time.Duration(0), s.best.Duration
+	low := time.Duration(0)
+	high := s.best.Duration
 	for high-low > 50*time.Millisecond && s.ctx.Err() == nil {
 		cfg := s.best
 		cfg.Duration = (low + high) / 2
@@ -223,7 +225,8 @@ func story(cfg Config) []string {
 	}
 	var lines []string
 	for line := range strings.Lines(log.String()) {
-		if line = strings.TrimRight(line, "\n"); w.concerns(line) {
+		line = strings.TrimRight(line, "\n")
+		if w.concerns(line) {
 			lines = append(lines, line)
 		}
 	}
@@ -232,7 +235,7 @@ func story(cfg Config) []string {
 
 // concerns reports whether a log line relates to the failure.
 func (w *World) concerns(line string) bool {
-	if len(line) < 14 || line[0] == ' ' && line[12] != ' ' {
+	if len(line) < 14 || (line[0] == ' ' && line[12] != ' ') {
 		return true // part of a history
 	}
 	what := line[13:]

@@ -12,7 +12,8 @@ import (
 // TestShrink minimizes failures and replays the result from the printed flags.
 func TestShrink(t *testing.T) {
 	m := AckBeforeMajority
-	seed, first := uint64(0), New(Config{Mutation: m})
+	seed := uint64(0)
+	first := New(Config{Mutation: m})
 	// Each step of shrinking repeats the run, so look for a short one.
 	const events = 8000
 	for first.limit = events; first.Run() == nil || first.stats.Events > events || len(first.Strikes()) < 4; first.limit = events {
@@ -30,11 +31,13 @@ func TestShrink(t *testing.T) {
 	if n := len(s.Events); n == 0 || !strings.Contains(s.Events[n-1], "VIOLATION") {
 		t.Errorf("the story does not end with the failure: %q", s.Events)
 	}
-	small, again := New(s.Config), New(parseArgs(t, s.Config.Args()))
+	small := New(s.Config)
+	again := New(parseArgs(t, s.Config.Args()))
 	if err := again.Run(); err == nil || err.Error() != s.Err.Error() || again.class != first.class {
 		t.Errorf("replayed by %q: %v; it was %v", s.Config.Args(), err, s.Err)
 	}
-	if _ = small.Run(); again.Digest() != small.Digest() {
+	_ = small.Run()
+	if again.Digest() != small.Digest() {
 		t.Error("the replay is another run")
 	}
 }
@@ -68,7 +71,8 @@ func TestArgs(t *testing.T) {
 	for _, bad := range [][]string{{"-only", "x"}, {"-processes", "1,"}, {"-off", "rain"}, {"-kind", "large"}, {"-lease", "-1s"}, {"-mutation", "small"}} {
 		fs := flag.NewFlagSet("", flag.ContinueOnError)
 		fs.SetOutput(&strings.Builder{})
-		if (&Config{}).Flags(fs); fs.Parse(bad) == nil {
+		(&Config{}).Flags(fs)
+		if fs.Parse(bad) == nil {
 			t.Errorf("%q is taken", bad)
 		}
 	}

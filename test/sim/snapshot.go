@@ -81,7 +81,8 @@ func (l *serverProcess) sendSnapshot(work core.SnapshotWork) {
 
 // hop runs fn after one message delay if both ends are still running and connected.
 func (t *fullCopy) hop(fn func()) {
-	a, b := station(t.from.n.id), station(t.work.To)
+	a := station(t.from.n.id)
+	b := station(t.work.To)
 	t.w.after(t.w.net.delay(a, b), func() {
 		if t.ended {
 			return
@@ -197,7 +198,8 @@ func (t *fullCopy) chunks() iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		w := &chunkWriter{yield: yield}
 		_, err := t.snap.WriteTo(w)
-		if t.unread = err != nil; t.unread {
+		t.unread = err != nil
+		if t.unread {
 			t.failed(err)
 		} else if len(w.buf) > 0 {
 			yield(w.buf)

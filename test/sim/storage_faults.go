@@ -33,7 +33,8 @@ func (f *fault) injectStorageFault(n *node) {
 		disk.SetNoFiles(true)
 		store.noFiles++
 		n.arm(f.rng.between(100*msec, sec), func() {
-			if store.noFiles--; store.noFiles == 0 {
+			store.noFiles--
+			if store.noFiles == 0 {
 				disk.SetNoFiles(false)
 			}
 		})
@@ -72,7 +73,8 @@ func (f *fault) emptyDisk(n *node) {
 	n.stop()
 	n.keepOld()
 	n.newDisk()
-	n.empty, n.faulty = true, true
+	n.empty = true
+	n.faulty = true
 	w.after(f.rng.between(10*msec, 200*msec), n.start)
 	w.after(f.rng.between(300*msec, 3*sec), func() { w.replaceEmpty(n) })
 }
@@ -108,7 +110,7 @@ func (w *World) mayLoseDisk(n *node) bool {
 	if w.cfg.Kind != Fixed {
 		return w.now >= 2*sec && w.mayGo(n)
 	}
-	if w.now < 2*sec || n.lost && !n.whole() {
+	if w.now < 2*sec || (n.lost && !n.whole()) {
 		return false
 	}
 	return w.minority(n, func(o *node) bool { return !o.whole() || o.bad() })
@@ -136,7 +138,8 @@ func (f *fault) rot(n *node) {
 	}
 	w.stats.Faults[faultRot]++
 	w.logf("bit rot in %s at %d", name, off)
-	n.damaged, n.faulty = true, true
+	n.damaged = true
+	n.faulty = true
 }
 
 // sealed returns all log segments except the active segment.

@@ -82,7 +82,8 @@ func (ts *tasks) stop() {
 // until suspends the current task until a poll finds ready true.
 func (ts *tasks) until(ready func() bool) {
 	if t := ts.current; !ready() {
-		if t.ready = ready; !t.yield(struct{}{}) {
+		t.ready = ready
+		if !t.yield(struct{}{}) {
 			panic(errTaskStopped)
 		}
 	}

@@ -96,7 +96,8 @@ func (p *process) call40(changes bool, build func(c *compound), done func(r *res
 	q := &request40{compound: newCompound(), generation: ss.generation}
 	q.client = p.c
 	q.minorVersion(0)
-	if q.renews = w.now-ss.renewed > int64(w.cfg.Lease)*2/3; q.renews {
+	q.renews = w.now-ss.renewed > int64(w.cfg.Lease)*2/3
+	if q.renews {
 		q.op(opRenew).Uint64(ss.clientID)
 	}
 	build(q.compound)
@@ -165,7 +166,7 @@ func (p *process) exchange40(q *request40, done func(reply []byte, r *results)) 
 			r.next(opRenew)
 		}
 		reached := r.last != stLost && q.stateOp != 0 && answered >= int(q.stateIndex)
-		if reached || q.renews && r.last == stOK {
+		if reached || (q.renews && r.last == stOK) {
 			ss.renewed = max(ss.renewed, began)
 		}
 		if !reached {
@@ -208,7 +209,8 @@ func (p *process) repeat40(q *request40, first []byte, then func(), lost func(r 
 	again.advance = nil
 	w.after(p.rng.Int64N(200*msec), func() {
 		p.exchange40(&again, func(second []byte, r *results) {
-			switch w.stats.Repeated++; {
+			w.stats.Repeated++
+			switch {
 			case r.last == stLost:
 				lost(r)
 			case bytes.Equal(first, second), r.all == stStale: // a CLOSE may free its file

@@ -16,7 +16,8 @@ func (l *serverProcess) writeNext() {
 	if len(l.writing) > 0 || len(l.appends) == 0 {
 		return
 	}
-	l.writing, l.appends = l.appends, nil
+	l.writing = l.appends
+	l.appends = nil
 	d := l.rng.between(40*usec, 600*usec)
 	if l.n.slowDisk > 0 {
 		d += l.rng.Int64N(l.n.slowDisk)

@@ -115,7 +115,8 @@ func (st *setup) root() {
 			c.op(opPutRootFH).named(opLookup, exportPath[1:]).op(opGetFH)
 		}
 	}, func(r *results) {
-		if r.skip(opPutRootFH); !st.w.exportIsRoot() {
+		r.skip(opPutRootFH)
+		if !st.w.exportIsRoot() {
 			r.skip(opLookup)
 		}
 		fh = r.getFH()
@@ -230,7 +231,7 @@ func (w *World) clientsIdle() bool {
 // think pauses the process before its next operation.
 func (p *process) think() {
 	w := p.c.w
-	if limit := w.cfg.Operations; !w.working || limit > 0 && p.operations == limit {
+	if limit := w.cfg.Operations; !w.working || (limit > 0 && p.operations == limit) {
 		p.c.busy--
 		return
 	}
@@ -271,7 +272,7 @@ func (p *process) act() {
 		p.lookup(p.rng.IntN(spaces), p.rng.IntN(spaceDirs*names), p.think)
 	case reads && k >= 12 && !p.c.v3, !reads && (k == 6 || k == 7):
 		f := &t.shared[p.rng.IntN(len(t.shared))]
-		if p.c.v3 || p.c.v40 && !reads || p.rng.chance(0.1) {
+		if p.c.v3 || (p.c.v40 && !reads) || p.rng.chance(0.1) {
 			p.writeShared(f, p.think)
 		} else {
 			p.readShared(f, p.think)
@@ -318,7 +319,8 @@ func (p *process) pile(f *file, then func()) {
 				p.unexpected("WRITE "+f.name, st)
 				return
 			}
-			if left--; left == 0 {
+			left--
+			if left == 0 {
 				then()
 			}
 		})

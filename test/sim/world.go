@@ -167,7 +167,7 @@ type eventQueue []event
 
 func (q eventQueue) Len() int { return len(q) }
 func (q eventQueue) Less(i, j int) bool {
-	return q[i].at < q[j].at || q[i].at == q[j].at && q[i].seq < q[j].seq
+	return q[i].at < q[j].at || (q[i].at == q[j].at && q[i].seq < q[j].seq)
 }
 func (q eventQueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
 func (q *eventQueue) Push(x any)   { *q = append(*q, x.(event)) }
@@ -200,7 +200,8 @@ func (w *World) init() {
 	}
 	w.idlePeriods = cfg.Mutation == 0 && cfg.Faults == nil && w.stream("lulls").chance(idleChance)
 	w.administered = cfg.Mutation == 0 && cfg.Faults == nil
-	w.byID, w.vague = map[uint64]*node{}, map[uint32]bool{}
+	w.byID = map[uint64]*node{}
+	w.vague = map[uint32]bool{}
 	kind := w.drawKind() // depends on whether the number of nodes was specified
 	if w.cfg.Nodes == 0 {
 		w.cfg.Nodes = []int{3, 3, 3, 3, 2, 5, 1, 3}[w.stream("nodes").IntN(8)]
@@ -218,7 +219,8 @@ func (w *World) init() {
 	w.drawRuin()
 	w.drawMemory()
 	w.drawLease()
-	if w.drawAdministrator(); w.admin != nil || w.faults.Weights[faultObjectRot]+w.faults.Weights[faultMetaRot] > 0 {
+	w.drawAdministrator()
+	if w.admin != nil || w.faults.Weights[faultObjectRot]+w.faults.Weights[faultMetaRot] > 0 {
 		w.oracle.beginReference()
 	}
 	w.inherits = w.drawPredecessor()
@@ -297,7 +299,8 @@ func (w *World) step(end int64) bool {
 	}
 	e := heap.Pop(&w.queue).(event)
 	w.now = e.at
-	if w.stats.Events++; w.limit > 0 && w.stats.Events > w.limit {
+	w.stats.Events++
+	if w.limit > 0 && w.stats.Events > w.limit {
 		w.fail("the run has more events than it may have")
 		return false
 	}
@@ -412,7 +415,8 @@ func (w *World) run() {
 		w.fail("the cluster was not ready within %v", time.Duration(setupBound))
 		return
 	}
-	w.chaos, w.working = true, true
+	w.chaos = true
+	w.working = true
 	w.startClients()
 	w.began = w.now
 	w.after(0, w.strike)

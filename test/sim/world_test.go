@@ -30,7 +30,10 @@ func run(t *testing.T, cfg Config) *World {
 
 func TestWithoutFaults(t *testing.T) {
 	f := Faults{Interval: time.Second, RetainBytes: 64 << 10}
-	cached, recalls, closes, offered := 0, 0, 0, 0
+	cached := 0
+	recalls := 0
+	closes := 0
+	offered := 0
 	for _, n := range []int{1, 2, 3} {
 		t.Run(fmt.Sprintf("nodes=%d", n), func(t *testing.T) {
 			w := run(t, Config{Seed: uint64(n), Nodes: n, Faults: &f, Duration: 2 * time.Second})
@@ -66,7 +69,8 @@ func TestWithoutFaults(t *testing.T) {
 
 func TestDeterminism(t *testing.T) {
 	for seed := range tier.Size[uint64](1, 10) {
-		a, b := run(t, Config{Seed: seed}), run(t, Config{Seed: seed})
+		a := run(t, Config{Seed: seed})
+		b := run(t, Config{Seed: seed})
 		if a.Digest() != b.Digest() {
 			t.Errorf("seed %d: two runs differ", seed)
 		}

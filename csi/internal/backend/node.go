@@ -45,7 +45,8 @@ type node struct {
 func newNode(cfg *Config, address string) (*node, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
-		host, port = strings.Trim(address, "[]"), defaultPort
+		host = strings.Trim(address, "[]")
+		port = defaultPort
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil || host == "" || strings.ContainsAny(host, "/ ") {
 		return nil, fmt.Errorf("invalid node %q: write HOST or HOST:PORT", address)

@@ -209,7 +209,7 @@ func (v volume) delete(ctx context.Context, id string) error {
 	switch {
 	case err != nil || c == claim{}:
 		return err
-	case !strings.HasPrefix(id, claimsDir) || c.config != nil && !c.config.Export.IsClaim():
+	case !strings.HasPrefix(id, claimsDir) || (c.config != nil && !c.config.Export.IsClaim()):
 		return status.Errorf(codes.FailedPrecondition, "the driver did not create %s: delete it with `holdfast export remove %s %[1]s --delete-data`, or set the reclaim policy to Retain", id, v.name)
 	case c.dataset == nil:
 		_, err := v.api.DeleteExport(ctx, v.name, id)

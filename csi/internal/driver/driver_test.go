@@ -40,7 +40,8 @@ func TestSanity(t *testing.T) {
 	f.background(s.Serve)
 	config := sanity.NewTestConfig()
 	config.Address, config.TargetPath, config.StagingPath = "unix://"+s.Socket, filepath.Join(f.dir, "target"), filepath.Join(f.dir, "staging")
-	config.TestVolumeSize, config.TestVolumeExpandSize = 16<<20, 32<<20
+	config.TestVolumeSize = 16 << 20
+	config.TestVolumeExpandSize = 32 << 20
 	sanity.Test(t, config)
 	f.wantEmpty()
 }
@@ -66,7 +67,9 @@ func TestClaims(t *testing.T) {
 
 func testFullClaim(f *fixture) {
 	id := f.create("full", 2, "")
-	file, block, size := f.open(id), strings.Repeat("data", 16<<10), uint64(0)
+	file := f.open(id)
+	block := strings.Repeat("data", 16<<10)
+	size := uint64(0)
 	for ; size < 4<<20 && f.write(file, block, size) == nil; size += uint64(len(block)) {
 	}
 	if size < 1900<<10 || size > 2<<20 {
@@ -143,7 +146,8 @@ func testAdministrators(f *fixture) {
 	wantCode(f.t, err, codes.FailedPrecondition, "did not create")
 	must(admin.DestroyExport(f.ctx, "main", own.Path))
 
-	snapshot, saved := f.snapshot(id, "last"), must(admin.Config(f.ctx)).Spec
+	snapshot := f.snapshot(id, "last")
+	saved := must(admin.Config(f.ctx)).Spec
 	must(admin.DeleteExport(f.ctx, "main", id))
 	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
 	must(admin.Apply(f.ctx, api.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
@@ -319,7 +323,9 @@ func TestOnlyPublicAPI(t *testing.T) {
 // TestRestore follows the guide after the loss of a whole cluster.
 func TestRestore(t *testing.T) {
 	t.Parallel()
-	lost, next, repository := newFixture(t, 1), newFixture(t, 1), t.TempDir()
+	lost := newFixture(t, 1)
+	next := newFixture(t, 1)
+	repository := t.TempDir()
 	id := lost.create("saved", 1, "")
 	check(lost.write(lost.open(id), "data", 0))
 	unsaved := lost.create("unsaved", 1, "")
@@ -345,7 +351,8 @@ func TestRestore(t *testing.T) {
 func BenchmarkRelay(b *testing.B) {
 	f := newFixture(b, 3)
 	e := client.NewExport("/open")
-	e.Mode, e.Clients = 0o777, []client.ExportClient{{Match: "*", Options: []string{"rw", "insecure"}}}
+	e.Mode = 0o777
+	e.Clients = []client.ExportClient{{Match: "*", Options: []string{"rw", "insecure"}}}
 	must(f.admin().AddExport(f.ctx, "main", e))
 	measure := func(way, address string) {
 		c := must(f.mountAt(address, e.Path))

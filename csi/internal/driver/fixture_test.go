@@ -38,7 +38,8 @@ func TestMain(m *testing.M) {
 		defer os.RemoveAll(dir)
 		binary = filepath.Join(dir, "holdfast")
 		build := exec.Command("go", "-C", "../../..", "build", "-ldflags", "-s -w", "-o", binary, "./cmd/holdfast")
-		build.Env, build.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
+		build.Env = append(os.Environ(), "CGO_ENABLED=0")
+		build.Stderr = os.Stderr
 		check(build.Run())
 	}
 	m.Run()
@@ -84,7 +85,8 @@ func newFixture(t testing.TB, nodes int) *fixture {
 	for i := range nodes {
 		f.start(i)
 		t.Cleanup(func() {
-			if f.kill(i); t.Failed() {
+			f.kill(i)
+			if t.Failed() {
 				t.Logf("log of n%d:\n%s", i, must(os.ReadFile(f.data(i)+".log")))
 			}
 		})
@@ -125,7 +127,9 @@ func (f *fixture) start(node int) {
 	}
 	log := must(os.OpenFile(f.data(node)+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600))
 	defer log.Close()
-	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = f.dir, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Dir = f.dir
+	cmd.Stderr = log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	check(cmd.Start())
 	f.nodes[node] = cmd
 }

@@ -67,7 +67,9 @@ func (n *Node) ping(ctx context.Context) error {
 
 // NodePublishVolume implements csi.NodeServer.
 func (n *Node) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
-	id, target, capability := req.GetVolumeId(), req.GetTargetPath(), req.GetVolumeCapability()
+	id := req.GetVolumeId()
+	target := req.GetTargetPath()
+	capability := req.GetVolumeCapability()
 	if id == "" || target == "" {
 		return nil, missing("a volume ID and a target path")
 	}
@@ -122,14 +124,18 @@ func (n *Node) mount(ctx context.Context, id, target string, o mountOptions) err
 		return nil
 	}
 	_ = unix.Rmdir(target) // an empty directory does no harm
-	code, remedy := codes.Internal, "see this node's kernel log"
+	code := codes.Internal
+	remedy := "see this node's kernel log"
 	switch err {
 	case unix.ENOENT, unix.EACCES, unix.EPERM:
-		code, remedy = codes.NotFound, "check with `holdfast export list` that the export exists and admits this node with the option insecure, and that this node mounts the volume only through the driver"
+		code = codes.NotFound
+		remedy = "check with `holdfast export list` that the export exists and admits this node with the option insecure, and that this node mounts the volume only through the driver"
 	case unix.ENODEV, unix.EPROTONOSUPPORT:
-		code, remedy = codes.FailedPrecondition, "install the kernel modules nfs and nfsv4 on this node"
+		code = codes.FailedPrecondition
+		remedy = "install the kernel modules nfs and nfsv4 on this node"
 	case unix.EINVAL:
-		code, remedy = codes.InvalidArgument, "correct the mountOptions of the PersistentVolume"
+		code = codes.InvalidArgument
+		remedy = "correct the mountOptions of the PersistentVolume"
 	}
 	return status.Errorf(code, "mount %s with %s: %v; %s", id, data, err, remedy)
 }
@@ -138,7 +144,7 @@ func (n *Node) mount(ctx context.Context, id, target string, o mountOptions) err
 func giveToGroup(dir string, gid uint32) error {
 	const bits = unix.S_ISGID | unix.S_IRWXG
 	var st unix.Stat_t
-	if err := unix.Stat(dir, &st); err != nil || st.Gid == gid && st.Mode&bits == bits {
+	if err := unix.Stat(dir, &st); err != nil || (st.Gid == gid && st.Mode&bits == bits) {
 		return err
 	}
 	if err := unix.Chown(dir, -1, int(gid)); err != nil {

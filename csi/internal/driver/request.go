@@ -49,13 +49,15 @@ func exportFor(req *csi.CreateVolumeRequest) (client.Export, error) {
 	if req.GetName() == "" || len(req.GetVolumeCapabilities()) == 0 {
 		return e, missing("a name and capabilities")
 	}
-	e.Claim.Name, e.Clients = name, []client.ExportClient{{Match: "*", Options: exportOptions}}
+	e.Claim.Name = name
+	e.Clients = []client.ExportClient{{Match: "*", Options: exportOptions}}
 	params := req.GetParameters()
 	if claim := params[sidecarPrefix+"pvc/name"]; claim != "" {
 		e.Claim.Name = params[sidecarPrefix+"pvc/namespace"] + "/" + claim
 	}
 	if source := req.GetVolumeContentSource(); source != nil {
-		if e.Claim.Source = cmp.Or(source.GetSnapshot().GetSnapshotId(), source.GetVolume().GetVolumeId()); e.Claim.Source == "" {
+		e.Claim.Source = cmp.Or(source.GetSnapshot().GetSnapshotId(), source.GetVolume().GetVolumeId())
+		if e.Claim.Source == "" {
 			return e, missing("the ID of its source")
 		}
 	}
@@ -158,7 +160,8 @@ type pageRequest interface {
 // page returns the requested part of a list, and the token for the next part. A token names an
 // element, so that no element is skipped if others are deleted meanwhile.
 func page[T any](req pageRequest, all []T, id func(T) string) (part []T, next string, err error) {
-	token, most := req.GetStartingToken(), int(req.GetMaxEntries())
+	token := req.GetStartingToken()
+	most := int(req.GetMaxEntries())
 	switch {
 	case most < 0:
 		return nil, "", invalid("max_entries must not be negative")

@@ -66,7 +66,8 @@ func (s *Server) Serve(ctx context.Context) error {
 func (s *Server) logged(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	began := time.Now()
 	resp, err := handle(ctx, req)
-	method, subject := path.Base(info.FullMethod), ""
+	method := path.Base(info.FullMethod)
+	subject := ""
 	switch r := req.(type) {
 	case interface{ GetName() string }:
 		subject = r.GetName()

@@ -151,7 +151,7 @@ func (c *Controller) ListSnapshots(ctx context.Context, req *csi.ListSnapshotsRe
 	if req.GetSnapshotId() != "" {
 		filter, ok = parseSnapshotID(req.GetSnapshotId())
 	}
-	if !ok || source != "" && source != filter.path {
+	if !ok || (source != "" && source != filter.path) {
 		return &csi.ListSnapshotsResponse{}, nil
 	}
 	all, err := call(ctx, c, func(ctx context.Context, v volume) ([]api.Snapshot, error) { return v.snapshots(ctx, filter) })

@@ -122,7 +122,8 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 	for {
 		select {
 		case next := <-opened:
-			if next.Close(); next.Node != leader.Node { // a node may be listed under two names
+			next.Close()
+			if next.Node != leader.Node { // a node may be listed under two names
 				r.log.Info("following the volume to its new leader", "from", leader.Node, "to", next.Node)
 				return
 			}

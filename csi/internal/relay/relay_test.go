@@ -48,7 +48,9 @@ func (c fromPort) RemoteAddr() net.Addr {
 
 func TestFollowsLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, alias, b := make(fakeNode), make(fakeNode), make(fakeNode)
+		a := make(fakeNode)
+		alias := make(fakeNode)
+		b := make(fakeNode)
 		r := New([]Open{a.named("a"), alias.named("a"), b.named("b")}, slog.New(slog.DiscardHandler))
 		kernel, local := net.Pipe()
 		go r.relay(t.Context(), fromPort{local, 700})

@@ -60,7 +60,8 @@ func localTop(t testing.TB, r *Recorder, o api.TopOptions) api.Top {
 // once. Each has less than 1% of the requests, and starts when the tables are already full.
 func TestHeavyHitters(t *testing.T) {
 	r := NewRecorder(discard)
-	m, quiet := r.Open(1, "main", fakeNames{}), r.Open(2, "quiet", fakeNames{})
+	m := r.Open(1, "main", fakeNames{})
+	quiet := r.Open(2, "quiet", fakeNames{})
 	quiet.Count(&Request{Client: address(1), User: Anonymous, Export: 1, File: 5})
 	rnd := seed.Rand(t)
 	hashSeed = [3]uint64{rnd.Uint64(), rnd.Uint64(), rnd.Uint64() | 1}
@@ -241,7 +242,8 @@ func (n *testNode) serve(seconds, rate int) {
 func TestTopOfTheCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestCluster(t)
-		a, b := c.start(1, 0, fakeNames{}), c.start(2, 0, fakeNames{9: "/data/f"})
+		a := c.start(1, 0, fakeNames{})
+		b := c.start(2, 0, fakeNames{9: "/data/f"})
 		a.serve(4, 10)
 		b.serve(4, 30) // the volume has moved
 		top, err := a.Top(t.Context(), api.TopOptions{Volume: "main"})
@@ -285,7 +287,8 @@ func TestHistory(t *testing.T) {
 				t.Errorf("node %d has %v, want %s (%v)", number, got, want, err)
 			}
 		}
-		a, b := c.start(1, offsets[1], nil), c.start(2, offsets[2], nil)
+		a := c.start(1, offsets[1], nil)
+		b := c.start(2, offsets[2], nil)
 		c.start(3, offsets[3], nil)
 		a.meter.Lead(true)
 		a.serve(20, 5)
@@ -332,7 +335,8 @@ func BenchmarkTop(b *testing.B) {
 	r := NewRecorder(discard)
 	m := r.Open(1, "main", fakeNames{})
 	for i := range 100_000 {
-		if m.Count(&Request{Client: address(rnd.IntN(10_000)), Export: 1, File: uint64(i)}); i == 50_000 {
+		m.Count(&Request{Client: address(rnd.IntN(10_000)), Export: 1, File: uint64(i)})
+		if i == 50_000 {
 			r.rotate()
 		}
 	}
@@ -360,7 +364,8 @@ func (c *countedNames) FilePaths(_ context.Context, files []uint64) map[uint64]s
 // TestQueriesShareTheirWork sends hundreds of different queries at once.
 func TestQueriesShareTheirWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, named := NewRecorder(discard), &countedNames{}
+		r := NewRecorder(discard)
+		named := &countedNames{}
 		m := r.Open(1, "main", named)
 		for second := range int32(2) {
 			for i := range uint32(300) {

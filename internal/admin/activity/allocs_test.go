@@ -5,7 +5,8 @@ package activity
 import "testing"
 
 func TestCountDoesNotAllocate(t *testing.T) {
-	m, i := NewRecorder(discard).Open(1, "main", fakeNames{}), 0
+	m := NewRecorder(discard).Open(1, "main", fakeNames{})
+	i := 0
 	count := func() { i++; m.Count(&Request{Client: address(i), Export: 1, File: uint64(i)}) }
 	if n := testing.AllocsPerRun(10_000, count); n != 0 {
 		t.Errorf("%v allocations for each request", n)

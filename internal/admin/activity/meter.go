@@ -134,7 +134,8 @@ func (m *Meter) lead(now time.Time, leads bool) {
 	if !m.leading.IsZero() {
 		m.led += now.Sub(m.leading)
 	}
-	if m.leading = (time.Time{}); leads {
+	m.leading = (time.Time{})
+	if leads {
 		m.leading = now
 	}
 }
@@ -145,7 +146,9 @@ func (m *Meter) Count(r *Request) {
 	if r.Limited {
 		c.Limited = 1
 	}
-	addr, weight, b := r.Client.As16(), c.weight(), &m.recorder.budget
+	addr := r.Client.As16()
+	weight := c.weight()
+	b := &m.recorder.budget
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := &m.current
@@ -177,7 +180,8 @@ func (r *Recorder) rotate() {
 		m.mu.Lock()
 		m.previous.release(&r.budget)
 		m.step.add(&m.current.total)
-		m.previous, m.current = m.current, period{}
+		m.previous = m.current
+		m.current = period{}
 		m.mu.Unlock()
 	}
 }
@@ -199,7 +203,8 @@ func (r *Recorder) endStep() map[uint32]Step {
 		if m.step.Ops > 0 || m.led > 0 {
 			s[m.id] = s[m.id].plus(Step{Led: m.led, Counts: m.step}) // a reopened volume has two meters
 		}
-		m.step, m.led = Counts{}, 0
+		m.step = Counts{}
+		m.led = 0
 		if m.closed {
 			m.previous.release(&r.budget)
 			m.current.release(&r.budget)

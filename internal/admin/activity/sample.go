@@ -53,14 +53,16 @@ func (r *Recorder) takeSample() *sample {
 	for _, m := range r.meters {
 		if both, open := m.snapshot(); open && both[0].total.Ops+both[1].total.Ops > 0 {
 			v := &volumeSample{name: m.volume, names: m.names, sought: map[uint64]bool{}, paths: map[uint64]string{}}
-			s.volumes, periods = append(s.volumes, v), append(periods, both)
+			s.volumes = append(s.volumes, v)
+			periods = append(periods, both)
 		}
 	}
 	r.mu.Unlock()
 
 	sums := map[key]Counts{}
 	for i, v := range s.volumes {
-		previous, current := &periods[i][0], &periods[i][1]
+		previous := &periods[i][0]
+		current := &periods[i][1]
 		current.total.add(&previous.total)
 		v.load = current.total.load(s.window)
 		for list := range lists {

@@ -55,7 +55,8 @@ func New(c Config) *Service {
 // Run records the history until ctx is done.
 func (s *Service) Run(ctx context.Context) {
 	for end := StepLength; ; {
-		if wait.Pause(ctx, periodLength-time.Since(s.start)%periodLength); ctx.Err() != nil {
+		wait.Pause(ctx, periodLength-time.Since(s.start)%periodLength)
+		if ctx.Err() != nil {
 			return
 		}
 		s.cfg.Recorder.rotate()

@@ -118,8 +118,10 @@ func (e entry) row(name string) api.TopRow {
 func (q query) combine(parts []api.Top) (top api.Top) {
 	for _, p := range parts {
 		top.Window = max(top.Window, p.Window)
-		top.Volumes, top.Clients = append(top.Volumes, p.Volumes...), append(top.Clients, p.Clients...)
-		top.Users, top.Exports = append(top.Users, p.Users...), append(top.Exports, p.Exports...)
+		top.Volumes = append(top.Volumes, p.Volumes...)
+		top.Clients = append(top.Clients, p.Clients...)
+		top.Users = append(top.Users, p.Users...)
+		top.Exports = append(top.Exports, p.Exports...)
 		top.Files = append(top.Files, p.Files...)
 	}
 	top.Volumes = q.merge(top.Volumes)

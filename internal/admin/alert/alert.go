@@ -69,7 +69,7 @@ func (r *Rule) findFaults(s *view, found func(api.Alert)) {
 	told := map[[2]string]bool{}
 	raise := func(volume string, faults []api.Fault) {
 		for _, f := range faults {
-			if f.Kind != r.Fault || r.Link && told[[2]string{f.Peer, f.Node}] {
+			if f.Kind != r.Fault || (r.Link && told[[2]string{f.Peer, f.Node}]) {
 				continue
 			}
 			told[[2]string{f.Node, f.Peer}] = true

@@ -63,7 +63,12 @@ func silence(s *api.Status, names ...string) {
 // leaderlessFor leaves the first volume without a leader for d.
 func leaderlessFor(s *api.Status, d time.Duration) {
 	v := &s.Volumes[0]
-	v.Role, v.Leader, v.Serving, v.Safety, v.Replicas, v.UnservedFor = "follower", "", false, api.SafetyDown, nil, d
+	v.Role = "follower"
+	v.Leader = ""
+	v.Serving = false
+	v.Safety = api.SafetyDown
+	v.Replicas = nil
+	v.UnservedFor = d
 }
 
 // state sets the states of nodes b, c and w.
@@ -92,7 +97,9 @@ func summary(d api.DatasetSummary) func(s *api.Status) {
 func usedOf(percent uint64, r *api.Reclaim) func(s *api.Status) {
 	return func(s *api.Status) {
 		v := &s.Volumes[0]
-		v.UsedBytes, v.SizeBytes, v.Datasets = percent<<30, 100<<30, &api.DatasetSummary{Reclaim: r}
+		v.UsedBytes = percent << 30
+		v.SizeBytes = 100 << 30
+		v.Datasets = &api.DatasetSummary{Reclaim: r}
 	}
 }
 
@@ -103,7 +110,11 @@ var examples = []struct {
 	text    string // substring of the alert and its detail, with $ for the end
 }{
 	{"node-removed", func(s *api.Status) { s.Revoked = true }, func(s *api.Status) { state(s, api.NodeRefuses, api.NodeSilent, api.NodeSilent) }, "node a was removed"},
-	{"not-contacted", func(s *api.Status) { s.Nodes, s.Volumes, s.ClusterLeader = nil, nil, "" }, func(s *api.Status) { s.Volumes = nil }, "`peer_address`"},
+	{"not-contacted", func(s *api.Status) {
+		s.Nodes = nil
+		s.Volumes = nil
+		s.ClusterLeader = ""
+	}, func(s *api.Status) { s.Volumes = nil }, "`peer_address`"},
 	{"clock-wrong",
 		func(s *api.Status) {
 			state(s, api.NodeRefuses, api.NodeRefuses, api.NodeSilent)
@@ -118,7 +129,11 @@ var examples = []struct {
 		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1) }, "2026-06-30"},
 	{"certificate-refused", func(s *api.Status) { state(s, api.NodeRefuses) }, func(s *api.Status) { silence(s, "b") }, "stop holdfast here"},
 	{"node-alone",
-		func(s *api.Status) { silence(s, "b", "c", "w"); s.ClusterLeader, s.Quorum.Leaderless = "", time.Hour },
+		func(s *api.Status) {
+			silence(s, "b", "c", "w")
+			s.ClusterLeader = ""
+			s.Quorum.Leaderless = time.Hour
+		},
 		func(s *api.Status) { silence(s, "b", "c", "w") }, "since 2026-07-01 11:00:00"},
 	{"pair-split", pairFault(api.FaultPairSplit), nil, "--as-is"},
 	{"pair-waits", pairFault(api.FaultPairWaits), nil, "confirm-off b"},
@@ -345,13 +360,21 @@ var examples = []struct {
 	{"replica-behind",
 		func(s *api.Status) {
 			r := &s.Volumes[0].Replicas[1]
-			r.InSync, r.Lag, r.Behind = false, 1000, 12*time.Second
+			r.InSync = false
+			r.Lag = 1000
+			r.Behind = 12 * time.Second
 		},
 		func(s *api.Status) {
 			r := &s.Volumes[0].Replicas[1]
-			r.InSync, r.Lag, r.Behind = false, 1, 20*time.Millisecond
+			r.InSync = false
+			r.Lag = 1
+			r.Behind = 20 * time.Millisecond
 		}, "12 s and 1000 entries"},
-	{"replica-coming", func(s *api.Status) { r := &s.Volumes[0].Replicas[1]; r.Learner, r.FullCopy = true, true }, nil, "node b"},
+	{"replica-coming", func(s *api.Status) {
+		r := &s.Volumes[0].Replicas[1]
+		r.Learner = true
+		r.FullCopy = true
+	}, nil, "node b"},
 	{"job-off", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultJobOff, Node: "b", Setting: "the scrub of volume main", Detail: "/var/lib/holdfast/crashed-jobs"}}
 	}, nil, "the scrub of volume main has crashed twice"},
@@ -366,8 +389,14 @@ var examples = []struct {
 		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced },
 		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced; s.Volumes[0].Replicas[1].Active = false }, "Add a data node"},
 	{"no-quorum",
-		func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", 10*time.Second },
-		func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", time.Second }, "has no leader"},
+		func(s *api.Status) {
+			s.ClusterLeader = ""
+			s.Quorum.Leaderless = 10 * time.Second
+		},
+		func(s *api.Status) {
+			s.ClusterLeader = ""
+			s.Quorum.Leaderless = time.Second
+		}, "has no leader"},
 	{"node-silent", func(s *api.Status) { silence(s, "c") }, func(s *api.Status) { state(s, api.NodeRefuses) }, "`holdfast node replace c`"},
 	{"clocks-differ",
 		func(s *api.Status) { s.Nodes[1].ClockOffset = ptr(3 * time.Second) },
@@ -509,8 +538,10 @@ var examples = []struct {
 // onGroup puts the first volume on a group of nodes a and b that is not running, and silences b.
 func onGroup(g api.GroupStatus) func(s *api.Status) {
 	return func(s *api.Status) {
-		g.Name, g.Nodes = "web", []string{"a", "b"}
-		s.Groups, s.Volumes[0].Group = []api.GroupStatus{g}, g.Name
+		g.Name = "web"
+		g.Nodes = []string{"a", "b"}
+		s.Groups = []api.GroupStatus{g}
+		s.Volumes[0].Group = g.Name
 		leaderlessFor(s, time.Minute)
 		silence(s, "b")
 	}
@@ -543,7 +574,8 @@ func TestVerdictDoesNotOverstate(t *testing.T) {
 func TestHolderWithoutMajority(t *testing.T) {
 	s := healthy()
 	s.Volumes = []api.VolumeStatus{volume("main", 1, "a")}
-	s.Volumes[0].Group, s.Groups = "web", []api.GroupStatus{{Name: "web", Node: "a", Nodes: []string{"a", "b"}, State: api.GroupUnknown}}
+	s.Volumes[0].Group = "web"
+	s.Groups = []api.GroupStatus{{Name: "web", Node: "a", Nodes: []string{"a", "b"}, State: api.GroupUnknown}}
 	silence(s, "b", "c", "w")
 	Fill(s)
 	if text := s.Verdict.Text + strings.Join(s.Warnings(), " "); strings.Contains(text, "served") {
@@ -585,7 +617,7 @@ func TestRules(t *testing.T) {
 			if a == nil {
 				t.Fatal("there is no alert")
 			}
-			if text := a.String() + ". " + a.Detail + "$"; !strings.Contains(text, e.text) || r != nil && !messagePattern(r.Message).MatchString(text) {
+			if text := a.String() + ". " + a.Detail + "$"; !strings.Contains(text, e.text) || (r != nil && !messagePattern(r.Message).MatchString(text)) {
 				t.Errorf("%q, want %q and what the table says", text, e.text)
 			}
 			if e.not == nil {
@@ -642,7 +674,8 @@ func TestDuplicateReports(t *testing.T) {
 // TestSeveralAddresses loses one of two addresses, either on the leader or as seen by the probing
 // nodes.
 func TestSeveralAddresses(t *testing.T) {
-	one, two := "10.0.0.50:2049", "10.1.0.50:2049"
+	one := "10.0.0.50:2049"
+	two := "10.1.0.50:2049"
 	for want, change := range map[string]func(v *api.VolumeStatus){
 		"": func(v *api.VolumeStatus) {
 			v.Probes = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}, {Address: two, OK: true}}

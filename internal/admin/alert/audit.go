@@ -16,7 +16,8 @@ func auditLoss(s *view, found func(api.Alert)) {
 		if at < 0 {
 			continue
 		}
-		node, lost := v.Faults[at].Node, v.Faults[at].Audit
+		node := v.Faults[at].Node
+		lost := v.Faults[at].Audit
 
 		a := api.Alert{
 			Volume: v.Name,

@@ -12,7 +12,7 @@ import (
 // otherwise raise an alert or two for each of its volumes.
 func (s *view) outageOf(a *api.Alert) int {
 	v, node := s.Volume(a.Volume), a.Node
-	if v == nil || a.Code != "replica-silent" && a.Code != "one-copy" {
+	if v == nil || (a.Code != "replica-silent" && a.Code != "one-copy") {
 		return -1
 	} else if a.Code == "one-copy" {
 		i := slices.IndexFunc(v.Replicas, func(r api.ReplicaStatus) bool { return !r.Active && !r.Witness })
@@ -22,8 +22,8 @@ func (s *view) outageOf(a *api.Alert) int {
 		node = v.Replicas[i].Node
 	}
 	return slices.IndexFunc(s.alerts, func(c api.Alert) bool {
-		return c.Node == node && (c.Code == "node-silent" || c.Code == "replica-damaged" && c.Volume == v.Name ||
-			c.Code == "disk-failed" && c.Cause.Fields.Disk == v.Disk)
+		return c.Node == node && (c.Code == "node-silent" || (c.Code == "replica-damaged" && c.Volume == v.Name) ||
+			(c.Code == "disk-failed" && c.Cause.Fields.Disk == v.Disk))
 	})
 }
 
@@ -40,7 +40,8 @@ func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.
 			continue
 		}
 		cause := &s.alerts[at]
-		if note(cause, a); rank(a.Severity) > rank(cause.Severity) {
+		note(cause, a)
+		if rank(a.Severity) > rank(cause.Severity) {
 			cause.Severity = a.Severity
 		}
 		if cause.Volume == "" && a.Volume != "" && !slices.Contains(cause.Affects, a.Volume) {
@@ -95,7 +96,7 @@ func MayLast(s *api.Status) func(cluster.AlertKey) bool {
 			return false
 		}
 		holds := func(j api.JobState, failed, late string) bool {
-			return o.Code == late && j.Age > j.MaxAge || o.Code == failed && (j.Error != "" || j.Newest.IsZero() && j.Progress != "")
+			return (o.Code == late && j.Age > j.MaxAge) || (o.Code == failed && (j.Error != "" || (j.Newest.IsZero() && j.Progress != "")))
 		}
 		return unserved(v) || v.Safety == api.SafetyUnknown ||
 			slices.ContainsFunc(v.Backups, func(b api.BackupStatus) bool { return holds(b.JobState, "backup-failed", "backup-old") }) ||

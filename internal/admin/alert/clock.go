@@ -77,7 +77,8 @@ func clocksDiffer(s *view, found func(api.Alert)) {
 	beside := "most nodes"
 	if !ok {
 		right = wallClock{node: s.Node}
-		wrong, beside = differingClocks(all, right), "node "+s.Node+" (either may be wrong)"
+		wrong = differingClocks(all, right)
+		beside = "node " + s.Node + " (either may be wrong)"
 	}
 	for _, c := range wrong {
 		found(api.Alert{

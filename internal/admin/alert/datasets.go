@@ -29,11 +29,13 @@ func shellWord(word string) string {
 
 // quotaAlert describes a quota that is nearly used up. owner is the flag that selects it, if any.
 func quotaAlert(v *api.VolumeStatus, q *api.QuotaUse, subject, owner string) api.Alert {
-	limit, flag := humanize.IBytes(q.Limit.Bytes), " --size SIZE"
+	limit := humanize.IBytes(q.Limit.Bytes)
+	flag := " --size SIZE"
 	used := q.Used.Fraction(q.Limit)
 	files := used > q.Used.Fraction(api.Usage{Bytes: q.Limit.Bytes})
 	if files {
-		limit, flag = fmt.Sprintf("%d files", q.Limit.Files), " --files COUNT"
+		limit = fmt.Sprintf("%d files", q.Limit.Files)
+		flag = " --files COUNT"
 	}
 	remedy := "run `holdfast quota set " + v.Name + " " + shellWord(q.Path) + owner + flag + "`"
 	if q.Claim != "" && !files {

@@ -70,13 +70,20 @@ func adviceCases() map[string]adviceCase {
 		return summary(api.DatasetSummary{Stalled: []api.ExportTrouble{trouble}})
 	}
 	noVolumeLeader := func(s *api.Status) { leaderlessFor(s, 10*time.Second) }
-	noClusterLeader := func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", 10*time.Second }
+	noClusterLeader := func(s *api.Status) {
+		s.ClusterLeader = ""
+		s.Quorum.Leaderless = 10 * time.Second
+	}
 
-	slow := instead(func(n *api.NodeStatus) { n.Connected, n.AbsentFor = true, 0 })
+	slow := instead(func(n *api.NodeStatus) {
+		n.Connected = true
+		n.AbsentFor = 0
+	})
 	restarting := instead(func(n *api.NodeStatus) { n.AbsentFor = 20 * time.Second })
 	wrongClock := instead(func(n *api.NodeStatus) { n.State = api.NodeRefuses })
 	missingDisk := instead(func(n *api.NodeStatus) {
-		n.State, n.Connected = api.NodeAnswers, true
+		n.State = api.NodeAnswers
+		n.Connected = true
 		n.Faults = []api.Fault{{Kind: api.FaultDiskFailed, Node: n.Name, Setting: "fast"}}
 	})
 	longTick := func(s *api.Status) { s.ElectionSlack = time.Minute }

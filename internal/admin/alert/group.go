@@ -79,7 +79,8 @@ var groupStopped = eachGroup(func(s *view, g *api.GroupStatus, found func(api.Al
 	a.Remedy, a.NamesCause = s.groupRemedy(g)
 	switch {
 	case g.State == api.GroupUnknown && g.Node != "" && s.Quorum.Leaderless > 0 && !s.isolated:
-		a.For, a.Text = s.Quorum.Leaderless, a.Text+" because the cluster has no leader"
+		a.For = s.Quorum.Leaderless
+		a.Text = a.Text + " because the cluster has no leader"
 	case g.DownFor == 0, g.State == api.GroupStarting && inTransition(g) && g.DownFor < groupStartGrace:
 		return
 	case g.Stuck:

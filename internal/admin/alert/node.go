@@ -92,7 +92,8 @@ var nodeSilent = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)
 	a := api.Alert{Text: "node " + n.Name + " is not responding at " + n.Peer}
 	switch {
 	case n.Leaving:
-		a.Text, a.Remedy = "node "+n.Name+" is not responding and is being removed", "Wait for the removal to complete"
+		a.Text = "node " + n.Name + " is not responding and is being removed"
+		a.Remedy = "Wait for the removal to complete"
 	case holdsUnserved(s, n.Name):
 		a.Remedy = "Start the node, and do not replace it, because volumes need its data"
 	case !n.Gone():
@@ -108,7 +109,8 @@ var nodeSilent = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)
 func diskHangs(s *view, found func(api.Alert)) {
 	hangingDisks(s, func(a api.Alert) {
 		if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == a.Node && isWitness(&n) }) {
-			a.Severity, a.Text = api.SeverityRisk, a.Text+", so this witness cannot vote"
+			a.Severity = api.SeverityRisk
+			a.Text = a.Text + ", so this witness cannot vote"
 		}
 		found(a)
 	})

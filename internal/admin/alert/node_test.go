@@ -36,7 +36,8 @@ func TestVoters(t *testing.T) {
 				s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: string(rune('a' + i)), ID: uint64(i + 1), State: state})
 				s.Nodes = append(s.Nodes, api.NodeStatus{Name: string(rune('a' + i)), ID: uint64(i + 1)})
 			}
-			down, two := texts(s, "no-quorum"), texts(s, "two-voters")
+			down := texts(s, "no-quorum")
+			two := texts(s, "two-voters")
 			if len(down) > 1 || (tt.down == "") != (len(down) == 0) || !strings.Contains(strings.Join(down, ""), tt.down) || len(two) > 0 != tt.two {
 				t.Errorf("%q, %q, want %q, %t", down, two, tt.down, tt.two)
 			}

@@ -21,9 +21,11 @@ func failedJob(s *api.JobState, text, late, remedy string) api.Alert {
 
 func backupFailed(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for _, b := range v.Backups {
-		text, remedy := " has failed", fixCause+", then run `holdfast backup run "+v.Name+" "+b.Name+"`"
+		text := " has failed"
+		remedy := fixCause + ", then run `holdfast backup run " + v.Name + " " + b.Name + "`"
 		if b.Damaged {
-			text, remedy = " has a damaged repository", "Check its storage, then run `holdfast backup run "+v.Name+" "+b.Name+" --full`"
+			text = " has a damaged repository"
+			remedy = "Check its storage, then run `holdfast backup run " + v.Name + " " + b.Name + " --full`"
 		}
 		if b.Error != "" {
 			found(failedJob(&b.JobState, "backup job "+b.Name+text, "has no recent backup", remedy))
@@ -45,9 +47,11 @@ func backupOld(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 
 func mirrorFailed(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for _, m := range v.Mirrors {
-		text, remedy := " cannot send its changes", fixCause+", then run `holdfast mirror sync "+v.Name+" "+shellWord(m.Export)+"`"
+		text := " cannot send its changes"
+		remedy := fixCause + ", then run `holdfast mirror sync " + v.Name + " " + shellWord(m.Export) + "`"
 		if m.ReadOnly {
-			text, remedy = " cannot receive changes", fixCause+", and the other cluster sends them within five minutes"
+			text = " cannot receive changes"
+			remedy = fixCause + ", and the other cluster sends them within five minutes"
 		}
 		if m.Error != "" && (m.FailingFor >= mirrorGrace || m.Age > m.MaxAge) {
 			found(failedJob(&m.JobState, "the mirror of "+m.Export+text, "is lagging", remedy))

@@ -27,7 +27,8 @@ func eachDisk(short func(v *api.VolumeStatus) []string, one func(v *api.VolumeSt
 		for i := range s.Volumes {
 			if v := &s.Volumes[i]; len(short(v)) > 0 {
 				key := fmt.Sprint(dirOf(v), slices.Sorted(slices.Values(v.Members)))
-				if groups[key] = append(groups[key], v); len(groups[key]) == 1 {
+				groups[key] = append(groups[key], v)
+				if len(groups[key]) == 1 {
 					order = append(order, key)
 				}
 			}
@@ -88,7 +89,8 @@ var volumeFull = eachDisk(fullNodes, func(v *api.VolumeStatus, low []string) api
 			v.Space.Node, humanize.IBytes(v.Space.FreeBytes), humanize.IBytes(v.Space.ReserveBytes), v.Name, humanize.IBytes(v.UsedBytes)),
 	}
 	if few := v.Space.FewInodes; len(few) > 0 {
-		a.Text, a.Detail = "clients cannot write because node "+few[0]+" is low on inodes", "Each file over 4 KiB needs an inode"
+		a.Text = "clients cannot write because node " + few[0] + " is low on inodes"
+		a.Detail = "Each file over 4 KiB needs an inode"
 		a.Remedy = "Remove files, or move " + dirOf(v) + " to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
 	}
 	if v.Space.Exhausted {
@@ -134,7 +136,10 @@ func withReclaim(a api.Alert, lacking uint64, volumes ...*api.VolumeStatus) api.
 			continue
 		}
 		snapshots += v.Datasets.Snapshots
-		r, older, what, extent := v.Datasets.Reclaim, "", "snapshot", ""
+		r := v.Datasets.Reclaim
+		older := ""
+		what := "snapshot"
+		extent := ""
 		if r == nil || r.Bytes < lacking {
 			continue
 		}
@@ -215,7 +220,7 @@ func (s *view) causeOf(a *api.Alert) int {
 	case codeDiskFull, codeNoSpace, "replica-behind", "replica-silent", "replica-coming":
 		return stuck(a.Node)
 	case "requests-wait", "volume-down", "volume-weak", codeTakeover, "no-witness", "single-copy":
-		if a.Code == "no-witness" && len(v.Members) < 3 || a.Code == "single-copy" && len(v.Members) < 2 {
+		if (a.Code == "no-witness" && len(v.Members) < 3) || (a.Code == "single-copy" && len(v.Members) < 2) {
 			return -1
 		}
 		at := -1

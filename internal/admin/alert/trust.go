@@ -82,7 +82,8 @@ func certSeverity(s *view) api.Severity {
 }
 
 func ownCertificateExpired(s *view, found func(api.Alert)) {
-	own, refuse := s.self(), s.nodesIn(api.NodeRefuses)
+	own := s.self()
+	refuse := s.nodesIn(api.NodeRefuses)
 	if suspectsClock(s) || len(refuse) == 0 || !certExpired(s, own) {
 		return
 	}

@@ -140,7 +140,7 @@ func volumesText(names []string) string {
 func (s *view) singleCopyVolumes() []string {
 	var names []string
 	for i := range s.Volumes {
-		if v, g := &s.Volumes[i], s.GroupOf(&s.Volumes[i]); v.Copies == 1 && (v.Group == "" || g != nil && len(g.Nodes) == 1) {
+		if v, g := &s.Volumes[i], s.GroupOf(&s.Volumes[i]); v.Copies == 1 && (v.Group == "" || (g != nil && len(g.Nodes) == 1)) {
 			names = append(names, s.Volumes[i].Name)
 		}
 	}

@@ -31,7 +31,8 @@ func eachFault(kind api.FaultKind, one func(v *api.VolumeStatus, f *api.Fault) a
 		for i := range v.Faults {
 			if f := &v.Faults[i]; f.Kind == kind {
 				a := one(v, f)
-				a.Node, a.For = f.Node, f.For
+				a.Node = f.Node
+				a.For = f.For
 				found(a)
 			}
 		}
@@ -50,7 +51,7 @@ func at(v *api.VolumeStatus, kind api.FaultKind) []string {
 }
 
 // unserved reports whether no node is known to be serving the volume.
-func unserved(v *api.VolumeStatus) bool { return v.Leader == "" || v.Role == "leader" && !v.Serving }
+func unserved(v *api.VolumeStatus) bool { return v.Leader == "" || (v.Role == "leader" && !v.Serving) }
 
 // severity returns the severity of an alert about a missing replica of v.
 func severity(v *api.VolumeStatus) api.Severity {
@@ -224,7 +225,8 @@ var addressLost = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.A
 	var where, why []string
 	for _, at := range lost {
 		a.For = max(a.For, at.GoneFor)
-		where, why = append(where, at.Address), append(why, at.Address+" ("+at.Problem+")")
+		where = append(where, at.Address)
+		why = append(why, at.Address+" ("+at.Problem+")")
 	}
 	a.Text = "clients cannot reach its leader, node " + v.Leader + ", at " + api.List(where)
 	a.Detail = api.List(why)
@@ -252,7 +254,7 @@ func failedProbe(v *api.VolumeStatus) *api.Answer {
 	answers := make(map[string]bool)
 	for i := range v.Probes {
 		a := &v.Probes[i]
-		answers[a.Address] = answers[a.Address] || a.OK && a.By != v.Leader
+		answers[a.Address] = answers[a.Address] || (a.OK && a.By != v.Leader)
 	}
 	var last *api.Answer
 	for i := range v.Probes {
@@ -260,7 +262,7 @@ func failedProbe(v *api.VolumeStatus) *api.Answer {
 		if a.OK || answers[a.Address] {
 			continue
 		}
-		if last == nil || last.NeverResponded && (!a.NeverResponded || a.For > last.For) || !a.NeverResponded && a.For < last.For {
+		if last == nil || (last.NeverResponded && (!a.NeverResponded || a.For > last.For)) || (!a.NeverResponded && a.For < last.For) {
 			last = a
 		}
 	}
@@ -525,7 +527,7 @@ func dirOf(v *api.VolumeStatus) string {
 var replicaReceiving = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
 		r := &v.Replicas[i]
-		if !r.Learner && !r.FullCopy || !r.Active || slices.Contains(at(v, api.FaultNoSpace), r.Node) {
+		if (!r.Learner && !r.FullCopy) || !r.Active || slices.Contains(at(v, api.FaultNoSpace), r.Node) {
 			continue
 		}
 		text := "node " + r.Node + " is receiving its copy"
@@ -593,7 +595,7 @@ func awaitCopies(v *api.VolumeStatus) string {
 	var late []string
 	for _, name := range v.Members {
 		inSync := slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
-			return r.Node == name && (r.Counts() || r.Witness && r.Active)
+			return r.Node == name && (r.Counts() || (r.Witness && r.Active))
 		})
 		if !inSync {
 			late = append(late, name)
@@ -615,7 +617,9 @@ func withUnmetCopies(a api.Alert, v *api.VolumeStatus) api.Alert {
 	for _, f := range v.Faults {
 		aboutCopies := f.Setting == cluster.SettingCopies || f.Setting == cluster.SettingEncryptedCopies
 		if f.Kind == api.FaultNotInEffect && aboutCopies {
-			a.Remedy, a.Detail, a.NamesCause = fixCause, f.Detail, true
+			a.Remedy = fixCause
+			a.Detail = f.Detail
+			a.NamesCause = true
 			break
 		}
 	}

@@ -27,7 +27,8 @@ func paced[In, Out any](f func(context.Context, string, In) (Out, error)) func(c
 		case <-ctx.Done():
 		case next := <-turn:
 			defer func() { turn <- next }()
-			if wait.Pause(ctx, time.Until(next)); ctx.Err() == nil {
+			wait.Pause(ctx, time.Until(next))
+			if ctx.Err() == nil {
 				began := time.Now()
 				result, err = f(ctx, name, options)
 				next = time.Now().Add(min(restFactor*time.Since(began), maxRest))

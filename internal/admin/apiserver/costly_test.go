@@ -25,7 +25,8 @@ func TestCostly(t *testing.T) {
 				r := httptest.NewRequestWithContext(WithCaller(t.Context(), Caller{Party: party}), "GET", "/", nil)
 				requests.Go(func() { rt.Serve(httptest.NewRecorder(), r) })
 			}
-			if requests.Wait(); time.Since(began) != want {
+			requests.Wait()
+			if time.Since(began) != want {
 				t.Errorf("three requests of %s took %v, want %v", party, time.Since(began), want)
 			}
 		}

@@ -127,7 +127,8 @@ func TestSum(t *testing.T) {
 	}
 	for _, tt := range tests {
 		var got api.Finding
-		if summarize(&got, tt.in); got != tt.want {
+		summarize(&got, tt.in)
+		if got != tt.want {
 			t.Errorf("%+v sum up to %+v, want %+v", tt.in, got, tt.want)
 		}
 	}

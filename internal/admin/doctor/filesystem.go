@@ -208,9 +208,11 @@ func evaluateSpace(free, total, reserve uint64) []finding {
 	f := fine("%s of %s are free; %s are kept in reserve.", humanize.IBytes(free), humanize.IBytes(total), humanize.IBytes(reserve))
 	switch {
 	case free < reserve:
-		f.status, f.advice = api.FindingProblem, "Free up space: clients cannot write new data while a node is below its reserve."
+		f.status = api.FindingProblem
+		f.advice = "Free up space: clients cannot write new data while a node is below its reserve."
 	case free-reserve < reserve || percent < spaceWarningPercent:
-		f.status, f.advice = api.FindingWarning, "Free up space: clients cannot write new data once the reserve is reached."
+		f.status = api.FindingWarning
+		f.advice = "Free up space: clients cannot write new data once the reserve is reached."
 	}
 	return []finding{f}
 }

@@ -100,12 +100,12 @@ func evaluateFirewall(r ruleset, want []requiredPort) []finding {
 		open := fmt.Sprintf("Allow %s port %d (firewall-cmd --permanent --add-port=%[2]d/%[3]s, or ufw allow %[2]d/%[3]s) from the clients or nodes that need it.", strings.ToUpper(w.proto), w.port, w.proto)
 		var accepted, dropped, unsure bool
 		for _, ru := range r.rules {
-			if w.proto == "tcp" && !ru.tcp || w.proto == "udp" && !ru.udp {
+			if (w.proto == "tcp" && !ru.tcp) || (w.proto == "udp" && !ru.udp) {
 				continue
 			}
-			accepted = accepted || ru.accept && ru.names(w.port)
-			dropped = dropped || ru.drop && ru.names(w.port)
-			unsure = unsure || ru.accept && ru.named
+			accepted = accepted || (ru.accept && ru.names(w.port))
+			dropped = dropped || (ru.drop && ru.names(w.port))
+			unsure = unsure || (ru.accept && ru.named)
 		}
 		switch {
 		case dropped && !accepted:
@@ -137,7 +137,7 @@ func parseNft(s string) ruleset {
 			input = false
 		case strings.HasPrefix(line, "type "):
 			input = strings.Contains(line, "hook input")
-			r.closed = r.closed || input && strings.Contains(line, "policy drop")
+			r.closed = r.closed || (input && strings.Contains(line, "policy drop"))
 		default:
 			words := strings.Fields(strings.NewReplacer(",", " ", "{", " ", "}", " ").Replace(line))
 			if len(words) == 0 {
@@ -150,15 +150,17 @@ func parseNft(s string) ruleset {
 			ru := rule{accept: words[verdict] == "accept", drop: words[verdict] != "accept"}
 			for i, w := range words[:verdict] {
 				if w == "dport" {
-					tcp, udp := slices.Contains(words[:i], "tcp"), slices.Contains(words[:i], "udp")
+					tcp := slices.Contains(words[:i], "tcp")
+					udp := slices.Contains(words[:i], "udp")
 					both := !tcp && !udp && slices.Contains(words[:i], "th")
-					ru.tcp, ru.udp = tcp || both, udp || both
+					ru.tcp = tcp || both
+					ru.udp = udp || both
 					ru.ports, ru.named = parsePorts(words[i+1 : verdict])
 				}
 			}
 			// Detect a final rule that drops all remaining packets.
 			conditions := slices.DeleteFunc(slices.Clone(words[:verdict]), func(w string) bool { return w == "counter" || w == "log" })
-			r.closed = r.closed || input && ru.drop && (len(conditions) == 0 || len(conditions) == 4 && words[0] == "counter")
+			r.closed = r.closed || (input && ru.drop && (len(conditions) == 0 || (len(conditions) == 4 && words[0] == "counter")))
 			if ru.ports != nil || ru.named {
 				r.rules = append(r.rules, ru)
 			}
@@ -176,7 +178,7 @@ func parseIptables(s string) ruleset {
 			continue
 		}
 		if w[0] == "-P" {
-			r.closed = r.closed || w[1] == "INPUT" && w[2] == "DROP"
+			r.closed = r.closed || (w[1] == "INPUT" && w[2] == "DROP")
 			continue
 		}
 		jump := slices.Index(w, "-j")
@@ -194,7 +196,7 @@ func parseIptables(s string) ruleset {
 				ru.ports, ru.named = parsePorts(strings.Split(w[i+1], ","))
 			}
 		}
-		r.closed = r.closed || ru.drop && w[1] == "INPUT" && jump == 2
+		r.closed = r.closed || (ru.drop && w[1] == "INPUT" && jump == 2)
 		if ru.ports != nil {
 			r.rules = append(r.rules, ru)
 		}

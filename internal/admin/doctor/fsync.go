@@ -112,24 +112,30 @@ func measureSync(ctx context.Context, dir string) (times []time.Duration, err er
 
 func evaluateSync(times []time.Duration, d disk) []finding {
 	times = slices.Sorted(slices.Values(times))
-	median, longest := times[len(times)/2], times[len(times)-1]
+	median := times[len(times)/2]
+	longest := times[len(times)-1]
 	round := func(t time.Duration) time.Duration { return t.Round(max(time.Microsecond, t/1000)) }
 	f := fine("A durable 4 KiB write to %v takes %v (median of %d; the longest took %v).", d, round(median), len(times), round(longest))
 	liar := "A power cut may lose acknowledged writes on this node. Turn the write cache off, or make the hypervisor pass flushes through (QEMU: cache=none or " +
 		"writethrough, never unsafe). A controller with a battery-backed cache is safe."
 	switch {
-	case median < syncFast && (d.rotational || d.virtual && d.cached):
-		f.status, f.advice = api.FindingProblem, liar
+	case median < syncFast && (d.rotational || (d.virtual && d.cached)):
+		f.status = api.FindingProblem
+		f.advice = liar
 		f.found += " No disk of this kind is that fast: it acknowledges data that it has not written."
 	case median < syncFast && d.cached, median < syncPlatter && d.rotational:
-		f.status, f.advice = api.FindingWarning, liar
+		f.status = api.FindingWarning
+		f.advice = liar
 		f.found += " That is unusually fast for this kind of disk."
 	case median > syncVerySlow:
-		f.status, f.advice = api.FindingProblem, "Use a faster disk with power-loss protection: every client write waits for the disk."
+		f.status = api.FindingProblem
+		f.advice = "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case median > syncSlow:
-		f.status, f.advice = api.FindingWarning, "Use a faster disk with power-loss protection: every client write waits for the disk."
+		f.status = api.FindingWarning
+		f.advice = "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case longest > syncStall:
-		f.status, f.advice = api.FindingWarning, "Check what else is using the disk: clients notice these stalls."
+		f.status = api.FindingWarning
+		f.advice = "Check what else is using the disk: clients notice these stalls."
 	}
 	return []finding{f}
 }

@@ -129,7 +129,8 @@ func TestMounts(t *testing.T) {
 	for dir, want := range map[string]api.FindingStatus{"/var": api.FindingOK, "/srv": api.FindingProblem, "/srv/my data": api.FindingWarning} {
 		m, _ := findMount(all, dir)
 		var r api.Finding
-		if summarize(&r, evaluateMount(m)); r.Status != want {
+		summarize(&r, evaluateMount(m))
+		if r.Status != want {
 			t.Errorf("%s is %s: %s", dir, r.Status, r.Found)
 		}
 	}

@@ -37,7 +37,8 @@ func TestKerberos(t *testing.T) {
 		}}
 		tt.change(&cfg, &cfg.Kerberos[0])
 		var r api.Finding
-		if summarize(&r, checkKerberos(t.Context(), nil, &cfg)); r.Status != tt.status || !strings.Contains(r.Found, tt.found) {
+		summarize(&r, checkKerberos(t.Context(), nil, &cfg))
+		if r.Status != tt.status || !strings.Contains(r.Found, tt.found) {
 			t.Errorf("%s: %s; want %s: %s", r.Status, r.Found, tt.status, tt.found)
 		}
 	}

@@ -107,9 +107,11 @@ func evaluatePeer(p Peer, rtt time.Duration, err error) []finding {
 	f := fine("%s responds in %v.", p.Name, rtt.Round(10*time.Microsecond))
 	switch {
 	case rtt > rttProblem:
-		f.status, f.advice = api.FindingProblem, "Nodes this far apart lose their leader at every network hiccup: move them closer together."
+		f.status = api.FindingProblem
+		f.advice = "Nodes this far apart lose their leader at every network hiccup: move them closer together."
 	case rtt > rttWarning:
-		f.status, f.advice = api.FindingWarning, "Every write waits for a round trip to another data node, so expect slower writes. This does not matter for a witness."
+		f.status = api.FindingWarning
+		f.advice = "Every write waits for a round trip to another data node, so expect slower writes. This does not matter for a witness."
 	}
 	return []finding{f}
 }

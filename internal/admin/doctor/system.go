@@ -60,16 +60,19 @@ func parseMeminfo(s string) map[string]uint64 {
 }
 
 func evaluateMemory(m map[string]uint64) []finding {
-	total, available := m["MemTotal"], m["MemAvailable"]
+	total := m["MemTotal"]
+	available := m["MemAvailable"]
 	if total == 0 {
 		return []finding{skip("The kernel does not report the amount of memory.")}
 	}
 	f := fine("%s, of which %s are available.", humanize.IBytes(total), humanize.IBytes(available))
 	switch {
 	case available < memoryProblem:
-		f.status, f.advice = api.FindingProblem, "Add memory, or stop other programs: the kernel kills processes when memory runs out."
+		f.status = api.FindingProblem
+		f.advice = "Add memory, or stop other programs: the kernel kills processes when memory runs out."
 	case total < memoryWarning:
-		f.status, f.advice = api.FindingWarning, "Less than 1 GiB is too little for a data node, whose speed depends on caches. It is plenty for a witness."
+		f.status = api.FindingWarning
+		f.advice = "Less than 1 GiB is too little for a data node, whose speed depends on caches. It is plenty for a witness."
 	}
 	all := []finding{f}
 	if swapped := m["SwapTotal"] - min(m["SwapFree"], m["SwapTotal"]); swapped*100 > total*swapWarningPercent {
@@ -87,7 +90,7 @@ func evaluateKernel(release string) []finding {
 	if n, _ := fmt.Sscanf(release, "%d.%d", &major, &minor); n != 2 {
 		return []finding{skip("The kernel version is not known (%q).", release)}
 	}
-	if major < oldestKernel[0] || major == oldestKernel[0] && minor < oldestKernel[1] {
+	if major < oldestKernel[0] || (major == oldestKernel[0] && minor < oldestKernel[1]) {
 		return []finding{{api.FindingWarning, fmt.Sprintf("Linux %s is older than %d.%d.", release, oldestKernel[0], oldestKernel[1]), "Holdfast is not tested on kernels that old: upgrade the distribution."}}
 	}
 	return []finding{fine("Linux %s.", release)}

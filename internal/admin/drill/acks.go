@@ -50,7 +50,8 @@ func (l *AckLog) Gap(from, to time.Time) time.Duration {
 			continue
 		}
 		longest = max(longest, t.Sub(last))
-		if last = t; !t.Before(to) {
+		last = t
+		if !t.Before(to) {
 			return longest
 		}
 	}

@@ -142,7 +142,8 @@ func (f *file) Write(ctx context.Context, p []byte, off uint64) error {
 	}
 	f.c.s.mu.Lock()
 	defer f.c.s.mu.Unlock()
-	switch f.c.s.writes++; f.c.s.writes {
+	f.c.s.writes++
+	switch f.c.s.writes {
 	case f.c.s.drop:
 		return nil
 	case f.c.s.fail:

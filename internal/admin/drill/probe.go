@@ -93,7 +93,8 @@ func (p *probe) credentials(ctx context.Context, cfg *Config) (*rpc.Auth, error)
 	if err := errors.Join(err, m.Close(ctx)); err != nil {
 		return nil, fmt.Errorf("get the attributes of %s: %w", cfg.Export, err)
 	}
-	auth.UID, auth.GID = attr.UID, attr.GID
+	auth.UID = attr.UID
+	auth.GID = attr.GID
 	return auth, nil
 }
 

@@ -44,7 +44,8 @@ func (cfg *Config) Aim(ctx context.Context, all *config.Spec, v *config.VolumeSp
 	if slices.Contains(paths, cfg.Export) && !slices.Contains(plain, cfg.Export) {
 		return api.Errorf(http.StatusConflict, "export %s demands Kerberos or TLS, but %s", cfg.Export, plainOnly)
 	}
-	if cfg.Export = v.NFS4Path(cfg.Export); cfg.Export == "" {
+	cfg.Export = v.NFS4Path(cfg.Export)
+	if cfg.Export == "" {
 		return api.Errorf(http.StatusBadRequest, "the drill uses NFSv4, so choose an export within the volume's NFSv4 root, %s", v.NFS4Root)
 	}
 	to := v.MountAddr()

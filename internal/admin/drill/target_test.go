@@ -12,7 +12,8 @@ import (
 // volume.
 func TestClientSide(t *testing.T) {
 	prefix := netip.MustParsePrefix
-	main, lab := config.NewVolume("main"), config.NewVolume("lab")
+	main := config.NewVolume("main")
+	lab := config.NewVolume("lab")
 	main.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(prefix("10.77.0.50/24"))}
 	lab.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(prefix("10.77.0.51/24"))}
 	main.Listen, lab.Listen = "0.0.0.0:2049", "0.0.0.0:2049"

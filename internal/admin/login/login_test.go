@@ -155,7 +155,8 @@ func TestLinksAndTickets(t *testing.T) {
 		redeem("a link on another node", f.b, first, false)
 		s := redeem("a link", f.a, first, true)
 		redeem("a used link", f.a, first, false)
-		ticket, lateTicket := f.a.Ticket(&s), f.a.Ticket(&s)
+		ticket := f.a.Ticket(&s)
+		lateTicket := f.a.Ticket(&s)
 		if moved := redeem("a ticket", f.b, ticket, true); moved.ID != s.ID || moved.Role != cluster.UserViewer || !moved.Expires.Equal(s.Expires) {
 			t.Errorf("%+v became %+v", s, moved)
 		}

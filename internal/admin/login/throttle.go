@@ -38,7 +38,8 @@ func (t *throttle) charge(from netip.Prefix, name string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.sources == nil {
-		t.sources, t.names = map[uint64]time.Time{}, map[uint64]time.Time{}
+		t.sources = map[uint64]time.Time{}
+		t.names = map[uint64]time.Time{}
 	}
 	now := time.Now()
 	source, named := bucketsOf(from, name)

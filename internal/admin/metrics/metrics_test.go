@@ -92,14 +92,16 @@ func TestMetrics(t *testing.T) {
 // same name.
 func TestVolumeOfSameName(t *testing.T) {
 	clients, scrape := sampleHandler()
-	old, next := clients.Volume("v"), clients.Volume("v")
+	old := clients.Volume("v")
+	next := clients.Volume("v")
 	old.Read.Add(1)
 	next.Read.Add(2)
 	clients.Forget(old)
 	if !strings.Contains(scrape(), `holdfast_volume_read_bytes_total{volume="v"} 2`) {
 		t.Error("the new one's figures are not told")
 	}
-	if clients.Forget(next); strings.Contains(scrape(), `volume="v"`) {
+	clients.Forget(next)
+	if strings.Contains(scrape(), `volume="v"`) {
 		t.Error("figures outlive their volume")
 	}
 }

@@ -58,7 +58,7 @@ func sends(s *api.Status) bool {
 	better := func(n api.NodeStatus) bool {
 		return n.ID < s.ID && n.State == api.NodeAnswers && n.Role == string(cluster.RoleData) && !n.Unaware
 	}
-	return leads(s) || !s.Quorum.Serving && !slices.ContainsFunc(s.Nodes, better)
+	return leads(s) || (!s.Quorum.Serving && !slices.ContainsFunc(s.Nodes, better))
 }
 
 // check is one observation of the cluster.
@@ -95,7 +95,8 @@ func (c check) alertsFrom(least int) ([]api.Alert, map[cluster.AlertKey]int) {
 // wouldShow reports whether the check would show an alert if it were still open. The problems of a
 // node that is off, or of a volume that is down, are hidden rather than solved.
 func (c check) wouldShow(key cluster.AlertKey) bool {
-	n, v := c.NodeNamed(key.Node), c.Volume(key.Volume)
+	n := c.NodeNamed(key.Node)
+	v := c.Volume(key.Volume)
 	return leads(c.Status) && (n == nil || n.State == api.NodeSelf || n.State == api.NodeAnswers) && (v == nil || !v.Down)
 }
 
@@ -143,15 +144,18 @@ func decide(ch *cluster.Channel, last, now check, past attempts) (*api.Notificat
 	listed := func(key cluster.AlertKey) bool { // below the channel's severity
 		return slices.ContainsFunc(now.Alerts, func(a api.Alert) bool { return keyOf(&a) == key })
 	}
-	known, worstBefore, worstAfter := make(map[cluster.AlertKey]int), 0, 0
+	known := make(map[cluster.AlertKey]int)
+	worstBefore := 0
+	worstAfter := 0
 	for _, a := range ch.Open {
 		known[a.AlertKey], worstBefore = rank(a.Severity), max(worstBefore, rank(a.Severity))
-		if is[a.AlertKey] > 0 || was[a.AlertKey] > 0 || !now.wouldShow(a.AlertKey) || mayLast(a.AlertKey) && !listed(a.AlertKey) {
+		if is[a.AlertKey] > 0 || was[a.AlertKey] > 0 || !now.wouldShow(a.AlertKey) || (mayLast(a.AlertKey) && !listed(a.AlertKey)) {
 			worstAfter = max(worstAfter, rank(a.Severity))
 			continue
 		}
 		msg.Ended = append(msg.Ended, api.Alert{Code: a.Code, Severity: api.Severity(a.Severity), Node: a.Node, Volume: a.Volume, Group: a.Group, Text: a.Text})
-		record.Ended, due = append(record.Ended, a.AlertKey), true
+		record.Ended = append(record.Ended, a.AlertKey)
+		due = true
 	}
 	recorded := make(map[cluster.AlertKey]bool)
 	begin := func(a api.Alert, over bool) {
@@ -176,7 +180,8 @@ func decide(ch *cluster.Channel, last, now check, past attempts) (*api.Notificat
 	}
 	for _, f := range now.failovers {
 		if f.ID > ch.Failover && !f.Planned && least <= rank(api.SeverityAttention) {
-			msg.Failovers, skipped = append(msg.Failovers, f), nil
+			msg.Failovers = append(msg.Failovers, f)
+			skipped = nil
 			due = due || f.ID <= last.newestFailover()
 		}
 	}

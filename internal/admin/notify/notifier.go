@@ -73,10 +73,13 @@ func (n *Notifier) Observe(ctx context.Context, s *api.Status, failovers []api.F
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	// Read the state under the lock, so that each delivery is either in it or in unrecorded.
-	state, last, now := n.cfg.State(), n.last, check{s, failovers}
+	state := n.cfg.State()
+	last := n.last
+	now := check{s, failovers}
 	responsible := s != nil && len(state.Channels) > 0 && sends(s)
 	maps.DeleteFunc(n.outlets, func(name string, o *outlet) bool { return !o.busy && (!responsible || state.Channel(name) == nil) })
-	if n.last = now; !responsible {
+	n.last = now
+	if !responsible {
 		n.last = check{}
 	}
 	if !responsible || last.Status == nil {
@@ -92,7 +95,9 @@ func (n *Notifier) Observe(ctx context.Context, s *api.Status, failovers []api.F
 			continue
 		}
 		if !o.spec.Equal(&ch.Spec) { // try a corrected channel at once
-			o.spec, o.failures, o.ended = ch.Spec, min(o.failures, 1), time.Time{}
+			o.spec = ch.Spec
+			o.failures = min(o.failures, 1)
+			o.ended = time.Time{}
 		}
 		if sent := n.unrecorded[ch.Spec.Name]; sent != nil {
 			ch = ch.After(sent)
@@ -124,7 +129,9 @@ func (n *Notifier) finish(o *outlet, msg *api.Notification, record *cluster.Noti
 	defer n.mu.Unlock()
 	o.busy, o.ended = false, time.Now()
 	if d.Error != "" && !d.Partial {
-		o.failures, o.undelivered, o.err = o.failures+1, msg.Begun, "from node "+d.Node+": "+d.Error
+		o.failures = o.failures + 1
+		o.undelivered = msg.Begun
+		o.err = "from node " + d.Node + ": " + d.Error
 		return
 	}
 	o.attempts = attempts{}
@@ -170,7 +177,8 @@ func (n *Notifier) Run(ctx context.Context) {
 // Close waits for the deliveries in progress, whose contexts must be done, and saves their outcome.
 // Run must have returned, and Observe must not be called anymore.
 func (n *Notifier) Close() {
-	if n.sending.Wait(); len(n.pending()) > 0 {
+	n.sending.Wait()
+	if len(n.pending()) > 0 {
 		n.save()
 	}
 }

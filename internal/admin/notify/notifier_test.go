@@ -60,7 +60,8 @@ func (w *world) start(i int) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			text := names[node-1 : node]
-			if w.tries++; strings.Contains(w.broken, text) {
+			w.tries++
+			if strings.Contains(w.broken, text) {
 				return api.Delivery{Error: "refused"}
 			}
 			for _, a := range m.Begun {
@@ -82,7 +83,9 @@ func (w *world) start(i int) {
 func (w *world) set(leader, off, broken string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.leader, w.off, w.broken = leader, off, broken
+	w.leader = leader
+	w.off = off
+	w.broken = broken
 }
 
 // run has each node make some checks while the given alerts are open, and compares the messages.
@@ -92,8 +95,12 @@ func (w *world) run(checks int, want string, alerts ...api.Alert) {
 		time.Sleep(5 * time.Second)
 		for i, n := range w.nodes {
 			s := w.status
-			s.Node, s.ID, s.Role, s.Alerts = names[i:i+1], uint64(i+1), "data", alerts
-			s.ClusterLeader, s.Quorum.Serving = w.leader, w.leader != ""
+			s.Node = names[i : i+1]
+			s.ID = uint64(i + 1)
+			s.Role = "data"
+			s.Alerts = alerts
+			s.ClusterLeader = w.leader
+			s.Quorum.Serving = w.leader != ""
 			for k := range names {
 				o := api.NodeStatus{Name: names[k : k+1], ID: uint64(k + 1), Role: "data", State: api.NodeAnswers, Unaware: strings.Contains(w.unaware, names[k:k+1])}
 				if k == i {
@@ -187,14 +194,16 @@ func TestNotifier(t *testing.T) {
 		},
 		"maintenance": func(w *world) {
 			w.run(2, "a +volume-weak", weak)
-			w.status.Maintenance, w.moves = "work", []api.Failover{{ID: 1}}
+			w.status.Maintenance = "work"
+			w.moves = []api.Failover{{ID: 1}}
 			w.run(30, "", down, slow)
 			w.run(3, "", slow)
 			w.status.Maintenance = ""
 			w.run(30, "a +disk-slow -volume-weak", slow)
 		},
 		"least severity": func(w *world) {
-			w.channel.Spec.Severity, w.moves = "down", []api.Failover{{ID: 1}}
+			w.channel.Spec.Severity = "down"
+			w.moves = []api.Failover{{ID: 1}}
 			w.run(5, "", weak)
 			w.run(5, "a +volume-down", down, weak)
 			w.run(5, "a -volume-down", weak)

@@ -127,7 +127,7 @@ func (s Sender) post(ctx context.Context, target secret.Text, m *api.Notificatio
 		return fmt.Errorf("encode the message: %w", err)
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, strings.TrimSpace(string(target)), bytes.NewReader(body))
-	if err != nil || req.URL.Host == "" || req.URL.Scheme != "https" && req.URL.Scheme != "http" {
+	if err != nil || req.URL.Host == "" || (req.URL.Scheme != "https" && req.URL.Scheme != "http") {
 		return errors.New("the webhook's file must contain a URL that starts with https:// or http://")
 	}
 	req.Header.Set("Content-Type", "application/json")
@@ -167,7 +167,9 @@ func runCommand(ctx context.Context, program string, m *api.Notification) (strin
 		"HOLDFAST_SUBJECT=" + m.Subject, "HOLDFAST_TEXT=" + shorten(m.Text, maxVariable),
 	}
 	var out head
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(append(body, '\n')), &out, &out
+	cmd.Stdin = bytes.NewReader(append(body, '\n'))
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second // a child in the background may keep the pipes open

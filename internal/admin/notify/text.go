@@ -72,7 +72,8 @@ func merge(alerts []api.Alert) []api.Alert {
 	for _, a := range alerts {
 		same := wording(a)
 		if _, seen := volumes[same]; !seen {
-			merged, volumes[same] = append(merged, api.Alert{Severity: a.Severity, Text: a.Text, Remedy: a.Remedy, Detail: a.Detail, NamesCause: a.NamesCause}), nil
+			merged = append(merged, api.Alert{Severity: a.Severity, Text: a.Text, Remedy: a.Remedy, Detail: a.Detail, NamesCause: a.NamesCause})
+			volumes[same] = nil
 		}
 		if a.Volume != "" && !slices.Contains(volumes[same], a.Volume) {
 			volumes[same] = append(volumes[same], a.Volume)

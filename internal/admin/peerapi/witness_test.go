@@ -46,14 +46,16 @@ func TestHostileWitnessStatus(t *testing.T) {
 
 func TestUnencodableAnswerIsAnError(t *testing.T) {
 	w := httptest.NewRecorder()
-	if apiserver.Answer(w, time.Date(-1, 1, 1, 0, 0, 0, 0, time.UTC), nil); w.Code != http.StatusInternalServerError {
+	apiserver.Answer(w, time.Date(-1, 1, 1, 0, 0, 0, 0, time.UTC), nil)
+	if w.Code != http.StatusInternalServerError {
 		t.Errorf("status %d, body %q", w.Code, w.Body)
 	}
 }
 
 func TestEmptyListIsAnArray(t *testing.T) {
 	w := httptest.NewRecorder()
-	if apiserver.Answer(w, []string(nil), nil); w.Body.String() != "[]\n" {
+	apiserver.Answer(w, []string(nil), nil)
+	if w.Body.String() != "[]\n" {
 		t.Errorf("body %q", w.Body)
 	}
 }

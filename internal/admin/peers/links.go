@@ -21,7 +21,8 @@ const (
 // Detours implements link.Dialer.Detours.
 func (p *Peers) Detours(number uint64) link.Detours {
 	s := p.cfg.State()
-	target, self := s.Node(number), s.Node(p.cfg.Self)
+	target := s.Node(number)
+	self := s.Node(p.cfg.Self)
 	if target == nil || self == nil {
 		return link.Detours{}
 	}
@@ -55,7 +56,8 @@ func (p *Peers) WatchLinks(ctx context.Context) {
 	type end struct{ node, addr string }
 	downSince := map[end]time.Time{}
 	for ; ctx.Err() == nil; wait.Pause(ctx, linkCheckInterval) {
-		s, since := p.cfg.State(), map[end]time.Time{}
+		s := p.cfg.State()
+		since := map[end]time.Time{}
 		var faults []api.Fault
 		for i := range s.Nodes {
 			n := &s.Nodes[i]
@@ -63,7 +65,8 @@ func (p *Peers) WatchLinks(ctx context.Context) {
 				continue
 			}
 			if l := (end{n.Name, p.checkLinks(ctx, s, n)}); l.addr != "" {
-				if since[l] = downSince[l]; since[l].IsZero() {
+				since[l] = downSince[l]
+				if since[l].IsZero() {
 					since[l] = time.Now()
 				}
 				faults = append(faults, api.Fault{Kind: api.FaultOneLink, Node: s.NodeName(p.cfg.Self), Peer: n.Name, Detail: l.addr, For: time.Since(since[l])})

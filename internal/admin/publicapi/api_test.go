@@ -124,7 +124,8 @@ func TestClientAndServer(t *testing.T) {
 // value.
 func TestRequests(t *testing.T) {
 	dir, _ := serve(t, fakeNode{})
-	c, ctx := client.Local(dir), context.Background()
+	c := client.Local(dir)
+	ctx := context.Background()
 	if s, err := c.Status(ctx, false); err != nil || len(s.Nodes) != 1 {
 		t.Errorf("status %+v, %v", s, err)
 	}

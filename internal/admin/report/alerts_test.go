@@ -11,7 +11,8 @@ import (
 // TestAlertEvents checks that an alert is recorded once and that a flapping alert is not recorded.
 func TestAlertEvents(t *testing.T) {
 	type open = []cluster.AlertKey
-	silent, full := cluster.AlertKey{Code: "node-silent", Node: "b"}, cluster.AlertKey{Code: "volume-full", Volume: "main"}
+	silent := cluster.AlertKey{Code: "node-silent", Node: "b"}
+	full := cluster.AlertKey{Code: "volume-full", Volume: "main"}
 	alerts := []api.Alert{{Code: "node-silent", Node: "b", Text: "node b does not answer"}, {Code: "volume-full", Volume: "main", Text: "it is full"}}
 	said := []event.Event{{Kind: event.Alert, Node: "b", Alert: "node-silent", Text: "node b does not answer at 10.0.0.12:7420"}}
 	for _, tt := range []struct {

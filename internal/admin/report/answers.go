@@ -60,22 +60,28 @@ func (a *Answers) Merge(s *api.Status) {
 		}
 		ns.State = cmp.Or(a.Untrusted[ns.ID], api.NodeSilent)
 		if o, answers := a.Nodes[ns.ID]; answers {
-			ns.State, ns.Release, ns.Started = api.NodeAnswers, o.Release, o.Started
-			ns.Unaware = s.Quorum.Leaderless > 0 && o.Quorum.Leaderless == 0 || o.Revision < s.Revision
+			ns.State = api.NodeAnswers
+			ns.Release = o.Release
+			ns.Started = o.Started
+			ns.Unaware = (s.Quorum.Leaderless > 0 && o.Quorum.Leaderless == 0) || o.Revision < s.Revision
 			if at := slices.IndexFunc(o.Nodes, func(o api.NodeStatus) bool { return o.ID == ns.ID }); at >= 0 {
-				ns.Disks, ns.Page = o.Nodes[at].Disks, o.Nodes[at].Page
+				ns.Disks = o.Nodes[at].Disks
+				ns.Page = o.Nodes[at].Page
 			}
 		}
 		a.mergeContact(ns)
 		if r, ok := a.Clocks[ns.ID]; ok {
-			ns.ClockOffset, ns.ClockUncertainty = &r.Offset, r.Uncertainty
+			ns.ClockOffset = &r.Offset
+			ns.ClockUncertainty = r.Uncertainty
 		}
 	}
 	mergeVotes(s, a.Nodes)
 	a.mergeFaults(s)
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		faults, answers, unserved := v.Faults, v.Probes, v.UnservedFor
+		faults := v.Faults
+		answers := v.Probes
+		unserved := v.UnservedFor
 		scrubs, lost := v.Scrubs, v.LostFiles
 		for _, other := range a.Nodes {
 			at := slices.IndexFunc(other.Volumes, func(o api.VolumeStatus) bool { return o.ID == v.ID })
@@ -83,7 +89,8 @@ func (a *Answers) Merge(s *api.Status) {
 				continue
 			}
 			o := other.Volumes[at]
-			faults, answers = MergeFaults(faults, o.Faults), append(answers, o.Probes...)
+			faults = MergeFaults(faults, o.Faults)
+			answers = append(answers, o.Probes...)
 			scrubs, lost = append(scrubs, o.Scrubs...), mergeLost(lost, o.LostFiles)
 			if o.UnservedFor > 0 && (unserved == 0 || o.UnservedFor < unserved) {
 				unserved = o.UnservedFor
@@ -92,17 +99,21 @@ func (a *Answers) Merge(s *api.Status) {
 			if better {
 				*v = o
 			} else if v.Leader == "" && o.Leader != "" && o.Term >= v.Term {
-				v.Leader, v.Safety = o.Leader, api.SafetyUnknown
+				v.Leader = o.Leader
+				v.Safety = api.SafetyUnknown
 			}
 		}
 		// Only its leader knows whether a volume is safe and served.
-		if v.Role != core.RoleLeader.String() && (v.Leader != "" || len(a.Nodes) == 0 && len(s.Nodes) > 1) {
+		if v.Role != core.RoleLeader.String() && (v.Leader != "" || (len(a.Nodes) == 0 && len(s.Nodes) > 1)) {
 			v.Safety = api.SafetyUnknown
 		}
 		if !v.Serving && (v.Leader == "" || v.Role == core.RoleLeader.String()) {
 			v.UnservedFor = unserved
 		}
-		v.Faults, v.Probes, v.Scrubs, v.LostFiles = faults, answers, scrubs, lost
+		v.Faults = faults
+		v.Probes = answers
+		v.Scrubs = scrubs
+		v.LostFiles = lost
 		slices.SortFunc(v.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
 		if g := s.GroupOf(v); g != nil {
 			applyGroupStatus(v, g)
@@ -197,7 +208,9 @@ func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
 	leads := func(g *api.Quorum) bool { return g.Role == core.RoleLeader.String() && g.Serving }
 	for _, a := range answers {
 		if leads(&a.Quorum) && (!leads(&s.Quorum) || a.Quorum.Term > s.Quorum.Term) {
-			s.Quorum, s.ClusterLeader, s.Groups = a.Quorum, a.Node, a.Groups
+			s.Quorum = a.Quorum
+			s.ClusterLeader = a.Node
+			s.Groups = a.Groups
 		}
 	}
 	if leads(&s.Quorum) {

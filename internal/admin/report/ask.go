@@ -44,7 +44,8 @@ func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
 		}
 	}
 	began := time.Now()
-	if a.ask(ctx, others, statusTimeout, all); time.Since(began) >= statusTimeout {
+	a.ask(ctx, others, statusTimeout, all)
+	if time.Since(began) >= statusTimeout {
 		a.ask(ctx, slices.Collect(maps.Keys(all.Nodes)), statusTimeout/4, all)
 	}
 	a.refusers.remember(all)
@@ -181,7 +182,8 @@ func (q Inquiry) without(st core.Status, since time.Duration) core.Status {
 	st.Peers = slices.Clone(st.Peers)
 	for i := range st.Peers {
 		if p := &st.Peers[i]; !q.heard(p, since) {
-			p.Active, p.InSync = false, false
+			p.Active = false
+			p.InSync = false
 		}
 	}
 	return st

@@ -37,7 +37,8 @@ func Tolerance(s *api.Status) *api.Tolerance {
 	var names []string
 	zones := map[string][]string{}
 	for _, n := range s.Nodes {
-		names, zones[n.Zone] = append(names, n.Name), append(zones[n.Zone], n.Name)
+		names = append(names, n.Name)
+		zones[n.Zone] = append(zones[n.Zone], n.Name)
 	}
 	if !stops(s, names) {
 		return nil
@@ -115,7 +116,8 @@ func (l loss) volume(v *api.VolumeStatus) api.Outcome {
 			votes++
 		case !v.OneCopy || r.Node == v.Leader:
 			votes++
-			if copies = append(copies, r.Node); !unable(r) {
+			copies = append(copies, r.Node)
+			if !unable(r) {
 				successors = append(successors, r.Node)
 			}
 		}

@@ -30,7 +30,8 @@ func TestWhatIf(t *testing.T) {
 		}
 	}
 	pair := func(s *api.Status) { s.Quorum.Pair = true }
-	one, none := &api.Tolerance{Nodes: 1, Zone: true}, &api.Tolerance{}
+	one := &api.Tolerance{Nodes: 1, Zone: true}
+	none := &api.Tolerance{}
 	for _, tt := range []struct {
 		name, nodes string
 		change      func(*api.Status)
@@ -44,8 +45,16 @@ func TestWhatIf(t *testing.T) {
 		{"five", "abcde", nil, "ab", "moves to node c, d or e", &api.Tolerance{Nodes: 2, Zone: true}},
 		{"a shared zone", "abc", func(s *api.Status) { s.Nodes[1].Zone = "a" }, "c", "continues", &api.Tolerance{Nodes: 1}},
 		{"one is dead already", "abc", func(s *api.Status) { s.Volumes[0].Replicas[2].Active = false }, "c", "is not affected", none},
-		{"one is being rebuilt", "abc", func(s *api.Status) { r := &s.Volumes[0].Replicas[2]; r.InSync, r.FullCopy = false, true }, "b", "stops", none},
-		{"one is a moment behind", "abc", func(s *api.Status) { r := &s.Volumes[0].Replicas[2]; r.InSync, r.Behind = false, 1e6 }, "b", "continues", one},
+		{"one is being rebuilt", "abc", func(s *api.Status) {
+			r := &s.Volumes[0].Replicas[2]
+			r.InSync = false
+			r.FullCopy = true
+		}, "b", "stops", none},
+		{"one is a moment behind", "abc", func(s *api.Status) {
+			r := &s.Volumes[0].Replicas[2]
+			r.InSync = false
+			r.Behind = 1e6
+		}, "b", "continues", one},
 		{"no other can serve", "abc", func(s *api.Status) {
 			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSuccessor, Node: "a", Detail: "a port is taken"}}
 		}, "a", "stops, because no other node can serve it: a port is taken", none},
@@ -67,7 +76,7 @@ func TestWhatIf(t *testing.T) {
 			tt.change(s)
 		}
 		got := WhatIf(s, strings.Split(tt.without, "")).Volumes[0]
-		if !strings.HasPrefix(got.Text, tt.want) || !strings.HasPrefix(tt.want, "is ") && !strings.HasPrefix(tt.want, string(got.Fate)) {
+		if !strings.HasPrefix(got.Text, tt.want) || (!strings.HasPrefix(tt.want, "is ") && !strings.HasPrefix(tt.want, string(got.Fate))) {
 			t.Errorf("%s: %+v, want %q", tt.name, got, tt.want)
 		}
 		if diff := cmp.Diff(tt.tolerance, Tolerance(s)); diff != "" {

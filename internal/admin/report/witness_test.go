@@ -27,7 +27,8 @@ func TestWitnessStatusIsNotBelieved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const w = 3 | durable.WitnessBit
 		leader := core.RoleLeader.String()
-		own, blame := api.Fault{Kind: api.FaultFilesGone, Node: "w"}, api.Fault{Kind: api.FaultFilesGone, Node: "a"}
+		own := api.Fault{Kind: api.FaultFilesGone, Node: "w"}
+		blame := api.Fault{Kind: api.FaultFilesGone, Node: "a"}
 		lie := api.Status{
 			Node: "a", Release: "1.0", ClusterLeader: "w", Quorum: api.Quorum{Role: leader, Serving: true, Term: 99},
 			Groups: []api.GroupStatus{{Name: "forged"}},

@@ -59,7 +59,7 @@ func (c *Certificates) Host() string {
 	leaf := c.own.Leaf
 	// A certificate that the nodes share also names the others, so look for this node first.
 	for _, name := range c.Names {
-		if ip, err := netip.ParseAddr(name); name == "localhost" || err == nil && ip.IsLoopback() {
+		if ip, err := netip.ParseAddr(name); name == "localhost" || (err == nil && ip.IsLoopback()) {
 			continue
 		}
 		if leaf.VerifyHostname(name) == nil {

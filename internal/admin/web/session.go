@@ -110,7 +110,8 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request, session *login.S
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), logOutTimeout)
 	defer cancel()
 	res, err := s.cfg.Do(ctx, session.Caller().Name, s.cfg.Login.End(session))
-	if err = cmp.Or(err, res.Err()); err != nil {
+	err = cmp.Or(err, res.Err())
+	if err != nil {
 		err = api.Errorf(http.StatusServiceUnavailable, "you are logged out here, but the other nodes could not be told: %v", err)
 	}
 	apiserver.Answer(w, api.None{}, err)

@@ -41,7 +41,8 @@ func (r *redactors) hide(w http.ResponseWriter, req *http.Request, state func() 
 
 // HideFromReaders returns routes that show a read-only certificate no more than a viewer.
 func HideFromReaders(routes []apiserver.Route, state func() *cluster.State) []apiserver.Route {
-	hiding, all := slices.Clone(routes), new(redactors)
+	hiding := slices.Clone(routes)
+	all := new(redactors)
 	for i, rt := range routes {
 		hiding[i].Serve = func(w http.ResponseWriter, r *http.Request) {
 			if apiserver.CallerOf(r.Context()).Party == cluster.PartyReader {

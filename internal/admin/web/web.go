@@ -208,7 +208,7 @@ func files() http.HandlerFunc {
 	server := http.FileServerFS(static)
 	return func(w http.ResponseWriter, r *http.Request) {
 		etag, ok := etags()[r.URL.Path]
-		if !ok || r.Method != http.MethodGet && r.Method != http.MethodHead {
+		if !ok || (r.Method != http.MethodGet && r.Method != http.MethodHead) {
 			http.NotFound(w, r)
 			return
 		}

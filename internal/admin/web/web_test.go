@@ -102,7 +102,8 @@ func with(h http.Header, name, value string) http.Header {
 // TestEveryRoute tries each route of the public API as each kind of caller.
 func TestEveryRoute(t *testing.T) {
 	s := newSite(t)
-	admin, left := s.logIn(cluster.UserAdministrator), s.logIn(cluster.UserAdministrator)
+	admin := s.logIn(cluster.UserAdministrator)
+	left := s.logIn(cluster.UserAdministrator)
 	s.send("DELETE /v1/session", "", left)
 	reads := func(rt apiserver.Route) bool {
 		return strings.HasPrefix(rt.Pattern, "GET ") && rt.Right != right.Data
@@ -132,7 +133,7 @@ func TestEveryRoute(t *testing.T) {
 			if tt.may != nil {
 				want = map[bool]int{true: http.StatusOK, false: http.StatusForbidden}[tt.may(rt)]
 			}
-			if w := s.send(rt.Pattern, "", tt.header); w.Code != want || want == http.StatusOK && w.Body.String() != tt.as {
+			if w := s.send(rt.Pattern, "", tt.header); w.Code != want || (want == http.StatusOK && w.Body.String() != tt.as) {
 				t.Errorf("%s: %s: %d %s, want %d", name, rt.Pattern, w.Code, w.Body, want)
 			}
 		}
@@ -155,7 +156,8 @@ func TestViewersSeeNoPasswords(t *testing.T) {
 		apiserver.Handle(api.OpEvents, func(context.Context, api.EventOptions) ([]event.Event, error) { return s.state.Events, nil }),
 		apiserver.Handle(api.Declare[api.None, *config.Spec]("GET /v1/config", right.Read), func(context.Context, api.None) (*config.Spec, error) { return s.state.Spec(), nil }),
 	})
-	viewer, admin := s.send("GET /v1/config", "", s.token(cluster.UserViewer)), s.send("GET /v1/config", "", s.token(cluster.UserAdministrator))
+	viewer := s.send("GET /v1/config", "", s.token(cluster.UserViewer))
+	admin := s.send("GET /v1/config", "", s.token(cluster.UserAdministrator))
 	if want := `{"name":"a","fence":{"agent":"fence_ipmilan","with":["ip=10.0.9.1","password=[hidden]","community=[hidden]"]}}`; !strings.Contains(viewer.Body.String(), want) {
 		t.Errorf("a viewer gets %s", viewer.Body)
 	}
@@ -250,8 +252,10 @@ func TestClusterCertificates(t *testing.T) {
 			}
 			return cert.Leaf.Raw
 		}
-		a, b := ca.node("10.0.0.1", "a"), ca.node("10.0.0.2", "b")
-		own, floating := get(a, "", "10.0.0.1", "10.0.0.1"), get(a, "", "10.0.0.50", "10.0.0.50")
+		a := ca.node("10.0.0.1", "a")
+		b := ca.node("10.0.0.2", "b")
+		own := get(a, "", "10.0.0.1", "10.0.0.1")
+		floating := get(a, "", "10.0.0.50", "10.0.0.50")
 		time.Sleep(24 * time.Hour)
 		if !bytes.Equal(own, get(ca.node("10.0.0.1", "a"), "a", "192.168.0.1", "a")) {
 			t.Error("a restart changes the certificate")
@@ -265,7 +269,8 @@ func TestClusterCertificates(t *testing.T) {
 }
 
 func TestOwnCertificate(t *testing.T) {
-	c, other := newIssuer(t).node("10.0.0.2", "b", "localhost"), newIssuer(t)
+	c := newIssuer(t).node("10.0.0.2", "b", "localhost")
+	other := newIssuer(t)
 	c.File = filepath.Join(t.TempDir(), "web.pem")
 	c.KeyFile = c.File
 	if err := c.Reload(); err == nil || c.Host() != "10.0.0.2" {

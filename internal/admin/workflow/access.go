@@ -96,7 +96,7 @@ func errNoLeaderToReplace(s *api.Status) error {
 // isRunning reports whether a node shows a sign of life. An expired certificate is none, because a
 // witness that has one must be replaced.
 func isRunning(n *api.NodeStatus) bool {
-	return n.Connected || n.State != api.NodeSilent && n.State != api.NodeExpired
+	return n.Connected || (n.State != api.NodeSilent && n.State != api.NodeExpired)
 }
 
 // CheckLost returns an error if a node is running, or may have the only copy of recent data. It is
@@ -140,7 +140,7 @@ func (a Access) mayReplace(ctx context.Context, node string) error {
 	return a.await(ctx, func(s *api.Status) (string, error) {
 		var need []string
 		for _, v := range s.Volumes {
-			if v.Group == "" && slices.Contains(v.Members, node) && (v.Leader == "" || v.OneCopy && v.Leader == node) {
+			if v.Group == "" && slices.Contains(v.Members, node) && (v.Leader == "" || (v.OneCopy && v.Leader == node)) {
 				need = append(need, v.Name)
 			}
 		}
@@ -234,7 +234,8 @@ func (a Access) Revoke(ctx context.Context, serial string, o api.RevokeOptions) 
 	if o.DryRun {
 		serials := []string{res.Serial}
 		for _, c := range s.Descendants(res.Serial) {
-			serials, res.Also = append(serials, c.Serial), append(res.Also, c.Serial+" ("+c.Name+")")
+			serials = append(serials, c.Serial)
+			res.Also = append(res.Also, c.Serial+" ("+c.Name+")")
 		}
 		res.Also = append(res.Also, namesOf(s.UsersOf(serials), func(name string) string { return "user " + name })...)
 		return res, nil

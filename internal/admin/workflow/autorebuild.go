@@ -42,7 +42,8 @@ func AutomaticRebuilds(state *cluster.State, s *api.Status, keptFree uint64) (al
 			if len(v.DataMembers()) < 3 {
 				continue // the only other copy may have damage that no scrub has found yet
 			}
-			r.Discard, r.Why = true, r.Why+"; the damaged files are deleted because both copies do not fit"
+			r.Discard = true
+			r.Why = r.Why + "; the damaged files are deleted because both copies do not fit"
 		}
 		all = append(all, r)
 	}
@@ -92,16 +93,16 @@ func othersHealthy(state *cluster.State, s *api.Status, v *cluster.Volume, vs *a
 	}
 	for _, m := range v.Members {
 		n := s.NodeNamed(state.NodeName(m))
-		if n == nil || n.State != api.NodeSelf && n.State != api.NodeAnswers {
+		if n == nil || (n.State != api.NodeSelf && n.State != api.NodeAnswers) {
 			return false // a node that does not respond cannot report damage
 		}
 		if n.Name == bad {
 			continue
 		}
 		healthy := func(r api.ReplicaStatus) bool {
-			return r.ID == m && r.Active && !r.Learner && (durable.IsWitness(m) || r.InSync && !r.FullCopy)
+			return r.ID == m && r.Active && !r.Learner && (durable.IsWitness(m) || (r.InSync && !r.FullCopy))
 		}
-		if d := n.Disk(v.Spec.Disk); d != nil && d.Failed || slices.ContainsFunc(n.Faults, inDoubt) || !slices.ContainsFunc(vs.Replicas, healthy) {
+		if d := n.Disk(v.Spec.Disk); (d != nil && d.Failed) || slices.ContainsFunc(n.Faults, inDoubt) || !slices.ContainsFunc(vs.Replicas, healthy) {
 			return false
 		}
 	}

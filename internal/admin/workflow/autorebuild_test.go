@@ -35,7 +35,8 @@ func TestAutomaticRebuilds(t *testing.T) {
 		{"no space for both", discard, func(_ *cluster.Volume, s *api.Status, _ *api.VolumeStatus) { s.Nodes[2].Disks[0].FreeBytes = 99 }},
 		{"both would use up the reserve", discard, func(v *cluster.Volume, _ *api.Status, _ *api.VolumeStatus) { v.Spec.Reserve = 450 }},
 		{"no space, and only one other copy", wait, func(v *cluster.Volume, s *api.Status, _ *api.VolumeStatus) {
-			v.Members, s.Nodes[2].Disks[0].FreeBytes = []uint64{1, 3}, 99
+			v.Members = []uint64{1, 3}
+			s.Nodes[2].Disks[0].FreeBytes = 99
 		}},
 		{"the others have lost blocks", wait, func(_ *cluster.Volume, _ *api.Status, vs *api.VolumeStatus) { vs.LostFiles = make([]api.LostFile, 1) }},
 		{"another cause", wait, func(_ *cluster.Volume, _ *api.Status, vs *api.VolumeStatus) { vs.Faults[0].Corrupt = false }},
@@ -74,7 +75,8 @@ func TestAutomaticRebuilds(t *testing.T) {
 		tt.change(v, s, vs)
 		got := wait
 		for _, r := range AutomaticRebuilds(state, s, 0) {
-			if got = keep; r.Discard {
+			got = keep
+			if r.Discard {
 				got = discard
 			}
 		}

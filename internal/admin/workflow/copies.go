@@ -29,7 +29,8 @@ func (w Volumes) rankCopies(ctx context.Context, state *cluster.State, next *con
 		cost := func(node uint64) (sum int) {
 			name := state.NodeName(node)
 			for _, flaw := range append(copyFlaws(status, seen, name), slices.Index(spec.Prefer, name) != 0, name != seen.Leader) {
-				if sum *= 2; flaw {
+				sum *= 2
+				if flaw {
 					sum++
 				}
 			}
@@ -38,7 +39,8 @@ func (w Volumes) rankCopies(ctx context.Context, state *cluster.State, next *con
 		best := state.Ranked(v.Resource(), v.DataMembers())
 		slices.SortStableFunc(best, func(a, b uint64) int { return cost(a) - cost(b) })
 		all[spec.Name] = best
-		if v.Members = state.MembersKeeping(&v, best); len(v.Members) > 0 {
+		v.Members = state.MembersKeeping(&v, best)
+		if len(v.Members) > 0 {
 			dropped := slices.DeleteFunc(was.DataMembers(), func(n uint64) bool { return slices.Contains(v.Members, n) })
 			c.Warnings = append(c.Warnings, fmt.Sprintf("volume %s will be kept on %s, and deleted from %s; to choose the nodes, use `holdfast volume set %[1]s --nodes NAMES`",
 				spec.Name, api.List(namesOf(v.DataMembers(), state.NodeName)), api.List(namesOf(dropped, state.NodeName))))

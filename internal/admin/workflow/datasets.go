@@ -63,7 +63,8 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 		default:
 			apiserver.Progress(ctx, fmt.Sprintf("%s of %s is stalled: %s", op.Kind, path, op.Stalled))
 		}
-		if wait.Pause(ctx, pause); ctx.Err() != nil {
+		wait.Pause(ctx, pause)
+		if ctx.Err() != nil {
 			return api.Errorf(http.StatusServiceUnavailable, "the node is stopping, and it continues in the background")
 		}
 	}

@@ -110,7 +110,8 @@ func (w Volumes) commitExport(ctx context.Context, before *config.VolumeSpec, se
 	if err != nil {
 		return c, err
 	}
-	if c.Changes = before.DiffExport(set.Path, set.Export); set.Add {
+	c.Changes = before.DiffExport(set.Path, set.Export)
+	if set.Add {
 		c.Mount = before.MountCommand(set.Path)
 	}
 	if exports, err := set.Result(before); err == nil { // checkExport has reported any error

@@ -94,7 +94,7 @@ func (w Groups) Recover(ctx context.Context, name string, q api.GroupRecoverRequ
 	case q.RolledBack == (q.On != ""):
 		return api.Change{}, invalid("specify either --on or --rolled-back")
 	case q.RolledBack:
-	case n == nil || !isBehind(g, n) && !(g.Unproven() && s.MayRun(g, n.Number)):
+	case n == nil || (!isBehind(g, n) && !(g.Unproven() && s.MayRun(g, n.Number))):
 		return api.Change{}, invalid("node %q is not known to have an outdated copy: specify a node that does with --on", q.On)
 	default:
 		set.Accept = n.Number
@@ -172,7 +172,8 @@ func (w Groups) awaitGroup(ctx context.Context, name string, want api.GroupState
 
 // awaitRunning waits until a group is running, on the node on if that is set.
 func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupStatus, error) {
-	began, running := time.Now(), sync.OnceValue(time.Now)
+	began := time.Now()
+	running := sync.OnceValue(time.Now)
 	return w.awaitGroup(ctx, name, api.GroupRunning, func(g *api.GroupStatus) (string, error) {
 		if g.State == api.GroupRunning && (on == "" || g.Node == on) {
 			began = running()

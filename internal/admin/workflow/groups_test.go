@@ -16,7 +16,9 @@ func TestGroupProgress(t *testing.T) {
 		"group web is stopping on node b": {State: api.GroupStopping},
 		"group web: it is busy":           {State: api.GroupStopping, Problem: "it is busy"},
 	} {
-		if g.Name, g.Node = "web", "b"; groupProgress(&g) != want {
+		g.Name = "web"
+		g.Node = "b"
+		if groupProgress(&g) != want {
 			t.Errorf("got %q, want %q", groupProgress(&g), want)
 		}
 	}

@@ -118,7 +118,7 @@ func TestFinalizeUpgrade(t *testing.T) {
 			if len(f.done) > 0 {
 				got = f.done[0].RaiseVersion.To
 			}
-			if got != tt.want || (err != nil) != (tt.refusal != "") || err != nil && !strings.Contains(err.Error(), tt.refusal) {
+			if got != tt.want || (err != nil) != (tt.refusal != "") || (err != nil && !strings.Contains(err.Error(), tt.refusal)) {
 				t.Errorf("raised to %d: %v", got, err)
 			}
 		})

@@ -173,7 +173,8 @@ func wrongCopies(res api.CheckResult, named string) ([]string, error) {
 
 // rebuild discards a node's replica, and waits until the new one is in sync.
 func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node string, discard bool) error {
-	volume, why := check.Volume, "it differs from the others"
+	volume := check.Volume
+	why := "it differs from the others"
 	if slices.Contains(check.Damaged(), node) {
 		why = "it is damaged"
 	}
@@ -204,7 +205,7 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 		if discarded = len(v.Rebuild) == 0 && len(v.Former) == 0; !was || !discarded {
 			return "waiting for node " + node + " to discard its copy", nil
 		}
-		if n := state.NodeNamed(node); wasLeaving || n != nil && !slices.Contains(v.Members, n.Number) && len(v.DataMembers()) >= v.Spec.Copies {
+		if n := state.NodeNamed(node); wasLeaving || (n != nil && !slices.Contains(v.Members, n.Number) && len(v.DataMembers()) >= v.Spec.Copies) {
 			return "", nil // the node will get no new copy
 		}
 		if now := s.Volume(volume); now != nil {

@@ -52,7 +52,7 @@ func TestWrongCopies(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := wrongCopies(tt.res, tt.named)
-			if !slices.Equal(got, tt.want) || (err == nil) != (tt.err == "") || err != nil && !strings.Contains(err.Error(), tt.err) {
+			if !slices.Equal(got, tt.want) || (err == nil) != (tt.err == "") || (err != nil && !strings.Contains(err.Error(), tt.err)) {
 				t.Errorf("%v, %v", got, err)
 			}
 		})
@@ -72,7 +72,8 @@ const rebuildQueries = 5
 
 func (r *rebuilder) onLeader(_ context.Context, _ *api.Operation, _ string, options, result any) error {
 	if q, ok := options.(api.MoveRequest); ok {
-		r.steps, r.leader = append(r.steps, "move to "+q.To), q.To
+		r.steps = append(r.steps, "move to "+q.To)
+		r.leader = q.To
 		return nil
 	}
 	r.steps = append(r.steps, "check")

@@ -27,7 +27,8 @@ func (w Volumes) checkServe(ctx context.Context, force bool, specs ...*config.Vo
 		return nil, nil
 	}
 	for some := range slices.Chunk(specs, maxConcurrentChecks) {
-		found, errs := make([][]string, len(some)), make([]error, len(some))
+		found := make([][]string, len(some))
+		errs := make([]error, len(some))
 		var all sync.WaitGroup
 		for i, spec := range some {
 			all.Go(func() { found[i], errs[i] = w.askServe(ctx, spec) })

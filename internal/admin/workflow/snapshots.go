@@ -61,7 +61,8 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 	}
 	w.record(ctx, name, "snapshot %s of %s was taken%s", create.Name, where, lock)
 	taken, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{Path: q.Path, Name: create.Name})
-	if err = cmp.Or(w.publishLock(ctx, name, q.LockedUntil), err); err != nil {
+	err = cmp.Or(w.publishLock(ctx, name, q.LockedUntil), err)
+	if err != nil {
 		return nil, fmt.Errorf("snapshot %s was taken, but %w", create.Name, err)
 	}
 	if !q.LockedUntil.IsZero() {
@@ -276,10 +277,14 @@ func (w Volumes) Clone(ctx context.Context, name string, q api.CloneRequest) (ap
 		return api.Change{}, err
 	}
 	e := config.NewExport(q.To)
-	e.Quota, e.Limit, e.Audit, e.Claim = q.Quota, q.Limit, q.Audit, q.Claim
+	e.Quota = q.Quota
+	e.Limit = q.Limit
+	e.Audit = q.Audit
+	e.Claim = q.Claim
 	source := v.Spec.Export(q.Path)
 	e.InheritAudit(source, v.Spec.ExportOf(q.To))
-	if e.Clients = q.Clients; len(e.Clients) == 0 {
+	e.Clients = q.Clients
+	if len(e.Clients) == 0 {
 		if source == nil {
 			return api.Change{}, invalid("%s is not exported, so specify which clients may mount the clone (--client)", q.Path)
 		}

@@ -137,7 +137,7 @@ func standbyRefusal(s *api.Status, node string) error {
 func complete(s *api.Status, volumes []string) bool {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		lacks := func(r api.ReplicaStatus) bool { return r.Learner || !r.Active || !r.InSync && !r.Witness }
+		lacks := func(r api.ReplicaStatus) bool { return r.Learner || !r.Active || (!r.InSync && !r.Witness) }
 		if slices.Contains(volumes, v.Name) && (len(v.Replicas) == 0 || slices.ContainsFunc(v.Replicas, lacks)) {
 			return false
 		}
@@ -177,7 +177,8 @@ func withoutStandby(s api.Status) *api.Status {
 // stillNeeded lists what must still happen before a node in standby can be stopped. It omits the
 // volumes and groups that had no successor beforehand, which only a forced request allows.
 func stillNeeded(before, s *api.Status, node string, may hurtBy) []string {
-	stuck, accepted := report.HurtByStandby(before, node), may(before, node)
+	stuck := report.HurtByStandby(before, node)
+	accepted := may(before, node)
 	var waits []string
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
@@ -194,7 +195,8 @@ func stillNeeded(before, s *api.Status, node string, may hurtBy) []string {
 	}
 	moving := *s
 	moving.Groups = slices.DeleteFunc(slices.Clone(s.Groups), func(g api.GroupStatus) bool { return slices.Contains(stuck, g.Name) })
-	if waits = append(waits, groupsLeave(before, &moving, node)...); len(waits) > 0 {
+	waits = append(waits, groupsLeave(before, &moving, node)...)
+	if len(waits) > 0 {
 		return waits
 	}
 	for _, name := range may(s, node) {

@@ -58,10 +58,23 @@ func TestRollAwaitsGroups(t *testing.T) {
 	}{
 		{"still there", func(*api.GroupStatus) {}, false, true},
 		{"moved", func(g *api.GroupStatus) { g.Node = "b" }, true, true},
-		{"failing elsewhere", func(g *api.GroupStatus) { g.Node, g.State = "b", api.GroupStopping }, false, false},
-		{"failed everywhere", func(g *api.GroupStatus) { g.Node, g.State, g.Stuck = "", api.GroupWaiting, true }, false, false},
-		{"cannot return", func(g *api.GroupStatus) { g.Node, g.EligibleNodes = "b", []string{"b"} }, true, false},
-		{"stopped by a person", func(g *api.GroupStatus) { g.Node, g.State = "", api.GroupOff }, true, true},
+		{"failing elsewhere", func(g *api.GroupStatus) {
+			g.Node = "b"
+			g.State = api.GroupStopping
+		}, false, false},
+		{"failed everywhere", func(g *api.GroupStatus) {
+			g.Node = ""
+			g.State = api.GroupWaiting
+			g.Stuck = true
+		}, false, false},
+		{"cannot return", func(g *api.GroupStatus) {
+			g.Node = "b"
+			g.EligibleNodes = []string{"b"}
+		}, true, false},
+		{"stopped by a person", func(g *api.GroupStatus) {
+			g.Node = ""
+			g.State = api.GroupOff
+		}, true, true},
 	} {
 		s, g := withGroup()
 		c.change(g)
@@ -74,8 +87,10 @@ func TestRollAwaitsGroups(t *testing.T) {
 // TestNothingToWaitFor distinguishes a volume that needs another node from a volume whose replica
 // is catching up.
 func TestNothingToWaitFor(t *testing.T) {
-	a, b := api.ReplicaStatus{Node: "a", Active: true, InSync: true}, api.ReplicaStatus{Node: "b", Active: true, InSync: true}
-	late, w := api.ReplicaStatus{Node: "b", Active: true}, api.ReplicaStatus{Node: "w", Witness: true}
+	a := api.ReplicaStatus{Node: "a", Active: true, InSync: true}
+	b := api.ReplicaStatus{Node: "b", Active: true, InSync: true}
+	late := api.ReplicaStatus{Node: "b", Active: true}
+	w := api.ReplicaStatus{Node: "w", Witness: true}
 	for name, tt := range map[string]struct {
 		replicas []api.ReplicaStatus
 		want     bool

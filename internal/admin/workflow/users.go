@@ -72,7 +72,8 @@ func (u Users) Set(ctx context.Context, name string, q api.UserRequest) (api.Use
 	if q.Name != "" && q.Name != name {
 		return api.UserResult{}, invalid("a user cannot be renamed: add the new user and remove the old one")
 	}
-	if q.Name = name; q == (api.UserRequest{Name: name}) {
+	q.Name = name
+	if q == (api.UserRequest{Name: name}) {
 		return api.UserResult{}, invalid("specify a new role, password or token")
 	}
 	return u.set(ctx, q, false)
@@ -83,7 +84,7 @@ func (u Users) set(ctx context.Context, q api.UserRequest, add bool) (res api.Us
 	switch {
 	case q.Token && q.Password != "":
 		return res, invalid("a user has either a password or a token")
-	case q.Lifetime < 0 || q.Lifetime > 0 && !q.Token:
+	case q.Lifetime < 0 || (q.Lifetime > 0 && !q.Token):
 		return res, invalid("a lifetime must be positive, and applies only to a new token")
 	case q.ChosenToken != "" && !q.Token:
 		return res, invalid("chosen_token requires token")

@@ -105,7 +105,8 @@ func (w Volumes) Create(ctx context.Context, q api.VolumeRequest) (api.Change, e
 	}
 	warnings, err := w.checkServe(ctx, q.Force, &q.Spec)
 	var c api.Change
-	if q.TakeOver = ""; err == nil && len(q.Spec.Backups) > 0 {
+	q.TakeOver = ""
+	if err == nil && len(q.Spec.Backups) > 0 {
 		var state *cluster.State
 		if state, err = w.Cluster.State(ctx); err == nil {
 			err = w.checkBackups(ctx, state, &q, &c)
@@ -122,7 +123,8 @@ func (w Volumes) Create(ctx context.Context, q api.VolumeRequest) (api.Change, e
 	if err == nil && extendsLock(new(config.VolumeSpec), q.Spec.Exports...) {
 		warnings = append(warnings, w.lockWarnings(ctx)...)
 	}
-	c.NewAddresses, c.Warnings = []string{q.Spec.Name}, warnings
+	c.NewAddresses = []string{q.Spec.Name}
+	c.Warnings = warnings
 	return c, err
 }
 
@@ -214,7 +216,8 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 	if text, _ := json.Marshal(&q.Spec); bytes.Contains(text, []byte("=[hidden]")) || bytes.Contains(text, []byte(`[hidden]"`)) {
 		return api.Change{}, invalid("the configuration has [hidden] in place of a secret, because a read-only credential exported it: export it as an administrator")
 	}
-	old, next := state.Spec(), &cmd.ApplySpec.Spec
+	old := state.Spec()
+	next := &cmd.ApplySpec.Spec
 	gone := slices.DeleteFunc(namesOf(old.Volumes, func(v config.VolumeSpec) string { return v.Name }), func(name string) bool { return next.Volume(name) != nil })
 	if len(gone) > 0 && !q.Delete {
 		return api.Change{}, invalid("the file is missing %s: add --delete to delete missing volumes with all their data, or see `holdfast config show` to keep them", api.List(gone))
@@ -227,7 +230,8 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 	c, err := w.plan(ctx, old, next, q.Force)
 	c.Revision = state.Revision
 	if err == nil {
-		if c.Findings = w.inspect(ctx, old, next); !q.Force {
+		c.Findings = w.inspect(ctx, old, next)
+		if !q.Force {
 			err = refuseProblems(c.Findings)
 		}
 	}
@@ -273,7 +277,8 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 		if was := old.Volume(v.Name); v.NeedsSwitch() && (was == nil || was.Parked()) {
 			continue // the old server may still have its address
 		} else if was == nil || was.MountAddr() != v.MountAddr() || !was.Address.Equal(&v.Address) || was.NodePort != v.NodePort {
-			moved, c.NewAddresses = append(moved, v), append(c.NewAddresses, v.Name)
+			moved = append(moved, v)
+			c.NewAddresses = append(c.NewAddresses, v.Name)
 		}
 	}
 	c.Warnings, err = w.checkServe(ctx, force, moved...)

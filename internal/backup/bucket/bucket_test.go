@@ -74,7 +74,8 @@ func TestDirHangs(t *testing.T) {
 			t.Errorf("the calls took %v", took)
 		}
 		close(back)
-		if synctest.Wait(); call() != nil {
+		synctest.Wait()
+		if call() != nil {
 			t.Error("a call fails after the directory is back")
 		}
 	})

@@ -34,7 +34,8 @@ var stuck = struct {
 func (d Dir) addStuck(n int) int {
 	stuck.Lock()
 	defer stuck.Unlock()
-	if n += stuck.calls[d]; n == 0 {
+	n += stuck.calls[d]
+	if n == 0 {
 		delete(stuck.calls, d)
 	} else {
 		stuck.calls[d] = n
@@ -55,14 +56,16 @@ func abandonable[T any](ctx context.Context, d Dir, f func() (T, error)) (none T
 		return none, hung()
 	}
 	var v T
-	done, late := make(chan error, 1), make(chan struct{})
+	done := make(chan error, 1)
+	late := make(chan struct{})
 	timer := time.AfterFunc(requestTimeout, func() {
 		d.addStuck(1)
 		close(late)
 	})
 	go func() {
 		var err error
-		if v, err = f(); !timer.Stop() {
+		v, err = f()
+		if !timer.Stop() {
 			d.addStuck(-1)
 		}
 		done <- err
@@ -101,7 +104,8 @@ func (d Dir) put(file string, data []byte) error {
 	if _, err = f.Write(data); err == nil {
 		err = f.Sync()
 	}
-	if err = errors.Join(err, f.Close()); err == nil {
+	err = errors.Join(err, f.Close())
+	if err == nil {
 		err = os.Rename(f.Name(), file)
 	}
 	if err != nil {

@@ -87,11 +87,13 @@ func parseCredentials(text string) (*credentials.Credentials, error) {
 	values := map[string]string{}
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(line, "=")
-		if key = strings.ToLower(strings.TrimSpace(key)); values[key] == "" {
+		key = strings.ToLower(strings.TrimSpace(key))
+		if values[key] == "" {
 			values[key] = strings.TrimSpace(value)
 		}
 	}
-	id, secret := values["aws_access_key_id"], values["aws_secret_access_key"]
+	id := values["aws_access_key_id"]
+	secret := values["aws_secret_access_key"]
 	if id == "" || secret == "" {
 		return nil, errors.New("the credentials file needs the lines aws_access_key_id=ID and aws_secret_access_key=SECRET")
 	}

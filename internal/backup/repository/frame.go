@@ -132,9 +132,14 @@ func (p *packer) send(ctx context.Context) error {
 	if err := p.wait(); err != nil || len(p.object) == 0 {
 		return err
 	}
-	name, object, done := p.id.in(packsDir), p.object, make(chan error, 1)
-	p.id, p.object, p.upload = objectID{}, nil, done
-	if p.s.added += uint64(len(object)); p.spare {
+	name := p.id.in(packsDir)
+	object := p.object
+	done := make(chan error, 1)
+	p.id = objectID{}
+	p.object = nil
+	p.upload = done
+	p.s.added += uint64(len(object))
+	if p.spare {
 		p.s.added += uint64(len(object))
 	}
 	go func() {
@@ -150,7 +155,8 @@ func (p *packer) send(ctx context.Context) error {
 // wait waits for the running upload. It must be called before the packer is dropped.
 func (p *packer) wait() (err error) {
 	if p.upload != nil {
-		err, p.upload = <-p.upload, nil
+		err = <-p.upload
+		p.upload = nil
 	}
 	return err
 }
@@ -186,7 +192,9 @@ func (c *cache[K, V]) get(key K) (V, bool) {
 
 func (c *cache[K, V]) put(key K, value V, bytes int) {
 	if c.young == nil || c.bytes > c.limit {
-		c.old, c.young, c.bytes = c.young, map[K]sized[V]{}, 0
+		c.old = c.young
+		c.young = map[K]sized[V]{}
+		c.bytes = 0
 	}
 	c.young[key] = sized[V]{value, bytes}
 	c.bytes += bytes
@@ -236,7 +244,8 @@ func (f *frameReader) read(ctx context.Context, at place, guess int) ([]byte, er
 func (f *frameReader) readFrom(ctx context.Context, name string, off, guess int) ([]byte, error) {
 	var b []byte
 	if w, ok := f.windows.get(name); ok && off >= w.off && off <= w.off+len(w.data) {
-		b, guess = w.data[off-w.off:], max(guess, min(2*len(w.data), readAheadBytes))
+		b = w.data[off-w.off:]
+		guess = max(guess, min(2*len(w.data), readAheadBytes))
 	}
 	// The first request finds the length, if the frame is longer than guessed.
 	for try := 0; try < 2 && frameBytes(b) > len(b); try++ {
@@ -286,7 +295,9 @@ func (w *dataWriter) write(ctx context.Context, k key, data []byte, yield func(r
 		n := min(len(data), w.s.r.limits.frame-len(w.frame))
 		e := record{key: k, len: uint64(n), at: w.next(), skip: uint32(len(w.frame))}
 		w.totals[e.at.Pack] += e.len
-		w.frame, data, k.off = append(w.frame, data[:n]...), data[n:], k.off+e.len
+		w.frame = append(w.frame, data[:n]...)
+		data = data[n:]
+		k.off = k.off + e.len
 		if err := yield(e); err != nil {
 			return err
 		}

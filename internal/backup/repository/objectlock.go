@@ -31,7 +31,8 @@ func (s *Session) Lock(ctx context.Context, until time.Time, lock bucket.LockFun
 			if err := m.markBackup(ctx, *b); err != nil && !errors.Is(err, ErrDamaged) {
 				return err
 			}
-			if m.add(b.Manifest, true); !locked {
+			m.add(b.Manifest, true)
+			if !locked {
 				due = append(due, b)
 			}
 		}

@@ -12,7 +12,9 @@ import (
 // TestLock destroys every object whose lock is too short after each backup, and restores all
 // backups from the rest.
 func TestLock(t *testing.T) {
-	ctx, h, b := t.Context(), newHistory(1), newMemory()
+	ctx := t.Context()
+	h := newHistory(1)
+	b := newMemory()
 	var mu sync.Mutex
 	locks, fail := map[string]time.Time{}, false
 	var renewed int

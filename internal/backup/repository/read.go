@@ -38,7 +38,7 @@ func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
 	for i, b := range slices.Backward(all) {
 		// Among the other backups the order decides, because a clock may have been wrong.
 		outdated := b.AsIs && slices.ContainsFunc(all[:i], func(earlier Backup) bool { return earlier.Time.After(b.Time) })
-		if name == "" && !outdated || b.Name == name {
+		if (name == "" && !outdated) || b.Name == name {
 			m, err := r.readManifest(ctx, b.Manifest)
 			return &Reader{Backup: b, Source: m.Source, trees: m.Exports, f: r.newFrameReader()}, err
 		}
@@ -108,7 +108,8 @@ func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes
 		return err
 	}
 	w.yield = yield
-	if w.path = []string{sel.Export, sel.Path}; sel.As == "" {
+	w.path = []string{sel.Export, sel.Path}
+	if sel.As == "" {
 		err = w.file(ctx, top, 0, "")
 	} else if err = w.emit(ctx, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: schema.RootID, Attr: snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o700}}, nil); err == nil {
 		w.shift = 1 // makes room for that directory
@@ -151,7 +152,8 @@ func (rd *Reader) find(ctx context.Context, sel Selection) (w *walker, id schema
 	}
 	id = schema.RootID
 	for _, name := range strings.FieldsFunc(sel.Path, func(r rune) bool { return r == '/' }) {
-		records, want := rd.f.scan(ctx, w.stack, id, id), key{id: id, kind: kindEntry, name: name}
+		records := rd.f.scan(ctx, w.stack, id, id)
+		want := key{id: id, kind: kindEntry, name: name}
 		r, err := records()
 		for err == nil && r != nil && r.compare(&want) < 0 {
 			r, err = records()
@@ -230,7 +232,7 @@ func (w *walker) file(ctx context.Context, id, parent schema.FileID, name string
 	if err != nil {
 		return w.lose(Loss{Kind: LostFile, Err: err})
 	}
-	if seen := w.visit(id); w.above[id] || seen && n.attr.Type == schema.TypeDir {
+	if seen := w.visit(id); w.above[id] || (seen && n.attr.Type == schema.TypeDir) {
 		return w.lose(Loss{Kind: LostFile, Err: damaged("the directory has two names")})
 	} else if seen {
 		for _, l := range w.holes[id] {
@@ -246,7 +248,8 @@ func (w *walker) file(ctx context.Context, id, parent schema.FileID, name string
 		return err
 	}
 	if n.attr.Type == schema.TypeDir {
-		w.dirs, w.above[id] = append(w.dirs, directory{id: id, depth: len(w.path), records: records}), true
+		w.dirs = append(w.dirs, directory{id: id, depth: len(w.path), records: records})
+		w.above[id] = true
 		return nil
 	}
 	loseData := func(from, to uint64, err error) error {
@@ -263,7 +266,8 @@ func (w *walker) file(ctx context.Context, id, parent schema.FileID, name string
 		} else if r.kind != kindExtent || r.end() > n.attr.Size {
 			return damaged("the file has a stray record")
 		}
-		if end = r.end(); r.skip == skipLost {
+		end = r.end()
+		if r.skip == skipLost {
 			return loseData(r.off, end, errLostInVolume)
 		}
 		return loseData(r.off, end, w.emit(ctx, snapdiff.Change{Kind: snapdiff.ChangeData, ID: id + w.shift, Off: r.off, Len: r.len}, r))
@@ -306,7 +310,8 @@ func (w *walker) visit(id schema.FileID) bool {
 	if len(w.seen) == maxSeenWords {
 		clear(w.seen)
 	}
-	word, bit := w.seen[id/64], uint64(1)<<(id%64)
+	word := w.seen[id/64]
+	bit := uint64(1) << (id % 64)
 	w.seen[id/64] = word | bit
 	return word&bit != 0
 }
@@ -314,14 +319,16 @@ func (w *walker) visit(id schema.FileID) bool {
 // step visits the next entry of the innermost directory, reads more of them, or leaves it.
 func (w *walker) step(ctx context.Context) error {
 	d := &w.dirs[len(w.dirs)-1]
-	switch w.path = w.path[:d.depth]; {
+	w.path = w.path[:d.depth]
+	switch {
 	case w.unloaded == len(w.dirs):
 		w.unloaded--
 		return w.reload(ctx, d)
 	case len(d.entries) > 0:
 		e := d.entries[0]
 		d.visited++
-		d.entries, w.path = d.entries[1:], append(w.path, e.name)
+		d.entries = d.entries[1:]
+		w.path = append(w.path, e.name)
 		return w.file(ctx, e.child, d.id+w.shift, e.name)
 	case d.records == nil:
 		w.release(d)
@@ -344,7 +351,8 @@ func (w *walker) step(ctx context.Context) error {
 	}
 
 	d.before += d.count
-	d.count, d.visited = len(d.entries), 0
+	d.count = len(d.entries)
+	d.visited = 0
 	w.hold(d)
 	return context.Cause(ctx)
 }
@@ -366,7 +374,8 @@ func (w *walker) hold(d *directory) {
 // release drops the page of a directory.
 func (w *walker) release(d *directory) {
 	w.held -= d.bytes
-	d.entries, d.bytes = nil, 0
+	d.entries = nil
+	d.bytes = 0
 }
 
 // unload frees the memory of an outer directory until the walk returns to it. Otherwise nested
@@ -422,7 +431,8 @@ func (w *walker) emit(ctx context.Context, c snapdiff.Change, extent *record) (e
 		}
 	}
 	if applied {
-		if w.done = (Position{w.done.Changes + 1, w.losses}); w.done.Changes == w.after.Changes && w.done != w.after {
+		w.done = (Position{w.done.Changes + 1, w.losses})
+		if w.done.Changes == w.after.Changes && w.done != w.after {
 			return ErrDamageChanged
 		}
 		return nil
@@ -433,13 +443,17 @@ func (w *walker) emit(ctx context.Context, c snapdiff.Change, extent *record) (e
 			return err
 		}
 	}
-	w.batch, w.batchBytes, w.done = append(w.batch, c), w.batchBytes+size, Position{w.done.Changes + 1, w.losses}
+	w.batch = append(w.batch, c)
+	w.batchBytes = w.batchBytes + size
+	w.done = Position{w.done.Changes + 1, w.losses}
 	return nil
 }
 
 func (w *walker) flush() error {
 	batch := w.batch
-	if w.batch, w.batchBytes = batch[:0], 0; len(batch) == 0 {
+	w.batch = batch[:0]
+	w.batchBytes = 0
+	if len(batch) == 0 {
 		return nil
 	}
 	return w.yield(batch, w.done)

@@ -77,7 +77,8 @@ func (r record) clip(from, to uint64) record {
 	if r.at != (place{}) {
 		r.skip += uint32(from - r.off)
 	}
-	r.off, r.len = from, to-from
+	r.off = from
+	r.len = to - from
 	return r
 }
 
@@ -123,7 +124,8 @@ func (r *record) encode(e *xdr.Encoder) {
 	case kindInode:
 		e.Uint64(r.cut)
 		e.Bool(r.wipe)
-		if e.Bool(r.attr != nil); r.attr != nil {
+		e.Bool(r.attr != nil)
+		if r.attr != nil {
 			encodeAttr(e, r.attr)
 		}
 	case kindEntry:
@@ -168,7 +170,8 @@ func encodeAttr(e *xdr.Encoder, a *snapdiff.FileAttr) {
 		e.String(string(a.DefaultACL))
 	}
 	e.Uint64(uint64(a.Ino))
-	if e.Uint32(a.Gen); typ&withFormer != 0 {
+	e.Uint32(a.Gen)
+	if typ&withFormer != 0 {
 		e.String(string(a.Former))
 	}
 }
@@ -200,7 +203,8 @@ func decodeBlock(b []byte) (all []record, err error) {
 		r := record{key: decodeKey(d)}
 		switch r.kind {
 		case kindInode:
-			if r.cut, r.wipe = d.Uint64(), d.Bool(); d.Bool() {
+			r.cut, r.wipe = d.Uint64(), d.Bool()
+			if d.Bool() {
 				r.attr = decodeAttr(d)
 			}
 		case kindEntry:
@@ -245,9 +249,9 @@ func (o *overlay) next() (_ *record, err error) {
 	}
 	old, r := o.old, o.new
 	switch {
-	case err != nil || old == nil && r == nil:
+	case err != nil || (old == nil && r == nil):
 		return nil, err
-	case r == nil || old != nil && old.compare(&r.key) < 0:
+	case r == nil || (old != nil && old.compare(&r.key) < 0):
 		if r != nil && old.kind == kindExtent && old.id == r.id && old.end() > r.off {
 			o.old = new(old.clip(r.off, math.MaxUint64))
 			return new(old.clip(0, r.off)), nil
@@ -256,17 +260,22 @@ func (o *overlay) next() (_ *record, err error) {
 		return old, err
 	}
 	if o.id != r.id {
-		o.id, o.covered, o.cut, o.wipe = r.id, 0, math.MaxUint64, false
+		o.id = r.id
+		o.covered = 0
+		o.cut = math.MaxUint64
+		o.wipe = false
 	}
 	if r.kind == kindExtent {
 		o.covered = r.end()
 	} else if r.kind == kindInode {
-		o.cut, o.wipe = r.cut, r.wipe
+		o.cut = r.cut
+		o.wipe = r.wipe
 	}
 	if old != nil && r.kind != kindExtent && old.key == r.key {
 		if r.kind == kindInode {
 			r = new(*r)
-			r.cut, r.wipe = min(r.cut, old.cut), r.wipe || old.wipe
+			r.cut = min(r.cut, old.cut)
+			r.wipe = r.wipe || old.wipe
 		}
 		if o.old, err = o.older(); err != nil {
 			return nil, err

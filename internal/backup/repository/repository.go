@@ -90,7 +90,8 @@ type format struct {
 }
 
 func (f format) encode(withSum bool) []byte {
-	if f.Sum = nil; withSum {
+	f.Sum = nil
+	if withSum {
 		f.Sum = checksum(nil, f.encode(false))
 	}
 	text, _ := json.Marshal(f) // none of its types can fail
@@ -116,10 +117,11 @@ func readFormat(ctx context.Context, b bucket.Bucket) (f format, bad []string, _
 		}
 		var one format
 		intact := json.Unmarshal(text, &one) == nil && one.Version == formatVersion && bytes.Equal(text, one.encode(one.Sum != nil))
-		switch newest = max(newest, one.Version); {
+		newest = max(newest, one.Version)
+		switch {
 		case intact && f.Version == 0:
 			f = one
-		case f.Version == 0 || f.Sum != nil && !bytes.Equal(text, f.encode(true)):
+		case f.Version == 0 || (f.Sum != nil && !bytes.Equal(text, f.encode(true))):
 			bad = append(bad, name)
 		}
 	}
@@ -234,7 +236,8 @@ func (r *Repository) CheckOwner(owner Owner) error {
 // used afterward.
 func (r *Repository) TakeOver(ctx context.Context, owner Owner) error {
 	f := r.format
-	f.Salt, f.Owner = cmp.Or(f.Salt, f.Owner.ID), owner
+	f.Salt = cmp.Or(f.Salt, f.Owner.ID)
+	f.Owner = owner
 	s, err := r.Claim(ctx)
 	if err == nil {
 		err = f.write(ctx, r.bucket, formatObjects)
@@ -270,7 +273,8 @@ func deriveKeys(key []byte, salt string) (cipher.AEAD, []byte, error) {
 	if key == nil {
 		return nil, nil, nil
 	}
-	if key = bytes.TrimSpace(key); len(key) < minKeyBytes {
+	key = bytes.TrimSpace(key)
+	if len(key) < minKeyBytes {
 		return nil, nil, fmt.Errorf("the key is shorter than %d characters: create one with `openssl rand -hex 32`", minKeyBytes)
 	}
 	k, err := hkdf.Key(sha256.New, key, []byte(salt), "holdfast repository 1", 2*chacha20poly1305.KeySize)
@@ -368,7 +372,7 @@ type tree struct {
 // Backups returns the complete backups, oldest first.
 func (r *Repository) Backups(ctx context.Context) ([]Backup, error) {
 	c, err := r.readCatalog(ctx)
-	if len(c.Backups) > 0 || c.Pending != nil || err != nil && !errors.Is(err, ErrDamaged) {
+	if len(c.Backups) > 0 || c.Pending != nil || (err != nil && !errors.Is(err, ErrDamaged)) {
 		return c.Backups, err
 	}
 	names, listErr := r.bucket.List(ctx, manifestsDir)

@@ -119,7 +119,8 @@ func (m model) apply(c snapdiff.Change) {
 		if c.Fresh {
 			f.data = nil
 		}
-		f.attr, f.data = c.Attr, append(f.data[:min(len(f.data), int(c.Attr.Size))], make([]byte, max(0, int(c.Attr.Size)-len(f.data)))...)
+		f.attr = c.Attr
+		f.data = append(f.data[:min(len(f.data), int(c.Attr.Size))], make([]byte, max(0, int(c.Attr.Size)-len(f.data)))...)
 	case snapdiff.ChangeData:
 		copy(f.data[c.Off:c.Off+uint64(len(c.Data))], c.Data)
 	case snapdiff.ChangeZero:
@@ -198,10 +199,12 @@ func (h *history) churn(steps int) {
 		attr := snapdiff.FileAttr{Type: schema.TypeFile, Size: 1 + h.rand.Uint64N(2000), Mtime: int64(len(h.changes)), Xattrs: []schema.Xattr{{Name: "x", Value: h.bytes(3)}}}
 		link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: fmt.Sprint(id, "-", h.rand.IntN(2)), Child: id}
 		if id <= 4 {
-			attr.Type, attr.Size = schema.TypeDir, 0
+			attr.Type = schema.TypeDir
+			attr.Size = 0
 		}
 		if !h.early {
-			attr.Ino, attr.Gen = schema.Ino(100+id), uint32(id)
+			attr.Ino = schema.Ino(100 + id)
+			attr.Gen = uint32(id)
 		}
 		if id%2 == 0 && !h.early {
 			attr.ACL, _ = acl.New([]acl.Entry{
@@ -224,7 +227,8 @@ func (h *history) churn(steps int) {
 			h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr, Fresh: choice == 2})
 		default:
 			c := snapdiff.Change{Kind: snapdiff.ChangeZero, ID: id, Off: h.rand.Uint64N(f.attr.Size)}
-			if c.Len = 1 + h.rand.Uint64N(f.attr.Size-c.Off); choice > 8 {
+			c.Len = 1 + h.rand.Uint64N(f.attr.Size-c.Off)
+			if choice > 8 {
 				c.Kind, c.Data = snapdiff.ChangeData, h.bytes(c.Len)
 			}
 			h.do(c)
@@ -245,7 +249,8 @@ func (h *history) export(id string) Export {
 			fmt.Sscan(string(cursor), &at)
 		}
 		for batch := range slices.Chunk(h.changes[at:h.ends[id]], 5) {
-			at, h.sent = at+len(batch), h.sent+len(batch)
+			at = at + len(batch)
+			h.sent = h.sent + len(batch)
 			if err := yield(batch, fmt.Append(nil, at)); err != nil {
 				return err
 			}
@@ -340,7 +345,9 @@ func (h *history) checkAll(t *testing.T, b bucket.Bucket, key []byte) int {
 // TestRandomHistories makes backups while the bucket fails at random.
 func TestRandomHistories(t *testing.T) {
 	for seed := range uint64(2) {
-		h, b, key := newHistory(seed), newMemory(), [][]byte{nil, testKey}[seed%2]
+		h := newHistory(seed)
+		b := newMemory()
+		key := [][]byte{nil, testKey}[seed%2]
 		for range 20 {
 			h.churn(1 + h.rand.IntN(1+h.rand.IntN(150)))
 			id := h.snapshot()
@@ -350,7 +357,8 @@ func TestRandomHistories(t *testing.T) {
 				err := h.save(t.Context(), b.with(func(string) error {
 					mu.Lock()
 					defer mu.Unlock()
-					if left--; left < 0 {
+					left--
+					if left < 0 {
 						return errAway
 					}
 					return nil
@@ -412,7 +420,8 @@ func TestFormerWriter(t *testing.T) {
 		_ = h.save(t.Context(), b.with(func(string) error {
 			mu.Lock()
 			defer mu.Unlock()
-			if left--; left == -1 {
+			left--
+			if left == -1 {
 				paused = true
 				if err := errors.Join(successor.save(t.Context(), b, nil, ids[1], 1), successor.save(t.Context(), b, nil, ids[2], 1)); err != nil {
 					t.Errorf("the successor at request %d: %v", at, err)
@@ -448,7 +457,8 @@ func TestRetentionFreesSpace(t *testing.T) {
 	h.checkAll(t, b, nil)
 	h.remove(5)
 	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
-	if h.checkAll(t, b, nil); b.size() > full/3 {
+	h.checkAll(t, b, nil)
+	if b.size() > full/3 {
 		t.Errorf("%d of %d bytes remain for a fifth of the files", b.size(), full)
 	}
 }
@@ -474,7 +484,8 @@ func TestDamageIsFound(t *testing.T) {
 			flipped := bytes.Clone(intact)
 			flipped[len(flipped)/2] ^= 1
 			for how, bad := range map[string][]byte{"flipped": flipped, "truncated": intact[:len(intact)-1], "missing": nil} {
-				if b.objects[name] = bad; bad == nil {
+				b.objects[name] = bad
+				if bad == nil {
 					delete(b.objects, name)
 				}
 				if err := verify(); !errors.Is(err, ErrDamaged) {
@@ -544,15 +555,20 @@ func TestDeepTree(t *testing.T) {
 		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id + 1, Attr: snapdiff.FileAttr{Type: schema.TypeDir}}, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: id, Name: "d", Child: id + 1})
 	}
 	h.ends["b"] = len(h.changes)
-	r, m := ok(OpenAs(t.Context(), b, nil, testOwner))(t), model{}
+	r := ok(OpenAs(t.Context(), b, nil, testOwner))(t)
+	m := model{}
 	ok(ok(r.Claim(t.Context()))(t).Save(t.Context(), Backup{ID: "b"}, new(Source), []Export{h.export("b")}))(t)
-	if check(t, restore(t.Context(), r, "", Selection{Export: "/x"}, m)); len(m) != depth+1 {
+	check(t, restore(t.Context(), r, "", Selection{Export: "/x"}, m))
+	if len(m) != depth+1 {
 		t.Errorf("%d directories were restored", len(m))
 	}
 }
 
 func TestOpenRefuses(t *testing.T) {
-	plain, sealed, foreign, newer := newMemory(), newMemory(), newMemory(), newMemory()
+	plain := newMemory()
+	sealed := newMemory()
+	foreign := newMemory()
+	newer := newMemory()
 	ok(OpenAs(t.Context(), plain, nil, testOwner))(t)
 	ok(OpenAs(t.Context(), sealed, testKey, testOwner))(t)
 	foreign.objects["thesis.tex"], newer.objects[formatObject] = nil, []byte(`{"holdfast_repository":99}`)
@@ -624,7 +640,8 @@ func TestStoredBackups(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h, dir := newHistory(6), bucket.Dir("testdata/"+name)
+			h := newHistory(6)
+			dir := bucket.Dir("testdata/" + name)
 			h.early = source == nil
 			write := *update && os.Mkdir(string(dir), 0o755) == nil
 			for _, steps := range []int{80, 8} {

@@ -62,7 +62,7 @@ func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 	if err := r.bucket.Put(ctx, s.claim(), nil); err != nil {
 		return nil, err
 	}
-	if s.catalog, err = r.readCatalog(ctx); errors.Is(err, ErrDamaged) || err == nil && wrote == 0 {
+	if s.catalog, err = r.readCatalog(ctx); errors.Is(err, ErrDamaged) || (err == nil && wrote == 0) {
 		if all := r.recoverList(ctx); all != nil {
 			s.catalog = catalog{Backups: all, Damage: damaged("the catalog of %s was lost, and has been rebuilt", r.bucket).Error()}
 			return s, s.commit(ctx)
@@ -105,7 +105,8 @@ func (s *Session) newID() objectID {
 // commit writes the catalog.
 func (s *Session) commit(ctx context.Context) error {
 	if p := s.catalog.Pending; p != nil {
-		p.Backup.AddedBytes, s.added = p.Backup.AddedBytes+s.added, 0
+		p.Backup.AddedBytes = p.Backup.AddedBytes + s.added
+		s.added = 0
 	}
 	name := s.newID().in(catalogsDir)
 	for _, suffix := range []string{"-a", "-b"} {
@@ -183,7 +184,8 @@ func (s *Session) markDamaged(b Backup, why error) {
 	if i < 0 || slices.ContainsFunc(c.Backups[i+1:], func(o Backup) bool { return o.Full }) {
 		return
 	}
-	if c.Damage = fmt.Sprintf("backup %s: %v", b.Name, why); c.Pending != nil && !c.Pending.Backup.Full {
+	c.Damage = fmt.Sprintf("backup %s: %v", b.Name, why)
+	if c.Pending != nil && !c.Pending.Backup.Full {
 		c.Pending = nil
 	}
 }
@@ -235,15 +237,21 @@ func (s *Session) Save(ctx context.Context, b Backup, source *Source, exports []
 		if err := s.saveTree(ctx, &trees[i], &x); err != nil {
 			return b, fmt.Errorf("export %s: %w", x.Path, err)
 		}
-		b.Files, b.Bytes = b.Files+x.Usage.Files, b.Bytes+x.Usage.Bytes
+		b.Files = b.Files + x.Usage.Files
+		b.Bytes = b.Bytes + x.Usage.Bytes
 	}
-	b.Manifest, b.AddedBytes, s.added = s.newID().in(manifestsDir), c.Pending.Backup.AddedBytes+s.added, 0
+	b.Manifest = s.newID().in(manifestsDir)
+	b.AddedBytes = c.Pending.Backup.AddedBytes + s.added
+	s.added = 0
 	for _, name := range []string{b.Manifest, b.Manifest + spareSuffix} {
 		if err := s.r.putJSON(ctx, name, &manifest{b, trees, source}); err != nil {
 			return b, err
 		}
 	}
-	c.Backups, c.Pending, c.Unpruned, c.Damage = append(c.Backups, b), nil, true, ""
+	c.Backups = append(c.Backups, b)
+	c.Pending = nil
+	c.Unpruned = true
+	c.Damage = ""
 	return b, s.commit(ctx)
 }
 
@@ -265,7 +273,9 @@ func (s *Session) saveTree(ctx context.Context, t *tree, x *Export) error {
 		if err != nil {
 			return err
 		}
-		t.Base, t.Cursor, t.Done = "", nil, true
+		t.Base = ""
+		t.Cursor = nil
+		t.Done = true
 	}
 	if err := s.compact(ctx, t, x.Usage.Bytes); err != nil || !s.checkpointDue() {
 		return err
@@ -301,7 +311,7 @@ func (w *treeWriter) add(ctx context.Context, changes []snapdiff.Change, cursor 
 			err = fmt.Errorf("unknown kind of change %d", c.Kind)
 		}
 	}
-	if err != nil || w.records.bytes < w.s.r.limits.memory && !w.s.checkpointDue() {
+	if err != nil || (w.records.bytes < w.s.r.limits.memory && !w.s.checkpointDue()) {
 		return err
 	}
 	if err := w.flush(ctx); err != nil {
@@ -397,7 +407,8 @@ func (r *Repository) newMarker() *marker {
 }
 
 func (m *marker) add(name string, spare bool) {
-	if m.objects[name] = true; spare {
+	m.objects[name] = true
+	if spare {
 		m.objects[name+spareSuffix] = true
 	}
 }

@@ -53,7 +53,8 @@ func (x *index) encode() []byte {
 }
 
 func decodeIndex(b []byte) (*index, error) {
-	d, x := xdr.NewDecoder(b), &index{packs: map[objectID]packUse{}}
+	d := xdr.NewDecoder(b)
+	x := &index{packs: map[objectID]packUse{}}
 	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
 		x.blocks = append(x.blocks, block{decodeKey(d), decodePlace(d)})
 	}
@@ -144,7 +145,8 @@ func (s *Session) writeTable(ctx context.Context, total func(objectID) uint64, f
 	defer p.wait() // flush reports it, unless there is another error
 	endBlock := func() error {
 		b := e.Bytes()
-		if e = xdr.NewEncoder(b[:0]); len(b) == 0 {
+		e = xdr.NewEncoder(b[:0])
+		if len(b) == 0 {
 			return nil
 		}
 		return p.add(ctx, b)
@@ -153,11 +155,13 @@ func (s *Session) writeTable(ctx context.Context, total func(objectID) uint64, f
 		if len(e.Bytes()) == 0 {
 			x.blocks = append(x.blocks, block{r.key, p.next()})
 		}
-		if t.Records++; r.at != (place{}) {
+		t.Records++
+		if r.at != (place{}) {
 			t.Bytes += r.len
 			x.packs[r.at.Pack] = packUse{live: x.packs[r.at.Pack].live + r.len}
 		}
-		if r.encode(e); len(e.Bytes()) < s.r.limits.block {
+		r.encode(e)
+		if len(e.Bytes()) < s.r.limits.block {
 			return nil
 		}
 		return endBlock()
@@ -171,7 +175,8 @@ func (s *Session) writeTable(ctx context.Context, total func(objectID) uint64, f
 	for id, use := range x.packs {
 		x.packs[id] = packUse{use.live, total(id)}
 	}
-	t.Index, t.Spare = p.next(), true
+	t.Index = p.next()
+	t.Spare = true
 	if err := p.add(ctx, x.encode()); err != nil {
 		return t, nil, err
 	}
@@ -181,7 +186,8 @@ func (s *Session) writeTable(ctx context.Context, total func(objectID) uint64, f
 // merge replaces the tables of a tree from a position on by one. The data in the packs for which
 // move reports true is copied.
 func (s *Session) merge(ctx context.Context, t *tree, from int, move func(objectID) bool) (*index, error) {
-	f, data := s.r.newFrameReader(), s.newDataWriter()
+	f := s.r.newFrameReader()
+	data := s.newDataWriter()
 	defer data.wait() // flush reports it, unless there is another error
 	stack, err := f.indexes(ctx, t.Tables[from:])
 	if err != nil {
@@ -245,7 +251,8 @@ func (s *Session) compact(ctx context.Context, t *tree, usage uint64) error {
 	}
 	var records, held uint64
 	for _, x := range t.Tables {
-		records, held = records+x.Records, held+x.Bytes
+		records = records + x.Records
+		held = held + x.Bytes
 	}
 	// The usage reveals deleted files. The other tests are for sparse files, whose usage may
 	// mislead.
@@ -287,7 +294,8 @@ func (m *memtable) file(id schema.FileID) *fileRecords {
 	m.bytes += 2 * recordBytes
 	f := m.files[id]
 	if f == nil {
-		if f = new(fileRecords); m.files == nil {
+		f = new(fileRecords)
+		if m.files == nil {
 			m.files = map[schema.FileID]*fileRecords{}
 		}
 		m.files[id] = f
@@ -297,7 +305,8 @@ func (m *memtable) file(id schema.FileID) *fileRecords {
 
 // setInode records a ChangeInode or a ChangeGone.
 func (m *memtable) setInode(c *snapdiff.Change) {
-	f, r := m.file(c.ID), &record{key: key{id: c.ID, kind: kindInode}, wipe: c.Kind == snapdiff.ChangeGone}
+	f := m.file(c.ID)
+	r := &record{key: key{id: c.ID, kind: kindInode}, wipe: c.Kind == snapdiff.ChangeGone}
 	if r.wipe {
 		f.entries = nil
 	} else {
@@ -306,13 +315,15 @@ func (m *memtable) setInode(c *snapdiff.Change) {
 		for i, x := range c.Attr.Xattrs {
 			r.attr.Xattrs[i].Value = bytes.Clone(x.Value)
 		}
-		if m.bytes += c.Attr.Bytes(); !c.Fresh {
+		m.bytes += c.Attr.Bytes()
+		if !c.Fresh {
 			r.cut = c.Attr.Size
 		}
 	}
 	f.replace(r.cut, math.MaxUint64)
 	if f.inode != nil {
-		r.cut, r.wipe = min(r.cut, f.inode.cut), r.wipe || f.inode.wipe
+		r.cut = min(r.cut, f.inode.cut)
+		r.wipe = r.wipe || f.inode.wipe
 	}
 	f.inode = r
 }

@@ -81,7 +81,9 @@ func (v *verifier) object(ctx context.Context, name string) error {
 		return v.bad[name]
 	}
 	size, err := v.r.checkObject(ctx, name)
-	if v.Objects, v.Bytes = v.Objects+1, v.Bytes+uint64(size); err == nil {
+	v.Objects = v.Objects + 1
+	v.Bytes = v.Bytes + uint64(size)
+	if err == nil {
 		v.intact[name] = size
 	}
 	v.bad[name] = err
@@ -145,7 +147,8 @@ func (v *verifier) backup(ctx context.Context, b *Backup) error {
 	for _, export := range res.Exports {
 		err := rd.Changes(ctx, Selection{Export: export, Lost: lose}, func(changes []snapdiff.Change, _ Position) error {
 			for i := range changes {
-				if res.DataBytes += changes[i].Len; changes[i].Kind == snapdiff.ChangeLink {
+				res.DataBytes += changes[i].Len
+				if changes[i].Kind == snapdiff.ChangeLink {
 					res.Names++
 				}
 			}

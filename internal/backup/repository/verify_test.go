@@ -55,13 +55,13 @@ func TestEveryObjectDamaged(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(intact.objects)) {
 		spare := strings.TrimSuffix(name, "-a") + spareSuffix
 		for _, names := range [][]string{{name}, {name, spare}} {
-			if len(intact.objects[name]) == 0 || len(names) == 2 && (intact.objects[spare] == nil || name == formatObject) {
+			if len(intact.objects[name]) == 0 || (len(names) == 2 && (intact.objects[spare] == nil || name == formatObject)) {
 				continue
 			}
 			b := intact.flipped(h.rand.Int(), names...)
 			v, predicted := verifyAll(t, b, testKey)
-			covered := strings.HasSuffix(name, spareSuffix) || strings.HasPrefix(name, catalogsDir) || len(names) == 1 && intact.objects[spare] != nil
-			if len(v.Damage) == 0 || len(v.Backups) != 3 || covered && len(predicted) > 0 {
+			covered := strings.HasSuffix(name, spareSuffix) || strings.HasPrefix(name, catalogsDir) || (len(names) == 1 && intact.objects[spare] != nil)
+			if len(v.Damage) == 0 || len(v.Backups) != 3 || (covered && len(predicted) > 0) {
 				t.Fatalf("%s: %+v, losses %v", names, v, predicted)
 			}
 			r := ok(Open(t.Context(), b, testKey))(t)
@@ -93,7 +93,8 @@ func TestFormatIsRepaired(t *testing.T) {
 	ok(OpenAs(t.Context(), intact, testKey, testOwner))(t)
 	for at := range intact.objects[formatObject] {
 		b := intact.flipped(at, formatObject)
-		if ok(OpenAs(t.Context(), b, testKey, testOwner))(t); !cmp.Equal(b.objects, intact.objects) {
+		ok(OpenAs(t.Context(), b, testKey, testOwner))(t)
+		if !cmp.Equal(b.objects, intact.objects) {
 			t.Fatalf("the format is %s", b.objects[formatObject])
 		}
 	}
@@ -114,7 +115,8 @@ func TestResumesPastDamage(t *testing.T) {
 		meanwhile()
 		return rd.Changes(t.Context(), sel, func(_ []snapdiff.Change, done Position) error { sel.After = done; return nil })
 	}
-	if check(t, errors.Join(read(b, func() {}), read(b, func() {}))); !slices.Equal(lost, []string{"data /x/f 0 700", "data /x/f 0 700"}) {
+	check(t, errors.Join(read(b, func() {}), read(b, func() {})))
+	if !slices.Equal(lost, []string{"data /x/f 0 700", "data /x/f 0 700"}) {
 		t.Errorf("the losses of both attempts: %q", lost)
 	}
 	if err := read(intact, func() {}); !errors.Is(err, ErrDamageChanged) {

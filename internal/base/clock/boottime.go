@@ -61,7 +61,9 @@ func (b *bootTime) check(old *check) *check {
 	for range checkTries {
 		boot := b.boot()
 		mono, wall := b.clocks()
-		c.at, c.wall, c.ahead = mono, wall-mono, max(c.ahead, boot-mono)
+		c.at = mono
+		c.wall = wall - mono
+		c.ahead = max(c.ahead, boot-mono)
 	}
 	b.last.Store(c)
 	return c

@@ -11,9 +11,16 @@ type machine struct {
 	calls            int // system calls
 }
 
-func (m *machine) pass(d time.Duration) { m.mono, m.wall, m.boot = m.mono+d, m.wall+d, m.boot+d }
+func (m *machine) pass(d time.Duration) {
+	m.mono = m.mono + d
+	m.wall = m.wall + d
+	m.boot = m.boot + d
+}
 
-func (m *machine) suspend(d time.Duration) { m.wall, m.boot = m.wall+d, m.boot+d }
+func (m *machine) suspend(d time.Duration) {
+	m.wall = m.wall + d
+	m.boot = m.boot + d
+}
 
 func (m *machine) clock() *bootTime {
 	return &bootTime{

@@ -11,7 +11,8 @@ func TestRecent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r Recent[int]
 		var got []int
-		calls, half := 0, func() { time.Sleep(recentTTL / 2) }
+		calls := 0
+		half := func() { time.Sleep(recentTTL / 2) }
 		for _, before := range []func(){half, half, half, r.Forget} {
 			before()
 			got = append(got, r.Get(func() int { calls++; return calls }))

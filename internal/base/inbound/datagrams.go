@@ -44,8 +44,10 @@ func ServeDatagrams(ctx context.Context, conn platform.UDPConn, maxBytes int, ha
 func ServeDatagramsFavoring(ctx context.Context, conn platform.UDPConn, maxBytes int, favored func(data []byte) bool, handle func(Datagram)) error {
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	defer conn.Close()
-	ordinary, known := newLimiter(), newFavoredLimiter()
-	buf, oob := make([]byte, maxBytes), make([]byte, controlBytes)
+	ordinary := newLimiter()
+	known := newFavoredLimiter()
+	buf := make([]byte, maxBytes)
+	oob := make([]byte, controlBytes)
 	for {
 		n, oobn, flags, from, err := conn.ReadMsgUDPAddrPort(buf, oob)
 		switch {
@@ -56,8 +58,10 @@ func ServeDatagramsFavoring(ctx context.Context, conn platform.UDPConn, maxBytes
 		case err != nil: // such as an ICMP error about a reply
 			wait.Pause(ctx, readPause)
 		case flags&unix.MSG_TRUNC == 0:
-			d, limit := Datagram{From: from, Data: buf[:n], Control: oob[:oobn]}, ordinary
-			if d.Favored = favored(d.Data); d.Favored {
+			d := Datagram{From: from, Data: buf[:n], Control: oob[:oobn]}
+			limit := ordinary
+			d.Favored = favored(d.Data)
+			if d.Favored {
 				limit = known
 			}
 			if limit.allow(from.Addr().Unmap(), time.Now()) {

@@ -187,7 +187,8 @@ func (g *Gate) leave(source string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.open--
-	if g.sources[source]--; g.sources[source] == 0 {
+	g.sources[source]--
+	if g.sources[source] == 0 {
 		delete(g.sources, source)
 	}
 }

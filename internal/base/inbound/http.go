@@ -40,7 +40,7 @@ type HTTP struct {
 // Serve answers requests on ln until ctx ends, then closes ln and all connections and returns nil.
 // It returns an error only if ln was closed by other code. It panics if a limit is missing.
 func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) error {
-	if h.HeaderBytes <= 0 || h.ReadTimeout <= 0 || h.WriteTimeout <= 0 && h.Stall <= 0 {
+	if h.HeaderBytes <= 0 || h.ReadTimeout <= 0 || (h.WriteTimeout <= 0 && h.Stall <= 0) {
 		panic("inbound: " + h.Limits.Name + " is missing a limit")
 	}
 	gated := &gatedListener{Listener: ln, ctx: ctx, gate: NewGate(h.Limits, log), tls: h.TLS}
@@ -53,7 +53,9 @@ func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) erro
 	if h.Stall > 0 {
 		srv.Handler = stallHandler(h.Handler, h.Stall)
 	} else {
-		srv.Handler, srv.ReadTimeout, srv.WriteTimeout = http.MaxBytesHandler(h.Handler, h.BodyBytes), h.ReadTimeout, h.WriteTimeout
+		srv.Handler = http.MaxBytesHandler(h.Handler, h.BodyBytes)
+		srv.ReadTimeout = h.ReadTimeout
+		srv.WriteTimeout = h.WriteTimeout
 	}
 	srv.SetKeepAlivesEnabled(h.IdleTimeout > 0)
 	defer context.AfterFunc(ctx, func() { _ = srv.Close() })()

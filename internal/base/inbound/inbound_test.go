@@ -147,7 +147,8 @@ func TestAcceptSurvivesExhaustion(t *testing.T) {
 				if Shortage() == "" {
 					t.Error("the shortage is not reported")
 				}
-				if <-time.After(shortageTTL); Shortage() != "" {
+				<-time.After(shortageTTL)
+				if Shortage() != "" {
 					t.Error("the shortage is reported for ever")
 				}
 			})
@@ -170,7 +171,8 @@ func TestHTTPLimits(t *testing.T) {
 		}
 		if r.URL.Path == "/slow" {
 			_, _ = r.Body.Read(make([]byte, 1))
-			if time.Sleep(time.Hour); r.Context().Err() != nil {
+			time.Sleep(time.Hour)
+			if r.Context().Err() != nil {
 				w.WriteHeader(http.StatusGone)
 			}
 		}
@@ -215,7 +217,8 @@ func TestHTTPLimits(t *testing.T) {
 						time.Sleep(40 * time.Second)
 					}
 				})
-				if time.Sleep(2 * time.Hour); isOpen(c) {
+				time.Sleep(2 * time.Hour)
+				if isOpen(c) {
 					t.Error("the connection is still open")
 				}
 				c.Close()
@@ -261,7 +264,8 @@ func TestProgressRenewsDeadline(t *testing.T) {
 	rec := &deadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
 	stallHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		before := rec.renewals
-		if w.WriteHeader(http.StatusProcessing); rec.renewals == before {
+		w.WriteHeader(http.StatusProcessing)
+		if rec.renewals == before {
 			t.Error("an informational response was sent under the old deadline")
 		}
 	}), time.Minute).ServeHTTP(rec, httptest.NewRequest(http.MethodGet, "/", http.NoBody))

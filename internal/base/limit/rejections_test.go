@@ -12,7 +12,8 @@ import (
 )
 
 func TestRejectionLogIsRateLimited(t *testing.T) {
-	errExpired, errForeign := errors.New("expired"), errors.New("foreign")
+	errExpired := errors.New("expired")
+	errForeign := errors.New("foreign")
 	var book strings.Builder
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	c := NewRejectionLog(slog.New(slog.NewTextHandler(&book, nil)), nil, errExpired, errForeign)

@@ -37,7 +37,8 @@ func (s *Semaphores) use(a netip.Addr, n int) *semaphore.Weighted {
 		sem = &addrSemaphore{slots: semaphore.NewWeighted(int64(s.each))}
 		s.byAddr[a] = sem
 	}
-	if sem.users += n; sem.users == 0 {
+	sem.users += n
+	if sem.users == 0 {
 		delete(s.byAddr, a)
 	}
 	return sem.slots

@@ -32,7 +32,8 @@ func Source(addr net.Addr) netip.Prefix {
 	if err != nil {
 		return netip.Prefix{}
 	}
-	ip, bits := ap.Addr().Unmap().WithZone(""), 64
+	ip := ap.Addr().Unmap().WithZone("")
+	bits := 64
 	if ip.Is4() {
 		bits = 32
 	}
@@ -96,7 +97,8 @@ func (p *Slots) removeLocked(one *slot) {
 	if of.Len() == 0 {
 		delete(p.sources, one.source)
 	}
-	one.inAll, one.inSource = nil, nil
+	one.inAll = nil
+	one.inSource = nil
 }
 
 // Taken returns the number of slots in use.

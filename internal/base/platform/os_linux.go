@@ -8,7 +8,8 @@ import (
 )
 
 func (system) CheckPort(addr netip.AddrPort) error {
-	family, to := unix.AF_INET, unix.Sockaddr(nil)
+	family := unix.AF_INET
+	to := unix.Sockaddr(nil)
 	if ip := addr.Addr(); ip.Is4() {
 		to = &unix.SockaddrInet4{Addr: ip.As4(), Port: int(addr.Port())}
 	} else {

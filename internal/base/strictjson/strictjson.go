@@ -62,7 +62,7 @@ func typeOfKey(t reflect.Type, key string) reflect.Type {
 	case reflect.Struct:
 		for _, f := range reflect.VisibleFields(t) {
 			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-			if f.IsExported() && name != "-" && (name == key || name == "" && strings.EqualFold(f.Name, key)) {
+			if f.IsExported() && name != "-" && (name == key || (name == "" && strings.EqualFold(f.Name, key))) {
 				return f.Type
 			}
 		}

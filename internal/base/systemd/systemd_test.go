@@ -102,7 +102,8 @@ func TestRun(t *testing.T) {
 	n := 0
 	Run(ctx, slog.New(slog.NewTextHandler(&log, nil)), func() error {
 		err := rounds[n]
-		if n++; n == len(rounds) {
+		n++
+		if n == len(rounds) {
 			cancel()
 		}
 		return err

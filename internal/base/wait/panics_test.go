@@ -18,7 +18,8 @@ func TestPanicOfNestedGoroutine(t *testing.T) {
 		Go(ctx, &inner, func() { panic("injected") })
 		<-ctx.Done()
 	})
-	if outer.Wait(); got != "injected" {
+	outer.Wait()
+	if got != "injected" {
 		t.Errorf("the handler got %v", got)
 	}
 }

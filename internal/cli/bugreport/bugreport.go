@@ -66,7 +66,7 @@ func Collect(ctx context.Context, o Options) (*Report, error) {
 		s := new(cluster.State)
 		return s, json.Unmarshal(d.Content, s)
 	})
-	if _, refused := errors.AsType[*api.Error](err); refused || err != nil && o.Data == "" {
+	if _, refused := errors.AsType[*api.Error](err); refused || (err != nil && o.Data == "") {
 		return nil, err
 	}
 	var wg sync.WaitGroup
@@ -142,7 +142,8 @@ func (r *Report) add(name string, content []byte, err error) {
 // collectNode fetches a node's files into dir. If all fail, the directory is listed as missing.
 func (r *Report) collectNode(ctx context.Context, o Options, c *client.Client, dir, node string) {
 	files := slices.DeleteFunc(diagnostics.Files(), func(name string) bool { return name == diagnostics.CPUFile && o.Profile == 0 })
-	got, errs := make([]api.Diagnostic, len(files)), make([]error, len(files))
+	got := make([]api.Diagnostic, len(files))
+	errs := make([]error, len(files))
 	var wg sync.WaitGroup
 	for i, name := range files {
 		wg.Go(func() {
@@ -151,7 +152,8 @@ func (r *Report) collectNode(ctx context.Context, o Options, c *client.Client, d
 			})
 		})
 	}
-	if wg.Wait(); !slices.Contains(errs, nil) {
+	wg.Wait()
+	if !slices.Contains(errs, nil) {
 		r.add(dir, nil, errs[0])
 		return
 	}

@@ -114,7 +114,8 @@ func (c *Cluster) Start(n *Node) error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start node %s: %w", n.Name, err)
 	}
-	n.cmd, n.exited = cmd, make(chan struct{})
+	n.cmd = cmd
+	n.exited = make(chan struct{})
 	go func(done chan struct{}) {
 		// Ignore the error: it is expected after Kill, and otherwise the log shows why the node
 		// exited.

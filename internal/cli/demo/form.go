@@ -82,9 +82,11 @@ func (c *Cluster) Holdfast(ctx context.Context, n *Node, args ...string) error {
 func (c *Cluster) volume() config.VolumeSpec {
 	v := config.NewVolume(Volume)
 	v.Copies = len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return n.Witness }))
-	v.Address.Kind, v.Listen = config.AddressListen, c.Addr
+	v.Address.Kind = config.AddressListen
+	v.Listen = c.Addr
 	e := config.NewExport(Export)
-	e.Mode, e.Clients = 0o1777, []config.Client{{Match: "127.0.0.0/8", Options: []string{"rw", "no_root_squash", "insecure"}}}
+	e.Mode = 0o1777
+	e.Clients = []config.Client{{Match: "127.0.0.0/8", Options: []string{"rw", "no_root_squash", "insecure"}}}
 	v.Exports = []config.Export{e}
 	return v
 }

@@ -197,8 +197,13 @@ func verify(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, 
 	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
 	defer cancel()
 	rep, err := w.Verify(ctx)
-	res.Ops, res.AckedBytes, res.Lost, res.Doubled = rep.Ops, rep.AckedBytes, rep.Lost, rep.Doubled
-	res.LocksLost, res.Errors, res.Details = rep.LocksLost, rep.Errors, rep.Problems
+	res.Ops = rep.Ops
+	res.AckedBytes = rep.AckedBytes
+	res.Lost = rep.Lost
+	res.Doubled = rep.Doubled
+	res.LocksLost = rep.LocksLost
+	res.Errors = rep.Errors
+	res.Details = rep.Problems
 	if err != nil {
 		return fmt.Errorf("verify: %w", err)
 	}

@@ -51,7 +51,11 @@ const maxFailureRunes = 500
 // Enter makes this machine a node, unless it already is one. The plan supplies the node's name,
 // address, zone and role, and the cluster's name.
 func (r *Run) Enter(ctx context.Context, o join.Options) (*identity.Identity, Action, error) {
-	o.Cluster, o.Name, o.Peer, o.Zone, o.Role = r.Plan.Cluster, r.Self.Name, r.Self.Peer, r.Self.Zone, r.Self.Role
+	o.Cluster = r.Plan.Cluster
+	o.Name = r.Self.Name
+	o.Peer = r.Self.Peer
+	o.Zone = r.Self.Zone
+	o.Role = r.Self.Role
 	unlock, err := r.lock(ctx, o.Data)
 	if err != nil {
 		return nil, "", err

@@ -214,7 +214,7 @@ func TestFounder(t *testing.T) {
 				plan.Store(&Plan{Cluster: "office", Machines: []Machine{a, b}})
 				r := Run{Plan: plan.Load(), Self: a, Key: key, Poll: time.Millisecond, Progress: func(string) {}}
 				_, got, err := r.Enter(ctx, join.Options{Data: t.TempDir()})
-				if got != tt.want || err != nil && !errors.Is(err, enough) {
+				if got != tt.want || (err != nil && !errors.Is(err, enough)) {
 					t.Errorf("%q, %v; want %q", got, err, tt.want)
 				}
 			})
@@ -231,7 +231,7 @@ func FuzzInvitation(f *testing.F) {
 		b := newBlank(greeting{Machine: Machine{Name: "a"}}, []Machine{{Name: "b", Peer: "h:1", Role: cluster.RoleData}})
 		w := httptest.NewRecorder()
 		b.handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, strings.NewReader(body)))
-		if ok := w.Code == http.StatusNoContent; ok != (len(b.accepted) == 1) || ok && (<-b.accepted).Name != "a" {
+		if ok := w.Code == http.StatusNoContent; ok != (len(b.accepted) == 1) || (ok && (<-b.accepted).Name != "a") {
 			t.Errorf("status %d", w.Code)
 		}
 	})

@@ -94,7 +94,8 @@ func (s *Setup) apply(ctx context.Context, node Administered, formed bool) error
 			_, err = node.Apply(ctx, api.ApplyRequest{Base: now.Revision, Spec: *s.Initial, Confirm: true})
 		}
 		// The precondition fails if another node was faster.
-		if s.applied = err == nil; err != nil && !hasStatus(err, http.StatusPreconditionFailed) {
+		s.applied = err == nil
+		if err != nil && !hasStatus(err, http.StatusPreconditionFailed) {
 			return fmt.Errorf("apply the initial configuration: %w", err)
 		}
 	}

@@ -78,7 +78,8 @@ func (c *counter) increment(ctx context.Context, s *counterSide) error {
 		if err != nil && !errors.Is(err, nfsstatus.ErrDenied) {
 			return err
 		}
-		if s.locked = err == nil; !s.locked {
+		s.locked = err == nil
+		if !s.locked {
 			c.w.pause(ctx, denyPause)
 			if ctx.Err() != nil {
 				return ctx.Err()

@@ -108,7 +108,8 @@ func (c *fakeClient) Lookup(ctx context.Context, dir nfsclient.Handle, name stri
 		if !ok {
 			return &nfsclient.Error{Op: "LOOKUP", Status: nfsstatus.ErrNoEnt}
 		}
-		h, a = found, nfsclient.Attr{Type: c.s.nodes[found].typ}
+		h = found
+		a = nfsclient.Attr{Type: c.s.nodes[found].typ}
 		return nil
 	})
 	return h, a, err

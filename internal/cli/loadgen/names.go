@@ -38,7 +38,8 @@ func (w *Workload) newNames(ctx context.Context) (worker, error) {
 func (n *names) step(ctx context.Context) error {
 	id := n.next
 	n.next++
-	name, renamed := fmt.Sprintf("new-%08d", id), fmt.Sprintf("name-%08d", id)
+	name := fmt.Sprintf("new-%08d", id)
+	renamed := fmt.Sprintf("name-%08d", id)
 	f, err := n.client.Open(ctx, n.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 	switch {
 	case errors.Is(err, nfsstatus.ErrExist):

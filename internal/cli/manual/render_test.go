@@ -21,7 +21,8 @@ func render(t *testing.T, page string) string {
 	cmd := exec.Command("man", "--warnings", "--encoding=UTF-8", "--local-file", page)
 	cmd.Env = append(os.Environ(), "LC_ALL=C.UTF-8", "MANWIDTH=1000", "MAN_KEEP_FORMATTING=", "MANOPT=--no-hyphenation --no-justification")
 	var out, warnings strings.Builder
-	cmd.Stdout, cmd.Stderr = &out, &warnings
+	cmd.Stdout = &out
+	cmd.Stderr = &warnings
 	if err := cmd.Run(); err != nil {
 		t.Fatalf("man %s: %v\n%s", page, err, warnings.String())
 	}
@@ -49,7 +50,8 @@ func TestManual(t *testing.T) {
 		name := strings.ReplaceAll(cmd.CommandPath(), " ", "-")
 		text := render(t, filepath.Join(dir, name+".8"))
 		for _, want := range []string{name + " - " + cmd.Short, strings.ReplaceAll(cmd.Long, "`", ""), cmd.Example, "Holdfast 1.2.3"} {
-			if want = words(want); !strings.Contains(text, want) {
+			want = words(want)
+			if !strings.Contains(text, want) {
 				t.Errorf("%s(8) does not have %q:\n%s", name, want, text)
 			}
 		}

@@ -36,7 +36,8 @@ func (v *VolumeSpec) Mounts() []Mount {
 			m.Listen = m.Addr
 		}
 		if v.Address.Floats() {
-			m.Prefix, m.Device = netip.Prefix(a.IP), a.Device
+			m.Prefix = netip.Prefix(a.IP)
+			m.Device = a.Device
 		}
 		all = append(all, m)
 	}
@@ -100,7 +101,7 @@ func (v *VolumeSpec) Parked() bool {
 }
 
 // NeedsSwitch reports whether only `holdfast switch` may create the volume as it is.
-func (v *VolumeSpec) NeedsSwitch() bool { return v.Adopt != "" || v.CopyFrom != "" && !v.Parked() }
+func (v *VolumeSpec) NeedsSwitch() bool { return v.Adopt != "" || (v.CopyFrom != "" && !v.Parked()) }
 
 var parkingAddr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 
@@ -114,6 +115,7 @@ func (s *Spec) Park(v *VolumeSpec) VolumeSpec {
 	}
 	parked := v.Clone()
 	parked.Address, parked.Listen = Address{Kind: AddressListen}, netip.AddrPortFrom(parkingAddr, port).String()
-	parked.NodePort, parked.MustAnswer = 0, nil
+	parked.NodePort = 0
+	parked.MustAnswer = nil
 	return parked
 }

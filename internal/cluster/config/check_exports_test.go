@@ -34,7 +34,7 @@ func TestIneffectiveSettings(t *testing.T) {
 		tt.change(&v)
 		v.Complete()
 		err := (&Spec{Volumes: []VolumeSpec{v}}).Validate()
-		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+		if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 			t.Errorf("%s: %v, want %q", tt.name, err, tt.want)
 		}
 	}

@@ -10,7 +10,8 @@ import (
 // read-only access. An IPv6 address needs no brackets, because text that parses entirely as an
 // address has no options.
 func ParseClient(text string) (Client, error) {
-	match, options := strings.TrimSpace(text), ""
+	match := strings.TrimSpace(text)
+	options := ""
 	if caller, rest, ok := strings.Cut(match, "("); ok && strings.HasSuffix(rest, ")") {
 		match, options = caller, strings.TrimSuffix(rest, ")")
 	} else if _, err := exportfs.ParseMatch(strings.Trim(match, "[]")); err != nil {
@@ -24,7 +25,8 @@ func ParseClient(text string) (Client, error) {
 	c := Client{Match: strings.Trim(match, "[]")}
 	if options != "" {
 		for o := range strings.SplitSeq(options, ",") {
-			if o = strings.TrimSpace(o); o != "" {
+			o = strings.TrimSpace(o)
+			if o != "" {
 				c.Options = append(c.Options, o)
 			}
 		}

@@ -97,7 +97,9 @@ func (d *decoder) result() error {
 	d.errs.sort()
 	if d.generated {
 		for _, e := range d.errs {
-			e.Line, e.Column, e.Source = 0, 0, ""
+			e.Line = 0
+			e.Column = 0
+			e.Source = ""
 		}
 	}
 	return d.errs
@@ -117,7 +119,8 @@ func (d *decoder) parse(text []byte, v any) {
 	f, err := parser.ParseBytes(text, 0, parser.AllowDuplicateMapKey())
 	if err != nil {
 		if syntax, ok := errors.AsType[yaml.Error](err); ok && syntax.GetToken() != nil {
-			at, message := positionOf(syntax.GetToken()), syntax.GetMessage()
+			at := positionOf(syntax.GetToken())
+			message := syntax.GetMessage()
 			if at.line > 0 && at.line <= len(d.lines) && strings.HasPrefix(d.lines[at.line-1], "\t") {
 				message += "; YAML must be indented with spaces"
 			}
@@ -172,13 +175,15 @@ func positionOfNode(n ast.Node) position {
 
 // value decodes a node into v; key names it in messages. f declares v, or the list that v is in.
 func (d *decoder) value(n ast.Node, v reflect.Value, key string, f *field) {
-	if d.depth++; d.depth > maxDepth {
+	d.depth++
+	if d.depth > maxDepth {
 		d.fail(positionOfNode(n), key, "nested too deeply")
 		d.depth--
 		return
 	}
 	defer func() { d.depth-- }()
-	if d.values++; d.values > maxValues {
+	d.values++
+	if d.values > maxValues {
 		if d.values == maxValues+1 {
 			d.fail(positionOfNode(n), key, "the file has more than %d values after expanding aliases", maxValues)
 		}
@@ -351,7 +356,8 @@ func (d *decoder) structure(n ast.Node, v reflect.Value, key string) {
 // pair decodes one key of a mapping.
 func (d *decoder) pair(pair *ast.MappingValueNode, v reflect.Value, parent string, seen map[string]position) {
 	name, at := pair.Key.GetToken().Value, positionOf(pair.Key.GetToken())
-	key, in := joinKey(parent, name), schemaOf(v.Type())
+	key := joinKey(parent, name)
+	in := schemaOf(v.Type())
 	f := in.field(name)
 	if f == nil {
 		known := in.keys()

@@ -67,7 +67,8 @@ func (c Change) String() string {
 // if next omits it.
 func Diff(old, next *Spec) []Change {
 	was, is := *old, *next
-	is.Cluster, was.Nodes = cmp.Or(is.Cluster, was.Cluster), nil
+	is.Cluster = cmp.Or(is.Cluster, was.Cluster)
+	was.Nodes = nil
 	for _, p := range byName(old.Nodes, next.Nodes, func(n *NodeSpec) string { return n.Name }) {
 		if p.next != nil {
 			was.Nodes = append(was.Nodes, *cmp.Or(p.old, &NodeSpec{Name: p.name}))
@@ -120,7 +121,8 @@ type pair[T any] struct {
 
 // byName pairs up the elements of two lists, sorted by name.
 func byName[T any](old, next []T, name func(*T) string) []pair[T] {
-	pairs, index := make([]pair[T], 0, len(old)), make(map[string]int, len(old))
+	pairs := make([]pair[T], 0, len(old))
+	index := make(map[string]int, len(old))
 	for i := range old {
 		index[name(&old[i])] = i
 		pairs = append(pairs, pair[T]{name(&old[i]), &old[i], nil})
@@ -261,7 +263,9 @@ func (f *field) condition(name string) func(old, next reflect.Value) bool {
 
 // summary returns the distinguishing properties of a volume.
 func (v *VolumeSpec) summary() string {
-	at, copies, exports := "no address", "copies", "exports"
+	at := "no address"
+	copies := "copies"
+	exports := "exports"
 	if addr := v.MountAddr(); addr.IsValid() {
 		at = addr.String()
 		for _, a := range v.MountAddrs()[1:] {

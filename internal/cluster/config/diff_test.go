@@ -145,7 +145,8 @@ func TestDiffProperty(t *testing.T) {
 				// Two export lists may differ only in their order.
 				byPath := func(x, y Export) int { return strings.Compare(x.Path, y.Path) }
 				a.Exports, b.Exports = slices.SortedFunc(slices.Values(a.Exports), byPath), slices.SortedFunc(slices.Values(b.Exports), byPath)
-				one, two := &Spec{Volumes: []VolumeSpec{a}}, &Spec{Volumes: []VolumeSpec{b}}
+				one := &Spec{Volumes: []VolumeSpec{a}}
+				two := &Spec{Volumes: []VolumeSpec{b}}
 				if same := string(one.YAML()) == string(two.YAML()); same != (len(Diff(one, two)) == 0) {
 					t.Fatalf("seed %d: %v\n%s\n%s", seed, Diff(one, two), one.YAML(), two.YAML())
 				}

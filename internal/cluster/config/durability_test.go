@@ -16,7 +16,7 @@ func TestDurability(t *testing.T) {
 	} {
 		text := "volumes: [{name: v, address: {kind: listen}, listen: '127.0.0.1:2049', exports: [], " + keys + "}]"
 		_, err := ParseSpec("test.yaml", []byte(text))
-		if (err == nil) != (problem == "") || err != nil && !strings.Contains(err.Error(), problem) {
+		if (err == nil) != (problem == "") || (err != nil && !strings.Contains(err.Error(), problem)) {
 			t.Errorf("%s: %v, want %q", keys, err, problem)
 		}
 	}

@@ -91,7 +91,8 @@ func (e Errors) sort() {
 
 // nearest returns the word that was probably meant, or "" if none is close.
 func nearest(word string, words []string) string {
-	best, bestDistance := "", max(1, len(word)/3)+1
+	best := ""
+	bestDistance := max(1, len(word)/3) + 1
 	for _, w := range words {
 		if d := distance(strings.ToLower(word), w); d < min(bestDistance, len(word)) {
 			best, bestDistance = w, d

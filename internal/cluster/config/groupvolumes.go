@@ -40,7 +40,7 @@ func (d *decoder) volumesDir(g *GroupSpec, key string) {
 // mayMount reports whether the resource may mount a file system that contains the directory.
 // Agents, units and programs may mount anything.
 func (r *GroupResource) mayMount(dir string) bool {
-	return r.Mount.At != "" && exportfs.IsBelow(dir, r.Mount.At) || r.OCF != "" || r.Systemd != "" || r.Exec != ExecResource{}
+	return (r.Mount.At != "" && exportfs.IsBelow(dir, r.Mount.At)) || r.OCF != "" || r.Systemd != "" || r.Exec != ExecResource{}
 }
 
 // volumeOnGroup validates a volume on a failover group's storage. It rejects settings, such as

@@ -28,10 +28,14 @@ func TestParseLocal(t *testing.T) {
 	}
 	example, limited := *defaults, *defaults
 	example.Limits.Connections, limited.Limits.Connections = 10000, 4096
-	example.Health, example.Web.Listen = "127.0.0.1:7421", ":7423"
+	example.Health = "127.0.0.1:7421"
+	example.Web.Listen = ":7423"
 	example.Balancers = []Network{Network(netip.MustParsePrefix("10.94.0.5/32")), Network(netip.MustParsePrefix("10.94.1.0/28"))}
 	other := *defaults
-	other.Data, other.Listen, other.Health, other.Log.Level = "/srv", "[fd00::1]:7000", "localhost:80", "debug"
+	other.Data = "/srv"
+	other.Listen = "[fd00::1]:7000"
+	other.Health = "localhost:80"
+	other.Log.Level = "debug"
 	other.Metrics = ""
 	for text, want := range map[string]*Local{
 		"":                              defaults,
@@ -113,7 +117,7 @@ func TestCheckFile(t *testing.T) {
 			if err := os.WriteFile(path, []byte(tc.text), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if err := l.CheckFile(); (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
+			if err := l.CheckFile(); (err == nil) != (tc.want == "") || (err != nil && !strings.Contains(err.Error(), tc.want)) {
 				t.Errorf("CheckFile() = %v, want %q", err, tc.want)
 			}
 		})
@@ -132,7 +136,7 @@ func TestLocalDisks(t *testing.T) {
 		"disks: {fast: /var/lib/holdfast}": "is the data directory",
 	} {
 		l, err := ParseLocal("holdfast.yaml", []byte(text))
-		if want == "" && (err != nil || l.Disks["fast"] != "/a") || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+		if (want == "" && (err != nil || l.Disks["fast"] != "/a")) || (want != "" && (err == nil || !strings.Contains(err.Error(), want))) {
 			t.Errorf("%q: %+v, %v; want %q", text, l, err, want)
 		}
 	}

@@ -128,7 +128,8 @@ func (d *decoder) monitor(g *GroupSpec, m *Monitor, key string) {
 		d.failAt(key, "a monitor must have exactly one of %s", monitorKindsText)
 		return
 	}
-	at, target := key+"."+given[0].name, *given[0].target
+	at := key + "." + given[0].name
+	target := *given[0].target
 	own := false // the target exists only on the group's holder
 	switch {
 	case len(target) > maxResourceBytes || strings.ContainsRune(target, 0):

@@ -34,7 +34,7 @@ func TestMonitors(t *testing.T) {
 			g.Monitors = []Monitor{m}
 			err = (&Spec{Groups: []GroupSpec{g}}).Validate()
 		}
-		if (err != nil) != (c.wrong != "") || err != nil && !strings.Contains(err.Error(), c.wrong) {
+		if (err != nil) != (c.wrong != "") || (err != nil && !strings.Contains(err.Error(), c.wrong)) {
 			t.Errorf("%s: %v, want %q", c.text, err, c.wrong)
 		}
 		if address, export := m.Server(); c.server != "" && address+export != c.server {

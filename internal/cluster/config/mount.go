@@ -16,7 +16,8 @@ func (v *VolumeSpec) MountCommand(path string) string {
 	}
 	if e := v.Export(path); e != nil && len(e.Clients) > 0 {
 		first, _ := exportfs.ParseOptions(e.Clients[0].Options) // the cluster has validated them
-		if options = append(options, first.MountOptions()...); !first.AdmitsUnprotected() && len(v.Hostnames) > 0 {
+		options = append(options, first.MountOptions()...)
+		if !first.AdmitsUnprotected() && len(v.Hostnames) > 0 {
 			source = v.Hostnames[0] + source[strings.Index(source, ":/"):]
 		}
 	}

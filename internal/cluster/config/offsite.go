@@ -174,11 +174,13 @@ func (r *Repository) Validate() error {
 
 func (d *decoder) offsite(v *VolumeSpec, key string, locations map[string]string) {
 	exported := func(key, path string, seen map[string]string) {
-		if unique(d, seen, key, path, "the export"); !slices.ContainsFunc(v.Exports, func(e Export) bool { return e.Path == path }) {
+		unique(d, seen, key, path, "the export")
+		if !slices.ContainsFunc(v.Exports, func(e Export) bool { return e.Path == path }) {
 			d.failAt(key, "the volume does not export %q; export it, or remove it from this backup job or mirror first", path)
 		}
 	}
-	names, mirrored := map[string]string{}, map[string]string{}
+	names := map[string]string{}
+	mirrored := map[string]string{}
 	for i := range v.Backups {
 		b, key := &v.Backups[i], fmt.Sprintf("%s.backups[%d]", key, i)
 		unique(d, names, key+".name", b.Name, "the name")
@@ -226,7 +228,7 @@ func (d *decoder) repository(r *Repository, key string) {
 		d.failAt(key+".as_of", "write a time with its zone, such as 2026-03-01T12:00:00Z")
 	}
 	if u, err := url.Parse(r.Endpoint); r.Endpoint != "" && (err != nil || !isWord(r.Endpoint) || u.Host == "" ||
-		u.Scheme != "https" && u.Scheme != "http" || strings.TrimSuffix(r.Endpoint, "/") != u.Scheme+"://"+u.Host) {
+		(u.Scheme != "https" && u.Scheme != "http") || strings.TrimSuffix(r.Endpoint, "/") != u.Scheme+"://"+u.Host) {
 		d.failAt(key+".endpoint", "write only a scheme and a host, such as https://minio.example.com:9000")
 	}
 	if r.Region != "" && !isWord(r.Region) {
@@ -264,7 +266,8 @@ func (*Repository) hint(key string) string {
 }
 
 func (b *Backup) warning(key string, old any) string {
-	was, is := old.(*Backup).Retention(), b.Retention()
+	was := old.(*Backup).Retention()
+	is := b.Retention()
 	if key == "keep" && (is.Last < was.Last || is.Daily < was.Daily || is.Weekly < was.Weekly || is.Monthly < was.Monthly) {
 		return "older backups will be deleted"
 	}

@@ -68,7 +68,8 @@ func (v *VolumeSpec) NestingWarnings(old *VolumeSpec) []string {
 	if old == nil {
 		old = new(VolumeSpec)
 	}
-	before, after := indexExports(old), indexExports(v)
+	before := indexExports(old)
+	after := indexExports(v)
 
 	var warnings []string
 	for i := range old.Exports {
@@ -206,7 +207,8 @@ func looserForOwners(listed []OwnerLimit, each Limit, others []OwnerLimit) bool 
 
 // lostRestrictions names what the client list from demands of some client, and to does not.
 func lostRestrictions(from, to []Client) []string {
-	origins, entries := parseClientList(from), parseClientList(to)
+	origins := parseClientList(from)
+	entries := parseClientList(to)
 
 	var lost []string
 	compare := func(origin, entry *exportfs.Client) {

@@ -68,7 +68,7 @@ func TestNestingWarnings(t *testing.T) {
 			"unrelated":        {with("/a+", "/a/b/c"), with("/a+", "/a/b/c", "/ab"), ""},
 		} {
 			got := strings.Join(c.next.NestingWarnings(c.old), "\n")
-			if !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			if !strings.Contains(got, c.want) || (c.want == "" && got != "") {
 				t.Errorf("%s, %s: got %q, want %q", name, change, got, c.want)
 			}
 		}

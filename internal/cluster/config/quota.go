@@ -121,7 +121,7 @@ func (d *decoder) quota(q *Quota, key string) {
 
 func (d *differ) quota(key string, old, next *Quota) {
 	danger := func(was, is Limit) string {
-		if is.Size != 0 && (was.Size == 0 || is.Size < was.Size) || is.Files != 0 && (was.Files == 0 || is.Files < was.Files) {
+		if (is.Size != 0 && (was.Size == 0 || is.Size < was.Size)) || (is.Files != 0 && (was.Files == 0 || is.Files < was.Files)) {
 			return "writes will fail where more than this is stored"
 		}
 		return ""
@@ -167,7 +167,8 @@ func (d *ExportsDigest) Add(path string, q *exportfs.Quota, t exportfs.Traits, r
 		}
 		*d += ExportsDigest(h * prime)
 	}
-	if part(0, 0, q.Total); refers {
+	part(0, 0, q.Total)
+	if refers {
 		part(5, 0, exportfs.Usage{})
 	}
 	part(6, t.MaxIOBytes, exportfs.Usage{Files: uint64(t.Audit)})

@@ -33,7 +33,8 @@ func (s *Size) parse(text string) error {
 	number, unit := text, uint64(1)
 	for _, u := range sizeUnits {
 		if rest, ok := strings.CutSuffix(text, u.suffix); ok {
-			number, unit = strings.TrimSpace(rest), u.bytes
+			number = strings.TrimSpace(rest)
+			unit = u.bytes
 			break
 		}
 	}

@@ -52,7 +52,8 @@ func schemaOf(t reflect.Type) *schema {
 		if err != nil {
 			panic(fmt.Sprintf("config: %v.%s: %v", t, declared.Name, err))
 		}
-		if s.fields = append(s.fields, f); f.def.IsValid() {
+		s.fields = append(s.fields, f)
+		if f.def.IsValid() {
 			f.of(s.defaults).Set(f.def)
 		} else if isStruct(f.Type) {
 			f.of(s.defaults).Set(f.inner.defaults)
@@ -178,7 +179,8 @@ func declared[T any](key string) *field { return schemaOf(reflect.TypeFor[T]()).
 // visit calls f for each field of the struct v, and then for the fields below that one.
 func (s *schema) visit(v reflect.Value, f func(f *field, parent reflect.Value)) {
 	for _, field := range s.fields {
-		switch f(field, v); {
+		f(field, v)
+		switch {
 		case field.inner == nil:
 		case field.isList():
 			for i := range field.of(v).Len() {

@@ -48,7 +48,8 @@ func settingsOf[T any](in *schema, parent string, section []int) (all []Setting[
 			all = append(all, settingsOf[T](f.inner, key, slices.Concat(section, f.Index))...)
 		case f.inner == nil || !f.isList():
 			s := Setting[T]{Key: key, Help: helpTexts()[in.defaults.Type().Name()+"."+f.Name], Values: f.values, field: f, section: section}
-			if s.Flag, s.Argument, _ = strings.Cut(f.Tag.Get("flag"), " "); s.Argument == "" && f.Type.Kind() != reflect.Bool {
+			s.Flag, s.Argument, _ = strings.Cut(f.Tag.Get("flag"), " ")
+			if s.Argument == "" && f.Type.Kind() != reflect.Bool {
 				s.Argument = strings.ToLower(f.Type.Name())
 			}
 			all = append(all, s)
@@ -78,7 +79,8 @@ func (s Setting[T]) Set(v *T, texts ...string) error {
 	}
 	to.SetZero()
 	for text := range strings.SplitSeq(strings.Join(texts, ","), ",") {
-		if text = strings.TrimSpace(text); text == "" {
+		text = strings.TrimSpace(text)
+		if text == "" {
 			continue // so that '' clears the list
 		}
 		to.Set(reflect.Append(to, reflect.Zero(f.Type.Elem())))

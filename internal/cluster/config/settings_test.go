@@ -77,7 +77,8 @@ func TestDefaults(t *testing.T) {
 			if f.inner == nil {
 				continue
 			}
-			if check(f.inner); f.isList() {
+			check(f.inner)
+			if f.isList() {
 				v := reflect.New(f.Type.Elem())
 				if err := json.Unmarshal([]byte("{}"), v.Interface()); err != nil {
 					t.Fatal(err)
@@ -108,13 +109,15 @@ func TestSet(t *testing.T) {
 		{"keep", "monthly=1,last=2", "last=2,monthly=1"},
 		{"keep", "last=1,last=2", `"last=1,last=2" is not a list of KEY=VALUE; the keys are last, daily, weekly, monthly`},
 	} {
-		got, b := "no such flag", Backup{Exports: []string{"/old"}, MaxAge: 1, Keep: Retention{Daily: 1}}
+		got := "no such flag"
+		b := Backup{Exports: []string{"/old"}, MaxAge: 1, Keep: Retention{Daily: 1}}
 		for _, s := range Settings[Backup]() {
 			if s.Flag != c.flag {
 				continue
 			}
 			err := s.Set(&b, strings.Split(c.texts, " ")...)
-			if got = s.Get(&b); err != nil {
+			got = s.Get(&b)
+			if err != nil {
 				got = err.Error()
 			}
 		}
@@ -171,7 +174,8 @@ func constraints(f *field) (text string) {
 // TestReference checks help.json, and the tables of the reference page, against the declarations.
 func TestReference(t *testing.T) {
 	const pageName = "../../../docs/reference/configuration.md"
-	comments, help := fieldComments(t), map[string]string{}
+	comments := fieldComments(t)
+	help := map[string]string{}
 	code := func(text string) string { return strings.TrimPrefix("`"+text+"`", "``") }
 	var rows func(s *schema, parent string) string
 	rows = func(s *schema, parent string) (table string) {
@@ -184,7 +188,8 @@ func TestReference(t *testing.T) {
 			if comments[name] == "" {
 				t.Fatalf("%s needs a doc comment that starts with its name", name)
 			}
-			text, def := comments[name]+constraints(f), ""
+			text := comments[name] + constraints(f)
+			def := ""
 			flag, _, _ := strings.Cut(f.Tag.Get("flag"), " ")
 			if flag != "" {
 				flag, help[name] = "--"+flag, strings.ReplaceAll(strings.TrimSuffix(text, "."), "`", `"`)

@@ -279,7 +279,8 @@ func (v *VolumeSpec) Complete() {
 	if v.Listen == "" {
 		v.Listen = v.defaultListen()
 	}
-	if complete(v); v.Address.fixed() {
+	complete(v)
+	if v.Address.fixed() {
 		v.Address.Lifetime = 0
 	}
 }
@@ -450,7 +451,7 @@ func (v *VolumeSpec) KerberosExport() string {
 
 // Delegates reports whether the clients of an export get delegations.
 func (v *VolumeSpec) Delegates(unwritable bool) bool {
-	return v.Delegations == DelegationsRead || unwritable && v.Delegations != DelegationsNone
+	return v.Delegations == DelegationsRead || (unwritable && v.Delegations != DelegationsNone)
 }
 
 // NFS4Path returns the path by which NFSv4 clients mount a directory of the volume, or "" if the

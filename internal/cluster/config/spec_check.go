@@ -23,7 +23,8 @@ type usedValues struct {
 
 // checkSpec checks the settings against each other. Decoding has checked each one alone.
 func (d *decoder) checkSpec(s *Spec) {
-	nodes, secondPeers := map[string]string{}, map[string]string{}
+	nodes := map[string]string{}
+	secondPeers := map[string]string{}
 	for i := range s.Nodes {
 		key := fmt.Sprintf("nodes[%d]", i)
 		unique(d, nodes, key+".name", s.Nodes[i].Name, "the name")
@@ -94,7 +95,8 @@ func (d *decoder) nodeNames(key string, names []string) {
 
 // copies validates a volume's number of copies against its node list.
 func (d *decoder) copies(v *VolumeSpec, key string) {
-	given, pinned := d.has(key+".copies"), d.usable(key+".nodes") && len(v.Nodes) > 0
+	given := d.has(key + ".copies")
+	pinned := d.usable(key+".nodes") && len(v.Nodes) > 0
 	switch {
 	case given && d.bad[key+".copies"]:
 	case given && !slices.Contains(validCopyCounts, v.Copies):
@@ -182,7 +184,7 @@ func (d *decoder) ipAddress(v *VolumeSpec, key string, listen netip.AddrPort, se
 	if d.required(at+".ip") && d.usable(at+".ip") {
 		d.checkMovable(at+".ip", netip.Prefix(v.Address.IP))
 		unique(d, seen.addresses, at+".ip", ip, "the address")
-		notListening := listen.Addr() != ip && !listen.Addr().IsUnspecified() || listen.Addr().Is4() && ip.Is6()
+		notListening := (listen.Addr() != ip && !listen.Addr().IsUnspecified()) || (listen.Addr().Is4() && ip.Is6())
 		if listen.IsValid() && notListening {
 			d.failAt(key+".listen", "clients mount %s, but the volume would not listen there; remove listen, or use %s", ip, netip.AddrPortFrom(ip, listen.Port()))
 		}

@@ -78,13 +78,18 @@ var samePrefix = cmp.Options{cmp.Comparer(func(a, b Prefix) bool { return a == b
 
 func TestExampleSpec(t *testing.T) {
 	s := mustParseSpec(t, examples.Cluster)
-	v, e := NewVolume("main"), NewExport("/data")
+	v := NewVolume("main")
+	e := NewExport("/data")
 	e.Clients = []Client{
 		{Match: "10.94.0.0/24", Options: []string{"rw", "no_root_squash"}},
 		{Match: "*.example.com", Options: []string{"rw"}},
 		{Match: "*", Options: []string{"ro", "all_squash"}},
 	}
-	v.Listen, v.NodePort, v.Size, v.Prefer, v.Exports = "10.94.0.100:2049", 12049, 500<<30, []string{"a", "b"}, []Export{e}
+	v.Listen = "10.94.0.100:2049"
+	v.NodePort = 12049
+	v.Size = 500 << 30
+	v.Prefer = []string{"a", "b"}
+	v.Exports = []Export{e}
 	v.Address.Kind, v.Address.IP, v.Address.Device = AddressIP, Prefix(netip.MustParsePrefix("10.94.0.100/24")), "eth0"
 	want := &Spec{
 		Cluster: "holdfast",
@@ -131,10 +136,14 @@ volumes:
 func TestSpecDefaults(t *testing.T) {
 	s := mustParseSpec(t, minimalSpec)
 	v, w := NewVolume("v"), NewVolume("w")
-	v.Address.Kind, v.Listen = AddressListen, "127.0.0.1:2050"
+	v.Address.Kind = AddressListen
+	v.Listen = "127.0.0.1:2050"
 	v.Exports = []Export{NewExport("/")}
 	v.Exports[0].Clients = []Client{{Match: "*"}}
-	w.Nodes, w.Copies, w.Reserve, w.NodePort = []string{"a"}, 1, MinReserve, 2049
+	w.Nodes = []string{"a"}
+	w.Copies = 1
+	w.Reserve = MinReserve
+	w.NodePort = 2049
 	v.Complete()
 	w.Address.Kind, w.Address.IP, w.Listen = AddressIP, Prefix(netip.MustParsePrefix("fd00::1/64")), "[fd00::1]:2049"
 	if diff := cmp.Diff(&Spec{Volumes: []VolumeSpec{v, w}}, s, samePrefix); diff != "" {
@@ -179,7 +188,10 @@ func TestJSONDefaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := NewVolume("w")
-	want.Copies, want.Nodes, want.Listen, want.Size = 2, []string{"a", "b"}, "10.0.0.1:2049", 1<<20
+	want.Copies = 2
+	want.Nodes = []string{"a", "b"}
+	want.Listen = "10.0.0.1:2049"
+	want.Size = 1 << 20
 	want.Address.Kind, want.Address.IP = AddressIP, Prefix(netip.MustParsePrefix("10.0.0.1/24"))
 	want.Failback.Policy = FailbackAuto
 	want.Exports = []Export{NewExport("/")}
@@ -199,24 +211,32 @@ func TestValidate(t *testing.T) {
 		spoil func(s *Spec, v *VolumeSpec)
 		want  string
 	}{
-		"copies":         {func(_ *Spec, v *VolumeSpec) { v.Copies = 0 }, `volumes[0].copies: 0 is too small; the minimum is 1`},
-		"pins":           {func(_ *Spec, v *VolumeSpec) { v.Nodes = []string{"a"} }, `volumes[0].nodes: 3 copies (volumes[0].copies) require the same number of nodes, not 1; to place one copy on each listed node, remove copies`},
-		"listen":         {func(_ *Spec, v *VolumeSpec) { v.Listen = "" }, `volumes[0].listen: "" is not an IP address with a port, such as 10.94.0.100:2049`},
-		"name":           {func(_ *Spec, v *VolumeSpec) { v.Name = "" }, `volumes[0].name: this key is required`},
-		"injection":      {func(_ *Spec, v *VolumeSpec) { v.Address.Device = "x\"\nlisten: y" }, `volumes[0].address.device: "x\"\nlisten: y" is not the name of a network device, such as eth0`},
-		"not UTF-8":      {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Path = "/\xff" }, `volumes[0].exports[0].path: export path "/�" must be valid UTF-8 without control characters`},
-		"lifetime":       {func(_ *Spec, v *VolumeSpec) { v.Address.Lifetime = -1 }, `volumes[0].address.lifetime: "-1ns": the duration must be positive`},
-		"mode":           {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Mode = 0o10000 }, `volumes[0].exports[0].mode: "10000" is not a mode; write it in octal, such as "0755"`},
-		"option":         {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Clients[0].Options = []string{"rw", "no_root_squahs"} }, `volumes[0].exports[0].clients[0].options[1]: unknown export option "no_root_squahs"; did you mean "no_root_squash"?`},
-		"name of node":   {func(s *Spec, _ *VolumeSpec) { s.Nodes[1].Name = "a" }, `nodes[1].name: the name a is already used by nodes[0].name`},
-		"two at once":    {func(_ *Spec, v *VolumeSpec) { v.Copies, v.Size = 7, 3 }, "volumes[0].copies: the number of copies must be 1, 2, 3 or 5, not 7\nvolumes[0].size: 3 is too small; the minimum is 1MiB. Write a size with a unit, such as 500MiB"},
+		"copies":       {func(_ *Spec, v *VolumeSpec) { v.Copies = 0 }, `volumes[0].copies: 0 is too small; the minimum is 1`},
+		"pins":         {func(_ *Spec, v *VolumeSpec) { v.Nodes = []string{"a"} }, `volumes[0].nodes: 3 copies (volumes[0].copies) require the same number of nodes, not 1; to place one copy on each listed node, remove copies`},
+		"listen":       {func(_ *Spec, v *VolumeSpec) { v.Listen = "" }, `volumes[0].listen: "" is not an IP address with a port, such as 10.94.0.100:2049`},
+		"name":         {func(_ *Spec, v *VolumeSpec) { v.Name = "" }, `volumes[0].name: this key is required`},
+		"injection":    {func(_ *Spec, v *VolumeSpec) { v.Address.Device = "x\"\nlisten: y" }, `volumes[0].address.device: "x\"\nlisten: y" is not the name of a network device, such as eth0`},
+		"not UTF-8":    {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Path = "/\xff" }, `volumes[0].exports[0].path: export path "/�" must be valid UTF-8 without control characters`},
+		"lifetime":     {func(_ *Spec, v *VolumeSpec) { v.Address.Lifetime = -1 }, `volumes[0].address.lifetime: "-1ns": the duration must be positive`},
+		"mode":         {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Mode = 0o10000 }, `volumes[0].exports[0].mode: "10000" is not a mode; write it in octal, such as "0755"`},
+		"option":       {func(_ *Spec, v *VolumeSpec) { v.Exports[0].Clients[0].Options = []string{"rw", "no_root_squahs"} }, `volumes[0].exports[0].clients[0].options[1]: unknown export option "no_root_squahs"; did you mean "no_root_squash"?`},
+		"name of node": {func(s *Spec, _ *VolumeSpec) { s.Nodes[1].Name = "a" }, `nodes[1].name: the name a is already used by nodes[0].name`},
+		"two at once": {func(_ *Spec, v *VolumeSpec) {
+			v.Copies = 7
+			v.Size = 3
+		}, "volumes[0].copies: the number of copies must be 1, 2, 3 or 5, not 7\nvolumes[0].size: 3 is too small; the minimum is 1MiB. Write a size with a unit, such as 500MiB"},
 		"no kind at all": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = "" }, `volumes[0].address.kind: this key is required`},
 		"an agent for another address": {func(_ *Spec, v *VolumeSpec) {
-			v.Address.Kind, v.Address.Agent, v.Address.With = AddressAgent, "holdfast:aws-route", []string{"ip=172.16.0.2"}
+			v.Address.Kind = AddressAgent
+			v.Address.Agent = "holdfast:aws-route"
+			v.Address.With = []string{"ip=172.16.0.2"}
 		}, "volumes[0].address.with[0]: the agent must publish the volume's address; write ip=10.94.0.100"},
-		"kind agent without one":                 {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = AddressAgent }, "volumes[0].address.agent: an address of kind agent needs a resource agent, such as holdfast:aws-route"},
-		"kind ip with an agent":                  {func(_ *Spec, v *VolumeSpec) { v.Address.Agent = "a:b" }, "volumes[0].address.agent: an address of kind ip moves without an agent; use kind agent"},
-		"an agent outside the agents' directory": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind, v.Address.Agent = AddressAgent, "..:sh" }, `volumes[0].address.agent: "..:sh" is not a resource agent as PROVIDER:TYPE, such as heartbeat:Filesystem`},
+		"kind agent without one": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = AddressAgent }, "volumes[0].address.agent: an address of kind agent needs a resource agent, such as holdfast:aws-route"},
+		"kind ip with an agent":  {func(_ *Spec, v *VolumeSpec) { v.Address.Agent = "a:b" }, "volumes[0].address.agent: an address of kind ip moves without an agent; use kind agent"},
+		"an agent outside the agents' directory": {func(_ *Spec, v *VolumeSpec) {
+			v.Address.Kind = AddressAgent
+			v.Address.Agent = "..:sh"
+		}, `volumes[0].address.agent: "..:sh" is not a resource agent as PROVIDER:TYPE, such as heartbeat:Filesystem`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := mustParseSpec(t, examples.Cluster)

@@ -122,8 +122,8 @@ func Quote(s string) string {
 	}
 	plain := s != "" && !slices.Contains(reserved, strings.ToLower(s))
 	for i, r := range s {
-		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r == '_' || r == '/'
-		plain = plain && (letter || i > 0 && (r >= '0' && r <= '9' || r == '-' || r == '.' || r == '='))
+		letter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || r == '_' || r == '/'
+		plain = plain && (letter || (i > 0 && ((r >= '0' && r <= '9') || r == '-' || r == '.' || r == '=')))
 	}
 	if plain {
 		return s

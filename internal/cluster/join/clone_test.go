@@ -50,7 +50,7 @@ func TestOriginal(t *testing.T) {
 			}
 			for range 2 { // systemd starts a refused node again
 				err := start(tt.peer, tt.address, tt.card, tt.originalRuns)
-				if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+				if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 					t.Errorf("error %v, want %q", err, tt.want)
 				}
 			}

@@ -182,7 +182,8 @@ func Handler(admit func(ctx context.Context, r *Request) (*Response, error)) htt
 		}
 		if err == nil {
 			var admitted *Response
-			if admitted, err = admit(r.Context(), &req); admitted != nil {
+			admitted, err = admit(r.Context(), &req)
+			if admitted != nil {
 				resp = admitted
 			}
 		}

@@ -217,7 +217,8 @@ func (c *Controller) Run(ctx context.Context) {
 			limited, cancel := context.WithTimeout(ctx, commandTimeout)
 			r, err := c.cfg.Cluster.Propose(limited, cmd)
 			cancel()
-			if err = errors.Join(err, r.Err()); err != nil && ctx.Err() == nil {
+			err = errors.Join(err, r.Err())
+			if err != nil && ctx.Err() == nil {
 				c.cfg.Log.Info("failed to update a failover group's assignment; retrying", "err", err)
 			}
 			if err == nil && cmd.GroupEnded != nil {
@@ -274,9 +275,11 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 		for i := range s.Failover {
 			g := &s.Failover[i]
 			st := groupStatus(s, g)
-			st.Plan, st.Stuck = plans[i].Why, plans[i].Stuck
+			st.Plan = plans[i].Why
+			st.Stuck = plans[i].Stuck
 			if st.Guard == api.GuardFencing {
-				if st.FencingProblem = a.FenceProblem(g.Holder); st.FencingProblem != "" {
+				st.FencingProblem = a.FenceProblem(g.Holder)
+				if st.FencingProblem != "" {
 					st.Guard = guardWithoutFencing(g)
 				}
 			}
@@ -290,13 +293,14 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 				}
 			}
 			said, known := a.Report(g.Holder, g.Spec.Name, g.Epoch)
-			st.State, st.Problem = groupState(g, seen.SilentFor(g.Holder) > s.BaseLease()/2, said, known), said.Problem
+			st.State = groupState(g, seen.SilentFor(g.Holder) > s.BaseLease()/2, said, known)
+			st.Problem = said.Problem
 			st.Publications = said.Publications
 			if said.Hangs && st.Stuck {
 				st.Problem = st.Plan
 			}
 			st.Failures, st.Obstacles = failures(s, g, said, seen.Now), s.Obstacles(g, seen)
-			st.DownFor = c.downCondition(g.Spec.Name).Observe(!g.Unmanaged && (said.Hangs || st.State != api.GroupRunning && st.State != api.GroupOff))
+			st.DownFor = c.downCondition(g.Spec.Name).Observe(!g.Unmanaged && (said.Hangs || (st.State != api.GroupRunning && st.State != api.GroupOff)))
 			st.DRBD = drbdStatus(a, s, g, seen)
 			all = append(all, st)
 		}
@@ -386,7 +390,7 @@ func guardWithoutFencing(g *cluster.FailoverGroup) api.Guard {
 
 func groupState(g *cluster.FailoverGroup, silent bool, said failover.GroupReport, known bool) api.GroupState {
 	switch {
-	case g.Unmanaged && (g.Holder == 0 || !silent && said.Unmanaged && (said.State == failover.Running || said.State == failover.Stopping && said.Problem != "") && (said.List == g.ListRevision || !g.Spec.Unmanaged)):
+	case g.Unmanaged && (g.Holder == 0 || (!silent && said.Unmanaged && (said.State == failover.Running || (said.State == failover.Stopping && said.Problem != "")) && (said.List == g.ListRevision || !g.Spec.Unmanaged))):
 		return api.GroupUnmanaged
 	case g.Holder == 0 && g.Spec.Stopped:
 		return api.GroupOff

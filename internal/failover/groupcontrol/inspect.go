@@ -62,7 +62,8 @@ func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.F
 	if !needed {
 		return nil // the machine need not have a runner
 	}
-	job, result := failover.Inspection{ID: c.cfg.Clock.Random() | 1, Node: c.cfg.Name, Spec: *spec}, make(chan []api.Finding, 1)
+	job := failover.Inspection{ID: c.cfg.Clock.Random() | 1, Node: c.cfg.Name, Spec: *spec}
+	result := make(chan []api.Finding, 1)
 	c.mu.Lock()
 	c.inspected[job.ID] = result
 	c.mu.Unlock()
@@ -79,7 +80,7 @@ func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.F
 		case c.inspections <- job:
 			handed = true
 		case <-time.After(pickUpTimeout):
-			if !busy && !c.inspecting.Load() || ctx.Err() != nil {
+			if (!busy && !c.inspecting.Load()) || ctx.Err() != nil {
 				return notInspected("holdfast-groups.service is not running", "Run `systemctl enable --now holdfast-groups` there.")
 			}
 		}

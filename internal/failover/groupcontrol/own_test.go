@@ -40,9 +40,12 @@ func (f follower) Client(uint64, string) (*peerapi.Client, error) {
 
 // TestAnswerOnlyNames has the leader answer with definitions that are not in this node's state.
 func TestAnswerOnlyNames(t *testing.T) {
-	signed, forged, unknown := config.NewGroup("x"), config.NewGroup("x"), config.NewGroup("y")
+	signed := config.NewGroup("x")
+	forged := config.NewGroup("x")
+	unknown := config.NewGroup("y")
 	forged.MayRunTwice = true
-	device, shell := config.Fence{Agent: "fence_ipmilan"}, config.Fence{Agent: "../../bin/sh", With: []string{"id"}}
+	device := config.Fence{Agent: "fence_ipmilan"}
+	shell := config.Fence{Agent: "../../bin/sh", With: []string{"id"}}
 	state := &cluster.State{Nodes: []cluster.Node{{Number: 1}, {Number: 2, Fence: device}}, Failover: []cluster.FailoverGroup{{Spec: signed}}}
 	order := func(spec config.GroupSpec) failover.Answer {
 		return failover.Answer{Groups: []failover.Order{{Spec: spec, Epoch: 3}}}
@@ -80,7 +83,7 @@ func TestAnswerOnlyNames(t *testing.T) {
 			f := follower{state: state, leader: server.Listener.Addr().String()}
 			report := failover.Report{Groups: []failover.GroupReport{{Name: tt.runs, Epoch: 3, State: failover.Running}}}
 			got, err := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: f, Peers: f}).RunGroups(t.Context(), 0, report)
-			if (err != nil) != tt.refused || err == nil && !reflect.DeepEqual(got, tt.want) {
+			if (err != nil) != tt.refused || (err == nil && !reflect.DeepEqual(got, tt.want)) {
 				t.Errorf("got %+v, %v; want %+v", got, err, tt.want)
 			}
 		})

@@ -64,7 +64,7 @@ func (c *Controller) measureEnd(e *cluster.GroupEnded) {
 		// outages began together.
 		former, since := c.cfg.Timeline.FormerLeader()
 		e.Down = since
-		e.AtLeast = former == 0 || former != g.Holder && len(s.Nodes) > 2
+		e.AtLeast = former == 0 || (former != g.Holder && len(s.Nodes) > 2)
 		return
 	}
 	e.Down = time.Duration(c.cfg.Clock.MonotonicNS()) - last.at

@@ -156,7 +156,8 @@ func (a *agent) limit(action string) time.Duration {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), metaTimeout)
 		defer cancel()
-		if a.limits = a.readTimeouts(ctx); a.limits != nil {
+		a.limits = a.readTimeouts(ctx)
+		if a.limits != nil {
 			agentLimits.Store(a.path, a.limits)
 		}
 	})

@@ -33,7 +33,8 @@ func TestAgents(t *testing.T) {
 		t.Fatal("the package resource-agents is not installed")
 	}
 	dir := t.TempDir()
-	from, at := filepath.Join(dir, "from"), filepath.Join(dir, "at")
+	from := filepath.Join(dir, "from")
+	at := filepath.Join(dir, "at")
 	for _, d := range []string{from, at} {
 		if err := os.Mkdir(d, 0o700); err != nil {
 			t.Fatal(err)
@@ -88,7 +89,8 @@ func TestPromotable(t *testing.T) {
 	}
 	a, b := newOffice(of("a")), newOffice()
 	b.answer.Others = []failover.Other{{Spec: of("b").Spec, Held: true}}
-	one, two := start(t, t.TempDir(), a, nil), start(t, t.TempDir(), b, nil)
+	one := start(t, t.TempDir(), a, nil)
+	two := start(t, t.TempDir(), b, nil)
 	a.await(t, "a start", inState(failover.Running))
 	role("a", "master")
 	b.await(t, "the other half", func(r *failover.Report) bool {
@@ -98,7 +100,10 @@ func TestPromotable(t *testing.T) {
 	a.set(func() { a.answer.Groups[0].Stop = true })
 	a.await(t, "the end", inState(failover.Ended))
 	role("a", "slave")
-	b.set(func() { b.answer.Groups, b.answer.Others = []failover.Order{of("b")}, nil })
+	b.set(func() {
+		b.answer.Groups = []failover.Order{of("b")}
+		b.answer.Others = nil
+	})
 	b.await(t, "a promotion", inState(failover.Running))
 	role("b", "master")
 	one.end(t)

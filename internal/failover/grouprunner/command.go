@@ -38,7 +38,8 @@ func run(ctx context.Context, env []string, name string, args ...string) (code i
 // command prepares a program for run or starts.run.
 func command(ctx context.Context, env []string, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Env, cmd.Dir = env, "/"
+	cmd.Env = env
+	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = killTimeout
@@ -56,7 +57,8 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 	}
 	out := os.NewFile(uintptr(fd), "output")
 	defer out.Close()
-	if cmd.Stderr = out; cmd.Stdout == nil {
+	cmd.Stderr = out
+	if cmd.Stdout == nil {
 		cmd.Stdout = out
 	}
 	if err := cmd.Start(); err != nil {

@@ -82,7 +82,7 @@ func (d drbd) unproven(ctx context.Context) string {
 func (d drbd) outdatePeer(ctx context.Context) error {
 	const peerOutdated = 4
 	disks, err := output(ctx, agentEnv, "drbdadm", "dstate", d.name)
-	if err != nil || !bytes.Contains(disks, []byte("/DUnknown")) && !bytes.Contains(disks, []byte("/Outdated")) {
+	if err != nil || (!bytes.Contains(disks, []byte("/DUnknown")) && !bytes.Contains(disks, []byte("/Outdated"))) {
 		return err
 	}
 	code, why, err := run(ctx, agentEnv, "drbdadm", "fence-peer", d.name)

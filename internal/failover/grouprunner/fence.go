@@ -74,10 +74,12 @@ func (r *Runner) startFence(former *fence, is failover.Fence) *fence {
 	f.stayOff.Store(is.StayOff)
 	if former != nil {
 		former.stop()
-		f.found, f.stayOff = former.found, former.stayOff
+		f.found = former.found
+		f.stayOff = former.stayOff
 	}
 	say := func(found failover.FenceReport) {
-		found.Node, found.Order = is.Node, is.Order
+		found.Node = is.Node
+		found.Order = is.Order
 		r.callAndReport(ctx, func() { f.found = &found })
 	}
 	go func() {
@@ -89,7 +91,8 @@ func (r *Runner) startFence(former *fence, is failover.Fence) *fence {
 			// Do not interrupt this, because a machine that was powered off must be powered on
 			// again.
 			found := r.turnOff(r.runCtx, &is.Device)
-			if say(found); found.Done {
+			say(found)
+			if found.Done {
 				r.poweringOn.Go(func() { r.powerOnWhenSafe(f) })
 			}
 			return

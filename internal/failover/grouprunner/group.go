@@ -60,7 +60,8 @@ func (g *group) follow(o *failover.Order) {
 func (g *group) describe(report *failover.GroupReport) {
 	report.RestartReason = g.restarts.last(time.Now())
 	if report.State == failover.Running && g.recovering.Load() {
-		report.State, report.Problem = failover.Starting, report.RestartReason
+		report.State = failover.Starting
+		report.Problem = report.RestartReason
 	}
 	report.Publications = g.publications()
 	report.Hangs = report.State != failover.Ended && g.hangs()
@@ -163,7 +164,7 @@ func (g *group) startOne(ctx context.Context, i int) error {
 // that failed or timed out may still have worked, but a resource in an unknown state does not count
 // as stopped.
 func (g *group) stop(ctx context.Context, downTo int) (err error) {
-	defer func() { g.unkillable.Store(errors.Is(err, errHangs) || err != nil && g.monitors.hang(ctx)) }()
+	defer func() { g.unkillable.Store(errors.Is(err, errHangs) || (err != nil && g.monitors.hang(ctx))) }()
 	if err := g.programTracker.end(ctx); err != nil {
 		return err
 	}
@@ -263,7 +264,7 @@ func (g *group) watch(ctx context.Context, well func()) (int, error) {
 		}
 		is, err := g.check(ctx, at)
 		next[at] = time.Now().Add(every(g.spec(at)))
-		if ctx.Err() != nil || is == up && err == nil {
+		if ctx.Err() != nil || (is == up && err == nil) {
 			continue
 		}
 		return at, cmp.Or(err, fmt.Errorf("%s is not running", g.resourceName(at)))

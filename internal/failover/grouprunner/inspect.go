@@ -71,13 +71,14 @@ func (i Inspector) Inspect(ctx context.Context, job *failover.Inspection) []api.
 	for j := range spec.Groups {
 		if g := &spec.Groups[j]; job.Node == "" || g.Allows(job.Node) {
 			in.group(g)
-			needsWatchdog = needsWatchdog || g.Storage != config.StorageShared && !g.MayRunTwice
+			needsWatchdog = needsWatchdog || (g.Storage != config.StorageShared && !g.MayRunTwice)
 		}
 	}
 	for j := range spec.Volumes {
 		v := &spec.Volumes[j]
 		if g := spec.Group(v.Group); job.Node == "" || g == nil || g.Allows(job.Node) {
-			in.id, in.name = "address", "volume "+v.Name
+			in.id = "address"
+			in.name = "volume " + v.Name
 			for _, m := range v.FloatingMounts() {
 				in.address(m.Prefix, m.Device, api.FindingPending)
 			}
@@ -88,7 +89,8 @@ func (i Inspector) Inspect(ctx context.Context, job *failover.Inspection) []api.
 	}
 	fenced := false
 	for _, n := range spec.Nodes {
-		in.id, in.name = "fence", "fencing device of node "+n.Name
+		in.id = "fence"
+		in.name = "fencing device of node " + n.Name
 		switch own := job.Node == "" || n.Name == job.Node; {
 		case n.Fence.Disk() != "" && own:
 			in.reservation(n.Fence.Disk())
@@ -272,7 +274,7 @@ func (in *inspection) mayProvide(r *config.GroupResource, device string) bool {
 		devices, _ := in.output("lvs", "--foreign", "--noheadings", "-o", "lv_path,lv_dm_path", r.LVM)
 		// A volume group on an earlier resource, such as DRBD, is not visible yet.
 		return alias || slices.Contains(strings.Fields(devices), device) ||
-			devices == "" && (strings.HasPrefix(device, "/dev/"+r.LVM+"/") || inVolumeGroup(strings.TrimPrefix(device, "/dev/mapper/"), r.LVM))
+			(devices == "" && (strings.HasPrefix(device, "/dev/"+r.LVM+"/") || inVolumeGroup(strings.TrimPrefix(device, "/dev/mapper/"), r.LVM)))
 	}
 	return r.OCF != "" || r.Systemd != "" || r.Exec != config.ExecResource{}
 }
@@ -318,7 +320,8 @@ func (in *inspection) address(prefix netip.Prefix, device string, present api.Fi
 
 // watchdog checks a watchdog without opening it, which would arm it.
 func (in *inspection) watchdog(path string) {
-	in.id, in.name = FindingWatchdog, "watchdog"
+	in.id = FindingWatchdog
+	in.name = "watchdog"
 	const then = "Without one, a group fails over only after an administrator confirms that its machine is off."
 	if _, err := os.Stat(path); err != nil {
 		in.add(api.FindingWarning, "Run `modprobe softdog`, and add softdog to /etc/modules.", "There is no %s. %s", path, then)

@@ -144,7 +144,8 @@ func (m *monitorSet) watch(ctx context.Context, well func()) error {
 				})
 			})
 		}
-		if unanswered.Wait(); ctx.Err() == nil {
+		unanswered.Wait()
+		if ctx.Err() == nil {
 			well()
 		}
 		<-ctx.Done()

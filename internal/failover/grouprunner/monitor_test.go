@@ -64,7 +64,7 @@ func TestProbes(t *testing.T) {
 			defer cancel()
 		}
 		err = probe(ctx, &m, programTracker{state: dir, group: "x"})
-		if (err != nil) != (c.want != "") || err != nil && !strings.Contains(err.Error(), c.want) {
+		if (err != nil) != (c.want != "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %v, want %q", c.monitor, err, c.want)
 		}
 	}
@@ -130,7 +130,10 @@ func TestMonitorAlways(t *testing.T) {
 	if got := logged(t, dir); strings.Contains(got, "+a") {
 		t.Errorf("it was started: %s", got)
 	}
-	o.set(func() { o.answer.Groups, o.answer.Others = nil, []failover.Other{{Spec: given.Spec, Held: true}} })
+	o.set(func() {
+		o.answer.Groups = nil
+		o.answer.Others = []failover.Other{{Spec: given.Spec, Held: true}}
+	})
 	o.await(t, "the reason", func(r *failover.Report) bool {
 		return len(r.Probes) == 1 && strings.Contains(r.Probes[0].UnfitReason, "always command test")
 	})
@@ -146,7 +149,8 @@ func TestRestartsExpire(t *testing.T) {
 	if got := [...]bool{c.add(at, why), c.add(at, why), c.add(at, why)}; got != [...]bool{true, true, false} || c.last(at) != "ill" {
 		t.Errorf("allowed: %v, because of %q", got, c.last(at))
 	}
-	if at = at.Add(restartWindow + time.Second); c.last(at) != "" || !c.add(at, why) {
+	at = at.Add(restartWindow + time.Second)
+	if c.last(at) != "" || !c.add(at, why) {
 		t.Error("old restarts count")
 	}
 }

@@ -63,7 +63,7 @@ func deviceNumber(dev uint64) string { return fmt.Sprintf("%d:%d", unix.Major(de
 // unrelated to any other mount.
 func (m mount) isSimple() bool {
 	var disk unix.Stat_t
-	if m.Type != "ext4" && m.Type != "xfs" || !strings.HasPrefix(m.Device, "/dev/") || unix.Stat(m.Device, &disk) != nil || disk.Mode&unix.S_IFMT != unix.S_IFBLK {
+	if (m.Type != "ext4" && m.Type != "xfs") || !strings.HasPrefix(m.Device, "/dev/") || unix.Stat(m.Device, &disk) != nil || disk.Mode&unix.S_IFMT != unix.S_IFBLK {
 		return false
 	}
 	table, err := procfs.GetMounts()

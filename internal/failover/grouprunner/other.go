@@ -65,7 +65,8 @@ func (r *Runner) startProbing(former *other, is failover.Other) *other {
 	if former != nil {
 		former.stop()
 		if former.List == is.List {
-			o.found, o.unfitReason = former.found, former.unfitReason
+			o.found = former.found
+			o.unfitReason = former.unfitReason
 		}
 		if slices.Equal(former.Spec.Monitors, is.Spec.Monitors) {
 			copy(o.monitorErrors, former.monitorErrors)
@@ -115,7 +116,8 @@ func (r *Runner) startProbing(former *other, is failover.Other) *other {
 // all resources are now stopped.
 func (r *Runner) probeOnce(ctx context.Context, o *other, g *group) bool {
 	say := func(found failover.ProbeReport) {
-		found.Name, found.List = o.Spec.Name, o.List
+		found.Name = o.Spec.Name
+		found.List = o.List
 		r.callAndReport(ctx, func() { o.found = &found })
 	}
 	runs, first := g.activeResources(ctx)

@@ -41,7 +41,8 @@ func (r *Runner) runPartner(ctx context.Context) {
 	p := &partner{r: r}
 	for ctx.Err() == nil {
 		pause := pairEvery
-		if p.step(ctx); p.device.IsZero() {
+		p.step(ctx)
+		if p.device.IsZero() {
 			pause = askEvery
 		}
 		select {
@@ -77,7 +78,8 @@ func (p *partner) finishJob(report pair.Report) {
 	if report.Off && !p.report.Off {
 		p.offSince = now()
 	}
-	p.report, p.job = report, nil
+	p.report = report
+	p.job = nil
 	switch {
 	case !p.device.PowersOff():
 		p.next = now() + keyEvery
@@ -101,12 +103,15 @@ func (p *partner) step(ctx context.Context) {
 		p.turnOn(ctx)
 	case err != nil:
 	case !o.Device.Equal(p.device):
-		p.device, p.report, p.next = o.Device, pair.Report{}, 0
+		p.device = o.Device
+		p.report = pair.Report{}
+		p.next = 0
 	case o.Fence != "" && o.Fence != p.report.Order:
 		p.begin(func(r *pair.Report) error {
 			err := p.fence(ctx, r.Disk.Registration)
-			r.Order, r.Done = o.Fence, err == nil
-			r.Off = r.Off || r.Done && p.device.PowersOff()
+			r.Order = o.Fence
+			r.Done = err == nil
+			r.Off = r.Off || (r.Done && p.device.PowersOff())
 			return err
 		})
 	case p.device.PowersOff() && asked >= p.next:
@@ -126,7 +131,8 @@ func (p *partner) step(ctx context.Context) {
 // other machine had not won the fencing race when the request was sent (asked). keep does not wait
 // for the current job, because fencing may outlast the leases.
 func (p *partner) keep(ctx context.Context, asked, more time.Duration) {
-	disk, registration := p.device.Disk(), p.report.Disk.Registration
+	disk := p.device.Disk()
+	registration := p.report.Disk.Registration
 	if !p.keeping.TryLock() {
 		return
 	}
@@ -145,7 +151,8 @@ func (p *partner) keep(ctx context.Context, asked, more time.Duration) {
 
 // begin runs a device operation in the background, so that polling the node continues.
 func (p *partner) begin(f func(*pair.Report) error) {
-	job, report := make(chan pair.Report, 1), p.report
+	job := make(chan pair.Report, 1)
+	report := p.report
 	p.job = job
 	p.work.Go(func() {
 		report.Problem = ""

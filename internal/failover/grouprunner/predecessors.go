@@ -56,10 +56,11 @@ func Predecessors(ctx context.Context, spec *config.Spec) []api.Finding {
 func (in *inspection) predecessors(spec *config.Spec) {
 	running := processNames()
 	for _, p := range predecessors {
-		if p.server && len(spec.Volumes) == 0 || !p.server && len(spec.Groups) == 0 {
+		if (p.server && len(spec.Volumes) == 0) || (!p.server && len(spec.Groups) == 0) {
 			continue
 		}
-		in.id, in.name = "old-manager", p.name
+		in.id = "old-manager"
+		in.name = p.name
 		if p.server {
 			in.id = FindingOldServer
 		}

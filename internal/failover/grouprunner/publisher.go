@@ -49,7 +49,8 @@ func (p *publisher) status() api.Publication {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	st := p.state
-	if st.Agent = p.name; !p.since.IsZero() {
+	st.Agent = p.name
+	if !p.since.IsZero() {
 		st.For = max(time.Since(p.since), 1)
 	}
 	return st
@@ -136,7 +137,8 @@ func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)
 		pause, problem := verifyEvery, err
 		switch {
 		case err != nil:
-			pause, backoff = backoff/2+rand.N(backoff/2), min(2*backoff, maxBackoff)
+			pause = backoff/2 + rand.N(backoff/2)
+			backoff = min(2*backoff, maxBackoff)
 		case repairs >= maxRepairs:
 			problem = errors.New("the address keeps being directed elsewhere; another machine may be publishing it")
 		case time.Since(changed) < lateCallWindow:
@@ -145,7 +147,8 @@ func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)
 		if err == nil {
 			published, backoff = true, minBackoff
 		}
-		if p.set(published, problem); tried != nil {
+		p.set(published, problem)
+		if tried != nil {
 			tried(err)
 		}
 		wait.Pause(ctx, pause)

@@ -32,7 +32,9 @@ func (r *route) with(f func()) {
 func (r *route) start(context.Context) (err error) {
 	r.with(func() {
 		r.starts++
-		if r.started, err = true, r.fails; err == nil {
+		r.started = true
+		err = r.fails
+		if err == nil {
 			r.to = "here"
 		}
 	})
@@ -42,7 +44,8 @@ func (r *route) start(context.Context) (err error) {
 func (r *route) stop(context.Context) error {
 	r.with(func() {
 		if r.started {
-			r.started, r.stops = false, r.stops+1
+			r.started = false
+			r.stops = r.stops + 1
 		}
 	})
 	return nil

@@ -54,7 +54,8 @@ func (s *scsiDisk) attach(machine string) *disks {
 // TestLockOut checks that only one of two machines wins, even if the loser registers a key again
 // under any name of the disk.
 func TestLockOut(t *testing.T) {
-	ctx, disk := t.Context(), &scsiDisk{keys: map[string]string{}}
+	ctx := t.Context()
+	disk := &scsiDisk{keys: map[string]string{}}
 	a, b := disk.attach("a"), disk.attach("b")
 	ofA, errA := a.register(ctx, "/dev/sda")
 	ofB, errB := b.register(ctx, "/dev/sda")
@@ -76,11 +77,14 @@ func TestLockOut(t *testing.T) {
 
 // TestReservation resumes a machine that believes that it still holds the group.
 func TestReservation(t *testing.T) {
-	ctx, disk := t.Context(), &scsiDisk{keys: map[string]string{}}
+	ctx := t.Context()
+	disk := &scsiDisk{keys: map[string]string{}}
 	open := func(machine string, may bool) *reservation {
 		return &reservation{disks: disk.attach(machine), device: "/dev/sda", may: func() bool { return may }}
 	}
-	a, b, late := open("a", true), open("b", true), open("c", false)
+	a := open("a", true)
+	b := open("b", true)
+	late := open("c", false)
 	for _, step := range []struct {
 		what   string
 		do     func(context.Context) error
@@ -106,7 +110,8 @@ func TestReservation(t *testing.T) {
 // TestKeepWhileFencing checks that leases are extended while the disk is busy with fencing, but not
 // after this machine has lost its key.
 func TestKeepWhileFencing(t *testing.T) {
-	ctx, disk := t.Context(), &scsiDisk{keys: map[string]string{}}
+	ctx := t.Context()
+	disk := &scsiDisk{keys: map[string]string{}}
 	order := pair.Order{Device: config.Fence{Agent: config.FenceByDisk, With: []string{"device=/dev/sda"}}, Keep: time.Minute}
 	r := &Runner{disks: disk.attach("a"), calls: make(chan func(), 2), cfg: Config{
 		Log:  slog.New(slog.DiscardHandler),
@@ -121,7 +126,8 @@ func TestKeepWhileFencing(t *testing.T) {
 	defer r.disks.mu.Unlock()
 	for _, when := range []string{"with its key", "without"} {
 		p.step(ctx)
-		if p.work.Wait(); len(r.calls) != 1 {
+		p.work.Wait()
+		if len(r.calls) != 1 {
 			t.Fatalf("%s: groups have got more time %d times in all", when, len(r.calls))
 		}
 		clear(disk.keys)

@@ -48,6 +48,7 @@ func (c *restartCount) retried(retries uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if retries > c.retries {
-		c.times, c.retries = nil, retries
+		c.times = nil
+		c.retries = retries
 	}
 }

@@ -249,7 +249,8 @@ func (r *Runner) Run(ctx context.Context) error {
 		}
 		// The last answer may have ended the maintenance of a group, which must then be stopped
 		// too.
-		if r.stopReported = r.stopReported && r.leaseHolder.Idle(); r.stopping && r.stopReported {
+		r.stopReported = r.stopReported && r.leaseHolder.Idle()
+		if r.stopping && r.stopReported {
 			return r.end()
 		}
 		select {
@@ -258,7 +259,8 @@ func (r *Runner) Run(ctx context.Context) error {
 			f()
 		case <-stop:
 			r.cfg.Log.Info("stopping all groups on this node")
-			r.stopping, stop = true, nil
+			r.stopping = true
+			stop = nil
 			r.leaseHolder.StopAll()
 		}
 	}
@@ -308,7 +310,7 @@ func (r *Runner) step() error {
 			delete(r.work, name)
 		}
 	}
-	if since := at - r.lastRequestAt; !r.asking && (since >= askEvery || r.silent && since >= askAgainAfter) {
+	if since := at - r.lastRequestAt; !r.asking && (since >= askEvery || (r.silent && since >= askAgainAfter)) {
 		r.ask(at)
 	}
 	return nil
@@ -356,7 +358,8 @@ func (r *Runner) feed(at time.Duration) {
 
 // ask sends a lease request to the cluster.
 func (r *Runner) ask(at time.Duration) {
-	r.lastRequestAt, r.asking = at, true
+	r.lastRequestAt = at
+	r.asking = true
 	report := failover.Report{Boot: r.savedState.Boot, Reset: r.leaseHolder.Reset, WatchdogProblem: r.watchdogProblem, Groups: r.leaseHolder.Report(), Probes: r.probeResults(), Up: at, Fences: r.fenceReports(), DRBD: r.drbd.reports()}
 	for i, g := range report.Groups {
 		if w := r.work[g.Name]; w != nil && w.group.order.Epoch == g.Epoch {
@@ -422,7 +425,8 @@ func (r *Runner) peerAddresses() []netip.Addr {
 
 // act launches a start or stop, and cancels the group's previous operation.
 func (r *Runner) act(a failover.Action) {
-	name, epoch := a.Order.Spec.Name, a.Order.Epoch
+	name := a.Order.Spec.Name
+	epoch := a.Order.Epoch
 	former := r.work[name]
 	w := &work{done: make(chan struct{})}
 	var before <-chan struct{}

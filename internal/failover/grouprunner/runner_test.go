@@ -135,7 +135,8 @@ func (m *machine) end(t *testing.T) {
 // script returns a resource that writes a line for each start and stop, and is running while its
 // file exists.
 func script(dir, name string) config.GroupResource {
-	file, log := filepath.Join(dir, name), filepath.Join(dir, "log")
+	file := filepath.Join(dir, name)
+	log := filepath.Join(dir, "log")
 	return config.GroupResource{Every: config.Duration(time.Second), Exec: config.ExecResource{
 		Start: fmt.Sprintf("echo +%s >>%s; touch %s", name, log, file), Stop: fmt.Sprintf("echo -%s >>%s; rm -f %s", name, log, file), Check: "test -e " + file,
 	}}
@@ -199,8 +200,10 @@ func TestSilence(t *testing.T) {
 			if stuck {
 				res.Exec.Stop = "exit 1"
 			}
-			o, w := newOffice(order(res)), newDog(3*time.Second)
-			o.answer.Watchdog, o.answer.For = true, 4*time.Second
+			o := newOffice(order(res))
+			w := newDog(3 * time.Second)
+			o.answer.Watchdog = true
+			o.answer.For = 4 * time.Second
 			m := start(t, dir, o, w)
 			o.await(t, "a start", inState(failover.Running))
 			o.set(func() { o.silent = true })
@@ -248,7 +251,10 @@ func TestNextProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	spec := o.answer.Groups[0].Spec
-	o.set(func() { o.answer.Groups, o.answer.Others = nil, []failover.Other{{Spec: spec}} })
+	o.set(func() {
+		o.answer.Groups = nil
+		o.answer.Others = []failover.Other{{Spec: spec}}
+	})
 	m = start(t, dir, o, nil)
 	o.await(t, "a look", func(r *failover.Report) bool { return len(r.Probes) == 1 && r.Probes[0].Runs != "" })
 	o.set(func() { o.answer.Others = []failover.Other{{Spec: spec, Held: true}} })
@@ -360,7 +366,8 @@ func TestFedTooLate(t *testing.T) {
 		r.leaseHolder.HandleAnswer(at, failover.Answer{For: lease, Groups: []failover.Order{order()}})
 		reset := false
 		w.bite = func() { reset = true }
-		if r.feed(at); reset != want {
+		r.feed(at)
+		if reset != want {
 			t.Errorf("with a lease of %v, the machine is reset: %t", lease, reset)
 		}
 	}

@@ -135,7 +135,8 @@ func (a *volumeAddress) standBy(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if a.set(false, err); err == nil {
+		a.set(false, err)
+		if err == nil {
 			return
 		}
 	}

@@ -153,7 +153,7 @@ func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
 	}
 	defer top.Close()
 	var was unix.Stat_t
-	if err := unix.Fstat(int(top.Fd()), &was); err != nil || int(was.Uid) == uid && was.Mode&0o777 != inTransit {
+	if err := unix.Fstat(int(top.Fd()), &was); err != nil || (int(was.Uid) == uid && was.Mode&0o777 != inTransit) {
 		return err
 	}
 	if was.Uid != 0 {
@@ -174,7 +174,8 @@ func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
 		}
 		return change.give(name)
 	})
-	if err = errors.Join(err, unix.Syncfs(int(top.Fd()))); err != nil {
+	err = errors.Join(err, unix.Syncfs(int(top.Fd())))
+	if err != nil {
 		return err
 	}
 	for _, names := range change.names {
@@ -212,8 +213,9 @@ func (c *ownerChange) give(name string) error {
 	if err := unix.Fstat(fd, &st); err != nil {
 		return &os.PathError{Op: "stat", Path: name, Err: err}
 	}
-	if ours := int(st.Uid) == c.uid || st.Uid == c.from && st.Uid != 0; !ours && st.Mode&unix.S_IFMT != unix.S_IFDIR {
-		if c.names[st.Ino] = append(c.names[st.Ino], name); len(c.names[st.Ino]) < int(st.Nlink) {
+	if ours := int(st.Uid) == c.uid || (st.Uid == c.from && st.Uid != 0); !ours && st.Mode&unix.S_IFMT != unix.S_IFDIR {
+		c.names[st.Ino] = append(c.names[st.Ino], name)
+		if len(c.names[st.Ino]) < int(st.Nlink) {
 			return nil
 		}
 		delete(c.names, st.Ino)

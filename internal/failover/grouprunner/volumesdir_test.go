@@ -17,7 +17,8 @@ func TestVolumesDir(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Fatal("only root can give files away")
 	}
-	disk, log := t.TempDir(), slog.New(slog.DiscardHandler)
+	disk := t.TempDir()
+	log := slog.New(slog.DiscardHandler)
 	at := func(name string) string { return filepath.Join(disk, name) }
 	owned := func(err error, want map[string]uint32) {
 		t.Helper()

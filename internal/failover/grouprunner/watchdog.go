@@ -53,7 +53,7 @@ func OpenWatchdog(path string) (Watchdog, error) {
 		return nil, fmt.Errorf("open the watchdog: %w", err)
 	}
 	fd := int(f.Fd())
-	if info, err := unix.IoctlGetWatchdogInfo(fd); err != nil || info.Options&unix.WDIOF_MAGICCLOSE == 0 && !noWayOut(path) {
+	if info, err := unix.IoctlGetWatchdogInfo(fd); err != nil || (info.Options&unix.WDIOF_MAGICCLOSE == 0 && !noWayOut(path)) {
 		// The watchdog would stop when the process dies, which is exactly when it is needed.
 		return nil, errors.Join(fmt.Errorf("watchdog %s does not reset the machine if the process that feeds it dies; specify another device with --watchdog, such as the one from `modprobe softdog`", path), err, (&device{file: f}).Disarm())
 	}

@@ -142,7 +142,8 @@ func (n *Node) poll(v *View) *survey {
 
 // dropVouchers discards all vouchers, including those in flight.
 func (n *Node) dropVouchers(v *View) {
-	n.vouchersResetAt, n.order = v.Now, ""
+	n.vouchersResetAt = v.Now
+	n.order = ""
 	for _, m := range v.Members {
 		m.RevokeVouchers()
 	}
@@ -156,7 +157,8 @@ func (n *Node) Answer(v *View, q Question) Response {
 	n.lastContact = v.Now
 	s := n.poll(v)
 	if q.Incarnation != n.other {
-		n.other, n.otherSeenAt = q.Incarnation, v.Now
+		n.other = q.Incarnation
+		n.otherSeenAt = v.Now
 	}
 	w := Response{
 		Incarnation: n.incarnation, Devices: n.devices, Key: n.disk.Key, Leaving: n.leaving, Fit: n.fit(v, s),
@@ -173,7 +175,8 @@ func (n *Node) Answer(v *View, q Question) Response {
 // HandleResponse processes the response to a question. asked is the time at which the question was
 // sent.
 func (n *Node) HandleResponse(v *View, asked time.Duration, w Response) (went Reason) {
-	n.lastContact, n.lastResponse = v.Now, w
+	n.lastContact = v.Now
+	n.lastResponse = w
 	s := n.poll(v)
 	for _, id := range s.groups[core.PairWaits] {
 		if !slices.Contains(w.Alone, id) {
@@ -207,7 +210,9 @@ func (n *Node) HandleReport(v *View, r Report) (o Order, went Reason) {
 	if r.Disk.Registration != n.disk.Registration {
 		n.dropVouchers(v)
 	}
-	n.lastReportAt, n.disk, n.problem = v.Now, r.Disk, r.Problem
+	n.lastReportAt = v.Now
+	n.disk = r.Disk
+	n.problem = r.Problem
 	s := n.poll(v)
 	o.Device = v.Device
 	if !n.mayFence(v, s) {
@@ -223,12 +228,15 @@ func (n *Node) HandleReport(v *View, r Report) (o Order, went Reason) {
 	case obeyed && r.Done:
 		went = n.continueAlone(v, s, LockedOut)
 	case obeyed:
-		n.order, n.retryAt = "", v.Now+retryInterval
+		n.order = ""
+		n.retryAt = v.Now + retryInterval
 	case n.order == "" && v.Now >= n.retryAt && min(s.silent, v.Now-n.awakeSince) > timeout(v, s, r.Off):
 		n.orders++
-		n.order, n.orderedAt = fmt.Sprintf("%s-%d", n.incarnation, n.orders), v.Now
+		n.order = fmt.Sprintf("%s-%d", n.incarnation, n.orders)
+		n.orderedAt = v.Now
 	}
-	o.Fence, o.StayOff = n.order, r.Off && went == 0
+	o.Fence = n.order
+	o.StayOff = r.Off && went == 0
 	return o, went
 }
 

@@ -271,7 +271,8 @@ func (c *Controller) Leave() {
 	// After a recent leadership transfer, a group has no voucher until the new leader has committed
 	// an entry. This polls, because it concerns all groups at once, and entries signal nobody.
 	for end := c.now() + leaveTimeout; c.now() < end; time.Sleep(askEvery / 10) {
-		if c.decide(func(*pair.View) pair.Reason { return 0 }); c.status.Load().Vouches {
+		c.decide(func(*pair.View) pair.Reason { return 0 })
+		if c.status.Load().Vouches {
 			break
 		}
 	}

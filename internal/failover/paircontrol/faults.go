@@ -11,7 +11,8 @@ import (
 // Faults returns the problems that prevent this node from continuing alone, or would prevent it if
 // the other node failed.
 func (c *Controller) Faults(s *cluster.State) []api.Fault {
-	other, st := s.Partner(c.cfg.Self), c.status.Load()
+	other := s.Partner(c.cfg.Self)
+	st := c.status.Load()
 	if other == nil {
 		return nil
 	}

@@ -93,7 +93,10 @@ func (w *world) expect(t *testing.T, want ...string) {
 	t.Helper()
 	synctest.Wait()
 	var got []string
-	w.with(func() { got, w.calls = w.calls, nil })
+	w.with(func() {
+		got = w.calls
+		w.calls = nil
+	})
 	if !slices.Equal(got, want) {
 		t.Fatalf("the controller did %q, want %q", got, want)
 	}
@@ -107,7 +110,8 @@ func (w *world) Client(uint64, string) (*peerapi.Client, error) {
 	return apitest.Client(w.ctx, func(pair.Question) (pair.Response, error) {
 		var silent bool
 		var delay time.Duration
-		if w.with(func() { silent, delay = w.silent, w.delay }); silent {
+		w.with(func() { silent, delay = w.silent, w.delay })
+		if silent {
 			return pair.Response{}, apitest.ErrSilent
 		}
 		devices := w.Answer(pair.Question{Incarnation: "life-of-b"}).Devices
@@ -238,7 +242,11 @@ func TestResume(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := start(t, tt.devices, func(w *world) { w.member.State, w.silent, w.leader = core.PairWaits, tt.silent, tt.leader })
+				w := start(t, tt.devices, func(w *world) {
+					w.member.State = core.PairWaits
+					w.silent = tt.silent
+					w.leader = tt.leader
+				})
 				time.Sleep(time.Minute)
 				if got := w.PairStatus().State; got != tt.want {
 					t.Errorf("the member is in state %v, want %v", got, tt.want)
@@ -334,7 +342,10 @@ func TestHangingDisk(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := start(t, power, nil)
 				time.Sleep(time.Second)
-				w.with(func() { w.member.DiskHangs, w.silent = true, tt.silent })
+				w.with(func() {
+					w.member.DiskHangs = true
+					w.silent = tt.silent
+				})
 				time.Sleep(w.state.BaseLease())
 				w.expect(t)
 				time.Sleep(time.Minute)

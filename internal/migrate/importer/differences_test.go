@@ -47,7 +47,7 @@ order o inf: m:promote fs:start
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			_, text, asks := input{files: tt.files, address: "10.0.0.50/24"}.parse(t)
-			if asks > 0 != tt.asks || !strings.Contains(text, tt.has) || tt.lacks != "" && strings.Contains(text, tt.lacks) {
+			if asks > 0 != tt.asks || !strings.Contains(text, tt.has) || (tt.lacks != "" && strings.Contains(text, tt.lacks)) {
 				t.Errorf("%d decisions:\n%s", asks, text)
 			}
 		})

@@ -62,7 +62,7 @@ func kernelRights(t *testing.T, etab, path string, client netip.Addr) rights {
 		dir, entry, _ := strings.Cut(strings.TrimSpace(line), "\t")
 		match, list, _ := strings.Cut(strings.TrimSuffix(entry, ")"), "(")
 		network, err := netip.ParsePrefix(strings.Replace(match, "255.255.255.0", "24", 1))
-		if filepath.Clean(strings.ReplaceAll(dir, `\040`, " ")) != path || match != "*" && match != client.String() && (err != nil || !network.Contains(client)) {
+		if filepath.Clean(strings.ReplaceAll(dir, `\040`, " ")) != path || (match != "*" && match != client.String() && (err != nil || !network.Contains(client))) {
 			continue
 		}
 		// General options come first, followed by those of each security flavor.
@@ -156,14 +156,16 @@ func TestExportfs(t *testing.T) {
 		}
 		for _, name := range []string{"a", "b", "c d"} {
 			for _, addr := range []string{"10.1.2.3", "10.1.2.4", "10.1.9.9", "10.2.0.1", "192.0.2.1", "fd00::7", "fd00::8", "fd01::1"} {
-				path, client := filepath.Join(dir, name), netip.MustParseAddr(addr)
+				path := filepath.Join(dir, name)
+				client := netip.MustParseAddr(addr)
 				if got, want := holdfastRights(table, path, client), kernelRights(t, string(etab), path, client); got != want {
 					t.Fatalf("seed %d: %s for %s: %+v, but from exportfs %+v\n%s\n%s\n%s\n%s", seed, name, addr, got, want, text, etab, &warnings, result)
 				}
 			}
 		}
 	}
-	if t.Logf("compared %d of %d files; the others need a decision", compared, files); compared < files/4 {
+	t.Logf("compared %d of %d files; the others need a decision", compared, files)
+	if compared < files/4 {
 		t.Error("too few files were compared")
 	}
 }

@@ -97,7 +97,8 @@ func (r *Resource) Omit(name, why string) { r.Omitted = append(r.Omitted, Omissi
 func (r *Resource) Address(ip, bits, device, broadcast string) {
 	addr, err := netip.ParseAddr(ip)
 	if err != nil {
-		r.RawText, r.Held = "{address: "+ip+"}", true
+		r.RawText = "{address: " + ip + "}"
+		r.Held = true
 		r.Ask("%q is not an IP address; replace it with the real address and its prefix length, such as 10.0.0.50/24, and import the file again", ip)
 		return
 	}
@@ -111,7 +112,8 @@ func (r *Resource) Address(ip, bits, device, broadcast string) {
 		r.Ask("%q is neither a prefix length nor a netmask; check that /%d is correct", bits, length)
 	}
 	p := netip.PrefixFrom(addr, length)
-	r.Spec.Address, r.Spec.Device = config.Prefix(p), device
+	r.Spec.Address = config.Prefix(p)
+	r.Spec.Device = device
 	switch last, _ := netip.ParseAddr(broadcast); {
 	case broadcast == "":
 	case p.Contains(last) && !p.Contains(last.Next()):
@@ -184,13 +186,14 @@ func (s *Setup) applyMembership() {
 func (s *Setup) addNode(n Node) {
 	for i := range s.Nodes {
 		o := &s.Nodes[i]
-		if o.Spec.Name != n.Spec.Name || !o.Spec.Fence.IsZero() && !n.Spec.Fence.IsZero() || o.Spec.SecondPeer != "" && n.Spec.SecondPeer != "" {
+		if o.Spec.Name != n.Spec.Name || (!o.Spec.Fence.IsZero() && !n.Spec.Fence.IsZero()) || (o.Spec.SecondPeer != "" && n.Spec.SecondPeer != "") {
 			continue
 		}
 		if o.Spec.Fence.IsZero() {
 			o.Spec.Fence = n.Spec.Fence
 		}
-		o.Spec.SecondPeer, o.Remarks = cmp.Or(o.Spec.SecondPeer, n.Spec.SecondPeer), append(o.Remarks, n.Remarks...)
+		o.Spec.SecondPeer = cmp.Or(o.Spec.SecondPeer, n.Spec.SecondPeer)
+		o.Remarks = append(o.Remarks, n.Remarks...)
 		return
 	}
 	s.Nodes = append(s.Nodes, n)
@@ -279,7 +282,8 @@ func (s *Setup) holdGroup(w *config.Error) bool {
 		if len(g.spec().Resources) == 0 {
 			continue
 		}
-		if at--; at >= 0 {
+		at--
+		if at >= 0 {
 			continue
 		}
 		if index < 0 {

@@ -187,11 +187,13 @@ func (s *Setup) Note(at Position, format string, args ...any) {
 
 // Add merges what was read from the named file into s.
 func (s *Setup) Add(file string, other *Setup) {
-	s.files, s.tokens = append(s.files, file), append(s.tokens, other.tokens...)
+	s.files = append(s.files, file)
+	s.tokens = append(s.tokens, other.tokens...)
 	s.Remarks = append(s.Remarks, other.Remarks...)
 	s.Omitted = append(s.Omitted, other.Omitted...)
 	s.Manager, s.kernel = cmp.Or(s.Manager, other.Manager), cmp.Or(s.kernel, other.kernel)
-	s.Exports, s.Groups = append(s.Exports, other.Exports...), append(s.Groups, other.Groups...)
+	s.Exports = append(s.Exports, other.Exports...)
+	s.Groups = append(s.Groups, other.Groups...)
 	for _, n := range other.Nodes {
 		s.addNode(n)
 	}
@@ -214,7 +216,9 @@ func mergeExports(all []Export) []Export {
 		o.Clients = slices.Concat(o.Clients, e.Clients)
 		o.Remarks = slices.Concat(o.Remarks, e.Remarks)
 		o.Omitted = slices.Concat(o.Omitted, e.Omitted)
-		o.Held, o.NFS4Root, o.Async = o.Held || e.Held, o.NFS4Root || e.NFS4Root, o.Async || e.Async
+		o.Held = o.Held || e.Held
+		o.NFS4Root = o.NFS4Root || e.NFS4Root
+		o.Async = o.Async || e.Async
 		if o.Refer != e.Refer {
 			o.Ask("%v exports this path with a different refer=, which was not imported. "+
 				"A referral applies to all clients; decide where this path leads", e.Position)

@@ -118,7 +118,8 @@ func inputs(t testing.TB) map[string]input {
 			if !ok {
 				in = input{files: map[string]string{}, ownServer: true}
 			}
-			if in.files[name] = string(text); filepath.Base(dir) == "plain" {
+			in.files[name] = string(text)
+			if filepath.Base(dir) == "plain" {
 				in.address = "10.0.0.50/24"
 			}
 			all[dir+".yaml"] = in
@@ -143,7 +144,8 @@ func apply(t *testing.T, spec *config.Spec) {
 	do := func(cmd cluster.Command) {
 		t.Helper()
 		var result cluster.Result
-		cmd.Time, index = now, index+1
+		cmd.Time = now
+		index = index + 1
 		entry, encodeErr := cmd.Encode()
 		reply, err := m.Apply(index, entry)
 		if err := errors.Join(encodeErr, err, json.Unmarshal(reply, &result)); err != nil || result.Err() != nil {

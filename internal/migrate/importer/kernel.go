@@ -99,7 +99,9 @@ func (v *importedVolume) checkServerSetting(s serverSetting) {
 // checkKernel applies the settings of the kernel's server, which may be nil, to its exports, and
 // asks about values of fsid= that gave clients other files than the paths suggest.
 func (v *importedVolume) checkKernel(k *kernelSettings) {
-	root, owners, found := v.nfs4Root(), map[string]string{}, false
+	root := v.nfs4Root()
+	owners := map[string]string{}
+	found := false
 	var rootless []string
 	for i := range v.exports {
 		e := &v.exports[i]
@@ -108,7 +110,8 @@ func (v *importedVolume) checkKernel(k *kernelSettings) {
 			if !c.kernel {
 				continue
 			}
-			found, c.Options.NamedGroups = true, k == nil || k.manageGIDs.Line == 0
+			found = true
+			c.Options.NamedGroups = k == nil || k.manageGIDs.Line == 0
 			if other := owners[c.fsid]; other != "" && other != e.Path && c.fsid != "" && c.fsid != "0" {
 				e.Ask("%s also has fsid=%s, so a client of both got the files of one for the other; check which files it expects", other, c.fsid)
 			}
@@ -120,7 +123,8 @@ func (v *importedVolume) checkKernel(k *kernelSettings) {
 			}
 		}
 	}
-	if slices.Sort(rootless); len(rootless) > 0 {
+	slices.Sort(rootless)
+	if len(rootless) > 0 {
 		root.Ask("a volume has one NFSv4 root for all clients, but fsid=0 may not have applied to these, so check their NFSv4 paths: %s", strings.Join(slices.Compact(rootless), ", "))
 	}
 	switch {

@@ -27,12 +27,15 @@ func askNested(exports []Export) {
 		for k := range exports {
 			if outer := &exports[k]; outer.contains(e.Path) {
 				o, l, m := e.restrictedClients(outer)
-				out, less, more = append(out, o...), append(less, l...), append(more, m...)
+				out = append(out, o...)
+				less = append(less, l...)
+				more = append(more, m...)
 			}
 		}
 		e.askRestricted("lose access to it", out)
 		e.askRestricted("have less access to it", less)
-		if slices.Sort(more); len(more) > 0 {
+		slices.Sort(more)
+		if len(more) > 0 {
 			e.Ask("this export grants more access than an enclosing one to %s. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing", strings.Join(slices.Compact(more), ", "))
 		}
 	}

@@ -67,7 +67,8 @@ func (c *Client) refer(e *Export, locations string) {
 	case e.Refer != "" && e.Refer != first:
 		c.Hold("a referral leads all clients to the same place, here %s", e.Refer)
 	default:
-		if e.Refer = first; others != "" {
+		e.Refer = first
+		if others != "" {
 			c.Ask("a referral has one path, so clients are not told of /%s", others)
 		}
 		c.refers = true
@@ -139,12 +140,14 @@ func readFlavors(c *Client, lists [][]string) (common []string, grants []exportf
 		}
 	}
 	if flavors == nil {
-		flavors, own[exportfs.FlavorSys] = []exportfs.Flavor{exportfs.FlavorSys}, seen
+		flavors = []exportfs.Flavor{exportfs.FlavorSys}
+		own[exportfs.FlavorSys] = seen
 	}
 	var anyPort []bool // of the flavors for which the port matters
 	for _, f := range flavors {
 		o := rightsOf(own[f])
-		if grants = append(grants, exportfs.Grant{Flavor: f, ReadOnly: o.ReadOnly, Squash: o.Squash}); !f.Kerberos() {
+		grants = append(grants, exportfs.Grant{Flavor: f, ReadOnly: o.ReadOnly, Squash: o.Squash})
+		if !f.Kerberos() {
 			anyPort = append(anyPort, o.Insecure)
 		}
 	}

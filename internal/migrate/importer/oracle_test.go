@@ -68,7 +68,8 @@ func (k *sketch) chain(name string) {
 	for i := range 2 + k.IntN(2) {
 		members = append(members, fmt.Sprintf("%s-%d", name, i))
 		p := k.primitive(members[i], k.stickiness())
-		if primitives += p; k.IntN(2) == 0 {
+		primitives += p
+		if k.IntN(2) == 0 {
 			shuffled += p
 		} else {
 			shuffled = p + shuffled
@@ -175,7 +176,8 @@ func (o oracle) settle(event ...string) map[string]string {
 		for _, m := range begun.FindAllStringSubmatch(out, -1) {
 			*o.started = append(slices.DeleteFunc(*o.started, func(name string) bool { return name == m[1] }), m[1])
 		}
-		if event = nil; acted.MatchString(out) {
+		event = nil
+		if acted.MatchString(out) {
 			continue
 		}
 		where := map[string]string{}
@@ -202,9 +204,12 @@ func settle(s *cluster.State, lost string) {
 			switch g, cmd := &s.Failover[i], p.Command; {
 			case cmd == nil:
 			case cmd.AssignGroup != nil:
-				g.Holder, g.Next, g.WatchdogTimeout = cmd.AssignGroup.Node, 0, time.Second
+				g.Holder = cmd.AssignGroup.Node
+				g.Next = 0
+				g.WatchdogTimeout = time.Second
 			case cmd.EndGroup != nil:
-				g.Holder, g.Next = 0, cmd.EndGroup.Next
+				g.Holder = 0
+				g.Next = cmd.EndGroup.Next
 			default:
 				g.Holder = 0
 			}
@@ -237,7 +242,8 @@ func imported(t *testing.T, cib string) *cluster.State {
 			s.Failover = append(s.Failover, cluster.FailoverGroup{Spec: g})
 		}
 	}
-	if t.Logf("%d of %d groups need no decision", len(s.Failover), chains); len(s.Failover) < chains/2 {
+	t.Logf("%d of %d groups need no decision", len(s.Failover), chains)
+	if len(s.Failover) < chains/2 {
 		t.Fatal(text)
 	}
 	return s

@@ -34,7 +34,7 @@ var serverUnits = []string{"nfs", "nfs-server", "nfs-kernel-server", "nfsserver"
 
 // isOldServer reports whether Holdfast's server makes the resource unnecessary.
 func isOldServer(r Resource) bool {
-	return r.isAgent("nfsserver", "exportfs", "nfsnotify") || r.isAgent("portblock") && r.param("portno") == "2049" ||
+	return r.isAgent("nfsserver", "exportfs", "nfsnotify") || (r.isAgent("portblock") && r.param("portno") == "2049") ||
 		slices.Contains(serverUnits, strings.TrimSuffix(r.Spec.Systemd, ".service"))
 }
 
@@ -112,7 +112,7 @@ var oldServerParams = map[string]string{
 // that they define to s. It returns the position of the first, or the zero Position.
 func (s *Setup) removeOldServer(g *Group) (first Position) {
 	g.Resources = slices.DeleteFunc(g.Resources, func(r Resource) bool {
-		if !isOldServer(r) || r.Held && !r.Optional {
+		if !isOldServer(r) || (r.Held && !r.Optional) {
 			return false
 		}
 		if first == (Position{}) {
@@ -131,12 +131,14 @@ func (s *Setup) removeOldServer(g *Group) (first Position) {
 
 // readExportfs adds the exports of an exportfs resource.
 func (s *Setup) readExportfs(at Position, params Tokens) {
-	dirs, clients := strings.Fields(params.Use("directory")), strings.Fields(params.Use("clientspec"))
+	dirs := strings.Fields(params.Use("directory"))
+	clients := strings.Fields(params.Use("clientspec"))
 	if len(dirs) == 0 || len(clients) == 0 {
 		s.Ask(at, "an exportfs resource needs a directory and a clientspec")
 		return
 	}
-	options, id := strings.Split(params.Use("options"), ","), params.Use("fsid")
+	options := strings.Split(params.Use("options"), ",")
+	id := params.Use("fsid")
 	if id != "" { // the parameter overrides the option
 		options = slices.DeleteFunc(options, func(o string) bool { return strings.HasPrefix(o, "fsid=") })
 	}
@@ -204,7 +206,8 @@ func (s *Setup) takeOver(template config.VolumeSpec, spare []config.Prefix) []co
 	for i := range s.Groups {
 		servers[&s.Groups[i]] = s.removeOldServer(&s.Groups[i])
 	}
-	exports, mounts := mergeExports(s.Exports), s.mounts()
+	exports := mergeExports(s.Exports)
+	mounts := s.mounts()
 	placed := make([]bool, len(exports))
 	for i := range s.Groups {
 		g := &s.Groups[i]
@@ -238,7 +241,8 @@ func (s *Setup) takeOver(template config.VolumeSpec, spare []config.Prefix) []co
 	}
 	s.Groups = slices.DeleteFunc(s.Groups, func(g Group) bool {
 		if len(g.Resources) == 0 { // it was only an NFS server, such as a clone on all nodes
-			s.Remarks, s.Omitted = append(s.Remarks, g.Remarks...), append(s.Omitted, g.Omitted...)
+			s.Remarks = append(s.Remarks, g.Remarks...)
+			s.Omitted = append(s.Omitted, g.Omitted...)
 		}
 		return len(g.Resources) == 0
 	})
@@ -298,7 +302,8 @@ func (v *importedVolume) adoptFrom(mounts []mounted, home int) {
 			dirs = append(dirs, m.at)
 		}
 	}
-	if v.spec.Adopt = m.at; len(dirs) > 0 {
+	v.spec.Adopt = m.at
+	if len(dirs) > 0 {
 		v.spec.Adopt = commonDir(dirs)
 	}
 	if len(dirs) > 0 && !slices.Contains(dirs, v.spec.Adopt) {
@@ -335,7 +340,7 @@ func (v *importedVolume) takeAddresses(g *Group, spare []config.Prefix) []config
 	var own []config.ExtraAddress
 	shared := false
 	for _, r := range g.Resources {
-		shared = shared || r.Held || !isAddress(r) && !isStorage(r)
+		shared = shared || r.Held || (!isAddress(r) && !isStorage(r))
 		if ip, err := netip.ParseAddr(r.param("ip")); err == nil && r.isAgent(addressAgents...) {
 			own = append(own, config.ExtraAddress{IP: config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))})
 		} else if r.Spec.Address != (config.Prefix{}) {
@@ -351,10 +356,14 @@ func (v *importedVolume) takeAddresses(g *Group, spare []config.Prefix) []config
 		}
 		v.note("the address stays in the group, because other resources may need it")
 	case len(own) > 0:
-		a.Kind, a.IP, a.Device, a.Also = config.AddressIP, own[0].IP, own[0].Device, own[1:]
+		a.Kind = config.AddressIP
+		a.IP = own[0].IP
+		a.Device = own[0].Device
+		a.Also = own[1:]
 		g.Resources = slices.DeleteFunc(g.Resources, func(r Resource) bool {
 			if isAddress(r) {
-				v.remarks, v.omitted = append(v.remarks, r.Remarks...), append(v.omitted, r.Omitted...)
+				v.remarks = append(v.remarks, r.Remarks...)
+				v.omitted = append(v.omitted, r.Omitted...)
 			}
 			return isAddress(r)
 		})
@@ -363,7 +372,9 @@ func (v *importedVolume) takeAddresses(g *Group, spare []config.Prefix) []config
 		v.setAddresses(spare)
 		return nil
 	default:
-		a.Kind, v.spec.Listen, v.spec.NodePort = config.AddressListen, unusedListen, config.DefaultNFSPort
+		a.Kind = config.AddressListen
+		v.spec.Listen = unusedListen
+		v.spec.NodePort = config.DefaultNFSPort
 		v.note("the group has no address, so clients or their load balancer connect to port 2049 of any node (node_port). No client uses the listen address")
 	}
 	return spare

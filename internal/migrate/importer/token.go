@@ -41,7 +41,8 @@ func (s *Setup) Word(parent *Token, at Position, name string) *Token {
 // Setting registers a token that has a name and a value.
 func (s *Setup) Setting(parent *Token, at Position, name, value string) *Token {
 	t := s.Word(parent, at, name)
-	t.Value, t.setting = value, true
+	t.Value = value
+	t.setting = true
 	return t
 }
 
@@ -103,7 +104,8 @@ func (t *Token) Bool(def bool) bool {
 // Omit claims t, and the tokens within it, as having no effect in Holdfast.
 func (t *Token) Omit(why string) {
 	if t != nil && t.claim != asked {
-		t.claim, t.reason = omitted, why
+		t.claim = omitted
+		t.reason = why
 	}
 }
 

@@ -48,10 +48,12 @@ func inertBytes(name, text string) map[int]bool {
 // questioned reports whether the result asks for a decision about the line at an offset of a file,
 // or about a line that encloses it.
 func questioned(result, name, text string, offset int) bool {
-	lines, limit := strings.Split(text, "\n"), len(text)
+	lines := strings.Split(text, "\n")
+	limit := len(text)
 	for n := strings.Count(text[:offset], "\n"); n >= 0; n-- {
 		if indent := len(lines[n]) - len(strings.TrimLeft(lines[n], " \t")); indent < limit {
-			if limit = indent; strings.Contains(result, fmt.Sprintf("! %s:%d:", name, n+1)) {
+			limit = indent
+			if strings.Contains(result, fmt.Sprintf("! %s:%d:", name, n+1)) {
 				return true
 			}
 		}
@@ -78,10 +80,12 @@ func mutations(name, text string) []mutation {
 	for _, at := range anyWord.FindAllStringIndex(text, -1) {
 		all = append(all, mutation{at[0], at[1], unknown})
 	}
-	inLine, ownLine := []string{" @ ", " @=1 "}, []string{"\n@", "\n@: 1"}
+	inLine := []string{" @ ", " @=1 "}
+	ownLine := []string{"\n@", "\n@: 1"}
 	switch filepath.Ext(name) {
 	case ".cib":
-		inLine, ownLine = []string{` @="1"`}, []string{"\n<@/>"}
+		inLine = []string{` @="1"`}
+		ownLine = []string{"\n<@/>"}
 	case ".conf":
 		ownLine = append(ownLine, "\n@ = 1;", "\n@ {\n}")
 	}

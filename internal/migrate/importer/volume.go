@@ -34,7 +34,8 @@ func (v *importedVolume) note(format string, args ...any) {
 func (v *importedVolume) setAddresses(all []config.Prefix) {
 	for i, p := range all {
 		if a := &v.spec.Address; i == 0 {
-			a.Kind, a.IP = config.AddressIP, p
+			a.Kind = config.AddressIP
+			a.IP = p
 		} else {
 			a.Also = append(a.Also, config.ExtraAddress{IP: p})
 		}
@@ -128,7 +129,9 @@ var placeholderAddress = config.Prefix(netip.MustParsePrefix("192.0.2.1/24"))
 func validate(spec *config.Spec) error {
 	for i := range spec.Volumes {
 		if v := &spec.Volumes[i]; v.Address.Kind == "" {
-			v.Address.Kind, v.Address.IP, v.Listen = config.AddressIP, placeholderAddress, ""
+			v.Address.Kind = config.AddressIP
+			v.Address.IP = placeholderAddress
+			v.Listen = ""
 		}
 		spec.Volumes[i].Complete()
 	}
@@ -163,11 +166,14 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 		}
 	case len(s.Exports) > 0:
 		v := importedVolume{Position: s.Exports[0].Position, spec: template, exports: mergeExports(s.Exports)}
-		v.spec.Name, v.spec.CopyFrom = s.volumeName(template.Name), s.CopyFrom
-		if v.setAddresses(spare); s.OwnServer {
+		v.spec.Name = s.volumeName(template.Name)
+		v.spec.CopyFrom = s.CopyFrom
+		v.setAddresses(spare)
+		if s.OwnServer {
 			v.adoptAll()
 		}
-		s.volumes, spare = append(s.volumes, v), nil
+		s.volumes = append(s.volumes, v)
+		spare = nil
 	case len(s.Groups) == 0:
 		s.Ask(top, "nothing was imported: the input defines neither exports nor resources")
 		spare = nil
@@ -202,7 +208,9 @@ func (v *importedVolume) adoptAll() {
 		v.ask("no local directory other than / contains all exports, so the files must be copied. To avoid that, import each directory's exports separately, with --volume")
 		return
 	}
-	if v.spec.Adopt, v.spec.Copies = top, 1; !slices.Contains(dirs, top) {
+	v.spec.Adopt = top
+	v.spec.Copies = 1
+	if !slices.Contains(dirs, top) {
 		v.ask("everything in %s becomes part of the volume, including files that no export contains; move those away first", top)
 	}
 	v.checkPaths()
@@ -241,7 +249,7 @@ func (s *Setup) checkVolumes() error {
 	for {
 		err := validate(s.Spec())
 		var wrong config.Errors
-		if !errors.As(err, &wrong) || !slices.ContainsFunc(wrong, s.holdVolume) && !s.holdLastVolume(wrong[0]) {
+		if !errors.As(err, &wrong) || (!slices.ContainsFunc(wrong, s.holdVolume) && !s.holdLastVolume(wrong[0])) {
 			return err
 		}
 	}
@@ -257,12 +265,14 @@ func (s *Setup) holdVolume(w *config.Error) bool {
 		if n == 0 || v.held {
 			continue
 		}
-		if at--; at >= 0 {
+		at--
+		if at >= 0 {
 			continue
 		}
 		for k := range v.exports {
 			if e := &v.exports[k]; n == 2 && !e.needsDecision() {
-				if index--; index < 0 {
+				index--
+				if index < 0 {
 					e.Ask("%s", w.Message)
 					e.Held = true
 					return true

@@ -133,7 +133,8 @@ func (d *defense) onTimer() {
 func (d *defense) checkSuspect(mac macAddr) {
 	if !d.m.host.nodeMACs.has(mac) {
 		first := d.m.currentConflict() == nil
-		if d.m.recordConflict(mac); first {
+		d.m.recordConflict(mac)
+		if first {
 			d.m.cfg.Logger.Error("a machine outside this cluster is also using the address; some clients may reach that machine instead of this volume",
 				"address", d.m.cfg.Prefix, "mac", mac, "device", d.h.where().announce.name)
 		}
@@ -144,7 +145,7 @@ func (d *defense) checkSuspect(mac macAddr) {
 // reassert announces the address, unless it was announced within the last defendEvery or this node
 // may no longer hold it.
 func (d *defense) reassert() {
-	if !d.announcedAt.IsZero() && time.Since(d.announcedAt) < defendEvery || !d.m.cfg.MayHold() {
+	if (!d.announcedAt.IsZero() && time.Since(d.announcedAt) < defendEvery) || !d.m.cfg.MayHold() {
 		return
 	}
 	d.announcedAt = time.Now()

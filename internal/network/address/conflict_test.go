@@ -248,7 +248,8 @@ func TestCheck(t *testing.T) {
 
 // FuzzParseFrame checks that every frame is either rejected or parsed into a sensible message.
 func FuzzParseFrame(f *testing.F) {
-	v4, v6 := netip.MustParseAddr("10.94.0.100"), netip.MustParseAddr("fd00::64")
+	v4 := netip.MustParseAddr("10.94.0.100")
+	v6 := netip.MustParseAddr("fd00::64")
 	for _, frame := range [][]byte{
 		arpFrame(testMAC, v4, arpRequest), arpProbe(testMAC, v4), advertisementFrame(testMAC, v6), solicitationFrame(testMAC, v6),
 		answerFrame(testMAC, &message{target: v6, from: netip.MustParseAddr("fe80::1")}),

@@ -44,7 +44,8 @@ func (m *Manager) Describe() Description {
 	}
 	if !held {
 		would, findErr := m.plannedPlacement()
-		if p = would; err == nil && findErr != nil {
+		p = would
+		if err == nil && findErr != nil {
 			err = fmt.Errorf("take over %s: %w", m.cfg.Prefix, findErr)
 		}
 	}

@@ -53,7 +53,7 @@ func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 	for _, n := range l.networks {
 		there = there || n.Addr() == prefix.Addr()
 		// A single-address prefix may be another floating address.
-		direct = direct || n.Addr() != prefix.Addr() && prefix.Contains(n.Addr()) && !n.IsSingleIP()
+		direct = direct || (n.Addr() != prefix.Addr() && prefix.Contains(n.Addr()) && !n.IsSingleIP())
 	}
 	return direct || slices.ContainsFunc(l.routes, func(r route) bool {
 		return r.to.Contains(prefix.Addr()) && !(there && r.origin == unix.RTPROT_KERNEL)
@@ -66,7 +66,7 @@ func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 func find(links []iface, name string, prefix netip.Prefix) (found *iface, member, ok bool) {
 	for i := range links {
 		l := &links[i]
-		if l.isCarrier || name != "" && name != l.name {
+		if l.isCarrier || (name != "" && name != l.name) {
 			continue
 		}
 		member, direct := l.member(prefix)

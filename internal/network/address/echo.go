@@ -25,11 +25,20 @@ type Pinger struct {
 // NewPinger returns a Pinger whose large requests are IP packets of packetBytes bytes.
 func NewPinger(to netip.Addr, packetBytes int) (*Pinger, error) {
 	p := &Pinger{to: &unix.SockaddrInet6{Addr: to.As16()}}
-	family, protocol, header, request, reply := unix.AF_INET6, unix.IPPROTO_ICMPV6, 40, byte(128), uint32(129)
+	family := unix.AF_INET6
+	protocol := unix.IPPROTO_ICMPV6
+	header := 40
+	request := byte(128)
+	reply := uint32(129)
 	at := uint32(0) // offset of the ICMP message in a received packet
 	if to.Is4() {
 		p.to = &unix.SockaddrInet4{Addr: to.As4()}
-		family, protocol, header, request, reply, at = unix.AF_INET, unix.IPPROTO_ICMP, 20, 8, 0, 20
+		family = unix.AF_INET
+		protocol = unix.IPPROTO_ICMP
+		header = 20
+		request = 8
+		reply = 0
+		at = 20
 	}
 	// The identifier and the sequence number together distinguish our replies from all others. The
 	// payload is all zeros, so large and small requests have the same checksum. For IPv6, the
@@ -79,7 +88,8 @@ func (p *Pinger) Replies() (large, small bool) {
 		if err != nil {
 			break
 		}
-		large, small = large || n == len(b), small || n < len(b)
+		large = large || n == len(b)
+		small = small || n < len(b)
 	}
 	return large, small
 }

@@ -71,7 +71,7 @@ func parseAddressEvent(m *syscall.NetlinkMessage) (event, bool) {
 	var ip netip.Addr
 	for _, a := range attrs {
 		// If IFA_LOCAL is present, IFA_ADDRESS is the address of the remote end.
-		if a.Attr.Type == unix.IFA_LOCAL || a.Attr.Type == unix.IFA_ADDRESS && !ip.IsValid() {
+		if a.Attr.Type == unix.IFA_LOCAL || (a.Attr.Type == unix.IFA_ADDRESS && !ip.IsValid()) {
 			if parsed, ok := netip.AddrFromSlice(a.Value); ok {
 				ip = parsed
 			}
@@ -95,7 +95,10 @@ func leadsToNeighbors(m *syscall.NetlinkMessage) bool {
 	if len(m.Data) < unix.SizeofRtMsg {
 		return false
 	}
-	family, bits, table, kind := m.Data[0], int(m.Data[1]), m.Data[4], m.Data[7]
+	family := m.Data[0]
+	bits := int(m.Data[1])
+	table := m.Data[4]
+	kind := m.Data[7]
 	full := 32
 	if family == unix.AF_INET6 {
 		full = 128
@@ -135,7 +138,8 @@ func listInterfaces() ([]iface, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
 	}
-	all, at := make([]iface, 0, len(links)), make(map[int]int, len(links))
+	all := make([]iface, 0, len(links))
+	at := make(map[int]int, len(links))
 	for _, l := range links {
 		a := l.Attrs()
 		at[a.Index] = len(all)

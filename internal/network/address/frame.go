@@ -133,7 +133,8 @@ func solicitation(mac net.HardwareAddr, from, ip netip.Addr, options []byte) []b
 // solicitedNode returns the multicast group to which solicitations for ip are sent (RFC 4291
 // section 2.7.1).
 func solicitedNode(ip netip.Addr) netip.Addr {
-	group, a := netip.MustParseAddr("ff02::1:ff00:0").As16(), ip.As16()
+	group := netip.MustParseAddr("ff02::1:ff00:0").As16()
+	a := ip.As16()
 	copy(group[13:], a[13:])
 	return netip.AddrFrom16(group)
 }

@@ -44,7 +44,8 @@ func guardTable(ip netip.Addr) int {
 func (*kernel) guard(d device, ip netip.Addr, lifetime time.Duration) error {
 	// Add this route first. Without it, the blackhole and the rule would block all traffic.
 	msg := nl.NewRtMsg()
-	msg.Family, msg.Table = unix.AF_INET6, unix.RT_TABLE_UNSPEC
+	msg.Family = unix.AF_INET6
+	msg.Table = unix.RT_TABLE_UNSPEC
 	err := request(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, msg,
 		number(unix.RTA_TABLE, guardTable(ip)),
 		number(unix.RTA_OIF, d.index),

@@ -100,7 +100,8 @@ func (h *Host) openCarrier() (device, bool) {
 			h.log.Warn("addresses will outlive a killed process until their lifetime expires, so clients will wait longer", "err", err)
 			h.noCarrier = true
 		} else {
-			h.carrier, h.carrierFile = &carrier, opened
+			h.carrier = &carrier
+			h.carrierFile = opened
 		}
 	}
 	if h.noCarrier {
@@ -133,7 +134,8 @@ func (h *Host) forgetCarrier(d device) {
 
 func (h *Host) closeCarrierLocked() error {
 	opened := h.carrierFile
-	h.carrier, h.carrierFile = nil, nil
+	h.carrier = nil
+	h.carrierFile = nil
 	if opened == nil {
 		return nil
 	}

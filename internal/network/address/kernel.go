@@ -68,7 +68,8 @@ func (k *kernel) Close() error {
 		k.routing = nil
 	}
 	out := k.out
-	if k.out = nil; out == nil {
+	k.out = nil
+	if out == nil {
 		return nil
 	}
 	return out.Close()

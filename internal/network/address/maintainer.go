@@ -71,7 +71,8 @@ func (h *hold) set(p placement, err error) (former placement, was bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	former, was = h.placement, h.up
-	h.up, h.err = err == nil, err
+	h.up = err == nil
+	h.err = err
 	if h.up {
 		h.placement = p
 	} else if was {
@@ -161,7 +162,7 @@ func (k *maintainer) run(ctx context.Context) {
 func (k *maintainer) needsRetake() bool {
 	now, up, _ := k.h.state()
 	p, err := k.m.plannedPlacement()
-	if !up || err != nil || !p.same(now) || p.announce.up && !now.announce.up {
+	if !up || err != nil || !p.same(now) || (p.announce.up && !now.announce.up) {
 		return true
 	}
 	k.h.set(p, nil)
@@ -232,12 +233,15 @@ func (k *maintainer) take(ctx context.Context) error {
 	}
 	k.m.lastIfIndex.Store(int64(p.announce.index))
 	k.next.Reset(k.m.cfg.Lifetime / renewals)
-	k.server, k.clients = netip.AddrPort{}, nil
+	k.server = netip.AddrPort{}
+	k.clients = nil
 	if k.m.cfg.Clients != nil {
 		port, clients := k.m.cfg.Clients()
-		k.server, k.clients = netip.AddrPortFrom(k.m.cfg.Prefix.Addr(), port), clients
+		k.server = netip.AddrPortFrom(k.m.cfg.Prefix.Addr(), port)
+		k.clients = clients
 	}
-	k.takenAt, k.repeats = time.Now(), 0
+	k.takenAt = time.Now()
+	k.repeats = 0
 	k.announce(p)
 	k.tickle()
 	k.repeatTimer.Reset(announceAfter[0])
@@ -330,7 +334,8 @@ func (k *maintainer) repeat() {
 	if last := k.repeats == len(announceAfter)-1; last || time.Since(k.tickledAt) >= time.Duration(len(k.clients))*ticklePausePerClient {
 		k.tickle()
 	}
-	if k.repeats++; k.repeats < len(announceAfter) {
+	k.repeats++
+	if k.repeats < len(announceAfter) {
 		k.repeatTimer.Reset(time.Until(k.takenAt.Add(announceAfter[k.repeats])))
 	}
 }

@@ -113,7 +113,7 @@ func (m *Manager) Address() netip.Prefix { return m.cfg.Prefix }
 func (m *Manager) Probe() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.hold != nil && !wait.Ended(m.hold.done) || m.cfg.Peers == nil {
+	if (m.hold != nil && !wait.Ended(m.hold.done)) || m.cfg.Peers == nil {
 		return
 	}
 	// Any error here recurs in Acquire, which reports it.
@@ -131,7 +131,7 @@ func (m *Manager) register(p placement) error {
 		return nil
 	}
 	m.unregister()
-	if len(p.announce.mac) == 0 || m.cfg.Peers == nil && !p.silent {
+	if len(p.announce.mac) == 0 || (m.cfg.Peers == nil && !p.silent) {
 		return nil
 	}
 	o := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, p.silent)
@@ -173,7 +173,9 @@ func (m *Manager) Acquire(ctx context.Context) error {
 	if former := m.hold; former != nil {
 		former.handedOver.Store(true)
 		m.stopLocked()
-		h.placement, h.up, h.goneAt = former.placement, former.up, former.goneAt
+		h.placement = former.placement
+		h.up = former.up
+		h.goneAt = former.goneAt
 	}
 	m.hold = h
 	k := newMaintainer(m, h)

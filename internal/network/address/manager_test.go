@@ -274,7 +274,8 @@ func TestFlush(t *testing.T) {
 			t.Errorf("it took %d rounds, want 2: the address is back at once the first time only", rounds)
 		}
 		time.Sleep(retakeEvery)
-		if synctest.Wait(); !f.present() {
+		synctest.Wait()
+		if !f.present() {
 			t.Error("the address is not back")
 		}
 	})
@@ -400,7 +401,8 @@ func TestManagerPlaces(t *testing.T) {
 	} {
 		m, f := newTestManager(t, func() bool { return true }, func(cfg *Config, f *fakeNetwork) {
 			cfg.Prefix = netip.MustParsePrefix(c.prefix)
-			f.carrierErr, f.alone = c.carrierErr, c.alone
+			f.carrierErr = c.carrierErr
+			f.alone = c.alone
 		})
 		if err := m.Acquire(t.Context()); err != nil {
 			t.Fatal(err)

@@ -164,7 +164,8 @@ func (m *monitor) replace(links []iface, err error) {
 			return // a stale list is better than none
 		}
 	}
-	if m.err = err; err != nil || reflect.DeepEqual(links, m.links) {
+	m.err = err
+	if err != nil || reflect.DeepEqual(links, m.links) {
 		return
 	}
 	m.links = links

@@ -47,7 +47,8 @@ func (f fakeEvents) Close() error {
 // and that missed changes are detected.
 func TestMonitorListsWhenNeeded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		own, moving := netip.MustParsePrefix("10.9.0.1/24"), netip.MustParsePrefix("10.9.0.100/32")
+		own := netip.MustParsePrefix("10.9.0.1/24")
+		moving := netip.MustParsePrefix("10.9.0.100/32")
 		f := &fakeTables{events: make(chan []event)}
 		f.links.Store(&[]iface{{index: 2, name: "eth0", networks: []netip.Prefix{own}}, {index: 3, name: "holdfast0", isCarrier: true}})
 		m := newMonitor(f, slog.New(slog.DiscardHandler))

@@ -63,7 +63,8 @@ func parseNeighbor(sender macAddr, p []byte) (message, bool) {
 	if n < neighborMin || n > len(p)-ipv6HeaderSz || n%2 != 0 {
 		return message{}, false
 	}
-	from, to := netip.AddrFrom16([16]byte(p[8:24])), netip.AddrFrom16([16]byte(p[24:40]))
+	from := netip.AddrFrom16([16]byte(p[8:24]))
+	to := netip.AddrFrom16([16]byte(p[24:40]))
 	icmp := p[ipv6HeaderSz : ipv6HeaderSz+n]
 	if icmp[1] != 0 || checksum(pseudoHeader(from, to, protoICMPv6, n), icmp) != 0 {
 		return message{}, false

@@ -74,7 +74,7 @@ func (m *Manager) plannedPlacement() (placement, error) {
 
 // carriable reports whether clients on d can reach the address if it is on a carrier.
 func (m *Manager) carriable(d device) bool {
-	return d.member || m.cfg.Routed && m.cfg.Prefix.IsSingleIP()
+	return d.member || (m.cfg.Routed && m.cfg.Prefix.IsSingleIP())
 }
 
 // placeOn returns the placement of the address when its neighbors are on d.
@@ -131,7 +131,7 @@ var errNoCarrier = errors.New("the address's carrier device is gone")
 // handleCarrierError makes the next placement use a new carrier if err shows that the current
 // carrier is unusable.
 func (m *Manager) handleCarrierError(p placement, err error) error {
-	if !p.carrier.isCarrier || !errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ENETDOWN) {
+	if !p.carrier.isCarrier || (!errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ENETDOWN)) {
 		return err
 	}
 	m.host.forgetCarrier(p.carrier)

@@ -63,7 +63,8 @@ func (p packetPort) filter(claimed, asked []netip.Addr) error {
 	cErr := c.Control(func(fd uintptr) {
 		err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
 	})
-	if err = errors.Join(cErr, err); err != nil {
+	err = errors.Join(cErr, err)
+	if err != nil {
 		return fmt.Errorf("attach filter: %w", err)
 	}
 	return nil
@@ -74,7 +75,8 @@ func (p packetPort) filter(claimed, asked []netip.Addr) error {
 // advertisements (RFC 4861 sections 4.3 and 4.4).
 func frameFilter(etherType uint16, claimed, asked []netip.Addr) []unix.SockFilter {
 	const pass = 1 << 16
-	stop, accept := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: pass}
+	stop := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}
+	accept := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: pass}
 	var program []unix.SockFilter
 	words := map[uint32][]netip.Addr{arpSenderWord: claimed, arpTargetWord: asked}
 	order := []uint32{arpSenderWord, arpTargetWord}

@@ -33,7 +33,8 @@ func (p *registration) currentPeers() []netip.Addr {
 	}
 	var peers []netip.Addr
 	for _, ip := range p.peers() {
-		if ip = ip.Unmap().WithZone(""); ip.IsValid() && !ip.IsUnspecified() && ip != p.ip && !slices.Contains(peers, ip) {
+		ip = ip.Unmap().WithZone("")
+		if ip.IsValid() && !ip.IsUnspecified() && ip != p.ip && !slices.Contains(peers, ip) {
 			peers = append(peers, ip)
 		}
 	}

@@ -118,7 +118,8 @@ func (s *sentry) remove(p *registration) {
 
 func (s *sentry) removeLocked(p *registration) {
 	rest := slices.DeleteFunc(s.registrations[p.ip], func(other *registration) bool { return other == p })
-	if s.registrations[p.ip] = rest; len(rest) == 0 {
+	s.registrations[p.ip] = rest
+	if len(rest) == 0 {
 		delete(s.registrations, p.ip)
 	}
 	if p.group != nil {
@@ -139,7 +140,8 @@ func (s *sentry) idle() bool {
 // filterLocked opens the required ports and sets their filters to pass only relevant frames. s.mu
 // must be held.
 func (s *sentry) filterLocked() error {
-	claimed, asked := make(map[uint16][]netip.Addr), make(map[uint16][]netip.Addr)
+	claimed := make(map[uint16][]netip.Addr)
+	asked := make(map[uint16][]netip.Addr)
 	for _, ip := range s.peerAddrs {
 		claimed[etherType(ip)] = append(claimed[etherType(ip)], ip)
 	}

@@ -37,7 +37,8 @@ func TestStranded(t *testing.T) {
 	must(err)
 	defer ln.Close()
 	for _, text := range []string{"10.9.0.100/24", "fd00:9::64/64"} {
-		host, prefix := NewHost(platform.OS, slog.Default()), netip.MustParsePrefix(text)
+		host := NewHost(platform.OS, slog.Default())
+		prefix := netip.MustParsePrefix(text)
 		m, err := New(Config{Host: host, Prefix: prefix, Device: "lo", MayHold: func() bool { return true }})
 		must(err)
 		must(m.Acquire(t.Context()))

@@ -90,7 +90,8 @@ func TestHaproxy(t *testing.T) {
 				if last != nil {
 					_ = awaitEnd(t, last) // closed by haproxy; the fake server would keep it open
 				}
-				here, elsewhere := proxies[leader-1], proxies[2-leader]
+				here := proxies[leader-1]
+				elsewhere := proxies[2-leader]
 				for deadline := time.Now().Add(time.Minute); ; {
 					nc, err := net.Dial("tcp", addr)
 					if err != nil {
@@ -128,7 +129,8 @@ func startHaproxy(t *testing.T, binary, config, addr string) {
 	}
 	var output strings.Builder
 	cmd := exec.Command(binary, "-db", "-f", path)
-	cmd.Stdout, cmd.Stderr = &output, &output
+	cmd.Stdout = &output
+	cmd.Stderr = &output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

@@ -53,7 +53,8 @@ func (h Header) AppendBinary(b []byte) ([]byte, error) {
 	b = binary.BigEndian.AppendUint64(append(b, headerVersion), h.Volume)
 	b = append(b, signatureV2...)
 	b = append(b, 0x21, 0x21, 0, 2*(16+2)) // PROXY, TCP over IPv6, the length of the rest
-	client, local := h.Client.Addr().As16(), h.Local.Addr().As16()
+	client := h.Client.Addr().As16()
+	local := h.Local.Addr().As16()
 	b = append(append(b, client[:]...), local[:]...)
 	b = binary.BigEndian.AppendUint16(b, h.Client.Port())
 	return binary.BigEndian.AppendUint16(b, h.Local.Port()), nil

@@ -157,7 +157,8 @@ func echo(t *testing.T, nc net.Conn) {
 // TestHalfClose checks that a client that closes its side receives its remaining replies and a
 // graceful close.
 func TestHalfClose(t *testing.T) {
-	question, answer := bytes.Repeat([]byte("question"), 100<<10), bytes.Repeat([]byte("answer"), 100<<10)
+	question := bytes.Repeat([]byte("question"), 100<<10)
+	answer := bytes.Repeat([]byte("answer"), 100<<10)
 	c := newCluster(t, 2, 1, 2)
 	c.serve = func(_ context.Context, nc net.Conn) {
 		defer nc.Close()

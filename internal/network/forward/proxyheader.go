@@ -165,7 +165,7 @@ func readV1(r io.Reader, start []byte) (client, local netip.AddrPort, err error)
 	if f[1] == "UNKNOWN" {
 		return client, local, nil
 	}
-	if len(f) != 6 || f[1] != "TCP4" && f[1] != "TCP6" {
+	if len(f) != 6 || (f[1] != "TCP4" && f[1] != "TCP6") {
 		return client, local, fmt.Errorf("%w: %q", errProxyHeader, line)
 	}
 	from, err1 := parseAddrPort(f[2], f[4])

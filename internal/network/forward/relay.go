@@ -60,7 +60,7 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, t Target) {
 			now := p.cfg.Target()
 			// Keep relaying while no serving node is known, because the previous node may resume.
 			// If it does not, either the stream breaks or a successor appears.
-			ended = now.Local || now.Node != 0 && now.Node != t.Node
+			ended = now.Local || (now.Node != 0 && now.Node != t.Node)
 			t.Changed = now.Changed
 		}
 	}
@@ -195,7 +195,9 @@ func (s *source) read() (buf *[]byte, n int, err error) {
 		n, err = s.nc.Read(*buf)
 		return buf, n, err
 	}
-	s.buf, s.n, s.err = nil, 0, nil
+	s.buf = nil
+	s.n = 0
+	s.err = nil
 	if err := s.raw.Read(s.try); err != nil {
 		return s.buf, 0, err
 	}

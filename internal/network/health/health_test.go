@@ -25,7 +25,8 @@ func serve(t *testing.T, volumes func() []Volume) (addr string, stop func()) {
 	go func() { ended <- serveWithin(ctx, ln, volumes, nil, slog.New(slog.DiscardHandler), time.Hour) }()
 	stopped := false
 	stop = func() {
-		if cancel(); !stopped {
+		cancel()
+		if !stopped {
 			stopped = true
 			if err := <-ended; err != nil {
 				t.Error(err)

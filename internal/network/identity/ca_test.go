@@ -100,7 +100,8 @@ func TestCertificatesIdentifyOwner(t *testing.T) {
 func TestSignersClock(t *testing.T) {
 	ca := testCA(t)
 	key := testKey(t)
-	request, caPEM := testRequest(t, key), ca.CertificatePEM()
+	request := testRequest(t, key)
+	caPEM := ca.CertificatePEM()
 	for name, test := range map[string]struct {
 		now  time.Time
 		ok   bool

@@ -177,7 +177,9 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 		},
 	}
 	if access == Anyone {
-		cfg.Certificates, cfg.ClientAuth, cfg.VerifyConnection = []tls.Certificate{s.chain}, tls.NoClientCert, nil
+		cfg.Certificates = []tls.Certificate{s.chain}
+		cfg.ClientAuth = tls.NoClientCert
+		cfg.VerifyConnection = nil
 	}
 	return cfg
 }

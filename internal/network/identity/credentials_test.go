@@ -147,7 +147,7 @@ func TestHandshakes(t *testing.T) {
 				}
 				return
 			}
-			if clientErr == nil || serverErr == nil && test.serverErr != nil {
+			if clientErr == nil || (serverErr == nil && test.serverErr != nil) {
 				t.Errorf("client: %v; server: %v", clientErr, serverErr)
 			}
 			for _, side := range []struct{ got, want error }{{clientErr, test.clientErr}, {serverErr, test.serverErr}} {

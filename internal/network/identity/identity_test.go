@@ -92,7 +92,8 @@ func TestSaveAndLoad(t *testing.T) {
 func TestWitnessHasNoClusterKey(t *testing.T) {
 	dir := Dir(t.TempDir())
 	id := testIdentity(t, testCA(t), 1<<32+1)
-	id.Role, id.ClusterKey = RoleWitness, nil
+	id.Role = RoleWitness
+	id.ClusterKey = nil
 	if err := id.Save(dir); err != nil {
 		t.Fatal(err)
 	}

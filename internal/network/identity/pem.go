@@ -158,7 +158,8 @@ func ParseBundle(text []byte) (*Credentials, error) {
 	var key crypto.Signer
 	for {
 		var block *pem.Block
-		if block, text = pem.Decode(text); block == nil {
+		block, text = pem.Decode(text)
+		if block == nil {
 			break
 		}
 		switch one := pem.EncodeToMemory(block); {

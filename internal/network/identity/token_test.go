@@ -10,7 +10,8 @@ import (
 
 func TestToken(t *testing.T) {
 	ca := testCA(t)
-	token, other := NewToken(ca.Certificate), NewToken(ca.Certificate)
+	token := NewToken(ca.Certificate)
+	other := NewToken(ca.Certificate)
 	if token.ID == other.ID || token.Secret == other.Secret {
 		t.Error("two tokens are alike")
 	}
@@ -34,7 +35,8 @@ func TestToken(t *testing.T) {
 func TestBadTokens(t *testing.T) {
 	s := NewToken(testCA(t).Certificate).String()
 	changed := []byte(s)
-	if changed[40]++; changed[40] == 'i' || changed[40] == 'l' || changed[40] == 'o' || changed[40] == 'u' || changed[40] == '{' || changed[40] == ':' {
+	changed[40]++
+	if changed[40] == 'i' || changed[40] == 'l' || changed[40] == 'o' || changed[40] == 'u' || changed[40] == '{' || changed[40] == ':' {
 		changed[40] = 'a'
 	}
 	for name, test := range map[string]struct{ token, want string }{

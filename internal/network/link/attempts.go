@@ -26,7 +26,8 @@ type attempt struct {
 // once the TCP connection is established.
 func (p *Paths) connect(ctx context.Context, node uint64, dial func(ctx context.Context, segment int, connected func()) (*Conn, error)) (*Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	outcomes, connected := make(chan attempt, maxAttempts), make(chan struct{}, maxAttempts)
+	outcomes := make(chan attempt, maxAttempts)
+	connected := make(chan struct{}, maxAttempts)
 	begun, running := 0, 0
 	begin := func(size int) {
 		begun++

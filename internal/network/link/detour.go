@@ -53,7 +53,9 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 		index int
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	outcomes, begun, running := make(chan outcome, len(routes)), 0, 0
+	outcomes := make(chan outcome, len(routes))
+	begun := 0
+	running := 0
 	defer func() {
 		cancel()
 		for ; running > 0; running-- {

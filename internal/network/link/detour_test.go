@@ -31,8 +31,10 @@ func TestFirstRoute(t *testing.T) {
 		}
 	}
 	const ms = time.Millisecond
-	errSilent, refused := errors.New("timeout"), fmt.Errorf("dial: %w", syscall.ECONNREFUSED)
-	works, silent := after(10*ms, true, nil), after(5*time.Second, false, errSilent)
+	errSilent := errors.New("timeout")
+	refused := fmt.Errorf("dial: %w", syscall.ECONNREFUSED)
+	works := after(10*ms, true, nil)
+	silent := after(5*time.Second, false, errSilent)
 	for _, tt := range []struct {
 		name   string
 		routes []route
@@ -54,7 +56,7 @@ func TestFirstRoute(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
 				c, err := firstRoute(t.Context(), tt.routes)
-				if took := time.Since(began); !errors.Is(err, tt.err) || took != tt.took || err == nil && c.detour != tt.detour {
+				if took := time.Since(began); !errors.Is(err, tt.err) || took != tt.took || (err == nil && c.detour != tt.detour) {
 					t.Errorf("got %+v, %v after %v", c, err, took)
 				}
 			})

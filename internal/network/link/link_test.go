@@ -129,8 +129,11 @@ func connect(t *testing.T, creds *identity.Credentials, addr string, node uint64
 func TestConnectionsAreHandedOutByProtocol(t *testing.T) {
 	cluster := identitytest.New(t)
 	p := serve(t, cluster.Node(1), Options{})
-	raft, api, join := p.Listener(ProtoRaft), p.Listener(ProtoAPI), p.Listener(ProtoJoin)
-	two, admin := cluster.Node(2), cluster.Admin("ada")
+	raft := p.Listener(ProtoRaft)
+	api := p.Listener(ProtoAPI)
+	join := p.Listener(ProtoJoin)
+	two := cluster.Node(2)
+	admin := cluster.Admin("ada")
 
 	c := connect(t, two, p.addr(), 1, ProtoRaft)
 	if c.Peer().Node != 1 || c.Peer().Kind != identity.KindNode {
@@ -178,7 +181,8 @@ func echo(t *testing.T, a, b *Conn) {
 }
 
 func TestRefusedConnections(t *testing.T) {
-	cluster, other := identitytest.New(t), identitytest.New(t)
+	cluster := identitytest.New(t)
+	other := identitytest.New(t)
 	creds := cluster.Node(1)
 	creds.Revoked = func(p identity.Peer) bool { return p.Node == 7 }
 	certificate := map[string]bool{"another cluster": true, "expired": true, "revoked": true, "revoked, for the API": true, "administrator as a node": true}
@@ -226,7 +230,8 @@ func lenient(creds *identity.Credentials, proto string) *tls.Config {
 }
 
 func TestDialErrors(t *testing.T) {
-	cluster, other := identitytest.New(t), identitytest.New(t)
+	cluster := identitytest.New(t)
+	other := identitytest.New(t)
 	p := serve(t, cluster.Node(1), Options{})
 	p.Listener(ProtoRaft)
 	p.Listener(ProtoJoin)
@@ -367,7 +372,7 @@ func TestHandshakeRateLimit(t *testing.T) {
 			}
 		}
 		seconds := int(time.Now().Unix()-first) + 1 // one connection is admitted per second
-		if withinRateLimit && refused < 8-seconds || !withinRateLimit && refused > 0 {
+		if (withinRateLimit && refused < 8-seconds) || (!withinRateLimit && refused > 0) {
 			t.Errorf("%d of 8 from %s are refused in %d seconds", refused, from, seconds)
 		}
 	}

@@ -17,7 +17,8 @@ import (
 
 // watch polls paths until the test ends.
 func watch(t *testing.T, paths *Paths) {
-	done, ended := make(chan struct{}), make(chan struct{})
+	done := make(chan struct{})
+	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		for {

@@ -177,17 +177,21 @@ func (w *pathState) poll(now time.Time) (late, large bool, ending []*Conn) {
 			continue
 		}
 		s = s.next(l)
-		conns, steps = append(conns, c), append(steps, s)
-		late, quiet = late || l.late() || l.stalled(), quiet || !l.waiting
+		conns = append(conns, c)
+		steps = append(steps, s)
+		late = late || l.late() || l.stalled()
+		quiet = quiet || !l.waiting
 		if s.progressed() {
-			w.passing, w.rtt = true, l.rtt
+			w.passing = true
+			w.rtt = l.rtt
 			// Repeated retransmissions on a stuck connection are no evidence of random loss.
-			sent, resent = sent+l.sent-s.lastProgress.sent, resent+l.resent-s.lastProgress.resent
+			sent = sent + l.sent - s.lastProgress.sent
+			resent = resent + l.resent - s.lastProgress.resent
 			s.lastProgress = l
 		}
 		w.conns[c] = s
 	}
-	if w.passing || quiet && !late {
+	if w.passing || (quiet && !late) {
 		w.arrivedAt = now
 	}
 	w.losses.add(sent, resent)
@@ -311,7 +315,9 @@ func (p *Paths) RecordTrial(node uint64, passed bool) {
 	}
 	now := p.now()
 	if passed {
-		w.size, w.lossConfirmed, w.trial.passedAt = 0, false, now
+		w.size = 0
+		w.lossConfirmed = false
+		w.trial.passedAt = now
 		p.log.Info("large packets reach a node again; new connections will use them", "peer", node)
 		return
 	}

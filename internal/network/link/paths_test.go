@@ -72,10 +72,12 @@ func TestTrials(t *testing.T) {
 		p.RecordTrial(1, false)
 	}
 	due()
-	if p.SkipTrial(1); due() != time.Minute || p.Path(1).LargeLost {
+	p.SkipTrial(1)
+	if due() != time.Minute || p.Path(1).LargeLost {
 		t.Error("a trial that did not come about counts")
 	}
-	if p.RecordTrial(1, true); p.size(1) != 0 {
+	p.RecordTrial(1, true)
+	if p.size(1) != 0 {
 		t.Error("large packets get through and are not used")
 	}
 	var pauses []time.Duration

@@ -88,12 +88,15 @@ func (w *watchdog) check() {
 // expiredLocked takes a sample into account, and reports whether the peer is dead or has paused for
 // too long. w.mu must be held.
 func (w *watchdog) expiredLocked(s sample) bool {
-	if s.acked != w.acked || !s.waiting && !s.unsent {
-		w.acked, w.paused, w.overdue = s.acked, 0, 0
+	if s.acked != w.acked || (!s.waiting && !s.unsent) {
+		w.acked = s.acked
+		w.paused = 0
+		w.overdue = 0
 		return false
 	}
 	w.paused += w.interval
-	if w.overdue++; s.timeouts == 0 {
+	w.overdue++
+	if s.timeouts == 0 {
 		w.overdue = 0
 	}
 	return w.overdue >= watchSamples || s.probes > deadProbes || w.paused > maxPause

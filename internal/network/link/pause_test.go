@@ -22,7 +22,8 @@ func TestPausedReader(t *testing.T) {
 	two := cluster.Node(2)
 	fill := func(proto string, prepare func(*Conn)) (*Conn, chan error) {
 		reader := connect(t, two, p.addr(), 1, proto)
-		writer, done := accepted(t, listeners[proto]), make(chan error, 1)
+		writer := accepted(t, listeners[proto])
+		done := make(chan error, 1)
 		prepare(writer)
 		go func() {
 			_, err := writer.Write(make([]byte, size))

@@ -32,7 +32,8 @@ func (s *sources) add(from netip.Prefix, unauthenticated bool, n int) {
 		counts = s.unauthenticated
 		s.totalUnauthenticated += n
 	}
-	if counts[from] += n; counts[from] == 0 {
+	counts[from] += n
+	if counts[from] == 0 {
 		delete(counts, from)
 	}
 }

@@ -79,7 +79,8 @@ func (c *Conn) endpoints() endpoints {
 
 // next returns the step that results from a new sample.
 func (s step) next(now sample) step {
-	s.before, s.now = s.now, now
+	s.before = s.now
+	s.now = now
 	if now.acked != s.before.acked {
 		s.stalledSamples = 0
 	}
@@ -192,7 +193,8 @@ func (l *losses) add(sent, resent uint64) {
 func (l *losses) share() float64 {
 	var sent, resent uint64
 	for i := range l.sent {
-		sent, resent = sent+l.sent[i], resent+l.resent[i]
+		sent = sent + l.sent[i]
+		resent = resent + l.resent[i]
 	}
 	if sent < lossSegments {
 		return 0

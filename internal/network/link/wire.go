@@ -175,7 +175,9 @@ func (w *wire) flush() error {
 		w.mu.Unlock()
 		return nil
 	}
-	w.out, w.spare, w.flushing = w.spare[:0], nil, true
+	w.out = w.spare[:0]
+	w.spare = nil
+	w.flushing = true
 	w.mu.Unlock()
 	_, err := w.put(b)
 	w.mu.Lock()

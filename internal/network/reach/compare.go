@@ -220,5 +220,5 @@ func (l *Leader) unresponsive(others []Member) bool {
 			return false
 		}
 	}
-	return silent > 1 || silent == 1 && l.Clients >= ClientsSilent
+	return silent > 1 || (silent == 1 && l.Clients >= ClientsSilent)
 }

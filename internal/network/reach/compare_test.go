@@ -20,7 +20,11 @@ func seen(node uint64, own ID, answer Answer, reached ...ID) Member {
 
 func (m Member) unable() Member  { m.Eligible = false; return m }
 func (m Member) partial() Member { m.Partial = true; return m }
-func (m Member) down() Member    { m.View.Up, m.View.Reached = false, nil; return m }
+func (m Member) down() Member {
+	m.View.Up = false
+	m.View.Reached = nil
+	return m
+}
 
 func (m Member) with(p Paths) Member { m.View.Paths = p; return m }
 
@@ -29,11 +33,15 @@ func TestCompare(t *testing.T) {
 	sound := Leader{Up: true, Settled: true, Clients: ClientsHeard, Own: []ID{nodeA}, Reached: []ID{nodeB, nodeC, gateway, client1}}
 	with := func(change func(*Leader)) Leader { l := sound; change(&l); return l }
 	cut := with(func(l *Leader) {
-		l.Clients, l.Reached, l.Lost = ClientsSilent, nil, []ID{nodeB, nodeC, gateway, client1}
+		l.Clients = ClientsSilent
+		l.Reached = nil
+		l.Lost = []ID{nodeB, nodeC, gateway, client1}
 	})
 	idle := with(func(l *Leader) { l.Clients = NoClients })
-	b, c := seen(2, nodeB, Answered, nodeA, nodeC, gateway, client1), seen(3, nodeC, Answered, nodeA, nodeB, gateway, client1)
-	bCut, cCut := seen(2, nodeB, Silent), seen(3, nodeC, Silent)
+	b := seen(2, nodeB, Answered, nodeA, nodeC, gateway, client1)
+	c := seen(3, nodeC, Answered, nodeA, nodeB, gateway, client1)
+	bCut := seen(2, nodeB, Silent)
+	cCut := seen(3, nodeC, Silent)
 
 	for _, tt := range []struct {
 		name   string
@@ -61,23 +69,51 @@ func TestCompare(t *testing.T) {
 			[]Member{seen(2, nodeB, Silent, gateway)}, 2, CutOff},
 		{"the leader is cut off, the one that sees it is not able", cut,
 			[]Member{seen(2, nodeB, Silent, nodeC, gateway, client1).unable(), bCut}, 0, Stay},
-		{"an address that must answer is lost, and a client is heard", with(func(l *Leader) { l.Required, l.Reached, l.Lost = []ID{gateway}, []ID{nodeB, client1}, []ID{gateway} }),
+		{"an address that must answer is lost, and a client is heard", with(func(l *Leader) {
+			l.Required = []ID{gateway}
+			l.Reached = []ID{nodeB, client1}
+			l.Lost = []ID{gateway}
+		}),
 			[]Member{seen(2, nodeB, Answered, nodeA, gateway)}, 2, CutOff},
-		{"an address that must answer is lost to all", with(func(l *Leader) { l.Required, l.Reached, l.Lost = []ID{gateway}, []ID{nodeB, client1}, []ID{gateway} }),
+		{"an address that must answer is lost to all", with(func(l *Leader) {
+			l.Required = []ID{gateway}
+			l.Reached = []ID{nodeB, client1}
+			l.Lost = []ID{gateway}
+		}),
 			[]Member{seen(2, nodeB, Answered, nodeA, client1)}, 0, Stay},
 		{"one of several networks is lost, and a client is heard in another", with(func(l *Leader) { l.Partial = true }), []Member{b.partial(), c}, 3, Incomplete},
 		{"one of several networks is lost to all", with(func(l *Leader) { l.Partial = true }), []Member{b.partial(), c.partial()}, 0, Stay},
 		{"all nodes are isolated because the switch is dead", cut, []Member{bCut, cCut}, 0, Stay},
 
-		{"a follower is cut off", with(func(l *Leader) { l.Clients = NoClients; l.Reached, l.Lost = []ID{nodeB, gateway, client1}, []ID{nodeC} }),
+		{"a follower is cut off", with(func(l *Leader) {
+			l.Clients = NoClients
+			l.Reached = []ID{nodeB, gateway, client1}
+			l.Lost = []ID{nodeC}
+		}),
 			[]Member{seen(2, nodeB, Answered, nodeA, gateway, client1), cCut}, 0, Stay},
-		{"the only follower is cut off", with(func(l *Leader) { l.Clients = ClientsSilent; l.Reached, l.Lost = []ID{gateway}, []ID{nodeB, client1} }),
+		{"the only follower is cut off", with(func(l *Leader) {
+			l.Clients = ClientsSilent
+			l.Reached = []ID{gateway}
+			l.Lost = []ID{nodeB, client1}
+		}),
 			[]Member{bCut}, 0, Stay},
-		{"two nodes lose contact, with no third node to ask", with(func(l *Leader) { l.Clients = ClientsSilent; l.Reached, l.Lost = nil, []ID{nodeB} }),
+		{"two nodes lose contact, with no third node to ask", with(func(l *Leader) {
+			l.Clients = ClientsSilent
+			l.Reached = nil
+			l.Lost = []ID{nodeB}
+		}),
 			[]Member{seen(2, nodeB, Silent, nodeB)}, 0, Stay},
-		{"a follower reaches another client than the leader", with(func(l *Leader) { l.Clients = NoClients; l.Reached, l.Lost = []ID{gateway, client1}, []ID{client2} }),
+		{"a follower reaches another client than the leader", with(func(l *Leader) {
+			l.Clients = NoClients
+			l.Reached = []ID{gateway, client1}
+			l.Lost = []ID{client2}
+		}),
 			[]Member{seen(2, nodeB, Answered, nodeA, gateway, client2)}, 0, Stay},
-		{"a follower still reaches what the leader is not sure of", with(func(l *Leader) { l.Clients = NoClients; l.Reached, l.Doubtful = nil, []ID{nodeB, gateway} }),
+		{"a follower still reaches what the leader is not sure of", with(func(l *Leader) {
+			l.Clients = NoClients
+			l.Reached = nil
+			l.Doubtful = []ID{nodeB, gateway}
+		}),
 			[]Member{seen(2, nodeB, Silent, gateway)}, 0, Stay},
 
 		{"a firewall on the leader", with(func(l *Leader) { l.Clients = ClientsSilent }),

@@ -101,7 +101,8 @@ func (n *Network) RecordReply(ip netip.Addr) {
 		if t.missed >= missLost {
 			t.probation = probation
 		}
-		t.heard, t.missed = true, 0
+		t.heard = true
+		t.missed = 0
 	}
 }
 

@@ -9,7 +9,8 @@ import (
 
 func TestNetwork(t *testing.T) {
 	n := NewNetwork()
-	a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	a := netip.MustParseAddr("192.0.2.1")
+	b := netip.MustParseAddr("192.0.2.2")
 	n.Want(1, []netip.Addr{a, b})
 	n.Want(2, []netip.Addr{b})
 	ask := func(answer ...netip.Addr) {

@@ -37,10 +37,10 @@ type Paths struct {
 // surpassedBy reports whether another member's paths, o, are better than p: a path that is broken
 // in p is clear in o, and every path that is clear in p is also clear in o.
 func (p Paths) surpassedBy(o Paths) bool {
-	if p.Near == PathClear && o.Near != PathClear || p.Far == PathClear && o.Far != PathClear {
+	if (p.Near == PathClear && o.Near != PathClear) || (p.Far == PathClear && o.Far != PathClear) {
 		return false
 	}
-	return p.Near.Broken() && o.Near == PathClear && (o.Jumbo || !p.Jumbo) || p.Far.Broken() && o.Far == PathClear
+	return (p.Near.Broken() && o.Near == PathClear && (o.Jumbo || !p.Jumbo)) || (p.Far.Broken() && o.Far == PathClear)
 }
 
 const (
@@ -63,7 +63,8 @@ type Pings struct {
 
 // Record records the outcome of one round.
 func (p *Pings) Record(routed, large, small bool) {
-	p.missed, p.small = p.missed<<1, p.small<<1
+	p.missed = p.missed << 1
+	p.small = p.small << 1
 	if !large {
 		p.missed |= 1
 	}
@@ -75,7 +76,8 @@ func (p *Pings) Record(routed, large, small bool) {
 
 // Path summarizes the history.
 func (p *Pings) Path() Path {
-	inARow, gaps := bits.TrailingZeros32(^p.missed), bits.OnesCount32(p.missed&^(p.missed<<1))
+	inARow := bits.TrailingZeros32(^p.missed)
+	gaps := bits.OnesCount32(p.missed &^ (p.missed << 1))
 	switch {
 	case inARow >= missLost && p.unrouted:
 		return PathNoRoute

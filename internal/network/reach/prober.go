@@ -76,7 +76,8 @@ func (a *Prober) dial(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("connect to %s as a client: %w", a.Address, err)
 	}
-	a.conn, a.probeCount = rpc.NewConn(nc, rpc.ConnConfig{}), 0
+	a.conn = rpc.NewConn(nc, rpc.ConnConfig{})
+	a.probeCount = 0
 	conn := a.conn
 	a.reader.Go(func() { _ = conn.Run() }) // the next probe reports any failure
 	return nil
@@ -99,9 +100,11 @@ type ProbeHistory struct {
 // Record records the outcome of one probe.
 func (q *ProbeHistory) Record(ok bool) {
 	if ok {
-		q.answered, q.failed = q.answered+1, 0
+		q.answered = q.answered + 1
+		q.failed = 0
 	} else {
-		q.answered, q.failed = 0, q.failed+1
+		q.answered = 0
+		q.failed = q.failed + 1
 	}
 }
 

@@ -57,7 +57,8 @@ const (
 
 // Encode encodes a view for a report: a flags byte, the number of own addresses, and the IDs.
 func (v *View) Encode() []byte {
-	own, reached := v.Own[:min(len(v.Own), maxOwn)], v.Reached[:min(len(v.Reached), MaxTargets)]
+	own := v.Own[:min(len(v.Own), maxOwn)]
+	reached := v.Reached[:min(len(v.Reached), MaxTargets)]
 	b := make([]byte, 2, 2+4*(len(own)+len(reached)))
 	if v.Up {
 		b[0] |= viewUp

@@ -34,7 +34,8 @@ func TestRules(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	data, lan := exportfs.ID("/data"), exportfs.ID("/lan")
+	data := exportfs.ID("/data")
+	lan := exportfs.ID("/lan")
 	const nobody = 65534
 	anyone := exportfs.Rule{Export: data, ReadOnly: true, AnonUID: nobody, AnonGID: nobody}
 	onLAN := exportfs.Rule{Export: lan, AnonUID: nobody, AnonGID: nobody}

@@ -22,7 +22,8 @@ func TestManyExports(t *testing.T) {
 	if err := table.Set(exports); err != nil {
 		t.Fatal(err)
 	}
-	a, b := table.Rules(netip.MustParseAddr("10.0.0.2")), table.Rules(netip.MustParseAddr("10.0.0.3"))
+	a := table.Rules(netip.MustParseAddr("10.0.0.2"))
+	b := table.Rules(netip.MustParseAddr("10.0.0.3"))
 	if len(a) != len(exports) || &a[0] != &b[0] {
 		t.Errorf("two clients have %d and %d rules in different slices", len(a), len(b))
 	}

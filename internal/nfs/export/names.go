@@ -103,7 +103,8 @@ func (s *names) setNames(exports []exportfs.Export) {
 	defer s.mu.Unlock()
 	hosts := make(map[string]*lookup[netip.Addr])
 	keep := func(name string) {
-		if hosts[name] = s.hosts[name]; hosts[name] == nil {
+		hosts[name] = s.hosts[name]
+		if hosts[name] == nil {
 			hosts[name] = &lookup[netip.Addr]{}
 		}
 	}
@@ -118,7 +119,8 @@ func (s *names) setNames(exports []exportfs.Export) {
 					keep(domain)
 				}
 			case m.Kind == exportfs.MatchNetgroup:
-				if groups[m.Name] = s.groups[m.Name]; groups[m.Name] == nil {
+				groups[m.Name] = s.groups[m.Name]
+				if groups[m.Name] == nil {
 					groups[m.Name] = new(netgroup)
 				}
 			case m.Kind == exportfs.MatchHost && m.Name != "":
@@ -126,7 +128,8 @@ func (s *names) setNames(exports []exportfs.Export) {
 			}
 		}
 	}
-	s.hosts, s.groups = hosts, groups
+	s.hosts = hosts
+	s.groups = groups
 	if !s.clientNamesMatter() {
 		clear(s.clients)
 	}
@@ -155,14 +158,15 @@ func (s *names) recordResultLocked(err error) {
 		s.unanswered, s.since = 0, time.Time{} // a refusal is an answer
 		return
 	}
-	if s.unanswered++; s.unanswered == 1 {
+	s.unanswered++
+	if s.unanswered == 1 {
 		s.since = time.Now()
 	}
 }
 
 func timedOut(err error) bool {
 	timeout := (net.Error)(nil)
-	return errors.Is(err, context.DeadlineExceeded) || errors.As(err, &timeout) && timeout.Timeout()
+	return errors.Is(err, context.DeadlineExceeded) || (errors.As(err, &timeout) && timeout.Timeout())
 }
 
 // client returns the current information about an address, and schedules a lookup of its names if
@@ -285,7 +289,7 @@ func (t *Table) Unresolvable(addr netip.Addr) bool {
 	}
 	return !slices.ContainsFunc(hosts, func(h string) bool {
 		l, g := s.hosts[h], s.groups[h]
-		return l != nil && pending(l.known, l.firstQuery) || g != nil && pending(g.known, g.firstQuery)
+		return (l != nil && pending(l.known, l.firstQuery)) || (g != nil && pending(g.known, g.firstQuery))
 	})
 }
 
@@ -359,7 +363,7 @@ func candidates(e *exportfs.Export, known int) []*exportfs.Client {
 	var candidates []*exportfs.Client
 	for i := range e.Clients {
 		m := &e.Clients[i].Match
-		if m.Name == "" || known >= 0 && (e.Clients[known].Match.Kind < m.Kind || e.Clients[known].Match.Kind == m.Kind && known <= i) {
+		if m.Name == "" || (known >= 0 && (e.Clients[known].Match.Kind < m.Kind || (e.Clients[known].Match.Kind == m.Kind && known <= i))) {
 			continue
 		}
 		candidates = append(candidates, &e.Clients[i])
@@ -376,7 +380,8 @@ func (s *names) unsettled(addr netip.Addr, hosts []string, name bool) (asked tim
 		if settled {
 			return
 		}
-		if open = true; at.IsZero() {
+		open = true
+		if at.IsZero() {
 			at = time.Now()
 		}
 		if at.After(asked) {
@@ -495,7 +500,9 @@ func finish[T comparable](s *names, l *lookup[T], refresh time.Duration, ask fun
 	if err == nil {
 		l.due = time.Now().Add(refresh)
 		changed = !l.known || !slices.Equal(answer, l.answer)
-		l.answer, l.missing, l.known = answer, missing, true
+		l.answer = answer
+		l.missing = missing
+		l.known = true
 		s.unsaved = s.unsaved || changed
 	} else {
 		l.due = time.Now().Add(retryEvery)

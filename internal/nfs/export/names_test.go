@@ -406,7 +406,8 @@ func TestOthersDoNotWait(t *testing.T) {
 				time.Sleep(tt.after)
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 				defer cancel()
-				start, addr := time.Now(), netip.MustParseAddr("10.0.0.7")
+				start := time.Now()
+				addr := netip.MustParseAddr("10.0.0.7")
 				err := table.Prepare(ctx, addr)
 				if waited := time.Since(start); waited != tt.want {
 					t.Errorf("waited for %v, want %v: %v", waited, tt.want, err)

@@ -33,7 +33,8 @@ type savedAnswers struct {
 // and Run. Without the file, names take effect only once the name server has answered.
 func (t *Table) Remember(file string, log *slog.Logger) error {
 	s := t.names
-	s.file, s.log = file, log
+	s.file = file
+	s.log = log
 	var r savedAnswers
 	if _, err := vfs.ReadJSON(vfs.OS(), file, &r); err != nil {
 		return fmt.Errorf("read the saved addresses of client host names: %w", err)
@@ -87,7 +88,9 @@ func (t *Table) save(spaced bool) time.Duration {
 		err := vfs.WriteJSON(vfs.OS(), s.file, &r)
 		s.mu.Lock()
 		first := err != nil && !s.failed
-		s.saving, s.failed, s.unsaved = false, err != nil, s.unsaved || err != nil
+		s.saving = false
+		s.failed = err != nil
+		s.unsaved = s.unsaved || err != nil
 		s.mu.Unlock()
 		if first {
 			s.log.Warn("failed to save the addresses of client host names; after a restart, clients that are admitted only by name will wait for the name server", "err", err)

@@ -67,14 +67,17 @@ func (t *Table) Set(exports []exportfs.Export) error {
 	}
 	exports = slices.Clone(exports)
 	var lists []exportfs.Export
-	members, byPath, byText := make([]member, len(exports)), make(map[string]*exportfs.Export, len(exports)), map[string]int{}
+	members := make([]member, len(exports))
+	byPath := make(map[string]*exportfs.Export, len(exports))
+	byText := map[string]int{}
 	list := 0
 	for i := range exports {
 		e := &exports[i]
 		if i == 0 || !slices.Equal(e.Clients, lists[list].Clients) {
 			text, known := listKey(e.Clients), false
 			if list, known = byText[text]; !known {
-				list, byText[text] = len(lists), len(lists)
+				list = len(lists)
+				byText[text] = len(lists)
 				lists = append(lists, *e)
 			}
 		}
@@ -84,8 +87,12 @@ func (t *Table) Set(exports []exportfs.Export) error {
 	t.names.setNames(lists)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.exports, t.byPath, t.lists, t.members = exports, byPath, lists, members
-	t.answers, t.shared = map[netip.Addr]answer{}, map[string]answer{}
+	t.exports = exports
+	t.byPath = byPath
+	t.lists = lists
+	t.members = members
+	t.answers = map[netip.Addr]answer{}
+	t.shared = map[string]answer{}
 	return nil
 }
 
@@ -175,7 +182,7 @@ func (t *Table) compute(addr netip.Addr) answer {
 		known := match(e, &client)
 		key = binary.AppendUvarint(key, uint64(known+1))
 		for _, r := range candidates(e, known) {
-			if known >= 0 && r.Options == e.Clients[known].Options || t.names.knows(&r.Match, client.addr) {
+			if (known >= 0 && r.Options == e.Clients[known].Options) || t.names.knows(&r.Match, client.addr) {
 				key = append(key, 0)
 			} else {
 				key = append(key, 1)
@@ -205,7 +212,8 @@ func (t *Table) expand(key []byte) (a answer) {
 	for i := range t.lists {
 		number, size := binary.Uvarint(key)
 		o := &outcomes[i]
-		o.known, key = int(number)-1, key[size:]
+		o.known = int(number) - 1
+		key = key[size:]
 		for _, r := range candidates(&t.lists[i], o.known) {
 			if key[0] == 1 {
 				o.unresolved = append(o.unresolved, r)
@@ -225,7 +233,8 @@ func (t *Table) expand(key []byte) (a answer) {
 		for _, r := range o.unresolved {
 			d := volume.UnresolvedRule{Rule: r.Options.Rule(m.id)}
 			a.reservedUnresolved = append(a.reservedUnresolved, d)
-			if d.Denied = !r.Options.Insecure; !d.Denied || insecure {
+			d.Denied = !r.Options.Insecure
+			if !d.Denied || insecure {
 				a.openUnresolved = append(a.openUnresolved, d)
 			}
 		}
@@ -237,7 +246,8 @@ func (t *Table) expand(key []byte) (a answer) {
 func (t *Table) clearCache() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.answers, t.shared = map[netip.Addr]answer{}, map[string]answer{}
+	t.answers = map[netip.Addr]answer{}
+	t.shared = map[string]answer{}
 }
 
 // client holds the known information about a client.

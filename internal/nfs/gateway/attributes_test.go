@@ -92,7 +92,8 @@ func TestOwnerNames(t *testing.T) {
 		asked := map[nfs4.Owner]int{}
 		s.g.cfg.LookUpOwner = func(_ netip.Addr, text string, group bool) (string, <-chan struct{}) {
 			o := nfs4.Owner{Group: group, Text: text}
-			if asked[o]++; asked[o] == 1 {
+			asked[o]++
+			if asked[o] == 1 {
 				return "", make(chan struct{})
 			}
 			if group {

@@ -26,14 +26,16 @@ const (
 // reserve takes the log space for an entry. It is given back with the entry's waiter, by when it is
 // part of the volume's position.
 func (g *Gateway) reserve(b *Budget, bytes int) error {
-	ahead, end := uint64(g.admitted.Add(int64(bytes))-int64(bytes)), b.LogEnd
+	ahead := uint64(g.admitted.Add(int64(bytes)) - int64(bytes))
+	end := b.LogEnd
 	if bytes <= smallBytes {
 		end += smallAllowance
 	}
-	if b.LogEnd == 0 || b.Exhausted && bytes <= smallBytes || g.cfg.Volume.Footprint().Logged+ahead < end {
+	if b.LogEnd == 0 || (b.Exhausted && bytes <= smallBytes) || g.cfg.Volume.Footprint().Logged+ahead < end {
 		return nil
 	}
-	if g.admitted.Add(-int64(bytes)); g.serving() == nil {
+	g.admitted.Add(-int64(bytes))
+	if g.serving() == nil {
 		return ErrNotServing
 	}
 	return AwaitLog
@@ -51,7 +53,7 @@ func (g *Gateway) divide(req *Request, room txn.Room) (packed, omitted volume.Sp
 	switch p, previews := req.program.(volume.Previewer); {
 	case !room.Full && bulk.Len >= least:
 		packed = bulk
-	case room.Full && bulk.Len > 0 && (room.Exhausted || previews && g.cfg.Volume.WriteGrows(p, &req.Request)):
+	case room.Full && bulk.Len > 0 && (room.Exhausted || (previews && g.cfg.Volume.WriteGrows(p, &req.Request))):
 		omitted = bulk
 	}
 	return packed, omitted

@@ -88,7 +88,8 @@ func TestLogBudget(t *testing.T) {
 	}
 	end += 10000
 	h.must(write(10000))
-	if h.g.Follow(); h.g.admitted.Load() != 0 {
+	h.g.Follow()
+	if h.g.admitted.Load() != 0 {
 		t.Errorf("%d bytes remain reserved", h.g.admitted.Load())
 	}
 }

@@ -19,7 +19,8 @@ func (s *session4) visit(name string) bool {
 	s.t.Helper()
 	before := s.index
 	res := s.want(nfsv4.NFS4_OK, s.putfh(), open4(name, 1, 0, nil), &nfsv4.NfsArgop4_OP_GETFH{})
-	if s.openedBy(res).close(nfsv4.NFS4_OK); s.index != before {
+	s.openedBy(res).close(nfsv4.NFS4_OK)
+	if s.index != before {
 		s.t.Fatalf("opening %s waits for the log", name)
 	}
 	granted := res.Resarray[2].(*nfsv4.NfsResop4_OP_OPEN).Opopen.(*nfsv4.Open4res_NFS4_OK).Resok4.Delegation
@@ -82,7 +83,8 @@ func TestOfferedDelegations(t *testing.T) {
 		"any other is withdrawn without a recall": func(h *harness, a, b *session4) {
 			h.settle()
 			b.want(nfsv4.NFS4ERR_DELAY, b.putfh(), open4("g", both, 0, nil))
-			if a.wantVisit("g", false); len(h.recalls()) > 0 {
+			a.wantVisit("g", false)
+			if len(h.recalls()) > 0 {
 				h.t.Fatal("the client is asked for what it never got")
 			}
 			h.settle()
@@ -111,7 +113,8 @@ func TestOfferedDelegations(t *testing.T) {
 			if c == nil || !c.Remains() {
 				h.t.Fatal("it would be told to retry")
 			}
-			if h.settle(); c.Remains() {
+			h.settle()
+			if c.Remains() {
 				h.t.Fatal("the offer stays")
 			}
 		},
@@ -164,7 +167,8 @@ func TestOfferedDelegations(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHarness(t)
-			a, b := h.newCallableSession("a"), h.newSessionOf("b")
+			a := h.newCallableSession("a")
+			b := h.newSessionOf("b")
 			h.auth.UID = 1000
 			for _, name := range []string{"f", "g", "h"} {
 				b.create(name)
@@ -181,18 +185,23 @@ func TestOfferedDelegations(t *testing.T) {
 func TestWebRoot(t *testing.T) {
 	const files, requests = 480, 1500
 	h := newHarness(t)
-	a, b := h.newCallableSession("a"), h.newSessionOf("b")
+	a := h.newCallableSession("a")
+	b := h.newSessionOf("b")
 	for i := range files {
 		b.create(fmt.Sprint(i))
 	}
 	h.pass(time.Second)
 	random := rand.New(rand.NewPCG(1, 2))
-	names, popular := random.Perm(files), rand.NewZipf(random, 1.1, 4, files-1)
-	delegated, opens, before := make(map[int]bool), 0, h.index
+	names := random.Perm(files)
+	popular := rand.NewZipf(random, 1.1, 4, files-1)
+	delegated := make(map[int]bool)
+	opens := 0
+	before := h.index
 	for range requests {
 		if i := names[popular.Uint64()]; !delegated[i] {
 			delegated[i] = a.visit(fmt.Sprint(i))
-			if opens++; opens%5 == 0 {
+			opens++
+			if opens%5 == 0 {
 				h.applyAll()
 			}
 			h.g.Settle()

@@ -33,7 +33,8 @@ func (h *harness) work() {
 // delegated returns a harness with a delegated file f, and a client that is not its holder.
 func delegated(t *testing.T) (*harness, *session4) {
 	h := newHarness(t)
-	a, b := h.newCallableSession("a"), h.newSessionOf("b")
+	a := h.newCallableSession("a")
+	b := h.newSessionOf("b")
 	b.create("f")
 	h.pass(time.Second)
 	a.wantVisit("f", false)
@@ -76,7 +77,8 @@ func TestChangedExportRecalls(t *testing.T) {
 // an export that is rolled back.
 func TestRollbackWithDeadHolder(t *testing.T) {
 	h := newHarness(t)
-	a, b := h.newCallableSession("a"), h.newSessionOf("b")
+	a := h.newCallableSession("a")
+	b := h.newSessionOf("b")
 	b.create("f")
 	b.create("untouched")
 	h.admin(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})

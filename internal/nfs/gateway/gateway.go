@@ -332,13 +332,14 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 	req.Rules = g.cfg.Rules(req.source())
 	// Clients that no export admits are refused below without the cost of decoding their calls.
 	scope, scoped := volume.Scope{}, false
-	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) || g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.source())) > 0 {
+	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) || (g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.source())) > 0) {
 		if p := g.cfg.Volume.Predecessor(); p != nil && !g.translate(req, p) {
 			return g.Postpone(req)
 		}
 		scope, scoped = g.summarize(req)
 	}
-	if req.Postponed = g.dependsOnUnresolved(req, scope); req.Postponed {
+	req.Postponed = g.dependsOnUnresolved(req, scope)
+	if req.Postponed {
 		return g.Postpone(req)
 	}
 	if len(req.Rules) == 0 && !allowedWithoutExport(&req.Call) {
@@ -351,7 +352,8 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 		req.Rules = scope.Of(req.Rules)
 	}
 	if l := g.current.Load(); l != nil && l.leader.FromCourtesyClient(&req.compound) {
-		req.Mutates, req.Bypass = true, false
+		req.Mutates = true
+		req.Bypass = false
 	}
 	g.ResolveIDs(req)
 	return nil, nil
@@ -366,7 +368,10 @@ func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 	case *nfs4.Program:
 		s := &req.compound
 		s.Decode(&req.Request)
-		req.Mutates, req.Bypass, req.Operation, req.Target = s.Mutates, s.Unlogged, s.Operation, s.Target
+		req.Mutates = s.Mutates
+		req.Bypass = s.Unlogged
+		req.Operation = s.Operation
+		req.Target = s.Target
 		return s.Scope, s.Scoped
 	case volume.Scoped:
 		scope, scoped = p.Scope(&req.Request)
@@ -420,7 +425,8 @@ func (g *Gateway) resolveGroups(req *Request) {
 		return
 	}
 	var known []uint32
-	if known, req.PendingLookup = g.cfg.Groups(req.Client.Addr(), a.UID); known != nil {
+	known, req.PendingLookup = g.cfg.Groups(req.Client.Addr(), a.UID)
+	if known != nil {
 		req.Groups = union(known, a.Groups)
 	}
 }
@@ -479,7 +485,8 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 		return nil, nil, ErrNotServing
 	}
 	if req.Mutates && req.Domain != "" {
-		if l.leader.NameOwners(&req.Request, &req.compound); req.awaitsNames() {
+		l.leader.NameOwners(&req.Request, &req.compound)
+		if req.awaitsNames() {
 			return nil, nil, AwaitIdentities
 		}
 	}
@@ -498,7 +505,8 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 	} else if req.Bypass {
 		return nil, nil, nil
 	}
-	if release, req.OpensLogged = l.leader.Prepare(&req.Request, &req.compound, previewer, now); req.OpensLogged != nil {
+	release, req.OpensLogged = l.leader.Prepare(&req.Request, &req.compound, previewer, now)
+	if req.OpensLogged != nil {
 		return nil, nil, cmp.Or[error](g.settle(l), AwaitOpens)
 	}
 	// Prepare may have waited for the disk, and what it has decided holds only for its own term.

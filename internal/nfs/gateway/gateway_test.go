@@ -124,7 +124,8 @@ func TestUnsupportedIsReported(t *testing.T) {
 			e.Uint32(word)
 		}
 		_, err := h.g.Decode(h.conn, e.Bytes(), new(Request))
-		if h.must(err); got != tt.want {
+		h.must(err)
+		if got != tt.want {
 			t.Errorf("%+v: reported %q", tt, got)
 		}
 	}
@@ -351,7 +352,7 @@ func TestDone(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			h := newHarness(t)
 			done, err := tt.run(h)
-			if !errors.Is(err, tt.err) || tt.err == nil && err != nil {
+			if !errors.Is(err, tt.err) || (tt.err == nil && err != nil) {
 				t.Errorf("error %v, want %v", err, tt.err)
 			}
 			if *done != tt.done {
@@ -664,11 +665,13 @@ func TestScope(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
 	h.withExports(2000)
-	own, other := exportfs.ID(testExport), exportfs.ID("/more/7")
+	own := exportfs.ID(testExport)
+	other := exportfs.ID("/more/7")
 	otherFH := slices.Clone(h.fh)
 	binary.BigEndian.PutUint32(otherFH[4:], other)
 	putOther := &nfsv4.NfsArgop4_OP_PUTFH{Opputfh: nfsv4.Putfh4args{Object: otherFH}}
-	save, rename := &nfsv4.NfsArgop4_OP_SAVEFH{}, &nfsv4.NfsArgop4_OP_RENAME{Oprename: nfsv4.Rename4args{Oldname: "a", Newname: "b"}}
+	save := &nfsv4.NfsArgop4_OP_SAVEFH{}
+	rename := &nfsv4.NfsArgop4_OP_RENAME{Oprename: nfsv4.Rename4args{Oldname: "a", Newname: "b"}}
 	in := func(e *xdr.Encoder, fh []byte, name string) {
 		e.Opaque(fh)
 		e.String(name)

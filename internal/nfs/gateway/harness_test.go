@@ -90,7 +90,10 @@ func (c *fakeConn) Queue(record []byte) error {
 	return nil
 }
 
-func (c *fakeConn) Flush() { c.replies, c.queued = append(c.replies, c.queued...), nil }
+func (c *fakeConn) Flush() {
+	c.replies = append(c.replies, c.queued...)
+	c.queued = nil
+}
 
 func (c *fakeConn) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []byte) ([]byte, error) {
 	return nil, errors.New("no back channel")

@@ -15,10 +15,12 @@ import (
 func (h *harness) verified(call rpc.Call, identified bool) nfsstatus.Status {
 	h.t.Helper()
 	h.rules[0].Security.Grants[0] = exportfs.Grant{Flavor: exportfs.FlavorKrb5p, Squash: exportfs.SquashNone}
-	call.Auth.Flavor, call.Auth.Principal = rpc.AuthKrb5p, "alice@EXAMPLE.COM"
+	call.Auth.Flavor = rpc.AuthKrb5p
+	call.Auth.Principal = "alice@EXAMPLE.COM"
 	var req Request
 	reply, err := h.g.DecodeVerified(h.conn, &call, identified, &req)
-	switch h.must(err); {
+	h.must(err)
+	switch {
 	case reply != nil:
 	case req.Mutates:
 		h.must(h.g.Propose(h.conn, &req, call.Args, nil))
@@ -103,7 +105,8 @@ func TestLeaseWithoutNameService(t *testing.T) {
 func TestKerberosNeedsNoPrivilegedPort(t *testing.T) {
 	for prog, want := range map[uint32]bool{rpc.ProgNFS: true, rpc.ProgNFSACL: true, rpc.ProgMount: false, rpc.ProgNLM: false} {
 		var r Request
-		r.Client, r.Call = netip.MustParseAddrPort("192.0.2.1:5000"), rpc.Call{Prog: prog, Auth: rpc.Auth{Principal: "alice@EXAMPLE.COM"}}
+		r.Client = netip.MustParseAddrPort("192.0.2.1:5000")
+		r.Call = rpc.Call{Prog: prog, Auth: rpc.Auth{Principal: "alice@EXAMPLE.COM"}}
 		if got := r.source().Port() < 1024; got != want {
 			t.Errorf("program %d: %v", prog, got)
 		}

@@ -13,7 +13,7 @@ const maxReleasingOps = 2
 // Demand estimates the cost of a decoded request. limited is false for a request that no rate limit
 // may delay, because it keeps a lease alive or releases what other clients may be waiting for.
 func (r *Request) Demand() (demand volume.Demand, limited bool) {
-	if r.Call.Proc == 0 || r.Call.Prog != rpc.ProgNFS && r.Call.Prog != rpc.ProgNFSACL {
+	if r.Call.Proc == 0 || (r.Call.Prog != rpc.ProgNFS && r.Call.Prog != rpc.ProgNFSACL) {
 		return volume.Demand{}, false
 	}
 

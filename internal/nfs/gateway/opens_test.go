@@ -176,7 +176,8 @@ func (h *harness) entries(want uint64, fn func()) {
 	h.t.Helper()
 	before := h.index
 	fn()
-	if h.settle(); h.index-before != want {
+	h.settle()
+	if h.index-before != want {
 		h.t.Fatalf("%d log entries, want %d", h.index-before, want)
 	}
 }
@@ -224,7 +225,8 @@ func TestUnloggedOpens(t *testing.T) {
 		},
 		"the stateid is checked": func(_ *harness, a, b *session4) {
 			a.create("g")
-			o, other := a.open("f", read), a.open("g", both)
+			o := a.open("f", read)
+			other := a.open("g", both)
 			o.write(nfsv4.NFS4ERR_OPENMODE)
 			(&opened{b, o.fh, o.sid}).read(bad)
 			(&opened{a, other.fh, o.sid}).read(bad)
@@ -297,7 +299,8 @@ func TestUnloggedOpens(t *testing.T) {
 			o.read(stale)
 		},
 		"locks": func(h *harness, a, b *session4) {
-			first, second := a.open("f", both), b.open("f", both)
+			first := a.open("f", both)
+			second := b.open("f", both)
 			first.lock(ok)
 			h.failOver()
 			second.lock(nfsv4.NFS4ERR_DENIED)
@@ -359,7 +362,8 @@ func TestUnloggedOpens(t *testing.T) {
 		"the owner opens the file again under the next leader": func(h *harness, a, _ *session4) {
 			for _, adopted := range []bool{false, true} {
 				old := a.open("f", both)
-				if h.failOver(); adopted {
+				h.failOver()
+				if adopted {
 					old.read(ok)
 				}
 				o := a.open("f", read)
@@ -388,7 +392,9 @@ func TestUnloggedOpens(t *testing.T) {
 		"a use without a stateid counts": func(h *harness, a, b *session4) {
 			a.create("g")
 			h.pass(time.Second)
-			o, closed, getattr := a.open("f", read), a.open("g", read), &nfsv4.NfsArgop4_OP_GETATTR{}
+			o := a.open("f", read)
+			closed := a.open("g", read)
+			getattr := &nfsv4.NfsArgop4_OP_GETATTR{}
 			closed.close(ok)
 			h.failOver()
 			a.want(ok, o.fh, getattr)
@@ -425,7 +431,8 @@ func TestUnloggedOpens(t *testing.T) {
 			h.loggedOpens(0)
 		},
 		"files are predicted by path too": func(h *harness, a, b *session4) {
-			root, export := &nfsv4.NfsArgop4_OP_PUTROOTFH{}, &nfsv4.NfsArgop4_OP_LOOKUP{Oplookup: nfsv4.Lookup4args{Objname: testExport[1:]}}
+			root := &nfsv4.NfsArgop4_OP_PUTROOTFH{}
+			export := &nfsv4.NfsArgop4_OP_LOOKUP{Oplookup: nfsv4.Lookup4args{Objname: testExport[1:]}}
 			o := a.open("f", read)
 			a.want(ok, root, export, open4("f", both, 0, nil))
 			o.sid.Seqid = 2
@@ -445,7 +452,8 @@ func TestUnloggedOpens(t *testing.T) {
 			a.seq--
 			a.open("f", read).close(ok)
 			var e xdr.Encoder
-			if h.must(h.volume.Read(&late.Request, &e)); !late.NeedsLog { // it was admitted long ago
+			h.must(h.volume.Read(&late.Request, &e))
+			if !late.NeedsLog { // it was admitted long ago
 				h.t.Fatal("it was executed")
 			}
 		},
@@ -495,7 +503,8 @@ func TestUnloggedOpens(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHarness(t)
-			a, b := h.newSessionOf("a"), h.newSessionOf("b")
+			a := h.newSessionOf("a")
+			b := h.newSessionOf("b")
 			a.create("f")
 			h.pass(time.Second)
 			test(h, a, b)
@@ -622,7 +631,8 @@ func TestUnloggedCloses(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHarness(t)
-			a, b := h.newSessionOf("a"), h.newSessionOf("b")
+			a := h.newSessionOf("a")
+			b := h.newSessionOf("b")
 			h.settle()
 			test(h, a, b, a.openWith(open4("f", both, 0, unchecked)))
 		})
@@ -643,7 +653,8 @@ func BenchmarkOpenAndClose(b *testing.B) {
 // removed file that is only kept because it may be open.
 func TestRemovedSuspectIsNotOpenedAnew(t *testing.T) {
 	h := newHarness(t)
-	a, b := h.newSessionOf("a"), h.newSessionOf("b")
+	a := h.newSessionOf("a")
+	b := h.newSessionOf("b")
 	a.create("log")
 	h.pass(time.Second)
 	o := a.open("log", 1)

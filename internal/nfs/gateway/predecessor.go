@@ -20,20 +20,25 @@ func (g *Gateway) translate(req *Request, p *schema.Predecessor) bool {
 	if !addressed || req.Call.Proc == 0 || p.Stage == predecessor.Retired {
 		return true
 	}
-	ok, args, done, count := p.Stage != predecessor.Withdrawn, req.Call.Args, 0, 0
+	ok := p.Stage != predecessor.Withdrawn
+	args := req.Call.Args
+	done := 0
+	count := 0
 	headroom := volume.HeadroomBytes(len(req.Rules)) + usualCallHeader
 	var e xdr.Encoder
 	program.EachHandle(&req.Request, func(old []byte) {
 		at, within := content.OffsetIn(args, old)
 		req.Inherited = req.Inherited || schema.HandleVia(old) != 0
-		if count++; !ok || !within || count > maxTranslated || schema.IsNative(old) {
+		count++
+		if !ok || !within || count > maxTranslated || schema.IsNative(old) {
 			return
 		}
 		own, err := g.cfg.Volume.Translate(old)
 		if ok = err == nil && p.Stage != predecessor.Copying; own == nil || !ok {
 			return
 		}
-		if req.Inherited = true; done == 0 {
+		req.Inherited = true
+		if done == 0 {
 			e.Reset(buffers.Get(headroom + len(args) + 2*schema.HandleBytes)[:headroom])
 		}
 		e.Raw(args[done : at-4])

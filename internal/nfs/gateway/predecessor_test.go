@@ -103,7 +103,8 @@ func (s *scene) connect(addr netip.Addr, minor int) *formerClient {
 	default:
 		d := c.ok(c.alone(42, one, name, 0, 0, 0))
 		c.client = d.Uint64()
-		if d.Fixed(20); d.String(100) == "old scope" || d.String(100) != "old scope" {
+		d.Fixed(20)
+		if d.String(100) == "old scope" || d.String(100) != "old scope" {
 			s.t.Error("the server owner is the old one, or the scope is not")
 		}
 		c.session = c.ok(c.alone(43, c.client, 1, 0, channel, channel, 0, 0)).Fixed(16)
@@ -120,7 +121,8 @@ type formerClient struct {
 func (c *formerClient) use() { c.conn.addr = netip.AddrPortFrom(c.addr, 700) }
 
 func (c *formerClient) finish() *formerClient {
-	if c.use(); c.minor == 1 || c.minor == 2 {
+	c.use()
+	if c.minor == 1 || c.minor == 2 {
 		c.ok(c.call4(list{58, 0}))
 	}
 	return c
@@ -135,7 +137,8 @@ func (c *formerClient) openFile(fh string, access, deny int, reclaim bool) nfsst
 		dir, claim = fh, list{1, 0}
 	}
 	st, d := c.on(dir, 18, 0, access, deny, c.client, fmt.Sprint(c.owners), 0, claim)
-	if c.open = d.Fixed(16); st == nfsstatus.OK && c.minor == 0 && !reclaim {
+	c.open = d.Fixed(16)
+	if st == nfsstatus.OK && c.minor == 0 && !reclaim {
 		c.open = c.ok(c.on(fh, 20, c.open, 1)).Fixed(16)
 	}
 	return st
@@ -233,7 +236,7 @@ func TestOldHandlesOverNFS4(t *testing.T) {
 		d := c.ok(c.call4(append(want.ops, list{9, bitmap(3, 8, 19, 20)})...))
 		d.Fixed(4*int(d.Uint32()) + 4)
 		change := d.Uint64()
-		if got := (seen{[2]uint64{d.Uint64(), d.Uint64()}, d.String(128), d.Uint64()}); got != want.seen || got.handle != "pseudo" && change <= oldChange {
+		if got := (seen{[2]uint64{d.Uint64(), d.Uint64()}, d.String(128), d.Uint64()}); got != want.seen || (got.handle != "pseudo" && change <= oldChange) {
 			t.Errorf("%v: %+v with the change attribute %x, want %+v", want.ops, got, change, want.seen)
 		}
 	}
@@ -259,7 +262,8 @@ func TestReclaim(t *testing.T) {
 					}
 				}
 				unless := func(st nfsstatus.Status) nfsstatus.Status { return map[bool]nfsstatus.Status{false: st}[known] }
-				a, b := s.connect(holder, minor), s.connect(other, minor)
+				a := s.connect(holder, minor)
+				b := s.connect(other, minor)
 				if known {
 					want("an unknown client's reclaim", b.lockFile(oldLocked, true, true), map[bool]nfsstatus.Status{false: nfsstatus.ErrNoGrace, true: nfsstatus.ErrGrace}[minor == 3])
 				}
@@ -296,7 +300,8 @@ func TestGraceForDelegations(t *testing.T) {
 			Clients: []predecessor.Client{{Addr: holder, Version: "4.2", Owner: []byte(holder.String())}}, ClientsKnown: true,
 			Claims: []predecessor.Claim{{Kind: kind, Number: lockedNumber, Client: holder}}, ClaimsKnown: true,
 		})
-		a, b := s.connect(holder, 2), s.connect(other, 2).finish()
+		a := s.connect(holder, 2)
+		b := s.connect(other, 2).finish()
 		attempts := func() (all [5]nfsstatus.Status) {
 			all[0], all[1], all[2] = b.openFile(oldLocked, 1, 0, false), b.openFile(oldLocked, 3, 0, false), b.openFile("free", 3, 0, false)
 			all[3], _ = b.call3(7, oldLocked, zero, 1, 0, "x")
@@ -310,7 +315,8 @@ func TestGraceForDelegations(t *testing.T) {
 			t.Errorf("%s: the reclaim: %v", kind, st)
 		}
 		a.ok(a.on(oldLocked, 38, a.open, zero, 0, "x"))
-		if a.finish(); attempts() != [5]nfsstatus.Status{} {
+		a.finish()
+		if attempts() != [5]nfsstatus.Status{} {
 			t.Errorf("%s: requests still wait", kind)
 		}
 	}
@@ -318,7 +324,8 @@ func TestGraceForDelegations(t *testing.T) {
 
 func TestReclaimedShareReservation(t *testing.T) {
 	s := newSwitch(t, predecessor.State{})
-	a, b := s.connect(holder, 1), s.connect(other, 1).finish()
+	a := s.connect(holder, 1)
+	b := s.connect(other, 1).finish()
 	if got := [...]nfsstatus.Status{b.openFile(oldLocked, 1, 2, false), a.openFile(oldLocked, 3, 2, true), b.openFile(oldLocked, 2, 0, false)}; got != [...]nfsstatus.Status{nfsstatus.ErrGrace, nfsstatus.OK, nfsstatus.ErrShareDenied} {
 		t.Error(got)
 	}
@@ -363,15 +370,18 @@ func TestFileRemovedBeforeReclaim(t *testing.T) {
 
 func TestUnlockWithOldHandle(t *testing.T) {
 	s := newSwitch(t, predecessor.State{Claims: []predecessor.Claim{predecessor.Lock(lockedNumber, holder, 0, true)}, ClaimsKnown: true})
-	a, b := s.connect(holder, 3), s.connect(other, 3)
+	a := s.connect(holder, 3)
+	b := s.connect(other, 3)
 	unlock := func(c *formerClient) {
 		c.use()
 		c.ok(c.send(rpc.ProgNLM, 4, 4, "", "name", oldLocked, "oh", c.owners, zero, zero))
 	}
-	if unlock(b); b.lockFile(oldLocked, true, false) != nfsstatus.ErrGrace {
+	unlock(b)
+	if b.lockFile(oldLocked, true, false) != nfsstatus.ErrGrace {
 		t.Error("another client's unlock has ended the wait")
 	}
-	if unlock(a); b.lockFile(oldLocked, true, false) != nfsstatus.OK {
+	unlock(a)
+	if b.lockFile(oldLocked, true, false) != nfsstatus.OK {
 		t.Error("a lock that was released instead of reclaimed is still awaited")
 	}
 	// The old handles become stale, but the lock must not stay.
@@ -380,7 +390,8 @@ func TestUnlockWithOldHandle(t *testing.T) {
 		s.applyAll()
 	}
 	s.want(nfsstatus.ErrStale)(s.call3(1, oldLocked))
-	if unlock(b); a.lockFile(s.ok(s.call3(3, oldRoot, "locked")).String(64), true, false) != nfsstatus.OK {
+	unlock(b)
+	if a.lockFile(s.ok(s.call3(3, oldRoot, "locked")).String(64), true, false) != nfsstatus.OK {
 		t.Error("a stale handle cannot release its lock")
 	}
 }

@@ -222,11 +222,13 @@ func (s *scene) try(p probe) (st nfsstatus.Status) {
 	var d *xdr.Decoder
 	switch p.protocol {
 	case "MOUNT":
-		if st, d = s.send(rpc.ProgMount, mount.Version, p.proc, p.args); p.proc == 1 {
+		st, d = s.send(rpc.ProgMount, mount.Version, p.proc, p.args)
+		if p.proc == 1 {
 			st, _ = withStatus(st, d)
 		}
 	case "NLM":
-		if st, d = s.send(rpc.ProgNLM, nlm.Version, p.proc, p.args); p.proc == 7 { // LOCK_MSG shows in a TEST
+		st, d = s.send(rpc.ProgNLM, nlm.Version, p.proc, p.args)
+		if p.proc == 7 { // LOCK_MSG shows in a TEST
 			s.export(testExport, "insecure")
 			return s.try(probe{protocol: "NLM", proc: 1, args: list{"", 1, "other", s.file, "", 2, zero, one}}) ^ 1
 		}
@@ -235,7 +237,8 @@ func (s *scene) try(p probe) (st nfsstatus.Status) {
 	case "NFSACL":
 		st, _ = withStatus(s.send(rpc.ProgNFSACL, 3, p.proc, p.args))
 	case "RQUOTA":
-		if st, _ = withStatus(s.send(rpc.ProgRquota, rquota.ExtendedVersion, p.proc, p.args)); st == 1 { // Q_OK
+		st, _ = withStatus(s.send(rpc.ProgRquota, rquota.ExtendedVersion, p.proc, p.args))
+		if st == 1 { // Q_OK
 			return nfsstatus.OK
 		}
 	case "NFSv3":
@@ -319,7 +322,8 @@ func TestProbesAreComplete(t *testing.T) {
 				}
 			}
 		}
-		if check("NFSv4", last+2, nfsstatus.ErrNotSupp, nfsstatus.ErrOpIllegal, nfsstatus.ErrLayoutUnavailable); minor == 2 {
+		check("NFSv4", last+2, nfsstatus.ErrNotSupp, nfsstatus.ErrOpIllegal, nfsstatus.ErrLayoutUnavailable)
+		if minor == 2 {
 			check("MOUNT", len(mount.ProcedureNames))
 			check("NLM", len(nlm.ProcedureNames), rejected)
 			check("NFSACL", len(nfs3.ACLProcedureNames))

@@ -67,7 +67,8 @@ func (r *rejections) expire(now int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for client, list := range r.byClient {
-		if r.byClient[client] = slices.DeleteFunc(list, func(e rejection) bool { return now-e.at > rejectionTTL }); len(r.byClient[client]) == 0 {
+		r.byClient[client] = slices.DeleteFunc(list, func(e rejection) bool { return now-e.at > rejectionTTL })
+		if len(r.byClient[client]) == 0 {
 			delete(r.byClient, client)
 		}
 	}

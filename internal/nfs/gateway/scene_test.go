@@ -109,10 +109,12 @@ func newScene(t *testing.T, minor int, auth rpc.Auth) *scene {
 		s.session = s.ok(s.alone(43, s.client, 1, 0, channel, channel, 0, 0)).Fixed(16)
 		s.ok(s.call4(list{58, 0}))
 	}
-	if s.open = s.ok(s.on(s.root, 18, 0, 3, 0, s.client, "o", 0, 0, "f")).Fixed(16); minor == 0 {
+	s.open = s.ok(s.on(s.root, 18, 0, 3, 0, s.client, "o", 0, 0, "f")).Fixed(16)
+	if minor == 0 {
 		s.open = s.ok(s.on(s.file, 20, s.open, 1)).Fixed(16)
 	}
-	if s.lock = s.ok(s.on(s.file, 12, 1, 0, uint64(100), one, 1, 2, s.open, 0, s.client, "l")).Fixed(16); minor == 2 {
+	s.lock = s.ok(s.on(s.file, 12, 1, 0, uint64(100), one, 1, 2, s.open, 0, s.client, "l")).Fixed(16)
+	if minor == 2 {
 		s.ok(s.on(s.file, 73, 0, "a", "value"))
 	}
 	return s
@@ -188,7 +190,8 @@ func (s *scene) call4(ops ...any) (nfsstatus.Status, *xdr.Decoder) {
 	skip := 8 + 8*len(ops)
 	if s.minor > 0 {
 		s.seq++
-		ops, skip = append(list{list{53, s.session, s.seq, 0, 0, 0}}, ops...), skip+44
+		ops = append(list{list{53, s.session, s.seq, 0, 0, 0}}, ops...)
+		skip = skip + 44
 	}
 	st, d := withStatus(s.send(rpc.ProgNFS, 4, 1, "", s.minor, len(ops), list(ops)))
 	d.Fixed(skip)

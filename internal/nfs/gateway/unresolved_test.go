@@ -33,13 +33,17 @@ func TestUnresolvedRules(t *testing.T) {
 		return e.Bytes()
 	}
 	null := h.record(3, 0, 9, func(*xdr.Encoder) {})
-	h.auth.UID, h.auth.GID = 1000, 1000
+	h.auth.UID = 1000
+	h.auth.GID = 1000
 
 	export := exportfs.ID(testExport)
 	rule := exportfs.Rule{Export: export, Squash: exportfs.SquashRoot, AnonUID: 65534, AnonGID: 65534}
-	readOnly, rooted, elsewhere := rule, rule, rule
+	readOnly := rule
+	rooted := rule
+	elsewhere := rule
 	readOnly.ReadOnly, rooted.Squash, elsewhere.Export = true, exportfs.SquashNone, exportfs.ID("/other")
-	only, none := []exportfs.Rule{rule}, []exportfs.Rule(nil)
+	only := []exportfs.Rule{rule}
+	none := []exportfs.Rule(nil)
 	for _, tt := range []struct {
 		name   string
 		rules  []exportfs.Rule

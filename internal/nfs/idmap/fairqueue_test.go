@@ -13,7 +13,8 @@ import (
 // must still get and keep their groups.
 func TestFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		greedy, other := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")
+		greedy := netip.MustParseAddr("10.0.0.1")
+		other := netip.MustParseAddr("10.0.0.2")
 		table := New(slog.New(slog.DiscardHandler))
 		table.lookup = func(_ context.Context, q query) ([]uint32, error) {
 			<-time.After(10 * time.Millisecond)

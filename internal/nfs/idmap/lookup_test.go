@@ -19,7 +19,8 @@ func TestLookup(t *testing.T) {
 	const inside = "HOLDFAST_TEST_GROUPS"
 	if os.Getenv(inside) == "" {
 		dir := t.TempDir()
-		passwd, group := filepath.Join(dir, "passwd"), filepath.Join(dir, "group")
+		passwd := filepath.Join(dir, "passwd")
+		group := filepath.Join(dir, "group")
 		lines := "root:x:0:\nprimary:x:70000:\n2024:x:600:\n3dprint:x:601:\n"
 		for i := range 200 {
 			lines += fmt.Sprintf("g%d:x:%d:other,busy\n", i, 50000+i)

@@ -33,7 +33,8 @@ func (t *Table) Identify(client netip.Addr, rules []exportfs.Principal, realm st
 		q.alias = name
 	case r == nil:
 	case r.User == "":
-		a.UID, a.GID = r.UID, r.GID
+		a.UID = r.UID
+		a.GID = r.GID
 		return true, nil
 	case r.User == "*":
 		q.name = first
@@ -47,7 +48,9 @@ func (t *Table) Identify(client netip.Addr, rules []exportfs.Principal, realm st
 	defer t.mu.Unlock()
 	ids, pending := t.answerLocked(client, q)
 	if ids != nil {
-		a.UID, a.GID, a.Groups = ids[0], ids[1], ids[2:]
+		a.UID = ids[0]
+		a.GID = ids[1]
+		a.Groups = ids[2:]
 		return true, nil
 	}
 	u := t.users[q]

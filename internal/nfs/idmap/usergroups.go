@@ -123,7 +123,8 @@ func (t *Table) answerLocked(client netip.Addr, q query) (numbers []uint32, sett
 		t.users[q] = u
 	}
 	if !u.inProgress && !time.Now().Before(u.due) {
-		if u.inProgress = t.fairQueue.add(client, q); !u.inProgress { // the queue is full, so skip this lookup
+		u.inProgress = t.fairQueue.add(client, q)
+		if !u.inProgress { // the queue is full, so skip this lookup
 			if u.groups == nil {
 				delete(t.users, q)
 			}
@@ -176,7 +177,8 @@ func (t *Table) resolve(ctx context.Context, q query) {
 	u := t.users[q]
 	u.inProgress, u.due, u.absent = false, time.Now().Add(refresh), groups == nil && err == nil
 	if groups != nil {
-		u.groups, u.owner = groups, owner
+		u.groups = groups
+		u.owner = owner
 	} else {
 		u.due = time.Now().Add(retry)
 	}

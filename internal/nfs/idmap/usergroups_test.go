@@ -128,7 +128,8 @@ func TestFailure(t *testing.T) {
 		}{{1, retry, broken}, {0, 0, nil}, {2, 3 * retry, nil}} {
 			table.Groups(netip.Addr{}, step.uid)
 			time.Sleep(step.after)
-			if synctest.Wait(); table.Failure() != step.want {
+			synctest.Wait()
+			if table.Failure() != step.want {
 				t.Errorf("%v after a lookup of user %d: %v, want %v", step.after, step.uid, table.Failure(), step.want)
 			}
 		}

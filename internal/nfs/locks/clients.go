@@ -59,7 +59,8 @@ func (t *Table) LimitForNewClient(addr string, ownerBytes int) (l Limit, helps f
 	if h.clients >= t.limits.Clients/hostShare {
 		return LimitClients, func(c *Client) bool { return c.host == h }
 	}
-	if l = t.Budget.exceededLimit(h, clientBytes+ownerBytes); len(t.index.clients) >= t.limits.Clients {
+	l = t.Budget.exceededLimit(h, clientBytes+ownerBytes)
+	if len(t.index.clients) >= t.limits.Clients {
 		l = LimitClients
 	}
 	return l, func(*Client) bool { return true }

@@ -154,7 +154,8 @@ func (f *file) conflict(owner *lockOwner, r rangelock.Range, write bool) (rangel
 // RevokeLock revokes the lock stateid that caused a denial if it belongs to a courtesy client. It
 // reports whether the request should be retried.
 func (t *Table) RevokeLock(kv KV, ino schema.Ino, by *LockConflict) (d DropResult, revoked bool) {
-	c, f := t.courtesy[by.Client], t.index.files[ino]
+	c := t.courtesy[by.Client]
+	f := t.index.files[ino]
 	if c == nil || f == nil || by.offered {
 		return d, false
 	}
@@ -192,7 +193,7 @@ func (c *Client) mayHoldLocks() bool { return c.ranges > 0 || c.delegationCount(
 func (t *Table) EvictCourtesyClient(kv KV, addr netip.Addr) (d DropResult, dropped bool) {
 	var victim *Client
 	for _, c := range t.courtesyClients() {
-		if t.countsTowardLimit(c, addr.String()) && (victim == nil || victim.mayHoldLocks() && !c.mayHoldLocks()) {
+		if t.countsTowardLimit(c, addr.String()) && (victim == nil || (victim.mayHoldLocks() && !c.mayHoldLocks())) {
 			victim = c
 		}
 	}

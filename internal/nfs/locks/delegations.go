@@ -111,7 +111,9 @@ func (t *Delegations) delegate(kv KV, id ClientID, f *file, d *delegation, now i
 	if c == nil || f == nil || !t.mayDelegate(c, f, len(d.handle)) || t.recentlyRecalled(kv, f.ino, now) || t.isOverdue(kv, c.host, now) {
 		return nil
 	}
-	d.id, d.client, d.file = t.mirror.nextID(), c, f
+	d.id = t.mirror.nextID()
+	d.client = c
+	d.file = f
 	t.mirror.putMeta(kv)
 	t.addDelegation(d)
 	t.mirror.putDelegation(kv, d)
@@ -276,7 +278,7 @@ func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr strin
 			ok = entitled(d.client.addr, h.export)
 			answers[h] = ok
 		}
-		if !ok || handles != nil && d.stale(handles) {
+		if !ok || (handles != nil && d.stale(handles)) {
 			ids = append(ids, id)
 		}
 	}
@@ -405,7 +407,8 @@ func (t *Delegations) AnyDelegated(ino schema.Ino) bool {
 
 // Delegated reports whether a client has a delegation of a file.
 func (t *Delegations) Delegated(id ClientID, ino schema.Ino) bool {
-	c, f := t.index.clients[id], t.index.files[ino]
+	c := t.index.clients[id]
+	f := t.index.files[ino]
 	return c != nil && f != nil && f.delegations[c] != nil
 }
 
@@ -462,7 +465,8 @@ func (t *Delegations) setPhase(d *delegation, to phase) {
 	if d.phase == recalled && d.file != nil {
 		d.file.recallCount--
 	}
-	switch d.phase = to; to {
+	d.phase = to
+	switch to {
 	case recalled:
 		d.file.recallCount++
 		t.recalls[d.id], t.recalling = d, true
@@ -483,7 +487,8 @@ func (t *Delegations) revoke(kv KV, d *delegation) DropResult {
 	t.index.recordRevocation(d.client, f.ino, RevokedDelegation)
 	t.setPhase(d, revoked)
 	delete(f.delegations, d.client)
-	d.file, t.returned = nil, true
+	d.file = nil
+	t.returned = true
 	t.mirror.putDelegation(kv, d)
 	return DropResult{Closed: t.index.releaseFile(f)}
 }
@@ -561,7 +566,7 @@ func (t *Delegations) recordRecall(kv KV, ino schema.Ino, now int64) {
 func oldest[K cmp.Ordered](times map[K]int64) (first K) {
 	found := false
 	for k, at := range times {
-		if !found || at < times[first] || at == times[first] && k < first {
+		if !found || at < times[first] || (at == times[first] && k < first) {
 			found, first = true, k
 		}
 	}
@@ -615,7 +620,8 @@ func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	c := l.t.index.clients[ClientID(d.Uint64())]
 	word := d.Uint32()
 	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(word &^ (overdueBit | offeredBit))}
-	del.overdue, del.offered = word&overdueBit != 0, word&offeredBit != 0
+	del.overdue = word&overdueBit != 0
+	del.offered = word&offeredBit != 0
 	ino := schema.Ino(d.Uint64())
 	del.handle = d.String(MaxStoredBytes)
 	if c == nil || d.Err() != nil || del.phase > expired {

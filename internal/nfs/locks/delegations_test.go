@@ -23,7 +23,8 @@ func delegated(t *testing.T, owners ...string) (w *world, ids []ClientID, sids [
 		}
 		_, st := w.Opens.Close(w.kv, id, 5, open)
 		w.want("Close", st, nfsstatus.OK)
-		ids, sids = append(ids, id), append(sids, sid)
+		ids = append(ids, id)
+		sids = append(sids, sid)
 	}
 	return w, ids, sids
 }
@@ -203,7 +204,8 @@ func TestCourtesyClientsLoseDelegations(t *testing.T) {
 	}
 	w.Lapse(w.kv, ids[1], 100*second)
 	_, d := w.Delegations.BreakDelegations(w.kv, 0, 5, 100*second)
-	if w.want("b's", w.Opens.TestStateID(ids[1], sids[1]), nfsstatus.ErrDelegRevoked); len(d.Closed) != 1 {
+	w.want("b's", w.Opens.TestStateID(ids[1], sids[1]), nfsstatus.ErrDelegRevoked)
+	if len(d.Closed) != 1 {
 		t.Error("the file is not let go")
 	}
 	w.check()

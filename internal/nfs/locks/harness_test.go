@@ -94,7 +94,10 @@ func dump(t testing.TB, ts *Table) string {
 // dumpDelegations formats each client's delegations.
 func dumpDelegations(t testing.TB, ts *Table, b *strings.Builder) {
 	t.Helper()
-	on, of, revokedBy, out := 0, 0, map[*Client]int{}, 0
+	on := 0
+	of := 0
+	revokedBy := map[*Client]int{}
+	out := 0
 	for _, d := range slices.SortedFunc(maps.Values(ts.Delegations.byID), compareDelegations) {
 		fmt.Fprintf(b, "delegation %d of %x phase %d handle %q overdue %v offered %v", d.id, d.client.id, d.phase, d.handle, d.overdue, d.offered)
 		if d.file != nil {
@@ -188,7 +191,7 @@ func dumpV3(t testing.TB, ts *Table, b *strings.Builder) {
 				}
 			}
 			conflict = conflict || anyConflicting(offers, 0, "", span(w.offset, w.length), w.write)
-			if w.granted != (ts.Queue.grants[w.id] == w) || !w.granted && !conflict && ts.index.ranges+2 <= ts.limits.Locks && w.owner.client.ranges+2 <= ts.limits.LocksPerClient {
+			if w.granted != (ts.Queue.grants[w.id] == w) || (!w.granted && !conflict && ts.index.ranges+2 <= ts.limits.Locks && w.owner.client.ranges+2 <= ts.limits.LocksPerClient) {
 				t.Errorf("waiter %d could have its lock, or is in the wrong list", w.id)
 			}
 			if w.granted {
@@ -264,7 +267,7 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 				t.Errorf("file %d: a range belongs to lock owner %d, which is gone", f.ino, l.Owner.id)
 			}
 		}
-		if n := len(ts.opensOf(f)); n == 0 && f.v3Refs == 0 && len(f.delegations) == 0 || n != f.opens {
+		if n := len(ts.opensOf(f)); (n == 0 && f.v3Refs == 0 && len(f.delegations) == 0) || n != f.opens {
 			t.Errorf("file %d has %d opens, %d counted", f.ino, n, f.opens)
 		}
 	}
@@ -273,7 +276,7 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 		waiting += len(f.waiters)
 		for _, w := range f.waiters {
 			fmt.Fprintf(b, " waiter %+v\n", *w)
-			if (w.offered || w.Skipped) != (ts.Queue.offers[w.ID] == w) || w.offered && w.Skipped || ts.index.users[clientOnFile{f, ts.index.clients[w.Client]}] == 0 {
+			if (w.offered || w.Skipped) != (ts.Queue.offers[w.ID] == w) || (w.offered && w.Skipped) || ts.index.users[clientOnFile{f, ts.index.clients[w.Client]}] == 0 {
 				t.Errorf("waiter %d is in the wrong list, or left over", w.ID)
 			}
 			if w.offered || w.Skipped {

@@ -157,7 +157,8 @@ func (l *loader) lockRange(key []byte, d *xdr.Decoder) error {
 	if f == nil || owner == nil || r.End < r.Start {
 		return Corrupt(key, "file or lock owner not found, or invalid range")
 	}
-	before, held := f.locks.Len(), f.locks.Held(owner)
+	before := f.locks.Len()
+	held := f.locks.Held(owner)
 	f.locks.Lock(owner, r, write, nil)
 	if f.locks.Len() != before+1 {
 		return Corrupt(key, "overlapping ranges")

@@ -54,7 +54,7 @@ func (f *file) denies(access uint32) bool { return anyCounted(f.deny, access) }
 func (f *file) hasAccess(deny uint32) bool { return anyCounted(f.access, deny) }
 
 func anyCounted(counts [2]int, bits uint32) bool {
-	return bits&1 != 0 && counts[0] > 0 || bits&2 != 0 && counts[1] > 0
+	return (bits&1 != 0 && counts[0] > 0) || (bits&2 != 0 && counts[1] > 0)
 }
 
 // CheckOpen performs the checks of Open without changing anything. It is used before an OPEN
@@ -105,7 +105,7 @@ func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, nfsstatus.Status) {
 	// A client cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5
 	// s for a missing one. If the seqid of an adopted open is unknown, a new stateid replaces it.
 	// The same goes for an open that the client may have closed.
-	if old := o; o == nil || o.seqid == 0 && len(o.locks) == 0 {
+	if old := o; o == nil || (o.seqid == 0 && len(o.locks) == 0) {
 		o = &open{id: t.mirror.nextID(), client: c, owner: string(a.Owner), seqid: 1, combos: combo(a.Access, a.Deny)}
 		if a.Provisional && a.Deny == 0 && t.unlogged {
 			o.certainty = provisional

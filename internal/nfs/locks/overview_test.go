@@ -11,7 +11,8 @@ import (
 // TestOverviewIsFair has a client with many locks on the files that are listed first.
 func TestOverviewIsFair(t *testing.T) {
 	w := newWorld(t)
-	greedy, modest := w.client("greedy"), w.client("modest")
+	greedy := w.client("greedy")
+	modest := w.client("modest")
 	for ino := schema.Ino(10); ino < 33; ino++ {
 		client := greedy
 		if ino >= 30 {

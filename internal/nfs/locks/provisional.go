@@ -28,7 +28,8 @@ const (
 func (o *open) is(c certainty) bool { return o.certainty == c && o.seqid == 1 && len(o.locks) == 0 }
 
 func (t *Opens) setCertainty(o *open, c certainty) {
-	if o.certainty = c; c == provisional {
+	o.certainty = c
+	if c == provisional {
 		t.provisional[o.id] = o
 	} else {
 		delete(t.provisional, o.id)
@@ -95,7 +96,8 @@ func (t *Opens) LogClose(kv KV, counter uint64) (d DropResult) {
 	if o == nil {
 		return d
 	}
-	if t.dropOpen(kv, o); !t.index.inUse(o.file.ino) {
+	t.dropOpen(kv, o)
+	if !t.index.inUse(o.file.ino) {
 		d.Closed = []schema.Ino{o.file.ino}
 	}
 	d.Notify = t.queue.wake(kv, o.file)

@@ -70,7 +70,8 @@ func (r *randomOps) aim(sid StateID, id *ClientID, ino *schema.Ino) {
 // lockV3 sends a request from one of a few NFSv3 clients.
 func (r *randomOps) lockV3() {
 	ino := schema.Ino(r.rng.IntN(5))
-	addr, name := fmt.Sprint("10.0.1.", r.rng.IntN(2)), fmt.Sprint("ws", r.rng.IntN(2), ".example")
+	addr := fmt.Sprint("10.0.1.", r.rng.IntN(2))
+	name := fmt.Sprint("ws", r.rng.IntN(2), ".example")
 	l := V3Lock{V3Owner{addr, name, int32(r.rng.IntN(3))}, ino, r.rng.IntN(2) == 0, uint64(r.rng.IntN(50)), uint64(r.rng.IntN(20))}
 	state := int32(1 + 2*r.rng.IntN(2))
 	share := V3Share{Addr: addr, Name: name, Ino: ino, OH: []byte{byte(l.Svid)}, Access: uint32(r.rng.IntN(4)), Deny: uint32(r.rng.IntN(8) / 6)}
@@ -110,7 +111,8 @@ func (r *randomOps) lockV3() {
 // delegation grants, recalls, returns or revokes a delegation.
 func (r *randomOps) delegation() {
 	r.now += int64(r.rng.IntN(20e9))
-	id, ino := pick(r, r.clients), schema.Ino(r.rng.IntN(5))
+	id := pick(r, r.clients)
+	ino := schema.Ino(r.rng.IntN(5))
 	switch n := r.rng.IntN(100); {
 	case n < 55:
 		sid, ok := r.Delegations.Delegate(r.kv, id, ino, []byte("fh"), r.now)
@@ -174,7 +176,8 @@ func (r *randomOps) step() {
 		r.lockV3()
 	case n < 8:
 		l, _ := r.LimitForNewClient("10.0.0.1:700", 5)
-		if r.note("new client", l); l == "" {
+		r.note("new client", l)
+		if l == "" {
 			r.clients = append(r.clients, r.client("owner"))
 		}
 	case n < 10:
@@ -219,10 +222,17 @@ func (r *randomOps) step() {
 
 func newRandomOps(t *testing.T, seed uint64) *randomOps { // every second seed includes NFSv3
 	w := newWorld(t, func(l *Limits) {
-		l.Clients, l.OpensPerClient, l.LocksPerClient, l.WaitersPerFile = 24, 8, 12, 4
-		l.Opens, l.Locks, l.Waiters = 25, 40, 6
-		l.V3Waits, l.V3WaitsPerHost = 12, 8
-		l.Delegations, l.DelegationsPerClient = 10, 4
+		l.Clients = 24
+		l.OpensPerClient = 8
+		l.LocksPerClient = 12
+		l.WaitersPerFile = 4
+		l.Opens = 25
+		l.Locks = 40
+		l.Waiters = 6
+		l.V3Waits = 12
+		l.V3WaitsPerHost = 8
+		l.Delegations = 10
+		l.DelegationsPerClient = 4
 	})
 	return &randomOps{world: w, rng: rand.New(rand.NewPCG(seed, 7)), v3: seed%2 == 1}
 }
@@ -232,7 +242,8 @@ func newRandomOps(t *testing.T, seed uint64) *randomOps { // every second seed i
 func TestReplicasAgree(t *testing.T) {
 	done := map[string]int{}
 	for seed := range tier.Size[uint64](30, 200) {
-		one, two := newRandomOps(t, seed), newRandomOps(t, seed)
+		one := newRandomOps(t, seed)
+		two := newRandomOps(t, seed)
 		for step := range 400 {
 			one.step()
 			if step%37 == 36 { // two restarts

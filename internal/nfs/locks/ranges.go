@@ -14,7 +14,7 @@ const maxHandleBytes = 128
 // NFS4ERR_DELAY at a limit, or a stateid error.
 func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, nfsstatus.Status) {
 	r, ok := rangelock.FromOffset(a.Offset, a.Length)
-	if !ok || !a.Type.Valid() || a.NewOwner && len(a.Owner) > t.limits.OwnerBytes {
+	if !ok || !a.Type.Valid() || (a.NewOwner && len(a.Owner) > t.limits.OwnerBytes) {
 		return LockResult{}, nfsstatus.ErrInval
 	}
 	o, l, st := t.resolve(a.Client, a.Ino, a.StateID)
@@ -69,7 +69,7 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, nfsstatus.Status) {
 		t.budget.RecordLimit(LimitLocks)
 		return LockResult{Notify: toNotify}, nfsstatus.ErrDelay
 	}
-	if !t.index.hasSpaceForRanges(c, 2) || l == nil && !t.budget.hasSpace(c.host, lockStateBytes+lockOwnerBytes+len(name)) {
+	if !t.index.hasSpaceForRanges(c, 2) || (l == nil && !t.budget.hasSpace(c.host, lockStateBytes+lockOwnerBytes+len(name))) {
 		return LockResult{Notify: toNotify}, nfsstatus.ErrDelay
 	}
 	if l == nil {
@@ -176,11 +176,13 @@ func (t *Opens) addLockState(l *lockState) {
 	c := l.open.client
 	c.lockOwners[l.owner.owner] = l.owner
 	c.lockStates++
-	if l.owner.states++; l.owner.states == 1 {
+	l.owner.states++
+	if l.owner.states == 1 {
 		t.budget.Charge(c, lockOwnerBytes+len(l.owner.owner))
 	}
 	t.budget.Charge(c, lockStateBytes)
-	if l.older, l.owner.newest = l.owner.newest, l; l.older != nil {
+	l.older, l.owner.newest = l.owner.newest, l
+	if l.older != nil {
 		l.older.newer = l
 	}
 	l.at = len(l.open.locks)
@@ -195,7 +197,9 @@ func (t *Opens) addLockState(l *lockState) {
 // which open they were acquired through. A lock kept too long only blocks others, whereas a lock
 // lost too early corrupts data.
 func (t *Opens) dropLockState(kv KV, l *lockState) {
-	o, owner, c := l.open, l.owner, l.open.client
+	o := l.open
+	owner := l.owner
+	c := l.open.client
 	last := o.locks[len(o.locks)-1]
 	o.locks[l.at], last.at = last, l.at
 	o.locks[len(o.locks)-1] = nil

@@ -27,7 +27,8 @@ func TestLargeState(t *testing.T) {
 		small := cpuTime(t) - began
 		run(t, many)
 		large := cpuTime(t) - began - small
-		if t.Logf("%s: %v in parts, %v at once", name, small, large); large > limit*small {
+		t.Logf("%s: %v in parts, %v at once", name, small, large)
+		if large > limit*small {
 			t.Errorf("%s takes more than linear time", name)
 		}
 	}

@@ -36,7 +36,8 @@ func (l *lockState) stateID() StateID { return stateID(l.open.client, l.id, l.se
 
 // nextSeqid increments the seqid of a stateid, skipping zero (RFC 8881 section 8.2.2).
 func nextSeqid(n uint32) uint32 {
-	if n++; n == 0 {
+	n++
+	if n == 0 {
 		n = 1
 	}
 	return n

@@ -106,7 +106,8 @@ func (o *UnloggedOpen) StateID() StateID { return o.ID.StateID(o.Client, o.Ino, 
 
 // Upgrade records another OPEN by the same owner.
 func (o *UnloggedOpen) Upgrade(access uint32) {
-	o.Seqid, o.Modes = nextSeqid(o.Seqid), o.Modes|1<<access
+	o.Seqid = nextSeqid(o.Seqid)
+	o.Modes = o.Modes | 1<<access
 }
 
 // CheckSeqid checks the seqid with which the client has presented the open's stateid.
@@ -138,7 +139,8 @@ func (t *Opens) BeginUnlogged(kv KV) {
 // EndUnlogged records that no unlogged open has to be allowed for. finished means that those of the
 // newest generation are all logged or closed, which only the leader that granted them can know.
 func (t *Opens) EndUnlogged(kv KV, finished bool) {
-	if t.unlogged = false; finished {
+	t.unlogged = false
+	if finished {
 		t.unfinished[t.generation&generationMask] = false
 	}
 	t.mirror.putUnlogged(kv, t)
@@ -197,7 +199,7 @@ func (t *Opens) Admits(client ClientID, ino schema.Ino, access uint32, ownerByte
 	if c == nil || !c.ready || ownerBytes > t.limits.OwnerBytes {
 		return false
 	}
-	if f := t.index.files[ino]; f != nil && (f.denies(access) || access&AccessWrite != 0 && len(f.delegations) > 0) {
+	if f := t.index.files[ino]; f != nil && (f.denies(access) || (access&AccessWrite != 0 && len(f.delegations) > 0)) {
 		return false
 	}
 	return len(c.opens)+others < t.limits.OpensPerClient && len(t.byID)+others < t.limits.Opens &&
@@ -209,7 +211,7 @@ func (t *Opens) Admits(client ClientID, ino schema.Ino, access uint32, ownerByte
 // file, which has replaced it.
 func (t *Opens) Log(kv KV, u *UnloggedOpen) {
 	o := &open{id: uint64(u.ID), client: t.index.clients[u.Client], owner: u.Owner, seqid: u.Seqid, adopted: u.Adopted}
-	if o.client == nil || t.Knows(u.ID) || o.client.opens[o.key(u.Ino)] != nil || u.Adopted && t.HasOwner(u.Client, u.Ino, u.ID.Tag()) {
+	if o.client == nil || t.Knows(u.ID) || o.client.opens[o.key(u.Ino)] != nil || (u.Adopted && t.HasOwner(u.Client, u.Ino, u.ID.Tag())) {
 		return
 	}
 	for access := AccessRead; access <= AccessBoth; access++ {

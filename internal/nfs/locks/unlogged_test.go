@@ -51,7 +51,8 @@ func TestAdoptedOpen(t *testing.T) {
 			w.want("WRITE", w.Opens.CheckIO(u.Client, ino, sid, AccessWrite), nfsstatus.OK)
 			w.check()
 			res, st := w.Opens.Close(w.kv, u.Client, ino, sid)
-			if w.want("CLOSE", st, nfsstatus.OK); !res.LastClose || len(w.Opens.tags) > 0 {
+			w.want("CLOSE", st, nfsstatus.OK)
+			if !res.LastClose || len(w.Opens.tags) > 0 {
 				t.Error("an open is left")
 			}
 		})

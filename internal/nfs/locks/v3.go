@@ -236,7 +236,7 @@ func (t *V3) UnlockV3(kv KV, l *V3Lock) (DropResult, nfsstatus.Status) {
 	}
 	for _, w := range f.waitsOf(o) {
 		wants := span(w.offset, w.length)
-		if wants == r || w.granted && overlap(wants, r) {
+		if wants == r || (w.granted && overlap(wants, r)) {
 			t.queue.dequeue(kv, w)
 		}
 	}
@@ -295,7 +295,7 @@ func (t *Queue) AckGrant(kv KV, id uint64) {
 // contest records that one of an owner's locks has caused a request to be denied.
 func (f *file) contest(o *lockOwner) {
 	for _, w := range o.waits {
-		w.contested = w.contested || w.file == f && w.granted
+		w.contested = w.contested || (w.file == f && w.granted)
 	}
 }
 
@@ -516,7 +516,7 @@ func (t *V3) enqueue(kv KV, f *file, a *V3Request) bool {
 			return true
 		}
 	}
-	if h := t.budget.hosts[budgetKey(a.Addr, a.Name)]; t.queue.v3Waits >= t.limits.V3Waits || h != nil && h.waits >= t.limits.V3WaitsPerHost {
+	if h := t.budget.hosts[budgetKey(a.Addr, a.Name)]; t.queue.v3Waits >= t.limits.V3Waits || (h != nil && h.waits >= t.limits.V3WaitsPerHost) {
 		return t.budget.RecordLimit(LimitWaits)
 	}
 	if len(a.Handle) > maxHandleBytes || len(a.OH) > t.limits.OwnerBytes {
@@ -551,7 +551,8 @@ func (t *Queue) addWaiter(w *v3Waiter) {
 
 // dequeue removes a waiter. A lock that was already granted remains held.
 func (t *Queue) dequeue(kv KV, w *v3Waiter) {
-	f, same := w.file, func(x *v3Waiter) bool { return x == w }
+	f := w.file
+	same := func(x *v3Waiter) bool { return x == w }
 	f.queue = slices.DeleteFunc(f.queue, same)
 	w.owner.waits = slices.DeleteFunc(w.owner.waits, same)
 	delete(t.grants, w.id)
@@ -653,7 +654,8 @@ func (f *file) waitsOf(o *lockOwner) (out []*v3Waiter) {
 // on the file count as one reference, and each wait as another.
 func (t *index) hold(o *lockOwner, f *file, n int) {
 	f.v3Refs += n
-	if o.files[f] += n; o.files[f] == 0 {
+	o.files[f] += n
+	if o.files[f] == 0 {
 		delete(o.files, f)
 	}
 }

@@ -81,7 +81,10 @@ func TestV3Queue(t *testing.T) {
 	for _, host := range []string{"b", "c", "d", "b"} {
 		w.want(host, w.lockV3(lock(host)), nfsstatus.ErrDenied)
 	}
-	c, a, b, d := lock("c"), lock("a"), lock("b"), lock("d")
+	c := lock("c")
+	a := lock("a")
+	b := lock("b")
+	d := lock("d")
 	_, st := w.V3.CancelV3(w.kv, &c)
 	w.want("cancel a wait", st, nfsstatus.OK)
 	_, st = w.V3.CancelV3(w.kv, &a)
@@ -184,7 +187,10 @@ func TestV3Shares(t *testing.T) {
 
 // NFSv3 state counts toward the limits.
 func TestV3Limits(t *testing.T) {
-	w := newWorld(t, func(l *Limits) { l.LocksPerClient, l.Clients = 4, 8 })
+	w := newWorld(t, func(l *Limits) {
+		l.LocksPerClient = 4
+		l.Clients = 8
+	})
 	for i := range uint64(3) {
 		w.want("lock", w.lockV3(v3Lock("a", 1, true, i*10, 5)), nfsstatus.OK)
 	}
@@ -207,7 +213,10 @@ func TestV3Limits(t *testing.T) {
 
 // The number of waiters is limited. A queued waiter keeps its slot, and frees it when it leaves.
 func TestV3WaitLimits(t *testing.T) {
-	w := newWorld(t, func(l *Limits) { l.V3Waits, l.V3WaitsPerHost = 3, 2 })
+	w := newWorld(t, func(l *Limits) {
+		l.V3Waits = 3
+		l.V3WaitsPerHost = 2
+	})
 	at := func(addr string, svid int32) V3Lock {
 		l := v3Lock("a", svid, true, 0, 0)
 		l.Addr = addr
@@ -274,7 +283,9 @@ func TestV3GrantOvertaken(t *testing.T) {
 // If two waits of one process were both granted and one is canceled, the other's lock remains.
 func TestV3GrantsOverlap(t *testing.T) {
 	w := newWorld(t)
-	a, b, c := v3Lock("a", 1, true, 0, 0), v3Lock("b", 1, true, 0, 10), v3Lock("b", 1, true, 5, 10)
+	a := v3Lock("a", 1, true, 0, 0)
+	b := v3Lock("b", 1, true, 0, 10)
+	c := v3Lock("b", 1, true, 5, 10)
 	w.want("a", w.lockV3(a), nfsstatus.OK)
 	w.want("b waits", w.lockV3(b), nfsstatus.ErrDenied)
 	w.want("and once more", w.lockV3(c), nfsstatus.ErrDenied)

@@ -46,7 +46,8 @@ func (t *V3) ShareV3(kv KV, a *V3Share) nfsstatus.Status {
 	}
 	if own != nil {
 		own.file.count(own.access, own.deny, -1)
-		own.access, own.deny = a.Access, a.Deny
+		own.access = a.Access
+		own.deny = a.Deny
 		own.file.count(own.access, own.deny, 1)
 		t.mirror.putShare(kv, own)
 		return nfsstatus.OK

@@ -171,7 +171,7 @@ func (t *Table) selectReservations(keep func(LockView) bool) []LockView {
 		}
 	}
 	for _, d := range t.Delegations.byID {
-		if d.file == nil || d.offered && d.phase == held {
+		if d.file == nil || (d.offered && d.phase == held) {
 			continue
 		}
 		add(d.id, LockView{Kind: KindDelegation, Client: d.client.id, Ino: d.file.ino, Type: LockRead, Recalled: d.phase == recalled})

@@ -91,7 +91,8 @@ func (t *Queue) skipAll(kv KV, f *file) (toNotify []Waiter) {
 }
 
 func (t *Queue) skip(kv KV, w *Waiter) {
-	w.offered, w.Skipped = false, true
+	w.offered = false
+	w.Skipped = true
 	t.offers[w.ID] = w
 	t.mirror.putWaiter(kv, w)
 }
@@ -124,7 +125,9 @@ func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Wa
 		return toNotify, nfsstatus.ErrDenied
 	}
 	offered := before.offered
-	before.lastRequest, before.offered, before.Skipped = t.mirror.nextID(), false, false
+	before.lastRequest = t.mirror.nextID()
+	before.offered = false
+	before.Skipped = false
 	delete(t.offers, before.ID)
 	t.mirror.putMeta(kv)
 	t.mirror.putWaiter(kv, before)
@@ -184,7 +187,8 @@ func (t *Queue) removeWaiters(kv KV, f *file, which func(w *Waiter) bool) (offer
 		offered = offered || w.offered
 		delete(t.offers, w.ID)
 		name := waiterName{w.Client, w.Owner}
-		if t.waits[name] = slices.DeleteFunc(t.waits[name], func(x *Waiter) bool { return x == w }); len(t.waits[name]) == 0 {
+		t.waits[name] = slices.DeleteFunc(t.waits[name], func(x *Waiter) bool { return x == w })
+		if len(t.waits[name]) == 0 {
 			delete(t.waits, name)
 		}
 		t.v4Waits--
@@ -200,7 +204,8 @@ func (t *Queue) setOffered(kv KV, w *Waiter, offered bool) bool {
 	if w.offered == offered {
 		return false
 	}
-	if w.offered = offered; offered {
+	w.offered = offered
+	if offered {
 		w.offeredAt = t.now
 		t.offers[w.ID] = w
 	} else {
@@ -215,10 +220,11 @@ func (t *Queue) setOffered(kv KV, w *Waiter, offered bool) bool {
 func (t *Queue) wake(kv KV, f *file) (woken []Waiter) {
 	for again := true; again; {
 		again = false
-		queue, waiters := slices.Clone(f.queue), f.waiters
+		queue := slices.Clone(f.queue)
+		waiters := f.waiters
 		var offers []*Waiter // offers to earlier waiters
 		for len(queue) > 0 || len(waiters) > 0 {
-			if len(waiters) == 0 || len(queue) > 0 && queue[0].id < waiters[0].ID {
+			if len(waiters) == 0 || (len(queue) > 0 && queue[0].id < waiters[0].ID) {
 				w := queue[0]
 				queue = queue[1:]
 				if !anyConflicting(offers, 0, "", span(w.offset, w.length), w.write) {
@@ -227,7 +233,8 @@ func (t *Queue) wake(kv KV, f *file) (woken []Waiter) {
 				continue
 			}
 			w := waiters[0]
-			if waiters = waiters[1:]; w.Skipped {
+			waiters = waiters[1:]
+			if w.Skipped {
 				continue
 			}
 			_, locked := f.locks.Conflict(orNoOwner(t.index.clients[w.Client].lockOwners[w.Owner]), w.byteRange, w.Type.write())

@@ -68,7 +68,7 @@ func TestQueueIsFair(t *testing.T) {
 	p.want("the late by v3", p.lockV3(v3Lock("late by v3", 1, true, 0, 1)), nfsstatus.ErrDenied)
 	var seen []string
 	for _, l := range p.Locks() {
-		if !l.Waits || l.For != p.ids["b"] && l.Client != p.ids["b"] {
+		if !l.Waits || (l.For != p.ids["b"] && l.Client != p.ids["b"]) {
 			t.Errorf("%+v: all wait for b", l)
 		}
 		seen = append(seen, l.Owner)
@@ -78,11 +78,13 @@ func TestQueueIsFair(t *testing.T) {
 	}
 	p.check()
 	p.lock("b", 0, nfsstatus.OK)
-	if p.unlock("b", 0); !slices.Equal(p.granted(), []string{"third"}) {
+	p.unlock("b", 0)
+	if !slices.Equal(p.granted(), []string{"third"}) {
 		t.Fatalf("granted %q", p.granted())
 	}
 	d, st := p.V3.UnlockV3(p.kv, &third)
-	if p.want("unlock by third", st, nfsstatus.OK); !slices.Equal(owners(d.Notify), []string{"late"}) {
+	p.want("unlock by third", st, nfsstatus.OK)
+	if !slices.Equal(owners(d.Notify), []string{"late"}) {
 		t.Fatalf("told are %q", owners(d.Notify))
 	}
 	// A non-blocking request is not denied a lock that no client holds.

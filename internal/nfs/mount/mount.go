@@ -158,7 +158,7 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 		// 2.7). Such a call learns nothing of the names within the export.
 		listed, ok := req.Listed(export.ID)
 		rule, protected := req.Apply(listed)
-		if !ok || !protected && below != "" {
+		if !ok || (!protected && below != "") {
 			if tx.Refuses(export.ID, nfsstatus.ErrAccess) {
 				tx.NoteRefusal("mount", nfsstatus.ErrAccess, schema.Handle{Export: export.ID, Ino: export.Root}, nil)
 			}
@@ -186,7 +186,7 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 func Find(exports []schema.Export, dir string) (best schema.Export, below string, ok bool) {
 	for _, e := range exports {
 		rest, inside := strings.CutPrefix(dir, strings.TrimSuffix(e.Path, "/"))
-		if !inside || rest != "" && rest[0] != '/' {
+		if !inside || (rest != "" && rest[0] != '/') {
 			continue
 		}
 		if !ok || len(e.Path) > len(best.Path) {
@@ -221,7 +221,7 @@ func walk(tx *volume.Tx, req *volume.Request, rule exportfs.Rule, export schema.
 // the private directories of its users, and without Kerberos it could claim to be their owner.
 func lookup(tx *volume.Tx, req *volume.Request, rule exportfs.Rule, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
 	n, errno := tx.Tree.Lookup(new(req.Cred(rule)), dir, name)
-	if a := &req.Call.Auth; errno != nfsstatus.ErrAccess || a.Principal != "" || a.HasUser() && a.UID != 0 {
+	if a := &req.Call.Auth; errno != nfsstatus.ErrAccess || a.Principal != "" || (a.HasUser() && a.UID != 0) {
 		return n, errno
 	}
 	owner := volume.Request{Call: rpc.Call{Auth: rpc.Auth{Flavor: rpc.AuthSys, UID: dir.UID, GID: dir.GID}}}

@@ -152,7 +152,8 @@ func (c *call) putACL(n *schema.Inode, a acl.ACL, flag uint32, wantEntries, want
 	if entries != nil && !a.Extended() { // the protocol always has a mask
 		entries = slices.Insert(entries, 2, acl.Entry{Tag: acl.Mask, Perm: entries[1].Perm})
 	}
-	if c.e.Uint32(uint32(len(entries))); !wantEntries {
+	c.e.Uint32(uint32(len(entries)))
+	if !wantEntries {
 		entries = nil
 	}
 	c.e.Uint32(uint32(len(entries)))

@@ -22,7 +22,8 @@ func TestNull(t *testing.T) {
 
 func TestGetAttr(t *testing.T) {
 	s := newServer(t)
-	s.auth.UID, s.auth.GID = 0, 0
+	s.auth.UID = 0
+	s.auth.GID = 0
 	file := s.create(s.root("/data"), "f", attrs{mode: p32(0o640), uid: p32(12), gid: p32(34)})
 	s.write(file, 0, []byte("hello"))
 	h, _ := s.v.Handles().Decode(file.Data)

@@ -109,7 +109,7 @@ func (c *call) ruleForMounting(h schema.Handle) (exportfs.Rule, bool) {
 	rule, listed := c.req.Listed(h.Export)
 	x, _ := c.tx.Handles().Export(h.Export)
 	call := &c.req.Call
-	examines := call.Prog == rpc.ProgNFS && (call.Proc == procGetAttr || call.Proc >= procFSStat && call.Proc <= procPathConf)
+	examines := call.Prog == rpc.ProgNFS && (call.Proc == procGetAttr || (call.Proc >= procFSStat && call.Proc <= procPathConf))
 	return rule, listed && examines && x.Root == h.Ino && !rule.Security.Refused.Has(c.req.Transport)
 }
 
@@ -133,7 +133,8 @@ func (c *call) noteRefusal(st nfsstatus.Status) {
 		return
 	}
 	h, forged := c.tx.Handles().Decode(handle)
-	op, name := strings.ToLower(ProcedureNames[proc]), []byte(nil)
+	op := strings.ToLower(ProcedureNames[proc])
+	name := []byte(nil)
 	switch {
 	case forged != nfsstatus.OK:
 		return

@@ -155,7 +155,7 @@ func (rc *replyCache) victim(client [16]byte) *drcEntry {
 	// Map iteration order does not matter, because no two clients have the same oldest entry.
 	var most *drcClient
 	for _, cl := range rc.clients {
-		if most == nil || cl.count > most.count || cl.count == most.count && cl.oldest.index < most.oldest.index {
+		if most == nil || cl.count > most.count || (cl.count == most.count && cl.oldest.index < most.oldest.index) {
 			most = cl
 		}
 	}
@@ -164,7 +164,8 @@ func (rc *replyCache) victim(client [16]byte) *drcEntry {
 
 func (rc *replyCache) link(e *drcEntry) {
 	rc.entries[e.key] = e
-	if e.prev = rc.newest; e.prev != nil {
+	e.prev = rc.newest
+	if e.prev != nil {
 		e.prev.next = e
 	} else {
 		rc.oldest = e
@@ -197,7 +198,8 @@ func (rc *replyCache) unlink(e *drcEntry) {
 	}
 	cl := rc.clients[e.key.client]
 	cl.oldest = e.newer
-	if cl.count--; cl.count == 0 {
+	cl.count--
+	if cl.count == 0 {
 		delete(rc.clients, e.key.client)
 	}
 }

@@ -23,7 +23,8 @@ import (
 // fail or be visible.
 func mutating(s *server) map[string][]byte {
 	root := s.root("/data")
-	file, guarded := s.create(root, "file", attrs{}), s.create(root, "guarded", attrs{})
+	file := s.create(root, "file", attrs{})
+	guarded := s.create(root, "guarded", attrs{})
 	s.create(root, "victim", attrs{})
 	s.create(root, "old", attrs{})
 	s.mkdir(root, "emptydir")
@@ -423,7 +424,8 @@ func TestDatagramsEvictOnlyEachOther(t *testing.T) {
 		s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Transport: exportfs.TransportUDP, Rules: s.rules, Call: call})
 		call.XID++
 	}
-	if checkCache(t, &s.p.drc); s.p.drc.oldest != first || len(s.p.drc.entries) != 1+drcClientEntries {
+	checkCache(t, &s.p.drc)
+	if s.p.drc.oldest != first || len(s.p.drc.entries) != 1+drcClientEntries {
 		t.Errorf("%d entries; that of TCP is kept: %v", len(s.p.drc.entries), s.p.drc.oldest == first)
 	}
 }

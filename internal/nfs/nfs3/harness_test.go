@@ -122,7 +122,7 @@ func (s *server) send(record []byte) []byte {
 	s.t.Helper()
 	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Room: txn.Room{Full: s.full}, Call: rpctest.MustParse(record)}
 	req := entry.Request(0)
-	if req.Call.Prog == rpc.ProgNFS && s.p.Mutates(&req) || req.Call.Prog == rpc.ProgNFSACL && s.p.ACL().Mutates(&req) {
+	if (req.Call.Prog == rpc.ProgNFS && s.p.Mutates(&req)) || (req.Call.Prog == rpc.ProgNFSACL && s.p.ACL().Mutates(&req)) {
 		return s.apply(&entry)
 	}
 	req.Time = s.now
@@ -242,7 +242,8 @@ func (a attrs) sattr() nfsv3.Sattr3 {
 		s.Size = &nfsv3.SetSize3_TRUE{Size: *a.size}
 	}
 	if a.now {
-		s.Atime, s.Mtime = &nfsv3.SetAtime_default{SetIt: nfsv3.SET_TO_SERVER_TIME}, &nfsv3.SetMtime_default{SetIt: nfsv3.SET_TO_SERVER_TIME}
+		s.Atime = &nfsv3.SetAtime_default{SetIt: nfsv3.SET_TO_SERVER_TIME}
+		s.Mtime = &nfsv3.SetMtime_default{SetIt: nfsv3.SET_TO_SERVER_TIME}
 	}
 	if a.atime != nil {
 		s.Atime = &nfsv3.SetAtime_SET_TO_CLIENT_TIME{Atime: *a.atime}

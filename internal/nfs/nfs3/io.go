@@ -25,7 +25,9 @@ const writeVerifier = 0x686f6c6466617374 // "holdfast"
 // read is NFSPROC3_READ (RFC 1813 section 3.3.6). The data goes from the volume straight into the
 // reply.
 func (c *call) read() bool {
-	handle, off, count := c.handle(), c.d.Uint64(), c.d.Uint32()
+	handle := c.handle()
+	off := c.d.Uint64()
+	count := c.d.Uint32()
 	if c.d.Err() != nil {
 		return false
 	}
@@ -107,7 +109,9 @@ func (c *call) mayRead(o *object) status {
 
 // write is NFSPROC3_WRITE (RFC 1813 section 3.3.7). The data aliases the request's record.
 func (c *call) write() bool {
-	handle, off, count := c.handle(), c.d.Uint64(), c.d.Uint32()
+	handle := c.handle()
+	off := c.d.Uint64()
+	count := c.d.Uint32()
 	stable := c.d.Uint32()
 	data := c.d.Opaque(^uint32(0))
 	if c.d.Err() != nil || stable > fileSync {

@@ -119,12 +119,14 @@ func TestCreateExclusive(t *testing.T) {
 	s := newServer(t)
 	s.auth.UID = 5
 	root := s.root("/data")
-	mine, other := &nfsv3.Createhow3_EXCLUSIVE{Verf: [8]byte{1}}, &nfsv3.Createhow3_EXCLUSIVE{Verf: [8]byte{2}}
+	mine := &nfsv3.Createhow3_EXCLUSIVE{Verf: [8]byte{1}}
+	other := &nfsv3.Createhow3_EXCLUSIVE{Verf: [8]byte{2}}
 	first := s.createHow(root, "f", mine)
 	wantStatus(t, "first", first, stOK)
 	second := s.createHow(root, "f", mine)
 	wantStatus(t, "retry", second, stOK)
-	a, b := first.(*nfsv3.Create3res_NFS3_OK).Resok, second.(*nfsv3.Create3res_NFS3_OK).Resok
+	a := first.(*nfsv3.Create3res_NFS3_OK).Resok
+	b := second.(*nfsv3.Create3res_NFS3_OK).Resok
 	if !cmp.Equal(a.Obj, b.Obj) {
 		t.Error("the retry got another file")
 	}
@@ -312,7 +314,8 @@ func TestLink(t *testing.T) {
 func TestNamesOfAnyBytes(t *testing.T) {
 	s := newServer(t)
 	root := s.root("/data")
-	name, target := []byte("\xff\xfe\x80 \n\\"), []byte("\x01/\xc3\x28")
+	name := []byte("\xff\xfe\x80 \n\\")
+	target := []byte("\x01/\xc3\x28")
 	args := func(parts ...func(e *xdr.Encoder)) []byte {
 		e := xdr.NewEncoder(nil)
 		for _, p := range parts {

@@ -129,7 +129,8 @@ func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 // EachHandle implements volume.Addressed.
 func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
 	d := xdr.NewDecoder(req.Call.Args)
-	switch fn(d.Opaque(maxHandleBytes)); req.Call.Proc {
+	fn(d.Opaque(maxHandleBytes))
+	switch req.Call.Proc {
 	case procRename:
 		d.Opaque(^uint32(0)) // the old name
 		fallthrough
@@ -232,7 +233,10 @@ var calls = sync.Pool{New: func() any { return new(call) }}
 
 func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
 	c := calls.Get().(*call)
-	c.p, c.tx, c.req, c.e = p, tx, req, reply
+	c.p = p
+	c.tx = tx
+	c.req = req
+	c.e = reply
 	c.d.Reset(req.Call.Args)
 	start := reply.Len()
 	ok := proc.run(c)

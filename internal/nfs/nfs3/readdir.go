@@ -46,7 +46,9 @@ type listing struct {
 
 // readdir is NFSPROC3_READDIR (RFC 1813 section 3.3.16).
 func (c *call) readdir() bool {
-	handle, cookie, verifier := c.handle(), c.d.Uint64(), c.d.Uint64()
+	handle := c.handle()
+	cookie := c.d.Uint64()
+	verifier := c.d.Uint64()
 	count := c.d.Uint32()
 	if c.d.Err() != nil {
 		return false
@@ -56,8 +58,11 @@ func (c *call) readdir() bool {
 
 // readdirplus is NFSPROC3_READDIRPLUS (RFC 1813 section 3.3.17).
 func (c *call) readdirplus() bool {
-	handle, cookie, verifier := c.handle(), c.d.Uint64(), c.d.Uint64()
-	dirCount, maxCount := c.d.Uint32(), c.d.Uint32()
+	handle := c.handle()
+	cookie := c.d.Uint64()
+	verifier := c.d.Uint64()
+	dirCount := c.d.Uint32()
+	maxCount := c.d.Uint32()
 	if c.d.Err() != nil {
 		return false
 	}
@@ -122,7 +127,7 @@ func (l *listing) fill(cookie uint64) (eof bool, errno nfsstatus.Status) {
 		parent.Ino = self.Ino
 	}
 	self.Cookie, parent.Cookie = cookieDot, cookieDotDot
-	if cookie < cookieDot && !l.add(self) || cookie < cookieDotDot && !l.add(parent) {
+	if (cookie < cookieDot && !l.add(self)) || (cookie < cookieDotDot && !l.add(parent)) {
 		return false, nfsstatus.OK
 	}
 	if cookie <= cookieDotDot {
@@ -138,24 +143,26 @@ func (l *listing) fill(cookie uint64) (eof bool, errno nfsstatus.Status) {
 func (l *listing) add(e schema.DirEntry) bool {
 	l.cookies.Advance(l.c.e, e.Cookie)
 	name := len(e.Name) + xdr.Pad(len(e.Name))
-	size, info := entryFixedBytes+name, entryFixedBytes+name
+	size := entryFixedBytes + name
+	info := entryFixedBytes + name
 	var n *schema.Inode
 	if l.plus {
 		size = plusBareBytes + name
 		var errno nfsstatus.Status
 		// Omit the attributes and handle of a directory that is a separate export. The client must
 		// use LOOKUP to get them.
-		if x, inner := l.c.tx.Handles().Inner(e.Ino); inner && x.ID != l.dir.h.Export || !l.mayLookUp {
+		if x, inner := l.c.tx.Handles().Inner(e.Ino); (inner && x.ID != l.dir.h.Export) || !l.mayLookUp {
 			n = nil
 		} else if n, errno = l.c.tx.Inode(e.Ino, e.Gen); errno == nfsstatus.OK {
-			if size = plusFixedBytes + name; n.Former != "" {
+			size = plusFixedBytes + name
+			if n.Former != "" {
 				size += maxHandleBytes - schema.HandleBytes
 			}
 		}
 	}
 	// The first entry may exceed dircount, which is only a hint, so that the client can always make
 	// progress.
-	if l.c.e.Len()+size > l.limit || l.plus && l.count > 0 && info > l.names {
+	if l.c.e.Len()+size > l.limit || (l.plus && l.count > 0 && info > l.names) {
 		l.full = true
 		return false
 	}
@@ -183,7 +190,7 @@ func (l *listing) addPlus(n *schema.Inode) {
 
 // Listing reports whether a call is a READDIR or READDIRPLUS, and its cookie.
 func Listing(c *rpc.Call) (cookie uint64, ok bool) {
-	if c.Prog != rpc.ProgNFS || c.Vers != Version || c.Proc != procReaddir && c.Proc != procReaddirplus {
+	if c.Prog != rpc.ProgNFS || c.Vers != Version || (c.Proc != procReaddir && c.Proc != procReaddirplus) {
 		return 0, false
 	}
 	var d xdr.Decoder

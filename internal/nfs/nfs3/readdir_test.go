@@ -30,7 +30,9 @@ func (s *server) list(dir nfsv3.NfsFh3, count uint32) (names []string, cookies [
 			s.t.Fatalf("READDIR: status %d", res.GetStatus())
 		}
 		for e := ok.Resok.Reply.Entries; e != nil; e = e.Nextentry {
-			names, cookies, cookie = append(names, e.Name), append(cookies, e.Cookie), e.Cookie
+			names = append(names, e.Name)
+			cookies = append(cookies, e.Cookie)
+			cookie = e.Cookie
 		}
 		if ok.Resok.Reply.Eof {
 			return names, cookies

@@ -49,8 +49,10 @@ func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, name []byte) nfsstatus.Status
 		if d.Err() != nil {
 			return nfsstatus.ErrBadXDR
 		}
-		if ace.Tag = specialTags[string(name)]; ace.Tag == 0 {
-			if ace.Tag = acl.User; ace.Flags&acl.IdentifierGroup != 0 {
+		ace.Tag = specialTags[string(name)]
+		if ace.Tag == 0 {
+			ace.Tag = acl.User
+			if ace.Flags&acl.IdentifierGroup != 0 {
 				ace.Tag = acl.Group
 			}
 		}

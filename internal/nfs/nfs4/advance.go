@@ -121,7 +121,8 @@ func (p *Program) applyOffers(kv *locks.TxKV, l *offerList) {
 // there is none, it asks for one.
 func (b *bypass) takeOffer(fh *filehandle, handle []byte) (locks.StateID, bool) {
 	c, u := b.c, b.opens
-	offers, t := &u.offers, c.p.table.Delegations
+	offers := &u.offers
+	t := c.p.table.Delegations
 	if o := offers.byFile[clientFile{c.client, fh.h.Ino}]; o != nil {
 		if o.granted || o.ending {
 			return locks.StateID{}, false
@@ -138,7 +139,8 @@ func (b *bypass) takeOffer(fh *filehandle, handle []byte) (locks.StateID, bool) 
 	if (neighbors || c.notes.Delegate) && len(offers.wishes) < maxWishes && u.mayOffer(c.p, c.client, fh.h) {
 		w := wish{c.client, fh.h, *c.cred(fh.rule), neighbors}
 		w.cred.Groups = slices.Clone(w.cred.Groups)
-		if offers.wishes = append(offers.wishes, w); neighbors {
+		offers.wishes = append(offers.wishes, w)
+		if neighbors {
 			offers.scans--
 		}
 	}
@@ -211,9 +213,12 @@ func (f *Leader) takeOffers(s *settlement, found []begunOffer, nowNS int64) {
 	offers := &u.offers
 	withdraw := offers.contended || !u.granting
 	if offers.contended { // guessing costs the writers more than it saves the readers
-		offers.contended, offers.scans, offers.scansUntil = false, 0, nowNS+f.p.cfg.Limits.RecallBackoff
+		offers.contended = false
+		offers.scans = 0
+		offers.scansUntil = nowNS + f.p.cfg.Limits.RecallBackoff
 	} else if nowNS >= offers.scansUntil {
-		offers.scans, offers.scansUntil = maxScans, nowNS+offerTime
+		offers.scans = maxScans
+		offers.scansUntil = nowNS + offerTime
 	}
 	for _, o := range found {
 		if !withdraw && u.mayOffer(f.p, o.client, o.h) {
@@ -233,7 +238,8 @@ func (f *Leader) takeOffers(s *settlement, found []begunOffer, nowNS int64) {
 	}
 	// A command may carry the reply that granted an offer, so it must record the grant too.
 	for key, o := range offers.byFile {
-		if o.ending = o.ending || o.granted; o.ending {
+		o.ending = o.ending || o.granted
+		if o.ending {
 			s.offers.ended = append(s.offers.ended, endedOffer{key, o.granted})
 		}
 	}
@@ -243,7 +249,8 @@ func (f *Leader) takeOffers(s *settlement, found []begunOffer, nowNS int64) {
 // offersSettled is called when the command with l has been applied or never will be.
 func (f *Leader) offersSettled(l *offerList, applied bool) {
 	u := f.opens
-	if clear(u.offers.proposed); u.offering.Swap(false) {
+	clear(u.offers.proposed)
+	if u.offering.Swap(false) {
 		f.returns.Signal()
 	}
 	for _, o := range l.ended {
@@ -282,7 +289,8 @@ func (u *unloggedOpens) ungranted(r *locks.Recall) bool {
 // Disowned drops an earlier leader's offer, because the client has answered its recall by saying
 // that it has no such delegation.
 func (f *Leader) Disowned(r *locks.Recall) {
-	u, key := f.opens, clientFile{r.Client, r.Ino}
+	u := f.opens
+	key := clientFile{r.Client, r.Ino}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if r.Offered && u.offers.byFile[key] == nil {

@@ -110,7 +110,8 @@ func decodeSetattr(a *args, d *xdr.Decoder) {
 
 func decodeCreate(a *args, d *xdr.Decoder) {
 	a.typ = d.Uint32()
-	a.link, a.rdev = nil, 0
+	a.link = nil
+	a.rdev = 0
 	switch schema.FileType(a.typ) {
 	case schema.TypeSymlink:
 		a.link = d.Opaque(maxLinkOnWire)
@@ -153,7 +154,8 @@ func decodeIOAdvise(a *args, d *xdr.Decoder) {
 }
 
 func decodeSecinfoNoName(a *args, d *xdr.Decoder) {
-	if a.count = d.Uint32(); a.count > 1 {
+	a.count = d.Uint32()
+	if a.count > 1 {
 		d.Fail(errBadEnum)
 	}
 }

@@ -131,7 +131,8 @@ type lockArgs struct {
 }
 
 func (l *lockArgs) decodeType(d *xdr.Decoder) {
-	if l.typ = locks.LockType(d.Uint32()); !l.typ.Valid() {
+	l.typ = locks.LockType(d.Uint32())
+	if !l.typ.Valid() {
 		d.Fail(errBadEnum)
 	}
 }
@@ -142,7 +143,8 @@ func decodeLock(a *args, d *xdr.Decoder) {
 	l.reclaim = d.Bool()
 	a.offset, a.length = d.Uint64(), d.Uint64()
 	l.owner = nil
-	if l.newOwner = d.Bool(); l.newOwner {
+	l.newOwner = d.Bool()
+	if l.newOwner {
 		a.seqid = d.Uint32()
 		a.stateid = decodeStateid(d)
 		l.seqid = d.Uint32()
@@ -284,7 +286,9 @@ func (s *callbackSec) decode(d *xdr.Decoder) {
 			return
 		}
 		if !s.usable {
-			s.usable, s.flavor, s.sys = true, flavor, body
+			s.usable = true
+			s.flavor = flavor
+			s.sys = body
 		}
 	}
 }

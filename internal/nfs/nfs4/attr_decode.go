@@ -65,7 +65,8 @@ func (s *setAttrs) decode(owners *Owners, f fattr, minor uint32, allowed bitmap,
 func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ schema.FileType) (st nfsstatus.Status) {
 	switch attr {
 	case attrSize:
-		if s.size = d.Uint64(); s.size > schema.MaxFileBytes {
+		s.size = d.Uint64()
+		if s.size > schema.MaxFileBytes {
 			return nfsstatus.ErrFBig
 		}
 	case attrACL:
@@ -104,7 +105,8 @@ func checkMode(mode uint32) nfsstatus.Status {
 func (s *setAttrs) toSetAttr(mode uint32) namespace.SetAttr {
 	out := namespace.SetAttr{Umask: s.umask}
 	if s.mask.has(attrACL) {
-		out.ACL, out.DefaultACL = &s.acl, &s.defaultACL
+		out.ACL = &s.acl
+		out.DefaultACL = &s.defaultACL
 	}
 	if s.mask.has(attrMode) || s.mask.has(attrModeUmask) || s.mask.has(attrModeSetMasked) {
 		s.mode = mode&^s.modeMask | s.mode&s.modeMask
@@ -120,12 +122,14 @@ func (s *setAttrs) toSetAttr(mode uint32) namespace.SetAttr {
 		out.Size = &s.size
 	}
 	if s.mask.has(attrTimeAccessSet) {
-		if out.AtimeNow = s.atimeNow; !s.atimeNow {
+		out.AtimeNow = s.atimeNow
+		if !s.atimeNow {
 			out.Atime = &s.atime
 		}
 	}
 	if s.mask.has(attrTimeModifySet) {
-		if out.MtimeNow = s.mtimeNow; !s.mtimeNow {
+		out.MtimeNow = s.mtimeNow
+		if !s.mtimeNow {
 			out.Mtime = &s.mtime
 		}
 	}

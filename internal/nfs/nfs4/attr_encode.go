@@ -257,7 +257,8 @@ func (c *compound) mountedOn(n *schema.Inode, fh *filehandle) uint64 {
 // encodeTime appends an nfstime4 (RFC 8881 section 3.3.1). The nanoseconds are never negative, even
 // for times before the Unix epoch.
 func encodeTime(e *xdr.Encoder, ns int64) {
-	sec, nsec := ns/int64(time.Second), ns%int64(time.Second)
+	sec := ns / int64(time.Second)
+	nsec := ns % int64(time.Second)
 	if nsec < 0 {
 		sec, nsec = sec-1, nsec+int64(time.Second)
 	}

@@ -102,7 +102,8 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 	if n := d.Uint32(); d.Err() == nil && n == 0 {
 		return 0, 0, nil, fmt.Errorf("%w: CB_COMPOUND: %w", errCallbackRefused, overall)
 	}
-	opnum, seq := d.Uint32(), nfsstatus.Status(d.Uint32())
+	opnum := d.Uint32()
+	seq = nfsstatus.Status(d.Uint32())
 	if d.Err() != nil || opnum != opnumCBSequence {
 		return 0, 0, nil, fmt.Errorf("%w: malformed reply", errCallbackRefused)
 	}

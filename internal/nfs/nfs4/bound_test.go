@@ -13,7 +13,8 @@ import (
 func TestDestroySessionNeedsBoundConn(t *testing.T) {
 	s := newLeaderServer(t)
 	conn := newFakeConn(t)
-	a, idle := s.session(conn, "a"), s.session(conn, "idle")
+	a := s.session(conn, "a")
+	idle := s.session(conn, "idle")
 	want := func(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) {
 		t.Helper()
 		if got := nfsstatus.Status(s.through(conn, ops...).Status); got != st {

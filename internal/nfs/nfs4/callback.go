@@ -158,7 +158,8 @@ func (f *Leader) null(ctx context.Context, client locks.ClientID) error {
 	var sec []byte
 	f.v.View(func(*volume.Tx) {
 		if info, st := f.p.sessions.Session(id); st == nfsstatus.OK {
-			program, sec = info.CBProgram, append(sec, info.CBSec...)
+			program = info.CBProgram
+			sec = append(sec, info.CBSec...)
 		}
 	})
 	_, auth := decodeCallbackSec(sec)

@@ -137,7 +137,8 @@ func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose)
 func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	client, slot := sum.client(), slotID{sum.first.seq.session, sum.first.seq.slot}
+	client := sum.client()
+	slot := slotID{sum.first.seq.session, sum.first.seq.slot}
 	sum.Notes.closes = u.listCloses(slot, func(x *unloggedClose) bool {
 		return x.client == client || x.client == sum.destroys || slices.Contains(keys, fenceKey{ino: x.ino})
 	})
@@ -159,9 +160,11 @@ func (u *unloggedOpens) takeCloses(s *settlement, t *locks.Opens, nowNS int64, a
 	if all || nowNS >= u.aging.until {
 		// Until this leader has begun a generation, provisional opens may be its predecessor's.
 		if u.generations(t) > 0 && t.AnyProvisional(u.aging.below) {
-			s.confirmBelow, u.confirmedBelow = u.aging.below, u.aging.below
+			s.confirmBelow = u.aging.below
+			u.confirmedBelow = u.aging.below
 		}
-		u.aging.below, u.aging.until = t.NextCounter(), nowNS+provisionalTime
+		u.aging.below = t.NextCounter()
+		u.aging.until = nowNS + provisionalTime
 	}
 	if len(u.closes) > 0 && (all || !s.empty() || nowNS >= u.closes[0].due) {
 		s.closes = u.listCloses(slotID{}, func(*unloggedClose) bool { return true })

@@ -82,9 +82,13 @@ var compoundPool = sync.Pool{New: func() any { return new(compound) }}
 
 func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder) *compound {
 	c := compoundPool.Get().(*compound)
-	c.p, c.tx, c.req, c.e = p, tx, req, e
+	c.p = p
+	c.tx = tx
+	c.req = req
+	c.e = e
 	c.pseudo.tx, c.pseudo.req, c.v40.c = tx, req, c
-	c.kv.Tx, c.notes = tx, &c.ownNotes
+	c.kv.Tx = tx
+	c.notes = &c.ownNotes
 	if s, ok := req.Decoded.(*Summary); ok {
 		c.notes, c.steps = &s.Notes, s.decoded.all()
 	} else {
@@ -137,7 +141,9 @@ func (c *compound) run() rpc.AcceptStat {
 	if !ok {
 		return rpc.GarbageArgs
 	}
-	if c.minor, c.ops = h.minor, h.ops; h.minor == 0 {
+	c.minor = h.minor
+	c.ops = h.ops
+	if h.minor == 0 {
 		c.v40.run(h.tag)
 		return rpc.Success
 	}
@@ -145,7 +151,8 @@ func (c *compound) run() rpc.AcceptStat {
 	c.e.Opaque(h.tag)
 	countAt := c.e.Len()
 	c.e.Uint32(0)
-	st, done := nfsstatus.ErrMinorVersMismatch, uint32(0)
+	st := nfsstatus.ErrMinorVersMismatch
+	done := uint32(0)
 	if servedMinor(h.minor) {
 		st, done = c.runOps()
 	}
@@ -221,7 +228,8 @@ func (c *compound) runOp(i uint32) nfsstatus.Status {
 	}
 	body := statusAt + 4
 	if c.e.Len()-c.start > c.limit && !c.replay {
-		st, c.keepResult = c.tooBig(), false
+		st = c.tooBig()
+		c.keepResult = false
 	}
 	if st != nfsstatus.OK && !c.keepResult {
 		c.e.Truncate(body)
@@ -237,7 +245,8 @@ func (c *compound) runOp(i uint32) nfsstatus.Status {
 func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	if len(c.steps) > 0 {
 		c.d.Reset(c.steps[0].rest)
-		c.a, c.steps = c.steps[0].args, c.steps[1:]
+		c.a = c.steps[0].args
+		c.steps = c.steps[1:]
 	} else if info.decode(&c.a, &c.d); c.d.Err() != nil {
 		return nfsstatus.ErrBadXDR
 	}
@@ -342,7 +351,8 @@ func (c *compound) regularAndStateid() (*schema.Inode, locks.StateID, nfsstatus.
 
 // returnStateid appends a stateid4 and makes it the current stateid.
 func (c *compound) returnStateid(sid locks.StateID) {
-	c.curState, c.curStateSet = sid, true
+	c.curState = sid
+	c.curStateSet = true
 	c.encodeStateid(sid)
 }
 

@@ -37,7 +37,8 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *
 	var asked []schema.Ino
 	offered := false
 	f.v.Peek(func(tx *volume.Tx) {
-		c.files, asked = nil, nil
+		c.files = nil
+		asked = nil
 		p.Changes(tx, req, func(n *schema.Inode) {
 			others, all := f.p.table.Delegations.DelegatedToOthers(c.client, n.Ino)
 			coming := f.opens.proposesOffer(n.Ino)
@@ -97,7 +98,8 @@ func (c *Conflict) Remains() (remains bool) {
 // apply.
 func (p *Program) signalDelegations() {
 	p.delegated.Store(p.table.Delegations.HasDelegations())
-	recalling, returned := p.table.Delegations.TakeRecalling(), p.table.Delegations.TakeReturned()
+	recalling := p.table.Delegations.TakeRecalling()
+	returned := p.table.Delegations.TakeReturned()
 	revocations := p.table.TakeRevocations()
 	f := p.leader.Load()
 	if f == nil {

@@ -62,7 +62,8 @@ func TestLockTestNeedsAccess(t *testing.T) {
 
 func TestEachWriteHasItsOwnTime(t *testing.T) {
 	c := newServer(t).newClient("a")
-	w, ctime := write(nfsv4.Stateid4{}, 0, "x"), getattr(attrTimeMetadata)
+	w := write(nfsv4.Stateid4{}, 0, "x")
+	ctime := getattr(attrTimeMetadata)
 	if res := c.ok(putfh(c.create("f", "")), w, ctime, w, ctime); bytes.Compare(attrsOf(res[2]).AttrVals, attrsOf(res[4]).AttrVals) >= 0 {
 		t.Error("the second WRITE has no later ctime")
 	}
@@ -72,7 +73,8 @@ func TestAvailableSpaceIsTheCallers(t *testing.T) {
 	s := newServer(t)
 	s.setExports(schema.ExportSpec{Path: testDir, Mode: 0o777, Quota: exportfs.Quota{Total: exportfs.Usage{Bytes: 50 << 20, Files: 50}, EachUser: exportfs.Usage{Bytes: 10 << 20, Files: 10}}})
 	c := s.newClient("a")
-	c.auth.UID, c.rules[0].Squash = 7, exportfs.SquashRoot
+	c.auth.UID = 7
+	c.rules[0].Squash = exportfs.SquashRoot
 	c.create("f", "content")
 	for uid, want := range map[uint32][2]uint64{0: {49, 48}, 7: {9, 9}, 8: {10, 10}} {
 		c.auth.UID = uid

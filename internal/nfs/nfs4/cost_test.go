@@ -21,10 +21,12 @@ func TestCosts(t *testing.T) {
 	s.setExports(
 		schema.ExportSpec{Path: testDir, Mode: 0o777},
 		schema.ExportSpec{Path: "/other", Mode: 0o777})
-	here, there := exportfs.ID(testDir), exportfs.ID("/other")
+	here := exportfs.ID(testDir)
+	there := exportfs.ID("/other")
 
 	c := s.newClient("a")
-	small, large := c.fill("small", "tiny"), c.fill("large", strings.Repeat("x", 3*4096))
+	small := c.fill("small", "tiny")
+	large := c.fill("large", strings.Repeat("x", 3*4096))
 	near := c.create("near", "")
 	create := open("o", "far", 2, 0, unchecked(modeAttr(0o666)))
 	far := fhOf(c.ok(putrootfh(), lookup("other"), create, getfh())[3])

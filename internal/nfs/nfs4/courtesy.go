@@ -51,7 +51,7 @@ func (c *compound) evictCourtesyClient() bool {
 func (c *compound) checkOpen(a *locks.OpenArgs) nfsstatus.Status {
 	for {
 		st := c.p.table.Opens.CheckOpen(a)
-		again := st == nfsstatus.ErrShareDenied && c.revokeOpens(a) || st == nfsstatus.ErrNoSpace && c.evictCourtesyClient()
+		again := (st == nfsstatus.ErrShareDenied && c.revokeOpens(a)) || (st == nfsstatus.ErrNoSpace && c.evictCourtesyClient())
 		if !again {
 			return st
 		}

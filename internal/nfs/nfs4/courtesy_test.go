@@ -83,10 +83,12 @@ func TestCourtesyWithRequestInFlight(t *testing.T) {
 	if _, done := h.f.Admit(h.conn, req, summarize(req), true, h.mono); done {
 		t.Fatal("the request is not admitted")
 	}
-	if h.pass(DefaultLease); !h.isCourtesy(h.silent) {
+	h.pass(DefaultLease)
+	if !h.isCourtesy(h.silent) {
 		t.Fatal("the client is dropped within the lease")
 	}
-	if h.pass(DefaultLease); h.isCourtesy(h.silent) {
+	h.pass(DefaultLease)
+	if h.isCourtesy(h.silent) {
 		t.Error("a request that was never applied keeps the client for ever")
 	}
 }
@@ -96,7 +98,8 @@ func TestCourtesyReadTwice(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	ops := []nfsv4.NfsArgop4{putfh(c.create("f", strings.Repeat("a", 2*schema.InlineBytes))), read(nfsv4.Stateid4{}, 0, 20)}
-	c.cache, s.logged = false, true
+	c.cache = false
+	s.logged = true
 	c.ok(ops...)
 	c.seq--
 	if st := nfsstatus.Status(c.do(ops...).Status); st != nfsstatus.ErrDelay {
@@ -166,7 +169,8 @@ func TestCourtesyEnds(t *testing.T) {
 func TestSilentClientOfAnotherUser(t *testing.T) {
 	s := newServer(t)
 	a := s.newClient("a")
-	fh, dir := a.create("f", "content"), a.data()
+	fh := a.create("f", "content")
+	dir := a.data()
 	a.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
 	a.ok(putfh(dir), remove("f"))
 	s.apply(commandEntry(clientCommand(commandLapse, locks.ClientID(a.id))))

@@ -38,7 +38,7 @@ func (g *opener) delegate() {
 func (g *opener) newDelegation() (locks.StateID, bool) {
 	c := g.c
 	unlogged := c.tx.ReadOnly()
-	if !g.mayDelegate() || unlogged && !c.notes.Offer || !unlogged && !(c.notes.Delegate && c.p.table.Opens.Settled(c.tx, g.n.Ino)) {
+	if !g.mayDelegate() || (unlogged && !c.notes.Offer) || (!unlogged && !(c.notes.Delegate && c.p.table.Opens.Settled(c.tx, g.n.Ino))) {
 		return locks.StateID{}, false
 	}
 	var buf [schema.HandleBytes]byte

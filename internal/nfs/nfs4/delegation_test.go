@@ -73,7 +73,8 @@ func TestDelegationsAreGivenWhereTheyHelp(t *testing.T) {
 			s := newServer(t)
 			c := s.newClient("a")
 			c.create("f", "content")
-			s.delegate, s.flags = tc.worth, tc.flags
+			s.delegate = tc.worth
+			s.flags = tc.flags
 			if _, given := delegationOf(t, c.ok(putfh(c.data()), open("o", "f", tc.access, 0, noCreate()))[1]); given != tc.want {
 				t.Errorf("given: %v, want %v", given, tc.want)
 			}
@@ -122,7 +123,8 @@ func TestWhatRecallsADelegation(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newServer(t)
 			a, b := s.newClient("a"), s.newClient("b")
-			fh, dir := a.create("f", "content"), a.data()
+			fh := a.create("f", "content")
+			dir := a.data()
 			a.create("other", "")
 			sid := a.reader(t, "f")
 			b.ok(putfh(fh), read(anyone, 0, 10), getattr(attrSize))
@@ -137,7 +139,8 @@ func TestWhatRecallsADelegation(t *testing.T) {
 		t.Run(name+" by the holder", func(t *testing.T) {
 			s := newServer(t)
 			a := s.newClient("a")
-			fh, dir := a.create("f", "content"), a.data()
+			fh := a.create("f", "content")
+			dir := a.data()
 			a.create("other", "")
 			a.reader(t, "f")
 			a.ok(ops(dir, fh)...)
@@ -167,7 +170,8 @@ func TestXattrsRecallADelegation(t *testing.T) {
 func TestReturnOfADelegation(t *testing.T) {
 	s := newServer(t)
 	a, b := s.newClient("a"), s.newClient("b")
-	fh, dir := a.create("f", "content"), a.data()
+	fh := a.create("f", "content")
+	dir := a.data()
 	sid := a.reader(t, "f")
 	a.ok(putfh(fh), read(sid, 0, 10))
 	a.want(nfsstatus.ErrOpenMode, putfh(fh), write(sid, 0, "x"))
@@ -190,7 +194,8 @@ func TestReturnOfADelegation(t *testing.T) {
 func TestRemovedFileLivesUntilReturn(t *testing.T) {
 	s := newServer(t)
 	a := s.newClient("a")
-	fh, dir := a.create("f", "content"), a.data()
+	fh := a.create("f", "content")
+	dir := a.data()
 	sid := a.reader(t, "f")
 	a.ok(putfh(dir), remove("f"))
 	a.ok(putfh(fh), read(sid, 0, 10))
@@ -202,7 +207,8 @@ func TestRemovedFileLivesUntilReturn(t *testing.T) {
 func TestRemovedFileOfASilentClient(t *testing.T) {
 	s := newServer(t)
 	a, b := s.newClient("a"), s.newClient("b")
-	fh, dir := a.create("f", "content"), a.data()
+	fh := a.create("f", "content")
+	dir := a.data()
 	a.reader(t, "f")
 	a.ok(putfh(dir), remove("f"))
 	s.apply(commandEntry(clientCommand(commandLapse, locks.ClientID(a.id))))
@@ -261,7 +267,8 @@ func TestRecallOutlivesTheLeader(t *testing.T) {
 func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 	s := newLeaderServer(t)
 	conn := newFakeConn(t)
-	c, b := s.session(conn, "a"), s.session(newFakeConn(t), "b")
+	c := s.session(conn, "a")
+	b := s.session(newFakeConn(t), "b")
 	fh := c.create("f", "content")
 	sid := c.reader(t, "f")
 	s.f = NewLeader(s.p, s.v, 0) // has not seen the latest sequence numbers
@@ -319,8 +326,10 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 func TestConflict(t *testing.T) {
 	s := newLeaderServer(t)
 	conn := newFakeConn(t)
-	a, b := s.session(conn, "a"), s.session(newFakeConn(t), "b")
-	fh, dir := a.create("f", "content"), a.data()
+	a := s.session(conn, "a")
+	b := s.session(newFakeConn(t), "b")
+	fh := a.create("f", "content")
+	dir := a.data()
 	conflict := func(c *client, ops ...nfsv4.NfsArgop4) *Conflict {
 		t.Helper()
 		seq := c.sequence()
@@ -375,7 +384,8 @@ func TestShouldDelegate(t *testing.T) {
 	s := newLeaderServer(t)
 	conn := newFakeConn(t)
 	c := s.session(conn, "a")
-	fh, dir := c.create("f", "content"), c.data()
+	fh := c.create("f", "content")
+	dir := c.data()
 	byHandle := open("o", "", 1, 0, noCreate()).(*nfsv4.NfsArgop4_OP_OPEN)
 	byHandle.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_FH{}
 	worth := func(ops ...nfsv4.NfsArgop4) bool {
@@ -398,7 +408,8 @@ func TestShouldDelegate(t *testing.T) {
 		t.Error("the second open is not worth a delegation")
 	}
 	writes := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 3, 0, noCreate())}
-	if c.ok(writes...); worth(writes...) {
+	c.ok(writes...)
+	if worth(writes...) {
 		t.Error("an open for writing is worth a delegation")
 	}
 	s.p.cfg.Delegates = func(uint32) bool { return false }

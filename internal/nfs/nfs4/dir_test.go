@@ -228,7 +228,8 @@ func TestIO(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	res := c.ok(putfh(c.data()), open("o", "f", 3, 0, unchecked(nfsv4.Fattr4{})), getfh())
-	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
+	fh := fhOf(res[2])
+	sid := openOf(res[1]).Stateid
 	w := c.ok(putfh(fh), write(sid, 100_000, "far"))[1].(*nfsv4.NfsResop4_OP_WRITE).Opwrite.(*nfsv4.Write4res_NFS4_OK).Resok4
 	if w.Count != 3 || w.Committed != fileSync || w.Writeverf != writeVerifier {
 		t.Errorf("WRITE: %+v", w)

@@ -153,7 +153,8 @@ func (f *Leader) probeClient(id locks.ClientID, nowNS int64) (wait, there bool) 
 	default:
 		select {
 		case f.probeQueue <- id:
-			a.at, a.pending = nowNS, true
+			a.at = nowNS
+			a.pending = true
 		default: // the queue is full; try again next time
 		}
 	}
@@ -174,7 +175,9 @@ func (f *Leader) runProbes(ctx context.Context) {
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				if a := f.probes[id]; a != nil {
-					a.pending, a.answered, a.failed = false, err == nil, err != nil
+					a.pending = false
+					a.answered = err == nil
+					a.failed = err != nil
 				}
 			})
 		}

@@ -59,7 +59,8 @@ func TestDuplicateOwners(t *testing.T) {
 // original stops responding.
 func TestOwnerInUse(t *testing.T) {
 	s := newLeaderServer(t)
-	conn, other := newFakeConn(t), newFakeConn(t)
+	conn := newFakeConn(t)
+	other := newFakeConn(t)
 	conn.nulls = make(chan error)
 	web := s.session(conn, "web")
 	ctx, cancel := context.WithCancel(t.Context())

@@ -82,7 +82,8 @@ func (c *compound) atPath(path string) (filehandle, nfsstatus.Status) {
 // enter returns the filehandle of the root of an export, which is reached from the current one.
 func (c *compound) enter(root *schema.Inode, listed exportfs.Rule) filehandle {
 	fh := c.inExport(c.atInode(root, listed).h, listed)
-	if fh.absent = c.tx.Handles().Traits(listed.Export).Referral.IsSet(); fh.absent {
+	fh.absent = c.tx.Handles().Traits(listed.Export).Referral.IsSet()
+	if fh.absent {
 		fh.h.Via = 0 // its fsid must differ from that of its parent
 	}
 	return fh
@@ -201,7 +202,9 @@ func wantFile(n *schema.Inode) nfsstatus.Status {
 // call.
 func (c *compound) cred(rule exportfs.Rule) *schema.Cred {
 	if !c.credSet || c.credRule != rule {
-		c.credBuf, c.credRule, c.credSet = c.req.Cred(rule), rule, true
+		c.credBuf = c.req.Cred(rule)
+		c.credRule = rule
+		c.credSet = true
 	}
 	return &c.credBuf
 }

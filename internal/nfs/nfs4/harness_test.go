@@ -132,7 +132,8 @@ func (s *server) raw(args []byte) []byte {
 	}
 	var reply []byte
 	sum := summarize(&req)
-	sum.Notes.SeqFlags, sum.Notes.Delegate = s.flags, s.delegate
+	sum.Notes.SeqFlags = s.flags
+	sum.Notes.Delegate = s.delegate
 	if s.numbers != nil {
 		sum.Notes.Owners.LookUp = func(o Owner) string {
 			if id, known := s.numbers(o.Text, o.Group); known {
@@ -422,7 +423,8 @@ func (c *client) data() []byte {
 func (c *client) create(name, content string) []byte {
 	c.t.Helper()
 	res := c.ok(putfh(c.data()), open("creator", name, 2, 0, unchecked(modeAttr(0o644))), getfh())
-	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
+	fh := fhOf(res[2])
+	sid := openOf(res[1]).Stateid
 	if content != "" {
 		c.ok(putfh(fh), write(sid, 0, content))
 	}

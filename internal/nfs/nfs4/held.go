@@ -16,7 +16,7 @@ func (c *compound) resolveHeld(b []byte, why nfsstatus.Status) (filehandle, nfss
 		return filehandle{}, why
 	}
 	ino, ok := schema.HandleInode(b)
-	if !ok || !c.p.table.Opens.HasOpen(c.client, ino) && !c.p.table.Delegations.Delegated(c.client, ino) {
+	if !ok || (!c.p.table.Opens.HasOpen(c.client, ino) && !c.p.table.Delegations.Delegated(c.client, ino)) {
 		return filehandle{}, why
 	}
 	return filehandle{set: true, h: schema.Handle{Ino: ino}, accessErr: why}, nfsstatus.OK

@@ -75,7 +75,8 @@ func TestDelegationSurvivesWithoutConflict(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newLeaderServer(t)
-				holder, other := s.session(new(deadConn), "Linux NFSv4.2 a"), s.session(newFakeConn(t), "b")
+				holder := s.session(new(deadConn), "Linux NFSv4.2 a")
+				other := s.session(newFakeConn(t), "b")
 				fh := holder.create("f", "content")
 				sid := holder.reader(t, "f")
 				during(s, holder, other, fh)
@@ -88,7 +89,8 @@ func TestDelegationSurvivesWithoutConflict(t *testing.T) {
 // A holder that ignores recalls delays other clients for one lease, not for one per file.
 func TestUnresponsiveHolderDelaysOnce(t *testing.T) {
 	s := newLeaderServer(t)
-	holder, other := s.session(new(deadConn), "a"), s.session(newFakeConn(t), "b")
+	holder := s.session(new(deadConn), "a")
+	other := s.session(newFakeConn(t), "b")
 	for _, name := range []string{"f", "g"} {
 		holder.create(name, "content")
 		holder.reader(t, name)
@@ -101,8 +103,10 @@ func TestUnresponsiveHolderDelaysOnce(t *testing.T) {
 
 func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
 	s := newLeaderServer(t)
-	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")
-	f, g := a.create("f", "content"), a.create("g", "content")
+	a := s.session(newFakeConn(t), "a")
+	b := s.session(newFakeConn(t), "b")
+	f := a.create("f", "content")
+	g := a.create("g", "content")
 	openF := a.openForWriting("f")
 	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, openF, "one"))[1])
 	beside := lockOf(a.ok(putfh(f), lock(2, 100, 10, openF, "two"))[1])
@@ -130,7 +134,8 @@ func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
 // Linux abandons all its locks when SEQUENCE reports that some were revoked.
 func TestLinuxLearnsOfLossAtNextUse(t *testing.T) {
 	s := newLeaderServer(t)
-	a, b := s.session(newFakeConn(t), "Linux NFSv4.2 a"), s.session(newFakeConn(t), "b")
+	a := s.session(newFakeConn(t), "Linux NFSv4.2 a")
+	b := s.session(newFakeConn(t), "b")
 	f := a.create("f", "content")
 	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, a.openForWriting("f"), "one"))[1])
 	s.elapse(2*time.Minute, b)
@@ -158,7 +163,9 @@ func TestFailingRequestRevokesNothing(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newLeaderServer(t)
-			silent, live, c := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b"), s.session(newFakeConn(t), "c")
+			silent := s.session(newFakeConn(t), "a")
+			live := s.session(newFakeConn(t), "b")
+			c := s.session(newFakeConn(t), "c")
 			fh := silent.create("f", "content")
 			sid := lockOf(silent.ok(putfh(fh), lock(2, 0, 10, silent.openForWriting("f"), "l"))[1])
 			live.ok(putfh(fh), lock(2, 100, 10, live.openForWriting("f"), "l"))

@@ -190,7 +190,8 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 		if st := f.admitProtected(req, op, known); st != nfsstatus.OK {
 			return firstOpError(req, op, st), true
 		}
-		if known.users.add(req.Client); op.channels != bindFore {
+		known.users.add(req.Client)
+		if op.channels != bindFore {
 			f.leases.Bind(op.session, conn, nowNS)
 			f.resendOffers(op.session.Client())
 		}

@@ -63,7 +63,8 @@ func (f *fakeConn) Call(_ context.Context, prog, vers, proc uint32, auth *rpc.Au
 			f.calls <- &a
 		}
 	case *slot:
-		if st = nfsv4.Nfsstat4(nfsstatus.ErrRetryUncachedRep); f.caches {
+		st = nfsv4.Nfsstat4(nfsstatus.ErrRetryUncachedRep)
+		if f.caches {
 			st = nfsv4.NFS4_OK
 		}
 	}
@@ -161,7 +162,8 @@ func TestLeaderAdmitsInOrder(t *testing.T) {
 func TestLeaderBindsConnections(t *testing.T) {
 	const down = state.StatusCBPathDown | state.StatusCBPathDownSession
 	s := newLeaderServer(t)
-	first, second := newFakeConn(t), newFakeConn(t)
+	first := newFakeConn(t)
+	second := newFakeConn(t)
 	c := s.session(first, "a") // CREATE_SESSION's connection is bound
 	s.f.ConnClosed(first)
 	s.want(nfsstatus.OK, down, s.through(second, c.sequence()))
@@ -180,13 +182,15 @@ func TestLeaderBindsConnections(t *testing.T) {
 func TestLeaderExpiresClients(t *testing.T) {
 	s := newLeaderServer(t)
 	conn := newFakeConn(t)
-	idle, busy := s.session(conn, "idle"), s.session(conn, "busy")
+	idle := s.session(conn, "idle")
+	busy := s.session(conn, "busy")
 	step := int64(10 * time.Second)
 	var commands [][]byte
 	for s.mono = 0; s.mono < int64(DefaultLease)*2; s.mono += step {
 		s.want(nfsstatus.OK, 0, s.through(conn, busy.sequence(), putrootfh()))
 		for _, payload := range s.f.Expired(s.mono) {
-			if commands = append(commands, payload); len(commands) == 1 {
+			commands = append(commands, payload)
+			if len(commands) == 1 {
 				continue // the command is lost
 			}
 			s.want(nfsstatus.ErrDelay, 0, s.through(conn, idle.sequence(), putrootfh())) // the expiry may be applied at any moment
@@ -206,7 +210,8 @@ func TestLeaderExpiresClients(t *testing.T) {
 // sequence numbers.
 func TestNotifyLock(t *testing.T) {
 	s := newLeaderServer(t)
-	holder, waiter := s.session(newFakeConn(t), "holder"), s.session(newFakeConn(t), "waiter")
+	holder := s.session(newFakeConn(t), "holder")
+	waiter := s.session(newFakeConn(t), "waiter")
 	fh := holder.create("f", "content")
 	open := func(c *client) nfsv4.Stateid4 {
 		return openOf(c.ok(putfh(c.data()), open("o", "f", 3, 0, noCreate()))[1]).Stateid
@@ -247,12 +252,14 @@ func TestNotifyMany(t *testing.T) {
 	s := newLeaderServer(t)
 	conn := newFakeConn(t)
 	conn.calls = make(chan *nfsv4.CbCompound4args) // the client is slow to answer
-	holder, waiter := s.session(newFakeConn(t), "holder"), s.session(conn, "waiter")
+	holder := s.session(newFakeConn(t), "holder")
+	waiter := s.session(conn, "waiter")
 	fh := holder.create("f", "content")
 	open := func(c *client) nfsv4.Stateid4 {
 		return openOf(c.ok(putfh(c.data()), open("o", "f", 3, 0, noCreate()))[1]).Stateid
 	}
-	held, opened := lockOf(holder.ok(putfh(fh), lock(2, 0, 100, open(holder), "h"))[1]), open(waiter)
+	held := lockOf(holder.ok(putfh(fh), lock(2, 0, 100, open(holder), "h"))[1])
+	opened := open(waiter)
 	const readers = 30
 	for i := range readers {
 		waiter.want(nfsstatus.ErrDenied, putfh(fh), lock(3, 0, 10, opened, fmt.Sprint(i)))

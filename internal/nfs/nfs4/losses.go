@@ -30,7 +30,8 @@ func (l *losses) add(revocations []locks.Revocation) {
 	for _, r := range revocations {
 		at := slices.IndexFunc(l.all, func(o Loss) bool { return o.Owner == r.Owner && o.Kind == r.Kind })
 		if at < 0 {
-			at, l.all = len(l.all), append(l.all, Loss{Revocation: r})
+			at = len(l.all)
+			l.all = append(l.all, Loss{Revocation: r})
 		}
 		l.all[at].Count++
 	}

@@ -33,7 +33,9 @@ var walkerPool = sync.Pool{New: func() any { return new(walker) }}
 
 func (w *walker) release() {
 	clear(w.steps[:min(w.count+1, maxSteps)])
-	w.d, w.header, w.count = xdr.Decoder{}, header{}, 0
+	w.d = xdr.Decoder{}
+	w.header = header{}
+	w.count = 0
 	walkerPool.Put(w)
 }
 
@@ -80,7 +82,8 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *a
 			return
 		}
 		s := &w.steps[min(i, maxSteps-1)]
-		if info.decode(&s.args, &w.d); w.d.Err() != nil {
+		info.decode(&s.args, &w.d)
+		if w.d.Err() != nil {
 			return
 		}
 		s.op, s.info, s.rest, w.count = op, info, w.d.Rest(), i+1
@@ -186,7 +189,8 @@ func (p *Program) peekFiles(tx *volume.Tx, req *volume.Request, fn func(c *compo
 			c.cur, _ = c.lookup(a.open.name)
 			visit(c)
 		}
-		if fn(c, op); op == opnumCreate {
+		fn(c, op)
+		if op == opnumCreate {
 			c.cur = filehandle{}
 		}
 		return true

@@ -49,7 +49,8 @@ func (n *Notes) Encode() []byte {
 	e.Bool(n.Delegate)
 	e.Bool(n.Unlogged)
 	n.closes.encode(&e)
-	if e.Opaque(n.source.data); len(n.source.data) > 0 {
+	e.Opaque(n.source.data)
+	if len(n.source.data) > 0 {
 		e.Uint64(uint64(n.source.ino))
 	}
 	if len(n.Owners.known) > 0 { // sorting nothing allocates
@@ -66,13 +67,15 @@ func (n *Notes) Encode() []byte {
 func (n *Notes) decode(b []byte) (ok bool) {
 	var d xdr.Decoder
 	d.Reset(b)
-	if locks.CutSettled(&d); d.Remaining() == 0 {
+	locks.CutSettled(&d)
+	if d.Remaining() == 0 {
 		return d.Err() == nil
 	}
 	limit := uint32(len(b))
 	n.SeqFlags, n.Delegate, n.Unlogged = d.Uint32(), d.Bool(), d.Bool()
 	n.closes = decodeCloses(&d)
-	if n.source.data = d.Opaque(limit); len(n.source.data) > 0 {
+	n.source.data = d.Opaque(limit)
+	if len(n.source.data) > 0 {
 		n.source.ino = schema.Ino(d.Uint64())
 	}
 	for d.Err() == nil && d.Remaining() > 0 {

@@ -45,7 +45,7 @@ func (c *compound) serverOwner() string {
 // opExchangeID is EXCHANGE_ID (RFC 8881 section 18.35).
 func opExchangeID(c *compound) nfsstatus.Status {
 	x := &c.a.exchange
-	if x.flags&^uint32(exchangeArgFlags) != 0 || c.minor < 2 && x.flags&exchangeSuppFenceOps != 0 {
+	if x.flags&^uint32(exchangeArgFlags) != 0 || (c.minor < 2 && x.flags&exchangeSuppFenceOps != 0) {
 		return nfsstatus.ErrInval
 	}
 	switch {

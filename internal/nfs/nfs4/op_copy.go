@@ -125,14 +125,17 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 			return
 		}
 		first = false
-		src, dst, from := c.peekFile(&c.saved), c.peekFile(&c.cur), c.a.source.offset
+		src := c.peekFile(&c.saved)
+		dst := c.peekFile(&c.cur)
+		from := c.a.source.offset
 		if src == nil || dst == nil || from >= src.Size || c.saved.unprotected || c.cur.rule.ReadOnly ||
 			tx.Tree.MayOpen(c.cred(c.saved.rule), src, true, false) != nfsstatus.OK || tx.Tree.MayOpen(c.cred(c.cur.rule), dst, false, true) != nfsstatus.OK {
 			return
 		}
 		length := min(cmp.Or(c.a.length, src.Size), src.Size-from)
 		if from%block == c.a.offset%block { // the next COPY can share the rest
-			if length = min(length, block-from%block); length == block {
+			length = min(length, block-from%block)
+			if length == block {
 				return
 			}
 		}
@@ -151,7 +154,8 @@ func (c *compound) copySource() (*schema.Inode, nfsstatus.Status) {
 	}
 	sid := c.a.source.stateid
 	if sid == locks.CurrentStateID {
-		if sid = c.savedState; !c.savedStateSet {
+		sid = c.savedState
+		if !c.savedStateSet {
 			return nil, nfsstatus.ErrBadStateID
 		}
 	}

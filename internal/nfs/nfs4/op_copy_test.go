@@ -70,7 +70,8 @@ func TestCloneAndCopy(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c := newServer(t).newClient("a")
-			src, dst := c.fill("src", source), c.fill("dst", tc.old)
+			src := c.fill("src", source)
+			dst := c.fill("dst", tc.old)
 			res := c.want(tc.st, putfh(src), savefh(), putfh(dst), tc.op)
 			if r, ok := res[3].(*nfsv4.NfsResop4_OP_COPY); ok && tc.st == nfsstatus.OK {
 				if got := r.Opcopy.(*nfsv4.Copy4res_NFS4_OK).CrResok4.CrResponse; got.WrCount != tc.copied || got.WrCommitted != nfsv4.FILE_SYNC4 {
@@ -154,7 +155,8 @@ func (s *server) administer(c dataset.Command) {
 func TestRollbackAndClientState(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
-	root, fh := c.data(), c.create("f", "before")
+	root := c.data()
+	fh := c.create("f", "before")
 	s.administer(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
 	sid := openOf(c.ok(putfh(root), open("o", "f", 3, 0, noCreate()))[1]).Stateid
 	c.ok(putfh(fh), write(sid, 0, "after!"))

@@ -10,7 +10,8 @@ import (
 // 16.2.3.1.2).
 func (c *compound) setCurrent(fh filehandle) {
 	c.cur = fh
-	c.curState, c.curStateSet = locks.StateID{}, false
+	c.curState = locks.StateID{}
+	c.curStateSet = false
 }
 
 // opPutFH is PUTFH (RFC 8881 section 18.19).
@@ -53,7 +54,9 @@ func opSaveFH(c *compound) nfsstatus.Status {
 	if !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	c.saved, c.savedState, c.savedStateSet = c.cur, c.curState, c.curStateSet
+	c.saved = c.cur
+	c.savedState = c.curState
+	c.savedStateSet = c.curStateSet
 	return nfsstatus.OK
 }
 
@@ -62,7 +65,9 @@ func opRestoreFH(c *compound) nfsstatus.Status {
 	if !c.saved.set {
 		return nfsstatus.ErrRestoreFH
 	}
-	c.cur, c.curState, c.curStateSet = c.saved, c.savedState, c.savedStateSet
+	c.cur = c.saved
+	c.curState = c.savedState
+	c.curStateSet = c.savedStateSet
 	return nfsstatus.OK
 }
 
@@ -156,7 +161,8 @@ func (c *compound) parent() (filehandle, nfsstatus.Status) {
 			return c.atPath(parentPseudo(x.Path))
 		}
 		outer := c.inExport(schema.Handle{Export: listed.Export}, listed)
-		if rule = outer.rule; outer.unprotected {
+		rule = outer.rule
+		if outer.unprotected {
 			return outer, nfsstatus.OK // only its rule is used
 		}
 	}

@@ -49,7 +49,9 @@ func opReadPlus(c *compound) nfsstatus.Status {
 		}
 		data = min(data, end)
 	}
-	at, segments, eof := c.e.Len(), uint32(0), end >= n.Size
+	at := c.e.Len()
+	segments := uint32(0)
+	eof := end >= n.Size
 	c.e.Bool(false)
 	c.e.Uint32(0)
 	if data > off {
@@ -64,7 +66,8 @@ func opReadPlus(c *compound) nfsstatus.Status {
 		c.e.Uint64(data)
 		eof, st = c.readData(n, data, end-data)
 	}
-	if c.e.PutUint32(at+4, segments); eof {
+	c.e.PutUint32(at+4, segments)
+	if eof {
 		c.e.PutUint32(at, 1)
 	}
 	return st
@@ -93,7 +96,8 @@ func (c *compound) beginRead(overhead int) (n *schema.Inode, count uint64, st nf
 // readData appends up to count bytes of a file as an opaque value.
 func (c *compound) readData(n *schema.Inode, off, count uint64) (eof bool, st nfsstatus.Status) {
 	at := c.e.Len()
-	if c.e.Uint32(0); count == 0 {
+	c.e.Uint32(0)
+	if count == 0 {
 		return off >= n.Size, nfsstatus.OK
 	}
 	got, eof, st := c.tx.Files.Read(n, off, c.e.Extend(int(count)))

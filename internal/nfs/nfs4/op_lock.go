@@ -41,7 +41,7 @@ func opLock(c *compound) nfsstatus.Status {
 	}
 	res, st := c.p.table.Opens.Lock(&c.kv, &args)
 	c.notify = append(c.notify, res.Notify...)
-	for st == nfsstatus.ErrDenied && c.revokeLock(n.Ino, &res.LockConflict) || st == nfsstatus.ErrDelay && c.evictCourtesyClient() {
+	for (st == nfsstatus.ErrDenied && c.revokeLock(n.Ino, &res.LockConflict)) || (st == nfsstatus.ErrDelay && c.evictCourtesyClient()) {
 		res, st = c.p.table.Opens.Lock(&c.kv, &args)
 		c.notify = append(c.notify, res.Notify...)
 	}

@@ -136,7 +136,8 @@ func (g *opener) openByName() nfsstatus.Status {
 	if dirSt != nfsstatus.OK {
 		return dirSt
 	}
-	g.dir, g.name = dir, o.name
+	g.dir = dir
+	g.name = o.name
 	if o.create {
 		if st := g.decodeCreateAttrs(); st != nfsstatus.OK {
 			return st
@@ -232,7 +233,8 @@ func (g *opener) openByHandle() nfsstatus.Status {
 		return nfsstatus.ErrIsDir
 	}
 	n, st := c.node(&c.cur)
-	g.n, g.fh = n, c.cur
+	g.n = n
+	g.fh = c.cur
 	// A removed file is kept for the clients that may have it open. One that has only cached its
 	// name must look that up again, or its writes would vanish with the file.
 	if st == nfsstatus.OK && g.args.claim == claimFH && n.Nlink == 0 && !c.p.table.Opens.HasOwner(c.client, n.Ino, locks.TagOf(g.stateArgs(n.Ino).Owner)) {
@@ -274,7 +276,7 @@ func (g *opener) openFile() (locks.StateID, nfsstatus.Status) {
 	}
 	writes := o.access&locks.AccessWrite != 0 || g.truncate
 	var permitted bool
-	if o.deny, permitted = locks.PermittedDeny(o.deny, g.fh.rule.ReadOnly); !permitted || writes && (g.fh.rule.ReadOnly || c.tx.Immutable(g.n)) {
+	if o.deny, permitted = locks.PermittedDeny(o.deny, g.fh.rule.ReadOnly); !permitted || (writes && (g.fh.rule.ReadOnly || c.tx.Immutable(g.n))) {
 		return locks.StateID{}, nfsstatus.ErrROFS
 	}
 	if st := cmp.Or(g.mayOpen(writes), g.checkGrace(writes)); st != nfsstatus.OK {
@@ -413,7 +415,8 @@ func opClose(c *compound) nfsstatus.Status {
 	if st != nfsstatus.OK {
 		return st
 	}
-	c.curState, c.curStateSet = locks.StateID{}, false
+	c.curState = locks.StateID{}
+	c.curStateSet = false
 	c.encodeStateid(locks.InvalidStateID)
 	return nfsstatus.OK
 }

@@ -198,7 +198,8 @@ func (r *readdir) listPseudo() {
 // add appends one entry4 and reports whether it fit.
 func (r *readdir) add(cookie uint64, name string, o *object) bool {
 	if want := r.c.a.bits; o.fh.absent && !want.has(attrFSLocations) && !want.without(attrsAbsent).empty() {
-		if o.attrError = nfsstatus.ErrMoved; !want.has(attrRdattrError) { // RFC 8881 section 11.4.2
+		o.attrError = nfsstatus.ErrMoved
+		if !want.has(attrRdattrError) { // RFC 8881 section 11.4.2
 			r.errStatus = nfsstatus.ErrMoved
 			return false
 		}
@@ -239,7 +240,7 @@ func (r *readdir) head(cookie uint64, name string) {
 func (r *readdir) keep(mark int, name string) bool {
 	r.dirBytes += 8 + 4 + (len(name)+3)&^3
 	tooBig := r.c.e.Len()-r.start+readdirTail > r.limit
-	if tooBig || r.dirLimit != 0 && r.dirBytes > r.dirLimit && r.count > 0 {
+	if tooBig || (r.dirLimit != 0 && r.dirBytes > r.dirLimit && r.count > 0) {
 		r.c.e.Truncate(mark)
 		r.full = true
 		return false

@@ -41,14 +41,16 @@ func opSequence(c *compound) nfsstatus.Status {
 			return st
 		}
 		if verdict == state.Replay {
-			c.replay, c.cachedReply = true, reply
+			c.replay = true
+			c.cachedReply = reply
 			return nfsstatus.OK
 		}
 		c.record = true
 	} else if c.req.Bypass {
 		c.beginBypass()
 	}
-	c.inSession, c.client = true, info.Client
+	c.inSession = true
+	c.client = info.Client
 	c.fromMachine = info.Protected && info.Principal == c.principal()
 	c.callable = info.Flags&state.SessionBackChan != 0 && c.notes.SeqFlags&state.StatusCBPathDown == 0
 	c.tx.SetClient(uint64(info.Client))
@@ -81,7 +83,8 @@ func (c *compound) refreshFlags() {
 // from the reply cache (RFC 8881 section 2.10.6.4).
 func (s *sequenceArgs) replyLimit(fore *state.ChannelAttrs) (limit int, cache bool) {
 	limit = int(fore.MaxResponse)
-	if cache = s.cache && fore.MaxCached < fore.MaxResponse; cache {
+	cache = s.cache && fore.MaxCached < fore.MaxResponse
+	if cache {
 		limit = int(fore.MaxCached)
 	}
 	return limit - rpcReplyBytes - replySlack, cache
@@ -150,7 +153,8 @@ func opCreateSession(c *compound) nfsstatus.Status {
 		}
 	}
 	at := c.e.Len()
-	if st = nfsstatus.ErrInval; a.flags&^uint32(knownFlags) == 0 {
+	st = nfsstatus.ErrInval
+	if a.flags&^uint32(knownFlags) == 0 {
 		st = c.createSession(id)
 	}
 	if st != nfsstatus.ErrDelay {

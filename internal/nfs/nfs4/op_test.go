@@ -125,7 +125,8 @@ func TestRestored(t *testing.T) {
 	if st := nfsstatus.Status(c.do(putrootfh()).Status); st != nfsstatus.ErrBadSession {
 		t.Fatalf("old session: status %d, want NFS4ERR_BADSESSION", st)
 	}
-	again, other := s.reclaimer("a"), s.reclaimer("b")
+	again := s.reclaimer("a")
+	other := s.reclaimer("b")
 	other.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
 	other.ok(putfh(other.data()), open("o", "new", 2, 0, unchecked(nfsv4.Fattr4{})))
 	again.want(nfsstatus.ErrStale, putfh(fh), reclaimOpen("o")) // the unlinked file has been released

@@ -15,7 +15,8 @@ import (
 // Extended attributes (RFC 8276). On the wire, names do not have the "user." prefix.
 
 func decodeSetXattr(a *args, d *xdr.Decoder) {
-	if a.typ = d.Uint32(); a.typ > uint32(namespace.XattrReplace) {
+	a.typ = d.Uint32()
+	if a.typ > uint32(namespace.XattrReplace) {
 		d.Fail(errBadEnum)
 	}
 	a.name = d.Opaque(maxNameOnWire)
@@ -96,7 +97,7 @@ func opListXattrs(c *compound) nfsstatus.Status {
 		cookie = xattrCookie(left[fit])
 		fit++
 	}
-	if room < 0 || fit == 0 && len(left) > 0 {
+	if room < 0 || (fit == 0 && len(left) > 0) {
 		return nfsstatus.ErrTooSmall
 	}
 	c.e.Uint64(cookie)

@@ -43,7 +43,10 @@ func (o *openHistory) has(h uint64) bool {
 	return recent || older
 }
 
-func (o *openHistory) rotate() { o.older, o.recent = o.recent, make(map[uint64]struct{}) }
+func (o *openHistory) rotate() {
+	o.older = o.recent
+	o.recent = make(map[uint64]struct{})
+}
 
 // seenRecently reports whether a file was opened recently.
 func (o *openHistory) seenRecently(w *openHistoryKey, nowNS int64) bool {

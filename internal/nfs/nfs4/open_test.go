@@ -167,7 +167,8 @@ func TestOpenChecksPermissions(t *testing.T) {
 	s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000}
 	c.want(nfsstatus.ErrAccess, putfh(dir), open("o", "secret", 1, 0, noCreate()))
 	res := c.ok(putfh(dir), open("o", "own", 2, 0, guarded(modeAttr(0o400))), getfh())
-	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
+	fh := fhOf(res[2])
+	sid := openOf(res[1]).Stateid
 	c.ok(putfh(fh), write(sid, 0, "written by the file's creator"))
 	c.ok(putfh(fh), closeOp(sid))
 	c.want(nfsstatus.ErrAccess, putfh(dir), open("o", "own", 2, 0, noCreate())) // 0400: not writable, even by its owner
@@ -182,7 +183,8 @@ func TestUnlinkedFileLivesUntilClose(t *testing.T) {
 	c := s.newClient("a")
 	dir := c.data()
 	res := c.ok(putfh(dir), open("o", "f", 3, 0, unchecked(nfsv4.Fattr4{})), getfh())
-	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
+	fh := fhOf(res[2])
+	sid := openOf(res[1]).Stateid
 	c.ok(putfh(fh), write(sid, 0, "alive"))
 	c.ok(putfh(dir), remove("f"))
 	if got, _ := dataOf(c.ok(putfh(fh), read(sid, 0, 10))[1]); got != "alive" {
@@ -218,7 +220,8 @@ func TestLeaderDecodesAnOpenOnce(t *testing.T) {
 
 	req := s.request(c.sequence(), putfh(dir), open("o", "new", 3, 0, unchecked(modeAttr(0o600))), getfh(), getattr(attrSize))
 	sum := summarize(req)
-	req.Rules, req.Bypass = s.rules, sum.Unlogged
+	req.Rules = s.rules
+	req.Bypass = sum.Unlogged
 	if err := s.v.Read(req, new(xdr.Encoder)); err != nil || !req.NeedsLog {
 		t.Fatalf("the OPEN was not left to the log: %v", err)
 	}

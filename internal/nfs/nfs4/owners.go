@@ -75,7 +75,7 @@ func parseOwner(owners *Owners, b []byte, group bool) (uint32, nfsstatus.Status)
 	// With base 10, ParseUint rejects signs and underscores. No client generates leading zeros, and
 	// (uid_t)-1 means "unchanged" to every Unix.
 	id, err := strconv.ParseUint(text, 10, 32)
-	if err != nil || id == math.MaxUint32 || len(text) > 1 && text[0] == '0' {
+	if err != nil || id == math.MaxUint32 || (len(text) > 1 && text[0] == '0') {
 		return 0, nfsstatus.ErrBadOwner
 	}
 	return uint32(id), nfsstatus.OK

@@ -48,7 +48,8 @@ func decidingComponent(req *volume.Request, exports []schema.Export, target sche
 	if _, ok := req.Rule(target.ID); ok {
 		return path.Base(target.Path)
 	}
-	names, shared := strings.Split(target.Path[1:], "/"), 0
+	names := strings.Split(target.Path[1:], "/")
+	shared := 0
 	if root := schema.NFS4Root(exports); root != pseudoRoot && exportfs.IsBelow(target.Path, root) {
 		shared = strings.Count(root, "/") // clients do not look up the components of the root
 	}

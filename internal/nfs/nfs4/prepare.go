@@ -18,7 +18,7 @@ type fenceKey struct {
 }
 
 func (k fenceKey) covers(o *unloggedOpen) bool {
-	return k.client == 0 || k.client == o.Client && k.owner == o.ID.Tag()
+	return k.client == 0 || (k.client == o.Client && k.owner == o.ID.Tag())
 }
 
 // fence sends new opens through the log, for the sake of requests that rely on the table.
@@ -53,7 +53,8 @@ func (u *unloggedOpens) hold(keys []fenceKey) {
 func (u *unloggedOpens) release(keys []fenceKey) {
 	for _, k := range keys {
 		f := u.fences[k]
-		if f.holders--; f == (fence{}) {
+		f.holders--
+		if f == (fence{}) {
 			delete(u.fences, k)
 		} else {
 			u.fences[k] = f
@@ -77,7 +78,8 @@ type stateUse struct {
 // again when retry is closed. Otherwise the caller must call release, if that is not nil, when the
 // request has been applied or dropped.
 func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, nowNS int64) (release func(), retry <-chan struct{}) {
-	sum.Notes.Unlogged, sum.Notes.Settled = false, nil
+	sum.Notes.Unlogged = false
+	sum.Notes.Settled = nil
 	if sum.v40 != nil && p != nil {
 		if retry = f.prepare40(sum.v40, nowNS); retry != nil {
 			return nil, retry
@@ -92,7 +94,8 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 		f.v.Peek(func(tx *volume.Tx) {
 			keys, denies = keys[:0], false
 			all := func(n *schema.Inode, deny bool) {
-				keys, denies = append(keys, fenceKey{ino: n.Ino}), denies || deny
+				keys = append(keys, fenceKey{ino: n.Ino})
+				denies = denies || deny
 			}
 			if v4, ok := p.(*Program); ok {
 				v4.preview(tx, req, all, func(ino schema.Ino, owner []byte) {
@@ -120,7 +123,10 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 		}
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		needs := func(o *unloggedOpen) { o.urgent, ready = true, false }
+		needs := func(o *unloggedOpen) {
+			o.urgent = true
+			ready = false
+		}
 		sum.Notes.Unlogged = len(uses) > 0
 		for i := range uses {
 			sum.Notes.Unlogged = f.prepareUse(sum.client(), &uses[i], adoptions, needs) && sum.Notes.Unlogged
@@ -236,7 +242,7 @@ func (f *Leader) prepareUse(client locks.ClientID, use *stateUse, adoptions map[
 			return true
 		}
 	}
-	if !use.checks || o.CheckSeqid(use.stateid.Seqid) != nfsstatus.OK || o.Adopted && u.full(client) {
+	if !use.checks || o.CheckSeqid(use.stateid.Seqid) != nfsstatus.OK || (o.Adopted && u.full(client)) {
 		needs(o)
 	}
 	return true
@@ -247,7 +253,7 @@ func (f *Leader) prepareUse(client locks.ClientID, use *stateUse, adoptions map[
 func (u *unloggedOpens) adopt(t *locks.Opens, key clientOpen, seqid uint32, a adoption) *unloggedOpen {
 	client, owner := key.client, key.id.Tag()
 	_, settling := u.fences[fenceKey{ino: a.ino}]
-	if a.access == 0 || settling && u.knowsAll(a.ino) || !t.Admits(client, a.ino, a.access, 0, u.perClient[client]) ||
+	if a.access == 0 || (settling && u.knowsAll(a.ino)) || !t.Admits(client, a.ino, a.access, 0, u.perClient[client]) ||
 		t.HasOwner(client, a.ino, owner) || u.ofOwner(client, a.ino, owner) != nil {
 		return nil
 	}
@@ -300,7 +306,7 @@ func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.
 func (c *compound) mightOpen(n *schema.Inode) bool {
 	o := &c.a.open
 	return o.valid() && (o.claim == claimNull || o.claim == claimFH || o.claim == claimDelegateCur || o.claim == claimDelegCurFH ||
-		o.claim == claimPrevious && c.tx.Grace.Covers(n)) &&
+		(o.claim == claimPrevious && c.tx.Grace.Covers(n))) &&
 		c.mayHaveOpen(&c.cur, n, o.access&locks.AccessBoth)
 }
 

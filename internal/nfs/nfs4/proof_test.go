@@ -143,7 +143,7 @@ func TestChangesOfOneCompound(t *testing.T) {
 		}
 	}
 	for i, info := range infos {
-		if info.After <= info.Before || i > 0 && info.Before != infos[i-1].After {
+		if info.After <= info.Before || (i > 0 && info.Before != infos[i-1].After) {
 			t.Errorf("change %d went from %d to %d", i, info.Before, info.After)
 		}
 	}
@@ -154,7 +154,8 @@ func TestStateidsOfOtherUsers(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	res := c.ok(putfh(c.data()), open("root", "f", 3, 0, unchecked(modeAttr(0o640))), getfh())
-	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
+	fh := fhOf(res[2])
+	sid := openOf(res[1]).Stateid
 	for _, op := range []nfsv4.NfsArgop4{read(sid, 0, 10), write(sid, 0, "x"), setattr(sid, sizeAttr(0)), lock(2, 0, 1, sid, "other")} {
 		s.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 3912, GID: 3912}
 		c.want(nfsstatus.ErrAccess, putfh(fh), op)

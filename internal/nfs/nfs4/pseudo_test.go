@@ -198,7 +198,8 @@ func TestSquash(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := newServer(t)
-			s.rules[0].Squash, s.auth = tc.squash, tc.auth
+			s.rules[0].Squash = tc.squash
+			s.auth = tc.auth
 			c := s.newClient("a")
 			c.create("f", "")
 			if got := owner(c, "f"); got != tc.want {
@@ -217,7 +218,8 @@ func TestNestedExport(t *testing.T) {
 	c.ok(putfh(c.data()), mkdir("way", 0o777), mkdir("in", 0o777), mkdir("below", 0o777), getfh())
 	before := fhOf(c.ok(putfh(c.data()), lookup("way"), lookup("in"), getfh())[3])
 
-	in, below := []nfsv4.NfsArgop4{putrootfh(), lookup("data"), lookup("way"), lookup("in")}, "/data/way/in/below"
+	in := []nfsv4.NfsArgop4{putrootfh(), lookup("data"), lookup("way"), lookup("in")}
+	below := "/data/way/in/below"
 	s.setExports(exportAt("/data"), exportAt("/data/way/in"))
 	all := s.rules
 	s.rules = []exportfs.Rule{all[0], {Export: all[1].Export, ReadOnly: true}}

@@ -133,7 +133,8 @@ func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map
 			return told
 		}
 		waited += pause
-		if wait.Pause(ctx, pause); ctx.Err() != nil {
+		wait.Pause(ctx, pause)
+		if ctx.Err() != nil {
 			return told
 		}
 	}

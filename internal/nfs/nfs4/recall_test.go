@@ -26,7 +26,8 @@ func TestRecallBeforeAMove(t *testing.T) {
 				s := newLeaderServer(t)
 				conn := newFakeConn(t)
 				c := s.session(conn, "a")
-				fh, dir := c.create("f", "content"), c.data()
+				fh := c.create("f", "content")
+				dir := c.data()
 				sid := c.reader(t, "f")
 				worthwhile := func(now int64) bool {
 					req := s.request(c.sequence(), putfh(dir), open("o", "f", 1|wantRead, 0, noCreate()))
@@ -77,7 +78,8 @@ func TestMoveKeepsDelegationsOfUnwritableExports(t *testing.T) {
 
 func TestRevocationsAreReported(t *testing.T) {
 	s := newLeaderServer(t)
-	a, b := s.session(newFakeConn(t), "a"), s.session(newFakeConn(t), "b")
+	a := s.session(newFakeConn(t), "a")
+	b := s.session(newFakeConn(t), "b")
 	for _, name := range []string{"d1", "d2", "kept"} {
 		a.create(name, "content")
 		a.reader(t, name)
@@ -107,7 +109,8 @@ func TestDeadWaiterDoesNotDelayTheNext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newLeaderServer(t)
 		conn := newFakeConn(t)
-		holder, live := s.session(newFakeConn(t), "holder"), s.session(conn, "live")
+		holder := s.session(newFakeConn(t), "holder")
+		live := s.session(conn, "live")
 		fh := holder.create("f", "content")
 		sid := lockOf(holder.ok(putfh(fh), lock(2, 0, 10, holder.openForWriting("f"), "l"))[1])
 		for _, c := range []*client{s.session(new(deadConn), "dead 1"), s.session(new(deadConn), "dead 2"), live} {

@@ -14,7 +14,7 @@ var attrsAbsent = bitmapOf(attrFSID, attrFSLocations, attrMountedOnFileID, attrR
 // mayRunAbsent reports whether an operation may run although the current filehandle is in an absent
 // file system (RFC 8881 section 11.3).
 func (c *compound) mayRunAbsent(op uint32) bool {
-	return replacesFH(op) || op == opnumGetAttr && c.a.bits.has(attrFSLocations)
+	return replacesFH(op) || (op == opnumGetAttr && c.a.bits.has(attrFSLocations))
 }
 
 // referralsByClient reports whether the reply may adapt referrals to the client. The reply to a
@@ -35,7 +35,8 @@ func (c *compound) hidesRefused(root *schema.Inode) bool {
 func (c *compound) encodeLocations(e *xdr.Encoder, fh *filehandle) {
 	x, _ := c.tx.Handles().Export(fh.h.Export)
 	encodePathname(e, strings.TrimPrefix(x.Path, c.pseudo.root()))
-	if e.Bool(fh.absent); !fh.absent { // the number of locations
+	e.Bool(fh.absent)
+	if !fh.absent { // the number of locations
 		return
 	}
 	hosts := x.Traits.Referral.Hosts()

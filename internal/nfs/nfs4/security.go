@@ -58,7 +58,7 @@ func (c *compound) checkSecurity(op uint32) nfsstatus.Status {
 		d := xdr.NewDecoder(c.d.Rest())
 		next := d.Uint32()
 		// In NFSv4.0, an OPEN that fails this early would not advance its owner's sequence number.
-		reports := next == opnumLookupP || next == opnumOpen && c.minor > 0
+		reports := next == opnumLookupP || (next == opnumOpen && c.minor > 0)
 		if d.Err() != nil || reports || c.mayRunUnprotected(next) {
 			return nfsstatus.OK
 		}
@@ -107,7 +107,7 @@ func opSecinfoNoName(c *compound) nfsstatus.Status {
 		return nfsstatus.ErrNoFileHandle
 	}
 	x, _ := c.tx.Handles().Export(c.cur.h.Export)
-	if c.a.count != styleParent || c.cur.unprotected && x.Root != c.cur.h.Ino {
+	if c.a.count != styleParent || (c.cur.unprotected && x.Root != c.cur.h.Ino) {
 		return c.secinfo(&c.cur)
 	}
 	fh, st := c.parent()
@@ -206,7 +206,7 @@ func (f *Leader) admitProtected(req *volume.Request, op *firstOp, known *leaderS
 	if known.users.contains(req.Client) || f.leases.IsProposed(op.seq.session, op.seq.slot, op.seq.seqid) {
 		return nfsstatus.OK
 	}
-	if slot, st := (slotRecorder{f}).Slot(op.seq.session, op.seq.slot); st != nfsstatus.OK || slot.Used && slot.Seq == op.seq.seqid {
+	if slot, st := (slotRecorder{f}).Slot(op.seq.session, op.seq.slot); st != nfsstatus.OK || (slot.Used && slot.Seq == op.seq.seqid) {
 		return nfsstatus.OK
 	}
 	return nfsstatus.ErrConnNotBound

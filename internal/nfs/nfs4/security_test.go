@@ -94,7 +94,8 @@ func TestSecinfoOfNestedExport(t *testing.T) {
 }
 
 func TestStateProtection(t *testing.T) {
-	s, machine := newServer(t), kerberos(rpc.AuthKrb5i, "host/a")
+	s := newServer(t)
+	machine := kerberos(rpc.AuthKrb5i, "host/a")
 	exchange := exchangeID("a", [8]byte{1}, 0).(*nfsv4.NfsArgop4_OP_EXCHANGE_ID)
 	exchange.OpexchangeId.EiaStateProtect = &nfsv4.StateProtect4A_SP4_MACH_CRED{SpaMachOps: nfsv4.StateProtectOps4{SpoMustAllow: []uint32{1 << opnumClose, 1 << (opnumWrite - 32)}}}
 	want := func(st nfsstatus.Status, op nfsv4.NfsArgop4) nfsv4.NfsResop4 {

@@ -143,7 +143,8 @@ func TestCreateSessionReplay(t *testing.T) {
 
 func TestExchangeIDIsConsistent(t *testing.T) {
 	args := encodeCompound(t, 2, []nfsv4.NfsArgop4{exchangeID("a", [8]byte{1}, 0)})
-	a, b := newServer(t).raw(args), newServer(t).raw(args)
+	a := newServer(t).raw(args)
+	b := newServer(t).raw(args)
 	if !bytes.Equal(a, b) {
 		t.Errorf("two replicas answer\n%x\n%x", a, b)
 	}
@@ -193,7 +194,8 @@ func TestExpireCommand(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	res := c.ok(putfh(c.data()), open("o", "f", 3, 0, unchecked(nfsv4.Fattr4{})), getfh())
-	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
+	fh := fhOf(res[2])
+	sid := openOf(res[1]).Stateid
 	c.ok(putfh(c.data()), remove("f"))
 	c.ok(putfh(fh), write(sid, 0, "still here"))
 	expire := commandEntry(ExpireCommand(locks.ClientID(c.id)))

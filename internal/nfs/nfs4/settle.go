@@ -131,7 +131,8 @@ func (s *settlement) decode(d *xdr.Decoder) {
 // applySettlement applies a settlement.
 func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 	var s settlement
-	if s.decode(d); d.Err() != nil {
+	s.decode(d)
+	if d.Err() != nil {
 		return
 	}
 	kv := &locks.TxKV{Tx: tx}
@@ -158,7 +159,8 @@ func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 
 // beStrict sends all new opens through the log until the given time, and has the others logged.
 func (u *unloggedOpens) beStrict(until int64) {
-	u.granting, u.strictUntil = false, max(u.strictUntil, until)
+	u.granting = false
+	u.strictUntil = max(u.strictUntil, until)
 	u.wake()
 }
 
@@ -196,7 +198,8 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 			fences = append(fences, fenceKey{ino: ino})
 		}
 		u.hold(fences)
-		if u.settling = !s.empty(); u.settling {
+		u.settling = !s.empty()
+		if u.settling {
 			payload = s.encode()
 		}
 	})
@@ -230,7 +233,8 @@ func (f *Leader) findOrphans(nowNS int64) {
 	u := f.opens
 	u.mu.Lock()
 	if u.inherited && nowNS >= u.inheritedUntil {
-		u.inherited, u.findOrphans = false, true
+		u.inherited = false
+		u.findOrphans = true
 	}
 	scan := u.findOrphans && len(u.orphans) == 0
 	u.findOrphans = u.findOrphans && !scan
@@ -310,7 +314,8 @@ func (f *Leader) RunSettle(ctx context.Context, settle func()) {
 	for ctx.Err() == nil {
 		settle()
 		u.mu.Lock()
-		busy, backlog := len(u.byID)+len(u.closes) > 0, len(u.orphans)+len(u.offers.wishes) > 0 || !u.granting
+		busy := len(u.byID)+len(u.closes) > 0
+		backlog := len(u.orphans)+len(u.offers.wishes) > 0 || !u.granting
 		u.mu.Unlock()
 		// Each open signals work. While opens come and go, they are served in bulk instead:
 		// they become due by their age, and a wakeup for each would slow down every OPEN.

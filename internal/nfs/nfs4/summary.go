@@ -84,7 +84,8 @@ type firstOp struct {
 func (s *Summary) Decode(req *volume.Request) {
 	w := walkerPool.Get().(*walker)
 	s.fill(w, req)
-	if req.Decoded = s; s.Mutates && w.all() != nil {
+	req.Decoded = s
+	if s.Mutates && w.all() != nil {
 		s.decoded = w
 	} else {
 		w.release()
@@ -122,7 +123,8 @@ func (s *Summary) fill(w *walker, req *volume.Request) {
 		case opnumCopy, opnumClone:
 			s.recordUse(a.source.stateid, true)
 		case opnumReaddir:
-			s.lists, s.cookie = true, max(s.cookie, a.length)
+			s.lists = true
+			s.cookie = max(s.cookie, a.length)
 			fallthrough
 		case opnumGetAttr:
 			s.asked = s.asked.or(a.bits)
@@ -143,7 +145,7 @@ func (s *Summary) fill(w *walker, req *volume.Request) {
 		}
 		s.estimate.add(op, a, current.Export)
 		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
-		s.acquires = s.acquires || op != opnumSequence && op != opnumPutFH && info.flags&opReleases == 0
+		s.acquires = s.acquires || (op != opnumSequence && op != opnumPutFH && info.flags&opReleases == 0)
 		if info.flags&(opChecksState|opUsesState) != 0 {
 			s.recordUse(a.stateid, info.flags&opChecksState != 0)
 		}
@@ -194,7 +196,9 @@ func (s *Summary) recordUse(sid locks.StateID, checks bool) {
 func (s *Summary) recordOperation(op uint32, info *opInfo, a *args, current volume.Target) {
 	s.Mutates = info.flags&opMutates != 0
 	if s.Mutates || significance(op) > significance(s.Operation) {
-		s.Operation, s.Target.Export, s.Target.Ino = op, current.Export, current.Ino
+		s.Operation = op
+		s.Target.Export = current.Export
+		s.Target.Ino = current.Ino
 	}
 	switch op {
 	case opnumPutFH:

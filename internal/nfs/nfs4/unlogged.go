@@ -140,7 +140,8 @@ func newUnloggedOpens(p *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 		kept:            make(map[schema.Ino]int64),
 	}
 	u.offers = delegationOffers{byFile: make(map[clientFile]*delegationOffer), proposed: make(map[schema.Ino]bool), scansUntil: nowNS}
-	u.aging.until, u.keptUntil = nowNS, nowNS
+	u.aging.until = nowNS
+	u.keptUntil = nowNS
 	if next := p.table.Opens.NextCounter(); p.table.Opens.AnyProvisional(next) {
 		u.doubtBelow = next
 	}
@@ -159,10 +160,12 @@ func (u *unloggedOpens) add(o *unloggedOpen) {
 
 func (u *unloggedOpens) remove(o *unloggedOpen) {
 	delete(u.byID, clientOpen{o.Client, o.ID})
-	if u.byFile[o.Ino] = slices.DeleteFunc(u.byFile[o.Ino], func(x *unloggedOpen) bool { return x == o }); len(u.byFile[o.Ino]) == 0 {
+	u.byFile[o.Ino] = slices.DeleteFunc(u.byFile[o.Ino], func(x *unloggedOpen) bool { return x == o })
+	if len(u.byFile[o.Ino]) == 0 {
 		delete(u.byFile, o.Ino)
 	}
-	if u.perClient[o.Client]--; u.perClient[o.Client] == 0 {
+	u.perClient[o.Client]--
+	if u.perClient[o.Client] == 0 {
 		delete(u.perClient, o.Client)
 	}
 	if o.urgent && !o.logging {
@@ -306,7 +309,8 @@ func (b *bypass) claimSlot() bool {
 	last, known := b.opens.slots[c.seq.session][c.seq.slot]
 	switch retry := known && last.seq == c.seq.seqid; {
 	case retry && last.reply != nil && last.fingerprint == c.requestFingerprint:
-		c.replay, c.cachedReply = true, last.reply
+		c.replay = true
+		c.cachedReply = last.reply
 	case retry, known && state.IsLateDuplicate(last.seq, c.seq.seqid), !known && b.opens.slotCount >= maxSlotRecords:
 		c.req.NeedsLog = true // the checks on that path tell these apart
 	default:
@@ -363,7 +367,7 @@ func (b *bypass) open(n *schema.Inode, a *locks.OpenArgs) (locks.StateID, nfssta
 	u, t, owner := b.opens, c.p.table.Opens, locks.TagOf(a.Owner)
 	_, generation := t.Unlogged()
 	if !u.granting || n.Nlink == 0 || u.fenced(a.Client, a.Ino, owner) || t.HasOwner(a.Client, a.Ino, owner) ||
-		a.Access&locks.AccessWrite != 0 && u.offers.proposed[a.Ino] ||
+		(a.Access&locks.AccessWrite != 0 && u.offers.proposed[a.Ino]) ||
 		!t.Admits(a.Client, a.Ino, a.Access, len(a.Owner), u.perClient[a.Client]) {
 		return locks.StateID{}, c.needsLog()
 	}
@@ -400,7 +404,7 @@ func (b *bypass) close(n *schema.Inode, sid locks.StateID) nfsstatus.Status {
 	}
 	key := clientOpen{c.client, id}
 	o := u.byID[key]
-	if t.Knows(id) || o != nil && o.logging {
+	if t.Knows(id) || (o != nil && o.logging) {
 		return c.needsLog()
 	}
 	switch {

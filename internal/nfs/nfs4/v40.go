@@ -92,7 +92,9 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	c.e.Opaque(tag)
 	countAt := c.e.Len()
 	c.e.Uint32(0)
-	st, done, mutated := nfsstatus.OK, uint32(0), false
+	st := nfsstatus.OK
+	done := uint32(0)
+	mutated := false
 	for st == nfsstatus.OK && done < c.ops {
 		at := c.e.Len()
 		st = status40(c.runOp(done))

@@ -172,7 +172,8 @@ func (f *Leader) renew40(v *summary40, nowNS int64, logged bool) bool {
 // on which it must wait. NFS4ERR_DELAY would make the client send the request under a new XID,
 // although an earlier transmission may have been executed.
 func (f *Leader) prepare40(v *summary40, nowNS int64) (retry <-chan struct{}) {
-	if retry = f.leasesEnded.Next(); f.renew40(v, nowNS, true) {
+	retry = f.leasesEnded.Next()
+	if f.renew40(v, nowNS, true) {
 		return nil
 	}
 	return retry

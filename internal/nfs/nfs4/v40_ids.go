@@ -38,7 +38,8 @@ const (
 
 // seal encrypts the Other field of one of the table's stateids, in place.
 func (k ids40) seal(other []byte) {
-	client, counter := binary.BigEndian.Uint32(other), binary.BigEndian.Uint64(other[4:])
+	client := binary.BigEndian.Uint32(other)
+	counter := binary.BigEndian.Uint64(other[4:])
 	for i := range byte(sealRounds) {
 		client ^= uint32(k.keys.Digest(digestRounds+2*i, counter))
 		counter ^= k.keys.Digest(digestRounds+2*i+1, uint64(client))
@@ -50,7 +51,8 @@ func (k ids40) seal(other []byte) {
 // unseal is the inverse of seal, and also returns the stateid's client. ok is false if seal has not
 // made sid.
 func (k ids40) unseal(sid locks.StateID) (id locks.ClientID, plain locks.StateID, ok bool) {
-	client, counter := binary.BigEndian.Uint32(sid.Other[:]), binary.BigEndian.Uint64(sid.Other[4:])
+	client := binary.BigEndian.Uint32(sid.Other[:])
+	counter := binary.BigEndian.Uint64(sid.Other[4:])
 	for i := byte(sealRounds); i > 0; {
 		i--
 		counter ^= k.keys.Digest(digestRounds+2*i+1, uint64(client))

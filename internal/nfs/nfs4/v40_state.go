@@ -20,7 +20,8 @@ const (
 )
 
 func decodeOpen40(a *args, d *xdr.Decoder) {
-	if decodeOpen(a, d); a.open.mode == createExclusive41 || a.open.claim > claimDelegatePrev {
+	decodeOpen(a, d)
+	if a.open.mode == createExclusive41 || a.open.claim > claimDelegatePrev {
 		d.Fail(errBadEnum)
 	}
 }
@@ -151,7 +152,8 @@ func (v *compound40) requestDigest(op uint32) uint32 {
 // succeeds, its result must begin with one of the table's stateids or with locks.InvalidStateID.
 func (v *compound40) sequenced(op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
-	digest, known := v.requestDigest(op), last.Index != 0
+	digest := v.requestDigest(op)
+	known := last.Index != 0
 	switch repeated := known && c.a.seqid == last.Seqid && digest == last.Fingerprint; {
 	case !c.fits(sequencedResultBytes):
 		return nfsstatus.ErrResource
@@ -166,7 +168,8 @@ func (v *compound40) sequenced(op uint32, client *state.Client40, last *state.Ow
 		Seqid: c.a.seqid, Fingerprint: digest, Index: c.tx.Index(),
 	}
 	at, opens := c.e.Len(), client.OpenCount()
-	if next.Status = run(&next); !advances(next.Status) || !known && next.Status != nfsstatus.OK {
+	next.Status = run(&next)
+	if !advances(next.Status) || (!known && next.Status != nfsstatus.OK) {
 		return next.Status
 	}
 	result := c.e.Bytes()[at:]
@@ -225,8 +228,10 @@ func (v *compound40) open(run func(*compound) nfsstatus.Status) nfsstatus.Status
 		}
 		flags := uint32(openPOSIXLocks)
 		// A reclaim must not need confirmation (RFC 7530 section 9.1.11), and Linux cannot give it.
-		if next.Confirmed = next.Confirmed || c.a.open.claim == claimPrevious; !next.Confirmed {
-			flags, next.First = flags|openNeedsConfirm, c.cur.h.Ino
+		next.Confirmed = next.Confirmed || c.a.open.claim == claimPrevious
+		if !next.Confirmed {
+			flags = flags | openNeedsConfirm
+			next.First = c.cur.h.Ino
 		}
 		c.e.PutUint32(at+openFlagsAt, flags)
 		next.Handle = string(c.tx.Handles().Append(nil, c.cur.h))

@@ -118,7 +118,8 @@ func renew(id uint64) nfsv4.NfsArgop4 {
 
 func (c *client40) openOp(seqid uint32, owner, name string, access, deny uint32, how nfsv4.Openflag4) nfsv4.NfsArgop4 {
 	op := open(owner, name, access, deny, how).(*nfsv4.NfsArgop4_OP_OPEN)
-	op.Opopen.Seqid, op.Opopen.Owner.Clientid = seqid, c.id
+	op.Opopen.Seqid = seqid
+	op.Opopen.Owner.Clientid = c.id
 	return op
 }
 
@@ -202,7 +203,8 @@ func TestV40ClientIDs(t *testing.T) {
 	s := newLeaderServer(t)
 	s.want40(nfsstatus.ErrStaleClientID, renew(0))
 	s.want40(nfsstatus.ErrStaleClientID, confirmClientID(nfsv4.Setclientid4resok{}))
-	replaced, first := s.setClientID("a", 1), s.setClientID("a", 1)
+	replaced := s.setClientID("a", 1)
+	first := s.setClientID("a", 1)
 	s.want40(nfsstatus.ErrStaleClientID, confirmClientID(replaced))
 	s.want40(nfsstatus.ErrExpired, renew(first.Clientid)) // not confirmed yet
 	s.want40(nfsstatus.ErrStaleClientID, confirmClientID(nfsv4.Setclientid4resok{Clientid: first.Clientid}))
@@ -339,7 +341,8 @@ func TestV40ReleaseLockOwner(t *testing.T) {
 	for i := range files {
 		var sid nfsv4.Stateid4
 		files[i], sid = c.confirmed(fmt.Sprint(i), fmt.Sprint(i), 3)
-		if held[i] = lockOf(c.want40(nfsstatus.OK, putfh(files[i]), c.lockOp(2, sid, "l", 0))); i == 1 {
+		held[i] = lockOf(c.want40(nfsstatus.OK, putfh(files[i]), c.lockOp(2, sid, "l", 0)))
+		if i == 1 {
 			c.want40(nfsstatus.OK, putfh(files[i]), closeOp40(3, sid))
 		}
 	}
@@ -375,7 +378,8 @@ func TestV40Retransmission(t *testing.T) {
 		c.want40(nfsstatus.OK, tt.ops...)
 		c.failOver()
 		change := func() uint64 { return uintAttr(t, attrsOf(c.resend40(tt.ops[0], getattr(attrChange)).Resarray[1])) }
-		before, res := change(), c.resend40(tt.ops...)
+		before := change()
+		res := c.resend40(tt.ops...)
 		if nfsstatus.Status(res.Status) != tt.want || statusOf(t, res.Resarray[1]) != nfsstatus.OK || change() != before {
 			t.Errorf("%T is executed again, or answers %v", tt.ops[1], nfsstatus.Status(res.Status))
 		}
@@ -384,7 +388,9 @@ func TestV40Retransmission(t *testing.T) {
 
 func TestV40Leases(t *testing.T) {
 	s := newLeaderServer(t)
-	silent, reader, idle := s.newClient40("silent", 1), s.newClient40("reader", 1), s.newClient40("idle", 1)
+	silent := s.newClient40("silent", 1)
+	reader := s.newClient40("reader", 1)
+	idle := s.newClient40("idle", 1)
 	fh, sid := silent.confirmed("o", "f", 3)
 	held := lockOf(s.want40(nfsstatus.OK, putfh(fh), silent.lockOp(2, sid, "l", 0)))
 	_, other := reader.confirmed("o", "f", 3)
@@ -397,11 +403,13 @@ func TestV40Leases(t *testing.T) {
 		}
 		return all
 	}
-	if s.pass40(time.Hour, reads); !slices.Equal(lapsed(), []string{"silent"}) {
+	s.pass40(time.Hour, reads)
+	if !slices.Equal(lapsed(), []string{"silent"}) {
 		t.Fatalf("the courtesy clients are %q", lapsed())
 	}
 	s.want40(nfsstatus.ErrExpired, renew(idle.id))
-	if s.want40(nfsstatus.OK, renew(silent.id)); lapsed() != nil {
+	s.want40(nfsstatus.OK, renew(silent.id))
+	if lapsed() != nil {
 		t.Fatalf("the courtesy clients are %q after RENEW", lapsed())
 	}
 	s.want40(nfsstatus.ErrDenied, putfh(fh), reader.lockOp(2, other, "l", 0))
@@ -418,7 +426,8 @@ func TestV40Leases(t *testing.T) {
 
 func TestV40StartsOverAfterLosingLock(t *testing.T) {
 	s := newLeaderServer(t)
-	silent, other := s.newClient40("silent", 1), s.newClient40("other", 1)
+	silent := s.newClient40("silent", 1)
+	other := s.newClient40("other", 1)
 	fh, sid := silent.confirmed("o", "f", 3)
 	s.want40(nfsstatus.OK, putfh(fh), silent.lockOp(2, sid, "l", 0))
 	_, sid = other.confirmed("o", "f", 3)
@@ -459,10 +468,12 @@ func TestV40OwnerInUse(t *testing.T) {
 	c.confirmed("o", "f", 3)
 	s.want40(nfsstatus.ErrDelay, confirmClientID(early))
 	clone := func() { s.want40(nfsstatus.ErrDelay, setClientID("web", 2)) }
-	if s.pass40(DefaultLease, clone); s.p.DuplicateOwners() != nil {
+	s.pass40(DefaultLease, clone)
+	if s.p.DuplicateOwners() != nil {
 		t.Error("a machine that may have moved is reported")
 	}
-	if s.pass40(5*DefaultLease, func() { s.want40(nfsstatus.OK, renew(c.id)); clone() }); len(s.p.DuplicateOwners()) != 1 {
+	s.pass40(5*DefaultLease, func() { s.want40(nfsstatus.OK, renew(c.id)); clone() })
+	if len(s.p.DuplicateOwners()) != 1 {
 		t.Error("two running machines are not reported")
 	}
 	s.pass40(2*DefaultLease, func() {})
@@ -482,17 +493,20 @@ func TestV40IdleOwnersAreBounded(t *testing.T) {
 		return used()
 	}
 	full := come(0, 100)
-	if c.failOver(); come(100, 200) != full {
+	c.failOver()
+	if come(100, 200) != full {
 		t.Errorf("%d bytes after 100 owners, and %d after 200", full, used())
 	}
 	c.confirmed("1000", "f", 1) // it was dropped, and starts over
 	c.want40(nfsstatus.ErrBadSeqID, putfh(c.dir), c.openOp(0, "1199", "f", 1, 0, noCreate()))
 	c.apply(commandEntry(BudgetCommand(full)))
-	if c.want40(nfsstatus.OK, putfh(fh), closeOp40(2, busy)); used() > full/4 {
+	c.want40(nfsstatus.OK, putfh(fh), closeOp40(2, busy))
+	if used() > full/4 {
 		t.Errorf("%d bytes of a budget of %d are held", used(), full)
 	}
 	c.apply(commandEntry(ExpireCommand(locks.ClientID(c.id))))
-	if c.failOver(); used() != 0 {
+	c.failOver()
+	if used() != 0 {
 		t.Errorf("%d bytes are charged without any client", used())
 	}
 }
@@ -519,7 +533,8 @@ func TestV40StateidsAreSecret(t *testing.T) {
 	// A stateid confers nothing that the user and the export's rule do not.
 	c.auth.UID = 5
 	c.want40(nfsstatus.ErrAccess, putfh(fh), write(sid, 0, "x"))
-	c.auth.UID, c.rules[0].ReadOnly = 0, true
+	c.auth.UID = 0
+	c.rules[0].ReadOnly = true
 	c.want40(nfsstatus.ErrROFS, putfh(fh), write(sid, 0, "x"))
 	c.rules[0].Export++
 	c.want40(nfsstatus.ErrAccess, putfh(fh), read(sid, 0, 1))
@@ -546,7 +561,8 @@ func TestV40Differences(t *testing.T) {
 // TestV40RecallsDelegations has an NFSv4.0 client open a file that is delegated to another client.
 func TestV40RecallsDelegations(t *testing.T) {
 	s := newLeaderServer(t)
-	c, holder := s.newClient40("a", 1), s.newClient("b")
+	c := s.newClient40("a", 1)
+	holder := s.newClient("b")
 	fh := holder.create("f", "content")
 	s.delegate = true
 	given := openOf(holder.ok(putfh(c.dir), open("o", "f", 1|wantRead, 0, noCreate()))[1]).Delegation

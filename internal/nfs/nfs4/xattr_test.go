@@ -117,14 +117,16 @@ func TestXattrs(t *testing.T) {
 		for range d.Count(100, 4) {
 			names = append(names, d.String(100))
 		}
-		if eof = d.Bool(); st != nfsstatus.OK || d.Err() != nil || len(names) > 2 {
+		eof = d.Bool()
+		if st != nfsstatus.OK || d.Err() != nil || len(names) > 2 {
 			t.Fatalf("LISTXATTRS: %v, %v, %q", st, d.Err(), names)
 		}
 		if st, _ := (xattrCall{op: 75, name: names[len(names)-1]}).do(c, fh); st != nfsstatus.OK { // it must not shift the others
 			t.Errorf("REMOVEXATTR: %v", st)
 		}
 	}
-	if slices.Sort(names); !slices.Equal(names, []string{"a", "empty"}) {
+	slices.Sort(names)
+	if !slices.Equal(names, []string{"a", "empty"}) {
 		t.Errorf("listed are %q", names)
 	}
 	c.rules[0].ReadOnly = true

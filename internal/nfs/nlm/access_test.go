@@ -85,8 +85,12 @@ func TestAccess(t *testing.T) {
 			t.Run(fmt.Sprintf("%s/%s/%d", tc.name, ProcedureNames[r.proc], r.access), func(t *testing.T) {
 				s := newServer(t)
 				s.chmod(tc.mode)
-				s.auth.UID, s.auth.GID = tc.uid, tc.uid
-				s.rule.ReadOnly, s.rule.Squash, s.rule.AnonUID, s.rule.AnonGID = tc.ro, tc.squash, 65534, 65534
+				s.auth.UID = tc.uid
+				s.auth.GID = tc.uid
+				s.rule.ReadOnly = tc.ro
+				s.rule.Squash = tc.squash
+				s.rule.AnonUID = 65534
+				s.rule.AnonGID = 65534
 				if got := s.ask(r.proc, r.access); got != want {
 					t.Errorf("status %d, want %d", got, want)
 				}

@@ -127,7 +127,8 @@ func (s *server) run(c *Caller) (stop func()) {
 func TestGranted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
-		client, applied := s.newLockd(), make(chan byte, 1)
+		client := s.newLockd()
+		applied := make(chan byte, 1)
 		s.locks("a", 1, false)
 		s.locks("b", 4, true)
 		s.unlocks("a", 1)
@@ -162,7 +163,8 @@ func TestGranted(t *testing.T) {
 // A client that disappears while waiting does not block other clients.
 func TestVanishedWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, applied := newServer(t), make(chan byte, 1)
+		s := newServer(t)
+		applied := make(chan byte, 1)
 		ln := platformtest.Listen(s.ctx, t, "127.0.0.1:0")
 		port := ln.Addr().(*net.TCPAddr).AddrPort().Port()
 		if err := ln.Close(); err != nil {
@@ -268,7 +270,8 @@ func TestDeadWaiter(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newServer(t)
-				client, applied := s.newLockd(), make(chan byte, 4)
+				client := s.newLockd()
+				applied := make(chan byte, 4)
 				defer s.lead(client.port, applied)()
 				s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("dead", 1)}))
 				client.next(t) // there is a connection now
@@ -295,7 +298,8 @@ func TestDeadWaiter(t *testing.T) {
 func TestWaiterBehindFirewall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
-		client, applied := s.newLockd(), make(chan byte, 4)
+		client := s.newLockd()
+		applied := make(chan byte, 4)
 		defer s.lead(client.port, applied)()
 		client.dead.Store(true)
 		// contend lets the polling client wait, and another one ask once the lock is granted.

@@ -177,7 +177,7 @@ func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
 
 // onFile reports whether a synchronous procedure has a file handle.
 func onFile(proc uint32) bool {
-	return proc >= procTest && proc <= procUnlock || proc >= procShare && proc <= procNMLock
+	return (proc >= procTest && proc <= procUnlock) || (proc >= procShare && proc <= procNMLock)
 }
 
 // Target implements volume.Targeted.
@@ -194,7 +194,7 @@ func (p *Program) Target(req *volume.Request) volume.Target {
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
 	var a args
 	proc, _ := syncProc(req.Call.Proc)
-	if proc != procLock && proc != procNMLock && proc != procShare || !a.decode(proc, req.Call.Args) {
+	if (proc != procLock && proc != procNMLock && proc != procShare) || !a.decode(proc, req.Call.Args) {
 		return
 	}
 	c := call{p: p, tx: tx, req: req, proc: proc, a: a}
@@ -207,7 +207,8 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.In
 // Preview implements volume.Previewer.
 func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.Inode, denies bool)) {
 	c := call{p: p, tx: tx, req: req}
-	if c.proc, _ = syncProc(req.Call.Proc); c.proc != procShare || !c.a.decode(c.proc, req.Call.Args) {
+	c.proc, _ = syncProc(req.Call.Proc)
+	if c.proc != procShare || !c.a.decode(c.proc, req.Call.Args) {
 		return
 	}
 	if n, st := c.file(); st == granted && c.a.mode != 0 && c.a.mode <= locks.DenyBoth {
@@ -223,7 +224,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 		return rpc.Success
 	case proc == procFreeAll:
 		return p.freeAll(tx, req)
-	case proc > procUnlock && proc < procShare || proc > procNMLock:
+	case (proc > procUnlock && proc < procShare) || proc > procNMLock:
 		return rpc.ProcUnavail
 	}
 	c := call{p: p, tx: tx, req: req, proc: proc, e: reply}
@@ -313,7 +314,8 @@ func (c *call) file() (*schema.Inode, status) {
 	case procLock, procNMLock:
 		read, write = !c.a.exclusive, c.a.exclusive
 	case procShare:
-		read, write = c.a.access&locks.AccessRead != 0, c.a.access&locks.AccessWrite != 0
+		read = c.a.access&locks.AccessRead != 0
+		write = c.a.access&locks.AccessWrite != 0
 		if c.a.mode, ok = locks.PermittedDeny(c.a.mode, rule.ReadOnly); !ok {
 			return nil, readOnlyFS
 		}
@@ -338,7 +340,8 @@ func (c *call) lock() status {
 	if st != granted || c.tx.ReadOnly() {
 		return max(st, denied)
 	}
-	l, reclaims := c.a.lock(address(c.req), n.Ino), c.reclaims(n)
+	l := c.a.lock(address(c.req), n.Ino)
+	reclaims := c.reclaims(n)
 	if !reclaims && c.tx.Grace.DefersLock(n, l.Write) {
 		return deniedGrace
 	}

@@ -58,7 +58,7 @@ func TestChanges(t *testing.T) {
 			s.v.View(func(tx *volume.Tx) {
 				s.p.Changes(tx, &volume.Request{Rules: []exportfs.Rule{s.rule}, Call: rpc.Call{Proc: proc, Args: lock}}, func(n *schema.Inode) { files = append(files, n.Ino) })
 			})
-			if len(files) > 0 != changes || changes && files[0] != s.ino() {
+			if len(files) > 0 != changes || (changes && files[0] != s.ino()) {
 				t.Errorf("procedure %d, exclusive %v: changes %v", proc, exclusive, files)
 			}
 		}
@@ -116,19 +116,22 @@ func TestReleasePermissions(t *testing.T) {
 	root, user, rule := s.client, netip.MustParseAddrPort("127.0.0.1:40000"), s.rule
 	none := exportfs.Rule{Export: exportfs.ID("/other")}
 	wantStat(t, "root's lock", s.locks("a", 1, false), nlm.NLM4_GRANTED)
-	s.client, s.rule = user, none
+	s.client = user
+	s.rule = none
 	wantStat(t, "unlock by a user", s.unlocks("a", 1), nlm.NLM4_FAILED)
 	cancel := encode(t, &nlm.Nlm4Cancargs{Cookie: []byte("cookie"), Exclusive: true, Alock: s.lock("a", 1)})
 	wantStat(t, "cancel by a user", s.result(s.read(procCancel, cancel)), nlm.NLM4_FAILED)
 	notice := encode(t, &nlm.Nlm4Notify{Name: "a", State: 5})
 	s.log(rpc.ProgNLM, Version, procFreeAll, notice)
 	s.log(rpc.ProgNSM, MonitorVersion, procNotify, notice)
-	s.client, s.rule = root, rule
+	s.client = root
+	s.rule = rule
 	wantStat(t, "after all this, by another", s.locks("b", 1, false), nlm.NLM4_DENIED)
 	s.client = user
 	wantStat(t, "unlock by an authorized user", s.unlocks("a", 1), nlm.NLM4_GRANTED)
 	wantStat(t, "lock anew", s.locks("a", 1, false), nlm.NLM4_GRANTED)
-	s.client, s.rule = root, none
+	s.client = root
+	s.rule = none
 	wantStat(t, "unlock by root", s.unlocks("a", 1), nlm.NLM4_GRANTED)
 	s.rule = rule
 	wantStat(t, "by another", s.locks("b", 1, false), nlm.NLM4_GRANTED)

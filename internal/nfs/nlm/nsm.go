@@ -79,7 +79,7 @@ func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rp
 // reservations carry no state number.
 func (m *Monitor) NeedsLogging(v *volume.Volume, req *volume.Request) bool {
 	n, ok := decodeNotice(req.Call.Args)
-	if !ok || req.Call.Proc != procNotify && req.Call.Proc != procFreeAll {
+	if !ok || (req.Call.Proc != procNotify && req.Call.Proc != procFreeAll) {
 		return false
 	}
 	if req.Call.Proc == procFreeAll {
@@ -90,7 +90,7 @@ func (m *Monitor) NeedsLogging(v *volume.Volume, req *volume.Request) bool {
 	if !locks && !shares {
 		m.record(address(req), n)
 	}
-	return locks || shares && !m.isDuplicate(address(req), n)
+	return locks || (shares && !m.isDuplicate(address(req), n))
 }
 
 // record remembers a notification that needs no further action.
@@ -133,7 +133,8 @@ func NotifyRestart(ctx context.Context, from []netip.Addr, client netip.Addr, na
 			e.Uint32(state)
 			_, err = rpc.UDPCall{From: r.from, To: netip.AddrPortFrom(client, port), Prog: rpc.ProgNSM, Vers: MonitorVersion, Proc: procNotify, Args: e.Bytes()}.Do(ctx)
 		}
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			errs = append(errs, fmt.Errorf("notify the status monitor of %s: %w", client, err))
 		}
 	}

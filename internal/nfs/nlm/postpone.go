@@ -19,7 +19,7 @@ func (p *Program) Writes(*volume.Request) bool { return false }
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	var a args
 	proc, message := syncProc(req.Call.Proc)
-	if message || proc == procFreeAll || proc >= procTestRes && proc <= procGrantedRes || !a.decode(proc, req.Call.Args) || a.reclaim {
+	if message || proc == procFreeAll || (proc >= procTestRes && proc <= procGrantedRes) || !a.decode(proc, req.Call.Args) || a.reclaim {
 		return false
 	}
 	reply.Opaque(a.cookie)

@@ -41,7 +41,8 @@ func HasValidHandle(v *volume.Volume, c *rpc.Call) (valid bool) {
 	if c.Prog != rpc.ProgNLM || c.Vers != Version || !onFile(proc) || !a.decode(proc, c.Args) {
 		return false
 	}
-	if v.View(func(tx *volume.Tx) { valid = a.validHandle(tx) }); !valid && v.Predecessor() != nil {
+	v.View(func(tx *volume.Tx) { valid = a.validHandle(tx) })
+	if !valid && v.Predecessor() != nil {
 		own, _ := v.Translate(a.handle) // the client retransmits after an error
 		v.Peek(func(tx *volume.Tx) {    // the handle of an export's directory is too easy to guess
 			h, errno := tx.Handles().Decode(own)
@@ -59,7 +60,7 @@ func (a *args) validHandle(tx *volume.Tx) bool {
 
 // ReportsRestart reports whether a call is SM_NOTIFY or NLM_FREE_ALL.
 func ReportsRestart(c *rpc.Call) bool {
-	return c.Prog == rpc.ProgNSM && c.Proc == procNotify || c.Prog == rpc.ProgNLM && c.Proc == procFreeAll
+	return (c.Prog == rpc.ProgNSM && c.Proc == procNotify) || (c.Prog == rpc.ProgNLM && c.Proc == procFreeAll)
 }
 
 // udpCall returns a call to the UDP port of a client's lock manager. The port and any failure to
@@ -74,7 +75,8 @@ func (c *Caller) udpCall(ctx context.Context, r route, proc uint32, args []byte)
 		probe, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
 		p.udpPort, p.udpErr = portmap.LookupUDP(probe, r.from, netip.AddrPortFrom(r.to, c.cfg.MapperPort), rpc.ProgNLM, Version)
-		if p.udpUntil = time.Now().Add(portTTL); p.udpErr != nil {
+		p.udpUntil = time.Now().Add(portTTL)
+		if p.udpErr != nil {
 			p.udpUntil = time.Now().Add(probeTimeout)
 		}
 	}
@@ -107,6 +109,7 @@ func (c *Caller) grantUDP(ctx, reach context.Context, r route, args []byte) outc
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	call.Proc, call.Args = procGranted, args
+	call.Proc = procGranted
+	call.Args = args
 	return outcomeOf(call.Do(ctx))
 }

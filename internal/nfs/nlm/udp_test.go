@@ -100,7 +100,8 @@ func TestForgedFreeAll(t *testing.T) {
 func TestCallbacksFallBackToUDP(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
-		client, applied := s.newLockd(), make(chan byte, 1)
+		client := s.newLockd()
+		applied := make(chan byte, 1)
 		conn, err := platform.From(s.ctx).ListenUDP(s.ctx, "udp4", fmt.Sprint("127.0.0.1:", client.port), net.ListenConfig{})
 		if err != nil {
 			t.Fatal(err)
@@ -116,7 +117,8 @@ func TestCallbacksFallBackToUDP(t *testing.T) {
 					return
 				}
 				var e xdr.Encoder
-				if rpc.AppendAccepted(&e, call.XID, rpc.Success); call.Prog == rpc.ProgPortmap {
+				rpc.AppendAccepted(&e, call.XID, rpc.Success)
+				if call.Prog == rpc.ProgPortmap {
 					e.Uint32(uint32(client.port))
 				} else if call.Proc != procNull {
 					client.calls <- call

@@ -244,7 +244,8 @@ func (s *Server) reconcile(ctx context.Context) (done bool) {
 		status[ip] = err
 	}
 	s.mu.Lock()
-	s.status, s.occupied = status, s.registrar.occupied
+	s.status = status
+	s.occupied = s.registrar.occupied
 	s.mu.Unlock()
 	return done && err == nil
 }

@@ -102,7 +102,7 @@ func answer(q *request) ([]byte, error) {
 		rpc.AppendAccepted(e, c.XID, rpc.ProgMismatch)
 		e.Uint32(low)
 		e.Uint32(versRPCBind4)
-	case q.proto == protoUDP && (c.Proc == procCallit || c.Vers == versRPCBind4 && c.Proc == procIndirect):
+	case q.proto == protoUDP && (c.Proc == procCallit || (c.Vers == versRPCBind4 && c.Proc == procIndirect)):
 		return nil, nil // these procedures send no reply on error (RFC 1833 section 2.2.1)
 	default:
 		rpc.AppendAccepted(e, c.XID, rpc.Success)
@@ -132,7 +132,9 @@ func portmapper(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 	case procSet, procUnset:
 		e.Bool(false)
 	case procGet:
-		prog, vers, proto := d.Uint32(), d.Uint32(), d.Uint32()
+		prog := d.Uint32()
+		vers := d.Uint32()
+		proto := d.Uint32()
 		d.Uint32() // port, ignored
 		if d.Err() != nil {
 			return rpc.GarbageArgs
@@ -178,7 +180,9 @@ func rpcbind(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 		return rpc.ProcUnavail
 	}
 	d := xdr.NewDecoder(c.Args)
-	prog, vers, transport := d.Uint32(), d.Uint32(), d.String(maxString)
+	prog := d.Uint32()
+	vers := d.Uint32()
+	transport := d.String(maxString)
 	d.Opaque(maxString) // address
 	d.Opaque(maxString) // owner
 	if d.Err() != nil {
@@ -189,7 +193,7 @@ func rpcbind(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 		return rpc.Success
 	}
 	found, exact := find(q.entries, prog, vers, transportOf(transport, q))
-	if found.port == 0 || c.Proc == procGetVersAddr && !exact {
+	if found.port == 0 || (c.Proc == procGetVersAddr && !exact) {
 		e.String("")
 		return rpc.Success
 	}

@@ -132,7 +132,10 @@ func TestDump(t *testing.T) {
 	}
 	n := 0
 	for d.Bool() {
-		prog, vers, id, addr := d.Uint32(), d.Uint32(), d.String(10), d.String(100)
+		prog := d.Uint32()
+		vers := d.Uint32()
+		id := d.String(10)
+		addr := d.String(100)
 		d.String(100)
 		if n == 0 && (prog != rpc.ProgNFS || vers != 3 || id != "tcp6" || addr != "fd00::64.8.1") {
 			t.Errorf("%d, %d, %s, %s", prog, vers, id, addr)

@@ -57,7 +57,8 @@ func family(network string, ip netip.Addr) string {
 func (s *Server) answerUDP(conn platform.UDPConn, bound netip.Addr, d inbound.Datagram) {
 	local, control := bound, []byte(nil)
 	if bound.IsUnspecified() {
-		if local, control = destinationAddress(d.Control); !local.IsValid() {
+		local, control = destinationAddress(d.Control)
+		if !local.IsValid() {
 			return
 		}
 	}

@@ -104,7 +104,7 @@ func firstEndingAt(locks []span, at uint64) int {
 func (s *Set[O]) Conflict(owner O, r Range, write bool) (Lock[O], bool) {
 	first := s.exclusive.first(owner, r.Start)
 	if write {
-		if l := s.shared.first(owner, r.Start); first == nil || l != nil && s.shared.order(l.Start, l.Owner, first) < 0 {
+		if l := s.shared.first(owner, r.Start); first == nil || (l != nil && s.shared.order(l.Start, l.Owner, first) < 0) {
 			first = l
 		}
 	}
@@ -135,7 +135,8 @@ type Changes[O comparable] struct {
 func (c *Changes[O]) Reset() {
 	clear(c.Removed)
 	clear(c.Added)
-	c.Removed, c.Added = c.Removed[:0], c.Added[:0]
+	c.Removed = c.Removed[:0]
+	c.Added = c.Added[:0]
 }
 
 // Lock gives owner a lock on r, replacing the owner's existing locks in that range. The caller must
@@ -155,7 +156,8 @@ func (s *Set[O]) Lock(owner O, r Range, write bool, ch *Changes[O]) {
 	for ; hi < len(locks) && (r.End == EOF || locks[hi].Start <= r.End+1); hi++ {
 		l := locks[hi]
 		if l.write == write {
-			merged.Start, merged.End = min(merged.Start, l.Start), max(merged.End, l.End)
+			merged.Start = min(merged.Start, l.Start)
+			merged.End = max(merged.End, l.End)
 			continue
 		}
 		if l.Start < r.Start {
@@ -163,7 +165,8 @@ func (s *Set[O]) Lock(owner O, r Range, write bool, ch *Changes[O]) {
 			n++
 		}
 		if l.End > r.End {
-			tail, hasTail = span{Range{max(l.Start, r.End+1), l.End}, l.write}, true
+			tail = span{Range{max(l.Start, r.End+1), l.End}, l.write}
+			hasTail = true
 		}
 	}
 	put[n] = merged
@@ -240,7 +243,9 @@ func (s *Set[O]) replace(owner O, lo, hi int, put []span, ch *Changes[O]) {
 		old, put, lo = old[1:], put[1:], lo+1
 	}
 	for len(old) > 0 && len(put) > 0 && old[len(old)-1] == put[len(put)-1] {
-		old, put, hi = old[:len(old)-1], put[:len(put)-1], hi-1
+		old = old[:len(old)-1]
+		put = put[:len(put)-1]
+		hi = hi - 1
 	}
 	for _, l := range old {
 		s.treeFor(l.write).remove(l.Start, owner)

@@ -121,7 +121,8 @@ func (n *node[O]) level() int8 {
 // update recomputes n's height, far and other from its children.
 func (n *node[O]) update() {
 	n.height = 1 + max(n.left.level(), n.right.level())
-	n.far, n.other = n, nil
+	n.far = n
+	n.other = nil
 	for _, side := range [...]*node[O]{n.left, n.right} {
 		if side != nil {
 			n.consider(side.far)

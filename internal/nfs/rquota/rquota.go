@@ -78,7 +78,8 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 	case procNull:
 	case procGetQuota, procGetActiveQuota:
 		d := xdr.NewDecoder(req.Call.Args)
-		dir, kind := d.String(maxPathBytes), uint32(typeUser)
+		dir := d.String(maxPathBytes)
+		kind := uint32(typeUser)
 		if p.Version == ExtendedVersion {
 			kind = d.Uint32()
 		}
@@ -87,7 +88,8 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 			return rpc.GarbageArgs
 		}
 		u, status := get(tx, req, dir, kind, id)
-		if reply.Uint32(status); status == statusOK {
+		reply.Uint32(status)
+		if status == statusOK {
 			appendQuota(reply, u)
 		}
 	case procSetQuota, procSetActiveQuota:
@@ -102,7 +104,7 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (u schema.OwnerUsage, status uint32) {
 	x, ok := exportOf(tx.Exports(), dir)
 	listed, admitted := req.Listed(x.ID)
-	if !ok || !admitted || kind != typeUser && kind != typeGroup {
+	if !ok || !admitted || (kind != typeUser && kind != typeGroup) {
 		return u, statusNoQuota // as for a path that does not exist
 	}
 	rule, protected := req.Apply(listed)
@@ -110,9 +112,10 @@ func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (u sch
 		return u, statusDenied
 	}
 	// Callers that ask about themselves get the figures of the identity that their files have.
-	cred, claimed := req.Cred(rule), &req.Call.Auth
+	cred := req.Cred(rule)
+	claimed := &req.Call.Auth
 	switch named := claimed.Flavor == rpc.AuthSys; {
-	case kind == typeUser && (id == cred.UID || named && id == claimed.UID):
+	case kind == typeUser && (id == cred.UID || (named && id == claimed.UID)):
 		return tx.OwnerUsage(x, schema.User, cred.UID), statusOK
 	case kind == typeGroup && named && id == claimed.GID:
 		return tx.OwnerUsage(x, schema.Group, cred.GID), statusOK

@@ -93,7 +93,7 @@ func TestAccess(t *testing.T) {
 	} {
 		auth := rpc.Auth{Flavor: rpc.AuthSys, UID: tc.uid, GID: 100, Groups: []uint32{101}}
 		got := call(v, rpc.Call{Vers: ExtendedVersion, Proc: procGetQuota, Auth: auth, Args: arguments(tc.path, tc.kind, tc.id)}, tc.squash)
-		if got[0] != tc.status || tc.status == statusOK && got[6] != tc.files {
+		if got[0] != tc.status || (tc.status == statusOK && got[6] != tc.files) {
 			t.Errorf("%s: got %v, want status %d and a limit of %d files", tc.name, got, tc.status, tc.files)
 		}
 	}

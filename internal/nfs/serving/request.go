@@ -152,18 +152,21 @@ func (s *Server) Step(r *Request, d Driver) gateway.Wait {
 
 // admit resolves a request's users and groups, and directs it to the log or to the local state.
 func (s *Server) admit(r *Request, d Driver) gateway.Wait {
-	if r.Impatient = r.lookups == maxLookups; r.PendingLookup != nil && !r.Impatient {
+	r.Impatient = r.lookups == maxLookups
+	if r.PendingLookup != nil && !r.Impatient {
 		return r.awaitIdentities()
 	}
 	if !r.Mutates || r.Bypass {
 		r.stage = reading
 		return gateway.AwaitSlots
 	}
-	if r.stage = proposing; !r.begun {
+	r.stage = proposing
+	if !r.begun {
 		r.begun = true
 		d.Begin()
 	}
-	if r.Conflict = s.gate.Conflict(&r.Request); r.Conflict != nil {
+	r.Conflict = s.gate.Conflict(&r.Request)
+	if r.Conflict != nil {
 		return gateway.AwaitDelegations
 	}
 	return gateway.Proceed
@@ -223,7 +226,8 @@ func (s *Server) read(r *Request, d Driver) gateway.Wait {
 		r.stage = replying
 		return gateway.Proceed
 	case errors.Is(err, gateway.ErrDamaged):
-		r.deferred, r.Damage = true, err
+		r.deferred = true
+		r.Damage = err
 		if r.FaultyBlocks() != nil && r.repairs < maxRepairs {
 			s.releaseSlots(r)
 			r.stage = repairing
@@ -244,7 +248,8 @@ func (s *Server) read(r *Request, d Driver) gateway.Wait {
 
 // afterRepair decides whether to repeat a read or to send its error.
 func (r *Request) afterRepair(d Driver) gateway.Wait {
-	switch r.stage = reading; {
+	r.stage = reading
+	switch {
 	case r.RepairErr == nil:
 		r.repairs++
 	case errors.Is(r.RepairErr, filedata.ErrBlockLost) && d.IsServing():

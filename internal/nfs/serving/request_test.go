@@ -92,14 +92,16 @@ func TestRefusedRequests(t *testing.T) {
 				d.happen(tt.before...)
 				d.expect("begin, "+kind, tt.first)
 				d.happen(tt.between...)
-				d.conn.ended, d.err = tt.ended, nil
+				d.conn.ended = tt.ended
+				d.err = nil
 				d.expect(tt.calls, tt.second)
 			})
 		}
 		d := newDriver(t, gateway.ErrNotServing)
 		d.Mutates = kind == "propose"
 		d.happen(core.LeaderLost)
-		if d.expect("begin, "+kind+", done", gateway.Finished); d.conn.ended {
+		d.expect("begin, "+kind+", done", gateway.Finished)
+		if d.conn.ended {
 			t.Error("the connection was reset before the address was released")
 		}
 	}
@@ -109,14 +111,18 @@ func TestRefusedRequests(t *testing.T) {
 func TestRequestTooLargeForTheLog(t *testing.T) {
 	d := newDriver(t, errors.Join(gateway.ErrNotServing, replica.ErrTooLarge))
 	d.Mutates = true
-	if d.expect("begin, propose, done", gateway.Finished); !d.conn.ended {
+	d.expect("begin, propose, done", gateway.Finished)
+	if !d.conn.ended {
 		t.Error("the connection was not reset")
 	}
 }
 
 func TestWaitsOfAnOpen(t *testing.T) {
 	d := newDriver(t, gateway.AwaitOpens)
-	d.Mutates, d.Bypass, d.PendingLookup, d.conflict = true, true, make(chan struct{}), &nfs4.Conflict{}
+	d.Mutates = true
+	d.Bypass = true
+	d.PendingLookup = make(chan struct{})
+	d.conflict = &nfs4.Conflict{}
 	d.expect("", gateway.AwaitIdentities)
 	for range maxLookups - 1 {
 		d.expect("resolve", gateway.AwaitIdentities)

@@ -97,7 +97,8 @@ func (s *Server) Event(e core.Event) {
 	}
 	switch e.Kind {
 	case core.LeaderReady:
-		s.term, s.lapsed = e.Term, false
+		s.term = e.Term
+		s.lapsed = false
 		s.host.Prepare(e.Term)
 	case core.LeaderLost:
 		s.follow()
@@ -141,7 +142,8 @@ func (s *Server) follow() {
 		return
 	}
 	led := s.leads
-	s.term, s.leads = 0, false
+	s.term = 0
+	s.leads = false
 	s.updatePhase()
 	s.host.StopLeading()
 	if !led {

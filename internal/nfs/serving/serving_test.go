@@ -76,8 +76,10 @@ func event(kind core.EventKind, term uint64) func(*fake) {
 }
 
 func TestLeadership(t *testing.T) {
-	ready, lost := event(core.LeaderReady, 5), event(core.LeaderLost, 5)
-	lapsed, regained := event(core.LeaseLapsed, 5), event(core.LeaseRegained, 5)
+	ready := event(core.LeaderReady, 5)
+	lost := event(core.LeaderLost, 5)
+	lapsed := event(core.LeaseLapsed, 5)
+	regained := event(core.LeaseRegained, 5)
 	slow := func(f *fake) { f.prepares = false }
 	prepared := func(f *fake) { f.server.Prepared(5, nil) }
 	const begins = "gateway leads in 5, serving, lead, take"

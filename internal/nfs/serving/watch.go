@@ -124,7 +124,8 @@ func (w *Watch) Sample(now int64, able, queued bool) Stall {
 		w.ableSince = now
 	}
 	if ended != w.completed || s.Waiting == 0 || !able {
-		w.completed, w.lastProgress = ended, now
+		w.completed = ended
+		w.lastProgress = now
 	}
 	s.NoProgress = time.Duration(now - max(oldest, w.ableSince, w.lastProgress))
 	if s.NoProgress < NoProgressTimeout {

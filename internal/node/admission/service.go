@@ -99,7 +99,8 @@ func (o *Service) Admit(ctx context.Context, r *join.Request) (*join.Response, e
 		Token: t.ID, Hash: t.Hash(),
 		Node: cluster.Node{Name: r.Name, Peer: r.Peer, Zone: r.Zone, Release: r.Release, MaxVersion: r.MaxVersion, Serial: serial},
 	}})
-	if err = cmp.Or(err, result.Err()); err != nil {
+	err = cmp.Or(err, result.Err())
+	if err != nil {
 		return nil, err
 	}
 	cert, err := o.sign(r.CSR, result.Number, r.Name)
@@ -254,7 +255,8 @@ func (o *Service) Token(ctx context.Context, by string, r api.TokenRequest) (api
 	token := &cluster.Token{ID: t.ID, Hash: t.Hash(), Role: cluster.Role(r.Role), Expires: expires, Replaces: r.Replaces, Issuer: r.Issuer}
 	token.IfLost = r.Replaces != "" && !r.Force && s.Version >= clusterversion.ReplaceIfLost
 	result, err := o.cluster.Do(ctx, by, cluster.Command{AddToken: token})
-	if err = cmp.Or(err, result.Err()); err != nil {
+	err = cmp.Or(err, result.Err())
+	if err != nil {
 		return api.TokenResult{}, err
 	}
 	return api.TokenResult{ID: t.ID, Token: t.String(), Expires: expires, Address: o.id.PeerAddress}, nil

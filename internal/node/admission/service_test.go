@@ -51,7 +51,7 @@ func TestWitnessUse(t *testing.T) {
 				s.Volumes = []cluster.Volume{{ID: 1, Spec: *tt.volume}}
 			}
 			err := checkWitnessUseful(s, now)
-			if tt.refused == "" && err != nil || tt.refused != "" && (err == nil || !strings.Contains(err.Error(), tt.refused)) {
+			if (tt.refused == "" && err != nil) || (tt.refused != "" && (err == nil || !strings.Contains(err.Error(), tt.refused))) {
 				t.Errorf("error %v, want %q", err, tt.refused)
 			}
 		})

@@ -8,7 +8,8 @@ import (
 )
 
 func TestEncrypted(t *testing.T) {
-	sys, devices := t.TempDir(), map[string]string{}
+	sys := t.TempDir()
+	devices := map[string]string{}
 	// add creates a device with one file, on top of other devices.
 	add := func(path, file, text string, slaves ...string) {
 		dir := filepath.Join(sys, "devices", path)
@@ -49,7 +50,7 @@ func TestEncrypted(t *testing.T) {
 			if got := (Disk{device: devices[name]}).Encrypted(); got != want {
 				t.Errorf("%s: %s, want %s", name, got, want)
 			}
-			if got := (Disk{devices[name], true}).Encrypted(); (got == "yes") != (want == "yes") || got != "yes" && got != "declared" {
+			if got := (Disk{devices[name], true}).Encrypted(); (got == "yes") != (want == "yes") || (got != "yes" && got != "declared") {
 				t.Errorf("%s with a declaration: %s", name, got)
 			}
 		}

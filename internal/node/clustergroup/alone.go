@@ -78,7 +78,7 @@ func (g *Member) forceQuorum(sm durable.StateMachine, meta durable.MetaStore, me
 
 // Refuses reports whether a peer is denied access.
 func (g *Member) Refuses(p identity.Peer) bool {
-	return g.aloneDecision.Load() != nil && p.Node != 0 && p.Node != g.cfg.Identity.Node || g.State().IsRevoked(p.Node, p.Serial)
+	return (g.aloneDecision.Load() != nil && p.Node != 0 && p.Node != g.cfg.Identity.Node) || g.State().IsRevoked(p.Node, p.Serial)
 }
 
 // finishAlone proposes the command that abandons the other nodes, and then clears the decision.
@@ -93,7 +93,8 @@ func (g *Member) finishAlone(ctx context.Context, a *aloneDecision) error {
 			}
 		}
 		res, err := g.Propose(ctx, cluster.Command{ID: a.ID, By: a.By, Recover: &r})
-		if err = errors.Join(err, res.Err()); err != nil {
+		err = errors.Join(err, res.Err())
+		if err != nil {
 			return fmt.Errorf("abandon the other nodes: %w", err)
 		}
 	}

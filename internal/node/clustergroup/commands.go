@@ -59,7 +59,8 @@ func (c *commands) applied(id string, result cluster.Result, known bool) {
 	if wait.Ended(cmd.done) {
 		return
 	}
-	cmd.result, cmd.known = result, known
+	cmd.result = result
+	cmd.known = known
 	close(cmd.done)
 	c.recent = append(c.recent, id)
 	if len(c.recent) > commandsKept {

@@ -16,12 +16,14 @@ func TestCommandsTakeEffectOnce(t *testing.T) {
 		t.Fatalf("to be proposed: %v, then %v", first, again)
 	}
 	c.abandon()
-	if <-cmd.done; cmd.known {
+	<-cmd.done
+	if cmd.known {
 		t.Error("a command whose leader was lost has a result")
 	}
 	c.applied("x", cluster.Result{Index: 7}, true) // by another leader
 	cmd, first = c.begin("x")
-	if <-cmd.done; first || !cmd.known || cmd.result.Index != 7 {
+	<-cmd.done
+	if first || !cmd.known || cmd.result.Index != 7 {
 		t.Errorf("the next leader would propose it again: %v, %+v", first, cmd)
 	}
 	c.drop("x")

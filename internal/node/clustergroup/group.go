@@ -215,7 +215,7 @@ func (g *Member) ServingTerm() uint64 {
 // Leaderless returns how long this node has been without a known leader that has a majority.
 func (g *Member) Leaderless() time.Duration {
 	st := g.replica.Status()
-	return g.leaderless.Observe(st.Leader == 0 || st.Role == core.RoleLeader && !st.Serving)
+	return g.leaderless.Observe(st.Leader == 0 || (st.Role == core.RoleLeader && !st.Serving))
 }
 
 // Close stops this node's member.

@@ -51,7 +51,8 @@ func (g *Member) reconcileOnce(ctx context.Context) error {
 	for _, cmd := range g.State().Plan(durable.NodesOf(g.replica.Voters())) {
 		cmd.By = "cluster"
 		r, err := g.Propose(ctx, cmd)
-		if err = cmp.Or(err, r.Err()); err != nil {
+		err = cmp.Or(err, r.Err())
+		if err != nil {
 			return err
 		}
 	}

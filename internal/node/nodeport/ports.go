@@ -69,7 +69,9 @@ func New(c Config) *Ports {
 // Serve accepts a volume's clients at a port on this node's own addresses until ctx is done. It
 // forwards the clients if the volume is served elsewhere.
 func (p *Ports) Serve(ctx context.Context, port uint16, c forward.ProxyConfig) {
-	c.Dial, c.Balancers, c.MaxConns = p.cfg.Dial, p.cfg.Balancers, p.cfg.MaxConns
+	c.Dial = p.cfg.Dial
+	c.Balancers = p.cfg.Balancers
+	c.MaxConns = p.cfg.MaxConns
 	proxy := forward.NewProxy(c)
 	var work sync.WaitGroup
 	defer work.Wait()
@@ -187,7 +189,8 @@ const listenRetry = time.Second
 func (p *Ports) count(volume uint64, delta int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.listenerCount[volume] += delta; p.listenerCount[volume] == 0 {
+	p.listenerCount[volume] += delta
+	if p.listenerCount[volume] == 0 {
 		delete(p.listenerCount, volume)
 	}
 }

@@ -38,7 +38,7 @@ func (p *plan) best(v *cluster.Volume) (best, own *api.LastCopy) {
 		if c.ID == p.status.ID {
 			own = c
 		}
-		if best == nil || c.Newer(best) || c.ID == p.status.ID && !best.Newer(c) {
+		if best == nil || c.Newer(best) || (c.ID == p.status.ID && !best.Newer(c)) {
 			best = c
 		}
 	}
@@ -61,7 +61,7 @@ func (p *plan) continueVolumes(only string) {
 	for i := range p.state.Volumes {
 		v := &p.state.Volumes[i]
 		name := v.Spec.Name
-		if s := p.status.Volume(name); only != "" && name != only || !backing.Of(&v.Spec).Replicated() || s == nil || report.IsServed(s) {
+		if s := p.status.Volume(name); (only != "" && name != only) || !backing.Of(&v.Spec).Replicated() || s == nil || report.IsServed(s) {
 			continue
 		}
 		best, _ := p.best(v)
@@ -195,6 +195,8 @@ func (p *plan) checkPair(own []api.Fault) {
 // newPlan returns an empty plan. copies lists the remaining replicas.
 func newPlan(state *cluster.State, status *api.Status, copies []api.LastCopy) *plan {
 	p := &plan{state: state, status: status, copies: copies}
-	p.Cluster, p.Abandoned, p.Volumes = state.Name, []string{}, []api.LastCopy{}
+	p.Cluster = state.Name
+	p.Abandoned = []string{}
+	p.Volumes = []api.LastCopy{}
 	return p
 }

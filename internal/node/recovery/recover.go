@@ -129,14 +129,14 @@ func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool,
 		between := s.Quorum.Leaderless > 0 && s.Quorum.Leaderless < longestElection
 		for i := range s.Volumes {
 			v := &s.Volumes[i]
-			between = between || !report.IsServed(v) && v.UnservedFor > 0 && v.UnservedFor < longestElection
+			between = between || (!report.IsServed(v) && v.UnservedFor > 0 && v.UnservedFor < longestElection)
 			// Followers briefly remember a leader that is gone.
 			secondhand := v.Leader != "" && v.Role != core.RoleLeader.String()
-			between = between || secondhand && time.Since(began) < longestElection
+			between = between || (secondhand && time.Since(began) < longestElection)
 		}
 		for i := range s.Nodes {
 			// Its connections show in a moment whether the node is slow or has just failed.
-			between = between || s.Nodes[i].Slow() && time.Since(began) < api.ConnectionLinger
+			between = between || (s.Nodes[i].Slow() && time.Since(began) < api.ConnectionLinger)
 		}
 		if !between {
 			return s, s.Quorum.Leaderless > 0, nil
@@ -209,7 +209,8 @@ func (r *Recoverer) proposeRecovery(ctx context.Context, by string, volumes []ap
 		c := cluster.Recover{On: on}
 		c.Volumes, c.Whole = groupsOf(copies)
 		res, err := r.cfg.Cluster.Do(ctx, by, cluster.Command{Recover: &c})
-		if err = errors.Join(err, res.Err()); err != nil {
+		err = errors.Join(err, res.Err())
+		if err != nil {
 			return err
 		}
 	}

@@ -52,10 +52,14 @@ func newWorld(t *testing.T) *world {
 // has brings a node up with a replica of the volume.
 func (w *world) has(node uint64, c api.LastCopy) {
 	n := &w.status.Nodes[node-1]
-	if n.State = api.NodeAnswers; node == 1 {
+	n.State = api.NodeAnswers
+	if node == 1 {
 		n.State = api.NodeSelf
 	}
-	c.Volume, c.Group, c.ID, c.Node = "main", volumeID, node, n.Name
+	c.Volume = "main"
+	c.Group = volumeID
+	c.ID = node
+	c.Node = n.Name
 	w.copies[node] = c
 }
 
@@ -108,7 +112,8 @@ func TestRecover(t *testing.T) {
 	defer listener.Close()
 
 	const alone = "alone: [5], whole []"
-	do, force := api.RecoverRequest{Do: true}, api.RecoverRequest{Do: true, Force: true}
+	do := api.RecoverRequest{Do: true}
+	force := api.RecoverRequest{Do: true, Force: true}
 	led := func(w *world) { w.status.Quorum.Leaderless = 0 }
 	served := func(w *world) { w.status.Volumes[0] = api.VolumeStatus{Name: "main", Leader: "b", Role: "follower"} }
 	copyAt := func(node uint64, c api.LastCopy) func(*world) { return func(w *world) { w.has(node, c) } }
@@ -143,7 +148,8 @@ func TestRecover(t *testing.T) {
 		}}},
 		{name: "an election succeeds", request: force, setup: setup{func(w *world) {
 			w.elapsed = func(d time.Duration) {
-				if w.status.Quorum.Leaderless = time.Millisecond + d; d > lostAfter/2 {
+				w.status.Quorum.Leaderless = time.Millisecond + d
+				if d > lostAfter/2 {
 					led(w)
 					served(w)
 				}
@@ -206,7 +212,7 @@ func TestRecover(t *testing.T) {
 					f(w)
 				}
 				plan, err := w.recover(platform.With(t.Context(), platform.OS), tt.request)
-				if (err == nil) != (tt.refusal == "") || err != nil && !strings.Contains(err.Error(), tt.refusal) {
+				if (err == nil) != (tt.refusal == "") || (err != nil && !strings.Contains(err.Error(), tt.refusal)) {
 					t.Errorf("the error is %v, want %q", err, tt.refusal)
 				}
 				if got := strings.Join(w.changes, "; "); got != tt.change {

@@ -29,7 +29,9 @@ func (a *acks) record(now int64, index, last uint64) {
 	}
 	a.index = index
 	if index >= a.goal {
-		a.caughtUpAt, a.goal, a.goalAt = a.goalAt, last, now
+		a.caughtUpAt = a.goalAt
+		a.goal = last
+		a.goalAt = now
 	}
 	if index >= last {
 		a.caughtUpAt = now

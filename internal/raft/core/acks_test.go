@@ -14,7 +14,8 @@ func TestFollowerKeepsUp(t *testing.T) {
 	a.record(now, last, last)
 	for range 300 {
 		now, last = now+step, last+1
-		if a.record(now, last-5, last); !a.recent(now) {
+		a.record(now, last-5, last)
+		if !a.recent(now) {
 			t.Fatalf("the follower is not in sync at entry %d", last)
 		}
 	}

@@ -80,7 +80,8 @@ func (bl *blank) answerProbe(m *raftpb.Message) {
 	}
 	r := raftpb.Message{Type: MsgProbeReply, From: bl.cfg.ID, To: m.From, LogTerm: members, Context: m.Context}
 	if bl.rn != nil {
-		r.Term, r.Index = bl.state.term, bl.last
+		r.Term = bl.state.term
+		r.Index = bl.last
 		r.Reject = bl.recover != 0 // Raft does not use this field here
 		if r.Reject {
 			r.Index = max(r.Index, 1)
@@ -145,14 +146,16 @@ func (bl *blank) tryEnter() {
 		if !ok {
 			return
 		}
-		term, last = max(term, r.term), max(last, r.last)
+		term = max(term, r.term)
+		last = max(last, r.last)
 		if !r.intact() {
 			without++
 		}
 	}
 	if 2*without > len(bl.cfg.Peers) {
 		if !bl.lost {
-			bl.lost, bl.nextProbeAt = true, bl.now+blankRetry
+			bl.lost = true
+			bl.nextProbeAt = bl.now + blankRetry
 			bl.cfg.Logger.Error("the files of this copy are missing, and most other copies are also missing or still recovering; not participating, because acknowledged data would be lost",
 				"members", len(bl.cfg.Peers), "without", without)
 		}

@@ -57,7 +57,8 @@ const (
 // the leader lets the others do so. A leader with an outdated setting thus cannot overrule them.
 // See Config.MayBuffer.
 func (c *Core) SetBuffering(now int64, on bool) {
-	c.now, c.buffer.wanted = now, on
+	c.now = now
+	c.buffer.wanted = on
 	if c.rn != nil && c.state.role == raft.StateLeader {
 		c.buffer.endIfUnsafe()
 		c.afterStep()
@@ -77,7 +78,7 @@ func (b *buffering) possible() bool {
 	healthy := 0
 	for _, id := range voters {
 		p := b.peers[id]
-		if id == b.cfg.ID || p != nil && !p.gone && !p.blank && p.echo != 0 && b.now-p.lastSeen < b.electionTimeout() && p.report.flags&^flagsMild == 0 {
+		if id == b.cfg.ID || (p != nil && !p.gone && !p.blank && p.echo != 0 && b.now-p.lastSeen < b.electionTimeout() && p.report.flags&^flagsMild == 0) {
 			healthy++
 		}
 	}
@@ -95,13 +96,15 @@ func (b *buffering) classify(entries []raftpb.Entry) {
 		e := &entries[i]
 		switch {
 		case e.Type != raftpb.EntryNormal || e.Index <= p.change:
-			p.change, p.proof = max(p.change, e.Index), 0
+			p.change = max(p.change, e.Index)
+			p.proof = 0
 		case p.proof == 0 && b.applied >= p.change:
 			p.proof = e.Index
 		}
 		switch {
 		case raftsOwn(*e):
-			p.strict, p.barrier = e.Index, e.Index
+			p.strict = e.Index
+			p.barrier = e.Index
 		case allowed && p.proof != 0 && b.applied >= p.proof && b.cfg.MayBuffer(e.Data):
 			p.buffered = e.Index
 		default:
@@ -135,17 +138,20 @@ func (b *buffering) endIfUnsafe() {
 // known to be durable on a majority.
 func (b *buffering) atRisk() bool {
 	p := &b.plan
-	return b.possible() || b.state.role == raft.StateLeader && p.buffered > 0 && (p.barrier < p.buffered || b.applied < p.barrier)
+	return b.possible() || (b.state.role == raft.StateLeader && p.buffered > 0 && (p.barrier < p.buffered || b.applied < p.barrier))
 }
 
 // prepare sets the fields of w that concern buffering. votes means that w must be durable for its
 // hard state.
 func (b *buffering) prepare(w *AppendWork, votes bool) {
 	switch {
-	case len(w.Entries) > 0 && !votes && w.Snapshot == nil && (b.offered && b.wanted || b.allows(w.Entries)):
-		w.Buffered, b.marked, b.usedAt = true, true, b.now
+	case len(w.Entries) > 0 && !votes && w.Snapshot == nil && ((b.offered && b.wanted) || b.allows(w.Entries)):
+		w.Buffered = true
+		b.marked = true
+		b.usedAt = b.now
 	case b.marked && slices.ContainsFunc(w.Entries, raftsOwn):
-		w.Settle, b.marked = true, false
+		w.Settle = true
+		b.marked = false
 	}
 }
 
@@ -165,7 +171,8 @@ func (b *buffering) appended(w *AppendWork) {
 	if w.Buffered && !b.dirty {
 		b.flushed = w.Entries[0].Index - 1
 	}
-	b.written, b.dirty = w.Entries[len(w.Entries)-1].Index, w.Buffered
+	b.written = w.Entries[len(w.Entries)-1].Index
+	b.dirty = w.Buffered
 	if !w.Buffered {
 		b.target = 0 // the entries that the flush covers may have been replaced
 	}
@@ -175,7 +182,9 @@ func (b *buffering) appended(w *AppendWork) {
 // flush requests a flush if one is needed and none is in progress.
 func (b *buffering) flush() {
 	if b.dirty && !b.flushing {
-		b.flushing, b.target, b.out.Flush = true, b.written, true
+		b.flushing = true
+		b.target = b.written
+		b.out.Flush = true
 		b.disk.flushes.begin(b.now, 1)
 	}
 }
@@ -185,7 +194,8 @@ func (c *Core) FlushDone(now int64) {
 	c.now = now
 	c.disk.recordFlush(now)
 	b := &c.buffer
-	b.flushing, b.flushed = false, max(b.flushed, b.target)
+	b.flushing = false
+	b.flushed = max(b.flushed, b.target)
 	b.dirty = b.dirty && b.flushed < b.written
 	b.flush()
 	c.afterStep()

@@ -77,7 +77,7 @@ func (n *simNode) suspect() bool {
 		return false
 	}
 	term, _ := n.log.Term(n.log.LastIndex())
-	return m.Buffering != "" && m.Buffering != n.boot() || term < m.Recover
+	return (m.Buffering != "" && m.Buffering != n.boot()) || term < m.Recover
 }
 
 // forgetLost forgets the entries that the new leader n says may be lost.
@@ -96,7 +96,8 @@ func (s *sim) forgetLost(n *simNode) {
 	}
 	if s.acked >= first {
 		p.losses++
-		s.acked, p.lostFrom = first-1, first
+		s.acked = first - 1
+		p.lostFrom = first
 	}
 	for index := range s.truth {
 		if index >= first {
@@ -181,9 +182,12 @@ func runPowerFailures(t testing.TB, seed uint64, p power) *sim {
 		}
 		s.begin()
 	}
-	s.power, s.chaos = p, true
-	s.power.buffering, s.power.fails = true, true
-	if s.changing = seed%6 == 5; s.changing {
+	s.power = p
+	s.chaos = true
+	s.power.buffering = true
+	s.power.fails = true
+	s.changing = seed%6 == 5
+	if s.changing {
 		s.after(simMS*300, s.newMembers)
 	}
 	s.after(0, s.load)
@@ -202,11 +206,12 @@ func TestSimulationOfPowerFailures(t *testing.T) {
 		for seed := *firstSeed; seed < *firstSeed+max(seeds(24), 12); seed++ {
 			t.Run(fmt.Sprintf("everywhere=%v,seed=%d", everywhere, seed), func(t *testing.T) {
 				s := runPowerFailures(t, seed, power{everywhere: everywhere, lossEntry: lossEntry})
-				flushes, losses = flushes+s.power.flushes, losses+s.power.losses
+				flushes = flushes + s.power.flushes
+				losses = losses + s.power.losses
 			})
 		}
 		t.Logf("%d flushes, %d losses", flushes, losses)
-		if flushes == 0 || everywhere && losses == 0 {
+		if flushes == 0 || (everywhere && losses == 0) {
 			t.Error("the simulation did not reach its subject")
 		}
 	}

@@ -165,7 +165,8 @@ func New(now int64, cfg Config) (*Core, error) {
 	c.lease.promisedUntil = now + int64(cfg.Timing.Lease)
 	c.election.reset()
 	if cfg.Solitary {
-		c.lease.promisedUntil, c.election.campaignAt = now, now
+		c.lease.promisedUntil = now
+		c.election.campaignAt = now
 	}
 	if cfg.Meta == nil {
 		c.blank.nonce = c.rng.Uint64()
@@ -189,7 +190,8 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 	c.recover = m.Recover
 	c.memory.rolledBack, c.memory.acked = m.RolledBack && m.Recover != 0, maps.Clone(m.Acked)
 	c.memory.powerLost = c.memory.rolledBack && m.PowerLost
-	c.conf, c.confIndex = m.Conf, m.ConfIndex
+	c.conf = m.Conf
+	c.confIndex = m.ConfIndex
 	c.insync.shownOut = c.conf.Out
 	c.log.hs, c.log.conf = hs, c.conf.Raft()
 	c.applied = c.cfg.Applied
@@ -197,7 +199,8 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 	if c.applied+1 < first || c.cfg.Invalid {
 		// There is a gap between the state machine and the log, so a snapshot is needed. Until it
 		// arrives, this replica participates in Raft but does not apply entries or serve as leader.
-		c.install.needed, c.install.unfinished = true, m.Installing
+		c.install.needed = true
+		c.install.unfinished = m.Installing
 	}
 	c.last = c.cfg.Log.LastIndex()
 	c.pair.lastChangeIndex = c.last
@@ -239,7 +242,9 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 // markStable records that the stable log ends in an entry of term.
 func (c *Core) markStable(term uint64) {
 	if c.recover != 0 && term >= c.recover {
-		c.recover, c.memory.rolledBack, c.memory.powerLost = 0, false, false
+		c.recover = 0
+		c.memory.rolledBack = false
+		c.memory.powerLost = false
 	}
 }
 
@@ -249,7 +254,8 @@ func (c *Core) setMembers() {
 	c.confWrite = c.confIndex > 0
 	c.reuse.skip()
 	c.insync.confChanged()
-	c.pair.hasAllCommitted, c.pair.droppedVoter = c.pair.hasAllCommitted && c.inEveryMajority(), 0
+	c.pair.hasAllCommitted = c.pair.hasAllCommitted && c.inEveryMajority()
+	c.pair.droppedVoter = 0
 	// A lease counts the promises of the new voters only (DESIGN.md, "Membership").
 	c.lease.end = 0
 	c.lease.renew()
@@ -326,7 +332,8 @@ func (c *Core) Step(now int64, m raftpb.Message) {
 		return
 	}
 	p := c.peer(m.From)
-	p.lastSeen, p.gone = now, false
+	p.lastSeen = now
+	p.gone = false
 	if c.pair.ignores(&m) {
 		return
 	}
@@ -360,7 +367,8 @@ func (c *Core) admit(m *raftpb.Message) bool {
 	switch m.Type {
 	case raftpb.MsgApp:
 		c.outbox.sums.learn(m)
-		c.buffer.offered, m.Vote = m.Vote == mayBuffer, 0
+		c.buffer.offered = m.Vote == mayBuffer
+		m.Vote = 0
 		return !c.memory.contradicts(m)
 	case raftpb.MsgAppResp:
 		if c.memory.deniesAck(m) {
@@ -449,7 +457,11 @@ func (c *Core) afterStep() {
 // startTerm initializes this replica's leadership.
 func (c *Core) startTerm() {
 	for _, p := range c.peers {
-		p.echo, p.sent, p.releasedIndex, p.commit, p.acks = 0, 0, 0, nil, acks{}
+		p.echo = 0
+		p.sent = 0
+		p.releasedIndex = 0
+		p.commit = nil
+		p.acks = acks{}
 	}
 	c.proposedBytes, c.flowControl = 0, newFlowControl(min(2*c.cfg.MessageBytes, c.cfg.InflightBytes), c.cfg.InflightBytes)
 	if c.handover.streak.term+1 != c.state.term {
@@ -462,7 +474,8 @@ func (c *Core) startTerm() {
 	c.lease.released = false
 	c.lease.end = 0
 	c.handover.transfer = transfer{err: c.handover.err}
-	c.election.deferred, c.election.tries = nil, 0
+	c.election.deferred = nil
+	c.election.tries = 0
 	c.pair.resumed = true
 	c.insync.start(c.election.formerLeader)
 	c.rn.Tick() // send heartbeats immediately, because they start the lease

@@ -70,7 +70,8 @@ func TestDisksGone(t *testing.T) {
 			s.run(200 * time.Millisecond)
 			clear(s.cut)
 			for i, n := range s.nodes {
-				if n.crash(); i < tt.gone {
+				n.crash()
+				if i < tt.gone {
 					n.wipe()
 				}
 			}
@@ -123,7 +124,9 @@ func TestDisksGoneOneByOne(t *testing.T) {
 		t.Fatalf("the first has an entry already: %+v", st)
 	}
 	second.crash()
-	log, meta, sm := second.log, second.meta, second.sm
+	log := second.log
+	meta := second.meta
+	sm := second.sm
 	second.wipe()
 	second.start()
 	if s.until(5*time.Second, func() bool { return s.leader() != nil }) {
@@ -134,7 +137,9 @@ func TestDisksGoneOneByOne(t *testing.T) {
 		t.Fatalf("the second takes part while the first has not got back its data: %+v", st)
 	}
 	second.crash()
-	second.log, second.meta, second.sm = log, meta, sm
+	second.log = log
+	second.meta = meta
+	second.sm = sm
 	second.start()
 	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
 		t.Fatal("no member leads with the files that were found")
@@ -154,7 +159,8 @@ func TestFailoverTimes(t *testing.T) {
 			s := calm(t, seed, 3)
 			l := s.leader()
 			began := s.now
-			l.core, l.life = nil, l.life+1
+			l.core = nil
+			l.life = l.life + 1
 			for _, o := range s.nodes {
 				if o != l && detected {
 					o.core.PeerGone(o.clock(), l.id)
@@ -168,7 +174,7 @@ func TestFailoverTimes(t *testing.T) {
 			sum, most = sum+d, max(most, d)
 		}
 		t.Logf("death detected %v: mean %v, worst %v", detected, (sum / rounds).Round(time.Millisecond), most)
-		if detected && most > 300*time.Millisecond || most > 2*worst {
+		if (detected && most > 300*time.Millisecond) || most > 2*worst {
 			t.Errorf("worst failover with detection %v takes %v", detected, most)
 		}
 	}

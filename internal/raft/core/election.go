@@ -122,7 +122,8 @@ func (el *election) answering(m *raftpb.Message) bool {
 	if m.Type != raftpb.MsgVote && m.Type != raftpb.MsgPreVote {
 		return false
 	}
-	p, request := el.peer(m.From), voteRequest{m.Type, m.Term}
+	p := el.peer(m.From)
+	request := voteRequest{m.Type, m.Term}
 	again := p.request == request
 	p.request = request
 	return again && el.disk.appends.pending > 0
@@ -130,8 +131,8 @@ func (el *election) answering(m *raftpb.Message) bool {
 
 // campaignsWith reports whether m is a vote request of this replica's current campaign.
 func (el *election) campaignsWith(m *raftpb.Message) bool {
-	return m.Type == raftpb.MsgPreVote && el.state.role == raft.StatePreCandidate && m.Term == el.state.term+1 ||
-		m.Type == raftpb.MsgVote && el.state.role == raft.StateCandidate && m.Term == el.state.term
+	return (m.Type == raftpb.MsgPreVote && el.state.role == raft.StatePreCandidate && m.Term == el.state.term+1) ||
+		(m.Type == raftpb.MsgVote && el.state.role == raft.StateCandidate && m.Term == el.state.term)
 }
 
 func (el *election) campaign() {
@@ -210,7 +211,8 @@ func (el *election) admitVote(m *raftpb.Message) bool {
 func (el *election) attachCommit(m *raftpb.Message) {
 	commit := el.rn.BasicStatus().Commit
 	if term, err := el.log.Term(commit); err == nil {
-		m.Commit, m.RejectHint = commit, term
+		m.Commit = commit
+		m.RejectHint = term
 	}
 }
 
@@ -225,7 +227,8 @@ func (el *election) attachCommit(m *raftpb.Message) {
 //     from the rejection.
 func (el *election) learnCommit(m *raftpb.Message) {
 	index, term := m.Commit, m.RejectHint
-	m.Commit, m.RejectHint = 0, 0
+	m.Commit = 0
+	m.RejectHint = 0
 	if el.state.role == raft.StateLeader || el.state.lead != 0 || !el.hasUncommitted(index, term) {
 		return
 	}
@@ -298,7 +301,8 @@ func (el *election) outranks(m *raftpb.Message) bool {
 // onLeaderMessage records a message from the leader that this replica follows.
 func (el *election) onLeaderMessage(m *raftpb.Message) {
 	el.lease.succession.heard(m)
-	el.leaderGone, el.tries = false, 0
+	el.leaderGone = false
+	el.tries = 0
 	el.reset()
 	if m.Type != raftpb.MsgHeartbeat {
 		return

@@ -11,7 +11,9 @@ type SimGroup struct{ s *sim }
 // NewSimGroup returns a SimGroup whose members, 1 and 2, are about to start.
 func NewSimGroup(t testing.TB, seed uint64) SimGroup {
 	s := newSim(t, seed, 2)
-	s.drop, s.dup, s.slow = 0.02, 0.02, 0.005
+	s.drop = 0.02
+	s.dup = 0.02
+	s.slow = 0.005
 	return SimGroup{s}
 }
 
@@ -54,7 +56,10 @@ func (m SimMember) Resume()                { m.n.core.Resume() }
 // Presume makes the member assume that it is complete without a voucher.
 func (m SimMember) Presume() {
 	p := &m.n.core.pair
-	p.hasAllCommitted, p.droppedVoter, p.resumed, p.lastChangeIndex = true, 0, false, 0
+	p.hasAllCommitted = true
+	p.droppedVoter = 0
+	p.resumed = false
+	p.lastChangeIndex = 0
 }
 
 func (m SimMember) ContinueAlone() bool {

@@ -34,7 +34,7 @@ type fairHeap []fairEntry
 
 func (h fairHeap) Len() int { return len(h) }
 func (h fairHeap) Less(i, j int) bool {
-	return h[i].end < h[j].end || h[i].end == h[j].end && h[i].number < h[j].number
+	return h[i].end < h[j].end || (h[i].end == h[j].end && h[i].number < h[j].number)
 }
 func (h fairHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 func (h *fairHeap) Push(x any)   { *h = append(*h, x.(fairEntry)) }
@@ -118,7 +118,8 @@ func (t *FairQueue) put(e fairEntry) {
 func (t *FairQueue) take(room func(bytes uint64, size int) bool) (next []fairEntry) {
 	for bytes := uint64(0); len(t.waiting) > 0 && room(bytes, len(t.waiting[0].entry)); {
 		e := heap.Pop(&t.waiting).(fairEntry)
-		if t.now = e.end; t.last[e.sender] == e.end {
+		t.now = e.end
+		if t.last[e.sender] == e.end {
 			delete(t.last, e.sender) // the sender has no other queued entries
 		}
 		next = append(next, e)

@@ -51,7 +51,10 @@ func (p *flowControl) proposed(now int64, underway uint64) {
 	filled := underway >= p.window
 	p.filled = p.filled || filled
 	if p.ahead == 0 {
-		p.since, p.ahead, p.alone, p.filled = now, underway, underway <= SmallBytes, filled
+		p.since = now
+		p.ahead = underway
+		p.alone = underway <= SmallBytes
+		p.filled = filled
 	}
 }
 
@@ -60,7 +63,8 @@ func (p *flowControl) applied(now int64, bytes uint64) {
 	if p.ahead == 0 {
 		return
 	}
-	if p.ahead -= min(p.ahead, bytes); p.ahead > 0 {
+	p.ahead -= min(p.ahead, bytes)
+	if p.ahead > 0 {
 		return
 	}
 	took := max(now-p.since, 1)

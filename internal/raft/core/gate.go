@@ -43,7 +43,8 @@ func (s *insync) release(durableUpTo uint64, send func(raftpb.Message)) {
 			continue
 		}
 		if !known {
-			limit, known = s.witnessLimit(durableUpTo), true
+			limit = s.witnessLimit(durableUpTo)
+			known = true
 		}
 		s.gates[id] = s.releaseUpTo(limit, s.gates[id], send)
 	}
@@ -54,13 +55,15 @@ func (s *insync) releaseUpTo(limit uint64, held gate, send func(raftpb.Message))
 	passed := 0
 	for i := range held {
 		m := &held[i]
-		if m.Index > limit || len(m.Entries) > 0 && m.Index == limit {
+		if m.Index > limit || (len(m.Entries) > 0 && m.Index == limit) {
 			break
 		}
 		out := *m
 		if n := limit - m.Index; n < uint64(len(m.Entries)) {
 			out.Entries = m.Entries[:n:n]
-			m.Index, m.LogTerm, m.Entries = limit, m.Entries[n-1].Term, m.Entries[n:]
+			m.Index = limit
+			m.LogTerm = m.Entries[n-1].Term
+			m.Entries = m.Entries[n:]
 		} else {
 			passed++
 		}
@@ -75,7 +78,7 @@ func (s *insync) releaseUpTo(limit uint64, held gate, send func(raftpb.Message))
 func (s *insync) witnessLimit(durableUpTo uint64) uint64 {
 	limit := durableUpTo
 	s.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if id == s.cfg.ID || !s.runAhead && s.gating(id) {
+		if id == s.cfg.ID || (!s.runAhead && s.gating(id)) {
 			limit = min(limit, pr.Match)
 		}
 	})

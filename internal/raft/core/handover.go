@@ -63,7 +63,7 @@ func (c *Core) TransferLeader(now int64, to uint64, note string) (uint64, error)
 
 // start starts a transfer. It does not wait for the proposals if the disk is hung.
 func (h *handover) start(to uint64, note string) (uint64, error) {
-	if h.rn == nil || h.state.role != raft.StateLeader || h.applied < h.lease.firstOwn && !h.diskHangs() {
+	if h.rn == nil || h.state.role != raft.StateLeader || (h.applied < h.lease.firstOwn && !h.diskHangs()) {
 		return 0, ErrNotLeader
 	}
 	if h.active {

@@ -143,7 +143,10 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	if done := c.rn.BasicStatus().Applied; index < done {
 		return fmt.Errorf("%w: the log only continues after entry %d", ErrSnapshotRefused, done)
 	}
-	c.install.active, c.install.from, c.install.progressAt, c.install.stopped = true, from, now, false
+	c.install.active = true
+	c.install.from = from
+	c.install.progressAt = now
+	c.install.stopped = false
 	c.RevokeVouchers() // the snapshot may skip a period in which the group had different voters
 	return nil
 }
@@ -191,7 +194,8 @@ func (c *Core) InstallProgressed(now int64) { c.install.progressAt = now }
 // has ended.
 func (in *install) onTick() {
 	if in.active && !in.stopped && in.state.lead != 0 && in.state.lead != in.from && in.now-in.progressAt >= int64(installStall) {
-		in.stopped, in.out.StopInstall = true, true
+		in.stopped = true
+		in.out.StopInstall = true
 	}
 }
 
@@ -220,19 +224,23 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 	c.now = now
 	c.install.active = false
 	if meta == nil {
-		if applied < c.applied || applied == 0 && begun != nil {
-			c.install.needed, c.install.unfinished, c.applied = true, begun, 0
+		if applied < c.applied || (applied == 0 && begun != nil) {
+			c.install.needed = true
+			c.install.unfinished = begun
+			c.applied = 0
 		}
 		c.afterStep()
 		return
 	}
-	c.install.needed, c.install.unfinished = false, nil
+	c.install.needed = false
+	c.install.unfinished = nil
 	c.applied = max(c.applied, meta.Index)
 	// Raft treats the sender as the leader of the term. That is safe because a snapshot is
 	// committed state, regardless of the current leader. If the leader is a different member, Raft
 	// is then told to forget the sender.
 	conf, confIndex := c.conf, c.confIndex
-	c.conf, c.confIndex = meta.Conf, meta.ConfIndex
+	c.conf = meta.Conf
+	c.confIndex = meta.ConfIndex
 	lead := c.state.lead
 	m := raftpb.Message{Type: raftpb.MsgSnap, From: from, To: c.cfg.ID, Term: c.state.term, Snapshot: &raftpb.Snapshot{
 		Metadata: raftpb.SnapshotMetadata{Index: meta.Index, Term: meta.Term, ConfState: meta.Conf.Raft()},
@@ -252,7 +260,8 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 	if !restored {
 		// The log already contains the snapshot's index. Raft commits up to that index, and the
 		// membership changes arrive as entries.
-		c.conf, c.confIndex = conf, confIndex
+		c.conf = conf
+		c.confIndex = confIndex
 	}
 	c.setMembers()
 }
@@ -277,7 +286,8 @@ func (c *Core) KeepFrom(index, limit, hardLimit uint64) uint64 {
 	if c.state.role != raft.StateLeader {
 		return keep
 	}
-	st, first := c.rn.Status(), c.cfg.Log.FirstIndex()
+	st := c.rn.Status()
+	first := c.cfg.Log.FirstIndex()
 	for _, id := range c.members {
 		pr, ok := st.Progress[id]
 		if !ok || id == c.cfg.ID {

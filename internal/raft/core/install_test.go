@@ -20,7 +20,8 @@ func TestKeepFrom(t *testing.T) {
 	}
 	s.run(100 * time.Millisecond)
 	c := leader.core
-	next, index := c.rn.Status().Progress[laggard].Match+1, c.applied
+	next := c.rn.Status().Progress[laggard].Match + 1
+	index := c.applied
 	for _, tt := range []struct {
 		name             string
 		silent, sending  bool
@@ -39,7 +40,8 @@ func TestKeepFrom(t *testing.T) {
 			if tt.silent {
 				c.peer(laggard).lastSeen -= int64(silentAfter)
 			}
-			if clear(c.install.sends); tt.sending {
+			clear(c.install.sends)
+			if tt.sending {
 				c.install.sends[laggard] = next - 1
 			}
 			if got := c.KeepFrom(index, tt.limit, tt.hardLimit); got != tt.want {

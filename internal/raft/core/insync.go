@@ -57,7 +57,8 @@ const slowPause = 5
 
 // reset discards the state of a term.
 func (s *insync) reset() {
-	s.wait, s.marks = 0, nil
+	s.wait = 0
+	s.marks = nil
 	clear(s.gates)
 }
 
@@ -75,7 +76,8 @@ func (s *insync) start(formerLeader uint64) {
 		silent := id == formerLeader && s.now-p.lastSeen >= int64(s.cfg.Timing.Lease)/2
 		p.sync = peerSync{gates: !p.gone && !silent && !slices.Contains(s.conf.Out, id), grace: s.now}
 		if s.handover.streak.diskHung && id == s.handover.streak.from {
-			p.sync.gates, p.sync.retryAt = false, s.now+slowPause*int64(s.cfg.SyncTimeout)
+			p.sync.gates = false
+			p.sync.retryAt = s.now + slowPause*int64(s.cfg.SyncTimeout)
 		}
 	}
 }
@@ -124,7 +126,9 @@ func (s *insync) updateGating(id uint64, p *peer, pr tracker.Progress) {
 		// The member must catch up to the current end of the log. An older step that marks it in
 		// sync may still be in flight, and the witness may have received any entry while the member
 		// was not gating.
-		ps.gates, ps.complete, ps.need = true, false, s.last
+		ps.gates = true
+		ps.complete = false
+		ps.need = s.last
 	}
 }
 
@@ -180,7 +184,7 @@ func (s *insync) outNow() []uint64 {
 	for _, id := range s.dataVoters() {
 		p := s.peers[id]
 		leading := s.state.role == raft.StateLeader && id != s.cfg.ID && len(s.witnesses) > 0
-		if slices.Contains(s.conf.Out, id) || leading && (p == nil || !p.sync.gates || !p.sync.complete) {
+		if slices.Contains(s.conf.Out, id) || (leading && (p == nil || !p.sync.gates || !p.sync.complete)) {
 			out = append(out, id)
 		}
 	}

@@ -23,7 +23,8 @@ func TestInvalidStateMachineHoldsNewestEntries(t *testing.T) {
 			t.Fatal("no leader")
 		}
 		lead := s.leader()
-		behind, lost := s.nodes[lead.id%3], s.nodes[(lead.id+1)%3]
+		behind := s.nodes[lead.id%3]
+		lost := s.nodes[(lead.id+1)%3]
 		load := func() {
 			for range 10 {
 				s.propose()
@@ -56,7 +57,8 @@ func TestInvalidStateMachineHoldsNewestEntries(t *testing.T) {
 // change. Found by package sim, seed 128168525347282.
 func TestInvalidStateMachineMissesMembershipChange(t *testing.T) {
 	s, lead := ledSim(t, 3)
-	invalid, removed := s.nodes[lead.id%3], s.nodes[(lead.id+1)%3]
+	invalid := s.nodes[lead.id%3]
+	removed := s.nodes[(lead.id+1)%3]
 	invalid.checkpoint()
 	invalid.crash()
 	invalid.sm = durabletest.NewToySM() // a crash during an installation
@@ -88,7 +90,8 @@ func TestInvalidStateMachineMissesMembershipChange(t *testing.T) {
 	if err := c.BeginInstall(invalid.clock(), lead.id, c.Term(), lead.sm.Applied()-1); !errors.Is(err, ErrSnapshotRefused) {
 		t.Fatalf("a snapshot that does not cover the skipped entries is not refused: %v", err)
 	}
-	lead.hangs, lead.unread = false, false
+	lead.hangs = false
+	lead.unread = false
 	s.settle()
 }
 
@@ -117,7 +120,8 @@ func TestInvalidLeaderCommitsMembershipChange(t *testing.T) {
 	if !s.until(5*time.Second, promotionSent) || !invalid.core.install.needed {
 		t.Fatalf("the leader has %+v, the other member %+v", lead.core.conf, invalid.core.Status(invalid.clock()))
 	}
-	s.chaos, s.want = true, nil
+	s.chaos = true
+	s.want = nil
 	s.isolate(lead)
 	lead.crash()
 	if !s.until(10*time.Second, func() bool { return s.leader() == next }) {
@@ -132,7 +136,8 @@ func TestUnfinishedSnapshotIsAheadOfNextLeader(t *testing.T) {
 	for name, restart := range map[string]bool{"the receiver keeps running": false, "the receiver restarts": true} {
 		t.Run(name, func(t *testing.T) {
 			s, lead := ledSim(t, 3)
-			next, receiver := s.nodes[lead.id%3], s.nodes[(lead.id+1)%3]
+			next := s.nodes[lead.id%3]
+			receiver := s.nodes[(lead.id+1)%3]
 			s.chaos = true
 			s.isolate(receiver)
 			for range 60 {
@@ -148,7 +153,8 @@ func TestUnfinishedSnapshotIsAheadOfNextLeader(t *testing.T) {
 			}
 			s.isolate(lead)
 			lead.crash()
-			lead.lost, s.members = true, []uint64{next.id, receiver.id}
+			lead.lost = true
+			s.members = []uint64{next.id, receiver.id}
 			s.run(20 * time.Millisecond)
 			if next.core.applied >= part.Index || next.log.FirstIndex() <= receiver.log.LastIndex()+1 {
 				t.Fatalf("the next leader can serve the receiver: %+v", next.core.Status(next.clock()))
@@ -187,7 +193,10 @@ func TestLowPriorityLeaderThatCannotCommit(t *testing.T) {
 		load(10)
 		at := s.leader().id
 		node := func(i uint64) *simNode { return s.nodes[(at-1+i)%5] }
-		damaged, whole, lost, behind := node(0), node(1), node(2), []*simNode{node(3), node(4)}
+		damaged := node(0)
+		whole := node(1)
+		lost := node(2)
+		behind := []*simNode{node(3), node(4)}
 		s.chaos = true
 		for _, n := range behind {
 			s.isolate(n)

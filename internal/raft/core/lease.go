@@ -143,13 +143,15 @@ func (l *lease) emitEvents() {
 		} else {
 			l.succession.lost(l.confirmed)
 		}
-		l.ready, l.lapsed = false, false
+		l.ready = false
+		l.lapsed = false
 		l.event(LeaderLost, l.readyTerm)
 	}
 	serving := l.now < l.servingUntil()
 	switch {
 	case serving && !l.ready:
-		l.ready, l.readyTerm = true, l.state.term
+		l.ready = true
+		l.readyTerm = l.state.term
 		l.out.Events = append(l.out.Events, Event{Kind: LeaderReady, Term: l.readyTerm, Succession: l.succession.complete()})
 	case serving && l.lapsed:
 		l.lapsed = false

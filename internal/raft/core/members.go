@@ -121,7 +121,7 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 func (c *Core) selfSufficient() bool {
 	stored := 0
 	for _, id := range c.conf.Voters {
-		if p := c.peers[id]; id == c.cfg.ID && c.confStable >= c.confIndex || p != nil && p.report.conf >= c.confIndex {
+		if p := c.peers[id]; (id == c.cfg.ID && c.confStable >= c.confIndex) || (p != nil && p.report.conf >= c.confIndex) {
 			stored++
 		}
 	}
@@ -189,10 +189,10 @@ func (m *MemberChange) needsLeavers() bool {
 	c := m.c
 	active := func(id uint64) bool {
 		p := c.peers[id]
-		return id == c.cfg.ID || p != nil && c.now-p.lastSeen < c.electionTimeout()
+		return id == c.cfg.ID || (p != nil && c.now-p.lastSeen < c.electionTimeout())
 	}
 	incomplete := func(id uint64) bool {
-		return id == c.cfg.ID && c.incomplete() || id != c.cfg.ID && active(id) && c.peers[id].report.flags&flagIncomplete != 0
+		return (id == c.cfg.ID && c.incomplete()) || (id != c.cfg.ID && active(id) && c.peers[id].report.flags&flagIncomplete != 0)
 	}
 	leaves := func(id uint64) bool { return !slices.Contains(m.want, id) && !durable.IsWitness(id) }
 	return slices.ContainsFunc(m.want, incomplete) && slices.ContainsFunc(c.conf.Voters, leaves)

@@ -87,7 +87,9 @@ func (n *simNode) changeMembers() {
 		if got := n.core.Status(n.clock()).Voters; !slices.Equal(durable.RaftIDs(got), s.want) {
 			s.t.Fatalf("the voters are %v, wanted were %v", got, s.want)
 		}
-		s.members, s.want, n.change = s.want, nil, nil
+		s.members = s.want
+		s.want = nil
+		n.change = nil
 		s.changes++
 		s.note(5, uint64(s.changes))
 		for _, o := range s.nodes {
@@ -111,7 +113,8 @@ func TestSimulationOfMembership(t *testing.T) {
 			for _, node := range s.nodes {
 				node.fresh = true
 			}
-			s.chaos, s.changing = true, true
+			s.chaos = true
+			s.changing = true
 			s.after(0, s.load)
 			s.after(simMS*300, s.newMembers)
 			s.after(simMS*500, s.injectFaults)
@@ -202,7 +205,8 @@ func dieAsVotersChange(t *testing.T, victim int, voters ...uint64) {
 		}
 		s.propose()
 		s.run(time.Duration(s.rng.Int64N(simMS / 2)))
-		dead, other := s.nodes[victim], s.nodes[1-victim]
+		dead := s.nodes[victim]
+		other := s.nodes[1-victim]
 		s.cut[[2]uint64{dead.id, other.id}] = true
 		dead.crash()
 		s.run(100 * time.Millisecond)
@@ -282,7 +286,8 @@ func TestChangeLastsWhileLeaderFetchesData(t *testing.T) {
 	s.want = []uint64{min(l.id, l.id%3+1), max(l.id, l.id%3+1)}
 	s.until(time.Second, func() bool { return l.change != nil && l.change.wait > 0 })
 	l.fetching = true
-	if s.run(5 * time.Second); s.want == nil || len(l.core.conf.Voters) != 2 {
+	s.run(5 * time.Second)
+	if s.want == nil || len(l.core.conf.Voters) != 2 {
 		t.Fatalf("done: %t, with the voters %v", s.want == nil, l.core.conf.Voters)
 	}
 	l.fetching = false
@@ -298,7 +303,8 @@ func TestChangeLastsUntilMajorityKnows(t *testing.T) {
 	other.crash()
 	s.run(time.Second)
 	s.want = []uint64{min(l.id, other.id), max(l.id, other.id)}
-	if s.run(5 * time.Second); s.want == nil || len(l.core.conf.Voters) != 2 {
+	s.run(5 * time.Second)
+	if s.want == nil || len(l.core.conf.Voters) != 2 {
 		t.Fatalf("done: %t, with the voters %v", s.want == nil, l.core.conf.Voters)
 	}
 	other.start()
@@ -310,12 +316,14 @@ func TestChangeLastsUntilMajorityKnows(t *testing.T) {
 func TestLeaverStaysWhileDataIsFetched(t *testing.T) {
 	s := calm(t, 24, 3)
 	l := s.leader()
-	leaver, fetcher := s.nodes[l.id%3], s.nodes[(l.id+1)%3]
+	leaver := s.nodes[l.id%3]
+	fetcher := s.nodes[(l.id+1)%3]
 	fetcher.fetching = true
 	s.run(time.Second)
 	leaver.crash()
 	s.want = []uint64{min(l.id, fetcher.id), max(l.id, fetcher.id)}
-	if s.run(5 * time.Second); !slices.Contains(l.core.conf.Voters, leaver.id) {
+	s.run(5 * time.Second)
+	if !slices.Contains(l.core.conf.Voters, leaver.id) {
 		t.Fatal("the voter was removed")
 	}
 	fetcher.fetching = false
@@ -341,7 +349,8 @@ func TestRemovedMemberDoesNotDisrupt(t *testing.T) {
 		removed.lost = false
 		removed.start()
 	}
-	term, readies := l.core.state.term, s.stats.readies
+	term := l.core.state.term
+	readies := s.stats.readies
 	for range 100 {
 		s.mustPropose()
 		s.run(50 * time.Millisecond)
@@ -363,7 +372,8 @@ func TestLowPriorityMemberIsLast(t *testing.T) {
 	for seed := range uint64(20) {
 		s := calm(t, 30+seed, 3)
 		l := s.leader()
-		standby, other := s.nodes[l.id%3], s.nodes[(l.id+1)%3]
+		standby := s.nodes[l.id%3]
+		other := s.nodes[(l.id+1)%3]
 		standby.core.SetLowPriority(true)
 		s.run(100 * time.Millisecond)
 		if to, err := l.core.handover.successor(0, 0); err != nil || to != other.id {

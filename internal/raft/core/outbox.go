@@ -77,7 +77,8 @@ func (o *outbox) holdCommit(m *raftpb.Message) bool {
 		if m.Index < p.sent {
 			o.reuse.skip() // entries are being resent, so a later acknowledgement could be for either message
 		}
-		p.sent, p.commit = m.Entries[n-1].Index, nil
+		p.sent = m.Entries[n-1].Index
+		p.commit = nil
 		return false
 	}
 	// An empty MsgApp that does not continue from the last sent entry is Raft probing the

@@ -190,7 +190,8 @@ func TestElectionWithCrawlingDisk(t *testing.T) {
 		s := calmOf(t, seed, 1, 2, 3)
 		l := s.leader()
 		s.nodes[l.id%3].crawls = 300 * simMS
-		l.core, l.life = nil, l.life+1
+		l.core = nil
+		l.life = l.life + 1
 		began := s.now
 		if !s.until(10*time.Second, func() bool { return s.leader() != nil }) {
 			t.Fatalf("seed %d: no member is elected", seed)

@@ -163,11 +163,13 @@ func (c *Core) ContinueAlone(now int64) bool {
 	if !c.canContinueAlone() {
 		return false
 	}
-	c.pair.droppedVoter, c.pair.resumed = c.pair.partner(), true
+	c.pair.droppedVoter = c.pair.partner()
+	c.pair.resumed = true
 	// Only Raft's configuration changes here. The lease counts both voters until the entry is
 	// applied, and any promise to the other member still holds.
 	c.rn.ApplyConfChange(durable.AloneChange(c.pair.droppedVoter))
-	c.election.deferred, c.election.campaignAt = nil, now
+	c.election.deferred = nil
+	c.election.campaignAt = now
 	c.afterStep()
 	return true
 }
@@ -183,14 +185,16 @@ func (p *pairTracker) onTick() {
 }
 
 // isolated reports whether this member currently accepts nothing from the other member.
-func (p *pairTracker) isolated() bool { return p.droppedVoter != 0 || p.waits() && !p.halfInstalled() }
+func (p *pairTracker) isolated() bool {
+	return p.droppedVoter != 0 || (p.waits() && !p.halfInstalled())
+}
 
 // ignores reports whether m must be dropped because this member is continuing alone. That includes
 // messages in which the other member, now a learner, acts as leader. They mean that both members
 // continued alone because a machine was wrongly declared off, and the two logs must not be mixed.
 func (p *pairTracker) ignores(m *raftpb.Message) bool {
 	leads := m.Type == raftpb.MsgApp || m.Type == raftpb.MsgHeartbeat
-	return p.isolated() || leads && p.conf.Alone && p.state.role == raft.StateLeader
+	return p.isolated() || (leads && p.conf.Alone && p.state.role == raft.StateLeader)
 }
 
 // trackChanges updates p.change for newly appended entries, which may overwrite earlier entries.

@@ -150,7 +150,7 @@ func (w *world) awake(m *machine) bool { return m.node != nil && m.paused <= w.n
 func (w *world) view(m *machine) *pair.View {
 	return &pair.View{
 		Now: w.now, Device: w.device, Devices: "both", Hold: w.state.State().BaseLease(), Lease: core.DefaultTiming().Lease,
-		First:   m.id == 2 || !w.calm && w.now/time.Minute%2 == 1, // half of the time both nodes fence simultaneously
+		First:   m.id == 2 || (!w.calm && w.now/time.Minute%2 == 1), // half of the time both nodes fence simultaneously
 		Members: map[uint32]pair.Member{0: m.members[0], 1: m.members[1]},
 	}
 }
@@ -166,7 +166,11 @@ func (w *world) kill(m *machine) {
 func (w *world) powerOff(m *machine) {
 	w.note(m, "is off")
 	w.kill(m)
-	m.boot, m.tenant, m.runs, m.report, m.fencing = m.boot+1, failover.LeaseHolder{}, false, pair.Report{}, false
+	m.boot = m.boot + 1
+	m.tenant = failover.LeaseHolder{}
+	m.runs = false
+	m.report = pair.Report{}
+	m.fencing = false
 }
 
 func (w *world) trouble() {
@@ -245,7 +249,7 @@ func (w *world) ask(m *machine) {
 // register gives a machine a key on the disk, if it needs one.
 func (w *world) register(m *machine) {
 	disk := &m.report.Disk
-	if disk.Registration == "" || !m.key && w.mutation != forgetsLoss {
+	if disk.Registration == "" || (!m.key && w.mutation != forgetsLoss) {
 		*disk = pair.Disk{Registration: w.now.String(), Key: fmt.Sprint(m.id), Others: []string{fmt.Sprint(m.other.id)}}
 	}
 	m.key = true
@@ -270,16 +274,19 @@ func (w *world) work(m *machine) {
 	m.fencing = true
 	boot := m.boot
 	w.soon(3, func() {
-		done := (w.calm || w.rng.IntN(4) > 0) && (power || m.key && m.boot == boot)
-		if w.note(m, "fences:", done); done && power {
+		done := (w.calm || w.rng.IntN(4) > 0) && (power || (m.key && m.boot == boot))
+		w.note(m, "fences:", done)
+		if done && power {
 			w.powerOff(m.other)
 		} else if done {
 			m.other.key = false
 		}
 		w.soon(3, func() {
 			if m.boot == boot {
-				m.fencing, m.report.Order, m.report.Done = false, o.Fence, done || w.mutation == unconfirmed
-				m.report.Off = m.report.Off || done && power
+				m.fencing = false
+				m.report.Order = o.Fence
+				m.report.Done = done || w.mutation == unconfirmed
+				m.report.Off = m.report.Off || (done && power)
 			}
 		})
 	})
@@ -320,7 +327,8 @@ func (w *world) iteration(m *machine) {
 		for _, member := range m.members {
 			member.Start()
 		}
-		if w.work(m); w.mutation == justBooted && m.boot > 0 {
+		w.work(m)
+		if w.mutation == justBooted && m.boot > 0 {
 			m.members[0].Presume()
 			m.members[1].Presume()
 		}
@@ -333,7 +341,8 @@ func (w *world) iteration(m *machine) {
 	m.members[1].Mute(mute || m.slow > w.now)
 	for _, a := range m.tenant.Next(w.now) {
 		w.note(m, "runs the group:", a.Start)
-		if m.runs = a.Start; a.Start {
+		m.runs = a.Start
+		if a.Start {
 			m.tenant.Started(&a.Order)
 		} else {
 			m.tenant.Stopped("g", a.Order.Epoch, w.now, "")
@@ -430,7 +439,8 @@ func (w *world) history() (found finding) {
 	})
 	w.run(time.Second)
 	w.powerOff(m)
-	if w.run(30 * time.Second); m.runs || !m.all(core.PairWaits) {
+	w.run(30 * time.Second)
+	if m.runs || !m.all(core.PairWaits) {
 		w.Fatalf("a machine that has booted does not wait")
 	}
 	if err := m.node.Confirm(w.view(m)); err != nil {
@@ -456,7 +466,8 @@ func TestPairSimulation(t *testing.T) {
 			went[why] += n
 		}
 	}
-	if t.Log("went on alone, by reason:", went); len(went) < int(pair.Confirmed) {
+	t.Log("went on alone, by reason:", went)
+	if len(went) < int(pair.Confirmed) {
 		t.Error("not every reason has come up")
 	}
 }
@@ -481,10 +492,12 @@ func TestPairMutationsAreFound(t *testing.T) {
 // accept the other's log, even after a restart.
 func TestPairSplit(t *testing.T) {
 	w := newWorld(t, 0, "")
-	w.calm, w.unchecked = true, true
+	w.calm = true
+	w.unchecked = true
 	w.run(5 * time.Second)
 	for _, m := range w.machines {
-		m.mute, m.fencing = w.now+10*time.Second, true
+		m.mute = w.now + 10*time.Second
+		m.fencing = true
 	}
 	w.run(5 * time.Second)
 	for _, m := range w.machines {
@@ -495,7 +508,7 @@ func TestPairSplit(t *testing.T) {
 	a, b := w.machines[0], w.machines[1]
 	for _, want := range []core.PairState{core.PairAlone, core.PairWaits} {
 		w.run(15 * time.Second)
-		if st := a.node.Status(w.view(a)); !a.all(want) || len(st.Split) != 2 || b.members[1].ServingTerm() == 0 || want == core.PairAlone && a.members[1].ServingTerm() == 0 {
+		if st := a.node.Status(w.view(a)); !a.all(want) || len(st.Split) != 2 || b.members[1].ServingTerm() == 0 || (want == core.PairAlone && a.members[1].ServingTerm() == 0) {
 			t.Fatalf("the two do not stay apart: %+v", st)
 		}
 		w.kill(a)

@@ -16,7 +16,8 @@ func TestPairHalfInstalled(t *testing.T) {
 		s := newSim(t, 1, 2)
 		s.settle()
 		cfg := s.byID[1].core.cfg
-		cfg.Meta, cfg.Invalid = &durable.Meta{Conf: durable.ConfState{Voters: []uint64{1}, Learners: []uint64{2}, Alone: true}}, invalid
+		cfg.Meta = &durable.Meta{Conf: durable.ConfState{Voters: []uint64{1}, Learners: []uint64{2}, Alone: true}}
+		cfg.Invalid = invalid
 		c, err := New(s.now, cfg)
 		if err != nil {
 			t.Fatal(err)

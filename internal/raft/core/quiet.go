@@ -76,14 +76,16 @@ func (q *quiescence) idle() bool {
 // wake wakes the member from quiescence.
 func (q *quiescence) wake() {
 	if q.on {
-		q.on, q.since = false, q.now
+		q.on = false
+		q.since = q.now
 	}
 }
 
 // maybeEnter enters quiescence if the group has been idle for long enough.
 func (q *quiescence) maybeEnter() {
 	if !q.idle() || !q.settled() {
-		q.since, q.index = q.now, q.last
+		q.since = q.now
+		q.index = q.last
 	}
 	if q.now-q.since < quietAfter || int64(q.cfg.Timing.Lease) < quietLeaseTicks*q.tick || q.rn.BasicStatus().Commit != q.last {
 		return
@@ -93,7 +95,7 @@ func (q *quiescence) maybeEnter() {
 		return
 	}
 	q.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		q.on = q.on && (id == q.cfg.ID || pr.Match == q.last && pr.State == tracker.StateReplicate)
+		q.on = q.on && (id == q.cfg.ID || (pr.Match == q.last && pr.State == tracker.StateReplicate))
 	})
 	q.memory.broadcast = nil
 }
@@ -104,7 +106,7 @@ func (q *quiescence) settled() bool {
 	if q.state.role != raft.StateLeader {
 		return q.lease.follows()
 	}
-	if q.now >= q.lease.servingUntil() || q.conf.Joint() || !q.inVoters(q.cfg.ID) || len(q.witnesses) > 0 && len(q.insync.outNow()) > 0 {
+	if q.now >= q.lease.servingUntil() || q.conf.Joint() || !q.inVoters(q.cfg.ID) || (len(q.witnesses) > 0 && len(q.insync.outNow()) > 0) {
 		return false
 	}
 	for _, id := range q.members {

@@ -30,7 +30,8 @@ func TestQuietGroup(t *testing.T) {
 				l := s.leader()
 				tt.then(s)
 				const ticks = 40
-				before, least := s.stats.beats, int64(time.Hour)
+				before := s.stats.beats
+				least := int64(time.Hour)
 				s.until(ticks*s.timing.Tick, func() bool {
 					least = min(least, l.core.ServingUntil()-l.clock())
 					return false
@@ -75,7 +76,8 @@ func TestQuietGroupFailsOver(t *testing.T) {
 			}
 			return mean
 		}
-		busy, quiet := usual(0), usual(1500*time.Millisecond)
+		busy := usual(0)
+		quiet := usual(1500 * time.Millisecond)
 		t.Logf("%s: %v, and %v in a quiet group", name, busy, quiet)
 		if quiet > busy+5*time.Millisecond {
 			t.Errorf("%s: a quiet group takes longer", name)

@@ -71,7 +71,8 @@ func (c *Core) collect() {
 		}
 	}
 	c.insync.release(c.buffer.durableUpTo(), c.outbox.send)
-	c.outbox.sums, c.buffer.offered = checksums{}, false
+	c.outbox.sums = checksums{}
+	c.buffer.offered = false
 	if c.confWrite {
 		// Commit indexes are normally not synced, but the commit of a membership change is.
 		// Otherwise the replica could depend on removed members again after a restart.
@@ -95,7 +96,8 @@ func (c *Core) appendWork(m raftpb.Message, votes []raftpb.Message) AppendWork {
 	if m.Snapshot != nil {
 		meta := m.Snapshot.Metadata
 		w.Snapshot = &durable.SnapshotMeta{Index: meta.Index, Term: meta.Term, Conf: c.conf, ConfIndex: c.confIndex}
-		c.last, c.pair.lastChangeIndex = meta.Index, 0
+		c.last = meta.Index
+		c.pair.lastChangeIndex = 0
 		c.lastTerm = meta.Term
 		c.install.resetting = true
 	}
@@ -181,9 +183,11 @@ func (c *Core) applyConf(e *raftpb.Entry) {
 		panic(fmt.Sprintf("replica: entry %d: %v", e.Index, err))
 	}
 	if id, out, ok := durable.SyncStep(cc); ok {
-		c.conf, c.confIndex = c.conf.WithSyncStep(id, out), e.Index
+		c.conf = c.conf.WithSyncStep(id, out)
+		c.confIndex = e.Index
 	} else {
-		c.conf, c.confIndex = c.conf.WithChange(cc, *c.rn.ApplyConfChange(cc)), e.Index
+		c.conf = c.conf.WithChange(cc, *c.rn.ApplyConfChange(cc))
+		c.confIndex = e.Index
 	}
 	c.setMembers()
 	c.forgetPeers()

@@ -157,7 +157,8 @@ func strandedSim(t *testing.T, seed uint64, reaches bool) (s *sim, damaged *simN
 // strand takes a healthy group of three to the state that strandedSim describes.
 func (s *sim) strand(reaches bool) (damaged *simNode) {
 	damaged = s.leader()
-	invalid, behind := s.nodes[damaged.id%3], s.nodes[(damaged.id+1)%3]
+	invalid := s.nodes[damaged.id%3]
+	behind := s.nodes[(damaged.id+1)%3]
 
 	s.work(200 * time.Millisecond)
 	invalid.checkpoint()

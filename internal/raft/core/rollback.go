@@ -86,7 +86,8 @@ func (mem *memory) onTick(ready bool) {
 }
 
 func (mem *memory) remember(id, index uint64) {
-	if index = min(index, mem.last); mem.forgetful || id == mem.cfg.ID || index <= mem.acked[id] {
+	index = min(index, mem.last)
+	if mem.forgetful || id == mem.cfg.ID || index <= mem.acked[id] {
 		return
 	}
 	if mem.acked == nil {
@@ -164,7 +165,8 @@ func (mem *memory) deniesAck(m *raftpb.Message) bool {
 // that is unknown.
 func (mem *memory) attachLogEnd(m *raftpb.Message) {
 	if term, err := mem.log.Term(mem.cfg.Log.LastIndex()); err == nil {
-		m.Index, m.LogTerm = mem.cfg.Log.LastIndex()+1, term
+		m.Index = mem.cfg.Log.LastIndex() + 1
+		m.LogTerm = term
 	}
 	switch {
 	case mem.powerLost:
@@ -178,12 +180,14 @@ func (mem *memory) attachLogEnd(m *raftpb.Message) {
 // has lost power, its own vote is suspect, so all votes wait.
 func (mem *memory) admitBallot(m *raftpb.Message) bool {
 	b := ballot{kind: m.Type, term: m.LogTerm, last: m.Index, suspect: m.Vote != 0, powerLost: m.Vote == voterLostPower}
-	m.Index, m.LogTerm, m.Vote = 0, 0, 0
+	m.Index = 0
+	m.LogTerm = 0
+	m.Vote = 0
 	if mem.state.role != raft.StateCandidate && mem.state.role != raft.StatePreCandidate {
 		return true
 	}
 	if b.last == 0 {
-		return m.Reject || !b.suspect && !mem.powerLost
+		return m.Reject || (!b.suspect && !mem.powerLost)
 	}
 	b.last--
 	if b.last < mem.acked[m.From] {
@@ -191,14 +195,14 @@ func (mem *memory) admitBallot(m *raftpb.Message) bool {
 		mem.sendRolledBack(m.From)
 	}
 	// A late response must not stand for the voter's present log.
-	if candidate := mem.state.role == raft.StateCandidate; candidate != (m.Type == raftpb.MsgVoteResp) || candidate && m.Term != mem.state.term {
-		return m.Reject || !b.suspect && !mem.powerLost
+	if candidate := mem.state.role == raft.StateCandidate; candidate != (m.Type == raftpb.MsgVoteResp) || (candidate && m.Term != mem.state.term) {
+		return m.Reject || (!b.suspect && !mem.powerLost)
 	}
 	if mem.ballots == nil {
 		mem.ballots = make(map[uint64]ballot)
 	}
 	mem.ballots[m.From] = b
-	if m.Reject || !b.suspect && !mem.powerLost {
+	if m.Reject || (!b.suspect && !mem.powerLost) {
 		return true
 	}
 	mem.suspectVotes = append(mem.suspectVotes, *m)
@@ -213,7 +217,7 @@ func (mem *memory) releaseSuspectVotes() []raftpb.Message {
 		return nil
 	}
 	kind := votes[len(votes)-1].Type
-	if role := mem.rn.BasicStatus().RaftState; role != raft.StatePreCandidate && kind == raftpb.MsgPreVoteResp || role != raft.StateCandidate && kind == raftpb.MsgVoteResp {
+	if role := mem.rn.BasicStatus().RaftState; (role != raft.StatePreCandidate && kind == raftpb.MsgPreVoteResp) || (role != raft.StateCandidate && kind == raftpb.MsgVoteResp) {
 		mem.suspectVotes = nil // the other votes were enough, or the election is lost
 		return nil
 	}
@@ -224,7 +228,7 @@ func (mem *memory) releaseSuspectVotes() []raftpb.Message {
 	for _, voters := range mem.voters {
 		for _, id := range voters {
 			b, ok := mem.ballots[id]
-			if id != mem.cfg.ID && (!ok || b.kind != kind || b.term > term || b.term == term && b.last > mem.last) {
+			if id != mem.cfg.ID && (!ok || b.kind != kind || b.term > term || (b.term == term && b.last > mem.last)) {
 				return nil
 			}
 		}
@@ -260,7 +264,7 @@ func (mem *memory) startTerm(first uint64) {
 func (mem *memory) mostLostPower(voters []uint64) bool {
 	n := 0
 	for _, id := range voters {
-		if id == mem.cfg.ID && mem.powerLost || mem.ballots[id].powerLost {
+		if (id == mem.cfg.ID && mem.powerLost) || mem.ballots[id].powerLost {
 			n++
 		}
 	}
@@ -278,7 +282,10 @@ func (mem *memory) stampLoss(entries []raftpb.Entry) {
 }
 
 // forgetBallots resets the ballots for a new campaign.
-func (mem *memory) forgetBallots() { mem.ballots, mem.suspectVotes = nil, nil }
+func (mem *memory) forgetBallots() {
+	mem.ballots = nil
+	mem.suspectVotes = nil
+}
 
 // sendRolledBack notifies a member that it has fewer entries than it acknowledged.
 func (mem *memory) sendRolledBack(to uint64) {

@@ -34,7 +34,8 @@ func (n *simNode) rollBack(f files) {
 	n.crash()
 	n.log = &durabletest.MemLog{State: f.log.State, Truncated: f.log.Truncated, TruncatedTerm: f.log.TruncatedTerm, List: f.log.List}
 	n.meta, n.sm = &durabletest.MemMeta{Saved: f.meta}, durabletest.NewToySM()
-	n.sm.State, n.sm.Durable = f.sm, f.sm
+	n.sm.State = f.sm
+	n.sm.Durable = f.sm
 }
 
 // rememberAcks persists the other members' acknowledged indexes, as a checkpoint does.

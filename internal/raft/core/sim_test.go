@@ -111,7 +111,7 @@ type eventQueue []simEvent
 
 func (q eventQueue) Len() int { return len(q) }
 func (q eventQueue) Less(i, j int) bool {
-	return q[i].at < q[j].at || q[i].at == q[j].at && q[i].seq < q[j].seq
+	return q[i].at < q[j].at || (q[i].at == q[j].at && q[i].seq < q[j].seq)
 }
 func (q eventQueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
 func (q *eventQueue) Push(x any)   { *q = append(*q, x.(simEvent)) }
@@ -231,7 +231,10 @@ func (n *simNode) start() {
 	if err != nil {
 		s.t.Fatalf("node %d: %v", n.id, err)
 	}
-	cfg.Timing, cfg.MessageBytes, cfg.InflightBytes, cfg.ApplyBytes = s.timing, 512, 4096, 1024
+	cfg.Timing = s.timing
+	cfg.MessageBytes = 512
+	cfg.InflightBytes = 4096
+	cfg.ApplyBytes = 1024
 	cfg.Seed = s.rng.Uint64()
 	cfg.Incomplete = func() bool { return n.fetching }
 	cfg.MayBuffer = func(entry []byte) bool { return len(entry)%32 != 0 }
@@ -241,8 +244,16 @@ func (n *simNode) start() {
 	}
 	n.core.insync.runAhead = s.ahead
 	n.core.SetBuffering(n.clock(), s.power.buffering)
-	n.appends, n.applies, n.writing, n.applying, n.commit, n.onInstal = nil, nil, false, false, raftpb.HardState{}, nil
-	n.proposed, n.change, n.fresh, n.sending = map[uint64]bool{}, nil, false, nil
+	n.appends = nil
+	n.applies = nil
+	n.writing = false
+	n.applying = false
+	n.commit = raftpb.HardState{}
+	n.onInstal = nil
+	n.proposed = map[uint64]bool{}
+	n.change = nil
+	n.fresh = false
+	n.sending = nil
 	s.note(1, n.id)
 	n.flush()
 	n.tick(n.life)
@@ -348,13 +359,17 @@ func (n *simNode) write(w *AppendWork) {
 	}
 	if w.Recover != 0 {
 		m, _ := n.meta.Load()
-		m.Recover, m.RolledBack, m.PowerLost = w.Recover, w.RolledBack, false
+		m.Recover = w.Recover
+		m.RolledBack = w.RolledBack
+		m.PowerLost = false
 		fail(n.meta.Save(m))
 	}
 	if w.Snapshot != nil {
 		fail(n.log.Reset(w.Snapshot.Index, w.Snapshot.Term))
 		m, _ := n.meta.Load()
-		m.Conf, m.ConfIndex, m.Installing = w.Snapshot.Conf, w.Snapshot.ConfIndex, nil
+		m.Conf = w.Snapshot.Conf
+		m.ConfIndex = w.Snapshot.ConfIndex
+		m.Installing = nil
 		fail(n.meta.Save(m))
 	}
 	if w.HardState != (raftpb.HardState{}) {
@@ -367,7 +382,7 @@ func (n *simNode) write(w *AppendWork) {
 		defer n.markBuffering("")
 	}
 	if w.Sync {
-		fail(n.log.Append(wal.Batch{Entries: w.Entries, HardState: n.commit, Buffered: w.Buffered || s.power.neverFlush && len(w.Entries) > 0}))
+		fail(n.log.Append(wal.Batch{Entries: w.Entries, HardState: n.commit, Buffered: w.Buffered || (s.power.neverFlush && len(w.Entries) > 0)}))
 		n.commit = raftpb.HardState{}
 	} else if len(w.Entries) > 0 {
 		n.s.t.Fatalf("entries without a sync")
@@ -709,7 +724,8 @@ func (n *simNode) checkpoint() {
 	conf, confIndex := n.core.Conf()
 	m, _ := n.meta.Load()
 	if confIndex > m.ConfIndex {
-		m.Conf, m.ConfIndex = conf, confIndex
+		m.Conf = conf
+		m.ConfIndex = confIndex
 		_ = n.meta.Save(m)
 	}
 	if err := n.log.TruncatePrefix(upTo); err != nil {
@@ -802,7 +818,9 @@ func (s *sim) load() {
 // settle heals all faults and expects the group to converge.
 func (s *sim) settle() {
 	s.chaos = false
-	s.drop, s.dup, s.slow = 0, 0, 0
+	s.drop = 0
+	s.dup = 0
+	s.slow = 0
 	clear(s.cut)
 	for _, n := range s.nodes {
 		n.start()

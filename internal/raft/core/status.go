@@ -162,7 +162,8 @@ func (c *Core) Status(now int64) Status {
 func (s *Status) addProgress(id transport.MemberID, pr *tracker.Progress, keepsUp, ready bool) {
 	for i := range s.Peers {
 		if ps := &s.Peers[i]; ps.ID == id {
-			ps.Match, ps.Ready = pr.Match, ready
+			ps.Match = pr.Match
+			ps.Ready = ready
 			// Indexes before the start of the log do not count as lag, because a restored volume
 			// starts at a high index.
 			ps.Lag = s.Last - min(s.Last, max(pr.Match, s.First-1))
@@ -177,7 +178,8 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 		ps.SeenNS = now - p.lastSeen
 		ps.Active = ps.SeenNS < c.electionTimeout()
 		ps.Blank = p.blank
-		ps.Applied, ps.Report = p.report.applied, p.report.report
+		ps.Applied = p.report.applied
+		ps.Report = p.report.report
 		ps.NeedsSnapshot = p.report.flags&flagNeedsSnapshot != 0
 		ps.Recovering = p.report.flags&flagRecovering != 0
 		ps.LowPriority = p.report.flags&flagLowPriority != 0

@@ -69,11 +69,14 @@ func (s *succession) heard(m *raftpb.Message) {
 		if d := h.sent - s.beatSent; s.beatAt != 0 {
 			at = min(at, s.beatAt+d+d/16)
 		}
-		s.beatSent, s.beatAt = h.sent, at
+		s.beatSent = h.sent
+		s.beatAt = at
 	} else if s.beatAt != 0 {
 		at = min(at, s.beatAt+QuietStride*s.tick)
 	}
-	s.facts.LastServed, s.facts.Gone, s.facts.Campaigned = max(s.facts.LastServed, at), false, 0
+	s.facts.LastServed = max(s.facts.LastServed, at)
+	s.facts.Gone = false
+	s.facts.Campaigned = 0
 }
 
 // peerGone records that a member's process is dead.
@@ -101,14 +104,18 @@ func (s *succession) complete() *Succession {
 }
 
 // lost records that this replica has stopped serving.
-func (s *succession) lost(lastServed int64) { s.serving, s.facts.LastServed = false, lastServed }
+func (s *succession) lost(lastServed int64) {
+	s.serving = false
+	s.facts.LastServed = lastServed
+}
 
 // released records that this replica has released its lease for a successor.
 func (s *succession) released(t *transfer) {
 	if s.term != s.state.term {
 		return // it has not served in this term
 	}
-	s.facts.HandedOver, s.facts.Resigned = true, t.resigned
+	s.facts.HandedOver = true
+	s.facts.Resigned = t.resigned
 	s.facts.Note = t.note[:min(len(t.note), MaxNoteBytes)]
 	if t.resigned && s.diskHangs() {
 		s.facts.DiskHungNS = s.disk.stalledFor(s.now)
@@ -129,7 +136,8 @@ func (s *succession) learn(m *raftpb.Message) {
 	if !ok || s.serving || durable.IsWitness(m.From) || t.term < s.term {
 		return
 	}
-	own, firsthand := s.facts, t.From == transport.MemberID(m.From)
+	own := s.facts
+	firsthand := t.From == transport.MemberID(m.From)
 	switch lastTerm, _ := s.log.Term(s.last); {
 	case t.term == s.term && !firsthand:
 		if !own.HandedOver {
@@ -139,7 +147,8 @@ func (s *succession) learn(m *raftpb.Message) {
 	case t.last != s.last && (!firsthand || t.term < lastTerm):
 		return // the sender has missed entries, so the group has served since
 	}
-	s.facts, s.term = t.Succession, t.term
+	s.facts = t.Succession
+	s.term = t.term
 	s.facts.Elected = own.Elected
 	if t.Campaigned == 0 && own.Campaigned >= t.LastServed {
 		s.facts.Campaigned = own.Campaigned

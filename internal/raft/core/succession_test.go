@@ -49,7 +49,8 @@ func TestSuccession(t *testing.T) {
 					t.Fatal("no member took over")
 				}
 				n := s.leader()
-				got, want := time.Duration(float64(n.clock()-n.succession.LastServed)/n.rate), time.Duration(s.now-began)
+				got := time.Duration(float64(n.clock()-n.succession.LastServed) / n.rate)
+				want := time.Duration(s.now - began)
 				if f := n.succession; f.From != transport.MemberID(l.id) || f.Note != tt.note || f.HandedOver != (tt.note != "") || (got-want).Abs() > 60*time.Millisecond+want/16 {
 					t.Errorf("seed %d: an outage of %v is known as %v: %+v", seed, want, got, f)
 				}

@@ -28,7 +28,7 @@ func TestSumsTravel(t *testing.T) {
 			want.Compute(data)
 			check := func(w AppendWork, known bool) {
 				t.Helper()
-				if sum, ok := w.Sums.Of(w.Entries[0].Data); ok != known || ok && sum != want[0].CRC {
+				if sum, ok := w.Sums.Of(w.Entries[0].Data); ok != known || (ok && sum != want[0].CRC) {
 					t.Errorf("the log gets %x, %v; want %x, %v", sum, ok, want[0].CRC, known)
 				}
 			}

@@ -209,7 +209,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 							Context: []byte(campaignTransfer), Entries: []raftpb.Entry{{Term: term, Index: index + 1, Data: []byte("forged")}},
 						})
 						newTerm := slices.Contains(answers, kind) && c.state.term == term && c.state.lead == 0
-						if c.state != before && !newTerm || c.last != last || c.rn.BasicStatus().Commit != commit || c.memory.rolledBack || c.memory.ahead {
+						if (c.state != before && !newTerm) || c.last != last || c.rn.BasicStatus().Commit != commit || c.memory.rolledBack || c.memory.ahead {
 							t.Fatalf("with state %v: %v in term %d at index %d changed node %d to %+v", withState, kind, term, index, n.id, c.Status(n.clock()))
 						}
 					}
@@ -240,8 +240,10 @@ func TestWitnessCommitsNothing(t *testing.T) {
 		{Type: raftpb.MsgHeartbeatResp, Term: term + 1},
 		{Type: raftpb.MsgVoteResp, Term: term + 1, Reject: true, Commit: last, RejectHint: term},
 	} {
-		m.From, m.To = theWitness, l.id
-		if c.Step(l.clock(), m); c.rn.BasicStatus().Commit == last {
+		m.From = theWitness
+		m.To = l.id
+		c.Step(l.clock(), m)
+		if c.rn.BasicStatus().Commit == last {
 			t.Fatalf("%v of term %d commits the entry", m.Type, m.Term)
 		}
 	}
@@ -255,7 +257,8 @@ func TestPeerGoesOutOfSync(t *testing.T) {
 		l := s.leader()
 		dead, w := s.other(l), s.byID[theWitness]
 		began := s.now
-		dead.core, dead.life = nil, dead.life+1
+		dead.core = nil
+		dead.life = dead.life + 1
 		if detected {
 			l.core.PeerGone(l.clock(), dead.id)
 			l.flush()
@@ -263,7 +266,7 @@ func TestPeerGoesOutOfSync(t *testing.T) {
 		s.mustPropose()
 		took := time.Duration(s.now - began)
 		t.Logf("death detected %v: the next entry is committed after %v", detected, took)
-		if detected && took > 20*time.Millisecond || took > 300*time.Millisecond {
+		if (detected && took > 20*time.Millisecond) || took > 300*time.Millisecond {
 			t.Errorf("the next entry is committed after %v", took)
 		}
 		if st := l.core.Status(l.clock()); st.InSync || !st.OneCopy || !slices.Equal(st.Out, []transport.MemberID{transport.MemberID(dead.id)}) {
@@ -320,7 +323,8 @@ func TestWitnessCostsNoTimeout(t *testing.T) {
 		}
 		l, next = next, l
 		began := s.now
-		l.core, l.life = nil, l.life+1
+		l.core = nil
+		l.life = l.life + 1
 		if detected {
 			next.core.PeerGone(next.clock(), l.id)
 			next.flush()
@@ -328,7 +332,7 @@ func TestWitnessCostsNoTimeout(t *testing.T) {
 		if !s.until(time.Second, func() bool { return s.leader() == next }) {
 			t.Fatal("no member leads")
 		}
-		if d := time.Duration(s.now - began); detected && d > 220*time.Millisecond || d > 400*time.Millisecond {
+		if d := time.Duration(s.now - began); (detected && d > 220*time.Millisecond) || d > 400*time.Millisecond {
 			t.Errorf("the failover takes %v (detected %v)", d, detected)
 		}
 		l.start()
@@ -424,7 +428,8 @@ func TestInSyncHasAllThatTheWitnessHas(t *testing.T) {
 	for seed := range seeds(40) {
 		s := calmWitness(t, seed)
 		lead := s.leader()
-		peer, witness := s.other(lead), s.byID[theWitness]
+		peer := s.other(lead)
+		witness := s.byID[theWitness]
 		s.cut[[2]uint64{lead.id, peer.id}] = true
 		outs := 0
 		for end := s.now + int64(4*time.Second); s.now < end; {
@@ -480,11 +485,13 @@ func TestWitnessAnswersAreBounded(t *testing.T) {
 	for _, n := range calmWitness(t, 7).nodes[:2] {
 		before := n.core.state
 		m := raftpb.Message{Type: raftpb.MsgHeartbeatResp, From: theWitness, To: n.id, Term: before.term, Context: make([]byte, echoBytes+8)}
-		if n.core.Step(n.clock(), m); len(n.core.peer(theWitness).report.report) != 0 {
+		n.core.Step(n.clock(), m)
+		if len(n.core.peer(theWitness).report.report) != 0 {
 			t.Errorf("node %d keeps the report of a witness", n.id)
 		}
 		m.Term = 1<<64 - 1
-		if n.core.Step(n.clock(), m); n.core.state != before {
+		n.core.Step(n.clock(), m)
+		if n.core.state != before {
 			t.Errorf("a witness changed node %d to %+v", n.id, n.core.state)
 		}
 	}

@@ -95,7 +95,7 @@ func SyncChange(id uint64, out bool) raftpb.ConfChangeV2 {
 // SyncStep decodes a change created by SyncChange.
 func SyncStep(cc raftpb.ConfChangeV2) (id uint64, out, ok bool) {
 	context := string(cc.Context)
-	if len(cc.Changes) != 1 || cc.Changes[0].Type != raftpb.ConfChangeUpdateNode || context != contextIn && context != contextOut {
+	if len(cc.Changes) != 1 || cc.Changes[0].Type != raftpb.ConfChangeUpdateNode || (context != contextIn && context != contextOut) {
 		return 0, false, false
 	}
 	return cc.Changes[0].NodeID, context == contextOut, true

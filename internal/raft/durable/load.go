@@ -150,7 +150,8 @@ func endBuffering(cfg Config, meta *Meta) (lost bool, err error) {
 			return false, fmt.Errorf("start a new term after a power failure: %w", err)
 		}
 		if lastTerm >= meta.Recover { // otherwise the stricter rules of an earlier loss still apply
-			meta.RolledBack, meta.PowerLost = true, true
+			meta.RolledBack = true
+			meta.PowerLost = true
 		}
 		meta.Recover = hs.Term
 		meta.Acked = maps.Clone(meta.Acked)
@@ -177,7 +178,8 @@ func finishInstall(cfg Config, meta *Meta) error {
 		meta.Past = in.Past
 	}
 	if in.ConfIndex > meta.ConfIndex {
-		meta.Conf, meta.ConfIndex = in.Conf, in.ConfIndex
+		meta.Conf = in.Conf
+		meta.ConfIndex = in.ConfIndex
 	}
 	meta.Installing = nil
 	return cfg.Meta.Save(meta)
@@ -201,21 +203,24 @@ func catchUpConf(log LogReader, meta *Meta, applied uint64) error {
 			return fmt.Errorf("entry %d: %w", e.Index, err)
 		}
 		if id, out, ok := SyncStep(cc); ok {
-			meta.Conf, meta.ConfIndex = meta.Conf.WithSyncStep(id, out), e.Index
+			meta.Conf = meta.Conf.WithSyncStep(id, out)
+			meta.ConfIndex = e.Index
 			return nil
 		}
 		cs, err := changeConf(meta.Conf.Raft(), cc, e.Index)
 		if err != nil {
 			return fmt.Errorf("entry %d: %w", e.Index, err)
 		}
-		meta.Conf, meta.ConfIndex = meta.Conf.WithChange(cc, cs), e.Index
+		meta.Conf = meta.Conf.WithChange(cc, cs)
+		meta.ConfIndex = e.Index
 		return nil
 	})
 }
 
 // redo repeats the effects of applied entries that a crash may have undone.
 func redo(log LogReader, sm StateMachine) error {
-	lo, hi := sm.ReplayFrom(), min(sm.Applied(), log.LastIndex())
+	lo := sm.ReplayFrom()
+	hi := min(sm.Applied(), log.LastIndex())
 	if hi == 0 || lo > hi {
 		return nil
 	}

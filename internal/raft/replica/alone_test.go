@@ -70,7 +70,8 @@ func TestContinueAlone(t *testing.T) {
 			t.Error(err)
 		}
 
-		cfg.ID, cfg.Group = 2, "old"
+		cfg.ID = 2
+		cfg.Group = "old"
 		if _, err := New(cfg); !errors.Is(err, durable.ErrForeignFiles) {
 			t.Errorf("in the former group it starts, with %v", err)
 		}

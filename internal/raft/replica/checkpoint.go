@@ -189,7 +189,8 @@ func (b *burst) add(entries []raftpb.Entry) {
 	if bytes == 0 {
 		return
 	}
-	if b.total.Add(bytes); b.pending() {
+	b.total.Add(bytes)
+	if b.pending() {
 		wait.Notify(b.began)
 	}
 }
@@ -215,7 +216,8 @@ func (r *Replica) checkpointWorker() {
 			continue
 		case <-poll:
 			if total := r.burst.total.Load(); total != seen {
-				poll, seen = time.After(r.cfg.BurstPause), total
+				poll = time.After(r.cfg.BurstPause)
+				seen = total
 				continue
 			}
 			began, poll = r.burst.began, nil
@@ -277,7 +279,9 @@ func (r *Replica) catchUpBytes() int64 {
 // checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
 // do runs a function with exclusive access to the Core.
 func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error) error {
-	logged, large, trim := r.uncheckpointed.Load(), r.burst.total.Load(), r.trim.Swap(false)
+	logged := r.uncheckpointed.Load()
+	large := r.burst.total.Load()
+	trim := r.trim.Swap(false)
 	index, err := r.checkpointState(ctx)
 	if err != nil || index == 0 {
 		return err
@@ -312,7 +316,10 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 	}
 	if meta.ConfIndex > r.meta.confIndex() {
 		// The entries that changed the membership are about to be dropped from the log.
-		err := r.meta.update(func(m *durable.Meta) { m.Conf, m.ConfIndex = meta.Conf, meta.ConfIndex })
+		err := r.meta.update(func(m *durable.Meta) {
+			m.Conf = meta.Conf
+			m.ConfIndex = meta.ConfIndex
+		})
 		if err != nil {
 			return err
 		}

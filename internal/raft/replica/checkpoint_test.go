@@ -30,7 +30,8 @@ func TestCheckpointFollowsBurst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		checkpoints := make(chan uint64, 100)
 		c := newCluster(t, 1, func(cfg *Config) {
-			cfg.CheckpointInterval, cfg.BurstPause = time.Hour, 50*time.Millisecond
+			cfg.CheckpointInterval = time.Hour
+			cfg.BurstPause = 50 * time.Millisecond
 			cfg.StateMachine = watchedSM{cfg.StateMachine, checkpoints}
 		})
 		for range minBurstBytes >> 20 {
@@ -97,7 +98,8 @@ func TestDamagedEntryIsDropped(t *testing.T) {
 		var rotten atomic.Uint64
 		var resumed atomic.Value
 		c := newCluster(t, 3, func(cfg *Config) {
-			cfg.Log, cfg.StateMachine = rottenLog{cfg.Log, &rotten}, resumingSM{cfg.StateMachine, &resumed}
+			cfg.Log = rottenLog{cfg.Log, &rotten}
+			cfg.StateMachine = resumingSM{cfg.StateMachine, &resumed}
 		})
 		away := c.stop(c.leader().id%3 + 1)
 		index := c.mustDo(c.leader(), 1<<20).log.LastIndex()

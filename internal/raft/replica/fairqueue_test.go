@@ -90,7 +90,8 @@ func (d *slowDisk) write(t *testing.T) {
 			bytes += int64(len(e.Data))
 		}
 	}
-	d.writing, d.queue = d.queue[:n:n], d.queue[n:]
+	d.writing = d.queue[:n:n]
+	d.queue = d.queue[n:]
 	if err := d.Append(d.writing); err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +112,8 @@ func TestGreedySender(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			d := newSlowDisk(t, tt.latency, tt.rate)
-			large, small := make([]byte, 1<<20), make([]byte, 4096)
+			large := make([]byte, 1<<20)
+			small := make([]byte, 4096)
 			large[0], small[0] = 'g', 'm'
 			var sent, next int64 // for the small entry
 			var longest time.Duration
@@ -122,7 +124,9 @@ func TestGreedySender(t *testing.T) {
 					d.fresh = append(d.fresh, entry)
 					return
 				}
-				longest, sent, next = max(longest, time.Duration(d.now-sent)), 0, d.now+int64(5*time.Millisecond)
+				longest = max(longest, time.Duration(d.now-sent))
+				sent = 0
+				next = d.now + int64(5*time.Millisecond)
 			}
 			const begin, end = time.Second, 6 * time.Second
 			d.run(t, begin-300*time.Millisecond, func() {})
@@ -134,7 +138,8 @@ func TestGreedySender(t *testing.T) {
 			}
 			d.run(t, end, func() {
 				if sent == 0 && d.now >= next {
-					sent, d.fresh = d.now, append(d.fresh, small)
+					sent = d.now
+					d.fresh = append(d.fresh, small)
 				}
 			})
 			if most := 3*tt.latency + 5*core.QueueTime/2; longest == 0 || longest > most {
@@ -155,16 +160,19 @@ func TestGreedySender(t *testing.T) {
 func TestLoneSender(t *testing.T) {
 	const rate = 24 << 20
 	d := newSlowDisk(t, 15*time.Millisecond, rate)
-	large, small := make([]byte, 1<<20), make([]byte, 4096)
+	large := make([]byte, 1<<20)
+	small := make([]byte, 4096)
 	large[0], small[0] = 'g', 'm'
 	var sent int64
 	var waits []time.Duration
 	written := 0
 	d.applied = func(entry []byte) {
 		if entry[0] == 'g' {
-			written, d.fresh = written+len(entry), append(d.fresh, entry)
+			written = written + len(entry)
+			d.fresh = append(d.fresh, entry)
 		} else if sent != 0 {
-			waits, sent = append(waits, time.Duration(d.now-sent)), 0
+			waits = append(waits, time.Duration(d.now-sent))
+			sent = 0
 		}
 	}
 	d.run(t, 700*time.Millisecond, func() {})
@@ -179,7 +187,8 @@ func TestLoneSender(t *testing.T) {
 	}
 	d.run(t, 30*time.Second, func() {
 		if sent == 0 {
-			sent, d.fresh = d.now, append(d.fresh, small)
+			sent = d.now
+			d.fresh = append(d.fresh, small)
 		}
 	})
 	if slices.Max(waits) > core.BulkQueueTime*3/2 || slices.Max(waits[6:]) > 5*core.QueueTime/2 {

@@ -77,7 +77,8 @@ func TestReplicaWhoseDiskHangs(t *testing.T) {
 					t.Errorf("another serves after %v", took)
 				}
 				asked := time.Now()
-				if l.replica.Status(); time.Since(asked) > 0 {
+				l.replica.Status()
+				if time.Since(asked) > 0 {
 					t.Errorf("Status took %v", time.Since(asked))
 				}
 				if next == l {
@@ -99,7 +100,8 @@ func TestStatusWhileTheRunLoopHangs(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	l := c.leader()
 	before := l.replica.Status()
-	hangs, release := make(chan struct{}), make(chan struct{})
+	hangs := make(chan struct{})
+	release := make(chan struct{})
 	go l.replica.call(func(int64) { close(hangs); <-release })
 	defer close(release)
 	<-hangs

@@ -49,7 +49,8 @@ func TestIncarnations(t *testing.T) {
 		{name: "without an owner", meta: &durable.Meta{}, want: durable.ErrForeignFiles},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			log, meta := &durabletest.MemLog{}, &durabletest.MemMeta{Saved: tt.meta}
+			log := &durabletest.MemLog{}
+			meta := &durabletest.MemMeta{Saved: tt.meta}
 			if tt.meta != nil {
 				log.State.Term = 7
 				tt.meta.Conf.Voters = []uint64{1, 2, 3}

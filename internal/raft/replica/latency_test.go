@@ -68,7 +68,8 @@ func (f *cloudFile) Preallocate(off, length int64) error {
 }
 
 func (f *cloudFile) WriteAt(b []byte, off int64) (int, error) {
-	if f.transfer(int64(len(b))); f.pack {
+	f.transfer(int64(len(b)))
+	if f.pack {
 		return len(b), nil
 	}
 	return f.File.WriteAt(b, off)
@@ -156,7 +157,8 @@ func cloudGroup(t *testing.T, clients int, buffering bool) (propose func(entry [
 		if err != nil {
 			t.Fatal(err)
 		}
-		replicas, disks = append(replicas, r), append(disks, disk)
+		replicas = append(replicas, r)
+		disks = append(disks, disk)
 		t.Cleanup(func() { _, _ = r.Close(), log.Close() })
 	}
 	go func() {
@@ -214,7 +216,8 @@ func TestLatencyInCloud(t *testing.T) {
 				propose, disk := cloudGroup(t, tt.clients, tt.buffering)
 				propose(make([]byte, 2)) // the first entry of a leader is never buffered
 				time.Sleep(10 * time.Millisecond)
-				began, before := time.Now(), disk.flushes.Load()
+				began := time.Now()
+				before := disk.flushes.Load()
 				var wg sync.WaitGroup
 				for client := range tt.clients {
 					entry := make([]byte, tt.size)
@@ -226,7 +229,8 @@ func TestLatencyInCloud(t *testing.T) {
 					})
 				}
 				wg.Wait()
-				took, entries := time.Since(began), float64(tt.clients*tt.count)
+				took := time.Since(began)
+				entries := float64(tt.clients * tt.count)
 				each := took / time.Duration(tt.count)
 				t.Logf("%v for each entry, %.2f flushes, %.0f MB/s", each, float64(disk.flushes.Load()-before)/entries, entries*float64(tt.size)/1e6/took.Seconds())
 				if each > tt.want*105/100 {

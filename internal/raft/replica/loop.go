@@ -87,7 +87,8 @@ func (b *inbox) applyDone(w core.ApplyWork) {
 func (b *inbox) tickDue(round uint64) (missed, alone bool) {
 	b.mu.Lock()
 	missed = b.tick
-	b.tick, b.round = true, round
+	b.tick = true
+	b.round = round
 	alone = len(b.messages)+len(b.appended)+len(b.applied)+len(b.calls) == 0
 	b.mu.Unlock()
 	b.puts.Add(1)
@@ -109,7 +110,12 @@ func (b *inbox) take(spare []raftpb.Message) iteration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	t := iteration{b.messages, b.appended, b.applied, b.calls, b.tick, b.round}
-	b.messages, b.appended, b.applied, b.calls, b.tick, b.bytes = spare, nil, nil, nil, false, 0
+	b.messages = spare
+	b.appended = nil
+	b.applied = nil
+	b.calls = nil
+	b.tick = false
+	b.bytes = 0
 	return t
 }
 
@@ -195,7 +201,8 @@ func (r *Replica) processInbox() {
 		f(now)
 	}
 	r.propose(now)
-	if r.dispatch(now); news {
+	r.dispatch(now)
+	if news {
 		r.news.Signal()
 	}
 }
@@ -303,7 +310,8 @@ func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
 		if hs := works[0].HardState; !raft.IsEmptyHardState(hs) {
 			r.commit = hs
 		}
-		done, works = append(done, works[0]), works[1:]
+		done = append(done, works[0])
+		works = works[1:]
 	}
 	if len(works) == 0 {
 		return done

@@ -32,7 +32,8 @@ func TestFollowersApplyInBulk(t *testing.T) {
 		if woken := len(r.applies.wake) > 0; woken != tt.woken {
 			t.Errorf("%s: the worker is woken: %v", tt.name, woken)
 		}
-		if r.wakeApplies(); len(r.applies.wake) == 0 {
+		r.wakeApplies()
+		if len(r.applies.wake) == 0 {
 			t.Errorf("%s: a tick does not wake the worker", tt.name)
 		}
 	}

@@ -18,7 +18,8 @@ import (
 // A joining member that saved only its Meta is fresh again. If it is not marked fresh it is
 // refused, because it may have lost any amount of state.
 func TestJoinerThatDiedImmediately(t *testing.T) {
-	meta, log := &durabletest.MemMeta{}, &durabletest.MemLog{}
+	meta := &durabletest.MemMeta{}
+	log := &durabletest.MemLog{}
 	cfg := Config{
 		ID: 9, Peers: []transport.MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
 		Fatal: func(error) {}, Logger: quiet,

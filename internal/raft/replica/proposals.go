@@ -77,7 +77,8 @@ func (p *proposals) open() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.reason != ErrStopped {
-		p.opened, p.reason = true, nil
+		p.opened = true
+		p.reason = nil
 	}
 }
 
@@ -86,7 +87,8 @@ func (p *proposals) pause() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.opened {
-		p.opened, p.reason = false, core.ErrTransferring
+		p.opened = false
+		p.reason = core.ErrTransferring
 		p.wakeWaitersLocked()
 	}
 }
@@ -100,7 +102,8 @@ func (p *proposals) close(reason error) {
 	if p.reason != ErrStopped {
 		p.reason = reason
 	}
-	p.list, p.bytes = nil, 0
+	p.list = nil
+	p.bytes = 0
 	p.wakeWaitersLocked()
 }
 

@@ -31,7 +31,7 @@ const maxReads = 4096
 // member.
 func (r *Replica) send(now int64, msgs []raftpb.Message) {
 	msgs = slices.DeleteFunc(msgs, func(m raftpb.Message) bool {
-		if m.Type != raftpb.MsgApp || r.pendingReads[m.To] == 0 && !wal.IsOutline(m.Entries) {
+		if m.Type != raftpb.MsgApp || (r.pendingReads[m.To] == 0 && !wal.IsOutline(m.Entries)) {
 			return false
 		}
 		if r.pendingReads[m.To] < maxReads {
@@ -63,7 +63,8 @@ func (r *Replica) readWorker() {
 			}
 			r.call(func(now int64) {
 				r.core.ReadDone(now)
-				if r.pendingReads[m.To]--; r.pendingReads[m.To] == 0 {
+				r.pendingReads[m.To]--
+				if r.pendingReads[m.To] == 0 {
 					delete(r.pendingReads, m.To)
 				}
 				if !ok {

@@ -30,7 +30,8 @@ func (l unreadLog) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 func TestReadForLaggardHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var armed atomic.Bool
-		hung, release := make(chan uint64, 1), make(chan struct{})
+		hung := make(chan uint64, 1)
+		release := make(chan struct{})
 		defer close(release)
 		var laggard atomic.Uint64
 		c := newCluster(t, 3, func(cfg *Config) {
@@ -83,7 +84,8 @@ func TestLogIsCachedWhileOneIsAway(t *testing.T) {
 		writeUntil := func(want bool) {
 			t.Helper()
 			for began := time.Now(); cached[1].Load() != want || cached[2].Load() != want; time.Sleep(50 * time.Millisecond) {
-				if c.mustDo(c.leader(), 100); time.Since(began) > 20*time.Second {
+				c.mustDo(c.leader(), 100)
+				if time.Since(began) > 20*time.Second {
 					t.Fatalf("the logs are cached: %v and %v", cached[1].Load(), cached[2].Load())
 				}
 			}

@@ -508,7 +508,8 @@ func (r *Replica) Status() core.Status {
 	case <-timer.C:
 		if last := r.lastStatus.Load(); last != nil {
 			s := *last
-			s.Serving, s.LeaseNS = r.Serving(), 0
+			s.Serving = r.Serving()
+			s.LeaseNS = 0
 			s.DiskHangsNS = max(s.DiskHangsNS, int64(statusTimeout))
 			return s
 		}

@@ -368,8 +368,10 @@ func TestReplicaKeepsLeadershipWithoutSuccessor(t *testing.T) {
 func TestReplicaCatchesUpWithSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) {
-			cfg.RetainBytes, cfg.RetainMaxBytes = 1<<20, 2<<20
-			cfg.CheckpointBytes, cfg.CheckpointInterval = 2<<20, 50*time.Millisecond
+			cfg.RetainBytes = 1 << 20
+			cfg.RetainMaxBytes = 2 << 20
+			cfg.CheckpointBytes = 2 << 20
+			cfg.CheckpointInterval = 50 * time.Millisecond
 		})
 		c.outrun()
 	})
@@ -404,7 +406,8 @@ func (c *cluster) outrun() {
 		n.sm.Mu.Unlock()
 	}
 	for l.log.FirstIndex() < 100 {
-		if l = c.mustDo(l, 256<<10); l.log.LastIndex() > 1000 {
+		l = c.mustDo(l, 256<<10)
+		if l.log.LastIndex() > 1000 {
 			c.t.Fatal("the log is not dropped")
 		}
 	}
@@ -448,7 +451,8 @@ func TestReplicaThatLostItsDisk(t *testing.T) {
 func TestReplicaStopsWhenItsLogFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		broken := errors.New("disk is broken")
-		log, fatal := &durabletest.MemLog{}, make(chan error, 1)
+		log := &durabletest.MemLog{}
+		fatal := make(chan error, 1)
 		r, err := New(Config{
 			ID: 1, Peers: []transport.MemberID{1}, Fresh: true, Log: log, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
 			Fatal: func(err error) { fatal <- err }, Logger: quiet,
@@ -559,7 +563,8 @@ func TestReplicasWithWitness(t *testing.T) {
 		c := newClusterOf(t, []uint64{1, 2, theWitness}, func(cfg *Config) {
 			if durable.IsWitness(cfg.ID.Node()) {
 				cfg.StateMachine = nil
-				cfg.CheckpointBytes, cfg.RetainBytes = 1<<10, 1<<10
+				cfg.CheckpointBytes = 1 << 10
+				cfg.RetainBytes = 1 << 10
 			}
 		})
 		l := c.leader()

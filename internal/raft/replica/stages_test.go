@@ -26,7 +26,8 @@ func TestTimeline(t *testing.T) {
 			t.Errorf("entry %d: %+v, want %+v", index, got, want)
 		}
 	}
-	if line.forget(3); len(line.marks[entryAccepted]) != 1 || line.stages(4, 100) != (Stages{60, 0, 20}) {
+	line.forget(3)
+	if len(line.marks[entryAccepted]) != 1 || line.stages(4, 100) != (Stages{60, 0, 20}) {
 		t.Errorf("after entry 3 was applied: %v", line.marks)
 	}
 }

@@ -20,15 +20,18 @@ func TestTicks(t *testing.T) {
 	ticks.replicas = map[time.Duration][]*Replica{interval: nil} // no goroutine: the test ticks
 	ticks.join(a)
 	ticks.join(b)
-	if ticks.tick(interval, 1, 2); !a.inbox.take(nil).tick || !b.inbox.take(nil).tick {
+	ticks.tick(interval, 1, 2)
+	if !a.inbox.take(nil).tick || !b.inbox.take(nil).tick {
 		t.Fatal("a replica does not receive a tick")
 	}
 	b.quiescent.Store(true)
-	if ticks.tick(interval, 2, 3); !a.inbox.take(nil).tick || b.inbox.take(nil).tick {
+	ticks.tick(interval, 2, 3)
+	if !a.inbox.take(nil).tick || b.inbox.take(nil).tick {
 		t.Error("only the quiescent replica should skip the tick")
 	}
 	ticks.leave(a)
-	if ticks.tick(interval, 3, 6); a.inbox.take(nil).tick || a.missedTicks.Load() != 0 {
+	ticks.tick(interval, 3, 6)
+	if a.inbox.take(nil).tick || a.missedTicks.Load() != 0 {
 		t.Error("a replica that has left still ticks")
 	}
 	b.quiescent.Store(false)

@@ -35,7 +35,10 @@ const maxWriteBytes = 8 << 20
 func (r *Replica) appendAll(works []core.AppendWork) error {
 	var entries []raftpb.Entry
 	var sums wal.Sums
-	sync, strict, cached, bytes := false, false, false, 0
+	sync := false
+	strict := false
+	cached := false
+	bytes := 0
 	var entered *durable.Meta
 	flush := func() error {
 		if !sync {
@@ -47,7 +50,12 @@ func (r *Replica) appendAll(works []core.AppendWork) error {
 		}
 		r.recordAppended(entries)
 		r.written.Add(1)
-		entries, sums, r.unwritten, sync, strict, bytes = nil, nil, raftpb.HardState{}, false, false, 0
+		entries = nil
+		sums = nil
+		r.unwritten = raftpb.HardState{}
+		sync = false
+		strict = false
+		bytes = 0
 		return nil
 	}
 	for i := range works {
@@ -76,8 +84,11 @@ func (r *Replica) appendAll(works []core.AppendWork) error {
 			entries = append(entries, w.Entries...)
 		}
 		sums = append(sums, w.Sums...)
-		sync, strict, cached = sync || w.Sync, strict || w.Sync && !buffered, cached || w.Cached
-		if bytes += dataBytes(w.Entries); bytes >= maxWriteBytes || w.Settle {
+		sync = sync || w.Sync
+		strict = strict || (w.Sync && !buffered)
+		cached = cached || w.Cached
+		bytes += dataBytes(w.Entries)
+		if bytes >= maxWriteBytes || w.Settle {
 			if err := flush(); err != nil {
 				return err
 			}
@@ -102,7 +113,11 @@ func (r *Replica) prepareAppend(w *core.AppendWork) error {
 		}
 	}
 	if w.Recover != 0 {
-		if err := r.meta.update(func(m *durable.Meta) { m.Recover, m.RolledBack, m.PowerLost = w.Recover, w.RolledBack, false }); err != nil {
+		if err := r.meta.update(func(m *durable.Meta) {
+			m.Recover = w.Recover
+			m.RolledBack = w.RolledBack
+			m.PowerLost = false
+		}); err != nil {
 			return err
 		}
 	}
@@ -116,7 +131,9 @@ func (r *Replica) prepareAppend(w *core.AppendWork) error {
 			if in := m.Installing; in != nil && in.Index == s.Index {
 				m.Past = in.Past
 			}
-			m.Conf, m.ConfIndex, m.Installing = s.Conf, s.ConfIndex, nil
+			m.Conf = s.Conf
+			m.ConfIndex = s.ConfIndex
+			m.Installing = nil
 		})
 	}
 	return nil

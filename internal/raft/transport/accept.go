@@ -131,7 +131,8 @@ func (t *Transport) readBatch(r *bufio.Reader, from uint64, b *batch) error {
 		if err := t.checkRoute(&m, from); err != nil {
 			return err
 		}
-		b.msgs, b.groups = append(b.msgs, m), append(b.groups, id)
+		b.msgs = append(b.msgs, m)
+		b.groups = append(b.groups, id)
 		if len(b.msgs) == maxBatch || !holdsFrame(r) {
 			return nil
 		}
@@ -149,7 +150,8 @@ func (t *Transport) deliver(b *batch) {
 		}
 	}
 	clear(b.msgs)
-	b.msgs, b.groups = b.msgs[:0], b.groups[:0]
+	b.msgs = b.msgs[:0]
+	b.groups = b.groups[:0]
 }
 
 // checkRoute checks that a message from a node was sent by a member on that node, and is addressed

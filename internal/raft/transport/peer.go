@@ -197,7 +197,9 @@ func (l *lane) flush() {
 		return
 	}
 	conn, msgs := l.conn, l.queue
-	l.queue, l.bytes, l.busy = nil, 0, true
+	l.queue = nil
+	l.bytes = 0
+	l.busy = true
 	l.mu.Unlock()
 	done, err := conn.TryWrite(l.encode(msgs))
 	clear(msgs)
@@ -228,7 +230,10 @@ func (l *lane) begin() (msgs []queuedMessage, ok bool) {
 		return nil, false
 	}
 	msgs = l.queue
-	l.held, l.queue, l.bytes, l.busy = false, nil, 0, true
+	l.held = false
+	l.queue = nil
+	l.bytes = 0
+	l.busy = true
 	return msgs, true
 }
 
@@ -241,8 +246,10 @@ func (l *lane) end() {
 func (l *lane) setConn(conn *link.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.conn, l.held = conn, false
-	l.queue, l.bytes = nil, 0
+	l.conn = conn
+	l.held = false
+	l.queue = nil
+	l.bytes = 0
 }
 
 // drop closes the connection so that run reconnects.

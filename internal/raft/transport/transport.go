@@ -128,7 +128,8 @@ func (t *Transport) SetPeers(addrs map[uint64]string) {
 	if t.closed {
 		return
 	}
-	old, next := *t.peers.Load(), make(map[uint64]*peer, len(addrs))
+	old := *t.peers.Load()
+	next := make(map[uint64]*peer, len(addrs))
 	for id, addr := range addrs {
 		if id == t.cfg.ID {
 			continue

@@ -496,7 +496,9 @@ func TestPeersAreAddedAndRemoved(t *testing.T) {
 		c := newCluster(t, 1, 2, 3)
 		two := map[uint64]string{1: c.addrs[1], 2: c.addrs[2]}
 		only := func(cfg *Config) { cfg.Peers = two }
-		a, b, d := c.start(1, only), c.start(2, only), c.start(3, nil)
+		a := c.start(1, only)
+		b := c.start(2, only)
+		d := c.start(3, nil)
 		reach(t, a, b, beat)
 		if _, err := a.group.OpenSnapshot(t.Context(), 3); !errors.Is(err, ErrUnknownPeer) {
 			t.Errorf("snapshot for an unknown peer: %v", err)

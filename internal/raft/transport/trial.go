@@ -38,13 +38,15 @@ func (t *Transport) watch() {
 		case <-t.ctx.Done():
 			return
 		case <-t.largeSent:
-			if left = glances; glance == nil {
+			left = glances
+			if glance == nil {
 				glance = time.After(glanceInterval)
 			}
 			continue
 		case <-glance:
 			t.sentLarge.Store(false)
-			if glance, left = nil, left-1; left > 0 {
+			glance, left = nil, left-1
+			if left > 0 {
 				glance = time.After(glanceInterval)
 			}
 			if !t.cfg.Paths.NewlyStalled() {

@@ -164,7 +164,8 @@ type needs struct {
 func (d *Disk) record(a *Account, l Load, free, reserve uint64) (n needs) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if a.load = l; !slices.Contains(d.accounts, a) {
+	a.load = l
+	if !slices.Contains(d.accounts, a) {
 		d.accounts = append(d.accounts, a)
 	}
 	var compaction uint64
@@ -173,7 +174,8 @@ func (d *Disk) record(a *Account, l Load, free, reserve uint64) (n needs) {
 		if b == a || !b.Idle() {
 			n.replicas, n.logs = n.replicas+1, n.logs+l.Log.DiskBytes()
 		}
-		n.floor, compaction = n.floor+l.Flush, max(compaction, l.Compaction)
+		n.floor = n.floor + l.Flush
+		compaction = max(compaction, l.Compaction)
 		n.reserve += uint64(l.minLog()/2) + l.Files*removalBytes
 		if b != a && free < b.wakeBelow {
 			b.Wake()
@@ -181,7 +183,8 @@ func (d *Disk) record(a *Account, l Load, free, reserve uint64) (n needs) {
 	}
 	d.metadata.Store(n.floor + compaction)
 	n.floor, n.reserve = floorBytes+n.floor+compaction, max(reserve, n.reserve+d.Kept())
-	if a.wakeBelow = 0; free >= n.reserve {
+	a.wakeBelow = 0
+	if free >= n.reserve {
 		a.wakeBelow = free - (free-n.reserve)/8
 	}
 	return n
@@ -213,9 +216,11 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	s.Below = s.Exhausted || have.Below(s.Reserve)
 	usageLeaving := func(bytes uint64) uint64 { return max(l.Used+have.Free, bytes+1) - bytes }
 	s.Ceiling, s.Brim = usageLeaving(s.Reserve-ceilingSlack), usageLeaving(n.floor+min((n.reserve-n.floor)/2, 8*KeptFree))
-	if s.Share = s.Ceiling; s.Ceiling > l.Used {
+	s.Share = s.Ceiling
+	if s.Ceiling > l.Used {
 		unclaimed, safe := d.settleClaims(a, now, s.Ceiling-l.Used)
-		s.Ceiling, s.Share = l.Used+unclaimed, l.Used+safe
+		s.Ceiling = l.Used + unclaimed
+		s.Share = l.Used + safe
 	}
 
 	// The logs get half of what is not needed, so they shrink as the disk fills. Even on a full
@@ -223,7 +228,8 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	spare := int64(have.Free) + n.logs - int64(min(n.reserve-n.reserve/8, math.MaxInt64))
 	share := max(spare/2/n.replicas, l.minLog())
 	entries := share / 2 // the rest is for segments that are partly used or prepared
-	if s.LogEnd = l.Checkpointed + uint64(entries/2); l.Logged-l.Checkpointed > uint64(entries/4) {
+	s.LogEnd = l.Checkpointed + uint64(entries/2)
+	if l.Logged-l.Checkpointed > uint64(entries/4) {
 		a.replica.Checkpoint(false)
 	}
 	credit := entries / 8
@@ -242,14 +248,15 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	busy := l.Logged-a.quietLogged >= idleBytes || a.quietSince.IsZero()
 	rested := !busy && now.Sub(a.quietSince) >= period
 	if busy || rested {
-		a.quietSince, a.quietLogged = now, l.Logged
+		a.quietSince = now
+		a.quietLogged = l.Logged
 		a.idle.Store(rested)
 	}
 	if a.Idle() {
 		share = l.minLog()
 	}
 	a.replica.LimitLog(entries, share)
-	if trim := l.Log.Packs > 0 || l.Log.DiskBytes()+l.Log.NextBytes > l.minLog(); rested && (trim || s.Below && l.Logged > l.Checkpointed) {
+	if trim := l.Log.Packs > 0 || l.Log.DiskBytes()+l.Log.NextBytes > l.minLog(); rested && (trim || (s.Below && l.Logged > l.Checkpointed)) {
 		a.replica.Checkpoint(trim)
 	}
 	return nil

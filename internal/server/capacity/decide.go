@@ -58,11 +58,13 @@ func Decide(own NodeSpace, now volume.Footprint, st *core.Status) Verdict {
 		if p.Learner {
 			continue
 		}
-		if voters++; !p.Active {
+		voters++
+		if !p.Active {
 			continue
 		}
 		r, _ := peerreport.Decode(p.Report)
-		if responding++; r.Exhausted {
+		responding++
+		if r.Exhausted {
 			exhausted++
 		}
 		switch s := (NodeSpace{p.ID.Node(), r.Space}); {
@@ -86,8 +88,9 @@ func Decide(own NodeSpace, now volume.Footprint, st *core.Status) Verdict {
 // add lowers the verdict to what a replica has room for. paced includes the limits for which
 // clients have to wait.
 func (v *Verdict) add(s NodeSpace, now volume.Footprint, paced bool) {
-	if s.Below || s.Ceiling != 0 && s.Ceiling <= now.Used {
-		v.Full, v.Short = true, append(v.Short, s)
+	if s.Below || (s.Ceiling != 0 && s.Ceiling <= now.Used) {
+		v.Full = true
+		v.Short = append(v.Short, s)
 	}
 	if s.Free+v.Least.Reserve < v.Least.Free+s.Reserve {
 		v.Least = s
@@ -96,7 +99,8 @@ func (v *Verdict) add(s NodeSpace, now volume.Footprint, paced bool) {
 		v.Inodes = s.Inodes()
 	}
 	lower := func(limit, to uint64) uint64 { return min(cmp.Or(limit, to), to) }
-	if v.Ceiling, v.Brim = lower(v.Ceiling, s.Ceiling), lower(v.Brim, s.Brim); paced && !s.Exhausted {
+	v.Ceiling, v.Brim = lower(v.Ceiling, s.Ceiling), lower(v.Brim, s.Brim)
+	if paced && !s.Exhausted {
 		v.LogEnd, v.Share = lower(v.LogEnd, s.LogEnd), lower(v.Share, s.Share)
 	}
 }

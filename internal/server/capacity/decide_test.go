@@ -13,12 +13,15 @@ func TestDecide(t *testing.T) {
 	roomy := peerreport.Space{Free: 900, Total: 1000, Reserve: 100, Ceiling: 850, LogEnd: at + 9}
 	full := peerreport.Space{Free: 90, Total: 1000, Reserve: 100, Below: true, Ceiling: 40, LogEnd: at + 1}
 	exhausted, behind := full, roomy
-	exhausted.Exhausted, behind.LogEnd = true, 5
+	exhausted.Exhausted = true
+	behind.LogEnd = 5
 	peer := func(s peerreport.Space, inSync bool) core.PeerStatus {
 		return core.PeerStatus{Active: true, InSync: inSync, Report: (&peerreport.Report{Space: s}).Encode()}
 	}
-	down, learner := peer(full, false), peer(full, true)
-	down.Active, learner.Learner = false, true
+	down := peer(full, false)
+	learner := peer(full, true)
+	down.Active = false
+	learner.Learner = true
 	for _, tt := range []struct {
 		name            string
 		b, c            core.PeerStatus

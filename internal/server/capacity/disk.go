@@ -167,7 +167,8 @@ type Guard struct {
 
 // Admit returns an error that wraps ErrNoSpace unless the disk has room for more bytes.
 func (g *Guard) Admit(bytes int) error {
-	if g.credit -= bytes; g.credit > 0 {
+	g.credit -= bytes
+	if g.credit > 0 {
 		return nil
 	}
 	have, err := g.Disk.Usage()

@@ -92,14 +92,15 @@ func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time
 			}
 			asked, left = asked[1:], slices.Concat(left, out.Lacking, out.Other)
 			written = append(written, out.Written...)
-			rest.behind = rest.behind || len(out.Other) > 0 && !source.Former
+			rest.behind = rest.behind || (len(out.Other) > 0 && !source.Former)
 			return nil
 		})
 		cancel()
 		if local != nil || ctx.Err() != nil {
 			return written, rest, h.failed(cmp.Or(ctx.Err(), local))
 		}
-		if rest.ranges = append(left, asked...); len(asked) > 0 {
+		rest.ranges = append(left, asked...)
+		if len(asked) > 0 {
 			h.Log.Debug("a replica did not supply blocks", "node", source.Node, "err", err)
 			rest.silent = rest.silent || !source.Lost
 		}
@@ -183,7 +184,8 @@ func (h *Healer) repair(ctx context.Context, ranges []content.Range, missing boo
 		if got, rest, err = h.fetch(ctx, rest.ranges, readTimeout); err != nil {
 			return written, rest, err
 		}
-		switch written += content.Bytes(got) / content.BlockBytes; {
+		written += content.Bytes(got) / content.BlockBytes
+		switch {
 		case len(got) == 0:
 		case missing:
 			err = h.failed(h.Blocks.Settle(ctx))
@@ -196,12 +198,12 @@ func (h *Healer) repair(ctx context.Context, ranges []content.Range, missing boo
 		if err != nil || len(rest.ranges) == 0 {
 			return written, rest, err
 		}
-		if !rest.behind && !rest.silent || deadline.Sub(h.now()) < pause {
+		if (!rest.behind && !rest.silent) || deadline.Sub(h.now()) < pause {
 			break
 		}
 		h.Scheduler.Pause(ctx, pause)
 	}
-	if !missing || !rest.behind && !rest.silent {
+	if !missing || (!rest.behind && !rest.silent) {
 		h.noteLost(rest.ranges)
 	}
 	return written, rest, nil
@@ -230,10 +232,12 @@ func batches(ranges []content.Range) (all [][]content.Range) {
 		for r.First < r.End {
 			part := content.Range{File: r.File, First: r.First, End: min(r.End, r.First+content.MaxRangeBlocks)}
 			if part.Blocks() > room {
-				all, room = append(all, nil), filedata.MaxSupplyBlocks
+				all = append(all, nil)
+				room = filedata.MaxSupplyBlocks
 			}
 			all[len(all)-1] = append(all[len(all)-1], part)
-			room, r.First = room-part.Blocks(), part.End
+			room = room - part.Blocks()
+			r.First = part.End
 		}
 	}
 	return all

@@ -135,7 +135,10 @@ func New(c Config) *Healer {
 		c.Scheduler = goRuntime{}
 	}
 	h := &Healer{Config: c, started: c.Scheduler.Now(), avoided: map[uint64]avoidance{}}
-	h.rebuilds, h.scrubs, h.folds, h.chores = make(signal, 1), make(signal, 1), make(signal, 1), make(signal, 1)
+	h.rebuilds = make(signal, 1)
+	h.scrubs = make(signal, 1)
+	h.folds = make(signal, 1)
+	h.chores = make(signal, 1)
 	h.load()
 	return h
 }
@@ -201,7 +204,7 @@ func (h *Healer) Tick() {
 	defer h.mu.Unlock()
 	h.meter.sample(now)
 	retry := len(h.state.Lost) > 0 && !now.Before(h.retryAt)
-	if missing := h.Blocks.Missing(); missing > h.unobtainable.Load() || missing > 0 && retry {
+	if missing := h.Blocks.Missing(); missing > h.unobtainable.Load() || (missing > 0 && retry) {
 		h.rebuilds.send()
 	}
 	if h.Blocks.Patched() && h.Owner.IsServing() {
@@ -221,9 +224,11 @@ func (h *Healer) Installing() {
 	h.unobtainable.Store(0)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.state.Lost, h.dirty = nil, true
+	h.state.Lost = nil
+	h.dirty = true
 	if h.Volume.Applied() == 0 { // a pass over the empty replica says nothing about the data to come
-		h.state.Began, h.state.Scrubbed = time.Time{}, time.Time{}
+		h.state.Began = time.Time{}
+		h.state.Scrubbed = time.Time{}
 	}
 }
 

@@ -131,7 +131,8 @@ func adopted(t *testing.T, size int) *testReplica {
 // sealed is like adopted after the first scrub.
 func sealed(t *testing.T, size int) *testReplica {
 	r := adopted(t, size)
-	if r.runFor(t, time.Minute); r.Volume.Blocks.Unsealed() {
+	r.runFor(t, time.Minute)
+	if r.Volume.Blocks.Unsealed() {
 		t.Fatal("the first scrub has not sealed the file")
 	}
 	return r
@@ -154,7 +155,8 @@ func (r *testReplica) follower(t *testing.T) *testReplica {
 // firstBlock returns the error of reading the first block.
 func (r *testReplica) firstBlock(t *testing.T) *filedata.BlockError {
 	faults, err := r.Volume.Blocks.Verify(content.Range{File: fileIno, End: 1}, content.Cache)
-	if must(t, err); !faults.Any() {
+	must(t, err)
+	if !faults.Any() {
 		return nil
 	}
 	return &filedata.BlockError{Faults: faults}
@@ -175,7 +177,8 @@ func TestScrubKeepsItsPaceAndPlace(t *testing.T) {
 		}
 		for _, due := range []bool{false, true} {
 			wait.Pause(t.Context(), ScrubInterval/2)
-			if r.runFor(t, time.Minute); r.Status().Scrubbed.After(first.Scrubbed) != due {
+			r.runFor(t, time.Minute)
+			if r.Status().Scrubbed.After(first.Scrubbed) != due {
 				t.Errorf("a pass is due: %t; %+v", due, r.Status())
 			}
 		}
@@ -194,7 +197,8 @@ func TestRebuildRateAndEstimate(t *testing.T) {
 			t.Errorf("about half is done, but the status is %+v", s)
 		}
 		f.open(f.Volume)
-		if f.runFor(t, 35*time.Second); f.Incomplete() || leader.asked > size+size/5 {
+		f.runFor(t, 35*time.Second)
+		if f.Incomplete() || leader.asked > size+size/5 {
 			t.Errorf("%+v after %d bytes were sent", f.Status(), leader.asked)
 		}
 	})
@@ -203,10 +207,12 @@ func TestRebuildRateAndEstimate(t *testing.T) {
 // TestFormerMemberIsBehind does not wait for a block that a former member will never get.
 func TestFormerMemberIsBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, old := sealed(t, 64<<10).follower(t), sealed(t, 32<<10)
+		f := sealed(t, 64<<10).follower(t)
+		old := sealed(t, 32<<10)
 		f.others = []*testReplica{old}
 		for _, old.former = range []bool{false, true} {
-			if f.runFor(t, time.Minute); f.Incomplete() == old.former {
+			f.runFor(t, time.Minute)
+			if f.Incomplete() == old.former {
 				t.Errorf("the source has left: %t; %+v", old.former, f.Status())
 			}
 		}
@@ -235,7 +241,8 @@ func TestRepair(t *testing.T) {
 					r.runFor(t, 5*time.Second)
 					r.store.FlipObject(fileIno, 7, 0)
 				}
-				if other.setSilent(tt.silent); tt.damaged {
+				other.setSilent(tt.silent)
+				if tt.damaged {
 					other.store.FlipObject(fileIno, 9, 0)
 				}
 				err := r.Repair(t.Context(), r.firstBlock(t))
@@ -251,11 +258,13 @@ func TestRepair(t *testing.T) {
 				}
 
 				// The other replica comes back, after a restart of this one.
-				if other.setSilent(false); tt.damaged {
+				other.setSilent(false)
+				if tt.damaged {
 					other.store.FlipObject(fileIno, 9, 0)
 				}
 				r.open(r.Volume)
-				if r.runFor(t, 5*time.Minute); r.firstBlock(t) != nil || len(r.Status().Lost) > 0 || r.Volume.Blocks.Missing() > 0 {
+				r.runFor(t, 5*time.Minute)
+				if r.firstBlock(t) != nil || len(r.Status().Lost) > 0 || r.Volume.Blocks.Missing() > 0 {
 					t.Errorf("the block gives %v; %+v", r.firstBlock(t), r.Status())
 				}
 			})
@@ -280,10 +289,12 @@ func TestConcurrentRepairsCountOnce(t *testing.T) {
 func TestRebuildPassesOverSilentReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader := sealed(t, 32<<20)
-		frozen, f := leader.follower(t), leader.follower(t)
+		frozen := leader.follower(t)
+		f := leader.follower(t)
 		frozen.setSilent(true)
 		f.others = []*testReplica{frozen, leader}
-		if f.runFor(t, rebuildTimeout+10*time.Second); f.Incomplete() {
+		f.runFor(t, rebuildTimeout+10*time.Second)
+		if f.Incomplete() {
 			t.Errorf("%+v", f.Status())
 		}
 	})
@@ -296,14 +307,17 @@ func TestRebuildWaitsForOnlySource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 8 << 20
 		only := sealed(t, size)
-		f, peer := only.follower(t), only.follower(t)
+		f := only.follower(t)
+		peer := only.follower(t)
 		only.setSilent(true)
 		f.others = append(f.others, peer)
-		if f.runFor(t, time.Hour); !f.Incomplete() || len(f.Status().Lost) > 0 || peer.asked > size/10 {
+		f.runFor(t, time.Hour)
+		if !f.Incomplete() || len(f.Status().Lost) > 0 || peer.asked > size/10 {
 			t.Fatalf("%+v, after receiving %d bytes", f.Status(), peer.asked)
 		}
 		only.lost = true
-		if f.runFor(t, 10*time.Minute); f.Incomplete() || len(f.Status().Lost) != 1 {
+		f.runFor(t, 10*time.Minute)
+		if f.Incomplete() || len(f.Status().Lost) != 1 {
 			t.Errorf("%+v", f.Status())
 		}
 	})
@@ -319,7 +333,8 @@ func TestLostBlockIsNotAwaited(t *testing.T) {
 		f.runFor(t, time.Minute)
 		other.setSilent(true)
 		f.open(f.Volume)
-		if f.runFor(t, 10*time.Minute); f.Incomplete() {
+		f.runFor(t, 10*time.Minute)
+		if f.Incomplete() {
 			t.Errorf("%+v", f.Status())
 		}
 	})

@@ -30,7 +30,8 @@ func (h *Healer) rebuild(ctx context.Context) error {
 	var err error
 	for at, settled := (content.Range{}), began; running.Err() == nil && !silent.Load() && h.Owner.HasSpace(); {
 		var ranges []content.Range
-		if ranges, err = h.Blocks.NextMissing(at); len(ranges) == 0 {
+		ranges, err = h.Blocks.NextMissing(at)
+		if len(ranges) == 0 {
 			break
 		}
 		at = ranges[len(ranges)-1]
@@ -140,6 +141,7 @@ func (m *meter) rate() uint64 {
 	if len(m.samples) < 2 {
 		return 0
 	}
-	first, last := m.samples[0], m.samples[len(m.samples)-1]
+	first := m.samples[0]
+	last := m.samples[len(m.samples)-1]
 	return uint64(float64(last.total-first.total) / max(last.at.Sub(first.at).Seconds(), 1))
 }

@@ -48,7 +48,9 @@ func (h *Healer) pass(ctx context.Context, step func([]byte) (filedata.ScrubStep
 		if err := cmp.Or(err, ctx.Err()); err != nil {
 			return f, err
 		}
-		f.Bytes, f.Repaired, f.Lost = f.Bytes+s.Bytes, f.Repaired+repaired, f.Lost+lost
+		f.Bytes = f.Bytes + s.Bytes
+		f.Repaired = f.Repaired + repaired
+		f.Lost = f.Lost + lost
 		f.unsealed = f.unsealed || s.Reads > 0
 		if s.Seals != nil && h.Owner.IsServing() && h.Owner.Propose(volume.EntrySeal, s.Seals) == nil {
 			f.sealed = true
@@ -76,7 +78,9 @@ func (h *Healer) sealDueLocked(now time.Time) bool {
 func (h *Healer) scrub(ctx context.Context) error {
 	now := h.now()
 	h.mu.Lock()
-	due, seal, at := h.scrubDueLocked(now), h.sealDueLocked(now), h.state.Position
+	due := h.scrubDueLocked(now)
+	seal := h.sealDueLocked(now)
+	at := h.state.Position
 	h.mu.Unlock()
 	switch {
 	case !due && seal:
@@ -91,9 +95,11 @@ func (h *Healer) scrub(ctx context.Context) error {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if h.state.Position == nil {
-			h.state.Began, h.state.ScrubBytes = now, 0
+			h.state.Began = now
+			h.state.ScrubBytes = 0
 		}
-		h.state.Position, h.state.ScrubBytes = next, h.state.ScrubBytes+bytes
+		h.state.Position = next
+		h.state.ScrubBytes = h.state.ScrubBytes + bytes
 		if next == nil {
 			h.state.Scrubbed = h.now()
 		}
@@ -147,7 +153,9 @@ func (h *Healer) Check(ctx context.Context, progress func(f Findings)) (Findings
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	f.Lost = max(f.Lost, content.Bytes(h.state.Lost)/content.BlockBytes) // including missing blocks
-	if h.state.Scrubbed, h.dirty = h.now(), true; h.state.Position == nil {
+	h.state.Scrubbed = h.now()
+	h.dirty = true
+	if h.state.Position == nil {
 		h.state.Began = began
 	}
 	return f, nil

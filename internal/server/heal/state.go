@@ -143,14 +143,16 @@ func (h *Healer) noteRepaired(ranges []content.Range) {
 		h.recent = append(h.recent[max(len(h.recent)+1-maxRecent, 0):], recentRepair{r, h.now()})
 	}
 	h.state.Repaired, h.state.RepairedAt = h.state.Repaired+blocks, h.now()
-	h.unreported, h.dirty = h.unreported+blocks, true
+	h.unreported = h.unreported + blocks
+	h.dirty = true
 }
 
 func (h *Healer) noteLost(ranges []content.Range) {
 	if h.OnLost != nil {
 		h.OnLost(ranges)
 	}
-	if ranges = h.unknown(ranges); len(ranges) == 0 {
+	ranges = h.unknown(ranges)
+	if len(ranges) == 0 {
 		return
 	}
 	h.Log.Error("no copy that responds has these blocks intact; clients get an I/O error for them", "inode", ranges[0].File, "offset", ranges[0].First*content.BlockBytes, "bytes", content.Bytes(ranges))
@@ -159,13 +161,15 @@ func (h *Healer) noteLost(ranges []content.Range) {
 	if len(h.state.Lost) == 0 {
 		h.retryAt = h.now().Add(lostRetry)
 	}
-	h.state.Lost, h.dirty = merged(slices.Concat(h.state.Lost, ranges)), true
+	h.state.Lost = merged(slices.Concat(h.state.Lost, ranges))
+	h.dirty = true
 	h.chores.send()
 }
 
 // noteSuspect arranges for blocks to be repaired in the background.
 func (h *Healer) noteSuspect(ranges []content.Range) {
-	if ranges = h.unknown(ranges); len(ranges) > 0 {
+	ranges = h.unknown(ranges)
+	if len(ranges) > 0 {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.suspect = merged(slices.Concat(h.suspect, ranges))
@@ -178,7 +182,8 @@ func (h *Healer) tidy(ctx context.Context) error {
 	h.nameLost(ctx)
 	h.mu.Lock()
 	suspect, retry, repaired := h.suspect, len(h.state.Lost) > 0 && !h.now().Before(h.retryAt), uint64(0)
-	if h.suspect = nil; h.unreported > 0 && h.since(h.reportedAt) >= eventInterval {
+	h.suspect = nil
+	if h.unreported > 0 && h.since(h.reportedAt) >= eventInterval {
 		repaired, h.unreported, h.reportedAt = h.unreported, 0, h.now()
 	}
 	h.mu.Unlock()
@@ -214,7 +219,8 @@ func (h *Healer) retryLost(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if still = append(still, rest.ranges...); len(written) > 0 {
+		still = append(still, rest.ranges...)
+		if len(written) > 0 {
 			h.noteRepaired(written)
 		}
 	}
@@ -222,7 +228,8 @@ func (h *Healer) retryLost(ctx context.Context) error {
 	defer h.mu.Unlock()
 	added := slices.DeleteFunc(slices.Clone(h.state.Lost), func(r content.Range) bool { return slices.Contains(lost, r) })
 	if now := merged(append(still, added...)); !slices.Equal(now, h.state.Lost) {
-		h.state.Lost, h.dirty = now, true
+		h.state.Lost = now
+		h.dirty = true
 		h.unobtainable.Store(0) // the next pass of the rebuild counts again
 	}
 	h.retryAt = h.now().Add(max(lostRetry, restFactor*h.since(began)))
@@ -255,5 +262,6 @@ func (h *Healer) nameLost(ctx context.Context) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.state.Paths, h.dirty = paths, h.dirty || len(inos) > 0
+	h.state.Paths = paths
+	h.dirty = h.dirty || len(inos) > 0
 }

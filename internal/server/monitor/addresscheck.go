@@ -38,7 +38,8 @@ func (q *addressCheck) reset() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.history, q.since, q.leaderSince = reach.ProbeHistory{}, time.Now(), time.Time{}
-	q.answered, q.ever = false, false
+	q.answered = false
+	q.ever = false
 }
 
 // lead records that this node has become the leader, and therefore cannot probe the address.
@@ -62,7 +63,10 @@ func (q *addressCheck) record(err error) bool {
 		q.since = now
 	}
 	q.history.Record(err == nil)
-	q.answered, q.ever, q.last, q.problem = err == nil, q.ever || err == nil, now, ""
+	q.answered = err == nil
+	q.ever = q.ever || err == nil
+	q.last = now
+	q.problem = ""
 	if err != nil {
 		q.problem = err.Error()
 	}
@@ -128,7 +132,7 @@ func (m *Monitor) canBeAsked() bool {
 	return slices.ContainsFunc(m.server.Status().Peers, func(p core.PeerStatus) bool {
 		told, _ := peerreport.Decode(p.Report)
 		v, known := reach.DecodeView([]byte(told.View))
-		return p.Active && !p.Witness && (!known || v.Up && len(v.Reached) > 0)
+		return p.Active && !p.Witness && (!known || (v.Up && len(v.Reached) > 0))
 	})
 }
 
@@ -178,7 +182,8 @@ func (n *clientNetwork) askLeader(ctx context.Context) {
 	asker := reach.Prober{Address: n.at.Addr}
 	defer asker.Close()
 	for ctx.Err() == nil {
-		asked, pause := time.Now(), wait.UntilBeat(reach.ProbeInterval)
+		asked := time.Now()
+		pause := wait.UntilBeat(reach.ProbeInterval)
 		if !n.inside.Load() {
 			n.check.reset()
 		} else if !n.probe(ctx, &asker) {

@@ -47,7 +47,7 @@ func TestAsking(t *testing.T) {
 					<-time.After(time.Second)
 				}
 				s := q.status("b", "10.0.0.50:2049")
-				if got := q.get(); got != c.want || q.suspect() != c.suspect || s.NeverResponded != c.never || !s.OK && s.For != c.silent {
+				if got := q.get(); got != c.want || q.suspect() != c.suspect || s.NeverResponded != c.never || (!s.OK && s.For != c.silent) {
 					t.Errorf("%v, doubts %v, %+v", got, q.suspect(), s)
 				}
 			})

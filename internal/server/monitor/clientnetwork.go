@@ -70,9 +70,11 @@ func (n *clientNetwork) assess() (l reach.Leader, o placement.Reasons, changed <
 	var none *address.DeviceError
 	switch {
 	case errors.As(err, &none):
-		o, l.Up = placement.NoNetwork, false
+		o = placement.NoNetwork
+		l.Up = false
 	case err == nil && !link.Up:
-		o, l.Up = placement.NoCarrier, false
+		o = placement.NoCarrier
+		l.Up = false
 	case err == nil:
 		n.survey(link.Name, &l)
 	}
@@ -195,5 +197,7 @@ func (n *clientNetwork) leaveNetwork() {
 	if n.network != nil {
 		n.network.Want(n, nil)
 	}
-	n.network, n.targets, n.device = nil, nil, ""
+	n.network = nil
+	n.targets = nil
+	n.device = ""
 }

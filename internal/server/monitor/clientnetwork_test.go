@@ -6,7 +6,8 @@ import (
 )
 
 func TestAsksOnlyPartner(t *testing.T) {
-	peer, gateway := netip.MustParseAddr("192.0.2.2"), netip.MustParseAddr("192.0.2.254")
+	peer := netip.MustParseAddr("192.0.2.2")
+	gateway := netip.MustParseAddr("192.0.2.254")
 	for _, tt := range []struct {
 		pair    bool
 		targets []netip.Addr

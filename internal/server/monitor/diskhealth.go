@@ -22,8 +22,8 @@ type diskHealth struct{ slow, full bool }
 
 // update takes the write latency, the free bytes and the reserve, and returns the disk's obstacles.
 func (d *diskHealth) update(takes time.Duration, free, reserve uint64) placement.Reasons {
-	d.slow = takes >= DiskSlow || d.slow && takes > diskFast
-	d.full = free < reserve || d.full && free < reserve+reserve/reserveShare
+	d.slow = takes >= DiskSlow || (d.slow && takes > diskFast)
+	d.full = free < reserve || (d.full && free < reserve+reserve/reserveShare)
 	var o placement.Reasons
 	if d.slow {
 		o |= placement.SlowDisk

@@ -98,14 +98,17 @@ func machineOf(c *rpc.Conn) netip.Addr { return c.RemoteAddr().Addr().Unmap() }
 // poll returns the index of a recently active connection, or -1 if there is none. It also updates
 // served and blocked.
 func (e *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
-	heard, e.blockedFor, e.blocked = -1, 0, nil
+	heard = -1
+	e.blockedFor = 0
+	e.blocked = nil
 	for i := range e.conns {
 		c := &e.conns[i]
 		p, ok := c.Progress()
 		switch {
 		case !ok:
 		case p.Silence < heardWithin:
-			heard, c.away = i, false
+			heard = i
+			c.away = false
 			if p.AllAcknowledged || p.Acknowledged > c.acked {
 				e.lastServed = time.Now()
 			}

@@ -195,14 +195,15 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 	for i, n := range m.follow(ctx, spec) {
 		seen, lacks, next := n.assess()
 		if i == 0 {
-			if l, o, changed = seen, lacks, next; l.Up {
+			l, o, changed = seen, lacks, next
+			if l.Up {
 				l.Paths = n.paths()
 			}
 			continue
 		}
 		// Report the obstacle before acting on it. Other nodes do the same, so leadership does not
 		// move to a node that has lost the same network.
-		if lacks != 0 || n.met && len(seen.Reached) == 0 {
+		if lacks != 0 || (n.met && len(seen.Reached) == 0) {
 			o |= placement.Partial
 		}
 		l.Partial = l.Partial || lacks != 0
@@ -286,7 +287,8 @@ func (m *Monitor) Unreachable(at config.Mount) string {
 // failover group may supply the address itself.
 func (m *Monitor) missingListenAddress(ctx context.Context, spec *config.VolumeSpec) bool {
 	if c, beat := &m.listenCheck, wait.Beats(refreshInterval); c.spec != spec || c.beat != beat {
-		c.spec, c.beat = spec, beat
+		c.spec = spec
+		c.beat = beat
 		c.lacks = !backing.Of(spec).SuppliesAddress() && len(ForeignAddrs(ctx, spec)) == len(spec.MountAddrs())
 	}
 	return m.listenCheck.lacks

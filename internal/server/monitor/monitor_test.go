@@ -70,7 +70,8 @@ func (s *fakeServer) get() facts {
 func (s *fakeServer) set(change func(*facts)) (doubted, placed bool) {
 	s.mu.Lock()
 	change(&s.facts)
-	s.suspect, s.placed = 0, 0
+	s.suspect = 0
+	s.placed = 0
 	s.mu.Unlock()
 	time.Sleep(2 * reach.Interval)
 	synctest.Wait()
@@ -137,7 +138,7 @@ func TestReports(t *testing.T) {
 					if doubted, placed := s.set(tt.change); s.Obstacles() != tt.obstacles || doubted != (tt.uncertain && serving) || placed != news {
 						t.Errorf("obstacles %v, doubted %v, placed %v", s.Obstacles(), doubted, placed)
 					}
-					if o := s.Observation(); (o != nil) != serving || o != nil && (o.Obstacles != "") != news {
+					if o := s.Observation(); (o != nil) != serving || (o != nil && (o.Obstacles != "") != news) {
 						t.Errorf("the observation is %+v", o)
 					}
 					if _, placed := s.set(func(*facts) {}); placed {
@@ -158,7 +159,10 @@ func TestEachLeadershipSettles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := runMonitor(t, "127.0.0.1:2049")
 		for _, contested := range []bool{true, false} {
-			s.set(func(f *facts) { f.serving, f.contested = true, contested })
+			s.set(func(f *facts) {
+				f.serving = true
+				f.contested = contested
+			})
 			if o := s.Observation(); o == nil || o.Leader.Settled || o.Leader.Contested != contested {
 				t.Fatalf("a new leader observes %+v", o)
 			}
@@ -166,7 +170,8 @@ func TestEachLeadershipSettles(t *testing.T) {
 			if o := s.Observation(); !o.Leader.Settled {
 				t.Fatalf("after %v it observes %+v", settleTime, o)
 			}
-			if s.set(func(f *facts) { f.serving = false }); s.Observation() != nil {
+			s.set(func(f *facts) { f.serving = false })
+			if s.Observation() != nil {
 				t.Fatalf("a former leader observes %+v", s.Observation())
 			}
 		}
@@ -231,7 +236,8 @@ func TestPortTaken(t *testing.T) {
 // would make an unreachable leader look reachable.
 func TestMembersAreNotClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		member, client := netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("10.0.0.9")
+		member := netip.MustParseAddr("10.0.0.2")
+		client := netip.MustParseAddr("10.0.0.9")
 		s := runMonitor(t, "127.0.0.1:2049")
 		s.set(func(f *facts) { f.peer = &reach.View{Up: true, Own: []reach.ID{reach.IDOf(member)}} })
 		if !s.ClientNode(member) || s.ClientNode(client) {

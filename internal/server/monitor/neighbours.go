@@ -53,7 +53,8 @@ func (c *Neighbors) network(device string) *reach.Network {
 		return n
 	}
 	n := reach.NewNetwork()
-	if c.all[device] = n; !c.hasKernel() {
+	c.all[device] = n
+	if !c.hasKernel() {
 		return n
 	}
 	c.run(func(ctx context.Context) {
@@ -88,7 +89,8 @@ func (c *Neighbors) askNeighbors(ctx context.Context, device string, network *re
 		}
 		if time.Since(looked) > neighborsRetry {
 			c.pings.forget(neighborsRetry)
-			if looked = time.Now(); neighbors.Gone() {
+			looked = time.Now()
+			if neighbors.Gone() {
 				return
 			}
 		}

@@ -71,14 +71,16 @@ func (t *pingState) ping() {
 		return
 	}
 	first := t.sent.IsZero()
-	if t.sent = time.Now(); t.pinger == nil {
+	t.sent = time.Now()
+	if t.pinger == nil {
 		return
 	}
 	large, small := t.pinger.Replies()
 	if !first {
 		t.pings.Record(t.routed, large, small)
 	}
-	if t.routed = t.pinger.Ping(true); !large {
+	t.routed = t.pinger.Ping(true)
+	if !large {
 		t.pinger.Ping(false)
 	}
 }
@@ -91,7 +93,8 @@ func (p *pings) forget(idle time.Duration) {
 		if time.Since(t.sent) < idle {
 			continue
 		}
-		if delete(p.all, target); t.pinger != nil {
+		delete(p.all, target)
+		if t.pinger != nil {
 			_ = t.pinger.Close() // the error is harmless
 		}
 	}
@@ -100,12 +103,15 @@ func (p *pings) forget(idle time.Duration) {
 // choosePingTargets selects the clients to ping. All members select the same clients, because they
 // share the client list.
 func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own []netip.Addr) {
-	n.near, n.far, n.jumbo = nil, nil, mtu > usualMTU
+	n.near = nil
+	n.far = nil
+	n.jumbo = mtu > usualMTU
 	for _, c := range clients {
 		ip := c.Addr().Unmap()
 		list, target := &n.near, pingTarget{ip, mtu}
 		if !n.at.Prefix.Contains(ip) {
-			list, target.bytes = &n.far, min(mtu, usualMTU)
+			list = &n.far
+			target.bytes = min(mtu, usualMTU)
 		}
 		if len(*list) < pingedClients && ip.IsGlobalUnicast() && ip != n.at.Addr.Addr() && !slices.Contains(own, ip) && !slices.Contains(*list, target) {
 			*list = append(*list, target)

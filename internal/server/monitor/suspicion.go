@@ -22,7 +22,8 @@ type suspicion struct {
 func (s *suspicion) set(clients []netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.clients, s.refuted = clients, false
+	s.clients = clients
+	s.refuted = false
 }
 
 // silentClients returns the addresses of the silent clients.

@@ -18,7 +18,10 @@ func TestSilentClients(t *testing.T) {
 		s := runMonitor(t, "127.0.0.1:2049")
 		expect := func(when string, want api.FaultKind, connected netip.AddrPort) api.Fault {
 			t.Helper()
-			s.set(func(f *facts) { f.past, f.clients = placement.Shunned, []netip.AddrPort{connected} })
+			s.set(func(f *facts) {
+				f.past = placement.Shunned
+				f.clients = []netip.AddrPort{connected}
+			})
 
 			var got api.Fault
 			if faults := s.Faults(); len(faults) > 0 {

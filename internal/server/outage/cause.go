@@ -43,13 +43,15 @@ func Describe(s *core.Succession, now int64, from, self string) event.Failover {
 	r := event.Failover{From: from, By: h.By, Planned: s.HandedOver && !s.Resigned && !h.Failing && from != self}
 	switch {
 	case s.From == 0:
-		r.Cause, r.AtLeast = "node "+self+" was started while the volume had no leader", true
+		r.Cause = "node " + self + " was started while the volume had no leader"
+		r.AtLeast = true
 	case s.HandedOver && from == self:
 		r.Cause = "no other node took over in a move: " + cmp.Or(h.Cause, "the node could not serve")
 	case s.DiskHungNS > 0:
 		r.Cause = "the disk of node " + from + " hung"
 	case s.HandedOver:
-		r.Cause, r.AtLeast = cmp.Or(h.Cause, "node "+from+" gave up its copy"), h.Failing && stalled == 0
+		r.Cause = cmp.Or(h.Cause, "node "+from+" gave up its copy")
+		r.AtLeast = h.Failing && stalled == 0
 	case from == self:
 		r.Cause = "node " + from + " lost contact with a majority of the volume's nodes"
 	case s.Gone:

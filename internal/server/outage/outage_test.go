@@ -118,7 +118,8 @@ func TestDescribe(t *testing.T) {
 		{core.Succession{From: 1, HandedOver: true, Note: note(Handover{Cause: "no link", Failing: true})}, "a", "no link: at least 30ms"},
 		{core.Succession{From: 1, HandedOver: true, Resigned: true, Note: note(Handover{Cause: "stuck", Failing: true, Stalled: time.Second})}, "a", "stuck: 1.03s"},
 	} {
-		tt.s.Campaigned, tt.s.Elected = int64(10*ms), int64(20*ms)
+		tt.s.Campaigned = int64(10 * ms)
+		tt.s.Elected = int64(20 * ms)
 		r := Describe(&tt.s, int64(30*ms), tt.from, "b")
 		if got := r.Cause + ": " + map[bool]string{true: "planned "}[r.Planned] + map[bool]string{true: "at least "}[r.AtLeast] + r.Outage.String(); got != tt.want {
 			t.Errorf("got %q, want %q", got, tt.want)

@@ -104,7 +104,8 @@ func (t *Tracker) Run(ctx context.Context, available func() bool, record func(cl
 		if waited >= due || ctx.Err() != nil {
 			r := t.head
 			r.Extend(event.PhaseAddress, waited)
-			r.Unfinished, due = true, 2*due
+			r.Unfinished = true
+			due = 2 * due
 			record(r)
 		}
 		if ctx.Err() != nil {
@@ -147,7 +148,8 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 		}
 		waited := t.head.Outage + v.answered.Sub(t.admitted)
 		if v.asked.After(pendingUntil) {
-			r.LateClients, r.LastReturn = r.LateClients+1, max(r.LastReturn, waited)
+			r.LateClients = r.LateClients + 1
+			r.LastReturn = max(r.LastReturn, waited)
 			continue
 		}
 		waits = append(waits, event.ClientWait{Address: v.client.String(), Waited: waited})
@@ -163,7 +165,8 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 	})
 	// The first reply is not part of the outage, because it depends on the clients.
 	r.Phases = append(r.Phases, event.FailoverPhase{Name: event.PhaseFirstReply, Took: max(waits[len(waits)-1].Waited-r.Outage, 0)})
-	r.ClientCount, r.MedianWait = len(waits), waits[(len(waits)-1)/2].Waited
+	r.ClientCount = len(waits)
+	r.MedianWait = waits[(len(waits)-1)/2].Waited
 	r.Clients = slices.Clone(waits[:min(len(waits), event.MaxClients)])
 	return r
 }

@@ -91,7 +91,8 @@ func Decode(b []byte) (r Report, ok bool) {
 		return Report{}, false
 	}
 	end := 1 + int(b[0])
-	r.View, b = string(b[1:end]), b[end:]
+	r.View = string(b[1:end])
+	b = b[end:]
 	next := func() uint64 {
 		n, size := binary.Uvarint(b)
 		b = b[max(size, 0):]

@@ -115,7 +115,8 @@ func Decide(f *Facts, h *History) Decision {
 // Request handles an administrator's request to transfer leadership to a node, or to the best node
 // if node is 0. If the request is refused, waitable reports whether it might succeed shortly.
 func Request(f *Facts, node uint64) (d Decision, waitable bool) {
-	tolerated, among := policies[Requested].tolerates, f.Others
+	tolerated := policies[Requested].tolerates
+	among := f.Others
 	if node != 0 {
 		tolerated = overridable
 		among = []Member{{Node: node, Reasons: CatchingUp}} // assumed if Raft has not added the node yet
@@ -172,7 +173,8 @@ func network(f *Facts, _ *History) Decision {
 			reached = append(reached, *m)
 		}
 	}
-	if d.To = best(reached); d.To == 0 {
+	d.To = best(reached)
+	if d.To == 0 {
 		d.Why += ", but no other node is able to lead: " + f.objections(policies[d.Cause].tolerates)
 	}
 	return d
@@ -264,7 +266,8 @@ func (f *Facts) objections(tolerated Reasons) string {
 		if r == 0 || r == Witness {
 			continue
 		}
-		text, name := f.describe(m.Node, r), f.State.NodeName(m.Node)
+		text := f.describe(m.Node, r)
+		name := f.State.NodeName(m.Node)
 		switch {
 		case r&Standby != 0:
 			text += " (`holdfast unstandby " + name + "` ends standby)"

@@ -33,7 +33,8 @@ type world struct {
 
 func newWorld() *world {
 	w := &world{now: time.Unix(1e9, 0), term: 1}
-	w.volume.Spec.Name, w.volume.Members = "main", []uint64{a, b, c}
+	w.volume.Spec.Name = "main"
+	w.volume.Members = []uint64{a, b, c}
 	for i, name := range []string{"a", "b", "c"} {
 		node := uint64(i + 1)
 		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: node, Name: name})
@@ -52,7 +53,8 @@ func (w *world) facts() *Facts {
 		st.Peers[i].Report = w.reports[b+i].Encode()
 	}
 	f := Gather(w.now, &w.state, &w.volume, &w.reports[a], &st)
-	f.Network, f.Stall = w.network, w.stall
+	f.Network = w.network
+	f.Stall = w.stall
 	return f
 }
 
@@ -133,7 +135,8 @@ func TestSuccessor(t *testing.T) {
 		{"move", request(0), Requested, disks},
 		{"move to b", request(b), Requested, disks | past},
 		{"failback", decide(func(w *world) {
-			w.volume.Spec.Prefer, w.volume.Spec.Failback.Policy = []string{"b"}, config.FailbackAuto
+			w.volume.Spec.Prefer = []string{"b"}
+			w.volume.Spec.Failback.Policy = config.FailbackAuto
 		}), Failback, 0},
 		{"fewer links", decide(func(w *world) { w.reports[a].Reaches = 2 }), Connectivity, 0},
 		{"damage", decide(func(w *world) { faults[Damaged](w, a) }), Unsound, disks | past | away},
@@ -182,7 +185,7 @@ func TestOneAnswer(t *testing.T) {
 		text := status.Reasons[0].Text
 		requested, _ := Request(w.facts(), 0)
 		for _, d := range []Decision{w.decide(), requested} {
-			if (d.To == b) != status.Eligible() || d.To == 0 && !strings.Contains(d.Why, text) {
+			if (d.To == b) != status.Eligible() || (d.To == 0 && !strings.Contains(d.Why, text)) {
 				t.Errorf("%s: eligible is %v, but the decision is %+v", text, status.Eligible(), d)
 			}
 		}
@@ -246,7 +249,8 @@ func TestDelays(t *testing.T) {
 		delay time.Duration
 	}{
 		"failback": {func(w *world) {
-			w.volume.Spec.Prefer, w.volume.Spec.Failback = []string{"b"}, config.Failback{Policy: config.FailbackAuto, After: config.Duration(time.Minute)}
+			w.volume.Spec.Prefer = []string{"b"}
+			w.volume.Spec.Failback = config.Failback{Policy: config.FailbackAuto, After: config.Duration(time.Minute)}
 		}, time.Minute},
 		"links": {func(w *world) { w.reports[a].Reaches, w.reports[c].Reaches = 2, 2 }, linkDelay},
 	} {
@@ -347,7 +351,8 @@ func TestObstacles(t *testing.T) {
 				}
 			}
 			w.moved(w.decide())
-			if w.decide(); w.history.Obstacles(w.now) != 0 {
+			w.decide()
+			if w.history.Obstacles(w.now) != 0 {
 				t.Error("a member that leads again still reports against itself")
 			}
 		})

@@ -48,7 +48,8 @@ type Facts struct {
 // Gather assesses the members of volume v from the cluster state, the leader's own report, and the
 // leader's Raft status. The caller adds Network and Stall.
 func Gather(now time.Time, state *cluster.State, v *cluster.Volume, own *peerreport.Report, st *core.Status) *Facts {
-	f, peers := &Facts{Now: now, Term: st.Term, State: state, Volume: v}, st.Peers
+	f := &Facts{Now: now, Term: st.Term, State: state, Volume: v}
+	peers := st.Peers
 	f.Leader = f.member(st.ID.Node(), own)
 	nodes := make([]uint64, len(peers))
 	for i := range peers {
@@ -99,7 +100,8 @@ func (f *Facts) peer(p *core.PeerStatus) Member {
 		report.Missing = max(report.Missing, 1)
 	}
 	m := f.member(node, &report)
-	m.Match, m.partial = p.Match, m.Reasons&Partial != 0
+	m.Match = p.Match
+	m.partial = m.Reasons&Partial != 0
 	m.Reasons &^= f.Leader.Reasons & Partial
 	switch {
 	case p.DiskHangs:

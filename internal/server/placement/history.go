@@ -79,7 +79,10 @@ func (b *backoff) record(now time.Time, s schedule, free int) {
 
 // begin records that this member has become the leader.
 func (h *History) begin(now time.Time, term uint64) {
-	h.term, h.leadsSince, h.eligibleSince, h.outlinkedSince = term, now, nil, time.Time{}
+	h.term = term
+	h.leadsSince = now
+	h.eligibleSince = nil
+	h.outlinkedSince = time.Time{}
 	// Clear the obstacles from past failures. Either an administrator chose this member or no other
 	// member could lead, so its current observations take precedence.
 	for _, b := range []*backoff{&h.shunned, &h.stalled} {

@@ -117,7 +117,8 @@ func (r Reasons) Explain(node string, at config.Mount) []api.Reason {
 		if r&d.reason == 0 {
 			continue
 		}
-		text, network := d.text, "the clients' network"
+		text := d.text
+		network := "the clients' network"
 		if at.Prefix.IsValid() {
 			network = "the network " + at.Prefix.Masked().String()
 		} else if d.reason == NoNetwork {

@@ -226,7 +226,8 @@ func (g *Guard) end(r *run, panicked bool) {
 
 // updateSuspect records the job to blame if the process runs out of memory now.
 func (g *Guard) updateSuspect() {
-	memory, cached := g.cfg.Memory(), g.cfg.Cached()
+	memory := g.cfg.Memory()
+	cached := g.cfg.Cached()
 	for _, r := range g.running {
 		r.mostCached = max(r.mostCached, cached)
 	}

@@ -95,7 +95,8 @@ func (b *bucket) advance(now time.Time) {
 
 // full reports whether the bucket is as good as new.
 func (b *bucket) full() bool {
-	ops, bytes := &b.allowances[0], &b.allowances[1]
+	ops := &b.allowances[0]
+	bytes := &b.allowances[1]
 	return ops.saved == ops.burst && bytes.saved == bytes.burst
 }
 
@@ -286,7 +287,7 @@ func (l *Limiter) Enter(r *Request) (ticket *Ticket, retryIn time.Duration) {
 	ln := l.openLane(id)
 	// Every lane gets a request in, so that a few clients cannot take the turns of all others.
 	size := r.RecordBytes + overheadBytes
-	if ln.bytes > 0 && (ln.bytes+size > l.cfg.MaxBytes/laneShare || l.bytes+size > l.cfg.MaxBytes) || l.bytes+size > 2*l.cfg.MaxBytes {
+	if (ln.bytes > 0 && (ln.bytes+size > l.cfg.MaxBytes/laneShare || l.bytes+size > l.cfg.MaxBytes)) || l.bytes+size > 2*l.cfg.MaxBytes {
 		spacing := time.Nanosecond
 		for _, m := range r.limits {
 			times := m.times(r.Demand.Cost)
@@ -372,7 +373,8 @@ func (t *Ticket) Wait(gone <-chan struct{}) bool {
 	defer func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if close(t.passed); t.lane.last == t {
+		close(t.passed)
+		if t.lane.last == t {
 			t.lane.last = nil
 		}
 	}()

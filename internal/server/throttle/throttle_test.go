@@ -121,7 +121,8 @@ func TestClientLimits(t *testing.T) {
 			t.Errorf("delayed: %v", r.delayed)
 		}
 		time.Sleep(forgetAfter + 3*time.Second)
-		if r.Sweep(); len(r.delayed)+len(r.buckets)+len(r.lanes)+r.bytes != 0 {
+		r.Sweep()
+		if len(r.delayed)+len(r.buckets)+len(r.lanes)+r.bytes != 0 {
 			t.Errorf("left: %v, %v, %v and %d bytes", r.delayed, r.buckets, r.lanes, r.bytes)
 		}
 	})

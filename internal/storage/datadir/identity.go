@@ -27,7 +27,8 @@ func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
 	if _, err := os.Stat(d.Path); err != nil {
 		return "", fmt.Errorf("%w: mount the disk or create the directory", err)
 	}
-	record, prefix := data.Join("disk."+name+".id"), owner+" "+name+" "
+	record := data.Join("disk." + name + ".id")
+	prefix := owner + " " + name + " "
 	want, err := readMark(record)
 	if err != nil {
 		return "", err

@@ -66,7 +66,8 @@ func (m *Mem) Crash(rnd *rand.Rand) {
 	for id, o := range m.synced {
 		m.objects[id] = o.clone()
 	}
-	m.pending, m.pendingBytes = nil, 0
+	m.pending = nil
+	m.pendingBytes = 0
 }
 
 // Get implements Store.
@@ -246,7 +247,8 @@ func (m *Mem) SyncObjects(context.Context) error {
 	for i := range m.pending {
 		m.pending[i].apply(m.synced)
 	}
-	m.pending, m.pendingBytes = nil, 0
+	m.pending = nil
+	m.pendingBytes = 0
 	return nil
 }
 

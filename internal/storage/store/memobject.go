@@ -126,7 +126,7 @@ const (
 func (op *objectOp) apply(objects map[uint64]*memObject) {
 	o := objects[op.id]
 	if o == nil {
-		if op.kind == objectPunch || op.kind == objectRemove || op.kind == objectTruncate && op.end == 0 {
+		if op.kind == objectPunch || op.kind == objectRemove || (op.kind == objectTruncate && op.end == 0) {
 			return
 		}
 		o = newMemObject()

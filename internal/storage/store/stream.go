@@ -103,7 +103,8 @@ func ReadStream(r io.Reader, fn func(key, value []byte) error) error {
 		if _, err := io.ReadFull(r, head[:]); err != nil {
 			return fmt.Errorf("store: read metadata stream: %w", err)
 		}
-		n, sum := binary.BigEndian.Uint32(head[:]), binary.BigEndian.Uint32(head[4:])
+		n := binary.BigEndian.Uint32(head[:])
+		sum := binary.BigEndian.Uint32(head[4:])
 		if n == 0 {
 			return readStreamEnd(r, sum, pairs)
 		}

@@ -93,7 +93,8 @@ func (w *WriteAhead) Drain() error {
 		err := do()
 		w.mu.Lock()
 		w.waiting[0] = change{}
-		w.waiting, w.err = w.waiting[1:], err
+		w.waiting = w.waiting[1:]
+		w.err = err
 	}
 	w.busy.Store(len(w.waiting) > 0 || w.err != nil)
 	return w.err

@@ -139,7 +139,8 @@ func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 			if i > 0 && l.Err() == nil {
 				// Publish the parts already written, because entries in the file must also be in
 				// the index. A retry of f replaces them.
-				part.entries, part.hard.Commit = f.entries[:len(l.locs)], old.Commit
+				part.entries = f.entries[:len(l.locs)]
+				part.hard.Commit = old.Commit
 				l.publish(part, where)
 			}
 			return err
@@ -307,7 +308,8 @@ func (l *Log) write(f frame, durable bool) (frameLocation, error) {
 		}
 	}
 	packed, packErr := finishPack()
-	if err = cmp.Or(err, packErr); err != nil {
+	err = cmp.Or(err, packErr)
+	if err != nil {
 		// Unless the Log has failed, the disk is full. A copy-on-write file system (btrfs, ZFS)
 		// needs space even for an overwrite. No durable data is lost, and the next frame overwrites
 		// this one.

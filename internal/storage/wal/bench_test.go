@@ -55,7 +55,8 @@ func benchAppend(b *testing.B, recycled bool, count, size int) {
 		if err := l.Append(Batch{Entries: entries}); err != nil {
 			b.Fatal(err)
 		}
-		if written += len(entries) * size; written > 32<<20 {
+		written += len(entries) * size
+		if written > 32<<20 {
 			written = 0
 			if err := l.TruncatePrefix(index - 1); err != nil {
 				b.Fatal(err)

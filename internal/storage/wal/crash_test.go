@@ -45,7 +45,9 @@ func (m *model) append(entries []raftpb.Entry) {
 
 func (m *model) reset(index, term uint64) {
 	m.entries = map[uint64]raftpb.Entry{index: {Index: index, Term: term}} // only its term is ever read
-	m.first, m.last, m.trunc = index+1, index, term
+	m.first = index + 1
+	m.last = index
+	m.trunc = term
 	m.hard.Commit = index
 	if m.hard.Term < term {
 		m.hard = raftpb.HardState{Term: term, Commit: index}
@@ -164,7 +166,8 @@ func (r *crashRun) append() error {
 	for i := range entries {
 		m := base.clone()
 		m.append(entries[:i+1])
-		m.hard.Term, m.hard.Vote = hard.Term, hard.Vote
+		m.hard.Term = hard.Term
+		m.hard.Vote = hard.Vote
 		r.possible = append(r.possible, m)
 	}
 	r.now.append(entries)
@@ -192,7 +195,8 @@ func (r *crashRun) truncate() error {
 	r.now.trunc = r.now.entries[index].Term
 	r.now.first = index + 1
 	for _, m := range r.possible { // the start of the log is checked against the newest state
-		m.first, m.trunc = r.now.first, r.now.trunc
+		m.first = r.now.first
+		m.trunc = r.now.trunc
 	}
 	return r.log.TruncatePrefix(index)
 }
@@ -265,7 +269,8 @@ func (r *crashRun) checkPacks() error {
 		}
 	}
 	for id, held := range r.packs {
-		if r.packs[id] = r.log.Holds(id); r.packs[id] && !held {
+		r.packs[id] = r.log.Holds(id)
+		if r.packs[id] && !held {
 			return fmt.Errorf("the released pack %x is held again", id)
 		}
 	}

@@ -29,7 +29,8 @@ func damageLog(t *testing.T, closed bool) (*simdisk.Disk, Options, *model) {
 		m.hard.Commit = i
 		must(t, l.Append(Batch{HardState: m.hard, NoSync: true}))
 	}
-	m.first, m.trunc = 5, 4
+	m.first = 5
+	m.trunc = 4
 	must(t, l.TruncatePrefix(4))
 	must(t, l.Append(Batch{Entries: span(33, 33, 30, 100)}))
 	m.append(span(33, 33, 30, 100))

@@ -24,7 +24,8 @@ func TestCrashes(t *testing.T) {
 		opts := testOptions(rnd)
 		opts.Spares = int(seed%4) - 1
 		if seed%5 == 0 { // segments grow
-			opts.SegmentBytes, opts.FirstBytes = 4*MinSegmentBytes, MinSegmentBytes
+			opts.SegmentBytes = 4 * MinSegmentBytes
+			opts.FirstBytes = MinSegmentBytes
 		}
 		if seed%7 < 3 {
 			opts.Bulk = testBulk
@@ -116,7 +117,8 @@ func TestRefusedWrites(t *testing.T) {
 				if !errors.Is(err, refusal) || errors.Is(err, ErrFailed) {
 					t.Fatalf("seed %d: append: %v", seed, err)
 				}
-				if refused++; refused%7 == 0 { // another frame replaces the failed frame
+				refused++
+				if refused%7 == 0 { // another frame replaces the failed frame
 					_ = l.TruncatePrefix(last / 2)
 				}
 			}

@@ -252,7 +252,8 @@ func (l *Log) closeFiles() error {
 	for _, s := range l.spares {
 		errs = append(errs, s.file.Close())
 	}
-	l.segs, l.spares = nil, nil
+	l.segs = nil
+	l.spares = nil
 	return errors.Join(errs...)
 }
 
@@ -280,7 +281,8 @@ func (l *Log) Stats() Stats {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	s := l.stats
-	s.FirstIndex, s.LastIndex = l.trunc.index+1, l.last
+	s.FirstIndex = l.trunc.index + 1
+	s.LastIndex = l.last
 	s.Segments = len(l.segs)
 	for _, seg := range l.segs {
 		s.SegmentBytes += seg.size
@@ -290,6 +292,7 @@ func (l *Log) Stats() Stats {
 	if !l.opts.SyncPrepare {
 		s.NextBytes = s.SpareBytes
 	}
-	s.FirstBytes, s.CacheBytes = l.opts.FirstBytes, l.cache.bytes
+	s.FirstBytes = l.opts.FirstBytes
+	s.CacheBytes = l.cache.bytes
 	return s
 }

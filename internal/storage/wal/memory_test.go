@@ -11,8 +11,10 @@ func TestMemory(t *testing.T) {
 	const size, fit = 1000, 10
 	m := NewMemory(fit * (size + entryOverhead))
 	opts := testOptions(newRand(1))
-	opts.Memory, opts.CacheBytes = m, 1<<20
-	one, two := mustOpen(t, simdisk.New(1), opts), mustOpen(t, simdisk.New(2), opts)
+	opts.Memory = m
+	opts.CacheBytes = 1 << 20
+	one := mustOpen(t, simdisk.New(1), opts)
+	two := mustOpen(t, simdisk.New(2), opts)
 	add := func(l *Log, count uint64) {
 		t.Helper()
 		first := l.LastIndex() + 1

@@ -50,7 +50,8 @@ func (l *Log) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 // entries must be consecutive, and the argument is not modified. It returns the same errors as
 // Entries, and ErrUnavailable if an entry has been replaced in the meantime.
 func (l *Log) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
-	first, last := slices.IndexFunc(entries, isOutlined), len(entries)-1
+	first := slices.IndexFunc(entries, isOutlined)
+	last := len(entries) - 1
 	if first < 0 {
 		return entries, nil
 	}

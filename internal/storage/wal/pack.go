@@ -150,7 +150,8 @@ func (l *Log) removePacks(ids []uint64) error {
 // The pack is opened for each entry, which is cheap next to the read, so that a long log needs no
 // more descriptors than a short one.
 func (l *Log) unpack(e *raftpb.Entry, at loc) error {
-	ref, rest := decodeReference(e.Data), e.Data[referenceBytes:]
+	ref := decodeReference(e.Data)
+	rest := e.Data[referenceBytes:]
 	data := make([]byte, at.size())
 	end := int(ref.at) + int(at.pages)*pageBytes
 	copy(data, rest[:ref.at])

@@ -27,7 +27,8 @@ func testBulk(data []byte) (off, n int) {
 
 func packOptions() Options {
 	opts := testOptions(newRand(1))
-	opts.Bulk, opts.CacheBytes = testBulk, -1
+	opts.Bulk = testBulk
+	opts.CacheBytes = -1
 	return opts
 }
 
@@ -69,7 +70,8 @@ func TestPacks(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			opts := packOptions()
-			opts.SegmentBytes, opts.CacheBulk = 1<<20, func() bool { return tt.cached }
+			opts.SegmentBytes = 1 << 20
+			opts.CacheBulk = func() bool { return tt.cached }
 			l, err := Open(tt.fs, tt.dir, opts)
 			must(t, err)
 			want := append(span(1, 7, 1, 300<<10), entry(8, 1, 100))
@@ -190,14 +192,16 @@ func TestDamagedPayload(t *testing.T) {
 // TestUnreadablePayloadIsNotTorn checks that a read error at startup costs no entry and no vote.
 func TestUnreadablePayloadIsNotTorn(t *testing.T) {
 	fsys, opts := simdisk.New(1), packOptions()
-	want, state := span(1, 2, 1, packedBytes), raftpb.HardState{Term: 2, Vote: 7}
+	want := span(1, 2, 1, packedBytes)
+	state := raftpb.HardState{Term: 2, Vote: 7}
 	must(t, mustOpen(t, fsys, opts).Append(Batch{Entries: want, HardState: state}))
 	fsys.AddFault(simdisk.Fault{Ops: simdisk.OpRead, Name: "*.pack", Times: 1})
 	if _, err := Open(fsys, testDir, opts); err == nil {
 		t.Fatal("the log was opened although its last payload could not be verified")
 	}
 	l := mustOpen(t, fsys, opts)
-	if wantLog(t, l, 1, want); l.HardState() != state {
+	wantLog(t, l, 1, want)
+	if l.HardState() != state {
 		t.Errorf("hard state %+v", l.HardState())
 	}
 }

@@ -78,7 +78,8 @@ func (l *Log) packEntries(f *frame) error {
 func (l *Log) dropPending() {
 	if p := l.packer; p != nil {
 		clear(p.pending)
-		p.pending, p.end = p.pending[:0], p.written
+		p.pending = p.pending[:0]
+		p.end = p.written
 	}
 }
 
@@ -128,7 +129,7 @@ func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
 		return func() (int64, error) { return 0, nil }
 	}
 	cached := l.cached || l.bufferedBytesLeft.Load() > 0 ||
-		l.opts.CacheBulk != nil && l.opts.CacheBulk()
+		(l.opts.CacheBulk != nil && l.opts.CacheBulk())
 	write := func() error {
 		if err := p.allocate(max(l.packBytes(), p.end)); err != nil {
 			return err
@@ -143,7 +144,8 @@ func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
 		if err := write(); err != nil {
 			return 0, l.abandonPack(fmt.Errorf("write %d bytes to %s: %w", n, l.PackPath(p.id), err))
 		}
-		if p.written = p.end; durable {
+		p.written = p.end
+		if durable {
 			p.synced = p.end
 		}
 		l.dropPending()

@@ -17,7 +17,8 @@ func TestPageCacheIsForReaders(t *testing.T) {
 	dir := vfstest.Ext4(t)
 	l := openReal(t, dir)
 	d := vfs.OpenDirect(l.active.file)
-	if d.Close(); d == nil {
+	d.Close()
+	if d == nil {
 		t.Fatal("there is no direct I/O on ext4")
 	}
 	want := span(1, 150, 1, 1000)

@@ -210,7 +210,8 @@ func (r *segmentRead) readInto(entries []raftpb.Entry) error {
 				entries[i].Data = data
 			}
 		}
-		entries, r.locs = entries[n:], r.locs[n:]
+		entries = entries[n:]
+		r.locs = r.locs[n:]
 	}
 	return nil
 }

@@ -135,7 +135,8 @@ func (l *Log) openSegment(name string, seq uint64) error {
 	if size < h.size {
 		return &CorruptError{name, size, fmt.Sprintf("the file ends here, but was created with %d bytes", h.size)}
 	}
-	s.salt, s.size = h.salt, h.size
+	s.salt = h.salt
+	s.size = h.size
 	return nil
 }
 
@@ -185,7 +186,8 @@ func (r *recovery) scan(i int) error {
 		if slices.ContainsFunc(ds, func(d descriptor) bool { return d.pages > 0 }) {
 			r.packed = append(r.packed, off)
 		}
-		r.tail, r.last = i, h
+		r.tail = i
+		r.last = h
 		off += h.length
 	}
 	r.ends = append(r.ends, off)
@@ -206,7 +208,8 @@ func (r *recovery) apply(seg *segment, h *frameHeader, ds []descriptor) error {
 	if h.trunc.index < r.log.trunc.index {
 		return &CorruptError{seg.name, h.offset, fmt.Sprintf("a truncation at %d follows one at %d", h.trunc.index, r.log.trunc.index)}
 	}
-	r.log.hard, r.log.trunc = h.hard, h.trunc
+	r.log.hard = h.hard
+	r.log.trunc = h.trunc
 	if h.flags&flagReset != 0 {
 		r.log.resetLocked(h.trunc)
 		r.lastKnown = true
@@ -392,10 +395,14 @@ func (r *recovery) startWriting() error {
 			return fmt.Errorf("wal: prepare the first segment: %w", err)
 		}
 		r.log.segs = []*segment{seg}
-		r.log.active, r.log.end, r.log.synced = seg, segmentHeaderBytes, segmentHeaderBytes
+		r.log.active = seg
+		r.log.end = segmentHeaderBytes
+		r.log.synced = segmentHeaderBytes
 		return nil
 	}
-	r.log.active, r.log.end, r.log.prevEnd = r.log.segs[r.tail], r.ends[r.tail], r.last.prevEnd
+	r.log.active = r.log.segs[r.tail]
+	r.log.end = r.ends[r.tail]
+	r.log.prevEnd = r.last.prevEnd
 	r.log.closed = r.last.flags&flagClosed != 0
 	if err := r.rewrite(r.log.active, r.last.synced, r.log.end); err != nil {
 		return fmt.Errorf("wal: rewrite the end of %s: %w", r.log.active.name, err)

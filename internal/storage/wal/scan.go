@@ -34,7 +34,8 @@ func (s *scanner) bytes(off, n int64) ([]byte, error) {
 	if int64(cap(s.buf)) < want {
 		s.buf = make([]byte, want)
 	}
-	s.buf, s.at = s.buf[:want], off
+	s.buf = s.buf[:want]
+	s.at = off
 	if k, err := s.file.ReadAt(s.buf, off); int64(k) < want {
 		s.buf = s.buf[:0]
 		if err == io.EOF {
@@ -72,7 +73,8 @@ func (s *scanner) frame(off int64) (h frameHeader, ds []descriptor, ok bool, err
 			return h, nil, false, err
 		}
 		if d.pages > 0 {
-			if ds[i].ref, ok, err = s.reference(data, d.length); !ok {
+			ds[i].ref, ok, err = s.reference(data, d.length)
+			if !ok {
 				return h, nil, false, err
 			}
 		}
@@ -124,7 +126,8 @@ func (s *scanner) find(off int64) (frameHeader, bool, error) {
 			if k < 0 {
 				break
 			}
-			if i += k; i%frameAlign != 0 {
+			i += k
+			if i%frameAlign != 0 {
 				i -= i % frameAlign
 				continue
 			}

@@ -125,7 +125,9 @@ func (l *Log) nextSegment() error {
 		return errors.Join(err, seg.file.Close())
 	}
 	l.prevEnd = l.end
-	l.active, l.end, l.synced = seg, segmentHeaderBytes, segmentHeaderBytes
+	l.active = seg
+	l.end = segmentHeaderBytes
+	l.synced = segmentHeaderBytes
 	l.rotate = false
 	l.mu.Lock()
 	l.segs = append(l.segs, seg)
@@ -222,7 +224,8 @@ func (l *Log) grow() {
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
 	limit := l.limit.Load()
-	if size = min(2*size, l.opts.SegmentBytes); l.reservedSpares > 0 || limit > 0 && limit < MinSegments*size {
+	size = min(2*size, l.opts.SegmentBytes)
+	if l.reservedSpares > 0 || (limit > 0 && limit < MinSegments*size) {
 		return
 	}
 	if slices.ContainsFunc(l.spares, func(s spare) bool { return s.size < size }) && l.dropSpares(0) != nil {

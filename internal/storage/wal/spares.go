@@ -55,7 +55,8 @@ func (l *Log) shrink(size int64) error {
 	if err != nil {
 		return l.fail(fmt.Errorf("shrink segments: %w", err))
 	}
-	if l.requestNext(); l.active.size <= size || l.end == segmentHeaderBytes {
+	l.requestNext()
+	if l.active.size <= size || l.end == segmentHeaderBytes {
 		return nil
 	}
 	if err := l.nextSegment(); err != nil {

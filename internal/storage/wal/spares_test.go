@@ -53,7 +53,8 @@ func TestFullDiskIsEnough(t *testing.T) {
 // TestSegmentsGrow checks that a small log uses little disk space.
 func TestSegmentsGrow(t *testing.T) {
 	opts := testOptions(newRand(1))
-	opts.FirstBytes, opts.SegmentBytes = MinSegmentBytes, 4*MinSegmentBytes
+	opts.FirstBytes = MinSegmentBytes
+	opts.SegmentBytes = 4 * MinSegmentBytes
 	fsys := simdisk.New(1)
 	l := mustOpen(t, fsys, opts)
 	var sizes []int64
@@ -148,8 +149,10 @@ func TestLimitBytes(t *testing.T) {
 // data in the space that it has been given, even in batches that span segments.
 func TestSmallLogOnFullDisk(t *testing.T) {
 	const first = MinSegmentBytes
-	fsys, o := simdisk.New(1), testOptions(newRand(1))
-	o.FirstBytes, o.SegmentBytes = first, 16*first
+	fsys := simdisk.New(1)
+	o := testOptions(newRand(1))
+	o.FirstBytes = first
+	o.SegmentBytes = 16 * first
 	l := mustOpen(t, fsys, o)
 	must(t, l.LimitBytes(MinSegments*first))
 	fsys.SetFree(8 * first)
@@ -176,8 +179,11 @@ func TestSmallLogOnFullDisk(t *testing.T) {
 // TestShrink lowers the limit of a log that has large segments, on a disk without a free byte.
 func TestShrink(t *testing.T) {
 	const first = MinSegmentBytes
-	fsys, o := simdisk.New(1), testOptions(newRand(1))
-	o.FirstBytes, o.SegmentBytes, o.SyncPrepare = first, 16*first, false
+	fsys := simdisk.New(1)
+	o := testOptions(newRand(1))
+	o.FirstBytes = first
+	o.SegmentBytes = 16 * first
+	o.SyncPrepare = false
 	l := mustOpen(t, fsys, o)
 	for i := range uint64(1000) {
 		must(t, l.Append(Batch{Entries: span(i+1, i+1, 1, 1000)}))

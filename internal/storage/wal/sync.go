@@ -33,7 +33,7 @@ func (b *backlog) add(n int64, now time.Time) {
 
 func (b *backlog) full(now time.Time) bool {
 	n := b.bytes()
-	return n >= MaxBacklogBytes || n > 0 && now.Sub(b.since) >= MaxBacklogAge
+	return n >= MaxBacklogBytes || (n > 0 && now.Sub(b.since) >= MaxBacklogAge)
 }
 
 // Backlog returns two positions that never decrease. Everything appended before the call is durable
@@ -83,7 +83,8 @@ type unsynced struct {
 func (l *Log) unsynced() unsynced {
 	u := unsynced{seg: l.active, end: l.end, written: l.backlog.written.Load()}
 	if p := l.packer; p != nil && p.synced < p.written {
-		u.pack, u.packEnd = p, p.written
+		u.pack = p
+		u.packEnd = p.written
 	}
 	return u
 }

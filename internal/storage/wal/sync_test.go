@@ -21,9 +21,13 @@ func bufferedEntry(index uint64, size int) Batch {
 func TestBufferedAppendsThroughCrashes(t *testing.T) {
 	lost := 0
 	for seed := range uint64(100) {
-		disk, rng, opts := simdisk.New(seed), newRand(seed), packOptions()
+		disk := simdisk.New(seed)
+		rng := newRand(seed)
+		opts := packOptions()
 		disk.SetTornSectors(false)
-		opts.Rand, opts.SegmentBytes, opts.Now = rng.Uint64, 64<<10, func() time.Time { return time.Time{} }
+		opts.Rand = rng.Uint64
+		opts.SegmentBytes = 64 << 10
+		opts.Now = func() time.Time { return time.Time{} }
 		var last, synced uint64
 		for range 8 {
 			l, err := Open(disk, "/log", opts)

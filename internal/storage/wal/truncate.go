@@ -154,6 +154,8 @@ func (l *Log) resetLocked(to point) {
 	}
 	l.cutBulksLocked(0)
 	l.terms = nil
-	l.cache.entries, l.cache.bytes = nil, 0
-	l.trunc, l.last = to, to.index
+	l.cache.entries = nil
+	l.cache.bytes = 0
+	l.trunc = to
+	l.last = to.index
 }

@@ -153,7 +153,7 @@ func TestAppendRefuses(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			err := l.Append(test.batch)
-			if err == nil || test.is != nil && !errors.Is(err, test.is) || errors.Is(err, ErrFailed) {
+			if err == nil || (test.is != nil && !errors.Is(err, test.is)) || errors.Is(err, ErrFailed) {
 				t.Errorf("Append: %v", err)
 			}
 			wantLog(t, l, 4, span(4, 10, 2, 10))

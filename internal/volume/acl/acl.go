@@ -118,13 +118,13 @@ func (a ACL) Valid() bool {
 	var last Entry
 	for e := range a.All() {
 		known := e.Tag != 0 && e.Tag <= Other && e.Tag&(e.Tag-1) == 0 && e.Perm <= all
-		if !known || e.compare(last) < 0 || e.ID == math.MaxUint32 || !e.Tag.Named() && (e.ID != 0 || seen&e.Tag != 0) {
+		if !known || e.compare(last) < 0 || e.ID == math.MaxUint32 || (!e.Tag.Named() && (e.ID != 0 || seen&e.Tag != 0)) {
 			return false
 		}
 		seen, last = seen|e.Tag, e
 	}
 	const required = Owner | OwningGroup | Other
-	return a == "" || seen&required == required && (seen&(User|Group) == 0 || seen&Mask != 0)
+	return a == "" || (seen&required == required && (seen&(User|Group) == 0 || seen&Mask != 0))
 }
 
 // Len returns the number of entries.

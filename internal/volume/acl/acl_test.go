@@ -13,8 +13,8 @@ const ids = 3
 // aceAllows is the algorithm of RFC 8881 section 6.2.1. groups has a bit for each of the user's.
 func aceAllows(aces []ACE, want, owner, uid, groups uint32) bool {
 	for _, ace := range aces {
-		matches := ace.Tag == Other || ace.Tag == Owner && uid == owner || ace.Tag == User && uid == ace.ID ||
-			ace.Tag == OwningGroup && groups&1 != 0 || ace.Tag == Group && groups>>ace.ID&1 != 0
+		matches := ace.Tag == Other || (ace.Tag == Owner && uid == owner) || (ace.Tag == User && uid == ace.ID) ||
+			(ace.Tag == OwningGroup && groups&1 != 0) || (ace.Tag == Group && groups>>ace.ID&1 != 0)
 		switch {
 		case !matches || ace.Flags&InheritOnly != 0:
 		case ace.Type == Allow:
@@ -29,7 +29,9 @@ func aceAllows(aces []ACE, want, owner, uid, groups uint32) bool {
 // compare calls fn with the decisions of both kinds of ACL for each owner, user and permission.
 func compare(a ACL, aces []ACE, dir bool, fn func(posix, nfs4 bool)) {
 	for i := range uint32(ids * (ids + 1) << ids) {
-		groups, owner, uid := i%(1<<ids), i>>ids%ids, i>>ids/ids
+		groups := i % (1 << ids)
+		owner := i >> ids % ids
+		uid := i >> ids / ids
 		grants := a.Grants(uid, 0, func(gid uint32) bool { return groups>>gid&1 != 0 })
 		if uid == owner {
 			grants = Granting(Perm(a.Mode() >> 6))
@@ -81,7 +83,7 @@ func check(t *testing.T, aces []ACE, dir bool) {
 		return
 	}
 	narrower := func(a ACL, aces []ACE) {
-		if !a.Valid() || a.Extended() && a.Mode()&0o070 == 0 && a.Mode()&0o007 != 0 {
+		if !a.Valid() || (a.Extended() && a.Mode()&0o070 == 0 && a.Mode()&0o007 != 0) {
 			t.Fatalf("%+v became %v, which is invalid or which Linux would ignore", aces, a)
 		}
 		compare(a, aces, dir, func(posix, nfs4 bool) {
@@ -90,7 +92,8 @@ func check(t *testing.T, aces []ACE, dir bool) {
 			}
 		})
 	}
-	if narrower(access, aces); defaults == "" {
+	narrower(access, aces)
+	if defaults == "" {
 		return
 	}
 	for _, flag := range []uint32{FileInherit, DirectoryInherit} {

@@ -56,7 +56,8 @@ func (p Perm) rights(dir bool) (access uint32) {
 		access |= readData
 	}
 	if p&Write != 0 {
-		if access |= writeData | appendData; dir {
+		access |= writeData | appendData
+		if dir {
 			access |= deleteChild
 		}
 	}
@@ -114,7 +115,10 @@ func (a ACL) appendACEs(aces []ACE, flags uint32, dir bool) []ACE {
 		return p
 	}
 	firstGroup := slices.IndexFunc(entries, func(e Entry) bool { return e.Tag == OwningGroup })
-	owner, users, groups, other := entries[0], entries[1:firstGroup], entries[firstGroup:len(entries)-1], entries[len(entries)-1]
+	owner := entries[0]
+	users := entries[1:firstGroup]
+	groups := entries[firstGroup : len(entries)-1]
+	other := entries[len(entries)-1]
 
 	add(Deny, owner, (union(entries) &^ owner.Perm).rights(dir))
 	add(Allow, owner, owner.Perm.rights(dir)|anyoneRights|ownerRights)
@@ -166,7 +170,8 @@ func FromNFS4(aces []ACE, dir bool) (access, defaults ACL, err error) {
 		inherited = append(inherited, ACE{Type: Allow, Access: access.at(0).Perm.rights(dir), Tag: Owner})
 	}
 	// The mode of a new file, such as 0644, must not leave an empty mask and something for others.
-	if defaults, err = translate(inherited, dir); defaults.Extended() {
+	defaults, err = translate(inherited, dir)
+	if defaults.Extended() {
 		defaults = defaults.WithMode(defaults.Mode() | defaults.Mode()&0o007<<3)
 	}
 	return access, defaults, err
@@ -193,7 +198,8 @@ func translate(aces []ACE, dir bool) (ACL, error) {
 		}
 	}
 	slices.SortFunc(entries, Entry.compare)
-	if entries = slices.Compact(entries); len(entries) >= MaxEntries { // the mask is still missing
+	entries = slices.Compact(entries)
+	if len(entries) >= MaxEntries { // the mask is still missing
 		return "", ErrTooLong
 	}
 	verdicts := make([]verdict, len(entries))
@@ -201,7 +207,8 @@ func translate(aces []ACE, dir bool) (ACL, error) {
 		at, _ := slices.BinarySearchFunc(entries, Entry{Tag: ace.Tag, ID: ace.ID}, Entry.compare)
 		verdicts[at].apply(ace.Type, ace.Access)
 		// These are the entries whose users the ACE concerns too, and the rights in question.
-		others, access := verdicts[:0], verdicts[at].denied
+		others := verdicts[:0]
+		access := verdicts[at].denied
 		switch {
 		case ace.Tag == Other:
 			others, access = verdicts, ace.Access
@@ -218,7 +225,8 @@ func translate(aces []ACE, dir bool) (ACL, error) {
 	var mask Perm
 	for i := range entries {
 		e := &entries[i]
-		if e.Perm = permOf(verdicts[i].allowed, dir); e.Tag != Owner && e.Tag != Other {
+		e.Perm = permOf(verdicts[i].allowed, dir)
+		if e.Tag != Owner && e.Tag != Other {
 			mask |= e.Perm
 		}
 	}

@@ -22,7 +22,8 @@ type chunk struct {
 // maskOf returns the mask of the blocks in [first, end) that belong to chunk n.
 func maskOf(n, first, end uint64) uint64 {
 	base := n * ChunkBlocks
-	first, end = max(first, base), min(end, base+ChunkBlocks)
+	first = max(first, base)
+	end = min(end, base+ChunkBlocks)
 	if first >= end {
 		return 0
 	}
@@ -109,7 +110,9 @@ func (c *chunk) decode(b []byte) bool {
 func (t *Txn) chunk(file, n uint64, c *chunk) {
 	key := putKey(&t.keyBuf, PrefixChunk, file, n)
 	if b := t.records.Get(key); b == nil {
-		c.data, c.unsealed, c.patched = 0, 0, 0
+		c.data = 0
+		c.unsealed = 0
+		c.patched = 0
 	} else if !c.decode(b) {
 		t.records.Fail(corrupt("chunk", key))
 		*c = chunk{}
@@ -139,7 +142,8 @@ func (t *Txn) eachChunk(r Range, whole bool, fn func(n uint64, c *chunk) bool) {
 	lo, hi := r.First/ChunkBlocks, chunksTo(r.End)
 	if hi-lo <= 2 { // a lookup costs far less than an iterator
 		for n := lo; n < hi; n++ {
-			if t.chunk(r.File, n, c); c.data != 0 && !fn(n, c) {
+			t.chunk(r.File, n, c)
+			if c.data != 0 && !fn(n, c) {
 				return
 			}
 		}
@@ -193,11 +197,13 @@ func (t *Txn) Weigh(f *File, r Range, free bool, limit uint64) (end, work uint64
 	var allocated uint64
 	if f.Unwritten > 0 {
 		t.scanExtents(Key(PrefixAllocated, f.ID, r.First+1), Key(PrefixAllocated, f.ID+1, 0), func(_ uint64, e extent) bool {
-			if e = e.clip(r.First, r.End); e.blocks() == 0 {
+			e = e.clip(r.First, r.End)
+			if e.blocks() == 0 {
 				return false
 			}
 			e = e.clip(0, e.first+(limit-allocated)*allocatedPerWork)
-			if allocated += rangeWork + e.blocks()/allocatedPerWork; allocated >= limit {
+			allocated += rangeWork + e.blocks()/allocatedPerWork
+			if allocated >= limit {
 				r.End = e.end
 			}
 			return e.end < r.End
@@ -209,7 +215,8 @@ func (t *Txn) Weigh(f *File, r Range, free bool, limit uint64) (end, work uint64
 			end = n * ChunkBlocks
 			return false
 		}
-		if work += ChunkBlocks; free {
+		work += ChunkBlocks
+		if free {
 			work += runWork * (count(c.data&^(c.data<<1)) - 1)
 		}
 		return true

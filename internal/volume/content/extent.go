@@ -103,9 +103,11 @@ func (t *Txn) add(prefix byte, id uint64, e extent) {
 	key := Key(prefix, id, e.first)
 	if b := t.records.Get(key); b != nil {
 		_, before, err := decodeExtent(key, b)
-		if t.records.Fail(err); err == nil && before.pack == e.pack && (e.pack == 0 || before.at+before.blocks() == e.at) {
+		t.records.Fail(err)
+		if err == nil && before.pack == e.pack && (e.pack == 0 || before.at+before.blocks() == e.at) {
 			t.records.Delete(key)
-			e.first, e.at = before.first, before.at
+			e.first = before.first
+			e.at = before.at
 		}
 	}
 	t.records.Set(Key(prefix, id, e.end), e.encode())

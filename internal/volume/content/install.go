@@ -22,7 +22,8 @@ func Changes(s Scanner, file, since uint64, set, gone func(key, value []byte) er
 		if since > 0 && next < n {
 			failed = gone(Key(PrefixChunk, file, next), key)
 		}
-		if next = n + 1; failed == nil && c.version > since {
+		next = n + 1
+		if failed == nil && c.version > since {
 			failed = set(key, value)
 		}
 		return failed == nil
@@ -76,7 +77,8 @@ func (t *Txn) Uninstall(lo, hi []byte) {
 		t.records.Fail(corrupt("range of chunks", lo))
 		return
 	}
-	r, some := Range{file, first * ChunkBlocks, end * ChunkBlocks}, false
+	r := Range{file, first * ChunkBlocks, end * ChunkBlocks}
+	some := false
 	t.eachChunk(r, false, func(uint64, *chunk) bool { some = true; return false })
 	if some {
 		t.records.DeleteRange(lo, Key(PrefixChunk, file, end))

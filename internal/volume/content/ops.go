@@ -157,10 +157,11 @@ func DecodeOps(b, entry []byte) (ops []Op, err error) {
 		return v
 	}
 	for len(b) > 0 && err == nil {
-		op, shared := Op{kind: opKind(b[0] &^ inEntry)}, b[0]&inEntry != 0
+		op := Op{kind: opKind(b[0] &^ inEntry)}
+		shared := b[0]&inEntry != 0
 		b = b[1:]
 		op.object, op.off, op.length = next(), next(), next()
-		if op.kind < opWrite || op.kind > opShare || op.off > maxBytes || op.length > maxBytes-op.off || op.kind == opZero && op.length > BlockBytes {
+		if op.kind < opWrite || op.kind > opShare || op.off > maxBytes || op.length > maxBytes-op.off || (op.kind == opZero && op.length > BlockBytes) {
 			return nil, fmt.Errorf("%w: an effect of kind %d for %d bytes at %d", ErrCorrupt, op.kind, op.length, op.off)
 		}
 		switch {
@@ -174,7 +175,8 @@ func DecodeOps(b, entry []byte) (ops []Op, err error) {
 		case op.length > uint64(len(b)):
 			return nil, fmt.Errorf("%w: the data of an effect is truncated", ErrCorrupt)
 		default:
-			op.data, b = b[:op.length], b[op.length:]
+			op.data = b[:op.length]
+			b = b[op.length:]
 		}
 		ops = append(ops, op)
 	}

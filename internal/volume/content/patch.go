@@ -44,7 +44,8 @@ func walkPatch(b []byte, fn func(at int, data []byte)) (version uint64, ok bool)
 	if len(b) <= 8 {
 		return 0, false
 	}
-	version, b = binary.BigEndian.Uint64(b), b[8:]
+	version = binary.BigEndian.Uint64(b)
+	b = b[8:]
 	for len(b) >= 4 {
 		at, n := int(binary.BigEndian.Uint16(b)), int(binary.BigEndian.Uint16(b[2:]))
 		if n == 0 || at+n > BlockBytes || n > len(b)-4 {
@@ -70,7 +71,8 @@ func (t *Txn) patchOf(file, block uint64) (record []byte, version uint64) {
 // patch replaces part of a block that holds data. size is the size of the file afterwards.
 func (t *Txn) patch(f *File, off uint64, data []byte, size uint64) {
 	block := off / BlockBytes
-	n, bit := block/ChunkBlocks, uint64(1)<<(block%ChunkBlocks)
+	n := block / ChunkBlocks
+	bit := uint64(1) << (block % ChunkBlocks)
 	var c chunk
 	t.chunk(f.ID, n, &c)
 	p := &patch{version: t.index}
@@ -119,7 +121,8 @@ func (t *Txn) Patches(after Patch, limit int) (found []Patch) {
 // whether it did; it does nothing if the patch has changed since.
 func (t *Txn) Fold(f *File, p Patch, data []byte) bool {
 	version, ok := walkPatch(t.records.Get(Key(PrefixPatch, p.File, p.Block)), func(int, []byte) {})
-	if ok = ok && version == p.Version; ok {
+	ok = ok && version == p.Version
+	if ok {
 		t.replaceBlock(f, p.Block, 0, data[:min(BlockBytes, f.Size-p.Block*BlockBytes)])
 	}
 	return ok
@@ -131,7 +134,8 @@ func (t *Txn) Fold(f *File, p Patch, data []byte) bool {
 func AddPatch(record []byte, at uint64, data []byte) (merged, block []byte) {
 	p := new(patch)
 	walkPatch(record, p.put)
-	if p.put(int(at), data); bytes.IndexByte(p.set[:], 0) < 0 {
+	p.put(int(at), data)
+	if bytes.IndexByte(p.set[:], 0) < 0 {
 		return nil, p.data[:]
 	}
 	return p.encode(), nil

@@ -99,7 +99,8 @@ const maxPackBlocks = 1 << 31 / BlockBytes
 func (t *Txn) Unswept(limit int) (packs []uint64) {
 	t.records.Scan([]byte{prefixUnswept}, []byte{prefixUnswept + 1}, func(key, _ []byte) bool {
 		pack, _, err := splitKey(key)
-		if t.records.Fail(err); err == nil && !t.packs.Holds(pack) {
+		t.records.Fail(err)
+		if err == nil && !t.packs.Holds(pack) {
 			packs = append(packs, pack)
 		}
 		return err == nil && len(packs) < limit
@@ -119,7 +120,8 @@ func (t *Txn) Sweep(pack uint64) Sweep {
 	for _, dead := range gaps(all, live) {
 		op := Op{kind: opPunch, object: pack | packBit, off: dead.First * BlockBytes, length: dead.Blocks() * BlockBytes}
 		if dead.End == maxPackBlocks {
-			op.kind, op.length = opTruncate, 0
+			op.kind = opTruncate
+			op.length = 0
 		}
 		s.Ops = append(s.Ops, op)
 	}

@@ -257,7 +257,8 @@ func (t *Txn) Written(r Range, since, most uint64) (found []Range, next uint64) 
 				found = appendBlock(found, r.File, block)
 			}
 		}
-		if seen++; seen == chunksPerCall {
+		seen++
+		if seen == chunksPerCall {
 			next = min((n+1)*ChunkBlocks, r.End)
 		}
 		return seen < chunksPerCall
@@ -281,7 +282,8 @@ func DataOf(key, value []byte, unsealedOnly bool) (Range, bool) {
 	}
 	r := Range{File: file, First: MaxBlocks}
 	for first, end := range eachRun(n, c.data) {
-		r.First, r.End = min(r.First, first), end
+		r.First = min(r.First, first)
+		r.End = end
 	}
 	return r, true
 }

@@ -63,7 +63,7 @@ func (t *Txn) Take(b *Blocks) (out Outcome) {
 			case own.version == 0:
 			case own.version != b.Versions[i]:
 				out.Other = appendBlock(out.Other, p.File, n)
-			case !b.Intact[i] || !own.unsealed && sumAt(0, data) != own.sum:
+			case !b.Intact[i] || (!own.unsealed && sumAt(0, data) != own.sum):
 				out.Lacking = appendBlock(out.Lacking, p.File, n)
 			default:
 				out.Written = appendBlock(out.Written, p.File, n)
@@ -112,7 +112,8 @@ func (t *Txn) NextMissing(after Range, blocks uint64) (found []Range) {
 		for e.first < e.end && blocks > 0 {
 			n := min(e.blocks(), blocks, MaxRangeBlocks)
 			found = append(found, Range{file, e.first, e.first + n})
-			e.first, blocks = e.first+n, blocks-n
+			e.first = e.first + n
+			blocks = blocks - n
 		}
 		return blocks > 0
 	})
@@ -143,7 +144,8 @@ func DecodeRange(b []byte) (r Range, rest []byte, err error) {
 func (b *Blocks) AppendHead(out []byte) []byte {
 	out = AppendRange(out, b.Range)
 	for i, v := range b.Versions {
-		if v <<= 1; b.Intact[i] {
+		v <<= 1
+		if b.Intact[i] {
 			v++
 		}
 		out = binary.AppendUvarint(out, v)

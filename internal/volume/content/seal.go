@@ -16,7 +16,9 @@ func (t *Txn) Adopt(f *File, from, to uint64) {
 	first, end := from/BlockBytes, BlocksTo(to)
 	var c chunk
 	for n := first / ChunkBlocks; n < chunksTo(end); n++ {
-		if c.data, c.unsealed = 0, 0; n == first/ChunkBlocks && f.Blocks > 0 {
+		c.data = 0
+		c.unsealed = 0
+		if n == first/ChunkBlocks && f.Blocks > 0 {
 			t.chunk(f.ID, n, &c)
 		}
 		mask := maskOf(n, first, end)

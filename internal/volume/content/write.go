@@ -38,7 +38,9 @@ func (t *Txn) writeBlocks(f *File, first uint64, data, bulk []byte) {
 
 // writePart writes less than a block, within one block.
 func (t *Txn) writePart(f *File, off uint64, data []byte) {
-	block, at, end := off/BlockBytes, off%BlockBytes, off+uint64(len(data))
+	block := off / BlockBytes
+	at := off % BlockBytes
+	end := off + uint64(len(data))
 	n, i := block/ChunkBlocks, block%ChunkBlocks
 	var c chunk
 	if block < BlocksTo(f.Size) {
@@ -63,7 +65,8 @@ func (t *Txn) writePart(f *File, off uint64, data []byte) {
 
 // replaceBlock makes a block hold data at the offset at, and zeros elsewhere.
 func (t *Txn) replaceBlock(f *File, block, at uint64, data []byte) {
-	r, end := Range{f.ID, block, block + 1}, at+uint64(len(data))
+	r := Range{f.ID, block, block + 1}
+	end := at + uint64(len(data))
 	had := t.renew(f, r, func(uint64) uint32 { return sumAt(at, data) })
 	p := t.writable(f, r, had)[0]
 	rest := min(BlockBytes, maxBytes-p.off) - end
@@ -78,10 +81,14 @@ func (t *Txn) renew(f *File, r Range, sum func(block uint64) uint32) (had bool) 
 	allocated := t.allocated(f, r)
 	var c chunk
 	for n := r.First / ChunkBlocks; n < chunksTo(r.End); n++ {
-		if c.data, c.unsealed, c.patched = 0, 0, 0; n*ChunkBlocks < BlocksTo(f.Size) {
+		c.data = 0
+		c.unsealed = 0
+		c.patched = 0
+		if n*ChunkBlocks < BlocksTo(f.Size) {
 			t.chunk(f.ID, n, &c)
 		}
-		mask, reserved := maskOf(n, r.First, r.End), uint64(0)
+		mask := maskOf(n, r.First, r.End)
+		reserved := uint64(0)
 		for _, e := range allocated {
 			reserved |= maskOf(n, e.first, e.end)
 		}
@@ -140,7 +147,9 @@ func (t *Txn) Allocate(f *File, off, end uint64) {
 			t.reserve(gap, f.Packed)
 		}
 	}
-	f.Blocks, f.Unwritten, f.Size = f.Blocks+blocks, f.Unwritten+blocks, max(f.Size, end)
+	f.Blocks = f.Blocks + blocks
+	f.Unwritten = f.Unwritten + blocks
+	f.Size = max(f.Size, end)
 }
 
 // reserve reserves the host's space for the blocks of r that are not in packs.
@@ -209,14 +218,16 @@ func (t *Txn) zeroPart(f *File, off, end uint64) {
 	}
 	var c chunk
 	block := off / BlockBytes
-	if t.chunk(f.ID, block/ChunkBlocks, &c); c.data>>(block%ChunkBlocks)&1 != 0 {
+	t.chunk(f.ID, block/ChunkBlocks, &c)
+	if c.data>>(block%ChunkBlocks)&1 != 0 {
 		t.patch(f, off, zeros[:end-off], f.Size)
 	}
 }
 
 // drop turns r into a hole. The caller frees the space in the home object.
 func (t *Txn) drop(f *File, r Range) {
-	data, unwritten := t.countData(f, r.First, r.End), uint64(0)
+	data := t.countData(f, r.First, r.End)
+	unwritten := uint64(0)
 	if f.Unwritten > 0 {
 		for _, e := range t.cut(PrefixAllocated, r) {
 			unwritten += e.blocks() - t.countData(f, e.first, e.end)
@@ -224,11 +235,13 @@ func (t *Txn) drop(f *File, r Range) {
 		f.Unwritten -= unwritten
 		t.trimAllocated(f)
 	}
-	if f.Blocks -= data + unwritten; data == 0 {
+	f.Blocks -= data + unwritten
+	if data == 0 {
 		return
 	}
 	// The chunks in [lo, hi) are dropped without being read.
-	lo, hi := chunksTo(r.First), r.End/ChunkBlocks
+	lo := chunksTo(r.First)
+	hi := r.End / ChunkBlocks
 	if lo < hi {
 		t.records.DeleteRange(Key(PrefixChunk, f.ID, lo), Key(PrefixChunk, f.ID, hi))
 		t.records.DeleteRange(Key(PrefixPatch, f.ID, lo*ChunkBlocks), Key(PrefixPatch, f.ID, hi*ChunkBlocks))

@@ -21,7 +21,8 @@ func (w *Worker) AssignEntries(k schema.JobKey, cookie *uint64) (done bool) {
 	page, done := w.entries(dir.Ino, cookie)
 	for _, e := range page {
 		if n, errno := w.tx.Newest(e.Ino); errno == nfsstatus.OK {
-			if n = new(*n); w.tx.Datasets.Join(n, dir) {
+			n = new(*n)
+			if w.tx.Datasets.Join(n, dir) {
 				w.tx.Supersede(n)
 			}
 		}
@@ -32,7 +33,7 @@ func (w *Worker) AssignEntries(k schema.JobKey, cookie *uint64) (done bool) {
 // splittable reports whether the directory n can become the root of a dataset.
 func (dm *Manager) splittable(n *schema.Inode) bool {
 	ds := dm.tx.Datasets.Get(n.Dataset)
-	return n.Ino == schema.RootIno || dm.tx.Datasets.MayLeave(n.Dataset) || n.Entries == 0 && n.Born > ds.Latest() && !dm.tx.HasVersions(n) && ds != nil && ds.Transfer == nil
+	return n.Ino == schema.RootIno || dm.tx.Datasets.MayLeave(n.Dataset) || (n.Entries == 0 && n.Born > ds.Latest() && !dm.tx.HasVersions(n) && ds != nil && ds.Transfer == nil)
 }
 
 // Split makes a directory the root of a dataset, if it can. It returns the dataset that the
@@ -52,7 +53,8 @@ func (dm *Manager) Split(root schema.Ino, path string) *schema.Dataset {
 	// The salt keeps FileIDs above RootID, and leaves room for all inode numbers.
 	salt := uint64(schema.RandomGeneration(dm.tx.Random, root))<<31 ^ uint64(schema.RandomGeneration(^dm.tx.Random, root))
 	ds := &schema.Dataset{Root: root, Path: path, Salt: salt | 1<<schema.RealBits, Created: dm.tx.Index}
-	if dm.tx.Datasets.Changed[root] = ds; root != schema.RootIno {
+	dm.tx.Datasets.Changed[root] = ds
+	if root != schema.RootIno {
 		n = new(*n)
 		dm.tx.Datasets.Assign(n, root)
 		dm.tx.Supersede(n)
@@ -77,7 +79,8 @@ func (dm *Manager) dissolve(ds *schema.Dataset) {
 	dm.tx.Supersede(n)
 	if outer := dm.tx.Datasets.Get(dir.Dataset); outer.Latest() >= ds.Created && n.Entries > 0 {
 		outer = dm.tx.Datasets.Edit(outer)
-		outer.MergedFrom, outer.Merged = min(cmp.Or(outer.MergedFrom, ds.Created), ds.Created), dm.tx.Index
+		outer.MergedFrom = min(cmp.Or(outer.MergedFrom, ds.Created), ds.Created)
+		outer.Merged = dm.tx.Index
 	}
 	dir.QuietIndex = dm.tx.Index
 	dm.tx.Supersede(dir) // its snapshots have one more entry from now on
@@ -165,7 +168,8 @@ func (dm *Manager) Settled(ds *schema.Dataset, counting map[string]bool) *cause.
 	}
 	if ds.Links == schema.LinksSuspect {
 		ds = dm.tx.Datasets.Edit(ds)
-		ds.Links, ds.Foreign = schema.LinksChecking, nil
+		ds.Links = schema.LinksChecking
+		ds.Foreign = nil
 		dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobLinks, Dataset: ds.Root})
 	}
 	return schema.Refuse(cause.Busy, "%s is being checked for hard links to other exports", ds.Path)
@@ -195,7 +199,8 @@ func (w *Worker) CheckLinks(root schema.Ino, at *txn.JobPosition) (done bool) {
 		for _, e := range page {
 			if n, errno := w.tx.Newest(e.Ino); errno == nfsstatus.OK && n.Type != schema.TypeDir && n.Dataset != root {
 				ds = w.tx.Datasets.Edit(ds)
-				ds.Links, ds.Foreign = schema.LinksSuspect, &schema.ForeignLink{Dir: next, Name: []byte(e.Name)}
+				ds.Links = schema.LinksSuspect
+				ds.Foreign = &schema.ForeignLink{Dir: next, Name: []byte(e.Name)}
 				return true
 			}
 		}

@@ -178,7 +178,8 @@ func (dm *Manager) describe(ds *schema.Dataset, counting map[string]bool) Info {
 		if s.Hidden() {
 			continue
 		}
-		if d.Snapshots++; s.Index == ds.Matches {
+		d.Snapshots++
+		if s.Index == ds.Matches {
 			d.Matches = s.ID
 		}
 	}
@@ -240,7 +241,8 @@ func (cat *Catalog) Owners(path string, fn func(u schema.OwnerUsage) bool) error
 			q := tx.Handles().Quotas[ds.Root]
 			tx.Space.ScanCounters(from, schema.CounterKey{Dataset: ds.Root, Kind: schema.CountGroup, ID: math.MaxUint64, Oldest: 0}, func(key schema.CounterKey, u exportfs.Usage) bool {
 				page = append(page, schema.OwnerUsage{Kind: schema.OwnerKind(key.Kind), ID: uint32(key.ID), Usage: u, Limit: schema.LimitOf(q, key)})
-				from.Kind, from.ID = key.Kind, key.ID+1
+				from.Kind = key.Kind
+				from.ID = key.ID + 1
 				return len(page) < txn.ListPage
 			})
 			return nil
@@ -283,19 +285,22 @@ func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enou
 					from = schema.VersionKey{Ino: next[0], Epoch: s.Index}
 				}
 				lo, first := from, block
-				from, block = schema.VersionKey{Ino: lo.Ino + 1, Epoch: s.Index}, 0
+				from = schema.VersionKey{Ino: lo.Ino + 1, Epoch: s.Index}
+				block = 0
 				tx.ScanVersions(lo, schema.VersionKey{Ino: lo.Ino, Epoch: s.Index + 1}, func(k schema.VersionKey, born uint64, body []byte) bool {
 					if k != lo {
 						first = 0
 					}
-					if examined++; examined%txn.ListPage == 0 || dm.files.Effort() >= txn.ListPage { // Apply waits meanwhile
+					examined++
+					if examined%txn.ListPage == 0 || dm.files.Effort() >= txn.ListPage { // Apply waits meanwhile
 						from, block = k, first
 						return false
 					}
 					if kept == 0 || born > kept {
 						var more uint64
 						more, block = dm.files.Unshared(k, born, body, first, txn.ListPage)
-						if bytes += more; block != 0 {
+						bytes += more
+						if block != 0 {
 							from = k
 						}
 					}
@@ -326,7 +331,8 @@ func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
 		unique := uint64(0)
 		err := cat.base.Inspect(func(tx *txn.Tx) error {
 			tx.Space.ScanCounters(schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index, Oldest: 1}, schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index, Oldest: math.MaxUint64}, func(key schema.CounterKey, u exportfs.Usage) bool {
-				if cumulative += u.Bytes; key.Oldest > previous {
+				cumulative += u.Bytes
+				if key.Oldest > previous {
 					unique += u.Bytes
 				}
 				return true
@@ -336,7 +342,8 @@ func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if previous = s.Index; !s.Hidden() {
+		previous = s.Index
+		if !s.Hidden() {
 			all = append(all, Snapshot{s.SnapshotSpec, s.Usage, unique, cumulative, ds.MergedFrom <= s.Index && s.Index < ds.Merged})
 		}
 	}

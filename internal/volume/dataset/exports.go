@@ -42,7 +42,8 @@ func (dm *Manager) SetExports(payload []byte) error {
 	for _, x := range dm.tx.Exports() {
 		before[x.Path] = x
 	}
-	table, firstNew := make([]schema.Export, 0, len(specs)), dm.tx.State.NextIno
+	table := make([]schema.Export, 0, len(specs))
+	firstNew := dm.tx.State.NextIno
 	for i := range specs {
 		s := &specs[i]
 		x, known := before[s.Path]
@@ -60,7 +61,9 @@ func (dm *Manager) SetExports(payload []byte) error {
 				dm.tx.Datasets.Edit(ds).Detached = false
 			}
 		}
-		x.NFS4Root, x.Quota, x.Traits = s.NFS4Root, s.Quota, s.Traits
+		x.NFS4Root = s.NFS4Root
+		x.Quota = s.Quota
+		x.Traits = s.Traits
 		table = append(table, x)
 	}
 	dm.stampExports(table, firstNew)
@@ -94,9 +97,14 @@ func (dm *Manager) stampExports(table []schema.Export, firstNew schema.Ino) {
 // owned by root.
 func (dm *Manager) ExportDir(s *schema.ExportSpec) (*schema.Inode, nfsstatus.Status) {
 	// An administrator may create an export's directory no matter how full the volume is.
-	limit, room := dm.tx.State.Limit, dm.tx.Space.Room
-	dm.tx.State.Limit, dm.tx.Space.Room = 0, txn.Room{}
-	defer func() { dm.tx.State.Limit, dm.tx.Space.Room = limit, room }()
+	limit := dm.tx.State.Limit
+	room := dm.tx.Space.Room
+	dm.tx.State.Limit = 0
+	dm.tx.Space.Room = txn.Room{}
+	defer func() {
+		dm.tx.State.Limit = limit
+		dm.tx.Space.Room = room
+	}()
 	dir, errno := dm.tx.Newest(schema.RootIno)
 	// The root directory always exists. In a new volume, give it the export's owner and mode as if
 	// it had just been created for the export.
@@ -115,7 +123,8 @@ func (dm *Manager) ExportDir(s *schema.ExportSpec) (*schema.Inode, nfsstatus.Sta
 			mode, zero := uint32(0o755), uint32(0)
 			attr := namespace.SetAttr{Mode: &mode, UID: &zero, GID: &zero}
 			if i == len(names)-1 {
-				attr.UID, attr.GID = &s.UID, &s.GID
+				attr.UID = &s.UID
+				attr.GID = &s.GID
 				if s.Mode != 0 {
 					attr.Mode = &s.Mode
 				}

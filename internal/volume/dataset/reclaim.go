@@ -30,12 +30,14 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, at *txn.JobPosition) (do
 			if !w.reclaimInode(root, epoch, previous, at) {
 				return false
 			}
-			if *at = (txn.JobPosition{Ino: ino + 1}); !w.spend(1) {
+			*at = (txn.JobPosition{Ino: ino + 1})
+			if !w.spend(1) {
 				return false
 			}
 		}
 	}
-	left, all := schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: epoch, Oldest: 0}, schema.CounterKey{Dataset: root, Kind: schema.CountAllHeld}
+	left := schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: epoch, Oldest: 0}
+	all := schema.CounterKey{Dataset: root, Kind: schema.CountAllHeld}
 	w.tx.Space.Counters[all], w.tx.Space.Counters[left] = w.tx.Space.Counter(all).Minus(w.tx.Space.Counter(left)), exportfs.Usage{}
 	w.tx.Records.Delete(schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: epoch}.Encode())
 	if ds := w.tx.Datasets.Get(root); ds != nil && ds.Problem.Exists() {
@@ -81,7 +83,9 @@ func (w *Worker) reclaimVersions(m *filedata.Mapper, epoch, previous uint64, at 
 		return done
 	})
 	for _, v := range page {
-		if at.Kind, at.N = uint64(v.Kind), v.N; m.Budget <= 0 {
+		at.Kind = uint64(v.Kind)
+		at.N = v.N
+		if m.Budget <= 0 {
 			return false
 		}
 		w.tx.Records.Delete(v.Encode())
@@ -99,7 +103,8 @@ func (w *Worker) reclaimVersions(m *filedata.Mapper, epoch, previous uint64, at 
 				return false
 			}
 			part := m.Afford(e, filedata.Free)
-			if m.Release(part); part.End < e.End {
+			m.Release(part)
+			if part.End < e.End {
 				w.tx.Records.Set(v.Encode(), e.Clip(part.End, e.End).AppendBody(schema.AppendUvarints(nil, v.born)))
 				return false
 			}

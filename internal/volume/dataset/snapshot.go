@@ -75,7 +75,8 @@ func (dm *Manager) CreateSnapshots(c *CreateSnapshot) *cause.Error {
 func (dm *Manager) AddSnapshot(ds *schema.Dataset, spec schema.SnapshotSpec) *schema.Snapshot {
 	spec.Time = cmp.Or(spec.Time, dm.tx.Now)
 	s := &schema.Snapshot{SnapshotSpec: spec, Index: dm.tx.Index, Usage: dm.tx.Space.Counter(schema.CounterKey{Dataset: ds.Root}), Nested: dm.countNested(ds)}
-	if ds = dm.tx.Datasets.Edit(ds); s.Public() && !ds.HasPublic() {
+	ds = dm.tx.Datasets.Edit(ds)
+	if s.Public() && !ds.HasPublic() {
 		// Clients may have cached that there is no .snapshot.
 		if root, errno := dm.tx.Newest(ds.Root); errno == nfsstatus.OK {
 			m := *root
@@ -86,8 +87,10 @@ func (dm *Manager) AddSnapshot(ds *schema.Dataset, spec schema.SnapshotSpec) *sc
 		ds.Number = ds.Number%schema.MaxSnapshotNumber + 1
 		taken = ds.Find(func(s *schema.Snapshot) bool { return s.Number == ds.Number }) != nil
 	}
-	if s.Number, ds.Snapshots = ds.Number, append(slices.Clip(ds.Snapshots), s); s.Public() {
-		ds.Listed, ds.ListChange = dm.tx.Now, dm.tx.Index
+	s.Number, ds.Snapshots = ds.Number, append(slices.Clip(ds.Snapshots), s)
+	if s.Public() {
+		ds.Listed = dm.tx.Now
+		ds.ListChange = dm.tx.Index
 	}
 	dm.tx.Batch.Set(schema.KeyOf(schema.PrefixSnapshot, uint64(ds.Root), s.Index), s.Encode())
 	return s
@@ -95,7 +98,8 @@ func (dm *Manager) AddSnapshot(ds *schema.Dataset, spec schema.SnapshotSpec) *sc
 
 // countNested returns snapshot.nested for the current state.
 func (dm *Manager) countNested(ds *schema.Dataset) map[schema.Ino]uint32 {
-	nested, prefix := map[schema.Ino]uint32{}, strings.TrimSuffix(ds.Path, "/")+"/"
+	nested := map[schema.Ino]uint32{}
+	prefix := strings.TrimSuffix(ds.Path, "/") + "/"
 	i, _ := slices.BinarySearchFunc(dm.tx.Exports(), prefix, func(x schema.Export, p string) int { return strings.Compare(x.Path, p) })
 	for ; i < len(dm.tx.Exports()) && strings.HasPrefix(dm.tx.Exports()[i].Path, prefix); i++ {
 		if root, errno := dm.tx.Newest(dm.tx.Exports()[i].Root); errno == nfsstatus.OK && root.Dataset != ds.Root {
@@ -183,8 +187,10 @@ func (dm *Manager) DeleteSnapshot(c *DeleteSnapshot) *cause.Error {
 func (dm *Manager) DropSnapshot(ds *schema.Dataset, s *schema.Snapshot) {
 	ds = dm.tx.Datasets.Edit(ds)
 	i := ds.Position(s.Index)
-	if ds.Snapshots = slices.Concat(ds.Snapshots[:i], ds.Snapshots[i+1:]); s.Public() {
-		ds.Listed, ds.ListChange = dm.tx.Now, dm.tx.Index
+	ds.Snapshots = slices.Concat(ds.Snapshots[:i], ds.Snapshots[i+1:])
+	if s.Public() {
+		ds.Listed = dm.tx.Now
+		ds.ListChange = dm.tx.Index
 	}
 	dm.retire(ds, s, ds.Before(s.Index))
 }
@@ -207,7 +213,8 @@ func (dm *Manager) retire(ds *schema.Dataset, s *schema.Snapshot, previous uint6
 	for key := range held { // the order does not matter to sums
 		to := schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index, Oldest: 0}
 		if key.Oldest <= previous {
-			to.ID, to.Oldest = previous, key.Oldest
+			to.ID = previous
+			to.Oldest = key.Oldest
 		}
 		dm.tx.Space.Counters[to], dm.tx.Space.Counters[key] = dm.tx.Space.Counter(to).Plus(dm.tx.Space.Counter(key)), exportfs.Usage{}
 	}

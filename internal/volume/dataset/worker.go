@@ -39,7 +39,8 @@ func (w *Worker) Drain(queue schema.JobKey, at *txn.JobPosition, item func(k sch
 		if !found {
 			return true
 		}
-		if at.Ino = k.ID; item(k, &inside.N) {
+		at.Ino = k.ID
+		if item(k, &inside.N) {
 			w.tx.Records.Delete(k.Encode())
 		} else {
 			w.tx.Jobs.Put(k, inside)

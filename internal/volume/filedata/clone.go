@@ -58,14 +58,15 @@ func (fd *Files) CloneRange(c *schema.Cred, dst *schema.Inode, dstOff uint64, sr
 		return nil, 0, errno
 	}
 	blocks = fd.Shareable(dst, dstOff/content.BlockBytes, src, srcOff/content.BlockBytes, blocks, RequestExtents)
-	if count = min(length, blocks*content.BlockBytes); count == 0 || count < length && !partial {
+	if count = min(length, blocks*content.BlockBytes); count == 0 || (count < length && !partial) {
 		return nil, 0, nfsstatus.ErrNotSupp
 	}
 	if errno := fd.tx.Space.Admit(schema.ExtentCost*uint64(1+fd.effort), dst); errno != nfsstatus.OK {
 		return nil, 0, errno
 	}
 	if fd.tx.Space.Quota(dst) != nil {
-		gained, lost := fd.usedIn(src, srcOff/content.BlockBytes, blocks), fd.usedIn(dst, dstOff/content.BlockBytes, blocks)
+		gained := fd.usedIn(src, srcOff/content.BlockBytes, blocks)
+		lost := fd.usedIn(dst, dstOff/content.BlockBytes, blocks)
 		if dst.Inline && dst.Size > 0 && dstOff > 0 {
 			gained += content.BlockBytes // the inline content moves to a block
 			lost = dst.Used
@@ -172,10 +173,12 @@ func (fd *Files) ShareBlocks(dst schema.Ino, to uint64, src *schema.Inode, from,
 		for _, e := range extents { // first, because the cut may drop other references to the same blocks
 			fd.recount(m.owner(e), e.Stored(), true)
 		}
-		n.Interim, m.parks = false, true
+		n.Interim = false
+		m.parks = true
 		m.cut(to, to+blocks)
 		for _, e := range extents {
-			e.First, e.End = e.First-from+to, e.End-from+to
+			e.First = e.First - from + to
+			e.End = e.End - from + to
 			m.add(e)
 		}
 	})

@@ -59,10 +59,13 @@ func (e Extent) AppendBody(b []byte) []byte {
 func (fd *Files) DecodeExtent(k schema.VersionKey, born uint64, body []byte) (e Extent, ok bool) {
 	var blocks uint64
 	patch, ok := schema.CutUvarints(body, &blocks, (*uint64)(&e.File), &e.At)
-	if !ok || blocks == 0 || blocks > k.N || k.N > content.MaxBlocks || e.At > content.MaxBlocks-blocks || e.File == 0 || len(patch) > 0 && blocks > 1 {
+	if !ok || blocks == 0 || blocks > k.N || k.N > content.MaxBlocks || e.At > content.MaxBlocks-blocks || e.File == 0 || (len(patch) > 0 && blocks > 1) {
 		return e, fd.tx.Corrupt("an extent", k.Encode()) == nfsstatus.OK
 	}
-	if e.First, e.End, e.born = k.N-blocks, k.N, born; len(patch) > 0 {
+	e.First = k.N - blocks
+	e.End = k.N
+	e.born = born
+	if len(patch) > 0 {
 		e.Patch = bytes.Clone(patch)
 	}
 	return e, true
@@ -85,7 +88,9 @@ func (fd *Files) liveExtents(ino schema.Ino, first, end uint64, limit int) (foun
 // first up to next. That is at most end, which must lie within the file. It reads at most limit
 // records from each epoch.
 func (fd *Files) ExtentPage(n *schema.Inode, first, end uint64, limit int) (found []Extent, next uint64) {
-	ino, mapped, index := n.Ino.Real(), n.Mapped, uint64(schema.LiveEpoch)
+	ino := n.Ino.Real()
+	mapped := n.Mapped
+	index := uint64(schema.LiveEpoch)
 	if n.View != nil {
 		record, errno := fd.tx.Record(ino)
 		if errno != nfsstatus.OK {
@@ -129,7 +134,8 @@ func (fd *Files) eachExtent(n *schema.Inode, first, end uint64) iter.Seq[Extent]
 	return func(yield func(Extent) bool) {
 		for first < end {
 			var page []Extent
-			if page, first = fd.ExtentPage(n, first, end, txn.ListPage); slices.ContainsFunc(page, func(e Extent) bool { return !yield(e) }) {
+			page, first = fd.ExtentPage(n, first, end, txn.ListPage)
+			if slices.ContainsFunc(page, func(e Extent) bool { return !yield(e) }) {
 				return
 			}
 		}
@@ -166,7 +172,8 @@ const maxSeekExtents, maxSeekBlocks = 4096, RequestExtents * countBlocks
 // seekBlock returns the first block of n from first on that is a hole if hole is true, or that
 // holds data if it is false, or else the end of the file.
 func (fd *Files) seekBlock(n *schema.Inode, first uint64, hole bool) uint64 {
-	end, left := content.BlocksTo(n.Size), uint64(maxSeekBlocks)
+	end := content.BlocksTo(n.Size)
+	left := uint64(maxSeekBlocks)
 	if hole && !n.Trimming && n.Unwritten == 0 && n.Used == end*content.BlockBytes {
 		return end
 	}
@@ -178,7 +185,8 @@ func (fd *Files) seekBlock(n *schema.Inode, first uint64, hole bool) uint64 {
 			left -= e.blocks()
 		}
 		found := fd.SeekIn(owner, e, hole)
-		switch seen++; {
+		seen++
+		switch {
 		case hole && at < e.First:
 			return at
 		case found < e.End:
@@ -282,7 +290,8 @@ func (fd *Files) Unshared(k schema.VersionKey, born uint64, body []byte, from ui
 		return 0, 0
 	}
 	m := Mapper{tx: fd.tx, files: fd, N: owner, Budget: budget - fd.effort}
-	if e = m.Afford(e.Clip(from, e.End), Count); e.End < k.N {
+	e = m.Afford(e.Clip(from, e.End), Count)
+	if e.End < k.N {
 		next = e.End
 	} else {
 		bytes = e.Cost()

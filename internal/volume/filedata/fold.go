@@ -41,7 +41,8 @@ func (bl *Blocks) Folds(after content.Patch) (f Folding, err error) {
 	var patches []content.Patch
 	err = Inspect(bl.base, func(tx *txn.Tx, files *Files) error {
 		patches = tx.Blocks.Patches(after, maxFolds)
-		if patches = files.appendExtentPatches(patches, after); len(patches) == 0 && after == (content.Patch{}) {
+		patches = files.appendExtentPatches(patches, after)
+		if len(patches) == 0 && after == (content.Patch{}) {
 			bl.base.Patched.Store(false)
 		}
 		return nil
@@ -65,7 +66,8 @@ func (bl *Blocks) Folds(after content.Patch) (f Folding, err error) {
 		if err != nil {
 			return f, fmt.Errorf("volume %s: read a patched block of inode %d: %w", bl.base.Name, p.File&^extentFold, err)
 		}
-		if f.Damaged = append(f.Damaged, damaged...); version != 0 {
+		f.Damaged = append(f.Damaged, damaged...)
+		if version != 0 {
 			f.Payload = append(schema.AppendNumbers(f.Payload, p.File, p.Block, version), block[:]...)
 		}
 	}
@@ -87,7 +89,8 @@ func (bl *Blocks) readPatched(p content.Patch, block []byte) (version uint64, da
 func (fd *Files) appendExtentPatches(patches []content.Patch, after content.Patch) []content.Patch {
 	from := schema.JobKey{Kind: schema.QueuePatch}
 	if after.File&extentFold != 0 {
-		from.ID, from.N = schema.Ino(after.File&^extentFold), after.Block+1
+		from.ID = schema.Ino(after.File &^ extentFold)
+		from.N = after.Block + 1
 	}
 	fd.tx.Jobs.Scan(from, schema.JobKey{Kind: schema.QueuePatch + 1}, func(k schema.JobKey, _ []byte) bool {
 		if len(patches) < maxFolds {
@@ -118,7 +121,8 @@ func (bl *Blocks) readPatchedExtent(p content.Patch, block []byte) (version uint
 		}
 		// If the block changes during the read, so does its version, and the fold is ignored.
 		count, _, errno := files.Read(n, p.Block*content.BlockBytes, block)
-		if clear(block[count:]); files.Damage != nil {
+		clear(block[count:])
+		if files.Damage != nil {
 			damaged = files.Damage.Damaged
 		} else if errno == nfsstatus.OK {
 			version = e.born

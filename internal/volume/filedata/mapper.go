@@ -107,7 +107,8 @@ func (m *Mapper) begin() {
 		tx.Blocks.Remove(&f)
 	}
 	n.Mapped = true
-	if n.SetFile(&f); f.Size > 0 {
+	n.SetFile(&f)
+	if f.Size > 0 {
 		n.Storage.Refs = content.BlocksTo(f.Size)
 		m.set(Extent{End: n.Storage.Refs, File: n.Ino, born: n.Written})
 	}
@@ -122,7 +123,8 @@ func (m *Mapper) unmap() (done bool) {
 		m.unset(e)
 		n.Storage.Refs -= e.blocks()
 	}
-	if m.Budget -= len(page); len(page) == limit {
+	m.Budget -= len(page)
+	if len(page) == limit {
 		merged := Extent{End: page[limit-1].End, File: n.Ino, born: n.Written} // the gaps are holes in the storage
 		n.Storage.Refs += merged.blocks()
 		m.set(merged)
@@ -134,7 +136,8 @@ func (m *Mapper) unmap() (done bool) {
 	} else {
 		m.tx.Blocks.Resize(&f, n.Size)
 	}
-	n.Mapped, n.Storage = false, schema.Storage{}
+	n.Mapped = false
+	n.Storage = schema.Storage{}
 	n.SetFile(&f)
 	n.Inline, n.Born = n.Size == 0, m.tx.Index // it stays Versioned, so that an image deletes the extents
 	return true
@@ -175,7 +178,8 @@ func (m *Mapper) Taken(e Extent) uint64 {
 func (m *Mapper) set(e Extent) {
 	tx := m.tx
 	tx.Records.Set(e.key(m.N.Ino, schema.LiveEpoch).Encode(), e.AppendBody(schema.AppendUvarints(make([]byte, 0, 24+len(e.Patch)), e.born)))
-	if tx.State.Used += e.Cost(); e.Patch != nil {
+	tx.State.Used += e.Cost()
+	if e.Patch != nil {
 		tx.Records.Set(schema.JobKey{Kind: schema.QueuePatch, ID: m.N.Ino, N: e.First}.Encode(), schema.Present)
 		tx.Blocks.Patched = true
 	}
@@ -186,14 +190,16 @@ func (m *Mapper) unset(e Extent) {
 	tx := m.tx
 	m.changes++
 	tx.Records.Delete(e.key(m.N.Ino, schema.LiveEpoch).Encode())
-	if tx.State.Used -= e.Cost(); e.Patch != nil {
+	tx.State.Used -= e.Cost()
+	if e.Patch != nil {
 		tx.Records.Delete(schema.JobKey{Kind: schema.QueuePatch, ID: m.N.Ino, N: e.First}.Encode())
 	}
 }
 
 // add adds an extent to a gap. Its blocks must have been counted as referred to.
 func (m *Mapper) add(e Extent) {
-	if e.born = 0; e.Patch != nil || m.ds.Latest() != 0 {
+	e.born = 0
+	if e.Patch != nil || m.ds.Latest() != 0 {
 		e.born = m.tx.Index
 	}
 	// Extend the preceding extent, so that a file that is written in order needs only one.
@@ -202,7 +208,9 @@ func (m *Mapper) add(e Extent) {
 	if body, found := schema.CutUvarints(m.tx.Records.Get(k.Encode()), &born); found && e.Patch == nil && !m.ds.Sees(born) {
 		if before, ok := m.files.DecodeExtent(k, born, body); ok && before.Patch == nil && before.File == e.File && before.Stored().End == e.At {
 			m.unset(before)
-			e.First, e.At, e.born = before.First, before.At, before.born
+			e.First = before.First
+			e.At = before.At
+			e.born = before.born
 		}
 	}
 	m.set(e)
@@ -223,7 +231,7 @@ func (m *Mapper) Afford(e Extent, use Use) Extent {
 	owner, before := m.owner(e), m.Budget
 	m.Budget--
 	f, unit := owner.File(), uint64(countBlocks)
-	cheap := use == Refer || f.Dense() || e.blocks() == content.BlocksTo(f.Size) && f.Unwritten == 0
+	cheap := use == Refer || f.Dense() || (e.blocks() == content.BlocksTo(f.Size) && f.Unwritten == 0)
 	if use == Free {
 		unit, cheap = m.files.freeBlocks(), removable(owner, e)
 	}
@@ -234,7 +242,8 @@ func (m *Mapper) Afford(e Extent, use Use) Extent {
 	}
 	limit := max(m.Budget, 1)
 	shares := m.files.Shares(owner, e.Stored(), limit)
-	if m.Budget -= len(shares); len(shares) == limit {
+	m.Budget -= len(shares)
+	if len(shares) == limit {
 		e = e.Clip(0, e.First+shares[limit-1].End-e.At)
 	}
 	m.files.effort += before - m.Budget
@@ -296,7 +305,8 @@ func (m *Mapper) freeOrPark(e, part Extent) {
 	if now.blocks() > 0 {
 		now = m.Afford(now, Refer)
 	} else {
-		m.Budget, m.files.effort = m.Budget-1, m.files.effort+1
+		m.Budget = m.Budget - 1
+		m.files.effort = m.files.effort + 1
 	}
 	m.remove(e, part)
 	if now.blocks() > 0 {
@@ -329,7 +339,8 @@ func (m *Mapper) remove(e, part Extent) {
 func (m *Mapper) cutPart(e, part Extent) {
 	m.remove(e, part)
 	bytes := m.Taken(part) * content.BlockBytes
-	if m.N.Used -= bytes; !m.ds.Sees(e.born) {
+	m.N.Used -= bytes
+	if !m.ds.Sees(e.born) {
 		m.Release(part)
 		return
 	}
@@ -341,7 +352,8 @@ func (m *Mapper) cutPart(e, part Extent) {
 // Release drops the references of an extent, and frees the blocks that have none left.
 func (m *Mapper) Release(e Extent) {
 	owner := m.owner(e)
-	unused, f := m.files.recount(owner, e.Stored(), false), owner.File()
+	unused := m.files.recount(owner, e.Stored(), false)
+	f := owner.File()
 	if owner.Storage.Refs == 0 {
 		m.tx.Blocks.RemoveRest(&f, e.Stored())
 	} else {
@@ -375,9 +387,11 @@ func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
 		e := whole.Clip(first, end)
 		add(Extent{First: first, End: e.First}, false)
 		own := e.File == m.N.Ino && e.Patch == nil && !m.ds.Sees(e.born)
-		if first = e.End; own {
+		first = e.End
+		if own {
 			for _, s := range m.files.Shares(m.N, e.Stored(), Unlimited) {
-				from, to := e.First+max(s.First, e.At)-e.At, e.First+s.End-e.At
+				from := e.First + max(s.First, e.At) - e.At
+				to := e.First + s.End - e.At
 				add(e.Clip(0, from), true)
 				add(e.Clip(from, to), false)
 				e = e.Clip(to, end)
@@ -395,7 +409,8 @@ func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
 func (m *Mapper) needs(first, end uint64) (used, space uint64) {
 	for _, p := range m.pieces(first, end, Unlimited) {
 		missing := p.blocks() - m.Taken(p.Extent)
-		if used += missing * content.BlockBytes; !p.own {
+		used += missing * content.BlockBytes
+		if !p.own {
 			missing = p.blocks()
 		}
 		space += missing * content.BlockBytes
@@ -416,7 +431,8 @@ func (m *Mapper) change(p piece, fn func(f *content.File, off uint64)) {
 		default:
 			m.cut(p.First, p.End)
 		}
-		if p.At = content.BlocksTo(n.Storage.Size); n.Interim {
+		p.At = content.BlocksTo(n.Storage.Size)
+		if n.Interim {
 			p.At = p.First
 			m.cut(parkedFrom+p.First, parkedFrom+p.End) // the job may not have freed them yet
 		}
@@ -492,7 +508,8 @@ func (m *Mapper) zeroPart(off, end uint64) {
 
 // punch implements Files.Punch.
 func (m *Mapper) punch(off, end uint64) (done bool) {
-	first, last := content.BlocksTo(off), end/content.BlockBytes
+	first := content.BlocksTo(off)
+	last := end / content.BlockBytes
 	if end == m.N.Size {
 		last = content.BlocksTo(end)
 	}
@@ -501,19 +518,23 @@ func (m *Mapper) punch(off, end uint64) (done bool) {
 		return true
 	}
 	m.zeroPart(last*content.BlockBytes, end)
-	m.Budget, m.parks = RequestExtents, true
+	m.Budget = RequestExtents
+	m.parks = true
 	return m.cut(first, last) == last
 }
 
 // resize truncates or extends the file.
 func (m *Mapper) resize(size uint64) {
 	old := m.N.Size
-	if m.N.Size = size; size >= old {
+	m.N.Size = size
+	if size >= old {
 		return
 	}
 	m.zeroPart(size, min(old, schema.RoundUp(size, content.BlockBytes)))
 	end := content.BlocksTo(old)
-	if m.Budget, m.parks = TrimExtents, end <= parkedFrom; m.cut(content.BlocksTo(size), end) < end {
+	m.Budget = TrimExtents
+	m.parks = end <= parkedFrom
+	if m.cut(content.BlocksTo(size), end) < end {
 		m.startTrim()
 	}
 }
@@ -522,7 +543,7 @@ func (m *Mapper) resize(size uint64) {
 // returns where to continue if the file is still being trimmed afterwards.
 func (m *Mapper) Trim(from uint64) (next uint64) {
 	next = m.cut(max(from, content.BlocksTo(m.N.Size)), content.MaxBlocks)
-	m.N.Trimming = next < content.MaxBlocks || m.N.Interim && !m.N.Remnant && !m.unmap()
+	m.N.Trimming = next < content.MaxBlocks || (m.N.Interim && !m.N.Remnant && !m.unmap())
 	m.N.Interim = m.N.Interim && m.N.Trimming
 	return next
 }
@@ -542,7 +563,9 @@ func (m *Mapper) allocate(off, end uint64) (done bool) {
 	for first, last := off/content.BlockBytes, content.BlocksTo(end); first < last && m.tx.Status() == nfsstatus.OK; {
 		for _, p := range m.pieces(first, last, txn.ListPage) {
 			for first = p.End; m.Taken(p.Extent) < p.blocks(); {
-				if changes, m.files.effort = changes+1, m.files.effort+1; changes > RequestExtents {
+				changes = changes + 1
+				m.files.effort = m.files.effort + 1
+				if changes > RequestExtents {
 					return false
 				}
 				hole := p

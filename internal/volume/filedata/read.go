@@ -81,7 +81,9 @@ func (fd *Files) Read(n *schema.Inode, off uint64, buf []byte) (count int, eof b
 			fd.Damage = &BlockError{faults.Faults}
 		}
 		if !fd.tx.Writable {
-			if count, eof = int(max(faults.off, off)-off), false; count == 0 {
+			count = int(max(faults.off, off) - off)
+			eof = false
+			if count == 0 {
 				errno = nfsstatus.ErrIO
 			}
 		}
@@ -131,7 +133,7 @@ func (fd *Files) read(n *schema.Inode, off uint64, buf []byte) (count int, eof b
 	if err != nil {
 		return 0, false, nil, fd.tx.Fail("read file data", err)
 	}
-	if found.Any() || unsealed && fd.tx.Base.ChangedSince(before) {
+	if found.Any() || (unsealed && fd.tx.Base.ChangedSince(before)) {
 		faults = new(found) // a copy, so that other reads allocate nothing for it
 	}
 	return len(buf), end == n.Size, faults, nfsstatus.OK
@@ -210,7 +212,7 @@ func (bl *Blocks) tryBlocks(r content.Range, from content.Source, buf []byte) (p
 	if err == nil {
 		faults, err = plan.Read(bl.base.Store, from, buf)
 	}
-	if err != nil || len(faults.Damaged) == 0 && !plan.Unsealed() {
+	if err != nil || (len(faults.Damaged) == 0 && !plan.Unsealed()) {
 		return plan, faults, true, err
 	}
 	bl.base.Mu.RLock()

@@ -129,7 +129,8 @@ func (bl *Blocks) settleReceived(ctx context.Context, save bool) error {
 	bl.settleMu.Lock()
 	defer bl.settleMu.Unlock()
 	bl.base.ApplyMu.Lock()
-	received, installs := bl.received, bl.installs
+	received := bl.received
+	installs := bl.installs
 	bl.received = nil
 	bl.base.ApplyMu.Unlock()
 	err := bl.base.Store.SyncObjects(ctx)
@@ -190,7 +191,10 @@ func (bl *Blocks) Fill(ctx context.Context, from *Blocks, step func(bytes uint64
 }
 
 // ForgetReceived is called, with ApplyMu held, before an image changes which blocks are missing.
-func (bl *Blocks) ForgetReceived() { bl.received, bl.installs = nil, bl.installs+1 }
+func (bl *Blocks) ForgetReceived() {
+	bl.received = nil
+	bl.installs = bl.installs + 1
+}
 
 // ChangeLocal commits the changes that fn makes to the records that differ between replicas.
 // ApplyMu must be held.

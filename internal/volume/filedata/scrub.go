@@ -40,7 +40,8 @@ func (bl *Blocks) ScrubUnsealed(from []byte) (ScrubStep, error) { return bl.scru
 func (bl *Blocks) scrub(from []byte, unsealedOnly bool) (step ScrubStep, err error) {
 	end := []byte{0xff}
 	if unsealedOnly {
-		if end = []byte{content.PrefixChunk + 1}; from == nil {
+		end = []byte{content.PrefixChunk + 1}
+		if from == nil {
 			from = []byte{content.PrefixChunk}
 		}
 	}
@@ -48,7 +49,8 @@ func (bl *Blocks) scrub(from []byte, unsealedOnly bool) (step ScrubStep, err err
 	records, blocks := 0, uint64(0)
 	err = bl.base.Store.Scan(from, end, func(key, value []byte) bool {
 		r, isData := content.DataOf(key, value, unsealedOnly)
-		if records++; records > scrubRecords || blocks+r.Blocks() > content.MaxRangeBlocks {
+		records++
+		if records > scrubRecords || blocks+r.Blocks() > content.MaxRangeBlocks {
 			step.Next = bytes.Clone(key)
 			return false
 		}
@@ -71,7 +73,8 @@ func (bl *Blocks) scrub(from []byte, unsealedOnly bool) (step ScrubStep, err err
 		if err != nil {
 			return step, fmt.Errorf("volume %s: scrub inode %d: %w", bl.base.Name, r.File, err)
 		}
-		step.Bytes, step.Reads = step.Bytes+plan.Stored()*content.BlockBytes, step.Reads+1
+		step.Bytes = step.Bytes + plan.Stored()*content.BlockBytes
+		step.Reads = step.Reads + 1
 		step.Damaged = append(step.Damaged, faults.Damaged...)
 		if plan.Unsealed() {
 			step.Seals = plan.AppendSeals(step.Seals, buf[:], &faults)
@@ -91,7 +94,8 @@ func (fd *Files) ApplySeals(b []byte) error {
 		if err != nil {
 			return fmt.Errorf("%w: %w", schema.ErrBadEntry, err)
 		}
-		if b = rest; !changed {
+		b = rest
+		if !changed {
 			continue
 		}
 		if n, errno := fd.tx.Record(schema.Ino(file)); errno == nfsstatus.OK {

@@ -62,7 +62,8 @@ func (fd *Files) freesInPlace(n *schema.Inode, off, end uint64) bool {
 	if !fd.inPlace(n) {
 		return false
 	}
-	f, r := n.File(), content.Range{File: uint64(n.Ino), First: off / content.BlockBytes, End: content.BlocksTo(end)}
+	f := n.File()
+	r := content.Range{File: uint64(n.Ino), First: off / content.BlockBytes, End: content.BlocksTo(end)}
 	reached, work := fd.freeable(&f, r)
 	if reached == r.End {
 		fd.freed += work
@@ -198,7 +199,8 @@ func (fd *Files) WritableFile(n *schema.Inode) (*schema.Inode, nfsstatus.Status)
 // its create verifier.
 func (fd *Files) markWritten(n *schema.Inode) {
 	n.Mtime = fd.tx.Now
-	n.HasVerifier, n.Verifier = false, [8]byte{}
+	n.HasVerifier = false
+	n.Verifier = [8]byte{}
 	fd.tx.Touch(n)
 }
 
@@ -302,7 +304,8 @@ func (fd *Files) markAllocated(c *schema.Cred, n *schema.Inode, done bool) (*sch
 	if c != nil && c.UID != 0 {
 		n.Mode = schema.WithoutPrivileges(c, n.Mode, n.GID)
 	}
-	if fd.markWritten(n); !done {
+	fd.markWritten(n)
+	if !done {
 		return nil, nfsstatus.ErrDelay
 	}
 	return n, nfsstatus.OK
@@ -325,7 +328,8 @@ func (fd *Files) Deallocate(c *schema.Cred, n *schema.Inode, off, length uint64)
 	}
 	// A hole in shared blocks frees nothing, and takes extents.
 	if !fd.inPlace(n) && (!n.Interim || fd.frozen(n)) {
-		errno, m := fd.tx.Space.AdmitTrim(2*schema.ExtentCost), fd.Mapper(n)
+		errno := fd.tx.Space.AdmitTrim(2 * schema.ExtentCost)
+		m := fd.Mapper(n)
 		if errno != nfsstatus.OK && !m.frees(content.BlocksTo(off), min(off+length, n.Size)/content.BlockBytes) {
 			return nil, errno
 		}
@@ -428,7 +432,8 @@ func (fd *Files) FlushObjects() {
 		return
 	}
 	fd.opsDone = fd.tx.Blocks.Fence()
-	fd.tx.Base.Changes, fd.tx.Base.Changing = fd.tx.Base.Changes+1, true
+	fd.tx.Base.Changes = fd.tx.Base.Changes + 1
+	fd.tx.Base.Changing = true
 	var err error
 	fd.tx.Unlocked(func() { err = content.Apply(ops, fd.tx.Base.Store, fd.tx.Base.Packs) })
 	if err != nil {
@@ -443,7 +448,8 @@ func (fd *Files) Needs(n *schema.Inode, off, end uint64) (used, space uint64) {
 		m := fd.Mapper(n)
 		return m.needs(off/content.BlockBytes, content.BlocksTo(end))
 	}
-	if used = fd.needsInPlace(n, off, end); fd.frozen(n) {
+	used = fd.needsInPlace(n, off, end)
+	if fd.frozen(n) {
 		return used, (content.BlocksTo(end) - off/content.BlockBytes) * content.BlockBytes
 	}
 	return used, used

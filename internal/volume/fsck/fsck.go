@@ -55,7 +55,8 @@ type auditor struct {
 func (a *auditor) inode(ino schema.Ino) (err error) {
 	tx := a.tx
 	n, _ := tx.Record(ino)
-	ds, m := tx.Datasets.Get(n.Dataset), a.files.Mapper(n)
+	ds := tx.Datasets.Get(n.Dataset)
+	m := a.files.Mapper(n)
 	bad := func(what string) bool {
 		err = BadStructure("inode %d has %s", ino, what)
 		return false
@@ -71,31 +72,35 @@ func (a *auditor) inode(ino schema.Ino) (err error) {
 			cost = schema.ExtentCost
 		case schema.VersionExtent:
 			e, ok := a.files.DecodeExtent(k, born, body)
-			if !ok || !n.Mapped || last.Epoch == k.Epoch && last.Kind == k.Kind && e.First < last.N {
+			if !ok || !n.Mapped || (last.Epoch == k.Epoch && last.Kind == k.Kind && e.First < last.N) {
 				return bad("invalid or overlapping extents")
 			}
-			if n.Interim && (e.File != ino || k.Epoch != schema.LiveEpoch || e.First != e.At && e.First < content.BlocksTo(n.Size)) {
+			if n.Interim && (e.File != ino || k.Epoch != schema.LiveEpoch || (e.First != e.At && e.First < content.BlocksTo(n.Size))) {
 				return bad("an interim mapping that cannot be undone")
 			}
 			a.refs[e.File] = append(a.refs[e.File], e.Stored())
-			if cost, holds = e.Cost(), e.Cost()+m.Taken(e)*content.BlockBytes; k.Epoch != schema.LiveEpoch {
+			cost, holds = e.Cost(), e.Cost()+m.Taken(e)*content.BlockBytes
+			if k.Epoch != schema.LiveEpoch {
 				break
 			}
-			if used += holds - cost; e.End > content.BlocksTo(n.Size) && !n.Trimming {
+			used += holds - cost
+			if e.End > content.BlocksTo(n.Size) && !n.Trimming {
 				return bad("extents beyond its end")
 			}
 			if e.Patch != nil {
 				a.patches[schema.JobKey{Kind: schema.QueuePatch, ID: ino, N: e.First}] = true
 			}
 		}
-		if last, a.used = k, a.used+cost; k.Epoch == schema.LiveEpoch {
+		last = k
+		a.used = a.used + cost
+		if k.Epoch == schema.LiveEpoch {
 			return true
 		}
 		if seer := ds.Before(k.Epoch + 1); seer != 0 && born <= seer {
 			key := schema.CounterKey{Dataset: n.Dataset, Kind: schema.CountHeld, ID: seer, Oldest: ds.Snapshots[ds.Position(born)].Index}
 			a.counters[key] = a.counters[key].Plus(exportfs.Usage{Bytes: holds, Files: schema.VersionCost(body)})
 		}
-		if ds.WithIndex(k.Epoch) == nil && tx.Records.Get(schema.JobKey{Kind: schema.JobReclaim, Dataset: n.Dataset, N: k.Epoch}.Encode()) == nil ||
+		if (ds.WithIndex(k.Epoch) == nil && tx.Records.Get(schema.JobKey{Kind: schema.JobReclaim, Dataset: n.Dataset, N: k.Epoch}.Encode()) == nil) ||
 			tx.Records.Get(schema.ChangedKey(n.Dataset, k.Epoch, ino)) == nil || !n.Versioned() {
 			return bad("a version that nothing would free")
 		}
@@ -103,7 +108,8 @@ func (a *auditor) inode(ino schema.Ino) (err error) {
 	})
 	indexed := map[string]bool{}
 	schema.Reindex(ino, "", n.Former, func(key, _ []byte) { indexed[string(key)] = tx.Records.Get(key) != nil }, nil)
-	switch a.handles += len(indexed); {
+	a.handles += len(indexed)
+	switch {
 	case err != nil:
 	case slices.Contains(slices.Collect(maps.Values(indexed)), false):
 		bad("an old handle that the index lacks")
@@ -137,21 +143,27 @@ func (a *auditor) storage(ino schema.Ino) error {
 		recorded[s.First] += int(s.Count)
 		recorded[s.End] -= int(s.Count)
 	}
-	points, f := slices.AppendSeq(slices.Collect(maps.Keys(steps)), maps.Keys(recorded)), n.File()
+	points := slices.AppendSeq(slices.Collect(maps.Keys(steps)), maps.Keys(recorded))
+	f := n.File()
 	slices.Sort(points)
 	points = slices.Compact(points)
 	want := schema.Storage{Size: f.Size}
 	count, extra := 0, 0
 	for i, at := range points[:len(points)-1] {
 		blocks := points[i+1] - at
-		if count, extra = count+steps[at], extra+recorded[at]; extra != max(count-1, 0) || count > 0 && points[i+1] > content.BlocksTo(f.Size) {
+		count = count + steps[at]
+		extra = extra + recorded[at]
+		if extra != max(count-1, 0) || (count > 0 && points[i+1] > content.BlocksTo(f.Size)) {
 			return BadStructure("block %d of storage %d has %d references, and %d extra ones are recorded", at, ino, count, extra)
 		}
-		if want.Refs, want.Extra = want.Refs+uint64(count)*blocks, want.Extra+uint64(extra)*blocks; count > 0 {
+		want.Refs = want.Refs + uint64(count)*blocks
+		want.Extra = want.Extra + uint64(extra)*blocks
+		if count > 0 {
 			want.Blocks += blocks - a.tx.Blocks.Needs(&f, at*content.BlockBytes, points[i+1]*content.BlockBytes)
 		}
 	}
-	if delete(a.refs, ino); want != n.Storage {
+	delete(a.refs, ino)
+	if want != n.Storage {
 		return BadStructure("storage %d is %+v, but its extents make it %+v", ino, n.Storage, want)
 	}
 	return nil
@@ -185,7 +197,8 @@ func (a *auditor) checkLeftovers() (err error) {
 
 // checkCounters compares the counters with the recomputed ones.
 func (a *auditor) checkCounters() error {
-	stored, held := map[schema.CounterKey]exportfs.Usage{}, map[schema.Ino]uint64{}
+	stored := map[schema.CounterKey]exportfs.Usage{}
+	held := map[schema.Ino]uint64{}
 	a.tx.Space.ScanCounters(schema.CounterKey{}, schema.CounterKey{Dataset: schema.AllInodes}, func(key schema.CounterKey, u exportfs.Usage) bool {
 		ds := a.tx.Datasets.Get(key.Dataset)
 		switch key.Kind {
@@ -193,7 +206,8 @@ func (a *auditor) checkCounters() error {
 			held[key.Dataset] -= u.Bytes
 			return true
 		case schema.CountHeld:
-			if held[key.Dataset] += u.Bytes; key.Oldest == 0 && a.tx.Jobs.Has(schema.JobReclaim, key.Dataset) {
+			held[key.Dataset] += u.Bytes
+			if key.Oldest == 0 && a.tx.Jobs.Has(schema.JobReclaim, key.Dataset) {
 				return true
 			}
 			if ds.WithIndex(key.ID) != nil && key.Oldest <= key.ID { // the oldest may have been deleted since
@@ -203,7 +217,8 @@ func (a *auditor) checkCounters() error {
 		stored[key] = stored[key].Plus(u)
 		return true
 	})
-	if maps.DeleteFunc(held, func(_ schema.Ino, bytes uint64) bool { return bytes == 0 }); len(held) > 0 || !maps.Equal(stored, a.counters) {
+	maps.DeleteFunc(held, func(_ schema.Ino, bytes uint64) bool { return bytes == 0 })
+	if len(held) > 0 || !maps.Equal(stored, a.counters) {
 		return BadStructure("the counters are %v, but the records make them %v; the sums are off by %v", stored, a.counters, held)
 	}
 	return nil

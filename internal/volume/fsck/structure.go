@@ -112,7 +112,9 @@ func (c *Checker) checkState() error {
 }
 
 func (c *Checker) checkInodes() error {
-	c.State.Inodes, c.State.Used, c.State.Inherited = 0, 0, 0
+	c.State.Inodes = 0
+	c.State.Used = 0
+	c.State.Inherited = 0
 	return c.scan(schema.PrefixInode, 9, 9, func(key, value []byte) error {
 		n, err := schema.DecodeInode(schema.InoOfKey(key), value)
 		if err != nil {
@@ -131,12 +133,14 @@ func (c *Checker) checkInodes() error {
 			if errors.Is(err, content.ErrCorrupt) {
 				return BadStructure("%v", err)
 			}
-			if c.blockRecords += records; err != nil {
+			c.blockRecords += records
+			if err != nil {
 				return err
 			}
 		}
 		c.State.Inherited += n.Inherits()
-		if c.State.Used += n.Cost(); n.Remnant {
+		c.State.Used += n.Cost()
+		if n.Remnant {
 			c.inodes = append(c.inodes, inodeSummary{ino: n.Ino}) // of no type, so nothing can name it
 			return nil
 		}
@@ -149,7 +153,8 @@ func (c *Checker) checkInodes() error {
 		}
 		if n.Type == schema.TypeDir {
 			c.dirs[n.Ino] = &dirSummary{parent: n.Parent, entries: n.Entries, subdirs: uint64(n.Nlink) - 2}
-			if sum.names = 1; n.Ino == schema.RootIno {
+			sum.names = 1
+			if n.Ino == schema.RootIno {
 				sum.names = 0
 			}
 		}
@@ -193,7 +198,8 @@ func (c *Checker) checkXattrs() error {
 		ino := schema.InoOfKey(key)
 		x := found[ino]
 		x.Add(string(key[9:]), value)
-		if found[ino] = x; len(value) > schema.MaxXattrBytes || x.Bytes > c.xattrs[ino].Bytes {
+		found[ino] = x
+		if len(value) > schema.MaxXattrBytes || x.Bytes > c.xattrs[ino].Bytes {
 			return BadStructure("inode %d does not account for its extended attribute %q", ino, key[9:])
 		}
 		return nil
@@ -220,7 +226,8 @@ func (c *Checker) checkEntries() error {
 		if err != nil {
 			return err
 		}
-		in, cookie := schema.InoOfKey(key), schema.CookieOfKey(key)
+		in := schema.InoOfKey(key)
+		cookie := schema.CookieOfKey(key)
 		first := schema.DirentID{Dir: in, Cookie: cookie &^ schema.MaxOrdinal}
 		if cookie == first.Cookie {
 			head, more, names = first, d.More, names[:0]
@@ -233,7 +240,7 @@ func (c *Checker) checkEntries() error {
 			return nil
 		case schema.CheckName(d.Name) != nfsstatus.OK || schema.IsDots(d.Name):
 			return BadStructure("directory %d has the invalid name %.300q", in, d.Name)
-		case first.Cookie != schema.CookieOfHash(c.hash(d.Name)) || cookie != first.Cookie && (head != first || !more):
+		case first.Cookie != schema.CookieOfHash(c.hash(d.Name)) || (cookie != first.Cookie && (head != first || !more)):
 			return BadStructure("a lookup would not find %q in directory %d", d.Name, in)
 		case slices.Contains(names, d.Name):
 			return BadStructure("directory %d has %q twice", in, d.Name)
@@ -272,7 +279,8 @@ func (c *Checker) checkLoose() error {
 		switch n, dir := c.inode(k.ID), c.dirs[k.ID]; {
 		case k.Kind != schema.QueueLoose || n == nil:
 		case dir != nil && dir.parent == 0:
-			n.names, dir.reached = 0, true
+			n.names = 0
+			dir.reached = true
 		case n.orphan:
 			n.names = 0
 		}
@@ -306,7 +314,8 @@ func (c *Checker) checkTree() error {
 	for _, n := range c.inodes {
 		steps := 0
 		for d := c.dirs[n.ino]; d != nil && !d.reached; d = c.dirs[d.parent] {
-			if steps++; steps > len(c.dirs) {
+			steps++
+			if steps > len(c.dirs) {
 				return BadStructure("directory %d cannot be reached from the root", n.ino)
 			}
 		}
@@ -328,7 +337,7 @@ func (c *Checker) checkExports() error {
 	}
 	var specs []schema.ExportSpec
 	for _, x := range table {
-		if n := c.inode(x.Root); x.ID != exportfs.ID(x.Path) || n != nil && n.typ != schema.TypeDir {
+		if n := c.inode(x.Root); x.ID != exportfs.ID(x.Path) || (n != nil && n.typ != schema.TypeDir) {
 			return BadStructure("export %.300q has a wrong ID or is not a directory", x.Path)
 		}
 		specs = append(specs, schema.ExportSpec{Path: x.Path, NFS4Root: x.NFS4Root})

@@ -195,7 +195,8 @@ func (r *Audited) undo(names map[schema.Ino]placedName) {
 	if !r.takesName() {
 		return
 	}
-	if names[r.Ino] = (placedName{r.At.Dir, r.At.Name}); r.Replaced != 0 {
+	names[r.Ino] = (placedName{r.At.Dir, r.At.Name})
+	if r.Replaced != 0 {
 		names[r.Replaced] = placedName{r.To.Dir, r.To.Name}
 	}
 }
@@ -227,7 +228,8 @@ func (s *pathSearch) list(dir, ino schema.Ino) (found bool) {
 	}
 	s.listed[dir] = true
 	s.scan(schema.DirentKey(dir, 0), schema.DirentKey(dir+1, 0), func(at schema.DirentID, d *schema.Dirent) bool {
-		if found = found || d.Ino == ino; d.Ino == ino || all && s.sought[d.Ino] && s.names[d.Ino].name == "" {
+		found = found || d.Ino == ino
+		if d.Ino == ino || (all && s.sought[d.Ino] && s.names[d.Ino].name == "") {
 			s.record(at, d)
 		}
 		return all || !found

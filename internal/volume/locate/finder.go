@@ -136,7 +136,8 @@ func (s *pathSearch) locate(ino schema.Ino) {
 		if at.Dir == 0 {
 			continue
 		}
-		if s.scan(schema.DirentKey(at.Dir, at.Cookie), schema.DirentKey(at.Dir, at.Cookie+1), check); found {
+		s.scan(schema.DirentKey(at.Dir, at.Cookie), schema.DirentKey(at.Dir, at.Cookie+1), check)
+		if found {
 			return
 		}
 	}
@@ -169,11 +170,13 @@ func (s *pathSearch) locate(ino schema.Ino) {
 // continueSearch looks for the wanted inodes, once around the volume at most. It reports whether it
 // has found any.
 func (s *pathSearch) continueSearch() (found bool) {
-	first, end := []byte{schema.PrefixDirent}, []byte{schema.PrefixDirent + 1}
+	first := []byte{schema.PrefixDirent}
+	end := []byte{schema.PrefixDirent + 1}
 	if s.next == nil {
 		s.next = first
 	}
-	stopped, read := len(s.wanted) == 0 || !s.search(), 0
+	stopped := len(s.wanted) == 0 || !s.search()
+	read := 0
 	for _, span := range [][2][]byte{{s.next, end}, {first, s.next}} {
 		if stopped || bytes.Equal(span[0], span[1]) {
 			break
@@ -184,7 +187,7 @@ func (s *pathSearch) continueSearch() (found bool) {
 				found = true
 			}
 			read++
-			if stopped = len(s.wanted) == 0 || read%SearchBatch == 0 && !s.search(); stopped {
+			if stopped = len(s.wanted) == 0 || (read%SearchBatch == 0 && !s.search()); stopped {
 				s.next = schema.DirentKey(at.Dir, at.Cookie+1)
 			}
 			return !stopped

@@ -31,7 +31,8 @@ const maxHolders = 8
 // snapshots have them. Like Paths, it may read all metadata, and returns what it has found when ctx
 // is canceled.
 func Holders(ctx context.Context, base *txn.Base, blocks []content.Range) (map[schema.Ino]string, error) {
-	users, datasets := map[schema.Ino][]schema.Ino{}, map[schema.Ino][]string{}
+	users := map[schema.Ino][]schema.Ino{}
+	datasets := map[schema.Ino][]string{}
 	var shared []content.Range
 	err := base.Inspect(func(tx *txn.Tx) error {
 		for _, r := range blocks {
@@ -48,7 +49,8 @@ func Holders(ctx context.Context, base *txn.Base, blocks []content.Range) (map[s
 			seen := 0
 			more = false
 			tx.ScanVersions(from, schema.VersionKey{Ino: schema.AllInodes}, func(k schema.VersionKey, born uint64, body []byte) bool {
-				if from, seen = k, seen+1; seen > pathCheckInterval || k.Kind != schema.VersionExtent {
+				from, seen = k, seen+1
+				if seen > pathCheckInterval || k.Kind != schema.VersionExtent {
 					more = seen > pathCheckInterval
 					return !more
 				}

@@ -44,7 +44,8 @@ func (t *Tree) noteRename(c *schema.Cred, op *renameOp, oldName string) {
 		Ino: op.n.Ino, Detail: typeNames[op.n.Type],
 	}
 	if op.replaced != nil {
-		r.Replaced, r.Detail = op.replaced.Ino, r.Detail+", replacing another"
+		r.Replaced = op.replaced.Ino
+		r.Detail = r.Detail + ", replacing another"
 	}
 	t.tx.Note(c.Export, &r)
 }

@@ -172,7 +172,8 @@ func (t *Tree) Create(c *schema.Cred, dir *schema.Inode, name string, typ schema
 		n.Target, n.Size, n.Used = attr.Target, uint64(len(attr.Target)), uint64(len(attr.Target))
 	case schema.TypeFile:
 		if attr.Verifier != nil {
-			n.Verifier, n.HasVerifier = *attr.Verifier, true
+			n.Verifier = *attr.Verifier
+			n.HasVerifier = true
 		}
 	}
 	return t.linkNew(c, dir, name, n, &attr.SetAttr)
@@ -225,7 +226,8 @@ func (t *Tree) Mkdir(c *schema.Cred, dir *schema.Inode, name string, attr SetAtt
 // sends them in good faith.
 func (t *Tree) initAttributes(c *schema.Cred, dir, n *schema.Inode, attr *SetAttr, mode uint32) {
 	if c != nil {
-		n.UID, n.GID = c.UID, c.GID
+		n.UID = c.UID
+		n.GID = c.GID
 	}
 	privileged := c == nil || c.UID == 0
 	if dir.Mode&schema.ModeSetGID != 0 {
@@ -246,7 +248,8 @@ func (t *Tree) initAttributes(c *schema.Cred, dir, n *schema.Inode, attr *SetAtt
 	if n.Type == schema.TypeDir {
 		mode |= dir.Mode & schema.ModeSetGID
 	}
-	if n.Mode = mode; n.Type != schema.TypeSymlink {
+	n.Mode = mode
+	if n.Type != schema.TypeSymlink {
 		n.Inherit(dir.DefaultACL, attr.Umask)
 		attr.setACLs(n)
 	}
@@ -372,7 +375,7 @@ func (t *Tree) dropName(dir *schema.Inode, cookie uint64, n *schema.Inode) nfsst
 
 // lookupListing is the outcome of looking up a name that dir has no entry for.
 func (t *Tree) lookupListing(c *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
-	if name != schema.SnapshotDir || dir.Ino.IsVirtual() || t.tx.Internal || c != nil && c.NoSnapshotDir || !t.tx.Datasets.Get(dir.Dataset).HasPublic() {
+	if name != schema.SnapshotDir || dir.Ino.IsVirtual() || t.tx.Internal || (c != nil && c.NoSnapshotDir) || !t.tx.Datasets.Get(dir.Dataset).HasPublic() {
 		return nil, nfsstatus.ErrNoEnt
 	}
 	return t.tx.Listing(dir)

@@ -15,7 +15,8 @@ func (t *Tree) dropLink(n *schema.Inode) {
 	if m.Type == schema.TypeDir {
 		m.Nlink = 0
 	}
-	if t.tx.Touch(&m); m.Nlink == 0 {
+	t.tx.Touch(&m)
+	if m.Nlink == 0 {
 		t.Dispose(&m)
 	}
 }
@@ -51,7 +52,12 @@ func (t *Tree) free(n *schema.Inode) {
 		t.tx.Erase(m.Ino)
 		return
 	}
-	m.Remnant, m.Nlink, m.Size, m.Target, m.ACL, m.DefaultACL = true, 0, 0, "", "", ""
+	m.Remnant = true
+	m.Nlink = 0
+	m.Size = 0
+	m.Target = ""
+	m.ACL = ""
+	m.DefaultACL = ""
 	if !m.Mapped {
 		m.Used = 0
 	}
@@ -131,8 +137,10 @@ func (t *Tree) Detach(dir schema.Ino, cookie uint64, ino schema.Ino) (*schema.In
 		return nil, errno
 	}
 	d, n = new(*d), new(*n)
-	if d.Entries--; n.Type == schema.TypeDir {
-		d.Nlink, n.Parent = d.Nlink-1, 0
+	d.Entries--
+	if n.Type == schema.TypeDir {
+		d.Nlink = d.Nlink - 1
+		n.Parent = 0
 	} else {
 		n.Nlink--
 	}

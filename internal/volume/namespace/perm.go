@@ -104,7 +104,7 @@ func (t *Tree) MayOpen(c *schema.Cred, n *schema.Inode, read, write bool) nfssta
 		return nfsstatus.OK
 	}
 	p := perms(c, n)
-	if read && !p.Has(schema.PermRead) && !p.Has(schema.PermExec) || write && !p.Has(schema.PermWrite) {
+	if (read && !p.Has(schema.PermRead) && !p.Has(schema.PermExec)) || (write && !p.Has(schema.PermWrite)) {
 		return nfsstatus.ErrAccess
 	}
 	return nfsstatus.OK
@@ -119,7 +119,7 @@ func (t *Tree) MayReadAndWrite(c *schema.Cred, n *schema.Inode) bool {
 // MayOpenAtAll reports whether the export rule and the permissions allow the caller to open n for
 // either reading or writing.
 func (t *Tree) MayOpenAtAll(c *schema.Cred, n *schema.Inode, rule exportfs.Rule) bool {
-	return t.MayOpen(c, n, true, false) == nfsstatus.OK || !rule.ReadOnly && t.MayOpen(c, n, false, true) == nfsstatus.OK
+	return t.MayOpen(c, n, true, false) == nfsstatus.OK || (!rule.ReadOnly && t.MayOpen(c, n, false, true) == nfsstatus.OK)
 }
 
 // mayRemove checks the sticky rule: in a sticky directory only the owner of the entry or of the

@@ -40,7 +40,7 @@ func (t *Tree) readDir(dir *schema.Inode, cookie uint64, inodes bool, fn func(e 
 
 // EntryNumber returns Inode.Number for a directory entry.
 func (t *Tree) EntryNumber(e schema.DirEntry) uint64 {
-	if e.Ino.IsVirtual() && e.Type != schema.TypeDir || t.tx.Switch.Predecessor != nil {
+	if (e.Ino.IsVirtual() && e.Type != schema.TypeDir) || t.tx.Switch.Predecessor != nil {
 		if n, errno := t.tx.Inode(e.Ino, e.Gen); errno == nfsstatus.OK {
 			return n.Number()
 		}

@@ -67,7 +67,8 @@ func (t *Tree) SetAttr(c *schema.Cred, n *schema.Inode, attr SetAttr, canWrite b
 		return nil, errno
 	}
 	m := *n
-	m.HasVerifier, m.Verifier = false, [8]byte{}
+	m.HasVerifier = false
+	m.Verifier = [8]byte{}
 	m.Mode = modeAfter(c, n, &attr)
 	m.ACL = m.ACL.WithMode(m.Mode)
 	attr.setACLs(&m)
@@ -121,7 +122,8 @@ func spills(n *schema.Inode, size uint64) bool {
 }
 
 func (t *Tree) maySetAttr(c *schema.Cred, n *schema.Inode, a *SetAttr, canWrite bool) nfsstatus.Status {
-	owner, root := owns(c, n), c == nil || c.UID == 0
+	owner := owns(c, n)
+	root := c == nil || c.UID == 0
 	if a.Size != nil {
 		switch {
 		case n.Type == schema.TypeDir:
@@ -162,13 +164,13 @@ func modeAfter(c *schema.Cred, n *schema.Inode, a *SetAttr) uint32 {
 	if a.Mode != nil {
 		mode = *a.Mode & schema.ModeBits
 	}
-	if (a.Mode != nil || a.ACL != nil && *a.ACL != "") && !root && !c.InGroup(n.GID) {
+	if (a.Mode != nil || (a.ACL != nil && *a.ACL != "")) && !root && !c.InGroup(n.GID) {
 		mode &^= schema.ModeSetGID
 	}
 	if n.Type == schema.TypeDir {
 		return mode
 	}
-	if a.UID != nil || a.GID != nil || a.Size != nil && !root {
+	if a.UID != nil || a.GID != nil || (a.Size != nil && !root) {
 		mode = schema.WithoutPrivileges(c, mode, n.GID)
 	}
 	return mode
@@ -217,7 +219,8 @@ func (t *Tree) checkACLSpace(n *schema.Inode, attr *SetAttr, grows uint64) nfsst
 		return nfsstatus.OK
 	}
 	m := *n
-	if attr.setACLs(&m); m.ACLBytes() <= n.ACLBytes() {
+	attr.setACLs(&m)
+	if m.ACLBytes() <= n.ACLBytes() {
 		return nfsstatus.OK
 	}
 	grows += m.ACLBytes() - n.ACLBytes()

@@ -19,7 +19,8 @@ func (n *Inode) ACLBytes() uint64 { return uint64(len(n.ACL) + len(n.DefaultACL)
 // SetACL replaces the access ACL of an unpublished inode, and with it the permission bits. The
 // empty ACL leaves those alone.
 func (n *Inode) SetACL(a acl.ACL) {
-	if n.ACL = ""; a != "" {
+	n.ACL = ""
+	if a != "" {
 		n.Mode = n.Mode&^modePerms | a.Mode()
 	}
 	if a.Extended() {
@@ -34,13 +35,14 @@ func (n *Inode) Inherit(defaults acl.ACL, umask uint32) {
 		n.Mode &^= umask & modePerms
 		return
 	}
-	if n.SetACL(defaults.WithMode(defaults.Mode() & n.Mode)); n.Type == TypeDir {
+	n.SetACL(defaults.WithMode(defaults.Mode() & n.Mode))
+	if n.Type == TypeDir {
 		n.DefaultACL = defaults
 	}
 }
 
 // validACLs reports whether the ACLs of n are well-formed, and fit its type and its mode.
 func (n *Inode) validACLs() bool {
-	return (n.ACL == "" || n.Type != TypeSymlink && n.ACL.Valid() && n.ACL.Extended() && n.ACL.Mode() == n.Mode&modePerms) &&
-		(n.DefaultACL == "" || n.Type == TypeDir && n.DefaultACL.Valid())
+	return (n.ACL == "" || (n.Type != TypeSymlink && n.ACL.Valid() && n.ACL.Extended() && n.ACL.Mode() == n.Mode&modePerms)) &&
+		(n.DefaultACL == "" || (n.Type == TypeDir && n.DefaultACL.Valid()))
 }

@@ -323,8 +323,11 @@ func (n *Inode) decodeACLs(b []byte) (rest []byte, ok bool) {
 
 // decodeSharing decodes the fields that the second flags of an inode record select.
 func (n *Inode) decodeSharing(second byte, b []byte) (rest []byte, ok bool) {
-	n.Dataset, ok = RootIno, true
-	n.Mapped, n.Remnant, n.Trimming = second&inodeMapped != 0, second&inodeRemnant != 0, second&inodeTrimming != 0
+	n.Dataset = RootIno
+	ok = true
+	n.Mapped = second&inodeMapped != 0
+	n.Remnant = second&inodeRemnant != 0
+	n.Trimming = second&inodeTrimming != 0
 	if second&inodeDataset != 0 {
 		b, ok = CutUvarints(b, (*uint64)(&n.Dataset))
 	}
@@ -377,13 +380,15 @@ func DecodeInode(ino Ino, b []byte) (*Inode, error) {
 		if len(rest) < 8 {
 			return nil, fmt.Errorf("%w: inode %d: the quiet index is truncated", content.ErrCorrupt, ino)
 		}
-		n.QuietIndex, rest = binary.BigEndian.Uint64(rest), rest[8:]
+		n.QuietIndex = binary.BigEndian.Uint64(rest)
+		rest = rest[8:]
 	}
 	if b[1]&inodeUnwritten != 0 {
 		if len(rest) < 8 {
 			return nil, fmt.Errorf("%w: inode %d: the number of unwritten blocks is truncated", content.ErrCorrupt, ino)
 		}
-		n.Unwritten, rest = binary.BigEndian.Uint64(rest), rest[8:]
+		n.Unwritten = binary.BigEndian.Uint64(rest)
+		rest = rest[8:]
 	}
 	rest, ok := n.decodeSharing(b[3], rest)
 	if !ok {
@@ -397,7 +402,8 @@ func DecodeInode(ino Ino, b []byte) (*Inode, error) {
 	if b[1]&inodeFormer != 0 {
 		var size uint64
 		if rest, ok = CutUvarints(rest, &size); ok && size <= uint64(len(rest)) {
-			n.Former, rest = Former(rest[:size]), rest[size:]
+			n.Former = Former(rest[:size])
+			rest = rest[size:]
 		}
 		if n.Former == "" || !n.Former.Valid() {
 			return nil, fmt.Errorf("%w: inode %d: invalid handles of the old server", content.ErrCorrupt, ino)
@@ -442,7 +448,8 @@ func DecodeDirent(b []byte) (Dirent, error) {
 		if b[9]&direntBorn != 0 {
 			name, ok = CutUvarints(name, &d.Born)
 		}
-		if d.Name = string(name); ok {
+		d.Name = string(name)
+		if ok {
 			return d, nil
 		}
 	}

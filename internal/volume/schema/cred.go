@@ -26,7 +26,7 @@ const (
 // not in its group.
 func WithoutPrivileges(c *Cred, mode, gid uint32) uint32 {
 	mode &^= modeSetUID
-	if mode&modeGroupX != 0 || c != nil && c.UID != 0 && !c.InGroup(gid) {
+	if mode&modeGroupX != 0 || (c != nil && c.UID != 0 && !c.InGroup(gid)) {
 		mode &^= ModeSetGID
 	}
 	return mode

@@ -200,7 +200,7 @@ func (ds *Dataset) Idle() *cause.Error {
 // Repeats reports whether the transfer with the given ID is running or was the last to end. ds may
 // be nil.
 func (ds *Dataset) Repeats(id string) bool {
-	return ds != nil && (ds.LastTransfer == id || ds.Transfer != nil && ds.Transfer.ID == id)
+	return ds != nil && (ds.LastTransfer == id || (ds.Transfer != nil && ds.Transfer.ID == id))
 }
 
 // Receiving reports whether the dataset is in the middle of a stream of changes.

@@ -38,7 +38,8 @@ const (
 func appendExportPath(b []byte, path string, nfs4Root bool, t *exportfs.Traits) []byte {
 	hasTraits := *t != exportfs.Traits{}
 	b = binary.BigEndian.AppendUint32(b, uint32(len(path))|uint32(Bit(nfs4Root))*nfs4RootBit|uint32(Bit(hasTraits))*traitsBit)
-	if b = append(b, path...); !hasTraits {
+	b = append(b, path...)
+	if !hasTraits {
 		return b
 	}
 	r := &t.Referral
@@ -49,11 +50,14 @@ func appendExportPath(b []byte, path string, nfs4Root bool, t *exportfs.Traits) 
 // cutExportPath is the inverse of appendExportPath. b must have at least four bytes.
 func cutExportPath(b []byte, t *exportfs.Traits) (path string, nfs4Root bool, rest []byte, ok bool) {
 	word := binary.BigEndian.Uint32(b)
-	n, b := int(word&^(nfs4RootBit|traitsBit)), b[4:]
+	n := int(word &^ (nfs4RootBit | traitsBit))
+	b = b[4:]
 	if n > len(b) {
 		return "", false, nil, false
 	}
-	path, nfs4Root, b = string(b[:n]), word&nfs4RootBit != 0, b[n:]
+	path = string(b[:n])
+	nfs4Root = word&nfs4RootBit != 0
+	b = b[n:]
 	if word&traitsBit == 0 {
 		return path, nfs4Root, b, true
 	}
@@ -78,7 +82,8 @@ func NFS4Root(table []Export) string {
 // CheckExports validates an export table; see exportfs.CheckPaths. At most one export may be the
 // NFSv4 root.
 func CheckExports(specs []ExportSpec) error {
-	paths, root := make([]string, len(specs)), ""
+	paths := make([]string, len(specs))
+	root := ""
 	for i, s := range specs {
 		if s.NFS4Root {
 			if root != "" {
@@ -155,7 +160,8 @@ func DecodeExports(b []byte) ([]ExportSpec, error) {
 func Ancestors(p string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for p != "/" {
-			if p = p[:max(strings.LastIndexByte(p, '/'), 1)]; !yield(p) {
+			p = p[:max(strings.LastIndexByte(p, '/'), 1)]
+			if !yield(p) {
 				return
 			}
 		}

@@ -105,7 +105,8 @@ func (f Former) HasHandles() bool { return f != "" && len(f) > formerFixed+int(f
 // Decode is the inverse of FormerFile.Encode. It returns the zero value if f is empty.
 func (f Former) Decode() (file FormerFile) {
 	if f != "" {
-		file.Number, file.Stamp = f.Number(), string(f[formerFixed:][:f[8]])
+		file.Number = f.Number()
+		file.Stamp = string(f[formerFixed:][:f[8]])
 	}
 	for h := range f.Handles() {
 		file.Handles = append(file.Handles, h)

@@ -155,7 +155,7 @@ func (s *Handles) Decode(b []byte) (Handle, nfsstatus.Status) {
 		Via:    binary.BigEndian.Uint16(b[2:]),
 	}
 	since, ok := s.since(h)
-	if !ok || h.Gen == 0 && h.Export != 0 || s.seal(b[:handleSealOffset], since) != binary.BigEndian.Uint64(b[handleSealOffset:]) {
+	if !ok || (h.Gen == 0 && h.Export != 0) || s.seal(b[:handleSealOffset], since) != binary.BigEndian.Uint64(b[handleSealOffset:]) {
 		return Handle{}, nfsstatus.ErrStale
 	}
 	return h, nfsstatus.OK

@@ -134,10 +134,15 @@ func (n *Inode) File() content.File {
 
 // SetFile is the inverse of file.
 func (n *Inode) SetFile(f *content.File) {
-	if n.Inline, n.Unwritten, n.Packed = false, f.Unwritten, f.Packed; n.Mapped {
-		n.Storage.Size, n.Storage.Blocks = f.Size, f.Blocks
+	n.Inline = false
+	n.Unwritten = f.Unwritten
+	n.Packed = f.Packed
+	if n.Mapped {
+		n.Storage.Size = f.Size
+		n.Storage.Blocks = f.Blocks
 	} else {
-		n.Size, n.Used = f.Size, f.Blocks*content.BlockBytes
+		n.Size = f.Size
+		n.Used = f.Blocks * content.BlockBytes
 	}
 }
 
@@ -168,7 +173,7 @@ const AllInodes = ^Ino(0)
 func (ino Ino) CreatedSince(next Ino) bool { return ino >= next && !ino.IsVirtual() }
 
 // Nameless reports whether no directory has an entry for n.
-func (n *Inode) Nameless() bool { return n.Nlink == 0 || n.Type == TypeDir && n.Parent == 0 }
+func (n *Inode) Nameless() bool { return n.Nlink == 0 || (n.Type == TypeDir && n.Parent == 0) }
 
 // Flaw describes what is wrong with an inode, without considering other records. It returns "" if
 // the inode is valid.
@@ -178,7 +183,7 @@ func (n *Inode) Flaw() string {
 		return "an unknown type"
 	case n.Mode&^ModeBits != 0:
 		return "an invalid mode"
-	case n.Size > MaxFileBytes || n.Used > RoundUp(MaxFileBytes, content.BlockBytes) || n.Inline && n.Size > InlineBytes:
+	case n.Size > MaxFileBytes || n.Used > RoundUp(MaxFileBytes, content.BlockBytes) || (n.Inline && n.Size > InlineBytes):
 		return "an impossible size"
 	case n.Type == TypeDir && n.Nlink < 2 && !n.Remnant:
 		return "a link count that is too low"

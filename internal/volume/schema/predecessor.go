@@ -160,7 +160,7 @@ func (r *Reclaimer) Is(c *predecessor.Client) bool {
 // MayReclaim reports whether a client may reclaim state.
 func (p *Predecessor) MayReclaim(r *Reclaimer) bool {
 	return p.In(predecessor.Grace) && (!p.ClientsKnown || slices.ContainsFunc(p.Clients, func(c predecessor.Client) bool {
-		return r.Is(&c) || r.Addr == c.Addr && r.Version == c.Version
+		return r.Is(&c) || (r.Addr == c.Addr && r.Version == c.Version)
 	}))
 }
 
@@ -170,15 +170,17 @@ func (p *Predecessor) Pending(claim int) bool {
 		return false
 	}
 	// Its machine may have finished with NFSv4, and still hold a lock with NFSv3.
-	known, lock := false, p.Claims[claim].Kind.IsLock()
+	known := false
+	lock := p.Claims[claim].Kind.IsLock()
 	for i := range p.Clients {
 		if c := &p.Clients[i]; c.Addr == p.Claims[claim].Client && c.Version != "" && (lock || c.Version != "3") {
-			if known = true; !p.Finished.Has(i) {
+			known = true
+			if !p.Finished.Has(i) {
 				return true
 			}
 		}
 	}
-	return !known || lock && !p.ClientsKnown
+	return !known || (lock && !p.ClientsKnown)
 }
 
 // MayBeOpen reports whether a client may still reclaim an open or a lock of n.

@@ -14,7 +14,8 @@ import (
 func appendQuota(b []byte, q *exportfs.Quota) []byte {
 	b = AppendUvarints(b, q.Total.Bytes, q.Total.Files, q.EachUser.Bytes, q.EachUser.Files, q.EachGroup.Bytes, q.EachGroup.Files)
 	for _, limits := range [...]map[uint32]exportfs.Usage{q.Users, q.Groups} {
-		if b = AppendUvarints(b, uint64(len(limits))); len(limits) == 0 {
+		b = AppendUvarints(b, uint64(len(limits)))
+		if len(limits) == 0 {
 			continue // sorting nothing allocates, for each of thousands of exports
 		}
 		for _, id := range slices.Sorted(maps.Keys(limits)) {

@@ -138,7 +138,8 @@ func (c *Change) encode(e *xdr.Encoder) {
 			e.Uint64(v)
 		}
 		e.String(a.Target)
-		if schema.EncodeXattrs(e, a.Xattrs); flags != 0 {
+		schema.EncodeXattrs(e, a.Xattrs)
+		if flags != 0 {
 			e.String(string(a.ACL))
 			e.String(string(a.DefaultACL))
 		}
@@ -211,7 +212,7 @@ func (c *Change) decode(d *xdr.Decoder) bool {
 func (a *FileAttr) valid() bool {
 	n := schema.Inode{Type: a.Type, Mode: a.Mode, Size: a.Size, Target: a.Target, Nlink: 2, ACL: a.ACL, DefaultACL: a.DefaultACL}
 	for i, x := range a.Xattrs {
-		if x.Name == "" || slices.Contains([]byte(x.Name), 0) || i > 0 && a.Xattrs[i-1].Name >= x.Name {
+		if x.Name == "" || slices.Contains([]byte(x.Name), 0) || (i > 0 && a.Xattrs[i-1].Name >= x.Name) {
 			return false
 		}
 		n.Xattrs.Add(x.Name, x.Value)

@@ -50,7 +50,8 @@ func (t Target) Lookup(dir schema.FileID, name string) (n *schema.Inode, id sche
 	err = t.inspect(func(in *receiver) {
 		if dir := in.existing(dir, schema.TypeDir); dir != nil {
 			if _, d, found, _ := in.tx.Dirents.Find(dir.Ino, name); found {
-				if n, _ = in.tx.Newest(d.Ino); n != nil {
+				n, _ = in.tx.Newest(d.Ino)
+				if n != nil {
 					id = in.ds.FileID(n)
 				}
 			}
@@ -66,14 +67,16 @@ func (t Target) Entries(dir schema.FileID, fn func(page []schema.DirEntry) error
 		err = t.inspect(func(in *receiver) {
 			if dir := in.existing(dir, schema.TypeDir); dir != nil {
 				in.tx.Dirents.Scan(dir.Ino, cookie, schema.EndCookie, func(at uint64, d *schema.Dirent) bool {
-					if cookie = at + 1; d.Ino != 0 {
+					cookie = at + 1
+					if d.Ino != 0 {
 						page = append(page, schema.DirEntry{Name: d.Name, Ino: d.Ino, Type: d.Typ})
 					}
 					return len(page) < MaxBatchChanges
 				})
 			}
 		})
-		if more = len(page) == MaxBatchChanges; err == nil {
+		more = len(page) == MaxBatchChanges
+		if err == nil {
 			err = fn(page)
 		}
 	}
@@ -97,7 +100,7 @@ func (t Target) HasData(id schema.FileID, off, end uint64) (has bool, err error)
 	err = t.inspect(func(in *receiver) {
 		if n := in.existing(id, schema.TypeFile); n != nil && off < n.Size {
 			at, eof, errno := in.files.Seek(n, off, false)
-			has = errno != nfsstatus.OK || !eof && at < end
+			has = errno != nfsstatus.OK || (!eof && at < end)
 		}
 	})
 	return has, err

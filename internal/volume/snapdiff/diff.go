@@ -55,7 +55,8 @@ func Diff(ctx context.Context, base *txn.Base, path, from, to string, limit int)
 	current := &schema.Snapshot{Index: schema.LiveEpoch - 1}
 	for done := false; !done && !c.more; {
 		done, err = differStep(ctx, base, &d, path, func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool) {
-			if base, target = ds.Named(from), ds.Named(to); to == "" {
+			base, target = ds.Named(from), ds.Named(to)
+			if to == "" {
 				target = current
 			}
 			return base, target, base != nil && target != nil
@@ -97,7 +98,8 @@ type placed struct {
 
 func (c *comparison) add(change *Change) bool {
 	// A rename is two changes.
-	if c.more = len(c.modified)+max(len(c.removed), len(c.added)) > c.limit; c.more {
+	c.more = len(c.modified)+max(len(c.removed), len(c.added)) > c.limit
+	if c.more {
 		return false
 	}
 	modify := func(n *schema.Inode) {
@@ -115,7 +117,8 @@ func (c *comparison) add(change *Change) bool {
 	case ChangeLink:
 		c.added = append(c.added, placed{b.Ino, a.Ino.Real(), b.Type, change.Name})
 	case ChangeInode:
-		switch c.unchanged = nil; {
+		c.unchanged = nil
+		switch {
 		case a == nil || a.Nlink == 0 || a.Change == b.Change:
 		case change.Fresh || !sameAttributes(c.d.attributes(a), change.Attr):
 			modify(b)
@@ -209,7 +212,8 @@ func (p *pathsIn) read(dir schema.Ino, fn func(e placed)) (parent schema.Ino) {
 				next = schema.EndCookie
 				return nil
 			}
-			if parent = n.Parent.Real(); fn == nil {
+			parent = n.Parent.Real()
+			if fn == nil {
 				next = schema.EndCookie
 				return nil
 			}
@@ -289,7 +293,9 @@ func (p *pathsIn) of(at placed) string {
 // names returns the names of the files, and stops at limit. It walks the tree only if the hints in
 // the inodes do not lead to them, which takes a hard link.
 func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
-	found, lacking, hints := map[placed]bool{}, map[schema.Ino]uint32{}, map[schema.Ino]bool{}
+	found := map[placed]bool{}
+	lacking := map[schema.Ino]uint32{}
+	hints := map[schema.Ino]bool{}
 	for _, file := range files {
 		if file.ino == p.root {
 			found[placed{ino: file.ino, typ: schema.TypeDir}] = true
@@ -305,7 +311,8 @@ func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
 		if lacking[e.ino] == 0 || found[e] {
 			return
 		}
-		if found[e], lacking[e.ino] = true, lacking[e.ino]-1; lacking[e.ino] == 0 {
+		found[e], lacking[e.ino] = true, lacking[e.ino]-1
+		if lacking[e.ino] == 0 {
 			delete(lacking, e.ino)
 		}
 	}
@@ -316,7 +323,8 @@ func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
 		dir := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
 		p.read(dir, func(e placed) {
-			if note(e); e.typ == schema.TypeDir {
+			note(e)
+			if e.typ == schema.TypeDir {
 				stack = append(stack, e.ino)
 			}
 		})

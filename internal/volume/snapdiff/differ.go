@@ -116,7 +116,8 @@ func (d *differ) version(ino schema.Ino, s *schema.Snapshot) *schema.Inode {
 
 // changed returns the next inodes that have changed between the snapshots.
 func (d *differ) changed() (inos []schema.Ino) {
-	root, end := d.ds.Root, max(d.base.Index, d.target.Index)
+	root := d.ds.Root
+	end := max(d.base.Index, d.target.Index)
 	for epoch := min(d.base.Index, d.target.Index); epoch < end; epoch++ {
 		found := false
 		d.tx.Records.Scan(schema.ChangedKey(root, epoch, 0), schema.ChangedKey(root, end, 0), func(key, _ []byte) bool {
@@ -144,7 +145,8 @@ func (d *differ) nextChanged() bool {
 		if ino != d.at.ino {
 			d.at = cursor{pass: d.at.pass, ino: ino}
 		}
-		a, b := d.version(ino, d.base), d.version(ino, d.target)
+		a := d.version(ino, d.base)
+		b := d.version(ino, d.target)
 		if b != nil && b.Nlink == 0 { // it was removed, but still open
 			b = nil
 		}
@@ -154,7 +156,8 @@ func (d *differ) nextChanged() bool {
 		case d.at.pass == passAdd && b != nil && b.Type == schema.TypeDir && !d.entries(ChangeLink, b, a):
 			return false
 		}
-		if d.at = (cursor{pass: d.at.pass, ino: ino + 1}); !d.spend(1) {
+		d.at = (cursor{pass: d.at.pass, ino: ino + 1})
+		if !d.spend(1) {
 			return false
 		}
 	}
@@ -176,7 +179,7 @@ func (d *differ) nextEntries() bool {
 	}
 	top := &at.stack[len(at.stack)-1]
 	dir := d.version(top.Dir, d.target)
-	if dir == nil || dir.Type != schema.TypeDir || at.ino != 0 && top.Cookie >= schema.EndCookie {
+	if dir == nil || dir.Type != schema.TypeDir || (at.ino != 0 && top.Cookie >= schema.EndCookie) {
 		d.refused = cmp.Or(d.refused, schema.Refuse(cause.Conflict, "the position in the snapshot of %s is invalid", d.ds.Path))
 		return false
 	}
@@ -184,7 +187,8 @@ func (d *differ) nextEntries() bool {
 	if at.ino != 0 {
 		top.Cookie = next
 		if i := slices.IndexFunc(entries, func(e schema.DirEntry) bool { return e.Ino.Real() == at.ino }); i >= 0 {
-			top.Cookie, at.ino = entries[i].Cookie+1, 0
+			top.Cookie = entries[i].Cookie + 1
+			at.ino = 0
 		}
 		return d.spend(len(entries))
 	}
@@ -194,13 +198,16 @@ func (d *differ) nextEntries() bool {
 		if n == nil {
 			return d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(top.Dir, e.Cookie)) == nfsstatus.OK
 		}
-		if !d.sent.has(n.Ino) && !d.file(nil, n) || !d.link(ChangeLink, dir, e) {
+		if (!d.sent.has(n.Ino) && !d.file(nil, n)) || !d.link(ChangeLink, dir, e) {
 			return false
 		}
 		if d.sent != nil && n.Type != schema.TypeDir && n.Nlink > 1 {
 			d.sent.add(n.Ino)
 		}
-		if top.Cookie, at.part, at.pos = e.Cookie+1, partInode, 0; n.Entries > 0 {
+		top.Cookie = e.Cookie + 1
+		at.part = partInode
+		at.pos = 0
+		if n.Entries > 0 {
 			at.stack = append(at.stack, schema.DirentID{Dir: n.Ino.Real()})
 			at.stack = at.stack[max(0, len(at.stack)-d.tx.Base.WalkLevels):]
 			return true
@@ -230,7 +237,8 @@ func (d *differ) file(a, b *schema.Inode) (done bool) {
 	var inline []byte
 	fresh := isFile && (a == nil || a.Nlink == 0 || a.Inline != b.Inline)
 	if isFile && b.Inline {
-		if inline, _ = d.tx.InlineContent(b); !fresh {
+		inline, _ = d.tx.InlineContent(b)
+		if !fresh {
 			old, _ := d.tx.InlineContent(a)
 			fresh = !bytes.Equal(old, inline)
 		}
@@ -243,7 +251,8 @@ func (d *differ) file(a, b *schema.Inode) (done bool) {
 		if d.tx.Status() != nfsstatus.OK || !d.emit(&c) {
 			return false
 		}
-		d.at.part, d.at.pos = partContent, 0
+		d.at.part = partContent
+		d.at.pos = 0
 	}
 	switch {
 	case isFile && b.Inline:
@@ -279,20 +288,23 @@ func (d *differ) entries(kind ChangeKind, dir, other *schema.Inode) (done bool) 
 		}
 		for _, e := range entries {
 			i, found := slices.BinarySearchFunc(others, e.Cookie, func(e schema.DirEntry, cookie uint64) int { return cmp.Compare(e.Cookie, cookie) })
-			if e.Cookie >= next || found && others[i].Name == e.Name && others[i].Ino.Real() == e.Ino.Real() {
+			if e.Cookie >= next || (found && others[i].Name == e.Name && others[i].Ino.Real() == e.Ino.Real()) {
 				continue
 			}
-			if d.at.pos = e.Cookie; d.tx.Status() != nfsstatus.OK || !d.link(kind, dir, e) {
+			d.at.pos = e.Cookie
+			if d.tx.Status() != nfsstatus.OK || !d.link(kind, dir, e) {
 				return false
 			}
-			if d.at.pos++; !d.spend(1) {
+			d.at.pos++
+			if !d.spend(1) {
 				return false
 			}
 		}
 		if next == schema.EndCookie {
 			break
 		}
-		if d.at.pos = next; !d.spend(differPage) {
+		d.at.pos = next
+		if !d.spend(differPage) {
 			return false
 		}
 	}
@@ -310,8 +322,9 @@ func (d *differ) blocks(id schema.FileID, a, b *schema.Inode) (done bool) {
 			had, next = d.files.ExtentPage(a, d.at.pos, min(next, content.BlocksTo(a.Size)), differPage)
 		}
 		for d.at.pos < next {
-			x, y := extentAt(had, d.at.pos, next), extentAt(wanted, d.at.pos, next)
-			if d.tx.Status() != nfsstatus.OK || !d.extent(id, b, x, y.Clip(0, x.End)) || !d.spend(1) && d.at.pos < end {
+			x := extentAt(had, d.at.pos, next)
+			y := extentAt(wanted, d.at.pos, next)
+			if d.tx.Status() != nfsstatus.OK || !d.extent(id, b, x, y.Clip(0, x.End)) || (!d.spend(1) && d.at.pos < end) {
 				return false
 			}
 		}
@@ -335,11 +348,12 @@ func extentAt(extents []filedata.Extent, first, end uint64) filedata.Extent {
 
 // extent emits a change that makes the start of x equal to y, which is a part of b and not longer.
 func (d *differ) extent(id schema.FileID, b *schema.Inode, x, y filedata.Extent) bool {
-	same := x.File == y.File && (y.File == 0 || x.At == y.At && bytes.Equal(x.Patch, y.Patch))
+	same := x.File == y.File && (y.File == 0 || (x.At == y.At && bytes.Equal(x.Patch, y.Patch)))
 	if !same && y.File != 0 && d.sent != nil {
 		owner := d.files.StorageOf(y)
 		if data := d.files.SeekIn(owner, y, false); data > y.First {
-			y, same = filedata.Extent{First: y.First, End: data}, x.File == 0
+			y = filedata.Extent{First: y.First, End: data}
+			same = x.File == 0
 		} else {
 			y = y.Clip(0, y.First+MaxBatchData/content.BlockBytes)
 			y = y.Clip(0, d.files.SeekIn(owner, y, true))
@@ -347,7 +361,8 @@ func (d *differ) extent(id schema.FileID, b *schema.Inode, x, y filedata.Extent)
 	}
 	c := Change{Kind: ChangeZero, ID: id, Off: y.First * content.BlockBytes, Len: min(y.End*content.BlockBytes, b.Size) - y.First*content.BlockBytes}
 	if y.File != 0 {
-		c.Kind, c.source = ChangeData, b
+		c.Kind = ChangeData
+		c.source = b
 	}
 	if !same && !d.emit(&c) {
 		return false

@@ -19,7 +19,7 @@ var liveTarget = &schema.Snapshot{Index: schema.LiveEpoch}
 // checkUnchanged checks that an inode has not changed after an index.
 func checkUnchanged(tx *txn.Tx, ino schema.Ino, index uint64) *cause.Error {
 	// A change attribute can be slightly ahead of the log.
-	if n, errno := tx.Newest(ino); tx.Base.State.Applied == index || errno == nfsstatus.OK && n.Change <= index {
+	if n, errno := tx.Newest(ino); tx.Base.State.Applied == index || (errno == nfsstatus.OK && n.Change <= index) {
 		return nil
 	}
 	return schema.Refuse(cause.Busy, "files have changed while they were read")

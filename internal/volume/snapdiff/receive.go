@@ -53,7 +53,8 @@ func (in *receiver) checkReceived() *cause.Error {
 	if in.t.Kind != schema.TransferReceive {
 		return nil
 	}
-	used, base := in.tx.Space.Counter(schema.CounterKey{Dataset: in.ds.Root}), in.ds.BaseUsage()
+	used := in.tx.Space.Counter(schema.CounterKey{Dataset: in.ds.Root})
+	base := in.ds.BaseUsage()
 	return in.tx.Space.CheckTotal(in.ds, exportfs.Usage{}, used.Minus(exportfs.Usage{Bytes: min(used.Bytes, base.Bytes), Files: min(used.Files, base.Files)}))
 }
 
@@ -119,7 +120,8 @@ func (in *receiver) setInode(c *Change) *cause.Error {
 	switch {
 	case n == nil:
 		n = in.tx.NewInode(&schema.Inode{Dataset: in.ds.Root}, a.Type)
-		n.Origin, n.Remnant = c.ID, true
+		n.Origin = c.ID
+		n.Remnant = true
 		in.tx.Records.Set(schema.OriginKey(n.Dataset, c.ID), schema.AppendNumbers(nil, uint64(n.Ino)))
 		in.tx.State.NextIno++
 	case n.Type != a.Type:
@@ -133,25 +135,37 @@ func (in *receiver) setInode(c *Change) *cause.Error {
 		n = new(*n)
 	}
 	if c.Fresh && n.Type == schema.TypeFile && n.Size > 0 {
-		if in.files.Resize(n, 0); in.files.MayExtend(n, a.Size) != nfsstatus.OK {
+		in.files.Resize(n, 0)
+		if in.files.MayExtend(n, a.Size) != nfsstatus.OK {
 			in.tx.Revise(n)
 			return in.outcome(c, nfsstatus.ErrDelay)
 		}
 	}
 	switch {
 	case n.Remnant && n.Type == schema.TypeDir:
-		n.Nlink, n.Parent = 2, 0
+		n.Nlink = 2
+		n.Parent = 0
 	case n.Remnant:
 		n.Nlink = 0
 	case n.Nlink == 0:
 		in.tx.Orphans[n.Ino] = false
 	}
-	if n.Remnant = false; n.Nameless() {
+	n.Remnant = false
+	if n.Nameless() {
 		in.tx.Jobs.Put(schema.LooseKey(n.Dataset, n.Ino), txn.JobPosition{})
 	}
-	n.Mode, n.UID, n.GID, n.Rdev, n.HasVerifier, n.Verifier = a.Mode, a.UID, a.GID, a.Rdev, false, [8]byte{}
-	n.ACL, n.DefaultACL = a.ACL, a.DefaultACL
-	n.Atime, n.Mtime, n.Ctime, n.Btime = a.Atime, a.Mtime, a.Ctime, a.Btime
+	n.Mode = a.Mode
+	n.UID = a.UID
+	n.GID = a.GID
+	n.Rdev = a.Rdev
+	n.HasVerifier = false
+	n.Verifier = [8]byte{}
+	n.ACL = a.ACL
+	n.DefaultACL = a.DefaultACL
+	n.Atime = a.Atime
+	n.Mtime = a.Mtime
+	n.Ctime = a.Ctime
+	n.Btime = a.Btime
 	if in.t.Kind == schema.TransferRollback {
 		n.Ctime = in.tx.Now // so that programs which look for changes find this one
 	}
@@ -182,7 +196,8 @@ func (in *receiver) setData(c *Change) *cause.Error {
 	}
 	n, errno := in.files.WritableFile(n)
 	if errno == nfsstatus.ErrFBig && in.t.Kind == schema.TransferRollback { // it takes no new blocks
-		n, errno = in.existing(c.ID, schema.TypeFile), nfsstatus.OK
+		n = in.existing(c.ID, schema.TypeFile)
+		errno = nfsstatus.OK
 	}
 	if errno == nfsstatus.OK {
 		errno = in.tx.Clients.BreakDelegations(n)
@@ -206,7 +221,8 @@ func (in *receiver) setData(c *Change) *cause.Error {
 	if errno != nfsstatus.OK {
 		return in.outcome(c, errno)
 	}
-	if in.tx.Revise(n); !done {
+	in.tx.Revise(n)
+	if !done {
 		return in.outcome(c, nfsstatus.ErrDelay)
 	}
 	if c.Kind == ChangeData {
@@ -242,21 +258,22 @@ func (in *receiver) unlink(c *Change) *cause.Error {
 }
 
 func (in *receiver) link(c *Change) *cause.Error {
-	dir, n := in.existing(c.ID, schema.TypeDir), in.resolve(c.Child)
+	dir := in.existing(c.ID, schema.TypeDir)
+	n := in.resolve(c.Child)
 	if dir == nil || n == nil || n.Remnant {
 		return in.misfit(c, "or its entry is missing")
 	}
 	_, d, found, errno := in.tx.Dirents.Find(dir.Ino, c.Name)
 	switch {
-	case errno != nfsstatus.OK || found && d.Ino == n.Ino:
+	case errno != nfsstatus.OK || (found && d.Ino == n.Ino):
 		return in.outcome(c, errno)
-	case in.t.Kind == schema.TransferRollback && (found && in.tx.Datasets.PinnedByExport(&schema.Inode{Ino: d.Ino, Type: d.Typ}) || in.tx.Datasets.PinnedByExport(n)):
+	case in.t.Kind == schema.TransferRollback && ((found && in.tx.Datasets.PinnedByExport(&schema.Inode{Ino: d.Ino, Type: d.Typ})) || in.tx.Datasets.PinnedByExport(n)):
 		return nil // see unlink
 	case found:
 		return in.misfit(c, fmt.Sprintf("already has an entry %q, perhaps for a nested export", c.Name))
 	case n.Type != schema.TypeDir && n.Nlink >= schema.MaxLinks, n.Type == schema.TypeDir && dir.Nlink >= schema.MaxLinks:
 		return in.outcome(c, nfsstatus.ErrMLink)
-	case n.Type == schema.TypeDir && (n.Parent != 0 || n.Ino == dir.Ino || n.Entries > 0 && in.t.Kind == schema.TransferReceive && in.tree.CheckNotBelow(n.Ino, dir) != nfsstatus.OK):
+	case n.Type == schema.TypeDir && (n.Parent != 0 || n.Ino == dir.Ino || (n.Entries > 0 && in.t.Kind == schema.TransferReceive && in.tree.CheckNotBelow(n.Ino, dir) != nfsstatus.OK)):
 		return in.misfit(c, fmt.Sprintf("would give a directory two names, put it below itself, or move it more than %d levels deep", schema.MaxRenameDepth))
 	}
 	if errno = in.tx.Clients.BreakDelegations(n); errno == nfsstatus.OK {
@@ -272,7 +289,9 @@ func (in *receiver) link(c *Change) *cause.Error {
 		in.tx.Orphans[n.Ino] = false
 	}
 	dir, n = new(*dir), new(*n)
-	if dir.Entries, n.Parent = dir.Entries+1, dir.Ino; n.Type == schema.TypeDir {
+	dir.Entries = dir.Entries + 1
+	n.Parent = dir.Ino
+	if n.Type == schema.TypeDir {
 		dir.Nlink++
 	} else {
 		n.Nlink++

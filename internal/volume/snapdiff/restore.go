@@ -16,7 +16,8 @@ func (tr *Runner) Restore(export string, changes []Change) error {
 	}
 	in := receiver{tr.tx, tr.files, tr.tree, tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[export]), schema.TransferRecord{}}
 	var r *cause.Error
-	if in.t.Kind = schema.TransferReceive; in.ds == nil {
+	in.t.Kind = schema.TransferReceive
+	if in.ds == nil {
 		in.ds, r = tr.restoreDataset(export, changes[0].Attr.Ino)
 	}
 	for i := 0; i < len(changes) && r == nil; i++ {
@@ -27,7 +28,8 @@ func (tr *Runner) Restore(export string, changes []Change) error {
 		}
 		if n := in.resolve(c.ID); n != nil && n.Ino == c.Attr.Ino && c.Attr.Gen != 0 {
 			n = new(*n)
-			if n.Gen = c.Attr.Gen; tr.tx.Switch.Predecessor != nil && c.Attr.Former.Valid() {
+			n.Gen = c.Attr.Gen
+			if tr.tx.Switch.Predecessor != nil && c.Attr.Former.Valid() {
 				n.Former = c.Attr.Former
 			}
 			tr.tx.Supersede(n)
@@ -42,9 +44,11 @@ func (tr *Runner) Restore(export string, changes []Change) error {
 // restoreDataset creates an empty dataset.
 func (tr *Runner) restoreDataset(export string, root schema.Ino) (ds *schema.Dataset, r *cause.Error) {
 	tr.datasets.ExportDir(&schema.ExportSpec{Path: path.Dir(export)}) // emptyDataset meets the same error
-	if tr.numbered(root, func() { ds, r = tr.emptyDataset(export, false) }); r == nil {
+	tr.numbered(root, func() { ds, r = tr.emptyDataset(export, false) })
+	if r == nil {
 		// Handles into the lost snapshots must not open new ones.
-		ds.Number, ds.Detached = uint32(tr.tx.Random%schema.MaxSnapshotNumber), false
+		ds.Number = uint32(tr.tx.Random % schema.MaxSnapshotNumber)
+		ds.Detached = false
 	}
 	return ds, r
 }

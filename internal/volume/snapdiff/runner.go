@@ -34,7 +34,8 @@ func NewRunner(tx *txn.Tx, files *filedata.Files, tree *namespace.Tree, datasets
 // Rollback starts a rollback.
 func (tr *Runner) Rollback(c *dataset.Rollback) *cause.Error {
 	ds, s, r := tr.datasets.SnapshotAt(c.Path, c.Name)
-	if r = cmp.Or(r, schema.CheckID(c.Undo.ID)); r == nil && c.Undo.Name != "" {
+	r = cmp.Or(r, schema.CheckID(c.Undo.ID))
+	if r == nil && c.Undo.Name != "" {
 		r = c.Undo.Check()
 	}
 	switch {
@@ -45,7 +46,8 @@ func (tr *Runner) Rollback(c *dataset.Rollback) *cause.Error {
 	case c.Undo.Name != "":
 		c.Undo = schema.SnapshotSpec{ID: c.Undo.ID} // half a transfer is not a state to return to
 	}
-	if r = cmp.Or(r, ds.HasRoom(&c.Undo), tr.admitRollback(ds, s), tr.datasets.Settled(ds, tr.datasets.Counting())); r != nil {
+	r = cmp.Or(r, ds.HasRoom(&c.Undo), tr.admitRollback(ds, s), tr.datasets.Settled(ds, tr.datasets.Counting()))
+	if r != nil {
 		return r
 	}
 	if ds.MergedFrom <= s.Index && s.Index < ds.Merged && !ds.Mirror { // a mirror keeps what it had in Undo
@@ -150,7 +152,8 @@ func (tr *Runner) onlyDatasets(dir *schema.Inode) bool {
 // Clone starts a clone.
 func (tr *Runner) Clone(c *dataset.Clone) *cause.Error {
 	from, s, r := tr.datasets.SnapshotAt(c.Path, c.Name)
-	if r = cmp.Or(r, schema.CheckID(c.ID)); r != nil || tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[c.To]).Repeats(c.ID) {
+	r = cmp.Or(r, schema.CheckID(c.ID))
+	if r != nil || tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[c.To]).Repeats(c.ID) {
 		return r
 	}
 	if r := tr.tx.Space.CheckRoom(s.Usage.Files * (schema.InodeCost + schema.NameCost)); r != nil {
@@ -182,19 +185,20 @@ func (tr *Runner) SetMirror(c *dataset.SetMirror) *cause.Error {
 		tr.abandon(ds)
 	}
 	ds = tr.tx.Datasets.Edit(ds)
-	ds.Mirror, ds.Matches = c.Mirror, 0
+	ds.Mirror = c.Mirror
+	ds.Matches = 0
 	return nil
 }
 
 // Begin prepares a dataset for batches of changes.
 func (tr *Runner) Begin(c *dataset.BeginTransfer) *cause.Error {
 	ds := tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[c.Path])
-	if r := schema.CheckID(c.ID); r != nil || ds != nil && ds.Transfer != nil && ds.Transfer.ID == c.ID {
+	if r := schema.CheckID(c.ID); r != nil || (ds != nil && ds.Transfer != nil && ds.Transfer.ID == c.ID) {
 		return r
 	}
 	var r *cause.Error
 	switch {
-	case c.Copy && (!tr.copying() || ds != nil && ds.Mirror):
+	case c.Copy && (!tr.copying() || (ds != nil && ds.Mirror)):
 		r = schema.Refuse(cause.Conflict, "%s is not being copied from another server", c.Path)
 	case ds != nil && ds.Mirror && ds.Receiving():
 		tr.abandon(ds)
@@ -218,7 +222,8 @@ func (tr *Runner) Begin(c *dataset.BeginTransfer) *cause.Error {
 		return r
 	}
 	ds = tr.tx.Datasets.Edit(ds)
-	if ds.Mirror = ds.Mirror || c.Mirror; ds.Mirror && ds.Matches == 0 {
+	ds.Mirror = ds.Mirror || c.Mirror
+	if ds.Mirror && ds.Matches == 0 {
 		// Clients see this empty state meanwhile, and an abandoned transfer returns to it.
 		ds.Matches = tr.datasets.AddSnapshot(ds, schema.SnapshotSpec{ID: fmt.Sprint("empty-", tr.tx.Index)}).Index
 	}
@@ -293,7 +298,8 @@ func (tr *Runner) Finish(c *dataset.FinishTransfer) *cause.Error {
 		return r
 	}
 	t := *ds.Transfer
-	t.Finishing, t.Snapshot = true, c.Snapshot
+	t.Finishing = true
+	t.Snapshot = c.Snapshot
 	tr.tx.Datasets.Edit(ds).Transfer = &t
 	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: ds.Root})
 	return nil
@@ -323,12 +329,17 @@ func (tr *Runner) Continue(w *dataset.Worker, root schema.Ino) (done bool, r *ca
 	}
 	done = d.run()
 	w.Budget, r = d.budget, cmp.Or(r, d.refused)
-	if in.t.Cursor, in.t.Finishing, in.t.Stalled = d.at.encode(), done, ""; r != nil && r.Code != cause.Busy {
-		if in.t.Stalled = schema.StalledRefused; r.Code == cause.NoSpace {
+	in.t.Cursor = d.at.encode()
+	in.t.Finishing = done
+	in.t.Stalled = ""
+	if r != nil && r.Code != cause.Busy {
+		in.t.Stalled = schema.StalledRefused
+		if r.Code == cause.NoSpace {
 			in.t.Stalled = schema.StalledFull
 		}
 	}
-	if tr.tx.Datasets.Edit(ds).Transfer = &in.t; done {
+	tr.tx.Datasets.Edit(ds).Transfer = &in.t
+	if done {
 		tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: root})
 	}
 	return done, r
@@ -353,7 +364,9 @@ func (tr *Runner) End(w *dataset.Worker, root schema.Ino) {
 		result = tr.datasets.AddSnapshot(ds, *t.Snapshot).Index
 		w.Budget = 0 // see AddSnapshot
 	}
-	if ds.Transfer, ds.LastTransfer = nil, t.ID; ds.Mirror {
+	ds.Transfer = nil
+	ds.LastTransfer = t.ID
+	if ds.Mirror {
 		ds.Matches = result
 	}
 	for _, s := range ds.Snapshots {

@@ -47,7 +47,9 @@ func Send(ctx context.Context, base *txn.Base, o SendOptions, yield func(changes
 		return schema.Refuse(cause.Invalid, "the position in the snapshot is malformed")
 	}
 	for done := false; !done; {
-		s.changes, s.room, s.full = s.changes[:0], MaxBatchData, false
+		s.changes = s.changes[:0]
+		s.room = MaxBatchData
+		s.full = false
 		for !done && !s.full {
 			var err error
 			done, err = differStep(ctx, base, &d, o.Path, func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool) {
@@ -75,14 +77,18 @@ func Send(ctx context.Context, base *txn.Base, o SendOptions, yield func(changes
 func differStep(ctx context.Context, base *txn.Base, d *differ, path string, choose func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool)) (done bool, err error) {
 	err = filedata.Inspect(base, func(tx *txn.Tx, files *filedata.Files) error {
 		var ok bool
-		if d.ds, d.refused = tx.Datasets.At(path); d.refused != nil {
+		d.ds, d.refused = tx.Datasets.At(path)
+		if d.refused != nil {
 			return d.refused
 		}
 		if d.base, d.target, ok = choose(d.ds); !ok {
 			return schema.Refuse(cause.NotFound, "%s has no such snapshot", path)
 		}
-		d.tx, d.files, d.budget = tx, files, base.StepRecords
-		if done = d.run(); d.refused != nil {
+		d.tx = tx
+		d.files = files
+		d.budget = base.StepRecords
+		done = d.run()
+		if d.refused != nil {
 			return d.refused
 		}
 		return ctx.Err()
@@ -123,15 +129,18 @@ func (s *sender) add(c *Change) bool {
 	if c.Kind == ChangeData {
 		size = c.Len
 	}
-	if s.full = len(s.changes) == MaxBatchChanges || len(s.changes) > 0 && size > s.room; s.full {
+	s.full = len(s.changes) == MaxBatchChanges || (len(s.changes) > 0 && size > s.room)
+	if s.full {
 		return false
 	}
 	// The batch must not keep inodes of snapshots, which include their extended attributes.
-	c.before, c.after = nil, nil
+	c.before = nil
+	c.after = nil
 	if c.source != nil {
 		c.source = &schema.Inode{Ino: c.source.Ino}
 	}
-	s.changes, s.room = append(s.changes, *c), s.room-min(size, s.room)
+	s.changes = append(s.changes, *c)
+	s.room = s.room - min(size, s.room)
 	return true
 }
 
@@ -148,12 +157,18 @@ func (s *sender) read(ctx context.Context) error {
 			return err
 		}
 		rest := *c
-		if c.source = nil; count == 0 {
-			c.Kind, c.Len = ChangeLost, min(c.Len, content.BlockBytes)
+		c.source = nil
+		if count == 0 {
+			c.Kind = ChangeLost
+			c.Len = min(c.Len, content.BlockBytes)
 		} else {
-			c.Len, c.Data, buf = count, buf[:count:count], buf[count:]
+			c.Len = count
+			c.Data = buf[:count:count]
+			buf = buf[count:]
 		}
-		if rest.Off, rest.Len = rest.Off+c.Len, rest.Len-c.Len; rest.Len > 0 {
+		rest.Off = rest.Off + c.Len
+		rest.Len = rest.Len - c.Len
+		if rest.Len > 0 {
 			s.changes = slices.Insert(s.changes, i+1, rest)
 		}
 	}
@@ -180,10 +195,14 @@ func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf [
 			}
 			return ctx.Err()
 		})
-		if off, total, buf = off+uint64(count), total+uint64(count), buf[count:]; count > 0 {
+		off = off + uint64(count)
+		total = total + uint64(count)
+		buf = buf[count:]
+		if count > 0 {
 			tries = 0
 		}
-		switch tries++; {
+		tries++
+		switch {
 		case err != nil || damage == nil:
 		case s.Repair == nil || tries > filedata.RepairTries:
 			err = damage

@@ -101,7 +101,8 @@ func (tx *Tx) SetAtimes(b []byte) error {
 			continue // a SETATTR may have overtaken this entry, and must win
 		}
 		m := *n
-		m.Atime, m.QuietIndex = at, tx.Index
+		m.Atime = at
+		m.QuietIndex = tx.Index
 		tx.Inodes[ino] = &m
 	}
 	return nil

@@ -127,9 +127,11 @@ func (base *Base) ChangedSince(mark uint64) bool { return base.Changes != mark }
 // Reset drops everything that was read from the store, and leaves the state invalid.
 func (base *Base) Reset() {
 	base.Cache.Clear()
-	base.State, base.Valid = schema.State{}, false
+	base.State = schema.State{}
+	base.Valid = false
 	base.Exports, base.Handles = nil, schema.NewHandles(nil, nil)
-	base.Datasets, base.counters = newDatasets(), map[schema.CounterKey]exportfs.Usage{}
+	base.Datasets = newDatasets()
+	base.counters = map[schema.CounterKey]exportfs.Usage{}
 	base.Working.Store(false)
 	base.Predecessor.Store(nil)
 }

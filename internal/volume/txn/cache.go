@@ -91,7 +91,7 @@ func (s *cacheShard) home(view uint32, ino schema.Ino) int {
 // find returns an inode's slot, or the empty slot where it belongs. slots must not be empty.
 func (s *cacheShard) find(view uint32, ino schema.Ino) int {
 	for i := s.home(view, ino); ; i = (i + 1) & (len(s.slots) - 1) {
-		if slot := &s.slots[i]; slot.inode == nil || slot.ino == ino && slot.view == view {
+		if slot := &s.slots[i]; slot.inode == nil || (slot.ino == ino && slot.view == view) {
 			return i
 		}
 	}
@@ -149,7 +149,8 @@ func (c *inodeCache) put(n *schema.Inode) {
 	for s.bytes > s.limit && s.count > 0 {
 		s.evict()
 	}
-	if s.count++; s.count > len(s.slots)/4*3 {
+	s.count++
+	if s.count > len(s.slots)/4*3 {
 		s.grow()
 	}
 	s.slots[s.find(c.view, n.Ino)] = cacheSlot{inode: n, ino: n.Ino, view: c.view, used: known}

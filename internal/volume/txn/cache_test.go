@@ -28,7 +28,8 @@ func TestInodeCache(t *testing.T) {
 				inos[i] = schema.Ino(random.Uint32())
 			}
 			for range 200_000 {
-				which, ino := random.IntN(2), inos[random.IntN(numbers)]
+				which := random.IntN(2)
+				ino := inos[random.IntN(numbers)]
 				c, model := caches[which], models[which]
 				switch n := random.IntN(30_000); {
 				case n == 0:
@@ -49,7 +50,7 @@ func TestInodeCache(t *testing.T) {
 			}
 			for i := range room.shards {
 				s := &room.shards[i]
-				if s.bytes != int64(s.count)*cachedBytes(&schema.Inode{}) || s.bytes > s.limit && s.count > 1 {
+				if s.bytes != int64(s.count)*cachedBytes(&schema.Inode{}) || (s.bytes > s.limit && s.count > 1) {
 					t.Errorf("%d inodes count as %d bytes, of at most %d", s.count, s.bytes, s.limit)
 				}
 			}

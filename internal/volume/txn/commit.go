@@ -57,7 +57,9 @@ func (tx *Tx) Commit() error {
 	if err := base.Store.Commit(b); err != nil {
 		return fmt.Errorf("commit metadata: %w", err)
 	}
-	base.State, base.Exports, base.Handles = tx.State, tx.exports, tx.handles
+	base.State = tx.State
+	base.Exports = tx.exports
+	base.Handles = tx.handles
 	if tx.Switch.changed {
 		base.Predecessor.Store(tx.Switch.Predecessor)
 	}

@@ -141,7 +141,7 @@ func (sets *Datasets) Exported(path string) bool {
 // MayLeave reports whether files can be taken from a dataset.
 func (sets *Datasets) MayLeave(root schema.Ino) bool {
 	ds := sets.Get(root)
-	return (ds == nil || len(ds.Snapshots) == 0 && ds.Transfer == nil && !ds.Mirror) && !sets.tx.Jobs.Has(schema.JobReclaim, root)
+	return (ds == nil || (len(ds.Snapshots) == 0 && ds.Transfer == nil && !ds.Mirror)) && !sets.tx.Jobs.Has(schema.JobReclaim, root)
 }
 
 // MayJoin reports whether n can get a name in dir.
@@ -152,7 +152,8 @@ func (sets *Datasets) MayJoin(n, dir *schema.Inode) bool {
 // Join notes that n, an unpublished copy, has a name in dir. It reports whether that has moved n to
 // another dataset.
 func (sets *Datasets) Join(n, dir *schema.Inode) bool {
-	switch n.Parent = dir.Ino; {
+	n.Parent = dir.Ino
+	switch {
 	case n.Dataset == dir.Dataset || sets.Get(n.Ino) != nil:
 		return false
 	case !sets.MayLeave(n.Dataset):
@@ -168,7 +169,10 @@ func (sets *Datasets) Join(n, dir *schema.Inode) bool {
 // Assign moves n, an unpublished copy, to a dataset, and has a job move what it contains.
 func (sets *Datasets) Assign(n *schema.Inode, root schema.Ino) {
 	sets.tx.forgetOrigin(n)
-	if n.Dataset, n.Origin, n.QuietIndex = root, 0, sets.tx.Index; n.Entries > 0 {
+	n.Dataset = root
+	n.Origin = 0
+	n.QuietIndex = sets.tx.Index
+	if n.Entries > 0 {
 		sets.tx.Jobs.Put(schema.JobKey{Kind: schema.QueueAssign, Dataset: root, ID: n.Ino}, JobPosition{})
 		sets.tx.Jobs.Add(schema.JobKey{Kind: schema.JobAssign, Dataset: root})
 	}

@@ -197,7 +197,8 @@ func (dirs *Dirents) Remove(dir schema.Ino, cookie uint64) nfsstatus.Status {
 	if others || errno != nfsstatus.OK {
 		return errno
 	}
-	if head.More = false; head.Ino == 0 {
+	head.More = false
+	if head.Ino == 0 {
 		dirs.delete(dir, first)
 	} else {
 		dirs.set(dir, first, head)
@@ -208,7 +209,8 @@ func (dirs *Dirents) Remove(dir schema.Ino, cookie uint64) nfsstatus.Status {
 // Replace points an existing name at another inode. The cookie is unchanged, so readers of the
 // directory see the same entry.
 func (dirs *Dirents) Replace(dir schema.Ino, cookie uint64, old schema.Dirent, ino schema.Ino, typ schema.FileType) {
-	old.Ino, old.Typ = ino, typ
+	old.Ino = ino
+	old.Typ = typ
 	dirs.set(dir, cookie, old)
 }
 

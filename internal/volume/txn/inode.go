@@ -23,11 +23,12 @@ func (tx *Tx) Inode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus.Status
 		return nil, errno
 	}
 	if s := tx.shown(n); s != nil {
-		if n = tx.VersionIn(n, s); n == nil {
+		n = tx.VersionIn(n, s)
+		if n == nil {
 			return nil, cmp.Or(tx.Status(), nfsstatus.ErrStale)
 		}
 	}
-	if n.Remnant || gen != 0 && gen != tx.Generation(n) {
+	if n.Remnant || (gen != 0 && gen != tx.Generation(n)) {
 		return nil, nfsstatus.ErrStale
 	}
 	return n, nfsstatus.OK

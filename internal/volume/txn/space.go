@@ -46,7 +46,8 @@ func Within(limit, used, bytes uint64) bool { return limit == 0 || bytes <= limi
 // Admit checks that the volume may grow by bytes, and by the old versions of the changing inodes
 // that snapshots will keep. Every change other than a removal calls it first.
 func (sp *Space) Admit(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
-	if bytes += sp.versionBytes(changing...); !sp.DisksHold(bytes) || !Within(sp.tx.State.Limit, sp.tx.State.Used, bytes) {
+	bytes += sp.versionBytes(changing...)
+	if !sp.DisksHold(bytes) || !Within(sp.tx.State.Limit, sp.tx.State.Used, bytes) {
 		return sp.Refuse(bytes)
 	}
 	return nfsstatus.OK
@@ -92,7 +93,8 @@ func (sp *Space) DisksHold(bytes uint64) bool {
 
 // AdmitTrim is like Admit for a change that gives up a part of an inode.
 func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
-	if bytes += sp.versionBytes(changing...); !Within(sp.Room.Brim, sp.tx.State.Used, bytes) {
+	bytes += sp.versionBytes(changing...)
+	if !Within(sp.Room.Brim, sp.tx.State.Used, bytes) {
 		return sp.refuse(bytes, sp.Room.Brim, 0)
 	}
 	return nfsstatus.OK
@@ -106,8 +108,9 @@ const removalSlack = 16 << 20
 // reserve allows for the records. The inodes that stay are copied with their extended attributes
 // and inline content, and only that can be refused.
 func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
-	bytes, used := sp.versionBytes(staying...), sp.tx.State.Used
-	if bytes <= 2*schema.InodeCost*uint64(len(staying)) || !sp.Room.Exhausted && used+bytes <= sp.Room.Brim+removalSlack {
+	bytes := sp.versionBytes(staying...)
+	used := sp.tx.State.Used
+	if bytes <= 2*schema.InodeCost*uint64(len(staying)) || (!sp.Room.Exhausted && used+bytes <= sp.Room.Brim+removalSlack) {
 		return nfsstatus.OK
 	}
 	return sp.AdmitTrim(0, staying...)
@@ -119,7 +122,8 @@ func (sp *Space) versionBytes(changing ...*schema.Inode) (bytes uint64) {
 		if n == nil || !sp.tx.Datasets.Get(n.Dataset).Sees(n.Born) {
 			continue
 		}
-		if bytes += schema.InodeCost + uint64(n.Xattrs.Bytes) + n.ACLBytes(); n.Inline || n.Type == schema.TypeSymlink {
+		bytes += schema.InodeCost + uint64(n.Xattrs.Bytes) + n.ACLBytes()
+		if n.Inline || n.Type == schema.TypeSymlink {
 			bytes += n.Size
 		}
 	}
@@ -171,7 +175,8 @@ func (sp *Space) ScanCounters(lo, hi schema.CounterKey, fn func(key schema.Count
 		if _, ok := schema.CutUvarints(value, &u.Bytes, &u.Files); !ok || len(key) < 10 || !schema.ReadNumbers(key[10:], &k.ID, &k.Oldest) {
 			return sp.tx.Corrupt("a counter", key) == nfsstatus.OK
 		}
-		k.Dataset, k.Kind = schema.InoOfKey(key), schema.CounterKind(key[9])
+		k.Dataset = schema.InoOfKey(key)
+		k.Kind = schema.CounterKind(key[9])
 		return fn(k, u)
 	})
 }
@@ -235,7 +240,8 @@ func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
 	}
 	for i, errno := range [...]nfsstatus.Status{nfsstatus.ErrNoSpace, nfsstatus.ErrDQuot, nfsstatus.ErrDQuot} {
 		for _, c := range charges {
-			key, sum := schema.CountersOf(c.N)[i], exportfs.Usage{}
+			key := schema.CountersOf(c.N)[i]
+			sum := exportfs.Usage{}
 			for _, other := range charges {
 				if schema.CountersOf(other.N)[i] == key {
 					sum = sum.Plus(other.Usage)
@@ -260,7 +266,8 @@ func (sp *Space) account(old, n *schema.Inode) {
 	if sp.tx.Switch.Predecessor != nil {
 		sp.tx.Switch.account(old, n)
 	}
-	existed, exists := old != nil && !old.Remnant, n != nil && !n.Remnant
+	existed := old != nil && !old.Remnant
+	exists := n != nil && !n.Remnant
 	if existed && exists && old.Usage() == n.Usage() && schema.CountersOf(old) == schema.CountersOf(n) {
 		return
 	}

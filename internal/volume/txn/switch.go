@@ -19,7 +19,8 @@ type Switch struct {
 
 // Set replaces the predecessor.
 func (s *Switch) Set(server *predecessor.Server, state schema.Switch) {
-	s.Predecessor, s.changed = schema.NewPredecessor(server, state), true
+	s.Predecessor = schema.NewPredecessor(server, state)
+	s.changed = true
 	s.tx.Batch.Set(schema.KeyPredecessor, schema.MustMarshal(server))
 	s.noteExports()
 }
@@ -27,7 +28,8 @@ func (s *Switch) Set(server *predecessor.Server, state schema.Switch) {
 // Edit returns the state of the switch for changing. There must be a predecessor.
 func (s *Switch) Edit() *schema.Switch {
 	if !s.changed {
-		s.Predecessor, s.changed = new(*s.Predecessor), true
+		s.Predecessor = new(*s.Predecessor)
+		s.changed = true
 	}
 	return &s.Predecessor.Switch
 }

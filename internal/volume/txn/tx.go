@@ -100,7 +100,8 @@ func (tx *Tx) SetSecret(b []byte) error {
 func (tx *Tx) BeginRead(base *Base, now int64) {
 	tx.connect(base)
 	tx.Base, tx.Index, tx.Now = base, base.State.Applied, cmp.Or(now, base.State.LastTime)
-	tx.State.Losses, tx.State.Version = base.State.Losses, base.State.Version
+	tx.State.Losses = base.State.Losses
+	tx.State.Version = base.State.Version
 	if base.Valid {
 		tx.readFrom(base.Store)
 	} else {
@@ -118,10 +119,14 @@ func (tx *Tx) readFrom(s store.Store) {
 func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 	tx.connect(base)
 	if tx.Inodes == nil {
-		tx.Inodes, tx.Dirents.changed = map[schema.Ino]*schema.Inode{}, map[schema.DirentID]direntChange{}
-		tx.Inline, tx.Orphans = map[schema.Ino][]byte{}, map[schema.Ino]bool{}
-		tx.Dirents.cache, tx.Xattrs = map[schema.DirentID]direntChange{}, map[XattrID][]byte{}
-		tx.Datasets.Changed, tx.Space.Counters = map[schema.Ino]*schema.Dataset{}, map[schema.CounterKey]exportfs.Usage{}
+		tx.Inodes = map[schema.Ino]*schema.Inode{}
+		tx.Dirents.changed = map[schema.DirentID]direntChange{}
+		tx.Inline = map[schema.Ino][]byte{}
+		tx.Orphans = map[schema.Ino]bool{}
+		tx.Dirents.cache = map[schema.DirentID]direntChange{}
+		tx.Xattrs = map[XattrID][]byte{}
+		tx.Datasets.Changed = map[schema.Ino]*schema.Dataset{}
+		tx.Space.Counters = map[schema.CounterKey]exportfs.Usage{}
 	}
 	clear(tx.Inodes)
 	clear(tx.Dirents.changed)
@@ -135,14 +140,21 @@ func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 	tx.Records.Reset(base.Store)
 	tx.Blocks.Begin(base.Store, base.Packs, index, base.Missing.Load())
 	tx.Batch.Reset()
-	tx.Base, tx.Store, tx.Writable, tx.Index = base, base.Store, true, index
-	tx.State, tx.Entry = base.State, entry
+	tx.Base = base
+	tx.Store = base.Store
+	tx.Writable = true
+	tx.Index = index
+	tx.State = base.State
+	tx.Entry = entry
 	tx.State.Logged += uint64(len(entry))
 	tx.State.Applied = index
 	tx.State.LastTime = tx.State.TimeOf(stamp)
 	tx.Now = tx.State.LastTime
-	tx.exports, tx.handles = base.Exports, base.Handles
-	tx.Jobs.Working, tx.Err, tx.Audit = nil, nil, tx.Audit[:0]
+	tx.exports = base.Exports
+	tx.handles = base.Handles
+	tx.Jobs.Working = nil
+	tx.Err = nil
+	tx.Audit = tx.Audit[:0]
 }
 
 // Fail records a disk error. In Apply it stops the replica; a reader gets ErrIO.

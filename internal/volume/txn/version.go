@@ -38,7 +38,8 @@ func (tx *Tx) ScanEpochs(from schema.VersionKey, fn func(k schema.VersionKey, bo
 				next = k.Epoch
 				return false
 			}
-			if seen++; k.Kind != from.Kind || !fn(k, born, body, seen-1) {
+			seen++
+			if k.Kind != from.Kind || !fn(k, born, body, seen-1) {
 				next = from.Epoch + 1
 				return false
 			}
@@ -89,7 +90,7 @@ func (tx *Tx) serialAfter(ds *schema.Dataset, old *schema.Inode) schema.Ino {
 	switch {
 	case old == nil:
 		return 0
-	case old.Remnant || old.Type != schema.TypeDir && ds.Sees(old.Born):
+	case old.Remnant || (old.Type != schema.TypeDir && ds.Sees(old.Born)):
 		tx.State.NextIno++
 		return tx.State.NextIno - 1
 	}

@@ -17,7 +17,7 @@ func (tx *Tx) Immutable(n *schema.Inode) bool {
 		return true
 	}
 	ds := tx.Datasets.Get(n.Dataset)
-	return (ds != nil && ds.Mirror || tx.Switch.Predecessor.In(predecessor.Copying)) && !tx.Internal
+	return ((ds != nil && ds.Mirror) || tx.Switch.Predecessor.In(predecessor.Copying)) && !tx.Internal
 }
 
 // shown returns the snapshot that clients see in place of the current state of n, or nil. A mirror
@@ -40,7 +40,8 @@ func (tx *Tx) VersionIn(record *schema.Inode, s *schema.Snapshot) (n *schema.Ino
 			found = true
 			tx.ScanVersions(from, schema.VersionKey{Ino: record.Ino, Epoch: schema.LiveEpoch}, func(k schema.VersionKey, born uint64, body []byte) (more bool) {
 				if k.Kind != schema.VersionInode {
-					from.Epoch, found = k.Epoch+1, false
+					from.Epoch = k.Epoch + 1
+					found = false
 				} else if born <= s.Index {
 					var ok bool
 					if n, ok = decodeInodeVersion(k.Ino, body); !ok {
@@ -101,7 +102,8 @@ func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus
 		return nil, nfsstatus.ErrAccess // it has been exported since, perhaps to fewer clients
 	}
 	if n.Type != schema.TypeDir {
-		if n.Gen = schema.RandomGeneration(s.Index, record.Ino); gen != 0 && gen != n.Gen {
+		n.Gen = schema.RandomGeneration(s.Index, record.Ino)
+		if gen != 0 && gen != n.Gen {
 			return nil, nfsstatus.ErrStale
 		}
 	} else if n.Gen = cmp.Or(gen, schema.AnchorOf(ino)); n.Gen == schema.AnchorOf(ino) {
@@ -168,7 +170,7 @@ func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []
 		})
 	}
 	entries = slices.DeleteFunc(entries, func(e schema.DirEntry) bool {
-		return e.Cookie >= next || e.Type == schema.TypeDir && tx.VersionOf(dir.Dataset, e.Ino.Real(), s) == nil
+		return e.Cookie >= next || (e.Type == schema.TypeDir && tx.VersionOf(dir.Dataset, e.Ino.Real(), s) == nil)
 	})
 	slices.SortFunc(entries, func(a, b schema.DirEntry) int { return cmp.Compare(a.Cookie, b.Cookie) })
 	return entries, next

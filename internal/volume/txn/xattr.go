@@ -79,7 +79,8 @@ func (tx *Tx) DropXattrs(n *schema.Inode) {
 		tx.Xattrs[XattrID{n.Ino, name}] = nil
 	}
 	tx.XattrWork += int(n.Xattrs.Bytes)
-	n.Xattrs.Bytes, n.Xattrs.List = 0, 0
+	n.Xattrs.Bytes = 0
+	n.Xattrs.List = 0
 }
 
 // AllXattrs returns the extended attributes of n, in order. Disk errors are in tx.Err.

@@ -41,7 +41,8 @@ type yielder struct {
 
 // Yield makes a read-only Tx release the lock for each access to the store after the first warm.
 func (tx *Tx) Yield(warm int) {
-	if tx.yielder = (yielder{Store: tx.Store, tx: tx, warm: warm}); tx.Base.Valid {
+	tx.yielder = (yielder{Store: tx.Store, tx: tx, warm: warm})
+	if tx.Base.Valid {
 		tx.readFrom(&tx.yielder)
 	}
 }
@@ -95,19 +96,22 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	resume := func() {
 		if released {
 			mu.RLock()
-			released, y.interrupted = false, mu.writers != before
+			released = false
+			y.interrupted = mu.writers != before
 		}
 	}
 	defer resume() // after a panic
 	release()
 	err := y.Store.Scan(lo, hi, func(key, value []byte) bool {
-		if resume(); y.interrupted || !fn(key, value) || y.interrupted {
+		resume()
+		if y.interrupted || !fn(key, value) || y.interrupted {
 			return false
 		}
 		release()
 		return true
 	})
-	if resume(); y.interrupted {
+	resume()
+	if y.interrupted {
 		return errStateChanged
 	}
 	return err
@@ -127,7 +131,8 @@ func (tx *Tx) Hold() bool {
 // meanwhile may or may not appear, and all others do.
 func (tx *Tx) listYielding(dir *schema.Inode, cookie uint64, inodes bool, fn func(e schema.DirEntry) bool) (eof bool, errno nfsstatus.Status) {
 	base, y := tx.Base, &tx.yielder
-	began, loads := base.Mu.writers, base.Cache.view
+	began := base.Mu.writers
+	loads := base.Cache.view
 	entries := make([]schema.DirEntry, 0, ListAhead)
 	deliver := func() bool {
 		base.Mu.RLock()
@@ -138,7 +143,7 @@ func (tx *Tx) listYielding(dir *schema.Inode, cookie uint64, inodes bool, fn fun
 			tx.warmInodes(batch)
 		}
 		changed := base.Mu.writers != began
-		if ds := tx.Datasets.Get(dir.Dataset); changed && (base.Cache.view != loads || !base.Valid || ds != nil && ds.Transfer != nil) {
+		if ds := tx.Datasets.Get(dir.Dataset); changed && (base.Cache.view != loads || !base.Valid || (ds != nil && ds.Transfer != nil)) {
 			y.interrupted = true // the records may belong to a half-finished Install or transfer
 			return false
 		}
@@ -167,7 +172,8 @@ func (tx *Tx) listYielding(dir *schema.Inode, cookie uint64, inodes bool, fn fun
 		})
 		eof = eof && err == nil && deliver()
 	})
-	if err = errors.Join(err, bad); y.interrupted {
+	err = errors.Join(err, bad)
+	if y.interrupted {
 		err = errStateChanged
 	}
 	if err != nil {
@@ -183,7 +189,8 @@ func (tx *Tx) refresh(dir schema.Ino, e *schema.DirEntry) bool {
 		return true
 	}
 	d, found, _ := tx.Dirents.get(dir, e.Cookie) // disk errors are in tx.Err
-	e.Ino, e.Type = d.Ino, d.Typ
+	e.Ino = d.Ino
+	e.Type = d.Typ
 	return found && d.Name == e.Name
 }
 

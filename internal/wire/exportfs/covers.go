@@ -9,7 +9,7 @@ func (o Options) Covers(other Options) bool {
 	for _, f := range other.Security.Flavors() {
 		mine, ok := o.Rule(0).For(f.Number())
 		theirs, _ := other.Rule(0).For(f.Number())
-		if !ok || mine.ReadOnly && !theirs.ReadOnly || squashRank(mine.Squash) > squashRank(theirs.Squash) {
+		if !ok || (mine.ReadOnly && !theirs.ReadOnly) || squashRank(mine.Squash) > squashRank(theirs.Squash) {
 			return false
 		}
 		// A user that both option sets squash must map to the same anonymous identity. This applies

@@ -110,7 +110,7 @@ func (o *Options) setSwitch(opt string) bool {
 func (o Options) grantsLess(other Options) bool {
 	return slices.ContainsFunc(switches, func(s optionSwitch) bool {
 		mine, theirs := *s.field(&o), *s.field(&other)
-		return mine != theirs && (s.grants == less && mine || s.grants == more && theirs)
+		return mine != theirs && ((s.grants == less && mine) || (s.grants == more && theirs))
 	})
 }
 

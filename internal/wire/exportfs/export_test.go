@@ -191,7 +191,7 @@ func TestCheck(t *testing.T) {
 			exports = append(exports, Export{Path: p})
 		}
 		err := Check(exports)
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+		if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%.40q: %v, want %q", c.paths, err, c.want)
 		}
 	}

@@ -89,7 +89,7 @@ func parseNetwork(s string) (Match, error) {
 	if p != p.Masked() {
 		return Match{}, fmt.Errorf("%q has bits set beyond its prefix; did you mean %s, or the host %s?", s, p.Masked(), p.Addr())
 	}
-	if multicast := p.Addr().IsMulticast() && (p.Addr().Is6() || p.Bits() >= 4); multicast || p.IsSingleIP() && p.Addr().IsUnspecified() {
+	if multicast := p.Addr().IsMulticast() && (p.Addr().Is6() || p.Bits() >= 4); multicast || (p.IsSingleIP() && p.Addr().IsUnspecified()) {
 		return Match{}, errNoClient(s)
 	}
 	return Match{Kind: MatchNetwork, Network: p}, nil

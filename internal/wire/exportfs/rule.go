@@ -117,7 +117,10 @@ func (r Rule) For(flavor uint32) (Rule, bool) {
 		if !exact && !(unproved && (g.Flavor == FlavorSys || g.Flavor == FlavorNone)) {
 			continue
 		}
-		if r.ReadOnly, r.Squash, found = g.ReadOnly, g.Squash, true; g.Flavor == FlavorNone {
+		r.ReadOnly = g.ReadOnly
+		r.Squash = g.Squash
+		found = true
+		if g.Flavor == FlavorNone {
 			r.Squash = SquashAll
 		}
 		if exact {

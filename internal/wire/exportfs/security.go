@@ -63,9 +63,12 @@ func (o *Options) SetGrants(grants []Grant) {
 	if len(grants) == 0 {
 		return
 	}
-	o.ReadOnly, o.Squash, o.Security.Grants = true, SquashAll, [Flavors]Grant{}
+	o.ReadOnly = true
+	o.Squash = SquashAll
+	o.Security.Grants = [Flavors]Grant{}
 	for _, g := range grants {
-		if o.ReadOnly = o.ReadOnly && g.ReadOnly; squashRank(g.Squash) < squashRank(o.Squash) {
+		o.ReadOnly = o.ReadOnly && g.ReadOnly
+		if squashRank(g.Squash) < squashRank(o.Squash) {
 			o.Squash = g.Squash
 		}
 	}
@@ -88,7 +91,9 @@ func (o Options) securityStrings() (s []string) {
 		case last.Flavor != 0 && g.ReadOnly == last.ReadOnly && g.Squash == last.Squash:
 			s[list] += ":" + flavorNames[g.Flavor]
 		default:
-			if list, s = len(s), append(s, "sec="+flavorNames[g.Flavor]); last.Squash == SquashAll && g.Squash != SquashAll {
+			list = len(s)
+			s = append(s, "sec="+flavorNames[g.Flavor])
+			if last.Squash == SquashAll && g.Squash != SquashAll {
 				s = append(s, "no_all_squash")
 			}
 			s = append(s, rights(g.ReadOnly, g.Squash)...)

@@ -54,7 +54,8 @@ func newClient(t testing.TB) *client {
 	c := &client{Context: context, server: new(Server), keytab: keytab, init: initCall(token)}
 	c.server.SetKeytab(keytab)
 	d := c.accepted(t, c.server.Open(c.init, time.Now()).Reply, windowSize, rpc.Success)
-	if c.handle = d.Opaque(400); d.Uint64() != 0 || d.Uint32() != windowSize {
+	c.handle = d.Opaque(400)
+	if d.Uint64() != 0 || d.Uint32() != windowSize {
 		t.Fatal("no context")
 	}
 	return c
@@ -100,7 +101,9 @@ func (c *client) call(cred credential, inner uint32, args []byte) []byte {
 }
 
 func TestServices(t *testing.T) {
-	c, args, results := newClient(t), []byte("the arguments..."), []byte("the results.")
+	c := newClient(t)
+	args := []byte("the arguments...")
+	results := []byte("the results.")
 	for service := uint32(serviceNone); service <= servicePrivacy; service++ {
 		record := c.call(c.cred(service, service), service, args)
 		r := c.server.Open(record, time.Now()).Request
@@ -115,7 +118,8 @@ func TestServices(t *testing.T) {
 		if bytes.Contains(reply, results) == (service == servicePrivacy) {
 			t.Errorf("service %d: the reply is %q", service, reply)
 		}
-		d, want := c.accepted(t, reply, service, rpc.Success), append(binary.BigEndian.AppendUint32(nil, service), results...)
+		d := c.accepted(t, reply, service, rpc.Success)
+		want := append(binary.BigEndian.AppendUint32(nil, service), results...)
 		var got []byte
 		var err error
 		switch service {
@@ -182,7 +186,8 @@ func TestRefusals(t *testing.T) {
 	} {
 		c := newClient(t)
 		call := tt.call(c)
-		o, got := c.server.Open(call, time.Now().Add(tt.later)), uint32(dropped)
+		o := c.server.Open(call, time.Now().Add(tt.later))
+		got := uint32(dropped)
 		if o.Reply != nil {
 			if got = binary.BigEndian.Uint32(o.Reply[len(o.Reply)-4:]); o.Reply[11] == 0 && got == uint32(rpc.GarbageArgs) {
 				got = garbage
@@ -231,7 +236,9 @@ func TestContextsAreBounded(t *testing.T) {
 
 func TestWindow(t *testing.T) {
 	var w window
-	r, seen, highest := rand.New(rand.NewPCG(1, 2)), map[uint32]bool{}, 0
+	r := rand.New(rand.NewPCG(1, 2))
+	seen := map[uint32]bool{}
+	highest := 0
 	for range 100_000 {
 		reach := []int{4, 300, windowSize + 2, 3 * windowSize}[r.IntN(100)/33]
 		seq := max(0, highest+r.IntN(reach+reach/8)-reach)

@@ -28,14 +28,16 @@ type Request struct {
 // 2203 section 5.3.2).
 func (r *Request) unwrap(record []byte, start int) error {
 	if r.service == serviceNone {
-		r.Call.Args, r.End = record[start:], len(record)
+		r.Call.Args = record[start:]
+		r.End = len(record)
 		return nil
 	}
 	var n int
 	var err error
 	d := xdr.NewDecoder(record[start:])
 	body := d.Opaque(^uint32(0))
-	if start += 4; r.service == serviceIntegrity {
+	start += 4
+	if r.service == serviceIntegrity {
 		n, err = len(body), r.context.VerifyMIC(d.Opaque(maxAuthBytes), body)
 	} else {
 		n, err = r.context.Unseal(body)
@@ -47,7 +49,8 @@ func (r *Request) unwrap(record []byte, start int) error {
 	case n < 4 || binary.BigEndian.Uint32(record[start:]) != r.seq:
 		return fmt.Errorf("%w: its arguments are those of another call", ErrReplay)
 	}
-	r.Call.Args, r.End = record[start+4:start+n], start+n
+	r.Call.Args = record[start+4 : start+n]
+	r.End = start + n
 	return nil
 }
 

@@ -283,7 +283,8 @@ func (s *Server) evictLocked(now time.Time) {
 		} else if use < oldestUse || seen == 0 {
 			oldest, oldestUse = h, use
 		}
-		if seen++; seen == evictionSample {
+		seen++
+		if seen == evictionSample {
 			break
 		}
 	}

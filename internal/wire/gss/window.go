@@ -22,12 +22,14 @@ func (w *window) admit(seq uint32) bool {
 		return false
 	}
 	if seq >= w.end+windowSize {
-		w.end, w.seen = seq, [len(w.seen)]uint64{}
+		w.end = seq
+		w.seen = [len(w.seen)]uint64{}
 	}
 	for ; w.end <= seq; w.end++ {
 		w.seen[w.end%windowSize/64] &^= 1 << (w.end % 64)
 	}
-	word, bit := &w.seen[seq%windowSize/64], uint64(1)<<(seq%64)
+	word := &w.seen[seq%windowSize/64]
+	bit := uint64(1) << (seq % 64)
 	fresh := *word&bit == 0
 	*word |= bit
 	return fresh

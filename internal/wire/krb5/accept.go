@@ -78,7 +78,8 @@ func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
 	if err := k.decrypt(&req); err != nil {
 		return nil, err
 	}
-	ticket, auth := &req.Ticket.DecryptedEncPart, &req.Authenticator
+	ticket := &req.Ticket.DecryptedEncPart
+	auth := &req.Authenticator
 	s := &Session{
 		Client: principalName(ticket.CName, ticket.CRealm), Realm: req.Ticket.Realm, Expires: ticket.EndTime.Add(MaxSkew),
 		Ahead: auth.CTime.Sub(now), Authenticator: sha256.Sum256(req.EncryptedAuthenticator.Cipher),
@@ -99,7 +100,8 @@ func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
 	case len(ticket.Transited.Contents) > 0 && ticket.Flags.At(flags.TransitedPolicyChecked) == 0:
 		return nil, fmt.Errorf("%w: the KDC has not checked the realms that vouch for %s", ErrDefective, s.Client)
 	}
-	key, seq := ticket.Key, uint32(auth.SeqNumber)
+	key := ticket.Key
+	seq := uint32(auth.SeqNumber)
 	if len(auth.SubKey.KeyValue) > 0 {
 		key = auth.SubKey
 	}

@@ -124,7 +124,8 @@ func NewContext(role Role, keyType int32, key []byte, seq uint64) (*Context, err
 	for sender, d := range map[Role]*direction{role: &c.own, role ^ Acceptor: &c.peer} {
 		var seal, sign uint32 = keyusage.GSSAPI_INITIATOR_SEAL, keyusage.GSSAPI_INITIATOR_SIGN
 		if sender == Acceptor {
-			seal, sign = keyusage.GSSAPI_ACCEPTOR_SEAL, keyusage.GSSAPI_ACCEPTOR_SIGN
+			seal = keyusage.GSSAPI_ACCEPTOR_SEAL
+			sign = keyusage.GSSAPI_ACCEPTOR_SIGN
 		}
 		d.checksum.init(t.hash, derive(sign, 0x99))
 		d.integrity.init(t.hash, derive(seal, 0x55))
@@ -170,7 +171,8 @@ var zeroIV [aes.BlockSize]byte
 // confidentiality.
 func (c *Context) Seal(token []byte) {
 	end := len(token) - c.macBytes
-	body, sum := token[headerBytes:end], token[end:]
+	body := token[headerBytes:end]
+	sum := token[end:]
 	binary.BigEndian.PutUint64(token, wrapID<<48|uint64(c.role|flagSealed)<<40|0xff<<32)
 	binary.BigEndian.PutUint64(token[8:], c.seq.Add(1)-1)
 	_, _ = rand.Read(body[:aes.BlockSize]) // never fails
@@ -190,13 +192,16 @@ func (c *Context) Unseal(token []byte) (n int, err error) {
 	if len(token) < c.SealedBytes(0) || !c.fromPeer(token, wrapID, flagSealed) {
 		return 0, ErrBadToken
 	}
-	header, rest := token[:headerBytes], token[headerBytes:]
+	header := token[:headerBytes]
+	rest := token[headerBytes:]
 	filler, rotation := int(binary.BigEndian.Uint16(header[4:])), int(binary.BigEndian.Uint16(header[6:]))%len(rest)
-	if header[6], header[7] = 0, 0; rotation > 0 { // Windows moves the trailer to the front
+	header[6], header[7] = 0, 0
+	if rotation > 0 { // Windows moves the trailer to the front
 		front := slices.Clone(rest[:rotation])
 		copy(rest[copy(rest, rest[rotation:]):], front)
 	}
-	body, sum := rest[:len(rest)-c.macBytes], rest[len(rest)-c.macBytes:]
+	body := rest[:len(rest)-c.macBytes]
+	sum := rest[len(rest)-c.macBytes:]
 	if c.macOfCiphertext && !c.peer.integrity.matches(sum, zeroIV[:], body) {
 		return 0, ErrBadToken
 	}

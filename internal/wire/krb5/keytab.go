@@ -47,7 +47,8 @@ func ParseKeytab(b []byte) (*Keytab, error) {
 	if guarded(func() error { return all.Unmarshal(b) }) != nil { // its errors quote the keys
 		return nil, errors.New("the file is not a keytab: create one with `ktadd -k FILE nfs/HOST` in kadmin")
 	}
-	usable, others := keytab.New(), []string(nil)
+	usable := keytab.New()
+	others := []string(nil)
 	for _, e := range all.Entries {
 		name := e.Principal.Components
 		if len(name) != 2 || !strings.EqualFold(name[0], Service) {
@@ -95,7 +96,8 @@ func (k *Keytab) Keys() []Key {
 // Succeeding returns k and, for each of its principals, the version in old that precedes those in
 // k. Clients keep their tickets for that version until the tickets expire.
 func (k *Keytab) Succeeding(old *Keytab) *Keytab {
-	oldest, newest := map[string]uint32{}, map[string]uint32{}
+	oldest := map[string]uint32{}
+	newest := map[string]uint32{}
 	for _, key := range k.Keys() {
 		oldest[key.Principal()] = key.Version
 	}

@@ -37,10 +37,12 @@ func must[T any](v T, err error) T {
 func TestTokens(t *testing.T) {
 	for enctype, size := range keyBytes {
 		key := types.EncryptionKey{KeyType: enctype, KeyValue: bytes.Repeat([]byte{7}, size)}
-		c, library := must(krb5.NewContext(krb5.Acceptor, enctype, key.KeyValue, 5)), must(crypto.GetEtype(enctype))
+		c := must(krb5.NewContext(krb5.Acceptor, enctype, key.KeyValue, 5))
+		library := must(crypto.GetEtype(enctype))
 		for n := range 35 {
 			message := []byte(strings.Repeat("message", 5)[:n])
-			mic, parsed := make([]byte, c.MICBytes()), gssapi.MICToken{}
+			mic := make([]byte, c.MICBytes())
+			parsed := gssapi.MICToken{}
 			c.PutMIC(mic, message)
 			err := parsed.Unmarshal(mic, true)
 			parsed.Payload = message
@@ -98,7 +100,7 @@ func TestEstablish(t *testing.T) {
 		token, client := tt.kdc.Token(tt.request)
 		s, err := keytab.Establish(token, time.Now())
 		if tt.kind != nil {
-			if !strings.Contains(fmt.Sprint(err), tt.want) || !errors.Is(err, tt.kind) && fmt.Sprintf("%T", err) != "*krb5.SkewError" {
+			if !strings.Contains(fmt.Sprint(err), tt.want) || (!errors.Is(err, tt.kind) && fmt.Sprintf("%T", err) != "*krb5.SkewError") {
 				t.Errorf("%+v: %v, want %q", tt.request, err, tt.want)
 			}
 			continue
@@ -107,7 +109,8 @@ func TestEstablish(t *testing.T) {
 			t.Fatalf("%+v: %+v, %v", tt.request, s, err)
 		}
 		mic := make([]byte, s.MICBytes())
-		if s.PutMIC(mic, nil); client.VerifyMIC(mic, nil) != nil {
+		s.PutMIC(mic, nil)
+		if client.VerifyMIC(mic, nil) != nil {
 			t.Errorf("%+v: the two ends have different keys", tt.request)
 		}
 		if tt.request.Mutual {

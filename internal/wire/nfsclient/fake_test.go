@@ -170,7 +170,8 @@ func (s *fakeServer) sequence(d *xdr.Decoder, e *xdr.Encoder, f fault) (slot *fa
 	case f == delaySeq:
 		status = nfsstatus.ErrDelay
 	case seq == slot.seq+1:
-		slot.seq, slot.reply = seq, nil
+		slot.seq = seq
+		slot.reply = nil
 	case seq != slot.seq:
 		s.misorders++
 		status = nfsstatus.ErrSeqMisordered
@@ -287,7 +288,8 @@ func mountFake(t *testing.T, s *fakeServer, version string, f func(n int) fault)
 		}
 	})
 	s.mu.Lock()
-	s.requests, s.fault = 0, f
+	s.requests = 0
+	s.fault = f
 	s.mu.Unlock()
 	return c
 }

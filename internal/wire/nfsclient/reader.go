@@ -99,7 +99,9 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 		var mountd string
 		if mountd, err = findMountd(ctx, &cfg); err == nil {
 			v := &V3{transport: newTransport(ctx, cfg, cfg.Address), mountd: newTransport(ctx, cfg, mountd), slots: make(chan struct{}, cfg.Slots)}
-			s.V3, s.Versions, closers = &reader3{V3: v}, []string{"3"}, append(closers, v.close, v.mountd.close)
+			s.V3 = &reader3{V3: v}
+			s.Versions = []string{"3"}
+			closers = append(closers, v.close, v.mountd.close)
 			const dump = 2
 			res, _, _ := callAlone(ctx, &cfg, mountd, rpc.ProgMount, mountVersion, dump, nil)
 			s.Mounts = slices.DeleteFunc(decodeMounts(xdr.NewDecoder(res)), func(a netip.Addr) bool { return a == s.Source })
@@ -112,7 +114,9 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 		v, err4 := mountV4(ctx, t, minor)
 		if err4 == nil {
 			v.attrs = attrsCopy
-			s.V4, s.Scope, s.Lease = &reader4{V4: v}, v.session.scope, v.lease
+			s.V4 = &reader4{V4: v}
+			s.Scope = v.session.scope
+			s.Lease = v.lease
 			s.Versions = slices.Insert(s.Versions, 0, fmt.Sprint("4.", minor))
 			closers = append(closers, func() {
 				ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
@@ -121,7 +125,8 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 			})
 			return s, nil
 		}
-		if t.close(); !isRefusal(err4) {
+		t.close()
+		if !isRefusal(err4) {
 			s.Close()
 			return nil, fmt.Errorf("NFSv4.%d: %w", minor, errors.Join(err4, err))
 		}
@@ -129,7 +134,8 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 			refusal = fmt.Errorf("NFSv4.%d: %w", minor, err4)
 		}
 	}
-	if s.Refusal4 = refusal; s.V3 == nil {
+	s.Refusal4 = refusal
+	if s.V3 == nil {
 		return nil, errors.Join(refusal, err)
 	}
 	return s, nil
@@ -229,7 +235,7 @@ func (v *reader3) List(ctx context.Context, dir Handle, fn func(DirEntry) error)
 // isUnsupported reports whether the server does not know a procedure or an operation.
 func isUnsupported(err error) bool {
 	reply, rejected := errors.AsType[*rpc.ReplyError](err)
-	return rejected && !reply.Denied && slices.Contains([]rpc.AcceptStat{rpc.ProgUnavail, rpc.ProgMismatch, rpc.ProcUnavail}, reply.Stat) ||
+	return (rejected && !reply.Denied && slices.Contains([]rpc.AcceptStat{rpc.ProgUnavail, rpc.ProgMismatch, rpc.ProcUnavail}, reply.Stat)) ||
 		errors.Is(err, nfsstatus.ErrNotSupp) || errors.Is(err, nfsstatus.ErrOpIllegal)
 }
 
@@ -345,7 +351,8 @@ func (v *reader4) Extras(ctx context.Context, h Handle, xattrs bool) (x Extras, 
 	for first := true; err == nil && (first || more); first = false {
 		err = v.session.do(ctx, request{build: func(c *compound) {
 			c.putFH(h)
-			if c.getAttr(mask); more {
+			c.getAttr(mask)
+			if more {
 				c.op(opListXattrs)
 				c.Uint64(cookie)
 				c.Uint32(xattrListBytes)
@@ -355,7 +362,8 @@ func (v *reader4) Extras(ctx context.Context, h Handle, xattrs bool) (x Extras, 
 			got := decodeBitmap(r.Decoder)
 			values := xdr.NewDecoder(r.Opaque(1 << 20))
 			if len(got) > 0 && got[0] == 1<<attrACL {
-				if x.ACEs = decodeACEs(values); values.Err() != nil {
+				x.ACEs = decodeACEs(values)
+				if values.Err() != nil {
 					r.Fail(values.Err())
 				}
 				x.HasACL = x.ACEs != nil
@@ -363,15 +371,18 @@ func (v *reader4) Extras(ctx context.Context, h Handle, xattrs bool) (x Extras, 
 			if !more {
 				return
 			}
-			if r.expect(opListXattrs); r.Err() == nil {
-				cookie, x.HasXattrs = r.Uint64(), true
+			r.expect(opListXattrs)
+			if r.Err() == nil {
+				cookie = r.Uint64()
+				x.HasXattrs = true
 				count := r.Count(xattrListBytes, 4)
 				for range count {
 					names = append(names, r.String(maxOpaqueLimit))
 				}
 				more = !r.Bool()
 				if more && (count == 0 || len(names) > xattrListBytes) {
-					x.XattrsLost, more = true, false
+					x.XattrsLost = true
+					more = false
 				}
 			}
 		}})
@@ -392,7 +403,8 @@ func (v *reader4) Extras(ctx context.Context, h Handle, xattrs bool) (x Extras, 
 	}
 	x.XattrsLost = x.XattrsLost || size > maxXattrsBytes
 	if failed, ok := errors.AsType[*Error](err); ok && (failed.Op == opNames[opListXattrs] || failed.Op == opNames[opGetXattr]) {
-		x.XattrsLost, err = !isUnsupported(err), nil
+		x.XattrsLost = !isUnsupported(err)
+		err = nil
 	}
 	return x, err
 }

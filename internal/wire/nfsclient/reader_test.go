@@ -9,7 +9,8 @@ func TestEndlessListing(t *testing.T) {
 	for _, tt := range []struct{ lead, cycle uint64 }{{0, 1}, {1, 1}, {0, 7}, {100, 33}} {
 		pages := uint64(0)
 		err := listAll(func(DirEntry) error { return nil }, func(cookie uint64) ([]DirEntry, bool, error) {
-			if pages, cookie = pages+1, cookie+1; cookie == tt.lead+tt.cycle {
+			pages, cookie = pages+1, cookie+1
+			if cookie == tt.lead+tt.cycle {
 				cookie = tt.lead
 			}
 			return []DirEntry{{Name: ".", Cookie: cookie}}, false, nil

@@ -61,7 +61,8 @@ func mountV4(ctx context.Context, t *transport, minor uint32) (*V4, error) {
 	v.readSize = ioSize(t.cfg.IOBytes, ch.maxReplyBytes, limits.maxRead)
 	v.writeSize = ioSize(t.cfg.IOBytes, ch.maxRequestBytes, limits.maxWrite)
 	renewing, stop := context.WithCancel(context.WithoutCancel(ctx))
-	v.stop, v.lease = stop, time.Duration(max(limits.leaseSeconds, 1))*time.Second
+	v.stop = stop
+	v.lease = time.Duration(max(limits.leaseSeconds, 1)) * time.Second
 	v.renewing.Go(func() { s.renew(renewing, v.lease) })
 	return v, nil
 }
@@ -232,7 +233,8 @@ func (v *V4) readDirOnce(ctx context.Context, dir Handle, mask bitmap, cookie ui
 		c.Uint32(size)
 		mask.encode(c.Encoder)
 	}, parse: func(r *results) {
-		if r.expect(opPutFH, opReadDir); r.Err() == nil { // a retry needs the former verifier
+		r.expect(opPutFH, opReadDir)
+		if r.Err() == nil { // a retry needs the former verifier
 			copy(verifier[:], r.Fixed(verifierBytes))
 		}
 		batch, eof = decodeEntries(r.Decoder)

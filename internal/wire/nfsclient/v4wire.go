@@ -130,7 +130,8 @@ func (r *results) expect(ops ...uint32) {
 		} else if r.left == 0 {
 			r.Fail(fmt.Errorf("it ends before %s", opNames[n]))
 		}
-		got, status := r.Uint32(), nfsstatus.Status(r.Uint32())
+		got := r.Uint32()
+		status := nfsstatus.Status(r.Uint32())
 		r.left--
 		r.index++
 		if got != n && status != nfsstatus.ErrOpIllegal {

@@ -36,9 +36,13 @@ const (
 // Probe enables a keepalive probe every second if on is true, and restores the settings of Tune
 // otherwise. Replies to the probes reset Silence.
 func (c *Conn) Probe(on bool) {
-	idle, interval, count := keepAliveIdle, keepAliveInterval, keepAliveCount
+	idle := keepAliveIdle
+	interval := keepAliveInterval
+	count := keepAliveCount
 	if on {
-		idle, interval, count = quickProbeInterval, quickProbeInterval, quickProbeCount
+		idle = quickProbeInterval
+		interval = quickProbeInterval
+		count = quickProbeCount
 	}
 	c.control(func(fd int) error {
 		for _, o := range []struct{ name, value int }{{unix.TCP_KEEPCNT, count}, {unix.TCP_KEEPINTVL, int(interval.Seconds())}, {tcpKeepIdle, int(idle.Seconds())}} {

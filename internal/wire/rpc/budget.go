@@ -36,7 +36,8 @@ func (s *shared) allowPeerLog() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if now := time.Now(); now.Sub(b.since) > warnInterval {
-		b.since, b.lines = now, 0
+		b.since = now
+		b.lines = 0
 	}
 	b.lines++
 	return b.lines <= maxPeerLogs

@@ -83,7 +83,7 @@ type Auth struct {
 }
 
 // HasUser reports whether the IDs are those of a user. Otherwise the caller is anonymous.
-func (a *Auth) HasUser() bool { return a.Flavor == AuthSys || a.Principal != "" && a.UID != NoID }
+func (a *Auth) HasUser() bool { return a.Flavor == AuthSys || (a.Principal != "" && a.UID != NoID) }
 
 // Caller returns two numbers that tell callers apart, for recognizing retries. They do not depend
 // on the mapping of a principal, which may differ on the node that gets the retry.
@@ -163,7 +163,8 @@ func ParseCall(record []byte, c *Call) error {
 	c.Auth = Auth{Flavor: flavor}
 	switch flavor {
 	case AuthNone:
-		c.Auth.UID, c.Auth.GID = 65534, 65534
+		c.Auth.UID = 65534
+		c.Auth.GID = 65534
 	case AuthSys:
 		if err := parseSys(body, &c.Auth); err != nil {
 			return &RejectError{XID: c.XID, AuthStat: AuthBadCred}

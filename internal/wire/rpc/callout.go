@@ -185,13 +185,15 @@ func (p *PendingCall) Forget() {
 // afterward. If ConnConfig.Free is nil, Free does nothing.
 func (p *PendingCall) Free() {
 	if buf := p.buf; buf != nil && p.conn.cfg.Free != nil {
-		p.buf, p.results = nil, nil
+		p.buf = nil
+		p.results = nil
 		p.conn.cfg.Free(buf)
 	}
 }
 
 func (p *PendingCall) finish(buf []byte, err error) {
-	p.buf, p.err = buf, err
+	p.buf = buf
+	p.err = err
 	if err == nil {
 		_, p.results, p.err = ParseReply(buf[p.conn.cfg.Headroom:])
 	}

@@ -86,7 +86,8 @@ func (s *Server) register(c *Conn) (_ Limit, replaced *Conn, ok bool) {
 	s.hosts[addr] = h
 	h.conns[c] = struct{}{}
 	s.conns[c] = struct{}{}
-	c.host, c.unauthorized = h, unauthorized
+	c.host = h
+	c.unauthorized = unauthorized
 	if unauthorized {
 		s.unauthorizedConns++
 	}

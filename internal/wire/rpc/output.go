@@ -136,8 +136,9 @@ func (o *output) send(r outRecord) error {
 		r.drop()
 		return err
 	}
-	greedy, full := o.conn.addOutput(n), o.conn.shared.addOutput(n)
-	tooSlow := greedy || full && o.replies > o.conn.cfg.MaxQueued
+	greedy := o.conn.addOutput(n)
+	full := o.conn.shared.addOutput(n)
+	tooSlow := greedy || (full && o.replies > o.conn.cfg.MaxQueued)
 	o.queue = append(o.queue, r)
 	o.queuedBytes += n
 	if !r.call {
@@ -213,7 +214,8 @@ func (o *output) next() bool {
 
 // takeLocked moves records from the queue to batch. The previous batch must be finished.
 func (o *output) takeLocked() {
-	o.batchSize, o.batchReplies = 0, 0
+	o.batchSize = 0
+	o.batchReplies = 0
 	n := 0
 	for n < min(len(o.queue), maxBatch) {
 		r := &o.queue[n]

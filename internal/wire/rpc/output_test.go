@@ -140,13 +140,15 @@ func TestSendOrder(t *testing.T) {
 			var peer *Conn
 			peer = NewConn(b, ConnConfig{Log: quiet(), Handler: HandlerFunc(func(_ *Conn, rec Record) {
 				m := rec.Bytes()
-				s, i := binary.BigEndian.Uint32(m), binary.BigEndian.Uint32(m[8:])
+				s := binary.BigEndian.Uint32(m)
+				i := binary.BigEndian.Uint32(m[8:])
 				if i != next[s] || len(m) != 16+int(i%7)*3000 {
 					t.Errorf("sender %d: record %d of %d bytes, want number %d", s, i, len(m), next[s])
 				}
 				next[s]++
 				rec.Done()
-				if n++; n == senders*each {
+				n++
+				if n == senders*each {
 					peer.Close()
 				}
 			})})

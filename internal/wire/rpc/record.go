@@ -133,7 +133,8 @@ func (r *recordReader) mark(first bool) (size int, last bool, err error) {
 	if m == proxyHeader1 || m == proxyHeader2 {
 		return 0, false, fmt.Errorf("%w: received a load balancer's PROXY header from an untrusted peer: to trust the peer, list it under `balancers`", ErrBadMark)
 	}
-	size, last = int(m&^lastFragment), m&lastFragment != 0
+	size = int(m &^ lastFragment)
+	last = m&lastFragment != 0
 	if size == 0 {
 		// An empty record is not a message, and empty fragments would let a peer keep us busy with
 		// a record that never grows.

@@ -12,7 +12,8 @@ import (
 func TestReadBufferGrows(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer ours.Close()
-	small, large := callRecord(1, nil), callRecord(2, bytes.Repeat([]byte("data"), 5000))
+	small := callRecord(1, nil)
+	large := callRecord(2, bytes.Repeat([]byte("data"), 5000))
 	go func() {
 		_, _ = theirs.Write(fragments(small, len(small)))
 		_, _ = theirs.Write(slices.Concat(fragments(large, len(large)), fragments(small, len(small))))

@@ -88,7 +88,8 @@ func NewServer(cfg ServerConfig) *Server {
 	s.gate = NewGate("RPC clients", cfg.MaxConns+extraConns, cfg.Log)
 	// The budget must be large enough for one record, or a connection could wait forever.
 	s.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
-	s.shared.authorized, s.shared.prepare = cfg.Authorized, cfg.Prepare
+	s.shared.authorized = cfg.Authorized
+	s.shared.prepare = cfg.Prepare
 	s.shared.maxOutput = int64(cfg.MaxOutputBytes)
 	return s
 }

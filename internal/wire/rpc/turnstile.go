@@ -37,7 +37,8 @@ const (
 func (t *turnstile) pass() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.passed++; t.passed%turnstileGroup == 0 {
+	t.passed++
+	if t.passed%turnstileGroup == 0 {
 		runtime.Gosched() // let the admitted goroutines run
 		time.Sleep(turnstileGap)
 	}

@@ -37,7 +37,11 @@ type Decoder struct {
 func NewDecoder(buf []byte) *Decoder { return &Decoder{buf: buf} }
 
 // Reset makes d read buf from its start, with no error.
-func (d *Decoder) Reset(buf []byte) { d.buf, d.off, d.err = buf, 0, nil }
+func (d *Decoder) Reset(buf []byte) {
+	d.buf = buf
+	d.off = 0
+	d.err = nil
+}
 
 // Err returns the first error encountered, or nil.
 func (d *Decoder) Err() error { return d.err }

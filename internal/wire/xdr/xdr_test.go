@@ -95,7 +95,8 @@ func TestOpaqueAliases(t *testing.T) {
 	if p[0] != 77 {
 		t.Error("the payload is a copy")
 	}
-	if _ = append(p, 5); in[8] != 9 {
+	_ = append(p, 5)
+	if in[8] != 9 {
 		t.Error("an append to the payload reached the bytes behind it")
 	}
 }

@@ -30,7 +30,8 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	o, storage := bench.Options{Log: os.Stderr}, bench.StorageOptions{Log: os.Stderr}
+	o := bench.Options{Log: os.Stderr}
+	storage := bench.StorageOptions{Log: os.Stderr}
 	allProfiles, allServers, allWorkloads := bench.Names()
 	profiles := flag.String("profiles", strings.Join(allProfiles, ","), "`list` of profiles: stretched for rates, nvme for CPU time")
 	flag.Func("servers", "`list` of servers, in place of the profile's: "+strings.Join(allServers, ", "), func(list string) error {
@@ -59,7 +60,9 @@ func run(ctx context.Context) error {
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q; -help lists the flags", flag.Arg(0))
 	}
-	if storage.Holdfast, storage.Against = o.Holdfast, o.Against; storage.FileSystem != "" {
+	storage.Holdfast = o.Holdfast
+	storage.Against = o.Against
+	if storage.FileSystem != "" {
 		return bench.Storage(ctx, storage, os.Stdout)
 	}
 	if *failover {

@@ -36,7 +36,8 @@ var le = binary.LittleEndian
 // unmounted. A loop device on the file turns each flush into an fsync.
 func (d *Disk) ServeFile(fd int) error {
 	bePunctual()
-	in, out := make([]byte, fuseMaxWrite+4096), make([]byte, fuseOutHeader+fuseMaxWrite)
+	in := make([]byte, fuseMaxWrite+4096)
+	out := make([]byte, fuseOutHeader+fuseMaxWrite)
 	for {
 		n, err := unix.Read(fd, in)
 		switch {

@@ -65,7 +65,8 @@ func (l *Line) run(delay time.Duration) error {
 			if _, err := unix.Write(l.tap, queue[0].data); err != nil {
 				return fmt.Errorf("send a delayed frame: %w", err)
 			}
-			free, queue = append(free, queue[0].data[:maxFrame]), queue[1:]
+			free = append(free, queue[0].data[:maxFrame])
+			queue = queue[1:]
 		}
 		var timeout *unix.Timespec
 		if len(queue) > 0 {
@@ -85,7 +86,8 @@ func (l *Line) run(delay time.Duration) error {
 			return fmt.Errorf("receive a frame: %w", err)
 		}
 		queue = append(queue, frame{buffer[:n], time.Now().Add(delay)})
-		if free = free[:len(free)-1]; len(free) == 0 {
+		free = free[:len(free)-1]
+		if len(free) == 0 {
 			free = append(free, make([]byte, maxFrame))
 		}
 	}

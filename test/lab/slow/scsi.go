@@ -19,8 +19,11 @@ const (
 // A write with FUA costs no more than any other, which is the best case for a file system.
 func (d *Disk) command(buffers [][]byte) (stored uint32) {
 	be := binary.BigEndian
-	cdb, response, data := buffers[0][19:], buffers[1], buffers[2:]
-	offset, ok := uint64(be.Uint32(cdb[2:]))*sectorBytes, true
+	cdb := buffers[0][19:]
+	response := buffers[1]
+	data := buffers[2:]
+	offset := uint64(be.Uint32(cdb[2:])) * sectorBytes
+	ok := true
 	answer := func(b []byte) {
 		clear(data[0])
 		copy(data[0], b)
@@ -40,7 +43,8 @@ func (d *Disk) command(buffers [][]byte) (stored uint32) {
 	case scsiRead10:
 		ok = d.do(read, offset, data...)
 	case scsiWrite10:
-		response, data = buffers[len(buffers)-1], nil
+		response = buffers[len(buffers)-1]
+		data = nil
 		ok = d.do(write, offset, buffers[1:len(buffers)-1]...)
 	case scsiSynchronizeCache:
 		d.do(flush, 0)

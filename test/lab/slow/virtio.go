@@ -148,7 +148,8 @@ func (v *virtio) control(socket int) (err error) {
 			return fmt.Errorf("the guest has %d memory regions instead of one", regions)
 		}
 		v.base = le.Uint64(body[8:])
-		size, offset := le.Uint64(body[16:]), le.Uint64(body[32:])
+		size := le.Uint64(body[16:])
+		offset := le.Uint64(body[32:])
 		v.memory, err = unix.Mmap(v.fds[len(v.fds)-1], int64(offset), int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	case setVringNum:
 		v.size = uint16(le.Uint32(body[4:]))
@@ -211,7 +212,8 @@ func (v *virtio) chain(index uint16) [][]byte {
 			table, index = buffer, 0
 			continue
 		}
-		if v.buffers = append(v.buffers, buffer); flags&descNext == 0 {
+		v.buffers = append(v.buffers, buffer)
+		if flags&descNext == 0 {
 			return v.buffers
 		}
 		index = le.Uint16(desc[14:])

@@ -103,7 +103,8 @@ func (s *FileStep) run() (o FileOutcome, err error) {
 	case "space":
 		var st unix.Statfs_t
 		err = unix.Statfs(s.Path, &st)
-		o.Total, o.Free = int64(st.Blocks)*st.Bsize, int64(st.Bavail)*st.Bsize
+		o.Total = int64(st.Blocks) * st.Bsize
+		o.Free = int64(st.Bavail) * st.Bsize
 	default:
 		return o, fmt.Errorf("no file step %q", s.Do)
 	}

@@ -85,12 +85,14 @@ func (x *fsx) step() error {
 	pick := x.rnd.IntN(total)
 	op := fsxOps[0]
 	for _, op = range fsxOps {
-		if pick -= op.weight; pick < 0 {
+		pick -= op.weight
+		if pick < 0 {
 			break
 		}
 	}
 	// Half of the ranges start or end at a page boundary, where bugs are likely.
-	off, length := x.rnd.IntN(fsxMaxSize), 1+x.rnd.IntN(fsxMaxRange)
+	off := x.rnd.IntN(fsxMaxSize)
+	length := 1 + x.rnd.IntN(fsxMaxRange)
 	if x.rnd.IntN(3) > 0 {
 		off = x.rnd.IntN(len(x.model) + 1)
 	}
@@ -101,7 +103,7 @@ func (x *fsx) step() error {
 		length = (length + 4095) &^ 4095
 	}
 	length = min(length, fsxMaxSize-off)
-	if op.sparse && !x.sparse || length == 0 {
+	if (op.sparse && !x.sparse) || length == 0 {
 		return nil
 	}
 	x.ops++
@@ -188,7 +190,8 @@ func (x *fsx) sync() error {
 	if err := x.f.Sync(); err != nil {
 		return fmt.Errorf("fsync: %w", err)
 	}
-	x.unsynced, x.resized = [fsxMaxSize]bool{}, false
+	x.unsynced = [fsxMaxSize]bool{}
+	x.resized = false
 	return nil
 }
 
@@ -262,7 +265,7 @@ func (x *fsx) adopt() error {
 	if err != nil {
 		return err
 	}
-	if len(got) != len(x.model) && !x.resized || len(got) > len(x.model) {
+	if (len(got) != len(x.model) && !x.resized) || len(got) > len(x.model) {
 		return fmt.Errorf("has %d bytes, want %d", len(got), len(x.model))
 	}
 	for i, b := range got {
@@ -271,7 +274,8 @@ func (x *fsx) adopt() error {
 		}
 	}
 	x.model = got
-	x.unsynced, x.resized = [fsxMaxSize]bool{}, false
+	x.unsynced = [fsxMaxSize]bool{}
+	x.resized = false
 	return nil
 }
 
@@ -350,7 +354,7 @@ func (x *fsx) copy(off, length int) error {
 	from, to := x.within(off, length)
 	dest := x.rnd.IntN(fsxMaxSize)
 	n := min(to-from, fsxMaxSize-dest)
-	if n <= 0 || dest < from+n && from < dest+n {
+	if n <= 0 || (dest < from+n && from < dest+n) {
 		return nil
 	}
 	data := append([]byte(nil), x.model[from:from+n]...)

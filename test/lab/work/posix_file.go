@@ -286,7 +286,8 @@ func checkUnlinkOpen(s *scene) error {
 }
 
 func checkRenameOverOpen(s *scene) error {
-	oldData, newData := pattern(11, 50000), pattern(12, 60000)
+	oldData := pattern(11, 50000)
+	newData := pattern(12, 60000)
 	if err := os.WriteFile(s.path("target"), oldData, 0o644); err != nil {
 		return err
 	}

@@ -211,7 +211,8 @@ func checkTimesPermission(s *scene) error {
 			return unix.UtimesNanoAt(unix.AT_FDCWD, name, []unix.Timespec{t, t}, unix.AT_SYMLINK_NOFOLLOW)
 		}
 	}
-	now, then := set(unix.Timespec{Nsec: unix.UTIME_NOW}), set(unix.Timespec{Sec: 1_000_000_000})
+	now := set(unix.Timespec{Nsec: unix.UTIME_NOW})
+	then := set(unix.Timespec{Sec: 1_000_000_000})
 	return steps(
 		asAnn(func() error { return touch(name, 0o666) }),
 		asAnn(then), asAnn(now),

@@ -39,7 +39,8 @@ func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
 		return "", err
 	}
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-euc", a.Script)
-	cmd.Dir, cmd.Env = "/", hostEnv
+	cmd.Dir = "/"
+	cmd.Env = hostEnv
 	cmd.SysProcAttr = &syscall.SysProcAttr{Chroot: HostDir}
 	// Use a file, because services started by the script would keep a pipe open.
 	out, err := os.CreateTemp("", "shell")
@@ -48,7 +49,8 @@ func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
 	}
 	defer os.Remove(out.Name())
 	defer out.Close()
-	cmd.Stdout, cmd.Stderr = out, out
+	cmd.Stdout = out
+	cmd.Stderr = out
 	err = cmd.Run()
 	text, readErr := os.ReadFile(out.Name())
 	if err == nil {

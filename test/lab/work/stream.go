@@ -94,14 +94,16 @@ func eachStreamer(a StreamArgs, f func(*streamer) error) error {
 
 // place returns where operation i leaves its data, and sets s.data to that data.
 func (s *streamer) place(i int) (path string, offset int64) {
-	name, stamp := fmt.Sprint(s.Kind, s.worker), uint64(s.worker)<<32|uint64(i)
+	name := fmt.Sprint(s.Kind, s.worker)
+	stamp := uint64(s.worker)<<32 | uint64(i)
 	switch s.Kind {
 	case StreamCreate:
 		name = fmt.Sprintf("%s-%d", name, i)
 	case StreamMail, StreamSpool:
 		name = fmt.Sprintf("new/%d-%s-%d", s.Series, name, i)
 	case StreamImage, StreamRead, StreamMixed: // multiplying by a prime permutes the blocks
-		name, offset = "image", int64(i*len(s.Dirs)+s.worker)*2654435761%(ImageBytes>>12)<<12
+		name = "image"
+		offset = int64(i*len(s.Dirs)+s.worker) * 2654435761 % (ImageBytes >> 12) << 12
 		stamp = 0 // another worker may write the same block later
 	default:
 		offset = int64(i * len(s.data))
@@ -120,7 +122,8 @@ var openFlags = map[StreamKind]int{
 }
 
 func stream(ctx context.Context, a StreamArgs, _ func(any)) (StreamResult, error) {
-	counts, took := make([]int, len(a.Dirs)), make([][]time.Duration, len(a.Dirs))
+	counts := make([]int, len(a.Dirs))
+	took := make([][]time.Duration, len(a.Dirs))
 	end := time.Now().Add(a.Duration)
 	err := eachStreamer(a, func(s *streamer) error {
 		var f *os.File
@@ -133,7 +136,7 @@ func stream(ctx context.Context, a StreamArgs, _ func(any)) (StreamResult, error
 		}
 		for i := &counts[s.worker]; err == nil; *i++ {
 			began := time.Now()
-			if a.Counts == nil && began.After(end) || a.Counts != nil && *i == a.Counts[s.worker] {
+			if (a.Counts == nil && began.After(end)) || (a.Counts != nil && *i == a.Counts[s.worker]) {
 				break
 			}
 			switch path, offset := s.place(*i); a.Kind {

@@ -195,7 +195,8 @@ func (f *World) spec(name string) config.GroupSpec {
 	g.Resources = []config.GroupResource{{Systemd: fmt.Sprintf("%s%d.service", name, f.rand.IntN(2))}}
 	g.HoldTime = config.Duration([]time.Duration{0, config.MinHoldTime, 25 * time.Second}[f.rand.IntN(3)])
 	if f.rand.IntN(2) == 0 {
-		g.Prefer, g.Failback = []string{"n1"}, config.Failback{Policy: config.FailbackAuto, After: config.Duration(5 * time.Second)}
+		g.Prefer = []string{"n1"}
+		g.Failback = config.Failback{Policy: config.FailbackAuto, After: config.Duration(5 * time.Second)}
 	}
 	return g
 }
@@ -203,7 +204,8 @@ func (f *World) spec(name string) config.GroupSpec {
 func (f *World) wall() time.Time { return time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).Add(f.now) }
 
 func (f *World) commit(cmd cluster.Command) {
-	cmd.Time, cmd.By = f.wall(), "sim"
+	cmd.Time = f.wall()
+	cmd.By = "sim"
 	entry, err := cmd.Encode()
 	if err != nil {
 		panic(err)
@@ -231,7 +233,8 @@ func (f *World) Run() error {
 	const faults, all = 4 * time.Minute, 20 * time.Minute
 	for ; f.now < all; f.now += step {
 		f.calm = f.now > faults
-		if f.make(); !f.calm {
+		f.make()
+		if !f.calm {
 			f.injectFault()
 		} else {
 			f.endMaintenance()
@@ -362,7 +365,8 @@ func (f *World) stopStrays(g *cluster.FailoverGroup) {
 
 func (f *World) endMaintenance() {
 	for _, g := range f.state.State().Failover {
-		if f.stopStrays(&g); g.Spec.Unmanaged {
+		f.stopStrays(&g)
+		if g.Spec.Unmanaged {
 			g.Spec.Unmanaged = false
 			f.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: g.Spec}})
 		}
@@ -395,9 +399,15 @@ func (f *World) suspend() {
 
 func (f *World) powerOff(m *machine, why string) {
 	f.note("machine %d %s", m.number, why)
-	m.off, m.boot = f.now+f.between(time.Second, 40*time.Second), m.boot+1
-	m.up, m.fences = m.off, nil
-	m.tenant, m.jobs, m.armed, m.paused, m.killed = new(failover.LeaseHolder), nil, false, 0, 0
+	m.off = f.now + f.between(time.Second, 40*time.Second)
+	m.boot = m.boot + 1
+	m.up = m.off
+	m.fences = nil
+	m.tenant = new(failover.LeaseHolder)
+	m.jobs = nil
+	m.armed = false
+	m.paused = 0
+	m.killed = 0
 	m.others = nil
 	clear(m.runs)
 	clear(m.bad)
@@ -412,7 +422,9 @@ func (f *World) powerOff(m *machine, why string) {
 func (f *World) kill(m *machine) {
 	f.note("the process on machine %d is killed", m.number)
 	m.others = nil
-	m.killed, m.paused, m.jobs = f.now+f.between(100*time.Millisecond, 5*time.Second), 0, nil
+	m.killed = f.now + f.between(100*time.Millisecond, 5*time.Second)
+	m.paused = 0
+	m.jobs = nil
 	file, err := m.tenant.Save()
 	if err != nil {
 		panic(err)
@@ -453,7 +465,9 @@ func (f *World) lead() {
 						f.commit(cmd)
 					}
 				}
-				f.pending, f.leader, f.lost = nil, i, 0
+				f.pending = nil
+				f.leader = i
+				f.lost = 0
 				began := f.now
 				if f.mutation == HastyLeader {
 					began -= time.Minute
@@ -638,7 +652,8 @@ func (f *World) executeFences(m *machine) {
 		if target := f.machines[o.Node-1]; works && target.off <= f.now {
 			f.powerOff(target, fmt.Sprintf("is turned off by machine %d", m.number))
 		}
-		o.report.Order, o.report.Done = o.Order, works || f.mutation == BlindFence
+		o.report.Order = o.Order
+		o.report.Done = works || f.mutation == BlindFence
 		if !works {
 			o.report.Problem = "no route to host"
 		}

@@ -65,7 +65,10 @@ func search[M any](m M, bound uint64, run Run[M]) (best uint64, found error) {
 	var least uint64
 	for seed := uint64(0); seed < bound; seed++ {
 		if cost, err := run(m, seed, least); err != nil && (found == nil || cost < least) {
-			best, least, found, bound = seed, cost, err, min(bound, seed+1+alternatives)
+			best = seed
+			least = cost
+			found = err
+			bound = min(bound, seed+1+alternatives)
 		}
 	}
 	return best, found

@@ -53,7 +53,9 @@ func Connect(ctx context.Context, options ...func(*config.LoadOptions) error) (*
 		config.WithLogger(logging.Nop{}),
 		config.WithRetryer(func() aws.Retryer {
 			return retry.NewStandard(func(o *retry.StandardOptions) {
-				o.MaxAttempts, o.MaxBackoff, o.RateLimiter = attempts, maxBackoff, ratelimit.None
+				o.MaxAttempts = attempts
+				o.MaxBackoff = maxBackoff
+				o.RateLimiter = ratelimit.None
 			})
 		}),
 	}, options)...)
@@ -65,7 +67,9 @@ func Connect(ctx context.Context, options ...func(*config.LoadOptions) error) (*
 	if err != nil {
 		return nil, fmt.Errorf("the instance metadata service does not respond; this must run on an EC2 instance: %w", err)
 	}
-	c.Instance, c.Zone, cfg.Region = self.InstanceID, self.AvailabilityZone, self.Region
+	c.Instance = self.InstanceID
+	c.Zone = self.AvailabilityZone
+	cfg.Region = self.Region
 	c.EC2, c.Route53 = ec2.NewFromConfig(cfg), route53.NewFromConfig(cfg)
 	c.AutoScaling, c.CloudWatch = autoscaling.NewFromConfig(cfg), cloudwatch.NewFromConfig(cfg)
 	return c, nil

@@ -87,7 +87,8 @@ func Policy(all []Permission) ([]byte, error) {
 		for _, g := range p.Grants {
 			at := slices.IndexFunc(statements, func(s statement) bool { return reflect.DeepEqual(Grant{s.Resource, s.Condition}, g) })
 			if at < 0 {
-				at, statements = len(statements), append(statements, statement{Effect: "Allow", Resource: g.Resource, Condition: g.Condition})
+				at = len(statements)
+				statements = append(statements, statement{Effect: "Allow", Resource: g.Resource, Condition: g.Condition})
 			}
 			statements[at].Action = slices.Compact(append(statements[at].Action, p.Action))
 		}

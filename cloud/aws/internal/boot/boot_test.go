@@ -45,7 +45,8 @@ func TestReporter(t *testing.T) {
 	amazontest.Restrict(t, c, needs)
 	var said []string
 	r := &reporter{client: amazontest.Connect(t, c, i), volume: "nfs", after: time.Minute, say: func(text string) { said = append(said, text) }}
-	now, down := time.Now(), health{"down", true}
+	now := time.Now()
+	down := health{"down", true}
 	for n, step := range []struct {
 		after    time.Duration
 		health   health
@@ -83,7 +84,8 @@ func TestAfterFailedStart(t *testing.T) {
 	c.Inject("*", awstest.Throttled(0))
 	_, throttled := client.Describe(t.Context(), client.Instance)
 	_, stalled := (&ebs.Claim{Client: client, Selector: ebs.Selector{ID: "vol-1"}, Say: func(string) {}}).Run(t.Context())
-	local, down := errors.New("no device"), health{"down", true}
+	local := errors.New("no device")
+	down := health{"down", true}
 	for _, tt := range []struct {
 		err  error
 		node health

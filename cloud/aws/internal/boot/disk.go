@@ -34,7 +34,8 @@ const (
 // run runs a program and returns its output. The error wraps an *exec.ExitError if it ran.
 func run(ctx context.Context, name string, args ...string) (string, error) {
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
-	if out = bytes.TrimSpace(out); err != nil {
+	out = bytes.TrimSpace(out)
+	if err != nil {
 		err = fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, out)
 	}
 	return string(out), err
@@ -161,7 +162,8 @@ func (s *Server) verify(v *ebs.Volume) error {
 		return amazon.Refuse("%s on %s is not a directory; remove it", dataName, v.ID())
 	}
 	// The mark is written before the node is created, so a node without it is some other server.
-	node, marked := exists(s.Mount, dataName, identityName), exists(s.Mount, dataName, markName)
+	node := exists(s.Mount, dataName, identityName)
+	marked := exists(s.Mount, dataName, markName)
 	empty := !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != "lost+found" && e.Name() != dataName })
 	switch {
 	case node && !marked:
@@ -256,7 +258,7 @@ func own(dir string) error {
 // top comes last, so that an interrupted change is repeated.
 func chownTree(dir string, uid, gid int) error {
 	var top syscall.Stat_t
-	if err := syscall.Lstat(dir, &top); err != nil || int(top.Uid) == uid && int(top.Gid) == gid {
+	if err := syscall.Lstat(dir, &top); err != nil || (int(top.Uid) == uid && int(top.Gid) == gid) {
 		return err
 	}
 	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {

@@ -42,11 +42,13 @@ type reporter struct {
 func (r *reporter) report(ctx context.Context, now time.Time, h health) {
 	if h != r.last {
 		r.say(cmp.Or(h.problem, "clients are served"))
-		r.last, r.reportedAt = h, time.Time{}
+		r.last = h
+		r.reportedAt = time.Time{}
 	}
 	switch {
 	case !h.replaceable:
-		r.failingSince, r.condemned = time.Time{}, false
+		r.failingSince = time.Time{}
+		r.condemned = false
 	case r.failingSince.IsZero():
 		r.failingSince = now
 	}
@@ -71,7 +73,8 @@ func (r *reporter) report(ctx context.Context, now time.Time, h health) {
 		InstanceId: &r.client.Instance, HealthStatus: new("Unhealthy"), ShouldRespectGracePeriod: new(false),
 	})
 	// An instance outside any Auto Scaling group gets a ValidationError.
-	if r.condemned = err == nil || amazon.Code(err) == "ValidationError"; err != nil {
+	r.condemned = err == nil || amazon.Code(err) == "ValidationError"
+	if err != nil {
 		r.say("cannot ask Auto Scaling to replace this instance: " + amazon.Text(err))
 		return
 	}

@@ -33,7 +33,9 @@ func serveIsolated(ctx context.Context, data string) error {
 	}
 	var log bytes.Buffer
 	cmd := exec.CommandContext(ctx, "holdfast", "serve")
-	cmd.Dir, cmd.Stderr, cmd.WaitDelay = "/", &log, stopTimeout
+	cmd.Dir = "/"
+	cmd.Stderr = &log
+	cmd.WaitDelay = stopTimeout
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Credential: &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}, Pdeathsig: syscall.SIGKILL,

@@ -265,7 +265,8 @@ func (s *Server) publish(ctx context.Context, node *client.Client, nic publish.N
 			return err
 		}
 		want := v.Spec.Clone()
-		if s.setAddress(&want, nic.IP, links[at].Name); !want.Address.Equal(&v.Spec.Address) || want.Listen != v.Spec.Listen {
+		s.setAddress(&want, nic.IP, links[at].Name)
+		if !want.Address.Equal(&v.Spec.Address) || want.Listen != v.Spec.Listen {
 			_, err = node.UpdateVolume(ctx, volumeName, api.VolumeRequest{Spec: want, Force: true})
 		} else if h := check(ctx, node); h.problem != "" {
 			err = errors.New(h.problem)
@@ -325,7 +326,8 @@ func (s *Server) Run(ctx context.Context) error {
 			if s.volume == "" && h.problem == "" && s.bound() { // an earlier process has started the node
 				s.volume, _ = s.readMark() // tried again in the next round
 			}
-			h, pause = afterFailedStart(err, h), min(retryEvery, s.UnhealthyAfter)
+			h = afterFailedStart(err, h)
+			pause = min(retryEvery, s.UnhealthyAfter)
 		}
 		r.report(ctx, time.Now(), h)
 		// If this zone was only cut off, this instance is back with data that has been abandoned.

@@ -98,7 +98,8 @@ func (s *Settings) agents() (all []agentCall) {
 		if s.Address != "" {
 			name = "aws-address"
 		}
-		all, record.with = append(all, agentCall{name, []string{"ip=" + ip}}), append(record.with, "ip="+ip)
+		all = append(all, agentCall{name, []string{"ip=" + ip}})
+		record.with = append(record.with, "ip="+ip)
 	}
 	if s.DNSName != "" {
 		all = append(all, record)

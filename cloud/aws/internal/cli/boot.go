@@ -95,7 +95,8 @@ func runBoot(cmd *cobra.Command, s *boot.Settings) error {
 	if err := errors.Join(systemctl(ctx, "stop"), vfs.WriteFile(vfs.OS(), settingsFile, append(text, '\n')), systemctl(ctx, "enable")); err != nil {
 		return err
 	}
-	if err = server.Start(ctx); ctx.Err() != nil {
+	err = server.Start(ctx)
+	if ctx.Err() != nil {
 		return err
 	}
 	if err != nil {

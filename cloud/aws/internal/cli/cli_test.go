@@ -41,7 +41,8 @@ func TestUsage(t *testing.T) {
 // it.
 func TestPolicyAndCheck(t *testing.T) {
 	c := amazontest.New(t)
-	a, b := c.Launch("a", "10.0.0.11/24", ""), c.Launch("b", "10.0.1.12/24", "")
+	a := c.Launch("a", "10.0.0.11/24", "")
+	b := c.Launch("b", "10.0.1.12/24", "")
 	url := amazontest.Serve(t, c, a)
 	t.Setenv("AWS_ENDPOINT_URL", url)
 	t.Setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", url)

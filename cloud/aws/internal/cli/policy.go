@@ -90,7 +90,8 @@ func (s *source) permissions(ctx context.Context, scope amazon.Scope) (all []ama
 			return nil, nil, fmt.Errorf("no configuration was found; start the node, or name a file with -f: %w", err)
 		}
 	}
-	if all, err = specPermissions(spec, scope); booted != nil {
+	all, err = specPermissions(spec, scope)
+	if booted != nil {
 		all = append(all, booted.Permissions(scope)...)
 	}
 	if err == nil && len(all) == 0 {

@@ -92,7 +92,8 @@ func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 			return nil, cmp.Or(ctx.Err(), err)
 		case err != nil:
 			// A failed call says nothing about the zone, so it restarts that clock too.
-			p, pause = progress{phaseUnknown, amazon.Text(err)}, min(2*pause, maxPolls*c.Poll)
+			p = progress{phaseUnknown, amazon.Text(err)}
+			pause = min(2*pause, maxPolls*c.Poll)
 		case p.phase == phaseDone:
 			return v, nil
 		default:
@@ -146,7 +147,11 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 		return v, phaseCreating.because("%s is being created", v.ID()), nil
 	}
 	if v.ID() != c.source {
-		c.source, c.snapshot, c.failedSnapshots, c.attempt, c.requested = v.ID(), "", 0, 0, false
+		c.source = v.ID()
+		c.snapshot = ""
+		c.failedSnapshots = 0
+		c.attempt = 0
+		c.requested = false
 	}
 	// A predecessor is retired after its copy has proved usable, and before anything is written.
 	for _, old := range all {
@@ -265,7 +270,8 @@ func (c *Claim) stop(ctx context.Context, v *Volume, holder *types.Instance, why
 	case off:
 		return progress{phase: phaseDone}, nil
 	case amazon.Broken(err) && c.elsewhere(v):
-		if c.snapshot = ""; amazon.IsOff(holder) {
+		c.snapshot = ""
+		if amazon.IsOff(holder) {
 			return c.unlessImpaired(ctx, v, phaseStopping.because("AWS cannot confirm that %s is still stopped", id))
 		}
 		return phaseBroken.because("AWS cannot stop %s", id), nil

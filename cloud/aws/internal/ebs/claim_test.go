@@ -30,7 +30,11 @@ func newWorld(t *testing.T, byID bool) *world {
 	w.AddVolume("a", "unrelated")
 	w.Change(func() {
 		v := w.volume
-		v.State, v.Holder, v.Attachment, v.Device, v.Tags["aws:cloudformation:stack-name"] = "in-use", w.old, "attached", "/dev/sdf", "x"
+		v.State = "in-use"
+		v.Holder = w.old
+		v.Attachment = "attached"
+		v.Device = "/dev/sdf"
+		v.Tags["aws:cloudformation:stack-name"] = "x"
 	})
 	if byID {
 		w.selector = Selector{ID: w.volume.ID}
@@ -53,7 +57,8 @@ func (w *world) claim(zone string, maxLoss time.Duration, brief bool) (*Volume, 
 		c.Wait = 5 * amazontest.Delay
 	}
 	c.Say = func(text string) {
-		if w.said += text + "\n"; strings.Contains(text, "LOST") || strings.Contains(text, "without loss") {
+		w.said += text + "\n"
+		if strings.Contains(text, "LOST") || strings.Contains(text, "without loss") {
 			c.Wait = time.Minute
 		}
 	}
@@ -113,15 +118,22 @@ func TestRefusals(t *testing.T) {
 		{name: "no match", zone: "a", change: func(w *world) { w.selector.Value = "typo" }, says: "no volume"},
 		{name: "multi-attach", zone: "a", change: func(w *world) { w.volume.MultiAttach = true }, says: "Multi-Attach"},
 		{name: "replaced", zone: "a", change: func(w *world) { w.volume.Tags[tagReplacedBy] = "vol-1" }, says: "no longer exists"},
-		{name: "a holder in another group", zone: "a", change: func(w *world) { impair(w); w.old.Group, w.volume.Tags[TagFileSystem] = "db", "x" }, says: "may not call StopInstances"},
-		{name: "an unrelated stopped instance", zone: "a", change: func(w *world) { w.old.State, w.old.Group = "stopped", "" }, says: "has never used"},
+		{name: "a holder in another group", zone: "a", change: func(w *world) {
+			impair(w)
+			w.old.Group = "db"
+			w.volume.Tags[TagFileSystem] = "x"
+		}, says: "may not call StopInstances"},
+		{name: "an unrelated stopped instance", zone: "a", change: func(w *world) {
+			w.old.State = "stopped"
+			w.old.Group = ""
+		}, says: "has never used"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld(t, false)
 			w.AddSnapshot(w.volume, time.Minute)
 			w.Change(func() { tt.change(w) })
 			_, err := w.claim(tt.zone, tt.maxLoss, true)
-			if err == nil || tt.is != nil && !errors.Is(err, tt.is) || !strings.Contains(amazon.Text(err), tt.says) {
+			if err == nil || (tt.is != nil && !errors.Is(err, tt.is)) || !strings.Contains(amazon.Text(err), tt.says) {
 				t.Errorf("error: %v", err)
 			}
 			w.unchanged()
@@ -183,7 +195,10 @@ func TestFailedZone(t *testing.T) {
 				}
 			}
 			w.FailZone("a")
-			w.Change(func() { w.old.State, w.old.Unhealthy = tt.down, true })
+			w.Change(func() {
+				w.old.State = tt.down
+				w.old.Unhealthy = true
+			})
 			v, err := w.claim("b", time.Hour, true)
 			if want == "" {
 				if !amazon.Refused(err) || !strings.Contains(err.Error(), tt.says) || len(w.Volumes()) != 2 {
@@ -219,7 +234,7 @@ func TestSetbacksLoseNothing(t *testing.T) {
 			w.AddSnapshot(w.volume, time.Minute)
 			w.Change(func() { w.old.State = "stopped"; tt.change(w.volume) })
 			v, err := w.claim("b", time.Hour, true)
-			if tt.says == "" && (err != nil || !v.CompleteCopyOf(w.volume.ID)) || tt.says != "" && (err == nil || !strings.Contains(err.Error(), tt.says)) {
+			if (tt.says == "" && (err != nil || !v.CompleteCopyOf(w.volume.ID))) || (tt.says != "" && (err == nil || !strings.Contains(err.Error(), tt.says))) {
 				t.Fatalf("%v\n%s", err, w.said)
 			}
 			if err != nil { // the original is still usable
@@ -239,7 +254,10 @@ func TestUsedCopyIsNeverIgnored(t *testing.T) {
 		t.Fatal(err)
 	}
 	used := w.Volumes()[2]
-	w.Change(func() { used.State, used.Holder = "error", nil })
+	w.Change(func() {
+		used.State = "error"
+		used.Holder = nil
+	})
 	if _, err := w.claim("a", time.Hour, false); !amazon.Refused(err) {
 		t.Errorf("the outdated original is not refused: %v", err)
 	}

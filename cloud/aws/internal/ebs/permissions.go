@@ -16,7 +16,8 @@ import (
 // Permissions lists the calls of this package for a selector and a Claim.MaxLoss.
 func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazon.Permission {
 	key, value := s.inherited()
-	anyVolume, anySnapshot := amazon.EC2("volume", "*"), amazon.Grant{Resource: amazon.EC2("snapshot", "*")}
+	anyVolume := amazon.EC2("volume", "*")
+	anySnapshot := amazon.Grant{Resource: amazon.EC2("snapshot", "*")}
 	var volumes []amazon.Grant
 	if s.ID != "" {
 		volumes = append(volumes, amazon.Grant{Resource: amazon.EC2("volume", s.ID)})
@@ -64,7 +65,8 @@ func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazo
 			return fmt.Errorf("%w: no snapshot of %s was found", amazon.ErrNothingToTry, v.ID())
 		}
 		in := (&Claim{Client: c, Selector: s}).successorInput(v, from.SnapshotId, false)
-		in.DryRun, in.ClientToken = new(true), nil
+		in.DryRun = new(true)
+		in.ClientToken = nil
 		return result(c.EC2.CreateVolume(ctx, in))
 	})
 	snapshot := onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {

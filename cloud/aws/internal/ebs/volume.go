@@ -137,7 +137,7 @@ func (s Selector) list(ctx context.Context, c *amazon.Client) (all []*Volume, er
 func failedCopy(all []*Volume, v *Volume) bool {
 	from := v.Tag(tagReplaces)
 	return v.State == types.VolumeStateError && from != "" && slices.ContainsFunc(all, func(o *Volume) bool {
-		return o.ID() == from && o.Tag(tagReplacedBy) != v.ID() || o.Tag(tagReplaces) == from && o.count(tagAttempt) > v.count(tagAttempt)
+		return (o.ID() == from && o.Tag(tagReplacedBy) != v.ID()) || (o.Tag(tagReplaces) == from && o.count(tagAttempt) > v.count(tagAttempt))
 	})
 }
 

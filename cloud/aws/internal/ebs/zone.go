@@ -51,7 +51,8 @@ func (c *Claim) move(ctx context.Context, v *Volume) (progress, error) {
 		if err != nil || p.phase == phaseBroken {
 			return p, err
 		}
-		if c.failedSnapshots++; c.failedSnapshots == maxFailures {
+		c.failedSnapshots++
+		if c.failedSnapshots == maxFailures {
 			return p, amazon.Refuse("%d snapshots of %s have failed, although AWS reports no fault of the volume: %s", maxFailures, v.ID(), aws.ToString(s.StateMessage))
 		}
 		c.snapshot = ""
@@ -100,7 +101,8 @@ func (c *Claim) countFailedCopies(ctx context.Context, all []*Volume, v *Volume)
 		if err := SetTag(ctx, c.Client, v.ID(), tagFailedCopies, strconv.Itoa(next)); err != nil {
 			return err
 		}
-		c.attempt, c.requested = next, false
+		c.attempt = next
+		c.requested = false
 	}
 	if len(failed) >= maxFailures {
 		return amazon.Refuse("the copies %s of %s have failed. If the volume is encrypted, let the instance's role use its KMS key. Then delete the copies", strings.Join(failed, ", "), v.ID())
@@ -181,7 +183,7 @@ func (c *Claim) successorInput(v *Volume, snapshot *string, complete bool) *ec2.
 		tags = append(tags, types.Tag{Key: new(tagComplete), Value: snapshot})
 	}
 	for _, t := range v.Tags {
-		if k := aws.ToString(t.Key); k == TagFileSystem || k != key && !strings.HasPrefix(k, "aws:") && !strings.HasPrefix(k, tagPrefix) {
+		if k := aws.ToString(t.Key); k == TagFileSystem || (k != key && !strings.HasPrefix(k, "aws:") && !strings.HasPrefix(k, tagPrefix)) {
 			tags = append(tags, t)
 		}
 	}
@@ -193,7 +195,8 @@ func (c *Claim) successorInput(v *Volume, snapshot *string, complete bool) *ec2.
 	}
 	switch v.VolumeType { // other types report these values but do not accept them
 	case types.VolumeTypeGp3:
-		in.Iops, in.Throughput = v.Iops, v.Throughput
+		in.Iops = v.Iops
+		in.Throughput = v.Throughput
 	case types.VolumeTypeIo1, types.VolumeTypeIo2:
 		in.Iops = v.Iops
 	}

@@ -127,7 +127,8 @@ func (r *Request) await(ctx context.Context, c *amazon.Client, step func(context
 		i, err := c.Describe(ctx, r.Instance)
 		if err == nil {
 			var done bool
-			if done, err = step(ctx, c, i); done {
+			done, err = step(ctx, c, i)
+			if done {
 				return nil
 			}
 			err = cmp.Or(err, fmt.Errorf("%s is still %s", r.Instance, i.State.Name))

@@ -12,7 +12,8 @@ import (
 
 func TestFence(t *testing.T) {
 	c := amazontest.New(t)
-	self, other := c.Launch("a", "10.0.0.11/24", ""), c.Launch("b", "10.0.1.12/24", "")
+	self := c.Launch("a", "10.0.0.11/24", "")
+	other := c.Launch("b", "10.0.1.12/24", "")
 	connect := amazontest.Connector(t, c, self)
 	timeout := time.Minute
 	expect := func(action, id string, code int, says, state string) {
@@ -22,11 +23,12 @@ func TestFence(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.Poll, r.Timeout = time.Millisecond, timeout
+		r.Poll = time.Millisecond
+		r.Timeout = timeout
 		var out bytes.Buffer
 		got := r.Run(t.Context(), connect, &out, &out)
 		c.Change(func() {
-			if got != code || !strings.Contains(out.String(), says) || state != "" && other.State != state {
+			if got != code || !strings.Contains(out.String(), says) || (state != "" && other.State != state) {
 				t.Errorf("%s: exit code %d and %q, with the instance %s; want %d, %q and %s", action, got, &out, other.State, code, says, state)
 			}
 		})
@@ -54,7 +56,10 @@ func TestFence(t *testing.T) {
 	amazontest.RequireAllUsed(t, c.Calls(), needs)
 
 	// Descriptions that are out of date.
-	c.Change(func() { other.State, other.Described = "running", "stopped" })
+	c.Change(func() {
+		other.State = "running"
+		other.Described = "stopped"
+	})
 	expect("off", other.ID, exitOK, "", "stopped")
 	c.Change(func() { other.Described = "running" })
 	c.FailZone("b")
@@ -72,7 +77,7 @@ func FuzzParse(f *testing.F) {
 	f.Add("action=off\nplug=i-0a\npower_timeout=5\n# comment")
 	f.Add("action=off\nplug=\ndelay=5")
 	f.Fuzz(func(t *testing.T, input string) {
-		if r, err := Parse(strings.Split(input, "\n")); err == nil && (r.Timeout <= 0 || r.Action != "metadata" && !strings.HasPrefix(r.Instance, "i-")) {
+		if r, err := Parse(strings.Split(input, "\n")); err == nil && (r.Timeout <= 0 || (r.Action != "metadata" && !strings.HasPrefix(r.Instance, "i-"))) {
 			t.Errorf("%q is accepted as %+v", input, r)
 		}
 	})

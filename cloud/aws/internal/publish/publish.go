@@ -68,7 +68,8 @@ func (a *Agent) Parse(with []string) (Target, error) {
 	}
 	var names []string
 	for _, p := range a.parameters {
-		if names = append(names, p.name); p.required && values[p.name] == "" {
+		names = append(names, p.name)
+		if p.required && values[p.name] == "" {
 			return nil, fmt.Errorf("%s needs the parameter %s", a.Name, p.name)
 		}
 	}

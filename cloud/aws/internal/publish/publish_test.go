@@ -35,7 +35,9 @@ func (m *machine) expect(action string, code int, says string) {
 	m.t.Helper()
 	time.Sleep(amazontest.Delay)
 	var out bytes.Buffer
-	m.call.Action, m.call.Stdout, m.call.Stderr = action, &out, &out
+	m.call.Action = action
+	m.call.Stdout = &out
+	m.call.Stderr = &out
 	if got := m.agent.Run(m.t.Context(), &m.call); got != code || !strings.Contains(out.String(), says) {
 		m.t.Errorf("%s on %s: exit code %d and %q; want %d and %q", action, m.IP, got, &out, code, says)
 	}
@@ -67,7 +69,8 @@ func TestFailover(t *testing.T) {
 			}
 			needs := target.Permissions(amazon.Scope{VPC: c.VPC})
 			amazontest.Restrict(t, c, needs)
-			a, b := newMachine(t, c, "10.0.0.11/24", tt.agent, tt.with...), newMachine(t, c, "10.0.0.12/24", tt.agent, tt.with...)
+			a := newMachine(t, c, "10.0.0.11/24", tt.agent, tt.with...)
+			b := newMachine(t, c, "10.0.0.12/24", tt.agent, tt.with...)
 			leads := func(m *machine, when string) {
 				t.Helper()
 				if !tt.leads(c, m) {

@@ -111,7 +111,8 @@ func (r *route) survey(ctx context.Context, c *amazon.Client) (*routing, error) 
 				right = true
 			}
 		}
-		if s.tables = append(s.tables, aws.ToString(t.RouteTableId)); !right {
+		s.tables = append(s.tables, aws.ToString(t.RouteTableId))
+		if !right {
 			s.wrong = append(s.wrong, aws.ToString(t.RouteTableId))
 		}
 	}

@@ -42,7 +42,7 @@ func serve[Request, Response any](conn net.Conn, answer func(Request) (Response,
 		return
 	}
 	var request Request
-	if body, err := io.ReadAll(r.Body); err != nil || len(body) > 0 && json.Unmarshal(body, &request) != nil {
+	if body, err := io.ReadAll(r.Body); err != nil || (len(body) > 0 && json.Unmarshal(body, &request) != nil) {
 		return
 	}
 	response, err := answer(request)

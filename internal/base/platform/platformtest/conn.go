@@ -110,7 +110,8 @@ func (c *conn) end(why error) {
 func (c *conn) send(s segment) {
 	to, delay := c.route()
 	s.to, s.due, c.info.Rtt = c.carry(&s, to), time.Now().Add(delay), uint32(2*delay.Microseconds())
-	switch c.queue = append(c.queue, s); {
+	c.queue = append(c.queue, s)
+	switch {
 	case len(c.queue) == 1:
 		c.pump.Reset(delay)
 	case c.queue[0].to == nil && to != nil && c.stalled == 0:
@@ -134,7 +135,8 @@ func (c *conn) retransmit(pause time.Duration) {
 // deliver passes on the segments that are due, and handles retransmission timeouts.
 func (c *conn) deliver() {
 	for len(c.queue) > 0 {
-		s, timeout := &c.queue[0], retransmitAfter+c.stalled
+		s := &c.queue[0]
+		timeout := retransmitAfter + c.stalled
 		left := time.Until(s.due)
 		if s.to == nil {
 			left += timeout
@@ -146,7 +148,10 @@ func (c *conn) deliver() {
 		case s.to != nil && c.arrive(*s):
 			c.info.Bytes_acked += uint64(len(s.data))
 			*s = segment{}
-			c.queue, c.stalled, c.info.Retransmits, c.info.Retrans = c.queue[1:], 0, 0, 0
+			c.queue = c.queue[1:]
+			c.stalled = 0
+			c.info.Retransmits = 0
+			c.info.Retrans = 0
 		case s.to != nil:
 			s.to = nil
 		case c.err != nil || c.stalled+timeout >= c.keepAlive.Interval*time.Duration(c.keepAlive.Count):
@@ -169,7 +174,7 @@ func (c *conn) arrive(s segment) bool {
 	if !s.to.has(c.remote.Addr()) {
 		return false
 	}
-	if s.to != p.owner.Machine || p.err != nil || p.closed && len(s.data) > 0 {
+	if s.to != p.owner.Machine || p.err != nil || (p.closed && len(s.data) > 0) {
 		c.resetBy(s.to)
 		return false
 	}
@@ -177,7 +182,8 @@ func (c *conn) arrive(s segment) bool {
 		p.inbox = append(p.inbox, s.data)
 		p.info.Bytes_received += uint64(len(s.data))
 	}
-	if p.finReceived = p.finReceived || s.fin; p.closed && s.fin && len(p.queue) == 0 {
+	p.finReceived = p.finReceived || s.fin
+	if p.closed && s.fin && len(p.queue) == 0 {
 		p.end(net.ErrClosed)
 	}
 	p.changed.Broadcast()

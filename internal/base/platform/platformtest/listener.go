@@ -43,7 +43,8 @@ func (p *Process) Listen(ctx context.Context, network, address string, options n
 		return nil, opError("listen", network, at, err)
 	}
 	l := &listener{socket: p.socket(at, netip.AddrPort{}), path: path}
-	if p.listeners[at] = l; path != "" {
+	p.listeners[at] = l
+	if path != "" {
 		p.net.unix[path] = l
 	}
 	return l, nil
@@ -89,7 +90,8 @@ func (l *listener) close() error {
 
 // admit creates both ends of a connection, and returns the client's.
 func (l *listener) admit(client *Process, from, to netip.AddrPort) *conn {
-	c, s := client.newConn(from, to), l.owner.newConn(to, from)
+	c := client.newConn(from, to)
+	s := l.owner.newConn(to, from)
 	c.peer, s.peer = s, c
 	l.backlog = append(l.backlog, s)
 	l.changed.Broadcast()
@@ -113,7 +115,8 @@ func (p *Process) connect(ctx context.Context, from, to netip.AddrPort) (net.Con
 		p.net.mu.Lock()
 		m, delay := p.route(to.Addr())
 		p.net.mu.Unlock()
-		if wait.Pause(ctx, 2*delay); ctx.Err() != nil {
+		wait.Pause(ctx, 2*delay)
+		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
 		if c, err := p.handshake(m, from, to); c != nil || err != nil {

@@ -117,7 +117,7 @@ func (m *Machine) route(to netip.Addr) (*Machine, time.Duration) {
 	if owner != nil && owner != m {
 		l.Delay += m.delay + owner.delay
 	}
-	if m.off || l.Loss > 0 && m.net.rand.Float64() < l.Loss {
+	if m.off || (l.Loss > 0 && m.net.rand.Float64() < l.Loss) {
 		return nil, l.Delay
 	}
 	return owner, l.Delay

@@ -52,7 +52,8 @@ func TestWhatClientsSee(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			n := NewNetwork(t)
-			server, successor := n.NewMachine("10.0.0.1/24").Start(), n.NewMachine("10.0.0.2/24").Start()
+			server := n.NewMachine("10.0.0.1/24").Start()
+			successor := n.NewMachine("10.0.0.2/24").Start()
 			server.AddAddress(at.Addr(), time.Minute)
 			ln, listenErr := server.Listen(t.Context(), "tcp", tt.address, net.ListenConfig{})
 			c, err := platform.Dial(n.NewMachine("10.0.0.3/24").Context(t.Context()), "tcp", tt.address)

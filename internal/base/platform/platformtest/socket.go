@@ -94,7 +94,7 @@ func opError(op, network string, at netip.AddrPort, err error) error {
 // bound returns the socket whose address overlaps with the given one, or nil.
 func bound[S any](sockets map[netip.AddrPort]*S, at netip.AddrPort) *S {
 	for a, s := range sockets {
-		if a == at || a.Port() == at.Port() && a.Addr().Is4() == at.Addr().Is4() && (a.Addr().IsUnspecified() || at.Addr().IsUnspecified()) {
+		if a == at || (a.Port() == at.Port() && a.Addr().Is4() == at.Addr().Is4() && (a.Addr().IsUnspecified() || at.Addr().IsUnspecified())) {
 			return s
 		}
 	}

@@ -45,7 +45,8 @@ func (u *udpConn) ReadMsgUDPAddrPort(b, _ []byte) (n, oobn, flags int, from neti
 		return 0, 0, 0, from, opError("read", "udp", u.local, err)
 	}
 	d := u.inbox[0]
-	if u.inbox = u.inbox[1:]; len(d.data) > len(b) {
+	u.inbox = u.inbox[1:]
+	if len(d.data) > len(b) {
 		flags = syscall.MSG_TRUNC
 	}
 	return copy(b, d.data), 0, flags, d.from, nil

@@ -63,7 +63,9 @@ func parse(s *importer.Setup, name, text string) []*section {
 	var all []*section
 	open := []*section{{}}
 	for i, line := range strings.Split(text, "\n") {
-		at, in, prefix := importer.Position{File: name, Line: i + 1}, open[len(open)-1], ""
+		at := importer.Position{File: name, Line: i + 1}
+		in := open[len(open)-1]
+		prefix := ""
 		if in.Token != nil {
 			prefix = in.Name + "."
 		}
@@ -74,7 +76,8 @@ func parse(s *importer.Setup, name, text string) []*section {
 		case opens && len(open) < 10:
 			inner := &section{Token: s.Word(in.Token, at, prefix+strings.TrimSpace(title))}
 			importer.Tokens{inner.Token}.Omit(ignored)
-			all, open = append(all, inner), append(open, inner)
+			all = append(all, inner)
+			open = append(open, inner)
 		case line == "}" && len(open) > 1:
 			open = open[:len(open)-1]
 		case isSetting:

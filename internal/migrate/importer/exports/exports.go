@@ -71,7 +71,8 @@ func readClients(e *importer.Export, words []word) {
 		c.SetKernelMatch(match)
 		c.SetOptions(e, append(defaults[:len(defaults):len(defaults)], strings.Split(list, ","))...)
 		e.Clients = append(e.Clients, c)
-		if bare = match; listed {
+		bare = match
+		if listed {
 			bare = ""
 		}
 	}

@@ -95,7 +95,8 @@ func readRights(e *importer.Export, c *importer.Client, blocks []*block) bool {
 			c.HoldUnrecognized("Squash = " + squash)
 		}
 	}
-	if c.Options.NamedGroups = !isTrue(first("manage_gids", blocks...)); !c.Options.NamedGroups {
+	c.Options.NamedGroups = !isTrue(first("manage_gids", blocks...))
+	if !c.Options.NamedGroups {
 		e.Ask("Manage_Gids: %s", importer.ManagedGroups)
 	}
 	names := list(first("sectype", blocks...))
@@ -108,7 +109,8 @@ func readRights(e *importer.Export, c *importer.Client, blocks []*block) bool {
 	c.Options.SetGrants(grants)
 	c.AskForKeys(e)
 	if c.Options.Squash != exportfs.SquashNone || slices.Equal(flavors, []exportfs.Flavor{exportfs.FlavorNone}) {
-		c.Options.AnonUID, c.Options.AnonGID = anonymousID, anonymousID
+		c.Options.AnonUID = anonymousID
+		c.Options.AnonGID = anonymousID
 	}
 	readID(c, &c.Options.AnonUID, first("anonymous_uid", blocks...))
 	readID(c, &c.Options.AnonGID, first("anonymous_gid", blocks...))

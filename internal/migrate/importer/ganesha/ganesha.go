@@ -119,19 +119,23 @@ func (r *reader) checkValues(b *block) {
 		}
 		switch s.name {
 		case "protocols":
-			if s.Omit(versions); !only("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
+			s.Omit(versions)
+			if !only("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
 				s.Ask("Holdfast serves only NFS 3, 4.0, 4.1 and 4.2")
 			}
 		case "transports":
-			if s.Omit("Holdfast serves TCP"); !only("tcp") {
+			s.Omit("Holdfast serves TCP")
+			if !only("tcp") {
 				s.Ask("Holdfast serves only TCP; clients that mount with another transport must be changed")
 			}
 		case "disable_acl":
-			if s.Omit("ACLs are always enforced, and are stored as POSIX ACLs"); !s.Bool(true) {
+			s.Omit("ACLs are always enforced, and are stored as POSIX ACLs")
+			if !s.Bool(true) {
 				s.Ask("a copy over NFSv3 has only POSIX ACLs, so native NFSv4 ACLs and their denials would be lost; compare `nfs4_getfacl -R` on both servers")
 			}
 		case "security_label", "enable_rquota", "enable_udp":
-			if s.Omit("Holdfast does not have this feature"); s.Bool(false) {
+			s.Omit("Holdfast does not have this feature")
+			if s.Bool(false) {
 				s.Ask("Holdfast does not have this feature")
 			}
 		case "access_type", "squash", "sectype", "privilegedport", "anonymous_uid", "anonymous_gid", "manage_gids":
@@ -145,7 +149,8 @@ func (r *reader) checkValues(b *block) {
 // export converts an EXPORT block into an export.
 func (r *reader) export(b *block) {
 	e := importer.Export{Position: b.place}
-	if b.Use(); !r.paths(&e, b) {
+	b.Use()
+	if !r.paths(&e, b) {
 		b.Ask("omitted, because it has no absolute path")
 		return
 	}
@@ -219,7 +224,8 @@ func (r *reader) checkServed(e *importer.Export, b *block) {
 	case slices.Contains(r.withV3, e.Path) || slices.Contains(r.withV4, e.Path):
 		e.Ask("an earlier export has the same path, so Ganesha did not give these clients the access of both; check the combined list")
 	}
-	if r.ids[id] = true; why != "" {
+	r.ids[id] = true
+	if why != "" {
 		e.Ask("Ganesha did not serve this export, because %s; remove it unless these clients should get access", why)
 	}
 	if r.serves("3", b) {
@@ -249,18 +255,20 @@ func (b *block) inner(name string) []*block {
 // NFSv4 clients mount the pseudo path. NFSv3 clients mount the directory itself, unless
 // Mount_Path_Pseudo is set.
 func (r *reader) paths(e *importer.Export, b *block) bool {
-	dir, pseudo := text(b.get("path")), text(b.get("pseudo"))
+	dir := text(b.get("path"))
+	pseudo := text(b.get("pseudo"))
 	serves := func(version string) bool { return r.serves(version, b) }
 	same := isTrue(r.core.get("mount_path_pseudo"))
 	e.Path = pseudo
-	if !path.IsAbs(pseudo) || !serves("4") && !same {
+	if !path.IsAbs(pseudo) || (!serves("4") && !same) {
 		e.Path = dir
 	}
 	if !path.IsAbs(e.Path) {
 		return false
 	}
 	e.Path = path.Clean(e.Path)
-	if e.Dir = e.Path; dir != "" && path.Clean(dir) != e.Path {
+	e.Dir = e.Path
+	if dir != "" && path.Clean(dir) != e.Path {
 		e.Dir = path.Clean(dir)
 		e.Note("Ganesha stores this export's files in %s", dir)
 		if serves("3") && !same {

@@ -136,7 +136,8 @@ func (c *cluster) read(s *importer.Setup, file, text string) {
 				args = args[:min(len(args), 1)]
 			}
 			for _, device := range args {
-				if device = strings.TrimSuffix(device, ","); len(paths) > 0 && !slices.Contains(paths, device) {
+				device = strings.TrimSuffix(device, ",")
+				if len(paths) > 0 && !slices.Contains(paths, device) {
 					t.Ask("%s is a second link, but this file does not say which address each node has there. Add these addresses to this file as `nodes: [{name: NODE, second_peer: ADDRESS}]`", device)
 				}
 				paths = append(paths, device)
@@ -155,7 +156,8 @@ func (c *cluster) read(s *importer.Setup, file, text string) {
 			text += "s"
 		}
 		if d, err := time.ParseDuration(text); err == nil && d > 0 {
-			m.Silence, m.SilenceAt = d, t.Position
+			m.Silence = d
+			m.SilenceAt = t.Position
 		} else {
 			t.Ask("expected a number of seconds, or a time such as 1500ms")
 		}
@@ -169,7 +171,8 @@ const defaultDeadtime = 30 * time.Second
 // group parses a line of haresources: a node, followed by its resources in start order.
 func (c *cluster) group(s *importer.Setup, at importer.Position, words []string) importer.Group {
 	g := importer.Group{Position: at, Spec: config.NewGroup("")}
-	g.Spec.Nodes, g.Spec.Prefer = slices.Clone(c.nodes), []string{words[0]}
+	g.Spec.Nodes = slices.Clone(c.nodes)
+	g.Spec.Prefer = []string{words[0]}
 	if len(c.nodes) > 0 && !slices.Contains(c.nodes, words[0]) {
 		g.Ask(at, "node %s is not listed in ha.cf", words[0])
 		g.Spec.Nodes = append(g.Spec.Nodes, words[0])

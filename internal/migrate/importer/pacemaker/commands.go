@@ -73,7 +73,7 @@ func (c *cib) command(at importer.Position, line string) {
 	cmd.words = c.s.Words(cmd.Token, at, words)
 	claimIDs(cmd.words)
 	for _, w := range cmd.words {
-		if placeholder.MatchString(w.Value) || words[0] == "crm" && w.Name != idName && variable.MatchString(w.Name+w.Value) {
+		if placeholder.MatchString(w.Value) || (words[0] == "crm" && w.Name != idName && variable.MatchString(w.Name+w.Value)) {
 			w.Ask("this looks like a placeholder or a shell variable; replace it with the real value, and import the file again")
 		}
 	}
@@ -97,7 +97,8 @@ func (c *cib) standby(cmd command, on bool) {
 			return
 		}
 		n := c.node(cmd.Position, name)
-		n.at, n.standby = cmd.Position, on
+		n.at = cmd.Position
+		n.standby = on
 	}
 	cmd.Use()
 }

@@ -108,7 +108,8 @@ func (c *cib) crmCommand(cmd command) {
 		}
 	case "primitive":
 		p := primitive{Token: cmd.Token, id: id, meta: settingsOf(sections, "meta"), ops: operations(sections)}
-		if p.agent(head.Next()); strings.HasPrefix(p.kind, "@") {
+		p.agent(head.Next())
+		if strings.HasPrefix(p.kind, "@") {
 			p.class = "template"
 		}
 		p.params = append(head, settingsOf(sections, "params")...) // the keyword is optional
@@ -158,7 +159,7 @@ func crmConstraint(cmd command, words importer.Tokens, order bool) constraint {
 			continue
 		}
 		text := strings.Trim(w.Use(), "()[]")
-		if strings.ContainsAny(w.Name, "[]") || !order && text != w.Name {
+		if strings.ContainsAny(w.Name, "[]") || (!order && text != w.Name) {
 			cmd.Ask("resource sets are not supported; all of these resources now depend on each other")
 		}
 		if id, qualifier, _ := strings.Cut(text, ":"); text != "" {

@@ -32,7 +32,8 @@ func (u *unit) inherited(name string) *importer.Token {
 
 // groups combines the resources that are always colocated into groups, in start order.
 func (t *translation) groups() {
-	t.unitsOf, t.before = map[string][]int{}, map[[2]int]bool{}
+	t.unitsOf = map[string][]int{}
+	t.before = map[[2]int]bool{}
 	for i := range t.primitives {
 		if p := &t.primitives[i]; t.define(p.Token, p.id) && p.class != "stonith" {
 			t.unitsOf[p.id] = []int{len(t.units)}
@@ -86,7 +87,8 @@ func (t *translation) define(statement *importer.Token, id string) bool {
 
 // join puts two units into one group.
 func (t *translation) join(a, b int) {
-	from, to := t.units[b].group, t.units[a].group
+	from := t.units[b].group
+	to := t.units[a].group
 	for i := range t.units {
 		if t.units[i].group == from {
 			t.units[i].group = to
@@ -97,7 +99,7 @@ func (t *translation) join(a, b int) {
 // set applies a Pacemaker group or clone to its members.
 func (t *translation) set(k *set) {
 	promotable := k.clone && k.meta.Find("promotable").Bool(k.promotable)
-	if len(k.members) == 0 || k.clone && len(k.members) > 1 {
+	if len(k.members) == 0 || (k.clone && len(k.members) > 1) {
 		k.Ask("a clone needs exactly one member, and a group at least one")
 	}
 	var all []int
@@ -112,14 +114,15 @@ func (t *translation) set(k *set) {
 				t.before[[2]int{all[len(all)-1], u}] = true
 			}
 			x := &t.units[u]
-			x.promotable, x.cloned, x.scopes = x.promotable || promotable, x.cloned || k.clone && !promotable, append(x.scopes, k.meta)
+			x.promotable, x.cloned, x.scopes = x.promotable || promotable, x.cloned || (k.clone && !promotable), append(x.scopes, k.meta)
 			if !slices.Contains(all, u) {
 				all = append(all, u)
 			}
 		}
 	}
 	t.unitsOf[k.id] = all
-	if checkMeta(k.meta); k.clone {
+	checkMeta(k.meta)
+	if k.clone {
 		checkCloneMeta(k.meta, !slices.ContainsFunc(all, func(u int) bool { return t.units[u].kind != "drbd" }))
 	}
 }
@@ -140,7 +143,8 @@ func (t *translation) resolve(c constraint) (units [][]int, qualifiers []string)
 				Why:  "a fencing device needs no start, and any other node can use it",
 			})
 		case !t.units[of[0]].cloned:
-			units, qualifiers = append(units, of), append(qualifiers, m.qualifier)
+			units = append(units, of)
+			qualifiers = append(qualifiers, m.qualifier)
 		}
 	}
 	if len(c.members) == 0 {
@@ -182,7 +186,7 @@ func (t *translation) colocate(c constraint) {
 	}
 	t.colocateWithClones(c)
 	for i, of := range units {
-		if promotable := t.units[of[0]].promotable; promotable && !oneOf(roles[i], "master", "promoted") || !promotable && !oneOf(roles[i], "", "started") {
+		if promotable := t.units[of[0]].promotable; (promotable && !oneOf(roles[i], "master", "promoted")) || (!promotable && !oneOf(roles[i], "", "started")) {
 			c.Ask("role %q is not supported; the resources of a group run together, where its promotable resources are promoted", cmp.Or(roles[i], "Started"))
 		}
 		for _, u := range of {
@@ -196,7 +200,7 @@ func (t *translation) order(o constraint) {
 	ifValue(o.attrs, "symmetrical", "true")
 	ifValue(o.attrs, "require-all", "true")
 	ifValue(o.attrs, "sequential", "true", "false") // starting one after another satisfies both
-	if score, ok := parseScore(o.score); score < 0 || !ok && !oneOf(o.score, "", "optional", "serialize") {
+	if score, ok := parseScore(o.score); score < 0 || (!ok && !oneOf(o.score, "", "optional", "serialize")) {
 		o.Ask("invalid kind or score %q", o.score)
 	} else if o.score != "" && score == 0 && len(units) > 1 {
 		t.s.Note(o.Position, "%v is now mandatory: when a resource restarts, so do those after it", o.Token)
@@ -212,7 +216,8 @@ func (t *translation) order(o constraint) {
 		}
 		for _, a := range units[i-1] {
 			for _, b := range of {
-				if t.before[[2]int{a, b}] = true; t.units[a].group != t.units[b].group {
+				t.before[[2]int{a, b}] = true
+				if t.units[a].group != t.units[b].group {
 					o.Ask("groups start independently of each other; merge the groups if one depends on the other")
 				}
 			}
@@ -264,10 +269,12 @@ func (t *translation) group(number int) {
 		}
 		g.Resources = append(g.Resources, t.resource(u))
 	}
-	if g.Spec.Stopped = len(stopped) > 0; g.Spec.Stopped && len(stopped) < len(members) {
+	g.Spec.Stopped = len(stopped) > 0
+	if g.Spec.Stopped && len(stopped) < len(members) {
 		g.Ask(g.Position, "only %s had the role Stopped, but Holdfast stops the whole group; remove what should not run, and the setting `stopped`", strings.Join(stopped, ", "))
 	}
-	if g.Spec.Unmanaged = len(unmanaged) > 0; g.Spec.Unmanaged && len(unmanaged) < len(members) {
+	g.Spec.Unmanaged = len(unmanaged) > 0
+	if g.Spec.Unmanaged && len(unmanaged) < len(members) {
 		g.Ask(g.Position, "only %s was unmanaged, but in Holdfast that applies to the whole group", strings.Join(unmanaged, ", "))
 	}
 	g.Prerequisites = t.prerequisites(members)

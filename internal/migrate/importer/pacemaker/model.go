@@ -34,7 +34,8 @@ type node struct {
 func (c *cib) node(at importer.Position, name string) *node {
 	i := slices.IndexFunc(c.nodes, func(n node) bool { return n.name == name })
 	if i < 0 {
-		i, c.nodes = len(c.nodes), append(c.nodes, node{at: at, name: name})
+		i = len(c.nodes)
+		c.nodes = append(c.nodes, node{at: at, name: name})
 	}
 	return &c.nodes[i]
 }
@@ -57,13 +58,17 @@ func (p *primitive) agent(text string) {
 	if !ok {
 		class, rest = "ocf", text
 	}
-	if p.class, p.kind = class, rest; class != "ocf" {
+	p.class = class
+	p.kind = rest
+	if class != "ocf" {
 		return
 	}
 	if p.provider, p.kind, ok = strings.Cut(rest, ":"); ok {
 		return
 	}
-	if p.provider, p.kind = otherProviders[rest], rest; p.provider == "" {
+	p.provider = otherProviders[rest]
+	p.kind = rest
+	if p.provider == "" {
 		p.provider = "heartbeat"
 	}
 }

@@ -100,7 +100,8 @@ func (t *translation) cluster() {
 	}
 	t.optIn = !t.properties.Find("symmetric-cluster").Bool(true)
 	p := t.properties.Find("maintenance-mode")
-	if t.maintenance = p.Bool(false); t.maintenance {
+	t.maintenance = p.Bool(false)
+	if t.maintenance {
 		t.s.Note(p.Position, "%v: the groups are unmanaged. Remove `unmanaged` when Holdfast should take them over", p)
 	}
 	if p := t.properties.Find("default-resource-stickiness"); p != nil && t.defaults.Find("resource-stickiness") == nil {
@@ -117,7 +118,8 @@ func (t *translation) cluster() {
 func (t *translation) fences() {
 	for i := range t.primitives {
 		p := &t.primitives[i]
-		switch p.Use(); {
+		p.Use()
+		switch {
 		case p.class != "stonith":
 			continue
 		case strings.HasSuffix(p.kind, "sbd"):
@@ -127,10 +129,12 @@ func (t *translation) fences() {
 			p.Ask("%s does not power off the node and was omitted. For a SCSI disk, make `reservation: DISK` the first resource of the group; in a two-node cluster, also run `holdfast node set NODE --fence 'reservation device=DISK'`", p.kind)
 			continue
 		}
-		names, plugs := strings.FieldsFunc(p.params.Use("pcmk_host_list"), func(c rune) bool { return c == ' ' || c == ',' }), map[string]string{}
+		names := strings.FieldsFunc(p.params.Use("pcmk_host_list"), func(c rune) bool { return c == ' ' || c == ',' })
+		plugs := map[string]string{}
 		for _, entry := range strings.FieldsFunc(p.params.Use("pcmk_host_map"), func(c rune) bool { return c == ';' || c == ' ' }) {
 			host, plug, ok := strings.Cut(strings.Replace(entry, "=", ":", 1), ":")
-			if plugs[host] = plug; !ok || strings.Contains(plug, ",") {
+			plugs[host] = plug
+			if !ok || strings.Contains(plug, ",") {
 				p.params.Find("pcmk_host_map").Ask("Holdfast needs exactly one plug for each node")
 			}
 			if !slices.Contains(names, host) {
@@ -167,7 +171,8 @@ func fence(p *primitive, name, plug string) importer.Node {
 	hasPlug := singleHost.MatchString(p.kind)
 	for _, x := range slices.DeleteFunc(slices.Clone(p.params), func(t *importer.Token) bool { return strings.HasPrefix(t.Name, "pcmk_") }).Params() {
 		if x.Name == "plug" || x.Name == "port" {
-			if hasPlug = true; plug != "" {
+			hasPlug = true
+			if plug != "" {
 				n.Remarks = append(n.Remarks, importer.Remark{Position: p.Position, Text: "pcmk_host_map overrides " + x.Name + "=" + x.Value})
 				continue
 			}

@@ -87,7 +87,7 @@ func (t *translation) scores(g *importer.Group, members []int) (scores map[strin
 		}
 	}
 	return scores, slices.DeleteFunc(nodes, func(n string) bool {
-		return scores[n] < 0 || t.optIn && slices.ContainsFunc(members, func(u int) bool { return !slices.Contains(named[n], u) })
+		return scores[n] < 0 || (t.optIn && slices.ContainsFunc(members, func(u int) bool { return !slices.Contains(named[n], u) }))
 	})
 }
 
@@ -111,7 +111,8 @@ func (t *translation) place(g *importer.Group, members []int, stickiness int) {
 		}
 		for _, worse := range nodes[i+1:] {
 			moves := scores[better] > addScores(scores[worse], stickiness)
-			returns, stays = returns || moves, stays || !moves && scores[better] > 0
+			returns = returns || moves
+			stays = stays || (!moves && scores[better] > 0)
 		}
 	}
 	if returns {

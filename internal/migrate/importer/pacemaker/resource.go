@@ -25,7 +25,8 @@ func checkMeta(meta importer.Tokens) {
 	if score, ok := parseScore(t.Use()); !ok || score < 0 {
 		t.Ask("expected a score that is not negative")
 	}
-	threshold, expiry := meta.Find("migration-threshold"), meta.Find("failure-timeout")
+	threshold := meta.Find("migration-threshold")
+	expiry := meta.Find("failure-timeout")
 	if threshold.Use() != "3" {
 		threshold.Ask("this cannot be changed: " + restarts)
 	}
@@ -66,17 +67,20 @@ func (t *translation) resource(u *unit) importer.Resource {
 	case "systemd", "service", "lsb":
 		r.Service(u.kind)
 	default:
-		r.RawText, r.Held = "{"+u.class+": "+u.kind+"}", true
+		r.RawText = "{" + u.class + ": " + u.kind + "}"
+		r.Held = true
 		r.Ask("%s: resource class %q is not supported; use a systemd service or a program (exec) instead", u.id, u.class)
 	}
 	if u.promotable && !r.Spec.Promotable && r.Spec.DRBD == "" {
 		r.Ask("%s is in a promotable clone, but this kind of resource runs only on the group's node", u.id)
 	}
 	if u.isPing() {
-		r.Held, r.Optional = true, true
+		r.Held = true
+		r.Optional = true
 		r.Ask("%s let rules move resources off a node that lost the network, and that check is lost. To keep it, %s", u.id, u.pingAdvice())
 	} else if u.cloned {
-		r.Held, r.Optional = true, true
+		r.Held = true
+		r.Optional = true
 		r.Ask("%s is a clone that runs on all nodes; start it on each node outside of the groups, for example with `systemctl enable`", u.id)
 	}
 	t.operations(&r, u.ops)
@@ -101,7 +105,8 @@ func (t *translation) operations(r *importer.Resource, ops []operation) {
 	var every, limit time.Duration
 	timed := map[string]bool{}
 	for _, op := range ops {
-		switch op.Use(); op.name {
+		op.Use()
+		switch op.name {
 		case "monitor", "start", "stop", "promote", "demote":
 		case "notify", "reload", "reload-agent", "migrate_to", "migrate_from", "validate-all", "meta-data", "methods":
 			t.omitOperation(op, "Holdfast does not call this action")
@@ -119,7 +124,8 @@ func (t *translation) operations(r *importer.Resource, ops []operation) {
 			every = min(cmp.Or(every, d), d)
 		}
 		d := duration(op.attrs.Find("timeout"))
-		limit, timed[op.name] = max(limit, d), d > 0
+		limit = max(limit, d)
+		timed[op.name] = d > 0
 	}
 	switch def := duration(t.opDefaults.Find("timeout")); {
 	case timed["start"] && timed["stop"]:
@@ -129,7 +135,8 @@ func (t *translation) operations(r *importer.Resource, ops []operation) {
 	seconds := func(d time.Duration) config.Duration {
 		return config.Duration((d + time.Second - 1).Truncate(time.Second))
 	}
-	if r.Spec.Timeout = seconds(limit); every != config.DefaultResourceEvery {
+	r.Spec.Timeout = seconds(limit)
+	if every != config.DefaultResourceEvery {
 		r.Spec.Every = seconds(every)
 	}
 }

@@ -45,7 +45,8 @@ func (c *cib) parseXML(text string) (*element, error) {
 			e := &element{Token: c.s.Word(outer.Token, at, t.Name.Local), name: t.Name.Local}
 			for _, a := range t.Attr {
 				if a.Name.Local == "id" {
-					e.id, e.Name = a.Value, e.name+" "+a.Value
+					e.id = a.Value
+					e.Name = e.name + " " + a.Value
 				} else {
 					e.attrs = append(e.attrs, c.s.Setting(e.Token, at, a.Name.Local, a.Value))
 				}

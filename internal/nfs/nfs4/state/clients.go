@@ -238,7 +238,7 @@ func (t *Tables) ReclaimComplete(kv locks.KV, id locks.ClientID) nfsstatus.Statu
 // becomes a courtesy client. An unconfirmed record has no state to keep and is dropped. So is an
 // NFSv4.0 client without open files, which has no way to say that it has unmounted.
 func (t *Tables) Lapse(kv locks.KV, id locks.ClientID, now int64) {
-	if c := t.clients[id]; c != nil && (!c.confirmed || c.v40 != nil && !c.busy()) {
+	if c := t.clients[id]; c != nil && (!c.confirmed || (c.v40 != nil && !c.busy())) {
 		t.drop(kv, c)
 		return
 	}

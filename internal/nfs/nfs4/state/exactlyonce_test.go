@@ -195,8 +195,11 @@ func TestExactlyOnceAcrossFailovers(t *testing.T) {
 				t.Fatalf("seed %d", seed)
 			}
 		}
-		done, retries, replays = done+e.stats.done, retries+e.stats.retries, replays+e.stats.replays
-		late, leaders = late+e.stats.IsLateDuplicate, leaders+e.stats.leaders
+		done = done + e.stats.done
+		retries = retries + e.stats.retries
+		replays = replays + e.stats.replays
+		late = late + e.stats.IsLateDuplicate
+		leaders = leaders + e.stats.leaders
 	}
 	t.Logf("%d requests answered, %d sent again, %d replayed, %d late copies refused, %d leaders", done, retries, replays, late, leaders)
 	if done == 0 || replays == 0 || late == 0 {

@@ -69,7 +69,7 @@ func dump(t testing.TB, ts *Tables) string {
 	for _, id := range slices.Sorted(maps.Keys(ts.clients)) {
 		c := ts.clients[id]
 		fmt.Fprintf(&b, "client %x %x create %d %v %q\n", id, c.verifier, c.createSeq, c.createUsed, c.createResult)
-		if recs := ts.owners[c.Owner()]; c.confirmed && recs.confirmed != c || !c.confirmed && recs.unconfirmed != c {
+		if recs := ts.owners[c.Owner()]; (c.confirmed && recs.confirmed != c) || (!c.confirmed && recs.unconfirmed != c) {
 			t.Errorf("client %x is not in the index of owners", id)
 		}
 		replies := 0
@@ -85,7 +85,8 @@ func dump(t testing.TB, ts *Tables) string {
 		if replies != c.replyBytes {
 			t.Errorf("client %x: %d reply bytes counted, %d held", id, c.replyBytes, replies)
 		}
-		sessions, total = sessions+len(c.sessions), total+replies
+		sessions = sessions + len(c.sessions)
+		total = total + replies
 	}
 	if sessions != len(ts.sessions) || total != ts.replyBytes || len(ts.Clients()) != len(ts.clients) {
 		t.Errorf("the totals are wrong:\n%s", &b)

@@ -95,10 +95,15 @@ func TestReplicasAgree(t *testing.T) {
 		var replicas [2]*randomOps
 		for i := range replicas {
 			r := &randomOps{rng: rand.New(rand.NewPCG(seed, 7)), world: newWorld(t, func(l *Limits) {
-				l.Clients, l.Sessions, l.SessionsPerClient, l.ReplyBytes, l.ReplyPerClient = 24, 8, 3, 3000, 1000
+				l.Clients = 24
+				l.Sessions = 8
+				l.SessionsPerClient = 3
+				l.ReplyBytes = 3000
+				l.ReplyPerClient = 1000
 			})}
 			for step := range 400 {
-				if r.step(); i == 1 && step%37 == 36 {
+				r.step()
+				if i == 1 && step%37 == 36 {
 					r.Tables = r.check()
 				}
 			}

@@ -74,7 +74,10 @@ func TestCreateSessionPhases(t *testing.T) {
 		{"back channel too small", change(func(a *CreateSessionArgs) { a.Back.MaxRequest = 20 }), nfsstatus.ErrTooSmall},
 		{"back channel of one operation", change(func(a *CreateSessionArgs) { a.Back.MaxOps = 1 }), nfsstatus.ErrTooSmall},
 		{"no back slots", change(func(a *CreateSessionArgs) { a.Back.MaxRequests = 0 }), nfsstatus.ErrInval},
-		{"useless back channel not wanted", change(func(a *CreateSessionArgs) { a.Flags, a.Back = 0, ChannelAttrs{} }), nfsstatus.ErrTooSmall},
+		{"useless back channel not wanted", change(func(a *CreateSessionArgs) {
+			a.Flags = 0
+			a.Back = ChannelAttrs{}
+		}), nfsstatus.ErrTooSmall},
 		{"endless callback security", change(func(a *CreateSessionArgs) { a.CBSec = make([]byte, 5000) }), nfsstatus.ErrInval},
 	}
 	for _, tt := range tests {
@@ -204,7 +207,10 @@ func TestSlotWraparound(t *testing.T) {
 }
 
 func TestRecordLimits(t *testing.T) {
-	w := newWorld(t, func(l *Limits) { l.MaxCached, l.ReplyPerClient = 1000, 1600 })
+	w := newWorld(t, func(l *Limits) {
+		l.MaxCached = 1000
+		l.ReplyPerClient = 1600
+	})
 	_, s := w.client("a")
 	replay := func(slot uint32) nfsstatus.Status {
 		_, _, st := w.BeginMutating(s, slot, 1, 0)

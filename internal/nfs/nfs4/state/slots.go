@@ -65,7 +65,8 @@ func (t *Tables) Slot(id SessionID, slot uint32) (SlotInfo, nfsstatus.Status) {
 		return info, nfsstatus.ErrBadSlot
 	}
 	if sl := s.slots[slot]; sl.used() {
-		info.Seq, info.Used = sl.seq(), true
+		info.Seq = sl.seq()
+		info.Used = true
 	}
 	return info, nfsstatus.OK
 }
@@ -134,7 +135,7 @@ func (t *Tables) record(kv locks.KV, id SessionID, slot, seq, fingerprint, flags
 		flags, reply = slotUncached, nil
 	}
 	need := slotHeaderBytes + len(reply)
-	if cap(sl) < need || cap(sl) > slotKeepBytes && cap(sl) > 2*need {
+	if cap(sl) < need || (cap(sl) > slotKeepBytes && cap(sl) > 2*need) {
 		// Sixteen spare bytes avoid a new buffer whenever an attribute is slightly longer than last
 		// time.
 		sl = make([]byte, 0, need+16)
@@ -150,7 +151,7 @@ func (t *Tables) record(kv locks.KV, id SessionID, slot, seq, fingerprint, flags
 
 // hasSpaceForReply reports whether there is space to record a reply of n bytes.
 func (t *Tables) hasSpaceForReply(c *client, n int) bool {
-	return n <= smallReplyBytes || c.replyBytes+n <= t.limits.ReplyPerClient && t.replyBytes+n <= t.limits.ReplyBytes
+	return n <= smallReplyBytes || (c.replyBytes+n <= t.limits.ReplyPerClient && t.replyBytes+n <= t.limits.ReplyBytes)
 }
 
 func (t *Tables) countReply(c *client, n int) {

@@ -101,7 +101,9 @@ func (t *Tables) Clients() (out []ClientView) {
 	for _, holder := range t.locks.Clients() {
 		v := ClientView{ClientView: holder, Confirmed: true}
 		if c := t.clients[holder.ID]; c != nil && !holder.V3 {
-			v.Impl, v.Principal, v.Confirmed = c.impl, c.principal, c.confirmed
+			v.Impl = c.impl
+			v.Principal = c.principal
+			v.Confirmed = c.confirmed
 			for _, s := range c.sessions {
 				sv := SessionView{ID: s.id, Slots: uint32(len(s.slots)), BackChan: s.flags&SessionBackChan != 0}
 				for _, sl := range s.slots {

@@ -163,7 +163,7 @@ func NewSessionTracker[C comparable](cfg TrackerConfig, next uint64, now int64) 
 func (f *SessionTracker[C]) Admit(rec Recorder, a SequenceArgs, now int64, mutating, logged bool) nfsstatus.Status {
 	f.mu.Lock()
 	s := f.sessions[a.Session]
-	if s == nil || uint64(a.Slot) < uint64(len(s.slots)) && s.slots[a.Slot].seen == seenNothing || len(s.slots) == 0 {
+	if s == nil || (uint64(a.Slot) < uint64(len(s.slots)) && s.slots[a.Slot].seen == seenNothing) || len(s.slots) == 0 {
 		f.mu.Unlock()
 		info, st := rec.Slot(a.Session, a.Slot)
 		if st != nfsstatus.OK {
@@ -250,7 +250,8 @@ func (sl *trackedSlot) adopt(a SequenceArgs, info SlotInfo, mutating bool) nfsst
 }
 
 func (sl *trackedSlot) see(seq uint32, mutating bool) {
-	sl.last, sl.seen = seq, seenRead
+	sl.last = seq
+	sl.seen = seenRead
 	if mutating {
 		sl.seen = seenMutating
 	}

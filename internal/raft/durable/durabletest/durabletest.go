@@ -168,10 +168,14 @@ func (l *MemLog) Reset(index, term uint64) error {
 	if index < l.State.Commit {
 		return fmt.Errorf("reset to %d below commit %d", index, l.State.Commit)
 	}
-	l.Truncated, l.TruncatedTerm, l.List, l.undo = index, term, nil, nil
+	l.Truncated = index
+	l.TruncatedTerm = term
+	l.List = nil
+	l.undo = nil
 	l.State.Commit = index
 	if l.State.Term < term {
-		l.State.Term, l.State.Vote = term, 0
+		l.State.Term = term
+		l.State.Vote = 0
 	}
 	return nil
 }
@@ -270,7 +274,8 @@ func (s *ToySM) Advance(index uint64, entry []byte) {
 	h.Write(binary.BigEndian.AppendUint64(nil, s.State.Hash))
 	h.Write(binary.BigEndian.AppendUint64(nil, index))
 	h.Write(entry)
-	s.State.Hash, s.State.Applied = h.Sum64(), index
+	s.State.Hash = h.Sum64()
+	s.State.Applied = index
 }
 
 // AdvanceTo implements durable.StateMachine.

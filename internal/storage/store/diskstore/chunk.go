@@ -76,7 +76,8 @@ func hostBits(dir string, bits uint) (uint, error) {
 	for err = f.Truncate(1 << bits); errors.Is(err, unix.EFBIG) && bits > minChunkBits; err = f.Truncate(1 << bits) {
 		bits--
 	}
-	if err = errors.Join(err, f.Close(), os.Remove(f.Name())); err != nil {
+	err = errors.Join(err, f.Close(), os.Remove(f.Name()))
+	if err != nil {
 		return 0, fmt.Errorf("store: probe the maximum file size: %w", err)
 	}
 	return bits, nil

@@ -208,9 +208,11 @@ func (m *metadata) openDatabase() (*database, error) {
 		// one, only the read that hit the damage fails.
 		EventListener: &pebble.EventListener{BackgroundError: d.backgroundError, DataCorruption: func(pebble.DataCorruptionInfo) {}},
 	}
-	if d.space.listen(o.EventListener); m.opt.OnFull != nil {
+	d.space.listen(o.EventListener)
+	if m.opt.OnFull != nil {
 		fs.FS = spaceFS{m.fs, m, d}
-		o.MemTableStopWritesThreshold, o.L0StopWritesThreshold = stallMemTables, math.MaxInt32
+		o.MemTableStopWritesThreshold = stallMemTables
+		o.L0StopWritesThreshold = math.MaxInt32
 	}
 	d.scheduler = newScheduler(d)
 	o.Experimental.CompactionScheduler = d.scheduler
@@ -255,7 +257,9 @@ func (m *metadata) Get(key []byte) ([]byte, error) {
 func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	db, r := m.db, &m.db.commitBuffer
 	r.mu.RLock() // so that the recent changes, the spans and the iterator reflect the same state
-	newer, view, uncached := r.between(lo, hi), db.spans.view.Load(), r.bypassed || hi == nil
+	newer := r.between(lo, hi)
+	view := db.spans.view.Load()
+	uncached := r.bypassed || hi == nil
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
 	r.mu.RUnlock()
 	if err != nil {
@@ -266,7 +270,8 @@ func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	merge := func(key, value []byte, last bool) bool {
 		for len(newer) > 0 && (last || bytes.Compare(newer[0].Key, key) <= 0) {
 			op := newer[0]
-			if newer = newer[1:]; op.Kind == store.OpSet && !fn(op.Key, op.Value) {
+			newer = newer[1:]
+			if op.Kind == store.OpSet && !fn(op.Key, op.Value) {
 				return false
 			}
 			if !last && bytes.Equal(op.Key, key) {
@@ -276,7 +281,7 @@ func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 		return last || fn(key, value)
 	}
 	sc := spanScan{it: it, fn: func(key, value []byte) bool { return merge(key, value, false) }}
-	if uncached && iterate(it, sc.fn) || !uncached && sc.run(view, lo, hi) {
+	if (uncached && iterate(it, sc.fn)) || (!uncached && sc.run(view, lo, hi)) {
 		merge(nil, nil, true)
 	}
 	db.scanned.Add(it.Stats().InternalStats.PointCount)

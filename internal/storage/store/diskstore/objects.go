@@ -56,7 +56,8 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	if err := os.MkdirAll(o.root, 0o700); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
-	o.files, o.writeback.start = newFileCache(openFiles, o.path), o.startWriteback
+	o.files = newFileCache(openFiles, o.path)
+	o.writeback.start = o.startWriteback
 	var err error
 	if o.bits, err = chooseChunkBits(dir, o.root); err != nil {
 		return nil, err
@@ -459,10 +460,11 @@ func (o *objects) ListObjects(fn func(id uint64) bool) error {
 		last, seen := uint64(0), false
 		for _, e := range entries { // the entries are sorted, so ID.d directly follows ID
 			id, err := strconv.ParseUint(strings.TrimSuffix(e.Name(), chunkSuffix), 16, 64)
-			if err != nil || seen && id == last {
+			if err != nil || (seen && id == last) {
 				continue
 			}
-			if last, seen = id, true; !fn(id) {
+			last, seen = id, true
+			if !fn(id) {
 				return nil
 			}
 		}

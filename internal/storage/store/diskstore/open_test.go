@@ -31,7 +31,8 @@ func (f fullFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, e
 // TestCompactionsWait opens metadata that needs compaction on a full disk. Open must fail and leave
 // no compaction running. If Open succeeds, the metadata is compacted.
 func TestCompactionsWait(t *testing.T) {
-	dir, opt := t.TempDir(), Options{}.withDefaults()
+	dir := t.TempDir()
+	opt := Options{}.withDefaults()
 	m, err := openMetadata(vfs.Default, dir, opt)
 	check(t, err)
 	m.db.damage.Store(new(error)) // disables compactions

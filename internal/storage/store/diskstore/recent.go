@@ -139,6 +139,7 @@ func (d *database) drainRecentLocked() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	clear(r.ops)
-	r.ops, r.bytes = r.ops[:0], 0
+	r.ops = r.ops[:0]
+	r.bytes = 0
 	return nil
 }

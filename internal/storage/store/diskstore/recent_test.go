@@ -14,7 +14,9 @@ import (
 
 // TestRecent compares the store with a map while keys are in recent, in Pebble, or in both.
 func TestRecent(t *testing.T) {
-	dir, rng, model := t.TempDir(), rand.New(rand.NewPCG(1, 2)), map[string][]byte{}
+	dir := t.TempDir()
+	rng := rand.New(rand.NewPCG(1, 2))
+	model := map[string][]byte{}
 	d, err := Open(dir, Options{})
 	check(t, err)
 	defer func() { check(t, d.Close()) }()
@@ -31,7 +33,8 @@ func TestRecent(t *testing.T) {
 			}
 			return len(got) < most
 		}))
-		if want = want[:min(most, len(want))]; !slices.Equal(got, want) {
+		want = want[:min(most, len(want))]
+		if !slices.Equal(got, want) {
 			t.Fatalf("from %s to %s: %v, want %v", lo, hi, got, want)
 		}
 	}

@@ -93,7 +93,8 @@ func TestLastByte(t *testing.T) {
 		for left := range 14 {
 			t.Run(fmt.Sprint(options, ",left=", left), func(t *testing.T) {
 				disk := smallDisk(t, options)
-				dir, others := filepath.Join(disk, "store"), filepath.Join(disk, "others")
+				dir := filepath.Join(disk, "store")
+				others := filepath.Join(disk, "others")
 				d, err := Open(dir, Options{OnFull: func(err error) error { return err }})
 				check(t, err)
 				check(t, os.Mkdir(others, 0o700))
@@ -110,7 +111,7 @@ func TestLastByte(t *testing.T) {
 				check(t, err)
 				defer d.Close()
 				for key, outcome := range map[string]error{"a": flushed, "b": closed} {
-					if _, err := d.Get(set(key).Ops[0].Key); outcome == nil && err != nil || outcome != nil && !IsFull(outcome) {
+					if _, err := d.Get(set(key).Ops[0].Key); (outcome == nil && err != nil) || (outcome != nil && !IsFull(outcome)) {
 						t.Errorf("%s was stored with %v, and is read with %v", key, outcome, err)
 					}
 				}
@@ -145,7 +146,8 @@ func TestStarvedCompaction(t *testing.T) {
 		d, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(err error) error { return err }})
 		check(t, err)
 		defer d.Close()
-		other, noise := filepath.Join(dir, "other"), seed.Bytes(t, 16<<20)
+		other := filepath.Join(dir, "other")
+		noise := seed.Bytes(t, 16<<20)
 		check(t, os.WriteFile(other, make([]byte, 18<<20), 0o600))
 		var b store.Batch
 		for i := range 256 {

@@ -9,7 +9,8 @@ import (
 
 func TestShareObject(t *testing.T) {
 	const id, block = 1<<63 | 5, 4096
-	first, second := bytes.Repeat([]byte{1}, block), bytes.Repeat([]byte{2}, block)
+	first := bytes.Repeat([]byte{1}, block)
+	second := bytes.Repeat([]byte{2}, block)
 	for _, tt := range []struct {
 		name    string
 		between func(d *Disk, dir string) *Disk
@@ -25,8 +26,10 @@ func TestShareObject(t *testing.T) {
 		}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			dir, pack := t.TempDir(), filepath.Join(t.TempDir(), "pack")
-			d, want := openDisk(t, dir), append(first, second...)
+			dir := t.TempDir()
+			pack := filepath.Join(t.TempDir(), "pack")
+			d := openDisk(t, dir)
+			want := append(first, second...)
 			check(t, os.WriteFile(pack, want, 0o600))
 			check(t, d.ShareObject(id, 0, first, pack))
 			d = tt.between(d, dir)
@@ -53,7 +56,8 @@ func TestUncachedReadNoticesLoss(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := openDisk(t, t.TempDir())
-			data, got := bytes.Repeat([]byte{1}, 5000), bytes.Repeat([]byte{9}, 32<<10)
+			data := bytes.Repeat([]byte{1}, 5000)
+			got := bytes.Repeat([]byte{9}, 32<<10)
 			check(t, d.WriteObject(1, 0, data))
 			check(t, lose(d.base(1)))
 			if err := d.ReadObjectUncached(1, 0, got); err != nil || bytes.Count(got, []byte{0}) != len(got) {

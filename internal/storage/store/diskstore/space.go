@@ -70,7 +70,8 @@ func (f *footprint) listen(l *pebble.EventListener) {
 	}
 	l.FlushBegin = func(pebble.FlushInfo) { f.flushing.Store(f.committed.Load()) }
 	l.FlushEnd = func(i pebble.FlushInfo) {
-		if changed(); !IsFull(i.Err) {
+		changed()
+		if !IsFull(i.Err) {
 			f.flushed.Store(f.flushing.Load())
 			f.changes.Signal()
 		}
@@ -144,7 +145,8 @@ func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err er
 	defer cancel()
 	// A single key takes one table down from each level, which bounds the space for the output.
 	key := slices.Clip(levels[top][0].Smallest.UserKey)
-	if err = db.Compact(ctx, key, append(key, 0), false); ctx.Err() != nil {
+	err = db.Compact(ctx, key, append(key, 0), false)
+	if ctx.Err() != nil {
 		return false, nil
 	}
 	return err == nil, err

@@ -93,7 +93,8 @@ func (c *spanCache) update(change func(v *spanView)) {
 	change(&v)
 	for v.bytes > c.limit { // in the order of keys, so that what remains is contiguous
 		s, ok := v.first(c.hand)
-		if c.hand = s.to; ok {
+		c.hand = s.to
+		if ok {
 			v.remove(s)
 		}
 	}
@@ -147,7 +148,9 @@ func (v *spanView) put(s span) {
 			o.from = s.to
 			v.add(o)
 		default:
-			s.to, s.live, s.value = o.to, o.live, o.value
+			s.to = o.to
+			s.live = o.live
+			s.value = o.value
 		}
 	}
 	v.add(s)
@@ -196,7 +199,8 @@ func (sc *spanScan) run(v *spanView, lo, hi []byte) bool {
 			more = sc.iterate(lo, s.from)
 			sc.waste += minWaste // another seek costs as much
 		}
-		if lo = s.to; more && s.live && bytes.Compare(s.to, hi) <= 0 {
+		lo = s.to
+		if more && s.live && bytes.Compare(s.to, hi) <= 0 {
 			more = sc.fn(s.key(), s.value)
 		}
 		return more
@@ -237,7 +241,8 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 func (sc *spanScan) wasteful(live int) bool {
 	points := sc.it.Stats().InternalStats.PointCount
 	dead := int(points-sc.points) - live
-	sc.points, sc.waste = points, min(max(sc.waste+dead*deadWaste-live, 0), maxWaste)
+	sc.points = points
+	sc.waste = min(max(sc.waste+dead*deadWaste-live, 0), maxWaste)
 	return sc.waste >= minWaste && sc.learnedBytes < maxLearnedBytes
 }
 

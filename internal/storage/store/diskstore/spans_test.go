@@ -32,7 +32,9 @@ func pairs(t testing.TB, s store.Reader, lo, hi []byte, most int, during func())
 // commits overtake scans. Some keys directly follow others.
 func TestSpans(t *testing.T) {
 	for _, limit := range []int{4 << 10, 1 << 20} {
-		d, model, rng := openSpans(t), store.NewMem(), rand.New(rand.NewPCG(1, uint64(limit)))
+		d := openSpans(t)
+		model := store.NewMem()
+		rng := rand.New(rand.NewPCG(1, uint64(limit)))
 		d.db.spans.limit = limit
 		key := func() []byte {
 			return append(fmt.Appendf(nil, "%02d", rng.IntN(100)), make([]byte, rng.IntN(3))...)
@@ -78,7 +80,8 @@ func TestSpans(t *testing.T) {
 				t.Fatalf("step %d, from %q to %q: %v, want %v", step, lo, hi, got, want)
 			}
 			v := d.db.spans.view.Load()
-			if learned = max(learned, v.spans.Len()); v.bytes > limit {
+			learned = max(learned, v.spans.Len())
+			if v.bytes > limit {
 				t.Fatalf("the spans take %d bytes, want at most %d", v.bytes, limit)
 			}
 		}

@@ -102,7 +102,8 @@ func randomObjectChange(rnd *rand.Rand, stores ...store.Store) error {
 func compareObjects(t *testing.T, a, b store.Store, rnd *rand.Rand) {
 	t.Helper()
 	for id := uint64(1); id < 7; id++ {
-		x, y := make([]byte, 30000), make([]byte, 30000)
+		x := make([]byte, 30000)
+		y := make([]byte, 30000)
 		for _, off := range []int64{0, 30000, chunkBytes - 10000, 3*chunkBytes - 10000, randomOffset(rnd)} {
 			for _, read := range []func(uint64, int64, []byte) error{b.ReadObject, b.ReadObjectUncached} {
 				check(t, a.ReadObject(id, off, x))

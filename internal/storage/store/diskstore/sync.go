@@ -21,7 +21,8 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 		return o.syncErr
 	}
 	files, dirs := o.dirty, o.dirtyDirs
-	o.dirty, o.dirtyDirs = map[fileKey]struct{}{}, map[string]struct{}{}
+	o.dirty = map[fileKey]struct{}{}
+	o.dirtyDirs = map[string]struct{}{}
 	o.mu.Unlock()
 
 	var syncs errgroup.Group

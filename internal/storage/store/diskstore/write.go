@@ -37,7 +37,8 @@ func (o *objects) write(f *file, data []byte, off int64) error {
 		defer o.writeback.add(f.key, len(data))
 		return writePieces(fd, data, off, pieceBytes)
 	}
-	piece, trails := int64(pieceBytes), off > trailBytes && !o.caches()
+	piece := int64(pieceBytes)
+	trails := off > trailBytes && !o.caches()
 	if trails {
 		piece = trailBytes
 	}

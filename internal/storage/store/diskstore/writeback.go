@@ -31,7 +31,8 @@ func (w *writeback) add(k fileKey, bytes int) {
 		w.files = map[fileKey]struct{}{}
 	}
 	w.files[k] = struct{}{}
-	if w.bytes += max(bytes, unix.Getpagesize()); w.bytes >= writebackBytes && !w.running {
+	w.bytes += max(bytes, unix.Getpagesize())
+	if w.bytes >= writebackBytes && !w.running {
 		w.running = true
 		w.worker.Go(func() {
 			for files := w.take(); files != nil; files = w.take() {
@@ -47,7 +48,8 @@ func (w *writeback) add(k fileKey, bytes int) {
 func (w *writeback) take() (files map[fileKey]struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.running = w.bytes >= writebackBytes; w.running {
+	w.running = w.bytes >= writebackBytes
+	if w.running {
 		files, w.files, w.bytes = w.files, nil, 0
 	}
 	return files

@@ -131,7 +131,8 @@ func (c *content) read(b []byte, off int64) int {
 // clearRange zeroes [off, end) and frees the pages that lie entirely within it.
 func (c *content) clearRange(s *Disk, off, end int64) {
 	for n, p := range c.pages {
-		lo, hi := max(off, n*pageBytes), min(end, (n+1)*pageBytes)
+		lo := max(off, n*pageBytes)
+		hi := min(end, (n+1)*pageBytes)
 		if lo >= hi {
 			continue
 		}

@@ -6,7 +6,8 @@ func (s *Disk) Copy(seed uint64) *Disk {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := New(seed)
-	c.torn, c.capacity = s.torn, s.capacity
+	c.torn = s.torn
+	c.capacity = s.capacity
 	c.root = copyDurable(s.root, map[*node]*node{}, &c.used)
 	return c
 }

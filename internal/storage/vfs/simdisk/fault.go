@@ -71,7 +71,7 @@ func (s *Disk) AddFault(f Fault) (remove func()) {
 
 // triggers counts an operation on the named file and reports whether the fault makes it fail.
 func (f *fault) triggers(s *Disk, op Op, name string) bool {
-	if f.Ops&op == 0 || f.Times > 0 && f.triggerCount >= f.Times {
+	if f.Ops&op == 0 || (f.Times > 0 && f.triggerCount >= f.Times) {
 		return false
 	}
 	if f.Name != "" {
@@ -80,7 +80,7 @@ func (f *fault) triggers(s *Disk, op Op, name string) bool {
 		}
 	}
 	f.seen++
-	if f.seen < f.Nth || f.Rate > 0 && s.rand.Float64() >= f.Rate {
+	if f.seen < f.Nth || (f.Rate > 0 && s.rand.Float64() >= f.Rate) {
 		return false
 	}
 	f.triggerCount++

@@ -41,7 +41,8 @@ func NewKey(t testing.TB, principal string, version uint8, enctype int32) *KDC {
 }
 
 func (k *KDC) must(err error) {
-	if k.t.Helper(); err != nil {
+	k.t.Helper()
+	if err != nil {
 		k.t.Fatal(err)
 	}
 }
@@ -75,7 +76,8 @@ func (k *KDC) Token(r Request) ([]byte, *krb5.Context) {
 		r.Realm = Realm
 	}
 	r.Lifetime = cmp.Or(r.Lifetime, time.Hour)
-	now, client := time.Now().UTC(), types.NewPrincipalName(nametype.KRB_NT_PRINCIPAL, r.Client)
+	now := time.Now().UTC()
+	client := types.NewPrincipalName(nametype.KRB_NT_PRINCIPAL, r.Client)
 	server := types.PrincipalName{NameType: nametype.KRB_NT_SRV_HST, NameString: k.keytab.Entries[0].Principal.Components}
 	ticket, key, err := messages.NewTicket(client, r.Realm, server, Realm, types.NewKrbFlags(), k.keytab, k.enctype, k.version, now, now, now.Add(r.Lifetime), now)
 	k.must(err)
