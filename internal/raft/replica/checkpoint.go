@@ -28,16 +28,21 @@ type metaManager struct {
 	current durable.Meta
 }
 
+// update applies change to a copy of the Meta and saves it. Readers see the change only once it is
+// durable.
 func (k *metaManager) update(change func(m *durable.Meta)) error {
 	k.writeMu.Lock()
 	defer k.writeMu.Unlock()
+
 	k.mu.Lock()
 	next := k.current
 	k.mu.Unlock()
+
 	change(&next)
 	if err := k.store.Save(&next); err != nil {
 		return err
 	}
+
 	k.mu.Lock()
 	k.current = next
 	k.mu.Unlock()
@@ -50,19 +55,20 @@ func (k *metaManager) recordDropped(log durable.LogReader, upTo uint64) error {
 	k.mu.Lock()
 	known := k.current.Past
 	k.mu.Unlock()
-	now := known.With(log, upTo)
-	if slices.Equal(now, known) {
+
+	extended := known.With(log, upTo)
+	if slices.Equal(extended, known) {
 		return nil
 	}
-	return k.update(func(m *durable.Meta) { m.Past = now })
+	return k.update(func(m *durable.Meta) { m.Past = extended })
 }
 
 // saveAcked persists the indexes that other members have acknowledged, if they have changed.
 func (k *metaManager) saveAcked(acked map[uint64]uint64) error {
 	k.mu.Lock()
-	known := maps.Equal(k.current.Acked, acked)
+	unchanged := maps.Equal(k.current.Acked, acked)
 	k.mu.Unlock()
-	if known {
+	if unchanged {
 		return nil
 	}
 	return k.update(func(m *durable.Meta) { m.Acked = acked })
@@ -109,29 +115,42 @@ func (s *logSizes) start(log durable.LogReader) {
 		s.reset(log.LastIndex())
 		return
 	}
+
 	s.reset(log.FirstIndex() - 1)
+
+	// The last segment is left out, because the log does not report how full it is.
 	ends := segments.SegmentEnds()
-	for _, e := range ends[:max(len(ends)-1, 0)] { // the log does not report how full the last segment is
-		s.total += e.Bytes
-		s.marks = append(s.marks, sizeMark{e.Last, s.total})
+	if len(ends) > 0 {
+		ends = ends[:len(ends)-1]
+	}
+	for _, end := range ends {
+		s.total += end.Bytes
+		s.marks = append(s.marks, sizeMark{index: end.Last, total: s.total})
 	}
 }
 
+// reset drops all marks, and continues counting after the entry at index last.
 func (s *logSizes) reset(last uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.marks = []sizeMark{{last, s.total}}
+	s.marks = []sizeMark{{index: last, total: s.total}}
 }
 
+// add counts a write of the given size, after which the log ends at index last.
 func (s *logSizes) add(last uint64, bytes int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.total += bytes
-	for n := len(s.marks); n > 0 && s.marks[n-1].index > last; n-- {
-		s.marks = s.marks[:n-1] // entries were replaced
+
+	// Marks beyond the end of the log belong to entries that the write has replaced.
+	for len(s.marks) > 0 && s.marks[len(s.marks)-1].index > last {
+		s.marks = s.marks[:len(s.marks)-1]
 	}
-	if n := len(s.marks); n == 0 || s.total-s.marks[n-1].total >= cmp.Or(s.every, sizeMarkBytes) {
-		s.marks = append(s.marks, sizeMark{last, s.total})
+
+	distance := cmp.Or(s.every, sizeMarkBytes)
+	if n := len(s.marks); n == 0 || s.total-s.marks[n-1].total >= distance {
+		s.marks = append(s.marks, sizeMark{index: last, total: s.total})
 	}
 }
 
@@ -140,27 +159,31 @@ func (s *logSizes) add(last uint64, bytes int64) {
 func (s *logSizes) before(bytes int64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i, _ := slices.BinarySearchFunc(s.marks, s.total-bytes, func(m sizeMark, t int64) int {
-		if m.total > t {
+
+	// The comparison never reports a match, so the search finds the first mark beyond the target.
+	beyond, _ := slices.BinarySearchFunc(s.marks, s.total-bytes, func(m sizeMark, target int64) int {
+		if m.total > target {
 			return 1
 		}
 		return -1
 	})
-	if i == 0 {
+
+	if beyond == 0 {
 		return 0
 	}
-	return s.marks[i-1].index
+	return s.marks[beyond-1].index
 }
 
 // forget drops the marks up to index, except for the newest of them.
 func (s *logSizes) forget(index uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := 0
-	for n+1 < len(s.marks) && s.marks[n+1].index <= index {
-		n++
+
+	newest := 0
+	for newest+1 < len(s.marks) && s.marks[newest+1].index <= index {
+		newest++
 	}
-	s.marks = slices.Clone(s.marks[n:])
+	s.marks = slices.Clone(s.marks[newest:])
 }
 
 const (
@@ -189,6 +212,7 @@ func (b *burst) add(entries []raftpb.Entry) {
 	if bytes == 0 {
 		return
 	}
+
 	b.total.Add(bytes)
 	if b.pending() {
 		wait.Notify(b.began)
@@ -201,18 +225,22 @@ func (b *burst) pending() bool { return b.total.Load()-b.checkpointed.Load() >= 
 // checkpointWorker periodically checkpoints the state machine and drops the part of the log that is
 // no longer needed.
 func (r *Replica) checkpointWorker() {
-	timer := time.NewTicker(r.cfg.CheckpointInterval)
-	defer timer.Stop()
+	ticker := time.NewTicker(r.cfg.CheckpointInterval)
+	defer ticker.Stop()
+
 	// While a burst lasts, it is polled instead of waking this worker for each write.
 	began := r.burst.began
 	var poll <-chan time.Time
 	var seen int64
+
 	for {
 		select {
 		case <-r.ctx.Done():
 			return
 		case <-began:
-			began, poll, seen = nil, time.After(r.cfg.BurstPause), r.burst.total.Load()
+			began = nil
+			poll = time.After(r.cfg.BurstPause)
+			seen = r.burst.total.Load()
 			continue
 		case <-poll:
 			if total := r.burst.total.Load(); total != seen {
@@ -220,16 +248,20 @@ func (r *Replica) checkpointWorker() {
 				seen = total
 				continue
 			}
-			began, poll = r.burst.began, nil
+
+			// The burst has ended. Another checkpoint may have covered it already.
+			began = r.burst.began
+			poll = nil
 			if !r.burst.pending() {
 				continue
 			}
 		case <-r.checkpointNow:
-		case <-timer.C:
+		case <-ticker.C:
 			if r.uncheckpointed.Load() == 0 {
 				continue
 			}
 		}
+
 		if err := r.checkpoint(r.ctx, r.do); err != nil {
 			if r.ctx.Err() != nil && errors.Is(err, context.Canceled) {
 				return
@@ -255,6 +287,12 @@ func (r *Replica) TrimLog() {
 	r.RequestCheckpoint()
 }
 
+// The divisors for capToLogLimit.
+const (
+	halfOfLimit    = 2
+	quarterOfLimit = 4
+)
+
 // capToLogLimit returns configured, capped at 1/part of the limit set by LimitLog.
 func (r *Replica) capToLogLimit(configured, part int64) int64 {
 	if limit := r.logLimit.Load(); limit > 0 {
@@ -278,7 +316,9 @@ func (r *Replica) catchUpBytes() int64 {
 
 // checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
 // do runs a function with exclusive access to the Core.
-func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error) error {
+func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64)) error) error {
+	// The counters are read first, so that entries logged meanwhile count toward the next
+	// checkpoint.
 	logged := r.uncheckpointed.Load()
 	large := r.burst.total.Load()
 	trim := r.trim.Swap(false)
@@ -288,42 +328,50 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 	}
 	r.uncheckpointed.Add(-logged)
 	r.burst.checkpointed.Store(large)
-	var keep, own uint64
-	var meta durable.Meta
-	var acked map[uint64]uint64
-	laggards := r.sizes.before(r.capToLogLimit(r.cfg.RetainMaxBytes, 2))
+
+	laggards := r.sizes.before(r.capToLogLimit(r.cfg.RetainMaxBytes, halfOfLimit))
 	catchingUp := r.sizes.before(r.catchUpBytes())
-	err = do(func(int64) {
-		keep = r.core.KeepFrom(index, laggards, catchingUp)
-		own = r.core.KeepFrom(index, math.MaxUint64, math.MaxUint64)
-		meta.Conf, meta.ConfIndex = r.core.Conf()
+	var keepForAll, keepForSelf uint64
+	var membership durable.Meta
+	var acked map[uint64]uint64
+	err = withCore(func(int64) {
+		keepForAll = r.core.KeepFrom(index, laggards, catchingUp)
+		keepForSelf = r.core.KeepFrom(index, math.MaxUint64, math.MaxUint64)
+		membership.Conf, membership.ConfIndex = r.core.Conf()
 		acked = r.core.Acked()
 	})
 	if err != nil {
-		return nil // closing
+		return nil // The replica is closing.
 	}
+
 	if err := r.meta.saveAcked(acked); err != nil {
 		return err
 	}
-	upTo := min(index, keep-1)
+
+	upTo := min(index, keepForAll-1)
 	if !trim {
-		upTo = min(upTo, r.sizes.before(r.capToLogLimit(r.cfg.RetainBytes, 4)))
+		retained := r.capToLogLimit(r.cfg.RetainBytes, quarterOfLimit)
+		upTo = min(upTo, r.sizes.before(retained))
 	}
+
 	// A member that needs a damaged entry gets a snapshot only once that entry is gone.
-	upTo = max(upTo, min(r.damaged.Load(), own-1))
+	damaged := min(r.damaged.Load(), keepForSelf-1)
+	upTo = max(upTo, damaged)
 	if upTo < r.cfg.Log.FirstIndex() {
 		return nil
 	}
-	if meta.ConfIndex > r.meta.confIndex() {
+
+	if membership.ConfIndex > r.meta.confIndex() {
 		// The entries that changed the membership are about to be dropped from the log.
 		err := r.meta.update(func(m *durable.Meta) {
-			m.Conf = meta.Conf
-			m.ConfIndex = meta.ConfIndex
+			m.Conf = membership.Conf
+			m.ConfIndex = membership.ConfIndex
 		})
 		if err != nil {
 			return err
 		}
 	}
+
 	if err := r.meta.recordDropped(r.cfg.Log, upTo); err != nil {
 		return err
 	}
@@ -331,6 +379,7 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 		return fmt.Errorf("truncate the log at %d: %w", upTo, err)
 	}
 	r.sizes.forget(upTo)
+
 	r.cfg.Logger.Debug("checkpoint", "index", index, "log from", upTo+1)
 	return nil
 }
@@ -340,6 +389,7 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 func (r *Replica) checkpointState(ctx context.Context) (uint64, error) {
 	r.exclusive.Lock()
 	defer r.exclusive.Unlock()
+
 	if r.cfg.StateMachine.Applied() == 0 {
 		return 0, nil
 	}

@@ -22,6 +22,7 @@ func (r *Replica) flushWorker() {
 			r.fail(fmt.Errorf("%w: log: %w", ErrNotDurable, err))
 			return false
 		}
+
 		r.call(r.core.FlushDone)
 		wait.Pause(r.ctx, flushInterval-time.Since(began))
 		return true
@@ -69,6 +70,7 @@ func (k *metaManager) setBuffering(boot string) error {
 	if k.buffering() == boot {
 		return nil
 	}
+
 	return k.update(func(m *durable.Meta) {
 		if m.Buffering != failedBoot {
 			m.Buffering = boot

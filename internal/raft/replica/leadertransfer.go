@@ -19,11 +19,13 @@ func (r *Replica) Transfer(ctx context.Context, to transport.MemberID, note stri
 	return r.handOver(r.transferCall(ctx, uint64(to), note))
 }
 
+// transferCall prepares a transfer of leadership to the given member, without starting it.
 func (r *Replica) transferCall(ctx context.Context, to uint64, note string) *transferCall {
-	return &transferCall{r: r, ctx: ctx, result: make(chan error, 1), begin: func(now int64) error {
+	begin := func(now int64) error {
 		_, err := r.core.TransferLeader(now, to, note)
 		return err
-	}}
+	}
+	return &transferCall{replica: r, ctx: ctx, result: make(chan error, 1), begin: begin}
 }
 
 // Resign makes a leader that cannot serve step down immediately in favor of the given member, or of
@@ -35,35 +37,39 @@ func (r *Replica) transferCall(ctx context.Context, to uint64, note string) *tra
 // same happens after several leaders in a row have resigned, so that a disk fault shared by all
 // members does not keep leadership circulating.
 func (r *Replica) Resign(ctx context.Context, to transport.MemberID, why, note string) error {
-	return r.handOver(&transferCall{r: r, ctx: ctx, result: make(chan error, 1), resign: true, begin: func(now int64) error {
-		to, err := r.core.Resign(now, uint64(to), note)
-		if err == nil {
-			r.cfg.Logger.Warn("resigning leadership", "why", why, "successor", r.cfg.Name(transport.MemberID(to)))
+	begin := func(now int64) error {
+		successor, err := r.core.Resign(now, uint64(to), note)
+		if err != nil {
+			return err
 		}
-		return err
-	}})
+		r.cfg.Logger.Warn("resigning leadership", "why", why, "successor", r.cfg.Name(transport.MemberID(successor)))
+		return nil
+	}
+
+	return r.handOver(&transferCall{replica: r, ctx: ctx, result: make(chan error, 1), resign: true, begin: begin})
 }
 
-// handOver starts t and waits for its result.
-func (r *Replica) handOver(t *transferCall) error {
+// handOver starts call and waits for its result.
+func (r *Replica) handOver(call *transferCall) error {
 	err := r.do(func(int64) {
-		if !t.resign {
+		if !call.resign {
 			if !r.leading() && !r.core.LeadsHung() {
-				t.result <- core.ErrNotLeader
+				call.result <- core.ErrNotLeader
 				return
 			}
 			r.proposals.pause()
 		}
-		r.waiters = append(r.waiters, t.advance)
+		r.waiters = append(r.waiters, call.advance)
 	})
 	if err != nil {
 		return err
 	}
+
 	select {
-	case err := <-t.result:
+	case err := <-call.result:
 		return err
-	case <-t.ctx.Done():
-		return fmt.Errorf("transfer leadership: %w", t.ctx.Err())
+	case <-call.ctx.Done():
+		return fmt.Errorf("transfer leadership: %w", call.ctx.Err())
 	case <-r.ctx.Done():
 		return ErrStopped
 	}
@@ -74,7 +80,7 @@ func (r *Replica) leading() bool { return r.core.Leads() }
 
 // transferCall is one call of Transfer or Resign, driven by the run loop.
 type transferCall struct {
-	r       *Replica
+	replica *Replica
 	ctx     context.Context // the context passed by the caller
 	resign  bool
 	begin   func(now int64) error
@@ -87,44 +93,47 @@ func (t *transferCall) advance() bool {
 	if t.started {
 		return t.finish()
 	}
-	r := t.r
-	hung := t.resign || r.core.LeadsHung()
+
+	replica := t.replica
+	resigning := t.resign || replica.core.LeadsHung()
 	switch {
-	case !hung && !r.leading():
+	case !resigning && !replica.leading():
 		return t.end(core.ErrNotLeader)
 	case t.ctx.Err() != nil:
 		return t.end(t.ctx.Err())
 	}
-	if err := t.begin(r.cfg.Clock.MonotonicNS()); err != nil {
+
+	if err := t.begin(replica.cfg.Clock.MonotonicNS()); err != nil {
 		return t.end(err)
 	}
 	t.started = true
-	r.inbox.signal() // the next iteration dispatches the resulting output
+	replica.inbox.signal() // the next iteration dispatches the resulting output
 	return false
 }
 
 // finish completes the call once the transfer has ended.
 func (t *transferCall) finish() bool {
-	active, err := t.r.core.Transferring()
-	lead := t.r.core.Leader()
+	active, err := t.replica.core.Transferring()
+	leader := t.replica.core.Leader()
+
 	switch {
 	case active:
 		return false
 	case err != nil:
 		return t.end(err)
-	case lead == 0:
+	case leader == 0:
 		return false
-	case lead == uint64(t.r.cfg.ID):
+	case leader == uint64(t.replica.cfg.ID):
 		return t.end(core.ErrNotTakenOver)
 	}
 	return t.end(nil)
 }
 
 // end delivers the result to the caller. If this replica is still the leader, it accepts proposals
-// again.
+// again. It always returns true, which is the result of advance for a finished call.
 func (t *transferCall) end(err error) bool {
-	if active, _ := t.r.core.Transferring(); !active && t.r.leading() {
-		t.r.proposals.open()
+	if active, _ := t.replica.core.Transferring(); !active && t.replica.leading() {
+		t.replica.proposals.open()
 	}
 	t.result <- err
 	return true

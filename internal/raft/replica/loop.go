@@ -38,6 +38,9 @@ type inbox struct {
 // would drop them, and Raft resends them.
 const maxInboxBytes = 128 << 20
 
+// inboxOverhead is the size that a message or an entry counts as in the inbox, apart from its data.
+const inboxOverhead = 64
+
 // signal wakes the run loop.
 func (b *inbox) signal() {
 	b.puts.Add(1)
@@ -54,17 +57,19 @@ func (b *inbox) call(f func(now int64)) {
 func (b *inbox) receive(msgs []raftpb.Message) {
 	b.mu.Lock()
 	for i := range msgs {
-		size := int64(64)
+		size := int64(inboxOverhead)
 		for j := range msgs[i].Entries {
-			size += int64(len(msgs[i].Entries[j].Data)) + 64
+			size += int64(len(msgs[i].Entries[j].Data)) + inboxOverhead
 		}
 		if b.bytes+size > maxInboxBytes {
 			continue
 		}
+
 		b.bytes += size
 		b.messages = append(b.messages, msgs[i])
 	}
 	b.mu.Unlock()
+
 	b.puts.Add(1)
 }
 
@@ -91,6 +96,7 @@ func (b *inbox) tickDue(round uint64) (missed, alone bool) {
 	b.round = round
 	alone = len(b.messages)+len(b.appended)+len(b.applied)+len(b.calls) == 0
 	b.mu.Unlock()
+
 	b.puts.Add(1)
 	return missed, alone
 }
@@ -109,14 +115,23 @@ type iteration struct {
 func (b *inbox) take(spare []raftpb.Message) iteration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	t := iteration{b.messages, b.appended, b.applied, b.calls, b.tick, b.round}
+
+	input := iteration{
+		messages: b.messages,
+		appended: b.appended,
+		applied:  b.applied,
+		calls:    b.calls,
+		tick:     b.tick,
+		round:    b.round,
+	}
+
 	b.messages = spare
 	b.appended = nil
 	b.applied = nil
 	b.calls = nil
 	b.tick = false
 	b.bytes = 0
-	return t
+	return input
 }
 
 // catch recovers from a panic and fails the replica.
@@ -133,14 +148,16 @@ func (r *Replica) run() {
 	r.open = true
 	r.dispatch(r.cfg.Clock.MonotonicNS()) // a group of one has work from the start
 	r.loopMu.Unlock()
+
 	for {
 		select {
 		case <-r.inbox.wake:
 		case <-r.ctx.Done():
 			return
 		}
+
 		r.loopMu.Lock()
-		r.iteration()
+		r.iteration() // releases loopMu
 	}
 }
 
@@ -163,43 +180,53 @@ func (r *Replica) iteration() {
 			r.processInbox()
 		}
 	}()
+
 	// A goroutine that added input in the meantime could not acquire loopMu.
 	if r.inbox.puts.Load() != seen {
 		r.inbox.signal()
 	}
 }
 
+// processInbox feeds all pending input to the Core and dispatches its output.
 func (r *Replica) processInbox() {
-	t := r.inbox.take(r.spare)
+	input := r.inbox.take(r.spare)
 	// Read the time after taking the messages, so that no promise starts before its heartbeat
 	// arrived.
 	now := r.cfg.Clock.MonotonicNS()
-	for i := range t.appended {
+
+	for i := range input.appended {
 		r.pendingAppends.Add(-1)
-		r.recordMilestone(entryFlushed, t.appended[i].Entries, now)
-		r.core.AppendDone(now, &t.appended[i])
+		r.recordMilestone(entryFlushed, input.appended[i].Entries, now)
+		r.core.AppendDone(now, &input.appended[i])
 	}
-	for i := range t.applied {
-		if entries := t.applied[i].Entries; len(entries) > 0 {
+
+	for i := range input.applied {
+		if entries := input.applied[i].Entries; len(entries) > 0 {
 			r.timeline.forget(entries[len(entries)-1].Index)
 		}
-		r.core.ApplyDone(now, &t.applied[i])
+		r.core.ApplyDone(now, &input.applied[i])
 	}
-	news := t.tick
-	for i := range t.messages {
-		news = news || t.messages[i].Type == raftpb.MsgHeartbeatResp
-		r.core.Step(now, t.messages[i])
+
+	news := input.tick
+	for i := range input.messages {
+		if input.messages[i].Type == raftpb.MsgHeartbeatResp {
+			news = true
+		}
+		r.core.Step(now, input.messages[i])
 	}
-	r.spare = resetForReuse(t.messages)
-	if t.tick {
+	r.spare = resetForReuse(input.messages)
+
+	if input.tick {
 		r.wakeApplies()
-		r.core.SetRound(t.round)
+		r.core.SetRound(input.round)
 		r.reportProgress(now)
 		r.core.Tick(now)
 	}
-	for _, f := range t.calls {
+
+	for _, f := range input.calls {
 		f(now)
 	}
+
 	r.propose(now)
 	r.dispatch(now)
 	if news {
@@ -215,28 +242,82 @@ func (r *Replica) call(f func(now int64)) {
 
 // propose passes as many proposals to Raft as it has capacity for.
 func (r *Replica) propose(now int64) {
-	if entries := r.proposals.take(); len(entries) > 0 || r.fairQueue.Len() > 0 {
-		r.proposals.release(r.fairQueue.Propose(r.core, now, entries))
-		r.queued.Store(r.fairQueue.Len() > 0)
+	entries := r.proposals.take()
+	if len(entries) == 0 && r.fairQueue.Len() == 0 {
+		return
 	}
+
+	freed := r.fairQueue.Propose(r.core, now, entries)
+	r.proposals.release(freed)
+	r.queued.Store(r.fairQueue.Len() > 0)
 }
 
 // dispatch publishes state changes and then hands out work and sends messages. This order ensures
 // that other members never learn of a change before it is visible locally.
 func (r *Replica) dispatch(now int64) {
 	out := r.core.Take()
+	r.publishState()
+	r.publishEvents(out.Events)
+
+	for i := range out.Appends {
+		r.recordMilestone(entryAccepted, out.Appends[i].Entries, now)
+	}
+	for i := range out.Applies {
+		r.recordMilestone(entryCommitted, out.Applies[i].Entries, now)
+	}
+
+	unwritten := r.putAppends(out.Appends)
+	r.putApplies(out.Applies, r.core.Role() == core.RoleFollower)
+	if out.Flush {
+		r.flushes.put([]struct{}{{}})
+	}
+	if out.StopInstall && r.stopInstall != nil {
+		r.stopInstall()
+	}
+
+	r.send(now, out.Messages)
+	r.core.Recycle(resetForReuse(out.Messages))
+	if span := out.Reusable; span.UpTo > 0 && r.cfg.Reuse != nil {
+		r.cfg.Log.Release(span.After, span.UpTo, r.cfg.Reuse)
+	}
+	for _, work := range out.Snapshots {
+		r.startSnapshot(work)
+	}
+
+	// Work items that needed no write are done already, and reporting them may cause more output.
+	if len(unwritten) > 0 {
+		for i := range unwritten {
+			r.core.AppendDone(now, &unwritten[i])
+		}
+		r.dispatch(now)
+		return
+	}
+
+	r.advanceWaiters()
+}
+
+// publishState copies the Core's state to the fields that are read without loopMu.
+func (r *Replica) publishState() {
 	r.servingTerm.Store(r.core.Term())
 	r.servingUntil.Store(r.core.ServingUntil())
+	// fail and Close clear servingUntil without loopMu, so the store above may have overwritten
+	// that.
 	if r.failure.Load() != nil || r.ctx.Err() != nil {
 		r.servingUntil.Store(0)
 	}
+
 	r.diskLatency.Store(r.core.DiskLatency())
 	r.quiescent.Store(r.core.Quiescent())
 	if _, index := r.core.Conf(); index != r.votersIndex {
 		r.publishVoters()
 	}
-	for _, e := range out.Events {
-		switch e.Kind {
+}
+
+// publishEvents opens or closes the queue of proposals as leadership changes, and then passes the
+// events to the event worker.
+func (r *Replica) publishEvents(events []core.Event) {
+	for _, event := range events {
+		switch event.Kind {
 		case core.LeaderReady:
 			r.proposals.open()
 		case core.LeaderLost:
@@ -245,54 +326,34 @@ func (r *Replica) dispatch(now int64) {
 			r.timeline.forget(math.MaxUint64)
 			r.queued.Store(false)
 		}
-		r.cfg.Logger.Debug("raft", "event", e.Kind.String(), "term", e.Term, "leader", e.Leader)
+		r.cfg.Logger.Debug("raft", "event", event.Kind.String(), "term", event.Term, "leader", event.Leader)
 		r.news.Signal()
 	}
-	r.events.put(out.Events)
-	for i := range out.Appends {
-		r.recordMilestone(entryAccepted, out.Appends[i].Entries, now)
-	}
-	for i := range out.Applies {
-		r.recordMilestone(entryCommitted, out.Applies[i].Entries, now)
-	}
-	done := r.putAppends(out.Appends)
-	r.putApplies(out.Applies, r.core.Role() == core.RoleFollower)
-	if out.Flush {
-		r.flushes.put([]struct{}{{}})
-	}
-	if out.StopInstall && r.stopInstall != nil {
-		r.stopInstall()
-	}
-	r.send(now, out.Messages)
-	r.core.Recycle(resetForReuse(out.Messages))
-	if s := out.Reusable; s.UpTo > 0 && r.cfg.Reuse != nil {
-		r.cfg.Log.Release(s.After, s.UpTo, r.cfg.Reuse)
-	}
-	for _, w := range out.Snapshots {
-		ctx, stop := context.WithCancel(r.ctx)
-		send := &snapshotSend{term: w.Term, stop: stop}
-		r.sends[w.To] = send
-		r.goRun(func() {
-			defer stop()
-			r.sendSnapshot(ctx, w, &send.bytes)
-		})
-	}
-	if len(done) > 0 {
-		for i := range done {
-			r.core.AppendDone(now, &done[i])
+
+	r.events.put(events)
+}
+
+// startSnapshot starts a goroutine that sends a snapshot.
+func (r *Replica) startSnapshot(work core.SnapshotWork) {
+	ctx, stop := context.WithCancel(r.ctx)
+	send := &snapshotSend{term: work.Term, stop: stop}
+	r.sends[work.To] = send
+
+	r.goRun(func() {
+		defer stop()
+		r.sendSnapshot(ctx, work, &send.bytes)
+	})
+}
+
+// advanceWaiters calls each waiter, and drops the waiters that have finished.
+func (r *Replica) advanceWaiters() {
+	waiting := r.waiters[:0]
+	for _, advance := range r.waiters {
+		if finished := advance(); !finished {
+			waiting = append(waiting, advance)
 		}
-		r.dispatch(now)
-		return
 	}
-	if len(r.waiters) > 0 {
-		waiting := r.waiters[:0]
-		for _, done := range r.waiters {
-			if !done() {
-				waiting = append(waiting, done)
-			}
-		}
-		r.waiters = waiting
-	}
+	r.waiters = waiting
 }
 
 // recordMilestone adds entries to the timeline if clients may be waiting for them.
@@ -307,19 +368,22 @@ func (r *Replica) recordMilestone(milestone int, entries []raftpb.Entry, now int
 // commit index is saved with the next write.
 func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
 	for len(works) > 0 && works[0].CommitOnly() && r.pendingAppends.Load() == 0 {
-		if hs := works[0].HardState; !raft.IsEmptyHardState(hs) {
-			r.commit = hs
+		if state := works[0].HardState; !raft.IsEmptyHardState(state) {
+			r.commit = state
 		}
 		done = append(done, works[0])
 		works = works[1:]
 	}
+
 	if len(works) == 0 {
 		return done
 	}
+
 	if raft.IsEmptyHardState(works[0].HardState) {
 		works[0].HardState = r.commit
 	}
 	r.commit = raftpb.HardState{}
+
 	r.pendingAppends.Add(int64(len(works)))
 	r.appends.put(works)
 	return done
@@ -336,18 +400,26 @@ func (r *Replica) putApplies(works []core.ApplyWork, follower bool) {
 		return
 	}
 	r.applies.add(works)
-	patient := follower && r.pendingAppends.Load() > 0
-	for _, w := range works {
-		r.unapplied += len(w.Entries)
-		patient = patient && !slices.ContainsFunc(w.Entries, func(e raftpb.Entry) bool {
-			return e.Type != raftpb.EntryNormal || len(e.Data) > core.SmallBytes
-		})
+
+	mayWait := follower && r.pendingAppends.Load() > 0
+	for _, work := range works {
+		r.unapplied += len(work.Entries)
+		if mayWait && slices.ContainsFunc(work.Entries, isUrgent) {
+			mayWait = false
+		}
 	}
-	if !patient || r.unapplied >= applyBulk {
+
+	if !mayWait || r.unapplied >= applyBulk {
 		r.wakeApplies()
 	}
 }
 
+// isUrgent reports whether a follower applies an entry without waiting for a full batch.
+func isUrgent(entry raftpb.Entry) bool {
+	return entry.Type != raftpb.EntryNormal || len(entry.Data) > core.SmallBytes
+}
+
+// wakeApplies wakes the apply worker if putApplies has batched entries for it.
 func (r *Replica) wakeApplies() {
 	if r.unapplied > 0 {
 		r.unapplied = 0
@@ -393,7 +465,8 @@ func (r *Replica) PeerGone(node uint64) {
 // resetForReuse clears msgs and returns it for reuse. It returns nil if the slice is too large to
 // be worth keeping.
 func resetForReuse(msgs []raftpb.Message) []raftpb.Message {
-	if cap(msgs) > 16 {
+	const maxKept = 16
+	if cap(msgs) > maxKept {
 		return nil
 	}
 	clear(msgs)

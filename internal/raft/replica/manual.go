@@ -19,7 +19,7 @@ type Manual struct {
 	// Core is the protocol.
 	Core *core.Core
 
-	r *Replica
+	replica *Replica
 }
 
 // NewManual is like New, but ignores cfg.Transport, cfg.Clock and cfg.Event. seed replaces
@@ -29,52 +29,60 @@ func NewManual(now int64, cfg Config, seed uint64) (*Manual, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	start, err := load(cfg)
 	if err != nil {
 		return nil, err
 	}
 	start.Seed = seed
-	c, err := core.New(now, start)
+
+	protocol, err := core.New(now, start)
 	if err != nil {
 		return nil, err
 	}
-	return &Manual{Core: c, r: newReplica(cfg, c, start)}, nil
+	return &Manual{Core: protocol, replica: newReplica(cfg, protocol, start)}, nil
 }
 
 // Append performs the work items, in one write if possible. The caller must then call AppendDone
 // for each.
-func (m *Manual) Append(works []core.AppendWork) error { return m.r.appendAll(works) }
+func (m *Manual) Append(works []core.AppendWork) error { return m.replica.appendAll(works) }
 
 // Flush performs Output.Flush. The caller must then call FlushDone.
-func (m *Manual) Flush() error { return m.r.syncLog() }
+func (m *Manual) Flush() error { return m.replica.syncLog() }
 
 // Apply applies entries. The caller must then call ApplyDone.
-func (m *Manual) Apply(entries []raftpb.Entry) error { return m.r.apply(entries) }
+func (m *Manual) Apply(entries []raftpb.Entry) error { return m.replica.apply(entries) }
 
 // Complete loads the entry data of msg from the log, and must be called before msg is sent. If it
 // returns false, msg must be dropped.
-func (m *Manual) Complete(msg *raftpb.Message) (bool, error) { return m.r.complete(msg) }
+func (m *Manual) Complete(msg *raftpb.Message) (bool, error) { return m.replica.complete(msg) }
 
 // Checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
 func (m *Manual) Checkpoint(ctx context.Context, now int64) error {
-	return m.r.checkpoint(ctx, func(f func(now int64)) error { f(now); return nil })
+	withCore := func(f func(now int64)) error {
+		f(now)
+		return nil
+	}
+	return m.replica.checkpoint(ctx, withCore)
 }
 
 // LimitLog sets a target for the log's disk usage; see Replica.LimitLog.
-func (m *Manual) LimitLog(bytes int64) { m.r.LimitLog(bytes) }
+func (m *Manual) LimitLog(bytes int64) { m.replica.LimitLog(bytes) }
 
 // TrimLog affects the next Checkpoint; see Replica.TrimLog.
-func (m *Manual) TrimLog() { m.r.TrimLog() }
+func (m *Manual) TrimLog() { m.replica.TrimLog() }
 
 // Install replaces the state machine's state with the contents of stream. since is the applied
 // index that was reported to the sender. If the installation fails, whole is called to learn
 // whether the stream arrived intact. The caller must call EndInstall afterward.
-func (m *Manual) Install(in durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*durable.SnapshotMeta, error) {
-	return m.r.installStream(in, since, stream, whole)
+func (m *Manual) Install(
+	snapshot durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool,
+) (*durable.SnapshotMeta, error) {
+	return m.replica.installStream(snapshot, since, stream, whole)
 }
 
 // EndInstall reports the outcome of an installation to the Core. meta is nil if the installation
 // failed.
 func (m *Manual) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta) {
-	m.r.endInstallNow(now, from, meta)
+	m.replica.endInstallNow(now, from, meta)
 }

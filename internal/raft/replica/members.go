@@ -16,7 +16,7 @@ import (
 // the call must then be repeated on the new leader. If ctx is done first, the completed steps
 // remain in effect. Status reports the progress. Calls must not overlap.
 func (r *Replica) SetMembers(ctx context.Context, want []transport.MemberID) error {
-	call := &memberCall{r: r, ctx: ctx, result: make(chan error, 1)}
+	call := &memberCall{replica: r, ctx: ctx, result: make(chan error, 1)}
 	err := r.do(func(int64) {
 		change, err := r.core.NewMemberChange(durable.RaftIDs(want))
 		if err != nil {
@@ -29,6 +29,7 @@ func (r *Replica) SetMembers(ctx context.Context, want []transport.MemberID) err
 	if err != nil {
 		return err
 	}
+
 	select {
 	case err := <-call.result:
 		return err
@@ -41,10 +42,10 @@ func (r *Replica) SetMembers(ctx context.Context, want []transport.MemberID) err
 
 // memberCall is one call of SetMembers, driven by the run loop.
 type memberCall struct {
-	r      *Replica
-	ctx    context.Context // the context passed to SetMembers
-	change *core.MemberChange
-	result chan error
+	replica *Replica
+	ctx     context.Context // the context passed to SetMembers
+	change  *core.MemberChange
+	result  chan error
 	// transfer is the leadership transfer that must complete first, if any.
 	transfer *transferCall
 	to       uint64 // the transferee
@@ -58,20 +59,21 @@ func (m *memberCall) advance() bool {
 	if m.ctx.Err() != nil {
 		return m.end(m.ctx.Err())
 	}
-	last := m.r.core.LastIndex()
-	state, err := m.change.Advance(m.r.cfg.Clock.MonotonicNS())
+
+	last := m.replica.core.LastIndex()
+	state, err := m.change.Advance(m.replica.cfg.Clock.MonotonicNS())
 	switch {
 	case err != nil:
 		return m.end(err)
 	case state.Done:
 		return m.end(nil)
 	case state.HandTo != 0:
-		m.transfer = m.r.transferCall(m.ctx, state.HandTo, "")
+		m.transfer = m.replica.transferCall(m.ctx, state.HandTo, "")
 		m.to = state.HandTo
-		m.r.proposals.pause()
+		m.replica.proposals.pause()
 		return m.handOver()
-	case m.r.core.LastIndex() != last:
-		m.r.inbox.signal() // the next iteration dispatches the resulting output
+	case m.replica.core.LastIndex() != last:
+		m.replica.inbox.signal() // the next iteration dispatches the resulting output
 	}
 	return false
 }
@@ -82,13 +84,18 @@ func (m *memberCall) handOver() bool {
 	if !m.transfer.advance() {
 		return false
 	}
+
 	err := <-m.transfer.result
 	if err == nil {
-		err = fmt.Errorf("%w anymore: transferred leadership to %s because this member is being removed", core.ErrNotLeader, m.r.cfg.Name(transport.MemberID(m.to)))
+		successor := m.replica.cfg.Name(transport.MemberID(m.to))
+		err = fmt.Errorf("%w anymore: transferred leadership to %s because this member is being removed",
+			core.ErrNotLeader, successor)
 	}
 	return m.end(err)
 }
 
+// end delivers the result to the caller. It always returns true, which is the result of advance for
+// a finished call.
 func (m *memberCall) end(err error) bool {
 	m.result <- err
 	return true

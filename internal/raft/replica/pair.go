@@ -28,8 +28,13 @@ func (r *Replica) Resume() { r.call(func(int64) { r.core.Resume() }) }
 // inLoop runs f in the run loop and returns its result, or returns stopped if the replica has
 // stopped.
 func inLoop[T any](r *Replica, stopped T, f func(now int64) T) T {
+	if r.ctx.Err() != nil {
+		return stopped
+	}
+
 	var result T
-	if r.ctx.Err() != nil || r.do(func(now int64) { result = f(now) }) != nil {
+	err := r.do(func(now int64) { result = f(now) })
+	if err != nil {
 		return stopped
 	}
 	return result

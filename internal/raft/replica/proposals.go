@@ -13,10 +13,12 @@ type proposals struct {
 	limit int64
 	wake  func(waiting int64) // called with the number of bytes that Raft has not accepted yet
 
-	mu         sync.Mutex
-	opened     bool
-	reason     error  // why it is closed; ErrNotLeader if nil
-	closeCount uint64 // number of times the queue was closed; keeps a proposal that is waiting for space from being accepted in a later term
+	mu     sync.Mutex
+	opened bool
+	reason error // why it is closed; ErrNotLeader if nil
+	// closeCount is the number of times that the queue was closed. It keeps a proposal that is
+	// waiting for space from being accepted in a later term.
+	closeCount uint64
 	list       [][]byte
 	bytes      int64         // accepted and not yet released, including entries already taken from list
 	space      chan struct{} // closed, and replaced, when bytes shrinks or the queue closes
@@ -25,17 +27,20 @@ type proposals struct {
 // add queues data; it waits while the queue is full.
 func (p *proposals) add(ctx context.Context, data []byte) error {
 	p.mu.Lock()
-	closed := p.closeCount
+	closesAtStart := p.closeCount
 	p.mu.Unlock()
+
 	for {
 		p.mu.Lock()
-		if !p.opened || p.closeCount != closed {
+		if !p.opened || p.closeCount != closesAtStart {
 			defer p.mu.Unlock()
 			if p.reason != nil {
 				return p.reason
 			}
 			return core.ErrNotLeader
 		}
+
+		// An empty queue accepts any entry, or one that exceeds the limit would wait forever.
 		if p.bytes == 0 || p.bytes+int64(len(data)) <= p.limit {
 			p.bytes += int64(len(data))
 			p.list = append(p.list, data)
@@ -44,6 +49,7 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 			p.wake(waiting)
 			return nil
 		}
+
 		space := p.space
 		p.mu.Unlock()
 		select {
@@ -73,6 +79,7 @@ func (p *proposals) release(n int64) {
 	}
 }
 
+// open makes the queue accept entries, unless the replica has stopped.
 func (p *proposals) open() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -97,11 +104,13 @@ func (p *proposals) pause() {
 func (p *proposals) close(reason error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.opened = false
 	p.closeCount++
 	if p.reason != ErrStopped {
 		p.reason = reason
 	}
+
 	p.list = nil
 	p.bytes = 0
 	p.wakeWaitersLocked()

@@ -34,20 +34,25 @@ func (q *queue[T]) add(items []T) {
 // signal wakes the worker.
 func (q *queue[T]) signal() { wait.Notify(q.wake) }
 
-// serve runs the worker until do fails, or until done is closed and the items queued by then are
-// processed.
-func (q *queue[T]) serve(done <-chan struct{}, do func([]T) (ok bool)) {
+// serve runs the worker until process fails, or until done is closed and the items queued by then
+// are processed.
+func (q *queue[T]) serve(done <-chan struct{}, process func([]T) (ok bool)) {
 	for ending := false; !ending; {
 		select {
 		case <-q.wake:
 		case <-done:
 			ending = true
 		}
+
 		q.mu.Lock()
 		items := q.items
 		q.items = nil
 		q.mu.Unlock()
-		if len(items) > 0 && !do(items) {
+
+		if len(items) == 0 {
+			continue
+		}
+		if ok := process(items); !ok {
 			return
 		}
 	}

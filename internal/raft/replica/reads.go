@@ -3,7 +3,6 @@ package replica
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -30,45 +29,60 @@ const maxReads = 4096
 // disk go through the read worker. To keep entries in order, so does any later MsgApp for the same
 // member.
 func (r *Replica) send(now int64, msgs []raftpb.Message) {
-	msgs = slices.DeleteFunc(msgs, func(m raftpb.Message) bool {
-		if m.Type != raftpb.MsgApp || (r.pendingReads[m.To] == 0 && !wal.IsOutline(m.Entries)) {
-			return false
+	direct := msgs[:0]
+	for i := range msgs {
+		msg := &msgs[i]
+		if !r.needsReadWorker(msg) {
+			direct = append(direct, *msg)
+			continue
 		}
-		if r.pendingReads[m.To] < maxReads {
-			r.pendingReads[m.To]++
+
+		if r.pendingReads[msg.To] < maxReads {
+			r.pendingReads[msg.To]++
 			r.core.ReadStarted(now)
-			r.reads.put([]raftpb.Message{m})
+			r.reads.put([]raftpb.Message{*msg})
 		}
-		return true
-	})
-	if len(msgs) > 0 {
-		r.cfg.Transport.Send(msgs)
 	}
+
+	if len(direct) > 0 {
+		r.cfg.Transport.Send(direct)
+	}
+}
+
+// needsReadWorker reports whether msg lacks the data of its entries, or must stay behind a message
+// that does.
+func (r *Replica) needsReadWorker(msg *raftpb.Message) bool {
+	if msg.Type != raftpb.MsgApp {
+		return false
+	}
+	return r.pendingReads[msg.To] != 0 || wal.IsOutline(msg.Entries)
 }
 
 // readWorker reads the entries that lagging members are missing, and sends them.
 func (r *Replica) readWorker() {
 	r.reads.serve(r.ctx.Done(), func(msgs []raftpb.Message) bool {
-		for _, m := range msgs {
+		for _, msg := range msgs {
 			if r.ctx.Err() != nil {
 				return false
 			}
-			ok, err := r.complete(&m)
+
+			loaded, err := r.complete(&msg)
 			if err != nil {
 				r.fail(err)
 				return false
 			}
-			if ok {
-				r.cfg.Transport.Send([]raftpb.Message{m})
+			if loaded {
+				r.cfg.Transport.Send([]raftpb.Message{msg})
 			}
+
 			r.call(func(now int64) {
 				r.core.ReadDone(now)
-				r.pendingReads[m.To]--
-				if r.pendingReads[m.To] == 0 {
-					delete(r.pendingReads, m.To)
+				r.pendingReads[msg.To]--
+				if r.pendingReads[msg.To] == 0 {
+					delete(r.pendingReads, msg.To)
 				}
-				if !ok {
-					r.core.Unreachable(now, m.To)
+				if !loaded {
+					r.core.Unreachable(now, msg.To)
 				}
 			})
 		}
@@ -76,19 +90,23 @@ func (r *Replica) readWorker() {
 	})
 }
 
-// complete loads the entry data of m from the log. It returns false if the log no longer has the
+// complete loads the entry data of msg from the log. It returns false if the log no longer has the
 // entries, or is about to drop them because they are damaged.
-func (r *Replica) complete(m *raftpb.Message) (bool, error) {
-	entries, err := r.cfg.Log.Complete(m.Entries)
-	switch {
-	case errors.Is(err, raft.ErrCompacted), errors.Is(err, raft.ErrUnavailable):
+func (r *Replica) complete(msg *raftpb.Message) (bool, error) {
+	entries, err := r.cfg.Log.Complete(msg.Entries)
+	if errors.Is(err, raft.ErrCompacted) || errors.Is(err, raft.ErrUnavailable) {
 		return false, nil
-	case errors.Is(err, wal.ErrCorrupt) && r.dropDamaged(m.Entries, err):
-		return false, nil
-	case err != nil:
+	}
+	if errors.Is(err, wal.ErrCorrupt) {
+		if dropped := r.dropDamaged(msg.Entries, err); dropped {
+			return false, nil
+		}
+	}
+	if err != nil {
 		return false, fmt.Errorf("replica: read the log: %w", err)
 	}
-	m.Entries = entries
+
+	msg.Entries = entries
 	return true, nil
 }
 
@@ -99,16 +117,20 @@ func (r *Replica) dropDamaged(entries []raftpb.Entry, cause error) bool {
 		if _, err := r.cfg.Log.Complete(entries[i : i+1]); !errors.Is(err, wal.ErrCorrupt) {
 			continue
 		}
+
 		index := entries[i].Index
 		if index > r.cfg.StateMachine.Applied() {
 			return false
 		}
+
 		if index > r.damaged.Load() {
 			r.damaged.Store(index)
 			r.cfg.Logger.Warn("dropping a damaged part of the log", "index", index, "err", cause)
 		}
 		r.RequestCheckpoint()
-		break
+		return true
 	}
-	return true // if no entry failed again, the next attempt can send them
+
+	// No entry has failed again, so the next attempt can send them.
+	return true
 }

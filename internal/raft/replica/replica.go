@@ -148,11 +148,13 @@ const (
 	DefaultMaxEntryBytes      = 8 << 20
 )
 
+// withDefaults returns c with its unset fields filled in, or an error if c is not valid.
 func (c Config) withDefaults() (Config, error) {
 	c.Timing = c.Timing.WithDefaults()
 	if c.Ticks == nil {
 		c.Ticks = new(Ticks)
 	}
+
 	if c.stateless() && c.Log != nil {
 		if c.StateMachine == nil {
 			c.StateMachine = durable.NewWitnessStateMachine(c.Log)
@@ -161,9 +163,13 @@ func (c Config) withDefaults() (Config, error) {
 		c.RetainBytes = cmp.Or(c.RetainBytes, witnessRetainBytes)
 		c.RetainMaxBytes = cmp.Or(c.RetainMaxBytes, witnessRetainMaxBytes)
 	}
-	if c.Log == nil || c.Meta == nil || c.StateMachine == nil || c.Transport == nil || c.Clock == nil || c.Fatal == nil {
+
+	hasStorage := c.Log != nil && c.Meta != nil && c.StateMachine != nil
+	hasEnvironment := c.Transport != nil && c.Clock != nil && c.Fatal != nil
+	if !hasStorage || !hasEnvironment {
 		return c, errors.New("replica: configuration is incomplete")
 	}
+
 	if c.Applied == nil {
 		c.Applied = func(uint64, []byte, []byte, bool) {}
 	}
@@ -174,6 +180,7 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Name == nil {
 		c.Name = func(member transport.MemberID) string { return strconv.FormatUint(uint64(member), 10) }
 	}
+
 	c.CheckpointBytes = cmp.Or(c.CheckpointBytes, DefaultCheckpointBytes)
 	c.CheckpointInterval = cmp.Or(c.CheckpointInterval, DefaultCheckpointInterval)
 	c.BurstPause = cmp.Or(c.BurstPause, DefaultBurstPause)
@@ -255,12 +262,12 @@ type Replica struct {
 	loopMu       sync.Mutex
 	open         bool // between Start and Close
 	core         *core.Core
-	commit       raftpb.HardState // from commit-only work items; goes out with the next write
-	fairQueue    core.FairQueue   // proposals that Raft has no capacity for yet
-	spare        []raftpb.Message // buffer for the inbox
-	unapplied    int              // entries for which the apply worker has not been woken
-	pendingReads map[uint64]int   // how many messages the read worker has for each member
-	waiters      []func() bool
+	commit       raftpb.HardState         // from commit-only work items; goes out with the next write
+	fairQueue    core.FairQueue           // proposals that Raft has no capacity for yet
+	spare        []raftpb.Message         // buffer for the inbox
+	unapplied    int                      // entries for which the apply worker has not been woken
+	pendingReads map[uint64]int           // how many messages the read worker has for each member
+	waiters      []func() bool            // called after each dispatch until they return true
 	sends        map[uint64]*snapshotSend // outgoing snapshots, by receiver
 	lastProgress progress
 	// stopInstall aborts the installation in progress.
@@ -276,58 +283,99 @@ func New(cfg Config) (*Replica, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	start, err := load(cfg)
 	if err != nil {
 		return nil, err
 	}
 	start.Seed = cfg.Seed
-	c, err := core.New(cfg.Clock.MonotonicNS(), start)
+
+	protocol, err := core.New(cfg.Clock.MonotonicNS(), start)
 	if err != nil {
 		return nil, err
 	}
-	return newReplica(cfg, c, start), nil
+	return newReplica(cfg, protocol, start), nil
 }
 
 // load recovers a member's files and returns the configuration of its Core.
 func load(cfg Config) (core.Config, error) {
 	state, err := durable.Load(durable.Config{
-		ID: cfg.ID, Peers: cfg.Peers, Group: cfg.Group, Name: cfg.Name, Fresh: cfg.Fresh, Stateless: cfg.stateless(), Boot: cfg.Boot,
-		Log: cfg.Log, Meta: cfg.Meta, StateMachine: cfg.StateMachine, Incarnations: cfg.Incarnations,
+		ID:           cfg.ID,
+		Peers:        cfg.Peers,
+		Group:        cfg.Group,
+		Name:         cfg.Name,
+		Fresh:        cfg.Fresh,
+		Stateless:    cfg.stateless(),
+		Boot:         cfg.Boot,
+		Log:          cfg.Log,
+		Meta:         cfg.Meta,
+		StateMachine: cfg.StateMachine,
+		Incarnations: cfg.Incarnations,
 	})
+
 	return core.Config{
-		ID: uint64(cfg.ID), Peers: durable.RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: outlineLog{cfg.Log}, State: state,
-		MessageBytes: cfg.MessageBytes, InflightBytes: cfg.InflightBytes, ApplyBytes: cfg.ApplyBytes, Logger: cfg.Logger,
-		WitnessState: cfg.WitnessState, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary, Incomplete: cfg.Incomplete,
-		MayBuffer: cfg.MayBuffer, LossEntry: cfg.LossEntry,
+		ID:            uint64(cfg.ID),
+		Peers:         durable.RaftIDs(cfg.Peers),
+		Timing:        cfg.Timing,
+		Log:           outlineLog{Log: cfg.Log},
+		State:         state,
+		MessageBytes:  cfg.MessageBytes,
+		InflightBytes: cfg.InflightBytes,
+		ApplyBytes:    cfg.ApplyBytes,
+		Logger:        cfg.Logger,
+		WitnessState:  cfg.WitnessState,
+		SyncTimeout:   cfg.SyncTimeout,
+		DiskTimeout:   cfg.DiskTimeout,
+		Solitary:      cfg.Solitary,
+		Incomplete:    cfg.Incomplete,
+		MayBuffer:     cfg.MayBuffer,
+		LossEntry:     cfg.LossEntry,
 	}, err
 }
 
 // newReplica creates a replica around a Core.
-func newReplica(cfg Config, c *core.Core, start core.Config) *Replica {
-	r := &Replica{cfg: cfg, core: c, checkpointNow: make(chan struct{}, 1), pendingReads: make(map[uint64]int), sends: make(map[uint64]*snapshotSend)}
+func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
+	r := &Replica{
+		cfg:           cfg,
+		core:          protocol,
+		checkpointNow: make(chan struct{}, 1),
+		pendingReads:  make(map[uint64]int),
+		sends:         make(map[uint64]*snapshotSend),
+	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.burst.began = make(chan struct{}, 1)
 	r.inbox.wake = make(chan struct{}, 1)
 	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.onProposal, space: make(chan struct{})}
-	for _, q := range []interface{ init() }{&r.appends, &r.flushes, &r.applies, &r.events, &r.reads} {
-		q.init()
-	}
+
+	r.appends.init()
+	r.flushes.init()
+	r.applies.init()
+	r.events.init()
+	r.reads.init()
+
 	r.fairQueue.Sender = cfg.Sender
 	r.meta = metaManager{store: cfg.Meta}
 	if start.Meta != nil {
 		r.meta.current = *start.Meta
 	}
 	r.publishVoters()
-	r.sizes.every = min(sizeMarkBytes, cfg.RetainBytes/16)
+
+	const minRetainedMarks = 16
+	r.sizes.every = min(sizeMarkBytes, cfg.RetainBytes/minRetainedMarks)
 	r.sizes.start(cfg.Log)
 	return r
 }
 
 // Start starts the replica. The transport may deliver messages before Start is called.
 func (r *Replica) Start() {
-	for _, f := range []func(){r.run, r.appendWorker, r.flushWorker, r.applyWorker, r.readWorker, r.checkpointWorker, r.eventWorker} {
-		r.goRun(f)
-	}
+	r.goRun(r.run)
+	r.goRun(r.appendWorker)
+	r.goRun(r.flushWorker)
+	r.goRun(r.applyWorker)
+	r.goRun(r.readWorker)
+	r.goRun(r.checkpointWorker)
+	r.goRun(r.eventWorker)
+
 	r.cfg.Ticks.join(r)
 }
 
@@ -344,6 +392,7 @@ func (r *Replica) goRun(f func()) {
 func (r *Replica) enter() bool {
 	r.loopMu.Lock()
 	defer r.loopMu.Unlock()
+
 	if !r.open {
 		return false
 	}
@@ -358,16 +407,23 @@ func (r *Replica) Close() error {
 	r.cfg.Ticks.leave(r)
 	r.servingUntil.Store(0)
 	r.proposals.close(ErrStopped)
+
+	// From here on no iteration runs, so none starts another goroutine.
 	r.loopMu.Lock()
-	r.open = false // from here on no iteration runs, so none starts another goroutine
+	r.open = false
 	r.loopMu.Unlock()
 	r.wg.Wait()
-	switch err := r.err(); {
-	case errors.Is(err, ErrNotDurable):
-		return err
-	case err != nil: // the log is intact, and a reboot must not count as a power failure
-		return errors.Join(err, r.settle())
+
+	failure := r.err()
+	if errors.Is(failure, ErrNotDurable) {
+		return failure
 	}
+	if failure != nil {
+		// The log is intact, and a reboot must not count as a power failure.
+		settleErr := r.settle()
+		return errors.Join(failure, settleErr)
+	}
+
 	if err := r.settle(); err != nil {
 		return err
 	}
@@ -379,12 +435,14 @@ func (r *Replica) Close() error {
 
 // fail stops the replica permanently.
 func (r *Replica) fail(err error) {
-	if r.ctx.Err() != nil && r.failure.Load() == nil && errors.Is(err, context.Canceled) {
-		return // Close interrupted the work
+	closing := r.ctx.Err() != nil && r.failure.Load() == nil
+	if closing && errors.Is(err, context.Canceled) {
+		return // Close has interrupted the work.
 	}
-	if !r.failure.CompareAndSwap(nil, &err) {
+	if first := r.failure.CompareAndSwap(nil, &err); !first {
 		return
 	}
+
 	r.servingUntil.Store(0)
 	r.cancel()
 	r.proposals.close(ErrStopped)
@@ -491,49 +549,57 @@ const statusTimeout = 200 * time.Millisecond
 func (r *Replica) Status() core.Status {
 	got := make(chan *core.Status, 1)
 	r.call(func(now int64) {
-		s := r.status(now)
-		r.lastStatus.Store(&s)
-		got <- &s
+		status := r.status(now)
+		r.lastStatus.Store(&status)
+		got <- &status
 	})
+
+	// The call has usually run by now, which saves the timer.
 	select {
-	case s := <-got: // usually ready immediately
-		return *s
+	case status := <-got:
+		return *status
 	default:
 	}
+
 	timer := time.NewTimer(statusTimeout)
 	defer timer.Stop()
 	select {
-	case s := <-got:
-		return *s
+	case status := <-got:
+		return *status
 	case <-timer.C:
 		if last := r.lastStatus.Load(); last != nil {
-			s := *last
-			s.Serving = r.Serving()
-			s.LeaseNS = 0
-			s.DiskHangsNS = max(s.DiskHangsNS, int64(statusTimeout))
-			return s
+			status := *last
+			status.Serving = r.Serving()
+			status.LeaseNS = 0
+			status.DiskHangsNS = max(status.DiskHangsNS, int64(statusTimeout))
+			return status
 		}
 	case <-r.ctx.Done():
 	}
 	return core.Status{ID: r.cfg.ID, MissedTicks: r.missedTicks.Load()}
 }
 
+// status adds the driver's counters to the Core's status. It runs in a loop iteration.
 func (r *Replica) status(now int64) core.Status {
-	s := r.core.Status(now)
-	s.MissedTicks = r.missedTicks.Load()
-	s.InstalledBytes = r.installedBytes.Load()
-	for i := range s.Peers {
-		if send := r.sends[uint64(s.Peers[i].ID)]; send != nil {
-			s.Peers[i].SnapshotBytes = send.bytes.Load()
+	status := r.core.Status(now)
+	status.MissedTicks = r.missedTicks.Load()
+	status.InstalledBytes = r.installedBytes.Load()
+
+	for i := range status.Peers {
+		if send := r.sends[uint64(status.Peers[i].ID)]; send != nil {
+			status.Peers[i].SnapshotBytes = send.bytes.Load()
 		}
 	}
-	return s
+	return status
 }
 
 // do runs f in the run loop and waits for it.
 func (r *Replica) do(f func(now int64)) error {
 	done := make(chan struct{})
-	r.call(func(now int64) { f(now); close(done) })
+	r.call(func(now int64) {
+		f(now)
+		close(done)
+	})
 	select {
 	case <-done:
 		return nil

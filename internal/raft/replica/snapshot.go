@@ -55,23 +55,26 @@ var errSnapshotProtocol = errors.New("replica: full copy: unexpected frame")
 // connection or the receiver.
 var errTakeSnapshot = errors.New("take a full copy")
 
-func sendFrame(s transport.Stream, kind byte, v any) error {
-	b, err := json.Marshal(v)
+// sendFrame sends v as JSON in a frame of the given kind.
+func sendFrame(stream transport.Stream, kind byte, v any) error {
+	body, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode a full copy frame: %w", err)
 	}
-	return s.Send(append([]byte{kind}, b...))
+	return stream.Send(append([]byte{kind}, body...))
 }
 
-func receiveFrame(s transport.Stream, kind byte, v any) error {
-	b, err := s.Receive()
+// receiveFrame decodes the next frame into v. The frame must be of the given kind.
+func receiveFrame(stream transport.Stream, kind byte, v any) error {
+	frame, err := stream.Receive()
 	if err != nil {
 		return err
 	}
-	if len(b) == 0 || b[0] != kind {
+
+	if len(frame) == 0 || frame[0] != kind {
 		return errSnapshotProtocol
 	}
-	if err := json.Unmarshal(b[1:], v); err != nil {
+	if err := json.Unmarshal(frame[1:], v); err != nil {
 		return fmt.Errorf("decode a full copy frame: %w", err)
 	}
 	return nil
@@ -79,28 +82,31 @@ func receiveFrame(s transport.Stream, kind byte, v any) error {
 
 // snapshotWriter turns a stream into data frames.
 type snapshotWriter struct {
-	s      transport.Stream
+	stream transport.Stream
 	buf    []byte
 	sent   *atomic.Int64
 	broken bool // the connection has failed
 }
 
-func (w *snapshotWriter) Write(p []byte) (int, error) {
-	n := len(p)
-	for len(p) > 0 {
+func (w *snapshotWriter) Write(data []byte) (int, error) {
+	const fullFrame = 1 + snapshotChunk // the type byte and the data
+
+	total := len(data)
+	for len(data) > 0 {
 		if len(w.buf) == 0 {
 			w.buf = append(w.buf, frameData)
 		}
-		k := min(len(p), snapshotChunk+1-len(w.buf))
-		w.buf = append(w.buf, p[:k]...)
-		p = p[k:]
-		if len(w.buf) == snapshotChunk+1 {
+		n := min(len(data), fullFrame-len(w.buf))
+		w.buf = append(w.buf, data[:n]...)
+		data = data[n:]
+
+		if len(w.buf) == fullFrame {
 			if err := w.flush(); err != nil {
-				return n - len(p), err
+				return total - len(data), err
 			}
 		}
 	}
-	return n, nil
+	return total, nil
 }
 
 // Flush sends the buffered data. Without any it sends an empty frame, which also counts as progress
@@ -112,47 +118,51 @@ func (w *snapshotWriter) Flush() error {
 	return w.flush()
 }
 
+// flush sends the buffered frame, if there is one.
 func (w *snapshotWriter) flush() error {
 	if len(w.buf) == 0 {
 		return nil
 	}
-	if err := w.s.Send(w.buf); err != nil {
+
+	if err := w.stream.Send(w.buf); err != nil {
 		w.broken = true
 		return err
 	}
-	w.sent.Add(int64(len(w.buf) - 1))
+
+	w.sent.Add(int64(len(w.buf) - 1)) // without the type byte
 	w.buf = w.buf[:0]
 	return nil
 }
 
 // snapshotReader turns data frames into a stream, which ends with the end frame.
 type snapshotReader struct {
-	s        transport.Stream
+	stream   transport.Stream
 	rest     []byte
 	received *atomic.Int64 // bytes
 	frames   *atomic.Uint64
 	err      error // why the stream ended; io.EOF at its proper end
 }
 
-func (r *snapshotReader) Read(p []byte) (int, error) {
+func (r *snapshotReader) Read(dst []byte) (int, error) {
 	for len(r.rest) == 0 && r.err == nil {
-		b, err := r.s.Receive()
+		frame, err := r.stream.Receive()
 		switch {
 		case err != nil:
 			r.err = fmt.Errorf("receive a full copy: %w", err)
-		case len(b) > 0 && b[0] == frameData:
-			r.rest = b[1:]
+		case len(frame) > 0 && frame[0] == frameData:
+			r.rest = frame[1:]
 			r.received.Add(int64(len(r.rest)))
 			r.frames.Add(1)
-		case len(b) == 1 && b[0] == frameEnd:
+		case len(frame) == 1 && frame[0] == frameEnd:
 			r.err = io.EOF
 		default:
 			r.err = errSnapshotProtocol
 		}
 	}
-	n := copy(p, r.rest)
+
+	n := copy(dst, r.rest)
 	r.rest = r.rest[n:]
-	if n == 0 && len(p) > 0 {
+	if n == 0 && len(dst) > 0 {
 		return 0, r.err
 	}
 	return n, nil
@@ -166,59 +176,77 @@ type snapshotSend struct {
 }
 
 // sendSnapshot performs a SnapshotWork.
-func (r *Replica) sendSnapshot(ctx context.Context, w core.SnapshotWork, sent *atomic.Int64) {
+func (r *Replica) sendSnapshot(ctx context.Context, work core.SnapshotWork, sent *atomic.Int64) {
 	began := r.cfg.Clock.MonotonicNS()
-	log := r.cfg.Logger.With("peer", r.cfg.Name(transport.MemberID(w.To)))
-	log.Info("sending a full copy", "index", w.Index)
-	index, err := r.trySnapshot(ctx, w, sent)
+	log := r.cfg.Logger.With("peer", r.cfg.Name(transport.MemberID(work.To)))
+	log.Info("sending a full copy", "index", work.Index)
+
+	index, err := r.trySnapshot(ctx, work, sent)
 	if err != nil {
 		log.Warn("sending a full copy failed", "bytes", sent.Load(), "err", err)
 	} else {
-		log.Info("sent a full copy", "index", index, "bytes", sent.Load(), "took", time.Duration(r.cfg.Clock.MonotonicNS()-began))
+		took := time.Duration(r.cfg.Clock.MonotonicNS() - began)
+		log.Info("sent a full copy", "index", index, "bytes", sent.Load(), "took", took)
 	}
+
 	r.call(func(now int64) {
-		delete(r.sends, w.To)
+		delete(r.sends, work.To)
 		if errors.Is(err, errTakeSnapshot) {
-			r.core.SnapshotUnreadable(now, w.To)
+			r.core.SnapshotUnreadable(now, work.To)
 		}
-		r.core.SnapshotDone(now, w.To, err == nil)
+		r.core.SnapshotDone(now, work.To, err == nil)
 	})
 }
 
-func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *atomic.Int64) (index uint64, err error) {
-	s, err := r.cfg.Transport.OpenSnapshot(ctx, transport.MemberID(w.To))
+// trySnapshot performs the sender's side of the protocol, and returns the index of the snapshot
+// that the receiver has installed.
+func (r *Replica) trySnapshot(
+	ctx context.Context, work core.SnapshotWork, sent *atomic.Int64,
+) (index uint64, err error) {
+	stream, err := r.cfg.Transport.OpenSnapshot(ctx, transport.MemberID(work.To))
 	if err != nil {
 		return 0, err
 	}
-	defer func() { err = errors.Join(err, s.Close()) }()
+	defer func() { err = errors.Join(err, stream.Close()) }()
+
 	var answer snapshotAnswer
-	if err := errors.Join(sendFrame(s, frameOffer, snapshotOffer{Term: w.Term, Index: w.Index, Past: r.pastUpTo(w.Index)}), receiveFrame(s, frameAnswer, &answer)); err != nil {
+	offer := snapshotOffer{Term: work.Term, Index: work.Index, Past: r.pastUpTo(work.Index)}
+	sendErr := sendFrame(stream, frameOffer, offer)
+	receiveErr := receiveFrame(stream, frameAnswer, &answer)
+	if err := errors.Join(sendErr, receiveErr); err != nil {
 		return 0, err
 	}
 	if !answer.OK {
 		return 0, fmt.Errorf("%w: %s", core.ErrSnapshotRefused, answer.Reason)
 	}
-	snap, err := r.takeSnapshot(w, answer)
+
+	snap, err := r.takeSnapshot(work, answer)
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", errTakeSnapshot, err)
 	}
 	defer func() { err = errors.Join(err, snap.Close()) }()
+
 	meta, err := r.snapshotMeta(ctx, snap.Index())
 	if err != nil {
 		return 0, err
 	}
 	meta.Past = r.pastUpTo(meta.Index)
-	if err := sendFrame(s, frameMeta, meta); err != nil {
+	if err := sendFrame(stream, frameMeta, meta); err != nil {
 		return 0, err
 	}
-	out := &snapshotWriter{s: s, sent: sent}
+
+	out := &snapshotWriter{stream: stream, sent: sent}
 	if _, err := snap.WriteTo(out); err != nil {
 		if !out.broken {
 			return 0, fmt.Errorf("%w: %w", errTakeSnapshot, err)
 		}
 		return 0, fmt.Errorf("send a full copy: %w", err)
 	}
-	if err := errors.Join(out.flush(), s.Send([]byte{frameEnd}), receiveFrame(s, frameAnswer, &answer)); err != nil {
+
+	flushErr := out.flush()
+	sendErr = stream.Send([]byte{frameEnd})
+	receiveErr = receiveFrame(stream, frameAnswer, &answer)
+	if err := errors.Join(flushErr, sendErr, receiveErr); err != nil {
 		return 0, err
 	}
 	if !answer.OK {
@@ -228,12 +256,12 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 }
 
 // takeSnapshot captures the state needed by the receiver that gave the answer.
-func (r *Replica) takeSnapshot(w core.SnapshotWork, answer snapshotAnswer) (durable.Snapshot, error) {
-	if durable.IsWitness(w.To) && !r.cfg.WitnessState {
-		return durable.SnapshotForWitness(w.Index), nil
+func (r *Replica) takeSnapshot(work core.SnapshotWork, answer snapshotAnswer) (durable.Snapshot, error) {
+	if durable.IsWitness(work.To) && !r.cfg.WitnessState {
+		return durable.SnapshotForWitness(work.Index), nil
 	}
-	if sm, ok := r.cfg.StateMachine.(durable.Resumer); ok && len(answer.Resume) > 0 {
-		return sm.ResumeSnapshot(answer.Resume)
+	if resumer, ok := r.cfg.StateMachine.(durable.Resumer); ok && len(answer.Resume) > 0 {
+		return resumer.ResumeSnapshot(answer.Resume)
 	}
 	return r.cfg.StateMachine.Snapshot(answer.Since)
 }
@@ -246,19 +274,21 @@ func (r *Replica) snapshotMeta(ctx context.Context, index uint64) (durable.Snaps
 		err  error
 	}
 	got := make(chan result, 1)
+
 	r.call(func(int64) {
 		r.waiters = append(r.waiters, func() bool {
 			if index > r.core.Applied() {
 				return false
 			}
 			meta, err := r.core.SnapshotMeta(index)
-			got <- result{meta, err}
+			got <- result{meta: meta, err: err}
 			return true
 		})
 	})
+
 	select {
-	case g := <-got:
-		return g.meta, g.err
+	case outcome := <-got:
+		return outcome.meta, outcome.err
 	case <-ctx.Done():
 		return durable.SnapshotMeta{}, ctx.Err()
 	}
@@ -266,53 +296,75 @@ func (r *Replica) snapshotMeta(ctx context.Context, index uint64) (durable.Snaps
 
 // ReceiveSnapshot receives a snapshot from another member, and returns when it has finished with
 // the stream. It implements transport.Handler.
-func (r *Replica) ReceiveSnapshot(ctx context.Context, from transport.MemberID, s transport.Stream) error {
+func (r *Replica) ReceiveSnapshot(ctx context.Context, from transport.MemberID, stream transport.Stream) error {
 	if !r.enter() {
 		return ErrStopped
 	}
 	defer r.wg.Done()
+
+	// The transfer also ends when the replica stops. Closing the stream unblocks any pending I/O.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(r.ctx, cancel)()
-	defer context.AfterFunc(ctx, func() { _ = s.Close() })() // unblocks any pending stream I/O
+	stopCancel := context.AfterFunc(r.ctx, cancel)
+	defer stopCancel()
+	stopClose := context.AfterFunc(ctx, func() { _ = stream.Close() })
+	defer stopClose()
+
 	var offer snapshotOffer
-	if err := receiveFrame(s, frameOffer, &offer); err != nil {
+	if err := receiveFrame(stream, frameOffer, &offer); err != nil {
 		return err
 	}
+
 	refused := r.beginInstall(ctx, cancel, from, offer)
 	if refused != nil {
-		return errors.Join(refused, sendFrame(s, frameAnswer, snapshotAnswer{Reason: refused.Error()}))
+		return sendRefusal(stream, refused)
 	}
-	meta, err := r.receive(from, s)
+
+	meta, err := r.receive(from, stream)
 	r.endInstall(from, meta)
 	if err != nil {
-		r.cfg.Logger.Warn("receiving a full copy failed", "peer", r.cfg.Name(from), "bytes", r.installedBytes.Load(), "err", err)
-		return errors.Join(err, sendFrame(s, frameAnswer, snapshotAnswer{Reason: err.Error()}))
+		r.cfg.Logger.Warn("receiving a full copy failed",
+			"peer", r.cfg.Name(from), "bytes", r.installedBytes.Load(), "err", err)
+		return sendRefusal(stream, err)
 	}
-	r.cfg.Logger.Info("installed a full copy", "peer", r.cfg.Name(from), "index", meta.Index, "bytes", r.installedBytes.Load())
-	return sendFrame(s, frameAnswer, snapshotAnswer{OK: true})
+
+	r.cfg.Logger.Info("installed a full copy", "peer", r.cfg.Name(from), "index", meta.Index,
+		"bytes", r.installedBytes.Load())
+	return sendFrame(stream, frameAnswer, snapshotAnswer{OK: true})
+}
+
+// sendRefusal tells the sender why its snapshot is not installed. It returns reason, joined with
+// any error of the stream.
+func sendRefusal(stream transport.Stream, reason error) error {
+	err := sendFrame(stream, frameAnswer, snapshotAnswer{Reason: reason.Error()})
+	return errors.Join(reason, err)
 }
 
 // beginInstall asks the Core for permission to install, and waits until no entries are being
 // applied.
-func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, from transport.MemberID, offer snapshotOffer) error {
+func (r *Replica) beginInstall(
+	ctx context.Context, stop context.CancelFunc, from transport.MemberID, offer snapshotOffer,
+) error {
 	result := make(chan error, 1)
 	err := r.do(func(now int64) {
 		if r.core.ContradictsOffer(uint64(from), offer.Term, offer.Index, offer.Past) {
 			result <- fmt.Errorf("%w: this copy has data that the others are missing", core.ErrSnapshotRefused)
 			return
 		}
+
 		for _, send := range r.sends {
 			// A replica cannot install while it sends, and its receiver may pause for minutes.
 			if send.term < offer.Term && !durable.IsWitness(from.Node()) {
 				send.stop()
 			}
 		}
+
 		if err := r.core.BeginInstall(now, uint64(from), offer.Term, offer.Index); err != nil {
 			result <- err
 			return
 		}
 		r.stopInstall = stop
+
 		r.waiters = append(r.waiters, func() bool {
 			if !r.core.Installable() {
 				return false
@@ -324,6 +376,7 @@ func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, fro
 	if err != nil {
 		return err
 	}
+
 	select {
 	case err := <-result:
 		return err
@@ -333,43 +386,52 @@ func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, fro
 }
 
 // receive installs the snapshot from the stream. On failure it returns nil and an error.
-func (r *Replica) receive(from transport.MemberID, s transport.Stream) (*durable.SnapshotMeta, error) {
+func (r *Replica) receive(from transport.MemberID, stream transport.Stream) (*durable.SnapshotMeta, error) {
 	since := r.cfg.StateMachine.Applied()
 	r.installedBytes.Store(0)
 	r.cfg.Logger.Info("receiving a full copy", "peer", r.cfg.Name(from), "since", since)
+
 	answer := snapshotAnswer{OK: true, Since: since}
-	if sm, ok := r.cfg.StateMachine.(durable.Resumer); ok {
-		answer.Resume = sm.ResumePoint()
+	if resumer, ok := r.cfg.StateMachine.(durable.Resumer); ok {
+		answer.Resume = resumer.ResumePoint()
 	}
-	if err := sendFrame(s, frameAnswer, answer); err != nil {
+	if err := sendFrame(stream, frameAnswer, answer); err != nil {
 		return nil, err
 	}
-	var in durable.SnapshotMeta
-	if err := receiveFrame(s, frameMeta, &in); err != nil {
+
+	var snapshot durable.SnapshotMeta
+	if err := receiveFrame(stream, frameMeta, &snapshot); err != nil {
 		return nil, err
 	}
-	reader := &snapshotReader{s: s, received: &r.installedBytes, frames: &r.installedFrames}
+
+	reader := &snapshotReader{stream: stream, received: &r.installedBytes, frames: &r.installedFrames}
 	// Compare with ==, because a broken connection may end in a wrapped io.EOF.
-	return r.installStream(in, since, reader, func() bool { return reader.err == nil || reader.err == io.EOF })
+	whole := func() bool { return reader.err == nil || reader.err == io.EOF }
+	return r.installStream(snapshot, since, reader, whole)
 }
 
 // installStream replaces the state machine's state, which is at index since, with the contents of
 // stream. If the installation fails, whole is called to learn whether the stream arrived intact. If
 // it did, the failure is fatal to the replica, because either local storage is faulty or no member
 // could install the snapshot.
-func (r *Replica) installStream(in durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*durable.SnapshotMeta, error) {
-	if in.Index <= since || in.Term == 0 || len(in.Conf.Voters) == 0 {
-		return nil, fmt.Errorf("%w: index %d, term %d, %d voters", errSnapshotProtocol, in.Index, in.Term, len(in.Conf.Voters))
+func (r *Replica) installStream(
+	snapshot durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool,
+) (*durable.SnapshotMeta, error) {
+	if snapshot.Index <= since || snapshot.Term == 0 || len(snapshot.Conf.Voters) == 0 {
+		return nil, fmt.Errorf("%w: index %d, term %d, %d voters",
+			errSnapshotProtocol, snapshot.Index, snapshot.Term, len(snapshot.Conf.Voters))
 	}
-	if !in.Conf.Has(uint64(r.cfg.ID)) {
+	if !snapshot.Conf.Has(uint64(r.cfg.ID)) {
 		// Raft ignores a snapshot whose membership excludes this replica, so the log would never be
 		// reset to match it.
 		return nil, fmt.Errorf("%w: this replica is no longer a member", core.ErrSnapshotRefused)
 	}
-	if err := r.meta.update(func(m *durable.Meta) { m.Installing = &in }); err != nil {
+
+	if err := r.meta.update(func(m *durable.Meta) { m.Installing = &snapshot }); err != nil {
 		r.fail(err)
 		return nil, err
 	}
+
 	r.exclusive.Lock()
 	defer r.exclusive.Unlock()
 	if err := r.cfg.StateMachine.Install(stream); err != nil {
@@ -379,18 +441,22 @@ func (r *Replica) installStream(in durable.SnapshotMeta, since uint64, stream io
 		}
 		return nil, err
 	}
-	if got := r.cfg.StateMachine.Applied(); got != in.Index {
-		err := fmt.Errorf("replica: a full copy at index %d was installed at index %d", in.Index, got)
+
+	if got := r.cfg.StateMachine.Applied(); got != snapshot.Index {
+		err := fmt.Errorf("replica: a full copy at index %d was installed at index %d", snapshot.Index, got)
 		r.fail(err)
 		return nil, err
 	}
-	return &in, nil
+	return &snapshot, nil
 }
 
+// endInstall runs endInstallNow in a loop iteration, and waits for it.
 func (r *Replica) endInstall(from transport.MemberID, meta *durable.SnapshotMeta) {
+	// An error means that the replica has stopped, so its Core no longer needs the outcome.
 	_ = r.do(func(now int64) { r.endInstallNow(now, uint64(from), meta) })
 }
 
+// endInstallNow reports the outcome of an installation to the Core. meta is nil if it failed.
 func (r *Replica) endInstallNow(now int64, from uint64, meta *durable.SnapshotMeta) {
 	var begun *durable.SnapshotMeta
 	if !r.cfg.stateless() {

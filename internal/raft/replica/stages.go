@@ -44,13 +44,15 @@ type mark struct {
 	at   int64
 }
 
+// reach records that entries have reached a milestone.
 func (t *timeline) reach(milestone int, entries []raftpb.Entry, now int64) {
 	if len(entries) == 0 {
 		return
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.marks[milestone] = append(t.marks[milestone], mark{entries[len(entries)-1].Index, now})
+	t.marks[milestone] = append(t.marks[milestone], mark{last: entries[len(entries)-1].Index, at: now})
 }
 
 // forget drops the marks of the entries up to last.
@@ -65,6 +67,9 @@ func (t *timeline) forget(last uint64) {
 func (t *timeline) stages(index uint64, now int64) Stages {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
+	// A milestone counts as reached no later than the next, so that no stage is negative. An entry
+	// can be committed before the leader has flushed it.
 	reached := func(milestone int, latest int64) int64 {
 		for _, m := range t.marks[milestone] {
 			if m.last >= index {
@@ -73,8 +78,13 @@ func (t *timeline) stages(index uint64, now int64) Stages {
 		}
 		return latest
 	}
+
 	committed := reached(entryCommitted, now)
 	flushed := reached(entryFlushed, committed)
 	accepted := reached(entryAccepted, flushed)
-	return Stages{Flush: time.Duration(flushed - accepted), Replication: time.Duration(committed - flushed), Apply: time.Duration(now - committed)}
+	return Stages{
+		Flush:       time.Duration(flushed - accepted),
+		Replication: time.Duration(committed - flushed),
+		Apply:       time.Duration(now - committed),
+	}
 }

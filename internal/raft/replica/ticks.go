@@ -25,13 +25,16 @@ type Ticks struct {
 	replicas map[time.Duration][]*Replica
 }
 
+// join starts the ticks of a replica.
 func (t *Ticks) join(r *Replica) {
 	interval := r.cfg.Timing.Tick
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.replicas == nil {
 		t.replicas = make(map[time.Duration][]*Replica)
 	}
+
 	others, running := t.replicas[interval]
 	t.replicas[interval] = append(slices.Clip(others), r)
 	if !running {
@@ -45,6 +48,7 @@ func (t *Ticks) leave(r *Replica) {
 	interval := r.cfg.Timing.Tick
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if all, ok := t.replicas[interval]; ok {
 		t.replicas[interval] = slices.DeleteFunc(slices.Clone(all), func(other *Replica) bool { return other == r })
 	}
@@ -53,35 +57,40 @@ func (t *Ticks) leave(r *Replica) {
 // run delivers a tick at each process-wide beat of interval, using the beat's number as the tick
 // number (see wait.Beats).
 func (t *Ticks) run(interval time.Duration) {
-	done := wait.Beats(interval)
-	timer := time.NewTimer(wait.UntilBeatNumber(interval, done+1))
+	previous := wait.Beats(interval)
+	timer := time.NewTimer(wait.UntilBeatNumber(interval, previous+1))
 	defer timer.Stop()
+
 	for range timer.C {
-		round := max(done+1, wait.Beats(interval))
+		round := max(previous+1, wait.Beats(interval))
 		timer.Reset(wait.UntilBeatNumber(interval, round+1))
-		if !t.tick(interval, done, round) {
+		if running := t.tick(interval, previous, round); !running {
 			return
 		}
-		done = round
+		previous = round
 	}
 }
 
-// tick delivers tick number round to the replicas that need it. done is the previous tick. It
-// returns false if there are no replicas.
-func (t *Ticks) tick(interval time.Duration, done, round uint64) bool {
+// tick delivers tick number round to the replicas that need it. previous is the number of the last
+// tick. It returns false if there are no replicas.
+func (t *Ticks) tick(interval time.Duration, previous, round uint64) bool {
 	t.mu.Lock()
 	all := t.replicas[interval]
 	if len(all) == 0 {
 		delete(t.replicas, interval)
 	}
 	t.mu.Unlock()
+
 	deliver := func() {
+		missed := round - previous - 1
 		for _, r := range all {
-			if !r.quiescent.Load() || !core.SameStride(done, round) {
-				r.tick(round, round-done-1)
+			// A quiescent replica gets only the first tick of each stride.
+			if !r.quiescent.Load() || !core.SameStride(previous, round) {
+				r.tick(round, missed)
 			}
 		}
 	}
+
 	if t.Together == nil {
 		deliver()
 	} else {
@@ -90,6 +99,7 @@ func (t *Ticks) tick(interval time.Duration, done, round uint64) bool {
 	return len(all) > 0
 }
 
+// tick delivers tick number round. missed is the number of ticks that were skipped just before it.
 func (r *Replica) tick(round, missed uint64) {
 	unseen, alone := r.inbox.tickDue(round)
 	if unseen {
@@ -98,6 +108,7 @@ func (r *Replica) tick(round, missed uint64) {
 	if missed > 0 {
 		r.missedTicks.Add(missed)
 	}
+
 	if alone {
 		r.work()
 	} else {

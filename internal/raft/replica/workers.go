@@ -1,8 +1,8 @@
 package replica
 
 import (
-	"cmp"
 	"fmt"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -20,6 +20,7 @@ func (r *Replica) doAppends(works []core.AppendWork) (ok bool) {
 		r.fail(fmt.Errorf("%w: log: %w", ErrNotDurable, err))
 		return false
 	}
+
 	r.inbox.appendDone(works)
 	r.work()
 	return true
@@ -29,114 +30,159 @@ func (r *Replica) doAppends(works []core.AppendWork) (ok bool) {
 // limit. Bounded writes let a slow disk show progress, so that it is not mistaken for a hung disk.
 const maxWriteBytes = 8 << 20
 
+// pendingWrite collects the work items that go to the log in one write.
+type pendingWrite struct {
+	entries []raftpb.Entry
+	sums    wal.Sums
+	bytes   int  // total size of the entries' data
+	needed  bool // an item has Sync set; without one, nothing is written
+	strict  bool // an item must be durable before it is acknowledged
+	cached  bool // see wal.Batch.Cached
+}
+
+// add adds a work item. buffered says whether it may be acknowledged before it is durable.
+func (p *pendingWrite) add(work *core.AppendWork, buffered bool) {
+	if p.entries == nil {
+		// The slice is shared with Raft, so a later append must not use its spare capacity.
+		p.entries = slices.Clip(work.Entries)
+	} else {
+		p.entries = append(p.entries, work.Entries...)
+	}
+	p.sums = append(p.sums, work.Sums...)
+	p.bytes += dataBytes(work.Entries)
+
+	if work.Sync {
+		p.needed = true
+	}
+	if work.Sync && !buffered {
+		p.strict = true
+	}
+	if work.Cached {
+		p.cached = true
+	}
+}
+
+// write appends the pending entries and the unwritten hard state to the log, and empties pending.
+// It does nothing unless an item needs the write.
+func (r *Replica) write(pending *pendingWrite) error {
+	if !pending.needed {
+		return nil
+	}
+
+	batch := wal.Batch{
+		Entries:   pending.entries,
+		Sums:      pending.sums,
+		HardState: r.unwritten,
+		Cached:    pending.cached,
+		Buffered:  !pending.strict,
+	}
+	if err := r.cfg.Log.Append(batch); err != nil {
+		return r.logFailed(fmt.Errorf("append: %w", err))
+	}
+
+	r.recordAppended(pending.entries)
+	r.written.Add(1)
+	r.unwritten = raftpb.HardState{}
+	*pending = pendingWrite{cached: pending.cached}
+	return nil
+}
+
 // appendAll performs work items in order. An item that changes only the commit index causes no
 // write. The new commit index is saved with the next write, and a replica that restarts before then
 // learns it from the leader.
 func (r *Replica) appendAll(works []core.AppendWork) error {
-	var entries []raftpb.Entry
-	var sums wal.Sums
-	sync := false
-	strict := false
-	cached := false
-	bytes := 0
-	var entered *durable.Meta
-	flush := func() error {
-		if !sync {
-			return nil
-		}
-		b := wal.Batch{Entries: entries, Sums: sums, HardState: r.unwritten, Cached: cached, Buffered: !strict}
-		if err := r.cfg.Log.Append(b); err != nil {
-			return r.logFailed(fmt.Errorf("append: %w", err))
-		}
-		r.recordAppended(entries)
-		r.written.Add(1)
-		entries = nil
-		sums = nil
-		r.unwritten = raftpb.HardState{}
-		sync = false
-		strict = false
-		bytes = 0
-		return nil
-	}
+	var pending pendingWrite
+	var newMeta *durable.Meta
 	for i := range works {
-		w := &works[i]
-		if w.Meta != nil || w.Recover != 0 || w.Snapshot != nil {
-			if err := flush(); err != nil {
+		work := &works[i]
+
+		// Earlier items must reach the log before this one changes the Meta or resets the log.
+		if work.Meta != nil || work.Recover != 0 || work.Snapshot != nil {
+			if err := r.write(&pending); err != nil {
 				return err
 			}
-			if err := r.prepareAppend(w); err != nil {
+			if err := r.prepareAppend(work); err != nil {
 				return err
 			}
-			entered = cmp.Or(w.Meta, entered)
 		}
-		buffered := w.Buffered && r.cfg.Boot != ""
+		if work.Meta != nil {
+			newMeta = work.Meta
+		}
+
+		// The boot is recorded first, so that the next start can tell whether buffered entries may
+		// be lost.
+		buffered := work.Buffered && r.cfg.Boot != ""
 		if buffered {
 			if err := r.meta.setBuffering(r.cfg.Boot); err != nil {
 				return err
 			}
 		}
-		if !raft.IsEmptyHardState(w.HardState) {
-			r.unwritten = w.HardState
+
+		if !raft.IsEmptyHardState(work.HardState) {
+			r.unwritten = work.HardState
 		}
-		if entries == nil {
-			entries = w.Entries[:len(w.Entries):len(w.Entries)]
-		} else {
-			entries = append(entries, w.Entries...)
-		}
-		sums = append(sums, w.Sums...)
-		sync = sync || w.Sync
-		strict = strict || (w.Sync && !buffered)
-		cached = cached || w.Cached
-		bytes += dataBytes(w.Entries)
-		if bytes >= maxWriteBytes || w.Settle {
-			if err := flush(); err != nil {
+		pending.add(work, buffered)
+
+		if pending.bytes >= maxWriteBytes || work.Settle {
+			if err := r.write(&pending); err != nil {
 				return err
 			}
 		}
-		if w.Settle {
+		if work.Settle {
 			if err := r.settle(); err != nil {
 				return err
 			}
 		}
 	}
-	if err := flush(); err != nil || entered == nil {
+
+	if err := r.write(&pending); err != nil {
 		return err
 	}
-	return durable.RecordIncarnation(r.cfg.Incarnations, entered) // before the replica participates
+	if newMeta == nil {
+		return nil
+	}
+
+	// The incarnation must be recorded before the replica participates.
+	return durable.RecordIncarnation(r.cfg.Incarnations, newMeta)
 }
 
 // prepareAppend performs the steps of a work item that precede the append.
-func (r *Replica) prepareAppend(w *core.AppendWork) error {
-	if w.Meta != nil {
-		if err := r.meta.update(func(m *durable.Meta) { *m = *w.Meta }); err != nil {
+func (r *Replica) prepareAppend(work *core.AppendWork) error {
+	if work.Meta != nil {
+		if err := r.meta.update(func(m *durable.Meta) { *m = *work.Meta }); err != nil {
 			return err
 		}
 	}
-	if w.Recover != 0 {
-		if err := r.meta.update(func(m *durable.Meta) {
-			m.Recover = w.Recover
-			m.RolledBack = w.RolledBack
+
+	if work.Recover != 0 {
+		err := r.meta.update(func(m *durable.Meta) {
+			m.Recover = work.Recover
+			m.RolledBack = work.RolledBack
 			m.PowerLost = false
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
-	if s := w.Snapshot; s != nil {
-		if err := r.cfg.Log.Reset(s.Index, s.Term); err != nil {
-			return fmt.Errorf("reset to full copy %d: %w", s.Index, err)
-		}
-		r.sizes.reset(s.Index)
-		return r.meta.update(func(m *durable.Meta) {
-			m.Past = nil
-			if in := m.Installing; in != nil && in.Index == s.Index {
-				m.Past = in.Past
-			}
-			m.Conf = s.Conf
-			m.ConfIndex = s.ConfIndex
-			m.Installing = nil
-		})
+
+	snapshot := work.Snapshot
+	if snapshot == nil {
+		return nil
 	}
-	return nil
+	if err := r.cfg.Log.Reset(snapshot.Index, snapshot.Term); err != nil {
+		return fmt.Errorf("reset to full copy %d: %w", snapshot.Index, err)
+	}
+	r.sizes.reset(snapshot.Index)
+
+	return r.meta.update(func(m *durable.Meta) {
+		m.Past = nil
+		if m.Installing != nil && m.Installing.Index == snapshot.Index {
+			m.Past = m.Installing.Past
+		}
+		m.Conf = snapshot.Conf
+		m.ConfIndex = snapshot.ConfIndex
+		m.Installing = nil
+	})
 }
 
 // recordAppended counts the logged bytes, for checkpoint scheduling and log retention.
@@ -144,10 +190,13 @@ func (r *Replica) recordAppended(entries []raftpb.Entry) {
 	if len(entries) == 0 {
 		return
 	}
-	n := int64(dataBytes(entries) + len(entries)*entryOverhead)
+
+	bytes := int64(dataBytes(entries) + len(entries)*entryOverhead)
 	r.burst.add(entries)
-	r.sizes.add(entries[len(entries)-1].Index, n)
-	if r.uncheckpointed.Add(n) >= r.capToLogLimit(r.cfg.CheckpointBytes, 4) {
+	r.sizes.add(entries[len(entries)-1].Index, bytes)
+
+	uncheckpointed := r.uncheckpointed.Add(bytes)
+	if uncheckpointed >= r.capToLogLimit(r.cfg.CheckpointBytes, quarterOfLimit) {
 		r.RequestCheckpoint()
 	}
 }
@@ -163,6 +212,7 @@ func (r *Replica) doApplies(works []core.ApplyWork) (ok bool) {
 		}
 		r.inbox.applyDone(works[i])
 	}
+
 	r.work()
 	return true
 }
@@ -170,23 +220,31 @@ func (r *Replica) doApplies(works []core.ApplyWork) (ok bool) {
 // replyBulk is the maximum number of replies that are sent together.
 const replyBulk = 16
 
+// apply applies entries to the state machine, and passes the replies to Config.Applied.
 func (r *Replica) apply(entries []raftpb.Entry) error {
-	sm := r.cfg.StateMachine
-	for have := sm.Applied(); len(entries) > 0 && entries[0].Index <= have; {
-		entries = entries[1:] // already covered by an installed snapshot
+	// An installed snapshot may already cover some of the entries.
+	applied := r.cfg.StateMachine.Applied()
+	for len(entries) > 0 && entries[0].Index <= applied {
+		entries = entries[1:]
 	}
+
 	entries, err := r.cfg.Log.Complete(entries)
 	if err != nil {
 		return fmt.Errorf("read the log: %w", err)
 	}
+
 	for i := range entries {
-		e := &entries[i]
-		reply, err := durable.ApplyEntry(sm, e)
+		entry := &entries[i]
+		reply, err := durable.ApplyEntry(r.cfg.StateMachine, entry)
 		if err != nil {
 			return err
 		}
-		if e.Type == raftpb.EntryNormal && len(e.Data) > 0 {
-			r.cfg.Applied(e.Index, e.Data, reply, (i+1)%replyBulk != 0 && i+1 < len(entries) && isSmall(&entries[i+1]))
+
+		if entry.Type == raftpb.EntryNormal && len(entry.Data) > 0 {
+			next := i + 1
+			batchFull := next%replyBulk == 0
+			more := !batchFull && next < len(entries) && isSmall(&entries[next])
+			r.cfg.Applied(entry.Index, entry.Data, reply, more)
 		}
 		r.executed.Add(1)
 	}
@@ -213,17 +271,19 @@ type progress struct {
 
 // reportProgress reports the workers' partial progress on unfinished work to the Core.
 func (r *Replica) reportProgress(now int64) {
-	p := progress{r.written.Load(), r.executed.Load(), r.installedFrames.Load()}
-	if p.written != r.lastProgress.written {
+	current := progress{written: r.written.Load(), executed: r.executed.Load(), installed: r.installedFrames.Load()}
+
+	if current.written != r.lastProgress.written {
 		r.core.AppendProgressed(now)
 	}
-	if p.executed != r.lastProgress.executed {
+	if current.executed != r.lastProgress.executed {
 		r.core.ApplyProgressed(now)
 	}
-	if p.installed != r.lastProgress.installed {
+	if current.installed != r.lastProgress.installed {
 		r.core.InstallProgressed(now)
 	}
-	r.lastProgress = p
+
+	r.lastProgress = current
 }
 
 // entryOverhead is the number of bytes added to each entry's payload when estimating the size of

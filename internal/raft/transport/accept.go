@@ -19,7 +19,8 @@ import (
 const (
 	// maxConns and maxPeerConns bound the accepted connections in total and per peer. A peer opens
 	// one connection for each snapshot that it sends.
-	maxConns, maxPeerConns = 4096, 1024
+	maxConns     = 4096
+	maxPeerConns = 1024
 	// maxPeerLanes limits the number of message connections accepted from one peer, because each
 	// may hold a frame of MaxFrameBytes in memory. The limit leaves a margin for connections that
 	// the peer has abandoned.
@@ -28,9 +29,11 @@ const (
 
 // acceptLoop accepts connections from peers.
 func (t *Transport) acceptLoop() {
-	gate := inbound.NewGate(inbound.Limits{Name: "raft", Conns: maxConns, PerSource: maxPeerConns, Essential: true}, t.cfg.Logger)
+	limits := inbound.Limits{Name: "raft", Conns: maxConns, PerSource: maxPeerConns, Essential: true}
+	gate := inbound.NewGate(limits, t.cfg.Logger)
+
 	// An error means that the node's port was closed, which its owner reports.
-	_ = gate.Serve(t.ctx, t.ln, func(_ context.Context, accepted net.Conn) {
+	_ = gate.Serve(t.ctx, t.listener, func(_ context.Context, accepted net.Conn) {
 		defer accepted.Close()
 		conn, ok := accepted.(*link.Conn)
 		if !ok {
@@ -47,41 +50,50 @@ const recordBytes = 16 << 10
 
 // serve handles one accepted connection, until its peer is removed or the transport closes.
 func (t *Transport) serve(conn *link.Conn) {
-	ctx, p := t.ctx, t.peer(conn.Peer().Node)
-	if p != nil {
-		ctx = p.ctx
+	ctx := t.ctx
+	sender := t.peer(conn.Peer().Node)
+	if sender != nil {
+		ctx = sender.ctx
 	} else {
 		t.rejectedUnknown.Store(true)
 	}
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	k, err := welcome(conn, p != nil)
+	stopClose := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	defer stopClose()
+
+	purpose, err := welcome(conn, sender != nil /* known */)
 	if err != nil {
 		level := slog.LevelWarn
 		if errors.Is(err, refusedUnknown) || errors.Is(err, io.EOF) {
-			level = slog.LevelDebug // expected: the node keeps retrying until this node learns that it is a peer
+			// This is expected: the node keeps retrying until this node learns that it is a peer.
+			level = slog.LevelDebug
 		}
 		if ctx.Err() == nil {
-			t.cfg.Logger.Log(t.ctx, level, "rejected a Raft connection", "from", conn.RemoteAddr().String(), "node", conn.Peer().Node, "err", err)
+			t.cfg.Logger.Log(t.ctx, level, "rejected a Raft connection",
+				"from", conn.RemoteAddr().String(), "node", conn.Peer().Node, "err", err)
 		}
 		return
 	}
+
 	if from := platform.AddrPort(conn.RemoteAddr()).Addr(); from.IsValid() {
-		p.source.Store(&from)
+		sender.source.Store(&from)
 	}
-	p.inbound.Add(1)
-	defer p.inbound.Add(-1)
-	r := bufio.NewReaderSize(conn, recordBytes)
-	if k == kindSnapshot {
-		err = t.serveSnapshot(conn, r, p.id)
+	sender.inbound.Add(1)
+	defer sender.inbound.Add(-1)
+
+	reader := bufio.NewReaderSize(conn, recordBytes)
+	if purpose == kindSnapshot {
+		err = t.serveSnapshot(conn, reader, sender.id)
 	} else {
-		defer p.acceptedLanes.Add(-1)
-		if p.acceptedLanes.Add(1) > maxPeerLanes {
+		lanes := sender.acceptedLanes.Add(1)
+		defer sender.acceptedLanes.Add(-1)
+		if lanes > maxPeerLanes {
 			return
 		}
-		err = t.serveMessages(r, p, k)
+		err = t.serveMessages(reader, sender, purpose)
 	}
-	if err != nil && !errors.Is(err, io.EOF) && p.ctx.Err() == nil {
-		t.cfg.Logger.Info("connection from a peer closed", "peer", p.id, "kind", k.String(), "err", err)
+
+	if err != nil && !errors.Is(err, io.EOF) && sender.ctx.Err() == nil {
+		t.cfg.Logger.Info("connection from a peer closed", "peer", sender.id, "kind", purpose.String(), "err", err)
 	}
 }
 
@@ -99,17 +111,19 @@ type batch struct {
 }
 
 // serveMessages delivers a peer's messages until the connection closes.
-func (t *Transport) serveMessages(r *bufio.Reader, p *peer, k kind) error {
-	var b batch
+func (t *Transport) serveMessages(reader *bufio.Reader, sender *peer, purpose kind) error {
+	var received batch
 	for {
-		err := t.readBatch(r, p.id, &b)
-		if p.ctx.Err() != nil { // the connection is about to be closed
+		err := t.readBatch(reader, sender.id, &received)
+		if sender.ctx.Err() != nil { // the connection is about to be closed
 			return nil
 		}
-		if k == kindControl {
-			t.Together(func() { t.deliver(&b) })
+
+		// Messages that were read before an error are still delivered.
+		if purpose == kindControl {
+			t.Together(func() { t.deliver(&received) })
 		} else {
-			t.deliver(&b)
+			t.deliver(&received)
 		}
 		if err != nil {
 			return err
@@ -118,68 +132,75 @@ func (t *Transport) serveMessages(r *bufio.Reader, p *peer, k kind) error {
 }
 
 // readBatch waits for one message, then also reads the messages that are already buffered.
-func (t *Transport) readBatch(r *bufio.Reader, from uint64, b *batch) error {
+func (t *Transport) readBatch(reader *bufio.Reader, from uint64, received *batch) error {
 	for {
-		frame, err := readFrame(r, MaxFrameBytes)
+		frame, err := readFrame(reader, MaxFrameBytes)
 		if err != nil {
 			return err
 		}
-		id, m, err := DecodeMessage(frame)
+		groupID, msg, err := DecodeMessage(frame)
 		if err != nil {
 			return err
 		}
-		if err := t.checkRoute(&m, from); err != nil {
+		if err := t.checkRoute(&msg, from); err != nil {
 			return err
 		}
-		b.msgs = append(b.msgs, m)
-		b.groups = append(b.groups, id)
-		if len(b.msgs) == maxBatch || !holdsFrame(r) {
+
+		received.msgs = append(received.msgs, msg)
+		received.groups = append(received.groups, groupID)
+		if len(received.msgs) == maxBatch || !holdsFrame(reader) {
 			return nil
 		}
 	}
 }
 
-// deliver hands messages to their groups, and empties b.
-func (t *Transport) deliver(b *batch) {
-	for first, end := 0, 0; first < len(b.msgs); first = end {
-		for end < len(b.msgs) && b.groups[end] == b.groups[first] {
+// deliver hands messages to their groups, and empties received.
+func (t *Transport) deliver(received *batch) {
+	// Consecutive messages for the same group are delivered in one call.
+	for first, end := 0, 0; first < len(received.msgs); first = end {
+		for end < len(received.msgs) && received.groups[end] == received.groups[first] {
 			end++
 		}
-		if g := t.group(b.groups[first]); g != nil {
-			g.handler.Receive(b.msgs[first:end])
+		if group := t.group(received.groups[first]); group != nil {
+			group.handler.Receive(received.msgs[first:end])
 		}
 	}
-	clear(b.msgs)
-	b.msgs = b.msgs[:0]
-	b.groups = b.groups[:0]
+
+	clear(received.msgs)
+	received.msgs = received.msgs[:0]
+	received.groups = received.groups[:0]
 }
 
 // checkRoute checks that a message from a node was sent by a member on that node, and is addressed
 // to a member on this node.
-func (t *Transport) checkRoute(m *raftpb.Message, from uint64) error {
-	if MemberID(m.From).Node() != from || MemberID(m.To).Node() != t.cfg.ID {
-		return fmt.Errorf("%w: a message from %d to %d came from %d", ErrBadFrame, m.From, m.To, from)
+func (t *Transport) checkRoute(msg *raftpb.Message, from uint64) error {
+	if MemberID(msg.From).Node() != from || MemberID(msg.To).Node() != t.cfg.ID {
+		return fmt.Errorf("%w: a message from %d to %d came from %d", ErrBadFrame, msg.From, msg.To, from)
 	}
 	return nil
 }
 
 // serveSnapshot passes a snapshot stream to its destination group.
-func (t *Transport) serveSnapshot(conn *link.Conn, r *bufio.Reader, from uint64) error {
-	s := newStream(conn, r)
-	b, err := s.Receive()
+func (t *Transport) serveSnapshot(conn *link.Conn, reader *bufio.Reader, from uint64) error {
+	snapshot := newStream(conn, reader)
+
+	// The first frame is a message that names the group and both members.
+	frame, err := snapshot.Receive()
 	if err != nil {
 		return err
 	}
-	id, m, err := DecodeMessage(b)
+
+	groupID, msg, err := DecodeMessage(frame)
 	if err != nil {
 		return err
 	}
-	if err := t.checkRoute(&m, from); err != nil {
+	if err := t.checkRoute(&msg, from); err != nil {
 		return err
 	}
-	g := t.group(id)
-	if g == nil || g.member != MemberID(m.To) {
-		return fmt.Errorf("transport: full copy for member %d of group %d, which is not on this node", m.To, id)
+
+	group := t.group(groupID)
+	if group == nil || group.member != MemberID(msg.To) {
+		return fmt.Errorf("transport: full copy for member %d of group %d, which is not on this node", msg.To, groupID)
 	}
-	return g.handler.ReceiveSnapshot(t.ctx, MemberID(m.From), s)
+	return group.handler.ReceiveSnapshot(t.ctx, MemberID(msg.From), snapshot)
 }

@@ -17,15 +17,17 @@ func readFrame(r *bufio.Reader, limit int) ([]byte, error) {
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return nil, err
 	}
+
 	size := binary.BigEndian.Uint32(head[:])
 	if int64(size) > int64(limit) {
 		return nil, fmt.Errorf("%w: %d bytes exceeds the limit of %d", ErrBadFrame, size, limit)
 	}
-	b := buffers.Get(int(size))
-	if _, err := io.ReadFull(r, b); err != nil {
+
+	frame := buffers.Get(int(size))
+	if _, err := io.ReadFull(r, frame); err != nil {
 		return nil, fmt.Errorf("read a frame: %w", err)
 	}
-	return b, nil
+	return frame, nil
 }
 
 // holdsFrame reports whether r has buffered the entire next frame.
@@ -33,6 +35,7 @@ func holdsFrame(r *bufio.Reader) bool {
 	if r.Buffered() < frameHeaderBytes {
 		return false
 	}
+
 	head, _ := r.Peek(frameHeaderBytes) // already buffered
 	return int64(r.Buffered()-frameHeaderBytes) >= int64(binary.BigEndian.Uint32(head))
 }
@@ -51,25 +54,26 @@ type Stream interface {
 const MaxStreamFrameBytes = 1 << 20
 
 type stream struct {
-	w     *link.Conn
-	r     *bufio.Reader
-	close func() error
+	conn   *link.Conn
+	reader *bufio.Reader
+	close  func() error
 }
 
 func newStream(conn *link.Conn, r *bufio.Reader) *stream {
 	conn.AllowPauses() // the receiver reads only as fast as its disk writes
-	return &stream{w: conn, r: r, close: sync.OnceValue(conn.Close)}
+	return &stream{conn: conn, reader: r, close: sync.OnceValue(conn.Close)}
 }
 
 func (s *stream) Send(b []byte) error {
 	if len(b) > MaxStreamFrameBytes {
 		return fmt.Errorf("transport: full copy frame of %d bytes is too large", len(b))
 	}
+
 	var head [frameHeaderBytes]byte
 	binary.BigEndian.PutUint32(head[:], uint32(len(b)))
-	return s.w.WriteBuffers([][]byte{head[:], b})
+	return s.conn.WriteBuffers([][]byte{head[:], b})
 }
 
-func (s *stream) Receive() ([]byte, error) { return readFrame(s.r, MaxStreamFrameBytes) }
+func (s *stream) Receive() ([]byte, error) { return readFrame(s.reader, MaxStreamFrameBytes) }
 
 func (s *stream) Close() error { return s.close() }

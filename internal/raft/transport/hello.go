@@ -58,19 +58,22 @@ func (r refusal) Error() string {
 }
 
 // greet performs the dialer's side of the hello on conn.
-func greet(conn net.Conn, k kind) error {
-	h := hello{protocolVersion, byte(k)}
-	if _, err := conn.Write(h[:]); err != nil {
+func greet(conn net.Conn, purpose kind) error {
+	request := hello{protocolVersion, byte(purpose)}
+	if _, err := conn.Write(request[:]); err != nil {
 		return err
 	}
-	if _, err := io.ReadFull(conn, h[:]); err != nil {
+
+	var reply hello
+	if _, err := io.ReadFull(conn, reply[:]); err != nil {
 		return err
 	}
-	switch {
-	case h[0] != protocolVersion:
+
+	if version := reply[0]; version != protocolVersion {
 		return refusedVersion
-	case refusal(h[1]) != accepted:
-		return refusal(h[1])
+	}
+	if verdict := refusal(reply[1]); verdict != accepted {
+		return verdict
 	}
 	return nil
 }
@@ -81,23 +84,31 @@ func welcome(conn net.Conn, known bool) (kind, error) {
 	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return 0, err
 	}
-	var h hello
-	if _, err := io.ReadFull(conn, h[:]); err != nil {
+
+	var request hello
+	if _, err := io.ReadFull(conn, request[:]); err != nil {
 		return 0, err
 	}
-	k, verdict := kind(h[1]), accepted
+
+	version := request[0]
+	purpose := kind(request[1])
+	validPurpose := purpose >= kindControl && purpose <= kindSnapshot
+	verdict := accepted
 	switch {
-	case h[0] != protocolVersion, k < kindControl, k > kindSnapshot:
+	case version != protocolVersion || !validPurpose:
 		verdict = refusedVersion
 	case !known:
 		verdict = refusedUnknown
 	}
-	h = hello{protocolVersion, byte(verdict)}
-	if _, err := conn.Write(h[:]); err != nil {
+
+	reply := hello{protocolVersion, byte(verdict)}
+	if _, err := conn.Write(reply[:]); err != nil {
 		return 0, err
 	}
 	if verdict != accepted {
 		return 0, verdict
 	}
-	return k, conn.SetDeadline(time.Time{})
+
+	err := conn.SetDeadline(time.Time{})
+	return purpose, err
 }

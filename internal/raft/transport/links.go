@@ -53,12 +53,13 @@ type evidence struct {
 
 // classify returns the LinkCode that the evidence indicates.
 func (e *evidence) classify() LinkCode {
+	reached := e.connected && e.path.Arrives
 	switch {
-	case e.connected && e.path.Arrives && e.path.LargeLost:
+	case reached && e.path.LargeLost:
 		return LinkSmall
-	case e.connected && e.path.Arrives && e.path.Loss >= lossyShare:
+	case reached && e.path.Loss >= lossyShare:
 		return LinkLossy
-	case e.connected && e.path.Arrives:
+	case reached:
 		return LinkFine
 	case e.refused:
 		return LinkRefused
@@ -75,8 +76,13 @@ type linkState struct {
 
 // checkLink updates the state of the link to the peer.
 func (p *peer) checkLink(now time.Time) {
-	e := evidence{path: p.t.cfg.Paths.Path(p.id), connected: p.control.connected() && p.bulk.connected(), refused: p.lastDialRefused.Load()}
-	next := &linkState{code: e.classify(), path: e.path, since: now}
+	observed := evidence{
+		path:      p.transport.cfg.Paths.Path(p.id),
+		connected: p.control.connected() && p.bulk.connected(),
+		refused:   p.lastDialRefused.Load(),
+	}
+
+	next := &linkState{code: observed.classify(), path: observed.path, since: now}
 	if last := p.state.Load(); last != nil && last.code == next.code {
 		next.since = last.since
 	}
@@ -87,16 +93,18 @@ func (p *peer) checkLink(now time.Time) {
 func (t *Transport) Links() []Link {
 	var all []Link
 	for _, p := range *t.peers.Load() {
-		s := p.state.Load()
-		if s == nil {
+		state := p.state.Load()
+		if state == nil {
 			continue
 		}
-		l := Link{Node: p.id, Code: s.code, For: time.Since(s.since), RTT: s.path.RTT}
-		if l.Code == LinkLossy {
-			l.LossRate = s.path.Loss
+
+		health := Link{Node: p.id, Code: state.code, For: time.Since(state.since), RTT: state.path.RTT}
+		if health.Code == LinkLossy {
+			health.LossRate = state.path.Loss
 		}
-		all = append(all, l)
+		all = append(all, health)
 	}
+
 	slices.SortFunc(all, func(a, b Link) int { return cmp.Compare(a.Node, b.Node) })
 	return all
 }
@@ -107,12 +115,13 @@ func (t *Transport) Reached(node uint64) bool {
 	if node == t.cfg.ID {
 		return true
 	}
+
 	p := t.peer(node)
 	if p == nil {
 		return false
 	}
-	s := p.state.Load()
-	return s != nil && Link{Code: s.code}.Reached()
+	state := p.state.Load()
+	return state != nil && Link{Code: state.code}.Reached()
 }
 
 // Connected reports whether the process of the given node has a connection to this node open,

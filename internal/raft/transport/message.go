@@ -45,100 +45,134 @@ var ErrBadFrame = errors.New("transport: malformed frame")
 // AppendFrame appends a message to bufs as a frame: one buffer for everything except the entry
 // data, followed by the entries' own data slices, which are not copied. It also returns the size of
 // the frame in bytes.
-func AppendFrame(bufs [][]byte, group uint64, m *raftpb.Message) ([][]byte, int, error) {
-	if len(m.Context) > maxContextBytes || len(m.Entries) > maxEntries {
-		return bufs, 0, fmt.Errorf("transport: message with %d bytes of context and %d entries is too large", len(m.Context), len(m.Entries))
+func AppendFrame(bufs [][]byte, group uint64, msg *raftpb.Message) ([][]byte, int, error) {
+	if len(msg.Context) > maxContextBytes || len(msg.Entries) > maxEntries {
+		return bufs, 0, fmt.Errorf("transport: message with %d bytes of context and %d entries is too large",
+			len(msg.Context), len(msg.Entries))
 	}
-	head := make([]byte, frameHeaderBytes, frameHeaderBytes+messageBytes+len(m.Context)+len(m.Entries)*descriptorBytes)
-	head = appendMessage(head, group, m)
+
+	head := make([]byte, frameHeaderBytes,
+		frameHeaderBytes+messageBytes+len(msg.Context)+len(msg.Entries)*descriptorBytes)
+	head = appendMessage(head, group, msg)
 	size := len(head) - frameHeaderBytes
-	for i := range m.Entries {
-		e := &m.Entries[i]
-		if e.Index != m.Index+1+uint64(i) {
-			return bufs, 0, fmt.Errorf("transport: entry %d follows entry %d", e.Index, m.Index+uint64(i))
+	for i := range msg.Entries {
+		entry := &msg.Entries[i]
+		if entry.Index != msg.Index+1+uint64(i) {
+			return bufs, 0, fmt.Errorf("transport: entry %d follows entry %d", entry.Index, msg.Index+uint64(i))
 		}
-		head = binary.BigEndian.AppendUint64(head, e.Term)
-		head = binary.BigEndian.AppendUint32(head, uint32(len(e.Data)))
-		head = append(head, byte(e.Type), 0, 0, 0)
-		size += descriptorBytes + len(e.Data)
+		head = binary.BigEndian.AppendUint64(head, entry.Term)
+		head = binary.BigEndian.AppendUint32(head, uint32(len(entry.Data)))
+		head = append(head, byte(entry.Type), 0, 0, 0)
+		size += descriptorBytes + len(entry.Data)
 	}
 	if size > MaxFrameBytes {
 		return bufs, 0, fmt.Errorf("transport: message of %d bytes is too large", size)
 	}
+
 	bufs = append(bufs, head)
-	for i := range m.Entries {
-		if d := m.Entries[i].Data; len(d) > 0 {
-			bufs = append(bufs, d)
+	for i := range msg.Entries {
+		if data := msg.Entries[i].Data; len(data) > 0 {
+			bufs = append(bufs, data)
 		}
 	}
+
 	binary.BigEndian.PutUint32(head, uint32(size))
 	return bufs, frameHeaderBytes + size, nil
 }
 
-func appendMessage(b []byte, group uint64, m *raftpb.Message) []byte {
-	b = binary.BigEndian.AppendUint64(b, group)
+// appendMessage appends the fixed fields and the context of a message to buf.
+func appendMessage(buf []byte, group uint64, msg *raftpb.Message) []byte {
 	var flags byte
-	if m.Reject {
+	if msg.Reject {
 		flags |= flagReject
 	}
-	b = append(b, byte(m.Type), flags)
-	b = binary.BigEndian.AppendUint16(b, uint16(len(m.Context)))
-	b = binary.BigEndian.AppendUint32(b, uint32(len(m.Entries)))
-	for _, v := range [...]uint64{m.From, m.To, m.Term, m.LogTerm, m.Index, m.Commit, m.RejectHint, m.Vote} {
-		b = binary.BigEndian.AppendUint64(b, v)
+
+	buf = binary.BigEndian.AppendUint64(buf, group)
+	buf = append(buf, byte(msg.Type), flags)
+	buf = binary.BigEndian.AppendUint16(buf, uint16(len(msg.Context)))
+	buf = binary.BigEndian.AppendUint32(buf, uint32(len(msg.Entries)))
+
+	fields := [...]uint64{msg.From, msg.To, msg.Term, msg.LogTerm, msg.Index, msg.Commit, msg.RejectHint, msg.Vote}
+	for _, field := range fields {
+		buf = binary.BigEndian.AppendUint64(buf, field)
 	}
-	return append(b, m.Context...)
+	return append(buf, msg.Context...)
 }
 
-// DecodeMessage decodes the content of a frame. The entries and the context alias b, and the last
-// entry's data gets the remaining capacity of b.
-func DecodeMessage(b []byte) (group uint64, m raftpb.Message, err error) {
-	if len(b) < messageBytes {
-		return 0, m, fmt.Errorf("%w: %d bytes", ErrBadFrame, len(b))
+// DecodeMessage decodes the content of a frame. The entries and the context alias frame, and the
+// last entry's data gets the remaining capacity of frame.
+func DecodeMessage(frame []byte) (group uint64, msg raftpb.Message, err error) {
+	if len(frame) < messageBytes {
+		return 0, msg, fmt.Errorf("%w: %d bytes", ErrBadFrame, len(frame))
 	}
-	group = binary.BigEndian.Uint64(b)
-	if b[9]&^flagReject != 0 {
-		return 0, m, fmt.Errorf("%w: flags %#x", ErrBadFrame, b[9])
+
+	group = binary.BigEndian.Uint64(frame)
+	msgType := raftpb.MessageType(frame[8])
+	flags := frame[9]
+	contextBytes := int(binary.BigEndian.Uint16(frame[10:]))
+	entries := binary.BigEndian.Uint32(frame[12:])
+	if flags&^flagReject != 0 {
+		return 0, msg, fmt.Errorf("%w: flags %#x", ErrBadFrame, flags)
 	}
-	context, entries := int(binary.BigEndian.Uint16(b[10:])), binary.BigEndian.Uint32(b[12:])
-	if context > maxContextBytes || entries > maxEntries {
-		return 0, m, fmt.Errorf("%w: %d bytes of context, %d entries", ErrBadFrame, context, entries)
+	if contextBytes > maxContextBytes || entries > maxEntries {
+		return 0, msg, fmt.Errorf("%w: %d bytes of context, %d entries", ErrBadFrame, contextBytes, entries)
 	}
-	m = raftpb.Message{Type: raftpb.MessageType(b[8]), Reject: b[9]&flagReject != 0}
-	for i, v := range [...]*uint64{&m.From, &m.To, &m.Term, &m.LogTerm, &m.Index, &m.Commit, &m.RejectHint, &m.Vote} {
-		*v = binary.BigEndian.Uint64(b[16+8*i:])
+
+	msg = raftpb.Message{Type: msgType, Reject: flags&flagReject != 0}
+	fields := [...]*uint64{
+		&msg.From, &msg.To, &msg.Term, &msg.LogTerm, &msg.Index, &msg.Commit, &msg.RejectHint, &msg.Vote,
 	}
-	b = b[messageBytes:]
-	if len(b) < context+int(entries)*descriptorBytes || m.Index > math.MaxUint64-maxEntries {
-		return 0, m, fmt.Errorf("%w: truncated", ErrBadFrame)
+	for i, field := range fields {
+		*field = binary.BigEndian.Uint64(frame[16+8*i:])
 	}
-	if context > 0 {
-		m.Context = b[:context:context]
+
+	rest := frame[messageBytes:]
+	truncated := len(rest) < contextBytes+int(entries)*descriptorBytes
+	indexMayOverflow := msg.Index > math.MaxUint64-maxEntries
+	if truncated || indexMayOverflow {
+		return 0, msg, fmt.Errorf("%w: truncated", ErrBadFrame)
 	}
-	return group, m, decodeEntries(&m, b[context:], int(entries))
+
+	if contextBytes > 0 {
+		msg.Context = rest[:contextBytes:contextBytes]
+	}
+	err = decodeEntries(&msg, rest[contextBytes:], int(entries))
+	return group, msg, err
 }
 
-func decodeEntries(m *raftpb.Message, b []byte, n int) error {
-	data := b[n*descriptorBytes:]
-	if n > 0 {
-		m.Entries = make([]raftpb.Entry, n)
+// decodeEntries sets msg.Entries from encoded, which holds count descriptors and then the entries'
+// data.
+func decodeEntries(msg *raftpb.Message, encoded []byte, count int) error {
+	data := encoded[count*descriptorBytes:]
+	if count > 0 {
+		msg.Entries = make([]raftpb.Entry, count)
 	}
-	for i := range m.Entries {
-		d := b[i*descriptorBytes:]
-		length := binary.BigEndian.Uint32(d[8:])
-		if uint64(length) > uint64(len(data)) || d[12] > byte(raftpb.EntryConfChangeV2) || d[13]|d[14]|d[15] != 0 {
+
+	for i := range msg.Entries {
+		descriptor := encoded[i*descriptorBytes:]
+		term := binary.BigEndian.Uint64(descriptor)
+		length := binary.BigEndian.Uint32(descriptor[8:])
+		entryType := raftpb.EntryType(descriptor[12])
+		padding := descriptor[13] | descriptor[14] | descriptor[15]
+		if uint64(length) > uint64(len(data)) || entryType > raftpb.EntryConfChangeV2 || padding != 0 {
 			return fmt.Errorf("%w: entry %d", ErrBadFrame, i)
 		}
-		m.Entries[i] = raftpb.Entry{Term: binary.BigEndian.Uint64(d), Index: m.Index + 1 + uint64(i), Type: raftpb.EntryType(d[12])}
-		switch {
-		case length == 0:
-		case i == n-1:
-			m.Entries[i].Data = data[:length]
-		default:
-			m.Entries[i].Data = data[:length:length]
+
+		msg.Entries[i] = raftpb.Entry{Term: term, Index: msg.Index + 1 + uint64(i), Type: entryType}
+		if length == 0 {
+			continue
+		}
+
+		// Only the last entry gets spare capacity. For any other, it would overlap the next entry's
+		// data.
+		if i == count-1 {
+			msg.Entries[i].Data = data[:length]
+		} else {
+			msg.Entries[i].Data = data[:length:length]
 		}
 		data = data[length:]
 	}
+
 	if len(data) > 0 {
 		return fmt.Errorf("%w: %d trailing bytes", ErrBadFrame, len(data))
 	}

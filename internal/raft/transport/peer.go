@@ -19,8 +19,8 @@ import (
 
 // peer is another node.
 type peer struct {
-	t  *Transport
-	id uint64
+	transport *Transport
+	id        uint64
 	// ctx is canceled when the transport closes or the node is no longer a peer.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -36,16 +36,16 @@ type peer struct {
 	// lastAddr is the address of the last connection to the peer. It is reset to nil when the peer
 	// is reported gone.
 	lastAddr atomic.Pointer[string]
-	// lastDialRefused means that the last connection attempt was refused. at is the IP address of
-	// the last successful connection.
+	// lastDialRefused means that the last connection attempt was refused.
 	lastDialRefused atomic.Bool
-	lastIP          atomic.Pointer[netip.Addr]
+	// lastIP is the IP address of the last successful connection.
+	lastIP atomic.Pointer[netip.Addr]
 	// state is nil before the first check.
 	state atomic.Pointer[linkState]
 }
 
 func newPeer(t *Transport, id uint64, addr string) *peer {
-	p := &peer{t: t, id: id}
+	p := &peer{transport: t, id: id}
 	p.ctx, p.cancel = context.WithCancel(t.ctx)
 	p.addr.Store(&addr)
 	p.control = newLane(p, kindControl, maxControlBytes)
@@ -60,6 +60,7 @@ func (p *peer) move(addr string) {
 	if p.address() == addr {
 		return
 	}
+
 	p.addr.Store(&addr)
 	p.lastIP.Store(nil)
 	p.control.drop()
@@ -74,12 +75,12 @@ const (
 )
 
 // send queues a message on the appropriate connection.
-func (p *peer) send(g *Group, m *raftpb.Message) {
-	switch m.Type {
+func (p *peer) send(group *Group, msg *raftpb.Message) {
+	switch msg.Type {
 	case raftpb.MsgApp, raftpb.MsgAppResp:
-		p.bulk.put(g, m)
+		p.bulk.put(group, msg)
 	default:
-		p.control.put(g, m)
+		p.control.put(group, msg)
 	}
 }
 
@@ -100,6 +101,8 @@ func (p *peer) fallbackAddr(addr string) (string, bool) {
 	if from == nil || p.inbound.Load() == 0 || err != nil {
 		return "", false
 	}
+
+	// There is nothing else to try if the connections come from the address that has failed.
 	if ip, err := netip.ParseAddr(host); err == nil && ip.Unmap().WithZone("") == *from {
 		return "", false
 	}
@@ -108,18 +111,26 @@ func (p *peer) fallbackAddr(addr string) (string, bool) {
 
 // onRefused records that a connection to the peer at addr was refused. If the peer was previously
 // reached at that address and has no connections to this node left, its process is dead, and
-// refused notifies all groups.
+// onRefused notifies all groups.
 func (p *peer) onRefused(addr string) {
-	if at := p.lastAddr.Load(); at != nil && *at == addr && p.inbound.Load() == 0 && p.lastAddr.CompareAndSwap(at, nil) {
-		for _, g := range p.t.allGroups() {
-			g.handler.PeerGone(p.id)
-		}
+	lastAddr := p.lastAddr.Load()
+	reachedThere := lastAddr != nil && *lastAddr == addr
+	if !reachedThere || p.inbound.Load() != 0 {
+		return
+	}
+
+	// Both lanes are refused, but only the first reports it.
+	if first := p.lastAddr.CompareAndSwap(lastAddr, nil); !first {
+		return
+	}
+	for _, group := range p.transport.allGroups() {
+		group.handler.PeerGone(p.id)
 	}
 }
 
 // lane is an outgoing connection to a peer that reconnects automatically.
 type lane struct {
-	p     *peer
+	peer  *peer
 	kind  kind
 	limit int
 	wake  chan struct{} // holds at most one token
@@ -138,12 +149,12 @@ type lane struct {
 }
 
 type queuedMessage struct {
-	g *Group
-	m raftpb.Message
+	group *Group
+	msg   raftpb.Message
 }
 
-func newLane(p *peer, k kind, limit int) *lane {
-	return &lane{p: p, kind: k, limit: limit, wake: make(chan struct{}, 1)}
+func newLane(p *peer, purpose kind, limit int) *lane {
+	return &lane{peer: p, kind: purpose, limit: limit, wake: make(chan struct{}, 1)}
 }
 
 // unreachableInterval is the minimum time between reports that a peer is unreachable.
@@ -151,30 +162,35 @@ const unreachableInterval = 20 * time.Millisecond
 
 // put queues a message, or drops it if there is no connection or the queue is full. The caller must
 // then call flush.
-func (l *lane) put(g *Group, m *raftpb.Message) {
-	size := messageBytes + len(m.Context)
-	for i := range m.Entries {
-		size += descriptorBytes + len(m.Entries[i].Data)
+func (l *lane) put(group *Group, msg *raftpb.Message) {
+	size := messageBytes + len(msg.Context)
+	for i := range msg.Entries {
+		size += descriptorBytes + len(msg.Entries[i].Data)
 	}
+
 	l.mu.Lock()
-	if l.conn != nil && (l.bytes == 0 || l.bytes+size <= l.limit) {
-		l.queue = append(l.queue, queuedMessage{g, *m})
+	fits := l.bytes == 0 || l.bytes+size <= l.limit
+	if l.conn != nil && fits {
+		l.queue = append(l.queue, queuedMessage{group: group, msg: *msg})
 		l.bytes += size
 		large := l.kind == kindBulk && l.bytes > smallBytes
 		l.mu.Unlock()
-		if t := l.p.t; large && !t.sentLarge.Load() && !t.sentLarge.Swap(true) {
-			wait.Notify(t.largeSent)
+
+		if large {
+			l.peer.transport.noteLargeSend()
 		}
 		return
 	}
+
 	now := time.Now()
-	tell := l.kind == kindBulk && now.Sub(l.reportedAt) >= unreachableInterval
-	if tell {
+	report := l.kind == kindBulk && now.Sub(l.reportedAt) >= unreachableInterval
+	if report {
 		l.reportedAt = now
 	}
 	l.mu.Unlock()
-	if tell {
-		g.handler.Unreachable(l.p.id)
+
+	if report {
+		group.handler.Unreachable(l.peer.id)
 	}
 }
 
@@ -196,26 +212,33 @@ func (l *lane) flush() {
 		wait.Notify(l.wake)
 		return
 	}
-	conn, msgs := l.conn, l.queue
+
+	conn := l.conn
+	msgs := l.queue
 	l.queue = nil
 	l.bytes = 0
 	l.busy = true
 	l.mu.Unlock()
+
 	done, err := conn.TryWrite(l.encode(msgs))
 	clear(msgs)
 	if err != nil {
 		_ = conn.Close() // lane.use notices that the connection is closed
 	}
+
 	l.mu.Lock()
 	l.busy = false
 	if l.queue == nil {
 		l.queue = msgs[:0]
 	}
+	// The lane may have reconnected during the write.
 	if l.conn == conn {
 		l.held = !done
 	}
-	more := l.conn != nil && (l.held || len(l.queue) > 0)
+	waiting := l.held || len(l.queue) > 0
+	more := l.conn != nil && waiting
 	l.mu.Unlock()
+
 	if more {
 		wait.Notify(l.wake)
 	}
@@ -226,9 +249,12 @@ func (l *lane) flush() {
 func (l *lane) begin() (msgs []queuedMessage, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.busy || (!l.held && len(l.queue) == 0) {
+
+	idle := !l.held && len(l.queue) == 0
+	if l.busy || idle {
 		return nil, false
 	}
+
 	msgs = l.queue
 	l.held = false
 	l.queue = nil
@@ -237,15 +263,19 @@ func (l *lane) begin() (msgs []queuedMessage, ok bool) {
 	return msgs, true
 }
 
+// end finishes the write that begin has started.
 func (l *lane) end() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.busy = false
 }
 
+// setConn replaces the connection. It drops the queue, so that a restarted peer receives nothing
+// that was meant for its previous process.
 func (l *lane) setConn(conn *link.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.conn = conn
 	l.held = false
 	l.queue = nil
@@ -267,33 +297,41 @@ const maxReasons = 8
 
 // run keeps the connection up until the peer's context ends.
 func (l *lane) run() {
-	t, ctx := l.p.t, l.p.ctx
+	t := l.peer.transport
+	ctx := l.peer.ctx
 	pause := t.cfg.RedialMin
-	said := make(map[string]bool) // errors logged since the last successful connection
+	logged := make(map[string]bool) // errors logged since the last successful connection
+
 	for ctx.Err() == nil {
-		addr := l.p.address()
-		conn, err := t.dialWithFallback(ctx, l.p, t.cfg.Dial, addr, l.kind)
-		l.p.lastDialRefused.Store(errors.Is(err, unix.ECONNREFUSED))
+		addr := l.peer.address()
+		conn, err := t.dialWithFallback(ctx, l.peer, t.cfg.Dial, addr, l.kind)
+		refused := errors.Is(err, unix.ECONNREFUSED)
+		l.peer.lastDialRefused.Store(refused)
+
 		if err == nil {
-			l.p.recordAddr(conn.RemoteAddr())
+			l.peer.recordAddr(conn.RemoteAddr())
 			pause = t.cfg.RedialMin
-			clear(said)
+			clear(logged)
 			err = l.use(conn, addr)
 			if ctx.Err() != nil {
 				return
 			}
-			t.cfg.Logger.Info("lost connection to a peer", "peer", l.p.id, "kind", l.kind.String(), "err", err)
-			for _, g := range t.allGroups() {
-				g.handler.Unreachable(l.p.id)
+
+			t.cfg.Logger.Info("lost connection to a peer", "peer", l.peer.id, "kind", l.kind.String(), "err", err)
+			for _, group := range t.allGroups() {
+				group.handler.Unreachable(l.peer.id)
 			}
-			continue // redial immediately, because a refused connection is how a dead process is detected
+			// Redial immediately, because a refused connection is how a dead process is detected.
+			continue
 		}
-		if errors.Is(err, unix.ECONNREFUSED) {
-			l.p.onRefused(addr)
-		} else if why := cause(err); !said[why] && len(said) < maxReasons && ctx.Err() == nil {
-			said[why] = true
-			t.cfg.Logger.Warn("cannot connect to a peer", "peer", l.p.id, "kind", l.kind.String(), "err", err)
+
+		if refused {
+			l.peer.onRefused(addr)
+		} else if why := rootCause(err); !logged[why] && len(logged) < maxReasons && ctx.Err() == nil {
+			logged[why] = true
+			t.cfg.Logger.Warn("cannot connect to a peer", "peer", l.peer.id, "kind", l.kind.String(), "err", err)
 		}
+
 		wait.Pause(ctx, pause)
 		// Back off even if the peer was reachable a moment ago. If this node was removed, the peer
 		// rejects it forever, and a dead process is still detected soon enough.
@@ -301,21 +339,21 @@ func (l *lane) run() {
 	}
 }
 
-// cause returns the text of the innermost error. The wrapping text contains port numbers, which
+// rootCause returns the text of the innermost error. The wrapping text contains port numbers, which
 // differ on each attempt.
-func cause(err error) string {
+func rootCause(err error) string {
 	for {
-		switch e := err.(type) {
-		case interface{ Unwrap() []error }:
-			all := e.Unwrap()
+		if joined, ok := err.(interface{ Unwrap() []error }); ok {
+			all := joined.Unwrap()
 			err = all[len(all)-1]
-		default:
-			next := errors.Unwrap(err)
-			if next == nil {
-				return err.Error()
-			}
-			err = next
+			continue
 		}
+
+		inner := errors.Unwrap(err)
+		if inner == nil {
+			return err.Error()
+		}
+		err = inner
 	}
 }
 
@@ -337,32 +375,48 @@ func (l *lane) use(conn *link.Conn, addr string) error {
 	})
 	defer reader.Wait()
 	defer conn.Close()
-	defer context.AfterFunc(l.p.ctx, func() { _ = conn.Close() })()
+	stopClose := context.AfterFunc(l.peer.ctx, func() { _ = conn.Close() })
+	defer stopClose()
+
 	l.setConn(conn)
 	defer l.setConn(nil)
-	if l.p.address() != addr {
+	// A move before setConn has found no connection to drop.
+	if l.peer.address() != addr {
 		return errMoved
 	}
-	l.p.lastAddr.Store(&addr)
+
+	l.peer.lastAddr.Store(&addr)
 	for {
 		select {
 		case err := <-broken:
 			return err
 		case <-l.wake:
 		}
-		for {
-			msgs, ok := l.begin()
-			if !ok {
-				break
-			}
-			err := conn.Flush()
-			if err == nil {
-				err = l.write(conn, msgs)
-			}
+
+		if err := l.drain(conn); err != nil {
+			return err
+		}
+	}
+}
+
+// drain writes to conn until nothing is left to write, or another goroutine is writing.
+func (l *lane) drain(conn *link.Conn) error {
+	for {
+		msgs, ok := l.begin()
+		if !ok {
+			return nil
+		}
+
+		// Data that conn holds from an inline write must go out first.
+		if err := conn.Flush(); err != nil {
 			l.end()
-			if err != nil {
-				return err
-			}
+			return err
+		}
+
+		err := l.write(conn, msgs)
+		l.end()
+		if err != nil {
+			return err
 		}
 	}
 }
@@ -378,10 +432,11 @@ func (l *lane) encode(msgs []queuedMessage) [][]byte {
 
 // appendFrame appends a message's frame to bufs, and also returns the frame's length. The length is
 // 0 if the message cannot be encoded.
-func (l *lane) appendFrame(bufs [][]byte, q *queuedMessage) ([][]byte, int) {
-	next, n, err := AppendFrame(bufs, q.g.id, &q.m)
+func (l *lane) appendFrame(bufs [][]byte, queued *queuedMessage) ([][]byte, int) {
+	next, n, err := AppendFrame(bufs, queued.group.id, &queued.msg)
 	if err != nil {
-		l.p.t.cfg.Logger.Error("a message cannot be sent", "peer", l.p.id, "type", q.m.Type.String(), "err", err)
+		l.peer.transport.cfg.Logger.Error("a message cannot be sent",
+			"peer", l.peer.id, "type", queued.msg.Type.String(), "err", err)
 		return bufs, 0
 	}
 	return next, n
@@ -390,6 +445,7 @@ func (l *lane) appendFrame(bufs [][]byte, q *queuedMessage) ([][]byte, int) {
 // write sends messages with as few system calls as their size allows.
 func (l *lane) write(conn *link.Conn, msgs []queuedMessage) error {
 	const batchBytes = 1 << 20
+
 	var bufs [][]byte
 	bytes := 0
 	for i := range msgs {
@@ -400,10 +456,12 @@ func (l *lane) write(conn *link.Conn, msgs []queuedMessage) error {
 		if bytes < batchBytes && i < len(msgs)-1 {
 			continue
 		}
+
 		if err := conn.WriteBuffers(bufs); err != nil {
 			return err
 		}
-		bufs, bytes = bufs[:0], 0
+		bufs = bufs[:0]
+		bytes = 0
 	}
 	return nil
 }

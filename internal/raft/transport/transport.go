@@ -65,6 +65,7 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Paths != nil && c.DialFullSize == nil {
 		return c, errors.New("transport: Config.DialFullSize is required when Config.Paths is set")
 	}
+
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.RedialMin = cmp.Or(c.RedialMin, 20*time.Millisecond)
 	c.RedialMax = cmp.Or(c.RedialMax, 500*time.Millisecond)
@@ -73,11 +74,11 @@ func (c Config) withDefaults() (Config, error) {
 
 // Transport connects a node to its peers.
 type Transport struct {
-	cfg    Config
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
-	ln     net.Listener
+	cfg      Config
+	ctx      context.Context
+	cancel   context.CancelFunc
+	wg       sync.WaitGroup
+	listener net.Listener
 	// peers is replaced as a whole, with mu held.
 	peers atomic.Pointer[map[uint64]*peer]
 
@@ -105,12 +106,16 @@ func New(cfg Config, ln net.Listener) (*Transport, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	t := &Transport{
-		cfg: cfg, ln: ln, largeSent: make(chan struct{}, 1),
-		groups: make(map[uint64]*Group),
+		cfg:       cfg,
+		listener:  ln,
+		largeSent: make(chan struct{}, 1),
+		groups:    make(map[uint64]*Group),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.peers.Store(&map[uint64]*peer{})
+
 	t.SetPeers(cfg.Peers)
 	t.wg.Go(t.acceptLoop)
 	if cfg.Paths != nil {
@@ -128,6 +133,7 @@ func (t *Transport) SetPeers(addrs map[uint64]string) {
 	if t.closed {
 		return
 	}
+
 	old := *t.peers.Load()
 	next := make(map[uint64]*peer, len(addrs))
 	for id, addr := range addrs {
@@ -145,6 +151,7 @@ func (t *Transport) SetPeers(addrs map[uint64]string) {
 		next[id] = p
 	}
 	t.peers.Store(&next)
+
 	for id, p := range old {
 		if next[id] == nil {
 			p.cancel()
@@ -162,26 +169,28 @@ func (t *Transport) peer(id uint64) *peer { return (*t.peers.Load())[id] }
 // snapshots.
 func (t *Transport) Close() error {
 	t.cancel()
-	err := t.ln.Close()
+	err := t.listener.Close()
+
 	t.mu.Lock()
 	t.closed = true
 	t.mu.Unlock()
+
 	t.wg.Wait()
 	return err
 }
 
 // Group is one Raft group's handle on the transport.
 type Group struct {
-	t       *Transport
-	id      uint64
-	member  MemberID
-	handler Handler
+	transport *Transport
+	id        uint64
+	member    MemberID
+	handler   Handler
 }
 
 // Join registers h to receive a group's messages for member, which must be hosted on this node (see
 // MemberID).
 func (t *Transport) Join(group uint64, member MemberID, h Handler) *Group {
-	g := &Group{t: t, id: group, member: member, handler: h}
+	g := &Group{transport: t, id: group, member: member, handler: h}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.groups[group] = g
@@ -190,10 +199,10 @@ func (t *Transport) Join(group uint64, member MemberID, h Handler) *Group {
 
 // Leave stops delivery for the group.
 func (g *Group) Leave() {
-	g.t.mu.Lock()
-	defer g.t.mu.Unlock()
-	if g.t.groups[g.id] == g {
-		delete(g.t.groups, g.id)
+	g.transport.mu.Lock()
+	defer g.transport.mu.Unlock()
+	if g.transport.groups[g.id] == g {
+		delete(g.transport.groups, g.id)
 	}
 }
 
@@ -211,15 +220,17 @@ func (t *Transport) allGroups() []*Group {
 
 // Send queues messages for the nodes that host their destination members. It never blocks.
 func (g *Group) Send(msgs []raftpb.Message) {
-	peers := *g.t.peers.Load()
-	patient := true
+	peers := *g.transport.peers.Load()
+	onlyBeats := true
 	for i := range msgs {
 		if p := peers[MemberID(msgs[i].To).Node()]; p != nil {
 			p.send(g, &msgs[i])
 		}
-		patient = patient && isBeat(&msgs[i])
+		onlyBeats = onlyBeats && isBeat(&msgs[i])
 	}
-	if patient && g.t.batchCalls.Load() > 0 {
+
+	// Heartbeats can wait for a running call of Together, which flushes them when it returns.
+	if onlyBeats && g.transport.batchCalls.Load() > 0 {
 		return
 	}
 	for _, p := range peers {
@@ -230,60 +241,84 @@ func (g *Group) Send(msgs []raftpb.Message) {
 
 // OpenSnapshot connects to a member's node for sending a snapshot. The stream closes when ctx ends.
 func (g *Group) OpenSnapshot(ctx context.Context, to MemberID) (Stream, error) {
-	p := g.t.peer(to.Node())
-	if p == nil {
+	target := g.transport.peer(to.Node())
+	if target == nil {
 		return nil, fmt.Errorf("%w: %d", ErrUnknownPeer, to)
 	}
-	conn, err := g.t.dialWithFallback(ctx, p, g.t.cfg.Dial, p.address(), kindSnapshot)
+	conn, err := g.transport.dialWithFallback(ctx, target, g.transport.cfg.Dial, target.address(), kindSnapshot)
 	if err != nil {
 		return nil, err
 	}
-	s := newStream(conn, bufio.NewReader(conn))
-	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
-	stopAll := context.AfterFunc(p.ctx, func() { _ = s.Close() })
-	once := s.close
-	s.close = func() error { stop(); stopAll(); return once() }
-	if err := s.Send(appendMessage(nil, g.id, &raftpb.Message{Type: raftpb.MsgSnap, From: uint64(g.member), To: uint64(to)})); err != nil {
-		return nil, errors.Join(err, s.Close())
+
+	snapshot := newStream(conn, bufio.NewReader(conn))
+	stopOnCancel := context.AfterFunc(ctx, func() { _ = snapshot.Close() })
+	stopOnRemoval := context.AfterFunc(target.ctx, func() { _ = snapshot.Close() })
+	closeConn := snapshot.close
+	snapshot.close = func() error {
+		stopOnCancel()
+		stopOnRemoval()
+		return closeConn()
 	}
-	return s, nil
+
+	// The first frame tells the receiving node which group and member the stream is for.
+	route := raftpb.Message{Type: raftpb.MsgSnap, From: uint64(g.member), To: uint64(to)}
+	if err := snapshot.Send(appendMessage(nil, g.id, &route)); err != nil {
+		return nil, errors.Join(err, snapshot.Close())
+	}
+	return snapshot, nil
 }
 
 // dialFunc connects to a node.
-type dialFunc = func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
+type dialFunc func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 
 // dialWithFallback connects to a peer at addr, falling back to the source address of the peer's own
 // connections.
-func (t *Transport) dialWithFallback(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*link.Conn, error) {
-	conn, err := t.dial(ctx, p, connect, addr, k)
+func (t *Transport) dialWithFallback(
+	ctx context.Context, target *peer, connect dialFunc, addr string, purpose kind,
+) (*link.Conn, error) {
+	conn, err := t.dial(ctx, target, connect, addr, purpose)
 	if err == nil {
 		return conn, nil
 	}
-	if other, ok := p.fallbackAddr(addr); ok {
-		if conn, otherErr := t.dial(ctx, p, connect, other, k); otherErr == nil {
-			t.cfg.Logger.Warn("peer is not at its configured address; reached it at the address it connects from", "peer", p.id, "address", addr, "found", other)
-			return conn, nil
-		}
+
+	fallback, ok := target.fallbackAddr(addr)
+	if !ok {
+		return nil, err
 	}
-	return nil, err
+	conn, fallbackErr := t.dial(ctx, target, connect, fallback, purpose)
+	if fallbackErr != nil {
+		// Callers judge the peer by what happened at its configured address.
+		return nil, err
+	}
+
+	t.cfg.Logger.Warn("peer is not at its configured address; reached it at the address it connects from",
+		"peer", target.id, "address", addr, "found", fallback)
+	return conn, nil
 }
 
 // dial connects to a peer and performs the hello exchange.
-func (t *Transport) dial(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*link.Conn, error) {
+func (t *Transport) dial(
+	ctx context.Context, target *peer, connect dialFunc, addr string, purpose kind,
+) (*link.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	defer context.AfterFunc(p.ctx, cancel)()
-	conn, err := connect(ctx, p.id, addr)
+	stopCancel := context.AfterFunc(target.ctx, cancel)
+	defer stopCancel()
+
+	conn, err := connect(ctx, target.id, addr)
 	if err != nil {
 		return nil, err
 	}
-	stop := context.AfterFunc(p.ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
+
+	// A deadline in the past interrupts the hello when the peer is removed or the transport closes.
+	stop := context.AfterFunc(target.ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
+
 	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	if err := greet(conn, k); err != nil {
-		return nil, errors.Join(fmt.Errorf("greet node %d at %s: %w", p.id, addr, err), conn.Close())
+	if err := greet(conn, purpose); err != nil {
+		return nil, errors.Join(fmt.Errorf("greet node %d at %s: %w", target.id, addr, err), conn.Close())
 	}
 	if err := conn.SetDeadline(time.Time{}); err != nil {
 		return nil, errors.Join(err, conn.Close())

@@ -258,12 +258,12 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 				c := newCluster(t, 1, 2, 3)
 				b := c.start(2, nil)
 				a := c.start(1, func(cfg *Config) { test.tweak(c, cfg) })
-				a.group.member = MemberID(a.group.t.cfg.ID)
+				a.group.member = MemberID(a.group.transport.cfg.ID)
 				if _, err := a.group.OpenSnapshot(context.Background(), 2); !errors.Is(err, test.want) {
 					t.Errorf("dialing fails with %v", err)
 				}
 				own := beat
-				own.From = a.group.t.cfg.ID
+				own.From = a.group.transport.cfg.ID
 				a.group.Send([]raftpb.Message{own})
 				select {
 				case m := <-b.received:

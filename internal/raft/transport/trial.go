@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/base/wait"
 )
 
 const (
@@ -25,6 +27,16 @@ const (
 	discardGroup = math.MaxUint64
 )
 
+// noteLargeSend tells watch that a message needs a large packet, at most once between two glances.
+func (t *Transport) noteLargeSend() {
+	if t.sentLarge.Load() {
+		return
+	}
+	if already := t.sentLarge.Swap(true); !already {
+		wait.Notify(t.largeSent)
+	}
+}
+
 // watch periodically checks the connections, and retests large packets on links where they were
 // being lost. The checks are rare, so that an idle node sleeps. A write waits for as long as the
 // loss of its packets goes unnoticed, so watch also glances at the connections while it may be in
@@ -32,21 +44,24 @@ const (
 func (t *Transport) watch() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+
 	var glance <-chan time.Time
-	for left := 0; ; {
+	glancesLeft := 0
+	for {
 		select {
 		case <-t.ctx.Done():
 			return
 		case <-t.largeSent:
-			left = glances
+			glancesLeft = glances
 			if glance == nil {
 				glance = time.After(glanceInterval)
 			}
 			continue
 		case <-glance:
 			t.sentLarge.Store(false)
-			glance, left = nil, left-1
-			if left > 0 {
+			glance = nil
+			glancesLeft--
+			if glancesLeft > 0 {
 				glance = time.After(glanceInterval)
 			}
 			if !t.cfg.Paths.NewlyStalled() {
@@ -54,16 +69,23 @@ func (t *Transport) watch() {
 			}
 		case <-timer.C:
 		}
-		timer.Reset(t.cfg.Paths.Poll())
-		now := time.Now()
-		for _, p := range *t.peers.Load() {
-			p.checkLink(now)
-			if t.cfg.Paths.TrialDue(p.id) {
-				t.wg.Go(p.runTrial)
-			}
-			if t.cfg.Paths.ProbeDue(p.id) {
-				t.wg.Go(p.probe)
-			}
+
+		untilNext := t.cfg.Paths.Poll()
+		timer.Reset(untilNext)
+		t.checkLinks()
+	}
+}
+
+// checkLinks updates the state of each link, and starts the trials and probes that are due.
+func (t *Transport) checkLinks() {
+	now := time.Now()
+	for _, p := range *t.peers.Load() {
+		p.checkLink(now)
+		if t.cfg.Paths.TrialDue(p.id) {
+			t.wg.Go(p.runTrial)
+		}
+		if t.cfg.Paths.ProbeDue(p.id) {
+			t.wg.Go(p.probe)
 		}
 	}
 }
@@ -71,12 +93,12 @@ func (t *Transport) watch() {
 // probe opens a test connection to the peer. If that succeeds, it aborts the stuck connections so
 // that they are reopened.
 func (p *peer) probe() {
-	conn, err := p.t.dialWithFallback(p.ctx, p, p.t.cfg.Dial, p.address(), kindControl)
+	conn, err := p.transport.dialWithFallback(p.ctx, p, p.transport.cfg.Dial, p.address(), kindControl)
 	if err != nil {
 		return // the other node is down or unreachable
 	}
 	_ = conn.Close()
-	p.t.cfg.Paths.AbortStuck(p.id)
+	p.transport.cfg.Paths.AbortStuck(p.id)
 }
 
 // runTrial tests whether large packets reach the peer. It uses a separate connection, so that a
@@ -85,16 +107,19 @@ func (p *peer) probe() {
 func (p *peer) runTrial() {
 	ctx, cancel := context.WithTimeout(p.ctx, trialTimeout)
 	defer cancel()
+
 	err := p.sendLarge(ctx)
 	if p.ctx.Err() != nil {
 		return
 	}
-	if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" {
-		p.t.cfg.Paths.SkipTrial(p.id) // the peer is unreachable, which says nothing about large packets
+	if netErr, ok := errors.AsType[*net.OpError](err); ok && netErr.Op == "dial" {
+		// The peer is unreachable, which says nothing about large packets.
+		p.transport.cfg.Paths.SkipTrial(p.id)
 		return
 	}
+
 	passed := err == nil
-	p.t.cfg.Paths.RecordTrial(p.id, passed)
+	p.transport.cfg.Paths.RecordTrial(p.id, passed)
 	if passed && p.bulk.small() {
 		p.bulk.drop()
 	}
@@ -102,17 +127,25 @@ func (p *peer) runTrial() {
 
 // sendLarge sends large packets and waits until they have arrived.
 func (p *peer) sendLarge(ctx context.Context) error {
-	conn, err := p.t.dialWithFallback(ctx, p, p.t.cfg.DialFullSize, p.address(), kindBulk)
+	conn, err := p.transport.dialWithFallback(ctx, p, p.transport.cfg.DialFullSize, p.address(), kindBulk)
 	if err != nil {
 		return err
 	}
 	defer conn.Abort()
-	defer context.AfterFunc(ctx, conn.Abort)()
-	m := raftpb.Message{Type: raftpb.MsgApp, From: p.t.cfg.ID, To: p.id, Entries: []raftpb.Entry{{Index: 1, Data: make([]byte, trialBytes)}}}
-	frame, _, err := AppendFrame(nil, discardGroup, &m)
+	stopAbort := context.AfterFunc(ctx, conn.Abort)
+	defer stopAbort()
+
+	msg := raftpb.Message{
+		Type:    raftpb.MsgApp,
+		From:    p.transport.cfg.ID,
+		To:      p.id,
+		Entries: []raftpb.Entry{{Index: 1, Data: make([]byte, trialBytes)}},
+	}
+	frame, _, err := AppendFrame(nil, discardGroup, &msg)
 	if err != nil {
 		return err
 	}
+
 	if err := conn.WriteBuffers(frame); err != nil {
 		return err
 	}

@@ -1,13 +1,12 @@
 package wal
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 
-	"holdfast/internal/storage/vfs"
-
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/storage/vfs"
 )
 
 // Batch is the input of one Append. It combines all queued Raft Readys, in order.
@@ -57,27 +56,32 @@ type frameLocation struct {
 // zeros pads frames and their last pages, and fills new segments.
 var zeros [fillBytes]byte
 
-// Append writes b and makes it durable, in one system call unless it has bulk. When it returns nil,
-// b is durable (but see Batch.NoSync and Batch.Buffered). An invalid batch is rejected and changes
-// nothing. If the disk is full, the same batch can be appended later. Any other error makes the Log
-// unusable.
+// Append writes batch and makes it durable, in one system call unless it has bulk. When it returns
+// nil, batch is durable (but see Batch.NoSync and Batch.Buffered). An invalid batch is rejected and
+// changes nothing. If the disk is full, the same batch can be appended later. Any other error makes
+// the Log unusable.
 //
 // An empty batch syncs any data that earlier batches left unsynced.
-func (l *Log) Append(b Batch) error {
+func (l *Log) Append(batch Batch) error {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
 	if err := l.Err(); err != nil {
 		return err
 	}
-	l.cached = b.Cached
-	entries, err := consecutive(b.Entries)
+
+	l.cached = batch.Cached
+	entries, err := consecutive(batch.Entries)
 	if err != nil {
 		return err
 	}
+
 	l.mu.RLock()
-	old, trunc, last := l.hard, l.trunc, l.last
+	old := l.hard
+	trunc := l.trunc
+	last := l.last
 	l.mu.RUnlock()
-	hard, err := nextHardState(old, b.HardState)
+
+	hard, err := nextHardState(old, batch.HardState)
 	if err != nil {
 		return err
 	}
@@ -90,17 +94,24 @@ func (l *Log) Append(b Batch) error {
 	if hard.Commit > last {
 		return fmt.Errorf("wal: commit index %d is beyond the last entry %d", hard.Commit, last)
 	}
-	votes := hard.Term != old.Term || hard.Vote != old.Vote
-	l.buffering = b.Buffered && len(entries) > 0 && !votes && !l.backlog.full(l.opts.Now())
+
+	hasEntries := len(entries) > 0
+	termOrVoteChanged := hard.Term != old.Term || hard.Vote != old.Vote
+	mayBuffer := batch.Buffered && hasEntries && !termOrVoteChanged
+	l.buffering = mayBuffer && !l.backlog.full(l.opts.Now())
 	defer func() { l.buffering = false }()
-	needSync := !l.buffering && (!b.NoSync || len(entries) > 0 || votes)
-	if len(entries) > 0 || hard != old {
-		f := frame{entries: entries, whole: entries, sums: b.Sums, hard: hard, trunc: trunc}
+
+	commitOnly := !hasEntries && !termOrVoteChanged
+	syncWaived := batch.NoSync && commitOnly
+	needSync := !l.buffering && !syncWaived
+
+	if hasEntries || hard != old {
+		content := frame{entries: entries, whole: entries, sums: batch.Sums, hard: hard, trunc: trunc}
 		defer l.dropPending()
-		if err := l.packEntries(&f); err != nil {
+		if err := l.packEntries(&content); err != nil {
 			return err
 		}
-		return l.appendFrames(f, old, needSync)
+		return l.appendFrames(content, old, needSync)
 	}
 	if needSync {
 		return l.sync()
@@ -108,17 +119,18 @@ func (l *Log) Append(b Batch) error {
 	return nil
 }
 
-// appendFrames writes f, syncs it if needSync is set, and publishes it to readers. A frame larger
-// than a segment is split into parts. All parts but the last keep the old commit index, so that no
-// frame claims to commit entries that have not been written.
-func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
+// appendFrames writes content, syncs it if needSync is set, and publishes it to readers. A frame
+// larger than a segment is split into parts. All parts but the last keep the old commit index, so
+// that no frame claims to commit entries that have not been written.
+func (l *Log) appendFrames(content frame, old raftpb.HardState, needSync bool) error {
 	// In the usual case of one part, neither list needs an allocation.
 	var onePart [1][]raftpb.Entry
 	var onePlace [1]frameLocation
-	parts, err := l.split(onePart[:0], f.entries)
+	parts, err := l.split(onePart[:0], content.entries)
 	if err != nil {
 		return err
 	}
+
 	if len(parts) > 1 {
 		release, err := l.reserveSpares(len(parts))
 		if err != nil {
@@ -126,57 +138,68 @@ func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 		}
 		defer release()
 	}
+
 	l.locs = l.locs[:0]
 	where := onePlace[:0]
 	for i, entries := range parts {
-		part := f
+		part := content
 		part.entries = entries
-		if i < len(parts)-1 {
+		isLast := i == len(parts)-1
+		if !isLast {
 			part.hard.Commit = old.Commit
 		}
-		p, err := l.write(part, needSync && i == len(parts)-1)
+
+		place, err := l.write(part, needSync && isLast)
 		if err != nil {
 			if i > 0 && l.Err() == nil {
 				// Publish the parts already written, because entries in the file must also be in
-				// the index. A retry of f replaces them.
-				part.entries = f.entries[:len(l.locs)]
+				// the index. A retry of content replaces them.
+				part.entries = content.entries[:len(l.locs)]
 				part.hard.Commit = old.Commit
 				l.publish(part, where)
 			}
 			return err
 		}
-		where = append(where, p)
+		where = append(where, place)
 	}
-	l.publish(f, where)
-	if m := l.opts.Memory; m != nil && len(f.entries) > 0 {
-		m.account(l)
+
+	l.publish(content, where)
+	if memory := l.opts.Memory; memory != nil && len(content.entries) > 0 {
+		memory.account(l)
 	}
 	return nil
 }
 
-// publish updates the state visible to readers.
-func (l *Log) publish(f frame, where []frameLocation) {
+// publish makes written entries and their hard state visible to readers. where has the place of
+// each part, and l.locs the location of each entry.
+func (l *Log) publish(content frame, where []frameLocation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.hard = f.hard
+
+	l.hard = content.hard
 	l.stats.Appends++
-	if len(f.entries) == 0 {
+	if len(content.entries) == 0 {
 		return
 	}
-	if first := f.entries[0].Index; first <= l.last {
+
+	if first := content.entries[0].Index; first <= l.last {
 		l.truncateLocked(first)
 	}
+
 	locs := l.locs
-	for _, p := range where {
-		if p.count > 0 {
-			l.indexLocked(p.seg, p.first, locs[:p.count])
-			locs = locs[p.count:]
+	for _, place := range where {
+		if place.count > 0 {
+			l.indexLocked(place.seg, place.first, locs[:place.count])
+			locs = locs[place.count:]
 		}
 	}
-	for _, b := range f.bulks[:f.bulks.search(l.last+1)] {
+
+	// After a failed write, content.entries is only a prefix of what bulks and whole describe.
+	writtenBulks := content.bulks[:content.bulks.search(l.last+1)]
+	for _, b := range writtenBulks {
 		l.addBulkLocked(b)
 	}
-	for _, e := range f.whole[:len(f.entries)] {
+	for _, e := range content.whole[:len(content.entries)] {
 		l.terms.add(e.Index, e.Term)
 		l.cache.add(e)
 	}
@@ -192,17 +215,21 @@ func consecutive(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 	return entries, nil
 }
 
+// merge is the slow path of consecutive. It returns a copy, or an error if entries has a gap.
 func merge(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 	out := make([]raftpb.Entry, 0, len(entries))
-	for _, e := range entries {
+	for _, entry := range entries {
 		if n := len(out); n > 0 {
-			if e.Index > out[n-1].Index+1 {
-				return nil, fmt.Errorf("wal: entry %d follows entry %d", e.Index, out[n-1].Index)
+			if entry.Index > out[n-1].Index+1 {
+				return nil, fmt.Errorf("wal: entry %d follows entry %d", entry.Index, out[n-1].Index)
 			}
-			keep := max(e.Index, out[0].Index) - out[0].Index
+
+			// Only the entries before this one remain. There are none if it precedes the first.
+			first := out[0].Index
+			keep := max(entry.Index, first) - first
 			out = out[:keep]
 		}
-		out = append(out, e)
+		out = append(out, entry)
 	}
 	return out, nil
 }
@@ -234,6 +261,7 @@ func nextHardState(old, next raftpb.HardState) (raftpb.HardState, error) {
 	if next.Term == old.Term && old.Vote != 0 && next.Vote != old.Vote {
 		return old, fmt.Errorf("wal: vote for %d in term %d follows a vote for %d", next.Vote, next.Term, old.Vote)
 	}
+
 	next.Commit = max(next.Commit, old.Commit)
 	return next, nil
 }
@@ -245,6 +273,7 @@ func (l *Log) split(parts [][]raftpb.Entry, entries []raftpb.Entry) ([][]raftpb.
 	if frameBytes(entries) <= room {
 		return append(parts, entries), nil
 	}
+
 	start := 0
 	size := int64(frameHeaderBytes)
 	for i := range entries {
@@ -252,9 +281,11 @@ func (l *Log) split(parts [][]raftpb.Entry, entries []raftpb.Entry) ([][]raftpb.
 		if roundUp(frameHeaderBytes+need, frameAlign) > room {
 			return nil, fmt.Errorf("wal: entry %d of %d bytes: %w", entries[i].Index, len(entries[i].Data), ErrTooLarge)
 		}
+
 		if roundUp(size+need, frameAlign) > room {
 			parts = append(parts, entries[start:i])
-			start, size = i, frameHeaderBytes
+			start = i
+			size = frameHeaderBytes
 		}
 		size += need
 	}
@@ -269,13 +300,13 @@ const tailReserveBytes = 2 * frameHeaderBytes
 // maxFrameBytes returns the length of the longest frame that fits in a new segment of size bytes.
 func maxFrameBytes(size int64) int64 { return size - segmentHeaderBytes - tailReserveBytes }
 
-// write writes f at the end of the log and, if durable is set, makes the whole log durable. It
-// appends the entries' locations to l.locs. If the disk is full, the Log is unchanged; any other
+// write writes content at the end of the log and, if durable is set, makes the whole log durable.
+// It appends the entries' locations to l.locs. If the disk is full, the Log is unchanged; any other
 // error makes it unusable. writeMu must be held.
-func (l *Log) write(f frame, durable bool) (frameLocation, error) {
-	length := frameBytes(f.entries)
+func (l *Log) write(content frame, durable bool) (frameLocation, error) {
+	length := frameBytes(content.entries)
 	reserve := int64(tailReserveBytes)
-	if f.freesSpace || f.flags&flagClosed != 0 {
+	if content.freesSpace || content.flags&flagClosed != 0 {
 		reserve = 0
 	}
 	if l.rotate || length > l.active.size-l.end-reserve {
@@ -283,22 +314,19 @@ func (l *Log) write(f frame, durable bool) (frameLocation, error) {
 			return frameLocation{}, err
 		}
 	}
-	p := frameLocation{seg: l.active, count: len(f.entries)}
-	if p.count > 0 {
-		p.first = f.entries[0].Index
+
+	place := frameLocation{seg: l.active, count: len(content.entries)}
+	if place.count > 0 {
+		place.first = content.entries[0].Index
 	}
-	l.encode(f, length)
-	padding := min(roundUp(l.end+length, pageBytes), l.active.size) - (l.end + length)
-	align := length - int64(len(l.header))
-	for i := range f.entries {
-		l.gather = append(l.gather, f.entries[i].Data)
-		align -= int64(len(f.entries[i].Data))
-	}
-	l.gather = append(l.gather, zeros[:align+padding])
+
+	l.encode(content, length)
+	l.gatherData(content.entries, length)
+
 	start := l.opts.Now()
 	syncWithWrite := durable && l.synced == l.end // no earlier data is waiting for a sync
 	finishPack := l.beginPackWrite(syncWithWrite)
-	n, err := l.put(syncWithWrite)
+	written, err := l.put(syncWithWrite)
 	clear(l.gather)
 	l.gather = l.gather[:0]
 	if err != nil {
@@ -307,38 +335,69 @@ func (l *Log) write(f frame, durable bool) (frameLocation, error) {
 			err = l.fail(err)
 		}
 	}
+
+	// The pack's write may be in progress, so it is awaited even if the frame's write has failed.
 	packed, packErr := finishPack()
-	err = cmp.Or(err, packErr)
-	if err != nil {
-		// Unless the Log has failed, the disk is full. A copy-on-write file system (btrfs, ZFS)
-		// needs space even for an overwrite. No durable data is lost, and the next frame overwrites
-		// this one.
-		l.locs = l.locs[:len(l.locs)-p.count]
-		l.partialFrame = true
-		return frameLocation{}, cmp.Or(l.Err(), err)
+	if err == nil {
+		err = packErr
 	}
+	if err != nil {
+		l.locs = l.locs[:len(l.locs)-place.count]
+		l.partialFrame = true
+		if failed := l.Err(); failed != nil {
+			return frameLocation{}, failed
+		}
+
+		// The disk is full. A copy-on-write file system (btrfs, ZFS) needs space even for an
+		// overwrite. No durable data is lost, and the next frame overwrites this one.
+		return frameLocation{}, err
+	}
+
 	if l.buffering {
-		l.backlog.add(n+packed, start)
+		l.backlog.add(written+packed, start)
 	}
 	l.partialFrame = false
 	l.end += length
 	l.bufferedBytesLeft.Add(-length)
 	l.closed = false
+
 	l.mu.Lock()
-	l.stats.AppendedBytes += uint64(n)
+	l.stats.AppendedBytes += uint64(written)
 	l.mu.Unlock()
+
 	if syncWithWrite {
 		l.recordSync(l.unsynced(), start)
 	} else if durable {
-		return p, l.sync()
+		err := l.sync()
+		return place, err
 	}
-	return p, nil
+	return place, nil
+}
+
+// gatherData appends what follows l.header in a frame of the given length to l.gather: the entries'
+// data, and zeros up to the end of the page.
+func (l *Log) gatherData(entries []raftpb.Entry, length int64) {
+	dataEnd := l.end + int64(len(l.header))
+	for i := range entries {
+		l.gather = append(l.gather, entries[i].Data)
+		dataEnd += int64(len(entries[i].Data))
+	}
+
+	// A whole page need not be read before it is written.
+	pageEnd := min(roundUp(l.end+length, pageBytes), l.active.size)
+	l.gather = append(l.gather, zeros[:pageEnd-dataEnd])
+}
+
+// expectsReads reports whether the data that is written now is likely to be read, and so belongs in
+// the page cache. writeMu must be held.
+func (l *Log) expectsReads() bool {
+	return l.cached || l.bufferedBytesLeft.Load() > 0
 }
 
 // put writes l.gather at the end of the log. It bypasses the page cache unless a follower lags far
 // enough to need the data from disk. writeMu must be held.
 func (l *Log) put(durable bool) (int64, error) {
-	if durable && !l.cached && l.bufferedBytesLeft.Load() <= 0 && !l.active.noDirectIO {
+	if durable && !l.expectsReads() && !l.active.noDirectIO {
 		if l.direct == nil {
 			l.direct = vfs.OpenDirect(l.active.file)
 		}
@@ -348,7 +407,9 @@ func (l *Log) put(durable bool) (int64, error) {
 		}
 		l.active.noDirectIO = true
 	}
-	l.closeDirect() // this write would make the direct writer's copy of the last page stale
+
+	// This write would make the direct writer's copy of the last page stale.
+	l.closeDirect()
 	if durable {
 		return l.active.file.WriteVSync(l.gather, l.end)
 	}
@@ -360,43 +421,46 @@ func (l *Log) closeDirect() {
 	l.direct = nil
 }
 
-// encode writes the header and descriptors of f to l.header, appends l.header to l.gather, and
-// appends the entries' locations to l.locs.
-func (l *Log) encode(f frame, length int64) {
-	h := frameHeader{
+// encode writes the header and descriptors of content to l.header, appends l.header to l.gather,
+// and appends the entries' locations to l.locs.
+func (l *Log) encode(content frame, length int64) {
+	header := frameHeader{
 		salt:    l.active.salt,
 		offset:  l.end,
 		synced:  l.synced,
 		prevEnd: l.prevEnd,
-		hard:    f.hard,
-		trunc:   f.trunc,
-		count:   len(f.entries),
+		hard:    content.hard,
+		trunc:   content.trunc,
+		count:   len(content.entries),
 		length:  length,
-		flags:   f.flags,
+		flags:   content.flags,
 	}
-	if h.count > 0 {
-		h.first = f.entries[0].Index
+	if header.count > 0 {
+		header.first = content.entries[0].Index
 	}
-	if need := int(h.dataOffset()); cap(l.header) < need {
+
+	if need := int(header.dataOffset()); cap(l.header) < need {
 		l.header = make([]byte, need)
 	} else {
 		l.header = l.header[:need]
 	}
-	off := l.end + h.dataOffset()
-	for i := range f.entries {
-		e := &f.entries[i]
-		d := descriptor{
-			term:     e.Term,
-			length:   uint32(len(e.Data)),
-			checksum: f.sums.sum(e.Data),
-			kind:     e.Type,
-			pages:    f.bulks.of(e.Index).pages,
+
+	off := l.end + header.dataOffset()
+	for i := range content.entries {
+		entry := &content.entries[i]
+		desc := descriptor{
+			term:     entry.Term,
+			length:   uint32(len(entry.Data)),
+			checksum: content.sums.sum(entry.Data),
+			kind:     entry.Type,
+			pages:    content.bulks.of(entry.Index).pages,
 		}
-		d.encode(l.header[frameHeaderBytes+i*descriptorBytes:])
-		l.locs = append(l.locs, d.locAt(off))
-		off += int64(d.length)
+		desc.encode(l.header[frameHeaderBytes+i*descriptorBytes:])
+		l.locs = append(l.locs, desc.locAt(off))
+		off += int64(desc.length)
 	}
-	h.descriptorSum = checksum(l.header[frameHeaderBytes:])
-	h.encode(l.header)
+
+	header.descriptorSum = checksum(l.header[frameHeaderBytes:])
+	header.encode(l.header)
 	l.gather = append(l.gather, l.header)
 }

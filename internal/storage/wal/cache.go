@@ -30,8 +30,8 @@ func (c *cache) add(e raftpb.Entry) {
 }
 
 // shrink drops the oldest entries until the cache is within the given number of bytes.
-func (c *cache) shrink(most int64) {
-	for len(c.entries) > 0 && c.bytes > most {
+func (c *cache) shrink(maxBytes int64) {
+	for len(c.entries) > 0 && c.bytes > maxBytes {
 		c.dropFirst()
 	}
 }
@@ -63,13 +63,16 @@ func (c *cache) from(index uint64) []raftpb.Entry {
 	if len(c.entries) == 0 {
 		return nil
 	}
+
 	first := c.entries[0].Index
 	if index <= first {
 		return c.entries
 	}
-	return c.entries[min(index-first, uint64(len(c.entries))):]
+	skip := min(index-first, uint64(len(c.entries)))
+	return c.entries[skip:]
 }
 
+// isReleasable reports whether an entry is large enough for Release to hand its buffer back.
 func isReleasable(e *raftpb.Entry) bool { return len(e.Data) >= buffers.MinBytes }
 
 // Release evicts the large cached entries in (after, upTo], along with all earlier entries, so that
@@ -79,13 +82,14 @@ func isReleasable(e *raftpb.Entry) bool { return len(e.Data) >= buffers.MinBytes
 func (l *Log) Release(after, upTo uint64, reuse func(data []byte)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, e := range l.cache.from(after + 1) {
-		if e.Index > upTo {
+
+	for _, entry := range l.cache.from(after + 1) {
+		if entry.Index > upTo {
 			return
 		}
-		if isReleasable(&e) {
-			l.cache.forget(e.Index)
-			reuse(e.Data)
+		if isReleasable(&entry) {
+			l.cache.forget(entry.Index)
+			reuse(entry.Data)
 		}
 	}
 }

@@ -32,9 +32,15 @@ type CorruptError struct {
 	Reason string
 }
 
+// corruptf returns a CorruptError with a formatted reason.
+func corruptf(file string, offset int64, format string, args ...any) error {
+	return &CorruptError{File: file, Offset: offset, Reason: fmt.Sprintf(format, args...)}
+}
+
 // Error describes the damage and the remedy.
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("wal: %s is damaged at offset %d: %s; this replica's data can no longer be trusted, and must be rebuilt from its peers",
+	return fmt.Sprintf("wal: %s is damaged at offset %d: %s; this replica's data can no longer be trusted, "+
+		"and must be rebuilt from its peers",
 		e.File, e.Offset, e.Reason)
 }
 
@@ -65,7 +71,9 @@ type VersionError struct {
 
 // Error reports the log's format version.
 func (e *VersionError) Error() string {
-	return fmt.Sprintf("wal: the log has format version %d, but this release reads version %d: it was written by another release", e.Version, version)
+	return fmt.Sprintf(
+		"wal: the log has format version %d, but this release reads version %d: it was written by another release",
+		e.Version, version)
 }
 
 // isFull reports whether err means that disk space or quota is exhausted.

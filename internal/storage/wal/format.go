@@ -32,7 +32,7 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-func checksum(b []byte) uint32 { return crc32.Checksum(b, castagnoli) }
+func checksum(buf []byte) uint32 { return crc32.Checksum(buf, castagnoli) }
 
 // segmentHeader is the content of a segment's first page.
 type segmentHeader struct {
@@ -42,35 +42,41 @@ type segmentHeader struct {
 }
 
 func (h *segmentHeader) encode() []byte {
-	b := make([]byte, segmentHeaderBytes)
-	copy(b, segmentMagic)
-	le := binary.LittleEndian
-	le.PutUint32(b[8:], version)
-	le.PutUint64(b[16:], h.seq)
-	le.PutUint64(b[24:], h.salt)
-	le.PutUint64(b[32:], uint64(h.size))
-	le.PutUint32(b[12:], checksum(b[16:segmentFieldBytes]))
-	return b
+	buf := make([]byte, segmentHeaderBytes)
+	copy(buf, segmentMagic)
+
+	order := binary.LittleEndian
+	order.PutUint32(buf[8:], version)
+	order.PutUint64(buf[16:], h.seq)
+	order.PutUint64(buf[24:], h.salt)
+	order.PutUint64(buf[32:], uint64(h.size))
+	order.PutUint32(buf[12:], checksum(buf[16:segmentFieldBytes]))
+	return buf
 }
 
-// decodeSegmentHeader decodes b, the first segmentFieldBytes of a segment. The error describes why
-// b is invalid.
-func decodeSegmentHeader(b []byte) (segmentHeader, error) {
-	le := binary.LittleEndian
-	if string(b[:8]) != segmentMagic {
+// decodeSegmentHeader decodes buf, the first segmentFieldBytes of a segment. The error describes
+// why buf is invalid.
+func decodeSegmentHeader(buf []byte) (segmentHeader, error) {
+	order := binary.LittleEndian
+	if string(buf[:8]) != segmentMagic {
 		return segmentHeader{}, fmt.Errorf("it does not start with %q", segmentMagic)
 	}
-	if v := le.Uint32(b[8:]); v != version {
+	if v := order.Uint32(buf[8:]); v != version {
 		return segmentHeader{}, &VersionError{Version: v}
 	}
-	if le.Uint32(b[12:]) != checksum(b[16:segmentFieldBytes]) {
+	if order.Uint32(buf[12:]) != checksum(buf[16:segmentFieldBytes]) {
 		return segmentHeader{}, fmt.Errorf("the checksum of the segment header does not match")
 	}
-	h := segmentHeader{seq: le.Uint64(b[16:]), salt: le.Uint64(b[24:]), size: int64(le.Uint64(b[32:]))}
-	if h.size < segmentHeaderBytes || h.size > MaxSegmentBytes {
-		return segmentHeader{}, fmt.Errorf("invalid segment size of %d bytes", h.size)
+
+	header := segmentHeader{
+		seq:  order.Uint64(buf[16:]),
+		salt: order.Uint64(buf[24:]),
+		size: int64(order.Uint64(buf[32:])),
 	}
-	return h, nil
+	if header.size < segmentHeaderBytes || header.size > MaxSegmentBytes {
+		return segmentHeader{}, fmt.Errorf("invalid segment size of %d bytes", header.size)
+	}
+	return header, nil
 }
 
 // point is a position in the log.
@@ -93,56 +99,75 @@ type frameHeader struct {
 	flags         uint32
 }
 
-func (h *frameHeader) encode(b []byte) {
-	le := binary.LittleEndian
-	le.PutUint64(b[0:], h.salt)
-	le.PutUint64(b[8:], uint64(h.offset))
-	le.PutUint32(b[16:], frameMagic)
-	le.PutUint64(b[24:], uint64(h.synced))
-	le.PutUint64(b[32:], uint64(h.prevEnd))
-	le.PutUint64(b[40:], h.hard.Term)
-	le.PutUint64(b[48:], h.hard.Vote)
-	le.PutUint64(b[56:], h.hard.Commit)
-	le.PutUint64(b[64:], h.trunc.index)
-	le.PutUint64(b[72:], h.trunc.term)
-	le.PutUint64(b[80:], h.first)
-	le.PutUint32(b[88:], uint32(h.count))
-	le.PutUint32(b[92:], uint32(h.length))
-	le.PutUint32(b[96:], h.descriptorSum)
-	le.PutUint32(b[100:], h.flags)
-	le.PutUint32(b[20:], frameChecksum(b))
+// encode writes the header to the start of buf. The package documentation has the layout.
+func (h *frameHeader) encode(buf []byte) {
+	order := binary.LittleEndian
+	order.PutUint64(buf[0:], h.salt)
+	order.PutUint64(buf[8:], uint64(h.offset))
+	order.PutUint32(buf[16:], frameMagic)
+	order.PutUint64(buf[24:], uint64(h.synced))
+	order.PutUint64(buf[32:], uint64(h.prevEnd))
+	order.PutUint64(buf[40:], h.hard.Term)
+	order.PutUint64(buf[48:], h.hard.Vote)
+	order.PutUint64(buf[56:], h.hard.Commit)
+	order.PutUint64(buf[64:], h.trunc.index)
+	order.PutUint64(buf[72:], h.trunc.term)
+	order.PutUint64(buf[80:], h.first)
+	order.PutUint32(buf[88:], uint32(h.count))
+	order.PutUint32(buf[92:], uint32(h.length))
+	order.PutUint32(buf[96:], h.descriptorSum)
+	order.PutUint32(buf[100:], h.flags)
+
+	order.PutUint32(buf[20:], frameChecksum(buf))
 }
 
-func frameChecksum(b []byte) uint32 {
-	return crc32.Update(checksum(b[:20]), castagnoli, b[24:frameHeaderBytes])
+// frameChecksum returns the checksum of an encoded frame header, which covers all but its own
+// field.
+func frameChecksum(buf []byte) uint32 {
+	return crc32.Update(checksum(buf[:20]), castagnoli, buf[24:frameHeaderBytes])
 }
 
-// decodeFrameHeader decodes the frame header b, read at offset off of a segment with the given salt
-// and size. It reports whether b is a valid header for that segment and offset.
-func decodeFrameHeader(b []byte, salt uint64, off, size int64) (frameHeader, bool) {
-	le := binary.LittleEndian
-	if len(b) < frameHeaderBytes || le.Uint64(b[0:]) != salt || le.Uint64(b[8:]) != uint64(off) ||
-		le.Uint32(b[16:]) != frameMagic || le.Uint32(b[20:]) != frameChecksum(b) {
+// decodeFrameHeader decodes the frame header buf, read at offset off of a segment with the given
+// salt and size. It reports whether buf is a valid header for that segment and offset.
+func decodeFrameHeader(buf []byte, salt uint64, off, size int64) (frameHeader, bool) {
+	if len(buf) < frameHeaderBytes {
 		return frameHeader{}, false
 	}
-	h := frameHeader{
-		salt:          salt,
-		offset:        off,
-		synced:        int64(le.Uint64(b[24:])),
-		prevEnd:       int64(le.Uint64(b[32:])),
-		hard:          raftpb.HardState{Term: le.Uint64(b[40:]), Vote: le.Uint64(b[48:]), Commit: le.Uint64(b[56:])},
-		trunc:         point{le.Uint64(b[64:]), le.Uint64(b[72:])},
-		first:         le.Uint64(b[80:]),
-		count:         int(le.Uint32(b[88:])),
-		length:        int64(le.Uint32(b[92:])),
-		descriptorSum: le.Uint32(b[96:]),
-		flags:         le.Uint32(b[100:]),
+
+	order := binary.LittleEndian
+	belongsHere := order.Uint64(buf[0:]) == salt && order.Uint64(buf[8:]) == uint64(off)
+	if !belongsHere {
+		return frameHeader{}, false
 	}
+	intact := order.Uint32(buf[16:]) == frameMagic && order.Uint32(buf[20:]) == frameChecksum(buf)
+	if !intact {
+		return frameHeader{}, false
+	}
+
+	header := frameHeader{
+		salt:    salt,
+		offset:  off,
+		synced:  int64(order.Uint64(buf[24:])),
+		prevEnd: int64(order.Uint64(buf[32:])),
+		hard: raftpb.HardState{
+			Term:   order.Uint64(buf[40:]),
+			Vote:   order.Uint64(buf[48:]),
+			Commit: order.Uint64(buf[56:]),
+		},
+		trunc:         point{index: order.Uint64(buf[64:]), term: order.Uint64(buf[72:])},
+		first:         order.Uint64(buf[80:]),
+		count:         int(order.Uint32(buf[88:])),
+		length:        int64(order.Uint32(buf[92:])),
+		descriptorSum: order.Uint32(buf[96:]),
+		flags:         order.Uint32(buf[100:]),
+	}
+
 	// The checksum already implies these conditions. They are checked so that memory safety does
 	// not depend on it.
-	ok := h.length >= h.dataOffset() && h.length <= size-off && h.length%frameAlign == 0 &&
-		h.first <= math.MaxUint64-uint64(h.count) && h.synced >= 0 && h.synced <= off && h.prevEnd >= 0
-	return h, ok
+	validLength := header.length >= header.dataOffset() && header.length <= size-off && header.length%frameAlign == 0
+	validIndexes := header.first <= math.MaxUint64-uint64(header.count)
+	validOffsets := header.synced >= 0 && header.synced <= off && header.prevEnd >= 0
+	return header, validLength && validIndexes && validOffsets
 }
 
 // dataOffset returns the offset of the first entry's data in the frame.
@@ -160,26 +185,26 @@ type descriptor struct {
 
 // locAt returns the location of the entry if its stored data is at off.
 func (d *descriptor) locAt(off int64) loc {
-	return loc{uint32(off), d.length, d.checksum, uint16(d.kind), d.pages}
+	return loc{off: uint32(off), length: d.length, checksum: d.checksum, kind: uint16(d.kind), pages: d.pages}
 }
 
-func (d *descriptor) encode(b []byte) {
-	le := binary.LittleEndian
-	le.PutUint64(b[0:], d.term)
-	le.PutUint32(b[8:], d.length)
-	le.PutUint32(b[12:], d.checksum)
-	le.PutUint32(b[16:], uint32(d.kind))
-	le.PutUint32(b[20:], uint32(d.pages))
+func (d *descriptor) encode(buf []byte) {
+	order := binary.LittleEndian
+	order.PutUint64(buf[0:], d.term)
+	order.PutUint32(buf[8:], d.length)
+	order.PutUint32(buf[12:], d.checksum)
+	order.PutUint32(buf[16:], uint32(d.kind))
+	order.PutUint32(buf[20:], uint32(d.pages))
 }
 
-func decodeDescriptor(b []byte) descriptor {
-	le := binary.LittleEndian
+func decodeDescriptor(buf []byte) descriptor {
+	order := binary.LittleEndian
 	return descriptor{
-		term:     le.Uint64(b[0:]),
-		length:   le.Uint32(b[8:]),
-		checksum: le.Uint32(b[12:]),
-		kind:     raftpb.EntryType(le.Uint32(b[16:])),
-		pages:    le.Uint16(b[20:]),
+		term:     order.Uint64(buf[0:]),
+		length:   order.Uint32(buf[8:]),
+		checksum: order.Uint32(buf[12:]),
+		kind:     raftpb.EntryType(order.Uint32(buf[16:])),
+		pages:    order.Uint16(buf[20:]),
 	}
 }
 
@@ -192,33 +217,39 @@ type reference struct {
 }
 
 func (r *reference) encode() []byte {
-	b := make([]byte, referenceBytes)
-	le := binary.LittleEndian
-	le.PutUint64(b[0:], r.pack)
-	le.PutUint32(b[8:], r.off)
-	le.PutUint32(b[12:], r.at)
-	le.PutUint32(b[16:], r.checksum)
-	return b
+	buf := make([]byte, referenceBytes)
+	order := binary.LittleEndian
+	order.PutUint64(buf[0:], r.pack)
+	order.PutUint32(buf[8:], r.off)
+	order.PutUint32(buf[12:], r.at)
+	order.PutUint32(buf[16:], r.checksum)
+	return buf
 }
 
-func decodeReference(b []byte) reference {
-	le := binary.LittleEndian
-	return reference{le.Uint64(b[0:]), le.Uint32(b[8:]), le.Uint32(b[12:]), le.Uint32(b[16:])}
+func decodeReference(buf []byte) reference {
+	order := binary.LittleEndian
+	return reference{
+		pack:     order.Uint64(buf[0:]),
+		off:      order.Uint32(buf[8:]),
+		at:       order.Uint32(buf[12:]),
+		checksum: order.Uint32(buf[16:]),
+	}
 }
 
-// decodeDescriptors decodes the h.count descriptors in b and reports whether they match the frame
+// decodeDescriptors decodes the h.count descriptors in buf and reports whether they match the frame
 // header.
-func (h *frameHeader) decodeDescriptors(b []byte) ([]descriptor, bool) {
-	if checksum(b) != h.descriptorSum {
+func (h *frameHeader) decodeDescriptors(buf []byte) ([]descriptor, bool) {
+	if checksum(buf) != h.descriptorSum {
 		return nil, false
 	}
-	ds := make([]descriptor, h.count)
+
+	descriptors := make([]descriptor, h.count)
 	length := h.dataOffset()
-	for i := range ds {
-		ds[i] = decodeDescriptor(b[i*descriptorBytes:])
-		length += int64(ds[i].length)
+	for i := range descriptors {
+		descriptors[i] = decodeDescriptor(buf[i*descriptorBytes:])
+		length += int64(descriptors[i].length)
 	}
-	return ds, roundUp(length, frameAlign) == h.length
+	return descriptors, roundUp(length, frameAlign) == h.length
 }
 
 // frameBytes returns the length of a frame of entries.

@@ -20,6 +20,9 @@ func (at loc) size() int64 {
 	return int64(at.length) - referenceBytes + int64(at.pages)*pageBytes
 }
 
+// end returns the offset in the segment at which the entry's stored data ends.
+func (at loc) end() int64 { return int64(at.off) + int64(at.length) }
+
 // termRuns maps indexes to terms. Each run extends from its first index to the start of the next
 // run. Terms never decrease along the log.
 type termRuns []point
@@ -27,7 +30,7 @@ type termRuns []point
 // add records the term of the next entry, which has the given index.
 func (t *termRuns) add(index, term uint64) {
 	if n := len(*t); n == 0 || (*t)[n-1].term != term {
-		*t = append(*t, point{index, term})
+		*t = append(*t, point{index: index, term: term})
 	}
 }
 
@@ -39,34 +42,38 @@ func (t *termRuns) cut(index uint64) {
 
 // forget drops runs that end at or before index.
 func (t *termRuns) forget(index uint64) {
-	n := sort.Search(len(*t), func(i int) bool { return (*t)[i].index > index+1 })
-	if n > 1 {
-		*t = append((*t)[:0], (*t)[n-1:]...)
+	// The first run to keep is the one that contains index+1.
+	runs := *t
+	keep := sort.Search(len(runs), func(i int) bool { return runs[i].index > index+1 }) - 1
+	if keep > 0 {
+		*t = append(runs[:0], runs[keep:]...)
 	}
 }
 
 // at returns the term of index, which must be in the log.
 func (t termRuns) at(index uint64) uint64 {
-	n := sort.Search(len(t), func(i int) bool { return t[i].index > index })
-	if n == 0 {
+	next := sort.Search(len(t), func(i int) bool { return t[i].index > index })
+	if next == 0 {
 		return 0
 	}
-	return t[n-1].term
+	return t[next-1].term
 }
 
 // truncateLocked drops the entries from index on. l.mu must be held.
 func (l *Log) truncateLocked(index uint64) {
 	for i := len(l.segs) - 1; i >= 0; i-- {
-		s := l.segs[i]
-		if len(s.locs) == 0 {
+		seg := l.segs[i]
+		if len(seg.locs) == 0 {
 			continue
 		}
-		if s.first < index {
-			s.locs = s.locs[:min(uint64(len(s.locs)), index-s.first)]
+		if seg.first < index {
+			keep := min(uint64(len(seg.locs)), index-seg.first)
+			seg.locs = seg.locs[:keep]
 			break
 		}
-		s.locs = nil
+		seg.locs = nil
 	}
+
 	l.cutBulksLocked(index)
 	l.terms.cut(index)
 	l.cache.cut(index)
@@ -86,8 +93,8 @@ func (l *Log) indexLocked(seg *segment, first uint64, locs []loc) {
 // held.
 func (l *Log) findLocked(index uint64) *segment {
 	for i := len(l.segs) - 1; i >= 0; i-- {
-		if s := l.segs[i]; len(s.locs) > 0 && s.first <= index {
-			return s
+		if seg := l.segs[i]; len(seg.locs) > 0 && seg.first <= index {
+			return seg
 		}
 	}
 	return nil

@@ -59,10 +59,14 @@ func (o *Options) setDefaults() error {
 	o.SegmentBytes = cmp.Or(o.SegmentBytes, DefaultSegmentBytes)
 	o.SegmentBytes = roundUp(o.SegmentBytes, pageBytes)
 	if o.SegmentBytes < MinSegmentBytes || o.SegmentBytes > MaxSegmentBytes {
-		return fmt.Errorf("wal: segments of %d bytes: must be %d to %d", o.SegmentBytes, MinSegmentBytes, int64(MaxSegmentBytes))
+		return fmt.Errorf("wal: segments of %d bytes: must be %d to %d",
+			o.SegmentBytes, MinSegmentBytes, int64(MaxSegmentBytes))
 	}
+
 	o.FirstBytes = cmp.Or(o.FirstBytes, o.SegmentBytes)
-	o.FirstBytes = min(roundUp(max(o.FirstBytes, MinSegmentBytes), pageBytes), o.SegmentBytes)
+	o.FirstBytes = roundUp(max(o.FirstBytes, MinSegmentBytes), pageBytes)
+	o.FirstBytes = min(o.FirstBytes, o.SegmentBytes)
+
 	o.CacheBytes = cmp.Or(o.CacheBytes, DefaultCacheBytes)
 	o.Spares = cmp.Or(o.Spares, DefaultSpares)
 	if o.Rand == nil {
@@ -176,18 +180,20 @@ func Open(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 	if err := vfs.MkdirDurable(fsys, dir); err != nil {
 		return nil, fmt.Errorf("wal: create %s: %w", dir, err)
 	}
-	l, err := recoverLog(fsys, dir, opts)
+
+	log, err := recoverLog(fsys, dir, opts)
 	if err != nil {
 		return nil, err
 	}
+
 	if !opts.SyncPrepare {
-		l.requests = make(chan uint64, 1)
-		l.prepared = make(chan prepareResult, 1)
-		l.done = make(chan struct{})
-		go l.prepareLoop()
-		l.requestNext()
+		log.requests = make(chan uint64, 1)
+		log.prepared = make(chan prepareResult, 1)
+		log.done = make(chan struct{})
+		go log.prepareLoop()
+		log.requestNext()
 	}
-	return l, nil
+	return log, nil
 }
 
 // Close makes everything durable, marks the log as closed and releases the files. The Log is
@@ -198,42 +204,61 @@ func (l *Log) Close() error {
 	if errors.Is(l.Err(), ErrClosed) {
 		return nil
 	}
+
 	var err error
 	if l.Err() == nil {
 		err = l.writeClosed()
 	}
 	l.closeDirect()
 	l.sealPack()
-	if l.requests != nil {
-		close(l.requests)
-		<-l.done
-		if l.requested {
-			if p := <-l.prepared; p.seg != nil {
-				err = errors.Join(err, p.seg.file.Close())
-			}
-		}
+
+	if unused := l.stopPreparing(); unused != nil {
+		err = errors.Join(err, unused.file.Close())
 	}
+
 	l.mu.Lock()
 	if l.err == nil {
 		l.err = ErrClosed
 	}
 	l.mu.Unlock()
-	if m := l.opts.Memory; m != nil {
-		m.remove(l)
+
+	if memory := l.opts.Memory; memory != nil {
+		memory.remove(l)
 	}
-	return errors.Join(err, l.closeFiles())
+	closeErr := l.closeFiles()
+	return errors.Join(err, closeErr)
+}
+
+// stopPreparing ends prepareLoop, and returns the segment that it has prepared in advance, or nil.
+// writeMu must be held.
+func (l *Log) stopPreparing() *segment {
+	if l.requests == nil {
+		return nil
+	}
+	close(l.requests)
+	<-l.done
+
+	if !l.requested {
+		return nil
+	}
+	result := <-l.prepared
+	return result.seg
 }
 
 // writeClosed appends a frame with flagClosed, which proves to the next Open that no earlier frame
 // is torn.
 func (l *Log) writeClosed() error {
-	if err := l.sync(); err != nil || l.closed {
+	if err := l.sync(); err != nil {
 		return err
 	}
+	if l.closed {
+		return nil
+	}
+
 	l.mu.RLock()
-	f := frame{hard: l.hard, trunc: l.trunc, flags: flagClosed}
+	final := frame{hard: l.hard, trunc: l.trunc, flags: flagClosed}
 	l.mu.RUnlock()
-	if _, err := l.write(f, true); err != nil {
+	if _, err := l.write(final, true /* durable */); err != nil {
 		return err
 	}
 	l.closed = true
@@ -245,6 +270,7 @@ func (l *Log) closeFiles() error {
 	defer l.dirMu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	var errs []error
 	for _, s := range l.segs {
 		errs = append(errs, s.file.Close())
@@ -252,6 +278,7 @@ func (l *Log) closeFiles() error {
 	for _, s := range l.spares {
 		errs = append(errs, s.file.Close())
 	}
+
 	l.segs = nil
 	l.spares = nil
 	return errors.Join(errs...)
@@ -271,7 +298,7 @@ func (l *Log) fail(err error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.err == nil {
-		l.err = &failure{err}
+		l.err = &failure{cause: err}
 	}
 	return l.err
 }
@@ -280,19 +307,23 @@ func (l *Log) fail(err error) error {
 func (l *Log) Stats() Stats {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	s := l.stats
-	s.FirstIndex = l.trunc.index + 1
-	s.LastIndex = l.last
-	s.Segments = len(l.segs)
+
+	stats := l.stats
+	stats.FirstIndex = l.trunc.index + 1
+	stats.LastIndex = l.last
+	stats.Segments = len(l.segs)
 	for _, seg := range l.segs {
-		s.SegmentBytes += seg.size
+		stats.SegmentBytes += seg.size
 	}
-	s.Packs, s.PackBytes = len(l.packs), l.packBytesLocked()
-	s.Spares, s.SpareBytes = int(l.spareCount.Load()), l.newSegmentBytes()
+
+	stats.Packs = len(l.packs)
+	stats.PackBytes = l.packBytesLocked()
+	stats.Spares = int(l.spareCount.Load())
+	stats.SpareBytes = l.newSegmentBytes()
 	if !l.opts.SyncPrepare {
-		s.NextBytes = s.SpareBytes
+		stats.NextBytes = stats.SpareBytes
 	}
-	s.FirstBytes = l.opts.FirstBytes
-	s.CacheBytes = l.cache.bytes
-	return s
+	stats.FirstBytes = l.opts.FirstBytes
+	stats.CacheBytes = l.cache.bytes
+	return stats
 }

@@ -14,7 +14,7 @@ type Memory struct {
 
 	// mu is acquired before a Log's mu.
 	mu   sync.Mutex
-	used atomic.Int64 // the sum of Log.held; Bytes reads it without mu
+	used atomic.Int64 // the sum of Log.accountedBytes; Bytes reads it without mu
 	logs []*Log       // the most recently appended log is last
 }
 
@@ -28,24 +28,30 @@ func (m *Memory) Bytes() int64 { return m.used.Load() }
 func (m *Memory) account(l *Log) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if n := len(m.logs); n == 0 || m.logs[n-1] != l {
 		m.logs = append(m.withoutLocked(l), l)
 	}
+
+	// Without a limit nothing is evicted, and only the log's usage is brought up to date.
 	m.shrinkLocked(l, math.MaxInt64)
+
 	for _, other := range m.logs {
 		if m.Bytes() <= m.limit {
 			return
 		}
-		m.shrinkLocked(other, other.accountedBytes-(m.Bytes()-m.limit))
+		excess := m.Bytes() - m.limit
+		m.shrinkLocked(other, other.accountedBytes-excess)
 	}
 }
 
 // shrinkLocked shrinks a log's cache to the given number of bytes. m.mu must be held.
-func (m *Memory) shrinkLocked(l *Log, most int64) {
+func (m *Memory) shrinkLocked(l *Log, maxBytes int64) {
 	l.mu.Lock()
-	l.cache.shrink(most)
+	l.cache.shrink(maxBytes)
 	held := l.cache.bytes
 	l.mu.Unlock()
+
 	m.used.Add(held - l.accountedBytes)
 	l.accountedBytes = held
 }

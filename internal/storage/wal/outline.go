@@ -8,11 +8,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// placeholderBytes is the size of the largest entry that Outline need not read.
+const placeholderBytes = 8 << 20
+
 // placeholder stands in for data that has not been read yet. It is inaccessible memory, so code
 // that mistakes it for the data crashes instead of storing wrong data. If it cannot be mapped,
 // Outline reads from disk like Entries.
-var placeholder, _ = unix.Mmap(-1, 0, 8<<20, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
+var placeholder, _ = unix.Mmap(-1, 0, placeholderBytes, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
 
+// isOutlined reports whether an entry's data is the placeholder.
 func isOutlined(e raftpb.Entry) bool {
 	return len(e.Data) > 0 && len(placeholder) > 0 && &e.Data[0] == &placeholder[0]
 }
@@ -25,21 +29,27 @@ func IsOutline(entries []raftpb.Entry) bool { return slices.ContainsFunc(entries
 // fills it in. Membership changes, which are rare, are still read from disk. Cached data remains
 // valid until Release evicts it.
 func (l *Log) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
-	entries, reads, err := l.plan(lo, hi, maxBytes, false)
+	entries, reads, err := l.plan(lo, hi, maxBytes, false /* lasting */)
 	if err != nil {
 		return nil, err
 	}
-	for _, r := range reads {
-		for i, at := range r.locs {
-			switch e := entries[r.at+i:][:1]; {
-			case at.length == 0:
-			case e[0].Type == raftpb.EntryNormal && at.size() <= int64(len(placeholder)):
-				e[0].Data = placeholder[:at.size():at.size()]
-			default:
-				one := segmentRead{seg: r.seg, locs: r.locs[i : i+1]}
-				if err := l.read(one, e); err != nil {
-					return nil, err
-				}
+
+	for _, read := range reads {
+		for i, location := range read.locs {
+			if location.length == 0 {
+				continue
+			}
+
+			pos := read.resultPos + i
+			size := location.size()
+			if entries[pos].Type == raftpb.EntryNormal && size <= int64(len(placeholder)) {
+				entries[pos].Data = placeholder[:size:size]
+				continue
+			}
+
+			single := segmentRead{seg: read.seg, locs: read.locs[i : i+1]}
+			if err := l.read(single, entries[pos:pos+1]); err != nil {
+				return nil, err
 			}
 		}
 	}
@@ -51,18 +61,22 @@ func (l *Log) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 // Entries, and ErrUnavailable if an entry has been replaced in the meantime.
 func (l *Log) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 	first := slices.IndexFunc(entries, isOutlined)
-	last := len(entries) - 1
 	if first < 0 {
 		return entries, nil
 	}
+	last := len(entries) - 1
 	for !isOutlined(entries[last]) {
 		last--
 	}
+
+	// A reader that lags will also want the next entries, so they are written through the page
+	// cache.
 	l.bufferedBytesLeft.Store(l.opts.SegmentBytes)
 	read, err := l.Entries(entries[first].Index, entries[last].Index+1, math.MaxUint64)
 	if err != nil {
 		return nil, err
 	}
+
 	// Logs that contain an entry with the same index and term are identical up to that entry (Raft
 	// paper, section 5.3).
 	if read[last-first].Term != entries[last].Term {

@@ -79,14 +79,16 @@ func (l *Log) addBulkLocked(b bulk) {
 
 // cutBulksLocked drops the bulks of the entries from index on. l.mu must be held.
 func (l *Log) cutBulksLocked(index uint64) {
-	n := l.bulks.search(index)
-	for _, b := range l.bulks[n:] {
+	keep := l.bulks.search(index)
+	for _, b := range l.bulks[keep:] {
 		l.packs[b.pack].last = 0
 	}
-	l.bulks = l.bulks[:n]
-	if n > 0 {
+	l.bulks = l.bulks[:keep]
+
+	if keep > 0 {
 		// Packs are filled one after another, so no other pack has entries on both sides.
-		l.packs[l.bulks[n-1].pack].last = l.bulks[n-1].index
+		newest := l.bulks[keep-1]
+		l.packs[newest.pack].last = newest.index
 	}
 }
 
@@ -124,6 +126,7 @@ func (l *Log) releasePacks() []uint64 {
 		delete(l.packs, id)
 	}
 	l.mu.Unlock()
+
 	if l.packer != nil && slices.Contains(ids, l.packer.id) {
 		l.sealPack()
 	}
@@ -135,6 +138,7 @@ func (l *Log) removePacks(ids []uint64) error {
 	if len(ids) == 0 {
 		return nil
 	}
+
 	for _, id := range ids {
 		if err := l.fs.Remove(l.PackPath(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return l.fail(fmt.Errorf("remove a pack: %w", err))
@@ -146,44 +150,54 @@ func (l *Log) removePacks(ids []uint64) error {
 	return nil
 }
 
-// unpack replaces e.Data, which holds a reference and the rest of the entry, with the whole entry.
-// The pack is opened for each entry, which is cheap next to the read, so that a long log needs no
-// more descriptors than a short one.
-func (l *Log) unpack(e *raftpb.Entry, at loc) error {
-	ref := decodeReference(e.Data)
-	rest := e.Data[referenceBytes:]
-	data := make([]byte, at.size())
-	end := int(ref.at) + int(at.pages)*pageBytes
+// unpack replaces entry.Data, which holds a reference and the rest of the entry, with the whole
+// entry. The pack is opened for each entry, which is cheap next to the read, so that a long log
+// needs no more descriptors than a short one.
+func (l *Log) unpack(entry *raftpb.Entry, location loc) error {
+	ref := decodeReference(entry.Data)
+	rest := entry.Data[referenceBytes:]
+	data := make([]byte, location.size())
+	bulkEnd := int(ref.at) + int(location.pages)*pageBytes
 	copy(data, rest[:ref.at])
-	copy(data[end:], rest[ref.at:])
-	err := l.readPack(ref.pack, data[ref.at:end], int64(ref.off))
+	copy(data[bulkEnd:], rest[ref.at:])
+
+	err := l.readPack(ref.pack, data[ref.at:bulkEnd], int64(ref.off))
 	if err == nil && checksum(data) == ref.checksum {
-		e.Data = data
+		entry.Data = data
 		return nil
 	}
+
+	// The pack was read without a lock. The failure means damage only if the log still has the
+	// entry.
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	switch {
 	case l.err != nil:
 		return l.err
-	case e.Index <= l.trunc.index:
+	case entry.Index <= l.trunc.index:
 		return ErrCompacted
 	case l.packs[ref.pack] == nil:
 		return ErrUnavailable // the entry was replaced in the meantime
-	case err == nil, errors.Is(err, io.EOF), errors.Is(err, fs.ErrNotExist),
-		errors.Is(err, syscall.EIO):
-		return &PayloadError{Index: e.Index, Unreadable: errors.Is(err, syscall.EIO)}
 	}
-	return fmt.Errorf("wal: read entry %d from its pack: %w", e.Index, err)
+
+	mismatch := err == nil
+	missing := errors.Is(err, io.EOF) || errors.Is(err, fs.ErrNotExist)
+	unreadable := errors.Is(err, syscall.EIO)
+	if mismatch || missing || unreadable {
+		return &PayloadError{Index: entry.Index, Unreadable: unreadable}
+	}
+	return fmt.Errorf("wal: read entry %d from its pack: %w", entry.Index, err)
 }
 
-func (l *Log) readPack(id uint64, b []byte, off int64) error {
-	f, err := l.fs.Open(l.PackPath(id))
+// readPack fills buf from a pack, starting at off.
+func (l *Log) readPack(id uint64, buf []byte, off int64) error {
+	file, err := l.fs.Open(l.PackPath(id))
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	if n, err := f.ReadAt(b, off); n < len(b) {
+	defer file.Close()
+
+	if n, err := file.ReadAt(buf, off); n < len(buf) {
 		return err
 	}
 	return nil

@@ -36,59 +36,78 @@ type packer struct {
 }
 
 // bulkOf returns the part of an entry's data that belongs in a pack.
-func (l *Log) bulkOf(e *raftpb.Entry) (off, n int) {
-	if l.opts.Bulk == nil || e.Type != raftpb.EntryNormal || len(e.Data) < pageBytes {
+func (l *Log) bulkOf(entry *raftpb.Entry) (off, size int) {
+	if l.opts.Bulk == nil || entry.Type != raftpb.EntryNormal || len(entry.Data) < pageBytes {
 		return 0, 0
 	}
-	off, n = l.opts.Bulk(e.Data)
-	if off < 0 || n <= 0 || n > len(e.Data)-off || n%pageBytes != 0 ||
-		int64(n) > min(l.opts.SegmentBytes, math.MaxUint16*pageBytes) {
+
+	off, size = l.opts.Bulk(entry.Data)
+	inRange := off >= 0 && size > 0 && size <= len(entry.Data)-off
+	maxBytes := min(l.opts.SegmentBytes, math.MaxUint16*pageBytes) // A descriptor has 16 bits for the pages.
+	if !inRange || size%pageBytes != 0 || int64(size) > maxBytes {
 		return 0, 0
 	}
-	return off, n
+	return off, size
 }
 
-// packEntries assigns the bulk of f's entries to packs, and replaces it with references. The
+// packEntries assigns the bulk of content's entries to packs, and replaces it with references. The
 // payloads of the last pack stay pending, and are written with the frame. If the disk is full, the
 // Log remains usable. writeMu must be held.
-func (l *Log) packEntries(f *frame) error {
-	for i := range f.whole {
-		e := &f.whole[i]
-		at, n := l.bulkOf(e)
-		if n == 0 {
+func (l *Log) packEntries(content *frame) error {
+	for i := range content.whole {
+		entry := &content.whole[i]
+		start, size := l.bulkOf(entry)
+		if size == 0 {
 			continue
 		}
-		if err := l.makePackRoom(int64(n)); err != nil {
+		if err := l.makePackRoom(int64(size)); err != nil {
 			return err
 		}
-		p := l.packer
-		ref := reference{pack: p.id, off: uint32(p.end), at: uint32(at), checksum: f.sums.sum(e.Data)}
-		p.pending = append(p.pending, e.Data[at:at+n])
-		p.end += int64(n)
-		if len(f.bulks) == 0 {
-			f.entries = slices.Clone(f.whole)
+
+		active := l.packer
+		ref := reference{
+			pack:     active.id,
+			off:      uint32(active.end),
+			at:       uint32(start),
+			checksum: content.sums.sum(entry.Data),
 		}
-		f.entries[i].Data = slices.Concat(ref.encode(), e.Data[:at], e.Data[at+n:])
-		f.bulks = append(f.bulks, bulk{e.Index, ref.pack, ref.off, uint16(n / pageBytes)})
+		active.pending = append(active.pending, entry.Data[start:start+size])
+		active.end += int64(size)
+
+		// Until the first bulk, entries and whole are the same slice, which must stay as it is.
+		if len(content.bulks) == 0 {
+			content.entries = slices.Clone(content.whole)
+		}
+		content.entries[i].Data = slices.Concat(ref.encode(), entry.Data[:start], entry.Data[start+size:])
+		content.bulks = append(content.bulks, bulk{
+			index: entry.Index,
+			pack:  ref.pack,
+			off:   ref.off,
+			pages: uint16(size / pageBytes),
+		})
 	}
 	return nil
 }
 
 // dropPending forgets the payloads of an append that failed before it wrote them.
 func (l *Log) dropPending() {
-	if p := l.packer; p != nil {
-		clear(p.pending)
-		p.pending = p.pending[:0]
-		p.end = p.written
+	if active := l.packer; active != nil {
+		clear(active.pending)
+		active.pending = active.pending[:0]
+		active.end = active.written
 	}
 }
 
 // packBytes returns the size at which a pack is full. Its space comes back only as a whole.
 func (l *Log) packBytes() int64 {
-	if limit := l.limit.Load(); limit > 0 {
-		return min(max(roundUp(limit/MinSegments, pageBytes), l.opts.FirstBytes), l.opts.SegmentBytes)
+	limit := l.limit.Load()
+	if limit <= 0 {
+		return l.opts.SegmentBytes
 	}
-	return l.opts.SegmentBytes
+
+	size := roundUp(limit/MinSegments, pageBytes)
+	size = max(size, l.opts.FirstBytes)
+	return min(size, l.opts.SegmentBytes)
 }
 
 // makePackRoom ensures that there is an active pack with room for n bytes.
@@ -96,13 +115,18 @@ func (l *Log) makePackRoom(n int64) error {
 	if l.packer != nil && l.packer.end+n <= l.packBytes() {
 		return nil
 	}
-	if _, err := l.beginPackWrite(l.synced == l.end)(); err != nil {
+
+	// A sync covers only the active pack, so the full one must be durable before it is sealed.
+	syncWithWrite := l.synced == l.end
+	finishPack := l.beginPackWrite(syncWithWrite)
+	if _, err := finishPack(); err != nil {
 		return err
 	}
 	if err := l.sync(); err != nil {
 		return err
 	}
 	l.sealPack()
+
 	id := l.random() % packIDLimit
 	for id == 0 || l.Holds(id) {
 		id = l.random() % packIDLimit
@@ -111,10 +135,13 @@ func (l *Log) makePackRoom(n int64) error {
 	if err != nil {
 		return fmt.Errorf("wal: create a pack: %w", err)
 	}
+
 	l.packer = &packer{id: id, file: file, direct: vfs.OpenDirect(file)}
 	l.mu.Lock()
 	l.packs[id] = new(pack)
 	l.mu.Unlock()
+
+	// The pack's name must be durable before a frame refers to it.
 	if err := l.fs.SyncDir(l.dir); err != nil {
 		return l.fail(fmt.Errorf("sync %s: %w", l.dir, err))
 	}
@@ -124,66 +151,75 @@ func (l *Log) makePackRoom(n int64) error {
 // beginPackWrite starts to write the pending payloads, and makes them durable on request, which
 // requires that no Sync is running. The result must be called, and returns their size.
 func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
-	p := l.packer
-	if p == nil || len(p.pending) == 0 {
+	active := l.packer
+	if active == nil || len(active.pending) == 0 {
 		return func() (int64, error) { return 0, nil }
 	}
-	cached := l.cached || l.bufferedBytesLeft.Load() > 0 ||
-		(l.opts.CacheBulk != nil && l.opts.CacheBulk())
+
+	cached := l.expectsReads()
+	if !cached && l.opts.CacheBulk != nil {
+		cached = l.opts.CacheBulk()
+	}
 	write := func() error {
-		if err := p.allocate(max(l.packBytes(), p.end)); err != nil {
+		if err := active.allocate(max(l.packBytes(), active.end)); err != nil {
 			return err
 		}
-		return p.write(cached, durable)
+		return active.write(cached, durable)
 	}
 	if durable {
 		write = l.alongside(write)
 	}
+
 	return func() (int64, error) {
-		n := p.end - p.written
+		size := active.end - active.written
 		if err := write(); err != nil {
-			return 0, l.abandonPack(fmt.Errorf("write %d bytes to %s: %w", n, l.PackPath(p.id), err))
+			return 0, l.abandonPack(fmt.Errorf("write %d bytes to %s: %w", size, l.PackPath(active.id), err))
 		}
-		p.written = p.end
+
+		active.written = active.end
 		if durable {
-			p.synced = p.end
+			active.synced = active.end
 		}
 		l.dropPending()
-		l.bufferedBytesLeft.Add(-n)
+		l.bufferedBytesLeft.Add(-size)
+
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.packs[p.id].size = max(p.allocated, p.end)
-		l.stats.AppendedBytes += uint64(n)
-		return n, nil
+		l.packs[active.id].size = max(active.allocated, active.end)
+		l.stats.AppendedBytes += uint64(size)
+		return size, nil
 	}
 }
 
 // abandonPack ends the active pack after a failed write, because a retry would overwrite whatever
 // that write has left. It returns the error for Append.
 func (l *Log) abandonPack(cause error) error {
-	p := l.packer
+	active := l.packer
 	if !isFull(cause) {
 		return l.fail(cause)
 	}
+
 	if err := l.sync(); err != nil {
 		return err
 	}
 	l.sealPack()
-	if p.written > 0 {
+	if active.written > 0 {
 		return cause
 	}
+
 	// No frame refers to the pack, and retries must not fill the directory.
 	l.mu.Lock()
-	delete(l.packs, p.id)
+	delete(l.packs, active.id)
 	l.mu.Unlock()
-	return errors.Join(cause, l.removePacks([]uint64{p.id}))
+	removeErr := l.removePacks([]uint64{active.id})
+	return errors.Join(cause, removeErr)
 }
 
 // sealPack closes the active pack, if there is one. Nothing is ever written to it again.
 func (l *Log) sealPack() {
-	if p := l.packer; p != nil {
-		p.direct.Close()
-		_ = p.file.Close() // everything that a frame refers to is durable
+	if active := l.packer; active != nil {
+		active.direct.Close()
+		_ = active.file.Close() // everything that a frame refers to is durable
 		l.packer = nil
 	}
 }
@@ -193,20 +229,28 @@ func (p *packer) allocate(limit int64) error {
 	if p.end <= p.allocated || p.written == 0 {
 		return nil
 	}
+
 	from := max(p.allocated, p.written)
-	to := min(p.end+roundUp(min(p.written/aheadShare, maxAheadBytes), pageBytes), limit)
-	switch err := p.file.Preallocate(from, to-from); {
-	case err == nil:
-		p.allocated = to
-	case !isFull(err): // the payloads alone may still fit
+	ahead := min(p.written/aheadShare, maxAheadBytes)
+	to := min(p.end+roundUp(ahead, pageBytes), limit)
+	err := p.file.Preallocate(from, to-from)
+	if isFull(err) {
+		return nil // The payloads alone may still fit.
+	}
+	if err != nil {
 		return err
 	}
+
+	p.allocated = to
 	return nil
 }
 
 // write writes the pending payloads, and syncs the pack if durable is set.
 func (p *packer) write(cached, durable bool) error {
-	if durable && !cached && p.direct != nil && p.synced == p.written {
+	// A direct write makes only its own data durable, so no earlier payload may be waiting for a
+	// sync.
+	canWriteDirect := p.direct != nil && p.synced == p.written
+	if durable && !cached && canWriteDirect {
 		_, err := p.direct.WriteVSync(p.pending, p.written)
 		if !errors.Is(err, vfs.ErrNotDirect) {
 			return err
@@ -214,6 +258,7 @@ func (p *packer) write(cached, durable bool) error {
 		p.direct.Close()
 		p.direct = nil
 	}
+
 	off := p.written
 	for _, payload := range p.pending {
 		for piece := range slices.Chunk(payload, pieceBytes) {
@@ -223,6 +268,7 @@ func (p *packer) write(cached, durable bool) error {
 			off += int64(len(piece))
 		}
 	}
+
 	if !durable {
 		return nil
 	}

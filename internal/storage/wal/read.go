@@ -44,6 +44,7 @@ func (l *Log) HardState() raftpb.HardState {
 func (l *Log) Term(index uint64) (uint64, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
+
 	switch {
 	case l.err != nil:
 		return 0, l.err
@@ -62,29 +63,31 @@ func (l *Log) Term(index uint64) (uint64, error) {
 // are not in the log, and a CorruptError or PayloadError if the disk does not return the data that
 // was written.
 func (l *Log) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
-	entries, reads, err := l.plan(lo, hi, maxBytes, true)
+	entries, reads, err := l.plan(lo, hi, maxBytes, true /* lasting */)
 	if err != nil {
 		return nil, err
 	}
-	for _, r := range reads {
-		if err := l.read(r, entries[r.at:r.at+len(r.locs)]); err != nil {
+
+	for _, read := range reads {
+		if err := l.read(read, entries[read.resultPos:read.resultPos+len(read.locs)]); err != nil {
 			return nil, err
 		}
 	}
 	return entries, nil
 }
 
-// read fills in the data of entries from r's segment and from the packs.
-func (l *Log) read(r segmentRead, entries []raftpb.Entry) error {
-	locs := r.locs
-	if err := r.readInto(entries); err != nil {
-		return l.explain(r.seg, err)
+// read fills in the data of entries from source's segment and from the packs.
+func (l *Log) read(source segmentRead, entries []raftpb.Entry) error {
+	locs := source.locs // readInto consumes source.locs.
+	if err := source.readInto(entries); err != nil {
+		return l.explain(source.seg, err)
 	}
-	for i, at := range locs {
-		if at.pages == 0 {
+
+	for i, location := range locs {
+		if location.pages == 0 {
 			continue
 		}
-		if err := l.unpack(&entries[i], at); err != nil {
+		if err := l.unpack(&entries[i], location); err != nil {
 			return err
 		}
 	}
@@ -93,9 +96,9 @@ func (l *Log) read(r segmentRead, entries []raftpb.Entry) error {
 
 // segmentRead lists the entries to be read from one segment.
 type segmentRead struct {
-	seg  *segment
-	locs []loc
-	at   int // position of the first entry in the result
+	seg       *segment
+	locs      []loc
+	resultPos int // position of the first entry in the result
 }
 
 // plan returns the requested entries with any cached data filled in, and the disk reads needed for
@@ -104,6 +107,7 @@ type segmentRead struct {
 func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []segmentRead, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
+
 	switch {
 	case l.err != nil:
 		return nil, nil, l.err
@@ -116,21 +120,23 @@ func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []seg
 	case lo == hi:
 		return nil, nil, nil
 	}
+
 	entries, reads := l.planReadsLocked(lo, hi, maxBytes)
-	for _, e := range l.cache.from(lo) {
-		if e.Index-lo >= uint64(len(entries)) {
+	for _, entry := range l.cache.from(lo) {
+		if entry.Index-lo >= uint64(len(entries)) {
 			break
 		}
-		if lasting && isReleasable(&e) {
-			e.Data = slices.Clone(e.Data)
+		if lasting && isReleasable(&entry) {
+			entry.Data = slices.Clone(entry.Data)
 		}
-		entries[e.Index-lo] = e
+		entries[entry.Index-lo] = entry
 	}
-	cached := l.last + 1
+
+	firstCached := l.last + 1
 	if all := l.cache.from(0); len(all) > 0 {
-		cached = all[0].Index
+		firstCached = all[0].Index
 	}
-	return entries, cutReads(reads, lo, cached), nil
+	return entries, cutReads(reads, lo, firstCached), nil
 }
 
 // planReadsLocked determines which entries fit in maxBytes and where they are. l.mu must be held.
@@ -138,27 +144,36 @@ func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmen
 	var entries []raftpb.Entry
 	var reads []segmentRead
 	var size uint64
-	for index := lo; index < hi; {
+
+	full := false
+	for index := lo; index < hi && !full; {
 		seg := l.findLocked(index)
 		from := index - seg.first
-		to := min(uint64(len(seg.locs)), hi-seg.first)
-		n := from
-		for ; n < to; n++ {
-			size += uint64(seg.locs[n].size()) + entryOverhead
-			if size > maxBytes && seg.first+n > lo {
-				hi = 0
+		limit := min(uint64(len(seg.locs)), hi-seg.first)
+
+		end := from
+		for ; end < limit; end++ {
+			size += uint64(seg.locs[end].size()) + entryOverhead
+			// The first entry is returned however large it is.
+			if size > maxBytes && seg.first+end > lo {
+				full = true
 				break
 			}
 		}
-		locs := seg.locs[from:n]
+
+		locs := seg.locs[from:end]
 		if len(locs) > 0 {
-			reads = append(reads, segmentRead{seg, locs, int(index - lo)})
+			reads = append(reads, segmentRead{seg: seg, locs: locs, resultPos: int(index - lo)})
 		}
 		entries = slices.Grow(entries, len(locs))
-		for i, at := range locs {
-			entries = append(entries, raftpb.Entry{Index: index + uint64(i), Term: l.terms.at(index + uint64(i)), Type: raftpb.EntryType(at.kind)})
+		for _, location := range locs {
+			entries = append(entries, raftpb.Entry{
+				Index: index,
+				Term:  l.terms.at(index),
+				Type:  raftpb.EntryType(location.kind),
+			})
+			index++
 		}
-		index = seg.first + n
 	}
 	return entries, reads
 }
@@ -167,13 +182,15 @@ func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmen
 // remaining locations, because the log's index may change once the lock is released.
 func cutReads(reads []segmentRead, lo, cached uint64) []segmentRead {
 	out := reads[:0]
-	for _, r := range reads {
-		first := lo + uint64(r.at)
+	for _, read := range reads {
+		first := lo + uint64(read.resultPos)
 		if first >= cached {
 			break
 		}
-		r.locs = slices.Clone(r.locs[:min(uint64(len(r.locs)), cached-first)])
-		out = append(out, r)
+
+		uncached := min(uint64(len(read.locs)), cached-first)
+		read.locs = slices.Clone(read.locs[:uncached])
+		out = append(out, read)
 	}
 	return out
 }
@@ -191,27 +208,30 @@ func (e *checksumError) Error() string {
 // readInto reads the data from the segment into entries and verifies its checksums.
 func (r *segmentRead) readInto(entries []raftpb.Entry) error {
 	for len(entries) > 0 {
-		n := spanOf(r.locs)
+		count := spanOf(r.locs)
 		start := int64(r.locs[0].off)
-		buf := make([]byte, int64(r.locs[n-1].off)+int64(r.locs[n-1].length)-start)
-		if k, err := r.seg.file.ReadAt(buf, start); k < len(buf) {
+		buf := make([]byte, r.locs[count-1].end()-start)
+		if n, err := r.seg.file.ReadAt(buf, start); n < len(buf) {
 			if errors.Is(err, io.EOF) {
-				return &checksumError{entries[0].Index, start}
+				return &checksumError{index: entries[0].Index, off: start}
 			}
 			return err
 		}
-		for i, at := range r.locs[:n] {
-			from := int64(at.off) - start
-			data := buf[from : from+int64(at.length) : from+int64(at.length)]
-			if checksum(data) != at.checksum {
-				return &checksumError{entries[i].Index, int64(at.off)}
+
+		for i, location := range r.locs[:count] {
+			from := int64(location.off) - start
+			to := location.end() - start
+			data := buf[from:to:to]
+			if checksum(data) != location.checksum {
+				return &checksumError{index: entries[i].Index, off: int64(location.off)}
 			}
 			if len(data) > 0 {
 				entries[i].Data = data
 			}
 		}
-		entries = entries[n:]
-		r.locs = r.locs[n:]
+
+		entries = entries[count:]
+		r.locs = r.locs[count:]
 	}
 	return nil
 }
@@ -219,16 +239,14 @@ func (r *segmentRead) readInto(entries []raftpb.Entry) error {
 // spanOf returns how many of locs to cover with a single read.
 func spanOf(locs []loc) int {
 	start := int64(locs[0].off)
-	end := start + int64(locs[0].length)
-	n := 1
-	for ; n < len(locs); n++ {
-		next := int64(locs[n].off) + int64(locs[n].length)
-		if int64(locs[n].off)-end > maxGapBytes || next-start > maxSpanBytes {
-			break
+	for i := 1; i < len(locs); i++ {
+		gap := int64(locs[i].off) - locs[i-1].end()
+		span := locs[i].end() - start
+		if gap > maxGapBytes || span > maxSpanBytes {
+			return i
 		}
-		end = next
 	}
-	return n
+	return len(locs)
 }
 
 // explain returns the error for a failed read of seg. If the segment was recycled in the meantime,
@@ -236,6 +254,7 @@ func spanOf(locs []loc) int {
 func (l *Log) explain(seg *segment, err error) error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
+
 	if l.err != nil {
 		return l.err
 	}

@@ -12,12 +12,14 @@ import (
 // recovery rebuilds a Log from its directory. The package documentation explains what it may
 // conclude.
 type recovery struct {
-	log       *Log
-	ends      []int64     // for each segment, the offset at which its intact frames end
-	tail      int         // position in segs of the last non-empty segment, or -1
-	last      frameHeader // header of the last intact frame
-	packed    []int64     // offsets of the frames with bulk in the segment at tail
-	lastKnown bool        // whether Log.last is known; false while the entries that determine it lie before the oldest segment
+	log    *Log
+	ends   []int64     // for each segment, the offset at which its intact frames end
+	tail   int         // position in segs of the last non-empty segment, or -1
+	last   frameHeader // header of the last intact frame
+	packed []int64     // offsets of the frames with bulk in the segment at tail
+	// lastKnown reports whether Log.last is known. It is false while the entries that determine it
+	// lie before the oldest segment.
+	lastKnown bool
 }
 
 // errCut means that recovery has removed a frame, and must start again.
@@ -32,7 +34,9 @@ func recoverLog(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 		if err == nil {
 			return l, nil
 		}
-		if closeErr := l.closeFiles(); closeErr != nil || !errors.Is(err, errCut) {
+
+		closeErr := l.closeFiles()
+		if closeErr != nil || !errors.Is(err, errCut) {
 			return nil, errors.Join(err, closeErr)
 		}
 	}
@@ -43,27 +47,34 @@ func (l *Log) recover() error {
 	if err := l.openDir(); err != nil {
 		return err
 	}
-	r := recovery{log: l, tail: -1, lastKnown: len(l.segs) == 0 || l.segs[0].seq == 1}
+
+	fromBeginning := len(l.segs) == 0 || l.segs[0].seq == 1
+	replay := recovery{log: l, tail: -1, lastKnown: fromBeginning}
 	for i := range l.segs {
-		if err := r.scan(i); err != nil {
+		if err := replay.scan(i); err != nil {
 			return err
 		}
 	}
-	leftovers, err := r.checkTail()
+
+	leftovers, err := replay.checkTail()
 	if err != nil {
 		return err
 	}
-	if err := r.checkState(); err != nil {
+	if err := replay.checkState(); err != nil {
 		return err
 	}
-	if err := r.checkPayloads(); err != nil {
+	if err := replay.checkPayloads(); err != nil {
 		return err
 	}
-	if err := r.startWriting(); err != nil {
+
+	if err := replay.startWriting(); err != nil {
 		return err
 	}
+	// A new frame of just the right length could revive the stale frames in this segment.
 	l.rotate = leftovers
-	if err := l.removePacks(l.releasePacks()); err != nil {
+
+	unusedPacks := l.releasePacks()
+	if err := l.removePacks(unusedPacks); err != nil {
 		return err
 	}
 	return l.recycle()
@@ -75,6 +86,7 @@ func (l *Log) openDir() error {
 	if err != nil {
 		return fmt.Errorf("wal: list %s: %w", l.dir, err)
 	}
+
 	for _, name := range names {
 		full := path.Join(l.dir, name)
 		if seq, ok := parseName(name, segmentSuffix); ok {
@@ -101,152 +113,178 @@ func (l *Log) openDir() error {
 	return nil
 }
 
+// openSegment adds a segment's file to the log and checks its header. The segments must be opened
+// in order.
 func (l *Log) openSegment(name string, seq uint64) error {
-	f, err := l.fs.Open(name)
+	file, err := l.fs.Open(name)
 	if err != nil {
 		return fmt.Errorf("wal: open segment: %w", err)
 	}
-	s := &segment{file: f, name: name, seq: seq}
-	l.segs = append(l.segs, s)
+
+	// The segment is added before it is checked, so that closeFiles closes it after an error.
+	seg := &segment{file: file, name: name, seq: seq}
+	l.segs = append(l.segs, seg)
 	if n := len(l.segs); n > 1 && seq != l.segs[n-2].seq+1 {
-		return &CorruptError{name, 0, fmt.Sprintf("the previous segment is missing; the last one present is number %d", l.segs[n-2].seq)}
+		return corruptf(name, 0, "the previous segment is missing; the last one present is number %d", l.segs[n-2].seq)
 	}
-	size, err := f.Size()
+
+	size, err := file.Size()
 	if err != nil {
 		return fmt.Errorf("wal: %w", err)
 	}
 	if size < segmentHeaderBytes {
-		return &CorruptError{name, size, "the segment header is truncated"}
+		return corruptf(name, size, "the segment header is truncated")
 	}
-	b := make([]byte, segmentFieldBytes)
-	if _, err := f.ReadAt(b, 0); err != nil {
+
+	buf := make([]byte, segmentFieldBytes)
+	if _, err := file.ReadAt(buf, 0); err != nil {
 		return fmt.Errorf("wal: read segment header: %w", err)
 	}
-	h, err := decodeSegmentHeader(b)
-	if ve := (*VersionError)(nil); errors.As(err, &ve) {
+	header, err := decodeSegmentHeader(buf)
+	if _, otherVersion := errors.AsType[*VersionError](err); otherVersion {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	if err != nil {
-		return &CorruptError{name, 0, err.Error()}
+		return corruptf(name, 0, "%v", err)
 	}
-	if h.seq != seq {
-		return &CorruptError{name, 16, fmt.Sprintf("it is segment %d, but has the name of another segment", h.seq)}
+
+	if header.seq != seq {
+		const seqOffset = 16
+		return corruptf(name, seqOffset, "it is segment %d, but has the name of another segment", header.seq)
 	}
-	if size < h.size {
-		return &CorruptError{name, size, fmt.Sprintf("the file ends here, but was created with %d bytes", h.size)}
+	if size < header.size {
+		return corruptf(name, size, "the file ends here, but was created with %d bytes", header.size)
 	}
-	s.salt = h.salt
-	s.size = h.size
+
+	seg.salt = header.salt
+	seg.size = header.size
 	return nil
 }
 
+// openSpare keeps a spare's file for reuse, or removes it if it has the wrong size or is one too
+// many.
 func (l *Log) openSpare(name string) error {
-	f, err := l.fs.Open(name)
+	file, err := l.fs.Open(name)
 	if err != nil {
 		return err
 	}
-	size, err := f.Size()
+	size, err := file.Size()
 	if err != nil {
-		return errors.Join(err, f.Close())
+		return errors.Join(err, file.Close())
 	}
+
 	if size != l.opts.SegmentBytes || len(l.spares) >= l.opts.Spares {
-		return errors.Join(f.Close(), l.fs.Remove(name))
+		closeErr := file.Close()
+		removeErr := l.fs.Remove(name)
+		return errors.Join(closeErr, removeErr)
 	}
-	l.spares = append(l.spares, spare{f, name, size})
+
+	l.spares = append(l.spares, spare{file: file, name: name, size: size})
 	l.spareCount.Add(1)
 	return nil
 }
 
-func (l *Log) scannerOf(s *segment) *scanner {
-	return &scanner{file: s.file, size: s.size, salt: s.salt}
+func (l *Log) scannerOf(seg *segment) *scanner {
+	return &scanner{file: seg.file, size: seg.size, salt: seg.salt}
 }
 
 // scan applies the intact frames of segment i.
 func (r *recovery) scan(i int) error {
 	seg := r.log.segs[i]
-	sc := r.log.scannerOf(seg)
+	reader := r.log.scannerOf(seg)
 	off := int64(segmentHeaderBytes)
 	for {
-		h, ds, ok, err := sc.frame(off)
+		header, descriptors, intact, err := reader.frame(off)
 		if err != nil {
 			return fmt.Errorf("wal: scan %s: %w", seg.name, err)
 		}
-		if !ok {
+		if !intact {
 			break
 		}
-		if err := r.checkChain(i, &h); err != nil {
+
+		if err := r.checkChain(i, &header); err != nil {
 			return err
 		}
-		if err := r.apply(seg, &h, ds); err != nil {
+		if err := r.apply(seg, &header, descriptors); err != nil {
 			return err
 		}
+
 		if r.tail != i {
 			r.packed = nil
 		}
-		if slices.ContainsFunc(ds, func(d descriptor) bool { return d.pages > 0 }) {
+		if slices.ContainsFunc(descriptors, func(d descriptor) bool { return d.pages > 0 }) {
 			r.packed = append(r.packed, off)
 		}
 		r.tail = i
-		r.last = h
-		off += h.length
+		r.last = header
+		off += header.length
 	}
+
 	r.ends = append(r.ends, off)
 	return nil
 }
 
 // checkChain checks that the previous segment has the length recorded in a frame of segment i.
-func (r *recovery) checkChain(i int, h *frameHeader) error {
-	if i == 0 || h.prevEnd == r.ends[i-1] {
+func (r *recovery) checkChain(i int, header *frameHeader) error {
+	if i == 0 || header.prevEnd == r.ends[i-1] {
 		return nil
 	}
-	return &CorruptError{r.log.segs[i-1].name, r.ends[i-1],
-		fmt.Sprintf("no intact frame found, but the next segment records that frames continue to %d", h.prevEnd)}
+	return corruptf(r.log.segs[i-1].name, r.ends[i-1],
+		"no intact frame found, but the next segment records that frames continue to %d", header.prevEnd)
 }
 
 // apply replays a frame.
-func (r *recovery) apply(seg *segment, h *frameHeader, ds []descriptor) error {
-	if h.trunc.index < r.log.trunc.index {
-		return &CorruptError{seg.name, h.offset, fmt.Sprintf("a truncation at %d follows one at %d", h.trunc.index, r.log.trunc.index)}
+func (r *recovery) apply(seg *segment, header *frameHeader, descriptors []descriptor) error {
+	if header.trunc.index < r.log.trunc.index {
+		return corruptf(seg.name, header.offset, "a truncation at %d follows one at %d",
+			header.trunc.index, r.log.trunc.index)
 	}
-	r.log.hard = h.hard
-	r.log.trunc = h.trunc
-	if h.flags&flagReset != 0 {
-		r.log.resetLocked(h.trunc)
+
+	r.log.hard = header.hard
+	r.log.trunc = header.trunc
+	if header.flags&flagReset != 0 {
+		r.log.resetLocked(header.trunc)
 		r.lastKnown = true
 	}
-	if h.count > 0 {
-		if err := r.applyEntries(seg, h, ds); err != nil {
+
+	if header.count > 0 {
+		if err := r.applyEntries(seg, header, descriptors); err != nil {
 			return err
 		}
 	}
-	if r.lastKnown && h.trunc.index > r.log.last {
-		return &CorruptError{seg.name, h.offset, fmt.Sprintf("the log was truncated at %d, but its last entry is %d", h.trunc.index, r.log.last)}
+	if r.lastKnown && header.trunc.index > r.log.last {
+		return corruptf(seg.name, header.offset, "the log was truncated at %d, but its last entry is %d",
+			header.trunc.index, r.log.last)
 	}
 	return nil
 }
 
-func (r *recovery) applyEntries(seg *segment, h *frameHeader, ds []descriptor) error {
+// applyEntries adds the entries of a frame to the index, in place of any that they replace.
+func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors []descriptor) error {
 	if !r.lastKnown {
-		r.log.last = h.first - 1
+		r.log.last = header.first - 1
 		r.lastKnown = true
 	}
-	if h.first > r.log.last+1 || h.first <= h.trunc.index {
-		return &CorruptError{seg.name, h.offset, fmt.Sprintf("entry %d follows entry %d", h.first, r.log.last)}
+
+	if header.first > r.log.last+1 || header.first <= header.trunc.index {
+		return corruptf(seg.name, header.offset, "entry %d follows entry %d", header.first, r.log.last)
 	}
-	if h.first <= r.log.last {
-		r.log.truncateLocked(h.first)
+	if header.first <= r.log.last {
+		r.log.truncateLocked(header.first)
 	}
-	locs := make([]loc, len(ds))
-	off := h.offset + h.dataOffset()
-	for i, d := range ds {
-		locs[i] = d.locAt(off)
-		if d.pages > 0 {
-			r.log.addBulkLocked(bulk{h.first + uint64(i), d.ref.pack, d.ref.off, d.pages})
+
+	locs := make([]loc, len(descriptors))
+	off := header.offset + header.dataOffset()
+	for i, desc := range descriptors {
+		index := header.first + uint64(i)
+		locs[i] = desc.locAt(off)
+		if desc.pages > 0 {
+			r.log.addBulkLocked(bulk{index: index, pack: desc.ref.pack, off: desc.ref.off, pages: desc.pages})
 		}
-		off += int64(d.length)
-		r.log.terms.add(h.first+uint64(i), d.term)
+		off += int64(desc.length)
+		r.log.terms.add(index, desc.term)
 	}
-	r.log.indexLocked(seg, h.first, locs)
+	r.log.indexLocked(seg, header.first, locs)
 	return nil
 }
 
@@ -255,67 +293,81 @@ func (r *recovery) applyEntries(seg *segment, h *frameHeader, ds []descriptor) e
 // in the last non-empty segment.
 func (r *recovery) checkTail() (leftovers bool, err error) {
 	if r.tail < 0 && len(r.log.segs) > 0 && r.log.segs[0].seq > 1 {
-		return false, &CorruptError{r.log.segs[0].name, segmentHeaderBytes, "no intact frame found, but earlier segments have been released"}
+		return false, corruptf(r.log.segs[0].name, segmentHeaderBytes,
+			"no intact frame found, but earlier segments have been released")
 	}
+
 	for i := max(r.tail, 0); i < len(r.log.segs); i++ {
-		sc := r.log.scannerOf(r.log.segs[i])
+		reader := r.log.scannerOf(r.log.segs[i])
 		// Skip the bad frame at the end itself; the next frame written there replaces it.
 		for off := r.ends[i] + frameAlign; ; off += frameAlign {
-			h, ok, err := sc.find(off)
+			header, found, err := reader.find(off)
 			if err != nil {
 				return false, fmt.Errorf("wal: scan %s: %w", r.log.segs[i].name, err)
 			}
-			if !ok {
+			if !found {
 				break
 			}
-			if err := r.checkLeftover(i, &h); err != nil {
+
+			if err := r.checkLeftover(i, &header); err != nil {
 				return false, err
 			}
-			leftovers = leftovers || i == r.tail
-			off = h.offset
+			if i == r.tail {
+				leftovers = true
+			}
+			off = header.offset
 		}
 	}
 	return leftovers, nil
 }
 
 // checkLeftover checks whether a frame header past the end of the log, in segment i, proves damage.
-func (r *recovery) checkLeftover(i int, h *frameHeader) error {
-	if h.synced > r.ends[i] {
-		return &CorruptError{r.log.segs[i].name, r.ends[i],
-			fmt.Sprintf("no intact frame found, but the frame at %d was written when everything before %d was durable", h.offset, h.synced)}
+func (r *recovery) checkLeftover(i int, header *frameHeader) error {
+	if header.synced > r.ends[i] {
+		return corruptf(r.log.segs[i].name, r.ends[i],
+			"no intact frame found, but the frame at %d was written when everything before %d was durable",
+			header.offset, header.synced)
 	}
+
+	// A frame in a later segment proves that the segment before it was completely durable.
 	if i > r.tail+1 {
-		return &CorruptError{r.log.segs[i-1].name, segmentHeaderBytes, "no intact frame found, but the next segment has frames"}
+		return corruptf(r.log.segs[i-1].name, segmentHeaderBytes,
+			"no intact frame found, but the next segment has frames")
 	}
 	if i > r.tail && i > 0 {
-		return r.checkChain(i, h)
+		return r.checkChain(i, header)
 	}
 	return nil
 }
 
-// checkState checks that the recovered frames form a valid log.
+// checkState checks that the recovered frames form a valid log, and drops the terms and bulks
+// before its start.
 func (r *recovery) checkState() error {
 	name := r.log.dir
 	if r.tail >= 0 {
 		name = r.log.segs[r.tail].name
 	}
+
 	r.log.last = max(r.log.last, r.log.trunc.index)
 	if r.log.hard.Commit > r.log.last {
-		return &CorruptError{name, r.last.offset,
-			fmt.Sprintf("the commit index is %d, but the last entry found is %d", r.log.hard.Commit, r.log.last)}
+		return corruptf(name, r.last.offset,
+			"the commit index is %d, but the last entry found is %d", r.log.hard.Commit, r.log.last)
 	}
+
 	r.log.terms.forget(r.log.trunc.index)
 	r.log.forgetBulksLocked(r.log.trunc.index)
 	if r.log.last == r.log.trunc.index {
 		return nil
 	}
-	for _, s := range r.log.segs {
-		if len(s.locs) == 0 {
+
+	// The oldest segment with entries must reach back to the start of the log.
+	for _, seg := range r.log.segs {
+		if len(seg.locs) == 0 {
 			continue
 		}
-		if s.first > r.log.trunc.index+1 {
-			return &CorruptError{s.name, segmentHeaderBytes,
-				fmt.Sprintf("the log starts with entry %d, but should start with %d", s.first, r.log.trunc.index+1)}
+		if seg.first > r.log.trunc.index+1 {
+			return corruptf(seg.name, segmentHeaderBytes,
+				"the log starts with entry %d, but should start with %d", seg.first, r.log.trunc.index+1)
 		}
 		break
 	}
@@ -328,17 +380,22 @@ func (r *recovery) checkPayloads() error {
 	if r.tail < 0 || len(r.log.segs[r.tail].locs) == 0 {
 		return nil
 	}
+
 	seg := r.log.segs[r.tail]
 	var unproven bulks
-	for _, b := range r.log.bulks[r.log.bulks.search(seg.first):] {
-		off := int64(seg.locs[b.index-seg.first].off)
+	firstInTail := r.log.bulks.search(seg.first)
+	for _, payload := range r.log.bulks[firstInTail:] {
+		off := int64(seg.locs[payload.index-seg.first].off)
 		if off < r.last.synced {
 			continue
 		}
-		_, err := r.log.Entries(b.index, b.index+1, 0)
+
+		_, err := r.log.Entries(payload.index, payload.index+1, 0 /* maxBytes */)
 		if bad, ok := errors.AsType[*PayloadError](err); ok && !bad.Unreadable {
+			// The entry belongs to the last frame that starts before its data.
 			next, _ := slices.BinarySearch(r.packed, off)
-			if _, err := seg.file.WriteVSync([][]byte{zeros[:frameHeaderBytes]}, r.packed[next-1]); err != nil {
+			frameStart := r.packed[next-1]
+			if _, err := seg.file.WriteVSync([][]byte{zeros[:frameHeaderBytes]}, frameStart); err != nil {
 				return fmt.Errorf("wal: erase a torn frame of %s: %w", seg.name, err)
 			}
 			return errCut
@@ -346,49 +403,48 @@ func (r *recovery) checkPayloads() error {
 		if err != nil {
 			return err
 		}
-		unproven = append(unproven, b)
+		unproven = append(unproven, payload)
 	}
-	for i, b := range unproven {
-		if err := r.rewritePayload(b, i+1 == len(unproven) || unproven[i+1].pack != b.pack); err != nil {
-			return fmt.Errorf("wal: rewrite the end of %s: %w", r.log.PackPath(b.pack), err)
+
+	for i, payload := range unproven {
+		lastInPack := i+1 == len(unproven) || unproven[i+1].pack != payload.pack
+		if err := r.rewritePayload(payload, lastInPack); err != nil {
+			return fmt.Errorf("wal: rewrite the end of %s: %w", r.log.PackPath(payload.pack), err)
 		}
 	}
 	return nil
 }
 
 // rewritePayload rewrites a payload for the same reason as rewrite, and syncs its pack on request.
-func (r *recovery) rewritePayload(b bulk, sync bool) error {
-	f, err := r.log.fs.Open(r.log.PackPath(b.pack))
+func (r *recovery) rewritePayload(place bulk, sync bool) error {
+	file, err := r.log.fs.Open(r.log.PackPath(place.pack))
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	payload := make([]byte, int(b.pages)*pageBytes)
-	if n, err := f.ReadAt(payload, int64(b.off)); n < len(payload) {
+	defer file.Close()
+
+	payload := make([]byte, int(place.pages)*pageBytes)
+	if n, err := file.ReadAt(payload, int64(place.off)); n < len(payload) {
 		return err
 	}
-	if _, err := f.WriteAt(payload, int64(b.off)); err != nil || !sync {
+	if _, err := file.WriteAt(payload, int64(place.off)); err != nil {
 		return err
 	}
-	return f.Sync()
+
+	if !sync {
+		return nil
+	}
+	return file.Sync()
 }
 
 // startWriting makes the recovered data durable and activates the last non-empty segment. Any later
 // segments become spares, because the remains of a torn write in them must never follow a new
 // frame.
 func (r *recovery) startWriting() error {
-	r.log.dirMu.Lock()
-	unused := slices.Clone(r.log.segs[r.tail+1:])
-	slices.Reverse(unused) // retire the newest first, so that a crash leaves no gap in the numbering
-	r.log.segs = r.log.segs[:r.tail+1]
-	if r.tail >= 0 {
-		r.log.grown.Store(min(r.log.segs[r.tail].size, r.log.opts.SegmentBytes))
-	}
-	err := r.log.retire(unused)
-	r.log.dirMu.Unlock()
-	if err != nil {
+	if err := r.retireUnused(); err != nil {
 		return fmt.Errorf("wal: release unused segments: %w", err)
 	}
+
 	if r.tail < 0 {
 		seg, err := r.log.prepare(1)
 		if err != nil {
@@ -400,10 +456,12 @@ func (r *recovery) startWriting() error {
 		r.log.synced = segmentHeaderBytes
 		return nil
 	}
+
 	r.log.active = r.log.segs[r.tail]
 	r.log.end = r.ends[r.tail]
 	r.log.prevEnd = r.last.prevEnd
 	r.log.closed = r.last.flags&flagClosed != 0
+
 	if err := r.rewrite(r.log.active, r.last.synced, r.log.end); err != nil {
 		return fmt.Errorf("wal: rewrite the end of %s: %w", r.log.active.name, err)
 	}
@@ -411,20 +469,37 @@ func (r *recovery) startWriting() error {
 	return nil
 }
 
-// rewrite rewrites [off, end) of s and syncs it. A failed fdatasync in the previous process leaves
-// pages that are readable and marked clean but are not on disk. Only a new write makes the next
-// fdatasync effective.
-func (r *recovery) rewrite(s *segment, off, end int64) error {
-	sc := r.log.scannerOf(s)
+// retireUnused retires the segments after the last non-empty one, whose size becomes that of new
+// segments.
+func (r *recovery) retireUnused() error {
+	r.log.dirMu.Lock()
+	defer r.log.dirMu.Unlock()
+
+	// The newest is retired first, so that a crash leaves no gap in the numbering.
+	unused := slices.Clone(r.log.segs[r.tail+1:])
+	slices.Reverse(unused)
+
+	r.log.segs = r.log.segs[:r.tail+1]
+	if r.tail >= 0 {
+		r.log.grown.Store(min(r.log.segs[r.tail].size, r.log.opts.SegmentBytes))
+	}
+	return r.log.retire(unused)
+}
+
+// rewrite rewrites [off, end) of seg and syncs it. A failed fdatasync in the previous process
+// leaves pages that are readable and marked clean but are not on disk. Only a new write makes the
+// next fdatasync effective.
+func (r *recovery) rewrite(seg *segment, off, end int64) error {
+	reader := r.log.scannerOf(seg)
 	for off < end {
-		b, err := sc.bytes(off, min(end-off, windowBytes))
+		window, err := reader.bytes(off, min(end-off, windowBytes))
 		if err != nil {
 			return err
 		}
-		if _, err := s.file.WriteAt(b, off); err != nil {
+		if _, err := seg.file.WriteAt(window, off); err != nil {
 			return err
 		}
-		off += int64(len(b))
+		off += int64(len(window))
 	}
-	return s.file.Sync()
+	return seg.file.Sync()
 }

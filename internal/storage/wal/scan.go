@@ -22,65 +22,74 @@ type scanner struct {
 	at   int64
 }
 
-// bytes returns n bytes of the file from off. They are valid until the next call.
-func (s *scanner) bytes(off, n int64) ([]byte, error) {
-	if off >= s.at && off+n <= s.at+int64(len(s.buf)) {
-		return s.buf[off-s.at:][:n], nil
+// bytes returns length bytes of the file from off. They are valid until the next call.
+func (s *scanner) bytes(off, length int64) ([]byte, error) {
+	buffered := off >= s.at && off+length <= s.at+int64(len(s.buf))
+	if buffered {
+		return s.buf[off-s.at:][:length], nil
 	}
-	if off+n > s.size {
+	if off+length > s.size {
 		return nil, io.ErrUnexpectedEOF
 	}
-	want := min(max(n, windowBytes), s.size-off)
+
+	want := max(length, windowBytes)
+	want = min(want, s.size-off)
 	if int64(cap(s.buf)) < want {
 		s.buf = make([]byte, want)
 	}
 	s.buf = s.buf[:want]
 	s.at = off
-	if k, err := s.file.ReadAt(s.buf, off); int64(k) < want {
+
+	if got, err := s.file.ReadAt(s.buf, off); int64(got) < want {
 		s.buf = s.buf[:0]
 		if err == io.EOF {
 			err = io.ErrUnexpectedEOF
 		}
 		return nil, fmt.Errorf("read %d bytes at %d: %w", want, off, err)
 	}
-	return s.buf[:n], nil
+	return s.buf[:length], nil
 }
 
 // frame returns the frame at off and reports whether it is intact. It returns an error only if a
 // read fails.
-func (s *scanner) frame(off int64) (h frameHeader, ds []descriptor, ok bool, err error) {
+func (s *scanner) frame(off int64) (header frameHeader, descriptors []descriptor, ok bool, err error) {
 	if off+frameHeaderBytes > s.size {
-		return h, nil, false, nil
+		return header, nil, false, nil
 	}
-	b, err := s.bytes(off, frameHeaderBytes)
+
+	buf, err := s.bytes(off, frameHeaderBytes)
 	if err != nil {
-		return h, nil, false, err
+		return header, nil, false, err
 	}
-	if h, ok = decodeFrameHeader(b, s.salt, off, s.size); !ok {
-		return h, nil, false, nil
+	header, ok = decodeFrameHeader(buf, s.salt, off, s.size)
+	if !ok {
+		return header, nil, false, nil
 	}
-	b, err = s.bytes(off+frameHeaderBytes, h.dataOffset()-frameHeaderBytes)
+
+	buf, err = s.bytes(off+frameHeaderBytes, header.dataOffset()-frameHeaderBytes)
 	if err != nil {
-		return h, nil, false, err
+		return header, nil, false, err
 	}
-	if ds, ok = h.decodeDescriptors(b); !ok {
-		return h, nil, false, nil
+	descriptors, ok = header.decodeDescriptors(buf)
+	if !ok {
+		return header, nil, false, nil
 	}
-	data := off + h.dataOffset()
-	for i, d := range ds {
-		sum, err := s.checksum(data, int64(d.length))
-		if err != nil || sum != d.checksum {
-			return h, nil, false, err
+
+	dataOff := off + header.dataOffset()
+	for i, desc := range descriptors {
+		sum, err := s.checksum(dataOff, int64(desc.length))
+		if err != nil || sum != desc.checksum {
+			return header, nil, false, err
 		}
-		if d.pages > 0 {
-			ds[i].ref, ok, err = s.reference(data, d.length)
+		if desc.pages > 0 {
+			descriptors[i].ref, ok, err = s.reference(dataOff, desc.length)
 			if !ok {
-				return h, nil, false, err
+				return header, nil, false, err
 			}
 		}
-		data += int64(d.length)
+		dataOff += int64(desc.length)
 	}
-	return h, ds, true, nil
+	return header, descriptors, true, nil
 }
 
 // reference returns the reference that starts the length bytes at off, and reports whether it is
@@ -89,23 +98,27 @@ func (s *scanner) reference(off int64, length uint32) (reference, bool, error) {
 	if length < referenceBytes {
 		return reference{}, false, nil
 	}
+
 	b, err := s.bytes(off, referenceBytes)
 	if err != nil {
 		return reference{}, false, err
 	}
+
 	ref := decodeReference(b)
 	return ref, ref.at <= length-referenceBytes, nil
 }
 
+// checksum returns the checksum of the n bytes at off.
 func (s *scanner) checksum(off, n int64) (uint32, error) {
 	var sum uint32
 	for n > 0 {
-		b, err := s.bytes(off, min(n, windowBytes))
+		window, err := s.bytes(off, min(n, windowBytes))
 		if err != nil {
 			return 0, err
 		}
-		sum = crc32.Update(sum, castagnoli, b)
-		off, n = off+int64(len(b)), n-int64(len(b))
+		sum = crc32.Update(sum, castagnoli, window)
+		off += int64(len(window))
+		n -= int64(len(window))
 	}
 	return sum, nil
 }
@@ -113,35 +126,49 @@ func (s *scanner) checksum(off, n int64) (uint32, error) {
 // find returns the first frame header at or after off, even if its frame is not intact, and reports
 // whether it found one.
 func (s *scanner) find(off int64) (frameHeader, bool, error) {
-	salt := binary.LittleEndian.AppendUint64(nil, s.salt)
 	off = roundUp(off, frameAlign)
 	for off+frameHeaderBytes <= s.size {
-		n := min(windowBytes, s.size-off)
-		b, err := s.bytes(off, n)
+		length := min(windowBytes, s.size-off)
+		window, err := s.bytes(off, length)
 		if err != nil {
 			return frameHeader{}, false, err
 		}
-		for i := 0; i+frameHeaderBytes <= len(b); i += frameAlign {
-			k := bytes.Index(b[i:], salt)
-			if k < 0 {
-				break
-			}
-			i += k
-			if i%frameAlign != 0 {
-				i -= i % frameAlign
-				continue
-			}
-			if i+frameHeaderBytes > len(b) {
-				break
-			}
-			if h, ok := decodeFrameHeader(b[i:i+frameHeaderBytes], s.salt, off+int64(i), s.size); ok {
-				return h, true, nil
-			}
+		if header, ok := s.findInWindow(window, off); ok {
+			return header, true, nil
 		}
-		if off+n == s.size {
+
+		if off+length == s.size {
 			break
 		}
-		off += n - roundUp(frameHeaderBytes, frameAlign) // a header may straddle the end of the window
+		// The windows overlap, because a header may straddle the end of one.
+		off += length - roundUp(frameHeaderBytes, frameAlign)
 	}
 	return frameHeader{}, false, nil
+}
+
+// findInWindow returns the first frame header that lies entirely in window, which was read at the
+// aligned offset off. It searches for the salt, with which every header starts.
+func (s *scanner) findInWindow(window []byte, off int64) (frameHeader, bool) {
+	salt := binary.LittleEndian.AppendUint64(nil, s.salt)
+	for pos := 0; pos+frameHeaderBytes <= len(window); pos += frameAlign {
+		distance := bytes.Index(window[pos:], salt)
+		if distance < 0 {
+			break
+		}
+		pos += distance
+
+		// No frame starts at an unaligned match. The search resumes at the next aligned position.
+		if pos%frameAlign != 0 {
+			pos -= pos % frameAlign
+			continue
+		}
+
+		if pos+frameHeaderBytes > len(window) {
+			break
+		}
+		if header, ok := decodeFrameHeader(window[pos:pos+frameHeaderBytes], s.salt, off+int64(pos), s.size); ok {
+			return header, true
+		}
+	}
+	return frameHeader{}, false
 }

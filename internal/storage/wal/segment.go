@@ -75,7 +75,7 @@ func (l *Log) prepareLoop() {
 	defer close(l.done)
 	for seq := range l.requests {
 		seg, err := l.prepare(seq)
-		l.prepared <- prepareResult{seg, err}
+		l.prepared <- prepareResult{seg: seg, err: err}
 	}
 }
 
@@ -93,18 +93,21 @@ func (l *Log) takePrepared() (*segment, error) {
 	if l.requests == nil {
 		return l.prepare(l.active.seq + 1)
 	}
-	ahead := l.requested
+
+	requestedEarlier := l.requested
 	l.requestNext()
 	l.appendWaiting.Store(true)
 	defer l.appendWaiting.Store(false)
+
 	for {
-		p := <-l.prepared
+		result := <-l.prepared
 		l.requested = false
-		if p.err == nil || !ahead || l.Err() != nil {
-			return p.seg, p.err
+		if result.err == nil || !requestedEarlier || l.Err() != nil {
+			return result.seg, result.err
 		}
+
 		// The failure may be old, and space may have become available since.
-		ahead = false
+		requestedEarlier = false
 		l.requestNext()
 	}
 }
@@ -116,22 +119,27 @@ func (l *Log) nextSegment() error {
 	if err := l.erasePartialFrame(); err != nil {
 		return err
 	}
+
 	seg, err := l.takePrepared()
 	if err != nil {
 		return fmt.Errorf("wal: prepare segment: %w", err)
 	}
+
 	// A frame in the new segment implies that the old segment is fully durable.
 	if err := l.sync(); err != nil {
 		return errors.Join(err, seg.file.Close())
 	}
+
 	l.prevEnd = l.end
 	l.active = seg
 	l.end = segmentHeaderBytes
 	l.synced = segmentHeaderBytes
 	l.rotate = false
+
 	l.mu.Lock()
 	l.segs = append(l.segs, seg)
 	l.mu.Unlock()
+
 	l.grow()
 	l.requestNext()
 	return nil
@@ -143,7 +151,9 @@ func (l *Log) erasePartialFrame() error {
 	if !l.partialFrame || l.end == l.active.size {
 		return nil
 	}
-	_, err := l.active.file.WriteVSync([][]byte{zeros[:min(frameHeaderBytes, l.active.size-l.end)]}, l.end)
+
+	length := min(frameHeaderBytes, l.active.size-l.end)
+	_, err := l.active.file.WriteVSync([][]byte{zeros[:length]}, l.end)
 	if err != nil {
 		err = fmt.Errorf("wal: rewrite the end of %s: %w", l.active.name, err)
 		if isFull(err) {
@@ -151,6 +161,7 @@ func (l *Log) erasePartialFrame() error {
 		}
 		return l.fail(err)
 	}
+
 	l.partialFrame = false
 	return nil
 }
@@ -160,23 +171,28 @@ func (l *Log) erasePartialFrame() error {
 func (l *Log) prepare(seq uint64) (*segment, error) {
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
+
 	from, err := l.takeSpare()
 	if err != nil {
 		return nil, err
 	}
-	h := segmentHeader{seq: seq, salt: l.newSalt(), size: from.size}
-	seg := &segment{file: from.file, name: l.segmentName(seq), seq: seq, salt: h.salt, size: h.size}
-	if _, err := seg.file.WriteAt(h.encode(), 0); err != nil {
+
+	header := segmentHeader{seq: seq, salt: l.newSalt(), size: from.size}
+	seg := &segment{file: from.file, name: l.segmentName(seq), seq: seq, salt: header.salt, size: header.size}
+	if _, err := seg.file.WriteAt(header.encode(), 0); err != nil {
 		return nil, errors.Join(err, l.returnSpare(from))
 	}
 	if err := seg.file.Sync(); err != nil {
-		return nil, errors.Join(l.fail(fmt.Errorf("sync %s: %w", from.name, err)), seg.file.Close())
+		err = l.fail(fmt.Errorf("sync %s: %w", from.name, err))
+		return nil, errors.Join(err, seg.file.Close())
 	}
+
 	if err := l.fs.Rename(from.name, seg.name); err != nil {
 		return nil, errors.Join(err, l.returnSpare(from))
 	}
 	if err := l.fs.SyncDir(l.dir); err != nil {
-		return nil, errors.Join(l.fail(fmt.Errorf("sync %s: %w", l.dir, err)), seg.file.Close())
+		err = l.fail(fmt.Errorf("sync %s: %w", l.dir, err))
+		return nil, errors.Join(err, seg.file.Close())
 	}
 	return seg, nil
 }
@@ -188,7 +204,16 @@ func (l *Log) returnSpare(s spare) error {
 		l.spareCount.Add(1)
 		return nil
 	}
-	return errors.Join(s.file.Close(), l.fs.Remove(s.name))
+
+	// The file is new, and the next attempt needs its temporary name.
+	return l.discardSpare(s)
+}
+
+// discardSpare closes and removes a file that is not among l.spares.
+func (l *Log) discardSpare(s spare) error {
+	closeErr := s.file.Close()
+	removeErr := l.fs.Remove(s.name)
+	return errors.Join(closeErr, removeErr)
 }
 
 // newSalt returns a random salt. It is never zero, because unused parts of a file read as zeros.
@@ -221,15 +246,22 @@ func (l *Log) grow() {
 	if size == l.opts.SegmentBytes {
 		return
 	}
+
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
+
 	limit := l.limit.Load()
 	size = min(2*size, l.opts.SegmentBytes)
-	if l.reservedSpares > 0 || (limit > 0 && limit < MinSegments*size) {
+	exceedsLimit := limit > 0 && limit < MinSegments*size
+	if l.reservedSpares > 0 || exceedsLimit {
 		return
 	}
-	if slices.ContainsFunc(l.spares, func(s spare) bool { return s.size < size }) && l.dropSpares(0) != nil {
-		return // a spare that remains is removed by the next Open
+
+	// Frames are split to fit new segments, so no smaller spare may become a segment.
+	if slices.ContainsFunc(l.spares, func(s spare) bool { return s.size < size }) {
+		if err := l.dropSpares(0 /* keep */); err != nil {
+			return // A spare that remains is removed by the next Open.
+		}
 	}
 	l.grown.Store(size)
 }
@@ -248,19 +280,21 @@ func (l *Log) takeSpare() (spare, error) {
 // newSpare creates a file for a new segment. dirMu must be held.
 func (l *Log) newSpare() (spare, error) {
 	size := l.newSegmentBytes()
-	s := spare{name: path.Join(l.dir, prepareName), size: size}
-	var err error
-	if s.file, err = l.fs.Create(s.name); err != nil {
+	name := path.Join(l.dir, prepareName)
+	file, err := l.fs.Create(name)
+	if err != nil {
 		return spare{}, err
 	}
-	if err := s.file.Preallocate(0, size); err != nil {
+
+	created := spare{file: file, name: name, size: size}
+	if err := file.Preallocate(0, size); err != nil {
 		// On a full disk, freeing the space matters more than keeping it for the next attempt.
-		return spare{}, errors.Join(err, s.file.Close(), l.fs.Remove(s.name))
+		return spare{}, errors.Join(err, l.discardSpare(created))
 	}
-	if err := l.fill(s.file, size); err != nil {
-		return spare{}, errors.Join(err, s.file.Close(), l.fs.Remove(s.name))
+	if err := l.fill(file, size); err != nil {
+		return spare{}, errors.Join(err, l.discardSpare(created))
 	}
-	return s, nil
+	return created, nil
 }
 
 // These are the write size and the sync interval for filling a new file. They are small enough not
@@ -274,25 +308,28 @@ const (
 // fill writes zeros to every block of a new file to speed up later syncs. The first write to
 // preallocated space changes file system metadata, which makes fdatasync take nearly twice as long
 // (on ext4, with or without a journal). fill stops early if an append is waiting for the file.
-func (l *Log) fill(f vfs.File, size int64) error {
+func (l *Log) fill(file vfs.File, size int64) error {
 	if l.opts.SyncPrepare {
 		return nil // a simulated disk has no such metadata
 	}
-	direct := vfs.OpenDirect(f)
+
+	direct := vfs.OpenDirect(file)
 	defer direct.Close()
+
 	for off := int64(0); off < size && !l.appendWaiting.Load(); off += fillBytes {
 		n := min(fillBytes, size-off)
 		err := direct.WriteZeros(off, n)
 		if errors.Is(err, vfs.ErrNotDirect) {
-			_, err = f.WriteAt(zeros[:n], off)
+			_, err = file.WriteAt(zeros[:n], off)
 		}
 		if err != nil {
 			return fmt.Errorf("fill a new segment: %w", err)
 		}
+
 		if (off+n)%fillSyncBytes != 0 {
 			continue
 		}
-		if err := f.Sync(); err != nil {
+		if err := file.Sync(); err != nil {
 			return l.fail(fmt.Errorf("sync a new segment: %w", err))
 		}
 	}
@@ -303,34 +340,52 @@ func (l *Log) fill(f vfs.File, size int64) error {
 // must order segs so that a crash leaves no gap in the numbering, normally oldest first. dirMu must
 // be held.
 func (l *Log) retire(segs []*segment) error {
-	most := l.maxSpares()
-	for _, s := range segs {
-		if len(l.spares) >= most || s.size < l.newSegmentBytes() {
-			if err := errors.Join(l.fs.Remove(s.name), s.file.Close()); err != nil {
+	maxSpares := l.maxSpares()
+	for _, seg := range segs {
+		if len(l.spares) >= maxSpares || seg.size < l.newSegmentBytes() {
+			removeErr := l.fs.Remove(seg.name)
+			closeErr := seg.file.Close()
+			if err := errors.Join(removeErr, closeErr); err != nil {
 				return err
 			}
 			continue
 		}
-		err := l.keepSpare(spare{s.file, s.name, s.size})
-		if isFull(err) { // even a rename may need space
-			err = l.fs.Remove(s.name)
+
+		err := l.keepSpare(spare{file: seg.file, name: seg.name, size: seg.size})
+		if isFull(err) {
+			// Even a rename may need space.
+			err = l.fs.Remove(seg.name)
 		}
 		if err != nil {
 			return err
 		}
 	}
+
 	// A spare may get a new size or header only after its rename is durable.
 	if err := l.fs.SyncDir(l.dir); err != nil {
 		return err
 	}
+	return l.trimSpares()
+}
+
+// trimSpares cuts larger spares down to the size of new segments. A spare keeps its size if the
+// disk is too full for that. dirMu must be held.
+func (l *Log) trimSpares() error {
 	for i := range l.spares {
-		if s, size := &l.spares[i], l.newSegmentBytes(); s.size > size {
-			if err := s.file.Truncate(size); err == nil {
-				s.size = size
-			} else if !isFull(err) {
-				return err
-			}
+		kept := &l.spares[i]
+		size := l.newSegmentBytes()
+		if kept.size <= size {
+			continue
 		}
+
+		err := kept.file.Truncate(size)
+		if isFull(err) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		kept.size = size
 	}
 	return nil
 }

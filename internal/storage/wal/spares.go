@@ -16,8 +16,10 @@ import (
 // Segments that hold entries are released only by TruncatePrefix.
 func (l *Log) LimitBytes(bytes int64) error {
 	l.limit.Store(bytes)
+
 	size := l.newSegmentBytes()
-	// grow asks for one segment more, so that a limit that wavers changes nothing.
+	// Segments shrink only once the limit is a whole segment below what grow requires, so that a
+	// limit that wavers changes nothing.
 	for bytes > 0 && size > l.opts.FirstBytes && bytes < (MinSegments-1)*size {
 		size = max(roundUp(size/2, pageBytes), l.opts.FirstBytes)
 	}
@@ -26,6 +28,7 @@ func (l *Log) LimitBytes(bytes int64) error {
 			return err
 		}
 	}
+
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
 	if err := l.Err(); err != nil {
@@ -39,15 +42,20 @@ func (l *Log) LimitBytes(bytes int64) error {
 func (l *Log) shrink(size int64) error {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
-	if err := l.Err(); err != nil || size >= l.newSegmentBytes() {
+	if err := l.Err(); err != nil {
 		return err
 	}
+	if size >= l.newSegmentBytes() {
+		return nil
+	}
+
 	var unused []*segment
 	if l.requested {
 		if seg, err := l.takePrepared(); err == nil {
 			unused = append(unused, seg)
 		}
 	}
+
 	l.dirMu.Lock()
 	l.grown.Store(size)
 	err := l.retire(unused)
@@ -56,16 +64,19 @@ func (l *Log) shrink(size int64) error {
 		return l.fail(fmt.Errorf("shrink segments: %w", err))
 	}
 	l.requestNext()
+
 	if l.active.size <= size || l.end == segmentHeaderBytes {
 		return nil
 	}
 	if err := l.nextSegment(); err != nil {
 		return err
 	}
+
+	// Recovery allows no empty segment before another, so the new one gets a frame at once.
 	l.mu.RLock()
-	f := frame{hard: l.hard, trunc: l.trunc}
+	marker := frame{hard: l.hard, trunc: l.trunc}
 	l.mu.RUnlock()
-	_, err = l.write(f, true) // recovery allows no empty segment before another
+	_, err = l.write(marker, true /* durable */)
 	return err
 }
 
@@ -76,29 +87,38 @@ func (l *Log) keepSpare(s spare) error {
 	if err := l.fs.Rename(s.name, to); err != nil {
 		return errors.Join(err, s.file.Close())
 	}
-	l.spares = append(l.spares, spare{s.file, to, s.size})
+
+	l.spares = append(l.spares, spare{file: s.file, name: to, size: s.size})
 	l.spareCount.Add(1)
 	return nil
 }
 
-// reserveSpares ensures that n spares exist until release is called, so that an append spanning
+// addSpare creates one more spare. dirMu must be held.
+func (l *Log) addSpare() error {
+	created, err := l.newSpare()
+	if err != nil {
+		return err
+	}
+	return l.keepSpare(created)
+}
+
+// reserveSpares ensures that count spares exist until release is called, so that an append spanning
 // several segments cannot run out of space partway. writeMu must be held.
-func (l *Log) reserveSpares(n int) (release func(), err error) {
+func (l *Log) reserveSpares(count int) (release func(), err error) {
 	l.appendWaiting.Store(true)
 	defer l.appendWaiting.Store(false)
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
+
 	had := len(l.spares)
-	for len(l.spares) < n {
-		s, err := l.newSpare()
-		if err == nil {
-			err = l.keepSpare(s)
-		}
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("wal: reserve segments: %w", err), l.dropSpares(had))
+	for len(l.spares) < count {
+		if err := l.addSpare(); err != nil {
+			dropErr := l.dropSpares(had)
+			return nil, errors.Join(fmt.Errorf("wal: reserve segments: %w", err), dropErr)
 		}
 	}
-	l.reservedSpares = n
+
+	l.reservedSpares = count
 	return func() {
 		l.dirMu.Lock()
 		defer l.dirMu.Unlock()
@@ -111,27 +131,36 @@ func (l *Log) dropSpares(keep int) error {
 	if len(l.spares) <= keep {
 		return nil
 	}
+
 	var errs []error
 	for _, s := range l.spares[keep:] {
-		errs = append(errs, l.fs.Remove(s.name), s.file.Close())
+		removeErr := l.fs.Remove(s.name)
+		closeErr := s.file.Close()
+		errs = append(errs, removeErr, closeErr)
 	}
 	l.spares = l.spares[:keep]
 	l.spareCount.Store(int32(keep))
-	return errors.Join(append(errs, l.fs.SyncDir(l.dir))...)
+
+	errs = append(errs, l.fs.SyncDir(l.dir))
+	return errors.Join(errs...)
 }
 
 // maxSpares returns the number of former segments to keep. dirMu must be held.
 func (l *Log) maxSpares() int { return max(l.normalSpares(), l.reservedSpares) }
 
+// normalSpares returns the number of spares that Options.Spares and the limit allow. The limit
+// always allows one; see LimitBytes.
 func (l *Log) normalSpares() int {
 	limit := l.limit.Load()
 	if limit == 0 || l.opts.Spares <= 1 {
 		return max(l.opts.Spares, 0)
 	}
+
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	left := (limit-l.packBytesLocked())/l.newSegmentBytes() - int64(len(l.segs))
-	return int(min(max(left, 1), int64(l.opts.Spares)))
+	segmentsAllowed := (limit - l.packBytesLocked()) / l.newSegmentBytes()
+	sparesAllowed := max(segmentsAllowed-int64(len(l.segs)), 1)
+	return int(min(sparesAllowed, int64(l.opts.Spares)))
 }
 
 // SegmentEnd holds the last index and the size of a segment or pack.
@@ -145,17 +174,20 @@ type SegmentEnd struct {
 func (l *Log) SegmentEnds() []SegmentEnd {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
+
 	var all []SegmentEnd
 	for _, p := range l.packs {
 		if p.last > l.trunc.index {
-			all = append(all, SegmentEnd{p.last, p.size})
+			all = append(all, SegmentEnd{Last: p.last, Bytes: p.size})
 		}
 	}
 	for _, s := range l.segs {
 		if len(s.locs) > 0 {
-			all = append(all, SegmentEnd{s.lastLocked(), s.size})
+			all = append(all, SegmentEnd{Last: s.lastLocked(), Bytes: s.size})
 		}
 	}
+
+	// The stable sort keeps a segment after a pack that ends with the same entry.
 	slices.SortStableFunc(all, func(a, b SegmentEnd) int { return cmp.Compare(a.Last, b.Last) })
 	return all
 }
@@ -166,6 +198,7 @@ func RemoveSpares(fsys vfs.FS, dir string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	for _, name := range names {
 		if path.Ext(name) == spareSuffix {
 			err = errors.Join(err, fsys.Remove(path.Join(dir, name)))

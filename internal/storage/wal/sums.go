@@ -11,12 +11,13 @@ type Sum struct {
 type Sums []Sum
 
 // Compute adds the checksum of data.
-func (s *Sums) Compute(data []byte) { *s = append(*s, Sum{data, checksum(data)}) }
+func (s *Sums) Compute(data []byte) { *s = append(*s, Sum{Data: data, CRC: checksum(data)}) }
 
 // Of returns the checksum of data, if known.
 func (s Sums) Of(data []byte) (crc uint32, ok bool) {
 	for _, sum := range s {
-		if len(sum.Data) == len(data) && len(data) > 0 && &sum.Data[0] == &data[0] {
+		sameSlice := len(sum.Data) == len(data) && len(data) > 0 && &sum.Data[0] == &data[0]
+		if sameSlice {
 			return sum.CRC, true
 		}
 	}

@@ -1,7 +1,6 @@
 package wal
 
 import (
-	"cmp"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -31,14 +30,17 @@ func (b *backlog) add(n int64, now time.Time) {
 	b.written.Add(n)
 }
 
+// full reports whether the backlog has reached one of its limits.
 func (b *backlog) full(now time.Time) bool {
-	n := b.bytes()
-	return n >= MaxBacklogBytes || (n > 0 && now.Sub(b.since) >= MaxBacklogAge)
+	bytes := b.bytes()
+	tooOld := bytes > 0 && now.Sub(b.since) >= MaxBacklogAge
+	return bytes >= MaxBacklogBytes || tooOld
 }
 
 // Backlog returns two positions that never decrease. Everything appended before the call is durable
 // once synced has reached the value that written has now. Backlog does not wait for the disk.
 func (l *Log) Backlog() (written, synced int64) {
+	// synced is read first, so that it cannot exceed written.
 	synced = l.backlog.synced.Load()
 	return l.backlog.written.Load(), synced
 }
@@ -51,6 +53,7 @@ func (l *Log) Sync() error {
 	if done() {
 		return nil
 	}
+
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	l.writeMu.Lock()
@@ -58,16 +61,22 @@ func (l *Log) Sync() error {
 	if done() {
 		return nil
 	}
-	u, start := l.unsynced(), l.opts.Now()
+
+	scope := l.unsynced()
+	start := l.opts.Now()
+
+	// writeMu is released while the disk works, so that buffered appends can continue.
 	l.syncMu.Lock()
 	l.writeMu.Unlock()
-	err := l.syncFiles(u)
+	err := l.syncFiles(scope)
 	l.syncMu.Unlock()
 	l.writeMu.Lock()
-	if err == nil {
-		l.recordSync(u, start)
+	if err != nil {
+		return err
 	}
-	return err
+
+	l.recordSync(scope, start)
+	return nil
 }
 
 // unsynced describes what a sync covers.
@@ -81,42 +90,50 @@ type unsynced struct {
 
 // unsynced returns what a sync that begins now covers. writeMu must be held.
 func (l *Log) unsynced() unsynced {
-	u := unsynced{seg: l.active, end: l.end, written: l.backlog.written.Load()}
+	scope := unsynced{seg: l.active, end: l.end, written: l.backlog.written.Load()}
 	if p := l.packer; p != nil && p.synced < p.written {
-		u.pack = p
-		u.packEnd = p.written
+		scope.pack = p
+		scope.packEnd = p.written
 	}
-	return u
+	return scope
 }
 
 // sync makes the active segment and pack durable. writeMu is held.
 func (l *Log) sync() error {
-	u := l.unsynced()
-	if l.synced == l.end && u.pack == nil {
+	scope := l.unsynced()
+	if l.synced == l.end && scope.pack == nil {
 		return nil
 	}
+
 	start := l.opts.Now()
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
-	if err := l.syncFiles(u); err != nil {
+	if err := l.syncFiles(scope); err != nil {
 		return err
 	}
-	l.recordSync(u, start)
+	l.recordSync(scope, start)
 	return nil
 }
 
-// syncFiles syncs the files of u. syncMu must be held, because the kernel reports a failed write to
-// only one of two concurrent syncs.
-func (l *Log) syncFiles(u unsynced) error {
+// syncFiles syncs the files of scope. syncMu must be held, because the kernel reports a failed
+// write to only one of two concurrent syncs.
+func (l *Log) syncFiles(scope unsynced) error {
 	if err := l.Err(); err != nil {
 		return err
 	}
-	packErr := func() error { return nil }
-	if u.pack != nil {
-		packErr = l.alongside(u.pack.file.Sync)
+
+	awaitPack := func() error { return nil }
+	if scope.pack != nil {
+		awaitPack = l.alongside(scope.pack.file.Sync)
 	}
-	if err := cmp.Or(u.seg.file.Sync(), packErr()); err != nil {
-		return l.fail(fmt.Errorf("sync %s or its pack: %w", u.seg.name, err))
+	err := scope.seg.file.Sync()
+	packErr := awaitPack()
+
+	if err == nil {
+		err = packErr
+	}
+	if err != nil {
+		return l.fail(fmt.Errorf("sync %s or its pack: %w", scope.seg.name, err))
 	}
 	return nil
 }
@@ -132,20 +149,21 @@ func (l *Log) alongside(f func() error) (wait func() error) {
 	return func() error { return <-result }
 }
 
-// recordSync records that u is durable after a sync that began at the given time. writeMu must be
-// held.
-func (l *Log) recordSync(u unsynced, start time.Time) {
+// recordSync records that scope is durable after a sync that began at the given time. writeMu must
+// be held.
+func (l *Log) recordSync(scope unsynced, start time.Time) {
 	took := l.opts.Now().Sub(start)
-	if u.seg == l.active {
-		l.synced = max(l.synced, u.end)
+	if scope.seg == l.active {
+		l.synced = max(l.synced, scope.end)
 	}
-	if u.pack != nil {
-		u.pack.synced = max(u.pack.synced, u.packEnd)
+	if scope.pack != nil {
+		scope.pack.synced = max(scope.pack.synced, scope.packEnd)
 	}
-	if u.written > l.backlog.synced.Load() {
-		l.backlog.synced.Store(u.written)
+	if scope.written > l.backlog.synced.Load() {
+		l.backlog.synced.Store(scope.written)
 		l.backlog.since = start
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.stats.Syncs++

@@ -27,6 +27,7 @@ func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 	if err := l.Err(); err != nil {
 		return nil, err
 	}
+
 	l.mu.Lock()
 	if index <= l.trunc.index {
 		l.mu.Unlock()
@@ -36,9 +37,10 @@ func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 		defer l.mu.Unlock()
 		return nil, fmt.Errorf("wal: truncate at %d: the last entry is %d: %w", index, l.last, ErrUnavailable)
 	}
-	to := point{index, l.terms.at(index)}
-	f := frame{hard: l.hard, trunc: to, freesSpace: l.removableLocked(index) > 0}
-	if !f.freesSpace && len(l.unusedPacksLocked(index)) == 0 {
+
+	to := point{index: index, term: l.terms.at(index)}
+	marker := frame{hard: l.hard, trunc: to, freesSpace: l.removableLocked(index) > 0}
+	if !marker.freesSpace && len(l.unusedPacksLocked(index)) == 0 {
 		// Nothing is released, so the truncation need not be durable yet. The next frame records
 		// it.
 		l.beginAfterLocked(to)
@@ -46,15 +48,17 @@ func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 		return nil, nil
 	}
 	l.mu.Unlock()
-	_, err = l.write(f, true)
-	if isFull(err) && !f.freesSpace && l.Err() == nil {
+
+	_, err = l.write(marker, true /* durable */)
+	if isFull(err) && !marker.freesSpace && l.Err() == nil {
 		// A pack does not become a spare, so it is worth the reserve only as a last resort.
-		f.freesSpace = true
-		_, err = l.write(f, true)
+		marker.freesSpace = true
+		_, err = l.write(marker, true /* durable */)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	l.mu.Lock()
 	l.beginAfterLocked(to)
 	l.mu.Unlock()
@@ -83,20 +87,23 @@ func (l *Log) removableLocked(index uint64) int {
 func (l *Log) recycle() error {
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
+
 	l.mu.Lock()
 	if l.err != nil {
 		defer l.mu.Unlock()
 		return l.err
 	}
-	n := l.removableLocked(l.trunc.index)
-	gone := l.segs[:n:n]
-	l.segs = append([]*segment(nil), l.segs[n:]...)
-	for _, s := range gone {
-		s.detached = true
-		s.locs = nil
+
+	count := l.removableLocked(l.trunc.index)
+	gone := l.segs[:count:count]
+	l.segs = append([]*segment(nil), l.segs[count:]...)
+	for _, seg := range gone {
+		seg.detached = true
+		seg.locs = nil
 	}
 	l.mu.Unlock()
-	if n == 0 {
+
+	if count == 0 {
 		return nil
 	}
 	if err := l.retire(gone); err != nil {
@@ -109,7 +116,7 @@ func (l *Log) recycle() error {
 // a snapshot covers. It also raises Commit to index. If Term is lower than term, Reset raises it
 // and clears the vote.
 func (l *Log) Reset(index, term uint64) error {
-	packs, err := l.resetTo(point{index, term})
+	packs, err := l.resetTo(point{index: index, term: term})
 	if err != nil {
 		return err
 	}
@@ -126,6 +133,7 @@ func (l *Log) resetTo(to point) (packs []uint64, err error) {
 	if err := l.Err(); err != nil {
 		return nil, err
 	}
+
 	hard := l.HardState()
 	if to.index < hard.Commit {
 		return nil, fmt.Errorf("wal: reset to %d: entries up to %d are committed", to.index, hard.Commit)
@@ -133,13 +141,16 @@ func (l *Log) resetTo(to point) (packs []uint64, err error) {
 	if first := l.FirstIndex(); to.index+1 < first {
 		return nil, fmt.Errorf("wal: reset to %d: the log starts at %d", to.index, first)
 	}
+
 	hard.Commit = to.index
 	if hard.Term < to.term {
 		hard = raftpb.HardState{Term: to.term, Commit: to.index}
 	}
-	if _, err := l.write(frame{hard: hard, trunc: to, flags: flagReset, freesSpace: true}, true); err != nil {
+	marker := frame{hard: hard, trunc: to, flags: flagReset, freesSpace: true}
+	if _, err := l.write(marker, true /* durable */); err != nil {
 		return nil, err
 	}
+
 	l.mu.Lock()
 	l.resetLocked(to)
 	l.hard = hard
@@ -149,8 +160,8 @@ func (l *Log) resetTo(to point) (packs []uint64, err error) {
 
 // resetLocked empties the index. l.mu is held.
 func (l *Log) resetLocked(to point) {
-	for _, s := range l.segs {
-		s.locs = nil
+	for _, seg := range l.segs {
+		seg.locs = nil
 	}
 	l.cutBulksLocked(0)
 	l.terms = nil
