@@ -22,8 +22,8 @@ type Progress struct {
 
 // Silence returns the time since anything arrived from the peer; see Progress.Silence.
 func (c *Conn) Silence() (time.Duration, bool) {
-	p, ok := c.Progress()
-	return p.Silence, ok
+	progress, ok := c.Progress()
+	return progress.Silence, ok
 }
 
 // While Probe is on, the kernel sends a keepalive probe every second on an idle connection
@@ -44,9 +44,15 @@ func (c *Conn) Probe(on bool) {
 		interval = quickProbeInterval
 		count = quickProbeCount
 	}
+
+	options := []struct{ name, value int }{
+		{name: unix.TCP_KEEPCNT, value: count},
+		{name: unix.TCP_KEEPINTVL, value: int(interval.Seconds())},
+		{name: tcpKeepIdle, value: int(idle.Seconds())},
+	}
 	c.control(func(fd int) error {
-		for _, o := range []struct{ name, value int }{{unix.TCP_KEEPCNT, count}, {unix.TCP_KEEPINTVL, int(interval.Seconds())}, {tcpKeepIdle, int(idle.Seconds())}} {
-			if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, o.name, o.value); err != nil {
+		for _, option := range options {
+			if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, option.name, option.value); err != nil {
 				return err
 			}
 		}
@@ -60,6 +66,8 @@ func (c *Conn) control(f func(fd int) error) bool {
 	if c.raw == nil {
 		return false
 	}
+
 	var err error
-	return c.raw.Control(func(fd uintptr) { err = f(int(fd)) }) == nil && err == nil
+	controlErr := c.raw.Control(func(fd uintptr) { err = f(int(fd)) })
+	return controlErr == nil && err == nil
 }

@@ -32,20 +32,26 @@ func (s *shared) allowPeerLog() bool {
 	if s == nil {
 		return true
 	}
-	b := &s.peerLogs
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if now := time.Now(); now.Sub(b.since) > warnInterval {
-		b.since = now
-		b.lines = 0
+
+	logs := &s.peerLogs
+	logs.mu.Lock()
+	defer logs.mu.Unlock()
+
+	if now := time.Now(); now.Sub(logs.since) > warnInterval {
+		logs.since = now
+		logs.lines = 0
 	}
-	b.lines++
-	return b.lines <= maxPeerLogs
+	logs.lines++
+	return logs.lines <= maxPeerLogs
 }
 
 // addOutput records n more bytes of queued output and reports whether the total exceeds the limit.
 func (s *shared) addOutput(n int) bool {
-	return s != nil && s.output.Add(int64(n)) > s.maxOutput
+	if s == nil {
+		return false
+	}
+	total := s.output.Add(int64(n))
+	return total > s.maxOutput
 }
 
 func (s *shared) subOutput(n int) {
@@ -57,7 +63,11 @@ func (s *shared) subOutput(n int) {
 // addOutput records n more bytes of unread output for the peer's address and reports whether the
 // address exceeds its share. If so, the peer is not reading, however many connections it uses.
 func (c *Conn) addOutput(n int) bool {
-	return c.host != nil && c.host.output.Add(int64(n)) > c.shared.maxOutput/hostShare
+	if c.host == nil {
+		return false
+	}
+	total := c.host.output.Add(int64(n))
+	return total > c.shared.maxOutput/hostShare
 }
 
 // subOutput subtracts n bytes that were read or dropped.
@@ -75,89 +85,96 @@ func (c *Conn) subOutput(n int) {
 // connections.
 type budget struct {
 	mu      sync.Mutex // guards the fields below, and host.bytes
-	left    int
-	half    int
-	share   int
+	left    int        // bytes that are not in use
+	half    int        // half of the pool's size
+	share   int        // the limit for one address
 	waiters []*budgetWaiter
 }
 
-func newBudget(bytes, least int) budget {
-	return budget{left: bytes, half: bytes / 2, share: max(bytes/hostShare, least)}
+func newBudget(bytes, minShare int) budget {
+	return budget{left: bytes, half: bytes / 2, share: max(bytes/hostShare, minShare)}
 }
 
 type budgetWaiter struct {
-	n     int
+	size  int
 	host  *host
 	ready chan struct{} // closed when the bytes are granted
 }
 
-// acquire takes n bytes for a connection from an address. It returns false, having taken nothing,
-// if done is closed first. n must not exceed a share.
-func (b *budget) acquire(h *host, n int, done <-chan struct{}) bool {
+// acquire takes size bytes for a connection from an address. It returns false, having taken
+// nothing, if done is closed first. size must not exceed a share.
+func (b *budget) acquire(peer *host, size int, done <-chan struct{}) bool {
 	b.mu.Lock()
-	if len(b.waiters) == 0 && b.left >= n && b.withinShareLocked(h, n) {
-		b.takeLocked(h, n)
+	if len(b.waiters) == 0 && b.left >= size && b.withinShareLocked(peer, size) {
+		b.takeLocked(peer, size)
 		b.mu.Unlock()
 		return true
 	}
-	w := &budgetWaiter{n: n, host: h, ready: make(chan struct{})}
-	b.waiters = append(b.waiters, w)
-	b.wakeLocked() // all earlier waiters may be blocked on their own address's share
+
+	waiter := &budgetWaiter{size: size, host: peer, ready: make(chan struct{})}
+	b.waiters = append(b.waiters, waiter)
+	// The new waiter may be served at once, because all earlier waiters may be blocked on their own
+	// address's share.
+	b.wakeLocked()
 	b.mu.Unlock()
+
 	select {
-	case <-w.ready:
+	case <-waiter.ready:
 		return true
 	case <-done:
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	select {
-	case <-w.ready:
-		b.takeLocked(h, -n)
+	case <-waiter.ready:
+		// The bytes were granted in the meantime, so they must be given back.
+		b.takeLocked(peer, -size)
 	default:
-		for i := range b.waiters {
-			if b.waiters[i] == w {
-				b.waiters = append(b.waiters[:i], b.waiters[i+1:]...)
-				break
-			}
+		if i := slices.Index(b.waiters, waiter); i >= 0 {
+			b.waiters = slices.Delete(b.waiters, i, i+1)
 		}
 	}
 	b.wakeLocked()
 	return false
 }
 
-func (b *budget) release(h *host, n int) {
+func (b *budget) release(peer *host, size int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.takeLocked(h, -n)
+	b.takeLocked(peer, -size)
 	b.wakeLocked()
 }
 
-// withinShareLocked reports whether the per-address limit allows h to take n more bytes. It does
-// not check that the bytes are available.
-func (b *budget) withinShareLocked(h *host, n int) bool {
-	return h.bytes+n <= b.share || b.left-n >= b.half
+// withinShareLocked reports whether the per-address limit allows peer to take size more bytes. It
+// does not check that the bytes are available.
+func (b *budget) withinShareLocked(peer *host, size int) bool {
+	return peer.bytes+size <= b.share || b.left-size >= b.half
 }
 
-func (b *budget) takeLocked(h *host, n int) {
-	b.left -= n
-	h.bytes += n
+func (b *budget) takeLocked(peer *host, size int) {
+	b.left -= size
+	peer.bytes += size
 }
 
+// wakeLocked grants bytes to the waiters in order, up to the first for which too few are left. It
+// skips waiters whose address has used up its share.
 func (b *budget) wakeLocked() {
 	if len(b.waiters) == 0 {
 		return
 	}
+
 	full := false
-	b.waiters = slices.DeleteFunc(b.waiters, func(w *budgetWaiter) bool {
-		if full || !b.withinShareLocked(w.host, w.n) {
+	b.waiters = slices.DeleteFunc(b.waiters, func(waiter *budgetWaiter) bool {
+		if full || !b.withinShareLocked(waiter.host, waiter.size) {
 			return false
 		}
-		if full = w.n > b.left; full {
+		if waiter.size > b.left {
+			full = true
 			return false
 		}
-		b.takeLocked(w.host, w.n)
-		close(w.ready)
+		b.takeLocked(waiter.host, waiter.size)
+		close(waiter.ready)
 		return true
 	})
 }

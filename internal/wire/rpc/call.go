@@ -42,6 +42,9 @@ const (
 // NoID is the UID and GID of a Kerberos principal that is not a user.
 const NoID = 1<<32 - 1
 
+// anonymousID is the UID and GID of a caller with the flavor AuthNone.
+const anonymousID = 65534
+
 // AcceptStat is the status of an accepted call (RFC 5531 section 9).
 type AcceptStat uint32
 
@@ -130,63 +133,73 @@ const (
 
 // FlavorOf returns the flavor of the credential of a call, or AuthNone if the record is too short.
 func FlavorOf(record []byte) uint32 {
-	const at = 6 * 4
-	if len(record) < at+4 {
+	const flavorOffset = 6 * 4 // after XID, message type, RPC version, program, version, procedure
+	if len(record) < flavorOffset+4 {
 		return AuthNone
 	}
-	return binary.BigEndian.Uint32(record[at:])
+	return binary.BigEndian.Uint32(record[flavorOffset:])
 }
 
-// ParseCall decodes the header of one record into c. It rejects flavors other than AUTH_NONE and
-// AUTH_SYS, after it has set the fields up to c.Auth.Flavor.
-func ParseCall(record []byte, c *Call) error {
+// ParseCall decodes the header of one record into call. It rejects flavors other than AUTH_NONE and
+// AUTH_SYS, after it has set the fields up to call.Auth.Flavor.
+func ParseCall(record []byte, call *Call) error {
 	d := xdr.NewDecoder(record)
-	c.XID = d.Uint32()
+	call.XID = d.Uint32()
 	if kind := d.Uint32(); d.Err() == nil && kind != msgCall {
 		return ErrNotCall
 	}
+
 	vers := d.Uint32()
-	c.Prog, c.Vers, c.Proc = d.Uint32(), d.Uint32(), d.Uint32()
+	call.Prog = d.Uint32()
+	call.Vers = d.Uint32()
+	call.Proc = d.Uint32()
 	if d.Err() != nil {
 		return fmt.Errorf("rpc: call header: %w", d.Err())
 	}
 	if vers != rpcVersion {
-		return &RejectError{XID: c.XID, Mismatch: true}
+		return &RejectError{XID: call.XID, Mismatch: true}
 	}
+
 	flavor := d.Uint32()
-	body := d.Opaque(maxAuthBytes)
-	d.Uint32() // verifier flavor
-	d.Opaque(maxAuthBytes)
+	credential := d.Opaque(maxAuthBytes)
+	d.Uint32()             // verifier flavor
+	d.Opaque(maxAuthBytes) // verifier
 	if d.Err() != nil {
 		return fmt.Errorf("rpc: call header: %w", d.Err())
 	}
-	c.Auth = Auth{Flavor: flavor}
+
+	call.Auth = Auth{Flavor: flavor}
 	switch flavor {
 	case AuthNone:
-		c.Auth.UID = 65534
-		c.Auth.GID = 65534
+		call.Auth.UID = anonymousID
+		call.Auth.GID = anonymousID
 	case AuthSys:
-		if err := parseSys(body, &c.Auth); err != nil {
-			return &RejectError{XID: c.XID, AuthStat: AuthBadCred}
+		if err := parseSys(credential, &call.Auth); err != nil {
+			return &RejectError{XID: call.XID, AuthStat: AuthBadCred}
 		}
-	case AuthTLS: // a Conn answers the only valid use itself (RFC 9289 section 4.1)
-		return &RejectError{XID: c.XID, AuthStat: AuthBadCred}
+	case AuthTLS:
+		// A Conn answers the only valid use itself (RFC 9289 section 4.1).
+		return &RejectError{XID: call.XID, AuthStat: AuthBadCred}
 	default:
-		return &RejectError{XID: c.XID, AuthStat: AuthRejected}
+		return &RejectError{XID: call.XID, AuthStat: AuthRejected}
 	}
-	c.Args = d.Rest()
+
+	call.Args = d.Rest()
 	return nil
 }
 
-func parseSys(body []byte, a *Auth) error {
+// parseSys decodes the body of an AUTH_SYS credential (RFC 5531 appendix A).
+func parseSys(body []byte, auth *Auth) error {
 	d := xdr.NewDecoder(body)
 	d.Uint32() // stamp
-	a.Machine = d.String(maxMachine)
-	a.UID, a.GID = d.Uint32(), d.Uint32()
+	auth.Machine = d.String(maxMachine)
+	auth.UID = d.Uint32()
+	auth.GID = d.Uint32()
+
 	if n := d.Count(MaxGroups, 4); n > 0 {
-		a.Groups = make([]uint32, n)
-		for i := range a.Groups {
-			a.Groups[i] = d.Uint32()
+		auth.Groups = make([]uint32, n)
+		for i := range auth.Groups {
+			auth.Groups[i] = d.Uint32()
 		}
 	}
 	return d.Err()
@@ -209,16 +222,18 @@ func AppendVerified(e *xdr.Encoder, xid, flavor uint32, verifier []byte, stat Ac
 }
 
 // AppendRejected appends the reply for a RejectError.
-func AppendRejected(e *xdr.Encoder, r *RejectError) {
-	e.Uint32(r.XID)
+func AppendRejected(e *xdr.Encoder, rejection *RejectError) {
+	e.Uint32(rejection.XID)
 	e.Uint32(msgReply)
 	e.Uint32(replyDenied)
-	if r.Mismatch {
+
+	if rejection.Mismatch {
 		e.Uint32(rpcMismatch)
-		e.Uint32(rpcVersion)
-		e.Uint32(rpcVersion)
+		e.Uint32(rpcVersion) // lowest supported version
+		e.Uint32(rpcVersion) // highest supported version
 		return
 	}
+
 	e.Uint32(authError)
-	e.Uint32(r.AuthStat)
+	e.Uint32(rejection.AuthStat)
 }

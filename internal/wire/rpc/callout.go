@@ -37,36 +37,38 @@ func (e *ReplyError) Error() string {
 
 // Is reports whether target is an equal ReplyError.
 func (e *ReplyError) Is(target error) bool {
-	t, ok := target.(*ReplyError)
-	return ok && *t == *e
+	other, ok := target.(*ReplyError)
+	return ok && *other == *e
 }
 
-// AppendCall appends the header of a call; the arguments follow. a.Machine and a.Groups are
+// AppendCall appends the header of a call; the arguments follow. auth.Machine and auth.Groups are
 // truncated to the limits of RFC 5531.
-func AppendCall(e *xdr.Encoder, xid, prog, vers, proc uint32, a *Auth) {
+func AppendCall(e *xdr.Encoder, xid, prog, vers, proc uint32, auth *Auth) {
 	e.Uint32(xid)
 	e.Uint32(msgCall)
 	e.Uint32(rpcVersion)
 	e.Uint32(prog)
 	e.Uint32(vers)
 	e.Uint32(proc)
-	e.Uint32(a.Flavor)
-	at := e.Len()
-	e.Uint32(0)
-	if a.Flavor == AuthSys {
+
+	e.Uint32(auth.Flavor)
+	lengthOffset := e.Len()
+	e.Uint32(0) // length of the credential, corrected below
+	if auth.Flavor == AuthSys {
 		e.Uint32(0) // stamp
-		e.String(a.Machine[:min(len(a.Machine), maxMachine)])
-		e.Uint32(a.UID)
-		e.Uint32(a.GID)
-		groups := a.Groups[:min(len(a.Groups), MaxGroups)]
+		e.String(auth.Machine[:min(len(auth.Machine), maxMachine)])
+		e.Uint32(auth.UID)
+		e.Uint32(auth.GID)
+		groups := auth.Groups[:min(len(auth.Groups), MaxGroups)]
 		e.Uint32(uint32(len(groups)))
-		for _, g := range groups {
-			e.Uint32(g)
+		for _, group := range groups {
+			e.Uint32(group)
 		}
-		e.PutUint32(at, uint32(e.Len()-at-4))
+		e.PutUint32(lengthOffset, uint32(e.Len()-lengthOffset-4))
 	}
-	e.Uint32(AuthNone)
-	e.Uint32(0)
+
+	e.Uint32(AuthNone) // verifier flavor
+	e.Uint32(0)        // verifier length
 }
 
 // ParseReply decodes the header of a reply record. The results alias the record. A *ReplyError is a
@@ -77,15 +79,19 @@ func ParseReply(record []byte) (xid uint32, results []byte, err error) {
 	if kind := d.Uint32(); d.Err() == nil && kind != msgReply {
 		return xid, nil, ErrNotReply
 	}
-	switch stat := d.Uint32(); {
+
+	replyStat := d.Uint32()
+	switch {
 	case d.Err() != nil:
-	case stat == replyDenied:
+		return xid, nil, fmt.Errorf("rpc: reply header: %w", d.Err())
+	case replyStat == replyDenied:
 		return xid, nil, parseDenied(d)
-	case stat != replyOK:
-		return xid, nil, fmt.Errorf("%w: reply_stat %d", ErrNotReply, stat)
+	case replyStat != replyOK:
+		return xid, nil, fmt.Errorf("%w: reply_stat %d", ErrNotReply, replyStat)
 	}
-	d.Uint32() // verifier flavor
-	d.Opaque(maxAuthBytes)
+
+	d.Uint32()             // verifier flavor
+	d.Opaque(maxAuthBytes) // verifier
 	stat := AcceptStat(d.Uint32())
 	if d.Err() != nil {
 		return xid, nil, fmt.Errorf("rpc: reply header: %w", d.Err())
@@ -93,25 +99,30 @@ func ParseReply(record []byte) (xid uint32, results []byte, err error) {
 	if stat == Success {
 		return xid, d.Rest(), nil
 	}
-	re := &ReplyError{Stat: stat}
+
+	replyErr := &ReplyError{Stat: stat}
 	if stat == ProgMismatch {
-		re.Low, re.High = d.Uint32(), d.Uint32()
+		replyErr.Low = d.Uint32()
+		replyErr.High = d.Uint32()
 	}
-	return xid, nil, re
+	return xid, nil, replyErr
 }
 
+// parseDenied decodes a rejected_reply. It returns a *ReplyError unless the reply is malformed.
 func parseDenied(d *xdr.Decoder) error {
-	re := &ReplyError{Denied: true}
-	switch why := d.Uint32(); why {
+	replyErr := &ReplyError{Denied: true}
+	switch reason := d.Uint32(); reason {
 	case rpcMismatch:
-		re.Low, re.High = d.Uint32(), d.Uint32()
+		replyErr.Low = d.Uint32()
+		replyErr.High = d.Uint32()
 	default:
-		re.AuthStat = d.Uint32()
+		replyErr.AuthStat = d.Uint32()
 	}
+
 	if d.Err() != nil {
 		return fmt.Errorf("rpc: reply header: %w", d.Err())
 	}
-	return re
+	return replyErr
 }
 
 // PendingCall is a call that was sent and is awaiting its reply.
@@ -132,7 +143,8 @@ func (c *Conn) NextXID() uint32 { return c.xid.Add(1) }
 // header. No other call with the same XID may be pending. The record must have at least one part
 // and must not change before the reply arrives.
 func (c *Conn) Start(xid uint32, record net.Buffers) (*PendingCall, error) {
-	p := &PendingCall{conn: c, xid: xid, ready: make(chan struct{})}
+	call := &PendingCall{conn: c, xid: xid, ready: make(chan struct{})}
+
 	c.mu.Lock()
 	if c.err != nil {
 		defer c.mu.Unlock()
@@ -145,24 +157,27 @@ func (c *Conn) Start(xid uint32, record net.Buffers) (*PendingCall, error) {
 		c.mu.Unlock()
 		return nil, fmt.Errorf("rpc: a call with xid %#x is pending", xid)
 	}
-	c.pending[xid] = p
+	c.pending[xid] = call
 	c.mu.Unlock()
+
 	if err := c.out.send(outRecord{head: record[0], tail: record[1:], call: true}); err != nil {
-		p.Forget()
+		call.Forget()
 		return nil, fmt.Errorf("rpc: calling: %w", err)
 	}
-	return p, nil
+	return call, nil
 }
 
 // Wait waits for the reply and returns its results. If it returns ctx's error, the call is still
 // pending and Wait may be called again. Any other error is a *ReplyError, an error for a malformed
 // reply, or the error that closed the connection.
 func (p *PendingCall) Wait(ctx context.Context) ([]byte, error) {
+	// A reply that has already arrived takes precedence over a context that is done.
 	select {
 	case <-p.ready:
 		return p.results, p.err
 	default:
 	}
+
 	select {
 	case <-p.ready:
 		return p.results, p.err
@@ -191,6 +206,7 @@ func (p *PendingCall) Free() {
 	}
 }
 
+// finish completes the call with the reply in buf, or with err, and wakes its caller.
 func (p *PendingCall) finish(buf []byte, err error) {
 	p.buf = buf
 	p.err = err
@@ -203,12 +219,14 @@ func (p *PendingCall) finish(buf []byte, err error) {
 // deliver passes a reply to the waiting caller. Replies to abandoned calls are dropped.
 func (c *Conn) deliver(buf []byte) {
 	xid := binary.BigEndian.Uint32(buf[c.cfg.Headroom:])
+
 	c.mu.Lock()
-	p := c.pending[xid]
+	call := c.pending[xid]
 	delete(c.pending, xid)
 	c.mu.Unlock()
-	if p != nil {
-		p.finish(buf, nil)
+
+	if call != nil {
+		call.finish(buf, nil)
 	}
 }
 
@@ -218,13 +236,15 @@ func (c *Conn) Call(ctx context.Context, prog, vers, proc uint32, auth *Auth, ar
 	xid := c.NextXID()
 	e := xdr.NewEncoder(make([]byte, 0, 128))
 	AppendCall(e, xid, prog, vers, proc, auth)
-	p, err := c.Start(xid, net.Buffers{e.Bytes(), args})
+
+	call, err := c.Start(xid, net.Buffers{e.Bytes(), args})
 	if err != nil {
 		return nil, err
 	}
-	results, err := p.Wait(ctx)
+
+	results, err := call.Wait(ctx)
 	if err != nil {
-		p.Forget()
+		call.Forget()
 	}
 	return results, err
 }

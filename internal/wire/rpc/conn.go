@@ -21,7 +21,9 @@ import (
 
 // Defaults of ConnConfig.
 const (
-	DefaultMaxRecord    = 1<<20 + 64<<10 // the largest WRITE or READ payload that we negotiate, plus space for the rest of the compound
+	// DefaultMaxRecord is the largest WRITE or READ payload that we negotiate, plus space for the
+	// rest of the compound.
+	DefaultMaxRecord    = 1<<20 + 64<<10
 	DefaultMaxInflight  = 256
 	DefaultMaxQueued    = 4 << 20
 	DefaultWriteTimeout = 30 * time.Second
@@ -100,7 +102,7 @@ type ConnConfig struct {
 	// Alloc returns a buffer of n bytes for a record. The buffer need not be zeroed. If Alloc is
 	// nil, the built-in make is used.
 	Alloc func(n int) []byte
-	// Free receives the reply buffers that Pending.Free releases. If nil, they are left to the
+	// Free receives the reply buffers that PendingCall.Free releases. If nil, they are left to the
 	// garbage collector.
 	Free func(buf []byte)
 	// Handler receives the peer's calls. If nil, an incoming call closes the connection.
@@ -132,13 +134,13 @@ func (cfg *ConnConfig) setDefaults() {
 // meantime. Only if the peer is slow is a goroutine started to wait for it, and that goroutine
 // exits when the queue is empty. Send therefore never waits for a peer.
 type Conn struct {
-	cfg    ConnConfig
-	nc     net.Conn
-	raw    syscall.RawConn // nil if nc is not a socket, in which case every write goes through flush
-	id     uint64
-	local  netip.AddrPort
-	remote netip.AddrPort
-	shared *shared // limits shared by the connections of a server; nil for a standalone connection
+	cfg     ConnConfig
+	netConn net.Conn
+	raw     syscall.RawConn // nil if netConn is not a socket; every write then goes through flush
+	id      uint64
+	local   netip.AddrPort
+	remote  netip.AddrPort
+	shared  *shared // limits shared by the connections of a server; nil for a standalone connection
 	// host and unauthorized are set when a server admits the connection.
 	host         *host
 	unauthorized bool
@@ -166,31 +168,35 @@ var connIDs atomic.Uint64
 
 // NewConn wraps an established connection. Nothing is read before Run is called, but Send works
 // immediately.
-func NewConn(nc net.Conn, cfg ConnConfig) *Conn { return newConn(nc, cfg, nil) }
+func NewConn(netConn net.Conn, cfg ConnConfig) *Conn { return newConn(netConn, cfg, nil) }
 
-func newConn(nc net.Conn, cfg ConnConfig, sh *shared) *Conn {
+func newConn(netConn net.Conn, cfg ConnConfig, limits *shared) *Conn {
 	cfg.setDefaults()
-	c := &Conn{
-		cfg:    cfg,
-		nc:     nc,
-		id:     connIDs.Add(1),
-		local:  platform.AddrPort(nc.LocalAddr()),
-		remote: platform.AddrPort(nc.RemoteAddr()),
-		shared: sh,
-		done:   make(chan struct{}),
+
+	conn := &Conn{
+		cfg:     cfg,
+		netConn: netConn,
+		id:      connIDs.Add(1),
+		local:   platform.AddrPort(netConn.LocalAddr()),
+		remote:  platform.AddrPort(netConn.RemoteAddr()),
+		shared:  limits,
+		done:    make(chan struct{}),
 	}
-	c.canRead.L = &c.mu
-	c.reader = recordReader{source: nc, br: bufio.NewReaderSize(nc, firstBufferBytes), conn: c}
-	if sc, ok := nc.(syscall.Conn); ok {
-		if raw, err := sc.SyscallConn(); err == nil {
-			c.raw = raw
+	conn.canRead.L = &conn.mu
+	conn.reader = recordReader{source: netConn, buffer: bufio.NewReaderSize(netConn, firstBufferBytes), conn: conn}
+
+	if socket, ok := netConn.(syscall.Conn); ok {
+		if raw, err := socket.SyscallConn(); err == nil {
+			conn.raw = raw
 		}
 	}
-	c.out.init(c)
+	conn.out.init(conn)
+
 	// Any initial value works, because XIDs are compared only within a connection. Avoid 0, so that
 	// traces of different connections differ.
-	c.xid.Store(uint32(c.id)*2654435761 + uint32(time.Now().UnixNano()))
-	return c
+	const goldenRatioHash = 2654435761 // spreads consecutive IDs over all 32 bits
+	conn.xid.Store(uint32(conn.id)*goldenRatioHash + uint32(time.Now().UnixNano()))
+	return conn
 }
 
 // LocalAddr returns the local address, or the zero value if the connection is not TCP.
@@ -219,7 +225,7 @@ func (c *Conn) Value() any { return c.value.Load() }
 
 // Buffered returns the number of bytes that have been received but not yet processed. It may be
 // called only from Handle, which runs on the reader's goroutine.
-func (c *Conn) Buffered() int { return c.reader.br.Buffered() }
+func (c *Conn) Buffered() int { return c.reader.buffer.Buffered() }
 
 // Close closes the connection and drops any queued output.
 func (c *Conn) Close() { c.end(ErrClosed) }
@@ -237,6 +243,7 @@ func (c *Conn) Fail(err error) {
 	if !c.end(err) {
 		return
 	}
+
 	level := slog.LevelWarn
 	if c.unauthorized || !c.shared.allowPeerLog() {
 		level = slog.LevelDebug
@@ -248,7 +255,7 @@ func (c *Conn) peer() string {
 	if c.remote.IsValid() {
 		return c.remote.String()
 	}
-	return c.nc.RemoteAddr().String()
+	return c.netConn.RemoteAddr().String()
 }
 
 // resetOnExit makes the kernel discard the connection when this process dies, instead of trying for
@@ -256,20 +263,25 @@ func (c *Conn) peer() string {
 // reuse its port for a new connection to another node. If the address then returned here, a
 // leftover socket would answer that connection's packets and keep the client from noticing that the
 // connection is gone.
-func (c *Conn) resetOnExit() { c.setLinger(0) }
+func (c *Conn) resetOnExit() { c.setLinger(lingerReset) }
 
 // ResetOnClose makes the connection end with a reset, whichever side closes it, so that no socket
 // stays behind.
 func (c *Conn) ResetOnClose() { c.reset.Store(true) }
 
 // NetConn returns the underlying connection. The caller must not read from it or write to it.
-func (c *Conn) NetConn() net.Conn { return c.nc }
+func (c *Conn) NetConn() net.Conn { return c.netConn }
 
-// setLinger sets SO_LINGER. With 0, closing sends a reset; with -1, it shuts down gracefully in the
-// background. An error means that the socket is already gone.
+// The values of SO_LINGER, which decides what closing a socket does.
+const (
+	lingerReset    = 0  // send a reset
+	lingerGraceful = -1 // shut down gracefully in the background
+)
+
+// setLinger sets SO_LINGER. It ignores an error, which means that the socket is already gone.
 func (c *Conn) setLinger(seconds int) {
-	if t, ok := c.nc.(interface{ SetLinger(int) error }); ok {
-		_ = t.SetLinger(seconds)
+	if socket, ok := c.netConn.(interface{ SetLinger(int) error }); ok {
+		_ = socket.SetLinger(seconds)
 	}
 }
 
@@ -289,14 +301,15 @@ func (c *Conn) end(err error) bool {
 	c.mu.Unlock()
 
 	if c.reset.Load() {
-		c.setLinger(0)
+		c.setLinger(lingerReset)
 	} else {
-		c.setLinger(-1)
+		c.setLinger(lingerGraceful)
 	}
-	_ = c.nc.Close()
+
+	_ = c.netConn.Close()
 	c.out.abort(err)
-	for _, p := range waiting {
-		p.finish(nil, fmt.Errorf("rpc: call interrupted: %w", err))
+	for _, call := range waiting {
+		call.finish(nil, fmt.Errorf("rpc: call interrupted: %w", err))
 	}
 	return true
 }
@@ -309,16 +322,28 @@ func (c *Conn) Run() error {
 	for err == nil {
 		err = c.readNext()
 	}
+
 	c.passTurnstile()
-	if errors.Is(err, ErrBadMark) || errors.Is(err, ErrTooLarge) || errors.Is(err, ErrNotRPC) || errors.Is(err, ErrSlowReader) {
+	if isPeerFault(err) {
 		c.Fail(err)
 	} else {
 		c.end(err)
 	}
 	err = c.Err()
-	c.out.abort(err) // the goroutine that closed the connection may not have called abort yet, in which case a flusher could still start
+
+	// The goroutine that closed the connection may not have called abort yet, in which case a
+	// flusher could still start.
+	c.out.abort(err)
 	c.flushWait.Wait()
 	return err
+}
+
+// isPeerFault reports whether err means that the peer misbehaved, as opposed to going away.
+func isPeerFault(err error) bool {
+	return errors.Is(err, ErrBadMark) ||
+		errors.Is(err, ErrTooLarge) ||
+		errors.Is(err, ErrNotRPC) ||
+		errors.Is(err, ErrSlowReader)
 }
 
 // readNext reads and dispatches one record.
@@ -326,6 +351,7 @@ func (c *Conn) readNext() error {
 	if err := c.waitCanRead(); err != nil {
 		return err
 	}
+
 	first := !c.reader.started
 	buf, err := c.reader.next()
 	if errors.Is(err, net.ErrClosed) {
@@ -334,6 +360,7 @@ func (c *Conn) readNext() error {
 	if err != nil {
 		return err
 	}
+
 	if err := c.dispatch(buf, first); err != nil {
 		return err
 	}
@@ -346,12 +373,15 @@ func (c *Conn) readNext() error {
 // dispatch routes one record. buf holds the headroom followed by the message. first is true
 // for the first record of the connection.
 func (c *Conn) dispatch(buf []byte, first bool) error {
+	// Every message starts with its XID and its type, of four bytes each.
 	msg := buf[c.cfg.Headroom:]
 	if len(msg) < 8 {
 		c.releaseBudget(len(msg))
 		return fmt.Errorf("%w: %d bytes", ErrNotRPC, len(msg))
 	}
-	switch kind := binary.BigEndian.Uint32(msg[4:]); {
+
+	kind := binary.BigEndian.Uint32(msg[4:])
+	switch {
 	case kind == msgCall && c.cfg.Handler != nil:
 		if first && c.cfg.TLS != nil && isProbe(msg) {
 			if config := c.cfg.TLS(c); config != nil {
@@ -359,6 +389,7 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 				return c.startTLS(msg, config)
 			}
 		}
+
 		c.mu.Lock()
 		c.inflight++
 		c.mu.Unlock()
@@ -374,17 +405,25 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 	}
 }
 
-// waitCanRead waits until another record may be read, which requires that few enough calls are in
-// flight and that the peer is reading its replies.
+// waitCanRead waits until another record may be read, or the connection is closed.
 func (c *Conn) waitCanRead() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.err == nil && (c.inflight >= c.cfg.MaxInflight || c.out.unreadReplies() > c.cfg.MaxQueued) {
+
+	for c.err == nil && c.congestedLocked() {
 		c.canRead.Wait()
 	}
 	return c.err
 }
 
+// congestedLocked reports whether too many calls are in flight, or the peer has left too many
+// replies unread.
+func (c *Conn) congestedLocked() bool {
+	return c.inflight >= c.cfg.MaxInflight || c.out.unreadReplies() > c.cfg.MaxQueued
+}
+
+// recordDone accounts for the end of a call of n bytes, and wakes the reader if it has paused at
+// MaxInflight.
 func (c *Conn) recordDone(n int) {
 	c.mu.Lock()
 	c.inflight--
@@ -392,14 +431,19 @@ func (c *Conn) recordDone(n int) {
 		c.canRead.Broadcast()
 	}
 	c.mu.Unlock()
+
 	c.releaseBudget(n)
 }
 
+// acquireBudget waits for n bytes of the server's budget. A standalone connection has no budget.
 func (c *Conn) acquireBudget(n int) error {
-	if c.host == nil || c.shared.budget.acquire(c.host, n, c.done) {
+	if c.host == nil {
 		return nil
 	}
-	return ErrClosed
+	if !c.shared.budget.acquire(c.host, n, c.done) {
+		return ErrClosed
+	}
+	return nil
 }
 
 func (c *Conn) releaseBudget(n int) {
@@ -413,5 +457,8 @@ func (c *Conn) releaseBudget(n int) {
 func (c *Conn) Go() (stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() { _ = c.Run() })
-	return func() { c.Close(); running.Wait() }
+	return func() {
+		c.Close()
+		running.Wait()
+	}
 }

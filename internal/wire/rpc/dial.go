@@ -27,19 +27,26 @@ const (
 // Other connections are left unchanged. It enables keepalives and a user timeout, so that a dead
 // peer is detected. Small records must not be delayed either, but package net already sets
 // TCP_NODELAY. An error means that the connection is already closed.
-func Tune(nc net.Conn) error {
-	if below, ok := nc.(interface{ NetConn() net.Conn }); ok {
-		return Tune(below.NetConn())
+func Tune(netConn net.Conn) error {
+	if wrapper, ok := netConn.(interface{ NetConn() net.Conn }); ok {
+		return Tune(wrapper.NetConn())
 	}
-	t, ok := nc.(platform.TCPConn)
+	tcpConn, ok := netConn.(platform.TCPConn)
 	if !ok {
 		return nil
 	}
-	err := t.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: keepAliveIdle, Interval: keepAliveInterval, Count: keepAliveCount})
-	if err != nil {
+
+	keepAlive := net.KeepAliveConfig{
+		Enable:   true,
+		Idle:     keepAliveIdle,
+		Interval: keepAliveInterval,
+		Count:    keepAliveCount,
+	}
+	if err := tcpConn.SetKeepAliveConfig(keepAlive); err != nil {
 		return fmt.Errorf("rpc: setting keep-alive: %w", err)
 	}
-	socket, ok := nc.(syscall.Conn)
+
+	socket, ok := netConn.(syscall.Conn)
 	if !ok {
 		return nil
 	}
@@ -47,6 +54,7 @@ func Tune(nc net.Conn) error {
 	if err != nil {
 		return fmt.Errorf("rpc: setting the user timeout: %w", err)
 	}
+
 	var optErr error
 	err = raw.Control(func(fd uintptr) {
 		optErr = setUserTimeout(int(fd), userTimeout)
@@ -75,16 +83,17 @@ func DialFrom(ctx context.Context, from netip.Addr, address string, cfg ConnConf
 }
 
 func connect(ctx context.Context, from net.Addr, address string, cfg ConnConfig) (*Conn, error) {
-	d := net.Dialer{LocalAddr: from}
-	nc, err := platform.From(ctx).Dial(ctx, "tcp", address, d)
+	dialer := net.Dialer{LocalAddr: from}
+	netConn, err := platform.From(ctx).Dial(ctx, "tcp", address, dialer)
 	if err != nil {
 		return nil, fmt.Errorf("rpc: connecting: %w", err)
 	}
-	if err := Tune(nc); err != nil {
-		_ = nc.Close()
+
+	if err := Tune(netConn); err != nil {
+		_ = netConn.Close()
 		return nil, err
 	}
-	return NewConn(nc, cfg), nil
+	return NewConn(netConn, cfg), nil
 }
 
 // Reserved ports are the ports below 1024, which only root may use, so servers trust the
@@ -99,15 +108,16 @@ const (
 // DialReserved is like DialFrom, but uses a reserved port if this process is allowed to.
 func DialReserved(ctx context.Context, from netip.Addr, address string, cfg ConnConfig) (*Conn, error) {
 	for range reservedTries {
-		local := &net.TCPAddr{IP: from.AsSlice(), Port: firstReserved + int(platform.From(ctx).Random()%reservedPorts)}
-		c, err := connect(ctx, local, address, cfg)
+		port := firstReserved + int(platform.From(ctx).Random()%reservedPorts)
+		local := &net.TCPAddr{IP: from.AsSlice(), Port: port}
+		conn, err := connect(ctx, local, address, cfg)
 		switch {
 		case errors.Is(err, unix.EADDRINUSE) || errors.Is(err, unix.EADDRNOTAVAIL):
 			continue
 		case errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM):
 			return DialFrom(ctx, from, address, cfg)
 		}
-		return c, err
+		return conn, err
 	}
 	return DialFrom(ctx, from, address, cfg)
 }

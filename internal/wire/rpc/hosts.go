@@ -62,32 +62,41 @@ type Refusal struct {
 // register starts tracking a new connection, or returns the limit that the connection would exceed.
 // If the server is full, the new connection replaces an idle connection from the address that has
 // the most connections.
-func (s *Server) register(c *Conn) (_ Limit, replaced *Conn, ok bool) {
-	addr := c.remote.Addr()
+func (s *Server) register(conn *Conn) (_ Limit, replaced *Conn, ok bool) {
+	addr := conn.remote.Addr()
 	unauthorized := s.cfg.Authorized != nil && !s.cfg.Authorized(addr)
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	h := s.hosts[addr]
-	if h == nil {
-		h = &host{addr: addr, conns: make(map[*Conn]struct{})}
+
+	peer := s.hosts[addr]
+	if peer == nil {
+		peer = &host{addr: addr, conns: make(map[*Conn]struct{})}
 	}
-	h.unauthorized = unauthorized
+	peer.unauthorized = unauthorized
+
+	hasItsShare := len(peer.conns) >= max(s.cfg.MaxConns/hostShare, 1)
+	halfFull := 2*len(s.conns) >= s.cfg.MaxConns
+	noRoomForUnauthorized := len(peer.conns) >= maxUnauthorizedPerHost || s.unauthorizedConns >= maxUnauthorizedConns
 	switch {
-	case unauthorized && (len(h.conns) >= maxUnauthorizedPerHost || s.unauthorizedConns >= maxUnauthorizedConns):
-		return "", nil, false // not worth reporting
-	case len(h.conns) >= max(s.cfg.MaxConns/hostShare, 1) && 2*len(s.conns) >= s.cfg.MaxConns:
+	case unauthorized && noRoomForUnauthorized:
+		// The refusal of an unauthorized peer is not worth reporting, so no limit is named.
+		return "", nil, false
+	case hasItsShare && halfFull:
 		return LimitHostConns, nil, false
 	case len(s.conns) >= s.cfg.MaxConns:
-		if replaced = s.findIdleLocked(); replaced == nil {
+		replaced = s.findIdleLocked()
+		if replaced == nil {
 			return LimitConns, nil, false
 		}
 		s.unregisterLocked(replaced)
 	}
-	s.hosts[addr] = h
-	h.conns[c] = struct{}{}
-	s.conns[c] = struct{}{}
-	c.host = h
-	c.unauthorized = unauthorized
+
+	s.hosts[addr] = peer
+	peer.conns[conn] = struct{}{}
+	s.conns[conn] = struct{}{}
+	conn.host = peer
+	conn.unauthorized = unauthorized
 	if unauthorized {
 		s.unauthorizedConns++
 	}
@@ -96,17 +105,18 @@ func (s *Server) register(c *Conn) (_ Limit, replaced *Conn, ok bool) {
 
 // unregisterLocked removes a connection, and may be called twice for the same connection. s.mu must
 // be held.
-func (s *Server) unregisterLocked(c *Conn) {
-	if _, ok := s.conns[c]; !ok {
+func (s *Server) unregisterLocked(conn *Conn) {
+	if _, ok := s.conns[conn]; !ok {
 		return
 	}
-	delete(s.conns, c)
-	delete(c.host.conns, c)
-	if c.unauthorized {
+
+	delete(s.conns, conn)
+	delete(conn.host.conns, conn)
+	if conn.unauthorized {
 		s.unauthorizedConns--
 	}
-	if len(c.host.conns) == 0 {
-		delete(s.hosts, c.host.addr)
+	if len(conn.host.conns) == 0 {
+		delete(s.hosts, conn.host.addr)
 	}
 }
 
@@ -114,9 +124,10 @@ func (s *Server) unregisterLocked(c *Conn) {
 func (s *Server) Connected(from netip.AddrPort) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if h := s.hosts[from.Addr()]; h != nil {
-		for c := range h.conns {
-			if c.remote == from {
+
+	if peer := s.hosts[from.Addr()]; peer != nil {
+		for conn := range peer.conns {
+			if conn.remote == from {
 				return true
 			}
 		}
@@ -133,49 +144,55 @@ func (s *Server) findIdleLocked() *Conn {
 		return nil
 	}
 	s.lastIdleScan = now
-	var most *host
-	for _, h := range s.hosts {
-		if most == nil || len(h.conns) > len(most.conns) {
-			most = h
+
+	var busiest *host
+	for _, peer := range s.hosts {
+		if busiest == nil || len(peer.conns) > len(busiest.conns) {
+			busiest = peer
 		}
 	}
-	var idle *Conn
-	silent := idleTime
-	for c := range most.conns {
-		if d := c.silence(); d >= silent {
-			idle, silent = c, d
+
+	var idlest *Conn
+	longest := idleTime
+	for conn := range busiest.conns {
+		if idle := conn.idleFor(); idle >= longest {
+			idlest = conn
+			longest = idle
 		}
 	}
-	return idle
+	return idlest
 }
 
-// silence returns the time since data last arrived from the peer, or 0 if the kernel does not know.
-func (c *Conn) silence() time.Duration {
-	p, _ := c.Progress()
-	return p.Idle
+// idleFor returns the time since data last arrived from the peer, or 0 if the kernel does not know.
+func (c *Conn) idleFor() time.Duration {
+	progress, _ := c.Progress()
+	return progress.Idle
 }
 
 // recordRefusalLocked records that an address reached a limit, and reports whether to log it. s.mu
 // must be held.
-func (s *Server) recordRefusalLocked(l Limit, addr netip.Addr) (complain bool) {
+func (s *Server) recordRefusalLocked(limit Limit, addr netip.Addr) (complain bool) {
 	now := time.Now()
-	at := slices.IndexFunc(s.refusals, func(r Refusal) bool { return r.Limit == l && r.Address == addr })
-	if at < 0 {
+	index := slices.IndexFunc(s.refusals, func(r Refusal) bool { return r.Limit == limit && r.Address == addr })
+	if index < 0 {
 		if len(s.refusals) == maxRefusals {
 			s.refusals = slices.Delete(s.refusals, 0, 1)
 		}
-		s.refusals = append(s.refusals, Refusal{Limit: l, Address: addr})
-		at = len(s.refusals) - 1
+		s.refusals = append(s.refusals, Refusal{Limit: limit, Address: addr})
+		index = len(s.refusals) - 1
 	}
-	s.refusals[at].Times++
-	s.refusals[at].Last = now
-	if complain = now.Sub(s.lastFullWarning) > warnInterval; complain {
-		s.lastFullWarning = now
+
+	s.refusals[index].Times++
+	s.refusals[index].Last = now
+
+	if now.Sub(s.lastFullWarning) <= warnInterval {
+		return false
 	}
-	return complain
+	s.lastFullWarning = now
+	return true
 }
 
-// Refusal returns the addresses that were refused connections, with the most recent last.
+// Refusals returns the addresses that were refused connections, with the most recent last.
 func (s *Server) Refusals() []Refusal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -201,10 +218,10 @@ func (c *Conn) becomesAuthorized() bool {
 // throttle pauses briefly before an unauthorized peer's next record is read. Each refusal is cheap,
 // but the peer could otherwise send calls as fast as its network allows.
 func (c *Conn) throttle() {
-	t := time.NewTimer(unauthorizedDelay)
-	defer t.Stop()
+	timer := time.NewTimer(unauthorizedDelay)
+	defer timer.Stop()
 	select {
-	case <-t.C:
+	case <-timer.C:
 	case <-c.done:
 	}
 }

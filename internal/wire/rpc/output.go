@@ -42,13 +42,14 @@ type outRecord struct {
 
 // size returns the record's length on the wire, including the record mark.
 func (r *outRecord) size() int {
-	n := 4 + len(r.head)
-	for _, b := range r.tail {
-		n += len(b)
+	size := markBytes + len(r.head)
+	for _, part := range r.tail {
+		size += len(part)
 	}
-	return n
+	return size
 }
 
+// drop releases the record's buffer and clears the record.
 func (r *outRecord) drop() {
 	if r.release != nil {
 		r.release(r.head)
@@ -58,15 +59,16 @@ func (r *outRecord) drop() {
 
 // output is the writing side of a Conn.
 //
-// Invariant: while driven is true, exactly one goroutine, the driver, owns batch, marks and vecs,
-// and only the driver writes to the socket. A sender that finds driven false becomes the driver.
+// Invariant: while hasDriver is true, exactly one goroutine, the driver, owns batch, marks and
+// vecs, and only the driver writes to the socket. A sender that finds hasDriver false becomes the
+// driver.
 type output struct {
 	conn *Conn
 
 	mu          sync.Mutex // guards the fields below
 	queue       []outRecord
 	queuedBytes int // bytes in queue and batch
-	replies     int // the part of queued that is replies
+	replies     int // the part of queuedBytes that is replies
 	hasDriver   bool
 	err         error // set once by abort
 
@@ -103,13 +105,14 @@ func (c *Conn) Queue(record []byte) error { return c.out.send(outRecord{head: re
 
 // Flush writes the records added by Queue. Like Send, it never waits for the peer.
 func (c *Conn) Flush() {
-	o := &c.out
-	o.mu.Lock()
-	drive := !o.hasDriver
-	o.hasDriver = true
-	o.mu.Unlock()
-	if drive {
-		o.drive()
+	out := &c.out
+	out.mu.Lock()
+	becameDriver := !out.hasDriver
+	out.hasDriver = true
+	out.mu.Unlock()
+
+	if becameDriver {
+		out.drive()
 	}
 }
 
@@ -128,29 +131,38 @@ func (o *output) unreadReplies() int {
 	return o.replies
 }
 
-func (o *output) send(r outRecord) error {
-	n := r.size()
+// send queues a record. Unless the record is deferred or another goroutine is the driver, it then
+// writes the queue. It closes the connection if the peer has left too much output unread.
+func (o *output) send(record outRecord) error {
+	size := record.size()
+
 	o.mu.Lock()
 	if err := o.err; err != nil {
 		o.mu.Unlock()
-		r.drop()
+		record.drop()
 		return err
 	}
-	greedy := o.conn.addOutput(n)
-	full := o.conn.shared.addOutput(n)
-	tooSlow := greedy || (full && o.replies > o.conn.cfg.MaxQueued)
-	o.queue = append(o.queue, r)
-	o.queuedBytes += n
-	if !r.call {
-		o.replies += n
+
+	hostOverShare := o.conn.addOutput(size)
+	serverFull := o.conn.shared.addOutput(size)
+	backlogged := o.replies > o.conn.cfg.MaxQueued
+	tooSlow := hostOverShare || (serverFull && backlogged)
+
+	o.queue = append(o.queue, record)
+	o.queuedBytes += size
+	if !record.call {
+		o.replies += size
 	}
-	drive := !o.hasDriver && !r.deferred
-	o.hasDriver = o.hasDriver || drive
+	becameDriver := !o.hasDriver && !record.deferred
+	if becameDriver {
+		o.hasDriver = true
+	}
 	o.mu.Unlock()
+
 	if tooSlow {
 		o.conn.Fail(ErrSlowReader)
 	}
-	if drive {
+	if becameDriver {
 		o.drive()
 	}
 	return nil
@@ -167,13 +179,17 @@ func (o *output) drive() {
 			break
 		}
 	}
+
+	// A flusher takes over the rest. It is added under mu, so that none is added after abort.
 	o.mu.Lock()
 	ended := o.err != nil
 	if !ended {
-		o.conn.flushWait.Add(1) // under mu, so that no flusher is added after abort
+		o.conn.flushWait.Add(1)
 	}
 	o.mu.Unlock()
+
 	if ended {
+		// With nothing left to write, next drops the batch and gives up the driver's role.
 		o.vecs = nil
 		o.next()
 		return
@@ -187,21 +203,26 @@ func (o *output) next() bool {
 	if len(o.vecs) > 0 {
 		return true
 	}
-	released := o.batch
-	for i := range released {
-		released[i].drop()
+
+	written := o.batch
+	for i := range written {
+		written[i].drop()
 	}
+
 	o.mu.Lock()
-	before := o.replies
+	repliesBefore := o.replies
 	o.queuedBytes -= o.batchSize
 	o.replies -= o.batchReplies
 	o.conn.subOutput(o.batchSize)
+
 	o.takeLocked()
 	more := len(o.batch) > 0
 	o.hasDriver = more // if false, we no longer own batch once mu is released
-	relieved := before > o.conn.cfg.MaxQueued && o.replies <= o.conn.cfg.MaxQueued
+	relieved := repliesBefore > o.conn.cfg.MaxQueued && o.replies <= o.conn.cfg.MaxQueued
 	o.mu.Unlock()
+
 	if relieved {
+		// The reader may have paused because of the unread replies.
 		o.conn.mu.Lock()
 		o.conn.canRead.Broadcast()
 		o.conn.mu.Unlock()
@@ -216,21 +237,22 @@ func (o *output) next() bool {
 func (o *output) takeLocked() {
 	o.batchSize = 0
 	o.batchReplies = 0
-	n := 0
-	for n < min(len(o.queue), maxBatch) {
-		r := &o.queue[n]
-		size := r.size()
-		if n > 0 && o.batchSize+size > maxBatchBytes {
+	count := 0
+	for count < min(len(o.queue), maxBatch) {
+		record := &o.queue[count]
+		size := record.size()
+		if count > 0 && o.batchSize+size > maxBatchBytes {
 			break
 		}
 		o.batchSize += size
-		if !r.call {
+		if !record.call {
 			o.batchReplies += size
 		}
-		n++
+		count++
 	}
-	o.batch = append(o.batch[:0], o.queue[:n]...)
-	rest := copy(o.queue, o.queue[n:])
+
+	o.batch = append(o.batch[:0], o.queue[:count]...)
+	rest := copy(o.queue, o.queue[count:])
 	clear(o.queue[rest:])
 	o.queue = o.queue[:rest]
 }
@@ -238,37 +260,39 @@ func (o *output) takeLocked() {
 // buildVectors builds the write vectors for batch.
 func (o *output) buildVectors() {
 	o.marks = o.marks[:0]
-	if cap(o.marks) < 4*len(o.batch) {
-		o.marks = make([]byte, 0, 4*max(len(o.batch), 8))
+	if cap(o.marks) < markBytes*len(o.batch) {
+		o.marks = make([]byte, 0, markBytes*max(len(o.batch), 8))
 	}
+
 	o.vecs = o.store[:0]
 	for i := range o.batch {
-		r := &o.batch[i]
-		at := len(o.marks)
-		o.marks = binary.BigEndian.AppendUint32(o.marks, uint32(r.size()-4)|lastFragment)
-		o.vecs = append(o.vecs, o.marks[at:at+4], r.head)
-		o.vecs = append(o.vecs, r.tail...)
+		record := &o.batch[i]
+		start := len(o.marks)
+		o.marks = binary.BigEndian.AppendUint32(o.marks, recordMark(record.size()))
+		o.vecs = append(o.vecs, o.marks[start:start+markBytes], record.head)
+		o.vecs = append(o.vecs, record.tail...)
 	}
 	o.store = o.vecs
 }
 
 // tryWrite writes as much as the socket accepts without blocking and reports whether the batch is
-// finished.
+// finished. A write error finishes the batch too, and closes the connection.
 func (o *output) tryWrite() bool {
 	if o.conn.raw == nil || o.conn.tls.Load() != nil {
 		return false
 	}
+
 	for len(o.vecs) > 0 {
 		if err := o.conn.raw.Write(o.writeOnce); err != nil {
 			o.fail(err)
 			return true
 		}
+
 		consume(&o.vecs, o.wrote)
-		switch o.writeErr {
-		case nil:
-		case unix.EAGAIN:
+		if o.writeErr == unix.EAGAIN {
 			return false
-		default:
+		}
+		if o.writeErr != nil {
 			o.fail(o.writeErr)
 			return true
 		}
@@ -276,6 +300,8 @@ func (o *output) tryWrite() bool {
 	return true
 }
 
+// writev writes up to maxVectors vectors with one system call, which it repeats if a signal
+// interrupts it. The count is never negative.
 func writev(fd int, vecs net.Buffers) (int, error) {
 	for {
 		n, err := unix.Writev(fd, vecs[:min(len(vecs), maxVectors)])
@@ -287,16 +313,16 @@ func writev(fd int, vecs net.Buffers) (int, error) {
 
 // consume drops the first n bytes of vecs.
 func consume(vecs *net.Buffers, n int) {
-	v := *vecs
-	for len(v) > 0 && n >= len(v[0]) {
-		n -= len(v[0])
-		v[0] = nil
-		v = v[1:]
+	rest := *vecs
+	for len(rest) > 0 && n >= len(rest[0]) {
+		n -= len(rest[0])
+		rest[0] = nil
+		rest = rest[1:]
 	}
-	if len(v) > 0 {
-		v[0] = v[0][n:]
+	if len(rest) > 0 {
+		rest[0] = rest[0][n:]
 	}
-	*vecs = v
+	*vecs = rest
 }
 
 // flush writes the queue from a background goroutine, which acts as the driver. It is used while
@@ -304,12 +330,12 @@ func consume(vecs *net.Buffers, n int) {
 func (o *output) flush() {
 	defer o.conn.flushWait.Done()
 	for o.next() {
-		wait := o.conn.cfg.WriteTimeout + time.Duration(o.batchSize)*time.Second/slowPeerBytesPerSecond
-		err := o.conn.nc.SetWriteDeadline(time.Now().Add(wait))
-		if err == nil {
-			err = o.write()
+		timeout := o.conn.cfg.WriteTimeout + time.Duration(o.batchSize)*time.Second/slowPeerBytesPerSecond
+		if err := o.conn.netConn.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
+			o.fail(err)
+			continue
 		}
-		if err != nil {
+		if err := o.write(); err != nil {
 			o.fail(err)
 		}
 	}
@@ -317,28 +343,32 @@ func (o *output) flush() {
 
 // write writes the entire batch, waiting for the peer as necessary.
 func (o *output) write() error {
-	if s := o.conn.tls.Load(); s != nil {
-		if err := s.under.batch(func() error { return o.writePieces(s.conn) }); err != nil {
+	if session := o.conn.tls.Load(); session != nil {
+		if err := session.under.batch(func() error { return o.writePieces(session.conn) }); err != nil {
 			return err
 		}
-		return o.conn.nc.SetWriteDeadline(time.Time{}) // the reader may have to answer a key update
+		// The deadline is cleared because the reader may have to answer a key update.
+		return o.conn.netConn.SetWriteDeadline(time.Time{})
 	}
+
 	if o.conn.raw != nil {
-		_, err := o.vecs.WriteTo(o.conn.nc)
-		if err == nil {
-			err = o.conn.nc.SetWriteDeadline(time.Time{}) // otherwise a send after the deadline would close the connection
+		if _, err := o.vecs.WriteTo(o.conn.netConn); err != nil {
+			return err
 		}
-		return err
+		// If the deadline stayed, a send after it would close the connection.
+		return o.conn.netConn.SetWriteDeadline(time.Time{})
 	}
-	if w, ok := o.conn.nc.(interface{ WriteBuffers([][]byte) error }); ok {
-		if err := w.WriteBuffers(o.vecs); err != nil {
+
+	if writer, ok := o.conn.netConn.(interface{ WriteBuffers([][]byte) error }); ok {
+		if err := writer.WriteBuffers(o.vecs); err != nil {
 			return err
 		}
 		clear(o.vecs)
 		o.vecs = nil
 		return nil
 	}
-	return o.writePieces(o.conn.nc)
+
+	return o.writePieces(o.conn.netConn)
 }
 
 // writePieces writes the batch to a writer that has no writev.
@@ -361,12 +391,13 @@ func (o *output) gather() []byte {
 	if o.gatherBuf == nil {
 		o.gatherBuf = make([]byte, 0, gatherBytes)
 	}
+
 	o.gatherBuf = o.gatherBuf[:0]
-	for _, v := range o.vecs {
-		if len(o.gatherBuf)+len(v) > gatherBytes {
+	for _, vec := range o.vecs {
+		if len(o.gatherBuf)+len(vec) > gatherBytes {
 			break
 		}
-		o.gatherBuf = append(o.gatherBuf, v...)
+		o.gatherBuf = append(o.gatherBuf, vec...)
 	}
 	return o.gatherBuf
 }
@@ -384,19 +415,21 @@ func (o *output) abort(err error) {
 	if o.err == nil {
 		o.err = err
 	}
+
 	dropped := o.queue
 	o.queue = nil
-	n := 0
+	droppedBytes := 0
 	for i := range dropped {
 		size := dropped[i].size()
-		n += size
+		droppedBytes += size
 		if !dropped[i].call {
 			o.replies -= size
 		}
 	}
-	o.queuedBytes -= n
+	o.queuedBytes -= droppedBytes
 	o.mu.Unlock()
-	o.conn.subOutput(n)
+
+	o.conn.subOutput(droppedBytes)
 	for i := range dropped {
 		dropped[i].drop()
 	}

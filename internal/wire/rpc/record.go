@@ -22,12 +22,19 @@ const firstBufferBytes = 512
 // recordReader extracts records from a stream (RFC 5531 section 11).
 type recordReader struct {
 	source  io.Reader // the socket, or the TLS session
-	br      *bufio.Reader
+	buffer  *bufio.Reader
 	conn    *Conn
 	started bool // data has arrived
 }
 
-const lastFragment = 1 << 31
+// Each fragment of a record follows a mark, which holds the fragment's length and a flag.
+const (
+	markBytes    = 4
+	lastFragment = 1 << 31
+)
+
+// recordMark returns the mark of a record that has one fragment. wireSize includes the mark.
+func recordMark(wireSize int) uint32 { return uint32(wireSize-markBytes) | lastFragment }
 
 // The first bytes of the PROXY headers of TCP load balancers (HAProxy's PROXY protocol, versions 1
 // and 2). As record marks, they would announce records larger than any server accepts.
@@ -46,8 +53,9 @@ func (r *recordReader) next() ([]byte, error) {
 		r.conn.releaseBudget(taken)
 		return nil, err
 	}
+
 	for first := true; ; first = false {
-		size, last, err := r.mark(first)
+		size, last, err := r.readMark(first)
 		if err != nil {
 			return fail(err)
 		}
@@ -55,26 +63,33 @@ func (r *recordReader) next() ([]byte, error) {
 			r.started = true
 			r.conn.passTurnstile()
 		}
+
 		if taken+size > r.conn.cfg.MaxRecord {
 			return fail(fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, taken+size, r.conn.cfg.MaxRecord))
 		}
-		if 4+max(size, r.br.Buffered()) >= firstBufferBytes {
+		if markBytes+max(size, r.buffer.Buffered()) >= firstBufferBytes {
 			r.widen()
 		}
+
 		if taken+size > maxUnauthorizedRecord {
-			if r.conn.isUnauthorized() && !r.conn.becomesAuthorized() {
-				return fail(ErrUnauthorized)
+			if r.conn.isUnauthorized() {
+				if !r.conn.becomesAuthorized() {
+					return fail(ErrUnauthorized)
+				}
 			}
+
 			// Wait for data before charging the budget or allocating memory, so that a peer cannot
 			// tie up resources merely by announcing a large record.
 			if err := r.await(min(size, readBufferBytes)); err != nil {
 				return fail(err)
 			}
 		}
+
 		if err := r.conn.acquireBudget(size); err != nil {
 			return fail(err)
 		}
 		taken += size
+
 		buf = r.grow(buf, headroom+taken)
 		if err := r.fill(buf[headroom+taken-size:]); err != nil {
 			return fail(err)
@@ -87,25 +102,29 @@ func (r *recordReader) next() ([]byte, error) {
 
 // widen grows the read buffer to its full size.
 func (r *recordReader) widen() {
-	if r.br.Size() == readBufferBytes {
+	if r.buffer.Size() == readBufferBytes {
 		return
 	}
-	// Neither Peek can block or fail, because the bytes are already buffered.
-	buffered, _ := r.br.Peek(r.br.Buffered())
-	r.br = bufio.NewReaderSize(io.MultiReader(bytes.NewReader(buffered), r.source), readBufferBytes)
-	_, _ = r.br.Peek(len(buffered))
+
+	// The unread bytes move to the new buffer. Neither Peek can block or fail, because the bytes
+	// have already arrived.
+	buffered, _ := r.buffer.Peek(r.buffer.Buffered())
+	r.buffer = bufio.NewReaderSize(io.MultiReader(bytes.NewReader(buffered), r.source), readBufferBytes)
+	_, _ = r.buffer.Peek(len(buffered))
 }
 
 // await waits until n bytes have arrived. n must fit into the read buffer.
 func (r *recordReader) await(n int) error {
-	if r.br.Buffered() >= n {
+	if r.buffer.Buffered() >= n {
 		return nil
 	}
-	if err := r.conn.nc.SetReadDeadline(time.Now().Add(r.conn.cfg.ReadTimeout)); err != nil {
+
+	if err := r.conn.netConn.SetReadDeadline(time.Now().Add(r.conn.cfg.ReadTimeout)); err != nil {
 		return err
 	}
-	defer func() { _ = r.conn.nc.SetReadDeadline(time.Time{}) }()
-	if _, err := r.br.Peek(n); err != nil {
+	defer r.clearDeadline()
+
+	if _, err := r.buffer.Peek(n); err != nil {
 		if err == io.EOF {
 			err = io.ErrUnexpectedEOF
 		}
@@ -114,59 +133,72 @@ func (r *recordReader) await(n int) error {
 	return nil
 }
 
-// mark reads one record mark.
-func (r *recordReader) mark(first bool) (size int, last bool, err error) {
+// clearDeadline removes the read deadline. If the connection is closed, the next read reports it.
+func (r *recordReader) clearDeadline() { _ = r.conn.netConn.SetReadDeadline(time.Time{}) }
+
+// readMark reads one record mark. first says whether it is the mark of a record's first fragment.
+func (r *recordReader) readMark(first bool) (size int, last bool, err error) {
 	if r.conn.unauthorized {
-		if err := r.conn.nc.SetReadDeadline(time.Now().Add(unauthorizedTimeout)); err != nil {
+		if err := r.conn.netConn.SetReadDeadline(time.Now().Add(unauthorizedTimeout)); err != nil {
 			return 0, false, err
 		}
-		defer func() { _ = r.conn.nc.SetReadDeadline(time.Time{}) }()
+		defer r.clearDeadline()
 	}
-	b, err := r.br.Peek(4)
+
+	encoded, err := r.buffer.Peek(markBytes)
 	if err != nil {
-		if err == io.EOF && (len(b) > 0 || !first) {
+		insideRecord := len(encoded) > 0 || !first
+		if err == io.EOF && insideRecord {
 			err = io.ErrUnexpectedEOF
 		}
 		return 0, false, err
 	}
-	m := binary.BigEndian.Uint32(b)
-	if m == proxyHeader1 || m == proxyHeader2 {
-		return 0, false, fmt.Errorf("%w: received a load balancer's PROXY header from an untrusted peer: to trust the peer, list it under `balancers`", ErrBadMark)
+
+	mark := binary.BigEndian.Uint32(encoded)
+	if mark == proxyHeader1 || mark == proxyHeader2 {
+		return 0, false, fmt.Errorf("%w: received a load balancer's PROXY header from an untrusted peer: "+
+			"to trust the peer, list it under `balancers`", ErrBadMark)
 	}
-	size = int(m &^ lastFragment)
-	last = m&lastFragment != 0
+
+	size = int(mark &^ lastFragment)
+	last = mark&lastFragment != 0
 	if size == 0 {
 		// An empty record is not a message, and empty fragments would let a peer keep us busy with
 		// a record that never grows.
 		return 0, false, fmt.Errorf("%w: empty fragment", ErrBadMark)
 	}
-	_, err = r.br.Discard(4)
+
+	_, err = r.buffer.Discard(markBytes)
 	return size, last, err
 }
 
-// grow returns buf extended to n bytes. The first fragment gets exactly the size that it needs,
+// grow returns buf extended to size bytes. The first fragment gets exactly the size that it needs,
 // because nearly all records have only one fragment.
-func (r *recordReader) grow(buf []byte, n int) []byte {
+func (r *recordReader) grow(buf []byte, size int) []byte {
 	if buf == nil {
-		return r.conn.cfg.Alloc(n)
+		return r.conn.cfg.Alloc(size)
 	}
-	if n <= cap(buf) {
-		return buf[:n]
+	if size <= cap(buf) {
+		return buf[:size]
 	}
-	bigger := r.conn.cfg.Alloc(min(max(n, 2*len(buf)), r.conn.cfg.Headroom+r.conn.cfg.MaxRecord))
+
+	wanted := max(size, 2*len(buf))
+	limit := r.conn.cfg.Headroom + r.conn.cfg.MaxRecord
+	bigger := r.conn.cfg.Alloc(min(wanted, limit))
 	copy(bigger, buf)
-	return bigger[:n]
+	return bigger[:size]
 }
 
-// fill reads all of p. It fails after ReadTimeout if the peer stalls in the middle of a record.
-func (r *recordReader) fill(p []byte) error {
-	if r.br.Buffered() < len(p) {
-		if err := r.conn.nc.SetReadDeadline(time.Now().Add(r.conn.cfg.ReadTimeout)); err != nil {
+// fill reads all of buf. It fails after ReadTimeout if the peer stalls in the middle of a record.
+func (r *recordReader) fill(buf []byte) error {
+	if r.buffer.Buffered() < len(buf) {
+		if err := r.conn.netConn.SetReadDeadline(time.Now().Add(r.conn.cfg.ReadTimeout)); err != nil {
 			return err
 		}
-		defer func() { _ = r.conn.nc.SetReadDeadline(time.Time{}) }()
+		defer r.clearDeadline()
 	}
-	if _, err := io.ReadFull(r.br, p); err != nil {
+
+	if _, err := io.ReadFull(r.buffer, buf); err != nil {
 		if err == io.EOF {
 			err = io.ErrUnexpectedEOF
 		}

@@ -23,7 +23,7 @@ func TestReadBufferGrows(t *testing.T) {
 		if got, err := r.next(); err != nil || !bytes.Equal(got, want) {
 			t.Fatalf("record %d: %d bytes, %v", i, len(got), err)
 		}
-		if size := r.br.Size(); (size == readBufferBytes) != (i > 0) {
+		if size := r.buffer.Size(); (size == readBufferBytes) != (i > 0) {
 			t.Errorf("a buffer of %d bytes after record %d", size, i)
 		}
 	}

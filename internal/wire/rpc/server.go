@@ -71,7 +71,11 @@ const extraConns = 1024
 // NewGate returns an inbound.Gate for a port that serves RPC clients. It throttles new connections
 // with connTurnstile.
 func NewGate(name string, conns int, log *slog.Logger) *inbound.Gate {
-	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, Clients: true, Screen: func(net.Conn) bool { connTurnstile.pass(); return true }}, log)
+	throttle := func(net.Conn) bool {
+		connTurnstile.pass()
+		return true
+	}
+	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, Clients: true, Screen: throttle}, log)
 }
 
 // NewServer creates a server. cfg.Conn.Handler must be set.
@@ -84,70 +88,78 @@ func NewServer(cfg ServerConfig) *Server {
 		cfg.Conn.Log = cfg.Log
 	}
 	cfg.Conn.setDefaults()
-	s := &Server{cfg: cfg, conns: make(map[*Conn]struct{}), hosts: make(map[netip.Addr]*host)}
-	s.gate = NewGate("RPC clients", cfg.MaxConns+extraConns, cfg.Log)
+
+	server := &Server{cfg: cfg, conns: make(map[*Conn]struct{}), hosts: make(map[netip.Addr]*host)}
+	server.gate = NewGate("RPC clients", cfg.MaxConns+extraConns, cfg.Log)
+
 	// The budget must be large enough for one record, or a connection could wait forever.
-	s.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
-	s.shared.authorized = cfg.Authorized
-	s.shared.prepare = cfg.Prepare
-	s.shared.maxOutput = int64(cfg.MaxOutputBytes)
-	return s
+	server.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
+	server.shared.authorized = cfg.Authorized
+	server.shared.prepare = cfg.Prepare
+	server.shared.maxOutput = int64(cfg.MaxOutputBytes)
+	return server
 }
 
-// Serve accepts connections from ln until ctx is canceled. It then closes ln and the connections
-// accepted from it, waits for their goroutines and returns nil. It returns an error if ln fails
-// permanently.
-func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
-	return s.gate.Serve(ctx, ln, s.ServeConn)
+// Serve accepts connections from listener until ctx is canceled. It then closes listener and the
+// connections accepted from it, waits for their goroutines and returns nil. It returns an error if
+// listener fails permanently.
+func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
+	return s.gate.Serve(ctx, listener, s.ServeConn)
 }
 
 // admit wraps an accepted connection in a Conn, or closes it and returns nil.
-func (s *Server) admit(nc net.Conn) *Conn {
-	if err := Tune(nc); err != nil {
-		_ = nc.Close() // the peer is already gone
+func (s *Server) admit(netConn net.Conn) *Conn {
+	if err := Tune(netConn); err != nil {
+		_ = netConn.Close() // the peer is already gone
 		return nil
 	}
-	c := newConn(nc, s.cfg.Conn, &s.shared)
-	c.resetOnExit()
-	limit, replaced, ok := s.register(c)
+
+	conn := newConn(netConn, s.cfg.Conn, &s.shared)
+	conn.resetOnExit()
+	limit, replaced, ok := s.register(conn)
 	if replaced != nil {
 		replaced.Reset()
 	}
 	if ok {
-		return c
+		return conn
 	}
+
 	if limit != "" {
 		s.mu.Lock()
-		complain := s.recordRefusalLocked(limit, c.remote.Addr())
+		complain := s.recordRefusalLocked(limit, conn.remote.Addr())
 		s.mu.Unlock()
 		if complain {
-			s.cfg.Log.Warn("too many connections from NFS clients: refusing new connections (see `limits.connections` in the node's configuration file)", "limit", s.cfg.MaxConns, "what", string(limit), "peer", c.peer())
+			s.cfg.Log.Warn("too many connections from NFS clients: "+
+				"refusing new connections (see `limits.connections` in the node's configuration file)",
+				"limit", s.cfg.MaxConns, "what", string(limit), "peer", conn.peer())
 		}
 	}
-	c.Reset()
+	conn.Reset()
 	return nil
 }
 
 // ServeConn serves a connection that was accepted elsewhere, until the connection closes or ctx is
-// canceled. The connection counts toward the server's limits and is reset if there are too many. nc
-// need not be a socket, but should still have TCP addresses. If it has a SetLinger method, that
-// method determines whether the peer sees a reset or a graceful close, as on a socket.
-func (s *Server) ServeConn(ctx context.Context, nc net.Conn) {
-	c := s.admit(nc)
-	if c == nil {
+// canceled. The connection counts toward the server's limits and is reset if there are too many.
+// netConn need not be a socket, but should still have TCP addresses. If it has a SetLinger method,
+// that method determines whether the peer sees a reset or a graceful close, as on a socket.
+func (s *Server) ServeConn(ctx context.Context, netConn net.Conn) {
+	conn := s.admit(netConn)
+	if conn == nil {
 		return
 	}
-	stop := context.AfterFunc(ctx, c.Close)
+	stop := context.AfterFunc(ctx, conn.Close)
 	defer stop()
+
 	if s.cfg.Opened != nil {
-		s.cfg.Opened(c)
+		s.cfg.Opened(conn)
 	}
-	err := c.Run()
+	err := conn.Run()
+
 	s.mu.Lock()
-	s.unregisterLocked(c)
+	s.unregisterLocked(conn)
 	s.mu.Unlock()
 	if s.cfg.Closed != nil {
-		s.cfg.Closed(c, err)
+		s.cfg.Closed(conn, err)
 	}
 }
 
@@ -161,11 +173,11 @@ func (s *Server) Conns() []*Conn {
 // CloseConns closes all currently open connections. If reset is true, their peers see a reset. New
 // connections are still accepted.
 func (s *Server) CloseConns(reset bool) {
-	for _, c := range s.Conns() {
+	for _, conn := range s.Conns() {
 		if reset {
-			c.Reset()
+			conn.Reset()
 		} else {
-			c.Close()
+			conn.Close()
 		}
 	}
 }

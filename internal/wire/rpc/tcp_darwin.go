@@ -13,6 +13,6 @@ const tcpKeepIdle = unix.TCP_KEEPALIVE
 // Progress returns false, because the kernel does not provide it.
 func (c *Conn) Progress() (Progress, bool) { return Progress{}, false }
 
-func setUserTimeout(fd int, d time.Duration) error {
-	return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_RXT_CONNDROPTIME, int(d.Seconds()))
+func setUserTimeout(fd int, timeout time.Duration) error {
+	return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_RXT_CONNDROPTIME, int(timeout.Seconds()))
 }

@@ -12,11 +12,13 @@ func (c *Conn) Progress() (Progress, bool) {
 	if info == nil {
 		return Progress{}, false
 	}
+
 	return Progress{
-		Silence:      time.Duration(min(info.Last_data_recv, info.Last_ack_recv)) * time.Millisecond,
-		Idle:         time.Duration(info.Last_data_recv) * time.Millisecond,
-		Acknowledged: info.Bytes_acked, AllAcknowledged: info.Unacked == 0,
-		Unanswered: info.Probes > 0 || info.Retransmits > 0,
+		Silence:         time.Duration(min(info.Last_data_recv, info.Last_ack_recv)) * time.Millisecond,
+		Idle:            time.Duration(info.Last_data_recv) * time.Millisecond,
+		Acknowledged:    info.Bytes_acked,
+		AllAcknowledged: info.Unacked == 0,
+		Unanswered:      info.Probes > 0 || info.Retransmits > 0,
 	}, true
 }
 
@@ -38,6 +40,6 @@ func (c *Conn) info() *unix.TCPInfo {
 const tcpKeepIdle = unix.TCP_KEEPIDLE
 
 // setUserTimeout limits how long sent data may stay unacknowledged.
-func setUserTimeout(fd int, d time.Duration) error {
-	return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
+func setUserTimeout(fd int, timeout time.Duration) error {
+	return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(timeout.Milliseconds()))
 }

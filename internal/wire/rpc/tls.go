@@ -34,71 +34,87 @@ type secured struct {
 // TLS returns the state of the connection's TLS session, or nil if it has none. The caller must not
 // modify it.
 func (c *Conn) TLS() *tls.ConnectionState {
-	if s := c.tls.Load(); s != nil {
-		return &s.state
+	if session := c.tls.Load(); session != nil {
+		return &session.state
 	}
 	return nil
 }
 
 // isProbe reports whether a call asks for TLS: it is a NULL call with the flavor AuthTLS.
 func isProbe(call []byte) bool {
-	const procAt = 5 * 4
-	return FlavorOf(call) == AuthTLS && binary.BigEndian.Uint32(call[procAt:]) == 0
+	const procOffset = 5 * 4 // after XID, message type, RPC version, program, version
+	return FlavorOf(call) == AuthTLS && binary.BigEndian.Uint32(call[procOffset:]) == 0
 }
 
 // startTLS answers a probe and performs the handshake. The probe must be the first record of the
 // connection, so that nothing else is written meanwhile, and nothing that was sent in clear text is
 // taken for part of the session.
 func (c *Conn) startTLS(probe []byte, config *tls.Config) error {
-	if c.reader.br.Buffered() > 0 {
+	if c.reader.buffer.Buffered() > 0 {
 		return fmt.Errorf("%w: the client did not wait for the reply to its probe", ErrHandshake)
 	}
-	e := xdr.NewEncoder(make([]byte, 4, 64))
-	AppendVerified(e, binary.BigEndian.Uint32(probe), AuthNone, []byte(StartTLS), Success)
-	e.PutUint32(0, uint32(e.Len()-4)|lastFragment)
+
+	xid := binary.BigEndian.Uint32(probe)
+	e := xdr.NewEncoder(make([]byte, markBytes, 64))
+	AppendVerified(e, xid, AuthNone, []byte(StartTLS), Success)
+	e.PutUint32(0, recordMark(e.Len()))
+
 	return c.handshake(c.cfg.ReadTimeout, func(under net.Conn) (*tls.Conn, error) {
-		_, err := under.Write(e.Bytes())
-		return tls.Server(under, config), err
+		if _, err := under.Write(e.Bytes()); err != nil {
+			return nil, err
+		}
+		return tls.Server(under, config), nil
 	})
 }
 
 // UseTLS asks the server for TLS on behalf of a program, and performs the handshake. It must be
 // called before Run and before anything is sent.
 func (c *Conn) UseTLS(prog, vers uint32, config *tls.Config, timeout time.Duration) error {
-	e := xdr.NewEncoder(make([]byte, 4, 64))
-	AppendCall(e, c.NextXID(), prog, vers, 0, &Auth{Flavor: AuthTLS})
-	e.PutUint32(0, uint32(e.Len()-4)|lastFragment)
+	const procNull = 0
+	xid := c.NextXID()
+	e := xdr.NewEncoder(make([]byte, markBytes, 64))
+	AppendCall(e, xid, prog, vers, procNull, &Auth{Flavor: AuthTLS})
+	e.PutUint32(0, recordMark(e.Len()))
+
 	return c.handshake(timeout, func(under net.Conn) (*tls.Conn, error) {
 		if _, err := under.Write(e.Bytes()); err != nil {
 			return nil, err
 		}
+
 		reply, err := c.reader.next()
-		if err == nil && !bytes.Contains(reply, []byte(StartTLS)) {
-			err = errors.New("the server does not offer TLS")
+		if err != nil {
+			return nil, err
 		}
-		return tls.Client(under, config), err
+		if !bytes.Contains(reply, []byte(StartTLS)) {
+			return nil, errors.New("the server does not offer TLS")
+		}
+		return tls.Client(under, config), nil
 	})
 }
 
 // handshake makes the connection use the session that begin returns.
 func (c *Conn) handshake(timeout time.Duration, begin func(under net.Conn) (*tls.Conn, error)) error {
-	s := &secured{under: &batchingConn{Conn: c.nc}}
-	err := c.nc.SetDeadline(time.Now().Add(timeout))
-	if err == nil {
-		s.conn, err = begin(s.under)
+	fail := func(err error) error { return fmt.Errorf("%w: %w", ErrHandshake, err) }
+
+	if err := c.netConn.SetDeadline(time.Now().Add(timeout)); err != nil {
+		return fail(err)
 	}
-	if err == nil {
-		err = s.conn.Handshake()
-	}
-	if err == nil {
-		err = c.nc.SetDeadline(time.Time{})
-	}
+	under := &batchingConn{Conn: c.netConn}
+	tlsConn, err := begin(under)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrHandshake, err)
+		return fail(err)
 	}
-	s.state = s.conn.ConnectionState()
-	c.reader.source, c.reader.br = s.conn, bufio.NewReaderSize(s.conn, firstBufferBytes)
-	c.tls.Store(s)
+	if err := tlsConn.Handshake(); err != nil {
+		return fail(err)
+	}
+	if err := c.netConn.SetDeadline(time.Time{}); err != nil {
+		return fail(err)
+	}
+
+	session := &secured{conn: tlsConn, under: under, state: tlsConn.ConnectionState()}
+	c.reader.source = tlsConn
+	c.reader.buffer = bufio.NewReaderSize(tlsConn, firstBufferBytes)
+	c.tls.Store(session)
 	return nil
 }
 
@@ -114,20 +130,22 @@ type batchingConn struct {
 	pending []byte // nil outside a batch
 }
 
-func (b *batchingConn) Write(p []byte) (int, error) {
+func (b *batchingConn) Write(data []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.pending == nil {
-		return b.Conn.Write(p)
+		return b.Conn.Write(data)
 	}
-	if len(b.pending)+len(p) > cap(b.pending) {
+
+	if len(b.pending)+len(data) > cap(b.pending) {
 		if _, err := b.Conn.Write(b.pending); err != nil {
 			return 0, err
 		}
 		b.pending = b.pending[:0]
 	}
-	b.pending = append(b.pending, p...)
-	return len(p), nil
+	b.pending = append(b.pending, data...)
+	return len(data), nil
 }
 
 // batch calls write, and then sends what it has written.
@@ -135,12 +153,15 @@ func (b *batchingConn) batch(write func() error) error {
 	b.mu.Lock()
 	b.pending = buffers.Get(batchBytes)[:0]
 	b.mu.Unlock()
+
 	err := write()
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err == nil {
 		_, err = b.Conn.Write(b.pending)
 	}
+
 	buffers.Put(b.pending)
 	b.pending = nil
 	return err

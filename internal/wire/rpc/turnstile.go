@@ -14,6 +14,7 @@ import (
 // share the Go scheduler.
 var connTurnstile turnstile
 
+// passTurnstile passes connTurnstile if the connection belongs to a server.
 func (c *Conn) passTurnstile() {
 	if c.shared != nil {
 		connTurnstile.pass()
@@ -34,9 +35,12 @@ const (
 	turnstileGap = 100 * time.Microsecond
 )
 
+// pass lets the caller through. The last goroutine of a batch pauses while it holds mu, which keeps
+// the next batch waiting.
 func (t *turnstile) pass() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.passed++
 	if t.passed%turnstileGroup == 0 {
 		runtime.Gosched() // let the admitted goroutines run

@@ -42,28 +42,37 @@ func (c UDPCall) Do(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+
+	// Closing the socket interrupts Read.
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	defer stop()
+
 	buf := make([]byte, maxUDPReply)
 	for {
 		n, err := conn.Read(buf)
 		if err != nil {
 			return nil, fmt.Errorf("rpc: awaiting a datagram: %w", errors.Join(ctx.Err(), err))
 		}
-		if got, results, err := ParseReply(buf[:n]); got == xid {
+		replyXID, results, err := ParseReply(buf[:n])
+		if replyXID == xid {
 			return results, err
 		}
 	}
 }
 
+// start opens a socket and sends the call. The caller must close the socket.
 func (c UDPCall) start(ctx context.Context) (conn net.Conn, xid uint32, err error) {
-	conn, err = platform.From(ctx).Dial(ctx, "udp", c.To.String(), net.Dialer{LocalAddr: &net.UDPAddr{IP: c.From.AsSlice()}})
+	dialer := net.Dialer{LocalAddr: &net.UDPAddr{IP: c.From.AsSlice()}}
+	conn, err = platform.From(ctx).Dial(ctx, "udp", c.To.String(), dialer)
 	if err != nil {
 		return nil, 0, fmt.Errorf("rpc: opening a socket: %w", err)
 	}
+
 	xid = rand.Uint32()
 	var e xdr.Encoder
 	AppendCall(&e, xid, c.Prog, c.Vers, c.Proc, &Auth{})
 	e.Raw(c.Args)
+
 	if _, err := conn.Write(e.Bytes()); err != nil {
 		_ = conn.Close()
 		return nil, 0, fmt.Errorf("rpc: sending a datagram: %w", err)

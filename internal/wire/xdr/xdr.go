@@ -23,7 +23,8 @@ var ErrTooLong = errors.New("xdr: item is longer than its protocol allows")
 // ErrBadBool is returned when a boolean is neither 0 nor 1 (RFC 4506 section 4.4).
 var ErrBadBool = errors.New("xdr: boolean is neither 0 nor 1")
 
-// Pad returns the number of zero bytes that follow n opaque bytes (RFC 4506 section 4.9).
+// Pad returns the number of zero bytes that follow n opaque bytes, to reach a multiple of four (RFC
+// 4506 section 4.9).
 func Pad(n int) int { return -n & 3 }
 
 // Decoder reads XDR items from a byte slice. The zero value reads from an empty input.
@@ -62,6 +63,8 @@ func (d *Decoder) Remaining() int { return len(d.buf) - d.off }
 // Rest returns the bytes that are left, without consuming them.
 func (d *Decoder) Rest() []byte { return d.buf[d.off:] }
 
+// take consumes the next n bytes, or returns nil after an error. The result has no spare capacity,
+// so appending to it cannot overwrite the input.
 func (d *Decoder) take(n int) []byte {
 	if d.err != nil {
 		return nil
@@ -70,6 +73,7 @@ func (d *Decoder) take(n int) []byte {
 		d.err = ErrShort
 		return nil
 	}
+
 	b := d.buf[d.off : d.off+n : d.off+n]
 	d.off += n
 	return b
@@ -109,54 +113,56 @@ func (d *Decoder) Bool() bool {
 // Fixed reads n opaque bytes and their padding (RFC 4506 section 4.9). The result aliases the
 // input.
 func (d *Decoder) Fixed(n int) []byte {
-	b := d.take(n)
-	if p := Pad(n); p != 0 {
-		d.take(p)
+	data := d.take(n)
+	if padding := Pad(n); padding != 0 {
+		d.take(padding)
 	}
 	if d.err != nil {
 		return nil
 	}
-	return b
+	return data
 }
 
 // Opaque reads variable-length opaque data of at most max bytes (RFC 4506 section 4.10). The result
 // aliases the input.
-func (d *Decoder) Opaque(max uint32) []byte {
-	n := d.Uint32()
+func (d *Decoder) Opaque(limit uint32) []byte {
+	length := d.Uint32()
 	if d.err != nil {
 		return nil
 	}
-	if n > max {
-		d.err = fmt.Errorf("%w: %d bytes, limit %d", ErrTooLong, n, max)
+
+	if length > limit {
+		d.err = fmt.Errorf("%w: %d bytes, limit %d", ErrTooLong, length, limit)
 		return nil
 	}
-	if uint64(n) > uint64(math.MaxInt32) {
+	if uint64(length) > uint64(math.MaxInt32) {
 		d.err = ErrShort
 		return nil
 	}
-	return d.Fixed(int(n))
+	return d.Fixed(int(length))
 }
 
 // String reads a string of at most max bytes (RFC 4506 section 4.11). Any byte value is accepted.
-func (d *Decoder) String(max uint32) string { return string(d.Opaque(max)) }
+func (d *Decoder) String(limit uint32) string { return string(d.Opaque(limit)) }
 
 // Count reads the length of a variable-length array whose elements take at least elemBytes each. It
 // fails if that many elements cannot fit in the remaining input, so the caller can allocate the
 // array without risk from a forged length.
-func (d *Decoder) Count(max uint32, elemBytes int) int {
-	n := d.Uint32()
+func (d *Decoder) Count(limit uint32, elemBytes int) int {
+	count := d.Uint32()
 	if d.err != nil {
 		return 0
 	}
-	if n > max {
-		d.err = fmt.Errorf("%w: %d elements, limit %d", ErrTooLong, n, max)
+
+	if count > limit {
+		d.err = fmt.Errorf("%w: %d elements, limit %d", ErrTooLong, count, limit)
 		return 0
 	}
-	if uint64(n)*uint64(elemBytes) > uint64(d.Remaining()) {
+	if uint64(count)*uint64(elemBytes) > uint64(d.Remaining()) {
 		d.err = ErrShort
 		return 0
 	}
-	return int(n)
+	return int(count)
 }
 
 // Encoder appends XDR items to a byte slice. The zero value is ready for use.
@@ -223,14 +229,16 @@ func (e *Encoder) PutUint32(at int, v uint32) { binary.BigEndian.PutUint32(e.buf
 // Extend appends n bytes of unspecified content and returns them for the caller to fill. The slice
 // is valid until the next append.
 func (e *Encoder) Extend(n int) []byte {
-	at := len(e.buf)
-	if cap(e.buf)-at < n {
-		grown := make([]byte, at, max(2*cap(e.buf), at+n+256))
+	start := len(e.buf)
+	if cap(e.buf)-start < n {
+		const slack = 256 // room for the items that follow
+		grown := make([]byte, start, max(2*cap(e.buf), start+n+slack))
 		copy(grown, e.buf)
 		e.buf = grown
 	}
-	e.buf = e.buf[:at+n]
-	return e.buf[at:]
+
+	e.buf = e.buf[:start+n]
+	return e.buf[start:]
 }
 
 // PadTo appends the zero bytes that follow n opaque bytes.
