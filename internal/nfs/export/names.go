@@ -56,8 +56,10 @@ type names struct {
 	log      *slog.Logger
 	saves    sync.WaitGroup
 
-	mu       sync.Mutex                     // guards all following fields
-	hosts    map[string]*lookup[netip.Addr] // includes the domains of patterns; resolving them reveals an unresponsive name server early
+	mu sync.Mutex // guards all following fields
+	// hosts includes the domains of patterns, because resolving them reveals an unresponsive name
+	// server early.
+	hosts    map[string]*lookup[netip.Addr]
 	clients  map[netip.Addr]*lookup[string]
 	groups   map[string]*netgroup // by Match.Name
 	patterns []string             // patterns in the client lists
@@ -84,9 +86,9 @@ type lookup[T comparable] struct {
 	missing    bool      // the name does not exist, or the query cannot be made
 }
 
-func newNames(r Resolver, changed func()) *names {
+func newNames(resolver Resolver, changed func()) *names {
 	return &names{
-		resolver: r,
+		resolver: resolver,
 		netgroup: getentNetgroup,
 		groups:   make(map[string]*netgroup),
 		changed:  changed,
@@ -101,6 +103,7 @@ func newNames(r Resolver, changed func()) *names {
 func (s *names) setNames(exports []exportfs.Export) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	hosts := make(map[string]*lookup[netip.Addr])
 	keep := func(name string) {
 		hosts[name] = s.hosts[name]
@@ -108,26 +111,31 @@ func (s *names) setNames(exports []exportfs.Export) {
 			hosts[name] = &lookup[netip.Addr]{}
 		}
 	}
+
 	groups := make(map[string]*netgroup)
 	s.patterns = nil
-	for _, e := range exports {
-		for _, c := range e.Clients {
-			switch m := c.Match; {
-			case m.Kind == exportfs.MatchPattern:
-				s.patterns = append(s.patterns, m.Name)
-				if domain := domainOf(m.Name); domain != "" {
+	for _, export := range exports {
+		for _, entry := range export.Clients {
+			name := entry.Match.Name
+			switch entry.Match.Kind {
+			case exportfs.MatchPattern:
+				s.patterns = append(s.patterns, name)
+				if domain := domainOf(name); domain != "" {
 					keep(domain)
 				}
-			case m.Kind == exportfs.MatchNetgroup:
-				groups[m.Name] = s.groups[m.Name]
-				if groups[m.Name] == nil {
-					groups[m.Name] = new(netgroup)
+			case exportfs.MatchNetgroup:
+				groups[name] = s.groups[name]
+				if groups[name] == nil {
+					groups[name] = new(netgroup)
 				}
-			case m.Kind == exportfs.MatchHost && m.Name != "":
-				keep(m.Name)
+			case exportfs.MatchHost:
+				if name != "" {
+					keep(name)
+				}
 			}
 		}
 	}
+
 	s.hosts = hosts
 	s.groups = groups
 	if !s.clientNamesMatter() {
@@ -141,7 +149,8 @@ func (s *names) clientNamesMatter() bool { return len(s.patterns) > 0 || len(s.g
 
 // domainOf returns the fixed part of a pattern: the labels after the last wildcard.
 func domainOf(pattern string) string {
-	_, domain, _ := strings.Cut(pattern[strings.LastIndexAny(pattern, "*?")+1:], ".")
+	lastWildcard := strings.LastIndexAny(pattern, "*?")
+	_, domain, _ := strings.Cut(pattern[lastWildcard+1:], ".")
 	return domain
 }
 
@@ -155,9 +164,12 @@ func (s *names) silent() (since time.Time, ok bool) {
 // recordResultLocked records whether a lookup was answered in time. s.mu must be held.
 func (s *names) recordResultLocked(err error) {
 	if !timedOut(err) {
-		s.unanswered, s.since = 0, time.Time{} // a refusal is an answer
+		// A refusal is an answer too.
+		s.unanswered = 0
+		s.since = time.Time{}
 		return
 	}
+
 	s.unanswered++
 	if s.unanswered == 1 {
 		s.since = time.Now()
@@ -165,8 +177,11 @@ func (s *names) recordResultLocked(err error) {
 }
 
 func timedOut(err error) bool {
-	timeout := (net.Error)(nil)
-	return errors.Is(err, context.DeadlineExceeded) || (errors.As(err, &timeout) && timeout.Timeout())
+	if errors.Is(err, context.DeadlineExceeded) {
+		return true
+	}
+	netErr, ok := errors.AsType[net.Error](err)
+	return ok && netErr.Timeout()
 }
 
 // client returns the current information about an address, and schedules a lookup of its names if
@@ -174,40 +189,50 @@ func timedOut(err error) bool {
 func (s *names) client(addr netip.Addr) client {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := client{addr: addr}
-	for name, l := range s.hosts {
-		if slices.Contains(l.answer, addr) {
-			if c.hosts == nil {
-				c.hosts = make(map[string]struct{})
+
+	info := client{addr: addr}
+	for name, host := range s.hosts {
+		if slices.Contains(host.answer, addr) {
+			if info.hosts == nil {
+				info.hosts = make(map[string]struct{})
 			}
-			c.hosts[name] = struct{}{}
+			info.hosts[name] = struct{}{}
 		}
 	}
-	if l := s.clientLookup(addr); l != nil {
-		c.names = l.answer
+
+	if reverse := s.clientLookup(addr); reverse != nil {
+		info.names = reverse.answer
 	}
-	for name, g := range s.groups {
-		if g.has(addr, c.names) {
-			c.groups = append(c.groups, name)
+	for name, group := range s.groups {
+		if group.has(addr, info.names) {
+			info.groups = append(info.groups, name)
 		}
 	}
-	return c
+	return info
 }
 
-// knows reports whether enough has been resolved to decide if the name-based entry m matches addr.
-func (s *names) knows(m *exportfs.Match, addr netip.Addr) bool {
+// knows reports whether enough has been resolved to decide if the name-based entry spec matches
+// addr.
+func (s *names) knows(spec *exportfs.Match, addr netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if g := s.groups[m.Name]; g != nil {
-		l := s.clientLookup(addr)
-		return g.known && (l == nil || l.known || !g.hasNames())
+
+	if group := s.groups[spec.Name]; group != nil {
+		reverse := s.clientLookup(addr)
+		namesKnown := reverse == nil || reverse.known
+		if !group.known {
+			return false
+		}
+		return namesKnown || !group.hasNames()
 	}
-	if m.Kind == exportfs.MatchPattern {
-		l := s.clientLookup(addr)
-		return l == nil || l.known
+
+	if spec.Kind == exportfs.MatchPattern {
+		reverse := s.clientLookup(addr)
+		return reverse == nil || reverse.known
 	}
-	l := s.hosts[m.Name]
-	return l == nil || l.known
+
+	host := s.hosts[spec.Name]
+	return host == nil || host.known
 }
 
 // clientLookup returns the lookup for an address, or nil if its names are not needed. s.mu must be
@@ -217,19 +242,24 @@ func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
 	if !s.clientNamesMatter() {
 		return nil
 	}
-	l := s.clients[addr]
-	if l == nil {
-		if len(s.clients) >= maxAddresses {
-			maps.DeleteFunc(s.clients, func(addr netip.Addr, l *lookup[string]) bool { return !l.inProgress && !s.admitsByName(addr, l) })
-		}
-		if len(s.clients) >= maxAddresses {
-			return nil
-		}
-		l = &lookup[string]{}
-		s.clients[addr] = l
-		wait.Notify(s.wake)
+
+	if reverse := s.clients[addr]; reverse != nil {
+		return reverse
 	}
-	return l
+
+	if len(s.clients) >= maxAddresses {
+		maps.DeleteFunc(s.clients, func(other netip.Addr, reverse *lookup[string]) bool {
+			return !reverse.inProgress && !s.admitsByName(other, reverse)
+		})
+	}
+	if len(s.clients) >= maxAddresses {
+		return nil
+	}
+
+	reverse := &lookup[string]{}
+	s.clients[addr] = reverse
+	wait.Notify(s.wake)
+	return reverse
 }
 
 // ErrSilent is returned by Prepare while the name server is not responding.
@@ -245,26 +275,30 @@ var ErrSilent = errors.New("export: the name server is not responding")
 func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 	addr = exportfs.Canonical(addr)
 	for {
-		ended := t.names.finished.Next()
-		hosts, name, entitled := t.nameDependencies(addr)
-		asked, open := t.names.unsettled(addr, hosts, name)
-		if !open {
+		// The channel is taken first, so that a lookup that finishes during the checks is not
+		// missed.
+		lookupDone := t.names.finished.Next()
+		hosts, needsReverse, entitled := t.nameDependencies(addr)
+		asked, pending := t.names.unsettled(addr, hosts, needsReverse)
+		if !pending {
 			return nil
 		}
 		if _, silent := t.names.silent(); silent {
 			return ErrSilent
 		}
-		var enough <-chan time.Time // never fires if no other entry admits the client
+
+		var waitedEnough <-chan time.Time // never fires if no other entry admits the client
 		if entitled {
 			left := firstLookupWait - time.Since(asked)
 			if left <= 0 {
 				return nil
 			}
-			enough = time.After(left)
+			waitedEnough = time.After(left)
 		}
+
 		select {
-		case <-ended:
-		case <-enough:
+		case <-lookupDone:
+		case <-waitedEnough:
 			return nil
 		case <-ctx.Done():
 			t.names.recordTimeout(ctx.Err())
@@ -277,20 +311,31 @@ func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 // unanswered for at least giveUpAfter.
 func (t *Table) Unresolvable(addr netip.Addr) bool {
 	addr = exportfs.Canonical(addr)
-	hosts, name, _ := t.nameDependencies(addr)
-	s := t.names
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	pending := func(known bool, asked time.Time) bool {
-		return !known && (asked.IsZero() || time.Since(asked) < giveUpAfter)
-	}
-	if l := s.clients[addr]; name && l != nil && pending(l.known, l.firstQuery) {
+	hosts, needsReverse, _ := t.nameDependencies(addr)
+
+	t.names.mu.Lock()
+	defer t.names.mu.Unlock()
+
+	if reverse := t.names.clients[addr]; needsReverse && reverse != nil && reverse.worthAwaiting() {
 		return false
 	}
-	return !slices.ContainsFunc(hosts, func(h string) bool {
-		l, g := s.hosts[h], s.groups[h]
-		return (l != nil && pending(l.known, l.firstQuery)) || (g != nil && pending(g.known, g.firstQuery))
-	})
+	for _, name := range hosts {
+		if host := t.names.hosts[name]; host != nil && host.worthAwaiting() {
+			return false
+		}
+		if group := t.names.groups[name]; group != nil && group.worthAwaiting() {
+			return false
+		}
+	}
+	return true
+}
+
+// worthAwaiting reports whether the lookup has had no answer yet, and for less than giveUpAfter.
+func (l *lookup[T]) worthAwaiting() bool {
+	if l.known {
+		return false
+	}
+	return l.firstQuery.IsZero() || time.Since(l.firstQuery) < giveUpAfter
 }
 
 // Silent reports whether, and since when, the name server has not been answering the queries for
@@ -304,20 +349,24 @@ func (t *Table) UnknownHosts() []string {
 	defer t.mu.RUnlock()
 	t.names.mu.Lock()
 	defer t.names.mu.Unlock()
+
 	var unknown []string
 	for i := range t.lists {
 		for j := range t.lists[i].Clients {
-			m := &t.lists[i].Clients[j].Match
-			if l := t.names.hosts[m.Name]; m.Kind == exportfs.MatchHost && l != nil && l.missing {
-				unknown = append(unknown, m.Name)
+			spec := &t.lists[i].Clients[j].Match
+			host := t.names.hosts[spec.Name]
+			if spec.Kind == exportfs.MatchHost && host != nil && host.missing {
+				unknown = append(unknown, spec.Name)
 			}
 		}
 	}
-	for name, g := range t.names.groups {
-		if g.missing || !g.vanished.IsZero() {
+
+	for name, group := range t.names.groups {
+		if group.missing || !group.vanished.IsZero() {
 			unknown = append(unknown, name)
 		}
 	}
+
 	slices.Sort(unknown)
 	return slices.Compact(unknown)
 }
@@ -335,74 +384,98 @@ func (s *names) recordTimeout(err error) {
 // whether the rules depend on the reverse lookup of addr. A name is irrelevant if an entry that
 // already matches is at least as specific or has the same options. entitled reports whether an
 // export already admits addr.
-func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, name, entitled bool) {
+func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, needsReverse, entitled bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	c := t.names.client(addr)
+
+	info := t.names.client(addr)
 	for i := range t.lists {
-		e := &t.lists[i]
-		known := match(e, &c)
-		entitled = entitled || known >= 0
-		candidates := candidates(e, known)
-		if known >= 0 && !slices.ContainsFunc(candidates, func(r *exportfs.Client) bool { return r.Options != e.Clients[known].Options }) {
-			continue
+		list := &t.lists[i]
+		matched := match(list, &info)
+		overriding := candidates(list, matched)
+		if matched >= 0 {
+			entitled = true
+			differs := func(entry *exportfs.Client) bool { return entry.Options != list.Clients[matched].Options }
+			if !slices.ContainsFunc(overriding, differs) {
+				continue
+			}
 		}
-		for _, r := range candidates {
-			name = name || r.Match.Kind != exportfs.MatchHost
-			if r.Match.Kind != exportfs.MatchPattern {
-				hosts = append(hosts, r.Match.Name)
+
+		for _, entry := range overriding {
+			if entry.Match.Kind != exportfs.MatchHost {
+				needsReverse = true
+			}
+			if entry.Match.Kind != exportfs.MatchPattern {
+				hosts = append(hosts, entry.Match.Name)
 			}
 		}
 	}
-	return hosts, name, entitled
+	return hosts, needsReverse, entitled
 }
 
-// candidates returns the name-based entries that would override the entry at index known if they
-// matched. If known is -1, it returns all name-based entries.
-func candidates(e *exportfs.Export, known int) []*exportfs.Client {
-	var candidates []*exportfs.Client
-	for i := range e.Clients {
-		m := &e.Clients[i].Match
-		if m.Name == "" || (known >= 0 && (e.Clients[known].Match.Kind < m.Kind || (e.Clients[known].Match.Kind == m.Kind && known <= i))) {
-			continue
+// candidates returns the name-based entries that would override the entry at index matched if they
+// applied to the client. If matched is -1, it returns all name-based entries.
+func candidates(list *exportfs.Export, matched int) []*exportfs.Client {
+	var entries []*exportfs.Client
+	for i := range list.Clients {
+		entry := &list.Clients[i]
+		if entry.Match.Name != "" && overrides(list, i, matched) {
+			entries = append(entries, entry)
 		}
-		candidates = append(candidates, &e.Clients[i])
 	}
-	return candidates
+	return entries
+}
+
+// overrides reports whether the entry at index takes precedence over the one at other, which is -1
+// for none. The more specific kind wins, and within a kind the earlier entry.
+func overrides(list *exportfs.Export, index, other int) bool {
+	if other < 0 {
+		return true
+	}
+
+	kind := list.Clients[index].Match.Kind
+	otherKind := list.Clients[other].Match.Kind
+	if kind != otherKind {
+		return kind < otherKind
+	}
+	return index < other
 }
 
 // unsettled reports whether the first lookup of any of these names is still pending, and when the
 // latest such lookup started. A lookup that has not started counts as starting now.
-func (s *names) unsettled(addr netip.Addr, hosts []string, name bool) (asked time.Time, open bool) {
+func (s *names) unsettled(addr netip.Addr, hosts []string, needsReverse bool) (asked time.Time, pending bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	note := func(settled bool, at time.Time) {
+
+	note := func(settled bool, started time.Time) {
 		if settled {
 			return
 		}
-		open = true
-		if at.IsZero() {
-			at = time.Now()
+		pending = true
+		if started.IsZero() {
+			started = time.Now()
 		}
-		if at.After(asked) {
-			asked = at
-		}
-	}
-	for _, h := range hosts {
-		if l := s.hosts[h]; l != nil {
-			note(l.settled, l.firstQuery)
-		}
-		if g := s.groups[h]; g != nil {
-			note(g.settled, g.firstQuery)
+		if started.After(asked) {
+			asked = started
 		}
 	}
-	if !name {
-		return asked, open
+
+	for _, hostName := range hosts {
+		if host := s.hosts[hostName]; host != nil {
+			note(host.settled, host.firstQuery)
+		}
+		if group := s.groups[hostName]; group != nil {
+			note(group.settled, group.firstQuery)
+		}
 	}
-	if l := s.clientLookup(addr); l != nil {
-		note(l.settled, l.firstQuery)
+
+	if !needsReverse {
+		return asked, pending
 	}
-	return asked, open
+	if reverse := s.clientLookup(addr); reverse != nil {
+		note(reverse.settled, reverse.firstQuery)
+	}
+	return asked, pending
 }
 
 // NextLookupDone returns a channel that is closed when the next lookup finishes.
@@ -411,26 +484,30 @@ func (t *Table) NextLookupDone() <-chan struct{} { return t.names.finished.Next(
 // Run resolves names until ctx is done. Exactly one Run must be running for host names in client
 // lists to take effect.
 func (t *Table) Run(ctx context.Context) {
-	s := t.names
+	cache := t.names
 	var lookups sync.WaitGroup
 	defer func() {
 		lookups.Wait()
-		s.saves.Wait()
-		t.save(false)
-		s.saves.Wait()
+		// save does nothing while a write is in progress, so the last answers are saved after that.
+		cache.saves.Wait()
+		t.save(false /* spaced */)
+		cache.saves.Wait()
 	}()
+
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.wake:
+		case <-cache.wake:
 		case <-timer.C:
 		}
-		next := s.start(ctx, &lookups)
-		if wait := t.save(true); wait > 0 {
-			next = min(next, wait)
+
+		next := cache.start(ctx, &lookups)
+		untilSave := t.save(true /* spaced */)
+		if untilSave > 0 {
+			next = min(next, untilSave)
 		}
 		timer.Reset(next)
 	}
@@ -441,100 +518,113 @@ func (t *Table) Run(ctx context.Context) {
 func (s *names) start(ctx context.Context, lookups *sync.WaitGroup) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	now := time.Now()
 	next := refreshHosts
-	for name, l := range s.hosts {
-		if begin(s, l, now, &next) {
-			wait.Go(ctx, lookups, func() { finish(s, l, refreshHosts, func() ([]netip.Addr, error) { return s.addressesOf(ctx, name) }) })
+	for name, host := range s.hosts {
+		if begin(s, host, now, &next) {
+			ask := func() ([]netip.Addr, error) { return s.addressesOf(ctx, name) }
+			wait.Go(ctx, lookups, func() { finish(s, host, refreshHosts, ask) })
 		}
 	}
-	for name, g := range s.groups {
-		if begin(s, &g.lookup, now, &next) {
-			wait.Go(ctx, lookups, func() {
-				finish(s, &g.lookup, refreshHosts, func() ([]string, error) { return s.membersOf(ctx, name, g) })
-			})
+
+	for name, group := range s.groups {
+		if begin(s, &group.lookup, now, &next) {
+			ask := func() ([]string, error) { return s.membersOf(ctx, name, group) }
+			wait.Go(ctx, lookups, func() { finish(s, &group.lookup, refreshHosts, ask) })
 		}
 	}
-	for addr, l := range s.clients {
-		if begin(s, l, now, &next) {
-			wait.Go(ctx, lookups, func() { finish(s, l, refreshClients, func() ([]string, error) { return s.namesOf(ctx, addr) }) })
+
+	for addr, reverse := range s.clients {
+		if begin(s, reverse, now, &next) {
+			ask := func() ([]string, error) { return s.namesOf(ctx, addr) }
+			wait.Go(ctx, lookups, func() { finish(s, reverse, refreshClients, ask) })
 		}
 	}
 	return next
 }
 
-// begin decides whether a lookup starts now. A lookup that finds no free slot is reconsidered when
-// a slot is freed, because finish calls poke.
-func begin[T comparable](s *names, l *lookup[T], now time.Time, next *time.Duration) bool {
-	if l.inProgress {
+// begin reports whether a lookup starts now, and if so marks it as in progress. If it is not due
+// yet, begin lowers *next to the time until it is. A lookup that finds no free slot is reconsidered
+// when a slot is freed, because finish wakes Run. cache.mu must be held.
+func begin[T comparable](cache *names, query *lookup[T], now time.Time, next *time.Duration) bool {
+	if query.inProgress {
 		return false
 	}
-	if wait := l.due.Sub(now); wait > 0 {
-		*next = min(*next, wait)
+	if untilDue := query.due.Sub(now); untilDue > 0 {
+		*next = min(*next, untilDue)
 		return false
 	}
-	if s.inFlight >= maxLookups {
+	if cache.inFlight >= maxLookups {
 		return false
 	}
-	l.inProgress = true
-	if l.firstQuery.IsZero() {
-		l.firstQuery = now
+
+	query.inProgress = true
+	if query.firstQuery.IsZero() {
+		query.firstQuery = now
 	}
-	s.inFlight++
+	cache.inFlight++
 	return true
 }
 
 // finish runs a lookup and stores its answer. "No such name" counts as an answer. After a failure,
 // the previous answer is kept.
-func finish[T comparable](s *names, l *lookup[T], refresh time.Duration, ask func() ([]T, error)) {
+func finish[T comparable](cache *names, query *lookup[T], refresh time.Duration, ask func() ([]T, error)) {
 	answer, err := ask()
 	missing := isNotFound(err)
 	if missing {
-		answer, err = nil, nil
+		answer = nil
+		err = nil
 	}
-	s.mu.Lock()
-	s.inFlight--
-	s.recordResultLocked(err)
-	l.inProgress = false
+
+	cache.mu.Lock()
+	cache.inFlight--
+	cache.recordResultLocked(err)
+	query.inProgress = false
 	changed := false
 	if err == nil {
-		l.due = time.Now().Add(refresh)
-		changed = !l.known || !slices.Equal(answer, l.answer)
-		l.answer = answer
-		l.missing = missing
-		l.known = true
-		s.unsaved = s.unsaved || changed
+		query.due = time.Now().Add(refresh)
+		changed = !query.known || !slices.Equal(answer, query.answer)
+		query.answer = answer
+		query.missing = missing
+		query.known = true
+		cache.unsaved = cache.unsaved || changed
 	} else {
-		l.due = time.Now().Add(retryEvery)
-		l.missing = len(l.answer) == 0 && !timedOut(err)
+		query.due = time.Now().Add(retryEvery)
+		query.missing = len(query.answer) == 0 && !timedOut(err)
 	}
-	s.mu.Unlock()
+	cache.mu.Unlock()
+
 	if changed {
-		s.changed()
+		cache.changed()
 	}
+
 	// Do this last, so that waiting callers see the rules that follow from the answer.
-	s.mu.Lock()
-	l.settled = true
-	s.finished.Signal()
-	s.mu.Unlock()
-	wait.Notify(s.wake)
+	cache.mu.Lock()
+	query.settled = true
+	cache.finished.Signal()
+	cache.mu.Unlock()
+	wait.Notify(cache.wake)
 }
 
 // isNotFound reports whether a name server has answered that there is no such name.
 func isNotFound(err error) bool {
-	dns := (*net.DNSError)(nil)
-	return errors.As(err, &dns) && dns.IsNotFound
+	dnsErr, ok := errors.AsType[*net.DNSError](err)
+	return ok && dnsErr.IsNotFound
 }
 
+// addressesOf looks up the addresses of a host, and returns them sorted and in canonical form.
 func (s *names) addressesOf(ctx context.Context, name string) ([]netip.Addr, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
+
 	addrs, err := s.resolver.LookupNetIP(ctx, "ip", name)
 	if err != nil {
 		return nil, err
 	}
-	for i, a := range addrs {
-		addrs[i] = exportfs.Canonical(a)
+
+	for i, addr := range addrs {
+		addrs[i] = exportfs.Canonical(addr)
 	}
 	slices.SortFunc(addrs, netip.Addr.Compare)
 	return slices.Compact(addrs), nil
@@ -545,23 +635,27 @@ func (s *names) addressesOf(ctx context.Context, name string) ([]netip.Addr, err
 func (s *names) namesOf(ctx context.Context, addr netip.Addr) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
+
 	claimed, err := s.resolver.LookupAddr(ctx, addr.String())
 	if err != nil {
 		return nil, err
 	}
+
+	isClient := func(other netip.Addr) bool { return exportfs.Canonical(other) == addr }
 	var confirmed []string
-	var unconfirmed error
+	var lookupErr error
 	for _, name := range claimed[:min(len(claimed), maxNames)] {
 		addrs, err := s.resolver.LookupNetIP(ctx, "ip", name)
 		if err != nil && !isNotFound(err) {
-			unconfirmed = err
+			lookupErr = err
 		}
-		if err == nil && slices.ContainsFunc(addrs, func(a netip.Addr) bool { return exportfs.Canonical(a) == addr }) {
+		if err == nil && slices.ContainsFunc(addrs, isClient) {
 			confirmed = append(confirmed, strings.ToLower(strings.TrimSuffix(name, ".")))
 		}
 	}
-	if len(confirmed) == 0 && unconfirmed != nil {
-		return nil, unconfirmed
+
+	if len(confirmed) == 0 && lookupErr != nil {
+		return nil, lookupErr
 	}
 	slices.Sort(confirmed)
 	return confirmed, nil

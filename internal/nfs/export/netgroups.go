@@ -25,6 +25,7 @@ const vanishedFor = 30 * time.Minute
 const anyHost = ""
 
 var (
+	// triple matches "(host,user,domain)" and captures the host.
 	triple = regexp.MustCompile(`\(([^(),]*),[^(),]*,[^(),]*\)`)
 
 	errNoNetgroup = &net.DNSError{Err: "no such netgroup", IsNotFound: true}
@@ -40,33 +41,53 @@ type netgroup struct {
 // has reports whether a client is a member. Like rpc.mountd, it tries the address, the host names,
 // and the host names without their domains.
 func (g *netgroup) has(addr netip.Addr, names []string) bool {
-	member := func(host string) bool { _, ok := slices.BinarySearch(g.answer, host); return ok }
-	return member(anyHost) || member(addr.String()) || slices.ContainsFunc(names, func(name string) bool {
+	if g.lists(anyHost) || g.lists(addr.String()) {
+		return true
+	}
+
+	for _, name := range names {
 		short, _, _ := strings.Cut(name, ".")
-		return member(name) || member(short)
-	})
+		if g.lists(name) || g.lists(short) {
+			return true
+		}
+	}
+	return false
+}
+
+// lists reports whether host is literally one of the netgroup's hosts.
+func (g *netgroup) lists(host string) bool {
+	_, found := slices.BinarySearch(g.answer, host)
+	return found
 }
 
 // hasNames reports whether membership can depend on a client's host names.
 func (g *netgroup) hasNames() bool {
-	return slices.ContainsFunc(g.answer, func(host string) bool { _, err := netip.ParseAddr(host); return err != nil })
+	for _, host := range g.answer {
+		if _, err := netip.ParseAddr(host); err != nil {
+			return true
+		}
+	}
+	return false
 }
 
-// membersOf looks up the hosts of the netgroup g, whose name includes the @.
-func (s *names) membersOf(ctx context.Context, name string, g *netgroup) ([]string, error) {
+// membersOf looks up the hosts of a netgroup, whose name includes the @.
+func (s *names) membersOf(ctx context.Context, name string, group *netgroup) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	hosts, err := s.netgroup(ctx, name[1:])
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	switch {
 	case err == nil:
-		g.vanished = time.Time{}
-	case isNotFound(err) && len(g.answer) > 0:
-		if g.vanished.IsZero() {
-			g.vanished = time.Now()
+		group.vanished = time.Time{}
+	case isNotFound(err) && len(group.answer) > 0:
+		// Unlike "not found", errVanished makes finish keep the previous members.
+		if group.vanished.IsZero() {
+			group.vanished = time.Now()
 		}
-		if time.Since(g.vanished) < vanishedFor {
+		if time.Since(group.vanished) < vanishedFor {
 			return nil, errVanished
 		}
 	}
@@ -80,12 +101,16 @@ func getentNetgroup(ctx context.Context, name string) ([]string, error) {
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C"}
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
-	switch exit, exited := errors.AsType[*exec.ExitError](err); {
-	case err == nil:
+	if err == nil {
 		return parseTriples(string(out)), nil
+	}
+
+	const exitKeyNotFound = 2
+	exit, exited := errors.AsType[*exec.ExitError](err)
+	switch {
 	case ctx.Err() != nil:
 		err = ctx.Err()
-	case exited && exit.ExitCode() == 2:
+	case exited && exit.ExitCode() == exitKeyNotFound:
 		err = errNoNetgroup
 	}
 	return nil, fmt.Errorf("getent netgroup %s: %w", name, err)
@@ -94,11 +119,12 @@ func getentNetgroup(ctx context.Context, name string) ([]string, error) {
 // parseTriples returns the sorted hosts in text such as "name (host,user,domain) ( ,user,)". The
 // host "-" stands for no host.
 func parseTriples(text string) (hosts []string) {
-	for _, m := range triple.FindAllStringSubmatch(text, -1) {
-		if host := strings.ToLower(strings.TrimSpace(m[1])); host != "-" {
+	for _, captures := range triple.FindAllStringSubmatch(text, -1) {
+		if host := strings.ToLower(strings.TrimSpace(captures[1])); host != "-" {
 			hosts = append(hosts, host)
 		}
 	}
+
 	slices.Sort(hosts)
 	return slices.Compact(hosts)
 }

@@ -32,23 +32,26 @@ type savedAnswers struct {
 // Remember loads resolved names from a file and saves them there from now on. Call it before Set
 // and Run. Without the file, names take effect only once the name server has answered.
 func (t *Table) Remember(file string, log *slog.Logger) error {
-	s := t.names
-	s.file = file
-	s.log = log
-	var r savedAnswers
-	if _, err := vfs.ReadJSON(vfs.OS(), file, &r); err != nil {
+	cache := t.names
+	cache.file = file
+	cache.log = log
+
+	var saved savedAnswers
+	if _, err := vfs.ReadJSON(vfs.OS(), file, &saved); err != nil {
 		return fmt.Errorf("read the saved addresses of client host names: %w", err)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for name, addrs := range r.Hosts {
-		s.hosts[name] = &lookup[netip.Addr]{answer: addrs, known: true, settled: true, missing: len(addrs) == 0}
+
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+
+	for name, addrs := range saved.Hosts {
+		cache.hosts[name] = &lookup[netip.Addr]{answer: addrs, known: true, settled: true, missing: len(addrs) == 0}
 	}
-	for name, hosts := range r.Netgroups {
-		s.groups[name] = &netgroup{lookup: lookup[string]{answer: hosts, known: true, settled: true}}
+	for name, hosts := range saved.Netgroups {
+		cache.groups[name] = &netgroup{lookup: lookup[string]{answer: hosts, known: true, settled: true}}
 	}
-	for addr, names := range r.Clients {
-		s.clients[addr] = &lookup[string]{answer: names, known: true, settled: true}
+	for addr, names := range saved.Clients {
+		cache.clients[addr] = &lookup[string]{answer: names, known: true, settled: true}
 	}
 	return nil
 }
@@ -56,64 +59,89 @@ func (t *Table) Remember(file string, log *slog.Logger) error {
 // save writes the file if an answer has changed. It returns the delay until the next write is
 // allowed, or 0 if no write is pending. If spaced is false, the minimum interval is ignored.
 func (t *Table) save(spaced bool) time.Duration {
-	s := t.names
-	s.mu.Lock()
-	if s.file == "" || !s.unsaved || s.saving {
-		s.mu.Unlock()
+	cache := t.names
+	cache.mu.Lock()
+	if cache.file == "" || !cache.unsaved || cache.saving {
+		cache.mu.Unlock()
 		return 0
 	}
-	if left := saveEvery - time.Since(s.lastSave); spaced && left > 0 {
-		s.mu.Unlock()
+	if left := saveEvery - time.Since(cache.lastSave); spaced && left > 0 {
+		cache.mu.Unlock()
 		return left
 	}
-	s.saving, s.unsaved, s.lastSave = true, false, time.Now()
-	r := savedAnswers{Hosts: make(map[string][]netip.Addr), Clients: make(map[netip.Addr][]string), Netgroups: make(map[string][]string)}
-	for name, l := range s.hosts {
-		if l.known {
-			r.Hosts[name] = l.answer
-		}
-	}
-	for name, g := range s.groups {
-		if g.known {
-			r.Netgroups[name] = g.answer
-		}
-	}
-	for addr, l := range s.clients {
-		if s.admitsByName(addr, l) {
-			r.Clients[addr] = l.answer
-		}
-	}
-	s.mu.Unlock()
-	s.saves.Go(func() { // the disk may hang, and lookups must continue
-		err := vfs.WriteJSON(vfs.OS(), s.file, &r)
-		s.mu.Lock()
-		first := err != nil && !s.failed
-		s.saving = false
-		s.failed = err != nil
-		s.unsaved = s.unsaved || err != nil
-		s.mu.Unlock()
-		if first {
-			s.log.Warn("failed to save the addresses of client host names; after a restart, clients that are admitted only by name will wait for the name server", "err", err)
-		}
-		wait.Notify(s.wake)
-	})
+
+	cache.saving = true
+	cache.unsaved = false
+	cache.lastSave = time.Now()
+	saved := cache.answersLocked()
+	cache.mu.Unlock()
+
+	// The disk may hang, and lookups must continue.
+	cache.saves.Go(func() { cache.write(saved) })
 	return 0
 }
 
+// answersLocked returns the answers that belong in the file. s.mu must be held.
+func (s *names) answersLocked() *savedAnswers {
+	saved := &savedAnswers{
+		Hosts:     make(map[string][]netip.Addr),
+		Clients:   make(map[netip.Addr][]string),
+		Netgroups: make(map[string][]string),
+	}
+
+	for name, host := range s.hosts {
+		if host.known {
+			saved.Hosts[name] = host.answer
+		}
+	}
+	for name, group := range s.groups {
+		if group.known {
+			saved.Netgroups[name] = group.answer
+		}
+	}
+	for addr, reverse := range s.clients {
+		if s.admitsByName(addr, reverse) {
+			saved.Clients[addr] = reverse.answer
+		}
+	}
+	return saved
+}
+
+// write writes the file and wakes Run, which tries again after a failure.
+func (s *names) write(saved *savedAnswers) {
+	err := vfs.WriteJSON(vfs.OS(), s.file, saved)
+	failed := err != nil
+
+	s.mu.Lock()
+	firstFailure := failed && !s.failed
+	s.saving = false
+	s.failed = failed
+	if failed {
+		s.unsaved = true
+	}
+	s.mu.Unlock()
+
+	if firstFailure {
+		s.log.Warn("failed to save the addresses of client host names; after a restart, clients that are admitted "+
+			"only by name will wait for the name server", "err", err)
+	}
+	wait.Notify(s.wake)
+}
+
 // admitsByName reports whether a client has a name that a client list matches. s.mu must be held.
-func (s *names) admitsByName(addr netip.Addr, l *lookup[string]) bool {
-	return slices.ContainsFunc(l.answer, s.matchesPattern) || s.inNetgroup(addr, l.answer)
+func (s *names) admitsByName(addr netip.Addr, reverse *lookup[string]) bool {
+	return slices.ContainsFunc(reverse.answer, s.matchesPattern) || s.inNetgroup(addr, reverse.answer)
 }
 
 // matchesPattern reports whether a pattern in a client list matches a name. s.mu must be held.
 func (s *names) matchesPattern(name string) bool {
-	return slices.ContainsFunc(s.patterns, func(p string) bool { return exportfs.MatchesPattern(p, name) })
+	return slices.ContainsFunc(s.patterns, func(pattern string) bool { return exportfs.MatchesPattern(pattern, name) })
 }
 
 // inNetgroup reports whether a netgroup in a client list contains a client. s.mu must be held.
 func (s *names) inNetgroup(addr netip.Addr, names []string) bool {
-	for _, g := range s.groups {
-		if g.has(addr, names) {
+	for _, group := range s.groups {
+		if group.has(addr, names) {
 			return true
 		}
 	}

@@ -51,40 +51,29 @@ type answer struct {
 // firstUnprivilegedPort is the first unprivileged port, IPPORT_RESERVED.
 const firstUnprivilegedPort = 1024
 
-// NewTable returns a table without exports. r resolves host names.
-func NewTable(r Resolver) *Table {
-	t := new(Table)
-	t.clearCache()
-	t.names = newNames(r, t.clearCache)
-	return t
+// NewTable returns a table without exports, which looks up host names with resolver.
+func NewTable(resolver Resolver) *Table {
+	table := new(Table)
+	table.clearCache()
+	table.names = newNames(resolver, table.clearCache)
+	return table
 }
 
 // Set replaces the exports. It fails, and changes nothing, if they cannot be served together (see
-// Check).
+// exportfs.Check).
 func (t *Table) Set(exports []exportfs.Export) error {
 	if err := exportfs.Check(exports); err != nil {
 		return err
 	}
+
 	exports = slices.Clone(exports)
-	var lists []exportfs.Export
-	members := make([]member, len(exports))
 	byPath := make(map[string]*exportfs.Export, len(exports))
-	byText := map[string]int{}
-	list := 0
 	for i := range exports {
-		e := &exports[i]
-		if i == 0 || !slices.Equal(e.Clients, lists[list].Clients) {
-			text, known := listKey(e.Clients), false
-			if list, known = byText[text]; !known {
-				list = len(lists)
-				byText[text] = len(lists)
-				lists = append(lists, *e)
-			}
-		}
-		members[i], byPath[e.Path] = member{exportfs.ID(e.Path), list}, e
+		byPath[exports[i].Path] = &exports[i]
 	}
-	slices.SortFunc(members, func(a, b member) int { return cmp.Compare(a.id, b.id) })
+	lists, members := groupByList(exports)
 	t.names.setNames(lists)
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.exports = exports
@@ -96,13 +85,38 @@ func (t *Table) Set(exports []exportfs.Export) error {
 	return nil
 }
 
+// groupByList returns the values of Table.lists and Table.members for the exports.
+func groupByList(exports []exportfs.Export) (lists []exportfs.Export, members []member) {
+	members = make([]member, len(exports))
+	indexByKey := map[string]int{}
+	listIndex := 0
+	for i := range exports {
+		export := &exports[i]
+
+		// Comparing with the previous export's list saves building a key.
+		sameAsPrevious := i > 0 && slices.Equal(export.Clients, lists[listIndex].Clients)
+		if !sameAsPrevious {
+			key := listKey(export.Clients)
+			if _, known := indexByKey[key]; !known {
+				indexByKey[key] = len(lists)
+				lists = append(lists, *export)
+			}
+			listIndex = indexByKey[key]
+		}
+		members[i] = member{id: exportfs.ID(export.Path), list: listIndex}
+	}
+
+	slices.SortFunc(members, func(a, b member) int { return cmp.Compare(a.id, b.id) })
+	return lists, members
+}
+
 // listKey returns a text that only equal client lists have in common.
 func listKey(clients []exportfs.Client) string {
-	var b strings.Builder
-	for _, c := range clients {
-		b.WriteString(c.String())
+	var key strings.Builder
+	for _, entry := range clients {
+		key.WriteString(entry.String())
 	}
-	return b.String()
+	return key.String()
 }
 
 // Exports returns the current exports. The caller must not modify them.
@@ -116,10 +130,11 @@ func (t *Table) Exports() []exportfs.Export {
 func (t *Table) ClientList(path string) []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
+
 	var list []string
-	if e := t.byPath[path]; e != nil {
-		for _, c := range e.Clients {
-			list = append(list, c.Match.String())
+	if export := t.byPath[path]; export != nil {
+		for _, entry := range export.Clients {
+			list = append(list, entry.Match.String())
 		}
 	}
 	return list
@@ -132,11 +147,11 @@ func (t *Table) Rules(addr netip.Addr) []exportfs.Rule { return t.answer(addr).r
 // RulesFrom is like Rules, but takes the client's port into account. Only exports marked "insecure"
 // admit requests from unprivileged ports.
 func (t *Table) RulesFrom(client netip.AddrPort) []exportfs.Rule {
-	a := t.answer(client.Addr())
+	rules := t.answer(client.Addr())
 	if isUnprivileged(client) {
-		return a.open
+		return rules.open
 	}
-	return a.reserved
+	return rules.reserved
 }
 
 // UnresolvedRules returns the rules that may replace the result of RulesFrom once all names in
@@ -144,11 +159,11 @@ func (t *Table) RulesFrom(client netip.AddrPort) []exportfs.Rule {
 // refused permanently nor get rights that its own entry does not grant. The caller must not modify
 // the result.
 func (t *Table) UnresolvedRules(client netip.AddrPort) []volume.UnresolvedRule {
-	a := t.answer(client.Addr())
+	rules := t.answer(client.Addr())
 	if isUnprivileged(client) {
-		return a.openUnresolved
+		return rules.openUnresolved
 	}
-	return a.reservedUnresolved
+	return rules.reservedUnresolved
 }
 
 // isUnprivileged reports whether the client's port is unprivileged.
@@ -157,12 +172,14 @@ func isUnprivileged(client netip.AddrPort) bool {
 	return port == 0 || port >= firstUnprivilegedPort
 }
 
+// answer returns the rules for an address, from the cache if possible.
 func (t *Table) answer(addr netip.Addr) answer {
 	t.mu.RLock()
-	a, ok := t.answers[addr]
+	rules, ok := t.answers[addr]
 	t.mu.RUnlock()
+
 	if ok {
-		return a
+		return rules
 	}
 	return t.compute(addr)
 }
@@ -171,75 +188,108 @@ func (t *Table) answer(addr netip.Addr) answer {
 func (t *Table) compute(addr netip.Addr) answer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// We read names under t.mu, and forget takes t.mu after names has changed, so a result based on
-	// old names is always discarded.
-	client := t.names.client(exportfs.Canonical(addr))
-	// The key lists the entries that apply or may apply: in each list, the index of the matching
-	// entry plus one, and then for each candidate whether its name is unresolved.
-	var key []byte
-	for i := range t.lists {
-		e := &t.lists[i]
-		known := match(e, &client)
-		key = binary.AppendUvarint(key, uint64(known+1))
-		for _, r := range candidates(e, known) {
-			if (known >= 0 && r.Options == e.Clients[known].Options) || t.names.knows(&r.Match, client.addr) {
-				key = append(key, 0)
-			} else {
-				key = append(key, 1)
-			}
-		}
-	}
+
+	// We read names under t.mu, and clearCache takes t.mu after names has changed, so a result
+	// based on old names is always discarded.
+	info := t.names.client(exportfs.Canonical(addr))
+	key := t.sharedKey(&info)
+
 	if len(t.answers) >= maxCached {
 		clear(t.answers)
 		clear(t.shared)
 	}
-	a, ok := t.shared[string(key)]
+
+	rules, ok := t.shared[string(key)]
 	if !ok {
-		a = t.expand(key)
-		t.shared[string(key)] = a
+		rules = t.expand(key)
+		t.shared[string(key)] = rules
 	}
-	t.answers[addr] = a
-	return a
+	t.answers[addr] = rules
+	return rules
 }
 
-// expand returns the answer for a key of Table.shared.
-func (t *Table) expand(key []byte) (a answer) {
-	type outcome struct {
-		known      int
-		unresolved []*exportfs.Client
-	}
-	outcomes := make([]outcome, len(t.lists))
+// The states of a candidate in a key of Table.shared.
+const (
+	candidateDecided    = 0
+	candidateUnresolved = 1
+)
+
+// sharedKey returns a client's key in Table.shared. The key lists the entries that apply or may
+// apply: in each list, the index of the matching entry plus one, and then for each candidate
+// whether its name is unresolved. t.mu must be held.
+func (t *Table) sharedKey(info *client) []byte {
+	var key []byte
 	for i := range t.lists {
+		list := &t.lists[i]
+		matched := match(list, info)
+		key = binary.AppendUvarint(key, uint64(matched+1))
+
+		for _, entry := range candidates(list, matched) {
+			sameOptions := matched >= 0 && entry.Options == list.Clients[matched].Options
+			if sameOptions || t.names.knows(&entry.Match, info.addr) {
+				key = append(key, candidateDecided)
+			} else {
+				key = append(key, candidateUnresolved)
+			}
+		}
+	}
+	return key
+}
+
+// listOutcome is what one client list says about a client.
+type listOutcome struct {
+	matched    int                // the index of the entry that applies, or -1
+	unresolved []*exportfs.Client // the entries that may apply instead
+}
+
+// parseSharedKey decodes a result of sharedKey into one outcome for each of t.lists.
+func (t *Table) parseSharedKey(key []byte) []listOutcome {
+	outcomes := make([]listOutcome, len(t.lists))
+	for i := range t.lists {
+		outcome := &outcomes[i]
 		number, size := binary.Uvarint(key)
-		o := &outcomes[i]
-		o.known = int(number) - 1
+		outcome.matched = int(number) - 1
 		key = key[size:]
-		for _, r := range candidates(&t.lists[i], o.known) {
-			if key[0] == 1 {
-				o.unresolved = append(o.unresolved, r)
+
+		for _, entry := range candidates(&t.lists[i], outcome.matched) {
+			if key[0] == candidateUnresolved {
+				outcome.unresolved = append(outcome.unresolved, entry)
 			}
 			key = key[1:]
 		}
 	}
-	for _, m := range t.members {
-		o, insecure := &outcomes[m.list], false
-		if o.known >= 0 {
-			options := t.lists[m.list].Clients[o.known].Options
-			a.reserved = append(a.reserved, options.Rule(m.id))
-			if insecure = options.Insecure; insecure {
-				a.open = append(a.open, options.Rule(m.id))
+	return outcomes
+}
+
+// expand returns the answer for a key of Table.shared.
+func (t *Table) expand(key []byte) answer {
+	outcomes := t.parseSharedKey(key)
+
+	var rules answer
+	for _, export := range t.members {
+		outcome := &outcomes[export.list]
+		admitsAnyPort := false
+		if outcome.matched >= 0 {
+			options := t.lists[export.list].Clients[outcome.matched].Options
+			rules.reserved = append(rules.reserved, options.Rule(export.id))
+			if options.Insecure {
+				admitsAnyPort = true
+				rules.open = append(rules.open, options.Rule(export.id))
 			}
 		}
-		for _, r := range o.unresolved {
-			d := volume.UnresolvedRule{Rule: r.Options.Rule(m.id)}
-			a.reservedUnresolved = append(a.reservedUnresolved, d)
-			d.Denied = !r.Options.Insecure
-			if !d.Denied || insecure {
-				a.openUnresolved = append(a.openUnresolved, d)
+
+		for _, entry := range outcome.unresolved {
+			rule := volume.UnresolvedRule{Rule: entry.Options.Rule(export.id)}
+			rules.reservedUnresolved = append(rules.reservedUnresolved, rule)
+
+			// For an unprivileged port, the entry matters if it would grant access or take it away.
+			rule.Denied = !entry.Options.Insecure
+			if !rule.Denied || admitsAnyPort {
+				rules.openUnresolved = append(rules.openUnresolved, rule)
 			}
 		}
 	}
-	return a
+	return rules
 }
 
 // clearCache clears the cache. It is called when the answer for a name changes.
@@ -259,32 +309,34 @@ type client struct {
 }
 
 // match returns the index of the entry that applies to a client, or -1.
-func match(e *exportfs.Export, c *client) int {
+func match(list *exportfs.Export, info *client) int {
 	best := -1
-	for i := range e.Clients {
-		m := &e.Clients[i].Match
-		if (best < 0 || m.Kind < e.Clients[best].Match.Kind) && matches(m, c) {
+	for i := range list.Clients {
+		if overrides(list, i, best) && matches(&list.Clients[i].Match, info) {
 			best = i
 		}
 	}
 	return best
 }
 
-func matches(m *exportfs.Match, c *client) bool {
-	switch m.Kind {
+// matches reports whether a client specification covers a client, as far as names are resolved.
+func matches(spec *exportfs.Match, info *client) bool {
+	switch spec.Kind {
 	case exportfs.MatchAnyone:
 		return true
 	case exportfs.MatchNetwork:
-		return m.Network.Contains(c.addr)
+		return spec.Network.Contains(info.addr)
 	case exportfs.MatchPattern:
-		return slices.ContainsFunc(c.names, func(name string) bool { return exportfs.MatchesPattern(m.Name, name) })
+		return slices.ContainsFunc(info.names, func(name string) bool {
+			return exportfs.MatchesPattern(spec.Name, name)
+		})
 	case exportfs.MatchNetgroup:
-		return slices.Contains(c.groups, m.Name)
+		return slices.Contains(info.groups, spec.Name)
 	case exportfs.MatchHost:
-		if m.Addr.IsValid() {
-			return m.Addr == c.addr
+		if spec.Addr.IsValid() {
+			return spec.Addr == info.addr
 		}
-		_, ok := c.hosts[m.Name]
+		_, ok := info.hosts[spec.Name]
 		return ok
 	}
 	return false

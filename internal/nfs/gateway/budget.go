@@ -25,36 +25,64 @@ const (
 
 // reserve takes the log space for an entry. It is given back with the entry's waiter, by when it is
 // part of the volume's position.
-func (g *Gateway) reserve(b *Budget, bytes int) error {
-	ahead := uint64(g.admitted.Add(int64(bytes)) - int64(bytes))
-	end := b.LogEnd
-	if bytes <= smallBytes {
-		end += smallAllowance
-	}
-	if b.LogEnd == 0 || (b.Exhausted && bytes <= smallBytes) || g.cfg.Volume.Footprint().Logged+ahead < end {
+func (g *Gateway) reserve(budget *Budget, size int) error {
+	admitted := g.admitted.Add(int64(size))
+	ahead := uint64(admitted - int64(size))
+	if g.logHasRoom(budget, size, ahead) {
 		return nil
 	}
-	g.admitted.Add(-int64(bytes))
+
+	g.unreserve(size)
 	if g.serving() == nil {
 		return ErrNotServing
 	}
 	return AwaitLog
 }
 
+// unreserve gives back the log space that reserve has taken.
+func (g *Gateway) unreserve(size int) { g.admitted.Add(-int64(size)) }
+
+// logHasRoom reports whether the budget admits an entry of size bytes. ahead is the number of bytes
+// that are reserved for earlier entries.
+func (g *Gateway) logHasRoom(budget *Budget, size int, ahead uint64) bool {
+	if budget.LogEnd == 0 {
+		return true
+	}
+
+	end := budget.LogEnd
+	if size <= smallBytes {
+		if budget.Exhausted {
+			return true
+		}
+		end += smallAllowance
+	}
+	return g.cfg.Volume.Footprint().Logged+ahead < end
+}
+
 // divide decides where the data of a WRITE goes: into a pack, nowhere because the WRITE will be
 // refused, or else into the entry. On a full disk data is overwritten in place, because a pack
 // frees the old space only later.
 func (g *Gateway) divide(req *Request, room txn.Room) (packed, omitted volume.Span) {
-	least := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes)
-	if !room.Full && len(req.Call.Args) < int(least) {
-		return packed, omitted
+	minPackBytes := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes)
+	if !room.Full && len(req.Call.Args) < int(minPackBytes) {
+		return volume.Span{}, volume.Span{}
 	}
+
 	bulk := cmp.Or(req.compound.Bulk, nfs3.Bulk(&req.Call))
-	switch p, previews := req.program.(volume.Previewer); {
-	case !room.Full && bulk.Len >= least:
+	switch {
+	case !room.Full && bulk.Len >= minPackBytes:
 		packed = bulk
-	case room.Full && bulk.Len > 0 && (room.Exhausted || (previews && g.cfg.Volume.WriteGrows(p, &req.Request))):
+	case room.Full && bulk.Len > 0 && g.refusesWrite(req, room):
 		omitted = bulk
 	}
 	return packed, omitted
+}
+
+// refusesWrite reports whether a WRITE to full disks will be refused.
+func (g *Gateway) refusesWrite(req *Request, room txn.Room) bool {
+	if room.Exhausted {
+		return true
+	}
+	previewer, ok := req.program.(volume.Previewer)
+	return ok && g.cfg.Volume.WriteGrows(previewer, &req.Request)
 }

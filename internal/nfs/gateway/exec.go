@@ -18,8 +18,11 @@ var ErrInterrupted = fmt.Errorf("%w any longer, and the request may or may not h
 // Exec proposes an entry whose reply is for volume.Outcome, waits until it has been applied, and
 // returns the outcome. If ctx ends first, the entry may still be applied. It can return AwaitLog.
 func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
-	budget, reserved := g.cfg.Budget(), 0
-	if kind == volume.EntryReceive || kind == volume.EntryAudit { // the others are small, and may be what frees space
+	budget := g.cfg.Budget()
+
+	// Entries of the other kinds need no reservation: they are small, and may be what frees space.
+	reserved := 0
+	if kind == volume.EntryReceive || kind == volume.EntryAudit {
 		if budget.Exhausted {
 			return schema.DiskFull(g.cfg.Volume.Name())
 		}
@@ -28,21 +31,31 @@ func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byt
 			return err
 		}
 	}
-	e := volume.Entry{
-		Kind: kind, Proposal: g.nextProposal(), Time: g.cfg.Clock.WallNS(), Random: g.cfg.Clock.Random(), Room: budget.Room, Payload: payload,
+
+	entry := volume.Entry{
+		Kind:     kind,
+		Proposal: g.nextProposal(),
+		Time:     g.cfg.Clock.WallNS(),
+		Random:   g.cfg.Clock.Random(),
+		Room:     budget.Room,
+		Payload:  payload,
 	}
+
 	replied := make(chan []byte, 1)
+	done := func(reply []byte) { replied <- bytes.Clone(reply) }
 	g.mu.Lock()
-	g.waiters[e.Proposal] = waiter{bytes: reserved, done: func(reply []byte) { replied <- bytes.Clone(reply) }}
+	g.waiters[entry.Proposal] = waiter{bytes: reserved, done: done}
 	g.mu.Unlock()
-	defer g.take(e.Proposal)
+	defer g.take(entry.Proposal)
+
 	// The waiter is registered first, so that no Follow after this check can miss it.
 	if g.serving() == nil {
 		return ErrNotServing
 	}
-	if err := g.cfg.Raft.Propose(e.Encode()); err != nil {
+	if err := g.cfg.Raft.Propose(entry.Encode()); err != nil {
 		return errors.Join(ErrNotServing, err)
 	}
+
 	select {
 	case reply := <-replied:
 		if reply == nil {

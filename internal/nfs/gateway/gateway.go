@@ -1,12 +1,11 @@
 // Package gateway routes the NFS requests that arrive at a node. It decides whether a request is
 // served as a read under the leader's lease or proposed to the log, tracks which connection waits
 // for which reply, and decides when clients must go to another node. It has no goroutines, clock,
-// network or disk of its own. Package node drives it with real connections and a real Raft group,
-// and the simulator drives it with simulated ones.
+// network or disk of its own. Package volumeserver drives it with real connections and a real Raft
+// group, and the simulator drives it with simulated ones.
 package gateway
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -78,12 +77,12 @@ type Protector interface {
 	Protect(reply []byte) []byte
 }
 
-// protect returns the record to send for a reply. p may be nil.
-func protect(p Protector, reply []byte) []byte {
-	if p == nil {
+// protect returns the record to send for a reply. protector may be nil.
+func protect(protector Protector, reply []byte) []byte {
+	if protector == nil {
 		return reply
 	}
-	return p.Protect(reply)
+	return protector.Protect(reply)
 }
 
 // queuer is a Conn that can batch replies, such as rpc.Conn.
@@ -169,21 +168,39 @@ const (
 	UnsupportedFlavor  Unsupported = "an unknown authentication flavor"
 )
 
-// unsupported returns the unsupported protocol that a call requests, or "". Version 0 is exempt
-// because rpcinfo uses it to list the available versions.
-func unsupported(c *rpc.Call) Unsupported {
-	switch c.Auth.Flavor {
-	case rpc.AuthNone, rpc.AuthSys, rpc.AuthTLS, rpc.AuthKrb5, rpc.AuthKrb5i, rpc.AuthKrb5p:
-	default:
+// unsupported returns the unsupported protocol that a call requests, or "".
+func unsupported(call *rpc.Call) Unsupported {
+	if !supportedFlavor(call.Auth.Flavor) {
 		return UnsupportedFlavor
 	}
-	switch {
-	case nfs4.UnservedMinor(c), c.Prog == rpc.ProgNFS && c.Vers != 0 && c.Vers != nfs3.Version && c.Vers != 4:
-		return UnsupportedVersion
-	case c.Prog == rpc.ProgMount && c.Vers != 0 && c.Vers != mount.Version && mount.Mounts(c):
+	if !supportedVersion(call) {
 		return UnsupportedVersion
 	}
 	return ""
+}
+
+func supportedFlavor(flavor uint32) bool {
+	switch flavor {
+	case rpc.AuthNone, rpc.AuthSys, rpc.AuthTLS, rpc.AuthKrb5, rpc.AuthKrb5i, rpc.AuthKrb5p:
+		return true
+	}
+	return false
+}
+
+// supportedVersion returns false for an NFS call or a mount request of a version that is not
+// served. Version 0 is exempt because rpcinfo uses it to list the available versions.
+func supportedVersion(call *rpc.Call) bool {
+	switch {
+	case nfs4.UnservedMinor(call):
+		return false
+	case call.Vers == 0:
+		return true
+	case call.Prog == rpc.ProgNFS:
+		return call.Vers == nfs3.Version || call.Vers == 4
+	case call.Prog == rpc.ProgMount:
+		return call.Vers == mount.Version || !mount.Mounts(call)
+	}
+	return true
 }
 
 // Gateway serves one volume on one node. It is safe for concurrent use.
@@ -208,6 +225,7 @@ type leadership struct {
 	rejections rejections
 }
 
+// waiter holds what must be done when a proposed entry has been applied.
 type waiter struct {
 	conn      Conn
 	done      func(reply []byte) // releases the request's resources; may be nil
@@ -221,15 +239,23 @@ type waiter struct {
 func New(cfg Config) *Gateway {
 	g := &Gateway{cfg: cfg, waiters: make(map[uint64]waiter)}
 	g.nfs3, _ = g.program(rpc.ProgNFS, nfs3.Version).(*nfs3.Program)
+
 	// Entries proposed before this node restarted may still be applied, so their numbers must not
-	// match new waiters.
-	g.counter.Store(cfg.Clock.Random() & (1<<counterBits - 1) >> 1)
+	// match new waiters. The counter therefore starts at a random point in the lower half of its
+	// range.
+	g.counter.Store((cfg.Clock.Random() & counterMask) / 2)
 	return g
 }
 
 // counterBits is the width of the counter in a proposal number. The node ID occupies the bits above
 // it.
-const counterBits = 48
+const (
+	counterBits = 48
+	counterMask = 1<<counterBits - 1
+)
+
+// procNull is the procedure that does nothing, in every RPC program.
+const procNull = 0
 
 // Request is a decoded call passing through the gateway.
 type Request struct {
@@ -277,16 +303,23 @@ func (r *Request) Listing() (cookie uint64, ok bool) {
 // credentials), Decode returns that reply record. It returns ErrHangUp if no reply is possible.
 func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, err error) {
 	*req = Request{}
-	if err = rpc.ParseCall(record, &req.Call); err == nil {
+	err = rpc.ParseCall(record, &req.Call)
+	if err == nil {
 		return g.route(conn, req)
 	}
+
 	g.reportUnsupported(conn, &req.Call)
-	if rej, ok := errors.AsType[*rpc.RejectError](err); ok {
-		var e xdr.Encoder
-		rpc.AppendRejected(&e, rej)
-		return e.Bytes(), nil
+	if rejected, ok := errors.AsType[*rpc.RejectError](err); ok {
+		return encodeRejection(rejected), nil
 	}
 	return nil, errors.Join(ErrHangUp, err)
+}
+
+// encodeRejection returns the reply record for a rejected call.
+func encodeRejection(rejected *rpc.RejectError) []byte {
+	var e xdr.Encoder
+	rpc.AppendRejected(&e, rejected)
+	return e.Bytes()
 }
 
 // DecodeVerified is like Decode for a call that package gss has verified, and whose principal has
@@ -295,11 +328,17 @@ func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, 
 func (g *Gateway) DecodeVerified(conn Conn, call *rpc.Call, identified bool, req *Request) (reply []byte, err error) {
 	*req = Request{}
 	req.Call = *call
-	if reply, err = g.route(conn, req); reply != nil || err != nil || identified || call.Proc == 0 {
+	reply, err = g.route(conn, req)
+	if reply != nil || err != nil {
 		return reply, err
 	}
-	if _, v4 := req.program.(*nfs4.Program); v4 && !req.compound.UsesFiles() {
-		return nil, nil // a lease must not depend on the name service
+
+	if identified || call.Proc == procNull {
+		return nil, nil
+	}
+	// The renewal of a lease must not depend on the name service.
+	if _, isV4 := req.program.(*nfs4.Program); isV4 && !req.compound.UsesFiles() {
+		return nil, nil
 	}
 	return g.Postpone(req)
 }
@@ -311,73 +350,96 @@ func (g *Gateway) reportUnsupported(conn Conn, call *rpc.Call) {
 }
 
 // source returns the address and port by which the client lists judge the request. A privileged
-// port shows that root vouches for the caller's IDs. quota(1) runs as the user, so it has none.
-// Kerberos proves the IDs, but MOUNT and NLM do not go by them.
+// port shows that root vouches for the caller's IDs. Two kinds of calls count as coming from one:
+//   - Calls whose IDs Kerberos has proved, if the program goes by the IDs. MOUNT and NLM do not.
+//   - Calls of RQUOTA, because quota(1) runs as the user and cannot get such a port.
 func (r *Request) source() netip.AddrPort {
-	proved := r.Call.Auth.Principal != "" && (r.Call.Prog == rpc.ProgNFS || r.Call.Prog == rpc.ProgNFSACL)
+	const privilegedPort = 1
+	proved := r.Call.Auth.Principal != "" && r.isNFS()
 	if proved || r.Call.Prog == rpc.ProgRquota {
-		return netip.AddrPortFrom(r.Client.Addr(), 1)
+		return netip.AddrPortFrom(r.Client.Addr(), privilegedPort)
 	}
 	return r.Client
 }
 
+// isNFS reports whether the call is for NFS itself, or for its companion NFSACL.
+func (r *Request) isNFS() bool { return r.Call.Prog == rpc.ProgNFS || r.Call.Prog == rpc.ProgNFSACL }
+
 // route is the part of Decode that follows the parsing of req.Call.
 func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 	g.reportUnsupported(conn, &req.Call)
+
 	req.Client = conn.RemoteAddr()
-	if c, ok := conn.(secureConn); ok {
-		req.Transport = c.Transport()
+	if secure, ok := conn.(secureConn); ok {
+		req.Transport = secure.Transport()
 	}
 	req.program = g.program(req.Call.Prog, req.Call.Vers)
 	req.Rules = g.cfg.Rules(req.source())
+
 	// Clients that no export admits are refused below without the cost of decoding their calls.
-	scope, scoped := volume.Scope{}, false
-	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) || (g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.source())) > 0) {
-		if p := g.cfg.Volume.Predecessor(); p != nil && !g.translate(req, p) {
-			return g.Postpone(req)
+	var scope volume.Scope
+	var scoped bool
+	if g.mayBeAdmitted(req) {
+		if former := g.cfg.Volume.Predecessor(); former != nil {
+			if !g.translate(req, former) {
+				return g.Postpone(req)
+			}
 		}
 		scope, scoped = g.summarize(req)
 	}
+
 	req.Postponed = g.dependsOnUnresolved(req, scope)
 	if req.Postponed {
 		return g.Postpone(req)
 	}
 	if len(req.Rules) == 0 && !allowedWithoutExport(&req.Call) {
 		g.reportRefusal(Refusal{Client: req.Client})
-		var e xdr.Encoder
-		rpc.AppendRejected(&e, &rpc.RejectError{XID: req.Call.XID, AuthStat: rpc.AuthTooWeak})
-		return e.Bytes(), nil
+		return encodeRejection(&rpc.RejectError{XID: req.Call.XID, AuthStat: rpc.AuthTooWeak}), nil
 	}
+
+	// The rules travel in the log entry, so only those that the call can need are kept.
 	if scoped && len(req.Rules) > 1 {
 		req.Rules = scope.Of(req.Rules)
 	}
-	if l := g.current.Load(); l != nil && l.leader.FromCourtesyClient(&req.compound) {
+	// A client whose lease has expired is reinstated through the log.
+	if current := g.current.Load(); current != nil && current.leader.FromCourtesyClient(&req.compound) {
 		req.Mutates = true
 		req.Bypass = false
 	}
+
 	g.ResolveIDs(req)
 	return nil, nil
+}
+
+// mayBeAdmitted reports whether the request is admitted, or may be once all host names are
+// resolved.
+func (g *Gateway) mayBeAdmitted(req *Request) bool {
+	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) {
+		return true
+	}
+	return g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.source())) > 0
 }
 
 // summarize decodes the arguments of a call. It sets req.Mutates, and returns the exports that the
 // call can reach if those are known in advance.
 func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
-	switch p := req.program.(type) {
+	switch program := req.program.(type) {
 	case nil:
-		return scope, false
+		return volume.Scope{}, false
 	case *nfs4.Program:
-		s := &req.compound
-		s.Decode(&req.Request)
-		req.Mutates = s.Mutates
-		req.Bypass = s.Unlogged
-		req.Operation = s.Operation
-		req.Target = s.Target
-		return s.Scope, s.Scoped
+		summary := &req.compound
+		summary.Decode(&req.Request)
+		req.Mutates = summary.Mutates
+		req.Bypass = summary.Unlogged
+		req.Operation = summary.Operation
+		req.Target = summary.Target
+		return summary.Scope, summary.Scoped
 	case volume.Scoped:
-		scope, scoped = p.Scope(&req.Request)
+		scope, scoped = program.Scope(&req.Request)
 	}
-	if p, ok := req.program.(volume.Targeted); ok {
-		req.Target = p.Target(&req.Request)
+
+	if targeted, ok := req.program.(volume.Targeted); ok {
+		req.Target = targeted.Target(&req.Request)
 	}
 	req.Mutates = req.program.Mutates(&req.Request)
 	return scope, scoped
@@ -388,7 +450,7 @@ func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 func (g *Gateway) ResolveIDs(req *Request) {
 	req.PendingLookup = nil
 	if g.cfg.LookUpOwner != nil && req.compound.UsesOwners() {
-		req.compound.Notes.Owners.LookUp = func(o nfs4.Owner) string { return g.lookUpOwner(req, o) }
+		req.compound.Notes.Owners.LookUp = func(owner nfs4.Owner) string { return g.lookUpOwner(req, owner) }
 		req.compound.MapOwners()
 	}
 	if req.PendingLookup == nil {
@@ -397,21 +459,25 @@ func (g *Gateway) ResolveIDs(req *Request) {
 }
 
 // lookUpOwner implements nfs4.Owners.LookUp.
-func (g *Gateway) lookUpOwner(req *Request, o nfs4.Owner) string {
-	wantsName := !strings.Contains(o.Text, "@")
+func (g *Gateway) lookUpOwner(req *Request, owner nfs4.Owner) string {
+	wantsName := !strings.Contains(owner.Text, "@")
 	if wantsName && req.Domain == "" {
 		return ""
 	}
-	other, resolved := g.cfg.LookUpOwner(req.Client.Addr(), o.Text, o.Group)
+
+	other, resolved := g.cfg.LookUpOwner(req.Client.Addr(), owner.Text, owner.Group)
 	if resolved != nil {
 		req.PendingLookup = resolved
 	}
-	if wantsName && other != "" { // also if the name has a domain of its own, because clients remove one
+
+	// The domain is added even if the name has one of its own, because clients remove one.
+	if wantsName && other != "" {
 		other += "@" + req.Domain
 	}
 	return other
 }
 
+// awaitsNames reports whether the request uses the names of owners and must wait for a lookup.
 func (r *Request) awaitsNames() bool {
 	return r.compound.Notes.Owners.LookUp != nil && r.PendingLookup != nil && !r.Impatient
 }
@@ -419,15 +485,20 @@ func (r *Request) awaitsNames() bool {
 // resolveGroups looks up the caller's Unix groups if the call's group list is full and so may be
 // truncated.
 func (g *Gateway) resolveGroups(req *Request) {
-	a := &req.Call.Auth
-	if g.cfg.Groups == nil || len(a.Groups) < rpc.MaxGroups || a.Principal != "" ||
-		!slices.ContainsFunc(req.Rules, func(r exportfs.Rule) bool { return !r.NamedGroups }) {
+	auth := &req.Call.Auth
+	mayBeTruncated := len(auth.Groups) >= rpc.MaxGroups && auth.Principal == ""
+	if g.cfg.Groups == nil || !mayBeTruncated {
 		return
 	}
-	var known []uint32
-	known, req.PendingLookup = g.cfg.Groups(req.Client.Addr(), a.UID)
+	wantsLookup := func(rule exportfs.Rule) bool { return !rule.NamedGroups }
+	if !slices.ContainsFunc(req.Rules, wantsLookup) {
+		return
+	}
+
+	known, resolved := g.cfg.Groups(req.Client.Addr(), auth.UID)
+	req.PendingLookup = resolved
 	if known != nil {
-		req.Groups = union(known, a.Groups)
+		req.Groups = union(known, auth.Groups)
 	}
 }
 
@@ -435,9 +506,9 @@ func (g *Gateway) resolveGroups(req *Request) {
 // sorted.
 func union(known, named []uint32) []uint32 {
 	all := slices.Clip(known)
-	for _, g := range named {
-		if _, found := slices.BinarySearch(known, g); !found {
-			all = append(all, g)
+	for _, group := range named {
+		if _, found := slices.BinarySearch(known, group); !found {
+			all = append(all, group)
 		}
 	}
 	return all
@@ -446,20 +517,22 @@ func union(known, named []uint32) []uint32 {
 // allowedWithoutExport reports whether a call is answered even if no export admits the client. Such
 // clients may learn that the server exists and why they cannot mount. As in the kernel's server,
 // all their other calls are refused before they are decoded, logged or cached.
-func allowedWithoutExport(c *rpc.Call) bool { return c.Proc == 0 || c.Prog == rpc.ProgMount }
+func allowedWithoutExport(call *rpc.Call) bool {
+	return call.Proc == procNull || call.Prog == rpc.ProgMount
+}
 
-func (g *Gateway) reportRefusal(r Refusal) {
+func (g *Gateway) reportRefusal(refusal Refusal) {
 	if g.cfg.OnRefusal != nil {
-		g.cfg.OnRefusal(r)
+		g.cfg.OnRefusal(refusal)
 	}
 }
 
 // program returns the program for a call, or nil if there is none. In that case the volume
 // generates the error reply.
 func (g *Gateway) program(prog, vers uint32) volume.Program {
-	for _, p := range g.cfg.Programs {
-		if n, v := p.Number(); n == prog && v == vers {
-			return p
+	for _, program := range g.cfg.Programs {
+		if number, version := program.Number(); number == prog && version == vers {
+			return program
 		}
 	}
 	return nil
@@ -470,8 +543,8 @@ func (g *Gateway) program(prog, vers uint32) volume.Program {
 // Lead report it. Slot and lease state from the earlier term does not reflect what clients did
 // under the leaders in between.
 func (g *Gateway) serving() *leadership {
-	if l := g.current.Load(); l != nil && g.cfg.Raft.ServingTerm() == l.term {
-		return l
+	if current := g.current.Load(); current != nil && g.cfg.Raft.ServingTerm() == current.term {
+		return current
 	}
 	return nil
 }
@@ -480,37 +553,48 @@ func (g *Gateway) serving() *leadership {
 // fields that only the leader knows. It returns a reply if there is nothing left to execute.
 // Otherwise the caller must call release, unless that is nil, when the request has been executed.
 func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, release func(), err error) {
-	l := g.serving()
-	if l == nil {
+	current := g.serving()
+	if current == nil {
 		return nil, nil, ErrNotServing
 	}
+
 	if req.Mutates && req.Domain != "" {
-		l.leader.NameOwners(&req.Request, &req.compound)
+		current.leader.NameOwners(&req.Request, &req.compound)
 		if req.awaitsNames() {
 			return nil, nil, AwaitIdentities
 		}
 	}
+
 	req.Time = g.cfg.Clock.WallNS()
 	now := g.cfg.Clock.MonotonicNS()
-	if reply, done := l.leader.Admit(conn, &req.Request, &req.compound, logged, now); done {
+	if reply, done := current.leader.Admit(conn, &req.Request, &req.compound, logged, now); done {
 		return reply, nil, nil
 	}
-	req.compound.Notes.SeqFlags = l.leader.SeqFlags(&req.compound)
+
+	notes := &req.compound.Notes
+	notes.SeqFlags = current.leader.SeqFlags(&req.compound)
 	// Reading must not add to the log of a full disk.
-	req.compound.Notes.Offer = l.leader.MayDelegate(&req.compound, now) && !g.cfg.Budget().Full
-	req.compound.Notes.Delegate = req.compound.Notes.Offer && l.leader.ShouldDelegate(&req.compound, now)
+	notes.Offer = current.leader.MayDelegate(&req.compound, now) && !g.cfg.Budget().Full
+	notes.Delegate = notes.Offer && current.leader.ShouldDelegate(&req.compound, now)
+	if !logged && req.Bypass {
+		return nil, nil, nil
+	}
+
 	var previewer volume.Previewer
 	if logged {
 		previewer, _ = req.program.(volume.Previewer)
-	} else if req.Bypass {
-		return nil, nil, nil
 	}
-	release, req.OpensLogged = l.leader.Prepare(&req.Request, &req.compound, previewer, now)
+	release, req.OpensLogged = current.leader.Prepare(&req.Request, &req.compound, previewer, now)
 	if req.OpensLogged != nil {
-		return nil, nil, cmp.Or[error](g.settle(l), AwaitOpens)
+		// The request needs state that is not in the log yet.
+		if err := g.settle(current); err != nil {
+			return nil, nil, err
+		}
+		return nil, nil, AwaitOpens
 	}
+
 	// Prepare may have waited for the disk, and what it has decided holds only for its own term.
-	if logged && g.serving() != l {
+	if logged && g.serving() != current {
 		if release != nil {
 			release()
 		}
@@ -528,18 +612,20 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 //   - a Wait, or ErrNeedsLog.
 func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
-	ready, _, err := g.admit(conn, req, false)
+	earlyReply, _, err := g.admit(conn, req, false /* logged */)
 	if err != nil {
 		return err
 	}
-	if ready != nil {
-		reply.Raw(ready)
+	if earlyReply != nil {
+		reply.Raw(earlyReply)
 		return nil
 	}
-	if c, ok := conn.(addressedConn); ok {
-		req.Called = c.LocalAddr().Addr()
+
+	if addressed, ok := conn.(addressedConn); ok {
+		req.Called = addressed.LocalAddr().Addr()
 	}
 	damage := g.cfg.Volume.Read(&req.Request, reply)
+
 	// The data just read is current only if the lease is still held afterward. Also check for
 	// failure: an entry that fails partway stops the replica, but readers may see its partial
 	// effects first.
@@ -547,6 +633,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		reply.Truncate(start)
 		return ErrNotServing
 	}
+
 	if req.NeedsLog {
 		reply.Truncate(start)
 		req.Bypass = false
@@ -559,20 +646,34 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		reply.Truncate(start)
 		return AwaitIdentities
 	}
+
 	req.compound.Release()
+	g.reportRead(req, reply.Bytes()[start:])
+	return nil
+}
+
+// reportRead passes on the audit records of a request that Read has answered, and the reason if the
+// client was refused.
+func (g *Gateway) reportRead(req *Request, reply []byte) {
 	if len(req.Audit) > 0 && g.cfg.OnAudit != nil {
 		g.cfg.OnAudit(req.Audit)
 	}
+
 	if req.Unprotected != 0 {
 		rule, _ := req.Listed(req.Unprotected)
-		g.reportRefusal(Refusal{Client: req.Client, Unprotected: rule, Flavor: req.Call.Auth.Flavor, Transport: req.Transport})
+		g.reportRefusal(Refusal{
+			Client:      req.Client,
+			Unprotected: rule,
+			Flavor:      req.Call.Auth.Flavor,
+			Transport:   req.Transport,
+		})
 	}
+
 	if req.Call.Prog == rpc.ProgMount {
-		if path, refused := mount.Refused(&req.Request, reply.Bytes()[start:]); refused {
+		if path, refused := mount.Refused(&req.Request, reply); refused {
 			g.reportRefusal(Refusal{Client: req.Client, Path: path, Referral: req.MountsReferral})
 		}
 	}
-	return nil
 }
 
 // Propose submits a mutating request to the log. The reply is sent to conn when the entry is
@@ -584,51 +685,72 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) error {
 	budget := g.cfg.Budget()
 	packed, omitted := g.divide(req, budget.Room)
-	bytes := len(req.Call.Args) - int(omitted.Len) + req.compound.LimitCopy(len(req.Call.Args), budget.Room.Full)
-	if err := g.reserve(&budget, bytes); err != nil {
+	copyBytes := req.compound.LimitCopy(len(req.Call.Args), budget.Room.Full)
+	size := len(req.Call.Args) - int(omitted.Len) + copyBytes
+	if err := g.reserve(&budget, size); err != nil {
 		return err
 	}
-	ready, release, err := g.admit(conn, req, true)
-	if err != nil || ready != nil {
-		g.admitted.Add(-int64(bytes))
-	}
+
+	earlyReply, release, err := g.admit(conn, req, true /* logged */)
 	if err != nil {
+		g.unreserve(size)
 		return err
 	}
-	if ready != nil {
+	if earlyReply != nil {
+		g.unreserve(size)
 		if done != nil {
-			done(ready)
+			done(earlyReply)
 		}
-		conn.Reply(protect(req.Protector, ready))
+		conn.Reply(protect(req.Protector, earlyReply))
 		return nil
 	}
-	if l := g.current.Load(); l != nil && req.FormerXID == nil && req.Transport != exportfs.TransportUDP && !req.compound.InSession() {
-		l.rejections.findRetry(g.nfs3, g.cfg.Volume, &req.Request)
+
+	current := g.current.Load()
+	if current != nil && req.FormerXID == nil && req.tracksRejections() {
+		current.rejections.findRetry(g.nfs3, g.cfg.Volume, &req.Request)
 	}
-	e := volume.Entry{
-		Kind: volume.EntryCall, Proposal: g.nextProposal(), Call: req.Call,
-		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, Random: g.cfg.Clock.Random(),
-		Notes: req.compound.Notes.Encode(), FormerXID: req.FormerXID, Room: budget.Room, Bulk: packed, Omitted: omitted,
+
+	entry := volume.Entry{
+		Kind:      volume.EntryCall,
+		Proposal:  g.nextProposal(),
+		Call:      req.Call,
+		Time:      req.Time,
+		Client:    req.Client,
+		Transport: req.Transport,
+		Rules:     req.Rules,
+		Groups:    req.Groups,
+		Random:    g.cfg.Clock.Random(),
+		Notes:     req.compound.Notes.Encode(),
+		FormerXID: req.FormerXID,
+		Room:      budget.Room,
+		Bulk:      packed,
+		Omitted:   omitted,
 	}
 	req.compound.Release()
-	w := waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: bytes}
+
+	waiting := waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: size}
 	if req.Metered {
-		w.costs = &req.Costs
+		waiting.costs = &req.Costs
 	}
 	if req.translated == nil {
-		return g.propose(e.Proposal, frame(&e, buf), w)
+		return g.propose(entry.Proposal, frame(&entry, buf), waiting)
 	}
-	if err = g.propose(e.Proposal, frame(&e, req.translated), w); err == nil {
-		buffers.Put(buf) // the log recycles the copy
+
+	// The log gets the translated copy and recycles it, so the caller's buffer is recycled here.
+	if err := g.propose(entry.Proposal, frame(&entry, req.translated), waiting); err != nil {
+		return err
 	}
-	return err
+	buffers.Put(buf)
+	return nil
 }
 
-// propose submits an entry for which w waits. If it returns an error, w.done is not called.
-func (g *Gateway) propose(proposal uint64, entry []byte, w waiter) error {
+// propose registers a waiter and submits its entry. If it returns an error, waiting.done is not
+// called.
+func (g *Gateway) propose(proposal uint64, entry []byte, waiting waiter) error {
 	g.mu.Lock()
-	g.waiters[proposal] = w
+	g.waiters[proposal] = waiting
 	g.mu.Unlock()
+
 	if err := g.cfg.Raft.Propose(entry); err != nil {
 		if _, ours := g.take(proposal); !ours {
 			// A concurrent Follow has dropped all waiters, including this one: done was called, and
@@ -640,78 +762,89 @@ func (g *Gateway) propose(proposal uint64, entry []byte, w waiter) error {
 	return nil
 }
 
-// proposeNFS4 proposes a command of nfs4.Program. Unless it returns an error, it calls then when
+// proposeNFS4 proposes a command of nfs4.Program. Unless it returns an error, it calls done when
 // the command has been applied or this node has stopped leading.
-func (g *Gateway) proposeNFS4(command []byte, then func()) error {
+func (g *Gateway) proposeNFS4(command []byte, done func()) error {
 	prog, vers := g.cfg.NFS4.Number()
-	e := volume.Entry{
-		Kind: volume.EntryCommand, Proposal: g.nextProposal(), Time: g.cfg.Clock.WallNS(), Random: g.cfg.Clock.Random(),
-		Payload: volume.CommandPayload(prog, vers, command),
+	entry := volume.Entry{
+		Kind:     volume.EntryCommand,
+		Proposal: g.nextProposal(),
+		Time:     g.cfg.Clock.WallNS(),
+		Random:   g.cfg.Clock.Random(),
+		Payload:  volume.CommandPayload(prog, vers, command),
 	}
-	return g.propose(e.Proposal, e.Encode(), waiter{done: func([]byte) { then() }})
+	return g.propose(entry.Proposal, entry.Encode(), waiter{done: func([]byte) { done() }})
 }
 
 // Settle proposes the command of nfs4.Leader.Settle, if this node is serving and there is one.
 func (g *Gateway) Settle() {
-	if l := g.serving(); l != nil {
-		_ = g.settle(l) // the next call tries again
+	if current := g.serving(); current != nil {
+		_ = g.settle(current) // the next call tries again
 	}
 }
 
-func (g *Gateway) settle(l *leadership) error {
-	command, done := l.leader.Settle(g.cfg.Clock.MonotonicNS())
+// settle is like Settle for a given leadership. It fails if there is a command and that leadership
+// has ended.
+func (g *Gateway) settle(current *leadership) error {
+	command, done := current.leader.Settle(g.cfg.Clock.MonotonicNS())
 	if command == nil {
 		return nil
 	}
-	err := ErrNotServing
-	if g.serving() == l {
-		err = g.proposeNFS4(command, func() { done(true) })
+
+	if g.serving() != current {
+		done(false /* applied */)
+		return ErrNotServing
 	}
-	if err != nil {
-		done(false)
+	onApplied := func() { done(true /* applied */) }
+	if err := g.proposeNFS4(command, onApplied); err != nil {
+		done(false /* applied */)
+		return err
 	}
-	return err
+	return nil
 }
 
 // LogOpens calls nfs4.Leader.LogOpens if this node is serving the volume.
 func (g *Gateway) LogOpens(ctx context.Context) error {
-	l := g.serving()
-	if l == nil {
+	current := g.serving()
+	if current == nil {
 		return nil
 	}
-	return l.leader.LogOpens(ctx, g.cfg.Clock.MonotonicNS(), func() error { return g.settle(l) })
+	return current.leader.LogOpens(ctx, g.cfg.Clock.MonotonicNS(), func() error { return g.settle(current) })
 }
 
 // Conflict returns the delegations that conflict with a mutating request and starts recalling them.
 // It returns nil if there is no conflict. If the caller does not wait for the recall, the client is
 // told to retry.
 func (g *Gateway) Conflict(req *Request) *nfs4.Conflict {
-	p, ok := req.program.(volume.Changer)
-	l := g.serving()
-	if !ok || l == nil {
+	changer, ok := req.program.(volume.Changer)
+	current := g.serving()
+	if !ok || current == nil {
 		return nil
 	}
-	c := l.leader.Conflict(&req.Request, &req.compound, p)
-	if c != nil && c.Recall != nil {
+
+	conflict := current.leader.Conflict(&req.Request, &req.compound, changer)
+	if conflict != nil && conflict.Recall != nil {
 		// If the proposal fails, the request itself starts the recall.
-		_ = g.CommandNFS4(c.Recall)
+		_ = g.CommandNFS4(conflict.Recall)
 	}
-	return c
+	return conflict
 }
 
 // nextProposal returns a new proposal number.
 func (g *Gateway) nextProposal() uint64 {
-	return g.cfg.Node<<counterBits | g.counter.Add(1)&(1<<counterBits-1)
+	count := g.counter.Add(1) & counterMask
+	return g.cfg.Node<<counterBits | count
 }
 
-// frame encodes e, whose arguments are at the end of buf. It avoids copying the arguments if the
-// header fits in front of them.
-func frame(e *volume.Entry, buf []byte) []byte {
-	start := len(buf) - len(e.Call.Args) - e.HeaderBytes()
-	if start < 0 || e.Omitted.Len > 0 {
-		return e.Encode()
+// frame encodes entry, whose arguments are at the end of buf. It avoids copying the arguments if
+// the header fits in front of them.
+func frame(entry *volume.Entry, buf []byte) []byte {
+	start := len(buf) - len(entry.Call.Args) - entry.HeaderBytes()
+	if start < 0 || entry.Omitted.Len > 0 {
+		return entry.Encode()
 	}
-	e.AppendHeader(buf[start:start])
+
+	entry.AppendHeader(buf[start:start])
 	return buf[start:]
 }
 
@@ -720,17 +853,32 @@ func (g *Gateway) Command(kind volume.EntryKind, client netip.AddrPort, payload 
 	if g.cfg.Raft.ServingTerm() == 0 {
 		return ErrNotServing
 	}
-	e := volume.Entry{Kind: kind, Time: g.cfg.Clock.WallNS(), Client: client, Random: g.cfg.Clock.Random(), Payload: payload}
-	if kind != volume.EntryFold && kind != volume.EntrySeal && kind != volume.EntryAccess {
-		return g.cfg.Raft.Propose(e.Encode())
+
+	entry := volume.Entry{
+		Kind:    kind,
+		Time:    g.cfg.Clock.WallNS(),
+		Client:  client,
+		Random:  g.cfg.Clock.Random(),
+		Payload: payload,
 	}
-	// There is no end to these, and they can be done later.
+	deferrable := kind == volume.EntryFold || kind == volume.EntrySeal || kind == volume.EntryAccess
+	if !deferrable {
+		return g.cfg.Raft.Propose(entry.Encode())
+	}
+
+	// Entries of these kinds keep coming, and their work can be done later, so they must fit into
+	// the log's budget.
 	budget := g.cfg.Budget()
-	if budget.Exhausted || g.reserve(&budget, len(payload)) != nil {
+	if budget.Exhausted {
 		return AwaitLog
 	}
-	e.Room, e.Proposal = budget.Room, g.nextProposal()
-	return g.propose(e.Proposal, e.Encode(), waiter{bytes: len(payload)})
+	if err := g.reserve(&budget, len(payload)); err != nil {
+		return AwaitLog
+	}
+
+	entry.Room = budget.Room
+	entry.Proposal = g.nextProposal()
+	return g.propose(entry.Proposal, entry.Encode(), waiter{bytes: len(payload)})
 }
 
 // CommandNFS4 proposes a command of nfs4.Program.
@@ -741,24 +889,25 @@ func (g *Gateway) CommandNFS4(command []byte) error {
 
 // RecallDelegations calls nfs4.Leader.RecallAll if this node is serving the volume.
 func (g *Gateway) RecallDelegations(ctx context.Context) error {
-	l := g.serving()
-	if l == nil {
+	current := g.serving()
+	if current == nil {
 		return nil
 	}
-	return l.leader.RecallAll(ctx, g.cfg.Clock.MonotonicNS(), g.CommandNFS4)
+	return current.leader.RecallAll(ctx, g.cfg.Clock.MonotonicNS(), g.CommandNFS4)
 }
 
 // take removes the waiter of an entry that has been applied or never will be.
 func (g *Gateway) take(proposal uint64) (waiter, bool) {
 	g.mu.Lock()
-	w, ok := g.waiters[proposal]
+	waiting, ok := g.waiters[proposal]
 	delete(g.waiters, proposal)
 	g.mu.Unlock()
-	g.admitted.Add(-int64(w.bytes))
-	if w.release != nil {
-		w.release()
+
+	g.unreserve(waiting.bytes)
+	if waiting.release != nil {
+		waiting.release()
 	}
-	return w, ok
+	return waiting, ok
 }
 
 // Applied sends the reply that the volume computed for an entry to the waiting client, if any. The
@@ -769,6 +918,7 @@ func (g *Gateway) Applied(entry, reply []byte, more bool) {
 	if more {
 		return
 	}
+
 	for _, conn := range g.queued {
 		conn.Flush()
 	}
@@ -776,31 +926,40 @@ func (g *Gateway) Applied(entry, reply []byte, more bool) {
 	g.queued = g.queued[:0]
 }
 
+// answer completes the waiter of an applied entry, if this node has one. It sends the reply, or
+// queues it if more is true.
 func (g *Gateway) answer(entry, reply []byte, more bool) {
-	if len(entry) < 16 {
+	const proposalStart, proposalEnd = 8, 16 // the place of the proposal number in an encoded entry
+	if len(entry) < proposalEnd {
 		return
 	}
-	proposal := binary.BigEndian.Uint64(entry[8:])
+	proposal := binary.BigEndian.Uint64(entry[proposalStart:proposalEnd])
 	if proposal>>counterBits != g.cfg.Node {
 		return
 	}
-	w, ok := g.take(proposal)
+
+	waiting, ok := g.take(proposal)
 	if !ok {
 		return
 	}
-	if w.costs != nil {
-		*w.costs = slices.Clone(g.cfg.Volume.AppliedCosts())
+
+	if waiting.costs != nil {
+		*waiting.costs = slices.Clone(g.cfg.Volume.AppliedCosts())
 	}
-	if w.done != nil {
-		w.done(reply)
+	if waiting.done != nil {
+		waiting.done(reply)
 	}
-	if reply == nil || w.conn == nil {
+
+	if reply == nil || waiting.conn == nil {
 		return
 	}
-	reply = protect(w.protector, reply)
-	if conn, ok := w.conn.(queuer); !ok || !more {
-		w.conn.Reply(reply)
-	} else if conn.Queue(reply) == nil {
+	reply = protect(waiting.protector, reply)
+	conn, canQueue := waiting.conn.(queuer)
+	if !canQueue || !more {
+		waiting.conn.Reply(reply)
+		return
+	}
+	if err := conn.Queue(reply); err == nil {
 		g.queued = append(g.queued, conn)
 	}
 }
@@ -822,14 +981,16 @@ func (g *Gateway) Lead(term uint64, leader *nfs4.Leader) {
 // clients will retry with the next leader. The caller closes the connections.
 func (g *Gateway) Follow() {
 	g.current.Store(nil)
+
 	g.mu.Lock()
 	dropped := g.waiters
 	g.waiters = make(map[uint64]waiter)
 	g.mu.Unlock()
-	for _, w := range dropped {
-		g.admitted.Add(-int64(w.bytes))
-		if w.done != nil {
-			w.done(nil)
+
+	for _, waiting := range dropped {
+		g.unreserve(waiting.bytes)
+		if waiting.done != nil {
+			waiting.done(nil)
 		}
 	}
 }
@@ -838,23 +999,30 @@ func (g *Gateway) Follow() {
 // cached replies, and update the access times of files that were read. It must be called from a
 // single goroutine.
 func (g *Gateway) Tick() {
-	l := g.serving()
-	if l == nil {
+	current := g.serving()
+	if current == nil {
 		return
 	}
+
 	g.Settle()
-	l.rejections.expire(g.cfg.Clock.MonotonicNS())
+	current.rejections.expire(g.cfg.Clock.MonotonicNS())
+
 	if g.nfs3 != nil {
-		if command := l.replies.Expired(g.nfs3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {
-			_ = g.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(rpc.ProgNFS, nfs3.Version, command))
+		if command := current.replies.Expired(g.nfs3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {
+			payload := volume.CommandPayload(rpc.ProgNFS, nfs3.Version, command)
+			// If the proposal fails, the next call returns the command again.
+			_ = g.Command(volume.EntryCommand, netip.AddrPort{}, payload)
 		}
 	}
+
 	if payload := g.cfg.Volume.Accessed(); payload != nil {
 		// If the proposal fails, the next read records the access again.
 		_ = g.Command(volume.EntryAccess, netip.AddrPort{}, payload)
 	}
-	for _, command := range l.leader.Expired(g.cfg.Clock.MonotonicNS()) {
-		if g.serving() != l { // the next leader restarts the leases, even if it is this node
+
+	for _, command := range current.leader.Expired(g.cfg.Clock.MonotonicNS()) {
+		// The next leader restarts the leases, even if it is this node.
+		if g.serving() != current {
 			return
 		}
 		// If the proposal fails, the next call returns the command again.
@@ -864,8 +1032,8 @@ func (g *Gateway) Tick() {
 
 // ConnClosed removes the state of a closed connection.
 func (g *Gateway) ConnClosed(conn Conn) {
-	if l := g.current.Load(); l != nil {
-		l.leader.ConnClosed(conn)
+	if current := g.current.Load(); current != nil {
+		current.leader.ConnClosed(conn)
 	}
 }
 

@@ -3,7 +3,6 @@ package gateway
 import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/volume"
-	"holdfast/internal/wire/rpc"
 )
 
 // maxReleasingOps is the most operations in a compound that is exempt from rate limits because it
@@ -13,7 +12,7 @@ const maxReleasingOps = 2
 // Demand estimates the cost of a decoded request. limited is false for a request that no rate limit
 // may delay, because it keeps a lease alive or releases what other clients may be waiting for.
 func (r *Request) Demand() (demand volume.Demand, limited bool) {
-	if r.Call.Proc == 0 || (r.Call.Prog != rpc.ProgNFS && r.Call.Prog != rpc.ProgNFSACL) {
+	if r.Call.Proc == procNull || !r.isNFS() {
 		return volume.Demand{}, false
 	}
 
@@ -27,7 +26,8 @@ func (r *Request) Demand() (demand volume.Demand, limited bool) {
 		}
 	}
 
-	if _, admitted := r.Rule(demand.Export); !admitted { // the handle is not verified yet
+	// The handle is not verified yet, so it may name an export that the client cannot use.
+	if _, admitted := r.Rule(demand.Export); !admitted {
 		demand.Export = 0
 	}
 	return demand, true
@@ -35,9 +35,10 @@ func (r *Request) Demand() (demand volume.Demand, limited bool) {
 
 // demand3 estimates the cost of an NFSv3 or NFSACL request.
 func (r *Request) demand3() volume.Demand {
-	data := int(r.Target.Writes) + nfs3.ReadBytes(&r.Call)
-	demand := volume.Demand{Cost: volume.Cost{Export: r.Target.Export, Ops: 1, Bytes: data}}
-	if data > 0 {
+	dataBytes := int(r.Target.Writes) + nfs3.ReadBytes(&r.Call)
+	demand := volume.Demand{Cost: volume.Cost{Export: r.Target.Export, Ops: 1, Bytes: dataBytes}}
+
+	if dataBytes > 0 {
 		demand.Class = volume.ClassData
 	}
 	if _, lists := nfs3.Listing(&r.Call); lists {
@@ -80,7 +81,7 @@ func (r *Request) Work(demand volume.Demand, replyBytes int) volume.Costs {
 
 // Renew renews the lease of the client of a request that will wait before it is executed.
 func (g *Gateway) Renew(req *Request) {
-	if l := g.current.Load(); l != nil {
-		l.leader.Renew(&req.compound, g.cfg.Clock.MonotonicNS())
+	if current := g.current.Load(); current != nil {
+		current.leader.Renew(&req.compound, g.cfg.Clock.MonotonicNS())
 	}
 }

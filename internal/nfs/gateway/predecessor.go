@@ -15,41 +15,55 @@ const maxTranslated = 64
 // translate replaces the predecessor's handles in a call by the volume's own, so that rules, limits
 // and the log treat them like any other. Those that were never recorded stay, and are stale. It
 // reports false if the client must try again, because the volume cannot answer for the predecessor.
-func (g *Gateway) translate(req *Request, p *schema.Predecessor) bool {
+func (g *Gateway) translate(req *Request, former *schema.Predecessor) bool {
 	program, addressed := req.program.(volume.Addressed)
-	if !addressed || req.Call.Proc == 0 || p.Stage == predecessor.Retired {
+	if !addressed || req.Call.Proc == procNull || former.Stage == predecessor.Retired {
 		return true
 	}
-	ok := p.Stage != predecessor.Withdrawn
+
+	canAnswer := former.Stage != predecessor.Withdrawn
 	args := req.Call.Args
-	done := 0
-	count := 0
 	headroom := volume.HeadroomBytes(len(req.Rules)) + usualCallHeader
-	var e xdr.Encoder
+	var translated xdr.Encoder
+	copied := 0 // the bytes of args that translated covers
+	handles := 0
+
 	program.EachHandle(&req.Request, func(old []byte) {
-		at, within := content.OffsetIn(args, old)
-		req.Inherited = req.Inherited || schema.HandleVia(old) != 0
-		count++
-		if !ok || !within || count > maxTranslated || schema.IsNative(old) {
+		if schema.HandleVia(old) != 0 {
+			req.Inherited = true
+		}
+		handles++
+		if !canAnswer || handles > maxTranslated {
 			return
 		}
+		offset, within := content.OffsetIn(args, old)
+		if !within || schema.IsNative(old) {
+			return
+		}
+
 		own, err := g.cfg.Volume.Translate(old)
-		if ok = err == nil && p.Stage != predecessor.Copying; own == nil || !ok {
+		canAnswer = err == nil && former.Stage != predecessor.Copying
+		if own == nil || !canAnswer {
 			return
 		}
 		req.Inherited = true
-		if done == 0 {
-			e.Reset(buffers.Get(headroom + len(args) + 2*schema.HandleBytes)[:headroom])
+
+		if copied == 0 {
+			buf := buffers.Get(headroom + len(args) + 2*schema.HandleBytes)
+			translated.Reset(buf[:headroom])
 		}
-		e.Raw(args[done : at-4])
-		e.Opaque(own)
-		done = at + len(old) + xdr.Pad(len(old))
+		const lengthBytes = 4 // the handle's length precedes it, and is replaced too
+		translated.Raw(args[copied : offset-lengthBytes])
+		translated.Opaque(own)
+		copied = offset + len(old) + xdr.Pad(len(old))
 	})
-	if ok && done > 0 {
-		e.Raw(args[done:])
-		req.translated, req.Call.Args = e.Bytes(), e.Bytes()[headroom:]
+
+	if canAnswer && copied > 0 {
+		translated.Raw(args[copied:])
+		req.translated = translated.Bytes()
+		req.Call.Args = req.translated[headroom:]
 	}
-	return ok
+	return canAnswer
 }
 
 // usualCallHeader is the room for the fields of an entry that replace the RPC header.

@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // NFSv3 and NFSv4.0 recognize a retransmission by its XID. A new leader may have to turn a
@@ -34,40 +35,57 @@ type rejections struct {
 
 type rejection struct {
 	xid uint32
-	at  int64
+	at  int64 // monotonic nanoseconds
+}
+
+// tracksRejections reports whether a retry of the request is recognized through rejections.
+func (r *Request) tracksRejections() bool {
+	return r.Transport != exportfs.TransportUDP && !r.compound.InSession()
 }
 
 // Rejected records that a call with an XID was turned away, and that the client will try again.
 func (g *Gateway) Rejected(client netip.AddrPort, xid uint32) {
-	l, addr := g.current.Load(), client.Addr()
-	if l == nil || !g.nfs3.HasReply(g.cfg.Volume, addr, xid) {
+	current := g.current.Load()
+	addr := client.Addr()
+	if current == nil || !g.nfs3.HasReply(g.cfg.Volume, addr, xid) {
 		return
 	}
-	r, now := &l.rejections, g.cfg.Clock.MonotonicNS()
+	current.rejections.add(addr, xid, g.cfg.Clock.MonotonicNS())
+}
+
+// add records a rejection as the client's newest, and drops its oldest beyond maxRejected.
+func (r *rejections) add(client netip.Addr, xid uint32, now int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.byClient == nil {
 		r.byClient = map[netip.Addr][]rejection{}
 	}
-	r.takeLocked(addr, xid)
-	list := r.byClient[addr]
-	r.byClient[addr] = append(list[max(0, len(list)+1-maxRejected):], rejection{xid, now})
+	r.takeLocked(client, xid)
+
+	list := r.byClient[client]
+	excess := max(0, len(list)+1-maxRejected)
+	r.byClient[client] = append(list[excess:], rejection{xid: xid, at: now})
 }
 
 // takeLocked removes a rejection, and reports whether there was one.
 func (r *rejections) takeLocked(client netip.Addr, xid uint32) bool {
-	i := slices.IndexFunc(r.byClient[client], func(e rejection) bool { return e.xid == xid })
-	if i >= 0 {
-		r.byClient[client] = slices.Delete(r.byClient[client], i, i+1)
+	i := slices.IndexFunc(r.byClient[client], func(rejected rejection) bool { return rejected.xid == xid })
+	if i < 0 {
+		return false
 	}
-	return i >= 0
+	r.byClient[client] = slices.Delete(r.byClient[client], i, i+1)
+	return true
 }
 
+// expire drops the rejections that are older than rejectionTTL.
 func (r *rejections) expire(now int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
+	expired := func(rejected rejection) bool { return now-rejected.at > rejectionTTL }
 	for client, list := range r.byClient {
-		r.byClient[client] = slices.DeleteFunc(list, func(e rejection) bool { return now-e.at > rejectionTTL })
+		r.byClient[client] = slices.DeleteFunc(list, expired)
 		if len(r.byClient[client]) == 0 {
 			delete(r.byClient, client)
 		}
@@ -76,20 +94,25 @@ func (r *rejections) expire(now int64) {
 
 // findRetry sets req.FormerXID if the request is the retry of a rejected call. Each rejected call
 // has one retry, which may also have its XID.
-func (r *rejections) findRetry(replies *nfs3.Program, v *volume.Volume, req *volume.Request) {
+func (r *rejections) findRetry(replies *nfs3.Program, vol *volume.Volume, req *volume.Request) {
 	client := req.Client.Addr()
-	var xids []uint32
+
+	var candidates []uint32
 	r.mu.Lock()
-	if !r.takeLocked(client, req.Call.XID) {
-		for _, e := range r.byClient[client] {
-			xids = append(xids, e.xid)
+	sameXID := r.takeLocked(client, req.Call.XID)
+	if !sameXID {
+		for _, rejected := range r.byClient[client] {
+			candidates = append(candidates, rejected.xid)
 		}
 	}
-	r.mu.Unlock() // the volume's lock may be held for long
-	xids = replies.Executed(v, req, xids)
+	r.mu.Unlock()
+
+	// This runs without mu, because it waits for the volume's lock, which may be held for long.
+	executed := replies.Executed(vol, req, candidates)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, xid := range xids {
+	for _, xid := range executed {
 		if r.takeLocked(client, xid) {
 			req.FormerXID = &xid
 			return

@@ -5,7 +5,6 @@ import (
 
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/volume"
-	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -18,38 +17,41 @@ var ErrRetryLater = errors.New("gateway: the client's access depends on a host n
 // dependsOnUnresolved reports whether a call's access depends on a host name that is not resolved
 // yet.
 func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
-	if g.cfg.UnresolvedRules == nil || req.Call.Proc == 0 {
+	if g.cfg.UnresolvedRules == nil || req.Call.Proc == procNull {
 		return false
 	}
 	unresolved := g.cfg.UnresolvedRules(req.source())
-	p, ok := req.program.(volume.Postponer)
+	program, ok := req.program.(volume.Postponer)
 	if len(unresolved) == 0 || !ok {
 		return false
 	}
-	// Refusing a client that has already mounted would cause errors in its applications. A new
-	// mount has no applications yet, so it should fail rather than hang until the name server
-	// recovers.
-	if len(req.Rules) == 0 && (mount.Mounts(&req.Call) || req.compound.Mounts()) && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr()) {
-		return false
-	}
-	if len(req.Rules) == 0 && !allowedWithoutExport(&req.Call) {
-		return true
-	}
-	exports := g.cfg.Volume.Exports()
-	for i := range unresolved {
-		d := &unresolved[i]
-		if listed, ok := req.Listed(d.Export); ok && listed == d.Rule && !d.Denied {
-			continue
+
+	if len(req.Rules) == 0 {
+		// Refusing a client that has already mounted would cause errors in its applications. A new
+		// mount has no applications yet, so it should fail rather than hang until the name server
+		// recovers.
+		mounts := mount.Mounts(&req.Call) || req.compound.Mounts()
+		if mounts && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr()) {
+			return false
 		}
-		now, has := req.Rule(d.Export)
-		if has && !d.Affects(&req.Request, now, p.Writes(&req.Request)) {
-			continue
-		}
-		if scope.Has(d.Export) {
+		if !allowedWithoutExport(&req.Call) {
 			return true
 		}
-		for _, x := range exports {
-			if x.ID == d.Export && p.Enters(&req.Request, exports, x) {
+	}
+
+	exports := g.cfg.Volume.Exports()
+	for i := range unresolved {
+		candidate := &unresolved[i]
+		if !changesAccess(req, program, candidate) {
+			continue
+		}
+
+		// The rule matters only if the call can reach its export.
+		if scope.Has(candidate.Export) {
+			return true
+		}
+		for _, export := range exports {
+			if export.ID == candidate.Export && program.Enters(&req.Request, exports, export) {
 				return true
 			}
 		}
@@ -57,16 +59,35 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 	return false
 }
 
+// changesAccess reports whether the request could have another outcome in the candidate's export if
+// the candidate applied.
+func changesAccess(req *Request, program volume.Postponer, candidate *volume.UnresolvedRule) bool {
+	listed, ok := req.Listed(candidate.Export)
+	if ok && listed == candidate.Rule && !candidate.Denied {
+		return false
+	}
+
+	current, admitted := req.Rule(candidate.Export)
+	return !admitted || candidate.Affects(&req.Request, current, program.Writes(&req.Request))
+}
+
 // Postpone returns a reply that asks the client to retry. If the request has no such reply, the
 // error is ErrRetryLater.
 func (g *Gateway) Postpone(req *Request) ([]byte, error) {
-	var e xdr.Encoder
-	rpc.AppendAccepted(&e, req.Call.XID, rpc.Success)
-	p, ok := req.program.(volume.Postponer)
-	if !ok || !p.Postpone(&req.Request, &e) {
+	program, ok := req.program.(volume.Postponer)
+	if !ok {
 		return nil, ErrRetryLater
 	}
-	if (req.Mutates || p.Writes(&req.Request)) && req.Transport != exportfs.TransportUDP && !req.compound.InSession() {
+
+	var e xdr.Encoder
+	rpc.AppendAccepted(&e, req.Call.XID, rpc.Success)
+	if !program.Postpone(&req.Request, &e) {
+		return nil, ErrRetryLater
+	}
+
+	// The call may be the retransmission of one that was executed; see rejections.
+	mutates := req.Mutates || program.Writes(&req.Request)
+	if mutates && req.tracksRejections() {
 		g.Rejected(req.Client, req.Call.XID)
 	}
 	return e.Bytes(), nil

@@ -23,7 +23,8 @@ const (
 
 // Error implements error.
 func (w Wait) Error() string {
-	if w == AwaitLog { // Exec and Command return it too, to callers that may report it
+	// Exec and Command return AwaitLog too, to callers that may report it.
+	if w == AwaitLog {
 		return "gateway: the log has used its share of the disk"
 	}
 	return "gateway: the request must wait"

@@ -1,8 +1,8 @@
 package nfs3
 
 import (
-	"cmp"
 	"errors"
+	"math"
 	"slices"
 
 	"holdfast/internal/volume"
@@ -45,6 +45,14 @@ const (
 	aclEntryBytes = 12
 )
 
+// On the wire, an ACL that says no more than a mode has entries for the owner, the owning group,
+// the mask and all others, in this order.
+const (
+	minimalEntries    = 4
+	minimalGroupIndex = 1
+	minimalMaskIndex  = 2
+)
+
 // ACLProgram executes version 3 of the NFSACL program, with which NFSv3 clients read and set POSIX
 // ACLs. The protocol has no RFC; nfsacl.x and draft-ietf-nfsv4-nfs-acl describe it.
 type ACLProgram struct {
@@ -61,7 +69,7 @@ var _ interface {
 } = ACLProgram{}
 
 // ACL returns the NFSACL program that accompanies p.
-func (p *Program) ACL() ACLProgram { return ACLProgram{p} }
+func (p *Program) ACL() ACLProgram { return ACLProgram{nfs: p} }
 
 // Number implements volume.Program.
 func (ACLProgram) Number() (prog, vers uint32) { return rpc.ProgNFSACL, Version }
@@ -84,11 +92,11 @@ func (ACLProgram) Load(*volume.Tx) error { return nil }
 func (ACLProgram) InUse(schema.Ino) bool { return false }
 
 // Scope implements volume.Scoped.
-func (ACLProgram) Scope(req *volume.Request) (s volume.Scope, ok bool) {
+func (ACLProgram) Scope(req *volume.Request) (scope volume.Scope, ok bool) {
 	if export, ok := schema.HandleExport(firstHandle(req)); ok {
-		s.Add(export)
+		scope.Add(export)
 	}
-	return s, true
+	return scope, true
 }
 
 // EachHandle implements volume.Addressed.
@@ -106,14 +114,15 @@ func (ACLProgram) Writes(req *volume.Request) bool { return req.Call.Proc == pro
 // Postpone implements volume.Postponer. It replies with NFS3ERR_JUKEBOX and no attributes.
 func (ACLProgram) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	reply.Uint32(uint32(stJukebox))
-	reply.Bool(false)
+	reply.Bool(false) // no attributes follow
 	return int(req.Call.Proc) < len(aclProcedures)
 }
 
 // Changes implements volume.Changer.
 func (ACLProgram) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
-	if n := peekHandle(tx, xdr.NewDecoder(req.Call.Args)); n != nil && n.Type == schema.TypeFile {
-		fn(n)
+	inode := peekHandle(tx, xdr.NewDecoder(req.Call.Args))
+	if inode != nil && inode.Type == schema.TypeFile {
+		fn(inode)
 	}
 }
 
@@ -124,70 +133,89 @@ func (ACLProgram) Preview(tx *volume.Tx, req *volume.Request, _ func(*schema.Ino
 
 // getACL is ACLPROC3_GETACL. Like the mode, an ACL can be read without any permission.
 func (c *call) getACL() bool {
-	handle, parts := c.handle(), c.d.Uint32()
-	if c.d.Err() != nil {
+	handle := c.handle()
+	parts := c.args.Uint32()
+	if c.args.Err() != nil {
 		return false
 	}
-	var o object
-	if st := c.resolve(handle, &o); st != stOK {
-		return c.fail(st, &o)
+
+	var obj object
+	if st := c.resolve(handle, &obj); st != stOK {
+		return c.fail(st, &obj)
 	}
 	if parts&^aclParts != 0 {
-		return c.fail(stInval, &o)
+		return c.fail(stInval, &obj)
 	}
-	c.e.Uint32(uint32(stOK))
-	c.postOp(&o, o.n)
-	c.e.Uint32(parts)
-	c.putACL(o.n, o.n.AccessACL(), 0, parts&aclEntries != 0, parts&aclCount != 0)
-	c.putACL(o.n, o.n.DefaultACL, defaultTag, parts&defaultEntries != 0, parts&defaultCount != 0)
+
+	c.reply.Uint32(uint32(stOK))
+	c.postOp(&obj, obj.inode)
+	c.reply.Uint32(parts)
+	c.putACL(obj.inode, obj.inode.AccessACL(), 0 /* tagFlag */, parts&aclEntries != 0, parts&aclCount != 0)
+	c.putACL(obj.inode, obj.inode.DefaultACL, defaultTag, parts&defaultEntries != 0, parts&defaultCount != 0)
 	return true
 }
 
-// putACL appends the number of entries of an ACL of n, and the array of those entries.
-func (c *call) putACL(n *schema.Inode, a acl.ACL, flag uint32, wantEntries, wantCount bool) {
+// putACL appends the number of entries of an ACL of inode, and the array of those entries.
+func (c *call) putACL(inode *schema.Inode, list acl.ACL, tagFlag uint32, wantEntries, wantCount bool) {
 	var entries []acl.Entry
 	if wantEntries || wantCount {
-		entries = slices.Collect(a.All())
+		entries = slices.Collect(list.All())
 	}
-	if entries != nil && !a.Extended() { // the protocol always has a mask
-		entries = slices.Insert(entries, 2, acl.Entry{Tag: acl.Mask, Perm: entries[1].Perm})
+	// The protocol always has a mask. An ACL without one gets a mask that equals the owning group's
+	// permissions.
+	if entries != nil && !list.Extended() {
+		mask := acl.Entry{Tag: acl.Mask, Perm: entries[minimalGroupIndex].Perm}
+		entries = slices.Insert(entries, minimalMaskIndex, mask)
 	}
-	c.e.Uint32(uint32(len(entries)))
+
+	c.reply.Uint32(uint32(len(entries)))
 	if !wantEntries {
 		entries = nil
 	}
-	c.e.Uint32(uint32(len(entries)))
-	for _, e := range entries {
-		switch e.Tag {
+
+	c.reply.Uint32(uint32(len(entries)))
+	for _, entry := range entries {
+		switch entry.Tag {
 		case acl.Owner:
-			e.ID = n.UID
+			entry.ID = inode.UID
 		case acl.OwningGroup:
-			e.ID = n.GID
+			entry.ID = inode.GID
 		}
-		c.e.Uint32(uint32(e.Tag) | flag)
-		c.e.Uint32(e.ID)
-		c.e.Uint32(uint32(e.Perm))
+		c.reply.Uint32(uint32(entry.Tag) | tagFlag)
+		c.reply.Uint32(entry.ID)
+		c.reply.Uint32(uint32(entry.Perm))
 	}
 }
 
 // setACL is ACLPROC3_SETACL.
 func (c *call) setACL() bool {
-	handle, parts := c.handle(), c.d.Uint32()
-	access, badAccess := c.acl(parts&aclEntries != 0)
-	defaults, badDefaults := c.acl(parts&defaultEntries != 0)
-	if c.d.Err() != nil || parts&^aclParts != 0 {
+	handle := c.handle()
+	parts := c.args.Uint32()
+	access, accessStatus := c.acl(parts&aclEntries != 0)
+	defaults, defaultsStatus := c.acl(parts&defaultEntries != 0)
+	if c.args.Err() != nil || parts&^aclParts != 0 {
 		return false
 	}
-	var o object
-	if st := cmp.Or(c.resolveForChange(handle, &o), badAccess, badDefaults); st != stOK {
-		return c.fail(st, &o)
+
+	var obj object
+	if st := c.resolveForChange(handle, &obj); st != stOK {
+		return c.fail(st, &obj)
 	}
-	after, errno := c.tx.Tree.SetAttr(&o.cred, o.n, namespace.SetAttr{ACL: access, DefaultACL: defaults}, false)
+	if accessStatus != stOK {
+		return c.fail(accessStatus, &obj)
+	}
+	if defaultsStatus != stOK {
+		return c.fail(defaultsStatus, &obj)
+	}
+
+	attr := namespace.SetAttr{ACL: access, DefaultACL: defaults}
+	after, errno := c.tx.Tree.SetAttr(&obj.cred, obj.inode, attr, false /* canWrite */)
 	if errno != nfsstatus.OK {
-		return c.fail(statusOf(errno), &o)
+		return c.fail(statusOf(errno), &obj)
 	}
-	c.e.Uint32(uint32(stOK))
-	c.postOp(&o, after)
+
+	c.reply.Uint32(uint32(stOK))
+	c.postOp(&obj, after)
 	return true
 }
 
@@ -195,27 +223,42 @@ var errACLCount = errors.New("nfs3: an ACL does not have as many entries as it c
 
 // acl is the inverse of putACL. It returns nil unless the client has selected this ACL.
 func (c *call) acl(selected bool) (*acl.ACL, status) {
-	count := c.d.Uint32()
-	entries := make([]acl.Entry, c.d.Count(acl.MaxEntries, aclEntryBytes))
+	claimed := c.args.Uint32()
+	count := c.args.Count(acl.MaxEntries, aclEntryBytes)
+	entries := make([]acl.Entry, count)
 	for i := range entries {
-		tag, id, perm := acl.Tag(min(c.d.Uint32()&^defaultTag, 255)), c.d.Uint32(), c.d.Uint32()
-		if tag == acl.Mask {
-			perm &= 7 // Solaris sets further bits
-		}
-		entries[i] = acl.Entry{Tag: tag, Perm: acl.Perm(min(perm, 255)), ID: id}
+		entries[i] = c.aclEntry()
 	}
+
 	if !selected {
 		return nil, stOK
 	}
-	if int(count) != len(entries) {
-		c.d.Fail(errACLCount)
+	if int(claimed) != len(entries) {
+		c.args.Fail(errACLCount)
 	}
-	a, err := acl.New(entries)
+
+	list, err := acl.New(entries)
 	if err != nil {
 		return nil, stInval
 	}
-	if len(entries) == 4 && entries[1].Perm == entries[2].Perm { // a mask only for the protocol's sake
-		a = acl.FromMode(a.Mode())
+	// A mask that is there only for the protocol's sake is dropped.
+	if len(entries) == minimalEntries && entries[minimalGroupIndex].Perm == entries[minimalMaskIndex].Perm {
+		list = acl.FromMode(list.Mode())
 	}
-	return &a, stOK
+	return &list, stOK
+}
+
+// aclEntry reads one entry of an ACL. Values that are too large are capped, so that they stay
+// invalid.
+func (c *call) aclEntry() acl.Entry {
+	wireTag := c.args.Uint32() &^ defaultTag
+	id := c.args.Uint32()
+	perm := c.args.Uint32()
+
+	tag := acl.Tag(min(wireTag, math.MaxUint8))
+	if tag == acl.Mask {
+		// Solaris sets further bits besides read, write and execute.
+		perm &= 0o7
+	}
+	return acl.Entry{Tag: tag, Perm: acl.Perm(min(perm, math.MaxUint8)), ID: id}
 }

@@ -20,10 +20,11 @@ const (
 // were wrong, or a clock were stepped, all replies would suddenly seem old, and a call
 // retransmitted at that moment would be executed twice. The zero value is ready for a new leader.
 type ReplyAges struct {
-	marks []ageMark
-	old   uint64 // replies up to this index are too old
+	marks       []ageMark
+	expiredUpTo uint64 // replies up to this index are too old
 }
 
+// ageMark records the last applied log index at a time on the leader's monotonic clock.
 type ageMark struct {
 	at    int64
 	index uint64
@@ -31,21 +32,24 @@ type ageMark struct {
 
 // Expired returns the command that drops the replies that have expired at nowNS, or nil if there
 // are none. It keeps returning the command until the command is applied.
-func (a *ReplyAges) Expired(p *Program, v *volume.Volume, nowNS int64) []byte {
-	if n := len(a.marks); n == 0 || nowNS-a.marks[n-1].at >= drcMarkInterval {
-		a.marks = append(a.marks, ageMark{nowNS, v.Applied()})
+func (a *ReplyAges) Expired(program *Program, vol *volume.Volume, nowNS int64) []byte {
+	markDue := len(a.marks) == 0 || nowNS-a.marks[len(a.marks)-1].at >= drcMarkInterval
+	if markDue {
+		a.marks = append(a.marks, ageMark{at: nowNS, index: vol.Applied()})
 	}
+
 	for len(a.marks) > 0 && nowNS-a.marks[0].at >= drcRetention {
-		a.old = a.marks[0].index
+		a.expiredUpTo = a.marks[0].index
 		a.marks = a.marks[1:]
 	}
-	if a.old == 0 {
+	if a.expiredUpTo == 0 {
 		return nil
 	}
+
 	var command []byte
-	v.View(func(*volume.Tx) {
-		if e := p.drc.oldest; e != nil && e.index <= a.old {
-			command = binary.BigEndian.AppendUint64(nil, a.old)
+	vol.View(func(*volume.Tx) {
+		if oldest := program.drc.oldest; oldest != nil && oldest.index <= a.expiredUpTo {
+			command = binary.BigEndian.AppendUint64(nil, a.expiredUpTo)
 		}
 	})
 	return command

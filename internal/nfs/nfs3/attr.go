@@ -16,86 +16,98 @@ const second = 1_000_000_000
 
 // putTime encodes nanoseconds since the epoch as nfstime3. Its seconds are unsigned, so times
 // before 1970 and after 2106 wrap, as on every server.
-func putTime(b []byte, ns int64) {
-	sec, rest := ns/second, ns%second
-	if rest < 0 {
-		sec, rest = sec-1, rest+second
+func putTime(buf []byte, ns int64) {
+	sec := ns / second
+	nsec := ns % second
+	if nsec < 0 {
+		sec--
+		nsec += second
 	}
-	binary.BigEndian.PutUint32(b, uint32(sec))
-	binary.BigEndian.PutUint32(b[4:], uint32(rest))
+
+	binary.BigEndian.PutUint32(buf, uint32(sec))
+	binary.BigEndian.PutUint32(buf[4:], uint32(nsec))
 }
 
 // fattr appends fattr3. The file system ID identifies both the volume and the export, so that
 // clients can tell exports apart.
-func (c *call) fattr(o *object, n *schema.Inode) {
-	b := c.e.Extend(fattrBytes)
-	binary.BigEndian.PutUint32(b[0:], uint32(n.Type))
-	binary.BigEndian.PutUint32(b[4:], n.Mode)
-	binary.BigEndian.PutUint32(b[8:], n.Nlink)
-	binary.BigEndian.PutUint32(b[12:], n.UID)
-	binary.BigEndian.PutUint32(b[16:], n.GID)
-	binary.BigEndian.PutUint64(b[20:], n.Size)
-	binary.BigEndian.PutUint64(b[28:], n.Used)
-	binary.BigEndian.PutUint64(b[36:], n.Rdev)
-	binary.BigEndian.PutUint32(b[44:], c.tx.Volume().ID())
-	binary.BigEndian.PutUint32(b[48:], o.h.Export)
-	if o.h.Via != 0 { // a directory with another ID would be a mount point
-		if x := c.tx.Predecessor().Export(c.tx.HandleIn(o.h.Export, o.h, n).Via); x != nil {
-			binary.BigEndian.PutUint64(b[44:], x.FSID3)
+func (c *call) fattr(obj *object, inode *schema.Inode) {
+	buf := c.reply.Extend(fattrBytes)
+	binary.BigEndian.PutUint32(buf[0:], uint32(inode.Type))
+	binary.BigEndian.PutUint32(buf[4:], inode.Mode)
+	binary.BigEndian.PutUint32(buf[8:], inode.Nlink)
+	binary.BigEndian.PutUint32(buf[12:], inode.UID)
+	binary.BigEndian.PutUint32(buf[16:], inode.GID)
+	binary.BigEndian.PutUint64(buf[20:], inode.Size)
+	binary.BigEndian.PutUint64(buf[28:], inode.Used)
+	binary.BigEndian.PutUint64(buf[36:], inode.Rdev)
+
+	binary.BigEndian.PutUint32(buf[44:], c.tx.Volume().ID())
+	binary.BigEndian.PutUint32(buf[48:], obj.handle.Export)
+	// A mount of the predecessor keeps that server's ID, because the client would take a directory
+	// with another ID for a mount point.
+	if obj.handle.Via != 0 {
+		former := c.tx.Predecessor()
+		via := c.tx.HandleIn(obj.handle.Export, obj.handle, inode).Via
+		if export := former.Export(via); export != nil {
+			binary.BigEndian.PutUint64(buf[44:], export.FSID3)
 		}
 	}
-	binary.BigEndian.PutUint64(b[52:], n.Number())
-	putTime(b[60:], n.Atime)
-	putTime(b[68:], n.Mtime)
-	putTime(b[76:], c.tx.Ctime3(o.h, n))
+
+	binary.BigEndian.PutUint64(buf[52:], inode.Number())
+	putTime(buf[60:], inode.Atime)
+	putTime(buf[68:], inode.Mtime)
+	putTime(buf[76:], c.tx.Ctime3(obj.handle, inode))
 }
 
-// postOp appends post_op_attr with the attributes of n. It omits them if n is nil.
-func (c *call) postOp(o *object, n *schema.Inode) {
-	c.e.Bool(n != nil)
-	if n != nil {
-		c.fattr(o, n)
+// postOp appends post_op_attr with the attributes of inode. It omits them if inode is nil.
+func (c *call) postOp(obj *object, inode *schema.Inode) {
+	c.reply.Bool(inode != nil)
+	if inode != nil {
+		c.fattr(obj, inode)
 	}
 }
 
 // postHandle appends post_op_fh3 for an object that the call created.
-func (c *call) postHandle(o *object, n *schema.Inode) {
-	c.e.Bool(true)
-	c.putHandle(o, n)
+func (c *call) postHandle(obj *object, inode *schema.Inode) {
+	c.reply.Bool(true) // a handle follows
+	c.putHandle(obj, inode)
 }
 
-// wcc appends wcc_data for o, which still holds the inode from before the call. Calls are applied
+// wcc appends wcc_data for obj, which still holds the inode from before the call. Calls are applied
 // sequentially, so the before and after attributes are exact and a client may keep its cache.
-func (c *call) wcc(o *object) {
-	if o.n == nil {
-		c.e.Bool(false)
-		c.e.Bool(false)
+func (c *call) wcc(obj *object) {
+	if obj.inode == nil {
+		c.reply.Bool(false) // no attributes from before the call
+		c.reply.Bool(false) // no attributes from after it
 		return
 	}
-	c.wccAfter(o, c.latest(o.n))
+	c.wccAfter(obj, c.latest(obj.inode))
 }
 
 // wccAfter is like wcc, but takes the inode's state after the call as an argument.
-func (c *call) wccAfter(o *object, after *schema.Inode) {
-	c.e.Bool(true)
-	b := c.e.Extend(24)
-	binary.BigEndian.PutUint64(b, o.n.Size)
-	putTime(b[8:], o.n.Mtime)
-	putTime(b[16:], c.tx.Ctime3(o.h, o.n))
-	c.postOp(o, after)
+func (c *call) wccAfter(obj *object, after *schema.Inode) {
+	const wccAttrBytes = 24 // size, mtime, ctime
+	c.reply.Bool(true)      // the attributes from before the call follow
+	buf := c.reply.Extend(wccAttrBytes)
+	binary.BigEndian.PutUint64(buf, obj.inode.Size)
+	putTime(buf[8:], obj.inode.Mtime)
+	putTime(buf[16:], c.tx.Ctime3(obj.handle, obj.inode))
+
+	c.postOp(obj, after)
 }
 
-// fail appends a status other than OK and the attributes that follow it in most procedures.
-func (c *call) fail(st status, o *object) bool {
-	c.e.Uint32(uint32(st))
-	c.postOp(o, o.n)
+// fail appends a status other than OK and the attributes that follow it in most procedures. It
+// returns true for the procedure to pass on, because the arguments were well-formed.
+func (c *call) fail(st status, obj *object) bool {
+	c.reply.Uint32(uint32(st))
+	c.postOp(obj, obj.inode)
 	return true
 }
 
-// failWcc appends a status other than OK and wcc_data.
-func (c *call) failWcc(st status, o *object) bool {
-	c.e.Uint32(uint32(st))
-	c.wcc(o)
+// failWcc is like fail, but appends wcc_data after the status.
+func (c *call) failWcc(st status, obj *object) bool {
+	c.reply.Uint32(uint32(st))
+	c.wcc(obj)
 	return true
 }
 
@@ -106,61 +118,72 @@ const (
 	timeClient     = 2
 )
 
-// sattr reads sattr3. It fails the decoder on values that the protocol does not define. st is
+// sattr reads sattr3. It fails the decoder on values that the protocol does not define. It returns
 // NFS3ERR_INVAL for an invalid time.
-func (c *call) sattr(a *namespace.SetAttr) (st status) {
+func (c *call) sattr(attr *namespace.SetAttr) status {
 	if mode := c.optional32(); mode != nil {
 		*mode &= 0o7777
-		a.Mode = mode
+		attr.Mode = mode
 	}
-	a.UID = c.optional32()
-	a.GID = c.optional32()
-	if c.d.Bool() {
-		size := c.d.Uint64()
-		a.Size = &size
+	attr.UID = c.optional32()
+	attr.GID = c.optional32()
+	if c.args.Bool() {
+		size := c.args.Uint64()
+		attr.Size = &size
 	}
-	a.AtimeNow, a.Atime, st = c.setTime(st)
-	a.MtimeNow, a.Mtime, st = c.setTime(st)
-	return st
+
+	var atimeStatus, mtimeStatus status
+	attr.AtimeNow, attr.Atime, atimeStatus = c.setTime()
+	attr.MtimeNow, attr.Mtime, mtimeStatus = c.setTime()
+	if atimeStatus != stOK {
+		return atimeStatus
+	}
+	return mtimeStatus
 }
 
+// optional32 reads an optional integer. It returns nil if there is none.
 func (c *call) optional32() *uint32 {
-	if !c.d.Bool() {
+	if !c.args.Bool() {
 		return nil
 	}
-	v := c.d.Uint32()
-	return &v
+	value := c.args.Uint32()
+	return &value
 }
 
-func (c *call) setTime(before status) (now bool, at *int64, st status) {
-	switch c.d.Uint32() {
+// setTime reads set_atime or set_mtime, which asks for the server's time, for a time of the
+// client's choice, or for no change.
+func (c *call) setTime() (useServerTime bool, clientTime *int64, st status) {
+	switch c.args.Uint32() {
 	case timeDontChange:
-		return false, nil, before
+		return false, nil, stOK
 	case timeServer:
-		return true, nil, before
+		return true, nil, stOK
 	case timeClient:
-		sec, nsec := c.d.Uint32(), c.d.Uint32()
+		sec := c.args.Uint32()
+		nsec := c.args.Uint32()
 		if nsec >= second {
 			return false, nil, stInval
 		}
 		ns := int64(sec)*second + int64(nsec)
-		return false, &ns, before
+		return false, &ns, stOK
+	default:
+		c.args.Fail(errBadUnion)
+		return false, nil, stOK
 	}
-	c.d.Fail(errBadUnion)
-	return false, nil, before
 }
 
 // getAttr is NFSPROC3_GETATTR (RFC 1813 section 3.3.1).
 func (c *call) getAttr() bool {
 	handle := c.handle()
-	if c.d.Err() != nil {
+	if c.args.Err() != nil {
 		return false
 	}
-	var o object
-	st := c.resolve(handle, &o)
-	c.e.Uint32(uint32(st))
+
+	var obj object
+	st := c.resolve(handle, &obj)
+	c.reply.Uint32(uint32(st))
 	if st == stOK {
-		c.fattr(&o, o.n)
+		c.fattr(&obj, obj.inode)
 	}
 	return true
 }
@@ -168,52 +191,58 @@ func (c *call) getAttr() bool {
 // setAttr is NFSPROC3_SETATTR (RFC 1813 section 3.3.2).
 func (c *call) setAttr() bool {
 	var attr namespace.SetAttr
-	var guard [8]byte
+	var expectedCtime [8]byte
 	handle := c.handle()
-	bad := c.sattr(&attr)
-	guarded := c.d.Bool()
+	attrStatus := c.sattr(&attr)
+	guarded := c.args.Bool()
 	if guarded {
-		copy(guard[:], c.d.Fixed(8))
+		copy(expectedCtime[:], c.args.Fixed(8))
 	}
-	if c.d.Err() != nil {
+	if c.args.Err() != nil {
 		return false
 	}
-	var o object
-	if st := c.resolveForChange(handle, &o); st != stOK {
-		return c.failWcc(st, &o)
+
+	var obj object
+	if st := c.resolveForChange(handle, &obj); st != stOK {
+		return c.failWcc(st, &obj)
 	}
-	if bad != stOK {
-		return c.failWcc(bad, &o)
+	if attrStatus != stOK {
+		return c.failWcc(attrStatus, &obj)
 	}
+
 	if guarded {
 		var ctime [8]byte
-		putTime(ctime[:], c.tx.Ctime3(o.h, o.n))
-		if ctime != guard {
-			return c.failWcc(stNotSync, &o)
+		putTime(ctime[:], c.tx.Ctime3(obj.handle, obj.inode))
+		if ctime != expectedCtime {
+			return c.failWcc(stNotSync, &obj)
 		}
 	}
-	after, errno := c.applyAttr(&o, o.n, attr)
+
+	after, errno := c.applyAttr(&obj, obj.inode, attr)
 	if errno != nfsstatus.OK {
-		return c.failWcc(statusOf(errno), &o)
+		return c.failWcc(statusOf(errno), &obj)
 	}
-	c.e.Uint32(uint32(stOK))
-	c.wccAfter(&o, after)
+
+	c.reply.Uint32(uint32(stOK))
+	c.wccAfter(&obj, after)
 	return true
 }
 
-// applyAttr sets attributes of n. As with WRITE, the owner of a file may truncate it regardless of
-// its mode, because version 3 has no open that could have checked the permission earlier.
-func (c *call) applyAttr(o *object, n *schema.Inode, attr namespace.SetAttr) (*schema.Inode, nfsstatus.Status) {
-	if attr.Size != nil {
-		if n.Type != schema.TypeFile {
+// applyAttr sets attributes of inode. As with WRITE, the owner of a file may truncate it regardless
+// of its mode, because version 3 has no open that could have checked the permission earlier.
+func (c *call) applyAttr(obj *object, inode *schema.Inode, attr namespace.SetAttr) (*schema.Inode, nfsstatus.Status) {
+	truncates := attr.Size != nil
+	if truncates {
+		if inode.Type != schema.TypeFile {
 			return nil, nfsstatus.ErrInval
 		}
-		if errno := c.tx.Tree.MayOpen(&o.cred, n, false, true); errno != nfsstatus.OK {
+		if errno := c.tx.Tree.MayOpen(&obj.cred, inode, false /* read */, true /* write */); errno != nfsstatus.OK {
 			return nil, errno
 		}
-		c.tx.NoteAccess(schema.Handle{Export: o.h.Export, Ino: n.Ino}, true)
+		c.tx.NoteAccess(schema.Handle{Export: obj.handle.Export, Ino: inode.Ino}, true /* writes */)
 	}
-	return c.tx.Tree.SetAttr(&o.cred, n, attr, attr.Size != nil)
+
+	return c.tx.Tree.SetAttr(&obj.cred, inode, attr, truncates /* canWrite */)
 }
 
 // accessChanges holds the ACCESS bits that a read-only export never grants.
@@ -224,20 +253,24 @@ const accessAll = namespace.AccessRead | namespace.AccessLookup | accessChanges 
 
 // access is NFSPROC3_ACCESS (RFC 1813 section 3.3.4).
 func (c *call) access() bool {
-	handle, want := c.handle(), c.d.Uint32()
-	if c.d.Err() != nil {
+	handle := c.handle()
+	want := c.args.Uint32()
+	if c.args.Err() != nil {
 		return false
 	}
-	var o object
-	if st := c.resolve(handle, &o); st != stOK {
-		return c.fail(st, &o)
+
+	var obj object
+	if st := c.resolve(handle, &obj); st != stOK {
+		return c.fail(st, &obj)
 	}
+
 	want &= accessAll
-	if o.rule.ReadOnly {
+	if obj.rule.ReadOnly {
 		want &^= accessChanges
 	}
-	c.e.Uint32(uint32(stOK))
-	c.postOp(&o, o.n)
-	c.e.Uint32(c.tx.Tree.Access(&o.cred, o.n, want))
+
+	c.reply.Uint32(uint32(stOK))
+	c.postOp(&obj, obj.inode)
+	c.reply.Uint32(c.tx.Tree.Access(&obj.cred, obj.inode, want))
 	return true
 }

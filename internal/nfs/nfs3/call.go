@@ -1,6 +1,7 @@
 package nfs3
 
 import (
+	"math"
 	"strings"
 
 	"holdfast/internal/volume"
@@ -14,29 +15,32 @@ import (
 // maxHandleBytes is NFS3_FHSIZE (RFC 1813 section 2.4).
 const maxHandleBytes = 64
 
+// unlimited is the length limit of an item that only the size of the record limits.
+const unlimited = math.MaxUint32
+
 // call is a procedure call in progress.
 type call struct {
-	p   *Program
-	tx  *volume.Tx
-	req *volume.Request
-	d   xdr.Decoder
-	e   *xdr.Encoder
+	program *Program
+	tx      *volume.Tx
+	req     *volume.Request
+	args    xdr.Decoder
+	reply   *xdr.Encoder
 }
 
 // object is a resolved file handle argument, together with the export rule and credentials that
 // apply to it.
 type object struct {
-	h    schema.Handle
-	rule exportfs.Rule
-	cred schema.Cred
-	n    *schema.Inode // nil if the handle could not be resolved
+	handle schema.Handle
+	rule   exportfs.Rule
+	cred   schema.Cred
+	inode  *schema.Inode // nil if the handle could not be resolved
 }
 
 // null is NFSPROC3_NULL (RFC 1813 section 3.3.0).
 func (c *call) null() bool { return true }
 
 // handle reads an nfs_fh3. The bytes alias the request.
-func (c *call) handle() []byte { return c.d.Opaque(maxHandleBytes) }
+func (c *call) handle() []byte { return c.args.Opaque(maxHandleBytes) }
 
 // dirOp is diropargs3 (RFC 1813 section 2.6).
 type dirOp struct {
@@ -44,73 +48,99 @@ type dirOp struct {
 	name   []byte
 }
 
-func (c *call) dirOp() dirOp { return dirOp{handle: c.handle(), name: c.text()} }
+// dirOp reads a diropargs3.
+func (c *call) dirOp() dirOp {
+	handle := c.handle()
+	name := c.text()
+	return dirOp{handle: handle, name: name}
+}
 
 // text reads a filename3 or nfspath3. The protocol sets no length limit for either, so an overlong
 // value gets an error status instead of GARBAGE_ARGS. Only the record size limits the length.
-func (c *call) text() []byte { return c.d.Opaque(^uint32(0)) }
+func (c *call) text() []byte { return c.args.Opaque(unlimited) }
 
 // resolve finds the object for a handle, for a procedure that changes nothing.
-func (c *call) resolve(handle []byte, o *object) status {
-	h, errno := c.tx.Handles().Decode(handle)
+func (c *call) resolve(handle []byte, obj *object) status {
+	decoded, errno := c.tx.Handles().Decode(handle)
 	if errno != nfsstatus.OK {
 		return statusOf(errno)
 	}
-	rule, ok := c.req.Rule(h.Export)
+
+	rule, ok := c.req.Rule(decoded.Export)
 	if !ok {
-		if rule, ok = c.ruleForMounting(h); !ok {
-			return c.refuse(h.Export)
-		}
+		rule, ok = c.ruleForMounting(decoded)
 	}
-	n, errno := c.tx.Resolve(h, rule)
+	if !ok {
+		return c.refuse(decoded.Export)
+	}
+
+	inode, errno := c.tx.Resolve(decoded, rule)
 	if errno != nfsstatus.OK {
 		return statusOf(errno)
 	}
-	*o = object{h: h, rule: rule, cred: c.req.Cred(rule), n: n}
+	*obj = object{handle: decoded, rule: rule, cred: c.req.Cred(rule), inode: inode}
 	return stOK
 }
 
-// resolveForChange is like resolve, for a mutating procedure. It fills in o even if the export is
+// resolveForChange is like resolve, for a mutating procedure. It fills in obj even if the export is
 // read-only, because the error reply includes the attributes.
-func (c *call) resolveForChange(handle []byte, o *object) status {
-	if st := c.resolve(handle, o); st != stOK {
+func (c *call) resolveForChange(handle []byte, obj *object) status {
+	if st := c.resolve(handle, obj); st != stOK {
 		return st
 	}
+
 	switch {
-	case o.rule.ReadOnly:
+	case obj.rule.ReadOnly:
 		return stROFS
 	case c.tx.ReadOnly():
-		return stServerFault // Mutates and Execute disagree, so change nothing
+		// Mutates and Execute disagree, so change nothing.
+		return stServerFault
 	}
 	return stOK
 }
 
 // resolveDir is like resolve, but requires a directory.
-func (c *call) resolveDir(handle []byte, o *object) status {
-	return wantDir(c.resolve(handle, o), o)
+func (c *call) resolveDir(handle []byte, obj *object) status {
+	if st := c.resolve(handle, obj); st != stOK {
+		return st
+	}
+	return wantDir(obj)
 }
 
 // resolveDirForChange is like resolveForChange, but requires a directory.
-func (c *call) resolveDirForChange(handle []byte, o *object) status {
-	return wantDir(c.resolveForChange(handle, o), o)
+func (c *call) resolveDirForChange(handle []byte, obj *object) status {
+	if st := c.resolveForChange(handle, obj); st != stOK {
+		return st
+	}
+	return wantDir(obj)
 }
 
-func wantDir(st status, o *object) status {
-	if st == stOK && o.n.Type != schema.TypeDir {
+func wantDir(obj *object) status {
+	if obj.inode.Type != schema.TypeDir {
 		return stNotDir
 	}
-	return st
+	return stOK
 }
 
 // ruleForMounting returns a rule for the calls with which a client examines the root of an export
 // when it mounts. An automounter has no Kerberos ticket, so they may have any flavor (RFC 2623
 // section 2.3.2).
-func (c *call) ruleForMounting(h schema.Handle) (exportfs.Rule, bool) {
-	rule, listed := c.req.Listed(h.Export)
-	x, _ := c.tx.Handles().Export(h.Export)
-	call := &c.req.Call
-	examines := call.Prog == rpc.ProgNFS && (call.Proc == procGetAttr || (call.Proc >= procFSStat && call.Proc <= procPathConf))
-	return rule, listed && examines && x.Root == h.Ino && !rule.Security.Refused.Has(c.req.Transport)
+func (c *call) ruleForMounting(handle schema.Handle) (exportfs.Rule, bool) {
+	rule, listed := c.req.Listed(handle.Export)
+	export, _ := c.tx.Handles().Export(handle.Export)
+
+	examinesRoot := examinesFileSystem(&c.req.Call) && export.Root == handle.Ino
+	transportAllowed := !rule.Security.Refused.Has(c.req.Transport)
+	return rule, listed && examinesRoot && transportAllowed
+}
+
+// examinesFileSystem reports whether a call is one of those that a client makes when it mounts.
+func examinesFileSystem(rpcCall *rpc.Call) bool {
+	switch rpcCall.Proc {
+	case procGetAttr, procFSStat, procFSInfo, procPathConf:
+		return rpcCall.Prog == rpc.ProgNFS
+	}
+	return false
 }
 
 // refuse returns the status for a client without a rule for an export: access denied, or stale if
@@ -126,46 +156,53 @@ func (c *call) refuse(export uint32) status {
 }
 
 // noteRefusal adds a failed call to the audit log, if that records it.
-func (c *call) noteRefusal(st nfsstatus.Status) {
-	c.d.Reset(c.req.Call.Args)
-	handle, proc := c.handle(), c.req.Call.Proc
-	if !c.tx.Refuses(volume.TargetOf(handle).Export, st) {
+func (c *call) noteRefusal(refusal nfsstatus.Status) {
+	c.args.Reset(c.req.Call.Args)
+	handle := c.handle()
+	if !c.tx.Refuses(volume.TargetOf(handle).Export, refusal) {
 		return
 	}
-	h, forged := c.tx.Handles().Decode(handle)
-	op := strings.ToLower(ProcedureNames[proc])
-	name := []byte(nil)
-	switch {
-	case forged != nfsstatus.OK:
+	decoded, errno := c.tx.Handles().Decode(handle)
+	if errno != nfsstatus.OK {
 		return
+	}
+
+	proc := c.req.Call.Proc
+	operation := strings.ToLower(ProcedureNames[proc])
+	var name []byte
+	switch {
 	case c.req.Call.Prog == rpc.ProgNFSACL:
-		op = strings.ToLower(ACLProcedureNames[proc])
+		operation = strings.ToLower(ACLProcedureNames[proc])
 	case proc >= procCreate && proc <= procMknod:
-		op, name = schema.AuditCreate, c.text()
+		operation = schema.AuditCreate
+		name = c.text()
 	case proc == procRemove || proc == procRmdir:
-		op, name = schema.AuditRemove, c.text()
+		operation = schema.AuditRemove
+		name = c.text()
 	case proc == procLookup || proc == procRename:
 		name = c.text()
 	}
-	c.tx.NoteRefusal(op, st, h, name)
+
+	c.tx.NoteRefusal(operation, refusal, decoded, name)
 }
 
-// isExportRoot reports whether o is the root of the export that its handle belongs to.
-func (c *call) isExportRoot(o *object) bool {
-	x, ok := c.tx.Handles().Export(o.h.Export)
-	return ok && x.Root == o.n.Ino
+// isExportRoot reports whether obj is the root of the export that its handle belongs to.
+func (c *call) isExportRoot(obj *object) bool {
+	export, ok := c.tx.Handles().Export(obj.handle.Export)
+	return ok && export.Root == obj.inode.Ino
 }
 
-// putHandle appends the file handle of n within the export that o belongs to.
-func (c *call) putHandle(o *object, n *schema.Inode) {
+// putHandle appends the file handle of inode within the export that obj belongs to.
+func (c *call) putHandle(obj *object, inode *schema.Inode) {
 	var buf [maxHandleBytes]byte
-	c.e.Opaque(c.tx.AppendHandle(buf[:0], c.tx.HandleIn(o.h.Export, o.h, n)))
+	handle := c.tx.HandleIn(obj.handle.Export, obj.handle, inode)
+	c.reply.Opaque(c.tx.AppendHandle(buf[:0], handle))
 }
 
 // latest returns the current version of the inode, or nil if it is gone.
-func (c *call) latest(n *schema.Inode) *schema.Inode {
-	if now, errno := c.tx.Inode(n.Ino, c.tx.Generation(n)); errno == nfsstatus.OK {
-		return now
+func (c *call) latest(inode *schema.Inode) *schema.Inode {
+	if current, errno := c.tx.Inode(inode.Ino, c.tx.Generation(inode)); errno == nfsstatus.OK {
+		return current
 	}
 	return nil
 }
@@ -179,6 +216,7 @@ func checkName(name []byte) status {
 	if len(name) == 0 {
 		return stInval
 	}
+
 	for _, b := range name {
 		if b == '/' || b == 0 {
 			return stInval

@@ -11,61 +11,73 @@ var _ volume.Changer = (*Program)(nil)
 
 // Changes implements volume.Changer.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
-	export, _ := schema.HandleExport(xdr.NewDecoder(req.Call.Args).Opaque(maxHandleBytes))
-	if rule, ok := req.Rule(export); !ok || rule.ReadOnly { // the change will be refused
+	// A call that will be refused changes nothing.
+	export, _ := schema.HandleExport(firstHandle(req))
+	if rule, ok := req.Rule(export); !ok || rule.ReadOnly {
 		return
 	}
+
 	d := xdr.NewDecoder(req.Call.Args)
-	changes := func(n *schema.Inode) {
-		if n != nil && n.Type == schema.TypeFile {
-			fn(n)
+	reportFile := func(inode *schema.Inode) {
+		if inode != nil && inode.Type == schema.TypeFile {
+			fn(inode)
 		}
 	}
+
 	switch req.Call.Proc {
 	case procSetAttr, procWrite:
-		changes(peekHandle(tx, d))
+		reportFile(peekHandle(tx, d))
 	case procCreate, procRemove:
-		changes(peekName(tx, d))
+		reportFile(peekName(tx, d))
 	case procRename:
-		changes(peekName(tx, d))
-		changes(peekName(tx, d))
+		reportFile(peekName(tx, d)) // the source
+		reportFile(peekName(tx, d)) // the file that it replaces
 	case procLink:
-		changes(peekHandle(tx, d))
+		reportFile(peekHandle(tx, d))
 	}
 }
 
+// peekHandle reads a handle and returns its inode, or nil if there is none. It checks no
+// permissions.
 func peekHandle(tx *volume.Tx, d *xdr.Decoder) *schema.Inode {
-	h, errno := tx.Handles().Decode(d.Opaque(maxHandleBytes))
+	handle, errno := tx.Handles().Decode(d.Opaque(maxHandleBytes))
 	if errno != nfsstatus.OK {
 		return nil
 	}
-	n, errno := tx.Inode(h.Ino, h.Gen)
+
+	inode, errno := tx.Inode(handle.Ino, handle.Gen)
 	if errno != nfsstatus.OK {
 		return nil
 	}
-	return n
+	return inode
 }
 
+// peekName reads a directory's handle and a name, and returns the inode with that name, or nil if
+// there is none. It checks no permissions.
 func peekName(tx *volume.Tx, d *xdr.Decoder) *schema.Inode {
 	dir := peekHandle(tx, d)
 	name := d.Opaque(schema.MaxNameBytes)
 	if dir == nil || d.Err() != nil || dir.Type != schema.TypeDir {
 		return nil
 	}
-	n, _ := tx.Tree.Lookup(nil, dir, string(name))
-	return n
+
+	inode, _ := tx.Tree.Lookup(nil /* cred */, dir, string(name))
+	return inode
 }
 
 // Preview implements volume.Previewer.
-func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.Inode, denies bool)) {
+func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(inode *schema.Inode, denies bool)) {
 	d := xdr.NewDecoder(req.Call.Args)
 	var removed *schema.Inode
 	switch req.Call.Proc {
 	case procSetAttr:
 		peekHandle(tx, d)
 	case procWrite:
-		if n := peekHandle(tx, d); n != nil {
-			tx.Files.PreviewWrite(n, d.Uint64(), int(min(d.Uint32(), uint32(len(req.Call.Args)))))
+		if inode := peekHandle(tx, d); inode != nil {
+			offset := d.Uint64()
+			claimed := d.Uint32()
+			count := min(claimed, uint32(len(req.Call.Args)))
+			tx.Files.PreviewWrite(inode, offset, int(count))
 		}
 	case procLink:
 		peekHandle(tx, d)
@@ -78,7 +90,8 @@ func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.
 	default: // the other mutating procedures start with a directory and a name
 		peekName(tx, d)
 	}
+
 	if removed != nil {
-		fn(removed, false)
+		fn(removed, false /* denies */)
 	}
 }

@@ -23,36 +23,40 @@ const (
 )
 
 // setDefaultMode sets the mode of a new object if the client specified none.
-func setDefaultMode(a *namespace.SetAttr, mode uint32) {
-	if a.Mode == nil {
-		a.Mode = &mode
+func setDefaultMode(attr *namespace.SetAttr, mode uint32) {
+	if attr.Mode == nil {
+		attr.Mode = &mode
 	}
 }
 
 // makeObject executes a procedure that creates an object. bad is the status from decoding its
 // attributes.
-func (c *call) makeObject(arg dirOp, bad status, create func(dir *object, name string) (*schema.Inode, nfsstatus.Status)) bool {
-	if c.d.Err() != nil {
+func (c *call) makeObject(
+	arg dirOp, attrStatus status, create func(dir *object, name string) (*schema.Inode, nfsstatus.Status),
+) bool {
+	if c.args.Err() != nil {
 		return false
 	}
+
 	var dir object
-	st := c.resolveDirForChange(arg.handle, &dir)
-	if st == stOK {
-		st = checkNewName(arg.name)
-	}
-	if st == stOK {
-		st = bad
-	}
-	if st != stOK {
+	if st := c.resolveDirForChange(arg.handle, &dir); st != stOK {
 		return c.failWcc(st, &dir)
 	}
-	n, errno := create(&dir, string(arg.name))
+	if st := checkNewName(arg.name); st != stOK {
+		return c.failWcc(st, &dir)
+	}
+	if attrStatus != stOK {
+		return c.failWcc(attrStatus, &dir)
+	}
+
+	inode, errno := create(&dir, string(arg.name))
 	if errno != nfsstatus.OK {
 		return c.failWcc(statusOf(errno), &dir)
 	}
-	c.e.Uint32(uint32(stOK))
-	c.postHandle(&dir, n)
-	c.postOp(&dir, n)
+
+	c.reply.Uint32(uint32(stOK))
+	c.postHandle(&dir, inode)
+	c.postOp(&dir, inode)
 	c.wcc(&dir)
 	return true
 }
@@ -60,44 +64,49 @@ func (c *call) makeObject(arg dirOp, bad status, create func(dir *object, name s
 // create is NFSPROC3_CREATE (RFC 1813 section 3.3.8).
 func (c *call) create() bool {
 	var attr namespace.CreateAttr
-	var bad status
+	var attrStatus status
 	arg := c.dirOp()
-	how := c.d.Uint32()
+	how := c.args.Uint32()
 	switch how {
 	case createUnchecked, createGuarded:
-		bad = c.sattr(&attr.SetAttr)
+		attrStatus = c.sattr(&attr.SetAttr)
 	case createExclusive:
 		attr.Verifier = new([8]byte)
-		copy(attr.Verifier[:], c.d.Fixed(8))
+		copy(attr.Verifier[:], c.args.Fixed(8))
 	default:
 		return false
 	}
-	return c.makeObject(arg, bad, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
+
+	return c.makeObject(arg, attrStatus, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
 		return c.openOrCreate(dir, name, how, attr)
 	})
 }
 
 // openOrCreate creates a file, or returns the existing file if the create mode allows.
-func (c *call) openOrCreate(dir *object, name string, how uint32, attr namespace.CreateAttr) (*schema.Inode, nfsstatus.Status) {
-	n, errno := c.tx.Tree.Lookup(&dir.cred, dir.n, name)
+func (c *call) openOrCreate(
+	dir *object, name string, how uint32, attr namespace.CreateAttr,
+) (*schema.Inode, nfsstatus.Status) {
+	existing, errno := c.tx.Tree.Lookup(&dir.cred, dir.inode, name)
 	switch {
 	case errno == nfsstatus.ErrNoEnt:
 		if how == createExclusive {
 			setDefaultMode(&attr.SetAttr, defaultExclusiveMode)
+		} else {
+			setDefaultMode(&attr.SetAttr, defaultFileMode)
 		}
-		setDefaultMode(&attr.SetAttr, defaultFileMode)
-		return c.tx.Tree.Create(&dir.cred, dir.n, name, schema.TypeFile, attr)
+		return c.tx.Tree.Create(&dir.cred, dir.inode, name, schema.TypeFile, attr)
 	case errno != nfsstatus.OK:
 		return nil, errno
-	case n.Type != schema.TypeFile:
+	case existing.Type != schema.TypeFile:
 		return nil, nfsstatus.ErrExist
 	case how == createUnchecked && attr.Size != nil:
 		// For an existing file only the size applies, as in an open with O_CREAT and O_TRUNC.
-		return c.applyAttr(dir, n, namespace.SetAttr{Size: attr.Size})
+		return c.applyAttr(dir, existing, namespace.SetAttr{Size: attr.Size})
 	case how == createUnchecked:
-		return n, nfsstatus.OK
-	case how == createExclusive && n.HasVerifier && n.Verifier == *attr.Verifier:
-		return n, nfsstatus.OK
+		return existing, nfsstatus.OK
+	case how == createExclusive && existing.HasVerifier && existing.Verifier == *attr.Verifier:
+		// The verifier shows that an earlier transmission of this call has created the file.
+		return existing, nfsstatus.OK
 	}
 	return nil, nfsstatus.ErrExist
 }
@@ -106,11 +115,12 @@ func (c *call) openOrCreate(dir *object, name string, how uint32, attr namespace
 func (c *call) mkdir() bool {
 	var attr namespace.SetAttr
 	arg := c.dirOp()
-	bad := c.sattr(&attr)
+	attrStatus := c.sattr(&attr)
+
 	attr.Size = nil
 	setDefaultMode(&attr, defaultDirMode)
-	return c.makeObject(arg, bad, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
-		return c.tx.Tree.Mkdir(&dir.cred, dir.n, name, attr)
+	return c.makeObject(arg, attrStatus, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
+		return c.tx.Tree.Mkdir(&dir.cred, dir.inode, name, attr)
 	})
 }
 
@@ -118,19 +128,21 @@ func (c *call) mkdir() bool {
 func (c *call) symlink() bool {
 	var attr namespace.CreateAttr
 	arg := c.dirOp()
-	bad := c.sattr(&attr.SetAttr)
+	attrStatus := c.sattr(&attr.SetAttr)
 	target := c.text()
-	if bad == stOK {
-		bad = checkTarget(target)
+	if attrStatus == stOK {
+		attrStatus = checkTarget(target)
 	}
+
 	attr.Size = nil
 	setDefaultMode(&attr.SetAttr, defaultSymlinkMode)
 	attr.Target = string(target)
-	return c.makeObject(arg, bad, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
-		return c.tx.Tree.Create(&dir.cred, dir.n, name, schema.TypeSymlink, attr)
+	return c.makeObject(arg, attrStatus, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
+		return c.tx.Tree.Create(&dir.cred, dir.inode, name, schema.TypeSymlink, attr)
 	})
 }
 
+// checkTarget checks the length of a symbolic link's target.
 func checkTarget(target []byte) status {
 	switch {
 	case len(target) == 0:
@@ -144,21 +156,22 @@ func checkTarget(target []byte) status {
 // mknod is NFSPROC3_MKNOD (RFC 1813 section 3.3.11).
 func (c *call) mknod() bool {
 	var attr namespace.CreateAttr
-	var bad status
+	var attrStatus status
 	arg := c.dirOp()
-	typ := c.d.Uint32()
-	switch typ {
+	fileType := c.args.Uint32()
+	switch fileType {
 	case uint32(schema.TypeChar), uint32(schema.TypeBlock):
-		bad = c.sattr(&attr.SetAttr)
-		attr.Rdev = c.d.Uint64() // specdata3: major, minor
+		attrStatus = c.sattr(&attr.SetAttr)
+		attr.Rdev = c.args.Uint64() // specdata3: major, minor
 	case uint32(schema.TypeSocket), uint32(schema.TypeFIFO):
-		bad = c.sattr(&attr.SetAttr)
+		attrStatus = c.sattr(&attr.SetAttr)
 	default:
-		bad = stBadType // the protocol's union has no data for the other types
+		attrStatus = stBadType // the protocol's union has no data for the other types
 	}
+
 	attr.Size = nil
 	setDefaultMode(&attr.SetAttr, defaultFileMode)
-	return c.makeObject(arg, bad, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
-		return c.tx.Tree.Create(&dir.cred, dir.n, name, schema.FileType(typ), attr)
+	return c.makeObject(arg, attrStatus, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
+		return c.tx.Tree.Create(&dir.cred, dir.inode, name, schema.FileType(fileType), attr)
 	})
 }

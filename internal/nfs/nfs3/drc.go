@@ -1,6 +1,7 @@
 package nfs3
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
@@ -80,58 +81,68 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // keyOf returns the key of a request.
 func keyOf(req *volume.Request) drcKey {
 	call := &req.Call
-	var id [12]byte
-	binary.BigEndian.PutUint32(id[0:], call.Auth.Flavor)
+	var caller [12]byte
+	binary.BigEndian.PutUint32(caller[0:], call.Auth.Flavor)
 	user, group := call.Auth.Caller()
-	binary.BigEndian.PutUint32(id[4:], user)
-	binary.BigEndian.PutUint32(id[8:], group)
-	k := drcKey{
+	binary.BigEndian.PutUint32(caller[4:], user)
+	binary.BigEndian.PutUint32(caller[8:], group)
+
+	sum := crc32.Checksum(caller[:], castagnoli)
+	sum = crc32.Update(sum, castagnoli, call.Args)
+	sum = crc32.Update(sum, castagnoli, []byte(call.Auth.Machine))
+
+	key := drcKey{
 		xid:    call.XID,
 		proc:   call.Proc,
 		length: uint32(len(call.Args)),
-		sum:    crc32.Update(crc32.Checksum(id[:], castagnoli), castagnoli, call.Args),
+		sum:    sum,
 	}
-	k.sum = crc32.Update(k.sum, castagnoli, []byte(call.Auth.Machine))
 	if addr := req.Client.Addr(); addr.IsValid() {
-		k.client = addr.As16()
+		key.client = addr.As16()
 	}
+
+	// Calls over UDP all belong to datagramClient, so the checksum must tell their sources apart.
 	if req.Transport == exportfs.TransportUDP {
-		source := k.client
-		k.client, k.sum = datagramClient, crc32.Update(k.sum, castagnoli, source[:])
+		source := key.client
+		key.sum = crc32.Update(key.sum, castagnoli, source[:])
+		key.client = datagramClient
 	}
-	return k
+	return key
 }
 
 // find returns the key of a call, and its recorded reply if there is one.
-func (rc *replyCache) find(req *volume.Request) (k drcKey, reply []byte, recorded bool) {
-	k = keyOf(req)
-	if e, ok := rc.entries[k]; ok {
-		return k, e.reply, true
+func (rc *replyCache) find(req *volume.Request) (key drcKey, reply []byte, recorded bool) {
+	key = keyOf(req)
+	if entry, ok := rc.entries[key]; ok {
+		return key, entry.reply, true
 	}
-	return k, nil, false
+	return key, nil, false
 }
 
 // expire drops the cached replies whose log index is at most index.
 func (rc *replyCache) expire(tx *volume.Tx, index uint64) {
-	for e := rc.oldest; e != nil && e.index <= index; e = rc.oldest {
-		rc.drop(tx, e)
+	for rc.oldest != nil && rc.oldest.index <= index {
+		rc.drop(tx, rc.oldest)
 	}
 }
 
 // drop removes an entry, which must be its client's oldest.
-func (rc *replyCache) drop(tx *volume.Tx, e *drcEntry) {
-	rc.unlink(e)
-	tx.Del(drcProgram, e.recordKey())
+func (rc *replyCache) drop(tx *volume.Tx, entry *drcEntry) {
+	rc.unlink(entry)
+	tx.Del(drcProgram, entry.recordKey())
 }
 
 // add records the reply to the call in the log entry at tx.Index.
-func (rc *replyCache) add(tx *volume.Tx, k *drcKey, reply []byte) {
+func (rc *replyCache) add(tx *volume.Tx, key *drcKey, reply []byte) {
 	value := make([]byte, 0, drcKeyBytes+len(reply))
-	value = append(k.append(value), reply...)
-	e := &drcEntry{key: *k, index: tx.Index(), reply: value[drcKeyBytes:]}
-	rc.link(e)
-	tx.Put(drcProgram, e.recordKey(), value)
-	for victim := rc.victim(k.client); victim != nil; victim = rc.victim(k.client) {
+	value = key.append(value)
+	value = append(value, reply...)
+
+	entry := &drcEntry{key: *key, index: tx.Index(), reply: value[drcKeyBytes:]}
+	rc.link(entry)
+	tx.Put(drcProgram, entry.recordKey(), value)
+
+	for victim := rc.victim(key.client); victim != nil; victim = rc.victim(key.client) {
 		rc.drop(tx, victim)
 	}
 }
@@ -141,10 +152,12 @@ func (rc *replyCache) add(tx *volume.Tx, k *drcKey, reply []byte) {
 // clients cannot push out replies that a quiet client may still need.
 func (rc *replyCache) victim(client [16]byte) *drcEntry {
 	datagrams := 0
-	if c := rc.clients[datagramClient]; c != nil {
-		datagrams = c.count
+	if list := rc.clients[datagramClient]; list != nil {
+		datagrams = list.count
 	}
-	switch own := rc.clients[client]; {
+
+	own := rc.clients[client]
+	switch {
 	case own.count > drcClientEntries:
 		return own.oldest
 	case len(rc.entries)-datagrams <= drcEntries:
@@ -152,61 +165,75 @@ func (rc *replyCache) victim(client [16]byte) *drcEntry {
 	case len(rc.clients) > drcFairClients:
 		return rc.oldest
 	}
+
 	// Map iteration order does not matter, because no two clients have the same oldest entry.
-	var most *drcClient
-	for _, cl := range rc.clients {
-		if most == nil || cl.count > most.count || (cl.count == most.count && cl.oldest.index < most.oldest.index) {
-			most = cl
+	var busiest *drcClient
+	for _, list := range rc.clients {
+		if busiest == nil || list.evictsBefore(busiest) {
+			busiest = list
 		}
 	}
-	return most.oldest
+	return busiest.oldest
 }
 
-func (rc *replyCache) link(e *drcEntry) {
-	rc.entries[e.key] = e
-	e.prev = rc.newest
-	if e.prev != nil {
-		e.prev.next = e
-	} else {
-		rc.oldest = e
+// evictsBefore reports whether c loses an entry before other does: it has more entries, or equally
+// many and the older one.
+func (c *drcClient) evictsBefore(other *drcClient) bool {
+	if c.count != other.count {
+		return c.count > other.count
 	}
-	rc.newest = e
-	cl := rc.clients[e.key.client]
-	if cl == nil {
-		cl = &drcClient{oldest: e}
-		rc.clients[e.key.client] = cl
-	} else {
-		cl.newest.newer = e
-	}
-	cl.newest = e
-	cl.count++
+	return c.oldest.index < other.oldest.index
 }
 
-// unlink removes e from the in-memory lists. e must be its client's oldest entry, which is true of
-// every evicted entry.
-func (rc *replyCache) unlink(e *drcEntry) {
-	delete(rc.entries, e.key)
-	if e.prev != nil {
-		e.prev.next = e.next
+// link adds an entry to the in-memory lists, as the newest.
+func (rc *replyCache) link(entry *drcEntry) {
+	rc.entries[entry.key] = entry
+	entry.prev = rc.newest
+	if entry.prev != nil {
+		entry.prev.next = entry
 	} else {
-		rc.oldest = e.next
+		rc.oldest = entry
 	}
-	if e.next != nil {
-		e.next.prev = e.prev
+	rc.newest = entry
+
+	list := rc.clients[entry.key.client]
+	if list == nil {
+		list = &drcClient{oldest: entry}
+		rc.clients[entry.key.client] = list
 	} else {
-		rc.newest = e.prev
+		list.newest.newer = entry
 	}
-	cl := rc.clients[e.key.client]
-	cl.oldest = e.newer
-	cl.count--
-	if cl.count == 0 {
-		delete(rc.clients, e.key.client)
+	list.newest = entry
+	list.count++
+}
+
+// unlink removes entry from the in-memory lists. entry must be its client's oldest entry, which is
+// true of every evicted entry.
+func (rc *replyCache) unlink(entry *drcEntry) {
+	delete(rc.entries, entry.key)
+	if entry.prev != nil {
+		entry.prev.next = entry.next
+	} else {
+		rc.oldest = entry.next
+	}
+	if entry.next != nil {
+		entry.next.prev = entry.prev
+	} else {
+		rc.newest = entry.prev
+	}
+
+	list := rc.clients[entry.key.client]
+	list.oldest = entry.newer
+	list.count--
+	if list.count == 0 {
+		delete(rc.clients, entry.key.client)
 	}
 }
 
 // load replaces the cache with the entries in the volume's metadata.
 func (rc *replyCache) load(tx *volume.Tx) error {
 	rc.reset()
+
 	var last uint64
 	return tx.ScanState(drcProgram, func(key, value []byte) error {
 		if len(key) != 8 || len(value) < drcKeyBytes+statusBytes {
@@ -217,7 +244,8 @@ func (rc *replyCache) load(tx *volume.Tx) error {
 			return fmt.Errorf("nfs3: recorded reply %d follows %d", index, last)
 		}
 		last = index
-		value = append([]byte(nil), value...)
+
+		value = bytes.Clone(value)
 		rc.link(&drcEntry{key: parseDRCKey(value), index: index, reply: value[drcKeyBytes:]})
 		return nil
 	})
@@ -226,20 +254,22 @@ func (rc *replyCache) load(tx *volume.Tx) error {
 // recordKey returns the entry's key in the volume's metadata.
 func (e *drcEntry) recordKey() []byte { return binary.BigEndian.AppendUint64(nil, e.index) }
 
-func (k *drcKey) append(b []byte) []byte {
-	b = append(b, k.client[:]...)
-	b = binary.BigEndian.AppendUint32(b, k.xid)
-	b = binary.BigEndian.AppendUint32(b, k.proc)
-	b = binary.BigEndian.AppendUint32(b, k.length)
-	return binary.BigEndian.AppendUint32(b, k.sum)
+// append appends the key's stored form, which has drcKeyBytes.
+func (k *drcKey) append(buf []byte) []byte {
+	buf = append(buf, k.client[:]...)
+	buf = binary.BigEndian.AppendUint32(buf, k.xid)
+	buf = binary.BigEndian.AppendUint32(buf, k.proc)
+	buf = binary.BigEndian.AppendUint32(buf, k.length)
+	return binary.BigEndian.AppendUint32(buf, k.sum)
 }
 
-func parseDRCKey(b []byte) drcKey {
+// parseDRCKey is the inverse of drcKey.append.
+func parseDRCKey(buf []byte) drcKey {
 	return drcKey{
-		client: [16]byte(b),
-		xid:    binary.BigEndian.Uint32(b[16:]),
-		proc:   binary.BigEndian.Uint32(b[20:]),
-		length: binary.BigEndian.Uint32(b[24:]),
-		sum:    binary.BigEndian.Uint32(b[28:]),
+		client: [16]byte(buf),
+		xid:    binary.BigEndian.Uint32(buf[16:]),
+		proc:   binary.BigEndian.Uint32(buf[20:]),
+		length: binary.BigEndian.Uint32(buf[24:]),
+		sum:    binary.BigEndian.Uint32(buf[28:]),
 	}
 }

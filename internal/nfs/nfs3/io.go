@@ -1,8 +1,6 @@
 package nfs3
 
 import (
-	"encoding/binary"
-
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
@@ -26,151 +24,165 @@ const writeVerifier = 0x686f6c6466617374 // "holdfast"
 // reply.
 func (c *call) read() bool {
 	handle := c.handle()
-	off := c.d.Uint64()
-	count := c.d.Uint32()
-	if c.d.Err() != nil {
+	offset := c.args.Uint64()
+	count := c.args.Uint32()
+	if c.args.Err() != nil {
 		return false
 	}
-	var o object
-	st := c.resolve(handle, &o)
-	if st == stOK {
-		st = c.mayRead(&o)
+
+	var obj object
+	if st := c.resolve(handle, &obj); st != stOK {
+		return c.fail(st, &obj)
 	}
-	if st != stOK {
-		return c.fail(st, &o)
+	if st := c.mayRead(&obj); st != stOK {
+		return c.fail(st, &obj)
 	}
-	c.noteOpen(&o, off, false)
-	base := c.e.Len()
-	c.e.Uint32(uint32(stOK))
-	c.postOp(&o, o.n)
+	c.noteOpen(&obj, offset, false /* writes */)
+
+	replyStart := c.reply.Len()
+	c.reply.Uint32(uint32(stOK))
+	c.postOp(&obj, obj.inode)
+
 	// count, eof and the data length precede the data, but are known only after reading it.
-	at := c.e.Len()
-	c.e.Extend(12)
-	got, eof := 0, off >= o.n.Size
-	if n := readLength(o.n.Size, off, count); n > 0 {
+	const headBytes = 12
+	headStart := c.reply.Len()
+	c.reply.Extend(headBytes)
+
+	bytesRead := 0
+	eof := offset >= obj.inode.Size
+	if length := readLength(obj.inode.Size, offset, count); length > 0 {
+		data := c.reply.Extend(length)
 		var errno nfsstatus.Status
-		got, eof, errno = c.tx.Files.Read(o.n, off, c.e.Extend(n))
+		bytesRead, eof, errno = c.tx.Files.Read(obj.inode, offset, data)
 		if errno != nfsstatus.OK {
-			c.e.Truncate(base)
-			return c.fail(statusOf(errno), &o)
+			c.reply.Truncate(replyStart)
+			return c.fail(statusOf(errno), &obj)
 		}
 	}
-	head := c.e.Bytes()[at:]
-	binary.BigEndian.PutUint32(head, uint32(got))
-	binary.BigEndian.PutUint32(head[4:], 0)
+
+	var eofFlag uint32
 	if eof {
-		head[7] = 1
+		eofFlag = 1
 	}
-	binary.BigEndian.PutUint32(head[8:], uint32(got))
-	c.e.Truncate(at + 12 + got)
-	c.e.PadTo(got)
+	c.reply.PutUint32(headStart, uint32(bytesRead))
+	c.reply.PutUint32(headStart+4, eofFlag)
+	c.reply.PutUint32(headStart+8, uint32(bytesRead))
+	c.reply.Truncate(headStart + headBytes + bytesRead)
+	c.reply.PadTo(bytesRead)
 	return true
 }
 
 // noteOpen records an access to the start of a file as an open, because version 3 has no opens.
-func (c *call) noteOpen(o *object, off uint64, writes bool) {
-	if off == 0 {
-		c.tx.NoteOpen(o.h, writes)
+func (c *call) noteOpen(obj *object, offset uint64, writes bool) {
+	if offset == 0 {
+		c.tx.NoteOpen(obj.handle, writes)
 	} else {
-		c.tx.NoteAccess(o.h, writes)
+		c.tx.NoteAccess(obj.handle, writes)
 	}
 }
 
 // ReadBytes returns the number of bytes that a call asks for if it is a READ, and otherwise 0.
-func ReadBytes(c *rpc.Call) int {
-	if c.Prog != rpc.ProgNFS || c.Vers != Version || c.Proc != procRead {
+func ReadBytes(rpcCall *rpc.Call) int {
+	if !isProcedure(rpcCall, procRead) {
 		return 0
 	}
+
 	var d xdr.Decoder
-	d.Reset(c.Args)
+	d.Reset(rpcCall.Args)
 	d.Opaque(maxHandleBytes)
 	d.Uint64() // offset
-	return int(min(d.Uint32(), maxIOBytes))
+	count := d.Uint32()
+	return int(min(count, maxIOBytes))
 }
 
 // readLength returns the number of bytes that a READ of count bytes at off returns from a file of
 // the given size. It is at most maxIOBytes.
-func readLength(size, off uint64, count uint32) int {
-	if off >= size {
+func readLength(size, offset uint64, count uint32) int {
+	if offset >= size {
 		return 0
 	}
-	return int(min(size-off, uint64(count), maxIOBytes))
+	return int(min(size-offset, uint64(count), maxIOBytes))
 }
 
-// mayRead checks that o is a file that the caller may read. The volume also accepts execute
+// mayRead checks that obj is a file that the caller may read. The volume also accepts execute
 // permission, because a client must read a program to run it and version 3 cannot express that
 // intent (RFC 1813 section 4.4).
-func (c *call) mayRead(o *object) status {
-	if o.n.Type != schema.TypeFile {
+func (c *call) mayRead(obj *object) status {
+	if obj.inode.Type != schema.TypeFile {
 		return stInval
 	}
-	return statusOf(c.tx.Tree.MayOpen(&o.cred, o.n, true, false))
+	return statusOf(c.tx.Tree.MayOpen(&obj.cred, obj.inode, true /* read */, false /* write */))
 }
 
 // write is NFSPROC3_WRITE (RFC 1813 section 3.3.7). The data aliases the request's record.
 func (c *call) write() bool {
 	handle := c.handle()
-	off := c.d.Uint64()
-	count := c.d.Uint32()
-	stable := c.d.Uint32()
-	data := c.d.Opaque(^uint32(0))
-	if c.d.Err() != nil || stable > fileSync {
+	offset := c.args.Uint64()
+	count := c.args.Uint32()
+	stable := c.args.Uint32()
+	data := c.args.Opaque(unlimited)
+	if c.args.Err() != nil || stable > fileSync {
 		return false
 	}
-	var o object
-	st := c.resolveForChange(handle, &o)
-	if st == stOK {
-		st = c.mayWrite(&o, off, count, data)
+
+	var obj object
+	if st := c.resolveForChange(handle, &obj); st != stOK {
+		return c.failWcc(st, &obj)
 	}
-	if st != stOK {
-		return c.failWcc(st, &o)
+	if st := c.mayWrite(&obj, offset, count, data); st != stOK {
+		return c.failWcc(st, &obj)
 	}
-	c.noteOpen(&o, off, true)
-	after := o.n
+	c.noteOpen(&obj, offset, true /* writes */)
+
+	after := obj.inode
 	if len(data) > 0 {
 		var errno nfsstatus.Status
-		if after, errno = c.tx.Files.Write(&o.cred, o.n, off, data); errno != nfsstatus.OK {
-			return c.failWcc(statusOf(errno), &o)
+		after, errno = c.tx.Files.Write(&obj.cred, obj.inode, offset, data)
+		if errno != nfsstatus.OK {
+			return c.failWcc(statusOf(errno), &obj)
 		}
 	}
-	c.e.Uint32(uint32(stOK))
-	c.wccAfter(&o, after)
-	c.e.Uint32(count)
-	c.e.Uint32(fileSync)
-	c.e.Uint64(writeVerifier)
+
+	c.reply.Uint32(uint32(stOK))
+	c.wccAfter(&obj, after)
+	c.reply.Uint32(count)
+	c.reply.Uint32(fileSync)
+	c.reply.Uint64(writeVerifier)
 	return true
 }
 
-func (c *call) mayWrite(o *object, off uint64, count uint32, data []byte) status {
+// mayWrite checks the arguments of a WRITE, and that obj is a file that the caller may write.
+func (c *call) mayWrite(obj *object, offset uint64, count uint32, data []byte) status {
 	switch {
-	case o.n.Type != schema.TypeFile, uint64(count) != uint64(len(data)):
+	case obj.inode.Type != schema.TypeFile || uint64(count) != uint64(len(data)):
 		return stInval
-	case off > schema.MaxFileBytes || uint64(len(data)) > schema.MaxFileBytes-off:
+	case offset > schema.MaxFileBytes || uint64(len(data)) > schema.MaxFileBytes-offset:
 		return stFBig
 	}
-	return statusOf(c.tx.Tree.MayOpen(&o.cred, o.n, false, true))
+	return statusOf(c.tx.Tree.MayOpen(&obj.cred, obj.inode, false /* read */, true /* write */))
 }
 
 // commit is NFSPROC3_COMMIT (RFC 1813 section 3.3.21). It has nothing to do, because every WRITE is
 // stable.
 func (c *call) commit() bool {
 	handle := c.handle()
-	c.d.Uint64() // offset
-	c.d.Uint32() // count
-	if c.d.Err() != nil {
+	c.args.Uint64() // offset
+	c.args.Uint32() // count
+	if c.args.Err() != nil {
 		return false
 	}
-	var o object
-	st := c.resolve(handle, &o)
-	if st == stOK && o.n.Type != schema.TypeFile {
-		st = stInval
+
+	var obj object
+	if st := c.resolve(handle, &obj); st != stOK {
+		return c.failWcc(st, &obj)
 	}
-	if st != stOK {
-		return c.failWcc(st, &o)
+	if obj.inode.Type != schema.TypeFile {
+		return c.failWcc(stInval, &obj)
 	}
-	c.e.Uint32(uint32(stOK))
-	c.wccAfter(&o, o.n)
-	c.e.Uint64(writeVerifier)
+
+	c.reply.Uint32(uint32(stOK))
+	c.wccAfter(&obj, obj.inode)
+	c.reply.Uint64(writeVerifier)
 	return true
 }
 
@@ -183,14 +195,17 @@ func shouldCacheReply(reply []byte) bool {
 	return len(reply) >= statusBytes && status(xdr.NewDecoder(reply).Uint32()) != stJukebox
 }
 
-// Bulk returns volume.BulkOf a WRITE, and the zero value for any other call.
-func Bulk(c *rpc.Call) volume.Span {
-	if c.Prog != rpc.ProgNFS || c.Vers != Version || c.Proc != procWrite {
+// Bulk returns the result of volume.BulkOf for the data of a WRITE, and the zero value for any
+// other call.
+func Bulk(rpcCall *rpc.Call) volume.Span {
+	if !isProcedure(rpcCall, procWrite) {
 		return volume.Span{}
 	}
-	d := xdr.NewDecoder(c.Args)
-	d.Opaque(^uint32(0)) // the handle
-	off := d.Uint64()
+
+	d := xdr.NewDecoder(rpcCall.Args)
+	d.Opaque(unlimited) // the handle
+	offset := d.Uint64()
 	d.Uint64() // count and stable
-	return volume.BulkOf(c.Args, d.Opaque(^uint32(0)), off)
+	data := d.Opaque(unlimited)
+	return volume.BulkOf(rpcCall.Args, data, offset)
 }

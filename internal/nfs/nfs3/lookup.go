@@ -13,33 +13,36 @@ var errBadUnion = errors.New("nfs3: union discriminant out of range")
 // lookup is NFSPROC3_LOOKUP (RFC 1813 section 3.3.3).
 func (c *call) lookup() bool {
 	arg := c.dirOp()
-	if c.d.Err() != nil {
+	if c.args.Err() != nil {
 		return false
 	}
+
 	var dir object
-	st := c.resolveDir(arg.handle, &dir)
-	if st == stOK {
-		st = checkName(arg.name)
-	}
-	if st != stOK {
+	if st := c.resolveDir(arg.handle, &dir); st != stOK {
 		return c.fail(st, &dir)
 	}
-	n, errno := c.find(&dir, arg.name)
+	if st := checkName(arg.name); st != stOK {
+		return c.fail(st, &dir)
+	}
+
+	inode, errno := c.find(&dir, arg.name)
 	if errno != nfsstatus.OK {
 		return c.fail(statusOf(errno), &dir)
 	}
+
 	found := dir
-	if x, inner := c.tx.Handles().Inner(n.Ino); inner && x.ID != dir.h.Export {
+	if export, inner := c.tx.Handles().Inner(inode.Ino); inner && export.ID != dir.handle.Export {
 		// The directory is a separate export, so its rules apply however it was reached.
-		if _, usable := c.req.Rule(x.ID); !usable {
+		if _, usable := c.req.Rule(export.ID); !usable {
 			return c.fail(stAccess, &dir)
 		}
-		found.h.Export = x.ID
+		found.handle.Export = export.ID
 	}
-	c.e.Uint32(uint32(stOK))
-	c.putHandle(&found, n)
-	c.postOp(&found, n)
-	c.postOp(&dir, dir.n)
+
+	c.reply.Uint32(uint32(stOK))
+	c.putHandle(&found, inode)
+	c.postOp(&found, inode)
+	c.postOp(&dir, dir.inode)
 	return true
 }
 
@@ -48,32 +51,33 @@ func (c *call) lookup() bool {
 func (c *call) find(dir *object, name []byte) (*schema.Inode, nfsstatus.Status) {
 	switch string(name) {
 	case ".":
-		return dir.n, nfsstatus.OK
+		return dir.inode, nfsstatus.OK
 	case "..":
 		if c.isExportRoot(dir) {
-			return dir.n, nfsstatus.OK
+			return dir.inode, nfsstatus.OK
 		}
-		return c.tx.Tree.Parent(&dir.cred, dir.n)
+		return c.tx.Tree.Parent(&dir.cred, dir.inode)
 	}
-	return c.tx.Tree.Lookup(&dir.cred, dir.n, string(name))
+	return c.tx.Tree.Lookup(&dir.cred, dir.inode, string(name))
 }
 
 // readlink is NFSPROC3_READLINK (RFC 1813 section 3.3.5).
 func (c *call) readlink() bool {
 	handle := c.handle()
-	if c.d.Err() != nil {
+	if c.args.Err() != nil {
 		return false
 	}
-	var o object
-	st := c.resolve(handle, &o)
-	if st == stOK && o.n.Type != schema.TypeSymlink {
-		st = stInval
+
+	var obj object
+	if st := c.resolve(handle, &obj); st != stOK {
+		return c.fail(st, &obj)
 	}
-	if st != stOK {
-		return c.fail(st, &o)
+	if obj.inode.Type != schema.TypeSymlink {
+		return c.fail(stInval, &obj)
 	}
-	c.e.Uint32(uint32(stOK))
-	c.postOp(&o, o.n)
-	c.e.String(o.n.Target)
+
+	c.reply.Uint32(uint32(stOK))
+	c.postOp(&obj, obj.inode)
+	c.reply.String(obj.inode.Target)
 	return true
 }

@@ -15,9 +15,14 @@ func (p *Program) Enters(req *volume.Request, exports []schema.Export, target sc
 	if req.Call.Proc != procLookup {
 		return false
 	}
+
 	d := xdr.NewDecoder(req.Call.Args)
 	export, ok := schema.HandleExport(d.Opaque(maxHandleBytes))
-	return ok && string(d.Opaque(^uint32(0))) == path.Base(target.Path) && volume.Within(exports, export, target)
+	if !ok {
+		return false
+	}
+	name := d.Opaque(unlimited)
+	return string(name) == path.Base(target.Path) && volume.Within(exports, export, target)
 }
 
 // Writes implements volume.Postponer.
@@ -30,6 +35,7 @@ func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	if int(req.Call.Proc) >= len(procedures) {
 		return false
 	}
+
 	reply.Uint32(uint32(stJukebox))
 	for range errorAttrCount(req.Call.Proc) {
 		reply.Bool(false)
@@ -51,6 +57,7 @@ func errorAttrCount(proc uint32) int {
 	case procCommit:
 		return 2
 	}
+
 	if procedures[proc].mutates {
 		return 2
 	}

@@ -42,6 +42,11 @@ const (
 	procCommit      = 21
 )
 
+// isProcedure reports whether a call is for the given procedure of NFS version 3.
+func isProcedure(rpcCall *rpc.Call, proc uint32) bool {
+	return rpcCall.Prog == rpc.ProgNFS && rpcCall.Vers == Version && rpcCall.Proc == proc
+}
+
 // procedure is one row of the procedure table. run appends the results and reports whether the
 // arguments were well-formed.
 type procedure struct {
@@ -76,7 +81,8 @@ var procedures = [...]procedure{
 
 // ProcedureNames lists the RFC 1813 procedure names by number.
 var ProcedureNames = [...]string{
-	"NULL", "GETATTR", "SETATTR", "LOOKUP", "ACCESS", "READLINK", "READ", "WRITE", "CREATE", "MKDIR", "SYMLINK", "MKNOD", "REMOVE", "RMDIR", "RENAME", "LINK",
+	"NULL", "GETATTR", "SETATTR", "LOOKUP", "ACCESS", "READLINK", "READ", "WRITE",
+	"CREATE", "MKDIR", "SYMLINK", "MKNOD", "REMOVE", "RMDIR", "RENAME", "LINK",
 	"READDIR", "READDIRPLUS", "FSSTAT", "FSINFO", "PATHCONF", "COMMIT",
 }
 
@@ -111,29 +117,33 @@ func mayChange(req *volume.Request) bool {
 	return ok && !rule.ReadOnly
 }
 
+// firstHandle returns the handle with which the arguments begin, or nil if it is malformed.
 func firstHandle(req *volume.Request) []byte {
 	return xdr.NewDecoder(req.Call.Args).Opaque(maxHandleBytes)
 }
 
 // Scope implements volume.Scoped. An invalid or truncated handle adds no export, because no rule is
 // needed to refuse it.
-func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
+func (p *Program) Scope(req *volume.Request) (scope volume.Scope, ok bool) {
 	p.EachHandle(req, func(handle []byte) {
 		if export, ok := schema.HandleExport(handle); ok {
-			s.Add(export)
+			scope.Add(export)
 		}
 	})
-	return s, req.Call.Proc != procLookup // which may enter a nested export
+
+	// LOOKUP may enter a nested export, so its scope is not known in advance.
+	return scope, req.Call.Proc != procLookup
 }
 
 // EachHandle implements volume.Addressed.
 func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
 	d := xdr.NewDecoder(req.Call.Args)
 	fn(d.Opaque(maxHandleBytes))
+
 	switch req.Call.Proc {
 	case procRename:
-		d.Opaque(^uint32(0)) // the old name
-		fallthrough
+		d.Opaque(unlimited) // the old name
+		fn(d.Opaque(maxHandleBytes))
 	case procLink:
 		fn(d.Opaque(maxHandleBytes))
 	}
@@ -142,13 +152,14 @@ func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
 // Target implements volume.Targeted. The arguments of every procedure begin with a handle.
 func (p *Program) Target(req *volume.Request) volume.Target {
 	d := xdr.NewDecoder(req.Call.Args)
-	t := volume.TargetOf(d.Opaque(maxHandleBytes))
+	target := volume.TargetOf(d.Opaque(maxHandleBytes))
 	if req.Call.Proc == procWrite {
 		d.Uint64() // offset
 		d.Uint64() // count and stable
-		t.Writes = uint32(len(d.Opaque(^uint32(0))))
+		data := d.Opaque(unlimited)
+		target.Writes = uint32(len(data))
 	}
-	return t
+	return target
 }
 
 // Execute implements volume.Program.
@@ -156,10 +167,13 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	return p.execute(procedures[:], tx, req, reply)
 }
 
+// execute runs a procedure of the table. A mutating one goes through the duplicate-request cache,
+// unless tx is read-only.
 func (p *Program) execute(table []procedure, tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
 	if int(req.Call.Proc) >= len(table) {
 		return rpc.ProcUnavail
 	}
+
 	proc := &table[req.Call.Proc]
 	if !proc.mutates || tx.ReadOnly() {
 		return p.run(proc, tx, req, reply)
@@ -169,11 +183,19 @@ func (p *Program) execute(table []procedure, tx *volume.Tx, req *volume.Request,
 
 // Once calls run to execute a mutating call and append its results to reply. If the call was
 // already executed, Once appends the recorded results instead. It is exported for package nlm.
-func (p *Program) Once(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() rpc.AcceptStat) rpc.AcceptStat {
-	base, stat := reply.Len(), rpc.Success
+func (p *Program) Once(
+	tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() rpc.AcceptStat,
+) rpc.AcceptStat {
+	start := reply.Len()
+	stat := rpc.Success
+
 	p.Record(tx, req, reply, func() []byte {
-		if stat = run(); stat == rpc.Success && shouldCacheReply(reply.Bytes()[base:]) {
-			return reply.Bytes()[base:]
+		stat = run()
+		if stat != rpc.Success {
+			return nil
+		}
+		if results := reply.Bytes()[start:]; shouldCacheReply(results) {
+			return results
 		}
 		return nil
 	})
@@ -184,27 +206,39 @@ func (p *Program) Once(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, r
 // retransmission is to be executed. It is exported for NFSv4.0.
 func (p *Program) Record(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() (results []byte)) {
 	key, recorded, ok := p.drc.find(req)
-	if !ok && req.FormerXID != nil {
-		former := key
-		former.xid = *req.FormerXID
-		if e := p.drc.entries[former]; e != nil {
-			recorded, ok = e.reply, true
-			p.drc.add(tx, &key, recorded) // this reply can be lost too
-		}
-	}
 	if ok {
 		reply.Raw(recorded)
-	} else if results := run(); results != nil {
+		return
+	}
+
+	if req.FormerXID != nil {
+		former := key
+		former.xid = *req.FormerXID
+		if entry := p.drc.entries[former]; entry != nil {
+			// This reply can be lost too, so it is also recorded under the new XID.
+			p.drc.add(tx, &key, entry.reply)
+			reply.Raw(entry.reply)
+			return
+		}
+	}
+
+	if results := run(); results != nil {
 		p.drc.add(tx, &key, results)
 	}
 }
 
 // HasReply reports whether the reply to a client's call with an XID is recorded.
-func (p *Program) HasReply(v *volume.Volume, client netip.Addr, xid uint32) (found bool) {
-	v.View(func(*volume.Tx) {
-		if c := p.drc.clients[client.As16()]; c != nil {
-			for e := c.oldest; e != nil && !found; e = e.newer {
-				found = e.key.xid == xid
+func (p *Program) HasReply(vol *volume.Volume, client netip.Addr, xid uint32) (found bool) {
+	vol.View(func(*volume.Tx) {
+		list := p.drc.clients[client.As16()]
+		if list == nil {
+			return
+		}
+
+		for entry := list.oldest; entry != nil; entry = entry.newer {
+			if entry.key.xid == xid {
+				found = true
+				return
 			}
 		}
 	})
@@ -212,15 +246,17 @@ func (p *Program) HasReply(v *volume.Volume, client netip.Addr, xid uint32) (fou
 }
 
 // Executed returns those of the XIDs under which a reply to the same call is recorded.
-func (p *Program) Executed(v *volume.Volume, req *volume.Request, xids []uint32) (found []uint32) {
+func (p *Program) Executed(vol *volume.Volume, req *volume.Request, xids []uint32) (found []uint32) {
 	if len(xids) == 0 {
 		return nil
 	}
+
 	key := keyOf(req)
-	v.View(func(*volume.Tx) {
-		for _, key.xid = range xids {
+	vol.View(func(*volume.Tx) {
+		for _, xid := range xids {
+			key.xid = xid
 			if p.drc.entries[key] != nil {
-				found = append(found, key.xid)
+				found = append(found, xid)
 			}
 		}
 	})
@@ -231,21 +267,28 @@ func (p *Program) Executed(v *volume.Volume, req *volume.Request, xids []uint32)
 // allocation per call.
 var calls = sync.Pool{New: func() any { return new(call) }}
 
+// run runs a procedure, and notes its failure for the audit log.
 func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
-	c := calls.Get().(*call)
-	c.p = p
-	c.tx = tx
-	c.req = req
-	c.e = reply
-	c.d.Reset(req.Call.Args)
+	current := calls.Get().(*call)
+	current.program = p
+	current.tx = tx
+	current.req = req
+	current.reply = reply
+	current.args.Reset(req.Call.Args)
+
 	start := reply.Len()
-	ok := proc.run(c)
-	if results := reply.Bytes()[start:]; ok && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) != stOK {
-		c.noteRefusal(nfsstatus.Status(binary.BigEndian.Uint32(results)))
+	wellFormed := proc.run(current)
+	results := reply.Bytes()[start:]
+	if wellFormed && len(results) >= statusBytes {
+		if errno := nfsstatus.Status(binary.BigEndian.Uint32(results)); errno != nfsstatus.OK {
+			current.noteRefusal(errno)
+		}
 	}
-	*c = call{}
-	calls.Put(c)
-	if !ok {
+
+	*current = call{}
+	calls.Put(current)
+
+	if !wellFormed {
 		return rpc.GarbageArgs
 	}
 	return rpc.Success
@@ -254,7 +297,8 @@ func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply
 // errNoCommand is returned by Command for a payload that did not come from ReplyAges.
 var errNoCommand = errors.New("nfs3: not a command of this program")
 
-// Command implements volume.Program.
+// Command implements volume.Program. The payload is the log index up to which cached replies have
+// expired.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	if len(payload) != 8 {
 		return errNoCommand

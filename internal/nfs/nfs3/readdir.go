@@ -23,92 +23,110 @@ const maxReaddirBytes = 128 << 10
 
 // Sizes of the fixed parts of a listing.
 const (
-	listingTailBytes = 8                                                                                  // no further entry, eof
-	entryFixedBytes  = 4 + 8 + 4 + 8                                                                      // an entry follows, fileid, name length, cookie
-	plusFixedBytes   = entryFixedBytes + 4 + fattrBytes + 4 + 4 + schema.HandleBytes                      // with attributes and handle
-	plusBareBytes    = entryFixedBytes + 4 + 4                                                            // without either
-	listingHeadBytes = 4 + fattrBytes + 8                                                                 // directory attributes, verifier
-	_                = uint(maxReaddirBytes - listingHeadBytes - listingTailBytes - plusFixedBytes - 256) // at least one entry fits
+	// The head has the directory's attributes and the verifier.
+	listingHeadBytes = 4 + fattrBytes + 8
+	// The tail has the flag that no further entry follows, and eof.
+	listingTailBytes = 8
+	// An entry has the flag that it follows, the fileid, the name's length and the cookie.
+	entryFixedBytes = 4 + 8 + 4 + 8
+	// An entry of READDIRPLUS also has attributes and a handle, or two flags that they are absent.
+	plusFixedBytes = entryFixedBytes + 4 + fattrBytes + 4 + 4 + schema.HandleBytes
+	plusBareBytes  = entryFixedBytes + 4 + 4
 )
+
+// This does not compile unless at least one entry with the longest name fits into a reply.
+const _ = uint(maxReaddirBytes - listingHeadBytes - listingTailBytes - plusFixedBytes - 256)
 
 // listing is a READDIR or READDIRPLUS reply under construction.
 type listing struct {
-	c         *call
-	dir       *object
-	plus      bool
-	mayLookUp bool // the caller may search the directory, and so have handles and attributes
-	limit     int  // offset in the reply that the listing may not exceed
-	cookies   volume.Cookies
-	names     int // READDIRPLUS: bytes of names, ids and cookies that may still be added
-	count     int
-	full      bool
+	call         *call
+	dir          *object
+	plus         bool
+	mayLookUp    bool // the caller may search the directory, and so have handles and attributes
+	limit        int  // offset in the reply that the listing may not exceed
+	cookies      volume.Cookies
+	dirBytesLeft int  // READDIRPLUS: bytes of names, ids and cookies that may still be added
+	count        int  // entries so far
+	full         bool // an entry did not fit
 }
 
 // readdir is NFSPROC3_READDIR (RFC 1813 section 3.3.16).
 func (c *call) readdir() bool {
 	handle := c.handle()
-	cookie := c.d.Uint64()
-	verifier := c.d.Uint64()
-	count := c.d.Uint32()
-	if c.d.Err() != nil {
+	cookie := c.args.Uint64()
+	verifier := c.args.Uint64()
+	count := c.args.Uint32()
+	if c.args.Err() != nil {
 		return false
 	}
-	return c.list(handle, cookie, verifier, count, count, false)
+
+	return c.list(handle, cookie, verifier, count, count, false /* plus */)
 }
 
 // readdirplus is NFSPROC3_READDIRPLUS (RFC 1813 section 3.3.17).
 func (c *call) readdirplus() bool {
 	handle := c.handle()
-	cookie := c.d.Uint64()
-	verifier := c.d.Uint64()
-	dirCount := c.d.Uint32()
-	maxCount := c.d.Uint32()
-	if c.d.Err() != nil {
+	cookie := c.args.Uint64()
+	verifier := c.args.Uint64()
+	dirCount := c.args.Uint32()
+	maxCount := c.args.Uint32()
+	if c.args.Err() != nil {
 		return false
 	}
-	return c.list(handle, cookie, verifier, dirCount, maxCount, true)
+
+	return c.list(handle, cookie, verifier, dirCount, maxCount, true /* plus */)
 }
 
+// list appends the results of READDIR, or of READDIRPLUS if plus is true. maxCount limits their
+// size, and dirCount the part of a READDIRPLUS that is not attributes and handles.
 func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount uint32, plus bool) bool {
 	var dir object
 	st := c.resolveDir(handle, &dir)
-	cookies := c.tx.Cookies(dir.h, dir.n)
-	if st == stOK {
-		st = c.mayList(&dir, &cookies, cookie, verifier)
-	}
+	cookies := c.tx.Cookies(dir.handle, dir.inode)
 	if st != stOK {
 		return c.fail(st, &dir)
 	}
-	base := c.e.Len()
-	c.e.Uint32(uint32(stOK))
-	l := listing{
-		c: c, dir: &dir, plus: plus, mayLookUp: c.tx.Tree.Access(&dir.cred, dir.n, namespace.AccessLookup) != 0,
-		limit:   c.e.Len() + int(min(maxCount, maxReaddirBytes)) - listingTailBytes,
-		cookies: cookies,
-		names:   int(min(dirCount, maxReaddirBytes)),
+	if st := c.mayList(&dir, &cookies, cookie, verifier); st != stOK {
+		return c.fail(st, &dir)
 	}
-	c.postOp(&dir, dir.n)
-	c.e.Uint64(cookies.Verifier)
-	eof, errno := l.fill(cookie)
+
+	replyStart := c.reply.Len()
+	c.reply.Uint32(uint32(stOK))
+	page := listing{
+		call:         c,
+		dir:          &dir,
+		plus:         plus,
+		mayLookUp:    c.tx.Tree.Access(&dir.cred, dir.inode, namespace.AccessLookup) != 0,
+		limit:        c.reply.Len() + int(min(maxCount, maxReaddirBytes)) - listingTailBytes,
+		cookies:      cookies,
+		dirBytesLeft: int(min(dirCount, maxReaddirBytes)),
+	}
+	c.postOp(&dir, dir.inode)
+	c.reply.Uint64(cookies.Verifier)
+
+	eof, errno := page.fill(cookie)
 	switch {
 	case errno != nfsstatus.OK:
-		c.e.Truncate(base)
+		c.reply.Truncate(replyStart)
 		return c.fail(statusOf(errno), &dir)
-	case l.full && l.count == 0:
-		c.e.Truncate(base)
+	case page.full && page.count == 0:
+		c.reply.Truncate(replyStart)
 		return c.fail(stTooSmall, &dir)
 	}
-	c.e.Bool(false)
-	c.e.Bool(eof && !l.full)
+
+	c.reply.Bool(false) // no further entry
+	c.reply.Bool(eof && !page.full)
 	return true
 }
 
 // mayList checks permission and that the cookie could have come from this server.
 func (c *call) mayList(dir *object, cookies *volume.Cookies, cookie, verifier uint64) status {
-	if c.tx.Tree.Access(&dir.cred, dir.n, namespace.AccessRead) == 0 {
+	if c.tx.Tree.Access(&dir.cred, dir.inode, namespace.AccessRead) == 0 {
 		return stAccess
 	}
-	if cookie <= cookieDotDot { // all names are still to come, whichever server gave it out
+
+	// After such a cookie all names are still to come, whichever server gave it out.
+	if cookie <= cookieDotDot {
 		return stOK
 	}
 	if errno := cookies.Check(cookie, verifier); errno != nfsstatus.OK {
@@ -122,79 +140,107 @@ func (c *call) mayList(dir *object, cookies *volume.Cookies, cookie, verifier ui
 
 // fill adds the entries after cookie until the listing is full.
 func (l *listing) fill(cookie uint64) (eof bool, errno nfsstatus.Status) {
-	self, parent := l.dir.n.Dots()
-	if l.c.isExportRoot(l.dir) {
+	self, parent := l.dir.inode.Dots()
+	if l.call.isExportRoot(l.dir) {
 		parent.Ino = self.Ino
 	}
-	self.Cookie, parent.Cookie = cookieDot, cookieDotDot
-	if (cookie < cookieDot && !l.add(self)) || (cookie < cookieDotDot && !l.add(parent)) {
-		return false, nfsstatus.OK
+	self.Cookie = cookieDot
+	parent.Cookie = cookieDotDot
+
+	for _, entry := range [...]schema.DirEntry{self, parent} {
+		if entry.Cookie <= cookie {
+			continue
+		}
+		if !l.add(entry) {
+			return false, nfsstatus.OK
+		}
 	}
+
 	if cookie <= cookieDotDot {
 		cookie = 0
 	}
 	if l.plus {
-		return l.c.tx.Tree.ReadDirPlus(l.dir.n, cookie, l.add)
+		return l.call.tx.Tree.ReadDirPlus(l.dir.inode, cookie, l.add)
 	}
-	return l.c.tx.Tree.ReadDir(l.dir.n, cookie, l.add)
+	return l.call.tx.Tree.ReadDir(l.dir.inode, cookie, l.add)
 }
 
 // add appends one entry, or returns false if there is no space for it.
-func (l *listing) add(e schema.DirEntry) bool {
-	l.cookies.Advance(l.c.e, e.Cookie)
-	name := len(e.Name) + xdr.Pad(len(e.Name))
-	size := entryFixedBytes + name
-	info := entryFixedBytes + name
-	var n *schema.Inode
+func (l *listing) add(entry schema.DirEntry) bool {
+	l.cookies.Advance(l.call.reply, entry.Cookie)
+
+	nameBytes := len(entry.Name) + xdr.Pad(len(entry.Name))
+	dirBytes := entryFixedBytes + nameBytes
+	size := dirBytes
+	var inode *schema.Inode
 	if l.plus {
-		size = plusBareBytes + name
-		var errno nfsstatus.Status
-		// Omit the attributes and handle of a directory that is a separate export. The client must
-		// use LOOKUP to get them.
-		if x, inner := l.c.tx.Handles().Inner(e.Ino); (inner && x.ID != l.dir.h.Export) || !l.mayLookUp {
-			n = nil
-		} else if n, errno = l.c.tx.Inode(e.Ino, e.Gen); errno == nfsstatus.OK {
-			size = plusFixedBytes + name
-			if n.Former != "" {
-				size += maxHandleBytes - schema.HandleBytes
-			}
-		}
+		var fixedBytes int
+		inode, fixedBytes = l.plusInode(entry)
+		size = fixedBytes + nameBytes
 	}
+
 	// The first entry may exceed dircount, which is only a hint, so that the client can always make
 	// progress.
-	if l.c.e.Len()+size > l.limit || (l.plus && l.count > 0 && info > l.names) {
+	exceedsDirCount := l.plus && l.count > 0 && dirBytes > l.dirBytesLeft
+	if l.call.reply.Len()+size > l.limit || exceedsDirCount {
 		l.full = true
 		return false
 	}
-	l.names -= info
+	l.dirBytesLeft -= dirBytes
 	l.count++
-	l.c.e.Bool(true)
-	l.c.e.Uint64(l.c.tx.Tree.EntryNumber(e))
-	l.c.e.String(e.Name)
-	l.cookies.Encode(l.c.e, e.Cookie)
+
+	l.call.reply.Bool(true) // an entry follows
+	l.call.reply.Uint64(l.call.tx.Tree.EntryNumber(entry))
+	l.call.reply.String(entry.Name)
+	l.cookies.Encode(l.call.reply, entry.Cookie)
 	if l.plus {
-		l.addPlus(n)
+		l.addPlus(inode)
 	}
 	return true
 }
 
-func (l *listing) addPlus(n *schema.Inode) {
-	if n == nil {
-		l.c.e.Bool(false)
-		l.c.e.Bool(false)
+// plusInode returns the inode whose attributes and handle go with an entry of READDIRPLUS, or nil
+// if they are omitted. It also returns the size of the entry without its name.
+func (l *listing) plusInode(entry schema.DirEntry) (inode *schema.Inode, fixedBytes int) {
+	// Omit the attributes and handle of a directory that is a separate export. The client must
+	// use LOOKUP to get them.
+	export, inner := l.call.tx.Handles().Inner(entry.Ino)
+	separateExport := inner && export.ID != l.dir.handle.Export
+	if separateExport || !l.mayLookUp {
+		return nil, plusBareBytes
+	}
+
+	inode, errno := l.call.tx.Inode(entry.Ino, entry.Gen)
+	switch {
+	case errno != nfsstatus.OK:
+		return nil, plusBareBytes
+	case inode.Former != "":
+		// The predecessor's handle may be longer than the volume's own.
+		return inode, plusFixedBytes + maxHandleBytes - schema.HandleBytes
+	default:
+		return inode, plusFixedBytes
+	}
+}
+
+// addPlus appends the attributes and handle of an entry, or their absence if inode is nil.
+func (l *listing) addPlus(inode *schema.Inode) {
+	if inode == nil {
+		l.call.reply.Bool(false) // no attributes
+		l.call.reply.Bool(false) // no handle
 		return
 	}
-	l.c.postOp(l.dir, n)
-	l.c.postHandle(l.dir, n)
+	l.call.postOp(l.dir, inode)
+	l.call.postHandle(l.dir, inode)
 }
 
 // Listing reports whether a call is a READDIR or READDIRPLUS, and its cookie.
-func Listing(c *rpc.Call) (cookie uint64, ok bool) {
-	if c.Prog != rpc.ProgNFS || c.Vers != Version || (c.Proc != procReaddir && c.Proc != procReaddirplus) {
+func Listing(rpcCall *rpc.Call) (cookie uint64, ok bool) {
+	if !isProcedure(rpcCall, procReaddir) && !isProcedure(rpcCall, procReaddirplus) {
 		return 0, false
 	}
+
 	var d xdr.Decoder
-	d.Reset(c.Args)
+	d.Reset(rpcCall.Args)
 	d.Opaque(maxHandleBytes)
 	return d.Uint64(), true
 }

@@ -38,13 +38,15 @@ const (
 
 // statusOf converts a volume error to a version 3 status. Errors that exist only in version 4 map
 // to the closest status that a version 3 client understands.
-func statusOf(e nfsstatus.Status) status {
-	switch st := status(e); st {
-	case stOK, stPerm, stNoEnt, stIO, stNXIO, stAccess, stExist, stXDev, stNotDir, stIsDir, stInval, stFBig, stNoSpace, stROFS, stMLink,
-		stNameTooLong, stNotEmpty, stDQuot, stStale, stBadHandle, stBadCookie, stNotSupp, stServerFault, stBadType, stJukebox:
+func statusOf(errno nfsstatus.Status) status {
+	switch st := status(errno); st {
+	case stOK, stPerm, stNoEnt, stIO, stNXIO, stAccess, stExist, stXDev, stNotDir, stIsDir, stInval,
+		stFBig, stNoSpace, stROFS, stMLink, stNameTooLong, stNotEmpty, stDQuot, stStale, stBadHandle,
+		stBadCookie, stNotSupp, stServerFault, stBadType, stJukebox:
 		return st
 	}
-	switch e {
+
+	switch errno {
 	case nfsstatus.ErrSymlink:
 		return stInval
 	case nfsstatus.ErrFileOpen:

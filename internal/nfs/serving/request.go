@@ -27,7 +27,7 @@ type Request struct {
 	begun    bool        // Driver.Begin has been called
 	deferred bool        // an earlier attempt to serve it failed
 	lookups  uint8       // waits for users and groups so far
-	repairs  uint8       // of blocks, so far
+	repairs  uint8       // repairs of blocks so far
 	slots    int         // the read slots that it holds
 	reply    xdr.Encoder // has a pooled buffer once it is being read
 }
@@ -71,9 +71,12 @@ const replyBufferBytes = 4 << 10
 // an ACL or a listing are looked up together.
 const maxLookups = 5
 
-var replyPool = sync.Pool{New: func() any { b := make([]byte, 0, replyBufferBytes); return &b }}
+var replyPool = sync.Pool{New: func() any {
+	buf := make([]byte, 0, replyBufferBytes)
+	return &buf
+}}
 
-func putReply(b []byte) { replyPool.Put(&b) }
+func putReply(buf []byte) { replyPool.Put(&buf) }
 
 // stage is the next step of a request.
 type stage uint8
@@ -92,8 +95,8 @@ const (
 // FaultyBlocks returns the blocks that the last read could not deliver, or nil if the damage is of
 // another kind.
 func (r *Request) FaultyBlocks() *filedata.BlockError {
-	e, _ := errors.AsType[*filedata.BlockError](r.Damage)
-	return e
+	blockErr, _ := errors.AsType[*filedata.BlockError](r.Damage)
+	return blockErr
 }
 
 // Drop makes the next step discard the request. Its connection is reset with all others when the
@@ -105,9 +108,9 @@ func (r *Request) FaultyBlocks() *filedata.BlockError {
 // connection healthy and wait 20 s for its keepalive.
 func (r *Request) Drop() { r.stage = dropping }
 
-// LeavesReader reports whether the connection's next requests must be read while r waits. Otherwise
-// they wait too, which keeps mutating requests in order.
-func (s *Server) LeavesReader(r *Request, next gateway.Wait) bool {
+// LeavesReader reports whether the connection's next requests must be read while req waits.
+// Otherwise they wait too, which keeps mutating requests in order.
+func (s *Server) LeavesReader(req *Request, next gateway.Wait) bool {
 	switch next {
 	case gateway.AwaitIdentities:
 		return true // one user's lookup must not block the client's other users
@@ -116,62 +119,68 @@ func (s *Server) LeavesReader(r *Request, next gateway.Wait) bool {
 	case gateway.AwaitDelegations:
 		return true // the awaited messages may arrive on the same connection
 	case gateway.AwaitSlots:
-		return !s.SlotsFree(r)
+		return !s.SlotsFree(req)
 	}
 	return false
 }
 
 // Step performs the next step of a request. It blocks only on the disk and on the back pressure of
 // the log.
-func (s *Server) Step(r *Request, d Driver) gateway.Wait {
-	switch r.stage {
+func (s *Server) Step(req *Request, driver Driver) gateway.Wait {
+	switch req.stage {
 	case resolving:
-		s.gate.ResolveIDs(&r.Request)
-		fallthrough
+		s.gate.ResolveIDs(&req.Request)
+		return s.admit(req, driver)
 	case admitting:
-		return s.admit(r, d)
+		return s.admit(req, driver)
 	case proposing, reading:
-		return s.attempt(r, d)
+		return s.attempt(req, driver)
 	case repairing:
-		return r.afterRepair(d)
+		return req.afterRepair(driver)
 	case escaping:
-		if !r.Stranded {
-			r.stage = reading
+		if !req.Stranded {
+			req.stage = reading
 			return gateway.AwaitRetry
 		}
-		fallthrough // the reply reports the error
+		// No other replica can take over, so the client gets the reply that reports the error.
+		fallthrough
 	case replying:
-		d.Done(r.reply.Bytes())
-		d.Answer(r.reply.Bytes(), putReply)
+		driver.Done(req.reply.Bytes())
+		driver.Answer(req.reply.Bytes(), putReply)
 	case dropping:
-		d.Done(nil)
+		driver.Done(nil)
 	}
-	s.releaseSlots(r)
+
+	s.releaseSlots(req)
 	return gateway.Finished
 }
 
 // admit resolves a request's users and groups, and directs it to the log or to the local state.
-func (s *Server) admit(r *Request, d Driver) gateway.Wait {
-	r.Impatient = r.lookups == maxLookups
-	if r.PendingLookup != nil && !r.Impatient {
-		return r.awaitIdentities()
+func (s *Server) admit(req *Request, driver Driver) gateway.Wait {
+	req.Impatient = req.lookups == maxLookups
+	if req.PendingLookup != nil && !req.Impatient {
+		return req.awaitIdentities()
 	}
-	if !r.Mutates || r.Bypass {
-		r.stage = reading
+
+	if !req.Mutates || req.Bypass {
+		req.stage = reading
 		return gateway.AwaitSlots
 	}
-	r.stage = proposing
-	if !r.begun {
-		r.begun = true
-		d.Begin()
+
+	req.stage = proposing
+	if !req.begun {
+		req.begun = true
+		driver.Begin()
 	}
-	r.Conflict = s.gate.Conflict(&r.Request)
-	if r.Conflict != nil {
+
+	req.Conflict = s.gate.Conflict(&req.Request)
+	if req.Conflict != nil {
 		return gateway.AwaitDelegations
 	}
 	return gateway.Proceed
 }
 
+// awaitIdentities makes the request wait for its pending lookup, and counts the wait.
 func (r *Request) awaitIdentities() gateway.Wait {
 	r.lookups++
 	r.stage = resolving
@@ -181,97 +190,109 @@ func (r *Request) awaitIdentities() gateway.Wait {
 // attempt proposes or reads a request. A deferred request whose connection has closed is dropped.
 // Losing leadership resets all connections, so the request may date from an earlier term, and its
 // client may have received the answer from another leader and moved on.
-func (s *Server) attempt(r *Request, d Driver) gateway.Wait {
-	if r.deferred {
-		switch phase := s.Phase(); {
-		case phase == Following || d.Conn().Ended():
-			r.Drop()
+func (s *Server) attempt(req *Request, driver Driver) gateway.Wait {
+	if req.deferred {
+		phase := s.Phase()
+		switch {
+		case phase == Following || driver.Conn().Ended():
+			req.Drop()
 			return gateway.Proceed
 		case phase == Pausing:
 			return gateway.AwaitLease
 		}
 	}
-	if r.stage == proposing {
-		return s.propose(r, d)
+
+	if req.stage == proposing {
+		return s.propose(req, driver)
 	}
-	return s.read(r, d)
+	return s.read(req, driver)
 }
 
 // propose tries to send a mutating request to the log, which then owns the record's buffer.
-func (s *Server) propose(r *Request, d Driver) gateway.Wait {
-	switch err := s.gate.Propose(d.Conn(), &r.Request, d.Buffer(), d.Done); {
+func (s *Server) propose(req *Request, driver Driver) gateway.Wait {
+	err := s.gate.Propose(driver.Conn(), &req.Request, driver.Buffer(), driver.Done)
+	switch {
 	case err == nil:
 		return gateway.Finished
-	case errors.Is(err, replica.ErrTooLarge): // the log will never accept it
-		d.Conn().Reset()
-		r.Drop()
+	case errors.Is(err, replica.ErrTooLarge):
+		// The log will never accept the request.
+		driver.Conn().Reset()
+		req.Drop()
 		return gateway.Proceed
 	default:
-		return s.postpone(r, err)
+		return s.postpone(req, err)
 	}
 }
 
 // read tries to answer a request from the local state.
-func (s *Server) read(r *Request, d Driver) gateway.Wait {
-	if !r.begun {
+func (s *Server) read(req *Request, driver Driver) gateway.Wait {
+	if !req.begun {
 		// Time spent behind other requests from the same address does not count as waiting for this
 		// node.
-		r.begun = true
-		d.Begin()
-		r.reply.Reset(*replyPool.Get().(*[]byte))
+		req.begun = true
+		driver.Begin()
+		buf := replyPool.Get().(*[]byte)
+		req.reply.Reset(*buf)
 	}
-	r.reply.Reset(r.reply.Bytes()[:0])
-	switch err := s.gate.Read(d.Conn(), &r.Request, &r.reply); {
+
+	req.reply.Reset(req.reply.Bytes()[:0])
+	err := s.gate.Read(driver.Conn(), &req.Request, &req.reply)
+	switch {
 	case err == nil:
-		r.stage = replying
+		req.stage = replying
 		return gateway.Proceed
 	case errors.Is(err, gateway.ErrDamaged):
-		r.deferred = true
-		r.Damage = err
-		if r.FaultyBlocks() != nil && r.repairs < maxRepairs {
-			s.releaseSlots(r)
-			r.stage = repairing
+		req.deferred = true
+		req.Damage = err
+		if req.FaultyBlocks() != nil && req.repairs < maxRepairs {
+			s.releaseSlots(req)
+			req.stage = repairing
 			return gateway.AwaitRepair
 		}
-		r.stage = escaping
+		req.stage = escaping
 		return gateway.AwaitSuccessor
 	case errors.Is(err, gateway.ErrNeedsLog):
-		s.releaseSlots(r)
-		putReply(r.reply.Bytes())
-		r.reply.Reset(nil)
-		r.stage = admitting
+		s.releaseSlots(req)
+		putReply(req.reply.Bytes())
+		req.reply.Reset(nil)
+		req.stage = admitting
 		return gateway.Proceed
 	default:
-		return s.postpone(r, err)
+		return s.postpone(req, err)
 	}
 }
 
 // afterRepair decides whether to repeat a read or to send its error.
-func (r *Request) afterRepair(d Driver) gateway.Wait {
-	r.stage = reading
+func (r *Request) afterRepair(driver Driver) gateway.Wait {
 	switch {
 	case r.RepairErr == nil:
 		r.repairs++
-	case errors.Is(r.RepairErr, filedata.ErrBlockLost) && d.IsServing():
+		r.stage = reading
+		return gateway.Proceed
+	case errors.Is(r.RepairErr, filedata.ErrBlockLost) && driver.IsServing():
 		r.stage = replying
+		return gateway.Proceed
 	default:
+		r.stage = reading
 		return gateway.AwaitSource
 	}
-	return gateway.Proceed
 }
 
 // postpone decides when to retry a request that the gateway has just rejected.
-func (s *Server) postpone(r *Request, err error) gateway.Wait {
-	r.deferred = true
-	if reason, ok := errors.AsType[gateway.Wait](err); reason == gateway.AwaitIdentities {
-		s.releaseSlots(r)
-		return r.awaitIdentities()
-	} else if ok {
+func (s *Server) postpone(req *Request, err error) gateway.Wait {
+	req.deferred = true
+
+	if reason, ok := errors.AsType[gateway.Wait](err); ok {
+		if reason == gateway.AwaitIdentities {
+			s.releaseSlots(req)
+			return req.awaitIdentities()
+		}
 		return reason
 	}
+
 	switch s.Phase() {
 	case Following:
-		r.Drop()
+		req.Drop()
 		return gateway.Proceed
 	case Pausing:
 		return gateway.AwaitLease

@@ -91,15 +91,16 @@ func (s *Server) Phase() Phase { return Phase(s.phase.Load()) }
 func (s *Server) Term() uint64 { return s.term }
 
 // Event handles a Raft event for this node's replica.
-func (s *Server) Event(e core.Event) {
+func (s *Server) Event(event core.Event) {
 	if s.stopped {
 		return
 	}
-	switch e.Kind {
+
+	switch event.Kind {
 	case core.LeaderReady:
-		s.term = e.Term
+		s.term = event.Term
 		s.lapsed = false
-		s.host.Prepare(e.Term)
+		s.host.Prepare(event.Term)
 	case core.LeaderLost:
 		s.follow()
 	case core.LeaseLapsed:
@@ -123,6 +124,7 @@ func (s *Server) Prepared(term uint64, leader *nfs4.Leader) {
 	if s.term != term || s.leads {
 		return
 	}
+
 	s.leads = true
 	s.gate.Lead(term, leader)
 	s.updatePhase()
@@ -141,14 +143,16 @@ func (s *Server) follow() {
 	if s.term == 0 {
 		return
 	}
-	led := s.leads
+
+	wasLeading := s.leads
 	s.term = 0
 	s.leads = false
 	s.updatePhase()
 	s.host.StopLeading()
-	if !led {
+	if !wasLeading {
 		return // no clients were admitted
 	}
+
 	s.gate.Follow()
 	s.host.ReleaseAddress()
 	s.host.ResetConns()
@@ -163,7 +167,9 @@ func (s *Server) updatePhase() {
 	case s.lapsed:
 		phase = Pausing
 	}
-	if Phase(s.phase.Swap(uint32(phase))) != phase {
+
+	previous := Phase(s.phase.Swap(uint32(phase)))
+	if previous != phase {
 		s.host.PhaseChanged(phase)
 	}
 }

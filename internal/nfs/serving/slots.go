@@ -25,7 +25,8 @@ func newReadSlots(processors int) *limit.Semaphores {
 
 // weight returns the number of read slots that a request needs.
 func (r *Request) weight() int {
-	switch cookie, lists := r.Listing(); {
+	cookie, lists := r.Listing()
+	switch {
 	case !lists:
 		return min(1+int(r.Target.Reads/bytesPerSlot), longListing)
 	case cookie == 0:
@@ -35,18 +36,21 @@ func (r *Request) weight() int {
 }
 
 // SlotsFree reports whether AcquireSlots would return at once.
-func (s *Server) SlotsFree(r *Request) bool { return s.slots.Available(r.Client.Addr(), r.weight()) }
+func (s *Server) SlotsFree(req *Request) bool {
+	return s.slots.Available(req.Client.Addr(), req.weight())
+}
 
 // AcquireSlots waits until the request has its read slots, or ctx is done.
-func (s *Server) AcquireSlots(ctx context.Context, r *Request) {
-	if n := r.weight(); s.slots.Acquire(ctx, r.Client.Addr(), n) {
-		r.slots = n
+func (s *Server) AcquireSlots(ctx context.Context, req *Request) {
+	weight := req.weight()
+	if s.slots.Acquire(ctx, req.Client.Addr(), weight) {
+		req.slots = weight
 	}
 }
 
-func (s *Server) releaseSlots(r *Request) {
-	if r.slots > 0 {
-		s.slots.Release(r.Client.Addr(), r.slots)
-		r.slots = 0
+func (s *Server) releaseSlots(req *Request) {
+	if req.slots > 0 {
+		s.slots.Release(req.Client.Addr(), req.slots)
+		req.slots = 0
 	}
 }

@@ -36,8 +36,13 @@ type slot struct {
 	until  int64         // when it stopped being the current slot
 }
 
-const oneStarted = 1 << 32
+// Adding these to slot.counts changes the number of started requests.
+const (
+	oneStarted      = 1 << 32
+	minusOneStarted = ^uint64(oneStarted - 1) // the two's complement
+)
 
+// splitCounts returns the two halves of slot.counts.
 func splitCounts(counts uint64) (begun, ended int64) {
 	return int64(counts >> 32), int64(counts & (oneStarted - 1))
 }
@@ -54,7 +59,7 @@ func (w *Watch) End(slot uint32) { w.slots[slot].counts.Add(1) }
 
 // Suspend takes back a Begin while the request waits for something other than this node. Unlike
 // End, it does not count as progress.
-func (w *Watch) Suspend(slot uint32) { w.slots[slot].counts.Add(^uint64(oneStarted - 1)) }
+func (w *Watch) Suspend(slot uint32) { w.slots[slot].counts.Add(minusOneStarted) }
 
 // Stall describes the requests that are waiting on a node.
 type Stall struct {
@@ -90,14 +95,16 @@ func (s Stall) StalledFor() time.Duration {
 
 // String describes why the node counts as not serving.
 func (s Stall) String() string {
+	waited := s.Oldest.Round(WatchInterval)
+	if s.NoProgress < NoProgressTimeout {
+		return fmt.Sprintf("a request has waited for %v, while others were answered", waited)
+	}
+
 	requests := "a request has"
 	if s.Waiting > 1 {
 		requests = fmt.Sprintf("%d requests have", s.Waiting)
 	}
-	if s.NoProgress >= NoProgressTimeout {
-		return fmt.Sprintf("%s waited for up to %v, and none was answered", requests, s.Oldest.Round(WatchInterval))
-	}
-	return fmt.Sprintf("a request has waited for %v, while others were answered", s.Oldest.Round(WatchInterval))
+	return fmt.Sprintf("%s waited for up to %v, and none was answered", requests, waited)
 }
 
 // Sample returns the state of the waiting requests at now, in monotonic nanoseconds. able is true
@@ -106,55 +113,71 @@ func (s Stall) String() string {
 // client has sent more than the disks can handle at a time. The age of that client's last requests
 // is then ignored as long as other requests make progress.
 func (w *Watch) Sample(now int64, able, queued bool) Stall {
-	var s Stall
-	current := w.current.Load()
-	ended, oldest := w.base, now
-	for i := range w.slots {
-		b, e := splitCounts(w.slots[i].counts.Load())
-		ended += e
-		if b == e {
-			continue
-		}
-		s.Waiting += int(b - e)
-		if uint32(i) != current {
-			oldest = min(oldest, w.slots[i].until)
-		}
-	}
+	waiting, completed, oldest := w.count(now)
 	if !able {
 		w.ableSince = now
 	}
-	if ended != w.completed || s.Waiting == 0 || !able {
-		w.completed = ended
+	if completed != w.completed || waiting == 0 || !able {
+		w.completed = completed
 		w.lastProgress = now
 	}
-	s.NoProgress = time.Duration(now - max(oldest, w.ableSince, w.lastProgress))
-	if s.NoProgress < NoProgressTimeout {
+
+	stall := Stall{Waiting: waiting}
+	stall.NoProgress = time.Duration(now - max(oldest, w.ableSince, w.lastProgress))
+	if stall.NoProgress < NoProgressTimeout {
 		if queued {
 			w.lastQueued = now
 		}
 		oldest = max(oldest, w.lastQueued)
 	}
-	s.TotalWait = time.Duration(now - oldest)
-	s.Oldest = time.Duration(now - max(oldest, w.ableSince))
+	stall.TotalWait = time.Duration(now - oldest)
+	stall.Oldest = time.Duration(now - max(oldest, w.ableSince))
+
 	w.rotate(now)
-	return s
+	return stall
+}
+
+// count returns the numbers of waiting and completed requests, and the latest time at which the
+// oldest waiting request can have started.
+func (w *Watch) count(now int64) (waiting int, completed, oldest int64) {
+	current := w.current.Load()
+	completed = w.base
+	oldest = now
+
+	for i := range w.slots {
+		begun, ended := splitCounts(w.slots[i].counts.Load())
+		completed += ended
+		if begun == ended {
+			continue
+		}
+
+		waiting += int(begun - ended)
+		if uint32(i) != current {
+			oldest = min(oldest, w.slots[i].until)
+		}
+	}
+	return waiting, completed, oldest
 }
 
 // rotate makes a slot without in-flight requests the current slot. If there is none, the current
 // slot stays.
 func (w *Watch) rotate(now int64) {
 	current := w.current.Load()
-	for n := uint32(1); n < watchSlots; n++ {
-		i := (current + n) % watchSlots
-		s := &w.slots[i]
-		counts := s.counts.Load()
-		b, e := splitCounts(counts)
+	for distance := uint32(1); distance < watchSlots; distance++ {
+		index := (current + distance) % watchSlots
+		candidate := &w.slots[index]
+		counts := candidate.counts.Load()
+		begun, ended := splitCounts(counts)
+		if begun != ended {
+			continue
+		}
+
 		// The swap fails if a delayed Begin, which chose this slot long ago, has just incremented
 		// it.
-		if b == e && s.counts.CompareAndSwap(counts, 0) {
-			w.base += e
+		if candidate.counts.CompareAndSwap(counts, 0) {
+			w.base += ended
 			w.slots[current].until = now
-			w.current.Store(i)
+			w.current.Store(index)
 			return
 		}
 	}
