@@ -27,6 +27,7 @@ func (a *acks) record(now int64, index, last uint64) {
 	if index <= a.index {
 		return
 	}
+
 	a.index = index
 	if index >= a.goal {
 		a.caughtUpAt = a.goalAt
@@ -44,7 +45,12 @@ func (a *acks) recent(now int64) bool { return a.caughtUpAt != 0 && now-a.caught
 // keepsUp reports whether a voter is missing at most the most recent entries. It always returns
 // false for a data member in a group with a witness, because the missing entries would exist on
 // only one disk.
-func (mb *member) keepsUp(now int64, member uint64) bool {
-	p := mb.peers[member]
-	return p != nil && mb.inVoters(member) && (len(mb.witnesses) == 0 || durable.IsWitness(member)) && p.acks.recent(now)
+func (s *insync) keepsUp(now int64, member uint64) bool {
+	peer := s.peers[member]
+	if peer == nil || !s.inVoters(member) {
+		return false
+	}
+
+	mayLag := len(s.witnesses) == 0 || durable.IsWitness(member)
+	return mayLag && peer.acks.recent(now)
 }

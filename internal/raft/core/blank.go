@@ -21,7 +21,7 @@ type blank struct {
 	nextProbeAt int64 // time of the next round of probes
 	entered     bool  // the Meta is being written
 	meta        durable.Meta
-	hs          raftpb.HardState
+	hardState   raftpb.HardState
 	warned      bool
 }
 
@@ -44,6 +44,7 @@ func (bl *blank) onTick() {
 	if bl.entered {
 		return
 	}
+
 	if bl.lost {
 		if bl.now < bl.nextProbeAt {
 			return
@@ -51,6 +52,7 @@ func (bl *blank) onTick() {
 		bl.nextProbeAt = bl.now + blankRetry
 		clear(bl.replies)
 	}
+
 	for _, id := range bl.cfg.Peers {
 		if _, ok := bl.replies[id]; ok || id == bl.cfg.ID {
 			continue
@@ -66,40 +68,52 @@ func (bl *blank) onTick() {
 // Raft's in-memory values, which are at least those on disk and cover everything this replica ever
 // acknowledged. That does not hold for a replica that is itself recovering, so such a replica never
 // reports its log as empty.
-func (bl *blank) answerProbe(m *raftpb.Message) {
-	if _, ok := decodeNonce(m.Context); !ok {
+func (bl *blank) answerProbe(msg *raftpb.Message) {
+	if _, ok := decodeNonce(msg.Context); !ok {
 		return
 	}
-	if bl.rn != nil && (bl.conf.Joint() || !slices.Equal(bl.members, bl.cfg.Peers) || bl.membersMayHaveChanged()) {
-		return // the membership differs, or may differ, from the initial one: a lost member must be replaced by a new member
+	if !bl.isBlank() && !bl.hasInitialMembers() {
+		// The initial members may no longer know everything, so a lost member must be replaced by a
+		// new member.
+		return
 	}
+
 	members := hashMembers(bl.cfg.Peers)
-	if m.LogTerm != members {
-		bl.warnMembers(m.From)
+	if msg.LogTerm != members {
+		bl.warnMembers(msg.From)
 		return
 	}
-	r := raftpb.Message{Type: MsgProbeReply, From: bl.cfg.ID, To: m.From, LogTerm: members, Context: m.Context}
-	if bl.rn != nil {
-		r.Term = bl.state.term
-		r.Index = bl.last
-		r.Reject = bl.recover != 0 // Raft does not use this field here
-		if r.Reject {
-			r.Index = max(r.Index, 1)
+
+	reply := raftpb.Message{Type: MsgProbeReply, From: bl.cfg.ID, To: msg.From, LogTerm: members, Context: msg.Context}
+	if !bl.isBlank() {
+		reply.Term = bl.state.term
+		reply.Index = bl.last
+		reply.Reject = bl.recoverTerm != 0 // Raft does not use this field here
+		if reply.Reject {
+			reply.Index = max(reply.Index, 1)
 		}
 	}
-	bl.out.Messages = append(bl.out.Messages, r)
+	bl.out.Messages = append(bl.out.Messages, reply)
+}
+
+// hasInitialMembers reports whether the group is certain to be in its initial configuration.
+func (bl *blank) hasInitialMembers() bool {
+	return !bl.conf.Joint() && slices.Equal(bl.members, bl.cfg.Peers) && !bl.membersMayHaveChanged()
 }
 
 // membersMayHaveChanged reports whether the log contains an unapplied membership change. Such a
 // change may be committed, and may have removed this replica without its knowledge.
 func (bl *blank) membersMayHaveChanged() bool {
+	log := bl.cfg.Log
+	firstUnapplied := max(bl.applied+1, log.FirstIndex())
+
 	changed := false
-	err := durable.ScanChanges(bl.cfg.Log, max(bl.applied+1, bl.cfg.Log.FirstIndex()), bl.cfg.Log.LastIndex(), func(e *raftpb.Entry) error {
-		cc, err := durable.DecodeConfChange(e)
+	err := durable.ScanChanges(log, firstUnapplied, log.LastIndex(), func(entry *raftpb.Entry) error {
+		change, err := durable.DecodeConfChange(entry)
 		if err != nil {
 			return err
 		}
-		if _, _, ok := durable.SyncStep(cc); !ok {
+		if _, _, isSyncStep := durable.SyncStep(change); !isSyncStep {
 			changed = true
 		}
 		return nil
@@ -111,25 +125,33 @@ func (bl *blank) membersMayHaveChanged() bool {
 	return changed
 }
 
+// warnMembers logs, once, that another replica has different initial members.
 func (bl *blank) warnMembers(from uint64) {
 	if !bl.warned {
 		bl.warned = true
-		bl.cfg.Logger.Error("another replica is configured with different members; all replicas must have the same members", "peer", from, "members", bl.cfg.Peers)
+		bl.cfg.Logger.Error(
+			"another replica is configured with different members; all replicas must have the same members",
+			"peer", from, "members", bl.cfg.Peers)
 	}
 }
 
-func (bl *blank) stepProbeReply(m *raftpb.Message) {
-	if nonce, ok := decodeNonce(m.Context); bl.rn != nil || bl.entered || !ok || nonce != bl.nonce {
+// stepProbeReply records a reply to this replica's probe, and rejoins the group if it can.
+func (bl *blank) stepProbeReply(msg *raftpb.Message) {
+	if !bl.isBlank() || bl.entered {
 		return
 	}
-	if m.LogTerm != bl.hash {
-		bl.warnMembers(m.From)
+	if nonce, ok := decodeNonce(msg.Context); !ok || nonce != bl.nonce {
 		return
 	}
+	if msg.LogTerm != bl.hash {
+		bl.warnMembers(msg.From)
+		return
+	}
+
 	if bl.replies == nil {
 		bl.replies = make(map[uint64]probeReply)
 	}
-	bl.replies[m.From] = probeReply{term: m.Term, last: m.Index, recovering: m.Reject}
+	bl.replies[msg.From] = probeReply{term: msg.Term, last: msg.Index, recovering: msg.Reject}
 	bl.tryEnter()
 }
 
@@ -137,47 +159,53 @@ func (bl *blank) stepProbeReply(m *raftpb.Message) {
 // that every majority contains an intact member.
 func (bl *blank) tryEnter() {
 	var term, last uint64
-	without := 1
+	notIntact := 1 // this replica
 	for _, id := range bl.cfg.Peers {
 		if id == bl.cfg.ID {
 			continue
 		}
-		r, ok := bl.replies[id]
+		reply, ok := bl.replies[id]
 		if !ok {
 			return
 		}
-		term = max(term, r.term)
-		last = max(last, r.last)
-		if !r.intact() {
-			without++
+		term = max(term, reply.term)
+		last = max(last, reply.last)
+		if !reply.intact() {
+			notIntact++
 		}
 	}
-	if 2*without > len(bl.cfg.Peers) {
+
+	if 2*notIntact > len(bl.cfg.Peers) {
 		if !bl.lost {
 			bl.lost = true
 			bl.nextProbeAt = bl.now + blankRetry
-			bl.cfg.Logger.Error("the files of this copy are missing, and most other copies are also missing or still recovering; not participating, because acknowledged data would be lost",
-				"members", len(bl.cfg.Peers), "without", without)
+			bl.cfg.Logger.Error("the files of this copy are missing, and most other copies are also missing or still "+
+				"recovering; not participating, because acknowledged data would be lost",
+				"members", len(bl.cfg.Peers), "without", notIntact)
 		}
 		return
 	}
+
 	// Before it lost its files, this replica may have voted in any term up to term. Record a vote
 	// for itself in term+1, so that it cannot vote for another member there.
 	bl.entered = true
-	bl.hs = raftpb.HardState{Term: term + 1, Vote: bl.cfg.ID}
+	bl.hardState = raftpb.HardState{Term: term + 1, Vote: bl.cfg.ID}
 	bl.meta = durable.Meta{Conf: durable.ConfState{Voters: bl.cfg.Peers}, Files: bl.cfg.Files}
 	if last > 0 {
 		bl.meta.Recover = term + 1
 	}
-	bl.cfg.Logger.Warn("replica is rejoining after losing its files", "term", term+1, "recover", bl.meta.Recover, "members_without_files", without)
-	bl.out.Appends = append(bl.out.Appends, AppendWork{Meta: &bl.meta, HardState: bl.hs, Sync: true})
+
+	bl.cfg.Logger.Warn("replica is rejoining after losing its files",
+		"term", term+1, "recover", bl.meta.Recover, "members_without_files", notIntact)
+	bl.out.Appends = append(bl.out.Appends, AppendWork{Meta: &bl.meta, HardState: bl.hardState, Sync: true})
 }
 
 // blankDone makes a blank replica start participating once its Meta and hard state are durable.
-func (c *Core) blankDone(w *AppendWork) {
-	if err := c.enter(*w.Meta, w.HardState); err != nil {
+func (c *Core) blankDone(work *AppendWork) {
+	if err := c.enter(*work.Meta, work.HardState); err != nil {
 		panic("replica: " + err.Error())
 	}
+
 	c.election.reset()
 	c.afterStep()
 }

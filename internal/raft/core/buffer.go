@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
@@ -59,7 +58,7 @@ const (
 func (c *Core) SetBuffering(now int64, on bool) {
 	c.now = now
 	c.buffer.wanted = on
-	if c.rn != nil && c.state.role == raft.StateLeader {
+	if !c.isBlank() && c.isLeader() {
 		c.buffer.endIfUnsafe()
 		c.afterStep()
 	}
@@ -68,89 +67,120 @@ func (c *Core) SetBuffering(now int64, on bool) {
 // possible reports whether this leader wants buffering and the group can afford it. That needs all
 // voters, so that the power failure of any minority leaves a majority that has forgotten nothing.
 func (b *buffering) possible() bool {
+	if !b.wanted || !b.isLeader() {
+		return false
+	}
+
 	voters := b.voters[0]
-	if !b.wanted || b.state.role != raft.StateLeader || len(voters)-len(b.witnesses) < 2 || len(voters) < len(b.members) || b.conf.Joint() || b.pair.droppedVoter != 0 {
+	dataVoters := len(voters) - len(b.witnesses)
+	membersChanging := len(voters) < len(b.members) || b.conf.Joint() || b.pair.droppedVoter != 0
+	if dataVoters < 2 || membersChanging {
 		return false
 	}
 	if len(b.witnesses) > 0 && len(b.insync.outNow()) > 0 {
 		return false
 	}
-	healthy := 0
+
 	for _, id := range voters {
-		p := b.peers[id]
-		if id == b.cfg.ID || (p != nil && !p.gone && !p.blank && p.echo != 0 && b.now-p.lastSeen < b.electionTimeout() && p.report.flags&^flagsMild == 0) {
-			healthy++
+		if id != b.cfg.ID && !b.isHealthyFollower(b.peers[id]) {
+			return false
 		}
 	}
-	return healthy == len(voters)
+	return true
 }
 
-// classify decides about the entries that this leader has just appended.
+// isHealthyFollower reports whether a peer, which may be nil, is up and has reported in this term
+// that it is healthy.
+func (b *buffering) isHealthyFollower(peer *peer) bool {
+	if !b.isActive(peer) || peer.blank {
+		return false
+	}
+	return peer.echo != 0 && peer.report.healthy()
+}
+
+// classify decides which of the entries that this leader has just appended may be buffered.
 func (b *buffering) classify(entries []raftpb.Entry) {
-	if len(entries) == 0 || b.state.role != raft.StateLeader {
+	if len(entries) == 0 || !b.isLeader() {
 		return
 	}
-	p := &b.plan
+
+	plan := &b.plan
 	allowed := b.possible() && b.cfg.MayBuffer != nil
 	for i := range entries {
-		e := &entries[i]
+		entry := &entries[i]
 		switch {
-		case e.Type != raftpb.EntryNormal || e.Index <= p.change:
-			p.change = max(p.change, e.Index)
-			p.proof = 0
-		case p.proof == 0 && b.applied >= p.change:
-			p.proof = e.Index
+		case entry.Type != raftpb.EntryNormal || entry.Index <= plan.change:
+			plan.change = max(plan.change, entry.Index)
+			plan.proof = 0
+		case plan.proof == 0 && b.applied >= plan.change:
+			plan.proof = entry.Index
 		}
+
+		// The message with the proof carried the commit of the change. Once the proof is committed,
+		// every possible leader therefore knows which voters may have buffered entries.
+		votersKnown := plan.proof != 0 && b.applied >= plan.proof
 		switch {
-		case raftsOwn(*e):
-			p.strict = e.Index
-			p.barrier = e.Index
-		case allowed && p.proof != 0 && b.applied >= p.proof && b.cfg.MayBuffer(e.Data):
-			p.buffered = e.Index
+		case raftsOwn(*entry):
+			plan.strict = entry.Index
+			plan.barrier = entry.Index
+		case allowed && votersKnown && b.cfg.MayBuffer(entry.Data):
+			plan.buffered = entry.Index
 		default:
-			p.strict = e.Index
+			plan.strict = entry.Index
 		}
 	}
 }
 
+// raftsOwn reports whether an entry is a membership change or empty.
 func raftsOwn(e raftpb.Entry) bool { return e.Type != raftpb.EntryNormal || len(e.Data) == 0 }
 
 // allows reports whether this leader lets entries be buffered.
 func (b *buffering) allows(entries []raftpb.Entry) bool {
-	return len(entries) > 0 && b.state.role == raft.StateLeader && entries[0].Index > b.plan.strict
+	return len(entries) > 0 && b.isLeader() && entries[0].Index > b.plan.strict
 }
 
 // offer marks an outgoing MsgApp whose entries may be buffered.
-func (b *buffering) offer(m *raftpb.Message) {
-	if m.Term == b.state.term && b.allows(m.Entries) && !durable.IsWitness(m.To) {
-		m.Vote = mayBuffer
+func (b *buffering) offer(msg *raftpb.Message) {
+	if msg.Term == b.state.term && b.allows(msg.Entries) && !durable.IsWitness(msg.To) {
+		msg.Vote = mayBuffer
 	}
 }
 
 // endIfUnsafe proposes a barrier, an empty entry, once entries may no longer be buffered.
 func (b *buffering) endIfUnsafe() {
 	if b.plan.buffered > b.plan.barrier && !b.possible() {
-		_ = b.rn.Propose(nil) // the next tick tries again
+		_ = b.rawNode.Propose(nil) // the next tick tries again
 	}
 }
 
 // atRisk reports whether this leader has acknowledged, or would acknowledge, entries that are not
 // known to be durable on a majority.
 func (b *buffering) atRisk() bool {
-	p := &b.plan
-	return b.possible() || (b.state.role == raft.StateLeader && p.buffered > 0 && (p.barrier < p.buffered || b.applied < p.barrier))
+	if b.possible() {
+		return true
+	}
+	if !b.isLeader() || b.plan.buffered == 0 {
+		return false
+	}
+
+	// Buffered entries are durable once a barrier that follows them has been applied.
+	return b.plan.barrier < b.plan.buffered || b.applied < b.plan.barrier
 }
 
-// prepare sets the fields of w that concern buffering. votes means that w must be durable for its
-// hard state.
-func (b *buffering) prepare(w *AppendWork, votes bool) {
+// prepare sets the fields of work that concern buffering. newTermOrVote means that work must be
+// durable for its hard state.
+func (b *buffering) prepare(work *AppendWork, newTermOrVote bool) {
+	onlyEntries := len(work.Entries) > 0 && !newTermOrVote && work.Snapshot == nil
+	acceptsOffer := b.offered && b.wanted
+	permitted := acceptsOffer || b.allows(work.Entries)
+
 	switch {
-	case len(w.Entries) > 0 && !votes && w.Snapshot == nil && ((b.offered && b.wanted) || b.allows(w.Entries)):
-		w.Buffered = true
+	case onlyEntries && permitted:
+		work.Buffered = true
 		b.marked = true
 		b.usedAt = b.now
-	case b.marked && slices.ContainsFunc(w.Entries, raftsOwn):
-		w.Settle = true
+	case b.marked && slices.ContainsFunc(work.Entries, raftsOwn):
+		work.Settle = true
 		b.marked = false
 	}
 }
@@ -163,19 +193,21 @@ func (b *buffering) onTick() {
 	}
 }
 
-// appended records that w is done.
-func (b *buffering) appended(w *AppendWork) {
-	if len(w.Entries) == 0 {
+// appended records that work is done.
+func (b *buffering) appended(work *AppendWork) {
+	if len(work.Entries) == 0 {
 		return
 	}
-	if w.Buffered && !b.dirty {
-		b.flushed = w.Entries[0].Index - 1
+
+	if work.Buffered && !b.dirty {
+		b.flushed = work.Entries[0].Index - 1
 	}
-	b.written = w.Entries[len(w.Entries)-1].Index
-	b.dirty = w.Buffered
-	if !w.Buffered {
+	b.written = work.Entries[len(work.Entries)-1].Index
+	b.dirty = work.Buffered
+	if !work.Buffered {
 		b.target = 0 // the entries that the flush covers may have been replaced
 	}
+
 	b.flush()
 }
 
@@ -193,11 +225,13 @@ func (b *buffering) flush() {
 func (c *Core) FlushDone(now int64) {
 	c.now = now
 	c.disk.recordFlush(now)
-	b := &c.buffer
-	b.flushing = false
-	b.flushed = max(b.flushed, b.target)
-	b.dirty = b.dirty && b.flushed < b.written
-	b.flush()
+
+	buffer := &c.buffer
+	buffer.flushing = false
+	buffer.flushed = max(buffer.flushed, buffer.target)
+	buffer.dirty = buffer.dirty && buffer.flushed < buffer.written
+
+	buffer.flush()
 	c.afterStep()
 }
 

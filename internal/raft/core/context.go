@@ -24,7 +24,10 @@ type heartbeat struct {
 // ack is the index that a member has acknowledged.
 type ack struct{ member, index uint64 }
 
-const heartbeatBytes, ackBytes = 16, 16
+const (
+	heartbeatBytes = 16 // without the acks
+	ackBytes       = 16
+)
 
 func (h heartbeat) encode() []byte {
 	b := make([]byte, 0, heartbeatBytes+len(h.acks)*ackBytes)
@@ -37,15 +40,22 @@ func (h heartbeat) encode() []byte {
 	return b
 }
 
-func decodeHeartbeat(b []byte) (h heartbeat, ok bool) {
+func decodeHeartbeat(b []byte) (heartbeat, bool) {
 	if len(b) < heartbeatBytes {
-		return h, false
+		return heartbeat{}, false
 	}
-	h.sent, h.lease = int64(binary.BigEndian.Uint64(b)), binary.BigEndian.Uint64(b[8:])
-	for b = b[heartbeatBytes:]; len(b) >= ackBytes; b = b[ackBytes:] {
-		h.acks = append(h.acks, ack{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])})
+
+	beat := heartbeat{
+		sent:  int64(binary.BigEndian.Uint64(b)),
+		lease: binary.BigEndian.Uint64(b[8:]),
 	}
-	return h, true
+	for rest := b[heartbeatBytes:]; len(rest) >= ackBytes; rest = rest[ackBytes:] {
+		beat.acks = append(beat.acks, ack{
+			member: binary.BigEndian.Uint64(rest),
+			index:  binary.BigEndian.Uint64(rest[8:]),
+		})
+	}
+	return beat, true
 }
 
 // echo is the context of a MsgHeartbeatResp.
@@ -63,6 +73,15 @@ type peerReport struct {
 	report  []byte
 }
 
+// has reports whether any of the given flags is set.
+func (r *peerReport) has(flags byte) bool { return r.flags&flags != 0 }
+
+// hasAtMost reports whether no flag is set other than the tolerated ones.
+func (r *peerReport) hasAtMost(tolerated byte) bool { return r.flags&^tolerated == 0 }
+
+// healthy reports whether nothing keeps the member from following or, if need be, leading.
+func (r *peerReport) healthy() bool { return r.hasAtMost(flagsMild) }
+
 const (
 	echoBytes = 25 // without the report
 
@@ -76,6 +95,7 @@ const (
 	flagsMild = flagLowPriority | flagIncomplete
 
 	flagBits  = 5 // the higher bits of the byte hold the count of strays
+	flagMask  = 1<<flagBits - 1
 	maxStrays = 7
 )
 
@@ -83,25 +103,32 @@ const (
 const MaxReportBytes = 512
 
 func (e echo) encode() []byte {
+	strays := byte(min(e.strays, maxStrays))
+
 	b := make([]byte, 0, echoBytes+len(e.report))
 	b = binary.BigEndian.AppendUint64(b, uint64(e.sent))
 	b = binary.BigEndian.AppendUint64(b, e.applied)
 	b = binary.BigEndian.AppendUint64(b, e.conf)
-	b = append(b, e.flags|byte(min(e.strays, maxStrays))<<flagBits)
+	b = append(b, strays<<flagBits|e.flags)
 	return append(b, e.report...)
 }
 
-func decodeEcho(b []byte) (e echo, ok bool) {
+func decodeEcho(b []byte) (echo, bool) {
 	if len(b) < echoBytes {
-		return e, false
+		return echo{}, false
 	}
-	return echo{int64(binary.BigEndian.Uint64(b)), peerReport{
-		applied: binary.BigEndian.Uint64(b[8:]),
-		conf:    binary.BigEndian.Uint64(b[16:]),
-		flags:   b[24] & (1<<flagBits - 1),
-		strays:  int(b[24] >> flagBits),
-		report:  slices.Clone(b[echoBytes:min(len(b), echoBytes+MaxReportBytes)]),
-	}}, true
+
+	end := min(len(b), echoBytes+MaxReportBytes)
+	return echo{
+		sent: int64(binary.BigEndian.Uint64(b)),
+		peerReport: peerReport{
+			applied: binary.BigEndian.Uint64(b[8:]),
+			conf:    binary.BigEndian.Uint64(b[16:]),
+			flags:   b[24] & flagMask,
+			strays:  int(b[24] >> flagBits),
+			report:  slices.Clone(b[echoBytes:end]),
+		},
+	}, true
 }
 
 // appendSum appends the checksum of the next large entry to the context of a MsgApp.
@@ -126,16 +153,17 @@ func decodeNonce(b []byte) (nonce uint64, ok bool) {
 }
 
 // encodeResignation returns the start of the context of a MsgTimeoutNow from the last of count
-// leaders in a row that resigned. count is 0 for an orderly transfer, and disk means that the
-// leader's disk is hung. A testimony follows if the leader has one.
-func encodeResignation(count byte, disk bool) []byte {
-	if disk {
+// leaders in a row that resigned. count is 0 for an orderly transfer, and diskHung describes the
+// leader's disk. A testimony follows if the leader has one.
+func encodeResignation(count byte, diskHung bool) []byte {
+	if diskHung {
 		return []byte{count, 1}
 	}
 	return []byte{count, 0}
 }
 
-func cutResignation(b []byte) (count byte, disk bool, rest []byte) {
+// cutResignation removes the output of encodeResignation from the context of a MsgTimeoutNow.
+func cutResignation(b []byte) (count byte, diskHung bool, rest []byte) {
 	if len(b) < 2 {
 		return 0, false, nil
 	}
@@ -161,32 +189,56 @@ const (
 	testimonyCampaigned = 8
 )
 
+// append appends the encoding of t to b.
 func (t testimony) append(b []byte, now int64) []byte {
-	var flags byte
-	for i, set := range []bool{t.Gone, t.HandedOver, t.Resigned, t.Campaigned != 0} {
-		if set {
-			flags |= 1 << i
-		}
-	}
-	for _, n := range []uint64{uint64(t.From), t.term, t.last, uint64(now - t.LastServed), uint64(now - t.Campaigned), uint64(t.DiskHungNS)} {
-		b = binary.BigEndian.AppendUint64(b, n)
-	}
-	return append(append(b, flags), t.Note...)
+	b = binary.BigEndian.AppendUint64(b, uint64(t.From))
+	b = binary.BigEndian.AppendUint64(b, t.term)
+	b = binary.BigEndian.AppendUint64(b, t.last)
+	b = binary.BigEndian.AppendUint64(b, uint64(now-t.LastServed))
+	b = binary.BigEndian.AppendUint64(b, uint64(now-t.Campaigned))
+	b = binary.BigEndian.AppendUint64(b, uint64(t.DiskHungNS))
+	b = append(b, t.flags())
+	return append(b, t.Note...)
 }
 
-func decodeTestimony(b []byte, now int64) (t testimony, ok bool) {
-	if len(b) < testimonyBytes || len(b) > testimonyBytes+MaxNoteBytes {
-		return t, false
+func (t testimony) flags() byte {
+	var flags byte
+	if t.Gone {
+		flags |= testimonyGone
 	}
+	if t.HandedOver {
+		flags |= testimonyHandedOver
+	}
+	if t.Resigned {
+		flags |= testimonyResigned
+	}
+	if t.Campaigned != 0 {
+		flags |= testimonyCampaigned
+	}
+	return flags
+}
+
+// decodeTestimony is the inverse of testimony.append. It turns the ages into times before now.
+func decodeTestimony(b []byte, now int64) (testimony, bool) {
+	if len(b) < testimonyBytes || len(b) > testimonyBytes+MaxNoteBytes {
+		return testimony{}, false
+	}
+
 	word := func(i int) uint64 { return binary.BigEndian.Uint64(b[8*i:]) }
 	age := func(i int) int64 { return int64(min(word(i), maxAge)) }
 	flags := b[testimonyBytes-1]
-	t = testimony{term: word(1), last: word(2), Succession: Succession{
-		From: transport.MemberID(word(0)), LastServed: now - age(3), DiskHungNS: age(5), Note: string(b[testimonyBytes:]),
-		Gone: flags&testimonyGone != 0, HandedOver: flags&testimonyHandedOver != 0, Resigned: flags&testimonyResigned != 0,
-	}}
-	if flags&testimonyCampaigned != 0 {
-		t.Campaigned = now - age(4)
+
+	facts := Succession{
+		From:       transport.MemberID(word(0)),
+		LastServed: now - age(3),
+		DiskHungNS: age(5),
+		Note:       string(b[testimonyBytes:]),
+		Gone:       flags&testimonyGone != 0,
+		HandedOver: flags&testimonyHandedOver != 0,
+		Resigned:   flags&testimonyResigned != 0,
 	}
-	return t, true
+	if flags&testimonyCampaigned != 0 {
+		facts.Campaigned = now - age(4)
+	}
+	return testimony{Succession: facts, term: word(1), last: word(2)}, true
 }

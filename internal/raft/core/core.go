@@ -117,7 +117,6 @@ type Core struct {
 	outbox     outbox
 
 	lastTick int64
-	lag      lag
 	// confWrite means that a confIndex newer than confStable must be written.
 	confWrite bool
 	// proposedBytes is the size of the entries proposed in this term and not yet applied.
@@ -135,73 +134,110 @@ func New(now int64, cfg Config) (*Core, error) {
 		return nil, err
 	}
 	if cfg.Meta == nil && !slices.Contains(cfg.Peers, cfg.ID) {
-		return nil, fmt.Errorf("replica: %w: %d is not among the initial members %v, so it cannot recover its state from them: it must be added as a new member", ErrFilesGone, cfg.ID, cfg.Peers)
+		return nil, fmt.Errorf("replica: %w: %d is not among the initial members %v, so it cannot recover its state "+
+			"from them: it must be added as a new member", ErrFilesGone, cfg.ID, cfg.Peers)
 	}
 	cfg.Peers = slices.Clone(cfg.Peers)
 	slices.Sort(cfg.Peers)
-	mb := &member{
-		cfg: cfg, log: &logView{log: cfg.Log}, rng: rand.New(rand.NewPCG(cfg.Seed, cfg.ID)),
-		now: now, tick: int64(cfg.Timing.Tick), peers: make(map[uint64]*peer),
-	}
-	c := &Core{member: mb, lastTick: now}
-	c.blank = blank{member: mb}
-	c.install = install{member: mb, sends: make(map[uint64]uint64)}
-	c.succession = succession{member: mb, facts: Succession{LastServed: now}}
-	c.lease = lease{member: mb, install: &c.install, succession: &c.succession}
-	c.memory = memory{member: mb, install: &c.install}
-	c.election = election{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory}
-	c.handover = handover{member: mb, install: &c.install, lease: &c.lease}
-	c.insync = insync{member: mb, lease: &c.lease, handover: &c.handover, gates: make(map[uint64]gate)}
-	c.pair = pairTracker{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory}
-	c.buffer = buffering{member: mb, insync: &c.insync, pair: &c.pair}
-	c.reuse = reuse{member: mb, install: &c.install}
-	c.quiet = quiescence{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory, handover: &c.handover, insync: &c.insync, pair: &c.pair}
-	c.outbox = outbox{
-		member: mb, install: &c.install, lease: &c.lease, memory: &c.memory,
-		election: &c.election, handover: &c.handover, insync: &c.insync, reuse: &c.reuse,
-	}
-	c.log.snapshot = c.install.source
+
+	core := assemble(now, cfg)
+
 	// Any promise that this replica made before it stopped expires by this time.
-	c.lease.promisedUntil = now + int64(cfg.Timing.Lease)
-	c.election.reset()
+	core.lease.promisedUntil = now + int64(cfg.Timing.Lease)
+	core.election.reset()
 	if cfg.Solitary {
-		c.lease.promisedUntil = now
-		c.election.campaignAt = now
+		core.lease.promisedUntil = now
+		core.election.campaignAt = now
 	}
+
 	if cfg.Meta == nil {
-		c.blank.nonce = c.rng.Uint64()
-		c.blank.hash = hashMembers(cfg.Peers)
-		c.members = cfg.Peers
-		c.blank.tryEnter()
-		return c, nil
+		core.blank.nonce = core.rng.Uint64()
+		core.blank.hash = hashMembers(cfg.Peers)
+		core.members = cfg.Peers
+		core.blank.tryEnter()
+		return core, nil
 	}
-	if err := c.enter(*cfg.Meta, cfg.HardState); err != nil {
+
+	if err := core.enter(*cfg.Meta, cfg.HardState); err != nil {
 		return nil, err
 	}
 	if cfg.PowerLost {
-		cfg.Logger.Warn("the machine went down while this copy had acknowledged changes in memory; it does not count until it has caught up", "last", c.last)
-		c.event(LostPower, c.state.term)
+		cfg.Logger.Warn("the machine went down while this copy had acknowledged changes in memory; "+
+			"it does not count until it has caught up", "last", core.last)
+		core.event(LostPower, core.state.term)
 	}
-	return c, nil
+	return core, nil
+}
+
+// assemble creates the mechanisms of a Core and connects them.
+func assemble(now int64, cfg Config) *Core {
+	shared := &member{
+		cfg:   cfg,
+		log:   &logView{log: cfg.Log},
+		rng:   rand.New(rand.NewPCG(cfg.Seed, cfg.ID)),
+		now:   now,
+		tick:  int64(cfg.Timing.Tick),
+		peers: make(map[uint64]*peer),
+	}
+
+	core := &Core{member: shared, lastTick: now}
+	core.blank = blank{member: shared}
+	core.install = install{member: shared, sends: make(map[uint64]uint64)}
+	core.succession = succession{member: shared, facts: Succession{LastServed: now}}
+	core.lease = lease{member: shared, install: &core.install, succession: &core.succession}
+	core.memory = memory{member: shared, install: &core.install}
+	core.election = election{member: shared, install: &core.install, lease: &core.lease, memory: &core.memory}
+	core.handover = handover{member: shared, install: &core.install, lease: &core.lease}
+	core.insync = insync{member: shared, lease: &core.lease, handover: &core.handover, gates: make(map[uint64]gate)}
+	core.pair = pairTracker{member: shared, install: &core.install, lease: &core.lease, memory: &core.memory}
+	core.buffer = buffering{member: shared, insync: &core.insync, pair: &core.pair}
+	core.reuse = reuse{member: shared, install: &core.install}
+	core.quiet = quiescence{
+		member:   shared,
+		install:  &core.install,
+		lease:    &core.lease,
+		memory:   &core.memory,
+		handover: &core.handover,
+		insync:   &core.insync,
+		pair:     &core.pair,
+	}
+	core.outbox = outbox{
+		member:   shared,
+		install:  &core.install,
+		lease:    &core.lease,
+		memory:   &core.memory,
+		election: &core.election,
+		handover: &core.handover,
+		insync:   &core.insync,
+		reuse:    &core.reuse,
+	}
+
+	core.log.snapshot = core.install.source
+	return core
 }
 
 // enter makes the replica a participating member.
-func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
-	c.recover = m.Recover
-	c.memory.rolledBack, c.memory.acked = m.RolledBack && m.Recover != 0, maps.Clone(m.Acked)
-	c.memory.powerLost = c.memory.rolledBack && m.PowerLost
-	c.conf = m.Conf
-	c.confIndex = m.ConfIndex
+func (c *Core) enter(meta durable.Meta, hardState raftpb.HardState) error {
+	c.recoverTerm = meta.Recover
+	c.memory.acked = maps.Clone(meta.Acked)
+	c.memory.rolledBack = meta.RolledBack && meta.Recover != 0
+	c.memory.powerLost = c.memory.rolledBack && meta.PowerLost
+
+	c.conf = meta.Conf
+	c.confIndex = meta.ConfIndex
 	c.insync.shownOut = c.conf.Out
-	c.log.hs, c.log.conf = hs, c.conf.Raft()
+	c.log.hardState = hardState
+	c.log.conf = c.conf.Raft()
+
 	c.applied = c.cfg.Applied
 	first := c.cfg.Log.FirstIndex()
 	if c.applied+1 < first || c.cfg.Invalid {
 		// There is a gap between the state machine and the log, so a snapshot is needed. Until it
 		// arrives, this replica participates in Raft but does not apply entries or serve as leader.
 		c.install.needed = true
-		c.install.unfinished = m.Installing
+		c.install.unfinished = meta.Installing
 	}
+
 	c.last = c.cfg.Log.LastIndex()
 	c.pair.lastChangeIndex = c.last
 	term, err := c.log.Term(c.last)
@@ -209,43 +245,45 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 		return fmt.Errorf("read the last term of the log: %w", err)
 	}
 	c.lastTerm = term
-	c.markStable(term)
-	rn, err := raft.NewRawNode(&raft.Config{
-		ID: c.cfg.ID,
-		// Raft's own clock ticks only while this replica is the leader, because Raft's election
-		// timeouts use an unseeded random source and ignore promises.
-		ElectionTick:              c.cfg.Timing.ElectionTicks,
-		HeartbeatTick:             1,
-		Storage:                   c.log,
-		Applied:                   max(c.applied, first-1),
-		AsyncStorageWrites:        true,
-		MaxSizePerMsg:             c.cfg.MessageBytes,
-		MaxCommittedSizePerReady:  c.cfg.ApplyBytes,
-		MaxUncommittedEntriesSize: 4 * c.cfg.InflightBytes,
-		MaxInflightMsgs:           maxInflightMessages,
-		MaxInflightBytes:          c.cfg.InflightBytes,
-		CheckQuorum:               true,
-		PreVote:                   true,
-		DisableProposalForwarding: true,
-		Logger:                    raftLogger{c.cfg.Logger},
-	})
+	c.memory.markStable(term)
+
+	config := raftConfig(&c.cfg, c.log, max(c.applied, first-1))
+	c.rawNode, err = raft.NewRawNode(config)
 	if err != nil {
 		return fmt.Errorf("start raft: %w", err)
 	}
-	c.rn = rn
-	st := rn.BasicStatus()
-	c.state = state{role: st.RaftState, term: st.Term, lead: st.Lead}
+	c.state = raftState(c.rawNode)
 	c.setMembers()
 	return nil
 }
 
-// markStable records that the stable log ends in an entry of term.
-func (c *Core) markStable(term uint64) {
-	if c.recover != 0 && term >= c.recover {
-		c.recover = 0
-		c.memory.rolledBack = false
-		c.memory.powerLost = false
+// raftConfig configures the Raft library, which will hand out the committed entries after applied.
+func raftConfig(cfg *Config, log *logView, applied uint64) *raft.Config {
+	return &raft.Config{
+		ID: cfg.ID,
+		// Raft's own clock ticks only while this replica is the leader, because Raft's election
+		// timeouts use an unseeded random source and ignore promises.
+		ElectionTick:              cfg.Timing.ElectionTicks,
+		HeartbeatTick:             1,
+		Storage:                   log,
+		Applied:                   applied,
+		AsyncStorageWrites:        true,
+		MaxSizePerMsg:             cfg.MessageBytes,
+		MaxCommittedSizePerReady:  cfg.ApplyBytes,
+		MaxUncommittedEntriesSize: 4 * cfg.InflightBytes,
+		MaxInflightMsgs:           maxInflightMessages,
+		MaxInflightBytes:          cfg.InflightBytes,
+		CheckQuorum:               true,
+		PreVote:                   true,
+		DisableProposalForwarding: true,
+		Logger:                    raftLogger{logger: cfg.Logger},
 	}
+}
+
+// raftState returns Raft's present state, which may be newer than member.state.
+func raftState(rawNode *raft.RawNode) state {
+	status := rawNode.BasicStatus()
+	return state{role: status.RaftState, term: status.Term, lead: status.Lead}
 }
 
 // setMembers updates the state that is derived from conf.
@@ -254,8 +292,9 @@ func (c *Core) setMembers() {
 	c.confWrite = c.confIndex > 0
 	c.reuse.skip()
 	c.insync.confChanged()
-	c.pair.hasAllCommitted = c.pair.hasAllCommitted && c.inEveryMajority()
+	c.pair.hasAllCommitted = c.pair.hasAllCommitted && c.pair.inEveryMajority()
 	c.pair.droppedVoter = 0
+
 	// A lease counts the promises of the new voters only (DESIGN.md, "Membership").
 	c.lease.end = 0
 	c.lease.renew()
@@ -267,94 +306,102 @@ func (c *Core) setMembers() {
 // joining replica learns about the group from its current leader.
 func (mb *member) validSender(id uint64) bool { return id != mb.cfg.ID && id != 0 }
 
-// forgetPeers drops the records of former members.
-func (c *Core) forgetPeers() {
-	for id := range c.peers {
-		if !slices.Contains(c.members, id) && !slices.Contains(c.cfg.Peers, id) {
-			delete(c.peers, id)
-		}
-	}
-	maps.DeleteFunc(c.memory.acked, func(id, _ uint64) bool { return !slices.Contains(c.members, id) })
-}
-
 // Tick advances the Core's time. It should be called every Timing.Tick; a quiescent member ignores
 // some calls.
 func (c *Core) Tick(now int64) {
 	if c.quiet.skip(c.Quiescent()) {
 		return
 	}
+
 	c.now = now
-	late := now - c.lastTick
+	elapsed := now - c.lastTick
 	c.lastTick = now
-	if late > 3*c.tick {
+	if elapsed > 3*c.tick {
 		// This replica itself was stalled. Process the messages that arrived in the meantime before
 		// suspecting the leader.
 		c.election.campaignAt = max(c.election.campaignAt, now+3*c.tick)
-		c.disk.discount(late)
+		c.disk.discount(elapsed)
 	}
-	if c.rn == nil {
+
+	if c.isBlank() {
 		c.blank.onTick()
 		return
 	}
 	c.buffer.onTick()
-	if c.tickQuietly() {
+	if handled := c.tickQuietly(); handled {
 		return
 	}
+
 	c.skipHeldWork()
-	if c.state.role == raft.StateLeader {
-		c.memory.onTick(c.lease.ready)
-		c.rn.Tick()
-		c.outbox.sendCommits()
-		c.lease.renew() // needed only in a group of one; otherwise heartbeat responses renew the lease
-		c.tickTransfer()
-		c.handover.tickDisk()
-		c.handover.tickStandIn()
-		c.handover.tickDetour()
-		c.handover.tickRemoved()
-		c.insync.update()
-		c.pair.onTick()
-		c.buffer.endIfUnsafe()
+	if c.isLeader() {
+		c.tickLeader()
 	} else {
 		c.election.onTick(c.mayCampaign())
 		c.install.onTick()
 	}
+
 	c.afterStep()
 	c.quiet.maybeEnter()
 }
 
+// tickLeader does a leader's periodic work. Several of the steps can end its leadership.
+func (c *Core) tickLeader() {
+	c.memory.onTick(c.lease.ready)
+	c.rawNode.Tick()
+	c.outbox.sendCommits()
+	c.lease.renew() // needed only in a group of one; otherwise heartbeat responses renew the lease
+
+	c.tickTransfer()
+	c.handover.tickDisk()
+	c.handover.tickStandIn()
+	c.handover.tickDetour()
+	c.handover.tickRemoved()
+
+	c.insync.update()
+	c.pair.onTick()
+	c.buffer.endIfUnsafe()
+}
+
 // Step processes a message from another replica. Invalid messages are dropped.
-func (c *Core) Step(now int64, m raftpb.Message) {
+func (c *Core) Step(now int64, msg raftpb.Message) {
 	c.now = now
-	if m.To != c.cfg.ID || !c.validSender(m.From) {
+	if msg.To != c.cfg.ID || !c.validSender(msg.From) {
 		return
 	}
-	if durable.IsWitness(m.From) && !c.admitWitness(&m) {
+	if durable.IsWitness(msg.From) && !c.insync.admitWitness(&msg) {
 		return
 	}
-	p := c.peer(m.From)
-	p.lastSeen = now
-	p.gone = false
-	if c.pair.ignores(&m) {
+
+	peer := c.peer(msg.From)
+	peer.lastSeen = now
+	peer.gone = false
+	if c.pair.ignores(&msg) {
 		return
 	}
-	switch m.Type {
+
+	switch msg.Type {
 	case MsgProbe:
-		p.blank = true
-		c.blank.answerProbe(&m)
+		peer.blank = true
+		c.blank.answerProbe(&msg)
 		return
 	case MsgProbeReply:
-		c.blank.stepProbeReply(&m)
+		c.blank.stepProbeReply(&msg)
 		return
 	case MsgRolledBack:
-		c.stepRolledBack(&m)
+		c.stepRolledBack(&msg)
 		return
 	}
-	p.blank = false
-	if c.rn == nil || c.memory.ahead || c.stepQuietly(&m) {
+
+	peer.blank = false
+	if c.isBlank() || c.memory.ahead {
 		return
 	}
-	if c.admit(&m) {
-		c.election.step(m)
+	if handled := c.stepQuietly(&msg); handled {
+		return
+	}
+
+	if c.admit(&msg) {
+		c.election.step(msg)
 	}
 	for _, vote := range c.memory.releaseSuspectVotes() {
 		c.election.step(vote)
@@ -362,130 +409,164 @@ func (c *Core) Step(now int64, m raftpb.Message) {
 	c.afterStep()
 }
 
-// admit reports whether a message may be passed to Raft.
-func (c *Core) admit(m *raftpb.Message) bool {
-	switch m.Type {
+// admit lets the mechanisms consume their fields of a message, and reports whether the message may
+// then be passed to Raft.
+func (c *Core) admit(msg *raftpb.Message) bool {
+	switch msg.Type {
 	case raftpb.MsgApp:
-		c.outbox.sums.learn(m)
-		c.buffer.offered = m.Vote == mayBuffer
-		m.Vote = 0
-		return !c.memory.contradicts(m)
+		c.outbox.sums.learn(msg)
+		c.buffer.offered = msg.Vote == mayBuffer
+		msg.Vote = 0
+		return !c.memory.contradicts(msg)
 	case raftpb.MsgAppResp:
-		if c.memory.deniesAck(m) {
-			c.cfg.Logger.Warn("a member is missing data that it acknowledged; starting a new term so that it can catch up", "member", m.From)
-			c.stepDown()
-			c.election.campaignAt = c.now + 2*c.tick
-			return false
-		}
-		if !m.Reject && m.Term == c.state.term {
-			c.peer(m.From).acks.record(c.now, m.Index, c.last)
-		}
-		// Drop an acknowledgement of index 0 in the current term. Raft sends such a message to make
-		// the leader of an earlier term step down. If that member has since been elected in the
-		// message's term, it would wrongly conclude that the follower's log is empty.
-		return m.Reject || m.Index > 0 || m.Term != c.state.term
+		return c.admitAppendResponse(msg)
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
-		c.succession.learn(m)
-		c.election.trackAnswer(m)
-		c.election.learnCommit(m)
-		return c.memory.admitBallot(m)
+		c.succession.learn(msg)
+		c.election.trackAnswer(msg)
+		c.election.learnCommit(msg)
+		return c.memory.admitBallot(msg)
 	case raftpb.MsgHeartbeat:
-		// If the leader of this term sends a commit index beyond the end of this log, its record of
-		// this replica predates a disk loss or rollback. A heartbeat from an earlier term is still
-		// passed on, so that its sender learns the current term, steps down and discards its stale
-		// progress (DESIGN.md, "A blank replica").
-		if m.Commit <= c.last || m.Term < c.state.term {
-			c.memory.limitCommit(m)
-			return true
-		}
-		c.memory.markRolledBack(m.Term)
-		return false
+		return c.memory.admitHeartbeat(msg)
 	case raftpb.MsgHeartbeatResp:
-		c.lease.takeEcho(m)
-		m.Context = nil
-		return !c.learnUnfinished(m)
+		c.lease.takeEcho(msg)
+		msg.Context = nil
+		steppedDown := c.learnUnfinished(msg)
+		return !steppedDown
 	case raftpb.MsgVote, raftpb.MsgPreVote:
-		c.election.learnCommit(m)
-		return c.election.admitVote(m)
+		c.election.learnCommit(msg)
+		return c.election.admitVote(msg)
 	case raftpb.MsgTimeoutNow:
-		// Accept this only from the leader that this replica follows, in that leader's term, and
-		// only if the leader has been seen since this replica started (DESIGN.md, "A late
-		// MsgTimeoutNow").
-		if m.From != c.state.lead || m.Term != c.state.term || !c.mayLead() || c.diskHangs() {
-			return false
-		}
-		// A replica that cannot serve takes over only from a leader that has given up (detour.go).
-		if resignations, _, _ := cutResignation(m.Context); c.install.needed && resignations == 0 {
-			return false
-		}
-		c.handover.learnResigned(m)
-		c.succession.learn(m)
-		return true
+		return c.admitTimeoutNow(msg)
 	}
 	return false // MsgSnap arrives through BeginInstall; the other types are local
+}
+
+// admitAppendResponse is admit for a MsgAppResp.
+func (c *Core) admitAppendResponse(msg *raftpb.Message) bool {
+	if c.memory.deniesAck(msg) {
+		c.cfg.Logger.Warn("a member is missing data that it acknowledged; starting a new term so that it can catch up",
+			"member", msg.From)
+		c.stepDown()
+		c.election.campaignSoon()
+		return false
+	}
+	if msg.Reject || msg.Term != c.state.term {
+		return true
+	}
+
+	c.peer(msg.From).acks.record(c.now, msg.Index, c.last)
+
+	// Drop an acknowledgement of index 0 in the current term. Raft sends such a message to make
+	// the leader of an earlier term step down. If that member has since been elected in the
+	// message's term, it would wrongly conclude that the follower's log is empty.
+	return msg.Index > 0
+}
+
+// admitTimeoutNow is admit for a MsgTimeoutNow, with which a leader asks this replica to take over.
+func (c *Core) admitTimeoutNow(msg *raftpb.Message) bool {
+	// Accept this only from the leader that this replica follows, in that leader's term, and
+	// only if the leader has been seen since this replica started (DESIGN.md, "A late
+	// MsgTimeoutNow").
+	fromLeader := msg.From == c.state.lead && msg.Term == c.state.term
+	if !fromLeader || !c.mayLead() || c.diskHangs() {
+		return false
+	}
+
+	// A replica that cannot serve takes over only from a leader that has given up (detour.go).
+	resignations, _, _ := cutResignation(msg.Context)
+	if c.install.needed && resignations == 0 {
+		return false
+	}
+
+	c.handover.learnResigned(msg)
+	c.succession.learn(msg)
+	return true
 }
 
 // afterStep detects state changes and brings Serving up to date.
 func (c *Core) afterStep() {
 	c.quiet.wake()
-	st := c.rn.BasicStatus()
-	now := state{role: st.RaftState, term: st.Term, lead: st.Lead}
-	was := c.state
-	c.state = now
-	if now != was {
-		c.reuse.skip()
+
+	before := c.state
+	c.state = raftState(c.rawNode)
+	if c.state != before {
+		c.stateChanged(before, c.state)
 	}
-	if was.lead != 0 && was.lead != now.lead && was.lead != c.cfg.ID {
-		c.election.formerLeader = was.lead
-	}
-	if now.role == raft.StateLeader && (was.role != raft.StateLeader || was.term != now.term) {
-		c.startTerm()
-	}
-	if was.role == raft.StateLeader && now.role != raft.StateLeader {
-		c.endTerm()
-	}
-	if now.lead != was.lead || now.term != was.term {
-		if now.lead != was.lead && now.lead != 0 {
-			c.election.leaderGone = false
-		}
-		c.out.Events = append(c.out.Events, Event{Kind: LeaderChanged, Term: now.term, Leader: transport.MemberID(now.lead)})
-	}
+
 	c.lease.emitEvents()
 	c.collect()
 }
 
+// stateChanged reacts to a new role, term or leader.
+func (c *Core) stateChanged(before, after state) {
+	c.reuse.skip()
+
+	newLeader := after.lead != before.lead
+	newTerm := after.term != before.term
+	if newLeader && before.lead != 0 && before.lead != c.cfg.ID {
+		c.election.formerLeader = before.lead
+	}
+
+	wasLeader := before.role == raft.StateLeader
+	if after.role == raft.StateLeader {
+		if !wasLeader || newTerm {
+			c.startTerm()
+		}
+	} else if wasLeader {
+		c.endTerm()
+	}
+
+	if newLeader && after.lead != 0 {
+		c.election.leaderGone = false
+	}
+	if newLeader || newTerm {
+		event := Event{Kind: LeaderChanged, Term: after.term, Leader: transport.MemberID(after.lead)}
+		c.out.Events = append(c.out.Events, event)
+	}
+}
+
 // startTerm initializes this replica's leadership.
 func (c *Core) startTerm() {
-	for _, p := range c.peers {
-		p.echo = 0
-		p.sent = 0
-		p.releasedIndex = 0
-		p.commit = nil
-		p.acks = acks{}
+	for _, peer := range c.peers {
+		peer.echo = 0
+		peer.sent = 0
+		peer.releasedIndex = 0
+		peer.commit = nil
+		peer.acks = acks{}
 	}
-	c.proposedBytes, c.flowControl = 0, newFlowControl(min(2*c.cfg.MessageBytes, c.cfg.InflightBytes), c.cfg.InflightBytes)
+
+	c.proposedBytes = 0
+	minWindow := min(2*c.cfg.MessageBytes, c.cfg.InflightBytes)
+	c.flowControl = newFlowControl(minWindow, c.cfg.InflightBytes)
+
 	if c.handover.streak.term+1 != c.state.term {
 		c.handover.streak = resignation{} // this leadership did not result from a resignation
 	}
+
 	c.succession.facts.Elected = c.now
 	c.lease.firstOwn = c.last + 1 // the empty entry that Raft has just appended
 	c.buffer.plan = bufferPlan{strict: c.lease.firstOwn, change: c.lease.firstOwn}
 	c.memory.startTerm(c.lease.firstOwn)
+
 	c.lease.released = false
 	c.lease.end = 0
+
 	c.handover.transfer = transfer{err: c.handover.err}
 	c.election.deferred = nil
 	c.election.tries = 0
 	c.pair.resumed = true
 	c.insync.start(c.election.formerLeader)
-	c.rn.Tick() // send heartbeats immediately, because they start the lease
+
+	c.rawNode.Tick() // send heartbeats immediately, because they start the lease
 	c.lease.renew()
 }
 
+// endTerm discards the state of this replica's leadership.
 func (c *Core) endTerm() {
-	for _, p := range c.peers {
-		p.commit = nil
+	for _, peer := range c.peers {
+		peer.commit = nil
 	}
+
 	c.insync.reset()
 	c.proposedBytes = 0
 	c.lease.end = 0
@@ -497,12 +578,17 @@ func (c *Core) endTerm() {
 // may campaign, after all others, because it may be the only member with the newest entries. It
 // never serves, and transfers leadership as soon as another member has those entries
 // (handover.tickStandIn).
-func (c *Core) mayLead() bool { return c.recover == 0 && c.mayCampaign() }
+func (c *Core) mayLead() bool { return c.recoverTerm == 0 && c.mayCampaign() }
 
 // mayCampaign is like mayLead, but includes a replica that lost power. It may have the longest log,
 // and wins only if all voters confirm that (memory.admitBallot).
 func (c *Core) mayCampaign() bool {
-	return c.rn != nil && (c.recover == 0 || c.memory.powerLost) && !c.install.active && !durable.IsWitness(c.cfg.ID) && !c.pair.waits()
+	if c.isBlank() || durable.IsWitness(c.cfg.ID) {
+		return false
+	}
+
+	recoveryForbids := c.recoverTerm != 0 && !c.memory.powerLost
+	return !recoveryForbids && !c.install.active && !c.pair.waits()
 }
 
 // Propose appends each element of data to the log as one entry, and returns how many it accepted.
@@ -510,46 +596,57 @@ func (c *Core) mayCampaign() bool {
 // if this replica loses leadership (LeaderLost). The log takes ownership of the slices.
 func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 	c.now = now
-	if c.rn == nil || c.state.role != raft.StateLeader || !c.lease.ready {
+	if !c.Leads() {
 		return 0, ErrNotLeader
 	}
 	if c.handover.active {
 		return 0, ErrTransferring
 	}
+
 	taken := 0
 	for taken < len(data) && c.flowControl.admits(c.proposedBytes, len(data[taken])) {
-		n, size := 0, uint64(0)
-		for _, d := range data[taken:] {
-			if n > 0 && size+uint64(len(d)) > c.cfg.MessageBytes {
-				break
-			}
-			n++
-			size += uint64(len(d))
-		}
-		entries := make([]raftpb.Entry, n)
-		for i, d := range data[taken : taken+n] {
-			entries[i].Data = d
-		}
-		if err := c.rn.Step(raftpb.Message{Type: raftpb.MsgProp, From: c.cfg.ID, Entries: entries}); err != nil {
+		entries, size := nextBatch(data[taken:], c.cfg.MessageBytes)
+		if err := c.rawNode.Step(raftpb.Message{Type: raftpb.MsgProp, From: c.cfg.ID, Entries: entries}); err != nil {
 			break // Raft's own limit; retry after more entries are applied
 		}
+
 		c.proposedBytes += size
-		taken += n
+		taken += len(entries)
 		c.flowControl.proposed(now, c.proposedBytes)
 	}
+
 	c.outbox.sums.compute(data[:taken])
 	c.afterStep()
 	return taken, nil
 }
 
-// admits reports whether Propose would accept an entry of the given size if it came after other new
-// entries. The first argument is the total size of those entries in bytes.
-func (c *Core) admits(others uint64, size int) bool {
-	return c.Leads() && !c.handover.active && c.flowControl.admits(c.proposedBytes+others, size)
+// nextBatch returns entries for as many of the first elements of data as fit into maxBytes, at
+// least one, and their total size.
+func nextBatch(data [][]byte, maxBytes uint64) (entries []raftpb.Entry, size uint64) {
+	count := 0
+	for _, payload := range data {
+		if count > 0 && size+uint64(len(payload)) > maxBytes {
+			break
+		}
+		count++
+		size += uint64(len(payload))
+	}
+
+	entries = make([]raftpb.Entry, count)
+	for i := range entries {
+		entries[i].Data = data[i]
+	}
+	return entries, size
+}
+
+// admits reports whether Propose would accept an entry of the given size if it came after
+// bytesAhead of other new entries.
+func (c *Core) admits(bytesAhead uint64, size int) bool {
+	return c.Leads() && !c.handover.active && c.flowControl.admits(c.proposedBytes+bytesAhead, size)
 }
 
 // ProposeConfChange proposes a membership change.
-func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
+func (c *Core) ProposeConfChange(now int64, change raftpb.ConfChangeV2) error {
 	c.now = now
 	if !c.Leads() || c.pair.droppedVoter != 0 || !c.conf.Has(c.cfg.ID) {
 		return ErrNotLeader
@@ -557,7 +654,8 @@ func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
 	if c.handover.active {
 		return ErrTransferring
 	}
-	if err := c.rn.ProposeConfChange(cc); err != nil {
+
+	if err := c.rawNode.ProposeConfChange(change); err != nil {
 		return fmt.Errorf("propose a membership change: %w", err)
 	}
 	c.afterStep()
@@ -567,16 +665,20 @@ func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
 // Unreachable records that messages to a member were lost.
 func (c *Core) Unreachable(now int64, id uint64) {
 	c.now = now
-	if c.rn != nil {
-		c.rn.ReportUnreachable(id)
+	if !c.isBlank() {
+		c.rawNode.ReportUnreachable(id)
 		c.afterStep()
 	}
 }
 
 // SetReport sets the report that this replica sends to the leader in heartbeat responses
 // (Status.Peers). It is truncated to MaxReportBytes.
-func (c *Core) SetReport(b []byte) { c.outbox.report = slices.Clone(b[:min(len(b), MaxReportBytes)]) }
+func (c *Core) SetReport(report []byte) {
+	length := min(len(report), MaxReportBytes)
+	c.outbox.report = slices.Clone(report[:length])
+}
 
+// hashMembers returns the hash by which probes check that both sides have the same initial members.
 func hashMembers(ids []uint64) uint64 {
 	h := fnv.New64a()
 	for _, id := range ids {

@@ -117,7 +117,7 @@ func TestDisksGoneOneByOne(t *testing.T) {
 	first.wipe()
 	first.start()
 	second.start()
-	if !s.until(5*time.Second, func() bool { return first.core.rn != nil }) {
+	if !s.until(5*time.Second, func() bool { return first.core.rawNode != nil }) {
 		t.Fatal("the first does not take part")
 	}
 	if st := first.core.Status(first.clock()); st.Last != 0 || !st.Recovering {

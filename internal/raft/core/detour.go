@@ -40,12 +40,14 @@ func (c *Core) SnapshotUnreadable(now int64, to uint64) {
 
 // tickDetour resigns in favor of a member that may be able to supply a stranded one.
 func (h *handover) tickDetour() {
-	if !h.lowPriority { // so the state is not known to be damaged
+	// Without low priority, the state is not known to be damaged.
+	if !h.lowPriority {
 		h.detours = detours{}
 		return
 	}
+
 	due := h.detours.pause != 0 && h.now >= h.detours.nextAt
-	if !due || h.active || h.state.role != raft.StateLeader {
+	if !due || h.active || !h.isLeader() {
 		return
 	}
 	to := h.supplier()
@@ -57,7 +59,9 @@ func (h *handover) tickDetour() {
 	h.detours.nextAt = h.now + int64(h.detours.pause)
 	h.peer(to).detourTerm = h.state.term
 
-	h.cfg.Logger.Warn("this copy cannot be sent to a member that needs it; resigning leadership so that another member can try", "successor", to)
+	h.cfg.Logger.Warn(
+		"this copy cannot be sent to a member that needs it; resigning leadership so that another member can try",
+		"successor", to)
 	h.resignTo(to, "")
 }
 
@@ -68,15 +72,17 @@ func (h *handover) supplier() uint64 {
 	if !stranded {
 		return 0
 	}
+
 	tolerated := byte(flagsMild)
 	if logSuffices {
 		tolerated |= flagNeedsSnapshot
 	}
 
 	var best uint64
-	h.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-		_, receiving := h.install.sends[id] // and so would not campaign
-		if receiving || !h.maySucceed(h.now, id, typ, &pr, tolerated) {
+	h.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
+		// A member that is receiving a snapshot would not campaign.
+		_, receiving := h.install.sends[id]
+		if receiving || !h.maySucceed(h.now, id, typ, &progress, tolerated) {
 			return
 		}
 		if best == 0 || h.peer(id).detourTerm < h.peer(best).detourTerm {
@@ -89,24 +95,21 @@ func (h *handover) supplier() uint64 {
 // strandedMembers reports whether an active member waits for a snapshot that this leader could not
 // read, and whether one of them has a valid state, so that a longer log would do instead.
 func (h *handover) strandedMembers() (stranded, logSuffices bool) {
-	h.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		p := h.peers[id]
-		if !h.isActive(p) || p.strandedTerm != h.state.term {
+	h.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+		peer := h.peers[id]
+		if !h.isActive(peer) || peer.strandedTerm != h.state.term {
 			return
 		}
+
 		switch {
-		case p.report.flags&flagNeedsSnapshot != 0:
+		case peer.report.has(flagNeedsSnapshot):
 			stranded = true
-		case pr.State != tracker.StateReplicate:
-			stranded, logSuffices = true, true
+		case progress.State != tracker.StateReplicate:
+			stranded = true
+			logSuffices = true
 		}
 	})
 	return stranded, logSuffices
-}
-
-// isActive reports whether a member has sent anything within an election timeout. p may be nil.
-func (h *handover) isActive(p *peer) bool {
-	return p != nil && !p.gone && h.now-p.lastSeen < h.electionTimeout()
 }
 
 // isSupplying reports whether this leader, which cannot serve, was elected for a detour and its log
@@ -121,14 +124,15 @@ func (h *handover) isSupplying() bool {
 	}
 
 	supplying := false
-	h.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		p := h.peers[id]
-		if !h.isActive(p) || durable.IsWitness(id) {
+	h.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+		peer := h.peers[id]
+		if !h.isActive(peer) || durable.IsWitness(id) {
 			return
 		}
-		canApply := p.report.flags&(flagNeedsSnapshot|flagDiskHangs) == 0
-		withinLog := pr.Next >= h.cfg.Log.FirstIndex()
-		if canApply && withinLog && pr.Match < h.last {
+
+		canApply := !peer.report.has(flagNeedsSnapshot | flagDiskHangs)
+		withinLog := progress.Next >= h.cfg.Log.FirstIndex()
+		if canApply && withinLog && progress.Match < h.last {
 			supplying = true
 		}
 	})

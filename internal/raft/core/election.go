@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"slices"
 
 	"go.etcd.io/raft/v3"
@@ -40,26 +39,48 @@ const maxSpread = 4
 // failed elections. A vote requires a disk write, and if that write takes longer than the timeout,
 // each candidate would be superseded by the next before it collects its votes.
 func (el *election) reset() {
-	e := int64(el.cfg.Timing.ElectionTicks)
-	failed := min(max(el.tries-1, 0), maxSpread)
-	spread := e / 2 << failed
-	if failed > 0 {
-		e *= 2
+	ticks := int64(el.cfg.Timing.ElectionTicks)
+	failures := max(el.tries-1, 0)
+	spread := (ticks / 2) << min(failures, maxSpread)
+	if failures > 0 {
+		ticks *= 2
 	}
-	el.campaignAt = el.now + (e+el.rng.Int64N(spread+1))*el.tick
+
+	ticks += el.rng.Int64N(spread + 1)
+	el.campaignAt = el.now + ticks*el.tick
 }
+
+// campaignSoon makes a replica that has just stepped down campaign before the others time out.
+func (el *election) campaignSoon() { el.campaignAt = el.now + 2*el.tick }
 
 // onTick processes deferred vote requests and campaigns when the election timer expires.
 func (el *election) onTick(mayLead bool) {
-	if el.now < el.lease.promisedUntil && el.lease.promisedTo != el.cfg.ID {
+	if el.lease.forbidsSupporting(el.cfg.ID) {
 		return
 	}
+
 	deferred := el.deferred
 	el.deferred = nil
-	for _, m := range deferred {
-		el.forgetLeader(&m)
-		el.step(m)
+	for _, msg := range deferred {
+		el.forgetLeader(&msg)
+		el.step(msg)
 	}
+
+	unfit := el.install.needed || el.lowPriority || el.incomplete()
+	goesLast := unfit || el.memory.powerLost
+	if !mayLead || !el.inVoters(el.cfg.ID) || el.diskHangs() {
+		return
+	}
+
+	if el.now >= el.campaignDue(goesLast) {
+		el.campaign()
+	} else if !goesLast {
+		el.resendRequests()
+	}
+}
+
+// campaignDue returns campaignAt, adjusted so that the best leaders campaign first.
+func (el *election) campaignDue(goesLast bool) int64 {
 	due := el.campaignAt
 	if el.leaderGone {
 		due = min(due, el.lease.promisedUntil+el.stagger())
@@ -67,32 +88,28 @@ func (el *election) onTick(mayLead bool) {
 	if el.disk.lastLatency >= el.tick {
 		due += min(2*el.disk.lastLatency, 2*el.electionTimeout()) // members with faster disks go first
 	}
-	last := el.install.needed || el.lowPriority || el.incomplete() || el.memory.powerLost
-	if last {
+	if goesLast {
 		due += 2 * el.electionTimeout() // members that can serve and have normal priority go first
 	}
-	switch {
-	case !mayLead || !el.inVoters(el.cfg.ID) || el.diskHangs():
-	case el.now >= due:
-		el.campaign()
-	case !last:
-		el.resendRequests()
-	}
+	return due
 }
 
-// trackRequest remembers the outgoing message m if it requests a vote in the current campaign.
-func (el *election) trackRequest(m *raftpb.Message) {
-	if !el.campaignsWith(m) {
+// trackRequest remembers the outgoing message msg if it requests a vote in the current campaign.
+func (el *election) trackRequest(msg *raftpb.Message) {
+	if !el.campaignsWith(msg) {
 		return
 	}
-	el.unanswered = append(slices.DeleteFunc(el.unanswered, func(u raftpb.Message) bool { return u.To == m.To }), *m)
+
+	el.unanswered = slices.DeleteFunc(el.unanswered, func(request raftpb.Message) bool { return request.To == msg.To })
+	el.unanswered = append(el.unanswered, *msg)
 	el.askAt = el.now + el.electionTimeout()/2
 }
 
-// trackAnswer forgets the request that m answers.
-func (el *election) trackAnswer(m *raftpb.Message) {
-	el.unanswered = slices.DeleteFunc(el.unanswered, func(u raftpb.Message) bool {
-		return u.To == m.From && (u.Type == raftpb.MsgVote) == (m.Type == raftpb.MsgVoteResp)
+// trackAnswer forgets the request that msg answers.
+func (el *election) trackAnswer(msg *raftpb.Message) {
+	el.unanswered = slices.DeleteFunc(el.unanswered, func(request raftpb.Message) bool {
+		samePhase := (request.Type == raftpb.MsgVote) == (msg.Type == raftpb.MsgVoteResp)
+		return request.To == msg.From && samePhase
 	})
 }
 
@@ -102,10 +119,13 @@ func (el *election) resendRequests() {
 	if el.now < el.askAt {
 		return
 	}
-	el.unanswered = slices.DeleteFunc(el.unanswered, func(u raftpb.Message) bool { return !el.campaignsWith(&u) })
-	for _, m := range slices.Clone(el.unanswered) {
-		el.trackRequest(&m)
-		el.out.Messages = append(el.out.Messages, m)
+
+	el.unanswered = slices.DeleteFunc(el.unanswered, func(request raftpb.Message) bool {
+		return !el.campaignsWith(&request)
+	})
+	for _, msg := range slices.Clone(el.unanswered) {
+		el.trackRequest(&msg)
+		el.out.Messages = append(el.out.Messages, msg)
 	}
 }
 
@@ -115,35 +135,43 @@ type voteRequest struct {
 	term uint64
 }
 
-// answering reports whether m is a duplicate of a vote request that this replica may still be
+// answering reports whether msg is a duplicate of a vote request that this replica may still be
 // answering, because the response is waiting for a disk write. A second response would only queue
 // behind the first.
-func (el *election) answering(m *raftpb.Message) bool {
-	if m.Type != raftpb.MsgVote && m.Type != raftpb.MsgPreVote {
+func (el *election) answering(msg *raftpb.Message) bool {
+	if msg.Type != raftpb.MsgVote && msg.Type != raftpb.MsgPreVote {
 		return false
 	}
-	p := el.peer(m.From)
-	request := voteRequest{m.Type, m.Term}
-	again := p.request == request
-	p.request = request
-	return again && el.disk.appends.pending > 0
+
+	peer := el.peer(msg.From)
+	request := voteRequest{kind: msg.Type, term: msg.Term}
+	duplicate := peer.request == request
+	peer.request = request
+	return duplicate && el.disk.appends.pending > 0
 }
 
-// campaignsWith reports whether m is a vote request of this replica's current campaign.
-func (el *election) campaignsWith(m *raftpb.Message) bool {
-	return (m.Type == raftpb.MsgPreVote && el.state.role == raft.StatePreCandidate && m.Term == el.state.term+1) ||
-		(m.Type == raftpb.MsgVote && el.state.role == raft.StateCandidate && m.Term == el.state.term)
+// campaignsWith reports whether msg is a vote request of this replica's current campaign.
+func (el *election) campaignsWith(msg *raftpb.Message) bool {
+	switch msg.Type {
+	case raftpb.MsgPreVote:
+		return el.state.role == raft.StatePreCandidate && msg.Term == el.state.term+1
+	case raftpb.MsgVote:
+		return el.state.role == raft.StateCandidate && msg.Term == el.state.term
+	}
+	return false
 }
 
+// campaign starts an election, and restarts the timer in case it fails.
 func (el *election) campaign() {
 	el.lease.succession.campaigning()
 	el.leaderGone = false
 	el.tries++
 	el.memory.forgetBallots()
 	el.reset()
+
 	// Raft silently declines to campaign until it has applied all committed membership changes. In
 	// that case this replica tries again later.
-	if err := el.rn.Campaign(); err != nil {
+	if err := el.rawNode.Campaign(); err != nil {
 		el.cfg.Logger.Warn("cannot campaign", "err", err)
 	}
 }
@@ -170,15 +198,17 @@ func (el *election) stagger() int64 {
 // promise expires.
 func (c *Core) PeerGone(now int64, id uint64) {
 	c.now = now
-	if c.rn == nil {
+	if c.isBlank() {
 		return
 	}
+
 	if c.state.lead == id && c.state.role == raft.StateFollower {
 		c.election.leaderGone = true
 	}
+
 	c.peer(id).gone = true
 	c.succession.peerGone(id)
-	c.rn.ReportUnreachable(id)
+	c.rawNode.ReportUnreachable(id)
 	c.insync.update()
 	c.afterStep()
 }
@@ -187,32 +217,38 @@ func (c *Core) PeerGone(now int64, id uint64) {
 // replica has an unexpired promise to a member other than the candidate. A request that is part of
 // a leadership transfer is processed immediately, because the old leader has released its lease
 // (DESIGN.md, "Leadership transfer").
-func (el *election) admitVote(m *raftpb.Message) bool {
-	if m.Index < el.memory.acked[m.From] {
-		el.memory.sendRolledBack(m.From)
+func (el *election) admitVote(msg *raftpb.Message) bool {
+	if msg.Index < el.memory.acked[msg.From] {
+		el.memory.sendRolledBack(msg.From)
 	}
-	if el.recover != 0 && !el.memory.rolledBack && !el.onlyOther(m.From) {
-		return false // a vote or acknowledgement that this replica has forgotten may already have been counted
-	}
-	if string(m.Context) == campaignTransfer && m.Type == raftpb.MsgVote {
-		return true
-	}
-	if el.now < el.lease.promisedUntil && el.lease.promisedTo != m.From {
-		el.deferred = slices.DeleteFunc(el.deferred, func(d raftpb.Message) bool { return d.From == m.From })
-		el.deferred = append(el.deferred, *m)
+
+	if el.memory.lostFiles() && !el.onlyOther(msg.From) {
+		// A vote or acknowledgement that this replica has forgotten may already have been counted.
 		return false
 	}
-	el.forgetLeader(m)
+	if string(msg.Context) == campaignTransfer && msg.Type == raftpb.MsgVote {
+		return true
+	}
+
+	if el.lease.forbidsSupporting(msg.From) {
+		el.deferred = slices.DeleteFunc(el.deferred, func(request raftpb.Message) bool {
+			return request.From == msg.From
+		})
+		el.deferred = append(el.deferred, *msg)
+		return false
+	}
+
+	el.forgetLeader(msg)
 	return true
 }
 
 // attachCommit adds this replica's commit position to a vote request or vote rejection: the index
 // in Commit and its term in RejectHint. Raft uses neither field in those messages.
-func (el *election) attachCommit(m *raftpb.Message) {
-	commit := el.rn.BasicStatus().Commit
+func (el *election) attachCommit(msg *raftpb.Message) {
+	commit := el.rawNode.BasicStatus().Commit
 	if term, err := el.log.Term(commit); err == nil {
-		m.Commit = commit
-		m.RejectHint = term
+		msg.Commit = commit
+		msg.RejectHint = term
 	}
 }
 
@@ -225,23 +261,34 @@ func (el *election) attachCommit(m *raftpb.Message) {
 //   - A candidate has the entry that made it the only voter, but does not know that the entry is
 //     committed. It requests a vote from a former voter with a longer log, and learns of the commit
 //     from the rejection.
-func (el *election) learnCommit(m *raftpb.Message) {
-	index, term := m.Commit, m.RejectHint
-	m.Commit = 0
-	m.RejectHint = 0
-	if el.state.role == raft.StateLeader || el.state.lead != 0 || !el.hasUncommitted(index, term) {
+func (el *election) learnCommit(msg *raftpb.Message) {
+	index := msg.Commit
+	term := msg.RejectHint
+	msg.Commit = 0
+	msg.RejectHint = 0
+
+	if el.isLeader() || el.state.lead != 0 || !el.hasUncommitted(index, term) {
 		return
 	}
+
 	// Raft accepts a commit index only from the leader of the term, so fake a message from a leader
 	// and then make Raft forget that leader.
-	el.pass(raftpb.Message{Type: raftpb.MsgApp, From: m.From, To: el.cfg.ID, Term: el.state.term, Index: index, LogTerm: term, Commit: index})
-	_ = el.rn.ForgetLeader()
+	el.pass(raftpb.Message{
+		Type:    raftpb.MsgApp,
+		From:    msg.From,
+		To:      el.cfg.ID,
+		Term:    el.state.term,
+		Index:   index,
+		LogTerm: term,
+		Commit:  index,
+	})
+	_ = el.rawNode.ForgetLeader()
 }
 
 // hasUncommitted reports whether this replica has the entry with the given index and term, and does
 // not know it to be committed.
 func (el *election) hasUncommitted(index, term uint64) bool {
-	if term == 0 || index <= el.rn.BasicStatus().Commit {
+	if term == 0 || index <= el.rawNode.BasicStatus().Commit {
 		return false
 	}
 	own, err := el.log.Term(index)
@@ -251,39 +298,42 @@ func (el *election) hasUncommitted(index, term uint64) bool {
 // onlyOther reports whether the voters are exactly this replica and id. In that case id has all
 // committed entries, because every commit required both, and may be elected with the vote of a
 // replica that has lost its state.
-func (mb *member) onlyOther(id uint64) bool {
-	return len(mb.voters[0]) == 2 && len(mb.voters[1]) == 0 && mb.inVoters(id) && mb.inVoters(mb.cfg.ID)
+func (el *election) onlyOther(id uint64) bool {
+	twoVoters := len(el.voters[0]) == 2 && len(el.voters[1]) == 0
+	return twoVoters && el.inVoters(id) && el.inVoters(el.cfg.ID)
 }
 
 // forgetLeader lets Raft process a vote request even though it still has a leader. Raft would
 // ignore the request until its own tick-based lease runs out, but the promise replaces that lease
 // and has already expired.
-func (el *election) forgetLeader(m *raftpb.Message) {
-	if el.state.role == raft.StateFollower && el.state.lead != 0 && m.Term > el.state.term {
-		_ = el.rn.ForgetLeader() // fails only with lease-based ReadIndex, which is disabled
+func (el *election) forgetLeader(msg *raftpb.Message) {
+	if el.state.role == raft.StateFollower && el.state.lead != 0 && msg.Term > el.state.term {
+		_ = el.rawNode.ForgetLeader() // fails only with lease-based ReadIndex, which is disabled
 	}
 }
 
 // step passes a message to Raft and records what the message reveals about the leader.
-func (el *election) step(m raftpb.Message) {
-	if el.answering(&m) {
+func (el *election) step(msg raftpb.Message) {
+	if el.answering(&msg) {
 		return
 	}
-	vote := el.rn.BasicStatus().Vote
-	if !el.pass(m) {
+
+	formerVote := el.rawNode.BasicStatus().Vote
+	if accepted := el.pass(msg); !accepted {
 		return
 	}
-	st := el.rn.BasicStatus()
-	switch m.Type {
+
+	status := el.rawNode.BasicStatus()
+	switch msg.Type {
 	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap:
-		if st.RaftState == raft.StateFollower && st.Term == m.Term && st.Lead == m.From {
-			el.onLeaderMessage(&m)
+		if status.RaftState == raft.StateFollower && status.Term == msg.Term && status.Lead == msg.From {
+			el.onLeaderMessage(&msg)
 		}
 	case raftpb.MsgVote:
-		if st.Vote == m.From && vote != m.From {
+		if status.Vote == msg.From && formerVote != msg.From {
 			el.reset() // give the candidate time
 		}
-		if st.RaftState == raft.StateCandidate && st.Term == m.Term && el.outranks(&m) {
+		if status.RaftState == raft.StateCandidate && status.Term == msg.Term && el.outranks(&msg) {
 			// The vote may be split. Random timeouts could split it again, so one of the rivals
 			// campaigns again before any of them expires.
 			el.campaignAt = min(el.campaignAt, el.now+el.electionTimeout()/2)
@@ -293,25 +343,37 @@ func (el *election) step(m raftpb.Message) {
 
 // outranks reports whether this replica is a better candidate than the sender of a vote request:
 // its log is more up to date (Raft paper, section 5.4.1), or equal and its ID is lower.
-func (el *election) outranks(m *raftpb.Message) bool {
+func (el *election) outranks(msg *raftpb.Message) bool {
 	term, err := el.log.Term(el.last)
-	return err == nil && cmp.Or(cmp.Compare(term, m.LogTerm), cmp.Compare(el.last, m.Index), cmp.Compare(m.From, el.cfg.ID)) > 0
+	switch {
+	case err != nil:
+		return false
+	case term != msg.LogTerm:
+		return term > msg.LogTerm
+	case el.last != msg.Index:
+		return el.last > msg.Index
+	}
+	return el.cfg.ID < msg.From
 }
 
 // onLeaderMessage records a message from the leader that this replica follows.
-func (el *election) onLeaderMessage(m *raftpb.Message) {
-	el.lease.succession.heard(m)
+func (el *election) onLeaderMessage(msg *raftpb.Message) {
+	el.lease.succession.heard(msg)
 	el.leaderGone = false
 	el.tries = 0
 	el.reset()
-	if m.Type != raftpb.MsgHeartbeat {
+
+	if msg.Type != raftpb.MsgHeartbeat {
 		return
 	}
-	if h, ok := el.lease.promised(m.Context); ok {
-		el.lease.promise(m.From)
-		for _, a := range h.acks {
-			el.memory.remember(a.member, a.index)
-		}
-		el.deferred = nil
+	beat, ok := el.lease.promised(msg.Context)
+	if !ok {
+		return
 	}
+
+	el.lease.promise(msg.From)
+	for _, ack := range beat.acks {
+		el.memory.remember(ack.member, ack.index)
+	}
+	el.deferred = nil
 }

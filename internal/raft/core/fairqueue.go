@@ -14,11 +14,11 @@ type FairQueue struct {
 	// own. If it is nil, all entries have the same sender.
 	Sender func(entry []byte) netip.Addr
 
-	waiting fairHeap
-	last    map[netip.Addr]uint64 // virtual finish time of each sender's last queued entry
-	now     uint64                // virtual finish time of the last dequeued entry
-	added   uint64
-	bulk    netip.Addr // sender of the last large entry
+	waiting    fairHeap
+	last       map[netip.Addr]uint64 // virtual finish time of each sender's last queued entry
+	now        uint64                // virtual finish time of the last dequeued entry
+	added      uint64
+	bulkSender netip.Addr // sender of the last large entry
 }
 
 // fairEntry is a queued entry. A sender's entries lie end to end on a virtual time axis measured in
@@ -33,97 +33,117 @@ type fairEntry struct {
 type fairHeap []fairEntry
 
 func (h fairHeap) Len() int { return len(h) }
+
 func (h fairHeap) Less(i, j int) bool {
-	return h[i].end < h[j].end || (h[i].end == h[j].end && h[i].number < h[j].number)
+	if h[i].end != h[j].end {
+		return h[i].end < h[j].end
+	}
+	return h[i].number < h[j].number
 }
+
 func (h fairHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 func (h *fairHeap) Push(x any)   { *h = append(*h, x.(fairEntry)) }
+
 func (h *fairHeap) Pop() any {
 	last := len(*h) - 1
-	t := (*h)[last]
+	entry := (*h)[last]
 	(*h)[last] = fairEntry{}
 	*h = (*h)[:last]
-	return t
+	return entry
 }
 
 // Len returns the number of queued entries.
-func (t *FairQueue) Len() int { return len(t.waiting) }
+func (q *FairQueue) Len() int { return len(q.waiting) }
 
 // Drop discards all queued entries.
-func (t *FairQueue) Drop() { *t = FairQueue{Sender: t.Sender} }
+func (q *FairQueue) Drop() { *q = FairQueue{Sender: q.Sender} }
 
 // Propose adds entries to the queue and passes as many to Raft as it has capacity for. It returns
 // the number of bytes that Raft accepted.
-func (t *FairQueue) Propose(c *Core, now int64, entries [][]byte) (bytes int64) {
-	for _, e := range entries {
-		if sender := t.sender(e); len(e) > SmallBytes {
-			t.bulk = sender
-		} else if t.bulk.IsValid() && sender != t.bulk && !sender.IsUnspecified() {
-			c.flowControl.share(now)
+func (q *FairQueue) Propose(core *Core, now int64, entries [][]byte) (bytes int64) {
+	for _, entry := range entries {
+		sender := q.sender(entry)
+		otherClient := sender != q.bulkSender && !sender.IsUnspecified()
+		if len(entry) > SmallBytes {
+			q.bulkSender = sender
+		} else if q.bulkSender.IsValid() && otherClient {
+			core.flowControl.share(now)
 		}
 	}
-	if len(t.waiting) == 0 { // the common case, in which Raft usually accepts everything
-		taken, _ := c.Propose(now, entries) // the error can be ignored: either a LeaderLost event follows, or the transfer ends and proposing resumes
-		t.add(entries[taken:])
-		return size(entries[:taken])
+
+	// In the common case nothing is waiting, and Raft accepts everything. The errors of Propose can
+	// be ignored: either a LeaderLost event follows, or the transfer ends and proposing resumes.
+	if len(q.waiting) == 0 {
+		taken, _ := core.Propose(now, entries)
+		q.add(entries[taken:])
+		return totalBytes(entries[:taken])
 	}
-	t.add(entries)
-	next := t.take(c.admits)
+
+	q.add(entries)
+	next := q.take(core.admits)
 	if len(next) == 0 {
 		return 0
 	}
-	entries = make([][]byte, len(next))
+
+	batch := make([][]byte, len(next))
 	for i := range next {
-		entries[i] = next[i].entry
+		batch[i] = next[i].entry
 	}
-	taken, _ := c.Propose(now, entries)
+
+	taken, _ := core.Propose(now, batch)
 	for _, refused := range next[taken:] {
-		t.put(refused)
+		q.put(refused)
 	}
-	return size(entries[:taken])
+	return totalBytes(batch[:taken])
 }
 
-func size(entries [][]byte) (bytes int64) {
+func totalBytes(entries [][]byte) (bytes int64) {
 	for _, e := range entries {
 		bytes += int64(len(e))
 	}
 	return bytes
 }
 
-func (t *FairQueue) sender(entry []byte) netip.Addr {
-	if t.Sender == nil {
+func (q *FairQueue) sender(entry []byte) netip.Addr {
+	if q.Sender == nil {
 		return netip.Addr{}
 	}
-	return t.Sender(entry)
+	return q.Sender(entry)
 }
 
-func (t *FairQueue) add(entries [][]byte) {
-	for _, e := range entries {
-		sender := t.sender(e)
-		t.added++
-		t.put(fairEntry{e, sender, max(t.last[sender], t.now) + uint64(len(e)), t.added})
+// add queues new entries, each behind the earlier ones of its sender.
+func (q *FairQueue) add(entries [][]byte) {
+	for _, entry := range entries {
+		sender := q.sender(entry)
+		start := max(q.last[sender], q.now)
+		q.added++
+		q.put(fairEntry{entry: entry, sender: sender, end: start + uint64(len(entry)), number: q.added})
 	}
 }
 
-func (t *FairQueue) put(e fairEntry) {
-	if t.last == nil {
-		t.last = make(map[netip.Addr]uint64)
+// put queues an entry that already has its finish time.
+func (q *FairQueue) put(queued fairEntry) {
+	if q.last == nil {
+		q.last = make(map[netip.Addr]uint64)
 	}
-	t.last[e.sender] = max(t.last[e.sender], e.end)
-	heap.Push(&t.waiting, e)
+	q.last[queued.sender] = max(q.last[queued.sender], queued.end)
+	heap.Push(&q.waiting, queued)
 }
 
 // take dequeues entries for as long as the callback returns true. The callback receives the bytes
 // taken so far and the size of the next entry.
-func (t *FairQueue) take(room func(bytes uint64, size int) bool) (next []fairEntry) {
-	for bytes := uint64(0); len(t.waiting) > 0 && room(bytes, len(t.waiting[0].entry)); {
-		e := heap.Pop(&t.waiting).(fairEntry)
-		t.now = e.end
-		if t.last[e.sender] == e.end {
-			delete(t.last, e.sender) // the sender has no other queued entries
+func (q *FairQueue) take(fits func(bytes uint64, size int) bool) []fairEntry {
+	var next []fairEntry
+	var bytes uint64
+	for len(q.waiting) > 0 && fits(bytes, len(q.waiting[0].entry)) {
+		queued := heap.Pop(&q.waiting).(fairEntry)
+		q.now = queued.end
+		if q.last[queued.sender] == queued.end {
+			delete(q.last, queued.sender) // the sender has no other queued entries
 		}
-		next = append(next, e)
-		bytes += uint64(len(e.entry))
+
+		next = append(next, queued)
+		bytes += uint64(len(queued.entry))
 	}
 	return next
 }

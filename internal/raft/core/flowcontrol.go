@@ -18,7 +18,7 @@ const (
 // at a time to predict the latency of the next.
 type flowControl struct {
 	minWindow, maxWindow uint64
-	window               uint64 // bytes; between least and most
+	window               uint64 // bytes; between minWindow and maxWindow
 
 	since  int64  // when the sample entry was proposed
 	ahead  uint64 // bytes to apply up to and including the sample; 0 if there is no sample
@@ -32,67 +32,82 @@ type flowControl struct {
 }
 
 // newFlowControl starts with the minimum window, because the speed of the disks is unknown.
-func newFlowControl(least, most uint64) flowControl {
-	return flowControl{minWindow: least, maxWindow: most, window: least}
+func newFlowControl(minWindow, maxWindow uint64) flowControl {
+	return flowControl{minWindow: minWindow, maxWindow: maxWindow, window: minWindow}
 }
 
-// admits reports whether an entry of the given size may be proposed. The first argument is the
-// number of bytes already in flight.
-func (p *flowControl) admits(underway uint64, size int) bool {
+// admits reports whether an entry of the given size may be proposed while inFlight bytes are not
+// yet applied. Small entries may exceed the window by an eighth.
+func (f *flowControl) admits(inFlight uint64, size int) bool {
 	if size <= SmallBytes {
-		underway -= min(underway, p.window/8)
+		inFlight -= min(inFlight, f.window/8)
 	}
-	return underway < p.window
+	return inFlight < f.window
 }
 
-// proposed records a new proposal. The second argument is the number of bytes in flight, including
-// that proposal.
-func (p *flowControl) proposed(now int64, underway uint64) {
-	filled := underway >= p.window
-	p.filled = p.filled || filled
-	if p.ahead == 0 {
-		p.since = now
-		p.ahead = underway
-		p.alone = underway <= SmallBytes
-		p.filled = filled
+// proposed records a new proposal, which becomes the sample if there is none. inFlight includes its
+// bytes.
+func (f *flowControl) proposed(now int64, inFlight uint64) {
+	filled := inFlight >= f.window
+	f.filled = f.filled || filled
+
+	if f.ahead == 0 {
+		f.since = now
+		f.ahead = inFlight
+		f.alone = inFlight <= SmallBytes
+		f.filled = filled
 	}
 }
 
 // applied records that the given number of bytes are no longer in flight.
-func (p *flowControl) applied(now int64, bytes uint64) {
-	if p.ahead == 0 {
+func (f *flowControl) applied(now int64, bytes uint64) {
+	if f.ahead == 0 {
 		return
 	}
-	p.ahead -= min(p.ahead, bytes)
-	if p.ahead > 0 {
+	f.ahead -= min(f.ahead, bytes)
+	if f.ahead > 0 {
 		return
 	}
-	took := max(now-p.since, 1)
-	if p.alone && (p.minLatency == 0 || took < p.minLatency) {
-		p.minLatency = took
+
+	took := max(now-f.since, 1)
+	fastest := f.minLatency == 0 || took < f.minLatency
+	if f.alone && fastest {
+		f.minLatency = took
 	}
+	f.resize(now, took)
+}
+
+// resize adapts the window to the time that the sample took.
+func (f *flowControl) resize(now, took int64) {
 	// Allow for two writes, because an entry must wait for the write in progress before its own
 	// write starts.
-	switch good := 2*p.minLatency + p.queueTime(now); {
-	case took > good:
-		p.window = max(p.window/2, uint64(float64(p.window)*float64(good)/float64(took)), p.minWindow)
-	case p.filled && took > 2*p.minLatency+int64(QueueTime):
+	writeTime := 2 * f.minLatency
+	target := writeTime + f.queueTime(now)
+	grown := f.window + f.window/4
+
+	switch {
+	case took > target:
+		scaled := uint64(float64(f.window) * float64(target) / float64(took))
+		f.window = max(scaled, f.window/2, f.minWindow)
+	case f.filled && took > writeTime+int64(QueueTime):
 		// The longer queue must fit in the log's cache, or apply would read it from the disk again.
-		p.window = max(min(p.window+p.window/4, p.maxWindow*3/8), p.minWindow)
-	case p.filled:
-		p.window = min(p.window+p.window/4, p.maxWindow)
+		cached := min(grown, f.maxWindow*3/8)
+		f.window = max(cached, f.minWindow)
+	case f.filled:
+		f.window = min(grown, f.maxWindow)
 	}
 }
 
 // share records that a client's small entry has met the large entries of another client.
-func (p *flowControl) share(now int64) { p.sharedUntil = now + int64(2*time.Second) }
+func (f *flowControl) share(now int64) { f.sharedUntil = now + int64(2*time.Second) }
 
 // queueTime returns how long the queue may be. It holds two writes, and each large write has about
 // three flushes, because it allocates blocks. Together those take four times the latency of a small
 // entry, which is less than a tenth of a queue of fifty times that latency.
-func (p *flowControl) queueTime(now int64) int64 {
-	if now < p.sharedUntil {
+func (f *flowControl) queueTime(now int64) int64 {
+	if now < f.sharedUntil {
 		return int64(QueueTime)
 	}
-	return min(max(50*p.minLatency, int64(QueueTime)), int64(BulkQueueTime))
+	wanted := max(50*f.minLatency, int64(QueueTime))
+	return min(wanted, int64(BulkQueueTime))
 }

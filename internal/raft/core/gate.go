@@ -19,25 +19,29 @@ type gate []raftpb.Message
 // hold queues a MsgApp for a witness. Raft sends entries in order, and returns to an earlier index
 // only to resend entries that may have been lost. Such a resend replaces the queued messages from
 // that index on.
-func (s *insync) hold(m raftpb.Message) {
-	held := s.gates[m.To]
-	n := len(held)
-	for n > 0 && held[n-1].Index >= m.Index {
-		n--
+func (s *insync) hold(msg raftpb.Message) {
+	held := s.gates[msg.To]
+	keep := len(held)
+	for keep > 0 && held[keep-1].Index >= msg.Index {
+		keep--
 	}
-	if s.stateless(m.To) {
-		m.Entries = strip(m.Entries)
+
+	if s.stateless(msg.To) {
+		msg.Entries = strip(msg.Entries)
 	}
-	s.gates[m.To] = append(held[:n], m)
+	s.gates[msg.To] = append(held[:keep], msg)
 }
 
 // release sends the held messages that may now pass their gates. The leader's own log is durable
 // up to the given index.
 func (s *insync) release(durableUpTo uint64, send func(raftpb.Message)) {
-	if len(s.gates) == 0 || s.state.role != raft.StateLeader {
+	if len(s.gates) == 0 || !s.isLeader() {
 		return
 	}
-	limit, known := uint64(0), false
+
+	// The limit is computed only if a message is held.
+	var limit uint64
+	known := false
 	for _, id := range s.witnesses {
 		if len(s.gates[id]) == 0 {
 			continue
@@ -54,21 +58,27 @@ func (s *insync) release(durableUpTo uint64, send func(raftpb.Message)) {
 func (s *insync) releaseUpTo(limit uint64, held gate, send func(raftpb.Message)) gate {
 	passed := 0
 	for i := range held {
-		m := &held[i]
-		if m.Index > limit || (len(m.Entries) > 0 && m.Index == limit) {
+		msg := &held[i]
+		// The Index of a MsgApp is that of the entry before its first one.
+		startsAfterLimit := len(msg.Entries) > 0 && msg.Index == limit
+		if msg.Index > limit || startsAfterLimit {
 			break
 		}
-		out := *m
-		if n := limit - m.Index; n < uint64(len(m.Entries)) {
-			out.Entries = m.Entries[:n:n]
-			m.Index = limit
-			m.LogTerm = m.Entries[n-1].Term
-			m.Entries = m.Entries[n:]
+
+		out := *msg
+		allowed := limit - msg.Index
+		if allowed < uint64(len(msg.Entries)) {
+			// The message is split, and its second part stays in the gate.
+			out.Entries = msg.Entries[:allowed:allowed]
+			msg.Index = limit
+			msg.LogTerm = msg.Entries[allowed-1].Term
+			msg.Entries = msg.Entries[allowed:]
 		} else {
 			passed++
 		}
-		p := s.peer(out.To)
-		p.releasedIndex = max(p.releasedIndex, out.Index+uint64(len(out.Entries)))
+
+		peer := s.peer(out.To)
+		peer.releasedIndex = max(peer.releasedIndex, out.Index+uint64(len(out.Entries)))
 		send(out)
 	}
 	return slices.Delete(held, 0, passed)
@@ -76,23 +86,27 @@ func (s *insync) releaseUpTo(limit uint64, held gate, send func(raftpb.Message))
 
 // witnessLimit returns the highest index that a witness may receive.
 func (s *insync) witnessLimit(durableUpTo uint64) uint64 {
+	if s.runAhead {
+		return math.MaxUint64
+	}
+
 	limit := durableUpTo
-	s.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if id == s.cfg.ID || (!s.runAhead && s.gating(id)) {
-			limit = min(limit, pr.Match)
+	s.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+		if id == s.cfg.ID || s.gating(id) {
+			limit = min(limit, progress.Match)
 		}
 	})
-	if s.runAhead {
-		limit = math.MaxUint64
-	}
 	return limit
 }
 
 // gating reports whether witnesses must wait for a member, which is the case for an in-sync data
 // voter.
 func (s *insync) gating(id uint64) bool {
-	p := s.peers[id]
-	return p != nil && p.sync.gates && !durable.IsWitness(id) && s.inVoters(id)
+	peer := s.peers[id]
+	if peer == nil || !peer.sync.gates {
+		return false
+	}
+	return !durable.IsWitness(id) && s.inVoters(id)
 }
 
 // LetWitnessesRunAhead injects a bug, to prove that the simulator's checks detect it: witnesses

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
@@ -55,15 +54,20 @@ func (t *transfer) end() { t.active = false }
 func (c *Core) TransferLeader(now int64, to uint64, note string) (uint64, error) {
 	c.now = now
 	to, err := c.handover.start(to, note)
-	if err == nil {
-		c.afterStep()
+	if err != nil {
+		return to, err
 	}
-	return to, err
+
+	c.afterStep()
+	return to, nil
 }
 
 // start starts a transfer. It does not wait for the proposals if the disk is hung.
 func (h *handover) start(to uint64, note string) (uint64, error) {
-	if h.rn == nil || h.state.role != raft.StateLeader || (h.applied < h.lease.firstOwn && !h.diskHangs()) {
+	if h.isBlank() || !h.isLeader() {
+		return 0, ErrNotLeader
+	}
+	if !h.lease.appliedOwnEntry() && !h.diskHangs() {
 		return 0, ErrNotLeader
 	}
 	if h.active {
@@ -72,7 +76,8 @@ func (h *handover) start(to uint64, note string) (uint64, error) {
 	if h.diskHangs() {
 		return h.resignFor(to, note)
 	}
-	to, err := h.successor(to, 0)
+
+	to, err := h.successor(to, 0 /* tolerated */)
 	if err != nil {
 		return 0, err
 	}
@@ -92,6 +97,7 @@ func (h *handover) successor(want uint64, tolerated byte) (uint64, error) {
 	if want != 0 {
 		tolerated |= flagsMild
 	}
+
 	best := h.bestSuccessor(tolerated, func(id uint64) bool { return want == 0 || id == want })
 	switch {
 	case best != 0:
@@ -104,39 +110,50 @@ func (h *handover) successor(want uint64, tolerated byte) (uint64, error) {
 
 // bestSuccessor returns the best of the allowed members, or 0 if none can take over.
 func (h *handover) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint64 {
-	best, bestMatch := uint64(0), uint64(0)
-	h.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-		if h.maySucceed(h.now, id, typ, &pr, tolerated) && allowed(id) && (best == 0 || pr.Match > bestMatch) {
-			best, bestMatch = id, pr.Match
+	var best, bestMatch uint64
+	h.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
+		if !h.maySucceed(h.now, id, typ, &progress, tolerated) || !allowed(id) {
+			return
+		}
+		if best == 0 || progress.Match > bestMatch {
+			best = id
+			bestMatch = progress.Match
 		}
 	})
 	return best
 }
 
-// maySucceed reports whether Raft could transfer leadership to a member.
-func (h *handover) maySucceed(now int64, id uint64, typ raft.ProgressType, pr *tracker.Progress, tolerated byte) bool {
-	p := h.peers[id]
-	if id == h.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || durable.IsWitness(id) {
+// maySucceed reports whether Raft could transfer leadership to a member. tolerated holds the flags
+// that the member may have reported.
+func (h *handover) maySucceed(
+	now int64, id uint64, typ raft.ProgressType, progress *tracker.Progress, tolerated byte,
+) bool {
+	peer := h.peers[id]
+	dataVoter := typ != raft.ProgressTypeLearner && !durable.IsWitness(id)
+	if id == h.cfg.ID || peer == nil || !dataVoter {
 		return false
 	}
 
-	knowsMembers := p.report.applied+maxCatchUpLag >= h.confIndex
-	if p.report.flags&flagNeedsSnapshot != 0 { // it has no applied index to judge by
-		knowsMembers = p.report.conf >= h.confIndex
+	knowsMembers := peer.report.applied+maxCatchUpLag >= h.confIndex
+	if peer.report.has(flagNeedsSnapshot) {
+		// The member has no applied index to judge by.
+		knowsMembers = peer.report.conf >= h.confIndex
 	}
-	fresh := now-p.lastSeen < h.electionTimeout() && knowsMembers
-	return fresh && p.report.flags&^tolerated == 0 && pr.State == tracker.StateReplicate
+
+	replicating := now-peer.lastSeen < h.electionTimeout() && progress.State == tracker.StateReplicate
+	return replicating && knowsMembers && peer.report.hasAtMost(tolerated)
 }
 
 // tickTransfer advances a transfer, and steps down if the successor has not taken over in time.
 func (c *Core) tickTransfer() {
-	if !c.handover.advance() {
+	if failed := c.handover.advance(); !failed {
 		return
 	}
+
 	c.stepDown()
 	// This replica is probably still the best leader, and the promises made to it do not block its
 	// own campaign.
-	c.election.campaignAt = c.now + 2*c.tick
+	c.election.campaignSoon()
 	if c.handover.resigned {
 		c.election.campaignAt = c.now + 3*c.electionTimeout() // prefer any other member
 	}
@@ -146,26 +163,36 @@ func (c *Core) tickTransfer() {
 // does not campaign until it has applied all committed membership changes, so the leader waits for
 // the successor to report that it has applied them.
 func (h *handover) advance() (failed bool) {
-	t := &h.transfer
-	if !t.active || h.state.role != raft.StateLeader {
+	transfer := &h.transfer
+	if !transfer.active || !h.isLeader() {
 		return false
 	}
+
+	expired := h.now >= transfer.deadline
+	if h.lease.released {
+		if expired {
+			transfer.err = ErrNotTakenOver
+		}
+		return expired
+	}
+
+	drained := h.applied == h.last
 	switch {
-	case !h.lease.released && h.applied == h.last && h.peer(t.to).report.applied >= h.confIndex:
-		t.deadline = h.now + h.electionTimeout()
+	case drained && h.hasAppliedConf(transfer.to):
+		transfer.deadline = h.now + h.electionTimeout()
 		h.release()
-		h.rn.TransferLeader(t.to)
-	case !h.lease.released && h.diskHangs() && h.mayResignTo(t.to):
-		h.resignTo(t.to, t.note) // the disk has started to hang
-	case !h.lease.released && h.now >= t.deadline:
-		t.err = errDrain
-		t.end()
-	case h.lease.released && h.now >= t.deadline:
-		t.err = ErrNotTakenOver
-		return true
+		h.rawNode.TransferLeader(transfer.to)
+	case h.diskHangs() && h.mayResignTo(transfer.to):
+		h.resignTo(transfer.to, transfer.note) // the disk has started to hang
+	case expired:
+		transfer.err = errDrain
+		transfer.end()
 	}
 	return false
 }
+
+// hasAppliedConf reports whether a member is known to have applied the last membership change.
+func (h *handover) hasAppliedConf(id uint64) bool { return h.peer(id).report.applied >= h.confIndex }
 
 // release releases the lease. From here on nothing is served in this term, whatever the outcome of
 // the transfer.
@@ -181,41 +208,49 @@ func (h *handover) release() {
 // the leader may never be able to commit, because the others are waiting for a snapshot that its
 // damaged replica cannot produce.
 func (h *handover) tickStandIn() {
-	var tolerated byte
-	switch {
-	case h.active || h.state.role != raft.StateLeader:
+	if h.active || !h.isLeader() {
 		return
-	case h.install.needed && h.isSupplying(): // only a member that is fit to serve ends that early
-	case h.install.needed:
-		tolerated = flagsMild
-	case h.lowPriority && h.applied < h.lease.firstOwn:
-	default:
+	}
+	mayBeStuck := h.lowPriority && !h.lease.appliedOwnEntry()
+	if !h.install.needed && !mayBeStuck {
 		return
 	}
 
-	progress := h.rn.Status().Progress
+	// While this leader's log is supplying a member, only a successor that is fit to serve will do.
+	var tolerated byte
+	if h.install.needed && !h.isSupplying() {
+		tolerated = flagsMild
+	}
+
+	progress := h.rawNode.Status().Progress
 	hasAll := func(id uint64) bool { return progress[id].Match >= h.last }
-	to := cmp.Or(h.bestSuccessor(0, hasAll), h.bestSuccessor(tolerated, hasAll))
+	to := h.bestSuccessor(0 /* tolerated */, hasAll)
+	if to == 0 {
+		to = h.bestSuccessor(tolerated, hasAll)
+	}
 	if to == 0 {
 		return // retry later
 	}
 
 	h.lease.released = true
 	h.transfer = transfer{active: true, to: to, deadline: h.now + h.electionTimeout()}
-	h.rn.TransferLeader(to)
+	h.rawNode.TransferLeader(to)
 }
 
 // tickRemoved transfers leadership from a leader that has been removed from the group. The
 // successor must know about the removal, or it might need the votes of removed members. Until then
 // this replica remains the leader, so that a successor can learn about the change.
 func (h *handover) tickRemoved() {
-	if h.active || h.state.role != raft.StateLeader || h.inVoters(h.cfg.ID) || h.applied < h.lease.firstOwn {
+	removed := h.isLeader() && !h.inVoters(h.cfg.ID)
+	if !removed || h.active || !h.lease.appliedOwnEntry() {
 		return
 	}
-	to := h.bestSuccessor(flagsMild, func(id uint64) bool { return h.peer(id).report.applied >= h.confIndex })
+
+	to := h.bestSuccessor(flagsMild, h.hasAppliedConf)
 	if to == 0 {
 		return // retry later
 	}
+
 	h.transfer = transfer{active: true, to: to, deadline: h.now + int64(drainTimeout)}
 	h.advance()
 }
@@ -225,8 +260,14 @@ func (c *Core) stepDown() {
 	// Force the new term with a fake vote request from a candidate with an empty log, which is
 	// never granted. A response with a higher term would also work, but Raft accepts responses only
 	// from members, and this replica may no longer be a member.
-	m := raftpb.Message{Type: raftpb.MsgVote, From: c.handover.anyOther(), To: c.cfg.ID, Term: c.state.term + 1, Context: []byte(campaignTransfer)}
-	if err := c.rn.Step(m); err != nil {
+	request := raftpb.Message{
+		Type:    raftpb.MsgVote,
+		From:    c.handover.anyOther(),
+		To:      c.cfg.ID,
+		Term:    c.state.term + 1,
+		Context: []byte(campaignTransfer),
+	}
+	if err := c.rawNode.Step(request); err != nil {
 		panic(fmt.Sprintf("replica: cannot step down: %v", err))
 	}
 	c.afterStep()

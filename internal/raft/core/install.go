@@ -19,8 +19,8 @@ type install struct {
 	// active means that a snapshot is being received. In the meantime this replica neither applies
 	// entries nor campaigns, but it appends and votes as usual.
 	active bool
-	// from is the sender, and moved is when data last arrived. stopped means that the installation
-	// was aborted but has not ended yet.
+	// from is the sender, and progressAt is when data last arrived. stopped means that the
+	// installation was aborted but has not ended yet.
 	from       uint64
 	progressAt int64
 	stopped    bool
@@ -64,7 +64,9 @@ func (in *install) source() (raftpb.Snapshot, error) {
 	if err != nil {
 		return raftpb.Snapshot{}, raft.ErrSnapshotTemporarilyUnavailable
 	}
-	return raftpb.Snapshot{Metadata: raftpb.SnapshotMetadata{Index: in.applied, Term: term, ConfState: in.conf.Raft()}}, nil
+
+	meta := raftpb.SnapshotMetadata{Index: in.applied, Term: term, ConfState: in.conf.Raft()}
+	return raftpb.Snapshot{Metadata: meta}, nil
 }
 
 // offer sends a snapshot to a member whose log is intact but whose state machine is
@@ -73,16 +75,25 @@ func (in *install) offer(to uint64) {
 	if !slices.Contains(in.members, to) {
 		return
 	}
-	if _, busy := in.sends[to]; busy || in.needed || len(in.sends) >= maxSnapshotSends || in.now < in.peer(to).snapshotRetryAt {
+	if _, busy := in.sends[to]; busy {
+		return
+	}
+
+	canSend := !in.needed && len(in.sends) < maxSnapshotSends
+	if !canSend || in.now < in.peer(to).snapshotRetryAt {
 		return
 	}
 	in.send(to)
 }
 
+// send asks the driver to send a snapshot to a member.
 func (in *install) send(to uint64) {
 	if _, busy := in.sends[to]; busy {
-		return // Raft has given up on a snapshot that is still being sent; it checks again when that send completes
+		// Raft has given up on a snapshot that is still being sent. It checks again when that send
+		// completes.
+		return
 	}
+
 	in.sends[to] = in.applied
 	in.out.Snapshots = append(in.out.Snapshots, SnapshotWork{To: to, Term: in.state.term, Index: in.applied})
 }
@@ -105,12 +116,13 @@ func (c *Core) SnapshotMeta(index uint64) (durable.SnapshotMeta, error) {
 func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 	c.now = now
 	delete(c.install.sends, to)
+
 	status := raft.SnapshotFinish
 	if !ok {
 		status = raft.SnapshotFailure
 		c.peer(to).snapshotRetryAt = now + int64(snapshotRetry)
 	}
-	c.rn.ReportSnapshot(to, status)
+	c.rawNode.ReportSnapshot(to, status)
 	c.afterStep()
 }
 
@@ -120,7 +132,7 @@ func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	c.now = now
 	switch {
-	case c.rn == nil || !c.validSender(from) || c.pair.isolated():
+	case c.isBlank() || !c.validSender(from) || c.pair.isolated():
 		return fmt.Errorf("%w: not participating yet", ErrSnapshotRefused)
 	case durable.IsWitness(from):
 		return fmt.Errorf("%w: a witness may not send full copies", ErrSnapshotRefused)
@@ -134,15 +146,16 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 		return fmt.Errorf("%w: the log has not been reset to the previous full copy yet", ErrSnapshotRefused)
 	case term < c.state.term:
 		return fmt.Errorf("%w: it is from term %d, but the current term is %d", ErrSnapshotRefused, term, c.state.term)
-	case c.state.role == raft.StateLeader:
+	case c.isLeader():
 		return fmt.Errorf("%w: this is the leader", ErrSnapshotRefused)
 	case index <= c.applied && !c.install.needed:
 		c.install.sendMatch(from, term)
 		return fmt.Errorf("%w: entry %d is already applied", ErrSnapshotRefused, c.applied)
 	}
-	if done := c.rn.BasicStatus().Applied; index < done {
+	if done := c.rawNode.BasicStatus().Applied; index < done {
 		return fmt.Errorf("%w: the log only continues after entry %d", ErrSnapshotRefused, done)
 	}
+
 	c.install.active = true
 	c.install.from = from
 	c.install.progressAt = now
@@ -156,33 +169,40 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 // those changes to campaign and to find a successor. The next snapshot must cover the skipped
 // entries, so this is done only while no other leader is adding more.
 func (c *Core) skipHeldWork() {
-	in := &c.install
-	for in.needed && !in.active && len(in.heldWork) > 0 && c.now >= c.election.campaignAt {
-		w := in.heldWork[0]
-		in.heldWork = slices.Delete(in.heldWork, 0, 1)
-		for i := range w.Entries {
-			if e := &w.Entries[i]; e.Type != raftpb.EntryNormal {
-				c.applyConf(e)
+	install := &c.install
+	for install.needed && !install.active && len(install.heldWork) > 0 {
+		if c.now < c.election.campaignAt {
+			return
+		}
+
+		work := install.heldWork[0]
+		install.heldWork = slices.Delete(install.heldWork, 0, 1)
+
+		for i := range work.Entries {
+			if entry := &work.Entries[i]; entry.Type != raftpb.EntryNormal {
+				c.applyConf(entry)
 			}
 		}
-		for _, m := range w.responses {
-			c.stepOwn(m)
+		for _, msg := range work.responses {
+			c.stepOwn(msg)
 		}
 		c.afterStep()
 	}
 }
 
-// learnUnfinished makes a leader adopt the commit position in the heartbeat response m, which is
+// learnUnfinished makes a leader adopt the commit position in the heartbeat response msg, which is
 // that of a snapshot that the sender has installed in part. The sender cannot continue with an
 // older one, and the leader may be unable to commit without it. Raft lets only a follower adopt a
 // commit index, so the leader steps down and campaigns again. It reports whether that has happened.
-func (c *Core) learnUnfinished(m *raftpb.Message) bool {
-	if c.state.role != raft.StateLeader || m.Term != c.state.term || !c.election.hasUncommitted(m.Commit, m.RejectHint) {
+func (c *Core) learnUnfinished(msg *raftpb.Message) bool {
+	leadsTerm := c.isLeader() && msg.Term == c.state.term
+	if !leadsTerm || !c.election.hasUncommitted(msg.Commit, msg.RejectHint) {
 		return false
 	}
+
 	c.stepDown()
-	c.election.learnCommit(m)
-	c.election.campaignAt = c.now + 2*c.tick
+	c.election.learnCommit(msg)
+	c.election.campaignSoon()
 	return true
 }
 
@@ -193,7 +213,13 @@ func (c *Core) InstallProgressed(now int64) { c.install.progressAt = now }
 // is a different leader. The new leader sends its own snapshot as soon as the stalled installation
 // has ended.
 func (in *install) onTick() {
-	if in.active && !in.stopped && in.state.lead != 0 && in.state.lead != in.from && in.now-in.progressAt >= int64(installStall) {
+	if !in.active || in.stopped {
+		return
+	}
+
+	otherLeader := in.state.lead != 0 && in.state.lead != in.from
+	stalled := in.now-in.progressAt >= int64(installStall)
+	if otherLeader && stalled {
 		in.stopped = true
 		in.out.StopInstall = true
 	}
@@ -209,7 +235,13 @@ func (in *install) sendMatch(leader, term uint64) {
 	if term != in.state.term || leader != in.state.lead {
 		return
 	}
-	in.out.Messages = append(in.out.Messages, raftpb.Message{Type: raftpb.MsgAppResp, From: in.cfg.ID, To: leader, Term: term, Index: in.applied})
+	in.out.Messages = append(in.out.Messages, raftpb.Message{
+		Type:  raftpb.MsgAppResp,
+		From:  in.cfg.ID,
+		To:    leader,
+		Term:  term,
+		Index: in.applied,
+	})
 }
 
 // Installable reports whether the snapshot can be installed now, which requires all outstanding
@@ -220,11 +252,15 @@ func (c *Core) Installable() bool { return c.install.active && c.install.pending
 // machine is now at meta.Index. If meta is nil, the installation failed. In that case applied is
 // the state machine's applied index (0 if it has no state left), and begun is Meta.Installing:
 // once a snapshot has started to overwrite the state, not even an empty state is valid.
-func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, applied uint64, begun *durable.SnapshotMeta) {
+func (c *Core) EndInstall(
+	now int64, from uint64, meta *durable.SnapshotMeta, applied uint64, begun *durable.SnapshotMeta,
+) {
 	c.now = now
 	c.install.active = false
+
 	if meta == nil {
-		if applied < c.applied || (applied == 0 && begun != nil) {
+		overwritten := applied == 0 && begun != nil
+		if applied < c.applied || overwritten {
 			c.install.needed = true
 			c.install.unfinished = begun
 			c.applied = 0
@@ -232,38 +268,46 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 		c.afterStep()
 		return
 	}
+
 	c.install.needed = false
 	c.install.unfinished = nil
 	c.applied = max(c.applied, meta.Index)
+
+	formerConf := c.conf
+	formerConfIndex := c.confIndex
+	c.conf = meta.Conf
+	c.confIndex = meta.ConfIndex
+	if resetsLog := c.stepSnapshot(from, meta); !resetsLog {
+		// The log already contains the snapshot's index. Raft commits up to that index, and the
+		// membership changes arrive as entries.
+		c.conf = formerConf
+		c.confIndex = formerConfIndex
+	}
+	c.setMembers()
+}
+
+// stepSnapshot tells Raft about an installed snapshot, and reports whether Raft resets the log to
+// it.
+func (c *Core) stepSnapshot(from uint64, meta *durable.SnapshotMeta) bool {
+	snapshot := &raftpb.Snapshot{
+		Metadata: raftpb.SnapshotMetadata{Index: meta.Index, Term: meta.Term, ConfState: meta.Conf.Raft()},
+	}
+	msg := raftpb.Message{Type: raftpb.MsgSnap, From: from, To: c.cfg.ID, Term: c.state.term, Snapshot: snapshot}
+
 	// Raft treats the sender as the leader of the term. That is safe because a snapshot is
 	// committed state, regardless of the current leader. If the leader is a different member, Raft
 	// is then told to forget the sender.
-	conf, confIndex := c.conf, c.confIndex
-	c.conf = meta.Conf
-	c.confIndex = meta.ConfIndex
-	lead := c.state.lead
-	m := raftpb.Message{Type: raftpb.MsgSnap, From: from, To: c.cfg.ID, Term: c.state.term, Snapshot: &raftpb.Snapshot{
-		Metadata: raftpb.SnapshotMetadata{Index: meta.Index, Term: meta.Term, ConfState: meta.Conf.Raft()},
-	}}
-	if err := c.rn.Step(m); err != nil {
+	leader := c.state.lead
+	if err := c.rawNode.Step(msg); err != nil {
 		panic(fmt.Sprintf("replica: Raft refused a full copy: %v", err))
 	}
-	if lead != from {
-		_ = c.rn.ForgetLeader() // the next heartbeat identifies the leader
+	if leader != from {
+		_ = c.rawNode.ForgetLeader() // the next heartbeat identifies the leader
 	}
+
 	before := len(c.out.Appends)
 	c.afterStep()
-	restored := false
-	for _, w := range c.out.Appends[before:] {
-		restored = restored || w.Snapshot != nil
-	}
-	if !restored {
-		// The log already contains the snapshot's index. Raft commits up to that index, and the
-		// membership changes arrive as entries.
-		c.conf = conf
-		c.confIndex = confIndex
-	}
-	c.setMembers()
+	return slices.ContainsFunc(c.out.Appends[before:], func(work AppendWork) bool { return work.Snapshot != nil })
 }
 
 // KeepFrom returns the lowest index that the log must retain. This replica itself no longer needs
@@ -275,32 +319,38 @@ func (c *Core) KeepFrom(index, limit, hardLimit uint64) uint64 {
 	keep := index + 1
 	for _, after := range c.install.sends {
 		// The snapshot may have a higher index than the offer, so a part of the log can still help.
-		keep = min(keep, max(after+1, hardLimit))
+		needed := max(after+1, hardLimit)
+		keep = min(keep, needed)
 	}
-	if c.rn == nil {
+	if c.isBlank() {
 		return keep
 	}
+
 	// Right after a snapshot is installed, Raft has not yet seen all applied entries and still
 	// reads them.
-	keep = min(keep, c.rn.BasicStatus().Applied+1)
-	if c.state.role != raft.StateLeader {
+	keep = min(keep, c.rawNode.BasicStatus().Applied+1)
+	if !c.isLeader() {
 		return keep
 	}
-	st := c.rn.Status()
+
+	status := c.rawNode.Status()
 	first := c.cfg.Log.FirstIndex()
 	for _, id := range c.members {
-		pr, ok := st.Progress[id]
+		progress, ok := status.Progress[id]
 		if !ok || id == c.cfg.ID {
 			continue
 		}
-		next := pr.Match + 1
+
+		next := progress.Match + 1
 		if next >= limit {
 			keep = min(keep, next)
 		}
+
 		if next < first {
-			next = pr.Next // Match lags until the member has acknowledged a snapshot or a probe
+			next = progress.Next // Match lags until the member has acknowledged a snapshot or a probe
 		}
-		if next >= max(first, hardLimit) && (c.install.responds(id) || c.lowPriority) {
+		getsHardLimit := c.install.responds(id) || c.lowPriority
+		if getsHardLimit && next >= max(first, hardLimit) {
 			keep = min(keep, next)
 		}
 	}
@@ -309,6 +359,13 @@ func (c *Core) KeepFrom(index, limit, hardLimit uint64) uint64 {
 
 // responds reports whether a member has sent anything within silentAfter.
 func (in *install) responds(id uint64) bool {
-	p := in.peers[id]
-	return p != nil && !p.gone && p.lastSeen != 0 && in.now-p.lastSeen < int64(silentAfter)
+	peer := in.peers[id]
+	if peer == nil || peer.gone {
+		return false
+	}
+	return peer.lastSeen != 0 && in.now-peer.lastSeen < int64(silentAfter)
 }
+
+// incoming reports whether a snapshot is about to replace this replica's state or log: one is
+// needed, is being received, or has been installed and the log is not reset yet.
+func (in *install) incoming() bool { return in.needed || in.active || in.resetting }

@@ -20,7 +20,7 @@ func TestKeepFrom(t *testing.T) {
 	}
 	s.run(100 * time.Millisecond)
 	c := leader.core
-	next := c.rn.Status().Progress[laggard].Match + 1
+	next := c.rawNode.Status().Progress[laggard].Match + 1
 	index := c.applied
 	for _, tt := range []struct {
 		name             string

@@ -52,6 +52,10 @@ type peerSync struct {
 	retryAt int64
 }
 
+// inSync reports whether the leader knows that a peer, which may be nil, has every entry that a
+// witness has.
+func (p *peer) inSync() bool { return p != nil && p.sync.gates && p.sync.complete }
+
 // slowPause is how long a slow member stays out of sync, as a multiple of SyncTimeout.
 const slowPause = 5
 
@@ -72,34 +76,40 @@ func (s *insync) start(formerLeader uint64) {
 		if id == s.cfg.ID {
 			continue
 		}
-		p := s.peer(id)
-		silent := id == formerLeader && s.now-p.lastSeen >= int64(s.cfg.Timing.Lease)/2
-		p.sync = peerSync{gates: !p.gone && !silent && !slices.Contains(s.conf.Out, id), grace: s.now}
+
+		peer := s.peer(id)
+		silent := id == formerLeader && s.now-peer.lastSeen >= int64(s.cfg.Timing.Lease)/2
+		inSync := !peer.gone && !silent && !slices.Contains(s.conf.Out, id)
+		peer.sync = peerSync{gates: inSync, grace: s.now}
+
 		if s.handover.streak.diskHung && id == s.handover.streak.from {
-			p.sync.gates = false
-			p.sync.retryAt = s.now + slowPause*int64(s.cfg.SyncTimeout)
+			peer.sync.gates = false
+			peer.sync.retryAt = s.now + slowPause*int64(s.cfg.SyncTimeout)
 		}
 	}
 }
 
 // update decides which members are in sync.
 func (s *insync) update() {
-	if len(s.witnesses) == 0 || s.state.role != raft.StateLeader {
+	if len(s.witnesses) == 0 || !s.isLeader() {
 		return
 	}
+
 	if n := len(s.marks); n == 0 || s.marks[n-1].index < s.last {
-		s.marks = append(s.marks, syncMark{s.now, s.last})
+		s.marks = append(s.marks, syncMark{at: s.now, index: s.last})
 	}
+
 	lowest := s.last
-	s.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+	s.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
 		if id == s.cfg.ID || durable.IsWitness(id) || !s.inVoters(id) {
 			return
 		}
-		s.updateGating(id, s.peer(id), pr)
+		s.updateGating(id, s.peer(id), progress)
 		if s.gating(id) {
-			lowest = min(lowest, pr.Match)
+			lowest = min(lowest, progress.Match)
 		}
 	})
+
 	for len(s.marks) > 0 && s.marks[0].index <= lowest {
 		s.marks = s.marks[1:]
 	}
@@ -109,34 +119,45 @@ func (s *insync) update() {
 // updateGating decides whether the witnesses must wait for a member (see peerSync.gates). A member
 // that has stopped gating resumes only after the log has marked it out of sync. Marking it in sync
 // again then takes another entry, which is committed only once the member has it.
-func (s *insync) updateGating(id uint64, p *peer, pr tracker.Progress) {
-	ps := &p.sync
-	ps.complete = ps.complete || pr.Match >= max(s.lease.firstOwn, ps.need)
-	heard := !p.gone && s.now-max(p.lastSeen, ps.grace) < s.electionTimeout()
-	able := p.echo == 0 || p.report.flags&^(flagsMild|flagDiskHangs) == 0 // reports from another term do not count; a hung disk is covered by SyncTimeout
-	if ps.gates {
-		slow := s.laggedTooLong(pr.Match) && s.witnessActive()
+func (s *insync) updateGating(id uint64, peer *peer, progress tracker.Progress) {
+	sync := &peer.sync
+	if progress.Match >= max(s.lease.firstOwn, sync.need) {
+		sync.complete = true
+	}
+
+	// Reports from another term do not count, and a hung disk is covered by SyncTimeout.
+	reportedInTerm := peer.echo != 0
+	able := !reportedInTerm || peer.report.hasAtMost(flagsMild|flagDiskHangs)
+	heard := !peer.gone && s.now-max(peer.lastSeen, sync.grace) < s.electionTimeout()
+
+	if sync.gates {
+		slow := s.laggedTooLong(progress.Match) && s.witnessActive()
 		if slow {
-			ps.retryAt = s.now + slowPause*int64(s.cfg.SyncTimeout)
+			sync.retryAt = s.now + slowPause*int64(s.cfg.SyncTimeout)
 		}
 		if !heard || !able || slow {
-			ps.gates = false
+			sync.gates = false
 		}
-	} else if heard && able && p.echo != 0 && s.now >= ps.retryAt && pr.State == tracker.StateReplicate && pr.Match+maxCatchUpLag >= s.last && slices.Contains(s.conf.Out, id) {
+		return
+	}
+
+	healthy := heard && able && reportedInTerm
+	mayReturn := s.now >= sync.retryAt && slices.Contains(s.conf.Out, id)
+	if healthy && mayReturn && s.nearlyCaughtUp(&progress) {
 		// The member must catch up to the current end of the log. An older step that marks it in
 		// sync may still be in flight, and the witness may have received any entry while the member
 		// was not gating.
-		ps.gates = true
-		ps.complete = false
-		ps.need = s.last
+		sync.gates = true
+		sync.complete = false
+		sync.need = s.last
 	}
 }
 
 // laggedTooLong reports whether an entry after match has been waiting for SyncTimeout or longer.
 func (s *insync) laggedTooLong(match uint64) bool {
-	for _, m := range s.marks {
-		if m.index > match {
-			return s.now-m.at >= int64(s.cfg.SyncTimeout)
+	for _, mark := range s.marks {
+		if mark.index > match {
+			return s.now-mark.at >= int64(s.cfg.SyncTimeout)
 		}
 	}
 	return false
@@ -146,8 +167,7 @@ func (s *insync) laggedTooLong(match uint64) bool {
 // member.
 func (s *insync) witnessActive() bool {
 	return slices.ContainsFunc(s.witnesses, func(id uint64) bool {
-		p := s.peers[id]
-		return p != nil && s.now-p.lastSeen < s.electionTimeout()
+		return s.seenRecently(s.peers[id])
 	})
 }
 
@@ -156,23 +176,29 @@ func (s *insync) propose() {
 	if s.applied < max(s.wait, s.lease.firstOwn) || s.conf.Joint() || s.handover.active {
 		return
 	}
+
 	for _, id := range s.dataVoters() {
-		out := slices.Contains(s.conf.Out, id)
-		p := s.peers[id]
+		peer := s.peers[id]
+		isSelf := id == s.cfg.ID
+		gates := peer != nil && peer.sync.gates
+		hasAll := isSelf || peer.inSync()
+		markedOut := slices.Contains(s.conf.Out, id)
+
 		switch {
-		case id == s.cfg.ID && out, id != s.cfg.ID && out && p != nil && p.sync.gates && p.sync.complete:
-			s.proposeStep(id, false)
+		case markedOut && hasAll:
+			s.proposeStep(id, false /* out */)
 			return
-		case id != s.cfg.ID && !out && (p == nil || !p.sync.gates):
-			s.proposeStep(id, true)
+		case !markedOut && !isSelf && !gates:
+			s.proposeStep(id, true /* out */)
 			return
 		}
 	}
 }
 
+// proposeStep proposes the entry that marks a member as out of sync or in sync.
 func (s *insync) proposeStep(id uint64, out bool) {
 	s.wait = s.last + 1
-	if err := s.rn.ProposeConfChange(durable.SyncChange(id, out)); err != nil {
+	if err := s.rawNode.ProposeConfChange(durable.SyncChange(id, out)); err != nil {
 		s.wait = 0 // the next tick tries again
 	}
 }
@@ -182,9 +208,9 @@ func (s *insync) proposeStep(id uint64, out bool) {
 func (s *insync) outNow() []uint64 {
 	var out []uint64
 	for _, id := range s.dataVoters() {
-		p := s.peers[id]
-		leading := s.state.role == raft.StateLeader && id != s.cfg.ID && len(s.witnesses) > 0
-		if slices.Contains(s.conf.Out, id) || (leading && (p == nil || !p.sync.gates || !p.sync.complete)) {
+		tracked := s.isLeader() && id != s.cfg.ID && len(s.witnesses) > 0
+		foundOut := tracked && !s.peers[id].inSync()
+		if foundOut || slices.Contains(s.conf.Out, id) {
 			out = append(out, id)
 		}
 	}
@@ -195,15 +221,35 @@ func (s *insync) outNow() []uint64 {
 // view of the in-sync members.
 func (s *insync) confChanged() {
 	maps.DeleteFunc(s.gates, func(id uint64, _ gate) bool { return !slices.Contains(s.witnesses, id) })
+
 	for _, id := range s.conf.Out {
 		if !slices.Contains(s.shownOut, id) {
-			s.out.Events = append(s.out.Events, Event{Kind: OutOfSync, Term: s.state.term, Peer: transport.MemberID(id)})
+			event := Event{Kind: OutOfSync, Term: s.state.term, Peer: transport.MemberID(id)}
+			s.out.Events = append(s.out.Events, event)
 		}
 	}
 	for _, id := range s.shownOut {
 		if !slices.Contains(s.conf.Out, id) {
-			s.out.Events = append(s.out.Events, Event{Kind: InSync, Term: s.state.term, Peer: transport.MemberID(id)})
+			event := Event{Kind: InSync, Term: s.state.term, Peer: transport.MemberID(id)}
+			s.out.Events = append(s.out.Events, event)
 		}
 	}
+
 	s.shownOut = s.conf.Out
+}
+
+// nearlyCaughtUp reports whether a member follows this leader's log, at most maxCatchUpLag behind.
+func (s *insync) nearlyCaughtUp(progress *tracker.Progress) bool {
+	return progress.State == tracker.StateReplicate && progress.Match+maxCatchUpLag >= s.last
+}
+
+// dataVoters returns the voters that are not witnesses, from both halves of a joint configuration.
+func (s *insync) dataVoters() []uint64 {
+	var ids []uint64
+	for _, id := range s.members {
+		if s.inVoters(id) && !durable.IsWitness(id) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }

@@ -368,7 +368,7 @@ func TestEmptyAcknowledgement(t *testing.T) {
 		t.Fatal("no leader")
 	}
 	lead := s.leader()
-	next := func() uint64 { return lead.core.rn.Status().Progress[silent.id].Next }
+	next := func() uint64 { return lead.core.rawNode.Status().Progress[silent.id].Next }
 	term, before := lead.core.Term(), next()
 	lead.core.Step(lead.clock(), raftpb.Message{Type: raftpb.MsgAppResp, From: silent.id, To: lead.id, Term: term})
 	if after := next(); before < 10 || after != before {

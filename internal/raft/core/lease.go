@@ -4,7 +4,6 @@ import (
 	"math"
 	"slices"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -21,8 +20,10 @@ type lease struct {
 	install    *install
 	succession *succession
 
+	// promisedUntil is when this replica's promise to promisedTo expires. promisedTo is 0 after a
+	// restart: an earlier promise may still be binding, but it is unknown to which member.
 	promisedUntil int64
-	promisedTo    uint64 // 0 after a restart: an earlier promise may still be binding, but it is unknown to which member
+	promisedTo    uint64
 
 	// end is when the leader's lease expires, by its own clock.
 	end int64
@@ -42,8 +43,8 @@ type lease struct {
 // promise. After a restart it stays out of elections for its own lease duration, so it cannot
 // promise any longer than that.
 func (l *lease) promised(context []byte) (heartbeat, bool) {
-	h, ok := decodeHeartbeat(context)
-	return h, ok && h.lease <= uint64(l.cfg.Timing.Lease)
+	beat, ok := decodeHeartbeat(context)
+	return beat, ok && beat.lease <= uint64(l.cfg.Timing.Lease)
 }
 
 // promise binds this replica to the leader whose heartbeat it has just accepted.
@@ -52,70 +53,78 @@ func (l *lease) promise(leader uint64) {
 	l.promisedTo = leader
 }
 
-// strays counts the voters, other than the leader, that recently sent this replica a message.
-// Followers never message each other, so these voters are not following the leader, for example
-// because their link to it is down. A leader that wants to step down needs to know that they are
-// up.
-func (mb *member) strays() int {
-	n := 0
-	for id, p := range mb.peers {
-		if id != mb.state.lead && mb.inVoters(id) && !p.gone && !p.blank && p.lastSeen != 0 && mb.now-p.lastSeen < 2*mb.electionTimeout() {
-			n++
-		}
-	}
-	return n
+// forbidsSupporting reports whether a promise to another member keeps this replica from voting for
+// candidate, which may be this replica itself.
+func (l *lease) forbidsSupporting(candidate uint64) bool {
+	return l.now < l.promisedUntil && l.promisedTo != candidate
 }
 
 // takeEcho records a heartbeat response.
-func (l *lease) takeEcho(m *raftpb.Message) {
-	e, ok := decodeEcho(m.Context)
-	if !ok || l.state.role != raft.StateLeader || m.Term != l.state.term {
+func (l *lease) takeEcho(msg *raftpb.Message) {
+	echo, ok := decodeEcho(msg.Context)
+	if !ok || !l.isLeader() || msg.Term != l.state.term {
 		return
 	}
-	p := l.peer(m.From)
-	p.report = e.peerReport
+
+	peer := l.peer(msg.From)
+	peer.report = echo.peerReport
+
 	// A value in the future cannot have come from this replica.
-	if e.sent > p.echo && e.sent <= l.now {
-		p.echo = e.sent
+	if echo.sent > peer.echo && echo.sent <= l.now {
+		peer.echo = echo.sent
 		l.renew()
 	}
-	if p.report.flags&flagNeedsSnapshot != 0 {
-		l.install.offer(m.From)
+
+	if peer.report.has(flagNeedsSnapshot) {
+		l.install.offer(msg.From)
 	}
 }
 
 // renew computes until when a majority (both majorities in a joint configuration) is bound by
 // its promise to this leader.
 func (l *lease) renew() {
-	if l.state.role != raft.StateLeader {
+	if !l.isLeader() {
 		return
 	}
+
 	oldest := int64(math.MaxInt64)
 	for _, voters := range l.voters {
-		if len(voters) == 0 {
-			continue
+		if len(voters) > 0 {
+			oldest = min(oldest, l.majorityEcho(voters))
 		}
-		sent := make([]int64, 0, 8)
-		for _, id := range voters {
-			switch p := l.peers[id]; {
-			case id == l.cfg.ID:
-				sent = append(sent, l.now)
-			case p != nil:
-				sent = append(sent, p.echo)
-			default:
-				sent = append(sent, 0)
-			}
-		}
-		slices.Sort(sent)
-		majority := len(sent)/2 + 1
-		oldest = min(oldest, sent[len(sent)-majority])
 	}
 	if oldest == 0 || oldest == math.MaxInt64 {
-		return
+		return // no majority has promised yet, or there are no voters
 	}
+
 	l.confirmed = max(l.confirmed, oldest)
 	l.end = max(l.end, oldest+int64(l.cfg.Timing.Lease-l.cfg.Timing.Drift))
 }
+
+// majorityEcho returns when this leader sent the newest heartbeat that a majority of voters has
+// answered with a promise, or 0 if there is none.
+func (l *lease) majorityEcho(voters []uint64) int64 {
+	sent := make([]int64, 0, 8) // the constant capacity avoids an allocation
+	for _, id := range voters {
+		peer := l.peers[id]
+		switch {
+		case id == l.cfg.ID:
+			sent = append(sent, l.now)
+		case peer != nil:
+			sent = append(sent, peer.echo)
+		default:
+			sent = append(sent, 0)
+		}
+	}
+
+	slices.Sort(sent)
+	majority := len(sent)/2 + 1
+	return sent[len(sent)-majority]
+}
+
+// appliedOwnEntry reports whether this leader has applied an entry of its own term, and with it
+// everything that earlier leaders acknowledged.
+func (l *lease) appliedOwnEntry() bool { return l.applied >= l.firstOwn }
 
 // ServingUntil returns the time until which this replica may serve, based on its current state.
 // That is the end of its lease if it is the leader, has applied an entry of its term and has not
@@ -123,7 +132,8 @@ func (l *lease) renew() {
 func (c *Core) ServingUntil() int64 { return c.lease.servingUntil() }
 
 func (l *lease) servingUntil() int64 {
-	if l.state.role != raft.StateLeader || l.released || l.applied < l.firstOwn || l.install.needed {
+	upToDate := l.appliedOwnEntry() && !l.install.needed
+	if !l.isLeader() || l.released || !upToDate {
 		return 0
 	}
 	return l.end
@@ -137,7 +147,8 @@ func (c *Core) Term() uint64 { return c.state.term }
 
 // emitEvents emits the leadership and lease events.
 func (l *lease) emitEvents() {
-	if l.ready && (l.state.role != raft.StateLeader || l.state.term != l.readyTerm || l.released) {
+	stillLeads := l.isLeader() && l.state.term == l.readyTerm && !l.released
+	if l.ready && !stillLeads {
 		if l.released && !l.lapsed {
 			l.succession.lost(l.now)
 		} else {
@@ -147,12 +158,14 @@ func (l *lease) emitEvents() {
 		l.lapsed = false
 		l.event(LeaderLost, l.readyTerm)
 	}
+
 	serving := l.now < l.servingUntil()
 	switch {
 	case serving && !l.ready:
 		l.ready = true
 		l.readyTerm = l.state.term
-		l.out.Events = append(l.out.Events, Event{Kind: LeaderReady, Term: l.readyTerm, Succession: l.succession.complete()})
+		facts := l.succession.complete()
+		l.out.Events = append(l.out.Events, Event{Kind: LeaderReady, Term: l.readyTerm, Succession: facts})
 	case serving && l.lapsed:
 		l.lapsed = false
 		l.event(LeaseRegained, l.readyTerm)

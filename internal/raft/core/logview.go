@@ -1,6 +1,7 @@
 package core
 
 import (
+	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
@@ -8,15 +9,15 @@ import (
 
 // logView is Raft's view of the stable log. It implements raft.Storage.
 type logView struct {
-	log      durable.LogReader
-	hs       raftpb.HardState // as last handed out for writing
-	conf     raftpb.ConfState // as of startup
-	snapshot func() (raftpb.Snapshot, error)
+	log       durable.LogReader
+	hardState raftpb.HardState // as last handed out for writing
+	conf      raftpb.ConfState // as of startup
+	snapshot  func() (raftpb.Snapshot, error)
 }
 
 // InitialState returns the hard state and membership that the replica starts with.
 func (v *logView) InitialState() (raftpb.HardState, raftpb.ConfState, error) {
-	return v.hs, v.conf, nil
+	return v.hardState, v.conf, nil
 }
 
 // Entries returns entries in [lo, hi), at least one, as many as fit into maxSize.
@@ -35,3 +36,13 @@ func (v *logView) FirstIndex() (uint64, error) { return v.log.FirstIndex(), nil 
 
 // Snapshot returns the metadata of a snapshot that could be taken now.
 func (v *logView) Snapshot() (raftpb.Snapshot, error) { return v.snapshot() }
+
+// recordTermAndVote records hardState if it has a new term or vote, and reports whether it does.
+func (v *logView) recordTermAndVote(hardState raftpb.HardState) bool {
+	unchanged := hardState.Term == v.hardState.Term && hardState.Vote == v.hardState.Vote
+	if unchanged || raft.IsEmptyHardState(hardState) {
+		return false
+	}
+	v.hardState = hardState
+	return true
+}

@@ -15,12 +15,12 @@ import (
 // member is the state that all mechanisms of a Core share: Raft, the time, the membership, and the
 // output.
 type member struct {
-	cfg  Config
-	log  *logView
-	rn   *raft.RawNode // nil while blank
-	rng  *rand.Rand
-	now  int64
-	tick int64 // Timing.Tick in ns
+	cfg     Config
+	log     *logView
+	rawNode *raft.RawNode // nil while blank
+	rng     *rand.Rand
+	now     int64
+	tick    int64 // Timing.Tick in ns
 
 	// state is Raft's state as of the last call, used to detect changes.
 	state state
@@ -31,9 +31,9 @@ type member struct {
 	lastTerm uint64
 	// applied is the last index that the state machine has applied and reported to the Core.
 	applied uint64
-	// recover is nonzero while this replica may not vote. It may vote again once its stable log
+	// recoverTerm is nonzero while this replica may not vote. It may vote again once its stable log
 	// contains an entry of this term or later.
-	recover uint64
+	recoverTerm uint64
 	// lowPriority is set by SetLowPriority.
 	lowPriority bool
 	disk        ownDisk
@@ -60,26 +60,18 @@ type membership struct {
 // derive updates the lists after conf has changed.
 func (ms *membership) derive() {
 	ms.voters = [2][]uint64{slices.Clone(ms.conf.Voters), slices.Clone(ms.conf.VotersOutgoing)}
+
 	all := slices.Concat(ms.conf.Voters, ms.conf.VotersOutgoing, ms.conf.Learners, ms.conf.LearnersNext)
 	slices.Sort(all)
 	ms.members = slices.Compact(all)
-	ms.witnesses = slices.DeleteFunc(slices.Clone(ms.members), func(id uint64) bool { return !durable.IsWitness(id) })
+
+	ms.witnesses = slices.Clone(ms.members)
+	ms.witnesses = slices.DeleteFunc(ms.witnesses, func(id uint64) bool { return !durable.IsWitness(id) })
 }
 
 // inVoters reports whether a member has a vote.
 func (ms *membership) inVoters(id uint64) bool {
 	return slices.Contains(ms.voters[0], id) || slices.Contains(ms.voters[1], id)
-}
-
-// dataVoters returns the voters that are not witnesses, from both halves of a joint configuration.
-func (ms *membership) dataVoters() []uint64 {
-	var ids []uint64
-	for _, id := range ms.members {
-		if ms.inVoters(id) && !durable.IsWitness(id) {
-			ids = append(ids, id)
-		}
-	}
-	return ids
 }
 
 // state holds the Raft fields that the Core watches for changes.
@@ -96,11 +88,12 @@ type peer struct {
 	request         voteRequest // its last vote request
 	lastSeen        int64       // time of its last message
 	heartbeatSentAt int64       // local time of the last heartbeat sent to the peer
-	echo            int64       // local send time of the newest heartbeat in this term that the peer answered with a promise
-	gone            bool        // the peer's process is known to be dead, and nothing has been received from it since
-	blank           bool        // it is probing, so it has no state
-	report          peerReport
-	sync            peerSync
+	// local send time of the newest heartbeat in this term that the peer answered with a promise
+	echo   int64
+	gone   bool // the peer's process is known to be dead, and nothing has been received from it since
+	blank  bool // it is probing, so it has no state
+	report peerReport
+	sync   peerSync
 	// snapshotRetryAt is the earliest time to send another snapshot after a failure.
 	snapshotRetryAt int64
 	// strandedTerm is the last term in which a snapshot for the peer was unreadable, and detourTerm
@@ -124,11 +117,26 @@ func (mb *member) peer(id uint64) *peer {
 	return p
 }
 
+// isBlank reports whether this replica has no state, and so has not started Raft yet.
+func (mb *member) isBlank() bool { return mb.rawNode == nil }
+
+// isLeader reports whether Raft made this replica the leader. It may not be ready to serve.
+func (mb *member) isLeader() bool { return mb.state.role == raft.StateLeader }
+
+// seenRecently reports whether a peer, which may be nil, has sent anything within an election
+// timeout.
+func (mb *member) seenRecently(peer *peer) bool {
+	return peer != nil && mb.now-peer.lastSeen < mb.electionTimeout()
+}
+
+// isActive reports whether a peer, which may be nil, was seen recently and is not known to be dead.
+func (mb *member) isActive(peer *peer) bool { return mb.seenRecently(peer) && !peer.gone }
+
 // pass gives a message to Raft, and reports whether Raft accepted it.
-func (mb *member) pass(m raftpb.Message) bool {
-	err := mb.rn.Step(m)
+func (mb *member) pass(msg raftpb.Message) bool {
+	err := mb.rawNode.Step(msg)
 	if err != nil {
-		mb.cfg.Logger.Debug("Raft ignored a message", "type", m.Type.String(), "from", m.From, "err", err)
+		mb.cfg.Logger.Debug("Raft ignored a message", "type", msg.Type.String(), "from", msg.From, "err", err)
 	}
 	return err == nil
 }
@@ -139,6 +147,7 @@ func (mb *member) event(kind EventKind, term uint64) {
 
 func (mb *member) electionTimeout() int64 { return int64(mb.cfg.Timing.ElectionTicks) * mb.tick }
 
+// incomplete reports whether the state machine is still fetching data; see Config.Incomplete.
 func (mb *member) incomplete() bool { return mb.cfg.Incomplete != nil && mb.cfg.Incomplete() }
 
 // stateless reports whether id is a witness that gets neither payloads nor state in this group.
@@ -152,8 +161,8 @@ func (mb *member) diskHangs() bool { return mb.disk.stalledFor(mb.now) >= int64(
 
 // stepOwn passes Raft a response that it addressed to itself, once the corresponding work is done.
 // Raft rejects the response if this replica has been removed from the group in the meantime.
-func (mb *member) stepOwn(m raftpb.Message) {
-	if err := mb.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
-		panic(fmt.Sprintf("replica: Raft refused its own %v: %v", m.Type, err))
+func (mb *member) stepOwn(msg raftpb.Message) {
+	if err := mb.rawNode.Step(msg); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
+		panic(fmt.Sprintf("replica: Raft refused its own %v: %v", msg.Type, err))
 	}
 }

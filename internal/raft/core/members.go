@@ -26,7 +26,7 @@ const maxCatchUpLag = 1024
 // remaining members know the result. A MemberChange holds no essential state: any leader can start
 // a new one at any point, and it continues from the group's current configuration.
 type MemberChange struct {
-	c    *Core
+	core *Core
 	want []uint64 // sorted
 	term uint64
 	// wait is an index that must be applied before the next step.
@@ -47,12 +47,14 @@ type ChangeState struct {
 func (c *Core) NewMemberChange(want []uint64) (*MemberChange, error) {
 	want = slices.Clone(want)
 	slices.Sort(want)
+	distinct := slices.Compact(slices.Clone(want))
 	switch {
 	case len(want) == 0:
 		return nil, fmt.Errorf("%w: it would have no members", ErrBadMembers)
-	case want[0] == 0 || len(slices.Compact(slices.Clone(want))) != len(want):
+	case want[0] == 0 || len(distinct) != len(want):
 		return nil, fmt.Errorf("%w: %v", ErrBadMembers, want)
 	}
+
 	witnesses := 0
 	for _, id := range want {
 		if durable.IsWitness(id) {
@@ -60,58 +62,67 @@ func (c *Core) NewMemberChange(want []uint64) (*MemberChange, error) {
 		}
 	}
 	if witnesses == len(want) || witnesses > 1 {
-		return nil, fmt.Errorf("%w: %v: %d of %d members are witnesses; at most one witness is allowed, in addition to data members", ErrBadMembers, want, witnesses, len(want))
+		return nil, fmt.Errorf(
+			"%w: %v: %d of %d members are witnesses; at most one witness is allowed, in addition to data members",
+			ErrBadMembers, want, witnesses, len(want))
 	}
+
 	if !c.Leads() {
 		return nil, ErrNotLeader
 	}
-	return &MemberChange{c: c, want: want, term: c.state.term}, nil
+	return &MemberChange{core: c, want: want, term: c.state.term}, nil
 }
 
 // Leads reports whether this replica may take proposals.
-func (c *Core) Leads() bool { return c.rn != nil && c.state.role == raft.StateLeader && c.lease.ready }
+func (c *Core) Leads() bool { return !c.isBlank() && c.isLeader() && c.lease.ready }
 
 // Advance performs the steps that are possible now. It must be called again after every event until
 // it is done or fails.
 func (m *MemberChange) Advance(now int64) (ChangeState, error) {
-	c := m.c
-	c.now = now
-	if !c.Leads() || c.state.term != m.term {
+	core := m.core
+	core.now = now
+	if !core.Leads() || core.state.term != m.term {
 		return ChangeState{}, ErrNotLeader
 	}
-	if c.applied < m.wait {
+	if core.applied < m.wait {
 		return ChangeState{}, nil
 	}
-	if c.conf.Joint() {
+
+	if core.conf.Joint() {
 		// Raft normally leaves a joint configuration automatically. If a transfer was in progress
 		// at that moment, it waits for the next entry, so propose leaving explicitly. This is safe
 		// because Raft never leaves twice.
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{})
 	}
+
 	if changes := m.learners(); len(changes) > 0 {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
 	}
 	if !m.learnersCaughtUp() || m.needsLeavers() {
 		return ChangeState{}, nil
 	}
+
 	goal := m.want
-	if !slices.Contains(goal, c.cfg.ID) {
+	if !slices.Contains(goal, core.cfg.ID) {
 		stays := func(id uint64) bool { return slices.Contains(m.want, id) && !durable.IsWitness(id) }
-		out := c.insync.outNow()
-		switch to := c.handover.bestSuccessor(flagLowPriority, func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }); {
-		case to != 0:
+		out := core.insync.outNow()
+		staysInSync := func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }
+		if to := core.handover.bestSuccessor(flagLowPriority, staysInSync); to != 0 {
 			return ChangeState{HandTo: to}, nil
-		case slices.ContainsFunc(c.conf.Voters, stays):
+		}
+		if slices.ContainsFunc(core.conf.Voters, stays) {
 			return ChangeState{}, nil // wait for a remaining voter to get in sync
 		}
+
 		// None of the desired data members is a voter yet. Keep this replica as a voter and as the
 		// leader until they are.
-		goal = append(slices.Clone(goal), c.cfg.ID)
+		goal = append(slices.Clone(goal), core.cfg.ID)
 	}
+
 	if changes := m.swap(goal); len(changes) > 0 {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
 	}
-	return ChangeState{Done: m.confKnown() && c.selfSufficient()}, nil
+	return ChangeState{Done: m.confKnown() && core.selfSufficient()}, nil
 }
 
 // selfSufficient reports whether this leader's group can do without its former members. An election
@@ -121,25 +132,33 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 func (c *Core) selfSufficient() bool {
 	stored := 0
 	for _, id := range c.conf.Voters {
-		if p := c.peers[id]; (id == c.cfg.ID && c.confStable >= c.confIndex) || (p != nil && p.report.conf >= c.confIndex) {
+		peer := c.peers[id]
+		storedHere := id == c.cfg.ID && c.confStable >= c.confIndex
+		storedByPeer := peer != nil && peer.report.conf >= c.confIndex
+		if storedHere || storedByPeer {
 			stored++
 		}
 	}
 	return 2*stored > len(c.conf.Voters) && !c.incomplete()
 }
 
-func (m *MemberChange) propose(cc raftpb.ConfChangeV2) error {
-	if err := m.c.ProposeConfChange(m.c.now, cc); err != nil {
+// propose proposes one step, and makes Advance wait until it is applied.
+func (m *MemberChange) propose(change raftpb.ConfChangeV2) error {
+	if err := m.core.ProposeConfChange(m.core.now, change); err != nil {
 		return err
 	}
-	m.wait = m.c.last // if Raft rejected the change, this is the empty entry appended in its place, and Advance tries again once it is applied
+
+	// If Raft rejected the change, this is the empty entry appended in its place, and Advance tries
+	// again once it is applied.
+	m.wait = m.core.last
 	return nil
 }
 
 // MembersOn returns the members hosted on a node, including the leader if it is there. There is
 // usually one.
 func (c *Core) MembersOn(node uint64) []uint64 {
-	ids := slices.DeleteFunc(append(slices.Clone(c.members), c.state.lead), func(id uint64) bool { return transport.MemberID(id).Node() != node })
+	ids := append(slices.Clone(c.members), c.state.lead)
+	ids = slices.DeleteFunc(ids, func(id uint64) bool { return transport.MemberID(id).Node() != node })
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }
@@ -148,12 +167,13 @@ func (c *Core) MembersOn(node uint64) []uint64 {
 // longer wanted.
 func (m *MemberChange) learners() []raftpb.ConfChangeSingle {
 	var changes []raftpb.ConfChangeSingle
-	conf := &m.c.conf
+	conf := &m.core.conf
 	for _, id := range m.want {
 		if !slices.Contains(conf.Voters, id) && !slices.Contains(conf.Learners, id) {
 			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddLearnerNode, NodeID: id})
 		}
 	}
+
 	for _, id := range conf.Learners {
 		if !slices.Contains(m.want, id) {
 			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeRemoveNode, NodeID: id})
@@ -165,48 +185,59 @@ func (m *MemberChange) learners() []raftpb.ConfChangeSingle {
 // learnersCaughtUp reports whether all learners have caught up. Each learner must also know that it
 // is a member; otherwise it would never campaign.
 func (m *MemberChange) learnersCaughtUp() bool {
-	c := m.c
-	if len(c.conf.Learners) == 0 {
+	if len(m.core.conf.Learners) == 0 {
 		return true
 	}
-	ok := true
-	c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-		if typ != raft.ProgressTypeLearner {
-			return
+
+	all := true
+	m.core.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
+		if typ == raft.ProgressTypeLearner && !m.mayPromote(id, &progress) {
+			all = false
 		}
-		p := c.peers[id]
-		_, sending := c.install.sends[id]
-		ok = ok && p != nil && c.now-p.lastSeen < c.electionTimeout() && p.report.flags&^flagLowPriority == 0 && p.report.conf >= c.confIndex && !sending &&
-			pr.State == tracker.StateReplicate && pr.Match+maxCatchUpLag >= c.last
 	})
-	return ok
+	return all
+}
+
+// mayPromote reports whether a learner is ready to become a voter.
+func (m *MemberChange) mayPromote(id uint64, progress *tracker.Progress) bool {
+	core := m.core
+	peer := core.peers[id]
+	if !core.seenRecently(peer) || !peer.report.hasAtMost(flagLowPriority) {
+		return false
+	}
+
+	knowsMembers := peer.report.conf >= core.confIndex
+	_, receivesSnapshot := core.install.sends[id]
+	return knowsMembers && !receivesSnapshot && core.insync.nearlyCaughtUp(progress)
 }
 
 // needsLeavers reports whether a member that stays is still fetching data, which the voters that
-// leave may hold the last copies of. That includes a voter that is silent,
-// because it may only be restarting.
+// leave may hold the last copies of. A leaving voter counts even if it is silent, because it may
+// only be restarting.
 func (m *MemberChange) needsLeavers() bool {
-	c := m.c
-	active := func(id uint64) bool {
-		p := c.peers[id]
-		return id == c.cfg.ID || (p != nil && c.now-p.lastSeen < c.electionTimeout())
-	}
+	core := m.core
 	incomplete := func(id uint64) bool {
-		return (id == c.cfg.ID && c.incomplete()) || (id != c.cfg.ID && active(id) && c.peers[id].report.flags&flagIncomplete != 0)
+		if id == core.cfg.ID {
+			return core.incomplete()
+		}
+		peer := core.peers[id]
+		return core.seenRecently(peer) && peer.report.has(flagIncomplete)
 	}
 	leaves := func(id uint64) bool { return !slices.Contains(m.want, id) && !durable.IsWitness(id) }
-	return slices.ContainsFunc(m.want, incomplete) && slices.ContainsFunc(c.conf.Voters, leaves)
+
+	return slices.ContainsFunc(m.want, incomplete) && slices.ContainsFunc(core.conf.Voters, leaves)
 }
 
 // swap returns the changes that make goal the voters.
 func (m *MemberChange) swap(goal []uint64) []raftpb.ConfChangeSingle {
 	var changes []raftpb.ConfChangeSingle
 	for _, id := range goal {
-		if !slices.Contains(m.c.conf.Voters, id) {
+		if !slices.Contains(m.core.conf.Voters, id) {
 			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddNode, NodeID: id})
 		}
 	}
-	for _, id := range m.c.conf.Voters {
+
+	for _, id := range m.core.conf.Voters {
 		if !slices.Contains(goal, id) {
 			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeRemoveNode, NodeID: id})
 		}
@@ -218,13 +249,17 @@ func (m *MemberChange) swap(goal []uint64) []raftpb.ConfChangeSingle {
 // sync. A member without the configuration would still request votes from removed members, and a
 // member that is out of sync could not take over as leader.
 func (m *MemberChange) confKnown() bool {
-	c := m.c
-	if c.confStable < c.confIndex {
+	core := m.core
+	if core.confStable < core.confIndex {
 		return false
 	}
-	for _, id := range c.members {
-		p := c.peers[id]
-		if id != c.cfg.ID && p != nil && c.now-p.lastSeen < c.electionTimeout() && (p.report.conf < c.confIndex || slices.Contains(c.conf.Out, id)) {
+
+	for _, id := range core.members {
+		peer := core.peers[id]
+		if id == core.cfg.ID || !core.seenRecently(peer) {
+			continue
+		}
+		if peer.report.conf < core.confIndex || slices.Contains(core.conf.Out, id) {
 			return false
 		}
 	}

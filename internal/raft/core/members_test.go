@@ -414,8 +414,8 @@ func TestRemovedWhileAppending(t *testing.T) {
 			others = append(others, n.id)
 		}
 	}
-	l.core.rn.ApplyConfChange(raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode, NodeID: l.id}.AsV2())
-	if c := l.core.rn.Status().Config.Voters; len(c.IDs()) != len(others) {
+	l.core.rawNode.ApplyConfChange(raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode, NodeID: l.id}.AsV2())
+	if c := l.core.rawNode.Status().Config.Voters; len(c.IDs()) != len(others) {
 		t.Fatalf("the members are %v", c)
 	}
 	m := raftpb.Message{Type: raftpb.MsgAppResp, From: l.id, To: l.id, Term: l.core.state.term, Index: l.core.Applied()}

@@ -25,79 +25,85 @@ type outbox struct {
 }
 
 // emit routes an outgoing Raft message.
-func (o *outbox) emit(m raftpb.Message) {
-	if m.Type == raftpb.MsgApp && durable.IsWitness(m.To) {
-		o.insync.hold(m)
+func (o *outbox) emit(msg raftpb.Message) {
+	if msg.Type == raftpb.MsgApp && durable.IsWitness(msg.To) {
+		o.insync.hold(msg)
 		return
 	}
-	o.send(m)
+	o.send(msg)
 }
 
 // send adds a message to the output.
-func (o *outbox) send(m raftpb.Message) {
-	o.annotate(&m)
-	o.out.Messages = append(o.out.Messages, m)
+func (o *outbox) send(msg raftpb.Message) {
+	o.annotate(&msg)
+	o.out.Messages = append(o.out.Messages, msg)
 }
 
 // annotate adds this package's extensions to an outgoing Raft message.
-func (o *outbox) annotate(m *raftpb.Message) {
-	switch m.Type {
+func (o *outbox) annotate(msg *raftpb.Message) {
+	switch msg.Type {
 	case raftpb.MsgApp:
-		o.sums.attach(m)
+		o.sums.attach(msg)
 	case raftpb.MsgHeartbeat:
-		m.Context = heartbeat{o.now, uint64(o.cfg.Timing.Lease), o.memory.broadcast}.encode()
-		o.peer(m.To).heartbeatSentAt = o.now
+		beat := heartbeat{sent: o.now, lease: uint64(o.cfg.Timing.Lease), acks: o.memory.broadcast}
+		msg.Context = beat.encode()
+		o.peer(msg.To).heartbeatSentAt = o.now
 	case raftpb.MsgHeartbeatResp:
-		m.Context = o.echoContext(m.Context)
-		if part := o.install.unfinished; part != nil {
-			m.Commit, m.RejectHint = part.Index, part.Term // see Core.learnUnfinished
+		msg.Context = o.echoContext(msg.Context)
+		if snapshot := o.install.unfinished; snapshot != nil {
+			// The leader may not know that this entry is committed; see Core.learnUnfinished.
+			msg.Commit = snapshot.Index
+			msg.RejectHint = snapshot.Term
 		}
 	case raftpb.MsgVote, raftpb.MsgPreVote:
-		o.election.trackRequest(m)
+		o.election.trackRequest(msg)
 	case raftpb.MsgTimeoutNow:
-		o.handover.attachResignation(m)
-		o.lease.succession.attach(m)
+		o.handover.attachResignation(msg)
+		o.lease.succession.attach(msg)
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
-		if m.Reject {
-			o.election.attachCommit(m)
+		if msg.Reject {
+			o.election.attachCommit(msg)
 		}
-		o.memory.attachLogEnd(m)
-		o.lease.succession.attach(m)
+		o.memory.attachLogEnd(msg)
+		o.lease.succession.attach(msg)
 	}
 }
 
-// holdCommit holds back the MsgApp m if it carries only a newer commit index, and reports whether
+// holdCommit holds back the MsgApp msg if it carries only a newer commit index, and reports whether
 // it did. Raft sends such a message to every follower on each commit and gets a response each time.
 // When clients send one request at a time, these messages outnumber those that carry entries. The
 // commit index goes out with the next entries instead, or at the next tick at the latest. Followers
 // apply slightly later as a result, which delays no client.
-func (o *outbox) holdCommit(m *raftpb.Message) bool {
-	p := o.peer(m.To)
-	if n := len(m.Entries); n > 0 {
-		if m.Index < p.sent {
-			o.reuse.skip() // entries are being resent, so a later acknowledgement could be for either message
+func (o *outbox) holdCommit(msg *raftpb.Message) bool {
+	peer := o.peer(msg.To)
+	if n := len(msg.Entries); n > 0 {
+		if msg.Index < peer.sent {
+			// Entries are being resent, so a later acknowledgement could be for either message.
+			o.reuse.skip()
 		}
-		p.sent = m.Entries[n-1].Index
-		p.commit = nil
+		peer.sent = msg.Entries[n-1].Index
+		peer.commit = nil
 		return false
 	}
+
 	// An empty MsgApp that does not continue from the last sent entry is Raft probing the
 	// follower's log.
-	if m.Index != p.sent {
-		p.commit = nil
+	if msg.Index != peer.sent {
+		peer.commit = nil
 		return false
 	}
-	held := *m
-	p.commit = &held
+
+	held := *msg
+	peer.commit = &held
 	return true
 }
 
 // sendCommits sends the messages that holdCommit held back.
 func (o *outbox) sendCommits() {
 	for _, id := range o.members {
-		if p := o.peers[id]; p != nil && p.commit != nil {
-			o.emit(*p.commit)
-			p.commit = nil
+		if peer := o.peers[id]; peer != nil && peer.commit != nil {
+			o.emit(*peer.commit)
+			peer.commit = nil
 		}
 	}
 }
@@ -105,24 +111,44 @@ func (o *outbox) sendCommits() {
 // echoContext builds the context of a MsgHeartbeatResp from the context that Raft copied from the
 // heartbeat. The promise itself was already recorded when the heartbeat was processed.
 func (o *outbox) echoContext(context []byte) []byte {
-	e := echo{peerReport: peerReport{applied: o.applied, conf: o.confStable, strays: o.strays(), report: o.report}}
-	if h, ok := o.lease.promised(context); ok {
-		e.sent = h.sent
+	reply := echo{peerReport: peerReport{applied: o.applied, conf: o.confStable, strays: o.strays(), report: o.report}}
+	if beat, ok := o.lease.promised(context); ok {
+		reply.sent = beat.sent
 	}
+
 	if o.install.needed {
-		e.flags |= flagNeedsSnapshot
+		reply.flags |= flagNeedsSnapshot
 	}
-	if o.recover != 0 {
-		e.flags |= flagRecovering
+	if o.recoverTerm != 0 {
+		reply.flags |= flagRecovering
 	}
 	if o.incomplete() {
-		e.flags |= flagIncomplete
+		reply.flags |= flagIncomplete
 	}
 	if o.lowPriority {
-		e.flags |= flagLowPriority
+		reply.flags |= flagLowPriority
 	}
 	if o.diskHangs() {
-		e.flags |= flagDiskHangs
+		reply.flags |= flagDiskHangs
 	}
-	return e.encode()
+	return reply.encode()
+}
+
+// strays counts the voters, other than the leader, that recently sent this replica a message.
+// Followers never message each other, so these voters are not following the leader, for example
+// because their link to it is down. A leader that wants to step down needs to know that they are
+// up.
+func (o *outbox) strays() int {
+	count := 0
+	for id, peer := range o.peers {
+		if id == o.state.lead || !o.inVoters(id) {
+			continue
+		}
+
+		heard := peer.lastSeen != 0 && o.now-peer.lastSeen < 2*o.electionTimeout()
+		if heard && !peer.gone && !peer.blank {
+			count++
+		}
+	}
+	return count
 }

@@ -1,10 +1,6 @@
 package core
 
-import (
-	"time"
-
-	"go.etcd.io/raft/v3"
-)
+import "time"
 
 // DefaultDiskTimeout is how long a leader's disk may make no progress on pending work before
 // another member takes over.
@@ -13,35 +9,38 @@ const DefaultDiskTimeout = time.Second
 // ownDisk tracks the work pending on a replica's own disk and state machine, and when they last
 // made progress. A hung disk reports neither an error nor a completion.
 type ownDisk struct {
-	appends, applies, reads, flushes busy
+	appends, applies, reads, flushes workQueue
 	lastLatency                      int64 // duration of the last write
-	avgLatency                       int64 // moving average of the write duration, weighted toward the last eight writes
+	// moving average of the write duration, weighted toward the last eight writes
+	avgLatency int64
 }
 
-// busy tracks a queue of work that is processed in order.
-type busy struct {
+// workQueue tracks a queue of work that is processed in order.
+type workQueue struct {
 	pending    int
 	progressAt int64 // when an item last finished, or when work arrived at an empty queue
 }
 
-func (b *busy) begin(now int64, works int) {
-	if b.pending == 0 {
-		b.progressAt = now
+// begin records that items were queued.
+func (q *workQueue) begin(now int64, items int) {
+	if q.pending == 0 {
+		q.progressAt = now
 	}
-	b.pending += works
+	q.pending += items
 }
 
-func (b *busy) end(now int64) {
-	b.pending--
-	b.progressAt = now
+// end records that the oldest item has finished.
+func (q *workQueue) end(now int64) {
+	q.pending--
+	q.progressAt = now
 }
 
 // stalledFor returns how long the queue has made no progress on pending work.
-func (b *busy) stalledFor(now int64) int64 {
-	if b.pending == 0 {
+func (q *workQueue) stalledFor(now int64) int64 {
+	if q.pending == 0 {
 		return 0
 	}
-	return max(0, now-b.progressAt)
+	return max(0, now-q.progressAt)
 }
 
 // stalledFor returns how long the disk or the state machine has made no progress on pending work.
@@ -64,12 +63,17 @@ func (d *ownDisk) recordFlush(now int64) {
 	d.flushes.end(now)
 }
 
+// sample records the duration of a write or flush.
 func (d *ownDisk) sample(took int64) {
-	if took > 0 {
-		// Cap the sample, or a single hung write would make an idle disk look slow for a long time.
-		d.avgLatency += (min(took, max(d.lastLatency, int64(time.Second))) - d.avgLatency) / 8
-		d.lastLatency = took
+	if took <= 0 {
+		return
 	}
+
+	// Cap the sample, or a single hung write would make an idle disk look slow for a long time.
+	limit := max(d.lastLatency, int64(time.Second))
+	capped := min(took, limit)
+	d.avgLatency += (capped - d.avgLatency) / 8
+	d.lastLatency = took
 }
 
 // discount excludes ns nanoseconds from the stall times, because during that period the process was
@@ -103,5 +107,5 @@ func (c *Core) DiskLatency() int64 { return c.disk.avgLatency }
 
 // LeadsHung reports whether this replica is the leader and its own disk is hung.
 func (c *Core) LeadsHung() bool {
-	return c.rn != nil && c.state.role == raft.StateLeader && c.diskHangs()
+	return !c.isBlank() && c.isLeader() && c.diskHangs()
 }

@@ -2,10 +2,8 @@ package core
 
 import (
 	"math"
-	"slices"
 	"time"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
@@ -74,45 +72,66 @@ type PairStatus struct {
 
 // PairStatus describes the replica at now.
 func (c *Core) PairStatus(now int64) PairStatus {
-	s := PairStatus{Voucher: c.pair.voucher(), SilentFor: math.MaxInt64, LowPriority: c.lowPriority, DiskHangs: c.diskHangs()}
-	for _, p := range c.peers {
-		if p.lastSeen != 0 {
-			s.SilentFor = min(s.SilentFor, time.Duration(now-p.lastSeen))
+	status := PairStatus{
+		Voucher:     c.pair.voucher(),
+		SilentFor:   math.MaxInt64,
+		LowPriority: c.lowPriority,
+		DiskHangs:   c.diskHangs(),
+	}
+	for _, peer := range c.peers {
+		if peer.lastSeen != 0 {
+			status.SilentFor = min(status.SilentFor, time.Duration(now-peer.lastSeen))
 		}
 	}
+
+	recordedAlone := c.pair.onlyVoter() && c.conf.Alone
 	switch {
 	case c.pair.halfInstalled():
+		status.State = PairBehind
 	case c.pair.waits():
-		s.State = PairWaits
-	case c.pair.droppedVoter != 0, c.onlyVoter() && c.conf.Alone:
-		s.State = PairAlone
-	case c.onlyVoter():
-		s.State = PairSingle
+		status.State = PairWaits
+	case c.pair.droppedVoter != 0 || recordedAlone:
+		status.State = PairAlone
+	case c.pair.onlyVoter():
+		status.State = PairSingle
 	case c.canContinueAlone():
-		s.State = PairReady
+		status.State = PairReady
 	}
-	return s
+	return status
 }
 
-func (mb *member) onlyVoter() bool { return len(mb.voters[0]) == 1 && mb.inEveryMajority() }
+// onlyVoter reports whether this replica is the group's only voter.
+func (p *pairTracker) onlyVoter() bool { return len(p.voters[0]) == 1 && p.inEveryMajority() }
 
-func (mb *member) inEveryMajority() bool {
-	return len(mb.voters[0]) <= 2 && len(mb.voters[1]) == 0 && mb.inVoters(mb.cfg.ID)
+// inEveryMajority reports whether this replica is one of at most two voters.
+func (p *pairTracker) inEveryMajority() bool {
+	return len(p.voters[0]) <= 2 && len(p.voters[1]) == 0 && p.inVoters(p.cfg.ID)
 }
 
 // partner returns the other of two voters, or 0 if the group does not have exactly two voters or
 // its membership may be about to change.
 func (p *pairTracker) partner() uint64 {
-	if len(p.voters[0]) != 2 || !p.inEveryMajority() || p.lastChangeIndex > p.applied || p.droppedVoter != 0 {
+	oneOfTwo := len(p.voters[0]) == 2 && p.inEveryMajority()
+	mayChange := p.lastChangeIndex > p.applied || p.droppedVoter != 0
+	if !oneOfTwo || mayChange {
 		return 0
 	}
-	return p.voters[0][1-slices.Index(p.voters[0], p.cfg.ID)]
+
+	voters := p.voters[0]
+	if voters[0] == p.cfg.ID {
+		return voters[1]
+	}
+	return voters[0]
 }
 
 func (c *Core) canContinueAlone() bool {
-	return c.pair.hasAllCommitted && c.pair.partner() != 0 && c.mayLead() && !c.install.needed && !c.memory.ahead
+	if !c.pair.hasAllCommitted || c.pair.partner() == 0 {
+		return false
+	}
+	return c.mayLead() && !c.install.needed && !c.memory.ahead
 }
 
+// waits reports whether this member was alone when it started, and still waits for Resume.
 func (p *pairTracker) waits() bool { return p.conf.Alone && !p.resumed && p.onlyVoter() }
 
 // halfInstalled reports whether this member crashed while receiving a snapshot from the other
@@ -128,7 +147,8 @@ func (p *pairTracker) voucher() Voucher {
 	if p.partner() == 0 || p.confStable < p.confIndex || p.memory.ahead {
 		return Voucher{}
 	}
-	commit := p.rn.BasicStatus().Commit
+
+	commit := p.rawNode.BasicStatus().Commit
 	if term, err := p.log.Term(commit); err != nil || term != p.state.term {
 		return Voucher{}
 	}
@@ -137,13 +157,15 @@ func (p *pairTracker) voucher() Voucher {
 
 // Redeem accepts the other member's voucher, and reports whether this member has the entry that it
 // names.
-func (c *Core) Redeem(v Voucher) bool {
-	if v.Index == 0 || v.ConfIndex != c.confIndex || c.pair.partner() == 0 || c.install.active {
+func (c *Core) Redeem(voucher Voucher) bool {
+	current := voucher.Index != 0 && voucher.ConfIndex == c.confIndex
+	if !current || c.pair.partner() == 0 || c.install.active {
 		return false
 	}
-	if term, err := c.log.Term(v.Index); err != nil || term != v.Term {
+	if term, err := c.log.Term(voucher.Index); err != nil || term != voucher.Term {
 		return false
 	}
+
 	c.pair.hasAllCommitted = true
 	return true
 }
@@ -163,11 +185,14 @@ func (c *Core) ContinueAlone(now int64) bool {
 	if !c.canContinueAlone() {
 		return false
 	}
+
 	c.pair.droppedVoter = c.pair.partner()
 	c.pair.resumed = true
+
 	// Only Raft's configuration changes here. The lease counts both voters until the entry is
 	// applied, and any promise to the other member still holds.
-	c.rn.ApplyConfChange(durable.AloneChange(c.pair.droppedVoter))
+	c.rawNode.ApplyConfChange(durable.AloneChange(c.pair.droppedVoter))
+
 	c.election.deferred = nil
 	c.election.campaignAt = now
 	c.afterStep()
@@ -180,24 +205,33 @@ func (p *pairTracker) onTick() {
 		p.hasAllCommitted = true
 	}
 	if p.droppedVoter != 0 && p.applied >= max(p.lease.firstOwn, p.lastChangeIndex) {
-		_ = p.rn.ProposeConfChange(durable.AloneChange(p.droppedVoter)) // the next tick tries again
+		_ = p.rawNode.ProposeConfChange(durable.AloneChange(p.droppedVoter)) // the next tick tries again
 	}
 }
 
 // isolated reports whether this member currently accepts nothing from the other member.
 func (p *pairTracker) isolated() bool {
-	return p.droppedVoter != 0 || (p.waits() && !p.halfInstalled())
+	if p.droppedVoter != 0 {
+		return true
+	}
+	return p.waits() && !p.halfInstalled()
 }
 
-// ignores reports whether m must be dropped because this member is continuing alone. That includes
-// messages in which the other member, now a learner, acts as leader. They mean that both members
-// continued alone because a machine was wrongly declared off, and the two logs must not be mixed.
-func (p *pairTracker) ignores(m *raftpb.Message) bool {
-	leads := m.Type == raftpb.MsgApp || m.Type == raftpb.MsgHeartbeat
-	return p.isolated() || (leads && p.conf.Alone && p.state.role == raft.StateLeader)
+// ignores reports whether msg must be dropped because this member is continuing alone. That
+// includes messages in which the other member, now a learner, acts as leader. They mean that both
+// members continued alone because a machine was wrongly declared off, and the two logs must not be
+// mixed.
+func (p *pairTracker) ignores(msg *raftpb.Message) bool {
+	if p.isolated() {
+		return true
+	}
+
+	senderLeads := msg.Type == raftpb.MsgApp || msg.Type == raftpb.MsgHeartbeat
+	return senderLeads && p.conf.Alone && p.isLeader()
 }
 
-// trackChanges updates p.change for newly appended entries, which may overwrite earlier entries.
+// trackChanges updates lastChangeIndex for newly appended entries, which may overwrite earlier
+// ones.
 func (p *pairTracker) trackChanges(entries []raftpb.Entry) {
 	p.lastChangeIndex = min(p.lastChangeIndex, entries[0].Index-1)
 	for i := range entries {

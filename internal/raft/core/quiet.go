@@ -50,7 +50,12 @@ func SameStride(done, round uint64) bool { return done/QuietStride == round/Quie
 // Quiescent reports whether this member needs only one tick per QuietStride, until it receives
 // other input.
 func (c *Core) Quiescent() bool {
-	return c.quiet.on && c.quiet.idle() && (c.state.role == raft.StateLeader || c.lease.promisedUntil-c.now > QuietStride*c.tick)
+	if !c.quiet.on || !c.quiet.idle() {
+		return false
+	}
+
+	// A follower must not skip the tick at which its promise expires.
+	return c.isLeader() || c.lease.promisedUntil-c.now > QuietStride*c.tick
 }
 
 // SetRound sets the number of the next tick. Without it, the Core counts the calls of Tick.
@@ -69,8 +74,15 @@ func (q *quiescence) skip(quiescent bool) bool {
 
 // idle reports whether this member has no work in progress.
 func (q *quiescence) idle() bool {
-	return q.last == q.index && q.applied == q.last && q.disk.appends.pending+q.disk.applies.pending == 0 &&
-		!q.handover.active && !q.install.active && !q.install.needed && q.recover == 0 && q.pair.droppedVoter == 0
+	logIdle := q.last == q.index && q.applied == q.last
+	diskIdle := q.disk.appends.pending+q.disk.applies.pending == 0
+	if !logIdle || !diskIdle {
+		return false
+	}
+
+	rolesChanging := q.handover.active || q.pair.droppedVoter != 0
+	catchingUp := q.install.active || q.install.needed || q.recoverTerm != 0
+	return !rolesChanging && !catchingUp
 }
 
 // wake wakes the member from quiescence.
@@ -87,15 +99,23 @@ func (q *quiescence) maybeEnter() {
 		q.since = q.now
 		q.index = q.last
 	}
-	if q.now-q.since < quietAfter || int64(q.cfg.Timing.Lease) < quietLeaseTicks*q.tick || q.rn.BasicStatus().Commit != q.last {
+
+	tooEarly := q.now-q.since < quietAfter
+	leaseTooShort := int64(q.cfg.Timing.Lease) < quietLeaseTicks*q.tick
+	if tooEarly || leaseTooShort || q.rawNode.BasicStatus().Commit != q.last {
 		return
 	}
+
 	q.on = true
-	if q.state.role != raft.StateLeader {
+	if !q.isLeader() {
 		return
 	}
-	q.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		q.on = q.on && (id == q.cfg.ID || (pr.Match == q.last && pr.State == tracker.StateReplicate))
+
+	q.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+		hasWholeLog := progress.Match == q.last && progress.State == tracker.StateReplicate
+		if id != q.cfg.ID && !hasWholeLog {
+			q.on = false
+		}
 	})
 	q.memory.broadcast = nil
 }
@@ -103,14 +123,24 @@ func (q *quiescence) maybeEnter() {
 // settled reports whether this member is in contact with its leader, or is a leader whose followers
 // all respond promptly and are up to date.
 func (q *quiescence) settled() bool {
-	if q.state.role != raft.StateLeader {
+	if !q.isLeader() {
 		return q.lease.follows()
 	}
-	if q.now >= q.lease.servingUntil() || q.conf.Joint() || !q.inVoters(q.cfg.ID) || (len(q.witnesses) > 0 && len(q.insync.outNow()) > 0) {
+
+	if q.now >= q.lease.servingUntil() || q.conf.Joint() || !q.inVoters(q.cfg.ID) {
 		return false
 	}
+	if len(q.witnesses) > 0 && len(q.insync.outNow()) > 0 {
+		return false
+	}
+
 	for _, id := range q.members {
-		if p := q.peers[id]; id != q.cfg.ID && (p == nil || !q.upToDate(p) || q.now-p.echo > 3*q.tick) {
+		if id == q.cfg.ID {
+			continue
+		}
+		peer := q.peers[id]
+		prompt := peer != nil && q.now-peer.echo <= 3*q.tick
+		if !prompt || !q.upToDate(peer) {
 			return false
 		}
 	}
@@ -119,8 +149,11 @@ func (q *quiescence) settled() bool {
 
 // upToDate reports whether a follower is healthy and has applied the whole log, according to its
 // last report.
-func (q *quiescence) upToDate(p *peer) bool {
-	return !p.gone && !p.blank && p.report.applied == q.last && p.report.flags&^flagsMild == 0
+func (q *quiescence) upToDate(peer *peer) bool {
+	if peer.gone || peer.blank {
+		return false
+	}
+	return peer.report.applied == q.last && peer.report.healthy()
 }
 
 // tickQuietly handles a tick for a quiescent member. It returns false if a full tick is needed.
@@ -128,23 +161,38 @@ func (c *Core) tickQuietly() bool {
 	if !c.quiet.on || !c.quiet.idle() {
 		return false
 	}
-	if c.state.role != raft.StateLeader {
+	if !c.isLeader() {
 		return c.lease.follows()
 	}
+
 	for _, id := range c.members {
-		if p := c.peers[id]; id != c.cfg.ID && (p.echo < p.heartbeatSentAt || !c.quiet.upToDate(p)) {
+		if id == c.cfg.ID {
+			continue
+		}
+		peer := c.peers[id]
+		answered := peer.echo >= peer.heartbeatSentAt
+		if !answered || !c.quiet.upToDate(peer) {
 			return false
 		}
 	}
+
+	// With other voters, their heartbeat responses renew the lease.
 	if len(c.voters[0]) == 1 {
 		c.lease.renew()
 	}
 	if !c.Serving(c.now) {
 		return false
 	}
+
 	for _, id := range c.members {
 		if id != c.cfg.ID {
-			c.outbox.emit(raftpb.Message{Type: raftpb.MsgHeartbeat, From: c.cfg.ID, To: id, Term: c.state.term, Commit: c.last})
+			c.outbox.emit(raftpb.Message{
+				Type:   raftpb.MsgHeartbeat,
+				From:   c.cfg.ID,
+				To:     id,
+				Term:   c.state.term,
+				Commit: c.last,
+			})
 		}
 	}
 	return true
@@ -152,16 +200,23 @@ func (c *Core) tickQuietly() bool {
 
 // stepQuietly handles a heartbeat or heartbeat response for a quiescent member. It returns false if
 // the message must go to Raft.
-func (c *Core) stepQuietly(m *raftpb.Message) bool {
-	if !c.quiet.on || m.Term != c.state.term || !c.quiet.idle() {
+func (c *Core) stepQuietly(msg *raftpb.Message) bool {
+	if !c.quiet.on || msg.Term != c.state.term || !c.quiet.idle() {
 		return false
 	}
+
 	switch {
-	case m.Type == raftpb.MsgHeartbeat && m.From == c.state.lead && m.Commit == c.last:
-		c.election.onLeaderMessage(m)
-		c.outbox.emit(raftpb.Message{Type: raftpb.MsgHeartbeatResp, From: c.cfg.ID, To: m.From, Term: m.Term, Context: m.Context})
-	case m.Type == raftpb.MsgHeartbeatResp && c.Serving(c.now):
-		c.lease.takeEcho(m)
+	case msg.Type == raftpb.MsgHeartbeat && msg.From == c.state.lead && msg.Commit == c.last:
+		c.election.onLeaderMessage(msg)
+		c.outbox.emit(raftpb.Message{
+			Type:    raftpb.MsgHeartbeatResp,
+			From:    c.cfg.ID,
+			To:      msg.From,
+			Term:    msg.Term,
+			Context: msg.Context,
+		})
+	case msg.Type == raftpb.MsgHeartbeatResp && c.Serving(c.now):
+		c.lease.takeEcho(msg)
 	default:
 		return false
 	}

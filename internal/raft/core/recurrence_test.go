@@ -21,7 +21,7 @@ func (s *sim) follower() *simNode {
 func (n *simNode) imageWhileRecovering() files {
 	recorded := func() bool {
 		meta, _ := n.meta.Load()
-		return meta != nil && n.core.recover != 0 && meta.Recover == n.core.recover
+		return meta != nil && n.core.recoverTerm != 0 && meta.Recover == n.core.recoverTerm
 	}
 	if !n.s.until(5*time.Second, recorded) {
 		n.s.t.Fatalf("node %d does not notice its loss", n.id)
@@ -60,7 +60,7 @@ func TestRollbackIntoRecovery(t *testing.T) {
 
 					n.rollBack(image)
 					n.start()
-					s.until(time.Second, func() bool { return n.core.recover > image.meta.Recover })
+					s.until(time.Second, func() bool { return n.core.recoverTerm > image.meta.Recover })
 					if victim == "blank" && (image.meta.RolledBack || n.core.memory.rolledBack) {
 						t.Fatal("a member that has lost its disk may vote before it has recovered")
 					}

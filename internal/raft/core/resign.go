@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -16,7 +15,7 @@ type resignation struct {
 	// at is when it took over.
 	count byte
 	at    int64
-	// from is the leader that resigned, and disk is whether its disk was hung.
+	// from is the leader that resigned, and diskHung is whether its disk was hung.
 	from     uint64
 	diskHung bool
 	// term is the term in which from was the leader.
@@ -33,6 +32,9 @@ const (
 	resignPauses = 4 // doublings
 )
 
+// maxStreakCount keeps the count of resignations from overflowing its byte.
+const maxStreakCount = 100
+
 // Resign makes a leader that cannot serve step down immediately, and returns the successor's ID.
 // The successor is want, or the most up-to-date member if want is 0. Resign waits neither for
 // proposals nor for this replica's disk. If there is no successor, it returns ErrNoSuccessor and
@@ -40,28 +42,32 @@ const (
 func (c *Core) Resign(now int64, want uint64, note string) (uint64, error) {
 	c.now = now
 	switch {
-	case c.rn == nil || c.state.role != raft.StateLeader:
+	case c.isBlank() || !c.isLeader():
 		return 0, ErrNotLeader
 	case c.lease.released:
 		return 0, ErrTransferring
 	}
 	if left := c.handover.mayResignAt() - now; left > 0 {
-		return 0, fmt.Errorf("%w: %d leaders in a row have resigned, so this member keeps leadership for another %v", ErrNoSuccessor, c.handover.streak.count, time.Duration(left).Round(time.Millisecond))
+		return 0, fmt.Errorf("%w: %d leaders in a row have resigned, so this member keeps leadership for another %v",
+			ErrNoSuccessor, c.handover.streak.count, time.Duration(left).Round(time.Millisecond))
 	}
+
 	to, err := c.handover.resignFor(want, note)
-	if err == nil {
-		c.afterStep()
+	if err != nil {
+		return to, err
 	}
-	return to, err
+	c.afterStep()
+	return to, nil
 }
 
 // resignFor resigns in favor of the transferee for want, and returns its ID.
 func (h *handover) resignFor(want uint64, note string) (uint64, error) {
 	to, err := h.transferee(want)
-	if err == nil {
-		h.resignTo(to, note)
+	if err != nil {
+		return to, err
 	}
-	return to, err
+	h.resignTo(to, note)
+	return to, nil
 }
 
 // mayResignTo reports whether a member can take over from a leader that is not serving.
@@ -75,20 +81,28 @@ func (h *handover) mayResignAt() int64 {
 	if h.streak.count < resignFree {
 		return 0
 	}
-	return h.streak.at + int64(resignPause)<<min(h.streak.count-resignFree, resignPauses)
+	doublings := min(h.streak.count-resignFree, resignPauses)
+	pause := int64(resignPause) << doublings
+	return h.streak.at + pause
 }
 
 // transferee returns the member that can take over from a leader that is not serving: want, or the
 // best candidate if want is 0.
 func (h *handover) transferee(want uint64) (uint64, error) {
-	to, err := h.successor(want, 0)
+	to, err := h.successor(want, 0 /* tolerated */)
 	if err != nil && want == 0 {
-		to, err = h.successor(0, flagsMild) // a low-priority leader is better than a leader that cannot serve
+		// A low-priority leader is better than a leader that cannot serve.
+		to, err = h.successor(want, flagsMild)
 	}
-	if err == nil && h.diskHangs() && !h.quorumWithoutSelf(to) {
-		return 0, fmt.Errorf("%w: this member's disk is hung, and the other active members are not a majority", ErrNoSuccessor)
+	if err != nil {
+		return 0, err
 	}
-	return to, err
+
+	if h.diskHangs() && !h.quorumWithoutSelf(to) {
+		return 0, fmt.Errorf("%w: this member's disk is hung, and the other active members are not a majority",
+			ErrNoSuccessor)
+	}
+	return to, nil
 }
 
 // quorumWithoutSelf reports whether the other active members with working disks can elect a leader
@@ -96,18 +110,25 @@ func (h *handover) transferee(want uint64) (uint64, error) {
 // This replica cannot vote while its disk is hung.
 func (h *handover) quorumWithoutSelf(successor uint64) bool {
 	for _, voters := range h.voters {
-		able, silent := 0, 0
+		if len(voters) == 0 {
+			continue
+		}
+
+		var able, silent int
 		for _, id := range voters {
-			p := h.peers[id]
-			switch {
-			case id == h.cfg.ID:
-			case p == nil || p.gone || p.blank || h.now-p.lastSeen >= h.electionTimeout():
+			if id == h.cfg.ID {
+				continue
+			}
+			peer := h.peers[id]
+			if !h.isActive(peer) || peer.blank {
 				silent++
-			case p.report.flags&(flagDiskHangs|flagRecovering) == 0:
+			} else if !peer.report.has(flagDiskHangs | flagRecovering) {
 				able++
 			}
 		}
-		if len(voters) > 0 && able+min(silent, h.peer(successor).report.strays) <= len(voters)/2 {
+
+		heardBySuccessor := min(silent, h.peer(successor).report.strays)
+		if able+heardBySuccessor <= len(voters)/2 {
 			return false
 		}
 	}
@@ -118,41 +139,49 @@ func (h *handover) quorumWithoutSelf(successor uint64) bool {
 func (h *handover) resignTo(to uint64, note string) {
 	h.transfer = transfer{active: true, resigned: true, to: to, note: note, deadline: h.now + h.electionTimeout()}
 	h.release()
-	h.rn.TransferLeader(to)
+	h.rawNode.TransferLeader(to)
 }
 
 // tickDisk makes a leader resign if its own disk or state machine has been stalled for too long.
 func (h *handover) tickDisk() {
-	if h.state.role != raft.StateLeader || h.lease.released || h.disk.stalledFor(h.now) < int64(h.cfg.DiskTimeout) || h.now < h.mayResignAt() {
+	if !h.isLeader() || h.lease.released {
 		return
 	}
+	stalled := time.Duration(h.disk.stalledFor(h.now))
+	if stalled < h.cfg.DiskTimeout || h.now < h.mayResignAt() {
+		return
+	}
+
 	to, err := h.transferee(0)
 	if err != nil {
 		return // remain the leader, and check again at the next tick
 	}
-	h.cfg.Logger.Warn("this member's disk is hung; resigning leadership", "for", time.Duration(h.disk.stalledFor(h.now)).Round(time.Millisecond), "successor", to)
+
+	h.cfg.Logger.Warn("this member's disk is hung; resigning leadership",
+		"for", stalled.Round(time.Millisecond), "successor", to)
 	h.resignTo(to, "")
 }
 
 // attachResignation records in a MsgTimeoutNow whether it comes from a leader that resigned.
-func (h *handover) attachResignation(m *raftpb.Message) {
+func (h *handover) attachResignation(msg *raftpb.Message) {
 	if !h.resigned {
-		m.Context = encodeResignation(0, false)
+		msg.Context = encodeResignation(0 /* count */, false /* diskHung */)
 		return
 	}
+
 	count := byte(1)
 	if h.streak.count > 0 && h.now-h.streak.at < int64(resignStreak) {
-		count = min(h.streak.count, 100) + 1
+		count = min(h.streak.count, maxStreakCount) + 1
 	}
-	m.Context = encodeResignation(count, h.diskHangs())
+	msg.Context = encodeResignation(count, h.diskHangs())
 }
 
 // learnResigned consumes the information added by attachResignation.
-func (h *handover) learnResigned(m *raftpb.Message) {
+func (h *handover) learnResigned(msg *raftpb.Message) {
 	h.streak = resignation{}
-	count, disk, rest := cutResignation(m.Context)
+	count, diskHung, rest := cutResignation(msg.Context)
 	if count > 0 {
-		h.streak = resignation{count: count, diskHung: disk, from: m.From, term: m.Term, at: h.now}
+		h.streak = resignation{count: count, diskHung: diskHung, from: msg.From, term: msg.Term, at: h.now}
 	}
-	m.Context = rest
+	msg.Context = rest
 }

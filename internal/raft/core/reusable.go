@@ -1,7 +1,5 @@
 package core
 
-import "go.etcd.io/raft/v3"
-
 // Reusable is a range of entries, (After, UpTo], whose memory may be reused because nothing but the
 // log still references their data (DESIGN.md, "Reusable entries").
 type Reusable struct{ After, UpTo uint64 }
@@ -25,11 +23,12 @@ func (r *reuse) skip() { r.upTo = max(r.upTo, r.last) }
 
 // take returns the entries that have become reusable since the last call.
 func (r *reuse) take() Reusable {
-	if len(r.install.sends) > 0 || r.install.active || r.install.needed || r.install.resetting {
+	if len(r.install.sends) > 0 || r.install.incoming() {
 		r.skip()
 	}
+
 	upTo := r.applied - min(r.applied, TakeoverEntries)
-	if r.state.role == raft.StateLeader {
+	if r.isLeader() {
 		upTo = r.applied
 		for _, id := range r.members {
 			if id != r.cfg.ID && !r.stateless(id) {
@@ -40,7 +39,8 @@ func (r *reuse) take() Reusable {
 	if upTo <= r.upTo {
 		return Reusable{}
 	}
-	s := Reusable{r.upTo, upTo}
+
+	reusable := Reusable{After: r.upTo, UpTo: upTo}
 	r.upTo = upTo
-	return s
+	return reusable
 }

@@ -35,7 +35,7 @@ type memory struct {
 	broadcastAt int64
 	broadcast   []ack
 	// rolledBack means that this replica has fewer entries than it acknowledged. It is cleared when
-	// recover returns to 0.
+	// recoverTerm returns to 0.
 	rolledBack bool
 	// powerLost means that the rollback is at most the loss of buffered entries.
 	powerLost bool
@@ -43,15 +43,17 @@ type memory struct {
 	ledTerm uint64
 	// loss is the first entry of the last term that this process started with Config.LossEntry.
 	loss raftpb.Entry
-	// forgetful disables the recording of acknowledgements, for tests; see Manual.ForgetAcks.
+	// forgetful disables the recording of acknowledgements, for tests; see Core.ForgetAcks.
 	forgetful bool
 	// ahead means that the other members have agreed on entries that conflict with entries
 	// committed here.
 	ahead bool
-	// ballots holds the vote responses received in the current campaign. suspect holds the votes
-	// from rolled-back members, which do not count yet.
+	// ballots holds the vote responses received in the current campaign. suspectVotes holds the
+	// votes from rolled-back members, which do not count yet.
 	ballots      map[uint64]ballot
 	suspectVotes []raftpb.Message
+
+	lag lag
 }
 
 // ballot is the end of a voter's log, as sent with a vote or a vote rejection.
@@ -76,25 +78,32 @@ func (mem *memory) onTick(ready bool) {
 	if mem.now-mem.broadcastAt < ackBroadcastInterval || !ready {
 		return
 	}
+
 	mem.broadcastAt = mem.now
-	commit := mem.rn.BasicStatus().Commit
-	mem.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		index := min(pr.Match, commit)
-		mem.broadcast = append(mem.broadcast, ack{id, index})
+	commit := mem.rawNode.BasicStatus().Commit
+	mem.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+		index := min(progress.Match, commit)
+		mem.broadcast = append(mem.broadcast, ack{member: id, index: index})
 		mem.remember(id, index)
 	})
 }
 
+// remember records that another member has acknowledged the committed entries up to index.
 func (mem *memory) remember(id, index uint64) {
 	index = min(index, mem.last)
 	if mem.forgetful || id == mem.cfg.ID || index <= mem.acked[id] {
 		return
 	}
+
 	if mem.acked == nil {
 		mem.acked = make(map[uint64]uint64)
 	}
 	mem.acked[id] = index
 }
+
+// lostFiles reports whether this replica is recovering from the loss of its files, rather than from
+// a rollback.
+func (mem *memory) lostFiles() bool { return mem.recoverTerm != 0 && !mem.rolledBack }
 
 // markRolledBack records that this replica is missing entries that it has acknowledged. From now on
 // its vote counts only if no member can have a longer log than the candidate. The restriction lasts
@@ -104,18 +113,19 @@ func (mem *memory) remember(id, index uint64) {
 //
 // A replica that is already recovering starts over, because it was rolled back into that recovery.
 func (mem *memory) markRolledBack(term uint64) {
-	if mem.state.role == raft.StateLeader || mem.forgetful {
+	if mem.isLeader() || mem.forgetful {
 		return
 	}
 
 	// A replica that is recovering from the loss of its files keeps the stricter rules for that.
-	lostFiles := mem.recover != 0 && !mem.rolledBack
-	term = max(term, mem.state.term, mem.recover) + 1
-	mem.recover = term
+	lostFiles := mem.lostFiles()
+	term = max(term, mem.state.term, mem.recoverTerm) + 1
+	mem.recoverTerm = term
 	mem.rolledBack = !lostFiles
 	mem.powerLost = false
 
-	mem.cfg.Logger.Error("this copy was rolled back to an earlier state, for example by a snapshot of its machine; it is missing data that it acknowledged, and does not count until it has caught up", "last", mem.last)
+	mem.cfg.Logger.Error("this copy was rolled back to an earlier state, for example by a snapshot of its machine; "+
+		"it is missing data that it acknowledged, and does not count until it has caught up", "last", mem.last)
 	mem.event(WasRolledBack, term)
 	mem.out.Appends = append(mem.out.Appends, AppendWork{Recover: term, RolledBack: mem.rolledBack})
 
@@ -127,9 +137,9 @@ func (mem *memory) markRolledBack(term uint64) {
 // limitCommit keeps a heartbeat from committing entries unless the log ends in one of its sender.
 // Raft assumes that the log still matches as far as it was acknowledged, but a rollback may have
 // brought back entries that were since overwritten. A MsgApp checks that, and commits them instead.
-func (mem *memory) limitCommit(m *raftpb.Message) {
-	if mem.lastTerm < m.Term {
-		m.Commit = 0
+func (mem *memory) limitCommit(msg *raftpb.Message) {
+	if mem.lastTerm < msg.Term {
+		msg.Commit = 0
 	}
 }
 
@@ -143,19 +153,19 @@ type denial struct {
 	since       int64
 }
 
-// deniesAck reports whether the MsgAppResp m shows this leader that its sender has lost an
+// deniesAck reports whether the MsgAppResp msg shows this leader that its sender has lost an
 // acknowledged entry. Raft never probes below such an entry, so only a new term helps.
-func (mem *memory) deniesAck(m *raftpb.Message) bool {
-	if !m.Reject || mem.state.role != raft.StateLeader || m.Term != mem.state.term {
+func (mem *memory) deniesAck(msg *raftpb.Message) bool {
+	if !msg.Reject || !mem.isLeader() || msg.Term != mem.state.term {
 		return false
 	}
-	if m.Index == 0 || m.Index != mem.rn.Status().Progress[m.From].Match {
+	if msg.Index == 0 || msg.Index != mem.rawNode.Status().Progress[msg.From].Match {
 		return false
 	}
 
-	denied := &mem.peer(m.From).denial
-	if denied.term != m.Term || denied.index != m.Index {
-		*denied = denial{term: m.Term, index: m.Index, since: mem.now}
+	denied := &mem.peer(msg.From).denial
+	if denied.term != msg.Term || denied.index != msg.Index {
+		*denied = denial{term: msg.Term, index: msg.Index, since: mem.now}
 	}
 	return mem.now-denied.since >= denialTimeout
 }
@@ -163,50 +173,75 @@ func (mem *memory) deniesAck(m *raftpb.Message) bool {
 // attachLogEnd adds the end of this replica's log, and whether it was rolled back, to a vote
 // response, in fields that Raft does not use there. Index is one more than the last index, or 0 if
 // that is unknown.
-func (mem *memory) attachLogEnd(m *raftpb.Message) {
+func (mem *memory) attachLogEnd(msg *raftpb.Message) {
 	if term, err := mem.log.Term(mem.cfg.Log.LastIndex()); err == nil {
-		m.Index = mem.cfg.Log.LastIndex() + 1
-		m.LogTerm = term
+		msg.Index = mem.cfg.Log.LastIndex() + 1
+		msg.LogTerm = term
 	}
+
 	switch {
 	case mem.powerLost:
-		m.Vote = voterLostPower
+		msg.Vote = voterLostPower
 	case mem.rolledBack:
-		m.Vote = voterRolledBack
+		msg.Vote = voterRolledBack
 	}
 }
 
 // admitBallot reports whether a vote response to this candidate counts now. If the candidate itself
 // has lost power, its own vote is suspect, so all votes wait.
-func (mem *memory) admitBallot(m *raftpb.Message) bool {
-	b := ballot{kind: m.Type, term: m.LogTerm, last: m.Index, suspect: m.Vote != 0, powerLost: m.Vote == voterLostPower}
-	m.Index = 0
-	m.LogTerm = 0
-	m.Vote = 0
+func (mem *memory) admitBallot(msg *raftpb.Message) bool {
+	answer := ballot{
+		kind:      msg.Type,
+		term:      msg.LogTerm,
+		last:      msg.Index,
+		suspect:   msg.Vote != 0,
+		powerLost: msg.Vote == voterLostPower,
+	}
+	msg.Index = 0
+	msg.LogTerm = 0
+	msg.Vote = 0
+
 	if mem.state.role != raft.StateCandidate && mem.state.role != raft.StatePreCandidate {
 		return true
 	}
-	if b.last == 0 {
-		return m.Reject || (!b.suspect && !mem.powerLost)
+
+	// The response carries one more than the last index, or 0 if that is unknown (attachLogEnd).
+	if answer.last == 0 {
+		return msg.Reject || mem.trusts(answer)
 	}
-	b.last--
-	if b.last < mem.acked[m.From] {
-		b.suspect = true
-		mem.sendRolledBack(m.From)
+	answer.last--
+	if answer.last < mem.acked[msg.From] {
+		answer.suspect = true
+		mem.sendRolledBack(msg.From)
 	}
+
 	// A late response must not stand for the voter's present log.
-	if candidate := mem.state.role == raft.StateCandidate; candidate != (m.Type == raftpb.MsgVoteResp) || (candidate && m.Term != mem.state.term) {
-		return m.Reject || (!b.suspect && !mem.powerLost)
+	if mem.isLate(msg) {
+		return msg.Reject || mem.trusts(answer)
 	}
+
 	if mem.ballots == nil {
 		mem.ballots = make(map[uint64]ballot)
 	}
-	mem.ballots[m.From] = b
-	if m.Reject || (!b.suspect && !mem.powerLost) {
+	mem.ballots[msg.From] = answer
+
+	if msg.Reject || mem.trusts(answer) {
 		return true
 	}
-	mem.suspectVotes = append(mem.suspectVotes, *m)
+	mem.suspectVotes = append(mem.suspectVotes, *msg)
 	return false
+}
+
+// trusts reports whether a vote counts without waiting for the responses of all other voters.
+func (mem *memory) trusts(vote ballot) bool { return !vote.suspect && !mem.powerLost }
+
+// isLate reports whether a vote response belongs to another phase or term than that of this
+// candidate or pre-candidate.
+func (mem *memory) isLate(msg *raftpb.Message) bool {
+	if mem.state.role == raft.StateCandidate {
+		return msg.Type != raftpb.MsgVoteResp || msg.Term != mem.state.term
+	}
+	return msg.Type == raftpb.MsgVoteResp
 }
 
 // releaseSuspectVotes releases the votes of rolled-back members once all other voters have
@@ -216,29 +251,56 @@ func (mem *memory) releaseSuspectVotes() []raftpb.Message {
 	if len(votes) == 0 {
 		return nil
 	}
+
 	kind := votes[len(votes)-1].Type
-	if role := mem.rn.BasicStatus().RaftState; (role != raft.StatePreCandidate && kind == raftpb.MsgPreVoteResp) || (role != raft.StateCandidate && kind == raftpb.MsgVoteResp) {
+	role := mem.rawNode.BasicStatus().RaftState
+	preVoteOver := kind == raftpb.MsgPreVoteResp && role != raft.StatePreCandidate
+	voteOver := kind == raftpb.MsgVoteResp && role != raft.StateCandidate
+	if preVoteOver || voteOver {
 		mem.suspectVotes = nil // the other votes were enough, or the election is lost
 		return nil
 	}
-	term, err := mem.log.Term(mem.last)
-	if err != nil {
+	if !mem.hasBestLog(kind) {
 		return nil
 	}
+
+	anyRolledBack := slices.ContainsFunc(votes, func(vote raftpb.Message) bool {
+		answer := mem.ballots[vote.From]
+		return answer.suspect && !answer.powerLost
+	})
+	if anyRolledBack {
+		mem.cfg.Logger.Warn("members were rolled back to an earlier state, and no other member has more data than "+
+			"this one; data acknowledged since then may be missing", "members", len(votes))
+		mem.event(NoNewerReplica, mem.state.term)
+	}
+
+	mem.suspectVotes = nil
+	return slices.DeleteFunc(votes, func(msg raftpb.Message) bool { return msg.Type != kind })
+}
+
+// hasBestLog reports whether all other voters have sent a response of the given kind, and none has
+// a more up-to-date log than this candidate.
+func (mem *memory) hasBestLog(kind raftpb.MessageType) bool {
+	term, err := mem.log.Term(mem.last)
+	if err != nil {
+		return false
+	}
+
 	for _, voters := range mem.voters {
 		for _, id := range voters {
-			b, ok := mem.ballots[id]
-			if id != mem.cfg.ID && (!ok || b.kind != kind || b.term > term || (b.term == term && b.last > mem.last)) {
-				return nil
+			if id == mem.cfg.ID {
+				continue
+			}
+
+			answer, ok := mem.ballots[id]
+			answered := ok && answer.kind == kind
+			longer := answer.term == term && answer.last > mem.last
+			if !answered || answer.term > term || longer {
+				return false
 			}
 		}
 	}
-	if slices.ContainsFunc(votes, func(m raftpb.Message) bool { b := mem.ballots[m.From]; return b.suspect && !b.powerLost }) {
-		mem.cfg.Logger.Warn("members were rolled back to an earlier state, and no other member has more data than this one; data acknowledged since then may be missing", "members", len(votes))
-		mem.event(NoNewerReplica, mem.state.term)
-	}
-	mem.suspectVotes = nil
-	return slices.DeleteFunc(votes, func(m raftpb.Message) bool { return m.Type != kind })
+	return true
 }
 
 // startTerm checks whether this new leader may be missing buffered entries, and if so makes its
@@ -248,12 +310,15 @@ func (mem *memory) startTerm(first uint64) {
 	lastTerm, err := mem.log.Term(first - 1)
 	hasAll := err == nil && lastTerm == mem.ledTerm // a leader has all entries of its own term
 	mem.ledTerm = mem.state.term
+
 	lost := !hasAll && slices.ContainsFunc(mem.voters[:], mem.mostLostPower)
 	mem.forgetBallots()
 	if !lost {
 		return
 	}
-	mem.cfg.Logger.Error("most copies lost power at once; continuing with the longest log, which may be missing the last acknowledged changes", "last", first-1)
+
+	mem.cfg.Logger.Error("most copies lost power at once; continuing with the longest log, "+
+		"which may be missing the last acknowledged changes", "last", first-1)
 	mem.event(MayHaveLost, mem.state.term)
 	if mem.cfg.LossEntry != nil {
 		mem.loss = raftpb.Entry{Term: mem.state.term, Index: first, Data: mem.cfg.LossEntry()}
@@ -262,22 +327,29 @@ func (mem *memory) startTerm(first uint64) {
 
 // mostLostPower reports whether a majority of voters, according to this election, lost power.
 func (mem *memory) mostLostPower(voters []uint64) bool {
-	n := 0
+	count := 0
 	for _, id := range voters {
-		if (id == mem.cfg.ID && mem.powerLost) || mem.ballots[id].powerLost {
-			n++
+		lostHere := id == mem.cfg.ID && mem.powerLost
+		if lostHere || mem.ballots[id].powerLost {
+			count++
 		}
 	}
-	return 2*n > len(voters)
+	return 2*count > len(voters)
 }
 
 // stampLoss puts the loss entry in place of the empty entry with which Raft starts a term.
 func (mem *memory) stampLoss(entries []raftpb.Entry) {
-	if len(entries) == 0 {
+	if len(entries) == 0 || mem.loss.Index < entries[0].Index {
 		return
 	}
-	if i := mem.loss.Index - entries[0].Index; i < uint64(len(entries)) && entries[i].Term == mem.loss.Term && len(entries[i].Data) == 0 {
-		entries[i].Data = mem.loss.Data
+	offset := mem.loss.Index - entries[0].Index
+	if offset >= uint64(len(entries)) {
+		return
+	}
+
+	entry := &entries[offset]
+	if entry.Term == mem.loss.Term && len(entry.Data) == 0 {
+		entry.Data = mem.loss.Data
 	}
 }
 
@@ -289,25 +361,36 @@ func (mem *memory) forgetBallots() {
 
 // sendRolledBack notifies a member that it has fewer entries than it acknowledged.
 func (mem *memory) sendRolledBack(to uint64) {
-	mem.out.Messages = append(mem.out.Messages, raftpb.Message{Type: MsgRolledBack, From: mem.cfg.ID, To: to, Term: mem.state.term, Index: mem.acked[to]})
+	mem.out.Messages = append(mem.out.Messages, raftpb.Message{
+		Type:  MsgRolledBack,
+		From:  mem.cfg.ID,
+		To:    to,
+		Term:  mem.state.term,
+		Index: mem.acked[to],
+	})
 }
 
 // stepRolledBack handles a MsgRolledBack from another member. A replica that is recovering gets one
 // in every election, and would disrupt each by raising the term.
-func (c *Core) stepRolledBack(m *raftpb.Message) {
-	if c.rn != nil && c.recover == 0 && c.inVoters(m.From) && m.Index > c.last {
-		c.memory.markRolledBack(m.Term)
+func (c *Core) stepRolledBack(msg *raftpb.Message) {
+	if c.isBlank() || c.recoverTerm != 0 {
+		return
+	}
+
+	if c.inVoters(msg.From) && msg.Index > c.last {
+		c.memory.markRolledBack(msg.Term)
 		c.afterStep()
 	}
 }
 
 // contradicts reports whether a leader's message conflicts with entries applied here. That is
 // possible only if enough members were rolled back to form a majority without the entries that they
-// lost.
-func (mem *memory) contradicts(m *raftpb.Message) bool {
-	if m.Term < mem.state.term || mem.install.active || mem.install.resetting {
+// lost. This replica then stops participating.
+func (mem *memory) contradicts(msg *raftpb.Message) bool {
+	if msg.Term < mem.state.term || mem.install.active || mem.install.resetting {
 		return false
 	}
+
 	// Compare only applied entries. They are in the stable log, whereas committed entries may not
 	// be there yet.
 	differs := func(index, term uint64) bool {
@@ -317,15 +400,17 @@ func (mem *memory) contradicts(m *raftpb.Message) bool {
 		own, err := mem.log.Term(index)
 		return err == nil && own != term
 	}
-	found := differs(m.Index, m.LogTerm)
-	for i := range m.Entries {
-		if found || m.Entries[i].Index > mem.applied {
+
+	found := differs(msg.Index, msg.LogTerm)
+	for i := range msg.Entries {
+		if found || msg.Entries[i].Index > mem.applied {
 			break
 		}
-		found = differs(m.Entries[i].Index, m.Entries[i].Term)
+		found = differs(msg.Entries[i].Index, msg.Entries[i].Term)
 	}
+
 	if found {
-		mem.markAhead(m.From, m.Term)
+		mem.markAhead(msg.From, msg.Term)
 	}
 	return found
 }
@@ -335,7 +420,9 @@ func (mem *memory) contradicts(m *raftpb.Message) bool {
 func (mem *memory) markAhead(leader, term uint64) {
 	mem.ahead = true
 	mem.event(Diverged, term)
-	mem.cfg.Logger.Error("this copy has data that the others are missing: they were rolled back and continued without it; leaving the copy unchanged until an administrator decides", "applied", mem.applied, "leader", leader)
+	mem.cfg.Logger.Error("this copy has data that the others are missing: "+
+		"they were rolled back and continued without it; leaving the copy unchanged until an administrator decides",
+		"applied", mem.applied, "leader", leader)
 }
 
 // Acked returns the acknowledged indexes that this replica remembers for the other members.
@@ -344,15 +431,21 @@ func (c *Core) Acked() map[uint64]uint64 { return maps.Clone(c.memory.acked) }
 // ContradictsOffer reports whether past, the term history up to index that the leader of term sent
 // with a snapshot offer, conflicts with this replica's.
 func (c *Core) ContradictsOffer(from, term, index uint64, past durable.TermHistory) bool {
-	if c.rn == nil || c.install.needed || c.install.active || c.install.resetting || term < c.state.term || durable.IsWitness(from) {
+	if c.isBlank() || c.install.incoming() {
 		return false
 	}
+	if term < c.state.term || durable.IsWitness(from) {
+		return false
+	}
+
 	index = min(c.applied, index)
 	theirs, known := past.At(index)
 	own, err := c.log.Term(index)
-	if !known || err != nil || index == 0 || own == theirs {
+	bothKnown := known && err == nil && index != 0
+	if !bothKnown || own == theirs {
 		return false
 	}
+
 	c.memory.markAhead(from, term)
 	c.afterStep()
 	return true
@@ -361,3 +454,37 @@ func (c *Core) ContradictsOffer(from, term, index uint64, past durable.TermHisto
 // ForgetAcks injects a bug, to prove that the simulator's checks detect it: this member no longer
 // remembers the other members' acknowledgements.
 func (c *Core) ForgetAcks() { c.memory.forgetful = true }
+
+// admitHeartbeat is Core.admit for a MsgHeartbeat.
+func (mem *memory) admitHeartbeat(msg *raftpb.Message) bool {
+	// If the leader of this term sends a commit index beyond the end of this log, its record of
+	// this replica predates a disk loss or rollback. A heartbeat from an earlier term is still
+	// passed on, so that its sender learns the current term, steps down and discards its stale
+	// progress (DESIGN.md, "A blank replica").
+	if msg.Commit > mem.last && msg.Term >= mem.state.term {
+		mem.markRolledBack(msg.Term)
+		return false
+	}
+
+	mem.limitCommit(msg)
+	return true
+}
+
+// markStable records that the stable log ends in an entry of term, which may end a recovery.
+func (mem *memory) markStable(term uint64) {
+	if mem.recoverTerm != 0 && term >= mem.recoverTerm {
+		mem.recoverTerm = 0
+		mem.rolledBack = false
+		mem.powerLost = false
+	}
+}
+
+// forgetPeers drops the records of former members.
+func (mem *memory) forgetPeers() {
+	for id := range mem.peers {
+		if !slices.Contains(mem.members, id) && !slices.Contains(mem.cfg.Peers, id) {
+			delete(mem.peers, id)
+		}
+	}
+	maps.DeleteFunc(mem.acked, func(id, _ uint64) bool { return !slices.Contains(mem.members, id) })
+}

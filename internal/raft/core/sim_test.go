@@ -707,7 +707,7 @@ func (s *sim) propose() {
 
 func (n *simNode) checkpoint() {
 	s := n.s
-	if n.core == nil || n.core.rn == nil || n.core.install.active || n.machine().Applied() == 0 {
+	if n.core == nil || n.core.rawNode == nil || n.core.install.active || n.machine().Applied() == 0 {
 		return
 	}
 	_ = n.log.Sync() // see store.WriteAhead
@@ -741,7 +741,7 @@ func (s *sim) injectFaults() {
 	n := s.nodes[s.rng.IntN(len(s.nodes))]
 	if s.wiped != 0 {
 		w := s.byID[s.wiped]
-		if w.core != nil && w.core.rn != nil && w.core.recover == 0 && !w.core.install.needed {
+		if w.core != nil && w.core.rawNode != nil && w.core.recoverTerm == 0 && !w.core.install.needed {
 			s.wiped = 0
 		}
 	}
@@ -784,7 +784,7 @@ func (s *sim) injectFaults() {
 	case 11:
 		if s.changing {
 			s.newMembers()
-		} else if len(s.byID) == len(s.first) && (len(s.first) == 0 || !durable.IsWitness(s.first[len(s.first)-1])) && len(s.nodes) > 1 && s.wiped == 0 && !s.power.fails && s.now > 3000*simMS && n.core != nil && n.core.rn != nil {
+		} else if len(s.byID) == len(s.first) && (len(s.first) == 0 || !durable.IsWitness(s.first[len(s.first)-1])) && len(s.nodes) > 1 && s.wiped == 0 && !s.power.fails && s.now > 3000*simMS && n.core != nil && n.core.rawNode != nil {
 			s.wiped = n.id
 			n.wipe()
 			s.after(s.rng.Int64N(500*simMS), n.start)
@@ -841,7 +841,7 @@ func (s *sim) settle() {
 				}
 				continue
 			}
-			if got, _ := n.sm.Hash(); got != want || n.core.last != l.core.last || n.core.recover != 0 {
+			if got, _ := n.sm.Hash(); got != want || n.core.last != l.core.last || n.core.recoverTerm != 0 {
 				return false
 			}
 		}

@@ -25,7 +25,8 @@ const (
 )
 
 func (r Role) String() string {
-	return [...]string{"blank", "follower", "candidate", "leader"}[r&3]
+	names := [...]string{"blank", "follower", "candidate", "leader"}
+	return names[int(r)%len(names)]
 }
 
 // Status describes a replica at one moment.
@@ -123,71 +124,110 @@ type PeerStatus struct {
 
 // Status describes the replica at now.
 func (c *Core) Status(now int64) Status {
-	s := Status{
-		ID: transport.MemberID(c.cfg.ID), Role: c.Role(), Term: c.state.term, Leader: transport.MemberID(c.state.lead),
-		First: c.cfg.Log.FirstIndex(), Last: c.last, Applied: c.applied,
-		Serving: c.Serving(now), Transferring: c.handover.active,
-		NeedsSnapshot: c.install.needed, Recovering: c.recover != 0, RolledBack: c.memory.rolledBack, Ahead: c.memory.ahead, Installing: c.install.active,
-		Voters: c.Voters(), Outgoing: durable.MemberIDs(c.voters[1]), Learners: durable.MemberIDs(c.conf.Learners), Joint: c.conf.Joint(), ConfIndex: c.confIndex,
-		LowPriority: c.lowPriority, DiskHangsNS: c.disk.stalledFor(now), DiskLatencyNS: c.disk.avgLatency,
+	status := Status{
+		ID:            transport.MemberID(c.cfg.ID),
+		Role:          c.Role(),
+		Term:          c.state.term,
+		Leader:        transport.MemberID(c.state.lead),
+		First:         c.cfg.Log.FirstIndex(),
+		Last:          c.last,
+		Applied:       c.applied,
+		Serving:       c.Serving(now),
+		Transferring:  c.handover.active,
+		NeedsSnapshot: c.install.needed,
+		Recovering:    c.recoverTerm != 0,
+		RolledBack:    c.memory.rolledBack,
+		Ahead:         c.memory.ahead,
+		Installing:    c.install.active,
+		Voters:        c.Voters(),
+		Outgoing:      durable.MemberIDs(c.voters[1]),
+		Learners:      durable.MemberIDs(c.conf.Learners),
+		Joint:         c.conf.Joint(),
+		ConfIndex:     c.confIndex,
+		LowPriority:   c.lowPriority,
+		DiskHangsNS:   c.disk.stalledFor(now),
+		DiskLatencyNS: c.disk.avgLatency,
 	}
 	if end := c.ServingUntil(); end > now {
-		s.LeaseNS = end - now
+		status.LeaseNS = end - now
 	}
-	if c.rn == nil {
-		return s
+	if c.isBlank() {
+		return status
 	}
-	s.Commit, s.SelfSufficient = c.rn.BasicStatus().Commit, c.Leads() && c.selfSufficient()
-	s.OneCopy, s.PowerLost, s.Buffering = c.conf.Alone, c.memory.powerLost, c.buffer.atRisk()
+
+	status.Commit = c.rawNode.BasicStatus().Commit
+	status.SelfSufficient = c.Leads() && c.selfSufficient()
+	status.PowerLost = c.memory.powerLost
+	status.Buffering = c.buffer.atRisk()
+	status.OneCopy = c.conf.Alone
 	if len(c.witnesses) > 0 {
-		s.Out = durable.MemberIDs(c.insync.outNow())
-		s.InSync = len(s.Out) == 0
-		s.OneCopy = len(c.dataVoters())-len(s.Out) <= 1
+		status.Out = durable.MemberIDs(c.insync.outNow())
+		status.InSync = len(status.Out) == 0
+		status.OneCopy = len(c.insync.dataVoters())-len(status.Out) <= 1
 	}
-	s.Peers = slices.Grow(s.Peers, max(len(c.members)-1, 0))
+
+	status.Peers = slices.Grow(status.Peers, max(len(c.members)-1, 0))
 	for _, id := range c.members {
 		if id != c.cfg.ID {
-			s.Peers = append(s.Peers, c.peerStatus(now, id))
+			status.Peers = append(status.Peers, c.peerStatus(now, id))
 		}
 	}
-	if s.Role == RoleLeader {
-		c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-			s.addProgress(transport.MemberID(id), &pr, c.keepsUp(now, id), c.handover.maySucceed(now, id, typ, &pr, flagsMild))
+
+	if status.Role == RoleLeader {
+		c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
+			ready := c.handover.maySucceed(now, id, typ, &progress, flagsMild)
+			status.addProgress(transport.MemberID(id), &progress, c.insync.keepsUp(now, id), ready)
 		})
 	}
-	return s
+	return status
 }
 
 // addProgress adds the leader's view of a member's log to s.
-func (s *Status) addProgress(id transport.MemberID, pr *tracker.Progress, keepsUp, ready bool) {
+func (s *Status) addProgress(id transport.MemberID, progress *tracker.Progress, keepsUp, ready bool) {
 	for i := range s.Peers {
-		if ps := &s.Peers[i]; ps.ID == id {
-			ps.Match = pr.Match
-			ps.Ready = ready
-			// Indexes before the start of the log do not count as lag, because a restored volume
-			// starts at a high index.
-			ps.Lag = s.Last - min(s.Last, max(pr.Match, s.First-1))
-			ps.InSync = ps.Active && pr.State == tracker.StateReplicate && (pr.Match >= s.Commit || keepsUp) && !ps.NeedsSnapshot
+		peer := &s.Peers[i]
+		if peer.ID != id {
+			continue
 		}
+		peer.Match = progress.Match
+		peer.Ready = ready
+
+		// Indexes before the start of the log do not count as lag, because a restored volume
+		// starts at a high index.
+		reached := max(progress.Match, s.First-1)
+		peer.Lag = s.Last - min(s.Last, reached)
+
+		replicating := peer.Active && progress.State == tracker.StateReplicate
+		current := progress.Match >= s.Commit || keepsUp
+		peer.InSync = replicating && current && !peer.NeedsSnapshot
 	}
 }
 
+// peerStatus describes another member, except for the fields that addProgress sets.
 func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
-	ps := PeerStatus{ID: transport.MemberID(id), SeenNS: -1, Voter: c.inVoters(id), Learner: slices.Contains(c.conf.Learners, id), Witness: durable.IsWitness(id)}
-	if p := c.peers[id]; p != nil && p.lastSeen != 0 {
-		ps.SeenNS = now - p.lastSeen
-		ps.Active = ps.SeenNS < c.electionTimeout()
-		ps.Blank = p.blank
-		ps.Applied = p.report.applied
-		ps.Report = p.report.report
-		ps.NeedsSnapshot = p.report.flags&flagNeedsSnapshot != 0
-		ps.Recovering = p.report.flags&flagRecovering != 0
-		ps.LowPriority = p.report.flags&flagLowPriority != 0
-		ps.Incomplete = p.report.flags&flagIncomplete != 0
-		ps.DiskHangs = p.report.flags&flagDiskHangs != 0
+	status := PeerStatus{
+		ID:      transport.MemberID(id),
+		SeenNS:  -1,
+		Voter:   c.inVoters(id),
+		Learner: slices.Contains(c.conf.Learners, id),
+		Witness: durable.IsWitness(id),
 	}
-	_, ps.Snapshot = c.install.sends[id]
-	return ps
+
+	if peer := c.peers[id]; peer != nil && peer.lastSeen != 0 {
+		status.SeenNS = now - peer.lastSeen
+		status.Active = status.SeenNS < c.electionTimeout()
+		status.Blank = peer.blank
+		status.Applied = peer.report.applied
+		status.Report = peer.report.report
+		status.NeedsSnapshot = peer.report.has(flagNeedsSnapshot)
+		status.Recovering = peer.report.has(flagRecovering)
+		status.LowPriority = peer.report.has(flagLowPriority)
+		status.Incomplete = peer.report.has(flagIncomplete)
+		status.DiskHangs = peer.report.has(flagDiskHangs)
+	}
+
+	_, status.Snapshot = c.install.sends[id]
+	return status
 }
 
 // HasAll reports whether a running member is known to have everything that its group ever
@@ -196,16 +236,17 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 // log must end in an entry of the current term, and that term must be later than the opened
 // argument, the term in which the log was opened. This proves that the member has caught up even if
 // its files were rolled back before it started (DESIGN.md, "The last copy").
-func HasAll(st *Status, log durable.LogReader, opened uint64) (bool, error) {
+func HasAll(status *Status, log durable.LogReader, opened uint64) (bool, error) {
 	last := log.LastIndex()
-	if len(st.Voters) > 2 || st.ConfIndex > 0 || st.Term <= opened {
+	if len(status.Voters) > 2 || status.ConfIndex > 0 || status.Term <= opened {
 		return false, nil
 	}
-	if term, err := log.Term(last); err != nil || term != st.Term {
+	if term, err := log.Term(last); err != nil || term != status.Term {
 		return false, err
 	}
+
 	changes := false
-	err := durable.ScanChanges(log, st.Applied+1, last, func(*raftpb.Entry) error {
+	err := durable.ScanChanges(log, status.Applied+1, last, func(*raftpb.Entry) error {
 		changes = true
 		return nil
 	})
@@ -215,9 +256,9 @@ func HasAll(st *Status, log durable.LogReader, opened uint64) (bool, error) {
 // Role returns this replica's role.
 func (c *Core) Role() Role {
 	switch {
-	case c.rn == nil:
+	case c.isBlank():
 		return RoleBlank
-	case c.state.role == raft.StateLeader:
+	case c.isLeader():
 		return RoleLeader
 	case c.state.role == raft.StateFollower:
 		return RoleFollower
@@ -236,7 +277,7 @@ func (c *Core) Applied() uint64 { return c.applied }
 
 // Voters returns the sorted voters, or the initial members while this replica is blank.
 func (c *Core) Voters() []transport.MemberID {
-	if c.rn == nil {
+	if c.isBlank() {
 		return durable.MemberIDs(c.cfg.Peers)
 	}
 	return durable.MemberIDs(c.voters[0])

@@ -47,41 +47,46 @@ type succession struct {
 }
 
 // heard records a message from the leader that this replica follows.
-func (s *succession) heard(m *raftpb.Message) {
-	if m.Term != s.term {
+func (s *succession) heard(msg *raftpb.Message) {
+	if msg.Term != s.term {
 		// A leader that has committed nothing has not served, so the outage continues.
-		if term, err := s.log.Term(s.rn.BasicStatus().Commit); err != nil || term != m.Term {
+		if term, err := s.log.Term(s.rawNode.BasicStatus().Commit); err != nil || term != msg.Term {
 			return
 		}
-		*s = succession{member: s.member, term: m.Term, facts: Succession{From: transport.MemberID(m.From)}}
+		*s = succession{member: s.member, term: msg.Term, facts: Succession{From: transport.MemberID(msg.From)}}
 	}
 	if s.facts.HandedOver {
 		return
 	}
+
 	// A replica that was frozen receives old messages when it wakes. The leader's clock reveals
 	// their age, up to a drift of one part in 16.
-	at := s.now
-	if m.Type == raftpb.MsgHeartbeat {
-		h, ok := decodeHeartbeat(m.Context)
-		if !ok || h.sent <= s.beatSent {
+	sentAt := s.now
+	if msg.Type == raftpb.MsgHeartbeat {
+		beat, ok := decodeHeartbeat(msg.Context)
+		if !ok || beat.sent <= s.beatSent {
 			return
 		}
-		if d := h.sent - s.beatSent; s.beatAt != 0 {
-			at = min(at, s.beatAt+d+d/16)
+		if s.beatAt != 0 {
+			elapsed := beat.sent - s.beatSent
+			sentAt = min(sentAt, s.beatAt+elapsed+elapsed/16)
 		}
-		s.beatSent = h.sent
-		s.beatAt = at
+		s.beatSent = beat.sent
+		s.beatAt = sentAt
 	} else if s.beatAt != 0 {
-		at = min(at, s.beatAt+QuietStride*s.tick)
+		sentAt = min(sentAt, s.beatAt+QuietStride*s.tick)
 	}
-	s.facts.LastServed = max(s.facts.LastServed, at)
+
+	s.facts.LastServed = max(s.facts.LastServed, sentAt)
 	s.facts.Gone = false
 	s.facts.Campaigned = 0
 }
 
 // peerGone records that a member's process is dead.
 func (s *succession) peerGone(id uint64) {
-	s.facts.Gone = s.facts.Gone || transport.MemberID(id) == s.facts.From
+	if transport.MemberID(id) == s.facts.From {
+		s.facts.Gone = true
+	}
 }
 
 // campaigning records a campaign.
@@ -93,14 +98,20 @@ func (s *succession) campaigning() {
 
 // complete returns the facts when this replica starts to serve.
 func (s *succession) complete() *Succession {
-	f := s.facts
-	if f.Campaigned == 0 {
-		f.Campaigned = f.LastServed // a transfer needs no election timeout
+	facts := s.facts
+	if facts.Campaigned == 0 {
+		facts.Campaigned = facts.LastServed // a transfer needs no election timeout
 	}
-	f.Campaigned = max(f.Campaigned, f.LastServed)
-	f.Elected = max(f.Elected, f.Campaigned)
-	*s = succession{member: s.member, term: s.state.term, serving: true, facts: Succession{From: transport.MemberID(s.cfg.ID)}}
-	return &f
+	facts.Campaigned = max(facts.Campaigned, facts.LastServed)
+	facts.Elected = max(facts.Elected, facts.Campaigned)
+
+	*s = succession{
+		member:  s.member,
+		term:    s.state.term,
+		serving: true,
+		facts:   Succession{From: transport.MemberID(s.cfg.ID)},
+	}
+	return &facts
 }
 
 // lost records that this replica has stopped serving.
@@ -110,47 +121,57 @@ func (s *succession) lost(lastServed int64) {
 }
 
 // released records that this replica has released its lease for a successor.
-func (s *succession) released(t *transfer) {
+func (s *succession) released(transfer *transfer) {
 	if s.term != s.state.term {
 		return // it has not served in this term
 	}
+
 	s.facts.HandedOver = true
-	s.facts.Resigned = t.resigned
-	s.facts.Note = t.note[:min(len(t.note), MaxNoteBytes)]
-	if t.resigned && s.diskHangs() {
+	s.facts.Resigned = transfer.resigned
+	s.facts.Note = transfer.note[:min(len(transfer.note), MaxNoteBytes)]
+	if transfer.resigned && s.diskHangs() {
 		s.facts.DiskHungNS = s.disk.stalledFor(s.now)
 	}
 }
 
 // attach appends the facts to the context of a vote or a MsgTimeoutNow.
-func (s *succession) attach(m *raftpb.Message) {
+func (s *succession) attach(msg *raftpb.Message) {
 	if s.facts.From != 0 && !s.serving {
-		m.Context = testimony{s.facts, s.term, s.last}.append(m.Context, s.now)
+		own := testimony{Succession: s.facts, term: s.term, last: s.last}
+		msg.Context = own.append(msg.Context, s.now)
 	}
 }
 
 // learn consumes the information added by attach. A witness is not believed.
-func (s *succession) learn(m *raftpb.Message) {
-	t, ok := decodeTestimony(m.Context, s.now)
-	m.Context = nil
-	if !ok || s.serving || durable.IsWitness(m.From) || t.term < s.term {
+func (s *succession) learn(msg *raftpb.Message) {
+	theirs, ok := decodeTestimony(msg.Context, s.now)
+	msg.Context = nil
+	believed := ok && !durable.IsWitness(msg.From)
+	if !believed || s.serving || theirs.term < s.term {
 		return
 	}
+
 	own := s.facts
-	firsthand := t.From == transport.MemberID(m.From)
-	switch lastTerm, _ := s.log.Term(s.last); {
-	case t.term == s.term && !firsthand:
+	firsthand := theirs.From == transport.MemberID(msg.From)
+	lastTerm, _ := s.log.Term(s.last)
+
+	// Another follower of the same leader can add only that it heard from the leader later.
+	if theirs.term == s.term && !firsthand {
 		if !own.HandedOver {
-			s.facts.LastServed = max(own.LastServed, t.LastServed)
+			s.facts.LastServed = max(own.LastServed, theirs.LastServed)
 		}
 		return
-	case t.last != s.last && (!firsthand || t.term < lastTerm):
+	}
+
+	fromLatestLeader := firsthand && theirs.term >= lastTerm
+	if theirs.last != s.last && !fromLatestLeader {
 		return // the sender has missed entries, so the group has served since
 	}
-	s.facts = t.Succession
-	s.term = t.term
+
+	s.facts = theirs.Succession
+	s.term = theirs.term
 	s.facts.Elected = own.Elected
-	if t.Campaigned == 0 && own.Campaigned >= t.LastServed {
+	if theirs.Campaigned == 0 && own.Campaigned >= theirs.LastServed {
 		s.facts.Campaigned = own.Campaigned
 	}
 }

@@ -18,38 +18,45 @@ type checksums struct{ wal.Sums }
 
 // compute caches the checksums of the proposed entries until the end of the current call.
 func (cs *checksums) compute(data [][]byte) {
-	for _, d := range data {
-		if len(d) >= minChecksumBytes {
-			cs.Compute(d)
+	for _, payload := range data {
+		if len(payload) >= minChecksumBytes {
+			cs.Compute(payload)
 		}
 	}
 }
 
 // attach adds the checksums of its large entries to a MsgApp, if all of them are known.
-func (cs *checksums) attach(m *raftpb.Message) {
+func (cs *checksums) attach(msg *raftpb.Message) {
 	var context []byte
-	for i := range m.Entries {
-		if d := m.Entries[i].Data; len(d) >= minChecksumBytes {
-			sum, ok := cs.Of(d)
-			if !ok {
-				return
-			}
-			context = appendSum(context, sum)
+	for i := range msg.Entries {
+		data := msg.Entries[i].Data
+		if len(data) < minChecksumBytes {
+			continue
 		}
+
+		sum, ok := cs.Of(data)
+		if !ok {
+			return
+		}
+		context = appendSum(context, sum)
 	}
-	m.Context = context
+	msg.Context = context
 }
 
 // learn caches the checksums from a MsgApp until the end of the current call.
-func (cs *checksums) learn(m *raftpb.Message) {
-	context := m.Context
-	for i := range m.Entries {
-		if d := m.Entries[i].Data; len(d) >= minChecksumBytes {
-			sum, rest, ok := cutSum(context)
-			if !ok {
-				return
-			}
-			cs.Sums, context = append(cs.Sums, wal.Sum{Data: d, CRC: sum}), rest
+func (cs *checksums) learn(msg *raftpb.Message) {
+	context := msg.Context
+	for i := range msg.Entries {
+		data := msg.Entries[i].Data
+		if len(data) < minChecksumBytes {
+			continue
 		}
+
+		sum, rest, ok := cutSum(context)
+		if !ok {
+			return
+		}
+		cs.Sums = append(cs.Sums, wal.Sum{Data: data, CRC: sum})
+		context = rest
 	}
 }

@@ -27,14 +27,21 @@ type Timing struct {
 // waiting for the lease after the timeout. A drift of 10 ms in 160 ms tolerates clock rates that
 // differ by 6%, whereas quartz clocks differ by 0.02%.
 func DefaultTiming() Timing {
-	return Timing{Tick: 20 * time.Millisecond, ElectionTicks: 10, Lease: 160 * time.Millisecond, Drift: 10 * time.Millisecond}
+	return Timing{
+		Tick:          20 * time.Millisecond,
+		ElectionTicks: 10,
+		Lease:         160 * time.Millisecond,
+		Drift:         10 * time.Millisecond,
+	}
 }
 
 // WithDefaults replaces zero fields with defaults.
 func (t Timing) WithDefaults() Timing {
-	d := DefaultTiming()
-	t.Tick = cmp.Or(t.Tick, d.Tick)
-	t.ElectionTicks = cmp.Or(t.ElectionTicks, d.ElectionTicks)
+	defaults := DefaultTiming()
+	t.Tick = cmp.Or(t.Tick, defaults.Tick)
+	t.ElectionTicks = cmp.Or(t.ElectionTicks, defaults.ElectionTicks)
+
+	// The lease and the drift keep the proportions that they have in DefaultTiming.
 	if t.Lease == 0 {
 		t.Lease = t.Tick * time.Duration(t.ElectionTicks) * 8 / 10
 	}
@@ -51,9 +58,11 @@ func (t Timing) Validate() error {
 	case t.Tick <= 0 || t.ElectionTicks < 3 || t.Drift < 0:
 		return fmt.Errorf("%w: tick %v, %d election ticks, drift %v", errTiming, t.Tick, t.ElectionTicks, t.Drift)
 	case t.Lease+t.Drift >= election:
-		return fmt.Errorf("%w: a lease of %v plus a drift of %v must be shorter than the election timeout of %v", errTiming, t.Lease, t.Drift, election)
+		return fmt.Errorf("%w: a lease of %v plus a drift of %v must be shorter than the election timeout of %v",
+			errTiming, t.Lease, t.Drift, election)
 	case t.Lease-t.Drift < 3*t.Tick:
-		return fmt.Errorf("%w: a lease of %v minus a drift of %v must span three ticks of %v", errTiming, t.Lease, t.Drift, t.Tick)
+		return fmt.Errorf("%w: a lease of %v minus a drift of %v must span three ticks of %v",
+			errTiming, t.Lease, t.Drift, t.Tick)
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package core
 import (
 	"slices"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -15,27 +14,35 @@ const maxWitnessTermStep = 1 << 20
 // admitWitness reports whether a message from a witness may be processed, and strips the fields
 // that a witness may not set. A witness is the least trusted machine of a cluster: it may vote,
 // promise, and acknowledge the entries that it was sent, and nothing else.
-func (c *Core) admitWitness(m *raftpb.Message) bool {
-	if m.Term > c.state.term+maxWitnessTermStep {
+func (s *insync) admitWitness(msg *raftpb.Message) bool {
+	if msg.Term > s.state.term+maxWitnessTermStep {
 		return false
 	}
-	switch m.Type {
+
+	switch msg.Type {
 	case raftpb.MsgAppResp:
 		// Reject an acknowledgement of an entry that the gate is still holding back. It would
 		// commit an entry that is only on the leader's disk.
-		if c.state.role != raft.StateLeader || m.Reject || m.Term > c.state.term {
+		if !s.isLeader() || msg.Reject || msg.Term > s.state.term {
 			return true
 		}
-		return m.Index <= c.peer(m.From).releasedIndex || m.Index <= c.rn.BasicStatus().Commit
+		return msg.Index <= s.peer(msg.From).releasedIndex || msg.Index <= s.rawNode.BasicStatus().Commit
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
-		m.Commit, m.RejectHint = 0, 0         // see learnCommit
-		m.Vote = min(m.Vote, voterRolledBack) // it never buffers, and must not feign a loss
+		// A witness may not declare entries committed (learnCommit).
+		msg.Commit = 0
+		msg.RejectHint = 0
+
+		// It never buffers, and must not feign a loss of buffered entries.
+		msg.Vote = min(msg.Vote, voterRolledBack)
 		return true
 	case raftpb.MsgHeartbeatResp:
 		// Strip the report. A witness has no data and no clients to report on, and a false report
 		// could make the leader refuse writes.
-		m.Context = m.Context[:min(len(m.Context), echoBytes)]
-		m.Commit, m.RejectHint = 0, 0 // see learnUnfinished
+		msg.Context = msg.Context[:min(len(msg.Context), echoBytes)]
+
+		// A witness may not declare entries committed (learnUnfinished).
+		msg.Commit = 0
+		msg.RejectHint = 0
 		return true
 	case MsgProbe, MsgProbeReply:
 		return true

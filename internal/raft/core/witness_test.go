@@ -203,13 +203,13 @@ func TestWitnessSendsEverything(t *testing.T) {
 				c.cfg.WitnessState = withState
 				for _, term := range []uint64{0, c.state.term, c.state.term + 1, math.MaxUint64} {
 					for _, index := range []uint64{0, c.last, c.last + 1, math.MaxUint64} {
-						before, last, commit := c.state, c.last, c.rn.BasicStatus().Commit
+						before, last, commit := c.state, c.last, c.rawNode.BasicStatus().Commit
 						c.Step(n.clock(), raftpb.Message{
 							Type: kind, From: theWitness, To: n.id, Term: term, LogTerm: before.term, Index: index, Commit: index,
 							Context: []byte(campaignTransfer), Entries: []raftpb.Entry{{Term: term, Index: index + 1, Data: []byte("forged")}},
 						})
 						newTerm := slices.Contains(answers, kind) && c.state.term == term && c.state.lead == 0
-						if (c.state != before && !newTerm) || c.last != last || c.rn.BasicStatus().Commit != commit || c.memory.rolledBack || c.memory.ahead {
+						if (c.state != before && !newTerm) || c.last != last || c.rawNode.BasicStatus().Commit != commit || c.memory.rolledBack || c.memory.ahead {
 							t.Fatalf("with state %v: %v in term %d at index %d changed node %d to %+v", withState, kind, term, index, n.id, c.Status(n.clock()))
 						}
 					}
@@ -231,7 +231,7 @@ func TestWitnessCommitsNothing(t *testing.T) {
 	s.run(40 * time.Millisecond)
 	c := l.core
 	term, last := c.state.term, c.last
-	if c.rn.BasicStatus().Commit == last || l.log.LastIndex() != last {
+	if c.rawNode.BasicStatus().Commit == last || l.log.LastIndex() != last {
 		t.Fatal("no entry waits for the other copy")
 	}
 	for _, m := range []raftpb.Message{
@@ -243,7 +243,7 @@ func TestWitnessCommitsNothing(t *testing.T) {
 		m.From = theWitness
 		m.To = l.id
 		c.Step(l.clock(), m)
-		if c.rn.BasicStatus().Commit == last {
+		if c.rawNode.BasicStatus().Commit == last {
 			t.Fatalf("%v of term %d commits the entry", m.Type, m.Term)
 		}
 	}

@@ -57,7 +57,9 @@ type AppendWork struct {
 
 // CommitOnly reports whether w changes at most the commit index, and so needs no write.
 func (w *AppendWork) CommitOnly() bool {
-	return !w.Sync && w.Meta == nil && w.Recover == 0 && w.Snapshot == nil && len(w.Entries) == 0
+	changesMeta := w.Meta != nil || w.Recover != 0
+	changesLog := w.Snapshot != nil || len(w.Entries) > 0
+	return !w.Sync && !changesMeta && !changesLog
 }
 
 // ApplyWork is a run of committed entries for the state machine. Work items must be performed in
@@ -117,7 +119,10 @@ const (
 )
 
 func (k EventKind) String() string {
-	names := [...]string{"?", "leader ready", "leader lost", "lease lapsed", "lease regained", "leader changed", "out of sync", "in sync", "was rolled back", "diverged", "no newer replica", "lost power", "may have lost entries"}
+	names := [...]string{
+		"?", "leader ready", "leader lost", "lease lapsed", "lease regained", "leader changed", "out of sync",
+		"in sync", "was rolled back", "diverged", "no newer replica", "lost power", "may have lost entries",
+	}
 	if int(k) < len(names) {
 		return names[k]
 	}

@@ -29,13 +29,25 @@ func (c ConfState) Has(id uint64) bool {
 	return slices.Contains(c.Voters, id) || slices.Contains(c.VotersOutgoing, id) || slices.Contains(c.Learners, id)
 }
 
-func confFromRaft(cs raftpb.ConfState) ConfState {
-	return ConfState{Voters: cs.Voters, Learners: cs.Learners, VotersOutgoing: cs.VotersOutgoing, LearnersNext: cs.LearnersNext, AutoLeave: cs.AutoLeave}
+func confFromRaft(conf raftpb.ConfState) ConfState {
+	return ConfState{
+		Voters:         conf.Voters,
+		Learners:       conf.Learners,
+		VotersOutgoing: conf.VotersOutgoing,
+		LearnersNext:   conf.LearnersNext,
+		AutoLeave:      conf.AutoLeave,
+	}
 }
 
 // Raft returns the part of c that Raft tracks.
 func (c ConfState) Raft() raftpb.ConfState {
-	return raftpb.ConfState{Voters: c.Voters, Learners: c.Learners, VotersOutgoing: c.VotersOutgoing, LearnersNext: c.LearnersNext, AutoLeave: c.AutoLeave}
+	return raftpb.ConfState{
+		Voters:         c.Voters,
+		Learners:       c.Learners,
+		VotersOutgoing: c.VotersOutgoing,
+		LearnersNext:   c.LearnersNext,
+		AutoLeave:      c.AutoLeave,
+	}
 }
 
 // voter reports whether id is a voter in either half of the configuration.
@@ -46,18 +58,22 @@ func (c ConfState) voter(id uint64) bool {
 // Joint reports whether the group is in a joint configuration.
 func (c ConfState) Joint() bool { return len(c.VotersOutgoing) > 0 }
 
-// WithChange returns cs, the result of applying cc to c, with the fields that Raft does not track
-// carried over from c. In a group with a witness, a new voter is out of sync until the log says
-// otherwise.
-func (c ConfState) WithChange(cc raftpb.ConfChangeV2, cs raftpb.ConfState) ConfState {
-	next := confFromRaft(cs)
-	next.Alone = (c.Alone || string(cc.Context) == contextAlone) && len(next.Voters) == 1 && len(next.Learners) > 0
+// WithChange returns result, which Raft computed by applying change to c, with the fields that Raft
+// does not track carried over from c. In a group with a witness, a new voter is out of sync until
+// the log says otherwise.
+func (c ConfState) WithChange(change raftpb.ConfChangeV2, result raftpb.ConfState) ConfState {
+	next := confFromRaft(result)
+	wentAlone := c.Alone || string(change.Context) == contextAlone
+	next.Alone = wentAlone && len(next.Voters) == 1 && len(next.Learners) > 0
+
 	members := slices.Concat(next.Voters, next.VotersOutgoing, next.Learners)
 	if !slices.ContainsFunc(members, IsWitness) {
 		return next
 	}
+
 	for _, id := range members {
-		if next.voter(id) && !IsWitness(id) && (!c.voter(id) || slices.Contains(c.Out, id)) {
+		wasInSync := c.voter(id) && !slices.Contains(c.Out, id)
+		if next.voter(id) && !IsWitness(id) && !wasInSync {
 			next.Out = append(next.Out, id)
 		}
 	}
@@ -68,7 +84,7 @@ func (c ConfState) WithChange(cc raftpb.ConfChangeV2, cs raftpb.ConfState) ConfS
 
 // WithSyncStep returns c after a SyncChange.
 func (c ConfState) WithSyncStep(id uint64, out bool) ConfState {
-	c.Out = slices.DeleteFunc(slices.Clone(c.Out), func(o uint64) bool { return o == id })
+	c.Out = slices.DeleteFunc(slices.Clone(c.Out), func(other uint64) bool { return other == id })
 	if out && c.voter(id) {
 		c.Out = append(c.Out, id)
 		slices.Sort(c.Out)
@@ -89,16 +105,21 @@ func SyncChange(id uint64, out bool) raftpb.ConfChangeV2 {
 	if out {
 		context = contextOut
 	}
-	return raftpb.ConfChangeV2{Context: []byte(context), Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeUpdateNode, NodeID: id}}}
+	return raftpb.ConfChangeV2{
+		Context: []byte(context),
+		Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeUpdateNode, NodeID: id}},
+	}
 }
 
 // SyncStep decodes a change created by SyncChange.
-func SyncStep(cc raftpb.ConfChangeV2) (id uint64, out, ok bool) {
-	context := string(cc.Context)
-	if len(cc.Changes) != 1 || cc.Changes[0].Type != raftpb.ConfChangeUpdateNode || (context != contextIn && context != contextOut) {
+func SyncStep(change raftpb.ConfChangeV2) (id uint64, out, ok bool) {
+	context := string(change.Context)
+	isUpdate := len(change.Changes) == 1 && change.Changes[0].Type == raftpb.ConfChangeUpdateNode
+	marked := context == contextIn || context == contextOut
+	if !isUpdate || !marked {
 		return 0, false, false
 	}
-	return cc.Changes[0].NodeID, context == contextOut, true
+	return change.Changes[0].NodeID, context == contextOut, true
 }
 
 // contextAlone marks the membership change by which one of two voters continues alone.
@@ -106,44 +127,52 @@ const contextAlone = "holdfast: goes on alone"
 
 // AloneChange returns the change that makes the other of two voters a learner.
 func AloneChange(without uint64) raftpb.ConfChangeV2 {
-	return raftpb.ConfChangeV2{Context: []byte(contextAlone), Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddLearnerNode, NodeID: without}}}
+	return raftpb.ConfChangeV2{
+		Context: []byte(contextAlone),
+		Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddLearnerNode, NodeID: without}},
+	}
 }
 
 // DecodeConfChange decodes the membership change in an entry.
-func DecodeConfChange(e *raftpb.Entry) (raftpb.ConfChangeV2, error) {
-	if e.Type == raftpb.EntryConfChange {
-		var cc raftpb.ConfChange
-		if err := cc.Unmarshal(e.Data); err != nil {
+func DecodeConfChange(entry *raftpb.Entry) (raftpb.ConfChangeV2, error) {
+	if entry.Type == raftpb.EntryConfChange {
+		var change raftpb.ConfChange
+		if err := change.Unmarshal(entry.Data); err != nil {
 			return raftpb.ConfChangeV2{}, fmt.Errorf("decode a membership change: %w", err)
 		}
-		return cc.AsV2(), nil
+		return change.AsV2(), nil
 	}
-	var cc raftpb.ConfChangeV2
-	if err := cc.Unmarshal(e.Data); err != nil {
+
+	var change raftpb.ConfChangeV2
+	if err := change.Unmarshal(entry.Data); err != nil {
 		return raftpb.ConfChangeV2{}, fmt.Errorf("decode a membership change: %w", err)
 	}
-	return cc, nil
+	return change, nil
 }
 
 // changeConf applies a change to a membership in the same way as Raft.
-func changeConf(cs raftpb.ConfState, cc raftpb.ConfChangeV2, index uint64) (raftpb.ConfState, error) {
-	trk := tracker.MakeProgressTracker(1, 0)
-	cfg, prs, err := confchange.Restore(confchange.Changer{Tracker: trk, LastIndex: index}, cs)
+func changeConf(conf raftpb.ConfState, change raftpb.ConfChangeV2, index uint64) (raftpb.ConfState, error) {
+	members := tracker.MakeProgressTracker(1 /* maxInflight */, 0 /* maxBytes */)
+	cfg, progress, err := confchange.Restore(confchange.Changer{Tracker: members, LastIndex: index}, conf)
 	if err != nil {
-		return cs, fmt.Errorf("restore the membership: %w", err)
+		return conf, fmt.Errorf("restore the membership: %w", err)
 	}
-	trk.Config, trk.Progress = cfg, prs
-	changer := confchange.Changer{Tracker: trk, LastIndex: index}
-	if cc.LeaveJoint() {
-		cfg, prs, err = changer.LeaveJoint()
-	} else if autoLeave, ok := cc.EnterJoint(); ok {
-		cfg, prs, err = changer.EnterJoint(autoLeave, cc.Changes...)
+	members.Config = cfg
+	members.Progress = progress
+
+	changer := confchange.Changer{Tracker: members, LastIndex: index}
+	if change.LeaveJoint() {
+		cfg, progress, err = changer.LeaveJoint()
+	} else if autoLeave, ok := change.EnterJoint(); ok {
+		cfg, progress, err = changer.EnterJoint(autoLeave, change.Changes...)
 	} else {
-		cfg, prs, err = changer.Simple(cc.Changes...)
+		cfg, progress, err = changer.Simple(change.Changes...)
 	}
 	if err != nil {
-		return cs, fmt.Errorf("change the membership: %w", err)
+		return conf, fmt.Errorf("change the membership: %w", err)
 	}
-	trk.Config, trk.Progress = cfg, prs
-	return trk.ConfState(), nil
+
+	members.Config = cfg
+	members.Progress = progress
+	return members.ConfState(), nil
 }

@@ -37,25 +37,32 @@ var (
 	ErrForeignFiles = errors.New("its files belong to another member")
 )
 
-// known checks that the files belong to this member. It returns the identity to use if the member
-// has to create new files.
-func known(cfg Config, meta *Meta) (Files, error) {
+// checkOwner checks that the files belong to this member. It returns the identity to use if the
+// member has to create new files.
+func checkOwner(cfg Config, meta *Meta) (Files, error) {
 	mine := Files{Group: cfg.Group, Member: cfg.ID}
 	if cfg.Incarnations != nil {
 		mine.Incarnation = cfg.Incarnations.Incarnation()
 	}
-	switch {
-	case meta == nil:
-	case meta.Group != mine.Group:
-		return mine, fmt.Errorf("replica: %w: they belong to group %s, but this is group %s", ErrForeignFiles, meta.Group, mine.Group)
-	case meta.Member != mine.Member:
-		return mine, fmt.Errorf("replica: %w: they belong to member %d (%s), but this is member %d (%s)", ErrForeignFiles, meta.Member, cfg.Name(meta.Member), mine.Member, cfg.Name(mine.Member))
-	case meta.Incarnation < mine.Incarnation:
-		return mine, fmt.Errorf("replica: %w: it continued while they were missing and got its data from the other members. If the newer files still exist, for example hidden under a mount point, restore them and start it again", ErrOldFiles)
-	default:
-		mine.Incarnation = meta.Incarnation
+	if meta == nil {
+		mine.Incarnation++
+		return mine, nil
 	}
-	mine.Incarnation++
+
+	switch {
+	case meta.Group != mine.Group:
+		return mine, fmt.Errorf("replica: %w: they belong to group %s, but this is group %s",
+			ErrForeignFiles, meta.Group, mine.Group)
+	case meta.Member != mine.Member:
+		return mine, fmt.Errorf("replica: %w: they belong to member %d (%s), but this is member %d (%s)",
+			ErrForeignFiles, meta.Member, cfg.Name(meta.Member), mine.Member, cfg.Name(mine.Member))
+	case meta.Incarnation < mine.Incarnation:
+		return mine, fmt.Errorf("replica: %w: it continued while they were missing and got its data from the other "+
+			"members. If the newer files still exist, for example hidden under a mount point, "+
+			"restore them and start it again", ErrOldFiles)
+	}
+
+	mine.Incarnation = meta.Incarnation + 1
 	return mine, nil
 }
 

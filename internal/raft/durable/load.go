@@ -16,7 +16,8 @@ import (
 // Errors for missing files.
 var (
 	ErrNoMeta = errors.New("replica: found a log or state but no metadata: files are missing from the data directory")
-	ErrNoLog  = errors.New("replica: the log ends before the state machine's applied index: files are missing from the data directory")
+	ErrNoLog  = errors.New(
+		"replica: the log ends before the state machine's applied index: files are missing from the data directory")
 	ErrReplay = errors.New("replica: the log is missing entries that the state machine must replay")
 )
 
@@ -61,47 +62,63 @@ type State struct {
 
 // Load checks a member's files, recovers its state machine, and returns its state.
 func Load(cfg Config) (State, error) {
-	sm, log := cfg.StateMachine, cfg.Log
-	start := State{HardState: log.HardState(), Applied: sm.Applied()}
+	start := State{HardState: cfg.Log.HardState(), Applied: cfg.StateMachine.Applied()}
 	meta, err := cfg.Meta.Load()
 	if err != nil {
 		return start, err
 	}
-	if start.Files, err = known(cfg, meta); err != nil {
+	start.Files, err = checkOwner(cfg, meta)
+	if err != nil {
 		return start, err
 	}
-	nothing := log.LastIndex() == 0 && raft.IsEmptyHardState(start.HardState) && start.Applied == 0
+
+	empty := cfg.Log.LastIndex() == 0 && raft.IsEmptyHardState(start.HardState) && start.Applied == 0
 	switch {
-	case nothing && cfg.Fresh:
+	case empty && cfg.Fresh:
 		return begin(cfg, start)
-	case meta == nil && !nothing:
+	case meta == nil && !empty:
 		return start, ErrNoMeta
 	case meta == nil:
 		return start, nil
-	case nothing:
+	case empty:
 		// The replica crashed while rejoining, before its new term was durable. Without that term
 		// it could vote again in a term in which it voted before losing its disk, so it is still
 		// blank.
 		return start, nil
 	}
+	return restart(cfg, meta, start)
+}
+
+// restart completes start for a member that has its files, and repairs what a crash has left
+// unfinished.
+func restart(cfg Config, meta *Meta, start State) (State, error) {
+	machine := cfg.StateMachine
+	log := cfg.Log
+
 	start.Meta = meta
 	if err := RecordIncarnation(cfg.Incarnations, meta); err != nil {
 		return start, err
 	}
+
 	if err := finishInstall(cfg, meta); err != nil {
 		return start, err
 	}
-	start.Invalid = installUnfinished(sm, meta) && !cfg.Stateless
+	start.Invalid = installUnfinished(machine, meta) && !cfg.Stateless
 	if start.Applied > log.LastIndex() {
 		return start, fmt.Errorf("%w: %d < %d", ErrNoLog, log.LastIndex(), start.Applied)
 	}
-	if start.PowerLost, err = endBuffering(cfg, meta); err != nil {
+
+	var err error
+	start.PowerLost, err = endBuffering(cfg, meta)
+	if err != nil {
 		return start, err
 	}
+
 	// The log's commit index is not always synced, but every applied or dropped entry is committed.
 	// The two differ after an unfinished installation.
 	start.HardState = log.HardState()
 	start.HardState.Commit = max(start.HardState.Commit, start.Applied, log.FirstIndex()-1)
+
 	saved := meta.ConfIndex
 	if err := catchUpConf(log, meta, start.Applied); err != nil {
 		return start, err
@@ -113,21 +130,25 @@ func Load(cfg Config) (State, error) {
 			return start, err
 		}
 	}
-	return start, redo(log, sm)
+
+	return start, redo(log, machine)
 }
 
 // begin initializes a new replica (Config.Fresh) by durably writing a Meta and a term, after which
 // the replica is no longer blank.
 func begin(cfg Config, start State) (State, error) {
-	m := Meta{Conf: ConfState{Voters: slices.Sorted(slices.Values(RaftIDs(cfg.Peers)))}, Files: Files{Group: cfg.Group, Member: cfg.ID}}
-	if err := cfg.Meta.Save(&m); err != nil {
+	voters := slices.Sorted(slices.Values(RaftIDs(cfg.Peers)))
+	meta := Meta{Conf: ConfState{Voters: voters}, Files: Files{Group: cfg.Group, Member: cfg.ID}}
+	if err := cfg.Meta.Save(&meta); err != nil {
 		return start, err
 	}
+
 	start.HardState = raftpb.HardState{Term: 1}
 	if err := cfg.Log.Append(wal.Batch{HardState: start.HardState}); err != nil {
 		return start, fmt.Errorf("initialize the log: %w", err)
 	}
-	start.Meta = &m
+
+	start.Meta = &meta
 	return start, nil
 }
 
@@ -138,48 +159,67 @@ func endBuffering(cfg Config, meta *Meta) (lost bool, err error) {
 	if meta.Buffering == "" {
 		return false, nil
 	}
-	if lost = meta.Buffering != cfg.Boot; lost {
-		last := cfg.Log.LastIndex()
-		lastTerm, err := cfg.Log.Term(last)
-		if err != nil {
-			return false, fmt.Errorf("read the last term of the log: %w", err)
-		}
-		// The new term makes a leader that relies on the lost entries step down.
-		hs := raftpb.HardState{Term: max(cfg.Log.HardState().Term+1, meta.Recover)}
-		if err := cfg.Log.Append(wal.Batch{HardState: hs}); err != nil {
-			return false, fmt.Errorf("start a new term after a power failure: %w", err)
-		}
-		if lastTerm >= meta.Recover { // otherwise the stricter rules of an earlier loss still apply
-			meta.RolledBack = true
-			meta.PowerLost = true
-		}
-		meta.Recover = hs.Term
-		meta.Acked = maps.Clone(meta.Acked)
-		for id, index := range meta.Acked {
-			meta.Acked[id] = min(index, last) // later indexes may be given to other entries
+
+	lost = meta.Buffering != cfg.Boot
+	if lost {
+		if err := markPowerLost(cfg.Log, meta); err != nil {
+			return false, err
 		}
 	}
+
 	meta.Buffering = ""
 	return lost, cfg.Meta.Save(meta)
+}
+
+// markPowerLost durably starts a new term, and marks meta as recovering until the log has an entry
+// of that term. The caller saves meta.
+func markPowerLost(log Log, meta *Meta) error {
+	last := log.LastIndex()
+	lastTerm, err := log.Term(last)
+	if err != nil {
+		return fmt.Errorf("read the last term of the log: %w", err)
+	}
+
+	// The new term makes a leader that relies on the lost entries step down.
+	hardState := raftpb.HardState{Term: max(log.HardState().Term+1, meta.Recover)}
+	if err := log.Append(wal.Batch{HardState: hardState}); err != nil {
+		return fmt.Errorf("start a new term after a power failure: %w", err)
+	}
+
+	// A member that is still recovering from an earlier loss keeps the stricter rules for that.
+	if lastTerm >= meta.Recover {
+		meta.RolledBack = true
+		meta.PowerLost = true
+	}
+	meta.Recover = hardState.Term
+
+	// The indexes beyond the end of the log may be given to other entries.
+	meta.Acked = maps.Clone(meta.Acked)
+	for id, index := range meta.Acked {
+		meta.Acked[id] = min(index, last)
+	}
+	return nil
 }
 
 // finishInstall completes a snapshot installation if the process crashed after installing the state
 // but before updating the log and the Meta.
 func finishInstall(cfg Config, meta *Meta) error {
-	in := meta.Installing
+	snapshot := meta.Installing
 	applied := cfg.StateMachine.Applied()
-	if in == nil || applied == 0 || applied != in.Index {
+	if snapshot == nil || applied == 0 || applied != snapshot.Index {
 		return nil
 	}
-	if term, err := cfg.Log.Term(in.Index); err != nil || term != in.Term {
-		if err := cfg.Log.Reset(in.Index, in.Term); err != nil {
+
+	if term, err := cfg.Log.Term(snapshot.Index); err != nil || term != snapshot.Term {
+		if err := cfg.Log.Reset(snapshot.Index, snapshot.Term); err != nil {
 			return fmt.Errorf("reset the log to an installed full copy: %w", err)
 		}
-		meta.Past = in.Past
+		meta.Past = snapshot.Past
 	}
-	if in.ConfIndex > meta.ConfIndex {
-		meta.Conf = in.Conf
-		meta.ConfIndex = in.ConfIndex
+
+	if snapshot.ConfIndex > meta.ConfIndex {
+		meta.Conf = snapshot.Conf
+		meta.ConfIndex = snapshot.ConfIndex
 	}
 	meta.Installing = nil
 	return cfg.Meta.Save(meta)
@@ -187,8 +227,8 @@ func finishInstall(cfg Config, meta *Meta) error {
 
 // installUnfinished reports whether the state machine was left invalid by an incomplete
 // installation.
-func installUnfinished(sm StateMachine, meta *Meta) bool {
-	return meta.Installing != nil && sm.Applied() == 0
+func installUnfinished(machine StateMachine, meta *Meta) bool {
+	return meta.Installing != nil && machine.Applied() == 0
 }
 
 // catchUpConf brings meta's membership up to applied, with the changes that are in the log.
@@ -196,43 +236,48 @@ func catchUpConf(log LogReader, meta *Meta, applied uint64) error {
 	if applied <= meta.ConfIndex {
 		return nil
 	}
-	lo := max(meta.ConfIndex+1, log.FirstIndex()) // entries are dropped from the log only after their changes are in the Meta
-	return ScanChanges(log, lo, applied, func(e *raftpb.Entry) error {
-		cc, err := DecodeConfChange(e)
+
+	// Entries are dropped from the log only after their changes are in the Meta.
+	lo := max(meta.ConfIndex+1, log.FirstIndex())
+	return ScanChanges(log, lo, applied, func(entry *raftpb.Entry) error {
+		change, err := DecodeConfChange(entry)
 		if err != nil {
-			return fmt.Errorf("entry %d: %w", e.Index, err)
+			return fmt.Errorf("entry %d: %w", entry.Index, err)
 		}
-		if id, out, ok := SyncStep(cc); ok {
+
+		if id, out, ok := SyncStep(change); ok {
 			meta.Conf = meta.Conf.WithSyncStep(id, out)
-			meta.ConfIndex = e.Index
+			meta.ConfIndex = entry.Index
 			return nil
 		}
-		cs, err := changeConf(meta.Conf.Raft(), cc, e.Index)
+
+		result, err := changeConf(meta.Conf.Raft(), change, entry.Index)
 		if err != nil {
-			return fmt.Errorf("entry %d: %w", e.Index, err)
+			return fmt.Errorf("entry %d: %w", entry.Index, err)
 		}
-		meta.Conf = meta.Conf.WithChange(cc, cs)
-		meta.ConfIndex = e.Index
+		meta.Conf = meta.Conf.WithChange(change, result)
+		meta.ConfIndex = entry.Index
 		return nil
 	})
 }
 
 // redo repeats the effects of applied entries that a crash may have undone.
-func redo(log LogReader, sm StateMachine) error {
-	lo := sm.ReplayFrom()
-	hi := min(sm.Applied(), log.LastIndex())
+func redo(log LogReader, machine StateMachine) error {
+	lo := machine.ReplayFrom()
+	hi := min(machine.Applied(), log.LastIndex())
 	if hi == 0 || lo > hi {
 		return nil
 	}
 	if lo < log.FirstIndex() {
 		return fmt.Errorf("%w: it starts at %d, but entries are needed from %d", ErrReplay, log.FirstIndex(), lo)
 	}
-	return Scan(log, lo, hi, func(e *raftpb.Entry) error {
-		if e.Type != raftpb.EntryNormal || len(e.Data) == 0 {
+
+	return Scan(log, lo, hi, func(entry *raftpb.Entry) error {
+		if entry.Type != raftpb.EntryNormal || len(entry.Data) == 0 {
 			return nil
 		}
-		if err := sm.Redo(e.Index, e.Data); err != nil {
-			return fmt.Errorf("redo entry %d: %w", e.Index, err)
+		if err := machine.Redo(entry.Index, entry.Data); err != nil {
+			return fmt.Errorf("redo entry %d: %w", entry.Index, err)
 		}
 		return nil
 	})

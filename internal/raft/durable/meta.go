@@ -65,19 +65,21 @@ type metaDocument struct {
 
 // Load reads the file.
 func (f MetaFile) Load() (*Meta, error) {
-	b, err := vfs.ReadFile(f.FS, f.Name)
+	data, err := vfs.ReadFile(f.FS, f.Name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", f.Name, err)
 	}
+
 	var doc metaDocument
-	if err := json.Unmarshal(b, &doc); err != nil {
+	if err := json.Unmarshal(data, &doc); err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", errBadMeta, f.Name, err)
 	}
 	if doc.Version != metaVersion || len(doc.Conf.Voters) == 0 {
-		return nil, fmt.Errorf("%w: %s: version %d with %d voters", errBadMeta, f.Name, doc.Version, len(doc.Conf.Voters))
+		return nil, fmt.Errorf("%w: %s: version %d with %d voters",
+			errBadMeta, f.Name, doc.Version, len(doc.Conf.Voters))
 	}
 	return &doc.Meta, nil
 }
@@ -89,18 +91,20 @@ const spareBytes = 8 << 10
 func (f MetaFile) spare() string { return f.Name + ".spare" }
 
 // write replaces the file, using the reserved space if the disk is full.
-func (f MetaFile) write(b []byte) error {
-	err := vfs.WriteFile(f.FS, f.Name, b)
+func (f MetaFile) write(data []byte) error {
+	err := vfs.WriteFile(f.FS, f.Name, data)
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		if f.FS.Remove(f.spare()) != nil {
+		if removeErr := f.FS.Remove(f.spare()); removeErr != nil {
 			return err
 		}
-		err = vfs.WriteFile(f.FS, f.Name, b)
+		err = vfs.WriteFile(f.FS, f.Name, data)
 	}
-	if err == nil {
-		f.keepSpare()
+	if err != nil {
+		return err
 	}
-	return err
+
+	f.keepSpare()
+	return nil
 }
 
 // keepSpare creates the spare file if it does not exist. If there is no space for it, the next Save
@@ -109,22 +113,25 @@ func (f MetaFile) keepSpare() {
 	if _, err := f.FS.Stat(f.spare()); err == nil {
 		return
 	}
+
 	file, err := f.FS.Create(f.spare())
 	if err != nil {
 		return
 	}
-	if err := errors.Join(file.Preallocate(0, spareBytes), file.Close()); err != nil {
+	allocateErr := file.Preallocate(0, spareBytes)
+	closeErr := file.Close()
+	if allocateErr != nil || closeErr != nil {
 		_ = f.FS.Remove(f.spare()) // an empty spare file is useless but harmless
 	}
 }
 
 // Save replaces the file.
-func (f MetaFile) Save(m *Meta) error {
-	b, err := json.MarshalIndent(metaDocument{Version: metaVersion, Meta: *m}, "", "  ")
+func (f MetaFile) Save(meta *Meta) error {
+	data, err := json.MarshalIndent(metaDocument{Version: metaVersion, Meta: *meta}, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", f.Name, err)
 	}
-	if err := f.write(append(b, '\n')); err != nil {
+	if err := f.write(append(data, '\n')); err != nil {
 		return fmt.Errorf("write %s: %w", f.Name, err)
 	}
 	return nil

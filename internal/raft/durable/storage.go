@@ -66,8 +66,8 @@ type SnapshotMeta struct {
 }
 
 // StateMachine is the state that entries are applied to; see package volume. Apply, AdvanceTo and
-// Redo are called one at a time. Checkpoint, Image and Snapshot.WriteTo may run concurrently with
-// them. Only Applied may run concurrently with Install.
+// Redo are called one at a time. Checkpoint, Snapshot and Snapshot.WriteTo may run concurrently
+// with them. Only Applied may run concurrently with Install.
 type StateMachine interface {
 	// Applied returns the index of the last applied entry. It returns 0 if there is none, or if the
 	// state is invalid after an unfinished Install.
@@ -84,7 +84,7 @@ type StateMachine interface {
 	// Checkpoint makes the applied entries durable, and returns the index up to which (inclusive)
 	// the log may be dropped.
 	Checkpoint(ctx context.Context) (index uint64, err error)
-	// Image captures a snapshot of the state to send to another replica. since is that replica's
+	// Snapshot captures the state to send to another replica. since is that replica's
 	// applied index.
 	Snapshot(since uint64) (Snapshot, error)
 	// Install durably replaces the state with the snapshot read from r.
@@ -112,14 +112,14 @@ type Snapshot interface {
 
 // ApplyEntry applies an entry to a state machine. Raft's own entries only advance the applied
 // index.
-func ApplyEntry(sm StateMachine, e *raftpb.Entry) (reply []byte, err error) {
-	if e.Type == raftpb.EntryNormal {
-		reply, err = sm.Apply(e.Index, e.Data)
+func ApplyEntry(machine StateMachine, entry *raftpb.Entry) (reply []byte, err error) {
+	if entry.Type == raftpb.EntryNormal {
+		reply, err = machine.Apply(entry.Index, entry.Data)
 	} else {
-		err = sm.AdvanceTo(e.Index)
+		err = machine.AdvanceTo(entry.Index)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("entry %d: %w", e.Index, err)
+		return nil, fmt.Errorf("entry %d: %w", entry.Index, err)
 	}
 	return reply, nil
 }
@@ -128,12 +128,13 @@ func ApplyEntry(sm StateMachine, e *raftpb.Entry) (reply []byte, err error) {
 const pageBytes = 4 << 20
 
 // Scan calls fn with the entries in [lo, hi].
-func Scan(log LogReader, lo, hi uint64, fn func(e *raftpb.Entry) error) error {
+func Scan(log LogReader, lo, hi uint64, fn func(entry *raftpb.Entry) error) error {
 	for lo <= hi {
 		entries, err := log.Entries(lo, hi+1, pageBytes)
 		if err != nil {
 			return fmt.Errorf("read entries from %d: %w", lo, err)
 		}
+
 		for i := range entries {
 			if err := fn(&entries[i]); err != nil {
 				return err
@@ -146,18 +147,20 @@ func Scan(log LogReader, lo, hi uint64, fn func(e *raftpb.Entry) error) error {
 
 // ScanChanges calls fn with the membership changes in [lo, hi]. If the log allows, it does not read
 // the other entries, which may be large or damaged.
-func ScanChanges(log LogReader, lo, hi uint64, fn func(e *raftpb.Entry) error) error {
+func ScanChanges(log LogReader, lo, hi uint64, fn func(entry *raftpb.Entry) error) error {
 	if whole, ok := log.(Log); ok {
-		log = outlines{whole}
+		log = outlines{Log: whole}
 	}
-	return Scan(log, lo, hi, func(e *raftpb.Entry) error {
-		if e.Type == raftpb.EntryNormal {
+
+	return Scan(log, lo, hi, func(entry *raftpb.Entry) error {
+		if entry.Type == raftpb.EntryNormal {
 			return nil
 		}
-		return fn(e)
+		return fn(entry)
 	})
 }
 
+// outlines is a Log whose Entries returns outlines, and so does not wait for the disk.
 type outlines struct{ Log }
 
 func (l outlines) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {

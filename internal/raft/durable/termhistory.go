@@ -1,6 +1,9 @@
 package durable
 
-import "sort"
+import (
+	"slices"
+	"sort"
+)
 
 // TermStart records that the entries from Index up to the next TermStart belong to Term.
 type TermStart struct {
@@ -19,21 +22,30 @@ const maxPast = 512
 // With returns p, the history of the entries that log has dropped, extended with the terms in log
 // up to index. It returns nil if the log drops entries concurrently.
 func (p TermHistory) With(log LogReader, index uint64) TermHistory {
-	p = p[:len(p):len(p)]
-	for i := log.FirstIndex(); i <= index; {
-		term, err := log.Term(i)
+	history := slices.Clip(p) // appending must not write to the caller's array
+	for start := log.FirstIndex(); start <= index; {
+		term, err := log.Term(start)
 		if err != nil {
 			return nil
 		}
-		if len(p) == 0 || term > p[len(p)-1].Term {
-			p = append(p, TermStart{term, i})
+		if len(history) == 0 || term > history[len(history)-1].Term {
+			history = append(history, TermStart{Term: term, Index: start})
 		}
-		i += 1 + uint64(sort.Search(int(index-i), func(k int) bool {
-			t, err := log.Term(i + 1 + uint64(k))
-			return err != nil || t > term
-		}))
+		start = firstAfterTerm(log, term, start+1, index+1)
 	}
-	return p[max(0, len(p)-maxPast):]
+
+	excess := max(0, len(history)-maxPast)
+	return history[excess:]
+}
+
+// firstAfterTerm returns the first index in [lo, hi) whose entry is missing or has a later term
+// than term, or hi if there is none.
+func firstAfterTerm(log LogReader, term, lo, hi uint64) uint64 {
+	offset := sort.Search(int(hi-lo), func(i int) bool {
+		found, err := log.Term(lo + uint64(i))
+		return err != nil || found > term
+	})
+	return lo + uint64(offset)
 }
 
 // At returns the term of the entry at index, if it is known.

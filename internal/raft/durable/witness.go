@@ -47,19 +47,22 @@ func (s *WitnessStateMachine) Checkpoint(context.Context) (uint64, error) {
 
 var errNoSnapshotHere = errors.New("replica: a witness has no state to take a full copy of")
 
-// Image implements StateMachine. It is never called, because a witness never leads.
+// Snapshot implements StateMachine. It is never called, because a witness never leads.
 func (s *WitnessStateMachine) Snapshot(uint64) (Snapshot, error) { return nil, errNoSnapshotHere }
 
 // Install implements StateMachine. It reads the output of a witnessSnapshot.
 func (s *WitnessStateMachine) Install(r io.Reader) error {
-	b, err := io.ReadAll(io.LimitReader(r, 9))
+	// One byte more than expected reveals a stream that is too long.
+	const indexBytes = 8
+	data, err := io.ReadAll(io.LimitReader(r, indexBytes+1))
 	if err != nil {
 		return err
 	}
-	if len(b) != 8 {
-		return fmt.Errorf("replica: the full copy for a witness has %d bytes instead of 8", len(b))
+	if len(data) != indexBytes {
+		return fmt.Errorf("replica: the full copy for a witness has %d bytes instead of 8", len(data))
 	}
-	s.applied.Store(binary.BigEndian.Uint64(b))
+
+	s.applied.Store(binary.BigEndian.Uint64(data))
 	return nil
 }
 
@@ -72,6 +75,7 @@ func SnapshotForWitness(index uint64) Snapshot { return witnessSnapshot(index) }
 
 func (s witnessSnapshot) Index() uint64 { return uint64(s) }
 func (s witnessSnapshot) Close() error  { return nil }
+
 func (s witnessSnapshot) WriteTo(w io.Writer) (int64, error) {
 	n, err := w.Write(binary.BigEndian.AppendUint64(nil, uint64(s)))
 	return int64(n), err
