@@ -55,8 +55,11 @@ func (l *MemLog) SyncTo(index uint64) {
 func (l *MemLog) LosePower() {
 	l.Mu.Lock()
 	defer l.Mu.Unlock()
+
 	if len(l.undo) > 0 {
-		l.State, l.List = l.undo[0].state, slices.Clip(l.List[:l.undo[0].last-l.Truncated])
+		oldest := l.undo[0]
+		l.State = oldest.state
+		l.List = slices.Clip(l.List[:oldest.last-l.Truncated])
 	}
 	l.undo = nil
 }
@@ -72,42 +75,48 @@ func (l *MemLog) FirstIndex() uint64 {
 func (l *MemLog) LastIndex() uint64 {
 	l.Mu.RLock()
 	defer l.Mu.RUnlock()
-	return l.Truncated + uint64(len(l.List))
+	return l.lastIndex()
 }
 
+// lastIndex is LastIndex for a caller that holds Mu.
+func (l *MemLog) lastIndex() uint64 { return l.Truncated + uint64(len(l.List)) }
+
 // Term implements durable.Log.
-func (l *MemLog) Term(i uint64) (uint64, error) {
+func (l *MemLog) Term(index uint64) (uint64, error) {
 	l.Mu.RLock()
 	defer l.Mu.RUnlock()
+
 	switch {
-	case i == l.Truncated:
+	case index == l.Truncated:
 		return l.TruncatedTerm, nil
-	case i < l.Truncated:
+	case index < l.Truncated:
 		return 0, raft.ErrCompacted
-	case i > l.Truncated+uint64(len(l.List)):
+	case index > l.lastIndex():
 		return 0, raft.ErrUnavailable
 	}
-	return l.List[i-l.Truncated-1].Term, nil
+	return l.List[index-l.Truncated-1].Term, nil
 }
 
 // Entries implements durable.Log.
 func (l *MemLog) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 	l.Mu.RLock()
 	defer l.Mu.RUnlock()
+
 	if lo <= l.Truncated {
 		return nil, raft.ErrCompacted
 	}
-	if hi > l.Truncated+uint64(len(l.List))+1 {
+	if hi > l.lastIndex()+1 {
 		return nil, raft.ErrUnavailable
 	}
+
 	var out []raftpb.Entry
 	size := uint64(0)
-	for _, e := range l.List[lo-l.Truncated-1 : hi-l.Truncated-1] {
-		size += uint64(e.Size())
+	for _, entry := range l.List[lo-l.Truncated-1 : hi-l.Truncated-1] {
+		size += uint64(entry.Size())
 		if size > maxBytes && len(out) > 0 {
 			break
 		}
-		out = append(out, e)
+		out = append(out, entry)
 	}
 	return out, nil
 }
@@ -131,33 +140,43 @@ func (l *MemLog) HardState() raftpb.HardState {
 }
 
 // Append implements durable.Log.
-func (l *MemLog) Append(b wal.Batch) error {
+func (l *MemLog) Append(batch wal.Batch) error {
 	l.Mu.Lock()
 	defer l.Mu.Unlock()
+
 	if l.Err != nil {
 		return l.Err
 	}
-	if last := l.Truncated + uint64(len(l.List)); b.Buffered && len(b.Entries) > 0 && b.Entries[0].Index > last {
-		l.undo = append(l.undo, logVersion{l.State, last})
+
+	// Only a buffered append that overwrites nothing can be undone. Any other makes the log
+	// durable.
+	extends := len(batch.Entries) > 0 && batch.Entries[0].Index > l.lastIndex()
+	if batch.Buffered && extends {
+		l.undo = append(l.undo, logVersion{state: l.State, last: l.lastIndex()})
 	} else {
 		l.undo = nil
 	}
-	for _, e := range b.Entries {
-		if e.Index <= l.Truncated || e.Index > l.Truncated+uint64(len(l.List))+1 {
-			return fmt.Errorf("entry %d does not follow (%d, %d]", e.Index, l.Truncated, l.Truncated+uint64(len(l.List)))
+
+	for _, entry := range batch.Entries {
+		if entry.Index <= l.Truncated || entry.Index > l.lastIndex()+1 {
+			return fmt.Errorf("entry %d does not follow (%d, %d]", entry.Index, l.Truncated, l.lastIndex())
 		}
-		if keep := e.Index - l.Truncated - 1; keep < uint64(len(l.List)) {
+		if keep := entry.Index - l.Truncated - 1; keep < uint64(len(l.List)) {
 			l.List = slices.Clip(l.List[:keep])
 		}
-		l.List = append(l.List, e)
+		l.List = append(l.List, entry)
 	}
-	if b.HardState != (raftpb.HardState{}) {
-		if b.HardState.Term < l.State.Term || (b.HardState.Term == l.State.Term && l.State.Vote != 0 && b.HardState.Vote != l.State.Vote) {
-			return fmt.Errorf("hard state %v after %v", b.HardState, l.State)
-		}
-		b.HardState.Commit = max(b.HardState.Commit, l.State.Commit)
-		l.State = b.HardState
+
+	state := batch.HardState
+	if state == (raftpb.HardState{}) {
+		return nil
 	}
+	changesVote := state.Term == l.State.Term && l.State.Vote != 0 && state.Vote != l.State.Vote
+	if state.Term < l.State.Term || changesVote {
+		return fmt.Errorf("hard state %v after %v", state, l.State)
+	}
+	state.Commit = max(state.Commit, l.State.Commit)
+	l.State = state
 	return nil
 }
 
@@ -165,13 +184,16 @@ func (l *MemLog) Append(b wal.Batch) error {
 func (l *MemLog) Reset(index, term uint64) error {
 	l.Mu.Lock()
 	defer l.Mu.Unlock()
+
 	if index < l.State.Commit {
 		return fmt.Errorf("reset to %d below commit %d", index, l.State.Commit)
 	}
+
 	l.Truncated = index
 	l.TruncatedTerm = term
 	l.List = nil
 	l.undo = nil
+
 	l.State.Commit = index
 	if l.State.Term < term {
 		l.State.Term = term
@@ -184,9 +206,11 @@ func (l *MemLog) Reset(index, term uint64) error {
 func (l *MemLog) TruncatePrefix(index uint64) error {
 	l.Mu.Lock()
 	defer l.Mu.Unlock()
+
 	if index <= l.Truncated {
 		return nil
 	}
+
 	l.undo = nil
 	l.TruncatedTerm = l.List[index-l.Truncated-1].Term
 	l.List = slices.Clone(l.List[index-l.Truncated:])
@@ -207,16 +231,16 @@ func (s *MemMeta) Load() (*durable.Meta, error) {
 	if s.Saved == nil {
 		return nil, nil
 	}
-	m := *s.Saved
-	return &m, nil
+	meta := *s.Saved
+	return &meta, nil
 }
 
 // Save implements durable.MetaStore.
-func (s *MemMeta) Save(m *durable.Meta) error {
+func (s *MemMeta) Save(meta *durable.Meta) error {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
-	c := *m
-	s.Saved = &c
+	saved := *meta
+	s.Saved = &saved
 	return nil
 }
 
@@ -226,7 +250,7 @@ type ToySM struct {
 	Mu      sync.Mutex
 	State   ToyState
 	Durable ToyState
-	// Redone tracks the entries that Redo must see after a crash.
+	// Redone counts the calls of Redo.
 	Redone  int
 	Padding int // bytes of padding in a snapshot
 }
@@ -255,7 +279,10 @@ func (s *ToySM) ReplayFrom() uint64 {
 }
 
 // Redo implements durable.StateMachine.
-func (s *ToySM) Redo(uint64, []byte) error { s.Redone++; return nil }
+func (s *ToySM) Redo(uint64, []byte) error {
+	s.Redone++
+	return nil
+}
 
 // Apply implements durable.StateMachine.
 func (s *ToySM) Apply(index uint64, entry []byte) ([]byte, error) {
@@ -274,6 +301,7 @@ func (s *ToySM) Advance(index uint64, entry []byte) {
 	h.Write(binary.BigEndian.AppendUint64(nil, s.State.Hash))
 	h.Write(binary.BigEndian.AppendUint64(nil, index))
 	h.Write(entry)
+
 	s.State.Hash = h.Sum64()
 	s.State.Applied = index
 }
@@ -301,10 +329,12 @@ type toySnapshot struct {
 
 func (s toySnapshot) Index() uint64 { return s.Applied }
 func (s toySnapshot) Close() error  { return nil }
+
 func (s toySnapshot) WriteTo(w io.Writer) (int64, error) {
 	b := binary.BigEndian.AppendUint64(nil, s.Applied)
 	b = binary.BigEndian.AppendUint64(b, s.Hash)
-	n, err := w.Write(append(b, make([]byte, s.Padding)...))
+	b = append(b, make([]byte, s.Padding)...)
+	n, err := w.Write(b)
 	return int64(n), err
 }
 
@@ -312,25 +342,28 @@ func (s toySnapshot) WriteTo(w io.Writer) (int64, error) {
 func (s *ToySM) Snapshot(uint64) (durable.Snapshot, error) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
-	return toySnapshot{s.State, s.Padding}, nil
+	return toySnapshot{ToyState: s.State, Padding: s.Padding}, nil
 }
 
 // Install implements durable.StateMachine.
 func (s *ToySM) Install(r io.Reader) error {
+	// As with a real state machine, an installation that fails leaves no state.
 	s.Mu.Lock()
 	s.State = ToyState{}
 	s.Durable = s.State
 	s.Mu.Unlock()
-	b, err := io.ReadAll(r)
+
+	data, err := io.ReadAll(r)
 	if err != nil {
 		return err
 	}
-	if len(b) < 16 {
+	if len(data) < 16 {
 		return errors.New("short snapshot")
 	}
+
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
-	s.State = ToyState{Applied: binary.BigEndian.Uint64(b), Hash: binary.BigEndian.Uint64(b[8:])}
+	s.State = ToyState{Applied: binary.BigEndian.Uint64(data), Hash: binary.BigEndian.Uint64(data[8:])}
 	s.Durable = s.State
 	return nil
 }
