@@ -31,50 +31,73 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 	defer v.base.ApplyMu.Unlock()
 	v.base.Mu.Lock()
 	defer v.base.Mu.Unlock()
+
 	if !v.base.Valid {
 		return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, txn.ErrInvalid)
 	}
 	if index != v.base.State.Applied+1 {
-		return nil, fmt.Errorf("volume %s: apply entry %d: the last applied entry is %d", v.base.Name, index, v.base.State.Applied)
+		return nil, fmt.Errorf("volume %s: apply entry %d: the last applied entry is %d",
+			v.base.Name, index, v.base.State.Applied)
 	}
-	var e Entry
+
+	var decoded Entry
 	if len(entry) > 0 {
-		if err := DecodeEntry(entry, &e); err != nil {
+		if err := DecodeEntry(entry, &decoded); err != nil {
 			return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, err)
 		}
 	}
+
+	// After an error or a panic, Failed is set while the lock is still held, and thus before any
+	// reader can see the partial changes.
 	applied := false
-	defer func() { // runs after a panic too
+	defer func() {
 		if !applied {
-			v.base.Failed.Store(true) // set before any reader can see the partial changes
+			v.base.Failed.Store(true)
 		}
 		v.base.Changing = false
 	}()
-	tx := &v.tx
-	tx.begin(v, index, &e, entry)
-	if len(entry) > 0 {
-		reply, err = tx.run(&e)
-	}
-	if err == nil {
-		tx.Files.FlushObjects()
-		err = tx.meta.Err
-	}
-	if err == nil {
-		err = tx.publish()
-	}
-	if err == nil && e.Kind == EntryLoss {
-		err = v.loadPrograms()
-	}
+
+	reply, err = v.applyDecoded(index, &decoded, entry)
 	if err != nil {
-		return nil, v.base.ReportDamage(fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, err), true)
+		return nil, v.base.ReportDamage(fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, err),
+			true /* stops */)
 	}
 	applied = true
-	if tx.Files.Damage != nil {
+
+	if v.tx.Files.Damage != nil {
 		// The read has gone on with zeros, because the state must not depend on this replica's
-		// disk.
+		// disk. The client must not get those zeros.
 		var failed xdr.Encoder
-		rpc.AppendAccepted(&failed, e.Call.XID, rpc.SystemErr)
+		rpc.AppendAccepted(&failed, decoded.Call.XID, rpc.SystemErr)
 		reply = failed.Bytes()
+	}
+	return reply, nil
+}
+
+// applyDecoded executes an entry and publishes its changes. ApplyMu and Mu must be held.
+func (v *Volume) applyDecoded(index uint64, entry *Entry, encoded []byte) (reply []byte, err error) {
+	tx := &v.tx
+	tx.begin(v, index, entry, encoded)
+	if len(encoded) > 0 {
+		reply, err = tx.run(entry)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	tx.Files.FlushObjects()
+	if tx.meta.Err != nil {
+		return nil, tx.meta.Err
+	}
+	if err := tx.publish(); err != nil {
+		return nil, err
+	}
+
+	// The entry has deleted the programs' records, but not their state in memory.
+	if entry.Kind == EntryLoss {
+		if err := v.loadPrograms(); err != nil {
+			return nil, err
+		}
 	}
 	return reply, nil
 }
@@ -86,73 +109,72 @@ func (v *Volume) AdvanceTo(index uint64) error {
 	defer v.base.ApplyMu.Unlock()
 	v.base.Mu.Lock()
 	defer v.base.Mu.Unlock()
+
 	if !v.base.Valid {
 		return fmt.Errorf("volume %s: advance to %d: %w", v.base.Name, index, txn.ErrInvalid)
 	}
 	if index <= v.base.State.Applied {
 		return nil
 	}
+
 	tx := &v.tx
-	tx.begin(v, index, &Entry{}, nil)
+	tx.begin(v, index, &Entry{}, nil /* encoded */)
 	if err := tx.publish(); err != nil {
-		return v.base.ReportDamage(fmt.Errorf("volume %s: advance to %d: %w", v.base.Name, index, err), true)
+		return v.base.ReportDamage(fmt.Errorf("volume %s: advance to %d: %w", v.base.Name, index, err),
+			true /* stops */)
 	}
 	return nil
 }
 
 // run executes an entry by its kind.
-func (tx *Tx) run(e *Entry) ([]byte, error) {
-	switch e.Kind {
+func (tx *Tx) run(entry *Entry) ([]byte, error) {
+	switch entry.Kind {
 	case EntryCall:
-		return tx.call(e), nil
+		return tx.call(entry), nil
 	case EntryExports:
-		defer tx.noteLevels(tx.Exports())
-		return nil, tx.datasets.SetExports(e.Payload)
+		before := tx.Exports()
+		defer tx.noteLevels(before)
+		return nil, tx.datasets.SetExports(entry.Payload)
 	case EntryAudit:
-		return schema.Reply(nil), tx.applyAudit(e.Payload)
+		return schema.Reply(nil), tx.applyAudit(entry.Payload)
 	case EntryCommand:
-		return nil, tx.command(e.Payload)
+		return nil, tx.command(entry.Payload)
 	case EntryClient:
-		return nil, tx.applyClient(e)
+		return nil, tx.applyClient(entry)
 	case EntryVersion:
-		return nil, tx.raiseVersion(e.Payload)
+		return nil, tx.raiseVersion(entry.Payload)
 	case EntryMark:
 		return nil, nil
 	case EntrySpace:
-		return nil, tx.setSpace(e.Payload)
+		return nil, tx.setSpace(entry.Payload)
 	case EntryLimit:
-		return nil, tx.setLimit(e.Payload)
+		return nil, tx.setLimit(entry.Payload)
 	case EntryAccess:
-		return nil, tx.meta.SetAtimes(e.Payload)
+		return nil, tx.meta.SetAtimes(entry.Payload)
 	case EntryFold:
-		return nil, tx.Files.ApplyFolds(e.Payload)
+		return nil, tx.Files.ApplyFolds(entry.Payload)
 	case EntrySeal:
-		return nil, tx.Files.ApplySeals(e.Payload)
+		return nil, tx.Files.ApplySeals(entry.Payload)
 	case EntryRestored:
-		return nil, tx.applyRestored(e)
+		return nil, tx.applyRestored(entry)
 	case EntryLoss:
 		tx.applyLoss()
 		return nil, nil
 	case EntryDataset:
-		var c dataset.Command
-		switch err := strictjson.Unmarshal(e.Payload, &c); {
-		case errors.Is(err, strictjson.ErrUnknownKey):
-			return nil, fmt.Errorf("%w: %w", ErrUnknownEntry, err)
-		case err != nil:
-			return schema.Reply(schema.Refuse(cause.Invalid, "the command is malformed")), nil
-		}
-		return schema.Reply(tx.applyCommand(&c)), nil
+		return tx.applyDataset(entry.Payload)
 	case EntryReceive:
-		return schema.Reply(tx.transfers.ApplyBatch(e.Payload)), nil
+		return schema.Reply(tx.transfers.ApplyBatch(entry.Payload)), nil
 	case EntryWork:
 		return schema.Reply(tx.work()), nil
 	}
-	return nil, fmt.Errorf("%w: kind %d", ErrUnknownEntry, e.Kind)
+	return nil, fmt.Errorf("%w: kind %d", ErrUnknownEntry, entry.Kind)
 }
 
-func (tx *Tx) call(e *Entry) []byte {
-	req := e.Request(tx.meta.Index)
-	req.Time, tx.Grace.caller = tx.meta.Now, req.Client.Addr()
+// call applies an EntryCall, and returns its reply record.
+func (tx *Tx) call(entry *Entry) []byte {
+	req := entry.Request(tx.meta.Index)
+	req.Time = tx.meta.Now
+	tx.Grace.caller = req.Client.Addr()
 	reply := xdr.NewEncoder(make([]byte, 0, 512))
 
 	// The entry does not say whether a rate limit applies, and counting takes only a few additions.
@@ -168,38 +190,46 @@ func (tx *Tx) call(e *Entry) []byte {
 	return reply.Bytes()
 }
 
+// command applies an EntryCommand by passing it to the program that it names.
 func (tx *Tx) command(payload []byte) error {
 	if len(payload) < 8 {
 		return fmt.Errorf("%w: command of %d bytes", schema.ErrBadEntry, len(payload))
 	}
+
 	prog := binary.BigEndian.Uint32(payload)
 	vers := binary.BigEndian.Uint32(payload[4:])
+
 	for i := range tx.v.programs {
-		if p := &tx.v.programs[i]; p.prog == prog && p.vers == vers {
-			if err := p.Command(tx, payload[8:]); err != nil {
-				return fmt.Errorf("command of RPC program %d version %d: %w", prog, vers, err)
-			}
-			return nil
+		program := &tx.v.programs[i]
+		if program.prog != prog || program.vers != vers {
+			continue
 		}
+		if err := program.Command(tx, payload[8:]); err != nil {
+			return fmt.Errorf("command of RPC program %d version %d: %w", prog, vers, err)
+		}
+		return nil
 	}
 	return fmt.Errorf("%w: command of RPC program %d version %d", ErrUnknownEntry, prog, vers)
 }
 
 // CommandPayload returns the payload of an EntryCommand.
 func CommandPayload(prog, vers uint32, payload []byte) []byte {
-	b := binary.BigEndian.AppendUint32(nil, prog)
-	return append(binary.BigEndian.AppendUint32(b, vers), payload...)
+	header := appendWords(nil, prog, vers)
+	return append(header, payload...)
 }
 
+// raiseVersion applies an EntryVersion. A volume that already has a secret keeps it.
 func (tx *Tx) raiseVersion(payload []byte) error {
 	if len(payload) < 4 {
 		return fmt.Errorf("%w: cluster version of %d bytes", schema.ErrBadEntry, len(payload))
 	}
-	vers := binary.BigEndian.Uint32(payload)
-	if vers > clusterversion.Newest {
-		return fmt.Errorf("%w: cluster version %d, supported up to %d", ErrUnknownEntry, vers, clusterversion.Newest)
+
+	version := binary.BigEndian.Uint32(payload)
+	if version > clusterversion.Newest {
+		return fmt.Errorf("%w: cluster version %d, supported up to %d", ErrUnknownEntry, version, clusterversion.Newest)
 	}
-	tx.meta.State.Version = max(tx.meta.State.Version, vers)
+
+	tx.meta.State.Version = max(tx.meta.State.Version, version)
 	if tx.Handles().Keyed() {
 		return nil
 	}
@@ -212,34 +242,41 @@ func VersionPayload(version uint32, secret schema.Secret) []byte {
 	return append(binary.BigEndian.AppendUint32(nil, version), secret[:]...)
 }
 
+// setSpace applies an EntrySpace. The statistics take effect when the entry is published.
 func (tx *Tx) setSpace(payload []byte) error {
-	s, ok := decodeSpace(payload)
+	space, ok := decodeSpace(payload)
 	if !ok {
 		return fmt.Errorf("%w: space statistics of %d bytes", schema.ErrBadEntry, len(payload))
+
 	}
-	tx.space = &s
+	tx.space = &space
 	tx.meta.Batch.Set(schema.KeySpace, payload)
 	return nil
 }
 
-func decodeSpace(b []byte) (s FSStat, ok bool) {
-	if len(b) != 24 {
-		return s, false
+// decodeSpace is the inverse of SpacePayload.
+func decodeSpace(payload []byte) (space FSStat, ok bool) {
+	if len(payload) != 3*8 {
+		return FSStat{}, false
 	}
-	s.TotalBytes, s.FreeBytes, s.AvailBytes = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])
-	return s, true
+	return FSStat{
+		TotalBytes: binary.BigEndian.Uint64(payload),
+		FreeBytes:  binary.BigEndian.Uint64(payload[8:]),
+		AvailBytes: binary.BigEndian.Uint64(payload[16:]),
+	}, true
 }
 
 // SpacePayload returns the payload of an EntrySpace, which describes the fullest disk in bytes.
 func SpacePayload(total, free, available uint64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, total), free), available)
+	return schema.AppendNumbers(nil, total, free, available)
 }
 
-// publish ends an entry.
+// publish ends an entry: it commits the changes, and makes them visible to readers.
 func (tx *Tx) publish() error {
 	if err := tx.meta.Commit(); err != nil {
 		return err
 	}
+
 	v := tx.v
 	v.updateStatus()
 	if len(v.waiters) > 0 {
@@ -258,43 +295,61 @@ func Outcome(reply []byte) error {
 	}
 
 	refusal := new(cause.Error)
-	if len(reply) == 0 || json.Unmarshal(reply[1:], refusal) != nil {
-		return fmt.Errorf("volume: malformed outcome %.16x", reply)
+	if len(reply) > 0 {
+		if err := json.Unmarshal(reply[1:], refusal); err == nil {
+			return refusal
+		}
 	}
-	return refusal
+	return fmt.Errorf("volume: malformed outcome %.16x", reply)
 }
 
-// applyCommand applies an EntryDataset.
-func (tx *Tx) applyCommand(c *dataset.Command) (refusal *cause.Error) {
-	defer func() { tx.noteCommand(c, refusal) }()
+// applyDataset applies an EntryDataset, and returns the reply for Outcome.
+func (tx *Tx) applyDataset(payload []byte) ([]byte, error) {
+	var command dataset.Command
+	err := strictjson.Unmarshal(payload, &command)
+	if errors.Is(err, strictjson.ErrUnknownKey) {
+		return nil, fmt.Errorf("%w: %w", ErrUnknownEntry, err)
+	}
+	if err != nil {
+		return schema.Reply(schema.Refuse(cause.Invalid, "the command is malformed")), nil
+	}
+
+	refusal := tx.applyCommand(&command)
+	return schema.Reply(refusal), nil
+}
+
+// applyCommand executes the command of an EntryDataset, and notes the outcome for the audit log.
+func (tx *Tx) applyCommand(command *dataset.Command) (refusal *cause.Error) {
+	defer func() { tx.noteCommand(command, refusal) }()
+
 	switch {
-	case c.Unlock != nil:
-		tx.datasets.Unlock(c.Unlock)
+	case command.Unlock != nil:
+		tx.datasets.Unlock(command.Unlock)
 		return nil
-	case c.CreateSnapshot != nil:
-		return tx.datasets.CreateSnapshots(c.CreateSnapshot)
-	case c.DeleteSnapshot != nil:
-		return tx.datasets.DeleteSnapshot(c.DeleteSnapshot)
-	case c.LockSnapshot != nil:
-		return tx.datasets.LockSnapshot(c.LockSnapshot)
-	case c.Rollback != nil:
-		return tx.transfers.Rollback(c.Rollback)
-	case c.Clone != nil:
-		return tx.transfers.Clone(c.Clone)
-	case c.Destroy != nil:
-		return tx.datasets.Destroy(c.Destroy)
-	case c.SetMirror != nil:
-		return tx.transfers.SetMirror(c.SetMirror)
-	case c.BeginTransfer != nil:
-		return tx.transfers.Begin(c.BeginTransfer)
-	case c.FinishTransfer != nil:
-		return tx.transfers.Finish(c.FinishTransfer)
-	case c.Graft != nil:
-		return tx.datasets.Graft(c.Graft)
-	case c.SetPredecessor != nil:
-		return tx.setPredecessor(c.SetPredecessor)
-	case c.SetStage != "":
-		return tx.setStage(c.SetStage)
+	case command.CreateSnapshot != nil:
+		return tx.datasets.CreateSnapshots(command.CreateSnapshot)
+	case command.DeleteSnapshot != nil:
+		return tx.datasets.DeleteSnapshot(command.DeleteSnapshot)
+	case command.LockSnapshot != nil:
+		return tx.datasets.LockSnapshot(command.LockSnapshot)
+	case command.Rollback != nil:
+		return tx.transfers.Rollback(command.Rollback)
+	case command.Clone != nil:
+		return tx.transfers.Clone(command.Clone)
+	case command.Destroy != nil:
+		return tx.datasets.Destroy(command.Destroy)
+	case command.SetMirror != nil:
+		return tx.transfers.SetMirror(command.SetMirror)
+	case command.BeginTransfer != nil:
+		return tx.transfers.Begin(command.BeginTransfer)
+	case command.FinishTransfer != nil:
+		return tx.transfers.Finish(command.FinishTransfer)
+	case command.Graft != nil:
+		return tx.datasets.Graft(command.Graft)
+	case command.SetPredecessor != nil:
+		return tx.setPredecessor(command.SetPredecessor)
+	case command.SetStage != "":
+		return tx.setStage(command.SetStage)
 	}
 	return schema.Refuse(cause.Invalid, "the command is empty")
 }
@@ -312,17 +367,19 @@ func (v *Volume) WaitApplied(ctx context.Context, index uint64) error {
 		v.base.Mu.Unlock()
 		return nil
 	}
-	w := applyWaiter{index, make(chan struct{})}
-	v.waiters = append(v.waiters, w)
+	waiter := applyWaiter{index: index, done: make(chan struct{})}
+	v.waiters = append(v.waiters, waiter)
 	v.base.Mu.Unlock()
+
 	select {
-	case <-w.done:
+	case <-waiter.done:
 		return nil
 	case <-ctx.Done():
 		v.base.Mu.Lock()
-		v.waiters = slices.DeleteFunc(v.waiters, func(o applyWaiter) bool { return o == w })
+		v.waiters = slices.DeleteFunc(v.waiters, func(other applyWaiter) bool { return other == waiter })
 		v.base.Mu.Unlock()
-		return fmt.Errorf("volume %s: wait until entry %d is applied (the last applied entry is %d): %w", v.base.Name, index, v.Applied(), context.Cause(ctx))
+		return fmt.Errorf("volume %s: wait until entry %d is applied (the last applied entry is %d): %w",
+			v.base.Name, index, v.Applied(), context.Cause(ctx))
 	}
 }
 

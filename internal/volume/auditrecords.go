@@ -18,45 +18,61 @@ import (
 )
 
 // Refuses reports whether the audit log of an export records a result as a refusal.
-func (tx *Tx) Refuses(export uint32, st nfsstatus.Status) bool {
-	return (st == nfsstatus.ErrAccess || st == nfsstatus.ErrPerm || st == nfsstatus.ErrROFS) && tx.meta.Audits(export, exportfs.AuditChanges)
+func (tx *Tx) Refuses(export uint32, status nfsstatus.Status) bool {
+	denied := status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm || status == nfsstatus.ErrROFS
+	return denied && tx.meta.Audits(export, exportfs.AuditChanges)
 }
 
 // NoteRefusal records a refusal for which Refuses is true. name, unless it is empty, is the entry
-// of the directory h that the operation concerns.
-func (tx *Tx) NoteRefusal(op string, st nfsstatus.Status, h schema.Handle, name []byte) {
-	r := schema.AuditRecord{Op: op, Status: st, Ino: h.Ino}
+// of the given directory that the operation concerns.
+func (tx *Tx) NoteRefusal(op string, status nfsstatus.Status, handle schema.Handle, name []byte) {
+	record := schema.AuditRecord{Op: op, Status: status, Ino: handle.Ino}
 	if len(name) > 0 {
-		r.At = schema.Place{Dir: h.Ino, Name: string(name[:min(len(name), schema.MaxNameBytes)])}
-		r.Ino = 0
+		name = name[:min(len(name), schema.MaxNameBytes)]
+		record.At = schema.Place{Dir: handle.Ino, Name: string(name)}
+		record.Ino = 0
 	}
-	tx.meta.Note(h.Export, &r)
+	tx.meta.Note(handle.Export, &record)
 }
 
 // NoteOpen records that a client has opened a file, if the export's audit log has opens.
-func (tx *Tx) NoteOpen(h schema.Handle, writes bool) { tx.noteOpen(h, writes, false) }
-
-// NoteAccess is like NoteOpen for a read or a write, which a client can do without any open.
-func (tx *Tx) NoteAccess(h schema.Handle, writes bool) { tx.noteOpen(h, writes, true) }
-
-func (tx *Tx) noteOpen(h schema.Handle, writes, implied bool) {
-	if !tx.meta.Audits(h.Export, exportfs.AuditOpens) {
-		return
-	}
-	r := schema.AuditRecord{Op: schema.AuditOpen, Ino: h.Ino, Detail: "for reading", Implied: implied, Writes: writes}
-	if writes {
-		r.Detail = "for writing"
-	}
-	tx.meta.Note(h.Export, &r)
+func (tx *Tx) NoteOpen(handle schema.Handle, writes bool) {
+	tx.noteOpen(handle, writes, false /* implied */)
 }
 
-// attribute completes the records of a request.
+// NoteAccess is like NoteOpen for a read or a write, which a client can do without any open.
+func (tx *Tx) NoteAccess(handle schema.Handle, writes bool) {
+	tx.noteOpen(handle, writes, true /* implied */)
+}
+
+func (tx *Tx) noteOpen(handle schema.Handle, writes, implied bool) {
+	if !tx.meta.Audits(handle.Export, exportfs.AuditOpens) {
+		return
+	}
+
+	record := schema.AuditRecord{
+		Op:      schema.AuditOpen,
+		Ino:     handle.Ino,
+		Detail:  "for reading",
+		Implied: implied,
+		Writes:  writes,
+	}
+	if writes {
+		record.Detail = "for writing"
+	}
+	tx.meta.Note(handle.Export, &record)
+}
+
+// attribute adds the time and the caller of a request to its audit records, and returns them.
 func (tx *Tx) attribute(req *Request) []schema.AuditRecord {
+	auth := &req.Call.Auth
 	for i := range tx.meta.Audit {
-		r, auth := &tx.meta.Audit[i], &req.Call.Auth
-		r.Time, r.Client, r.Principal = req.Time, req.Client.Addr().Unmap(), auth.Principal
+		record := &tx.meta.Audit[i]
+		record.Time = req.Time
+		record.Client = req.Client.Addr().Unmap()
+		record.Principal = auth.Principal
 		if auth.HasUser() {
-			r.User = strconv.FormatUint(uint64(auth.UID), 10)
+			record.User = strconv.FormatUint(uint64(auth.UID), 10)
 		}
 	}
 	return tx.meta.Audit
@@ -67,43 +83,64 @@ func Audited(exports []schema.Export) bool {
 	return slices.ContainsFunc(exports, func(x schema.Export) bool { return x.Traits.Audit != exportfs.AuditOff })
 }
 
-// noteCommand records an administrator's command and its outcome.
-func (tx *Tx) noteCommand(c *dataset.Command, refusal *cause.Error) {
-	path, text := c.Describe()
-	if c.By == "" || text == "" || !Audited(tx.Exports()) || (refusal != nil && refusal.Code != cause.Conflict) {
+// noteCommand records an administrator's command if it has succeeded or was refused as a conflict.
+func (tx *Tx) noteCommand(command *dataset.Command, refusal *cause.Error) {
+	path, text := command.Describe()
+	if command.By == "" || text == "" || !Audited(tx.Exports()) {
 		return
 	}
-	r := schema.AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, User: c.By, At: schema.Place{Name: path}, Detail: text}
-	if refusal != nil {
-		r.Status = nfsstatus.ErrPerm
-		r.Detail = text + ": " + refusal.Message
-	} else if c.Rollback != nil || c.Destroy != nil {
-		r.Replaced = schema.RootIno
+	if refusal != nil && refusal.Code != cause.Conflict {
+		return
 	}
-	tx.meta.Audit = append(tx.meta.Audit, r)
+
+	record := schema.AuditRecord{
+		Time:   tx.Now(),
+		Op:     schema.AuditAdmin,
+		User:   command.By,
+		At:     schema.Place{Name: path},
+		Detail: text,
+	}
+	if refusal != nil {
+		record.Status = nfsstatus.ErrPerm
+		record.Detail = text + ": " + refusal.Message
+	} else if command.Rollback != nil || command.Destroy != nil {
+		record.Replaced = schema.RootIno
+	}
+	tx.meta.Audit = append(tx.meta.Audit, record)
 }
 
 // noteLevels marks each export whose level differs from that in an earlier table, so that a reader
 // knows for which times there can be records.
 func (tx *Tx) noteLevels(before []schema.Export) {
-	was := map[string]exportfs.AuditLevel{}
+	oldLevels := map[string]exportfs.AuditLevel{}
 	for i := range before {
-		if x := &before[i]; x.Traits.Audit != exportfs.AuditOff {
-			was[x.Path] = x.Traits.Audit
+		if export := &before[i]; export.Traits.Audit != exportfs.AuditOff {
+			oldLevels[export.Path] = export.Traits.Audit
 		}
 	}
+
 	note := func(path string, level exportfs.AuditLevel) {
 		text := "the audit log records " + cmp.Or(exportfs.AuditLevels[level], "nothing") + " from now on"
-		tx.meta.Audit = append(tx.meta.Audit, schema.AuditRecord{Time: tx.Now(), Op: schema.AuditAdmin, Export: path, At: schema.Place{Name: path}, Detail: text})
+		tx.meta.Audit = append(tx.meta.Audit, schema.AuditRecord{
+			Time:   tx.Now(),
+			Op:     schema.AuditAdmin,
+			Export: path,
+			At:     schema.Place{Name: path},
+			Detail: text,
+		})
 	}
-	for _, x := range tx.Exports() {
-		if x.Traits.Audit != was[x.Path] {
-			note(x.Path, x.Traits.Audit)
+
+	for _, export := range tx.Exports() {
+		if export.Traits.Audit != oldLevels[export.Path] {
+			note(export.Path, export.Traits.Audit)
 		}
-		delete(was, x.Path)
+		delete(oldLevels, export.Path)
 	}
+
+	// The map now holds only the exports that were removed. They are taken from the table, because
+	// the order of a map differs between replicas.
 	for i := range before {
-		if _, removed := was[before[i].Path]; removed {
+		if _, removed := oldLevels[before[i].Path]; removed {
 			note(before[i].Path, exportfs.AuditOff)
 		}
 	}
@@ -118,29 +155,34 @@ func AuditPayload(event uint64, records []schema.AuditRecord) []byte {
 	return b
 }
 
+// applyAudit applies an EntryAudit.
 func (tx *Tx) applyAudit(payload []byte) error {
-	d := xdr.NewDecoder(payload)
-	for tx.meta.State.AuditedEvent = d.Uint64(); d.Err() == nil && d.Remaining() > 0; {
-		var r schema.AuditRecord
-		r.Decode(d)
-		tx.meta.Audit = append(tx.meta.Audit, r)
+	decoder := xdr.NewDecoder(payload)
+	tx.meta.State.AuditedEvent = decoder.Uint64()
+	for decoder.Err() == nil && decoder.Remaining() > 0 {
+		var record schema.AuditRecord
+		record.Decode(decoder)
+		tx.meta.Audit = append(tx.meta.Audit, record)
 	}
-	if d.Err() != nil {
-		return fmt.Errorf("%w: audit records: %w", schema.ErrBadEntry, d.Err())
+
+	if decoder.Err() != nil {
+		return fmt.Errorf("%w: audit records: %w", schema.ErrBadEntry, decoder.Err())
 	}
 	return nil
 }
 
 // AuditPosition returns State.Audited and State.AuditedEvent. It never waits for the disk.
 func (v *Volume) AuditPosition() (seq, event uint64) {
-	_, st, _ := v.loadStatus()
-	return st.Audited, st.AuditedEvent
+	_, state, _ := v.loadStatus()
+	return state.Audited, state.AuditedEvent
 }
 
 // AuditTrail visits a batch of the records that this replica has applied and not yet dropped; see
 // locate.Finder.Trail.
-func (v *Volume) AuditTrail(f *locate.Finder, after uint64, search func() bool, visit func(*locate.Audited)) error {
-	if err := f.Trail(&v.base, after, search, visit); err != nil {
+func (v *Volume) AuditTrail(
+	finder *locate.Finder, after uint64, search func() bool, visit func(*locate.Audited),
+) error {
+	if err := finder.Trail(&v.base, after, search, visit); err != nil {
 		return fmt.Errorf("volume %s: read audit records: %w", v.base.Name, err)
 	}
 	return nil
@@ -164,9 +206,9 @@ func (v *Volume) InodeAt(path string) (ino schema.Ino) {
 
 // DropAuditTrail deletes this replica's records up to the given number.
 func (v *Volume) DropAuditTrail(last uint64) error {
-	var b store.Batch
-	b.DeleteRange(schema.AuditKey(0), schema.AuditKey(last+1))
-	if err := v.base.Store.Commit(&b); err != nil {
+	var batch store.Batch
+	batch.DeleteRange(schema.AuditKey(0), schema.AuditKey(last+1))
+	if err := v.base.Store.Commit(&batch); err != nil {
 		return fmt.Errorf("volume %s: drop audit records: %w", v.base.Name, err)
 	}
 	return nil

@@ -40,39 +40,61 @@ const builtIndex = 1
 var ErrOccupied = errors.New("volume: a volume already exists")
 
 // NewBuilder returns a Builder for a new, empty volume. The store must not already hold a volume.
-func NewBuilder(s store.Store, epoch Epoch) (*Builder, error) {
-	valid, err := schema.Get(s, schema.KeyValid)
-	if err != nil {
-		return nil, fmt.Errorf("build a volume: %w", err)
-	}
-	if len(valid) != 1 || valid[0] != 0 {
-		some, err := schema.Get(s, schema.KeyState)
-		if err != nil {
-			return nil, fmt.Errorf("build a volume: %w", err)
-		}
-		if some != nil {
-			return nil, fmt.Errorf("%w: use an empty directory", ErrOccupied)
-		}
-	}
-	b := &Builder{metaWriter: metaWriter{store: s}, epoch: epoch, state: schema.State{Applied: builtIndex, NextIno: schema.RootIno + 1, Version: clusterversion.Oldest}, hash: schema.HashName}
-	b.batch.DeleteRange([]byte{0}, []byte{0xff})
-	b.batch.Set(schema.KeyValid, []byte{0})
-	if err := b.commit(); err != nil {
+func NewBuilder(target store.Store, epoch Epoch) (*Builder, error) {
+	if err := checkUnoccupied(target); err != nil {
 		return nil, err
 	}
-	if err := s.FlushMeta(context.Background()); err != nil {
+
+	builder := &Builder{
+		metaWriter: metaWriter{store: target},
+		epoch:      epoch,
+		state:      schema.State{Applied: builtIndex, NextIno: schema.RootIno + 1, Version: clusterversion.Oldest},
+		hash:       schema.HashName,
+	}
+
+	// An earlier attempt may have left records and objects behind.
+	builder.batch.DeleteRange([]byte{0}, []byte{0xff})
+	builder.batch.Set(schema.KeyValid, []byte{0})
+	if err := builder.commit(); err != nil {
+		return nil, err
+	}
+	if err := target.FlushMeta(context.Background()); err != nil {
 		return nil, fmt.Errorf("build a volume: %w", err)
 	}
-	var failed error
-	err = s.ListObjects(func(id uint64) bool {
-		failed = s.RemoveObject(id)
-		return failed == nil
-	})
-	err = errors.Join(failed, err)
-	if err != nil {
+
+	if err := removeAllObjects(target); err != nil {
 		return nil, fmt.Errorf("build a volume: remove the remains of another attempt: %w", err)
 	}
-	return b, nil
+	return builder, nil
+}
+
+// checkUnoccupied returns ErrOccupied if a store holds a state that is not marked as invalid.
+func checkUnoccupied(target store.Store) error {
+	mark, err := schema.Get(target, schema.KeyValid)
+	if err != nil {
+		return fmt.Errorf("build a volume: %w", err)
+	}
+	if marksInvalid(mark) {
+		return nil
+	}
+
+	state, err := schema.Get(target, schema.KeyState)
+	if err != nil {
+		return fmt.Errorf("build a volume: %w", err)
+	}
+	if state != nil {
+		return fmt.Errorf("%w: use an empty directory", ErrOccupied)
+	}
+	return nil
+}
+
+func removeAllObjects(target store.Store) error {
+	var removeErr error
+	listErr := target.ListObjects(func(id uint64) bool {
+		removeErr = target.RemoveObject(id)
+		return removeErr == nil
+	})
+	return errors.Join(removeErr, listErr)
 }
 
 // Next allocates an inode number.
@@ -84,53 +106,71 @@ func (b *Builder) Next() schema.Ino {
 // Put adds an inode. It computes the generation, the change attribute and the space used; the
 // caller sets all other fields. data lists the data ranges of a sparse file, and is nil for a file
 // without holes.
-func (b *Builder) Put(n *schema.Inode, data []DataRange, xattrs map[string][]byte) error {
-	m := *n
-	m.Gen = schema.RandomGeneration(b.epoch.Random, m.Ino)
-	m.Change = builtIndex
+func (b *Builder) Put(source *schema.Inode, data []DataRange, xattrs map[string][]byte) error {
+	inode := *source
+	inode.Gen = schema.RandomGeneration(b.epoch.Random, inode.Ino)
+	inode.Change = builtIndex
+
 	switch {
-	case m.Type == schema.TypeSymlink:
-		m.Size = uint64(len(m.Target))
-		m.Used = uint64(len(m.Target))
-	case m.Type != schema.TypeFile:
-	case m.Size == 0:
-		m.Inline = true
-	default:
+	case inode.Type == schema.TypeSymlink:
+		inode.Size = uint64(len(inode.Target))
+		inode.Used = uint64(len(inode.Target))
+	case inode.Type == schema.TypeFile && inode.Size == 0:
+		inode.Inline = true
+	case inode.Type == schema.TypeFile:
 		if data == nil {
-			data = []DataRange{{0, m.Size}}
+			data = []DataRange{{From: 0, To: inode.Size}}
 		}
-		if err := b.adopt(&m, data); err != nil {
+		if err := b.adopt(&inode, data); err != nil {
 			return err
 		}
 	}
+
+	if err := b.putXattrs(&inode, xattrs); err != nil {
+		return err
+	}
+
+	if !inode.Former.Valid() {
+		return errors.New("its handles on the old server cannot be kept")
+	}
+	b.reindex(inode.Ino, "", inode.Former)
+	b.taken.Avoid(inode.Former)
+
+	return b.set(schema.InodeKey(inode.Ino), schema.EncodeInode(&inode))
+}
+
+// putXattrs stores the extended attributes of an inode, and counts them in it.
+func (b *Builder) putXattrs(inode *schema.Inode, xattrs map[string][]byte) error {
 	for _, name := range slices.Sorted(maps.Keys(xattrs)) {
 		value := xattrs[name]
 		if len(name) > schema.MaxXattrNameBytes || len(value) > schema.MaxXattrBytes {
 			return fmt.Errorf("the extended attribute %s%s is too large", schema.UserPrefix, name)
 		}
-		m.Xattrs.Add(name, value)
-		if m.Xattrs.Bytes > schema.MaxXattrsBytes || m.Xattrs.List > schema.MaxXattrList {
+
+		inode.Xattrs.Add(name, value)
+		if inode.Xattrs.Bytes > schema.MaxXattrsBytes || inode.Xattrs.List > schema.MaxXattrList {
 			return errors.New("it has too many extended attributes")
 		}
-		if err := b.set(schema.XattrKey(m.Ino, name), value); err != nil {
+		if err := b.set(schema.XattrKey(inode.Ino, name), value); err != nil {
 			return err
 		}
 	}
-	if !m.Former.Valid() {
-		return errors.New("its handles on the old server cannot be kept")
-	}
-	b.reindex(m.Ino, "", m.Former)
-	b.taken.Avoid(m.Former)
-	return b.set(schema.InodeKey(m.Ino), schema.EncodeInode(&m))
+	return nil
 }
 
 // Inherit makes the volume the successor of a server, in its grace period. It is required if any
 // inode has a Former.
-func (b *Builder) Inherit(s *predecessor.Server) error {
-	if err := s.Check(); err != nil {
+func (b *Builder) Inherit(server *predecessor.Server) error {
+	if err := server.Check(); err != nil {
 		return err
 	}
-	return cmp.Or(b.set(schema.KeyPredecessor, schema.MustMarshal(s)), b.set(schema.KeySwitch, schema.MustMarshal(schema.Switch{Stage: predecessor.Grace})))
+
+	serverErr := b.set(schema.KeyPredecessor, schema.MustMarshal(server))
+	switchErr := b.set(schema.KeySwitch, schema.MustMarshal(schema.Switch{Stage: predecessor.Grace}))
+	if serverErr != nil {
+		return serverErr
+	}
+	return switchErr
 }
 
 // PutNames adds all entries of a directory. Their cookies are ignored.
@@ -139,24 +179,30 @@ func (b *Builder) PutNames(dir schema.Ino, entries []schema.DirEntry) error {
 	for i := range byCookie {
 		byCookie[i].Cookie = schema.CookieOfHash(b.hash(byCookie[i].Name))
 	}
+
 	slices.SortFunc(byCookie, func(x, y schema.DirEntry) int {
 		return cmp.Or(cmp.Compare(x.Cookie, y.Cookie), strings.Compare(x.Name, y.Name))
 	})
-	for i, ordinal := 0, uint64(0); i < len(byCookie); i++ {
-		e := &byCookie[i]
-		if schema.CheckName(e.Name) != nfsstatus.OK || schema.IsDots(e.Name) {
-			return fmt.Errorf("%q is not a valid file name", e.Name)
+
+	// Names with the same hash get consecutive cookies. The first of them says that more follow.
+	ordinal := uint64(0)
+	for i := range byCookie {
+		entry := &byCookie[i]
+		if schema.CheckName(entry.Name) != nfsstatus.OK || schema.IsDots(entry.Name) {
+			return fmt.Errorf("%q is not a valid file name", entry.Name)
 		}
 		if ordinal > schema.MaxOrdinal {
-			return fmt.Errorf("%q: too many names have the same hash", e.Name)
+			return fmt.Errorf("%q: too many names have the same hash", entry.Name)
 		}
-		same := i+1 < len(byCookie) && byCookie[i+1].Cookie == e.Cookie
-		d := schema.Dirent{Ino: e.Ino, Typ: e.Type, Name: e.Name, More: same && ordinal == 0}
-		if err := b.set(schema.DirentKey(dir, e.Cookie+ordinal), d.Encode()); err != nil {
+
+		nextCollides := i+1 < len(byCookie) && byCookie[i+1].Cookie == entry.Cookie
+		dirent := schema.Dirent{Ino: entry.Ino, Typ: entry.Type, Name: entry.Name, More: nextCollides && ordinal == 0}
+		if err := b.set(schema.DirentKey(dir, entry.Cookie+ordinal), dirent.Encode()); err != nil {
 			return err
 		}
+
 		ordinal++
-		if !same {
+		if !nextCollides {
 			ordinal = 0
 		}
 	}
@@ -166,33 +212,43 @@ func (b *Builder) PutNames(dir schema.Ino, entries []schema.DirEntry) error {
 // adoptStep is the amount of data whose records are committed together.
 const adoptStep = 256 << 20
 
-// adopt records that the object of n holds data in the given ranges, which must be sorted.
-func (b *Builder) adopt(n *schema.Inode, data []DataRange) error {
-	f := content.File{ID: uint64(n.Ino), Size: n.Size}
-	var t content.Txn
-	t.Begin(b.store, content.NoPacks{}, builtIndex, 0)
+// adopt records that the object of inode holds data in the given ranges, which must be sorted.
+func (b *Builder) adopt(inode *schema.Inode, data []DataRange) error {
+	file := content.File{ID: uint64(inode.Ino), Size: inode.Size}
+	var blocks content.Txn
+	blocks.Begin(b.store, content.NoPacks{}, builtIndex, 0)
+
 	publish := func() error {
 		before := len(b.batch.Ops)
-		t.Publish(&b.batch)
+		blocks.Publish(&b.batch)
 		for _, op := range b.batch.Ops[before:] {
 			b.bytes += len(op.Key) + len(op.Value)
 		}
-		return t.Err()
+		return blocks.Err()
 	}
-	for _, d := range data {
-		for from, to := d.From, min(d.To, n.Size); from < to; from += adoptStep {
-			t.Adopt(&f, from, min(from+adoptStep, to))
-			if t.Changes() < installChanges {
+
+	for _, span := range data {
+		end := min(span.To, inode.Size)
+		for from := span.From; from < end; from += adoptStep {
+			blocks.Adopt(&file, from, min(from+adoptStep, end))
+			if blocks.Changes() < installChanges {
 				continue
 			}
-			if err := cmp.Or(publish(), b.commit()); err != nil {
-				return err
+
+			publishErr := publish()
+			commitErr := b.commit()
+			if publishErr != nil {
+				return publishErr
 			}
-			t.Begin(b.store, content.NoPacks{}, builtIndex, 0)
+			if commitErr != nil {
+				return commitErr
+			}
+			blocks.Begin(b.store, content.NoPacks{}, builtIndex, 0)
 		}
 	}
-	n.SetFile(&f)
-	if !b.unsealed && f.Blocks > 0 {
+
+	inode.SetFile(&file)
+	if !b.unsealed && file.Blocks > 0 {
 		b.unsealed = true
 		b.batch.Set(schema.KeyUnsealed, []byte{1})
 	}
@@ -206,29 +262,44 @@ func (b *Builder) Finish(cfg Config) (*Volume, error) {
 	if err := b.countUsage(); err != nil {
 		return nil, fmt.Errorf("build volume %s: %w", cfg.Name, err)
 	}
+
 	cfg.Store = b.store
-	v, err := open(cfg, true)
-	if err == nil {
-		err = v.StartEpoch(builtIndex, b.epoch)
-	}
+	volume, err := open(cfg, true /* restoring */)
 	if err != nil {
 		return nil, err
 	}
-	return v, v.validate(v.Applied())
+	if err := volume.StartEpoch(builtIndex, b.epoch); err != nil {
+		return nil, err
+	}
+
+	err = volume.validate(volume.Applied())
+	return volume, err
 }
 
 // countUsage checks the records, and stores their totals.
 func (b *Builder) countUsage() error {
 	b.state.NextIno = max(b.state.NextIno, b.taken.NextIno)
-	if err := cmp.Or(b.set(schema.KeyState, b.state.Encode()), b.commit()); err != nil {
+	if err := b.commitWithState(b.state.Encode()); err != nil {
 		return err
 	}
+
 	checked, err := fsck.Structure(b.store, b.hash)
 	if err != nil {
 		return err
 	}
-	for key, u := range checked.Counters {
-		key.Set(&b.batch, u)
+
+	for key, usage := range checked.Counters {
+		key.Set(&b.batch, usage)
 	}
-	return cmp.Or(b.set(schema.KeyState, checked.State.Encode()), b.commit())
+	return b.commitWithState(checked.State.Encode())
+}
+
+// commitWithState commits the pending records together with an encoded schema.State.
+func (b *Builder) commitWithState(state []byte) error {
+	setErr := b.set(schema.KeyState, state)
+	commitErr := b.commit()
+	if setErr != nil {
+		return setErr
+	}
+	return commitErr
 }

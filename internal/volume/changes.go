@@ -3,6 +3,7 @@ package volume
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 
 	"holdfast/internal/volume/content"
@@ -29,8 +30,24 @@ type Piece struct {
 
 // replicatedPrefixes lists the prefixes of the keys that are the same on all replicas.
 var replicatedPrefixes = []byte{
-	schema.PrefixXattr, content.PrefixChunk, schema.PrefixClient, schema.PrefixDirent, schema.PrefixInline, content.PrefixAllocated, content.PrefixPatch,
-	schema.PrefixInode, schema.PrefixJob, schema.PrefixOrigin, schema.PrefixDataset, schema.PrefixMeta, schema.PrefixSnapshot, schema.PrefixOrphan, schema.PrefixProgram, schema.PrefixVersion, schema.PrefixChanged, schema.PrefixCounter,
+	schema.PrefixXattr,
+	content.PrefixChunk,
+	schema.PrefixClient,
+	schema.PrefixDirent,
+	schema.PrefixInline,
+	content.PrefixAllocated,
+	content.PrefixPatch,
+	schema.PrefixInode,
+	schema.PrefixJob,
+	schema.PrefixOrigin,
+	schema.PrefixDataset,
+	schema.PrefixMeta,
+	schema.PrefixSnapshot,
+	schema.PrefixOrphan,
+	schema.PrefixProgram,
+	schema.PrefixVersion,
+	schema.PrefixChanged,
+	schema.PrefixCounter,
 	schema.PrefixFormer, // not part of images, because it follows from the inodes
 }
 
@@ -40,7 +57,11 @@ func isReplicatedKey(key []byte) bool {
 
 // isPrefixRange reports whether all keys in [lo, hi) start with the same byte as lo.
 func isPrefixRange(lo, hi []byte) bool {
-	return len(hi) > 0 && (hi[0] <= lo[0] || (hi[0] == lo[0]+1 && len(hi) == 1))
+	if len(hi) == 0 {
+		return false
+	}
+	endsAtNextPrefix := len(hi) == 1 && hi[0] == lo[0]+1
+	return hi[0] <= lo[0] || endsAtNextPrefix
 }
 
 // changes yields the pieces that take a copy of the metadata from an earlier state to that of a
@@ -79,6 +100,11 @@ func (c *changes) delete(lo, hi []byte) error {
 	return c.yield(&Piece{Kind: PieceDelete, Key: lo, Data: hi})
 }
 
+// gone yields the piece which says that count inodes, starting at first, do not exist.
+func (c *changes) gone(first schema.Ino, count uint64) error {
+	return c.yield(&Piece{Kind: PieceGone, Ino: first, Length: count})
+}
+
 // replaceAll replaces all records with the given prefixes.
 func (c *changes) replaceAll(prefixes ...byte) error {
 	for _, prefix := range prefixes {
@@ -97,81 +123,119 @@ func (c *changes) replaceAll(prefixes ...byte) error {
 // not have it. The changes are found by scanning the inodes, because every change to an inode's
 // records is noted in the inode. The remaining metadata is yielded in full.
 func (c *changes) all(since func(ino schema.Ino) uint64) error {
-	next, seen := schema.Ino(0), 0
-	err := scanInodes(c.meta, func(n *schema.Inode) error {
-		if n.Ino > next {
-			if err := c.yield(&Piece{Kind: PieceGone, Ino: next, Length: uint64(n.Ino - next)}); err != nil {
+	next := schema.Ino(0) // the first number that no piece has covered yet
+	skipped := 0
+	err := scanInodes(c.meta, func(inode *schema.Inode) error {
+		if inode.Ino > next {
+			if err := c.gone(next, uint64(inode.Ino-next)); err != nil {
 				return err
 			}
 		}
-		next = n.Ino + 1
-		if index := since(n.Ino); n.ChangedAfter(index) {
-			return c.inode(n, index)
+		next = inode.Ino + 1
+
+		if index := since(inode.Ino); inode.ChangedAfter(index) {
+			return c.inode(inode, index)
 		}
-		seen++
-		if seen%aliveInodes == 0 && c.alive != nil {
+
+		skipped++
+		if skipped%aliveInodes == 0 && c.alive != nil {
 			return c.alive()
 		}
 		return c.ctx.Err()
 	})
-	if err == nil {
-		err = c.yield(&Piece{Kind: PieceGone, Ino: next, Length: ^uint64(0) - uint64(next)})
-	}
 	if err != nil {
 		return err
 	}
-	return c.replaceAll(schema.PrefixClient, schema.PrefixJob, schema.PrefixOrigin, schema.PrefixDataset, schema.PrefixMeta, schema.PrefixSnapshot, schema.PrefixOrphan, schema.PrefixProgram, schema.PrefixChanged, schema.PrefixCounter)
+
+	if err := c.gone(next, math.MaxUint64-uint64(next)); err != nil {
+		return err
+	}
+	return c.replaceAll(schema.PrefixClient, schema.PrefixJob, schema.PrefixOrigin, schema.PrefixDataset,
+		schema.PrefixMeta, schema.PrefixSnapshot, schema.PrefixOrphan, schema.PrefixProgram, schema.PrefixChanged,
+		schema.PrefixCounter)
 }
 
 // inode yields an inode, followed by its records that may have changed after since.
-func (c *changes) inode(n *schema.Inode, since uint64) error {
-	err := c.set(schema.InodeKey(n.Ino), schema.EncodeInode(n))
-	// replace yields the inode's records with a prefix. some is false if it cannot have any.
-	replace := func(prefix byte, some bool) {
-		lo := schema.NumberKey(prefix, uint64(n.Ino))
-		hi := schema.NumberKey(prefix, uint64(n.Ino)+1)
-		if err == nil && since > 0 {
-			err = c.delete(lo, hi)
-		}
-		if err == nil && some {
-			err = c.each(lo, hi)
-		}
-	}
-	if since == 0 || n.Change > since {
-		if n.Xattrs.Had {
-			replace(schema.PrefixXattr, n.Xattrs.Bytes > 0)
-		}
-		switch n.Type {
-		case schema.TypeDir:
-			replace(schema.PrefixDirent, true)
-		case schema.TypeFile:
-			replace(schema.PrefixInline, n.Inline && n.Size > 0)
-		}
-	}
-	if n.Versioned() {
-		replace(schema.PrefixVersion, true)
-	}
-	if n.Type != schema.TypeFile || (n.Inline && since == 0) {
+func (c *changes) inode(inode *schema.Inode, since uint64) error {
+	if err := c.set(schema.InodeKey(inode.Ino), schema.EncodeInode(inode)); err != nil {
 		return err
 	}
-	replace(content.PrefixAllocated, n.Unwritten > 0)
-	replace(content.PrefixPatch, !n.Inline)
-	if err != nil {
+
+	if since == 0 || inode.Change > since {
+		if err := c.visibleRecords(inode, since); err != nil {
+			return err
+		}
+	}
+	if inode.Versioned() {
+		if err := c.replace(schema.PrefixVersion, inode.Ino, since, true /* mayHaveAny */); err != nil {
+			return err
+		}
+	}
+
+	// An inline file has no blocks, but a copy that has an earlier state of it may.
+	newInline := inode.Inline && since == 0
+	if inode.Type != schema.TypeFile || newInline {
+		return nil
+	}
+	return c.blockRecords(inode, since)
+}
+
+// visibleRecords yields the extended attributes of an inode, and its names or inline content.
+func (c *changes) visibleRecords(inode *schema.Inode, since uint64) error {
+	if inode.Xattrs.Had {
+		if err := c.replace(schema.PrefixXattr, inode.Ino, since, inode.Xattrs.Bytes > 0); err != nil {
+			return err
+		}
+	}
+
+	switch inode.Type {
+	case schema.TypeDir:
+		return c.replace(schema.PrefixDirent, inode.Ino, since, true /* mayHaveAny */)
+	case schema.TypeFile:
+		return c.replace(schema.PrefixInline, inode.Ino, since, inode.Inline && inode.Size > 0)
+	}
+	return nil
+}
+
+// blockRecords yields the records that package content keeps for a file.
+func (c *changes) blockRecords(file *schema.Inode, since uint64) error {
+	if err := c.replace(content.PrefixAllocated, file.Ino, since, file.Unwritten > 0); err != nil {
 		return err
 	}
-	return content.Changes(c.meta, uint64(n.Ino), since, c.set, c.delete)
+	if err := c.replace(content.PrefixPatch, file.Ino, since, !file.Inline); err != nil {
+		return err
+	}
+	return content.Changes(c.meta, uint64(file.Ino), since, c.set, c.delete)
+}
+
+// replace yields the pieces that replace an inode's records with a prefix. If since is 0, the copy
+// has none to delete. If mayHaveAny is false, there are none to look for.
+func (c *changes) replace(prefix byte, ino schema.Ino, since uint64, mayHaveAny bool) error {
+	lo := schema.NumberKey(prefix, uint64(ino))
+	hi := schema.NumberKey(prefix, uint64(ino)+1)
+	if since > 0 {
+		if err := c.delete(lo, hi); err != nil {
+			return err
+		}
+	}
+
+	if !mayHaveAny {
+		return nil
+	}
+	return c.each(lo, hi)
 }
 
 // scanInodes calls fn for every inode in order, until fn fails.
-func scanInodes(s content.Scanner, fn func(n *schema.Inode) error) error {
+func scanInodes(meta content.Scanner, fn func(inode *schema.Inode) error) error {
 	var failed error
-	err := s.Scan([]byte{schema.PrefixInode}, []byte{schema.PrefixInode + 1}, func(key, value []byte) bool {
-		n, err := schema.DecodeInode(schema.InoOfKey(key), value)
-		if err == nil {
-			err = fn(n)
+	err := meta.Scan([]byte{schema.PrefixInode}, []byte{schema.PrefixInode + 1}, func(key, value []byte) bool {
+		inode, err := schema.DecodeInode(schema.InoOfKey(key), value)
+		if err != nil {
+			failed = err
+			return false
 		}
-		failed = err
-		return err == nil
+		failed = fn(inode)
+		return failed == nil
 	})
 	return errors.Join(failed, err)
 }

@@ -20,37 +20,51 @@ import (
 func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	v.checkpointMu.Lock()
 	defer v.checkpointMu.Unlock()
-	var last, logged uint64
+
+	fail := func(err error) error {
+		return v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true /* stops */)
+	}
+
 	sweeps, err := v.planSweeps()
-	if err == nil {
-		err = v.Blocks.ViewBlocks(func(*content.Txn) {
-			logged = v.base.State.Logged
-			last, index = v.checkpoint, v.base.State.Applied // all object writes up to this index have completed
-		})
-	}
 	if err != nil {
-		return 0, v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true)
+		return 0, fail(err)
 	}
-	if index == last && len(sweeps) == 0 {
+
+	var previous, logged uint64
+	err = v.Blocks.ViewBlocks(func(*content.Txn) {
+		logged = v.base.State.Logged
+		previous = v.checkpoint
+		// All object writes up to this index have completed.
+		index = v.base.State.Applied
+	})
+	if err != nil {
+		return 0, fail(err)
+	}
+	if index == previous && len(sweeps) == 0 {
 		return index, nil
 	}
+
 	if err := v.base.Store.SyncObjects(ctx); err != nil {
-		return 0, v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true)
+		return 0, fail(err)
 	}
-	var b store.Batch
-	b.Set(schema.KeyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
-	b.DeleteRange(schema.EffectsKey(last), schema.EffectsKey(index+1))
-	if err := v.base.Store.Commit(&b); err != nil {
-		return 0, v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true)
+
+	var batch store.Batch
+	batch.Set(schema.KeyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
+	batch.DeleteRange(schema.EffectsKey(previous), schema.EffectsKey(index+1))
+	if err := v.base.Store.Commit(&batch); err != nil {
+		return 0, fail(err)
 	}
 	if err := v.base.Store.FlushMeta(ctx); err != nil {
-		return 0, v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true)
+		return 0, fail(err)
 	}
+
 	v.base.Mu.Lock()
 	v.checkpoint = index
 	v.checkpointed.Store(logged)
 	v.base.Mu.Unlock()
-	return index, v.sweep(ctx, sweeps)
+
+	err = v.sweep(ctx, sweeps)
+	return index, err
 }
 
 // maxSweeps is the number of packs that one checkpoint sweeps: 64 GiB of the largest.
@@ -60,41 +74,56 @@ const maxSweeps = 1024
 // dead range of a released pack stays dead.
 func (v *Volume) planSweeps() (sweeps []content.Sweep, err error) {
 	var packs []uint64
-	err = v.Blocks.ViewBlocks(func(t *content.Txn) { packs = t.Unswept(maxSweeps) })
-	for i := 0; i < len(packs) && err == nil; i++ {
-		err = v.Blocks.ViewBlocks(func(t *content.Txn) { sweeps = append(sweeps, t.Sweep(packs[i])) })
+	err = v.Blocks.ViewBlocks(func(blocks *content.Txn) { packs = blocks.Unswept(maxSweeps) })
+	if err != nil {
+		return nil, err
 	}
-	return sweeps, err
+
+	for _, pack := range packs {
+		err := v.Blocks.ViewBlocks(func(blocks *content.Txn) { sweeps = append(sweeps, blocks.Sweep(pack)) })
+		if err != nil {
+			return sweeps, err
+		}
+	}
+	return sweeps, nil
 }
 
 // Unswept reports whether a checkpoint would have packs to sweep.
 func (v *Volume) Unswept() (some bool) {
-	_ = v.Blocks.ViewBlocks(func(t *content.Txn) { some = len(t.Unswept(1)) > 0 }) // the next checkpoint reports any error
+	// The next checkpoint reports any error.
+	_ = v.Blocks.ViewBlocks(func(blocks *content.Txn) { some = len(blocks.Unswept(1)) > 0 })
 	return some
 }
 
 // sweep frees the dead ranges of packs.
-func (v *Volume) sweep(ctx context.Context, sweeps []content.Sweep) (err error) {
+func (v *Volume) sweep(ctx context.Context, sweeps []content.Sweep) error {
 	if len(sweeps) == 0 {
 		return nil
 	}
-	for i := 0; i < len(sweeps) && err == nil; i++ {
-		err = content.Apply(sweeps[i].Ops, v.base.Store, v.base.Packs)
+	fail := func(err error) error {
+		return v.base.ReportDamage(fmt.Errorf("volume %s: free unused space: %w", v.base.Name, err), true /* stops */)
 	}
-	if err == nil {
-		err = v.base.Store.SyncObjects(ctx) // or a crash could leak the space
+
+	for i := range sweeps {
+		if err := content.Apply(sweeps[i].Ops, v.base.Store, v.base.Packs); err != nil {
+			return fail(err)
+		}
 	}
-	if err == nil {
-		v.base.ApplyMu.Lock()
-		defer v.base.ApplyMu.Unlock()
-		err = v.Blocks.ChangeLocal(func(t *content.Txn) {
-			for i := range sweeps {
-				t.Swept(&sweeps[i])
-			}
-		})
+
+	// A crash could leak the space if the packs were recorded as swept before this is durable.
+	if err := v.base.Store.SyncObjects(ctx); err != nil {
+		return fail(err)
 	}
+
+	v.base.ApplyMu.Lock()
+	defer v.base.ApplyMu.Unlock()
+	err := v.Blocks.ChangeLocal(func(blocks *content.Txn) {
+		for i := range sweeps {
+			blocks.Swept(&sweeps[i])
+		}
+	})
 	if err != nil {
-		return v.base.ReportDamage(fmt.Errorf("volume %s: free unused space: %w", v.base.Name, err), true)
+		return fail(err)
 	}
 	return nil
 }

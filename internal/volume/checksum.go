@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -17,31 +16,35 @@ type Digest [32]byte
 
 // Checksum returns the digest of the state at the applied index. Apply may run concurrently.
 func (v *Volume) Checksum(ctx context.Context) (index uint64, sum Digest, err error) {
-	img, err := v.Image(0)
+	image, err := v.Image(0)
 	if err != nil {
 		return 0, sum, err
 	}
-	sum, err = img.Digest(ctx)
-	return img.Index, sum, errors.Join(err, img.Close())
+
+	sum, err = image.Digest(ctx)
+	closeErr := image.Close()
+	return image.Index, sum, errors.Join(err, closeErr)
 }
 
 // Digest returns the digest of the image's state.
 func (s *Image) Digest(ctx context.Context) (Digest, error) {
 	sum, err := digest(ctx, s.meta)
 	if err != nil {
-		return sum, s.v.base.ReportDamage(fmt.Errorf("volume %s: checksum: %w", s.v.base.Name, err), false)
+		return sum, s.v.base.ReportDamage(fmt.Errorf("volume %s: checksum: %w", s.v.base.Name, err), false /* stops */)
 	}
 	return sum, nil
 }
 
+// digest hashes the replicated keys and values, each preceded by its length.
 func digest(ctx context.Context, meta content.Scanner) (sum Digest, err error) {
-	h := sha256.New()
+	hasher := sha256.New()
 	var size [8]byte
 	add := func(b []byte) {
 		binary.BigEndian.PutUint64(size[:], uint64(len(b)))
-		h.Write(size[:])
-		h.Write(b)
+		hasher.Write(size[:])
+		hasher.Write(b)
 	}
+
 	err = meta.Scan([]byte{0}, []byte{0xff}, func(key, value []byte) bool {
 		if isReplicatedKey(key) {
 			add(key)
@@ -49,6 +52,10 @@ func digest(ctx context.Context, meta content.Scanner) (sum Digest, err error) {
 		}
 		return ctx.Err() == nil
 	})
-	h.Sum(sum[:0])
-	return sum, cmp.Or(err, ctx.Err())
+
+	hasher.Sum(sum[:0])
+	if err != nil {
+		return sum, err
+	}
+	return sum, ctx.Err()
 }

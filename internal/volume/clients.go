@@ -49,61 +49,72 @@ const clientsFormer = 2
 // node is left to report that they closed. The entry is proposed after the new leader has woken
 // their clients.
 func (v *Volume) FormerClients() []byte {
-	_, st, _ := v.loadStatus()
+	_, state, _ := v.loadStatus()
 	if v.clients.len() == 0 {
 		return nil
 	}
-	return binary.BigEndian.AppendUint64([]byte{clientsFormer}, st.NextClient)
+	return binary.BigEndian.AppendUint64([]byte{clientsFormer}, state.NextClient)
 }
 
 func (c *clientSet) clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.order, c.at = list.New(), make(map[netip.AddrPort]*list.Element)
+	c.order = list.New()
+	c.at = make(map[netip.AddrPort]*list.Element)
 }
 
-func (c *clientSet) load(s store.Store) error {
+// load replaces the set by the connections that a store has recorded.
+func (c *clientSet) load(source store.Store) error {
 	c.clear()
-	var bad error
-	err := s.Scan([]byte{schema.PrefixClient}, []byte{schema.PrefixClient + 1}, func(key, value []byte) bool {
+
+	var corrupt error
+	err := source.Scan([]byte{schema.PrefixClient}, []byte{schema.PrefixClient + 1}, func(key, value []byte) bool {
 		if len(value) != clientBytes {
-			bad = fmt.Errorf("%w: client record of %d bytes", content.ErrCorrupt, len(value))
+			corrupt = fmt.Errorf("%w: client record of %d bytes", content.ErrCorrupt, len(value))
 			return false
 		}
-		addr := netip.AddrPortFrom(netip.AddrFrom16([16]byte(value)).Unmap(), binary.BigEndian.Uint16(value[16:]))
-		c.add(binary.BigEndian.Uint64(key[1:]), addr)
+
+		sequence := binary.BigEndian.Uint64(key[1:])
+		ip := netip.AddrFrom16([16]byte(value)).Unmap()
+		port := binary.BigEndian.Uint16(value[16:])
+		c.add(sequence, netip.AddrPortFrom(ip, port))
 		return true
 	})
 	if err != nil {
 		return err
 	}
-	return bad
+	return corrupt
 }
 
 // add appends a connection, which must have the highest sequence number.
 func (c *clientSet) add(sequence uint64, addr netip.AddrPort) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.at[addr] = c.order.PushBack(client{sequence, addr})
+	c.at[addr] = c.order.PushBack(client{sequence: sequence, addr: addr})
 }
 
-func (c *clientSet) remove(e *list.Element) {
+func (c *clientSet) remove(element *list.Element) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.removeLocked(e)
+	c.removeLocked(element)
 }
 
-func (c *clientSet) removeLocked(e *list.Element) {
-	delete(c.at, e.Value.(client).addr)
-	c.order.Remove(e)
+func (c *clientSet) removeLocked(element *list.Element) {
+	delete(c.at, element.Value.(client).addr)
+	c.order.Remove(element)
 }
 
 // removeBefore removes all connections with a lower sequence number.
 func (c *clientSet) removeBefore(sequence uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for e := c.order.Front(); e != nil && e.Value.(client).sequence < sequence; e = c.order.Front() {
-		c.removeLocked(e)
+
+	for c.order.Len() > 0 {
+		oldest := c.order.Front()
+		if oldest.Value.(client).sequence >= sequence {
+			return
+		}
+		c.removeLocked(oldest)
 	}
 }
 
@@ -121,53 +132,57 @@ func (c *clientSet) has(addr netip.AddrPort) bool {
 
 func (c *clientSet) list() []netip.AddrPort {
 	c.mu.Lock()
+
 	defer c.mu.Unlock()
 	all := make([]netip.AddrPort, 0, c.order.Len())
-	for e := c.order.Front(); e != nil; e = e.Next() {
-		all = append(all, e.Value.(client).addr)
+	for element := c.order.Front(); element != nil; element = element.Next() {
+		all = append(all, element.Value.(client).addr)
 	}
 	return all
 }
 
 // applyClient applies an EntryClient.
-func (tx *Tx) applyClient(e *Entry) error {
+func (tx *Tx) applyClient(entry *Entry) error {
 	switch {
-	case len(e.Payload) == 1 && e.Payload[0] != 0:
-		tx.clientOpened(e.Client)
-	case len(e.Payload) == 1:
-		if known := tx.v.clients.at[e.Client]; known != nil {
+	case len(entry.Payload) == 1 && entry.Payload[0] != 0: // ClientOpened
+		tx.clientOpened(entry.Client)
+	case len(entry.Payload) == 1: // ClientClosed
+		if known := tx.v.clients.at[entry.Client]; known != nil {
 			tx.dropClient(known)
 		}
-	case len(e.Payload) == 9 && e.Payload[0] == clientsFormer:
-		tx.dropClientsBefore(binary.BigEndian.Uint64(e.Payload[1:]))
+	case len(entry.Payload) == 9 && entry.Payload[0] == clientsFormer:
+		tx.dropClientsBefore(binary.BigEndian.Uint64(entry.Payload[1:]))
 	default:
-		return fmt.Errorf("%w: client entry of %d bytes", schema.ErrBadEntry, len(e.Payload))
+		return fmt.Errorf("%w: client entry of %d bytes", schema.ErrBadEntry, len(entry.Payload))
 	}
 	return nil
 }
 
+// clientOpened records a connection as the newest. If the set is full, the oldest is dropped.
 func (tx *Tx) clientOpened(addr netip.AddrPort) {
-	c := &tx.v.clients
-	if known := c.at[addr]; known != nil {
+	clients := &tx.v.clients
+	if known := clients.at[addr]; known != nil {
 		// Clients reconnect from the same port, so this is a new connection, possibly to another
 		// leader.
 		tx.dropClient(known)
 	}
-	if c.order.Len() >= maxClients {
-		tx.dropClient(c.order.Front())
+	if clients.order.Len() >= maxClients {
+		tx.dropClient(clients.order.Front())
 	}
+
 	value := make([]byte, clientBytes)
 	ip := addr.Addr().As16()
 	copy(value, ip[:])
 	binary.BigEndian.PutUint16(value[16:], addr.Port())
+
 	tx.meta.Batch.Set(schema.ClientKey(tx.meta.State.NextClient), value)
-	c.add(tx.meta.State.NextClient, addr)
+	clients.add(tx.meta.State.NextClient, addr)
 	tx.meta.State.NextClient++
 }
 
-func (tx *Tx) dropClient(e *list.Element) {
-	tx.meta.Batch.Delete(schema.ClientKey(e.Value.(client).sequence))
-	tx.v.clients.remove(e)
+func (tx *Tx) dropClient(element *list.Element) {
+	tx.meta.Batch.Delete(schema.ClientKey(element.Value.(client).sequence))
+	tx.v.clients.remove(element)
 }
 
 func (tx *Tx) dropClientsBefore(sequence uint64) {

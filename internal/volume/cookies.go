@@ -33,7 +33,11 @@ const (
 // ErrForeignCookie fails a listing that began on the predecessor. Clients pass it to the program.
 const ErrForeignCookie = nfsstatus.ErrIO
 
-func tagCookie(cookie uint64) uint64 { return max(cookie, cookie&^cookieTagMask|cookieTag) }
+// tagCookie returns cookie with cookieTag in its low bits, unless that would lower it.
+func tagCookie(cookie uint64) uint64 {
+	tagged := (cookie &^ cookieTagMask) | cookieTag
+	return max(cookie, tagged)
+}
 
 // Cookies checks and encodes the cookies of one READDIR.
 type Cookies struct {
@@ -59,8 +63,10 @@ func (tx *Tx) Cookies(h schema.Handle, dir *schema.Inode) Cookies {
 
 	// Only the replies that are recorded must be those of other releases.
 	mayTag := tx.ReadOnly() || tx.Version() >= clusterversion.ForeignCookies
+	pseudo := dir == nil
+	inheritedDir := !pseudo && dir.Former != "" && dir.View == nil
 	cookies.Verifier = inheritedVerifier
-	cookies.Inherited = mayTag && (dir == nil || (dir.Former != "" && dir.View == nil))
+	cookies.Inherited = mayTag && (pseudo || inheritedDir)
 	return cookies
 }
 
@@ -71,7 +77,10 @@ func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 	case cookie == 0 || c.Verifier == 0:
 		return nfsstatus.OK
 	case !c.Inherited:
-		if verifier != c.Verifier && (c.dir == nil || c.tx.unchangedSinceSwitch(c.dir)) {
+		if verifier == c.Verifier {
+			return nfsstatus.OK
+		}
+		if c.dir == nil || c.tx.unchangedSinceSwitch(c.dir) {
 			return nfsstatus.ErrBadCookie
 		}
 		return nfsstatus.OK
@@ -83,15 +92,16 @@ func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 		return nfsstatus.OK
 	}
 
+	// The volume gives out a cookie without the tag only if an entry lies too close behind it.
 	found := false
-	errno := c.tx.meta.Dirents.Scan(c.dir.Ino, cookie, tagCookie(cookie)+1, func(uint64, *schema.Dirent) bool {
+	status := c.tx.meta.Dirents.Scan(c.dir.Ino, cookie, tagCookie(cookie)+1, func(uint64, *schema.Dirent) bool {
 		found = true
 		return false
 	})
-	if errno == nfsstatus.OK && !found {
+	if status == nfsstatus.OK && !found {
 		return ErrForeignCookie
 	}
-	return errno
+	return status
 }
 
 // mayBeOfRelease10 reports whether a leader that does not tag cookies may have given out this one,
@@ -116,22 +126,25 @@ func (c *Cookies) Encode(reply *xdr.Encoder, cookie uint64) {
 		reply.Uint64(cookie)
 		return
 	}
-	c.last, c.lastAt = cookie, reply.Len()
+
+	c.last = cookie
+	c.lastAt = reply.Len()
 	reply.Uint64(tagCookie(cookie))
 }
 
-// unchangedSinceSwitch reports whether n is as the predecessor left it. There must be one.
-func (tx *Tx) unchangedSinceSwitch(n *schema.Inode) bool {
-	return n.Former != "" && n.Change <= tx.Predecessor().Index
+// unchangedSinceSwitch reports whether inode is as the predecessor left it. There must be one.
+func (tx *Tx) unchangedSinceSwitch(inode *schema.Inode) bool {
+	return inode.Former != "" && inode.Change <= tx.Predecessor().Index
 }
 
-// Ctime3 returns the ctime of n for an NFSv3 client that comes from the handle h. That client has
-// no change attribute, and would keep the part of a listing that it has cached from the predecessor
-// for as long as the times are the same. Each new listing would then fail where that part ends.
-func (tx *Tx) Ctime3(h schema.Handle, n *schema.Inode) int64 {
-	inheritedDir := h.Via != 0 && n.Type == schema.TypeDir && tx.Predecessor() != nil
-	if inheritedDir && tx.unchangedSinceSwitch(n) && tx.Version() >= clusterversion.ForeignCookies {
-		return n.Ctime + 1
+// Ctime3 returns the ctime of inode for an NFSv3 client that comes from the handle h. That client
+// has no change attribute, and would keep the part of a listing that it has cached from the
+// predecessor for as long as the times are the same. Each new listing would then fail where that
+// part ends.
+func (tx *Tx) Ctime3(h schema.Handle, inode *schema.Inode) int64 {
+	inheritedDir := h.Via != 0 && inode.Type == schema.TypeDir && tx.Predecessor() != nil
+	if inheritedDir && tx.unchangedSinceSwitch(inode) && tx.Version() >= clusterversion.ForeignCookies {
+		return inode.Ctime + 1
 	}
-	return n.Ctime
+	return inode.Ctime
 }

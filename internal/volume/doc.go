@@ -1,13 +1,14 @@
 // Package volume is the replicated state machine: a file system, and the store for the protocol
 // state above it. Its commands are NFS requests (entries of the Raft log), but it does not depend
 // on Raft.
+//
 // # Parts
 //
 // This package has the log entries, the programs that execute them, checkpoints and full copies.
 // The file system is in these packages, each of which imports only those below it:
 //
-//	audit, locate  consistency checks; the paths of inodes
-//	transfer       changes between snapshots: rollbacks, clones, mirrors
+//	fsck, locate   consistency checks; the paths of inodes
+//	snapdiff       changes between snapshots: rollbacks, clones, mirrors
 //	dataset        exports, snapshots and background work
 //	namespace      names, attributes and permissions (Tx.Tree)
 //	filedata       reads, writes and extents (Tx.Files); repair (Volume.Blocks)
@@ -41,7 +42,7 @@
 // # Datasets
 //
 // Each export is a dataset with its own usage, quotas and snapshots. DESIGN.md explains how
-// snapshots and clones share records and blocks, and how Volume.Send and a transfer.Batch move them
+// snapshots and clones share records and blocks, and how Volume.Send and a snapdiff.Batch move them
 // between volumes.
 //
 // # Determinism

@@ -13,16 +13,23 @@ func (v *Volume) Redo(index uint64, entry []byte) error {
 	if applied := v.Applied(); index > applied {
 		return fmt.Errorf("volume %s: redo entry %d: only %d are applied", v.base.Name, index, applied)
 	}
-	b, err := schema.Get(v.base.Store, schema.EffectsKey(index))
-	var ops []content.Op
-	if err == nil {
-		ops, err = content.DecodeOps(b, entry)
-	}
-	if err == nil {
-		err = content.Apply(ops, v.base.Store, v.base.Packs)
-	}
-	if err != nil {
-		return v.base.ReportDamage(fmt.Errorf("volume %s: redo entry %d: %w", v.base.Name, index, err), true)
+
+	if err := v.replayEffects(index, entry); err != nil {
+		return v.base.ReportDamage(fmt.Errorf("volume %s: redo entry %d: %w", v.base.Name, index, err),
+			true /* stops */)
 	}
 	return nil
+}
+
+// replayEffects carries out the object operations that were recorded for an entry.
+func (v *Volume) replayEffects(index uint64, entry []byte) error {
+	effects, err := schema.Get(v.base.Store, schema.EffectsKey(index))
+	if err != nil {
+		return err
+	}
+	ops, err := content.DecodeOps(effects, entry)
+	if err != nil {
+		return err
+	}
+	return content.Apply(ops, v.base.Store, v.base.Packs)
 }

@@ -3,6 +3,7 @@ package volume
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 	"net/netip"
 
 	"holdfast/internal/volume/content"
@@ -20,8 +21,10 @@ const (
 	EntryCall    EntryKind = 1 // an RPC call: Entry.Call, whose arguments are the payload
 	EntryExports EntryKind = 2 // replaces the export table: payload of EncodeExports
 	EntryCommand EntryKind = 3 // Program.Command: prog u32, vers u32, payload
-	EntryClient  EntryKind = 4 // a client's connection opened (Client, payload 1) or closed (payload 0), for tickle ACKs
-	EntryVersion EntryKind = 5 // raises the cluster version, and sets the secret of a new volume: payload of VersionPayload
+	// a client's connection opened (Client, payload 1) or closed (payload 0), for tickle ACKs
+	EntryClient EntryKind = 4
+	// raises the cluster version, and sets the secret of a new volume: payload of VersionPayload
+	EntryVersion EntryKind = 5
 	EntrySpace   EntryKind = 6 // replicated space statistics: payload of SpacePayload
 	EntryMark    EntryKind = 7 // changes nothing; marks a point in the log at which replicas compare their state
 	EntryLimit   EntryKind = 8 // sets the volume's limit: payload of LimitPayload
@@ -98,11 +101,42 @@ const (
 	fieldOmitted   = 10 // offset in the arguments, length
 	lastField      = fieldOmitted
 
-	fieldTagBytes = 4
-	ruleBytes     = 24
-	bulkBytes     = 8
+	// A field starts with a word that holds its tag above fieldLengthBits of length.
+	fieldTagBytes   = 4
+	fieldLengthBits = 24
+	fieldLengthMask = 1<<fieldLengthBits - 1
+
+	wordBytes        = 4
+	callBytes        = 4 * wordBytes
+	callerFixedBytes = 3 * wordBytes // without the supplementary GIDs
+	ruleBytes        = 24
+	bulkBytes        = 8
 	// maxOmitted exceeds the size of any call.
 	maxOmitted = 4 << 20
+)
+
+// The offsets in the fixed part of the header.
+const (
+	offsetKind        = 0
+	offsetFlags       = 1
+	offsetPort        = 2
+	offsetHeaderBytes = 4
+	offsetProposal    = 8
+	offsetTime        = 16
+	offsetTransport   = 24
+	offsetRandom      = 32
+	offsetAddress     = 40
+	offsetCeiling     = 56
+	offsetBrim        = 64
+	offsetShare       = 72
+)
+
+// The layout of the byte that encodes a grant.
+const (
+	grantReadOnly    = 1
+	grantSquashShift = 1
+	grantSquashMask  = 3
+	grantFlavorShift = 3
 )
 
 // HeadroomBytes returns the space to leave in front of an RPC record so that an entry header with
@@ -115,21 +149,29 @@ func HeadroomBytes(rules int) int {
 
 // HeaderBytes returns the length of the header that AppendHeader writes.
 func (e *Entry) HeaderBytes() int {
-	n := entryFixedBytes + fieldBytes(len(e.Rules)*ruleBytes) + fieldBytes(4*len(e.Groups)) + fieldBytes(len(e.Notes))
+	size := entryFixedBytes
+	size += fieldBytes(len(e.Rules) * ruleBytes)
+	size += fieldBytes(len(e.Groups) * wordBytes)
+	size += fieldBytes(len(e.Notes))
+
 	if e.Bulk.Len > 0 {
-		n += fieldBytes(bulkBytes)
+		size += fieldBytes(bulkBytes)
 	}
 	if e.Omitted.Len > 0 {
-		n += fieldBytes(bulkBytes)
+		size += fieldBytes(bulkBytes)
 	}
 	if e.FormerXID != nil {
-		n += fieldBytes(4)
+		size += fieldBytes(wordBytes)
 	}
+
 	if e.Kind == EntryCall {
-		a := &e.Call.Auth
-		n += fieldBytes(4*4) + fieldBytes(4*(3+len(a.Groups))) + fieldBytes(len(a.Machine)) + fieldBytes(len(a.Principal))
+		auth := &e.Call.Auth
+		size += fieldBytes(callBytes)
+		size += fieldBytes(callerFixedBytes + len(auth.Groups)*wordBytes)
+		size += fieldBytes(len(auth.Machine))
+		size += fieldBytes(len(auth.Principal))
 	}
-	return n
+	return size
 }
 
 // fieldBytes returns the encoded size of a field with a value of n bytes. Empty fields are omitted.
@@ -137,15 +179,18 @@ func fieldBytes(n int) int {
 	if n == 0 {
 		return 0
 	}
-	return fieldTagBytes + (n+3)&^3
+	return fieldTagBytes + n + paddingBytes(n)
 }
+
+// paddingBytes returns the number of bytes between n and the next multiple of wordBytes.
+func paddingBytes(n int) int { return -n & (wordBytes - 1) }
 
 // appendTag starts a field with a value of n bytes.
 func appendTag(b []byte, tag uint32, n int) []byte {
 	if n == 0 {
 		return b
 	}
-	return binary.BigEndian.AppendUint32(b, tag<<24|uint32(n))
+	return binary.BigEndian.AppendUint32(b, tag<<fieldLengthBits|uint32(n))
 }
 
 func appendWords(b []byte, words ...uint32) []byte {
@@ -155,75 +200,130 @@ func appendWords(b []byte, words ...uint32) []byte {
 	return b
 }
 
+// appendText appends a whole field with its padding, or nothing if text is empty.
 func appendText[T string | []byte](b []byte, tag uint32, text T) []byte {
-	return append(append(appendTag(b, tag, len(text)), text...), "\x00\x00\x00"[:-len(text)&3]...)
+	const zeros = "\x00\x00\x00"
+	b = appendTag(b, tag, len(text))
+	b = append(b, text...)
+	return append(b, zeros[:paddingBytes(len(text))]...)
 }
 
 // appendRule appends export u32, read-only u8, squash u8, named groups u8, refused transports u8,
 // UID, GID, a byte for each grant (flavor<<3 | squash<<1 | read-only), no .snapshot u8, padding.
-func appendRule(b []byte, r *exportfs.Rule) []byte {
-	b = append(appendWords(b, r.Export), schema.Bit(r.ReadOnly), byte(r.Squash), schema.Bit(r.NamedGroups), byte(r.Security.Refused))
-	b = appendWords(b, r.AnonUID, r.AnonGID)
-	for _, g := range r.Security.Grants {
-		b = append(b, byte(g.Flavor)<<3|byte(g.Squash)<<1|schema.Bit(g.ReadOnly))
+func appendRule(buf []byte, rule *exportfs.Rule) []byte {
+	buf = appendWords(buf, rule.Export)
+	buf = append(buf, schema.Bit(rule.ReadOnly), byte(rule.Squash))
+	buf = append(buf, schema.Bit(rule.NamedGroups), byte(rule.Security.Refused))
+	buf = appendWords(buf, rule.AnonUID, rule.AnonGID)
+
+	for _, grant := range rule.Security.Grants {
+		flavor := byte(grant.Flavor) << grantFlavorShift
+		squash := byte(grant.Squash) << grantSquashShift
+		buf = append(buf, flavor|squash|schema.Bit(grant.ReadOnly))
 	}
-	return append(b, schema.Bit(r.NoSnapshotDir), 0, 0)
+	return append(buf, schema.Bit(rule.NoSnapshotDir), 0, 0)
 }
 
 // A rule has room for five grants. Another flavor needs another field.
 var _ [5]exportfs.Grant = exportfs.Rule{}.Security.Grants
 
-func decodeRule(v []byte, r *exportfs.Rule) (ok bool) {
-	word := binary.BigEndian.Uint32
-	*r = exportfs.Rule{Export: word(v), ReadOnly: v[4] != 0, Squash: exportfs.SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(v[8:]), AnonGID: word(v[12:])}
-	r.Security.Refused = exportfs.TransportSet(v[7])
-	r.NoSnapshotDir = v[16+exportfs.Flavors] != 0
-	for i, g := range v[16:][:exportfs.Flavors] {
-		if int(g>>3) > exportfs.Flavors {
+// decodeRule is the inverse of appendRule. It returns false if a grant has an unknown flavor.
+func decodeRule(encoded []byte, rule *exportfs.Rule) (ok bool) {
+	const offsetGrants = 16
+
+	*rule = exportfs.Rule{
+		Export:      binary.BigEndian.Uint32(encoded),
+		ReadOnly:    encoded[4] != 0,
+		Squash:      exportfs.SquashMode(encoded[5]),
+		NamedGroups: encoded[6] != 0,
+		AnonUID:     binary.BigEndian.Uint32(encoded[8:]),
+		AnonGID:     binary.BigEndian.Uint32(encoded[12:]),
+	}
+	rule.Security.Refused = exportfs.TransportSet(encoded[7])
+	rule.NoSnapshotDir = encoded[offsetGrants+exportfs.Flavors] != 0
+
+	for i, grant := range encoded[offsetGrants:][:exportfs.Flavors] {
+		flavor := grant >> grantFlavorShift
+		if int(flavor) > exportfs.Flavors {
 			return false
 		}
-		r.Security.Grants[i] = exportfs.Grant{Flavor: exportfs.Flavor(g >> 3), Squash: exportfs.SquashMode(g >> 1 & 3), ReadOnly: g&1 != 0}
+		rule.Security.Grants[i] = exportfs.Grant{
+			Flavor:   exportfs.Flavor(flavor),
+			Squash:   exportfs.SquashMode((grant >> grantSquashShift) & grantSquashMask),
+			ReadOnly: grant&grantReadOnly != 0,
+		}
 	}
 	return true
 }
 
-// AppendHeader appends the encoding of everything but the payload to b.
-func (e *Entry) AppendHeader(b []byte) []byte {
-	b = append(b, byte(e.Kind), schema.Bit(e.Room.Full)*flagFull|schema.Bit(e.Room.Exhausted)*flagExhausted)
-	b = binary.BigEndian.AppendUint16(b, e.Client.Port())
-	b = binary.BigEndian.AppendUint32(b, uint32(e.HeaderBytes()))
-	b = binary.BigEndian.AppendUint64(b, e.Proposal)
-	b = binary.BigEndian.AppendUint64(b, uint64(e.Time))
-	b = schema.AppendNumbers(b, uint64(e.Transport))
-	b = binary.BigEndian.AppendUint64(b, e.Random)
+// AppendHeader appends the encoding of everything but the payload to buf.
+func (e *Entry) AppendHeader(buf []byte) []byte {
+	buf = e.appendFixedPart(buf)
+	return e.appendFields(buf)
+}
+
+// appendFixedPart appends the first entryFixedBytes of the header.
+func (e *Entry) appendFixedPart(buf []byte) []byte {
+	var flags byte
+	if e.Room.Full {
+		flags |= flagFull
+	}
+	if e.Room.Exhausted {
+		flags |= flagExhausted
+	}
+
+	buf = append(buf, byte(e.Kind), flags)
+	buf = binary.BigEndian.AppendUint16(buf, e.Client.Port())
+	buf = binary.BigEndian.AppendUint32(buf, uint32(e.HeaderBytes()))
+	buf = binary.BigEndian.AppendUint64(buf, e.Proposal)
+	buf = binary.BigEndian.AppendUint64(buf, uint64(e.Time))
+	buf = schema.AppendNumbers(buf, uint64(e.Transport))
+	buf = binary.BigEndian.AppendUint64(buf, e.Random)
+
 	var addr [16]byte
 	if e.Client.Addr().IsValid() {
 		addr = e.Client.Addr().As16()
 	}
-	b = schema.AppendNumbers(append(b, addr[:]...), e.Room.Ceiling, e.Room.Brim, e.Room.Share)
+	buf = append(buf, addr[:]...)
+	return schema.AppendNumbers(buf, e.Room.Ceiling, e.Room.Brim, e.Room.Share)
+}
 
-	if e.Bulk.Len > 0 { // first, where BulkIn finds it
-		b = appendWords(appendTag(b, fieldBulk, bulkBytes), e.Bulk.Off, e.Bulk.Len)
+// appendFields appends the optional fields of the header.
+func (e *Entry) appendFields(buf []byte) []byte {
+	// This field must be the first, because BulkIn looks nowhere else.
+	if e.Bulk.Len > 0 {
+		buf = appendTag(buf, fieldBulk, bulkBytes)
+		buf = appendWords(buf, e.Bulk.Off, e.Bulk.Len)
 	}
 	if e.Omitted.Len > 0 {
-		b = appendWords(appendTag(b, fieldOmitted, bulkBytes), e.Omitted.Off, e.Omitted.Len)
+		buf = appendTag(buf, fieldOmitted, bulkBytes)
+		buf = appendWords(buf, e.Omitted.Off, e.Omitted.Len)
 	}
-	b = appendTag(b, fieldRules, len(e.Rules)*ruleBytes)
+
+	buf = appendTag(buf, fieldRules, len(e.Rules)*ruleBytes)
 	for i := range e.Rules {
-		b = appendRule(b, &e.Rules[i])
+		buf = appendRule(buf, &e.Rules[i])
 	}
+
 	if e.Kind == EntryCall {
-		c, a := &e.Call, &e.Call.Auth
-		b = appendWords(appendTag(b, fieldCall, 4*4), c.XID, c.Prog, c.Vers, c.Proc)
-		b = appendWords(appendTag(b, fieldCaller, 4*(3+len(a.Groups))), a.Flavor, a.UID, a.GID)
-		b = appendWords(b, a.Groups...)
-		b = appendText(appendText(b, fieldMachine, a.Machine), fieldPrincipal, a.Principal)
+		buf = appendTag(buf, fieldCall, callBytes)
+		buf = appendWords(buf, e.Call.XID, e.Call.Prog, e.Call.Vers, e.Call.Proc)
+
+		auth := &e.Call.Auth
+		buf = appendTag(buf, fieldCaller, callerFixedBytes+len(auth.Groups)*wordBytes)
+		buf = appendWords(buf, auth.Flavor, auth.UID, auth.GID)
+		buf = appendWords(buf, auth.Groups...)
+		buf = appendText(buf, fieldMachine, auth.Machine)
+		buf = appendText(buf, fieldPrincipal, auth.Principal)
 	}
+
 	if e.FormerXID != nil {
-		b = appendWords(appendTag(b, fieldFormerXID, 4), *e.FormerXID)
+		buf = appendTag(buf, fieldFormerXID, wordBytes)
+		buf = appendWords(buf, *e.FormerXID)
 	}
-	b = appendText(b, fieldNotes, e.Notes)
-	return appendWords(appendTag(b, fieldGroups, 4*len(e.Groups)), e.Groups...)
+	buf = appendText(buf, fieldNotes, e.Notes)
+	buf = appendTag(buf, fieldGroups, len(e.Groups)*wordBytes)
+	return appendWords(buf, e.Groups...)
 }
 
 // Encode returns the whole entry in a new slice.
@@ -232,95 +332,162 @@ func (e *Entry) Encode() []byte {
 	if e.Kind == EntryCall {
 		payload = e.Call.Args
 	}
+
 	before := payload[:e.Omitted.Off]
 	after := payload[e.Omitted.Off+e.Omitted.Len:]
-	return append(append(e.AppendHeader(make([]byte, 0, e.HeaderBytes()+len(before)+len(after))), before...), after...)
+
+	buf := make([]byte, 0, e.HeaderBytes()+len(before)+len(after))
+	buf = e.AppendHeader(buf)
+	buf = append(buf, before...)
+	return append(buf, after...)
 }
 
-// DecodeEntry decodes b into e. e.Payload and e.Call.Args alias b. It returns ErrUnknownEntry if
-// the header has a field that only a newer release understands.
-func DecodeEntry(b []byte, e *Entry) error {
-	if len(b) < entryFixedBytes {
-		return fmt.Errorf("%w: %d bytes", schema.ErrBadEntry, len(b))
+// DecodeEntry decodes encoded into entry. entry.Payload and entry.Call.Args alias encoded. It
+// returns ErrUnknownEntry if the header has a field that only a newer release understands.
+func DecodeEntry(encoded []byte, entry *Entry) error {
+	if len(encoded) < entryFixedBytes {
+		return fmt.Errorf("%w: %d bytes", schema.ErrBadEntry, len(encoded))
 	}
-	header := uint64(binary.BigEndian.Uint32(b[4:]))
-	if header < entryFixedBytes || header > uint64(len(b)) || header%4 != 0 {
-		return fmt.Errorf("%w: header of %d bytes in an entry of %d", schema.ErrBadEntry, header, len(b))
+	headerBytes := uint64(binary.BigEndian.Uint32(encoded[offsetHeaderBytes:]))
+	if headerBytes < entryFixedBytes || headerBytes > uint64(len(encoded)) || headerBytes%4 != 0 {
+		return fmt.Errorf("%w: header of %d bytes in an entry of %d", schema.ErrBadEntry, headerBytes, len(encoded))
 	}
-	if b[1]&^(flagFull|flagExhausted) != 0 || binary.BigEndian.Uint64(b[24:])>>8 != 0 {
+
+	flags := encoded[offsetFlags]
+	transport := binary.BigEndian.Uint64(encoded[offsetTransport:])
+	if flags&^(flagFull|flagExhausted) != 0 || transport > math.MaxUint8 {
 		return fmt.Errorf("%w: spare bits of the header are set", ErrUnknownEntry)
 	}
-	*e = Entry{
-		Kind:      EntryKind(b[0]),
-		Room:      txn.Room{Full: b[1]&flagFull != 0, Exhausted: b[1]&flagExhausted != 0, Ceiling: binary.BigEndian.Uint64(b[56:]), Brim: binary.BigEndian.Uint64(b[64:]), Share: binary.BigEndian.Uint64(b[72:])},
-		Client:    netip.AddrPortFrom(Sender(b).Unmap(), binary.BigEndian.Uint16(b[2:])),
-		Proposal:  binary.BigEndian.Uint64(b[8:]),
-		Time:      int64(binary.BigEndian.Uint64(b[16:])),
-		Transport: exportfs.Transport(b[31]),
-		Random:    binary.BigEndian.Uint64(b[32:]),
+
+	*entry = Entry{
+		Kind: EntryKind(encoded[offsetKind]),
+		Room: txn.Room{
+			Full:      flags&flagFull != 0,
+			Exhausted: flags&flagExhausted != 0,
+			Ceiling:   binary.BigEndian.Uint64(encoded[offsetCeiling:]),
+			Brim:      binary.BigEndian.Uint64(encoded[offsetBrim:]),
+			Share:     binary.BigEndian.Uint64(encoded[offsetShare:]),
+		},
+		Client:    netip.AddrPortFrom(Sender(encoded).Unmap(), binary.BigEndian.Uint16(encoded[offsetPort:])),
+		Proposal:  binary.BigEndian.Uint64(encoded[offsetProposal:]),
+		Time:      int64(binary.BigEndian.Uint64(encoded[offsetTime:])),
+		Transport: exportfs.Transport(transport),
+		Random:    binary.BigEndian.Uint64(encoded[offsetRandom:]),
 	}
-	if e.Kind == EntryCall {
-		e.Call.Args = b[header:]
+
+	if entry.Kind == EntryCall {
+		entry.Call.Args = encoded[headerBytes:]
 	} else {
-		e.Payload = b[header:]
+		entry.Payload = encoded[headerBytes:]
 	}
-	for fields := b[entryFixedBytes:header]; len(fields) > 0; {
-		tag, n := fields[0], int(binary.BigEndian.Uint32(fields)&(1<<24-1))
-		if n == 0 || fieldBytes(n) > len(fields) {
-			return fmt.Errorf("%w: field %d of %d bytes", schema.ErrBadEntry, tag, n)
+	return entry.decodeFields(encoded[entryFixedBytes:headerBytes])
+}
+
+// decodeFields decodes the optional fields of the header. Kind and Call.Args must be set.
+func (e *Entry) decodeFields(fields []byte) error {
+	for len(fields) > 0 {
+		tag := fields[0]
+		length := int(binary.BigEndian.Uint32(fields) & fieldLengthMask)
+		if length == 0 || fieldBytes(length) > len(fields) {
+			return badField(tag, length)
 		}
-		if err := e.decodeField(tag, fields[fieldTagBytes:][:n]); err != nil {
+
+		if err := e.decodeField(tag, fields[fieldTagBytes:][:length]); err != nil {
 			return err
 		}
-		fields = fields[fieldBytes(n):]
+		fields = fields[fieldBytes(length):]
 	}
 	return nil
 }
 
-func (e *Entry) decodeField(tag byte, v []byte) error {
-	word := func(i int) uint32 { return binary.BigEndian.Uint32(v[4*i:]) }
-	c, isCall := &e.Call, e.Kind == EntryCall
+func badField(tag byte, length int) error {
+	return fmt.Errorf("%w: field %d of %d bytes", schema.ErrBadEntry, tag, length)
+}
+
+// decodeField decodes one optional field. It fails if the value's length does not suit the tag.
+func (e *Entry) decodeField(tag byte, value []byte) error {
 	switch {
-	case tag == fieldRules && len(v)%ruleBytes == 0:
-		e.Rules = make([]exportfs.Rule, len(v)/ruleBytes)
+	case tag == fieldRules && len(value)%ruleBytes == 0:
+		e.Rules = make([]exportfs.Rule, len(value)/ruleBytes)
 		for i := range e.Rules {
-			if !decodeRule(v[i*ruleBytes:], &e.Rules[i]) {
+			if !decodeRule(value[i*ruleBytes:], &e.Rules[i]) {
 				return fmt.Errorf("%w: unknown security flavor", schema.ErrBadEntry)
 			}
 		}
-	case tag == fieldCall && isCall && len(v) == 4*4:
-		c.XID, c.Prog, c.Vers, c.Proc = word(0), word(1), word(2), word(3)
-	case tag == fieldCaller && isCall && len(v) >= 3*4 && len(v)%4 == 0:
-		c.Auth.Flavor, c.Auth.UID, c.Auth.GID, c.Auth.Groups = word(0), word(1), word(2), decodeWords(v[3*4:])
-	case tag == fieldMachine && isCall:
-		c.Auth.Machine = string(v)
-	case tag == fieldPrincipal && isCall:
-		c.Auth.Principal = string(v)
-	case tag == fieldFormerXID && len(v) == 4:
-		e.FormerXID = new(word(0))
-	case tag == fieldGroups && len(v)%4 == 0:
-		e.Groups = decodeWords(v)
-	case tag == fieldBulk && isCall && e.Omitted.Len == 0 && len(v) == bulkBytes && uint64(word(0))+uint64(word(1)) <= uint64(len(c.Args)):
-		e.Bulk = Span{word(0), word(1)}
-	case tag == fieldOmitted && isCall && len(v) == bulkBytes && e.Omitted.Len == 0 && int(word(0)) <= len(c.Args) && word(1) > 0 && word(1) <= maxOmitted:
-		e.Omitted = Span{word(0), word(1)}
-		args := make([]byte, len(c.Args)+int(word(1)))
-		copy(args[copy(args, c.Args[:word(0)])+int(word(1)):], c.Args[word(0):])
-		c.Args = args
+	case tag == fieldFormerXID && len(value) == wordBytes:
+		e.FormerXID = new(binary.BigEndian.Uint32(value))
+	case tag == fieldGroups && len(value)%wordBytes == 0:
+		e.Groups = decodeWords(value)
 	case tag == fieldNotes:
-		e.Notes = v
+		e.Notes = value
 	case tag > lastField:
 		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
+	case e.Kind == EntryCall:
+		return e.decodeCallField(tag, value)
 	default:
-		return fmt.Errorf("%w: field %d of %d bytes", schema.ErrBadEntry, tag, len(v))
+		return badField(tag, len(value))
 	}
 	return nil
+}
+
+// decodeCallField decodes a field that only an EntryCall may have.
+func (e *Entry) decodeCallField(tag byte, value []byte) error {
+	word := func(i int) uint32 { return binary.BigEndian.Uint32(value[i*wordBytes:]) }
+	call := &e.Call
+
+	switch {
+	case tag == fieldCall && len(value) == callBytes:
+		call.XID = word(0)
+		call.Prog = word(1)
+		call.Vers = word(2)
+		call.Proc = word(3)
+
+	case tag == fieldCaller && len(value) >= callerFixedBytes && len(value)%wordBytes == 0:
+		call.Auth.Flavor = word(0)
+		call.Auth.UID = word(1)
+		call.Auth.GID = word(2)
+		call.Auth.Groups = decodeWords(value[callerFixedBytes:])
+
+	case tag == fieldMachine:
+		call.Auth.Machine = string(value)
+
+	case tag == fieldPrincipal:
+		call.Auth.Principal = string(value)
+
+	case tag == fieldBulk && len(value) == bulkBytes && e.Omitted.Len == 0:
+		bulk := Span{Off: word(0), Len: word(1)}
+		if uint64(bulk.Off)+uint64(bulk.Len) > uint64(len(call.Args)) {
+			return badField(tag, len(value))
+		}
+		e.Bulk = bulk
+
+	case tag == fieldOmitted && len(value) == bulkBytes && e.Omitted.Len == 0:
+		omitted := Span{Off: word(0), Len: word(1)}
+		if int(omitted.Off) > len(call.Args) || omitted.Len == 0 || omitted.Len > maxOmitted {
+			return badField(tag, len(value))
+		}
+		e.Omitted = omitted
+		call.Args = insertZeros(call.Args, omitted)
+
+	default:
+		return badField(tag, len(value))
+	}
+	return nil
+}
+
+// insertZeros returns a copy of args with gap.Len zeros inserted at gap.Off.
+func insertZeros(args []byte, gap Span) []byte {
+	whole := make([]byte, len(args)+int(gap.Len))
+	copy(whole, args[:gap.Off])
+	copy(whole[int(gap.Off)+int(gap.Len):], args[gap.Off:])
+	return whole
 }
 
 func decodeWords(b []byte) []uint32 {
 	if len(b) == 0 {
 		return nil
 	}
+
 	words := make([]uint32, len(b)/4)
 	for i := range words {
 		words[i] = binary.BigEndian.Uint32(b[4*i:])
@@ -334,14 +501,21 @@ func Sender(entry []byte) netip.Addr {
 	if len(entry) < entryFixedBytes {
 		return netip.Addr{}
 	}
-	return netip.AddrFrom16([16]byte(entry[40:]))
+	return netip.AddrFrom16([16]byte(entry[offsetAddress:]))
 }
 
 // Request converts an EntryCall at the given log index to the Request that a Program executes.
 func (e *Entry) Request(index uint64) Request {
 	return Request{
-		Call: e.Call, Client: e.Client, Transport: e.Transport, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
-		Random: e.Random, FormerXID: e.FormerXID,
+		Call:      e.Call,
+		Client:    e.Client,
+		Transport: e.Transport,
+		Time:      e.Time,
+		Index:     index,
+		Rules:     e.Rules,
+		Groups:    e.Groups,
+		Random:    e.Random,
+		FormerXID: e.FormerXID,
 	}
 }
 
@@ -351,25 +525,32 @@ type Span struct{ Off, Len uint32 }
 // BulkOf returns the Entry.Bulk of a call that writes data, a part of args, at the file offset off:
 // the whole blocks in data.
 func BulkOf(args, data []byte, off uint64) Span {
-	at, ok := content.OffsetIn(args, data)
-	skip := int(-off % content.BlockBytes)
-	if !ok || len(data) < skip+content.BlockBytes {
+	start, ok := content.OffsetIn(args, data)
+	toBoundary := int(-off % content.BlockBytes) // from off to the start of the first whole block
+	if !ok || len(data) < toBoundary+content.BlockBytes {
 		return Span{}
 	}
-	return Span{uint32(at + skip), uint32((len(data) - skip) / content.BlockBytes * content.BlockBytes)}
+
+	wholeBlocks := (len(data) - toBoundary) / content.BlockBytes
+	return Span{Off: uint32(start + toBoundary), Len: uint32(wholeBlocks * content.BlockBytes)}
 }
 
 // BulkIn returns the offset and length of Entry.Bulk within an encoded entry. It implements
 // wal.Options.Bulk.
 func BulkIn(entry []byte) (off, n int) {
-	const first = entryFixedBytes
-	if len(entry) < first+fieldTagBytes+bulkBytes {
+	// If the entry has the field, it is the first after the fixed part.
+	const (
+		bulkTag     = fieldBulk<<fieldLengthBits | bulkBytes
+		offsetValue = entryFixedBytes + fieldTagBytes
+	)
+	if len(entry) < offsetValue+bulkBytes {
 		return 0, 0
 	}
+
 	word := func(at int) int { return int(binary.BigEndian.Uint32(entry[at:])) }
-	header := word(4)
-	if header <= first || word(first) != fieldBulk<<24|bulkBytes {
+	headerBytes := word(offsetHeaderBytes)
+	if headerBytes <= entryFixedBytes || word(entryFixedBytes) != bulkTag {
 		return 0, 0
 	}
-	return header + word(first+4), word(first + 8)
+	return headerBytes + word(offsetValue), word(offsetValue + wordBytes)
 }

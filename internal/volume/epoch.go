@@ -30,51 +30,60 @@ type Epoch struct {
 
 // restoredPayload returns the payload of an EntryRestored: the backup's index (u64), the take-over
 // flag (u8), and the payload of an EntryVersion.
-func restoredPayload(backup uint64, l *Epoch) []byte {
-	b := binary.BigEndian.AppendUint64(nil, backup)
-	takeOver := byte(0)
-	if l.TakeOver {
-		takeOver = 1
-	}
-	return append(append(b, takeOver), VersionPayload(l.Version, l.Secret)...)
+func restoredPayload(backup uint64, epoch *Epoch) []byte {
+	payload := binary.BigEndian.AppendUint64(nil, backup)
+	payload = append(payload, schema.Bit(epoch.TakeOver))
+	return append(payload, VersionPayload(epoch.Version, epoch.Secret)...)
 }
 
 // applyRestored applies an EntryRestored.
-func (tx *Tx) applyRestored(e *Entry) error {
-	if len(e.Payload) < 9 {
-		return fmt.Errorf("%w: restore entry of %d bytes", schema.ErrBadEntry, len(e.Payload))
+func (tx *Tx) applyRestored(entry *Entry) error {
+	if len(entry.Payload) < 9 {
+		return fmt.Errorf("%w: restore entry of %d bytes", schema.ErrBadEntry, len(entry.Payload))
 	}
-	backup := e.Payload[:8]
-	identity := e.Payload[8:]
-	if err := tx.setIdentity(identity); err != nil {
+	backup := entry.Payload[:8]
+	takesOver := entry.Payload[8] != 0
+	versionPayload := entry.Payload[9:]
+
+	if err := tx.setIdentity(versionPayload, takesOver); err != nil {
 		return err
 	}
+
 	// Keep the recorded connections in a takeover. Those clients' mounts survive, so they may still
 	// be waiting for the former leader and must be woken.
-	if takesOver := identity[0] != 0; !takesOver {
+	if !takesOver {
 		tx.dropClientsBefore(tx.meta.State.NextClient)
 	}
-	tx.endSwitch(identity[0] != 0)
+	tx.endSwitch(takesOver)
 	tx.meta.State.SkipAudit()
-	for _, ino := range tx.Tree.Orphans() { // no client has anything open in the new epoch
+
+	// No client has anything open in the new epoch.
+	for _, ino := range tx.Tree.Orphans() {
 		tx.Tree.ReleaseOrphan(ino)
 	}
-	old, err := schema.Get(tx.meta.Store, schema.KeyHistory)
+
+	history, err := schema.Get(tx.meta.Store, schema.KeyHistory)
 	if err != nil {
 		return err
 	}
-	tx.meta.Batch.Set(schema.KeyHistory, binary.BigEndian.AppendUint64(append(old, backup...), tx.meta.Index))
+	history = append(history, backup...)
+	history = binary.BigEndian.AppendUint64(history, tx.meta.Index)
+	tx.meta.Batch.Set(schema.KeyHistory, history)
 	return nil
 }
 
 // setIdentity raises a restored volume to the cluster version and gives it a new secret, unless
-// Epoch.TakeOver was set. b is the rest of the EntryRestored payload after the backup's index.
-func (tx *Tx) setIdentity(b []byte) error {
-	takeOver, version := b[0] != 0, b[1:]
-	if err := tx.raiseVersion(version); err != nil || takeOver {
+// it takes over from the original (Epoch.TakeOver).
+func (tx *Tx) setIdentity(versionPayload []byte, takesOver bool) error {
+	if err := tx.raiseVersion(versionPayload); err != nil {
 		return err
 	}
-	return tx.meta.SetSecret(version[4:])
+	if takesOver {
+		return nil
+	}
+
+	secret := versionPayload[4:]
+	return tx.meta.SetSecret(secret)
 }
 
 // StartEpoch continues a volume from a replica that may be missing the most recently acknowledged
@@ -82,26 +91,36 @@ func (tx *Tx) setIdentity(b []byte) error {
 // Afterwards, the new log must start at Applied. The volume must not be used concurrently. After an
 // error or a crash, reopen the volume and call StartEpoch again.
 func (v *Volume) StartEpoch(last uint64, epoch Epoch) error {
-	history, err := schema.LoadHistory(v.base.Store)
-	if n := len(history); err == nil && (n == 0 || history[n-1].Restored != v.Applied()) {
-		if err = v.dropProtocolState(); err == nil {
-			err = v.beginEpoch(last, &epoch)
-		}
-	}
-	if err == nil {
-		err = v.persistEpoch()
-	}
-	if err != nil {
+	if err := v.startEpoch(last, &epoch); err != nil {
 		return fmt.Errorf("volume %s: start a new epoch: %w", v.base.Name, err)
 	}
 	return nil
 }
 
+func (v *Volume) startEpoch(last uint64, epoch *Epoch) error {
+	history, err := schema.LoadHistory(v.base.Store)
+	if err != nil {
+		return err
+	}
+
+	// An interrupted call may already have applied the EntryRestored.
+	begun := len(history) > 0 && history[len(history)-1].Restored == v.Applied()
+	if !begun {
+		if err := v.dropProtocolState(); err != nil {
+			return err
+		}
+		if err := v.beginEpoch(last, epoch); err != nil {
+			return err
+		}
+	}
+	return v.persistEpoch()
+}
+
 // dropProtocolState deletes the state of all clients, which have to start over in a new epoch.
 func (v *Volume) dropProtocolState() error {
-	w := metaWriter{store: v.base.Store}
-	w.batch.DeleteRange([]byte{schema.PrefixProgram}, []byte{schema.PrefixProgram + 1})
-	if err := w.commit(); err != nil {
+	writer := metaWriter{store: v.base.Store}
+	writer.batch.DeleteRange([]byte{schema.PrefixProgram}, []byte{schema.PrefixProgram + 1})
+	if err := writer.commit(); err != nil {
 		return err
 	}
 	return v.loadPrograms()
@@ -110,17 +129,19 @@ func (v *Volume) dropProtocolState() error {
 // beginEpoch starts a new epoch. Clients and backups may have seen entries of the previous epoch up
 // to the index last, or even later ones.
 func (v *Volume) beginEpoch(last uint64, epoch *Epoch) error {
-	index := max(restoredIndex(last, epoch.Now), v.Applied()+1) // the volume may have reached that index before a crash
+	// The volume may already have reached restoredIndex before a crash.
+	index := max(restoredIndex(last, epoch.Now), v.Applied()+1)
 	if epoch.TakeOver {
 		if err := v.renewInodes(index, epoch); err != nil {
 			return err
 		}
 	}
+
 	if err := v.AdvanceTo(index - 1); err != nil {
 		return err
 	}
-	e := Entry{Kind: EntryRestored, Time: epoch.Now, Random: epoch.Random, Payload: restoredPayload(last, epoch)}
-	_, err := v.Apply(index, e.Encode())
+	entry := Entry{Kind: EntryRestored, Time: epoch.Now, Random: epoch.Random, Payload: restoredPayload(last, epoch)}
+	_, err := v.Apply(index, entry.Encode())
 	return err
 }
 
@@ -146,27 +167,35 @@ func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	defer v.base.Cache.Clear()
-	w := metaWriter{store: v.base.Store}
+
+	writer := metaWriter{store: v.base.Store}
 	state := &v.base.State
-	if err := scanInodes(meta, func(n *schema.Inode) error {
-		if n.Type == schema.TypeFile {
-			state.Inherited -= n.Inherits()
-			state.Used -= n.Cost()
-			w.reindex(n.Ino, n.Former, n.Former.Bare())
-			n.Gen, n.Former = schema.RandomGeneration(epoch.Random, n.Ino), n.Former.Bare()
-			state.Used += n.Cost()
+
+	err = scanInodes(meta, func(inode *schema.Inode) error {
+		if inode.Type == schema.TypeFile {
+			// The predecessor's handles must become stale too.
+			withoutHandles := inode.Former.Bare()
+			state.Inherited -= inode.Inherits()
+			state.Used -= inode.Cost()
+			writer.reindex(inode.Ino, inode.Former, withoutHandles)
+			inode.Gen = schema.RandomGeneration(epoch.Random, inode.Ino)
+			inode.Former = withoutHandles
+			state.Used += inode.Cost()
 		} else {
-			n.Change = index
-			n.Ctime = epoch.Now
+			inode.Change = index
+			inode.Ctime = epoch.Now
 		}
-		if n.Former != "" { // any batch may be the last before a crash
-			w.batch.Set(schema.KeyState, state.Encode())
+
+		// The totals go with the inode, because any batch may be the last before a crash.
+		if inode.Former != "" {
+			writer.batch.Set(schema.KeyState, state.Encode())
 		}
-		return w.set(schema.InodeKey(n.Ino), schema.EncodeInode(n))
-	}); err != nil {
+		return writer.set(schema.InodeKey(inode.Ino), schema.EncodeInode(inode))
+	})
+	if err != nil {
 		return fmt.Errorf("renew inodes: %w", err)
 	}
-	return w.commit()
+	return writer.commit()
 }
 
 // epochBits is log2 of the number of log indexes that restoredIndex reserves per second. That is
@@ -179,7 +208,9 @@ const epochBits = 24
 // index may be unknown, so the result is an index that no log can have reached by now. In case the
 // clock is wrong, it is also far beyond applied.
 func restoredIndex(applied uint64, now int64) uint64 {
-	return max(uint64(max(now, 0))/1e9, applied>>epochBits+2) << epochBits
+	seconds := uint64(max(now, 0)) / 1e9
+	beyondApplied := (applied >> epochBits) + 2
+	return max(seconds, beyondApplied) << epochBits
 }
 
 // removeStrayObjects removes the objects that the metadata does not reference. No entry may be
@@ -188,19 +219,24 @@ func (v *Volume) removeStrayObjects() error {
 	var failed error
 	err := v.base.Store.ListObjects(func(id uint64) bool {
 		var used bool
-		if pack, ok := content.IsPack(id); ok {
-			var t content.Txn
-			t.Begin(v.base.Store, v.base.Packs, 0, 0)
-			used, failed = t.UsesPack(pack), t.Err()
-		} else {
-			var n *schema.Inode
-			n, failed = schema.LoadInode(v.base.Store, schema.Ino(id))
-			used = n != nil && n.HasBlocks()
-		}
+		used, failed = v.usesObject(id)
 		if failed == nil && !used {
 			failed = v.base.Store.RemoveObject(id)
 		}
 		return failed == nil
 	})
 	return errors.Join(failed, err)
+}
+
+// usesObject reports whether the metadata refers to an object, which is a pack or a file's storage.
+func (v *Volume) usesObject(id uint64) (bool, error) {
+	if pack, ok := content.IsPack(id); ok {
+		var blocks content.Txn
+		blocks.Begin(v.base.Store, v.base.Packs, 0 /* index */, 0 /* missing */)
+		used := blocks.UsesPack(pack)
+		return used, blocks.Err()
+	}
+
+	inode, err := schema.LoadInode(v.base.Store, schema.Ino(id))
+	return inode != nil && inode.HasBlocks(), err
 }

@@ -57,31 +57,43 @@ func (v *Volume) Image(since uint64) (*Image, error) {
 func (v *Volume) ResumeImage(point []byte) (*Image, error) {
 	base, ok := decodeResumePoint(point)
 	if !ok {
-		return nil, fmt.Errorf("volume %s: create full copy: the receiver's position %.64x is malformed", v.base.Name, point)
+		return nil, fmt.Errorf("volume %s: create full copy: the receiver's position %.64x is malformed",
+			v.base.Name, point)
 	}
 	return v.image(base)
 }
 
+// image captures the volume at its applied index, for a replica whose state is base.
 func (v *Volume) image(base resumePoint) (*Image, error) {
 	v.base.Mu.RLock()
 	defer v.base.Mu.RUnlock()
+
 	switch {
 	case !v.base.Valid:
 		return nil, fmt.Errorf("volume %s: create full copy: %w", v.base.Name, txn.ErrInvalid)
 	case base.floor > v.base.State.Applied:
-		return nil, fmt.Errorf("volume %s: create full copy: the receiver needs entry %d, but this node has applied only %d", v.base.Name, base.floor, v.base.State.Applied)
+		return nil, fmt.Errorf(
+			"volume %s: create full copy: the receiver needs entry %d, but this node has applied only %d",
+			v.base.Name, base.floor, v.base.State.Applied)
 	}
+
 	history, err := schema.LoadHistory(v.base.Store)
 	if err != nil {
-		return nil, v.base.ReportDamage(fmt.Errorf("volume %s: create full copy: %w", v.base.Name, err), false)
+		return nil, v.base.ReportDamage(fmt.Errorf("volume %s: create full copy: %w", v.base.Name, err),
+			false /* stops */)
 	}
+
 	// A state from an earlier epoch is no base: it may include entries that were lost, and the
 	// start of an epoch changes inodes without noting it in them.
-	for i, s := range base.steps {
-		if n := len(history); n > 0 && s.index < history[n-1].Restored {
-			base.steps[i].index = 0
+	if len(history) > 0 {
+		epochStart := history[len(history)-1].Restored
+		for i, step := range base.steps {
+			if step.index < epochStart {
+				base.steps[i].index = 0
+			}
 		}
 	}
+
 	meta, err := v.base.Store.SnapshotMeta()
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: create full copy: %w", v.base.Name, err)
@@ -101,46 +113,66 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 	if err := s.v.base.Store.FlushMeta(context.Background()); err != nil {
 		return 0, fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err)
 	}
+
 	if s.replaces {
 		if err := s.checkReadable(w); err != nil {
-			return 0, s.v.base.ReportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err), false)
+			return 0, s.v.base.ReportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err),
+				false /* stops */)
 		}
 	}
 
 	out := store.NewStreamWriter(w)
-	errStopped := errors.New("the stream has failed")
-	var key []byte
-	add := func(kind PieceKind, k, value []byte) error {
-		key = append(append(key[:0], byte(kind)), k...)
-		if !out.Add(key, value) {
-			return errStopped
-		}
-		return nil
-	}
-	c := changes{ctx: context.Background(), meta: s.meta, yield: func(p *Piece) error {
-		if p.Kind == PieceGone {
-			return add(p.Kind, nil, binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(p.Ino)), p.Length))
-		}
-		return add(p.Kind, p.Key, p.Data)
-	}}
-	if f, ok := w.(interface{ Flush() error }); ok {
-		c.alive = func() error {
-			err := add(imageAlive, nil, nil)
-			out.Flush()
-			return cmp.Or(err, f.Flush())
-		}
-	}
-	err := add(imageHeader, nil, append(schema.AppendNumbers(nil, uint64(s.version), s.Index), s.base.encode()...))
-	if err == nil {
-		err = c.all(s.base.since)
-	}
-	if err == nil || errors.Is(err, errStopped) {
+	err := s.writePairs(out, w)
+	if err == nil || errors.Is(err, errStreamStopped) {
 		_, err = out.Close() // returns the stream's error
 	}
 	if err != nil {
-		return out.Written, s.v.base.ReportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err), false)
+		return out.Written, s.v.base.ReportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err),
+			false /* stops */)
 	}
 	return out.Written, nil
+}
+
+// errStreamStopped ends the scan of an image whose stream has failed. The stream knows the cause.
+var errStreamStopped = errors.New("the stream has failed")
+
+// writePairs adds the header and all pieces to out, which writes to destination.
+func (s *Image) writePairs(out *store.StreamWriter, destination io.Writer) error {
+	var key []byte
+	add := func(kind PieceKind, metaKey, value []byte) error {
+		key = append(key[:0], byte(kind))
+		key = append(key, metaKey...)
+		if !out.Add(key, value) {
+			return errStreamStopped
+		}
+		return nil
+	}
+	addPiece := func(piece *Piece) error {
+		if piece.Kind == PieceGone {
+			return add(piece.Kind, nil, schema.AppendNumbers(nil, uint64(piece.Ino), piece.Length))
+		}
+		return add(piece.Kind, piece.Key, piece.Data)
+	}
+
+	scan := changes{ctx: context.Background(), meta: s.meta, yield: addPiece}
+	if flusher, ok := destination.(interface{ Flush() error }); ok {
+		scan.alive = func() error {
+			addErr := add(imageAlive, nil, nil)
+			out.Flush()
+			flushErr := flusher.Flush()
+			if addErr != nil {
+				return addErr
+			}
+			return flushErr
+		}
+	}
+
+	header := schema.AppendNumbers(nil, uint64(s.version), s.Index)
+	header = append(header, s.base.encode()...)
+	if err := add(imageHeader, nil, header); err != nil {
+		return err
+	}
+	return scan.all(s.base.since)
 }
 
 // checkReadable reads the image without sending it. The receiver's state is invalid from the first
@@ -150,8 +182,8 @@ func (s *Image) checkReadable(w io.Writer) error {
 	const piecesPerFlush = 4096
 
 	alive := func() error { return nil }
-	if f, ok := w.(interface{ Flush() error }); ok {
-		alive = f.Flush
+	if flusher, ok := w.(interface{ Flush() error }); ok {
+		alive = flusher.Flush
 	}
 
 	pieces := 0
@@ -162,8 +194,8 @@ func (s *Image) checkReadable(w io.Writer) error {
 		}
 		return nil
 	}
-	c := changes{ctx: context.Background(), meta: s.meta, yield: discard, alive: alive}
-	return c.all(s.base.since)
+	scan := changes{ctx: context.Background(), meta: s.meta, yield: discard, alive: alive}
+	return scan.all(s.base.since)
 }
 
 // resumePoint describes the state of a replica that may have installed parts of several images.
@@ -182,47 +214,65 @@ type resumeStep struct {
 
 // pointAt returns the state of a replica that has applied all entries up to index.
 func pointAt(index uint64) resumePoint {
-	return resumePoint{index, []resumeStep{{schema.AllInodes, index}}}
+	return resumePoint{floor: index, steps: []resumeStep{{end: schema.AllInodes, index: index}}}
 }
 
 // since returns the index at which the replica has an inode. Some of its records may be newer.
 func (p resumePoint) since(ino schema.Ino) uint64 {
-	i, _ := slices.BinarySearchFunc(p.steps, ino+1, func(s resumeStep, end schema.Ino) int { return cmp.Compare(s.end, end) })
+	// The inode belongs to the first step that ends after it.
+	i, _ := slices.BinarySearchFunc(p.steps, ino+1, func(step resumeStep, end schema.Ino) int {
+		return cmp.Compare(step.end, end)
+	})
 	return p.steps[min(i, len(p.steps)-1)].index
 }
 
 // advanced returns the state after installing the inodes before end from an image.
 func (p resumePoint) advanced(end schema.Ino, index uint64) resumePoint {
-	rest := slices.DeleteFunc(slices.Clone(p.steps), func(s resumeStep) bool { return s.end <= end })
-	if end == 0 {
-		return resumePoint{index, rest}
+	var steps []resumeStep
+	if end > 0 {
+		steps = append(steps, resumeStep{end: end, index: index})
 	}
-	return resumePoint{index, append([]resumeStep{{end, index}}, rest...)}
+	for _, step := range p.steps {
+		if step.end > end {
+			steps = append(steps, step)
+		}
+	}
+	return resumePoint{floor: index, steps: steps}
 }
 
 func (p resumePoint) encode() []byte {
-	b := binary.BigEndian.AppendUint64(nil, p.floor)
-	for _, s := range p.steps {
-		b = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(s.end)), s.index)
+	encoded := schema.AppendNumbers(nil, p.floor)
+	for _, step := range p.steps {
+		encoded = schema.AppendNumbers(encoded, uint64(step.end), step.index)
 	}
-	return b
+	return encoded
 }
 
-func decodeResumePoint(b []byte) (p resumePoint, ok bool) {
-	if len(b)%16 != 8 {
-		return p, false
+// decodeResumePoint is the inverse of encode. It returns false unless the steps ascend, cover all
+// inodes, and have no index above the floor.
+func decodeResumePoint(encoded []byte) (point resumePoint, ok bool) {
+	const (
+		floorBytes = 8
+		stepBytes  = 16
+	)
+	if len(encoded)%stepBytes != floorBytes {
+		return point, false
 	}
-	p.floor = binary.BigEndian.Uint64(b)
+	point.floor = binary.BigEndian.Uint64(encoded)
+
 	end := schema.Ino(0)
-	for step := range slices.Chunk(b[8:], 16) {
-		s := resumeStep{schema.Ino(binary.BigEndian.Uint64(step)), binary.BigEndian.Uint64(step[8:])}
-		if s.end <= end || s.index > p.floor {
-			return p, false
+	for chunk := range slices.Chunk(encoded[floorBytes:], stepBytes) {
+		step := resumeStep{
+			end:   schema.Ino(binary.BigEndian.Uint64(chunk)),
+			index: binary.BigEndian.Uint64(chunk[8:]),
 		}
-		p.steps = append(p.steps, s)
-		end = s.end
+		if step.end <= end || step.index > point.floor {
+			return point, false
+		}
+		point.steps = append(point.steps, step)
+		end = step.end
 	}
-	return p, end == schema.AllInodes
+	return point, end == schema.AllInodes
 }
 
 // ResumePoint returns the argument for ResumeImage if an Install is unfinished, and otherwise nil.
@@ -230,8 +280,8 @@ func (v *Volume) ResumePoint() []byte {
 	if v.Valid() {
 		return nil
 	}
-	b, _ := schema.Get(v.base.Store, schema.KeyResume) // Install reports the error
-	return b
+	point, _ := schema.Get(v.base.Store, schema.KeyResume) // Install reports the error
+	return point
 }
 
 // point returns the state that an image must be made for.
@@ -239,13 +289,15 @@ func (v *Volume) point() (resumePoint, error) {
 	if v.Valid() {
 		return pointAt(v.Applied()), nil
 	}
-	b, err := schema.Get(v.base.Store, schema.KeyResume)
-	if b == nil || err != nil {
+
+	encoded, err := schema.Get(v.base.Store, schema.KeyResume)
+	if encoded == nil || err != nil {
 		return pointAt(0), err
 	}
-	p, ok := decodeResumePoint(b)
+
+	point, ok := decodeResumePoint(encoded)
 	if !ok {
-		return p, fmt.Errorf("%w: the position of an unfinished copy", content.ErrCorrupt)
+		return point, fmt.Errorf("%w: the position of an unfinished copy", content.ErrCorrupt)
 	}
-	return p, nil
+	return point, nil
 }

@@ -3,7 +3,6 @@ package volume
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -25,32 +24,9 @@ import (
 func (v *Volume) Install(r io.Reader) error {
 	v.checkpointMu.Lock()
 	defer v.checkpointMu.Unlock()
+
 	in := &installer{v: v, metaWriter: metaWriter{store: v.base.Store}}
-	var failed error
-	err := store.ReadStream(bufio.NewReaderSize(r, 256<<10), func(key, value []byte) error {
-		failed = in.put(key, value)
-		return failed
-	})
-	switch {
-	case failed != nil:
-		err = v.base.ReportDamage(failed, true)
-	case in.index == 0:
-		err = fmt.Errorf("%w: no header: %w", ErrBadImage, cmp.Or(err, io.ErrUnexpectedEOF))
-	case err != nil:
-		if errors.Is(err, store.ErrBadStream) {
-			err = fmt.Errorf("%w: %w", ErrBadImage, err)
-		}
-		err = errors.Join(err, in.commit(), v.base.Store.FlushMeta(context.Background())) // keep what has arrived
-	default:
-		if err = in.commit(); err == nil {
-			// Entries that were applied before a crash, and not again, may have created objects.
-			err = v.removeStrayObjects()
-		}
-		if err == nil {
-			err = v.validate(in.index)
-		}
-	}
-	if err != nil {
+	if err := in.run(r); err != nil {
 		return fmt.Errorf("volume %s: install full copy: %w", v.base.Name, err)
 	}
 	return nil
@@ -71,44 +47,125 @@ type installer struct {
 }
 
 const (
+	// installBufferBytes is the size of the buffer through which an image is read.
+	installBufferBytes = 256 << 10
 	// installChanges is the number of content records per commit.
 	installChanges = 1024
 	// installFlushBytes bounds the progress that a crash can undo.
 	installFlushBytes = 64 << 20
 )
 
-func (in *installer) put(key, value []byte) (err error) {
-	if len(key) == 0 || (PieceKind(key[0]) == imageHeader) != (in.index == 0) {
-		return fmt.Errorf("%w: a piece is out of place", ErrBadImage)
+// run installs the pieces in stream, and makes the state valid if they are a whole image.
+func (in *installer) run(stream io.Reader) error {
+	var putErr error
+	streamErr := store.ReadStream(bufio.NewReaderSize(stream, installBufferBytes), func(key, value []byte) error {
+		putErr = in.put(key, value)
+		return putErr
+	})
+	if putErr != nil {
+		return in.v.base.ReportDamage(putErr, true /* stops */)
 	}
-	switch kind, key := PieceKind(key[0]), bytes.Clone(key[1:]); {
-	case kind == imageHeader:
-		return in.begin(value)
-	case kind == imageAlive:
-	case kind == PieceGone && len(value) == 16:
-		first := schema.Ino(binary.BigEndian.Uint64(value))
-		err = in.removeInodes(first, first+schema.Ino(binary.BigEndian.Uint64(value[8:])))
-	case (kind != PieceSet && kind != PieceDelete) || !isReplicatedKey(key) || (kind == PieceDelete && !isPrefixRange(key, value)):
-		return fmt.Errorf("%w: a piece of kind %d for the key %.32x", ErrBadImage, kind, key)
-	case key[0] == content.PrefixChunk && kind == PieceSet:
-		in.blocks.Install(key, bytes.Clone(value))
-	case key[0] == content.PrefixChunk:
-		in.blocks.Uninstall(key, value)
-	case kind == PieceDelete:
-		err = in.deleteRange(key, bytes.Clone(value))
-	case key[0] == schema.PrefixInode && len(key) == 9:
-		err = in.beginInode(schema.InoOfKey(key), value)
-		fallthrough
-	default:
-		in.batch.Set(key, bytes.Clone(value))
+
+	if in.index == 0 {
+		if streamErr == nil {
+			streamErr = io.ErrUnexpectedEOF
+		}
+		return fmt.Errorf("%w: no header: %w", ErrBadImage, streamErr)
 	}
-	in.bytes += len(key) + len(value)
-	if err == nil && in.full() {
-		err = in.commit()
+	if streamErr != nil {
+		return in.suspend(streamErr)
 	}
-	return err
+	return in.finish()
 }
 
+// suspend keeps what has arrived of a broken stream, so that the next image can leave it out. It
+// returns streamErr together with its own errors.
+func (in *installer) suspend(streamErr error) error {
+	if errors.Is(streamErr, store.ErrBadStream) {
+		streamErr = fmt.Errorf("%w: %w", ErrBadImage, streamErr)
+	}
+
+	commitErr := in.commit()
+	flushErr := in.store.FlushMeta(context.Background())
+	return errors.Join(streamErr, commitErr, flushErr)
+}
+
+// finish makes the state valid after the last piece.
+func (in *installer) finish() error {
+	if err := in.commit(); err != nil {
+		return err
+	}
+
+	// Entries that were applied before a crash, and not again, may have created objects.
+	if err := in.v.removeStrayObjects(); err != nil {
+		return err
+	}
+	return in.v.validate(in.index)
+}
+
+// put handles the next pair of the stream. The first, and no other, must be the header.
+func (in *installer) put(key, value []byte) error {
+	isFirst := in.index == 0
+	isHeader := len(key) > 0 && PieceKind(key[0]) == imageHeader
+	if len(key) == 0 || isHeader != isFirst {
+		return fmt.Errorf("%w: a piece is out of place", ErrBadImage)
+	}
+	if isHeader {
+		return in.begin(value)
+	}
+
+	if err := in.putPiece(PieceKind(key[0]), bytes.Clone(key[1:]), value); err != nil {
+		return err
+	}
+
+	in.bytes += len(key) + len(value)
+	if in.full() {
+		return in.commit()
+	}
+	return nil
+}
+
+// putPiece checks a piece and adds it to the pending changes. It retains key.
+func (in *installer) putPiece(kind PieceKind, key, value []byte) error {
+	switch {
+	case kind == imageAlive:
+		return nil
+
+	case kind == PieceGone && len(value) == 2*8:
+		first := schema.Ino(binary.BigEndian.Uint64(value))
+		count := schema.Ino(binary.BigEndian.Uint64(value[8:]))
+		return in.removeInodes(first, first+count)
+
+	case kind == PieceSet && isReplicatedKey(key):
+		return in.setRecord(key, value)
+
+	case kind == PieceDelete && isReplicatedKey(key) && isPrefixRange(key, value):
+		if key[0] == content.PrefixChunk {
+			in.blocks.Uninstall(key, value)
+			return nil
+		}
+		return in.deleteRange(key, bytes.Clone(value))
+	}
+	return fmt.Errorf("%w: a piece of kind %d for the key %.32x", ErrBadImage, kind, key)
+}
+
+// setRecord applies a PieceSet.
+func (in *installer) setRecord(key, value []byte) error {
+	if key[0] == content.PrefixChunk {
+		in.blocks.Install(key, bytes.Clone(value))
+		return nil
+	}
+
+	if key[0] == schema.PrefixInode && len(key) == inodeKeyBytes {
+		if err := in.beginInode(schema.InoOfKey(key), value); err != nil {
+			return err
+		}
+	}
+	in.batch.Set(key, bytes.Clone(value))
+	return nil
+}
+
+// full reports whether enough changes are pending for a commit.
 func (in *installer) full() bool {
 	return in.bytes >= metaBatchBytes || in.blocks.Changes()+len(in.blocks.Ops) >= installChanges
 }
@@ -119,6 +176,7 @@ func (in *installer) begin(header []byte) error {
 	if err != nil {
 		return err
 	}
+
 	var version, index uint64
 	if len(header) < 16 || !schema.ReadNumbers(header[:16], &version, &index) {
 		return fmt.Errorf("%w: invalid header", ErrBadImage)
@@ -126,16 +184,17 @@ func (in *installer) begin(header []byte) error {
 	if err := schema.CheckVersion(uint32(version)); err != nil {
 		return err
 	}
+
 	base, ok := decodeResumePoint(header[16:])
-	for _, s := range slices.Concat(base.steps, own.steps) {
-		ok = ok && base.since(s.end-1) <= own.since(s.end-1)
-	}
-	if !ok || index == 0 || index < own.floor {
+	fits := ok && own.includes(base)
+	if !fits || index == 0 || index < own.floor {
 		return fmt.Errorf("%w: it was not made for the state of this replica", ErrBadImage)
 	}
+
 	if err := in.v.invalidate(base.advanced(0, index)); err != nil {
 		return err
 	}
+
 	missing, err := content.LoadMissing(in.store)
 	in.index = index
 	in.base = base
@@ -143,17 +202,32 @@ func (in *installer) begin(header []byte) error {
 	return err
 }
 
+// includes reports whether p has every inode at least at the index at which other has it.
+func (p resumePoint) includes(other resumePoint) bool {
+	// The indexes change only where a step of either point ends.
+	for _, step := range slices.Concat(other.steps, p.steps) {
+		last := step.end - 1
+		if other.since(last) > p.since(last) {
+			return false
+		}
+	}
+	return true
+}
+
 // advance records that all inodes before ino are installed.
 func (in *installer) advance(ino schema.Ino) error {
 	if ino < in.done {
 		return fmt.Errorf("%w: inode %d follows inode %d", ErrBadImage, ino, in.done)
 	}
+
 	if in.reserving {
-		if err := in.commit(); err != nil { // so that the allocated ranges can be read
+		// Reserve can read the allocated ranges only once they are committed.
+		if err := in.commit(); err != nil {
 			return err
 		}
 		in.blocks.Reserve(uint64(in.done))
 	}
+
 	in.done = ino
 	in.reserving = false
 	return nil
@@ -161,23 +235,29 @@ func (in *installer) advance(ino schema.Ino) error {
 
 // beginInode prepares for the records of an inode.
 func (in *installer) beginInode(ino schema.Ino, record []byte) error {
-	n, err := schema.DecodeInode(ino, record)
+	inode, err := schema.DecodeInode(ino, record)
 	if err != nil {
 		return fmt.Errorf("%w: %v", ErrBadImage, err)
 	}
 	if err := in.advance(ino); err != nil {
 		return err
 	}
-	in.reserving = n.Unwritten > 0
+	in.reserving = inode.Unwritten > 0
+
 	old, err := schema.LoadInode(in.store, ino)
-	if old != nil && in.base.since(ino) == 0 { // the image does not say which of its records are gone
-		old, err = nil, in.removeInode(old)
+	if old != nil && in.base.since(ino) == 0 {
+		// The image takes the inode for new, so it does not say which of its records are gone.
+		err = in.removeInode(old)
+		old = nil
 	}
-	in.reindex(ino, cmp.Or(old, &schema.Inode{}).Former, n.Former)
-	switch {
-	case old == nil:
+	if old == nil {
+		in.reindex(ino, "", inode.Former)
 		return err
-	case old.HasBlocks() && n.Inline:
+	}
+
+	in.reindex(ino, old.Former, inode.Former)
+	switch {
+	case old.HasBlocks() && inode.Inline:
 		in.blocks.Discard(uint64(ino))
 	case old.Unwritten > 0:
 		in.blocks.Unreserve(uint64(ino))
@@ -185,15 +265,20 @@ func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 	return nil
 }
 
-func (in *installer) removeInode(n *schema.Inode) error {
-	if n.HasBlocks() {
-		in.blocks.Discard(uint64(n.Ino))
+// removeInode removes an inode with its blocks and all its records.
+func (in *installer) removeInode(inode *schema.Inode) error {
+	if inode.HasBlocks() {
+		in.blocks.Discard(uint64(inode.Ino))
 	}
-	in.reindex(n.Ino, n.Former, "")
-	if err := in.deleteInode(n.Ino, schema.PrefixXattr, schema.PrefixDirent, schema.PrefixInline, schema.PrefixVersion); err != nil {
+
+	in.reindex(inode.Ino, inode.Former, "")
+	err := in.deleteInode(inode.Ino, schema.PrefixXattr, schema.PrefixDirent, schema.PrefixInline, schema.PrefixVersion)
+	if err != nil {
 		return err
 	}
-	if n.Ino == in.done { // new records follow, and must not be overtaken by these deletions
+
+	// New records of this inode follow, and must not be overtaken by these deletions.
+	if inode.Ino == in.done {
 		return in.commit()
 	}
 	return nil
@@ -204,11 +289,15 @@ func (in *installer) removeInodes(first, end schema.Ino) error {
 	if err := in.advance(first); err != nil {
 		return err
 	}
-	err := eachInode(in.store, first, end, func(n *schema.Inode) error {
-		if err := in.removeInode(n); err != nil || !in.full() {
+
+	err := eachInode(in.store, first, end, func(inode *schema.Inode) error {
+		if err := in.removeInode(inode); err != nil {
 			return err
 		}
-		return in.commit()
+		if in.full() {
+			return in.commit()
+		}
+		return nil
 	})
 	if err != nil {
 		return err
@@ -218,20 +307,24 @@ func (in *installer) removeInodes(first, end schema.Ino) error {
 
 // commit commits the pending changes together with the progress.
 func (in *installer) commit() error {
-	in.blocks.NoteLost(in.store, 0)
+	in.blocks.NoteLost(in.store, 0 /* from */)
 	if err := in.blocks.Err(); err != nil {
 		return err
 	}
+
 	for i := range in.blocks.Ops {
 		if err := in.blocks.Ops[i].Run(in.store, in.v.base.Packs); err != nil {
 			return err
 		}
 	}
-	if len(in.blocks.Ops) > 0 { // nothing repeats them once the progress is durable
+
+	// Nothing repeats these operations once the progress is durable, so they must be durable first.
+	if len(in.blocks.Ops) > 0 {
 		if err := in.store.SyncObjects(context.Background()); err != nil {
 			return err
 		}
 	}
+
 	in.blocks.Publish(&in.batch)
 	in.batch.Set(schema.KeyResume, in.base.advanced(in.done, in.index).encode())
 	in.flushed += in.bytes
@@ -239,6 +332,7 @@ func (in *installer) commit() error {
 		return err
 	}
 	in.blocks.Begin(in.store, in.v.base.Packs, in.index, in.blocks.Missing)
+
 	if in.flushed < installFlushBytes {
 		return nil
 	}
@@ -250,25 +344,28 @@ func (in *installer) commit() error {
 func (v *Volume) invalidate(point resumePoint) error {
 	v.base.ApplyMu.Lock()
 	defer v.base.ApplyMu.Unlock()
+
 	v.Blocks.ForgetReceived()
 	// The blocks that the image leaves alone must be durable, because the log will not be replayed.
 	if err := v.base.Store.SyncObjects(context.Background()); err != nil {
 		return err
 	}
+
 	v.base.Mu.Lock()
 	defer v.base.Mu.Unlock()
 	v.base.Changes++
-	var b store.Batch
-	b.DeleteRange([]byte{schema.PrefixEffects}, []byte{schema.PrefixEffects + 1})
-	b.Set(schema.KeyValid, []byte{0})
-	b.Set(schema.KeyResume, point.encode())
-	if err := v.base.Store.Commit(&b); err != nil {
+
+	var batch store.Batch
+	batch.DeleteRange([]byte{schema.PrefixEffects}, []byte{schema.PrefixEffects + 1})
+	batch.Set(schema.KeyValid, []byte{0})
+	batch.Set(schema.KeyResume, point.encode())
+	if err := v.base.Store.Commit(&batch); err != nil {
 		return err
 	}
 	if err := v.base.Store.FlushMeta(context.Background()); err != nil {
 		return err
 	}
-	return v.load(false)
+	return v.load(false /* restoring */)
 }
 
 // validate marks the state, which must be at index, as complete and loads it.
@@ -276,32 +373,36 @@ func (v *Volume) validate(index uint64) error {
 	if err := v.base.Store.SyncObjects(context.Background()); err != nil {
 		return err
 	}
+
 	v.base.ApplyMu.Lock()
 	defer v.base.ApplyMu.Unlock()
 	v.base.Mu.Lock()
 	defer v.base.Mu.Unlock()
+
 	stored, err := schema.Get(v.base.Store, schema.KeyState)
 	if err != nil {
 		return err
 	}
-	st, err := schema.DecodeState(stored)
+	state, err := schema.DecodeState(stored)
 	if err != nil {
 		return err
 	}
-	if st.Applied != index {
-		return fmt.Errorf("%w: the metadata is at index %d, but %d was expected", ErrBadImage, st.Applied, index)
+	if state.Applied != index {
+		return fmt.Errorf("%w: the metadata is at index %d, but %d was expected", ErrBadImage, state.Applied, index)
 	}
-	var b store.Batch
-	b.Delete(schema.KeyValid)
-	b.Delete(schema.KeyResume)
-	b.Set(schema.KeyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
-	if err := v.base.Store.Commit(&b); err != nil {
+
+	var batch store.Batch
+	batch.Delete(schema.KeyValid)
+	batch.Delete(schema.KeyResume)
+	batch.Set(schema.KeyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
+	if err := v.base.Store.Commit(&batch); err != nil {
 		return err
 	}
 	if err := v.base.Store.FlushMeta(context.Background()); err != nil {
 		return err
 	}
-	if err := v.load(false); err != nil {
+
+	if err := v.load(false /* restoring */); err != nil {
 		return err
 	}
 	v.wakeWaiters()

@@ -22,7 +22,9 @@ func MayBuffer(entry []byte) bool {
 func (tx *Tx) applyLoss() {
 	tx.meta.State.Losses++
 	tx.meta.State.SkipAudit()
-	for _, ino := range tx.Tree.Orphans() { // no client has anything open anymore
+
+	// No client has anything open anymore.
+	for _, ino := range tx.Tree.Orphans() {
 		tx.Tree.ReleaseOrphan(ino)
 	}
 	tx.meta.Batch.DeleteRange([]byte{schema.PrefixProgram}, []byte{schema.PrefixProgram + 1})
@@ -30,12 +32,14 @@ func (tx *Tx) applyLoss() {
 
 // Losses returns how often the volume has continued although acknowledged entries may be missing.
 func (v *Volume) Losses() uint32 {
-	_, st, _ := v.loadStatus()
-	return st.Losses
+	_, state, _ := v.loadStatus()
+	return state.Losses
 }
 
-// ChangeAttr returns the change attribute that clients see for n. The indexes of lost entries are
-// used again, so each EntryLoss moves all change attributes beyond those that they have produced.
-func (tx *Tx) ChangeAttr(n *schema.Inode) uint64 {
-	return n.Change + uint64(tx.meta.State.Losses)<<epochBits + tx.meta.Switch.Predecessor.ChangeBase()
+// ChangeAttr returns the change attribute that clients see for inode. The indexes of lost entries
+// are used again, so each EntryLoss moves all change attributes beyond those that they have
+// produced.
+func (tx *Tx) ChangeAttr(inode *schema.Inode) uint64 {
+	lossOffset := uint64(tx.meta.State.Losses) << epochBits
+	return inode.Change + lossOffset + tx.meta.Switch.Predecessor.ChangeBase()
 }

@@ -27,8 +27,8 @@ func (w *metaWriter) set(key, value []byte) error {
 }
 
 // commitIfFull adds bytes to the size of the batch, and commits the batch once it is large enough.
-func (w *metaWriter) commitIfFull(bytes int) error {
-	w.bytes += bytes
+func (w *metaWriter) commitIfFull(size int) error {
+	w.bytes += size
 	if w.bytes < metaBatchBytes {
 		return nil
 	}
@@ -45,18 +45,20 @@ func (w *metaWriter) commit() error {
 }
 
 // deleteRange deletes the committed keys in [lo, hi). Most ranges are empty or short, and a range
-// deletion slows down all reads until it is compacted away.
+// deletion slows down all reads until it is compacted away, so a few keys are deleted one by one.
 func (w *metaWriter) deleteRange(lo, hi []byte) error {
 	const few = 64
 	if bytes.Compare(lo, hi) >= 0 {
 		return nil
 	}
+
 	before := len(w.batch.Ops)
 	err := w.store.Scan(lo, hi, func(key, _ []byte) bool {
 		w.batch.Delete(bytes.Clone(key))
 		w.bytes += len(key)
 		return len(w.batch.Ops)-before <= few
 	})
+
 	if len(w.batch.Ops)-before > few {
 		w.batch.Ops = w.batch.Ops[:before]
 		w.batch.DeleteRange(lo, hi)
@@ -74,8 +76,11 @@ func (w *metaWriter) reindex(ino schema.Ino, old, now schema.Former) {
 func (w *metaWriter) deleteInode(ino schema.Ino, prefixes ...byte) error {
 	w.batch.Delete(schema.InodeKey(ino))
 	w.bytes += schema.InodeFixedBytes
+
 	for _, prefix := range prefixes {
-		if err := w.deleteRange(schema.NumberKey(prefix, uint64(ino)), schema.NumberKey(prefix, uint64(ino)+1)); err != nil {
+		lo := schema.NumberKey(prefix, uint64(ino))
+		hi := schema.NumberKey(prefix, uint64(ino)+1)
+		if err := w.deleteRange(lo, hi); err != nil {
 			return err
 		}
 	}
@@ -85,32 +90,47 @@ func (w *metaWriter) deleteInode(ino schema.Ino, prefixes ...byte) error {
 // inodePage is the number of inodes that eachInode reads at once.
 const inodePage = 512
 
+// inodeKeyBytes is the length of a schema.InodeKey: the prefix and the number.
+const inodeKeyBytes = 1 + 8
+
 // eachInode calls fn for the inodes in [first, end), until fn fails. fn may change the store.
-func eachInode(s store.Store, first, end schema.Ino, fn func(n *schema.Inode) error) error {
+func eachInode(source store.Store, first, end schema.Ino, fn func(inode *schema.Inode) error) error {
 	for first < end {
-		var page []*schema.Inode
-		var bad error
-		err := s.Scan(schema.InodeKey(first), schema.InodeKey(end), func(key, value []byte) bool {
-			var n *schema.Inode
-			if len(key) != 9 {
-				bad = fsck.BadStructure("the key %.32x has %d bytes", key, len(key))
-			} else if n, bad = schema.DecodeInode(schema.InoOfKey(key), value); bad == nil {
-				page = append(page, n)
-			}
-			return bad == nil && len(page) < inodePage
-		})
-		if err := errors.Join(bad, err); err != nil {
+		page, err := readInodePage(source, first, end)
+		if err != nil {
 			return err
 		}
-		for _, n := range page {
-			if err := fn(n); err != nil {
+		for _, inode := range page {
+			if err := fn(inode); err != nil {
 				return err
 			}
 		}
+
 		if len(page) < inodePage {
 			break
 		}
 		first = page[inodePage-1].Ino + 1
 	}
 	return nil
+}
+
+// readInodePage returns the first inodes in [first, end), at most inodePage of them.
+func readInodePage(source store.Store, first, end schema.Ino) ([]*schema.Inode, error) {
+	var page []*schema.Inode
+	var corrupt error
+	err := source.Scan(schema.InodeKey(first), schema.InodeKey(end), func(key, value []byte) bool {
+		if len(key) != inodeKeyBytes {
+			corrupt = fsck.BadStructure("the key %.32x has %d bytes", key, len(key))
+			return false
+		}
+		inode, err := schema.DecodeInode(schema.InoOfKey(key), value)
+		if err != nil {
+			corrupt = err
+			return false
+		}
+
+		page = append(page, inode)
+		return len(page) < inodePage
+	})
+	return page, errors.Join(corrupt, err)
 }

@@ -25,24 +25,25 @@ func (tx *Tx) Predecessor() *schema.Predecessor { return tx.meta.Switch.Predeces
 
 // Inherited returns the number of files that have handles of the predecessor.
 func (v *Volume) Inherited() uint64 {
-	_, st, _ := v.loadStatus()
-	return st.Inherited
+	_, state, _ := v.loadStatus()
+	return state.Inherited
 }
 
 // Translate returns the volume's own handle for one of its predecessor, or nil if it has not
 // recorded that one. The result opens nothing that the rules of its export do not permit.
 func (v *Volume) Translate(old []byte) (own []byte, err error) {
-	err = v.readYielding(0, func(tx *Tx) {
-		own = nil
-		if h, valid := tx.meta.Switch.Translate(old); h != (schema.Handle{}) {
-			own = tx.Handles().Append(make([]byte, 0, schema.HandleBytes), h)
-			if !valid { // with a broken seal, it only lets a client release what it holds
+	err = v.readYielding(0 /* now */, func(tx *Tx) {
+		own = nil // An interrupted attempt may have set it.
+		if handle, valid := tx.meta.Switch.Translate(old); handle != (schema.Handle{}) {
+			own = tx.Handles().Append(make([]byte, 0, schema.HandleBytes), handle)
+			if !valid {
+				// With a broken seal, the handle only lets a client release what it holds.
 				own[schema.HandleBytes-1] ^= 1
 			}
 		}
-		tx.meta.Status()
+		_ = tx.meta.Status() // It records any failed read in tx.meta.Err.
 	})
-	return own, v.base.ReportDamage(err, false)
+	return own, v.base.ReportDamage(err, false /* stops */)
 }
 
 // AppendHandle appends the handle that the client must be given for h. A client takes a file with
@@ -58,48 +59,65 @@ func (tx *Tx) AppendHandle(b []byte, h schema.Handle) []byte {
 
 // ClientHandle is like AppendHandle for an encoded handle, which a callback is about to name.
 func (v *Volume) ClientHandle(own string) (handle string) {
-	handle = own
-	if v.Predecessor() != nil {
-		v.Peek(func(tx *Tx) {
-			if h, errno := tx.Handles().Decode([]byte(own)); errno == nfsstatus.OK {
-				handle = string(tx.AppendHandle(nil, h))
-			}
-		})
+	if v.Predecessor() == nil {
+		return own
 	}
+
+	handle = own
+	v.Peek(func(tx *Tx) {
+		if decoded, status := tx.Handles().Decode([]byte(own)); status == nfsstatus.OK {
+			handle = string(tx.AppendHandle(nil, decoded))
+		}
+	})
 	return handle
 }
 
-// HandleIn returns the handle of n in an export, for a client that comes from the handle from.
-func (tx *Tx) HandleIn(export uint32, from schema.Handle, n *schema.Inode) schema.Handle {
-	return schema.Handle{Export: export, Ino: n.Ino, Gen: tx.Generation(n), Via: tx.meta.Switch.Via(from.Via, n)}
+// HandleIn returns the handle of inode in an export, for a client that comes from the handle from.
+func (tx *Tx) HandleIn(export uint32, from schema.Handle, inode *schema.Inode) schema.Handle {
+	return schema.Handle{
+		Export: export,
+		Ino:    inode.Ino,
+		Gen:    tx.Generation(inode),
+		Via:    tx.meta.Switch.Via(from.Via, inode),
+	}
 }
 
 // setPredecessor applies a SetPredecessor.
-func (tx *Tx) setPredecessor(c *dataset.SetPredecessor) *cause.Error {
-	p, name := tx.Predecessor(), tx.v.base.Name
-	switch err := c.Server.Check(); {
-	case err != nil:
+func (tx *Tx) setPredecessor(command *dataset.SetPredecessor) *cause.Error {
+	if err := command.Server.Check(); err != nil {
 		return schema.Refuse(cause.Invalid, "%v", err)
-	case p.In(predecessor.Grace, predecessor.Switched) && c.Switch && p.Stopped == c.Server.Stopped:
-		return nil // its reply was lost
-	case p != nil && !p.In(predecessor.Copying, predecessor.Withdrawn):
-		return schema.Refuse(cause.Conflict, "volume %s has already taken over from %s", name, p.Name)
-	case p == nil && tx.holdsFiles():
+	}
+
+	former := tx.Predecessor()
+	name := tx.v.base.Name
+	switch {
+	case former.In(predecessor.Grace, predecessor.Switched) && command.Switch &&
+		former.Stopped == command.Server.Stopped:
+		// The command is being repeated, because its reply was lost.
+		return nil
+	case former != nil && !former.In(predecessor.Copying, predecessor.Withdrawn):
+		return schema.Refuse(cause.Conflict, "volume %s has already taken over from %s", name, former.Name)
+	case former == nil && tx.holdsFiles():
 		return schema.Refuse(cause.Conflict, "volume %s has files of its own: copy into a new volume", name)
-	case c.Switch && (p == nil || tx.transferring()):
+	case command.Switch && (former == nil || tx.transferring()):
 		return schema.Refuse(cause.Busy, "the copy into volume %s is not complete", name)
 	}
-	for i := uint32(0); p != nil && i < p.Reports; i++ {
-		tx.meta.Records.Delete(schema.ReclaimKey(i))
+
+	if former != nil {
+		for i := uint32(0); i < former.Reports; i++ {
+			tx.meta.Records.Delete(schema.ReclaimKey(i))
+		}
 	}
+
 	state := schema.Switch{Stage: predecessor.Copying}
-	if c.Switch {
+	if command.Switch {
 		state.Stage = predecessor.Grace
 	}
-	tx.meta.Switch.Set(&c.Server, state)
+	tx.meta.Switch.Set(&command.Server, state)
 	return nil
 }
 
+// transferring reports whether any dataset has an unfinished transfer.
 func (tx *Tx) transferring() bool {
 	return slices.ContainsFunc(tx.meta.Datasets.All(), func(ds *schema.Dataset) bool { return ds.Transfer != nil })
 }
@@ -118,41 +136,68 @@ func (tx *Tx) holdsFiles() bool {
 
 // setStage applies a SetStage.
 func (tx *Tx) setStage(stage predecessor.Stage) *cause.Error {
-	p, name := tx.Predecessor(), tx.v.base.Name
-	switch {
-	case p == nil:
+	former := tx.Predecessor()
+	name := tx.v.base.Name
+	if former == nil {
 		return schema.Refuse(cause.NotFound, "volume %s has not taken over from another server", name)
-	case p.Stage == stage, stage == predecessor.Switched && p.Stage != predecessor.Grace:
-	case stage == predecessor.Switched:
+	}
+	if former.Stage == stage {
+		return nil
+	}
+
+	switch stage {
+	case predecessor.Switched:
+		if former.Stage != predecessor.Grace {
+			return nil
+		}
 		tx.meta.Switch.Edit().Stage = stage
-		if p.Written {
+		if former.Written {
+			// Files that were removed in the grace period have stayed for clients that might
+			// have had them open.
 			tx.meta.Jobs.Add(schema.JobKey{Kind: schema.JobOrphans})
 		}
-	case stage == predecessor.Withdrawn && p.Written:
-		return schema.Refuse(cause.Conflict, "clients have changed files in volume %s, and %s lacks those changes", name, p.Name)
-	case stage == predecessor.Withdrawn && p.Stage != predecessor.Retired:
-		tx.meta.Switch.Edit().Stage = stage
-	case stage == predecessor.Retired && tx.transferring() && p.Stage != predecessor.Switched:
-		return schema.Refuse(cause.Conflict, "the copy into volume %s is not complete", name)
-	case stage == predecessor.Retired && p.Stage == predecessor.Grace:
-		return schema.Refuse(cause.Conflict, "the clients of volume %s are still reclaiming their locks: wait until the grace period has ended", name)
-	case stage == predecessor.Retired:
+		return nil
+
+	case predecessor.Withdrawn:
+		if former.Written {
+			return schema.Refuse(cause.Conflict, "clients have changed files in volume %s, and %s lacks those changes",
+				name, former.Name)
+		}
+		if former.Stage != predecessor.Retired {
+			tx.meta.Switch.Edit().Stage = stage
+			return nil
+		}
+
+	case predecessor.Retired:
+		if tx.transferring() && former.Stage != predecessor.Switched {
+			return schema.Refuse(cause.Conflict, "the copy into volume %s is not complete", name)
+		}
+		if former.Stage == predecessor.Grace {
+			return schema.Refuse(cause.Conflict,
+				"the clients of volume %s are still reclaiming their locks: wait until the grace period has ended",
+				name)
+		}
 		tx.meta.Switch.Retire()
-	default:
-		return schema.Refuse(cause.Conflict, "the switch of volume %s cannot go from the stage %s to %s", name, p.Stage, stage)
+		return nil
 	}
-	return nil
+	return schema.Refuse(cause.Conflict, "the switch of volume %s cannot go from the stage %s to %s",
+		name, former.Stage, stage)
 }
 
 // endSwitch adapts a switch to a new epoch, in which nothing can be reclaimed.
 func (tx *Tx) endSwitch(takesOver bool) {
-	switch p := tx.Predecessor(); {
-	case p == nil || p.Index == 0 || p.In(predecessor.Withdrawn):
-	case takesOver && p.Stage != predecessor.Retired:
-		tx.meta.Switch.Edit().Stage = predecessor.Switched
-	default: // a backup may also be older than the job of an earlier retirement
-		tx.meta.Switch.Retire()
+	former := tx.Predecessor()
+	if former == nil || former.Index == 0 || former.In(predecessor.Withdrawn) {
+		return
 	}
+
+	if takesOver && former.Stage != predecessor.Retired {
+		tx.meta.Switch.Edit().Stage = predecessor.Switched
+		return
+	}
+
+	// An earlier retirement is repeated, because a backup may be older than its job.
+	tx.meta.Switch.Retire()
 }
 
 // Grace is the part of a Tx that keeps other requests away from what the clients of the predecessor
@@ -165,66 +210,93 @@ type Grace struct {
 // Active reports whether the volume is in its grace period.
 func (g *Grace) Active() bool { return g.tx.Switch.Predecessor.In(predecessor.Grace) }
 
-// Covers reports whether a client may have n open without having said so yet.
-func (g *Grace) Covers(n *schema.Inode) bool {
-	return n.Former != "" && g.Active() && !n.Ino.IsVirtual()
+// Covers reports whether a client may have inode open without having said so yet.
+func (g *Grace) Covers(inode *schema.Inode) bool {
+	return inode.Former != "" && g.Active() && !inode.Ino.IsVirtual()
 }
 
-// DefersLock reports whether a new lock on n, or a test for one, must wait.
-func (g *Grace) DefersLock(n *schema.Inode, write bool) bool {
-	p := g.tx.Switch.Predecessor
-	return g.Covers(n) && (!p.ClaimsKnown || p.PendingClaim(n.Number(), func(c *predecessor.Claim) bool {
-		return write || (c.Kind != predecessor.ReadLock && c.Kind != predecessor.ReadDelegation)
-	}) >= 0)
+// DefersLock reports whether a new lock on inode, or a test for one, must wait.
+func (g *Grace) DefersLock(inode *schema.Inode, write bool) bool {
+	if !g.Covers(inode) {
+		return false
+	}
+	former := g.tx.Switch.Predecessor
+	if !former.ClaimsKnown {
+		return true
+	}
+
+	conflicts := func(claim *predecessor.Claim) bool {
+		onlyReads := claim.Kind == predecessor.ReadLock || claim.Kind == predecessor.ReadDelegation
+		return write || !onlyReads
+	}
+	return former.PendingClaim(inode.Number(), conflicts) >= 0
 }
 
-// DefersAccess reports whether a client must wait before it opens or changes n, because another has
-// a delegation or a share reservation.
-func (g *Grace) DefersAccess(n *schema.Inode, client netip.Addr, write bool) bool {
-	return g.Covers(n) && g.tx.Switch.Predecessor.PendingClaim(n.Number(), func(c *predecessor.Claim) bool {
-		return !c.Kind.IsLock() && c.Client != client && (write || c.Kind != predecessor.ReadDelegation)
-	}) >= 0
+// DefersAccess reports whether a client must wait before it opens or changes inode, because another
+// has a delegation or a share reservation.
+func (g *Grace) DefersAccess(inode *schema.Inode, client netip.Addr, write bool) bool {
+	if !g.Covers(inode) {
+		return false
+	}
+
+	conflicts := func(claim *predecessor.Claim) bool {
+		if claim.Kind.IsLock() || claim.Client == client {
+			return false
+		}
+		return write || claim.Kind != predecessor.ReadDelegation
+	}
+	return g.tx.Switch.Predecessor.PendingClaim(inode.Number(), conflicts) >= 0
 }
 
 // Reclaimed records that a client has got a lock or a share reservation back. It must not be called
 // for one that the owner has reclaimed before, which would count for another owner's.
-func (g *Grace) Reclaimed(n *schema.Inode, got predecessor.Claim) {
-	p := g.tx.Switch.Predecessor
-	i := p.PendingClaim(got.Number, func(c *predecessor.Claim) bool { return *c == got })
-	if anyone := got; i < 0 {
-		anyone.Client = netip.Addr{}
-		i = p.PendingClaim(got.Number, func(c *predecessor.Claim) bool { return *c == anyone })
+func (g *Grace) Reclaimed(inode *schema.Inode, got predecessor.Claim) {
+	former := g.tx.Switch.Predecessor
+	i := former.PendingClaim(got.Number, func(c *predecessor.Claim) bool { return *c == got })
+	if i < 0 {
+		// The claim may have been recorded without its client.
+		anonymous := got
+		anonymous.Client = netip.Addr{}
+		i = former.PendingClaim(got.Number, func(c *predecessor.Claim) bool { return *c == anonymous })
 	}
 	if i >= 0 {
-		g.tx.Switch.Edit().Reclaimed = p.Reclaimed.With(i)
+		g.tx.Switch.Edit().Reclaimed = former.Reclaimed.With(i)
 	}
-	if p.Reports < predecessor.MaxClaims {
-		g.tx.Records.Set(schema.ReclaimKey(p.Reports), schema.MustMarshal(Reclaim{got, n.Ino}))
+
+	if former.Reports < predecessor.MaxClaims {
+		report := schema.MustMarshal(Reclaim{Claim: got, Ino: inode.Ino})
+		g.tx.Records.Set(schema.ReclaimKey(former.Reports), report)
 		g.tx.Switch.Edit().Reports++
 	}
 }
 
-// Released records that a client has unlocked n from an offset on, for an owner that has reclaimed
-// nothing of it. A client does not reclaim a lock that a program released while it was waiting. The
-// claim is dropped only if it cannot be another's.
-func (g *Grace) Released(n *schema.Inode, client netip.Addr, from uint64) {
-	p := g.tx.Switch.Predecessor
-	own := func(c *predecessor.Claim) bool { return c.Kind.IsLock() && c.Client == client }
-	i := p.PendingClaim(n.Number(), own)
-	if i >= 0 && p.Claims[i].Offset >= from && p.PendingClaim(n.Number(), func(c *predecessor.Claim) bool { return own(c) && c != &p.Claims[i] }) < 0 {
-		g.tx.Switch.Edit().Reclaimed = p.Reclaimed.With(i)
+// Released records that a client has unlocked inode from an offset on, for an owner that has
+// reclaimed nothing of it. A client does not reclaim a lock that a program released while it was
+// waiting. The claim is dropped only if it cannot be another's.
+func (g *Grace) Released(inode *schema.Inode, client netip.Addr, from uint64) {
+	former := g.tx.Switch.Predecessor
+	isOwnLock := func(claim *predecessor.Claim) bool { return claim.Kind.IsLock() && claim.Client == client }
+	i := former.PendingClaim(inode.Number(), isOwnLock)
+	if i < 0 || former.Claims[i].Offset < from {
+		return
+	}
+
+	isAnotherOwnLock := func(claim *predecessor.Claim) bool { return isOwnLock(claim) && claim != &former.Claims[i] }
+	if former.PendingClaim(inode.Number(), isAnotherOwnLock) < 0 {
+		g.tx.Switch.Edit().Reclaimed = former.Reclaimed.With(i)
 	}
 }
 
 // Finished records a client's RECLAIM_COMPLETE.
-func (g *Grace) Finished(r *schema.Reclaimer) {
+func (g *Grace) Finished(client *schema.Reclaimer) {
 	if !g.Active() {
 		return
 	}
-	p := g.tx.Switch.Predecessor
-	for i := range p.Clients {
-		if r.Is(&p.Clients[i]) && !p.Finished.Has(i) {
-			g.tx.Switch.Edit().Finished = p.Finished.With(i)
+
+	former := g.tx.Switch.Predecessor
+	for i := range former.Clients {
+		if client.Is(&former.Clients[i]) && !former.Finished.Has(i) {
+			g.tx.Switch.Edit().Finished = former.Finished.With(i)
 			return
 		}
 	}
@@ -240,10 +312,11 @@ type Reclaim struct {
 func (v *Volume) Reclaims() (all []Reclaim, err error) {
 	err = v.base.Inspect(func(tx *txn.Tx) error {
 		tx.Records.Scan(schema.ReclaimKey(0), schema.ReclaimKey(predecessor.MaxClaims), func(key, value []byte) bool {
-			all = append(all, Reclaim{})
-			if json.Unmarshal(value, &all[len(all)-1]) != nil {
+			var reclaim Reclaim
+			if err := json.Unmarshal(value, &reclaim); err != nil {
 				tx.Corrupt("a reclaimed lock", key)
 			}
+			all = append(all, reclaim)
 			return true
 		})
 		return nil

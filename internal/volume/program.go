@@ -48,21 +48,21 @@ type Guard interface {
 
 // BreakDelegations must be called before changing a regular file or allowing a client to change it,
 // so that delegation holders are notified first. ErrDelay means that the request must be retried.
-func (tx *Tx) BreakDelegations(n *schema.Inode) nfsstatus.Status {
-	if tx.v.guard == nil || n == nil || n.Type != schema.TypeFile {
+func (tx *Tx) BreakDelegations(inode *schema.Inode) nfsstatus.Status {
+	if tx.v.guard == nil || inode == nil || inode.Type != schema.TypeFile {
 		return nfsstatus.OK
 	}
-	if !tx.meta.Internal && tx.Grace.DefersAccess(n, tx.Grace.caller, true) {
+	if !tx.meta.Internal && tx.Grace.DefersAccess(inode, tx.Grace.caller, true /* write */) {
 		return nfsstatus.ErrDelay
 	}
-	return tx.v.guard.BreakDelegations(tx, n.Ino)
+	return tx.v.guard.BreakDelegations(tx, inode.Ino)
 }
 
 // Changer is a Program that can predict which files a call will change or allow its client to
 // change.
 type Changer interface {
 	// Changes calls fn for each such file that it can identify. tx is read-only.
-	Changes(tx *Tx, req *Request, fn func(n *schema.Inode))
+	Changes(tx *Tx, req *Request, fn func(inode *schema.Inode))
 }
 
 // Previewer is a Program that can predict what a mutating call will read.
@@ -70,7 +70,7 @@ type Previewer interface {
 	// Preview reads the records that the call will need, so that Apply does not wait for the disk.
 	// It calls fn for each file whose opens decide the outcome: one that may lose its last name, or
 	// for which the call asks for a share reservation (denies). tx is read-only.
-	Preview(tx *Tx, req *Request, fn func(n *schema.Inode, denies bool))
+	Preview(tx *Tx, req *Request, fn func(inode *schema.Inode, denies bool))
 }
 
 // Notes returns Entry.Notes of the entry that is being applied.
@@ -84,28 +84,22 @@ func (tx *Tx) NextIno() schema.Ino { return tx.v.base.State.NextIno }
 
 // execute appends the whole reply record of req to reply.
 func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
-	at := reply.Len()
-	low := uint32(0)
-	high := uint32(0)
-	known := false
 	for i := range v.programs {
-		p := &v.programs[i]
-		if p.prog != req.Call.Prog {
+		program := &v.programs[i]
+		if program.prog != req.Call.Prog || program.vers != req.Call.Vers {
 			continue
 		}
-		if p.vers == req.Call.Vers {
-			rpc.AppendAccepted(reply, req.Call.XID, rpc.Success)
-			if stat := p.Execute(tx, req, reply); stat != rpc.Success {
-				reply.Truncate(at)
-				rpc.AppendAccepted(reply, req.Call.XID, stat)
-			}
-			return
+
+		start := reply.Len()
+		rpc.AppendAccepted(reply, req.Call.XID, rpc.Success)
+		if stat := program.Execute(tx, req, reply); stat != rpc.Success {
+			reply.Truncate(start)
+			rpc.AppendAccepted(reply, req.Call.XID, stat)
 		}
-		if !known || p.vers < low {
-			low = p.vers
-		}
-		high, known = max(high, p.vers), true
+		return
 	}
+
+	low, high, known := v.versionsOf(req.Call.Prog)
 	if !known {
 		rpc.AppendAccepted(reply, req.Call.XID, rpc.ProgUnavail)
 		return
@@ -113,6 +107,21 @@ func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
 	rpc.AppendAccepted(reply, req.Call.XID, rpc.ProgMismatch)
 	reply.Uint32(low)
 	reply.Uint32(high)
+}
+
+// versionsOf returns the lowest and the highest version of an RPC program, if the volume has any.
+func (v *Volume) versionsOf(prog uint32) (low, high uint32, known bool) {
+	for _, program := range v.programs {
+		if program.prog != prog {
+			continue
+		}
+		if !known || program.vers < low {
+			low = program.vers
+		}
+		high = max(high, program.vers)
+		known = true
+	}
+	return low, high, known
 }
 
 // registeredProgram is a Program with its program number and version cached.
@@ -124,8 +133,8 @@ type registeredProgram struct {
 // programClients implements txn.Clients by asking the programs.
 type programClients struct{ tx *Tx }
 
-func (c programClients) BreakDelegations(n *schema.Inode) nfsstatus.Status {
-	return c.tx.BreakDelegations(n)
+func (c programClients) BreakDelegations(inode *schema.Inode) nfsstatus.Status {
+	return c.tx.BreakDelegations(inode)
 }
 
 func (c programClients) InUse(ino schema.Ino) bool {

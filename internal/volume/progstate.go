@@ -6,10 +6,14 @@ import (
 	"holdfast/internal/volume/schema"
 )
 
+// programPrefixBytes is the length of what programKey puts before a program's own key.
+const programPrefixBytes = 2
+
 // programKey is the key of a program's own record.
 func programKey(prog byte, key []byte) []byte {
-	k := make([]byte, 0, 2+len(key))
-	return append(append(k, schema.PrefixProgram, prog), key...)
+	full := make([]byte, 0, programPrefixBytes+len(key))
+	full = append(full, schema.PrefixProgram, prog)
+	return append(full, key...)
 }
 
 // Put stores a record of a program's state. prog is a small number that gives each program its own
@@ -32,9 +36,10 @@ func (tx *Tx) Del(prog byte, key []byte) {
 func (tx *Tx) ScanState(prog byte, fn func(key, value []byte) error) error {
 	var failed error
 	err := tx.meta.Store.Scan(programKey(prog, nil), programKey(prog+1, nil), func(key, value []byte) bool {
-		failed = fn(key[2:], value)
+		failed = fn(key[programPrefixBytes:], value)
 		return failed == nil
 	})
+
 	if failed != nil {
 		return failed
 	}

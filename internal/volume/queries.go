@@ -47,11 +47,13 @@ func (v *Volume) Frees(ctx context.Context, path string, names []string, enough 
 func (v *Volume) CheckDatasets(exports []string) error { return v.catalog.CheckDatasets(exports) }
 
 // CheckVacant checks that a path could be created; see dataset.Catalog.
-func (v *Volume) CheckVacant(p string) error { return v.catalog.CheckVacant(p) }
+func (v *Volume) CheckVacant(path string) error { return v.catalog.CheckVacant(path) }
 
 // Send yields the changes between two snapshots; see snapdiff.Send.
-func (v *Volume) Send(ctx context.Context, o snapdiff.SendOptions, yield func(changes []snapdiff.Change, cursor []byte) error) error {
-	return snapdiff.Send(ctx, &v.base, o, yield)
+func (v *Volume) Send(
+	ctx context.Context, options snapdiff.SendOptions, yield func(changes []snapdiff.Change, cursor []byte) error,
+) error {
+	return snapdiff.Send(ctx, &v.base, options, yield)
 }
 
 // Target reads the dataset at path by the IDs of its files.
@@ -60,7 +62,9 @@ func (v *Volume) Target(path string) snapdiff.Target {
 }
 
 // Diff lists the paths that differ between two snapshots; see snapdiff.Diff.
-func (v *Volume) Diff(ctx context.Context, path, from, to string, limit int) (found []snapdiff.Difference, more bool, err error) {
+func (v *Volume) Diff(
+	ctx context.Context, path, from, to string, limit int,
+) (found []snapdiff.Difference, more bool, err error) {
 	return snapdiff.Diff(ctx, &v.base, path, from, to, limit)
 }
 
@@ -78,32 +82,45 @@ func (v *Volume) Holders(ctx context.Context, blocks []content.Range) (map[schem
 func (v *Volume) Audit() error { return fsck.All(&v.base) }
 
 // FindPaths is like Paths, at limited cost; see locate.Finder.Find.
-func (v *Volume) FindPaths(f *locate.Finder, inos []schema.Ino, search func() bool) (map[schema.Ino]string, error) {
-	return f.Find(&v.base, inos, search)
+func (v *Volume) FindPaths(
+	finder *locate.Finder, inos []schema.Ino, search func() bool,
+) (map[schema.Ino]string, error) {
+	return finder.Find(&v.base, inos, search)
 }
 
 // CheckExportPath returns an error if an export with that path would be left out of the table,
 // because a component of the path exists and is not a directory.
-func (v *Volume) CheckExportPath(p string) (err error) {
+func (v *Volume) CheckExportPath(path string) (err error) {
 	v.View(func(tx *Tx) {
 		tx.meta.Internal = true
-		at := ""
-		dir, errno := tx.meta.Newest(schema.RootIno)
-		for name := range strings.SplitSeq(strings.Trim(p, "/"), "/") {
-			if errno != nfsstatus.OK || name == "" {
-				return
-			}
-			at += "/" + name
-			switch dir, errno = tx.Tree.Lookup(nil, dir, name); {
-			case errno != nfsstatus.OK || dir.Type == schema.TypeDir:
-			case dir.Type == schema.TypeSymlink:
-				err = fmt.Errorf("%s is a symbolic link; export the directory that it points to", at)
-				return
-			default:
-				err = fmt.Errorf("%s is not a directory", at)
-				return
-			}
-		}
+		err = tx.checkExportPath(path)
 	})
 	return err
+}
+
+// checkExportPath implements CheckExportPath. It stops at the first component that it cannot find.
+func (tx *Tx) checkExportPath(path string) error {
+	inode, status := tx.meta.Newest(schema.RootIno)
+	if status != nfsstatus.OK {
+		return nil
+	}
+
+	walked := ""
+	for name := range strings.SplitSeq(strings.Trim(path, "/"), "/") {
+		if name == "" {
+			return nil
+		}
+		walked += "/" + name
+
+		inode, status = tx.Tree.Lookup(nil /* cred */, inode, name)
+		switch {
+		case status != nfsstatus.OK:
+			return nil
+		case inode.Type == schema.TypeSymlink:
+			return fmt.Errorf("%s is a symbolic link; export the directory that it points to", walked)
+		case inode.Type != schema.TypeDir:
+			return fmt.Errorf("%s is not a directory", walked)
+		}
+	}
+	return nil
 }

@@ -2,6 +2,7 @@ package volume
 
 import (
 	"net/netip"
+	"slices"
 
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
@@ -31,14 +32,17 @@ func (r *Request) Apply(listed exportfs.Rule) (exportfs.Rule, bool) {
 // request's protection. It gives no right to the export's files. A long list of rules must be
 // sorted by export, as the leader's are.
 func (r *Request) Listed(export uint32) (exportfs.Rule, bool) {
+	// A long list is bisected until the rest is short enough to scan.
+	const maxScanned = 16
 	rules := r.Rules
-	for len(rules) > 16 {
+	for len(rules) > maxScanned {
 		if half := len(rules) / 2; rules[half].Export <= export {
 			rules = rules[half:]
 		} else {
 			rules = rules[:half]
 		}
 	}
+
 	for i := range rules {
 		if rules[i].Export == export {
 			return rules[i], true
@@ -91,33 +95,40 @@ type Request struct {
 // Cred returns the identity that the request runs as within an export: that of the caller,
 // squashed according to the rule.
 func (r *Request) Cred(rule exportfs.Rule) schema.Cred {
-	a := &r.Call.Auth
-	if !a.HasUser() || rule.Squash == exportfs.SquashAll {
+	auth := &r.Call.Auth
+	if !auth.HasUser() || rule.Squash == exportfs.SquashAll {
 		return schema.Cred{UID: rule.AnonUID, GID: rule.AnonGID, Export: rule.Export, NoSnapshotDir: rule.NoSnapshotDir}
 	}
-	c := schema.Cred{UID: a.UID, GID: a.GID, Groups: a.Groups, Export: rule.Export, NoSnapshotDir: rule.NoSnapshotDir}
+
+	cred := schema.Cred{
+		UID:           auth.UID,
+		GID:           auth.GID,
+		Groups:        auth.Groups,
+		Export:        rule.Export,
+		NoSnapshotDir: rule.NoSnapshotDir,
+	}
 	if r.Groups != nil && !rule.NamedGroups {
-		c.Groups = r.Groups
+		cred.Groups = r.Groups
 	}
 	if rule.Squash == exportfs.SquashNone {
-		return c
+		return cred
 	}
-	if c.UID == 0 {
-		c.UID = rule.AnonUID
+
+	// Only root's user and group are squashed.
+	if cred.UID == 0 {
+		cred.UID = rule.AnonUID
 	}
-	if c.GID == 0 {
-		c.GID = rule.AnonGID
+	if cred.GID == 0 {
+		cred.GID = rule.AnonGID
 	}
-	for i, g := range c.Groups {
-		if g == 0 {
-			c.Groups = append([]uint32(nil), c.Groups...)
-			for j := i; j < len(c.Groups); j++ {
-				if c.Groups[j] == 0 {
-					c.Groups[j] = rule.AnonGID
-				}
+	if slices.Contains(cred.Groups, 0) {
+		// The slice belongs to the request, which other rules may be applied to.
+		cred.Groups = slices.Clone(cred.Groups)
+		for i, gid := range cred.Groups {
+			if gid == 0 {
+				cred.Groups[i] = rule.AnonGID
 			}
-			break
 		}
 	}
-	return c
+	return cred
 }

@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"cmp"
 	"errors"
 	"net/netip"
 	"slices"
@@ -29,6 +28,15 @@ type Identity struct {
 	Switch      schema.Switch       `json:"switch,omitzero"`
 }
 
+// valid reports whether the identity has a secret, and numbers from which a volume can continue.
+func (id *Identity) valid() bool {
+	const indexLimit = 1 << 62
+
+	hasSecret := id.Secret != schema.Secret{}
+	inoInRange := id.NextIno > schema.RootIno && id.NextIno < 1<<schema.RealBits
+	return hasSecret && inoInRange && id.Applied < indexLimit
+}
+
 // ExportIdentity holds the fields of an Export that its handles depend on.
 type ExportIdentity struct {
 	Path  string     `json:"path"`
@@ -40,14 +48,16 @@ type ExportIdentity struct {
 func (v *Volume) Identity() (id Identity, err error) {
 	err = v.base.Inspect(func(tx *txn.Tx) error {
 		id = Identity{ID: v.ID(), Applied: v.base.State.Applied, NextIno: v.base.State.NextIno, Clients: v.Clients()}
-		for _, x := range tx.Exports() {
-			id.Exports = append(id.Exports, ExportIdentity{x.Path, x.Root, x.Since})
+		for _, export := range tx.Exports() {
+			id.Exports = append(id.Exports, ExportIdentity{Path: export.Path, Root: export.Root, Since: export.Since})
 		}
-		if p := tx.Switch.Predecessor; p != nil {
-			id.Predecessor = new(*p.Server)
-			id.Switch = schema.Switch{Stage: p.Stage, Index: p.Index, Written: p.Written}
-			id.Predecessor.State = predecessor.State{Stopped: p.Stopped}
+
+		if former := tx.Switch.Predecessor; former != nil {
+			id.Predecessor = new(*former.Server)
+			id.Switch = schema.Switch{Stage: former.Stage, Index: former.Index, Written: former.Written}
+			id.Predecessor.State = predecessor.State{Stopped: former.Stopped}
 		}
+
 		secret, err := schema.Get(tx.Store, schema.KeySecret)
 		copy(id.Secret[:], secret)
 		return err
@@ -66,39 +76,50 @@ type Restorer struct {
 
 // NewRestorer starts a restore into an empty store.
 func NewRestorer(cfg Config, former *Identity, epoch Epoch) (*Restorer, error) {
-	if former.Secret == (schema.Secret{}) || former.NextIno <= schema.RootIno || former.NextIno >= 1<<schema.RealBits || former.Applied >= 1<<62 {
+	if !former.valid() {
 		return nil, errors.New("the backup has no valid identity of its volume")
 	}
+
 	v, err := Open(cfg)
 	if err != nil {
 		return nil, err
 	}
-	r := &Restorer{v, former, epoch}
-	return r, r.change(func(tx *Tx) error {
+
+	restorer := &Restorer{v: v, former: former, epoch: epoch}
+	err = restorer.change(func(tx *Tx) error {
 		tx.meta.State.NextIno = former.NextIno
 		if former.Predecessor != nil {
 			tx.meta.Switch.Set(former.Predecessor, former.Switch)
 		}
 		return tx.raiseVersion(VersionPayload(epoch.Version, former.Secret))
 	})
+	return restorer, err
 }
 
 // change runs fn in place of a log entry.
 func (r *Restorer) change(fn func(tx *Tx) error) error {
-	v, tx := r.v, &r.v.tx
+	v := r.v
 	v.base.ApplyMu.Lock()
 	defer v.base.ApplyMu.Unlock()
 	v.base.Mu.Lock()
 	defer v.base.Mu.Unlock()
 	defer func() { v.base.Changing = false }()
-	tx.begin(v, v.base.State.Applied+1, &Entry{Kind: EntryReceive, Time: r.epoch.Now, Random: r.epoch.Random}, nil)
+
+	tx := &v.tx
+	entry := &Entry{Kind: EntryReceive, Time: r.epoch.Now, Random: r.epoch.Random}
+	tx.begin(v, v.base.State.Applied+1, entry, nil /* encoded */)
 	if err := fn(tx); err != nil {
-		return cmp.Or(tx.meta.Err, err)
+		if tx.meta.Err != nil {
+			return tx.meta.Err
+		}
+		return err
 	}
+
 	tx.Files.FlushObjects()
 	if tx.meta.Err != nil {
 		return tx.meta.Err
 	}
+
 	// Nothing is redone, and without a log entry the effects would hold a copy of all the data.
 	tx.meta.Blocks.Ops = nil
 	return tx.publish()
@@ -116,25 +137,31 @@ func (r *Restorer) Finish() (*Volume, error) {
 	if err := r.change(r.restoreExports); err != nil {
 		return nil, err
 	}
+
 	for _, client := range r.former.Clients {
-		if err := r.change(func(tx *Tx) error { return tx.applyClient(&Entry{Client: client, Payload: ClientOpened}) }); err != nil {
+		opened := &Entry{Client: client, Payload: ClientOpened}
+		if err := r.change(func(tx *Tx) error { return tx.applyClient(opened) }); err != nil {
 			return nil, err
 		}
 	}
-	return r.v, r.v.StartEpoch(r.former.Applied, r.epoch)
+
+	err := r.v.StartEpoch(r.former.Applied, r.epoch)
+	return r.v, err
 }
 
 // restoreExports exports the restored directories, with the seals that their handles had.
 func (r *Restorer) restoreExports(tx *Tx) error {
 	var specs []schema.ExportSpec
 	since := map[string]uint64{}
-	for _, x := range r.former.Exports {
-		if _, errno := tx.meta.Newest(x.Root); errno == nfsstatus.OK {
-			specs = append(specs, schema.ExportSpec{Path: x.Path})
-			since[x.Path] = x.Since
+	for _, export := range r.former.Exports {
+		if _, status := tx.meta.Newest(export.Root); status == nfsstatus.OK {
+			specs = append(specs, schema.ExportSpec{Path: export.Path})
+			since[export.Path] = export.Since
 		}
 	}
+
 	err := tx.datasets.SetExports(schema.EncodeExports(specs))
+
 	table := slices.Clone(tx.meta.Exports())
 	for i := range table {
 		table[i].Since = since[table[i].Path]

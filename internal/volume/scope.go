@@ -34,21 +34,29 @@ type Scoped interface {
 // Of selects the rules for the exports in s from a client's full list of rules, which must be
 // sorted by export. The result is also sorted and may alias the argument.
 func (s Scope) Of(all []exportfs.Rule) []exportfs.Rule {
-	find := func(export uint32) []exportfs.Rule {
-		i, ok := slices.BinarySearchFunc(all, export, func(r exportfs.Rule, export uint32) int { return cmp.Compare(r.Export, export) })
-		if !ok {
-			return nil
-		}
-		return all[i : i+1 : i+1]
-	}
-	switch a, b := find(min(s[0], s[1])), find(max(s[0], s[1])); {
-	case a == nil:
-		return b
-	case b == nil:
-		return a
+	lower := ruleSlice(all, min(s[0], s[1]))
+	higher := ruleSlice(all, max(s[0], s[1]))
+
+	switch {
+	case lower == nil:
+		return higher
+	case higher == nil:
+		return lower
 	default:
-		return append(a, b...)
+		return append(lower, higher...)
 	}
+}
+
+// ruleSlice returns the part of sorted that is the rule for an export, or nil. It has no spare
+// capacity, so appending to it does not change sorted.
+func ruleSlice(sorted []exportfs.Rule, export uint32) []exportfs.Rule {
+	i, ok := slices.BinarySearchFunc(sorted, export, func(rule exportfs.Rule, export uint32) int {
+		return cmp.Compare(rule.Export, export)
+	})
+	if !ok {
+		return nil
+	}
+	return sorted[i : i+1 : i+1]
 }
 
 // Target is the file that a call claims to work on, for statistics. For an operation on a name, it

@@ -30,72 +30,105 @@ type FSStat struct {
 func LimitPayload(bytes uint64) []byte { return binary.BigEndian.AppendUint64(nil, bytes) }
 
 // OwnerUsage returns the usage and the limit of one user or group in an export.
-func (tx *Tx) OwnerUsage(x schema.Export, kind schema.OwnerKind, id uint32) schema.OwnerUsage {
-	key := schema.OwnerKey(x.Root, kind, id)
-	return schema.OwnerUsage{Kind: kind, ID: id, Usage: tx.meta.Space.Counter(key), Limit: schema.LimitOf(&x.Quota, key)}
+func (tx *Tx) OwnerUsage(export schema.Export, kind schema.OwnerKind, id uint32) schema.OwnerUsage {
+	key := schema.OwnerKey(export.Root, kind, id)
+	return schema.OwnerUsage{
+		Kind:  kind,
+		ID:    id,
+		Usage: tx.meta.Space.Counter(key),
+		Limit: schema.LimitOf(&export.Quota, key),
+	}
 }
 
 // ExportStat is like FSStat, but takes the quota of an export into account.
-func (tx *Tx) ExportStat(export uint32) FSStat {
-	s := tx.FSStat()
-	x, ok := tx.Handles().Export(export)
-	if !ok || x.Quota.Total == (exportfs.Usage{}) {
-		return s
+func (tx *Tx) ExportStat(exportID uint32) FSStat {
+	stat := tx.FSStat()
+	export, ok := tx.Handles().Export(exportID)
+	if !ok || export.Quota.Total == (exportfs.Usage{}) {
+		return stat
 	}
-	limit, used := x.Quota.Total, tx.meta.Space.Counter(schema.CounterKey{Dataset: x.Root})
-	s = s.limited(used.Bytes, limit.Bytes)
+
+	limit := export.Quota.Total
+	used := tx.meta.Space.Counter(schema.CounterKey{Dataset: export.Root})
+	stat = stat.limited(used.Bytes, limit.Bytes)
 	if limit.Files > 0 {
-		s.TotalFiles = limit.Files
-		s.FreeFiles = min(s.FreeFiles, limit.Files-min(used.Files, limit.Files))
+		stat.TotalFiles = limit.Files
+		stat.FreeFiles = min(stat.FreeFiles, remaining(limit.Files, used.Files))
 	}
-	return s
+	return stat
 }
 
+// remaining returns what is left of a limit, which is 0 if it has been exceeded.
+func remaining(limit, used uint64) uint64 { return limit - min(used, limit) }
+
 // SpaceFor is like ExportStat, but counts as available only what the caller's quotas allow for new
-// files in the directory h. Root and machines get the figures of the export even if they are
+// files in the given directory. Root and machines get the figures of the export even if they are
 // squashed, because monitoring runs as them.
-func (tx *Tx) SpaceFor(req *Request, h schema.Handle) FSStat {
-	s := tx.ExportStat(h.Export)
-	x, exists := tx.Handles().Export(h.Export)
-	rule, admitted := req.Rule(h.Export)
-	if a := &req.Call.Auth; !exists || !admitted || !a.HasUser() || a.UID == 0 {
-		return s
+func (tx *Tx) SpaceFor(req *Request, handle schema.Handle) FSStat {
+	stat := tx.ExportStat(handle.Export)
+	export, exists := tx.Handles().Export(handle.Export)
+	rule, admitted := req.Rule(handle.Export)
+	if !exists || !admitted {
+		return stat
 	}
-	c := req.Cred(rule)
-	if dir, errno := tx.Inode(h.Ino, h.Gen); errno == nfsstatus.OK && dir.Mode&schema.ModeSetGID != 0 {
-		c.GID = dir.GID
+	if auth := &req.Call.Auth; !auth.HasUser() || auth.UID == 0 {
+		return stat
 	}
-	for _, u := range [...]schema.OwnerUsage{tx.OwnerUsage(x, schema.User, c.UID), tx.OwnerUsage(x, schema.Group, c.GID)} {
-		if limit := u.Limit.Bytes; limit > 0 {
-			s.AvailBytes = min(s.AvailBytes, limit-min(limit, u.Usage.Bytes))
+
+	// New files in a set-group-ID directory count against the directory's group.
+	cred := req.Cred(rule)
+	if dir, status := tx.Inode(handle.Ino, handle.Gen); status == nfsstatus.OK && dir.Mode&schema.ModeSetGID != 0 {
+		cred.GID = dir.GID
+	}
+
+	user := tx.OwnerUsage(export, schema.User, cred.UID)
+	group := tx.OwnerUsage(export, schema.Group, cred.GID)
+	for _, owner := range [...]schema.OwnerUsage{user, group} {
+		if limit := owner.Limit.Bytes; limit > 0 {
+			stat.AvailBytes = min(stat.AvailBytes, remaining(limit, owner.Usage.Bytes))
 		}
-		if limit := u.Limit.Files; limit > 0 { // df takes all files that are not free for used
-			free := min(s.FreeFiles, limit-min(limit, u.Usage.Files))
-			s.TotalFiles = s.TotalFiles - s.FreeFiles + free
-			s.FreeFiles = free
+		if limit := owner.Limit.Files; limit > 0 {
+			stat = stat.withFreeFilesAtMost(remaining(limit, owner.Usage.Files))
 		}
 	}
+	return stat
+}
+
+// withFreeFilesAtMost caps the number of free files. The total falls by as much, because df takes
+// all files that are not free for used.
+func (s FSStat) withFreeFilesAtMost(limit uint64) FSStat {
+	used := s.TotalFiles - s.FreeFiles
+	s.FreeFiles = min(s.FreeFiles, limit)
+	s.TotalFiles = used + s.FreeFiles
 	return s
 }
 
 // WriteGrows reports whether the first WRITE of a call would now do more than overwrite in place.
-func (v *Volume) WriteGrows(p Previewer, req *Request) (grows bool) {
-	_ = v.readYielding(0, func(tx *Tx) { // Apply reports any damage
+func (v *Volume) WriteGrows(program Previewer, req *Request) (grows bool) {
+	// Apply reports any damage.
+	_ = v.readYielding(0 /* now */, func(tx *Tx) {
 		seen := false
-		tx.Files.OnWrite = func(n *schema.Inode, off, end uint64) {
-			switch {
-			case seen:
-			case n.Type != schema.TypeFile || n.View != nil || off >= end || end > schema.MaxFileBytes:
-				grows = true
-			default:
-				_, space := tx.Files.Needs(n, off, end)
-				grows = space > 0
+		tx.Files.OnWrite = func(inode *schema.Inode, off, end uint64) {
+			if !seen {
+				grows = !tx.overwritesInPlace(inode, off, end)
 			}
 			seen = true
 		}
-		p.Preview(tx, req, func(*schema.Inode, bool) {})
+		program.Preview(tx, req, func(*schema.Inode, bool) {})
 	})
 	return grows
+}
+
+// overwritesInPlace reports whether a write to the bytes [off, end) is valid and needs no space.
+func (tx *Tx) overwritesInPlace(inode *schema.Inode, off, end uint64) bool {
+	currentFile := inode.Type == schema.TypeFile && inode.View == nil
+	validRange := off < end && end <= schema.MaxFileBytes
+	if !currentFile || !validRange {
+		return false
+	}
+
+	_, space := tx.Files.Needs(inode, off, end)
+	return space == 0
 }
 
 // TakeClaim returns the bytes that an ALLOCATE has been refused for Room.Share since the last call,
@@ -104,8 +137,13 @@ func (v *Volume) TakeClaim() uint64 { return v.base.Claim.Swap(0) }
 
 // Footprint returns the current figures. It never waits for the disk.
 func (v *Volume) Footprint() Footprint {
-	_, st, _ := v.loadStatus()
-	return Footprint{st.Used, st.Inodes, st.Logged, min(v.checkpointed.Load(), st.Logged)}
+	_, state, _ := v.loadStatus()
+	return Footprint{
+		Used:         state.Used,
+		Files:        state.Inodes,
+		Logged:       state.Logged,
+		Checkpointed: min(v.checkpointed.Load(), state.Logged),
+	}
 }
 
 // ReplicatedSpace returns the bytes of the last EntrySpace.
@@ -121,56 +159,61 @@ func (tx *Tx) FSStat() FSStat {
 	return tx.hostSpace().limited(tx.v.base.State.Used, tx.v.base.State.Limit)
 }
 
+// hostSpace returns the statistics of the disks, regardless of the volume's limit.
 func (tx *Tx) hostSpace() FSStat {
+	// Apply must have the same result on all replicas, so it cannot ask the local disk.
 	if tx.meta.Writable {
-		s := tx.v.space
-		s.TotalFiles, s.FreeFiles = tx.meta.State.Files()
-		return s
+		stat := tx.v.space
+		stat.TotalFiles, stat.FreeFiles = tx.meta.State.Files()
+		return stat
 	}
-	var s FSStat
-	s.TotalFiles, s.FreeFiles = tx.v.base.State.Files()
+
+	var stat FSStat
+	stat.TotalFiles, stat.FreeFiles = tx.v.base.State.Files()
 	free, total, err := tx.meta.Store.Space()
 	if err != nil {
 		free = tx.v.space.FreeBytes
 		total = tx.v.space.TotalBytes
 	}
-	if room := tx.v.base.Capacity.Load(); room != nil {
-		free = min(free, room.Free)
-		total = min(total, room.Total)
-		s.AvailBytes = min(free, room.Available)
-		if room.FewInodes && room.Inodes < s.FreeFiles {
-			s.TotalFiles = s.TotalFiles - s.FreeFiles + room.Inodes
-			s.FreeFiles = room.Inodes
+
+	if capacity := tx.v.base.Capacity.Load(); capacity != nil {
+		free = min(free, capacity.Free)
+		total = min(total, capacity.Total)
+		stat.AvailBytes = min(free, capacity.Available)
+		if capacity.FewInodes {
+			stat = stat.withFreeFilesAtMost(capacity.Inodes)
 		}
 	} else {
-		s.AvailBytes = free
+		stat.AvailBytes = free
 	}
-	s.TotalBytes = total
-	s.FreeBytes = free
-	return s
+
+	stat.TotalBytes = total
+	stat.FreeBytes = free
+	return stat
 }
 
 // SetCapacity sets the limits used to compute the free space reported to clients. By default,
 // clients see the free space of this replica's disk. Apply is unaffected, because it uses only the
 // replicated statistics.
-func (v *Volume) SetCapacity(r txn.Capacity) { v.base.Capacity.Store(&r) }
+func (v *Volume) SetCapacity(capacity txn.Capacity) { v.base.Capacity.Store(&capacity) }
 
-// limited applies a limit, if any, to the host's statistics. The total size becomes
-// the limit, and the available space is capped at what the host has available. host.TotalBytes is 0
-// if the host's statistics are unknown.
-func (host FSStat) limited(used, limit uint64) FSStat {
+// limited applies a limit, if any, to the host's statistics s. The total size becomes the limit,
+// and the available space is capped at what the host has available, if that is known.
+func (s FSStat) limited(used, limit uint64) FSStat {
 	if limit == 0 {
-		return host
+		return s
 	}
-	free := limit - min(used, limit)
-	out := host
-	out.TotalBytes = limit
-	out.FreeBytes = free
-	out.AvailBytes = free
-	if host.TotalBytes > 0 {
-		out.AvailBytes = min(free, host.AvailBytes)
+
+	free := remaining(limit, used)
+	available := free
+	if hostKnown := s.TotalBytes > 0; hostKnown {
+		available = min(free, s.AvailBytes)
 	}
-	return out
+
+	s.TotalBytes = limit
+	s.FreeBytes = free
+	s.AvailBytes = available
+	return s
 }
 
 // setLimit applies an EntryLimit.
@@ -185,6 +228,6 @@ func (tx *Tx) setLimit(payload []byte) error {
 // Usage returns the number of bytes that count against the volume's limit, and the limit itself. A
 // limit of 0 means no limit.
 func (v *Volume) Usage() (used, limit uint64) {
-	_, st, _ := v.loadStatus()
-	return st.Used, st.Limit
+	_, state, _ := v.loadStatus()
+	return state.Used, state.Limit
 }

@@ -40,7 +40,8 @@ type Tx struct {
 
 // connect stacks the parts on each other.
 func (tx *Tx) connect(v *Volume) {
-	tx.v, tx.Grace = v, Grace{tx: &tx.meta}
+	tx.v = v
+	tx.Grace = Grace{tx: &tx.meta}
 	tx.Files = filedata.NewFiles(&tx.meta)
 	tx.Tree = namespace.NewTree(&tx.meta, &tx.Files)
 	tx.datasets = dataset.NewManager(&tx.meta, &tx.Files, &tx.Tree)
@@ -63,16 +64,19 @@ func (v *Volume) endRead(tx *Tx) {
 }
 
 // begin prepares the apply Tx for an entry. Mu must be held.
-func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
+func (tx *Tx) begin(v *Volume, index uint64, entry *Entry, encoded []byte) {
 	tx.connect(v)
-	tx.meta.BeginApply(&v.base, index, e.Time, entry)
-	tx.meta.Internal = e.Kind != EntryCall && e.Kind != EntryCommand
-	tx.meta.Random = e.Random
-	tx.meta.Space.Room = e.Room
-	tx.meta.Clients = programClients{tx}
-	tx.Files.Bulk = e.Call.Args[e.Bulk.Off:][:e.Bulk.Len]
-	tx.Files.Omitted = e.Omitted.Len > 0
-	tx.notes = e.Notes
+	tx.meta.BeginApply(&v.base, index, entry.Time, encoded)
+
+	tx.meta.Internal = entry.Kind != EntryCall && entry.Kind != EntryCommand
+	tx.meta.Random = entry.Random
+	tx.meta.Space.Room = entry.Room
+	tx.meta.Clients = programClients{tx: tx}
+
+	tx.Files.Bulk = entry.Call.Args[entry.Bulk.Off:][:entry.Bulk.Len]
+	tx.Files.Omitted = entry.Omitted.Len > 0
+
+	tx.notes = entry.Notes
 	tx.space = nil
 	tx.clientID = 0
 }
@@ -125,11 +129,11 @@ func (tx *Tx) Inode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus.Status
 	return tx.meta.Inode(ino, gen)
 }
 
-// Generation returns the generation for the handles of n.
-func (tx *Tx) Generation(n *schema.Inode) uint32 { return tx.meta.Generation(n) }
+// Generation returns the generation for the handles of inode.
+func (tx *Tx) Generation(inode *schema.Inode) uint32 { return tx.meta.Generation(inode) }
 
-// Immutable reports whether clients cannot change n, because it is in a snapshot or a mirror.
-func (tx *Tx) Immutable(n *schema.Inode) bool { return tx.meta.Immutable(n) }
+// Immutable reports whether clients cannot change inode, because it is in a snapshot or a mirror.
+func (tx *Tx) Immutable(inode *schema.Inode) bool { return tx.meta.Immutable(inode) }
 
 // Internal reports whether tx does the volume's own work, rather than that of a program.
 func (tx *Tx) Internal() bool { return tx.meta.Internal }

@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -19,26 +18,17 @@ const unpackStep = 16 << 20
 // are damaged or missing, by file. progress is called with the bytes verified so far.
 //
 // Nothing else may change the volume meanwhile. Unpack can be repeated after a crash.
-func (v *Volume) Unpack(ctx context.Context, progress func(bytes uint64)) (lost map[schema.Ino][]content.Range, err error) {
+func (v *Volume) Unpack(
+	ctx context.Context, progress func(bytes uint64),
+) (lost map[schema.Ino][]content.Range, err error) {
 	u := unpacker{v: v, lost: map[schema.Ino][]content.Range{}, buf: new(filedata.RangeBuffer)}
-	// Replaying the log would write to the old places.
-	if _, err = v.Checkpoint(ctx); err == nil {
-		err = eachInode(v.base.Store, 0, schema.AllInodes, func(n *schema.Inode) error {
-			if !n.HasBlocks() {
-				return nil
-			}
-			return u.file(ctx, n, progress)
-		})
-	}
-	if err == nil {
-		err = u.free(ctx)
-	}
-	if err != nil {
+	if err := u.run(ctx, progress); err != nil {
 		return nil, fmt.Errorf("volume %s: gather the file data: %w", v.base.Name, err)
 	}
 	return u.lost, nil
 }
 
+// unpacker holds the state of one call of Unpack.
 type unpacker struct {
 	v        *Volume
 	buf      *filedata.RangeBuffer
@@ -47,56 +37,103 @@ type unpacker struct {
 	verified uint64
 }
 
-func (u *unpacker) file(ctx context.Context, n *schema.Inode, progress func(bytes uint64)) error {
-	v, f := u.v, n.File()
-	for rest := (content.Range{File: f.ID, End: content.BlocksTo(f.Size)}); rest.First < rest.End; {
+func (u *unpacker) run(ctx context.Context, progress func(bytes uint64)) error {
+	// Replaying the log would write to the old places.
+	if _, err := u.v.Checkpoint(ctx); err != nil {
+		return err
+	}
+
+	err := eachInode(u.v.base.Store, 0, schema.AllInodes, func(inode *schema.Inode) error {
+		if !inode.HasBlocks() {
+			return nil
+		}
+		return u.file(ctx, inode, progress)
+	})
+	if err != nil {
+		return err
+	}
+	return u.free(ctx)
+}
+
+// file copies the written blocks of a file to its own object, and then trims that object.
+func (u *unpacker) file(ctx context.Context, inode *schema.Inode, progress func(bytes uint64)) error {
+	file := inode.File()
+	rest := content.Range{File: file.ID, End: content.BlocksTo(file.Size)}
+	for rest.First < rest.End {
 		var ranges []content.Range
-		if err := v.Blocks.ViewBlocks(func(t *content.Txn) { ranges, rest.First = t.Written(rest, 0, content.MaxRangeBlocks) }); err != nil {
+		err := u.v.Blocks.ViewBlocks(func(blocks *content.Txn) {
+			ranges, rest.First = blocks.Written(rest, 0 /* since */, content.MaxRangeBlocks)
+		})
+		if err != nil {
 			return err
 		}
-		for _, r := range ranges {
-			plan, faults, err := v.Blocks.ReadBlocks(r, content.Cache, u.buf[:])
-			if err := cmp.Or(err, ctx.Err()); err != nil {
+
+		for _, written := range ranges {
+			if err := u.copyHome(ctx, inode.Ino, written); err != nil {
 				return err
 			}
-			if faults.Any() {
-				u.lost[n.Ino] = slices.Concat(u.lost[n.Ino], faults.Damaged, faults.Missing)
-			}
-			ops, copied := plan.CopyHome(u.buf[:], &faults)
-			u.copied, err = append(u.copied, copied...), content.Apply(ops, v.base.Store, v.base.Packs)
-			if err == nil && content.Bytes(u.copied) >= unpackStep {
-				err = u.free(ctx)
-			}
-			if err != nil {
-				return err
-			}
-			u.verified += r.Blocks() * content.BlockBytes
+			u.verified += written.Blocks() * content.BlockBytes
 			progress(u.verified)
 		}
 	}
+
 	var ops []content.Op
-	if err := v.Blocks.ViewBlocks(func(t *content.Txn) { t.Trim(&f); ops = t.Ops }); err != nil {
+	err := u.v.Blocks.ViewBlocks(func(blocks *content.Txn) {
+		blocks.Trim(&file)
+		ops = blocks.Ops
+	})
+	if err != nil {
 		return err
 	}
-	return content.Apply(ops, v.base.Store, v.base.Packs)
+	return content.Apply(ops, u.v.base.Store, u.v.base.Packs)
+}
+
+// copyHome verifies some blocks of a file, notes those that are lost, and copies the others to the
+// file's own object.
+func (u *unpacker) copyHome(ctx context.Context, ino schema.Ino, blocks content.Range) error {
+	plan, faults, err := u.v.Blocks.ReadBlocks(blocks, content.Cache, u.buf[:])
+	if err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if faults.Any() {
+		u.lost[ino] = slices.Concat(u.lost[ino], faults.Damaged, faults.Missing)
+	}
+
+	ops, copied := plan.CopyHome(u.buf[:], &faults)
+	u.copied = append(u.copied, copied...)
+	if err := content.Apply(ops, u.v.base.Store, u.v.base.Packs); err != nil {
+		return err
+	}
+
+	if content.Bytes(u.copied) >= unpackStep {
+		return u.free(ctx)
+	}
+	return nil
 }
 
 // free frees the originals of the blocks that have been copied.
 func (u *unpacker) free(ctx context.Context) error {
-	v := u.v
-	if err := v.base.Store.SyncObjects(ctx); err != nil {
+	// The copies must be durable before the records refer to them.
+	if err := u.v.base.Store.SyncObjects(ctx); err != nil {
 		return err
 	}
-	v.base.ApplyMu.Lock()
-	err := v.Blocks.ChangeLocal(func(t *content.Txn) {
-		for _, r := range u.copied {
-			t.MovedHome(r)
+
+	u.v.base.ApplyMu.Lock()
+	err := u.v.Blocks.ChangeLocal(func(blocks *content.Txn) {
+		for _, copied := range u.copied {
+			blocks.MovedHome(copied)
 		}
 	})
-	v.base.ApplyMu.Unlock()
+	u.v.base.ApplyMu.Unlock()
 	u.copied = nil
-	if err == nil {
-		_, err = v.Checkpoint(ctx)
+	if err != nil {
+		return err
 	}
+
+	// The checkpoint sweeps the packs that held the originals.
+	_, err = u.v.Checkpoint(ctx)
 	return err
 }

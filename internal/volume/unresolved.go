@@ -38,11 +38,22 @@ type Postponer interface {
 // rule. The now argument is the result of Request.Rule, and writes is that of Postponer.Writes.
 func (d *UnresolvedRule) Affects(req *Request, now exportfs.Rule, writes bool) bool {
 	then, ok := req.Apply(d.Rule)
-	if d.Denied || !ok || (writes && then.ReadOnly != now.ReadOnly) || (d.NamedGroups != now.NamedGroups && len(req.Call.Auth.Groups) >= rpc.MaxGroups) {
+	if d.Denied || !ok {
 		return true
 	}
-	a, b := req.Cred(now), req.Cred(then)
-	return a.NoSnapshotDir != b.NoSnapshotDir || a.UID != b.UID || a.GID != b.GID || !slices.Equal(a.Groups, b.Groups)
+	if writes && then.ReadOnly != now.ReadOnly {
+		return true
+	}
+
+	groupsMayBeTruncated := len(req.Call.Auth.Groups) >= rpc.MaxGroups
+	if d.NamedGroups != now.NamedGroups && groupsMayBeTruncated {
+		return true
+	}
+
+	before := req.Cred(now)
+	after := req.Cred(then)
+	sameIdentity := before.UID == after.UID && before.GID == after.GID && slices.Equal(before.Groups, after.Groups)
+	return !sameIdentity || before.NoSnapshotDir != after.NoSnapshotDir
 }
 
 // Has reports whether an export is in s.
@@ -50,7 +61,10 @@ func (s Scope) Has(export uint32) bool { return export != 0 && (s[0] == export |
 
 // Within reports whether inner is nested in the export with the ID outer.
 func Within(exports []schema.Export, outer uint32, inner schema.Export) bool {
-	return slices.ContainsFunc(exports, func(x schema.Export) bool {
-		return x.ID == outer && x.ID != inner.ID && (x.Path == "/" || strings.HasPrefix(inner.Path, x.Path+"/"))
+	return slices.ContainsFunc(exports, func(export schema.Export) bool {
+		if export.ID != outer || export.ID == inner.ID {
+			return false
+		}
+		return export.Path == "/" || strings.HasPrefix(inner.Path, export.Path+"/")
 	})
 }

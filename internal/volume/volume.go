@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -37,7 +36,7 @@ type Config struct {
 	Packs content.Packs
 	// OnDamage, if not nil, is called whenever a read of this replica's metadata fails while
 	// serving a request or creating an image, a digest or a copy. The stops argument is true if the
-	// replica cannot continue. Damaged runs on the goroutine that found the damage, so it must not
+	// replica cannot continue. OnDamage runs on the goroutine that found the damage, so it must not
 	// block or use the volume.
 	OnDamage func(err error, stops bool)
 	// OnIO, if not nil, is called with the number of bytes that each Files.Read and Files.Write has
@@ -50,9 +49,9 @@ type Config struct {
 
 // Volume is one replica's copy of the state machine.
 //
-// txn.Base has its locks. Apply,
-// AdvanceTo, Redo and Install are called from one goroutine at a time; everything else may be
-// called at any time. Valid, Applied, Version, Exports, Clients and Usage never wait for the disk.
+// txn.Base has its locks. Apply, AdvanceTo, Redo and Install are called from one goroutine at a
+// time; everything else may be called at any time. Valid, Applied, Version, Exports, Clients and
+// Usage never wait for the disk.
 type Volume struct {
 	// Blocks verifies and repairs the file data.
 	Blocks *filedata.Blocks
@@ -90,85 +89,101 @@ type cachedStatus struct {
 
 // updateStatus updates the cached status. Mu must be held.
 func (v *Volume) updateStatus() {
-	s := &v.cachedStatus
-	s.mu.Lock()
-	s.valid = v.base.Valid
-	s.state = v.base.State
-	s.exports = v.base.Exports
-	s.mu.Unlock()
+	status := &v.cachedStatus
+	status.mu.Lock()
+	status.valid = v.base.Valid
+	status.state = v.base.State
+	status.exports = v.base.Exports
+	status.mu.Unlock()
 }
 
 // loadStatus returns the cached status.
-func (v *Volume) loadStatus() (valid bool, st schema.State, exports []schema.Export) {
-	s := &v.cachedStatus
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.valid, s.state, s.exports
+func (v *Volume) loadStatus() (valid bool, state schema.State, exports []schema.Export) {
+	status := &v.cachedStatus
+	status.mu.Lock()
+	defer status.mu.Unlock()
+	return status.valid, status.state, status.exports
 }
 
 // Open loads the replica's state. The caller must feed Redo with entries ReplayFrom()..Applied()
 // from the log before the first Apply or Read.
-func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
+func Open(cfg Config) (*Volume, error) { return open(cfg, false /* restoring */) }
 
 // open implements Open. If restoring is set, the state is treated as valid even if it is marked
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
-	v := &Volume{base: txn.Base{
-		ID: cfg.ID, Name: cfg.Name, Store: cfg.Store, Hash: schema.HashName, StepRecords: txn.StepRecords, WalkLevels: snapdiff.WalkLevels,
-		OnDamage: cfg.OnDamage, OnIO: cfg.OnIO, Places: cfg.Places,
+	volume := &Volume{base: txn.Base{
+		ID:          cfg.ID,
+		Name:        cfg.Name,
+		Store:       cfg.Store,
+		Hash:        schema.HashName,
+		StepRecords: txn.StepRecords,
+		WalkLevels:  snapdiff.WalkLevels,
+		OnDamage:    cfg.OnDamage,
+		OnIO:        cfg.OnIO,
+		Places:      cfg.Places,
 	}}
-	v.onAudit = cfg.OnAudit
-	v.Blocks, v.catalog = filedata.NewBlocks(&v.base), dataset.NewCatalog(&v.base)
-	v.base.Packs = cfg.Packs
-	if v.base.Packs == nil {
-		v.base.Packs = content.NoPacks{}
+	volume.onAudit = cfg.OnAudit
+	volume.Blocks = filedata.NewBlocks(&volume.base)
+	volume.catalog = dataset.NewCatalog(&volume.base)
+
+	volume.base.Packs = cfg.Packs
+	if volume.base.Packs == nil {
+		volume.base.Packs = content.NoPacks{}
 	}
-	if v.base.OnIO == nil {
-		v.base.OnIO = func(int, int) {}
+	if volume.base.OnIO == nil {
+		volume.base.OnIO = func(int, int) {}
 	}
-	v.base.Cache.Inodes = cfg.Inodes
-	if v.base.Cache.Inodes == nil {
-		v.base.Cache.Inodes = txn.NewInodes(txn.DefaultInodesBytes)
+	volume.base.Cache.Inodes = cfg.Inodes
+	if volume.base.Cache.Inodes == nil {
+		volume.base.Cache.Inodes = txn.NewInodes(txn.DefaultInodesBytes)
 	}
-	for _, p := range cfg.Programs {
-		prog, vers := p.Number()
-		v.programs = append(v.programs, registeredProgram{p, prog, vers})
-		if g, ok := p.(Guard); ok {
-			v.guard = g
+
+	for _, program := range cfg.Programs {
+		prog, vers := program.Number()
+		volume.programs = append(volume.programs, registeredProgram{Program: program, prog: prog, vers: vers})
+		if guard, ok := program.(Guard); ok {
+			volume.guard = guard
 		}
 	}
-	if err := v.load(restoring); err != nil {
-		return nil, fmt.Errorf("volume %s: %w", v.base.Name, err)
+
+	if err := volume.load(restoring); err != nil {
+		return nil, fmt.Errorf("volume %s: %w", volume.base.Name, err)
 	}
-	return v, nil
+	return volume, nil
 }
 
 // load reads all state that is kept in memory. It is called by Open, and by Install with Mu held.
 // restoring means that the state is complete although it is not yet marked valid.
 func (v *Volume) load(restoring bool) error {
 	defer v.updateStatus()
+
 	v.base.Reset()
 	v.checkpoint = 0
 	v.space = FSStat{}
 	v.clients.clear()
-	b, err := schema.Get(v.base.Store, schema.KeyValid)
+
+	mark, err := schema.Get(v.base.Store, schema.KeyValid)
 	if err != nil {
 		return err
 	}
-	if len(b) == 1 && b[0] == 0 && !restoring {
+	if marksInvalid(mark) && !restoring {
 		return nil
 	}
-	if b, err = schema.Get(v.base.Store, schema.KeyState); err != nil {
+
+	state, err := schema.Get(v.base.Store, schema.KeyState)
+	if err != nil {
 		return err
 	}
-	if b == nil {
+	if state == nil {
 		err = v.base.Format()
 	} else {
-		v.base.State, err = schema.DecodeState(b)
+		v.base.State, err = schema.DecodeState(state)
 	}
 	if err != nil {
 		return err
 	}
+
 	if err := v.loadRecords(); err != nil {
 		return err
 	}
@@ -176,31 +191,45 @@ func (v *Volume) load(restoring bool) error {
 	return v.loadPrograms()
 }
 
+// marksInvalid reports whether a value of schema.KeyValid says that the state is incomplete.
+func marksInvalid(value []byte) bool { return len(value) == 1 && value[0] == 0 }
+
+// loadPrograms has each program rebuild its in-memory state from its records.
 func (v *Volume) loadPrograms() error {
 	tx := v.readTx(0)
 	defer v.endRead(tx)
-	for _, p := range v.programs {
-		if err := p.Load(tx); err != nil {
-			return fmt.Errorf("load state of RPC program %d version %d: %w", p.prog, p.vers, err)
+
+	for _, program := range v.programs {
+		if err := program.Load(tx); err != nil {
+			return fmt.Errorf("load state of RPC program %d version %d: %w", program.prog, program.vers, err)
 		}
 	}
 	return nil
 }
 
+// loadRecords reads the checkpoint's index, the space statistics, the tables and the connections.
 func (v *Volume) loadRecords() error {
-	b, err := schema.Get(v.base.Store, schema.KeyCheckpoint)
+	checkpoint, err := schema.Get(v.base.Store, schema.KeyCheckpoint)
 	if err != nil {
 		return err
 	}
-	if len(b) == 8 {
-		v.checkpoint = binary.BigEndian.Uint64(b)
+	if len(checkpoint) == 8 {
+		v.checkpoint = binary.BigEndian.Uint64(checkpoint)
 	}
 	v.checkpointed.Store(v.base.State.Logged)
-	if b, err = schema.Get(v.base.Store, schema.KeySpace); err != nil {
+
+	space, err := schema.Get(v.base.Store, schema.KeySpace)
+	if err != nil {
 		return err
 	}
-	v.space, _ = decodeSpace(b)
-	return cmp.Or(v.base.LoadTables(), v.clients.load(v.base.Store))
+	v.space, _ = decodeSpace(space) // There is no record before the first EntrySpace.
+
+	tablesErr := v.base.LoadTables()
+	clientsErr := v.clients.load(v.base.Store)
+	if tablesErr != nil {
+		return tablesErr
+	}
+	return clientsErr
 }
 
 // ID returns the volume's number.
@@ -222,8 +251,8 @@ func (v *Volume) Failed() bool { return v.base.Failed.Load() }
 
 // Applied returns the index of the last applied entry; 0 if the state is invalid.
 func (v *Volume) Applied() uint64 {
-	_, st, _ := v.loadStatus()
-	return st.Applied
+	_, state, _ := v.loadStatus()
+	return state.Applied
 }
 
 // ReplayFrom returns the first log index whose object writes may be missing after a crash. The log
@@ -236,8 +265,8 @@ func (v *Volume) ReplayFrom() uint64 {
 
 // Version returns the cluster version.
 func (v *Volume) Version() uint32 {
-	_, st, _ := v.loadStatus()
-	return st.Version
+	_, state, _ := v.loadStatus()
+	return state.Version
 }
 
 // Exports returns the replicated export table, sorted by path. The slice is never changed.
@@ -272,19 +301,24 @@ func (v *Volume) HasClient(addr netip.AddrPort) bool {
 func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
 	err := v.readYielding(req.Time, func(tx *Tx) {
+		// An interrupted attempt may have left a part of its reply.
 		reply.Truncate(start)
 		if !v.base.Valid {
 			rpc.AppendAccepted(reply, req.Call.XID, rpc.SystemErr)
 			return
 		}
+
 		tx.meta.UpdatesAtime = true
 		req.NeedsLog = false
 		req.Costs = req.Costs[:0]
 		v.execute(tx, req, reply)
-		req.BytesRead, req.Audit = tx.Files.BytesRead, tx.attribute(req)
+		req.BytesRead = tx.Files.BytesRead
+		req.Audit = tx.attribute(req)
 	})
+
 	if errors.Is(err, store.ErrNotWritten) {
-		v.base.Failed.Store(true) // the pending flush of the log meets the error too, and stops the replica
+		// The pending flush of the log meets the error too, and stops the replica.
+		v.base.Failed.Store(true)
 	}
 	return v.base.ReportDamage(err, false)
 }
@@ -292,7 +326,8 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 // Peek is like View, but does not hold up Apply while it waits for the disk. It may call fn more
 // than once. Only the last call saw a consistent state.
 func (v *Volume) Peek(fn func(tx *Tx)) {
-	_ = v.readYielding(0, fn) // the request that the caller prepares meets the same error
+	// The request that the caller prepares meets the same error.
+	_ = v.readYielding(0, fn)
 }
 
 // View runs fn with a read-only Tx on the applied state. If the state is invalid, the Tx finds
@@ -302,6 +337,7 @@ func (v *Volume) View(fn func(tx *Tx)) {
 	defer v.base.Mu.RUnlock()
 	tx := v.readTx(0)
 	defer v.endRead(tx)
+
 	fn(tx)
 	tx.meta.Status()
 	_ = v.base.ReportDamage(tx.meta.Err, false) // fn has already seen the error
@@ -318,6 +354,7 @@ func (v *Volume) Accessed() []byte {
 func (v *Volume) readYielding(now int64, fn func(tx *Tx)) (err error) {
 	v.base.Mu.RLock()
 	defer v.base.Mu.RUnlock()
+
 	attempt := func(warm int) (accesses int, done bool) {
 		tx := v.readTx(now)
 		defer v.endRead(tx)
@@ -326,9 +363,12 @@ func (v *Volume) readYielding(now int64, fn func(tx *Tx)) (err error) {
 		err = tx.Files.Failure()
 		return tx.meta.Yielded()
 	}
-	// The margin keeps the total work of a read with many accesses linear.
-	for accesses, done := attempt(0); !done; {
-		accesses, done = attempt(accesses + accesses/4)
+
+	accesses, done := attempt(0)
+	for !done {
+		// The margin keeps the total work of a read with many accesses linear.
+		margin := accesses / 4
+		accesses, done = attempt(accesses + margin)
 	}
 	return err
 }

@@ -1,8 +1,6 @@
 package volume
 
 import (
-	"cmp"
-
 	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
@@ -22,88 +20,112 @@ type scheduler struct {
 // HasWork reports whether an EntryWork would do anything. It never waits for the disk.
 func (v *Volume) HasWork() bool { return v.base.Working.Load() }
 
-// work applies an EntryWork.
+// work applies an EntryWork. The jobs up to JobTrim get half of the budget. The others get the
+// second half, and what is left of the first. It returns a refusal only if no job made progress.
 func (tx *Tx) work() *cause.Error {
-	var turn [2]schema.JobKey
-	if b := tx.meta.Records.Get(schema.KeyWork); len(b) > 0 {
-		turn[0], _ = schema.DecodeJobKey(b[:len(b)/2])
-		turn[1], _ = schema.DecodeJobKey(b[len(b)/2:])
+	start := schema.JobKey{}
+	afterTrims := schema.JobKey{Kind: schema.JobTrim + 1}
+	end := schema.JobKey{Kind: schema.FirstQueue}
+
+	// The previous entry has recorded whose turn it is in each of the two ranges.
+	var nextTrim, nextOther schema.JobKey
+	if turns := tx.meta.Records.Get(schema.KeyWork); len(turns) > 0 {
+		nextTrim, _ = schema.DecodeJobKey(turns[:len(turns)/2])
+		nextOther, _ = schema.DecodeJobKey(turns[len(turns)/2:])
 	}
-	w := tx.datasets.NewWorker(tx.v.base.StepRecords / 2)
-	s := scheduler{tx: tx, worker: w}
-	turn[0] = s.takeTurns(schema.JobKey{}, turn[0], schema.JobKey{Kind: schema.JobTrim + 1})
-	w.Budget = max(w.Budget, 0) + tx.v.base.StepRecords/2
-	turn[1] = s.takeTurns(schema.JobKey{Kind: schema.JobTrim + 1}, turn[1], schema.JobKey{Kind: schema.FirstQueue})
-	_, _, more := tx.meta.Jobs.First(schema.JobKey{}, schema.JobKey{Kind: schema.FirstQueue})
+
+	halfBudget := tx.v.base.StepRecords / 2
+	worker := tx.datasets.NewWorker(halfBudget)
+	jobs := scheduler{tx: tx, worker: worker}
+	nextTrim = jobs.takeTurns(start, nextTrim, afterTrims)
+	worker.Budget = max(worker.Budget, 0) + halfBudget
+	nextOther = jobs.takeTurns(afterTrims, nextOther, end)
+
+	_, _, more := tx.meta.Jobs.First(start, end)
 	tx.meta.Jobs.Working = &more
 	if more {
-		tx.meta.Records.Set(schema.KeyWork, append(turn[0].Encode(), turn[1].Encode()...))
+		tx.meta.Records.Set(schema.KeyWork, append(nextTrim.Encode(), nextOther.Encode()...))
 	} else {
 		tx.meta.Records.Delete(schema.KeyWork)
 	}
+
 	tx.meta.Status()
-	if s.progress {
+	if jobs.progress {
 		return nil
 	}
-	return s.refused
+	return jobs.refused
 }
 
 // takeTurns runs the jobs in [lo, hi), starting at from, and returns where to start next time. The
 // datasets take turns, so that none waits for all the work of another.
 func (s *scheduler) takeTurns(lo, from, hi schema.JobKey) schema.JobKey {
-	tx, w := s.tx, s.worker
+	tx := s.tx
+	worker := s.worker
 	if from.Kind < lo.Kind {
 		from = lo
 	}
+
 	unfinished := map[schema.JobKey]bool{}
-	for w.Budget > 0 && tx.meta.Status() == nfsstatus.OK {
-		k, at, found := tx.meta.Jobs.Next(lo, from, hi)
-		if !found || unfinished[k.Group()] {
+	for worker.Budget > 0 && tx.meta.Status() == nfsstatus.OK {
+		job, position, found := tx.meta.Jobs.Next(lo, from, hi)
+		if !found || unfinished[job.Group()] {
 			break
 		}
-		w.Budget--
-		done, r := s.run(k, &at)
-		s.refused = cmp.Or(s.refused, r)
-		s.progress = s.progress || r == nil
-		if done {
-			tx.meta.Records.Delete(k.Encode())
-		} else {
-			tx.meta.Jobs.Put(k, at)
-			unfinished[k.Group()] = true
+
+		worker.Budget--
+		done, refusal := s.run(job, &position)
+		if refusal == nil {
+			s.progress = true
+		} else if s.refused == nil {
+			s.refused = refusal
 		}
-		from = k.NextGroup()
+
+		if done {
+			tx.meta.Records.Delete(job.Encode())
+		} else {
+			tx.meta.Jobs.Put(job, position)
+			unfinished[job.Group()] = true
+		}
+		from = job.NextGroup()
 	}
 	return from
 }
 
 // run continues a job. Each kind makes some progress even if the budget is used up.
-func (s *scheduler) run(k schema.JobKey, at *txn.JobPosition) (done bool, r *cause.Error) {
-	tx, w := s.tx, s.worker
-	switch k.Kind {
+func (s *scheduler) run(job schema.JobKey, position *txn.JobPosition) (done bool, refusal *cause.Error) {
+	tx := s.tx
+	worker := s.worker
+
+	switch job.Kind {
 	case schema.JobTrim:
-		return w.Trim(k.Dataset, at), nil
+		return worker.Trim(job.Dataset, position), nil
 	case schema.JobReclaim:
-		return w.Reclaim(k.Dataset, k.N, at), nil
+		return worker.Reclaim(job.Dataset, job.N, position), nil
 	case schema.JobAssign:
-		return w.Drain(schema.JobKey{Kind: schema.QueueAssign, Dataset: k.Dataset}, at, w.AssignEntries), nil
+		queue := schema.JobKey{Kind: schema.QueueAssign, Dataset: job.Dataset}
+		return worker.Drain(queue, position, worker.AssignEntries), nil
 	case schema.JobLinks:
-		return w.CheckLinks(k.Dataset, at), nil
+		return worker.CheckLinks(job.Dataset, position), nil
 	case schema.JobRetire:
-		done = tx.meta.Switch.DropHandles(at, max(w.Budget, 1))
-		w.Budget = 0
+		done = tx.meta.Switch.DropHandles(position, max(worker.Budget, 1))
+		worker.Budget = 0
 		return done, nil
 	case schema.JobOrphans:
-		done = tx.Tree.ReleaseOrphans(at, max(w.Budget/8, 1))
-		w.Budget = 0
+		const budgetPerOrphan = 8
+		done = tx.Tree.ReleaseOrphans(position, max(worker.Budget/budgetPerOrphan, 1))
+		worker.Budget = 0
 		return done, nil
 	case schema.JobTransfer:
-		return tx.transfers.Continue(w, k.Dataset)
+		return tx.transfers.Continue(worker, job.Dataset)
 	case schema.JobSweep:
-		if done = w.Drain(schema.JobKey{Kind: schema.QueueLoose, Dataset: k.Dataset}, at, w.Sweep); done {
-			tx.transfers.End(w, k.Dataset)
+		queue := schema.JobKey{Kind: schema.QueueLoose, Dataset: job.Dataset}
+		done = worker.Drain(queue, position, worker.Sweep)
+		if done {
+			tx.transfers.End(worker, job.Dataset)
 		}
 		return done, nil
 	}
-	tx.meta.Corrupt("a job", k.Encode())
+
+	tx.meta.Corrupt("a job", job.Encode())
 	return true, nil
 }

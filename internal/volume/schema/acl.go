@@ -18,13 +18,13 @@ func (n *Inode) ACLBytes() uint64 { return uint64(len(n.ACL) + len(n.DefaultACL)
 
 // SetACL replaces the access ACL of an unpublished inode, and with it the permission bits. The
 // empty ACL leaves those alone.
-func (n *Inode) SetACL(a acl.ACL) {
+func (n *Inode) SetACL(access acl.ACL) {
 	n.ACL = ""
-	if a != "" {
-		n.Mode = n.Mode&^modePerms | a.Mode()
+	if access != "" {
+		n.Mode = n.Mode&^modePerms | access.Mode()
 	}
-	if a.Extended() {
-		n.ACL = a
+	if access.Extended() {
+		n.ACL = access
 	}
 }
 
@@ -35,6 +35,7 @@ func (n *Inode) Inherit(defaults acl.ACL, umask uint32) {
 		n.Mode &^= umask & modePerms
 		return
 	}
+
 	n.SetACL(defaults.WithMode(defaults.Mode() & n.Mode))
 	if n.Type == TypeDir {
 		n.DefaultACL = defaults
@@ -43,6 +44,15 @@ func (n *Inode) Inherit(defaults acl.ACL, umask uint32) {
 
 // validACLs reports whether the ACLs of n are well-formed, and fit its type and its mode.
 func (n *Inode) validACLs() bool {
-	return (n.ACL == "" || (n.Type != TypeSymlink && n.ACL.Valid() && n.ACL.Extended() && n.ACL.Mode() == n.Mode&modePerms)) &&
-		(n.DefaultACL == "" || (n.Type == TypeDir && n.DefaultACL.Valid()))
+	if n.ACL != "" {
+		wellFormed := n.ACL.Valid() && n.ACL.Extended()
+		if n.Type == TypeSymlink || !wellFormed || n.ACL.Mode() != n.Mode&modePerms {
+			return false
+		}
+	}
+
+	if n.DefaultACL == "" {
+		return true
+	}
+	return n.Type == TypeDir && n.DefaultACL.Valid()
 }

@@ -52,8 +52,11 @@ type Place struct {
 
 // Append appends the encoding of r.
 func (r *AuditRecord) Append(b []byte) []byte {
+	b = AppendNumbers(b, uint64(r.Time), uint64(r.Status))
+	b = AppendNumbers(b, uint64(r.At.Dir), uint64(r.To.Dir), uint64(r.Ino), uint64(r.Replaced))
+
 	var e xdr.Encoder
-	e.Reset(AppendNumbers(b, uint64(r.Time), uint64(r.Status), uint64(r.At.Dir), uint64(r.To.Dir), uint64(r.Ino), uint64(r.Replaced)))
+	e.Reset(b)
 	e.Opaque(r.Client.AsSlice())
 	for _, text := range [...]string{r.Op, r.Export, r.User, r.Principal, r.At.Name, r.To.Name, r.Detail} {
 		e.String(text)
@@ -63,8 +66,13 @@ func (r *AuditRecord) Append(b []byte) []byte {
 
 // Decode is the inverse of Append. Errors are left in d.
 func (r *AuditRecord) Decode(d *xdr.Decoder) {
-	r.Time, r.Status = d.Int64(), nfsstatus.Status(d.Uint64())
-	r.At.Dir, r.To.Dir, r.Ino, r.Replaced = Ino(d.Uint64()), Ino(d.Uint64()), Ino(d.Uint64()), Ino(d.Uint64())
+	r.Time = d.Int64()
+	r.Status = nfsstatus.Status(d.Uint64())
+	r.At.Dir = Ino(d.Uint64())
+	r.To.Dir = Ino(d.Uint64())
+	r.Ino = Ino(d.Uint64())
+	r.Replaced = Ino(d.Uint64())
+
 	r.Client, _ = netip.AddrFromSlice(d.Opaque(16)) // an administrator has none
 	for _, text := range [...]*string{&r.Op, &r.Export, &r.User, &r.Principal, &r.At.Name, &r.To.Name, &r.Detail} {
 		*text = d.String(uint32(d.Remaining()))
@@ -73,7 +81,9 @@ func (r *AuditRecord) Decode(d *xdr.Decoder) {
 
 // AuditKey returns the key under which a record waits until it is in this replica's audit log.
 func AuditKey(seq uint64) []byte {
-	return AppendNumbers(append(make([]byte, 0, 10), prefixLocal, '#'), seq)
+	key := make([]byte, 0, 2+8)
+	key = append(key, prefixLocal, '#')
+	return AppendNumbers(key, seq)
 }
 
 // auditEpoch is more than the records of any epoch.

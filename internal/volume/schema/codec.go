@@ -37,12 +37,13 @@ const (
 
 // The keys of single records.
 var (
-	KeyState       = []byte("mstate")       // state record
-	KeyExports     = []byte("mexports")     // export table
-	KeySpace       = []byte("mspace")       // SpacePayload
-	KeyUnsealed    = []byte("munsealed")    // u8: present while blocks may have no checksum
-	KeySecret      = []byte("msecret")      // Secret
-	KeyHistory     = []byte("mhistory")     // for each restore: the backup's index u64, the first index of the new epoch u64
+	KeyState    = []byte("mstate")    // state record
+	KeyExports  = []byte("mexports")  // export table
+	KeySpace    = []byte("mspace")    // SpacePayload
+	KeyUnsealed = []byte("munsealed") // u8: present while blocks may have no checksum
+	KeySecret   = []byte("msecret")   // Secret
+	// for each restore: the backup's index u64, the first index of the new epoch u64
+	KeyHistory     = []byte("mhistory")
 	KeyWork        = []byte("mwork")        // JobKey from which the next EntryWork looks for a job
 	KeyPredecessor = []byte("mpredecessor") // predecessor.Server, in JSON
 	KeySwitch      = []byte("mswitch")      // Switch, in JSON
@@ -86,8 +87,8 @@ func (s *State) Encode() []byte {
 	b = binary.BigEndian.AppendUint32(b, s.Version)
 	b = binary.BigEndian.AppendUint64(b, s.Used)
 	b = binary.BigEndian.AppendUint64(b, s.Limit)
-	b = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(b, s.Losses), s.Logged)
-	return AppendNumbers(b, s.Inherited, s.Audited, s.AuditedEvent)
+	b = binary.BigEndian.AppendUint32(b, s.Losses)
+	return AppendNumbers(b, s.Logged, s.Inherited, s.Audited, s.AuditedEvent)
 }
 
 // CheckVersion refuses a cluster version that this program does not support. Its error is never
@@ -95,50 +96,56 @@ func (s *State) Encode() []byte {
 func CheckVersion(version uint32) error {
 	switch {
 	case version > clusterversion.Newest:
-		return fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: install a newer release", version, clusterversion.Newest)
+		return fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: "+
+			"install a newer release", version, clusterversion.Newest)
 	case version < clusterversion.Oldest:
-		return fmt.Errorf("volume: the state has cluster version %d, which is no longer supported: open it with the build that wrote it", version)
+		return fmt.Errorf("volume: the state has cluster version %d, which is no longer supported: "+
+			"open it with the build that wrote it", version)
 	}
 	return nil
 }
 
 // DecodeState is the inverse of State.Encode. It refuses unsupported cluster versions.
-func DecodeState(b []byte) (State, error) {
-	if len(b) >= stateVersionAt+4 {
-		if err := CheckVersion(binary.BigEndian.Uint32(b[stateVersionAt:])); err != nil {
+func DecodeState(record []byte) (State, error) {
+	// The version is checked first, because the record of another release may have another size.
+	if len(record) >= stateVersionAt+4 {
+		if err := CheckVersion(binary.BigEndian.Uint32(record[stateVersionAt:])); err != nil {
 			return State{}, err
 		}
 	}
-	if len(b) != StateBytes {
-		return State{}, fmt.Errorf("%w: state record of %d bytes", content.ErrCorrupt, len(b))
+	if len(record) != StateBytes {
+		return State{}, fmt.Errorf("%w: state record of %d bytes", content.ErrCorrupt, len(record))
 	}
-	s := State{
-		Applied:    binary.BigEndian.Uint64(b),
-		LastTime:   int64(binary.BigEndian.Uint64(b[8:])),
-		NextIno:    Ino(binary.BigEndian.Uint64(b[16:])),
-		Inodes:     binary.BigEndian.Uint64(b[24:]),
-		NextClient: binary.BigEndian.Uint64(b[32:]),
-		Version:    binary.BigEndian.Uint32(b[stateVersionAt:]),
-		Used:       binary.BigEndian.Uint64(b[44:]),
-		Limit:      binary.BigEndian.Uint64(b[52:]),
-		Losses:     binary.BigEndian.Uint32(b[60:]),
-		Logged:     binary.BigEndian.Uint64(b[64:]),
+
+	state := State{
+		Applied:    binary.BigEndian.Uint64(record),
+		LastTime:   int64(binary.BigEndian.Uint64(record[8:])),
+		NextIno:    Ino(binary.BigEndian.Uint64(record[16:])),
+		Inodes:     binary.BigEndian.Uint64(record[24:]),
+		NextClient: binary.BigEndian.Uint64(record[32:]),
+		Version:    binary.BigEndian.Uint32(record[stateVersionAt:]),
+		Used:       binary.BigEndian.Uint64(record[44:]),
+		Limit:      binary.BigEndian.Uint64(record[52:]),
+		Losses:     binary.BigEndian.Uint32(record[60:]),
+		Logged:     binary.BigEndian.Uint64(record[64:]),
 	}
-	ReadNumbers(b[72:], &s.Inherited, &s.Audited, &s.AuditedEvent)
-	return s, nil
+	ReadNumbers(record[72:], &state.Inherited, &state.Audited, &state.AuditedEvent)
+	return state, nil
 }
 
 // NumberKey returns a key made of a prefix byte and a number.
 func NumberKey(prefix byte, n uint64) []byte {
-	k := make([]byte, 9)
-	k[0] = prefix
-	binary.BigEndian.PutUint64(k[1:], n)
-	return k
+	key := make([]byte, 1+8)
+	key[0] = prefix
+	binary.BigEndian.PutUint64(key[1:], n)
+	return key
 }
 
 // KeyOf returns a key made of a prefix byte and numbers.
 func KeyOf(prefix byte, numbers ...uint64) []byte {
-	return AppendNumbers(append(make([]byte, 0, 1+8*len(numbers)), prefix), numbers...)
+	key := make([]byte, 0, 1+8*len(numbers))
+	key = append(key, prefix)
+	return AppendNumbers(key, numbers...)
 }
 
 // AppendNumbers appends big-endian numbers, which sort in numeric order.
@@ -154,6 +161,7 @@ func ReadNumbers(b []byte, numbers ...*uint64) bool {
 	if len(b) != 8*len(numbers) {
 		return false
 	}
+
 	for i, n := range numbers {
 		*n = binary.BigEndian.Uint64(b[8*i:])
 	}
@@ -170,12 +178,13 @@ func AppendUvarints(b []byte, numbers ...uint64) []byte {
 
 // CutUvarints is the inverse of AppendUvarints, and returns the rest of b.
 func CutUvarints(b []byte, numbers ...*uint64) (rest []byte, ok bool) {
-	for _, n := range numbers {
-		v, size := binary.Uvarint(b)
+	for _, number := range numbers {
+		value, size := binary.Uvarint(b)
 		if size <= 0 {
 			return nil, false
 		}
-		*n, b = v, b[size:]
+		*number = value
+		b = b[size:]
 	}
 	return b, true
 }
@@ -197,11 +206,11 @@ func ClientKey(sequence uint64) []byte { return NumberKey(PrefixClient, sequence
 
 // DirentKey returns the key of a directory entry.
 func DirentKey(dir Ino, cookie uint64) []byte {
-	k := make([]byte, 17)
-	k[0] = PrefixDirent
-	binary.BigEndian.PutUint64(k[1:], uint64(dir))
-	binary.BigEndian.PutUint64(k[9:], cookie)
-	return k
+	key := make([]byte, 1+8+8)
+	key[0] = PrefixDirent
+	binary.BigEndian.PutUint64(key[1:], uint64(dir))
+	binary.BigEndian.PutUint64(key[9:], cookie)
+	return key
 }
 
 // An inode record starts with version u8, flags u8, type u8, more flags u8 and the fixed fields in
@@ -233,184 +242,272 @@ const (
 	inodeSerial   = 128 // the serial
 )
 
+// flagIf returns flag if set is true, and otherwise 0.
+func flagIf(set bool, flag byte) byte { return Bit(set) * flag }
+
+// recordFlags returns the two bytes of flags in the record of n.
+func (n *Inode) recordFlags() (first, second byte) {
+	first = flagIf(n.Inline, inodeInline) |
+		flagIf(n.Interim, inodeInterim) |
+		flagIf(n.HasVerifier, inodeVerifier) |
+		flagIf(n.Former != "", inodeFormer) |
+		flagIf(n.Xattrs.Had, inodeXattrs) |
+		flagIf(n.QuietIndex != 0, inodeQuiet) |
+		flagIf(n.Unwritten != 0, inodeUnwritten) |
+		flagIf(n.Packed, inodePacked)
+
+	second = flagIf(n.Dataset > RootIno, inodeDataset) |
+		flagIf(n.Born != 0 || n.Written != 0, inodeBorn) |
+		flagIf(n.Origin != 0, inodeOrigin) |
+		flagIf(n.Mapped, inodeMapped) |
+		flagIf(n.Remnant, inodeRemnant) |
+		flagIf(n.Trimming, inodeTrimming) |
+		flagIf(n.ACLBytes() > 0, inodeACLs) |
+		flagIf(n.Serial != 0, inodeSerial)
+
+	return first, second
+}
+
 // EncodeInode returns the record of an inode.
-func EncodeInode(n *Inode) []byte {
-	var flags byte
-	if n.Inline {
-		flags |= inodeInline
+func EncodeInode(inode *Inode) []byte {
+	const usualOptionalBytes = 40
+	variableBytes := int(inode.ACLBytes()) + len(inode.Former) + len(inode.Target)
+	record := make([]byte, 0, InodeFixedBytes+usualOptionalBytes+variableBytes)
+
+	flags, secondFlags := inode.recordFlags()
+	record = append(record, inodeVersion, flags, byte(inode.Type), secondFlags)
+	for _, field := range [...]uint32{inode.Gen, inode.Mode, inode.Nlink, inode.UID, inode.GID} {
+		record = binary.BigEndian.AppendUint32(record, field)
 	}
-	if n.Interim {
-		flags |= inodeInterim
+	record = AppendNumbers(record,
+		inode.Size, inode.Used, inode.Rdev,
+		uint64(inode.Atime), uint64(inode.Mtime), uint64(inode.Ctime), uint64(inode.Btime),
+		inode.Change, uint64(inode.Parent), inode.Entries)
+
+	record = inode.appendOptional(record)
+	record = inode.appendSharing(record, secondFlags)
+
+	if secondFlags&inodeACLs != 0 {
+		record = AppendUvarints(record, uint64(len(inode.ACL)), uint64(len(inode.DefaultACL)))
+		record = append(record, inode.ACL...)
+		record = append(record, inode.DefaultACL...)
 	}
-	if n.Packed {
-		flags |= inodePacked
+	if inode.Former != "" {
+		record = AppendUvarints(record, uint64(len(inode.Former)))
+		record = append(record, inode.Former...)
 	}
-	if n.HasVerifier {
-		flags |= inodeVerifier
-	}
-	if n.Unwritten != 0 {
-		flags |= inodeUnwritten
-	}
-	if n.Xattrs.Had {
-		flags |= inodeXattrs
-	}
-	if n.QuietIndex != 0 {
-		flags |= inodeQuiet
-	}
-	if n.Former != "" {
-		flags |= inodeFormer
-	}
-	second := Bit(n.Dataset > RootIno)*inodeDataset | Bit(n.Born|n.Written != 0)*inodeBorn | Bit(n.Origin != 0)*inodeOrigin |
-		Bit(n.Mapped)*inodeMapped | Bit(n.Remnant)*inodeRemnant | Bit(n.Trimming)*inodeTrimming | Bit(n.ACLBytes() > 0)*inodeACLs |
-		Bit(n.Serial != 0)*inodeSerial
-	b := make([]byte, 0, InodeFixedBytes+40+int(n.ACLBytes())+len(n.Former)+len(n.Target))
-	b = append(b, inodeVersion, flags, byte(n.Type), second)
-	for _, v := range [...]uint32{n.Gen, n.Mode, n.Nlink, n.UID, n.GID} {
-		b = binary.BigEndian.AppendUint32(b, v)
-	}
-	for _, v := range [...]uint64{n.Size, n.Used, n.Rdev, uint64(n.Atime), uint64(n.Mtime), uint64(n.Ctime), uint64(n.Btime),
-		n.Change, uint64(n.Parent), n.Entries} {
-		b = binary.BigEndian.AppendUint64(b, v)
-	}
-	if n.HasVerifier {
-		b = append(b, n.Verifier[:]...)
-	}
-	if n.Xattrs.Had {
-		b = binary.BigEndian.AppendUint32(b, n.Xattrs.Bytes)
-		b = binary.BigEndian.AppendUint32(b, n.Xattrs.List)
-	}
-	if n.QuietIndex != 0 {
-		b = binary.BigEndian.AppendUint64(b, n.QuietIndex)
-	}
-	if n.Unwritten != 0 {
-		b = binary.BigEndian.AppendUint64(b, n.Unwritten)
-	}
-	if second&inodeDataset != 0 {
-		b = AppendUvarints(b, uint64(n.Dataset))
-	}
-	if second&inodeBorn != 0 {
-		b = AppendUvarints(b, n.Born, n.Written)
-	}
-	if second&inodeOrigin != 0 {
-		b = AppendUvarints(b, uint64(n.Origin))
-	}
-	if second&inodeSerial != 0 {
-		b = AppendUvarints(b, uint64(n.Serial))
-	}
-	if s := &n.Storage; n.Mapped {
-		b = AppendUvarints(b, s.Size, s.Blocks, s.Refs, s.Extra)
-	}
-	if second&inodeACLs != 0 {
-		b = AppendUvarints(b, uint64(len(n.ACL)), uint64(len(n.DefaultACL)))
-		b = append(append(b, n.ACL...), n.DefaultACL...)
-	}
-	if n.Former != "" {
-		b = append(AppendUvarints(b, uint64(len(n.Former))), n.Former...)
-	}
-	return append(b, n.Target...)
+	return append(record, inode.Target...)
 }
 
-// decodeACLs decodes the ACLs of an inode record.
-func (n *Inode) decodeACLs(b []byte) (rest []byte, ok bool) {
-	var access, defaults uint64
-	b, ok = CutUvarints(b, &access, &defaults)
-	if !ok || max(access, defaults) > acl.MaxBytes || access+defaults > uint64(len(b)) {
-		return nil, false
+// appendOptional appends the fields of eight bytes that the first flags of an inode record select.
+func (n *Inode) appendOptional(record []byte) []byte {
+	if n.HasVerifier {
+		record = append(record, n.Verifier[:]...)
 	}
-	n.ACL, n.DefaultACL = acl.ACL(b[:access]), acl.ACL(b[access:][:defaults])
-	return b[access+defaults:], n.validACLs()
+	if n.Xattrs.Had {
+		record = binary.BigEndian.AppendUint32(record, n.Xattrs.Bytes)
+		record = binary.BigEndian.AppendUint32(record, n.Xattrs.List)
+	}
+	if n.QuietIndex != 0 {
+		record = binary.BigEndian.AppendUint64(record, n.QuietIndex)
+	}
+	if n.Unwritten != 0 {
+		record = binary.BigEndian.AppendUint64(record, n.Unwritten)
+	}
+	return record
 }
 
-// decodeSharing decodes the fields that the second flags of an inode record select.
-func (n *Inode) decodeSharing(second byte, b []byte) (rest []byte, ok bool) {
-	n.Dataset = RootIno
-	ok = true
-	n.Mapped = second&inodeMapped != 0
-	n.Remnant = second&inodeRemnant != 0
-	n.Trimming = second&inodeTrimming != 0
-	if second&inodeDataset != 0 {
-		b, ok = CutUvarints(b, (*uint64)(&n.Dataset))
+// appendSharing appends the fields for datasets, snapshots and clones that the second flags select.
+func (n *Inode) appendSharing(record []byte, secondFlags byte) []byte {
+	if secondFlags&inodeDataset != 0 {
+		record = AppendUvarints(record, uint64(n.Dataset))
 	}
-	if ok && second&inodeBorn != 0 {
-		b, ok = CutUvarints(b, &n.Born, &n.Written)
+	if secondFlags&inodeBorn != 0 {
+		record = AppendUvarints(record, n.Born, n.Written)
 	}
-	if ok && second&inodeOrigin != 0 {
-		b, ok = CutUvarints(b, (*uint64)(&n.Origin))
+	if secondFlags&inodeOrigin != 0 {
+		record = AppendUvarints(record, uint64(n.Origin))
 	}
-	if ok && second&inodeSerial != 0 {
-		b, ok = CutUvarints(b, (*uint64)(&n.Serial))
+	if secondFlags&inodeSerial != 0 {
+		record = AppendUvarints(record, uint64(n.Serial))
 	}
-	if s := &n.Storage; ok && n.Mapped {
-		b, ok = CutUvarints(b, &s.Size, &s.Blocks, &s.Refs, &s.Extra)
+	if n.Mapped {
+		record = AppendUvarints(record, n.Storage.Size, n.Storage.Blocks, n.Storage.Refs, n.Storage.Extra)
 	}
-	return b, ok
+	return record
 }
 
 // DecodeInode is the inverse of EncodeInode.
-func DecodeInode(ino Ino, b []byte) (*Inode, error) {
-	if len(b) < InodeFixedBytes || b[0] != inodeVersion {
-		return nil, fmt.Errorf("%w: inode %d: record of %d bytes", content.ErrCorrupt, ino, len(b))
+func DecodeInode(ino Ino, record []byte) (*Inode, error) {
+	if len(record) < InodeFixedBytes || record[0] != inodeVersion {
+		return nil, fmt.Errorf("%w: inode %d: record of %d bytes", content.ErrCorrupt, ino, len(record))
 	}
-	u32 := func(i int) uint32 { return binary.BigEndian.Uint32(b[4+4*i:]) }
-	u64 := func(i int) uint64 { return binary.BigEndian.Uint64(b[24+8*i:]) }
-	n := &Inode{
-		Ino: ino, Type: FileType(b[2]),
-		Gen: u32(0), Mode: u32(1), Nlink: u32(2), UID: u32(3), GID: u32(4),
-		Size: u64(0), Used: u64(1), Rdev: u64(2),
-		Atime: int64(u64(3)), Mtime: int64(u64(4)), Ctime: int64(u64(5)), Btime: int64(u64(6)),
-		Change: u64(7), Parent: Ino(u64(8)), Entries: u64(9),
-		Inline: b[1]&inodeInline != 0, Packed: b[1]&inodePacked != 0, HasVerifier: b[1]&inodeVerifier != 0,
-		Interim: b[1]&inodeInterim != 0,
+	flags := record[1]
+	secondFlags := record[3]
+
+	inode := decodeFixedFields(ino, record)
+	rest, err := inode.decodeOptional(flags, record[InodeFixedBytes:])
+	if err != nil {
+		return nil, err
 	}
-	rest := b[InodeFixedBytes:]
-	if n.HasVerifier {
-		if len(rest) < 8 {
-			return nil, fmt.Errorf("%w: inode %d: verifier is truncated", content.ErrCorrupt, ino)
+	rest, ok := inode.decodeSharing(secondFlags, rest)
+	if !ok {
+		return nil, fmt.Errorf("%w: inode %d: the record is truncated", content.ErrCorrupt, ino)
+	}
+
+	if secondFlags&inodeACLs != 0 {
+		if rest, ok = inode.decodeACLs(rest); !ok {
+			return nil, fmt.Errorf("%w: inode %d: invalid ACL", content.ErrCorrupt, ino)
 		}
-		rest = rest[copy(n.Verifier[:], rest):]
 	}
-	if b[1]&inodeXattrs != 0 {
-		if len(rest) < 8 {
-			return nil, fmt.Errorf("%w: inode %d: extended attributes are truncated", content.ErrCorrupt, ino)
+	if flags&inodeFormer != 0 {
+		if rest, ok = inode.decodeFormer(rest); !ok {
+			return nil, fmt.Errorf("%w: inode %d: invalid handles of the old server", content.ErrCorrupt, ino)
 		}
-		n.Xattrs = XattrSummary{Had: true, Bytes: binary.BigEndian.Uint32(rest), List: binary.BigEndian.Uint32(rest[4:])}
+	}
+
+	inode.Target = string(rest)
+	return inode, nil
+}
+
+// decodeFixedFields returns an inode with what the first InodeFixedBytes of its record hold.
+func decodeFixedFields(ino Ino, record []byte) *Inode {
+	const (
+		firstU32 = 4
+		firstU64 = firstU32 + 5*4
+	)
+	u32 := func(i int) uint32 { return binary.BigEndian.Uint32(record[firstU32+4*i:]) }
+	u64 := func(i int) uint64 { return binary.BigEndian.Uint64(record[firstU64+8*i:]) }
+	flags := record[1]
+
+	return &Inode{
+		Ino:  ino,
+		Type: FileType(record[2]),
+
+		Gen:   u32(0),
+		Mode:  u32(1),
+		Nlink: u32(2),
+		UID:   u32(3),
+		GID:   u32(4),
+
+		Size:    u64(0),
+		Used:    u64(1),
+		Rdev:    u64(2),
+		Atime:   int64(u64(3)),
+		Mtime:   int64(u64(4)),
+		Ctime:   int64(u64(5)),
+		Btime:   int64(u64(6)),
+		Change:  u64(7),
+		Parent:  Ino(u64(8)),
+		Entries: u64(9),
+
+		Inline:      flags&inodeInline != 0,
+		Packed:      flags&inodePacked != 0,
+		HasVerifier: flags&inodeVerifier != 0,
+		Interim:     flags&inodeInterim != 0,
+	}
+}
+
+// decodeOptional is the inverse of appendOptional, and returns what follows those fields.
+func (n *Inode) decodeOptional(flags byte, rest []byte) ([]byte, error) {
+	if flags&inodeVerifier != 0 {
+		if len(rest) < 8 {
+			return nil, fmt.Errorf("%w: inode %d: verifier is truncated", content.ErrCorrupt, n.Ino)
+		}
+		copy(n.Verifier[:], rest)
 		rest = rest[8:]
 	}
-	if b[1]&inodeQuiet != 0 {
+
+	if flags&inodeXattrs != 0 {
 		if len(rest) < 8 {
-			return nil, fmt.Errorf("%w: inode %d: the quiet index is truncated", content.ErrCorrupt, ino)
+			return nil, fmt.Errorf("%w: inode %d: extended attributes are truncated", content.ErrCorrupt, n.Ino)
+		}
+		n.Xattrs = XattrSummary{
+			Had:   true,
+			Bytes: binary.BigEndian.Uint32(rest),
+			List:  binary.BigEndian.Uint32(rest[4:]),
+		}
+		rest = rest[8:]
+	}
+
+	if flags&inodeQuiet != 0 {
+		if len(rest) < 8 {
+			return nil, fmt.Errorf("%w: inode %d: the quiet index is truncated", content.ErrCorrupt, n.Ino)
 		}
 		n.QuietIndex = binary.BigEndian.Uint64(rest)
 		rest = rest[8:]
 	}
-	if b[1]&inodeUnwritten != 0 {
+
+	if flags&inodeUnwritten != 0 {
 		if len(rest) < 8 {
-			return nil, fmt.Errorf("%w: inode %d: the number of unwritten blocks is truncated", content.ErrCorrupt, ino)
+			return nil, fmt.Errorf("%w: inode %d: the number of unwritten blocks is truncated",
+				content.ErrCorrupt, n.Ino)
 		}
 		n.Unwritten = binary.BigEndian.Uint64(rest)
 		rest = rest[8:]
 	}
-	rest, ok := n.decodeSharing(b[3], rest)
-	if !ok {
-		return nil, fmt.Errorf("%w: inode %d: the record is truncated", content.ErrCorrupt, ino)
-	}
-	if b[3]&inodeACLs != 0 {
-		if rest, ok = n.decodeACLs(rest); !ok {
-			return nil, fmt.Errorf("%w: inode %d: invalid ACL", content.ErrCorrupt, ino)
+	return rest, nil
+}
+
+// decodeSharing is the inverse of appendSharing, and returns what follows those fields.
+func (n *Inode) decodeSharing(secondFlags byte, encoded []byte) (rest []byte, ok bool) {
+	n.Dataset = RootIno
+	n.Mapped = secondFlags&inodeMapped != 0
+	n.Remnant = secondFlags&inodeRemnant != 0
+	n.Trimming = secondFlags&inodeTrimming != 0
+
+	rest = encoded
+	if secondFlags&inodeDataset != 0 {
+		if rest, ok = CutUvarints(rest, (*uint64)(&n.Dataset)); !ok {
+			return nil, false
 		}
 	}
-	if b[1]&inodeFormer != 0 {
-		var size uint64
-		if rest, ok = CutUvarints(rest, &size); ok && size <= uint64(len(rest)) {
-			n.Former = Former(rest[:size])
-			rest = rest[size:]
-		}
-		if n.Former == "" || !n.Former.Valid() {
-			return nil, fmt.Errorf("%w: inode %d: invalid handles of the old server", content.ErrCorrupt, ino)
+	if secondFlags&inodeBorn != 0 {
+		if rest, ok = CutUvarints(rest, &n.Born, &n.Written); !ok {
+			return nil, false
 		}
 	}
-	n.Target = string(rest)
-	return n, nil
+
+	if secondFlags&inodeOrigin != 0 {
+		if rest, ok = CutUvarints(rest, (*uint64)(&n.Origin)); !ok {
+			return nil, false
+		}
+	}
+	if secondFlags&inodeSerial != 0 {
+		if rest, ok = CutUvarints(rest, (*uint64)(&n.Serial)); !ok {
+			return nil, false
+		}
+	}
+
+	if n.Mapped {
+		return CutUvarints(rest, &n.Storage.Size, &n.Storage.Blocks, &n.Storage.Refs, &n.Storage.Extra)
+	}
+	return rest, true
+}
+
+// decodeACLs decodes and checks the ACLs of an inode record.
+func (n *Inode) decodeACLs(encoded []byte) (rest []byte, ok bool) {
+	var accessBytes, defaultBytes uint64
+	rest, ok = CutUvarints(encoded, &accessBytes, &defaultBytes)
+	if !ok || max(accessBytes, defaultBytes) > acl.MaxBytes || accessBytes+defaultBytes > uint64(len(rest)) {
+		return nil, false
+	}
+
+	n.ACL = acl.ACL(rest[:accessBytes])
+	n.DefaultACL = acl.ACL(rest[accessBytes:][:defaultBytes])
+	return rest[accessBytes+defaultBytes:], n.validACLs()
+}
+
+// decodeFormer decodes and checks the Former of an inode record, which must not be empty.
+func (n *Inode) decodeFormer(encoded []byte) (rest []byte, ok bool) {
+	var size uint64
+	rest, ok = CutUvarints(encoded, &size)
+	if !ok || size == 0 || size > uint64(len(rest)) {
+		return nil, false
+	}
+
+	n.Former = Former(rest[:size])
+	return rest[size:], n.Former.Valid()
 }
 
 // Dirent is a stored directory entry. Names with the same hash are numbered by ordinal. If the
@@ -420,7 +517,7 @@ type Dirent struct {
 	Typ  FileType
 	More bool // ordinal 0 only: entries with the same hash exist at higher ordinals
 	Name string
-	Born uint64 // see Inode.born
+	Born uint64 // see Inode.Born
 }
 
 // The flags of a directory entry.
@@ -429,40 +526,53 @@ const (
 	direntBorn = 2 // a uvarint precedes the name
 )
 
+// direntFixedBytes is the size of what starts every entry's record: inode u64, type u8, flags u8.
+const direntFixedBytes = 10
+
 // Encode returns the record of the entry.
 func (d *Dirent) Encode() []byte {
-	b := make([]byte, 10, 20+len(d.Name))
-	binary.BigEndian.PutUint64(b, uint64(d.Ino))
-	b[8], b[9] = byte(d.Typ), Bit(d.More)*direntMore|Bit(d.Born != 0)*direntBorn
+	flags := flagIf(d.More, direntMore) | flagIf(d.Born != 0, direntBorn)
+
+	record := make([]byte, 0, direntFixedBytes+binary.MaxVarintLen64+len(d.Name))
+	record = binary.BigEndian.AppendUint64(record, uint64(d.Ino))
+	record = append(record, byte(d.Typ), flags)
 	if d.Born != 0 {
-		b = AppendUvarints(b, d.Born)
+		record = AppendUvarints(record, d.Born)
 	}
-	return append(b, d.Name...)
+	return append(record, d.Name...)
 }
 
 // DecodeDirent is the inverse of Dirent.Encode.
-func DecodeDirent(b []byte) (Dirent, error) {
-	if len(b) >= 10 {
-		d := Dirent{Ino: Ino(binary.BigEndian.Uint64(b)), Typ: FileType(b[8]), More: b[9]&direntMore != 0}
-		name, ok := b[10:], true
-		if b[9]&direntBorn != 0 {
-			name, ok = CutUvarints(name, &d.Born)
-		}
-		d.Name = string(name)
-		if ok {
-			return d, nil
+func DecodeDirent(record []byte) (Dirent, error) {
+	if len(record) < direntFixedBytes {
+		return Dirent{}, corruptDirent(record)
+	}
+
+	flags := record[9]
+	dirent := Dirent{Ino: Ino(binary.BigEndian.Uint64(record)), Typ: FileType(record[8]), More: flags&direntMore != 0}
+
+	rest := record[direntFixedBytes:]
+	if flags&direntBorn != 0 {
+		var ok bool
+		if rest, ok = CutUvarints(rest, &dirent.Born); !ok {
+			return Dirent{}, corruptDirent(record)
 		}
 	}
-	return Dirent{}, fmt.Errorf("%w: directory entry of %d bytes", content.ErrCorrupt, len(b))
+	dirent.Name = string(rest)
+	return dirent, nil
+}
+
+func corruptDirent(record []byte) error {
+	return fmt.Errorf("%w: directory entry of %d bytes", content.ErrCorrupt, len(record))
 }
 
 // LoadInode returns the stored inode, or nil if there is none.
 func LoadInode(s store.Store, ino Ino) (*Inode, error) {
-	b, err := Get(s, InodeKey(ino))
-	if b == nil || err != nil {
+	record, err := Get(s, InodeKey(ino))
+	if record == nil || err != nil {
 		return nil, err
 	}
-	return DecodeInode(ino, b)
+	return DecodeInode(ino, record)
 }
 
 // MustMarshal encodes a value that has no type which JSON cannot represent.
@@ -491,9 +601,9 @@ var ErrBadEntry = errors.New("volume: log entry is malformed")
 
 // Get is like Store.Get, but returns nil for a missing key.
 func Get(s store.Store, key []byte) ([]byte, error) {
-	b, err := s.Get(key)
+	value, err := s.Get(key)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil, nil
 	}
-	return b, err
+	return value, err
 }

@@ -24,9 +24,12 @@ const (
 // WithoutPrivileges returns the mode after a user other than the superuser has changed the content.
 // Like Linux, it clears setuid, and clears setgid if the file is group-executable or the user is
 // not in its group.
-func WithoutPrivileges(c *Cred, mode, gid uint32) uint32 {
+func WithoutPrivileges(cred *Cred, mode, gid uint32) uint32 {
 	mode &^= modeSetUID
-	if mode&modeGroupX != 0 || (c != nil && c.UID != 0 && !c.InGroup(gid)) {
+
+	groupExecutable := mode&modeGroupX != 0
+	outsideGroup := cred != nil && cred.UID != 0 && !cred.InGroup(gid)
+	if groupExecutable || outsideGroup {
 		mode &^= ModeSetGID
 	}
 	return mode

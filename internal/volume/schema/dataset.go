@@ -8,6 +8,8 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
+// linkState says whether a dataset may have entries for the files of another.
+//
 // Files that existed before their exports may have hard links in several of them. Such a file
 // belongs to one dataset, and the snapshots of the others would lack it.
 type linkState uint8
@@ -101,20 +103,20 @@ type TransferRecord struct {
 }
 
 // FileID returns the ID of an inode of the dataset.
-func (ds *Dataset) FileID(n *Inode) FileID {
+func (ds *Dataset) FileID(inode *Inode) FileID {
 	switch {
-	case n.Ino.Real() == ds.Root:
+	case inode.Ino.Real() == ds.Root:
 		return RootID
-	case n.Origin != 0:
-		return n.Origin
+	case inode.Origin != 0:
+		return inode.Origin
 	}
-	return FileID(ds.Salt + uint64(n.Ino.Real()))
+	return FileID(ds.Salt + uint64(inode.Ino.Real()))
 }
 
 // BaseUsage returns the usage of a mirror before its current transfer.
 func (ds *Dataset) BaseUsage() exportfs.Usage {
-	if s := ds.WithIndex(ds.Matches); s != nil {
-		return s.Usage
+	if base := ds.WithIndex(ds.Matches); base != nil {
+		return base.Usage
 	}
 	return exportfs.Usage{}
 }
@@ -139,16 +141,23 @@ func (ds *Dataset) Sees(born uint64) bool {
 
 // Position returns the position of the oldest snapshot that is not older than index.
 func (ds *Dataset) Position(index uint64) int {
-	i, _ := slices.BinarySearchFunc(ds.Snapshots, index, func(s *Snapshot, index uint64) int { return cmp.Compare(s.Index, index) })
+	i, _ := slices.BinarySearchFunc(ds.Snapshots, index, func(s *Snapshot, index uint64) int {
+		return cmp.Compare(s.Index, index)
+	})
 	return i
 }
 
 // Before returns the index of the newest snapshot that is older than index, or 0. ds may be nil.
 func (ds *Dataset) Before(index uint64) uint64 {
-	if ds == nil || ds.Position(index) == 0 {
+	if ds == nil {
 		return 0
 	}
-	return ds.Snapshots[ds.Position(index)-1].Index
+
+	position := ds.Position(index)
+	if position == 0 {
+		return 0
+	}
+	return ds.Snapshots[position-1].Index
 }
 
 // Find returns the oldest snapshot that matches, or nil. ds may be nil.
@@ -178,29 +187,44 @@ func (ds *Dataset) Named(name string) *Snapshot {
 }
 
 // HasRoom checks that a snapshot can be added. Hidden ones do not count against the limit.
-func (ds *Dataset) HasRoom(s *SnapshotSpec) *cause.Error {
+func (ds *Dataset) HasRoom(spec *SnapshotSpec) *cause.Error {
 	switch {
-	case ds.Named(s.Name) != nil || ds.WithID(s.ID) != nil:
-		return Refuse(cause.Conflict, "%s already has a snapshot %q: choose another name, or delete that one", ds.Path, s.Name)
-	case s.Name != "" && len(ds.Snapshots) >= MaxSnapshots:
-		return Refuse(cause.Conflict, "%s has %d snapshots, which is the limit: delete some", ds.Path, len(ds.Snapshots))
+	case ds.Named(spec.Name) != nil || ds.WithID(spec.ID) != nil:
+		return Refuse(cause.Conflict, "%s already has a snapshot %q: choose another name, or delete that one",
+			ds.Path, spec.Name)
+	case spec.Name != "" && len(ds.Snapshots) >= MaxSnapshots:
+		return Refuse(cause.Conflict, "%s has %d snapshots, which is the limit: delete some",
+			ds.Path, len(ds.Snapshots))
 	}
 	return nil
 }
 
 // Idle checks that no transfer is changing the dataset.
 func (ds *Dataset) Idle() *cause.Error {
-	if t := ds.Transfer; t != nil {
-		what := map[TransferKind]string{TransferRollback: "being rolled back", TransferClone: "being cloned", TransferReceive: "receiving data"}
-		return Refuse(cause.Busy, "%s is %s", ds.Path, what[t.Kind])
+	if ds.Transfer == nil {
+		return nil
 	}
-	return nil
+
+	var activity string
+	switch ds.Transfer.Kind {
+	case TransferRollback:
+		activity = "being rolled back"
+	case TransferClone:
+		activity = "being cloned"
+	case TransferReceive:
+		activity = "receiving data"
+	}
+	return Refuse(cause.Busy, "%s is %s", ds.Path, activity)
 }
 
 // Repeats reports whether the transfer with the given ID is running or was the last to end. ds may
 // be nil.
 func (ds *Dataset) Repeats(id string) bool {
-	return ds != nil && (ds.LastTransfer == id || (ds.Transfer != nil && ds.Transfer.ID == id))
+	if ds == nil {
+		return false
+	}
+	running := ds.Transfer != nil && ds.Transfer.ID == id
+	return running || ds.LastTransfer == id
 }
 
 // Receiving reports whether the dataset is in the middle of a stream of changes.

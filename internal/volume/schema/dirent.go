@@ -24,18 +24,19 @@ const (
 // HashName is FNV-1a with the finalizer of MurmurHash3, as FNV's high bits mix badly. It is part of
 // the disk format.
 func HashName(name string) uint64 {
-	f := fnv.New64a()
-	f.Write([]byte(name))
-	h := f.Sum64()
-	h ^= h >> 33
-	h *= 0xff51afd7ed558ccd
-	h ^= h >> 33
-	h *= 0xc4ceb9fe1a85ec53
-	return h ^ h>>33
+	hasher := fnv.New64a()
+	hasher.Write([]byte(name))
+	hash := hasher.Sum64()
+
+	hash ^= hash >> 33
+	hash *= 0xff51afd7ed558ccd
+	hash ^= hash >> 33
+	hash *= 0xc4ceb9fe1a85ec53
+	return hash ^ (hash >> 33)
 }
 
 // CookieOfHash returns the lowest cookie for the hash of a name.
-func CookieOfHash(hash uint64) uint64 { return max(hash&lastHash<<ordinalBits, FirstCookie) }
+func CookieOfHash(hash uint64) uint64 { return max((hash&lastHash)<<ordinalBits, FirstCookie) }
 
 // CookieOfKey returns the cookie in a DirentKey.
 func CookieOfKey(key []byte) uint64 { return binary.BigEndian.Uint64(key[9:]) }

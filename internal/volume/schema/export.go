@@ -35,38 +35,70 @@ const (
 // appendExportPath appends the length of an export's path (u32, with the flags) and the path. Any
 // traits follow as uvarints: the audit level, the size of reads and writes, and the lengths of the
 // referral's path and servers, which come last.
-func appendExportPath(b []byte, path string, nfs4Root bool, t *exportfs.Traits) []byte {
-	hasTraits := *t != exportfs.Traits{}
-	b = binary.BigEndian.AppendUint32(b, uint32(len(path))|uint32(Bit(nfs4Root))*nfs4RootBit|uint32(Bit(hasTraits))*traitsBit)
-	b = append(b, path...)
-	if !hasTraits {
-		return b
+func appendExportPath(buf []byte, exportPath string, nfs4Root bool, traits *exportfs.Traits) []byte {
+	hasTraits := *traits != exportfs.Traits{}
+	lengthAndFlags := uint32(len(exportPath))
+	if nfs4Root {
+		lengthAndFlags |= nfs4RootBit
 	}
-	r := &t.Referral
-	b = AppendUvarints(b, uint64(t.Audit), uint64(t.MaxIOBytes), uint64(len(r.Path)), uint64(len(r.Servers)))
-	return append(append(b, r.Path...), r.Servers...)
+	if hasTraits {
+		lengthAndFlags |= traitsBit
+	}
+
+	buf = binary.BigEndian.AppendUint32(buf, lengthAndFlags)
+	buf = append(buf, exportPath...)
+	if !hasTraits {
+		return buf
+	}
+
+	referral := &traits.Referral
+	buf = AppendUvarints(buf, uint64(traits.Audit), uint64(traits.MaxIOBytes))
+	buf = AppendUvarints(buf, uint64(len(referral.Path)), uint64(len(referral.Servers)))
+	buf = append(buf, referral.Path...)
+	return append(buf, referral.Servers...)
 }
 
-// cutExportPath is the inverse of appendExportPath. b must have at least four bytes.
-func cutExportPath(b []byte, t *exportfs.Traits) (path string, nfs4Root bool, rest []byte, ok bool) {
-	word := binary.BigEndian.Uint32(b)
-	n := int(word &^ (nfs4RootBit | traitsBit))
-	b = b[4:]
-	if n > len(b) {
+// cutExportPath is the inverse of appendExportPath. encoded must have at least four bytes.
+func cutExportPath(encoded []byte, traits *exportfs.Traits) (exportPath string, nfs4Root bool, rest []byte, ok bool) {
+	lengthAndFlags := binary.BigEndian.Uint32(encoded)
+	length := int(lengthAndFlags &^ (nfs4RootBit | traitsBit))
+	nfs4Root = lengthAndFlags&nfs4RootBit != 0
+	rest = encoded[4:]
+
+	if length > len(rest) {
 		return "", false, nil, false
 	}
-	path = string(b[:n])
-	nfs4Root = word&nfs4RootBit != 0
-	b = b[n:]
-	if word&traitsBit == 0 {
-		return path, nfs4Root, b, true
+	exportPath = string(rest[:length])
+	rest = rest[length:]
+
+	if lengthAndFlags&traitsBit != 0 {
+		if rest, ok = cutTraits(rest, traits); !ok {
+			return "", false, nil, false
+		}
 	}
-	var audit, size, at, servers uint64
-	if b, ok = CutUvarints(b, &audit, &size, &at, &servers); !ok || at > uint64(len(b)) || servers > uint64(len(b))-at || audit > uint64(exportfs.AuditOpens) {
-		return "", false, nil, false
+	return exportPath, nfs4Root, rest, true
+}
+
+// cutTraits decodes the traits that follow an export's path, and returns the rest of encoded.
+func cutTraits(encoded []byte, traits *exportfs.Traits) (rest []byte, ok bool) {
+	var audit, maxIOBytes, pathBytes, serversBytes uint64
+	rest, ok = CutUvarints(encoded, &audit, &maxIOBytes, &pathBytes, &serversBytes)
+	if !ok || audit > uint64(exportfs.AuditOpens) {
+		return nil, false
 	}
-	*t = exportfs.Traits{Audit: exportfs.AuditLevel(audit), MaxIOBytes: uint32(size), Referral: exportfs.Referral{Path: string(b[:at]), Servers: string(b[at:][:servers])}}
-	return path, nfs4Root, b[at+servers:], true
+	if available := uint64(len(rest)); pathBytes > available || serversBytes > available-pathBytes {
+		return nil, false
+	}
+
+	*traits = exportfs.Traits{
+		Audit:      exportfs.AuditLevel(audit),
+		MaxIOBytes: uint32(maxIOBytes),
+		Referral: exportfs.Referral{
+			Path:    string(rest[:pathBytes]),
+			Servers: string(rest[pathBytes:][:serversBytes]),
+		},
+	}
+	return rest[pathBytes+serversBytes:], true
 }
 
 // NFS4Root returns the path that NFSv4 clients see as /.
@@ -84,15 +116,16 @@ func NFS4Root(table []Export) string {
 func CheckExports(specs []ExportSpec) error {
 	paths := make([]string, len(specs))
 	root := ""
-	for i, s := range specs {
-		if s.NFS4Root {
+	for i, spec := range specs {
+		if spec.NFS4Root {
 			if root != "" {
-				return fmt.Errorf("%w: both %q and %q are the NFSv4 root", ErrBadExport, root, s.Path)
+				return fmt.Errorf("%w: both %q and %q are the NFSv4 root", ErrBadExport, root, spec.Path)
 			}
-			root = s.Path
+			root = spec.Path
 		}
-		paths[i] = s.Path
+		paths[i] = spec.Path
 	}
+
 	if err := exportfs.CheckPaths(paths); err != nil {
 		return fmt.Errorf("%w: %w", ErrBadExport, err)
 	}
@@ -101,9 +134,11 @@ func CheckExports(specs []ExportSpec) error {
 
 // CheckPath checks a path in the volume.
 func CheckPath(p string) error {
-	if !strings.HasPrefix(p, "/") || path.Clean(p) != p || strings.Contains(p, "\x00") || len(p) > MaxSymlinkBytes {
+	absoluteAndClean := strings.HasPrefix(p, "/") && path.Clean(p) == p
+	if !absoluteAndClean || strings.Contains(p, "\x00") || len(p) > MaxSymlinkBytes {
 		return fmt.Errorf("%q is not an absolute, clean path", p)
 	}
+
 	for name := range strings.SplitSeq(p, "/") {
 		if len(name) > MaxNameBytes {
 			return fmt.Errorf("a name in %q is longer than %d bytes", p, MaxNameBytes)
@@ -113,54 +148,72 @@ func CheckPath(p string) error {
 }
 
 // EncodeExports returns the payload of EntryExports: count u32, then for each export uid u32, gid
-// u32, mode u32, the path (appendExportPath) and the quota (Quota.append).
+// u32, mode u32, the path (appendExportPath) and the quota (appendQuota).
 func EncodeExports(specs []ExportSpec) []byte {
-	b := binary.BigEndian.AppendUint32(nil, uint32(len(specs)))
-	for _, s := range specs {
-		b = binary.BigEndian.AppendUint32(b, s.UID)
-		b = binary.BigEndian.AppendUint32(b, s.GID)
-		b = binary.BigEndian.AppendUint32(b, s.Mode)
-		b = appendQuota(appendExportPath(b, s.Path, s.NFS4Root, &s.Traits), &s.Quota)
+	payload := binary.BigEndian.AppendUint32(nil, uint32(len(specs)))
+	for _, spec := range specs {
+		payload = binary.BigEndian.AppendUint32(payload, spec.UID)
+		payload = binary.BigEndian.AppendUint32(payload, spec.GID)
+		payload = binary.BigEndian.AppendUint32(payload, spec.Mode)
+		payload = appendExportPath(payload, spec.Path, spec.NFS4Root, &spec.Traits)
+		payload = appendQuota(payload, &spec.Quota)
 	}
-	return b
+	return payload
 }
 
+// specFixedBytes is the size of the UID, the GID, the mode and the path length of an ExportSpec.
+const specFixedBytes = 4 * 4
+
 // DecodeExports is the inverse of EncodeExports.
-func DecodeExports(b []byte) ([]ExportSpec, error) {
-	bad := func() ([]ExportSpec, error) { return nil, fmt.Errorf("%w: export table", ErrBadEntry) }
-	if len(b) < 4 {
-		return bad()
+func DecodeExports(payload []byte) ([]ExportSpec, error) {
+	malformed := func() error { return fmt.Errorf("%w: export table", ErrBadEntry) }
+	if len(payload) < 4 {
+		return nil, malformed()
 	}
-	count := binary.BigEndian.Uint32(b)
-	b = b[4:]
-	if uint64(count)*16 > uint64(len(b)) {
-		return bad()
+
+	// A damaged count must not cause a huge allocation.
+	count := binary.BigEndian.Uint32(payload)
+	rest := payload[4:]
+	if uint64(count)*specFixedBytes > uint64(len(rest)) {
+		return nil, malformed()
 	}
+
 	specs := make([]ExportSpec, count)
 	for i := range specs {
-		if len(b) < 16 {
-			return bad()
-		}
-		s, ok := &specs[i], false
-		s.UID, s.GID, s.Mode = binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:]), binary.BigEndian.Uint32(b[8:])
-		if s.Path, s.NFS4Root, b, ok = cutExportPath(b[12:], &s.Traits); ok {
-			b, ok = cutQuota(b, &s.Quota)
-		}
-		if !ok {
-			return bad()
+		var ok bool
+		if rest, ok = cutExportSpec(rest, &specs[i]); !ok {
+			return nil, malformed()
 		}
 	}
-	if len(b) > 0 {
-		return bad()
+
+	if len(rest) > 0 {
+		return nil, malformed()
 	}
 	return specs, nil
+}
+
+// cutExportSpec decodes one export of an EntryExports, and returns the rest of encoded.
+func cutExportSpec(encoded []byte, spec *ExportSpec) (rest []byte, ok bool) {
+	if len(encoded) < specFixedBytes {
+		return nil, false
+	}
+	spec.UID = binary.BigEndian.Uint32(encoded)
+	spec.GID = binary.BigEndian.Uint32(encoded[4:])
+	spec.Mode = binary.BigEndian.Uint32(encoded[8:])
+
+	spec.Path, spec.NFS4Root, rest, ok = cutExportPath(encoded[12:], &spec.Traits)
+	if !ok {
+		return nil, false
+	}
+	return cutQuota(rest, &spec.Quota)
 }
 
 // Ancestors yields the directories above a clean path, the nearest first.
 func Ancestors(p string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for p != "/" {
-			p = p[:max(strings.LastIndexByte(p, '/'), 1)]
+			lastSlash := strings.LastIndexByte(p, '/')
+			p = p[:max(lastSlash, 1)] // The root keeps its slash.
 			if !yield(p) {
 				return
 			}
@@ -174,35 +227,46 @@ const exportBytes = 24
 
 // EncodeExportTable returns the record under KeyExports.
 func EncodeExportTable(table []Export) []byte {
-	var b []byte
-	for _, e := range table {
-		b = binary.BigEndian.AppendUint32(b, e.ID)
-		b = binary.BigEndian.AppendUint64(b, uint64(e.Root))
-		b = binary.BigEndian.AppendUint64(b, e.Since)
-		b = appendQuota(appendExportPath(b, e.Path, e.NFS4Root, &e.Traits), &e.Quota)
+	var record []byte
+	for _, export := range table {
+		record = binary.BigEndian.AppendUint32(record, export.ID)
+		record = binary.BigEndian.AppendUint64(record, uint64(export.Root))
+		record = binary.BigEndian.AppendUint64(record, export.Since)
+		record = appendExportPath(record, export.Path, export.NFS4Root, &export.Traits)
+		record = appendQuota(record, &export.Quota)
 	}
-	return b
+	return record
 }
 
 // DecodeExportTable is the inverse of EncodeExportTable.
-func DecodeExportTable(b []byte) ([]Export, error) {
+func DecodeExportTable(record []byte) ([]Export, error) {
 	var table []Export
-	for len(b) > 0 {
-		var x Export
-		ok := len(b) >= exportBytes
-		if ok {
-			x.ID, x.Root, x.Since = binary.BigEndian.Uint32(b), Ino(binary.BigEndian.Uint64(b[4:])), binary.BigEndian.Uint64(b[12:])
-			x.Path, x.NFS4Root, b, ok = cutExportPath(b[exportBytes-4:], &x.Traits)
-		}
-		if ok {
-			b, ok = cutQuota(b, &x.Quota)
-		}
+	for len(record) > 0 {
+		var export Export
+		rest, ok := cutExport(record, &export)
 		if !ok {
 			return nil, fmt.Errorf("%w: export table", content.ErrCorrupt)
 		}
-		table = append(table, x)
+		table = append(table, export)
+		record = rest
 	}
 	return table, nil
+}
+
+// cutExport decodes one export of the table, and returns the rest of encoded.
+func cutExport(encoded []byte, export *Export) (rest []byte, ok bool) {
+	if len(encoded) < exportBytes {
+		return nil, false
+	}
+	export.ID = binary.BigEndian.Uint32(encoded)
+	export.Root = Ino(binary.BigEndian.Uint64(encoded[4:]))
+	export.Since = binary.BigEndian.Uint64(encoded[12:])
+
+	export.Path, export.NFS4Root, rest, ok = cutExportPath(encoded[20:], &export.Traits)
+	if !ok {
+		return nil, false
+	}
+	return cutQuota(rest, &export.Quota)
 }
 
 // Enclosing returns the nearest export above a path, or "".

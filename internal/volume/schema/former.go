@@ -39,13 +39,18 @@ const (
 // Encode returns the number (u64), the stamp after its length (u8), and for each handle via (u16),
 // the export (u32) and the bytes after their length (u8).
 func (f *FormerFile) Encode() Former {
-	b := binary.BigEndian.AppendUint64(make([]byte, 0, 64), f.Number)
-	b = append(append(b, byte(len(f.Stamp))), f.Stamp...)
-	for _, h := range f.Handles {
-		b = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint16(b, h.Via), h.Export)
-		b = append(append(b, byte(len(h.Bytes))), h.Bytes...)
+	encoded := make([]byte, 0, 64)
+	encoded = binary.BigEndian.AppendUint64(encoded, f.Number)
+	encoded = append(encoded, byte(len(f.Stamp)))
+	encoded = append(encoded, f.Stamp...)
+
+	for _, handle := range f.Handles {
+		encoded = binary.BigEndian.AppendUint16(encoded, handle.Via)
+		encoded = binary.BigEndian.AppendUint32(encoded, handle.Export)
+		encoded = append(encoded, byte(len(handle.Bytes)))
+		encoded = append(encoded, handle.Bytes...)
 	}
-	return Former(b)
+	return Former(encoded)
 }
 
 // The sizes of the fixed parts of a Former and of each of its handles.
@@ -54,17 +59,31 @@ const (
 	formerHandleFixed = 7
 )
 
+// stampBytes returns the length of the stamp, which is the last byte of the fixed part.
+func (f Former) stampBytes() int { return int(f[formerFixed-1]) }
+
+// handlesOffset returns where the stamp ends and the handles start.
+func (f Former) handlesOffset() int { return formerFixed + f.stampBytes() }
+
 // Valid reports whether f is empty or well-formed. The other methods require that.
 func (f Former) Valid() bool {
-	if len(f) < formerFixed || len(f) > MaxFormerBytes || f[8] > MaxFormerStamp || len(f) < formerFixed+int(f[8]) {
-		return f == ""
+	if f == "" {
+		return true
 	}
-	rest := f[formerFixed+int(f[8]):]
-	for h := range f.Handles() {
-		if h.Via == 0 || h.Export == 0 || !CanInherit(h.Bytes) {
+	if len(f) < formerFixed || len(f) > MaxFormerBytes {
+		return false
+	}
+	if f.stampBytes() > MaxFormerStamp || len(f) < f.handlesOffset() {
+		return false
+	}
+
+	// Handles stops at a truncated handle, which then remains in rest.
+	rest := f[f.handlesOffset():]
+	for handle := range f.Handles() {
+		if handle.Via == 0 || handle.Export == 0 || !CanInherit(handle.Bytes) {
 			return false
 		}
-		rest = rest[formerHandleFixed+len(h.Bytes):]
+		rest = rest[formerHandleFixed+len(handle.Bytes):]
 	}
 	return rest == ""
 }
@@ -84,14 +103,21 @@ func (f Former) Handles() iter.Seq[FormerHandle] {
 		if f == "" {
 			return
 		}
-		rest := f[formerFixed+int(f[8]):]
+
+		rest := f[f.handlesOffset():]
 		for len(rest) >= formerHandleFixed {
-			end := formerHandleFixed + int(rest[6])
-			if end > len(rest) || !yield(FormerHandle{
+			length := int(rest[formerHandleFixed-1])
+			end := formerHandleFixed + length
+			if end > len(rest) {
+				return
+			}
+
+			handle := FormerHandle{
 				Via:    binary.BigEndian.Uint16([]byte(rest[:2])),
 				Export: binary.BigEndian.Uint32([]byte(rest[2:6])),
 				Bytes:  string(rest[formerHandleFixed:end]),
-			}) {
+			}
+			if !yield(handle) {
 				return
 			}
 			rest = rest[end:]
@@ -100,16 +126,16 @@ func (f Former) Handles() iter.Seq[FormerHandle] {
 }
 
 // HasHandles reports whether FormerFile.Handles is not empty.
-func (f Former) HasHandles() bool { return f != "" && len(f) > formerFixed+int(f[8]) }
+func (f Former) HasHandles() bool { return f != "" && len(f) > f.handlesOffset() }
 
 // Decode is the inverse of FormerFile.Encode. It returns the zero value if f is empty.
 func (f Former) Decode() (file FormerFile) {
 	if f != "" {
 		file.Number = f.Number()
-		file.Stamp = string(f[formerFixed:][:f[8]])
+		file.Stamp = string(f[formerFixed:f.handlesOffset()])
 	}
-	for h := range f.Handles() {
-		file.Handles = append(file.Handles, h)
+	for handle := range f.Handles() {
+		file.Handles = append(file.Handles, handle)
 	}
 	return file
 }
@@ -119,13 +145,16 @@ func (f Former) Bare() Former {
 	if f == "" {
 		return ""
 	}
-	return f[:8] + "\x00"
+	const emptyStamp = "\x00"
+	return f[:8] + emptyStamp
 }
 
 // FormerPrefix returns the prefix of the keys under PrefixFormer for an old handle. The inode's
 // number completes the key, so that the index follows from each inode alone.
 func FormerPrefix[B string | []byte](handle B) []byte {
-	return append(append(make([]byte, 0, 10+len(handle)), PrefixFormer, byte(len(handle))), handle...)
+	key := make([]byte, 0, 2+len(handle)+8)
+	key = append(key, PrefixFormer, byte(len(handle)))
+	return append(key, handle...)
 }
 
 // Reindex makes the changes under PrefixFormer for an inode whose Former changes.
@@ -133,35 +162,41 @@ func Reindex(ino Ino, old, now Former, set func(key, value []byte), remove func(
 	if old == now {
 		return
 	}
-	has := func(f Former, bytes string) bool {
-		for h := range f.Handles() {
-			if h.Bytes == bytes {
-				return true
-			}
-		}
-		return false
-	}
-	for h := range old.Handles() {
-		if !has(now, h.Bytes) {
-			remove(AppendNumbers(FormerPrefix(h.Bytes), uint64(ino)))
+
+	for handle := range old.Handles() {
+		if !now.hasHandle(handle.Bytes) {
+			remove(AppendNumbers(FormerPrefix(handle.Bytes), uint64(ino)))
 		}
 	}
-	for h := range now.Handles() {
-		if !has(old, h.Bytes) {
-			set(AppendNumbers(FormerPrefix(h.Bytes), uint64(ino)), Present)
+	for handle := range now.Handles() {
+		if !old.hasHandle(handle.Bytes) {
+			set(AppendNumbers(FormerPrefix(handle.Bytes), uint64(ino)), Present)
 		}
 	}
+}
+
+func (f Former) hasHandle(bytes string) bool {
+	for handle := range f.Handles() {
+		if handle.Bytes == bytes {
+			return true
+		}
+	}
+	return false
 }
 
 // Inherits returns 1 if n, which may be nil, counts in State.Inherited.
 func (n *Inode) Inherits() uint64 {
-	return uint64(Bit(n != nil && !n.Remnant && n.Former.HasHandles()))
+	if n == nil || n.Remnant || !n.Former.HasHandles() {
+		return 0
+	}
+	return 1
 }
 
-// Avoid keeps new files from getting the number of an inherited one. A volume never counts up to
-// the larger numbers.
-func (s *State) Avoid(f Former) {
-	if f != "" && f.Number() < 1<<(RealBits-1) {
-		s.NextIno = max(s.NextIno, Ino(f.Number())+1)
+// Avoid keeps new files from getting the number of an inherited one.
+func (s *State) Avoid(former Former) {
+	// A volume never counts this far, so larger numbers need not be avoided.
+	const unreachable = 1 << (RealBits - 1)
+	if former != "" && former.Number() < unreachable {
+		s.NextIno = max(s.NextIno, Ino(former.Number())+1)
 	}
 }

@@ -19,8 +19,14 @@ const HandleBytes = 32
 // export u32, inode u64, generation u32, four zero bytes and seal u64. The zero bytes are reserved;
 // a release that assigns them a meaning can use them to recognize older handles.
 const (
-	handleVersion    = 2
-	handleSealOffset = 24 // bytes before the seal
+	handleVersion = 2
+
+	handleViaOffset      = 2
+	handleExportOffset   = 4
+	handleInodeOffset    = 8
+	handleGenOffset      = 16
+	handleReservedOffset = 20
+	handleSealOffset     = 24
 )
 
 // Secret is the key that makes a volume's file handles unforgeable. The volume's identity, which
@@ -52,12 +58,13 @@ type Handles struct {
 
 // NewHandles returns the Handles of a volume. secret is nil if the volume has none yet.
 func NewHandles(secret *Secret, exports []Export) *Handles {
-	s := &Handles{}
+	handles := &Handles{}
 	if secret != nil {
-		s.keyed = true
-		s.k0, s.k1 = binary.LittleEndian.Uint64(secret[:]), binary.LittleEndian.Uint64(secret[8:])
+		handles.keyed = true
+		handles.k0 = binary.LittleEndian.Uint64(secret[:])
+		handles.k1 = binary.LittleEndian.Uint64(secret[8:])
 	}
-	return s.With(exports)
+	return handles.With(exports)
 }
 
 // Keyed reports whether the volume has its secret. A new volume gets it from its first
@@ -66,27 +73,39 @@ func (s *Handles) Keyed() bool { return s.keyed }
 
 // With returns the Handles for another export table.
 func (s *Handles) With(exports []Export) *Handles {
-	t := *s
-	order := make([]uint64, len(exports)) // an Export is too large to be moved around by a sort
+	next := *s
+	next.exports = sortedByID(exports)
+	next.inner = innerExports(exports)
+
+	next.Quotas = map[Ino]*exportfs.Quota{}
+	next.traits = map[uint32]*exportfs.Traits{}
+	for i := range next.exports {
+		export := &next.exports[i]
+		if !export.Quota.Equal(&exportfs.Quota{}) {
+			next.Quotas[export.Root] = &export.Quota
+		}
+		if export.Traits != noTraits {
+			next.traits[export.ID] = &export.Traits
+		}
+	}
+	return &next
+}
+
+// sortedByID returns a sorted copy of exports. An Export is too large to be moved around by a sort,
+// so it sorts keys that have the ID in their upper half and the position in their lower half.
+func sortedByID(exports []Export) []Export {
+	keys := make([]uint64, len(exports))
 	for i := range exports {
-		order[i] = uint64(exports[i].ID)<<32 | uint64(i)
+		keys[i] = uint64(exports[i].ID)<<32 | uint64(i)
 	}
-	slices.Sort(order)
-	t.exports = make([]Export, len(exports))
-	for i, key := range order {
-		t.exports[i] = exports[uint32(key)]
+	slices.Sort(keys)
+
+	sorted := make([]Export, len(exports))
+	for i, key := range keys {
+		position := uint32(key)
+		sorted[i] = exports[position]
 	}
-	t.inner, t.Quotas, t.traits = innerExports(exports), map[Ino]*exportfs.Quota{}, map[uint32]*exportfs.Traits{}
-	for i := range t.exports {
-		x := &t.exports[i]
-		if !x.Quota.Equal(&exportfs.Quota{}) {
-			t.Quotas[x.Root] = &x.Quota
-		}
-		if x.Traits != noTraits {
-			t.traits[x.ID] = &x.Traits
-		}
-	}
-	return &t
+	return sorted
 }
 
 var noTraits exportfs.Traits
@@ -94,22 +113,24 @@ var noTraits exportfs.Traits
 // Traits returns the traits of an export, which are zero if it does not exist. The caller must not
 // modify them.
 func (s *Handles) Traits(export uint32) *exportfs.Traits {
-	if t := s.traits[export]; t != nil {
-		return t
+	if traits := s.traits[export]; traits != nil {
+		return traits
 	}
 	return &noTraits
 }
 
+// innerExports returns the exports that are nested in another, by the inode of their directory.
 func innerExports(exports []Export) map[Ino]Export {
 	paths := make(map[string]bool, len(exports))
-	for _, x := range exports {
-		paths[x.Path] = true
+	for _, export := range exports {
+		paths[export.Path] = true
 	}
+
 	inner := make(map[Ino]Export)
-	for _, x := range exports {
-		for dir := range Ancestors(x.Path) {
+	for _, export := range exports {
+		for dir := range Ancestors(export.Path) {
 			if paths[dir] {
-				inner[x.Root] = x
+				inner[export.Root] = export
 				break
 			}
 		}
@@ -124,50 +145,64 @@ func (s *Handles) Nested() bool { return len(s.inner) > 0 }
 // outer export is subject to the inner export's rules, and has no access if none of them matches
 // the client.
 func (s *Handles) Inner(ino Ino) (Export, bool) {
-	x, ok := s.inner[ino]
-	return x, ok
+	export, ok := s.inner[ino]
+	return export, ok
 }
 
 // Append appends the encoding of h to b.
 func (s *Handles) Append(b []byte, h Handle) []byte {
-	at := len(b)
-	b = binary.BigEndian.AppendUint16(append(b, handleVersion, 0), h.Via)
+	start := len(b)
+	b = append(b, handleVersion, 0)
+	b = binary.BigEndian.AppendUint16(b, h.Via)
 	b = binary.BigEndian.AppendUint32(b, h.Export)
 	b = binary.BigEndian.AppendUint64(b, uint64(h.Ino))
 	b = binary.BigEndian.AppendUint32(b, h.Gen)
 	b = append(b, 0, 0, 0, 0)
+
 	since, _ := s.since(h)
-	return binary.BigEndian.AppendUint64(b, s.seal(b[at:], since))
+	return binary.BigEndian.AppendUint64(b, s.seal(b[start:], since))
 }
 
 // Decode is the inverse of Append. The caller must check whether the inode exists. Decode returns
 // ErrStale for any handle that this volume did not issue or no longer honors. The choice of error
 // matters: a client that copies between two servers presents one server's handles to the other, and
 // falls back automatically only on ErrStale.
-func (s *Handles) Decode(b []byte) (Handle, nfsstatus.Status) {
-	if !IsNative(b) || b[1]|b[20]|b[21]|b[22]|b[23] != 0 {
+func (s *Handles) Decode(encoded []byte) (Handle, nfsstatus.Status) {
+	if !IsNative(encoded) {
 		return Handle{}, nfsstatus.ErrStale
 	}
-	h := Handle{
-		Export: binary.BigEndian.Uint32(b[4:]),
-		Ino:    Ino(binary.BigEndian.Uint64(b[8:])),
-		Gen:    binary.BigEndian.Uint32(b[16:]),
-		Via:    binary.BigEndian.Uint16(b[2:]),
-	}
-	since, ok := s.since(h)
-	if !ok || (h.Gen == 0 && h.Export != 0) || s.seal(b[:handleSealOffset], since) != binary.BigEndian.Uint64(b[handleSealOffset:]) {
+	usesReserved := encoded[1] != 0 || binary.BigEndian.Uint32(encoded[handleReservedOffset:]) != 0
+	if usesReserved {
 		return Handle{}, nfsstatus.ErrStale
 	}
-	return h, nfsstatus.OK
+
+	handle := Handle{
+		Export: binary.BigEndian.Uint32(encoded[handleExportOffset:]),
+		Ino:    Ino(binary.BigEndian.Uint64(encoded[handleInodeOffset:])),
+		Gen:    binary.BigEndian.Uint32(encoded[handleGenOffset:]),
+		Via:    binary.BigEndian.Uint16(encoded[handleViaOffset:]),
+	}
+
+	// The generation 0 would match any inode. Only the pseudo file system has no generations.
+	if handle.Gen == 0 && handle.Export != 0 {
+		return Handle{}, nfsstatus.ErrStale
+	}
+
+	since, exported := s.since(handle)
+	seal := binary.BigEndian.Uint64(encoded[handleSealOffset:])
+	if !exported || seal != s.seal(encoded[:handleSealOffset], since) {
+		return Handle{}, nfsstatus.ErrStale
+	}
+	return handle, nfsstatus.OK
 }
 
 // HandleExport returns the export ID in the handle b without verifying the seal. Use it only to
 // reject a request early if it would be rejected anyway.
 func HandleExport(b []byte) (export uint32, ok bool) {
-	if len(b) < 8 {
+	if len(b) < handleExportOffset+4 {
 		return 0, false
 	}
-	return binary.BigEndian.Uint32(b[4:]), true
+	return binary.BigEndian.Uint32(b[handleExportOffset:]), true
 }
 
 // HandleInode returns the inode that b claims to identify, without verifying the seal. It is only
@@ -176,7 +211,7 @@ func HandleInode(b []byte) (Ino, bool) {
 	if !IsNative(b) {
 		return 0, false
 	}
-	return Ino(binary.BigEndian.Uint64(b[8:])), true
+	return Ino(binary.BigEndian.Uint64(b[handleInodeOffset:])), true
 }
 
 // HandleVia returns Handle.Via of b without verifying the seal, for statistics.
@@ -184,7 +219,7 @@ func HandleVia(b []byte) uint16 {
 	if !IsNative(b) {
 		return 0
 	}
-	return binary.BigEndian.Uint16(b[2:])
+	return binary.BigEndian.Uint16(b[handleViaOffset:])
 }
 
 // since returns the value of Export.Since that goes into the seal of h. It returns false if h's
@@ -193,11 +228,16 @@ func (s *Handles) since(h Handle) (uint64, bool) {
 	if h.Export == 0 {
 		return 0, true
 	}
-	x, ok := s.Export(h.Export)
-	if !ok || x.Root == h.Ino {
-		return 0, ok
+
+	export, ok := s.Export(h.Export)
+	if !ok {
+		return 0, false
 	}
-	return x.Since, true
+	if export.Root == h.Ino {
+		// Mounts must survive a change of the export's scope; see Handles.
+		return 0, true
+	}
+	return export.Since, true
 }
 
 // Export returns the export with the given ID, and false if there is none.
@@ -209,11 +249,12 @@ func (s *Handles) Export(id uint32) (Export, bool) {
 	return s.exports[i], true
 }
 
+// seal returns the MAC over the bytes of a handle that precede it, and the result of since.
 func (s *Handles) seal(fields []byte, since uint64) uint64 {
-	var in [handleSealOffset + 8]byte
-	copy(in[:handleSealOffset], fields)
-	binary.BigEndian.PutUint64(in[handleSealOffset:], since)
-	return siphash.Hash(s.k0, s.k1, in[:])
+	var input [handleSealOffset + 8]byte
+	copy(input[:handleSealOffset], fields)
+	binary.BigEndian.PutUint64(input[handleSealOffset:], since)
+	return siphash.Hash(s.k0, s.k1, input[:])
 }
 
 // Identity returns a string that distinguishes this volume from all others in any cluster. It is
@@ -228,10 +269,10 @@ func (s *Handles) Identity() string {
 // Digest returns a hash of x that only the volume's replicas can compute. Each use has a purpose of
 // its own.
 func (s *Handles) Digest(purpose byte, x uint64) uint64 {
-	var in [9]byte // differs in length from the inputs of seal and Identity
-	in[0] = purpose
-	binary.BigEndian.PutUint64(in[1:], x)
-	return siphash.Hash(s.k0, s.k1, in[:])
+	var input [9]byte // differs in length from the inputs of seal and Identity
+	input[0] = purpose
+	binary.BigEndian.PutUint64(input[1:], x)
+	return siphash.Hash(s.k0, s.k1, input[:])
 }
 
 // Handle identifies an inode of a volume to clients. Handles encodes it as an NFS file handle.

@@ -49,22 +49,24 @@ const (
 // Inode is one file, directory or special file. An *Inode handed out by a Tx is immutable; only
 // package volume changes inodes, by replacing them. Times are nanoseconds since the epoch.
 type Inode struct {
-	Ino    Ino
-	Gen    uint32 // generation; distinguishes files with the same number, which a restored volume may reuse
-	Type   FileType
-	Mode   uint32 // permission bits, 07777
-	Nlink  uint32
-	UID    uint32
-	GID    uint32
-	Size   uint64
-	Used   uint64 // bytes of storage, the same on every replica
-	Rdev   uint64 // major<<32 | minor, for block and character devices
-	Atime  int64
-	Mtime  int64
-	Ctime  int64
-	Btime  int64
-	Change uint64 // grows with every change (RFC 8881 section 5.8.1.4); at least the index of the entry that made the last change
-	Parent Ino    // of a directory: "..", and the root is its own parent. Otherwise a hint where the file has a name
+	Ino   Ino
+	Gen   uint32 // generation; distinguishes files with the same number, which a restored volume may reuse
+	Type  FileType
+	Mode  uint32 // permission bits, 07777
+	Nlink uint32
+	UID   uint32
+	GID   uint32
+	Size  uint64
+	Used  uint64 // bytes of storage, the same on every replica
+	Rdev  uint64 // major<<32 | minor, for block and character devices
+	Atime int64
+	Mtime int64
+	Ctime int64
+	Btime int64
+	// grows with every change (RFC 8881 section 5.8.1.4); at least the index of the entry that made
+	// the last change
+	Change uint64
+	Parent Ino // of a directory: "..", and the root is its own parent. Otherwise a hint where the file has a name
 	// Entries counts a directory's entries, excluding "." and "..".
 	Entries uint64
 	Target  string // symbolic links
@@ -79,7 +81,7 @@ type Inode struct {
 	// HasVerifier reports that Verifier is set. The next SETATTR or WRITE clears it.
 	HasVerifier bool
 
-	// Unwritten and packed are fields of content.File.
+	// Unwritten and Packed are fields of content.File.
 	Unwritten uint64
 	Packed    bool
 	Xattrs    XattrSummary
@@ -88,7 +90,7 @@ type Inode struct {
 	QuietIndex uint64
 
 	Dataset Ino // the root of the dataset that the inode belongs to
-	// Born is the entry that made this version of the inode, and written the one that last changed
+	// Born is the entry that made this version of the inode, and Written the one that last changed
 	// the blocks of a file that is not mapped. A snapshot sees what is not newer than its index.
 	// Both are left alone while the dataset has no snapshot, since every future one is newer
 	// anyway.
@@ -127,22 +129,35 @@ func (n *Inode) File() content.File {
 	case n.Inline:
 		return content.File{ID: uint64(n.Ino)}
 	case n.Mapped:
-		return content.File{ID: uint64(n.Ino), Size: n.Storage.Size, Blocks: n.Storage.Blocks, Unwritten: n.Unwritten, Packed: n.Packed}
+		return content.File{
+			ID:        uint64(n.Ino),
+			Size:      n.Storage.Size,
+			Blocks:    n.Storage.Blocks,
+			Unwritten: n.Unwritten,
+			Packed:    n.Packed,
+		}
 	}
-	return content.File{ID: uint64(n.Ino), Size: n.Size, Blocks: n.Used / content.BlockBytes, Unwritten: n.Unwritten, Packed: n.Packed}
+	return content.File{
+		ID:        uint64(n.Ino),
+		Size:      n.Size,
+		Blocks:    n.Used / content.BlockBytes,
+		Unwritten: n.Unwritten,
+		Packed:    n.Packed,
+	}
 }
 
-// SetFile is the inverse of file.
-func (n *Inode) SetFile(f *content.File) {
+// SetFile is the inverse of File.
+func (n *Inode) SetFile(file *content.File) {
 	n.Inline = false
-	n.Unwritten = f.Unwritten
-	n.Packed = f.Packed
+	n.Unwritten = file.Unwritten
+	n.Packed = file.Packed
+
 	if n.Mapped {
-		n.Storage.Size = f.Size
-		n.Storage.Blocks = f.Blocks
+		n.Storage.Size = file.Size
+		n.Storage.Blocks = file.Blocks
 	} else {
-		n.Size = f.Size
-		n.Used = f.Blocks * content.BlockBytes
+		n.Size = file.Size
+		n.Used = file.Blocks * content.BlockBytes
 	}
 }
 
@@ -161,8 +176,8 @@ const RootID FileID = 1
 // address of a block stands for its content for as long as the block is shared.
 type Storage struct {
 	Size, Blocks uint64 // see content.File
-	// Refs is the total length of the extents that refer to the storage. extra is the part of that
-	// which shares record.
+	// Refs is the total length of the extents that refer to the storage. Extra is the part of that
+	// length which is recorded in shares.
 	Refs, Extra uint64
 }
 
@@ -173,7 +188,10 @@ const AllInodes = ^Ino(0)
 func (ino Ino) CreatedSince(next Ino) bool { return ino >= next && !ino.IsVirtual() }
 
 // Nameless reports whether no directory has an entry for n.
-func (n *Inode) Nameless() bool { return n.Nlink == 0 || (n.Type == TypeDir && n.Parent == 0) }
+func (n *Inode) Nameless() bool {
+	looseDir := n.Type == TypeDir && n.Parent == 0
+	return n.Nlink == 0 || looseDir
+}
 
 // Flaw describes what is wrong with an inode, without considering other records. It returns "" if
 // the inode is valid.
@@ -183,13 +201,13 @@ func (n *Inode) Flaw() string {
 		return "an unknown type"
 	case n.Mode&^ModeBits != 0:
 		return "an invalid mode"
-	case n.Size > MaxFileBytes || n.Used > RoundUp(MaxFileBytes, content.BlockBytes) || (n.Inline && n.Size > InlineBytes):
+	case !n.validSize():
 		return "an impossible size"
 	case n.Type == TypeDir && n.Nlink < 2 && !n.Remnant:
 		return "a link count that is too low"
-	case n.Type != TypeFile && n.Inline, !n.HasBlocks() && (n.Unwritten != 0 || n.Packed || n.Mapped), n.HasBlocks() && n.Used%content.BlockBytes != 0, n.Type != TypeDir && n.Entries != 0, n.Type != TypeSymlink && n.Target != "":
+	case !n.fieldsFitType():
 		return "fields of another type"
-	case n.Type == TypeSymlink && !n.Remnant && (n.Target == "" || len(n.Target) > MaxSymlinkBytes || n.Size != uint64(len(n.Target)) || strings.Contains(n.Target, "\x00")):
+	case n.Type == TypeSymlink && !n.Remnant && !n.validTarget():
 		return "an invalid link target"
 	case n.Xattrs.Bytes > MaxXattrsBytes:
 		return "too many extended attributes"
@@ -199,6 +217,39 @@ func (n *Inode) Flaw() string {
 		return "an invalid ACL"
 	}
 	return ""
+}
+
+func (n *Inode) validSize() bool {
+	if n.Inline && n.Size > InlineBytes {
+		return false
+	}
+	return n.Size <= MaxFileBytes && n.Used <= RoundUp(MaxFileBytes, content.BlockBytes)
+}
+
+// fieldsFitType reports whether n uses only the fields that an inode of its type has.
+func (n *Inode) fieldsFitType() bool {
+	switch {
+	case n.Inline && n.Type != TypeFile:
+		return false
+	case n.Entries != 0 && n.Type != TypeDir:
+		return false
+	case n.Target != "" && n.Type != TypeSymlink:
+		return false
+	}
+
+	if n.HasBlocks() {
+		return n.Used%content.BlockBytes == 0
+	}
+	return n.Unwritten == 0 && !n.Packed && !n.Mapped
+}
+
+// validTarget reports whether the target of a symbolic link is a possible path, and as long as
+// Size.
+func (n *Inode) validTarget() bool {
+	if n.Target == "" || len(n.Target) > MaxSymlinkBytes {
+		return false
+	}
+	return n.Size == uint64(len(n.Target)) && !strings.Contains(n.Target, "\x00")
 }
 
 // Plain reports whether the object with the number of n is a copy of the file after Unpack.

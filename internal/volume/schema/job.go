@@ -9,23 +9,24 @@ func LooseKey(dataset, ino Ino) JobKey { return JobKey{Kind: QueueLoose, Dataset
 // JobKind is the type of a job or of a queue.
 type JobKind uint8
 
+// The values of JobKind. Dataset, ID and N are the fields of the JobKey.
 const (
-	// JobTrim drops the extents beyond the end of the file dataset. It comes first, because writes
-	// may wait for it.
+	// JobTrim drops the extents beyond the end of the file whose number is in Dataset. It comes
+	// first, because writes may wait for it.
 	JobTrim     JobKind = 0
-	JobReclaim  JobKind = 1 // frees or passes on the versions of the deleted snapshot n
+	JobReclaim  JobKind = 1 // frees or passes on the versions of the deleted snapshot N
 	JobAssign   JobKind = 2 // empties the dataset's QueueAssign
 	JobLinks    JobKind = 3 // looks for hard links to the files of other datasets
 	JobTransfer JobKind = 4 // makes the changes of a rollback or a clone
 	JobSweep    JobKind = 5 // empties the dataset's QueueLoose, and then ends its transfer
-	JobRetire   JobKind = 6 // drops the handles of the predecessor; dataset is 0
-	JobOrphans  JobKind = 7 // frees the orphans of the grace period or of an overloaded entry; dataset is 0
+	JobRetire   JobKind = 6 // drops the handles of the predecessor; Dataset is 0
+	JobOrphans  JobKind = 7 // frees the orphans of the grace period or of an overloaded entry; Dataset is 0
 
 	// The other kinds are the items of queues.
 	FirstQueue  JobKind = 16
-	QueueAssign JobKind = 16 // the entries of the directory id must join the dataset
-	QueueLoose  JobKind = 17 // the inode id has no name, and a transfer may give it one
-	QueuePatch  JobKind = 18 // the extent at block n of the file id has a patch; dataset is 0
+	QueueAssign JobKind = 16 // the entries of the directory ID must join the dataset
+	QueueLoose  JobKind = 17 // the inode ID has no name, and a transfer may give it one
+	QueuePatch  JobKind = 18 // the extent at block N of the file ID has a patch; Dataset is 0
 )
 
 // JobKey identifies a job or an item of a queue.
@@ -36,18 +37,20 @@ type JobKey struct {
 }
 
 // DecodeJobKey is the inverse of JobKey.Encode.
-func DecodeJobKey(b []byte) (k JobKey, ok bool) {
-	if len(b) < 2 {
-		return k, false
+func DecodeJobKey(encoded []byte) (key JobKey, ok bool) {
+	if len(encoded) < 2 {
+		return key, false
 	}
-	k.Kind = JobKind(b[1])
-	ok = ReadNumbers(b[2:], (*uint64)(&k.Dataset), (*uint64)(&k.ID), &k.N)
-	return k, ok
+	key.Kind = JobKind(encoded[1])
+	ok = ReadNumbers(encoded[2:], (*uint64)(&key.Dataset), (*uint64)(&key.ID), &key.N)
+	return key, ok
 }
 
 // Encode returns the key in the store.
 func (k JobKey) Encode() []byte {
-	return AppendNumbers(append(make([]byte, 0, 26), PrefixJob, byte(k.Kind)), uint64(k.Dataset), uint64(k.ID), k.N)
+	key := make([]byte, 0, 2+3*8)
+	key = append(key, PrefixJob, byte(k.Kind))
+	return AppendNumbers(key, uint64(k.Dataset), uint64(k.ID), k.N)
 }
 
 // Group returns the first key of the same kind and dataset.

@@ -18,8 +18,8 @@ type Predecessor struct {
 	*predecessor.Server // the record under KeyPredecessor
 	Switch              // the record under KeySwitch
 
-	claims map[uint64][]int // positions in Claims, by the number of their file
-	pseudo map[string]uint16
+	claims map[uint64][]int  // positions in Claims, by the number of their file
+	pseudo map[string]uint16 // Handle.Via of the directories of the pseudo file system, by old handle
 }
 
 // Switch is the part of a Predecessor that changes.
@@ -57,14 +57,15 @@ func (b Bits) With(i int) Bits {
 func ReclaimKey(i uint32) []byte { return AppendNumbers([]byte("mreclaim"), uint64(i)) }
 
 // NewPredecessor returns the Predecessor with the given records.
-func NewPredecessor(server *predecessor.Server, s Switch) *Predecessor {
-	p := &Predecessor{Server: server, Switch: s, claims: map[uint64][]int{}, pseudo: map[string]uint16{}}
-	for i, c := range server.Claims {
-		p.claims[c.Number] = append(p.claims[c.Number], i)
+func NewPredecessor(server *predecessor.Server, state Switch) *Predecessor {
+	p := &Predecessor{Server: server, Switch: state, claims: map[uint64][]int{}, pseudo: map[string]uint16{}}
+
+	for i, claim := range server.Claims {
+		p.claims[claim.Number] = append(p.claims[claim.Number], i)
 	}
 	for i := range server.Exports {
-		if x := &server.Exports[i]; len(x.Handle) > 0 {
-			p.pseudo[string(x.Handle)] = uint16(i + 1)
+		if export := &server.Exports[i]; len(export.Handle) > 0 {
+			p.pseudo[string(export.Handle)] = uint16(i + 1)
 		}
 	}
 	return p
@@ -73,20 +74,28 @@ func NewPredecessor(server *predecessor.Server, s Switch) *Predecessor {
 // LoadPredecessor returns the stored Predecessor, or nil.
 func LoadPredecessor(s store.Store) (*Predecessor, error) {
 	var server predecessor.Server
+	if found, err := loadPredecessorRecord(s, KeyPredecessor, &server); !found {
+		return nil, err
+	}
+
 	var state Switch
-	for _, record := range [...]struct {
-		key  []byte
-		into any
-	}{{KeyPredecessor, &server}, {KeySwitch, &state}} {
-		b, err := Get(s, record.key)
-		if b == nil || err != nil {
-			return nil, err
-		}
-		if err := json.Unmarshal(b, record.into); err != nil {
-			return nil, fmt.Errorf("%w: the record of the old server: %w", content.ErrCorrupt, err)
-		}
+	if found, err := loadPredecessorRecord(s, KeySwitch, &state); !found {
+		return nil, err
 	}
 	return NewPredecessor(&server, state), nil
+}
+
+// loadPredecessorRecord decodes the JSON under key. found is false if there is none, or on an
+// error.
+func loadPredecessorRecord(s store.Store, key []byte, into any) (found bool, err error) {
+	record, err := Get(s, key)
+	if record == nil || err != nil {
+		return false, err
+	}
+	if err := json.Unmarshal(record, into); err != nil {
+		return false, fmt.Errorf("%w: the record of the old server: %w", content.ErrCorrupt, err)
+	}
+	return true, nil
 }
 
 // In reports whether the switch is in one of the given stages.
@@ -94,7 +103,7 @@ func (p *Predecessor) In(stages ...predecessor.Stage) bool {
 	return p != nil && slices.Contains(stages, p.Stage)
 }
 
-// Export returns the export with the position Handle.Via, or nil.
+// Export returns the export with the position Handle.Via, which counts from 1, or nil.
 func (p *Predecessor) Export(via uint16) *predecessor.Export {
 	if p == nil || via == 0 || int(via) > len(p.Exports) {
 		return nil
@@ -104,29 +113,39 @@ func (p *Predecessor) Export(via uint16) *predecessor.Export {
 
 // Adjacent reports whether one of two exports leads into the other.
 func (p *Predecessor) Adjacent(a, b uint16) bool {
-	x, y := p.Export(a), p.Export(b)
-	return x != nil && y != nil && (x.Parent == b || y.Parent == a)
+	exportA := p.Export(a)
+	exportB := p.Export(b)
+	if exportA == nil || exportB == nil {
+		return false
+	}
+	return exportA.Parent == b || exportB.Parent == a
 }
 
 // PseudoHandle returns the handle for an old one of a directory of the pseudo file system.
-func (p *Predecessor) PseudoHandle(old []byte) (h Handle, ok bool) {
-	if h.Via, ok = p.pseudo[string(old)]; ok {
-		h.Ino = PseudoIno(p.Export(h.Via).Path)
+func (p *Predecessor) PseudoHandle(old []byte) (Handle, bool) {
+	via, ok := p.pseudo[string(old)]
+	if !ok {
+		return Handle{}, false
 	}
-	return h, ok
+	return Handle{Via: via, Ino: PseudoIno(p.Export(via).Path)}, true
 }
 
 // PseudoVia returns the position of the directory of the pseudo file system at path, or 0.
 func (p *Predecessor) PseudoVia(path string) uint16 {
-	return uint16(1 + slices.IndexFunc(p.Exports, func(x predecessor.Export) bool { return len(x.Handle) > 0 && x.Path == path }))
+	for i := range p.Exports {
+		if export := &p.Exports[i]; len(export.Handle) > 0 && export.Path == path {
+			return uint16(i + 1)
+		}
+	}
+	return 0
 }
 
 // PseudoIno returns Handle.Ino for a directory of the pseudo file system. It has 63 bits, because
 // some clients treat fileids as signed.
 func PseudoIno(path string) Ino {
-	h := fnv.New64a()
-	h.Write([]byte(path))
-	return Ino(h.Sum64()>>1 | 1)
+	hasher := fnv.New64a()
+	hasher.Write([]byte(path))
+	return Ino((hasher.Sum64() >> 1) | 1) // The lowest bit keeps it from being 0.
 }
 
 // changeMargin exceeds what a change attribute that is derived from a time in nanoseconds can have
@@ -158,10 +177,18 @@ func (r *Reclaimer) Is(c *predecessor.Client) bool {
 }
 
 // MayReclaim reports whether a client may reclaim state.
-func (p *Predecessor) MayReclaim(r *Reclaimer) bool {
-	return p.In(predecessor.Grace) && (!p.ClientsKnown || slices.ContainsFunc(p.Clients, func(c predecessor.Client) bool {
-		return r.Is(&c) || (r.Addr == c.Addr && r.Version == c.Version)
-	}))
+func (p *Predecessor) MayReclaim(reclaimer *Reclaimer) bool {
+	if !p.In(predecessor.Grace) {
+		return false
+	}
+	if !p.ClientsKnown {
+		return true
+	}
+
+	return slices.ContainsFunc(p.Clients, func(client predecessor.Client) bool {
+		sameAddrAndVersion := reclaimer.Addr == client.Addr && reclaimer.Version == client.Version
+		return reclaimer.Is(&client) || sameAddrAndVersion
+	})
 }
 
 // Pending reports whether the claim at a position may still be reclaimed.
@@ -169,27 +196,37 @@ func (p *Predecessor) Pending(claim int) bool {
 	if p.Stage != predecessor.Grace || p.Reclaimed.Has(claim) {
 		return false
 	}
-	// Its machine may have finished with NFSv4, and still hold a lock with NFSv3.
-	known := false
-	lock := p.Claims[claim].Kind.IsLock()
+
+	// Any client on the holder's machine may reclaim it: the machine may have finished with NFSv4,
+	// and still hold a lock with NFSv3.
+	isLock := p.Claims[claim].Kind.IsLock()
+	holderKnown := false
 	for i := range p.Clients {
-		if c := &p.Clients[i]; c.Addr == p.Claims[claim].Client && c.Version != "" && (lock || c.Version != "3") {
-			known = true
-			if !p.Finished.Has(i) {
-				return true
-			}
+		client := &p.Clients[i]
+		if client.Addr != p.Claims[claim].Client || client.Version == "" {
+			continue
 		}
+		if client.Version == "3" && !isLock {
+			continue // NFSv3 has nothing but locks.
+		}
+		if !p.Finished.Has(i) {
+			return true
+		}
+		holderKnown = true
 	}
-	return !known || (lock && !p.ClientsKnown)
+
+	mayBeOfUnlistedClient := isLock && !p.ClientsKnown
+	return !holderKnown || mayBeOfUnlistedClient
 }
 
-// MayBeOpen reports whether a client may still reclaim an open or a lock of n.
-func (p *Predecessor) MayBeOpen(n *Inode) bool {
-	if n.Former == "" || !p.In(predecessor.Grace) {
+// MayBeOpen reports whether a client may still reclaim an open or a lock of inode.
+func (p *Predecessor) MayBeOpen(inode *Inode) bool {
+	if inode.Former == "" || !p.In(predecessor.Grace) {
 		return false
 	}
+
 	for i := range p.Clients {
-		if v := p.Clients[i].Version; v != "" && !p.Finished.Has(i) {
+		if p.Clients[i].Version != "" && !p.Finished.Has(i) {
 			return true
 		}
 	}
@@ -210,10 +247,13 @@ func (p *Predecessor) PendingClaim(number uint64, match func(c *predecessor.Clai
 // An NFSv3 client has nothing but locks, whereas the opens of an NFSv4.0 client are unknown.
 func (p *Predecessor) Settled() bool {
 	for i := range p.Clients {
-		if v := p.Clients[i].Version; !p.Finished.Has(i) && v != "" && (v != "3" || !p.ClaimsKnown) {
+		version := p.Clients[i].Version
+		coveredByClaims := version == "3" && p.ClaimsKnown
+		if version != "" && !p.Finished.Has(i) && !coveredByClaims {
 			return false
 		}
 	}
+
 	for i := range p.Claims {
 		if p.Pending(i) {
 			return false

@@ -9,41 +9,62 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-// appendQuota appends q as uvarints: the three general limits, and for users and for groups a
+// appendQuota appends quota as uvarints: the three general limits, and for users and for groups a
 // count followed by each ID and its limit.
-func appendQuota(b []byte, q *exportfs.Quota) []byte {
-	b = AppendUvarints(b, q.Total.Bytes, q.Total.Files, q.EachUser.Bytes, q.EachUser.Files, q.EachGroup.Bytes, q.EachGroup.Files)
-	for _, limits := range [...]map[uint32]exportfs.Usage{q.Users, q.Groups} {
-		b = AppendUvarints(b, uint64(len(limits)))
+func appendQuota(buf []byte, quota *exportfs.Quota) []byte {
+	buf = AppendUvarints(buf,
+		quota.Total.Bytes, quota.Total.Files,
+		quota.EachUser.Bytes, quota.EachUser.Files,
+		quota.EachGroup.Bytes, quota.EachGroup.Files)
+
+	for _, limits := range [...]map[uint32]exportfs.Usage{quota.Users, quota.Groups} {
+		buf = AppendUvarints(buf, uint64(len(limits)))
 		if len(limits) == 0 {
-			continue // sorting nothing allocates, for each of thousands of exports
+			// Even sorting an empty map allocates, and there may be thousands of exports.
+			continue
 		}
 		for _, id := range slices.Sorted(maps.Keys(limits)) {
-			b = AppendUvarints(b, uint64(id), limits[id].Bytes, limits[id].Files)
+			buf = AppendUvarints(buf, uint64(id), limits[id].Bytes, limits[id].Files)
 		}
 	}
-	return b
+	return buf
 }
 
-// cut is the inverse of append, and returns the rest of b.
-func cutQuota(b []byte, q *exportfs.Quota) (rest []byte, ok bool) {
-	b, ok = CutUvarints(b, &q.Total.Bytes, &q.Total.Files, &q.EachUser.Bytes, &q.EachUser.Files, &q.EachGroup.Bytes, &q.EachGroup.Files)
-	for _, limits := range [...]*map[uint32]exportfs.Usage{&q.Users, &q.Groups} {
-		var count uint64
-		if ok {
-			b, ok = CutUvarints(b, &count)
-		}
-		if count > 0 {
-			*limits = map[uint32]exportfs.Usage{}
-		}
-		for ; ok && count > 0; count-- {
-			var id uint64
-			var limit exportfs.Usage
-			b, ok = CutUvarints(b, &id, &limit.Bytes, &limit.Files)
-			(*limits)[uint32(id)] = limit
-		}
+// cutQuota is the inverse of appendQuota, and returns the rest of encoded.
+func cutQuota(encoded []byte, quota *exportfs.Quota) (rest []byte, ok bool) {
+	rest, ok = CutUvarints(encoded,
+		&quota.Total.Bytes, &quota.Total.Files,
+		&quota.EachUser.Bytes, &quota.EachUser.Files,
+		&quota.EachGroup.Bytes, &quota.EachGroup.Files)
+	if !ok {
+		return nil, false
 	}
-	return b, ok
+
+	if rest, ok = cutOwnerLimits(rest, &quota.Users); !ok {
+		return nil, false
+	}
+	return cutOwnerLimits(rest, &quota.Groups)
+}
+
+// cutOwnerLimits decodes the limits of single users or groups. It makes no map if there are none.
+func cutOwnerLimits(encoded []byte, limits *map[uint32]exportfs.Usage) (rest []byte, ok bool) {
+	var count uint64
+	if rest, ok = CutUvarints(encoded, &count); !ok {
+		return nil, false
+	}
+	if count > 0 {
+		*limits = map[uint32]exportfs.Usage{}
+	}
+
+	for range count {
+		var id uint64
+		var limit exportfs.Usage
+		if rest, ok = CutUvarints(rest, &id, &limit.Bytes, &limit.Files); !ok {
+			return nil, false
+		}
+		(*limits)[uint32(id)] = limit
+	}
+	return rest, true
 }
 
 // OwnerKind says whether an ID is a user's or a group's.
@@ -68,10 +89,10 @@ type CounterKind uint8
 // The values of CounterKind.
 const (
 	countTotal CounterKind = 0
-	CountUser  CounterKind = 1 // id is the UID
-	CountGroup CounterKind = 2 // id is the GID
-	// CountHeld counts the versions that the snapshots from oldest to id see, and no other state.
-	// If oldest is 0, they are left from the deleted snapshot id. Its Files are the bytes of
+	CountUser  CounterKind = 1 // ID is the UID
+	CountGroup CounterKind = 2 // ID is the GID
+	// CountHeld counts the versions that the snapshots from Oldest to ID see, and no other state.
+	// If Oldest is 0, they are left from the deleted snapshot ID. Its Files are the bytes of
 	// the records alone, without file data.
 	CountHeld    CounterKind = 3
 	CountAllHeld CounterKind = 4 // the sum of CountHeld
@@ -86,16 +107,19 @@ type CounterKey struct {
 
 // Encode returns the key in the store.
 func (k CounterKey) Encode() []byte {
-	b := binary.BigEndian.AppendUint64(append(make([]byte, 0, 26), PrefixCounter), uint64(k.Dataset))
-	return AppendNumbers(append(b, byte(k.Kind)), k.ID, k.Oldest)
+	key := make([]byte, 0, 2+3*8)
+	key = append(key, PrefixCounter)
+	key = binary.BigEndian.AppendUint64(key, uint64(k.Dataset))
+	key = append(key, byte(k.Kind))
+	return AppendNumbers(key, k.ID, k.Oldest)
 }
 
 // Set stores the value of the counter.
-func (k CounterKey) Set(b *store.Batch, u exportfs.Usage) {
-	if u == (exportfs.Usage{}) {
-		b.Delete(k.Encode())
+func (k CounterKey) Set(batch *store.Batch, usage exportfs.Usage) {
+	if usage == (exportfs.Usage{}) {
+		batch.Delete(k.Encode())
 	} else {
-		b.Set(k.Encode(), AppendUvarints(make([]byte, 0, 12), u.Bytes, u.Files))
+		batch.Set(k.Encode(), AppendUvarints(make([]byte, 0, 12), usage.Bytes, usage.Files))
 	}
 }
 
@@ -105,24 +129,36 @@ func OwnerKey(dataset Ino, kind OwnerKind, id uint32) CounterKey {
 }
 
 // CountersOf returns the counters that include an inode.
-func CountersOf(n *Inode) [3]CounterKey {
-	return [...]CounterKey{{Dataset: n.Dataset}, OwnerKey(n.Dataset, User, n.UID), OwnerKey(n.Dataset, Group, n.GID)}
+func CountersOf(inode *Inode) [3]CounterKey {
+	return [...]CounterKey{
+		{Dataset: inode.Dataset}, OwnerKey(inode.Dataset, User, inode.UID), OwnerKey(inode.Dataset, Group, inode.GID),
+	}
 }
 
-// LimitOf returns the limit on a counter of usage. q may be nil.
-func LimitOf(q *exportfs.Quota, key CounterKey) exportfs.Usage {
-	if q == nil {
+// LimitOf returns the limit on a counter of usage. quota may be nil.
+func LimitOf(quota *exportfs.Quota, key CounterKey) exportfs.Usage {
+	if quota == nil {
 		return exportfs.Usage{}
 	}
-	own, each := q.Users, q.EachUser
+
 	switch key.Kind {
 	case countTotal:
-		return q.Total
+		return quota.Total
 	case CountGroup:
-		own, each = q.Groups, q.EachGroup
+		return ownerLimit(quota.Groups, quota.EachGroup, key.ID)
+	default:
+		return ownerLimit(quota.Users, quota.EachUser, key.ID)
 	}
-	if limit, ok := own[uint32(key.ID)]; ok || key.ID == 0 {
+}
+
+// ownerLimit returns the limit that is listed for a user or a group, or else the general one, from
+// which root is exempt.
+func ownerLimit(listed map[uint32]exportfs.Usage, general exportfs.Usage, id uint64) exportfs.Usage {
+	if limit, ok := listed[uint32(id)]; ok {
 		return limit
 	}
-	return each
+	if id == 0 {
+		return exportfs.Usage{}
+	}
+	return general
 }

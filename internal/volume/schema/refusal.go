@@ -24,13 +24,15 @@ func DiskFull(volume string) *cause.Error {
 	return Refuse(cause.NoSpace, "a disk of volume %s is full", volume).With(fields)
 }
 
-// Reply returns the reply to an entry: 0 if r is nil, and otherwise the position of its code
-// counting from 1, and r as JSON. Releases must agree only on the first byte, because the reply is
-// neither stored nor sent to another node.
-func Reply(r *cause.Error) []byte {
-	if r == nil {
+// Reply returns the reply to an entry: 0 if refusal is nil, and otherwise the position of its code
+// counting from 1, and refusal as JSON. Releases must agree only on the first byte, because the
+// reply is neither stored nor sent to another node.
+func Reply(refusal *cause.Error) []byte {
+	if refusal == nil {
 		return []byte{0}
 	}
-	encoded, _ := json.Marshal(r) // strings can always be encoded
-	return append([]byte{byte(slices.Index(refusalCodes, r.Code) + 1)}, encoded...)
+
+	encoded, _ := json.Marshal(refusal) // strings can always be encoded
+	position := slices.Index(refusalCodes, refusal.Code) + 1
+	return append([]byte{byte(position)}, encoded...)
 }

@@ -42,7 +42,7 @@ const (
 	maxSnapshotNameBytes = 128
 )
 
-// Snapshot is the state of a dataset after the entry at index. It is immutable.
+// Snapshot is the state of a dataset after the entry at Index. It is immutable.
 type Snapshot struct {
 	SnapshotSpec
 	Index  uint64
@@ -54,25 +54,37 @@ type Snapshot struct {
 }
 
 // DecodeSnapshot is the inverse of Snapshot.Encode. root is that of the dataset.
-func DecodeSnapshot(key, value []byte) (root Ino, s *Snapshot, ok bool) {
-	d := xdr.NewDecoder(value)
-	s = &Snapshot{Number: d.Uint32()}
-	s.Time, s.LockedUntil, s.Usage = d.Int64(), d.Int64(), exportfs.Usage{Bytes: d.Uint64(), Files: d.Uint64()}
-	s.Name, s.ID, s.Owner = d.String(maxSnapshotNameBytes), d.String(MaxIDBytes), d.String(MaxSymlinkBytes)
-	for s.Nested = map[Ino]uint32{}; d.Err() == nil && d.Remaining() > 0; {
-		dir := Ino(d.Uint64())
-		s.Nested[dir] = d.Uint32()
+func DecodeSnapshot(key, value []byte) (root Ino, snapshot *Snapshot, ok bool) {
+	decoder := xdr.NewDecoder(value)
+	snapshot = &Snapshot{Number: decoder.Uint32()}
+	snapshot.Time = decoder.Int64()
+	snapshot.LockedUntil = decoder.Int64()
+	snapshot.Usage.Bytes = decoder.Uint64()
+	snapshot.Usage.Files = decoder.Uint64()
+	snapshot.Name = decoder.String(maxSnapshotNameBytes)
+	snapshot.ID = decoder.String(MaxIDBytes)
+	snapshot.Owner = decoder.String(MaxSymlinkBytes)
+
+	snapshot.Nested = map[Ino]uint32{}
+	for decoder.Err() == nil && decoder.Remaining() > 0 {
+		dir := Ino(decoder.Uint64())
+		snapshot.Nested[dir] = decoder.Uint32()
 	}
-	ok = ReadNumbers(key[1:], (*uint64)(&root), &s.Index)
-	return root, s, ok && d.Err() == nil
+
+	ok = ReadNumbers(key[1:], (*uint64)(&root), &snapshot.Index)
+	return root, snapshot, ok && decoder.Err() == nil
 }
 
 // CheckSnapshotName returns an error unless name has 1 to 128 letters, digits and "._-+:@", and
 // starts with a letter or a digit.
 func CheckSnapshotName(name string) error {
 	const alphanumeric = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
-	if name == "" || len(name) > maxSnapshotNameBytes || !strings.Contains(alphanumeric, name[:1]) || strings.Trim(name, alphanumeric+"._-+:@") != "" {
-		return fmt.Errorf("%.200q is not a valid snapshot name: use up to %d letters, digits and ._-+:@, starting with a letter or a digit", name, maxSnapshotNameBytes)
+
+	validStart := name != "" && strings.Contains(alphanumeric, name[:1])
+	validCharacters := strings.Trim(name, alphanumeric+"._-+:@") == ""
+	if !validStart || !validCharacters || len(name) > maxSnapshotNameBytes {
+		return fmt.Errorf("%.200q is not a valid snapshot name: use up to %d letters, digits and ._-+:@, "+
+			"starting with a letter or a digit", name, maxSnapshotNameBytes)
 	}
 	return nil
 }
@@ -96,17 +108,18 @@ func (s *Snapshot) Hidden() bool { return s.Name == "" }
 
 // Encode returns the record of the snapshot.
 func (s *Snapshot) Encode() []byte {
-	var e xdr.Encoder
-	e.Uint32(s.Number)
-	e.Raw(AppendNumbers(nil, uint64(s.Time), uint64(s.LockedUntil), s.Usage.Bytes, s.Usage.Files))
-	e.String(s.Name)
-	e.String(s.ID)
-	e.String(s.Owner)
+	var encoder xdr.Encoder
+	encoder.Uint32(s.Number)
+	encoder.Raw(AppendNumbers(nil, uint64(s.Time), uint64(s.LockedUntil), s.Usage.Bytes, s.Usage.Files))
+	encoder.String(s.Name)
+	encoder.String(s.ID)
+	encoder.String(s.Owner)
+
 	for _, dir := range slices.Sorted(maps.Keys(s.Nested)) {
-		e.Uint64(uint64(dir))
-		e.Uint32(s.Nested[dir])
+		encoder.Uint64(uint64(dir))
+		encoder.Uint32(s.Nested[dir])
 	}
-	return e.Bytes()
+	return encoder.Bytes()
 }
 
 // Check checks the name, the owner and the ID.
@@ -121,9 +134,9 @@ func (s *SnapshotSpec) Check() *cause.Error {
 }
 
 // Ino returns the number under which the snapshot shows an inode.
-func (s *Snapshot) Ino(real Ino) Ino {
+func (s *Snapshot) Ino(ino Ino) Ino {
 	if s.Number == 0 {
-		return real
+		return ino
 	}
-	return VirtualIno(s.Number, real)
+	return VirtualIno(s.Number, ino)
 }

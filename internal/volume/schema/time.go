@@ -12,7 +12,8 @@ const clockSkew = 60e9
 // Otherwise replicas would diverge, because one may apply such entries individually while another
 // skips them with AdvanceTo.
 func (s *State) TimeOf(stamp int64) int64 {
-	switch behind := s.LastTime - stamp; {
+	behind := s.LastTime - stamp
+	switch {
 	case behind < 0:
 		return stamp
 	case stamp == 0:

@@ -22,7 +22,8 @@ const (
 // Cost returns the bytes charged to the volume for an inode, including its extended attributes and
 // directory entries. Blocks count for the inode whose storage has them.
 func (n *Inode) Cost() uint64 {
-	bytes := n.Usage().Bytes + 2*uint64(len(n.Former)) // it is indexed
+	// Former counts twice, because its handles are also in the index under PrefixFormer.
+	bytes := n.Usage().Bytes + 2*uint64(len(n.Former))
 	if n.Mapped {
 		return bytes - n.Used + n.Storage.Blocks*content.BlockBytes
 	}
@@ -31,7 +32,8 @@ func (n *Inode) Cost() uint64 {
 
 // Usage returns what n counts against quotas.
 func (n *Inode) Usage() exportfs.Usage {
-	return exportfs.Usage{Bytes: InodeCost + n.Used + NameCost*n.Entries + uint64(n.Xattrs.Bytes) + n.ACLBytes(), Files: 1}
+	metadata := InodeCost + NameCost*n.Entries + uint64(n.Xattrs.Bytes) + n.ACLBytes()
+	return exportfs.Usage{Bytes: n.Used + metadata, Files: 1}
 }
 
 // MaxFiles is the nominal number of inodes; the real limit is space. 32-bit programs cannot read a

@@ -10,10 +10,10 @@ type VersionKind uint8
 
 // The values of VersionKind.
 const (
-	VersionInode  VersionKind = 0 // n is 0: the inode record, inline content and extended attributes
-	VersionDirent VersionKind = 1 // n is the cookie
-	VersionExtent VersionKind = 2 // n is the end block
-	VersionShare  VersionKind = 3 // n is the end block in the storage; only in LiveEpoch
+	VersionInode  VersionKind = 0 // N is 0: the inode record, inline content and extended attributes
+	VersionDirent VersionKind = 1 // N is the cookie
+	VersionExtent VersionKind = 2 // N is the end block
+	VersionShare  VersionKind = 3 // N is the end block in the storage; only in LiveEpoch
 )
 
 // LiveEpoch is the epoch of the current extents and shares.
@@ -42,6 +42,9 @@ func VersionCost(body []byte) uint64 { return ExtentCost + uint64(len(body)) }
 
 // Encode returns the key in the store.
 func (k VersionKey) Encode() []byte {
-	b := AppendNumbers(append(make([]byte, 0, 26), PrefixVersion), uint64(k.Ino), k.Epoch)
-	return AppendNumbers(append(b, byte(k.Kind)), k.N)
+	key := make([]byte, 0, 2+3*8)
+	key = append(key, PrefixVersion)
+	key = AppendNumbers(key, uint64(k.Ino), k.Epoch)
+	key = append(key, byte(k.Kind))
+	return AppendNumbers(key, k.N)
 }

@@ -29,7 +29,10 @@ func VirtualIno(number uint32, ino Ino) Ino { return virtualBit | Ino(number)<<R
 // The marks of Inode.Number for the files and the directories in SnapshotDir.
 const (
 	oldFileMark      = 1 << 52
-	oldDirectoryMark = 3 << 51
+	oldDirectoryMark = 3 << directoryNumberBits
+
+	// directoryNumberBits is the number of bits below oldDirectoryMark.
+	directoryNumberBits = 51
 )
 
 // View marks an Inode as the version that a snapshot sees.
@@ -42,6 +45,9 @@ type View struct {
 	Xattrs    []Xattr
 }
 
+// AnchorOf returns the generation of the directories that are reached through the SnapshotDir of
+// ino. It is never 0.
+//
 // A directory of a snapshot can be reached through the SnapshotDir of each of its ancestors.
 // Clients cannot cope with a directory that has several paths, so it has another handle for each:
 // its generation names the ancestor, the anchor.
@@ -51,7 +57,7 @@ func AnchorOf(ino Ino) uint32 { return max(uint32(ino.Real()), 1) }
 func (ino Ino) IsVirtual() bool { return ino&virtualBit != 0 }
 
 // SnapshotNumber returns the first argument of VirtualIno.
-func (ino Ino) SnapshotNumber() uint32 { return uint32(ino &^ virtualBit >> RealBits) }
+func (ino Ino) SnapshotNumber() uint32 { return uint32((ino &^ virtualBit) >> RealBits) }
 
 // Real returns the number of the inode that ino is a version of.
 func (ino Ino) Real() Ino {
@@ -70,13 +76,18 @@ func (ino Ino) Real() Ino {
 // file. A file system ID for each snapshot would not do: clients refuse CLONE between file systems,
 // and restic reports the files of another device as changed.
 func (n *Inode) Number() uint64 {
-	if n.Former != "" && !n.Ino.IsVirtual() {
-		return n.Former.Number()
+	if !n.Ino.IsVirtual() {
+		if n.Former != "" {
+			return n.Former.Number()
+		}
+		return uint64(n.Ino)
 	}
-	if n.Type == TypeDir || !n.Ino.IsVirtual() {
+
+	if n.Type == TypeDir {
 		return n.Ino.DirectoryNumber()
 	}
-	return oldFileMark | uint64(cmp.Or(n.Serial, n.Ino.Real()))
+	version := cmp.Or(n.Serial, n.Ino.Real())
+	return oldFileMark | uint64(version)
 }
 
 // DirectoryNumber is Inode.Number for a directory. It differs in each snapshot, because the files
@@ -87,22 +98,25 @@ func (ino Ino) DirectoryNumber() uint64 {
 	if !ino.IsVirtual() {
 		return uint64(ino)
 	}
-	return oldDirectoryMark | (bits.Reverse64(uint64(ino.SnapshotNumber()))>>(64-51) ^ uint64(ino.Real()))
+
+	snapshotBits := bits.Reverse64(uint64(ino.SnapshotNumber())) >> (64 - directoryNumberBits)
+	return oldDirectoryMark | (snapshotBits ^ uint64(ino.Real()))
 }
 
 // Preserved reports whether n is a snapshot's version of an inode that has changed since.
 func (n *Inode) Preserved() bool { return n.View != nil && n.View.Preserved }
 
-// AnchorFor returns the generation under which dir refers to its entry or its parent.
-func (dir *Inode) AnchorFor(ino Ino, typ FileType) uint32 {
+// AnchorFor returns the generation under which the directory n refers to its entry or its parent.
+func (n *Inode) AnchorFor(ino Ino, typ FileType) uint32 {
 	if ino.IsVirtual() && typ == TypeDir {
-		return dir.Gen
+		return n.Gen
 	}
 	return 0
 }
 
 // Dots returns the entries "." and ".." of a directory, without cookies.
-func (dir *Inode) Dots() (self, parent DirEntry) {
-	return DirEntry{Name: ".", Ino: dir.Ino, Gen: dir.AnchorFor(dir.Ino, TypeDir), Type: TypeDir},
-		DirEntry{Name: "..", Ino: dir.Parent, Gen: dir.AnchorFor(dir.Parent, TypeDir), Type: TypeDir}
+func (n *Inode) Dots() (self, parent DirEntry) {
+	self = DirEntry{Name: ".", Ino: n.Ino, Gen: n.AnchorFor(n.Ino, TypeDir), Type: TypeDir}
+	parent = DirEntry{Name: "..", Ino: n.Parent, Gen: n.AnchorFor(n.Parent, TypeDir), Type: TypeDir}
+	return self, parent
 }

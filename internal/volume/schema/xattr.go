@@ -11,16 +11,18 @@ type Xattr struct {
 // EncodeXattrs appends a list of extended attributes.
 func EncodeXattrs(e *xdr.Encoder, all []Xattr) {
 	e.Uint32(uint32(len(all)))
-	for _, x := range all {
-		e.String(x.Name)
-		e.Opaque(x.Value)
+	for _, xattr := range all {
+		e.String(xattr.Name)
+		e.Opaque(xattr.Value)
 	}
 }
 
 // DecodeXattrs is the inverse of EncodeXattrs.
 func DecodeXattrs(d *xdr.Decoder) (all []Xattr) {
-	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
-		all = append(all, Xattr{d.String(uint32(MaxXattrNameBytes)), d.Opaque(MaxXattrBytes)})
+	for left := d.Uint32(); left > 0 && d.Err() == nil; left-- {
+		name := d.String(uint32(MaxXattrNameBytes))
+		value := d.Opaque(MaxXattrBytes)
+		all = append(all, Xattr{Name: name, Value: value})
 	}
 	return all
 }
@@ -61,11 +63,15 @@ func XattrKey(ino Ino, name string) []byte {
 func (x *XattrSummary) Add(name string, value []byte) {
 	x.Had = true
 	x.Bytes += xattrCost + uint32(len(name)+len(value))
-	x.List += uint32(len(UserPrefix) + len(name) + 1)
+	x.List += listedBytes(name)
 }
 
 // Remove is the inverse of Add.
 func (x *XattrSummary) Remove(name string, value []byte) {
 	x.Bytes -= xattrCost + uint32(len(name)+len(value))
-	x.List -= uint32(len(UserPrefix) + len(name) + 1)
+	x.List -= listedBytes(name)
 }
+
+// listedBytes returns the size of a name in the result of listxattr(2), where it has its prefix and
+// ends with a zero byte.
+func listedBytes(name string) uint32 { return uint32(len(UserPrefix) + len(name) + 1) }
