@@ -19,40 +19,53 @@ type chunk struct {
 	versions [ChunkBlocks]uint64
 }
 
-// maskOf returns the mask of the blocks in [first, end) that belong to chunk n.
-func maskOf(n, first, end uint64) uint64 {
-	base := n * ChunkBlocks
+// maskOf returns the mask of the blocks in [first, end) that belong to a chunk.
+func maskOf(chunkNum, first, end uint64) uint64 {
+	base := chunkNum * ChunkBlocks
 	first = max(first, base)
 	end = min(end, base+ChunkBlocks)
 	if first >= end {
 		return 0
 	}
-	return ^uint64(0) >> (ChunkBlocks - (end - first)) << (first - base)
+
+	ones := ^uint64(0) >> (ChunkBlocks - (end - first))
+	return ones << (first - base)
 }
 
 // chunksTo returns the number of chunks that the blocks before end touch.
 func chunksTo(end uint64) uint64 { return (end + ChunkBlocks - 1) / ChunkBlocks }
 
+// count returns the number of blocks that mask selects.
 func count(mask uint64) uint64 { return uint64(bits.OnesCount64(mask)) }
+
+// hasBit reports whether mask selects block i of its chunk.
+func hasBit(mask, i uint64) bool { return (mask>>i)&1 != 0 }
+
+// withoutLowestBit returns mask without the first block that it selects.
+func withoutLowestBit(mask uint64) uint64 { return mask & (mask - 1) }
 
 // eachBit yields the numbers of the bits in mask, in order.
 func eachBit(mask uint64) func(yield func(i uint64) bool) {
 	return func(yield func(uint64) bool) {
-		for m := mask; m != 0 && yield(uint64(bits.TrailingZeros64(m))); m &= m - 1 {
+		for rest := mask; rest != 0; rest = withoutLowestBit(rest) {
+			if !yield(uint64(bits.TrailingZeros64(rest))) {
+				return
+			}
 		}
 	}
 }
 
-// eachRun yields the ranges of blocks that mask selects in chunk n, in order.
-func eachRun(n, mask uint64) func(yield func(first, end uint64) bool) {
+// eachRun yields the ranges of the file's blocks that mask selects in a chunk, in order.
+func eachRun(chunkNum, mask uint64) func(yield func(first, end uint64) bool) {
 	return func(yield func(uint64, uint64) bool) {
-		for m := mask; m != 0; {
-			first := uint64(bits.TrailingZeros64(m))
-			end := first + uint64(bits.TrailingZeros64(^(m >> first)))
-			if !yield(n*ChunkBlocks+first, n*ChunkBlocks+end) {
+		for rest := mask; rest != 0; {
+			first := uint64(bits.TrailingZeros64(rest))
+			length := uint64(bits.TrailingZeros64(^(rest >> first))) // the ones from first on
+			end := first + length
+			if !yield(chunkNum*ChunkBlocks+first, chunkNum*ChunkBlocks+end) {
 				return
 			}
-			m &^= maskOf(0, first, end)
+			rest &^= maskOf(0, first, end)
 		}
 	}
 }
@@ -64,6 +77,7 @@ func (c *chunk) encode() []byte {
 	for _, v := range [...]uint64{c.version, c.data, c.unsealed, c.patched} {
 		b = binary.AppendUvarint(b, v)
 	}
+
 	for i := range eachBit(c.data) {
 		b = binary.BigEndian.AppendUint32(b, c.sums[i])
 		b = binary.AppendUvarint(b, c.version-c.versions[i])
@@ -72,172 +86,227 @@ func (c *chunk) encode() []byte {
 }
 
 // decodeMasks decodes the fields before the blocks, and returns the rest of the record.
-func (c *chunk) decodeMasks(b []byte) (rest []byte, ok bool) {
+func (c *chunk) decodeMasks(value []byte) (rest []byte, ok bool) {
 	for _, field := range [...]*uint64{&c.version, &c.data, &c.unsealed, &c.patched} {
-		v, n := binary.Uvarint(b)
+		v, n := binary.Uvarint(value)
 		if n <= 0 {
 			return nil, false
 		}
-		*field, b = v, b[n:]
+		*field = v
+		value = value[n:]
 	}
-	return b, c.data != 0 && (c.unsealed|c.patched)&^c.data == 0
+
+	markedHoles := (c.unsealed | c.patched) &^ c.data
+	return value, c.data != 0 && markedHoles == 0
 }
 
 // decode decodes a record and reports whether it is valid.
-func (c *chunk) decode(b []byte) bool {
-	b, ok := c.decodeMasks(b)
+func (c *chunk) decode(value []byte) bool {
+	value, ok := c.decodeMasks(value)
 	if !ok {
 		return false
 	}
-	for m := c.data; m != 0; m &= m - 1 {
-		i := bits.TrailingZeros64(m)
-		if len(b) < 4 {
+
+	for rest := c.data; rest != 0; rest = withoutLowestBit(rest) {
+		if len(value) < sumBytes {
 			return false
 		}
-		age, n := binary.Uvarint(b[4:])
+		sum := binary.BigEndian.Uint32(value)
+		age, n := binary.Uvarint(value[sumBytes:])
 		if n <= 0 || age >= c.version {
 			return false
 		}
-		c.sums[i], c.versions[i], b = binary.BigEndian.Uint32(b), c.version-age, b[4+n:]
-		if c.unsealed>>i&1 != 0 && (c.sums[i] == 0 || c.sums[i] > BlockBytes) {
-			return false
+		value = value[sumBytes+n:]
+
+		i := uint64(bits.TrailingZeros64(rest))
+		c.sums[i] = sum
+		c.versions[i] = c.version - age
+
+		// An unsealed block has a length in place of its checksum.
+		if hasBit(c.unsealed, i) {
+			if sum == 0 || sum > BlockBytes {
+				return false
+			}
 		}
 	}
-	return len(b) == 0
+	return len(value) == 0
 }
 
-// chunk reads the record of chunk n into c. A chunk without a record is all holes.
-func (t *Txn) chunk(file, n uint64, c *chunk) {
-	key := putKey(&t.keyBuf, PrefixChunk, file, n)
-	if b := t.records.Get(key); b == nil {
-		c.data = 0
-		c.unsealed = 0
-		c.patched = 0
-	} else if !c.decode(b) {
-		t.records.Fail(corrupt("chunk", key))
-		*c = chunk{}
-	}
+// reset makes all blocks holes. The sums and versions of holes mean nothing, and are left alone.
+func (c *chunk) reset() {
+	c.data = 0
+	c.unsealed = 0
+	c.patched = 0
 }
 
-// putChunk stores c as changed by the current entry.
-func (t *Txn) putChunk(file, n uint64, c *chunk) {
-	if c.data == 0 {
-		t.records.Delete(Key(PrefixChunk, file, n))
+// chunk reads a chunk into record. A chunk that is not stored is all holes.
+func (t *Txn) chunk(file, chunkNum uint64, record *chunk) {
+	key := putKey(&t.keyBuf, PrefixChunk, file, chunkNum)
+	value := t.records.Get(key)
+	if value == nil {
+		record.reset()
 		return
 	}
-	c.version = t.index
-	t.records.Set(Key(PrefixChunk, file, n), c.encode())
+
+	if ok := record.decode(value); !ok {
+		t.records.Fail(corrupt("chunk", key))
+		*record = chunk{}
+	}
+}
+
+// putChunk stores record as changed by the current entry.
+func (t *Txn) putChunk(file, chunkNum uint64, record *chunk) {
+	if record.data == 0 {
+		t.records.Delete(Key(PrefixChunk, file, chunkNum))
+		return
+	}
+
+	record.version = t.index
+	t.records.Set(Key(PrefixChunk, file, chunkNum), record.encode())
 }
 
 var chunks = sync.Pool{New: func() any { return new(chunk) }}
 
-// eachChunk calls fn for the records that touch r, until it returns false. The sums and versions
+// eachChunk calls fn for the records that touch span, until it returns false. The sums and versions
 // are decoded only if whole is set. fn must not change the Txn.
-func (t *Txn) eachChunk(r Range, whole bool, fn func(n uint64, c *chunk) bool) {
-	if r.First >= r.End {
+func (t *Txn) eachChunk(span Range, whole bool, fn func(chunkNum uint64, record *chunk) bool) {
+	if span.First >= span.End {
 		return
 	}
-	c := chunks.Get().(*chunk)
-	defer chunks.Put(c)
-	lo, hi := r.First/ChunkBlocks, chunksTo(r.End)
-	if hi-lo <= 2 { // a lookup costs far less than an iterator
-		for n := lo; n < hi; n++ {
-			t.chunk(r.File, n, c)
-			if c.data != 0 && !fn(n, c) {
+
+	record := chunks.Get().(*chunk)
+	defer chunks.Put(record)
+
+	lo := span.First / ChunkBlocks
+	hi := chunksTo(span.End)
+	if hi-lo <= 2 {
+		// A lookup costs far less than an iterator.
+		for chunkNum := lo; chunkNum < hi; chunkNum++ {
+			t.chunk(span.File, chunkNum, record)
+			if record.data == 0 {
+				continue
+			}
+			if !fn(chunkNum, record) {
 				return
 			}
 		}
 		return
 	}
-	t.records.Scan(Key(PrefixChunk, r.File, lo), Key(PrefixChunk, r.File, hi), func(key, value []byte) bool {
-		_, n, err := splitKey(key)
+
+	t.records.Scan(Key(PrefixChunk, span.File, lo), Key(PrefixChunk, span.File, hi), func(key, value []byte) bool {
+		_, chunkNum, err := splitKey(key)
 		var ok bool
 		if whole {
-			ok = c.decode(value)
+			ok = record.decode(value)
 		} else {
-			_, ok = c.decodeMasks(value)
+			_, ok = record.decodeMasks(value)
 		}
 		if err != nil || !ok {
 			t.records.Fail(corrupt("chunk", key))
 			return false
 		}
-		return fn(n, c)
+		return fn(chunkNum, record)
 	})
 }
 
 // countData returns the number of blocks in [first, end) that hold data.
-func (t *Txn) countData(f *File, first, end uint64) (blocks uint64) {
-	end = min(end, BlocksTo(f.Size))
+func (t *Txn) countData(file *File, first, end uint64) (blocks uint64) {
+	end = min(end, BlocksTo(file.Size))
+
+	// The inode's counts often give the answer without any records.
 	switch {
-	case first >= end || f.Blocks == f.Unwritten:
+	case first >= end || file.Blocks == file.Unwritten:
 		return 0
-	case f.Dense():
+	case file.Dense():
 		return end - first
-	case first == 0 && end == BlocksTo(f.Size):
-		return f.Blocks - f.Unwritten
+	case first == 0 && end == BlocksTo(file.Size):
+		return file.Blocks - file.Unwritten
 	}
-	t.eachChunk(Range{f.ID, first, end}, false, func(n uint64, c *chunk) bool {
-		blocks += count(c.data & maskOf(n, first, end))
+
+	span := Range{File: file.ID, First: first, End: end}
+	t.eachChunk(span, false /* whole */, func(chunkNum uint64, record *chunk) bool {
+		blocks += count(record.data & maskOf(chunkNum, first, end))
 		return true
 	})
 	return blocks
 }
 
-// Weigh estimates the work of counting the blocks of r, or of freeing them if free is set, in
-// blocks of data. It stops at the block end if that work reaches limit, which must not be 0. It
-// reads only replicated records, so all replicas get the same result.
-func (t *Txn) Weigh(f *File, r Range, free bool, limit uint64) (end, work uint64) {
-	if f.Dense() || r.Blocks() <= ChunkBlocks {
-		work = min(r.Blocks(), limit)
-		return r.First + work, work
+// Weigh estimates the work of counting the blocks of span, or of freeing them if free is set, in
+// blocks of data. It stops early if that work reaches limit, which must not be 0, and returns the
+// block at which it stopped. It reads only replicated records, so all replicas get the same result.
+func (t *Txn) Weigh(file *File, span Range, free bool, limit uint64) (end, work uint64) {
+	if file.Dense() || span.Blocks() <= ChunkBlocks {
+		work = min(span.Blocks(), limit)
+		return span.First + work, work
 	}
-	// An allocated range costs a scan, but the host frees its blocks in large pieces.
-	const rangeWork, allocatedPerWork = 8 * ChunkBlocks, 64
-	const runWork = 16 // the host has an extent for each further run of blocks in a chunk
-	var allocated uint64
-	if f.Unwritten > 0 {
-		t.scanExtents(Key(PrefixAllocated, f.ID, r.First+1), Key(PrefixAllocated, f.ID+1, 0), func(_ uint64, e extent) bool {
-			e = e.clip(r.First, r.End)
-			if e.blocks() == 0 {
-				return false
-			}
-			e = e.clip(0, e.first+(limit-allocated)*allocatedPerWork)
-			allocated += rangeWork + e.blocks()/allocatedPerWork
-			if allocated >= limit {
-				r.End = e.end
-			}
-			return e.end < r.End
-		})
+
+	var allocatedWork uint64
+	if file.Unwritten > 0 {
+		span.End, allocatedWork = t.weighAllocated(file, span, limit)
 	}
-	end = r.End
-	t.eachChunk(r, false, func(n uint64, c *chunk) bool {
+
+	end = span.End
+	t.eachChunk(span, false /* whole */, func(chunkNum uint64, record *chunk) bool {
 		if work >= limit {
-			end = n * ChunkBlocks
+			end = chunkNum * ChunkBlocks
 			return false
 		}
+
 		work += ChunkBlocks
 		if free {
-			work += runWork * (count(c.data&^(c.data<<1)) - 1)
+			// The host has an extent for each further run of blocks in a chunk.
+			const runWork = 16
+			runStarts := record.data &^ (record.data << 1)
+			work += runWork * (count(runStarts) - 1)
 		}
 		return true
 	})
-	return end, work + allocated
+	return end, work + allocatedWork
 }
 
-// holes returns the parts of r that hold no data.
-func (t *Txn) holes(r Range) (holes []Range) {
-	at := r.First
-	t.eachChunk(r, false, func(n uint64, c *chunk) bool {
-		for first, end := range eachRun(n, c.data&maskOf(n, r.First, r.End)) {
-			if at < first {
-				holes = append(holes, Range{r.File, at, first})
+// weighAllocated is like Weigh, for the allocated ranges alone.
+func (t *Txn) weighAllocated(file *File, span Range, limit uint64) (end, work uint64) {
+	// An allocated range costs a scan, but the host frees its blocks in large pieces.
+	const (
+		rangeWork        = 8 * ChunkBlocks
+		allocatedPerWork = 64
+	)
+
+	end = span.End
+	lo := Key(PrefixAllocated, file.ID, span.First+1)
+	hi := Key(PrefixAllocated, file.ID+1, 0)
+	t.scanExtents(lo, hi, func(_ uint64, allocated extent) bool {
+		allocated = allocated.clip(span.First, end)
+		if allocated.blocks() == 0 {
+			return false
+		}
+
+		affordable := (limit - work) * allocatedPerWork
+		allocated = allocated.clip(0, allocated.first+affordable)
+		work += rangeWork + allocated.blocks()/allocatedPerWork
+		if work >= limit {
+			end = allocated.end
+		}
+		return allocated.end < end
+	})
+	return end, work
+}
+
+// holes returns the parts of span that hold no data.
+func (t *Txn) holes(span Range) (holes []Range) {
+	next := span.First
+	t.eachChunk(span, false /* whole */, func(chunkNum uint64, record *chunk) bool {
+		for first, end := range eachRun(chunkNum, record.data&maskOf(chunkNum, span.First, span.End)) {
+			if next < first {
+				holes = append(holes, Range{File: span.File, First: next, End: first})
 			}
-			at = end
+			next = end
 		}
 		return true
 	})
-	if at < r.End {
-		holes = append(holes, Range{r.File, at, r.End})
+
+	if next < span.End {
+		holes = append(holes, Range{File: span.File, First: next, End: span.End})
 	}
 	return holes
 }

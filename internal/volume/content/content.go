@@ -36,6 +36,9 @@ const (
 	keyBytes = 17
 )
 
+// sumBytes is the size of an encoded checksum.
+const sumBytes = 4
+
 // packBit distinguishes the object of a pack from the home object of a file.
 const packBit = 1 << 63
 
@@ -81,11 +84,11 @@ func Bytes(ranges []Range) (bytes uint64) {
 
 // appendBlock adds a block to a sorted list of ranges.
 func appendBlock(all []Range, file, block uint64) []Range {
-	if n := len(all); n > 0 && all[n-1].File == file && all[n-1].End == block {
-		all[n-1].End++
+	if last := len(all) - 1; last >= 0 && all[last].File == file && all[last].End == block {
+		all[last].End++
 		return all
 	}
-	return append(all, Range{file, block, block + 1})
+	return append(all, Range{File: file, First: block, End: block + 1})
 }
 
 // BlocksTo returns the number of blocks in a file of the given size.
@@ -94,11 +97,12 @@ func BlocksTo(size uint64) uint64 { return (size + BlockBytes - 1) / BlockBytes 
 // Key returns the key of a record.
 func Key(prefix byte, id, n uint64) []byte { return putKey(new([keyBytes]byte), prefix, id, n) }
 
-func putKey(k *[keyBytes]byte, prefix byte, id, n uint64) []byte {
-	k[0] = prefix
-	binary.BigEndian.PutUint64(k[1:], id)
-	binary.BigEndian.PutUint64(k[9:], n)
-	return k[:]
+// putKey is like Key, but uses the caller's buffer.
+func putKey(buf *[keyBytes]byte, prefix byte, id, n uint64) []byte {
+	buf[0] = prefix
+	binary.BigEndian.PutUint64(buf[1:], id)
+	binary.BigEndian.PutUint64(buf[9:], n)
+	return buf[:]
 }
 
 // splitKey is the inverse of Key.
@@ -120,6 +124,8 @@ func sumAt(at uint64, data []byte) uint32 {
 	if len(data) == BlockBytes {
 		return crc32.Checksum(data, castagnoli)
 	}
-	sum := crc32.Update(crc32.Checksum(zeros[:at], castagnoli), castagnoli, data)
+
+	sum := crc32.Checksum(zeros[:at], castagnoli)
+	sum = crc32.Update(sum, castagnoli, data)
 	return crc32.Update(sum, castagnoli, zeros[at+uint64(len(data)):])
 }

@@ -28,102 +28,118 @@ func (e extent) clip(first, end uint64) extent {
 // encode returns the record: the uvarints length, pack and block in the pack.
 func (e extent) encode() []byte {
 	b := binary.AppendUvarint(make([]byte, 0, 20), e.blocks())
-	return binary.AppendUvarint(binary.AppendUvarint(b, e.pack), e.at)
+	b = binary.AppendUvarint(b, e.pack)
+	return binary.AppendUvarint(b, e.at)
 }
 
-func decodeExtent(key, b []byte) (id uint64, e extent, err error) {
-	if id, e.end, err = splitKey(key); err != nil {
-		return 0, e, err
+// decodeExtent returns the extent in a record, and the file or pack that it belongs to.
+func decodeExtent(key, value []byte) (id uint64, decoded extent, err error) {
+	id, decoded.end, err = splitKey(key)
+	if err != nil {
+		return 0, decoded, err
 	}
+
 	var blocks uint64
-	for _, field := range [...]*uint64{&blocks, &e.pack, &e.at} {
-		v, n := binary.Uvarint(b)
+	for _, field := range [...]*uint64{&blocks, &decoded.pack, &decoded.at} {
+		v, n := binary.Uvarint(value)
 		if n <= 0 {
-			return 0, e, corrupt("extent", key)
+			return 0, decoded, corrupt("extent", key)
 		}
-		*field, b = v, b[n:]
+		*field = v
+		value = value[n:]
 	}
-	if blocks == 0 || blocks > e.end || e.end > MaxBlocks || len(b) > 0 {
-		return 0, e, corrupt("extent", key)
+
+	inBounds := blocks > 0 && blocks <= decoded.end && decoded.end <= MaxBlocks
+	if !inBounds || len(value) > 0 {
+		return 0, decoded, corrupt("extent", key)
 	}
-	e.first = e.end - blocks
-	return id, e, nil
+	decoded.first = decoded.end - blocks
+	return id, decoded, nil
 }
 
 // scanExtents calls fn for the extents with keys in [lo, hi), until it returns false.
 func (t *Txn) scanExtents(lo, hi []byte, fn func(id uint64, e extent) bool) {
 	t.records.Scan(lo, hi, func(key, value []byte) bool {
 		id, e, err := decodeExtent(key, value)
-		t.records.Fail(err)
-		return err == nil && fn(id, e)
+		if err != nil {
+			t.records.Fail(err)
+			return false
+		}
+		return fn(id, e)
 	})
 }
 
-// overlapping returns the whole extents that overlap r.
-func (t *Txn) overlapping(prefix byte, r Range) (found []extent) {
-	if r.First >= r.End {
+// overlapping returns the whole extents that overlap span.
+func (t *Txn) overlapping(prefix byte, span Range) (found []extent) {
+	if span.First >= span.End {
 		return nil
 	}
-	t.scanExtents(Key(prefix, r.File, r.First+1), Key(prefix, r.File+1, 0), func(_ uint64, e extent) bool {
-		if e.first < r.End {
+
+	t.scanExtents(Key(prefix, span.File, span.First+1), Key(prefix, span.File+1, 0), func(_ uint64, e extent) bool {
+		if e.first < span.End {
 			found = append(found, e)
 		}
-		return e.end < r.End
+		return e.end < span.End
 	})
 	return found
 }
 
-// extents returns the parts of r that are in a map.
-func (t *Txn) extents(prefix byte, r Range) []extent {
-	found := t.overlapping(prefix, r)
+// extents returns the parts of span that are in a map.
+func (t *Txn) extents(prefix byte, span Range) []extent {
+	found := t.overlapping(prefix, span)
 	for i := range found {
-		found[i] = found[i].clip(r.First, r.End)
+		found[i] = found[i].clip(span.First, span.End)
 	}
 	return found
 }
 
-// cut removes r from a map, and returns the parts that were in it.
-func (t *Txn) cut(prefix byte, r Range) []extent {
-	found := t.overlapping(prefix, r)
-	for i, e := range found {
-		t.records.Delete(Key(prefix, r.File, e.end))
-		for _, rest := range [...]extent{e.clip(0, r.First), e.clip(r.End, MaxBlocks)} {
+// cut removes span from a map, and returns the parts that were in it.
+func (t *Txn) cut(prefix byte, span Range) []extent {
+	found := t.overlapping(prefix, span)
+	for i, whole := range found {
+		t.records.Delete(Key(prefix, span.File, whole.end))
+		for _, rest := range [...]extent{whole.clip(0, span.First), whole.clip(span.End, MaxBlocks)} {
 			if rest.blocks() > 0 {
-				t.records.Set(Key(prefix, r.File, rest.end), rest.encode())
+				t.records.Set(Key(prefix, span.File, rest.end), rest.encode())
 			}
 		}
-		found[i] = e.clip(r.First, r.End)
+		found[i] = whole.clip(span.First, span.End)
 	}
 	return found
 }
 
 // add adds an extent that overlaps no other to a map. It extends the preceding extent if it can, so
 // that a file that is written in order needs one record for each pack.
-func (t *Txn) add(prefix byte, id uint64, e extent) {
-	key := Key(prefix, id, e.first)
-	if b := t.records.Get(key); b != nil {
-		_, before, err := decodeExtent(key, b)
+func (t *Txn) add(prefix byte, id uint64, added extent) {
+	key := Key(prefix, id, added.first)
+	if value := t.records.Get(key); value != nil {
+		_, before, err := decodeExtent(key, value)
 		t.records.Fail(err)
-		if err == nil && before.pack == e.pack && (e.pack == 0 || before.at+before.blocks() == e.at) {
+
+		// Placed extents must be adjacent in their pack too.
+		adjacent := added.pack == 0 || before.at+before.blocks() == added.at
+		if err == nil && before.pack == added.pack && adjacent {
 			t.records.Delete(key)
-			e.first = before.first
-			e.at = before.at
+			added.first = before.first
+			added.at = before.at
 		}
 	}
-	t.records.Set(Key(prefix, id, e.end), e.encode())
+
+	t.records.Set(Key(prefix, id, added.end), added.encode())
 }
 
-// gaps returns the parts of r that are not in extents, which must be sorted and lie within r.
-func gaps(r Range, extents []extent) (gaps []Range) {
-	at := r.First
+// gaps returns the parts of span that are not in extents, which must be sorted and lie within span.
+func gaps(span Range, extents []extent) (gaps []Range) {
+	next := span.First
 	for _, e := range extents {
-		if at < e.first {
-			gaps = append(gaps, Range{r.File, at, e.first})
+		if next < e.first {
+			gaps = append(gaps, Range{File: span.File, First: next, End: e.first})
 		}
-		at = e.end
+		next = e.end
 	}
-	if at < r.End {
-		gaps = append(gaps, Range{r.File, at, r.End})
+
+	if next < span.End {
+		gaps = append(gaps, Range{File: span.File, First: next, End: span.End})
 	}
 	return gaps
 }

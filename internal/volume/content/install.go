@@ -2,6 +2,9 @@ package content
 
 import "fmt"
 
+// maxChunks is the number of chunks in the largest file.
+const maxChunks = MaxBlocks / ChunkBlocks
+
 // Scanner is a store or a snapshot of its metadata.
 type Scanner interface {
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
@@ -9,58 +12,69 @@ type Scanner interface {
 
 // Changes describes how the chunk records of a file differ from those at the index since. It calls
 // set for each record that has changed, and gone for each range of keys without records.
-func Changes(s Scanner, file, since uint64, set, gone func(key, value []byte) error) error {
+func Changes(records Scanner, file, since uint64, set, gone func(key, value []byte) error) error {
 	var failed error
-	var c chunk
+	var record chunk
 	next := uint64(0)
-	err := s.Scan(Key(PrefixChunk, file, 0), Key(PrefixChunk, file+1, 0), func(key, value []byte) bool {
-		_, n, err := splitKey(key)
-		if _, ok := c.decodeMasks(value); err != nil || !ok {
+	err := records.Scan(Key(PrefixChunk, file, 0), Key(PrefixChunk, file+1, 0), func(key, value []byte) bool {
+		_, chunkNum, err := splitKey(key)
+		_, ok := record.decodeMasks(value)
+		if err != nil || !ok {
 			failed = corrupt("chunk", key)
 			return false
 		}
-		if since > 0 && next < n {
+
+		// At the index 0 there were no records, so none can be gone.
+		if since > 0 && next < chunkNum {
 			failed = gone(Key(PrefixChunk, file, next), key)
 		}
-		next = n + 1
-		if failed == nil && c.version > since {
+
+		next = chunkNum + 1
+		if failed == nil && record.version > since {
 			failed = set(key, value)
 		}
 		return failed == nil
 	})
+
 	switch {
 	case failed != nil:
 		return failed
 	case err != nil || since == 0:
 		return err
 	}
+
 	return gone(Key(PrefixChunk, file, next), Key(PrefixChunk, file+1, 0))
 }
 
 // Install stores a chunk record of another replica. The blocks that have changed become missing.
 func (t *Txn) Install(key, value []byte) {
-	file, n, err := splitKey(key)
-	var old, c chunk
-	if err != nil || n >= MaxBlocks/ChunkBlocks || !c.decode(value) {
+	file, chunkNum, err := splitKey(key)
+	var old, record chunk
+	valid := record.decode(value)
+	if err != nil || chunkNum >= maxChunks || !valid {
 		t.records.Fail(corrupt("chunk", key))
 		return
 	}
-	t.chunk(file, n, &old)
-	changed := c.data &^ old.data
-	for i := range eachBit(c.data & old.data) {
-		if c.versions[i] != old.versions[i] {
+
+	t.chunk(file, chunkNum, &old)
+	changed := record.data &^ old.data
+	for i := range eachBit(record.data & old.data) {
+		if record.versions[i] != old.versions[i] {
 			changed |= 1 << i
 		}
 	}
-	for first, end := range eachRun(n, old.data&^c.data) {
-		t.free(Range{file, first, end})
+
+	for first, end := range eachRun(chunkNum, old.data&^record.data) {
+		t.free(Range{File: file, First: first, End: end})
 	}
-	for first, end := range eachRun(n, changed) {
-		r := Range{file, first, end}
-		if old.data&maskOf(n, first, end) != 0 {
-			t.unplace(r) // the log may hold the pack
+	for first, end := range eachRun(chunkNum, changed) {
+		span := Range{File: file, First: first, End: end}
+		if old.data&maskOf(chunkNum, first, end) != 0 {
+			// The new blocks must go to the home object, because the log may hold the old ones'
+			// pack.
+			t.unplace(span)
 		}
-		t.lack(r)
+		t.lack(span)
 	}
 	t.records.Set(key, value)
 }
@@ -68,32 +82,39 @@ func (t *Txn) Install(key, value []byte) {
 // Uninstall deletes the chunk records in [lo, hi), which another replica does not have, and frees
 // their blocks. The keys must come from Changes.
 func (t *Txn) Uninstall(lo, hi []byte) {
-	file, first, err := splitKey(lo)
-	last, end, badEnd := splitKey(hi)
-	if last != file {
-		end = MaxBlocks / ChunkBlocks
+	file, first, loErr := splitKey(lo)
+	hiFile, end, hiErr := splitKey(hi)
+	if hiFile != file {
+		// The range reaches to the end of the file.
+		end = maxChunks
 	}
-	if err != nil || badEnd != nil || first > end || end > MaxBlocks/ChunkBlocks {
+
+	inBounds := first <= end && end <= maxChunks
+	if loErr != nil || hiErr != nil || !inBounds {
 		t.records.Fail(corrupt("range of chunks", lo))
 		return
 	}
-	r := Range{file, first * ChunkBlocks, end * ChunkBlocks}
-	some := false
-	t.eachChunk(r, false, func(uint64, *chunk) bool { some = true; return false })
-	if some {
+
+	span := Range{File: file, First: first * ChunkBlocks, End: end * ChunkBlocks}
+	hasChunks := false
+	t.eachChunk(span, false /* whole */, func(uint64, *chunk) bool {
+		hasChunks = true
+		return false
+	})
+	if hasChunks {
 		t.records.DeleteRange(lo, Key(PrefixChunk, file, end))
-		t.free(r)
+		t.free(span)
 	}
 }
 
-// free frees this replica's space for r, which has become a hole.
-func (t *Txn) free(r Range) {
-	t.Received(r)
-	t.unplace(r)
-	if r.End == MaxBlocks {
-		t.Ops = append(t.Ops, Op{kind: opShorten, object: r.File, off: min(r.First*BlockBytes, maxBytes)})
+// free frees this replica's space for span, which has become a hole.
+func (t *Txn) free(span Range) {
+	t.Received(span)
+	t.unplace(span)
+	if span.End == MaxBlocks {
+		t.Ops = append(t.Ops, Op{kind: opShorten, object: span.File, off: min(span.First*BlockBytes, maxBytes)})
 	} else {
-		t.opBlocks(opPunch, r)
+		t.opBlocks(opPunch, span)
 	}
 }
 
@@ -103,7 +124,8 @@ func (t *Txn) Discard(file uint64) {
 	for _, prefix := range [...]byte{PrefixChunk, PrefixAllocated, PrefixPatch} {
 		t.records.DeleteRange(Key(prefix, file, 0), Key(prefix, file+1, 0))
 	}
-	all := Range{file, 0, MaxBlocks}
+
+	all := Range{File: file, First: 0, End: MaxBlocks}
 	t.Received(all)
 	t.unplace(all)
 	t.Ops = append(t.Ops, Op{kind: opRemove, object: file})
@@ -111,73 +133,87 @@ func (t *Txn) Discard(file uint64) {
 
 // Reserve reserves the host's space for the allocated ranges of a file.
 func (t *Txn) Reserve(file uint64) {
-	for _, e := range t.extents(PrefixAllocated, Range{file, 0, MaxBlocks}) {
-		t.reserve(Range{file, e.first, e.end}, true)
+	for _, allocated := range t.extents(PrefixAllocated, Range{File: file, First: 0, End: MaxBlocks}) {
+		t.reserve(Range{File: file, First: allocated.first, End: allocated.end}, true /* packed */)
 	}
 }
 
 // Unreserve frees the host's space for the allocated blocks of a file that hold no data.
 func (t *Txn) Unreserve(file uint64) {
-	for _, e := range t.extents(PrefixAllocated, Range{file, 0, MaxBlocks}) {
-		for _, hole := range t.holes(Range{file, e.first, e.end}) {
+	for _, allocated := range t.extents(PrefixAllocated, Range{File: file, First: 0, End: MaxBlocks}) {
+		for _, hole := range t.holes(Range{File: file, First: allocated.first, End: allocated.end}) {
 			t.opBlocks(opPunch, hole)
 		}
 	}
 }
 
-// Trim frees whatever the home object of f holds in the file's holes, and then reserves the
+// Trim frees whatever the home object of a file holds in the file's holes, and then reserves the
 // allocated ranges.
-func (t *Txn) Trim(f *File) {
-	end := BlocksTo(f.Size)
-	if !f.Dense() {
-		for _, hole := range t.holes(Range{f.ID, 0, end}) {
+func (t *Txn) Trim(file *File) {
+	end := BlocksTo(file.Size)
+	if !file.Dense() {
+		for _, hole := range t.holes(Range{File: file.ID, First: 0, End: end}) {
 			t.opBlocks(opPunch, hole)
 		}
 	}
-	t.Ops = append(t.Ops, Op{kind: opShorten, object: f.ID, off: min(end*BlockBytes, maxBytes)})
-	if f.Unwritten > 0 {
-		t.Reserve(f.ID)
+
+	t.Ops = append(t.Ops, Op{kind: opShorten, object: file.ID, off: min(end*BlockBytes, maxBytes)})
+	if file.Unwritten > 0 {
+		t.Reserve(file.ID)
 	}
 }
 
-// Check verifies that the records of f agree with each other and with f. It returns their number.
-func (t *Txn) Check(f *File) (records uint64, err error) {
-	var data, patches, allocated, at uint64
-	var patched []uint64
-	end := BlocksTo(f.Size)
+// Check verifies that the records of a file agree with each other and with its fields. It returns
+// their number.
+func (t *Txn) Check(file *File) (records uint64, err error) {
+	end := BlocksTo(file.Size)
 	bad := func(what string) (uint64, error) {
-		return 0, fmt.Errorf("%w: file %d has %s", ErrCorrupt, f.ID, what)
+		return 0, fmt.Errorf("%w: file %d has %s", ErrCorrupt, file.ID, what)
 	}
+
+	var dataBlocks uint64
+	var patched []uint64
 	beyond := false
-	t.eachChunk(Range{f.ID, 0, MaxBlocks}, true, func(n uint64, c *chunk) bool {
-		records, data = records+1, data+count(c.data)
-		beyond = beyond || c.data&^maskOf(n, 0, end) != 0 || c.version > t.index
-		for i := range eachBit(c.patched) {
-			patched = append(patched, n*ChunkBlocks+i)
+	span := Range{File: file.ID, First: 0, End: MaxBlocks}
+	t.eachChunk(span, true /* whole */, func(chunkNum uint64, record *chunk) bool {
+		records++
+		dataBlocks += count(record.data)
+		if record.data&^maskOf(chunkNum, 0, end) != 0 || record.version > t.index {
+			beyond = true
+		}
+		for i := range eachBit(record.patched) {
+			patched = append(patched, chunkNum*ChunkBlocks+i)
 		}
 		return true
 	})
 	if beyond {
 		return bad("blocks beyond its end, or from the future")
 	}
+
+	// A patch that is absent or invalid fails the Txn.
 	for _, block := range patched {
-		t.patchOf(f.ID, block)
-		patches++
+		t.patchOf(file.ID, block)
+		records++
 	}
-	for _, e := range t.overlapping(PrefixAllocated, Range{f.ID, 0, MaxBlocks}) {
-		if e.first < at || e.end > end || e.pack != 0 || f.Unwritten == 0 {
+
+	var unwritten, previousEnd uint64
+	for _, allocated := range t.overlapping(PrefixAllocated, Range{File: file.ID, First: 0, End: MaxBlocks}) {
+		misplaced := allocated.first < previousEnd || allocated.end > end
+		if misplaced || allocated.pack != 0 || file.Unwritten == 0 {
 			return bad("invalid allocated ranges")
 		}
-		for _, hole := range t.holes(Range{f.ID, e.first, e.end}) {
-			allocated += hole.Blocks()
+		for _, hole := range t.holes(Range{File: file.ID, First: allocated.first, End: allocated.end}) {
+			unwritten += hole.Blocks()
 		}
-		records, at = records+1, e.end
+		records++
+		previousEnd = allocated.end
 	}
-	if t.Err() != nil {
-		return 0, t.Err()
+
+	if err := t.Err(); err != nil {
+		return 0, err
 	}
-	if allocated != f.Unwritten || data+allocated != f.Blocks {
+	if unwritten != file.Unwritten || dataBlocks+unwritten != file.Blocks {
 		return bad("another number of blocks than its inode says")
 	}
-	return records + patches, nil
+	return records, nil
 }

@@ -38,12 +38,15 @@ func (t *Txn) write(object, off uint64, data []byte) {
 	if n := len(t.Ops); n > t.fence {
 		last := &t.Ops[n-1]
 		at, ok := OffsetIn(last.data[:cap(last.data)], data)
-		if ok && at == len(last.data) && last.kind == opWrite && last.object == object && last.off+last.length == off {
+		adjacentInMemory := ok && at == len(last.data)
+		adjacentOnDisk := last.object == object && last.off+last.length == off
+		if last.kind == opWrite && adjacentInMemory && adjacentOnDisk {
 			last.data = last.data[:at+len(data)]
 			last.length = uint64(len(last.data))
 			return
 		}
 	}
+
 	t.Ops = append(t.Ops, Op{kind: opWrite, object: object, off: off, length: uint64(len(data)), data: data})
 }
 
@@ -61,37 +64,42 @@ func (t *Txn) op(kind opKind, object, off, length uint64) {
 }
 
 // opBlocks adds a change of whole blocks of a home object.
-func (t *Txn) opBlocks(kind opKind, r Range) {
-	t.op(kind, r.File, r.First*BlockBytes, min(r.End*BlockBytes, maxBytes)-r.First*BlockBytes)
+func (t *Txn) opBlocks(kind opKind, span Range) {
+	off := span.First * BlockBytes
+	end := min(span.End*BlockBytes, maxBytes)
+	t.op(kind, span.File, off, end-off)
 }
 
 // maxBytes is the size of the largest object.
 const maxBytes = 1<<63 - 1
 
 // Run carries out the change. A reservation that the host refuses gives store.ErrNotReserved.
-func (op *Op) Run(s store.Store, packs Packs) error {
+func (op *Op) Run(objects store.Store, packs Packs) error {
 	var err error
-	switch off := int64(op.off); op.kind {
+	off := int64(op.off)
+	switch op.kind {
 	case opWrite:
-		err = s.WriteObject(op.object, off, op.data)
+		err = objects.WriteObject(op.object, off, op.data)
 	case opZero:
-		err = s.WriteObject(op.object, off, zeros[:op.length])
+		err = objects.WriteObject(op.object, off, zeros[:op.length])
 	case opShare:
-		err = s.ShareObject(op.object, off, op.data, packs.PackPath(op.object&^packBit))
+		err = objects.ShareObject(op.object, off, op.data, packs.PackPath(op.object&^packBit))
 	case opTruncate:
-		err = s.TruncateObject(op.object, off)
+		err = objects.TruncateObject(op.object, off)
 	case opShorten:
 		var length int64
-		if length, err = s.ObjectLength(op.object); err == nil && length > off {
-			err = s.TruncateObject(op.object, off)
+		length, err = objects.ObjectLength(op.object)
+		if err == nil && length > off {
+			err = objects.TruncateObject(op.object, off)
 		}
 	case opPunch:
-		err = s.PunchObject(op.object, off, int64(op.length))
+		err = objects.PunchObject(op.object, off, int64(op.length))
 	case opAllocate:
-		err = s.AllocateObject(op.object, off, int64(op.length))
+		err = objects.AllocateObject(op.object, off, int64(op.length))
 	case opRemove:
-		err = s.RemoveObject(op.object)
+		err = objects.RemoveObject(op.object)
 	}
+
 	if err != nil {
 		return fmt.Errorf("object %x: %w", op.object, err)
 	}
@@ -100,9 +108,9 @@ func (op *Op) Run(s store.Store, packs Packs) error {
 
 // Apply carries out the changes of a log entry. The entry is committed, so a reservation that the
 // host refuses does not fail it.
-func Apply(ops []Op, s store.Store, packs Packs) error {
+func Apply(ops []Op, objects store.Store, packs Packs) error {
 	for i := range ops {
-		if err := ops[i].Run(s, packs); err != nil && !errors.Is(err, store.ErrNotReserved) {
+		if err := ops[i].Run(objects, packs); err != nil && !errors.Is(err, store.ErrNotReserved) {
 			return err
 		}
 	}
@@ -114,6 +122,8 @@ func OffsetIn(whole, part []byte) (int, bool) {
 	if len(part) == 0 || len(whole) == 0 {
 		return 0, false
 	}
+
+	// If part starts before whole, the difference wraps around and is too large.
 	at := uintptr(unsafe.Pointer(unsafe.SliceData(part))) - uintptr(unsafe.Pointer(unsafe.SliceData(whole)))
 	if at > uintptr(len(whole)) || uintptr(len(part)) > uintptr(len(whole))-at {
 		return 0, false
@@ -124,61 +134,84 @@ func OffsetIn(whole, part []byte) (int, bool) {
 // EncodeOps encodes the changes of a log entry. Each is a kind u8 and the uvarints object, offset
 // and length. Any data follows, or its uvarint offset if it is part of the entry.
 func EncodeOps(ops []Op, entry []byte) []byte {
-	b := make([]byte, 0, 32*len(ops))
+	encoded := make([]byte, 0, 32*len(ops))
 	for i := range ops {
 		op := &ops[i]
 		kind := op.kind
-		at, shared := OffsetIn(entry, op.data)
-		if shared {
+		offInEntry, dataInEntry := OffsetIn(entry, op.data)
+		if dataInEntry {
 			kind |= inEntry
 		}
-		b = append(b, byte(kind))
+
+		encoded = append(encoded, byte(kind))
 		for _, v := range [...]uint64{op.object, op.off, op.length} {
-			b = binary.AppendUvarint(b, v)
+			encoded = binary.AppendUvarint(encoded, v)
 		}
-		if shared {
-			b = binary.AppendUvarint(b, uint64(at))
+		if dataInEntry {
+			encoded = binary.AppendUvarint(encoded, uint64(offInEntry))
 		} else {
-			b = append(b, op.data...)
+			encoded = append(encoded, op.data...)
 		}
 	}
-	return b
+	return encoded
 }
 
 // DecodeOps is the inverse of EncodeOps. The result aliases both arguments.
-func DecodeOps(b, entry []byte) (ops []Op, err error) {
-	next := func() uint64 {
-		v, n := binary.Uvarint(b)
+func DecodeOps(encoded, entry []byte) (ops []Op, err error) {
+	readUvarint := func() uint64 {
+		v, n := binary.Uvarint(encoded)
 		if n <= 0 {
 			err = fmt.Errorf("%w: the effects are truncated", ErrCorrupt)
 			return 0
 		}
-		b = b[n:]
+		encoded = encoded[n:]
 		return v
 	}
-	for len(b) > 0 && err == nil {
-		op := Op{kind: opKind(b[0] &^ inEntry)}
-		shared := b[0]&inEntry != 0
-		b = b[1:]
-		op.object, op.off, op.length = next(), next(), next()
-		if op.kind < opWrite || op.kind > opShare || op.off > maxBytes || op.length > maxBytes-op.off || (op.kind == opZero && op.length > BlockBytes) {
-			return nil, fmt.Errorf("%w: an effect of kind %d for %d bytes at %d", ErrCorrupt, op.kind, op.length, op.off)
+
+	for len(encoded) > 0 && err == nil {
+		op := Op{kind: opKind(encoded[0] &^ inEntry)}
+		dataInEntry := encoded[0]&inEntry != 0
+		encoded = encoded[1:]
+		op.object = readUvarint()
+		op.off = readUvarint()
+		op.length = readUvarint()
+		if !op.validEffect() {
+			return nil, fmt.Errorf("%w: an effect of kind %d for %d bytes at %d",
+				ErrCorrupt, op.kind, op.length, op.off)
 		}
+
+		if op.kind != opWrite && op.kind != opShare {
+			// The other kinds have no data.
+			ops = append(ops, op)
+			continue
+		}
+
 		switch {
-		case op.kind != opWrite && op.kind != opShare:
-		case shared:
-			at := next()
-			if at > uint64(len(entry)) || op.length > uint64(len(entry))-at {
-				return nil, fmt.Errorf("%w: the data of an effect lies outside the log entry, which may be the wrong entry", ErrCorrupt)
+		case dataInEntry:
+			offInEntry := readUvarint()
+			if offInEntry > uint64(len(entry)) || op.length > uint64(len(entry))-offInEntry {
+				return nil, fmt.Errorf(
+					"%w: the data of an effect lies outside the log entry, which may be the wrong entry", ErrCorrupt)
 			}
-			op.data = entry[at : at+op.length]
-		case op.length > uint64(len(b)):
+			op.data = entry[offInEntry : offInEntry+op.length]
+		case op.length > uint64(len(encoded)):
 			return nil, fmt.Errorf("%w: the data of an effect is truncated", ErrCorrupt)
 		default:
-			op.data = b[:op.length]
-			b = b[op.length:]
+			op.data = encoded[:op.length]
+			encoded = encoded[op.length:]
 		}
 		ops = append(ops, op)
 	}
 	return ops, err
+}
+
+// validEffect reports whether a log entry can have made a change of this kind and range.
+func (op *Op) validEffect() bool {
+	if op.kind < opWrite || op.kind > opShare {
+		return false
+	}
+	if op.kind == opZero && op.length > BlockBytes {
+		return false
+	}
+	return op.off <= maxBytes && op.length <= maxBytes-op.off
 }

@@ -12,6 +12,7 @@ type patch struct {
 	set     [BlockBytes]byte // 1 for each byte of data that is part of the patch
 }
 
+// put adds data at an offset in the block to the patch.
 func (p *patch) put(at int, data []byte) {
 	copy(p.data[at:], data)
 	for i := range data {
@@ -19,49 +20,68 @@ func (p *patch) put(at int, data []byte) {
 	}
 }
 
+// covers reports whether the patch replaces all of the first size bytes of its block.
+func (p *patch) covers(size uint64) bool { return bytes.IndexByte(p.set[:size], 0) < 0 }
+
 // encode returns the record: the version (u64), then for each run of bytes its offset (u16), its
 // length (u16) and the bytes.
 func (p *patch) encode() []byte {
-	b := binary.BigEndian.AppendUint64(nil, p.version)
-	for at := 0; ; {
-		skip := bytes.IndexByte(p.set[at:], 1)
+	record := binary.BigEndian.AppendUint64(nil, p.version)
+	for off := 0; ; {
+		skip := bytes.IndexByte(p.set[off:], 1)
 		if skip < 0 {
-			return b
+			return record
 		}
-		at += skip
-		n := bytes.IndexByte(p.set[at:], 0)
-		if n < 0 {
-			n = BlockBytes - at
+		off += skip
+
+		length := bytes.IndexByte(p.set[off:], 0)
+		if length < 0 {
+			length = BlockBytes - off
 		}
-		b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(b, uint16(at)), uint16(n))
-		b = append(b, p.data[at:at+n]...)
-		at += n
+
+		record = binary.BigEndian.AppendUint16(record, uint16(off))
+		record = binary.BigEndian.AppendUint16(record, uint16(length))
+		record = append(record, p.data[off:off+length]...)
+		off += length
 	}
 }
 
 // walkPatch calls fn for each run of bytes in a record, and reports whether the record is valid.
-func walkPatch(b []byte, fn func(at int, data []byte)) (version uint64, ok bool) {
-	if len(b) <= 8 {
+func walkPatch(record []byte, fn func(at int, data []byte)) (version uint64, ok bool) {
+	const (
+		versionBytes   = 8
+		runHeaderBytes = 4
+	)
+	if len(record) <= versionBytes {
 		return 0, false
 	}
-	version = binary.BigEndian.Uint64(b)
-	b = b[8:]
-	for len(b) >= 4 {
-		at, n := int(binary.BigEndian.Uint16(b)), int(binary.BigEndian.Uint16(b[2:]))
-		if n == 0 || at+n > BlockBytes || n > len(b)-4 {
+
+	version = binary.BigEndian.Uint64(record)
+	rest := record[versionBytes:]
+	for len(rest) >= runHeaderBytes {
+		off := int(binary.BigEndian.Uint16(rest))
+		length := int(binary.BigEndian.Uint16(rest[2:]))
+		rest = rest[runHeaderBytes:]
+		if length == 0 || off+length > BlockBytes || length > len(rest) {
 			return 0, false
 		}
-		fn(at, b[4:4+n])
-		b = b[4+n:]
+
+		fn(off, rest[:length])
+		rest = rest[length:]
 	}
-	return version, len(b) == 0
+	return version, len(rest) == 0
+}
+
+// patchVersion returns the version in the record of a patch, and whether the record is valid.
+func patchVersion(record []byte) (version uint64, ok bool) {
+	return walkPatch(record, func(int, []byte) {})
 }
 
 // patchOf returns the record and the version of a patch that must exist.
 func (t *Txn) patchOf(file, block uint64) (record []byte, version uint64) {
 	key := Key(PrefixPatch, file, block)
 	record = t.records.Get(key)
-	version, ok := walkPatch(record, func(int, []byte) {})
+	version, ok := patchVersion(record)
 	if !ok {
 		t.records.Fail(corrupt("patch", key))
 	}
@@ -69,34 +89,39 @@ func (t *Txn) patchOf(file, block uint64) (record []byte, version uint64) {
 }
 
 // patch replaces part of a block that holds data. size is the size of the file afterwards.
-func (t *Txn) patch(f *File, off uint64, data []byte, size uint64) {
+func (t *Txn) patch(file *File, off uint64, data []byte, size uint64) {
 	block := off / BlockBytes
-	n := block / ChunkBlocks
+	chunkNum := block / ChunkBlocks
 	bit := uint64(1) << (block % ChunkBlocks)
-	var c chunk
-	t.chunk(f.ID, n, &c)
-	p := &patch{version: t.index}
-	if c.patched&bit != 0 {
-		record, _ := t.patchOf(f.ID, block)
-		walkPatch(record, p.put)
+	var record chunk
+	t.chunk(file.ID, chunkNum, &record)
+
+	merged := &patch{version: t.index}
+	if record.patched&bit != 0 {
+		earlier, _ := t.patchOf(file.ID, block)
+		walkPatch(earlier, merged.put)
 	}
-	p.put(int(off%BlockBytes), data)
-	if valid := min(BlockBytes, size-block*BlockBytes); bytes.IndexByte(p.set[:valid], 0) < 0 {
-		t.replaceBlock(f, block, 0, p.data[:valid]) // nothing of the old block is left
+	merged.put(int(off%BlockBytes), data)
+
+	bytesInFile := min(BlockBytes, size-block*BlockBytes)
+	if merged.covers(bytesInFile) {
+		// Nothing of the old block is left, so the new checksum is known.
+		t.replaceBlock(file, block, 0, merged.data[:bytesInFile])
 		return
 	}
-	c.patched |= bit
-	t.putChunk(f.ID, n, &c)
-	t.records.Set(Key(PrefixPatch, f.ID, block), p.encode())
+
+	record.patched |= bit
+	t.putChunk(file.ID, chunkNum, &record)
+	t.records.Set(Key(PrefixPatch, file.ID, block), merged.encode())
 	t.Patched = true
 }
 
-// dropPatches deletes the patches of the blocks of c that mask selects.
-func (t *Txn) dropPatches(file, n uint64, c *chunk, mask uint64) {
-	for i := range eachBit(c.patched & mask) {
-		t.records.Delete(Key(PrefixPatch, file, n*ChunkBlocks+i))
+// dropPatches deletes the patches of the blocks of record that mask selects.
+func (t *Txn) dropPatches(file, chunkNum uint64, record *chunk, mask uint64) {
+	for i := range eachBit(record.patched & mask) {
+		t.records.Delete(Key(PrefixPatch, file, chunkNum*ChunkBlocks+i))
 	}
-	c.patched &^= mask
+	record.patched &^= mask
 }
 
 // Patch identifies one state of the patch of a block.
@@ -106,26 +131,29 @@ type Patch struct{ File, Block, Version uint64 }
 func (t *Txn) Patches(after Patch, limit int) (found []Patch) {
 	t.records.Scan(Key(PrefixPatch, after.File, after.Block+1), []byte{PrefixPatch + 1}, func(key, value []byte) bool {
 		file, block, err := splitKey(key)
-		version, ok := walkPatch(value, func(int, []byte) {})
+		version, ok := patchVersion(value)
 		if err != nil || !ok {
 			t.records.Fail(corrupt("patch", key))
 			return false
 		}
-		found = append(found, Patch{file, block, version})
+
+		found = append(found, Patch{File: file, Block: block, Version: version})
 		return len(found) < limit
 	})
 	return found
 }
 
-// Fold replaces a block and its patch by data, the block as readers saw it with p. It reports
-// whether it did; it does nothing if the patch has changed since.
-func (t *Txn) Fold(f *File, p Patch, data []byte) bool {
-	version, ok := walkPatch(t.records.Get(Key(PrefixPatch, p.File, p.Block)), func(int, []byte) {})
-	ok = ok && version == p.Version
-	if ok {
-		t.replaceBlock(f, p.Block, 0, data[:min(BlockBytes, f.Size-p.Block*BlockBytes)])
+// Fold replaces a block and its patch by data, which is the block with the patch in the state seen.
+// It reports whether it did; it does nothing if the patch has changed since.
+func (t *Txn) Fold(file *File, seen Patch, data []byte) bool {
+	record := t.records.Get(Key(PrefixPatch, seen.File, seen.Block))
+	if version, ok := patchVersion(record); !ok || version != seen.Version {
+		return false
 	}
-	return ok
+
+	bytesInFile := min(BlockBytes, file.Size-seen.Block*BlockBytes)
+	t.replaceBlock(file, seen.Block, 0, data[:bytesInFile])
+	return true
 }
 
 // AddPatch returns the record of a patch that has data at the offset at, laid over the patch in
@@ -135,7 +163,7 @@ func AddPatch(record []byte, at uint64, data []byte) (merged, block []byte) {
 	p := new(patch)
 	walkPatch(record, p.put)
 	p.put(int(at), data)
-	if bytes.IndexByte(p.set[:], 0) < 0 {
+	if p.covers(BlockBytes) {
 		return nil, p.data[:]
 	}
 	return p.encode(), nil

@@ -11,72 +11,100 @@ type place struct {
 	object, off uint64
 }
 
-// places returns where the blocks of r are, in order. Holes are in the home object. The result is
-// valid until the next call.
-func (t *Txn) places(packed bool, r Range) []place {
-	t.placeBuf = t.appendPlaces(t.placeBuf[:0], packed, r)
+// offsetOf returns the offset in the object of one of the place's blocks.
+func (p place) offsetOf(block uint64) uint64 { return p.off + (block-p.first)*BlockBytes }
+
+// part returns the place of the blocks [first, end), which must lie within p.
+func (p place) part(first, end uint64) place {
+	return place{first: first, end: end, object: p.object, off: p.offsetOf(first)}
+}
+
+// places returns where the blocks of span are, in order. Holes are in the home object. The result
+// is valid until the next call.
+func (t *Txn) places(packed bool, span Range) []place {
+	t.placeBuf = t.appendPlaces(t.placeBuf[:0], packed, span)
 	return t.placeBuf
 }
 
-func (t *Txn) appendPlaces(all []place, packed bool, r Range) []place {
+// appendPlaces is like places, but appends to the caller's slice.
+func (t *Txn) appendPlaces(all []place, packed bool, span Range) []place {
 	var placed []extent
 	if packed {
-		placed = t.extents(prefixPlaced, r)
+		placed = t.extents(prefixPlaced, span)
 	}
-	home := func(first, end uint64) {
+
+	addHome := func(first, end uint64) {
 		if first < end {
-			all = append(all, place{first, end, r.File, first * BlockBytes})
+			all = append(all, place{first: first, end: end, object: span.File, off: first * BlockBytes})
 		}
 	}
-	at := r.First
-	for _, e := range placed {
-		home(at, e.first)
-		all = append(all, place{e.first, e.end, e.pack | packBit, e.at * BlockBytes})
-		at = e.end
+
+	next := span.First
+	for _, inPack := range placed {
+		addHome(next, inPack.first)
+		all = append(all, place{
+			first:  inPack.first,
+			end:    inPack.end,
+			object: inPack.pack | packBit,
+			off:    inPack.at * BlockBytes,
+		})
+		next = inPack.end
 	}
-	home(at, r.End)
+	addHome(next, span.End)
 	return all
 }
 
-// writable returns where to write all of r. Blocks leave a pack that the log still holds. had is
-// false if r was a hole.
-func (t *Txn) writable(f *File, r Range, had bool) []place {
-	all := t.places(f.Packed && had, r)
-	for i, p := range all {
-		if pack, ok := IsPack(p.object); ok && t.packs.Holds(pack) {
-			t.unplace(Range{r.File, p.first, p.end})
-			all[i].object, all[i].off = r.File, p.first*BlockBytes
+// writable returns where to write all of span. Blocks leave a pack that the log still holds.
+// occupied is false if span was a hole.
+func (t *Txn) writable(file *File, span Range, occupied bool) []place {
+	all := t.places(file.Packed && occupied, span)
+	for i, where := range all {
+		if pack, ok := IsPack(where.object); ok && t.packs.Holds(pack) {
+			t.unplace(Range{File: span.File, First: where.first, End: where.end})
+			all[i].object = span.File
+			all[i].off = where.first * BlockBytes
 		}
 	}
 	return all
 }
 
-// share records that r is now the extent e of a pack, which holds data already. had is false if r
-// was a hole.
-func (t *Txn) share(r Range, e extent, data []byte, had, packed bool) {
-	if had {
+// share records that span now lies in a pack, which holds data already. occupied is false if span
+// was a hole, and packed is File.Packed before the write.
+func (t *Txn) share(span Range, inPack extent, data []byte, occupied, packed bool) {
+	if occupied {
+		// The old blocks are freed: by a sweep if they were in a pack, and otherwise here.
 		var placed []extent
 		if packed {
-			placed = t.unplace(r)
+			placed = t.unplace(span)
 		}
-		for _, home := range gaps(r, placed) {
+		for _, home := range gaps(span, placed) {
 			t.opBlocks(opPunch, home)
 		}
 	}
-	t.add(prefixPlaced, r.File, e)
-	t.add(prefixLive, e.pack, extent{first: e.at, end: e.at + e.blocks()})
-	t.setNumber(Key(prefixUnswept, e.pack, 0), t.index)
-	t.Ops = append(t.Ops, Op{kind: opShare, object: e.pack | packBit, off: e.at * BlockBytes, length: uint64(len(data)), data: data})
+
+	t.add(prefixPlaced, span.File, inPack)
+	t.add(prefixLive, inPack.pack, extent{first: inPack.at, end: inPack.at + inPack.blocks()})
+	t.setNumber(Key(prefixUnswept, inPack.pack, 0), t.index)
+	t.Ops = append(t.Ops, Op{
+		kind:   opShare,
+		object: inPack.pack | packBit,
+		off:    inPack.at * BlockBytes,
+		length: uint64(len(data)),
+		data:   data,
+	})
 }
 
-// unplace takes the blocks of r out of their packs, and returns where they were.
-func (t *Txn) unplace(r Range) []extent {
-	placed := t.cut(prefixPlaced, r)
+// unplace takes the blocks of span out of their packs, and returns where they were.
+func (t *Txn) unplace(span Range) []extent {
+	placed := t.cut(prefixPlaced, span)
+
 	// A Txn takes many changes in linear time only if they come in the order of their keys.
 	byPack := slices.Clone(placed)
-	slices.SortFunc(byPack, func(a, b extent) int { return cmp.Or(cmp.Compare(a.pack, b.pack), cmp.Compare(a.at, b.at)) })
+	slices.SortFunc(byPack, func(a, b extent) int {
+		return cmp.Or(cmp.Compare(a.pack, b.pack), cmp.Compare(a.at, b.at))
+	})
 	for _, e := range byPack {
-		t.cut(prefixLive, Range{e.pack, e.at, e.at + e.blocks()})
+		t.cut(prefixLive, Range{File: e.pack, First: e.at, End: e.at + e.blocks()})
 	}
 	for _, e := range byPack {
 		t.setNumber(Key(prefixUnswept, e.pack, 0), t.index)
@@ -86,7 +114,7 @@ func (t *Txn) unplace(r Range) []extent {
 
 // Sweep frees the parts of a pack that no file refers to.
 type Sweep struct {
-	// Ops may be run at any time after the records that Sweeps read are durable.
+	// Ops may be run at any time after the records that Txn.Sweep read are durable.
 	Ops []Op
 
 	pack, version uint64
@@ -99,63 +127,86 @@ const maxPackBlocks = 1 << 31 / BlockBytes
 func (t *Txn) Unswept(limit int) (packs []uint64) {
 	t.records.Scan([]byte{prefixUnswept}, []byte{prefixUnswept + 1}, func(key, _ []byte) bool {
 		pack, _, err := splitKey(key)
-		t.records.Fail(err)
-		if err == nil && !t.packs.Holds(pack) {
+		if err != nil {
+			t.records.Fail(err)
+			return false
+		}
+
+		if !t.packs.Holds(pack) {
 			packs = append(packs, pack)
 		}
-		return err == nil && len(packs) < limit
+		return len(packs) < limit
 	})
 	return packs
 }
 
 // Sweep returns the sweep of a pack that Unswept returned.
 func (t *Txn) Sweep(pack uint64) Sweep {
-	s := Sweep{pack: pack, version: t.number(Key(prefixUnswept, pack, 0))}
-	all := Range{pack, 0, maxPackBlocks}
+	sweep := Sweep{pack: pack, version: t.number(Key(prefixUnswept, pack, 0))}
+	all := Range{File: pack, First: 0, End: maxPackBlocks}
 	live := t.extents(prefixLive, all)
 	if len(live) == 0 {
-		s.Ops = []Op{{kind: opRemove, object: pack | packBit}}
-		return s
+		sweep.Ops = []Op{{kind: opRemove, object: pack | packBit}}
+		return sweep
 	}
+
 	for _, dead := range gaps(all, live) {
-		op := Op{kind: opPunch, object: pack | packBit, off: dead.First * BlockBytes, length: dead.Blocks() * BlockBytes}
+		op := Op{
+			kind:   opPunch,
+			object: pack | packBit,
+			off:    dead.First * BlockBytes,
+			length: dead.Blocks() * BlockBytes,
+		}
 		if dead.End == maxPackBlocks {
 			op.kind = opTruncate
 			op.length = 0
 		}
-		s.Ops = append(s.Ops, op)
+		sweep.Ops = append(sweep.Ops, op)
 	}
-	return s
+	return sweep
 }
 
 // Swept records that a sweep is done, unless more of its pack has died in the meantime.
-func (t *Txn) Swept(s *Sweep) {
-	if key := Key(prefixUnswept, s.pack, 0); t.number(key) == s.version {
+func (t *Txn) Swept(sweep *Sweep) {
+	if key := Key(prefixUnswept, sweep.pack, 0); t.number(key) == sweep.version {
 		t.records.Delete(key)
 	}
 }
 
 // UsesPack reports whether a pack is referred to, or will be freed by a sweep.
 func (t *Txn) UsesPack(pack uint64) bool {
-	return t.number(Key(prefixUnswept, pack, 0)) != 0 || len(t.overlapping(prefixLive, Range{pack, 0, maxPackBlocks})) > 0
+	if unswept := t.number(Key(prefixUnswept, pack, 0)) != 0; unswept {
+		return true
+	}
+	live := t.overlapping(prefixLive, Range{File: pack, First: 0, End: maxPackBlocks})
+	return len(live) > 0
 }
 
 // CopyHome returns the writes that copy the plan's intact blocks from packs to the home object, and
-// the ranges that they cover. data and f are the results of Read.
-func (p *Plan) CopyHome(data []byte, f *Faults) (ops []Op, copied []Range) {
-	intact := p.Answer(data, f).Intact
-	for _, at := range p.places {
-		for n := at.first; n < at.end && at.object != p.File; n++ {
-			if intact[n-p.First] {
-				copied = appendBlock(copied, p.File, n)
+// the ranges that they cover. data and faults are the results of Read.
+func (p *Plan) CopyHome(data []byte, faults *Faults) (ops []Op, copied []Range) {
+	intact := p.Answer(data, faults).Intact
+	for _, where := range p.places {
+		if where.object == p.File {
+			continue // at home already
+		}
+		for block := where.first; block < where.end; block++ {
+			if intact[block-p.First] {
+				copied = appendBlock(copied, p.File, block)
 			}
 		}
 	}
-	for _, r := range copied {
-		ops = append(ops, Op{kind: opWrite, object: p.File, off: r.First * BlockBytes, data: p.slice(data, r.First, r.End)})
+
+	for _, span := range copied {
+		ops = append(ops, Op{
+			kind:   opWrite,
+			object: p.File,
+			off:    span.First * BlockBytes,
+			data:   p.slice(data, span.First, span.End),
+		})
 	}
 	return ops, copied
 }
 
-// MovedHome records that the copy that CopyHome has made of r is durable.
-func (t *Txn) MovedHome(r Range) { t.unplace(r) }
+// MovedHome records that the copy that CopyHome has made of span is durable.
+func (t *Txn) MovedHome(span Range) { t.unplace(span) }

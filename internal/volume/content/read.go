@@ -2,6 +2,7 @@ package content
 
 import (
 	"errors"
+	"math/bits"
 	"sync"
 
 	"holdfast/internal/storage/store"
@@ -37,33 +38,42 @@ type plannedPatch struct {
 	record []byte
 }
 
-// Plan returns the plan for reading r, which must be short. packed is File.Packed, or true if that
-// is not known.
-func (t *Txn) Plan(r Range, packed bool) *Plan {
-	p := plans.Get().(*Plan)
-	p.Range, p.places, p.patches = r, t.appendPlaces(p.places[:0], packed, r), p.patches[:0]
-	p.blocks = append(p.blocks[:0], make([]block, r.Blocks())...)
-	t.eachChunk(r, true, func(n uint64, c *chunk) bool {
-		for i := range eachBit(c.data & maskOf(n, r.First, r.End)) {
-			at := n*ChunkBlocks + i
-			p.blocks[at-r.First] = block{version: c.versions[i], sum: c.sums[i], unsealed: c.unsealed>>i&1 != 0}
-			if c.patched>>i&1 != 0 {
-				p.patches = append(p.patches, plannedPatch{block: at})
+// Plan returns the plan for reading span, which must be short. packed is File.Packed, or true if
+// that is not known.
+func (t *Txn) Plan(span Range, packed bool) *Plan {
+	plan := plans.Get().(*Plan)
+	plan.Range = span
+	plan.places = t.appendPlaces(plan.places[:0], packed, span)
+	plan.patches = plan.patches[:0]
+	plan.blocks = append(plan.blocks[:0], make([]block, span.Blocks())...)
+
+	t.eachChunk(span, true /* whole */, func(chunkNum uint64, record *chunk) bool {
+		for i := range eachBit(record.data & maskOf(chunkNum, span.First, span.End)) {
+			blockNum := chunkNum*ChunkBlocks + i
+			plan.blocks[blockNum-span.First] = block{
+				version:  record.versions[i],
+				sum:      record.sums[i],
+				unsealed: hasBit(record.unsealed, i),
+			}
+			if hasBit(record.patched, i) {
+				plan.patches = append(plan.patches, plannedPatch{block: blockNum})
 			}
 		}
 		return true
 	})
-	for i := range p.patches {
-		p.patches[i].record, _ = t.patchOf(r.File, p.patches[i].block)
+
+	for i := range plan.patches {
+		plan.patches[i].record, _ = t.patchOf(span.File, plan.patches[i].block)
 	}
+
 	if t.Missing > 0 {
-		for _, e := range t.extents(prefixMissing, r) {
-			for at := e.first; at < e.end; at++ {
-				p.blocks[at-r.First].missing = true
+		for _, missing := range t.extents(prefixMissing, span) {
+			for blockNum := missing.first; blockNum < missing.end; blockNum++ {
+				plan.blocks[blockNum-span.First].missing = true
 			}
 		}
 	}
-	return p
+	return plan
 }
 
 // Unsealed reports whether some of the blocks have no checksum.
@@ -78,8 +88,8 @@ func (p *Plan) Unsealed() bool {
 
 // Stored returns the number of blocks that Read reads from the disk.
 func (p *Plan) Stored() (blocks uint64) {
-	for n := p.First; n < p.End; n++ {
-		if p.stored(n) {
+	for block := p.First; block < p.End; block++ {
+		if p.stored(block) {
 			blocks++
 		}
 	}
@@ -89,7 +99,7 @@ func (p *Plan) Stored() (blocks uint64) {
 // PatchVersion returns the version of the patch of the plan's first block, or 0 if it has none.
 func (p *Plan) PatchVersion() (version uint64) {
 	if len(p.patches) > 0 && p.patches[0].block == p.First {
-		version, _ = walkPatch(p.patches[0].record, func(int, []byte) {})
+		version, _ = patchVersion(p.patches[0].record)
 	}
 	return version
 }
@@ -129,29 +139,37 @@ func (f *Faults) First() uint64 {
 
 // Read fills buf, which has the length of the range, with the verified blocks without their
 // patches. Holes and faulty blocks are zeroed. An error is a shortage of resources, not damage.
-func (p *Plan) Read(s store.Store, from Source, buf []byte) (f Faults, err error) {
-	for _, at := range p.places {
-		for first := at.first; first < at.end; {
+func (p *Plan) Read(objects store.Store, from Source, buf []byte) (faults Faults, err error) {
+	for _, where := range p.places {
+		for first := where.first; first < where.end; {
+			// In a run, either all blocks are stored or none is.
+			stored := p.stored(first)
 			end := first + 1
-			for end < at.end && p.stored(end) == p.stored(first) {
+			for end < where.end && p.stored(end) == stored {
 				end++
 			}
-			if p.stored(first) {
-				if err := p.readRun(s, from, place{first, end, at.object, at.off + (first-at.first)*BlockBytes}, buf, &f); err != nil {
-					return f, err
+
+			if stored {
+				if err := p.readRun(objects, from, where.part(first, end), buf, &faults); err != nil {
+					return faults, err
 				}
-				first = end
-				continue
+			} else {
+				p.zeroRun(first, end, buf, &faults)
 			}
-			clear(p.slice(buf, first, end))
-			for ; first < end; first++ {
-				if p.blocks[first-p.First].missing {
-					f.Missing = appendBlock(f.Missing, p.File, first)
-				}
-			}
+			first = end
 		}
 	}
-	return f, nil
+	return faults, nil
+}
+
+// zeroRun zeroes blocks that are not stored, and notes those that are missing rather than holes.
+func (p *Plan) zeroRun(first, end uint64, buf []byte, faults *Faults) {
+	clear(p.slice(buf, first, end))
+	for block := first; block < end; block++ {
+		if p.blocks[block-p.First].missing {
+			faults.Missing = appendBlock(faults.Missing, p.File, block)
+		}
+	}
 }
 
 // stored reports whether this replica should have a block on its disk.
@@ -160,48 +178,64 @@ func (p *Plan) stored(block uint64) bool {
 	return b.version != 0 && !b.missing
 }
 
+// slice returns the blocks [first, end) within buf, which holds the plan's range.
 func (p *Plan) slice(buf []byte, first, end uint64) []byte {
 	return buf[(first-p.First)*BlockBytes : (end-p.First)*BlockBytes]
 }
 
 // readRun reads and verifies stored blocks that are adjacent on disk.
-func (p *Plan) readRun(s store.Store, from Source, at place, buf []byte, f *Faults) error {
-	part := p.slice(buf, at.first, at.end)
-	read := s.ReadObject
+func (p *Plan) readRun(objects store.Store, from Source, run place, buf []byte, faults *Faults) error {
+	read := objects.ReadObject
 	if from == Disk {
-		read = s.ReadObjectUncached
+		read = objects.ReadObjectUncached
 	}
-	failure := read(at.object, int64(at.off), part[:min(uint64(len(part)), maxBytes-at.off)])
-	length := int64(-1) // of the object, once it is needed
-	if failure != nil && at.end-at.first > 1 && errors.Is(failure, store.ErrUnreadable) {
+
+	// The last block of the largest file ends beyond the largest object.
+	part := p.slice(buf, run.first, run.end)
+	part = part[:min(uint64(len(part)), maxBytes-run.off)]
+	readErr := read(run.object, int64(run.off), part)
+	if readErr != nil && run.end-run.first > 1 && errors.Is(readErr, store.ErrUnreadable) {
 		// One bad sector must not condemn its neighbors.
-		for i := range at.end - at.first {
-			if err := p.readRun(s, from, place{at.first + i, at.first + i + 1, at.object, at.off + i*BlockBytes}, buf, f); err != nil {
+		for block := run.first; block < run.end; block++ {
+			if err := p.readRun(objects, from, run.part(block, block+1), buf, faults); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
-	for n := at.first; n < at.end; n++ {
-		b, data := &p.blocks[n-p.First], p.slice(buf, n, n+1)
-		if b.unsealed && length < 0 && failure == nil {
-			length, failure = s.ObjectLength(at.object)
+
+	objectLength := int64(-1) // not known until an unsealed block needs it
+	for block := run.first; block < run.end; block++ {
+		want := &p.blocks[block-p.First]
+		if want.unsealed && objectLength < 0 && readErr == nil {
+			objectLength, readErr = objects.ObjectLength(run.object)
 		}
+		if readErr != nil && !errors.Is(readErr, store.ErrUnreadable) {
+			return readErr
+		}
+
+		data := p.slice(buf, block, block+1)
+		intact := false
 		switch {
-		case failure != nil && !errors.Is(failure, store.ErrUnreadable):
-			return failure
-		case failure != nil:
-			if f.Cause == nil {
-				f.Cause = failure
+		case readErr != nil:
+			if faults.Cause == nil {
+				faults.Cause = readErr
 			}
-		case b.unsealed && at.off+(n-at.first)*BlockBytes+uint64(b.sum) <= uint64(length):
-			clear(data[b.sum:])
-			continue
-		case !b.unsealed && sumAt(0, data) == b.sum:
-			continue
+		case want.unsealed:
+			// Without a checksum, all that can be checked is that the object still has the bytes.
+			adoptedBytes := uint64(want.sum)
+			intact = run.offsetOf(block)+adoptedBytes <= uint64(objectLength)
+			if intact {
+				clear(data[adoptedBytes:])
+			}
+		default:
+			intact = sumAt(0, data) == want.sum
 		}
-		clear(data)
-		f.Damaged = appendBlock(f.Damaged, p.File, n)
+
+		if !intact {
+			clear(data)
+			faults.Damaged = appendBlock(faults.Damaged, p.File, block)
+		}
 	}
 	return nil
 }
@@ -214,52 +248,76 @@ func (p *Plan) Patch(buf []byte) {
 }
 
 // Seek returns the first block in [first, end) that is a hole if hole is true, or that holds data
-// if it is false. It returns end if there is none. The blocks must lie within f.
-func (t *Txn) Seek(f *File, first, end uint64, hole bool) uint64 {
-	found := end
+// if it is false. It returns end if there is none. The blocks must lie within file.
+func (t *Txn) Seek(file *File, first, end uint64, hole bool) uint64 {
+	span := Range{File: file.ID, First: first, End: end}
 	switch {
-	case f.Dense() && !hole:
-		found = first
-	case f.Dense():
+	case file.Dense() && hole:
+		return end
+	case file.Dense():
+		return first
 	case hole:
-		found = first
-		fallthrough
+		return t.firstHole(span)
 	default:
-		t.eachChunk(Range{f.ID, first, end}, false, func(n uint64, c *chunk) bool {
-			for from, to := range eachRun(n, c.data&maskOf(n, first, end)) {
-				if !hole {
-					found = from
-				}
-				if !hole || from > found {
-					return false
-				}
-				found = to
-			}
-			return true
-		})
+		return t.firstData(span)
 	}
+}
+
+// firstHole returns the first block of span that is a hole, or span.End.
+func (t *Txn) firstHole(span Range) uint64 {
+	dataEnd := span.First
+	t.eachChunk(span, false /* whole */, func(chunkNum uint64, record *chunk) bool {
+		for first, end := range eachRun(chunkNum, record.data&maskOf(chunkNum, span.First, span.End)) {
+			if first > dataEnd {
+				return false
+			}
+			dataEnd = end
+		}
+		return true
+	})
+	return dataEnd
+}
+
+// firstData returns the first block of span that holds data, or span.End.
+func (t *Txn) firstData(span Range) uint64 {
+	found := span.End
+	t.eachChunk(span, false /* whole */, func(chunkNum uint64, record *chunk) bool {
+		data := record.data & maskOf(chunkNum, span.First, span.End)
+		if data == 0 {
+			return true
+		}
+		found = chunkNum*ChunkBlocks + uint64(bits.TrailingZeros64(data))
+		return false
+	})
 	return found
 }
 
-// Written returns the first ranges in r whose blocks were written after the index since. Each range
-// has at most most blocks, which must be a multiple of ChunkBlocks. next is the block from which to
-// continue, or r.End. The work of one call is bounded.
-func (t *Txn) Written(r Range, since, most uint64) (found []Range, next uint64) {
+// Written returns the first ranges in span whose blocks were written after the index since. Each
+// range has at most maxBlocks blocks, which must be a multiple of ChunkBlocks. next is the block
+// from which to continue, or span.End. The work of one call is bounded.
+func (t *Txn) Written(span Range, since, maxBlocks uint64) (found []Range, next uint64) {
 	const chunksPerCall = 256
-	next, seen := r.End, 0
-	t.eachChunk(r, true, func(n uint64, c *chunk) bool {
-		for i := range eachBit(c.data & maskOf(n, r.First, r.End)) {
-			switch block := n*ChunkBlocks + i; {
-			case c.versions[i] <= since:
-			case block%most == 0:
-				found = append(found, Range{r.File, block, block + 1})
-			default:
-				found = appendBlock(found, r.File, block)
+
+	next = span.End
+	seen := 0
+	t.eachChunk(span, true /* whole */, func(chunkNum uint64, record *chunk) bool {
+		for i := range eachBit(record.data & maskOf(chunkNum, span.First, span.End)) {
+			if record.versions[i] <= since {
+				continue
+			}
+
+			// A new range starts at each multiple of maxBlocks, so that none gets longer.
+			block := chunkNum*ChunkBlocks + i
+			if block%maxBlocks == 0 {
+				found = append(found, Range{File: span.File, First: block, End: block + 1})
+			} else {
+				found = appendBlock(found, span.File, block)
 			}
 		}
+
 		seen++
 		if seen == chunksPerCall {
-			next = min((n+1)*ChunkBlocks, r.End)
+			next = min((chunkNum+1)*ChunkBlocks, span.End)
 		}
 		return seen < chunksPerCall
 	})
@@ -270,20 +328,23 @@ func (t *Txn) Written(r Range, since, most uint64) (found []Range, next uint64) 
 // to the last, and false for any other record. If unsealedOnly is set, it also returns false for a
 // chunk whose blocks all have checksums.
 func DataOf(key, value []byte, unsealedOnly bool) (Range, bool) {
-	var c chunk
 	if len(key) != keyBytes || key[0] != PrefixChunk {
 		return Range{}, false
 	}
-	file, n, _ := splitKey(key)
-	if _, ok := c.decodeMasks(value); !ok {
-		c.data = 1 // the Plan will report the record
-	} else if unsealedOnly && c.unsealed == 0 {
+
+	file, chunkNum, _ := splitKey(key) // the length has been checked
+	var record chunk
+	if _, ok := record.decodeMasks(value); !ok {
+		// The caller gets one block to read, so that its Plan reports the invalid record.
+		record.data = 1
+	} else if unsealedOnly && record.unsealed == 0 {
 		return Range{}, false
 	}
-	r := Range{File: file, First: MaxBlocks}
-	for first, end := range eachRun(n, c.data) {
-		r.First = min(r.First, first)
-		r.End = end
+
+	span := Range{File: file, First: MaxBlocks}
+	for first, end := range eachRun(chunkNum, record.data) {
+		span.First = min(span.First, first)
+		span.End = end
 	}
-	return r, true
+	return span, true
 }

@@ -25,18 +25,25 @@ type Blocks struct {
 }
 
 // Answer returns the answer that consists of a Read into data and its faults.
-func (p *Plan) Answer(data []byte, f *Faults) Blocks {
-	b := Blocks{Range: p.Range, Versions: make([]uint64, len(p.blocks)), Intact: make([]bool, len(p.blocks)), Data: data}
+func (p *Plan) Answer(data []byte, faults *Faults) Blocks {
+	answer := Blocks{
+		Range:    p.Range,
+		Versions: make([]uint64, len(p.blocks)),
+		Intact:   make([]bool, len(p.blocks)),
+		Data:     data,
+	}
 	for i := range p.blocks {
-		b.Versions[i], b.Intact[i] = p.blocks[i].version, p.stored(p.First+uint64(i))
+		answer.Versions[i] = p.blocks[i].version
+		answer.Intact[i] = p.stored(p.First + uint64(i))
 	}
-	for _, r := range f.Damaged {
-		clear(b.Intact[r.First-p.First : r.End-p.First])
+
+	for _, span := range faults.Damaged {
+		clear(answer.Intact[span.First-p.First : span.End-p.First])
 	}
-	if !slices.Contains(b.Intact, true) {
-		b.Data = nil
+	if !slices.Contains(answer.Intact, true) {
+		answer.Data = nil
 	}
-	return b
+	return answer
 }
 
 // Outcome says what became of the blocks that another replica sent.
@@ -50,129 +57,156 @@ type Outcome struct {
 
 // Take adds the writes of those blocks that are the ones that this replica's records describe.
 // The blocks remain missing, if they were, until Received is called.
-func (t *Txn) Take(b *Blocks) (out Outcome) {
-	p := t.Plan(b.Range, true)
-	for _, at := range p.places {
-		for n := at.first; n < at.end; n++ {
-			i := n - p.First
-			var data []byte
-			if b.Intact[i] {
-				data = p.slice(b.Data, n, n+1)
+func (t *Txn) Take(answer *Blocks) (outcome Outcome) {
+	plan := t.Plan(answer.Range, true /* packed */)
+	for _, where := range plan.places {
+		for block := where.first; block < where.end; block++ {
+			i := block - plan.First
+			own := &plan.blocks[i]
+			if own.version == 0 {
+				continue // a hole
 			}
-			switch own := &p.blocks[i]; {
-			case own.version == 0:
-			case own.version != b.Versions[i]:
-				out.Other = appendBlock(out.Other, p.File, n)
-			case !b.Intact[i] || (!own.unsealed && sumAt(0, data) != own.sum):
-				out.Lacking = appendBlock(out.Lacking, p.File, n)
-			default:
-				out.Written = appendBlock(out.Written, p.File, n)
-				off := at.off + (n-at.first)*BlockBytes
-				t.write(at.object, off, data[:min(BlockBytes, maxBytes-off)])
+			if own.version != answer.Versions[i] {
+				outcome.Other = appendBlock(outcome.Other, plan.File, block)
+				continue
 			}
+			if !answer.Intact[i] {
+				outcome.Lacking = appendBlock(outcome.Lacking, plan.File, block)
+				continue
+			}
+
+			data := plan.slice(answer.Data, block, block+1)
+			if !own.unsealed && sumAt(0, data) != own.sum {
+				outcome.Lacking = appendBlock(outcome.Lacking, plan.File, block)
+				continue
+			}
+
+			outcome.Written = appendBlock(outcome.Written, plan.File, block)
+			off := where.offsetOf(block)
+			t.write(where.object, off, data[:min(BlockBytes, maxBytes-off)])
 		}
 	}
-	return out
+	return outcome
 }
 
 // LoadMissing returns the number of blocks that the records list as missing.
 func LoadMissing(records store.Reader) (uint64, error) {
 	var t Txn
 	t.records.Reset(records)
-	n := t.number(Key(prefixCount, 0, 0))
-	return n, t.Err()
+	missing := t.number(Key(prefixCount, 0, 0))
+	return missing, t.Err()
 }
 
-// Received records that no block of r is missing.
-func (t *Txn) Received(r Range) {
+// Received records that no block of span is missing.
+func (t *Txn) Received(span Range) {
 	if t.Missing == 0 {
 		return
 	}
-	if n := totalBlocks(t.cut(prefixMissing, r)); n > 0 {
-		t.Missing -= n
+
+	received := t.cut(prefixMissing, span)
+	if blocks := totalBlocks(received); blocks > 0 {
+		t.Missing -= blocks
 		t.setNumber(Key(prefixCount, 0, 0), t.Missing)
 	}
 }
 
-// lack records that the blocks of r are missing.
-func (t *Txn) lack(r Range) {
-	t.Received(r)
-	t.add(prefixMissing, r.File, extent{first: r.First, end: r.End})
-	t.Missing += r.Blocks()
+// lack records that the blocks of span are missing.
+func (t *Txn) lack(span Range) {
+	// The blocks that are missing already are taken out first, because extents must not overlap.
+	t.Received(span)
+
+	t.add(prefixMissing, span.File, extent{first: span.First, end: span.End})
+	t.Missing += span.Blocks()
 	t.setNumber(Key(prefixCount, 0, 0), t.Missing)
 }
 
 // NextMissing returns missing ranges that follow the given range, with at most the given number of
 // blocks in all.
 func (t *Txn) NextMissing(after Range, blocks uint64) (found []Range) {
-	t.scanExtents(Key(prefixMissing, after.File, after.End+1), []byte{prefixMissing + 1}, func(file uint64, e extent) bool {
+	from := Key(prefixMissing, after.File, after.End+1)
+	t.scanExtents(from, []byte{prefixMissing + 1}, func(file uint64, missing extent) bool {
 		if file == after.File {
-			e.first = max(e.first, after.End)
+			missing.first = max(missing.first, after.End)
 		}
-		for e.first < e.end && blocks > 0 {
-			n := min(e.blocks(), blocks, MaxRangeBlocks)
-			found = append(found, Range{file, e.first, e.first + n})
-			e.first = e.first + n
-			blocks = blocks - n
+
+		for missing.first < missing.end && blocks > 0 {
+			length := min(missing.blocks(), blocks, MaxRangeBlocks)
+			found = append(found, Range{File: file, First: missing.first, End: missing.first + length})
+			missing.first += length
+			blocks -= length
 		}
 		return blocks > 0
 	})
 	return found
 }
 
+// rangeBytes is the size of an encoded Range.
 const rangeBytes = 24
 
-// AppendRange appends the encoding of r: the file, the first block and the end, each a u64.
-func AppendRange(b []byte, r Range) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, r.File), r.First), r.End)
+// AppendRange appends the encoding of span: the file, the first block and the end, each a u64.
+func AppendRange(b []byte, span Range) []byte {
+	b = binary.BigEndian.AppendUint64(b, span.File)
+	b = binary.BigEndian.AppendUint64(b, span.First)
+	return binary.BigEndian.AppendUint64(b, span.End)
 }
 
-// DecodeRange decodes a range of at most MaxRangeBlocks from the start of b.
-func DecodeRange(b []byte) (r Range, rest []byte, err error) {
-	if len(b) < rangeBytes {
-		return r, nil, ErrBadMessage
+// DecodeRange decodes a range of at most MaxRangeBlocks from the start of message.
+func DecodeRange(message []byte) (span Range, rest []byte, err error) {
+	if len(message) < rangeBytes {
+		return span, nil, ErrBadMessage
 	}
-	r = Range{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])}
-	if r.File >= packBit || r.First >= r.End || r.End > MaxBlocks || r.Blocks() > MaxRangeBlocks {
-		return r, nil, ErrBadMessage
+
+	span.File = binary.BigEndian.Uint64(message)
+	span.First = binary.BigEndian.Uint64(message[8:])
+	span.End = binary.BigEndian.Uint64(message[16:])
+	inBounds := span.File < packBit && span.First < span.End && span.End <= MaxBlocks
+	if !inBounds || span.Blocks() > MaxRangeBlocks {
+		return span, nil, ErrBadMessage
 	}
-	return r, b[rangeBytes:], nil
+	return span, message[rangeBytes:], nil
 }
 
 // AppendHead appends the encoding of everything but Data, which follows it on the wire: the range,
 // and for each block the uvarint of twice its version, plus one if it is intact.
 func (b *Blocks) AppendHead(out []byte) []byte {
 	out = AppendRange(out, b.Range)
-	for i, v := range b.Versions {
-		v <<= 1
+	for i, version := range b.Versions {
+		tagged := version << 1
 		if b.Intact[i] {
-			v++
+			tagged++
 		}
-		out = binary.AppendUvarint(out, v)
+		out = binary.AppendUvarint(out, tagged)
 	}
 	return out
 }
 
-// DecodeBlocks decodes one answer from the start of in. Its Data aliases in.
-func DecodeBlocks(in []byte) (b Blocks, rest []byte, err error) {
-	if b.Range, in, err = DecodeRange(in); err != nil {
-		return b, nil, err
+// DecodeBlocks decodes one answer from the start of message, which its Data aliases.
+func DecodeBlocks(message []byte) (answer Blocks, rest []byte, err error) {
+	answer.Range, message, err = DecodeRange(message)
+	if err != nil {
+		return answer, nil, err
 	}
-	b.Versions, b.Intact = make([]uint64, b.Blocks()), make([]bool, b.Blocks())
-	for i := range b.Versions {
-		v, n := binary.Uvarint(in)
+
+	answer.Versions = make([]uint64, answer.Blocks())
+	answer.Intact = make([]bool, answer.Blocks())
+	for i := range answer.Versions {
+		tagged, n := binary.Uvarint(message)
 		if n <= 0 {
-			return b, nil, ErrBadMessage
+			return answer, nil, ErrBadMessage
 		}
-		b.Versions[i], b.Intact[i], in = v>>1, v&1 != 0, in[n:]
+		answer.Versions[i] = tagged >> 1
+		answer.Intact[i] = tagged&1 != 0
+		message = message[n:]
 	}
-	if !slices.Contains(b.Intact, true) {
-		return b, in, nil
+
+	if !slices.Contains(answer.Intact, true) {
+		return answer, message, nil
 	}
-	size := b.Blocks() * BlockBytes
-	if uint64(len(in)) < size {
-		return b, nil, ErrBadMessage
+
+	size := answer.Blocks() * BlockBytes
+	if uint64(len(message)) < size {
+		return answer, nil, ErrBadMessage
 	}
-	b.Data = in[:size]
-	return b, in[size:], nil
+	answer.Data = message[:size]
+	return answer, message[size:], nil
 }

@@ -68,14 +68,15 @@ func (t *Txn) Publish(b *store.Batch) { t.records.Publish(b) }
 
 // number returns the value of a record that holds one u64, or 0 if there is no such record.
 func (t *Txn) number(key []byte) uint64 {
-	switch b := t.records.Get(key); len(b) {
-	case 0:
-	case 8:
-		return binary.BigEndian.Uint64(b)
-	default:
-		t.records.Fail(corrupt("counter", key))
+	value := t.records.Get(key)
+	if len(value) == 0 {
+		return 0
 	}
-	return 0
+	if len(value) != 8 {
+		t.records.Fail(corrupt("counter", key))
+		return 0
+	}
+	return binary.BigEndian.Uint64(value)
 }
 
 func (t *Txn) setNumber(key []byte, n uint64) {

@@ -1,271 +1,316 @@
 package content
 
-// Write writes data at off and extends f as needed. data must stay valid until the Ops have run.
+// Write writes data at off and extends file as needed. data must stay valid until the Ops have run.
 // bulk is the part of the entry that the log stores in a pack, or nil.
-func (t *Txn) Write(f *File, off uint64, data, bulk []byte) {
-	if at := off % BlockBytes; at != 0 {
-		n := min(uint64(len(data)), BlockBytes-at)
-		t.writePart(f, off, data[:n])
-		off, data = off+n, data[n:]
+func (t *Txn) Write(file *File, off uint64, data, bulk []byte) {
+	if offInBlock := off % BlockBytes; offInBlock != 0 {
+		headBytes := min(uint64(len(data)), BlockBytes-offInBlock)
+		t.writePart(file, off, data[:headBytes])
+		off += headBytes
+		data = data[headBytes:]
 	}
-	if n := uint64(len(data)) / BlockBytes * BlockBytes; n > 0 {
-		t.writeBlocks(f, off/BlockBytes, data[:n], bulk)
-		off, data = off+n, data[n:]
+
+	if wholeBytes := uint64(len(data)) / BlockBytes * BlockBytes; wholeBytes > 0 {
+		t.writeBlocks(file, off/BlockBytes, data[:wholeBytes], bulk)
+		off += wholeBytes
+		data = data[wholeBytes:]
 	}
+
 	if len(data) > 0 {
-		t.writePart(f, off, data)
+		t.writePart(file, off, data)
 	}
 }
 
 // writeBlocks writes whole blocks.
-func (t *Txn) writeBlocks(f *File, first uint64, data, bulk []byte) {
-	r := Range{f.ID, first, first + uint64(len(data))/BlockBytes}
-	had := t.renew(f, r, func(block uint64) uint32 { return sumAt(0, data[(block-first)*BlockBytes:][:BlockBytes]) })
-	f.Size = max(f.Size, r.End*BlockBytes)
+func (t *Txn) writeBlocks(file *File, first uint64, data, bulk []byte) {
+	span := Range{File: file.ID, First: first, End: first + uint64(len(data))/BlockBytes}
+	occupied := t.renew(file, span, func(block uint64) uint32 {
+		start := (block - first) * BlockBytes
+		return sumAt(0, data[start:start+BlockBytes])
+	})
+	file.Size = max(file.Size, span.End*BlockBytes)
 
-	if at, ok := OffsetIn(bulk, data); ok && at%BlockBytes == 0 {
-		wasPacked := f.Packed
-		f.Packed = true // on every replica, whether or not its own log has a pack
-		if pack, off, ok := t.packs.Locate(t.index); ok {
-			t.share(r, extent{r.First, r.End, pack, uint64(off+int64(at)) / BlockBytes}, data, had, wasPacked)
+	// Blocks that the log has stored in a pack are not written again.
+	if offInBulk, ok := OffsetIn(bulk, data); ok && offInBulk%BlockBytes == 0 {
+		// The flag is replicated, so it is set whether or not this replica's log has a pack.
+		wasPacked := file.Packed
+		file.Packed = true
+
+		if pack, bulkOff, ok := t.packs.Locate(t.index); ok {
+			offInPack := uint64(bulkOff + int64(offInBulk))
+			inPack := extent{first: span.First, end: span.End, pack: pack, at: offInPack / BlockBytes}
+			t.share(span, inPack, data, occupied, wasPacked)
 			return
 		}
 	}
-	for _, p := range t.writable(f, r, had) {
-		t.write(p.object, p.off, data[(p.first-first)*BlockBytes:(p.end-first)*BlockBytes])
+
+	for _, where := range t.writable(file, span, occupied) {
+		t.write(where.object, where.off, data[(where.first-first)*BlockBytes:(where.end-first)*BlockBytes])
 	}
 }
 
 // writePart writes less than a block, within one block.
-func (t *Txn) writePart(f *File, off uint64, data []byte) {
+func (t *Txn) writePart(file *File, off uint64, data []byte) {
 	block := off / BlockBytes
-	at := off % BlockBytes
+	offInBlock := off % BlockBytes
 	end := off + uint64(len(data))
-	n, i := block/ChunkBlocks, block%ChunkBlocks
-	var c chunk
-	if block < BlocksTo(f.Size) {
-		t.chunk(f.ID, n, &c)
+
+	chunkNum := block / ChunkBlocks
+	i := block % ChunkBlocks
+	var record chunk
+	if block < BlocksTo(file.Size) {
+		t.chunk(file.ID, chunkNum, &record)
 	}
+
+	isHole := !hasBit(record.data, i)
+	replacesAll := offInBlock == 0 && end >= file.Size
+	appends := off >= file.Size
 	switch {
-	case c.data>>i&1 == 0, at == 0 && end >= f.Size:
-		t.replaceBlock(f, block, at, data)
-	case off >= f.Size && (c.unsealed|c.patched)>>i&1 == 0:
+	case isHole || replacesAll:
+		// The rest of the block is known to be zero.
+		t.replaceBlock(file, block, offInBlock, data)
+	case appends && !hasBit(record.unsealed|record.patched, i):
 		// The new bytes replace zeros, and a CRC is linear. The block is not in a pack that the log
 		// holds, because such a block is full until it is patched.
-		c.sums[i] ^= sumAt(at, data) ^ zeroSum
-		c.versions[i] = t.index
-		t.putChunk(f.ID, n, &c)
-		p := t.places(f.Packed, Range{f.ID, block, block + 1})[0]
-		t.write(p.object, p.off+at, data)
+		record.sums[i] ^= sumAt(offInBlock, data) ^ zeroSum
+		record.versions[i] = t.index
+		t.putChunk(file.ID, chunkNum, &record)
+		where := t.places(file.Packed, Range{File: file.ID, First: block, End: block + 1})[0]
+		t.write(where.object, where.off+offInBlock, data)
 	default:
-		t.patch(f, off, data, max(f.Size, end))
+		// A new checksum would need the rest of the block, and Apply never reads file data.
+		t.patch(file, off, data, max(file.Size, end))
 	}
-	f.Size = max(f.Size, end)
+
+	file.Size = max(file.Size, end)
 }
 
 // replaceBlock makes a block hold data at the offset at, and zeros elsewhere.
-func (t *Txn) replaceBlock(f *File, block, at uint64, data []byte) {
-	r := Range{f.ID, block, block + 1}
+func (t *Txn) replaceBlock(file *File, block, at uint64, data []byte) {
+	span := Range{File: file.ID, First: block, End: block + 1}
 	end := at + uint64(len(data))
-	had := t.renew(f, r, func(uint64) uint32 { return sumAt(at, data) })
-	p := t.writable(f, r, had)[0]
-	rest := min(BlockBytes, maxBytes-p.off) - end
-	t.op(opZero, p.object, p.off, at)
-	t.write(p.object, p.off+at, data)
-	t.op(opZero, p.object, p.off+end, rest)
+	occupied := t.renew(file, span, func(uint64) uint32 { return sumAt(at, data) })
+
+	where := t.writable(file, span, occupied)[0]
+	rest := min(BlockBytes, maxBytes-where.off) - end
+	t.op(opZero, where.object, where.off, at)
+	t.write(where.object, where.off+at, data)
+	t.op(opZero, where.object, where.off+end, rest)
 }
 
-// renew gives the blocks of r new checksums and versions, and counts the space that they take. It
-// reports whether any of them took space before.
-func (t *Txn) renew(f *File, r Range, sum func(block uint64) uint32) (had bool) {
-	allocated := t.allocated(f, r)
-	var c chunk
-	for n := r.First / ChunkBlocks; n < chunksTo(r.End); n++ {
-		c.data = 0
-		c.unsealed = 0
-		c.patched = 0
-		if n*ChunkBlocks < BlocksTo(f.Size) {
-			t.chunk(f.ID, n, &c)
+// renew gives the blocks of span new checksums and versions, and counts the space that they take.
+// It reports whether any of them took space before.
+func (t *Txn) renew(file *File, span Range, sum func(block uint64) uint32) (occupied bool) {
+	allocated := t.allocated(file, span)
+	var record chunk
+	for chunkNum := span.First / ChunkBlocks; chunkNum < chunksTo(span.End); chunkNum++ {
+		record.reset()
+		if chunkNum*ChunkBlocks < BlocksTo(file.Size) {
+			t.chunk(file.ID, chunkNum, &record)
 		}
-		mask := maskOf(n, r.First, r.End)
+
+		mask := maskOf(chunkNum, span.First, span.End)
 		reserved := uint64(0)
 		for _, e := range allocated {
-			reserved |= maskOf(n, e.first, e.end)
+			reserved |= maskOf(chunkNum, e.first, e.end)
 		}
-		had = had || (c.data|reserved)&mask != 0
-		f.Blocks += count(mask &^ c.data &^ reserved)
-		f.Unwritten -= count(reserved &^ c.data)
-		t.dropPatches(f.ID, n, &c, mask)
-		c.data |= mask
-		c.unsealed &^= mask
+		taken := record.data | reserved
+		if taken&mask != 0 {
+			occupied = true
+		}
+		file.Blocks += count(mask &^ taken)
+		file.Unwritten -= count(reserved &^ record.data)
+
+		t.dropPatches(file.ID, chunkNum, &record, mask)
+		record.data |= mask
+		record.unsealed &^= mask
 		for i := range eachBit(mask) {
-			c.sums[i], c.versions[i] = sum(n*ChunkBlocks+i), t.index
+			record.sums[i] = sum(chunkNum*ChunkBlocks + i)
+			record.versions[i] = t.index
 		}
-		t.putChunk(f.ID, n, &c)
+		t.putChunk(file.ID, chunkNum, &record)
 	}
-	if had {
-		t.Received(r)
+
+	if occupied {
+		// Blocks that are overwritten need no longer be fetched from another replica.
+		t.Received(span)
 	}
 	if len(allocated) > 0 {
-		t.trimAllocated(f)
+		t.trimAllocated(file)
 	}
-	return had
+	return occupied
 }
 
-// allocated returns the parts of r that ALLOCATE has reserved, whether or not they hold data.
-func (t *Txn) allocated(f *File, r Range) []extent {
-	if f.Unwritten == 0 {
+// allocated returns the parts of span that ALLOCATE has reserved, whether or not they hold data.
+func (t *Txn) allocated(file *File, span Range) []extent {
+	if file.Unwritten == 0 {
 		return nil
 	}
-	return t.extents(PrefixAllocated, r)
+	return t.extents(PrefixAllocated, span)
 }
 
 // trimAllocated drops the allocated ranges of a file once they all hold data.
-func (t *Txn) trimAllocated(f *File) {
-	if f.Unwritten == 0 {
-		t.records.DeleteRange(Key(PrefixAllocated, f.ID, 0), Key(PrefixAllocated, f.ID+1, 0))
+func (t *Txn) trimAllocated(file *File) {
+	if file.Unwritten == 0 {
+		t.records.DeleteRange(Key(PrefixAllocated, file.ID, 0), Key(PrefixAllocated, file.ID+1, 0))
 	}
 }
 
 // Needs returns the number of blocks by which writing or allocating [off, end) would raise
-// f.Blocks.
-func (t *Txn) Needs(f *File, off, end uint64) (blocks uint64) {
-	r := Range{f.ID, off / BlockBytes, BlocksTo(end)}
-	for _, gap := range gaps(r, t.allocated(f, r)) {
-		blocks += gap.Blocks() - t.countData(f, gap.First, gap.End)
+// file.Blocks.
+func (t *Txn) Needs(file *File, off, end uint64) (blocks uint64) {
+	span := Range{File: file.ID, First: off / BlockBytes, End: BlocksTo(end)}
+	for _, gap := range gaps(span, t.allocated(file, span)) {
+		blocks += gap.Blocks() - t.countData(file, gap.First, gap.End)
 	}
 	return blocks
 }
 
-// Allocate reserves space for [off, end) and extends f as needed.
-func (t *Txn) Allocate(f *File, off, end uint64) {
-	r := Range{f.ID, off / BlockBytes, BlocksTo(end)}
-	blocks := t.Needs(f, off, end)
+// Allocate reserves space for [off, end) and extends file as needed.
+func (t *Txn) Allocate(file *File, off, end uint64) {
+	span := Range{File: file.ID, First: off / BlockBytes, End: BlocksTo(end)}
+	blocks := t.Needs(file, off, end)
 	if blocks > 0 {
-		for _, gap := range gaps(r, t.allocated(f, r)) {
-			t.add(PrefixAllocated, f.ID, extent{first: gap.First, end: gap.End})
-			t.reserve(gap, f.Packed)
+		for _, gap := range gaps(span, t.allocated(file, span)) {
+			t.add(PrefixAllocated, file.ID, extent{first: gap.First, end: gap.End})
+			t.reserve(gap, file.Packed)
 		}
 	}
-	f.Blocks = f.Blocks + blocks
-	f.Unwritten = f.Unwritten + blocks
-	f.Size = max(f.Size, end)
+
+	file.Blocks += blocks
+	file.Unwritten += blocks
+	file.Size = max(file.Size, end)
 }
 
-// reserve reserves the host's space for the blocks of r that are not in packs.
-func (t *Txn) reserve(r Range, packed bool) {
-	for _, p := range t.places(packed, r) {
-		if p.object == r.File {
-			t.opBlocks(opAllocate, Range{r.File, p.first, p.end})
+// reserve reserves the host's space for the blocks of span that are not in packs.
+func (t *Txn) reserve(span Range, packed bool) {
+	for _, where := range t.places(packed, span) {
+		if where.object == span.File {
+			t.opBlocks(opAllocate, Range{File: span.File, First: where.first, End: where.end})
 		}
 	}
 }
 
 // Punch makes [off, end) read as zeros, and frees the whole blocks in it. end must not exceed the
-// size of f.
-func (t *Txn) Punch(f *File, off, end uint64) {
-	first, last := BlocksTo(off), end/BlockBytes
-	if end == f.Size {
-		last = BlocksTo(end)
+// size of file.
+func (t *Txn) Punch(file *File, off, end uint64) {
+	firstWhole := BlocksTo(off)
+	endWhole := end / BlockBytes
+	if end == file.Size {
+		// The rest of the last block lies beyond the file, so the block can go as a whole.
+		endWhole = BlocksTo(end)
 	}
-	t.zeroPart(f, off, min(end, first*BlockBytes))
-	if first <= last {
-		t.zeroPart(f, min(last*BlockBytes, end), end)
+
+	// If the range lies within one block, the first call zeroes all of it.
+	t.zeroPart(file, off, min(end, firstWhole*BlockBytes))
+	if firstWhole <= endWhole {
+		t.zeroPart(file, min(endWhole*BlockBytes, end), end)
 	}
-	if r := (Range{f.ID, first, last}); first < last {
-		t.drop(f, r)
-		t.opBlocks(opPunch, r)
+
+	if firstWhole < endWhole {
+		span := Range{File: file.ID, First: firstWhole, End: endWhole}
+		t.drop(file, span)
+		t.opBlocks(opPunch, span)
 	}
 }
 
-// Truncate shortens f to size, which must not be 0.
-func (t *Txn) Truncate(f *File, size uint64) {
-	r := Range{f.ID, BlocksTo(size), BlocksTo(f.Size)}
-	if r.Blocks() > 0 {
-		t.drop(f, r)
-		t.Ops = append(t.Ops, Op{kind: opTruncate, object: f.ID, off: r.First * BlockBytes})
+// Truncate shortens file to size, which must not be 0.
+func (t *Txn) Truncate(file *File, size uint64) {
+	span := Range{File: file.ID, First: BlocksTo(size), End: BlocksTo(file.Size)}
+	if span.Blocks() > 0 {
+		t.drop(file, span)
+		t.Ops = append(t.Ops, Op{kind: opTruncate, object: file.ID, off: span.First * BlockBytes})
 	}
-	t.zeroPart(f, size, min(f.Size, r.First*BlockBytes))
-	f.Size = size
+
+	t.zeroPart(file, size, min(file.Size, span.First*BlockBytes))
+	file.Size = size
 }
 
-// Resize sets the size of f, which must have no blocks beyond it. Unlike Truncate, it does not pass
-// over the records that were deleted there.
-func (t *Txn) Resize(f *File, size uint64) {
-	if end := BlocksTo(size); end < BlocksTo(f.Size) {
-		t.Ops = append(t.Ops, Op{kind: opTruncate, object: f.ID, off: end * BlockBytes})
-		f.Size = end * BlockBytes
+// Resize sets the size of file, which must have no blocks beyond it. Unlike Truncate, it does not
+// pass over the records that were deleted there.
+func (t *Txn) Resize(file *File, size uint64) {
+	if end := BlocksTo(size); end < BlocksTo(file.Size) {
+		t.Ops = append(t.Ops, Op{kind: opTruncate, object: file.ID, off: end * BlockBytes})
+		file.Size = end * BlockBytes
 	}
-	t.zeroPart(f, size, f.Size)
-	f.Size = size
+
+	t.zeroPart(file, size, file.Size)
+	file.Size = size
 }
 
-// Remove frees all content of f.
-func (t *Txn) Remove(f *File) { t.RemoveRest(f, Range{f.ID, 0, BlocksTo(f.Size)}) }
+// Remove frees all content of file.
+func (t *Txn) Remove(file *File) {
+	t.RemoveRest(file, Range{File: file.ID, First: 0, End: BlocksTo(file.Size)})
+}
 
-// RemoveRest is like Remove for a file that has no blocks outside r. It does not pass over the
+// RemoveRest is like Remove for a file that has no blocks outside span. It does not pass over the
 // records that were deleted there.
-func (t *Txn) RemoveRest(f *File, r Range) {
-	t.drop(f, r)
-	t.Ops = append(t.Ops, Op{kind: opRemove, object: f.ID})
-	*f = File{ID: f.ID}
+func (t *Txn) RemoveRest(file *File, span Range) {
+	t.drop(file, span)
+	t.Ops = append(t.Ops, Op{kind: opRemove, object: file.ID})
+	*file = File{ID: file.ID}
 }
 
 // zeroPart zeroes [off, end), which lies within one block and within the file.
-func (t *Txn) zeroPart(f *File, off, end uint64) {
+func (t *Txn) zeroPart(file *File, off, end uint64) {
 	if off >= end {
 		return
 	}
-	var c chunk
+
+	var record chunk
 	block := off / BlockBytes
-	t.chunk(f.ID, block/ChunkBlocks, &c)
-	if c.data>>(block%ChunkBlocks)&1 != 0 {
-		t.patch(f, off, zeros[:end-off], f.Size)
+	t.chunk(file.ID, block/ChunkBlocks, &record)
+	if hasBit(record.data, block%ChunkBlocks) {
+		t.patch(file, off, zeros[:end-off], file.Size)
 	}
 }
 
-// drop turns r into a hole. The caller frees the space in the home object.
-func (t *Txn) drop(f *File, r Range) {
-	data := t.countData(f, r.First, r.End)
+// drop turns span into a hole. The caller frees the space in the home object.
+func (t *Txn) drop(file *File, span Range) {
+	dataBlocks := t.countData(file, span.First, span.End)
 	unwritten := uint64(0)
-	if f.Unwritten > 0 {
-		for _, e := range t.cut(PrefixAllocated, r) {
-			unwritten += e.blocks() - t.countData(f, e.first, e.end)
+	if file.Unwritten > 0 {
+		for _, allocated := range t.cut(PrefixAllocated, span) {
+			unwritten += allocated.blocks() - t.countData(file, allocated.first, allocated.end)
 		}
-		f.Unwritten -= unwritten
-		t.trimAllocated(f)
+		file.Unwritten -= unwritten
+		t.trimAllocated(file)
 	}
-	f.Blocks -= data + unwritten
-	if data == 0 {
+	file.Blocks -= dataBlocks + unwritten
+	if dataBlocks == 0 {
 		return
 	}
+
 	// The chunks in [lo, hi) are dropped without being read.
-	lo := chunksTo(r.First)
-	hi := r.End / ChunkBlocks
+	lo := chunksTo(span.First)
+	hi := span.End / ChunkBlocks
 	if lo < hi {
-		t.records.DeleteRange(Key(PrefixChunk, f.ID, lo), Key(PrefixChunk, f.ID, hi))
-		t.records.DeleteRange(Key(PrefixPatch, f.ID, lo*ChunkBlocks), Key(PrefixPatch, f.ID, hi*ChunkBlocks))
+		t.records.DeleteRange(Key(PrefixChunk, file.ID, lo), Key(PrefixChunk, file.ID, hi))
+		t.records.DeleteRange(Key(PrefixPatch, file.ID, lo*ChunkBlocks), Key(PrefixPatch, file.ID, hi*ChunkBlocks))
 	}
-	if r.First%ChunkBlocks != 0 {
-		t.dropInChunk(r, lo-1)
+
+	// The chunks at both ends may keep some blocks. If hi < lo, they are the same chunk.
+	if span.First%ChunkBlocks != 0 {
+		t.dropInChunk(span, lo-1)
 	}
-	if r.End%ChunkBlocks != 0 && hi >= lo {
-		t.dropInChunk(r, hi)
+	if span.End%ChunkBlocks != 0 && hi >= lo {
+		t.dropInChunk(span, hi)
 	}
-	t.Received(r)
-	if f.Packed {
-		t.unplace(r)
+
+	t.Received(span)
+	if file.Packed {
+		t.unplace(span)
 	}
 }
 
-// dropInChunk turns the blocks of r in chunk n into holes.
-func (t *Txn) dropInChunk(r Range, n uint64) {
-	var c chunk
-	t.chunk(r.File, n, &c)
-	if mask := maskOf(n, r.First, r.End); c.data&mask != 0 {
-		t.dropPatches(r.File, n, &c, mask)
-		c.data &^= mask
-		c.unsealed &^= mask
-		t.putChunk(r.File, n, &c)
+// dropInChunk turns the blocks of span that lie in one chunk into holes.
+func (t *Txn) dropInChunk(span Range, chunkNum uint64) {
+	var record chunk
+	t.chunk(span.File, chunkNum, &record)
+	if mask := maskOf(chunkNum, span.First, span.End); record.data&mask != 0 {
+		t.dropPatches(span.File, chunkNum, &record, mask)
+		record.data &^= mask
+		record.unsealed &^= mask
+		t.putChunk(span.File, chunkNum, &record)
 	}
 }
