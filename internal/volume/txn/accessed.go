@@ -14,7 +14,7 @@ import (
 // Access times follow the Linux mount option "relatime": a read sets the access time of a file or
 // directory if it has changed since the last read, or if the last read was more than a day ago.
 // This shows which files are in use, while most reads change nothing. The leader collects the reads
-// and proposes them in one entry (Accessed). Times lost in a leader failure are recorded again by
+// and proposes them in one entry (TakeAtimes). Times lost in a leader failure are recorded again by
 // the next read.
 
 const (
@@ -30,80 +30,92 @@ const (
 
 // atimeUpdates holds the pending access time updates.
 type atimeUpdates struct {
-	mu sync.Mutex
-	at map[schema.Ino]int64
+	mu    sync.Mutex
+	times map[schema.Ino]int64
 }
 
 // Forget drops the pending update of an inode whose access time is being set.
 func (a *atimeUpdates) Forget(ino schema.Ino) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	delete(a.at, ino)
+	delete(a.times, ino)
 }
 
-// needsAtimeUpdate reports whether reading n at now changes its access time.
-func needsAtimeUpdate(n *schema.Inode, now int64) bool {
-	return n.Atime <= n.Mtime || n.Atime <= n.Ctime || now-n.Atime >= AccessDay
+// needsAtimeUpdate reports whether reading inode at now changes its access time.
+func needsAtimeUpdate(inode *schema.Inode, now int64) bool {
+	return inode.Atime <= inode.Mtime || inode.Atime <= inode.Ctime || now-inode.Atime >= AccessDay
 }
 
-// RecordRead records that a client has read n.
-func (tx *Tx) RecordRead(n *schema.Inode) {
-	if !tx.UpdatesAtime || n.View != nil || !needsAtimeUpdate(n, tx.Now) {
+// RecordRead records that a client has read inode.
+func (tx *Tx) RecordRead(inode *schema.Inode) {
+	if !tx.UpdatesAtime || inode.View != nil || !needsAtimeUpdate(inode, tx.Now) {
 		return
 	}
-	a := &tx.Base.PendingAtimes
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.at == nil {
-		a.at = make(map[schema.Ino]int64)
+
+	pending := &tx.Base.PendingAtimes
+	pending.mu.Lock()
+	defer pending.mu.Unlock()
+
+	if pending.times == nil {
+		pending.times = make(map[schema.Ino]int64)
 	}
-	if _, known := a.at[n.Ino]; known || len(a.at) < maxAtimeUpdates {
-		a.at[n.Ino] = tx.Now
+	if _, known := pending.times[inode.Ino]; known || len(pending.times) < maxAtimeUpdates {
+		pending.times[inode.Ino] = tx.Now
 	}
 }
 
 // TakeAtimes returns the argument of Tx.SetAtimes for the reads since the last call, or nil.
 func (base *Base) TakeAtimes(applied uint64) []byte {
 	base.PendingAtimes.mu.Lock()
-	at := base.PendingAtimes.at
-	base.PendingAtimes.at = nil
+	times := base.PendingAtimes.times
+	base.PendingAtimes.times = nil
 	base.PendingAtimes.mu.Unlock()
-	if len(at) == 0 {
+	if len(times) == 0 {
 		return nil
 	}
-	inodes := make([]schema.Ino, 0, len(at))
-	for ino := range at {
+
+	// In this order, the store reads neighbors together.
+	inodes := make([]schema.Ino, 0, len(times))
+	for ino := range times {
 		inodes = append(inodes, ino)
 	}
-	slices.Sort(inodes) // the store reads neighbors together
-	b := schema.AppendNumbers(make([]byte, 0, 8+len(inodes)*AtimeUpdateBytes), applied)
+	slices.Sort(inodes)
+
+	payload := schema.AppendNumbers(make([]byte, 0, 8+len(inodes)*AtimeUpdateBytes), applied)
 	for _, ino := range inodes {
-		b = binary.BigEndian.AppendUint64(b, uint64(ino))
-		b = binary.BigEndian.AppendUint64(b, uint64(at[ino]))
+		payload = binary.BigEndian.AppendUint64(payload, uint64(ino))
+		payload = binary.BigEndian.AppendUint64(payload, uint64(times[ino]))
 	}
-	return b
+	return payload
 }
 
 // SetAtimes applies an EntryAccess. As on a local file system, ctime and the change attribute are
 // unaffected, so clients keep their caches.
-func (tx *Tx) SetAtimes(b []byte) error {
-	if len(b)%AtimeUpdateBytes != 8 {
-		return fmt.Errorf("%w: access times of %d bytes", schema.ErrBadEntry, len(b))
+func (tx *Tx) SetAtimes(payload []byte) error {
+	if len(payload)%AtimeUpdateBytes != 8 {
+		return fmt.Errorf("%w: access times of %d bytes", schema.ErrBadEntry, len(payload))
 	}
-	collected := binary.BigEndian.Uint64(b)
-	for b = b[8:]; len(b) > 0; b = b[AtimeUpdateBytes:] {
-		ino, at := schema.Ino(binary.BigEndian.Uint64(b)), int64(binary.BigEndian.Uint64(b[8:]))
-		n, errno := tx.Newest(ino)
-		if errno != nfsstatus.OK || !needsAtimeUpdate(n, at) {
-			continue // the inode is gone, or the next leader has already updated it; disk errors are in tx.Err
+
+	collectedIndex := binary.BigEndian.Uint64(payload)
+	for rest := payload[8:]; len(rest) > 0; rest = rest[AtimeUpdateBytes:] {
+		ino := schema.Ino(binary.BigEndian.Uint64(rest))
+		atime := int64(binary.BigEndian.Uint64(rest[8:]))
+
+		inode, status := tx.Newest(ino)
+		if status != nfsstatus.OK || !needsAtimeUpdate(inode, atime) {
+			// The inode is gone, or the next leader has already updated it. Disk errors are in
+			// tx.Err.
+			continue
 		}
-		if n.Change > collected && n.Ctime >= at {
-			continue // a SETATTR may have overtaken this entry, and must win
+		if inode.Change > collectedIndex && inode.Ctime >= atime {
+			// A SETATTR may have overtaken this entry, and must win.
+			continue
 		}
-		m := *n
-		m.Atime = at
-		m.QuietIndex = tx.Index
-		tx.Inodes[ino] = &m
+
+		updated := *inode
+		updated.Atime = atime
+		updated.QuietIndex = tx.Index
+		tx.Inodes[ino] = &updated
 	}
 	return nil
 }

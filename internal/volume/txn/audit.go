@@ -11,19 +11,23 @@ func (tx *Tx) Audits(export uint32, level exportfs.AuditLevel) bool {
 }
 
 // Note adds a record to Audit. The volume fills in the time and the client.
-func (tx *Tx) Note(export uint32, r *schema.AuditRecord) {
-	x, _ := tx.Handles().Export(export)
-	r.Export = x.Path
-	tx.Audit = append(tx.Audit, *r)
+func (tx *Tx) Note(export uint32, record *schema.AuditRecord) {
+	exported, _ := tx.Handles().Export(export)
+	record.Export = exported.Path
+	tx.Audit = append(tx.Audit, *record)
 }
 
 // publishAudit numbers the entry's records and stores them, atomically with its changes.
 func (tx *Tx) publishAudit() {
+	const typicalRecordBytes = 160
 	for i := range tx.Audit {
-		if tx.Audit[i].Implied {
+		record := &tx.Audit[i]
+		if record.Implied {
 			continue
 		}
+
 		tx.State.Audited++
-		tx.Batch.Set(schema.AuditKey(tx.State.Audited), tx.Audit[i].Append(make([]byte, 0, 160)))
+		encoded := record.Append(make([]byte, 0, typicalRecordBytes))
+		tx.Batch.Set(schema.AuditKey(tx.State.Audited), encoded)
 	}
 }

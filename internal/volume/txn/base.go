@@ -43,9 +43,9 @@ type Base struct {
 	Unsealed atomic.Bool
 	// Working is false if there is no job.
 	Working atomic.Bool
-	// Capacity is the value set by SetCapacity.
+	// Capacity is the value set by Volume.SetCapacity.
 	Capacity      atomic.Pointer[Capacity]
-	Claim         atomic.Uint64 // see TakeClaim
+	Claim         atomic.Uint64 // see Volume.TakeClaim
 	PendingAtimes atimeUpdates
 	// Predecessor is nil unless the volume has taken over from another server. It changes under Mu.
 	Predecessor atomic.Pointer[schema.Predecessor]
@@ -70,7 +70,7 @@ func IsDamage(err error) bool {
 	return errors.Is(err, store.ErrUnreadable) || errors.Is(err, content.ErrCorrupt)
 }
 
-// ReportDamage calls Config.OnDamage if err indicates damage, and returns err. The stops argument
+// ReportDamage calls OnDamage if err indicates damage, and returns err. The stops argument
 // is true if the replica cannot continue.
 func (base *Base) ReportDamage(err error, stops bool) error {
 	if err != nil && base.OnDamage != nil && IsDamage(err) {
@@ -81,14 +81,14 @@ func (base *Base) ReportDamage(err error, stops bool) error {
 
 // loadSecret returns the volume's secret, or nil if no EntryVersion has set it yet.
 func loadSecret(s store.Store) (*schema.Secret, error) {
-	b, err := schema.Get(s, schema.KeySecret)
-	if err != nil || b == nil {
+	value, err := schema.Get(s, schema.KeySecret)
+	if err != nil || value == nil {
 		return nil, err
 	}
-	if len(b) != len(schema.Secret{}) {
-		return nil, fmt.Errorf("%w: the file handle secret has %d bytes", content.ErrCorrupt, len(b))
+	if len(value) != len(schema.Secret{}) {
+		return nil, fmt.Errorf("%w: the file handle secret has %d bytes", content.ErrCorrupt, len(value))
 	}
-	return (*schema.Secret)(b), nil
+	return (*schema.Secret)(value), nil
 }
 
 // ListPage is the number of items that a listing reads while it holds off Apply.
@@ -129,7 +129,8 @@ func (base *Base) Reset() {
 	base.Cache.Clear()
 	base.State = schema.State{}
 	base.Valid = false
-	base.Exports, base.Handles = nil, schema.NewHandles(nil, nil)
+	base.Exports = nil
+	base.Handles = schema.NewHandles(nil, nil)
 	base.Datasets = newDatasets()
 	base.counters = map[schema.CounterKey]exportfs.Usage{}
 	base.Working.Store(false)
@@ -143,34 +144,46 @@ func (base *Base) LoadTables() error {
 		return err
 	}
 	base.Missing.Store(missing)
+
+	// The first search for patches clears the flag if there are none.
 	base.Patched.Store(true)
-	b, err := schema.Get(base.Store, schema.KeyUnsealed)
+
+	unsealed, err := schema.Get(base.Store, schema.KeyUnsealed)
 	if err != nil {
 		return err
 	}
-	base.Unsealed.Store(b != nil)
-	if b, err = schema.Get(base.Store, schema.KeyExports); err != nil {
+	base.Unsealed.Store(unsealed != nil)
+
+	exportTable, err := schema.Get(base.Store, schema.KeyExports)
+	if err != nil {
 		return err
 	}
-	if b != nil {
-		if base.Exports, err = schema.DecodeExportTable(b); err != nil {
+	if exportTable != nil {
+		base.Exports, err = schema.DecodeExportTable(exportTable)
+		if err != nil {
 			return err
 		}
 	}
+
 	secret, err := loadSecret(base.Store)
 	if err != nil {
 		return err
 	}
 	base.Handles = schema.NewHandles(secret, base.Exports)
+
 	former, err := schema.LoadPredecessor(base.Store)
 	if err != nil {
 		return err
 	}
 	base.Predecessor.Store(former)
+
 	if err := base.Datasets.load(base.Store); err != nil {
 		return err
 	}
-	return base.Store.Scan(schema.JobKey{}.Encode(), schema.JobKey{Kind: schema.FirstQueue}.Encode(), func(_, _ []byte) bool {
+
+	firstJob := schema.JobKey{}.Encode()
+	endOfJobs := schema.JobKey{Kind: schema.FirstQueue}.Encode()
+	return base.Store.Scan(firstJob, endOfJobs, func(_, _ []byte) bool {
 		base.Working.Store(true)
 		return false
 	})
@@ -179,15 +192,25 @@ func (base *Base) LoadTables() error {
 // Format creates the empty file system. It has no inputs, so replicas that start empty are
 // identical.
 func (base *Base) Format() error {
-	root := &schema.Inode{Ino: schema.RootIno, Gen: 1, Type: schema.TypeDir, Mode: 0o755, Nlink: 2, Parent: schema.RootIno, Dataset: schema.RootIno}
-	base.State = schema.State{NextIno: schema.RootIno + 1, Inodes: 1, Version: clusterversion.Oldest, Used: root.Cost()}
-	var b store.Batch
-	b.Set(schema.InodeKey(schema.RootIno), schema.EncodeInode(root))
-	for _, key := range schema.CountersOf(root) {
-		key.Set(&b, root.Usage())
+	root := &schema.Inode{
+		Ino:     schema.RootIno,
+		Gen:     1,
+		Type:    schema.TypeDir,
+		Mode:    0o755,
+		Nlink:   2,
+		Parent:  schema.RootIno,
+		Dataset: schema.RootIno,
 	}
-	b.Set(schema.KeyState, base.State.Encode())
-	if err := base.Store.Commit(&b); err != nil {
+	base.State = schema.State{NextIno: schema.RootIno + 1, Inodes: 1, Version: clusterversion.Oldest, Used: root.Cost()}
+
+	var batch store.Batch
+	batch.Set(schema.InodeKey(schema.RootIno), schema.EncodeInode(root))
+	for _, key := range schema.CountersOf(root) {
+		key.Set(&batch, root.Usage())
+	}
+	batch.Set(schema.KeyState, base.State.Encode())
+
+	if err := base.Store.Commit(&batch); err != nil {
 		return fmt.Errorf("format: %w", err)
 	}
 	return nil
@@ -201,11 +224,12 @@ func (base *Base) Inspect(fn func(tx *Tx) error) error {
 	if !base.Valid {
 		return fmt.Errorf("volume %s: %w", base.Name, ErrInvalid)
 	}
+
 	tx := &Tx{Internal: true}
 	tx.BeginRead(base, 0)
 	err := fn(tx)
 	if tx.Status() != nfsstatus.OK {
-		return base.ReportDamage(fmt.Errorf("volume %s: %w", base.Name, tx.Err), false)
+		return base.ReportDamage(fmt.Errorf("volume %s: %w", base.Name, tx.Err), false /* stops */)
 	}
 	return err
 }

@@ -90,27 +90,35 @@ func (s *cacheShard) home(view uint32, ino schema.Ino) int {
 
 // find returns an inode's slot, or the empty slot where it belongs. slots must not be empty.
 func (s *cacheShard) find(view uint32, ino schema.Ino) int {
-	for i := s.home(view, ino); ; i = (i + 1) & (len(s.slots) - 1) {
-		if slot := &s.slots[i]; slot.inode == nil || (slot.ino == ino && slot.view == view) {
+	mask := len(s.slots) - 1
+	for i := s.home(view, ino); ; i = (i + 1) & mask {
+		slot := &s.slots[i]
+		if slot.inode == nil {
+			return i
+		}
+		if slot.ino == ino && slot.view == view {
 			return i
 		}
 	}
 }
 
-func cachedBytes(n *schema.Inode) int64 {
-	return int64(unsafe.Sizeof(*n)) + inodeOverhead + int64(len(n.Target)) + int64(n.ACLBytes())
+// cachedBytes returns the memory that an inode takes in the cache.
+func cachedBytes(inode *schema.Inode) int64 {
+	return int64(unsafe.Sizeof(*inode)) + inodeOverhead + int64(len(inode.Target)) + int64(inode.ACLBytes())
 }
 
 func (c *inodeCache) shard(ino schema.Ino) *cacheShard { return &c.shards[ino%cacheShards] }
 
+// get returns a cached inode and marks it as used. It returns nil if the inode is not cached.
 func (c *inodeCache) get(ino schema.Ino) *schema.Inode {
-	s := c.shard(ino)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.count == 0 {
+	shard := c.shard(ino)
+	shard.mu.Lock()
+	defer shard.mu.Unlock()
+
+	if shard.count == 0 {
 		return nil
 	}
-	slot := &s.slots[s.find(c.view, ino)]
+	slot := &shard.slots[shard.find(c.view, ino)]
 	slot.used = true
 	return slot.inode
 }
@@ -123,39 +131,45 @@ func (c *inodeCache) prefetch(entries []schema.DirEntry) {
 		c.shards[i].mu.Lock()
 	}
 	likely := make([]*schema.Inode, 0, ListAhead)
-	for _, e := range entries {
-		if s := c.shard(e.Ino); s.count > 0 {
-			likely = append(likely, s.slots[s.home(c.view, e.Ino)].inode)
+	for _, entry := range entries {
+		if shard := c.shard(entry.Ino); shard.count > 0 {
+			likely = append(likely, shard.slots[shard.home(c.view, entry.Ino)].inode)
 		}
 	}
 	for i := range c.shards {
 		c.shards[i].mu.Unlock()
 	}
+
+	// The sum means nothing. It keeps the compiler from dropping the loads.
 	var sum uint64
-	for _, n := range likely {
-		if n != nil {
-			sum += uint64(n.Ino) + uint64(n.Mtime) + n.Change
+	for _, inode := range likely {
+		if inode != nil {
+			sum += uint64(inode.Ino) + uint64(inode.Mtime) + inode.Change
 		}
 	}
 	runtime.KeepAlive(sum)
 }
 
-func (c *inodeCache) put(n *schema.Inode) {
-	s := c.shard(n.Ino)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	known := s.remove(c.view, n.Ino)
-	s.bytes += cachedBytes(n)
-	for s.bytes > s.limit && s.count > 0 {
-		s.evict()
+// put adds or replaces an inode, and evicts others to make room for it.
+func (c *inodeCache) put(inode *schema.Inode) {
+	shard := c.shard(inode.Ino)
+	shard.mu.Lock()
+	defer shard.mu.Unlock()
+
+	wasCached := shard.remove(c.view, inode.Ino)
+	shard.bytes += cachedBytes(inode)
+	for shard.bytes > shard.limit && shard.count > 0 {
+		shard.evict()
 	}
-	s.count++
-	if s.count > len(s.slots)/4*3 {
-		s.grow()
+
+	shard.count++
+	if shard.count > len(shard.slots)/4*3 {
+		shard.grow()
 	}
-	s.slots[s.find(c.view, n.Ino)] = cacheSlot{inode: n, ino: n.Ino, view: c.view, used: known}
+	shard.slots[shard.find(c.view, inode.Ino)] = cacheSlot{inode: inode, ino: inode.Ino, view: c.view, used: wasCached}
 }
 
+// grow doubles the number of slots.
 func (s *cacheShard) grow() {
 	old := s.slots
 	s.slots = make([]cacheSlot, max(2*len(old), 16))
@@ -173,14 +187,16 @@ func (s *cacheShard) evict() {
 	for {
 		s.hand += golden
 		i := s.slotFor(s.hand)
-		switch slot := &s.slots[i]; {
-		case slot.inode == nil:
-		case slot.used:
-			slot.used = false
-		default:
+		slot := &s.slots[i]
+		if slot.inode == nil {
+			continue
+		}
+
+		if !slot.used {
 			s.clearSlot(i)
 			return
 		}
+		slot.used = false
 	}
 }
 
@@ -193,6 +209,7 @@ func (s *cacheShard) remove(view uint32, ino schema.Ino) bool {
 	if s.slots[i].inode == nil {
 		return false
 	}
+
 	s.clearSlot(i)
 	return true
 }
@@ -201,20 +218,25 @@ func (s *cacheShard) remove(view uint32, ino schema.Ino) bool {
 func (s *cacheShard) clearSlot(gap int) {
 	s.bytes -= cachedBytes(s.slots[gap].inode)
 	s.count--
+
 	mask := len(s.slots) - 1
 	for i := (gap + 1) & mask; s.slots[i].inode != nil; i = (i + 1) & mask {
-		if slot := s.slots[i]; (i-s.home(slot.view, slot.ino))&mask >= (i-gap)&mask {
-			s.slots[gap], gap = slot, i
+		slot := s.slots[i]
+		distanceFromHome := (i - s.home(slot.view, slot.ino)) & mask
+		distanceFromGap := (i - gap) & mask
+		if distanceFromHome >= distanceFromGap {
+			s.slots[gap] = slot
+			gap = i
 		}
 	}
 	s.slots[gap] = cacheSlot{}
 }
 
 func (c *inodeCache) remove(ino schema.Ino) {
-	s := c.shard(ino)
-	s.mu.Lock()
-	s.remove(c.view, ino)
-	s.mu.Unlock()
+	shard := c.shard(ino)
+	shard.mu.Lock()
+	shard.remove(c.view, ino)
+	shard.mu.Unlock()
 }
 
 // Clear invalidates the volume's inodes. Entries under the old view number are never used again and

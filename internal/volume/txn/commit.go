@@ -11,58 +11,76 @@ import (
 // Commit stores the entry's changes in one batch and makes them visible to readers. The order
 // within the batch does not matter, because its keys are distinct.
 func (tx *Tx) Commit() error {
-	b := &tx.Batch
-	for ino, n := range tx.Inodes {
-		if n == nil {
-			b.Delete(schema.InodeKey(ino))
-		} else {
-			b.Set(schema.InodeKey(ino), schema.EncodeInode(n))
-		}
-	}
-	for id, d := range tx.Dirents.changed {
-		if d.gone {
-			b.Delete(schema.DirentKey(id.Dir, id.Cookie))
-		} else {
-			b.Set(schema.DirentKey(id.Dir, id.Cookie), d.Encode())
-		}
-	}
-	for ino, data := range tx.Inline {
-		if data == nil {
-			b.Delete(schema.InlineKey(ino))
-		} else {
-			b.Set(schema.InlineKey(ino), data)
-		}
-	}
-	for ino, orphan := range tx.Orphans {
-		if orphan {
-			b.Set(schema.OrphanKey(ino), nil)
-		} else {
-			b.Delete(schema.OrphanKey(ino))
-		}
-	}
-	tx.publishXattrs(b)
+	batch := &tx.Batch
+	tx.publishFiles(batch)
+	tx.publishXattrs(batch)
 	tx.publishAudit()
-	tx.Switch.publish(b)
-	tx.Records.Publish(b)
-	tx.publishDatasets(b)
-	for key, u := range tx.Space.Counters {
-		key.Set(b, u)
+	tx.Switch.publish(batch)
+	tx.Records.Publish(batch)
+	tx.publishDatasets(batch)
+	for key, usage := range tx.Space.Counters {
+		key.Set(batch, usage)
 	}
-	tx.Blocks.Publish(b)
+	tx.Blocks.Publish(batch)
 	if len(tx.Blocks.Ops) > 0 {
-		b.Set(schema.EffectsKey(tx.Index), content.EncodeOps(tx.Blocks.Ops, tx.Entry))
+		batch.Set(schema.EffectsKey(tx.Index), content.EncodeOps(tx.Blocks.Ops, tx.Entry))
 	}
-	b.Set(schema.KeyState, tx.State.Encode())
-	base := tx.Base
-	if err := base.Store.Commit(b); err != nil {
+	batch.Set(schema.KeyState, tx.State.Encode())
+
+	if err := tx.Base.Store.Commit(batch); err != nil {
 		return fmt.Errorf("commit metadata: %w", err)
 	}
+
+	tx.updateBase()
+	return nil
+}
+
+// publishFiles puts the changes of inodes, directory entries, inline content and orphans into the
+// entry's batch.
+func (tx *Tx) publishFiles(batch *store.Batch) {
+	for ino, inode := range tx.Inodes {
+		if inode == nil {
+			batch.Delete(schema.InodeKey(ino))
+		} else {
+			batch.Set(schema.InodeKey(ino), schema.EncodeInode(inode))
+		}
+	}
+
+	for id, change := range tx.Dirents.changed {
+		if change.gone {
+			batch.Delete(schema.DirentKey(id.Dir, id.Cookie))
+		} else {
+			batch.Set(schema.DirentKey(id.Dir, id.Cookie), change.Encode())
+		}
+	}
+
+	for ino, data := range tx.Inline {
+		if data == nil {
+			batch.Delete(schema.InlineKey(ino))
+		} else {
+			batch.Set(schema.InlineKey(ino), data)
+		}
+	}
+
+	for ino, orphan := range tx.Orphans {
+		if orphan {
+			batch.Set(schema.OrphanKey(ino), nil)
+		} else {
+			batch.Delete(schema.OrphanKey(ino))
+		}
+	}
+}
+
+// updateBase brings what the Base keeps in memory up to date with the committed changes.
+func (tx *Tx) updateBase() {
+	base := tx.Base
 	base.State = tx.State
 	base.Exports = tx.exports
 	base.Handles = tx.handles
 	if tx.Switch.changed {
 		base.Predecessor.Store(tx.Switch.Predecessor)
 	}
+
 	base.Missing.Store(tx.Blocks.Missing)
 	if tx.Blocks.Patched {
 		base.Patched.Store(true)
@@ -70,35 +88,37 @@ func (tx *Tx) Commit() error {
 	if tx.Jobs.Working != nil {
 		base.Working.Store(*tx.Jobs.Working)
 	}
+
 	base.Datasets.update(tx.Datasets.Changed)
 	base.cacheCounters(tx.Space.Counters)
-	for ino, n := range tx.Inodes {
-		if n == nil {
+	for ino, inode := range tx.Inodes {
+		if inode == nil {
 			base.Cache.remove(ino)
 		} else {
-			base.Cache.put(n)
+			base.Cache.put(inode)
 		}
 	}
-	return nil
 }
 
-func (tx *Tx) publishDatasets(b *store.Batch) {
-	for root, ds := range tx.Datasets.Changed {
-		if ds == nil {
-			b.Delete(schema.NumberKey(schema.PrefixDataset, uint64(root)))
+// publishDatasets puts the changes of datasets into the entry's batch.
+func (tx *Tx) publishDatasets(batch *store.Batch) {
+	for root, dataset := range tx.Datasets.Changed {
+		key := schema.NumberKey(schema.PrefixDataset, uint64(root))
+		if dataset == nil {
+			batch.Delete(key)
 		} else {
-			b.Set(schema.NumberKey(schema.PrefixDataset, uint64(root)), schema.MustMarshal(ds))
+			batch.Set(key, schema.MustMarshal(dataset))
 		}
 	}
 }
 
 // publishXattrs puts the changes of extended attributes into the entry's batch.
-func (tx *Tx) publishXattrs(b *store.Batch) {
+func (tx *Tx) publishXattrs(batch *store.Batch) {
 	for id, value := range tx.Xattrs {
 		if value == nil {
-			b.Delete(schema.XattrKey(id.Ino, id.Name))
+			batch.Delete(schema.XattrKey(id.Ino, id.Name))
 		} else {
-			b.Set(schema.XattrKey(id.Ino, id.Name), value)
+			batch.Set(schema.XattrKey(id.Ino, id.Name), value)
 		}
 	}
 }

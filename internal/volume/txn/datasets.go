@@ -35,40 +35,62 @@ func newDatasets() datasetTable {
 	return datasetTable{ByRoot: map[schema.Ino]*schema.Dataset{}, ByPath: map[string]schema.Ino{}}
 }
 
-func (all *datasetTable) load(s store.Reader) error {
-	var bad error
-	err := s.Scan([]byte{schema.PrefixDataset}, []byte{schema.PrefixDataset + 1}, func(key, value []byte) bool {
-		ds := new(schema.Dataset)
-		if json.Unmarshal(value, ds) != nil || len(key) != 9 || ds.Root != schema.InoOfKey(key) {
-			bad = fmt.Errorf("%w: dataset %x", content.ErrCorrupt, key)
-		}
-		all.ByRoot[ds.Root], all.ByPath[ds.Path] = ds, ds.Root
-		return bad == nil
-	})
-	if err := errors.Join(bad, err); err != nil {
+// load fills an empty table from the store.
+func (all *datasetTable) load(records store.Reader) error {
+	if err := all.loadDatasets(records); err != nil {
 		return err
 	}
-	err = s.Scan([]byte{schema.PrefixSnapshot}, []byte{schema.PrefixSnapshot + 1}, func(key, value []byte) bool {
-		root, s, ok := schema.DecodeSnapshot(key, value)
-		if ds := all.ByRoot[root]; ok && ds != nil {
-			ds.Snapshots = append(ds.Snapshots, s)
-		} else {
-			bad = fmt.Errorf("%w: snapshot %x", content.ErrCorrupt, key)
+	return all.loadSnapshots(records)
+}
+
+// loadDatasets reads the datasets without their snapshots.
+func (all *datasetTable) loadDatasets(records store.Reader) error {
+	const keyBytes = 1 + 8 // the prefix and the root
+
+	var corrupt error
+	err := records.Scan([]byte{schema.PrefixDataset}, []byte{schema.PrefixDataset + 1}, func(key, value []byte) bool {
+		dataset := new(schema.Dataset)
+		err := json.Unmarshal(value, dataset)
+		if err != nil || len(key) != keyBytes || dataset.Root != schema.InoOfKey(key) {
+			corrupt = fmt.Errorf("%w: dataset %x", content.ErrCorrupt, key)
 		}
-		return bad == nil
+
+		all.ByRoot[dataset.Root] = dataset
+		all.ByPath[dataset.Path] = dataset.Root
+		return corrupt == nil
 	})
-	return errors.Join(bad, err)
+	return errors.Join(corrupt, err)
+}
+
+// loadSnapshots adds the snapshots to the datasets that loadDatasets has read.
+func (all *datasetTable) loadSnapshots(records store.Reader) error {
+	var corrupt error
+	err := records.Scan([]byte{schema.PrefixSnapshot}, []byte{schema.PrefixSnapshot + 1}, func(key, value []byte) bool {
+		root, snapshot, ok := schema.DecodeSnapshot(key, value)
+		dataset := all.ByRoot[root]
+		if !ok || dataset == nil {
+			corrupt = fmt.Errorf("%w: snapshot %x", content.ErrCorrupt, key)
+			return false
+		}
+
+		dataset.Snapshots = append(dataset.Snapshots, snapshot)
+		return true
+	})
+	return errors.Join(corrupt, err)
 }
 
 // update publishes the changes of an entry.
 func (all *datasetTable) update(changed map[schema.Ino]*schema.Dataset) {
-	for root, ds := range changed {
+	for root, dataset := range changed {
 		old := all.ByRoot[root]
-		if old == nil || ds == nil {
+		if old == nil || dataset == nil {
+			// A dataset has come or gone, so other directories are pinned now.
 			all.pinned = nil
 		}
-		if ds != nil {
-			all.ByRoot[root], all.ByPath[ds.Path] = ds, root
+
+		if dataset != nil {
+			all.ByRoot[root] = dataset
+			all.ByPath[dataset.Path] = root
 		} else if old != nil {
 			delete(all.ByRoot, root)
 			delete(all.ByPath, old.Path)
@@ -78,47 +100,49 @@ func (all *datasetTable) update(changed map[schema.Ino]*schema.Dataset) {
 
 // Get returns the dataset with the given root, or nil.
 func (sets *Datasets) Get(root schema.Ino) *schema.Dataset {
-	if ds, changed := sets.Changed[root]; changed {
-		return ds
+	if dataset, changed := sets.Changed[root]; changed {
+		return dataset
 	}
 	return sets.tx.Base.Datasets.ByRoot[root]
 }
 
 // Edit returns the Tx's own copy of a dataset, which the caller may change. Its snapshots and its
 // transfer must be replaced rather than changed.
-func (sets *Datasets) Edit(ds *schema.Dataset) *schema.Dataset {
-	if own := sets.Changed[ds.Root]; own != nil {
+func (sets *Datasets) Edit(dataset *schema.Dataset) *schema.Dataset {
+	if own := sets.Changed[dataset.Root]; own != nil {
 		return own
 	}
-	own := *ds
-	sets.Changed[ds.Root] = &own
+	own := *dataset
+	sets.Changed[dataset.Root] = &own
 	return &own
 }
 
 // At returns the dataset with the given path, unless the Tx has created it.
 func (sets *Datasets) At(path string) (*schema.Dataset, *cause.Error) {
-	if ds := sets.Get(sets.tx.Base.Datasets.ByPath[path]); ds != nil {
-		return ds, nil
+	if dataset := sets.Get(sets.tx.Base.Datasets.ByPath[path]); dataset != nil {
+		return dataset, nil
 	}
-	if x, ok := sets.tx.Handles().Export(exportfs.ID(path)); ok && x.Path == path {
-		return nil, schema.Refuse(cause.NotFound, "%s is still part of the export that contains it: `holdfast status` says why", path)
+
+	if sets.Exported(path) {
+		return nil, schema.Refuse(cause.NotFound,
+			"%s is still part of the export that contains it: `holdfast status` says why", path)
 	}
-	return nil, cause.Missing("export", path,
-		"volume %s has no export %s", sets.tx.Base.Name, path)
+	return nil, cause.Missing("export", path, "volume %s has no export %s", sets.tx.Base.Name, path)
 }
 
 // Where returns the datasets that match, sorted by path.
-func (sets *Datasets) Where(match func(ds *schema.Dataset) bool) (found []*schema.Dataset) {
-	for root, ds := range sets.tx.Base.Datasets.ByRoot {
-		if _, changed := sets.Changed[root]; !changed && match(ds) {
-			found = append(found, ds)
+func (sets *Datasets) Where(match func(dataset *schema.Dataset) bool) (found []*schema.Dataset) {
+	for root, dataset := range sets.tx.Base.Datasets.ByRoot {
+		if _, changed := sets.Changed[root]; !changed && match(dataset) {
+			found = append(found, dataset)
 		}
 	}
-	for _, ds := range sets.Changed {
-		if ds != nil && match(ds) {
-			found = append(found, ds)
+	for _, dataset := range sets.Changed {
+		if dataset != nil && match(dataset) {
+			found = append(found, dataset)
 		}
 	}
+
 	slices.SortFunc(found, func(a, b *schema.Dataset) int { return cmp.Compare(a.Path, b.Path) })
 	return found
 }
@@ -130,8 +154,8 @@ func (sets *Datasets) All() []*schema.Dataset {
 
 // Exported reports whether an export has the given path.
 func (sets *Datasets) Exported(path string) bool {
-	x, ok := sets.tx.Handles().Export(exportfs.ID(path))
-	return ok && x.Path == path
+	export, ok := sets.tx.Handles().Export(exportfs.ID(path))
+	return ok && export.Path == path
 }
 
 // Every inode names its dataset. When an export is added to existing files or removed from them, a
@@ -140,71 +164,94 @@ func (sets *Datasets) Exported(path string) bool {
 
 // MayLeave reports whether files can be taken from a dataset.
 func (sets *Datasets) MayLeave(root schema.Ino) bool {
-	ds := sets.Get(root)
-	return (ds == nil || (len(ds.Snapshots) == 0 && ds.Transfer == nil && !ds.Mirror)) && !sets.tx.Jobs.Has(schema.JobReclaim, root)
+	if dataset := sets.Get(root); dataset != nil {
+		if len(dataset.Snapshots) > 0 || dataset.Transfer != nil || dataset.Mirror {
+			return false
+		}
+	}
+	return !sets.tx.Jobs.Has(schema.JobReclaim, root)
 }
 
-// MayJoin reports whether n can get a name in dir.
-func (sets *Datasets) MayJoin(n, dir *schema.Inode) bool {
-	return n.Dataset == dir.Dataset || sets.MayLeave(n.Dataset)
+// MayJoin reports whether inode can get a name in dir.
+func (sets *Datasets) MayJoin(inode, dir *schema.Inode) bool {
+	return inode.Dataset == dir.Dataset || sets.MayLeave(inode.Dataset)
 }
 
-// Join notes that n, an unpublished copy, has a name in dir. It reports whether that has moved n to
-// another dataset.
-func (sets *Datasets) Join(n, dir *schema.Inode) bool {
-	n.Parent = dir.Ino
-	switch {
-	case n.Dataset == dir.Dataset || sets.Get(n.Ino) != nil:
+// Join notes that inode, an unpublished copy, has a name in dir. It reports whether that has moved
+// inode to another dataset.
+func (sets *Datasets) Join(inode, dir *schema.Inode) bool {
+	inode.Parent = dir.Ino
+	if inode.Dataset == dir.Dataset {
 		return false
-	case !sets.MayLeave(n.Dataset):
+	}
+	if sets.Get(inode.Ino) != nil {
+		// The inode is the root of a dataset of its own.
+		return false
+	}
+	if !sets.MayLeave(inode.Dataset) {
 		sets.suspectLinks(dir.Dataset)
 		return false
-	case n.Type != schema.TypeDir && n.Nlink > 1:
-		sets.suspectLinks(n.Dataset)
 	}
-	sets.Assign(n, dir.Dataset)
+
+	if inode.Type != schema.TypeDir && inode.Nlink > 1 {
+		// The file's other names may stay behind in the dataset that it leaves.
+		sets.suspectLinks(inode.Dataset)
+	}
+	sets.Assign(inode, dir.Dataset)
 	return true
 }
 
-// Assign moves n, an unpublished copy, to a dataset, and has a job move what it contains.
-func (sets *Datasets) Assign(n *schema.Inode, root schema.Ino) {
-	sets.tx.forgetOrigin(n)
-	n.Dataset = root
-	n.Origin = 0
-	n.QuietIndex = sets.tx.Index
-	if n.Entries > 0 {
-		sets.tx.Jobs.Put(schema.JobKey{Kind: schema.QueueAssign, Dataset: root, ID: n.Ino}, JobPosition{})
+// Assign moves inode, an unpublished copy, to a dataset, and has a job move what it contains.
+func (sets *Datasets) Assign(inode *schema.Inode, root schema.Ino) {
+	sets.tx.forgetOrigin(inode)
+	inode.Dataset = root
+	inode.Origin = 0
+	inode.QuietIndex = sets.tx.Index
+
+	if inode.Entries > 0 {
+		sets.tx.Jobs.Put(schema.JobKey{Kind: schema.QueueAssign, Dataset: root, ID: inode.Ino}, JobPosition{})
 		sets.tx.Jobs.Add(schema.JobKey{Kind: schema.JobAssign, Dataset: root})
 	}
 }
 
+// suspectLinks records that a dataset may have hard links to files that belong to another.
 func (sets *Datasets) suspectLinks(root schema.Ino) {
-	if ds := sets.Get(root); ds != nil && ds.Links != schema.LinksSuspect {
-		sets.Edit(ds).Links = schema.LinksSuspect
+	if dataset := sets.Get(root); dataset != nil && dataset.Links != schema.LinksSuspect {
+		sets.Edit(dataset).Links = schema.LinksSuspect
 	}
 }
 
-// PinnedByExport reports whether n is the root of an export or a dataset, or an ancestor of one.
-// Such a directory must not be renamed or removed.
-func (sets *Datasets) PinnedByExport(n *schema.Inode) bool {
-	if n.Type != schema.TypeDir {
+// PinnedByExport reports whether inode is the root of an export or a dataset, or an ancestor of
+// one. Such a directory must not be renamed or removed.
+func (sets *Datasets) PinnedByExport(inode *schema.Inode) bool {
+	if inode.Type != schema.TypeDir {
 		return false
 	}
-	all := &sets.tx.Base.Datasets
-	if all.pinned == nil {
-		all.pinned = map[schema.Ino]bool{}
-		roots := slices.Collect(maps.Keys(all.ByRoot))
-		for i := range sets.tx.Exports() {
-			roots = append(roots, sets.tx.Exports()[i].Root)
-		}
-		for _, ino := range roots {
-			for !all.pinned[ino] {
-				all.pinned[ino] = true
-				if dir, errno := sets.tx.Newest(ino); errno == nfsstatus.OK {
-					ino = dir.Parent
-				}
+
+	table := &sets.tx.Base.Datasets
+	if table.pinned == nil {
+		table.pinned = sets.findPinned()
+	}
+	return table.pinned[inode.Ino]
+}
+
+// findPinned returns the roots of all exports and published datasets, and their ancestors.
+func (sets *Datasets) findPinned() map[schema.Ino]bool {
+	roots := slices.Collect(maps.Keys(sets.tx.Base.Datasets.ByRoot))
+	exports := sets.tx.Exports()
+	for i := range exports {
+		roots = append(roots, exports[i].Root)
+	}
+
+	// Each walk ends at the volume's root at the latest, which is its own parent.
+	pinned := map[schema.Ino]bool{}
+	for _, ino := range roots {
+		for !pinned[ino] {
+			pinned[ino] = true
+			if dir, status := sets.tx.Newest(ino); status == nfsstatus.OK {
+				ino = dir.Parent
 			}
 		}
 	}
-	return all.pinned[n.Ino]
+	return pinned
 }

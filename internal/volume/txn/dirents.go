@@ -2,7 +2,7 @@ package txn
 
 import (
 	"errors"
-	"sort"
+	"slices"
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/schema"
@@ -10,6 +10,10 @@ import (
 )
 
 // Dirents is the part of a Tx that reads and changes directory entries.
+//
+// An entry's cookie consists of the hash of its name and an ordinal, which tells apart the names
+// with the same hash. The record at ordinal 0, the head, says whether there are others, so most
+// lookups read only that one.
 type Dirents struct {
 	tx      *Tx
 	changed map[schema.DirentID]direntChange
@@ -17,72 +21,87 @@ type Dirents struct {
 	cache map[schema.DirentID]direntChange
 }
 
-func (dirs *Dirents) get(dir schema.Ino, cookie uint64) (d schema.Dirent, found bool, errno nfsstatus.Status) {
+// get returns the record of dir at a cookie, which may be a tombstone.
+func (dirs *Dirents) get(dir schema.Ino, cookie uint64) (dirent schema.Dirent, found bool, status nfsstatus.Status) {
 	id := schema.DirentID{Dir: dir, Cookie: cookie}
 	if dirs.tx.Writable {
-		c, ok := dirs.changed[id]
+		change, ok := dirs.changed[id]
 		if !ok {
-			c, ok = dirs.cache[id]
+			change, ok = dirs.cache[id]
 		}
 		if ok {
-			return c.Dirent, !c.gone, nfsstatus.OK
+			return change.Dirent, !change.gone, nfsstatus.OK
 		}
 	}
-	b, err := dirs.tx.Store.Get(schema.DirentKey(dir, cookie))
-	if found = !errors.Is(err, store.ErrNotFound); !found {
-		err = nil
-	} else if err == nil {
-		d, err = schema.DecodeDirent(b)
+
+	value, err := dirs.tx.Store.Get(schema.DirentKey(dir, cookie))
+	found = !errors.Is(err, store.ErrNotFound)
+	if found {
+		if err != nil {
+			return schema.Dirent{}, false, dirs.tx.Fail("read directory entry", err)
+		}
+		dirent, err = schema.DecodeDirent(value)
+		if err != nil {
+			return schema.Dirent{}, false, dirs.tx.Fail("read directory entry", err)
+		}
 	}
-	if err != nil {
-		return schema.Dirent{}, false, dirs.tx.Fail("read directory entry", err)
-	}
+
 	if dirs.tx.Writable {
-		dirs.cache[id] = direntChange{Dirent: d, gone: !found}
+		dirs.cache[id] = direntChange{Dirent: dirent, gone: !found}
 	}
-	return d, found, nfsstatus.OK
+	return dirent, found, nfsstatus.OK
 }
 
 // Scan calls fn for the records of dir with cookies in [lo, hi), tombstones included.
-func (dirs *Dirents) Scan(dir schema.Ino, lo, hi uint64, fn func(cookie uint64, d *schema.Dirent) bool) nfsstatus.Status {
-	changes := dirs.changes(dir, lo, hi)
+func (dirs *Dirents) Scan(
+	dir schema.Ino, lo, hi uint64, fn func(cookie uint64, dirent *schema.Dirent) bool,
+) nfsstatus.Status {
 	stopped := false
-	emit := func(cookie uint64, d *schema.Dirent) bool {
-		if !fn(cookie, d) {
-			stopped = true
+	emitChanged := func(cookie uint64) {
+		if change := dirs.changed[schema.DirentID{Dir: dir, Cookie: cookie}]; !change.gone {
+			stopped = !fn(cookie, &change.Dirent)
 		}
-		return !stopped
 	}
-	var bad error
+
+	// The stored records and the transaction's changes are merged in order of their cookies.
+	changes := dirs.changes(dir, lo, hi)
+	var decodeErr error
 	var stored schema.Dirent // reused, since fn does not retain it
 	err := dirs.tx.Store.Scan(schema.DirentKey(dir, lo), schema.DirentKey(dir, hi), func(key, value []byte) bool {
 		cookie := schema.CookieOfKey(key)
 		for len(changes) > 0 && changes[0] <= cookie {
-			at := changes[0]
+			changedCookie := changes[0]
 			changes = changes[1:]
-			if c := dirs.changed[schema.DirentID{Dir: dir, Cookie: at}]; !c.gone && !emit(at, &c.Dirent) {
+			emitChanged(changedCookie)
+			if stopped {
 				return false
 			}
-			if at == cookie {
+			if changedCookie == cookie {
+				// The change hides the stored record.
 				return true
 			}
 		}
-		stored, bad = schema.DecodeDirent(value)
-		return bad == nil && emit(cookie, &stored)
+
+		stored, decodeErr = schema.DecodeDirent(value)
+		if decodeErr != nil {
+			return false
+		}
+		stopped = !fn(cookie, &stored)
+		return !stopped
 	})
-	if err == nil {
-		err = bad
-	}
 	if err != nil {
 		return dirs.tx.Fail("read directory", err)
 	}
-	for _, at := range changes {
+	if decodeErr != nil {
+		return dirs.tx.Fail("read directory", decodeErr)
+	}
+
+	// These changes lie beyond the last stored record.
+	for _, cookie := range changes {
 		if stopped {
 			break
 		}
-		if c := dirs.changed[schema.DirentID{Dir: dir, Cookie: at}]; !c.gone {
-			emit(at, &c.Dirent)
-		}
+		emitChanged(cookie)
 	}
 	return nfsstatus.OK
 }
@@ -93,44 +112,52 @@ func (dirs *Dirents) changes(dir schema.Ino, lo, hi uint64) []uint64 {
 	if len(dirs.changed) == 0 {
 		return nil
 	}
+
 	var cookies []uint64
 	for id := range dirs.changed {
 		if id.Dir == dir && id.Cookie >= lo && id.Cookie < hi {
 			cookies = append(cookies, id.Cookie)
 		}
 	}
-	sort.Slice(cookies, func(i, j int) bool { return cookies[i] < cookies[j] })
+	slices.Sort(cookies)
 	return cookies
 }
 
 // Find looks up a name.
-func (dirs *Dirents) Find(dir schema.Ino, name string) (cookie uint64, d schema.Dirent, found bool, errno nfsstatus.Status) {
+func (dirs *Dirents) Find(
+	dir schema.Ino, name string,
+) (cookie uint64, dirent schema.Dirent, found bool, status nfsstatus.Status) {
 	first := dirs.tx.Base.FirstCookie(name)
-	d, ok, errno := dirs.get(dir, first)
+	dirent, ok, status := dirs.get(dir, first)
 	if !ok {
-		return 0, schema.Dirent{}, false, errno
+		return 0, schema.Dirent{}, false, status
 	}
-	if d.Ino != 0 && d.Name == name {
-		return first, d, true, nfsstatus.OK
+	if dirent.Ino != 0 && dirent.Name == name {
+		return first, dirent, true, nfsstatus.OK
 	}
-	if !d.More {
+	if !dirent.More {
 		return 0, schema.Dirent{}, false, nfsstatus.OK
 	}
-	errno = dirs.Scan(dir, first+1, first+schema.MaxOrdinal+1, func(at uint64, e *schema.Dirent) bool {
-		if e.Name == name {
-			cookie, d, found = at, *e, true
+
+	status = dirs.Scan(dir, first+1, first+schema.MaxOrdinal+1, func(at uint64, other *schema.Dirent) bool {
+		if other.Name == name {
+			cookie = at
+			dirent = *other
+			found = true
 		}
 		return !found
 	})
-	return cookie, d, found, errno
+	return cookie, dirent, found, status
 }
 
-func (dirs *Dirents) set(dir schema.Ino, cookie uint64, d schema.Dirent) {
-	d.Born = dirs.tx.preserveDirent(dir, cookie)
-	dirs.changed[schema.DirentID{Dir: dir, Cookie: cookie}] = direntChange{Dirent: d}
-	dirs.tx.Base.NotePlace(d.Ino, dir, cookie)
+// set stores a record, and keeps the one that it replaces if a snapshot sees it.
+func (dirs *Dirents) set(dir schema.Ino, cookie uint64, dirent schema.Dirent) {
+	dirent.Born = dirs.tx.preserveDirent(dir, cookie)
+	dirs.changed[schema.DirentID{Dir: dir, Cookie: cookie}] = direntChange{Dirent: dirent}
+	dirs.tx.Base.NotePlace(dirent.Ino, dir, cookie)
 }
 
+// delete deletes a record, and keeps it as a version if a snapshot sees it.
 func (dirs *Dirents) delete(dir schema.Ino, cookie uint64) {
 	dirs.tx.preserveDirent(dir, cookie)
 	dirs.changed[schema.DirentID{Dir: dir, Cookie: cookie}] = direntChange{gone: true}
@@ -139,64 +166,74 @@ func (dirs *Dirents) delete(dir schema.Ino, cookie uint64) {
 // Add adds a name to dir. The name must not exist yet.
 func (dirs *Dirents) Add(dir schema.Ino, name string, ino schema.Ino, typ schema.FileType) nfsstatus.Status {
 	first := dirs.tx.Base.FirstCookie(name)
-	d := schema.Dirent{Ino: ino, Typ: typ, Name: name}
-	head, ok, errno := dirs.get(dir, first)
-	if errno != nfsstatus.OK {
-		return errno
+	dirent := schema.Dirent{Ino: ino, Typ: typ, Name: name}
+	head, hasHead, status := dirs.get(dir, first)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if !ok {
-		dirs.set(dir, first, d)
+
+	if !hasHead {
+		dirs.set(dir, first, dirent)
 		return nfsstatus.OK
 	}
 	if head.Ino == 0 {
-		d.More = head.More
-		dirs.set(dir, first, d)
+		// The head is a tombstone, whose place the name can take.
+		dirent.More = head.More
+		dirs.set(dir, first, dirent)
 		return nfsstatus.OK
 	}
+
+	// Another name has the same hash, so this one gets the lowest free ordinal.
 	free := first + 1
-	errno = dirs.Scan(dir, free, first+schema.MaxOrdinal+1, func(at uint64, _ *schema.Dirent) bool {
+	status = dirs.Scan(dir, free, first+schema.MaxOrdinal+1, func(at uint64, _ *schema.Dirent) bool {
 		if at == free {
 			free++
 			return true
 		}
 		return false
 	})
-	if errno != nfsstatus.OK {
-		return errno
+	if status != nfsstatus.OK {
+		return status
 	}
 	if free > first+schema.MaxOrdinal {
 		return nfsstatus.ErrNoSpace
 	}
+
 	head.More = true
 	dirs.set(dir, first, head)
-	dirs.set(dir, free, d)
+	dirs.set(dir, free, dirent)
 	return nfsstatus.OK
 }
 
 // Remove removes the entry at cookie.
 func (dirs *Dirents) Remove(dir schema.Ino, cookie uint64) nfsstatus.Status {
 	first := cookie &^ schema.MaxOrdinal
-	head, _, errno := dirs.get(dir, first)
-	if errno != nfsstatus.OK {
-		return errno
+	head, _, status := dirs.get(dir, first)
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	if cookie == first {
 		if head.More {
+			// A tombstone leads lookups on to the other names with this hash.
 			dirs.set(dir, first, schema.Dirent{More: true})
 		} else {
 			dirs.delete(dir, first)
 		}
 		return nfsstatus.OK
 	}
+
 	dirs.delete(dir, cookie)
-	others := false
-	errno = dirs.Scan(dir, first+1, first+schema.MaxOrdinal+1, func(uint64, *schema.Dirent) bool {
-		others = true
+	othersRemain := false
+	status = dirs.Scan(dir, first+1, first+schema.MaxOrdinal+1, func(uint64, *schema.Dirent) bool {
+		othersRemain = true
 		return false
 	})
-	if others || errno != nfsstatus.OK {
-		return errno
+	if othersRemain || status != nfsstatus.OK {
+		return status
 	}
+
+	// Only the head is left, and if it is a tombstone, it has no purpose any more.
 	head.More = false
 	if head.Ino == 0 {
 		dirs.delete(dir, first)
@@ -217,23 +254,29 @@ func (dirs *Dirents) Replace(dir schema.Ino, cookie uint64, old schema.Dirent, i
 // ListAhead is the number of entries that a listing processes at a time.
 const ListAhead = 16
 
-// List calls fn for the current entries of dir after cookie, until it returns false. inodes says
-// that fn reads their inodes.
-func (dirs *Dirents) List(dir *schema.Inode, cookie uint64, inodes bool, fn func(e schema.DirEntry) bool) (eof bool, errno nfsstatus.Status) {
-	if y := &dirs.tx.yielder; dirs.tx.Store == y && !y.holding && !y.interrupted {
-		return dirs.tx.listYielding(dir, cookie, inodes, fn)
+// List calls fn for the current entries of dir after cookie, until it returns false. readsInodes
+// says that fn reads their inodes.
+func (dirs *Dirents) List(
+	dir *schema.Inode, cookie uint64, readsInodes bool, fn func(entry schema.DirEntry) bool,
+) (eof bool, status nfsstatus.Status) {
+	yielder := &dirs.tx.yielder
+	mayYield := dirs.tx.Store == yielder && !yielder.holding && !yielder.interrupted
+	if mayYield {
+		return dirs.tx.listYielding(dir, cookie, readsInodes, fn)
 	}
+
 	eof = true
-	errno = dirs.Scan(dir.Ino, cookie+1, schema.EndCookie, func(at uint64, d *schema.Dirent) bool {
-		if d.Ino == 0 {
-			return true
+	status = dirs.Scan(dir.Ino, cookie+1, schema.EndCookie, func(at uint64, dirent *schema.Dirent) bool {
+		if dirent.Ino == 0 {
+			return true // a tombstone
 		}
-		eof = fn(schema.DirEntry{Name: d.Name, Ino: d.Ino, Type: d.Typ, Cookie: at})
+		eof = fn(schema.DirEntry{Name: dirent.Name, Ino: dirent.Ino, Type: dirent.Typ, Cookie: at})
 		return eof
 	})
-	return eof && errno == nfsstatus.OK, errno
+	return eof && status == nfsstatus.OK, status
 }
 
+// direntChange is a directory entry as a Tx knows it, or its absence.
 type direntChange struct {
 	schema.Dirent
 	gone bool

@@ -1,7 +1,6 @@
 package txn
 
 import (
-	"cmp"
 	"errors"
 	"math"
 
@@ -18,179 +17,232 @@ func (tx *Tx) Inode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus.Status
 	if ino.IsVirtual() {
 		return tx.virtualInode(ino, gen)
 	}
-	n, errno := tx.Record(ino)
-	if errno != nfsstatus.OK {
-		return nil, errno
+
+	inode, status := tx.Record(ino)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	if s := tx.shown(n); s != nil {
-		n = tx.VersionIn(n, s)
-		if n == nil {
-			return nil, cmp.Or(tx.Status(), nfsstatus.ErrStale)
+
+	if snapshot := tx.shown(inode); snapshot != nil {
+		inode = tx.VersionIn(inode, snapshot)
+		if inode == nil {
+			return nil, tx.staleUnlessFailed()
 		}
 	}
-	if n.Remnant || (gen != 0 && gen != tx.Generation(n)) {
+
+	otherGeneration := gen != 0 && gen != tx.Generation(inode)
+	if inode.Remnant || otherGeneration {
 		return nil, nfsstatus.ErrStale
 	}
-	return n, nfsstatus.OK
+	return inode, nfsstatus.OK
+}
+
+// staleUnlessFailed returns the status for an inode that was not found. A failed read makes records
+// look absent, so it takes precedence over ErrStale.
+func (tx *Tx) staleUnlessFailed() nfsstatus.Status {
+	if status := tx.Status(); status != nfsstatus.OK {
+		return status
+	}
+	return nfsstatus.ErrStale
 }
 
 // Newest returns the newest version of an inode, or ErrStale.
 func (tx *Tx) Newest(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
-	n, errno := tx.Record(ino)
-	if errno == nfsstatus.OK && n.Remnant {
+	inode, status := tx.Record(ino)
+	if status == nfsstatus.OK && inode.Remnant {
 		return nil, nfsstatus.ErrStale
 	}
-	return n, errno
+	return inode, status
 }
 
 // Record is like Newest, but also returns a remnant.
 func (tx *Tx) Record(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 	if tx.Writable {
-		if n, ok := tx.Inodes[ino]; ok {
-			if n == nil {
+		if inode, ok := tx.Inodes[ino]; ok {
+			if inode == nil {
 				return nil, nfsstatus.ErrStale
 			}
-			return n, nfsstatus.OK
+			return inode, nfsstatus.OK
 		}
 		if ino >= tx.Base.State.NextIno {
 			return nil, nfsstatus.ErrStale
 		}
 	}
-	cached := tx.Store != noStore
-	if cached {
-		if n := tx.Base.Cache.get(ino); n != nil {
-			return n, nfsstatus.OK
+
+	useCache := tx.Store != noStore
+	if useCache {
+		if inode := tx.Base.Cache.get(ino); inode != nil {
+			return inode, nfsstatus.OK
 		}
 	}
-	b, err := tx.Store.Get(schema.InodeKey(ino))
+
+	value, err := tx.Store.Get(schema.InodeKey(ino))
 	if errors.Is(err, store.ErrNotFound) {
 		return nil, nfsstatus.ErrStale
 	}
 	if err != nil {
 		return nil, tx.Fail("read inode", err)
 	}
-	n, err := schema.DecodeInode(ino, b)
+
+	inode, err := schema.DecodeInode(ino, value)
 	if err != nil {
 		return nil, tx.Fail("read inode", err)
 	}
-	if cached {
-		tx.Base.Cache.put(n)
+	if useCache {
+		tx.Base.Cache.put(inode)
 	}
-	return n, nfsstatus.OK
+	return inode, nfsstatus.OK
 }
 
-// Current returns the latest version of n, including any changes made in this Tx. It returns
+// Current returns the latest version of inode, including any changes made in this Tx. It returns
 // ErrDelay while a transfer has the dataset in an intermediate state.
-func (tx *Tx) Current(n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-	if n.View != nil {
-		return n, nfsstatus.OK
+func (tx *Tx) Current(inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+	if inode.View != nil {
+		return inode, nfsstatus.OK
 	}
-	switch ds := tx.Datasets.Get(n.Dataset); {
-	case tx.Internal:
-	case tx.Switch.Predecessor.In(predecessor.Withdrawn):
-		return nil, nfsstatus.ErrDelay
-	case ds == nil:
-	case ds.Transfer != nil:
-		return nil, nfsstatus.ErrDelay
-	case ds.Detached && !tx.Datasets.Exported(ds.Path) && schema.Enclosing(ds.Path, tx.Datasets.Exported) != "":
-		return nil, nfsstatus.ErrAccess
+	if status := tx.checkAvailable(inode.Dataset); status != nfsstatus.OK {
+		return nil, status
 	}
+
 	if !tx.Writable {
-		return n, nfsstatus.OK
+		return inode, nfsstatus.OK
 	}
-	return tx.Newest(n.Ino)
+	return tx.Newest(inode.Ino)
 }
 
-// Touch updates the ctime and change attribute of n and records it in the Tx as the current
-// version. n must be an unshared copy, and must not be changed afterwards.
-func (tx *Tx) Touch(n *schema.Inode) {
-	n.Ctime = tx.Now
-	tx.Revise(n)
+// checkAvailable returns an error if clients may not use the current files of a dataset now.
+func (tx *Tx) checkAvailable(root schema.Ino) nfsstatus.Status {
+	if tx.Internal {
+		return nfsstatus.OK
+	}
+	if tx.Switch.Predecessor.In(predecessor.Withdrawn) {
+		return nfsstatus.ErrDelay
+	}
+
+	dataset := tx.Datasets.Get(root)
+	if dataset == nil {
+		return nfsstatus.OK
+	}
+	if dataset.Transfer != nil {
+		return nfsstatus.ErrDelay
+	}
+
+	// The files of a detached dataset must not be reached through an export that encloses them.
+	unexported := dataset.Detached && !tx.Datasets.Exported(dataset.Path)
+	if unexported && schema.Enclosing(dataset.Path, tx.Datasets.Exported) != "" {
+		return nfsstatus.ErrAccess
+	}
+	return nfsstatus.OK
+}
+
+// Touch updates the ctime and change attribute of inode and records it in the Tx as the current
+// version. inode must be an unshared copy, and must not be changed afterwards.
+func (tx *Tx) Touch(inode *schema.Inode) {
+	inode.Ctime = tx.Now
+	tx.Revise(inode)
 }
 
 // Revise is like Touch, but leaves the ctime alone.
-func (tx *Tx) Revise(n *schema.Inode) {
-	n.Change = max(tx.Index, n.Change+1)
-	tx.Supersede(n)
+func (tx *Tx) Revise(inode *schema.Inode) {
+	inode.Change = max(tx.Index, inode.Change+1)
+	tx.Supersede(inode)
 }
 
-// put records n as the current version of its inode, and accounts for the difference.
-func (tx *Tx) put(n *schema.Inode) {
-	old, _ := tx.Record(n.Ino) // disk errors are in tx.Err
-	tx.Space.account(old, n)
-	tx.Inodes[n.Ino] = n
+// put records a new current version of an inode, and accounts for the difference.
+func (tx *Tx) put(inode *schema.Inode) {
+	old, _ := tx.Record(inode.Ino) // disk errors are in tx.Err
+	tx.Space.account(old, inode)
+	tx.Inodes[inode.Ino] = inode
 }
 
-// ChangeQuietly records a copy of n whose records have changed in a way that neither clients nor
-// snapshots can see. A remnant goes with its last record.
-func (tx *Tx) ChangeQuietly(n *schema.Inode) {
-	// If only the last step of a job looked for versions, it would pass over all that it deleted.
-	if n.Remnant && !tx.HasVersions(n) && !n.Trimming && n.Storage.Refs == 0 {
-		tx.Erase(n.Ino)
+// ChangeQuietly records a copy of inode whose records have changed in a way that neither clients
+// nor snapshots can see. A remnant is erased once its last other record is gone.
+func (tx *Tx) ChangeQuietly(inode *schema.Inode) {
+	// HasVersions comes before the cheaper tests on purpose. If only the last step of a job looked
+	// for versions, it would have to pass over all the records that the job has deleted.
+	bareRemnant := inode.Remnant && !tx.HasVersions(inode)
+	if bareRemnant && !inode.Trimming && inode.Storage.Refs == 0 {
+		tx.Erase(inode.Ino)
 		return
 	}
-	m := *n
-	m.QuietIndex = tx.Index
-	tx.put(&m)
+
+	updated := *inode
+	updated.QuietIndex = tx.Index
+	tx.put(&updated)
 }
 
 // Erase deletes the record of an inode that has no other records.
 func (tx *Tx) Erase(ino schema.Ino) {
-	old, errno := tx.Record(ino)
-	if errno != nfsstatus.OK {
+	old, status := tx.Record(ino)
+	if status != nfsstatus.OK {
 		return
 	}
+
 	tx.Space.account(old, nil)
 	tx.Inodes[ino] = nil
 	tx.forgetOrigin(old)
-	if old.Mapped { // a replica that got the empty storage from an Image still has an object for it
+
+	if old.Mapped {
+		// A replica that got the empty storage from an image still has an object for it.
 		tx.Blocks.Remove(&content.File{ID: uint64(ino)})
 	}
-	if s := tx.Datasets.Get(old.Dataset).Latest(); s != 0 {
-		tx.Records.Delete(schema.ChangedKey(old.Dataset, s, ino))
+	if epoch := tx.Datasets.Get(old.Dataset).Latest(); epoch != 0 {
+		tx.Records.Delete(schema.ChangedKey(old.Dataset, epoch, ino))
 	}
 }
 
 // NewInode returns an inode for the directory dir. The caller must raise NextIno if it keeps it.
 func (tx *Tx) NewInode(dir *schema.Inode, typ schema.FileType) *schema.Inode {
 	return &schema.Inode{
-		Ino: tx.State.NextIno, Gen: schema.RandomGeneration(tx.Random, tx.State.NextIno), Type: typ, Nlink: 1,
-		Atime: tx.Now, Mtime: tx.Now, Btime: tx.Now,
-		Inline: typ == schema.TypeFile, Parent: dir.Ino, Dataset: dir.Dataset,
+		Ino:     tx.State.NextIno,
+		Gen:     schema.RandomGeneration(tx.Random, tx.State.NextIno),
+		Type:    typ,
+		Nlink:   1,
+		Atime:   tx.Now,
+		Mtime:   tx.Now,
+		Btime:   tx.Now,
+		Inline:  typ == schema.TypeFile,
+		Parent:  dir.Ino,
+		Dataset: dir.Dataset,
 	}
 }
 
 // InlineContent returns the content of an inline file, which is always Size bytes long.
-func (tx *Tx) InlineContent(n *schema.Inode) ([]byte, nfsstatus.Status) {
-	if n.Size == 0 {
+func (tx *Tx) InlineContent(inode *schema.Inode) ([]byte, nfsstatus.Status) {
+	if inode.Size == 0 {
 		return nil, nfsstatus.OK
 	}
-	if n.Preserved() {
-		return n.View.Inline, nfsstatus.OK
+	if inode.Preserved() {
+		return inode.View.Inline, nfsstatus.OK
 	}
 	if tx.Writable {
-		if b, ok := tx.Inline[n.Ino.Real()]; ok {
-			return b, nfsstatus.OK
+		if data, ok := tx.Inline[inode.Ino.Real()]; ok {
+			return data, nfsstatus.OK
 		}
 	}
-	b, err := tx.Store.Get(schema.InlineKey(n.Ino.Real()))
+
+	data, err := tx.Store.Get(schema.InlineKey(inode.Ino.Real()))
 	if err != nil {
 		return nil, tx.Fail("read inline content", err)
 	}
-	return b, nfsstatus.OK
+	return data, nfsstatus.OK
 }
 
-// Generation returns the generation for the handles of n, which Tx.Inode expects. That of a regular
-// file changes with each EntryLoss.
-func (tx *Tx) Generation(n *schema.Inode) uint32 {
-	if tx.State.Losses == 0 || n.Type != schema.TypeFile || n.Ino.IsVirtual() {
-		return n.Gen
+// Generation returns the generation for the handles of inode, which Tx.Inode expects. That of a
+// regular file changes with each EntryLoss.
+func (tx *Tx) Generation(inode *schema.Inode) uint32 {
+	if tx.State.Losses == 0 || inode.Type != schema.TypeFile || inode.Ino.IsVirtual() {
+		return inode.Gen
 	}
-	return uint32((uint64(n.Gen)-1+uint64(tx.State.Losses))%math.MaxUint32) + 1 // never 0
+
+	// The sum wraps around within [1, MaxUint32], because the generation 0 matches any.
+	sum := uint64(inode.Gen) + uint64(tx.State.Losses)
+	return uint32((sum-1)%math.MaxUint32) + 1
 }
 
-func (tx *Tx) forgetOrigin(n *schema.Inode) {
-	if n.Origin != 0 {
-		tx.Records.Delete(schema.OriginKey(n.Dataset, n.Origin))
+// forgetOrigin deletes the record through which transfers find the inode, if it has one.
+func (tx *Tx) forgetOrigin(inode *schema.Inode) {
+	if inode.Origin != 0 {
+		tx.Records.Delete(schema.OriginKey(inode.Dataset, inode.Origin))
 	}
 }

@@ -1,9 +1,6 @@
 package txn
 
-import (
-	"holdfast/internal/volume/schema"
-	"holdfast/internal/wire/nfsstatus"
-)
+import "holdfast/internal/volume/schema"
 
 // Jobs is the part of a Tx that records background work.
 type Jobs struct {
@@ -19,58 +16,64 @@ type JobPosition struct {
 }
 
 // Put stores the position of a job or of an item of a queue.
-func (jobs *Jobs) Put(k schema.JobKey, at JobPosition) {
-	jobs.tx.Records.Set(k.Encode(), schema.AppendUvarints(nil, uint64(at.Ino), at.Kind, at.N))
+func (jobs *Jobs) Put(job schema.JobKey, position JobPosition) {
+	jobs.tx.Records.Set(job.Encode(), schema.AppendUvarints(nil, uint64(position.Ino), position.Kind, position.N))
 }
 
 // Add adds a job, or makes it start over.
-func (jobs *Jobs) Add(k schema.JobKey) {
-	jobs.Put(k, JobPosition{})
+func (jobs *Jobs) Add(job schema.JobKey) {
+	jobs.Put(job, JobPosition{})
 	jobs.Working = new(true)
 }
 
 // Scan calls fn for the records in [lo, hi), until it returns false.
-func (jobs *Jobs) Scan(lo, hi schema.JobKey, fn func(k schema.JobKey, value []byte) bool) {
+func (jobs *Jobs) Scan(lo, hi schema.JobKey, fn func(job schema.JobKey, value []byte) bool) {
 	jobs.tx.Records.Scan(lo.Encode(), hi.Encode(), func(key, value []byte) bool {
-		k, ok := schema.DecodeJobKey(key)
+		job, ok := schema.DecodeJobKey(key)
 		if !ok {
-			return jobs.tx.Corrupt("a job", key) == nfsstatus.OK
+			jobs.tx.Corrupt("a job", key)
+			return false
 		}
-		return fn(k, value)
+		return fn(job, value)
 	})
 }
 
 // First returns the first record in [lo, hi).
-func (jobs *Jobs) First(lo, hi schema.JobKey) (first schema.JobKey, at JobPosition, found bool) {
-	jobs.Scan(lo, hi, func(k schema.JobKey, value []byte) bool {
-		if _, found = schema.CutUvarints(value, (*uint64)(&at.Ino), &at.Kind, &at.N); !found {
-			jobs.tx.Corrupt("a job", k.Encode())
+func (jobs *Jobs) First(lo, hi schema.JobKey) (first schema.JobKey, position JobPosition, found bool) {
+	jobs.Scan(lo, hi, func(job schema.JobKey, value []byte) bool {
+		_, found = schema.CutUvarints(value, (*uint64)(&position.Ino), &position.Kind, &position.N)
+		if !found {
+			jobs.tx.Corrupt("a job", job.Encode())
 		}
-		first = k
+		first = job
 		return false
 	})
-	return first, at, found
+	return first, position, found
 }
 
 // Next is like First, but starts at from and wraps around.
-func (jobs *Jobs) Next(lo, from, hi schema.JobKey) (next schema.JobKey, at JobPosition, found bool) {
-	if next, at, found = jobs.First(from, hi); !found {
+func (jobs *Jobs) Next(lo, from, hi schema.JobKey) (next schema.JobKey, position JobPosition, found bool) {
+	next, position, found = jobs.First(from, hi)
+	if !found {
 		return jobs.First(lo, from)
 	}
-	return next, at, true
+	return next, position, true
 }
 
 // Has reports whether a dataset has a job of a kind.
 func (jobs *Jobs) Has(kind schema.JobKind, dataset schema.Ino) bool {
-	k := schema.JobKey{Kind: kind, Dataset: dataset}
-	_, _, found := jobs.First(k, k.NextGroup())
+	job := schema.JobKey{Kind: kind, Dataset: dataset}
+	_, _, found := jobs.First(job, job.NextGroup())
 	return found
 }
 
 // Page returns the next inodes that have a record under a prefix, and advances a job beyond them.
-func (jobs *Jobs) Page(prefix byte, at *JobPosition, limit int) (inos []schema.Ino) {
-	jobs.tx.Records.Scan(schema.NumberKey(prefix, uint64(at.Ino)), []byte{prefix + 1}, func(key, _ []byte) bool {
-		inos, at.Ino = append(inos, schema.InoOfKey(key)), schema.InoOfKey(key)+1
+func (jobs *Jobs) Page(prefix byte, position *JobPosition, limit int) (inos []schema.Ino) {
+	from := schema.NumberKey(prefix, uint64(position.Ino))
+	jobs.tx.Records.Scan(from, []byte{prefix + 1}, func(key, _ []byte) bool {
+		ino := schema.InoOfKey(key)
+		inos = append(inos, ino)
+		position.Ino = ino + 1
 		return len(inos) < limit
 	})
 	return inos

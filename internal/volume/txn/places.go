@@ -21,10 +21,12 @@ func (base *Base) NotePlace(ino schema.Ino, dir schema.Ino, cookie uint64) {
 	if base.Places == nil {
 		return
 	}
+
 	// Most lookups repeat an earlier one, and should not write to shared memory.
-	if p := &base.Places[base.Places.index(base.ID, ino)]; p.cookie.Load() != cookie || p.dir.Load() != uint64(dir) {
-		p.dir.Store(uint64(dir))
-		p.cookie.Store(cookie)
+	place := &base.Places[base.Places.index(base.ID, ino)]
+	if place.cookie.Load() != cookie || place.dir.Load() != uint64(dir) {
+		place.dir.Store(uint64(dir))
+		place.cookie.Store(cookie)
 	}
 }
 
@@ -33,6 +35,6 @@ func (base *Base) NotedPlace(ino schema.Ino) schema.DirentID {
 	if base.Places == nil {
 		return schema.DirentID{}
 	}
-	p := &base.Places[base.Places.index(base.ID, ino)]
-	return schema.DirentID{Dir: schema.Ino(p.dir.Load()), Cookie: p.cookie.Load()}
+	place := &base.Places[base.Places.index(base.ID, ino)]
+	return schema.DirentID{Dir: schema.Ino(place.dir.Load()), Cookie: place.cookie.Load()}
 }

@@ -41,7 +41,10 @@ type Room struct {
 }
 
 // Within reports whether used may grow by bytes under a limit in which 0 means none.
-func Within(limit, used, bytes uint64) bool { return limit == 0 || bytes <= limit-min(used, limit) }
+func Within(limit, used, bytes uint64) bool {
+	left := limit - min(used, limit)
+	return limit == 0 || bytes <= left
+}
 
 // Admit checks that the volume may grow by bytes, and by the old versions of the changing inodes
 // that snapshots will keep. Every change other than a removal calls it first.
@@ -60,27 +63,36 @@ func (sp *Space) Refuse(bytes uint64) nfsstatus.Status {
 	return sp.refuse(bytes, sp.Room.Ceiling, sp.tx.State.Limit)
 }
 
-func (sp *Space) refuse(bytes, disks, limit uint64) nfsstatus.Status {
+// refuse is like Refuse, for the given limits on the volume's usage. 0 means no limit.
+func (sp *Space) refuse(bytes, diskLimit, volumeLimit uint64) nfsstatus.Status {
 	pending := sp.pending(func(*schema.Inode) bool { return true })
-	if used := sp.tx.State.Used - min(pending, sp.tx.State.Used); pending > 0 && Within(disks, used, bytes) && Within(limit, used, bytes) {
+	usedAfterJobs := sp.tx.State.Used - min(pending, sp.tx.State.Used)
+	if pending > 0 && Within(diskLimit, usedAfterJobs, bytes) && Within(volumeLimit, usedAfterJobs, bytes) {
 		return nfsstatus.ErrDelay
 	}
 	return nfsstatus.ErrNoSpace
 }
 
 // pending returns an upper bound on the bytes that jobs are about to free in the files that match.
-func (sp *Space) pending(match func(n *schema.Inode) bool) (bytes uint64) {
+func (sp *Space) pending(match func(inode *schema.Inode) bool) (bytes uint64) {
 	var files []schema.Ino
-	sp.tx.Jobs.Scan(schema.JobKey{Kind: schema.JobTrim}, schema.JobKey{Kind: schema.JobTrim + 1}, func(k schema.JobKey, _ []byte) bool {
-		files = append(files, k.Dataset)
+	lo := schema.JobKey{Kind: schema.JobTrim}
+	hi := schema.JobKey{Kind: schema.JobTrim + 1}
+	sp.tx.Jobs.Scan(lo, hi, func(job schema.JobKey, _ []byte) bool {
+		// The key of a JobTrim has the file in place of a dataset.
+		files = append(files, job.Dataset)
 		return len(files) < StepRecords
 	})
 	if len(files) == StepRecords {
+		// There are too many files to look at in one entry.
 		return math.MaxUint64
 	}
+
 	for _, ino := range files {
-		if n, errno := sp.tx.Record(ino); errno == nfsstatus.OK && match(n) {
-			bytes += schema.InodeCost + (n.Used/content.BlockBytes+1)*(content.BlockBytes+schema.ExtentCost)
+		if inode, status := sp.tx.Record(ino); status == nfsstatus.OK && match(inode) {
+			// At worst, each block has an extent of its own.
+			blocks := inode.Used/content.BlockBytes + 1
+			bytes += schema.InodeCost + blocks*(content.BlockBytes+schema.ExtentCost)
 		}
 	}
 	return bytes
@@ -88,14 +100,20 @@ func (sp *Space) pending(match func(n *schema.Inode) bool) (bytes uint64) {
 
 // DisksHold is like Admit, but ignores the volume's limit.
 func (sp *Space) DisksHold(bytes uint64) bool {
-	return !sp.Room.Exhausted && (bytes == 0 || !sp.Room.Full) && Within(sp.Room.Ceiling, sp.tx.State.Used, bytes)
+	if sp.Room.Exhausted {
+		return false
+	}
+	if sp.Room.Full && bytes > 0 {
+		return false
+	}
+	return Within(sp.Room.Ceiling, sp.tx.State.Used, bytes)
 }
 
 // AdmitTrim is like Admit for a change that gives up a part of an inode.
 func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
 	bytes += sp.versionBytes(changing...)
 	if !Within(sp.Room.Brim, sp.tx.State.Used, bytes) {
-		return sp.refuse(bytes, sp.Room.Brim, 0)
+		return sp.refuse(bytes, sp.Room.Brim, 0 /* volumeLimit */)
 	}
 	return nfsstatus.OK
 }
@@ -109,8 +127,9 @@ const removalSlack = 16 << 20
 // and inline content, and only that can be refused.
 func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 	bytes := sp.versionBytes(staying...)
-	used := sp.tx.State.Used
-	if bytes <= 2*schema.InodeCost*uint64(len(staying)) || (!sp.Room.Exhausted && used+bytes <= sp.Room.Brim+removalSlack) {
+	coveredByReserve := bytes <= 2*schema.InodeCost*uint64(len(staying))
+	fitsInSlack := !sp.Room.Exhausted && sp.tx.State.Used+bytes <= sp.Room.Brim+removalSlack
+	if coveredByReserve || fitsInSlack {
 		return nfsstatus.OK
 	}
 	return sp.AdmitTrim(0, staying...)
@@ -118,13 +137,14 @@ func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 
 // versionBytes returns about what preserveInode takes if the inodes change. They may be nil.
 func (sp *Space) versionBytes(changing ...*schema.Inode) (bytes uint64) {
-	for _, n := range changing {
-		if n == nil || !sp.tx.Datasets.Get(n.Dataset).Sees(n.Born) {
+	for _, inode := range changing {
+		if inode == nil || !sp.tx.Datasets.Get(inode.Dataset).Sees(inode.Born) {
 			continue
 		}
-		bytes += schema.InodeCost + uint64(n.Xattrs.Bytes) + n.ACLBytes()
-		if n.Inline || n.Type == schema.TypeSymlink {
-			bytes += n.Size
+
+		bytes += schema.InodeCost + uint64(inode.Xattrs.Bytes) + inode.ACLBytes()
+		if inode.Inline || inode.Type == schema.TypeSymlink {
+			bytes += inode.Size
 		}
 	}
 	return bytes
@@ -152,33 +172,47 @@ type Charge struct {
 }
 
 // Counter returns the value of a counter. Disk errors are in tx.Err.
-func (sp *Space) Counter(key schema.CounterKey) (u exportfs.Usage) {
-	if u, ok := sp.Counters[key]; ok {
-		return u
+func (sp *Space) Counter(key schema.CounterKey) (usage exportfs.Usage) {
+	if usage, ok := sp.Counters[key]; ok {
+		return usage
 	}
-	if u, ok := sp.tx.Base.counters[key]; ok {
-		return u
+	if usage, ok := sp.tx.Base.counters[key]; ok {
+		return usage
 	}
-	if b := sp.tx.Records.Get(key.Encode()); b != nil {
-		if _, ok := schema.CutUvarints(b, &u.Bytes, &u.Files); !ok {
+
+	if value := sp.tx.Records.Get(key.Encode()); value != nil {
+		if _, ok := schema.CutUvarints(value, &usage.Bytes, &usage.Files); !ok {
 			sp.tx.Corrupt("a counter", key.Encode())
 		}
 	}
-	return u
+	return usage
 }
 
 // ScanCounters calls fn for the published counters in [lo, hi), until it returns false.
-func (sp *Space) ScanCounters(lo, hi schema.CounterKey, fn func(key schema.CounterKey, u exportfs.Usage) bool) {
+func (sp *Space) ScanCounters(lo, hi schema.CounterKey, fn func(key schema.CounterKey, usage exportfs.Usage) bool) {
 	sp.tx.Records.Scan(lo.Encode(), hi.Encode(), func(key, value []byte) bool {
-		var k schema.CounterKey
-		var u exportfs.Usage
-		if _, ok := schema.CutUvarints(value, &u.Bytes, &u.Files); !ok || len(key) < 10 || !schema.ReadNumbers(key[10:], &k.ID, &k.Oldest) {
-			return sp.tx.Corrupt("a counter", key) == nfsstatus.OK
+		counter, keyOK := decodeCounterKey(key)
+		var usage exportfs.Usage
+		_, valueOK := schema.CutUvarints(value, &usage.Bytes, &usage.Files)
+		if !keyOK || !valueOK {
+			sp.tx.Corrupt("a counter", key)
+			return false
 		}
-		k.Dataset = schema.InoOfKey(key)
-		k.Kind = schema.CounterKind(key[9])
-		return fn(k, u)
+		return fn(counter, usage)
 	})
+}
+
+// decodeCounterKey is the inverse of schema.CounterKey.Encode.
+func decodeCounterKey(key []byte) (counter schema.CounterKey, ok bool) {
+	const kindOffset = 1 + 8 // after the prefix and the dataset
+	if len(key) <= kindOffset {
+		return counter, false
+	}
+
+	counter.Dataset = schema.InoOfKey(key)
+	counter.Kind = schema.CounterKind(key[kindOffset])
+	ok = schema.ReadNumbers(key[kindOffset+1:], &counter.ID, &counter.Oldest)
+	return counter, ok
 }
 
 // cacheCounters keeps the counters that an entry has changed, since the next one is likely to
@@ -190,21 +224,24 @@ func (base *Base) cacheCounters(changed map[schema.CounterKey]exportfs.Usage) {
 	maps.Copy(base.counters, changed)
 }
 
-// Quota returns the quota that limits the growth of n, or nil.
-func (sp *Space) Quota(n *schema.Inode) *exportfs.Quota {
+// Quota returns the quota that limits the growth of inode, or nil.
+func (sp *Space) Quota(inode *schema.Inode) *exportfs.Quota {
 	if sp.tx.Internal {
 		return nil
 	}
-	return sp.tx.Handles().Quotas[n.Dataset]
+	return sp.tx.Handles().Quotas[inode.Dataset]
 }
 
 // CheckCounter returns refusal if a counter may not grow by more, or ErrDelay as Refuse does. What
 // does not grow is never refused, even if the limit has been lowered below it.
-func (sp *Space) CheckCounter(q *exportfs.Quota, key schema.CounterKey, more exportfs.Usage, refusal nfsstatus.Status) nfsstatus.Status {
-	limit := schema.LimitOf(q, key)
+func (sp *Space) CheckCounter(
+	quota *exportfs.Quota, key schema.CounterKey, more exportfs.Usage, refusal nfsstatus.Status,
+) nfsstatus.Status {
+	limit := schema.LimitOf(quota, key)
 	if limit == (exportfs.Usage{}) {
 		return nfsstatus.OK
 	}
+
 	used := sp.Counter(key)
 	switch {
 	case !Within(limit.Files, used.Files, more.Files):
@@ -212,65 +249,85 @@ func (sp *Space) CheckCounter(q *exportfs.Quota, key schema.CounterKey, more exp
 	case Within(limit.Bytes, used.Bytes, more.Bytes):
 		return nfsstatus.OK
 	}
-	pending := sp.pending(func(n *schema.Inode) bool {
-		keys := schema.CountersOf(n)
-		return !n.Remnant && slices.Contains(keys[:], key) // a removed file has left its counters already
+
+	pending := sp.pending(func(inode *schema.Inode) bool {
+		// A removed file has left its counters already.
+		keys := schema.CountersOf(inode)
+		return !inode.Remnant && slices.Contains(keys[:], key)
 	})
-	if Within(limit.Bytes, used.Bytes-min(pending, used.Bytes), more.Bytes) {
+	usedAfterJobs := used.Bytes - min(pending, used.Bytes)
+	if Within(limit.Bytes, usedAfterJobs, more.Bytes) {
 		return nfsstatus.ErrDelay
 	}
 	return refusal
 }
 
 // CheckTotal checks a mirror's or a restore's change of usage against the export's own limit.
-func (sp *Space) CheckTotal(ds *schema.Dataset, from, to exportfs.Usage) *cause.Error {
-	if ds == nil || schema.LimitOf(sp.tx.Handles().Quotas[ds.Root], schema.CounterKey{Dataset: ds.Root}).Allows(from, to) {
+func (sp *Space) CheckTotal(dataset *schema.Dataset, from, to exportfs.Usage) *cause.Error {
+	if dataset == nil {
 		return nil
 	}
-	return schema.Refuse(cause.NoSpace, "the files exceed the quota of %s: raise it with `holdfast quota set`", ds.Path).
-		With(cause.Fields{Volume: sp.tx.Base.Name, Path: ds.Path, Limit: cause.LimitQuota})
+
+	quota := sp.tx.Handles().Quotas[dataset.Root]
+	limit := schema.LimitOf(quota, schema.CounterKey{Dataset: dataset.Root})
+	if limit.Allows(from, to) {
+		return nil
+	}
+	return schema.Refuse(cause.NoSpace, "the files exceed the quota of %s: raise it with `holdfast quota set`",
+		dataset.Path).
+		With(cause.Fields{Volume: sp.tx.Base.Name, Path: dataset.Path, Limit: cause.LimitQuota})
 }
 
 // CheckQuota checks charges in one dataset against its quota. As for a project quota in XFS, the
 // export's own limit gives ErrNoSpace.
 func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
-	q := sp.Quota(charges[0].N)
-	if q == nil {
+	quota := sp.Quota(charges[0].N)
+	if quota == nil {
 		return nfsstatus.OK
 	}
-	for i, errno := range [...]nfsstatus.Status{nfsstatus.ErrNoSpace, nfsstatus.ErrDQuot, nfsstatus.ErrDQuot} {
-		for _, c := range charges {
-			key := schema.CountersOf(c.N)[i]
+
+	// These are in the order of schema.CountersOf: the export, the user and the group.
+	refusals := [...]nfsstatus.Status{nfsstatus.ErrNoSpace, nfsstatus.ErrDQuot, nfsstatus.ErrDQuot}
+	for i, refusal := range refusals {
+		for _, charge := range charges {
+			// All charges to the same counter must fit together.
+			key := schema.CountersOf(charge.N)[i]
 			sum := exportfs.Usage{}
 			for _, other := range charges {
 				if schema.CountersOf(other.N)[i] == key {
 					sum = sum.Plus(other.Usage)
 				}
 			}
-			if errno := sp.CheckCounter(q, key, sum, errno); errno != nfsstatus.OK {
-				return errno
+
+			if status := sp.CheckCounter(quota, key, sum, refusal); status != nfsstatus.OK {
+				return status
 			}
 		}
 	}
 	return nfsstatus.OK
 }
 
-// account updates all totals for an inode that changes from old to n. Either may be nil.
-func (sp *Space) account(old, n *schema.Inode) {
+// account updates all totals for an inode that changes from old to inode. Either may be nil.
+func (sp *Space) account(old, inode *schema.Inode) {
 	if old != nil {
 		sp.tx.State.Used -= old.Cost()
 	}
-	if n != nil {
-		sp.tx.State.Used += n.Cost()
+	if inode != nil {
+		sp.tx.State.Used += inode.Cost()
 	}
 	if sp.tx.Switch.Predecessor != nil {
-		sp.tx.Switch.account(old, n)
+		sp.tx.Switch.account(old, inode)
 	}
+
 	existed := old != nil && !old.Remnant
-	exists := n != nil && !n.Remnant
-	if existed && exists && old.Usage() == n.Usage() && schema.CountersOf(old) == schema.CountersOf(n) {
-		return
+	exists := inode != nil && !inode.Remnant
+	if existed && exists {
+		countsTheSame := old.Usage() == inode.Usage() && schema.CountersOf(old) == schema.CountersOf(inode)
+		if countsTheSame {
+			return
+		}
 	}
+
 	if existed {
 		sp.tx.State.Inodes--
 		for _, key := range schema.CountersOf(old) {
@@ -279,8 +336,8 @@ func (sp *Space) account(old, n *schema.Inode) {
 	}
 	if exists {
 		sp.tx.State.Inodes++
-		for _, key := range schema.CountersOf(n) {
-			sp.Counters[key] = sp.Counter(key).Plus(n.Usage())
+		for _, key := range schema.CountersOf(inode) {
+			sp.Counters[key] = sp.Counter(key).Plus(inode.Usage())
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package txn
 
 import (
-	"cmp"
 	"math"
 
 	"holdfast/internal/storage/store"
@@ -36,8 +35,10 @@ func (s *Switch) Edit() *schema.Switch {
 
 // noteExports sets Switch.Index. A volume that was built from a directory gets its exports later.
 func (s *Switch) noteExports() {
-	if p := s.Predecessor; p.In(predecessor.Grace) && p.Index == 0 && len(s.tx.Exports()) > 0 {
-		s.Edit().Index, s.Edit().Losses = s.tx.Index, s.tx.State.Losses
+	if s.Predecessor.In(predecessor.Grace) && s.Predecessor.Index == 0 && len(s.tx.Exports()) > 0 {
+		state := s.Edit()
+		state.Index = s.tx.Index
+		state.Losses = s.tx.State.Losses
 	}
 }
 
@@ -48,40 +49,82 @@ func (s *Switch) Retire() {
 }
 
 // account keeps the index of old handles in step with an inode. Either version may be nil.
-func (s *Switch) account(old, n *schema.Inode) {
-	none := &schema.Inode{}
-	s.tx.State.Inherited += n.Inherits() - old.Inherits()
-	schema.Reindex(cmp.Or(n, old).Ino, cmp.Or(old, none).Former, cmp.Or(n, none).Former, s.tx.Records.Set, s.tx.Records.Delete)
+func (s *Switch) account(old, inode *schema.Inode) {
+	s.tx.State.Inherited += inode.Inherits() - old.Inherits()
+
+	var ino schema.Ino
+	var before, after schema.Former
+	if old != nil {
+		ino = old.Ino
+		before = old.Former
+	}
+	if inode != nil {
+		ino = inode.Ino
+		after = inode.Former
+	}
+	schema.Reindex(ino, before, after, s.tx.Records.Set, s.tx.Records.Delete)
 }
 
-func (s *Switch) publish(b *store.Batch) {
-	if p := s.Predecessor; p != nil && !p.Written && !s.tx.Internal && len(s.tx.Inodes) > 0 {
+// publish notes the first change that a client makes after the switch, and puts the state of the
+// switch into the entry's batch if it has changed.
+func (s *Switch) publish(batch *store.Batch) {
+	changedByClient := !s.tx.Internal && len(s.tx.Inodes) > 0
+	if changedByClient && s.Predecessor != nil && !s.Predecessor.Written {
 		s.Edit().Written = true
 	}
 	if s.changed {
-		b.Set(schema.KeySwitch, schema.MustMarshal(&s.Predecessor.Switch))
+		batch.Set(schema.KeySwitch, schema.MustMarshal(&s.Predecessor.Switch))
 	}
 }
 
-// honors reports whether a recorded handle of n is valid. It is for as long as a handle that the
-// volume had given out at the switch would be.
-func (s *Switch) honors(n *schema.Inode, h *schema.FormerHandle) bool {
-	p := s.Predecessor
-	x, exported := s.tx.Handles().Export(h.Export)
-	return p.In(predecessor.Grace, predecessor.Switched) && !n.Ino.IsVirtual() && p.Export(h.Via) != nil &&
-		exported && (x.Since <= p.Index || x.Root == n.Ino) && (n.Type != schema.TypeFile || s.tx.State.Losses == p.Losses)
+// honors reports whether a recorded handle of inode is valid. It is for as long as a handle that
+// the volume had given out at the switch would be.
+func (s *Switch) honors(inode *schema.Inode, former *schema.FormerHandle) bool {
+	if !s.Predecessor.In(predecessor.Grace, predecessor.Switched) {
+		return false
+	}
+	if inode.Ino.IsVirtual() || s.Predecessor.Export(former.Via) == nil {
+		return false
+	}
+	export, exported := s.tx.Handles().Export(former.Export)
+	if !exported {
+		return false
+	}
+
+	staleByExport := export.Since > s.Predecessor.Index && export.Root != inode.Ino
+	staleByLoss := inode.Type == schema.TypeFile && s.tx.State.Losses != s.Predecessor.Losses
+	return !staleByExport && !staleByLoss
 }
 
 // Translate returns the handle that one of the predecessor's stands for, and whether that is
 // still valid. It returns the zero value for a handle that is not recorded.
-func (s *Switch) Translate(old []byte) (h schema.Handle, ok bool) {
+func (s *Switch) Translate(old []byte) (handle schema.Handle, ok bool) {
 	if !s.Predecessor.In(predecessor.Grace, predecessor.Switched) || len(old) > predecessor.MaxHandleBytes {
-		return h, false
+		return handle, false
 	}
-	if h, ok = s.Predecessor.PseudoHandle(old); ok {
-		return h, true
+	handle, ok = s.Predecessor.PseudoHandle(old)
+	if ok {
+		return handle, true
 	}
-	// There are several only if the predecessor has given the handle of a removed file to another.
+
+	for _, ino := range s.indexedUnder(old) {
+		inode, status := s.tx.Newest(ino)
+		if status != nfsstatus.OK {
+			continue
+		}
+		for former := range inode.Former.Handles() {
+			if former.Bytes == string(old) {
+				handle = schema.Handle{Export: former.Export, Ino: ino, Gen: s.tx.Generation(inode), Via: former.Via}
+				ok = s.honors(inode, &former)
+			}
+		}
+	}
+	return handle, ok
+}
+
+// indexedUnder returns the inodes that the index lists for one of the predecessor's handles. There
+// are several only if the predecessor has given the handle of a removed file to another.
+func (s *Switch) indexedUnder(old []byte) []schema.Ino {
 	var inos []schema.Ino
 	prefix := schema.FormerPrefix(old)
 	s.tx.Records.Scan(prefix, schema.AppendNumbers(prefix, math.MaxUint64), func(key, _ []byte) bool {
@@ -90,73 +133,72 @@ func (s *Switch) Translate(old []byte) (h schema.Handle, ok bool) {
 		inos = append(inos, schema.Ino(ino))
 		return true
 	})
-	for _, ino := range inos {
-		n, errno := s.tx.Newest(ino)
-		if errno != nfsstatus.OK {
-			continue
-		}
-		for f := range n.Former.Handles() {
-			if f.Bytes == string(old) {
-				h, ok = schema.Handle{Export: f.Export, Ino: ino, Gen: s.tx.Generation(n), Via: f.Via}, s.honors(n, &f)
-			}
-		}
-	}
-	return h, ok
+	return inos
 }
 
 // OldHandle is the inverse of Translate. It returns "" if the file has no such handle.
-func (s *Switch) OldHandle(h schema.Handle) string {
-	p := s.Predecessor
-	x := p.Export(h.Via)
-	if x == nil || !p.In(predecessor.Grace, predecessor.Switched) {
+func (s *Switch) OldHandle(handle schema.Handle) string {
+	export := s.Predecessor.Export(handle.Via)
+	if export == nil || !s.Predecessor.In(predecessor.Grace, predecessor.Switched) {
 		return ""
 	}
-	if h.Export == 0 {
-		if h.Ino != schema.PseudoIno(x.Path) {
+
+	// A handle without an export belongs to the pseudo file system.
+	if handle.Export == 0 {
+		if handle.Ino != schema.PseudoIno(export.Path) {
 			return ""
 		}
-		return string(x.Handle)
+		return string(export.Handle)
 	}
-	if n, errno := s.tx.Record(h.Ino); errno == nfsstatus.OK {
-		for f := range n.Former.Handles() {
-			if f.Via == h.Via && f.Export == h.Export && s.honors(n, &f) {
-				return f.Bytes
-			}
+
+	inode, status := s.tx.Record(handle.Ino)
+	if status != nfsstatus.OK {
+		return ""
+	}
+	for former := range inode.Former.Handles() {
+		if former.Via == handle.Via && former.Export == handle.Export && s.honors(inode, &former) {
+			return former.Bytes
 		}
 	}
 	return ""
 }
 
 // Via returns Handle.Via for a file that a client reaches from a directory whose handle has from.
-// It is another only where the predecessor led its clients into another of its exports.
-func (s *Switch) Via(from uint16, n *schema.Inode) uint16 {
+// The two differ only where the predecessor led its clients into another of its exports.
+func (s *Switch) Via(from uint16, inode *schema.Inode) uint16 {
 	if from == 0 {
 		return 0
 	}
+
 	via := from
-	if x := s.Predecessor.Export(from); x == nil || len(x.Handle) > 0 {
-		via = 0 // an export that the predecessor did not have is a file system of its own
+	if export := s.Predecessor.Export(from); export == nil || len(export.Handle) > 0 {
+		// An export that the predecessor did not have is a file system of its own.
+		via = 0
 	}
-	for f := range n.Former.Handles() {
-		if f.Via == from {
+
+	for former := range inode.Former.Handles() {
+		if former.Via == from {
 			return from
 		}
-		if s.Predecessor.Adjacent(from, f.Via) {
-			via = f.Via
+		if s.Predecessor.Adjacent(from, former.Via) {
+			via = former.Via
 		}
 	}
 	return via
 }
 
 // DropHandles does a step of JobRetire, and reports whether it was the last.
-func (s *Switch) DropHandles(at *JobPosition, budget int) (done bool) {
-	inos := s.tx.Jobs.Page(schema.PrefixInode, at, budget)
+func (s *Switch) DropHandles(position *JobPosition, budget int) (done bool) {
+	inos := s.tx.Jobs.Page(schema.PrefixInode, position, budget)
 	for _, ino := range inos {
-		if n, errno := s.tx.Record(ino); errno == nfsstatus.OK && n.Former != n.Former.Bare() {
-			n = new(*n)
-			n.Former = n.Former.Bare()
-			s.tx.ChangeQuietly(n)
+		inode, status := s.tx.Record(ino)
+		if status != nfsstatus.OK || inode.Former == inode.Former.Bare() {
+			continue
 		}
+
+		updated := *inode
+		updated.Former = inode.Former.Bare()
+		s.tx.ChangeQuietly(&updated)
 	}
 	return len(inos) < budget
 }

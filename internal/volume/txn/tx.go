@@ -57,16 +57,20 @@ type Tx struct {
 	XattrWork int
 }
 
+// connect points the parts of the Tx back at it.
 func (tx *Tx) connect(base *Base) {
-	tx.Dirents.tx, tx.Datasets.tx, tx.Space.tx, tx.Jobs.tx = tx, tx, tx, tx
+	tx.Dirents.tx = tx
+	tx.Datasets.tx = tx
+	tx.Space.tx = tx
+	tx.Jobs.tx = tx
 	tx.Switch = Switch{tx: tx, Predecessor: base.Predecessor.Load()}
 }
 
 // Clients is the protocol state that a change to a file must respect.
 type Clients interface {
-	// BreakDelegations is called before n, which may be nil, changes. Any result other than OK
+	// BreakDelegations is called before inode, which may be nil, changes. Any result other than OK
 	// means that the request must change nothing, and be retried.
-	BreakDelegations(n *schema.Inode) nfsstatus.Status
+	BreakDelegations(inode *schema.Inode) nfsstatus.Status
 	// InUse reports whether a client has the file open.
 	InUse(ino schema.Ino) bool
 	// Retains reports whether a file that has lost its last name must stay although it is not
@@ -79,18 +83,20 @@ var noStore store.Store = store.NewMem()
 
 // PutExports replaces the export table.
 func (tx *Tx) PutExports(table []schema.Export) {
-	tx.exports, tx.handles = table, tx.handles.With(table)
+	tx.exports = table
+	tx.handles = tx.handles.With(table)
 	tx.Batch.Set(schema.KeyExports, schema.EncodeExportTable(table))
 	tx.Base.Datasets.pinned = nil
 	tx.Switch.noteExports()
 }
 
-// SetSecret makes b the volume's secret. All earlier file handles become stale.
-func (tx *Tx) SetSecret(b []byte) error {
-	if len(b) != len(schema.Secret{}) {
-		return fmt.Errorf("%w: a secret of %d bytes", schema.ErrBadEntry, len(b))
+// SetSecret makes value the volume's secret. All earlier file handles become stale.
+func (tx *Tx) SetSecret(value []byte) error {
+	if len(value) != len(schema.Secret{}) {
+		return fmt.Errorf("%w: a secret of %d bytes", schema.ErrBadEntry, len(value))
 	}
-	secret := schema.Secret(b)
+
+	secret := schema.Secret(value)
 	tx.Batch.Set(schema.KeySecret, secret[:])
 	tx.handles = schema.NewHandles(&secret, tx.exports)
 	return nil
@@ -99,9 +105,12 @@ func (tx *Tx) SetSecret(b []byte) error {
 // BeginRead makes a zero Tx a read-only one. If now is 0, its time is that of the last entry.
 func (tx *Tx) BeginRead(base *Base, now int64) {
 	tx.connect(base)
-	tx.Base, tx.Index, tx.Now = base, base.State.Applied, cmp.Or(now, base.State.LastTime)
+	tx.Base = base
+	tx.Index = base.State.Applied
+	tx.Now = cmp.Or(now, base.State.LastTime)
 	tx.State.Losses = base.State.Losses
 	tx.State.Version = base.State.Version
+
 	if base.Valid {
 		tx.readFrom(base.Store)
 	} else {
@@ -109,15 +118,38 @@ func (tx *Tx) BeginRead(base *Base, now int64) {
 	}
 }
 
-func (tx *Tx) readFrom(s store.Store) {
-	tx.Store = s
-	tx.Records.Reset(s)
-	tx.Blocks.Begin(s, tx.Base.Packs, tx.Index, tx.Base.Missing.Load())
+// readFrom directs all reads of a read-only Tx to source.
+func (tx *Tx) readFrom(source store.Store) {
+	tx.Store = source
+	tx.Records.Reset(source)
+	tx.Blocks.Begin(source, tx.Base.Packs, tx.Index, tx.Base.Missing.Load())
 }
 
 // BeginApply drops all changes, and prepares for an encoded entry with the leader's timestamp.
 func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 	tx.connect(base)
+	tx.dropChanges()
+	tx.Records.Reset(base.Store)
+	tx.Blocks.Begin(base.Store, base.Packs, index, base.Missing.Load())
+
+	tx.Base = base
+	tx.Store = base.Store
+	tx.Writable = true
+	tx.Index = index
+	tx.Entry = entry
+	tx.exports = base.Exports
+	tx.handles = base.Handles
+	tx.Err = nil
+
+	tx.State = base.State
+	tx.State.Logged += uint64(len(entry))
+	tx.State.Applied = index
+	tx.State.LastTime = tx.State.TimeOf(stamp)
+	tx.Now = tx.State.LastTime
+}
+
+// dropChanges forgets the changes of the previous entry, and keeps their memory for the next.
+func (tx *Tx) dropChanges() {
 	if tx.Inodes == nil {
 		tx.Inodes = map[schema.Ino]*schema.Inode{}
 		tx.Dirents.changed = map[schema.DirentID]direntChange{}
@@ -128,32 +160,19 @@ func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 		tx.Datasets.Changed = map[schema.Ino]*schema.Dataset{}
 		tx.Space.Counters = map[schema.CounterKey]exportfs.Usage{}
 	}
+
 	clear(tx.Inodes)
 	clear(tx.Dirents.changed)
 	clear(tx.Dirents.cache)
 	clear(tx.Inline)
 	clear(tx.Orphans)
 	clear(tx.Xattrs)
-	tx.XattrWork = 0
 	clear(tx.Datasets.Changed)
 	clear(tx.Space.Counters)
-	tx.Records.Reset(base.Store)
-	tx.Blocks.Begin(base.Store, base.Packs, index, base.Missing.Load())
+
 	tx.Batch.Reset()
-	tx.Base = base
-	tx.Store = base.Store
-	tx.Writable = true
-	tx.Index = index
-	tx.State = base.State
-	tx.Entry = entry
-	tx.State.Logged += uint64(len(entry))
-	tx.State.Applied = index
-	tx.State.LastTime = tx.State.TimeOf(stamp)
-	tx.Now = tx.State.LastTime
-	tx.exports = base.Exports
-	tx.handles = base.Handles
+	tx.XattrWork = 0
 	tx.Jobs.Working = nil
-	tx.Err = nil
 	tx.Audit = tx.Audit[:0]
 }
 
@@ -167,7 +186,13 @@ func (tx *Tx) Fail(doing string, err error) nfsstatus.Status {
 
 // Status returns the outcome of the preceding calls to package content and to tx.Records.
 func (tx *Tx) Status() nfsstatus.Status {
-	if err := cmp.Or(tx.Err, tx.Blocks.Err(), tx.Records.Err()); err != nil {
+	if tx.Err != nil {
+		return nfsstatus.ErrIO
+	}
+	if err := tx.Blocks.Err(); err != nil {
+		return tx.Fail("map file data", err)
+	}
+	if err := tx.Records.Err(); err != nil {
 		return tx.Fail("map file data", err)
 	}
 	return nfsstatus.OK
@@ -175,7 +200,8 @@ func (tx *Tx) Status() nfsstatus.Status {
 
 // Corrupt records that a record cannot be decoded, or contradicts another.
 func (tx *Tx) Corrupt(what string, key []byte) nfsstatus.Status {
-	tx.Status() // a failed read makes records look absent, and is then the cause to report
+	// A failed read makes records look absent, and is then the cause to report. Status records it.
+	_ = tx.Status()
 	return tx.Fail("read "+what, fmt.Errorf("%w: key %x", content.ErrCorrupt, key))
 }
 
@@ -183,7 +209,8 @@ func (tx *Tx) Corrupt(what string, key []byte) nfsstatus.Status {
 // reacquires the lock even after a panic, because the caller's deferred unlock would otherwise
 // crash the process.
 func (tx *Tx) Unlocked(wait func()) {
-	if mu := &tx.Base.Mu; tx.Writable {
+	mu := &tx.Base.Mu
+	if tx.Writable {
 		mu.Unlock()
 		defer mu.Lock()
 	} else {

@@ -2,6 +2,7 @@ package txn
 
 import (
 	"bytes"
+	"encoding/binary"
 	"math"
 
 	"holdfast/internal/volume/schema"
@@ -12,134 +13,198 @@ import (
 
 // ScanVersions calls fn for the versions in [lo, hi), until it returns false. body is valid only
 // during the call, and fn must not change tx.Records.
-func (tx *Tx) ScanVersions(lo, hi schema.VersionKey, fn func(k schema.VersionKey, born uint64, body []byte) bool) {
+func (tx *Tx) ScanVersions(
+	lo, hi schema.VersionKey, fn func(version schema.VersionKey, born uint64, body []byte) bool,
+) {
 	tx.Records.Scan(lo.Encode(), hi.Encode(), func(key, value []byte) bool {
-		var k schema.VersionKey
+		version, keyOK := decodeVersionKey(key)
 		var born uint64
-		body, ok := schema.CutUvarints(value, &born)
-		if !ok || len(key) != 26 {
-			return tx.Corrupt("a version", key) == nfsstatus.OK
+		body, valueOK := schema.CutUvarints(value, &born)
+		if !keyOK || !valueOK {
+			tx.Corrupt("a version", key)
+			return false
 		}
-		k.Kind = schema.VersionKind(key[17])
-		schema.ReadNumbers(key[1:17], (*uint64)(&k.Ino), &k.Epoch)
-		schema.ReadNumbers(key[18:], &k.N)
-		return fn(k, born, body)
+		return fn(version, born, body)
 	})
 }
 
-// ScanEpochs calls fn for the versions of the inode and kind of from, in each epoch from that of
-// from on, except LiveEpoch. In each, it starts at from.n and continues until fn returns false.
+// decodeVersionKey is the inverse of schema.VersionKey.Encode.
+func decodeVersionKey(key []byte) (version schema.VersionKey, ok bool) {
+	const (
+		kindOffset = 1 + 8 + 8 // after the prefix, the inode and the epoch
+		keyBytes   = kindOffset + 1 + 8
+	)
+	if len(key) != keyBytes {
+		return version, false
+	}
+
+	schema.ReadNumbers(key[1:kindOffset], (*uint64)(&version.Ino), &version.Epoch)
+	version.Kind = schema.VersionKind(key[kindOffset])
+	schema.ReadNumbers(key[kindOffset+1:], &version.N)
+	return version, true
+}
+
+// ScanEpochs calls fn for the versions that match from.Ino and from.Kind, in from.Epoch and each
+// later epoch except LiveEpoch. In each, it starts at from.N and continues until fn returns false.
 // seen is the number of earlier calls for the epoch.
-func (tx *Tx) ScanEpochs(from schema.VersionKey, fn func(k schema.VersionKey, born uint64, body []byte, seen int) bool) {
+func (tx *Tx) ScanEpochs(
+	from schema.VersionKey, fn func(version schema.VersionKey, born uint64, body []byte, seen int) bool,
+) {
+	end := schema.VersionKey{Ino: from.Ino, Epoch: schema.LiveEpoch}
 	for from.Epoch != schema.LiveEpoch {
-		next, seen := uint64(schema.LiveEpoch), 0
-		tx.ScanVersions(from, schema.VersionKey{Ino: from.Ino, Epoch: schema.LiveEpoch}, func(k schema.VersionKey, born uint64, body []byte) bool {
-			if k.Epoch != from.Epoch {
-				next = k.Epoch
+		// Each epoch has a scan of its own, which skips the records before from.Kind and from.N.
+		nextEpoch := uint64(schema.LiveEpoch)
+		seen := 0
+		tx.ScanVersions(from, end, func(version schema.VersionKey, born uint64, body []byte) bool {
+			if version.Epoch != from.Epoch {
+				nextEpoch = version.Epoch
 				return false
 			}
+			if version.Kind != from.Kind {
+				nextEpoch = from.Epoch + 1
+				return false
+			}
+
+			more := fn(version, born, body, seen)
 			seen++
-			if k.Kind != from.Kind || !fn(k, born, body, seen-1) {
-				next = from.Epoch + 1
-				return false
+			if !more {
+				nextEpoch = from.Epoch + 1
 			}
-			return true
+			return more
 		})
-		from.Epoch = next
+		from.Epoch = nextEpoch
 	}
 }
 
-// HasVersions reports whether n has any record under PrefixVersion.
-func (tx *Tx) HasVersions(n *schema.Inode) (some bool) {
-	if n.Versioned() {
-		tx.ScanVersions(schema.VersionKey{Ino: n.Ino}, schema.VersionKey{Ino: n.Ino + 1}, func(schema.VersionKey, uint64, []byte) bool {
-			some = true
-			return false
-		})
+// HasVersions reports whether inode has any record under PrefixVersion.
+func (tx *Tx) HasVersions(inode *schema.Inode) (found bool) {
+	if !inode.Versioned() {
+		return false
 	}
-	return some
+
+	lo := schema.VersionKey{Ino: inode.Ino}
+	hi := schema.VersionKey{Ino: inode.Ino + 1}
+	tx.ScanVersions(lo, hi, func(schema.VersionKey, uint64, []byte) bool {
+		found = true
+		return false
+	})
+	return found
 }
 
-// Keep stores a version for the newest snapshot of ds, and counts the space that it holds.
-func (tx *Tx) Keep(ds *schema.Dataset, k schema.VersionKey, born uint64, body []byte, holds uint64) {
-	k.Epoch = ds.Latest()
-	tx.Records.Set(k.Encode(), append(schema.AppendUvarints(make([]byte, 0, 10+len(body)), born), body...))
-	tx.Records.Set(schema.ChangedKey(ds.Root, k.Epoch, k.Ino), schema.Present)
-	for _, key := range [...]schema.CounterKey{{Dataset: ds.Root, Kind: schema.CountHeld, ID: k.Epoch, Oldest: ds.Snapshots[ds.Position(born)].Index}, {Dataset: ds.Root, Kind: schema.CountAllHeld}} {
-		tx.Space.Counters[key] = tx.Space.Counter(key).Plus(exportfs.Usage{Bytes: holds, Files: schema.VersionCost(body)})
+// Keep stores a version for the newest snapshot of dataset, and counts the space that it holds.
+func (tx *Tx) Keep(dataset *schema.Dataset, version schema.VersionKey, born uint64, body []byte, holds uint64) {
+	version.Epoch = dataset.Latest()
+	value := make([]byte, 0, binary.MaxVarintLen64+len(body))
+	value = schema.AppendUvarints(value, born)
+	value = append(value, body...)
+	tx.Records.Set(version.Encode(), value)
+	tx.Records.Set(schema.ChangedKey(dataset.Root, version.Epoch, version.Ino), schema.Present)
+
+	oldestSeeing := dataset.Snapshots[dataset.Position(born)]
+	counters := [...]schema.CounterKey{
+		{Dataset: dataset.Root, Kind: schema.CountHeld, ID: version.Epoch, Oldest: oldestSeeing.Index},
+		{Dataset: dataset.Root, Kind: schema.CountAllHeld},
+	}
+
+	// In these counters, Files stands for the bytes of the records without file data.
+	held := exportfs.Usage{Bytes: holds, Files: schema.VersionCost(body)}
+	for _, key := range counters {
+		tx.Space.Counters[key] = tx.Space.Counter(key).Plus(held)
 	}
 }
 
 // Supersede is like put, and keeps the previous version if a snapshot sees it.
-func (tx *Tx) Supersede(n *schema.Inode) {
-	if ds := tx.Datasets.Get(n.Dataset); ds.Latest() != 0 {
-		old, _ := tx.Record(n.Ino)
+func (tx *Tx) Supersede(inode *schema.Inode) {
+	if dataset := tx.Datasets.Get(inode.Dataset); dataset.Latest() != 0 {
+		old, _ := tx.Record(inode.Ino) // disk errors are in tx.Err
+		newInDataset := old == nil || old.Dataset != inode.Dataset || old.Remnant
 		switch {
-		case old == nil || old.Dataset != n.Dataset || old.Remnant:
-			tx.Records.Set(schema.ChangedKey(ds.Root, ds.Latest(), n.Ino), schema.Present)
-		case ds.Sees(old.Born):
-			tx.preserveInode(ds, old)
+		case newInDataset:
+			tx.Records.Set(schema.ChangedKey(dataset.Root, dataset.Latest(), inode.Ino), schema.Present)
+		case dataset.Sees(old.Born):
+			tx.preserveInode(dataset, old)
 		}
-		n.Born, n.Serial = tx.Index, tx.serialAfter(ds, old)
+
+		inode.Born = tx.Index
+		inode.Serial = tx.serialAfter(dataset, old)
 	}
-	tx.put(n)
+	tx.put(inode)
 }
 
-// serialAfter returns Inode.serial for the successor of old, which may be nil.
-func (tx *Tx) serialAfter(ds *schema.Dataset, old *schema.Inode) schema.Ino {
-	switch {
-	case old == nil:
+// serialAfter returns Inode.Serial for the successor of old, which may be nil. A new serial uses up
+// an inode number.
+func (tx *Tx) serialAfter(dataset *schema.Dataset, old *schema.Inode) schema.Ino {
+	if old == nil {
 		return 0
-	case old.Remnant || (old.Type != schema.TypeDir && ds.Sees(old.Born)):
+	}
+
+	fileInSnapshot := old.Type != schema.TypeDir && dataset.Sees(old.Born)
+	if old.Remnant || fileInSnapshot {
+		serial := tx.State.NextIno
 		tx.State.NextIno++
-		return tx.State.NextIno - 1
+		return serial
 	}
 	return old.Serial
 }
 
 // preserveInode keeps a published version of an inode. It reads the store, because the Tx may have
 // changed the inline content or the extended attributes already.
-func (tx *Tx) preserveInode(ds *schema.Dataset, old *schema.Inode) {
+func (tx *Tx) preserveInode(dataset *schema.Dataset, old *schema.Inode) {
 	published := Tx{Base: tx.Base, Store: tx.Store}
 	var inline []byte
 	if old.Inline {
-		inline, _ = published.InlineContent(old)
+		inline, _ = published.InlineContent(old) // disk errors are in published.Err
 	}
-	var e xdr.Encoder
-	e.Opaque(schema.EncodeInode(old))
-	e.Opaque(inline)
-	schema.EncodeXattrs(&e, published.AllXattrs(old))
+
+	var encoder xdr.Encoder
+	encoder.Opaque(schema.EncodeInode(old))
+	encoder.Opaque(inline)
+	schema.EncodeXattrs(&encoder, published.AllXattrs(old))
 	if published.Err != nil {
 		tx.Fail("keep an inode for a snapshot", published.Err)
 	}
+
+	body := encoder.Bytes()
+	cost := schema.VersionCost(body)
 	tx.XattrWork += int(old.Xattrs.Bytes)
-	tx.State.Used += schema.VersionCost(e.Bytes())
-	tx.Keep(ds, schema.VersionKey{Ino: old.Ino, Kind: schema.VersionInode}, old.Born, e.Bytes(), schema.VersionCost(e.Bytes()))
+	tx.State.Used += cost
+	tx.Keep(dataset, schema.VersionKey{Ino: old.Ino, Kind: schema.VersionInode}, old.Born, body, cost)
 }
 
 // decodeInodeVersion is the inverse of preserveInode.
 func decodeInodeVersion(ino schema.Ino, body []byte) (*schema.Inode, bool) {
-	d := xdr.NewDecoder(bytes.Clone(body))
-	n, err := schema.DecodeInode(ino, d.Opaque(math.MaxUint16))
+	decoder := xdr.NewDecoder(bytes.Clone(body))
+	inode, err := schema.DecodeInode(ino, decoder.Opaque(math.MaxUint16))
 	if err != nil {
 		return nil, false
 	}
-	n.View = &schema.View{Preserved: true, Inline: d.Opaque(schema.InlineBytes), Xattrs: schema.DecodeXattrs(d)}
-	return n, d.Err() == nil && (!n.Inline || n.Size == uint64(len(n.View.Inline)))
+
+	inline := decoder.Opaque(schema.InlineBytes)
+	xattrs := schema.DecodeXattrs(decoder)
+	inode.View = &schema.View{Preserved: true, Inline: inline, Xattrs: xattrs}
+
+	sizeMatches := !inode.Inline || inode.Size == uint64(len(inline))
+	return inode, decoder.Err() == nil && sizeMatches
 }
 
 // preserveDirent keeps an entry that is about to change if a snapshot sees it. It returns the value
 // of born for the entry that replaces it.
 func (tx *Tx) preserveDirent(dir schema.Ino, cookie uint64) (born uint64) {
-	n, errno := tx.Record(dir)
-	if errno != nfsstatus.OK || tx.Datasets.Get(n.Dataset).Latest() == 0 {
+	inode, status := tx.Record(dir)
+	if status != nfsstatus.OK {
 		return 0
 	}
-	ds := tx.Datasets.Get(n.Dataset)
-	if old, found, _ := tx.Dirents.get(dir, cookie); found && old.Ino != 0 && ds.Sees(old.Born) {
+	dataset := tx.Datasets.Get(inode.Dataset)
+	if dataset.Latest() == 0 {
+		return 0
+	}
+
+	old, found, _ := tx.Dirents.get(dir, cookie) // disk errors are in tx.Err
+	if found && old.Ino != 0 && dataset.Sees(old.Born) {
 		body := old.Encode()
-		tx.State.Used += schema.VersionCost(body)
-		tx.Keep(ds, schema.VersionKey{Ino: dir, Kind: schema.VersionDirent, N: cookie}, old.Born, body, schema.VersionCost(body))
+		cost := schema.VersionCost(body)
+		tx.State.Used += cost
+		tx.Keep(dataset, schema.VersionKey{Ino: dir, Kind: schema.VersionDirent, N: cookie}, old.Born, body, cost)
 	}
 	return tx.Index
 }
@@ -147,12 +212,17 @@ func (tx *Tx) preserveDirent(dir schema.Ino, cookie uint64) (born uint64) {
 // ChangedPage returns up to limit inodes from first on that have changed after the snapshot epoch
 // and before the next.
 func (tx *Tx) ChangedPage(root schema.Ino, epoch uint64, first schema.Ino, limit int) (inos []schema.Ino) {
-	tx.Records.Scan(schema.ChangedKey(root, epoch, first), schema.ChangedKey(root, epoch+1, 0), func(key, _ []byte) bool {
-		var ino schema.Ino
-		if len(key) != 25 || !schema.ReadNumbers(key[17:], (*uint64)(&ino)) {
-			return tx.Corrupt("a changed inode", key) == nfsstatus.OK
+	const inoOffset = 1 + 8 + 8 // after the prefix, the dataset and the epoch
+
+	lo := schema.ChangedKey(root, epoch, first)
+	hi := schema.ChangedKey(root, epoch+1, 0)
+	tx.Records.Scan(lo, hi, func(key, _ []byte) bool {
+		if len(key) != inoOffset+8 {
+			tx.Corrupt("a changed inode", key)
+			return false
 		}
-		inos = append(inos, ino)
+
+		inos = append(inos, schema.Ino(binary.BigEndian.Uint64(key[inoOffset:])))
 		return len(inos) < limit
 	})
 	return inos

@@ -10,167 +10,258 @@ import (
 	"holdfast/internal/wire/predecessor"
 )
 
-// Immutable reports whether clients cannot change n, because it is in a snapshot, in a
+// Immutable reports whether clients cannot change inode, because it is in a snapshot, in a
 // mirror, or in a copy of the predecessor that is still being made.
-func (tx *Tx) Immutable(n *schema.Inode) bool {
-	if n.View != nil {
+func (tx *Tx) Immutable(inode *schema.Inode) bool {
+	if inode.View != nil {
 		return true
 	}
-	ds := tx.Datasets.Get(n.Dataset)
-	return ((ds != nil && ds.Mirror) || tx.Switch.Predecessor.In(predecessor.Copying)) && !tx.Internal
+	if tx.Internal {
+		return false
+	}
+
+	dataset := tx.Datasets.Get(inode.Dataset)
+	inMirror := dataset != nil && dataset.Mirror
+	return inMirror || tx.Switch.Predecessor.In(predecessor.Copying)
 }
 
-// shown returns the snapshot that clients see in place of the current state of n, or nil. A mirror
-// shows its last complete state, under the real inode numbers, while it receives the next.
-func (tx *Tx) shown(n *schema.Inode) *schema.Snapshot {
-	ds := tx.Datasets.Get(n.Dataset)
-	if ds == nil || !ds.Mirror || ds.Transfer == nil || ds.Transfer.Kind != schema.TransferReceive || tx.Internal {
+// shown returns the snapshot that clients see in place of the current state of inode, or nil. A
+// mirror shows its last complete state, under the real inode numbers, while it receives the next.
+func (tx *Tx) shown(inode *schema.Inode) *schema.Snapshot {
+	dataset := tx.Datasets.Get(inode.Dataset)
+	if tx.Internal || dataset == nil || !dataset.Mirror {
 		return nil
 	}
-	return &schema.Snapshot{Index: ds.Matches}
+
+	receiving := dataset.Transfer != nil && dataset.Transfer.Kind == schema.TransferReceive
+	if !receiving {
+		return nil
+	}
+	return &schema.Snapshot{Index: dataset.Matches}
 }
 
 // VersionIn returns the version of an inode that a snapshot of its dataset sees, or nil. record is
 // the current one.
-func (tx *Tx) VersionIn(record *schema.Inode, s *schema.Snapshot) (n *schema.Inode) {
-	if record.Born > s.Index {
-		// The versions of an inode follow each other, so only the first can be old enough.
-		found := false
-		for from := (schema.VersionKey{Ino: record.Ino, Epoch: s.Index}); !found; {
-			found = true
-			tx.ScanVersions(from, schema.VersionKey{Ino: record.Ino, Epoch: schema.LiveEpoch}, func(k schema.VersionKey, born uint64, body []byte) (more bool) {
-				if k.Kind != schema.VersionInode {
-					from.Epoch = k.Epoch + 1
-					found = false
-				} else if born <= s.Index {
-					var ok bool
-					if n, ok = decodeInodeVersion(k.Ino, body); !ok {
-						n = nil
-						tx.Corrupt("a version", k.Encode())
-					}
-				}
-				return false
-			})
-		}
+func (tx *Tx) VersionIn(record *schema.Inode, snapshot *schema.Snapshot) *schema.Inode {
+	var inode *schema.Inode
+	if record.Born > snapshot.Index {
+		inode = tx.preservedInode(record.Ino, snapshot.Index)
 	} else if !record.Remnant {
-		n = new(*record)
-		n.View = new(schema.View)
+		inode = new(*record)
+		inode.View = new(schema.View)
 	}
-	if n == nil {
+	if inode == nil {
 		return nil
 	}
-	// Reads change the access time without making a new version.
-	n.Ino, n.Atime, n.View.Snapshot = s.Ino(n.Ino), n.Mtime, s
-	if n.Type == schema.TypeDir && s.Number != 0 {
-		n.Parent = s.Ino(n.Parent)
+
+	// Reads change the access time without making a new version, so snapshots show the mtime
+	// instead.
+	inode.Atime = inode.Mtime
+	inode.Ino = snapshot.Ino(inode.Ino)
+	inode.View.Snapshot = snapshot
+	if inode.Type == schema.TypeDir && snapshot.Number != 0 {
+		inode.Parent = snapshot.Ino(inode.Parent)
 	}
-	return n
+	return inode
+}
+
+// preservedInode returns the version of an inode that was kept for the snapshot with the given
+// index, or nil.
+func (tx *Tx) preservedInode(ino schema.Ino, index uint64) *schema.Inode {
+	from := schema.VersionKey{Ino: ino, Epoch: index}
+	end := schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch}
+
+	// Each scan looks only at the first record of an epoch, which is the inode if the epoch has it.
+	var inode *schema.Inode
+	for tryNextEpoch := true; tryNextEpoch; {
+		tryNextEpoch = false
+		tx.ScanVersions(from, end, func(version schema.VersionKey, born uint64, body []byte) bool {
+			if version.Kind != schema.VersionInode {
+				from.Epoch = version.Epoch + 1
+				tryNextEpoch = true
+				return false
+			}
+			if born > index {
+				// The versions of an inode follow each other, so the later ones are too new as
+				// well.
+				return false
+			}
+
+			decoded, ok := decodeInodeVersion(version.Ino, body)
+			if !ok {
+				tx.Corrupt("a version", version.Encode())
+				return false
+			}
+			inode = decoded
+			return false
+		})
+	}
+	return inode
 }
 
 // VersionOf is like VersionIn, for any inode number. It returns nil for an inode of another
 // dataset.
-func (tx *Tx) VersionOf(dataset, ino schema.Ino, s *schema.Snapshot) *schema.Inode {
-	record, errno := tx.Record(ino)
-	if errno != nfsstatus.OK || record.Dataset != dataset {
+func (tx *Tx) VersionOf(dataset, ino schema.Ino, snapshot *schema.Snapshot) *schema.Inode {
+	record, status := tx.Record(ino)
+	if status != nfsstatus.OK || record.Dataset != dataset {
 		return nil
 	}
-	return tx.VersionIn(record, s)
+	return tx.VersionIn(record, snapshot)
 }
 
 // virtualInode implements Inode for SnapshotDir and the inodes in it.
 func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus.Status) {
 	if ino.SnapshotNumber() == 0 {
-		dir, errno := tx.Inode(ino.Real(), 0)
-		if errno != nfsstatus.OK {
-			return nil, errno
+		// This is the SnapshotDir itself.
+		dir, status := tx.Inode(ino.Real(), 0)
+		if status != nfsstatus.OK {
+			return nil, status
 		}
 		return tx.Listing(dir)
 	}
-	record, errno := tx.Record(ino.Real())
-	if errno != nfsstatus.OK {
-		return nil, errno
+
+	record, status := tx.Record(ino.Real())
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	var n *schema.Inode
-	s := tx.Datasets.Get(record.Dataset).Find(func(s *schema.Snapshot) bool { return s.Number == ino.SnapshotNumber() })
-	if s != nil && (s.Public() || tx.Internal) {
-		n = tx.VersionIn(record, s)
+	dataset := tx.Datasets.Get(record.Dataset)
+	snapshot := dataset.Find(func(s *schema.Snapshot) bool { return s.Number == ino.SnapshotNumber() })
+	if snapshot == nil {
+		return nil, tx.staleUnlessFailed()
 	}
-	if n == nil {
-		return nil, cmp.Or(tx.Status(), nfsstatus.ErrStale)
+	if !snapshot.Public() && !tx.Internal {
+		return nil, tx.staleUnlessFailed()
 	}
-	if _, inner := tx.Handles().Inner(record.Ino); inner && record.Ino != record.Dataset && !tx.Internal {
-		return nil, nfsstatus.ErrAccess // it has been exported since, perhaps to fewer clients
+
+	inode := tx.VersionIn(record, snapshot)
+	if inode == nil {
+		return nil, tx.staleUnlessFailed()
 	}
-	if n.Type != schema.TypeDir {
-		n.Gen = schema.RandomGeneration(s.Index, record.Ino)
-		if gen != 0 && gen != n.Gen {
+
+	_, isInnerExport := tx.Handles().Inner(record.Ino)
+	if isInnerExport && record.Ino != record.Dataset && !tx.Internal {
+		// The directory has been exported since the snapshot, perhaps to fewer clients.
+		return nil, nfsstatus.ErrAccess
+	}
+
+	if inode.Type == schema.TypeDir {
+		// The generation names the directory through whose SnapshotDir the client came. If that is
+		// this directory, its parent is the SnapshotDir.
+		ownAnchor := schema.AnchorOf(ino)
+		inode.Gen = cmp.Or(gen, ownAnchor)
+		if inode.Gen == ownAnchor {
+			inode.Parent = schema.VirtualIno(0, record.Ino)
+		}
+	} else {
+		inode.Gen = schema.RandomGeneration(snapshot.Index, record.Ino)
+		if gen != 0 && gen != inode.Gen {
 			return nil, nfsstatus.ErrStale
 		}
-	} else if n.Gen = cmp.Or(gen, schema.AnchorOf(ino)); n.Gen == schema.AnchorOf(ino) {
-		n.Parent = schema.VirtualIno(0, record.Ino)
 	}
-	n.Nlink -= s.Nested[record.Ino]
-	return n, nfsstatus.OK
+
+	// A snapshot leaves out the datasets that are nested in a directory.
+	inode.Nlink -= snapshot.Nested[record.Ino]
+	return inode, nfsstatus.OK
 }
 
 // Listing returns the SnapshotDir of a directory.
 func (tx *Tx) Listing(dir *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-	ds := tx.Datasets.Get(dir.Dataset)
-	if !ds.HasPublic() || dir.Type != schema.TypeDir {
+	dataset := tx.Datasets.Get(dir.Dataset)
+	if !dataset.HasPublic() || dir.Type != schema.TypeDir {
 		return nil, nfsstatus.ErrStale
 	}
-	entries := len(tx.SnapshotsOf(ds, dir.Ino))
+
+	entries := len(tx.SnapshotsOf(dataset, dir.Ino))
 	return &schema.Inode{
-		Ino: schema.VirtualIno(0, dir.Ino), Gen: schema.AnchorOf(dir.Ino), Type: schema.TypeDir, Mode: 0o555, Parent: dir.Ino,
-		Nlink: 2 + uint32(entries), Entries: uint64(entries),
-		Atime: ds.Listed, Mtime: ds.Listed, Ctime: ds.Listed, Btime: min(dir.Btime, ds.Listed), Change: ds.ListChange,
-		Dataset: dir.Dataset, View: new(schema.View),
+		Ino:     schema.VirtualIno(0, dir.Ino),
+		Gen:     schema.AnchorOf(dir.Ino),
+		Type:    schema.TypeDir,
+		Mode:    0o555,
+		Parent:  dir.Ino,
+		Nlink:   2 + uint32(entries),
+		Entries: uint64(entries),
+		Atime:   dataset.Listed,
+		Mtime:   dataset.Listed,
+		Ctime:   dataset.Listed,
+		Btime:   min(dir.Btime, dataset.Listed),
+		Change:  dataset.ListChange,
+		Dataset: dir.Dataset,
+		View:    new(schema.View),
 	}, nfsstatus.OK
 }
 
 // SnapshotsOf returns the entries of a directory's SnapshotDir.
-func (tx *Tx) SnapshotsOf(ds *schema.Dataset, dir schema.Ino) []*schema.Snapshot {
-	all := slices.DeleteFunc(slices.Clone(ds.Snapshots), func(s *schema.Snapshot) bool { return !s.Public() })
-	record, errno := tx.Record(dir)
-	switch {
-	case errno != nfsstatus.OK:
+func (tx *Tx) SnapshotsOf(dataset *schema.Dataset, dir schema.Ino) []*schema.Snapshot {
+	public := slices.Clone(dataset.Snapshots)
+	public = slices.DeleteFunc(public, func(s *schema.Snapshot) bool { return !s.Public() })
+
+	record, status := tx.Record(dir)
+	if status != nfsstatus.OK {
 		return nil
-	case record.Serial != 0 || record.Remnant: // it has not existed without a break
-		return slices.DeleteFunc(all, func(s *schema.Snapshot) bool { return tx.VersionIn(record, s) == nil })
 	}
-	return all[sort.Search(len(all), func(i int) bool { return tx.VersionIn(record, all[i]) != nil }):]
+	if record.Serial != 0 || record.Remnant {
+		// The directory was removed at some time, so any of the snapshots may lack it.
+		return slices.DeleteFunc(public, func(s *schema.Snapshot) bool { return tx.VersionIn(record, s) == nil })
+	}
+
+	// The directory is in every snapshot since its creation.
+	oldest := sort.Search(len(public), func(i int) bool { return tx.VersionIn(record, public[i]) != nil })
+	return public[oldest:]
 }
 
 // EntryPage returns the entries of a directory in a snapshot with cookies from lo up to next, which
 // is at most hi. It reads at most limit records from each epoch. Nested datasets are left out.
 func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []schema.DirEntry, next uint64) {
-	s, next := dir.View.Snapshot, hi
-	add := func(cookie uint64, d *schema.Dirent, seen int) bool {
+	snapshot := dir.View.Snapshot
+	next = hi
+
+	// The page ends at the lowest cookie at which any of the scans reaches its limit.
+	add := func(cookie uint64, dirent *schema.Dirent, seen int) (more bool) {
 		if cookie >= next || seen == limit {
 			next = min(next, cookie)
 			return false
 		}
-		if d.Ino != 0 && d.Born <= s.Index {
-			entries = append(entries, schema.DirEntry{Name: d.Name, Ino: s.Ino(d.Ino), Gen: dir.AnchorFor(s.Ino(d.Ino), d.Typ), Type: d.Typ, Cookie: cookie})
+
+		if dirent.Ino != 0 && dirent.Born <= snapshot.Index {
+			ino := snapshot.Ino(dirent.Ino)
+			entries = append(entries, schema.DirEntry{
+				Name:   dirent.Name,
+				Ino:    ino,
+				Gen:    dir.AnchorFor(ino, dirent.Typ),
+				Type:   dirent.Typ,
+				Cookie: cookie,
+			})
 		}
 		return true
 	}
-	seen := -1
-	tx.Dirents.Scan(dir.Ino.Real(), lo, hi, func(cookie uint64, d *schema.Dirent) bool {
-		seen++
-		return add(cookie, d, seen)
+
+	// The entries that have not changed since the snapshot are among the current ones.
+	seenCurrent := 0
+	tx.Dirents.Scan(dir.Ino.Real(), lo, hi, func(cookie uint64, dirent *schema.Dirent) bool {
+		more := add(cookie, dirent, seenCurrent)
+		seenCurrent++
+		return more
 	})
+
+	// The others were kept as versions.
 	if dir.Preserved() {
-		tx.ScanEpochs(schema.VersionKey{Ino: dir.Ino.Real(), Epoch: s.Index, Kind: schema.VersionDirent, N: lo}, func(k schema.VersionKey, _ uint64, body []byte, seen int) bool {
-			d, err := schema.DecodeDirent(body)
+		from := schema.VersionKey{Ino: dir.Ino.Real(), Epoch: snapshot.Index, Kind: schema.VersionDirent, N: lo}
+		tx.ScanEpochs(from, func(version schema.VersionKey, _ uint64, body []byte, seen int) bool {
+			dirent, err := schema.DecodeDirent(body)
 			if err != nil {
-				return tx.Corrupt("a version", k.Encode()) == nfsstatus.OK
+				tx.Corrupt("a version", version.Encode())
+				return false
 			}
-			return add(k.N, &d, seen)
+			return add(version.N, &dirent, seen)
 		})
 	}
-	entries = slices.DeleteFunc(entries, func(e schema.DirEntry) bool {
-		return e.Cookie >= next || (e.Type == schema.TypeDir && tx.VersionOf(dir.Dataset, e.Ino.Real(), s) == nil)
+
+	entries = slices.DeleteFunc(entries, func(entry schema.DirEntry) bool {
+		if entry.Cookie >= next {
+			return true
+		}
+		nestedDataset := entry.Type == schema.TypeDir && tx.VersionOf(dir.Dataset, entry.Ino.Real(), snapshot) == nil
+		return nestedDataset
 	})
 	slices.SortFunc(entries, func(a, b schema.DirEntry) int { return cmp.Compare(a.Cookie, b.Cookie) })
 	return entries, next

@@ -16,22 +16,25 @@ type XattrID struct {
 	Name string
 }
 
-// Xattr returns an extended attribute of n.
-func (tx *Tx) Xattr(n *schema.Inode, name string) (value []byte, found bool, errno nfsstatus.Status) {
-	if n.Xattrs.Bytes == 0 {
+// Xattr returns an extended attribute of inode.
+func (tx *Tx) Xattr(inode *schema.Inode, name string) (value []byte, found bool, status nfsstatus.Status) {
+	if inode.Xattrs.Bytes == 0 {
 		return nil, false, nfsstatus.OK
 	}
-	if n.Preserved() {
-		i := slices.IndexFunc(n.View.Xattrs, func(x schema.Xattr) bool { return x.Name == name })
+
+	if inode.Preserved() {
+		i := slices.IndexFunc(inode.View.Xattrs, func(x schema.Xattr) bool { return x.Name == name })
 		if i < 0 {
 			return nil, false, nfsstatus.OK
 		}
-		return n.View.Xattrs[i].Value, true, nfsstatus.OK
+		return inode.View.Xattrs[i].Value, true, nfsstatus.OK
 	}
-	if value, changed := tx.Xattrs[XattrID{n.Ino.Real(), name}]; changed {
+
+	if value, changed := tx.Xattrs[XattrID{Ino: inode.Ino.Real(), Name: name}]; changed {
 		return value, value != nil, nfsstatus.OK
 	}
-	value, err := tx.Store.Get(schema.XattrKey(n.Ino.Real(), name))
+
+	value, err := tx.Store.Get(schema.XattrKey(inode.Ino.Real(), name))
 	switch {
 	case errors.Is(err, store.ErrNotFound):
 		return nil, false, nfsstatus.OK
@@ -41,21 +44,24 @@ func (tx *Tx) Xattr(n *schema.Inode, name string) (value []byte, found bool, err
 	return value, true, nfsstatus.OK
 }
 
-// XattrNames returns the names of the extended attributes of n, in order.
-func (tx *Tx) XattrNames(n *schema.Inode) (names []string, errno nfsstatus.Status) {
-	if n.Xattrs.Bytes == 0 {
+// XattrNames returns the names of the extended attributes of inode, in order.
+func (tx *Tx) XattrNames(inode *schema.Inode) (names []string, status nfsstatus.Status) {
+	if inode.Xattrs.Bytes == 0 {
 		return nil, nfsstatus.OK
 	}
-	if n.Preserved() {
-		for _, x := range n.View.Xattrs {
-			names = append(names, x.Name)
+
+	if inode.Preserved() {
+		for _, xattr := range inode.View.Xattrs {
+			names = append(names, xattr.Name)
 		}
 		return names, nfsstatus.OK
 	}
-	ino := n.Ino.Real()
+
+	ino := inode.Ino.Real()
 	err := tx.Store.Scan(schema.XattrKey(ino, ""), schema.XattrKey(ino+1, ""), func(key, _ []byte) bool {
-		name := string(key[len(schema.XattrKey(0, "")):])
-		if _, changed := tx.Xattrs[XattrID{ino, name}]; !changed {
+		nameOffset := len(schema.XattrKey(0, ""))
+		name := string(key[nameOffset:])
+		if _, changed := tx.Xattrs[XattrID{Ino: ino, Name: name}]; !changed {
 			names = append(names, name)
 		}
 		return true
@@ -63,6 +69,7 @@ func (tx *Tx) XattrNames(n *schema.Inode) (names []string, errno nfsstatus.Statu
 	if err != nil {
 		return nil, tx.Fail("list extended attributes", err)
 	}
+
 	for id, value := range tx.Xattrs {
 		if id.Ino == ino && value != nil {
 			names = append(names, id.Name)
@@ -72,22 +79,23 @@ func (tx *Tx) XattrNames(n *schema.Inode) (names []string, errno nfsstatus.Statu
 	return names, nfsstatus.OK
 }
 
-// DropXattrs removes the extended attributes of n, which must be an unpublished copy.
-func (tx *Tx) DropXattrs(n *schema.Inode) {
-	names, _ := tx.XattrNames(n)
+// DropXattrs removes the extended attributes of inode, which must be an unpublished copy.
+func (tx *Tx) DropXattrs(inode *schema.Inode) {
+	names, _ := tx.XattrNames(inode) // disk errors are in tx.Err
 	for _, name := range names {
-		tx.Xattrs[XattrID{n.Ino, name}] = nil
+		tx.Xattrs[XattrID{Ino: inode.Ino, Name: name}] = nil
 	}
-	tx.XattrWork += int(n.Xattrs.Bytes)
-	n.Xattrs.Bytes = 0
-	n.Xattrs.List = 0
+
+	tx.XattrWork += int(inode.Xattrs.Bytes)
+	inode.Xattrs.Bytes = 0
+	inode.Xattrs.List = 0
 }
 
-// AllXattrs returns the extended attributes of n, in order. Disk errors are in tx.Err.
-func (tx *Tx) AllXattrs(n *schema.Inode) (all []schema.Xattr) {
-	names, _ := tx.XattrNames(n)
+// AllXattrs returns the extended attributes of inode, in order. Disk errors are in tx.Err.
+func (tx *Tx) AllXattrs(inode *schema.Inode) (all []schema.Xattr) {
+	names, _ := tx.XattrNames(inode)
 	for _, name := range names {
-		value, _, _ := tx.Xattr(n, name)
+		value, _, _ := tx.Xattr(inode, name)
 		all = append(all, schema.Xattr{Name: name, Value: value})
 	}
 	return all

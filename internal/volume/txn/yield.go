@@ -39,9 +39,10 @@ type yielder struct {
 	interrupted bool
 }
 
-// Yield makes a read-only Tx release the lock for each access to the store after the first warm.
+// Yield makes a read-only Tx release the lock while it accesses the store. warm is the number of
+// initial accesses that keep the lock.
 func (tx *Tx) Yield(warm int) {
-	tx.yielder = (yielder{Store: tx.Store, tx: tx, warm: warm})
+	tx.yielder = yielder{Store: tx.Store, tx: tx, warm: warm}
 	if tx.Base.Valid {
 		tx.readFrom(&tx.yielder)
 	}
@@ -52,8 +53,8 @@ func (tx *Tx) Yielded() (accesses int, consistent bool) {
 	return tx.yielder.accesses, !tx.yielder.interrupted
 }
 
-// yields counts an access, and reports whether to release the lock for it.
-func (y *yielder) yields() bool {
+// beginAccess counts an access, and reports whether to release the lock for it.
+func (y *yielder) beginAccess() (release bool) {
 	y.accesses++
 	return y.accesses > y.warm && !y.holding
 }
@@ -67,13 +68,14 @@ func (tx *Tx) changedDuring(wait func()) bool {
 
 // Get implements store.Store.
 func (y *yielder) Get(key []byte) (value []byte, err error) {
-	switch {
-	case y.interrupted:
-	case !y.yields():
-		return y.Store.Get(key)
-	default:
-		y.interrupted = y.tx.changedDuring(func() { value, err = y.Store.Get(key) })
+	if y.interrupted {
+		return nil, errStateChanged
 	}
+	if release := y.beginAccess(); !release {
+		return y.Store.Get(key)
+	}
+
+	y.interrupted = y.tx.changedDuring(func() { value, err = y.Store.Get(key) })
 	if y.interrupted {
 		return nil, errStateChanged
 	}
@@ -85,11 +87,14 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	if y.interrupted {
 		return errStateChanged
 	}
+
 	mu := &y.tx.Base.Mu
-	released, before := false, uint64(0)
+	released := false
+	var writersBefore uint64
 	release := func() {
-		if released = y.yields(); released {
-			before = mu.writers
+		released = y.beginAccess()
+		if released {
+			writersBefore = mu.writers
 			mu.RUnlock()
 		}
 	}
@@ -97,20 +102,30 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 		if released {
 			mu.RLock()
 			released = false
-			y.interrupted = mu.writers != before
+			y.interrupted = mu.writers != writersBefore
 		}
 	}
-	defer resume() // after a panic
+
+	// The caller expects to hold the lock even after a panic.
+	defer resume()
+
 	release()
 	err := y.Store.Scan(lo, hi, func(key, value []byte) bool {
 		resume()
-		if y.interrupted || !fn(key, value) || y.interrupted {
+		if y.interrupted {
+			return false
+		}
+
+		// fn may access the store too, and be interrupted there.
+		more := fn(key, value)
+		if !more || y.interrupted {
 			return false
 		}
 		release()
 		return true
 	})
 	resume()
+
 	if y.interrupted {
 		return errStateChanged
 	}
@@ -125,55 +140,55 @@ func (tx *Tx) Hold() bool {
 	return !tx.yielder.interrupted
 }
 
-// listYielding implements ReadDir and ReadDirPlus for a client's read. A listing can take long even
+// listYielding implements Dirents.List for a client's read. A listing can take long even
 // if it is in memory, so it takes the lock only for a few entries at a time, and goes on although
 // the state changes. As with a listing in several requests, an entry that is added or removed
 // meanwhile may or may not appear, and all others do.
-func (tx *Tx) listYielding(dir *schema.Inode, cookie uint64, inodes bool, fn func(e schema.DirEntry) bool) (eof bool, errno nfsstatus.Status) {
-	base, y := tx.Base, &tx.yielder
-	began := base.Mu.writers
-	loads := base.Cache.view
-	entries := make([]schema.DirEntry, 0, ListAhead)
-	deliver := func() bool {
-		base.Mu.RLock()
-		defer base.Mu.RUnlock()
-		batch := entries
-		entries = entries[:0]
-		if inodes && base.Cache.view == loads {
-			tx.warmInodes(batch)
-		}
-		changed := base.Mu.writers != began
-		if ds := tx.Datasets.Get(dir.Dataset); changed && (base.Cache.view != loads || !base.Valid || (ds != nil && ds.Transfer != nil)) {
-			y.interrupted = true // the records may belong to a half-finished Install or transfer
-			return false
-		}
-		y.holding = true
-		defer func() { y.holding = false }()
-		for _, e := range batch {
-			if inodes && changed && !tx.refresh(dir.Ino, &e) {
-				continue
-			}
-			if !fn(e) {
+func (tx *Tx) listYielding(
+	dir *schema.Inode, cookie uint64, readsInodes bool, fn func(entry schema.DirEntry) bool,
+) (eof bool, status nfsstatus.Status) {
+	list := yieldingList{
+		tx:          tx,
+		dir:         dir,
+		readsInodes: readsInodes,
+		writers:     tx.Base.Mu.writers,
+		cacheView:   tx.Base.Cache.view,
+	}
+	lo := schema.DirentKey(dir.Ino, cookie+1)
+	hi := schema.DirentKey(dir.Ino, schema.EndCookie)
+
+	batch := make([]schema.DirEntry, 0, ListAhead)
+	more := true
+	var scanErr, decodeErr error
+	tx.Unlocked(func() {
+		scanErr = tx.yielder.Store.Scan(lo, hi, func(key, value []byte) bool {
+			dirent, err := schema.DecodeDirent(value)
+			if err != nil {
+				decodeErr = err
 				return false
 			}
-		}
-		return true
-	}
-	var err, bad error
-	eof = true
-	tx.Unlocked(func() {
-		err = y.Store.Scan(schema.DirentKey(dir.Ino, cookie+1), schema.DirentKey(dir.Ino, schema.EndCookie), func(key, value []byte) bool {
-			var d schema.Dirent
-			if d, bad = schema.DecodeDirent(value); bad == nil && d.Ino != 0 {
-				entries = append(entries, schema.DirEntry{Name: d.Name, Ino: d.Ino, Type: d.Typ, Cookie: schema.CookieOfKey(key)})
+
+			if dirent.Ino != 0 {
+				batch = append(batch, schema.DirEntry{
+					Name:   dirent.Name,
+					Ino:    dirent.Ino,
+					Type:   dirent.Typ,
+					Cookie: schema.CookieOfKey(key),
+				})
 			}
-			eof = bad == nil && (len(entries) < ListAhead || deliver())
-			return eof
+			if len(batch) == ListAhead {
+				more = list.deliver(batch, fn)
+				batch = batch[:0]
+			}
+			return more
 		})
-		eof = eof && err == nil && deliver()
+		if more && scanErr == nil && decodeErr == nil {
+			eof = list.deliver(batch, fn)
+		}
 	})
-	err = errors.Join(err, bad)
-	if y.interrupted {
+
+	err := errors.Join(scanErr, decodeErr)
+	if tx.yielder.interrupted {
 		err = errStateChanged
 	}
 	if err != nil {
@@ -182,16 +197,68 @@ func (tx *Tx) listYielding(dir *schema.Inode, cookie uint64, inodes bool, fn fun
 	return eof, nfsstatus.OK
 }
 
+// yieldingList describes a call of listYielding.
+type yieldingList struct {
+	tx          *Tx
+	dir         *schema.Inode
+	readsInodes bool
+	// writers and cacheView are stateLock.writers and inodeCache.view when the listing began. The
+	// view changes whenever the Base is reset.
+	writers   uint64
+	cacheView uint32
+}
+
+// deliver takes the lock, and calls fn for entries that were read without it. It reports whether
+// the listing should go on.
+func (l yieldingList) deliver(batch []schema.DirEntry, fn func(entry schema.DirEntry) bool) (more bool) {
+	tx := l.tx
+	base := tx.Base
+	base.Mu.RLock()
+	defer base.Mu.RUnlock()
+
+	// This may release the lock, so it comes before the look at what has changed.
+	if l.readsInodes && base.Cache.view == l.cacheView {
+		tx.warmInodes(batch)
+	}
+
+	changed := base.Mu.writers != l.writers
+	if changed {
+		wasReset := base.Cache.view != l.cacheView || !base.Valid
+		dataset := tx.Datasets.Get(l.dir.Dataset)
+		inTransfer := dataset != nil && dataset.Transfer != nil
+		if wasReset || inTransfer {
+			// The records may belong to a half-finished Install or transfer.
+			tx.yielder.interrupted = true
+			return false
+		}
+	}
+
+	tx.yielder.holding = true
+	defer func() { tx.yielder.holding = false }()
+	for _, entry := range batch {
+		if l.readsInodes && changed {
+			if exists := tx.refresh(l.dir.Ino, &entry); !exists {
+				continue
+			}
+		}
+		if !fn(entry) {
+			return false
+		}
+	}
+	return true
+}
+
 // refresh updates an entry of dir whose inode has been freed since the entry was read. It returns
 // false if the name is gone too.
-func (tx *Tx) refresh(dir schema.Ino, e *schema.DirEntry) bool {
-	if _, errno := tx.Inode(e.Ino, e.Gen); errno != nfsstatus.ErrStale {
+func (tx *Tx) refresh(dir schema.Ino, entry *schema.DirEntry) bool {
+	if _, status := tx.Inode(entry.Ino, entry.Gen); status != nfsstatus.ErrStale {
 		return true
 	}
-	d, found, _ := tx.Dirents.get(dir, e.Cookie) // disk errors are in tx.Err
-	e.Ino = d.Ino
-	e.Type = d.Typ
-	return found && d.Name == e.Name
+
+	dirent, found, _ := tx.Dirents.get(dir, entry.Cookie) // disk errors are in tx.Err
+	entry.Ino = dirent.Ino
+	entry.Type = dirent.Typ
+	return found && dirent.Name == entry.Name
 }
 
 // warmInodes brings the inodes of entries into memory, without the lock if they are not cached.
@@ -199,26 +266,30 @@ func (tx *Tx) refresh(dir schema.Ino, e *schema.DirEntry) bool {
 func (tx *Tx) warmInodes(entries []schema.DirEntry) {
 	cache := &tx.Base.Cache
 	cache.prefetch(entries)
+
 	var cold []schema.Ino
-	for _, e := range entries {
-		if cache.get(e.Ino) == nil {
-			cold = append(cold, e.Ino)
+	for _, entry := range entries {
+		if cache.get(entry.Ino) == nil {
+			cold = append(cold, entry.Ino)
 		}
 	}
 	if cold == nil {
 		return
 	}
+
 	var loaded []*schema.Inode
 	changed := tx.changedDuring(func() {
 		for _, ino := range cold {
-			if n, err := schema.LoadInode(tx.Base.Store, ino); err == nil && n != nil {
-				loaded = append(loaded, n)
+			if inode, err := schema.LoadInode(tx.Base.Store, ino); err == nil && inode != nil {
+				loaded = append(loaded, inode)
 			}
 		}
 	})
+
+	// The cache must hold only the published state, and an entry may have replaced these inodes.
 	if !changed {
-		for _, n := range loaded {
-			cache.put(n)
+		for _, inode := range loaded {
+			cache.put(inode)
 		}
 	}
 }
