@@ -15,131 +15,187 @@ const CloneBlockBytes = content.BlockBytes
 
 // CloneRange makes the length bytes of dst at dstOff share the data of src at srcOff, which may be
 // in a snapshot (RFC 7862 section 15.13). A length of 0 extends to the end of src. The caller must
-// check permissions; c is used as in Write.
+// check permissions; cred is used as in Write.
 //
 // It returns ErrInval for ranges that overlap or exceed src. It returns ErrNotSupp for a range that
 // does not consist of whole blocks, apart from the ends of both files, or that has too many extents
 // for one entry. If partial is set, it clones a shorter range instead where possible.
-func (fd *Files) CloneRange(c *schema.Cred, dst *schema.Inode, dstOff uint64, src *schema.Inode, srcOff, length uint64, partial bool) (_ *schema.Inode, count uint64, errno nfsstatus.Status) {
-	if dst, errno = fd.WritableFile(dst); errno != nfsstatus.OK {
-		return nil, 0, errno
+func (fd *Files) CloneRange(
+	cred *schema.Cred, dst *schema.Inode, dstOff uint64, src *schema.Inode, srcOff, length uint64, partial bool,
+) (_ *schema.Inode, count uint64, status nfsstatus.Status) {
+	dst, status = fd.WritableFile(dst)
+	if status != nfsstatus.OK {
+		return nil, 0, status
 	}
-	if src, errno = fd.tx.Current(src); errno != nfsstatus.OK {
-		return nil, 0, errno
+	src, status = fd.tx.Current(src)
+	if status != nfsstatus.OK {
+		return nil, 0, status
 	}
+
 	if length == 0 && srcOff <= src.Size {
 		length = src.Size - srcOff
 	}
-	switch limit := max(fd.MaxFile(), dst.Size); {
-	case src.Type == schema.TypeDir:
-		return nil, 0, nfsstatus.ErrIsDir
-	case src.Type != schema.TypeFile || srcOff > src.Size || length > src.Size-srcOff:
-		return nil, 0, nfsstatus.ErrInval
-	case dstOff > limit || length > limit-dstOff:
-		return nil, 0, nfsstatus.ErrFBig
-	case length == 0:
+	if status := fd.checkCloneRanges(dst, dstOff, src, srcOff, length); status != nfsstatus.OK {
+		return nil, 0, status
+	}
+	if length == 0 {
 		return dst, 0, nfsstatus.OK
-	case src.Ino == dst.Ino && srcOff < dstOff+length && dstOff < srcOff+length:
-		return nil, 0, nfsstatus.ErrInval
-	case src.Inline:
-		b, errno := fd.tx.InlineContent(src)
-		if errno == nfsstatus.OK {
-			dst, errno = fd.Write(c, dst, dstOff, b[srcOff:srcOff+length])
+	}
+
+	// An inline file has no blocks to share, so its bytes are copied.
+	if src.Inline {
+		data, status := fd.tx.InlineContent(src)
+		if status != nfsstatus.OK {
+			return dst, length, status
 		}
-		return dst, length, errno
-	case srcOff%content.BlockBytes != 0 || dstOff%content.BlockBytes != 0:
+		dst, status = fd.Write(cred, dst, dstOff, data[srcOff:srcOff+length])
+		return dst, length, status
+	}
+
+	if srcOff%content.BlockBytes != 0 || dstOff%content.BlockBytes != 0 {
 		return nil, 0, nfsstatus.ErrNotSupp
 	}
+	if status := fd.MayExtend(dst, dstOff+length); status != nfsstatus.OK {
+		return nil, 0, status
+	}
+
+	from := srcOff / content.BlockBytes
+	to := dstOff / content.BlockBytes
 	blocks := length / content.BlockBytes
 	if srcOff+length == src.Size && dstOff+length >= dst.Size {
+		// Neither file has data after the range, so a partly filled last block can be shared too.
 		blocks = content.BlocksTo(length)
 	}
-	if errno := fd.MayExtend(dst, dstOff+length); errno != nfsstatus.OK {
-		return nil, 0, errno
-	}
-	blocks = fd.Shareable(dst, dstOff/content.BlockBytes, src, srcOff/content.BlockBytes, blocks, RequestExtents)
-	if count = min(length, blocks*content.BlockBytes); count == 0 || (count < length && !partial) {
+
+	blocks = fd.Shareable(dst, to, src, from, blocks, RequestExtents)
+	count = min(length, blocks*content.BlockBytes)
+	tooShort := count < length && !partial
+	if count == 0 || tooShort {
 		return nil, 0, nfsstatus.ErrNotSupp
 	}
-	if errno := fd.tx.Space.Admit(schema.ExtentCost*uint64(1+fd.effort), dst); errno != nfsstatus.OK {
-		return nil, 0, errno
+
+	if status := fd.admitClone(dst, to, src, from, blocks); status != nfsstatus.OK {
+		return nil, 0, status
 	}
-	if fd.tx.Space.Quota(dst) != nil {
-		gained := fd.usedIn(src, srcOff/content.BlockBytes, blocks)
-		lost := fd.usedIn(dst, dstOff/content.BlockBytes, blocks)
-		if dst.Inline && dst.Size > 0 && dstOff > 0 {
-			gained += content.BlockBytes // the inline content moves to a block
-			lost = dst.Used
-		}
-		if errno := fd.tx.Space.CheckQuota(txn.Charge{N: dst, Usage: exportfs.Usage{Bytes: max(gained, lost) - lost}}); errno != nfsstatus.OK {
-			return nil, 0, errno
-		}
+	if status := fd.tx.Clients.BreakDelegations(dst); status != nfsstatus.OK {
+		return nil, 0, status
 	}
-	if errno := fd.tx.Clients.BreakDelegations(dst); errno != nfsstatus.OK {
-		return nil, 0, errno
+
+	updated, status := fd.ShareBlocks(dst.Ino, to, src, from, blocks)
+	if status != nfsstatus.OK {
+		return nil, 0, status
 	}
-	m, errno := fd.ShareBlocks(dst.Ino, dstOff/content.BlockBytes, src, srcOff/content.BlockBytes, blocks)
-	if errno != nfsstatus.OK {
-		return nil, 0, errno
+	updated.Size = max(updated.Size, dstOff+count)
+	updated, status = fd.markAllocated(cred, updated, true /* done */)
+	return updated, count, status
+}
+
+// checkCloneRanges checks that the source of a clone lies within a regular file, and that the
+// destination neither makes its file too large nor overlaps the source.
+func (fd *Files) checkCloneRanges(
+	dst *schema.Inode, dstOff uint64, src *schema.Inode, srcOff, length uint64,
+) nfsstatus.Status {
+	maxSize := max(fd.MaxFile(), dst.Size)
+	switch {
+	case src.Type == schema.TypeDir:
+		return nfsstatus.ErrIsDir
+	case src.Type != schema.TypeFile || srcOff > src.Size || length > src.Size-srcOff:
+		return nfsstatus.ErrInval
+	case dstOff > maxSize || length > maxSize-dstOff:
+		return nfsstatus.ErrFBig
+	case src.Ino == dst.Ino && srcOff < dstOff+length && dstOff < srcOff+length:
+		return nfsstatus.ErrInval
 	}
-	m.Size = max(m.Size, dstOff+count)
-	m, errno = fd.markAllocated(c, m, true)
-	return m, count, errno
+	return nfsstatus.OK
+}
+
+// admitClone checks that there is room for ShareBlocks. The volume grows only by the extents, which
+// Shareable has counted in fd.effort, but a quota counts shared blocks for each file that has them.
+func (fd *Files) admitClone(dst *schema.Inode, to uint64, src *schema.Inode, from, blocks uint64) nfsstatus.Status {
+	if status := fd.tx.Space.Admit(schema.ExtentCost*uint64(1+fd.effort), dst); status != nfsstatus.OK {
+		return status
+	}
+	if fd.tx.Space.Quota(dst) == nil {
+		return nfsstatus.OK
+	}
+
+	gained := fd.usedIn(src, from, blocks)
+	lost := fd.usedIn(dst, to, blocks)
+	if dst.Inline && dst.Size > 0 && to > 0 {
+		// The inline content moves to a block.
+		gained += content.BlockBytes
+		lost = dst.Used
+	}
+
+	growth := max(gained, lost) - lost
+	return fd.tx.Space.CheckQuota(txn.Charge{N: dst, Usage: exportfs.Usage{Bytes: growth}})
 }
 
 // Shareable returns how many of the given blocks ShareBlocks can share by changing about budget
 // records of each file.
 func (fd *Files) Shareable(dst *schema.Inode, to uint64, src *schema.Inode, from, blocks uint64, budget int) uint64 {
 	blocks = fd.reach(dst, to, blocks, budget, Count)
-	if entire(src, from, blocks) && fd.reach(src, from, blocks, budget, Refer) == blocks {
-		return blocks
+
+	// The blocks of a whole file need not be counted, because its inode has their number.
+	if entire(src, from, blocks) {
+		if reached := fd.reach(src, from, blocks, budget, Refer); reached == blocks {
+			return blocks
+		}
 	}
 	return fd.reach(src, from, blocks, budget, Count)
 }
 
-// entire reports whether the given blocks of n are all that n.Used accounts for.
-func entire(n *schema.Inode, first, blocks uint64) bool {
-	return first == 0 && blocks >= content.BlocksTo(n.Size) && !n.Trimming
+// entire reports whether the given blocks of inode are all that inode.Used accounts for.
+func entire(inode *schema.Inode, first, blocks uint64) bool {
+	return first == 0 && blocks >= content.BlocksTo(inode.Size) && !inode.Trimming
 }
 
-// reach returns how many of the given blocks of n, from first on, can be used by changing about
+// reach returns how many of the given blocks of inode, from first on, can be used by changing about
 // budget records. The range may extend beyond the file.
-func (fd *Files) reach(n *schema.Inode, first, blocks uint64, budget int, use Use) uint64 {
-	if n.Inline {
+func (fd *Files) reach(inode *schema.Inode, first, blocks uint64, budget int, use Use) uint64 {
+	if inode.Inline {
 		return blocks
 	}
-	m := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode), Budget: budget}
-	for e := range fd.eachExtent(n, first, min(first+blocks, content.BlocksTo(n.Size))) {
-		if part := m.Afford(e, use); part.End < e.End || m.Budget <= 0 {
+
+	mapper := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode), Budget: budget}
+	end := min(first+blocks, content.BlocksTo(inode.Size))
+	for extent := range fd.eachExtent(inode, first, end) {
+		part := mapper.Afford(extent, use)
+		if part.End < extent.End || mapper.Budget <= 0 {
 			return part.End - first
 		}
 	}
 	return blocks
 }
 
-// usedIn returns the part of n.Used that the given blocks account for.
-func (fd *Files) usedIn(n *schema.Inode, first, blocks uint64) (bytes uint64) {
-	end := min(first+blocks, content.BlocksTo(n.Size))
+// usedIn returns the part of inode.Used that the given blocks account for.
+func (fd *Files) usedIn(inode *schema.Inode, first, blocks uint64) (bytes uint64) {
+	end := min(first+blocks, content.BlocksTo(inode.Size))
 	switch {
 	case first >= end:
 		return 0
-	case entire(n, first, blocks):
-		return n.Used
+	case entire(inode, first, blocks):
+		return inode.Used
 	}
-	m := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode)}
-	for e := range fd.eachExtent(n, first, end) {
-		bytes += m.Taken(e) * content.BlockBytes
+
+	mapper := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode)}
+	for extent := range fd.eachExtent(inode, first, end) {
+		bytes += mapper.Taken(extent) * content.BlockBytes
 	}
 	return bytes
 }
 
 // ShareBlocks replaces blocks of the file dst by those of src. It returns an unpublished copy of
 // dst.
-func (fd *Files) ShareBlocks(dst schema.Ino, to uint64, src *schema.Inode, from, blocks uint64) (*schema.Inode, nfsstatus.Status) {
-	record, errno := fd.tx.Record(src.Ino.Real())
-	if errno != nfsstatus.OK {
-		return nil, errno
+func (fd *Files) ShareBlocks(
+	dst schema.Ino, to uint64, src *schema.Inode, from, blocks uint64,
+) (*schema.Inode, nfsstatus.Status) {
+	record, status := fd.tx.Record(src.Ino.Real())
+	if status != nfsstatus.OK {
+		return nil, status
 	}
+
+	// Only the storage of a mapped file counts the references to its blocks.
 	if !record.Mapped {
 		record = new(*record)
 		fd.Remap(record, func(*Mapper) {})
@@ -149,37 +205,51 @@ func (fd *Files) ShareBlocks(dst schema.Ino, to uint64, src *schema.Inode, from,
 		src = record
 	}
 	extents := slices.Collect(fd.eachExtent(src, from, from+blocks))
-	n, errno := fd.tx.Newest(dst)
-	if errno != nfsstatus.OK {
-		return nil, errno
+
+	// The destination is read only now, because it may be the source, which has just been mapped.
+	inode, status := fd.tx.Newest(dst)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	n = new(*n)
-	return n, fd.Remap(n, func(m *Mapper) {
-		counted := entire(src, from, blocks)
-		if counted {
-			n.Used += src.Used
+
+	inode = new(*inode)
+	status = fd.Remap(inode, func(mapper *Mapper) {
+		// The blocks of a whole file need not be counted, because its inode has their number.
+		wholeFile := entire(src, from, blocks)
+		if wholeFile {
+			inode.Used += src.Used
 		}
-		// No quota would limit the records of extents that have only holes.
-		extents = slices.DeleteFunc(extents, func(e Extent) bool {
-			if counted && fd.SeekIn(m.owner(e), e, false) < e.End {
-				return false
+
+		// Extents that have only holes are left out, because no quota would limit their records.
+		shared := extents[:0]
+		for _, extent := range extents {
+			if wholeFile && mapper.holdsData(extent) {
+				shared = append(shared, extent)
+				continue
 			}
-			taken := m.Taken(e)
-			if !counted {
-				n.Used += taken * content.BlockBytes
+
+			taken := mapper.Taken(extent)
+			if !wholeFile {
+				inode.Used += taken * content.BlockBytes
 			}
-			return taken == 0
-		})
-		for _, e := range extents { // first, because the cut may drop other references to the same blocks
-			fd.recount(m.owner(e), e.Stored(), true)
+			if taken > 0 {
+				shared = append(shared, extent)
+			}
 		}
-		n.Interim = false
-		m.parks = true
-		m.cut(to, to+blocks)
-		for _, e := range extents {
-			e.First = e.First - from + to
-			e.End = e.End - from + to
-			m.add(e)
+
+		// The references are added first, because the cut may drop others to the same blocks.
+		for _, extent := range shared {
+			fd.recount(mapper.owner(extent), extent.Stored(), true /* add */)
+		}
+
+		inode.Interim = false
+		mapper.parks = true
+		mapper.cut(to, to+blocks)
+		for _, extent := range shared {
+			extent.First = extent.First - from + to
+			extent.End = extent.End - from + to
+			mapper.add(extent)
 		}
 	})
+	return inode, status
 }

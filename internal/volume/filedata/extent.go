@@ -15,13 +15,13 @@ import (
 // maxStorageBytes is the size of a storage from which its file cannot be changed.
 const maxStorageBytes = 1 << 62
 
-// Extent maps the blocks [first, end) of a file to those of a storage. Blocks without an extent are
+// Extent maps the blocks [First, End) of a file to those of a storage. Blocks without an extent are
 // holes, and so are those that are holes in the storage.
 type Extent struct {
 	First, End uint64
 	File       schema.Ino // whose storage has the blocks; 0 stands for a gap between extents
 	At         uint64     // the first block there
-	born       uint64     // see Inode.born; always the entry's index if there is a patch
+	born       uint64     // see Inode.Born; always the entry's index if there is a patch
 	// Patch replaces a part of the extent's only block. The block is shared, so the storage cannot
 	// take the patch.
 	Patch []byte
@@ -37,15 +37,23 @@ func (e Extent) Stored() content.Range {
 // Clip returns the part of e in [first, end), which may be empty.
 func (e Extent) Clip(first, end uint64) Extent {
 	if first > e.First {
-		e.First, e.At = first, e.At+first-e.First
+		e.At += first - e.First
+		e.First = first
 	}
 	e.End = max(min(e.End, end), e.First)
 	return e
 }
 
+// untilStored returns the part of e whose blocks lie before the block end of the storage.
+func (e Extent) untilStored(end uint64) Extent {
+	return e.Clip(0, e.First+end-e.At)
+}
+
 // Cost returns the bytes charged to the volume for the record.
 func (e Extent) Cost() uint64 { return schema.ExtentCost + uint64(len(e.Patch)) }
 
+// key returns the key of e as an extent of the file ino. Extents are stored under their ends, so
+// that a forward scan finds the one that contains a block.
 func (e Extent) key(ino schema.Ino, epoch uint64) schema.VersionKey {
 	return schema.VersionKey{Ino: ino, Epoch: epoch, Kind: schema.VersionExtent, N: e.End}
 }
@@ -56,30 +64,38 @@ func (e Extent) AppendBody(b []byte) []byte {
 }
 
 // DecodeExtent decodes the version of an extent. An invalid one fails the transaction.
-func (fd *Files) DecodeExtent(k schema.VersionKey, born uint64, body []byte) (e Extent, ok bool) {
+func (fd *Files) DecodeExtent(key schema.VersionKey, born uint64, body []byte) (extent Extent, ok bool) {
 	var blocks uint64
-	patch, ok := schema.CutUvarints(body, &blocks, (*uint64)(&e.File), &e.At)
-	if !ok || blocks == 0 || blocks > k.N || k.N > content.MaxBlocks || e.At > content.MaxBlocks-blocks || e.File == 0 || (len(patch) > 0 && blocks > 1) {
-		return e, fd.tx.Corrupt("an extent", k.Encode()) == nfsstatus.OK
+	patch, ok := schema.CutUvarints(body, &blocks, (*uint64)(&extent.File), &extent.At)
+	fitsFile := blocks > 0 && blocks <= key.N && key.N <= content.MaxBlocks
+	fitsStorage := extent.File != 0 && extent.At <= content.MaxBlocks-blocks
+	fitsPatch := len(patch) == 0 || blocks == 1
+	valid := fitsFile && fitsStorage && fitsPatch
+	if !ok || !valid {
+		fd.tx.Corrupt("an extent", key.Encode())
+		return extent, false
 	}
-	e.First = k.N - blocks
-	e.End = k.N
-	e.born = born
+
+	extent.First = key.N - blocks
+	extent.End = key.N
+	extent.born = born
 	if len(patch) > 0 {
-		e.Patch = bytes.Clone(patch)
+		extent.Patch = bytes.Clone(patch)
 	}
-	return e, true
+	return extent, true
 }
 
-// liveExtents returns up to limit current extents of a mapped file that overlap [first, end),
-// whole.
+// liveExtents returns up to limit current extents of a mapped file that overlap [first, end). They
+// are not clipped to that range.
 func (fd *Files) liveExtents(ino schema.Ino, first, end uint64, limit int) (found []Extent) {
-	fd.tx.ScanVersions(schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent, N: first + 1}, schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent + 1, N: 0}, func(k schema.VersionKey, born uint64, body []byte) bool {
-		e, ok := fd.DecodeExtent(k, born, body)
-		if ok && e.First < end {
-			found = append(found, e)
+	lo := schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent, N: first + 1}
+	hi := schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent + 1}
+	fd.tx.ScanVersions(lo, hi, func(key schema.VersionKey, born uint64, body []byte) bool {
+		extent, ok := fd.DecodeExtent(key, born, body)
+		if ok && extent.First < end {
+			found = append(found, extent)
 		}
-		return ok && e.End < end && len(found) < limit
+		return ok && extent.End < end && len(found) < limit
 	})
 	return found
 }
@@ -87,192 +103,259 @@ func (fd *Files) liveExtents(ino schema.Ino, first, end uint64, limit int) (foun
 // ExtentPage returns the extents of a file, which may be in a snapshot, clipped to the blocks from
 // first up to next. That is at most end, which must lie within the file. It reads at most limit
 // records from each epoch.
-func (fd *Files) ExtentPage(n *schema.Inode, first, end uint64, limit int) (found []Extent, next uint64) {
-	ino := n.Ino.Real()
-	mapped := n.Mapped
+func (fd *Files) ExtentPage(inode *schema.Inode, first, end uint64, limit int) (found []Extent, next uint64) {
+	ino := inode.Ino.Real()
+	mapped := inode.Mapped
 	index := uint64(schema.LiveEpoch)
-	if n.View != nil {
-		record, errno := fd.tx.Record(ino)
-		if errno != nfsstatus.OK {
+	if inode.View != nil {
+		record, status := fd.tx.Record(ino)
+		if status != nfsstatus.OK {
 			return nil, end
 		}
-		mapped, index = record.Mapped, n.View.Index
+		mapped = record.Mapped
+		index = inode.View.Index
 	}
-	if !mapped { // the first change after a snapshot would have mapped it
+	if !mapped {
+		// This holds for a snapshot too, because the first change after it would have mapped the
+		// file.
 		return []Extent{{First: first, End: end, File: ino, At: first}}, end
 	}
+
 	next = end
-	if found = fd.liveExtents(ino, first, end, limit); len(found) == limit {
+	found = fd.liveExtents(ino, first, end, limit)
+	if len(found) == limit {
 		next = min(end, found[limit-1].End)
 	}
-	found = slices.DeleteFunc(found, func(e Extent) bool { return e.born > index })
+	found = slices.DeleteFunc(found, func(extent Extent) bool { return extent.born > index })
+
+	// Where no current extent is old enough, one may have been kept as a version.
 	covered := uint64(0)
-	for _, e := range found {
-		covered += e.Clip(first, next).blocks()
+	for _, extent := range found {
+		covered += extent.Clip(first, next).blocks()
 	}
 	if covered < next-first {
-		fd.tx.ScanEpochs(schema.VersionKey{Ino: ino, Epoch: index, Kind: schema.VersionExtent, N: first + 1}, func(k schema.VersionKey, born uint64, body []byte, seen int) bool {
-			e, ok := fd.DecodeExtent(k, born, body)
-			if ok && e.born <= index {
-				found = append(found, e)
+		from := schema.VersionKey{Ino: ino, Epoch: index, Kind: schema.VersionExtent, N: first + 1}
+		fd.tx.ScanEpochs(from, func(key schema.VersionKey, born uint64, body []byte, seen int) bool {
+			extent, ok := fd.DecodeExtent(key, born, body)
+			if ok && extent.born <= index {
+				found = append(found, extent)
 			}
 			if seen+1 == limit {
-				next = min(next, k.N)
+				next = min(next, key.N)
 			}
-			return ok && e.End < next
+			return ok && extent.End < next
 		})
 		slices.SortFunc(found, func(a, b Extent) int { return cmp.Compare(a.End, b.End) })
 	}
+
 	for i := range found {
 		found[i] = found[i].Clip(first, next)
 	}
-	return slices.DeleteFunc(found, func(e Extent) bool { return e.blocks() == 0 }), next
+	found = slices.DeleteFunc(found, func(extent Extent) bool { return extent.blocks() == 0 })
+	return found, next
 }
 
 // eachExtent yields the extents of the blocks [first, end), as ExtentPage returns them.
-func (fd *Files) eachExtent(n *schema.Inode, first, end uint64) iter.Seq[Extent] {
+func (fd *Files) eachExtent(inode *schema.Inode, first, end uint64) iter.Seq[Extent] {
 	return func(yield func(Extent) bool) {
 		for first < end {
 			var page []Extent
-			page, first = fd.ExtentPage(n, first, end, txn.ListPage)
-			if slices.ContainsFunc(page, func(e Extent) bool { return !yield(e) }) {
-				return
+			page, first = fd.ExtentPage(inode, first, end, txn.ListPage)
+			for _, extent := range page {
+				if !yield(extent) {
+					return
+				}
 			}
 		}
 	}
 }
 
-// SeekIn returns the first block of e that is a hole if hole is true, or that holds data if it is
-// false, or else e.end. owner has the storage.
-func (fd *Files) SeekIn(owner *schema.Inode, e Extent, hole bool) uint64 {
+// SeekIn returns the first block of extent that is a hole if hole is true, or that holds data if it
+// is false, or else extent.End. owner has the storage.
+func (fd *Files) SeekIn(owner *schema.Inode, extent Extent, hole bool) uint64 {
+	// An extent with a patch is one block of data.
 	switch {
-	case e.Patch != nil && hole:
-		return e.End
-	case e.Patch != nil:
-		return e.First
+	case extent.Patch != nil && hole:
+		return extent.End
+	case extent.Patch != nil:
+		return extent.First
 	}
-	f, r := owner.File(), e.Stored()
-	return e.First + fd.tx.Blocks.Seek(&f, r.First, r.End, hole) - r.First
+
+	file := owner.File()
+	stored := extent.Stored()
+	found := fd.tx.Blocks.Seek(&file, stored.First, stored.End, hole)
+	return extent.First + (found - stored.First)
 }
 
-// StorageOf returns the inode that has the storage of an extent.
-func (fd *Files) StorageOf(e Extent) *schema.Inode {
-	n, errno := fd.tx.Record(e.File)
-	if errno != nfsstatus.OK || !n.HasBlocks() {
-		fd.tx.Corrupt("the storage of an extent", schema.InodeKey(e.File))
-		return &schema.Inode{Ino: e.File, Type: schema.TypeFile, Mapped: true}
+// StorageOf returns the inode that has the storage of an extent. If there is none, it fails the
+// transaction and returns an empty storage.
+func (fd *Files) StorageOf(extent Extent) *schema.Inode {
+	inode, status := fd.tx.Record(extent.File)
+	if status != nfsstatus.OK || !inode.HasBlocks() {
+		fd.tx.Corrupt("the storage of an extent", schema.InodeKey(extent.File))
+		return &schema.Inode{Ino: extent.File, Type: schema.TypeFile, Mapped: true}
 	}
-	return n
+	return inode
 }
 
 // maxSeekExtents and maxSeekBlocks bound the work of a SEEK: the extents, and the blocks of data in
 // storages that have holes. The rest of the file counts as data, which is always allowed.
-const maxSeekExtents, maxSeekBlocks = 4096, RequestExtents * countBlocks
+const (
+	maxSeekExtents = 4096
+	maxSeekBlocks  = RequestExtents * countBlocks
+)
 
-// seekBlock returns the first block of n from first on that is a hole if hole is true, or that
-// holds data if it is false, or else the end of the file.
-func (fd *Files) seekBlock(n *schema.Inode, first uint64, hole bool) uint64 {
-	end := content.BlocksTo(n.Size)
-	left := uint64(maxSeekBlocks)
-	if hole && !n.Trimming && n.Unwritten == 0 && n.Used == end*content.BlockBytes {
-		return end
-	}
-	at, seen := first, 0
-	for e := range fd.eachExtent(n, first, end) {
-		owner := fd.StorageOf(e)
-		if f := owner.File(); hole && !f.Dense() {
-			e = e.Clip(0, e.First+left)
-			left -= e.blocks()
-		}
-		found := fd.SeekIn(owner, e, hole)
-		seen++
-		switch {
-		case hole && at < e.First:
-			return at
-		case found < e.End:
+// seekData returns the first block of a file from first on that holds data, or else the end of the
+// file.
+func (fd *Files) seekData(inode *schema.Inode, first uint64) uint64 {
+	end := content.BlocksTo(inode.Size)
+	seen := 0
+	for extent := range fd.eachExtent(inode, first, end) {
+		if found := fd.SeekIn(fd.StorageOf(extent), extent, false /* hole */); found < extent.End {
 			return found
-		case hole && (seen == maxSeekExtents || left == 0):
-			return end
-		case seen == maxSeekExtents:
-			return e.End
 		}
-		at = e.End
-	}
-	if hole {
-		return at
+
+		seen++
+		if seen == maxSeekExtents {
+			return extent.End
+		}
 	}
 	return end
 }
 
-// share says that count more extents than one refer to each of the blocks [first, end) of a
-// storage.
+// seekHole returns the first block of a file from first on that is a hole, or else the end of the
+// file.
+func (fd *Files) seekHole(inode *schema.Inode, first uint64) uint64 {
+	end := content.BlocksTo(inode.Size)
+	dense := !inode.Trimming && inode.Unwritten == 0 && inode.Used == end*content.BlockBytes
+	if dense {
+		return end
+	}
+
+	dataEnd := first
+	seen := 0
+	blocksLeft := uint64(maxSeekBlocks)
+	for extent := range fd.eachExtent(inode, first, end) {
+		owner := fd.StorageOf(extent)
+		if file := owner.File(); !file.Dense() {
+			extent = extent.Clip(0, extent.First+blocksLeft)
+			blocksLeft -= extent.blocks()
+		}
+
+		found := fd.SeekIn(owner, extent, true /* hole */)
+		seen++
+		switch {
+		case dataEnd < extent.First:
+			// There is a gap before this extent.
+			return dataEnd
+		case found < extent.End:
+			return found
+		case seen == maxSeekExtents || blocksLeft == 0:
+			return end
+		}
+		dataEnd = extent.End
+	}
+
+	return dataEnd
+}
+
+// share says that Count+1 extents refer to each of the blocks [First, End) of a storage.
 type share struct{ First, End, Count uint64 }
 
 func (s share) key(ino schema.Ino) []byte {
 	return schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionShare, N: s.End}.Encode()
 }
 
-// Shares returns up to limit shares of the storage of owner that overlap r, whole.
-func (fd *Files) Shares(owner *schema.Inode, r content.Range, limit int) (found []share) {
+// Shares returns up to limit shares of the storage of owner that overlap the given blocks. They are
+// not clipped to that range.
+func (fd *Files) Shares(owner *schema.Inode, stored content.Range, limit int) (found []share) {
 	if owner.Storage.Extra == 0 {
 		return nil
 	}
-	fd.tx.ScanVersions(schema.VersionKey{Ino: owner.Ino, Epoch: schema.LiveEpoch, Kind: schema.VersionShare, N: r.First + 1}, schema.VersionKey{Ino: owner.Ino + 1}, func(k schema.VersionKey, _ uint64, body []byte) bool {
+
+	lo := schema.VersionKey{Ino: owner.Ino, Epoch: schema.LiveEpoch, Kind: schema.VersionShare, N: stored.First + 1}
+	hi := schema.VersionKey{Ino: owner.Ino + 1}
+	fd.tx.ScanVersions(lo, hi, func(key schema.VersionKey, _ uint64, body []byte) bool {
 		var blocks, count uint64
-		if _, ok := schema.CutUvarints(body, &blocks, &count); !ok || blocks == 0 || blocks > k.N || count == 0 {
-			return fd.tx.Corrupt("a share", k.Encode()) == nfsstatus.OK
+		_, ok := schema.CutUvarints(body, &blocks, &count)
+		valid := blocks > 0 && blocks <= key.N && count > 0
+		if !ok || !valid {
+			fd.tx.Corrupt("a share", key.Encode())
+			return false
 		}
-		if k.N-blocks < r.End {
-			found = append(found, share{k.N - blocks, k.N, count})
+
+		if first := key.N - blocks; first < stored.End {
+			found = append(found, share{First: first, End: key.N, Count: count})
 		}
-		return k.N < r.End && len(found) < limit
+		return key.N < stored.End && len(found) < limit
 	})
 	return found
 }
 
-// recount adds one reference to each block of r if add is set, and otherwise removes one. It
-// returns the blocks that have none left. owner must be an unpublished copy.
-func (fd *Files) recount(owner *schema.Inode, r content.Range, add bool) (unused []content.Range) {
+// appendShare appends a share to a sorted list, or extends the last one. An empty range needs no
+// share, and neither do blocks with only one reference.
+func appendShare(shares []share, first, end, count uint64) []share {
+	if first >= end || count == 0 {
+		return shares
+	}
+
+	if last := len(shares) - 1; last >= 0 && shares[last].End == first && shares[last].Count == count {
+		shares[last].End = end
+		return shares
+	}
+	return append(shares, share{First: first, End: end, Count: count})
+}
+
+// recount adds one reference to each of the given blocks if add is set, and otherwise removes one.
+// It returns the blocks that have none left. owner must be an unpublished copy.
+func (fd *Files) recount(owner *schema.Inode, stored content.Range, add bool) (unused []content.Range) {
 	var after []share
-	note := func(first, end, count uint64) {
-		switch last := len(after) - 1; {
-		case first >= end || count == 0:
-		case last >= 0 && after[last].End == first && after[last].Count == count:
-			after[last].End = end
-		default:
-			after = append(after, share{first, end, count})
+	change := func(first, end, oldCount uint64) {
+		if first >= end {
+			return
 		}
-	}
-	change := func(first, end, count uint64) {
 		switch {
-		case first >= end:
 		case add:
-			note(first, end, count+1)
-		case count > 0:
-			note(first, end, count-1)
+			after = appendShare(after, first, end, oldCount+1)
+		case oldCount > 0:
+			after = appendShare(after, first, end, oldCount-1)
 		default:
-			unused = append(unused, content.Range{File: r.File, First: first, End: end})
+			unused = append(unused, content.Range{File: stored.File, First: first, End: end})
 		}
 	}
-	at, st := r.First, &owner.Storage
-	before := fd.Shares(owner, r, Unlimited)
-	for _, s := range before {
-		fd.tx.Records.Delete(s.key(owner.Ino))
-		note(s.First, r.First, s.Count)
-		change(at, s.First, 0)
-		at = min(s.End, r.End)
-		change(max(s.First, r.First), at, s.Count)
-		note(r.End, s.End, s.Count)
+
+	// The blocks between the old shares have the count 0. The parts of a share that stick out of
+	// the range on either side keep their count.
+	before := fd.Shares(owner, stored, Unlimited)
+	next := stored.First
+	for _, old := range before {
+		fd.tx.Records.Delete(old.key(owner.Ino))
+
+		overlapFirst := max(old.First, stored.First)
+		overlapEnd := min(old.End, stored.End)
+		after = appendShare(after, old.First, stored.First, old.Count)
+		change(next, old.First, 0)
+		change(overlapFirst, overlapEnd, old.Count)
+		after = appendShare(after, stored.End, old.End, old.Count)
+		next = overlapEnd
 	}
-	change(at, r.End, 0)
+	change(next, stored.End, 0)
+
 	for _, s := range after {
-		fd.tx.Records.Set(s.key(owner.Ino), schema.AppendUvarints(nil, 0, s.End-s.First, s.Count))
+		fd.tx.Records.Set(s.key(owner.Ino), schema.AppendUvarints(nil, 0 /* born */, s.End-s.First, s.Count))
 	}
+	// If there are fewer shares now, the unsigned sum wraps around to the right value.
 	fd.tx.State.Used += schema.ExtentCost * uint64(len(after)-len(before))
+
 	if add {
-		st.Refs, st.Extra, owner.Interim = st.Refs+r.Blocks(), st.Extra+r.Blocks(), false
+		owner.Storage.Refs += stored.Blocks()
+		owner.Storage.Extra += stored.Blocks()
+		owner.Interim = false
 	} else {
-		st.Refs, st.Extra = st.Refs-r.Blocks(), st.Extra-r.Blocks()+content.Bytes(unused)/content.BlockBytes
+		// A block's last reference was never part of Extra.
+		lastRefs := content.Bytes(unused) / content.BlockBytes
+		owner.Storage.Refs -= stored.Blocks()
+		owner.Storage.Extra -= stored.Blocks() - lastRefs
 	}
 	return unused
 }
@@ -280,26 +363,40 @@ func (fd *Files) recount(owner *schema.Inode, r content.Range, add bool) (unused
 // Unshared returns the bytes of a version, and of the blocks to which nothing else refers. It
 // counts the blocks of an extent from the block from on, until the transaction's Effort reaches
 // budget. next is where to continue, or 0 at the end of the version.
-func (fd *Files) Unshared(k schema.VersionKey, born uint64, body []byte, from uint64, budget int) (bytes, next uint64) {
-	if k.Kind != schema.VersionExtent {
+func (fd *Files) Unshared(
+	key schema.VersionKey, born uint64, body []byte, from uint64, budget int,
+) (bytes, next uint64) {
+	if key.Kind != schema.VersionExtent {
 		return schema.VersionCost(body), 0
 	}
-	e, ok := fd.DecodeExtent(k, born, body)
-	owner, errno := fd.tx.Record(e.File)
-	if !ok || errno != nfsstatus.OK || from >= e.End {
+
+	extent, ok := fd.DecodeExtent(key, born, body)
+	owner, status := fd.tx.Record(extent.File)
+	if !ok || status != nfsstatus.OK || from >= extent.End {
 		return 0, 0
 	}
-	m := Mapper{tx: fd.tx, files: fd, N: owner, Budget: budget - fd.effort}
-	e = m.Afford(e.Clip(from, e.End), Count)
-	if e.End < k.N {
-		next = e.End
+
+	mapper := Mapper{tx: fd.tx, files: fd, N: owner, Budget: budget - fd.effort}
+	extent = mapper.Afford(extent.Clip(from, extent.End), Count)
+	if extent.End < key.N {
+		next = extent.End
 	} else {
-		bytes = e.Cost()
+		// The record itself is counted once, with the last part of the extent.
+		bytes = extent.Cost()
 	}
-	r, f := e.Stored(), owner.File()
-	blocks := r.Blocks() - fd.tx.Blocks.Needs(&f, r.First*content.BlockBytes, r.End*content.BlockBytes)
-	for _, s := range fd.Shares(owner, r, Unlimited) {
-		blocks -= min(blocks, min(s.End, r.End)-max(s.First, r.First))
+
+	stored := extent.Stored()
+	blocks := fd.takenIn(owner, stored)
+	for _, shared := range fd.Shares(owner, stored, Unlimited) {
+		overlap := min(shared.End, stored.End) - max(shared.First, stored.First)
+		blocks -= min(blocks, overlap)
 	}
 	return bytes + blocks*content.BlockBytes, next
+}
+
+// takenIn returns how many of the given blocks of the storage of owner hold data or are allocated.
+func (fd *Files) takenIn(owner *schema.Inode, stored content.Range) uint64 {
+	file := owner.File()
+	holes := fd.tx.Blocks.Needs(&file, stored.First*content.BlockBytes, stored.End*content.BlockBytes)
+	return stored.Blocks() - holes
 }

@@ -14,9 +14,10 @@ import (
 const (
 	// maxFolds is the number of blocks in one EntryFold.
 	maxFolds = 128
-	// foldBytes is the size of a fold: the file, the block and the version of the patch, each a
-	// u64, and the data.
-	foldBytes = 24 + content.BlockBytes
+	// A fold consists of a header and the data of a block. The header has the file, the block and
+	// the version of the patch, each a u64.
+	foldHeaderBytes = 24
+	foldBytes       = foldHeaderBytes + content.BlockBytes
 	// extentFold is set in the file of a fold if the patch is part of an extent.
 	extentFold = 1 << 63
 )
@@ -37,7 +38,7 @@ func (bl *Blocks) Patched() bool { return bl.base.Patched.Load() }
 
 // Folds reads some of the blocks that have patches, starting after the given patch. The leader
 // calls it regularly.
-func (bl *Blocks) Folds(after content.Patch) (f Folding, err error) {
+func (bl *Blocks) Folds(after content.Patch) (folding Folding, err error) {
 	var patches []content.Patch
 	err = Inspect(bl.base, func(tx *txn.Tx, files *Files) error {
 		patches = tx.Blocks.Patches(after, maxFolds)
@@ -48,39 +49,47 @@ func (bl *Blocks) Folds(after content.Patch) (f Folding, err error) {
 		return nil
 	})
 	if err != nil {
-		return f, fmt.Errorf("list patches: %w", err)
+		return folding, fmt.Errorf("list patches: %w", err)
 	}
 	if len(patches) == maxFolds {
-		f.Next = patches[maxFolds-1]
+		folding.Next = patches[maxFolds-1]
 	}
+
 	var block [content.BlockBytes]byte
-	for _, p := range patches {
+	for _, patch := range patches {
 		read := bl.readPatched
-		if p.File&extentFold != 0 {
+		if patch.File&extentFold != 0 {
 			if room := bl.base.Capacity.Load(); room != nil && room.Available == 0 {
-				return Folding{Payload: f.Payload, Damaged: f.Damaged}, nil // the rest take new blocks
+				// The patches of extents come last, and each of them takes a new block.
+				return Folding{Payload: folding.Payload, Damaged: folding.Damaged}, nil
 			}
 			read = bl.readPatchedExtent
 		}
-		version, damaged, err := read(p, block[:])
+
+		version, damaged, err := read(patch, block[:])
 		if err != nil {
-			return f, fmt.Errorf("volume %s: read a patched block of inode %d: %w", bl.base.Name, p.File&^extentFold, err)
+			ino := patch.File &^ extentFold
+			return folding, fmt.Errorf("volume %s: read a patched block of inode %d: %w", bl.base.Name, ino, err)
 		}
-		f.Damaged = append(f.Damaged, damaged...)
+
+		folding.Damaged = append(folding.Damaged, damaged...)
 		if version != 0 {
-			f.Payload = append(schema.AppendNumbers(f.Payload, p.File, p.Block, version), block[:]...)
+			folding.Payload = schema.AppendNumbers(folding.Payload, patch.File, patch.Block, version)
+			folding.Payload = append(folding.Payload, block[:]...)
 		}
 	}
-	return f, nil
+	return folding, nil
 }
 
 // readPatched reads a block with its patch, and returns the version of the patch. That is 0 if the
 // patch is gone or the block cannot be read.
-func (bl *Blocks) readPatched(p content.Patch, block []byte) (version uint64, damaged []content.Range, err error) {
-	plan, faults, err := bl.ReadBlocks(content.Range{File: p.File, First: p.Block, End: p.Block + 1}, content.Cache, block)
+func (bl *Blocks) readPatched(patch content.Patch, block []byte) (version uint64, damaged []content.Range, err error) {
+	span := content.Range{File: patch.File, First: patch.Block, End: patch.Block + 1}
+	plan, faults, err := bl.ReadBlocks(span, content.Cache, block)
 	if err != nil || faults.Any() {
 		return 0, faults.Damaged, err
 	}
+
 	plan.Patch(block)
 	return plan.PatchVersion(), nil, nil
 }
@@ -92,9 +101,10 @@ func (fd *Files) appendExtentPatches(patches []content.Patch, after content.Patc
 		from.ID = schema.Ino(after.File &^ extentFold)
 		from.N = after.Block + 1
 	}
-	fd.tx.Jobs.Scan(from, schema.JobKey{Kind: schema.QueuePatch + 1}, func(k schema.JobKey, _ []byte) bool {
+
+	fd.tx.Jobs.Scan(from, schema.JobKey{Kind: schema.QueuePatch + 1}, func(item schema.JobKey, _ []byte) bool {
 		if len(patches) < maxFolds {
-			patches = append(patches, content.Patch{File: uint64(k.ID) | extentFold, Block: k.N})
+			patches = append(patches, content.Patch{File: uint64(item.ID) | extentFold, Block: item.N})
 		}
 		return len(patches) < maxFolds
 	})
@@ -102,30 +112,39 @@ func (fd *Files) appendExtentPatches(patches []content.Patch, after content.Patc
 }
 
 // patchedExtent returns the file and the extent of a patch, unless they are gone.
-func (fd *Files) patchedExtent(p content.Patch) (*schema.Inode, Extent, bool) {
-	n, errno := fd.tx.Newest(schema.Ino(p.File &^ extentFold))
-	if errno == nfsstatus.OK && n.Mapped && n.Storage.Size <= maxStorageBytes && p.Block < content.BlocksTo(n.Size) {
-		for e := range fd.eachExtent(n, p.Block, p.Block+1) {
-			return n, e, e.Patch != nil
-		}
+func (fd *Files) patchedExtent(patch content.Patch) (*schema.Inode, Extent, bool) {
+	inode, status := fd.tx.Newest(schema.Ino(patch.File &^ extentFold))
+	if status != nfsstatus.OK || !inode.Mapped {
+		return nil, Extent{}, false
+	}
+	if inode.Storage.Size > maxStorageBytes || patch.Block >= content.BlocksTo(inode.Size) {
+		return nil, Extent{}, false
+	}
+
+	// A block has at most one extent.
+	for extent := range fd.eachExtent(inode, patch.Block, patch.Block+1) {
+		return inode, extent, extent.Patch != nil
 	}
 	return nil, Extent{}, false
 }
 
 // readPatchedExtent is like readPatched, for the patch of an extent.
-func (bl *Blocks) readPatchedExtent(p content.Patch, block []byte) (version uint64, damaged []content.Range, err error) {
+func (bl *Blocks) readPatchedExtent(
+	patch content.Patch, block []byte,
+) (version uint64, damaged []content.Range, err error) {
 	err = Inspect(bl.base, func(tx *txn.Tx, files *Files) error {
-		n, e, ok := files.patchedExtent(p)
+		inode, extent, ok := files.patchedExtent(patch)
 		if !ok {
 			return nil
 		}
+
 		// If the block changes during the read, so does its version, and the fold is ignored.
-		count, _, errno := files.Read(n, p.Block*content.BlockBytes, block)
+		count, _, status := files.Read(inode, patch.Block*content.BlockBytes, block)
 		clear(block[count:])
 		if files.Damage != nil {
 			damaged = files.Damage.Damaged
-		} else if errno == nfsstatus.OK {
-			version = e.born
+		} else if status == nfsstatus.OK {
+			version = extent.born
 		}
 		return nil
 	})
@@ -133,27 +152,49 @@ func (bl *Blocks) readPatchedExtent(p content.Patch, block []byte) (version uint
 }
 
 // ApplyFolds applies an EntryFold.
-func (fd *Files) ApplyFolds(b []byte) error {
-	if len(b)%foldBytes != 0 {
-		return fmt.Errorf("%w: folds of %d bytes", schema.ErrBadEntry, len(b))
+func (fd *Files) ApplyFolds(payload []byte) error {
+	if len(payload)%foldBytes != 0 {
+		return fmt.Errorf("%w: folds of %d bytes", schema.ErrBadEntry, len(payload))
 	}
-	for fold := range slices.Chunk(b, foldBytes) {
-		p := content.Patch{File: binary.BigEndian.Uint64(fold), Block: binary.BigEndian.Uint64(fold[8:]), Version: binary.BigEndian.Uint64(fold[16:])}
-		if p.File&extentFold != 0 {
-			if n, e, ok := fd.patchedExtent(p); ok && e.born == p.Version && fd.tx.Space.DisksHold(content.BlockBytes) {
-				m := *n
-				fd.Remap(&m, func(to *Mapper) { to.writeBlocks(p.Block, fold[24:]) })
-				fd.tx.ChangeQuietly(&m)
-			}
-			continue
+
+	for fold := range slices.Chunk(payload, foldBytes) {
+		patch := content.Patch{
+			File:    binary.BigEndian.Uint64(fold),
+			Block:   binary.BigEndian.Uint64(fold[8:]),
+			Version: binary.BigEndian.Uint64(fold[16:]),
 		}
-		n, errno := fd.tx.Record(schema.Ino(p.File))
-		if errno != nfsstatus.OK || !n.HasBlocks() {
-			continue // disk errors are in tx.Err
-		}
-		if f := n.File(); fd.tx.Blocks.Fold(&f, p, fold[24:]) {
-			fd.tx.ChangeQuietly(n)
+		if patch.File&extentFold != 0 {
+			fd.foldExtent(patch, fold[foldHeaderBytes:])
+		} else {
+			fd.foldInPlace(patch, fold[foldHeaderBytes:])
 		}
 	}
 	return nil
+}
+
+// foldExtent replaces an extent that has a patch by a new block. It does nothing if the patch has
+// changed since the block was read, or if there is no space.
+func (fd *Files) foldExtent(patch content.Patch, block []byte) {
+	inode, extent, ok := fd.patchedExtent(patch)
+	if !ok || extent.born != patch.Version || !fd.tx.Space.DisksHold(content.BlockBytes) {
+		return
+	}
+
+	updated := *inode
+	fd.Remap(&updated, func(mapper *Mapper) { mapper.writeBlocks(patch.Block, block) })
+	fd.tx.ChangeQuietly(&updated)
+}
+
+// foldInPlace overwrites a block of a storage that has a patch, unless the patch has changed since
+// the block was read.
+func (fd *Files) foldInPlace(patch content.Patch, block []byte) {
+	inode, status := fd.tx.Record(schema.Ino(patch.File))
+	if status != nfsstatus.OK || !inode.HasBlocks() {
+		return // disk errors are in tx.Err
+	}
+
+	file := inode.File()
+	if folded := fd.tx.Blocks.Fold(&file, patch, block); folded {
+		fd.tx.ChangeQuietly(inode)
+	}
 }

@@ -11,6 +11,7 @@ import (
 )
 
 const (
+	// Unlimited is a budget or a limit that is never reached.
 	Unlimited = math.MaxInt32
 	// RequestExtents is the number of extents and shares that a client's request may change.
 	RequestExtents = 2048
@@ -33,29 +34,30 @@ const (
 // extent. That is 2 MiB, and less in tests.
 func (fd *Files) freeBlocks() uint64 { return 2 * uint64(fd.tx.Base.StepRecords) }
 
-// freeable returns up to which block the entry can still afford to free the blocks r of f, and the
+// freeable returns up to which block of span the entry can still afford to free, and the
 // work that the caller must then add to fd.freed. An entry may free as much as a step of a job.
-func (fd *Files) freeable(f *content.File, r content.Range) (end, work uint64) {
+func (fd *Files) freeable(file *content.File, span content.Range) (end, work uint64) {
 	limit := fd.freeBlocks() * uint64(fd.tx.Base.StepRecords) / 2
 	if fd.freed >= limit {
-		return r.First, 0
+		return span.First, 0
 	}
-	return fd.tx.Blocks.Weigh(f, r, true, limit-fd.freed)
+	return fd.tx.Blocks.Weigh(file, span, true /* free */, limit-fd.freed)
 }
 
-// removable reports whether freeing e removes a storage, which takes the same time for any size.
-func removable(owner *schema.Inode, e Extent) bool {
-	f := owner.File()
-	return e.blocks() == content.BlocksTo(f.Size) && owner.Storage.Extra == 0 && f.Simple()
+// removable reports whether freeing extent removes a storage, which takes the same time for any
+// size.
+func removable(owner *schema.Inode, extent Extent) bool {
+	file := owner.File()
+	return extent.blocks() == content.BlocksTo(file.Size) && owner.Storage.Extra == 0 && file.Simple()
 }
 
 // Mapper changes the blocks of a mapped file. It changes a block in place only if the block is in
 // the file's own storage, and no snapshot or other extent refers to it.
 type Mapper struct {
-	tx    *txn.Tx
-	files *Files
-	N     *schema.Inode
-	ds    *schema.Dataset
+	tx      *txn.Tx
+	files   *Files
+	N       *schema.Inode
+	dataset *schema.Dataset
 	// others holds copies of the other inodes whose storage was used.
 	others []*schema.Inode
 	// Budget is the number of records that may still be changed. Counting and freeing many blocks
@@ -65,81 +67,98 @@ type Mapper struct {
 	changes int  // counts the calls of unset
 }
 
-// Mapper returns a Mapper without a limit for n, which must be mapped.
-func (fd *Files) Mapper(n *schema.Inode) Mapper {
-	return Mapper{tx: fd.tx, files: fd, N: n, ds: fd.tx.Datasets.Get(n.Dataset), Budget: Unlimited}
+// Mapper returns a Mapper without a limit for inode, which must be mapped.
+func (fd *Files) Mapper(inode *schema.Inode) Mapper {
+	return Mapper{tx: fd.tx, files: fd, N: inode, dataset: fd.tx.Datasets.Get(inode.Dataset), Budget: Unlimited}
 }
 
-// Remap calls change with a mapper for n, which must be an unpublished copy of a regular file. It
-// maps the file first if necessary.
-func (fd *Files) Remap(n *schema.Inode, change func(m *Mapper)) nfsstatus.Status {
-	m := fd.Mapper(n)
-	if !n.Mapped {
-		m.begin()
+// Remap calls change with a mapper for inode, which must be an unpublished copy of a regular file.
+// It maps the file first if necessary.
+func (fd *Files) Remap(inode *schema.Inode, change func(mapper *Mapper)) nfsstatus.Status {
+	mapper := fd.Mapper(inode)
+	if !inode.Mapped {
+		mapper.begin()
 	}
-	n.Interim = n.Interim && !m.ds.Sees(n.Written)
-	change(&m)
-	m.End()
+
+	// A snapshot makes an interim mapping permanent.
+	if inode.Interim && mapper.dataset.Sees(inode.Written) {
+		inode.Interim = false
+	}
+
+	change(&mapper)
+	mapper.End()
 	return fd.tx.Status()
 }
 
 // remapToFree is like Remap for a change that frees blocks. A file that is mapped only because they
 // are too many is unmapped again by the job that frees them.
-func (fd *Files) remapToFree(n *schema.Inode, change func(m *Mapper)) nfsstatus.Status {
-	interim := fd.inPlace(n) && n.Size <= maxStorageBytes
-	return fd.Remap(n, func(m *Mapper) {
+func (fd *Files) remapToFree(inode *schema.Inode, change func(mapper *Mapper)) nfsstatus.Status {
+	interim := fd.inPlace(inode) && inode.Size <= maxStorageBytes
+	return fd.Remap(inode, func(mapper *Mapper) {
 		if interim {
-			n.Interim = true
-			m.startTrim()
+			inode.Interim = true
+			mapper.startTrim()
 		}
-		change(m)
+		change(mapper)
 	})
 }
 
 // begin turns the blocks of the file into its storage.
 func (m *Mapper) begin() {
-	tx, n := m.tx, m.N
-	if n.Inline {
-		m.files.changeBlocks(n, func(*content.File) {})
+	inode := m.N
+	if inode.Inline {
+		// Even an empty change moves the inline content to a block.
+		m.files.changeBlocks(inode, func(*content.File) {})
 	}
-	f := n.File()
-	if f.Blocks == 0 {
-		tx.Blocks.Remove(&f)
+
+	file := inode.File()
+	if file.Blocks == 0 {
+		m.tx.Blocks.Remove(&file)
 	}
-	n.Mapped = true
-	n.SetFile(&f)
-	if f.Size > 0 {
-		n.Storage.Refs = content.BlocksTo(f.Size)
-		m.set(Extent{End: n.Storage.Refs, File: n.Ino, born: n.Written})
+	inode.Mapped = true
+	inode.SetFile(&file)
+
+	if file.Size > 0 {
+		inode.Storage.Refs = content.BlocksTo(file.Size)
+		m.set(Extent{End: inode.Storage.Refs, File: inode.Ino, born: inode.Written})
 	}
 }
 
 // unmap is the inverse of begin, for an interim mapping that has no extents beyond the end of the
 // file. If the extents are too many, it merges the first of them instead and returns false.
 func (m *Mapper) unmap() (done bool) {
-	n, limit := m.N, max(m.Budget, 2)
-	page := m.files.liveExtents(n.Ino, 0, content.BlocksTo(n.Size), limit)
-	for _, e := range page {
-		m.unset(e)
-		n.Storage.Refs -= e.blocks()
+	// Merging makes progress only with at least two extents.
+	limit := max(m.Budget, 2)
+	inode := m.N
+	page := m.files.liveExtents(inode.Ino, 0, content.BlocksTo(inode.Size), limit)
+	for _, extent := range page {
+		m.unset(extent)
+		inode.Storage.Refs -= extent.blocks()
 	}
 	m.Budget -= len(page)
+
 	if len(page) == limit {
-		merged := Extent{End: page[limit-1].End, File: n.Ino, born: n.Written} // the gaps are holes in the storage
-		n.Storage.Refs += merged.blocks()
+		// The merged extent can span the gaps, because they are holes in the storage.
+		merged := Extent{End: page[limit-1].End, File: inode.Ino, born: inode.Written}
+		inode.Storage.Refs += merged.blocks()
 		m.set(merged)
 		return false
 	}
-	f := n.File()
-	if n.Size == 0 {
-		m.tx.Blocks.Remove(&f)
+
+	file := inode.File()
+	if inode.Size == 0 {
+		m.tx.Blocks.Remove(&file)
 	} else {
-		m.tx.Blocks.Resize(&f, n.Size)
+		m.tx.Blocks.Resize(&file, inode.Size)
 	}
-	n.Mapped = false
-	n.Storage = schema.Storage{}
-	n.SetFile(&f)
-	n.Inline, n.Born = n.Size == 0, m.tx.Index // it stays Versioned, so that an image deletes the extents
+
+	inode.Mapped = false
+	inode.Storage = schema.Storage{}
+	inode.SetFile(&file)
+	inode.Inline = inode.Size == 0
+
+	// The inode stays Versioned, so that an image deletes the extents.
+	inode.Born = m.tx.Index
 	return true
 }
 
@@ -150,70 +169,102 @@ func (m *Mapper) End() {
 	}
 }
 
-// owner returns the mapper's copy of the inode that has the storage of e.
-func (m *Mapper) owner(e Extent) *schema.Inode {
-	if e.File == m.N.Ino {
+// owner returns the mapper's copy of the inode that has the storage of extent.
+func (m *Mapper) owner(extent Extent) *schema.Inode {
+	if extent.File == m.N.Ino {
 		return m.N
 	}
-	i := slices.IndexFunc(m.others, func(n *schema.Inode) bool { return n.Ino == e.File })
-	if i < 0 {
-		i, m.others = len(m.others), append(m.others, new(*m.files.StorageOf(e)))
+	for _, other := range m.others {
+		if other.Ino == extent.File {
+			return other
+		}
 	}
-	return m.others[i]
+
+	owner := new(*m.files.StorageOf(extent))
+	m.others = append(m.others, owner)
+	return owner
 }
 
-// Taken returns the number of blocks of e that count as used.
-func (m *Mapper) Taken(e Extent) uint64 {
+// Taken returns the number of blocks of extent that count as used.
+func (m *Mapper) Taken(extent Extent) uint64 {
 	switch {
-	case e.File == 0:
+	case extent.File == 0:
 		return 0
-	case e.Patch != nil:
+	case extent.Patch != nil:
 		return 1
 	}
-	f, r := m.owner(e).File(), e.Stored()
-	return r.Blocks() - m.tx.Blocks.Needs(&f, r.First*content.BlockBytes, r.End*content.BlockBytes)
+
+	return m.files.takenIn(m.owner(extent), extent.Stored())
 }
 
-// set stores the record of a current extent.
-func (m *Mapper) set(e Extent) {
+// holdsData reports whether any block of an extent, which must not be a gap, holds data.
+func (m *Mapper) holdsData(extent Extent) bool {
+	return m.files.SeekIn(m.owner(extent), extent, false /* hole */) < extent.End
+}
+
+// set stores the record of a current extent, and queues its patch to be folded.
+func (m *Mapper) set(extent Extent) {
+	const typicalBytes = 24
+	value := make([]byte, 0, typicalBytes+len(extent.Patch))
+	value = schema.AppendUvarints(value, extent.born)
+	value = extent.AppendBody(value)
+
 	tx := m.tx
-	tx.Records.Set(e.key(m.N.Ino, schema.LiveEpoch).Encode(), e.AppendBody(schema.AppendUvarints(make([]byte, 0, 24+len(e.Patch)), e.born)))
-	tx.State.Used += e.Cost()
-	if e.Patch != nil {
-		tx.Records.Set(schema.JobKey{Kind: schema.QueuePatch, ID: m.N.Ino, N: e.First}.Encode(), schema.Present)
+	tx.Records.Set(extent.key(m.N.Ino, schema.LiveEpoch).Encode(), value)
+	tx.State.Used += extent.Cost()
+
+	if extent.Patch != nil {
+		tx.Records.Set(schema.JobKey{Kind: schema.QueuePatch, ID: m.N.Ino, N: extent.First}.Encode(), schema.Present)
 		tx.Blocks.Patched = true
 	}
 }
 
 // unset is the inverse of set.
-func (m *Mapper) unset(e Extent) {
+func (m *Mapper) unset(extent Extent) {
 	tx := m.tx
 	m.changes++
-	tx.Records.Delete(e.key(m.N.Ino, schema.LiveEpoch).Encode())
-	tx.State.Used -= e.Cost()
-	if e.Patch != nil {
-		tx.Records.Delete(schema.JobKey{Kind: schema.QueuePatch, ID: m.N.Ino, N: e.First}.Encode())
+	tx.Records.Delete(extent.key(m.N.Ino, schema.LiveEpoch).Encode())
+	tx.State.Used -= extent.Cost()
+
+	if extent.Patch != nil {
+		tx.Records.Delete(schema.JobKey{Kind: schema.QueuePatch, ID: m.N.Ino, N: extent.First}.Encode())
 	}
 }
 
 // add adds an extent to a gap. Its blocks must have been counted as referred to.
-func (m *Mapper) add(e Extent) {
-	e.born = 0
-	if e.Patch != nil || m.ds.Latest() != 0 {
-		e.born = m.tx.Index
+func (m *Mapper) add(extent Extent) {
+	extent.born = 0
+	if extent.Patch != nil || m.dataset.Latest() != 0 {
+		extent.born = m.tx.Index
 	}
+
 	// Extend the preceding extent, so that a file that is written in order needs only one.
-	k := schema.VersionKey{Ino: m.N.Ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent, N: e.First}
-	var born uint64
-	if body, found := schema.CutUvarints(m.tx.Records.Get(k.Encode()), &born); found && e.Patch == nil && !m.ds.Sees(born) {
-		if before, ok := m.files.DecodeExtent(k, born, body); ok && before.Patch == nil && before.File == e.File && before.Stored().End == e.At {
-			m.unset(before)
-			e.First = before.First
-			e.At = before.At
-			e.born = before.born
-		}
+	if before, ok := m.continuedBy(extent); ok {
+		m.unset(before)
+		extent.First = before.First
+		extent.At = before.At
+		extent.born = before.born
 	}
-	m.set(e)
+
+	m.set(extent)
+}
+
+// continuedBy returns the current extent that ends where next begins, both in the file and in the
+// storage, if the two can be merged. They cannot if either has a patch, or if a snapshot sees the
+// first.
+func (m *Mapper) continuedBy(next Extent) (Extent, bool) {
+	key := schema.VersionKey{Ino: m.N.Ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent, N: next.First}
+	var born uint64
+	body, found := schema.CutUvarints(m.tx.Records.Get(key.Encode()), &born)
+	if !found || next.Patch != nil || m.dataset.Sees(born) {
+		return Extent{}, false
+	}
+
+	before, ok := m.files.DecodeExtent(key, born, body)
+	if !ok || before.Patch != nil {
+		return Extent{}, false
+	}
+	return before, before.File == next.File && before.Stored().End == next.At
 }
 
 // Use is what is to be done with the blocks of an extent.
@@ -223,31 +274,48 @@ type Use int
 const (
 	Refer Use = iota // only their references change
 	Count            // it must also be known how many of them hold data
-	Free
+	Free             // those that lose their last reference are freed
 )
 
-// Afford returns as much of the start of e as the budget allows to use, and at least one block.
-func (m *Mapper) Afford(e Extent, use Use) Extent {
-	owner, before := m.owner(e), m.Budget
-	m.Budget--
-	f, unit := owner.File(), uint64(countBlocks)
-	cheap := use == Refer || f.Dense() || (e.blocks() == content.BlocksTo(f.Size) && f.Unwritten == 0)
-	if use == Free {
-		unit, cheap = m.files.freeBlocks(), removable(owner, e)
+// Afford returns as much of the start of an extent as the budget allows to use, and at least one
+// block. It takes the cost from the budget.
+func (m *Mapper) Afford(extent Extent, use Use) Extent {
+	owner := m.owner(extent)
+	file := owner.File()
+	budgetBefore := m.Budget
+	m.Budget-- // for the extent's own record
+
+	// A cheap use takes the same time for any number of blocks.
+	var cheap bool
+	blocksPerRecord := uint64(countBlocks)
+	switch use {
+	case Refer:
+		cheap = true
+	case Count:
+		countedByInode := extent.blocks() == content.BlocksTo(file.Size) && file.Unwritten == 0
+		cheap = file.Dense() || countedByInode
+	case Free:
+		cheap = removable(owner, extent)
+		blocksPerRecord = m.files.freeBlocks()
 	}
-	if !cheap && e.blocks() > unit {
-		end, work := m.tx.Blocks.Weigh(&f, e.Stored(), use == Free, uint64(max(m.Budget, 1))*unit)
-		e = e.Clip(0, e.First+end-e.At)
-		m.Budget -= int(work / unit)
+
+	if !cheap && extent.blocks() > blocksPerRecord {
+		maxWork := uint64(max(m.Budget, 1)) * blocksPerRecord
+		end, work := m.tx.Blocks.Weigh(&file, extent.Stored(), use == Free, maxWork)
+		extent = extent.untilStored(end)
+		m.Budget -= int(work / blocksPerRecord)
 	}
+
+	// Each share of the blocks is another record.
 	limit := max(m.Budget, 1)
-	shares := m.files.Shares(owner, e.Stored(), limit)
+	shares := m.files.Shares(owner, extent.Stored(), limit)
 	m.Budget -= len(shares)
 	if len(shares) == limit {
-		e = e.Clip(0, e.First+shares[limit-1].End-e.At)
+		extent = extent.untilStored(shares[limit-1].End)
 	}
-	m.files.effort += before - m.Budget
-	return e
+
+	m.files.effort += budgetBefore - m.Budget
+	return extent
 }
 
 // cut makes the blocks from first up to next a gap. That is end, unless the budget has run out.
@@ -255,25 +323,31 @@ func (m *Mapper) cut(first, end uint64) (next uint64) {
 	for first < end {
 		limit := min(max(m.Budget, 1), txn.ListPage)
 		page := m.files.liveExtents(m.N.Ino, first, end, limit)
-		for _, e := range page {
+		for _, extent := range page {
 			if m.Budget <= 0 {
 				return first
 			}
-			part := e.Clip(first, end)
+
+			part := extent.Clip(first, end)
 			switch {
-			case m.ds.Sees(e.born):
+			case m.dataset.Sees(extent.born):
+				// A snapshot takes over the blocks, so they are only counted.
 				part = m.Afford(part, Count)
-				m.cutPart(e, part)
+				m.cutPart(extent, part)
 			case m.parks && m.mayPark(part):
-				m.freeOrPark(e, part)
+				m.freeOrPark(extent, part)
 			default:
 				part = m.Afford(part, Free)
-				m.cutPart(e, part)
+				m.cutPart(extent, part)
 			}
-			if first = part.End; first < min(e.End, end) {
+
+			first = part.End
+			if first < min(extent.End, end) {
+				// The budget has run out within the extent.
 				return first
 			}
 		}
+
 		if len(page) < limit {
 			break
 		}
@@ -283,38 +357,52 @@ func (m *Mapper) cut(first, end uint64) (next uint64) {
 
 // parked returns e as it is parked.
 func (e Extent) parked() Extent {
-	return Extent{First: parkedFrom + e.At, End: parkedFrom + e.At + e.blocks(), File: e.File, At: e.At, born: parkedBorn}
+	first := parkedFrom + e.At
+	return Extent{First: first, End: first + e.blocks(), File: e.File, At: e.At, born: parkedBorn}
 }
 
 // mayPark reports whether a part of a current extent has a place to be parked, and needs one.
 func (m *Mapper) mayPark(part Extent) bool {
-	if part.Patch != nil || removable(m.owner(part), part) || max(part.Stored().End, content.BlocksTo(m.N.Size)) > parkedFrom {
+	cheapToFree := part.Patch != nil || removable(m.owner(part), part)
+	if cheapToFree {
 		return false
 	}
-	to := part.parked() // an extent of another storage may be there
-	return !m.N.Trimming || len(m.files.liveExtents(m.N.Ino, to.First, to.End, 1)) == 0
+	if part.Stored().End > parkedFrom || content.BlocksTo(m.N.Size) > parkedFrom {
+		return false
+	}
+	if !m.N.Trimming {
+		return true
+	}
+
+	// An extent of another storage may be parked in the same place.
+	place := part.parked()
+	return len(m.files.liveExtents(m.N.Ino, place.First, place.End, 1 /* limit */)) == 0
 }
 
-// freeOrPark frees as much of a part of the current extent e as the entry can afford, and parks the
+// freeOrPark frees as much of a part of a current extent as the entry can afford, and parks the
 // rest, which counts as used by the file until it is freed.
-func (m *Mapper) freeOrPark(e, part Extent) {
-	f := m.owner(part).File()
-	end, work := m.files.freeable(&f, part.Stored())
+func (m *Mapper) freeOrPark(extent, part Extent) {
+	file := m.owner(part).File()
+	end, work := m.files.freeable(&file, part.Stored())
 	m.files.freed += max(work, m.files.freeBlocks())
-	now := part.Clip(0, part.First+end-part.At)
-	if now.blocks() > 0 {
-		now = m.Afford(now, Refer)
+
+	freeNow := part.untilStored(end)
+	if freeNow.blocks() > 0 {
+		freeNow = m.Afford(freeNow, Refer)
 	} else {
-		m.Budget = m.Budget - 1
-		m.files.effort = m.files.effort + 1
+		// Parking alone still changes a record.
+		m.Budget--
+		m.files.effort++
 	}
-	m.remove(e, part)
-	if now.blocks() > 0 {
-		m.N.Used -= m.Taken(now) * content.BlockBytes
-		m.Release(now)
+
+	m.remove(extent, part)
+	if freeNow.blocks() > 0 {
+		m.N.Used -= m.Taken(freeNow) * content.BlockBytes
+		m.Release(freeNow)
 	}
-	if now.End < part.End {
-		m.set(part.Clip(now.End, part.End).parked())
+
+	if freeNow.End < part.End {
+		m.set(part.Clip(freeNow.End, part.End).parked())
 		m.startTrim()
 	}
 }
@@ -325,43 +413,47 @@ func (m *Mapper) startTrim() {
 	m.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTrim, Dataset: m.N.Ino})
 }
 
-// remove replaces the record of the current extent e by those of what is not in part.
-func (m *Mapper) remove(e, part Extent) {
-	m.unset(e)
-	for _, rest := range [...]Extent{e.Clip(0, part.First), e.Clip(part.End, content.MaxBlocks)} {
+// remove replaces the record of a current extent by those of what is not in part.
+func (m *Mapper) remove(extent, part Extent) {
+	m.unset(extent)
+	for _, rest := range [...]Extent{extent.Clip(0, part.First), extent.Clip(part.End, content.MaxBlocks)} {
 		if rest.blocks() > 0 {
 			m.set(rest)
 		}
 	}
 }
 
-// cutPart removes a part of the current extent e. A snapshot that sees it takes over its blocks.
-func (m *Mapper) cutPart(e, part Extent) {
-	m.remove(e, part)
+// cutPart removes a part of a current extent. A snapshot that sees it takes over its blocks.
+func (m *Mapper) cutPart(extent, part Extent) {
+	m.remove(extent, part)
 	bytes := m.Taken(part) * content.BlockBytes
 	m.N.Used -= bytes
-	if !m.ds.Sees(e.born) {
+
+	if !m.dataset.Sees(extent.born) {
 		m.Release(part)
 		return
 	}
+
 	m.N.Interim = false
 	m.tx.State.Used += part.Cost()
-	m.tx.Keep(m.ds, part.key(m.N.Ino, 0), e.born, part.AppendBody(nil), part.Cost()+bytes)
+	key := part.key(m.N.Ino, 0) // Keep sets the epoch
+	m.tx.Keep(m.dataset, key, extent.born, part.AppendBody(nil), part.Cost()+bytes)
 }
 
 // Release drops the references of an extent, and frees the blocks that have none left.
-func (m *Mapper) Release(e Extent) {
-	owner := m.owner(e)
-	unused := m.files.recount(owner, e.Stored(), false)
-	f := owner.File()
+func (m *Mapper) Release(extent Extent) {
+	owner := m.owner(extent)
+	unused := m.files.recount(owner, extent.Stored(), false /* add */)
+
+	file := owner.File()
 	if owner.Storage.Refs == 0 {
-		m.tx.Blocks.RemoveRest(&f, e.Stored())
+		m.tx.Blocks.RemoveRest(&file, extent.Stored())
 	} else {
-		for _, r := range unused {
-			m.tx.Blocks.Punch(&f, r.First*content.BlockBytes, min(r.End*content.BlockBytes, f.Size))
+		for _, span := range unused {
+			m.tx.Blocks.Punch(&file, span.First*content.BlockBytes, min(span.End*content.BlockBytes, file.Size))
 		}
 	}
-	owner.SetFile(&f)
+	owner.SetFile(&file)
 }
 
 // piece is a part of a file that is all gap, all shared or all the file's own.
@@ -379,26 +471,32 @@ type piece struct {
 func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
 	extents := m.files.liveExtents(m.N.Ino, first, end, limit)
 	for _, whole := range extents {
-		add := func(e Extent, own bool) {
-			if e.blocks() > 0 {
-				all = append(all, piece{e, own, whole, m.changes})
+		add := func(extent Extent, own bool) {
+			if extent.blocks() > 0 {
+				all = append(all, piece{Extent: extent, own: own, whole: whole, changes: m.changes})
 			}
 		}
-		e := whole.Clip(first, end)
-		add(Extent{First: first, End: e.First}, false)
-		own := e.File == m.N.Ino && e.Patch == nil && !m.ds.Sees(e.born)
-		first = e.End
+
+		rest := whole.Clip(first, end)
+		gap := Extent{First: first, End: rest.First}
+		add(gap, false /* own */)
+		first = rest.End
+
+		own := rest.File == m.N.Ino && rest.Patch == nil && !m.dataset.Sees(rest.born)
 		if own {
-			for _, s := range m.files.Shares(m.N, e.Stored(), Unlimited) {
-				from := e.First + max(s.First, e.At) - e.At
-				to := e.First + s.End - e.At
-				add(e.Clip(0, from), true)
-				add(e.Clip(from, to), false)
-				e = e.Clip(to, end)
+			// Other extents may still refer to some of the blocks. Shares are in terms of the
+			// storage.
+			for _, shared := range m.files.Shares(m.N, rest.Stored(), Unlimited) {
+				sharedFirst := rest.First + max(shared.First, rest.At) - rest.At
+				sharedEnd := rest.First + shared.End - rest.At
+				add(rest.Clip(0, sharedFirst), true /* own */)
+				add(rest.Clip(sharedFirst, sharedEnd), false /* own */)
+				rest = rest.Clip(sharedEnd, end)
 			}
 		}
-		add(e, own)
+		add(rest, own)
 	}
+
 	if first < end && len(extents) < limit {
 		all = append(all, piece{Extent: Extent{First: first, End: end}})
 	}
@@ -407,93 +505,121 @@ func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
 
 // needs implements Files.Needs for the blocks [first, end).
 func (m *Mapper) needs(first, end uint64) (used, space uint64) {
-	for _, p := range m.pieces(first, end, Unlimited) {
-		missing := p.blocks() - m.Taken(p.Extent)
-		used += missing * content.BlockBytes
-		if !p.own {
-			missing = p.blocks()
+	for _, part := range m.pieces(first, end, Unlimited) {
+		holes := part.blocks() - m.Taken(part.Extent)
+		used += holes * content.BlockBytes
+		if part.own {
+			space += holes * content.BlockBytes
+		} else {
+			space += part.blocks() * content.BlockBytes
 		}
-		space += missing * content.BlockBytes
 	}
 	return used, space
 }
 
-// change calls fn with the file's storage and the offset of p there, after giving p new blocks
-// unless they are the file's own. The new blocks are holes, and fn must extend the storage into the
-// last.
-func (m *Mapper) change(p piece, fn func(f *content.File, off uint64)) {
-	n := m.N
-	if !p.own {
-		switch {
-		case p.File == 0:
-		case m.changes == p.changes:
-			m.cutPart(p.whole, p.Extent)
-		default:
-			m.cut(p.First, p.End)
-		}
-		p.At = content.BlocksTo(n.Storage.Size)
-		if n.Interim {
-			p.At = p.First
-			m.cut(parkedFrom+p.First, parkedFrom+p.End) // the job may not have freed them yet
-		}
-		n.Storage.Refs += p.blocks()
-		m.add(Extent{First: p.First, End: p.End, File: n.Ino, At: p.At})
+// change calls fn with the file's storage and the offset of part there, after giving part new
+// blocks unless they are the file's own. The new blocks are holes, and fn must extend the storage
+// into the last.
+func (m *Mapper) change(part piece, fn func(file *content.File, off uint64)) {
+	inode := m.N
+	if !part.own {
+		part.At = m.relocate(part)
 	}
-	f := n.File()
-	fn(&f, p.At*content.BlockBytes)
-	n.Used += (f.Blocks - n.Storage.Blocks) * content.BlockBytes
-	n.SetFile(&f)
+
+	file := inode.File()
+	fn(&file, part.At*content.BlockBytes)
+	inode.Used += (file.Blocks - inode.Storage.Blocks) * content.BlockBytes
+	inode.SetFile(&file)
+}
+
+// relocate maps a piece that is not the file's own to new blocks of the file's storage, and returns
+// the first of them.
+func (m *Mapper) relocate(part piece) uint64 {
+	if part.File != 0 {
+		if m.changes == part.changes {
+			m.cutPart(part.whole, part.Extent)
+		} else {
+			// part.whole may be out of date, so the extent is looked up again.
+			m.cut(part.First, part.End)
+		}
+	}
+
+	inode := m.N
+	address := content.BlocksTo(inode.Storage.Size)
+	if inode.Interim {
+		// Each block must stay at its own offset, where the job may not have freed the old one yet.
+		address = part.First
+		m.cut(parkedFrom+part.First, parkedFrom+part.End)
+	}
+
+	inode.Storage.Refs += part.blocks()
+	m.add(Extent{First: part.First, End: part.End, File: inode.Ino, At: address})
+	return address
 }
 
 // write writes data at off, and extends the file as needed.
 func (m *Mapper) write(off uint64, data []byte) {
 	m.N.Size = max(m.N.Size, off+uint64(len(data)))
 	for len(data) > 0 {
-		size := uint64(len(data)) / content.BlockBytes * content.BlockBytes
-		if at := off % content.BlockBytes; at != 0 || size == 0 {
-			size = min(uint64(len(data)), content.BlockBytes-at)
-			m.writePart(m.block(off/content.BlockBytes), at, data[:size])
+		block := off / content.BlockBytes
+		offInBlock := off % content.BlockBytes
+		size := uint64(len(data))
+		if offInBlock != 0 || size < content.BlockBytes {
+			size = min(size, content.BlockBytes-offInBlock)
+			m.writePart(m.block(block), offInBlock, data[:size])
 		} else {
-			m.writeBlocks(off/content.BlockBytes, data[:size])
+			size -= size % content.BlockBytes
+			m.writeBlocks(block, data[:size])
 		}
-		off, data = off+size, data[size:]
+
+		off += size
+		data = data[size:]
 	}
 }
 
 // writeBlocks writes whole blocks. It leaves the size of the file alone.
 func (m *Mapper) writeBlocks(first uint64, data []byte) {
-	for _, p := range m.pieces(first, first+uint64(len(data))/content.BlockBytes, Unlimited) {
-		m.change(p, func(f *content.File, off uint64) {
-			m.tx.Blocks.Write(f, off, data[(p.First-first)*content.BlockBytes:(p.End-first)*content.BlockBytes], m.files.Bulk)
+	end := first + uint64(len(data))/content.BlockBytes
+	for _, part := range m.pieces(first, end, Unlimited) {
+		partData := data[(part.First-first)*content.BlockBytes : (part.End-first)*content.BlockBytes]
+		m.change(part, func(file *content.File, off uint64) {
+			m.tx.Blocks.Write(file, off, partData, m.files.Bulk)
 		})
 	}
 }
 
-// writePart writes less than a block at the offset at of the block p.
-func (m *Mapper) writePart(p piece, at uint64, data []byte) {
-	if p.own || p.File == 0 {
-		m.change(p, func(f *content.File, off uint64) { m.tx.Blocks.Write(f, off+at, data, nil) })
+// writePart writes less than a block to part, which consists of one block.
+func (m *Mapper) writePart(part piece, offInBlock uint64, data []byte) {
+	if part.own || part.File == 0 {
+		m.change(part, func(file *content.File, off uint64) {
+			m.tx.Blocks.Write(file, off+offInBlock, data, nil /* bulk */)
+		})
 		return
 	}
+
 	// Apply cannot copy the rest of a shared block, because it never reads file data.
-	patch, block := content.AddPatch(p.Patch, at, data)
+	patch, block := content.AddPatch(part.Patch, offInBlock, data)
 	if block != nil {
-		m.writeBlocks(p.First, block)
+		// The patch has come to cover the whole block.
+		m.writeBlocks(part.First, block)
 		return
 	}
-	m.files.recount(m.owner(p.Extent), p.Stored(), true)
-	m.cutPart(p.whole, p.Extent)
-	p.Patch = patch
-	m.add(p.Extent)
+
+	// The new extent's reference is added first, so that cutting the old one does not free the
+	// block.
+	m.files.recount(m.owner(part.Extent), part.Stored(), true /* add */)
+	m.cutPart(part.whole, part.Extent)
+	part.Patch = patch
+	m.add(part.Extent)
 	m.N.Used += content.BlockBytes
 }
 
 // block returns the piece that consists of one block.
-func (m *Mapper) block(n uint64) piece {
-	if all := m.pieces(n, n+1, Unlimited); len(all) == 1 {
+func (m *Mapper) block(number uint64) piece {
+	if all := m.pieces(number, number+1, Unlimited); len(all) == 1 {
 		return all[0]
 	}
-	return piece{Extent: Extent{First: n, End: n + 1}} // the error is in tx.Err
+	return piece{Extent: Extent{First: number, End: number + 1}} // the error is in tx.Err
 }
 
 // zeroPart zeroes [off, end), which lies within one block.
@@ -501,26 +627,33 @@ func (m *Mapper) zeroPart(off, end uint64) {
 	if off >= end {
 		return
 	}
-	if p := m.block(off / content.BlockBytes); p.File != 0 && m.files.SeekIn(m.owner(p.Extent), p.Extent, false) == p.First {
-		m.writePart(p, off%content.BlockBytes, make([]byte, end-off))
+
+	part := m.block(off / content.BlockBytes)
+	if part.File != 0 && m.holdsData(part.Extent) {
+		m.writePart(part, off%content.BlockBytes, make([]byte, end-off))
 	}
 }
 
 // punch implements Files.Punch.
 func (m *Mapper) punch(off, end uint64) (done bool) {
-	first := content.BlocksTo(off)
-	last := end / content.BlockBytes
+	firstWhole := content.BlocksTo(off)
+	endWhole := end / content.BlockBytes
 	if end == m.N.Size {
-		last = content.BlocksTo(end)
+		// The rest of the last block lies beyond the file, so the block can go as a whole.
+		endWhole = content.BlocksTo(end)
 	}
-	m.zeroPart(off, min(end, first*content.BlockBytes))
-	if first > last {
+
+	m.zeroPart(off, min(end, firstWhole*content.BlockBytes))
+	if firstWhole > endWhole {
+		// The range lies within one block.
 		return true
 	}
-	m.zeroPart(last*content.BlockBytes, end)
+	m.zeroPart(endWhole*content.BlockBytes, end)
+
 	m.Budget = RequestExtents
 	m.parks = true
-	return m.cut(first, last) == last
+	reached := m.cut(firstWhole, endWhole)
+	return reached == endWhole
 }
 
 // resize truncates or extends the file.
@@ -530,11 +663,13 @@ func (m *Mapper) resize(size uint64) {
 	if size >= old {
 		return
 	}
+
 	m.zeroPart(size, min(old, schema.RoundUp(size, content.BlockBytes)))
+
 	end := content.BlocksTo(old)
 	m.Budget = TrimExtents
 	m.parks = end <= parkedFrom
-	if m.cut(content.BlocksTo(size), end) < end {
+	if reached := m.cut(content.BlocksTo(size), end); reached < end {
 		m.startTrim()
 	}
 }
@@ -543,15 +678,25 @@ func (m *Mapper) resize(size uint64) {
 // returns where to continue if the file is still being trimmed afterwards.
 func (m *Mapper) Trim(from uint64) (next uint64) {
 	next = m.cut(max(from, content.BlocksTo(m.N.Size)), content.MaxBlocks)
-	m.N.Trimming = next < content.MaxBlocks || (m.N.Interim && !m.N.Remnant && !m.unmap())
-	m.N.Interim = m.N.Interim && m.N.Trimming
+	done := next >= content.MaxBlocks
+	if done && m.N.Interim && !m.N.Remnant {
+		done = m.unmap()
+	}
+
+	m.N.Trimming = !done
+	if done {
+		m.N.Interim = false
+	}
 	return next
 }
 
 // frees reports whether a hole in the blocks [first, end) is known to free some of them.
 func (m *Mapper) frees(first, end uint64) bool {
-	return first < end && slices.ContainsFunc(m.pieces(first, end, txn.ListPage), func(p piece) bool {
-		return p.own && m.files.SeekIn(m.N, p.Extent, false) < p.End
+	if first >= end {
+		return false
+	}
+	return slices.ContainsFunc(m.pieces(first, end, txn.ListPage), func(part piece) bool {
+		return part.own && m.holdsData(part.Extent)
 	})
 }
 
@@ -559,25 +704,42 @@ func (m *Mapper) frees(first, end uint64) bool {
 // whether it has reached the end.
 func (m *Mapper) allocate(off, end uint64) (done bool) {
 	m.N.Size = max(m.N.Size, end)
+
+	next := off / content.BlockBytes
+	endBlock := content.BlocksTo(end)
 	changes := 0
-	for first, last := off/content.BlockBytes, content.BlocksTo(end); first < last && m.tx.Status() == nfsstatus.OK; {
-		for _, p := range m.pieces(first, last, txn.ListPage) {
-			for first = p.End; m.Taken(p.Extent) < p.blocks(); {
-				changes = changes + 1
-				m.files.effort = m.files.effort + 1
+
+	for next < endBlock && m.tx.Status() == nfsstatus.OK {
+		for _, part := range m.pieces(next, endBlock, txn.ListPage) {
+			next = part.End
+			for m.Taken(part.Extent) < part.blocks() {
+				changes++
+				m.files.effort++
 				if changes > RequestExtents {
 					return false
 				}
-				hole := p
-				if !p.own && p.File != 0 { // shared data stays where it is
-					owner := m.owner(p.Extent)
-					hole.Extent = p.Clip(m.files.SeekIn(owner, p.Extent, true), p.End)
-					hole.Extent = hole.Clip(0, m.files.SeekIn(owner, hole.Extent, false))
-				}
-				m.change(hole, func(f *content.File, off uint64) { m.tx.Blocks.Allocate(f, off, off+hole.blocks()*content.BlockBytes) })
-				p.Extent = p.Clip(hole.End, p.End)
+
+				reached := m.allocateStep(part)
+				part.Extent = part.Clip(reached, part.End)
 			}
 		}
 	}
 	return true
+}
+
+// allocateStep reserves space for a piece, and returns the block that it has reached. Shared data
+// stays where it is, so in a shared piece it reserves only the first hole.
+func (m *Mapper) allocateStep(part piece) (reached uint64) {
+	if !part.own && part.File != 0 {
+		owner := m.owner(part.Extent)
+		holeFirst := m.files.SeekIn(owner, part.Extent, true /* hole */)
+		part.Extent = part.Clip(holeFirst, part.End)
+		holeEnd := m.files.SeekIn(owner, part.Extent, false /* hole */)
+		part.Extent = part.Clip(0, holeEnd)
+	}
+
+	m.change(part, func(file *content.File, off uint64) {
+		m.tx.Blocks.Allocate(file, off, off+part.blocks()*content.BlockBytes)
+	})
+	return part.End
 }

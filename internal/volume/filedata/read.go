@@ -51,92 +51,114 @@ func (e *BlockError) Error() string {
 // byte precedes it; Volume.Read then returns a BlockError. In Apply, the results are the same on
 // every replica, and a failed block replaces the reply by an RPC error. The data must therefore not
 // end up in replicated state, such as a recorded reply.
-func (fd *Files) Read(n *schema.Inode, off uint64, buf []byte) (count int, eof bool, errno nfsstatus.Status) {
-	n, errno = fd.tx.Current(n)
+func (fd *Files) Read(inode *schema.Inode, off uint64, buf []byte) (count int, eof bool, status nfsstatus.Status) {
+	inode, status = fd.tx.Current(inode)
 	switch {
-	case errno != nfsstatus.OK:
-		return 0, false, errno
-	case n.Type == schema.TypeDir:
+	case status != nfsstatus.OK:
+		return 0, false, status
+	case inode.Type == schema.TypeDir:
 		return 0, false, nfsstatus.ErrIsDir
-	case n.Type != schema.TypeFile:
+	case inode.Type != schema.TypeFile:
 		return 0, false, nfsstatus.ErrInval
 	}
-	fd.tx.RecordRead(n)
-	count, eof, faults, errno := fd.read(n, off, buf)
+
+	fd.tx.RecordRead(inode)
+	count, eof, faults, status := fd.read(inode, off, buf)
 	if faults != nil && !fd.tx.Writable {
-		// An entry may have changed the blocks during the read.
+		// An entry may have changed the blocks during the read, so the second attempt holds off
+		// Apply.
 		fd.tx.Unlocked(fd.tx.Base.ApplyMu.Lock)
 		defer fd.tx.Base.ApplyMu.Unlock()
-		if !fd.tx.Base.Valid { // records that are partly installed would make data look like holes
+		if !fd.tx.Base.Valid {
+			// Records that are partly installed would make data look like holes.
 			return 0, false, nfsstatus.ErrIO
 		}
+
 		fd.tx.Blocks.Missing = fd.tx.Base.Missing.Load()
-		if n, errno = fd.tx.Inode(n.Ino, fd.tx.Generation(n)); errno != nfsstatus.OK {
-			return 0, false, errno
+		inode, status = fd.tx.Inode(inode.Ino, fd.tx.Generation(inode))
+		if status != nfsstatus.OK {
+			return 0, false, status
 		}
-		count, eof, faults, errno = fd.read(n, off, buf)
+		count, eof, faults, status = fd.read(inode, off, buf)
 	}
-	if errno == nfsstatus.OK && faults != nil && faults.Any() {
+
+	if status == nfsstatus.OK && faults != nil && faults.Any() {
 		if fd.Damage == nil {
-			fd.Damage = &BlockError{faults.Faults}
+			fd.Damage = &BlockError{Faults: faults.Faults}
 		}
 		if !fd.tx.Writable {
+			// Only the bytes before the first failed block count, and that block may begin before
+			// off.
 			count = int(max(faults.off, off) - off)
 			eof = false
 			if count == 0 {
-				errno = nfsstatus.ErrIO
+				status = nfsstatus.ErrIO
 			}
 		}
 	}
+
 	if !fd.tx.Internal {
-		fd.tx.Base.OnIO(count, 0)
+		fd.tx.Base.OnIO(count, 0 /* written */)
 	}
 	fd.BytesRead += uint32(count)
-	return count, eof, errno
+	return count, eof, status
 }
 
 // read makes one attempt at a Read, with the lock released for the disk. faults is nil if the data
 // is known to be right.
-func (fd *Files) read(n *schema.Inode, off uint64, buf []byte) (count int, eof bool, faults *readFault, errno nfsstatus.Status) {
-	if off >= n.Size {
+func (fd *Files) read(
+	inode *schema.Inode, off uint64, buf []byte,
+) (count int, eof bool, faults *readFault, status nfsstatus.Status) {
+	if off >= inode.Size {
 		return 0, true, nil, nfsstatus.OK
 	}
-	buf = buf[:min(uint64(len(buf)), n.Size-off)]
+
+	buf = buf[:min(uint64(len(buf)), inode.Size-off)]
 	end := off + uint64(len(buf))
-	if n.Inline {
-		b, errno := fd.tx.InlineContent(n)
-		if errno != nfsstatus.OK {
-			return 0, false, nil, errno
+	if inode.Inline {
+		data, status := fd.tx.InlineContent(inode)
+		if status != nfsstatus.OK {
+			return 0, false, nil, status
 		}
-		return copy(buf, b[off:]), end == n.Size, nil, nfsstatus.OK
+		count = copy(buf, data[off:])
+		return count, end == inode.Size, nil, nfsstatus.OK
 	}
 	if len(buf) == 0 {
 		return 0, false, nil, nfsstatus.OK
 	}
+
+	// The read must see what the same entry has written before it.
 	if fd.tx.Writable {
 		fd.FlushObjects()
 	}
+
+	// Most reads have one part, which then needs no allocation.
 	var few [1]readPart
-	parts, unsealed := fd.planRead(few[:0], n, off/content.BlockBytes, content.BlocksTo(end))
+	parts, unsealed := fd.planRead(few[:0], inode, off/content.BlockBytes, content.BlocksTo(end))
 	defer func() {
-		for _, p := range parts {
-			p.plan.Release()
+		for _, part := range parts {
+			part.plan.Release()
 		}
 	}()
-	if errno := fd.tx.Status(); errno != nfsstatus.OK {
-		return 0, false, nil, errno
+	if status := fd.tx.Status(); status != nfsstatus.OK {
+		return 0, false, nil, status
 	}
+
 	var found readFault
 	var err error
-	before := fd.tx.Base.ChangeMark()
+	mark := fd.tx.Base.ChangeMark()
 	fd.tx.Unlocked(func() { found, err = readParts(parts, fd.tx.Base.Store, off, buf) })
 	if err != nil {
 		return 0, false, nil, fd.tx.Fail("read file data", err)
 	}
-	if found.Any() || (unsealed && fd.tx.Base.ChangedSince(before)) {
-		faults = new(found) // a copy, so that other reads allocate nothing for it
+
+	// A block without a checksum does not show that an entry has changed it during the read.
+	maybeTorn := unsealed && fd.tx.Base.ChangedSince(mark)
+	if found.Any() || maybeTorn {
+		// This is a copy, so that other reads allocate nothing for it.
+		faults = new(found)
 	}
-	return len(buf), end == n.Size, faults, nfsstatus.OK
+	return len(buf), end == inode.Size, faults, nfsstatus.OK
 }
 
 // readPart is the plan for the blocks of a file from first on that one extent maps.
@@ -146,45 +168,63 @@ type readPart struct {
 	patch []byte
 }
 
-// planRead appends the parts of the blocks [first, end) of n. Blocks between the parts are holes.
-func (fd *Files) planRead(parts []readPart, n *schema.Inode, first, end uint64) (_ []readPart, unsealed bool) {
-	if !n.Mapped && n.View == nil {
-		parts = append(parts, readPart{first: first, plan: fd.tx.Blocks.Plan(content.Range{File: uint64(n.Ino), First: first, End: end}, n.Packed)})
+// planRead appends the parts of the blocks [first, end) of inode. Blocks between the parts are
+// holes.
+func (fd *Files) planRead(parts []readPart, inode *schema.Inode, first, end uint64) (_ []readPart, unsealed bool) {
+	if !inode.Mapped && inode.View == nil {
+		span := content.Range{File: uint64(inode.Ino), First: first, End: end}
+		parts = append(parts, readPart{first: first, plan: fd.tx.Blocks.Plan(span, inode.Packed)})
 	} else {
-		for e := range fd.eachExtent(n, first, end) {
-			packed := n.Packed || e.File != n.Ino || n.View != nil
-			parts = append(parts, readPart{e.First, fd.tx.Blocks.Plan(e.Stored(), packed), e.Patch})
+		for extent := range fd.eachExtent(inode, first, end) {
+			// inode.Packed says nothing of another file's storage, and may be out of date in a
+			// snapshot.
+			maybePacked := inode.Packed || extent.File != inode.Ino || inode.View != nil
+			plan := fd.tx.Blocks.Plan(extent.Stored(), maybePacked)
+			parts = append(parts, readPart{first: extent.First, plan: plan, patch: extent.Patch})
 		}
 	}
-	return parts, slices.ContainsFunc(parts, func(p readPart) bool { return p.plan.Unsealed() })
+
+	unsealed = slices.ContainsFunc(parts, func(part readPart) bool { return part.plan.Unsealed() })
+	return parts, unsealed
 }
 
 // blockBuffers holds buffers for reads that do not start and end at block boundaries.
 var blockBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // readParts fills buf with the bytes of a file from the offset off, including all patches.
-func readParts(parts []readPart, s store.Store, off uint64, buf []byte) (fault readFault, err error) {
-	blocks, first := buf, off/content.BlockBytes
-	if size := int(schema.RoundUp(off%content.BlockBytes+uint64(len(buf)), content.BlockBytes)); size != len(buf) {
+func readParts(parts []readPart, objects store.Store, off uint64, buf []byte) (fault readFault, err error) {
+	first := off / content.BlockBytes
+	offInBlock := off % content.BlockBytes
+
+	// Only whole blocks can be verified, so any other read goes through a larger buffer.
+	blocks := buf
+	size := int(schema.RoundUp(offInBlock+uint64(len(buf)), content.BlockBytes))
+	if size != len(buf) {
 		pooled := blockBuffers.Get().(*[]byte)
 		defer blockBuffers.Put(pooled)
 		*pooled = slices.Grow((*pooled)[:0], size)
 		blocks = (*pooled)[:size]
-		defer copy(buf, blocks[off%content.BlockBytes:])
+		defer copy(buf, blocks[offInBlock:])
 	}
+
 	filled := uint64(0)
-	for _, p := range parts {
-		at := (p.first - first) * content.BlockBytes
-		clear(blocks[filled:at])
-		filled = at + p.plan.Blocks()*content.BlockBytes
-		faults, err := p.plan.Read(s, content.Cache, blocks[at:filled])
+	for _, part := range parts {
+		// The blocks between the parts are holes.
+		start := (part.first - first) * content.BlockBytes
+		clear(blocks[filled:start])
+		filled = start + part.plan.Blocks()*content.BlockBytes
+
+		data := blocks[start:filled]
+		faults, err := part.plan.Read(objects, content.Cache, data)
 		if err != nil {
 			return fault, err
 		}
-		p.plan.Patch(blocks[at:filled])
-		content.LayPatch(blocks[at:filled], p.patch)
+		part.plan.Patch(data)
+		content.LayPatch(data, part.patch)
+
 		if faults.Any() && !fault.Any() {
-			fault = readFault{faults, (p.first + faults.First() - p.plan.First) * content.BlockBytes}
+			blockInFile := part.first + (faults.First() - part.plan.First)
+			fault = readFault{Faults: faults, off: blockInFile * content.BlockBytes}
 		}
 	}
 	clear(blocks[filled:])
@@ -193,44 +233,59 @@ func readParts(parts []readPart, s store.Store, off uint64, buf []byte) (fault r
 
 // ReadBlocks reads and verifies a short range without its patches, into the start of buf. The
 // caller must not hold any lock of the volume.
-func (bl *Blocks) ReadBlocks(r content.Range, from content.Source, buf []byte) (*content.Plan, content.Faults, error) {
-	buf = buf[:r.Blocks()*content.BlockBytes]
-	plan, faults, steady, err := bl.tryBlocks(r, from, buf)
+func (bl *Blocks) ReadBlocks(
+	span content.Range, from content.Source, buf []byte,
+) (*content.Plan, content.Faults, error) {
+	buf = buf[:span.Blocks()*content.BlockBytes]
+	plan, faults, steady, err := bl.tryBlocks(span, from, buf)
 	if err == nil && !steady {
 		bl.base.ApplyMu.Lock()
 		defer bl.base.ApplyMu.Unlock()
-		plan, faults, _, err = bl.tryBlocks(r, from, buf)
+		plan, faults, _, err = bl.tryBlocks(span, from, buf)
 	}
-	return plan, faults, bl.base.ReportDamage(err, false)
+	return plan, faults, bl.base.ReportDamage(err, false /* stops */)
 }
 
 // tryBlocks makes one attempt at ReadBlocks. steady is false if a concurrent entry may have
 // affected the result.
-func (bl *Blocks) tryBlocks(r content.Range, from content.Source, buf []byte) (plan *content.Plan, faults content.Faults, steady bool, err error) {
-	var before uint64
-	err = bl.ViewBlocks(func(t *content.Txn) { plan, before = t.Plan(r, true), bl.base.ChangeMark() })
-	if err == nil {
-		faults, err = plan.Read(bl.base.Store, from, buf)
-	}
-	if err != nil || (len(faults.Damaged) == 0 && !plan.Unsealed()) {
+func (bl *Blocks) tryBlocks(
+	span content.Range, from content.Source, buf []byte,
+) (plan *content.Plan, faults content.Faults, steady bool, err error) {
+	var mark uint64
+	err = bl.ViewBlocks(func(records *content.Txn) {
+		plan = records.Plan(span, true /* packed */)
+		mark = bl.base.ChangeMark()
+	})
+	if err != nil {
 		return plan, faults, true, err
 	}
+
+	faults, err = plan.Read(bl.base.Store, from, buf)
+	if err != nil {
+		return plan, faults, true, err
+	}
+	if len(faults.Damaged) == 0 && !plan.Unsealed() {
+		// Every block that was read has matched its checksum.
+		return plan, faults, true, nil
+	}
+
 	bl.base.Mu.RLock()
 	defer bl.base.Mu.RUnlock()
-	return plan, faults, !bl.base.ChangedSince(before), nil
+	return plan, faults, !bl.base.ChangedSince(mark), nil
 }
 
 // ViewBlocks calls fn with the records of package content at the applied index.
-func (bl *Blocks) ViewBlocks(fn func(t *content.Txn)) error {
+func (bl *Blocks) ViewBlocks(fn func(records *content.Txn)) error {
 	bl.base.Mu.RLock()
 	defer bl.base.Mu.RUnlock()
 	if !bl.base.Valid {
 		return txn.ErrInvalid
 	}
-	var t content.Txn
-	t.Begin(bl.base.Store, bl.base.Packs, bl.base.State.Applied, bl.base.Missing.Load())
-	fn(&t)
-	return t.Err()
+
+	var records content.Txn
+	records.Begin(bl.base.Store, bl.base.Packs, bl.base.State.Applied, bl.base.Missing.Load())
+	fn(&records)
+	return records.Err()
 }
 
 // Failure returns the error of a read Tx.
@@ -245,16 +300,19 @@ func (fd *Files) Failure() error {
 const RepairTries = 3
 
 // PreviewWrite reads the records that a write of count bytes at off will need.
-func (fd *Files) PreviewWrite(n *schema.Inode, off uint64, count int) {
+func (fd *Files) PreviewWrite(inode *schema.Inode, off uint64, count int) {
 	if fd.OnWrite != nil {
-		fd.OnWrite(n, off, off+uint64(count))
+		fd.OnWrite(inode, off, off+uint64(count))
 	}
-	if n.Type != schema.TypeFile || n.Inline || off >= n.Size {
-		return // an append changes records that were written last
+	if inode.Type != schema.TypeFile || inode.Inline || off >= inode.Size {
+		// An append changes the records that were written last, so it needs no preview.
+		return
 	}
+
 	var few [1]readPart
-	parts, _ := fd.planRead(few[:0], n, off/content.BlockBytes, content.BlocksTo(min(n.Size, off+uint64(count))))
-	for _, p := range parts {
-		p.plan.Release()
+	end := min(inode.Size, off+uint64(count))
+	parts, _ := fd.planRead(few[:0], inode, off/content.BlockBytes, content.BlocksTo(end))
+	for _, part := range parts {
+		part.plan.Release()
 	}
 }

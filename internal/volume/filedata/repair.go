@@ -1,7 +1,6 @@
 package filedata
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,9 +50,10 @@ func (bl *Blocks) Missing() uint64 {
 // NextMissing returns the missing ranges that follow the given one, as many as Supply accepts. The
 // zero Range starts at the beginning.
 func (bl *Blocks) NextMissing(after content.Range) (found []content.Range, err error) {
-	err = bl.ViewBlocks(func(t *content.Txn) { found = t.NextMissing(after, MaxSupplyBlocks) })
+	err = bl.ViewBlocks(func(records *content.Txn) { found = records.NextMissing(after, MaxSupplyBlocks) })
 	if err != nil {
-		return nil, bl.base.ReportDamage(fmt.Errorf("volume %s: list missing blocks: %w", bl.base.Name, err), false)
+		err = fmt.Errorf("volume %s: list missing blocks: %w", bl.base.Name, err)
+		return nil, bl.base.ReportDamage(err, false /* stops */)
 	}
 	return found, nil
 }
@@ -61,17 +61,21 @@ func (bl *Blocks) NextMissing(after content.Range) (found []content.Range, err e
 // Supply reads and verifies ranges for another replica, and calls yield with each. The blocks are
 // valid only during the call. It returns the ranges that are damaged here. Each range must have at
 // most content.MaxRangeBlocks.
-func (bl *Blocks) Supply(ranges []content.Range, yield func(b *content.Blocks) error) (damaged []content.Range, err error) {
+func (bl *Blocks) Supply(
+	ranges []content.Range, yield func(answer *content.Blocks) error,
+) (damaged []content.Range, err error) {
 	buf := RangeBuffers.Get().(*RangeBuffer)
 	defer RangeBuffers.Put(buf)
-	for _, r := range ranges {
-		plan, faults, err := bl.ReadBlocks(r, content.Cache, buf[:])
+
+	for _, span := range ranges {
+		plan, faults, err := bl.ReadBlocks(span, content.Cache, buf[:])
 		if err != nil {
-			return damaged, fmt.Errorf("volume %s: read blocks of inode %d: %w", bl.base.Name, r.File, err)
+			return damaged, fmt.Errorf("volume %s: read blocks of inode %d: %w", bl.base.Name, span.File, err)
 		}
 		damaged = append(damaged, faults.Damaged...)
-		b := plan.Answer(buf[:r.Blocks()*content.BlockBytes], &faults)
-		if err := yield(&b); err != nil {
+
+		answer := plan.Answer(buf[:span.Blocks()*content.BlockBytes], &faults)
+		if err := yield(&answer); err != nil {
 			return damaged, err
 		}
 	}
@@ -87,86 +91,129 @@ var RangeBuffers = sync.Pool{New: func() any { return new(RangeBuffer) }}
 
 // Take writes those blocks from another replica that match this replica's records. Blocks that
 // were missing remain so until Settle is called.
-func (bl *Blocks) Take(b *content.Blocks) (out content.Outcome, err error) {
-	bl.base.ApplyMu.Lock() // no entry may change the blocks between the comparison and the write
+func (bl *Blocks) Take(answer *content.Blocks) (content.Outcome, error) {
+	// No entry may change the blocks between the comparison and the write.
+	bl.base.ApplyMu.Lock()
 	defer bl.base.ApplyMu.Unlock()
 	if bl.base.Failed.Load() {
-		return out, fmt.Errorf("volume %s: write received blocks: %w", bl.base.Name, txn.ErrInvalid)
+		return content.Outcome{}, fmt.Errorf("volume %s: write received blocks: %w", bl.base.Name, txn.ErrInvalid)
 	}
+
+	outcome, err := bl.writeMatching(answer)
+	if err != nil {
+		err = fmt.Errorf("volume %s: write received blocks: %w", bl.base.Name, err)
+		return content.Outcome{}, bl.base.ReportDamage(err, false /* stops */)
+	}
+
+	if bl.base.Missing.Load() > 0 {
+		bl.received = append(bl.received, outcome.Written...)
+	}
+	return outcome, nil
+}
+
+// writeMatching does the comparison and the writes of Take. ApplyMu must be held.
+func (bl *Blocks) writeMatching(answer *content.Blocks) (outcome content.Outcome, err error) {
 	var ops []content.Op
-	before := bl.base.Missing.Load()
-	err = bl.ChangeLocal(func(t *content.Txn) {
-		out = t.Take(b)
-		ops = t.Ops
+	missingBefore := bl.base.Missing.Load()
+	err = bl.ChangeLocal(func(records *content.Txn) {
+		outcome = records.Take(answer)
+		ops = records.Ops
 		if bl.base.Unsealed.Load() {
-			t.NoteLost(bl.base.Store, 0)
+			records.NoteLost(bl.base.Store, 0 /* from */)
 		}
 	})
-	if err == nil && bl.base.Missing.Load() > before {
-		err = bl.base.Store.FlushMeta(context.Background()) // the writes destroy the evidence of the loss
-	}
-	if err == nil {
-		err = content.Apply(ops, bl.base.Store, bl.base.Packs)
-	}
 	if err != nil {
-		return content.Outcome{}, bl.base.ReportDamage(fmt.Errorf("volume %s: write received blocks: %w", bl.base.Name, err), false)
+		return outcome, err
 	}
-	if bl.base.Missing.Load() > 0 {
-		bl.received = append(bl.received, out.Written...)
+
+	// A loss that NoteLost has found must be durable first, because the writes destroy its
+	// evidence.
+	if bl.base.Missing.Load() > missingBefore {
+		if err := bl.base.Store.FlushMeta(context.Background()); err != nil {
+			return outcome, err
+		}
 	}
-	return out, nil
+
+	err = content.Apply(ops, bl.base.Store, bl.base.Packs)
+	return outcome, err
 }
 
 // Settle makes the blocks that Take has written durable, and then records that they are no longer
 // missing. An error means that the disk has failed.
-func (bl *Blocks) Settle(ctx context.Context) error { return bl.settleReceived(ctx, false) }
+func (bl *Blocks) Settle(ctx context.Context) error { return bl.settleReceived(ctx, false /* save */) }
 
 // SaveProgress is like Settle, but makes the record of the received blocks durable even if others
 // are still missing, so that they are not fetched again after a crash.
-func (bl *Blocks) SaveProgress(ctx context.Context) error { return bl.settleReceived(ctx, true) }
+func (bl *Blocks) SaveProgress(ctx context.Context) error {
+	return bl.settleReceived(ctx, true /* save */)
+}
 
+// settleReceived implements Settle, or SaveProgress if save is set.
 func (bl *Blocks) settleReceived(ctx context.Context, save bool) error {
 	bl.settleMu.Lock()
 	defer bl.settleMu.Unlock()
+
+	failed := func(err error) error {
+		err = fmt.Errorf("volume %s: sync received blocks: %w", bl.base.Name, err)
+		return bl.base.ReportDamage(err, true /* stops */)
+	}
+
 	bl.base.ApplyMu.Lock()
 	received := bl.received
 	installs := bl.installs
 	bl.received = nil
 	bl.base.ApplyMu.Unlock()
-	err := bl.base.Store.SyncObjects(ctx)
-	for ranges := range slices.Chunk(received, 64) { // apply waits for each step
-		if err != nil {
-			break
-		}
+
+	if err := bl.base.Store.SyncObjects(ctx); err != nil {
+		return failed(err)
+	}
+
+	// The steps are short, because Apply waits for each.
+	const rangesPerStep = 64
+	for ranges := range slices.Chunk(received, rangesPerStep) {
 		bl.base.ApplyMu.Lock()
-		if bl.installs == installs {
-			bl.unsaved.Store(true)
-			err = bl.ChangeLocal(func(t *content.Txn) {
-				for _, r := range ranges {
-					t.Received(r)
-				}
-			})
-		}
+		err := bl.recordReceived(ranges, installs)
 		bl.base.ApplyMu.Unlock()
+		if err != nil {
+			return failed(err)
+		}
 	}
-	if err == nil && bl.unsaved.Load() && (save || bl.base.Missing.Load() == 0) {
-		err = bl.base.Store.FlushMeta(ctx)
-		bl.unsaved.Store(err != nil)
-	}
-	if err != nil {
-		return bl.base.ReportDamage(fmt.Errorf("volume %s: sync received blocks: %w", bl.base.Name, err), true)
+
+	mustSave := save || bl.base.Missing.Load() == 0
+	if mustSave && bl.unsaved.Load() {
+		if err := bl.base.Store.FlushMeta(ctx); err != nil {
+			return failed(err)
+		}
+		bl.unsaved.Store(false)
 	}
 	return nil
 }
 
+// recordReceived records that ranges are no longer missing. installs is the value of bl.installs
+// when they were written. ApplyMu and settleMu must be held.
+func (bl *Blocks) recordReceived(ranges []content.Range, installs uint64) error {
+	if bl.installs != installs {
+		// An image has been installed since, which may call for other versions of these blocks.
+		return nil
+	}
+
+	bl.unsaved.Store(true)
+	return bl.ChangeLocal(func(records *content.Txn) {
+		for _, span := range ranges {
+			records.Received(span)
+		}
+	})
+}
+
 // Verify reads a range of at most content.MaxRangeBlocks, and returns the blocks that this replica
 // cannot deliver.
-func (bl *Blocks) Verify(r content.Range, from content.Source) (content.Faults, error) {
+func (bl *Blocks) Verify(span content.Range, from content.Source) (content.Faults, error) {
 	buf := RangeBuffers.Get().(*RangeBuffer)
 	defer RangeBuffers.Put(buf)
-	_, faults, err := bl.ReadBlocks(r, from, buf[:])
+
+	_, faults, err := bl.ReadBlocks(span, from, buf[:])
 	if err != nil {
-		return faults, fmt.Errorf("volume %s: verify inode %d: %w", bl.base.Name, r.File, err)
+		return faults, fmt.Errorf("volume %s: verify inode %d: %w", bl.base.Name, span.File, err)
 	}
 	return faults, nil
 }
@@ -175,16 +222,30 @@ func (bl *Blocks) Verify(r content.Range, from content.Source) (content.Faults, 
 // that the other replica lacks or has changed remain missing. step is called before each few MiB,
 // and ends the pass if it fails.
 func (bl *Blocks) Fill(ctx context.Context, from *Blocks, step func(bytes uint64) error) error {
-	for at := (content.Range{}); ; {
-		ranges, err := bl.NextMissing(at)
+	take := func(answer *content.Blocks) error {
+		_, err := bl.Take(answer)
+		return err
+	}
+
+	var last content.Range
+	for {
+		ranges, err := bl.NextMissing(last)
 		if err != nil || len(ranges) == 0 {
-			return errors.Join(err, bl.Settle(ctx))
+			settleErr := bl.Settle(ctx)
+			return errors.Join(err, settleErr)
 		}
-		at = ranges[len(ranges)-1]
-		if err := cmp.Or(ctx.Err(), step(content.Bytes(ranges))); err != nil {
-			return err
+		last = ranges[len(ranges)-1]
+
+		ctxErr := ctx.Err()
+		stepErr := step(content.Bytes(ranges))
+		if ctxErr != nil {
+			return ctxErr
 		}
-		if _, err := from.Supply(ranges, func(b *content.Blocks) error { _, err := bl.Take(b); return err }); err != nil {
+		if stepErr != nil {
+			return stepErr
+		}
+
+		if _, err := from.Supply(ranges, take); err != nil {
 			return err
 		}
 	}
@@ -193,25 +254,26 @@ func (bl *Blocks) Fill(ctx context.Context, from *Blocks, step func(bytes uint64
 // ForgetReceived is called, with ApplyMu held, before an image changes which blocks are missing.
 func (bl *Blocks) ForgetReceived() {
 	bl.received = nil
-	bl.installs = bl.installs + 1
+	bl.installs++
 }
 
 // ChangeLocal commits the changes that fn makes to the records that differ between replicas.
 // ApplyMu must be held.
-func (bl *Blocks) ChangeLocal(fn func(t *content.Txn)) error {
-	var b store.Batch
+func (bl *Blocks) ChangeLocal(fn func(records *content.Txn)) error {
+	var batch store.Batch
 	var missing uint64
-	err := bl.ViewBlocks(func(t *content.Txn) {
-		fn(t)
-		t.Publish(&b)
-		missing = t.Missing
+	err := bl.ViewBlocks(func(records *content.Txn) {
+		fn(records)
+		records.Publish(&batch)
+		missing = records.Missing
 	})
-	if err != nil || len(b.Ops) == 0 {
+	if err != nil || len(batch.Ops) == 0 {
 		return err
 	}
+
 	bl.base.Mu.Lock()
 	defer bl.base.Mu.Unlock()
-	if err := bl.base.Store.Commit(&b); err != nil {
+	if err := bl.base.Store.Commit(&batch); err != nil {
 		return err
 	}
 	bl.base.Missing.Store(missing)

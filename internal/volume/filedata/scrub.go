@@ -28,53 +28,75 @@ const scrubRecords = 1024
 // Scrub verifies the records from a position on, and up to about 1 MiB of the file data that they
 // describe, bypassing the page cache. A nil position is the beginning. Positions stay valid across
 // restarts. Missing blocks are skipped.
-func (bl *Blocks) Scrub(from []byte) (ScrubStep, error) { return bl.scrub(from, false) }
+func (bl *Blocks) Scrub(from []byte) (ScrubStep, error) {
+	return bl.scrub(from, false /* unsealedOnly */)
+}
 
 // Unsealed reports whether some blocks may have no checksum. Once a whole pass of ScrubUnsealed has
 // found none, the leader proposes an EntrySeal without payload, which clears the flag.
 func (bl *Blocks) Unsealed() bool { return bl.base.Unsealed.Load() }
 
 // ScrubUnsealed is like Scrub, but reads only the chunks in which blocks have no checksum.
-func (bl *Blocks) ScrubUnsealed(from []byte) (ScrubStep, error) { return bl.scrub(from, true) }
+func (bl *Blocks) ScrubUnsealed(from []byte) (ScrubStep, error) {
+	return bl.scrub(from, true /* unsealedOnly */)
+}
 
-func (bl *Blocks) scrub(from []byte, unsealedOnly bool) (step ScrubStep, err error) {
-	end := []byte{0xff}
+// scrubMetadata reads the records of one step, which makes the store verify them. It returns the
+// step so far, and the file data that the records describe.
+func (bl *Blocks) scrubMetadata(from []byte, unsealedOnly bool) (step ScrubStep, ranges []content.Range, err error) {
+	end := []byte{0xff} // beyond all keys
 	if unsealedOnly {
 		end = []byte{content.PrefixChunk + 1}
 		if from == nil {
 			from = []byte{content.PrefixChunk}
 		}
 	}
-	var ranges []content.Range
-	records, blocks := 0, uint64(0)
+
+	var records int
+	var blocks uint64
 	err = bl.base.Store.Scan(from, end, func(key, value []byte) bool {
-		r, isData := content.DataOf(key, value, unsealedOnly)
+		span, isData := content.DataOf(key, value, unsealedOnly)
 		records++
-		if records > scrubRecords || blocks+r.Blocks() > content.MaxRangeBlocks {
+		if records > scrubRecords || blocks+span.Blocks() > content.MaxRangeBlocks {
 			step.Next = bytes.Clone(key)
 			return false
 		}
+
 		step.Bytes += uint64(len(key) + len(value))
-		blocks += r.Blocks()
-		if last := len(ranges) - 1; isData && last >= 0 && ranges[last].File == r.File && ranges[last].End == r.First {
-			ranges[last].End = r.End
-		} else if isData {
-			ranges = append(ranges, r)
+		blocks += span.Blocks()
+		if !isData {
+			return true
+		}
+
+		last := len(ranges) - 1
+		if last >= 0 && ranges[last].File == span.File && ranges[last].End == span.First {
+			ranges[last].End = span.End
+		} else {
+			ranges = append(ranges, span)
 		}
 		return true
 	})
+	return step, ranges, err
+}
+
+// scrub implements Scrub and ScrubUnsealed.
+func (bl *Blocks) scrub(from []byte, unsealedOnly bool) (ScrubStep, error) {
+	step, ranges, err := bl.scrubMetadata(from, unsealedOnly)
 	if err != nil {
-		return step, bl.base.ReportDamage(fmt.Errorf("volume %s: scrub: %w", bl.base.Name, err), false)
+		err = fmt.Errorf("volume %s: scrub: %w", bl.base.Name, err)
+		return step, bl.base.ReportDamage(err, false /* stops */)
 	}
+
 	buf := RangeBuffers.Get().(*RangeBuffer)
 	defer RangeBuffers.Put(buf)
-	for _, r := range ranges {
-		plan, faults, err := bl.ReadBlocks(r, content.Disk, buf[:])
+	for _, span := range ranges {
+		plan, faults, err := bl.ReadBlocks(span, content.Disk, buf[:])
 		if err != nil {
-			return step, fmt.Errorf("volume %s: scrub inode %d: %w", bl.base.Name, r.File, err)
+			return step, fmt.Errorf("volume %s: scrub inode %d: %w", bl.base.Name, span.File, err)
 		}
-		step.Bytes = step.Bytes + plan.Stored()*content.BlockBytes
-		step.Reads = step.Reads + 1
+
+		step.Bytes += plan.Stored() * content.BlockBytes
+		step.Reads++
 		step.Damaged = append(step.Damaged, faults.Damaged...)
 		if plan.Unsealed() {
 			step.Seals = plan.AppendSeals(step.Seals, buf[:], &faults)
@@ -83,23 +105,25 @@ func (bl *Blocks) scrub(from []byte, unsealedOnly bool) (step ScrubStep, err err
 	return step, nil
 }
 
-// ApplySeals applies an EntrySeal.
-func (fd *Files) ApplySeals(b []byte) error {
-	if len(b) == 0 {
+// ApplySeals applies an EntrySeal. An empty payload says that all blocks have checksums now.
+func (fd *Files) ApplySeals(payload []byte) error {
+	if len(payload) == 0 {
 		fd.tx.Batch.Delete(schema.KeyUnsealed)
 		fd.tx.Base.Unsealed.Store(false)
 	}
-	for len(b) > 0 {
-		file, changed, rest, err := fd.tx.Blocks.Seal(b)
+
+	for len(payload) > 0 {
+		file, changed, rest, err := fd.tx.Blocks.Seal(payload)
 		if err != nil {
 			return fmt.Errorf("%w: %w", schema.ErrBadEntry, err)
 		}
-		b = rest
+		payload = rest
 		if !changed {
 			continue
 		}
-		if n, errno := fd.tx.Record(schema.Ino(file)); errno == nfsstatus.OK {
-			fd.tx.ChangeQuietly(n)
+
+		if inode, status := fd.tx.Record(schema.Ino(file)); status == nfsstatus.OK {
+			fd.tx.ChangeQuietly(inode)
 		}
 	}
 	return nil

@@ -16,7 +16,7 @@ type Files struct {
 	Bulk    []byte // the part of the log entry that is in a pack
 	Omitted bool   // the entry lacks the data of its WRITE
 	// OnWrite, if set, is called by PreviewWrite.
-	OnWrite func(n *schema.Inode, off, end uint64)
+	OnWrite func(inode *schema.Inode, off, end uint64)
 	// BytesRead and BytesWritten count the data of Read and Write.
 	BytesRead, BytesWritten uint32
 	// Damage is the first read that met damaged or missing blocks.
@@ -35,46 +35,57 @@ func Inspect(base *txn.Base, fn func(tx *txn.Tx, files *Files) error) error {
 }
 
 // setContent replaces the content of an inline file.
-func (fd *Files) setContent(n *schema.Inode, b []byte) {
-	if len(b) == 0 {
-		b = nil
+func (fd *Files) setContent(inode *schema.Inode, data []byte) {
+	// An empty file has no record, and nil deletes the one that it had.
+	if len(data) == 0 {
+		data = nil
 	}
-	if b != nil || n.Size > 0 {
-		fd.tx.Inline[n.Ino] = b
+	if data != nil || inode.Size > 0 {
+		fd.tx.Inline[inode.Ino] = data
 	}
-	n.Size, n.Used = uint64(len(b)), InlineUsed(uint64(len(b)))
+
+	inode.Size = uint64(len(data))
+	inode.Used = InlineUsed(inode.Size)
 }
 
 // InlineUsed returns Used for an inline file of the given size.
-func InlineUsed(size uint64) uint64 { return schema.RoundUp(size, 512) }
-
-// frozen reports whether a snapshot sees the blocks of n, which must not be mapped.
-func (fd *Files) frozen(n *schema.Inode) bool {
-	return !n.Inline && n.Size > 0 && fd.tx.Datasets.Get(n.Dataset).Sees(n.Written)
+func InlineUsed(size uint64) uint64 {
+	const sectorBytes = 512
+	return schema.RoundUp(size, sectorBytes)
 }
 
-// inPlace reports whether the blocks of n can be changed without a mapper.
-func (fd *Files) inPlace(n *schema.Inode) bool { return !n.Mapped && !fd.frozen(n) }
+// frozen reports whether a snapshot sees the blocks of inode, which must not be mapped.
+func (fd *Files) frozen(inode *schema.Inode) bool {
+	return !inode.Inline && inode.Size > 0 && fd.tx.Datasets.Get(inode.Dataset).Sees(inode.Written)
+}
 
-// freesInPlace reports whether the blocks of n that [off, end) touches can be freed without a
+// inPlace reports whether the blocks of inode can be changed without a mapper.
+func (fd *Files) inPlace(inode *schema.Inode) bool { return !inode.Mapped && !fd.frozen(inode) }
+
+// freesInPlace reports whether the blocks of inode that [off, end) touches can be freed without a
 // mapper, and if so counts them. A mapper leaves them to a job if they are too many.
-func (fd *Files) freesInPlace(n *schema.Inode, off, end uint64) bool {
-	if !fd.inPlace(n) {
+func (fd *Files) freesInPlace(inode *schema.Inode, off, end uint64) bool {
+	if !fd.inPlace(inode) {
 		return false
 	}
-	f := n.File()
-	r := content.Range{File: uint64(n.Ino), First: off / content.BlockBytes, End: content.BlocksTo(end)}
-	reached, work := fd.freeable(&f, r)
-	if reached == r.End {
-		fd.freed += work
+
+	file := inode.File()
+	span := content.Range{File: uint64(inode.Ino), First: off / content.BlockBytes, End: content.BlocksTo(end)}
+	reached, work := fd.freeable(&file, span)
+	if reached != span.End {
+		return false
 	}
-	return reached == r.End
+
+	fd.freed += work
+	return true
 }
 
-// MayExtend returns ErrDelay if n cannot grow to size yet, because a job has still to drop the
+// MayExtend returns ErrDelay if inode cannot grow to size yet, because a job has still to drop the
 // extents that a truncation has left there.
-func (fd *Files) MayExtend(n *schema.Inode, size uint64) nfsstatus.Status {
-	if first, end := content.BlocksTo(n.Size), content.BlocksTo(size); n.Trimming && first < end && len(fd.liveExtents(n.Ino, first, end, 1)) > 0 {
+func (fd *Files) MayExtend(inode *schema.Inode, size uint64) nfsstatus.Status {
+	first := content.BlocksTo(inode.Size)
+	end := content.BlocksTo(size)
+	if inode.Trimming && first < end && len(fd.liveExtents(inode.Ino, first, end, 1 /* limit */)) > 0 {
 		return nfsstatus.ErrDelay
 	}
 	return nfsstatus.OK
@@ -86,22 +97,23 @@ func (fd *Files) Effort() int { return fd.effort }
 // Records is like Effort, but includes the records of the blocks themselves.
 func (fd *Files) Records() int { return fd.effort + fd.tx.Blocks.Changes() }
 
-// changeBlocks calls change with the blocks of n, which must be an unpublished copy that can be
+// changeBlocks calls change with the blocks of inode, which must be an unpublished copy that can be
 // changed in place. The content of an inline file is first moved to a block.
-func (fd *Files) changeBlocks(n *schema.Inode, change func(f *content.File)) nfsstatus.Status {
-	f := n.File()
-	if n.Inline && n.Size > 0 {
-		b, errno := fd.tx.InlineContent(n)
-		if errno != nfsstatus.OK {
-			return errno
+func (fd *Files) changeBlocks(inode *schema.Inode, change func(file *content.File)) nfsstatus.Status {
+	file := inode.File()
+	if inode.Inline && inode.Size > 0 {
+		data, status := fd.tx.InlineContent(inode)
+		if status != nfsstatus.OK {
+			return status
 		}
-		fd.tx.Blocks.Write(&f, 0, b, nil)
-		fd.tx.Inline[n.Ino] = nil
+		fd.tx.Blocks.Write(&file, 0, data, nil /* bulk */)
+		fd.tx.Inline[inode.Ino] = nil
 	}
-	change(&f)
-	n.SetFile(&f)
-	if fd.tx.Datasets.Get(n.Dataset).Latest() != 0 {
-		n.Written = fd.tx.Index
+
+	change(&file)
+	inode.SetFile(&file)
+	if fd.tx.Datasets.Get(inode.Dataset).Latest() != 0 {
+		inode.Written = fd.tx.Index
 	}
 	return fd.tx.Status()
 }
@@ -111,310 +123,391 @@ func (fd *Files) MaxFile() uint64 {
 	return schema.MaxGrowBytes
 }
 
-// Write writes data at off. data aliases the log entry and is not retained. c is used only to
+// Write writes data at off. data aliases the log entry and is not retained. cred is used only to
 // decide whether to clear setuid and setgid.
-func (fd *Files) Write(c *schema.Cred, n *schema.Inode, off uint64, data []byte) (*schema.Inode, nfsstatus.Status) {
-	n, errno := fd.WritableFile(n)
-	if errno != nfsstatus.OK || len(data) == 0 {
-		return n, errno
+func (fd *Files) Write(
+	cred *schema.Cred, inode *schema.Inode, off uint64, data []byte,
+) (*schema.Inode, nfsstatus.Status) {
+	inode, status := fd.WritableFile(inode)
+	if status != nfsstatus.OK || len(data) == 0 {
+		return inode, status
 	}
-	if limit := max(fd.MaxFile(), n.Size); off > limit || uint64(len(data)) > limit-off {
+
+	if limit := max(fd.MaxFile(), inode.Size); off > limit || uint64(len(data)) > limit-off {
 		return nil, nfsstatus.ErrFBig
 	}
-	if errno := fd.MayExtend(n, off+uint64(len(data))); errno != nfsstatus.OK {
-		return nil, errno
+	end := off + uint64(len(data))
+	if status := fd.MayExtend(inode, end); status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno := fd.mayGrow(n, off, off+uint64(len(data))); errno != nfsstatus.OK {
-		return nil, errno
+	if status := fd.mayGrow(inode, off, end); status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno := fd.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
-		return nil, errno
+	if status := fd.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	m := *n
-	if errno := fd.WriteData(&m, off, data); errno != nfsstatus.OK {
-		return nil, errno
+
+	updated := *inode
+	if status := fd.WriteData(&updated, off, data); status != nfsstatus.OK {
+		return nil, status
 	}
-	if c != nil && c.UID != 0 {
-		m.Mode = schema.WithoutPrivileges(c, m.Mode, m.GID)
+
+	if cred != nil && cred.UID != 0 {
+		updated.Mode = schema.WithoutPrivileges(cred, updated.Mode, updated.GID)
 	}
-	fd.markWritten(&m)
-	fd.tx.Base.OnIO(0, len(data))
+	fd.markWritten(&updated)
+	fd.tx.Base.OnIO(0 /* read */, len(data))
 	fd.BytesWritten += uint32(len(data))
-	return &m, nfsstatus.OK
+	return &updated, nfsstatus.OK
 }
 
-// WriteData writes to n, which must be an unpublished copy.
-func (fd *Files) WriteData(n *schema.Inode, off uint64, data []byte) nfsstatus.Status {
+// WriteData writes to inode, which must be an unpublished copy.
+func (fd *Files) WriteData(inode *schema.Inode, off uint64, data []byte) nfsstatus.Status {
 	switch {
-	case n.Inline && off+uint64(len(data)) <= schema.InlineBytes:
-		return fd.writeInline(n, off, data)
-	case fd.inPlace(n):
-		return fd.changeBlocks(n, func(f *content.File) { fd.tx.Blocks.Write(f, off, data, fd.Bulk) })
+	case inode.Inline && off+uint64(len(data)) <= schema.InlineBytes:
+		return fd.writeInline(inode, off, data)
+	case fd.inPlace(inode):
+		return fd.changeBlocks(inode, func(file *content.File) { fd.tx.Blocks.Write(file, off, data, fd.Bulk) })
 	}
-	return fd.Remap(n, func(m *Mapper) { m.write(off, data) })
+	return fd.Remap(inode, func(mapper *Mapper) { mapper.write(off, data) })
 }
 
 // mayGrow checks that there is space to write [off, end). Blocks that hold data or are allocated
 // can always be written, unless they are shared.
-func (fd *Files) mayGrow(n *schema.Inode, off, end uint64) nfsstatus.Status {
+func (fd *Files) mayGrow(inode *schema.Inode, off, end uint64) nfsstatus.Status {
 	if fd.Omitted {
 		return fd.tx.Space.Refuse(end - off)
 	}
-	if fd.tx.Space.Quota(n) == nil && fd.tx.Space.Admit(end-off+3*content.BlockBytes, n) == nfsstatus.OK { // the most that it can take
+
+	// If the most that the write can take fits, the exact amount need not be looked up.
+	worstCase := end - off + 3*content.BlockBytes
+	if fd.tx.Space.Quota(inode) == nil && fd.tx.Space.Admit(worstCase, inode) == nfsstatus.OK {
 		return nfsstatus.OK
 	}
-	used, space := fd.Needs(n, off, end)
-	if errno := fd.tx.Space.Admit(space, n); errno != nfsstatus.OK {
-		return errno
+
+	used, space := fd.Needs(inode, off, end)
+	if status := fd.tx.Space.Admit(space, inode); status != nfsstatus.OK {
+		return status
 	}
-	if fd.tx.Space.Room.Full && n.Inline && end > n.Size {
+	if fd.tx.Space.Room.Full && inode.Inline && end > inode.Size {
+		// The record of an inline file grows even if Used, which is rounded up, does not.
 		return fd.tx.Space.Refuse(space)
 	}
-	return fd.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: used}})
+	return fd.tx.Space.CheckQuota(txn.Charge{N: inode, Usage: exportfs.Usage{Bytes: used}})
 }
 
-// WritableFile returns the current version of n, or an error if the Tx cannot make changes or n is
-// not a regular file.
-func (fd *Files) WritableFile(n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-	if errno := fd.tx.CheckWritable(n); errno != nfsstatus.OK {
-		return nil, errno
+// WritableFile returns the current version of inode, or an error if the Tx cannot make changes or
+// inode is not a regular file.
+func (fd *Files) WritableFile(inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+	if status := fd.tx.CheckWritable(inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	n, errno := fd.tx.Current(n)
+
+	inode, status := fd.tx.Current(inode)
 	switch {
-	case errno != nfsstatus.OK:
-		return nil, errno
-	case n.Type == schema.TypeDir:
+	case status != nfsstatus.OK:
+		return nil, status
+	case inode.Type == schema.TypeDir:
 		return nil, nfsstatus.ErrIsDir
-	case n.Type != schema.TypeFile:
+	case inode.Type != schema.TypeFile:
 		return nil, nfsstatus.ErrInval
-	case fd.effort > RequestExtents && !fd.tx.Internal: // a compound can have many operations
+	case fd.effort > RequestExtents && !fd.tx.Internal:
+		// Earlier operations of the compound have used up the entry's budget.
 		return nil, nfsstatus.ErrDelay
-	case !fd.inPlace(n) && n.File().Size > maxStorageBytes:
+	case !fd.inPlace(inode) && inode.File().Size > maxStorageBytes:
 		return nil, nfsstatus.ErrFBig
 	}
-	return n, nfsstatus.OK
+	return inode, nfsstatus.OK
 }
 
-// markWritten updates the times and change attribute of n after its content has changed, and clears
-// its create verifier.
-func (fd *Files) markWritten(n *schema.Inode) {
-	n.Mtime = fd.tx.Now
-	n.HasVerifier = false
-	n.Verifier = [8]byte{}
-	fd.tx.Touch(n)
+// markWritten updates the times and change attribute of inode after its content has changed, and
+// clears its create verifier.
+func (fd *Files) markWritten(inode *schema.Inode) {
+	inode.Mtime = fd.tx.Now
+	inode.HasVerifier = false
+	inode.Verifier = [8]byte{}
+	fd.tx.Touch(inode)
 }
 
-func (fd *Files) writeInline(n *schema.Inode, off uint64, data []byte) nfsstatus.Status {
-	old, errno := fd.tx.InlineContent(n)
-	if errno != nfsstatus.OK {
-		return errno
+// writeInline writes to an inline file that is still small enough to be one afterwards.
+func (fd *Files) writeInline(inode *schema.Inode, off uint64, data []byte) nfsstatus.Status {
+	old, status := fd.tx.InlineContent(inode)
+	if status != nfsstatus.OK {
+		return status
 	}
-	b := make([]byte, max(n.Size, off+uint64(len(data))))
-	copy(b, old)
-	copy(b[off:], data)
-	fd.setContent(n, b)
+
+	merged := make([]byte, max(inode.Size, off+uint64(len(data))))
+	copy(merged, old)
+	copy(merged[off:], data)
+	fd.setContent(inode, merged)
 	return nfsstatus.OK
 }
 
-// Resize truncates or extends n, which must be an unpublished copy. It must not be extended unless
-// MayExtend allows it.
-func (fd *Files) Resize(n *schema.Inode, size uint64) {
-	switch f := n.File(); {
-	case size == n.Size:
-	case n.Inline && size <= schema.InlineBytes:
-		old, errno := fd.tx.InlineContent(n)
-		if errno != nfsstatus.OK {
-			return
+// Resize truncates or extends inode, which must be an unpublished copy. It must not be extended
+// unless MayExtend allows it.
+func (fd *Files) Resize(inode *schema.Inode, size uint64) {
+	if size == inode.Size {
+		return
+	}
+
+	if inode.Inline && size <= schema.InlineBytes {
+		old, status := fd.tx.InlineContent(inode)
+		if status != nfsstatus.OK {
+			return // the error is in tx.Err
 		}
-		b := make([]byte, size)
-		copy(b, old)
-		fd.setContent(n, b)
-	case !fd.inPlace(n), size < n.Size && (size > 0 || !f.Simple()) && !fd.freesInPlace(n, size, n.Size):
-		fd.remapToFree(n, func(m *Mapper) { m.resize(size) })
+		resized := make([]byte, size)
+		copy(resized, old)
+		fd.setContent(inode, resized)
+		return
+	}
+
+	// Freeing blocks may be too much work for one entry, unless a simple file loses all of them.
+	file := inode.File()
+	inPlace := fd.inPlace(inode)
+	cheapRemoval := size == 0 && file.Simple()
+	if inPlace && size < inode.Size && !cheapRemoval {
+		inPlace = fd.freesInPlace(inode, size, inode.Size)
+	}
+
+	switch {
+	case !inPlace:
+		fd.remapToFree(inode, func(mapper *Mapper) { mapper.resize(size) })
 	case size == 0:
-		fd.tx.Blocks.Remove(&f)
-		n.SetFile(&f)
-		n.Inline = true
-	case size < n.Size:
-		fd.changeBlocks(n, func(f *content.File) { fd.tx.Blocks.Truncate(f, size) })
+		fd.tx.Blocks.Remove(&file)
+		inode.SetFile(&file)
+		inode.Inline = true
+	case size < inode.Size:
+		fd.changeBlocks(inode, func(file *content.File) { fd.tx.Blocks.Truncate(file, size) })
 	default:
-		fd.changeBlocks(n, func(f *content.File) { f.Size = size })
+		fd.changeBlocks(inode, func(file *content.File) { file.Size = size })
 	}
 }
 
 // Allocate implements ALLOCATE (RFC 7862 section 15.1). It reserves storage and extends the file to
 // the end of the region.
-func (fd *Files) Allocate(c *schema.Cred, n *schema.Inode, off, length uint64) (*schema.Inode, nfsstatus.Status) {
-	n, errno := fd.WritableFile(n)
+func (fd *Files) Allocate(
+	cred *schema.Cred, inode *schema.Inode, off, length uint64,
+) (*schema.Inode, nfsstatus.Status) {
+	inode, status := fd.WritableFile(inode)
 	switch {
-	case errno != nfsstatus.OK:
-		return nil, errno
+	case status != nfsstatus.OK:
+		return nil, status
 	case length == 0:
 		return nil, nfsstatus.ErrInval
 	case off > fd.MaxFile() || length > fd.MaxFile()-off:
 		return nil, nfsstatus.ErrFBig
-	case n.Interim: // it might have to free all that is parked
+	case inode.Interim:
+		// The allocation might have to free all that is parked.
 		return nil, nfsstatus.ErrDelay
 	}
+
 	end := off + length
-	if errno := fd.MayExtend(n, end); errno != nfsstatus.OK {
-		return nil, errno
+	if status := fd.MayExtend(inode, end); status != nfsstatus.OK {
+		return nil, status
 	}
-	if n.Mapped {
-		if !n.Trimming && n.Used == schema.RoundUp(n.Size, content.BlockBytes) { // there are no holes to look for
-			off = max(off, min(n.Size, end-1))
+
+	if inode.Mapped {
+		if !inode.Trimming && inode.Used == schema.RoundUp(inode.Size, content.BlockBytes) {
+			// There are no holes to look for before the end of the file.
+			off = max(off, min(inode.Size, end-1))
 		}
-		if first, blocks := off/content.BlockBytes, content.BlocksTo(end)-off/content.BlockBytes; fd.reach(n, first, blocks, allocateExtents, Refer) < blocks {
-			return nil, nfsstatus.ErrInval // after ErrNotSupp, Linux would never try ALLOCATE again on that mount
+
+		first := off / content.BlockBytes
+		blocks := content.BlocksTo(end) - first
+		if reached := fd.reach(inode, first, blocks, allocateExtents, Refer); reached < blocks {
+			// After ErrNotSupp, Linux would never try ALLOCATE again on that mount.
+			return nil, nfsstatus.ErrInval
 		}
 	}
-	bytes, _ := fd.Needs(n, off, end)
-	if errno := fd.tx.Space.Admit(bytes, n); errno != nfsstatus.OK {
-		return nil, errno
+
+	bytes, _ := fd.Needs(inode, off, end)
+	if status := fd.tx.Space.Admit(bytes, inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno := fd.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: bytes}}); errno != nfsstatus.OK {
-		return nil, errno
+	charge := txn.Charge{N: inode, Usage: exportfs.Usage{Bytes: bytes}}
+	if status := fd.tx.Space.CheckQuota(charge); status != nfsstatus.OK {
+		return nil, status
 	}
 	if !txn.Within(fd.tx.Space.Room.Share, fd.tx.State.Used, bytes) {
+		// The space must first be claimed from the other volumes on the same disks.
 		fd.tx.Base.Claim.Store(bytes)
 		return nil, nfsstatus.ErrDelay
 	}
-	if errno := fd.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
-		return nil, errno
+
+	if status := fd.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	m, done := *n, true
+
+	updated := *inode
+	done := true
 	switch {
-	case m.Inline && end <= schema.InlineBytes:
-		fd.Resize(&m, max(end, m.Size))
-	case fd.inPlace(&m):
-		errno = fd.changeBlocks(&m, func(f *content.File) { fd.tx.Blocks.Allocate(f, off, end) })
+	case updated.Inline && end <= schema.InlineBytes:
+		fd.Resize(&updated, max(end, updated.Size))
+	case fd.inPlace(&updated):
+		status = fd.changeBlocks(&updated, func(file *content.File) { fd.tx.Blocks.Allocate(file, off, end) })
 	default:
-		errno = fd.Remap(&m, func(p *Mapper) { done = p.allocate(off, end) })
+		status = fd.Remap(&updated, func(mapper *Mapper) { done = mapper.allocate(off, end) })
 	}
-	if errno != nfsstatus.OK {
-		return nil, errno
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	return fd.markAllocated(c, &m, done)
+	return fd.markAllocated(cred, &updated, done)
 }
 
-// markAllocated updates the attributes of n after ALLOCATE or DEALLOCATE, in the same way as after
-// a write. If the range had too many extents for one entry, done is false, and the client's retry
-// continues the work.
-func (fd *Files) markAllocated(c *schema.Cred, n *schema.Inode, done bool) (*schema.Inode, nfsstatus.Status) {
-	if c != nil && c.UID != 0 {
-		n.Mode = schema.WithoutPrivileges(c, n.Mode, n.GID)
+// markAllocated updates the attributes of inode after ALLOCATE or DEALLOCATE, in the same way as
+// after a write. If the range had too many extents for one entry, done is false, and the client's
+// retry continues the work.
+func (fd *Files) markAllocated(cred *schema.Cred, inode *schema.Inode, done bool) (*schema.Inode, nfsstatus.Status) {
+	if cred != nil && cred.UID != 0 {
+		inode.Mode = schema.WithoutPrivileges(cred, inode.Mode, inode.GID)
 	}
-	fd.markWritten(n)
+	fd.markWritten(inode)
 	if !done {
 		return nil, nfsstatus.ErrDelay
 	}
-	return n, nfsstatus.OK
+	return inode, nfsstatus.OK
 }
 
 // Deallocate implements DEALLOCATE (RFC 7862 section 15.4). It punches a hole without changing the
 // size.
-func (fd *Files) Deallocate(c *schema.Cred, n *schema.Inode, off, length uint64) (*schema.Inode, nfsstatus.Status) {
-	n, errno := fd.WritableFile(n)
+func (fd *Files) Deallocate(
+	cred *schema.Cred, inode *schema.Inode, off, length uint64,
+) (*schema.Inode, nfsstatus.Status) {
+	inode, status := fd.WritableFile(inode)
 	switch {
-	case errno != nfsstatus.OK:
-		return nil, errno
+	case status != nfsstatus.OK:
+		return nil, status
 	case length == 0:
 		return nil, nfsstatus.ErrInval
 	case off > schema.MaxFileBytes || length > schema.MaxFileBytes-off:
 		return nil, nfsstatus.ErrFBig
 	}
-	if errno := fd.tx.Space.AdmitTrim(0, n); errno != nfsstatus.OK {
-		return nil, errno
+
+	if status := fd.admitHole(inode, off, off+length); status != nfsstatus.OK {
+		return nil, status
 	}
+	if status := fd.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return nil, status
+	}
+
+	updated := *inode
+	done, status := fd.Punch(&updated, off, min(off+length, inode.Size))
+	if status != nfsstatus.OK {
+		return nil, status
+	}
+	return fd.markAllocated(cred, &updated, done)
+}
+
+// admitHole checks that there is space to make [off, end) a hole, which takes some if snapshots or
+// clones share the file's blocks.
+func (fd *Files) admitHole(inode *schema.Inode, off, end uint64) nfsstatus.Status {
+	if status := fd.tx.Space.AdmitTrim(0, inode); status != nfsstatus.OK {
+		return status
+	}
+	if fd.inPlace(inode) {
+		return nfsstatus.OK
+	}
+
 	// A hole in shared blocks frees nothing, and takes extents.
-	if !fd.inPlace(n) && (!n.Interim || fd.frozen(n)) {
-		errno := fd.tx.Space.AdmitTrim(2 * schema.ExtentCost)
-		m := fd.Mapper(n)
-		if errno != nfsstatus.OK && !m.frees(content.BlocksTo(off), min(off+length, n.Size)/content.BlockBytes) {
-			return nil, errno
-		}
-	}
-	// Zeroing a part of a shared block takes a new block.
-	for _, at := range [...]uint64{off, off + length} {
-		if at%content.BlockBytes != 0 && at < n.Size && !fd.inPlace(n) {
-			if used, space := fd.Needs(n, at, at+1); used == 0 && space > 0 {
-				if errno := fd.tx.Space.Admit(space); errno != nfsstatus.OK {
-					return nil, errno
-				}
+	mayBeShared := !inode.Interim || fd.frozen(inode)
+	if mayBeShared {
+		if status := fd.tx.Space.AdmitTrim(2 * schema.ExtentCost); status != nfsstatus.OK {
+			mapper := fd.Mapper(inode)
+			if !mapper.frees(content.BlocksTo(off), min(end, inode.Size)/content.BlockBytes) {
+				return status
 			}
 		}
 	}
-	if errno := fd.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
-		return nil, errno
+
+	// Zeroing a part of a shared block takes a new block.
+	for _, edge := range [...]uint64{off, end} {
+		if edge%content.BlockBytes == 0 || edge >= inode.Size {
+			continue
+		}
+
+		used, space := fd.Needs(inode, edge, edge+1)
+		if shared := used == 0 && space > 0; !shared {
+			continue
+		}
+		if status := fd.tx.Space.Admit(space); status != nfsstatus.OK {
+			return status
+		}
 	}
-	m := *n
-	done, errno := fd.Punch(&m, off, min(off+length, n.Size))
-	if errno != nfsstatus.OK {
-		return nil, errno
-	}
-	return fd.markAllocated(c, &m, done)
+	return nfsstatus.OK
 }
 
-// Punch makes [off, end) of n a hole, or a part of it if done is false. n must be an unpublished
-// copy, and end must not exceed its size.
-func (fd *Files) Punch(n *schema.Inode, off, end uint64) (done bool, errno nfsstatus.Status) {
-	switch {
-	case off >= end:
+// Punch makes [off, end) of inode a hole, or a part of it if done is false. inode must be an
+// unpublished copy, and end must not exceed its size.
+func (fd *Files) Punch(inode *schema.Inode, off, end uint64) (done bool, status nfsstatus.Status) {
+	if off >= end {
 		return true, nfsstatus.OK
-	case n.Inline:
-		old, errno := fd.tx.InlineContent(n)
-		if errno == nfsstatus.OK {
-			b := slices.Clone(old)
-			clear(b[off:end])
-			fd.setContent(n, b)
-		}
-		return true, errno
-	case fd.freesInPlace(n, off, end):
-		return true, fd.changeBlocks(n, func(f *content.File) { fd.tx.Blocks.Punch(f, off, end) })
 	}
-	errno = fd.remapToFree(n, func(m *Mapper) { done = m.punch(off, end) })
-	return done, errno
+
+	if inode.Inline {
+		old, status := fd.tx.InlineContent(inode)
+		if status != nfsstatus.OK {
+			return true, status
+		}
+		punched := slices.Clone(old)
+		clear(punched[off:end])
+		fd.setContent(inode, punched)
+		return true, nfsstatus.OK
+	}
+
+	if inPlace := fd.freesInPlace(inode, off, end); inPlace {
+		status = fd.changeBlocks(inode, func(file *content.File) { fd.tx.Blocks.Punch(file, off, end) })
+		return true, status
+	}
+
+	status = fd.remapToFree(inode, func(mapper *Mapper) { done = mapper.punch(off, end) })
+	return done, status
 }
 
 // Seek implements SEEK (RFC 7862 section 15.11). It returns the first offset at or after off that
 // lies in a hole if hole is true, or that holds data if hole is false. If there is none, it returns
 // the file size with eof set. If off is at or beyond the size, it returns ErrNXIO.
-func (fd *Files) Seek(n *schema.Inode, off uint64, hole bool) (at uint64, eof bool, errno nfsstatus.Status) {
-	n, errno = fd.tx.Current(n)
+func (fd *Files) Seek(inode *schema.Inode, off uint64, hole bool) (found uint64, eof bool, status nfsstatus.Status) {
+	inode, status = fd.tx.Current(inode)
 	switch {
-	case errno != nfsstatus.OK:
-		return 0, false, errno
-	case n.Type == schema.TypeDir:
+	case status != nfsstatus.OK:
+		return 0, false, status
+	case inode.Type == schema.TypeDir:
 		return 0, false, nfsstatus.ErrIsDir
-	case n.Type != schema.TypeFile:
+	case inode.Type != schema.TypeFile:
 		return 0, false, nfsstatus.ErrInval
-	case off >= n.Size:
+	case off >= inode.Size:
 		return 0, false, nfsstatus.ErrNXIO
 	}
+
 	switch {
-	case !n.Inline:
-		at = min(max(off, fd.seekBlock(n, off/content.BlockBytes, hole)*content.BlockBytes), n.Size)
+	case inode.Inline && hole:
+		found = inode.Size
+	case inode.Inline:
+		found = off
 	case hole:
-		at = n.Size
+		found = fd.seekHole(inode, off/content.BlockBytes) * content.BlockBytes
 	default:
-		at = off
+		found = fd.seekData(inode, off/content.BlockBytes) * content.BlockBytes
 	}
-	return at, at == n.Size, fd.tx.Status()
+
+	// The start of a block may lie before off, or beyond the end of the file.
+	found = min(max(off, found), inode.Size)
+	return found, found == inode.Size, fd.tx.Status()
 }
 
-// Growth returns the number of bytes by which n.Used would grow if it were set to used, or 0 if it
-// would not grow.
-func Growth(n *schema.Inode, used uint64) uint64 { return max(used, n.Used) - n.Used }
+// Growth returns the number of bytes by which inode.Used would grow if it were set to used, or 0 if
+// it would not grow.
+func Growth(inode *schema.Inode, used uint64) uint64 { return max(used, inode.Used) - inode.Used }
 
 // UsedAfterResize returns an upper bound on Used after a size change.
-func UsedAfterResize(n *schema.Inode, size uint64) uint64 {
+func UsedAfterResize(inode *schema.Inode, size uint64) uint64 {
 	switch {
-	case size <= n.Size, n.Mapped:
-		return n.Used
-	case n.Inline && size <= schema.InlineBytes:
+	case size <= inode.Size || inode.Mapped:
+		return inode.Used
+	case inode.Inline && size <= schema.InlineBytes:
 		return InlineUsed(size)
 	}
-	return schema.RoundUp(n.Used, content.BlockBytes) // the rest is a hole
+	return schema.RoundUp(inode.Used, content.BlockBytes) // the rest is a hole
 }
 
 // The "effects" of a log entry are its object changes. They are recorded in the metadata until a
@@ -427,13 +520,16 @@ func (fd *Files) FlushObjects() {
 	if fd.tx.Base.Unsealed.Load() {
 		fd.tx.Blocks.NoteLost(fd.tx.Store, fd.opsDone)
 	}
+
 	ops := fd.tx.Blocks.Ops[fd.opsDone:]
 	if fd.tx.Status() != nfsstatus.OK || len(ops) == 0 || fd.tx.Err != nil {
 		return
 	}
+
 	fd.opsDone = fd.tx.Blocks.Fence()
-	fd.tx.Base.Changes = fd.tx.Base.Changes + 1
+	fd.tx.Base.Changes++
 	fd.tx.Base.Changing = true
+
 	var err error
 	fd.tx.Unlocked(func() { err = content.Apply(ops, fd.tx.Base.Store, fd.tx.Base.Packs) })
 	if err != nil {
@@ -441,29 +537,38 @@ func (fd *Files) FlushObjects() {
 	}
 }
 
-// Needs returns the number of bytes by which writing or reserving [off, end) would raise n.Used,
-// and the space that writing it would take. That is more if some of the blocks are shared.
-func (fd *Files) Needs(n *schema.Inode, off, end uint64) (used, space uint64) {
-	if n.Mapped {
-		m := fd.Mapper(n)
-		return m.needs(off/content.BlockBytes, content.BlocksTo(end))
+// Needs returns the number of bytes by which writing or reserving [off, end) would raise
+// inode.Used, and the space that writing it would take. That is more if some of the blocks are
+// shared.
+func (fd *Files) Needs(inode *schema.Inode, off, end uint64) (used, space uint64) {
+	if inode.Mapped {
+		mapper := fd.Mapper(inode)
+		return mapper.needs(off/content.BlockBytes, content.BlocksTo(end))
 	}
-	used = fd.needsInPlace(n, off, end)
-	if fd.frozen(n) {
-		return used, (content.BlocksTo(end) - off/content.BlockBytes) * content.BlockBytes
+
+	used = fd.needsInPlace(inode, off, end)
+	if fd.frozen(inode) {
+		touched := content.BlocksTo(end) - off/content.BlockBytes
+		return used, touched * content.BlockBytes
 	}
 	return used, used
 }
 
-func (fd *Files) needsInPlace(n *schema.Inode, off, end uint64) uint64 {
-	f := n.File()
-	switch {
-	case !n.Inline:
-		return fd.tx.Blocks.Needs(&f, off, end) * content.BlockBytes
-	case end <= schema.InlineBytes:
-		return Growth(n, InlineUsed(end))
-	case n.Size > 0 && off >= content.BlockBytes:
-		return Growth(n, (fd.tx.Blocks.Needs(&f, off, end)+1)*content.BlockBytes) // the inline content takes a block too
+// needsInPlace returns the first result of Needs for a file that is not mapped.
+func (fd *Files) needsInPlace(inode *schema.Inode, off, end uint64) uint64 {
+	if inode.Inline && end <= schema.InlineBytes {
+		return Growth(inode, InlineUsed(end))
 	}
-	return Growth(n, fd.tx.Blocks.Needs(&f, off, end)*content.BlockBytes)
+
+	file := inode.File()
+	blocks := fd.tx.Blocks.Needs(&file, off, end)
+	if !inode.Inline {
+		return blocks * content.BlockBytes
+	}
+
+	if inode.Size > 0 && off >= content.BlockBytes {
+		// The inline content moves to the first block, which is not among those counted.
+		blocks++
+	}
+	return Growth(inode, blocks*content.BlockBytes)
 }
