@@ -56,6 +56,22 @@ func (e Entry) compare(o Entry) int {
 	return cmp.Or(cmp.Compare(e.Tag, o.Tag), cmp.Compare(e.ID, o.ID))
 }
 
+// valid reports whether the entry has a known tag, known permissions, and an ID that suits its tag.
+func (e Entry) valid() bool {
+	if e.Perm > all {
+		return false
+	}
+
+	switch e.Tag {
+	case User, Group:
+		return e.ID != math.MaxUint32
+	case Owner, OwningGroup, Mask, Other:
+		return e.ID == 0
+	default:
+		return false
+	}
+}
+
 // ACL is an immutable list of entries. The empty ACL stands for none. Its bytes are a stored
 // format: for each entry in order, the tag, the permissions and the ID in big-endian order. An ACL
 // that is converted from a string must be checked with Valid before any other use.
@@ -84,12 +100,14 @@ func New(entries []Entry) (ACL, error) {
 	if len(entries) > MaxEntries {
 		return "", ErrTooLong
 	}
+
 	for i := range entries {
 		if !entries[i].Tag.Named() {
 			entries[i].ID = 0
 		}
 	}
 	slices.SortStableFunc(entries, Entry.compare)
+
 	if a := pack(entries); a.Valid() {
 		return a, nil
 	}
@@ -98,41 +116,58 @@ func New(entries []Entry) (ACL, error) {
 
 func pack(entries []Entry) ACL {
 	b := make([]byte, 0, len(entries)*entryBytes)
-	for _, e := range entries {
-		b = binary.BigEndian.AppendUint32(append(b, byte(e.Tag), byte(e.Perm)), e.ID)
+	for _, entry := range entries {
+		b = append(b, byte(entry.Tag), byte(entry.Perm))
+		b = binary.BigEndian.AppendUint32(b, entry.ID)
 	}
 	return ACL(b)
 }
 
 // FromMode returns the ACL that is equivalent to a mode.
 func FromMode(mode uint32) ACL {
-	return pack([]Entry{{Tag: Owner, Perm: Perm(mode>>6) & all}, {Tag: OwningGroup, Perm: Perm(mode>>3) & all}, {Tag: Other, Perm: Perm(mode) & all}})
+	return pack([]Entry{
+		{Tag: Owner, Perm: Perm(mode>>6) & all},
+		{Tag: OwningGroup, Perm: Perm(mode>>3) & all},
+		{Tag: Other, Perm: Perm(mode) & all},
+	})
 }
 
 // Valid reports whether a is empty or well-formed. Like Linux, it allows an ID to be named twice.
 func (a ACL) Valid() bool {
+	if a == "" {
+		return true
+	}
 	if len(a)%entryBytes != 0 || len(a) > MaxBytes {
 		return false
 	}
+
 	var seen Tag
 	var last Entry
-	for e := range a.All() {
-		known := e.Tag != 0 && e.Tag <= Other && e.Tag&(e.Tag-1) == 0 && e.Perm <= all
-		if !known || e.compare(last) < 0 || e.ID == math.MaxUint32 || (!e.Tag.Named() && (e.ID != 0 || seen&e.Tag != 0)) {
+	for entry := range a.All() {
+		repeated := !entry.Tag.Named() && seen&entry.Tag != 0
+		outOfOrder := entry.compare(last) < 0
+		if !entry.valid() || repeated || outOfOrder {
 			return false
 		}
-		seen, last = seen|e.Tag, e
+		seen |= entry.Tag
+		last = entry
 	}
-	const required = Owner | OwningGroup | Other
-	return a == "" || (seen&required == required && (seen&(User|Group) == 0 || seen&Mask != 0))
+
+	required := Owner | OwningGroup | Other
+	if seen&(User|Group) != 0 {
+		required |= Mask
+	}
+	return seen&required == required
 }
 
 // Len returns the number of entries.
 func (a ACL) Len() int { return len(a) / entryBytes }
 
+// at decodes the entry at position i.
 func (a ACL) at(i int) Entry {
 	b := a[i*entryBytes:][:entryBytes]
-	return Entry{Tag(b[0]), Perm(b[1]), uint32(b[2])<<24 | uint32(b[3])<<16 | uint32(b[4])<<8 | uint32(b[5])}
+	id := uint32(b[2])<<24 | uint32(b[3])<<16 | uint32(b[4])<<8 | uint32(b[5])
+	return Entry{Tag: Tag(b[0]), Perm: Perm(b[1]), ID: id}
 }
 
 // All yields the entries in order.
@@ -166,9 +201,12 @@ func (a ACL) WithMode(mode uint32) ACL {
 	if a == "" || a.Mode() == mode&0o777 {
 		return a
 	}
+
+	const permOffset = 1 // within an entry
+	perms := [3]Perm{Perm(mode >> 6), Perm(mode >> 3), Perm(mode)}
 	b := []byte(a)
 	for class, i := range a.classes() {
-		b[i*entryBytes+1] = byte(Perm(mode>>(6-3*class)) & all)
+		b[i*entryBytes+permOffset] = byte(perms[class] & all)
 	}
 	return ACL(b)
 }
@@ -176,13 +214,15 @@ func (a ACL) WithMode(mode uint32) ACL {
 // String returns the short text form of acl(5).
 func (a ACL) String() string {
 	names := map[Tag]string{Owner: "u", User: "u", OwningGroup: "g", Group: "g", Mask: "m", Other: "o"}
+	perms := [...]string{"---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"}
+
 	var parts []string
-	for e := range a.All() {
+	for entry := range a.All() {
 		id := ""
-		if e.Tag.Named() {
-			id = fmt.Sprint(e.ID)
+		if entry.Tag.Named() {
+			id = fmt.Sprint(entry.ID)
 		}
-		parts = append(parts, fmt.Sprintf("%s:%s:%c%c%c", names[e.Tag], id, "-r"[e.Perm>>2&1], "-w"[e.Perm>>1&1], "-x"[e.Perm&1]))
+		parts = append(parts, fmt.Sprintf("%s:%s:%s", names[entry.Tag], id, perms[entry.Perm&all]))
 	}
 	return strings.Join(parts, ",")
 }
@@ -192,25 +232,46 @@ func (a ACL) String() string {
 // either request, but not one for both.
 type Grants uint8
 
+// subsets has, for each Perm, the bit 1<<request of every request that asks for no more than it.
+var subsets = [...]Grants{
+	0:               0b0000_0001,
+	Execute:         0b0000_0011,
+	Write:           0b0000_0101,
+	Write | Execute: 0b0000_1111,
+	Read:            0b0001_0001,
+	Read | Execute:  0b0011_0011,
+	Read | Write:    0b0101_0101,
+	all:             0b1111_1111,
+}
+
 // Granting returns the requests that one entry grants, which are the subsets of its permissions.
-func Granting(p Perm) Grants { return Grants("\x01\x03\x05\x0f\x11\x33\x55\xff"[p&all]) }
+func Granting(p Perm) Grants { return subsets[p&all] }
 
 // Has reports whether a request for all of want is granted.
-func (g Grants) Has(want Perm) bool { return g>>want&1 != 0 }
+func (g Grants) Has(want Perm) bool { return g&(1<<want) != 0 }
 
 // Grants returns what the ACL, which must not be empty, grants to a user other than the owner of a
 // file with the group gid.
 func (a ACL) Grants(uid, gid uint32, inGroup func(gid uint32) bool) Grants {
 	mode := a.Mode()
 	mask := Perm(mode>>3) & all
-	var g Grants
-	for e := range a.All() {
+
+	var fromGroups Grants
+	for entry := range a.All() {
 		switch {
-		case e.Tag == User && e.ID == uid:
-			return Granting(e.Perm & mask)
-		case e.Tag == OwningGroup && inGroup(gid), e.Tag == Group && inGroup(e.ID):
-			g |= Granting(e.Perm & mask)
+		case entry.Tag == User && entry.ID == uid:
+			return Granting(entry.Perm & mask)
+		case entry.Tag == OwningGroup && inGroup(gid):
+			fromGroups |= Granting(entry.Perm & mask)
+		case entry.Tag == Group && inGroup(entry.ID):
+			fromGroups |= Granting(entry.Perm & mask)
 		}
 	}
-	return cmp.Or(g, Granting(Perm(mode)))
+
+	// Even a group without permissions grants the empty request, so its members do not count as
+	// others.
+	if fromGroups != 0 {
+		return fromGroups
+	}
+	return Granting(Perm(mode))
 }

@@ -1,9 +1,6 @@
 package acl
 
-import (
-	"cmp"
-	"slices"
-)
+import "slices"
 
 // ACE is an entry of an NFSv4 ACL (RFC 8881 section 6.2.1).
 type ACE struct {
@@ -86,35 +83,49 @@ func ToNFS4(access, defaults ACL, dir bool) []ACE {
 	return aces
 }
 
+// effectiveEntries returns the entries with the mask applied. It leaves out the mask itself, and a
+// user's further entries, which no check reaches.
+func (a ACL) effectiveEntries() []Entry {
+	var entries []Entry
+	mask := Perm(a.Mode()>>3) & all
+	for entry := range a.All() {
+		repeatedUser := entry.Tag == User && entry.compare(entries[len(entries)-1]) == 0
+		if repeatedUser || entry.Tag == Mask {
+			continue
+		}
+
+		if entry.Tag != Owner && entry.Tag != Other {
+			entry.Perm &= mask
+		}
+		entries = append(entries, entry)
+	}
+	return entries
+}
+
+// union returns the permissions that any of the entries has.
+func union(entries []Entry) Perm {
+	var perm Perm
+	for _, entry := range entries {
+		perm |= entry.Perm
+	}
+	return perm
+}
+
 // appendACEs appends the ACEs for one ACL. A POSIX check ends at the first class that matches,
 // while an NFSv4 check goes on, so each class is denied what only a later class would give it.
 func (a ACL) appendACEs(aces []ACE, flags uint32, dir bool) []ACE {
-	var entries []Entry
-	mask := Perm(a.Mode()>>3) & all
-	for e := range a.All() {
-		if e.Tag != Owner && e.Tag != Other {
-			e.Perm &= mask
-		}
-		if hidden := e.Tag == User && e.compare(entries[len(entries)-1]) == 0; !hidden && e.Tag != Mask {
-			entries = append(entries, e)
-		}
-	}
-	add := func(typ uint32, e Entry, access uint32) {
-		ace := ACE{Type: typ, Flags: flags, Access: access, Tag: e.Tag, ID: e.ID}
-		if e.Tag == Group {
+	add := func(typ uint32, entry Entry, access uint32) {
+		ace := ACE{Type: typ, Flags: flags, Access: access, Tag: entry.Tag, ID: entry.ID}
+		if entry.Tag == Group {
 			ace.Flags |= IdentifierGroup
 		}
 		if access != 0 {
 			aces = append(aces, ace)
 		}
 	}
-	union := func(entries []Entry) (p Perm) {
-		for _, e := range entries {
-			p |= e.Perm
-		}
-		return p
-	}
-	firstGroup := slices.IndexFunc(entries, func(e Entry) bool { return e.Tag == OwningGroup })
+
+	entries := a.effectiveEntries()
+	firstGroup := slices.IndexFunc(entries, func(entry Entry) bool { return entry.Tag == OwningGroup })
 	owner := entries[0]
 	users := entries[1:firstGroup]
 	groups := entries[firstGroup : len(entries)-1]
@@ -122,18 +133,21 @@ func (a ACL) appendACEs(aces []ACE, flags uint32, dir bool) []ACE {
 
 	add(Deny, owner, (union(entries) &^ owner.Perm).rights(dir))
 	add(Allow, owner, owner.Perm.rights(dir)|anyoneRights|ownerRights)
+
 	later := union(groups) | other.Perm
-	for _, e := range users {
-		add(Deny, e, (later &^ e.Perm).rights(dir))
-		add(Allow, e, e.Perm.rights(dir)|anyoneRights)
+	for _, entry := range users {
+		add(Deny, entry, (later &^ entry.Perm).rights(dir))
+		add(Allow, entry, entry.Perm.rights(dir)|anyoneRights)
 	}
+
 	// A user may be in several groups, so all of them allow before any denies.
-	for _, e := range groups {
-		add(Allow, e, e.Perm.rights(dir)|anyoneRights)
+	for _, entry := range groups {
+		add(Allow, entry, entry.Perm.rights(dir)|anyoneRights)
 	}
-	for _, e := range groups {
-		add(Deny, e, (other.Perm &^ e.Perm).rights(dir))
+	for _, entry := range groups {
+		add(Deny, entry, (other.Perm &^ entry.Perm).rights(dir))
 	}
+
 	add(Allow, other, other.Perm.rights(dir)|anyoneRights)
 	return aces
 }
@@ -144,37 +158,58 @@ func FromNFS4(aces []ACE, dir bool) (access, defaults ACL, err error) {
 	if len(aces) > MaxACEs {
 		return "", "", ErrTooLong
 	}
+
 	var own, inherited []ACE
 	for _, ace := range aces {
-		inherits := ace.Flags & inherit
-		switch {
-		case ace.Type != Allow && ace.Type != Deny,
-			ace.Flags&^(inherit|InheritOnly|IdentifierGroup) != 0,
-			inherits != 0 && !dir,
-			inherits == 0 && ace.Flags&InheritOnly != 0,
-			// A default ACL applies to files and directories alike. Only a denial may be widened.
-			inherits != 0 && inherits != inherit && ace.Type == Allow:
+		if !ace.supported(dir) {
 			return "", "", ErrUnsupported
-		case inherits != 0:
+		}
+		if ace.Flags&inherit != 0 {
 			inherited = append(inherited, ace)
 		}
 		if ace.Flags&InheritOnly == 0 {
 			own = append(own, ace)
 		}
 	}
-	if access, err = translate(own, dir); err != nil || inherited == nil {
+
+	access, err = translate(own, dir)
+	if err != nil || inherited == nil {
 		return access, "", err
 	}
-	// Users would be locked out of their own new files. An owner could change the ACL anyway.
+
+	// Without an inherited ACE for the owner, users would be locked out of their own new files.
+	// Adding one is safe, because an owner could change the ACL anyway.
 	if !slices.ContainsFunc(inherited, func(ace ACE) bool { return ace.Tag == Owner }) {
 		inherited = append(inherited, ACE{Type: Allow, Access: access.at(0).Perm.rights(dir), Tag: Owner})
 	}
-	// The mode of a new file, such as 0644, must not leave an empty mask and something for others.
 	defaults, err = translate(inherited, dir)
+
+	// The mask gets the permissions of others too. Otherwise the mode of a new file, such as 0644,
+	// could leave something for others and an empty mask, which turns the ACL off.
 	if defaults.Extended() {
-		defaults = defaults.WithMode(defaults.Mode() | defaults.Mode()&0o007<<3)
+		otherBits := defaults.Mode() & 0o007
+		defaults = defaults.WithMode(defaults.Mode() | (otherBits << 3))
 	}
 	return access, defaults, err
+}
+
+// supported reports whether a POSIX ACL can express the type and the flags of the ACE.
+func (ace ACE) supported(dir bool) bool {
+	const knownFlags = inherit | InheritOnly | IdentifierGroup
+	knownType := ace.Type == Allow || ace.Type == Deny
+	if !knownType || ace.Flags&^knownFlags != 0 {
+		return false
+	}
+
+	switch ace.Flags & inherit {
+	case 0:
+		return ace.Flags&InheritOnly == 0
+	case inherit:
+		return dir
+	default:
+		// A default ACL applies to files and directories alike. Only a denial may be widened.
+		return dir && ace.Type == Deny
+	}
 }
 
 // verdict holds the rights on which ACEs have decided so far. The first decision stands.
@@ -202,37 +237,55 @@ func translate(aces []ACE, dir bool) (ACL, error) {
 	if len(entries) >= MaxEntries { // the mask is still missing
 		return "", ErrTooLong
 	}
+
 	verdicts := make([]verdict, len(entries))
 	for _, ace := range aces {
-		at, _ := slices.BinarySearchFunc(entries, Entry{Tag: ace.Tag, ID: ace.ID}, Entry.compare)
-		verdicts[at].apply(ace.Type, ace.Access)
-		// These are the entries whose users the ACE concerns too, and the rights in question.
-		others := verdicts[:0]
-		access := verdicts[at].denied
-		switch {
-		case ace.Tag == Other:
-			others, access = verdicts, ace.Access
-		case ace.Type == Allow, ace.Tag == Owner:
-		case ace.Tag == User:
-			others = verdicts[:1] // the owner
-		default:
-			others = verdicts[:len(verdicts)-1] // all but Other, whose users are in none of the groups
-		}
-		for i := range others {
-			others[i].apply(ace.Type, access)
-		}
+		applyACE(ace, entries, verdicts)
 	}
+
 	var mask Perm
 	for i := range entries {
-		e := &entries[i]
-		e.Perm = permOf(verdicts[i].allowed, dir)
-		if e.Tag != Owner && e.Tag != Other {
-			mask |= e.Perm
+		entry := &entries[i]
+		entry.Perm = permOf(verdicts[i].allowed, dir)
+		if entry.Tag != Owner && entry.Tag != Other {
+			mask |= entry.Perm
 		}
 	}
 	if len(entries) > minimal {
 		// An empty mask turns the ACL off, and its named users would then count as others.
-		entries = append(entries, Entry{Tag: Mask, Perm: cmp.Or(mask, entries[len(entries)-1].Perm)})
+		if mask == 0 {
+			other := entries[len(entries)-1]
+			mask = other.Perm
+		}
+		entries = append(entries, Entry{Tag: Mask, Perm: mask})
 	}
 	return New(entries)
+}
+
+// applyACE applies an ACE to the verdict of its own entry, and to those of the other entries whose
+// users it concerns. entries is sorted, and verdicts has the same order.
+func applyACE(ace ACE, entries []Entry, verdicts []verdict) {
+	if ace.Tag == Other { // EVERYONE@ matches all users
+		for i := range verdicts {
+			verdicts[i].apply(ace.Type, ace.Access)
+		}
+		return
+	}
+
+	own, _ := slices.BinarySearchFunc(entries, Entry{Tag: ace.Tag, ID: ace.ID}, Entry.compare)
+	verdicts[own].apply(ace.Type, ace.Access)
+	if ace.Type == Allow || ace.Tag == Owner {
+		return
+	}
+
+	// A named user may be the owner, whose entry is the first. A group may have the users of any
+	// entry but the last, which is for those in none of the groups.
+	overlapping := verdicts[:len(verdicts)-1]
+	if ace.Tag == User {
+		overlapping = verdicts[:1]
+	}
+	denied := verdicts[own].denied
+	for i := range overlapping {
+		overlapping[i].apply(ace.Type, denied)
+	}
 }

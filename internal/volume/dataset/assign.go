@@ -13,132 +13,177 @@ import (
 )
 
 // AssignEntries moves the next entries of a directory into its dataset.
-func (w *Worker) AssignEntries(k schema.JobKey, cookie *uint64) (done bool) {
-	dir, errno := w.tx.Newest(k.ID)
-	if errno != nfsstatus.OK || dir.Dataset != k.Dataset {
+func (w *Worker) AssignEntries(key schema.JobKey, cookie *uint64) (done bool) {
+	dir, status := w.tx.Newest(key.ID)
+	if status != nfsstatus.OK || dir.Dataset != key.Dataset {
 		return true
 	}
+
 	page, done := w.entries(dir.Ino, cookie)
-	for _, e := range page {
-		if n, errno := w.tx.Newest(e.Ino); errno == nfsstatus.OK {
-			n = new(*n)
-			if w.tx.Datasets.Join(n, dir) {
-				w.tx.Supersede(n)
-			}
+	for _, entry := range page {
+		inode, status := w.tx.Newest(entry.Ino)
+		if status != nfsstatus.OK {
+			continue
+		}
+
+		inode = new(*inode)
+		moved := w.tx.Datasets.Join(inode, dir)
+		if moved {
+			w.tx.Supersede(inode)
 		}
 	}
 	return done
 }
 
-// splittable reports whether the directory n can become the root of a dataset.
-func (dm *Manager) splittable(n *schema.Inode) bool {
-	ds := dm.tx.Datasets.Get(n.Dataset)
-	return n.Ino == schema.RootIno || dm.tx.Datasets.MayLeave(n.Dataset) || (n.Entries == 0 && n.Born > ds.Latest() && !dm.tx.HasVersions(n) && ds != nil && ds.Transfer == nil)
+// splittable reports whether the directory inode can become the root of a dataset.
+func (dm *Manager) splittable(inode *schema.Inode) bool {
+	dataset := dm.tx.Datasets.Get(inode.Dataset)
+	if inode.Ino == schema.RootIno || dm.tx.Datasets.MayLeave(inode.Dataset) {
+		return true
+	}
+
+	// An empty directory can still leave its dataset if no snapshot has seen it.
+	emptyAndUnseen := inode.Entries == 0 && inode.Born > dataset.Latest() && !dm.tx.HasVersions(inode)
+	return emptyAndUnseen && dataset != nil && dataset.Transfer == nil
 }
 
 // Split makes a directory the root of a dataset, if it can. It returns the dataset that the
 // directory belongs to afterwards, which is nil only after an error of the disk or during a
 // deletion.
 func (dm *Manager) Split(root schema.Ino, path string) *schema.Dataset {
-	if ds := dm.tx.Datasets.Get(root); ds != nil {
-		return ds
+	if dataset := dm.tx.Datasets.Get(root); dataset != nil {
+		return dataset
 	}
-	n, errno := dm.tx.Newest(root)
+
+	inode, status := dm.tx.Newest(root)
 	switch {
-	case errno != nfsstatus.OK:
+	case status != nfsstatus.OK:
 		return nil
-	case !dm.splittable(n):
-		return dm.tx.Datasets.Get(n.Dataset)
+	case !dm.splittable(inode):
+		return dm.tx.Datasets.Get(inode.Dataset)
 	}
-	// The salt keeps FileIDs above RootID, and leaves room for all inode numbers.
-	salt := uint64(schema.RandomGeneration(dm.tx.Random, root))<<31 ^ uint64(schema.RandomGeneration(^dm.tx.Random, root))
-	ds := &schema.Dataset{Root: root, Path: path, Salt: salt | 1<<schema.RealBits, Created: dm.tx.Index}
-	dm.tx.Datasets.Changed[root] = ds
+
+	dataset := &schema.Dataset{Root: root, Path: path, Salt: dm.newSalt(root), Created: dm.tx.Index}
+	dm.tx.Datasets.Changed[root] = dataset
+
 	if root != schema.RootIno {
-		n = new(*n)
-		dm.tx.Datasets.Assign(n, root)
-		dm.tx.Supersede(n)
+		inode = new(*inode)
+		dm.tx.Datasets.Assign(inode, root)
+		dm.tx.Supersede(inode)
 	} else if dm.tx.Space.Counter(schema.CounterKey{Dataset: root}).Files != dm.tx.State.Inodes {
-		ds.Links = schema.LinksSuspect
+		dataset.Links = schema.LinksSuspect
 	}
-	return ds
+	return dataset
+}
+
+// newSalt returns a random Salt for a new dataset. It has only 63 bits, which leaves room to add
+// any inode number, and one of them is always set, which keeps FileIDs above RootID.
+func (dm *Manager) newSalt(root schema.Ino) uint64 {
+	high := uint64(schema.RandomGeneration(dm.tx.Random, root))
+	low := uint64(schema.RandomGeneration(^dm.tx.Random, root))
+	random := (high << 31) ^ low
+	return random | (1 << schema.RealBits)
 }
 
 // dissolve hands the files of a dataset to the one that contains it.
-func (dm *Manager) dissolve(ds *schema.Dataset) {
-	n, errno := dm.tx.Newest(ds.Root)
-	if errno != nfsstatus.OK {
+func (dm *Manager) dissolve(dataset *schema.Dataset) {
+	root, status := dm.tx.Newest(dataset.Root)
+	if status != nfsstatus.OK {
 		return
 	}
-	dir, errno := dm.tx.Newest(n.Parent)
-	if errno != nfsstatus.OK {
+	parent, status := dm.tx.Newest(root.Parent)
+	if status != nfsstatus.OK {
 		return
 	}
-	dm.tx.Datasets.Changed[ds.Root], n, dir = nil, new(*n), new(*dir)
-	dm.tx.Datasets.Assign(n, dir.Dataset)
-	dm.tx.Supersede(n)
-	if outer := dm.tx.Datasets.Get(dir.Dataset); outer.Latest() >= ds.Created && n.Entries > 0 {
+	root = new(*root)
+	parent = new(*parent)
+
+	dm.tx.Datasets.Changed[dataset.Root] = nil
+	dm.tx.Datasets.Assign(root, parent.Dataset)
+	dm.tx.Supersede(root)
+
+	// The outer snapshots that were taken while the dataset existed lack its files.
+	outer := dm.tx.Datasets.Get(parent.Dataset)
+	if outer.Latest() >= dataset.Created && root.Entries > 0 {
 		outer = dm.tx.Datasets.Edit(outer)
-		outer.MergedFrom = min(cmp.Or(outer.MergedFrom, ds.Created), ds.Created)
+		if outer.MergedFrom == 0 || dataset.Created < outer.MergedFrom {
+			outer.MergedFrom = dataset.Created
+		}
 		outer.Merged = dm.tx.Index
 	}
-	dir.QuietIndex = dm.tx.Index
-	dm.tx.Supersede(dir) // its snapshots have one more entry from now on
+
+	// The parent needs a new version, because later snapshots see one more entry in it.
+	parent.QuietIndex = dm.tx.Index
+	dm.tx.Supersede(parent)
 }
 
 // problemText describes the Problem of the dataset at path.
-func problemText(path string, p schema.Problem) string {
+func problemText(path string, problem schema.Problem) string {
 	switch {
-	case p.Contains != "":
-		return splitProblem(path, p.Contains)
-	case p.Within != "":
-		return mergeProblem(path, p.Within)
+	case problem.Contains != "":
+		return splitProblem(path, problem.Contains)
+	case problem.Within != "":
+		return mergeProblem(path, problem.Within)
 	}
 	return ""
 }
 
 func splitProblem(outer, inner string) string {
-	return fmt.Sprintf("the snapshots of %s contain %s, which therefore cannot have its own quota and snapshots: delete them, or export a new directory and move the files there", outer, inner)
+	return fmt.Sprintf("the snapshots of %s contain %s, which therefore cannot have its own quota and snapshots: "+
+		"delete them, or export a new directory and move the files there", outer, inner)
 }
 
 func mergeProblem(inner, outer string) string {
-	return fmt.Sprintf("%s has snapshots, so its files cannot become part of the quota and snapshots of %s: delete its snapshots, or export it", inner, outer)
+	return fmt.Sprintf("%s has snapshots, so its files cannot become part of the quota and snapshots of %s: "+
+		"delete its snapshots, or export it", inner, outer)
 }
 
 // Reshape makes the datasets match the exports, as far as their snapshots allow.
 func (dm *Manager) Reshape() {
 	problems := map[schema.Ino]schema.Problem{}
-	for _, x := range dm.tx.Exports() {
-		if ds := dm.Split(x.Root, x.Path); ds != nil && ds.Root != x.Root {
-			problems[ds.Root] = cmp.Or(problems[ds.Root], schema.Problem{Contains: x.Path})
+	for _, export := range dm.tx.Exports() {
+		dataset := dm.Split(export.Root, export.Path)
+		if dataset != nil && dataset.Root != export.Root {
+			problems[dataset.Root] = cmp.Or(problems[dataset.Root], schema.Problem{Contains: export.Path})
 		}
 	}
-	for _, ds := range dm.tx.Datasets.Where(func(ds *schema.Dataset) bool {
-		return ds.Problem != problems[ds.Root] || !dm.tx.Datasets.Exported(ds.Path)
-	}) {
-		if ds.Transfer == nil && !ds.Detached && !dm.tx.Datasets.Exported(ds.Path) {
-			switch outer := schema.Enclosing(ds.Path, dm.tx.Datasets.Exported); {
-			case outer == "":
-			case dm.tx.Datasets.MayLeave(ds.Root):
-				dm.dissolve(ds)
+
+	outdated := dm.tx.Datasets.Where(func(dataset *schema.Dataset) bool {
+		return dataset.Problem != problems[dataset.Root] || !dm.tx.Datasets.Exported(dataset.Path)
+	})
+	for _, dataset := range outdated {
+		if outer := dm.mergeTarget(dataset); outer != "" {
+			if dm.tx.Datasets.MayLeave(dataset.Root) {
+				dm.dissolve(dataset)
 				continue
-			default:
-				problems[ds.Root] = schema.Problem{Within: outer}
 			}
+			problems[dataset.Root] = schema.Problem{Within: outer}
 		}
-		if ds.Problem != problems[ds.Root] {
-			dm.tx.Datasets.Edit(ds).Problem = problems[ds.Root]
+
+		if dataset.Problem != problems[dataset.Root] {
+			dm.tx.Datasets.Edit(dataset).Problem = problems[dataset.Root]
 		}
 	}
+}
+
+// mergeTarget returns the path of the export that should take over the files of a dataset, or "" if
+// the dataset should stay apart.
+func (dm *Manager) mergeTarget(dataset *schema.Dataset) string {
+	if dataset.Transfer != nil || dataset.Detached || dm.tx.Datasets.Exported(dataset.Path) {
+		return ""
+	}
+	return schema.Enclosing(dataset.Path, dm.tx.Datasets.Exported)
 }
 
 // Counting returns the paths of the datasets that are gaining or losing files.
 func (dm *Manager) Counting() map[string]bool {
 	paths := map[string]bool{}
-	dm.tx.Jobs.Scan(schema.JobKey{Kind: schema.JobAssign}, schema.JobKey{Kind: schema.JobAssign + 1}, func(k schema.JobKey, _ []byte) bool {
-		if ds := dm.tx.Datasets.Get(k.Dataset); ds != nil {
-			paths[ds.Path] = true
-			for dir := range schema.Ancestors(ds.Path) {
+	first := schema.JobKey{Kind: schema.JobAssign}
+	end := schema.JobKey{Kind: schema.JobAssign + 1}
+	dm.tx.Jobs.Scan(first, end, func(key schema.JobKey, _ []byte) bool {
+		if dataset := dm.tx.Datasets.Get(key.Dataset); dataset != nil {
+			paths[dataset.Path] = true
+			for dir := range schema.Ancestors(dataset.Path) {
 				paths[dir] = true
 			}
 		}
@@ -147,65 +192,74 @@ func (dm *Manager) Counting() map[string]bool {
 	return paths
 }
 
-// Settled checks that a snapshot of ds would have all its files and no others. It starts the check
-// for foreign links if that is due.
-func (dm *Manager) Settled(ds *schema.Dataset, counting map[string]bool) *cause.Error {
+// Settled checks that a snapshot of dataset would have all its files and no others. It starts the
+// check for foreign links if that is due.
+func (dm *Manager) Settled(dataset *schema.Dataset, counting map[string]bool) *cause.Error {
 	switch {
-	case counting[ds.Path]:
-		return schema.Refuse(cause.Busy, "the files of %s are still being counted", ds.Path)
-	case dm.tx.Records.Get(schema.JobKey{Kind: schema.JobSweep, Dataset: ds.Root}.Encode()) != nil:
-		return schema.Refuse(cause.Busy, "a directory in %s is still being deleted", ds.Path)
-	case ds.Problem.Exists() && len(ds.Snapshots) == 0 && dm.tx.Jobs.Has(schema.JobReclaim, ds.Root):
-		return schema.Refuse(cause.Busy, "the exports in %s are waiting for its deleted snapshots to be freed", ds.Path)
-	case ds.Links == schema.LinksOwn:
+	case counting[dataset.Path]:
+		return schema.Refuse(cause.Busy, "the files of %s are still being counted", dataset.Path)
+	case dm.tx.Records.Get(schema.JobKey{Kind: schema.JobSweep, Dataset: dataset.Root}.Encode()) != nil:
+		return schema.Refuse(cause.Busy, "a directory in %s is still being deleted", dataset.Path)
+	case dataset.Problem.Exists() && len(dataset.Snapshots) == 0 && dm.tx.Jobs.Has(schema.JobReclaim, dataset.Root):
+		return schema.Refuse(cause.Busy, "the exports in %s are waiting for its deleted snapshots to be freed",
+			dataset.Path)
+	case dataset.Links == schema.LinksOwn:
 		return nil
 	}
-	if l := ds.Foreign; l != nil {
-		_, d, found, _ := dm.tx.Dirents.Find(l.Dir, string(l.Name))
-		if n, errno := dm.tx.Newest(d.Ino); found && errno == nfsstatus.OK && n.Dataset != ds.Root {
-			return schema.Refuse(cause.Conflict, "%q in %s (inode %d) is a hard link to a file of another export, and snapshots would lack it: replace it by a copy, for example with `cp -p --reflink`", l.Name, ds.Path, d.Ino)
+
+	// Another check is useless while the link that the last one found is still there.
+	if link := dataset.Foreign; link != nil {
+		_, entry, found, _ := dm.tx.Dirents.Find(link.Dir, string(link.Name))
+		inode, status := dm.tx.Newest(entry.Ino)
+		if found && status == nfsstatus.OK && inode.Dataset != dataset.Root {
+			return schema.Refuse(cause.Conflict,
+				"%q in %s (inode %d) is a hard link to a file of another export, and snapshots would lack it: "+
+					"replace it by a copy, for example with `cp -p --reflink`", link.Name, dataset.Path, entry.Ino)
 		}
 	}
-	if ds.Links == schema.LinksSuspect {
-		ds = dm.tx.Datasets.Edit(ds)
-		ds.Links = schema.LinksChecking
-		ds.Foreign = nil
-		dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobLinks, Dataset: ds.Root})
+
+	if dataset.Links == schema.LinksSuspect {
+		dataset = dm.tx.Datasets.Edit(dataset)
+		dataset.Links = schema.LinksChecking
+		dataset.Foreign = nil
+		dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobLinks, Dataset: dataset.Root})
 	}
-	return schema.Refuse(cause.Busy, "%s is being checked for hard links to other exports", ds.Path)
+	return schema.Refuse(cause.Busy, "%s is being checked for hard links to other exports", dataset.Path)
 }
 
-// CheckLinks reads the directories in order of number, which renames cannot disturb.
-func (w *Worker) CheckLinks(root schema.Ino, at *txn.JobPosition) (done bool) {
-	ds := w.tx.Datasets.Get(root)
-	for ds != nil && ds.Links == schema.LinksChecking {
-		next := schema.Ino(0)
-		w.tx.Records.Scan(schema.DirentKey(at.Ino, at.N), []byte{schema.PrefixDirent + 1}, func(key, _ []byte) bool {
-			next = schema.InoOfKey(key)
-			return false
-		})
+// CheckLinks continues the search for hard links to the files of other datasets, which ends at the
+// first one. It reads the directories in order of number, which renames cannot disturb.
+func (w *Worker) CheckLinks(root schema.Ino, position *txn.JobPosition) (done bool) {
+	dataset := w.tx.Datasets.Get(root)
+	for dataset != nil && dataset.Links == schema.LinksChecking {
+		next := w.nextDirectory(position)
 		if next == 0 {
-			w.tx.Datasets.Edit(ds).Links = schema.LinksOwn
+			w.tx.Datasets.Edit(dataset).Links = schema.LinksOwn
 			break
 		}
-		if next != at.Ino {
-			*at = txn.JobPosition{Ino: next}
+
+		if next != position.Ino {
+			*position = txn.JobPosition{Ino: next}
 		}
+
 		var page []schema.DirEntry
-		last := true
-		if dir, errno := w.tx.Newest(next); errno == nfsstatus.OK && dir.Dataset == root {
-			page, last = w.entries(next, &at.N)
+		dirDone := true
+		if dir, status := w.tx.Newest(next); status == nfsstatus.OK && dir.Dataset == root {
+			page, dirDone = w.entries(next, &position.N)
 		}
-		for _, e := range page {
-			if n, errno := w.tx.Newest(e.Ino); errno == nfsstatus.OK && n.Type != schema.TypeDir && n.Dataset != root {
-				ds = w.tx.Datasets.Edit(ds)
-				ds.Links = schema.LinksSuspect
-				ds.Foreign = &schema.ForeignLink{Dir: next, Name: []byte(e.Name)}
+		for _, entry := range page {
+			inode, status := w.tx.Newest(entry.Ino)
+			foreign := status == nfsstatus.OK && inode.Type != schema.TypeDir && inode.Dataset != root
+			if foreign {
+				dataset = w.tx.Datasets.Edit(dataset)
+				dataset.Links = schema.LinksSuspect
+				dataset.Foreign = &schema.ForeignLink{Dir: next, Name: []byte(entry.Name)}
 				return true
 			}
 		}
-		if last {
-			*at = txn.JobPosition{Ino: next + 1}
+
+		if dirDone {
+			*position = txn.JobPosition{Ino: next + 1}
 		}
 		if !w.spend(1) {
 			return false
@@ -214,39 +268,67 @@ func (w *Worker) CheckLinks(root schema.Ino, at *txn.JobPosition) (done bool) {
 	return true
 }
 
+// nextDirectory returns the first directory that has an entry at or after position, or 0.
+func (w *Worker) nextDirectory(position *txn.JobPosition) schema.Ino {
+	var dir schema.Ino
+	first := schema.DirentKey(position.Ino, position.N)
+	w.tx.Records.Scan(first, []byte{schema.PrefixDirent + 1}, func(key, _ []byte) bool {
+		dir = schema.InoOfKey(key)
+		return false
+	})
+	return dir
+}
+
 // Graft applies a Graft command.
-func (dm *Manager) Graft(c *Graft) *cause.Error {
-	from, r := dm.resolvePath(c.Path)
-	if r != nil {
-		return r
+func (dm *Manager) Graft(cmd *Graft) *cause.Error {
+	from, refusal := dm.resolvePath(cmd.Path)
+	if refusal != nil {
+		return refusal
 	}
-	if err := schema.CheckPath(c.To); err != nil {
+	if err := schema.CheckPath(cmd.To); err != nil {
 		return schema.Refuse(cause.Invalid, "%v", err)
 	}
-	to, r := dm.resolvePath(path.Dir(c.To))
-	if r != nil {
-		return r
+	to, refusal := dm.resolvePath(path.Dir(cmd.To))
+	if refusal != nil {
+		return refusal
 	}
-	if dm.tx.Datasets.Exported(c.Path) {
-		return schema.Refuse(cause.Conflict, "%s is exported", c.Path)
+
+	if dm.tx.Datasets.Exported(cmd.Path) {
+		return schema.Refuse(cause.Conflict, "%s is exported", cmd.Path)
 	}
-	if r := cmp.Or(dm.changeable(from), dm.changeable(to)); r != nil {
-		return r
+	if refusal := dm.changeable(from); refusal != nil {
+		return refusal
 	}
-	if _, errno := dm.tree.Lookup(nil, from, c.Name); errno != nfsstatus.OK {
-		return schema.Refuse(cause.NotFound, "%s has no entry %q", c.Path, c.Name)
+	if refusal := dm.changeable(to); refusal != nil {
+		return refusal
 	}
-	if _, errno := dm.tree.Lookup(nil, to, path.Base(c.To)); errno == nfsstatus.OK {
-		return schema.Refuse(cause.Conflict, "%s exists: choose another path, or move that away", c.To)
+	if _, status := dm.tree.Lookup(nil, from, cmd.Name); status != nfsstatus.OK {
+		return schema.Refuse(cause.NotFound, "%s has no entry %q", cmd.Path, cmd.Name)
 	}
-	if used := dm.tx.Space.Counter(schema.CounterKey{Dataset: to.Dataset}); from.Dataset == from.Ino && from.Entries == 1 && from.Dataset != to.Dataset {
-		moved := dm.tx.Space.Counter(schema.CounterKey{Dataset: from.Dataset}).Minus(exportfs.Usage{Bytes: schema.InodeCost, Files: 1})
-		if r := dm.tx.Space.CheckTotal(dm.tx.Datasets.Get(to.Dataset), used, used.Plus(moved)); r != nil {
-			return r
-		}
+	if _, status := dm.tree.Lookup(nil, to, path.Base(cmd.To)); status == nfsstatus.OK {
+		return schema.Refuse(cause.Conflict, "%s exists: choose another path, or move that away", cmd.To)
 	}
-	if errno := dm.tree.Rename(nil, from, c.Name, to, path.Base(c.To)); errno != nfsstatus.OK {
-		return schema.Refuse(cause.Conflict, "%s cannot be created: %v", c.To, errno)
+	if refusal := dm.checkGraftQuota(from, to); refusal != nil {
+		return refusal
+	}
+
+	if status := dm.tree.Rename(nil, from, cmd.Name, to, path.Base(cmd.To)); status != nfsstatus.OK {
+		return schema.Refuse(cause.Conflict, "%s cannot be created: %v", cmd.To, status)
 	}
 	return nil
+}
+
+// checkGraftQuota checks that the dataset of the directory to has space for the entry that a Graft
+// takes from the directory from. The usage of that entry is known only if it is all that its
+// dataset has; any other entry passes.
+func (dm *Manager) checkGraftQuota(from, to *schema.Inode) *cause.Error {
+	used := dm.tx.Space.Counter(schema.CounterKey{Dataset: to.Dataset})
+	movesWholeDataset := from.Dataset == from.Ino && from.Entries == 1
+	if !movesWholeDataset || from.Dataset == to.Dataset {
+		return nil
+	}
+
+	topDirectory := exportfs.Usage{Bytes: schema.InodeCost, Files: 1}
+	moved := dm.tx.Space.Counter(schema.CounterKey{Dataset: from.Dataset}).Minus(topDirectory)
+	return dm.tx.Space.CheckTotal(dm.tx.Datasets.Get(to.Dataset), used, used.Plus(moved))
 }

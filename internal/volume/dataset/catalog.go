@@ -20,30 +20,33 @@ import (
 type Catalog struct{ base *txn.Base }
 
 // NewCatalog returns the Catalog of a volume.
-func NewCatalog(base *txn.Base) Catalog { return Catalog{base} }
+func NewCatalog(base *txn.Base) Catalog { return Catalog{base: base} }
 
 // inspect is like txn.Base.Inspect, and also provides a Manager.
 func (cat *Catalog) inspect(fn func(tx *txn.Tx, dm *Manager) error) error {
 	return filedata.Inspect(cat.base, func(tx *txn.Tx, files *filedata.Files) error {
-		return fn(tx, &Manager{tx, files, new(namespace.NewTree(tx, files))})
+		tree := namespace.NewTree(tx, files)
+		return fn(tx, &Manager{tx: tx, files: files, tree: &tree})
 	})
 }
 
-// CheckVacant checks that a Graft could create a path. The error wraps ErrNotFound if its directory
-// is missing, and ErrConflict if the path exists or lies in a mirror.
-func (cat *Catalog) CheckVacant(p string) error {
+// CheckVacant checks that a Graft could create a path. The error's code is cause.NotFound if its
+// directory is missing, and cause.Conflict if the path exists or lies in a mirror.
+func (cat *Catalog) CheckVacant(target string) error {
 	return cat.inspect(func(tx *txn.Tx, dm *Manager) error {
-		dir, r := dm.resolvePath(path.Dir(p))
-		if r != nil {
-			return r
+		dir, refusal := dm.resolvePath(path.Dir(target))
+		if refusal != nil {
+			return refusal
 		}
-		if _, r = dm.resolvePath(p); r == nil {
-			return schema.Refuse(cause.Conflict, "%s exists", p)
-		} else if dir.Type != schema.TypeDir {
-			return schema.Refuse(cause.Conflict, "%s is not a directory", path.Dir(p))
+
+		if _, refusal = dm.resolvePath(target); refusal == nil {
+			return schema.Refuse(cause.Conflict, "%s exists", target)
 		}
-		if r := dm.changeable(dir); r != nil && r.Code != cause.Busy {
-			return r
+		if dir.Type != schema.TypeDir {
+			return schema.Refuse(cause.Conflict, "%s is not a directory", path.Dir(target))
+		}
+		if refusal := dm.changeable(dir); refusal != nil && refusal.Code != cause.Busy {
+			return refusal
 		}
 		return nil
 	})
@@ -55,17 +58,25 @@ type Locks struct{ First, Last int64 }
 // Locks returns the locks of the datasets that have any, by path.
 func (cat *Catalog) Locks() (all map[string]Locks, err error) {
 	all = map[string]Locks{}
-	return all, cat.base.Inspect(func(*txn.Tx) error {
-		for _, ds := range cat.base.Datasets.ByRoot {
-			for _, s := range ds.Snapshots {
-				if until := s.LockedUntil; until != 0 {
-					l := all[ds.Path]
-					all[ds.Path] = Locks{min(cmp.Or(l.First, until), until), max(l.Last, until)}
+	err = cat.base.Inspect(func(*txn.Tx) error {
+		for _, dataset := range cat.base.Datasets.ByRoot {
+			for _, snapshot := range dataset.Snapshots {
+				until := snapshot.LockedUntil
+				if until == 0 {
+					continue
 				}
+
+				locks := all[dataset.Path]
+				if locks.First == 0 || until < locks.First {
+					locks.First = until
+				}
+				locks.Last = max(locks.Last, until)
+				all[dataset.Path] = locks
 			}
 		}
 		return nil
 	})
+	return all, err
 }
 
 // Info is a directory tree with its own usage, quotas and snapshots. Every export is one,
@@ -113,10 +124,13 @@ const CopyID = "copy"
 // AwaitsChanges returns the copy or restore that has begun to fill the dataset and has more to
 // send, or "". Only the leader knows whether it is still running.
 func (d *Info) AwaitsChanges() cause.Transfer {
-	switch t := d.Transfer; {
-	case t == nil, t.Kind != schema.TransferReceive, t.Finishing, d.Mirror:
+	transfer := d.Transfer
+	receiving := transfer != nil && transfer.Kind == schema.TransferReceive && !transfer.Finishing
+	if !receiving || d.Mirror {
 		return ""
-	case t.ID == CopyID:
+	}
+
+	if transfer.ID == CopyID {
 		return cause.Copy
 	}
 	return cause.Restore
@@ -138,28 +152,38 @@ type Snapshot struct {
 	LacksMerged bool
 }
 
-// CheckDatasets returns an error that wraps ErrConflict if an export table with these paths would
+// CheckDatasets returns a cause.Conflict error if an export table with these paths would
 // give a dataset a Problem that it does not have now.
 func (cat *Catalog) CheckDatasets(exports []string) error {
 	wanted := make(map[string]bool, len(exports))
-	for _, p := range exports {
-		wanted[p] = true
+	for _, export := range exports {
+		wanted[export] = true
 	}
+
 	return cat.inspect(func(tx *txn.Tx, dm *Manager) error {
-		for _, p := range exports {
-			if _, known := cat.base.Datasets.ByPath[p]; known || tx.Datasets.Exported(p) {
+		// A new export cannot take its files out of the snapshots of another dataset.
+		for _, export := range exports {
+			if _, known := cat.base.Datasets.ByPath[export]; known || tx.Datasets.Exported(export) {
 				continue
 			}
-			if n, r := dm.resolvePath(p); r == nil && n.Type == schema.TypeDir && !dm.splittable(n) && tx.Datasets.Get(n.Dataset).Latest() != 0 {
-				return schema.Refuse(cause.Conflict, "%s", splitProblem(tx.Datasets.Get(n.Dataset).Path, p))
+			dir, refusal := dm.resolvePath(export)
+			if refusal != nil || dir.Type != schema.TypeDir || dm.splittable(dir) {
+				continue
+			}
+			if outer := tx.Datasets.Get(dir.Dataset); outer.Latest() != 0 {
+				return schema.Refuse(cause.Conflict, "%s", splitProblem(outer.Path, export))
 			}
 		}
-		for _, ds := range cat.base.Datasets.ByRoot {
-			if wanted[ds.Path] || len(ds.Snapshots) == 0 || ds.Detached || ds.Problem.Exists() {
+
+		// A dataset that has snapshots cannot become part of an enclosing export.
+		isWanted := func(export string) bool { return wanted[export] }
+		for _, dataset := range cat.base.Datasets.ByRoot {
+			staysApart := wanted[dataset.Path] || dataset.Detached
+			if staysApart || len(dataset.Snapshots) == 0 || dataset.Problem.Exists() {
 				continue
 			}
-			if outer := schema.Enclosing(ds.Path, func(p string) bool { return wanted[p] }); outer != "" {
-				return schema.Refuse(cause.Conflict, "%s", mergeProblem(ds.Path, outer))
+			if outer := schema.Enclosing(dataset.Path, isWanted); outer != "" {
+				return schema.Refuse(cause.Conflict, "%s", mergeProblem(dataset.Path, outer))
 			}
 		}
 		return nil
@@ -167,26 +191,33 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 }
 
 // describe returns the public view of a dataset. counting comes from Manager.Counting.
-func (dm *Manager) describe(ds *schema.Dataset, counting map[string]bool) Info {
-	total := schema.CounterKey{Dataset: ds.Root}
-	d := Info{
-		Path: ds.Path, Exported: dm.tx.Datasets.Exported(ds.Path), Usage: dm.tx.Space.Counter(total), Limit: schema.LimitOf(dm.tx.Handles().Quotas[ds.Root], total),
-		Counting: counting[ds.Path], Problem: problemText(ds.Path, ds.Problem), Mirror: ds.Mirror,
-		SnapshotBytes: dm.tx.Space.Counter(schema.CounterKey{Dataset: ds.Root, Kind: schema.CountAllHeld}).Bytes,
+func (dm *Manager) describe(dataset *schema.Dataset, counting map[string]bool) Info {
+	total := schema.CounterKey{Dataset: dataset.Root}
+	info := Info{
+		Path:          dataset.Path,
+		Exported:      dm.tx.Datasets.Exported(dataset.Path),
+		Usage:         dm.tx.Space.Counter(total),
+		Limit:         schema.LimitOf(dm.tx.Handles().Quotas[dataset.Root], total),
+		Counting:      counting[dataset.Path],
+		Problem:       problemText(dataset.Path, dataset.Problem),
+		Mirror:        dataset.Mirror,
+		SnapshotBytes: dm.tx.Space.Counter(schema.CounterKey{Dataset: dataset.Root, Kind: schema.CountAllHeld}).Bytes,
 	}
-	for _, s := range ds.Snapshots {
-		if s.Hidden() {
+
+	for _, snapshot := range dataset.Snapshots {
+		if snapshot.Hidden() {
 			continue
 		}
-		d.Snapshots++
-		if s.Index == ds.Matches {
-			d.Matches = s.ID
+		info.Snapshots++
+		if snapshot.Index == dataset.Matches {
+			info.Matches = snapshot.ID
 		}
 	}
-	if ds.Transfer != nil {
-		d.Transfer = new(ds.Transfer.Transfer)
+
+	if dataset.Transfer != nil {
+		info.Transfer = new(dataset.Transfer.Transfer)
 	}
-	return d
+	return info
 }
 
 // Datasets returns all datasets, sorted by path. Like all methods that describe datasets, it may
@@ -194,61 +225,87 @@ func (dm *Manager) describe(ds *schema.Dataset, counting map[string]bool) Info {
 func (cat *Catalog) Datasets() ([]Info, error) { return cat.DatasetsIn("/") }
 
 // DatasetsIn is like Datasets for those at or below dir.
-func (cat *Catalog) DatasetsIn(dir string) (out []Info, err error) {
+func (cat *Catalog) DatasetsIn(dir string) (infos []Info, err error) {
 	var all []*schema.Dataset
 	var counting map[string]bool
 	err = cat.inspect(func(tx *txn.Tx, dm *Manager) error {
-		all, counting = slices.Collect(maps.Values(cat.base.Datasets.ByRoot)), dm.Counting()
+		all = slices.Collect(maps.Values(cat.base.Datasets.ByRoot))
+		counting = dm.Counting()
 		return nil
 	})
-	all = slices.DeleteFunc(all, func(ds *schema.Dataset) bool { return ds.Path != dir && !exportfs.IsBelow(ds.Path, dir) })
+
+	all = slices.DeleteFunc(all, func(dataset *schema.Dataset) bool {
+		return dataset.Path != dir && !exportfs.IsBelow(dataset.Path, dir)
+	})
 	slices.SortFunc(all, func(a, b *schema.Dataset) int { return cmp.Compare(a.Path, b.Path) })
+
+	// Apply waits during inspect, so each call describes only some of the datasets.
 	for page := range slices.Chunk(all, txn.ListPage) {
-		err = cmp.Or(err, cat.inspect(func(tx *txn.Tx, dm *Manager) error {
-			for _, ds := range page {
-				out = append(out, dm.describe(ds, counting))
+		pageErr := cat.inspect(func(tx *txn.Tx, dm *Manager) error {
+			for _, dataset := range page {
+				infos = append(infos, dm.describe(dataset, counting))
 			}
 			return nil
-		}))
+		})
+		if err == nil {
+			err = pageErr
+		}
 	}
-	return out, err
+	return infos, err
 }
 
-// Dataset returns one dataset, or an error that wraps ErrNotFound.
-func (cat *Catalog) Dataset(path string) (d Info, err error) {
+// Dataset returns one dataset, or a cause.NotFound error.
+func (cat *Catalog) Dataset(path string) (info Info, err error) {
 	err = cat.inspect(func(tx *txn.Tx, dm *Manager) error {
-		ds, r := tx.Datasets.At(path)
-		if r != nil {
-			return r
+		dataset, refusal := tx.Datasets.At(path)
+		if refusal != nil {
+			return refusal
 		}
-		d = dm.describe(ds, dm.Counting())
+		info = dm.describe(dataset, dm.Counting())
 		return nil
 	})
-	return d, err
+	return info, err
 }
 
 // Owners calls fn for the users, and then the groups, that own files in a dataset, in order of ID,
 // until it returns false.
-func (cat *Catalog) Owners(path string, fn func(u schema.OwnerUsage) bool) error {
-	for from := (schema.CounterKey{Kind: schema.CountUser}); ; {
+func (cat *Catalog) Owners(path string, fn func(usage schema.OwnerUsage) bool) error {
+	from := schema.CounterKey{Kind: schema.CountUser}
+	for {
 		var page []schema.OwnerUsage
 		err := cat.base.Inspect(func(tx *txn.Tx) error {
-			ds, r := tx.Datasets.At(path)
-			if r != nil {
-				return r
+			dataset, refusal := tx.Datasets.At(path)
+			if refusal != nil {
+				return refusal
 			}
-			from.Dataset = ds.Root
-			q := tx.Handles().Quotas[ds.Root]
-			tx.Space.ScanCounters(from, schema.CounterKey{Dataset: ds.Root, Kind: schema.CountGroup, ID: math.MaxUint64, Oldest: 0}, func(key schema.CounterKey, u exportfs.Usage) bool {
-				page = append(page, schema.OwnerUsage{Kind: schema.OwnerKind(key.Kind), ID: uint32(key.ID), Usage: u, Limit: schema.LimitOf(q, key)})
+
+			from.Dataset = dataset.Root
+			end := schema.CounterKey{Dataset: dataset.Root, Kind: schema.CountGroup, ID: math.MaxUint64}
+			quota := tx.Handles().Quotas[dataset.Root]
+			tx.Space.ScanCounters(from, end, func(key schema.CounterKey, usage exportfs.Usage) bool {
+				page = append(page, schema.OwnerUsage{
+					Kind:  schema.OwnerKind(key.Kind),
+					ID:    uint32(key.ID),
+					Usage: usage,
+					Limit: schema.LimitOf(quota, key),
+				})
 				from.Kind = key.Kind
 				from.ID = key.ID + 1
 				return len(page) < txn.ListPage
 			})
 			return nil
 		})
-		if err != nil || slices.ContainsFunc(page, func(u schema.OwnerUsage) bool { return !fn(u) }) || len(page) < txn.ListPage {
+		if err != nil {
 			return err
+		}
+
+		for _, owner := range page {
+			if !fn(owner) {
+				return nil
+			}
+		}
+		if len(page) < txn.ListPage {
+			return nil
 		}
 	}
 }
@@ -257,83 +314,136 @@ func (cat *Catalog) Owners(path string, fn func(u schema.OwnerUsage) bool) error
 // Snapshot.UniqueBytes, it leaves out the blocks that other files share, for which it must read the
 // records. It may stop once it has found enough. It returns 0 if one cannot be deleted now.
 func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enough uint64) (bytes uint64, err error) {
-	var ds *schema.Dataset
+	var dataset *schema.Dataset
 	err = cat.inspect(func(tx *txn.Tx, dm *Manager) error {
-		ds, _ = tx.Datasets.At(path)
-		if ds.Find(func(s *schema.Snapshot) bool { return slices.Contains(names, s.Name) && dm.mayDelete(ds, s) != nil }) != nil {
-			ds = nil
+		dataset, _ = tx.Datasets.At(path)
+		undeletable := dataset.Find(func(snapshot *schema.Snapshot) bool {
+			return slices.Contains(names, snapshot.Name) && dm.mayDelete(dataset, snapshot) != nil
+		})
+		if undeletable != nil {
+			dataset = nil
 		}
 		return nil
 	})
-	if err != nil || ds == nil {
+	if err != nil || dataset == nil {
 		return 0, err
 	}
-	kept, examined := uint64(0), 0 // kept is the newest snapshot so far that stays
-	for _, s := range ds.Snapshots {
-		if !slices.Contains(names, s.Name) {
-			kept = s.Index
+
+	scan := freeScan{root: dataset.Root}
+	for _, snapshot := range dataset.Snapshots {
+		if !slices.Contains(names, snapshot.Name) {
+			scan.kept = snapshot.Index
 			continue
 		}
-		block := uint64(0) // where to continue in the extent from
-		for from, done := (schema.VersionKey{Epoch: s.Index}), false; !done && err == nil && (bytes < enough || examined < maxExamined); {
-			err = cat.inspect(func(tx *txn.Tx, dm *Manager) error {
-				next := tx.ChangedPage(ds.Root, s.Index, from.Ino, 1)
-				if done = len(next) == 0; done {
+
+		scan.from = schema.VersionKey{Epoch: snapshot.Index}
+		scan.block = 0
+		for done := false; !done; {
+			if scan.bytes >= enough && scan.examined >= maxExamined {
+				return scan.bytes, nil
+			}
+
+			err := cat.inspect(func(tx *txn.Tx, dm *Manager) error {
+				done = scan.step(tx, dm.files, snapshot.Index)
+				if done {
 					return nil
 				}
-				if next[0] != from.Ino {
-					from = schema.VersionKey{Ino: next[0], Epoch: s.Index}
-				}
-				lo, first := from, block
-				from = schema.VersionKey{Ino: lo.Ino + 1, Epoch: s.Index}
-				block = 0
-				tx.ScanVersions(lo, schema.VersionKey{Ino: lo.Ino, Epoch: s.Index + 1}, func(k schema.VersionKey, born uint64, body []byte) bool {
-					if k != lo {
-						first = 0
-					}
-					examined++
-					if examined%txn.ListPage == 0 || dm.files.Effort() >= txn.ListPage { // Apply waits meanwhile
-						from, block = k, first
-						return false
-					}
-					if kept == 0 || born > kept {
-						var more uint64
-						more, block = dm.files.Unshared(k, born, body, first, txn.ListPage)
-						bytes += more
-						if block != 0 {
-							from = k
-						}
-					}
-					return block == 0
-				})
 				return ctx.Err()
 			})
+			if err != nil {
+				return scan.bytes, err
+			}
 		}
 	}
-	return bytes, err
+	return scan.bytes, nil
+}
+
+// freeScan is the progress of Frees. It works in short steps, because Apply waits during each.
+type freeScan struct {
+	root schema.Ino
+	kept uint64 // the newest snapshot so far that stays, or 0
+
+	from  schema.VersionKey // the version at which the next step starts
+	block uint64            // where to continue within that version, if it is an extent
+
+	examined int    // the number of versions so far
+	bytes    uint64 // the space that they would free
+}
+
+// step examines the next versions that one inode has in the snapshot epoch. It reports whether
+// there were no inodes left.
+func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done bool) {
+	next := tx.ChangedPage(s.root, epoch, s.from.Ino, 1)
+	if len(next) == 0 {
+		return true
+	}
+
+	ino := next[0]
+	first := s.from
+	if first.Ino != ino {
+		first = schema.VersionKey{Ino: ino, Epoch: epoch}
+	}
+	firstBlock := s.block
+	end := schema.VersionKey{Ino: ino, Epoch: epoch + 1}
+
+	// Unless the scan stops early, the next step starts at the next inode.
+	s.from = schema.VersionKey{Ino: ino + 1, Epoch: epoch}
+	s.block = 0
+
+	tx.ScanVersions(first, end, func(key schema.VersionKey, born uint64, body []byte) bool {
+		if key != first {
+			firstBlock = 0
+		}
+		s.examined++
+		if s.examined%txn.ListPage == 0 || files.Effort() >= txn.ListPage {
+			s.from = key
+			s.block = firstBlock
+			return false
+		}
+
+		stillNeeded := s.kept != 0 && born <= s.kept
+		if stillNeeded {
+			return true
+		}
+
+		bytes, nextBlock := files.Unshared(key, born, body, firstBlock, txn.ListPage)
+		s.bytes += bytes
+		if nextBlock != 0 {
+			s.from = key
+			s.block = nextBlock
+			return false
+		}
+		return true
+	})
+	return false
 }
 
 // Snapshots returns the snapshots of a dataset, oldest first.
 func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
-	var ds *schema.Dataset
+	var dataset *schema.Dataset
 	err = cat.base.Inspect(func(tx *txn.Tx) error {
-		var r *cause.Error
-		if ds, r = tx.Datasets.At(path); r != nil {
-			return r
+		var refusal *cause.Error
+		if dataset, refusal = tx.Datasets.At(path); refusal != nil {
+			return refusal
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	previous, cumulative := uint64(0), uint64(0)
-	for _, s := range ds.Snapshots {
-		unique := uint64(0)
+
+	var previous, cumulative uint64
+	for _, snapshot := range dataset.Snapshots {
+		// These counters are for the versions that no later state sees. Those that the previous
+		// snapshot does not see either are unique to this one.
+		first := heldKey(dataset.Root, snapshot.Index, 1)
+		end := heldKey(dataset.Root, snapshot.Index, math.MaxUint64)
+		var unique uint64
 		err := cat.base.Inspect(func(tx *txn.Tx) error {
-			tx.Space.ScanCounters(schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index, Oldest: 1}, schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index, Oldest: math.MaxUint64}, func(key schema.CounterKey, u exportfs.Usage) bool {
-				cumulative += u.Bytes
+			tx.Space.ScanCounters(first, end, func(key schema.CounterKey, usage exportfs.Usage) bool {
+				cumulative += usage.Bytes
 				if key.Oldest > previous {
-					unique += u.Bytes
+					unique += usage.Bytes
 				}
 				return true
 			})
@@ -342,9 +452,16 @@ func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
 		if err != nil {
 			return nil, err
 		}
-		previous = s.Index
-		if !s.Hidden() {
-			all = append(all, Snapshot{s.SnapshotSpec, s.Usage, unique, cumulative, ds.MergedFrom <= s.Index && s.Index < ds.Merged})
+
+		previous = snapshot.Index
+		if !snapshot.Hidden() {
+			all = append(all, Snapshot{
+				SnapshotSpec:    snapshot.SnapshotSpec,
+				Usage:           snapshot.Usage,
+				UniqueBytes:     unique,
+				CumulativeBytes: cumulative,
+				LacksMerged:     dataset.MergedFrom <= snapshot.Index && snapshot.Index < dataset.Merged,
+			})
 		}
 	}
 	return all, nil

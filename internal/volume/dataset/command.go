@@ -7,7 +7,7 @@ import (
 
 // Command is an administrator's operation on datasets, and the payload of an EntryDataset. Exactly
 // one field besides By is set. A command takes effect completely or not at all. If it is repeated
-// after its reply was lost, it succeeds again or fails with ErrNotFound. Times are Unix
+// after its reply was lost, it succeeds again or fails with cause.NotFound. Times are Unix
 // nanoseconds.
 type Command struct {
 	// By is the administrator who has asked for the command, for the audit log.
@@ -146,7 +146,8 @@ func (c *Command) Describe() (path, text string) {
 	case c.DeleteSnapshot != nil:
 		return c.DeleteSnapshot.Path, "delete snapshot " + c.DeleteSnapshot.Name
 	case c.LockSnapshot != nil:
-		return c.LockSnapshot.Path, "lock snapshot " + c.LockSnapshot.Name + " until " + formatTime(c.LockSnapshot.Until)
+		lock := c.LockSnapshot
+		return lock.Path, "lock snapshot " + lock.Name + " until " + formatTime(lock.Until)
 	case c.Rollback != nil:
 		return c.Rollback.Path, "roll back to snapshot " + c.Rollback.Name
 	case c.Clone != nil:

@@ -23,7 +23,7 @@ type Manager struct {
 
 // NewManager returns the Manager of a transaction.
 func NewManager(tx *txn.Tx, files *filedata.Files, tree *namespace.Tree) Manager {
-	return Manager{tx, files, tree}
+	return Manager{tx: tx, files: files, tree: tree}
 }
 
 // SetExports applies an EntryExports. It ignores a table that CheckExports rejects, and omits an
@@ -38,34 +38,40 @@ func (dm *Manager) SetExports(payload []byte) error {
 		return nil
 	}
 	sort.Slice(specs, func(i, j int) bool { return specs[i].Path < specs[j].Path })
+
 	before := make(map[string]schema.Export, len(dm.tx.Exports()))
-	for _, x := range dm.tx.Exports() {
-		before[x.Path] = x
+	for _, export := range dm.tx.Exports() {
+		before[export.Path] = export
 	}
+
 	table := make([]schema.Export, 0, len(specs))
 	firstNew := dm.tx.State.NextIno
 	for i := range specs {
-		s := &specs[i]
-		x, known := before[s.Path]
+		spec := &specs[i]
+		export, known := before[spec.Path]
 		if !known {
-			root, errno := dm.ExportDir(s)
+			root, status := dm.ExportDir(spec)
 			if dm.tx.Err != nil {
 				return dm.tx.Err
 			}
-			if errno != nfsstatus.OK {
+			if status != nfsstatus.OK {
 				continue
 			}
-			x = schema.Export{ID: exportfs.ID(s.Path), Path: s.Path, Root: root.Ino, Since: dm.tx.Index}
+
+			export = schema.Export{ID: exportfs.ID(spec.Path), Path: spec.Path, Root: root.Ino, Since: dm.tx.Index}
 			// Split now, so that the exports in a new directory start out in its dataset.
-			if ds := dm.Split(x.Root, x.Path); ds != nil && ds.Root == x.Root && ds.Detached {
-				dm.tx.Datasets.Edit(ds).Detached = false
+			dataset := dm.Split(export.Root, export.Path)
+			if dataset != nil && dataset.Root == export.Root && dataset.Detached {
+				dm.tx.Datasets.Edit(dataset).Detached = false
 			}
 		}
-		x.NFS4Root = s.NFS4Root
-		x.Quota = s.Quota
-		x.Traits = s.Traits
-		table = append(table, x)
+
+		export.NFS4Root = spec.NFS4Root
+		export.Quota = spec.Quota
+		export.Traits = spec.Traits
+		table = append(table, export)
 	}
+
 	dm.stampExports(table, firstNew)
 	dm.tx.PutExports(table)
 	dm.Reshape()
@@ -79,13 +85,14 @@ func (dm *Manager) SetExports(payload []byte) error {
 // count, because no old handle can point into it.
 func (dm *Manager) stampExports(table []schema.Export, firstNew schema.Ino) {
 	outer := map[string]bool{}
-	for _, x := range table {
-		if x.Since == dm.tx.Index && x.Root < firstNew {
-			for dir := range schema.Ancestors(x.Path) {
+	for _, export := range table {
+		if export.Since == dm.tx.Index && export.Root < firstNew {
+			for dir := range schema.Ancestors(export.Path) {
 				outer[dir] = true
 			}
 		}
 	}
+
 	for i := range table {
 		if outer[table[i].Path] {
 			table[i].Since = dm.tx.Index
@@ -95,7 +102,7 @@ func (dm *Manager) stampExports(table []schema.Export, firstNew schema.Ino) {
 
 // ExportDir finds or creates the directory of an export. Parent directories that it creates are
 // owned by root.
-func (dm *Manager) ExportDir(s *schema.ExportSpec) (*schema.Inode, nfsstatus.Status) {
+func (dm *Manager) ExportDir(spec *schema.ExportSpec) (*schema.Inode, nfsstatus.Status) {
 	// An administrator may create an export's directory no matter how full the volume is.
 	limit := dm.tx.State.Limit
 	room := dm.tx.Space.Room
@@ -105,68 +112,99 @@ func (dm *Manager) ExportDir(s *schema.ExportSpec) (*schema.Inode, nfsstatus.Sta
 		dm.tx.State.Limit = limit
 		dm.tx.Space.Room = room
 	}()
-	dir, errno := dm.tx.Newest(schema.RootIno)
+
+	dir, status := dm.tx.Newest(schema.RootIno)
+	if status != nfsstatus.OK {
+		return dir, status
+	}
+
 	// The root directory always exists. In a new volume, give it the export's owner and mode as if
 	// it had just been created for the export.
-	if errno == nfsstatus.OK && s.Path == "/" && len(dm.tx.Exports()) == 0 && dm.tx.State.NextIno == schema.RootIno+1 {
-		if mode := cmp.Or(s.Mode, dir.Mode); mode != dir.Mode || s.UID != dir.UID || s.GID != dir.GID {
-			dir, errno = dm.tree.SetAttr(nil, dir, namespace.SetAttr{Mode: &mode, UID: &s.UID, GID: &s.GID}, true)
+	newVolume := len(dm.tx.Exports()) == 0 && dm.tx.State.NextIno == schema.RootIno+1
+	if spec.Path == "/" && newVolume {
+		mode := cmp.Or(spec.Mode, dir.Mode)
+		if mode != dir.Mode || spec.UID != dir.UID || spec.GID != dir.GID {
+			attr := namespace.SetAttr{Mode: &mode, UID: &spec.UID, GID: &spec.GID}
+			dir, status = dm.tree.SetAttr(nil, dir, attr, true /* canWrite */)
+			if status != nfsstatus.OK {
+				return dir, status
+			}
 		}
 	}
-	names := strings.Split(strings.Trim(s.Path, "/"), "/")
+
+	names := strings.Split(strings.Trim(spec.Path, "/"), "/")
 	for i, name := range names {
-		if errno != nfsstatus.OK || name == "" {
+		if name == "" {
 			break
 		}
-		var next *schema.Inode
-		if next, errno = dm.tree.Lookup(nil, dir, name); errno == nfsstatus.ErrNoEnt {
-			mode, zero := uint32(0o755), uint32(0)
-			attr := namespace.SetAttr{Mode: &mode, UID: &zero, GID: &zero}
-			if i == len(names)-1 {
-				attr.UID = &s.UID
-				attr.GID = &s.GID
-				if s.Mode != 0 {
-					attr.Mode = &s.Mode
-				}
-			}
-			next, errno = dm.tree.Mkdir(nil, dir, name, attr)
-			if errno == nfsstatus.OK && dir.DefaultACL != "" && attr.Mode == &s.Mode { // the ACL may have narrowed it
-				next, errno = dm.tree.SetAttr(nil, next, namespace.SetAttr{Mode: new(s.Mode | next.Mode&schema.ModeSetGID)}, true)
-			}
+
+		wanted := spec
+		if i < len(names)-1 {
+			wanted = &schema.ExportSpec{} // owned by root, with the default mode
 		}
-		dir = next
+		dir, status = dm.lookupOrMkdir(dir, name, wanted)
+		if status != nfsstatus.OK {
+			return dir, status
+		}
 	}
-	if errno == nfsstatus.OK && dir.Type != schema.TypeDir {
+
+	if dir.Type != schema.TypeDir {
 		return nil, nfsstatus.ErrNotDir
 	}
-	return dir, errno
+	return dir, nfsstatus.OK
+}
+
+// lookupOrMkdir looks up a name. If it is missing, it creates a directory with the owner and mode
+// of spec.
+func (dm *Manager) lookupOrMkdir(
+	parent *schema.Inode, name string, spec *schema.ExportSpec,
+) (*schema.Inode, nfsstatus.Status) {
+	existing, status := dm.tree.Lookup(nil, parent, name)
+	if status != nfsstatus.ErrNoEnt {
+		return existing, status
+	}
+
+	mode := cmp.Or(spec.Mode, 0o755)
+	dir, status := dm.tree.Mkdir(nil, parent, name, namespace.SetAttr{Mode: &mode, UID: &spec.UID, GID: &spec.GID})
+	if status != nfsstatus.OK {
+		return nil, status
+	}
+
+	// An inherited ACL may have narrowed the mode that was asked for.
+	if parent.DefaultACL != "" && spec.Mode != 0 {
+		exactMode := spec.Mode | (dir.Mode & schema.ModeSetGID)
+		return dm.tree.SetAttr(nil, dir, namespace.SetAttr{Mode: &exactMode}, true /* canWrite */)
+	}
+	return dir, nfsstatus.OK
 }
 
 // resolvePath returns the inode at a path of the volume.
-func (dm *Manager) resolvePath(p string) (*schema.Inode, *cause.Error) {
-	if err := schema.CheckPath(p); err != nil {
+func (dm *Manager) resolvePath(path string) (*schema.Inode, *cause.Error) {
+	if err := schema.CheckPath(path); err != nil {
 		return nil, schema.Refuse(cause.Invalid, "%v", err)
 	}
-	n, errno := dm.tx.Newest(schema.RootIno)
-	for name := range strings.SplitSeq(p[1:], "/") {
-		if errno == nfsstatus.OK && name != "" {
-			n, errno = dm.tree.Lookup(nil, n, name)
+
+	inode, status := dm.tx.Newest(schema.RootIno)
+	for name := range strings.SplitSeq(path[1:], "/") {
+		if status == nfsstatus.OK && name != "" {
+			inode, status = dm.tree.Lookup(nil, inode, name)
 		}
 	}
-	if errno != nfsstatus.OK {
-		return nil, schema.Refuse(cause.NotFound, "volume %s has no %s", dm.tx.Base.Name, p)
+	if status != nfsstatus.OK {
+		return nil, schema.Refuse(cause.NotFound, "volume %s has no %s", dm.tx.Base.Name, path)
 	}
-	return n, nil
+	return inode, nil
 }
 
 // changeable checks that an administrator's command may add or remove an entry of dir.
 func (dm *Manager) changeable(dir *schema.Inode) *cause.Error {
-	switch ds := dm.tx.Datasets.Get(dir.Dataset); {
-	case ds == nil:
+	dataset := dm.tx.Datasets.Get(dir.Dataset)
+	switch {
+	case dataset == nil:
 		return nil
-	case ds.Mirror:
-		return schema.Refuse(cause.Conflict, "%s is a mirror, and cannot be changed", ds.Path)
+	case dataset.Mirror:
+		return schema.Refuse(cause.Conflict, "%s is a mirror, and cannot be changed", dataset.Path)
 	default:
-		return ds.Idle()
+		return dataset.Idle()
 	}
 }

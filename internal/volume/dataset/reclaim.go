@@ -3,7 +3,6 @@ package dataset
 import (
 	"bytes"
 	"path"
-	"slices"
 
 	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/content"
@@ -16,185 +15,259 @@ import (
 
 // Reclaim continues the deletion of the snapshot epoch. The previous snapshot takes over the
 // versions that it sees too, and the others are freed.
-func (w *Worker) Reclaim(root schema.Ino, epoch uint64, at *txn.JobPosition) (done bool) {
+func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPosition) (done bool) {
 	previous := w.tx.Datasets.Get(root).Before(epoch)
 	for {
-		next := w.tx.ChangedPage(root, epoch, at.Ino, max(w.Budget/2, 1))
-		if len(next) == 0 {
+		changed := w.tx.ChangedPage(root, epoch, position.Ino, max(w.Budget/2, 1))
+		if len(changed) == 0 {
 			break
 		}
-		for _, ino := range next {
-			if ino != at.Ino {
-				*at = txn.JobPosition{Ino: ino}
+
+		for _, ino := range changed {
+			if ino != position.Ino {
+				*position = txn.JobPosition{Ino: ino}
 			}
-			if !w.reclaimInode(root, epoch, previous, at) {
+			if !w.reclaimInode(root, epoch, previous, position) {
 				return false
 			}
-			*at = (txn.JobPosition{Ino: ino + 1})
+			*position = txn.JobPosition{Ino: ino + 1}
 			if !w.spend(1) {
 				return false
 			}
 		}
 	}
-	left := schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: epoch, Oldest: 0}
+
+	// What was left from the snapshot is free now.
+	left := heldKey(root, epoch, 0)
 	all := schema.CounterKey{Dataset: root, Kind: schema.CountAllHeld}
-	w.tx.Space.Counters[all], w.tx.Space.Counters[left] = w.tx.Space.Counter(all).Minus(w.tx.Space.Counter(left)), exportfs.Usage{}
+	w.tx.Space.Counters[all] = w.tx.Space.Counter(all).Minus(w.tx.Space.Counter(left))
+	w.tx.Space.Counters[left] = exportfs.Usage{}
+
+	// The job is deleted first, because no files can leave a dataset that has one.
 	w.tx.Records.Delete(schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: epoch}.Encode())
-	if ds := w.tx.Datasets.Get(root); ds != nil && ds.Problem.Exists() {
+	if dataset := w.tx.Datasets.Get(root); dataset != nil && dataset.Problem.Exists() {
 		w.datasets.Reshape()
 	}
 	return true
 }
 
-// reclaimInode deals with the versions of the inode at.ino, and reports whether it has finished.
-func (w *Worker) reclaimInode(root schema.Ino, epoch, previous uint64, at *txn.JobPosition) (done bool) {
+// reclaimInode deals with the versions of the inode position.Ino, and reports whether it has
+// finished.
+func (w *Worker) reclaimInode(root schema.Ino, epoch, previous uint64, position *txn.JobPosition) (done bool) {
 	done = true
-	if n, errno := w.tx.Record(at.Ino); errno == nfsstatus.OK && n.Dataset == root && n.Versioned() {
-		m := w.files.Mapper(new(*n))
-		m.Budget = max(w.Budget, 1)
-		done = w.reclaimVersions(&m, epoch, previous, at)
-		w.Budget = m.Budget
-		m.End()
-		w.tx.ChangeQuietly(m.N)
+	inode, status := w.tx.Record(position.Ino)
+	if status == nfsstatus.OK && inode.Dataset == root && inode.Versioned() {
+		mapper := w.files.Mapper(new(*inode))
+		mapper.Budget = max(w.Budget, 1)
+		done = w.reclaimVersions(&mapper, epoch, previous, position)
+		w.Budget = mapper.Budget
+		mapper.End()
+		w.tx.ChangeQuietly(mapper.N)
 	}
-	if _, errno := w.tx.Record(at.Ino); previous != 0 && errno == nfsstatus.OK {
-		w.tx.Records.Set(schema.ChangedKey(root, previous, at.Ino), schema.Present)
-	} else if previous != 0 {
-		w.tx.Records.Delete(schema.ChangedKey(root, previous, at.Ino))
+
+	// The inode now counts as changed after the previous snapshot, unless it was a remnant that has
+	// gone with its last version.
+	_, status = w.tx.Record(position.Ino)
+	if previous != 0 {
+		key := schema.ChangedKey(root, previous, position.Ino)
+		if status == nfsstatus.OK {
+			w.tx.Records.Set(key, schema.Present)
+		} else {
+			w.tx.Records.Delete(key)
+		}
 	}
 	if done {
-		w.tx.Records.Delete(schema.ChangedKey(root, epoch, at.Ino))
+		w.tx.Records.Delete(schema.ChangedKey(root, epoch, position.Ino))
 	}
 	return done
 }
 
-func (w *Worker) reclaimVersions(m *filedata.Mapper, epoch, previous uint64, at *txn.JobPosition) (done bool) {
-	type version struct {
-		schema.VersionKey
-		born uint64
-		body []byte
-	}
-	var page []version
-	done = true
-	w.tx.ScanVersions(schema.VersionKey{Ino: at.Ino, Epoch: epoch, Kind: schema.VersionKind(at.Kind), N: at.N}, schema.VersionKey{Ino: at.Ino, Epoch: epoch + 1}, func(k schema.VersionKey, born uint64, body []byte) bool {
-		if done = len(page) < m.Budget; done {
-			page = append(page, version{k, born, bytes.Clone(body)})
-		}
-		return done
-	})
-	for _, v := range page {
-		at.Kind = uint64(v.Kind)
-		at.N = v.N
-		if m.Budget <= 0 {
+// storedVersion is a copy of the record of a version.
+type storedVersion struct {
+	key  schema.VersionKey
+	born uint64
+	body []byte
+}
+
+// versionPage returns up to limit versions that an inode has in an epoch, from position on. last
+// reports that there are no others.
+func (w *Worker) versionPage(epoch uint64, position *txn.JobPosition, limit int) (page []storedVersion, last bool) {
+	first := schema.VersionKey{Ino: position.Ino, Epoch: epoch, Kind: schema.VersionKind(position.Kind), N: position.N}
+	end := schema.VersionKey{Ino: position.Ino, Epoch: epoch + 1}
+
+	last = true
+	w.tx.ScanVersions(first, end, func(key schema.VersionKey, born uint64, body []byte) bool {
+		if len(page) >= limit {
+			last = false
 			return false
 		}
-		w.tx.Records.Delete(v.Encode())
+		page = append(page, storedVersion{key: key, born: born, body: bytes.Clone(body)})
+		return true
+	})
+	return page, last
+}
+
+// reclaimVersions frees the versions of an inode in the snapshot epoch, or moves them to the
+// snapshot previous if that sees them too. It reports whether the mapper's budget was enough for
+// all of them.
+func (w *Worker) reclaimVersions(
+	mapper *filedata.Mapper, epoch, previous uint64, position *txn.JobPosition,
+) (done bool) {
+	page, last := w.versionPage(epoch, position, mapper.Budget)
+	for _, version := range page {
+		position.Kind = uint64(version.key.Kind)
+		position.N = version.key.N
+		if mapper.Budget <= 0 {
+			return false
+		}
+
+		w.tx.Records.Delete(version.key.Encode())
 		switch {
-		case previous != 0 && v.born <= previous:
-			v.Epoch = previous
-			w.tx.Records.Set(v.Encode(), append(schema.AppendUvarints(nil, v.born), v.body...))
-			m.Budget -= 1 + len(v.body)/(2*content.BlockBytes) // it takes its space twice until a compaction
-		case v.Kind != schema.VersionExtent:
-			w.tx.State.Used -= schema.VersionCost(v.body)
-			m.Budget--
+		case previous != 0 && version.born <= previous:
+			version.key.Epoch = previous
+			header := schema.AppendUvarints(nil, version.born)
+			w.tx.Records.Set(version.key.Encode(), append(header, version.body...))
+			// A large record costs more, because it takes its space twice until a compaction.
+			mapper.Budget -= 1 + len(version.body)/(2*content.BlockBytes)
+		case version.key.Kind != schema.VersionExtent:
+			w.tx.State.Used -= schema.VersionCost(version.body)
+			mapper.Budget--
 		default:
-			e, ok := w.files.DecodeExtent(v.VersionKey, v.born, v.body)
-			if !ok {
+			if freed := w.freeExtent(mapper, version); !freed {
 				return false
 			}
-			part := m.Afford(e, filedata.Free)
-			m.Release(part)
-			if part.End < e.End {
-				w.tx.Records.Set(v.Encode(), e.Clip(part.End, e.End).AppendBody(schema.AppendUvarints(nil, v.born)))
-				return false
-			}
-			w.tx.State.Used -= e.Cost()
 		}
 	}
-	return done
+	return last
+}
+
+// freeExtent releases the blocks of an extent whose record has been deleted. If the budget allows
+// only for some, it writes a record for the rest and returns false.
+func (w *Worker) freeExtent(mapper *filedata.Mapper, version storedVersion) (done bool) {
+	extent, ok := w.files.DecodeExtent(version.key, version.born, version.body)
+	if !ok {
+		return false
+	}
+
+	part := mapper.Afford(extent, filedata.Free)
+	mapper.Release(part)
+	if part.End < extent.End {
+		rest := extent.Clip(part.End, extent.End)
+		header := schema.AppendUvarints(nil, version.born)
+		w.tx.Records.Set(version.key.Encode(), rest.AppendBody(header))
+		return false
+	}
+
+	w.tx.State.Used -= extent.Cost()
+	return true
 }
 
 // Sweep frees a loose inode, after emptying it if it is a directory.
-func (w *Worker) Sweep(k schema.JobKey, cookie *uint64) (done bool) {
-	n, errno := w.tx.Newest(k.ID)
-	if errno != nfsstatus.OK || !n.Nameless() {
+func (w *Worker) Sweep(key schema.JobKey, cookie *uint64) (done bool) {
+	inode, status := w.tx.Newest(key.ID)
+	if status != nfsstatus.OK || !inode.Nameless() {
 		return true
 	}
-	if n.Type == schema.TypeDir {
-		page, done := w.entries(n.Ino, cookie)
-		for _, e := range page {
+
+	if inode.Type == schema.TypeDir {
+		page, done := w.entries(inode.Ino, cookie)
+		for _, entry := range page {
 			if w.tx.Overloaded() {
-				*cookie = e.Cookie
+				*cookie = entry.Cookie
 				return false
 			}
-			switch child, errno := w.tree.Detach(n.Ino, e.Cookie, e.Ino); {
-			case errno != nfsstatus.OK || !child.Nameless():
-			case child.Type == schema.TypeDir:
-				w.tx.Jobs.Put(schema.LooseKey(k.Dataset, child.Ino), txn.JobPosition{})
-			default:
-				w.tree.Dispose(child)
-			}
+			w.sweepEntry(key.Dataset, inode.Ino, entry)
 		}
-		if n, errno = w.tx.Newest(k.ID); errno != nfsstatus.OK || !done {
+
+		inode, status = w.tx.Newest(key.ID)
+		if status != nfsstatus.OK || !done {
 			return false
 		}
-		if n.Entries > 0 { // a client that had its handle has added some
+		// A client that still has the directory's handle may have added entries meanwhile.
+		if inode.Entries > 0 {
 			*cookie = 0
 			return false
 		}
 	}
-	w.tree.Dispose(n)
+
+	w.tree.Dispose(inode)
 	return true
 }
 
+// sweepEntry removes an entry from a loose directory of the dataset root. If that was its last
+// name, a file is disposed of at once, and a directory is queued for a sweep of its own.
+func (w *Worker) sweepEntry(root, dir schema.Ino, entry schema.DirEntry) {
+	child, status := w.tree.Detach(dir, entry.Cookie, entry.Ino)
+	if status != nfsstatus.OK || !child.Nameless() {
+		return
+	}
+
+	if child.Type == schema.TypeDir {
+		w.tx.Jobs.Put(schema.LooseKey(root, child.Ino), txn.JobPosition{})
+	} else {
+		w.tree.Dispose(child)
+	}
+}
+
 // Destroy applies a Destroy command.
-func (dm *Manager) Destroy(c *Destroy) *cause.Error {
-	p := c.Path
-	if c.Prepare {
-		ds, r := dm.tx.Datasets.At(p)
-		if r == nil {
-			dm.tx.Datasets.Edit(ds).Detached = true
+func (dm *Manager) Destroy(cmd *Destroy) *cause.Error {
+	target := cmd.Path
+	if cmd.Prepare {
+		dataset, refusal := dm.tx.Datasets.At(target)
+		if refusal == nil {
+			dm.tx.Datasets.Edit(dataset).Detached = true
 		}
-		return r
+		return refusal
 	}
-	n, r := dm.resolvePath(p)
+
+	inode, refusal := dm.resolvePath(target)
 	switch {
-	case r != nil:
-		return r
-	case n.Type != schema.TypeDir || n.Ino == schema.RootIno:
-		return schema.Refuse(cause.Invalid, "only a directory below / can be deleted, and %s is none", p)
+	case refusal != nil:
+		return refusal
+	case inode.Type != schema.TypeDir || inode.Ino == schema.RootIno:
+		return schema.Refuse(cause.Invalid, "only a directory below / can be deleted, and %s is none", target)
 	}
-	inside := func(other string) bool { return other == p || exportfs.IsBelow(other, p) }
-	if i := slices.IndexFunc(dm.tx.Exports(), func(x schema.Export) bool { return inside(x.Path) }); i >= 0 {
-		return schema.Refuse(cause.Conflict, "%s is exported: remove that export first", dm.tx.Exports()[i].Path)
+
+	inside := func(other string) bool { return other == target || exportfs.IsBelow(other, target) }
+	for _, export := range dm.tx.Exports() {
+		if inside(export.Path) {
+			return schema.Refuse(cause.Conflict, "%s is exported: remove that export first", export.Path)
+		}
 	}
-	dir, errno := dm.tx.Newest(n.Parent)
-	if errno != nfsstatus.OK {
-		return schema.Refuse(cause.NotFound, "%s has no parent", p)
+
+	dir, status := dm.tx.Newest(inode.Parent)
+	if status != nfsstatus.OK {
+		return schema.Refuse(cause.NotFound, "%s has no parent", target)
 	}
-	if r := dm.changeable(dir); r != nil {
-		return r
+	if refusal := dm.changeable(dir); refusal != nil {
+		return refusal
 	}
-	doomed := dm.tx.Datasets.Where(func(ds *schema.Dataset) bool { return inside(ds.Path) })
-	for _, ds := range doomed {
-		for _, s := range ds.Snapshots {
-			if r := dm.mayDelete(ds, s); r != nil {
-				return r
+
+	// All snapshots are checked before any is deleted, so that a refusal changes nothing.
+	doomed := dm.tx.Datasets.Where(func(dataset *schema.Dataset) bool { return inside(dataset.Path) })
+	for _, dataset := range doomed {
+		for _, snapshot := range dataset.Snapshots {
+			if refusal := dm.mayDelete(dataset, snapshot); refusal != nil {
+				return refusal
 			}
 		}
 	}
-	for _, ds := range doomed {
-		for _, s := range ds.Snapshots {
-			dm.retire(ds, s, 0)
+
+	for _, dataset := range doomed {
+		for _, snapshot := range dataset.Snapshots {
+			dm.retire(dataset, snapshot, 0 /* previous */)
 		}
-		dm.tx.Datasets.Changed[ds.Root] = nil
-		dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: ds.Root}) // for what a transfer has left
+		dm.tx.Datasets.Changed[dataset.Root] = nil
+		// An unfinished transfer may have left loose inodes.
+		dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: dataset.Root})
 	}
-	cookie, _, _, _ := dm.tx.Dirents.Find(dir.Ino, path.Base(p))
-	if _, errno := dm.tree.Detach(dir.Ino, cookie, n.Ino); errno == nfsstatus.OK {
+
+	// The directory only loses its name here. A job frees what is in it.
+	cookie, _, _, _ := dm.tx.Dirents.Find(dir.Ino, path.Base(target))
+	if _, status := dm.tree.Detach(dir.Ino, cookie, inode.Ino); status == nfsstatus.OK {
 		dir, _ = dm.tx.Newest(dir.Ino)
 		dm.tree.TouchDir(new(*dir))
-		dm.tx.Jobs.Put(schema.LooseKey(dir.Dataset, n.Ino), txn.JobPosition{})
+		dm.tx.Jobs.Put(schema.LooseKey(dir.Dataset, inode.Ino), txn.JobPosition{})
 		dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: dir.Dataset})
 	}
 	return nil

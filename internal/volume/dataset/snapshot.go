@@ -14,95 +14,148 @@ import (
 
 // SnapshotAt returns a dataset and one of its snapshots.
 func (dm *Manager) SnapshotAt(path, name string) (*schema.Dataset, *schema.Snapshot, *cause.Error) {
-	ds, r := dm.tx.Datasets.At(path)
-	if r != nil {
-		return nil, nil, r
+	dataset, refusal := dm.tx.Datasets.At(path)
+	if refusal != nil {
+		return nil, nil, refusal
 	}
-	s := ds.Named(name)
-	if s == nil {
+
+	snapshot := dataset.Named(name)
+	if snapshot == nil {
 		return nil, nil, cause.Missing("snapshot", name,
 			"%s has no snapshot %q", path, name)
 	}
-	return ds, s, nil
+	return dataset, snapshot, nil
 }
 
 // CreateSnapshots applies a CreateSnapshot command.
-func (dm *Manager) CreateSnapshots(c *CreateSnapshot) *cause.Error {
-	if r := c.Check(); r != nil {
-		return r
+func (dm *Manager) CreateSnapshots(cmd *CreateSnapshot) *cause.Error {
+	if refusal := cmd.Check(); refusal != nil {
+		return refusal
 	}
-	var all []*schema.Dataset
-	for _, path := range slices.Compact(slices.Sorted(slices.Values(c.Paths))) {
-		ds, r := dm.tx.Datasets.At(path)
-		if r != nil {
-			return r
-		}
-		all = append(all, ds)
+
+	all, refusal := dm.datasetsToSnapshot(cmd.Paths)
+	if refusal != nil {
+		return refusal
 	}
-	if len(c.Paths) == 0 {
-		for _, x := range dm.tx.Exports() {
-			if ds := dm.tx.Datasets.Get(x.Root); ds != nil && !ds.Mirror {
-				all = append(all, ds)
-			}
+	for _, dataset := range all {
+		if existing := dataset.WithID(cmd.ID); existing != nil && existing.Name == cmd.Name {
+			return nil // the command is a repetition
 		}
 	}
-	switch {
-	case len(all) == 0:
-		return schema.Refuse(cause.NotFound, "volume %s has no exports, or only mirrors", dm.tx.Base.Name)
-	case slices.ContainsFunc(all, func(ds *schema.Dataset) bool { return ds.WithID(c.ID) != nil && ds.WithID(c.ID).Name == c.Name }):
-		return nil // the command is a repetition
+	if refusal := dm.admitSnapshots(all, &cmd.SnapshotSpec); refusal != nil {
+		return refusal
 	}
-	counting := dm.Counting()
-	first := dm.tx.Space.CheckRoom(0)
-	for _, ds := range all { // all of them, so that their checks for hard links run together
-		first = cmp.Or(first, ds.HasRoom(&c.SnapshotSpec), cmp.Or(ds.Idle(), dm.Settled(ds, counting)))
-	}
-	if first != nil {
-		return first
-	}
-	for _, ds := range all {
+
+	for _, dataset := range all {
+		snapshot := dm.AddSnapshot(dataset, cmd.SnapshotSpec)
+
 		// A mirror stays at the snapshot that its source also has, so that it needs no rollback.
 		// An empty one needs none, and must be able to delete its snapshots for the first transfer.
-		if s := dm.AddSnapshot(ds, c.SnapshotSpec); ds.Mirror && ds.Matches == 0 && s.Usage.Files > 1 {
-			dm.tx.Datasets.Edit(ds).Matches = s.Index
+		if dataset.Mirror && dataset.Matches == 0 && snapshot.Usage.Files > 1 {
+			dm.tx.Datasets.Edit(dataset).Matches = snapshot.Index
 		}
 	}
 	return nil
 }
 
-// AddSnapshot takes a snapshot that includes the current entry, which must not change the dataset's
-// files afterwards.
-func (dm *Manager) AddSnapshot(ds *schema.Dataset, spec schema.SnapshotSpec) *schema.Snapshot {
-	spec.Time = cmp.Or(spec.Time, dm.tx.Now)
-	s := &schema.Snapshot{SnapshotSpec: spec, Index: dm.tx.Index, Usage: dm.tx.Space.Counter(schema.CounterKey{Dataset: ds.Root}), Nested: dm.countNested(ds)}
-	ds = dm.tx.Datasets.Edit(ds)
-	if s.Public() && !ds.HasPublic() {
-		// Clients may have cached that there is no .snapshot.
-		if root, errno := dm.tx.Newest(ds.Root); errno == nfsstatus.OK {
-			m := *root
-			dm.tx.Touch(&m)
+// datasetsToSnapshot returns the datasets that CreateSnapshot.Paths stands for, each only once.
+func (dm *Manager) datasetsToSnapshot(paths []string) ([]*schema.Dataset, *cause.Error) {
+	var all []*schema.Dataset
+	sorted := slices.Sorted(slices.Values(paths))
+	for _, path := range slices.Compact(sorted) {
+		dataset, refusal := dm.tx.Datasets.At(path)
+		if refusal != nil {
+			return nil, refusal
+		}
+		all = append(all, dataset)
+	}
+
+	if len(paths) == 0 {
+		for _, export := range dm.tx.Exports() {
+			if dataset := dm.tx.Datasets.Get(export.Root); dataset != nil && !dataset.Mirror {
+				all = append(all, dataset)
+			}
 		}
 	}
-	for taken := true; taken; {
-		ds.Number = ds.Number%schema.MaxSnapshotNumber + 1
-		taken = ds.Find(func(s *schema.Snapshot) bool { return s.Number == ds.Number }) != nil
+
+	if len(all) == 0 {
+		return nil, schema.Refuse(cause.NotFound, "volume %s has no exports, or only mirrors", dm.tx.Base.Name)
 	}
-	s.Number, ds.Snapshots = ds.Number, append(slices.Clip(ds.Snapshots), s)
-	if s.Public() {
-		ds.Listed = dm.tx.Now
-		ds.ListChange = dm.tx.Index
-	}
-	dm.tx.Batch.Set(schema.KeyOf(schema.PrefixSnapshot, uint64(ds.Root), s.Index), s.Encode())
-	return s
+	return all, nil
 }
 
-// countNested returns snapshot.nested for the current state.
-func (dm *Manager) countNested(ds *schema.Dataset) map[schema.Ino]uint32 {
+// admitSnapshots checks that each of the datasets can take a snapshot now, and returns the first
+// refusal.
+func (dm *Manager) admitSnapshots(all []*schema.Dataset, spec *schema.SnapshotSpec) *cause.Error {
+	counting := dm.Counting()
+	first := dm.tx.Space.CheckRoom(0)
+	keepFirst := func(refusal *cause.Error) {
+		if first == nil {
+			first = refusal
+		}
+	}
+
+	// A refusal does not end the loop, so that the checks for hard links, which Settled starts, all
+	// run together.
+	for _, dataset := range all {
+		keepFirst(dataset.HasRoom(spec))
+		keepFirst(dataset.Idle())
+		keepFirst(dm.Settled(dataset, counting))
+	}
+	return first
+}
+
+// AddSnapshot takes a snapshot that includes the current entry, which must not change the dataset's
+// files afterwards.
+func (dm *Manager) AddSnapshot(dataset *schema.Dataset, spec schema.SnapshotSpec) *schema.Snapshot {
+	spec.Time = cmp.Or(spec.Time, dm.tx.Now)
+	snapshot := &schema.Snapshot{
+		SnapshotSpec: spec,
+		Index:        dm.tx.Index,
+		Usage:        dm.tx.Space.Counter(schema.CounterKey{Dataset: dataset.Root}),
+		Nested:       dm.countNested(dataset),
+	}
+	dataset = dm.tx.Datasets.Edit(dataset)
+
+	if snapshot.Public() && !dataset.HasPublic() {
+		// Clients may have cached that there is no .snapshot.
+		if root, status := dm.tx.Newest(dataset.Root); status == nfsstatus.OK {
+			dm.tx.Touch(new(*root))
+		}
+	}
+
+	// Numbers wrap around, so an old snapshot may still have the next one.
+	for taken := true; taken; {
+		dataset.Number = dataset.Number%schema.MaxSnapshotNumber + 1
+		taken = dataset.Find(func(other *schema.Snapshot) bool { return other.Number == dataset.Number }) != nil
+	}
+	snapshot.Number = dataset.Number
+
+	// Clip makes append copy the list, which the previous version of the dataset shares.
+	dataset.Snapshots = append(slices.Clip(dataset.Snapshots), snapshot)
+	if snapshot.Public() {
+		dataset.Listed = dm.tx.Now
+		dataset.ListChange = dm.tx.Index
+	}
+	dm.tx.Batch.Set(schema.KeyOf(schema.PrefixSnapshot, uint64(dataset.Root), snapshot.Index), snapshot.Encode())
+	return snapshot
+}
+
+// countNested returns schema.Snapshot.Nested for the current state.
+func (dm *Manager) countNested(dataset *schema.Dataset) map[schema.Ino]uint32 {
+	// The exports are sorted by path, so those below the dataset are consecutive.
+	exports := dm.tx.Exports()
+	prefix := strings.TrimSuffix(dataset.Path, "/") + "/"
+	first, _ := slices.BinarySearchFunc(exports, prefix, func(export schema.Export, path string) int {
+		return strings.Compare(export.Path, path)
+	})
+
 	nested := map[schema.Ino]uint32{}
-	prefix := strings.TrimSuffix(ds.Path, "/") + "/"
-	i, _ := slices.BinarySearchFunc(dm.tx.Exports(), prefix, func(x schema.Export, p string) int { return strings.Compare(x.Path, p) })
-	for ; i < len(dm.tx.Exports()) && strings.HasPrefix(dm.tx.Exports()[i].Path, prefix); i++ {
-		if root, errno := dm.tx.Newest(dm.tx.Exports()[i].Root); errno == nfsstatus.OK && root.Dataset != ds.Root {
+	for _, export := range exports[first:] {
+		if !strings.HasPrefix(export.Path, prefix) {
+			break
+		}
+		if root, status := dm.tx.Newest(export.Root); status == nfsstatus.OK && root.Dataset != dataset.Root {
 			nested[root.Parent]++
 		}
 	}
@@ -110,36 +163,42 @@ func (dm *Manager) countNested(ds *schema.Dataset) map[schema.Ino]uint32 {
 }
 
 // LockSnapshot applies a LockSnapshot command.
-func (dm *Manager) LockSnapshot(c *LockSnapshot) *cause.Error {
-	ds, s, r := dm.SnapshotAt(c.Path, c.Name)
+func (dm *Manager) LockSnapshot(cmd *LockSnapshot) *cause.Error {
+	dataset, snapshot, refusal := dm.SnapshotAt(cmd.Path, cmd.Name)
 	switch {
-	case r != nil:
-		return r
-	case c.Until < s.LockedUntil:
-		return schema.Refuse(cause.Conflict, "snapshot %s of %s is locked until %s, and a lock cannot be shortened", s.Name, ds.Path, formatTime(s.LockedUntil))
+	case refusal != nil:
+		return refusal
+	case cmd.Until < snapshot.LockedUntil:
+		return schema.Refuse(cause.Conflict, "snapshot %s of %s is locked until %s, and a lock cannot be shortened",
+			snapshot.Name, dataset.Path, formatTime(snapshot.LockedUntil))
 	}
-	dm.setLocks(ds, c.Until, func(other *schema.Snapshot) bool { return other == s })
+
+	dm.setLocks(dataset, cmd.Until, func(other *schema.Snapshot) bool { return other == snapshot })
 	return nil
 }
 
 // Unlock applies an Unlock command.
-func (dm *Manager) Unlock(c *Unlock) {
-	for _, path := range c.Paths {
-		if ds, gone := dm.tx.Datasets.At(path); gone == nil {
-			dm.setLocks(ds, 0, func(s *schema.Snapshot) bool { return s.LockedUntil != 0 && s.LockedUntil <= c.Now })
+func (dm *Manager) Unlock(cmd *Unlock) {
+	expired := func(snapshot *schema.Snapshot) bool {
+		return snapshot.LockedUntil != 0 && snapshot.LockedUntil <= cmd.Now
+	}
+	for _, path := range cmd.Paths {
+		if dataset, refusal := dm.tx.Datasets.At(path); refusal == nil {
+			dm.setLocks(dataset, 0 /* until */, expired)
 		}
 	}
 }
 
 // setLocks sets LockedUntil in the selected snapshots.
-func (dm *Manager) setLocks(ds *schema.Dataset, until int64, selected func(*schema.Snapshot) bool) {
-	ds = dm.tx.Datasets.Edit(ds)
-	ds.Snapshots = slices.Clone(ds.Snapshots)
-	for i, s := range ds.Snapshots {
-		if selected(s) {
-			changed := *s
-			changed.LockedUntil, ds.Snapshots[i] = until, &changed
-			dm.tx.Batch.Set(schema.KeyOf(schema.PrefixSnapshot, uint64(ds.Root), s.Index), changed.Encode())
+func (dm *Manager) setLocks(dataset *schema.Dataset, until int64, selected func(*schema.Snapshot) bool) {
+	dataset = dm.tx.Datasets.Edit(dataset)
+	dataset.Snapshots = slices.Clone(dataset.Snapshots)
+	for i, snapshot := range dataset.Snapshots {
+		if selected(snapshot) {
+			changed := *snapshot
+			changed.LockedUntil = until
+			dataset.Snapshots[i] = &changed
+			dm.tx.Batch.Set(schema.KeyOf(schema.PrefixSnapshot, uint64(dataset.Root), snapshot.Index), changed.Encode())
 		}
 	}
 }
@@ -148,74 +207,107 @@ func formatTime(ns int64) string { return time.Unix(0, ns).UTC().Format(time.RFC
 
 // mayDelete checks that a snapshot is not locked, and that no other dataset is being cloned from
 // it.
-func (dm *Manager) mayDelete(ds *schema.Dataset, s *schema.Snapshot) (r *cause.Error) {
-	if s.LockedUntil != 0 {
-		return schema.Refuse(cause.Conflict, "snapshot %s of %s is locked until %s", s.Name, ds.Path, formatTime(s.LockedUntil))
+func (dm *Manager) mayDelete(dataset *schema.Dataset, snapshot *schema.Snapshot) (refusal *cause.Error) {
+	if snapshot.LockedUntil != 0 {
+		return schema.Refuse(cause.Conflict, "snapshot %s of %s is locked until %s",
+			snapshot.Name, dataset.Path, formatTime(snapshot.LockedUntil))
 	}
-	dm.tx.Jobs.Scan(schema.JobKey{Kind: schema.JobTransfer}, schema.JobKey{Kind: schema.JobTransfer + 1}, func(k schema.JobKey, _ []byte) bool {
-		if to := dm.tx.Datasets.Get(k.Dataset); to != nil && to.Root != ds.Root && to.Transfer.Source == ds.Root && to.Transfer.Target == s.Index {
-			r = schema.Refuse(cause.Busy, "snapshot %s of %s is being cloned to %s", s.Name, ds.Path, to.Path)
-			if dm.tx.Space.CheckRoom(schema.InodeCost) != nil { // waiting for the clone would never end
-				r = schema.Refuse(cause.Conflict, "%s, which is waiting for space: discard the clone first, with `holdfast export remove %s %s --delete-data`", r.Message, dm.tx.Base.Name, to.Path)
-			}
+
+	first := schema.JobKey{Kind: schema.JobTransfer}
+	end := schema.JobKey{Kind: schema.JobTransfer + 1}
+	dm.tx.Jobs.Scan(first, end, func(key schema.JobKey, _ []byte) bool {
+		to := dm.tx.Datasets.Get(key.Dataset)
+		if to == nil || to.Root == dataset.Root {
+			return true
 		}
-		return r == nil
+		if to.Transfer.Source != dataset.Root || to.Transfer.Target != snapshot.Index {
+			return true
+		}
+
+		refusal = schema.Refuse(cause.Busy, "snapshot %s of %s is being cloned to %s",
+			snapshot.Name, dataset.Path, to.Path)
+		// In a full volume, waiting for the clone would never end.
+		if dm.tx.Space.CheckRoom(schema.InodeCost) != nil {
+			refusal = schema.Refuse(cause.Conflict,
+				"%s, which is waiting for space: discard the clone first, "+
+					"with `holdfast export remove %s %s --delete-data`", refusal.Message, dm.tx.Base.Name, to.Path)
+		}
+		return false
 	})
-	return r
+	return refusal
 }
 
 // DeleteSnapshot applies a DeleteSnapshot command.
-func (dm *Manager) DeleteSnapshot(c *DeleteSnapshot) *cause.Error {
-	ds, s, r := dm.SnapshotAt(c.Path, c.Name)
-	if r != nil {
-		return r
+func (dm *Manager) DeleteSnapshot(cmd *DeleteSnapshot) *cause.Error {
+	dataset, snapshot, refusal := dm.SnapshotAt(cmd.Path, cmd.Name)
+	if refusal != nil {
+		return refusal
 	}
-	switch t := ds.Transfer; {
-	case s.Index == ds.Matches:
-		return schema.Refuse(cause.Conflict, "the mirror %s is at snapshot %s, and needs it for the next transfer", ds.Path, s.Name)
-	case t != nil && t.Kind == schema.TransferRollback && (t.Base == s.Index || t.Target == s.Index):
-		return schema.Refuse(cause.Busy, "the rollback of %s needs snapshot %s", ds.Path, s.Name)
+
+	transfer := dataset.Transfer
+	rollingBack := transfer != nil && transfer.Kind == schema.TransferRollback
+	switch {
+	case snapshot.Index == dataset.Matches:
+		return schema.Refuse(cause.Conflict, "the mirror %s is at snapshot %s, and needs it for the next transfer",
+			dataset.Path, snapshot.Name)
+	case rollingBack && (transfer.Base == snapshot.Index || transfer.Target == snapshot.Index):
+		return schema.Refuse(cause.Busy, "the rollback of %s needs snapshot %s", dataset.Path, snapshot.Name)
 	}
-	if r := dm.mayDelete(ds, s); r != nil {
-		return r
+	if refusal := dm.mayDelete(dataset, snapshot); refusal != nil {
+		return refusal
 	}
-	dm.DropSnapshot(ds, s)
+
+	dm.DropSnapshot(dataset, snapshot)
 	return nil
 }
 
 // DropSnapshot deletes a snapshot, and leaves its versions to a job.
-func (dm *Manager) DropSnapshot(ds *schema.Dataset, s *schema.Snapshot) {
-	ds = dm.tx.Datasets.Edit(ds)
-	i := ds.Position(s.Index)
-	ds.Snapshots = slices.Concat(ds.Snapshots[:i], ds.Snapshots[i+1:])
-	if s.Public() {
-		ds.Listed = dm.tx.Now
-		ds.ListChange = dm.tx.Index
+func (dm *Manager) DropSnapshot(dataset *schema.Dataset, snapshot *schema.Snapshot) {
+	dataset = dm.tx.Datasets.Edit(dataset)
+	i := dataset.Position(snapshot.Index)
+	dataset.Snapshots = slices.Concat(dataset.Snapshots[:i], dataset.Snapshots[i+1:])
+	if snapshot.Public() {
+		dataset.Listed = dm.tx.Now
+		dataset.ListChange = dm.tx.Index
 	}
-	dm.retire(ds, s, ds.Before(s.Index))
+
+	dm.retire(dataset, snapshot, dataset.Before(snapshot.Index))
 }
 
 // retire deletes the record of a snapshot. The versions that the snapshot previous sees as well now
 // count for that one.
-func (dm *Manager) retire(ds *schema.Dataset, s *schema.Snapshot, previous uint64) {
-	dm.tx.Batch.Delete(schema.KeyOf(schema.PrefixSnapshot, uint64(ds.Root), s.Index))
-	dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobReclaim, Dataset: ds.Root, N: s.Index})
+func (dm *Manager) retire(dataset *schema.Dataset, snapshot *schema.Snapshot, previous uint64) {
+	dm.tx.Batch.Delete(schema.KeyOf(schema.PrefixSnapshot, uint64(dataset.Root), snapshot.Index))
+	dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobReclaim, Dataset: dataset.Root, N: snapshot.Index})
+
+	// The snapshot's counters are in the store, or among the changes of this transaction.
 	held := map[schema.CounterKey]bool{}
-	dm.tx.Space.ScanCounters(schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index, Oldest: 1}, schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index + 1, Oldest: 0}, func(key schema.CounterKey, _ exportfs.Usage) bool {
+	first := heldKey(dataset.Root, snapshot.Index, 1)
+	end := heldKey(dataset.Root, snapshot.Index+1, 0)
+	dm.tx.Space.ScanCounters(first, end, func(key schema.CounterKey, _ exportfs.Usage) bool {
 		held[key] = true
 		return true
 	})
 	for key := range dm.tx.Space.Counters {
-		if key.Dataset == ds.Root && key.Kind == schema.CountHeld && key.ID == s.Index {
+		if key.Dataset == dataset.Root && key.Kind == schema.CountHeld && key.ID == snapshot.Index {
 			held[key] = true
 		}
 	}
-	for key := range held { // the order does not matter to sums
-		to := schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index, Oldest: 0}
+
+	// The order of a map differs between replicas, but does not matter to sums.
+	for key := range held {
+		to := heldKey(dataset.Root, snapshot.Index, 0)
 		if key.Oldest <= previous {
-			to.ID = previous
-			to.Oldest = key.Oldest
+			to = heldKey(dataset.Root, previous, key.Oldest)
 		}
-		dm.tx.Space.Counters[to], dm.tx.Space.Counters[key] = dm.tx.Space.Counter(to).Plus(dm.tx.Space.Counter(key)), exportfs.Usage{}
+		dm.tx.Space.Counters[to] = dm.tx.Space.Counter(to).Plus(dm.tx.Space.Counter(key))
+		dm.tx.Space.Counters[key] = exportfs.Usage{}
 	}
+}
+
+// heldKey returns the key of the counter for the versions that only the snapshots from oldest to
+// newest see. If oldest is 0, the counter is for those that are left from the deleted snapshot
+// newest.
+func heldKey(root schema.Ino, newest, oldest uint64) schema.CounterKey {
+	return schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: newest, Oldest: oldest}
 }

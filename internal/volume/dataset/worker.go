@@ -19,7 +19,7 @@ type Worker struct {
 
 // NewWorker returns a Worker with a budget.
 func (dm *Manager) NewWorker(budget int) *Worker {
-	return &Worker{dm.tx, dm.files, dm.tree, dm, budget}
+	return &Worker{tx: dm.tx, files: dm.files, tree: dm.tree, datasets: dm, Budget: budget}
 }
 
 // spend takes records from the budget, and reports whether there is some left.
@@ -33,18 +33,24 @@ func (w *Worker) spend(records int) bool {
 
 // Drain works on the items of a queue, and reports whether it is empty. item is called with the
 // cookie from which to continue in a directory.
-func (w *Worker) Drain(queue schema.JobKey, at *txn.JobPosition, item func(k schema.JobKey, cookie *uint64) (done bool)) bool {
+func (w *Worker) Drain(
+	queue schema.JobKey, position *txn.JobPosition, item func(key schema.JobKey, cookie *uint64) (done bool),
+) bool {
 	for {
-		k, inside, found := w.tx.Jobs.Next(queue, schema.JobKey{Kind: queue.Kind, Dataset: queue.Dataset, ID: at.Ino}, queue.NextGroup())
+		from := schema.JobKey{Kind: queue.Kind, Dataset: queue.Dataset, ID: position.Ino}
+		key, itemPosition, found := w.tx.Jobs.Next(queue, from, queue.NextGroup())
 		if !found {
 			return true
 		}
-		at.Ino = k.ID
-		if item(k, &inside.N) {
-			w.tx.Records.Delete(k.Encode())
+
+		position.Ino = key.ID
+		done := item(key, &itemPosition.N)
+		if done {
+			w.tx.Records.Delete(key.Encode())
 		} else {
-			w.tx.Jobs.Put(k, inside)
+			w.tx.Jobs.Put(key, itemPosition)
 		}
+
 		if !w.spend(1) {
 			return false
 		}
@@ -55,35 +61,44 @@ func (w *Worker) Drain(queue schema.JobKey, at *txn.JobPosition, item func(k sch
 // reports that they are the last.
 func (w *Worker) entries(dir schema.Ino, cookie *uint64) (page []schema.DirEntry, done bool) {
 	done = true
-	w.tx.Dirents.Scan(dir, *cookie, schema.EndCookie, func(at uint64, d *schema.Dirent) bool {
-		if done = len(page) < max(w.Budget, 1); done && d.Ino != 0 {
-			page, *cookie = append(page, schema.DirEntry{Name: d.Name, Ino: d.Ino, Type: d.Typ, Cookie: at}), at+1
+	w.tx.Dirents.Scan(dir, *cookie, schema.EndCookie, func(entryCookie uint64, entry *schema.Dirent) bool {
+		if len(page) >= max(w.Budget, 1) {
+			done = false
+			return false
 		}
-		return done
+		if entry.Ino != 0 { // not a tombstone
+			page = append(page, schema.DirEntry{Name: entry.Name, Ino: entry.Ino, Type: entry.Typ, Cookie: entryCookie})
+			*cookie = entryCookie + 1
+		}
+		return true
 	})
+
 	w.Budget -= len(page)
 	return page, done
 }
 
 // Trim drops the next extents beyond the end of a truncated file.
-func (w *Worker) Trim(ino schema.Ino, at *txn.JobPosition) (done bool) {
-	n, errno := w.tx.Record(ino)
-	if errno != nfsstatus.OK || !n.Trimming {
+func (w *Worker) Trim(ino schema.Ino, position *txn.JobPosition) (done bool) {
+	inode, status := w.tx.Record(ino)
+	if status != nfsstatus.OK || !inode.Trimming {
 		return true
 	}
-	m := *n
-	w.files.Remap(&m, func(p *filedata.Mapper) {
-		p.Budget = max(w.Budget, 1)
-		at.N = p.Trim(at.N)
-		w.Budget = p.Budget
+
+	updated := *inode
+	w.files.Remap(&updated, func(mapper *filedata.Mapper) {
+		mapper.Budget = max(w.Budget, 1)
+		position.N = mapper.Trim(position.N)
+		w.Budget = mapper.Budget
 	})
-	if m.Remnant {
-		w.tx.ChangeQuietly(&m)
+
+	if updated.Remnant {
+		w.tx.ChangeQuietly(&updated)
 	} else {
-		m.QuietIndex = w.tx.Index
-		w.tx.Supersede(&m)
+		updated.QuietIndex = w.tx.Index
+		w.tx.Supersede(&updated)
 	}
 
-	w.spend(0) // a snapshot may have kept the file's extended attributes
-	return !m.Trimming
+	// A snapshot may have copied the file's extended attributes, which can use up the budget.
+	w.spend(0)
+	return !updated.Trimming
 }

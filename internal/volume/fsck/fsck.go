@@ -1,7 +1,6 @@
 package fsck
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 
@@ -17,25 +16,41 @@ import (
 // is meant for tests.
 func All(base *txn.Base) error {
 	return filedata.Inspect(base, func(tx *txn.Tx, files *filedata.Files) error {
-		c, err := Structure(base.Store, base.Hash)
+		checker, err := Structure(base.Store, base.Hash)
 		if err != nil {
 			return err
 		}
-		a := auditor{tx: tx, files: files, counters: c.Counters, used: c.State.Used, refs: map[schema.Ino][]content.Range{}, patches: map[schema.JobKey]bool{}}
-		for _, n := range c.inodes {
-			if err := a.inode(n.ino); err != nil {
+
+		auditor := auditor{
+			tx:       tx,
+			files:    files,
+			counters: checker.Counters,
+			used:     checker.State.Used,
+			refs:     map[schema.Ino][]content.Range{},
+			patches:  map[schema.JobKey]bool{},
+		}
+		for _, summary := range checker.inodes {
+			if err := auditor.inode(summary.ino); err != nil {
 				return err
 			}
 		}
-		for _, n := range c.inodes {
-			if err := a.storage(n.ino); err != nil {
+		// The references to a storage are complete only after all inodes have been read.
+		for _, summary := range checker.inodes {
+			if err := auditor.storage(summary.ino); err != nil {
 				return err
 			}
 		}
-		if a.used != base.State.Used || c.State.Inodes != base.State.Inodes || c.State.Inherited != base.State.Inherited {
-			return BadStructure("%d inodes take %d bytes, but the totals are %d and %d", c.State.Inodes, a.used, base.State.Inodes, base.State.Used)
+
+		got, stored := &checker.State, &base.State
+		if auditor.used != stored.Used || got.Inodes != stored.Inodes || got.Inherited != stored.Inherited {
+			return BadStructure("%d inodes take %d bytes, but the totals are %d and %d",
+				got.Inodes, auditor.used, stored.Inodes, stored.Used)
 		}
-		return cmp.Or(a.checkLeftovers(), a.checkCounters())
+
+		if err := auditor.checkLeftovers(); err != nil {
+			return err
+		}
+		return auditor.checkCounters()
 	})
 }
 
@@ -51,143 +66,244 @@ type auditor struct {
 	versions, origins, handles int
 }
 
-// inode checks the versions and extents of an inode.
-func (a *auditor) inode(ino schema.Ino) (err error) {
-	tx := a.tx
-	n, _ := tx.Record(ino)
-	ds := tx.Datasets.Get(n.Dataset)
-	m := a.files.Mapper(n)
-	bad := func(what string) bool {
-		err = BadStructure("inode %d has %s", ino, what)
-		return false
+// badInode returns the error for an inode that has a flaw.
+func badInode(ino schema.Ino, flaw string) error {
+	return BadStructure("inode %d has %s", ino, flaw)
+}
+
+// inode checks the versions and extents of an inode, and the other records that belong to it.
+func (a *auditor) inode(ino schema.Ino) error {
+	inode, _ := a.tx.Record(ino)
+	versions := versionAudit{
+		auditor: a,
+		file:    inode,
+		dataset: a.tx.Datasets.Get(inode.Dataset),
+		mapper:  a.files.Mapper(inode),
 	}
-	var last schema.VersionKey
-	used, before := uint64(0), a.versions
-	tx.ScanVersions(schema.VersionKey{Ino: ino}, schema.VersionKey{Ino: ino + 1}, func(k schema.VersionKey, born uint64, body []byte) bool {
-		a.versions++
-		cost := schema.VersionCost(body)
-		holds := cost
-		switch k.Kind {
-		case schema.VersionShare:
-			cost = schema.ExtentCost
-		case schema.VersionExtent:
-			e, ok := a.files.DecodeExtent(k, born, body)
-			if !ok || !n.Mapped || (last.Epoch == k.Epoch && last.Kind == k.Kind && e.First < last.N) {
-				return bad("invalid or overlapping extents")
-			}
-			if n.Interim && (e.File != ino || k.Epoch != schema.LiveEpoch || (e.First != e.At && e.First < content.BlocksTo(n.Size))) {
-				return bad("an interim mapping that cannot be undone")
-			}
-			a.refs[e.File] = append(a.refs[e.File], e.Stored())
-			cost, holds = e.Cost(), e.Cost()+m.Taken(e)*content.BlockBytes
-			if k.Epoch != schema.LiveEpoch {
-				break
-			}
-			used += holds - cost
-			if e.End > content.BlocksTo(n.Size) && !n.Trimming {
-				return bad("extents beyond its end")
-			}
-			if e.Patch != nil {
-				a.patches[schema.JobKey{Kind: schema.QueuePatch, ID: ino, N: e.First}] = true
-			}
-		}
-		last = k
-		a.used = a.used + cost
-		if k.Epoch == schema.LiveEpoch {
-			return true
-		}
-		if seer := ds.Before(k.Epoch + 1); seer != 0 && born <= seer {
-			key := schema.CounterKey{Dataset: n.Dataset, Kind: schema.CountHeld, ID: seer, Oldest: ds.Snapshots[ds.Position(born)].Index}
-			a.counters[key] = a.counters[key].Plus(exportfs.Usage{Bytes: holds, Files: schema.VersionCost(body)})
-		}
-		if (ds.WithIndex(k.Epoch) == nil && tx.Records.Get(schema.JobKey{Kind: schema.JobReclaim, Dataset: n.Dataset, N: k.Epoch}.Encode()) == nil) ||
-			tx.Records.Get(schema.ChangedKey(n.Dataset, k.Epoch, ino)) == nil || !n.Versioned() {
-			return bad("a version that nothing would free")
-		}
-		return true
+
+	var err error
+	first := schema.VersionKey{Ino: ino}
+	end := schema.VersionKey{Ino: ino + 1}
+	a.tx.ScanVersions(first, end, func(key schema.VersionKey, born uint64, body []byte) bool {
+		err = versions.check(key, born, body)
+		return err == nil
 	})
-	indexed := map[string]bool{}
-	schema.Reindex(ino, "", n.Former, func(key, _ []byte) { indexed[string(key)] = tx.Records.Get(key) != nil }, nil)
-	a.handles += len(indexed)
+	a.versions += versions.count
+	handlesIndexed := a.countHandles(inode)
+	if err != nil {
+		return err
+	}
+
+	hasRecords := versions.count > 0 || inode.Storage.Refs != 0 || inode.Trimming
 	switch {
-	case err != nil:
-	case slices.Contains(slices.Collect(maps.Values(indexed)), false):
-		bad("an old handle that the index lacks")
-	case n.Mapped && used != n.Used:
-		bad("another number of blocks than its extents")
-	case n.Remnant && a.versions == before && n.Storage.Refs == 0 && !n.Trimming:
-		bad("outlived its records")
-	case n.Interim && !n.Trimming, n.Trimming && !tx.Jobs.Has(schema.JobTrim, ino):
-		bad("no job to trim it")
-	case n.Origin != 0 && tx.Records.Get(schema.OriginKey(n.Dataset, n.Origin)) == nil:
-		bad("no record of its origin")
-	case n.Origin != 0:
+	case !handlesIndexed:
+		return badInode(ino, "an old handle that the index lacks")
+	case inode.Mapped && versions.liveBytes != inode.Used:
+		return badInode(ino, "another number of blocks than its extents")
+	case inode.Remnant && !hasRecords:
+		return badInode(ino, "outlived its records")
+	case a.lacksTrimJob(inode):
+		return badInode(ino, "no job to trim it")
+	}
+
+	if inode.Origin != 0 {
+		if a.tx.Records.Get(schema.OriginKey(inode.Dataset, inode.Origin)) == nil {
+			return badInode(ino, "no record of its origin")
+		}
 		a.origins++
 	}
-	return err
+	return nil
+}
+
+// countHandles counts the old handles of an inode, and reports whether the index has all of them.
+func (a *auditor) countHandles(inode *schema.Inode) (indexed bool) {
+	indexed = true
+	keys := map[string]bool{}
+	check := func(key, _ []byte) {
+		keys[string(key)] = true
+		if a.tx.Records.Get(key) == nil {
+			indexed = false
+		}
+	}
+
+	// Starting from no handles, Reindex visits each key that the index should have.
+	schema.Reindex(inode.Ino, "", inode.Former, check, nil)
+	a.handles += len(keys)
+	return indexed
+}
+
+// lacksTrimJob reports whether an inode is in a state that only a JobTrim ends, without such a job.
+func (a *auditor) lacksTrimJob(inode *schema.Inode) bool {
+	if inode.Trimming {
+		return !a.tx.Jobs.Has(schema.JobTrim, inode.Ino)
+	}
+	return inode.Interim
+}
+
+// epochExists reports whether a dataset has the snapshot epoch, or a job that is still reclaiming
+// it.
+func (a *auditor) epochExists(root schema.Ino, epoch uint64) bool {
+	if a.tx.Datasets.Get(root).WithIndex(epoch) != nil {
+		return true
+	}
+	job := schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: epoch}
+	return a.tx.Records.Get(job.Encode()) != nil
+}
+
+// versionAudit checks the versions of one file, in the order of their keys.
+type versionAudit struct {
+	*auditor
+	file    *schema.Inode
+	dataset *schema.Dataset
+	mapper  filedata.Mapper
+
+	last      schema.VersionKey
+	count     int
+	liveBytes uint64 // of the blocks in the file's current extents
+}
+
+// check checks the next version, and adds it to the totals.
+func (v *versionAudit) check(key schema.VersionKey, born uint64, body []byte) error {
+	v.count++
+
+	cost := schema.VersionCost(body) // what the record adds to the volume's usage
+	held := cost                     // what it counts for in a snapshot, with its blocks
+	switch key.Kind {
+	case schema.VersionShare:
+		cost = schema.ExtentCost
+	case schema.VersionExtent:
+		extent, blockBytes, err := v.checkExtent(key, born, body)
+		if err != nil {
+			return err
+		}
+		cost = extent.Cost()
+		held = cost + blockBytes
+	}
+	v.last = key
+	v.used += cost
+	if key.Epoch == schema.LiveEpoch {
+		return nil
+	}
+
+	// The version counts for the snapshots that still see it, if there are any.
+	root := v.file.Dataset
+	if newest := v.dataset.Before(key.Epoch + 1); newest != 0 && born <= newest {
+		oldest := v.dataset.Snapshots[v.dataset.Position(born)].Index
+		counter := schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: newest, Oldest: oldest}
+		v.counters[counter] = v.counters[counter].Plus(exportfs.Usage{Bytes: held, Files: schema.VersionCost(body)})
+	}
+
+	listed := v.epochExists(root, key.Epoch) && v.tx.Records.Get(schema.ChangedKey(root, key.Epoch, key.Ino)) != nil
+	if !listed || !v.file.Versioned() {
+		return badInode(key.Ino, "a version that nothing would free")
+	}
+	return nil
+}
+
+// checkExtent decodes and checks an extent, and notes what it refers to. blockBytes is the space
+// that its blocks take.
+func (v *versionAudit) checkExtent(
+	key schema.VersionKey, born uint64, body []byte,
+) (extent filedata.Extent, blockBytes uint64, err error) {
+	extent, ok := v.files.DecodeExtent(key, born, body)
+	overlaps := v.last.Epoch == key.Epoch && v.last.Kind == key.Kind && extent.First < v.last.N
+	if !ok || !v.file.Mapped || overlaps {
+		return extent, 0, badInode(key.Ino, "invalid or overlapping extents")
+	}
+
+	live := key.Epoch == schema.LiveEpoch
+	fileEnd := content.BlocksTo(v.file.Size)
+	if v.file.Interim {
+		displaced := extent.First != extent.At && extent.First < fileEnd
+		if extent.File != key.Ino || !live || displaced {
+			return extent, 0, badInode(key.Ino, "an interim mapping that cannot be undone")
+		}
+	}
+
+	v.refs[extent.File] = append(v.refs[extent.File], extent.Stored())
+	blockBytes = v.mapper.Taken(extent) * content.BlockBytes
+	if !live {
+		return extent, blockBytes, nil
+	}
+
+	v.liveBytes += blockBytes
+	if extent.End > fileEnd && !v.file.Trimming {
+		return extent, 0, badInode(key.Ino, "extents beyond its end")
+	}
+	if extent.Patch != nil {
+		v.patches[schema.JobKey{Kind: schema.QueuePatch, ID: key.Ino, N: extent.First}] = true
+	}
+	return extent, blockBytes, nil
 }
 
 // storage checks the reference counts of a storage, and that it has no other blocks.
 func (a *auditor) storage(ino schema.Ino) error {
-	n, _ := a.tx.Record(ino)
-	if !n.Mapped {
+	inode, _ := a.tx.Record(ino)
+	if !inode.Mapped {
 		return nil
 	}
+
+	// steps says by how much the number of references changes at each block.
 	steps := map[uint64]int{0: 0, content.MaxBlocks: 0}
-	for _, r := range a.refs[ino] {
-		steps[r.First]++
-		steps[r.End]--
+	for _, ref := range a.refs[ino] {
+		steps[ref.First]++
+		steps[ref.End]--
 	}
+
+	// recorded says the same of the shares, which count the references beyond the first. Extra is
+	// set so that Shares reads them even if the inode claims to have none.
 	recorded := map[uint64]int{}
-	for _, s := range a.files.Shares(&schema.Inode{Ino: ino, Storage: schema.Storage{Extra: 1}}, content.Range{End: content.MaxBlocks}, filedata.Unlimited) {
-		recorded[s.First] += int(s.Count)
-		recorded[s.End] -= int(s.Count)
+	owner := &schema.Inode{Ino: ino, Storage: schema.Storage{Extra: 1}}
+	for _, share := range a.files.Shares(owner, content.Range{End: content.MaxBlocks}, filedata.Unlimited) {
+		recorded[share.First] += int(share.Count)
+		recorded[share.End] -= int(share.Count)
 	}
-	points := slices.AppendSeq(slices.Collect(maps.Keys(steps)), maps.Keys(recorded))
-	f := n.File()
+
+	// Both numbers are constant from one of these points to the next.
+	points := slices.Collect(maps.Keys(steps))
+	points = slices.AppendSeq(points, maps.Keys(recorded))
 	slices.Sort(points)
 	points = slices.Compact(points)
-	want := schema.Storage{Size: f.Size}
-	count, extra := 0, 0
-	for i, at := range points[:len(points)-1] {
-		blocks := points[i+1] - at
-		count = count + steps[at]
-		extra = extra + recorded[at]
-		if extra != max(count-1, 0) || (count > 0 && points[i+1] > content.BlocksTo(f.Size)) {
-			return BadStructure("block %d of storage %d has %d references, and %d extra ones are recorded", at, ino, count, extra)
+
+	file := inode.File()
+	want := schema.Storage{Size: file.Size}
+	var count, extra int
+	for i, first := range points[:len(points)-1] {
+		end := points[i+1]
+		count += steps[first]
+		extra += recorded[first]
+		beyondStorage := count > 0 && end > content.BlocksTo(file.Size)
+		if extra != max(count-1, 0) || beyondStorage {
+			return BadStructure("block %d of storage %d has %d references, and %d extra ones are recorded",
+				first, ino, count, extra)
 		}
-		want.Refs = want.Refs + uint64(count)*blocks
-		want.Extra = want.Extra + uint64(extra)*blocks
+
+		blocks := end - first
+		want.Refs += uint64(count) * blocks
+		want.Extra += uint64(extra) * blocks
 		if count > 0 {
-			want.Blocks += blocks - a.tx.Blocks.Needs(&f, at*content.BlockBytes, points[i+1]*content.BlockBytes)
+			holes := a.tx.Blocks.Needs(&file, first*content.BlockBytes, end*content.BlockBytes)
+			want.Blocks += blocks - holes
 		}
 	}
+
 	delete(a.refs, ino)
-	if want != n.Storage {
-		return BadStructure("storage %d is %+v, but its extents make it %+v", ino, n.Storage, want)
+	if want != inode.Storage {
+		return BadStructure("storage %d is %+v, but its extents make it %+v", ino, inode.Storage, want)
 	}
 	return nil
 }
 
 // checkLeftovers checks that there are no records without an owner.
 func (a *auditor) checkLeftovers() (err error) {
-	tx := a.tx
-	count := func(prefix byte) (n int) {
-		tx.Records.Scan([]byte{prefix}, []byte{prefix + 1}, func(_, _ []byte) bool { n++; return true })
-		return n
-	}
-	patches := map[schema.JobKey]bool{}
-	tx.Jobs.Scan(schema.JobKey{Kind: schema.QueuePatch}, schema.JobKey{Kind: schema.QueuePatch + 1}, func(k schema.JobKey, _ []byte) bool {
-		patches[k] = true
-		return true
-	})
-	if len(a.refs) > 0 || count(schema.PrefixVersion) != a.versions || count(schema.PrefixOrigin) != a.origins || count(schema.PrefixFormer) != a.handles || !maps.Equal(patches, a.patches) {
+	if !a.allRecordsOwned() {
 		return BadStructure("some extents, versions, origins, old handles or patches belong to no inode")
 	}
-	tx.Records.Scan([]byte{schema.PrefixChanged}, []byte{schema.PrefixChanged + 1}, func(key, _ []byte) bool {
+
+	a.tx.Records.Scan([]byte{schema.PrefixChanged}, []byte{schema.PrefixChanged + 1}, func(key, _ []byte) bool {
 		var root, epoch, ino uint64
 		schema.ReadNumbers(key[1:], &root, &epoch, &ino)
-		if tx.Datasets.Get(schema.Ino(root)).WithIndex(epoch) == nil && tx.Records.Get(schema.JobKey{Kind: schema.JobReclaim, Dataset: schema.Ino(root), N: epoch}.Encode()) == nil {
+		if !a.epochExists(schema.Ino(root), epoch) {
 			err = BadStructure("inode %d is listed for a snapshot that is gone", ino)
 		}
 		return err == nil
@@ -195,31 +311,64 @@ func (a *auditor) checkLeftovers() (err error) {
 	return err
 }
 
+// allRecordsOwned reports whether the checks of the inodes have met every storage, version, origin,
+// old handle and patch.
+func (a *auditor) allRecordsOwned() bool {
+	patches := map[schema.JobKey]bool{}
+	first := schema.JobKey{Kind: schema.QueuePatch}
+	end := schema.JobKey{Kind: schema.QueuePatch + 1}
+	a.tx.Jobs.Scan(first, end, func(key schema.JobKey, _ []byte) bool {
+		patches[key] = true
+		return true
+	})
+
+	return len(a.refs) == 0 &&
+		a.countRecords(schema.PrefixVersion) == a.versions &&
+		a.countRecords(schema.PrefixOrigin) == a.origins &&
+		a.countRecords(schema.PrefixFormer) == a.handles &&
+		maps.Equal(patches, a.patches)
+}
+
+func (a *auditor) countRecords(prefix byte) int {
+	count := 0
+	a.tx.Records.Scan([]byte{prefix}, []byte{prefix + 1}, func(_, _ []byte) bool {
+		count++
+		return true
+	})
+	return count
+}
+
 // checkCounters compares the counters with the recomputed ones.
 func (a *auditor) checkCounters() error {
 	stored := map[schema.CounterKey]exportfs.Usage{}
-	held := map[schema.Ino]uint64{}
-	a.tx.Space.ScanCounters(schema.CounterKey{}, schema.CounterKey{Dataset: schema.AllInodes}, func(key schema.CounterKey, u exportfs.Usage) bool {
-		ds := a.tx.Datasets.Get(key.Dataset)
+	imbalance := map[schema.Ino]uint64{} // the sum of a dataset's CountHeld, minus its CountAllHeld
+
+	end := schema.CounterKey{Dataset: schema.AllInodes}
+	a.tx.Space.ScanCounters(schema.CounterKey{}, end, func(key schema.CounterKey, usage exportfs.Usage) bool {
+		dataset := a.tx.Datasets.Get(key.Dataset)
 		switch key.Kind {
 		case schema.CountAllHeld:
-			held[key.Dataset] -= u.Bytes
+			imbalance[key.Dataset] -= usage.Bytes
 			return true
 		case schema.CountHeld:
-			held[key.Dataset] += u.Bytes
+			imbalance[key.Dataset] += usage.Bytes
+			// What is left from a deleted snapshot is not recomputed.
 			if key.Oldest == 0 && a.tx.Jobs.Has(schema.JobReclaim, key.Dataset) {
 				return true
 			}
-			if ds.WithIndex(key.ID) != nil && key.Oldest <= key.ID { // the oldest may have been deleted since
-				key.Oldest = ds.Snapshots[ds.Position(key.Oldest)].Index
+			// If the oldest snapshot has been deleted since, the next one stands for it.
+			if dataset.WithIndex(key.ID) != nil && key.Oldest <= key.ID {
+				key.Oldest = dataset.Snapshots[dataset.Position(key.Oldest)].Index
 			}
 		}
-		stored[key] = stored[key].Plus(u)
+		stored[key] = stored[key].Plus(usage)
 		return true
 	})
-	maps.DeleteFunc(held, func(_ schema.Ino, bytes uint64) bool { return bytes == 0 })
-	if len(held) > 0 || !maps.Equal(stored, a.counters) {
-		return BadStructure("the counters are %v, but the records make them %v; the sums are off by %v", stored, a.counters, held)
+
+	maps.DeleteFunc(imbalance, func(_ schema.Ino, bytes uint64) bool { return bytes == 0 })
+	if len(imbalance) > 0 || !maps.Equal(stored, a.counters) {
+		return BadStructure("the counters are %v, but the records make them %v; the sums are off by %v",
+			stored, a.counters, imbalance)
 	}
 	return nil
 }

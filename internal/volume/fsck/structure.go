@@ -26,6 +26,13 @@ func BadStructure(format string, args ...any) error {
 // maxCounter bounds indexes and inode numbers, so that they cannot overflow.
 const maxCounter = 1 << 62
 
+// The lengths of keys, which start with a prefix byte.
+const (
+	oneNumberKey = 1 + 8
+	twoNumberKey = 1 + 2*8
+	jobKey       = 1 + 1 + 3*8 // a kind and three numbers
+)
+
 // Checker checks the invariants that Apply and the read operations rely on. It uses 16
 // bytes of memory for each inode, and more for directories and inodes with extended attributes.
 type Checker struct {
@@ -62,13 +69,34 @@ type dirSummary struct {
 // Structure verifies the metadata in s. It recomputes the totals in the state record and the
 // counters.
 func Structure(s store.Store, hash func(string) uint64) (*Checker, error) {
-	c := &Checker{store: s, hash: hash, Counters: map[schema.CounterKey]exportfs.Usage{}, dirs: map[schema.Ino]*dirSummary{}, xattrs: map[schema.Ino]schema.XattrSummary{}}
-	for _, check := range []func() error{c.checkState, c.checkInodes, c.checkContents, c.checkBlocks, c.checkXattrs, c.checkEntries, c.checkOrphans, c.checkLoose, c.checkCounts, c.checkTree, c.checkExports} {
+	checker := &Checker{
+		store:    s,
+		hash:     hash,
+		Counters: map[schema.CounterKey]exportfs.Usage{},
+		dirs:     map[schema.Ino]*dirSummary{},
+		xattrs:   map[schema.Ino]schema.XattrSummary{},
+	}
+
+	// The order matters, because later checks use what earlier ones have collected.
+	checks := []func() error{
+		checker.checkState,
+		checker.checkInodes,
+		checker.checkContents,
+		checker.checkBlocks,
+		checker.checkXattrs,
+		checker.checkEntries,
+		checker.checkOrphans,
+		checker.checkLoose,
+		checker.checkCounts,
+		checker.checkTree,
+		checker.checkExports,
+	}
+	for _, check := range checks {
 		if err := check(); err != nil {
 			return nil, err
 		}
 	}
-	return c, nil
+	return checker, nil
 }
 
 // scan calls fn for each record whose key starts with prefix. It fails if a key's length is not
@@ -86,203 +114,260 @@ func (c *Checker) scan(prefix byte, shortest, longest int, fn func(key, value []
 	return errors.Join(failed, err)
 }
 
+// inode returns the summary of an inode, or nil if it has no record.
 func (c *Checker) inode(ino schema.Ino) *inodeSummary {
-	i, found := slices.BinarySearchFunc(c.inodes, ino, func(n inodeSummary, ino schema.Ino) int { return cmp.Compare(n.ino, ino) })
+	i, found := slices.BinarySearchFunc(c.inodes, ino, func(inode inodeSummary, ino schema.Ino) int {
+		return cmp.Compare(inode.ino, ino)
+	})
 	if !found {
 		return nil
 	}
 	return &c.inodes[i]
 }
 
+// checkState loads the state record, and verifies it, the history and the keys of the clients.
 func (c *Checker) checkState() error {
-	b, err := schema.Get(c.store, schema.KeyState)
+	record, err := schema.Get(c.store, schema.KeyState)
 	if err != nil {
 		return err
 	}
-	if c.State, err = schema.DecodeState(b); err != nil {
+	if c.State, err = schema.DecodeState(record); err != nil {
 		return err
 	}
-	if s := &c.State; s.Applied > maxCounter || s.NextIno > maxCounter || s.NextClient > maxCounter {
+	if c.State.Applied > maxCounter || c.State.NextIno > maxCounter || c.State.NextClient > maxCounter {
 		return BadStructure("a counter of the state record is out of range")
 	}
+
 	if _, err := schema.LoadHistory(c.store); err != nil {
 		return err
 	}
-	return c.scan(schema.PrefixClient, 9, 9, func(_, _ []byte) error { return nil })
+	return c.scan(schema.PrefixClient, oneNumberKey, oneNumberKey, func(_, _ []byte) error { return nil })
 }
 
+// checkInodes verifies each inode by itself, and recomputes the totals.
 func (c *Checker) checkInodes() error {
 	c.State.Inodes = 0
 	c.State.Used = 0
 	c.State.Inherited = 0
-	return c.scan(schema.PrefixInode, 9, 9, func(key, value []byte) error {
-		n, err := schema.DecodeInode(schema.InoOfKey(key), value)
+
+	return c.scan(schema.PrefixInode, oneNumberKey, oneNumberKey, func(key, value []byte) error {
+		inode, err := schema.DecodeInode(schema.InoOfKey(key), value)
 		if err != nil {
 			return err
 		}
-		if n.Ino < schema.RootIno || n.Ino >= c.State.NextIno {
-			return BadStructure("inode %d has a number that was never allocated", n.Ino)
+		if inode.Ino < schema.RootIno || inode.Ino >= c.State.NextIno {
+			return BadStructure("inode %d has a number that was never allocated", inode.Ino)
 		}
-		if flaw := n.Flaw(); flaw != "" {
-			return BadStructure("inode %d has %s", n.Ino, flaw)
+		if flaw := inode.Flaw(); flaw != "" {
+			return BadStructure("inode %d has %s", inode.Ino, flaw)
 		}
-		if f := n.File(); n.HasBlocks() {
-			var t content.Txn
-			t.Begin(c.store, content.NoPacks{}, c.State.Applied, 0)
-			records, err := t.Check(&f)
-			if errors.Is(err, content.ErrCorrupt) {
-				return BadStructure("%v", err)
-			}
-			c.blockRecords += records
-			if err != nil {
+		if inode.HasBlocks() {
+			if err := c.checkFileBlocks(inode); err != nil {
 				return err
 			}
 		}
-		c.State.Inherited += n.Inherits()
-		c.State.Used += n.Cost()
-		if n.Remnant {
-			c.inodes = append(c.inodes, inodeSummary{ino: n.Ino}) // of no type, so nothing can name it
-			return nil
-		}
-		for _, key := range schema.CountersOf(n) {
-			c.Counters[key] = c.Counters[key].Plus(n.Usage())
-		}
-		sum := inodeSummary{ino: n.Ino, typ: n.Type, names: max(n.Nlink, 1), orphan: n.Nlink == 0}
-		if n.Inline {
-			sum.inline = uint16(n.Size)
-		}
-		if n.Type == schema.TypeDir {
-			c.dirs[n.Ino] = &dirSummary{parent: n.Parent, entries: n.Entries, subdirs: uint64(n.Nlink) - 2}
-			sum.names = 1
-			if n.Ino == schema.RootIno {
-				sum.names = 0
-			}
-		}
-		if n.Xattrs.Had {
-			c.xattrs[n.Ino] = n.Xattrs
-		}
-		c.inodes = append(c.inodes, sum)
-		c.State.Inodes++
+
+		c.addInode(inode)
 		return nil
 	})
 }
 
+// checkFileBlocks verifies and counts the records that package content has for a file.
+func (c *Checker) checkFileBlocks(inode *schema.Inode) error {
+	var blocks content.Txn
+	blocks.Begin(c.store, content.NoPacks{}, c.State.Applied, 0)
+
+	file := inode.File()
+	records, err := blocks.Check(&file)
+	if errors.Is(err, content.ErrCorrupt) {
+		return BadStructure("%v", err)
+	}
+	c.blockRecords += records
+	return err
+}
+
+// addInode adds an inode to the totals, and notes what the later checks must find for it.
+func (c *Checker) addInode(inode *schema.Inode) {
+	c.State.Inherited += inode.Inherits()
+	c.State.Used += inode.Cost()
+	if inode.Remnant {
+		// Its summary has no type, so no entry can name it.
+		c.inodes = append(c.inodes, inodeSummary{ino: inode.Ino})
+		return
+	}
+
+	c.State.Inodes++
+	for _, key := range schema.CountersOf(inode) {
+		c.Counters[key] = c.Counters[key].Plus(inode.Usage())
+	}
+
+	summary := inodeSummary{ino: inode.Ino, typ: inode.Type, names: max(inode.Nlink, 1), orphan: inode.Nlink == 0}
+	if inode.Inline {
+		summary.inline = uint16(inode.Size)
+	}
+	if inode.Type == schema.TypeDir {
+		// A directory has two links, and one more for each subdirectory.
+		c.dirs[inode.Ino] = &dirSummary{parent: inode.Parent, entries: inode.Entries, subdirs: uint64(inode.Nlink) - 2}
+		summary.names = 1
+		if inode.Ino == schema.RootIno {
+			summary.names = 0
+		}
+	}
+	if inode.Xattrs.Had {
+		c.xattrs[inode.Ino] = inode.Xattrs
+	}
+	c.inodes = append(c.inodes, summary)
+}
+
+// checkContents verifies that each record of inline content belongs to a file of that size.
 func (c *Checker) checkContents() error {
-	return c.scan(schema.PrefixInline, 9, 9, func(key, value []byte) error {
-		n := c.inode(schema.InoOfKey(key))
-		if n == nil || n.inline == 0 || int(n.inline) != len(value) {
+	return c.scan(schema.PrefixInline, oneNumberKey, oneNumberKey, func(key, value []byte) error {
+		inode := c.inode(schema.InoOfKey(key))
+		if inode == nil || inode.inline == 0 || int(inode.inline) != len(value) {
 			return BadStructure("content of %d bytes does not match inode %d", len(value), schema.InoOfKey(key))
 		}
-		n.inline = 0
+		inode.inline = 0
 		return nil
 	})
 }
 
 // checkBlocks verifies that checkInodes has seen all records of package content.
 func (c *Checker) checkBlocks() error {
-	found := uint64(0)
+	var found uint64
+	count := func(_, _ []byte) error {
+		found++
+		return nil
+	}
 	for _, prefix := range []byte{content.PrefixChunk, content.PrefixAllocated, content.PrefixPatch} {
-		if err := c.scan(prefix, 17, 17, func(_, _ []byte) error { found++; return nil }); err != nil {
+		if err := c.scan(prefix, twoNumberKey, twoNumberKey, count); err != nil {
 			return err
 		}
 	}
+
 	if found != c.blockRecords {
 		return BadStructure("%d records of blocks belong to no file", found-c.blockRecords)
 	}
 	return nil
 }
 
+// checkXattrs verifies that the extended attributes add up to the totals in their inodes.
 func (c *Checker) checkXattrs() error {
 	found := map[schema.Ino]schema.XattrSummary{}
-	err := c.scan(schema.PrefixXattr, 9, 9+schema.MaxXattrNameBytes, func(key, value []byte) error {
-		ino := schema.InoOfKey(key)
-		x := found[ino]
-		x.Add(string(key[9:]), value)
-		found[ino] = x
-		if len(value) > schema.MaxXattrBytes || x.Bytes > c.xattrs[ino].Bytes {
-			return BadStructure("inode %d does not account for its extended attribute %q", ino, key[9:])
-		}
-		return nil
-	})
+	err := c.scan(schema.PrefixXattr, oneNumberKey, oneNumberKey+schema.MaxXattrNameBytes,
+		func(key, value []byte) error {
+			ino := schema.InoOfKey(key)
+			name := key[oneNumberKey:]
+			total := found[ino]
+			total.Add(string(name), value)
+			found[ino] = total
+
+			if len(value) > schema.MaxXattrBytes || total.Bytes > c.xattrs[ino].Bytes {
+				return BadStructure("inode %d does not account for its extended attribute %q", ino, name)
+			}
+			return nil
+		})
 	if err != nil {
 		return err
 	}
-	for _, n := range c.inodes {
-		if want, got := c.xattrs[n.ino], found[n.ino]; want.Bytes != got.Bytes || want.List != got.List {
-			return BadStructure("extended attributes of inode %d are missing", n.ino)
+
+	for _, inode := range c.inodes {
+		want := c.xattrs[inode.ino]
+		got := found[inode.ino]
+		if want.Bytes != got.Bytes || want.List != got.List {
+			return BadStructure("extended attributes of inode %d are missing", inode.ino)
 		}
 	}
 	return nil
 }
 
+// checkEntries verifies the directory entries, and counts each off its directory and its inode.
 func (c *Checker) checkEntries() error {
 	var (
 		head  schema.DirentID // the last record of ordinal 0
 		more  bool            // the more flag of that record
 		names []string        // names seen since head
 	)
-	return c.scan(schema.PrefixDirent, 17, 17, func(key, value []byte) error {
-		d, err := schema.DecodeDirent(value)
+	return c.scan(schema.PrefixDirent, twoNumberKey, twoNumberKey, func(key, value []byte) error {
+		entry, err := schema.DecodeDirent(value)
 		if err != nil {
 			return err
 		}
-		in := schema.InoOfKey(key)
+
+		// Names with the same hash have consecutive cookies. A lookup reads the first of them, and
+		// goes on only if that record says that there are more.
+		dirIno := schema.InoOfKey(key)
 		cookie := schema.CookieOfKey(key)
-		first := schema.DirentID{Dir: in, Cookie: cookie &^ schema.MaxOrdinal}
-		if cookie == first.Cookie {
-			head, more, names = first, d.More, names[:0]
+		first := schema.DirentID{Dir: dirIno, Cookie: cookie &^ schema.MaxOrdinal}
+		isHead := cookie == first.Cookie
+		if isHead {
+			head = first
+			more = entry.More
+			names = names[:0]
 		}
-		dir, n := c.dirs[in], c.inode(d.Ino)
+		followsHead := head == first && more
+		reachable := isHead || followsHead
+
+		dir := c.dirs[dirIno]
+		inode := c.inode(entry.Ino)
 		switch {
 		case dir == nil:
-			return BadStructure("inode %d has the entry %q, but is not a directory", in, d.Name)
-		case d.Ino == 0 && cookie == first.Cookie && d.More: // a tombstone
+			return BadStructure("inode %d has the entry %q, but is not a directory", dirIno, entry.Name)
+		case entry.Ino == 0 && isHead && entry.More: // a tombstone
 			return nil
-		case schema.CheckName(d.Name) != nfsstatus.OK || schema.IsDots(d.Name):
-			return BadStructure("directory %d has the invalid name %.300q", in, d.Name)
-		case first.Cookie != schema.CookieOfHash(c.hash(d.Name)) || (cookie != first.Cookie && (head != first || !more)):
-			return BadStructure("a lookup would not find %q in directory %d", d.Name, in)
-		case slices.Contains(names, d.Name):
-			return BadStructure("directory %d has %q twice", in, d.Name)
-		case n == nil || n.typ != d.Typ || n.typ == 0:
-			return BadStructure("%q in directory %d names inode %d, which is missing or of another type", d.Name, in, d.Ino)
-		case n.orphan || n.names == 0:
-			return BadStructure("inode %d has more names than its link count, such as %q", d.Ino, d.Name)
-		case n.typ == schema.TypeDir && c.dirs[d.Ino].parent != in:
-			return BadStructure("directory %d is in %d, which is not its parent", d.Ino, in)
+		case schema.CheckName(entry.Name) != nfsstatus.OK || schema.IsDots(entry.Name):
+			return BadStructure("directory %d has the invalid name %.300q", dirIno, entry.Name)
+		case first.Cookie != schema.CookieOfHash(c.hash(entry.Name)) || !reachable:
+			return BadStructure("a lookup would not find %q in directory %d", entry.Name, dirIno)
+		case slices.Contains(names, entry.Name):
+			return BadStructure("directory %d has %q twice", dirIno, entry.Name)
+		case inode == nil || inode.typ != entry.Typ || inode.typ == 0:
+			return BadStructure("%q in directory %d names inode %d, which is missing or of another type",
+				entry.Name, dirIno, entry.Ino)
+		case inode.orphan || inode.names == 0:
+			return BadStructure("inode %d has more names than its link count, such as %q", entry.Ino, entry.Name)
+		case inode.typ == schema.TypeDir && c.dirs[entry.Ino].parent != dirIno:
+			return BadStructure("directory %d is in %d, which is not its parent", entry.Ino, dirIno)
 		}
-		names = append(names, d.Name)
-		n.names--
+
+		names = append(names, entry.Name)
+		inode.names--
 		dir.entries--
-		if n.typ == schema.TypeDir {
+		if inode.typ == schema.TypeDir {
 			dir.subdirs--
 		}
 		return nil
 	})
 }
 
+// checkOrphans verifies that the inodes which are listed as orphans exist and have no links.
 func (c *Checker) checkOrphans() error {
-	return c.scan(schema.PrefixOrphan, 9, 9, func(key, _ []byte) error {
-		n := c.inode(schema.InoOfKey(key))
-		if n == nil || !n.orphan {
+	return c.scan(schema.PrefixOrphan, oneNumberKey, oneNumberKey, func(key, _ []byte) error {
+		inode := c.inode(schema.InoOfKey(key))
+		if inode == nil || !inode.orphan {
 			return BadStructure("inode %d is listed as removed, but is missing or has a name", schema.InoOfKey(key))
 		}
-		n.names = 0
+		inode.names = 0
 		return nil
 	})
 }
 
 // checkLoose accounts for the inodes that a transfer or a deletion has yet to deal with.
 func (c *Checker) checkLoose() error {
-	return c.scan(schema.PrefixJob, 26, 26, func(key, _ []byte) error {
-		k, _ := schema.DecodeJobKey(key)
-		switch n, dir := c.inode(k.ID), c.dirs[k.ID]; {
-		case k.Kind != schema.QueueLoose || n == nil:
+	return c.scan(schema.PrefixJob, jobKey, jobKey, func(key, _ []byte) error {
+		job, _ := schema.DecodeJobKey(key)
+		inode := c.inode(job.ID)
+		if job.Kind != schema.QueueLoose || inode == nil {
+			return nil
+		}
+
+		// A loose inode needs no name, and a loose directory no path from the root.
+		dir := c.dirs[job.ID]
+		switch {
 		case dir != nil && dir.parent == 0:
-			n.names = 0
+			inode.names = 0
 			dir.reached = true
-		case n.orphan:
-			n.names = 0
+		case inode.orphan:
+			inode.names = 0
 		}
 		return nil
 	})
@@ -290,14 +375,15 @@ func (c *Checker) checkLoose() error {
 
 // checkCounts verifies that every inode's content, names and entries were all found.
 func (c *Checker) checkCounts() error {
-	for _, n := range c.inodes {
-		switch dir := c.dirs[n.ino]; {
-		case n.inline != 0:
-			return BadStructure("the content of inode %d is missing", n.ino)
-		case n.names != 0:
-			return BadStructure("inode %d has fewer names than its link count, or none", n.ino)
+	for _, inode := range c.inodes {
+		dir := c.dirs[inode.ino]
+		switch {
+		case inode.inline != 0:
+			return BadStructure("the content of inode %d is missing", inode.ino)
+		case inode.names != 0:
+			return BadStructure("inode %d has fewer names than its link count, or none", inode.ino)
 		case dir != nil && (dir.entries != 0 || dir.subdirs != 0):
-			return BadStructure("directory %d has a wrong entry or link count", n.ino)
+			return BadStructure("directory %d has a wrong entry or link count", inode.ino)
 		}
 	}
 	return nil
@@ -311,36 +397,43 @@ func (c *Checker) checkTree() error {
 		return BadStructure("the root directory is missing or has a parent")
 	}
 	root.reached = true
-	for _, n := range c.inodes {
+
+	for _, inode := range c.inodes {
 		steps := 0
-		for d := c.dirs[n.ino]; d != nil && !d.reached; d = c.dirs[d.parent] {
+		for dir := c.dirs[inode.ino]; dir != nil && !dir.reached; dir = c.dirs[dir.parent] {
 			steps++
 			if steps > len(c.dirs) {
-				return BadStructure("directory %d cannot be reached from the root", n.ino)
+				return BadStructure("directory %d cannot be reached from the root", inode.ino)
 			}
 		}
-		for d := c.dirs[n.ino]; d != nil && !d.reached; d = c.dirs[d.parent] {
-			d.reached = true
+
+		// Marking the path keeps later walks from following it again.
+		for dir := c.dirs[inode.ino]; dir != nil && !dir.reached; dir = c.dirs[dir.parent] {
+			dir.reached = true
 		}
 	}
 	return nil
 }
 
+// checkExports verifies the export table.
 func (c *Checker) checkExports() error {
-	b, err := schema.Get(c.store, schema.KeyExports)
+	record, err := schema.Get(c.store, schema.KeyExports)
 	if err != nil {
 		return err
 	}
-	table, err := schema.DecodeExportTable(b)
+	table, err := schema.DecodeExportTable(record)
 	if err != nil {
 		return err
 	}
+
 	var specs []schema.ExportSpec
-	for _, x := range table {
-		if n := c.inode(x.Root); x.ID != exportfs.ID(x.Path) || (n != nil && n.typ != schema.TypeDir) {
-			return BadStructure("export %.300q has a wrong ID or is not a directory", x.Path)
+	for _, export := range table {
+		root := c.inode(export.Root)
+		notDirectory := root != nil && root.typ != schema.TypeDir
+		if export.ID != exportfs.ID(export.Path) || notDirectory {
+			return BadStructure("export %.300q has a wrong ID or is not a directory", export.Path)
 		}
-		specs = append(specs, schema.ExportSpec{Path: x.Path, NFS4Root: x.NFS4Root})
+		specs = append(specs, schema.ExportSpec{Path: export.Path, NFS4Root: export.NFS4Root})
 	}
 	if err := schema.CheckExports(specs); err != nil {
 		return BadStructure("%v", err)

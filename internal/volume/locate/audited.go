@@ -19,7 +19,9 @@ const (
 	maxKnownAudited = 1 << 16
 	// A batch of records ends at batchRecords, at batchBytes of their stored form, or when their
 	// paths have batchNames different names, each of which can have 255 bytes.
-	batchRecords, batchBytes, batchNames = 1 << 12, 1 << 20, 1 << 14
+	batchRecords = 1 << 12
+	batchBytes   = 1 << 20
+	batchNames   = 1 << 14
 	// maxLater limits the records after a batch whose removals and renames are undone.
 	maxLater = 1 << 17
 )
@@ -44,60 +46,65 @@ func (f *Finder) Trail(base *txn.Base, after uint64, search func() bool, visit f
 	}
 	defer meta.Close()
 
-	for limit := batchRecords; ; {
-		s := f.begin(base, meta, search, maxKnownAudited)
-		records := s.readBatch(after, limit)
-		fitting := s.findNames(records)
-		if s.err != nil {
-			return s.err
+	limit := batchRecords
+	for {
+		lookup := f.begin(base, meta, search, maxKnownAudited)
+		records := lookup.readBatch(after, limit)
+		fitting := lookup.findNames(records)
+		if lookup.err != nil {
+			return lookup.err
 		}
 		if fitting < len(records) {
+			// The paths have too many names, so a shorter batch is read.
 			limit = fitting
 			continue
 		}
 
-		for _, r := range slices.Backward(records) {
-			r.Path = s.placePath(r.At, r.Ino)
-			r.NewPath = s.placePath(r.To, 0)
-			visit(&r)
-			r.undo(s.names)
+		for _, record := range slices.Backward(records) {
+			record.Path = lookup.placePath(record.At, record.Ino)
+			record.NewPath = lookup.placePath(record.To, 0)
+			visit(&record)
+			record.undo(lookup.names)
 		}
-		f.removed = s.removed
-		return s.err
+		f.removed = lookup.removed
+		return lookup.err
 	}
 }
 
 // scanTrail calls fn for the records from the given number on, and their stored sizes, until it
 // returns false.
-func (s *pathSearch) scanTrail(first uint64, fn func(r *Audited, size int) bool) {
-	var d xdr.Decoder
-	var r Audited
-	s.fail(s.meta.Scan(schema.AuditKey(first), schema.AuditKey(math.MaxUint64), func(key, value []byte) bool {
-		d.Reset(value)
-		r.Decode(&d)
-		if d.Err() != nil {
-			s.fail(fmt.Errorf("%w: %w", content.ErrCorrupt, d.Err()))
+func (s *pathSearch) scanTrail(first uint64, fn func(record *Audited, size int) bool) {
+	var decoder xdr.Decoder
+	var record Audited
+	err := s.meta.Scan(schema.AuditKey(first), schema.AuditKey(math.MaxUint64), func(key, value []byte) bool {
+		decoder.Reset(value)
+		record.Decode(&decoder)
+		if decoder.Err() != nil {
+			s.fail(fmt.Errorf("%w: %w", content.ErrCorrupt, decoder.Err()))
 			return false
 		}
-		schema.ReadNumbers(key[len(key)-8:], &r.Seq)
-		return fn(&r, len(value))
-	}))
+
+		schema.ReadNumbers(key[len(key)-8:], &record.Seq)
+		return fn(&record, len(value))
+	})
+	s.fail(err)
 }
 
 // readBatch returns up to limit records, and notes which inodes lose a name after them.
 func (s *pathSearch) readBatch(after uint64, limit int) (records []Audited) {
 	s.later = map[schema.Ino]uint64{}
 	bytes, later := 0, 0
-	s.scanTrail(after+1, func(r *Audited, size int) bool {
+	s.scanTrail(after+1, func(record *Audited, size int) bool {
 		if len(records) < limit && bytes < batchBytes {
-			records = append(records, *r)
+			records = append(records, *record)
 			bytes += size
 			return true
 		}
 
-		if r.takesName() {
-			s.later[r.Ino] = cmp.Or(s.later[r.Ino], r.Seq)
-			s.later[r.Replaced] = cmp.Or(s.later[r.Replaced], r.Seq)
+		// Only the first such record counts, since it has the name that the inode had before.
+		if record.takesName() {
+			s.later[record.Ino] = cmp.Or(s.later[record.Ino], record.Seq)
+			s.later[record.Replaced] = cmp.Or(s.later[record.Replaced], record.Seq)
 		}
 		later++
 		return later < maxLater
@@ -112,12 +119,12 @@ func (s *pathSearch) undoLater(ino schema.Ino) bool {
 		return false
 	}
 
-	s.scanTrail(seq, func(r *Audited, _ int) bool {
-		at := r.At
-		if r.Replaced == ino {
-			at = r.To
+	s.scanTrail(seq, func(record *Audited, _ int) bool {
+		at := record.At
+		if record.Replaced == ino {
+			at = record.To
 		}
-		s.names[ino] = placedName{at.Dir, at.Name}
+		s.names[ino] = placedName{dir: at.Dir, name: at.Name}
 		return false
 	})
 	return true
@@ -129,20 +136,23 @@ func (s *pathSearch) findNames(records []Audited) (fitting int) {
 	s.sought = map[schema.Ino]bool{}
 	s.listed = map[schema.Ino]bool{}
 	s.removed = map[schema.Ino]placedName{}
+
 	given := map[schema.Ino]schema.Place{}
 	for i := range records {
-		r := &records[i]
-		r.undo(s.removed)
-		r.follow(given)
-		for _, ino := range r.located() {
+		record := &records[i]
+		record.undo(s.removed)
+		record.follow(given)
+		for _, ino := range record.located() {
 			if s.later[ino] == 0 {
 				s.sought[ino] = true
 			}
 		}
 	}
 
+	// Each round follows the paths upward as far as it can, which fills s.names. The search then
+	// looks for the names at which they have stopped.
 	for s.err == nil {
-		done := map[schema.Ino]bool{0: true}
+		done := map[schema.Ino]bool{0: true} // 0 stands for no inode
 		for i := range records {
 			if i > 0 && len(s.names) > batchNames {
 				return i
@@ -177,15 +187,21 @@ func (r *Audited) takesName() bool {
 // follow keeps track of the names that the records give to files, and fills them in. The state
 // after the last record may have other hard links, which did not exist yet.
 func (r *Audited) follow(given map[schema.Ino]schema.Place) {
-	switch done := r.Status == nfsstatus.OK; {
-	case r.At == schema.Place{}:
+	if r.At == (schema.Place{}) {
 		r.At = given[r.Ino]
-	case done && r.Op == schema.AuditCreate:
+		return
+	}
+	if r.Status != nfsstatus.OK {
+		return
+	}
+
+	switch r.Op {
+	case schema.AuditCreate:
 		given[r.Ino] = r.At
-	case done && r.Op == schema.AuditRename:
+	case schema.AuditRename:
 		given[r.Ino] = r.To
 		delete(given, r.Replaced)
-	case done && r.Op == schema.AuditRemove:
+	case schema.AuditRemove:
 		delete(given, r.Ino)
 	}
 }
@@ -195,44 +211,50 @@ func (r *Audited) undo(names map[schema.Ino]placedName) {
 	if !r.takesName() {
 		return
 	}
-	names[r.Ino] = (placedName{r.At.Dir, r.At.Name})
+	names[r.Ino] = placedName{dir: r.At.Dir, name: r.At.Name}
 	if r.Replaced != 0 {
-		names[r.Replaced] = placedName{r.To.Dir, r.To.Name}
+		names[r.Replaced] = placedName{dir: r.To.Dir, name: r.To.Name}
 	}
 }
 
 // placePath returns the path of a place, or of ino if the place is zero.
 func (s *pathSearch) placePath(at schema.Place, ino schema.Ino) string {
-	name := ""
-	if at.Dir != 0 {
-		ino, name = at.Dir, "/"+at.Name
-	} else if at.Name != "" || ino == 0 {
-		return at.Name
-	}
-	path := s.path(ino.Real())
 	switch {
-	case path == "":
-		path = fmt.Sprintf("inode %d", ino.Real())
-	case name != "":
-		path = strings.TrimSuffix(path, "/")
+	case at.Dir != 0:
+		return strings.TrimSuffix(s.pathOrNumber(at.Dir), "/") + "/" + at.Name
+	case at.Name != "":
+		return at.Name
+	case ino != 0:
+		return s.pathOrNumber(ino)
+	default:
+		return ""
 	}
-	return path + name
+}
+
+// pathOrNumber returns the path of ino, or "inode N" if that is unknown.
+func (s *pathSearch) pathOrNumber(ino schema.Ino) string {
+	if path := s.path(ino.Real()); path != "" {
+		return path
+	}
+	return fmt.Sprintf("inode %d", ino.Real())
 }
 
 // list seeks ino in the directory dir. The first time, it notes all sought inodes there, so that a
 // directory is read once for any number of its files.
 func (s *pathSearch) list(dir, ino schema.Ino) (found bool) {
-	all := !s.listed[dir]
-	if !all && s.sought[ino] {
-		return false
+	firstTime := !s.listed[dir]
+	if !firstTime && s.sought[ino] {
+		return false // the first reading would have found it
 	}
+
 	s.listed[dir] = true
-	s.scan(schema.DirentKey(dir, 0), schema.DirentKey(dir+1, 0), func(at schema.DirentID, d *schema.Dirent) bool {
-		found = found || d.Ino == ino
-		if d.Ino == ino || (all && s.sought[d.Ino] && s.names[d.Ino].name == "") {
-			s.record(at, d)
+	s.scan(schema.DirentKey(dir, 0), schema.DirentKey(dir+1, 0), func(at schema.DirentID, entry *schema.Dirent) bool {
+		found = found || entry.Ino == ino
+		alsoSought := firstTime && s.sought[entry.Ino] && s.names[entry.Ino].name == ""
+		if entry.Ino == ino || alsoSought {
+			s.record(at, entry)
 		}
-		return all || !found
+		return firstTime || !found
 	})
 	return found
 }

@@ -48,34 +48,49 @@ func (f *Finder) Find(base *txn.Base, inos []schema.Ino, search func() bool) (ma
 		return nil, fmt.Errorf("volume: look for paths: %w", err)
 	}
 	defer meta.Close()
-	s := f.begin(base, meta, search, maxKnownPlaces)
+
+	lookup := f.begin(base, meta, search, maxKnownPlaces)
 	paths := make(map[schema.Ino]string, len(inos))
 	room := maxFoundBytes
-	full := func() bool { return room <= 0 || len(s.names) >= maxFoundNames }
+	full := func() bool { return room <= 0 || len(lookup.names) >= maxFoundNames }
+
 	for {
 		for _, ino := range inos {
 			if paths[ino] != "" || full() {
 				continue
 			}
-			if path := s.path(ino); path != "" {
+			if path := lookup.path(ino); path != "" {
 				paths[ino] = abridge.Path(path)
 				room -= abridge.Size(paths[ino])
 			}
 		}
-		if s.err != nil {
-			return nil, fmt.Errorf("volume: look for paths: %w", s.err)
+		if lookup.err != nil {
+			return nil, fmt.Errorf("volume: look for paths: %w", lookup.err)
 		}
-		if full() || !s.continueSearch() {
+
+		if full() {
+			return paths, nil
+		}
+		if !lookup.continueSearch() {
 			return paths, nil
 		}
 	}
 }
 
+// begin starts a search. It forgets the places that earlier ones have found if they are more than
+// maxKnown.
 func (f *Finder) begin(base *txn.Base, meta store.MetaSnapshot, search func() bool, maxKnown int) *pathSearch {
 	if f.known == nil || len(f.known) > maxKnown {
 		f.known = map[schema.Ino]schema.DirentID{}
 	}
-	return &pathSearch{Finder: f, base: base, meta: meta, search: search, names: map[schema.Ino]placedName{}, wanted: map[schema.Ino]bool{}}
+	return &pathSearch{
+		Finder: f,
+		base:   base,
+		meta:   meta,
+		search: search,
+		names:  map[schema.Ino]placedName{},
+		wanted: map[schema.Ino]bool{},
+	}
 }
 
 // pathSearch is one call of Finder.Find or Finder.Trail.
@@ -113,8 +128,10 @@ func (s *pathSearch) path(ino schema.Ino) string {
 		if at.name == "" || len(names) == maxFoundDepth {
 			return ""
 		}
-		ino, names = at.dir, append(names, at.name)
+		names = append(names, at.name)
+		ino = at.dir
 	}
+
 	slices.Reverse(names)
 	return "/" + strings.Join(names, "/")
 }
@@ -126,9 +143,10 @@ func (s *pathSearch) locate(ino schema.Ino) {
 	}
 
 	found := false
-	check := func(at schema.DirentID, d *schema.Dirent) bool {
-		if found = d.Ino == ino; found {
-			s.record(at, d)
+	check := func(at schema.DirentID, entry *schema.Dirent) bool {
+		found = entry.Ino == ino
+		if found {
+			s.record(at, entry)
 		}
 		return !found
 	}
@@ -141,25 +159,25 @@ func (s *pathSearch) locate(ino schema.Ino) {
 			return
 		}
 	}
-	var n *schema.Inode
-	s.fail(s.meta.Scan(schema.InodeKey(ino), append(schema.InodeKey(ino), 0), func(_, value []byte) bool {
-		var err error
-		n, err = schema.DecodeInode(ino, value)
-		s.fail(err)
-		return false
-	}))
-	if n == nil || n.Nlink == 0 {
+
+	inode := s.readInode(ino)
+	if inode == nil || inode.Nlink == 0 {
 		// It has no name. The leader logs opens late, so one can follow the removal of its file.
 		s.names[ino] = cmp.Or(s.removed[ino], s.Finder.removed[ino])
 		return
 	}
+
+	// Trail reads the whole parent of any file. Find tries only that of a directory, and only its
+	// beginning.
 	if s.sought != nil {
-		found = s.list(n.Parent, ino)
-	} else if n.Type == schema.TypeDir && s.search() {
+		found = s.list(inode.Parent, ino)
+	} else if inode.Type == schema.TypeDir && s.search() {
 		siblings := 0
-		s.scan(schema.DirentKey(n.Parent, 0), schema.DirentKey(n.Parent+1, 0), func(at schema.DirentID, d *schema.Dirent) bool {
+		first := schema.DirentKey(inode.Parent, 0)
+		end := schema.DirentKey(inode.Parent+1, 0)
+		s.scan(first, end, func(at schema.DirentID, entry *schema.Dirent) bool {
 			siblings++
-			return check(at, d) && siblings < maxSiblings
+			return check(at, entry) && siblings < maxSiblings
 		})
 	}
 	if !found {
@@ -167,28 +185,51 @@ func (s *pathSearch) locate(ino schema.Ino) {
 	}
 }
 
+// readInode returns an inode, or nil if there is none.
+func (s *pathSearch) readInode(ino schema.Ino) *schema.Inode {
+	var inode *schema.Inode
+	afterKey := append(schema.InodeKey(ino), 0)
+	err := s.meta.Scan(schema.InodeKey(ino), afterKey, func(_, value []byte) bool {
+		var err error
+		inode, err = schema.DecodeInode(ino, value)
+		s.fail(err)
+		return false
+	})
+	s.fail(err)
+	return inode
+}
+
 // continueSearch looks for the wanted inodes, once around the volume at most. It reports whether it
-// has found any.
+// has found any or has failed, either of which the caller must look at.
 func (s *pathSearch) continueSearch() (found bool) {
 	first := []byte{schema.PrefixDirent}
 	end := []byte{schema.PrefixDirent + 1}
 	if s.next == nil {
 		s.next = first
 	}
+
 	stopped := len(s.wanted) == 0 || !s.search()
 	read := 0
-	for _, span := range [][2][]byte{{s.next, end}, {first, s.next}} {
-		if stopped || bytes.Equal(span[0], span[1]) {
+
+	spans := []struct{ from, to []byte }{{from: s.next, to: end}, {from: first, to: s.next}}
+	for _, span := range spans {
+		if stopped || bytes.Equal(span.from, span.to) {
 			break
 		}
-		s.scan(span[0], span[1], func(at schema.DirentID, d *schema.Dirent) bool {
-			if s.wanted[d.Ino] {
-				s.record(at, d)
+
+		s.scan(span.from, span.to, func(place schema.DirentID, entry *schema.Dirent) bool {
+			if s.wanted[entry.Ino] {
+				s.record(place, entry)
 				found = true
 			}
+
 			read++
-			if stopped = len(s.wanted) == 0 || (read%SearchBatch == 0 && !s.search()); stopped {
-				s.next = schema.DirentKey(at.Dir, at.Cookie+1)
+			stopped = len(s.wanted) == 0
+			if !stopped && read%SearchBatch == 0 {
+				stopped = !s.search()
+			}
+			if stopped {
+				s.next = schema.DirentKey(place.Dir, place.Cookie+1)
 			}
 			return !stopped
 		})
@@ -196,22 +237,29 @@ func (s *pathSearch) continueSearch() (found bool) {
 	return found || s.err != nil
 }
 
-func (s *pathSearch) record(at schema.DirentID, d *schema.Dirent) {
-	s.known[d.Ino], s.names[d.Ino] = at, placedName{at.Dir, d.Name}
-	delete(s.wanted, d.Ino)
+// record notes the name of an inode for this search, and its place for later ones.
+func (s *pathSearch) record(at schema.DirentID, entry *schema.Dirent) {
+	s.known[entry.Ino] = at
+	s.names[entry.Ino] = placedName{dir: at.Dir, name: entry.Name}
+	delete(s.wanted, entry.Ino)
 }
 
 // scan calls fn for the directory entries with keys in [lo, hi), until it returns false.
-func (s *pathSearch) scan(lo, hi []byte, fn func(at schema.DirentID, d *schema.Dirent) bool) {
-	var d schema.Dirent
-	s.fail(s.meta.Scan(lo, hi, func(key, value []byte) bool {
+func (s *pathSearch) scan(lo, hi []byte, fn func(at schema.DirentID, entry *schema.Dirent) bool) {
+	var entry schema.Dirent
+	err := s.meta.Scan(lo, hi, func(key, value []byte) bool {
 		var err error
-		d, err = schema.DecodeDirent(value)
-		s.fail(err)
-		return err == nil && fn(schema.DirentID{Dir: schema.InoOfKey(key), Cookie: schema.CookieOfKey(key)}, &d)
-	}))
+		entry, err = schema.DecodeDirent(value)
+		if err != nil {
+			s.fail(err)
+			return false
+		}
+		return fn(schema.DirentID{Dir: schema.InoOfKey(key), Cookie: schema.CookieOfKey(key)}, &entry)
+	})
+	s.fail(err)
 }
 
+// fail keeps the first error. err may be nil.
 func (s *pathSearch) fail(err error) {
 	if s.err == nil {
 		s.err = err

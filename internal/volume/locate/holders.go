@@ -2,7 +2,6 @@ package locate
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"strings"
 
@@ -31,60 +30,115 @@ const maxHolders = 8
 // snapshots have them. Like Paths, it may read all metadata, and returns what it has found when ctx
 // is canceled.
 func Holders(ctx context.Context, base *txn.Base, blocks []content.Range) (map[schema.Ino]string, error) {
-	users := map[schema.Ino][]schema.Ino{}
-	datasets := map[schema.Ino][]string{}
-	var shared []content.Range
+	search := holderSearch{files: map[schema.Ino][]schema.Ino{}, snapshots: map[schema.Ino][]string{}}
 	err := base.Inspect(func(tx *txn.Tx) error {
-		for _, r := range blocks {
-			if n, errno := tx.Record(schema.Ino(r.File)); errno == nfsstatus.OK && n.Mapped {
-				shared = append(shared, r)
+		for _, span := range blocks {
+			storage := schema.Ino(span.File)
+			if inode, status := tx.Record(storage); status == nfsstatus.OK && inode.Mapped {
+				search.shared = append(search.shared, span)
 			} else {
-				users[schema.Ino(r.File)] = []schema.Ino{schema.Ino(r.File)}
+				search.files[storage] = []schema.Ino{storage}
 			}
 		}
 		return nil
 	})
-	for from, more := (schema.VersionKey{}), len(shared) > 0; more && err == nil && ctx.Err() == nil; {
-		err = filedata.Inspect(base, func(tx *txn.Tx, files *filedata.Files) error {
-			seen := 0
-			more = false
-			tx.ScanVersions(from, schema.VersionKey{Ino: schema.AllInodes}, func(k schema.VersionKey, born uint64, body []byte) bool {
-				from, seen = k, seen+1
-				if seen > pathCheckInterval || k.Kind != schema.VersionExtent {
-					more = seen > pathCheckInterval
-					return !more
-				}
-				e, ok := files.DecodeExtent(k, born, body)
-				has := e.Stored()
-				if !ok || !slices.ContainsFunc(shared, func(r content.Range) bool { return r.File == has.File && r.First < has.End && has.First < r.End }) {
-					return ok
-				}
-				if k.Epoch == schema.LiveEpoch {
-					users[e.File] = appendFew(users[e.File], k.Ino)
-				} else if n, errno := tx.Record(k.Ino); errno == nfsstatus.OK && tx.Datasets.Get(n.Dataset) != nil {
-					datasets[e.File] = appendFew(datasets[e.File], "snapshots of "+tx.Datasets.Get(n.Dataset).Path)
-				}
-				return true
-			})
-			return nil
-		})
-	}
 	if err != nil {
 		return nil, err
 	}
-	paths, err := Paths(ctx, base, slices.Concat(slices.Collect(maps.Values(users))...))
-	holders := map[schema.Ino]string{}
-	for _, r := range blocks {
-		var names []string
-		for _, ino := range users[schema.Ino(r.File)] {
-			if paths[ino] != "" {
-				names = append(names, paths[ino])
-			}
+
+	more := len(search.shared) > 0
+	for more && ctx.Err() == nil {
+		err := filedata.Inspect(base, func(tx *txn.Tx, files *filedata.Files) error {
+			more = search.step(tx, files)
+			return nil
+		})
+		if err != nil {
+			return nil, err
 		}
-		names = append(names, datasets[schema.Ino(r.File)]...)
-		holders[schema.Ino(r.File)] = abridge.Path(strings.Join(names, ", "))
+	}
+
+	var inos []schema.Ino
+	for _, files := range search.files {
+		inos = append(inos, files...)
+	}
+	paths, err := Paths(ctx, base, inos)
+
+	holders := map[schema.Ino]string{}
+	for _, span := range blocks {
+		storage := schema.Ino(span.File)
+		holders[storage] = search.describe(storage, paths)
 	}
 	return holders, err
+}
+
+// holderSearch is one call of Holders.
+type holderSearch struct {
+	shared []content.Range   // the blocks to which the extents of any file may refer
+	from   schema.VersionKey // where the next step starts
+
+	// These are the holders that have been found, by storage.
+	files     map[schema.Ino][]schema.Ino
+	snapshots map[schema.Ino][]string
+}
+
+// step scans the next records for extents that refer to the shared blocks, and reports whether more
+// are left.
+func (s *holderSearch) step(tx *txn.Tx, files *filedata.Files) (more bool) {
+	seen := 0
+	end := schema.VersionKey{Ino: schema.AllInodes}
+	tx.ScanVersions(s.from, end, func(key schema.VersionKey, born uint64, body []byte) bool {
+		s.from = key
+		seen++
+		if seen > pathCheckInterval {
+			more = true
+			return false
+		}
+		if key.Kind != schema.VersionExtent {
+			return true
+		}
+
+		extent, ok := files.DecodeExtent(key, born, body)
+		if ok && s.overlaps(extent.Stored()) {
+			s.addHolder(tx, extent.File, key)
+		}
+		return ok
+	})
+	return more
+}
+
+// overlaps reports whether stored has any of the shared blocks.
+func (s *holderSearch) overlaps(stored content.Range) bool {
+	return slices.ContainsFunc(s.shared, func(span content.Range) bool {
+		return span.File == stored.File && span.First < stored.End && stored.First < span.End
+	})
+}
+
+// addHolder notes that the extent with the given key refers to a storage.
+func (s *holderSearch) addHolder(tx *txn.Tx, storage schema.Ino, key schema.VersionKey) {
+	if key.Epoch == schema.LiveEpoch {
+		s.files[storage] = appendFew(s.files[storage], key.Ino)
+		return
+	}
+
+	inode, status := tx.Record(key.Ino)
+	if status != nfsstatus.OK {
+		return
+	}
+	if dataset := tx.Datasets.Get(inode.Dataset); dataset != nil {
+		s.snapshots[storage] = appendFew(s.snapshots[storage], "snapshots of "+dataset.Path)
+	}
+}
+
+// describe lists the holders of a storage, without the files whose paths are unknown.
+func (s *holderSearch) describe(storage schema.Ino, paths map[schema.Ino]string) string {
+	var names []string
+	for _, ino := range s.files[storage] {
+		if paths[ino] != "" {
+			names = append(names, paths[ino])
+		}
+	}
+	names = append(names, s.snapshots[storage]...)
+	return abridge.Path(strings.Join(names, ", "))
 }
 
 // appendFew appends an item to a list of at most maxHolders different ones.

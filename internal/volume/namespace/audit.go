@@ -9,68 +9,89 @@ import (
 )
 
 // audits reports whether the changes of a caller are recorded. The volume's own have no caller.
-func (t *Tree) audits(c *schema.Cred) bool {
-	return c != nil && t.tx.Audits(c.Export, exportfs.AuditChanges)
+func (t *Tree) audits(cred *schema.Cred) bool {
+	return cred != nil && t.tx.Audits(cred.Export, exportfs.AuditChanges)
 }
 
-// noteName records that n has got or lost a name in dir.
-func (t *Tree) noteName(c *schema.Cred, op string, dir *schema.Inode, name string, n *schema.Inode) {
-	if !t.audits(c) {
+// noteName records that inode has got or lost a name in dir.
+func (t *Tree) noteName(cred *schema.Cred, op string, dir *schema.Inode, name string, inode *schema.Inode) {
+	if !t.audits(cred) {
 		return
 	}
-	r := schema.AuditRecord{Op: op, At: schema.Place{Dir: dir.Ino, Name: name}, Ino: n.Ino, Detail: typeNames[n.Type]}
+
+	record := schema.AuditRecord{
+		Op:     op,
+		At:     schema.Place{Dir: dir.Ino, Name: name},
+		Ino:    inode.Ino,
+		Detail: typeNames[inode.Type],
+	}
 	switch {
 	case op == schema.AuditLink:
-		r.At, r.To = schema.Place{}, r.At
-	case op == schema.AuditCreate && n.Type == schema.TypeSymlink:
-		r.Detail += " to " + n.Target
+		record.To = record.At
+		record.At = schema.Place{}
+	case op == schema.AuditCreate && inode.Type == schema.TypeSymlink:
+		record.Detail += " to " + inode.Target
 	case op == schema.AuditCreate:
-		r.Detail += fmt.Sprintf(", mode %04o, owner %d, group %d", n.Mode, n.UID, n.GID)
+		record.Detail += fmt.Sprintf(", mode %04o, owner %d, group %d", inode.Mode, inode.UID, inode.GID)
 	}
-	t.tx.Note(c.Export, &r)
+	t.tx.Note(cred.Export, &record)
 }
 
 var typeNames = [...]string{
-	schema.TypeFile: "file", schema.TypeDir: "directory", schema.TypeBlock: "block device", schema.TypeChar: "character device",
-	schema.TypeSymlink: "symbolic link", schema.TypeSocket: "socket", schema.TypeFIFO: "FIFO",
+	schema.TypeFile:    "file",
+	schema.TypeDir:     "directory",
+	schema.TypeBlock:   "block device",
+	schema.TypeChar:    "character device",
+	schema.TypeSymlink: "symbolic link",
+	schema.TypeSocket:  "socket",
+	schema.TypeFIFO:    "FIFO",
 }
 
-func (t *Tree) noteRename(c *schema.Cred, op *renameOp, oldName string) {
-	if !t.audits(c) {
+func (t *Tree) noteRename(cred *schema.Cred, op *renameOp, oldName string) {
+	if !t.audits(cred) {
 		return
 	}
-	r := schema.AuditRecord{
-		Op: schema.AuditRename, At: schema.Place{Dir: op.from.Ino, Name: oldName}, To: schema.Place{Dir: op.to.Ino, Name: op.newName},
-		Ino: op.n.Ino, Detail: typeNames[op.n.Type],
+
+	record := schema.AuditRecord{
+		Op:     schema.AuditRename,
+		At:     schema.Place{Dir: op.from.Ino, Name: oldName},
+		To:     schema.Place{Dir: op.to.Ino, Name: op.newName},
+		Ino:    op.inode.Ino,
+		Detail: typeNames[op.inode.Type],
 	}
 	if op.replaced != nil {
-		r.Replaced = op.replaced.Ino
-		r.Detail = r.Detail + ", replacing another"
+		record.Replaced = op.replaced.Ino
+		record.Detail += ", replacing another"
 	}
-	t.tx.Note(c.Export, &r)
+	t.tx.Note(cred.Export, &record)
 }
 
 // notePermissions records how the permissions and owners of a file have changed, if they have.
-func (t *Tree) notePermissions(c *schema.Cred, was, is *schema.Inode) {
-	if !t.audits(c) {
+func (t *Tree) notePermissions(cred *schema.Cred, before, after *schema.Inode) {
+	if !t.audits(cred) {
 		return
 	}
+
 	var changes []string
-	for _, v := range [...]struct {
-		format   string
-		from, to uint32
-	}{{"mode %04o to %04o", was.Mode, is.Mode}, {"owner %d to %d", was.UID, is.UID}, {"group %d to %d", was.GID, is.GID}} {
-		if v.from != v.to {
-			changes = append(changes, fmt.Sprintf(v.format, v.from, v.to))
-		}
+	if before.Mode != after.Mode {
+		changes = append(changes, fmt.Sprintf("mode %04o to %04o", before.Mode, after.Mode))
 	}
-	if was.ACL.WithMode(is.Mode) != is.ACL {
+	if before.UID != after.UID {
+		changes = append(changes, fmt.Sprintf("owner %d to %d", before.UID, after.UID))
+	}
+	if before.GID != after.GID {
+		changes = append(changes, fmt.Sprintf("group %d to %d", before.GID, after.GID))
+	}
+	// A chmod changes the ACL too, which is not listed separately.
+	if before.ACL.WithMode(after.Mode) != after.ACL {
 		changes = append(changes, "ACL")
 	}
-	if was.DefaultACL != is.DefaultACL {
+	if before.DefaultACL != after.DefaultACL {
 		changes = append(changes, "default ACL")
 	}
+
 	if changes != nil {
-		t.tx.Note(c.Export, &schema.AuditRecord{Op: schema.AuditSetAttr, Ino: is.Ino, Detail: strings.Join(changes, ", ")})
+		record := schema.AuditRecord{Op: schema.AuditSetAttr, Ino: after.Ino, Detail: strings.Join(changes, ", ")}
+		t.tx.Note(cred.Export, &record)
 	}
 }

@@ -1,8 +1,6 @@
 package namespace
 
 import (
-	"cmp"
-	"slices"
 	"strings"
 
 	"holdfast/internal/volume/acl"
@@ -20,7 +18,7 @@ type Tree struct {
 }
 
 // NewTree returns the Tree of a transaction.
-func NewTree(tx *txn.Tx, files *filedata.Files) Tree { return Tree{tx, files} }
+func NewTree(tx *txn.Tx, files *filedata.Files) Tree { return Tree{tx: tx, files: files} }
 
 // CreateAttr holds the initial attributes of a new inode.
 type CreateAttr struct {
@@ -42,26 +40,27 @@ const (
 
 // directory returns the current version of dir. It fails unless dir is a directory on which the
 // caller has the permissions in want.
-func (t *Tree) directory(c *schema.Cred, dir *schema.Inode, want acl.Perm) (*schema.Inode, nfsstatus.Status) {
-	dir, errno := t.tx.Current(dir)
-	if errno != nfsstatus.OK {
-		return nil, errno
+func (t *Tree) directory(cred *schema.Cred, dir *schema.Inode, want acl.Perm) (*schema.Inode, nfsstatus.Status) {
+	dir, status := t.tx.Current(dir)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
 	if dir.Type != schema.TypeDir {
 		return nil, nfsstatus.ErrNotDir
 	}
-	return dir, checkPerm(c, dir, want)
+	return dir, checkPerm(cred, dir, want)
 }
 
 // Lookup finds a name in dir; "." and ".." are found as well.
-func (t *Tree) Lookup(c *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
-	dir, errno := t.directory(c, dir, schema.PermExec)
-	if errno != nfsstatus.OK {
-		return nil, errno
+func (t *Tree) Lookup(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
+	dir, status := t.directory(cred, dir, schema.PermExec)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno := schema.CheckName(name); errno != nfsstatus.OK {
-		return nil, errno
+	if status := schema.CheckName(name); status != nfsstatus.OK {
+		return nil, status
 	}
+
 	switch name {
 	case ".":
 		return dir, nfsstatus.OK
@@ -69,334 +68,429 @@ func (t *Tree) Lookup(c *schema.Cred, dir *schema.Inode, name string) (*schema.I
 		return t.tx.Inode(dir.Parent, dir.AnchorFor(dir.Parent, schema.TypeDir))
 	}
 	if dir.View != nil {
-		return t.lookupInView(c, dir, name)
+		return t.lookupInView(cred, dir, name)
 	}
-	cookie, d, found, errno := t.tx.Dirents.Find(dir.Ino, name)
-	if errno != nfsstatus.OK {
-		return nil, errno
+
+	cookie, entry, found, status := t.tx.Dirents.Find(dir.Ino, name)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
 	if !found {
-		return t.lookupListing(c, dir, name)
+		return t.lookupListing(cred, dir, name)
 	}
-	t.tx.Base.NotePlace(d.Ino, dir.Ino, cookie)
-	return t.tx.Inode(d.Ino, 0)
+
+	t.tx.Base.NotePlace(entry.Ino, dir.Ino, cookie)
+	return t.tx.Inode(entry.Ino, 0)
 }
 
 // Parent returns "..".
-func (t *Tree) Parent(c *schema.Cred, dir *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-	return t.Lookup(c, dir, "..")
+func (t *Tree) Parent(cred *schema.Cred, dir *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+	return t.Lookup(cred, dir, "..")
 }
 
 // checkVacant checks that name does not exist in dir and that the caller may add it. It returns the
 // current version of dir.
-func (t *Tree) checkVacant(c *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
-	if errno := t.tx.CheckWritable(dir); errno != nfsstatus.OK {
-		return nil, errno
+func (t *Tree) checkVacant(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
+	if status := t.tx.CheckWritable(dir); status != nfsstatus.OK {
+		return nil, status
 	}
-	dir, errno := t.directory(c, dir, schema.PermExec)
-	if errno != nfsstatus.OK {
-		return nil, errno
+	dir, status := t.directory(cred, dir, schema.PermExec)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno := schema.CheckName(name); errno != nfsstatus.OK {
-		return nil, errno
+
+	if status := schema.CheckName(name); status != nfsstatus.OK {
+		return nil, status
 	}
 	if schema.IsDots(name) {
 		return nil, nfsstatus.ErrExist
 	}
-	_, _, found, errno := t.tx.Dirents.Find(dir.Ino, name)
+	_, _, found, status := t.tx.Dirents.Find(dir.Ino, name)
 	switch {
-	case errno != nfsstatus.OK:
-		return nil, errno
+	case status != nfsstatus.OK:
+		return nil, status
 	case found:
 		return nil, nfsstatus.ErrExist
 	}
-	if errno := t.tx.Space.Admit(schema.InodeCost+schema.NameCost, dir); errno != nfsstatus.OK {
-		return nil, errno
+
+	if status := t.tx.Space.Admit(schema.InodeCost+schema.NameCost, dir); status != nfsstatus.OK {
+		return nil, status
 	}
-	return dir, checkPerm(c, dir, schema.PermWrite|schema.PermExec)
+	return dir, checkPerm(cred, dir, schema.PermWrite|schema.PermExec)
 }
 
-// addName adds an entry for n to dir and updates the directory's attributes.
-func (t *Tree) addName(dir *schema.Inode, name string, n *schema.Inode) nfsstatus.Status {
-	if errno := t.tx.Dirents.Add(dir.Ino, name, n.Ino, n.Type); errno != nfsstatus.OK {
-		return errno
+// addName adds an entry for inode to dir and updates the directory's attributes.
+func (t *Tree) addName(dir *schema.Inode, name string, inode *schema.Inode) nfsstatus.Status {
+	if status := t.tx.Dirents.Add(dir.Ino, name, inode.Ino, inode.Type); status != nfsstatus.OK {
+		return status
 	}
-	d := *dir
-	d.Entries++
-	if n.Type == schema.TypeDir {
-		d.Nlink++
+
+	updated := *dir
+	updated.Entries++
+	if inode.Type == schema.TypeDir {
+		updated.Nlink++
 	}
-	t.TouchDir(&d)
+	t.TouchDir(&updated)
 	return nfsstatus.OK
 }
 
 // TouchDir updates a directory's mtime, ctime and change attribute after its entries have changed.
-func (t *Tree) TouchDir(d *schema.Inode) {
-	d.Mtime = t.tx.Now
-	t.tx.Touch(d)
+func (t *Tree) TouchDir(dir *schema.Inode) {
+	dir.Mtime = t.tx.Now
+	t.tx.Touch(dir)
 }
 
 // Create creates a regular file or any other non-directory type. It fails with ErrExist if the name
 // is taken.
-func (t *Tree) Create(c *schema.Cred, dir *schema.Inode, name string, typ schema.FileType, attr CreateAttr) (*schema.Inode, nfsstatus.Status) {
-	dir, errno := t.checkVacant(c, dir, name)
-	if errno != nfsstatus.OK {
-		return nil, errno
+func (t *Tree) Create(
+	cred *schema.Cred, dir *schema.Inode, name string, typ schema.FileType, attr CreateAttr,
+) (*schema.Inode, nfsstatus.Status) {
+	dir, status := t.checkVacant(cred, dir, name)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
+	if status := t.checkCreate(cred, typ, &attr); status != nfsstatus.OK {
+		return nil, status
+	}
+
+	inode := t.tx.NewInode(dir, typ)
+	t.initAttributes(cred, dir, inode, &attr.SetAttr, 0o600)
 	switch typ {
-	case schema.TypeFile, schema.TypeSocket, schema.TypeFIFO:
 	case schema.TypeBlock, schema.TypeChar:
-		if c != nil && c.UID != 0 {
-			return nil, nfsstatus.ErrPerm
+		inode.Rdev = attr.Rdev
+	case schema.TypeSymlink:
+		inode.Mode = 0o777
+		inode.Target = attr.Target
+		inode.Size = uint64(len(attr.Target))
+		inode.Used = inode.Size
+	case schema.TypeFile:
+		if attr.Verifier != nil {
+			inode.Verifier = *attr.Verifier
+			inode.HasVerifier = true
+		}
+	}
+
+	return t.linkNew(cred, dir, name, inode, &attr.SetAttr)
+}
+
+// checkCreate checks that the caller may create a file with the given type and attributes.
+func (t *Tree) checkCreate(cred *schema.Cred, typ schema.FileType, attr *CreateAttr) nfsstatus.Status {
+	switch typ {
+	case schema.TypeFile:
+		if attr.Size != nil && *attr.Size > t.files.MaxFile() {
+			return nfsstatus.ErrFBig
+		}
+	case schema.TypeBlock, schema.TypeChar:
+		if !isPrivileged(cred) {
+			return nfsstatus.ErrPerm
 		}
 	case schema.TypeSymlink:
 		if attr.Target == "" || strings.Contains(attr.Target, "\x00") {
-			return nil, nfsstatus.ErrInval
+			return nfsstatus.ErrInval
 		}
 		if len(attr.Target) > schema.MaxSymlinkBytes {
-			return nil, nfsstatus.ErrNameTooLong
+			return nfsstatus.ErrNameTooLong
 		}
+	case schema.TypeSocket, schema.TypeFIFO:
+	// Any user may create these.
 	default:
-		return nil, nfsstatus.ErrBadType
+		return nfsstatus.ErrBadType
 	}
-	if typ == schema.TypeFile && attr.Size != nil && *attr.Size > t.files.MaxFile() {
-		return nil, nfsstatus.ErrFBig
-	}
-	n := t.tx.NewInode(dir, typ)
-	t.initAttributes(c, dir, n, &attr.SetAttr, 0o600)
-	switch typ {
-	case schema.TypeBlock, schema.TypeChar:
-		n.Rdev = attr.Rdev
-	case schema.TypeSymlink:
-		n.Mode = 0o777
-		n.Target, n.Size, n.Used = attr.Target, uint64(len(attr.Target)), uint64(len(attr.Target))
-	case schema.TypeFile:
-		if attr.Verifier != nil {
-			n.Verifier = *attr.Verifier
-			n.HasVerifier = true
-		}
-	}
-	return t.linkNew(c, dir, name, n, &attr.SetAttr)
+	return nfsstatus.OK
 }
 
 // linkNew links a new inode into dir. If that fails, the inode is discarded.
-func (t *Tree) linkNew(c *schema.Cred, dir *schema.Inode, name string, n *schema.Inode, attr *SetAttr) (*schema.Inode, nfsstatus.Status) {
-	if n.Ino > schema.LastCreatedIno {
+func (t *Tree) linkNew(
+	cred *schema.Cred, dir *schema.Inode, name string, inode *schema.Inode, attr *SetAttr,
+) (*schema.Inode, nfsstatus.Status) {
+	if inode.Ino > schema.LastCreatedIno {
 		return nil, nfsstatus.ErrNoSpace
 	}
-	grows := n.Usage()
-	if n.Type == schema.TypeFile && attr.Size != nil {
-		grows.Bytes += filedata.UsedAfterResize(n, *attr.Size)
+
+	grows := inode.Usage()
+	if inode.Type == schema.TypeFile && attr.Size != nil {
+		grows.Bytes += filedata.UsedAfterResize(inode, *attr.Size)
 	}
-	if errno := t.tx.Space.Admit(grows.Bytes+schema.NameCost, dir); errno != nfsstatus.OK {
-		return nil, errno
+	if status := t.tx.Space.Admit(grows.Bytes+schema.NameCost, dir); status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno := t.tx.Space.CheckQuota(txn.Charge{N: n, Usage: grows}, txn.Charge{N: dir, Usage: exportfs.Usage{Bytes: schema.NameCost}}); errno != nfsstatus.OK {
-		return nil, errno
+	inodeCharge := txn.Charge{N: inode, Usage: grows}
+	if status := t.tx.Space.CheckQuota(inodeCharge, chargeBytes(dir, schema.NameCost)); status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno := t.addName(dir, name, n); errno != nfsstatus.OK {
-		return nil, errno
+
+	if status := t.addName(dir, name, inode); status != nfsstatus.OK {
+		return nil, status
 	}
 	t.tx.State.NextIno++
-	if n.Type == schema.TypeFile && attr.Size != nil {
-		t.files.Resize(n, *attr.Size)
+	if inode.Type == schema.TypeFile && attr.Size != nil {
+		t.files.Resize(inode, *attr.Size)
 	}
-	t.tx.Touch(n)
-	t.noteName(c, schema.AuditCreate, dir, name, n)
-	return n, nfsstatus.OK
+	t.tx.Touch(inode)
+
+	t.noteName(cred, schema.AuditCreate, dir, name, inode)
+	return inode, nfsstatus.OK
+}
+
+// chargeBytes returns a charge of bytes to the quotas that inode counts toward.
+func chargeBytes(inode *schema.Inode, bytes uint64) txn.Charge {
+	return txn.Charge{N: inode, Usage: exportfs.Usage{Bytes: bytes}}
+}
+
+// admitGrowth checks that the volume and the quotas of charged have space for more bytes. changing
+// lists the inodes whose old versions snapshots may keep.
+func (t *Tree) admitGrowth(charged *schema.Inode, bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
+	spaceStatus := t.tx.Space.Admit(bytes, changing...)
+	quotaStatus := t.tx.Space.CheckQuota(chargeBytes(charged, bytes))
+	if spaceStatus != nfsstatus.OK {
+		return spaceStatus
+	}
+	return quotaStatus
 }
 
 // Mkdir creates a directory.
-func (t *Tree) Mkdir(c *schema.Cred, dir *schema.Inode, name string, attr SetAttr) (*schema.Inode, nfsstatus.Status) {
-	dir, errno := t.checkVacant(c, dir, name)
-	if errno != nfsstatus.OK {
-		return nil, errno
+func (t *Tree) Mkdir(
+	cred *schema.Cred, dir *schema.Inode, name string, attr SetAttr,
+) (*schema.Inode, nfsstatus.Status) {
+	dir, status := t.checkVacant(cred, dir, name)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
 	if dir.Nlink >= schema.MaxLinks {
 		return nil, nfsstatus.ErrMLink
 	}
-	n := t.tx.NewInode(dir, schema.TypeDir)
-	n.Nlink = 2
-	t.initAttributes(c, dir, n, &attr, 0o700)
-	return t.linkNew(c, dir, name, n, &attr)
+
+	inode := t.tx.NewInode(dir, schema.TypeDir)
+	inode.Nlink = 2 // its name and "."
+	t.initAttributes(cred, dir, inode, &attr, 0o700)
+	return t.linkNew(cred, dir, name, inode, &attr)
 }
 
 // initAttributes sets the owner, mode, ACLs and times of a new inode. As is usual for NFS servers,
 // it ignores a requested owner or group that the caller may not set, because a squashed client
 // sends them in good faith.
-func (t *Tree) initAttributes(c *schema.Cred, dir, n *schema.Inode, attr *SetAttr, mode uint32) {
-	if c != nil {
-		n.UID = c.UID
-		n.GID = c.GID
+func (t *Tree) initAttributes(cred *schema.Cred, dir, inode *schema.Inode, attr *SetAttr, mode uint32) {
+	if cred != nil {
+		inode.UID = cred.UID
+		inode.GID = cred.GID
 	}
-	privileged := c == nil || c.UID == 0
+	privileged := isPrivileged(cred)
 	if dir.Mode&schema.ModeSetGID != 0 {
-		n.GID = dir.GID
+		inode.GID = dir.GID
 	}
 	if attr.UID != nil && privileged {
-		n.UID = *attr.UID
+		inode.UID = *attr.UID
 	}
-	if attr.GID != nil && (privileged || c.InGroup(*attr.GID)) {
-		n.GID = *attr.GID
+	if attr.GID != nil && (privileged || cred.InGroup(*attr.GID)) {
+		inode.GID = *attr.GID
 	}
+
 	if attr.Mode != nil {
 		mode = *attr.Mode & schema.ModeBits
 	}
-	if mode&schema.ModeSetGID != 0 && !privileged && !c.InGroup(n.GID) {
+	if mode&schema.ModeSetGID != 0 && !privileged && !cred.InGroup(inode.GID) {
 		mode &^= schema.ModeSetGID
 	}
-	if n.Type == schema.TypeDir {
+	if inode.Type == schema.TypeDir {
 		mode |= dir.Mode & schema.ModeSetGID
 	}
-	n.Mode = mode
-	if n.Type != schema.TypeSymlink {
-		n.Inherit(dir.DefaultACL, attr.Umask)
-		attr.setACLs(n)
+	inode.Mode = mode
+
+	if inode.Type != schema.TypeSymlink {
+		inode.Inherit(dir.DefaultACL, attr.Umask)
+		attr.setACLs(inode)
 	}
+
 	if attr.Atime != nil {
-		n.Atime = *attr.Atime
+		inode.Atime = *attr.Atime
 	}
 	if attr.Mtime != nil {
-		n.Mtime = *attr.Mtime
+		inode.Mtime = *attr.Mtime
 	}
 	if attr.Btime != nil {
-		n.Btime = *attr.Btime
+		inode.Btime = *attr.Btime
 	}
 }
 
-// Link creates a hard link to n in dir.
-func (t *Tree) Link(c *schema.Cred, n, dir *schema.Inode, name string) nfsstatus.Status {
-	dir, errno := t.checkVacant(c, dir, name)
-	if errno != nfsstatus.OK {
-		return errno
+// Link creates a hard link to inode in dir.
+func (t *Tree) Link(cred *schema.Cred, inode, dir *schema.Inode, name string) nfsstatus.Status {
+	dir, status := t.checkVacant(cred, dir, name)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if n, errno = t.tx.Current(n); errno != nfsstatus.OK {
-		return errno
+
+	if inode, status = t.tx.Current(inode); status != nfsstatus.OK {
+		return status
 	}
 	switch {
-	case n.Type == schema.TypeDir:
+	case inode.Type == schema.TypeDir:
 		return nfsstatus.ErrIsDir
-	case n.Nlink == 0:
+	case inode.Nlink == 0:
 		return nfsstatus.ErrNoEnt
-	case n.Nlink >= schema.MaxLinks:
+	case inode.Nlink >= schema.MaxLinks:
 		return nfsstatus.ErrMLink
-	case n.View != nil || !t.tx.Datasets.MayJoin(n, dir):
+	case inode.View != nil || !t.tx.Datasets.MayJoin(inode, dir):
 		return nfsstatus.ErrXDev
 	}
-	if errno := cmp.Or(t.tx.Space.Admit(schema.NameCost, n, dir), t.tx.Space.CheckQuota(txn.Charge{N: dir, Usage: exportfs.Usage{Bytes: schema.NameCost}})); errno != nfsstatus.OK {
-		return errno
+
+	if status := t.admitGrowth(dir, schema.NameCost, inode, dir); status != nfsstatus.OK {
+		return status
 	}
-	if errno := t.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
-		return errno
+	if status := t.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return status
 	}
-	if errno := t.addName(dir, name, n); errno != nfsstatus.OK {
-		return errno
+
+	if status := t.addName(dir, name, inode); status != nfsstatus.OK {
+		return status
 	}
-	m := *n
-	m.Nlink++
-	t.tx.Datasets.Join(&m, dir)
-	t.tx.Touch(&m)
-	t.noteName(c, schema.AuditLink, dir, name, n)
+	updated := *inode
+	updated.Nlink++
+	t.tx.Datasets.Join(&updated, dir)
+	t.tx.Touch(&updated)
+
+	t.noteName(cred, schema.AuditLink, dir, name, inode)
 	return nfsstatus.OK
 }
 
 // Remove removes a name. Removing the last name also frees the inode, unless a program holds it
 // open.
-func (t *Tree) Remove(c *schema.Cred, dir *schema.Inode, name string, kind RemoveKind) nfsstatus.Status {
-	if errno := t.tx.CheckWritable(dir); errno != nfsstatus.OK {
-		return errno
+func (t *Tree) Remove(cred *schema.Cred, dir *schema.Inode, name string, kind RemoveKind) nfsstatus.Status {
+	if status := t.tx.CheckWritable(dir); status != nfsstatus.OK {
+		return status
 	}
-	dir, errno := t.directory(c, dir, schema.PermExec)
-	if errno != nfsstatus.OK {
-		return errno
+	dir, status := t.directory(cred, dir, schema.PermExec)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if errno := schema.CheckName(name); errno != nfsstatus.OK {
-		return errno
+
+	if status := schema.CheckName(name); status != nfsstatus.OK {
+		return status
 	}
-	switch {
-	case name == ".":
+	switch name {
+	case ".":
 		return nfsstatus.ErrInval
-	case name == "..":
+	case "..":
 		return nfsstatus.ErrNotEmpty
 	}
-	cookie, d, found, errno := t.tx.Dirents.Find(dir.Ino, name)
-	if errno != nfsstatus.OK {
-		return errno
+
+	cookie, entry, found, status := t.tx.Dirents.Find(dir.Ino, name)
+	if status != nfsstatus.OK {
+		return status
 	}
 	if !found {
 		return nfsstatus.ErrNoEnt
 	}
-	n, errno := t.tx.Newest(d.Ino)
-	if errno != nfsstatus.OK {
-		return errno
+	inode, status := t.tx.Newest(entry.Ino)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if errno := mayRemove(c, dir, n); errno != nfsstatus.OK {
-		return errno
-	}
-	switch {
-	case kind == RemoveFile && n.Type == schema.TypeDir:
-		return nfsstatus.ErrIsDir
-	case kind == RemoveDir && n.Type != schema.TypeDir:
-		return nfsstatus.ErrNotDir
-	case n.Type == schema.TypeDir && n.Entries > 0:
-		return nfsstatus.ErrNotEmpty
-	case t.tx.Datasets.PinnedByExport(n):
-		return nfsstatus.ErrAccess
-	}
-	if errno = t.tx.Space.AdmitRemoval(dir); errno == nfsstatus.OK && n.Type != schema.TypeDir && n.Nlink > 1 {
-		errno = t.tx.Space.AdmitRemoval(n)
-	}
-	if errno != nfsstatus.OK {
-		return errno
-	}
-	if errno := t.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
-		return errno
-	}
-	if errno = t.dropName(dir, cookie, n); errno == nfsstatus.OK {
-		t.noteName(c, schema.AuditRemove, dir, name, n)
-	}
-	return errno
-}
 
-// dropName removes the entry for n at cookie and updates the attributes of both dir and n.
-func (t *Tree) dropName(dir *schema.Inode, cookie uint64, n *schema.Inode) nfsstatus.Status {
-	if errno := t.tx.Dirents.Remove(dir.Ino, cookie); errno != nfsstatus.OK {
-		return errno
+	if status := t.checkRemove(cred, dir, inode, kind); status != nfsstatus.OK {
+		return status
 	}
-	d := *dir
-	d.Entries--
-	if n.Type == schema.TypeDir {
-		d.Nlink--
+	if status := t.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return status
 	}
-	t.TouchDir(&d)
-	t.dropLink(n)
+
+	if status := t.dropName(dir, cookie, inode); status != nfsstatus.OK {
+		return status
+	}
+	t.noteName(cred, schema.AuditRemove, dir, name, inode)
 	return nfsstatus.OK
 }
 
-// lookupListing is the outcome of looking up a name that dir has no entry for.
-func (t *Tree) lookupListing(c *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
-	if name != schema.SnapshotDir || dir.Ino.IsVirtual() || t.tx.Internal || (c != nil && c.NoSnapshotDir) || !t.tx.Datasets.Get(dir.Dataset).HasPublic() {
+// checkRemove checks that the caller may remove a name of inode from dir, and that there is space
+// for what snapshots will keep.
+func (t *Tree) checkRemove(cred *schema.Cred, dir, inode *schema.Inode, kind RemoveKind) nfsstatus.Status {
+	if status := mayRemove(cred, dir, inode); status != nfsstatus.OK {
+		return status
+	}
+
+	isDir := inode.Type == schema.TypeDir
+	switch {
+	case kind == RemoveFile && isDir:
+		return nfsstatus.ErrIsDir
+	case kind == RemoveDir && !isDir:
+		return nfsstatus.ErrNotDir
+	case isDir && inode.Entries > 0:
+		return nfsstatus.ErrNotEmpty
+	case t.tx.Datasets.PinnedByExport(inode):
+		return nfsstatus.ErrAccess
+	}
+
+	if status := t.tx.Space.AdmitRemoval(dir); status != nfsstatus.OK {
+		return status
+	}
+	// A file with other names stays, so a snapshot may need a copy of it.
+	if !isDir && inode.Nlink > 1 {
+		return t.tx.Space.AdmitRemoval(inode)
+	}
+	return nfsstatus.OK
+}
+
+// dropName removes the entry for inode at cookie and updates the attributes of both dir and inode.
+func (t *Tree) dropName(dir *schema.Inode, cookie uint64, inode *schema.Inode) nfsstatus.Status {
+	if status := t.tx.Dirents.Remove(dir.Ino, cookie); status != nfsstatus.OK {
+		return status
+	}
+
+	updated := *dir
+	updated.Entries--
+	if inode.Type == schema.TypeDir {
+		updated.Nlink--
+	}
+	t.TouchDir(&updated)
+
+	t.dropLink(inode)
+	return nfsstatus.OK
+}
+
+// lookupListing looks up a name that dir has no entry for. The only such name that can exist is
+// that of the directory which lists the snapshots.
+func (t *Tree) lookupListing(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
+	if name != schema.SnapshotDir || dir.Ino.IsVirtual() {
+		return nil, nfsstatus.ErrNoEnt
+	}
+
+	hiddenFromCaller := t.tx.Internal || (cred != nil && cred.NoSnapshotDir)
+	if hiddenFromCaller || !t.tx.Datasets.Get(dir.Dataset).HasPublic() {
 		return nil, nfsstatus.ErrNoEnt
 	}
 	return t.tx.Listing(dir)
 }
 
 // lookupInView implements Lookup for a directory that has a view.
-func (t *Tree) lookupInView(c *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
+func (t *Tree) lookupInView(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
 	if dir.View.Snapshot == nil {
-		s := t.tx.Datasets.Get(dir.Dataset).Named(name)
-		if s == nil || !s.Public() || t.tx.VersionOf(dir.Dataset, dir.Parent, s) == nil {
-			return nil, cmp.Or(t.tx.Status(), nfsstatus.ErrNoEnt)
-		}
-		return t.tx.Inode(s.Ino(dir.Parent), 0)
+		return t.lookupSnapshot(dir, name)
 	}
+
+	// Names with the same hash have consecutive cookies, so one page has all candidates.
 	first := t.tx.Base.FirstCookie(name)
 	entries, _ := t.tx.EntryPage(dir, first, first+schema.MaxOrdinal+1, schema.MaxOrdinal+2)
-	if errno := t.tx.Status(); errno != nfsstatus.OK {
-		return nil, errno
+	if status := t.tx.Status(); status != nfsstatus.OK {
+		return nil, status
 	}
-	if i := slices.IndexFunc(entries, func(e schema.DirEntry) bool { return e.Name == name }); i >= 0 {
-		return t.tx.Inode(entries[i].Ino, entries[i].Gen)
+
+	for _, entry := range entries {
+		if entry.Name == name {
+			return t.tx.Inode(entry.Ino, entry.Gen)
+		}
 	}
-	return t.lookupListing(c, dir, name)
+	return t.lookupListing(cred, dir, name)
+}
+
+// lookupSnapshot implements Lookup for a directory that lists snapshots. It returns the parent of
+// that directory as the named snapshot sees it.
+func (t *Tree) lookupSnapshot(listing *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
+	snapshot := t.tx.Datasets.Get(listing.Dataset).Named(name)
+	visible := snapshot != nil && snapshot.Public()
+	if visible && t.tx.VersionOf(listing.Dataset, listing.Parent, snapshot) != nil {
+		return t.tx.Inode(snapshot.Ino(listing.Parent), 0)
+	}
+
+	if status := t.tx.Status(); status != nfsstatus.OK {
+		return nil, status
+	}
+	return nil, nfsstatus.ErrNoEnt
 }

@@ -8,61 +8,67 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// dropLink drops one link from n, and frees n if that was the last link and n is not open.
-func (t *Tree) dropLink(n *schema.Inode) {
-	m := *n
-	m.Nlink--
-	if m.Type == schema.TypeDir {
-		m.Nlink = 0
+// dropLink drops one link from inode, and frees inode if that was the last link and inode is not
+// open.
+func (t *Tree) dropLink(inode *schema.Inode) {
+	updated := *inode
+	updated.Nlink--
+	if updated.Type == schema.TypeDir {
+		updated.Nlink = 0
 	}
-	t.tx.Touch(&m)
-	if m.Nlink == 0 {
-		t.Dispose(&m)
+	t.tx.Touch(&updated)
+
+	if updated.Nlink == 0 {
+		t.Dispose(&updated)
 	}
 }
 
 // Dispose frees an inode that has no name, or makes it an orphan if it is open.
-func (t *Tree) Dispose(n *schema.Inode) {
-	if n.Type != schema.TypeDir && t.inUse(n) {
-		t.tx.Orphans[n.Ino] = true
+func (t *Tree) Dispose(inode *schema.Inode) {
+	if inode.Type != schema.TypeDir && t.inUse(inode) {
+		t.tx.Orphans[inode.Ino] = true
 	} else {
-		t.free(n)
+		t.free(inode)
 	}
 }
 
 // inUse reports whether a client has, or may have, a file open.
-func (t *Tree) inUse(n *schema.Inode) bool {
-	if t.tx.Clients.InUse(n.Ino) || t.tx.Switch.Predecessor.MayBeOpen(n) {
+func (t *Tree) inUse(inode *schema.Inode) bool {
+	if t.tx.Clients.InUse(inode.Ino) || t.tx.Switch.Predecessor.MayBeOpen(inode) {
 		return true
 	}
-	if t.tx.Internal && t.tx.Datasets.Get(n.Dataset) == nil {
-		return false // the files of a destroyed dataset would all become orphans, for no client's sake
+	// The files of a destroyed dataset would otherwise all become orphans, which no client needs.
+	if t.tx.Internal && t.tx.Datasets.Get(inode.Dataset) == nil {
+		return false
 	}
-	return n.Type == schema.TypeFile && t.tx.Clients.Retains(n.Ino)
+	return inode.Type == schema.TypeFile && t.tx.Clients.Retains(inode.Ino)
 }
 
 // free drops an inode that has no name. It leaves a remnant if snapshots or other files need it.
-func (t *Tree) free(n *schema.Inode) {
-	m := *n
-	t.tx.DropXattrs(&m)
-	if m.Type == schema.TypeFile {
-		t.files.Resize(&m, 0)
+func (t *Tree) free(inode *schema.Inode) {
+	freed := *inode
+	t.tx.DropXattrs(&freed)
+	if freed.Type == schema.TypeFile {
+		t.files.Resize(&freed, 0)
 	}
-	if !m.Versioned() && t.tx.Datasets.Get(m.Dataset).Latest() == 0 {
-		t.tx.Erase(m.Ino)
+
+	if !freed.Versioned() && t.tx.Datasets.Get(freed.Dataset).Latest() == 0 {
+		t.tx.Erase(freed.Ino)
 		return
 	}
-	m.Remnant = true
-	m.Nlink = 0
-	m.Size = 0
-	m.Target = ""
-	m.ACL = ""
-	m.DefaultACL = ""
-	if !m.Mapped {
-		m.Used = 0
+
+	freed.Remnant = true
+	freed.Nlink = 0
+	freed.Size = 0
+	freed.Target = ""
+	freed.ACL = ""
+	freed.DefaultACL = ""
+	if !freed.Mapped {
+		freed.Used = 0
 	}
-	t.tx.Revise(&m)
-	t.tx.ChangeQuietly(&m)
+
+	t.tx.Revise(&freed)
+	t.tx.ChangeQuietly(&freed)
 }
 
 // ReleaseOrphan frees an unlinked inode unless a program still holds it open. A program calls it
@@ -71,24 +77,31 @@ func (t *Tree) ReleaseOrphan(ino schema.Ino) {
 	if t.tx.CheckWritable() != nfsstatus.OK {
 		return
 	}
-	n, errno := t.tx.Newest(ino)
-	if errno != nfsstatus.OK || n.Nlink > 0 || t.isLoose(n) || t.inUse(n) {
+
+	inode, status := t.tx.Newest(ino)
+	if status != nfsstatus.OK || inode.Nlink > 0 {
 		return
 	}
-	if t.tx.Overloaded() { // one entry can close all the files of a client
+	if t.isLoose(inode) || t.inUse(inode) {
+		return
+	}
+
+	// One entry can close all the files of a client, so a job frees those that are too many.
+	if t.tx.Overloaded() {
 		t.tx.Jobs.Add(schema.JobKey{Kind: schema.JobOrphans})
 		return
 	}
+
 	t.tx.Orphans[ino] = false
-	t.free(n)
+	t.free(inode)
 }
 
 // ReleaseOrphans does a step of JobOrphans, and reports whether it was the last.
-func (t *Tree) ReleaseOrphans(at *txn.JobPosition, budget int) (done bool) {
-	inos := t.tx.Jobs.Page(schema.PrefixOrphan, at, budget)
+func (t *Tree) ReleaseOrphans(position *txn.JobPosition, budget int) (done bool) {
+	inos := t.tx.Jobs.Page(schema.PrefixOrphan, position, budget)
 	for _, ino := range inos {
 		if t.tx.Overloaded() {
-			at.Ino = ino
+			position.Ino = ino
 			return false
 		}
 		t.ReleaseOrphan(ino)
@@ -100,14 +113,17 @@ func (t *Tree) ReleaseOrphans(at *txn.JobPosition, budget int) (done bool) {
 func (t *Tree) Orphans() []schema.Ino {
 	var inos []schema.Ino
 	err := t.tx.Store.Scan([]byte{schema.PrefixOrphan}, []byte{schema.PrefixOrphan + 1}, func(key, _ []byte) bool {
-		if _, changed := t.tx.Orphans[schema.InoOfKey(key)]; !changed {
-			inos = append(inos, schema.InoOfKey(key))
+		ino := schema.InoOfKey(key)
+		if _, changed := t.tx.Orphans[ino]; !changed {
+			inos = append(inos, ino)
 		}
 		return true
 	})
 	if err != nil {
 		t.tx.Fail("list orphans", err)
 	}
+
+	// The changes of this transaction are not in the store yet.
 	for ino, orphan := range t.tx.Orphans {
 		if orphan {
 			inos = append(inos, ino)
@@ -117,34 +133,37 @@ func (t *Tree) Orphans() []schema.Ino {
 	return inos
 }
 
-// isLoose reports whether a transfer has yet to name or free n.
-func (t *Tree) isLoose(n *schema.Inode) bool {
-	return t.tx.Records.Get(schema.LooseKey(n.Dataset, n.Ino).Encode()) != nil
+// isLoose reports whether a transfer has yet to name or free inode.
+func (t *Tree) isLoose(inode *schema.Inode) bool {
+	return t.tx.Records.Get(schema.LooseKey(inode.Dataset, inode.Ino).Encode()) != nil
 }
 
 // Detach removes an entry without changing the times of the directory, and returns the inode that
 // it named. The caller must free that inode, or list it as loose, if it has no other name.
 func (t *Tree) Detach(dir schema.Ino, cookie uint64, ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
-	d, errno := t.tx.Newest(dir)
-	if errno != nfsstatus.OK {
-		return nil, errno
+	parent, status := t.tx.Newest(dir)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	n, errno := t.tx.Newest(ino)
-	if errno == nfsstatus.OK {
-		errno = t.tx.Dirents.Remove(dir, cookie)
+	inode, status := t.tx.Newest(ino)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno != nfsstatus.OK {
-		return nil, errno
+	if status := t.tx.Dirents.Remove(dir, cookie); status != nfsstatus.OK {
+		return nil, status
 	}
-	d, n = new(*d), new(*n)
-	d.Entries--
-	if n.Type == schema.TypeDir {
-		d.Nlink = d.Nlink - 1
-		n.Parent = 0
+
+	parent = new(*parent)
+	inode = new(*inode)
+	parent.Entries--
+	if inode.Type == schema.TypeDir {
+		parent.Nlink--
+		inode.Parent = 0
 	} else {
-		n.Nlink--
+		inode.Nlink--
 	}
-	t.tx.Revise(d)
-	t.tx.Revise(n)
-	return n, nfsstatus.OK
+
+	t.tx.Revise(parent)
+	t.tx.Revise(inode)
+	return inode, nfsstatus.OK
 }

@@ -22,35 +22,41 @@ const (
 )
 
 // perms returns the requests (PermRead...) that the caller is granted.
-func perms(c *schema.Cred, n *schema.Inode) acl.Grants {
+func perms(cred *schema.Cred, inode *schema.Inode) acl.Grants {
 	switch {
-	case c == nil:
+	case cred == nil:
 		return acl.Granting(schema.PermRead | schema.PermWrite | schema.PermExec)
-	case c.UID == 0:
+	case cred.UID == 0:
 		// The superuser may do anything, but may execute a file only if an execute bit is set.
-		if n.Type == schema.TypeDir || n.Mode&0o111 != 0 {
+		if inode.Type == schema.TypeDir || inode.Mode&0o111 != 0 {
 			return acl.Granting(schema.PermRead | schema.PermWrite | schema.PermExec)
 		}
 		return acl.Granting(schema.PermRead | schema.PermWrite)
-	case c.UID == n.UID:
-		return acl.Granting(acl.Perm(n.Mode >> 6))
-	case n.ACL != "" && n.Mode&schema.ModeGroup != 0: // Linux, too, ignores an ACL whose mask is empty
-		return n.ACL.Grants(c.UID, n.GID, c.InGroup)
-	case c.InGroup(n.GID):
-		return acl.Granting(acl.Perm(n.Mode >> 3))
+	case cred.UID == inode.UID:
+		return acl.Granting(acl.Perm(inode.Mode >> 6))
+	case inode.ACL != "" && inode.Mode&schema.ModeGroup != 0: // Linux, too, ignores an ACL whose mask is empty
+		return inode.ACL.Grants(cred.UID, inode.GID, cred.InGroup)
+	case cred.InGroup(inode.GID):
+		return acl.Granting(acl.Perm(inode.Mode >> 3))
 	}
-	return acl.Granting(acl.Perm(n.Mode))
+	return acl.Granting(acl.Perm(inode.Mode))
 }
 
-func checkPerm(c *schema.Cred, n *schema.Inode, want acl.Perm) nfsstatus.Status {
-	if !perms(c, n).Has(want) {
+func checkPerm(cred *schema.Cred, inode *schema.Inode, want acl.Perm) nfsstatus.Status {
+	if !perms(cred, inode).Has(want) {
 		return nfsstatus.ErrAccess
 	}
 	return nfsstatus.OK
 }
 
+// isPrivileged reports whether the caller is the superuser, or the volume itself, which has no
+// credentials.
+func isPrivileged(cred *schema.Cred) bool { return cred == nil || cred.UID == 0 }
+
 // owns reports whether the caller has the owner's privileges.
-func owns(c *schema.Cred, n *schema.Inode) bool { return c == nil || c.UID == 0 || c.UID == n.UID }
+func owns(cred *schema.Cred, inode *schema.Inode) bool {
+	return isPrivileged(cred) || cred.UID == inode.UID
+}
 
 // AccessSupported returns the ACCESS bits that mean something for a type: DELETE and LOOKUP only
 // for directories, EXECUTE only for the others.
@@ -63,30 +69,32 @@ func AccessSupported(t schema.FileType) uint32 {
 
 // Access returns the subset of the ACCESS4_* bits in want that the caller is granted. See RFC 8881
 // section 18.1 and the constants AccessRead, AccessLookup and so on.
-func (t *Tree) Access(c *schema.Cred, n *schema.Inode, want uint32) uint32 {
-	p := perms(c, n)
-	if t.tx.Immutable(n) {
-		p &= acl.Granting(schema.PermRead | schema.PermExec)
+func (t *Tree) Access(cred *schema.Cred, inode *schema.Inode, want uint32) uint32 {
+	grants := perms(cred, inode)
+	if t.tx.Immutable(inode) {
+		grants &= acl.Granting(schema.PermRead | schema.PermExec)
 	}
+
 	var have uint32
-	if p.Has(schema.PermRead) {
+	if grants.Has(schema.PermRead) {
 		have |= AccessRead | AccessXattrRead | AccessXattrList
 	}
-	if p.Has(schema.PermWrite) {
+	if grants.Has(schema.PermWrite) {
 		have |= AccessXattrWrite
 	}
-	if n.Type == schema.TypeDir {
-		if p.Has(schema.PermExec) {
+
+	if inode.Type == schema.TypeDir {
+		if grants.Has(schema.PermExec) {
 			have |= AccessLookup
-			if p.Has(schema.PermWrite | schema.PermExec) {
+			if grants.Has(schema.PermWrite | schema.PermExec) {
 				have |= AccessModify | AccessExtend | AccessDelete
 			}
 		}
 	} else {
-		if p.Has(schema.PermWrite) {
+		if grants.Has(schema.PermWrite) {
 			have |= AccessModify | AccessExtend
 		}
-		if p.Has(schema.PermExec) {
+		if grants.Has(schema.PermExec) {
 			have |= AccessExecute
 		}
 	}
@@ -96,15 +104,20 @@ func (t *Tree) Access(c *schema.Cred, n *schema.Inode, want uint32) uint32 {
 // MayOpen checks read and write permission for an open. As is usual for NFS servers, the owner
 // always passes, so a file stays usable for its creator after chmod 0. Execute permission implies
 // read permission, because a client must read a file to run it.
-func (t *Tree) MayOpen(c *schema.Cred, n *schema.Inode, read, write bool) nfsstatus.Status {
-	if write && t.tx.Immutable(n) {
+func (t *Tree) MayOpen(cred *schema.Cred, inode *schema.Inode, read, write bool) nfsstatus.Status {
+	if write && t.tx.Immutable(inode) {
 		return nfsstatus.ErrROFS
 	}
-	if owns(c, n) {
+	if owns(cred, inode) {
 		return nfsstatus.OK
 	}
-	p := perms(c, n)
-	if (read && !p.Has(schema.PermRead) && !p.Has(schema.PermExec)) || (write && !p.Has(schema.PermWrite)) {
+
+	grants := perms(cred, inode)
+	mayRead := grants.Has(schema.PermRead) || grants.Has(schema.PermExec)
+	if read && !mayRead {
+		return nfsstatus.ErrAccess
+	}
+	if write && !grants.Has(schema.PermWrite) {
 		return nfsstatus.ErrAccess
 	}
 	return nfsstatus.OK
@@ -112,23 +125,26 @@ func (t *Tree) MayOpen(c *schema.Cred, n *schema.Inode, read, write bool) nfssta
 
 // MayReadAndWrite reports whether the caller is granted both permissions at once. With an ACL, it
 // is not enough to have each of them through a different group.
-func (t *Tree) MayReadAndWrite(c *schema.Cred, n *schema.Inode) bool {
-	return perms(c, n).Has(schema.PermRead | schema.PermWrite)
+func (t *Tree) MayReadAndWrite(cred *schema.Cred, inode *schema.Inode) bool {
+	return perms(cred, inode).Has(schema.PermRead | schema.PermWrite)
 }
 
-// MayOpenAtAll reports whether the export rule and the permissions allow the caller to open n for
-// either reading or writing.
-func (t *Tree) MayOpenAtAll(c *schema.Cred, n *schema.Inode, rule exportfs.Rule) bool {
-	return t.MayOpen(c, n, true, false) == nfsstatus.OK || (!rule.ReadOnly && t.MayOpen(c, n, false, true) == nfsstatus.OK)
+// MayOpenAtAll reports whether the export rule and the permissions allow the caller to open inode
+// for either reading or writing.
+func (t *Tree) MayOpenAtAll(cred *schema.Cred, inode *schema.Inode, rule exportfs.Rule) bool {
+	if t.MayOpen(cred, inode, true /* read */, false /* write */) == nfsstatus.OK {
+		return true
+	}
+	return !rule.ReadOnly && t.MayOpen(cred, inode, false /* read */, true /* write */) == nfsstatus.OK
 }
 
 // mayRemove checks the sticky rule: in a sticky directory only the owner of the entry or of the
 // directory may remove or rename it.
-func mayRemove(c *schema.Cred, dir, n *schema.Inode) nfsstatus.Status {
-	if errno := checkPerm(c, dir, schema.PermWrite|schema.PermExec); errno != nfsstatus.OK {
-		return errno
+func mayRemove(cred *schema.Cred, dir, inode *schema.Inode) nfsstatus.Status {
+	if status := checkPerm(cred, dir, schema.PermWrite|schema.PermExec); status != nfsstatus.OK {
+		return status
 	}
-	if dir.Mode&schema.ModeSticky != 0 && !owns(c, dir) && !owns(c, n) {
+	if dir.Mode&schema.ModeSticky != 0 && !owns(cred, dir) && !owns(cred, inode) {
 		return nfsstatus.ErrPerm
 	}
 	return nfsstatus.OK

@@ -1,7 +1,6 @@
 package namespace
 
 import (
-	"cmp"
 	"strings"
 
 	"holdfast/internal/volume/schema"
@@ -12,7 +11,7 @@ import (
 type renameOp struct {
 	from, to   *schema.Inode // the directories
 	cookie     uint64        // of the old name
-	n          *schema.Inode // the inode being renamed
+	inode      *schema.Inode // the inode being renamed
 	toCookie   uint64        // of the entry that is replaced
 	toEntry    schema.Dirent
 	replaced   *schema.Inode // nil: the new name is free
@@ -23,101 +22,126 @@ type renameOp struct {
 // Rename renames an entry, replacing any existing target as POSIX rename does. A directory can
 // replace only an empty directory and cannot move below itself. If both names are links to the same
 // file, nothing happens.
-func (t *Tree) Rename(c *schema.Cred, from *schema.Inode, oldName string, to *schema.Inode, newName string) nfsstatus.Status {
-	if errno := t.tx.CheckWritable(from, to); errno != nfsstatus.OK {
-		return errno
+func (t *Tree) Rename(
+	cred *schema.Cred, from *schema.Inode, oldName string, to *schema.Inode, newName string,
+) nfsstatus.Status {
+	if status := t.tx.CheckWritable(from, to); status != nfsstatus.OK {
+		return status
 	}
-	r := renameOp{newName: newName}
-	var errno nfsstatus.Status
-	if r.from, errno = t.directory(c, from, schema.PermExec); errno != nfsstatus.OK {
-		return errno
+
+	op := renameOp{newName: newName}
+	var status nfsstatus.Status
+	if op.from, status = t.directory(cred, from, schema.PermExec); status != nfsstatus.OK {
+		return status
 	}
-	if r.to, errno = t.directory(c, to, schema.PermExec); errno != nfsstatus.OK {
-		return errno
+	if op.to, status = t.directory(cred, to, schema.PermExec); status != nfsstatus.OK {
+		return status
 	}
 	for _, name := range [2]string{oldName, newName} {
-		if errno := schema.CheckName(name); errno != nfsstatus.OK {
-			return errno
+		if status := schema.CheckName(name); status != nfsstatus.OK {
+			return status
 		}
 		if schema.IsDots(name) {
 			return nfsstatus.ErrInval
 		}
 	}
-	if errno := t.lookupRename(&r, oldName); errno != nfsstatus.OK {
-		return errno
+
+	if status := t.lookupRename(&op, oldName); status != nfsstatus.OK {
+		return status
 	}
-	if r.replaced != nil && r.replaced.Ino == r.n.Ino {
+	if op.replaced != nil && op.replaced.Ino == op.inode.Ino {
 		return nfsstatus.OK
 	}
-	if errno := cmp.Or(t.checkRename(c, &r), t.admitRename(&r, oldName)); errno != nfsstatus.OK {
-		return errno
+
+	checkStatus := t.checkRename(cred, &op)
+	spaceStatus := t.admitRename(&op, oldName)
+	if checkStatus != nfsstatus.OK {
+		return checkStatus
 	}
-	moved, replaced := t.tx.Clients.BreakDelegations(r.n), t.tx.Clients.BreakDelegations(r.replaced) // start both recalls before checking either result
-	if moved != nfsstatus.OK || replaced != nfsstatus.OK {
-		return max(moved, replaced)
+	if spaceStatus != nfsstatus.OK {
+		return spaceStatus
 	}
-	if errno = t.rename(&r); errno == nfsstatus.OK {
-		t.noteRename(c, &r, oldName)
+
+	// Both recalls start before either result is checked, so that they run at the same time.
+	movedStatus := t.tx.Clients.BreakDelegations(op.inode)
+	replacedStatus := t.tx.Clients.BreakDelegations(op.replaced)
+	if movedStatus != nfsstatus.OK || replacedStatus != nfsstatus.OK {
+		return max(movedStatus, replacedStatus)
 	}
-	return errno
+
+	if status := t.rename(&op); status != nfsstatus.OK {
+		return status
+	}
+	t.noteRename(cred, &op, oldName)
+	return nfsstatus.OK
 }
 
-func (t *Tree) lookupRename(r *renameOp, oldName string) nfsstatus.Status {
-	cookie, d, found, errno := t.tx.Dirents.Find(r.from.Ino, oldName)
-	if errno != nfsstatus.OK {
-		return errno
+// lookupRename completes op with the inode that has the old name, and the one that has the new
+// name, if any.
+func (t *Tree) lookupRename(op *renameOp, oldName string) nfsstatus.Status {
+	cookie, entry, found, status := t.tx.Dirents.Find(op.from.Ino, oldName)
+	if status != nfsstatus.OK {
+		return status
 	}
 	if !found {
 		return nfsstatus.ErrNoEnt
 	}
-	r.cookie = cookie
-	if r.n, errno = t.tx.Newest(d.Ino); errno != nfsstatus.OK {
-		return errno
+
+	op.cookie = cookie
+	if op.inode, status = t.tx.Newest(entry.Ino); status != nfsstatus.OK {
+		return status
 	}
-	r.crossesDir = r.n.Type == schema.TypeDir && r.from.Ino != r.to.Ino
-	if r.toCookie, r.toEntry, found, errno = t.tx.Dirents.Find(r.to.Ino, r.newName); errno != nfsstatus.OK || !found {
-		return errno
+	op.crossesDir = op.inode.Type == schema.TypeDir && op.from.Ino != op.to.Ino
+
+	op.toCookie, op.toEntry, found, status = t.tx.Dirents.Find(op.to.Ino, op.newName)
+	if status != nfsstatus.OK || !found {
+		return status
 	}
-	r.replaced, errno = t.tx.Newest(r.toEntry.Ino)
-	return errno
+	op.replaced, status = t.tx.Newest(op.toEntry.Ino)
+	return status
 }
 
-func (t *Tree) checkRename(c *schema.Cred, r *renameOp) nfsstatus.Status {
-	if errno := mayRemove(c, r.from, r.n); errno != nfsstatus.OK {
-		return errno
+// checkRename checks that the caller may take the old name away, and may create or replace the new
+// one.
+func (t *Tree) checkRename(cred *schema.Cred, op *renameOp) nfsstatus.Status {
+	if status := mayRemove(cred, op.from, op.inode); status != nfsstatus.OK {
+		return status
 	}
-	if r.crossesDir {
-		if errno := t.CheckNotBelow(r.n.Ino, r.to); errno != nfsstatus.OK {
-			return errno
+
+	if op.crossesDir {
+		if status := t.CheckNotBelow(op.inode.Ino, op.to); status != nfsstatus.OK {
+			return status
 		}
 		// Moving a directory changes its ".." entry, which requires write permission.
-		if errno := checkPerm(c, r.n, schema.PermWrite); errno != nfsstatus.OK {
-			return errno
+		if status := checkPerm(cred, op.inode, schema.PermWrite); status != nfsstatus.OK {
+			return status
 		}
-		if r.replaced == nil && r.to.Nlink >= schema.MaxLinks {
+		if op.replaced == nil && op.to.Nlink >= schema.MaxLinks {
 			return nfsstatus.ErrMLink
 		}
 	}
-	if t.tx.Datasets.PinnedByExport(r.n) {
+
+	if t.tx.Datasets.PinnedByExport(op.inode) {
 		return nfsstatus.ErrAccess
 	}
-	if r.from.Dataset != r.to.Dataset && !t.tx.Datasets.MayJoin(r.n, r.to) {
+	if op.from.Dataset != op.to.Dataset && !t.tx.Datasets.MayJoin(op.inode, op.to) {
 		return nfsstatus.ErrXDev
 	}
-	if r.replaced == nil {
-		return checkPerm(c, r.to, schema.PermWrite|schema.PermExec)
+
+	if op.replaced == nil {
+		return checkPerm(cred, op.to, schema.PermWrite|schema.PermExec)
 	}
-	if errno := mayRemove(c, r.to, r.replaced); errno != nfsstatus.OK {
-		return errno
+	if status := mayRemove(cred, op.to, op.replaced); status != nfsstatus.OK {
+		return status
 	}
 	switch {
-	case r.n.Type == schema.TypeDir && r.replaced.Type != schema.TypeDir:
+	case op.inode.Type == schema.TypeDir && op.replaced.Type != schema.TypeDir:
 		return nfsstatus.ErrNotDir
-	case r.n.Type != schema.TypeDir && r.replaced.Type == schema.TypeDir:
+	case op.inode.Type != schema.TypeDir && op.replaced.Type == schema.TypeDir:
 		return nfsstatus.ErrIsDir
-	case r.replaced.Entries > 0:
+	case op.replaced.Entries > 0:
 		return nfsstatus.ErrNotEmpty
-	case t.tx.Datasets.PinnedByExport(r.replaced):
+	case t.tx.Datasets.PinnedByExport(op.replaced):
 		return nfsstatus.ErrAccess
 	}
 	return nfsstatus.OK
@@ -132,12 +156,14 @@ func (t *Tree) CheckNotBelow(ino schema.Ino, dir *schema.Inode) nfsstatus.Status
 		if dir.Ino == ino {
 			return nfsstatus.ErrInval
 		}
-		if dir.Ino == schema.RootIno || dir.Parent == 0 { // a transfer may have taken its name
+		// A directory has no parent while a transfer has taken its name.
+		if dir.Ino == schema.RootIno || dir.Parent == 0 {
 			return nfsstatus.OK
 		}
-		parent, errno := t.tx.Newest(dir.Parent)
-		if errno != nfsstatus.OK {
-			return errno
+
+		parent, status := t.tx.Newest(dir.Parent)
+		if status != nfsstatus.OK {
+			return status
 		}
 		dir = parent
 	}
@@ -145,50 +171,56 @@ func (t *Tree) CheckNotBelow(ino schema.Ino, dir *schema.Inode) nfsstatus.Status
 
 // rename carries out a validated rename. It adds the new name before removing the old one, because
 // only the addition can fail.
-func (t *Tree) rename(r *renameOp) nfsstatus.Status {
-	if r.replaced != nil {
-		t.tx.Dirents.Replace(r.to.Ino, r.toCookie, r.toEntry, r.n.Ino, r.n.Type)
-	} else if errno := t.tx.Dirents.Add(r.to.Ino, r.newName, r.n.Ino, r.n.Type); errno != nfsstatus.OK {
-		return errno
+func (t *Tree) rename(op *renameOp) nfsstatus.Status {
+	if op.replaced != nil {
+		t.tx.Dirents.Replace(op.to.Ino, op.toCookie, op.toEntry, op.inode.Ino, op.inode.Type)
+	} else if status := t.tx.Dirents.Add(op.to.Ino, op.newName, op.inode.Ino, op.inode.Type); status != nfsstatus.OK {
+		return status
 	}
-	if errno := t.tx.Dirents.Remove(r.from.Ino, r.cookie); errno != nfsstatus.OK {
-		return errno
+	if status := t.tx.Dirents.Remove(op.from.Ino, op.cookie); status != nfsstatus.OK {
+		return status
 	}
-	from := *r.from
+
+	// Within one directory, both names must be counted in the same copy of it.
+	from := *op.from
 	to := &from
-	if r.to.Ino != r.from.Ino {
-		copied := *r.to
+	if op.to.Ino != op.from.Ino {
+		copied := *op.to
 		to = &copied
 	}
+
 	from.Entries--
-	if r.replaced == nil {
+	if op.replaced == nil {
 		to.Entries++
 	}
-	n := *r.n
-	if n.Type == schema.TypeDir {
+	if op.inode.Type == schema.TypeDir {
 		from.Nlink--
-		if r.replaced == nil {
+		if op.replaced == nil {
 			to.Nlink++
 		}
 	}
+
 	t.TouchDir(&from)
 	if to != &from {
 		t.TouchDir(to)
 	}
-	t.tx.Datasets.Join(&n, to)
-	t.tx.Touch(&n)
-	if r.replaced != nil {
-		t.dropLink(r.replaced)
+
+	inode := *op.inode
+	t.tx.Datasets.Join(&inode, to)
+	t.tx.Touch(&inode)
+	if op.replaced != nil {
+		t.dropLink(op.replaced)
 	}
 	return nfsstatus.OK
 }
 
-// admitRename admits a rename. That by which a client removes a file that is still open is a
-// removal (RFC 8881 section 18.25.4).
-func (t *Tree) admitRename(r *renameOp, oldName string) nfsstatus.Status {
-	const silly = ".nfs"
-	if strings.HasPrefix(r.newName, silly) && !strings.HasPrefix(oldName, silly) {
-		return t.tx.Space.AdmitRemoval(r.from, r.to, r.n, r.replaced)
+// admitRename checks that there is space for a rename. A client removes a file that is still open
+// by renaming it (a "silly rename"), which is therefore admitted as a removal (RFC 8881 section
+// 18.25.4).
+func (t *Tree) admitRename(op *renameOp, oldName string) nfsstatus.Status {
+	const sillyPrefix = ".nfs"
+	if strings.HasPrefix(op.newName, sillyPrefix) && !strings.HasPrefix(oldName, sillyPrefix) {
+		return t.tx.Space.AdmitRemoval(op.from, op.to, op.inode, op.replaced)
 	}
-	return t.tx.Space.Admit(0, r.from, r.to, r.n, r.replaced)
+	return t.tx.Space.Admit(0, op.from, op.to, op.inode, op.replaced)
 }

@@ -1,14 +1,11 @@
 package namespace
 
 import (
-	"cmp"
 	"math"
 
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/schema"
-	"holdfast/internal/volume/txn"
-	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -25,84 +22,114 @@ type SetAttr struct {
 	Umask uint32
 }
 
-func (a *SetAttr) empty() bool { return *a == SetAttr{} }
+func (attr *SetAttr) empty() bool { return *attr == SetAttr{} }
 
 // SetAttr changes attributes, with the permission checks of POSIX chmod, chown, truncate, utimensat
 // and setfacl. canWrite means that an open stateid has already proved write access (for truncate).
 // The change is atomic.
-func (t *Tree) SetAttr(c *schema.Cred, n *schema.Inode, attr SetAttr, canWrite bool) (*schema.Inode, nfsstatus.Status) {
-	if errno := t.tx.CheckWritable(n); errno != nfsstatus.OK {
-		return nil, errno
+func (t *Tree) SetAttr(
+	cred *schema.Cred, inode *schema.Inode, attr SetAttr, canWrite bool,
+) (*schema.Inode, nfsstatus.Status) {
+	if status := t.tx.CheckWritable(inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	n, errno := t.tx.Current(n)
-	if errno != nfsstatus.OK {
-		return nil, errno
+	inode, status := t.tx.Current(inode)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
+
 	attr.dropNoOwner()
 	if attr.empty() {
-		return n, nfsstatus.OK
+		return inode, nfsstatus.OK
 	}
-	if errno := t.maySetAttr(c, n, &attr, canWrite); errno != nfsstatus.OK {
-		return nil, errno
+
+	if status := t.maySetAttr(cred, inode, &attr, canWrite); status != nfsstatus.OK {
+		return nil, status
 	}
-	var grows uint64
-	if attr.Size != nil {
-		grows = filedata.Growth(n, filedata.UsedAfterResize(n, *attr.Size))
+	if status := t.admitSetAttr(cred, inode, &attr); status != nfsstatus.OK {
+		return nil, status
 	}
-	switch {
-	case attr.Size != nil && *attr.Size <= n.Size:
-		errno = t.tx.Space.AdmitTrim(0, n)
-	case attr.Size != nil && t.tx.Space.Room.Full && spills(n, *attr.Size):
-		errno = t.tx.Space.Refuse(grows)
-	default:
-		errno = t.tx.Space.Admit(grows, n)
-	}
-	if errno := cmp.Or(errno, t.checkACLSpace(n, &attr, grows), t.checkSetAttrQuota(c, n, &attr)); errno != nfsstatus.OK {
-		return nil, errno
-	}
-	if attr.Size != nil && t.files.MayExtend(n, *attr.Size) != nfsstatus.OK {
+	if attr.Size != nil && t.files.MayExtend(inode, *attr.Size) != nfsstatus.OK {
 		return nil, nfsstatus.ErrDelay
 	}
-	if errno := t.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
-		return nil, errno
+	if status := t.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	m := *n
-	m.HasVerifier = false
-	m.Verifier = [8]byte{}
-	m.Mode = modeAfter(c, n, &attr)
-	m.ACL = m.ACL.WithMode(m.Mode)
-	attr.setACLs(&m)
+
+	updated := *inode
+	updated.HasVerifier = false
+	updated.Verifier = [8]byte{}
+	updated.Mode = modeAfter(cred, inode, &attr)
+	updated.ACL = updated.ACL.WithMode(updated.Mode)
+	attr.setACLs(&updated)
 	if attr.UID != nil {
-		m.UID = *attr.UID
+		updated.UID = *attr.UID
 	}
 	if attr.GID != nil {
-		m.GID = *attr.GID
+		updated.GID = *attr.GID
 	}
 	if attr.Size != nil {
-		t.files.Resize(&m, *attr.Size)
-		m.Mtime = t.tx.Now
+		t.files.Resize(&updated, *attr.Size)
+		updated.Mtime = t.tx.Now
 	}
+	attr.setTimes(&updated, t.tx.Now)
+
+	// The time of an earlier read must not overwrite the one that was just set.
+	if attr.Atime != nil || attr.AtimeNow {
+		t.tx.Base.PendingAtimes.Forget(inode.Ino)
+	}
+	t.tx.Touch(&updated)
+	t.notePermissions(cred, inode, &updated)
+	return &updated, nfsstatus.OK
+}
+
+// admitSetAttr checks that the volume and the quotas have space for a new size, ACL or group.
+func (t *Tree) admitSetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr) nfsstatus.Status {
+	var grows uint64
+	if attr.Size != nil {
+		grows = filedata.Growth(inode, filedata.UsedAfterResize(inode, *attr.Size))
+	}
+
+	var spaceStatus nfsstatus.Status
+	switch {
+	case attr.Size != nil && *attr.Size <= inode.Size:
+		spaceStatus = t.tx.Space.AdmitTrim(0, inode)
+	case attr.Size != nil && t.tx.Space.Room.Full && spills(inode, *attr.Size):
+		spaceStatus = t.tx.Space.Refuse(grows)
+	default:
+		spaceStatus = t.tx.Space.Admit(grows, inode)
+	}
+	aclStatus := t.checkACLSpace(inode, attr, grows)
+	quotaStatus := t.checkSetAttrQuota(cred, inode, attr)
+
+	if spaceStatus != nfsstatus.OK {
+		return spaceStatus
+	}
+	if aclStatus != nfsstatus.OK {
+		return aclStatus
+	}
+	return quotaStatus
+}
+
+// setTimes applies the times in attr to an unpublished inode.
+func (attr *SetAttr) setTimes(inode *schema.Inode, now int64) {
 	switch {
 	case attr.Atime != nil:
-		m.Atime = *attr.Atime
+		inode.Atime = *attr.Atime
 	case attr.AtimeNow:
-		m.Atime = t.tx.Now
+		inode.Atime = now
 	}
+
 	switch {
 	case attr.Mtime != nil:
-		m.Mtime = *attr.Mtime
+		inode.Mtime = *attr.Mtime
 	case attr.MtimeNow:
-		m.Mtime = t.tx.Now
+		inode.Mtime = now
 	}
+
 	if attr.Btime != nil {
-		m.Btime = *attr.Btime
+		inode.Btime = *attr.Btime
 	}
-	if attr.Atime != nil || attr.AtimeNow {
-		t.tx.Base.PendingAtimes.Forget(n.Ino)
-	}
-	t.tx.Touch(&m)
-	t.notePermissions(c, n, &m)
-	return &m, nfsstatus.OK
 }
 
 // dropNoOwner treats an owner or group of -1 as not set.
@@ -117,40 +144,53 @@ func (attr *SetAttr) dropNoOwner() {
 
 // spills reports whether a new size moves the content to an object, which takes space and an inode
 // on the host.
-func spills(n *schema.Inode, size uint64) bool {
-	return n.Inline && n.Size > 0 && size > schema.InlineBytes
+func spills(inode *schema.Inode, size uint64) bool {
+	return inode.Inline && inode.Size > 0 && size > schema.InlineBytes
 }
 
-func (t *Tree) maySetAttr(c *schema.Cred, n *schema.Inode, a *SetAttr, canWrite bool) nfsstatus.Status {
-	owner := owns(c, n)
-	root := c == nil || c.UID == 0
-	if a.Size != nil {
+// maySetAttr checks that inode can have the attributes, and that the caller may set them.
+func (t *Tree) maySetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr, canWrite bool) nfsstatus.Status {
+	if attr.Size != nil {
 		switch {
-		case n.Type == schema.TypeDir:
+		case inode.Type == schema.TypeDir:
 			return nfsstatus.ErrIsDir
-		case n.Type != schema.TypeFile:
+		case inode.Type != schema.TypeFile:
 			return nfsstatus.ErrInval
-		case *a.Size > max(t.files.MaxFile(), n.Size):
+		case *attr.Size > max(t.files.MaxFile(), inode.Size):
 			return nfsstatus.ErrFBig
 		}
 		if !canWrite {
-			if errno := t.MayOpen(c, n, false, true); errno != nfsstatus.OK {
-				return errno
+			if status := t.MayOpen(cred, inode, false /* read */, true /* write */); status != nfsstatus.OK {
+				return status
 			}
 		}
 	}
-	if errno := a.checkACLs(n); errno != nfsstatus.OK {
-		return errno
+	if status := attr.checkACLs(inode); status != nfsstatus.OK {
+		return status
 	}
-	switch {
-	case (a.Mode != nil || a.ACL != nil || a.DefaultACL != nil) && !owner,
-		a.UID != nil && !root && !(owner && *a.UID == n.UID),
-		a.GID != nil && !root && !(owner && (*a.GID == n.GID || c.InGroup(*a.GID))),
-		(a.Atime != nil || a.Mtime != nil || a.Btime != nil) && !owner:
+
+	if isPrivileged(cred) {
+		return nfsstatus.OK
+	}
+	if owns(cred, inode) {
+		givesAway := attr.UID != nil && *attr.UID != inode.UID
+		setsForeignGroup := attr.GID != nil && *attr.GID != inode.GID && !cred.InGroup(*attr.GID)
+		if givesAway || setsForeignGroup {
+			return nfsstatus.ErrPerm
+		}
+		return nfsstatus.OK
+	}
+
+	// Apart from the size, other users may only set the times to the present.
+	setsPermissions := attr.Mode != nil || attr.ACL != nil || attr.DefaultACL != nil
+	setsOwner := attr.UID != nil || attr.GID != nil
+	setsExplicitTime := attr.Atime != nil || attr.Mtime != nil || attr.Btime != nil
+	if setsPermissions || setsOwner || setsExplicitTime {
 		return nfsstatus.ErrPerm
 	}
-	if (a.AtimeNow || a.MtimeNow) && !owner && !canWrite {
-		return checkPerm(c, n, schema.PermWrite)
+	touches := attr.AtimeNow || attr.MtimeNow
+	if touches && !canWrite {
+		return checkPerm(cred, inode, schema.PermWrite)
 	}
 	return nfsstatus.OK
 }
@@ -158,71 +198,84 @@ func (t *Tree) maySetAttr(c *schema.Cred, n *schema.Inode, a *SetAttr, canWrite 
 // modeAfter applies chmod, and the effects of chown, truncate and a new ACL on the setuid and
 // setgid bits. As in Linux, chown clears them for all users including the superuser, since NFS
 // clients leave that to the server. truncate clears them for all users except the superuser.
-func modeAfter(c *schema.Cred, n *schema.Inode, a *SetAttr) uint32 {
-	root := c == nil || c.UID == 0
-	mode := n.Mode
-	if a.Mode != nil {
-		mode = *a.Mode & schema.ModeBits
+func modeAfter(cred *schema.Cred, inode *schema.Inode, attr *SetAttr) uint32 {
+	mode := inode.Mode
+	if attr.Mode != nil {
+		mode = *attr.Mode & schema.ModeBits
 	}
-	if (a.Mode != nil || (a.ACL != nil && *a.ACL != "")) && !root && !c.InGroup(n.GID) {
+
+	setsACL := attr.ACL != nil && *attr.ACL != ""
+	setsPermissions := attr.Mode != nil || setsACL
+	if setsPermissions && !isPrivileged(cred) && !cred.InGroup(inode.GID) {
 		mode &^= schema.ModeSetGID
 	}
-	if n.Type == schema.TypeDir {
+
+	if inode.Type == schema.TypeDir {
 		return mode
 	}
-	if a.UID != nil || a.GID != nil || (a.Size != nil && !root) {
-		mode = schema.WithoutPrivileges(c, mode, n.GID)
+	setsOwner := attr.UID != nil || attr.GID != nil
+	unprivilegedTruncate := attr.Size != nil && !isPrivileged(cred)
+	if setsOwner || unprivilegedTruncate {
+		mode = schema.WithoutPrivileges(cred, mode, inode.GID)
 	}
 	return mode
 }
 
 // checkSetAttrQuota checks a new size and a new group. As in Linux, the superuser may give a file
 // to a user or a group that has no space for it.
-func (t *Tree) checkSetAttrQuota(c *schema.Cred, n *schema.Inode, a *SetAttr) nfsstatus.Status {
-	if a.GID != nil && *a.GID != n.GID && c != nil && c.UID != 0 {
-		if q := t.tx.Space.Quota(n); q != nil {
-			if errno := t.tx.Space.CheckCounter(q, schema.OwnerKey(n.Dataset, schema.Group, *a.GID), n.Usage(), nfsstatus.ErrDQuot); errno != nfsstatus.OK {
-				return errno
+func (t *Tree) checkSetAttrQuota(cred *schema.Cred, inode *schema.Inode, attr *SetAttr) nfsstatus.Status {
+	changesGroup := attr.GID != nil && *attr.GID != inode.GID
+	if changesGroup && !isPrivileged(cred) {
+		if quota := t.tx.Space.Quota(inode); quota != nil {
+			newGroup := schema.OwnerKey(inode.Dataset, schema.Group, *attr.GID)
+			status := t.tx.Space.CheckCounter(quota, newGroup, inode.Usage(), nfsstatus.ErrDQuot)
+			if status != nfsstatus.OK {
+				return status
 			}
 		}
 	}
-	if a.Size == nil {
+
+	if attr.Size == nil {
 		return nfsstatus.OK
 	}
-	return t.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: filedata.Growth(n, filedata.UsedAfterResize(n, *a.Size))}})
+	grows := filedata.Growth(inode, filedata.UsedAfterResize(inode, *attr.Size))
+	return t.tx.Space.CheckQuota(chargeBytes(inode, grows))
 }
 
 // setACLs applies the ACLs in attr to an unpublished inode.
-func (attr *SetAttr) setACLs(n *schema.Inode) {
+func (attr *SetAttr) setACLs(inode *schema.Inode) {
 	if attr.ACL != nil {
-		n.SetACL(*attr.ACL)
+		inode.SetACL(*attr.ACL)
 	}
-	if attr.DefaultACL != nil && n.Type == schema.TypeDir {
-		n.DefaultACL = *attr.DefaultACL
+	if attr.DefaultACL != nil && inode.Type == schema.TypeDir {
+		inode.DefaultACL = *attr.DefaultACL
 	}
 }
 
-// checkACLs checks that n can have the ACLs in attr.
-func (attr *SetAttr) checkACLs(n *schema.Inode) nfsstatus.Status {
+// checkACLs checks that inode can have the ACLs in attr.
+func (attr *SetAttr) checkACLs(inode *schema.Inode) nfsstatus.Status {
+	setsACL := attr.ACL != nil || attr.DefaultACL != nil
 	switch {
-	case n.Type == schema.TypeSymlink && cmp.Or(attr.ACL, attr.DefaultACL) != nil:
+	case inode.Type == schema.TypeSymlink && setsACL:
 		return nfsstatus.ErrNotSupp
-	case n.Type != schema.TypeDir && attr.DefaultACL != nil && *attr.DefaultACL != "":
+	case inode.Type != schema.TypeDir && attr.DefaultACL != nil && *attr.DefaultACL != "":
 		return nfsstatus.ErrAccess // as in Linux
 	}
 	return nfsstatus.OK
 }
 
 // checkACLSpace checks that there is space for the ACLs in attr, and for grows more bytes.
-func (t *Tree) checkACLSpace(n *schema.Inode, attr *SetAttr, grows uint64) nfsstatus.Status {
+func (t *Tree) checkACLSpace(inode *schema.Inode, attr *SetAttr, grows uint64) nfsstatus.Status {
 	if attr.ACL == nil && attr.DefaultACL == nil {
 		return nfsstatus.OK
 	}
-	m := *n
-	attr.setACLs(&m)
-	if m.ACLBytes() <= n.ACLBytes() {
+
+	updated := *inode
+	attr.setACLs(&updated)
+	if updated.ACLBytes() <= inode.ACLBytes() {
 		return nfsstatus.OK
 	}
-	grows += m.ACLBytes() - n.ACLBytes()
-	return cmp.Or(t.tx.Space.Admit(grows, n), t.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: grows}}))
+
+	grows += updated.ACLBytes() - inode.ACLBytes()
+	return t.admitGrowth(inode, grows, inode)
 }

@@ -1,13 +1,11 @@
 package namespace
 
 import (
-	"cmp"
 	"strings"
 
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
-	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -23,58 +21,69 @@ const (
 )
 
 // checkXattrAccess checks that the caller has the permissions in want on the extended attributes of
-// n, and returns the current version of n. As in Linux, only files and directories have extended
-// attributes. On a sticky directory, which many users may write to, only the owner may set them.
-func (t *Tree) checkXattrAccess(c *schema.Cred, n *schema.Inode, want acl.Perm) (*schema.Inode, nfsstatus.Status) {
-	n, errno := t.tx.Current(n)
-	if errno != nfsstatus.OK {
-		return nil, errno
+// inode, and returns the current version of inode. As in Linux, only files and directories have
+// extended attributes. On a sticky directory, which many users may write to, only the owner may set
+// them.
+func (t *Tree) checkXattrAccess(
+	cred *schema.Cred, inode *schema.Inode, want acl.Perm,
+) (*schema.Inode, nfsstatus.Status) {
+	inode, status := t.tx.Current(inode)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
+
 	writes := want == schema.PermWrite
-	switch {
-	case n.Type != schema.TypeFile && n.Type != schema.TypeDir && writes,
-		n.Type == schema.TypeDir && writes && n.Mode&schema.ModeSticky != 0 && !owns(c, n):
-		return nil, nfsstatus.ErrPerm
-	case n.Type != schema.TypeFile && n.Type != schema.TypeDir:
+	if inode.Type != schema.TypeFile && inode.Type != schema.TypeDir {
+		if writes {
+			return nil, nfsstatus.ErrPerm
+		}
 		return nil, nfsstatus.ErrNoXattr
 	}
-	return n, checkPerm(c, n, want)
+
+	stickyDir := inode.Type == schema.TypeDir && inode.Mode&schema.ModeSticky != 0
+	if writes && stickyDir && !owns(cred, inode) {
+		return nil, nfsstatus.ErrPerm
+	}
+	return inode, checkPerm(cred, inode, want)
 }
 
 // Xattr returns an extended attribute.
-func (t *Tree) Xattr(c *schema.Cred, n *schema.Inode, name string) ([]byte, nfsstatus.Status) {
-	n, errno := t.checkXattrAccess(c, n, schema.PermRead)
-	if errno != nfsstatus.OK {
-		return nil, errno
+func (t *Tree) Xattr(cred *schema.Cred, inode *schema.Inode, name string) ([]byte, nfsstatus.Status) {
+	inode, status := t.checkXattrAccess(cred, inode, schema.PermRead)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	value, found, errno := t.tx.Xattr(n, name)
-	if errno == nfsstatus.OK && !found {
-		errno = nfsstatus.ErrNoXattr
+
+	value, found, status := t.tx.Xattr(inode, name)
+	if status == nfsstatus.OK && !found {
+		status = nfsstatus.ErrNoXattr
 	}
-	return value, errno
+	return value, status
 }
 
 // Xattrs returns the names of a file's extended attributes, in order.
-func (t *Tree) Xattrs(c *schema.Cred, n *schema.Inode) ([]string, nfsstatus.Status) {
-	n, errno := t.checkXattrAccess(c, n, schema.PermRead)
-	switch errno {
+func (t *Tree) Xattrs(cred *schema.Cred, inode *schema.Inode) ([]string, nfsstatus.Status) {
+	inode, status := t.checkXattrAccess(cred, inode, schema.PermRead)
+	switch status {
 	case nfsstatus.OK:
-		return t.tx.XattrNames(n)
+		return t.tx.XattrNames(inode)
 	case nfsstatus.ErrNoXattr:
 		return nil, nfsstatus.OK
 	}
-	return nil, errno
+	return nil, status
 }
 
 // SetXattr sets an extended attribute.
-func (t *Tree) SetXattr(c *schema.Cred, n *schema.Inode, name string, value []byte, mode XattrMode) (*schema.Inode, nfsstatus.Status) {
-	if errno := t.tx.CheckWritable(n); errno != nfsstatus.OK {
-		return nil, errno
+func (t *Tree) SetXattr(
+	cred *schema.Cred, inode *schema.Inode, name string, value []byte, mode XattrMode,
+) (*schema.Inode, nfsstatus.Status) {
+	if status := t.tx.CheckWritable(inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	n, errno := t.checkXattrAccess(c, n, schema.PermWrite)
+	inode, status := t.checkXattrAccess(cred, inode, schema.PermWrite)
 	switch {
-	case errno != nfsstatus.OK:
-		return nil, errno
+	case status != nfsstatus.OK:
+		return nil, status
 	case name == "" || strings.Contains(name, "\x00"):
 		return nil, nfsstatus.ErrInval
 	case len(name) > schema.MaxXattrNameBytes:
@@ -82,60 +91,72 @@ func (t *Tree) SetXattr(c *schema.Cred, n *schema.Inode, name string, value []by
 	case len(value) > schema.MaxXattrBytes:
 		return nil, nfsstatus.ErrXattrTooBig
 	}
-	old, found, errno := t.tx.Xattr(n, name)
+
+	old, found, status := t.tx.Xattr(inode, name)
 	switch {
-	case errno != nfsstatus.OK:
-		return nil, errno
+	case status != nfsstatus.OK:
+		return nil, status
 	case found && mode == XattrCreate:
 		return nil, nfsstatus.ErrExist
 	case !found && mode == XattrReplace:
 		return nil, nfsstatus.ErrNoXattr
 	}
-	m := *n
+
+	updated := *inode
 	if found {
-		m.Xattrs.Remove(name, old)
+		updated.Xattrs.Remove(name, old)
 	}
-	m.Xattrs.Add(name, value)
-	more := uint64(max(m.Xattrs.Bytes, n.Xattrs.Bytes) - n.Xattrs.Bytes)
-	if more > 0 && (m.Xattrs.Bytes > schema.MaxXattrsBytes || m.Xattrs.List > schema.MaxXattrList) {
+	updated.Xattrs.Add(name, value)
+
+	var grows uint64
+	if updated.Xattrs.Bytes > inode.Xattrs.Bytes {
+		grows = uint64(updated.Xattrs.Bytes - inode.Xattrs.Bytes)
+	}
+	overLimit := updated.Xattrs.Bytes > schema.MaxXattrsBytes || updated.Xattrs.List > schema.MaxXattrList
+	if grows > 0 && overLimit {
 		return nil, nfsstatus.ErrXattrTooBig
 	}
-	if errno := cmp.Or(t.tx.Space.Admit(more, n), t.tx.Space.CheckQuota(txn.Charge{N: n, Usage: exportfs.Usage{Bytes: more}})); errno != nfsstatus.OK {
-		return nil, errno
+	if status := t.admitGrowth(inode, grows, inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno := t.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
-		return nil, errno
+	if status := t.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	t.tx.Xattrs[txn.XattrID{Ino: n.Ino, Name: name}] = append([]byte{}, value...)
-	t.tx.Touch(&m)
-	return &m, nfsstatus.OK
+
+	// The copy of an empty value must not be nil, which stands for a removal.
+	t.tx.Xattrs[txn.XattrID{Ino: inode.Ino, Name: name}] = append([]byte{}, value...)
+	t.tx.Touch(&updated)
+	return &updated, nfsstatus.OK
 }
 
 // RemoveXattr removes an extended attribute.
-func (t *Tree) RemoveXattr(c *schema.Cred, n *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
-	if errno := t.tx.CheckWritable(n); errno != nfsstatus.OK {
-		return nil, errno
+func (t *Tree) RemoveXattr(cred *schema.Cred, inode *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
+	if status := t.tx.CheckWritable(inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	n, errno := t.checkXattrAccess(c, n, schema.PermWrite)
-	if errno != nfsstatus.OK {
-		return nil, errno
+	inode, status := t.checkXattrAccess(cred, inode, schema.PermWrite)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	old, found, errno := t.tx.Xattr(n, name)
+
+	old, found, status := t.tx.Xattr(inode, name)
 	switch {
-	case errno != nfsstatus.OK:
-		return nil, errno
+	case status != nfsstatus.OK:
+		return nil, status
 	case !found:
 		return nil, nfsstatus.ErrNoXattr
 	}
-	if errno := t.tx.Space.AdmitTrim(0, n); errno != nfsstatus.OK {
-		return nil, errno
+
+	if status := t.tx.Space.AdmitTrim(0, inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	if errno := t.tx.Clients.BreakDelegations(n); errno != nfsstatus.OK {
-		return nil, errno
+	if status := t.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return nil, status
 	}
-	m := *n
-	m.Xattrs.Remove(name, old)
-	t.tx.Xattrs[txn.XattrID{Ino: n.Ino, Name: name}] = nil
-	t.tx.Touch(&m)
-	return &m, nfsstatus.OK
+
+	updated := *inode
+	updated.Xattrs.Remove(name, old)
+	t.tx.Xattrs[txn.XattrID{Ino: inode.Ino, Name: name}] = nil
+	t.tx.Touch(&updated)
+	return &updated, nfsstatus.OK
 }

@@ -3,7 +3,8 @@ package snapdiff
 import (
 	"errors"
 	"fmt"
-	"slices"
+	"math"
+	"strings"
 
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/schema"
@@ -87,7 +88,7 @@ const withACLs = 1 << 8
 
 const (
 	// MaxBatchChanges and MaxBatchData bound the number of changes and the sum of their Data in a
-	// batch from Volume.Send. Other producers of a Batch must keep to them too.
+	// batch from Send. Other producers of a Batch must keep to them too.
 	MaxBatchChanges = 512
 	MaxBatchData    = 1 << 20
 	// MaxCursorBytes bounds the length of a cursor.
@@ -108,10 +109,13 @@ var ErrBadBatch = errors.New("volume: malformed batch of changes")
 
 // Encode returns the batch in XDR.
 func (b *Batch) Encode() []byte {
-	size := 256 + len(b.After) + len(b.Cursor)
+	// The size is only an estimate, since the encoder grows if it has to.
+	const headerBytes, changeBytes = 256, 96
+	size := headerBytes + len(b.After) + len(b.Cursor)
 	for i := range b.Changes {
-		size += 96 + len(b.Changes[i].Data)
+		size += changeBytes + len(b.Changes[i].Data)
 	}
+
 	e := xdr.NewEncoder(make([]byte, 0, size))
 	e.String(b.Path)
 	e.String(b.Transfer)
@@ -126,23 +130,11 @@ func (b *Batch) Encode() []byte {
 func (c *Change) encode(e *xdr.Encoder) {
 	e.Uint32(uint32(c.Kind))
 	e.Uint64(uint64(c.ID))
+
 	switch c.Kind {
 	case ChangeInode:
-		a := &c.Attr
 		e.Bool(c.Fresh)
-		flags := uint32(schema.Bit(a.ACL != "" || a.DefaultACL != "")) * withACLs
-		for _, v := range [...]uint32{uint32(a.Type) | flags, a.Mode, a.UID, a.GID} {
-			e.Uint32(v)
-		}
-		for _, v := range [...]uint64{a.Size, a.Rdev, uint64(a.Atime), uint64(a.Mtime), uint64(a.Ctime), uint64(a.Btime)} {
-			e.Uint64(v)
-		}
-		e.String(a.Target)
-		schema.EncodeXattrs(e, a.Xattrs)
-		if flags != 0 {
-			e.String(string(a.ACL))
-			e.String(string(a.DefaultACL))
-		}
+		c.Attr.encode(e)
 	case ChangeFormer:
 		e.String(string(c.Attr.Former))
 	case ChangeData:
@@ -157,65 +149,134 @@ func (c *Change) encode(e *xdr.Encoder) {
 	}
 }
 
+func (a *FileAttr) encode(e *xdr.Encoder) {
+	hasACLs := a.ACL != "" || a.DefaultACL != ""
+	typ := uint32(a.Type)
+	if hasACLs {
+		typ |= withACLs
+	}
+
+	e.Uint32(typ)
+	e.Uint32(a.Mode)
+	e.Uint32(a.UID)
+	e.Uint32(a.GID)
+	e.Uint64(a.Size)
+	e.Uint64(a.Rdev)
+	e.Uint64(uint64(a.Atime))
+	e.Uint64(uint64(a.Mtime))
+	e.Uint64(uint64(a.Ctime))
+	e.Uint64(uint64(a.Btime))
+	e.String(a.Target)
+	schema.EncodeXattrs(e, a.Xattrs)
+
+	if hasACLs {
+		e.String(string(a.ACL))
+		e.String(string(a.DefaultACL))
+	}
+}
+
 // DecodeBatch is the inverse of Batch.Encode. The result aliases in.
 func DecodeBatch(in []byte) (*Batch, error) {
 	d := xdr.NewDecoder(in)
-	b := &Batch{Path: d.String(schema.MaxSymlinkBytes), Transfer: d.String(schema.MaxIDBytes), After: d.Opaque(MaxCursorBytes), Cursor: d.Opaque(MaxCursorBytes)}
+	batch := &Batch{
+		Path:     d.String(schema.MaxSymlinkBytes),
+		Transfer: d.String(schema.MaxIDBytes),
+		After:    d.Opaque(MaxCursorBytes),
+		Cursor:   d.Opaque(MaxCursorBytes),
+	}
+
 	for d.Err() == nil && d.Remaining() > 0 {
-		var c Change
-		if !c.decode(d) || len(b.Changes) == MaxBatchChanges {
-			return nil, fmt.Errorf("%w: change %d", ErrBadBatch, len(b.Changes))
+		var change Change
+		valid := change.decode(d)
+		if !valid || len(batch.Changes) == MaxBatchChanges {
+			return nil, fmt.Errorf("%w: change %d", ErrBadBatch, len(batch.Changes))
 		}
-		b.Changes = append(b.Changes, c)
+		batch.Changes = append(batch.Changes, change)
 	}
 	if err := d.Err(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrBadBatch, err)
 	}
-	return b, nil
+	return batch, nil
 }
 
-// decode reports whether the change is one that some state could accept.
+// decode reads a change, and reports whether it is one that some state could accept.
 func (c *Change) decode(d *xdr.Decoder) bool {
-	kind := d.Uint32()
-	c.Kind, c.ID = ChangeKind(min(kind, 255)), schema.FileID(d.Uint64())
+	// A value that is too large must not wrap around to a valid one.
+	c.Kind = ChangeKind(min(d.Uint32(), math.MaxUint8))
+	c.ID = schema.FileID(d.Uint64())
+
 	switch c.Kind {
 	case ChangeInode:
 		c.Fresh = d.Bool()
-		typ := d.Uint32()
-		c.Attr = FileAttr{
-			Type: schema.FileType(min(typ&^withACLs, 255)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
-			Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(),
-			Target: d.String(schema.MaxSymlinkBytes), Xattrs: schema.DecodeXattrs(d),
-		}
-		if typ&withACLs != 0 {
-			c.Attr.ACL, c.Attr.DefaultACL = acl.ACL(d.String(acl.MaxBytes)), acl.ACL(d.String(acl.MaxBytes))
-		}
+		c.Attr = decodeAttr(d)
 		return c.ID != 0 && c.Attr.valid()
 	case ChangeData:
-		c.Off, c.Data = d.Uint64(), d.Opaque(MaxBatchData)
+		c.Off = d.Uint64()
+		c.Data = d.Opaque(MaxBatchData)
 		c.Len = uint64(len(c.Data))
 	case ChangeZero:
-		c.Off, c.Len = d.Uint64(), d.Uint64()
+		c.Off = d.Uint64()
+		c.Len = d.Uint64()
 	case ChangeUnlink, ChangeLink:
-		c.Name, c.Child = d.String(schema.MaxNameBytes), schema.FileID(d.Uint64())
+		c.Name = d.String(schema.MaxNameBytes)
+		c.Child = schema.FileID(d.Uint64())
 		return schema.CheckName(c.Name) == nfsstatus.OK && !schema.IsDots(c.Name)
 	case ChangeFormer:
 		c.Attr.Former = schema.Former(d.String(schema.MaxFormerBytes))
 		return c.Attr.Former.Valid()
 	case ChangeGone:
+		// It has only an ID.
 	default:
 		return false
 	}
 	return c.Off <= schema.MaxFileBytes && c.Len <= schema.MaxFileBytes-c.Off
 }
 
+// decodeAttr is the inverse of FileAttr.encode.
+func decodeAttr(d *xdr.Decoder) FileAttr {
+	typ := d.Uint32()
+	attr := FileAttr{
+		Type:   schema.FileType(min(typ&^withACLs, math.MaxUint8)),
+		Mode:   d.Uint32(),
+		UID:    d.Uint32(),
+		GID:    d.Uint32(),
+		Size:   d.Uint64(),
+		Rdev:   d.Uint64(),
+		Atime:  d.Int64(),
+		Mtime:  d.Int64(),
+		Ctime:  d.Int64(),
+		Btime:  d.Int64(),
+		Target: d.String(schema.MaxSymlinkBytes),
+		Xattrs: schema.DecodeXattrs(d),
+	}
+
+	if typ&withACLs != 0 {
+		attr.ACL = acl.ACL(d.String(acl.MaxBytes))
+		attr.DefaultACL = acl.ACL(d.String(acl.MaxBytes))
+	}
+	return attr
+}
+
+// valid reports whether an inode can have these attributes.
 func (a *FileAttr) valid() bool {
-	n := schema.Inode{Type: a.Type, Mode: a.Mode, Size: a.Size, Target: a.Target, Nlink: 2, ACL: a.ACL, DefaultACL: a.DefaultACL}
-	for i, x := range a.Xattrs {
-		if x.Name == "" || slices.Contains([]byte(x.Name), 0) || (i > 0 && a.Xattrs[i-1].Name >= x.Name) {
+	// Any type of file can have two links.
+	inode := schema.Inode{
+		Type:       a.Type,
+		Mode:       a.Mode,
+		Size:       a.Size,
+		Target:     a.Target,
+		Nlink:      2,
+		ACL:        a.ACL,
+		DefaultACL: a.DefaultACL,
+	}
+
+	for i, xattr := range a.Xattrs {
+		badName := xattr.Name == "" || strings.Contains(xattr.Name, "\x00")
+		outOfOrder := i > 0 && a.Xattrs[i-1].Name >= xattr.Name
+		if badName || outOfOrder {
 			return false
 		}
-		n.Xattrs.Add(x.Name, x.Value)
+		inode.Xattrs.Add(xattr.Name, xattr.Value)
 	}
-	return n.Flaw() == "" && n.Xattrs.List <= schema.MaxXattrList
+	return inode.Flaw() == "" && inode.Xattrs.List <= schema.MaxXattrList
 }

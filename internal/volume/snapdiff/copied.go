@@ -14,82 +14,102 @@ type Target struct {
 	Path string
 }
 
+// inspect calls fn with a read-only receiver for the dataset.
 func (t Target) inspect(fn func(in *receiver)) error {
 	return filedata.Inspect(t.Base, func(tx *txn.Tx, files *filedata.Files) error {
-		ds, r := tx.Datasets.At(t.Path)
-		if r != nil {
-			return r
+		dataset, refusal := tx.Datasets.At(t.Path)
+		if refusal != nil {
+			return refusal
 		}
-		fn(&receiver{tx: tx, files: files, ds: ds})
+		fn(&receiver{tx: tx, files: files, dataset: dataset})
 		return nil
 	})
 }
 
 // idOf returns the ID of an inode, or 0 if there is none.
 func (in *receiver) idOf(ino schema.Ino) schema.FileID {
-	if n, errno := in.tx.Newest(ino); errno == nfsstatus.OK {
-		return in.ds.FileID(n)
+	if inode, status := in.tx.Newest(ino); status == nfsstatus.OK {
+		return in.dataset.FileID(inode)
 	}
 	return 0
 }
 
-// File returns a file and the ID of its Inode.Parent. n is nil if there is no such file.
-func (t Target) File(id schema.FileID) (n *schema.Inode, parent schema.FileID, err error) {
+// File returns a file and the ID of its Inode.Parent. inode is nil if there is no such file.
+func (t Target) File(id schema.FileID) (inode *schema.Inode, parent schema.FileID, err error) {
 	err = t.inspect(func(in *receiver) {
-		if n = in.resolve(id); n == nil || n.Remnant {
-			n = nil
-		} else if n.Type == schema.TypeDir {
-			parent = in.idOf(n.Parent)
+		file := in.resolve(id)
+		if file == nil || file.Remnant {
+			return
+		}
+
+		inode = file
+		if inode.Type == schema.TypeDir {
+			parent = in.idOf(inode.Parent)
 		}
 	})
-	return n, parent, err
+	return inode, parent, err
 }
 
-// Lookup returns the file that has a name in a directory, and its ID. n is nil if there is none.
-func (t Target) Lookup(dir schema.FileID, name string) (n *schema.Inode, id schema.FileID, err error) {
+// Lookup returns the file that has a name in a directory, and its ID. inode is nil if there is
+// none.
+func (t Target) Lookup(dir schema.FileID, name string) (inode *schema.Inode, id schema.FileID, err error) {
 	err = t.inspect(func(in *receiver) {
-		if dir := in.existing(dir, schema.TypeDir); dir != nil {
-			if _, d, found, _ := in.tx.Dirents.Find(dir.Ino, name); found {
-				n, _ = in.tx.Newest(d.Ino)
-				if n != nil {
-					id = in.ds.FileID(n)
-				}
-			}
+		parent := in.existing(dir, schema.TypeDir)
+		if parent == nil {
+			return
+		}
+		// Errors of the disk are returned by inspect.
+		_, entry, found, _ := in.tx.Dirents.Find(parent.Ino, name)
+		if !found {
+			return
+		}
+
+		inode, _ = in.tx.Newest(entry.Ino)
+		if inode != nil {
+			id = in.dataset.FileID(inode)
 		}
 	})
-	return n, id, err
+	return inode, id, err
 }
 
 // Entries calls fn for the entries of a directory, some at a time. fn may change the directory.
-func (t Target) Entries(dir schema.FileID, fn func(page []schema.DirEntry) error) (err error) {
-	for cookie, more := uint64(0), true; more && err == nil; {
+func (t Target) Entries(dir schema.FileID, fn func(page []schema.DirEntry) error) error {
+	var next uint64
+	for {
 		var page []schema.DirEntry
-		err = t.inspect(func(in *receiver) {
-			if dir := in.existing(dir, schema.TypeDir); dir != nil {
-				in.tx.Dirents.Scan(dir.Ino, cookie, schema.EndCookie, func(at uint64, d *schema.Dirent) bool {
-					cookie = at + 1
-					if d.Ino != 0 {
-						page = append(page, schema.DirEntry{Name: d.Name, Ino: d.Ino, Type: d.Typ})
-					}
-					return len(page) < MaxBatchChanges
-				})
+		err := t.inspect(func(in *receiver) {
+			inode := in.existing(dir, schema.TypeDir)
+			if inode == nil {
+				return
 			}
+			in.tx.Dirents.Scan(inode.Ino, next, schema.EndCookie, func(cookie uint64, entry *schema.Dirent) bool {
+				next = cookie + 1
+				if entry.Ino != 0 { // not a tombstone
+					page = append(page, schema.DirEntry{Name: entry.Name, Ino: entry.Ino, Type: entry.Typ})
+				}
+				return len(page) < MaxBatchChanges
+			})
 		})
-		more = len(page) == MaxBatchChanges
-		if err == nil {
-			err = fn(page)
+		if err != nil {
+			return err
+		}
+
+		if err := fn(page); err != nil {
+			return err
+		}
+		if len(page) < MaxBatchChanges {
+			return nil
 		}
 	}
-	return err
 }
 
 // Read fills buf from a file, with zeros beyond its end. ok is false if some of it is unreadable.
 func (t Target) Read(id schema.FileID, off uint64, buf []byte) (ok bool, err error) {
 	err = t.inspect(func(in *receiver) {
-		if n := in.existing(id, schema.TypeFile); n != nil {
-			count, _, errno := in.files.Read(n, off, buf)
+		if inode := in.existing(id, schema.TypeFile); inode != nil {
+			count, _, status := in.files.Read(inode, off, buf)
 			clear(buf[count:])
-			ok = errno == nfsstatus.OK && in.files.Damage == nil
+			ok = status == nfsstatus.OK && in.files.Damage == nil
 		}
 	})
 	return ok, err
@@ -98,9 +118,10 @@ func (t Target) Read(id schema.FileID, off uint64, buf []byte) (ok bool, err err
 // HasData reports whether [off, end) of a file may be more than a hole.
 func (t Target) HasData(id schema.FileID, off, end uint64) (has bool, err error) {
 	err = t.inspect(func(in *receiver) {
-		if n := in.existing(id, schema.TypeFile); n != nil && off < n.Size {
-			at, eof, errno := in.files.Seek(n, off, false)
-			has = errno != nfsstatus.OK || (!eof && at < end)
+		if inode := in.existing(id, schema.TypeFile); inode != nil && off < inode.Size {
+			dataStart, eof, status := in.files.Seek(inode, off, false /* hole */)
+			found := !eof && dataStart < end
+			has = found || status != nfsstatus.OK
 		}
 	})
 	return has, err

@@ -48,33 +48,48 @@ const (
 // is empty, it stands for the current files. more reports whether others were left out. A directory
 // is modified only if its owner, mode, ACLs or extended attributes are. If the paths are very long,
 // there are fewer differences, and "/?" stands for what precedes their last abridge.PathBytes.
-func Diff(ctx context.Context, base *txn.Base, path, from, to string, limit int) (found []Difference, more bool, err error) {
-	c := comparison{limit: limit}
-	d := differ{emit: c.add}
-	c.d = &d
+func Diff(
+	ctx context.Context, base *txn.Base, path, from, to string, limit int,
+) (found []Difference, more bool, err error) {
 	current := &schema.Snapshot{Index: schema.LiveEpoch - 1}
-	for done := false; !done && !c.more; {
-		done, err = differStep(ctx, base, &d, path, func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool) {
-			base, target = ds.Named(from), ds.Named(to)
-			if to == "" {
-				target = current
-			}
-			return base, target, base != nil && target != nil
-		})
+	choose := func(dataset *schema.Dataset) (before, after *schema.Snapshot, ok bool) {
+		before = dataset.Named(from)
+		after = dataset.Named(to)
+		if to == "" {
+			after = current
+		}
+		return before, after, before != nil && after != nil
+	}
+
+	changes := comparison{limit: limit}
+	differ := differ{emit: changes.add}
+	changes.differ = &differ
+	for done := false; !done && !changes.more; {
+		done, err = differStep(ctx, base, &differ, path, choose)
 		if err != nil {
 			return nil, false, err
 		}
 	}
-	found, err = c.paths(&pathsIn{ctx: ctx, base: base, root: d.ds.Root, s: d.base}, &pathsIn{ctx: ctx, base: base, root: d.ds.Root, s: d.target})
-	slices.SortFunc(found, func(a, b Difference) int { return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(b.Kind, a.Kind)) })
-	return found[:min(len(found), limit)], c.more || len(found) > limit, err
+
+	oldPaths := &pathsIn{ctx: ctx, base: base, root: differ.dataset.Root, snapshot: differ.base}
+	newPaths := &pathsIn{ctx: ctx, base: base, root: differ.dataset.Root, snapshot: differ.target}
+	found, err = changes.paths(oldPaths, newPaths)
+
+	// The kinds are in reverse order, so that a path is removed before it is added again.
+	slices.SortFunc(found, func(a, b Difference) int {
+		return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(b.Kind, a.Kind))
+	})
+	if len(found) > limit {
+		return found[:limit], true, err
+	}
+	return found, changes.more, err
 }
 
 // comparison collects the changes of a Diff.
 type comparison struct {
-	d     *differ
-	limit int
-	more  bool
+	differ *differ
+	limit  int
+	more   bool
 
 	removed, added []placed
 	modified       []modifiedFile
@@ -96,61 +111,94 @@ type placed struct {
 	name     string
 }
 
+// add takes a change from the differ, or returns false if there are enough.
 func (c *comparison) add(change *Change) bool {
-	// A rename is two changes.
+	// A removed and an added name may turn out to be one rename.
 	c.more = len(c.modified)+max(len(c.removed), len(c.added)) > c.limit
 	if c.more {
 		return false
 	}
-	modify := func(n *schema.Inode) {
-		file := modifiedFile{ino: n.Ino.Real(), parent: n.Parent.Real(), names: n.Nlink}
-		if n.Type == schema.TypeDir {
-			file.names = 1
-		}
-		c.modified = append(c.modified, file)
-		c.unchanged = nil
-	}
-	c.d.budget -= change.Attr.Bytes() / content.BlockBytes // Apply waits while they are read
-	switch a, b := change.before, change.after; change.Kind {
+
+	// Apply waits while attributes are read, so large ones shorten the step.
+	c.differ.budget -= change.Attr.Bytes() / content.BlockBytes
+
+	switch change.Kind {
 	case ChangeUnlink:
-		c.removed = append(c.removed, placed{b.Ino, a.Ino.Real(), b.Type, change.Name})
+		c.removed = append(c.removed, changedName(change))
 	case ChangeLink:
-		c.added = append(c.added, placed{b.Ino, a.Ino.Real(), b.Type, change.Name})
+		c.added = append(c.added, changedName(change))
 	case ChangeInode:
-		c.unchanged = nil
-		switch {
-		case a == nil || a.Nlink == 0 || a.Change == b.Change:
-		case change.Fresh || !sameAttributes(c.d.attributes(a), change.Attr):
-			modify(b)
-		default:
-			c.unchanged = b
-		}
+		c.compareInode(change)
 	case ChangeData, ChangeZero:
 		if c.unchanged != nil {
-			modify(c.unchanged)
+			c.noteModified(c.unchanged)
 		}
 	}
 	return true
 }
 
+// changedName returns the name that a ChangeLink adds or a ChangeUnlink removes.
+func changedName(change *Change) placed {
+	dir, file := change.before, change.after
+	return placed{ino: file.Ino, dir: dir.Ino.Real(), typ: file.Type, name: change.Name}
+}
+
+// compareInode decides whether a ChangeInode modifies its file. If the attributes are the same,
+// that depends on whether changes of data follow.
+func (c *comparison) compareInode(change *Change) {
+	c.unchanged = nil
+	before, after := change.before, change.after
+	isNew := before == nil || before.Nlink == 0
+	if isNew || before.Change == after.Change {
+		return
+	}
+
+	if change.Fresh || !sameAttributes(c.differ.attributes(before), change.Attr) {
+		c.noteModified(after)
+	} else {
+		c.unchanged = after
+	}
+}
+
+func (c *comparison) noteModified(inode *schema.Inode) {
+	file := modifiedFile{ino: inode.Ino.Real(), parent: inode.Parent.Real(), names: inode.Nlink}
+	if inode.Type == schema.TypeDir {
+		file.names = 1
+	}
+	c.modified = append(c.modified, file)
+	c.unchanged = nil
+}
+
+// sameAttributes compares the attributes whose change makes a file modified.
 func sameAttributes(a, b FileAttr) bool {
-	return a.Mode == b.Mode && a.UID == b.UID && a.GID == b.GID && a.Size == b.Size && (a.Type == schema.TypeDir || a.Mtime == b.Mtime) &&
-		a.ACL == b.ACL && a.DefaultACL == b.DefaultACL &&
-		slices.EqualFunc(a.Xattrs, b.Xattrs, func(x, y schema.Xattr) bool { return x.Name == y.Name && bytes.Equal(x.Value, y.Value) })
+	sameOwner := a.UID == b.UID && a.GID == b.GID
+	samePermissions := a.Mode == b.Mode && a.ACL == b.ACL && a.DefaultACL == b.DefaultACL
+	sameMtime := a.Type == schema.TypeDir || a.Mtime == b.Mtime
+	if !sameOwner || !samePermissions || !sameMtime || a.Size != b.Size {
+		return false
+	}
+
+	return slices.EqualFunc(a.Xattrs, b.Xattrs, func(x, y schema.Xattr) bool {
+		return x.Name == y.Name && bytes.Equal(x.Value, y.Value)
+	})
 }
 
 // paths turns the changes into differences, and sets c.more if they do not all fit.
 func (c *comparison) paths(old, now *pathsIn) (found []Difference, err error) {
 	room := minDiffBytes + c.limit*bytesPerDifference
-	for d := range c.differences(old, now) {
-		room -= abridge.Size(d.Path) + abridge.Size(d.OldPath)
+	for difference := range c.differences(old, now) {
+		room -= abridge.Size(difference.Path) + abridge.Size(difference.OldPath)
 		if room < 0 {
 			c.more = true
 			break
 		}
-		found = append(found, d)
+		found = append(found, difference)
 	}
-	return found, cmp.Or(old.err, now.err)
+
+	if old.err != nil {
+		return found, old.err
+	}
+	return found, now.err
 }
 
 // differences builds the paths of one difference at a time.
@@ -160,30 +208,34 @@ func (c *comparison) differences(old, now *pathsIn) iter.Seq[Difference] {
 	now.expect(c.added, modified)
 
 	removed := map[schema.Ino][]placed{}
-	for _, p := range c.removed {
-		removed[p.ino] = append(removed[p.ino], p)
+	for _, name := range c.removed {
+		removed[name.ino] = append(removed[name.ino], name)
 	}
 
 	return func(yield func(Difference) bool) {
-		for _, p := range c.added {
-			d := Difference{Kind: DiffAdded, Type: p.typ, Path: now.of(p)}
-			if from := removed[p.ino]; len(from) > 0 {
-				d.Kind, d.OldPath = DiffRenamed, old.of(from[0])
-				removed[p.ino] = from[1:]
+		// A file that has lost one name and gained another was renamed.
+		for _, name := range c.added {
+			difference := Difference{Kind: DiffAdded, Type: name.typ, Path: now.pathOf(name)}
+			if from := removed[name.ino]; len(from) > 0 {
+				difference.Kind = DiffRenamed
+				difference.OldPath = old.pathOf(from[0])
+				removed[name.ino] = from[1:]
 			}
-			if !yield(d) {
+			if !yield(difference) {
 				return
 			}
 		}
+
 		for _, names := range removed {
-			for _, p := range names {
-				if !yield(Difference{Kind: DiffRemoved, Type: p.typ, Path: old.of(p)}) {
+			for _, name := range names {
+				if !yield(Difference{Kind: DiffRemoved, Type: name.typ, Path: old.pathOf(name)}) {
 					return
 				}
 			}
 		}
-		for _, p := range modified {
-			if !yield(Difference{Kind: DiffModified, Type: p.typ, Path: now.of(p)}) {
+
+		for _, name := range modified {
+			if !yield(Difference{Kind: DiffModified, Type: name.typ, Path: now.pathOf(name)}) {
 				return
 			}
 		}
@@ -192,35 +244,38 @@ func (c *comparison) differences(old, now *pathsIn) iter.Seq[Difference] {
 
 // pathsIn finds paths in a snapshot. It keeps the first error.
 type pathsIn struct {
-	ctx  context.Context
-	base *txn.Base
-	root schema.Ino
-	s    *schema.Snapshot
-	err  error
+	ctx      context.Context
+	base     *txn.Base
+	root     schema.Ino
+	snapshot *schema.Snapshot
+	err      error
 
 	// dirs has the directories above the expected names, with the zero value until they are found.
 	// Their siblings are not kept, because there can be any number of them.
 	dirs map[schema.Ino]placed
 }
 
-// read calls fn for the entries of a directory, and returns its parent.
-func (p *pathsIn) read(dir schema.Ino, fn func(e placed)) (parent schema.Ino) {
+// read calls fn for the entries of a directory, and returns its parent. If fn is nil, it only finds
+// the parent.
+func (p *pathsIn) read(dir schema.Ino, fn func(entry placed)) (parent schema.Ino) {
 	for next := uint64(0); next < schema.EndCookie && p.err == nil; {
 		p.err = p.base.Inspect(func(tx *txn.Tx) error {
-			n := tx.VersionOf(p.root, dir, p.s)
-			if n == nil || n.Type != schema.TypeDir {
+			inode := tx.VersionOf(p.root, dir, p.snapshot)
+			if inode == nil || inode.Type != schema.TypeDir {
 				next = schema.EndCookie
 				return nil
 			}
-			parent = n.Parent.Real()
+
+			parent = inode.Parent.Real()
 			if fn == nil {
 				next = schema.EndCookie
 				return nil
 			}
+
 			var entries []schema.DirEntry
-			entries, next = tx.EntryPage(n, next, schema.EndCookie, txn.StepRecords)
-			for _, e := range entries {
-				fn(placed{e.Ino.Real(), dir, e.Type, e.Name})
+			entries, next = tx.EntryPage(inode, next, schema.EndCookie, txn.StepRecords)
+			for _, entry := range entries {
+				fn(placed{ino: entry.Ino.Real(), dir: dir, typ: entry.Type, name: entry.Name})
 			}
 			return p.ctx.Err()
 		})
@@ -244,8 +299,8 @@ func (p *pathsIn) expect(lists ...[]placed) {
 	room := minKnownDirs
 	for _, list := range lists {
 		room += len(list)
-		for _, at := range list {
-			enqueue(at.dir)
+		for _, entry := range list {
+			enqueue(entry.dir)
 		}
 	}
 	for i := 0; i < len(queue) && len(p.dirs) < room; i++ {
@@ -261,29 +316,29 @@ func (p *pathsIn) nameOf(dir schema.Ino) placed {
 	}
 
 	parent := p.read(dir, nil)
-	p.read(parent, func(e placed) {
-		if _, expected := p.dirs[e.ino]; expected {
-			p.dirs[e.ino] = e
+	p.read(parent, func(entry placed) {
+		if _, expected := p.dirs[entry.ino]; expected {
+			p.dirs[entry.ino] = entry
 		}
-		if e.ino == dir {
-			name = e
+		if entry.ino == dir {
+			name = entry
 		}
 	})
 	return name
 }
 
-// of returns the path of a name.
-func (p *pathsIn) of(at placed) string {
-	names := []string{at.name} // innermost first
-	length := 1 + len(at.name)
-	for at.ino != p.root && at.dir != p.root {
-		at = p.nameOf(at.dir)
-		length += 1 + len(at.name)
-		if at.ino == 0 || length > abridge.PathBytes {
+// pathOf returns the path of a name. "?" stands for a beginning that is unknown or too long.
+func (p *pathsIn) pathOf(entry placed) string {
+	names := []string{entry.name} // innermost first
+	length := 1 + len(entry.name)
+	for entry.ino != p.root && entry.dir != p.root {
+		entry = p.nameOf(entry.dir)
+		length += 1 + len(entry.name)
+		if entry.ino == 0 || length > abridge.PathBytes {
 			names = append(names, "?")
 			break
 		}
-		names = append(names, at.name)
+		names = append(names, entry.name)
 	}
 
 	slices.Reverse(names)
@@ -294,7 +349,7 @@ func (p *pathsIn) of(at placed) string {
 // the inodes do not lead to them, which takes a hard link.
 func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
 	found := map[placed]bool{}
-	lacking := map[schema.Ino]uint32{}
+	lacking := map[schema.Ino]uint32{} // how many names of each file are still to be found
 	hints := map[schema.Ino]bool{}
 	for _, file := range files {
 		if file.ino == p.root {
@@ -304,28 +359,33 @@ func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
 		lacking[file.ino] = file.names
 		hints[file.parent] = true
 	}
-	note := func(e placed) {
+
+	note := func(entry placed) {
 		if len(found) >= limit {
 			clear(lacking)
 		}
-		if lacking[e.ino] == 0 || found[e] {
+		if lacking[entry.ino] == 0 || found[entry] {
 			return
 		}
-		found[e], lacking[e.ino] = true, lacking[e.ino]-1
-		if lacking[e.ino] == 0 {
-			delete(lacking, e.ino)
+		found[entry] = true
+		lacking[entry.ino]--
+		if lacking[entry.ino] == 0 {
+			delete(lacking, entry.ino)
 		}
 	}
+
 	for dir := range hints {
 		p.read(dir, note)
 	}
-	for stack := []schema.Ino{p.root}; len(stack) > 0 && len(lacking) > 0 && p.err == nil; {
+
+	stack := []schema.Ino{p.root}
+	for len(stack) > 0 && len(lacking) > 0 && p.err == nil {
 		dir := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
-		p.read(dir, func(e placed) {
-			note(e)
-			if e.typ == schema.TypeDir {
-				stack = append(stack, e.ino)
+		p.read(dir, func(entry placed) {
+			note(entry)
+			if entry.typ == schema.TypeDir {
+				stack = append(stack, entry.ino)
 			}
 		})
 	}

@@ -21,14 +21,14 @@ import (
 type differ struct {
 	tx           *txn.Tx
 	files        *filedata.Files
-	ds           *schema.Dataset
+	dataset      *schema.Dataset
 	base, target *schema.Snapshot // base may be nil
 	at           cursor
 	// budget is the number of records that may still be read or changed.
 	budget int
 	// emit takes a change, or returns false if the change must wait. It may shorten a ChangeData
 	// that has a source to whole blocks.
-	emit func(c *Change) bool
+	emit func(change *Change) bool
 	// sent is not nil if data is copied rather than shared. Holes are then left out, and it lists
 	// the files with several names that need not be sent again.
 	sent    sentFiles
@@ -59,30 +59,37 @@ const (
 
 	// differPage is the number of records that a differ reads at once.
 	differPage = 32
+	// An encoded cursor has four numbers, and then two for each level of its stack.
+	cursorHeaderBytes = 32
+	cursorLevelBytes  = 16
 	// WalkLevels limits cursor.stack, which keeps a cursor within MaxCursorBytes.
-	WalkLevels = MaxCursorBytes/16 - 4
+	WalkLevels = MaxCursorBytes/cursorLevelBytes - 4
 )
 
 func (c *cursor) encode() []byte {
 	b := schema.AppendNumbers(nil, c.pass, uint64(c.ino), c.part, c.pos)
-	for _, d := range c.stack {
-		b = schema.AppendNumbers(b, uint64(d.Dir), d.Cookie)
+	for _, level := range c.stack {
+		b = schema.AppendNumbers(b, uint64(level.Dir), level.Cookie)
 	}
 	return b
 }
 
 // decode is the inverse of encode. An empty cursor is the beginning.
-func (c *cursor) decode(b []byte) bool {
-	if len(b) == 0 {
+func (c *cursor) decode(data []byte) bool {
+	if len(data) == 0 {
 		return true
 	}
-	if len(b)%16 != 0 || len(b) < 32 || !schema.ReadNumbers(b[:32], &c.pass, (*uint64)(&c.ino), &c.part, &c.pos) {
+	if len(data) < cursorHeaderBytes || len(data)%cursorLevelBytes != 0 {
 		return false
 	}
-	for level := range slices.Chunk(b[32:], 16) {
-		var d schema.DirentID
-		schema.ReadNumbers(level, (*uint64)(&d.Dir), &d.Cookie)
-		c.stack = append(c.stack, d)
+
+	if !schema.ReadNumbers(data[:cursorHeaderBytes], &c.pass, (*uint64)(&c.ino), &c.part, &c.pos) {
+		return false
+	}
+	for encoded := range slices.Chunk(data[cursorHeaderBytes:], cursorLevelBytes) {
+		var level schema.DirentID
+		schema.ReadNumbers(encoded, (*uint64)(&level.Dir), &level.Cookie)
+		c.stack = append(c.stack, level)
 	}
 	return c.pass <= passDone && c.part <= partContent && c.pos < schema.EndCookie
 }
@@ -93,40 +100,60 @@ func (d *differ) run() (done bool) {
 	if d.base == nil {
 		step = d.nextEntries
 	}
-	for d.at.pass < passDone && step() && d.spend(1) {
+
+	for d.at.pass < passDone {
+		if !step() {
+			break
+		}
+		if !d.spend(1) {
+			break
+		}
 	}
 	return d.at.pass == passDone && d.tx.Status() == nfsstatus.OK
 }
 
+// spend takes records from the budget, and reports whether the differ can continue.
 func (d *differ) spend(records int) bool {
 	d.budget -= records
 	return d.budget > 0 && d.tx.Status() == nfsstatus.OK
 }
 
-// version returns an inode as s sees it, or nil. s may be nil.
-func (d *differ) version(ino schema.Ino, s *schema.Snapshot) *schema.Inode {
-	if s == nil {
+// refuse records why the differ has failed, unless it has failed before. refusal may be nil.
+func (d *differ) refuse(refusal *cause.Error) {
+	if d.refused == nil {
+		d.refused = refusal
+	}
+}
+
+// version returns an inode as snapshot sees it, or nil. snapshot may be nil.
+func (d *differ) version(ino schema.Ino, snapshot *schema.Snapshot) *schema.Inode {
+	if snapshot == nil {
 		return nil
 	}
 	if d.live != 0 {
 		return d.liveInode(ino)
 	}
-	return d.tx.VersionOf(d.ds.Root, ino, s)
+	return d.tx.VersionOf(d.dataset.Root, ino, snapshot)
 }
 
 // changed returns the next inodes that have changed between the snapshots.
 func (d *differ) changed() (inos []schema.Ino) {
-	root := d.ds.Root
+	// A schema.ChangedKey is a prefix byte and three numbers, of which the epoch is the second.
+	const keyBytes, epochStart, epochEnd = 25, 9, 17
+
+	root := d.dataset.Root
 	end := max(d.base.Index, d.target.Index)
 	for epoch := min(d.base.Index, d.target.Index); epoch < end; epoch++ {
+		// Epochs are log indexes and far apart, so the scan skips to the next that has a record.
 		found := false
 		d.tx.Records.Scan(schema.ChangedKey(root, epoch, 0), schema.ChangedKey(root, end, 0), func(key, _ []byte) bool {
-			found = len(key) == 25 && schema.ReadNumbers(key[9:17], &epoch)
+			found = len(key) == keyBytes && schema.ReadNumbers(key[epochStart:epochEnd], &epoch)
 			return false
 		})
 		if !found {
 			break
 		}
+
 		inos = append(inos, d.tx.ChangedPage(root, epoch, d.at.ino, differPage)...)
 		slices.Sort(inos)
 		inos = slices.Compact(inos)
@@ -141,22 +168,16 @@ func (d *differ) nextChanged() bool {
 	if len(inos) == 0 {
 		d.at = cursor{pass: d.at.pass + 1}
 	}
+
 	for _, ino := range inos {
 		if ino != d.at.ino {
 			d.at = cursor{pass: d.at.pass, ino: ino}
 		}
-		a := d.version(ino, d.base)
-		b := d.version(ino, d.target)
-		if b != nil && b.Nlink == 0 { // it was removed, but still open
-			b = nil
-		}
-		switch {
-		case d.at.pass == passRemove && !d.file(a, b):
-			return false
-		case d.at.pass == passAdd && b != nil && b.Type == schema.TypeDir && !d.entries(ChangeLink, b, a):
+		if !d.emitChanged(ino) {
 			return false
 		}
-		d.at = (cursor{pass: d.at.pass, ino: ino + 1})
+
+		d.at = cursor{pass: d.at.pass, ino: ino + 1}
 		if !d.spend(1) {
 			return false
 		}
@@ -164,135 +185,238 @@ func (d *differ) nextChanged() bool {
 	return true
 }
 
-// nextEntries continues a walk, and reports whether the differ can continue.
-func (d *differ) nextEntries() bool {
-	at := &d.at
-	switch {
-	case at.pass == passRemove:
-		if !d.file(nil, d.version(d.ds.Root, d.target)) {
-			return false
-		}
-		*at = cursor{pass: passAdd, stack: []schema.DirentID{{Dir: d.ds.Root}}}
-	case len(at.stack) == 0:
-		*at = cursor{pass: passDone}
-		return true
+// emitChanged emits the changes of one inode that belong to the current pass.
+func (d *differ) emitChanged(ino schema.Ino) (done bool) {
+	before := d.version(ino, d.base)
+	after := d.version(ino, d.target)
+	if after != nil && after.Nlink == 0 { // it was removed, but still open
+		after = nil
 	}
-	top := &at.stack[len(at.stack)-1]
-	dir := d.version(top.Dir, d.target)
-	if dir == nil || dir.Type != schema.TypeDir || (at.ino != 0 && top.Cookie >= schema.EndCookie) {
-		d.refused = cmp.Or(d.refused, schema.Refuse(cause.Conflict, "the position in the snapshot of %s is invalid", d.ds.Path))
-		return false
+
+	if d.at.pass == passRemove {
+		return d.emitFile(before, after)
 	}
-	entries, next := d.walkPage(dir, top.Cookie)
-	if at.ino != 0 {
-		top.Cookie = next
-		if i := slices.IndexFunc(entries, func(e schema.DirEntry) bool { return e.Ino.Real() == at.ino }); i >= 0 {
-			top.Cookie = entries[i].Cookie + 1
-			at.ino = 0
-		}
-		return d.spend(len(entries))
-	}
-	for _, e := range entries {
-		top.Cookie = e.Cookie
-		n := d.version(e.Ino.Real(), d.target)
-		if n == nil {
-			return d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(top.Dir, e.Cookie)) == nfsstatus.OK
-		}
-		if (!d.sent.has(n.Ino) && !d.file(nil, n)) || !d.link(ChangeLink, dir, e) {
-			return false
-		}
-		if d.sent != nil && n.Type != schema.TypeDir && n.Nlink > 1 {
-			d.sent.add(n.Ino)
-		}
-		top.Cookie = e.Cookie + 1
-		at.part = partInode
-		at.pos = 0
-		if n.Entries > 0 {
-			at.stack = append(at.stack, schema.DirentID{Dir: n.Ino.Real()})
-			at.stack = at.stack[max(0, len(at.stack)-d.tx.Base.WalkLevels):]
-			return true
-		}
-		if !d.spend(2) {
-			return false
-		}
-	}
-	switch {
-	case next != schema.EndCookie:
-		top.Cookie = next
-	case len(at.stack) == 1 && top.Dir != d.ds.Root:
-		at.ino, *top = top.Dir, schema.DirentID{Dir: dir.Parent.Real()}
-	default:
-		at.stack = at.stack[:len(at.stack)-1]
+	if after != nil && after.Type == schema.TypeDir {
+		return d.emitEntries(ChangeLink, after, before)
 	}
 	return true
 }
 
-// file emits the changes from a to b, apart from new names. Either may be nil.
-func (d *differ) file(a, b *schema.Inode) (done bool) {
-	if a == nil && b == nil {
+// nextEntries continues a walk, and reports whether the differ can continue.
+func (d *differ) nextEntries() bool {
+	switch {
+	case d.at.pass == passRemove:
+		// The first pass of a walk has only the root, which no entry leads to.
+		root := d.version(d.dataset.Root, d.target)
+		if !d.emitFile(nil, root) {
+			return false
+		}
+		d.at = cursor{pass: passAdd, stack: []schema.DirentID{{Dir: d.dataset.Root}}}
+	case len(d.at.stack) == 0:
+		d.at = cursor{pass: passDone}
 		return true
 	}
-	id := d.fileID(cmp.Or(b, a))
-	isFile := b != nil && b.Type == schema.TypeFile
-	var inline []byte
-	fresh := isFile && (a == nil || a.Nlink == 0 || a.Inline != b.Inline)
-	if isFile && b.Inline {
-		inline, _ = d.tx.InlineContent(b)
-		if !fresh {
-			old, _ := d.tx.InlineContent(a)
-			fresh = !bytes.Equal(old, inline)
+
+	top := &d.at.stack[len(d.at.stack)-1]
+	dir := d.version(top.Dir, d.target)
+	seeking := d.at.ino != 0
+	soughtInVain := seeking && top.Cookie >= schema.EndCookie
+	if dir == nil || dir.Type != schema.TypeDir || soughtInVain {
+		d.refuse(schema.Refuse(cause.Conflict, "the position in the snapshot of %s is invalid", d.dataset.Path))
+		return false
+	}
+
+	if seeking {
+		return d.seekFinished(dir, top)
+	}
+	return d.walkDirectory(dir, top)
+}
+
+// seekFinished looks in the next page of dir for the subdirectory that the walk has finished, in
+// order to continue after it. top is the position in dir. It reports whether the differ can
+// continue.
+func (d *differ) seekFinished(dir *schema.Inode, top *schema.DirentID) bool {
+	entries, next := d.walkPage(dir, top.Cookie)
+	top.Cookie = next
+	for _, entry := range entries {
+		if entry.Ino.Real() == d.at.ino {
+			top.Cookie = entry.Cookie + 1
+			d.at.ino = 0
+			break
 		}
 	}
-	if d.at.part == partInode {
-		c := Change{Kind: ChangeGone, ID: id, before: a, after: b}
-		if b != nil {
-			c.Kind, c.Attr, c.Fresh = ChangeInode, d.attributes(b), fresh
+	return d.spend(len(entries))
+}
+
+// walkDirectory emits the files in the next page of dir, until the walk has to enter one of them.
+// top is the position in dir. It reports whether the differ can continue.
+func (d *differ) walkDirectory(dir *schema.Inode, top *schema.DirentID) bool {
+	entries, next := d.walkPage(dir, top.Cookie)
+	for _, entry := range entries {
+		top.Cookie = entry.Cookie
+		child := d.version(entry.Ino.Real(), d.target)
+		if child == nil {
+			d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(top.Dir, entry.Cookie))
+			return false
 		}
-		if d.tx.Status() != nfsstatus.OK || !d.emit(&c) {
+		if !d.emitChild(dir, entry, child) {
+			return false
+		}
+
+		top.Cookie = entry.Cookie + 1
+		d.at.part = partInode
+		d.at.pos = 0
+
+		if child.Entries > 0 {
+			d.at.stack = append(d.at.stack, schema.DirentID{Dir: child.Ino.Real()})
+			excess := max(0, len(d.at.stack)-d.tx.Base.WalkLevels)
+			d.at.stack = d.at.stack[excess:]
+			return true
+		}
+		if !d.spend(2) { // the entry and its inode
+			return false
+		}
+	}
+
+	switch {
+	case next != schema.EndCookie:
+		top.Cookie = next
+	case len(d.at.stack) == 1 && top.Dir != d.dataset.Root:
+		// The parent was dropped from the stack, so the position in it must be found again.
+		d.at.ino = top.Dir
+		*top = schema.DirentID{Dir: dir.Parent.Real()}
+	default:
+		d.at.stack = d.at.stack[:len(d.at.stack)-1]
+	}
+	return true
+}
+
+// emitChild emits a file that a walk has met, unless it was sent under another name, and then its
+// entry in dir.
+func (d *differ) emitChild(dir *schema.Inode, entry schema.DirEntry, child *schema.Inode) (done bool) {
+	if !d.sent.has(child.Ino) {
+		if !d.emitFile(nil, child) {
+			return false
+		}
+	}
+	if !d.emitName(ChangeLink, dir, entry) {
+		return false
+	}
+
+	hasOtherNames := child.Type != schema.TypeDir && child.Nlink > 1
+	if d.sent != nil && hasOtherNames {
+		d.sent.add(child.Ino)
+	}
+	return true
+}
+
+// emitFile emits the changes between two versions of a file, apart from new names. Either may be
+// nil.
+func (d *differ) emitFile(before, after *schema.Inode) (done bool) {
+	if before == nil && after == nil {
+		return true
+	}
+
+	id := d.fileID(cmp.Or(after, before))
+	isFile := after != nil && after.Type == schema.TypeFile
+	var inline []byte
+	var fresh bool
+	if isFile {
+		inline, fresh = d.compareContent(before, after)
+	}
+
+	if d.at.part == partInode {
+		change := Change{Kind: ChangeGone, ID: id, before: before, after: after}
+		if after != nil {
+			change.Kind = ChangeInode
+			change.Attr = d.attributes(after)
+			change.Fresh = fresh
+		}
+		if d.tx.Status() != nfsstatus.OK {
+			return false
+		}
+		if !d.emit(&change) {
 			return false
 		}
 		d.at.part = partContent
 		d.at.pos = 0
 	}
+
 	switch {
-	case isFile && b.Inline:
-		if fresh && len(inline) > 0 && d.at.pos == 0 && !d.emit(&Change{Kind: ChangeData, ID: id, Len: b.Size, Data: inline}) {
-			return false
+	case isFile && after.Inline:
+		// Inline content is one change, which the cursor counts as one block.
+		if fresh && len(inline) > 0 && d.at.pos == 0 {
+			if !d.emit(&Change{Kind: ChangeData, ID: id, Len: after.Size, Data: inline}) {
+				return false
+			}
 		}
 		d.at.pos = 1
 	case fresh:
-		return d.blocks(id, nil, b)
+		return d.emitBlocks(id, nil, after)
 	case isFile:
-		return d.blocks(id, a, b)
-	case a != nil && a.Type == schema.TypeDir:
-		return d.entries(ChangeUnlink, a, b)
+		return d.emitBlocks(id, before, after)
+	case before != nil && before.Type == schema.TypeDir:
+		return d.emitEntries(ChangeUnlink, before, after)
 	}
 	return true
 }
 
-func (d *differ) link(kind ChangeKind, dir *schema.Inode, e schema.DirEntry) bool {
-	child, errno := d.tx.Record(e.Ino.Real())
-	if errno != nfsstatus.OK {
-		return d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(dir.Ino.Real(), e.Cookie)) == nfsstatus.OK
+// compareContent returns the new content of a regular file if that is inline, and whether the old
+// content must be replaced as a whole. before may be nil. Errors of the disk are left in the Tx.
+func (d *differ) compareContent(before, after *schema.Inode) (inline []byte, fresh bool) {
+	isNew := before == nil || before.Nlink == 0
+	fresh = isNew || before.Inline != after.Inline
+	if !after.Inline {
+		return nil, fresh
 	}
-	return d.emit(&Change{Kind: kind, ID: d.fileID(dir), Name: e.Name, Child: d.fileID(child), before: dir, after: child})
+
+	inline, _ = d.tx.InlineContent(after)
+	if fresh {
+		return inline, true
+	}
+	old, _ := d.tx.InlineContent(before)
+	return inline, !bytes.Equal(old, inline)
 }
 
-// entries emits a change for each entry of dir that other lacks. other may be nil.
-func (d *differ) entries(kind ChangeKind, dir, other *schema.Inode) (done bool) {
+// emitName emits a ChangeLink or a ChangeUnlink for an entry of dir.
+func (d *differ) emitName(kind ChangeKind, dir *schema.Inode, entry schema.DirEntry) (done bool) {
+	child, status := d.tx.Record(entry.Ino.Real())
+	if status != nfsstatus.OK {
+		d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(dir.Ino.Real(), entry.Cookie))
+		return false
+	}
+
+	return d.emit(&Change{
+		Kind:   kind,
+		ID:     d.fileID(dir),
+		Name:   entry.Name,
+		Child:  d.fileID(child),
+		before: dir,
+		after:  child,
+	})
+}
+
+// emitEntries emits a change for each entry of dir that other lacks. other may be nil.
+func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bool) {
 	for d.at.pos < schema.EndCookie {
 		entries, next := d.tx.EntryPage(dir, d.at.pos, schema.EndCookie, txn.ListPage)
 		var others []schema.DirEntry
 		if other != nil {
 			others, next = d.tx.EntryPage(other, d.at.pos, next, txn.ListPage)
 		}
-		for _, e := range entries {
-			i, found := slices.BinarySearchFunc(others, e.Cookie, func(e schema.DirEntry, cookie uint64) int { return cmp.Compare(e.Cookie, cookie) })
-			if e.Cookie >= next || (found && others[i].Name == e.Name && others[i].Ino.Real() == e.Ino.Real()) {
+
+		for _, entry := range entries {
+			// If the page of other has ended earlier, the entries beyond it wait for the next
+			// round.
+			if entry.Cookie >= next || containsEntry(others, entry) {
 				continue
 			}
-			d.at.pos = e.Cookie
-			if d.tx.Status() != nfsstatus.OK || !d.link(kind, dir, e) {
+
+			d.at.pos = entry.Cookie
+			if d.tx.Status() != nfsstatus.OK {
+				return false
+			}
+			if !d.emitName(kind, dir, entry) {
 				return false
 			}
 			d.at.pos++
@@ -300,6 +424,7 @@ func (d *differ) entries(kind ChangeKind, dir, other *schema.Inode) (done bool) 
 				return false
 			}
 		}
+
 		if next == schema.EndCookie {
 			break
 		}
@@ -311,20 +436,37 @@ func (d *differ) entries(kind ChangeKind, dir, other *schema.Inode) (done bool) 
 	return true
 }
 
-// blocks emits the changes of the data from a, which may be nil, to b. Shared blocks never change,
-// so it compares their addresses.
-func (d *differ) blocks(id schema.FileID, a, b *schema.Inode) (done bool) {
-	end := content.BlocksTo(b.Size)
+// containsEntry reports whether a page of another snapshot has the same name for the same file.
+func containsEntry(page []schema.DirEntry, entry schema.DirEntry) bool {
+	i, found := slices.BinarySearchFunc(page, entry.Cookie, func(e schema.DirEntry, cookie uint64) int {
+		return cmp.Compare(e.Cookie, cookie)
+	})
+	return found && page[i].Name == entry.Name && page[i].Ino.Real() == entry.Ino.Real()
+}
+
+// emitBlocks emits the changes of the data between two versions of a file. before may be nil.
+// Shared blocks never change, so it compares their addresses.
+func (d *differ) emitBlocks(id schema.FileID, before, after *schema.Inode) (done bool) {
+	end := content.BlocksTo(after.Size)
 	for d.at.pos < end {
-		wanted, next := d.files.ExtentPage(b, d.at.pos, end, differPage)
+		wanted, next := d.files.ExtentPage(after, d.at.pos, end, differPage)
 		var had []filedata.Extent
-		if a != nil && d.at.pos < content.BlocksTo(a.Size) {
-			had, next = d.files.ExtentPage(a, d.at.pos, min(next, content.BlocksTo(a.Size)), differPage)
+		if before != nil && d.at.pos < content.BlocksTo(before.Size) {
+			had, next = d.files.ExtentPage(before, d.at.pos, min(next, content.BlocksTo(before.Size)), differPage)
 		}
+
 		for d.at.pos < next {
-			x := extentAt(had, d.at.pos, next)
-			y := extentAt(wanted, d.at.pos, next)
-			if d.tx.Status() != nfsstatus.OK || !d.extent(id, b, x, y.Clip(0, x.End)) || (!d.spend(1) && d.at.pos < end) {
+			from := extentAt(had, d.at.pos, next)
+			to := extentAt(wanted, d.at.pos, next).Clip(0, from.End)
+			if d.tx.Status() != nfsstatus.OK {
+				return false
+			}
+			if !d.emitExtent(id, after, from, to) {
+				return false
+			}
+
+			canContinue := d.spend(1)
+			if !canContinue && d.at.pos < end {
 				return false
 			}
 		}
@@ -334,39 +476,66 @@ func (d *differ) blocks(id schema.FileID, a, b *schema.Inode) (done bool) {
 
 // extentAt returns the part from first on of the extent or the gap that contains that block.
 func extentAt(extents []filedata.Extent, first, end uint64) filedata.Extent {
-	for _, e := range extents {
-		switch {
-		case e.End <= first:
-		case e.First <= first:
-			return e.Clip(first, end)
-		default:
-			return filedata.Extent{First: first, End: min(e.First, end)}
+	for _, extent := range extents {
+		if extent.End <= first {
+			continue
 		}
+		if extent.First <= first {
+			return extent.Clip(first, end)
+		}
+		return filedata.Extent{First: first, End: min(extent.First, end)}
 	}
 	return filedata.Extent{First: first, End: end}
 }
 
-// extent emits a change that makes the start of x equal to y, which is a part of b and not longer.
-func (d *differ) extent(id schema.FileID, b *schema.Inode, x, y filedata.Extent) bool {
-	same := x.File == y.File && (y.File == 0 || (x.At == y.At && bytes.Equal(x.Patch, y.Patch)))
-	if !same && y.File != 0 && d.sent != nil {
-		owner := d.files.StorageOf(y)
-		if data := d.files.SeekIn(owner, y, false); data > y.First {
-			y = filedata.Extent{First: y.First, End: data}
-			same = x.File == 0
-		} else {
-			y = y.Clip(0, y.First+MaxBatchData/content.BlockBytes)
-			y = y.Clip(0, d.files.SeekIn(owner, y, true))
-		}
-	}
-	c := Change{Kind: ChangeZero, ID: id, Off: y.First * content.BlockBytes, Len: min(y.End*content.BlockBytes, b.Size) - y.First*content.BlockBytes}
-	if y.File != 0 {
-		c.Kind = ChangeData
-		c.source = b
-	}
-	if !same && !d.emit(&c) {
+// sameBlocks reports whether two extents that start at the same block of a file are both gaps, or
+// refer to the same data.
+func sameBlocks(a, b filedata.Extent) bool {
+	if a.File != b.File {
 		return false
 	}
-	d.at.pos += content.BlocksTo(c.Len)
+	if a.File == 0 {
+		return true
+	}
+	return a.At == b.At && bytes.Equal(a.Patch, b.Patch)
+}
+
+// emitExtent emits at most one change, which makes the start of the extent from equal to that of
+// the extent to, and advances the cursor. to is a part of file, and not longer than from. An extent
+// without a File is a gap.
+func (d *differ) emitExtent(id schema.FileID, file *schema.Inode, from, to filedata.Extent) bool {
+	same := sameBlocks(from, to)
+
+	// A copy leaves out the holes within an extent, so it takes only the first hole or the first
+	// run of data.
+	copying := d.sent != nil
+	if copying && !same && to.File != 0 {
+		owner := d.files.StorageOf(to)
+		dataStart := d.files.SeekIn(owner, to, false /* hole */)
+		if dataStart > to.First {
+			to = filedata.Extent{First: to.First, End: dataStart}
+			same = from.File == 0
+		} else {
+			to = to.Clip(0, to.First+MaxBatchData/content.BlockBytes)
+			holeStart := d.files.SeekIn(owner, to, true /* hole */)
+			to = to.Clip(0, holeStart)
+		}
+	}
+
+	start := to.First * content.BlockBytes
+	end := min(to.End*content.BlockBytes, file.Size)
+	change := Change{Kind: ChangeZero, ID: id, Off: start, Len: end - start}
+	if to.File != 0 {
+		change.Kind = ChangeData
+		change.source = file
+	}
+	if !same {
+		if !d.emit(&change) {
+			return false
+		}
+	}
+
+	// The change may be shorter now than the extent; see differ.emit.
+	d.at.pos += content.BlocksTo(change.Len)
 	return true
 }

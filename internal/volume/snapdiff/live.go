@@ -1,8 +1,6 @@
 package snapdiff
 
 import (
-	"cmp"
-
 	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -18,8 +16,12 @@ var liveTarget = &schema.Snapshot{Index: schema.LiveEpoch}
 
 // checkUnchanged checks that an inode has not changed after an index.
 func checkUnchanged(tx *txn.Tx, ino schema.Ino, index uint64) *cause.Error {
-	// A change attribute can be slightly ahead of the log.
-	if n, errno := tx.Newest(ino); tx.Base.State.Applied == index || (errno == nfsstatus.OK && n.Change <= index) {
+	inode, status := tx.Newest(ino)
+	unchanged := status == nfsstatus.OK && inode.Change <= index
+
+	// A change attribute can be slightly ahead of the log, so it does not count if no entry has
+	// been applied since.
+	if unchanged || tx.Base.State.Applied == index {
 		return nil
 	}
 	return schema.Refuse(cause.Busy, "files have changed while they were read")
@@ -27,17 +29,18 @@ func checkUnchanged(tx *txn.Tx, ino schema.Ino, index uint64) *cause.Error {
 
 // liveInode returns the current version of an inode, or nil.
 func (d *differ) liveInode(ino schema.Ino) *schema.Inode {
-	d.refused = cmp.Or(d.refused, checkUnchanged(d.tx, ino, d.live))
-	n, _ := d.tx.Newest(ino) // the caller reports a missing one
-	return n
+	d.refuse(checkUnchanged(d.tx, ino, d.live))
+	inode, _ := d.tx.Newest(ino) // the caller reports a missing one
+	return inode
 }
 
 // fileID returns the ID of an inode in the changes.
-func (d *differ) fileID(n *schema.Inode) schema.FileID {
-	if d.live != 0 && n.Ino != d.ds.Root { // the IDs of different datasets can collide
-		return schema.RootID + schema.FileID(n.Ino)
+func (d *differ) fileID(inode *schema.Inode) schema.FileID {
+	// Current files may still belong to different datasets, whose IDs can collide.
+	if d.live != 0 && inode.Ino != d.dataset.Root {
+		return schema.RootID + schema.FileID(inode.Ino)
 	}
-	return d.ds.FileID(n)
+	return d.dataset.FileID(inode)
 }
 
 // walkPage returns the next entries of a directory, without nested datasets.
@@ -45,14 +48,22 @@ func (d *differ) walkPage(dir *schema.Inode, from uint64) (entries []schema.DirE
 	if d.live == 0 {
 		return d.tx.EntryPage(dir, from, schema.EndCookie, differPage)
 	}
+
 	next = schema.EndCookie
-	d.tx.Dirents.Scan(dir.Ino, from, next, func(cookie uint64, e *schema.Dirent) bool {
+	d.tx.Dirents.Scan(dir.Ino, from, next, func(cookie uint64, entry *schema.Dirent) bool {
 		if len(entries) == differPage {
 			next = cookie
-		} else if e.Ino != 0 && d.tx.Datasets.Get(e.Ino) == nil {
-			entries = append(entries, schema.DirEntry{Name: e.Name, Ino: e.Ino, Type: e.Typ, Cookie: cookie})
+			return false
 		}
-		return next == schema.EndCookie
+		if entry.Ino != 0 && d.tx.Datasets.Get(entry.Ino) == nil {
+			entries = append(entries, schema.DirEntry{
+				Name:   entry.Name,
+				Ino:    entry.Ino,
+				Type:   entry.Typ,
+				Cookie: cookie,
+			})
+		}
+		return true
 	})
 	return entries, next
 }

@@ -2,7 +2,6 @@ package snapdiff
 
 import (
 	"fmt"
-	"slices"
 
 	"holdfast/internal/base/cause"
 	"holdfast/internal/volume/content"
@@ -18,31 +17,37 @@ import (
 // receiver applies changes to a dataset. Whatever they are, the dataset remains a valid file system
 // apart from its loose inodes, and a change can be applied again.
 type receiver struct {
-	tx    *txn.Tx
-	files *filedata.Files
-	tree  *namespace.Tree
-	ds    *schema.Dataset
-	t     schema.TransferRecord
+	tx       *txn.Tx
+	files    *filedata.Files
+	tree     *namespace.Tree
+	dataset  *schema.Dataset
+	transfer schema.TransferRecord
 }
 
 // resolve is the inverse of FileID. It returns nil for an unknown ID, and may return a remnant.
 func (in *receiver) resolve(id schema.FileID) *schema.Inode {
-	ino := schema.Ino(uint64(id) - in.ds.Salt)
+	// An ID is the inode number plus the salt, except for the root and for the files that a
+	// transfer has created, which have a record of their origin.
+	ino := schema.Ino(uint64(id) - in.dataset.Salt)
 	if id == schema.RootID {
-		ino = in.ds.Root
-	} else if b := in.tx.Records.Get(schema.OriginKey(in.ds.Root, id)); b != nil && !schema.ReadNumbers(b, (*uint64)(&ino)) {
-		in.tx.Corrupt("an origin", schema.OriginKey(in.ds.Root, id))
+		ino = in.dataset.Root
+	} else if origin := in.tx.Records.Get(schema.OriginKey(in.dataset.Root, id)); origin != nil {
+		if !schema.ReadNumbers(origin, (*uint64)(&ino)) {
+			in.tx.Corrupt("an origin", schema.OriginKey(in.dataset.Root, id))
+		}
 	}
-	if n, errno := in.tx.Record(ino); errno == nfsstatus.OK && n.Dataset == in.ds.Root && in.ds.FileID(n) == id {
-		return n
+
+	inode, status := in.tx.Record(ino)
+	if status == nfsstatus.OK && inode.Dataset == in.dataset.Root && in.dataset.FileID(inode) == id {
+		return inode
 	}
 	return nil
 }
 
 // existing returns the inode with the given ID and type, or nil.
 func (in *receiver) existing(id schema.FileID, typ schema.FileType) *schema.Inode {
-	if n := in.resolve(id); n != nil && !n.Remnant && n.Type == typ {
-		return n
+	if inode := in.resolve(id); inode != nil && !inode.Remnant && inode.Type == typ {
+		return inode
 	}
 	return nil
 }
@@ -50,266 +55,389 @@ func (in *receiver) existing(id schema.FileID, typ schema.FileType) *schema.Inod
 // checkReceived stops a stream that has added more than the whole quota. The files that a mirror's
 // transfer removes are freed only at its end, so the exact check is in End.
 func (in *receiver) checkReceived() *cause.Error {
-	if in.t.Kind != schema.TransferReceive {
+	if in.transfer.Kind != schema.TransferReceive {
 		return nil
 	}
-	used := in.tx.Space.Counter(schema.CounterKey{Dataset: in.ds.Root})
-	base := in.ds.BaseUsage()
-	return in.tx.Space.CheckTotal(in.ds, exportfs.Usage{}, used.Minus(exportfs.Usage{Bytes: min(used.Bytes, base.Bytes), Files: min(used.Files, base.Files)}))
+
+	used := in.tx.Space.Counter(schema.CounterKey{Dataset: in.dataset.Root})
+	base := in.dataset.BaseUsage()
+	added := used.Minus(exportfs.Usage{Bytes: min(used.Bytes, base.Bytes), Files: min(used.Files, base.Files)})
+	return in.tx.Space.CheckTotal(in.dataset, exportfs.Usage{}, added)
 }
 
 // misfit is the refusal of a change that does not fit the state.
-func (in *receiver) misfit(c *Change, why string) *cause.Error {
-	return schema.Refuse(cause.Conflict, "the changes do not fit the files in %s: file %x %s", in.ds.Path, c.ID, why)
+func (in *receiver) misfit(change *Change, why string) *cause.Error {
+	return schema.Refuse(cause.Conflict, "the changes do not fit the files in %s: file %x %s",
+		in.dataset.Path, change.ID, why)
 }
 
 // outcome converts the result of an operation on a file.
-func (in *receiver) outcome(c *Change, errno nfsstatus.Status) *cause.Error {
-	switch errno {
+func (in *receiver) outcome(change *Change, status nfsstatus.Status) *cause.Error {
+	switch status {
 	case nfsstatus.OK:
 		return nil
 	case nfsstatus.ErrDelay:
-		return schema.Refuse(cause.Busy, "a file in %s is delegated to a client, or is still being truncated", in.ds.Path)
+		return schema.Refuse(cause.Busy, "a file in %s is delegated to a client, or is still being truncated",
+			in.dataset.Path)
 	}
-	return in.misfit(c, "cannot be changed: "+errno.String())
+	return in.misfit(change, "cannot be changed: "+status.String())
+}
+
+// takesSpace reports whether a change of this kind can make a dataset grow.
+func (k ChangeKind) takesSpace() bool {
+	switch k {
+	case ChangeInode, ChangeData, ChangeLink, ChangeFormer:
+		return true
+	default:
+		return false
+	}
 }
 
 // apply applies a change. It may shorten a ChangeData that has a source.
-func (in *receiver) apply(c *Change) *cause.Error {
+func (in *receiver) apply(change *Change) *cause.Error {
 	// A rollback was admitted as a whole.
-	if grows := c.Kind == ChangeInode || c.Kind == ChangeData || c.Kind == ChangeLink || c.Kind == ChangeFormer; grows && in.t.Kind != schema.TransferRollback {
-		if r := in.checkReceived(); r != nil {
-			return r
+	if change.Kind.takesSpace() && in.transfer.Kind != schema.TransferRollback {
+		if refusal := in.checkReceived(); refusal != nil {
+			return refusal
 		}
-		if r := in.tx.Space.CheckRoom(schema.InodeCost + uint64(len(c.Data))); r != nil {
-			return r
+		if refusal := in.tx.Space.CheckRoom(schema.InodeCost + uint64(len(change.Data))); refusal != nil {
+			return refusal
 		}
 	}
-	switch c.Kind {
+
+	switch change.Kind {
 	case ChangeInode:
-		return in.setInode(c)
+		return in.setInode(change)
 	case ChangeData, ChangeZero:
-		return in.setData(c)
+		return in.setData(change)
 	case ChangeUnlink:
-		return in.unlink(c)
+		return in.unlink(change)
 	case ChangeLink:
-		return in.link(c)
+		return in.link(change)
 	case ChangeFormer:
-		return in.setFormer(c)
+		return in.setFormer(change)
 	}
 	return nil
 }
 
-func (in *receiver) setFormer(c *Change) *cause.Error {
-	n := in.resolve(c.ID)
+// setFormer applies a ChangeFormer.
+func (in *receiver) setFormer(change *Change) *cause.Error {
+	inode := in.resolve(change.ID)
 	switch {
-	case !in.tx.Switch.Predecessor.In(predecessor.Copying) || in.ds.Mirror: // another cluster must not plant handles
-		return schema.Refuse(cause.Conflict, "%s is not being copied from another server", in.ds.Path)
-	case n == nil || n.Remnant:
-		return in.misfit(c, "is missing")
+	case !in.tx.Switch.Predecessor.In(predecessor.Copying) || in.dataset.Mirror:
+		// The source of a mirror is another cluster, which must not be able to plant handles.
+		return schema.Refuse(cause.Conflict, "%s is not being copied from another server", in.dataset.Path)
+	case inode == nil || inode.Remnant:
+		return in.misfit(change, "is missing")
 	}
-	n = new(*n)
-	n.Former = c.Attr.Former
-	in.tx.State.Avoid(n.Former)
-	in.tx.Revise(n)
+
+	inode = new(*inode)
+	inode.Former = change.Attr.Former
+	in.tx.State.Avoid(inode.Former)
+	in.tx.Revise(inode)
 	return nil
 }
 
-func (in *receiver) setInode(c *Change) *cause.Error {
-	a, n := &c.Attr, in.resolve(c.ID)
+// setInode applies a ChangeInode.
+func (in *receiver) setInode(change *Change) *cause.Error {
+	attr := &change.Attr
+	inode := in.resolve(change.ID)
 	switch {
-	case n == nil:
-		n = in.tx.NewInode(&schema.Inode{Dataset: in.ds.Root}, a.Type)
-		n.Origin = c.ID
-		n.Remnant = true
-		in.tx.Records.Set(schema.OriginKey(n.Dataset, c.ID), schema.AppendNumbers(nil, uint64(n.Ino)))
+	case inode == nil:
+		// A new inode starts as a remnant, so that revive treats it like a file that comes back.
+		inode = in.tx.NewInode(&schema.Inode{Dataset: in.dataset.Root}, attr.Type)
+		inode.Origin = change.ID
+		inode.Remnant = true
+		in.tx.Records.Set(schema.OriginKey(inode.Dataset, change.ID), schema.AppendNumbers(nil, uint64(inode.Ino)))
 		in.tx.State.NextIno++
-	case n.Type != a.Type:
-		return in.misfit(c, "has another type")
-	case in.files.MayExtend(n, a.Size) != nfsstatus.OK:
-		return in.outcome(c, nfsstatus.ErrDelay)
+	case inode.Type != attr.Type:
+		return in.misfit(change, "has another type")
+	case in.files.MayExtend(inode, attr.Size) != nfsstatus.OK:
+		return in.outcome(change, nfsstatus.ErrDelay)
 	default:
-		if r := in.outcome(c, in.tx.Clients.BreakDelegations(n)); r != nil {
-			return r
+		if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+			return in.outcome(change, status)
 		}
-		n = new(*n)
+		inode = new(*inode)
 	}
-	if c.Fresh && n.Type == schema.TypeFile && n.Size > 0 {
-		in.files.Resize(n, 0)
-		if in.files.MayExtend(n, a.Size) != nfsstatus.OK {
-			in.tx.Revise(n)
-			return in.outcome(c, nfsstatus.ErrDelay)
+
+	if change.Fresh && inode.Type == schema.TypeFile && inode.Size > 0 {
+		in.files.Resize(inode, 0)
+		// If a job has to drop the old blocks, the truncation is kept and the change is repeated
+		// later.
+		if in.files.MayExtend(inode, attr.Size) != nfsstatus.OK {
+			in.tx.Revise(inode)
+			return in.outcome(change, nfsstatus.ErrDelay)
 		}
 	}
-	switch {
-	case n.Remnant && n.Type == schema.TypeDir:
-		n.Nlink = 2
-		n.Parent = 0
-	case n.Remnant:
-		n.Nlink = 0
-	case n.Nlink == 0:
-		in.tx.Orphans[n.Ino] = false
-	}
-	n.Remnant = false
-	if n.Nameless() {
-		in.tx.Jobs.Put(schema.LooseKey(n.Dataset, n.Ino), txn.JobPosition{})
-	}
-	n.Mode = a.Mode
-	n.UID = a.UID
-	n.GID = a.GID
-	n.Rdev = a.Rdev
-	n.HasVerifier = false
-	n.Verifier = [8]byte{}
-	n.ACL = a.ACL
-	n.DefaultACL = a.DefaultACL
-	n.Atime = a.Atime
-	n.Mtime = a.Mtime
-	n.Ctime = a.Ctime
-	n.Btime = a.Btime
-	if in.t.Kind == schema.TransferRollback {
-		n.Ctime = in.tx.Now // so that programs which look for changes find this one
-	}
-	switch n.Type {
-	case schema.TypeFile:
-		in.files.Resize(n, a.Size)
-	case schema.TypeSymlink:
-		n.Target, n.Size, n.Used = a.Target, a.Size, a.Size
-	}
-	in.tx.DropXattrs(n)
-	for _, x := range a.Xattrs {
-		n.Xattrs.Add(x.Name, x.Value)
-		in.tx.Xattrs[txn.XattrID{Ino: n.Ino, Name: x.Name}] = append([]byte{}, x.Value...)
-	}
-	in.tx.XattrWork += int(n.Xattrs.Bytes)
-	in.tx.Revise(n)
-	in.t.Files++
+
+	in.revive(inode)
+	in.setAttributes(inode, attr)
+	in.tx.Revise(inode)
+	in.transfer.Files++
 	return nil
 }
 
-func (in *receiver) setData(c *Change) *cause.Error {
-	n := in.existing(c.ID, schema.TypeFile)
+// revive makes an unpublished inode an ordinary one if it is a remnant or an orphan. It is then
+// loose until a ChangeLink gives it a name.
+func (in *receiver) revive(inode *schema.Inode) {
 	switch {
-	case n == nil || c.Off+c.Len > n.Size:
-		return in.misfit(c, "is missing or too short")
-	case c.Len == 0:
+	case inode.Remnant && inode.Type == schema.TypeDir:
+		inode.Nlink = 2
+		inode.Parent = 0
+	case inode.Remnant:
+		inode.Nlink = 0
+	case inode.Nlink == 0:
+		in.tx.Orphans[inode.Ino] = false
+	}
+
+	inode.Remnant = false
+	if inode.Nameless() {
+		in.tx.Jobs.Put(schema.LooseKey(inode.Dataset, inode.Ino), txn.JobPosition{})
+	}
+}
+
+// setAttributes replaces the attributes, the size and the extended attributes of an unpublished
+// inode.
+func (in *receiver) setAttributes(inode *schema.Inode, attr *FileAttr) {
+	inode.Mode = attr.Mode
+	inode.UID = attr.UID
+	inode.GID = attr.GID
+	inode.Rdev = attr.Rdev
+	inode.HasVerifier = false
+	inode.Verifier = [8]byte{}
+	inode.ACL = attr.ACL
+	inode.DefaultACL = attr.DefaultACL
+	inode.Atime = attr.Atime
+	inode.Mtime = attr.Mtime
+	inode.Ctime = attr.Ctime
+	inode.Btime = attr.Btime
+
+	if in.transfer.Kind == schema.TransferRollback {
+		inode.Ctime = in.tx.Now // so that programs which look for changes find this one
+	}
+
+	switch inode.Type {
+	case schema.TypeFile:
+		in.files.Resize(inode, attr.Size)
+	case schema.TypeSymlink:
+		inode.Target = attr.Target
+		inode.Size = attr.Size
+		inode.Used = attr.Size
+	}
+
+	in.tx.DropXattrs(inode)
+	for _, xattr := range attr.Xattrs {
+		inode.Xattrs.Add(xattr.Name, xattr.Value)
+		in.tx.Xattrs[txn.XattrID{Ino: inode.Ino, Name: xattr.Name}] = append([]byte{}, xattr.Value...)
+	}
+	in.tx.XattrWork += int(inode.Xattrs.Bytes)
+}
+
+// setData applies a ChangeData or a ChangeZero.
+func (in *receiver) setData(change *Change) *cause.Error {
+	inode := in.existing(change.ID, schema.TypeFile)
+	switch {
+	case inode == nil || change.Off+change.Len > inode.Size:
+		return in.misfit(change, "is missing or too short")
+	case change.Len == 0:
 		return nil
 	}
-	n, errno := in.files.WritableFile(n)
-	if errno == nfsstatus.ErrFBig && in.t.Kind == schema.TransferRollback { // it takes no new blocks
-		n = in.existing(c.ID, schema.TypeFile)
-		errno = nfsstatus.OK
+
+	inode, status := in.files.WritableFile(inode)
+	if status == nfsstatus.ErrFBig && in.transfer.Kind == schema.TransferRollback {
+		// A rollback takes no new blocks, so it may restore a file that is too large to write to.
+		inode = in.existing(change.ID, schema.TypeFile)
+	} else if status != nfsstatus.OK {
+		return in.outcome(change, status)
 	}
-	if errno == nfsstatus.OK {
-		errno = in.tx.Clients.BreakDelegations(n)
+	if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return in.outcome(change, status)
 	}
-	if errno != nfsstatus.OK {
-		return in.outcome(c, errno)
-	}
+
 	done := true
-	switch first := c.Off / content.BlockBytes; {
-	case c.Kind == ChangeZero:
-		n = new(*n)
-		done, errno = in.files.Punch(n, c.Off, c.Off+c.Len)
-	case c.source == nil:
-		n = new(*n)
-		errno = in.files.WriteData(n, c.Off, c.Data)
+	switch {
+	case change.Kind == ChangeZero:
+		inode = new(*inode)
+		done, status = in.files.Punch(inode, change.Off, change.Off+change.Len)
+	case change.source == nil:
+		inode = new(*inode)
+		status = in.files.WriteData(inode, change.Off, change.Data)
 	default:
-		blocks := in.files.Shareable(n, first, c.source, first, content.BlocksTo(c.Len), txn.StepRecords)
-		c.Len = min(c.Len, blocks*content.BlockBytes)
-		n, errno = in.files.ShareBlocks(n.Ino, first, c.source, first, blocks)
+		first := change.Off / content.BlockBytes
+		blocks := in.files.Shareable(inode, first, change.source, first, content.BlocksTo(change.Len), txn.StepRecords)
+		change.Len = min(change.Len, blocks*content.BlockBytes)
+		inode, status = in.files.ShareBlocks(inode.Ino, first, change.source, first, blocks)
 	}
-	if errno != nfsstatus.OK {
-		return in.outcome(c, errno)
+	if status != nfsstatus.OK {
+		return in.outcome(change, status)
 	}
-	in.tx.Revise(n)
+
+	in.tx.Revise(inode)
 	if !done {
-		return in.outcome(c, nfsstatus.ErrDelay)
+		return in.outcome(change, nfsstatus.ErrDelay)
 	}
-	if c.Kind == ChangeData {
-		in.t.Bytes += c.Len
+	if change.Kind == ChangeData {
+		in.transfer.Bytes += change.Len
 	}
 	return nil
 }
 
-func (in *receiver) unlink(c *Change) *cause.Error {
-	dir := in.existing(c.ID, schema.TypeDir)
+// unlink applies a ChangeUnlink. A name that is gone already is no error.
+func (in *receiver) unlink(change *Change) *cause.Error {
+	dir := in.existing(change.ID, schema.TypeDir)
 	if dir == nil {
 		return nil
 	}
-	cookie, d, found, errno := in.tx.Dirents.Find(dir.Ino, c.Name)
-	if !found {
-		return in.outcome(c, errno)
-	}
-	n, errno := in.tx.Newest(d.Ino)
-	switch {
-	case errno != nfsstatus.OK:
-	case n.Dataset != in.ds.Root || in.tx.Datasets.PinnedByExport(n):
-		return nil // the way to a nested export stays
-	default:
-		errno = in.tx.Clients.BreakDelegations(n)
-	}
-	if errno == nfsstatus.OK {
-		n, errno = in.tree.Detach(dir.Ino, cookie, d.Ino)
-	}
-	if errno == nfsstatus.OK && n.Nameless() {
-		in.tx.Jobs.Put(schema.LooseKey(n.Dataset, n.Ino), txn.JobPosition{})
-	}
-	return in.outcome(c, errno)
-}
 
-func (in *receiver) link(c *Change) *cause.Error {
-	dir := in.existing(c.ID, schema.TypeDir)
-	n := in.resolve(c.Child)
-	if dir == nil || n == nil || n.Remnant {
-		return in.misfit(c, "or its entry is missing")
+	cookie, entry, found, status := in.tx.Dirents.Find(dir.Ino, change.Name)
+	if !found {
+		return in.outcome(change, status)
 	}
-	_, d, found, errno := in.tx.Dirents.Find(dir.Ino, c.Name)
-	switch {
-	case errno != nfsstatus.OK || (found && d.Ino == n.Ino):
-		return in.outcome(c, errno)
-	case in.t.Kind == schema.TransferRollback && ((found && in.tx.Datasets.PinnedByExport(&schema.Inode{Ino: d.Ino, Type: d.Typ})) || in.tx.Datasets.PinnedByExport(n)):
-		return nil // see unlink
-	case found:
-		return in.misfit(c, fmt.Sprintf("already has an entry %q, perhaps for a nested export", c.Name))
-	case n.Type != schema.TypeDir && n.Nlink >= schema.MaxLinks, n.Type == schema.TypeDir && dir.Nlink >= schema.MaxLinks:
-		return in.outcome(c, nfsstatus.ErrMLink)
-	case n.Type == schema.TypeDir && (n.Parent != 0 || n.Ino == dir.Ino || (n.Entries > 0 && in.t.Kind == schema.TransferReceive && in.tree.CheckNotBelow(n.Ino, dir) != nfsstatus.OK)):
-		return in.misfit(c, fmt.Sprintf("would give a directory two names, put it below itself, or move it more than %d levels deep", schema.MaxRenameDepth))
+	inode, status := in.tx.Newest(entry.Ino)
+	if status != nfsstatus.OK {
+		return in.outcome(change, status)
 	}
-	if errno = in.tx.Clients.BreakDelegations(n); errno == nfsstatus.OK {
-		errno = in.tx.Dirents.Add(dir.Ino, c.Name, n.Ino, n.Type)
+
+	// Nested exports stay, and so do the directories that lead to them.
+	if inode.Dataset != in.dataset.Root || in.tx.Datasets.PinnedByExport(inode) {
+		return nil
 	}
-	if errno != nfsstatus.OK {
-		return in.outcome(c, errno)
+	if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return in.outcome(change, status)
 	}
-	if n.Nameless() {
-		in.tx.Records.Delete(schema.LooseKey(n.Dataset, n.Ino).Encode())
+
+	inode, status = in.tree.Detach(dir.Ino, cookie, entry.Ino)
+	if status != nfsstatus.OK {
+		return in.outcome(change, status)
 	}
-	if n.Nlink == 0 {
-		in.tx.Orphans[n.Ino] = false
+	if inode.Nameless() {
+		in.tx.Jobs.Put(schema.LooseKey(inode.Dataset, inode.Ino), txn.JobPosition{})
 	}
-	dir, n = new(*dir), new(*n)
-	dir.Entries = dir.Entries + 1
-	n.Parent = dir.Ino
-	if n.Type == schema.TypeDir {
-		dir.Nlink++
-	} else {
-		n.Nlink++
-	}
-	in.tx.Revise(dir)
-	in.tx.Revise(n)
 	return nil
 }
 
-// attributes returns the attributes of n for a ChangeInode.
-func (d *differ) attributes(n *schema.Inode) FileAttr {
-	a := FileAttr{
-		Type: n.Type, Mode: n.Mode, UID: n.UID, GID: n.GID, Rdev: n.Rdev, Target: n.Target, ACL: n.ACL, DefaultACL: n.DefaultACL,
-		Atime: n.Atime, Mtime: n.Mtime, Ctime: n.Ctime, Btime: n.Btime, Xattrs: d.tx.AllXattrs(n),
-		Ino: n.Ino.Real(), Gen: n.Gen, Former: n.Former,
+// link applies a ChangeLink. It is no error if the file has that name already.
+func (in *receiver) link(change *Change) *cause.Error {
+	dir := in.existing(change.ID, schema.TypeDir)
+	inode := in.resolve(change.Child)
+	if dir == nil || inode == nil || inode.Remnant {
+		return in.misfit(change, "or its entry is missing")
 	}
-	if slices.Contains([]schema.FileType{schema.TypeFile, schema.TypeSymlink}, n.Type) {
-		a.Size = n.Size
+
+	_, entry, found, status := in.tx.Dirents.Find(dir.Ino, change.Name)
+	if status != nfsstatus.OK {
+		return in.outcome(change, status)
 	}
-	return a
+	if found && entry.Ino == inode.Ino {
+		return nil
+	}
+
+	// The directories that lead to nested exports have kept their names; see unlink.
+	if in.transfer.Kind == schema.TransferRollback {
+		namePinned := found && in.tx.Datasets.PinnedByExport(&schema.Inode{Ino: entry.Ino, Type: entry.Typ})
+		if namePinned || in.tx.Datasets.PinnedByExport(inode) {
+			return nil
+		}
+	}
+	if found {
+		return in.misfit(change, fmt.Sprintf("already has an entry %q, perhaps for a nested export", change.Name))
+	}
+	if refusal := in.checkLink(change, dir, inode); refusal != nil {
+		return refusal
+	}
+
+	if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
+		return in.outcome(change, status)
+	}
+	if status := in.tx.Dirents.Add(dir.Ino, change.Name, inode.Ino, inode.Type); status != nfsstatus.OK {
+		return in.outcome(change, status)
+	}
+	in.countLink(dir, inode)
+	return nil
+}
+
+// checkLink checks that a name for inode in dir exceeds no link count, and leaves the directories a
+// tree.
+func (in *receiver) checkLink(change *Change, dir, inode *schema.Inode) *cause.Error {
+	if inode.Type != schema.TypeDir {
+		if inode.Nlink >= schema.MaxLinks {
+			return in.outcome(change, nfsstatus.ErrMLink)
+		}
+		return nil
+	}
+	if dir.Nlink >= schema.MaxLinks {
+		return in.outcome(change, nfsstatus.ErrMLink)
+	}
+
+	hasName := inode.Parent != 0
+	if hasName || in.makesCycle(dir, inode) {
+		return in.misfit(change, fmt.Sprintf(
+			"would give a directory two names, put it below itself, or move it more than %d levels deep",
+			schema.MaxRenameDepth))
+	}
+	return nil
+}
+
+// makesCycle reports whether a name in dir would put the directory child below itself, or dir is
+// too deep to tell.
+func (in *receiver) makesCycle(dir, child *schema.Inode) bool {
+	if child.Ino == dir.Ino {
+		return true
+	}
+	// Nothing is below an empty directory, and the volume's own differ makes no cycles.
+	if child.Entries == 0 || in.transfer.Kind != schema.TransferReceive {
+		return false
+	}
+	return in.tree.CheckNotBelow(child.Ino, dir) != nfsstatus.OK
+}
+
+// countLink updates both inodes for a new entry in dir. A file that had no name is no longer loose
+// or an orphan.
+func (in *receiver) countLink(dir, inode *schema.Inode) {
+	if inode.Nameless() {
+		in.tx.Records.Delete(schema.LooseKey(inode.Dataset, inode.Ino).Encode())
+	}
+	if inode.Nlink == 0 {
+		in.tx.Orphans[inode.Ino] = false
+	}
+
+	dir = new(*dir)
+	inode = new(*inode)
+	dir.Entries++
+	inode.Parent = dir.Ino
+	if inode.Type == schema.TypeDir {
+		dir.Nlink++
+	} else {
+		inode.Nlink++
+	}
+
+	in.tx.Revise(dir)
+	in.tx.Revise(inode)
+}
+
+// attributes returns the attributes of inode for a ChangeInode.
+func (d *differ) attributes(inode *schema.Inode) FileAttr {
+	attr := FileAttr{
+		Type:       inode.Type,
+		Mode:       inode.Mode,
+		UID:        inode.UID,
+		GID:        inode.GID,
+		Rdev:       inode.Rdev,
+		Target:     inode.Target,
+		ACL:        inode.ACL,
+		DefaultACL: inode.DefaultACL,
+		Atime:      inode.Atime,
+		Mtime:      inode.Mtime,
+		Ctime:      inode.Ctime,
+		Btime:      inode.Btime,
+		Xattrs:     d.tx.AllXattrs(inode),
+		Ino:        inode.Ino.Real(),
+		Gen:        inode.Gen,
+		Former:     inode.Former,
+	}
+	if inode.Type == schema.TypeFile || inode.Type == schema.TypeSymlink {
+		attr.Size = inode.Size
+	}
+	return attr
 }

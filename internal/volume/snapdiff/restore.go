@@ -11,53 +11,78 @@ import (
 // Restore applies changes to a dataset of a volume that is not served yet, and gives the files
 // their former numbers. The first change of a dataset, which is its top directory, creates it.
 func (tr *Runner) Restore(export string, changes []Change) error {
-	if _, err := DecodeBatch((&Batch{Changes: changes}).Encode()); err != nil || len(changes) == 0 {
+	// Decoding validates the changes, as it does for those of a transfer.
+	batch := Batch{Changes: changes}
+	if _, err := DecodeBatch(batch.Encode()); err != nil {
 		return err
 	}
-	in := receiver{tr.tx, tr.files, tr.tree, tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[export]), schema.TransferRecord{}}
-	var r *cause.Error
-	in.t.Kind = schema.TransferReceive
-	if in.ds == nil {
-		in.ds, r = tr.restoreDataset(export, changes[0].Attr.Ino)
+	if len(changes) == 0 {
+		return nil
 	}
-	for i := 0; i < len(changes) && r == nil; i++ {
-		c := &changes[i]
-		tr.numbered(c.Attr.Ino, func() { r = in.apply(c) })
-		if c.Kind != ChangeInode || r != nil {
-			continue
-		}
-		if n := in.resolve(c.ID); n != nil && n.Ino == c.Attr.Ino && c.Attr.Gen != 0 {
-			n = new(*n)
-			n.Gen = c.Attr.Gen
-			if tr.tx.Switch.Predecessor != nil && c.Attr.Former.Valid() {
-				n.Former = c.Attr.Former
-			}
-			tr.tx.Supersede(n)
+
+	dest := tr.datasetAt(export)
+	if dest == nil {
+		var refusal *cause.Error
+		dest, refusal = tr.restoreDataset(export, changes[0].Attr.Ino)
+		if refusal != nil {
+			return refusal
 		}
 	}
-	if r != nil {
-		return r
+
+	receiver := tr.newReceiver(dest, schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferReceive}})
+	for i := range changes {
+		change := &changes[i]
+		var refusal *cause.Error
+		tr.numbered(change.Attr.Ino, func() { refusal = receiver.apply(change) })
+		if refusal != nil {
+			return refusal
+		}
+		if change.Kind == ChangeInode {
+			receiver.restoreIdentity(change)
+		}
 	}
 	return nil
 }
 
-// restoreDataset creates an empty dataset.
-func (tr *Runner) restoreDataset(export string, root schema.Ino) (ds *schema.Dataset, r *cause.Error) {
-	tr.datasets.ExportDir(&schema.ExportSpec{Path: path.Dir(export)}) // emptyDataset meets the same error
-	tr.numbered(root, func() { ds, r = tr.emptyDataset(export, false) })
-	if r == nil {
-		// Handles into the lost snapshots must not open new ones.
-		ds.Number = uint32(tr.tx.Random % schema.MaxSnapshotNumber)
-		ds.Detached = false
+// restoreIdentity gives a file that has regained its number its former generation too, and its
+// identity on the volume's predecessor.
+func (in *receiver) restoreIdentity(change *Change) {
+	inode := in.resolve(change.ID)
+	if inode == nil || inode.Ino != change.Attr.Ino || change.Attr.Gen == 0 {
+		return
 	}
-	return ds, r
+
+	inode = new(*inode)
+	inode.Gen = change.Attr.Gen
+	if in.tx.Switch.Predecessor != nil && change.Attr.Former.Valid() {
+		inode.Former = change.Attr.Former
+	}
+	in.tx.Supersede(inode)
+}
+
+// restoreDataset creates an empty dataset, whose top directory gets the number root if that is
+// free.
+func (tr *Runner) restoreDataset(export string, root schema.Ino) (dest *schema.Dataset, refusal *cause.Error) {
+	// The parents are created first, so that none of them takes the number. If that fails,
+	// emptyDataset meets the same error.
+	_, _ = tr.datasets.ExportDir(&schema.ExportSpec{Path: path.Dir(export)})
+	tr.numbered(root, func() { dest, refusal = tr.emptyDataset(export, false /* nesting */) })
+	if refusal != nil {
+		return nil, refusal
+	}
+
+	// Handles into the lost snapshots must not open new ones.
+	dest.Number = uint32(tr.tx.Random % schema.MaxSnapshotNumber)
+	dest.Detached = false
+	return dest, nil
 }
 
 // numbered calls create, which creates at most one inode. That gets the number ino, unless it is
 // taken, as by a file that had names in two exports.
 func (tr *Runner) numbered(ino schema.Ino, create func()) {
-	if next := tr.tx.State.NextIno; ino != 0 && ino < next {
-		if _, errno := tr.tx.Record(ino); errno == nfsstatus.ErrStale {
+	next := tr.tx.State.NextIno
+	if ino != 0 && ino < next {
+		if _, status := tr.tx.Record(ino); status == nfsstatus.ErrStale {
 			tr.tx.State.NextIno = ino
 			defer func() { tr.tx.State.NextIno = next }()
 		}

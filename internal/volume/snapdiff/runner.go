@@ -2,7 +2,6 @@ package snapdiff
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -28,79 +27,157 @@ type Runner struct {
 
 // NewRunner returns the Runner of a transaction.
 func NewRunner(tx *txn.Tx, files *filedata.Files, tree *namespace.Tree, datasets *dataset.Manager) Runner {
-	return Runner{tx, files, tree, datasets}
+	return Runner{tx: tx, files: files, tree: tree, datasets: datasets}
+}
+
+// datasetAt returns the dataset that has a path, or nil.
+func (tr *Runner) datasetAt(path string) *schema.Dataset {
+	return tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[path])
+}
+
+// newReceiver returns a receiver that counts its progress in its own copy of transfer.
+func (tr *Runner) newReceiver(dest *schema.Dataset, transfer schema.TransferRecord) receiver {
+	return receiver{tx: tr.tx, files: tr.files, tree: tr.tree, dataset: dest, transfer: transfer}
 }
 
 // Rollback starts a rollback.
-func (tr *Runner) Rollback(c *dataset.Rollback) *cause.Error {
-	ds, s, r := tr.datasets.SnapshotAt(c.Path, c.Name)
-	r = cmp.Or(r, schema.CheckID(c.Undo.ID))
-	if r == nil && c.Undo.Name != "" {
-		r = c.Undo.Check()
+func (tr *Runner) Rollback(cmd *dataset.Rollback) *cause.Error {
+	dest, snapshot, refusal := tr.datasets.SnapshotAt(cmd.Path, cmd.Name)
+	if refusal != nil {
+		return refusal
 	}
-	switch {
-	case r != nil || ds.Repeats(c.Undo.ID):
-		return r
-	case !ds.Receiving():
-		r = ds.Idle()
-	case c.Undo.Name != "":
-		c.Undo = schema.SnapshotSpec{ID: c.Undo.ID} // half a transfer is not a state to return to
+	if refusal := schema.CheckID(cmd.Undo.ID); refusal != nil {
+		return refusal
 	}
-	r = cmp.Or(r, ds.HasRoom(&c.Undo), tr.admitRollback(ds, s), tr.datasets.Settled(ds, tr.datasets.Counting()))
-	if r != nil {
-		return r
-	}
-	if ds.MergedFrom <= s.Index && s.Index < ds.Merged && !ds.Mirror { // a mirror keeps what it had in Undo
-		return schema.Refuse(cause.Conflict, "snapshot %s lacks the files of an export that was nested in %s at the time, and a rollback would remove them: copy the files that you need from %s instead", s.Name, ds.Path, schema.SnapshotDir)
-	}
-	for _, inner := range tr.tx.Datasets.All() {
-		if exportfs.IsBelow(inner.Path, ds.Path) && inner.Created > s.Index && !tr.sameParents(inner, ds, s) {
-			return schema.Refuse(cause.Conflict, "the directories that lead to the export %s are newer than snapshot %s, and cannot be removed: copy the files that you need from %s instead", inner.Path, s.Name, schema.SnapshotDir)
+	if cmd.Undo.Name != "" {
+		if refusal := cmd.Undo.Check(); refusal != nil {
+			return refusal
 		}
 	}
-	tr.startRollback(ds, s, c.Undo)
+	if dest.Repeats(cmd.Undo.ID) {
+		return nil
+	}
+
+	// Half a transfer is not a state to return to, so its snapshot gets no name.
+	if dest.Receiving() && cmd.Undo.Name != "" {
+		cmd.Undo = schema.SnapshotSpec{ID: cmd.Undo.ID}
+	}
+	if refusal := tr.checkRollbackReady(dest, snapshot, &cmd.Undo); refusal != nil {
+		return refusal
+	}
+	if refusal := tr.checkNestedExports(dest, snapshot); refusal != nil {
+		return refusal
+	}
+
+	tr.startRollback(dest, snapshot, cmd.Undo)
 	return nil
 }
 
-// sameParents reports whether the directories of ds above a nested dataset were in the same places
-// in a snapshot, and the name of the nested dataset was free.
-func (tr *Runner) sameParents(inner, ds *schema.Dataset, s *schema.Snapshot) bool {
-	dir := tr.tx.VersionOf(ds.Root, ds.Root, &schema.Snapshot{Index: s.Index})
-	now, errno := tr.tx.Newest(ds.Root)
-	for name := range strings.SplitSeq(strings.TrimPrefix(inner.Path[len(ds.Path):], "/"), "/") {
-		if errno != nfsstatus.OK || dir == nil {
+// checkRollbackReady checks that a dataset can take the snapshot undo and start a rollback now.
+func (tr *Runner) checkRollbackReady(
+	dest *schema.Dataset, snapshot *schema.Snapshot, undo *schema.SnapshotSpec,
+) *cause.Error {
+	// A stream of changes is no obstacle, because the rollback abandons it.
+	var busy *cause.Error
+	if !dest.Receiving() {
+		busy = dest.Idle()
+	}
+	noUndo := dest.HasRoom(undo)
+	noSpace := tr.admitRollback(dest, snapshot)
+	// Settled may start the check for hard links, even if the rollback is refused for another
+	// reason.
+	unsettled := tr.datasets.Settled(dest, tr.datasets.Counting())
+
+	switch {
+	case busy != nil:
+		return busy
+	case noUndo != nil:
+		return noUndo
+	case noSpace != nil:
+		return noSpace
+	default:
+		return unsettled
+	}
+}
+
+// checkNestedExports checks that a rollback would remove neither the files of a former nested
+// export nor the way to a current one.
+func (tr *Runner) checkNestedExports(dest *schema.Dataset, snapshot *schema.Snapshot) *cause.Error {
+	// A mirror is exempt, because it keeps what it had in the snapshot Rollback.Undo.
+	lacksMerged := dest.MergedFrom <= snapshot.Index && snapshot.Index < dest.Merged
+	if lacksMerged && !dest.Mirror {
+		return schema.Refuse(cause.Conflict,
+			"snapshot %s lacks the files of an export that was nested in %s at the time, and a rollback would remove "+
+				"them: copy the files that you need from %s instead", snapshot.Name, dest.Path, schema.SnapshotDir)
+	}
+
+	for _, inner := range tr.tx.Datasets.All() {
+		nestedSince := exportfs.IsBelow(inner.Path, dest.Path) && inner.Created > snapshot.Index
+		if nestedSince && !tr.sameParents(inner, dest, snapshot) {
+			return schema.Refuse(cause.Conflict,
+				"the directories that lead to the export %s are newer than snapshot %s, and cannot be removed: "+
+					"copy the files that you need from %s instead", inner.Path, snapshot.Name, schema.SnapshotDir)
+		}
+	}
+	return nil
+}
+
+// sameParents reports whether the directories of dest above a nested dataset were in the same
+// places in a snapshot, and the name of the nested dataset was free.
+func (tr *Runner) sameParents(inner, dest *schema.Dataset, snapshot *schema.Snapshot) bool {
+	// The path is followed in the snapshot and in the current files side by side.
+	then := tr.tx.VersionOf(dest.Root, dest.Root, &schema.Snapshot{Index: snapshot.Index})
+	now, status := tr.tx.Newest(dest.Root)
+
+	relative := strings.TrimPrefix(inner.Path[len(dest.Path):], "/")
+	for name := range strings.SplitSeq(relative, "/") {
+		if status != nfsstatus.OK || then == nil {
 			return false
 		}
-		if now, errno = tr.tree.Lookup(nil, now, name); errno != nfsstatus.OK {
+		if now, status = tr.tree.Lookup(nil, now, name); status != nfsstatus.OK {
 			return false
 		}
+
 		first := tr.tx.Base.FirstCookie(name)
-		entries, _ := tr.tx.EntryPage(dir, first, first+schema.MaxOrdinal+1, schema.MaxOrdinal+2)
+		entries, _ := tr.tx.EntryPage(then, first, first+schema.MaxOrdinal+1, schema.MaxOrdinal+2)
 		i := slices.IndexFunc(entries, func(e schema.DirEntry) bool { return e.Name == name })
-		if now.Dataset != ds.Root || i < 0 || entries[i].Ino != now.Ino {
-			return now.Dataset != ds.Root && i < 0
+		existed := i >= 0
+
+		if now.Dataset != dest.Root { // the nested dataset itself
+			return !existed
 		}
-		dir = tr.tx.VersionOf(ds.Root, now.Ino, dir.View.Snapshot)
+		if !existed || entries[i].Ino != now.Ino {
+			return false
+		}
+		then = tr.tx.VersionOf(dest.Root, now.Ino, then.View.Snapshot)
 	}
 	return true
 }
 
-// startRollback starts a rollback to s.
-func (tr *Runner) startRollback(ds *schema.Dataset, s *schema.Snapshot, undo schema.SnapshotSpec) {
+// startRollback starts a rollback to snapshot.
+func (tr *Runner) startRollback(dest *schema.Dataset, snapshot *schema.Snapshot, undo schema.SnapshotSpec) {
 	// The clients of a mirror have not seen the half of a transfer that is being undone.
-	unseen := ds.Receiving() && ds.Matches == s.Index
-	base := tr.datasets.AddSnapshot(ds, undo)
-	tr.tx.Datasets.Edit(ds).Transfer = &schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferRollback, ID: undo.ID}, Source: ds.Root, Base: base.Index, Target: s.Index}
-	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTransfer, Dataset: ds.Root})
+	unseen := dest.Receiving() && dest.Matches == snapshot.Index
+
+	base := tr.datasets.AddSnapshot(dest, undo)
+	tr.tx.Datasets.Edit(dest).Transfer = &schema.TransferRecord{
+		Transfer: schema.Transfer{Kind: schema.TransferRollback, ID: undo.ID},
+		Source:   dest.Root,
+		Base:     base.Index,
+		Target:   snapshot.Index,
+	}
+	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTransfer, Dataset: dest.Root})
 	if unseen {
 		return
 	}
+
+	// A new Since makes the handles of the dataset's exports stale.
 	table := slices.Clone(tr.tx.Exports())
-	for i, x := range table {
-		if x.Path != ds.Path && !exportfs.IsBelow(x.Path, ds.Path) {
+	for i, export := range table {
+		if export.Path != dest.Path && !exportfs.IsBelow(export.Path, dest.Path) {
 			continue
 		}
-		if root, errno := tr.tx.Newest(x.Root); errno == nfsstatus.OK && root.Dataset == ds.Root {
+		if root, status := tr.tx.Newest(export.Root); status == nfsstatus.OK && root.Dataset == dest.Root {
 			table[i].Since = tr.tx.Index
 		}
 	}
@@ -108,8 +185,8 @@ func (tr *Runner) startRollback(ds *schema.Dataset, s *schema.Snapshot, undo sch
 }
 
 // abandon rolls a mirror back to its last complete state.
-func (tr *Runner) abandon(ds *schema.Dataset) {
-	tr.startRollback(ds, ds.WithIndex(ds.Matches), schema.SnapshotSpec{ID: fmt.Sprint("abandon-", tr.tx.Index)})
+func (tr *Runner) abandon(dest *schema.Dataset) {
+	tr.startRollback(dest, dest.WithIndex(dest.Matches), schema.SnapshotSpec{ID: fmt.Sprint("abandon-", tr.tx.Index)})
 }
 
 // emptyDataset returns the dataset at a path, which it creates if necessary. It must have no files
@@ -119,28 +196,39 @@ func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *cau
 		return nil, schema.Refuse(cause.Invalid, "%v", err)
 	}
 	for dir := range schema.Ancestors(path) {
-		if outer := tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[dir]); outer != nil && outer.Transfer != nil {
+		if outer := tr.datasetAt(dir); outer != nil && outer.Transfer != nil {
 			return nil, outer.Idle()
 		}
 	}
-	occupied := schema.Refuse(cause.Conflict, "%s exists and is not empty: choose another path", path)
-	root, errno := tr.datasets.ExportDir(&schema.ExportSpec{Path: path})
-	switch {
-	case errno != nfsstatus.OK:
-		return nil, schema.Refuse(cause.Conflict, "%s cannot be created: %v", path, errno)
-	case root.Entries > 0 && !(nesting && tr.onlyDatasets(root)):
-		return nil, occupied
+
+	root, status := tr.datasets.ExportDir(&schema.ExportSpec{Path: path})
+	if status != nfsstatus.OK {
+		return nil, schema.Refuse(cause.Conflict, "%s cannot be created: %v", path, status)
 	}
-	ds := tr.datasets.Split(root.Ino, path)
-	if ds == nil || ds.Root != root.Ino || ds.Find(func(s *schema.Snapshot) bool { return !s.Hidden() }) != nil {
+	empty := root.Entries == 0 || (nesting && tr.onlyDatasets(root))
+	if !empty {
+		return nil, schema.Refuse(cause.Conflict, "%s exists and is not empty: choose another path", path)
+	}
+
+	dest := tr.datasets.Split(root.Ino, path)
+	visible := func(snapshot *schema.Snapshot) bool { return !snapshot.Hidden() }
+	if dest == nil || dest.Root != root.Ino || dest.Find(visible) != nil {
 		return nil, schema.Refuse(cause.Conflict, "%s has snapshots or is part of one: choose another path", path)
 	}
-	if r := cmp.Or(ds.Idle(), tr.datasets.Settled(ds, tr.datasets.Counting())); r != nil {
-		return nil, r
+
+	// Settled may start the check for hard links, even if the dataset is busy.
+	busy := dest.Idle()
+	unsettled := tr.datasets.Settled(dest, tr.datasets.Counting())
+	if busy != nil {
+		return nil, busy
 	}
-	ds = tr.tx.Datasets.Edit(ds)
-	ds.Detached = !tr.tx.Datasets.Exported(path)
-	return ds, nil
+	if unsettled != nil {
+		return nil, unsettled
+	}
+
+	dest = tr.tx.Datasets.Edit(dest)
+	dest.Detached = !tr.tx.Datasets.Exported(path)
+	return dest, nil
 }
 
 // onlyDatasets reports whether all entries of a directory are nested datasets.
@@ -150,247 +238,357 @@ func (tr *Runner) onlyDatasets(dir *schema.Inode) bool {
 }
 
 // Clone starts a clone.
-func (tr *Runner) Clone(c *dataset.Clone) *cause.Error {
-	from, s, r := tr.datasets.SnapshotAt(c.Path, c.Name)
-	r = cmp.Or(r, schema.CheckID(c.ID))
-	if r != nil || tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[c.To]).Repeats(c.ID) {
-		return r
+func (tr *Runner) Clone(cmd *dataset.Clone) *cause.Error {
+	source, snapshot, refusal := tr.datasets.SnapshotAt(cmd.Path, cmd.Name)
+	if refusal != nil {
+		return refusal
 	}
-	if r := tr.tx.Space.CheckRoom(s.Usage.Files * (schema.InodeCost + schema.NameCost)); r != nil {
-		return r
+	if refusal := schema.CheckID(cmd.ID); refusal != nil {
+		return refusal
 	}
-	ds, r := tr.emptyDataset(c.To, false)
-	if r != nil {
-		return r
+	if tr.datasetAt(cmd.To).Repeats(cmd.ID) {
+		return nil
 	}
-	if ds.Mirror {
-		return schema.Refuse(cause.Conflict, "%s is a mirror: choose another path", c.To)
+
+	// The data is shared, so only the inodes and their names take space.
+	metadataBytes := snapshot.Usage.Files * (schema.InodeCost + schema.NameCost)
+	if refusal := tr.tx.Space.CheckRoom(metadataBytes); refusal != nil {
+		return refusal
 	}
-	tr.tx.Datasets.Edit(ds).Transfer = &schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferClone, ID: c.ID}, Source: from.Root, Target: s.Index}
-	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTransfer, Dataset: ds.Root})
+
+	dest, refusal := tr.emptyDataset(cmd.To, false /* nesting */)
+	if refusal != nil {
+		return refusal
+	}
+	if dest.Mirror {
+		return schema.Refuse(cause.Conflict, "%s is a mirror: choose another path", cmd.To)
+	}
+
+	tr.tx.Datasets.Edit(dest).Transfer = &schema.TransferRecord{
+		Transfer: schema.Transfer{Kind: schema.TransferClone, ID: cmd.ID},
+		Source:   source.Root,
+		Target:   snapshot.Index,
+	}
+	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTransfer, Dataset: dest.Root})
 	return nil
 }
 
 // SetMirror applies a SetMirror command.
-func (tr *Runner) SetMirror(c *dataset.SetMirror) *cause.Error {
-	ds, r := tr.tx.Datasets.At(c.Path)
-	switch {
-	case r != nil || ds.Mirror == c.Mirror:
-		return r
-	case c.Mirror && ds.Transfer != nil, !c.Mirror && ds.Transfer != nil && !ds.Receiving():
-		return ds.Idle()
-	case !c.Mirror && ds.Matches != 0 && ds.WithIndex(ds.Matches).Hidden():
-		return schema.Refuse(cause.Conflict, "the mirror %s has not received a complete copy yet", ds.Path)
-	case ds.Receiving():
-		tr.abandon(ds)
+func (tr *Runner) SetMirror(cmd *dataset.SetMirror) *cause.Error {
+	dest, refusal := tr.tx.Datasets.At(cmd.Path)
+	if refusal != nil {
+		return refusal
 	}
-	ds = tr.tx.Datasets.Edit(ds)
-	ds.Mirror = c.Mirror
-	ds.Matches = 0
+	if dest.Mirror == cmd.Mirror {
+		return nil
+	}
+
+	promotes := !cmd.Mirror
+	abandons := promotes && dest.Receiving()
+	if dest.Transfer != nil && !abandons {
+		return dest.Idle()
+	}
+	if promotes && dest.Matches != 0 && dest.WithIndex(dest.Matches).Hidden() {
+		return schema.Refuse(cause.Conflict, "the mirror %s has not received a complete copy yet", dest.Path)
+	}
+
+	if abandons {
+		tr.abandon(dest)
+	}
+	dest = tr.tx.Datasets.Edit(dest)
+	dest.Mirror = cmd.Mirror
+	dest.Matches = 0
 	return nil
 }
 
 // Begin prepares a dataset for batches of changes.
-func (tr *Runner) Begin(c *dataset.BeginTransfer) *cause.Error {
-	ds := tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[c.Path])
-	if r := schema.CheckID(c.ID); r != nil || (ds != nil && ds.Transfer != nil && ds.Transfer.ID == c.ID) {
-		return r
+func (tr *Runner) Begin(cmd *dataset.BeginTransfer) *cause.Error {
+	if refusal := schema.CheckID(cmd.ID); refusal != nil {
+		return refusal
 	}
-	var r *cause.Error
-	switch {
-	case c.Copy && (!tr.copying() || (ds != nil && ds.Mirror)):
-		r = schema.Refuse(cause.Conflict, "%s is not being copied from another server", c.Path)
-	case ds != nil && ds.Mirror && ds.Receiving():
-		tr.abandon(ds)
-		return tr.tx.Datasets.Get(ds.Root).Idle()
-	case ds != nil && ds.Transfer != nil:
-		r = ds.Idle()
-	case c.Base == "" && !c.Copy:
-		ds, r = tr.emptyDataset(c.Path, true)
-	case ds == nil:
-		_, r = tr.tx.Datasets.At(c.Path)
-	case c.Copy:
-		r = tr.datasets.Settled(ds, tr.datasets.Counting())
-	case !ds.Mirror:
-		r = schema.Refuse(cause.Conflict, "%s is not a mirror", c.Path)
-	case ds.Matches == 0 || ds.WithIndex(ds.Matches).ID != c.Base:
-		r = schema.Refuse(cause.Conflict, "the mirror %s is not at the snapshot that the changes start from", c.Path)
-	default:
-		r = tr.datasets.Settled(ds, tr.datasets.Counting())
+	dest := tr.datasetAt(cmd.Path)
+	busy := dest != nil && dest.Transfer != nil
+	if busy && dest.Transfer.ID == cmd.ID {
+		return nil // the command is a repetition
 	}
-	if r != nil {
-		return r
+
+	isMirror := dest != nil && dest.Mirror
+	mayCopy := tr.copying() && !isMirror
+	if cmd.Copy && !mayCopy {
+		return schema.Refuse(cause.Conflict, "%s is not being copied from another server", cmd.Path)
 	}
-	ds = tr.tx.Datasets.Edit(ds)
-	ds.Mirror = ds.Mirror || c.Mirror
-	if ds.Mirror && ds.Matches == 0 {
+	if isMirror && dest.Receiving() {
+		// The new transfer replaces the unfinished one, but has to wait for its rollback.
+		tr.abandon(dest)
+		return tr.tx.Datasets.Get(dest.Root).Idle()
+	}
+	if busy {
+		return dest.Idle()
+	}
+
+	dest, refusal := tr.startingPoint(cmd)
+	if refusal != nil {
+		return refusal
+	}
+
+	dest = tr.tx.Datasets.Edit(dest)
+	dest.Mirror = dest.Mirror || cmd.Mirror
+	if dest.Mirror && dest.Matches == 0 {
 		// Clients see this empty state meanwhile, and an abandoned transfer returns to it.
-		ds.Matches = tr.datasets.AddSnapshot(ds, schema.SnapshotSpec{ID: fmt.Sprint("empty-", tr.tx.Index)}).Index
+		empty := tr.datasets.AddSnapshot(dest, schema.SnapshotSpec{ID: fmt.Sprint("empty-", tr.tx.Index)})
+		dest.Matches = empty.Index
 	}
-	ds.Transfer = &schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferReceive, ID: c.ID}}
+	dest.Transfer = &schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferReceive, ID: cmd.ID}}
 	return nil
 }
 
+// startingPoint returns the dataset for a new transfer, provided that it is in the state which the
+// changes start from. If they start from nothing, it may create the dataset.
+func (tr *Runner) startingPoint(cmd *dataset.BeginTransfer) (*schema.Dataset, *cause.Error) {
+	if cmd.Base == "" && !cmd.Copy {
+		return tr.emptyDataset(cmd.Path, true /* nesting */)
+	}
+
+	dest, refusal := tr.tx.Datasets.At(cmd.Path)
+	if refusal != nil {
+		return nil, refusal
+	}
+	if !cmd.Copy {
+		if !dest.Mirror {
+			return nil, schema.Refuse(cause.Conflict, "%s is not a mirror", cmd.Path)
+		}
+		if dest.Matches == 0 || dest.WithIndex(dest.Matches).ID != cmd.Base {
+			return nil, schema.Refuse(cause.Conflict,
+				"the mirror %s is not at the snapshot that the changes start from", cmd.Path)
+		}
+	}
+
+	if refusal := tr.datasets.Settled(dest, tr.datasets.Counting()); refusal != nil {
+		return nil, refusal
+	}
+	return dest, nil
+}
+
+// copying reports whether the volume is being copied from its predecessor.
 func (tr *Runner) copying() bool { return tr.tx.Switch.Predecessor.In(predecessor.Copying) }
 
 // receivingAt returns the dataset that is receiving the transfer id, if that is at the given
 // cursor.
 func (tr *Runner) receivingAt(path, id string, cursor []byte) (*schema.Dataset, *cause.Error) {
-	switch ds, r := tr.tx.Datasets.At(path); {
-	case r != nil:
-		return nil, r
-	case !ds.Receiving() || ds.Transfer.ID != id:
+	dest, refusal := tr.tx.Datasets.At(path)
+	switch {
+	case refusal != nil:
+		return nil, refusal
+	case !dest.Receiving() || dest.Transfer.ID != id:
 		return nil, schema.Refuse(cause.Conflict, "%s is not receiving this transfer", path)
-	case !bytes.Equal(ds.Transfer.Cursor, cursor):
+	case !bytes.Equal(dest.Transfer.Cursor, cursor):
 		return nil, schema.Refuse(cause.Conflict, "the transfer to %s is at another position", path)
 	default:
-		return ds, nil
+		return dest, nil
 	}
 }
 
 // ApplyBatch applies an EntryReceive.
 func (tr *Runner) ApplyBatch(payload []byte) *cause.Error {
-	b, err := DecodeBatch(payload)
+	batch, err := DecodeBatch(payload)
 	if err != nil {
 		return schema.Refuse(cause.Invalid, "%v", err)
 	}
-	ds, r := tr.receivingAt(b.Path, b.Transfer, b.After)
-	if r != nil {
-		return r
+	dest, refusal := tr.receivingAt(batch.Path, batch.Transfer, batch.After)
+	if refusal != nil {
+		return refusal
 	}
-	in := receiver{tr.tx, tr.files, tr.tree, ds, *ds.Transfer}
+	receiver := tr.newReceiver(dest, *dest.Transfer)
 
 	// Each repetition of the batch drops and sets its own attributes again. They do not count, so
 	// that it gets further every time.
-	for i := range b.Changes {
-		tr.tx.XattrWork -= 2 * b.Changes[i].Attr.Bytes()
+	for i := range batch.Changes {
+		tr.tx.XattrWork -= 2 * batch.Changes[i].Attr.Bytes()
 	}
-	for i := range b.Changes {
+	for i := range batch.Changes {
 		if tr.tx.Overloaded() {
-			return schema.Refuse(cause.Busy, "the extended attributes in %s need another step", ds.Path)
+			return schema.Refuse(cause.Busy, "the extended attributes in %s need another step", dest.Path)
 		}
-		if r := in.apply(&b.Changes[i]); r != nil {
-			return r
+		if refusal := receiver.apply(&batch.Changes[i]); refusal != nil {
+			return refusal
 		}
 	}
-	in.t.Cursor = bytes.Clone(b.Cursor)
-	tr.tx.Datasets.Edit(ds).Transfer = &in.t
+
+	receiver.transfer.Cursor = bytes.Clone(batch.Cursor)
+	tr.tx.Datasets.Edit(dest).Transfer = &receiver.transfer
 	return nil
 }
 
 // Finish accepts the end of the batches, and leaves the rest to a job.
-func (tr *Runner) Finish(c *dataset.FinishTransfer) *cause.Error {
-	if ds := tr.tx.Datasets.Get(tr.tx.Base.Datasets.ByPath[c.Path]); c.ID != "" && ds.Repeats(c.ID) && !ds.Receiving() {
+func (tr *Runner) Finish(cmd *dataset.FinishTransfer) *cause.Error {
+	dest := tr.datasetAt(cmd.Path)
+	if cmd.ID != "" && dest.Repeats(cmd.ID) && !dest.Receiving() {
 		return nil
 	}
-	ds, r := tr.receivingAt(c.Path, c.ID, c.Cursor)
-	switch {
-	case r != nil:
-	case c.Snapshot != nil:
-		r = cmp.Or(c.Snapshot.Check(), ds.HasRoom(c.Snapshot))
-	case ds.Mirror:
-		r = schema.Refuse(cause.Invalid, "a transfer to a mirror must end with a snapshot")
+	dest, refusal := tr.receivingAt(cmd.Path, cmd.ID, cmd.Cursor)
+	if refusal != nil {
+		return refusal
 	}
-	if r == nil && !ds.Mirror && !tr.copying() { // only its end frees what a pass has removed
-		r = tr.tx.Space.CheckTotal(ds, exportfs.Usage{}, tr.tx.Space.Counter(schema.CounterKey{Dataset: ds.Root}))
+
+	if cmd.Snapshot != nil {
+		if refusal := cmd.Snapshot.Check(); refusal != nil {
+			return refusal
+		}
+		if refusal := dest.HasRoom(cmd.Snapshot); refusal != nil {
+			return refusal
+		}
+	} else if dest.Mirror {
+		return schema.Refuse(cause.Invalid, "a transfer to a mirror must end with a snapshot")
 	}
-	if r != nil {
-		return r
+
+	// The usage of a mirror or of a copy still includes the files that the transfer has removed,
+	// which only its end frees.
+	if !dest.Mirror && !tr.copying() {
+		used := tr.tx.Space.Counter(schema.CounterKey{Dataset: dest.Root})
+		if refusal := tr.tx.Space.CheckTotal(dest, exportfs.Usage{}, used); refusal != nil {
+			return refusal
+		}
 	}
-	t := *ds.Transfer
-	t.Finishing = true
-	t.Snapshot = c.Snapshot
-	tr.tx.Datasets.Edit(ds).Transfer = &t
-	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: ds.Root})
+
+	transfer := *dest.Transfer
+	transfer.Finishing = true
+	transfer.Snapshot = cmd.Snapshot
+	tr.tx.Datasets.Edit(dest).Transfer = &transfer
+	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: dest.Root})
 	return nil
 }
 
 // Continue applies the next changes of a rollback or a clone.
-func (tr *Runner) Continue(w *dataset.Worker, root schema.Ino) (done bool, r *cause.Error) {
-	ds := tr.tx.Datasets.Get(root)
-	if ds == nil {
+func (tr *Runner) Continue(worker *dataset.Worker, root schema.Ino) (done bool, refusal *cause.Error) {
+	dest := tr.tx.Datasets.Get(root)
+	if dest == nil {
 		return true, nil
 	}
-	in := receiver{tr.tx, tr.files, tr.tree, ds, *ds.Transfer}
-	from := tr.tx.Datasets.Get(in.t.Source)
-	d := differ{tx: tr.tx, files: tr.files, ds: from, base: from.WithIndex(in.t.Base), target: from.WithIndex(in.t.Target), budget: max(w.Budget, 1)}
-	if d.target == nil || !d.at.decode(in.t.Cursor) {
+
+	receiver := tr.newReceiver(dest, *dest.Transfer)
+	transfer := &receiver.transfer
+	source := tr.tx.Datasets.Get(transfer.Source)
+	differ := differ{
+		tx:      tr.tx,
+		files:   tr.files,
+		dataset: source,
+		base:    source.WithIndex(transfer.Base),
+		target:  source.WithIndex(transfer.Target),
+		budget:  max(worker.Budget, 1),
+	}
+	validCursor := differ.at.decode(transfer.Cursor)
+	if differ.target == nil || !validCursor {
 		tr.tx.Corrupt("a transfer", schema.NumberKey(schema.PrefixDataset, uint64(root)))
 		return true, nil
 	}
-	d.emit = func(c *Change) bool {
+
+	differ.emit = func(change *Change) bool {
 		before := tr.files.Effort()
-		r = in.apply(c)
-		d.budget -= (tr.files.Effort() - before) / 4 // the differ has counted a change of few extents
+		refusal = receiver.apply(change)
+		// The differ has already counted a change of a few extents, so only larger ones cost more.
+		const effortPerRecord = 4
+		differ.budget -= (tr.files.Effort() - before) / effortPerRecord
 		if tr.tx.Overloaded() {
-			d.budget = 0
+			differ.budget = 0
 		}
-		return r == nil
+		return refusal == nil
 	}
-	done = d.run()
-	w.Budget, r = d.budget, cmp.Or(r, d.refused)
-	in.t.Cursor = d.at.encode()
-	in.t.Finishing = done
-	in.t.Stalled = ""
-	if r != nil && r.Code != cause.Busy {
-		in.t.Stalled = schema.StalledRefused
-		if r.Code == cause.NoSpace {
-			in.t.Stalled = schema.StalledFull
-		}
+	done = differ.run()
+	worker.Budget = differ.budget
+	if refusal == nil {
+		refusal = differ.refused
 	}
-	tr.tx.Datasets.Edit(ds).Transfer = &in.t
+
+	// The cursor is saved after a refusal too, so that the next step does not repeat the changes
+	// that this one has made.
+	transfer.Cursor = differ.at.encode()
+	transfer.Finishing = done
+	transfer.Stalled = stallReason(refusal)
+	tr.tx.Datasets.Edit(dest).Transfer = transfer
+
 	if done {
 		tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: root})
 	}
-	return done, r
+	return done, refusal
+}
+
+// stallReason returns why a transfer cannot go on, or "" if it can simply be tried again.
+func stallReason(refusal *cause.Error) string {
+	switch {
+	case refusal == nil || refusal.Code == cause.Busy:
+		return ""
+	case refusal.Code == cause.NoSpace:
+		return schema.StalledFull
+	default:
+		return schema.StalledRefused
+	}
 }
 
 // End makes the result of a transfer visible, once its loose inodes are gone.
-func (tr *Runner) End(w *dataset.Worker, root schema.Ino) {
-	ds := tr.tx.Datasets.Get(root)
-	if ds == nil || ds.Transfer == nil || !ds.Transfer.Finishing {
+func (tr *Runner) End(worker *dataset.Worker, root schema.Ino) {
+	dest := tr.tx.Datasets.Get(root)
+	if dest == nil || dest.Transfer == nil || !dest.Transfer.Finishing {
 		return
 	}
-	ds = tr.tx.Datasets.Edit(ds)
-	t := ds.Transfer
-	if ds.Mirror && t.Kind == schema.TransferReceive && tr.tx.Space.CheckTotal(ds, ds.BaseUsage(), tr.tx.Space.Counter(schema.CounterKey{Dataset: root})) != nil {
-		ds.Transfer = &schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferReceive, ID: t.ID}}
-		tr.abandon(ds)
-		w.Budget = 0 // see AddSnapshot
+
+	dest = tr.tx.Datasets.Edit(dest)
+	transfer := dest.Transfer
+	if dest.Mirror && transfer.Kind == schema.TransferReceive && tr.exceedsQuota(dest) {
+		// The transfer counts as unfinished again, so that its rollback keeps the clients' handles
+		// valid.
+		dest.Transfer = &schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferReceive, ID: transfer.ID}}
+		tr.abandon(dest)
+		worker.Budget = 0 // abandon takes a snapshot, after which this entry must change no files
 		return
 	}
-	result := t.Target
-	if t.Snapshot != nil {
-		result = tr.datasets.AddSnapshot(ds, *t.Snapshot).Index
-		w.Budget = 0 // see AddSnapshot
+
+	result := transfer.Target
+	if transfer.Snapshot != nil {
+		result = tr.datasets.AddSnapshot(dest, *transfer.Snapshot).Index
+		worker.Budget = 0 // this entry must change no files after the snapshot
 	}
-	ds.Transfer = nil
-	ds.LastTransfer = t.ID
-	if ds.Mirror {
-		ds.Matches = result
+	dest.Transfer = nil
+	dest.LastTransfer = transfer.ID
+	if dest.Mirror {
+		dest.Matches = result
 	}
-	for _, s := range ds.Snapshots {
-		if s.Hidden() && s.Index != ds.Matches {
-			tr.datasets.DropSnapshot(ds, s)
+
+	for _, snapshot := range dest.Snapshots {
+		if snapshot.Hidden() && snapshot.Index != dest.Matches {
+			tr.datasets.DropSnapshot(dest, snapshot)
 		}
 	}
-	if ds.Problem.Exists() { // an export may have been added within it meanwhile
+
+	// An export may have been added within the dataset during the transfer.
+	if dest.Problem.Exists() {
 		tr.datasets.Reshape()
 	}
 }
 
-// admitRollback checks that the records which a rollback to s brings back will fit. File data is
-// shared. Clients wait for a rollback, so once it has begun it is not held up.
-func (tr *Runner) admitRollback(ds *schema.Dataset, s *schema.Snapshot) *cause.Error {
+// exceedsQuota reports whether a transfer has made a mirror grow beyond its quota.
+func (tr *Runner) exceedsQuota(mirror *schema.Dataset) bool {
+	used := tr.tx.Space.Counter(schema.CounterKey{Dataset: mirror.Root})
+	return tr.tx.Space.CheckTotal(mirror, mirror.BaseUsage(), used) != nil
+}
+
+// admitRollback checks that the records which a rollback to snapshot brings back will fit. File
+// data is shared. Clients wait for a rollback, so once it has begun it is not held up.
+func (tr *Runner) admitRollback(dest *schema.Dataset, snapshot *schema.Snapshot) *cause.Error {
 	var bytes uint64
-	tr.tx.Space.ScanCounters(schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld, ID: s.Index, Oldest: 0}, schema.CounterKey{Dataset: ds.Root, Kind: schema.CountHeld + 1}, func(key schema.CounterKey, u exportfs.Usage) bool {
-		if key.Oldest != 0 && key.Oldest <= s.Index {
-			bytes += u.Files
+	first := schema.CounterKey{Dataset: dest.Root, Kind: schema.CountHeld, ID: snapshot.Index}
+	end := schema.CounterKey{Dataset: dest.Root, Kind: schema.CountHeld + 1}
+	tr.tx.Space.ScanCounters(first, end, func(key schema.CounterKey, usage exportfs.Usage) bool {
+		seenBySnapshot := key.Oldest != 0 && key.Oldest <= snapshot.Index
+		if seenBySnapshot {
+			bytes += usage.Files // in a CountHeld, these are the bytes of the records
 		}
 		return true
 	})
+
 	if tr.tx.Space.Room.Exhausted || !txn.Within(tr.tx.Space.Room.Brim, tr.tx.State.Used, bytes) {
-		return schema.Refuse(cause.NoSpace, "a disk of volume %s is too full for the %d MiB of metadata that the rollback restores: free space first", tr.tx.Base.Name, bytes>>20+1).
+		return schema.Refuse(cause.NoSpace,
+			"a disk of volume %s is too full for the %d MiB of metadata that the rollback restores: free space first",
+			tr.tx.Base.Name, bytes>>20+1).
 			With(cause.Fields{Volume: tr.tx.Base.Name, Limit: cause.LimitDisk})
 	}
 	return nil

@@ -14,14 +14,14 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// SendOptions are the arguments of Volume.Send.
+// SendOptions are the arguments of Send.
 type SendOptions struct {
 	Path string
 	// Base and Target are the IDs of two snapshots, in any order of age. Without a Base, the
 	// changes start from nothing.
 	Base, Target string
 	// Live, if not 0, replaces both by the current files. It is the replica's applied index. If one
-	// of them has changed since, the error wraps ErrBusy.
+	// of them has changed since, the error's code is cause.Busy.
 	Live uint64
 	// Salvage yields a ChangeLost instead of failing at unreadable blocks. A batch may then exceed
 	// MaxBatchChanges.
@@ -36,67 +36,85 @@ type SendOptions struct {
 // Send yields the changes between two snapshots in batches, each with the cursor that follows it.
 // It yields at least one batch, which may be empty. A batch is valid only during the call. The work
 // is proportional to the changed files and directories. If a snapshot is deleted meanwhile, the
-// error wraps ErrNotFound.
+// error's code is cause.NotFound.
 //
 // The ChangeInode of a file precedes its data and its new names. Without a Base, the order is depth
 // first, and a file with several names may be sent again after a resumption.
-func Send(ctx context.Context, base *txn.Base, o SendOptions, yield func(changes []Change, cursor []byte) error) error {
-	s := sender{base: base, SendOptions: &o, buf: make([]byte, MaxBatchData)}
-	d := differ{sent: sentFiles{}, emit: s.add, live: o.Live}
-	if !d.at.decode(o.Cursor) {
+func Send(
+	ctx context.Context, base *txn.Base, options SendOptions, yield func(changes []Change, cursor []byte) error,
+) error {
+	sender := sender{base: base, SendOptions: &options, buf: make([]byte, MaxBatchData)}
+	differ := differ{sent: sentFiles{}, emit: sender.add, live: options.Live}
+	if !differ.at.decode(options.Cursor) {
 		return schema.Refuse(cause.Invalid, "the position in the snapshot is malformed")
 	}
+
 	for done := false; !done; {
-		s.changes = s.changes[:0]
-		s.room = MaxBatchData
-		s.full = false
-		for !done && !s.full {
+		sender.changes = sender.changes[:0]
+		sender.room = MaxBatchData
+		sender.full = false
+		for !done && !sender.full {
 			var err error
-			done, err = differStep(ctx, base, &d, o.Path, func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool) {
-				if o.Live != 0 {
-					return nil, liveTarget, true
-				}
-				base, target = ds.WithID(o.Base), ds.WithID(o.Target)
-				return base, target, target != nil && (base != nil || o.Base == "")
-			})
+			done, err = differStep(ctx, base, &differ, options.Path, options.snapshots)
 			if err != nil {
 				return err
 			}
 		}
-		if err := s.read(ctx); err != nil {
+
+		if err := sender.read(ctx); err != nil {
 			return err
 		}
-		if err := yield(s.changes, d.at.encode()); err != nil {
+		if err := yield(sender.changes, differ.at.encode()); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// snapshots returns the snapshots that the options ask for, and whether the dataset has them.
+func (o *SendOptions) snapshots(dataset *schema.Dataset) (base, target *schema.Snapshot, ok bool) {
+	if o.Live != 0 {
+		return nil, liveTarget, true
+	}
+
+	base = dataset.WithID(o.Base)
+	target = dataset.WithID(o.Target)
+	baseMissing := o.Base != "" && base == nil
+	return base, target, target != nil && !baseMissing
+}
+
 // differStep runs a differ for as long as Apply can wait. choose returns its snapshots.
-func differStep(ctx context.Context, base *txn.Base, d *differ, path string, choose func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool)) (done bool, err error) {
+func differStep(
+	ctx context.Context,
+	base *txn.Base,
+	differ *differ,
+	path string,
+	choose func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool),
+) (done bool, err error) {
 	err = filedata.Inspect(base, func(tx *txn.Tx, files *filedata.Files) error {
-		var ok bool
-		d.ds, d.refused = tx.Datasets.At(path)
-		if d.refused != nil {
-			return d.refused
+		differ.dataset, differ.refused = tx.Datasets.At(path)
+		if differ.refused != nil {
+			return differ.refused
 		}
-		if d.base, d.target, ok = choose(d.ds); !ok {
+		var ok bool
+		differ.base, differ.target, ok = choose(differ.dataset)
+		if !ok {
 			return schema.Refuse(cause.NotFound, "%s has no such snapshot", path)
 		}
-		d.tx = tx
-		d.files = files
-		d.budget = base.StepRecords
-		done = d.run()
-		if d.refused != nil {
-			return d.refused
+
+		differ.tx = tx
+		differ.files = files
+		differ.budget = base.StepRecords
+		done = differ.run()
+		if differ.refused != nil {
+			return differ.refused
 		}
 		return ctx.Err()
 	})
 	return done, err
 }
 
-// sentFiles is a sparse bitmap of inodes.
+// sentFiles is a sparse bitmap of inodes. Each word has the bits of 64 consecutive numbers.
 type sentFiles map[schema.Ino]uint64
 
 // maxSentWords limits a sentFiles to about 20 MiB, which is enough for 50 million files with dense
@@ -121,26 +139,32 @@ type sender struct {
 	buf     []byte
 }
 
-func (s *sender) add(c *Change) bool {
-	if c.source != nil && c.Len > s.room && s.room >= content.BlockBytes {
-		c.Len = s.room / content.BlockBytes * content.BlockBytes
+// add takes a change from the differ, or returns false if the batch is full. It shortens data that
+// is yet to be read to the whole blocks that fit.
+func (s *sender) add(change *Change) bool {
+	if change.source != nil && change.Len > s.room && s.room >= content.BlockBytes {
+		change.Len = s.room / content.BlockBytes * content.BlockBytes
 	}
-	size := uint64(c.Attr.Bytes())
-	if c.Kind == ChangeData {
-		size = c.Len
+
+	size := uint64(change.Attr.Bytes())
+	if change.Kind == ChangeData {
+		size = change.Len
 	}
-	s.full = len(s.changes) == MaxBatchChanges || (len(s.changes) > 0 && size > s.room)
+	// The first change is taken whatever its size, since no other batch would have more room.
+	tooLarge := len(s.changes) > 0 && size > s.room
+	s.full = tooLarge || len(s.changes) == MaxBatchChanges
 	if s.full {
 		return false
 	}
+
 	// The batch must not keep inodes of snapshots, which include their extended attributes.
-	c.before = nil
-	c.after = nil
-	if c.source != nil {
-		c.source = &schema.Inode{Ino: c.source.Ino}
+	change.before = nil
+	change.after = nil
+	if change.source != nil {
+		change.source = &schema.Inode{Ino: change.source.Ino}
 	}
-	s.changes = append(s.changes, *c)
-	s.room = s.room - min(size, s.room)
+	s.changes = append(s.changes, *change)
+	s.room -= min(size, s.room)
 	return true
 }
 
@@ -148,26 +172,33 @@ func (s *sender) add(c *Change) bool {
 func (s *sender) read(ctx context.Context) error {
 	buf := s.buf
 	for i := 0; i < len(s.changes); i++ {
-		c := &s.changes[i]
-		if c.source == nil {
+		change := &s.changes[i]
+		if change.source == nil {
 			continue
 		}
-		count, err := s.readFull(ctx, c.source.Ino, c.Off, buf[:c.Len])
-		if _, damaged := errors.AsType[*filedata.BlockError](err); err != nil && !(damaged && s.Salvage) {
+
+		count, err := s.readFull(ctx, change.source.Ino, change.Off, buf[:change.Len])
+		_, damaged := errors.AsType[*filedata.BlockError](err)
+		salvages := damaged && s.Salvage
+		if err != nil && !salvages {
 			return err
 		}
-		rest := *c
-		c.source = nil
+
+		// An unreadable block splits the change. This one keeps the data before that block, or
+		// reports the block as lost, and the rest becomes the next change.
+		rest := *change
+		change.source = nil
 		if count == 0 {
-			c.Kind = ChangeLost
-			c.Len = min(c.Len, content.BlockBytes)
+			change.Kind = ChangeLost
+			change.Len = min(change.Len, content.BlockBytes)
 		} else {
-			c.Len = count
-			c.Data = buf[:count:count]
+			change.Len = count
+			change.Data = buf[:count:count]
 			buf = buf[count:]
 		}
-		rest.Off = rest.Off + c.Len
-		rest.Len = rest.Len - c.Len
+
+		rest.Off += change.Len
+		rest.Len -= change.Len
 		if rest.Len > 0 {
 			s.changes = slices.Insert(s.changes, i+1, rest)
 		}
@@ -178,40 +209,53 @@ func (s *sender) read(ctx context.Context) error {
 // readFull fills buf from a file in a snapshot, and has its blocks repaired if necessary.
 func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf []byte) (total uint64, _ error) {
 	for tries := 0; len(buf) > 0; {
-		var count int
-		var damage *filedata.BlockError
-		err := filedata.Inspect(s.base, func(tx *txn.Tx, files *filedata.Files) error {
-			n, errno := tx.Inode(ino, 0)
-			if errno == nfsstatus.OK {
-				count, _, errno = files.Read(n, off, buf)
-			}
-			if s.Live != 0 {
-				if r := checkUnchanged(tx, ino, s.Live); r != nil {
-					return r
-				}
-			}
-			if damage = files.Damage; damage == nil && (errno != nfsstatus.OK || count == 0) {
-				return schema.Refuse(cause.NotFound, "the snapshot of %s has been deleted", s.Path)
-			}
-			return ctx.Err()
-		})
-		off = off + uint64(count)
-		total = total + uint64(count)
+		count, damage, err := s.readOnce(ctx, ino, off, buf)
+		off += uint64(count)
+		total += uint64(count)
 		buf = buf[count:]
+
+		// Only the tries since the last progress count toward the limit.
 		if count > 0 {
 			tries = 0
 		}
 		tries++
-		switch {
-		case err != nil || damage == nil:
-		case s.Repair == nil || tries > filedata.RepairTries:
-			err = damage
-		default:
-			err = s.Repair(ctx, damage)
+
+		if err == nil && damage != nil {
+			if s.Repair == nil || tries > filedata.RepairTries {
+				err = damage
+			} else {
+				err = s.Repair(ctx, damage)
+			}
 		}
 		if err != nil {
 			return total, fmt.Errorf("read inode %d of %s: %w", ino.Real(), s.Path, err)
 		}
 	}
 	return total, nil
+}
+
+// readOnce reads from a file in one transaction. damage describes the unreadable blocks that it has
+// met, if any.
+func (s *sender) readOnce(
+	ctx context.Context, ino schema.Ino, off uint64, buf []byte,
+) (count int, damage *filedata.BlockError, err error) {
+	err = filedata.Inspect(s.base, func(tx *txn.Tx, files *filedata.Files) error {
+		inode, status := tx.Inode(ino, 0)
+		if status == nfsstatus.OK {
+			count, _, status = files.Read(inode, off, buf)
+		}
+		if s.Live != 0 {
+			if refusal := checkUnchanged(tx, ino, s.Live); refusal != nil {
+				return refusal
+			}
+		}
+
+		damage = files.Damage
+		failed := status != nfsstatus.OK || count == 0
+		if failed && damage == nil {
+			return schema.Refuse(cause.NotFound, "the snapshot of %s has been deleted", s.Path)
+		}
+		return ctx.Err()
+	})
+	return count, damage, err
 }
