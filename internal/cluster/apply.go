@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"crypto/ed25519"
 	"errors"
 	"fmt"
@@ -30,30 +29,25 @@ type change struct {
 // command is reported in the Result. An error is fatal and means that this release cannot execute
 // the command.
 func (s *State) apply(cmd *Command) (*State, Result, error) {
-	c := &change{state: s.clone(), cmd: cmd}
-	err := c.run()
-	if err == nil {
-		err = c.checkGroupVolumes(s)
-	}
-	if err == nil {
-		err = c.checkDisks(s)
-	}
-	if err == nil && c.state.Revision != s.Revision {
-		err = c.checkReferrals()
-	}
-	if err == nil {
-		err = c.checkLocks(s)
-	}
+	pending := &change{state: s.clone(), cmd: cmd}
+	err := pending.runAndCheck(s)
+
 	var refused *cause.Error
 	switch {
 	case errors.As(err, &refused):
-		return s, Result{Error: refused.Message, Code: Code(refused.Code), Fields: refused.Fields, Revision: s.Revision}, nil
+		return s, Result{
+			Error:    refused.Message,
+			Code:     Code(refused.Code),
+			Fields:   refused.Fields,
+			Revision: s.Revision,
+		}, nil
 	case err != nil:
 		return s, Result{}, err
 	}
-	c.recordDeleted(s)
-	c.result.Revision = c.state.Revision
-	return c.state, c.result, nil
+
+	pending.recordDeleted(s)
+	pending.result.Revision = pending.state.Revision
+	return pending.state, pending.result, nil
 }
 
 // Try returns the error with which the cluster would refuse a command at the given time, or nil.
@@ -61,17 +55,46 @@ func (s *State) Try(cmd Command, now time.Time) error {
 	if err := s.CheckSettings(&cmd); err != nil {
 		return err
 	}
+
 	cmd.Time = now
 	cmd.Agreed = now
 	_, result, err := s.apply(&cmd)
-	return cmp.Or(err, result.Err())
+	if err != nil {
+		return err
+	}
+	return result.Err()
 }
 
+// runAndCheck executes the command, and then checks the rules that no kind of command may break.
+func (c *change) runAndCheck(before *State) error {
+	if err := c.run(); err != nil {
+		return err
+	}
+
+	if err := c.checkGroupVolumes(before); err != nil {
+		return err
+	}
+	if err := c.checkDisks(before); err != nil {
+		return err
+	}
+	if c.state.Revision != before.Revision {
+		if err := c.checkReferrals(); err != nil {
+			return err
+		}
+	}
+	return c.checkLocks(before)
+}
+
+// run executes the command. It may leave c.state half changed when it fails, because apply then
+// discards that copy.
 func (c *change) run() error {
 	cmd := c.cmd
-	if (c.state.ID == "") != (cmd.Init != nil) {
+	isFirst := c.state.ID == ""
+	initializes := cmd.Init != nil
+	if isFirst != initializes {
 		return refuse(CodeConflict, "the first command, and no other, must initialize the cluster")
 	}
+
 	switch {
 	case cmd.Init != nil:
 		return c.init(cmd.Init)
@@ -163,97 +186,120 @@ func (c *change) run() error {
 }
 
 // note records an event that a node reported.
-func (c *change) note(e *event.Event) {
-	c.event(e.Kind, e.Node, e.Volume, "%s", e.Text)
-	if e.Kind == event.Alert {
-		last := &c.state.Events[len(c.state.Events)-1]
-		last.Alert = e.Alert
-		last.Over = e.Over
-		last.Group = e.Group
-		about := AlertKey{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group}
-		open := slices.DeleteFunc(slices.Clone(c.state.Alerts), func(a AlertKey) bool { return a == about })
-		if !e.Over {
-			open = append(open, about)
-		}
-		c.state.Alerts = open
+func (c *change) note(reported *event.Event) {
+	c.event(reported.Kind, reported.Node, reported.Volume, "%s", reported.Text)
+	if reported.Kind != event.Alert {
+		return
 	}
+
+	last := &c.state.Events[len(c.state.Events)-1]
+	last.Alert = reported.Alert
+	last.Over = reported.Over
+	last.Group = reported.Group
+
+	key := AlertKey{Code: reported.Alert, Node: reported.Node, Volume: reported.Volume, Group: reported.Group}
+	open := slices.DeleteFunc(slices.Clone(c.state.Alerts), func(a AlertKey) bool { return a == key })
+	if !reported.Over {
+		open = append(open, key)
+	}
+	c.state.Alerts = open
 }
 
 // event records an event for administrators.
 func (c *change) event(kind event.Kind, node, volume, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
+
 	c.state.NextEvent++
-	events := append(c.state.Events, event.Event{Seq: c.state.NextEvent, Time: c.cmd.Time, Kind: kind, Node: node, Volume: volume, By: c.cmd.By, Text: text})
+	events := append(c.state.Events, event.Event{
+		Seq:    c.state.NextEvent,
+		Time:   c.cmd.Time,
+		Kind:   kind,
+		Node:   node,
+		Volume: volume,
+		By:     c.cmd.By,
+		Text:   text,
+	})
 	if len(events) > maxEvents {
 		events = slices.Clone(events[len(events)-maxEvents:])
 	}
 	c.state.Events = events
 }
 
-func (c *change) init(in *Init) error {
-	if in.ID == "" || in.Node.Number != 1 {
+func (c *change) init(request *Init) error {
+	if request.ID == "" || request.Node.Number != 1 {
 		return refuse(CodeInvalid, "a new cluster requires an ID, and its first node must have number 1")
 	}
-	if in.Node.MaxVersion < clusterversion.Oldest {
-		return errTooOld(in.Node.MaxVersion)
+	if request.Node.MaxVersion < clusterversion.Oldest {
+		return errTooOld(request.Node.MaxVersion)
 	}
-	if in.Node.MaxVersion > clusterversion.Newest {
-		return errTooNew(in.Node.MaxVersion)
+	if request.Node.MaxVersion > clusterversion.Newest {
+		return errTooNew(request.Node.MaxVersion)
 	}
-	if n := len(in.SealedBy); n != 0 && n != ed25519.PublicKeySize {
+	if n := len(request.SealedBy); n != 0 && n != ed25519.PublicKeySize {
 		return refuse(CodeInvalid, "the seal's public key must have %d bytes, not %d", ed25519.PublicKeySize, n)
 	}
-	c.state.SealedBy = in.SealedBy
+
+	c.state.SealedBy = request.SealedBy
 	c.state.Count = c.cmd.Count
-	c.state.ID = in.ID
-	c.state.Name = in.Name
-	c.state.CA = in.CA
-	c.state.SealedKey = in.SealedKey
-	c.state.Timing = in.Timing
-	c.state.Version = in.Node.MaxVersion
+	c.state.ID = request.ID
+	c.state.Name = request.Name
+	c.state.CA = request.CA
+	c.state.SealedKey = request.SealedKey
+	c.state.Timing = request.Timing
+	c.state.Version = request.Node.MaxVersion
 	c.state.Created = c.cmd.Time
-	n := in.Node
-	n.Role = RoleData
-	n.Joined = c.cmd.Time
-	c.state.Nodes = []Node{n}
+
+	first := request.Node
+	first.Role = RoleData
+	first.Joined = c.cmd.Time
+	c.state.Nodes = []Node{first}
+
 	c.state.NextNode = 2
 	c.state.NextVolume = 1
 	c.state.Revision = 1
-	c.event(event.Cluster, n.Name, "", "cluster %s was created", in.Name)
+
+	c.event(event.Cluster, first.Name, "", "cluster %s was created", request.Name)
 	return nil
 }
 
-func (c *change) addToken(t *Token) error {
+func (c *change) addToken(token *Token) error {
 	c.dropTokens()
+
 	switch {
-	case t.ID == "" || len(t.Hash) == 0:
+	case token.ID == "" || len(token.Hash) == 0:
 		return refuse(CodeInvalid, "a token requires an ID and a hash")
-	case t.Role != RoleData && t.Role != RoleWitness:
-		return refuse(CodeInvalid, "unknown role %q: the role must be %s or %s", t.Role, RoleData, RoleWitness)
-	case !t.Expires.After(c.cmd.Time):
+	case token.Role != RoleData && token.Role != RoleWitness:
+		return refuse(CodeInvalid, "unknown role %q: the role must be %s or %s", token.Role, RoleData, RoleWitness)
+	case !token.Expires.After(c.cmd.Time):
 		return refuse(CodeInvalid, "the token's expiration time is in the past")
-	case c.issuerRevoked(t.Issuer):
-		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", t.Issuer)
-	case c.state.Token(t.ID) != nil:
-		return refuse(CodeConflict, "token %s already exists", t.ID)
+	case c.issuerRevoked(token.Issuer):
+		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", token.Issuer)
+	case c.state.Token(token.ID) != nil:
+		return refuse(CodeConflict, "token %s already exists", token.ID)
 	case len(c.state.Tokens) >= maxTokens:
-		return refuse(CodeConflict, "there are already %d unexpired tokens; remove some with `holdfast node token remove`", len(c.state.Tokens))
+		return refuse(CodeConflict,
+			"there are already %d unexpired tokens; remove some with `holdfast node token remove`", len(c.state.Tokens))
 	}
-	if t.Replaces != "" {
-		n := c.state.NodeNamed(t.Replaces)
-		if n == nil {
-			return cause.Missing("node", t.Replaces,
-				"cannot replace node %q: not found; the nodes are %s", t.Replaces, c.state.nodeList())
+
+	if token.Replaces != "" {
+		replaced := c.state.NodeNamed(token.Replaces)
+		if replaced == nil {
+			return cause.Missing("node", token.Replaces,
+				"cannot replace node %q: not found; the nodes are %s", token.Replaces, c.state.nodeList())
 		}
-		if n.Role != t.Role {
-			return refuse(CodeInvalid, "node %s has the role %s; its replacement must have the same role", n.Name, n.Role)
+		if replaced.Role != token.Role {
+			return refuse(CodeInvalid, "node %s has the role %s; its replacement must have the same role",
+				replaced.Name, replaced.Role)
 		}
 	}
-	c.state.Tokens = append(c.state.Tokens, *t)
-	c.event(event.Config, "", "", "token %s allows one %s node to join until %s", t.ID, t.Role, t.Expires.UTC().Format(time.RFC3339))
+
+	c.state.Tokens = append(c.state.Tokens, *token)
+	c.event(event.Config, "", "", "token %s allows one %s node to join until %s",
+		token.ID, token.Role, token.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
 
+// dropTokens removes the expired tokens.
 func (c *change) dropTokens() {
 	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return !t.Expires.After(c.cmd.Time) })
 }
@@ -267,8 +313,8 @@ func (c *change) removeToken(r *RemoveToken) error {
 	return nil
 }
 
-func (c *change) setMaintenance(m *SetMaintenance) error {
-	if !m.On {
+func (c *change) setMaintenance(request *SetMaintenance) error {
+	if !request.On {
 		if c.state.Maintenance == nil {
 			return nil
 		}
@@ -276,36 +322,44 @@ func (c *change) setMaintenance(m *SetMaintenance) error {
 		c.event(event.Config, "", "", "maintenance mode ended: volumes move automatically again")
 		return nil
 	}
-	if !m.Until.IsZero() && !m.Until.After(c.cmd.Time) {
+
+	if !request.Until.IsZero() && !request.Until.After(c.cmd.Time) {
 		return refuse(CodeInvalid, "the end time of the maintenance is in the past")
 	}
-	c.state.Maintenance = &Maintenance{Since: c.cmd.Time, Until: m.Until, Why: m.Why}
+
+	c.state.Maintenance = &Maintenance{Since: c.cmd.Time, Until: request.Until, Why: request.Why}
 	c.event(event.Config, "", "", "maintenance mode started: volumes move only on request or when their leader fails")
 	return nil
 }
 
-func (c *change) revoke(r Revocation) error {
-	if r.Node == 0 && r.Serial == "" {
+func (c *change) revoke(revocation Revocation) error {
+	if revocation.Node == 0 && revocation.Serial == "" {
 		return refuse(CodeInvalid, "specify a node or a certificate serial number")
 	}
-	if r.Node != 0 && c.state.Node(r.Node) != nil {
-		return refuse(CodeConflict, "node %s is a cluster member; remove it with `holdfast node remove`", c.state.NodeName(r.Node))
+	if revocation.Node != 0 && c.state.Node(revocation.Node) != nil {
+		return refuse(CodeConflict, "node %s is a cluster member; remove it with `holdfast node remove`",
+			c.state.NodeName(revocation.Node))
 	}
 	for i := range c.state.Nodes {
+		node := &c.state.Nodes[i]
 		// A witness may have reported the serial number of a stolen certificate.
-		believed := c.state.Nodes[i].Role != RoleWitness
-		if r.Serial != "" && c.state.Nodes[i].Serial == r.Serial && believed {
-			return refuse(CodeConflict, "that certificate belongs to node %s; remove the node with `holdfast node remove`", c.state.Nodes[i].Name)
+		believed := node.Role != RoleWitness
+		if revocation.Serial != "" && node.Serial == revocation.Serial && believed {
+			return refuse(CodeConflict,
+				"that certificate belongs to node %s; remove the node with `holdfast node remove`", node.Name)
 		}
 	}
-	r.Time = c.cmd.Time
-	c.addRevoked(r)
-	c.event(event.Config, "", "", "a certificate was revoked: %s%s", r.Why, c.revokeIssued(r))
+
+	revocation.Time = c.cmd.Time
+	c.addRevoked(revocation)
+	alsoRevoked := c.revokeIssued(revocation)
+	c.event(event.Config, "", "", "a certificate was revoked: %s%s", revocation.Why, alsoRevoked)
 	return nil
 }
 
-func (c *change) addRevoked(r Revocation) {
-	c.state.Revoked = append(c.state.Revoked, r)
+// addRevoked records a revocation, and forgets an old one if the list is full.
+func (c *change) addRevoked(revocation Revocation) {
+	c.state.Revoked = append(c.state.Revoked, revocation)
 	if len(c.state.Revoked) <= maxRevoked {
 		return
 	}

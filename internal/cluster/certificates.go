@@ -43,24 +43,27 @@ func (s *State) Certificate(serial string) *Certificate {
 // the given certificate. This works even if that certificate is too old to be listed in
 // s.Certificates.
 func (s *State) Descendants(serial string) []Certificate {
-	var all []Certificate
+	var descendants []Certificate
 	known := map[string]bool{serial: true}
-	for more := true; more; {
-		more = false
-		for _, c := range s.Certificates {
-			if known[c.Issuer] && !known[c.Serial] {
-				known[c.Serial], more = true, true
-				all = append(all, c)
+	for grew := true; grew; {
+		grew = false
+		for _, cert := range s.Certificates {
+			if known[cert.Issuer] && !known[cert.Serial] {
+				known[cert.Serial] = true
+				grew = true
+				descendants = append(descendants, cert)
 			}
 		}
 	}
-	return slices.DeleteFunc(all, func(c Certificate) bool { return s.IsRevoked(0, c.Serial) })
+
+	return slices.DeleteFunc(descendants, func(c Certificate) bool { return s.IsRevoked(0, c.Serial) })
 }
 
 func (c *change) addCertificate(cert Certificate) error {
 	cert.By = c.cmd.By
 	cert.Issued = c.cmd.Time
 	c.dropCertificates()
+
 	switch {
 	case cert.Serial == "" || cert.Name == "":
 		return refuse(CodeInvalid, "a certificate requires a serial number and a name")
@@ -69,14 +72,19 @@ func (c *change) addCertificate(cert Certificate) error {
 	case c.issuerRevoked(cert.Issuer):
 		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", cert.Issuer)
 	case len(c.state.Certificates) >= maxCertificates:
-		return refuse(CodeConflict, "there are already %d unexpired certificates; revoke the unused ones (`holdfast cert list`), and issue new ones with a shorter --lifetime", len(c.state.Certificates))
+		return refuse(CodeConflict, "there are already %d unexpired certificates; "+
+			"revoke the unused ones (`holdfast cert list`), and issue new ones with a shorter --lifetime",
+			len(c.state.Certificates))
 	}
+
 	c.state.Certificates = append(c.state.Certificates, cert)
+
 	bearer := "administrator"
 	if cert.NFS {
 		bearer = "NFS client"
 	}
-	c.event(event.Config, "", "", "certificate %s was issued to %s %s, valid until %s", cert.Serial, bearer, cert.Name, cert.Expires.UTC().Format(time.RFC3339))
+	c.event(event.Config, "", "", "certificate %s was issued to %s %s, valid until %s",
+		cert.Serial, bearer, cert.Name, cert.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
 
@@ -88,26 +96,30 @@ func (c *change) issuerRevoked(serial string) bool {
 // any certificate that is the issuer of another listed certificate, because Descendants needs it to
 // follow the chain.
 func (c *change) dropCertificates() {
-	leads := map[string]bool{}
+	isIssuer := map[string]bool{}
 	for _, cert := range c.state.Certificates {
-		leads[cert.Issuer] = true
+		isIssuer[cert.Issuer] = true
 	}
 
 	if c.state.Version >= clusterversion.DurableRecords {
 		// A revocation follows the chain to tokens and users too.
 		for _, token := range c.state.Tokens {
-			leads[token.Issuer] = true
+			isIssuer[token.Issuer] = true
 		}
 		for i := range c.state.Users {
 			for _, serial := range c.state.Users[i].Issuers {
-				leads[serial] = true
+				isIssuer[serial] = true
 			}
 		}
 	}
 
 	full := len(c.state.Certificates) >= maxCertificates
 	c.state.Certificates = slices.DeleteFunc(c.state.Certificates, func(cert Certificate) bool {
-		return !leads[cert.Serial] && (!cert.Expires.After(c.cmd.Time) || (full && c.state.IsRevoked(0, cert.Serial)))
+		if isIssuer[cert.Serial] {
+			return false
+		}
+		expired := !cert.Expires.After(c.cmd.Time)
+		return expired || (full && c.state.IsRevoked(0, cert.Serial))
 	})
 }
 
@@ -142,31 +154,39 @@ func (s *State) dispensableRevocation() int {
 // revokeIssued revokes the descendants of a certificate and removes the tokens and users that
 // were created with any of these certificates. It returns a description of everything that it
 // revoked.
-func (c *change) revokeIssued(r Revocation) string {
-	if r.Serial == "" {
+func (c *change) revokeIssued(revocation Revocation) string {
+	if revocation.Serial == "" {
 		return ""
 	}
-	serials := []string{r.Serial}
-	with := []string(nil)
-	for _, cert := range c.state.Descendants(r.Serial) {
-		c.addRevoked(Revocation{Serial: cert.Serial, Why: "issued with " + r.Serial + ": " + r.Why, Time: r.Time})
+
+	serials := []string{revocation.Serial}
+	var alsoRevoked []string
+	for _, cert := range c.state.Descendants(revocation.Serial) {
+		c.addRevoked(Revocation{
+			Serial: cert.Serial,
+			Why:    "issued with " + revocation.Serial + ": " + revocation.Why,
+			Time:   revocation.Time,
+		})
 		serials = append(serials, cert.Serial)
-		with = append(with, fmt.Sprintf("certificate %s (%s)", cert.Serial, cert.Name))
+		alsoRevoked = append(alsoRevoked, fmt.Sprintf("certificate %s (%s)", cert.Serial, cert.Name))
 	}
+
 	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool {
-		made := t.Issuer != "" && slices.Contains(serials, t.Issuer)
-		if made {
-			with = append(with, "token "+t.ID)
+		revoked := t.Issuer != "" && slices.Contains(serials, t.Issuer)
+		if revoked {
+			alsoRevoked = append(alsoRevoked, "token "+t.ID)
 		}
-		return made
+		return revoked
 	})
+
 	for _, name := range c.state.UsersOf(serials) {
 		c.state.Users = slices.DeleteFunc(c.state.Users, func(u User) bool { return u.Name == name })
-		with = append(with, "user "+name)
+		alsoRevoked = append(alsoRevoked, "user "+name)
 	}
-	c.result.AlsoRevoked = with
-	if len(with) == 0 {
+
+	c.result.AlsoRevoked = alsoRevoked
+	if len(alsoRevoked) == 0 {
 		return ""
 	}
-	return "; also revoked: " + strings.Join(with, ", ")
+	return "; also revoked: " + strings.Join(alsoRevoked, ", ")
 }

@@ -287,19 +287,20 @@ func (c *Command) Encode() ([]byte, error) {
 
 // errUnknownCommand means that a log entry was written by a newer release. This should not happen,
 // because the cluster version is never raised beyond what every node supports.
-var errUnknownCommand = errors.New("cluster: this release does not support a command in the log; install the release that the other nodes run")
+var errUnknownCommand = errors.New(
+	"cluster: this release does not support a command in the log; install the release that the other nodes run")
 
 // DecodeCommand decodes the output of Encode. It fails on an unknown key, because a node that
 // ignored it would diverge from the others.
-func DecodeCommand(b []byte) (*Command, error) {
-	c := new(Command)
-	switch err := strictjson.Unmarshal(b, c); {
+func DecodeCommand(encoded []byte) (*Command, error) {
+	cmd := new(Command)
+	switch err := strictjson.Unmarshal(encoded, cmd); {
 	case errors.Is(err, strictjson.ErrUnknownKey):
 		return nil, fmt.Errorf("%w (%w)", errUnknownCommand, err)
 	case err != nil:
 		return nil, fmt.Errorf("decode cluster command: %w", err)
 	}
-	return c, nil
+	return cmd, nil
 }
 
 // formatNumber formats a node number for display, without the witness bit.

@@ -18,8 +18,9 @@ const maxDisks = 64
 func (n *Node) HasDisk(name string) bool { return name == "" || slices.Contains(n.Disks, name) }
 
 // setDisks records the usable disks of a node.
-func (c *change) setDisks(n *Node, disks []string, encrypted map[string]string) error {
-	if len(disks) > maxDisks || (len(disks) > 0 && n.Role != RoleData) {
+func (c *change) setDisks(node *Node, disks []string, encrypted map[string]string) error {
+	witnessWithDisks := len(disks) > 0 && node.Role != RoleData
+	if len(disks) > maxDisks || witnessWithDisks {
 		return refuse(CodeInvalid, "a data node can have up to %d named disks, and a witness none", maxDisks)
 	}
 	for _, name := range disks {
@@ -27,36 +28,36 @@ func (c *change) setDisks(n *Node, disks []string, encrypted map[string]string) 
 			return err
 		}
 	}
-	for name, is := range encrypted {
-		if n.Role != RoleData || (name != "" && !slices.Contains(disks, name)) || (!config.IsEncrypted(is) && is != config.EncryptedNo) {
+
+	for name, encryption := range encrypted {
+		knownDisk := name == "" || slices.Contains(disks, name)
+		knownValue := config.IsEncrypted(encryption) || encryption == config.EncryptedNo
+		if node.Role != RoleData || !knownDisk || !knownValue {
 			return refuse(CodeInvalid, "the report on encryption must name the disks of a data node")
 		}
 	}
-	n.Disks, n.Encrypted = slices.Clone(disks), maps.Clone(encrypted)
+
+	node.Disks = slices.Clone(disks)
+	node.Encrypted = maps.Clone(encrypted)
 	return nil
 }
 
 // checkDisks rejects any change that moves a volume to another disk, or that places a replica on a
 // node without the volume's disk or the encryption that it requires.
 func (c *change) checkDisks(before *State) error {
+	configuresVolumes := c.cmd.AddVolume != nil || c.cmd.SetVolume != nil || c.cmd.ApplySpec != nil
 	for i := range c.state.Volumes {
-		v := &c.state.Volumes[i]
-		was := before.VolumeByID(v.ID)
-		switch {
-		case was != nil && was.Spec.Disk != v.Spec.Disk:
-			return refuse(CodeInvalid, "the disk of volume %s cannot be changed; to move the volume, back it up and restore it on the other disk", v.Spec.Name)
-		case c.cmd.AddVolume == nil && c.cmd.SetVolume == nil && c.cmd.ApplySpec == nil:
-			continue // a replacement node inherits its place in Nodes before it reports its disks
+		volume := &c.state.Volumes[i]
+		old := before.VolumeByID(volume.ID)
+		if old != nil && old.Spec.Disk != volume.Spec.Disk {
+			return refuse(CodeInvalid, "the disk of volume %s cannot be changed; to move the volume, "+
+				"back it up and restore it on the other disk", volume.Spec.Name)
 		}
-		for _, name := range v.Spec.Nodes {
-			n := c.state.NodeNamed(name)
-			if n == nil || (was != nil && (slices.Contains(was.Spec.Nodes, name) || slices.Contains(was.Members, n.Number))) {
-				continue
-			}
-			if !n.HasDisk(v.Spec.Disk) {
-				return errNoDisk(v, "node "+name+" has no")
-			}
-			if err := CheckEncryption(&v.Spec, n); err != nil {
+
+		// Other commands are exempt, because a replacement node inherits its place in Spec.Nodes
+		// before it reports its disks.
+		if configuresVolumes {
+			if err := c.checkAddedNodes(old, volume); err != nil {
 				return err
 			}
 		}
@@ -64,27 +65,59 @@ func (c *change) checkDisks(before *State) error {
 	return nil
 }
 
-func errNoDisk(v *Volume, subject string) error {
-	fields := cause.Fields{Volume: v.Spec.Name, Disk: v.Spec.Disk}
-	return cause.Errorf(cause.Conflict, "volume %s: %s working disk named %s; add it under `disks` in the node's configuration file and restart the node (`holdfast status` lists the disks)",
-		v.Spec.Name, subject, v.Spec.Disk).With(fields)
+// checkAddedNodes checks the disk and the encryption of the nodes that are new in a volume's list
+// of allowed nodes. old is the volume before the change, or nil if it did not exist.
+func (c *change) checkAddedNodes(old, volume *Volume) error {
+	for _, name := range volume.Spec.Nodes {
+		node := c.state.NodeNamed(name)
+		if node == nil {
+			continue
+		}
+		wasAllowed := old != nil && slices.Contains(old.Spec.Nodes, name)
+		wasMember := old != nil && slices.Contains(old.Members, node.Number)
+		if wasAllowed || wasMember {
+			continue
+		}
+
+		if !node.HasDisk(volume.Spec.Disk) {
+			return errNoDisk(volume, "node "+name+" has no")
+		}
+		if err := CheckEncryption(&volume.Spec, node); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// errNoDisk returns the refusal for a missing disk. subject begins the sentence, as in "node a has
+// no".
+func errNoDisk(volume *Volume, subject string) error {
+	fields := cause.Fields{Volume: volume.Spec.Name, Disk: volume.Spec.Disk}
+	return cause.Errorf(cause.Conflict,
+		"volume %s: %s working disk named %s; add it under `disks` in the node's configuration file and restart the "+
+			"node (`holdfast status` lists the disks)",
+		volume.Spec.Name, subject, volume.Spec.Disk).With(fields)
 }
 
 // unmetDisk reports a volume that lacks replicas because nodes lack its disk.
-func (s *State) unmetDisk(v *Volume) []UnmetSetting {
-	if v.Spec.Disk == "" || len(v.DataMembers()) >= v.Spec.Copies {
+func (s *State) unmetDisk(volume *Volume) []UnmetSetting {
+	if volume.Spec.Disk == "" || len(volume.DataMembers()) >= volume.Spec.Copies {
 		return nil
 	}
+
 	var without []uint64
-	for _, n := range s.candidates(v) {
-		if !n.HasDisk(v.Spec.Disk) {
-			without = append(without, n.Number)
+	for _, node := range s.candidates(volume) {
+		if !node.HasDisk(volume.Spec.Disk) {
+			without = append(without, node.Number)
 		}
 	}
 	if len(without) == 0 {
 		return nil
 	}
-	return []UnmetSetting{{SettingCopies, "there is no working disk named " + v.Spec.Disk + " on " + s.names(without) + "; add it under `disks` in the node's configuration file and restart the node"}}
+
+	why := "there is no working disk named " + volume.Spec.Disk + " on " + s.names(without) +
+		"; add it under `disks` in the node's configuration file and restart the node"
+	return []UnmetSetting{{Setting: SettingCopies, Why: why}}
 }
 
 // DiskEncrypted returns the config.Encrypted value of one of the node's disks.
@@ -105,43 +138,53 @@ func (n *Node) unencrypted(disk string) string {
 }
 
 // Unencrypted describes storage whose config.Encrypted value is no or unknown.
-func Unencrypted(storage, is string) string {
-	if is == config.EncryptedNo {
+func Unencrypted(storage, encryption string) string {
+	if encryption == config.EncryptedNo {
 		return storage + " is not encrypted"
 	}
 	return storage + " is not known to be encrypted"
 }
 
 // EncryptionRemedy follows the result of Unencrypted.
-const EncryptionRemedy = "use dm-crypt there, or if the storage itself encrypts, list the directory under `encrypted` in the node's configuration file and restart the node"
+const EncryptionRemedy = "use dm-crypt there, or if the storage itself encrypts, " +
+	"list the directory under `encrypted` in the node's configuration file and restart the node"
 
 // CheckEncryption returns an error if a volume requires encryption that one of the nodes lacks.
-func CheckEncryption(v *config.VolumeSpec, nodes ...*Node) error {
-	if why := lacksEncryption(v, nodes); why != "" {
-		return refuse(CodeConflict, "volume %s requires encryption, but %s", v.Name, why)
+func CheckEncryption(spec *config.VolumeSpec, nodes ...*Node) error {
+	if why := lacksEncryption(spec, nodes); why != "" {
+		return refuse(CodeConflict, "volume %s requires encryption, but %s", spec.Name, why)
 	}
 	return nil
 }
 
 // lacksEncryption returns the reasons and the remedy, or "". A missing disk is reported elsewhere.
-func lacksEncryption(v *config.VolumeSpec, nodes []*Node) string {
-	var all []string
-	for _, n := range nodes {
-		if v.Encryption == config.EncryptionRequired && v.Group == "" && n != nil && n.Role == RoleData && n.HasDisk(v.Disk) && n.unencrypted(v.Disk) != "" {
-			all = append(all, n.unencrypted(v.Disk))
-		}
-	}
-	if all == nil {
+func lacksEncryption(spec *config.VolumeSpec, nodes []*Node) string {
+	if spec.Encryption != config.EncryptionRequired || spec.Group != "" {
 		return ""
 	}
-	return strings.Join(all, ", and ") + "; " + EncryptionRemedy
+
+	var reasons []string
+	for _, node := range nodes {
+		if node == nil || node.Role != RoleData || !node.HasDisk(spec.Disk) {
+			continue
+		}
+		if why := node.unencrypted(spec.Disk); why != "" {
+			reasons = append(reasons, why)
+		}
+	}
+
+	if reasons == nil {
+		return ""
+	}
+	return strings.Join(reasons, ", and ") + "; " + EncryptionRemedy
 }
 
 // candidates returns the nodes that may hold a replica of a volume, but have none.
-func (s *State) candidates(v *Volume) (all []*Node) {
+func (s *State) candidates(volume *Volume) (all []*Node) {
 	for i := range s.Nodes {
-		if n := &s.Nodes[i]; s.mayHoldReplica(v.Resource(), n) && !slices.Contains(v.Members, n.Number) {
-			all = append(all, n)
+		node := &s.Nodes[i]
+		if s.mayHoldReplica(volume.Resource(), node) && !slices.Contains(volume.Members, node.Number) {
+			all = append(all, node)
 		}
 	}
 	return all
@@ -149,19 +192,22 @@ func (s *State) candidates(v *Volume) (all []*Node) {
 
 // unmetEncryption reports the replicas that lack the required encryption, and those that are
 // missing for that reason.
-func (s *State) unmetEncryption(v *Volume) (all []UnmetSetting) {
-	if v.Spec.Encryption != config.EncryptionRequired {
+func (s *State) unmetEncryption(volume *Volume) (unmet []UnmetSetting) {
+	if volume.Spec.Encryption != config.EncryptionRequired {
 		return nil
 	}
+
 	var holders []*Node
-	for _, m := range v.ReplicaNodes() {
-		holders = append(holders, s.Node(m))
+	for _, number := range volume.ReplicaNodes() {
+		holders = append(holders, s.Node(number))
 	}
-	if why := lacksEncryption(&v.Spec, holders); why != "" {
-		all = append(all, UnmetSetting{"encryption", why})
+	if why := lacksEncryption(&volume.Spec, holders); why != "" {
+		unmet = append(unmet, UnmetSetting{Setting: "encryption", Why: why})
 	}
-	if why := lacksEncryption(&v.Spec, s.candidates(v)); why != "" && len(v.DataMembers()) < v.Spec.Copies {
-		all = append(all, UnmetSetting{SettingEncryptedCopies, why})
+
+	lacksCopies := len(volume.DataMembers()) < volume.Spec.Copies
+	if why := lacksEncryption(&volume.Spec, s.candidates(volume)); why != "" && lacksCopies {
+		unmet = append(unmet, UnmetSetting{Setting: SettingEncryptedCopies, Why: why})
 	}
-	return all
+	return unmet
 }

@@ -37,50 +37,74 @@ func (c *change) setExport(set *SetExport) error {
 	if set.Base != 0 && set.Base != c.state.Revision {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
 	}
-	v := c.state.Volume(set.Volume)
-	if v == nil {
+	volume := c.state.Volume(set.Volume)
+	if volume == nil {
 		return notFound("volume", set.Volume, c.state.volumeList())
 	}
-	exports, err := set.Result(&v.Spec)
-	if err != nil || reflect.DeepEqual(v.Spec.Export(set.Path), set.Export) {
+
+	exports, err := set.Result(&volume.Spec)
+	if err != nil {
 		return err
 	}
-	v.Spec.Exports = exports
+	if reflect.DeepEqual(volume.Spec.Export(set.Path), set.Export) {
+		return nil
+	}
+
+	volume.Spec.Exports = exports
 	c.state.Revision++
 	c.event(event.Config, "", set.Volume, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
 	return nil
 }
 
 // Result returns the exports that the volume would have after the command, or why it is refused.
-func (set *SetExport) Result(v *config.VolumeSpec) ([]config.Export, error) {
-	at := 0
-	for at < len(v.Exports) && v.Exports[at].Path != set.Path {
-		at++
+func (set *SetExport) Result(spec *config.VolumeSpec) ([]config.Export, error) {
+	index := 0
+	for index < len(spec.Exports) && spec.Exports[index].Path != set.Path {
+		index++
 	}
-	switch exists := at < len(v.Exports); {
+	exists := index < len(spec.Exports)
+	removes := set.Export == nil
+	mustExist := !set.Add || removes
+
+	switch {
 	case exists && set.Add:
-		return nil, refuse(CodeConflict, "volume %s already exports %s: change the export with `holdfast export set`", v.Name, set.Path)
-	case !exists && (!set.Add || set.Export == nil):
+		return nil, refuse(CodeConflict, "volume %s already exports %s: change the export with `holdfast export set`",
+			spec.Name, set.Path)
+	case !exists && mustExist:
 		return nil, cause.Missing("export", set.Path,
-			"volume %s does not export %s: see `holdfast export list %[1]s`", v.Name, set.Path)
-	case set.Export == nil && v.NFS4Root == set.Path:
-		return nil, refuse(CodeInvalid, "%s is the NFSv4 root of volume %s: remove that setting first (`holdfast volume set %[2]s --nfs4-root ''`)", set.Path, v.Name)
-	case set.Export == nil && (v.Mirror(set.Path) != nil || slices.ContainsFunc(v.Backups, func(b config.Backup) bool { return slices.Contains(b.Exports, set.Path) })):
-		return nil, refuse(CodeConflict, "a backup job or a mirror of volume %s names %s: remove it from there first", v.Name, set.Path)
-	case set.Export == nil:
-		return slices.Delete(slices.Clone(v.Exports), at, at+1), nil
+			"volume %s does not export %s: see `holdfast export list %[1]s`", spec.Name, set.Path)
+	case removes && spec.NFS4Root == set.Path:
+		return nil, refuse(CodeInvalid,
+			"%s is the NFSv4 root of volume %s: remove that setting first (`holdfast volume set %[2]s --nfs4-root ''`)",
+			set.Path, spec.Name)
+	case removes && isMirroredOrBackedUp(spec, set.Path):
+		return nil, refuse(CodeConflict, "a backup job or a mirror of volume %s names %s: remove it from there first",
+			spec.Name, set.Path)
+	case removes:
+		return slices.Delete(slices.Clone(spec.Exports), index, index+1), nil
 	}
-	exports := slices.Concat(v.Exports[:at], []config.Export{*set.Export}, v.Exports[min(at+1, len(v.Exports)):])
+
+	var following []config.Export
+	if exists {
+		following = spec.Exports[index+1:]
+	}
+	exports := slices.Concat(spec.Exports[:index], []config.Export{*set.Export}, following)
 	if err := config.CheckExportTable(exports); err != nil {
-		return nil, refuse(CodeInvalid, "volume %s: %v", v.Name, err)
+		return nil, refuse(CodeInvalid, "volume %s: %v", spec.Name, err)
 	}
 	return exports, nil
 }
 
+// isMirroredOrBackedUp reports whether a mirror or a backup job names the export at path.
+func isMirroredOrBackedUp(spec *config.VolumeSpec, path string) bool {
+	namesExport := func(job config.Backup) bool { return slices.Contains(job.Exports, path) }
+	return spec.Mirror(path) != nil || slices.ContainsFunc(spec.Backups, namesExport)
+}
+
 // VolumeSpec returns the configuration of the volume with the given name, or nil.
 func (s *State) VolumeSpec(name string) *config.VolumeSpec {
-	if v := s.Volume(name); v != nil {
-		return &v.Spec
+	if volume := s.Volume(name); volume != nil {
+		return &volume.Spec
 	}
 	return nil
 }

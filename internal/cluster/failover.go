@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"time"
@@ -204,38 +205,41 @@ func (s *State) FailoverGroup(name string) *FailoverGroup {
 }
 
 func (c *change) clearGroupFailures(name string) error {
-	g, err := c.group(name)
+	group, err := c.group(name)
 	if err != nil {
 		return err
 	}
-	g.Failures = nil
-	g.Retries++
-	c.groupEvent(event.Config, "", g, "had its failures cleared and may run on any of its nodes again")
+
+	group.Failures = nil
+	group.Retries++
+	c.groupEvent(event.Config, "", group, "had its failures cleared and may run on any of its nodes again")
 	return nil
 }
 
 // group looks up the failover group that a command names.
 func (c *change) group(name string) (*FailoverGroup, error) {
-	if g := c.state.FailoverGroup(name); g != nil {
-		return g, nil
+	if group := c.state.FailoverGroup(name); group != nil {
+		return group, nil
 	}
 	return nil, notFound("failover group", name, "; `holdfast group list` shows the existing groups")
 }
 
-func (c *change) groupEvent(kind event.Kind, node string, g *FailoverGroup, format string, args ...any) {
+// groupEvent records an event about a failover group.
+func (c *change) groupEvent(kind event.Kind, node string, group *FailoverGroup, format string, args ...any) {
 	c.event(kind, node, "", format, args...)
-	c.state.Events[len(c.state.Events)-1].Group = g.Spec.Name
+	c.state.Events[len(c.state.Events)-1].Group = group.Spec.Name
 }
 
 func (c *change) setGroup(set *SetGroup) error {
 	if set.Base != 0 && set.Base != c.state.Revision {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
 	}
-	g := c.state.FailoverGroup(set.Spec.Name)
+
+	group := c.state.FailoverGroup(set.Spec.Name)
 	switch {
-	case set.New && g != nil:
+	case set.New && group != nil:
 		return refuse(CodeConflict, "failover group %s already exists", set.Spec.Name)
-	case !set.New && g == nil:
+	case !set.New && group == nil:
 		_, err := c.group(set.Spec.Name)
 		return err
 	}
@@ -247,48 +251,57 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	if err := c.state.checkGroup(spec); err != nil {
 		return err
 	}
-	g := c.state.FailoverGroup(spec.Name)
+
+	group := c.state.FailoverGroup(spec.Name)
 	switch {
-	case g == nil && len(c.state.Failover) >= config.MaxGroups:
+	case group == nil && len(c.state.Failover) >= config.MaxGroups:
 		return refuse(CodeConflict, "the cluster already has the maximum of %d failover groups", len(c.state.Failover))
-	case g == nil:
+	case group == nil:
 		c.state.Revision++
-		c.state.Failover = append(c.state.Failover, FailoverGroup{Spec: *spec, ListRevision: c.state.Revision, Unmanaged: spec.Unmanaged})
+		c.state.Failover = append(c.state.Failover, FailoverGroup{
+			Spec:         *spec,
+			ListRevision: c.state.Revision,
+			Unmanaged:    spec.Unmanaged,
+		})
 		c.groupEvent(event.Config, "", &c.state.Failover[len(c.state.Failover)-1], "was created")
 		return nil
-	case g.Deleted:
+	case group.Deleted:
 		return refuse(CodeConflict, "failover group %s is being deleted; try again after it has stopped", spec.Name)
 	}
-	same := g.Spec.Same(spec)
-	sameMonitors := slices.Equal(g.Spec.Monitors, spec.Monitors)
-	if g.Spec.Equal(spec) {
+
+	sameResources := group.Spec.Same(spec)
+	sameMonitors := slices.Equal(group.Spec.Monitors, spec.Monitors)
+	if group.Spec.Equal(spec) {
 		return nil
 	}
+
 	c.state.Revision++
-	if g.Spec.Unmanaged != spec.Unmanaged {
-		g.ListRevision = c.state.Revision
-		g.Unmanaged = true
+	if group.Spec.Unmanaged != spec.Unmanaged {
+		group.ListRevision = c.state.Revision
+		group.Unmanaged = true
 	}
-	g.Spec, g.HoldTime = *spec, max(g.HoldTime, spec.Hold())
+	group.Spec = *spec
+	group.HoldTime = max(group.HoldTime, spec.Hold())
 	if spec.Stopped || spec.Unmanaged {
-		g.Departure = nil // the downtime is intended
+		group.Departure = nil // the downtime is intended
 	}
-	text := c.cmd.Description
-	if text == "" {
-		text = "was reconfigured"
-	}
-	c.groupEvent(event.Config, "", g, "%s", text)
+	c.groupEvent(event.Config, "", group, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
+
 	if !sameMonitors {
-		g.Failures = nil // a monitor may have been misconfigured
+		group.Failures = nil // a monitor may have been misconfigured
 	}
-	if same {
+	if sameResources {
 		return nil
 	}
-	g.ListRevision, g.Failures = c.state.Revision, nil // the new resources may not fail
-	if g.Holder != 0 && !g.Ending {
-		g.Ending = true
-		g.Next = g.Holder
-		c.planDeparture(g, "its resources were changed")
+
+	// The group restarts on its holder with the new resources, which need not fail as the old ones
+	// did.
+	group.ListRevision = c.state.Revision
+	group.Failures = nil
+	if group.Holder != 0 && !group.Ending {
+		group.Ending = true
+		group.Next = group.Holder
+		c.planDeparture(group, "its resources were changed")
 	}
 	return nil
 }
@@ -299,8 +312,10 @@ func (s *State) checkGroup(spec *config.GroupSpec) error {
 		return err
 	}
 	if s.Volume(spec.Name) != nil {
-		return refuse(CodeConflict, "a volume named %s already exists; choose a different name for the failover group", spec.Name)
+		return refuse(CodeConflict, "a volume named %s already exists; choose a different name for the failover group",
+			spec.Name)
 	}
+
 	for _, name := range slices.Concat(spec.Nodes, spec.Prefer) {
 		if n := s.NodeNamed(name); n == nil || n.Role != RoleData {
 			return cause.Missing("node", name,
@@ -316,18 +331,25 @@ func (s *State) checkGroupAddresses(spec *config.GroupSpec) error {
 	for _, addr := range spec.Addresses() {
 		for i := range s.Nodes {
 			if peer, err := netip.ParseAddrPort(s.Nodes[i].Peer); err == nil && peer.Addr() == addr {
-				return refuse(CodeConflict, "failover group %s: %s is the address of node %s; a group needs a floating address", spec.Name, addr, s.Nodes[i].Name)
+				return refuse(CodeConflict,
+					"failover group %s: %s is the address of node %s; a group needs a floating address",
+					spec.Name, addr, s.Nodes[i].Name)
 			}
 		}
+
 		for i := range s.Volumes {
-			v := &s.Volumes[i].Spec
-			if addressLender(v) != spec.Name && slices.ContainsFunc(v.MountAddrs(), func(m netip.AddrPort) bool { return m.Addr() == addr }) {
-				return refuse(CodeConflict, "failover group %s: volume %s already uses the address %s", spec.Name, v.Name, addr)
+			volume := &s.Volumes[i].Spec
+			sameAddr := func(mount netip.AddrPort) bool { return mount.Addr() == addr }
+			if addressLender(volume) != spec.Name && slices.ContainsFunc(volume.MountAddrs(), sameAddr) {
+				return refuse(CodeConflict, "failover group %s: volume %s already uses the address %s",
+					spec.Name, volume.Name, addr)
 			}
 		}
+
 		for i := range s.Failover {
-			if g := &s.Failover[i].Spec; g.Name != spec.Name && slices.Contains(g.Addresses(), addr) {
-				return refuse(CodeConflict, "failover group %s: group %s already uses the address %s", spec.Name, g.Name, addr)
+			if other := &s.Failover[i].Spec; other.Name != spec.Name && slices.Contains(other.Addresses(), addr) {
+				return refuse(CodeConflict, "failover group %s: group %s already uses the address %s",
+					spec.Name, other.Name, addr)
 			}
 		}
 	}
@@ -336,129 +358,165 @@ func (s *State) checkGroupAddresses(spec *config.GroupSpec) error {
 
 // addressLender returns the name of the group on whose addresses a volume may listen, or "". The
 // volume must always run on that group's node, and leave it to the group to move the addresses.
-func addressLender(v *config.VolumeSpec) string {
-	if v.Address.Floats() {
+func addressLender(spec *config.VolumeSpec) string {
+	if spec.Address.Floats() {
 		return ""
 	}
-	return v.Group
+	return spec.Group
 }
 
 // groupAt returns the name of the failover group that uses one of addrs, or "". It ignores the
 // groups named in except.
 func (s *State) groupAt(addrs []netip.AddrPort, except ...string) string {
 	for i := range s.Failover {
-		g := &s.Failover[i].Spec
-		own := g.Addresses()
-		if !slices.Contains(except, g.Name) && slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return slices.Contains(own, a.Addr()) }) {
-			return g.Name
+		group := &s.Failover[i].Spec
+		own := group.Addresses()
+		isOwn := func(addr netip.AddrPort) bool { return slices.Contains(own, addr.Addr()) }
+		if !slices.Contains(except, group.Name) && slices.ContainsFunc(addrs, isOwn) {
+			return group.Name
 		}
 	}
 	return ""
 }
 
 func (c *change) removeGroup(name string) error {
-	g, err := c.group(name)
-	if err != nil || g.Deleted {
+	group, err := c.group(name)
+	if err != nil || group.Deleted {
 		return err
 	}
-	if g.Unmanaged && g.Holder != 0 {
-		return errUnmanaged(g)
+	if group.Unmanaged && group.Holder != 0 {
+		return errUnmanaged(group)
 	}
+
 	c.state.Revision++
-	c.groupEvent(event.Config, "", g, "was deleted")
-	g.Deleted = true
-	g.Ending = true
+	c.groupEvent(event.Config, "", group, "was deleted")
+	group.Deleted = true
+	group.Ending = true
 	c.dropGroups()
 	return nil
 }
 
-func errUnmanaged(g *FailoverGroup) error {
-	return refuse(CodeConflict, "failover group %s is unmanaged; first run `holdfast group set %[1]s --unmanaged=false`", g.Spec.Name)
+func errUnmanaged(group *FailoverGroup) error {
+	return refuse(CodeConflict,
+		"failover group %s is unmanaged; first run `holdfast group set %[1]s --unmanaged=false`", group.Spec.Name)
 }
 
-func (c *change) manageGroup(m *ManageGroup) error {
-	g, err := c.group(m.Name)
-	switch {
-	case err != nil:
+func (c *change) manageGroup(request *ManageGroup) error {
+	group, err := c.group(request.Name)
+	if err != nil {
 		return err
-	case !g.Unmanaged || g.Spec.Unmanaged || g.ListRevision != m.List:
-		return refuse(CodeConflict, "failover group %s was changed concurrently", m.Name)
-	case g.Holder != 0:
-		g.Found = true
-		g.AssignedRevision = g.ListRevision
-	default: // the nodes must probe again, now that they may start cloned resources
-		c.state.Revision++
-		g.ListRevision = c.state.Revision
 	}
-	g.Unmanaged = false
-	c.groupEvent(event.Member, "", g, "is managed again")
+	if !group.Unmanaged || group.Spec.Unmanaged || group.ListRevision != request.List {
+		return refuse(CodeConflict, "failover group %s was changed concurrently", request.Name)
+	}
+
+	if group.Holder != 0 {
+		group.Found = true
+		group.AssignedRevision = group.ListRevision
+	} else {
+		// The nodes must probe again, now that they may start cloned resources.
+		c.state.Revision++
+		group.ListRevision = c.state.Revision
+	}
+
+	group.Unmanaged = false
+	c.groupEvent(event.Member, "", group, "is managed again")
 	return nil
 }
 
 // dropGroups removes the deleted failover groups that have no holder.
 func (c *change) dropGroups() {
-	c.state.Failover = slices.DeleteFunc(c.state.Failover, func(g FailoverGroup) bool { return g.Deleted && g.Holder == 0 })
+	c.state.Failover = slices.DeleteFunc(c.state.Failover, func(g FailoverGroup) bool {
+		return g.Deleted && g.Holder == 0
+	})
 }
 
 // applyGroups updates the failover groups to match a specification.
-func (c *change) applyGroups(a *ApplySpec) error {
-	for _, g := range slices.Clone(c.state.Failover) {
-		if g.Deleted || a.Spec.Group(g.Spec.Name) != nil {
+func (c *change) applyGroups(request *ApplySpec) error {
+	for _, group := range slices.Clone(c.state.Failover) {
+		if group.Deleted || request.Spec.Group(group.Spec.Name) != nil {
 			continue
 		}
-		if !a.Delete {
-			return refuse(CodeConflict, "failover group %s is not in the file; to stop and delete it, apply with --delete", g.Spec.Name)
+		if !request.Delete {
+			return refuse(CodeConflict,
+				"failover group %s is not in the file; to stop and delete it, apply with --delete", group.Spec.Name)
 		}
-		if err := c.removeGroup(g.Spec.Name); err != nil {
+		if err := c.removeGroup(group.Spec.Name); err != nil {
 			return err
 		}
 	}
-	for i := range a.Spec.Groups {
-		if err := c.putGroup(&a.Spec.Groups[i]); err != nil {
+
+	for i := range request.Spec.Groups {
+		if err := c.putGroup(&request.Spec.Groups[i]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (c *change) assignGroup(a *AssignGroup) error {
-	g, err := c.group(a.Name)
-	switch {
-	case err != nil:
+func (c *change) assignGroup(request *AssignGroup) error {
+	group, err := c.group(request.Name)
+	if err != nil {
 		return err
-	case a.Acknowledged:
-		if g.Found && g.Epoch == a.Epoch && g.ListRevision == a.List {
-			// The machine may have rebooted with another watchdog, or with none.
-			g.Found = false
-			if g.WatchdogTimeout != 0 && (a.WatchdogTimeout == 0 || a.WatchdogTimeout > g.WatchdogTimeout) {
-				g.WatchdogTimeout = a.WatchdogTimeout
-			}
+	}
+	asPlanned := group.Epoch == request.Epoch && group.ListRevision == request.List
+
+	if request.Acknowledged {
+		if group.Found && asPlanned {
+			group.acknowledge(request.WatchdogTimeout)
 		}
 		return nil
-	case g.Holder != 0 || g.Epoch != a.Epoch || g.ListRevision != a.List || g.Deleted || g.Unmanaged:
-		return refuse(CodeConflict, "failover group %s was assigned or changed concurrently", a.Name)
-	case c.state.Node(a.Node) == nil:
-		return refuse(CodeNotFound, "node %s not found", formatNumber(a.Node))
-	case g.isBehind(a.Node) && !a.Found: // the copy was marked after the plan was made
-		return refuse(CodeConflict, "node %s has outdated data of failover group %s", c.state.NodeName(a.Node), a.Name)
 	}
-	if g.Unproven() {
+
+	assignable := group.Holder == 0 && !group.Deleted && !group.Unmanaged
+	switch {
+	case !assignable || !asPlanned:
+		return refuse(CodeConflict, "failover group %s was assigned or changed concurrently", request.Name)
+	case c.state.Node(request.Node) == nil:
+		return refuse(CodeNotFound, "node %s not found", formatNumber(request.Node))
+	case group.isBehind(request.Node) && !request.Found: // the copy was marked after the plan was made
+		return refuse(CodeConflict, "node %s has outdated data of failover group %s",
+			c.state.NodeName(request.Node), request.Name)
+	}
+
+	if group.Unproven() {
 		// The holder may fail before it has compared the copies.
-		g.Behind = c.otherCopies(g, a.Node)
+		group.Behind = c.otherCopies(group, request.Node)
 	}
+
 	c.state.Epochs++
-	g.Epoch = c.state.Epochs
-	g.AssignedRevision = g.ListRevision
-	g.Shared = g.Spec.Storage == config.StorageShared
-	g.Found, g.HoldTime = a.Found, g.Spec.Hold()
-	g.Holder = a.Node
-	g.Since = c.cmd.Time
-	g.WatchdogTimeout = a.WatchdogTimeout
-	g.Ending = false
-	g.Next = 0
-	c.groupEvent(event.Move, c.state.NodeName(a.Node), g, "was assigned to node %s%s", c.state.NodeName(a.Node), because(a.Why))
-	c.arrive(g)
+	group.Epoch = c.state.Epochs
+	group.AssignedRevision = group.ListRevision
+	group.Shared = group.Spec.Storage == config.StorageShared
+	group.Found = request.Found
+	group.HoldTime = group.Spec.Hold()
+	group.Holder = request.Node
+	group.Since = c.cmd.Time
+	group.WatchdogTimeout = request.WatchdogTimeout
+	group.Ending = false
+	group.Next = 0
+
+	holder := c.state.NodeName(request.Node)
+	c.groupEvent(event.Move, holder, group, "was assigned to node %s%s", holder, because(request.Why))
+	c.arrive(group)
 	return nil
+}
+
+// acknowledge records that the holder knows of its assignment. The machine may have rebooted with
+// another watchdog, or with none, so the weaker of the two guarantees is kept.
+func (g *FailoverGroup) acknowledge(watchdogTimeout time.Duration) {
+	g.Found = false
+
+	weaker := watchdogTimeout == 0 || watchdogTimeout > g.WatchdogTimeout
+	if g.WatchdogTimeout != 0 && weaker {
+		g.WatchdogTimeout = watchdogTimeout
+	}
+}
+
+// forgetFailure removes the record of the group's failure on a node. It copies the list, which
+// earlier states share.
+func (g *FailoverGroup) forgetFailure(node uint64) {
+	g.Failures = slices.DeleteFunc(slices.Clone(g.Failures), func(f GroupFailure) bool { return f.Node == node })
 }
 
 // because formats a reason for appending to a sentence.
@@ -469,76 +527,100 @@ func because(why string) string {
 	return ": " + why
 }
 
-func (c *change) endGroup(e *EndGroup) error {
-	g, err := c.group(e.Name)
+func (c *change) endGroup(request *EndGroup) error {
+	group, err := c.group(request.Name)
 	switch {
 	case err != nil:
 		return err
-	case e.Epoch != 0 && e.Epoch != g.Epoch:
-		return refuse(CodeConflict, "failover group %s has since been assigned to another node", e.Name)
-	case e.Next != 0 && c.state.Node(e.Next) == nil:
-		return refuse(CodeNotFound, "node %s not found", formatNumber(e.Next))
-	case g.Deleted:
-		return refuse(CodeConflict, "failover group %s is being deleted", e.Name)
-	case g.Unmanaged:
-		return errUnmanaged(g)
+	case request.Epoch != 0 && request.Epoch != group.Epoch:
+		return refuse(CodeConflict, "failover group %s has since been assigned to another node", request.Name)
+	case request.Next != 0 && c.state.Node(request.Next) == nil:
+		return refuse(CodeNotFound, "node %s not found", formatNumber(request.Next))
+	case group.Deleted:
+		return refuse(CodeConflict, "failover group %s is being deleted", request.Name)
+	case group.Unmanaged:
+		return errUnmanaged(group)
 	}
-	g.Next = e.Next
-	if e.Next != 0 {
-		g.Failures = slices.DeleteFunc(slices.Clone(g.Failures), func(f GroupFailure) bool { return f.Node == e.Next })
+
+	group.Next = request.Next
+	if request.Next != 0 {
+		group.forgetFailure(request.Next)
 	}
-	if g.Holder == 0 || g.Ending {
+	if group.Holder == 0 || group.Ending {
 		return nil
 	}
-	g.Ending = true
-	if e.Failing {
-		g.Departure = &Report{Failover: event.Failover{Cause: clip(e.Why), AtLeast: true}}
+
+	group.Ending = true
+	if request.Failing {
+		group.Departure = &Report{Failover: event.Failover{Cause: clip(request.Why), AtLeast: true}}
 	} else {
-		c.planDeparture(g, e.Why)
+		c.planDeparture(group, request.Why)
 	}
-	c.groupEvent(event.Member, c.state.NodeName(g.Holder), g, "is stopping on node %s%s", c.state.NodeName(g.Holder), because(e.Why))
+
+	holder := c.state.NodeName(group.Holder)
+	c.groupEvent(event.Member, holder, group, "is stopping on node %s%s", holder, because(request.Why))
 	return nil
 }
 
-func (c *change) setCopies(s *SetCopies) error {
-	g, err := c.group(s.Name)
-	switch {
-	case err != nil:
+func (c *change) setCopies(request *SetCopies) error {
+	group, err := c.group(request.Name)
+	if err != nil {
 		return err
-	case g.Epoch != s.Epoch:
-		return refuse(CodeConflict, "failover group %s has since been assigned to another node", s.Name)
-	case s.RolledBack && g.Holder != 0:
-		return refuse(CodeConflict, "failover group %s is running; stop it first with `holdfast group stop %[1]s`", s.Name)
-	case s.Behind != 0 && (g.Holder != s.By || g.Holder == 0 || s.Behind == s.By):
-		return refuse(CodeDenied, "node %s does not hold failover group %s and must not write", c.state.NodeName(s.By), s.Name)
-	case s.Behind != 0 && g.isBehind(s.By):
-		return refuse(CodeDenied, "node %s has outdated data for failover group %s", c.state.NodeName(s.By), s.Name)
 	}
-	behind := slices.DeleteFunc(slices.Clone(g.Behind), func(b OutdatedCopy) bool { return b.Node == s.Behind || b.Node == s.Accept || b.Mark <= s.CaughtUp })
+
+	fromHolder := group.Holder != 0 && group.Holder == request.By
+	mayMark := fromHolder && request.Behind != request.By
 	switch {
-	case s.Behind != 0:
-		c.state.Epochs++
-		behind = append(behind, OutdatedCopy{Node: s.Behind, Mark: c.state.Epochs})
-		c.groupEvent(event.Member, c.state.NodeName(s.Behind), g, "has outdated data on node %s, which no longer receives the writes of node %s", c.state.NodeName(s.Behind), c.state.NodeName(s.By))
-	case s.Accept != 0 && g.isBehind(s.Accept):
-		c.groupEvent(event.Member, c.state.NodeName(s.Accept), g, "may start on node %s even though the data there is outdated", c.state.NodeName(s.Accept))
-		c.markRolledBack(g)
-	case s.Accept != 0 && g.Unproven():
-		behind = c.otherCopies(g, s.Accept)
-		c.groupEvent(event.Member, c.state.NodeName(s.Accept), g, "may start on node %s, whose data an administrator has chosen", c.state.NodeName(s.Accept))
-	case s.RolledBack:
-		c.groupEvent(event.Member, "", g, "had its storage rolled back")
-		c.markRolledBack(g)
-	case s.CaughtUp != 0 && len(behind) < len(g.Behind):
-		c.groupEvent(event.Member, "", g, "has up-to-date data on all nodes again")
+	case group.Epoch != request.Epoch:
+		return refuse(CodeConflict, "failover group %s has since been assigned to another node", request.Name)
+	case request.RolledBack && group.Holder != 0:
+		return refuse(CodeConflict, "failover group %s is running; stop it first with `holdfast group stop %[1]s`",
+			request.Name)
+	case request.Behind != 0 && !mayMark:
+		return refuse(CodeDenied, "node %s does not hold failover group %s and must not write",
+			c.state.NodeName(request.By), request.Name)
+	case request.Behind != 0 && group.isBehind(request.By):
+		return refuse(CodeDenied, "node %s has outdated data for failover group %s",
+			c.state.NodeName(request.By), request.Name)
 	}
-	g.Behind = behind
+
+	behind := slices.DeleteFunc(slices.Clone(group.Behind), func(outdated OutdatedCopy) bool {
+		markedAgain := outdated.Node == request.Behind
+		accepted := outdated.Node == request.Accept
+		caughtUp := outdated.Mark <= request.CaughtUp
+		return markedAgain || accepted || caughtUp
+	})
+
+	switch {
+	case request.Behind != 0:
+		c.state.Epochs++
+		behind = append(behind, OutdatedCopy{Node: request.Behind, Mark: c.state.Epochs})
+		node := c.state.NodeName(request.Behind)
+		c.groupEvent(event.Member, node, group,
+			"has outdated data on node %s, which no longer receives the writes of node %s",
+			node, c.state.NodeName(request.By))
+	case request.Accept != 0 && group.isBehind(request.Accept):
+		node := c.state.NodeName(request.Accept)
+		c.groupEvent(event.Member, node, group, "may start on node %s even though the data there is outdated", node)
+		c.markRolledBack(group)
+	case request.Accept != 0 && group.Unproven():
+		behind = c.otherCopies(group, request.Accept)
+		node := c.state.NodeName(request.Accept)
+		c.groupEvent(event.Member, node, group, "may start on node %s, whose data an administrator has chosen", node)
+	case request.RolledBack:
+		c.groupEvent(event.Member, "", group, "had its storage rolled back")
+		c.markRolledBack(group)
+	case request.CaughtUp != 0 && len(behind) < len(group.Behind):
+		c.groupEvent(event.Member, "", group, "has up-to-date data on all nodes again")
+	}
+
+	group.Behind = behind
 	return nil
 }
 
 // otherCopies returns marks for all copies of a group's data except the one on the given node.
-func (c *change) otherCopies(g *FailoverGroup, except uint64) (marks []OutdatedCopy) {
-	for _, node := range c.state.groupResource(g).Members {
+func (c *change) otherCopies(group *FailoverGroup, except uint64) (marks []OutdatedCopy) {
+	for _, node := range c.state.groupResource(group).Members {
 		if node != except {
 			c.state.Epochs++
 			marks = append(marks, OutdatedCopy{Node: node, Mark: c.state.Epochs})
@@ -547,38 +629,47 @@ func (c *change) otherCopies(g *FailoverGroup, except uint64) (marks []OutdatedC
 	return marks
 }
 
-func (c *change) groupEnded(e *GroupEnded) error {
-	g, err := c.group(e.Name)
+func (c *change) groupEnded(ended *GroupEnded) error {
+	group, err := c.group(ended.Name)
 	switch {
 	case err != nil:
 		return err
-	case g.Holder == 0 || g.Epoch != e.Epoch:
-		return refuse(CodeConflict, "failover group %s has already stopped", e.Name)
+	case group.Holder == 0 || group.Epoch != ended.Epoch:
+		return refuse(CodeConflict, "failover group %s has already stopped", ended.Name)
 	}
-	node := c.state.NodeName(g.Holder)
-	text := map[Ending]string{
-		EndingStopped:   "has stopped on node " + node,
-		EndingExpired:   "is no longer running on node " + node + " (the node's lease expired)",
-		EndingFenced:    "is no longer running on node " + node + " (the node was fenced)",
-		EndingConfirmed: "is no longer running on node " + node + " (confirmed by an administrator)",
-	}[e.How]
-	if text == "" {
-		return refuse(CodeInvalid, "invalid stop reason %q for a failover group", e.How)
+
+	node := c.state.NodeName(group.Holder)
+	var text string
+	switch ended.How {
+	case EndingStopped:
+		text = "has stopped on node " + node
+	case EndingExpired:
+		text = "is no longer running on node " + node + " (the node's lease expired)"
+	case EndingFenced:
+		text = "is no longer running on node " + node + " (the node was fenced)"
+	case EndingConfirmed:
+		text = "is no longer running on node " + node + " (confirmed by an administrator)"
+	default:
+		return refuse(CodeInvalid, "invalid stop reason %q for a failover group", ended.How)
 	}
-	if e.How == EndingStopped && !g.Ending && e.Failure == "" {
-		text += " because that node lost contact with the cluster for longer than the hold time, or its holdfast-groups.service was stopped"
+	if ended.How == EndingStopped && !group.Ending && ended.Failure == "" {
+		text += " because that node lost contact with the cluster for longer than the hold time, " +
+			"or its holdfast-groups.service was stopped"
 	}
-	if e.Failure != "" {
-		text += " after a failure: " + e.Failure
-		failures := slices.DeleteFunc(slices.Clone(g.Failures), func(f GroupFailure) bool { return f.Node == g.Holder })
-		g.Failures = append(failures, GroupFailure{Node: g.Holder, Time: c.cmd.Time, Why: e.Failure[:min(len(e.Failure), maxFailureBytes)]})
+
+	if ended.Failure != "" {
+		text += " after a failure: " + ended.Failure
+		why := ended.Failure[:min(len(ended.Failure), maxFailureBytes)]
+		group.forgetFailure(group.Holder)
+		group.Failures = append(group.Failures, GroupFailure{Node: group.Holder, Time: c.cmd.Time, Why: why})
 	}
-	c.groupEvent(event.Member, node, g, "%s", text)
-	c.depart(g, e)
-	g.Holder = 0
-	g.Since = time.Time{}
-	g.WatchdogTimeout = 0
-	g.Ending = false
+	c.groupEvent(event.Member, node, group, "%s", text)
+	c.depart(group, ended)
+
+	group.Holder = 0
+	group.Since = time.Time{}
+	group.WatchdogTimeout = 0
+	group.Ending = false
 	c.dropGroups()
 	return nil
 }

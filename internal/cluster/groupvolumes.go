@@ -36,11 +36,11 @@ type VolumeLeft struct {
 func (v *Volume) OnGroup() bool { return v.Spec.Group != "" }
 
 // Servers returns the nodes that currently have a volume's data and can therefore serve it.
-func (s *State) Servers(v *Volume) []uint64 {
-	if g := s.FailoverGroup(v.Spec.Group); g != nil && g.Holder != 0 {
-		return []uint64{g.Holder}
+func (s *State) Servers(volume *Volume) []uint64 {
+	if group := s.FailoverGroup(volume.Spec.Group); group != nil && group.Holder != 0 {
+		return []uint64{group.Holder}
 	}
-	return v.DataMembers()
+	return volume.DataMembers()
 }
 
 // GroupNodes returns the nodes that may run the named failover group, or nil if it does not exist.
@@ -54,61 +54,80 @@ func (s *State) GroupNodes(name string) []uint64 {
 // heldVolume returns the volume with the given ID. It fails unless the volume's failover group has
 // a holder and is still in the given epoch.
 func (c *change) heldVolume(id uint32, epoch uint64) (*Volume, error) {
-	v := c.state.VolumeByID(id)
-	if v == nil {
+	volume := c.state.VolumeByID(id)
+	if volume == nil {
 		return nil, refuse(CodeNotFound, "volume %d no longer exists", id)
 	}
-	if g := c.state.FailoverGroup(v.Spec.Group); g == nil || g.Holder == 0 || g.Epoch != epoch {
-		return nil, refuse(CodeConflict, "the group of volume %s has moved in the meantime", v.Spec.Name)
+
+	if group := c.state.FailoverGroup(volume.Spec.Group); group == nil || group.Holder == 0 || group.Epoch != epoch {
+		return nil, refuse(CodeConflict, "the group of volume %s has moved in the meantime", volume.Spec.Name)
 	}
-	return v, nil
+	return volume, nil
 }
 
-func (c *change) volumeBegun(b *VolumeBegun) error {
-	v, err := c.heldVolume(b.Volume, b.Epoch)
+func (c *change) volumeBegun(request *VolumeBegun) error {
+	volume, err := c.heldVolume(request.Volume, request.Epoch)
 	if err != nil {
 		return err
 	}
-	v.Begun = true
-	v.Beginnings++
+
+	volume.Begun = true
+	volume.Beginnings++
 	return nil
 }
 
-func (c *change) volumeLeft(l *VolumeLeft) error {
-	v, err := c.heldVolume(l.Volume, l.Epoch)
+func (c *change) volumeLeft(request *VolumeLeft) error {
+	volume, err := c.heldVolume(request.Volume, request.Epoch)
 	if err != nil {
 		return err
 	}
-	if v.Beginnings != l.Beginnings {
-		return refuse(CodeConflict, "volume %s has been served again in the meantime", v.Spec.Name)
+	if volume.Beginnings != request.Beginnings {
+		return refuse(CodeConflict, "volume %s has been served again in the meantime", volume.Spec.Name)
 	}
-	if c.state.groupAt(v.Spec.MountAddrs()) != "" {
-		return refuse(CodeConflict, "volume %s listens on an address of its group, which would not follow a replicated volume; give it its own address first", v.Spec.Name)
+	if c.state.groupAt(volume.Spec.MountAddrs()) != "" {
+		return refuse(CodeConflict, "volume %s listens on an address of its group, "+
+			"which would not follow a replicated volume; give it its own address first", volume.Spec.Name)
 	}
-	g := c.state.FailoverGroup(v.Spec.Group)
-	*v = Volume{ID: c.state.NextVolume, Handle: v.Handle, Spec: v.Spec, Keys: v.Keys, Created: v.Created, Restored: l.Restored, FormerStamp: v.Stamp(), LockedUntil: v.LockedUntil}
-	v.Spec.Group = ""
-	v.Spec.Copies = l.Copies
-	v.Members = []uint64{g.Holder}
-	v.First = v.MemberIDs()
+
+	group := c.state.FailoverGroup(volume.Spec.Group)
+	*volume = Volume{
+		ID:          c.state.NextVolume,
+		Handle:      volume.Handle,
+		Spec:        volume.Spec,
+		Keys:        volume.Keys,
+		Created:     volume.Created,
+		Restored:    request.Restored,
+		FormerStamp: volume.Stamp(),
+		LockedUntil: volume.LockedUntil,
+	}
+	volume.Spec.Group = ""
+	volume.Spec.Copies = request.Copies
+	volume.Members = []uint64{group.Holder}
+	volume.First = volume.MemberIDs()
 	c.state.NextVolume++
 	c.state.Revision++
-	c.event(event.Config, c.state.NodeName(g.Holder), v.Spec.Name, "was moved from the storage of group %s to the local disk of node %s", g.Spec.Name, c.state.NodeName(g.Holder))
+
+	holder := c.state.NodeName(group.Holder)
+	c.event(event.Config, holder, volume.Spec.Name,
+		"was moved from the storage of group %s to the local disk of node %s", group.Spec.Name, holder)
 	return nil
 }
 
 // markRolledBack records that a group's storage may have been rolled back.
-func (c *change) markRolledBack(g *FailoverGroup) {
-	if g.Spec.VolumesDir() == "" {
+func (c *change) markRolledBack(group *FailoverGroup) {
+	if group.Spec.VolumesDir() == "" {
 		return
 	}
+
 	c.state.Epochs++
 	for i := range c.state.Volumes {
-		if v := &c.state.Volumes[i]; v.Spec.Group == g.Spec.Name && v.Begun {
-			v.RollbackMark = c.state.Epochs
-			c.event(event.Member, "", v.Spec.Name, "may be missing the most recent writes, so clients must reopen their files")
+		if volume := &c.state.Volumes[i]; volume.Spec.Group == group.Spec.Name && volume.Begun {
+			volume.RollbackMark = c.state.Epochs
+			c.event(event.Member, "", volume.Spec.Name,
+				"may be missing the most recent writes, so clients must reopen their files")
 		}
 	}
+
 	// Forget the deleted volumes so that their files are not cleaned up. The rollback may have
 	// restored the files of a released volume and removed the plain directory that it was released
 	// to.
@@ -118,28 +137,55 @@ func (c *change) markRolledBack(g *FailoverGroup) {
 // checkGroupVolumes rejects any change that would leave a volume without its storage.
 func (c *change) checkGroupVolumes(before *State) error {
 	for i := range c.state.Volumes {
-		v := &c.state.Volumes[i]
-		name, group := v.Spec.Name, v.Spec.Group
-		was := before.VolumeByID(v.ID)
-		g := c.state.FailoverGroup(group)
-		switch {
-		case was != nil && was.OnGroup() && group == "":
-			return refuse(CodeInvalid, "volume %s is on the storage of group %s; use `holdfast volume replicate %[1]s` to move it to the nodes' local disks", name, was.Spec.Group)
-		case was != nil && was.Spec.Group != group:
-			return refuse(CodeInvalid, "the storage of volume %s cannot be changed; to move the volume, back it up and restore it on the other storage", name)
-		case was != nil && g != nil && g.Spec.VolumesDir() != before.FailoverGroup(group).Spec.VolumesDir():
-			return refuse(CodeInvalid, "volume %s is stored in %s; keep that directory among the resources of group %s (--volumes), or release or delete the volume first", name, before.FailoverGroup(group).Spec.VolumesDir(), group)
-		case group == "", g != nil && !g.Deleted && g.Spec.VolumesDir() != "":
-		case was != nil:
-			return refuse(CodeInvalid, "volume %s is stored in the volumes directory of group %s; keep that directory among the group's resources (--volumes), or release or delete the volume first", name, group)
-		case g == nil || g.Deleted:
-			return cause.Missing("failover group", group,
-				"volume %s: failover group %q not found; `holdfast group list` shows the existing groups", name, group)
-		default:
-			return refuse(CodeInvalid, "volume %s: group %s has no volumes directory; specify its resources again, with --volumes DIR after the file system (`holdfast group set --help`)", name, group)
+		if err := c.checkStorage(before, &c.state.Volumes[i]); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// checkStorage checks that a volume is on the same storage as before the change, and that its
+// failover group, if it has one, provides a volumes directory.
+func (c *change) checkStorage(before *State, volume *Volume) error {
+	name := volume.Spec.Name
+	groupName := volume.Spec.Group
+	group := c.state.FailoverGroup(groupName)
+	old := before.VolumeByID(volume.ID)
+
+	if old != nil && old.OnGroup() && groupName == "" {
+		return refuse(CodeInvalid, "volume %s is on the storage of group %s; "+
+			"use `holdfast volume replicate %[1]s` to move it to the nodes' local disks", name, old.Spec.Group)
+	}
+	if old != nil && old.Spec.Group != groupName {
+		return refuse(CodeInvalid, "the storage of volume %s cannot be changed; to move the volume, "+
+			"back it up and restore it on the other storage", name)
+	}
+	if old != nil && group != nil {
+		oldDir := before.FailoverGroup(groupName).Spec.VolumesDir()
+		if group.Spec.VolumesDir() != oldDir {
+			return refuse(CodeInvalid, "volume %s is stored in %s; keep that directory among the resources of group "+
+				"%s (--volumes), or release or delete the volume first", name, oldDir, groupName)
+		}
+	}
+	if groupName == "" {
+		return nil
+	}
+
+	groupExists := group != nil && !group.Deleted
+	switch {
+	case groupExists && group.Spec.VolumesDir() != "":
+		return nil
+	case old != nil:
+		return refuse(CodeInvalid, "volume %s is stored in the volumes directory of group %s; "+
+			"keep that directory among the group's resources (--volumes), or release or delete the volume first",
+			name, groupName)
+	case !groupExists:
+		return cause.Missing("failover group", groupName,
+			"volume %s: failover group %q not found; `holdfast group list` shows the existing groups", name, groupName)
+	default:
+		return refuse(CodeInvalid, "volume %s: group %s has no volumes directory; specify its resources again, "+
+			"with --volumes DIR after the file system (`holdfast group set --help`)", name, groupName)
+	}
 }
 
 // Stamp returns a string that uniquely identifies a volume. The name and ID are not enough, because
@@ -156,10 +202,13 @@ const maxDeleted = 256
 // recordDeleted records the volumes that a change has deleted from group storage.
 func (c *change) recordDeleted(before *State) {
 	for i := range before.Volumes {
-		v := &before.Volumes[i]
-		if v.OnGroup() && c.state.VolumeByID(v.ID) == nil && c.cmd.VolumeLeft == nil {
-			c.state.Deleted = append(slices.Clip(c.state.Deleted), v.Stamp())
+		volume := &before.Volumes[i]
+		if volume.OnGroup() && c.state.VolumeByID(volume.ID) == nil && c.cmd.VolumeLeft == nil {
+			c.state.Deleted = append(slices.Clip(c.state.Deleted), volume.Stamp())
 		}
 	}
-	c.state.Deleted = c.state.Deleted[max(0, len(c.state.Deleted)-maxDeleted):]
+
+	if excess := len(c.state.Deleted) - maxDeleted; excess > 0 {
+		c.state.Deleted = c.state.Deleted[excess:]
+	}
 }

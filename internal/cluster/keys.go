@@ -33,10 +33,11 @@ type SetKeys struct {
 }
 
 func (c *change) setKeys(set *SetKeys) error {
-	v := c.state.Volume(set.Volume)
-	if v == nil {
+	volume := c.state.Volume(set.Volume)
+	if volume == nil {
 		return notFound("volume", set.Volume, c.state.volumeList())
 	}
+
 	var changes []string
 	note := func(what string, removed bool) {
 		if removed {
@@ -45,23 +46,25 @@ func (c *change) setKeys(set *SetKeys) error {
 			changes = append(changes, "a new "+what)
 		}
 	}
+
 	if set.Keytab != nil {
-		v.Keys.Keytab = *set.Keytab
+		volume.Keys.Keytab = *set.Keytab
 		note("keytab", set.Keytab.Public == "")
 	}
 	if set.Certificate != nil {
-		v.Keys.Certificate = *set.Certificate
+		volume.Keys.Certificate = *set.Certificate
 		note("certificate of its own", set.Certificate.Public == "")
 	}
 	if set.ClientCA != nil {
-		v.Keys.ClientCA = *set.ClientCA
+		volume.Keys.ClientCA = *set.ClientCA
 		note("CA of its own for clients", *set.ClientCA == "")
 	}
 	if changes == nil {
 		return refuse(CodeInvalid, "the request changes no key")
 	}
+
 	c.state.Revision++
-	v.Keys.Revision = c.state.Revision
+	volume.Keys.Revision = c.state.Revision
 	c.event(event.Config, "", set.Volume, "has %s", strings.Join(changes, " and "))
 	return nil
 }

@@ -53,22 +53,24 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // OpenMachine reads the state from a file, which need not exist yet. The apply goroutine invokes
 // the callback after each entry that modifies the state, so the callback must not block.
 func OpenMachine(fsys vfs.FS, file string, changed func(*State)) (*Machine, error) {
-	m := &Machine{fs: fsys, file: file, onChange: changed}
-	m.current.Store(&indexedState{state: &State{}})
-	b, err := vfs.ReadFile(fsys, file)
+	machine := &Machine{fs: fsys, file: file, onChange: changed}
+	machine.current.Store(&indexedState{state: &State{}})
+
+	encoded, err := vfs.ReadFile(fsys, file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return m, nil
+		return machine, nil
 	case err != nil:
 		return nil, fmt.Errorf("read the cluster's state: %w", err)
 	}
-	s, index, err := decodeDocument(b)
+
+	state, index, err := decodeDocument(encoded)
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's state from %s: %w", file, err)
 	}
-	m.current.Store(&indexedState{s, index})
-	m.saved = index
-	return m, nil
+	machine.current.Store(&indexedState{state: state, index: index})
+	machine.saved = index
+	return machine, nil
 }
 
 // State returns the current state. The result is never nil and is immutable.
@@ -89,8 +91,9 @@ func (m *Machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	if len(entry) == 0 {
 		return nil, m.AdvanceTo(index)
 	}
-	was := m.State()
-	next, result, err := was.applyEntry(entry)
+
+	before := m.State()
+	next, result, err := before.applyEntry(entry)
 	if err != nil {
 		return nil, fmt.Errorf("entry %d: %w", index, err)
 	}
@@ -98,8 +101,9 @@ func (m *Machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode the result of entry %d: %w", index, err)
 	}
-	m.current.Store(&indexedState{next, index})
-	if next != was {
+
+	m.current.Store(&indexedState{state: next, index: index})
+	if next != before {
 		m.onChange(next)
 	}
 	return reply, nil
@@ -107,30 +111,33 @@ func (m *Machine) Apply(index uint64, entry []byte) ([]byte, error) {
 
 // AdvanceTo implements durable.StateMachine.
 func (m *Machine) AdvanceTo(index uint64) error {
-	m.current.Store(&indexedState{m.State(), index})
+	m.current.Store(&indexedState{state: m.State(), index: index})
 	return nil
 }
 
 // Checkpoint implements durable.StateMachine.
 func (m *Machine) Checkpoint(context.Context) (uint64, error) {
-	now := m.current.Load()
-	if err := m.save(now.state, now.index); err != nil {
+	current := m.current.Load()
+	if err := m.save(current.state, current.index); err != nil {
 		return 0, err
 	}
-	return now.index, nil
+	return current.index, nil
 }
 
-func (m *Machine) save(s *State, index uint64) error {
+// save writes a state to the file, unless the file already has that index.
+func (m *Machine) save(state *State, index uint64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if index == m.saved {
 		return nil
 	}
-	b, err := encodeDocument(s, index)
+
+	encoded, err := encodeDocument(state, index)
 	if err != nil {
 		return err
 	}
-	if err := vfs.WriteFile(m.fs, m.file, b); err != nil {
+	if err := vfs.WriteFile(m.fs, m.file, encoded); err != nil {
 		return fmt.Errorf("save the cluster's state: %w", err)
 	}
 	m.saved = index
@@ -142,53 +149,63 @@ func encodeDocument(s *State, index uint64) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode the cluster's state: %w", err)
 	}
+
 	// Marshaling a document would scan the state a second time.
-	return fmt.Appendf(nil, `{"format":%d,"index":%d,"crc32c":%d,"state":%s}`, documentFormat, index, crc32.Checksum(state, castagnoli), state), nil
+	return fmt.Appendf(nil, `{"format":%d,"index":%d,"crc32c":%d,"state":%s}`,
+		documentFormat, index, crc32.Checksum(state, castagnoli), state), nil
 }
 
-var errDamaged = errors.New("the cluster state on this node is damaged; check the node's disk. If other nodes are up, replace this node (run `holdfast node replace` on another node). Keep its data directory until then, because it may hold the only copies of some volumes")
+var errDamaged = errors.New("the cluster state on this node is damaged; check the node's disk. " +
+	"If other nodes are up, replace this node (run `holdfast node replace` on another node). " +
+	"Keep its data directory until then, because it may hold the only copies of some volumes")
 
 // ErrTooOld is returned for a data directory whose format this build no longer reads.
 var ErrTooOld = errors.New("the data directory was written by an older build")
 
 func errTooOld(version uint32) error {
-	return fmt.Errorf("%w (cluster version %d; the oldest supported is %d): back up the volumes with that build, then restore them into a new cluster",
+	return fmt.Errorf("%w (cluster version %d; the oldest supported is %d): back up the volumes with that build, "+
+		"then restore them into a new cluster",
 		ErrTooOld, version, clusterversion.Oldest)
 }
 
-func decodeDocument(b []byte) (*State, uint64, error) {
-	var d document
-	if err := json.Unmarshal(b, &d); err != nil {
+// decodeDocument verifies the output of encodeDocument, and returns the state and its index.
+func decodeDocument(encoded []byte) (*State, uint64, error) {
+	var doc document
+	if err := json.Unmarshal(encoded, &doc); err != nil {
 		return nil, 0, fmt.Errorf("%w (%w)", errDamaged, err)
 	}
-	if d.Format != documentFormat {
-		return nil, 0, fmt.Errorf("the cluster state has format %d, but this release supports format %d; install the release that wrote it", d.Format, documentFormat)
+	if doc.Format != documentFormat {
+		return nil, 0, fmt.Errorf(
+			"the cluster state has format %d, but this release supports format %d; install the release that wrote it",
+			doc.Format, documentFormat)
 	}
-	if crc32.Checksum(d.State, castagnoli) != d.CRC {
+	if crc32.Checksum(doc.State, castagnoli) != doc.CRC {
 		return nil, 0, errDamaged
 	}
-	s := new(State)
+
+	state := new(State)
 	// The version precedes all keys that another version may have changed, so it is decoded even if
 	// they are not.
-	switch err := json.Unmarshal(d.State, s); {
-	case s.Version != 0 && s.Version < clusterversion.Oldest:
-		return nil, 0, errTooOld(s.Version)
-	case s.Version > clusterversion.Newest:
-		return nil, 0, errTooNew(s.Version)
+	err := json.Unmarshal(doc.State, state)
+	switch {
+	case state.Version != 0 && state.Version < clusterversion.Oldest:
+		return nil, 0, errTooOld(state.Version)
+	case state.Version > clusterversion.Newest:
+		return nil, 0, errTooNew(state.Version)
 	case err != nil:
 		return nil, 0, fmt.Errorf("%w (%w)", errDamaged, err)
 	}
-	return s, d.Index, nil
+	return state, doc.Index, nil
 }
 
 // Snapshot implements durable.StateMachine.
 func (m *Machine) Snapshot(uint64) (durable.Snapshot, error) {
-	now := m.current.Load()
-	b, err := encodeDocument(now.state, now.index)
+	current := m.current.Load()
+	encoded, err := encodeDocument(current.state, current.index)
 	if err != nil {
 		return nil, err
 	}
-	return &snapshot{index: now.index, content: b}, nil
+	return &snapshot{index: current.index, content: encoded}, nil
 }
 
 type snapshot struct {
@@ -210,19 +227,20 @@ const maxSnapshotBytes = 64 << 20
 
 // Install implements durable.StateMachine.
 func (m *Machine) Install(r io.Reader) error {
-	var b bytes.Buffer
-	if _, err := io.Copy(&b, io.LimitReader(r, maxSnapshotBytes)); err != nil {
+	var received bytes.Buffer
+	if _, err := io.Copy(&received, io.LimitReader(r, maxSnapshotBytes)); err != nil {
 		return fmt.Errorf("receive the cluster's state: %w", err)
 	}
-	s, index, err := decodeDocument(b.Bytes())
+	state, index, err := decodeDocument(received.Bytes())
 	if err != nil {
 		return err
 	}
-	if err := m.save(s, index); err != nil {
+
+	if err := m.save(state, index); err != nil {
 		return err
 	}
-	m.current.Store(&indexedState{s, index})
-	m.onChange(s)
+	m.current.Store(&indexedState{state: state, index: index})
+	m.onChange(state)
 	return nil
 }
 

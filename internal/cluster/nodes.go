@@ -23,83 +23,93 @@ func (s *State) nodeList() string {
 	return strings.Join(names, ", ")
 }
 
-func (c *change) addNode(a *AddNode) error {
-	t := c.state.Token(a.Token)
-	if t == nil {
-		return refuse(CodeDenied, "unknown token: it was already used, was removed, or belongs to another cluster. Create a new token with `holdfast node add` on a cluster node")
+func (c *change) addNode(request *AddNode) error {
+	token := c.state.Token(request.Token)
+	if token == nil {
+		return refuse(CodeDenied, "unknown token: it was already used, was removed, or belongs to another cluster. "+
+			"Create a new token with `holdfast node add` on a cluster node")
 	}
-	if subtle.ConstantTimeCompare(t.Hash, a.Hash) != 1 {
+	if subtle.ConstantTimeCompare(token.Hash, request.Hash) != 1 {
 		return refuse(CodeDenied, "the token's secret is wrong; make sure to copy the whole token")
 	}
-	if !t.Expires.After(c.cmd.Time) {
-		return refuse(CodeDenied, "the token expired at %s; create a new token with `holdfast node add`", t.Expires.UTC().Format("2006-01-02 15:04:05 MST"))
+	if !token.Expires.After(c.cmd.Time) {
+		return refuse(CodeDenied, "the token expired at %s; create a new token with `holdfast node add`",
+			token.Expires.UTC().Format("2006-01-02 15:04:05 MST"))
 	}
 	if c.state.Version >= clusterversion.TokensObeyLocks {
-		if err := c.state.CheckTokenUse(t.ID, c.cmd.Agreed); err != nil {
+		if err := c.state.CheckTokenUse(token.ID, c.cmd.Agreed); err != nil {
 			return err
 		}
 	}
-	n := a.Node
-	if err := CheckName("node", n.Name); err != nil {
+
+	node := request.Node
+	if err := CheckName("node", node.Name); err != nil {
 		return err
 	}
-	old := c.state.NodeNamed(n.Name)
-	if t.Replaces != "" && (old == nil || old.Name == t.Replaces) {
-		old = nil // a replacement may reuse the name of the node that it replaces
+	reusesName := token.Replaces == node.Name
+	if c.state.NodeNamed(node.Name) != nil && !reusesName {
+		return refuse(CodeConflict,
+			"node %s already exists; join under another name (--name), or with a token from `holdfast node replace %s`",
+			node.Name, node.Name)
 	}
-	if old != nil {
-		return refuse(CodeConflict, "node %s already exists; join under another name (--name), or with a token from `holdfast node replace %s`", n.Name, n.Name)
+	if other := c.state.nodeAt(node.Peer); other != nil && other.Name != token.Replaces {
+		return refuse(CodeConflict, "node %s already uses the address %s", other.Name, node.Peer)
 	}
-	if other := c.state.nodeAt(n.Peer); other != nil && other.Name != t.Replaces {
-		return refuse(CodeConflict, "node %s already uses the address %s", other.Name, n.Peer)
-	}
+
 	switch {
 	case len(c.state.Nodes) >= MaxNodes:
 		return refuse(CodeConflict, "the cluster already has the maximum of %d nodes", len(c.state.Nodes))
-	case n.MaxVersion < c.state.Version:
-		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; install the release that the other nodes run", c.state.Version, n.MaxVersion)
-	case t.Role == RoleWitness && t.Replaces == "" && c.state.witness() != nil:
-		return refuse(CodeConflict, "node %s is already the witness; a cluster can have only one", c.state.witness().Name)
+	case node.MaxVersion < c.state.Version:
+		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; "+
+			"install the release that the other nodes run", c.state.Version, node.MaxVersion)
+	case token.Role == RoleWitness && token.Replaces == "" && c.state.witness() != nil:
+		return refuse(CodeConflict, "node %s is already the witness; a cluster can have only one",
+			c.state.witness().Name)
 	}
-	n.Number = c.state.NextNode
-	n.Role = t.Role
-	n.Joined = c.cmd.Time
-	n.Standby = false
-	n.Leaving = false
-	n.Lost = false
-	n.ReplacedBy = 0
+
+	node.Number = c.state.NextNode
+	node.Role = token.Role
+	node.Joined = c.cmd.Time
+	node.Standby = false
+	node.Leaving = false
+	node.Lost = false
+	node.ReplacedBy = 0
 	c.state.NextNode++
-	if n.Role == RoleWitness {
-		n.Number |= durable.WitnessBit
+	if node.Role == RoleWitness {
+		node.Number |= durable.WitnessBit
 	}
-	if t.Replaces != "" {
-		c.replaceNode(t.Replaces, &n)
+
+	if token.Replaces != "" {
+		c.replaceNode(token.Replaces, &node)
 	}
-	c.state.Nodes = append(c.state.Nodes, n)
-	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return t.ID == a.Token })
+	c.state.Nodes = append(c.state.Nodes, node)
+	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return t.ID == request.Token })
 	c.state.Revision++
-	c.result.Number = n.Number
-	c.event(event.Node, n.Name, "", "joined as node %s (%s) at %s", formatNumber(n.Number), n.Role, n.Peer)
+	c.result.Number = node.Number
+
+	c.event(event.Node, node.Name, "", "joined as node %s (%s) at %s", formatNumber(node.Number), node.Role, node.Peer)
 	return nil
 }
 
-// replaceNode makes n the replacement of the named node.
-func (c *change) replaceNode(name string, n *Node) {
+// replaceNode starts the removal of the named node, and gives its place to a replacement.
+func (c *change) replaceNode(name string, replacement *Node) {
 	old := c.state.NodeNamed(name)
 	if old == nil {
 		return // it was removed in the meantime
 	}
+
 	old.Leaving = true
 	old.Lost = true
-	old.ReplacedBy = n.Number
-	if n.Zone == "" {
-		n.Zone = old.Zone
+	old.ReplacedBy = replacement.Number
+	if replacement.Zone == "" {
+		replacement.Zone = old.Zone
 	}
-	if n.Name == old.Name {
+	if replacement.Name == old.Name {
 		old.Name += "-" + formatNumber(old.Number)
 	}
-	c.rename(name, n.Name)
-	c.event(event.Node, old.Name, "", "is being replaced by %s", n.Name)
+
+	c.rename(name, replacement.Name)
+	c.event(event.Node, old.Name, "", "is being replaced by %s", replacement.Name)
 }
 
 // nodeAt returns the node with the given peer address, or nil.
@@ -112,145 +122,176 @@ func (s *State) witness() *Node {
 	return lists.Find(s.Nodes, func(n *Node) bool { return n.Role == RoleWitness && !n.Leaving })
 }
 
-func (c *change) reportNode(r *ReportNode) error {
-	n := c.state.Node(r.Number)
-	if n == nil {
-		return refuse(CodeNotFound, "node %s no longer exists", formatNumber(r.Number))
+func (c *change) reportNode(report *ReportNode) error {
+	node := c.state.Node(report.Number)
+	if node == nil {
+		return refuse(CodeNotFound, "node %s no longer exists", formatNumber(report.Number))
 	}
-	if r.MaxVersion != 0 && r.MaxVersion < c.state.Version {
-		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; a node cannot be downgraded to this release", c.state.Version, r.MaxVersion)
+	if report.MaxVersion != 0 && report.MaxVersion < c.state.Version {
+		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; "+
+			"a node cannot be downgraded to this release", c.state.Version, report.MaxVersion)
 	}
+
 	// Reject the address of a volume or group. If a node claimed such an address, every later
 	// change to that volume or group would fail the collision check.
-	if at, err := netip.ParseAddrPort(r.Peer); err == nil && (c.state.HasFloatingAddress(at.Addr()) || c.state.groupAt([]netip.AddrPort{at}) != "") {
-		return refuse(CodeConflict, "%s belongs to a volume or a failover group; node %s needs its own address", at.Addr(), n.Name)
-	}
-	if r.Peer != "" && r.Peer != n.Peer {
-		c.event(event.Node, n.Name, "", "changed its address to %s (was %s)", r.Peer, n.Peer)
-		n.Peer = r.Peer
-	}
-	if r.Release != "" && r.Release != n.Release {
-		if n.Release != "" {
-			c.event(event.Node, n.Name, "", "now runs release %s (was %s)", r.Release, n.Release)
+	if peer, err := netip.ParseAddrPort(report.Peer); err == nil {
+		if c.state.HasFloatingAddress(peer.Addr()) || c.state.groupAt([]netip.AddrPort{peer}) != "" {
+			return refuse(CodeConflict, "%s belongs to a volume or a failover group; node %s needs its own address",
+				peer.Addr(), node.Name)
 		}
-		n.Release = r.Release
 	}
-	if r.MaxVersion != 0 {
-		n.MaxVersion = r.MaxVersion
+
+	if report.Peer != "" && report.Peer != node.Peer {
+		c.event(event.Node, node.Name, "", "changed its address to %s (was %s)", report.Peer, node.Peer)
+		node.Peer = report.Peer
 	}
-	if r.Serial != "" && r.Serial != n.Serial {
-		n.Serial = r.Serial
-		n.Expires = r.Expires
+	if report.Release != "" && report.Release != node.Release {
+		if node.Release != "" {
+			c.event(event.Node, node.Name, "", "now runs release %s (was %s)", report.Release, node.Release)
+		}
+		node.Release = report.Release
 	}
-	if r.Disks != nil {
-		return c.setDisks(n, *r.Disks, r.Encrypted)
+
+	if report.MaxVersion != 0 {
+		node.MaxVersion = report.MaxVersion
+	}
+	if report.Serial != "" && report.Serial != node.Serial {
+		node.Serial = report.Serial
+		node.Expires = report.Expires
+	}
+	if report.Disks != nil {
+		return c.setDisks(node, *report.Disks, report.Encrypted)
 	}
 	return nil
 }
 
 func (c *change) setNode(set *SetNode) error {
-	n := c.state.NodeNamed(set.Name)
-	if n == nil {
+	node := c.state.NodeNamed(set.Name)
+	if node == nil {
 		return notFound("node", set.Name, "; the nodes are "+c.state.nodeList())
 	}
-	if set.Standby != nil && *set.Standby != n.Standby {
-		n.Standby = *set.Standby
-		n.StandbyBy = ""
+
+	if set.Standby != nil && *set.Standby != node.Standby {
+		node.Standby = *set.Standby
+		node.StandbyBy = ""
 		c.state.Revision++
-		if n.Standby {
-			n.StandbyBy = c.cmd.By
-			c.event(event.Node, n.Name, "", "is in standby: it keeps its copies, but leads only when no other node can")
+		if node.Standby {
+			node.StandbyBy = c.cmd.By
+			c.event(event.Node, node.Name, "",
+				"is in standby: it keeps its copies, but leads only when no other node can")
 		} else {
-			c.event(event.Node, n.Name, "", "is no longer in standby")
+			c.event(event.Node, node.Name, "", "is no longer in standby")
 		}
 	}
-	if set.Zone != nil && *set.Zone != n.Zone {
-		n.Zone = *set.Zone
+
+	if set.Zone != nil && *set.Zone != node.Zone {
+		node.Zone = *set.Zone
 		c.state.Revision++
-		c.event(event.Config, n.Name, "", "is now in zone %q", n.Zone)
+		c.event(event.Config, node.Name, "", "is now in zone %q", node.Zone)
 	}
-	if set.SecondPeer != nil && *set.SecondPeer != n.SecondPeer {
-		n.SecondPeer = *set.SecondPeer
+
+	if set.SecondPeer != nil && *set.SecondPeer != node.SecondPeer {
+		node.SecondPeer = *set.SecondPeer
 		c.state.Revision++
-		if n.SecondPeer == "" {
-			c.event(event.Config, n.Name, "", "no longer has a second address")
+		if node.SecondPeer == "" {
+			c.event(event.Config, node.Name, "", "no longer has a second address")
 		} else {
-			c.event(event.Config, n.Name, "", "can also be reached at %s", n.SecondAddress())
+			c.event(event.Config, node.Name, "", "can also be reached at %s", node.SecondAddress())
 		}
 	}
-	if set.Fence != nil && !set.Fence.Equal(n.Fence) {
-		n.Fence = *set.Fence
+
+	if set.Fence != nil && !set.Fence.Equal(node.Fence) {
+		node.Fence = *set.Fence
 		c.state.Revision++
-		if n.Fence.IsZero() {
-			c.event(event.Config, n.Name, "", "no longer has a fencing device")
+		if node.Fence.IsZero() {
+			c.event(event.Config, node.Name, "", "no longer has a fencing device")
 		} else {
-			c.event(event.Config, n.Name, "", "can be fenced by %s", n.Fence)
+			c.event(event.Config, node.Name, "", "can be fenced by %s", node.Fence)
 		}
 	}
 	return nil
 }
 
-func (c *change) removeNode(r *RemoveNode) error {
-	n := c.state.NodeNamed(r.Name)
-	if n == nil {
-		return notFound("node", r.Name, "; the nodes are "+c.state.nodeList())
+func (c *change) removeNode(request *RemoveNode) error {
+	node := c.state.NodeNamed(request.Name)
+	if node == nil {
+		return notFound("node", request.Name, "; the nodes are "+c.state.nodeList())
 	}
-	if r.Lost && !n.Lost {
-		n.Lost = true
+
+	if request.Lost && !node.Lost {
+		node.Lost = true
 		c.state.Revision++
 	}
-	if n.Leaving {
+	if node.Leaving {
 		return nil
 	}
-	if c.state.dataNodes() == 1 && n.Role == RoleData {
-		return refuse(CodeConflict, "node %s is the only data node; to destroy the cluster, stop the node and delete its data directory", n.Name)
+	if c.state.dataNodes() == 1 && node.Role == RoleData {
+		return refuse(CodeConflict,
+			"node %s is the only data node; to destroy the cluster, stop the node and delete its data directory",
+			node.Name)
 	}
-	n.Leaving = true
-	if err := c.checkStranded(n); err != nil {
+
+	// The checks plan the volumes' members without this node, so it must be marked first.
+	node.Leaving = true
+	if err := c.checkStranded(node); err != nil {
 		return err
 	}
-	if !r.Force {
-		if err := c.checkRedundancy(n); err != nil {
+	if !request.Force {
+		if err := c.checkRedundancy(node); err != nil {
 			return err
 		}
 	}
-	c.rename(n.Name, "")
+
+	c.rename(node.Name, "")
 	c.state.Revision++
-	c.event(event.Node, n.Name, "", "is being removed")
+	c.event(event.Node, node.Name, "", "is being removed")
 	return nil
 }
 
-// checkStranded returns an error if the departing node n is the only node allowed to hold a volume
+// checkStranded returns an error if a departing node is the only node allowed to hold a volume
 // or run a failover group, because the removal could then never finish. It also returns an error if
 // a volume would be left with an unsupported number of replicas.
-func (c *change) checkStranded(n *Node) error {
+func (c *change) checkStranded(node *Node) error {
 	for i := range c.state.Failover {
-		if g := &c.state.Failover[i]; len(g.Spec.Nodes) == 1 && g.Spec.Nodes[0] == n.Name && !g.Deleted {
-			return refuse(CodeConflict, "failover group %s is restricted to node %s, so the node cannot be removed; first allow other nodes to run the group (`holdfast group set %s --nodes NAMES`), or delete it", g.Spec.Name, n.Name, g.Spec.Name)
+		group := &c.state.Failover[i]
+		onlyHere := len(group.Spec.Nodes) == 1 && group.Spec.Nodes[0] == node.Name
+		if onlyHere && !group.Deleted {
+			return refuse(CodeConflict, "failover group %s is restricted to node %s, so the node cannot be removed; "+
+				"first allow other nodes to run the group (`holdfast group set %s --nodes NAMES`), or delete it",
+				group.Spec.Name, node.Name, group.Spec.Name)
 		}
 	}
+
 	for i := range c.state.Volumes {
-		v := &c.state.Volumes[i]
-		if left := len(v.Spec.Nodes) - 1; left == 4 && slices.Contains(v.Spec.Nodes, n.Name) {
-			return refuse(CodeConflict, "volume %s is restricted to five nodes (%s), and four copies are not supported; first choose the nodes that should hold it without node %s (`holdfast volume set %s --nodes NAMES`, or `--nodes ''` for any)",
-				v.Spec.Name, strings.Join(v.Spec.Nodes, ", "), n.Name, v.Spec.Name)
+		volume := &c.state.Volumes[i]
+		if len(volume.Spec.Nodes) == 5 && slices.Contains(volume.Spec.Nodes, node.Name) {
+			return refuse(CodeConflict, "volume %s is restricted to five nodes (%s), "+
+				"and four copies are not supported; first choose the nodes that should hold it without node %s "+
+				"(`holdfast volume set %s --nodes NAMES`, or `--nodes ''` for any)",
+				volume.Spec.Name, strings.Join(volume.Spec.Nodes, ", "), node.Name, volume.Spec.Name)
 		}
-		if !slices.Contains(v.Members, n.Number) || durable.IsWitness(n.Number) || len(c.state.wantMembers(v.Resource())) > 0 {
+
+		holdsData := slices.Contains(volume.Members, node.Number) && !durable.IsWitness(node.Number)
+		stranded := holdsData && len(c.state.wantMembers(volume.Resource())) == 0
+		if !stranded {
 			continue
 		}
 
-		for _, other := range c.state.candidates(v) {
-			if !other.HasDisk(v.Spec.Disk) {
-				return errNoDisk(v, "node "+other.Name+" could take over from node "+n.Name+", but has no")
+		for _, other := range c.state.candidates(volume) {
+			if !other.HasDisk(volume.Spec.Disk) {
+				return errNoDisk(volume, "node "+other.Name+" could take over from node "+node.Name+", but has no")
 			}
 		}
 
-		name := v.Spec.Name
-		if len(v.Spec.Nodes) > 0 {
-			return refuse(CodeConflict, "volume %s is restricted to %s, so node %s cannot be removed; first allow other nodes to hold the volume (`holdfast volume set %s --nodes NAMES`, or `--nodes ''` for any), or delete it",
-				name, strings.Join(v.Spec.Nodes, ", "), n.Name, name)
+		name := volume.Spec.Name
+		if len(volume.Spec.Nodes) > 0 {
+			return refuse(CodeConflict, "volume %s is restricted to %s, so node %s cannot be removed; "+
+				"first allow other nodes to hold the volume (`holdfast volume set %s --nodes NAMES`, "+
+				"or `--nodes ''` for any), or delete it",
+				name, strings.Join(volume.Spec.Nodes, ", "), node.Name, name)
 		}
-		return refuse(CodeConflict, "no other node can hold volume %s, so node %s cannot be removed; add a data node first (`holdfast node add`), or delete the volume", name, n.Name)
+		return refuse(CodeConflict, "no other node can hold volume %s, so node %s cannot be removed; "+
+			"add a data node first (`holdfast node add`), or delete the volume", name, node.Name)
 	}
 	return nil
 }
@@ -262,19 +303,20 @@ func (c *change) checkStranded(n *Node) error {
 func (c *change) rename(from, to string) {
 	for i := range c.state.Volumes {
 		spec := &c.state.Volumes[i].Spec
-		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
-			spec.Nodes = left
-			spec.Copies = len(left)
+		if updated := replaceName(spec.Nodes, from, to); len(updated) > 0 {
+			spec.Nodes = updated
+			spec.Copies = len(updated)
 		}
 		spec.Prefer = replaceName(spec.Prefer, from, to)
 		if len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
 			spec.Failback.Policy = config.FailbackManual // no preferred node is left to fail back to
 		}
 	}
+
 	for i := range c.state.Failover {
 		spec := &c.state.Failover[i].Spec
-		if left := replaceName(spec.Nodes, from, to); len(left) > 0 {
-			spec.Nodes = left
+		if updated := replaceName(spec.Nodes, from, to); len(updated) > 0 {
+			spec.Nodes = updated
 		}
 		spec.Prefer = replaceName(spec.Prefer, from, to)
 		if len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
@@ -288,44 +330,50 @@ func replaceName(names []string, from, to string) []string {
 	if !slices.Contains(names, from) {
 		return names
 	}
-	var left []string
+
+	var updated []string
 	for _, name := range names {
 		if name == from {
 			name = to
 		}
-		if name != "" && !slices.Contains(left, name) {
-			left = append(left, name)
+		if name != "" && !slices.Contains(updated, name) {
+			updated = append(updated, name)
 		}
 	}
-	return left
+	return updated
 }
 
-// checkRedundancy returns an error if removing n would leave volumes with fewer replicas, or unable
-// to survive another failure.
-func (c *change) checkRedundancy(n *Node) error {
-	var hurt []string
+// checkRedundancy returns an error if removing a node would leave volumes with fewer replicas, or
+// unable to survive another failure.
+func (c *change) checkRedundancy(node *Node) error {
+	var weakened []string
 	var pinned *config.VolumeSpec
 	for i := range c.state.Volumes {
-		v := &c.state.Volumes[i]
-		if !slices.Contains(v.Members, n.Number) {
+		volume := &c.state.Volumes[i]
+		if !slices.Contains(volume.Members, node.Number) {
 			continue
 		}
-		if want := c.state.wantMembers(v.Resource()); len(want) < len(v.Members) {
-			hurt = append(hurt, v.Spec.Name)
-			if slices.Contains(v.Spec.Nodes, n.Name) && pinned == nil {
-				pinned = &v.Spec
+		if want := c.state.wantMembers(volume.Resource()); len(want) < len(volume.Members) {
+			weakened = append(weakened, volume.Spec.Name)
+			if slices.Contains(volume.Spec.Nodes, node.Name) && pinned == nil {
+				pinned = &volume.Spec
 			}
 		}
 	}
+
 	if pinned != nil {
-		return refuse(CodeConflict, "no node can replace node %s for volume %s, which is restricted to %s and would tolerate fewer failures; first allow other nodes to hold it (`holdfast volume set %s --nodes NAMES`, "+
-			"or `--nodes ''` for any), or use --force, which removes the node from that list", n.Name, pinned.Name, strings.Join(pinned.Nodes, ", "), pinned.Name)
+		return refuse(CodeConflict,
+			"no node can replace node %s for volume %s, which is restricted to %s and would tolerate fewer failures; "+
+				"first allow other nodes to hold it (`holdfast volume set %s --nodes NAMES`, "+
+				"or `--nodes ''` for any), or use --force, which removes the node from that list",
+			node.Name, pinned.Name, strings.Join(pinned.Nodes, ", "), pinned.Name)
 	}
-	if len(hurt) == 0 {
+	if len(weakened) == 0 {
 		return nil
 	}
-	return refuse(CodeConflict, "no node can replace node %s for %s, which would tolerate fewer failures; add a node first (`holdfast node add`), or use --force",
-		n.Name, strings.Join(hurt, ", "))
+	return refuse(CodeConflict, "no node can replace node %s for %s, which would tolerate fewer failures; "+
+		"add a node first (`holdfast node add`), or use --force",
+		node.Name, strings.Join(weakened, ", "))
 }
 
 // dataNodes counts the data nodes that are not being removed.
@@ -339,27 +387,30 @@ func (s *State) dataNodes() int {
 	return count
 }
 
-func (c *change) forgetNode(f *ForgetNode) error {
-	n := c.state.Node(f.Number)
-	if n == nil {
+func (c *change) forgetNode(request *ForgetNode) error {
+	node := c.state.Node(request.Number)
+	if node == nil {
 		return nil
 	}
-	if !n.Leaving {
-		return refuse(CodeConflict, "node %s is not being removed", n.Name)
+	if !node.Leaving {
+		return refuse(CodeConflict, "node %s is not being removed", node.Name)
 	}
+
 	for i := range c.state.Volumes {
-		if slices.Contains(c.state.Volumes[i].ReplicaNodes(), f.Number) {
-			return refuse(CodeConflict, "node %s still holds a copy of volume %s", n.Name, c.state.Volumes[i].Spec.Name)
+		if slices.Contains(c.state.Volumes[i].ReplicaNodes(), request.Number) {
+			return refuse(CodeConflict, "node %s still holds a copy of volume %s",
+				node.Name, c.state.Volumes[i].Spec.Name)
 		}
 	}
 	for i := range c.state.Failover {
-		if g := &c.state.Failover[i]; g.Holder == f.Number {
-			return refuse(CodeConflict, "node %s still holds failover group %s", n.Name, g.Spec.Name)
+		if group := &c.state.Failover[i]; group.Holder == request.Number {
+			return refuse(CodeConflict, "node %s still holds failover group %s", node.Name, group.Spec.Name)
 		}
 	}
-	name := n.Name
-	c.addRevoked(Revocation{Node: f.Number, Why: "node " + name + " was removed", Time: c.cmd.Time})
-	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number == f.Number })
+
+	name := node.Name
+	c.addRevoked(Revocation{Node: request.Number, Why: "node " + name + " was removed", Time: c.cmd.Time})
+	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number == request.Number })
 	c.state.Revision++
 	c.event(event.Node, name, "", "was removed; its certificate is no longer accepted")
 	return nil
@@ -371,13 +422,20 @@ const maxNameBytes = 63
 // CheckName validates a name that is used in file names, metrics and messages. The first argument
 // is the kind of object, such as "node", for the error message.
 func CheckName(kind, name string) error {
-	ok := name != "" && len(name) <= maxNameBytes
+	valid := name != "" && len(name) <= maxNameBytes
 	for i, r := range name {
-		letter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || r == '_'
-		ok = ok && (letter || (i > 0 && (r == '-' || r == '.')))
+		letter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z')
+		digit := r >= '0' && r <= '9'
+		mayStart := letter || digit || r == '_'
+		mayFollow := i > 0 && (r == '-' || r == '.')
+		if !mayStart && !mayFollow {
+			valid = false
+		}
 	}
-	if !ok {
-		return refuse(CodeInvalid, "invalid name %q: a %s name must have 1 to %d letters, digits, hyphens, underscores or periods, and start with a letter, digit or underscore", name, kind, maxNameBytes)
+
+	if !valid {
+		return refuse(CodeInvalid, "invalid name %q: a %s name must have 1 to %d letters, digits, hyphens, "+
+			"underscores or periods, and start with a letter, digit or underscore", name, kind, maxNameBytes)
 	}
 	return nil
 }
@@ -387,6 +445,8 @@ func (n *Node) SecondAddress() string {
 	if _, _, err := net.SplitHostPort(n.SecondPeer); err == nil || n.SecondPeer == "" {
 		return n.SecondPeer
 	}
+
+	// A second address without a port uses the port of the first.
 	_, port, _ := net.SplitHostPort(n.Peer)
 	return net.JoinHostPort(n.SecondPeer, port)
 }

@@ -44,9 +44,9 @@ type Notified struct {
 }
 
 // After returns the channel as it is after a delivery.
-func (c Channel) After(n *Notified) Channel {
-	c.Open = n.update(c.Open)
-	c.Failover = max(c.Failover, n.Failover)
+func (c Channel) After(delivery *Notified) Channel {
+	c.Open = delivery.update(c.Open)
+	c.Failover = max(c.Failover, delivery.Failover)
 	return c
 }
 
@@ -58,7 +58,13 @@ func (n *Notified) Then(next *Notified) *Notified {
 			ended = append(ended, key)
 		}
 	}
-	return &Notified{Channel: n.Channel, Begun: next.update(n.Begun), Ended: ended, Failover: max(n.Failover, next.Failover)}
+
+	return &Notified{
+		Channel:  n.Channel,
+		Begun:    next.update(n.Begun),
+		Ended:    ended,
+		Failover: max(n.Failover, next.Failover),
+	}
 }
 
 // update returns a copy of open without the ended alerts, and then with the begun ones.
@@ -67,14 +73,17 @@ func (n *Notified) update(open []SentAlert) []SentAlert {
 	for _, key := range n.Ended {
 		replaced[key] = true
 	}
-	for _, a := range n.Begun {
-		replaced[a.AlertKey] = true
+	for _, alert := range n.Begun {
+		replaced[alert.AlertKey] = true
 	}
-	open = append(slices.DeleteFunc(slices.Clone(open), func(a SentAlert) bool { return replaced[a.AlertKey] }), n.Begun...)
+
+	open = slices.DeleteFunc(slices.Clone(open), func(a SentAlert) bool { return replaced[a.AlertKey] })
+	open = append(open, n.Begun...)
 	if len(open) == 0 {
 		return nil
 	}
-	return open[max(0, len(open)-MaxSentAlerts):]
+	excess := max(0, len(open)-MaxSentAlerts)
+	return open[excess:]
 }
 
 // Channel returns the channel with the given name, or nil.
@@ -82,30 +91,37 @@ func (s *State) Channel(name string) *Channel {
 	return lists.Find(s.Channels, func(c *Channel) bool { return c.Spec.Name == name })
 }
 
-// notified ignores a channel that was removed after the delivery.
-func (c *change) notified(n *Notified) {
-	if ch := c.state.Channel(n.Channel); ch != nil {
-		*ch = ch.After(n)
+// notified records a delivery. It ignores a channel that was removed in the meantime.
+func (c *change) notified(delivery *Notified) {
+	if channel := c.state.Channel(delivery.Channel); channel != nil {
+		*channel = channel.After(delivery)
 	}
 }
 
 // applyChannels replaces the channels. A channel that keeps its name keeps its open alerts.
 func (c *change) applyChannels(specs []config.Channel) {
-	if len(config.Diff(&config.Spec{Notify: c.state.Spec().Notify}, &config.Spec{Notify: specs})) == 0 {
+	changes := config.Diff(&config.Spec{Notify: c.state.Spec().Notify}, &config.Spec{Notify: specs})
+	if len(changes) == 0 {
 		return
 	}
+
 	var next []Channel
 	for i := range specs {
-		ch := Channel{Failover: c.state.NextReport}
-		if was := c.state.Channel(specs[i].Name); was != nil {
-			ch = *was
+		// A new channel is not told of the failovers before it was added.
+		channel := Channel{Failover: c.state.NextReport}
+		existing := c.state.Channel(specs[i].Name)
+		if existing != nil {
+			channel = *existing
 		}
-		ch.Spec = specs[i].Clone()
-		next = append(next, ch)
-		if was := c.state.Channel(ch.Spec.Name); was == nil || !was.Spec.Equal(&ch.Spec) {
-			c.event(event.Config, "", "", "channel %s sends alerts from severity %q: %s", ch.Spec.Name, ch.Spec.LeastSeverity(), ch.Spec.Destination())
+		channel.Spec = specs[i].Clone()
+		next = append(next, channel)
+
+		if existing == nil || !existing.Spec.Equal(&channel.Spec) {
+			c.event(event.Config, "", "", "channel %s sends alerts from severity %q: %s",
+				channel.Spec.Name, channel.Spec.LeastSeverity(), channel.Spec.Destination())
 		}
 	}
+
 	old := c.state.Channels
 	c.state.Channels = next
 	for i := range old {

@@ -40,56 +40,97 @@ type Placement struct {
 // Place decides which node should lead a resource. The leader stays unless its node is in standby
 // or being removed, or failback is automatic and a more preferred node has been eligible for long
 // enough.
-func (s *State) Place(r *Resource, o Observation) Placement {
-	leader := s.Node(o.Leader)
-	others := slices.DeleteFunc(s.Ranked(r, o.Eligible), func(n uint64) bool { return n == o.Leader })
-	best := uint64(0)
-	for _, n := range others {
-		if node := s.Node(n); node != nil && !node.Standby && !node.Leaving {
-			best = n
-			break
-		}
-	}
-	if leader != nil && (leader.Standby || leader.Leaving || !slices.Contains(r.Members, o.Leader)) {
-		why := "is in standby"
-		switch {
-		case leader.Leaving:
-			why = "is being removed"
-		case !slices.Contains(r.Members, o.Leader):
-			why = "is no longer among the allowed nodes"
-		}
+func (s *State) Place(resource *Resource, observed Observation) Placement {
+	best := s.bestSuccessor(resource, &observed)
+
+	leader := s.Node(observed.Leader)
+	if why := reasonToStepDown(resource, leader); why != "" {
 		if best == 0 {
 			return Placement{Why: fmt.Sprintf("node %s %s, but no other node can take over", leader.Name, why)}
 		}
 		return Placement{Leader: best, Why: fmt.Sprintf("node %s %s", leader.Name, why)}
 	}
-	name := s.NodeName(o.Leader)
-	if best == 0 || s.rank(r, best) >= s.rank(r, o.Leader) {
+
+	name := s.NodeName(observed.Leader)
+	if best == 0 || s.rank(resource, best) >= s.rank(resource, observed.Leader) {
 		return Placement{Why: fmt.Sprintf("no available node has a higher preference than %s", name)}
 	}
+
 	preferred := s.NodeName(best)
-	if o.lessConnected(best) {
-		return Placement{Why: fmt.Sprintf("%s is preferred over %s, but reaches fewer of the other nodes", preferred, name)}
+	if observed.lessConnected(best) {
+		return Placement{
+			Why: fmt.Sprintf("%s is preferred over %s, but reaches fewer of the other nodes", preferred, name),
+		}
 	}
-	if r.Failback.Policy != config.FailbackAuto {
-		return Placement{Why: fmt.Sprintf("%s is preferred over %s, but failback is manual; to fail back, run `holdfast move %s --to %s`", preferred, name, r.Name, preferred)}
+	if resource.Failback.Policy != config.FailbackAuto {
+		return Placement{
+			Why: fmt.Sprintf(
+				"%s is preferred over %s, but failback is manual; to fail back, run `holdfast move %s --to %s`",
+				preferred, name, resource.Name, preferred),
+		}
 	}
-	if m := s.Maintenance; m != nil && (m.Until.IsZero() || o.Now.Before(m.Until)) {
-		return Placement{Why: fmt.Sprintf("%s is preferred over %s, but the cluster is in maintenance mode", preferred, name), At: m.Until}
+	if maintenance := s.Maintenance; maintenance != nil && maintenance.lastsBeyond(observed.Now) {
+		return Placement{
+			Why: fmt.Sprintf("%s is preferred over %s, but the cluster is in maintenance mode", preferred, name),
+			At:  maintenance.Until,
+		}
 	}
-	ready := o.EligibleSince[best].Add(time.Duration(r.Failback.After))
-	if o.Now.Before(ready) {
-		return Placement{Why: fmt.Sprintf("%s is preferred over %s and will take over once it has been available for %v", preferred, name, r.Failback.After), At: ready}
+
+	ready := observed.EligibleSince[best].Add(time.Duration(resource.Failback.After))
+	if observed.Now.Before(ready) {
+		return Placement{
+			Why: fmt.Sprintf("%s is preferred over %s and will take over once it has been available for %v",
+				preferred, name, resource.Failback.After),
+			At: ready,
+		}
 	}
-	return Placement{Leader: best, Why: fmt.Sprintf("node %s is preferred over %s and has been available for %v", preferred, name, r.Failback.After)}
+	return Placement{
+		Leader: best,
+		Why: fmt.Sprintf("node %s is preferred over %s and has been available for %v",
+			preferred, name, resource.Failback.After),
+	}
+}
+
+// bestSuccessor returns the most preferred eligible node that is neither the leader, nor in
+// standby, nor being removed. It returns 0 if there is none.
+func (s *State) bestSuccessor(resource *Resource, observed *Observation) uint64 {
+	for _, number := range s.Ranked(resource, observed.Eligible) {
+		if number == observed.Leader {
+			continue
+		}
+		if node := s.Node(number); node != nil && !node.Standby && !node.Leaving {
+			return number
+		}
+	}
+	return 0
+}
+
+// reasonToStepDown says why a leader should give up a resource whatever the preferences, or returns
+// "".
+func reasonToStepDown(resource *Resource, leader *Node) string {
+	switch {
+	case leader == nil:
+		return ""
+	case leader.Leaving:
+		return "is being removed"
+	case !slices.Contains(resource.Members, leader.Number):
+		return "is no longer among the allowed nodes"
+	case leader.Standby:
+		return "is in standby"
+	}
+	return ""
+}
+
+func (m *Maintenance) lastsBeyond(now time.Time) bool {
+	return m.Until.IsZero() || now.Before(m.Until)
 }
 
 // Home returns the data member that should lead a resource initially. That is the most preferred
 // member or, without a preference, the members in turn for the resources that have the same ones,
 // so that leaders spread across the nodes.
-func (s *State) Home(r *Resource) uint64 {
-	members := r.DataMembers()
-	for _, name := range r.Prefer {
+func (s *State) Home(resource *Resource) uint64 {
+	members := resource.DataMembers()
+	for _, name := range resource.Prefer {
 		if n := s.NodeNamed(name); n != nil && slices.Contains(members, n.Number) {
 			return n.Number
 		}
@@ -97,10 +138,12 @@ func (s *State) Home(r *Resource) uint64 {
 	if len(members) == 0 {
 		return 0
 	}
+
+	// Every lower ID has had a turn, except for the volumes with other members.
 	slices.Sort(members)
-	turn := int(r.ID - 1)
+	turn := int(resource.ID - 1)
 	for i := range s.Volumes {
-		if v := &s.Volumes[i]; v.ID < r.ID && !slices.Equal(v.Members, r.Members) {
+		if other := &s.Volumes[i]; other.ID < resource.ID && !slices.Equal(other.Members, resource.Members) {
 			turn--
 		}
 	}
@@ -109,17 +152,17 @@ func (s *State) Home(r *Resource) uint64 {
 
 // rank returns a node's position in a resource's preferences; lower is better. Nodes that are not
 // listed tie for last.
-func (s *State) rank(r *Resource, number uint64) int {
-	if at := slices.Index(r.Prefer, s.NodeName(number)); at >= 0 {
-		return at
+func (s *State) rank(resource *Resource, number uint64) int {
+	if index := slices.Index(resource.Prefer, s.NodeName(number)); index >= 0 {
+		return index
 	}
-	return len(r.Prefer)
+	return len(resource.Prefer)
 }
 
 // Ranked returns nodes sorted by a resource's preferences, best first.
-func (s *State) Ranked(r *Resource, nodes []uint64) []uint64 {
+func (s *State) Ranked(resource *Resource, nodes []uint64) []uint64 {
 	sorted := slices.Clone(nodes)
 	slices.Sort(sorted)
-	slices.SortStableFunc(sorted, func(a, b uint64) int { return s.rank(r, a) - s.rank(r, b) })
+	slices.SortStableFunc(sorted, func(a, b uint64) int { return s.rank(resource, a) - s.rank(resource, b) })
 	return sorted
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/config"
 )
 
@@ -83,15 +84,19 @@ const holdMargin = time.Second
 // lease. It must be long enough to outlast several leader elections. It lets a group survive a
 // stall of config.MinHoldTime.
 func (s *State) BaseLease() time.Duration {
-	const least, elections = 6 * time.Second, 12
-	return max(least, elections*time.Duration(s.Timing.Tick)*time.Duration(s.Timing.Election))
+	const (
+		shortest  = 6 * time.Second
+		elections = 12
+	)
+	electionTimeout := time.Duration(s.Timing.Tick) * time.Duration(s.Timing.Election)
+	return max(shortest, elections*electionTimeout)
 }
 
 // Extension returns how much longer than State.BaseLease the group's lease lasts.
 func (g *FailoverGroup) Extension() time.Duration { return max(0, g.HoldTime-config.MinHoldTime) }
 
 // Lease returns the duration of a group's lease.
-func (s *State) Lease(g *FailoverGroup) time.Duration { return s.BaseLease() + g.Extension() }
+func (s *State) Lease(group *FailoverGroup) time.Duration { return s.BaseLease() + group.Extension() }
 
 // LongestExtension returns the longest Extension of any group that has a holder.
 func (s *State) LongestExtension() time.Duration {
@@ -106,26 +111,30 @@ func (s *State) LongestExtension() time.Duration {
 
 // Expiry returns how long after the holder's last lease renewal the group is certain to have
 // stopped. It returns false if waiting alone can never guarantee that.
-func (s *State) Expiry(g *FailoverGroup) (time.Duration, bool) {
-	wait := s.Lease(g)
-	if g.Unmanaged || ((g.Found || (!g.Shared && g.WatchdogTimeout == 0)) && !g.Spec.MayRunTwice) {
+func (s *State) Expiry(group *FailoverGroup) (time.Duration, bool) {
+	lacksWatchdog := !group.Shared && group.WatchdogTimeout == 0
+	mayKeepRunning := group.Found || lacksWatchdog
+	if group.Unmanaged || (mayKeepRunning && !group.Spec.MayRunTwice) {
 		return 0, false
 	}
-	if !g.Shared {
-		wait += g.WatchdogTimeout
+
+	wait := s.Lease(group)
+	if !group.Shared {
+		wait += group.WatchdogTimeout
 	}
-	return wait + wait/50 + holdMargin, true
+	drift := wait / 50 // 2%
+	return wait + drift + holdMargin, true
 }
 
 // PlanGroups returns the next action for each failover group. It is a pure function of the state
 // and the observations, so it can also answer what-if questions.
-func (s *State) PlanGroups(r *Runners) []GroupPlan {
+func (s *State) PlanGroups(runners *Runners) []GroupPlan {
 	plans := make([]GroupPlan, len(s.Failover))
 	for i := range s.Failover {
-		g := &s.Failover[i]
-		plans[i] = s.planGroup(g, r)
-		if c := plans[i].Command; c != nil && c.GroupEnded != nil && g.hangs(r) {
-			c.GroupEnded.Failure = "the group's storage hung"
+		group := &s.Failover[i]
+		plans[i] = s.planGroup(group, runners)
+		if cmd := plans[i].Command; cmd != nil && cmd.GroupEnded != nil && group.hangs(runners) {
+			cmd.GroupEnded.Failure = "the group's storage hung"
 		}
 	}
 	return plans
@@ -134,6 +143,7 @@ func (s *State) PlanGroups(r *Runners) []GroupPlan {
 // enableRunner is the command that starts the failover group runner on a machine.
 const enableRunner = "systemctl enable --now holdfast-groups"
 
+// node returns the observations of a node's runner, or a placeholder if it has never reported.
 func (r *Runners) node(number uint64) Runner {
 	if n, ok := r.Nodes[number]; ok {
 		return n
@@ -141,185 +151,297 @@ func (r *Runners) node(number uint64) Runner {
 	return Runner{Silence: r.UnknownSilence, Problem: "holdfast-groups.service has not reported from that node"}
 }
 
-func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
-	name := g.Spec.Name
-	if g.Holder == 0 && g.Unmanaged {
-		return s.planUnmanaged(g, r)
+// planGroup returns the next action for one failover group.
+func (s *State) planGroup(group *FailoverGroup, runners *Runners) GroupPlan {
+	name := group.Spec.Name
+	if group.Holder == 0 && group.Unmanaged {
+		return s.planUnmanaged(group, runners)
 	}
-	if g.Holder == 0 {
-		return s.planAssignment(g, r)
+	if group.Holder == 0 {
+		return s.planAssignment(group, runners)
 	}
-	holder := r.node(g.Holder)
-	on := s.HolderName(g)
-	if ended, ok := holder.Ended[name]; ok && ended.Epoch == g.Epoch {
-		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingStopped, Failure: ended.Failure}}, Why: "the group has stopped on node " + on}
+
+	holder := runners.node(group.Holder)
+	holderName := s.HolderName(group)
+	if run, ok := holder.Ended[name]; ok && run.Epoch == group.Epoch {
+		ended := &GroupEnded{Name: name, Epoch: group.Epoch, How: EndingStopped, Failure: run.Failure}
+		return GroupPlan{Command: &Command{GroupEnded: ended}, Why: "the group has stopped on node " + holderName}
 	}
-	if r.Off[g.Holder] {
-		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingFenced}}, Why: fmt.Sprintf("node %s was fenced", on)}
+	if runners.Off[group.Holder] {
+		ended := &GroupEnded{Name: name, Epoch: group.Epoch, How: EndingFenced}
+		return GroupPlan{Command: &Command{GroupEnded: ended}, Why: fmt.Sprintf("node %s was fenced", holderName)}
 	}
-	if g.Unmanaged {
-		return s.planUnmanaged(g, r)
-	}
-	if holder.Silence > s.Lease(g) {
-		wait, sure := s.Expiry(g)
-		fencing := r.FenceProgress[g.Holder]
-		if fencing != "" {
-			fencing = "; " + fencing
+
+	switch {
+	case group.Unmanaged:
+		return s.planUnmanaged(group, runners)
+	case holder.Silence > s.Lease(group):
+		return s.planExpired(group, runners)
+	case group.hangs(runners):
+		return s.planHanging(group, runners)
+	case group.Ending:
+		return GroupPlan{Why: "the group is stopping on node " + holderName}
+	case group.Spec.Stopped:
+		end := &EndGroup{Name: name, Epoch: group.Epoch, Why: "a stop was requested"}
+		return GroupPlan{Command: &Command{EndGroup: end}, Why: end.Why}
+	case holder.Silence > s.BaseLease()/2:
+		return GroupPlan{
+			Why: fmt.Sprintf("node %s is not responding; the group stays there for its hold time of %v",
+				holderName, group.HoldTime),
 		}
-		switch {
-		case !sure:
-			unguarded := "has no watchdog"
-			if g.Found {
-				unguarded = "may not know that it has to stop the group"
-			}
-			return GroupPlan{Stuck: true, Why: fmt.Sprintf("node %s is not responding and %s, so %s may still be running there%s. Once you are certain that the node is powered off, run `holdfast node confirm-off %s`", on, unguarded, name, fencing, on)}
-		case holder.Silence <= wait && g.hangs(r):
-			return s.planHanging(g, r)
-		case holder.Silence <= wait:
-			return GroupPlan{Why: fmt.Sprintf("node %s is not responding; %s will be considered stopped there in %v%s", on, name, (wait - holder.Silence).Round(time.Second), fencing)}
+	}
+	return s.planMove(group, runners)
+}
+
+// planExpired returns the plan for a group whose holder has been silent for longer than its lease.
+// The assignment ends only once the group is certain to have stopped.
+func (s *State) planExpired(group *FailoverGroup, runners *Runners) GroupPlan {
+	name := group.Spec.Name
+	holderName := s.HolderName(group)
+	fencing := runners.FenceProgress[group.Holder]
+	if fencing != "" {
+		fencing = "; " + fencing
+	}
+
+	expiry, certain := s.Expiry(group)
+	if !certain {
+		unguarded := "has no watchdog"
+		if group.Found {
+			unguarded = "may not know that it has to stop the group"
 		}
-		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingExpired}}, Why: fmt.Sprintf("node %s can no longer be running the group because its lease has expired", on)}
+		why := fmt.Sprintf("node %s is not responding and %s, so %s may still be running there%s. "+
+			"Once you are certain that the node is powered off, run `holdfast node confirm-off %s`",
+			holderName, unguarded, name, fencing, holderName)
+		return GroupPlan{Stuck: true, Why: why}
 	}
-	if g.hangs(r) {
-		return s.planHanging(g, r)
+
+	if silence := runners.SilentFor(group.Holder); silence <= expiry {
+		if group.hangs(runners) {
+			return s.planHanging(group, runners)
+		}
+		remaining := (expiry - silence).Round(time.Second)
+		why := fmt.Sprintf("node %s is not responding; %s will be considered stopped there in %v%s",
+			holderName, name, remaining, fencing)
+		return GroupPlan{Why: why}
 	}
-	if g.Ending {
-		return GroupPlan{Why: "the group is stopping on node " + on}
+
+	ended := &GroupEnded{Name: name, Epoch: group.Epoch, How: EndingExpired}
+	why := fmt.Sprintf("node %s can no longer be running the group because its lease has expired", holderName)
+	return GroupPlan{Command: &Command{GroupEnded: ended}, Why: why}
+}
+
+// planMove returns the plan for a healthy group, which moves only if Place chooses another node.
+func (s *State) planMove(group *FailoverGroup, runners *Runners) GroupPlan {
+	eligible, _ := s.eligibleRunners(group, runners)
+	since := map[uint64]time.Time{}
+	for _, number := range eligible {
+		since[number] = runners.Nodes[number].Since
 	}
-	if g.Spec.Stopped {
-		return GroupPlan{Command: &Command{EndGroup: &EndGroup{Name: name, Epoch: g.Epoch, Why: "a stop was requested"}}, Why: "a stop was requested"}
+
+	observed := Observation{Leader: group.Holder, Eligible: eligible, EligibleSince: since, Now: runners.Now}
+	placement := s.Place(s.groupResource(group), observed)
+	if placement.Leader == 0 {
+		return GroupPlan{Why: placement.Why}
 	}
-	if holder.Silence > s.BaseLease()/2 {
-		return GroupPlan{Why: fmt.Sprintf("node %s is not responding; the group stays there for its hold time of %v", on, g.HoldTime)}
-	}
-	stable := map[uint64]time.Time{}
-	able, _ := s.eligibleRunners(g, r)
-	for _, n := range able {
-		stable[n] = r.Nodes[n].Since
-	}
-	p := s.Place(s.groupResource(g), Observation{Leader: g.Holder, Eligible: able, EligibleSince: stable, Now: r.Now})
-	if p.Leader == 0 {
-		return GroupPlan{Why: p.Why}
-	}
-	return GroupPlan{Command: &Command{EndGroup: &EndGroup{Name: name, Epoch: g.Epoch, Next: p.Leader, Why: p.Why}}, Why: p.Why}
+
+	end := &EndGroup{Name: group.Spec.Name, Epoch: group.Epoch, Next: placement.Leader, Why: placement.Why}
+	return GroupPlan{Command: &Command{EndGroup: end}, Why: placement.Why}
 }
 
 // planUnmanaged returns the plan for an unmanaged group. Before a holder takes control again, the
 // other nodes must have probed the group, or the holder might start what is running there. For a
 // group without a holder, planAssignment does that.
-func (s *State) planUnmanaged(g *FailoverGroup, r *Runners) GroupPlan {
-	if g.Spec.Unmanaged {
-		return GroupPlan{Stuck: true, Why: "the group is unmanaged; run `holdfast group set " + g.Spec.Name + " --unmanaged=false` to end that"}
-	}
-	if g.Holder != 0 {
-		if _, p := s.checkStray(g, r); p != nil {
-			return *p
+func (s *State) planUnmanaged(group *FailoverGroup, runners *Runners) GroupPlan {
+	if group.Spec.Unmanaged {
+		return GroupPlan{
+			Stuck: true,
+			Why: "the group is unmanaged; run `holdfast group set " + group.Spec.Name +
+				" --unmanaged=false` to end that",
 		}
 	}
-	return GroupPlan{Command: &Command{ManageGroup: &ManageGroup{Name: g.Spec.Name, List: g.ListRevision}}, Why: "the group is being managed again"}
+
+	if group.Holder != 0 {
+		if _, wait := s.checkStray(group, runners); wait != nil {
+			return *wait
+		}
+	}
+
+	manage := &ManageGroup{Name: group.Spec.Name, List: group.ListRevision}
+	return GroupPlan{Command: &Command{ManageGroup: manage}, Why: "the group is being managed again"}
 }
 
 // planAssignment finds a node for an unassigned group.
-func (s *State) planAssignment(g *FailoverGroup, r *Runners) GroupPlan {
-	if g.Spec.Stopped {
-		return GroupPlan{Why: "the group is configured to be stopped; run `holdfast group start " + g.Spec.Name + "` to start it"}
+func (s *State) planAssignment(group *FailoverGroup, runners *Runners) GroupPlan {
+	if group.Spec.Stopped {
+		return GroupPlan{
+			Why: "the group is configured to be stopped; run `holdfast group start " + group.Spec.Name +
+				"` to start it",
+		}
 	}
-	able, problems := s.eligibleRunners(g, r)
-	if len(able) == 0 {
+
+	eligible, problems := s.eligibleRunners(group, runners)
+	if len(eligible) == 0 {
 		return GroupPlan{Stuck: true, Why: "no node can run the group: " + strings.Join(problems, "; ")}
 	}
-	there, p := s.checkStray(g, r)
-	if p != nil {
-		return *p
+
+	adopter, wait := s.checkStray(group, runners)
+	if wait != nil {
+		return *wait
 	}
-	if there != 0 && !slices.Contains(able, there) && g.Spec.Storage != config.StorageShared && !g.Spec.MayRunTwice {
-		return GroupPlan{Stuck: true, Why: fmt.Sprintf("some of the group's resources are active on node %s, which cannot run the group; stop them manually, or fix the following: %s", s.NodeName(there), strings.Join(problems, "; "))}
-	}
-	resource := s.groupResource(g)
-	cost := func(number uint64) int {
-		n := s.Node(number)
-		away := 0
-		if n.Standby || n.Leaving {
-			away = 1
+	canAdopt := slices.Contains(eligible, adopter)
+	exclusive := group.Spec.Storage != config.StorageShared && !group.Spec.MayRunTwice
+	if adopter != 0 && !canAdopt && exclusive {
+		return GroupPlan{
+			Stuck: true,
+			Why: fmt.Sprintf("some of the group's resources are active on node %s, which cannot run the group; "+
+				"stop them manually, or fix the following: %s", s.NodeName(adopter), strings.Join(problems, "; ")),
 		}
-		if number == g.Next {
-			return -1 + 2*away
-		}
-		return away
 	}
-	best := slices.MinFunc(able, func(a, b uint64) int {
-		return cmp.Or(cmp.Compare(cost(a), cost(b)), cmp.Compare(s.rank(resource, a), s.rank(resource, b)), cmp.Compare(s.groupsOn(a), s.groupsOn(b)), cmp.Compare(a, b))
-	})
-	why := "the node is eligible to run the group"
-	if s.rank(resource, best) < len(g.Spec.Prefer) {
-		why = "the node has the highest preference among the eligible nodes"
-	}
-	if best == g.Next {
-		why = "the node was selected as the target"
-	}
-	if slices.Contains(able, there) {
-		best = there
+
+	best, why := s.bestHolder(group, eligible)
+	if canAdopt {
+		best = adopter
 		why = "the group is already active there"
 	}
-	return GroupPlan{Command: &Command{AssignGroup: &AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.ListRevision, Node: best, WatchdogTimeout: r.Nodes[best].WatchdogTimeout, Found: best == there, Why: why}}, Why: "assigning the group to node " + s.NodeName(best) + ": " + why}
+
+	assign := &AssignGroup{
+		Name:            group.Spec.Name,
+		Epoch:           group.Epoch,
+		List:            group.ListRevision,
+		Node:            best,
+		WatchdogTimeout: runners.Nodes[best].WatchdogTimeout,
+		Found:           best == adopter,
+		Why:             why,
+	}
+	return GroupPlan{
+		Command: &Command{AssignGroup: assign},
+		Why:     "assigning the group to node " + s.NodeName(best) + ": " + why,
+	}
+}
+
+// bestHolder chooses a group's next holder from a list that is not empty, and gives the reason.
+func (s *State) bestHolder(group *FailoverGroup, eligible []uint64) (best uint64, why string) {
+	const (
+		target = iota
+		ordinary
+		lastResort
+	)
+	class := func(number uint64) int {
+		node := s.Node(number)
+		switch {
+		case node.Standby || node.Leaving:
+			return lastResort
+		case number == group.Next:
+			return target
+		}
+		return ordinary
+	}
+
+	resource := s.groupResource(group)
+	best = slices.MinFunc(eligible, func(a, b uint64) int {
+		return cmp.Or(
+			cmp.Compare(class(a), class(b)),
+			cmp.Compare(s.rank(resource, a), s.rank(resource, b)),
+			cmp.Compare(s.groupsOn(a), s.groupsOn(b)),
+			cmp.Compare(a, b),
+		)
+	})
+
+	switch {
+	case best == group.Next:
+		return best, "the node was selected as the target"
+	case s.rank(resource, best) < len(group.Spec.Prefer):
+		return best, "the node has the highest preference among the eligible nodes"
+	}
+	return best, "the node is eligible to run the group"
 }
 
 // checkStray checks for active resources of an unassigned group, which an administrator or the boot
 // process may have started. It returns the node that may adopt them, or 0 if none are active. If
 // the group cannot be assigned yet, it returns a plan with the reason.
-func (s *State) checkStray(g *FailoverGroup, r *Runners) (there uint64, wait *GroupPlan) {
-	name := g.Spec.Name
-	untried := g.AssignedRevision != g.ListRevision
-	there = s.AdoptingNode(g, r)
-	for _, number := range s.groupResource(g).Members {
-		n := r.node(number)
+func (s *State) checkStray(group *FailoverGroup, runners *Runners) (adopter uint64, wait *GroupPlan) {
+	name := group.Spec.Name
+	needsProbe := group.AssignedRevision != group.ListRevision
+	adopter = s.AdoptingNode(group, runners)
+
+	for _, number := range s.groupResource(group).Members {
+		if number == group.Holder || group.Spec.MayRunTwice {
+			continue
+		}
+
+		runner := runners.node(number)
 		node := s.NodeName(number)
-		found, looked := n.Probes[name]
-		looked = looked && found.List == g.ListRevision
-		runs := looked && found.ActiveResources != "" && number != there
-		silent := n.Silence > s.BaseLease()/2 || n.Problem != ""
+		probe, probed := runner.Probes[name]
+		probed = probed && probe.List == group.ListRevision
+		stray := probed && probe.ActiveResources != "" && number != adopter
+
+		// A silent node holds up the group only if it may be using storage that must not be shared.
+		silent := runner.Silence > s.BaseLease()/2 || runner.Problem != ""
+		mayBeActive := needsProbe || stray
+		harmless := group.Spec.Storage == config.StorageShared || !mayBeActive
+		if silent && harmless {
+			continue
+		}
+
 		switch {
-		case number == g.Holder, g.Spec.MayRunTwice, silent && (g.Spec.Storage == config.StorageShared || (!untried && !runs)):
 		case silent:
-			return 0, &GroupPlan{Stuck: n.Silence > s.BaseLease(), Why: fmt.Sprintf("node %s has not reported whether any of the group's resources, such as its file system, are active there. On %s, run `%s`, or exclude that node with `holdfast group set %s --nodes NAMES`", node, node, enableRunner, name)}
-		case untried && !looked:
+			return 0, &GroupPlan{
+				Stuck: runner.Silence > s.BaseLease(),
+				Why: fmt.Sprintf("node %s has not reported whether any of the group's resources, "+
+					"such as its file system, are active there. "+
+					"On %s, run `%s`, or exclude that node with `holdfast group set %s --nodes NAMES`",
+					node, node, enableRunner, name),
+			}
+		case needsProbe && !probed:
 			return 0, &GroupPlan{Why: fmt.Sprintf("node %s is probing whether the group is already active there", node)}
-		case runs && g.Unmanaged:
-			return 0, &GroupPlan{Stuck: true, Why: fmt.Sprintf("the group stays unmanaged because node %s holds it but some of its resources are active on node %s (%s); stop them there", s.HolderName(g), node, found.ActiveResources)}
-		case runs:
-			return 0, &GroupPlan{Stuck: found.Problem != "", Why: strings.TrimSuffix(fmt.Sprintf("node %s must first stop the group's resources that are active there (%s): %s", node, found.ActiveResources, found.Problem), ": ")}
+		case stray && group.Unmanaged:
+			return 0, &GroupPlan{
+				Stuck: true,
+				Why: fmt.Sprintf("the group stays unmanaged because node %s holds it but some of its resources are "+
+					"active on node %s (%s); stop them there", s.HolderName(group), node, probe.ActiveResources),
+			}
+		case stray:
+			why := fmt.Sprintf("node %s must first stop the group's resources that are active there (%s): %s",
+				node, probe.ActiveResources, probe.Problem)
+			return 0, &GroupPlan{Stuck: probe.Problem != "", Why: strings.TrimSuffix(why, ": ")}
 		}
 	}
-	return there, nil
+	return adopter, nil
 }
 
 // AdoptingNode returns the node that may adopt the already active resources of an unassigned group,
 // or 0 if none are active. If several nodes have active resources, it chooses the node whose
 // resource comes first in the group's list, because the later resources depend on that resource.
-func (s *State) AdoptingNode(g *FailoverGroup, r *Runners) uint64 {
-	best, first := uint64(0), 0
-	if g.Holder != 0 || g.Unmanaged || g.AssignedRevision == g.ListRevision {
+func (s *State) AdoptingNode(group *FailoverGroup, runners *Runners) uint64 {
+	if group.Holder != 0 || group.Unmanaged || group.AssignedRevision == group.ListRevision {
 		return 0
 	}
-	for _, number := range s.groupResource(g).Members {
-		found, ok := r.node(number).Probes[g.Spec.Name]
-		if ok && found.List == g.ListRevision && found.ActiveResources != "" && (best == 0 || found.First < first) {
-			best, first = number, found.First
+
+	var best uint64
+	var firstResource int
+	for _, number := range s.groupResource(group).Members {
+		probe, ok := runners.node(number).Probes[group.Spec.Name]
+		if !ok || probe.List != group.ListRevision || probe.ActiveResources == "" {
+			continue
+		}
+		if best == 0 || probe.First < firstResource {
+			best = number
+			firstResource = probe.First
 		}
 	}
 	return best
 }
 
 // EligibleNodes returns the nodes that could run a failover group now, best first.
-func (s *State) EligibleNodes(g *FailoverGroup, r *Runners) []uint64 {
-	able, _ := s.eligibleRunners(g, r)
-	return s.Ranked(s.groupResource(g), able)
+func (s *State) EligibleNodes(group *FailoverGroup, runners *Runners) []uint64 {
+	eligible, _ := s.eligibleRunners(group, runners)
+	return s.Ranked(s.groupResource(group), eligible)
 }
 
 // Obstacles returns an explanation for each of a failover group's allowed nodes that cannot run it
 // now.
-func (s *State) Obstacles(g *FailoverGroup, r *Runners) []string {
-	_, problems := s.eligibleRunners(g, r)
+func (s *State) Obstacles(group *FailoverGroup, runners *Runners) []string {
+	_, problems := s.eligibleRunners(group, runners)
 	return problems
 }
 
@@ -336,56 +458,72 @@ func (s *State) groupsOn(number uint64) int {
 
 // eligibleRunners returns the nodes that could run a group now, sorted by number, and explains why
 // each of the other allowed nodes cannot.
-func (s *State) eligibleRunners(g *FailoverGroup, r *Runners) (able []uint64, problems []string) {
+func (s *State) eligibleRunners(group *FailoverGroup, runners *Runners) (eligible []uint64, problems []string) {
 	var unheard []string
-	for _, number := range s.groupResource(g).Members {
-		n := r.node(number)
+	for _, number := range s.groupResource(group).Members {
+		runner := runners.node(number)
 		name := s.NodeName(number)
-		_, heard := r.Nodes[number]
-		failure := slices.IndexFunc(g.Failures, func(f GroupFailure) bool { return f.Node == number && f.Active(r.Now) })
+		_, heard := runners.Nodes[number]
+		failure := lists.Find(group.Failures, func(f *GroupFailure) bool {
+			return f.Node == number && f.Active(runners.Now)
+		})
+
 		switch {
 		case !heard:
 			unheard = append(unheard, name)
-		case n.Problem != "":
-			problems = append(problems, fmt.Sprintf("node %s: %s", name, n.Problem))
-		case n.Silence > s.BaseLease()/2:
+		case runner.Problem != "":
+			problems = append(problems, fmt.Sprintf("node %s: %s", name, runner.Problem))
+		case runner.Silence > s.BaseLease()/2:
 			problems = append(problems, fmt.Sprintf("node %s is not responding", name))
-		case n.Detached && number != g.Holder:
+		case runner.Detached && number != group.Holder:
 			problems = append(problems, fmt.Sprintf("node %s has no link to the cluster's leader", name))
-		case g.isBehind(number):
-			problems = append(problems, fmt.Sprintf("the data on node %s is outdated; it resynchronizes when that node reaches the node with the latest data. If the latest data is permanently lost, run `holdfast recover %s --on %s`", name, g.Spec.Name, name))
-		case number != g.Holder && n.Probes[g.Spec.Name].Obstacle != "":
-			problems = append(problems, fmt.Sprintf("node %s: %s", name, n.Probes[g.Spec.Name].Obstacle))
-		case failure >= 0:
-			f := &g.Failures[failure]
-			problems = append(problems, fmt.Sprintf("the group failed on node %s and will be retried there in %v, or immediately with `holdfast group retry %s` (%s)", name, f.Time.Add(failureTimeout).Sub(r.Now).Round(time.Second), g.Spec.Name, f.Why))
+		case group.isBehind(number):
+			problems = append(problems, fmt.Sprintf("the data on node %s is outdated; "+
+				"it resynchronizes when that node reaches the node with the latest data. "+
+				"If the latest data is permanently lost, run `holdfast recover %s --on %s`",
+				name, group.Spec.Name, name))
+		case number != group.Holder && runner.Probes[group.Spec.Name].Obstacle != "":
+			problems = append(problems, fmt.Sprintf("node %s: %s", name, runner.Probes[group.Spec.Name].Obstacle))
+		case failure != nil:
+			retryIn := failure.Time.Add(failureTimeout).Sub(runners.Now).Round(time.Second)
+			problems = append(problems, fmt.Sprintf("the group failed on node %s and will be retried there in %v, "+
+				"or immediately with `holdfast group retry %s` (%s)", name, retryIn, group.Spec.Name, failure.Why))
 		default:
-			able = append(able, number)
+			eligible = append(eligible, number)
 		}
 	}
+
 	if len(unheard) > 0 {
-		problems = append(problems, fmt.Sprintf("no report has arrived from %s, where the machine is down or holdfast-groups.service is not running (`%s`)", strings.Join(unheard, " and "), enableRunner))
+		problems = append(problems, fmt.Sprintf("no report has arrived from %s, where the machine is down or "+
+			"holdfast-groups.service is not running (`%s`)", strings.Join(unheard, " and "), enableRunner))
 	}
-	return able, problems
+	return eligible, problems
 }
 
 // MayRun reports whether a failover group may be assigned to a node.
-func (s *State) MayRun(g *FailoverGroup, node uint64) bool {
-	return slices.Contains(s.groupResource(g).Members, node)
+func (s *State) MayRun(group *FailoverGroup, node uint64) bool {
+	return slices.Contains(s.groupResource(group).Members, node)
 }
 
 // groupResource returns a failover group as a Resource for Place. Its members are the nodes that
 // may run the group.
-func (s *State) groupResource(g *FailoverGroup) *Resource {
+func (s *State) groupResource(group *FailoverGroup) *Resource {
 	var members []uint64
 	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		if n.Role == RoleData && g.Spec.Allows(n.Name) {
-			members = append(members, n.Number)
+		node := &s.Nodes[i]
+		if node.Role == RoleData && group.Spec.Allows(node.Name) {
+			members = append(members, node.Number)
 		}
 	}
 	slices.Sort(members)
-	return &Resource{Group: &Group{Members: members, LastLeader: g.Holder}, Name: g.Spec.Name, Nodes: g.Spec.Nodes, Prefer: g.Spec.Prefer, Failback: g.Spec.Failback}
+
+	return &Resource{
+		Group:    &Group{Members: members, LastLeader: group.Holder},
+		Name:     group.Spec.Name,
+		Nodes:    group.Spec.Nodes,
+		Prefer:   group.Spec.Prefer,
+		Failback: group.Spec.Failback,
+	}
 }
 
 // SilentFor returns a lower bound on the time since a node's lease was last renewed.

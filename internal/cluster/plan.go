@@ -12,26 +12,35 @@ import (
 // anything. Plan is a pure function of the state, and the leader of the cluster's Raft group
 // proposes the commands. inGroup lists the nodes that are still members of that Raft group.
 func (s *State) Plan(inGroup []uint64) []Command {
-	var plan []Command
 	if s.ID == "" {
 		return nil
 	}
+
+	var plan []Command
 	for i := range s.Volumes {
-		r := s.Volumes[i].Resource()
+		resource := s.Volumes[i].Resource()
 		if s.Volumes[i].OnGroup() {
 			continue
 		}
+
 		// Allow a new membership change to supersede one in progress, which may never finish if an
 		// incoming member is lost. This does not cause churn, because wantMembers keeps the
 		// existing members unless the requirements have changed.
-		if want := s.wantMembers(r); len(want) > 0 && !slices.Equal(want, r.Members) {
-			plan = append(plan, Command{SetMembers: &SetMembers{Volume: r.ID, Was: r.Members, Members: want, Why: s.membershipReason(r, want)}})
+		if want := s.wantMembers(resource); len(want) > 0 && !slices.Equal(want, resource.Members) {
+			set := &SetMembers{
+				Volume:  resource.ID,
+				Was:     resource.Members,
+				Members: want,
+				Why:     s.membershipReason(resource, want),
+			}
+			plan = append(plan, Command{SetMembers: set})
 		}
 	}
+
 	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		if n.Leaving && !slices.Contains(inGroup, n.Number) && !s.inUse(n.Number) {
-			plan = append(plan, Command{ForgetNode: &ForgetNode{Number: n.Number}})
+		node := &s.Nodes[i]
+		if node.Leaving && !slices.Contains(inGroup, node.Number) && !s.inUse(node.Number) {
+			plan = append(plan, Command{ForgetNode: &ForgetNode{Number: node.Number}})
 		}
 	}
 	return plan
@@ -44,23 +53,26 @@ func (s *State) inUse(number uint64) bool {
 }
 
 // membershipReason explains a membership change to administrators.
-func (s *State) membershipReason(r *Resource, want []uint64) string {
-	for _, n := range r.Members {
-		if node := s.Node(n); node != nil && node.Leaving && !slices.Contains(want, n) {
+func (s *State) membershipReason(resource *Resource, want []uint64) string {
+	for _, number := range resource.Members {
+		if node := s.Node(number); node != nil && node.Leaving && !slices.Contains(want, number) {
 			return fmt.Sprintf("node %s is being removed", node.Name)
 		}
 	}
-	for _, n := range r.Rebuild {
-		if slices.Contains(r.Members, n) {
-			return fmt.Sprintf("the copy on node %s is being rebuilt", s.NodeName(n))
+
+	for _, number := range resource.Rebuild {
+		if slices.Contains(resource.Members, number) {
+			return fmt.Sprintf("the copy on node %s is being rebuilt", s.NodeName(number))
 		}
 	}
-	for _, n := range want {
-		if !slices.Contains(r.Members, n) {
-			if durable.IsWitness(n) {
-				return fmt.Sprintf("two copies need the witness %s", s.NodeName(n))
+
+	for _, number := range want {
+		if !slices.Contains(resource.Members, number) {
+			if durable.IsWitness(number) {
+				return fmt.Sprintf("two copies need the witness %s", s.NodeName(number))
 			}
-			return fmt.Sprintf("node %s can hold a copy, and the volume is configured for %d", s.NodeName(n), r.Copies)
+			return fmt.Sprintf("node %s can hold a copy, and the volume is configured for %d",
+				s.NodeName(number), resource.Copies)
 		}
 	}
 	return "the volume is configured for fewer copies"
@@ -83,87 +95,115 @@ func (s *State) Voters() []uint64 {
 // are still allowed and replaces departing members. It then adds nodes until there are enough
 // replicas, choosing first the preferred leader, then nodes in zones without a replica, and then
 // the nodes with the fewest volumes. If there are exactly two replicas, it adds the witness.
-func (s *State) wantMembers(r *Resource) []uint64 {
+func (s *State) wantMembers(resource *Resource) []uint64 {
 	var want []uint64
-	for _, m := range r.Members {
-		n := s.Node(m)
+	for _, member := range resource.Members {
+		node := s.Node(member)
+		if node == nil || durable.IsWitness(member) {
+			continue
+		}
+
 		switch {
-		case durable.IsWitness(m):
-		case n != nil && s.mayHoldReplica(r, n):
-			want = append(want, m)
-		case n != nil && n.ReplacedBy != 0:
-			if next := s.Node(n.ReplacedBy); next != nil && s.mayReceiveReplica(r, next) && !slices.Contains(want, next.Number) {
+		case s.mayHoldReplica(resource, node):
+			want = append(want, member)
+		case node.ReplacedBy != 0:
+			next := s.Node(node.ReplacedBy)
+			if next != nil && s.mayReceiveReplica(resource, next) && !slices.Contains(want, next.Number) {
 				want = append(want, next.Number)
 			}
 		}
 	}
-	copies := max(r.Copies, 1)
+
+	copies := max(resource.Copies, 1)
 	for len(want) < copies {
-		next := s.bestReplicaNode(r, want)
+		next := s.bestReplicaNode(resource, want)
 		if next == 0 {
 			break
 		}
 		want = append(want, next)
 	}
 	for len(want) > copies {
-		want = slices.Delete(want, s.leastPreferred(r, want), s.leastPreferred(r, want)+1)
+		worst := s.leastPreferred(resource, want)
+		want = slices.Delete(want, worst, worst+1)
 	}
-	if w := s.witness(); len(want) == 2 && w != nil {
-		want = append(want, w.Number)
+
+	if witness := s.witness(); len(want) == 2 && witness != nil {
+		want = append(want, witness.Number)
 	}
 	slices.Sort(want)
 	return want
 }
 
 // MembersKeeping returns the desired members of a volume whose copies are ranked as in best.
-func (s *State) MembersKeeping(v *Volume, best []uint64) []uint64 {
-	r := v.Resource()
-	r.best = best
-	return s.wantMembers(r)
+func (s *State) MembersKeeping(volume *Volume, best []uint64) []uint64 {
+	resource := volume.Resource()
+	resource.best = best
+	return s.wantMembers(resource)
 }
 
 // mayHoldReplica reports whether a node may hold a replica of a resource.
-func (s *State) mayHoldReplica(r *Resource, n *Node) bool {
-	return n.Role == RoleData && !n.Leaving && !slices.Contains(r.Rebuild, n.Number) && !slices.Contains(r.Barred, n.Number) && (len(r.Nodes) == 0 || slices.Contains(r.Nodes, n.Name))
+func (s *State) mayHoldReplica(resource *Resource, node *Node) bool {
+	if node.Role != RoleData || node.Leaving {
+		return false
+	}
+	excluded := slices.Contains(resource.Rebuild, node.Number) || slices.Contains(resource.Barred, node.Number)
+	allowed := len(resource.Nodes) == 0 || slices.Contains(resource.Nodes, node.Name)
+	return allowed && !excluded
 }
 
 // mayReceiveReplica reports whether a node may get a new replica of a resource. A member whose disk
 // is missing keeps its replica, because the disk may only need to be mounted. So does one whose
 // disk is not encrypted, because a wrong report must not cost a copy.
-func (s *State) mayReceiveReplica(r *Resource, n *Node) bool {
-	return s.mayHoldReplica(r, n) && n.HasDisk(r.Disk) && (!r.Encrypted || n.unencrypted(r.Disk) == "")
+func (s *State) mayReceiveReplica(resource *Resource, node *Node) bool {
+	if !s.mayHoldReplica(resource, node) || !node.HasDisk(resource.Disk) {
+		return false
+	}
+	return !resource.Encrypted || node.unencrypted(resource.Disk) == ""
 }
 
 // bestReplicaNode returns the best node for an additional replica of a resource, or 0.
-func (s *State) bestReplicaNode(r *Resource, have []uint64) uint64 {
+func (s *State) bestReplicaNode(resource *Resource, have []uint64) uint64 {
+	// Each weight outweighs the smaller ones and the number of volumes.
+	const (
+		firstGain  = 1 << 20
+		zoneCost   = 1 << 16
+		preferGain = 1 << 14
+		newCost    = 1 << 12
+	)
+
 	zones := map[string]bool{}
-	for _, m := range have {
-		zones[s.Node(m).Zone] = true
+	for _, member := range have {
+		zones[s.Node(member).Zone] = true
 	}
-	best, bestCost := uint64(0), 0
+
+	var best uint64
+	var bestCost int
 	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		if !s.mayReceiveReplica(r, n) || slices.Contains(have, n.Number) {
+		node := &s.Nodes[i]
+		if !s.mayReceiveReplica(resource, node) || slices.Contains(have, node.Number) {
 			continue
 		}
-		const firstGain, zoneCost, preferGain, newCost = 1 << 20, 1 << 16, 1 << 14, 1 << 12 // each outweighs the smaller weights and the number of volumes
-		cost := s.load(n.Number)
-		if !slices.Contains(r.Former, n.Number) {
+
+		cost := s.load(node.Number)
+		if !slices.Contains(resource.Former, node.Number) {
 			cost += newCost // the node has no replica yet
 		}
-		if n.Zone != "" && zones[n.Zone] {
+		if node.Zone != "" && zones[node.Zone] {
 			cost += zoneCost
 		}
+
 		// The first preference must get a replica so that it can lead. The other preferences may
 		// list every node, so they count for less than zones.
-		if at := slices.Index(r.Prefer, n.Name); at >= 0 {
+		if index := slices.Index(resource.Prefer, node.Name); index >= 0 {
 			cost -= preferGain
-			if at == 0 {
+			if index == 0 {
 				cost -= firstGain
 			}
 		}
+
 		if best == 0 || cost < bestCost {
-			best, bestCost = n.Number, cost
+			best = node.Number
+			bestCost = cost
 		}
 	}
 	return best
@@ -181,20 +221,23 @@ func (s *State) load(number uint64) int {
 }
 
 // leastPreferred returns the index of the member to remove first: the least preferred node or,
-// among nodes without a preference, the newest. A ranking in r.best takes precedence.
-func (s *State) leastPreferred(r *Resource, have []uint64) int {
-	rank := func(m uint64) int {
-		if at := slices.Index(r.best, m); at >= 0 {
-			return at - len(r.best)
+// among nodes without a preference, the newest. A ranking in resource.best takes precedence.
+func (s *State) leastPreferred(resource *Resource, have []uint64) int {
+	// The three kinds of rank do not overlap, and lower is better. A newer node has a higher
+	// number.
+	rank := func(member uint64) int {
+		if index := slices.Index(resource.best, member); index >= 0 {
+			return index - len(resource.best)
 		}
-		if at := slices.Index(r.Prefer, s.NodeName(m)); at >= 0 {
-			return at
+		if index := slices.Index(resource.Prefer, s.NodeName(member)); index >= 0 {
+			return index
 		}
-		return len(r.Prefer) + int(m)
+		return len(resource.Prefer) + int(member)
 	}
+
 	worst := 0
-	for i, m := range have {
-		if rank(m) > rank(have[worst]) {
+	for i, member := range have {
+		if rank(member) > rank(have[worst]) {
 			worst = i
 		}
 	}

@@ -25,105 +25,143 @@ type Recover struct {
 	Alone bool `json:"alone,omitempty"`
 }
 
-func (c *change) recover(r *Recover) error {
-	n := c.state.Node(r.On)
-	switch {
-	case n == nil || n.Role != RoleData:
-		return refuse(CodeConflict, "data node %s not found", formatNumber(r.On))
+func (c *change) recover(request *Recover) error {
+	node := c.state.Node(request.On)
+	if node == nil || node.Role != RoleData {
+		return refuse(CodeConflict, "data node %s not found", formatNumber(request.On))
 	}
-	for _, id := range r.Volumes {
-		v := c.state.VolumeByID(id)
-		if v == nil || !slices.Contains(v.ReplicaNodes(), r.On) {
-			return refuse(CodeConflict, "node %s no longer holds a copy of volume %d; check `holdfast status` and try again", n.Name, id)
+	for _, id := range request.Volumes {
+		volume := c.state.VolumeByID(id)
+		if volume == nil || !slices.Contains(volume.ReplicaNodes(), request.On) {
+			return refuse(CodeConflict,
+				"node %s no longer holds a copy of volume %d; check `holdfast status` and try again", node.Name, id)
 		}
 	}
+
 	c.state.Revision++
-	for _, id := range r.Volumes {
-		c.recoverVolume(c.state.VolumeByID(id), r.On, slices.Contains(r.Whole, id))
+	for _, id := range request.Volumes {
+		c.recoverVolume(c.state.VolumeByID(id), request.On, slices.Contains(request.Whole, id))
 	}
-	if r.Alone {
-		c.abandonOthers(r.On)
+	if request.Alone {
+		c.abandonOthers(request.On)
 	}
 	return nil
 }
 
 // recoverVolume gives a volume a new Raft group that starts from one node's replica. whole means
 // that the replica is known to be complete.
-func (c *change) recoverVolume(v *Volume, on uint64, whole bool) {
-	from := c.state.names(v.Members)
-	v.Excluded = slices.DeleteFunc(append(slices.Clone(v.Excluded), v.ReplicaNodes()...), func(n uint64) bool { return n == on || durable.IsWitness(n) || c.state.Node(n) == nil })
-	v.FormerGroups = append(slices.Clone(v.FormerGroups), v.ID)
-	v.Whole = whole
-	v.ID = c.state.NextVolume
+func (c *change) recoverVolume(volume *Volume, survivor uint64, whole bool) {
+	from := c.state.names(volume.Members)
+	excluded := append(slices.Clone(volume.Excluded), volume.ReplicaNodes()...)
+	volume.Excluded = slices.DeleteFunc(excluded, func(number uint64) bool {
+		return number == survivor || durable.IsWitness(number) || c.state.Node(number) == nil
+	})
+	volume.FormerGroups = append(slices.Clone(volume.FormerGroups), volume.ID)
+	volume.Whole = whole
+
+	volume.ID = c.state.NextVolume
 	c.state.NextVolume++
-	v.First = []transport.MemberID{transport.MemberID(on)}
-	v.Members = []uint64{on}
-	v.Former = nil
-	v.Generations = nil
-	v.Changes = 0
-	v.Rebuild = nil
-	v.Restored = ""
-	v.LastTerm = 0
-	has := "changes that only other nodes had are lost, and clients must reopen their files"
+	volume.First = []transport.MemberID{transport.MemberID(survivor)}
+	volume.Members = []uint64{survivor}
+	volume.Former = nil
+	volume.Generations = nil
+	volume.Changes = 0
+	volume.Rebuild = nil
+	volume.Restored = ""
+	volume.LastTerm = 0
+
+	outcome := "changes that only other nodes had are lost, and clients must reopen their files"
 	if whole {
-		has = "the copy contains all acknowledged changes"
+		outcome = "the copy contains all acknowledged changes"
 	}
-	c.event(event.Member, c.state.NodeName(on), v.Spec.Name, "was recovered from the copy on node %s alone (was on %s): %s", c.state.NodeName(on), from, has)
+	node := c.state.NodeName(survivor)
+	c.event(event.Member, node, volume.Spec.Name, "was recovered from the copy on node %s alone (was on %s): %s",
+		node, from, outcome)
 }
 
 // abandonOthers removes all other nodes from the cluster, along with the volumes that only they
 // hold.
-func (c *change) abandonOthers(on uint64) {
-	self := c.state.NodeName(on)
+func (c *change) abandonOthers(number uint64) {
+	survivorName := c.state.NodeName(number)
 	var names []string
-	for _, n := range slices.Clone(c.state.Nodes) {
-		if n.Number == on {
+	for _, node := range slices.Clone(c.state.Nodes) {
+		if node.Number == number {
 			continue
 		}
-		names = append(names, n.Name)
-		c.rename(n.Name, "")
+		names = append(names, node.Name)
+		c.rename(node.Name, "")
 		c.addRevoked(Revocation{
-			Node: n.Number, Name: n.Name, Peer: n.Peer, Why: "the cluster was recovered on node " + self + ", without node " + n.Name, Time: c.cmd.Time,
+			Node: node.Number,
+			Name: node.Name,
+			Peer: node.Peer,
+			Why:  "the cluster was recovered on node " + survivorName + ", without node " + node.Name,
+			Time: c.cmd.Time,
 		})
 	}
-	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number != on })
-	survivor := c.state.Node(on)
+	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number != number })
+
+	survivor := c.state.Node(number)
 	survivor.Leaving = false
 	survivor.Lost = false
 	survivor.ReplacedBy = 0
+
 	c.state.Tokens = nil
-	c.event(event.Cluster, self, "", "the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data directories: %s", self, strings.Join(names, ", "))
+	c.event(event.Cluster, survivorName, "",
+		"the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data "+
+			"directories: %s", survivorName, strings.Join(names, ", "))
 	for i := range c.state.Volumes {
 		c.state.Volumes[i].Excluded = nil
 	}
+
 	// If the other nodes are only partitioned away, they still have a majority and keep granting
 	// each other leases, so no watchdog stops their failover groups. Clear the watchdog timeout so
 	// that an administrator must confirm that these groups have stopped.
 	for i := range c.state.Failover {
-		g := &c.state.Failover[i]
-		if g.Holder != on {
-			g.WatchdogTimeout = 0
+		group := &c.state.Failover[i]
+		if group.Holder != number {
+			group.WatchdogTimeout = 0
 		}
+
 		// The other nodes may also have marked this node's copy as outdated and continued to write.
-		if slices.ContainsFunc(g.Spec.Resources, func(r config.GroupResource) bool { return r.DRBD != "" || r.Promotable }) {
-			c.markRolledBack(g)
+		replicates := func(r config.GroupResource) bool { return r.DRBD != "" || r.Promotable }
+		if slices.ContainsFunc(group.Spec.Resources, replicates) {
+			c.markRolledBack(group)
 		}
 	}
-	for _, v := range slices.Clone(c.state.Volumes) {
-		if v.OnGroup() || slices.Equal(v.ReplicaNodes(), []uint64{on}) {
+
+	c.abandonVolumes(number)
+	c.dropDanglingReferrals()
+}
+
+// abandonVolumes removes the replicated volumes that are not on the surviving node alone.
+func (c *change) abandonVolumes(survivor uint64) {
+	for _, volume := range slices.Clone(c.state.Volumes) {
+		if volume.OnGroup() || slices.Equal(volume.ReplicaNodes(), []uint64{survivor}) {
 			continue
 		}
-		c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(o Volume) bool { return o.ID == v.ID })
-		c.state.Abandoned = append(slices.Clone(c.state.Abandoned), v.ID)
-		c.event(event.Config, "", v.Spec.Name, "was abandoned: node %s has no usable copy", self)
+
+		c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(v Volume) bool { return v.ID == volume.ID })
+		c.state.Abandoned = append(slices.Clone(c.state.Abandoned), volume.ID)
+		c.event(event.Config, "", volume.Spec.Name, "was abandoned: node %s has no usable copy",
+			c.state.NodeName(survivor))
 	}
+}
+
+// dropDanglingReferrals removes the exports that refer to a volume that no longer exists. Otherwise
+// checkReferrals would refuse the recovery.
+func (c *change) dropDanglingReferrals() {
 	for i := range c.state.Volumes {
 		spec := &c.state.Volumes[i].Spec
-		for _, e := range slices.Clone(spec.Exports) {
-			if to, _ := e.Target(); to != "" && c.state.Volume(to) == nil {
-				spec.Exports = slices.DeleteFunc(slices.Clone(spec.Exports), func(o config.Export) bool { return o.Path == e.Path })
-				c.event(event.Config, "", spec.Name, "no longer exports %s, which referred to %s", e.Path, e.Refer)
+		for _, export := range slices.Clone(spec.Exports) {
+			target, _ := export.Target()
+			if target == "" || c.state.Volume(target) != nil {
+				continue
 			}
+
+			samePath := func(other config.Export) bool { return other.Path == export.Path }
+			spec.Exports = slices.DeleteFunc(slices.Clone(spec.Exports), samePath)
+			c.event(event.Config, "", spec.Name, "no longer exports %s, which referred to %s",
+				export.Path, export.Refer)
 		}
 	}
 }

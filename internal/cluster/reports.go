@@ -58,24 +58,30 @@ func clip(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxCauseBytes)], "")
 }
 
-// putReport replaces the report at index i, or adds a report if i is negative.
-func (c *change) putReport(i int, r Report) {
-	r.Cause, r.By = clip(r.Cause), clip(r.By)
-	r.Clients = r.Clients[:min(len(r.Clients), event.MaxClients)]
-	r.Phases = r.Phases[:min(len(r.Phases), maxPhases)]
-	if i >= 0 {
-		r.ID = c.state.Reports[i].ID
-		c.state.Reports[i] = r
+// putReport replaces the report at the given index, or adds a report if the index is negative.
+func (c *change) putReport(index int, report Report) {
+	report.Cause = clip(report.Cause)
+	report.By = clip(report.By)
+	report.Clients = report.Clients[:min(len(report.Clients), event.MaxClients)]
+	report.Phases = report.Phases[:min(len(report.Phases), maxPhases)]
+
+	if index >= 0 {
+		report.ID = c.state.Reports[index].ID
+		c.state.Reports[index] = report
 		return
 	}
+
 	c.state.NextReport++
-	r.ID = c.state.NextReport
+	report.ID = c.state.NextReport
+
 	// A leader's report may arrive after that of its successor.
-	at := slices.IndexFunc(c.state.Reports, func(o Report) bool { return o.VolumeID == r.VolumeID && o.Term > r.Term })
-	if at < 0 {
-		at = len(c.state.Reports)
+	position := slices.IndexFunc(c.state.Reports, func(other Report) bool {
+		return other.VolumeID == report.VolumeID && other.Term > report.Term
+	})
+	if position < 0 {
+		position = len(c.state.Reports)
 	}
-	c.state.Reports = slices.Insert(c.state.Reports, at, r)
+	c.state.Reports = slices.Insert(c.state.Reports, position, report)
 	c.trimReports()
 }
 
@@ -83,61 +89,76 @@ func (c *change) putReport(i int, r Report) {
 // report of a subject that still exists.
 func (c *change) trimReports() {
 	for len(c.state.Reports) > maxReports {
-		counts, most := make(map[string]int), 0
+		counts := make(map[string]int)
+		most := 0
 		for i := range c.state.Reports {
 			name := c.state.Reports[i].subject()
 			counts[name]++
 			most = max(most, counts[name])
 		}
-		i := slices.IndexFunc(c.state.Reports, func(r Report) bool {
+
+		victim := slices.IndexFunc(c.state.Reports, func(r Report) bool {
 			name := r.subject()
-			return counts[name] == most && (most > 1 || (c.state.Volume(name) == nil && c.state.FailoverGroup(name) == nil))
+			if counts[name] != most {
+				return false
+			}
+			deleted := c.state.Volume(name) == nil && c.state.FailoverGroup(name) == nil
+			return most > 1 || deleted
 		})
-		if i < 0 {
+		if victim < 0 {
 			return
 		}
-		c.state.Reports = slices.Delete(c.state.Reports, i, i+1)
+		c.state.Reports = slices.Delete(c.state.Reports, victim, victim+1)
 	}
 }
 
-func (c *change) takeovers(t *Takeovers) {
-	for _, r := range t.Reports {
-		v := c.state.VolumeByID(r.VolumeID)
-		if v == nil {
+func (c *change) takeovers(request *Takeovers) {
+	for _, report := range request.Reports {
+		volume := c.state.VolumeByID(report.VolumeID)
+		if volume == nil {
 			continue
 		}
-		r.Volume, r.To = v.Spec.Name, c.state.NodeName(t.Node)
-		if i := slices.IndexFunc(c.state.Reports, func(o Report) bool { return o.VolumeID == r.VolumeID && o.Term == r.Term }); i >= 0 {
-			r.From = c.state.Reports[i].From
-			c.putReport(i, r)
+		report.Volume = volume.Spec.Name
+		report.To = c.state.NodeName(request.Node)
+
+		sameTakeover := func(other Report) bool {
+			return other.VolumeID == report.VolumeID && other.Term == report.Term
+		}
+		if i := slices.IndexFunc(c.state.Reports, sameTakeover); i >= 0 {
+			report.From = c.state.Reports[i].From
+			c.putReport(i, report)
 		} else {
-			c.newLeader(v, t.Node, r)
+			c.newLeader(volume, request.Node, report)
 		}
 	}
 }
 
 // newLeader records the first report of a replicated volume's leader.
-func (c *change) newLeader(v *Volume, node uint64, r Report) {
-	if r.Term > v.LastTerm {
-		r.From = cmp.Or(r.From, c.state.NodeName(v.LastLeader))
-		v.LastLeader = node
-		v.LastTerm = r.Term
+func (c *change) newLeader(volume *Volume, node uint64, report Report) {
+	if report.Term > volume.LastTerm {
+		report.From = cmp.Or(report.From, c.state.NodeName(volume.LastLeader))
+		volume.LastLeader = node
+		volume.LastTerm = report.Term
 	}
-	if r.From == "" {
+	if report.From == "" {
 		return // the volume's first leader
 	}
-	c.putReport(-1, r)
-	switch cause := clip(r.Cause); {
-	case r.From == r.To:
-	case r.Planned:
-		c.event(event.Move, r.To, r.Volume, "moved here from %s in %v: %s", r.From, r.Outage.Round(time.Millisecond), cause)
-		c.attribute(r.By)
-	default:
-		c.event(event.Move, r.To, r.Volume, "took over from %s: %s", r.From, cause)
-		c.attribute(r.By)
+
+	c.putReport(-1 /* add */, report)
+	if report.From != report.To {
+		why := clip(report.Cause)
+		if report.Planned {
+			c.event(event.Move, report.To, report.Volume, "moved here from %s in %v: %s",
+				report.From, report.Outage.Round(time.Millisecond), why)
+		} else {
+			c.event(event.Move, report.To, report.Volume, "took over from %s: %s", report.From, why)
+		}
+		c.attribute(report.By)
 	}
-	if r.Outage >= longOutage {
-		c.event(event.Member, r.To, r.Volume, "is serving the volume, which had no leader for at least %v", r.Outage.Truncate(time.Second))
+
+	if report.Outage >= longOutage {
+		c.event(event.Member, report.To, report.Volume, "is serving the volume, which had no leader for at least %v",
+			report.Outage.Truncate(time.Second))
 	}
 }
 
@@ -154,47 +175,60 @@ func (g *FailoverGroup) Arriving() bool {
 }
 
 // planDeparture records why a group's holder is asked to stop it.
-func (c *change) planDeparture(g *FailoverGroup, why string) {
+func (c *change) planDeparture(group *FailoverGroup, why string) {
 	by := c.cmd.By
 	if by == ByCluster {
+		// If a user has put the holder in standby, the move is attributed to that user.
 		by = ""
-		if n := c.state.Node(g.Holder); n != nil {
-			by = n.StandbyBy
+		if holder := c.state.Node(group.Holder); holder != nil {
+			by = holder.StandbyBy
 		}
 	}
-	g.Departure = &Report{Failover: event.Failover{Planned: true, Cause: clip(why), By: by}}
+	group.Departure = &Report{Failover: event.Failover{Planned: true, Cause: clip(why), By: by}}
 }
 
 // depart records that a group has stopped on its holder.
-func (c *change) depart(g *FailoverGroup, e *GroupEnded) {
-	node := c.state.NodeName(g.Holder)
-	var r Report
-	switch {
-	case g.Spec.Stopped || g.Deleted || g.Unmanaged:
-		g.Departure = nil
+func (c *change) depart(group *FailoverGroup, ended *GroupEnded) {
+	if group.Spec.Stopped || group.Deleted || group.Unmanaged {
+		group.Departure = nil
 		return
-	case g.Arriving():
+	}
+
+	node := c.state.NodeName(group.Holder)
+	if group.Arriving() {
 		// The outage continues. Only the first failed start is named. The separator is part of the
 		// replicated format, and must not be reworded.
 		const then = "; then "
-		if r = *g.Departure; !strings.Contains(r.Cause, then) {
-			r.Cause = clip(r.Cause + then + e.cause(node))
+		report := *group.Departure
+		if !strings.Contains(report.Cause, then) {
+			report.Cause = clip(report.Cause + then + ended.cause(node))
 		}
-		g.Departure = &r
+		group.Departure = &report
 		return
-	case g.Departure != nil && g.Ending && (!g.Departure.Planned || (e.How == EndingStopped && e.Failure == "")):
-		// A failure remains the cause, however the group was then ended.
-		r = *g.Departure
-	default:
-		r.Cause = clip(e.cause(node))
 	}
+
+	// A failure remains the cause, however the group was then ended. A planned move remains the
+	// cause only if the group has stopped cleanly.
+	var report Report
+	askedToStop := group.Departure != nil && group.Ending
+	stoppedCleanly := ended.How == EndingStopped && ended.Failure == ""
+	if askedToStop && (!group.Departure.Planned || stoppedCleanly) {
+		report = *group.Departure
+	} else {
+		report.Cause = clip(ended.cause(node))
+	}
+
 	// A new leader may date the outage before the assignment, which cannot be.
-	r.Outage = e.Down
-	if c.cmd.Time.After(g.Since) {
-		r.Outage = min(e.Down, c.cmd.Time.Sub(g.Since))
+	report.Outage = ended.Down
+	if c.cmd.Time.After(group.Since) {
+		report.Outage = min(ended.Down, c.cmd.Time.Sub(group.Since))
 	}
-	r.Group, r.From, r.Time, r.AtLeast = g.Spec.Name, node, c.cmd.Time.Add(-r.Outage), r.AtLeast || e.AtLeast
-	g.Departure = &r
+
+	report.Group = group.Spec.Name
+	report.From = node
+	report.Time = c.cmd.Time.Add(-report.Outage)
+	report.AtLeast = report.AtLeast || ended.AtLeast
+	group.Departure = &report
 }
 
 // cause describes why a group has stopped on a node that was not asked to stop it.
@@ -213,31 +247,39 @@ func (e *GroupEnded) cause(node string) string {
 }
 
 // arrive adds the report for a group that has been assigned after a departure.
-func (c *change) arrive(g *FailoverGroup) {
-	if g.Departure != nil {
-		c.attribute(g.Departure.By)
-		g.Departure = c.reportMove(g, true)
+func (c *change) arrive(group *FailoverGroup) {
+	if group.Departure != nil {
+		c.attribute(group.Departure.By)
+		group.Departure = c.reportMove(group, true /* unfinished */)
 	}
 }
 
 // reportMove stores the report of a group's move up to now, in place of any earlier version.
-func (c *change) reportMove(g *FailoverGroup, unfinished bool) *Report {
-	r := *g.Departure
-	i := slices.IndexFunc(c.state.Reports, func(o Report) bool { return r.Epoch != 0 && o.Epoch == r.Epoch })
-	r.To = c.state.NodeName(g.Holder)
-	r.Epoch = g.Epoch
-	r.Unfinished = unfinished
-	r.Outage = max(r.Outage, c.cmd.Time.Sub(r.Time)) // the clock may have been set back
-	c.putReport(i, r)
-	return &r
+func (c *change) reportMove(group *FailoverGroup, unfinished bool) *Report {
+	report := *group.Departure
+	earlier := slices.IndexFunc(c.state.Reports, func(other Report) bool {
+		return report.Epoch != 0 && other.Epoch == report.Epoch
+	})
+
+	report.To = c.state.NodeName(group.Holder)
+	report.Epoch = group.Epoch
+	report.Unfinished = unfinished
+	report.Outage = max(report.Outage, c.cmd.Time.Sub(report.Time)) // the clock may have been set back
+
+	c.putReport(earlier, report)
+	return &report
 }
 
-func (c *change) groupStarted(s *GroupStarted) error {
-	g, err := c.group(s.Name)
-	if err != nil || g.Epoch != s.Epoch || !g.Arriving() {
+func (c *change) groupStarted(started *GroupStarted) error {
+	group, err := c.group(started.Name)
+	if err != nil {
 		return err
 	}
-	c.reportMove(g, false)
-	g.Departure = nil
+	if group.Epoch != started.Epoch || !group.Arriving() {
+		return nil
+	}
+
+	c.reportMove(group, false /* unfinished */)
+	group.Departure = nil
 	return nil
 }

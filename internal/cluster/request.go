@@ -46,14 +46,16 @@ func (set *SetNode) check() error {
 	if set.Fence == nil && set.SecondPeer == nil {
 		return nil
 	}
-	n := config.NodeSpec{Name: set.Name}
+
+	node := config.NodeSpec{Name: set.Name}
 	if set.Fence != nil {
-		n.Fence = *set.Fence
+		node.Fence = *set.Fence
 	}
 	if set.SecondPeer != nil {
-		n.SecondPeer = *set.SecondPeer
+		node.SecondPeer = *set.SecondPeer
 	}
-	spec := config.Spec{Nodes: []config.NodeSpec{n}}
+
+	spec := config.Spec{Nodes: []config.NodeSpec{node}}
 	return spec.Validate()
 }
 
@@ -63,11 +65,15 @@ const maxReportedBytes = 260
 // check rejects text that is unsafe for events and terminals, because a witness may send this
 // command.
 func (r *ReportNode) check() error {
+	unprintable := func(c rune) bool { return !unicode.IsPrint(c) }
 	for _, text := range []string{r.Peer, r.Release, r.Serial} {
-		if len(text) > maxReportedBytes || strings.ContainsFunc(text, func(c rune) bool { return !unicode.IsPrint(c) }) {
-			return refuse(CodeInvalid, "a node's address, release and serial number must each be at most %d bytes of printable text", maxReportedBytes)
+		if len(text) > maxReportedBytes || strings.ContainsFunc(text, unprintable) {
+			return refuse(CodeInvalid,
+				"a node's address, release and serial number must each be at most %d bytes of printable text",
+				maxReportedBytes)
 		}
 	}
+
 	if r.Peer == "" {
 		return nil // unchanged
 	}
@@ -81,53 +87,63 @@ var peerHost = regexp.MustCompile(`^[\w:][\w.:-]*(%[\w.-]+)?$`)
 // command's flag parser would interpret. Nodes choose their own addresses, and `holdfast node roll`
 // puts them into commands that root runs.
 func CheckPeer(peer string) error {
-	host, port, err := net.SplitHostPort(peer)
-	if err == nil {
-		_, err = strconv.ParseUint(port, 10, 16)
-	}
-	if err != nil || len(peer) > maxReportedBytes || !peerHost.MatchString(host) {
+	if !isSafePeer(peer) {
 		return refuse(CodeInvalid, "%.80q is not a host name or IP address with a port", peer)
 	}
 	return nil
 }
 
+func isSafePeer(peer string) bool {
+	host, port, err := net.SplitHostPort(peer)
+	if err != nil {
+		return false
+	}
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+		return false
+	}
+	return len(peer) <= maxReportedBytes && peerHost.MatchString(host)
+}
+
 // CheckVolume fills in the defaults of a volume's configuration and validates it.
-func CheckVolume(v *config.VolumeSpec) error {
-	v.Complete()
-	spec := config.Spec{Volumes: []config.VolumeSpec{*v}}
+func CheckVolume(volume *config.VolumeSpec) error {
+	volume.Complete()
+	spec := config.Spec{Volumes: []config.VolumeSpec{*volume}}
 	return spec.Validate()
 }
 
 // Changes describes how a command changes the configuration.
 func (s *State) Changes(cmd *Command) string {
-	old, next := s.Spec(), &config.Spec{}
+	old := s.Spec()
+	var next *config.Spec
 	switch {
 	case cmd.SetExport != nil:
-		if v := s.Volume(cmd.SetExport.Volume); v != nil {
-			return describe(v.Spec.DiffExport(cmd.SetExport.Path, cmd.SetExport.Export))
+		if volume := s.Volume(cmd.SetExport.Volume); volume != nil {
+			return describe(volume.Spec.DiffExport(cmd.SetExport.Path, cmd.SetExport.Export))
 		}
 		return ""
 	case cmd.SetVolume != nil:
 		next = old.Clone()
-		if v := next.Volume(cmd.SetVolume.Spec.Name); v != nil {
-			*v = cmd.SetVolume.Spec
+		if volume := next.Volume(cmd.SetVolume.Spec.Name); volume != nil {
+			*volume = cmd.SetVolume.Spec
 		}
 	case cmd.SetGroup != nil:
 		next = old.Clone()
-		if g := next.Group(cmd.SetGroup.Spec.Name); g != nil {
-			*g = cmd.SetGroup.Spec
+		if group := next.Group(cmd.SetGroup.Spec.Name); group != nil {
+			*group = cmd.SetGroup.Spec
 		}
 	case cmd.ApplySpec != nil:
 		next = &cmd.ApplySpec.Spec
 	default:
 		return ""
 	}
+
 	return describe(config.RedactedDiff(old, next))
 }
 
 // maxDescribed limits the changes in one event, because events are part of the replicated state.
 const maxDescribed = 50
 
+// describe lists the first changes for an event, and counts the rest.
 func describe(changes []config.Change) string {
 	var texts []string
 	for _, c := range changes[:min(len(changes), maxDescribed)] {

@@ -27,7 +27,15 @@ type Resource struct {
 // Resource returns the volume as a Resource.
 func (v *Volume) Resource() *Resource {
 	return &Resource{
-		Group: &v.Group, ID: v.ID, Name: v.Spec.Name, Copies: v.Spec.Copies, Nodes: v.Spec.Nodes, Barred: v.Excluded, Disk: v.Spec.Disk, Prefer: v.Spec.Prefer, Failback: v.Spec.Failback,
+		Group:     &v.Group,
+		ID:        v.ID,
+		Name:      v.Spec.Name,
+		Copies:    v.Spec.Copies,
+		Nodes:     v.Spec.Nodes,
+		Barred:    v.Excluded,
+		Disk:      v.Spec.Disk,
+		Prefer:    v.Spec.Prefer,
+		Failback:  v.Spec.Failback,
 		Encrypted: v.Spec.Encryption == config.EncryptionRequired,
 	}
 }

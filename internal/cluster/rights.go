@@ -28,23 +28,31 @@ const (
 
 // Remote reports whether the party calls from outside the nodes. The zero Party is a node itself.
 func (p Party) Remote() bool {
-	return p != "" && p != PartyLocal && p != PartyData && p != PartyWitness
+	switch p {
+	case "", PartyLocal, PartyData, PartyWitness:
+		return false
+	}
+	return true
 }
 
 // PartyOf returns the party of a certificate's bearer. A witness is identified by its node number,
 // so its certificate is never mistaken for a data node's, even if this node's cluster state is out
 // of date. StandingOf decides whether the certificate is accepted at all.
-func (s *State) PartyOf(p identity.Peer) Party {
-	switch n := s.Node(p.Node); {
-	case p.Kind == identity.KindAdmin:
+func (s *State) PartyOf(peer identity.Peer) Party {
+	switch {
+	case peer.Kind == identity.KindAdmin:
 		return PartyAdmin
-	case p.Kind == identity.KindReader:
+	case peer.Kind == identity.KindReader:
 		return PartyReader
-	case p.Kind == identity.KindMirror:
+	case peer.Kind == identity.KindMirror:
 		return PartyMirror
-	case p.Kind != identity.KindNode:
+	case peer.Kind != identity.KindNode:
 		return ""
-	case durable.IsWitness(p.Node), n != nil && n.Role == RoleWitness:
+	}
+
+	node := s.Node(peer.Node)
+	recordedAsWitness := node != nil && node.Role == RoleWitness
+	if durable.IsWitness(peer.Node) || recordedAsWitness {
 		return PartyWitness
 	}
 	return PartyData
@@ -56,45 +64,99 @@ func (s *State) PartyOf(p identity.Peer) Party {
 // bypass the public API's safety checks, so only data nodes and programs on their machines may send
 // them (right.Command).
 var rights = map[Party][]right.Right{
-	PartyLocal:    {right.Local, right.Status, right.Run, right.Command, right.Read, right.Change, right.Data, right.Certify},
+	PartyLocal: {
+		right.Local, right.Status, right.Run, right.Command, right.Read, right.Change, right.Data, right.Certify,
+	},
 	PartyAdmin:    {right.Status, right.Read, right.Change, right.Data, right.Certify},
 	PartyReader:   {right.Status, right.Read},
 	PartyWebAdmin: {right.Status, right.Read, right.Change},
 	PartyViewer:   {right.Status, right.Read},
 	PartyMirror:   {right.Mirror},
-	PartyData:     {right.Vote, right.Forward, right.Status, right.Report, right.Run, right.Renew, right.Vouch, right.Command, right.Read, right.Change, right.Data},
-	PartyWitness:  {right.Vote, right.Status, right.Report, right.Renew},
+	PartyData: {
+		right.Vote, right.Forward, right.Status, right.Report, right.Run, right.Renew, right.Vouch, right.Command,
+		right.Read, right.Change, right.Data,
+	},
+	PartyWitness: {right.Vote, right.Status, right.Report, right.Renew},
 }
 
 // May returns nil if the party has the right, and otherwise an error with code CodeDenied.
-func (p Party) May(r right.Right) error {
-	switch {
-	case slices.Contains(rights[p], r):
+func (p Party) May(needed right.Right) error {
+	if slices.Contains(rights[p], needed) {
 		return nil
-	case r == right.Mirror && p != PartyWitness:
-		return refuse(CodeDenied, "only a certificate from `holdfast cert create --mirror` may %s", r)
-	case p == PartyWitness:
-		return refuse(CodeDenied, "a witness only votes and may not %s. Run this command on a data node, or from another machine with --node DATA-NODE and an administrator's certificate", r)
-	case p == PartyReader && (r == right.Change || r == right.Data || r == right.Certify):
-		return refuse(CodeDenied, "your certificate is read-only and does not allow you to %s; you need an administrator's certificate (`holdfast cert create`)", r)
-	case (p == PartyViewer || p == PartyWebAdmin) && (r == right.Data || r == right.Certify):
-		return refuse(CodeDenied, "users may not %s; run the command on a node, or use a certificate (`holdfast cert create`)", r)
-	case r == right.Report, r == right.Run, r == right.Renew, r == right.Vouch, r == right.Vote, r == right.Forward:
-		return refuse(CodeDenied, "only nodes may %s; create a cluster with `holdfast init`, or join one with `holdfast join`", r)
 	}
-	return refuse(CodeDenied, "%s may not %s", cmp.Or(string(p), "an unknown caller"), r)
+
+	// The request is denied. The rest only chooses the advice.
+	isUser := p == PartyViewer || p == PartyWebAdmin
+	needsCertificate := needed == right.Data || needed == right.Certify
+	needsAdmin := needed == right.Change || needsCertificate
+	nodeRights := []right.Right{right.Report, right.Run, right.Renew, right.Vouch, right.Vote, right.Forward}
+
+	switch {
+	case needed == right.Mirror && p != PartyWitness:
+		return refuse(CodeDenied, "only a certificate from `holdfast cert create --mirror` may %s", needed)
+	case p == PartyWitness:
+		return refuse(CodeDenied, "a witness only votes and may not %s. Run this command on a data node, "+
+			"or from another machine with --node DATA-NODE and an administrator's certificate", needed)
+	case p == PartyReader && needsAdmin:
+		return refuse(CodeDenied, "your certificate is read-only and does not allow you to %s; "+
+			"you need an administrator's certificate (`holdfast cert create`)", needed)
+	case isUser && needsCertificate:
+		return refuse(CodeDenied,
+			"users may not %s; run the command on a node, or use a certificate (`holdfast cert create`)", needed)
+	case slices.Contains(nodeRights, needed):
+		return refuse(CodeDenied,
+			"only nodes may %s; create a cluster with `holdfast init`, or join one with `holdfast join`", needed)
+	}
+	return refuse(CodeDenied, "%s may not %s", cmp.Or(string(p), "an unknown caller"), needed)
 }
 
 // RequiredRight returns the right that the command requires when the given node sends it. Node 0
 // stands for an administrator.
 func (c *Command) RequiredRight(node uint64) right.Right {
-	alone := Command{Time: c.Time, By: c.By, ID: c.ID, Count: c.Count, Description: c.Description, ReportNode: c.ReportNode}
 	switch {
-	case c.ReportNode != nil && c.ReportNode.Number == node && node != 0 && *c == alone:
+	case c.onlyReportsOn(node):
 		return right.Report
-	case c.Init != nil, c.AddNode != nil, c.ReportNode != nil, c.AddCertificate != nil, c.SetUser != nil, c.SetKeys != nil, c.SetLock != nil, c.Recover != nil, c.AssignGroup != nil, c.ManageGroup != nil,
-		c.VolumeBegun != nil, c.VolumeLeft != nil, c.Takeovers != nil, c.GroupStarted != nil, c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed:
+	case c.needsVouching():
 		return right.Vouch
 	}
 	return right.Command
+}
+
+// onlyReportsOn reports whether the command is a ReportNode about the given node and nothing else.
+// A witness may send such a report, and must not be able to attach another command to it.
+func (c *Command) onlyReportsOn(node uint64) bool {
+	if node == 0 || c.ReportNode == nil || c.ReportNode.Number != node {
+		return false
+	}
+
+	reportOnly := Command{
+		Time:        c.Time,
+		By:          c.By,
+		ID:          c.ID,
+		Count:       c.Count,
+		Description: c.Description,
+		ReportNode:  c.ReportNode,
+	}
+	return *c == reportOnly
+}
+
+// needsVouching reports whether only a data node may send the command.
+func (c *Command) needsVouching() bool {
+	if c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed {
+		return true
+	}
+	return c.Init != nil ||
+		c.AddNode != nil ||
+		c.ReportNode != nil ||
+		c.AddCertificate != nil ||
+		c.SetUser != nil ||
+		c.SetKeys != nil ||
+		c.SetLock != nil ||
+		c.Recover != nil ||
+		c.AssignGroup != nil ||
+		c.ManageGroup != nil ||
+		c.VolumeBegun != nil ||
+		c.VolumeLeft != nil ||
+		c.Takeovers != nil ||
+		c.GroupStarted != nil
 }

@@ -22,7 +22,7 @@ type Sealer struct{ key ed25519.PrivateKey }
 func NewSealer(clusterKey []byte) *Sealer {
 	mac := hmac.New(sha256.New, clusterKey)
 	mac.Write([]byte("holdfast commands"))
-	return &Sealer{ed25519.NewKeyFromSeed(mac.Sum(nil))}
+	return &Sealer{key: ed25519.NewKeyFromSeed(mac.Sum(nil))}
 }
 
 // Public returns the public key that verifies the seals (State.SealedBy).
@@ -41,16 +41,25 @@ func Unseal(entry []byte) (command, seal []byte) {
 	if len(entry) <= ed25519.SignatureSize || entry[0] != sealMark {
 		return entry, nil
 	}
-	return entry[1+ed25519.SignatureSize:], entry[1 : 1+ed25519.SignatureSize]
+	afterMark := entry[1:]
+	return afterMark[ed25519.SignatureSize:], afterMark[:ed25519.SignatureSize]
 }
 
 // applyEntry executes the command in an entry, if a data node has sealed it.
 func (s *State) applyEntry(entry []byte) (*State, Result, error) {
-	denied := Result{Error: "the command was not signed by a data node, or was replayed", Code: CodeDenied, Revision: s.Revision}
+	denied := Result{
+		Error:    "the command was not signed by a data node, or was replayed",
+		Code:     CodeDenied,
+		Revision: s.Revision,
+	}
+
+	// The seal is verified before the command is decoded, because an undecodable entry would stop
+	// the node.
 	text, seal := Unseal(entry)
 	if len(s.SealedBy) > 0 && !ed25519.Verify(s.SealedBy, text, seal) {
-		return s, denied, nil // verify before decoding, because an undecodable entry would stop the node
+		return s, denied, nil
 	}
+
 	cmd, err := DecodeCommand(text)
 	switch {
 	case err != nil:
@@ -60,11 +69,15 @@ func (s *State) applyEntry(entry []byte) (*State, Result, error) {
 	case cmd.Count <= s.Count:
 		return s, denied, nil
 	}
+
 	next, result, err := s.apply(cmd)
 	if err != nil {
 		return s, result, err
 	}
-	if next == s { // the command was rejected, but still record its count so that it cannot be replayed
+
+	// A rejected command leaves the state as it is, but its count must still be recorded so that it
+	// cannot be replayed.
+	if next == s {
 		next = s.clone()
 	}
 	next.Count = cmd.Count

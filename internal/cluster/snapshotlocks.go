@@ -21,12 +21,13 @@ type SetLock struct {
 }
 
 func (c *change) setLock(set *SetLock) error {
-	v := c.state.VolumeByID(set.Volume)
-	if v == nil {
+	volume := c.state.VolumeByID(set.Volume)
+	if volume == nil {
 		return refuse(CodeNotFound, "volume %d no longer exists", set.Volume)
 	}
-	if !set.Extend || set.Until.After(v.LockedUntil) {
-		v.LockedUntil = set.Until
+
+	if !set.Extend || set.Until.After(volume.LockedUntil) {
+		volume.LockedUntil = set.Until
 	}
 	return nil
 }
@@ -38,6 +39,7 @@ func (v *Volume) LockEnd() time.Time {
 	for i := range v.Spec.Exports {
 		last.LockedUntil = max(last.LockedUntil, v.Spec.Exports[i].Snapshots.LockedUntil)
 	}
+
 	if last.LockedUntil != "" && last.LockEnd().After(v.LockedUntil) {
 		return last.LockEnd()
 	}
@@ -50,39 +52,48 @@ func (c *change) checkLocks(before *State) error {
 	if c.state.Revision == before.Revision && !c.cmd.Remote {
 		return nil
 	}
+
 	for i := range before.Volumes {
-		was := &before.Volumes[i]
-		end := was.LockEnd()
+		old := &before.Volumes[i]
+		end := old.LockEnd()
 		if !end.After(c.cmd.Agreed) {
 			continue
 		}
+
 		// A volume keeps its handle when it gets a new Raft group, but not its ID.
-		v := lists.Find(c.state.Volumes, func(v *Volume) bool { return v.Handle == was.Handle })
-		if v == nil && c.cmd.Recover != nil { // its copies are lost; see CheckRemoteRecovery
+		volume := lists.Find(c.state.Volumes, func(v *Volume) bool { return v.Handle == old.Handle })
+		if volume == nil && c.cmd.Recover != nil {
+			// The volume's copies are lost; see CheckRemoteRecovery.
 			continue
-		} else if v == nil {
-			return refuse(CodeLocked, "volume %s cannot be deleted, because it has snapshots or a schedule that are locked until %s", was.Spec.Name, end.UTC().Format(time.RFC3339))
 		}
-		if err := c.checkSchedules(&was.Spec, &v.Spec); err != nil {
+		if volume == nil {
+			return refuse(CodeLocked,
+				"volume %s cannot be deleted, because it has snapshots or a schedule that are locked until %s",
+				old.Spec.Name, end.UTC().Format(time.RFC3339))
+		}
+
+		if err := c.checkSchedules(&old.Spec, &volume.Spec); err != nil {
 			return err
 		}
-		if what := c.reachesCopies(before, &was.Spec, &v.Spec); what != "" && c.cmd.Remote {
-			return was.refuseRemote(what)
+		if what := c.reachesCopies(before, &old.Spec, &volume.Spec); what != "" && c.cmd.Remote {
+			return old.refuseRemote(what)
 		}
 	}
 	return c.checkLockDates()
 }
 
 func (v *Volume) refuseRemote(what string) error {
-	return refuse(CodeLocked, "volume %s has locks until %s, and %s could be used to destroy its copies; run the command as root on a data node, without --node",
+	return refuse(CodeLocked, "volume %s has locks until %s, and %s could be used to destroy its copies; "+
+		"run the command as root on a data node, without --node",
 		v.Spec.Name, v.LockEnd().UTC().Format(time.RFC3339), what)
 }
 
 // CheckRemoteRecovery returns an error if a lock lasts beyond agreed. It cannot be left to apply,
 // because a node that continues alone has abandoned the others by then.
 func (s *State) CheckRemoteRecovery(agreed time.Time) error {
-	if v := lists.Find(s.Volumes, func(v *Volume) bool { return v.LockEnd().After(agreed) }); v != nil {
-		return v.refuseRemote("a recovery")
+	locked := lists.Find(s.Volumes, func(v *Volume) bool { return v.LockEnd().After(agreed) })
+	if locked != nil {
+		return locked.refuseRemote("a recovery")
 	}
 	return nil
 }
@@ -105,26 +116,34 @@ func (s *State) CheckTokenUse(id string, agreed time.Time) error {
 		locked.Spec.Name, locked.LockEnd().UTC().Format(time.RFC3339), id)
 }
 
-func (c *change) checkSchedules(was, is *config.VolumeSpec) error {
-	now := map[string]config.SnapshotSchedule{}
-	for i := range is.Exports {
-		if e := &is.Exports[i]; e.Snapshots.LockedUntil != "" {
-			now[e.Path] = e.Snapshots
+// checkSchedules rejects a change that removes or weakens a snapshot schedule that is still locked.
+func (c *change) checkSchedules(oldSpec, newSpec *config.VolumeSpec) error {
+	newSchedules := map[string]config.SnapshotSchedule{}
+	for i := range newSpec.Exports {
+		if export := &newSpec.Exports[i]; export.Snapshots.LockedUntil != "" {
+			newSchedules[export.Path] = export.Snapshots
 		}
 	}
-	for i := range was.Exports {
-		if e := &was.Exports[i]; e.Snapshots.LockedUntil != "" && e.Snapshots.LockEnd().After(c.cmd.Agreed) && !now[e.Path].Covers(e.Snapshots) {
-			return refuse(CodeLocked, "the snapshot schedule of %s in volume %s is locked; until %s, the export must stay and keep at least %s", e.Path, was.Name, e.Snapshots.LockedUntil, e.Snapshots)
+
+	for i := range oldSpec.Exports {
+		export := &oldSpec.Exports[i]
+		locked := export.Snapshots.LockedUntil != "" && export.Snapshots.LockEnd().After(c.cmd.Agreed)
+		if locked && !newSchedules[export.Path].Covers(export.Snapshots) {
+			return refuse(CodeLocked, "the snapshot schedule of %s in volume %s is locked; "+
+				"until %s, the export must stay and keep at least %s",
+				export.Path, oldSpec.Name, export.Snapshots.LockedUntil, export.Snapshots)
 		}
 	}
 	return nil
 }
 
+// checkLockDates rejects a command that locks a schedule for more than MaxLockYears.
 func (c *change) checkLockDates() error {
 	latest := c.cmd.Time.AddDate(MaxLockYears, 0, 0)
-	for _, set := range c.cmd.exports() {
-		if set.Snapshots.LockEnd().After(latest) {
-			return refuse(CodeInvalid, "the schedule of %s would be locked until %s, but the limit is %d years", set.Path, set.Snapshots.LockedUntil, MaxLockYears)
+	for _, export := range c.cmd.exports() {
+		if export.Snapshots.LockEnd().After(latest) {
+			return refuse(CodeInvalid, "the schedule of %s would be locked until %s, but the limit is %d years",
+				export.Path, export.Snapshots.LockedUntil, MaxLockYears)
 		}
 	}
 	return nil
@@ -149,25 +168,31 @@ func (c *Command) exports() (all []config.Export) {
 
 // reachesCopies names what the command does that gives its sender control of the nodes, or takes
 // copies away from a volume. It returns "" if there is no such thing.
-func (c *change) reachesCopies(before *State, was, is *config.VolumeSpec) string {
+func (c *change) reachesCopies(before *State, oldSpec, newSpec *config.VolumeSpec) string {
 	newGroup := func(g FailoverGroup) bool {
 		old := before.FailoverGroup(g.Spec.Name)
 		return old == nil || !config.Same(&old.Spec, &g.Spec)
 	}
 	newAgent := func(v Volume) bool {
+		if v.Spec.Address.Agent == "" {
+			return false
+		}
 		old := before.VolumeByID(v.ID)
-		return v.Spec.Address.Agent != "" && (old == nil || !old.Spec.Address.Equal(&v.Spec.Address))
+		return old == nil || !old.Spec.Address.Equal(&v.Spec.Address)
 	}
 	newFence := func(n Node) bool {
 		old := before.Node(n.Number)
 		return old != nil && !old.Fence.Equal(n.Fence)
 	}
+
 	switch {
-	case c.cmd.AddToken != nil, c.cmd.RemoveNode != nil:
+	case c.cmd.AddToken != nil || c.cmd.RemoveNode != nil:
 		return "adding or removing a node"
-	case is.Copies < was.Copies, is.Group != was.Group:
+	case newSpec.Copies < oldSpec.Copies || newSpec.Group != oldSpec.Group:
 		return "keeping fewer copies"
-	case slices.ContainsFunc(c.state.Failover, newGroup), slices.ContainsFunc(c.state.Volumes, newAgent), slices.ContainsFunc(c.state.Nodes, newFence):
+	case slices.ContainsFunc(c.state.Failover, newGroup) ||
+		slices.ContainsFunc(c.state.Volumes, newAgent) ||
+		slices.ContainsFunc(c.state.Nodes, newFence):
 		return "a change to the programs that root runs"
 	}
 	return ""

@@ -44,10 +44,11 @@ func (s *State) StandingOf(peer identity.Peer) Standing {
 // than the recorded one, because a node renews it without a majority, or older after a rollback.
 func (s *State) standingOfNode(peer identity.Peer) Standing {
 	node := s.Node(peer.Node)
+	notYetAssigned := peer.Node&^durable.WitnessBit >= s.NextNode
 	switch {
 	case node != nil && peer.Key.Fits(node.Serial):
 		return StandingRecorded
-	case node == nil && peer.Node&^durable.WitnessBit >= s.NextNode:
+	case node == nil && notYetAssigned:
 		return StandingUnknown
 	default:
 		return StandingRefused

@@ -236,22 +236,24 @@ type Volume struct {
 // maxEvents is how many events are kept.
 const maxEvents = 1000
 
-// clone copies s deeply enough that every element may be modified.
+// clone copies s deeply enough that the fields of every node, volume and so on may be assigned. The
+// slices and maps inside them stay shared, so a change must replace those and not modify them.
 func (s *State) clone() *State {
-	c := *s
-	c.Nodes = slices.Clone(s.Nodes)
-	c.Tokens = slices.Clone(s.Tokens)
-	c.Revoked = slices.Clone(s.Revoked)
-	c.Certificates = slices.Clone(s.Certificates)
-	c.Users = slices.Clone(s.Users)
-	c.Volumes = slices.Clone(s.Volumes)
-	c.Channels = slices.Clone(s.Channels)
-	c.Failover = slices.Clone(s.Failover)
-	c.Reports = slices.Clone(s.Reports)
+	copied := *s
+	copied.Nodes = slices.Clone(s.Nodes)
+	copied.Tokens = slices.Clone(s.Tokens)
+	copied.Revoked = slices.Clone(s.Revoked)
+	copied.Certificates = slices.Clone(s.Certificates)
+	copied.Users = slices.Clone(s.Users)
+	copied.Volumes = slices.Clone(s.Volumes)
+	copied.Channels = slices.Clone(s.Channels)
+	copied.Failover = slices.Clone(s.Failover)
+	copied.Reports = slices.Clone(s.Reports)
+
 	// Events are only appended and trimmed, so the array can be shared as long as its capacity is
 	// clipped.
-	c.Events = slices.Clip(s.Events)
-	return &c
+	copied.Events = slices.Clip(s.Events)
+	return &copied
 }
 
 // Node returns the node with the given number, or nil.
@@ -277,11 +279,11 @@ func (s *State) NodeName(number uint64) string {
 
 // HolderName returns the name by which commands refer to the node that holds a failover group. That
 // is the node's number if `recover` has removed the node.
-func (s *State) HolderName(g *FailoverGroup) string {
-	if s.Node(g.Holder) == nil && g.Holder != 0 {
-		return formatNumber(g.Holder)
+func (s *State) HolderName(group *FailoverGroup) string {
+	if s.Node(group.Holder) == nil && group.Holder != 0 {
+		return formatNumber(group.Holder)
 	}
-	return s.NodeName(g.Holder)
+	return s.NodeName(group.Holder)
 }
 
 // NodeNames lists the names of the data nodes.
@@ -298,8 +300,8 @@ func (s *State) NodeNames() []string {
 // HasFloatingAddress reports whether ip is a volume address that moves with the volume's leader.
 func (s *State) HasFloatingAddress(ip netip.Addr) bool {
 	for i := range s.Volumes {
-		for _, m := range s.Volumes[i].Spec.FloatingMounts() {
-			if m.Prefix.Addr() == ip {
+		for _, mount := range s.Volumes[i].Spec.FloatingMounts() {
+			if mount.Prefix.Addr() == ip {
 				return true
 			}
 		}
@@ -328,7 +330,9 @@ func (s *State) Token(id string) *Token {
 // IsRevoked reports whether a node number or a certificate serial number is revoked.
 func (s *State) IsRevoked(node uint64, serial string) bool {
 	return slices.ContainsFunc(s.Revoked, func(r Revocation) bool {
-		return (r.Node != 0 && r.Node == node) || (r.Serial != "" && r.Serial == serial)
+		byNode := r.Node != 0 && r.Node == node
+		bySerial := r.Serial != "" && r.Serial == serial
+		return byNode || bySerial
 	})
 }
 
@@ -360,17 +364,20 @@ func (g *Group) MemberIDs() []transport.MemberID {
 // old generation must be ignored. A node that is still in Former has not been removed yet, so it
 // keeps its generation.
 func (g *Group) setMembers(members []uint64) {
-	keepers := g.ReplicaNodes()
-	parts := make(map[uint64]uint32)
-	maps.Copy(parts, g.Generations)
+	current := g.ReplicaNodes()
+	generations := make(map[uint64]uint32)
+	maps.Copy(generations, g.Generations)
+
 	g.Changes++
-	for _, n := range members {
-		if !slices.Contains(keepers, n) {
-			parts[n] = g.Changes
+	for _, node := range members {
+		if !slices.Contains(current, node) {
+			generations[node] = g.Changes
 		}
 	}
-	g.Former = slices.DeleteFunc(keepers, func(n uint64) bool { return slices.Contains(members, n) })
-	g.Generations, g.Members = parts, slices.Clone(members)
+
+	g.Former = slices.DeleteFunc(current, func(node uint64) bool { return slices.Contains(members, node) })
+	g.Generations = generations
+	g.Members = slices.Clone(members)
 }
 
 // rebuildPause is the minimum time between two automatic rebuilds of a replica. A disk that keeps
@@ -395,18 +402,26 @@ func (g *Group) DataMembers() []uint64 {
 func (s *State) Spec() *config.Spec {
 	spec := &config.Spec{Cluster: s.Name}
 	for i := range s.Nodes {
-		if n := &s.Nodes[i]; n.Zone != "" || n.SecondPeer != "" || !n.Fence.IsZero() {
-			spec.Nodes = append(spec.Nodes, config.NodeSpec{Name: n.Name, Zone: n.Zone, SecondPeer: n.SecondPeer, Fence: n.Fence})
+		if node := &s.Nodes[i]; node.Zone != "" || node.SecondPeer != "" || !node.Fence.IsZero() {
+			spec.Nodes = append(spec.Nodes, config.NodeSpec{
+				Name:       node.Name,
+				Zone:       node.Zone,
+				SecondPeer: node.SecondPeer,
+				Fence:      node.Fence,
+			})
 		}
 	}
+
 	for i := range s.Volumes {
 		spec.Volumes = append(spec.Volumes, s.Volumes[i].Spec)
 	}
+
 	for i := range s.Failover {
-		if g := &s.Failover[i]; !g.Deleted {
-			spec.Groups = append(spec.Groups, g.Spec)
+		if group := &s.Failover[i]; !group.Deleted {
+			spec.Groups = append(spec.Groups, group.Spec)
 		}
 	}
+
 	for i := range s.Channels {
 		spec.Notify = append(spec.Notify, s.Channels[i].Spec)
 	}
@@ -416,17 +431,18 @@ func (s *State) Spec() *config.Spec {
 // Public returns the state without its secrets: the sealed keys, and the hashes of tokens and
 // passwords.
 func (s *State) Public() *State {
-	c := s.clone()
-	c.SealedKey = nil
-	for i := range c.Volumes {
-		keys := &c.Volumes[i].Keys
-		keys.Keytab.Sealed, keys.Certificate.Sealed = nil, nil
+	public := s.clone()
+	public.SealedKey = nil
+	for i := range public.Volumes {
+		keys := &public.Volumes[i].Keys
+		keys.Keytab.Sealed = nil
+		keys.Certificate.Sealed = nil
 	}
-	for i := range c.Tokens {
-		c.Tokens[i].Hash = nil
+	for i := range public.Tokens {
+		public.Tokens[i].Hash = nil
 	}
-	for i := range c.Users {
-		c.Users[i].Hash = ""
+	for i := range public.Users {
+		public.Users[i].Hash = ""
 	}
-	return c
+	return public
 }

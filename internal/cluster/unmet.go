@@ -17,48 +17,69 @@ type UnmetSetting struct {
 	Why     string // the cause and the remedy
 }
 
-// UnmetSetting lists the settings of a volume that are not in effect. It finds only the cases that
+// UnmetSettings lists the settings of a volume that are not in effect. It finds only the cases that
 // can be derived from the cluster state.
-func (s *State) UnmetSettings(v *Volume) []UnmetSetting {
-	all := slices.Concat(s.unmetPlacement(v), s.unmetDisk(v), s.unmetEncryption(v))
-	if path := v.Spec.KerberosExport(); path != "" && v.Keys.Keytab.Public == "" {
-		all = append(all, UnmetSetting{"Kerberos for export " + path, "the volume has no keytab; give it one with `holdfast volume keys set " + v.Spec.Name + " --keytab FILE`"})
+func (s *State) UnmetSettings(volume *Volume) []UnmetSetting {
+	unmet := slices.Concat(s.unmetPlacement(volume), s.unmetDisk(volume), s.unmetEncryption(volume))
+	if path := volume.Spec.KerberosExport(); path != "" && volume.Keys.Keytab.Public == "" {
+		why := "the volume has no keytab; give it one with `holdfast volume keys set " + volume.Spec.Name +
+			" --keytab FILE`"
+		unmet = append(unmet, UnmetSetting{Setting: "Kerberos for export " + path, Why: why})
 	}
-	return all
+	return unmet
 }
 
 // unmetPlacement lists the settings of a volume that could only be honored by moving replicas. Plan
 // never moves a replica off a node where it is allowed, because a move can take days.
-func (s *State) unmetPlacement(v *Volume) []UnmetSetting {
-	r := v.Resource()
-	if v.OnGroup() || len(v.Former) > 0 || len(v.Rebuild) > 0 || !slices.Equal(s.wantMembers(r), slices.Sorted(slices.Values(v.Members))) {
+func (s *State) unmetPlacement(volume *Volume) []UnmetSetting {
+	moving := len(volume.Former) > 0 || len(volume.Rebuild) > 0
+	if volume.OnGroup() || moving {
 		return nil
 	}
-	var all []UnmetSetting
-	members := v.DataMembers()
-	remedy := fmt.Sprintf("use `holdfast volume set %s --nodes` to move the copies", v.Spec.Name)
-	if len(r.Prefer) > 0 {
-		if n := s.NodeNamed(r.Prefer[0]); n != nil && !slices.Contains(members, n.Number) {
-			all = append(all, UnmetSetting{"the preference for node " + n.Name, "that node has no copy; " + remedy})
+	resource := volume.Resource()
+	current := slices.Sorted(slices.Values(volume.Members))
+	if !slices.Equal(s.wantMembers(resource), current) {
+		return nil // Plan is about to change the members
+	}
+
+	var unmet []UnmetSetting
+	members := volume.DataMembers()
+	remedy := fmt.Sprintf("use `holdfast volume set %s --nodes` to move the copies", volume.Spec.Name)
+	if len(resource.Prefer) > 0 {
+		if node := s.NodeNamed(resource.Prefer[0]); node != nil && !slices.Contains(members, node.Number) {
+			unmet = append(unmet, UnmetSetting{
+				Setting: "the preference for node " + node.Name,
+				Why:     "that node has no copy; " + remedy,
+			})
 		}
 	}
-	if len(r.Nodes) > 0 {
-		return all // the administrator has chosen the nodes
+	if len(resource.Nodes) > 0 {
+		return unmet // the administrator has chosen the nodes
 	}
-	copies, crowded := make(map[string]int), ""
-	for _, m := range members {
-		if n := s.Node(m); n != nil && n.Zone != "" {
-			copies[n.Zone]++
-			if 2*copies[n.Zone] > len(members) && copies[n.Zone] > 1 {
-				crowded = n.Zone
+
+	// A zone is crowded if it has several copies, and they are the majority.
+	copies := make(map[string]int)
+	crowded := ""
+	for _, member := range members {
+		if node := s.Node(member); node != nil && node.Zone != "" {
+			copies[node.Zone]++
+			if 2*copies[node.Zone] > len(members) && copies[node.Zone] > 1 {
+				crowded = node.Zone
 			}
 		}
 	}
+	if crowded == "" {
+		return unmet
+	}
+
 	for i := range s.Nodes {
-		if n := &s.Nodes[i]; crowded != "" && n.Zone != "" && copies[n.Zone] == 0 && s.mayReceiveReplica(r, n) {
-			why := fmt.Sprintf("%d of its %d copies are in zone %s, and none is in zone %s; %s", copies[crowded], len(members), crowded, n.Zone, remedy)
-			return append(all, UnmetSetting{"the distribution across zones", why})
+		node := &s.Nodes[i]
+		inUnusedZone := node.Zone != "" && copies[node.Zone] == 0
+		if inUnusedZone && s.mayReceiveReplica(resource, node) {
+			why := fmt.Sprintf("%d of its %d copies are in zone %s, and none is in zone %s; %s",
+				copies[crowded], len(members), crowded, node.Zone, remedy)
+			return append(unmet, UnmetSetting{Setting: "the distribution across zones", Why: why})
 		}
 	}
-	return all
+	return unmet
 }

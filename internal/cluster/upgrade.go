@@ -17,39 +17,44 @@ type RaiseVersion struct {
 // upgraded nodes support, or 0 if there are none. behind names the other nodes.
 func (s *State) Upgrade() (to uint32, behind []string) {
 	for i := range s.Nodes {
-		switch n := &s.Nodes[i]; {
-		case n.MaxVersion <= s.Version:
-			behind = append(behind, n.Name)
-		case to == 0 || n.MaxVersion < to:
-			to = n.MaxVersion
+		node := &s.Nodes[i]
+		switch {
+		case node.MaxVersion <= s.Version:
+			behind = append(behind, node.Name)
+		case to == 0 || node.MaxVersion < to:
+			to = node.MaxVersion
 		}
 	}
 	return to, behind
 }
 
-func (c *change) raiseVersion(r *RaiseVersion) error {
-	if r.To <= c.state.Version {
+func (c *change) raiseVersion(request *RaiseVersion) error {
+	if request.To <= c.state.Version {
 		return refuse(CodeConflict, "the cluster version is already %d", c.state.Version)
 	}
 	for i := range c.state.Nodes {
-		if n := &c.state.Nodes[i]; n.MaxVersion < r.To {
-			return refuse(CodeConflict, "node %s still runs release %s: upgrade all nodes first", n.Name, n.Release)
+		if node := &c.state.Nodes[i]; node.MaxVersion < request.To {
+			return refuse(CodeConflict, "node %s still runs release %s: upgrade all nodes first",
+				node.Name, node.Release)
 		}
 	}
-	if r.To > clusterversion.Newest {
+	if request.To > clusterversion.Newest {
 		// This node was downgraded after its last report.
-		return errTooNew(r.To)
+		return errTooNew(request.To)
 	}
+
 	if c.state.Version < clusterversion.RedactedMessages {
 		c.state.LastUnredacted = c.state.NextEvent
 	}
-	c.state.Version = r.To
-	c.event(event.Cluster, "", "", "the upgrade was finalized at cluster version %d: older releases can no longer run", r.To)
+	c.state.Version = request.To
+	c.event(event.Cluster, "", "", "the upgrade was finalized at cluster version %d: older releases can no longer run",
+		request.To)
 	return nil
 }
 
 func errTooNew(version uint32) error {
-	return fmt.Errorf("the upgrade to cluster version %d was finalized, but this release only supports versions up to %d; install the release that the other nodes run", version, clusterversion.Newest)
+	return fmt.Errorf("the upgrade to cluster version %d was finalized, but this release only supports versions up "+
+		"to %d; install the release that the other nodes run", version, clusterversion.Newest)
 }
 
 // MayQuoteSecrets reports whether release 1.0 may have written an event. It quoted commands and

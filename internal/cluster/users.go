@@ -12,8 +12,9 @@ const (
 	// maxUsers limits the number of users, including programs.
 	maxUsers = 1024
 	// maxEndedSessions limits State.EndedSessions. Beyond it, the oldest entry is dropped.
+	maxEndedSessions = 1024
 	// maxEndedOfUser keeps one user from pushing out the entries of the others.
-	maxEndedSessions, maxEndedOfUser = 1024, 32
+	maxEndedOfUser = 32
 )
 
 // UserRole determines a user's rights.
@@ -29,16 +30,28 @@ const (
 
 // Party returns the party of a user with this role, or "" for an unknown role.
 func (r UserRole) Party() Party {
-	return map[UserRole]Party{UserViewer: PartyViewer, UserAdministrator: PartyWebAdmin, UserProvisioner: PartyProvisioner}[r]
+	switch r {
+	case UserViewer:
+		return PartyViewer
+	case UserAdministrator:
+		return PartyWebAdmin
+	case UserProvisioner:
+		return PartyProvisioner
+	}
+	return ""
 }
 
 // Check checks a user's name and role.
 func (u *User) Check() error {
-	switch provisions := u.Role == UserProvisioner; {
+	provisions := u.Role == UserProvisioner
+	hasTokenAndVolume := u.Token && u.Volume != ""
+	switch {
 	case u.Role.Party() == "":
-		return refuse(CodeInvalid, "unknown role %.40q: the role must be %s, %s or %s", u.Role, UserViewer, UserAdministrator, UserProvisioner)
-	case provisions && (!u.Token || u.Volume == ""):
-		return refuse(CodeInvalid, "a provisioner needs a token and a volume: use `holdfast user add NAME --token --role provisioner --volume VOLUME`")
+		return refuse(CodeInvalid, "unknown role %.40q: the role must be %s, %s or %s",
+			u.Role, UserViewer, UserAdministrator, UserProvisioner)
+	case provisions && !hasTokenAndVolume:
+		return refuse(CodeInvalid, "a provisioner needs a token and a volume: "+
+			"use `holdfast user add NAME --token --role provisioner --volume VOLUME`")
 	case !provisions && u.Volume != "":
 		return refuse(CodeInvalid, "only a provisioner can be limited to a volume: add --role provisioner")
 	}
@@ -92,7 +105,8 @@ func (s *State) User(name string) *User {
 }
 
 func (c *change) setUser(set *SetUser) error {
-	next, old := set.User, c.state.User(set.User.Name)
+	next := set.User
+	old := c.state.User(next.Name)
 	switch {
 	case c.issuerRevoked(set.Issuer):
 		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", set.Issuer)
@@ -101,30 +115,34 @@ func (c *change) setUser(set *SetUser) error {
 	case set.New && next.Hash == "":
 		return refuse(CodeInvalid, "a new user requires a password or a token")
 	case set.New && len(c.state.Users) >= maxUsers:
-		return refuse(CodeConflict, "there are already %d users; remove some with `holdfast user remove`", len(c.state.Users))
+		return refuse(CodeConflict, "there are already %d users; remove some with `holdfast user remove`",
+			len(c.state.Users))
 	case !set.New && old == nil:
 		return errNoUser(next.Name)
 	case next.Volume != "" && c.state.Volume(next.Volume) == nil:
 		return notFound("volume", next.Volume, c.state.volumeList())
 	}
-	what := "was added"
+
+	var what string
 	next.Issuers = nil
 	next.Changed = c.cmd.Time
 	switch {
 	case set.New:
+		what = "was added"
 	case next.Hash == "":
 		what = "was changed"
 		next.Hash = old.Hash
 		next.Token = old.Token
 		next.Expires = old.Expires
 		next.Issuers = old.Issuers
-	case next.Hash == old.Hash && next.Role == old.Role && next.Volume == old.Volume && next.Expires.Equal(old.Expires):
+	case next.sameAccess(old):
 		return nil // a chosen token was set again
 	case next.Token:
 		what = "has a new token"
 	default:
 		what = "has a new password"
 	}
+
 	if old != nil && next.Role == "" {
 		next.Role = old.Role
 	}
@@ -134,6 +152,7 @@ func (c *change) setUser(set *SetUser) error {
 	if err := next.Check(); err != nil {
 		return err
 	}
+
 	if set.Issuer != "" && !slices.Contains(next.Issuers, set.Issuer) {
 		next.Issuers = append(slices.Clone(next.Issuers), set.Issuer)
 	}
@@ -144,6 +163,12 @@ func (c *change) setUser(set *SetUser) error {
 	}
 	c.event(event.Config, "", "", "user %s %s; its role is %s", next.Name, what, next.Role)
 	return nil
+}
+
+// sameAccess reports whether two users have the same secret, rights and expiration time.
+func (u *User) sameAccess(other *User) bool {
+	sameRights := u.Role == other.Role && u.Volume == other.Volume
+	return u.Hash == other.Hash && sameRights && u.Expires.Equal(other.Expires)
 }
 
 func errNoUser(name string) error {
@@ -162,31 +187,40 @@ func (c *change) removeUser(r *RemoveUser) error {
 // UsersOf returns the names of the users that were added or changed with one of the given
 // certificates.
 func (s *State) UsersOf(serials []string) (names []string) {
+	listed := func(serial string) bool { return slices.Contains(serials, serial) }
 	for i := range s.Users {
-		if u := &s.Users[i]; slices.ContainsFunc(u.Issuers, func(serial string) bool { return slices.Contains(serials, serial) }) {
-			names = append(names, u.Name)
+		if user := &s.Users[i]; slices.ContainsFunc(user.Issuers, listed) {
+			names = append(names, user.Name)
 		}
 	}
 	return names
 }
 
-func (c *change) endSessions(e *EndSessions) error {
-	if e.Session == nil {
+func (c *change) endSessions(request *EndSessions) error {
+	if request.Session == nil {
 		c.state.SessionEpoch++
 		c.state.EndedSessions = nil
 		c.event(event.Config, "", "", "all sessions of the web page were ended")
 		return nil
 	}
-	ended, own := []EndedSession{*e.Session}, 1
-	for _, s := range slices.Backward(c.state.EndedSessions) {
-		if s.User == e.Session.User {
-			own++
+
+	// The list is rebuilt from the newest entry to the oldest, so that a user over the limit loses
+	// the oldest entries.
+	ended := []EndedSession{*request.Session}
+	userEntries := 1
+	for _, session := range slices.Backward(c.state.EndedSessions) {
+		sameUser := session.User == request.Session.User
+		if sameUser {
+			userEntries++
 		}
-		if s.ID != e.Session.ID && s.Expires.After(c.cmd.Time) && (s.User != e.Session.User || own <= maxEndedOfUser) {
-			ended = append(ended, s)
+		overLimit := sameUser && userEntries > maxEndedOfUser
+		if session.ID != request.Session.ID && session.Expires.After(c.cmd.Time) && !overLimit {
+			ended = append(ended, session)
 		}
 	}
+
 	slices.Reverse(ended)
-	c.state.EndedSessions = ended[max(0, len(ended)-maxEndedSessions):]
+	excess := max(0, len(ended)-maxEndedSessions)
+	c.state.EndedSessions = ended[excess:]
 	return nil
 }

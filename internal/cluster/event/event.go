@@ -52,6 +52,7 @@ func (e *Event) Sentence() string {
 	if e.Node != "" && e.Group == "" { // a group's events name their nodes in the text
 		about = append(about, "node "+e.Node)
 	}
+
 	if about == nil {
 		return e.Text
 	}

@@ -1,6 +1,9 @@
 package event
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Failover reports one failover or planned move, and what it cost clients.
 type Failover struct {
@@ -68,6 +71,6 @@ type ClientWait struct {
 // of the report share.
 func (f *Failover) Extend(phase string, took time.Duration) {
 	took = max(took, 0)
-	f.Phases = append(f.Phases[:len(f.Phases):len(f.Phases)], FailoverPhase{phase, took})
+	f.Phases = append(slices.Clip(f.Phases), FailoverPhase{Name: phase, Took: took})
 	f.Outage += took
 }

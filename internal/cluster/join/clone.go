@@ -45,56 +45,78 @@ type host struct {
 
 // CloneRemedy explains how to turn a cloned machine into a new one.
 func CloneRemedy(data string) string {
-	return fmt.Sprintf("If this machine is a clone, run `systemctl stop holdfast`, delete the contents of %s and of any named disks here, and join it as a new node", data)
+	return fmt.Sprintf("If this machine is a clone, run `systemctl stop holdfast`, delete the contents of %s and of "+
+		"any named disks here, and join it as a new node", data)
 }
 
 // CheckOriginal returns an error if the data directory is a copy of another machine's. It must be
 // called before the node listens. alone means that the cluster has no other nodes; such a node may
 // move to any machine, because it needs no peer address.
-func CheckOriginal(ctx context.Context, data string, id *identity.Identity, creds *identity.Credentials, alone bool) error {
+func CheckOriginal(
+	ctx context.Context, data string, id *identity.Identity, creds *identity.Credentials, alone bool,
+) error {
 	return checkOriginal(data, id, alone, host{
 		holder:      func(peer string) (string, bool) { return holder(ctx, peer) },
 		hasHardware: func(hardware string) bool { return hasHardware(ctx, hardware) },
 		runsAt: func(peer string) bool {
 			ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
 			defer cancel()
-			conn, err := (&link.Dialer{Creds: creds}).Dial(ctx, peer, id.Node, link.ProtoAPI)
-			if err == nil {
-				conn.Close()
+
+			dialer := &link.Dialer{Creds: creds}
+			conn, err := dialer.Dial(ctx, peer, id.Node, link.ProtoAPI)
+			if err != nil {
+				return false
 			}
-			return err == nil
+			conn.Close()
+			return true
 		},
 	})
 }
 
-func checkOriginal(data string, id *identity.Identity, alone bool, h host) error {
+func checkOriginal(data string, id *identity.Identity, alone bool, machine host) error {
 	var last home
 	// Neither a damaged record nor a full disk may keep a node from starting.
 	_, _ = loadJSON(filepath.Join(Dir(data), homeFile), &last)
-	hardware, own := h.holder(id.PeerAddress)
+	hardware, hasAddress := machine.holder(id.PeerAddress)
+
 	original := ""
-	if !own && h.runsAt(id.PeerAddress) {
+	if !hasAddress && machine.runsAt(id.PeerAddress) {
 		original = id.PeerAddress
-	} else if last.Peer != "" && last.Peer != id.PeerAddress && h.runsAt(last.Peer) {
+	} else if last.Peer != "" && last.Peer != id.PeerAddress && machine.runsAt(last.Peer) {
 		original = last.Peer // the administrator changed the address in a copy
 	}
 	if original != "" {
-		return fmt.Errorf("node %s is already running at %s, so %s is a copy of its data directory and must not be used. %s", id.Name, original, data, CloneRemedy(data))
+		return fmt.Errorf(
+			"node %s is already running at %s, so %s is a copy of its data directory and must not be used. %s",
+			id.Name, original, data, CloneRemedy(data))
 	}
-	switch now := (home{id.PeerAddress, hardware}); {
-	case own && now != last:
-		_ = vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(data), homeFile), now)
-	case !own && !alone && last.Peer == id.PeerAddress && last.Hardware != "" && !h.hasHardware(last.Hardware):
-		return fmt.Errorf("%s belongs to node %s, but this machine has neither that node's address (%s) nor its network interface (%s). %s. If the node has moved here permanently, give this machine that address, or change peer_address in %s",
-			data, id.Name, id.PeerAddress, last.Hardware, CloneRemedy(data), filepath.Join(identity.Dir(data), "node.json"))
+
+	if hasAddress {
+		current := home{Peer: id.PeerAddress, Hardware: hardware}
+		if current != last {
+			_ = vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(data), homeFile), current)
+		}
+		return nil
+	}
+
+	hardwareKnown := last.Peer == id.PeerAddress && last.Hardware != ""
+	if !alone && hardwareKnown && !machine.hasHardware(last.Hardware) {
+		return fmt.Errorf("%s belongs to node %s, but this machine has neither that node's address (%s) nor its "+
+			"network interface (%s). %s. If the node has moved here permanently, give this machine that address, "+
+			"or change peer_address in %s",
+			data, id.Name, id.PeerAddress, last.Hardware, CloneRemedy(data),
+			filepath.Join(identity.Dir(data), "node.json"))
 	}
 	return nil
 }
 
 // saveHome records a new node's machine, which may be cloned before the node first runs.
-func saveHome(ctx context.Context, o *Options) error {
-	hardware, _ := holder(ctx, o.Peer)
-	return vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(o.Data), homeFile), home{o.Peer, hardware})
+func saveHome(ctx context.Context, options *Options) error {
+	hardware, _ := holder(ctx, options.Peer)
+	return vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(options.Data), homeFile), home{
+		Peer:     options.Peer,
+		Hardware: hardware,
+	})
 }
 
 // holder implements host.holder.
@@ -103,15 +125,17 @@ func holder(ctx context.Context, peer string) (hardware string, ok bool) {
 	if err != nil {
 		return "", false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
 	defer cancel()
+
 	// An address that cannot be resolved or listed is not known to be this machine's.
 	ips, _ := platform.Lookup(ctx, name)
 	interfaces, _ := platform.From(ctx).Interfaces()
-	for _, ifi := range interfaces {
-		own, _ := platform.From(ctx).Addrs(&ifi)
+	for _, iface := range interfaces {
+		own, _ := platform.From(ctx).Addrs(&iface)
 		if slices.ContainsFunc(ips, func(ip netip.Addr) bool { return address.Has(own, ip) }) {
-			return ifi.HardwareAddr.String(), true
+			return iface.HardwareAddr.String(), true
 		}
 	}
 	return "", false
@@ -120,5 +144,10 @@ func holder(ctx context.Context, peer string) (hardware string, ok bool) {
 // hasHardware implements host.hasHardware. If the interfaces cannot be listed, it assumes so.
 func hasHardware(ctx context.Context, hardware string) bool {
 	interfaces, err := platform.From(ctx).Interfaces()
-	return err != nil || slices.ContainsFunc(interfaces, func(ifi net.Interface) bool { return ifi.HardwareAddr.String() == hardware })
+	if err != nil {
+		return true
+	}
+	return slices.ContainsFunc(interfaces, func(iface net.Interface) bool {
+		return iface.HardwareAddr.String() == hardware
+	})
 }

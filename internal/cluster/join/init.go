@@ -58,63 +58,89 @@ const (
 func Dir(data string) string { return filepath.Join(data, clusterDir) }
 
 // Init creates a cluster: its certificate authority, and this machine as its first node. The node
-// proposes the cluster's first command when it starts (see Pending).
-func Init(ctx context.Context, o Options) (*identity.Identity, error) {
-	if err := o.complete(ctx, ""); err != nil {
+// proposes the cluster's first command when it starts (see PendingInit).
+func Init(ctx context.Context, options Options) (*identity.Identity, error) {
+	if err := options.complete(ctx, ""); err != nil {
 		return nil, err
 	}
-	o.Cluster = cmp.Or(o.Cluster, "holdfast")
-	if err := cluster.CheckName("cluster", o.Cluster); err != nil {
+	options.Cluster = cmp.Or(options.Cluster, "holdfast")
+	if err := cluster.CheckName("cluster", options.Cluster); err != nil {
 		return nil, err
 	}
-	o.Timing.Complete()
-	if err := o.Timing.Validate(); err != nil {
+	options.Timing.Complete()
+	if err := options.Timing.Validate(); err != nil {
 		return nil, err
 	}
-	now := o.Now
+
+	now := options.Now
 	if now.IsZero() {
 		now = time.Now()
 	}
 	if now.Before(minValidTime) {
-		return nil, fmt.Errorf("this machine's clock shows %s, which must be wrong; set the clock (`timedatectl`, `chronyc makestep`) and try again. Otherwise the cluster's certificates would expire as soon as the clock is corrected",
+		return nil, fmt.Errorf("this machine's clock shows %s, which must be wrong; set the clock (`timedatectl`, "+
+			"`chronyc makestep`) and try again. Otherwise the cluster's certificates would expire as soon as the "+
+			"clock is corrected",
 			now.Local().Format(time.DateTime))
 	}
-	ca, err := identity.NewCA(o.Cluster, identity.NewClusterID(), now)
+
+	authority, err := identity.NewCA(options.Cluster, identity.NewClusterID(), now)
 	if err != nil {
 		return nil, err
 	}
 	id := &identity.Identity{
-		ClusterID: ca.ClusterID(), ClusterName: o.Cluster, Node: 1, Name: o.Name, Role: identity.RoleData, PeerAddress: o.Peer,
-		CA: ca.CertificatePEM(), ClusterKey: identity.NewClusterKey(),
+		ClusterID:   authority.ClusterID(),
+		ClusterName: options.Cluster,
+		Node:        1,
+		Name:        options.Name,
+		Role:        identity.RoleData,
+		PeerAddress: options.Peer,
+		CA:          authority.CertificatePEM(),
+		ClusterKey:  identity.NewClusterKey(),
 	}
-	if id.Key, err = identity.NewKey(); err != nil {
-		return nil, err
-	}
-	request, err := identity.NewRequest(id.Key, o.Name)
+
+	id.Key, err = identity.NewKey()
 	if err != nil {
 		return nil, err
 	}
-	if id.Certificate, err = ca.SignNode(request, identity.NodeInfo{Number: id.Node, Name: o.Name}, now); err != nil {
+	request, err := identity.NewRequest(id.Key, options.Name)
+	if err != nil {
 		return nil, err
 	}
-	sealed, err := ca.Seal(id.ClusterKey)
+	id.Certificate, err = authority.SignNode(request, identity.NodeInfo{Number: id.Node, Name: options.Name}, now)
+	if err != nil {
+		return nil, err
+	}
+
+	sealedKey, err := authority.Seal(id.ClusterKey)
 	if err != nil {
 		return nil, err
 	}
 	first := cluster.Init{
-		ID: id.ClusterID, Name: o.Cluster, CA: string(id.CA), SealedKey: sealed, Timing: o.Timing,
-		Node: cluster.Node{Number: 1, Name: o.Name, Peer: o.Peer, Zone: o.Zone, Release: o.Release, MaxVersion: clusterversion.Newest},
+		ID: id.ClusterID, Name: options.Cluster, CA: string(id.CA), SealedKey: sealedKey, Timing: options.Timing,
+		Node: cluster.Node{
+			Number:     1,
+			Name:       options.Name,
+			Peer:       options.Peer,
+			Zone:       options.Zone,
+			Release:    options.Release,
+			MaxVersion: clusterversion.Newest,
+		},
 	}
-	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(o.Data), initFile), first); err != nil {
+
+	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(options.Data), initFile), first); err != nil {
 		return nil, err
 	}
-	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(o.Data), hintsFile), Hints{Timing: o.Timing}); err != nil {
+	hints := Hints{Timing: options.Timing}
+	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(options.Data), hintsFile), hints); err != nil {
 		return nil, err
 	}
-	if err := saveHome(ctx, &o); err != nil {
+	if err := saveHome(ctx, &options); err != nil {
 		return nil, err
 	}
-	return id, id.Save(identity.Dir(o.Data))
+
+	// The identity is saved last, because Init cannot be repeated once it exists.
+	err = id.Save(identity.Dir(options.Data))
+	return id, err
 }
 
 // PendingInit returns the Init command that the cluster's first node must propose while the cluster
@@ -141,12 +167,14 @@ type Hints struct {
 
 // LoadHints returns the hints that Init or Join saved.
 func LoadHints(data string) (Hints, error) {
-	var h Hints
-	ok, err := loadJSON(filepath.Join(Dir(data), hintsFile), &h)
-	if err == nil && !ok {
-		err = fmt.Errorf("%s is missing, so the data directory is incomplete. Restore the file, or replace this node (run `holdfast node replace` on another node)", filepath.Join(Dir(data), hintsFile))
+	var hints Hints
+	found, err := loadJSON(filepath.Join(Dir(data), hintsFile), &hints)
+	if err == nil && !found {
+		err = fmt.Errorf("%s is missing, so the data directory is incomplete. "+
+			"Restore the file, or replace this node (run `holdfast node replace` on another node)",
+			filepath.Join(Dir(data), hintsFile))
 	}
-	return h, err
+	return hints, err
 }
 
 // Check returns an error if Init and Join would refuse this machine.
@@ -159,21 +187,30 @@ func (o *Options) complete(ctx context.Context, target string) error {
 	if o.Data == "" {
 		return errors.New("a node needs a data directory")
 	}
-	switch old, err := identity.Load(identity.Dir(o.Data)); {
+
+	old, err := identity.Load(identity.Dir(o.Data))
+	switch {
 	case err == nil && CheckLocal(ctx, old.PeerAddress) != nil:
-		return fmt.Errorf("%s belongs to node %s of cluster %s, whose address (%s) this machine does not have. %s", o.Data, old.Name, old.ClusterName, old.PeerAddress, CloneRemedy(o.Data))
+		return fmt.Errorf("%s belongs to node %s of cluster %s, whose address (%s) this machine does not have. %s",
+			o.Data, old.Name, old.ClusterName, old.PeerAddress, CloneRemedy(o.Data))
 	case err == nil:
-		return fmt.Errorf("this machine is already node %s of cluster %s (its data is in %s); start it with `systemctl start holdfast`. If it was removed from that cluster, stop it and empty that directory first",
+		return fmt.Errorf("this machine is already node %s of cluster %s (its data is in %s); "+
+			"start it with `systemctl start holdfast`. If it was removed from that cluster, "+
+			"stop it and empty that directory first",
 			old.Name, old.ClusterName, o.Data)
 	case !errors.Is(err, identity.ErrNone):
 		return err
 	}
+
 	if left := leftover(o.Data); left != "" {
-		return fmt.Errorf("%s contains a node's data (%s) but not its identity; restore the `identity` directory if you have a copy, or give this node an empty data directory", o.Data, left)
+		return fmt.Errorf("%s contains a node's data (%s) but not its identity; "+
+			"restore the `identity` directory if you have a copy, or give this node an empty data directory",
+			o.Data, left)
 	}
 	if err := makeDir(o.Data); err != nil {
 		return err
 	}
+
 	if o.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
@@ -184,6 +221,7 @@ func (o *Options) complete(ctx context.Context, target string) error {
 	if err := cluster.CheckName("node", o.Name); err != nil {
 		return fmt.Errorf("%w; specify another name with --name", err)
 	}
+
 	peer, err := peerAddress(ctx, o.Peer, target)
 	if err != nil {
 		return err
@@ -195,7 +233,10 @@ func (o *Options) complete(ctx context.Context, target string) error {
 // leftover returns the name of a file that a previous node left in the data directory, or "". A new
 // node would treat that data as its own and delete the volumes.
 func leftover(data string) string {
-	for _, name := range []string{"volumes", "groups.json", filepath.Join(clusterDir, "state.json"), filepath.Join(clusterDir, "log")} {
+	names := []string{
+		"volumes", "groups.json", filepath.Join(clusterDir, "state.json"), filepath.Join(clusterDir, "log"),
+	}
+	for _, name := range names {
 		if _, err := os.Lstat(filepath.Join(data, name)); err == nil {
 			return name
 		}
@@ -209,11 +250,14 @@ func makeDir(data string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("create the data directory: %w", err)
 	}
-	f, err := os.CreateTemp(dir, "probe-*")
+
+	probe, err := os.CreateTemp(dir, "probe-*")
 	if err != nil {
 		return fmt.Errorf("write to the data directory: %w", err)
 	}
-	if err := errors.Join(f.Close(), os.Remove(f.Name())); err != nil {
+	closeErr := probe.Close()
+	removeErr := os.Remove(probe.Name())
+	if err := errors.Join(closeErr, removeErr); err != nil {
 		return fmt.Errorf("write to the data directory: %w", err)
 	}
 	return nil
@@ -221,15 +265,21 @@ func makeDir(data string) error {
 
 // loadJSON decodes a file into v and reports whether the file exists.
 func loadJSON(name string, v any) (bool, error) {
-	b, err := os.ReadFile(name)
+	content, err := os.ReadFile(name)
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
 	}
-	if err == nil {
-		err = json.Unmarshal(b, v)
-	}
 	if err != nil {
-		return false, fmt.Errorf("%s is damaged or unreadable: %w; repair the disk, or replace this node (run `holdfast node replace` on another node)", name, err)
+		return false, errUnreadable(name, err)
+	}
+
+	if err := json.Unmarshal(content, v); err != nil {
+		return false, errUnreadable(name, err)
 	}
 	return true, nil
+}
+
+func errUnreadable(name string, err error) error {
+	return fmt.Errorf("%s is damaged or unreadable: %w; repair the disk, or replace this node (run "+
+		"`holdfast node replace` on another node)", name, err)
 }

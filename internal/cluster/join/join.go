@@ -40,7 +40,8 @@ func (r *Request) CheckRole(token cluster.Role) error {
 	if r.Role == "" || r.Role == token {
 		return nil
 	}
-	return fmt.Errorf("the token is for a %s node, but this machine asked to join as a %s node; nothing was changed. Create a matching token with `holdfast node add --role %s`, or join with the token's role",
+	return fmt.Errorf("the token is for a %s node, but this machine asked to join as a %s node; nothing was changed. "+
+		"Create a matching token with `holdfast node add --role %s`, or join with the token's role",
 		token, r.Role, r.Role)
 }
 
@@ -75,8 +76,8 @@ const (
 
 // Join adds this machine to the cluster of the node at address. Nothing is written until the
 // cluster has accepted the machine.
-func Join(ctx context.Context, address, token string, o Options) (*identity.Identity, error) {
-	t, err := identity.ParseToken(token)
+func Join(ctx context.Context, address, token string, options Options) (*identity.Identity, error) {
+	parsedToken, err := identity.ParseToken(token)
 	if err != nil {
 		return nil, err
 	}
@@ -84,82 +85,114 @@ func Join(ctx context.Context, address, token string, o Options) (*identity.Iden
 	if host, _, err := net.SplitHostPort(address); err != nil || host == "" {
 		return nil, fmt.Errorf("%q is not the address of a node, such as 10.0.0.11:%s", address, DefaultPort)
 	}
-	if err := o.complete(ctx, address); err != nil {
+	if err := options.complete(ctx, address); err != nil {
 		return nil, err
 	}
+
 	key, err := identity.NewKey()
 	if err != nil {
 		return nil, err
 	}
-	csr, err := identity.NewRequest(key, o.Name)
+	csr, err := identity.NewRequest(key, options.Name)
 	if err != nil {
 		return nil, err
 	}
-	req := Request{Token: token, Name: o.Name, Peer: o.Peer, Zone: o.Zone, Role: o.Role, Release: o.Release, MaxVersion: clusterversion.Newest, CSR: string(csr)}
-	resp, err := ask(ctx, address, t, &req)
+
+	req := Request{
+		Token:      token,
+		Name:       options.Name,
+		Peer:       options.Peer,
+		Zone:       options.Zone,
+		Role:       options.Role,
+		Release:    options.Release,
+		MaxVersion: clusterversion.Newest,
+		CSR:        string(csr),
+	}
+	resp, err := ask(ctx, address, parsedToken, &req)
 	if err != nil {
 		return nil, err
 	}
+
 	id := &identity.Identity{
-		ClusterID: resp.ClusterID, ClusterName: resp.ClusterName, Node: resp.Number, Name: o.Name, Role: identity.Role(resp.Role), PeerAddress: o.Peer,
-		Key: key, Certificate: []byte(resp.Certificate), CA: []byte(resp.CA), ClusterKey: resp.ClusterKey,
+		ClusterID:   resp.ClusterID,
+		ClusterName: resp.ClusterName,
+		Node:        resp.Number,
+		Name:        options.Name,
+		Role:        identity.Role(resp.Role),
+		PeerAddress: options.Peer,
+		Key:         key,
+		Certificate: []byte(resp.Certificate),
+		CA:          []byte(resp.CA),
+		ClusterKey:  resp.ClusterKey,
 	}
-	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(o.Data), hintsFile), resp.Hints); err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(options.Data), hintsFile), resp.Hints); err != nil {
 		return nil, err
 	}
-	if err := saveHome(ctx, &o); err != nil {
+	if err := saveHome(ctx, &options); err != nil {
 		return nil, err
 	}
-	return id, id.Save(identity.Dir(o.Data))
+
+	// The identity is saved last, because it makes the directory a node's.
+	err = id.Save(identity.Dir(options.Data))
+	return id, err
 }
 
 // ask sends the request to the node at address, and follows its redirects.
-func ask(ctx context.Context, address string, t identity.Token, req *Request) (*Response, error) {
-	resp, err := askOne(ctx, address, t, req)
+func ask(ctx context.Context, address string, token identity.Token, req *Request) (*Response, error) {
+	resp, err := askOne(ctx, address, token, req)
 	if err != nil {
 		return nil, err
 	}
-	var errs []error
+
+	var redirectErrs []error
 	for _, other := range resp.Redirects {
-		next, err := askOne(ctx, other, t, req)
+		next, err := askOne(ctx, other, token, req)
 		if err == nil {
 			resp = next
 			break
 		}
-		errs = append(errs, err)
+		redirectErrs = append(redirectErrs, err)
 	}
+
 	if resp.Error != "" {
-		return nil, errors.Join(append([]error{errors.New(resp.Error)}, errs...)...)
+		errs := append([]error{errors.New(resp.Error)}, redirectErrs...)
+		return nil, errors.Join(errs...)
 	}
 	return resp, nil
 }
 
-func askOne(ctx context.Context, address string, t identity.Token, req *Request) (*Response, error) {
+// askOne sends the request to one node. A refusal is in the response, and is not an error.
+func askOne(ctx context.Context, address string, token identity.Token, req *Request) (*Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return link.DialJoin(ctx, address, t.Pin)
+			return link.DialJoin(ctx, address, token.Pin)
 		},
 	}}
+
 	body, err := json.Marshal(req)
 	if err != nil {
 		return nil, fmt.Errorf("encode the join request: %w", err)
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://holdfast"+Path, bytes.NewReader(body))
+	post, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://holdfast"+Path, bytes.NewReader(body))
 	if err != nil {
 		return nil, fmt.Errorf("create the join request: %w", err)
 	}
-	answer, err := client.Do(r)
+
+	answer, err := client.Do(post)
 	if err != nil {
-		var what *url.Error // unwrap it, because it repeats the request
-		if errors.As(err, &what) {
-			err = what.Err
+		var urlErr *url.Error // unwrap it, because it repeats the request
+		if errors.As(err, &urlErr) {
+			err = urlErr.Err
 		}
-		return nil, fmt.Errorf("%w. Check that %s is the address of a node, that holdfast is running there, and that this machine can reach it", err, address)
+		return nil, fmt.Errorf("%w. Check that %s is the address of a node, that holdfast is running there, "+
+			"and that this machine can reach it", err, address)
 	}
 	defer answer.Body.Close()
+
 	var resp Response
 	if err := json.NewDecoder(io.LimitReader(answer.Body, maxResponseBytes)).Decode(&resp); err != nil {
 		return nil, fmt.Errorf("read the response from the node at %s: %w", address, err)
@@ -170,26 +203,31 @@ func askOne(ctx context.Context, address string, t identity.Token, req *Request)
 // Handler serves join requests by calling admit. An error from admit is returned to the joining
 // machine.
 func Handler(admit func(ctx context.Context, r *Request) (*Response, error)) http.Handler {
+	readAndAdmit := func(w http.ResponseWriter, r *http.Request) (*Response, error) {
+		var req Request
+		body := http.MaxBytesReader(w, r.Body, maxRequestBytes)
+		if err := json.NewDecoder(body).Decode(&req); err != nil {
+			return nil, err
+		}
+
+		// The deadline for reading the request must not apply to the response, which has to
+		// wait for the cluster.
+		if err := http.NewResponseController(w).SetReadDeadline(time.Time{}); err != nil {
+			return nil, err
+		}
+		return admit(r.Context(), &req)
+	}
+
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST "+Path, func(w http.ResponseWriter, r *http.Request) {
-		var req Request
-		resp := &Response{}
-		err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequestBytes)).Decode(&req)
-		if err == nil {
-			// The deadline for reading the request must not apply to the response, which has to
-			// wait for the cluster.
-			err = http.NewResponseController(w).SetReadDeadline(time.Time{})
-		}
-		if err == nil {
-			var admitted *Response
-			admitted, err = admit(r.Context(), &req)
-			if admitted != nil {
-				resp = admitted
-			}
+		resp, err := readAndAdmit(w, r)
+		if resp == nil {
+			resp = &Response{}
 		}
 		if err != nil {
 			resp.Error = err.Error()
 		}
+
 		w.Header().Set("Content-Type", "application/json")
 		// If this fails, the joining machine is gone and the error cannot be reported.
 		_ = json.NewEncoder(w).Encode(resp)

@@ -25,8 +25,8 @@ func shortName(host string) string {
 // route if target is empty.
 func peerAddress(ctx context.Context, given, target string) (string, error) {
 	host, port := given, DefaultPort
-	if h, p, err := net.SplitHostPort(given); err == nil {
-		host, port = h, p
+	if givenHost, givenPort, err := net.SplitHostPort(given); err == nil {
+		host, port = givenHost, givenPort
 	}
 	if host == "" {
 		found, err := platform.SourceAddr(ctx, cmp.Or(target, defaultRouteProbe))
@@ -35,10 +35,12 @@ func peerAddress(ctx context.Context, given, target string) (string, error) {
 		}
 		host = found.String()
 	}
+
 	host = strings.Trim(host, "[]")
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsUnspecified() {
 		return "", fmt.Errorf("other nodes cannot reach the address %s; specify a reachable address with --peer", host)
 	}
+
 	peer := net.JoinHostPort(host, port)
 	if err := cluster.CheckPeer(peer); err != nil {
 		return "", fmt.Errorf("--peer: %w", err)
@@ -52,21 +54,26 @@ func checkPeer(ctx context.Context, peer, target string) error {
 	if err != nil {
 		return nil // a host name, which only the other nodes can check
 	}
+
 	host, _, _ := net.SplitHostPort(target)
 	if other, err := netip.ParseAddr(host); err == nil && own.Addr().IsLoopback() && !other.IsLoopback() {
-		return fmt.Errorf("%s is a loopback address, so the node at %s cannot use it to reach this node; specify a network address with --peer", own.Addr(), target)
+		return fmt.Errorf("%s is a loopback address, so the node at %s cannot use it to reach this node; "+
+			"specify a network address with --peer", own.Addr(), target)
 	}
 	if err := CheckLocal(ctx, peer); err != nil {
-		return fmt.Errorf("%w. Specify one of this machine's addresses with --peer, or a host name if the machine is behind NAT", err)
+		return fmt.Errorf(
+			"%w. Specify one of this machine's addresses with --peer, or a host name if the machine is behind NAT", err)
 	}
-	ln, err := platform.Listen(ctx, "tcp", peer)
+
+	listener, err := platform.Listen(ctx, "tcp", peer)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("another process on this machine is already listening on %s; stop that process, or give this node another port with --peer and with `listen` in its configuration file", peer)
+		return fmt.Errorf("another process on this machine is already listening on %s; stop that process, "+
+			"or give this node another port with --peer and with `listen` in its configuration file", peer)
 	}
 	if err != nil {
 		return nil // the service may have more privileges, so leave this check to it
 	}
-	return ln.Close()
+	return listener.Close()
 }
 
 // ownAddressError adds context and advice to a failure to find the source address.
@@ -76,7 +83,8 @@ func ownAddressError(target string, err error) error {
 		return fmt.Errorf("resolve the node address %s: %w", target, err)
 	}
 	if target == "" && errors.Is(err, syscall.ENETUNREACH) {
-		return errors.New("this machine has no default route from which to detect its peer address; specify it with --peer")
+		return errors.New(
+			"this machine has no default route from which to detect its peer address; specify it with --peer")
 	}
 	return fmt.Errorf("detect this node's peer address: %w; specify it with --peer", err)
 }

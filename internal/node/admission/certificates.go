@@ -26,8 +26,8 @@ func (o *Service) sign(request string, number uint64, name string) ([]byte, erro
 
 // authority opens the cluster's certificate authority. Only data nodes can do this.
 func (o *Service) authority() (*identity.CA, error) {
-	s := o.cluster.State()
-	ca, err := identity.OpenCA([]byte(s.CA), s.SealedKey, o.id.ClusterKey)
+	state := o.cluster.State()
+	ca, err := identity.OpenCA([]byte(state.CA), state.SealedKey, o.id.ClusterKey)
 	if err != nil {
 		return nil, fmt.Errorf("open the cluster's certificate authority: %w", err)
 	}
@@ -38,13 +38,16 @@ func (o *Service) authority() (*identity.CA, error) {
 func (o *Service) NodeCertificate(ctx context.Context, number uint64, request string) (api.CertificateResult, error) {
 	member := o.cluster.State().Node(number)
 	if member == nil || number == 0 {
-		return api.CertificateResult{}, api.Errorf(http.StatusForbidden, "only nodes of the cluster can renew a node's certificate")
+		return api.CertificateResult{}, api.Errorf(http.StatusForbidden,
+			"only nodes of the cluster can renew a node's certificate")
 	}
+
 	if o.id.ClusterKey == nil {
 		return o.askDataNode(ctx, func(c *peerapi.Client) (api.CertificateResult, error) {
 			return peerapi.OpRenew.Call(ctx, c.Conn, request)
 		})
 	}
+
 	cert, err := o.sign(request, number, member.Name)
 	if err != nil {
 		return api.CertificateResult{}, err
@@ -57,33 +60,45 @@ const maxAdminLifetime = 5 * 365 * 24 * time.Hour
 
 // AdminCertificate signs a certificate for an administrator, a read-only user, a mirror or an NFS
 // client.
-func (o *Service) AdminCertificate(ctx context.Context, by string, r api.CertificateRequest) (api.CertificateResult, error) {
-	if r.Lifetime <= 0 || r.Lifetime > maxAdminLifetime {
-		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate's lifetime must be positive and at most %v", maxAdminLifetime)
+func (o *Service) AdminCertificate(
+	ctx context.Context, requester string, request api.CertificateRequest,
+) (api.CertificateResult, error) {
+	if request.Lifetime <= 0 || request.Lifetime > maxAdminLifetime {
+		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest,
+			"a certificate's lifetime must be positive and at most %v", maxAdminLifetime)
 	}
 	if o.id.ClusterKey == nil {
 		return api.CertificateResult{}, cluster.PartyWitness.May(right.Certify)
 	}
-	ca, err := o.authority()
+
+	clusterCA, err := o.authority()
 	if err != nil {
 		return api.CertificateResult{}, err
 	}
-	sign, authority := ca.SignAdmin, ""
+
+	sign := clusterCA.SignAdmin
+	nfsCAPEM := ""
+
+	bothAPIKinds := request.ReadOnly && request.Mirror
+	nfsWithAPIKind := request.NFS && (request.ReadOnly || request.Mirror)
 	switch {
-	case r.ReadOnly && r.Mirror, r.NFS && (r.ReadOnly || r.Mirror):
-		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate is either read-only, or for a mirror, or for an NFS client")
-	case r.NFS:
-		nfs, err := identity.NewNFSAuthority(o.id.ClusterKey, ca.CertificatePEM())
+	case bothAPIKinds || nfsWithAPIKind:
+		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest,
+			"a certificate is either read-only, or for a mirror, or for an NFS client")
+	case request.NFS:
+		nfs, err := identity.NewNFSAuthority(o.id.ClusterKey, clusterCA.CertificatePEM())
 		if err != nil {
 			return api.CertificateResult{}, err
 		}
-		sign, authority = nfs.SignClient, string(nfs.CertificatePEM())
-	case r.ReadOnly:
-		sign = ca.SignReader
-	case r.Mirror:
-		sign = ca.SignMirror
+		sign = nfs.SignClient
+		nfsCAPEM = string(nfs.CertificatePEM())
+	case request.ReadOnly:
+		sign = clusterCA.SignReader
+	case request.Mirror:
+		sign = clusterCA.SignMirror
 	}
-	cert, err := sign([]byte(r.Request), r.Name, r.Lifetime, o.now())
+
+	cert, err := sign([]byte(request.Request), request.Name, request.Lifetime, o.now())
 	if err != nil {
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
@@ -91,11 +106,24 @@ func (o *Service) AdminCertificate(ctx context.Context, by string, r api.Certifi
 	if err != nil {
 		return result, err
 	}
-	result.CA = cmp.Or(authority, result.CA)
+	result.CA = cmp.Or(nfsCAPEM, result.CA)
+
 	// Never hand out a certificate that the cluster has not recorded.
-	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Mirror: r.Mirror, NFS: r.NFS, Issuer: r.Issuer, SignedBy: o.id.Name, Expires: result.Expires}}
-	done, err := o.cluster.Do(ctx, by, cmd)
-	return result, cmp.Or(err, done.Err())
+	record := &cluster.Certificate{
+		Serial:   result.Serial,
+		Name:     request.Name,
+		ReadOnly: request.ReadOnly,
+		Mirror:   request.Mirror,
+		NFS:      request.NFS,
+		Issuer:   request.Issuer,
+		SignedBy: o.id.Name,
+		Expires:  result.Expires,
+	}
+	outcome, err := o.cluster.Do(ctx, requester, cluster.Command{AddCertificate: record})
+	if err != nil {
+		return result, err
+	}
+	return result, outcome.Err()
 }
 
 // certificate describes a newly issued certificate.
@@ -104,26 +132,39 @@ func (o *Service) certificate(pem []byte) (api.CertificateResult, error) {
 	if err != nil {
 		return api.CertificateResult{}, fmt.Errorf("read the new certificate: %w", err)
 	}
-	return api.CertificateResult{Certificate: string(pem), CA: o.cluster.State().CA, Serial: cert.SerialNumber.Text(16), Expires: cert.NotAfter}, nil
+	return api.CertificateResult{
+		Certificate: string(pem),
+		CA:          o.cluster.State().CA,
+		Serial:      cert.SerialNumber.Text(16),
+		Expires:     cert.NotAfter,
+	}, nil
 }
 
 // askDataNode forwards a request that a witness cannot handle. It tries the data nodes in turn
 // until one succeeds.
-func (o *Service) askDataNode(ctx context.Context, ask func(c *peerapi.Client) (api.CertificateResult, error)) (api.CertificateResult, error) {
-	errs := []error{api.Errorf(http.StatusServiceUnavailable, "no data node is responding, and a witness cannot sign certificates")}
-	s := o.cluster.State()
-	for i := range s.Nodes {
-		if s.Nodes[i].Role != cluster.RoleData {
+func (o *Service) askDataNode(
+	ctx context.Context, ask func(c *peerapi.Client) (api.CertificateResult, error),
+) (api.CertificateResult, error) {
+	errs := []error{
+		api.Errorf(http.StatusServiceUnavailable, "no data node is responding, and a witness cannot sign certificates"),
+	}
+	state := o.cluster.State()
+	for i := range state.Nodes {
+		if state.Nodes[i].Role != cluster.RoleData {
 			continue
 		}
-		c, err := o.cluster.Peer(s.Nodes[i].Number)
+
+		client, err := o.cluster.Peer(state.Nodes[i].Number)
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		result, err := ask(client)
 		if err == nil {
-			var r api.CertificateResult
-			if r, err = ask(c); err == nil {
-				return r, nil
-			}
+			return result, nil
 		}
 		errs = append(errs, err)
 	}
+
 	return api.CertificateResult{}, errors.Join(errs...)
 }

@@ -55,84 +55,113 @@ func New(c Cluster, id *identity.Identity, now func() time.Time) *Service {
 }
 
 // Admit admits a machine that presents a token.
-func (o *Service) Admit(ctx context.Context, r *join.Request) (*join.Response, error) {
-	t, err := identity.ParseToken(r.Token)
+func (o *Service) Admit(ctx context.Context, request *join.Request) (*join.Response, error) {
+	token, err := identity.ParseToken(request.Token)
 	if err != nil {
 		return nil, err
 	}
-	s, err := o.cluster.AwaitState(ctx)
+	state, err := o.cluster.AwaitState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	known, err := o.findToken(ctx, t)
+	known, err := o.findToken(ctx, token)
 	if err != nil {
 		return nil, err
 	}
+
+	// A witness cannot sign certificates, so it redirects the machine to the data nodes.
 	if o.id.ClusterKey == nil {
 		resp := &join.Response{}
-		for i := range s.Nodes {
-			if s.Nodes[i].Role == cluster.RoleData {
-				resp.Redirects = append(resp.Redirects, s.Nodes[i].Peer)
+		for i := range state.Nodes {
+			if state.Nodes[i].Role == cluster.RoleData {
+				resp.Redirects = append(resp.Redirects, state.Nodes[i].Peer)
 			}
 		}
 		return resp, fmt.Errorf("node %s is a witness and cannot admit other nodes: use a data node", o.id.Name)
 	}
-	if err := o.checkJoin(known, r); err != nil {
+
+	if err := o.checkJoin(known, request); err != nil {
 		return nil, err
 	}
-	if err := o.checkReach(ctx, r); err != nil {
+	if err := o.checkReach(ctx, request); err != nil {
 		return nil, err
 	}
 
 	// The certificate needs the node's number, but the key must be on record as soon as the number
 	// is.
-	serial, err := identity.SerialForRequest([]byte(r.CSR))
+	serial, err := identity.SerialForRequest([]byte(request.CSR))
 	if err != nil {
 		return nil, err
 	}
-	if known.IfLost && s.NodeNamed(known.Replaces) != nil {
+	if known.IfLost && state.NodeNamed(known.Replaces) != nil {
 		if err := o.CheckLost(ctx, known.Replaces); err != nil {
-			return nil, fmt.Errorf("the token is for a lost node, but `holdfast node replace` would now refuse: %w", err)
+			return nil, fmt.Errorf("the token is for a lost node, but `holdfast node replace` would now refuse: %w",
+				err)
 		}
 	}
-	result, err := o.cluster.Do(ctx, "token "+t.ID, cluster.Command{AddNode: &cluster.AddNode{
-		Token: t.ID, Hash: t.Hash(),
-		Node: cluster.Node{Name: r.Name, Peer: r.Peer, Zone: r.Zone, Release: r.Release, MaxVersion: r.MaxVersion, Serial: serial},
-	}})
-	err = cmp.Or(err, result.Err())
+
+	node := cluster.Node{
+		Name:       request.Name,
+		Peer:       request.Peer,
+		Zone:       request.Zone,
+		Release:    request.Release,
+		MaxVersion: request.MaxVersion,
+		Serial:     serial,
+	}
+	add := &cluster.AddNode{Token: token.ID, Hash: token.Hash(), Node: node}
+	result, err := o.cluster.Do(ctx, "token "+token.ID, cluster.Command{AddNode: add})
 	if err != nil {
 		return nil, err
 	}
-	cert, err := o.sign(r.CSR, result.Number, r.Name)
+	if err := result.Err(); err != nil {
+		return nil, err
+	}
+
+	cert, err := o.sign(request.CSR, result.Number, request.Name)
 	if err != nil {
 		return nil, err
 	}
-	s = o.cluster.State()
+	return o.joinResponse(result.Number, cert), nil
+}
+
+// joinResponse returns what a node that has just been admitted needs to start. Only a data node
+// gets the cluster key.
+func (o *Service) joinResponse(number uint64, cert []byte) *join.Response {
+	state := o.cluster.State()
 	resp := &join.Response{
-		Number: result.Number, Role: cluster.RoleData, ClusterID: s.ID, ClusterName: s.Name, Certificate: string(cert), CA: s.CA,
-		Hints: join.Hints{Peers: map[uint64]string{}, Serials: map[uint64]string{}, Timing: s.Timing},
+		Number:      number,
+		Role:        cluster.RoleData,
+		ClusterID:   state.ID,
+		ClusterName: state.Name,
+		Certificate: string(cert),
+		CA:          state.CA,
+		Hints:       join.Hints{Peers: map[uint64]string{}, Serials: map[uint64]string{}, Timing: state.Timing},
 	}
-	if durable.IsWitness(result.Number) {
+
+	if durable.IsWitness(number) {
 		resp.Role = cluster.RoleWitness
 	} else {
 		resp.ClusterKey = o.id.ClusterKey
 	}
-	for i := range s.Nodes {
-		resp.Peers[s.Nodes[i].Number] = s.Nodes[i].Peer
-		resp.Serials[s.Nodes[i].Number] = s.Nodes[i].Serial
+
+	for i := range state.Nodes {
+		resp.Peers[state.Nodes[i].Number] = state.Nodes[i].Peer
+		resp.Serials[state.Nodes[i].Number] = state.Nodes[i].Serial
 	}
-	return resp, nil
+	return resp
 }
 
 // findToken returns the cluster's record of a token. The check is local, so a request from an
 // unauthenticated peer never reaches the leader or the log and costs the cluster nothing.
-func (o *Service) findToken(ctx context.Context, t identity.Token) (*cluster.Token, error) {
-	known := o.awaitToken(ctx, t.ID)
-	if known == nil || subtle.ConstantTimeCompare(t.Hash(), known.Hash) != 1 {
-		return nil, errors.New("unknown token: it was already used, was withdrawn, or belongs to another cluster. Create a token with `holdfast node add` on a node of the cluster")
+func (o *Service) findToken(ctx context.Context, token identity.Token) (*cluster.Token, error) {
+	known := o.awaitToken(ctx, token.ID)
+	if known == nil || subtle.ConstantTimeCompare(token.Hash(), known.Hash) != 1 {
+		return nil, errors.New("unknown token: it was already used, was withdrawn, or belongs to another cluster. " +
+			"Create a token with `holdfast node add` on a node of the cluster")
 	}
 	if now := o.now(); !known.Expires.After(now) {
-		return nil, fmt.Errorf("the token expired at %s, and the time is %s on node %s: create another with `holdfast node add`, or correct the clock if it is wrong",
+		return nil, fmt.Errorf("the token expired at %s, and the time is %s on node %s: "+
+			"create another with `holdfast node add`, or correct the clock if it is wrong",
 			known.Expires.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339), o.id.Name)
 	}
 	return known, nil
@@ -140,16 +169,20 @@ func (o *Service) findToken(ctx context.Context, t identity.Token) (*cluster.Tok
 
 // checkJoin rejects a machine that requests a role that its token does not grant, or that would be
 // a useless witness. The cluster's state machine checks neither condition.
-func (o *Service) checkJoin(known *cluster.Token, r *join.Request) error {
-	if err := r.CheckRole(known.Role); err != nil {
+func (o *Service) checkJoin(known *cluster.Token, request *join.Request) error {
+	if err := request.CheckRole(known.Role); err != nil {
 		return err
 	}
-	if err := (&cluster.Command{ReportNode: &cluster.ReportNode{Peer: r.Peer, Release: r.Release}}).Check(); err != nil {
+
+	// The address and release must pass the same checks as the node's later reports.
+	report := cluster.Command{ReportNode: &cluster.ReportNode{Peer: request.Peer, Release: request.Release}}
+	if err := report.Check(); err != nil {
 		return err
 	}
-	if err := cluster.CheckName("zone", r.Zone); err != nil && r.Zone != "" {
+	if err := cluster.CheckName("zone", request.Zone); err != nil && request.Zone != "" {
 		return err
 	}
+
 	if known.Role == cluster.RoleWitness && known.Replaces == "" {
 		return checkWitnessUseful(o.cluster.State(), time.Now())
 	}
@@ -158,15 +191,19 @@ func (o *Service) checkJoin(known *cluster.Token, r *join.Request) error {
 
 // checkReach rejects a machine whose host name this node cannot resolve, because the new node would
 // be unreachable.
-func (o *Service) checkReach(ctx context.Context, r *join.Request) error {
-	host, _, err := net.SplitHostPort(r.Peer)
+func (o *Service) checkReach(ctx context.Context, request *join.Request) error {
+	host, _, err := net.SplitHostPort(request.Peer)
 	if err != nil {
-		return fmt.Errorf("%q is not an address and port that nodes can reach: specify the address with --peer", r.Peer)
+		return fmt.Errorf("%q is not an address and port that nodes can reach: specify the address with --peer",
+			request.Peer)
 	}
+
 	limited, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	if _, err := platform.Lookup(limited, host); err != nil {
-		return fmt.Errorf("node %s cannot resolve %s, the address of node %s: %w: make the name resolvable on all nodes, or specify an address with --peer", o.id.Name, host, r.Name, err)
+		return fmt.Errorf("node %s cannot resolve %s, the address of node %s: %w: "+
+			"make the name resolvable on all nodes, or specify an address with --peer",
+			o.id.Name, host, request.Name, err)
 	}
 	return nil
 }
@@ -183,11 +220,13 @@ func (o *Service) awaitToken(ctx context.Context, id string) *cluster.Token {
 	tick := time.Duration(o.cluster.State().Timing.Tick) // a heartbeat announces the commit
 	limited, cancel := context.WithTimeout(ctx, tokenTimeout+2*tick)
 	defer cancel()
+
 	for {
 		changed := o.cluster.Next()
-		if t := o.cluster.State().Token(id); t != nil {
-			return t
+		if token := o.cluster.State().Token(id); token != nil {
+			return token
 		}
+
 		select {
 		case <-changed:
 		case <-limited.Done():
@@ -199,31 +238,44 @@ func (o *Service) awaitToken(ctx context.Context, id string) *cluster.Token {
 // checkWitnessUseful returns an error, with advice, if a witness would be useless or harmful in a
 // cluster. Data nodes with outstanding tokens count too, so that the order in which machines join
 // does not matter.
-func checkWitnessUseful(s *cluster.State, now time.Time) error {
-	data, coming := 0, 0
-	for i := range s.Nodes {
-		m := &s.Nodes[i]
-		switch {
-		case m.Leaving:
-		case m.Role == cluster.RoleData:
-			data++
-		default:
-			return api.Errorf(http.StatusConflict, "node %s is already the witness, and a cluster can have only one. To replace it with another machine, run `holdfast node replace %s`", m.Name, m.Name)
+func checkWitnessUseful(state *cluster.State, now time.Time) error {
+	dataNodes := 0
+	for i := range state.Nodes {
+		node := &state.Nodes[i]
+		if node.Leaving {
+			continue
+		}
+		if node.Role != cluster.RoleData {
+			return api.Errorf(http.StatusConflict,
+				"node %s is already the witness, and a cluster can have only one. "+
+					"To replace it with another machine, run `holdfast node replace %s`", node.Name, node.Name)
+		}
+		dataNodes++
+	}
+
+	invited := 0
+	for i := range state.Tokens {
+		token := &state.Tokens[i]
+		if token.Role == cluster.RoleData && token.Replaces == "" && token.Expires.After(now) {
+			invited++
 		}
 	}
-	for i := range s.Tokens {
-		if t := &s.Tokens[i]; t.Role == cluster.RoleData && t.Replaces == "" && t.Expires.After(now) {
-			coming++
-		}
-	}
-	twoCopies := slices.ContainsFunc(s.Volumes, func(v cluster.Volume) bool { return v.Spec.Copies == 2 || len(v.Spec.Nodes) == 2 })
+
+	twoCopies := slices.ContainsFunc(state.Volumes, func(v cluster.Volume) bool {
+		return v.Spec.Copies == 2 || len(v.Spec.Nodes) == 2
+	})
+	staysOdd := dataNodes%2 == 1 && (dataNodes+invited)%2 == 1
 	switch {
-	case data+coming < 2:
-		return api.Errorf(http.StatusConflict, "the cluster has one data node, so a witness would only be one more machine that must be up. "+
-			"Add the second data node first (`holdfast node add`), then the witness")
-	case data%2 == 1 && (coming == 0 || (data+coming)%2 == 1) && !twoCopies:
-		return api.Errorf(http.StatusConflict, "the cluster has %d data nodes, an odd number, and no volume with two copies: a witness would make the number even, so more nodes would have to be up without tolerating more failures. "+
-			"No witness is needed; to tolerate more failures, add data nodes (`holdfast node add`)", data)
+	case dataNodes+invited < 2:
+		return api.Errorf(http.StatusConflict,
+			"the cluster has one data node, so a witness would only be one more machine that must be up. "+
+				"Add the second data node first (`holdfast node add`), then the witness")
+	case staysOdd && !twoCopies:
+		return api.Errorf(http.StatusConflict,
+			"the cluster has %d data nodes, an odd number, and no volume with two copies: "+
+				"a witness would make the number even, so more nodes would have to be up without tolerating "+
+				"more failures. "+
+				"No witness is needed; to tolerate more failures, add data nodes (`holdfast node add`)", dataNodes)
 	}
 	return nil
 }
@@ -232,32 +284,44 @@ func checkWitnessUseful(s *cluster.State, now time.Time) error {
 const defaultTokenLifetime = time.Hour
 
 // Token creates a token with which one machine can join.
-func (o *Service) Token(ctx context.Context, by string, r api.TokenRequest) (api.TokenResult, error) {
-	s, err := o.cluster.AwaitState(ctx)
+func (o *Service) Token(ctx context.Context, requester string, request api.TokenRequest) (api.TokenResult, error) {
+	state, err := o.cluster.AwaitState(ctx)
 	if err != nil {
 		return api.TokenResult{}, err
 	}
-	r.Lifetime = cmp.Or(r.Lifetime, defaultTokenLifetime)
-	if r.Replaces == "" {
-		r.Role = cmp.Or(r.Role, string(cluster.RoleData))
+
+	request.Lifetime = cmp.Or(request.Lifetime, defaultTokenLifetime)
+	if request.Replaces == "" {
+		request.Role = cmp.Or(request.Role, string(cluster.RoleData))
 	}
-	if r.Role == string(cluster.RoleWitness) && r.Replaces == "" {
-		if err := checkWitnessUseful(s, time.Now()); err != nil {
+	if request.Role == string(cluster.RoleWitness) && request.Replaces == "" {
+		if err := checkWitnessUseful(state, time.Now()); err != nil {
 			return api.TokenResult{}, err
 		}
 	}
-	cas, err := identity.ParseCertificates([]byte(s.CA))
+
+	authorities, err := identity.ParseCertificates([]byte(state.CA))
 	if err != nil {
 		return api.TokenResult{}, fmt.Errorf("read the cluster's certificate authority: %w", err)
 	}
-	t := identity.NewToken(cas[0])
-	expires := time.Now().Add(r.Lifetime).UTC().Round(time.Second)
-	token := &cluster.Token{ID: t.ID, Hash: t.Hash(), Role: cluster.Role(r.Role), Expires: expires, Replaces: r.Replaces, Issuer: r.Issuer}
-	token.IfLost = r.Replaces != "" && !r.Force && s.Version >= clusterversion.ReplaceIfLost
-	result, err := o.cluster.Do(ctx, by, cluster.Command{AddToken: token})
-	err = cmp.Or(err, result.Err())
+	secret := identity.NewToken(authorities[0])
+	expires := time.Now().Add(request.Lifetime).UTC().Round(time.Second)
+	token := &cluster.Token{
+		ID:       secret.ID,
+		Hash:     secret.Hash(),
+		Role:     cluster.Role(request.Role),
+		Expires:  expires,
+		Replaces: request.Replaces,
+		Issuer:   request.Issuer,
+	}
+	token.IfLost = request.Replaces != "" && !request.Force && state.Version >= clusterversion.ReplaceIfLost
+
+	result, err := o.cluster.Do(ctx, requester, cluster.Command{AddToken: token})
 	if err != nil {
 		return api.TokenResult{}, err
 	}
-	return api.TokenResult{ID: t.ID, Token: t.String(), Expires: expires, Address: o.id.PeerAddress}, nil
+	if err := result.Err(); err != nil {
+		return api.TokenResult{}, err
+	}
+	return api.TokenResult{ID: secret.ID, Token: secret.String(), Expires: expires, Address: o.id.PeerAddress}, nil
 }

@@ -35,11 +35,12 @@ type Disk struct {
 // Find returns the storage of a directory. sys is where sysfs is mounted, or "" for /sys. declared
 // means that the administrator vouches for it.
 func Find(sys, dir string, declared bool) Disk {
-	d := Disk{declared: declared}
-	if st := new(unix.Stat_t); unix.Stat(dir, st) == nil {
-		d.device = fmt.Sprintf("%s/dev/block/%d:%d", cmp.Or(sys, "/sys"), unix.Major(st.Dev), unix.Minor(st.Dev))
+	disk := Disk{declared: declared}
+	var stat unix.Stat_t
+	if err := unix.Stat(dir, &stat); err == nil {
+		disk.device = fmt.Sprintf("%s/dev/block/%d:%d", cmp.Or(sys, "/sys"), unix.Major(stat.Dev), unix.Minor(stat.Dev))
 	}
-	return d
+	return disk
 }
 
 // Encrypted returns one of the config.Encrypted values. The result can change while the disk is
@@ -61,24 +62,36 @@ func examine(device string) string {
 	if err != nil { // Btrfs, ZFS and overlays have device numbers of their own
 		return config.EncryptedUnknown
 	}
+
 	read := func(name string) []byte {
 		text, _ := os.ReadFile(filepath.Join(device, name)) // each kind of device has only some files
 		return text
 	}
 	if cryptUUID.Match(read("dm/uuid")) {
 		return config.EncryptedYes
-	} else if len(read("partition")) > 0 {
+	}
+	if len(read("partition")) > 0 {
 		return examine(filepath.Dir(device))
 	}
+
 	var below []string
 	slaves, _ := os.ReadDir(filepath.Join(device, "slaves"))
-	for _, s := range slaves {
-		below = append(below, examine(filepath.Join(device, "slaves", s.Name())))
+	for _, entry := range slaves {
+		below = append(below, examine(filepath.Join(device, "slaves", entry.Name())))
 	}
+
+	if len(below) == 0 {
+		if localBus.MatchString(device) && !virtualModel.Match(read("device/model")) {
+			return config.EncryptedNo
+		}
+		// A virtual machine's host or a SAN may encrypt the disk.
+		return config.EncryptedUnknown
+	}
+
 	switch {
-	case slices.Contains(below, config.EncryptedNo), len(below) == 0 && localBus.MatchString(device) && !virtualModel.Match(read("device/model")):
+	case slices.Contains(below, config.EncryptedNo):
 		return config.EncryptedNo
-	case len(below) == 0, slices.Contains(below, config.EncryptedUnknown): // a host or a SAN may encrypt it
+	case slices.Contains(below, config.EncryptedUnknown):
 		return config.EncryptedUnknown
 	}
 	return config.EncryptedYes

@@ -41,8 +41,8 @@ type aloneDecision struct {
 // replicas of the given volumes. whole lists the replicas that are complete. The decision is
 // carried out when the node restarts.
 func (g *Member) ContinueAlone(by string, now time.Time, volumes, whole []uint32) error {
-	err := vfs.WriteJSON(vfs.OS(), g.aloneName(), aloneDecision{ID: "alone-" + clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole})
-	if err != nil {
+	decision := aloneDecision{ID: "alone-" + clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole}
+	if err := vfs.WriteJSON(vfs.OS(), g.aloneName(), decision); err != nil {
 		return fmt.Errorf("record the decision to continue alone: %w", err)
 	}
 	return nil
@@ -52,52 +52,62 @@ func (g *Member) aloneName() string { return filepath.Join(join.Dir(g.cfg.Data),
 
 // loadAlone reads the pending decision, if there is one.
 func (g *Member) loadAlone() error {
-	var a aloneDecision
-	found, err := vfs.ReadJSON(vfs.OS(), g.aloneName(), &a)
+	var decision aloneDecision
+	found, err := vfs.ReadJSON(vfs.OS(), g.aloneName(), &decision)
 	if err != nil {
 		return fmt.Errorf("read the decision to continue alone: %w", err)
 	}
 	if found {
-		g.aloneDecision.Store(&a)
+		g.aloneDecision.Store(&decision)
 	}
 	return nil
 }
 
 // forceQuorum makes this node the only member of the cluster's Raft group if a decision to continue
 // alone is pending. It must run before the member starts.
-func (g *Member) forceQuorum(sm durable.StateMachine, meta durable.MetaStore, member transport.MemberID) error {
+func (g *Member) forceQuorum(
+	stateMachine durable.StateMachine, meta durable.MetaStore, member transport.MemberID,
+) error {
 	if g.aloneDecision.Load() == nil {
 		return nil
 	}
+
 	files := durable.Files{Member: member, Incarnation: g.cfg.Ledger.Incarnations(cluster.OwnGroup).Incarnation()}
-	if err := durable.ContinueAlone(g.wal, sm, meta, files); err != nil {
+	if err := durable.ContinueAlone(g.wal, stateMachine, meta, files); err != nil {
 		return err
 	}
-	return durable.DropLog(context.Background(), g.wal, sm, meta)
+	return durable.DropLog(context.Background(), g.wal, stateMachine, meta)
 }
 
 // Refuses reports whether a peer is denied access.
-func (g *Member) Refuses(p identity.Peer) bool {
-	return (g.aloneDecision.Load() != nil && p.Node != 0 && p.Node != g.cfg.Identity.Node) || g.State().IsRevoked(p.Node, p.Serial)
+func (g *Member) Refuses(peer identity.Peer) bool {
+	otherNode := peer.Node != 0 && peer.Node != g.cfg.Identity.Node
+	if otherNode && g.aloneDecision.Load() != nil {
+		return true
+	}
+	return g.State().IsRevoked(peer.Node, peer.Serial)
 }
 
 // finishAlone proposes the command that abandons the other nodes, and then clears the decision.
 // This node must be the leader.
-func (g *Member) finishAlone(ctx context.Context, a *aloneDecision) error {
-	s, self := g.State(), g.cfg.Identity.Node
-	if len(s.Nodes) > 1 {
-		r := cluster.Recover{On: self, Alone: true, Whole: a.Whole}
-		for _, id := range a.Volumes {
-			if v := s.VolumeByID(id); v != nil && slices.Contains(v.ReplicaNodes(), self) {
-				r.Volumes = append(r.Volumes, id)
+func (g *Member) finishAlone(ctx context.Context, decision *aloneDecision) error {
+	state := g.State()
+	self := g.cfg.Identity.Node
+	if len(state.Nodes) > 1 {
+		request := cluster.Recover{On: self, Alone: true, Whole: decision.Whole}
+		for _, id := range decision.Volumes {
+			if volume := state.VolumeByID(id); volume != nil && slices.Contains(volume.ReplicaNodes(), self) {
+				request.Volumes = append(request.Volumes, id)
 			}
 		}
-		res, err := g.Propose(ctx, cluster.Command{ID: a.ID, By: a.By, Recover: &r})
-		err = errors.Join(err, res.Err())
+
+		result, err := g.Propose(ctx, cluster.Command{ID: decision.ID, By: decision.By, Recover: &request})
+		err = errors.Join(err, result.Err())
 		if err != nil {
 			return fmt.Errorf("abandon the other nodes: %w", err)
 		}
 	}
+
 	if err := os.Remove(g.aloneName()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("clear the decision to continue alone: %w", err)
 	}

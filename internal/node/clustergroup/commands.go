@@ -52,6 +52,7 @@ func (c *commands) addLocked(id string) *command {
 func (c *commands) applied(id string, result cluster.Result, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	cmd, ok := c.byID[id]
 	if !ok {
 		cmd = c.addLocked(id)
@@ -59,9 +60,11 @@ func (c *commands) applied(id string, result cluster.Result, known bool) {
 	if wait.Ended(cmd.done) {
 		return
 	}
+
 	cmd.result = result
 	cmd.known = known
 	close(cmd.done)
+
 	c.recent = append(c.recent, id)
 	if len(c.recent) > commandsKept {
 		delete(c.byID, c.recent[0])

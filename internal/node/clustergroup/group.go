@@ -11,7 +11,6 @@ import (
 	"log/slog"
 	"net/http"
 	"path/filepath"
-	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -67,7 +66,12 @@ type Peers interface {
 
 // Timing converts the cluster's timing settings to their Raft form.
 func Timing(t config.Timing) core.Timing {
-	return core.Timing{Tick: time.Duration(t.Tick), ElectionTicks: t.Election, Lease: time.Duration(t.Lease), Drift: time.Duration(t.Drift)}
+	return core.Timing{
+		Tick:          time.Duration(t.Tick),
+		ElectionTicks: t.Election,
+		Lease:         time.Duration(t.Lease),
+		Drift:         time.Duration(t.Drift),
+	}
 }
 
 // segmentBytes is the segment size of the cluster's log, whose entries are small and few.
@@ -109,56 +113,79 @@ type Member struct {
 
 // Open loads this node's stored cluster state. The member can be used until ctx is done, and
 // participates in the group only after Join.
-func Open(ctx context.Context, c Config) (*Member, error) {
-	dir := join.Dir(c.Data)
-	g := &Member{cfg: c, Changes: new(wait.Changes), waiter: capacity.NewWaiter(ctx, c.Disk, c.Fail)}
+func Open(ctx context.Context, cfg Config) (*Member, error) {
+	dir := join.Dir(cfg.Data)
+	member := &Member{cfg: cfg, Changes: new(wait.Changes), waiter: capacity.NewWaiter(ctx, cfg.Disk, cfg.Fail)}
+
 	var err error
-	if g.machine, err = cluster.OpenMachine(vfs.OS(), cluster.Name(dir), func(*cluster.State) { g.Changes.Signal() }); err != nil {
+	onChange := func(*cluster.State) { member.Changes.Signal() }
+	member.machine, err = cluster.OpenMachine(vfs.OS(), cluster.Name(dir), onChange)
+	if err != nil {
 		return nil, err
 	}
-	if g.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), wal.Options{SegmentBytes: segmentBytes}); err != nil {
+	member.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), wal.Options{SegmentBytes: segmentBytes})
+	if err != nil {
 		return nil, fmt.Errorf("open its log: %w", err)
 	}
-	return g, g.loadAlone()
+
+	err = member.loadAlone()
+	return member, err
 }
 
 // Begun reports whether this node has ever received anything from the cluster's Raft group.
 func (g *Member) Begun() bool { return g.machine.Applied() > 0 || g.wal.LastIndex() > 0 }
 
 // Join creates this node's replica in the group. The replica is inactive until Start is called.
-func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
+func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 	// Until the cluster state arrives, take the timing settings from the hints that were saved when
 	// the node created or joined the cluster.
-	agreed := hints.Timing
-	if s := g.State(); s.ID != "" {
-		agreed = s.Timing
+	timing := hints.Timing
+	if state := g.State(); state.ID != "" {
+		timing = state.Timing
 	}
-	g.slack = agreed.Slack()
+	g.slack = timing.Slack()
+
 	_, known := g.cfg.Ledger.Get(cluster.OwnGroup)
-	sm := machine{g.machine, g}
+	stateMachine := machine{Machine: g.machine, member: g}
 	meta := g.waiter.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(g.cfg.Data), metaFile)})
 	member := transport.MemberID(g.cfg.Identity.Node) // in this group a node has only one generation
-	err := g.forceQuorum(sm, meta, member)
+	err := g.forceQuorum(stateMachine, meta, member)
 	if err != nil {
 		return err
 	}
+
 	var link groupLink
 	g.replica, err = replica.New(replica.Config{
+		ID:    member,
+		Peers: []transport.MemberID{1}, // the group began with the cluster's first node
+		Fresh: !known,
 		// The witness needs the state to know the nodes and its volumes. It holds no file data.
-		ID: member, Peers: []transport.MemberID{1}, Fresh: !known, WitnessState: true, Timing: Timing(agreed),
-		Log: g.waiter.Log(g.wal), Meta: meta,
-		Incarnations: g.cfg.Ledger.Incarnations(cluster.OwnGroup),
-		StateMachine: sm, Transport: &link, Clock: g.cfg.Clock, Seed: g.cfg.Clock.Random(), Ticks: g.cfg.Ticks,
-		Applied: g.applied, Event: g.event, Fatal: g.waiter.Fail, Logger: g.cfg.Log.With("raft", "cluster"), Name: func(member transport.MemberID) string { return g.State().NodeName(member.Node()) },
-		RetainBytes: segmentBytes, CheckpointBytes: segmentBytes,
+		WitnessState:    true,
+		Timing:          Timing(timing),
+		Log:             g.waiter.Log(g.wal),
+		Meta:            meta,
+		Incarnations:    g.cfg.Ledger.Incarnations(cluster.OwnGroup),
+		StateMachine:    stateMachine,
+		Transport:       &link,
+		Clock:           g.cfg.Clock,
+		Seed:            g.cfg.Clock.Random(),
+		Ticks:           g.cfg.Ticks,
+		Applied:         g.applied,
+		Event:           g.event,
+		Fatal:           g.waiter.Fail,
+		Logger:          g.cfg.Log.With("raft", "cluster"),
+		Name:            func(member transport.MemberID) string { return g.State().NodeName(member.Node()) },
+		RetainBytes:     segmentBytes,
+		CheckpointBytes: segmentBytes,
 	})
 	if err != nil {
 		return err
 	}
+
 	if err := g.cfg.Ledger.Add(cluster.OwnGroup, ledger.Entry{}); err != nil {
 		return err
 	}
-	link.Group = t.Join(cluster.OwnGroup, member, g.replica)
+	link.Group = network.Join(cluster.OwnGroup, member, g.replica)
 	g.group = link.Group
 	return nil
 }
@@ -179,12 +206,12 @@ func (g *Member) State() *cluster.State { return g.machine.State() }
 
 // Volume finds a volume by name.
 func (g *Member) Volume(name string) (*cluster.Volume, error) {
-	v := g.State().Volume(name)
-	if v == nil {
+	volume := g.State().Volume(name)
+	if volume == nil {
 		return nil, api.ErrorFrom(cause.Missing("volume", name,
 			"volume %q not found; `holdfast volume list` shows all volumes", name))
 	}
-	return v, nil
+	return volume, nil
 }
 
 // Applied returns the index of the last entry applied to the state.
@@ -192,7 +219,7 @@ func (g *Member) Applied() uint64 { return g.machine.Applied() }
 
 // Checkpoint saves the state and returns its index, or 0 if the disk is full.
 func (g *Member) Checkpoint(ctx context.Context) (uint64, error) {
-	return machine{g.machine, g}.Checkpoint(ctx)
+	return machine{Machine: g.machine, member: g}.Checkpoint(ctx)
 }
 
 // Status returns the Raft status.
@@ -214,8 +241,9 @@ func (g *Member) ServingTerm() uint64 {
 
 // Leaderless returns how long this node has been without a known leader that has a majority.
 func (g *Member) Leaderless() time.Duration {
-	st := g.replica.Status()
-	return g.leaderless.Observe(st.Leader == 0 || (st.Role == core.RoleLeader && !st.Serving))
+	status := g.replica.Status()
+	leadsWithoutServing := status.Role == core.RoleLeader && !status.Serving
+	return g.leaderless.Observe(status.Leader == 0 || leadsWithoutServing)
 }
 
 // Close stops this node's member.
@@ -230,7 +258,9 @@ func (g *Member) Close() error {
 			errs = append(errs, err)
 		}
 	}
-	return errors.Join(append(errs, g.wal.Close())...)
+
+	errs = append(errs, g.wal.Close())
+	return errors.Join(errs...)
 }
 
 // HandOver transfers leadership away if this node is the leader.
@@ -241,46 +271,52 @@ func (g *Member) HandOver(ctx context.Context) {
 	if len(g.replica.Voters()) == 1 {
 		return // there is no other voter
 	}
+
 	// If the transfer fails, the other nodes elect a leader when the lease expires.
-	if err := g.replica.Transfer(ctx, 0, ""); err != nil {
+	if err := g.replica.Transfer(ctx, 0 /* any voter */, ""); err != nil {
 		g.cfg.Log.Info("failed to transfer cluster leadership", "err", err)
 	}
 }
 
 // event handles Raft events of the cluster's group.
-func (g *Member) event(e core.Event) {
-	switch e.Kind {
+func (g *Member) event(raftEvent core.Event) {
+	switch raftEvent.Kind {
 	case core.LeaderReady:
-		g.succession.Store(e.Succession)
+		g.succession.Store(raftEvent.Succession)
 		g.leading.Store(true)
-		g.cfg.Log.Info("this node is now the cluster leader", "term", e.Term)
+		g.cfg.Log.Info("this node is now the cluster leader", "term", raftEvent.Term)
 	case core.LeaderLost:
 		g.leading.Store(false)
 		g.commands.abandon()
 	}
-	if text := report.RollbackText(e.Kind, g.cfg.Identity.Name, func() time.Time { return time.Time{} }); text != "" {
+
+	unknownTime := func() time.Time { return time.Time{} }
+	if text := report.RollbackText(raftEvent.Kind, g.cfg.Identity.Name, unknownTime); text != "" {
 		g.cfg.Note(event.Event{Kind: event.Member, Node: g.cfg.Identity.Name, Text: text})
 	}
 	g.Changes.Signal()
 }
 
-// applied is called for each entry that was applied.
+// applied is called for each entry that was applied. It passes the result to the callers that wait
+// for that command.
 func (g *Member) applied(index uint64, entry, reply []byte, _ bool) {
 	var cmd struct {
 		ID string `json:"id"`
 	}
 	text, _ := cluster.Unseal(entry)
-	if json.Unmarshal(text, &cmd) != nil || cmd.ID == "" {
+	if err := json.Unmarshal(text, &cmd); err != nil || cmd.ID == "" {
 		return
 	}
-	var r cluster.Result
-	err := json.Unmarshal(reply, &r)
-	r.Index = index
-	g.commands.applied(cmd.ID, r, err == nil)
+
+	var result cluster.Result
+	err := json.Unmarshal(reply, &result)
+	result.Index = index
+	g.commands.applied(cmd.ID, result, err == nil /* known */)
 }
 
 // ErrUnknownOutcome indicates that the leader was lost while the command was in flight.
-var ErrUnknownOutcome = errors.New("the cluster's leader was lost during the request: check whether the change took effect (`holdfast events`) before trying again")
+var ErrUnknownOutcome = errors.New("the cluster's leader was lost during the request: " +
+	"check whether the change took effect (`holdfast events`) before trying again")
 
 // Propose executes a command. It must be called on the leader. A command that is retried with the
 // same ID takes effect only once, even across leader changes.
@@ -289,19 +325,21 @@ func (g *Member) Propose(ctx context.Context, cmd cluster.Command) (cluster.Resu
 	if cmd.ID == "" {
 		cmd.ID = clock.ID()
 	}
-	c, first := g.commands.begin(cmd.ID)
+
+	tracked, first := g.commands.begin(cmd.ID)
 	if first {
 		if err := g.submit(ctx, cmd); err != nil {
 			g.commands.drop(cmd.ID)
 			return cluster.Result{}, err
 		}
 	}
+
 	select {
-	case <-c.done:
-		if !c.known {
+	case <-tracked.done:
+		if !tracked.known {
 			return cluster.Result{}, ErrUnknownOutcome
 		}
-		return c.result, nil
+		return tracked.result, nil
 	case <-ctx.Done():
 		return cluster.Result{}, fmt.Errorf("%w (%w)", ErrUnknownOutcome, context.Cause(ctx))
 	}
@@ -317,59 +355,82 @@ const (
 )
 
 // Do executes a command on the current leader, and returns when this node has applied it.
-func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
+func (g *Member) Do(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.slack)
 	defer cancel()
-	cmd.By = by
+
+	cmd.By = requester
 	if cmd.ID == "" {
 		cmd.ID = clock.ID() // reused for each attempt, so that the command takes effect once
 	}
+
 	for {
 		changed := g.Changes.Next()
-		r, err := g.try(limited, by, cmd)
-		var unreached *peers.UnreachableError
+		result, err := g.try(limited, requester, cmd)
 		switch {
 		case err == nil && cmd.SetCopies != nil && g.Leader() == 0:
-			return r, nil // it was relayed, and this node receives no entries
+			return result, nil // it was relayed, and this node receives no entries
 		case err == nil:
-			return r, g.awaitIndex(limited, r.Index)
-		case errors.Is(err, core.ErrNotLeader), errors.Is(err, core.ErrTransferring):
-		case errors.As(err, &unreached): // there will be another leader
-		case errors.Is(err, ErrUnknownOutcome) && limited.Err() == nil: // the next leader knows the outcome
-		case api.HTTPStatus(err) == http.StatusServiceUnavailable:
-		default:
-			return r, err
+			err = g.awaitIndex(limited, result.Index)
+			return result, err
+		case !shouldRetry(limited, err):
+			return result, err
 		}
-		t := time.NewTimer(LeaderPoll)
+
+		poll := time.NewTimer(LeaderPoll)
 		select {
 		case <-changed:
-		case <-t.C:
+		case <-poll.C:
 		case <-limited.Done():
-			t.Stop()
-			return r, api.Errorf(http.StatusServiceUnavailable,
-				"the cluster has no leader: a majority of its %d nodes must be up and able to reach each other before anything can be configured. Volumes whose own nodes are up are still served", len(g.State().Nodes))
+			poll.Stop()
+			return result, api.Errorf(http.StatusServiceUnavailable,
+				"the cluster has no leader: a majority of its %d nodes must be up and able to reach each other "+
+					"before anything can be configured. Volumes whose own nodes are up are still served",
+				len(g.State().Nodes))
 		}
-		t.Stop()
+		poll.Stop()
 	}
+}
+
+// shouldRetry reports whether a command that failed with err may succeed with the next leader.
+func shouldRetry(ctx context.Context, err error) bool {
+	var unreached *peers.UnreachableError
+	switch {
+	case errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrTransferring):
+		return true
+	case errors.As(err, &unreached):
+		return true // there will be another leader
+	case errors.Is(err, ErrUnknownOutcome) && ctx.Err() == nil:
+		return true // the next leader knows the outcome
+	}
+	return api.HTTPStatus(err) == http.StatusServiceUnavailable
 }
 
 // try executes a command locally if this node is the leader, and otherwise forwards it to the
 // leader.
-func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
+func (g *Member) try(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
 	if g.State().ID == "" {
 		return cluster.Result{}, core.ErrNotLeader // the cluster is being created, or this node has just joined
 	}
 	if err := g.State().CheckSettings(&cmd); err != nil {
 		return cluster.Result{}, err
 	}
-	if g.leading.Load() {
-		if e := cmd.GroupEnded; e != nil && e.How == cluster.EndingConfirmed {
-			if err := g.cfg.MayConfirm(e); err != nil {
-				return cluster.Result{}, err
-			}
-		}
-		return g.Propose(ctx, cmd)
+
+	if !g.leading.Load() {
+		return g.forward(ctx, requester, cmd)
 	}
+
+	if ended := cmd.GroupEnded; ended != nil && ended.How == cluster.EndingConfirmed {
+		if err := g.cfg.MayConfirm(ended); err != nil {
+			return cluster.Result{}, err
+		}
+	}
+	return g.Propose(ctx, cmd)
+}
+
+// forward sends a command to the leader. It returns core.ErrNotLeader if there is none to ask, and
+// ErrUnknownOutcome if the leader is lost during the request.
+func (g *Member) forward(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
 	leader := g.Leader()
 	if cmd.SetCopies != nil && cmd.SetCopies.Behind != 0 {
 		leader = g.ReportedLeader() // DRBD has suspended all writes until this command succeeds
@@ -377,23 +438,31 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 	if leader == 0 || leader == g.cfg.Identity.Node {
 		return cluster.Result{}, core.ErrNotLeader
 	}
-	c, err := g.cfg.Peers.Client(leader, by)
+	client, err := g.cfg.Peers.Client(leader, requester)
 	if err != nil {
 		return cluster.Result{}, core.ErrNotLeader
 	}
-	// A leader that hangs or has lost its power never closes the connection.
+
+	// A leader that hangs or has lost its power never closes the connection, so the request is
+	// canceled as soon as another node leads.
 	known := g.Leader()
+	replaced := func() bool {
+		current := g.Leader()
+		return current != 0 && current != known && current != leader
+	}
 	asking, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {
 		defer stop()
-		_ = g.Changes.Until(asking, func() bool { return !slices.Contains([]uint64{0, known, leader}, g.Leader()) })
+		_ = g.Changes.Until(asking, replaced) // an error means that the request has ended
 	}()
-	r, err := c.Do(asking, cmd)
-	if lost := errors.Is(err, context.Canceled) || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET); lost && ctx.Err() == nil {
+
+	result, err := client.Do(asking, cmd)
+	lost := errors.Is(err, context.Canceled) || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+	if lost && ctx.Err() == nil {
 		err = ErrUnknownOutcome
 	}
-	return r, err
+	return result, err
 }
 
 // AwaitState returns the state once it exists. There is briefly no state while the cluster is being
@@ -401,8 +470,12 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 func (g *Member) AwaitState(ctx context.Context) (*cluster.State, error) {
 	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.slack)
 	defer cancel()
-	if g.Changes.Until(limited, func() bool { return g.State().ID != "" }) != nil {
-		return nil, api.Errorf(http.StatusServiceUnavailable, "this node has not received the cluster state yet: it must reach most of the other nodes; try again in a moment")
+
+	hasState := func() bool { return g.State().ID != "" }
+	if err := g.Changes.Until(limited, hasState); err != nil {
+		return nil, api.Errorf(http.StatusServiceUnavailable,
+			"this node has not received the cluster state yet: it must reach most of the other nodes; "+
+				"try again in a moment")
 	}
 	return g.State(), nil
 }
@@ -413,30 +486,32 @@ func (g *Member) Leader() uint64 { return g.replica.Status().Leader.Node() }
 // FormerLeader returns the leader that this node last replaced, or 0 if it is unknown, and the time
 // since that leader served.
 func (g *Member) FormerLeader() (node uint64, since time.Duration) {
-	s := g.succession.Load()
-	if s == nil {
+	succession := g.succession.Load()
+	if succession == nil {
 		return 0, 0
 	}
-	return s.From.Node(), time.Duration(g.cfg.Clock.MonotonicNS() - s.LastServed)
+	return succession.From.Node(), time.Duration(g.cfg.Clock.MonotonicNS() - succession.LastServed)
 }
 
 // Silence returns the time since a node's last message, or 0 if there was none.
 func (g *Member) Silence(node uint64) time.Duration {
-	for _, p := range g.replica.Status().Peers {
-		if p.ID.Node() == node {
-			return time.Duration(max(p.SeenNS, 0))
+	for _, peer := range g.replica.Status().Peers {
+		if peer.ID.Node() == node {
+			return time.Duration(max(peer.SeenNS, 0))
 		}
 	}
 	return 0
 }
 
-// awaitIndex waits until this node has applied an entry.
+// awaitIndex waits until this node has applied an entry. It gives up without an error if the disk
+// hangs or ctx is done.
 func (g *Member) awaitIndex(ctx context.Context, index uint64) error {
 	for {
 		changed := g.Changes.Next()
 		if g.machine.Applied() >= index {
 			return nil
 		}
+
 		select {
 		case <-changed:
 		case <-time.After(LeaderPoll):
@@ -453,7 +528,7 @@ func (g *Member) awaitIndex(ctx context.Context, index uint64) error {
 // node, because unsaved changes are in the log and are saved later.
 type machine struct {
 	*cluster.Machine
-	g *Member
+	member *Member
 }
 
 // Checkpoint implements durable.StateMachine. It returns 0 if the disk is still full after the
@@ -464,9 +539,13 @@ func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
 		if !capacity.IsFull(err) {
 			return index, err
 		}
-		if had, dropErr := m.g.cfg.Disk.DropBallast(); !had || dropErr != nil {
+
+		hadBallast, dropErr := m.member.cfg.Disk.DropBallast()
+		if !hadBallast || dropErr != nil {
 			return 0, dropErr
 		}
-		m.g.cfg.Log.Error("the disk is full: free space or enlarge it. This node is now using the space it reserved for this case", "data", m.g.cfg.Data, "err", err)
+		m.member.cfg.Log.Error(
+			"the disk is full: free space or enlarge it. This node is now using the space it reserved for this case",
+			"data", m.member.cfg.Data, "err", err)
 	}
 }

@@ -1,7 +1,6 @@
 package clustergroup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -38,21 +37,25 @@ func (g *Member) Reconcile(ctx context.Context) {
 const memberTimeout = 5 * time.Second
 
 func (g *Member) reconcileOnce(ctx context.Context) error {
-	s := g.State()
-	if s.ID == "" {
+	state := g.State()
+	if state.ID == "" {
 		return g.createCluster(ctx)
 	}
-	if a := g.aloneDecision.Load(); a != nil {
-		return g.finishAlone(ctx, a)
+	if decision := g.aloneDecision.Load(); decision != nil {
+		return g.finishAlone(ctx, decision)
 	}
-	if err := g.reconcileMembers(ctx, s); err != nil {
+
+	if err := g.reconcileMembers(ctx, state); err != nil {
 		g.cfg.Log.Info("not all nodes are voting in the cluster yet", "err", err)
 	}
+
 	for _, cmd := range g.State().Plan(durable.NodesOf(g.replica.Voters())) {
-		cmd.By = "cluster"
-		r, err := g.Propose(ctx, cmd)
-		err = cmp.Or(err, r.Err())
+		cmd.By = cluster.ByCluster
+		result, err := g.Propose(ctx, cmd)
 		if err != nil {
+			return err
+		}
+		if err := result.Err(); err != nil {
 			return err
 		}
 	}
@@ -68,28 +71,34 @@ func (g *Member) createCluster(ctx context.Context) error {
 	if first == nil {
 		return errors.New("this node leads an empty cluster that it did not create: its data directory is incomplete")
 	}
+
 	first.SealedBy = cluster.NewSealer(g.cfg.Identity.ClusterKey).Public()
-	r, err := g.Propose(ctx, cluster.Command{By: "init", Init: first})
-	return cmp.Or(err, r.Err())
+	result, err := g.Propose(ctx, cluster.Command{By: "init", Init: first})
+	if err != nil {
+		return err
+	}
+	return result.Err()
 }
 
 // reconcileMembers adjusts the group's voters to match the state. New nodes that are not responding
 // yet are added later, so that they do not hold up the others.
-func (g *Member) reconcileMembers(ctx context.Context, s *cluster.State) error {
+func (g *Member) reconcileMembers(ctx context.Context, state *cluster.State) error {
 	have := durable.NodesOf(g.replica.Voters())
-	want := s.Voters()
+	want := state.Voters()
 	slices.Sort(have)
-	st := g.replica.Status()
-	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
+	status := g.replica.Status()
+	if slices.Equal(have, want) && !status.Joint && len(status.Learners) == 0 {
 		return nil
 	}
-	limited, cancel := context.WithTimeout(ctx, memberTimeout+s.Timing.Slack())
+
+	limited, cancel := context.WithTimeout(ctx, memberTimeout+state.Timing.Slack())
 	defer cancel()
-	there := slices.DeleteFunc(slices.Clone(want), func(m uint64) bool {
-		return !slices.Contains(have, m) && !g.cfg.Peers.Answers(limited, m)
+
+	voters := slices.DeleteFunc(slices.Clone(want), func(node uint64) bool {
+		return !slices.Contains(have, node) && !g.cfg.Peers.Answers(limited, node)
 	})
-	if len(there) == 1 && len(want) > 1 && g.replica.PairStatus().State == core.PairAlone {
+	if len(voters) == 1 && len(want) > 1 && g.replica.PairStatus().State == core.PairAlone {
 		return nil // the other node of the pair stays a learner until it is back
 	}
-	return g.replica.SetMembers(limited, durable.MemberIDs(there))
+	return g.replica.SetMembers(limited, durable.MemberIDs(voters))
 }

@@ -24,36 +24,40 @@ func (g *Member) ReportedLeader() uint64 { return cmp.Or(g.Leader(), g.remoteLea
 func (g *Member) FindLeader(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := g.Changes.Next()
-		s := g.State()
-		if len(s.Failover) == 0 {
+		state := g.State()
+		if len(state.Failover) == 0 {
 			g.remoteLeader.Store(0)
 			_ = wait.For(ctx, changed)
 			continue
 		}
+
 		if leader := g.Leader(); leader != 0 {
 			g.remoteLeader.Store(leader) // most likely it still leads when the link to it fails
 		} else {
-			g.askForLeader(ctx, s)
+			g.askForLeader(ctx, state)
 		}
 		wait.Pause(ctx, findLeaderEvery)
 	}
 }
 
-func (g *Member) askForLeader(ctx context.Context, s *cluster.State) {
+// askForLeader asks all other nodes at once, and remembers one that says that it leads.
+func (g *Member) askForLeader(ctx context.Context, state *cluster.State) {
 	ctx, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
+
 	var asking sync.WaitGroup
-	for i := range s.Nodes {
-		number := s.Nodes[i].Number
+	for i := range state.Nodes {
+		number := state.Nodes[i].Number
 		if number == g.cfg.Identity.Node {
 			continue
 		}
-		c, err := g.cfg.Peers.Client(number, "")
+		client, err := g.cfg.Peers.Client(number, "")
 		if err != nil {
 			continue // a witness
 		}
+
 		asking.Go(func() {
-			if status, err := c.Status(ctx, true); err == nil && status.Quorum.Serving {
+			if status, err := client.Status(ctx, true /* local */); err == nil && status.Quorum.Serving {
 				g.remoteLeader.Store(number)
 			}
 		})

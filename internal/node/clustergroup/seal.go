@@ -19,12 +19,14 @@ type seal struct {
 func (g *Member) submit(ctx context.Context, cmd cluster.Command) error {
 	g.seal.mu.Lock()
 	defer g.seal.mu.Unlock()
-	s := g.State()
+
+	state := g.State()
 	sealed := g.cfg.Identity.ClusterKey != nil
 	if sealed {
-		g.seal.count = max(g.seal.count, s.Count) + 1
+		g.seal.count = max(g.seal.count, state.Count) + 1
 		cmd.Count = g.seal.count
 	}
+
 	entry, err := cmd.Encode()
 	if err != nil {
 		return err
@@ -32,8 +34,10 @@ func (g *Member) submit(ctx context.Context, cmd cluster.Command) error {
 	if sealed {
 		entry = cluster.NewSealer(g.cfg.Identity.ClusterKey).Seal(entry)
 	}
+
 	if len(entry) > maxEntryBytes {
-		return fmt.Errorf("%w: the change is %d bytes and the limit is %d; split it into smaller changes", replica.ErrTooLarge, len(entry), maxEntryBytes)
+		return fmt.Errorf("%w: the change is %d bytes and the limit is %d; split it into smaller changes",
+			replica.ErrTooLarge, len(entry), maxEntryBytes)
 	}
 	return g.replica.Propose(ctx, entry)
 }

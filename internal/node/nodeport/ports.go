@@ -68,35 +68,40 @@ func New(c Config) *Ports {
 
 // Serve accepts a volume's clients at a port on this node's own addresses until ctx is done. It
 // forwards the clients if the volume is served elsewhere.
-func (p *Ports) Serve(ctx context.Context, port uint16, c forward.ProxyConfig) {
-	c.Dial = p.cfg.Dial
-	c.Balancers = p.cfg.Balancers
-	c.MaxConns = p.cfg.MaxConns
-	proxy := forward.NewProxy(c)
+func (p *Ports) Serve(ctx context.Context, port uint16, proxyConfig forward.ProxyConfig) {
+	proxyConfig.Dial = p.cfg.Dial
+	proxyConfig.Balancers = p.cfg.Balancers
+	proxyConfig.MaxConns = p.cfg.MaxConns
+	proxy := forward.NewProxy(proxyConfig)
+
 	var work sync.WaitGroup
 	defer work.Wait()
 	listeners := make(map[netip.Addr]context.CancelFunc)
 	setting := "node port " + strconv.Itoa(int(port))
 	defer p.cfg.Problems.Forget(setting)
+
 	for ; ctx.Err() == nil; wait.Pause(ctx, wait.UntilBeat(addressesCheck)) {
-		v := p.cfg.State().VolumeByID(uint32(c.Volume))
-		if v == nil {
+		volume := p.cfg.State().VolumeByID(uint32(proxyConfig.Volume))
+		if volume == nil {
 			continue // it is being deleted
 		}
-		addrs := p.Addrs(ctx, &v.Spec)
+
+		addrs := p.Addrs(ctx, &volume.Spec)
 		for ip, stop := range listeners {
 			if !slices.Contains(addrs, ip) && !isOwn(ctx, ip) {
 				stop()
 				delete(listeners, ip)
 			}
 		}
+
 		for _, ip := range addrs {
 			if listeners[ip] == nil {
 				ctx, stop := context.WithCancel(ctx)
 				listeners[ip] = stop
-				work.Go(func() { p.listen(ctx, c.Volume, netip.AddrPortFrom(ip, port), proxy) })
+				work.Go(func() { p.listen(ctx, proxyConfig.Volume, netip.AddrPortFrom(ip, port), proxy) })
 			}
 		}
+
 		err := proxy.ConfigError()
 		if len(listeners) == 0 {
 			err = fmt.Errorf("the node's address %s does not resolve, or the machine has no address", p.cfg.Address)
@@ -113,12 +118,14 @@ const addressesCheck = 10 * time.Second
 func (p *Ports) Addrs(ctx context.Context, spec *config.VolumeSpec) []netip.Addr {
 	own, _ := platform.Addrs(ctx) // the caller retries
 	host, _, _ := net.SplitHostPort(p.cfg.Address)
+
 	limited, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	peer, err := platform.Lookup(limited, host)
 	if err != nil {
 		return nil // an unresponsive name server must not cause the port to open at additional addresses
 	}
+
 	if _, err := netip.ParseAddr(host); err != nil && host != "localhost" {
 		// Debian maps a machine's own name to 127.0.1.1, where no client can connect.
 		peer = slices.DeleteFunc(peer, netip.Addr.IsLoopback)
@@ -133,23 +140,27 @@ const lookupTimeout = time.Second
 // addresses and one address in each of the volume's networks. If the machine has none of the peer
 // addresses, as behind NAT or a Kubernetes Service, it picks all fixed addresses, because clients
 // may arrive at any of them.
-func choose(own []netip.Prefix, peer []netip.Addr, spec *config.VolumeSpec, moves func(netip.Addr) bool) []netip.Addr {
+func choose(
+	own []netip.Prefix, peer []netip.Addr, spec *config.VolumeSpec, isFloating func(netip.Addr) bool,
+) []netip.Addr {
 	var chosen, fixed []netip.Addr
 	for _, ip := range peer {
 		if address.Has(own, ip) {
 			chosen = append(chosen, ip.Unmap())
 		}
 	}
-	for _, p := range own {
-		if p.Addr().IsGlobalUnicast() && !moves(p.Addr()) {
-			fixed = append(fixed, p.Addr())
+
+	for _, prefix := range own {
+		if prefix.Addr().IsGlobalUnicast() && !isFloating(prefix.Addr()) {
+			fixed = append(fixed, prefix.Addr())
 		}
 	}
 	if len(chosen) == 0 {
 		return fixed
 	}
-	for _, m := range spec.FloatingMounts() {
-		if i := slices.IndexFunc(fixed, m.Prefix.Contains); i >= 0 && !slices.Contains(chosen, fixed[i]) {
+
+	for _, mount := range spec.FloatingMounts() {
+		if i := slices.IndexFunc(fixed, mount.Prefix.Contains); i >= 0 && !slices.Contains(chosen, fixed[i]) {
 			chosen = append(chosen, fixed[i])
 		}
 	}
@@ -163,17 +174,19 @@ func isOwn(ctx context.Context, ip netip.Addr) bool {
 }
 
 // listen serves one address of a volume until ctx is done.
-func (p *Ports) listen(ctx context.Context, volume uint64, at netip.AddrPort, proxy *forward.Proxy) {
-	setting := "node port " + at.String()
+func (p *Ports) listen(ctx context.Context, volume uint64, addr netip.AddrPort, proxy *forward.Proxy) {
+	setting := "node port " + addr.String()
 	defer p.cfg.Problems.Forget(setting)
+
 	for ; ctx.Err() == nil; wait.Pause(ctx, listenRetry) {
-		ln, err := platform.Listen(ctx, "tcp", at.String())
+		listener, err := platform.Listen(ctx, "tcp", addr.String())
 		if err == nil {
 			p.cfg.Problems.Forget(setting)
 			p.count(volume, 1)
-			err = proxy.Serve(ctx, ln)
+			err = proxy.Serve(ctx, listener)
 			p.count(volume, -1)
 		}
+
 		if errors.Is(err, syscall.EADDRINUSE) {
 			err = errors.New("another program is using the port; stop it, or choose another --node-port")
 		}
@@ -189,6 +202,7 @@ const listenRetry = time.Second
 func (p *Ports) count(volume uint64, delta int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.listenerCount[volume] += delta
 	if p.listenerCount[volume] == 0 {
 		delete(p.listenerCount, volume)

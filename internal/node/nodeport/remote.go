@@ -25,26 +25,37 @@ type remoteVolume struct {
 
 // remoteVolumes returns the volumes that have no replica here but whose node ports this node must
 // serve. A witness serves none, because it is small and may be far away.
-func (p *Ports) remoteVolumes(s *cluster.State) map[uint32]*cluster.Volume {
-	all := make(map[uint32]*cluster.Volume)
-	self := s.Node(p.cfg.Self)
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		if v.Spec.NodePort != 0 && self != nil && self.Role == cluster.RoleData && !slices.Contains(v.ReplicaNodes(), self.Number) && !slices.Contains(s.Servers(v), self.Number) {
-			all[v.ID] = v
+func (p *Ports) remoteVolumes(state *cluster.State) map[uint32]*cluster.Volume {
+	volumes := make(map[uint32]*cluster.Volume)
+	self := state.Node(p.cfg.Self)
+	if self == nil || self.Role != cluster.RoleData {
+		return volumes
+	}
+
+	for i := range state.Volumes {
+		volume := &state.Volumes[i]
+		if volume.Spec.NodePort == 0 {
+			continue
+		}
+		hasReplica := slices.Contains(volume.ReplicaNodes(), self.Number)
+		if !hasReplica && !slices.Contains(state.Servers(volume), self.Number) {
+			volumes[volume.ID] = volume
 		}
 	}
-	return all
+	return volumes
 }
 
 // CloseStale closes the node ports of volumes that were deleted or changed. It also closes the
 // ports of volumes now assigned to this node, because their servers open them.
-func (p *Ports) CloseStale(s *cluster.State) {
-	wanted := p.remoteVolumes(s)
-	for id, r := range p.remote {
-		if v := wanted[id]; v == nil || v.Spec.NodePort != r.port || !slices.Equal(s.Servers(v), r.members) {
-			r.stop()
-			r.work.Wait()
+func (p *Ports) CloseStale(state *cluster.State) {
+	wanted := p.remoteVolumes(state)
+	for id, remote := range p.remote {
+		volume := wanted[id]
+		stale := volume == nil || volume.Spec.NodePort != remote.port ||
+			!slices.Equal(state.Servers(volume), remote.members)
+		if stale {
+			remote.stop()
+			remote.work.Wait()
 			delete(p.remote, id)
 		}
 	}
@@ -52,36 +63,39 @@ func (p *Ports) CloseStale(s *cluster.State) {
 
 // OpenMissing opens the missing node ports and serves them until ctx is done. Call it after
 // stopping the servers of volumes that have left this node.
-func (p *Ports) OpenMissing(ctx context.Context, s *cluster.State) {
-	for id, v := range p.remoteVolumes(s) {
+func (p *Ports) OpenMissing(ctx context.Context, state *cluster.State) {
+	for id, volume := range p.remoteVolumes(state) {
 		if p.remote[id] == nil {
-			p.remote[id] = p.open(ctx, v, s.Servers(v))
+			p.remote[id] = p.open(ctx, volume, state.Servers(volume))
 		}
 	}
 }
 
 // open opens the node port of a volume that other nodes hold.
-func (p *Ports) open(ctx context.Context, v *cluster.Volume, members []uint64) *remoteVolume {
+func (p *Ports) open(ctx context.Context, volume *cluster.Volume, members []uint64) *remoteVolume {
 	ctx, stop := context.WithCancel(ctx)
-	r := &remoteVolume{port: v.Spec.NodePort, members: members, stop: stop}
+	remote := &remoteVolume{port: volume.Spec.NodePort, members: members, stop: stop}
+
 	leader := new(reportedLeader)
-	name, id := v.Spec.Name, v.ID
-	for _, m := range r.members {
-		r.work.Go(func() { p.watchLeader(ctx, m, name, id, leader) })
+	name, id := volume.Spec.Name, volume.ID
+	for _, member := range remote.members {
+		remote.work.Go(func() { p.watchLeader(ctx, member, name, id, leader) })
 	}
+
+	// The target is never this node.
 	target := func() forward.Target {
 		node, changed := leader.Get()
 		return forward.Target{Node: node, Changed: changed}
 	}
-	proxy := forward.ProxyConfig{Volume: uint64(id), Target: target, Log: p.cfg.Log.With("volume", name)} // the target is never this node
-	r.work.Go(func() { p.Serve(ctx, r.port, proxy) })
-	return r
+	proxy := forward.ProxyConfig{Volume: uint64(id), Target: target, Log: p.cfg.Log.With("volume", name)}
+	remote.work.Go(func() { p.Serve(ctx, remote.port, proxy) })
+	return remote
 }
 
 // Wait waits until all ports are closed. Call it after the context passed to OpenMissing is done.
 func (p *Ports) Wait() {
-	for _, r := range p.remote {
-		r.work.Wait()
+	for _, remote := range p.remote {
+		remote.work.Wait()
 	}
 }
 
@@ -102,12 +116,12 @@ type reportedLeader struct {
 
 // record records a node's report. A node that was cut off or paused may still report an earlier
 // leader.
-func (r *reportedLeader) record(l peerapi.LeaderResult) {
+func (r *reportedLeader) record(reported peerapi.LeaderResult) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if l.Term >= r.term {
-		r.term = l.Term
-		r.Set(l.Node)
+	if reported.Term >= r.term {
+		r.term = reported.Term
+		r.Set(reported.Node)
 	}
 }
 
@@ -116,29 +130,37 @@ func (r *reportedLeader) record(l peerapi.LeaderResult) {
 func (p *Ports) watchLeader(ctx context.Context, member uint64, volume string, id uint32, leader *reportedLeader) {
 	known := uint64(0)
 	for ctx.Err() == nil {
-		now, err := p.askLeader(ctx, member, volume, id, known)
+		reported, err := p.askLeader(ctx, member, volume, id, known)
 		if err != nil {
 			known = 0 // treat its next report as new
 			wait.Pause(ctx, leaderRetry)
 			continue
 		}
-		if now.Node != known && now.Node != 0 {
-			leader.record(now)
+
+		if reported.Node != known && reported.Node != 0 {
+			leader.record(reported)
 		}
-		known = now.Node
+		known = reported.Node
 	}
 }
 
-func (p *Ports) askLeader(ctx context.Context, member uint64, volume string, id uint32, known uint64) (peerapi.LeaderResult, error) {
+// askLeader asks a member for a volume's leader. The member answers when the leader differs from
+// known, or after LeaderHold.
+func (p *Ports) askLeader(
+	ctx context.Context, member uint64, volume string, id uint32, known uint64,
+) (peerapi.LeaderResult, error) {
 	limited, cancel := context.WithTimeout(ctx, LeaderHold+peers.AnswerTimeout)
 	defer cancel()
-	c, err := p.cfg.Peers.Client(member, "")
+
+	client, err := p.cfg.Peers.Client(member, "")
 	if err != nil {
 		return peerapi.LeaderResult{}, err
 	}
-	r, err := peerapi.OpLeader.CallNamed(limited, c.Conn, volume, peerapi.LeaderOptions{Wait: true, Known: known})
-	if err == nil && r.ID != id {
+
+	result, err := peerapi.OpLeader.CallNamed(limited, client.Conn, volume,
+		peerapi.LeaderOptions{Wait: true, Known: known})
+	if err == nil && result.ID != id {
 		err = fmt.Errorf("volume %s is a different volume on that node", volume)
 	}
-	return r, err
+	return result, err
 }

@@ -29,29 +29,39 @@ func (p *plan) addObjection(format string, args ...any) {
 
 // best returns the most up-to-date replica of a volume and this node's replica. Either is nil if it
 // does not exist.
-func (p *plan) best(v *cluster.Volume) (best, own *api.LastCopy) {
+func (p *plan) best(volume *cluster.Volume) (best, own *api.LastCopy) {
 	for i := range p.copies {
-		c := &p.copies[i]
-		if c.Group != v.ID {
+		replica := &p.copies[i]
+		if replica.Group != volume.ID {
 			continue
 		}
-		if c.ID == p.status.ID {
-			own = c
+
+		isOwn := replica.ID == p.status.ID
+		if isOwn {
+			own = replica
 		}
-		if best == nil || c.Newer(best) || (c.ID == p.status.ID && !best.Newer(c)) {
-			best = c
+		winsTie := isOwn && best != nil && !best.Newer(replica)
+		if best == nil || replica.Newer(best) || winsTie {
+			best = replica
 		}
 	}
 	return best, own
 }
 
-// choose plans to continue a volume from c. It objects if c is preferred only because a more recent
-// replica lacks file data.
-func (p *plan) choose(c *api.LastCopy) {
-	p.Volumes = append(p.Volumes, *c)
+// choose plans to continue a volume from chosen. It objects if chosen is preferred only because a
+// more recent replica lacks file data.
+func (p *plan) choose(chosen *api.LastCopy) {
+	p.Volumes = append(p.Volumes, *chosen)
+
 	for i := range p.copies {
-		if o := &p.copies[i]; o.Group == c.Group && o.Problem == "" && o.Ahead(c) && c.Newer(o) {
-			p.addObjection("the copy of volume %s on node %s has more recent changes than the one on node %s, but lacks %s of file data: to continue with it instead, stop node %[3]s", c.Volume, o.Node, c.Node, humanize.IBytes(o.MissingBytes))
+		other := &p.copies[i]
+		if other.Group != chosen.Group || other.Problem != "" {
+			continue
+		}
+		if other.Ahead(chosen) && chosen.Newer(other) {
+			p.addObjection("the copy of volume %s on node %s has more recent changes than the one on node %s, "+
+				"but lacks %s of file data: to continue with it instead, stop node %[3]s",
+				chosen.Volume, other.Node, chosen.Node, humanize.IBytes(other.MissingBytes))
 		}
 	}
 }
@@ -59,25 +69,32 @@ func (p *plan) choose(c *api.LastCopy) {
 // continueVolumes plans the recovery of leaderless volumes in a cluster that has a leader.
 func (p *plan) continueVolumes(only string) {
 	for i := range p.state.Volumes {
-		v := &p.state.Volumes[i]
-		name := v.Spec.Name
-		if s := p.status.Volume(name); (only != "" && name != only) || !backing.Of(&v.Spec).Replicated() || s == nil || report.IsServed(s) {
+		volume := &p.state.Volumes[i]
+		name := volume.Spec.Name
+		selected := only == "" || name == only
+		if !selected || !backing.Of(&volume.Spec).Replicated() {
 			continue
 		}
-		best, _ := p.best(v)
+		if status := p.status.Volume(name); status == nil || report.IsServed(status) {
+			continue
+		}
+
+		best, _ := p.best(volume)
 		if best == nil || best.Problem != "" {
 			p.Lost = append(p.Lost, name)
 			continue
 		}
 		p.choose(best)
+
 		for _, node := range p.status.Nodes {
-			if slices.Contains(v.Members, node.ID) {
+			if slices.Contains(volume.Members, node.ID) {
 				p.checkStopped(&node)
-				p.checkDisk(&node, v)
+				p.checkDisk(&node, volume)
 			}
 		}
-		if p.healthyMembers(v) == len(v.Members) {
-			p.addObjection("all nodes of volume %s are up and have their copies, so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
+		if p.healthyMembers(volume) == len(volume.Members) {
+			p.addObjection("all nodes of volume %s are up and have their copies, "+
+				"so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
 		}
 	}
 }
@@ -85,22 +102,28 @@ func (p *plan) continueVolumes(only string) {
 // rolledBack plans a new epoch for a volume whose only replica was rolled back. With several
 // replicas, the others detect a rollback and repair it.
 func (p *plan) rolledBack(name string, leaderless bool) error {
-	v := p.state.Volume(name)
+	volume := p.state.Volume(name)
 	switch {
-	case v == nil:
+	case volume == nil:
 		return api.Errorf(http.StatusBadRequest, "name the volume that was rolled back")
 	case leaderless:
-		return api.Errorf(http.StatusConflict, "the cluster has no leader: start its nodes, or run `holdfast recover` first")
-	case !backing.Of(&v.Spec).Replicated():
-		return api.Errorf(http.StatusConflict, "volume %s is on the storage of group %s: name the group instead", name, v.Spec.Group)
-	case len(v.ReplicaNodes()) != 1:
-		return api.Errorf(http.StatusConflict, "volume %s has several copies, which detect and repair a rollback themselves", name)
+		return api.Errorf(http.StatusConflict,
+			"the cluster has no leader: start its nodes, or run `holdfast recover` first")
+	case !backing.Of(&volume.Spec).Replicated():
+		return api.Errorf(http.StatusConflict, "volume %s is on the storage of group %s: name the group instead",
+			name, volume.Spec.Group)
+	case len(volume.ReplicaNodes()) != 1:
+		return api.Errorf(http.StatusConflict,
+			"volume %s has several copies, which detect and repair a rollback themselves", name)
 	}
-	best, _ := p.best(v)
+
+	best, _ := p.best(volume)
 	if best == nil || best.Problem != "" {
 		p.Lost = append(p.Lost, name)
 		return nil
 	}
+
+	// A recovery from an incomplete replica is what starts the new epoch.
 	best.Complete = false
 	p.choose(best)
 	return nil
@@ -108,13 +131,17 @@ func (p *plan) rolledBack(name string, leaderless bool) error {
 
 // healthyMembers counts the members of a volume that are up and either have a usable replica or are
 // witnesses.
-func (p *plan) healthyMembers(v *cluster.Volume) int {
+func (p *plan) healthyMembers(volume *cluster.Volume) int {
 	count := 0
 	for i := range p.status.Nodes {
-		m := &p.status.Nodes[i]
-		up := slices.Contains(v.Members, m.ID) && (m.State == api.NodeAnswers || m.State == api.NodeSelf)
-		has := slices.ContainsFunc(p.copies, func(c api.LastCopy) bool { return c.Group == v.ID && c.ID == m.ID && c.Problem == "" })
-		if up && (has || durable.IsWitness(m.ID)) {
+		node := &p.status.Nodes[i]
+		up := node.State == api.NodeAnswers || node.State == api.NodeSelf
+		if !up || !slices.Contains(volume.Members, node.ID) {
+			continue
+		}
+
+		usableThere := func(c api.LastCopy) bool { return c.Group == volume.ID && c.ID == node.ID && c.Problem == "" }
+		if slices.ContainsFunc(p.copies, usableThere) || durable.IsWitness(node.ID) {
 			count++
 		}
 	}
@@ -126,34 +153,40 @@ func (p *plan) continueAlone() {
 	self := p.status.ID
 	p.Survivor = p.status.Node
 	for i := range p.status.Nodes {
-		m := &p.status.Nodes[i]
-		if m.ID == self {
-			p.checkPair(m.Faults)
+		node := &p.status.Nodes[i]
+		if node.ID == self {
+			p.checkPair(node.Faults)
 			continue
 		}
-		p.checkStopped(m)
-		p.Abandoned = append(p.Abandoned, m.Name)
-		if m.State == api.NodeAnswers {
-			p.Up = append(p.Up, m.Name)
+
+		p.checkStopped(node)
+		p.Abandoned = append(p.Abandoned, node.Name)
+		if node.State == api.NodeAnswers {
+			p.Up = append(p.Up, node.Name)
 		}
 	}
+
 	for i := range p.state.Volumes {
-		v := &p.state.Volumes[i]
-		name := v.Spec.Name
-		if !backing.Of(&v.Spec).Replicated() || slices.Equal(v.ReplicaNodes(), []uint64{self}) {
+		volume := &p.state.Volumes[i]
+		name := volume.Spec.Name
+		if !backing.Of(&volume.Spec).Replicated() || slices.Equal(volume.ReplicaNodes(), []uint64{self}) {
 			continue // it needs no other node
 		}
-		best, own := p.best(v)
-		switch {
-		case own == nil || own.Problem != "":
+
+		best, own := p.best(volume)
+		if own == nil || own.Problem != "" {
 			p.Lost = append(p.Lost, name)
-		default:
+		} else {
 			p.choose(own)
 		}
-		if s := p.status.Volume(name); s != nil && report.IsServed(s) {
-			p.addObjection("volume %s is served by node %s, which would be abandoned: instead, start enough nodes for the cluster to elect a leader", name, s.Leader)
+
+		if status := p.status.Volume(name); status != nil && report.IsServed(status) {
+			p.addObjection("volume %s is served by node %s, which would be abandoned: "+
+				"instead, start enough nodes for the cluster to elect a leader", name, status.Leader)
 		} else if best != nil && best != own && best.Problem == "" {
-			p.addObjection("node %s has a newer or more complete copy of volume %s than this node: run this command there, or first back up that copy there with `holdfast backup run %s --repository DIR --as-is`", best.Node, name, name)
+			p.addObjection("node %s has a newer or more complete copy of volume %s than this node: "+
+				"run this command there, or first back up that copy there with "+
+				"`holdfast backup run %s --repository DIR --as-is`", best.Node, name, name)
 		}
 	}
 }
@@ -162,17 +195,21 @@ func (p *plan) continueAlone() {
 // replicas, which may be the most recent ones.
 func (p *plan) checkStopped(node *api.NodeStatus) {
 	switch {
-	case node.State == api.NodeRefuses, node.State == api.NodeExpired:
-		p.addObjection("node %s is not lost, but unreachable because of a certificate: compare the clocks (`date`) of both nodes", node.Name)
+	case node.State == api.NodeRefuses || node.State == api.NodeExpired:
+		p.addObjection(
+			"node %s is not lost, but unreachable because of a certificate: compare the clocks (`date`) of both nodes",
+			node.Name)
 	case node.Slow():
-		p.addObjection("node %s is still connected, and only slow to respond: check its load and its network, or stop it", node.Name)
+		p.addObjection(
+			"node %s is still connected, and only slow to respond: check its load and its network, or stop it",
+			node.Name)
 	}
 }
 
 // checkDisk objects to continuing without a replica whose disk may only be unmounted or
 // missing from the configuration.
-func (p *plan) checkDisk(node *api.NodeStatus, v *cluster.Volume) {
-	remedy := node.DiskRemedy(v.Spec.Name, v.Spec.Disk)
+func (p *plan) checkDisk(node *api.NodeStatus, volume *cluster.Volume) {
+	remedy := node.DiskRemedy(volume.Spec.Name, volume.Spec.Disk)
 	if remedy != "" {
 		p.addObjection("%s", remedy)
 	}
@@ -180,14 +217,18 @@ func (p *plan) checkDisk(node *api.NodeStatus, v *cluster.Volume) {
 
 // checkPair objects to the recovery if this node belongs to a pair and is missing no data, because
 // there is then a better way to continue.
-func (p *plan) checkPair(own []api.Fault) {
-	for _, f := range own {
-		other := p.state.NodeNamed(f.Peer)
+func (p *plan) checkPair(ownFaults []api.Fault) {
+	for _, fault := range ownFaults {
+		other := p.state.NodeNamed(fault.Peer)
+		stuckOnPowerOff := fault.Kind == api.FaultPairStuck && other != nil && other.Fence.PowersOff()
 		switch {
-		case f.Kind == api.FaultPairFencing:
-			p.addObjection("this node is fencing node %s and will then continue automatically, with all open files and locks: see `holdfast status`", f.Peer)
-		case f.Kind == api.FaultPairWaits, f.Kind == api.FaultPairStuck && other != nil && other.Fence.PowersOff():
-			p.addObjection("this node is not missing any data: once node %s is definitely off, `holdfast node confirm-off %[1]s` continues with all open files and locks, and that node can rejoin", f.Peer)
+		case fault.Kind == api.FaultPairFencing:
+			p.addObjection("this node is fencing node %s and will then continue automatically, "+
+				"with all open files and locks: see `holdfast status`", fault.Peer)
+		case fault.Kind == api.FaultPairWaits || stuckOnPowerOff:
+			p.addObjection("this node is not missing any data: once node %s is definitely off, "+
+				"`holdfast node confirm-off %[1]s` continues with all open files and locks, and that node can rejoin",
+				fault.Peer)
 		}
 	}
 }

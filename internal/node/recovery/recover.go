@@ -77,122 +77,158 @@ type Peers interface {
 func New(c Config) *Recoverer { return &Recoverer{cfg: c} }
 
 // Recover implements api.OpRecover.
-func (r *Recoverer) Recover(ctx context.Context, by string, q api.RecoverRequest) (api.Recovery, error) {
+func (r *Recoverer) Recover(ctx context.Context, requester string, request api.RecoverRequest) (api.Recovery, error) {
 	if durable.IsWitness(r.cfg.Self) {
-		return api.Recovery{}, api.Errorf(http.StatusConflict, "node %s is a witness and holds no data: run this on a remaining data node", r.cfg.Name)
+		return api.Recovery{}, api.Errorf(http.StatusConflict,
+			"node %s is a witness and holds no data: run this on a remaining data node", r.cfg.Name)
 	}
-	if q.Volume != "" {
-		if _, err := r.cfg.Cluster.Volume(q.Volume); err != nil {
+	if request.Volume != "" {
+		if _, err := r.cfg.Cluster.Volume(request.Volume); err != nil {
 			return api.Recovery{}, err
 		}
 	}
+
 	status, alone, err := r.lostMajority(ctx)
 	if err != nil {
 		return api.Recovery{}, err
 	}
+
 	state := r.cfg.Cluster.State()
-	p := newPlan(state, &status, r.askCopies(ctx, state))
+	planned := newPlan(state, &status, r.askCopies(ctx, state))
 	switch {
-	case q.RolledBack:
-		if err := p.rolledBack(q.Volume, alone); err != nil {
+	case request.RolledBack:
+		if err := planned.rolledBack(request.Volume, alone); err != nil {
 			return api.Recovery{}, err
 		}
 	case alone:
-		p.continueAlone()
-		r.checkAddresses(ctx, state, p)
+		planned.continueAlone()
+		r.checkAddresses(ctx, state, planned)
 	default:
-		p.continueVolumes(q.Volume)
-		r.checkAddresses(ctx, state, p)
+		planned.continueVolumes(request.Volume)
+		r.checkAddresses(ctx, state, planned)
 	}
-	switch {
-	case !q.Do || p.Empty():
-		return p.Recovery, nil
-	case len(p.Objections) > 0 && !q.Force:
-		return p.Recovery, api.Errorf(http.StatusConflict, "nothing was changed: %s", p.Objections[0])
-	case alone:
-		volumes, whole := groupsOf(p.Volumes)
-		return p.Recovery, r.cfg.ContinueAlone(ctx, by, volumes, whole)
+
+	if !request.Do || planned.Empty() {
+		return planned.Recovery, nil
 	}
-	return p.Recovery, r.proposeRecovery(ctx, by, p.Volumes)
+	if len(planned.Objections) > 0 && !request.Force {
+		return planned.Recovery, api.Errorf(http.StatusConflict, "nothing was changed: %s", planned.Objections[0])
+	}
+
+	if alone {
+		volumes, whole := groupsOf(planned.Volumes)
+		err = r.cfg.ContinueAlone(ctx, requester, volumes, whole)
+	} else {
+		err = r.proposeRecovery(ctx, requester, planned.Volumes)
+	}
+	return planned.Recovery, err
 }
 
 // lostMajority waits until the cluster and every volume either has a leader or has clearly lost its
 // majority, and returns the status. alone is true if the cluster has no leader.
-func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool, err error) {
+func (r *Recoverer) lostMajority(ctx context.Context) (status api.Status, alone bool, err error) {
 	slack := r.cfg.Cluster.State().Timing.Slack()
 	longestElection := lostAfter + slack
 
 	limited, cancel := context.WithTimeout(ctx, lostTimeout+2*slack)
 	defer cancel()
-	for began := time.Now(); limited.Err() == nil; {
-		s = r.cfg.Status(limited)
-		between := s.Quorum.Leaderless > 0 && s.Quorum.Leaderless < longestElection
-		for i := range s.Volumes {
-			v := &s.Volumes[i]
-			between = between || (!report.IsServed(v) && v.UnservedFor > 0 && v.UnservedFor < longestElection)
-			// Followers briefly remember a leader that is gone.
-			secondhand := v.Leader != "" && v.Role != core.RoleLeader.String()
-			between = between || (secondhand && time.Since(began) < longestElection)
-		}
-		for i := range s.Nodes {
-			// Its connections show in a moment whether the node is slow or has just failed.
-			between = between || (s.Nodes[i].Slow() && time.Since(began) < api.ConnectionLinger)
-		}
-		if !between {
-			return s, s.Quorum.Leaderless > 0, nil
+
+	began := time.Now()
+	for limited.Err() == nil {
+		status = r.cfg.Status(limited)
+		if !unsettled(&status, began, longestElection) {
+			return status, status.Quorum.Leaderless > 0, nil
 		}
 		wait.Pause(limited, 10*clustergroup.LeaderPoll)
 	}
-	return s, false, api.Errorf(http.StatusServiceUnavailable, "leadership keeps changing, so nothing can be declared lost: check `holdfast status` and try again")
+	return status, false, api.Errorf(http.StatusServiceUnavailable,
+		"leadership keeps changing, so nothing can be declared lost: check `holdfast status` and try again")
+}
+
+// unsettled reports whether it is too early to tell from a status which majorities are lost. began
+// is when the caller started to watch.
+func unsettled(status *api.Status, began time.Time, longestElection time.Duration) bool {
+	mayBeElecting := func(leaderless time.Duration) bool { return leaderless > 0 && leaderless < longestElection }
+	if mayBeElecting(status.Quorum.Leaderless) {
+		return true
+	}
+
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		if !report.IsServed(volume) && mayBeElecting(volume.UnservedFor) {
+			return true
+		}
+		// Followers briefly remember a leader that is gone.
+		secondhand := volume.Leader != "" && volume.Role != core.RoleLeader.String()
+		if secondhand && time.Since(began) < longestElection {
+			return true
+		}
+	}
+
+	for i := range status.Nodes {
+		// Its connections show in a moment whether the node is slow or has just failed.
+		if status.Nodes[i].Slow() && time.Since(began) < api.ConnectionLinger {
+			return true
+		}
+	}
+	return false
 }
 
 // askCopies collects the replicas of all data nodes that respond.
 func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.LastCopy {
 	limited, cancel := context.WithTimeout(ctx, copiesTimeout)
 	defer cancel()
+
 	all := r.cfg.Copies()
 	var mu sync.Mutex
-	var wg sync.WaitGroup
+	var asking sync.WaitGroup
 	for i := range state.Nodes {
 		number := state.Nodes[i].Number
 		if number == r.cfg.Self || durable.IsWitness(number) {
 			continue
 		}
-		c, err := r.cfg.Peers.Client(number, "")
+		client, err := r.cfg.Peers.Client(number, "")
 		if err != nil {
 			continue
 		}
-		wg.Go(func() {
-			copies, err := peerapi.OpCopies.Call(limited, c.Conn, api.None{})
+
+		asking.Go(func() {
+			copies, err := peerapi.OpCopies.Call(limited, client.Conn, api.None{})
 			if err != nil {
 				return // not responding
 			}
+
 			mu.Lock()
 			defer mu.Unlock()
 			all = append(all, copies...)
 		})
 	}
-	wg.Wait()
+
+	asking.Wait()
 	return all
 }
 
 // checkAddresses adds an objection for each volume whose address still responds, which suggests
 // that a node that is unreachable from here is serving it.
-func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, p *plan) {
+func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, planned *plan) {
 	limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
-	for i := range p.Volumes {
-		v := state.Volume(p.Volumes[i].Volume)
-		if v == nil {
+
+	for i := range planned.Volumes {
+		volume := state.Volume(planned.Volumes[i].Volume)
+		if volume == nil {
 			continue
 		}
-		for _, m := range v.Spec.FloatingMounts() {
-			conn, err := platform.Dial(limited, "tcp", m.Addr.String())
+
+		for _, mount := range volume.Spec.FloatingMounts() {
+			conn, err := platform.Dial(limited, "tcp", mount.Addr.String())
 			if err != nil {
 				continue
 			}
 			conn.Close()
-			p.addObjection("a server is responding at %s, the address of volume %s: the other nodes are probably up and serving it, and only this node is cut off", m.Addr, v.Spec.Name)
+			planned.addObjection("a server is responding at %s, the address of volume %s: "+
+				"the other nodes are probably up and serving it, and only this node is cut off",
+				mount.Addr, volume.Spec.Name)
 			break
 		}
 	}
@@ -201,15 +237,16 @@ func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, p 
 // proposeRecovery asks the cluster to recover the volumes from the given replicas. It sends one
 // command for each node that holds any of them.
 func (r *Recoverer) proposeRecovery(ctx context.Context, by string, volumes []api.LastCopy) error {
-	copies := map[uint64][]api.LastCopy{}
-	for _, c := range volumes {
-		copies[c.ID] = append(copies[c.ID], c)
+	byNode := map[uint64][]api.LastCopy{}
+	for _, replica := range volumes {
+		byNode[replica.ID] = append(byNode[replica.ID], replica)
 	}
-	for on, copies := range copies {
-		c := cluster.Recover{On: on}
-		c.Volumes, c.Whole = groupsOf(copies)
-		res, err := r.cfg.Cluster.Do(ctx, by, cluster.Command{Recover: &c})
-		err = errors.Join(err, res.Err())
+
+	for node, copies := range byNode {
+		request := cluster.Recover{On: node}
+		request.Volumes, request.Whole = groupsOf(copies)
+		result, err := r.cfg.Cluster.Do(ctx, by, cluster.Command{Recover: &request})
+		err = errors.Join(err, result.Err())
 		if err != nil {
 			return err
 		}
@@ -220,10 +257,10 @@ func (r *Recoverer) proposeRecovery(ctx context.Context, by string, volumes []ap
 // groupsOf returns the Raft group IDs of the replicas: first of all of them, then of only those
 // that are complete.
 func groupsOf(copies []api.LastCopy) (all, whole []uint32) {
-	for _, c := range copies {
-		all = append(all, c.Group)
-		if c.Complete {
-			whole = append(whole, c.Group)
+	for _, replica := range copies {
+		all = append(all, replica.Group)
+		if replica.Complete {
+			whole = append(whole, replica.Group)
 		}
 	}
 	return all, whole

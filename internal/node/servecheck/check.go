@@ -56,27 +56,36 @@ func New(c Config) *Checker { return &Checker{cfg: c} }
 
 // canServe checks whether this node could serve a volume with the given configuration.
 func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.ServeCheck {
-	var problems []api.ServeProblem
 	ports := slices.Clone(spec.MountAddrs())
-	if spec.NodePort != 0 && !slices.ContainsFunc(c.cfg.State().Volumes, func(v cluster.Volume) bool { return v.Spec.NodePort == spec.NodePort }) {
+	sameNodePort := func(v cluster.Volume) bool { return v.Spec.NodePort == spec.NodePort }
+	if spec.NodePort != 0 && !slices.ContainsFunc(c.cfg.State().Volumes, sameNodePort) {
 		for _, ip := range c.cfg.NodePortAddrs(ctx, spec) {
 			ports = append(ports, netip.AddrPortFrom(ip, spec.NodePort))
 		}
 	}
-	for _, at := range ports {
-		if persists(ctx, func() bool {
-			return !c.cfg.ListensAt(at) && errors.Is(platform.From(ctx).CheckPort(at), syscall.EADDRINUSE)
-		}) {
-			problems = append(problems, problem("%s", monitor.PortTaken(c.cfg.Name, at)))
+
+	var problems []api.ServeProblem
+	for _, addr := range ports {
+		taken := func() bool {
+			return !c.cfg.ListensAt(addr) && errors.Is(platform.From(ctx).CheckPort(addr), syscall.EADDRINUSE)
+		}
+		if persists(ctx, taken) {
+			problems = append(problems, problem("%s", monitor.PortTaken(c.cfg.Name, addr)))
 			break // the port is probably taken at all addresses
 		}
 	}
+
 	if !backing.Of(spec).SuppliesAddress() {
-		for _, at := range monitor.ForeignAddrs(ctx, spec) {
-			problems = append(problems, problem("node %s does not have the address %s: use --address for a moving address, or --node-port", c.cfg.Name, at.Addr()))
+		for _, addr := range monitor.ForeignAddrs(ctx, spec) {
+			problems = append(problems, problem(
+				"node %s does not have the address %s: use --address for a moving address, or --node-port",
+				c.cfg.Name, addr.Addr()))
 		}
 	}
-	found := wait.Each(spec.FloatingMounts(), func(m config.Mount) api.ServeProblem { return c.canHave(ctx, spec.Address.OnLink(), m) })
+
+	found := wait.Each(spec.FloatingMounts(), func(mount config.Mount) api.ServeProblem {
+		return c.canHave(ctx, spec.Address.OnLink(), mount)
+	})
 	found = slices.DeleteFunc(found, func(p api.ServeProblem) bool { return p.Detail == "" })
 	return api.ServeCheck{Node: c.cfg.Name, Problems: append(problems, found...)}
 }
@@ -86,33 +95,47 @@ func problem(format string, arg ...any) api.ServeProblem {
 }
 
 // canHave returns the problem that this node would have with holding an address, or the zero value.
-func (c *Checker) canHave(ctx context.Context, onLink bool, m config.Mount) api.ServeProblem {
-	if c.isOwnAddress(ctx, m) {
-		return api.ServeProblem{Own: true, Detail: fmt.Sprintf("%s is an address of node %s itself: a volume needs an address that no machine has and that can move", m.Prefix.Addr(), c.cfg.Name)}
+func (c *Checker) canHave(ctx context.Context, onLink bool, mount config.Mount) api.ServeProblem {
+	if c.isOwnAddress(ctx, mount) {
+		return api.ServeProblem{
+			Own: true,
+			Detail: fmt.Sprintf(
+				"%s is an address of node %s itself: a volume needs an address that no machine has and that can move",
+				mount.Prefix.Addr(), c.cfg.Name),
+		}
 	}
+
 	if !onLink {
-		if d, err := c.check(ctx, false, m.Prefix, m.Device); err == nil && d.Err != nil {
-			return problem("node %s: %v", c.cfg.Name, d.Err)
+		description, err := c.check(ctx, false /* onLink */, mount.Prefix, mount.Device)
+		if err == nil && description.Err != nil {
+			return problem("node %s: %v", c.cfg.Name, description.Err)
 		}
 		return api.ServeProblem{}
 	}
-	link, _, err := c.cfg.Network.Interface(m.Prefix, m.Device)
-	var none *address.DeviceError
+
+	link, _, err := c.cfg.Network.Interface(mount.Prefix, mount.Device)
+	var noDevice *address.DeviceError
 	switch {
-	case errors.As(err, &none):
+	case errors.As(err, &noDevice):
 		return problem("node %s: %v", c.cfg.Name, err)
 	case err != nil:
 		return api.ServeProblem{} // the machine's interfaces are unknown
 	case !link.Up:
-		return problem("interface %s of node %s is down or has no carrier: check its cable and switch", link.Name, c.cfg.Name)
+		return problem("interface %s of node %s is down or has no carrier: check its cable and switch",
+			link.Name, c.cfg.Name)
 	}
-	mac, err := c.FindConflict(ctx, m.Prefix, m.Device)
+
+	mac, err := c.FindConflict(ctx, mount.Prefix, mount.Device)
 	switch {
 	case err != nil:
-		c.cfg.Log.Info("failed to check whether another machine has the address", "address", m.Prefix, "err", err)
+		c.cfg.Log.Info("failed to check whether another machine has the address", "address", mount.Prefix, "err", err)
 	case mac != "":
-		return api.ServeProblem{InUse: true, Detail: fmt.Sprintf("%s is in use by another machine (link address %s) on the network of node %s, interface %s: remove it from that machine, or use another address",
-			m.Prefix.Addr(), mac, c.cfg.Name, link.Name)}
+		return api.ServeProblem{
+			InUse: true,
+			Detail: fmt.Sprintf("%s is in use by another machine (link address %s) on the network of node %s, "+
+				"interface %s: remove it from that machine, or use another address",
+				mount.Prefix.Addr(), mac, c.cfg.Name, link.Name),
+		}
 	}
 	return api.ServeProblem{}
 }
@@ -126,6 +149,7 @@ const releasedWithin = 1200 * time.Millisecond
 func persists(ctx context.Context, inTheWay func() bool) bool {
 	limited, cancel := context.WithTimeout(ctx, releasedWithin)
 	defer cancel()
+
 	for inTheWay() {
 		if limited.Err() != nil {
 			return true
@@ -136,30 +160,41 @@ func persists(ctx context.Context, inTheWay func() bool) bool {
 }
 
 // isOwnAddress reports whether this machine has the address, other than as a volume's address.
-func (c *Checker) isOwnAddress(ctx context.Context, m config.Mount) bool {
+func (c *Checker) isOwnAddress(ctx context.Context, mount config.Mount) bool {
 	return persists(ctx, func() bool {
 		own, err := platform.Addrs(ctx)
-		return err == nil && address.Has(own, m.Prefix.Addr()) && !c.cfg.State().HasFloatingAddress(m.Prefix.Addr())
+		return err == nil && address.Has(own, mount.Prefix.Addr()) &&
+			!c.cfg.State().HasFloatingAddress(mount.Prefix.Addr())
 	})
 }
 
 // FindConflict returns the link-layer address of a machine outside the cluster that uses an
 // address, or "" if there is none.
 func (c *Checker) FindConflict(ctx context.Context, prefix netip.Prefix, device string) (string, error) {
-	d, err := c.check(ctx, true, prefix, device)
-	if err != nil || d.Conflict == nil {
+	description, err := c.check(ctx, true /* onLink */, prefix, device)
+	if err != nil || description.Conflict == nil {
 		return "", err
 	}
-	return d.Conflict.MAC.String(), nil
+	return description.Conflict.MAC.String(), nil
 }
 
 // check examines an address without acquiring it.
-func (c *Checker) check(ctx context.Context, onLink bool, prefix netip.Prefix, device string) (address.Description, error) {
-	m, err := address.New(address.Config{Routed: !onLink, Host: c.cfg.Network, Prefix: prefix, Device: device, MayHold: func() bool { return false }, Peers: c.cfg.Peers.Addresses, Logger: c.cfg.Log})
+func (c *Checker) check(
+	ctx context.Context, onLink bool, prefix netip.Prefix, device string,
+) (address.Description, error) {
+	manager, err := address.New(address.Config{
+		Routed:  !onLink,
+		Host:    c.cfg.Network,
+		Prefix:  prefix,
+		Device:  device,
+		MayHold: func() bool { return false },
+		Peers:   c.cfg.Peers.Addresses,
+		Logger:  c.cfg.Log,
+	})
 	if err != nil {
 		return address.Description{}, fmt.Errorf("check whether another machine has %s: %w", prefix.Addr(), err)
 	}
-	return m.Check(ctx)
+	return manager.Check(ctx)
 }
 
 // CanServeHere implements peerapi.OpCanServe.
@@ -175,17 +210,26 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec) ([]api.S
 	if err := cluster.CheckVolume(&spec); err != nil {
 		return nil, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
+
 	limited, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
-	all := slices.Concat(wait.Each(backing.Of(&spec).Candidates(c.cfg.State()), func(number uint64) (found []api.ServeCheck) {
+
+	ask := func(number uint64) []api.ServeCheck {
 		if number == c.cfg.Self {
-			found = append(found, c.canServe(limited, &spec))
-		} else if peer, err := c.cfg.Peers.Client(number, ""); err == nil {
-			// A node that is not responding contributes no result.
-			found, _ = peerapi.OpCanServe.Call(limited, peer.Conn, spec)
+			return []api.ServeCheck{c.canServe(limited, &spec)}
 		}
+		peer, err := c.cfg.Peers.Client(number, "")
+		if err != nil {
+			return nil
+		}
+		// A node that is not responding contributes no result.
+		found, _ := peerapi.OpCanServe.Call(limited, peer.Conn, spec)
 		return found
-	})...)
+	}
+	candidates := backing.Of(&spec).Candidates(c.cfg.State())
+	answers := wait.Each(candidates, ask)
+
+	all := slices.Concat(answers...)
 	slices.SortFunc(all, func(a, b api.ServeCheck) int { return cmp.Compare(a.Node, b.Node) })
 	return all, nil
 }
