@@ -21,14 +21,15 @@ func newFairQueue() fairQueue {
 
 // add queues a user, unless the queue or this client's share of it is full.
 func (q *fairQueue) add(client netip.Addr, user query) bool {
-	own := q.waiting[client]
-	if len(own) >= maxPerClient || q.count >= maxQueued {
+	queued := q.waiting[client]
+	if len(queued) >= maxPerClient || q.count >= maxQueued {
 		return false
 	}
-	if len(own) == 0 {
+
+	if len(queued) == 0 {
 		q.order = append(q.order, client)
 	}
-	q.waiting[client] = append(own, user)
+	q.waiting[client] = append(queued, user)
 	q.count++
 	q.ready <- struct{}{}
 	return true
@@ -38,15 +39,16 @@ func (q *fairQueue) add(client netip.Addr, user query) bool {
 func (q *fairQueue) take() query {
 	client := q.order[0]
 	q.order = q.order[1:]
-	own := q.waiting[client]
+
+	queued := q.waiting[client]
 	q.count--
-	if len(own) == 1 {
+	if len(queued) == 1 {
 		delete(q.waiting, client)
 	} else {
-		q.waiting[client] = own[1:]
+		q.waiting[client] = queued[1:]
 		q.order = append(q.order, client)
 	}
-	return own[0]
+	return queued[0]
 }
 
 // next waits for a user to look up. It returns false if ctx is done.

@@ -16,57 +16,69 @@ func (t *Table) Owner(client netip.Addr, owner string, group bool) (other string
 	if len(owner) > exportfs.MaxUserName || strings.ContainsAny(owner, "\x00\n") {
 		return "", nil
 	}
-	q := query{name: owner, database: "passwd"}
+
+	key := query{name: owner, database: "passwd"}
 	if group {
-		q.database = "group"
+		key.database = "group"
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	known, settled := t.answerLocked(client, q)
+	known, settled := t.answerLocked(client, key)
 	if known == nil {
 		return "", settled
 	}
-	return t.users[q].owner, nil
+	return t.users[key].owner, nil
 }
 
 // lookupOwner asks the name service for the result of Owner.
-func lookupOwner(ctx context.Context, q query) (string, error) {
-	bare, named := q.name, false
-	if at := strings.LastIndexByte(q.name, '@'); at >= 0 { // with SSSD, the rest may have a domain too
-		bare, named = q.name[:at], true
+func lookupOwner(ctx context.Context, key query) (string, error) {
+	// Names have a domain, and IDs have none. With SSSD, the bare name may have a second domain.
+	bare := key.name
+	at := strings.LastIndexByte(key.name, '@')
+	isName := at >= 0
+	if isName {
+		bare = key.name[:at]
 	}
+
 	// Most services know only the bare name. Try the full name first, because a multi-domain
 	// service resolves the bare name in one of its domains, possibly to a different user.
-	args := []string{"--", q.database, q.name}
+	args := []string{"--", key.database, key.name}
 	if exportfs.IsUserName(bare) {
 		args = append(args, bare)
 	}
-	out, err := run(ctx, 2, "getent", args...)
-	name, id := parseEntry(out)
-	switch {
-	case err != nil:
+	out, err := run(ctx, exitGetentNotFound, "getent", args...)
+	if err != nil {
 		return "", err
+	}
+
+	name, id := parseEntry(out)
+	onlyDigits := bare != "" && strings.Trim(bare, "0123456789") == ""
+	switch {
 	case out != "" && id == "":
-		return "", fmt.Errorf("getent printed no ID for %s", q.name)
-	case !named:
+		return "", fmt.Errorf("getent printed no ID for %s", key.name)
+	case !isName:
 		return name, nil
-	case id != "" || bare == "" || strings.Trim(bare, "0123456789") != "":
+	case id == "" && onlyDigits:
+		return lookupDigits(ctx, key.database, bare)
+	default:
 		return id, nil
 	}
-	return lookupDigits(ctx, q.database, bare)
 }
 
 // lookupDigits returns the ID for a name that consists of digits, which getent(1) would take for an
 // ID. Some clients add their domain to IDs, so that is what it means if there is no such name.
 func lookupDigits(ctx context.Context, database, digits string) (string, error) {
 	if database == "passwd" {
-		out, err := run(ctx, 1, "id", "-u", digits) // it tries the name first
+		// Unlike getent(1), id(1) tries its argument as a name first.
+		out, err := run(ctx, exitIDNotFound, "id", "-u", digits)
 		if err != nil || out != "" {
 			return strings.TrimSpace(out), err
 		}
 		return digits, nil
 	}
-	all, err := run(ctx, 3, "getent", database)
+
+	all, err := run(ctx, exitGetentCannotList, "getent", database)
 	if err != nil {
 		return "", err
 	}

@@ -19,47 +19,58 @@ import (
 //
 // known is false if the name service has not answered. If pending is not nil, it is closed when
 // the lookup has finished. The caller must not modify the groups.
-func (t *Table) Identify(client netip.Addr, rules []exportfs.Principal, realm string, a *rpc.Auth) (known bool, pending <-chan struct{}) {
-	if strings.Contains(a.Principal, `\`) { // it could pass for another principal
+func (t *Table) Identify(
+	client netip.Addr, rules []exportfs.Principal, realm string, auth *rpc.Auth,
+) (known bool, pending <-chan struct{}) {
+	// A principal with escaped characters could pass for another one.
+	if strings.Contains(auth.Principal, `\`) {
 		return true, nil
 	}
-	name, ownRealm, _ := strings.Cut(a.Principal, "@")
-	first, _, isService := strings.Cut(name, "/")
-	q := query{account: true, name: a.Principal}
-	switch r := match(rules, a.Principal); {
-	case r == nil && isService:
+
+	name, callerRealm, _ := strings.Cut(auth.Principal, "@")
+	firstComponent, _, isService := strings.Cut(name, "/")
+
+	key := query{account: true, name: auth.Principal}
+	rule := match(rules, auth.Principal)
+	switch {
+	case rule == nil && isService:
 		return true, nil
-	case r == nil && ownRealm == realm && exportfs.IsUserName(name):
-		q.alias = name
-	case r == nil:
-	case r.User == "":
-		a.UID = r.UID
-		a.GID = r.GID
+	case rule == nil:
+		if callerRealm == realm && exportfs.IsUserName(name) {
+			key.alias = name
+		}
+	case rule.User == "":
+		auth.UID = rule.UID
+		auth.GID = rule.GID
 		return true, nil
-	case r.User == "*":
-		q.name = first
+	case rule.User == "*":
+		key.name = firstComponent
 	default:
-		q.name = r.User
+		key.name = rule.User
 	}
-	if !exportfs.IsUserName(q.name) {
+	if !exportfs.IsUserName(key.name) {
 		return true, nil
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	ids, pending := t.answerLocked(client, q)
+	ids, pending := t.answerLocked(client, key)
 	if ids != nil {
-		a.UID = ids[0]
-		a.GID = ids[1]
-		a.Groups = ids[2:]
+		auth.UID = ids[0]
+		auth.GID = ids[1]
+		auth.Groups = ids[2:]
 		return true, nil
 	}
-	u := t.users[q]
-	return u != nil && u.absent, pending
+
+	entry := t.users[key]
+	return entry != nil && entry.absent, pending
 }
 
+// match returns the first rule that matches principal, or nil.
 func match(rules []exportfs.Principal, principal string) *exportfs.Principal {
 	for i := range rules {
-		if ok, _ := path.Match(rules[i].Pattern, principal); ok { // exportfs.ParsePrincipal has checked the pattern
+		// The pattern cannot be malformed, because exportfs.ParsePrincipal has checked it.
+		if ok, _ := path.Match(rules[i].Pattern, principal); ok {
 			return &rules[i]
 		}
 	}
@@ -67,23 +78,27 @@ func match(rules []exportfs.Principal, principal string) *exportfs.Principal {
 }
 
 // lookupAccount returns the UID, the GID and the groups of a user, or nil if there is no such user.
-func lookupAccount(ctx context.Context, q query) ([]uint32, error) {
-	args := []string{"--", "passwd", q.name}
-	if q.alias != "" {
-		args = append(args, q.alias)
+func lookupAccount(ctx context.Context, key query) ([]uint32, error) {
+	args := []string{"--", "passwd", key.name}
+	if key.alias != "" {
+		args = append(args, key.alias)
 	}
-	out, err := run(ctx, 2, "getent", args...)
+	out, err := run(ctx, exitGetentNotFound, "getent", args...)
 	line, _, _ := strings.Cut(out, "\n")
 	if err != nil || line == "" {
 		return nil, err
 	}
+
+	// The line is "name:password:UID:GID:...". The padding turns missing fields into parse errors.
 	fields := append(strings.Split(line, ":"), "", "", "")
 	uid, uidErr := strconv.ParseUint(fields[2], 10, 32)
 	gid, gidErr := strconv.ParseUint(fields[3], 10, 32)
 	if uidErr != nil || gidErr != nil {
-		return nil, fmt.Errorf("getent printed no IDs for the user %s", q.name)
+		return nil, fmt.Errorf("getent printed no IDs for the user %s", key.name)
 	}
-	if out, err = run(ctx, -2, "id", "-G", "--", fields[0]); err != nil { // no exit code is harmless
+
+	out, err = run(ctx, exitNever, "id", "-G", "--", fields[0])
+	if err != nil {
 		return nil, err
 	}
 	groups, err := parse(out)

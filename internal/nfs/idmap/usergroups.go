@@ -45,10 +45,19 @@ const (
 	MaxGroups = 4096
 )
 
+// The exit codes with which the programs report that they have no answer.
+const (
+	exitIDNotFound       = 1
+	exitGetentNotFound   = 2
+	exitGetentCannotList = 3
+	// exitNever matches no exit code, not even the -1 of a process that was killed.
+	exitNever = -2
+)
+
 // Table caches the results of user and group lookups. It is safe for concurrent use.
 type Table struct {
 	log    *slog.Logger
-	lookup func(ctx context.Context, q query) ([]uint32, error)
+	lookup func(ctx context.Context, key query) ([]uint32, error)
 
 	mu        sync.Mutex // guards the fields below
 	fairQueue fairQueue
@@ -89,11 +98,11 @@ func (t *Table) Run(ctx context.Context) {
 	for range processes {
 		wait.Go(ctx, &work, func() {
 			for {
-				q, ok := t.next(ctx)
+				key, ok := t.next(ctx)
 				if !ok {
 					return
 				}
-				t.resolve(ctx, q)
+				t.resolve(ctx, key)
 			}
 		})
 	}
@@ -107,35 +116,40 @@ func (t *Table) Groups(client netip.Addr, uid uint32) (groups []uint32, settled 
 	return t.answer(client, query{uid: uid})
 }
 
-func (t *Table) answer(client netip.Addr, q query) (numbers []uint32, settled <-chan struct{}) {
+func (t *Table) answer(client netip.Addr, key query) (numbers []uint32, settled <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.answerLocked(client, q)
+	return t.answerLocked(client, key)
 }
 
-func (t *Table) answerLocked(client netip.Addr, q query) (numbers []uint32, settled <-chan struct{}) {
-	u := t.users[q]
-	if u == nil {
+// answerLocked returns the cached answer to a query, and queues a lookup if one is due. While the
+// first lookup is pending, it returns a channel that is closed when that lookup has finished.
+func (t *Table) answerLocked(client netip.Addr, key query) (numbers []uint32, settled <-chan struct{}) {
+	entry := t.users[key]
+	if entry == nil {
 		if len(t.users) >= maxUsers {
 			t.evict()
 		}
-		u = &user{settled: make(chan struct{})}
-		t.users[q] = u
+		entry = &user{settled: make(chan struct{})}
+		t.users[key] = entry
 	}
-	if !u.inProgress && !time.Now().Before(u.due) {
-		u.inProgress = t.fairQueue.add(client, q)
-		if !u.inProgress { // the queue is full, so skip this lookup
-			if u.groups == nil {
-				delete(t.users, q)
+
+	if !entry.inProgress && !time.Now().Before(entry.due) {
+		entry.inProgress = t.fairQueue.add(client, key)
+		if !entry.inProgress {
+			// The queue is full, so this lookup is skipped.
+			if entry.groups == nil {
+				delete(t.users, key)
 			}
-			return u.groups, nil
+			return entry.groups, nil
 		}
 	}
+
 	select {
-	case <-u.settled:
-		return u.groups, nil
+	case <-entry.settled:
+		return entry.groups, nil
 	default:
-		return nil, u.settled
+		return nil, entry.settled
 	}
 }
 
@@ -148,12 +162,14 @@ func Wait(ctx context.Context, settled <-chan struct{}) { wait.AtMost(ctx, timeo
 // lookup.
 func (t *Table) evict() {
 	now := time.Now()
-	for _, goes := range []func(u *user) bool{
+	rounds := []func(u *user) bool{
 		func(u *user) bool { return u.groups == nil },
 		func(u *user) bool { return now.After(u.due) },
 		func(*user) bool { return true },
-	} {
-		maps.DeleteFunc(t.users, func(_ query, u *user) bool { return !u.inProgress && goes(u) })
+	}
+
+	for _, evictable := range rounds {
+		maps.DeleteFunc(t.users, func(_ query, u *user) bool { return !u.inProgress && evictable(u) })
 		if len(t.users) < maxUsers {
 			return
 		}
@@ -161,31 +177,39 @@ func (t *Table) evict() {
 }
 
 // resolve looks up one user.
-func (t *Table) resolve(ctx context.Context, q query) {
-	limited, cancel := context.WithTimeout(ctx, timeout)
+func (t *Table) resolve(ctx context.Context, key query) {
+	lookupCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	var groups []uint32
 	var owner string
 	var err error
-	if q.database == "" {
-		groups, err = t.lookup(limited, q)
-	} else if owner, err = lookupOwner(limited, q); owner != "" {
-		groups = []uint32{}
+	if key.database == "" {
+		groups, err = t.lookup(lookupCtx, key)
+	} else {
+		owner, err = lookupOwner(lookupCtx, key)
+		if owner != "" {
+			groups = []uint32{} // nil would mean that the owner is unknown
+		}
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	u := t.users[q]
-	u.inProgress, u.due, u.absent = false, time.Now().Add(refresh), groups == nil && err == nil
+	entry := t.users[key]
+	entry.inProgress = false
+	entry.due = time.Now().Add(refresh)
+	entry.absent = groups == nil && err == nil
 	if groups != nil {
-		u.groups = groups
-		u.owner = owner
+		entry.groups = groups
+		entry.owner = owner
 	} else {
-		u.due = time.Now().Add(retry)
+		entry.due = time.Now().Add(retry)
 	}
+
 	select {
-	case <-u.settled:
+	case <-entry.settled:
 	default:
-		close(u.settled)
+		close(entry.settled)
 	}
 	if ctx.Err() == nil {
 		t.recordResult(err)
@@ -196,11 +220,15 @@ func (t *Table) resolve(ctx context.Context, q query) {
 func (t *Table) recordResult(err error) {
 	switch {
 	case err != nil && t.lastErr == nil:
-		t.log.Warn("cannot look up users and Unix groups on this node: users in more than 16 Unix groups get only the Unix groups that the client sends, owner names are refused, and Kerberos users that are new to this node wait", "err", err)
+		t.log.Warn("cannot look up users and Unix groups on this node: users in more than 16 Unix groups get only "+
+			"the Unix groups that the client sends, owner names are refused, and Kerberos users that are new to "+
+			"this node wait", "err", err)
 	case err == nil && t.lastErr != nil:
 		t.log.Info("user and Unix group lookups are working again")
 	}
-	t.lastErr, t.failedAt = err, time.Now()
+
+	t.lastErr = err
+	t.failedAt = time.Now()
 }
 
 // Failure returns the error of the last lookup. It returns nil if that lookup succeeded, or if the
@@ -216,12 +244,13 @@ func (t *Table) Failure() error {
 
 // lookup queries the name service. A nil result without an error means that the user does not
 // exist.
-func lookup(ctx context.Context, q query) ([]uint32, error) {
-	if q.account {
-		return lookupAccount(ctx, q)
+func lookup(ctx context.Context, key query) ([]uint32, error) {
+	if key.account {
+		return lookupAccount(ctx, key)
 	}
+
 	// The plus sign marks the argument as a number, even if a user has that number as a name.
-	out, err := run(ctx, 1, "id", "-G", "+"+strconv.FormatUint(uint64(q.uid), 10))
+	out, err := run(ctx, exitIDNotFound, "id", "-G", "+"+strconv.FormatUint(uint64(key.uid), 10))
 	if err != nil || out == "" {
 		return nil, err
 	}
@@ -230,17 +259,18 @@ func lookup(ctx context.Context, q query) ([]uint32, error) {
 
 // run runs a program and returns its output. unknown is the exit code with which the program
 // reports that a key was not found; it is not treated as an error.
-func run(ctx context.Context, unknown int, name string, args ...string) (string, error) {
+func run(ctx context.Context, notFoundCode int, name string, args ...string) (string, error) {
 	cmd := platform.Command(ctx, name, args...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C"}
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
-	var exit *exec.ExitError
-	switch {
-	case ctx.Err() != nil:
+
+	if ctx.Err() != nil {
 		return "", fmt.Errorf("%s: timed out after %s: %w", name, timeout, ctx.Err())
-	case errors.As(err, &exit) && exit.ExitCode() == unknown:
-	case err != nil:
+	}
+	exit, exited := errors.AsType[*exec.ExitError](err)
+	notFound := exited && exit.ExitCode() == notFoundCode
+	if err != nil && !notFound {
 		return "", fmt.Errorf("%s: %w", name, err)
 	}
 	return string(out), nil
@@ -256,6 +286,7 @@ func parse(out string) ([]uint32, error) {
 		}
 		groups = append(groups, uint32(gid))
 	}
+
 	slices.Sort(groups)
 	groups = slices.Compact(groups)
 	return groups[:min(len(groups), MaxGroups)], nil

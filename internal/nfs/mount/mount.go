@@ -92,6 +92,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	d := xdr.NewDecoder(req.Call.Args)
 	switch req.Call.Proc {
 	case procNull, procUmntAll:
+		// These have neither arguments nor results.
 	case procMnt:
 		dir := d.String(maxPathBytes)
 		if d.Err() == nil {
@@ -106,6 +107,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	default:
 		return rpc.ProcUnavail
 	}
+
 	if d.Err() != nil {
 		return rpc.GarbageArgs
 	}
@@ -114,13 +116,14 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 
 // mnt is MOUNTPROC3_MNT (RFC 1813 section 5.2.1).
 func (p *Program) mnt(tx *volume.Tx, req *volume.Request, dir string, reply *xdr.Encoder) {
-	h, st := p.resolve(tx, req, dir)
-	reply.Uint32(uint32(st))
-	if st != stOK {
+	handle, stat := p.resolve(tx, req, dir)
+	reply.Uint32(uint32(stat))
+	if stat != stOK {
 		return
 	}
-	reply.Opaque(tx.Handles().Append(nil, h))
-	rule, _ := req.Listed(h.Export)
+
+	reply.Opaque(tx.Handles().Append(nil, handle))
+	rule, _ := req.Listed(handle.Export)
 	flavors := rule.Security.Flavors()
 	reply.Uint32(uint32(len(flavors)))
 	for _, f := range flavors {
@@ -149,34 +152,40 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 	if !path.IsAbs(dir) || strings.IndexByte(dir, 0) >= 0 {
 		return schema.Handle{}, stInval
 	}
+
 	for range maxLinks {
 		export, below, ok := Find(tx.Exports(), path.Clean(dir))
 		if !ok {
 			return schema.Handle{}, stNoEnt
 		}
+
 		// Clients send MNT with AUTH_SYS and without TLS whatever the mount uses (RFC 2623 section
 		// 2.7). Such a call learns nothing of the names within the export.
 		listed, ok := req.Listed(export.ID)
 		rule, protected := req.Apply(listed)
-		if !ok || (!protected && below != "") {
+		revealsNames := !protected && below != ""
+		if !ok || revealsNames {
 			if tx.Refuses(export.ID, nfsstatus.ErrAccess) {
 				tx.NoteRefusal("mount", nfsstatus.ErrAccess, schema.Handle{Export: export.ID, Ino: export.Root}, nil)
 			}
 			return schema.Handle{}, stAccess
 		}
-		if export.Traits.Referral.IsSet() { // the client would find an empty directory
-			// MNT3ERR_NOTSUPP would fit better, but Linux prints it as "Unknown error 524".
+
+		if export.Traits.Referral.IsSet() {
+			// The client would find an empty directory. MNT3ERR_NOTSUPP would fit better, but Linux
+			// prints it as "Unknown error 524".
 			req.MountsReferral = true
 			return schema.Handle{}, stAccess
 		}
-		n, instead, st := walk(tx, req, rule, export, below)
-		if st != stOK {
-			return schema.Handle{}, st
+
+		inode, linkTarget, stat := walk(tx, req, rule, export, below)
+		if stat != stOK {
+			return schema.Handle{}, stat
 		}
-		if n != nil {
-			return schema.Handle{Export: export.ID, Ino: n.Ino, Gen: n.Gen}, stOK
+		if inode != nil {
+			return schema.Handle{Export: export.ID, Ino: inode.Ino, Gen: inode.Gen}, stOK
 		}
-		dir = instead
+		dir = linkTarget
 	}
 	return schema.Handle{}, stInval
 }
@@ -184,13 +193,17 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 // Find returns the export that contains dir and the path from its root to dir. With nested exports,
 // the innermost export wins.
 func Find(exports []schema.Export, dir string) (best schema.Export, below string, ok bool) {
-	for _, e := range exports {
-		rest, inside := strings.CutPrefix(dir, strings.TrimSuffix(e.Path, "/"))
-		if !inside || (rest != "" && rest[0] != '/') {
+	for _, export := range exports {
+		rest, hasPrefix := strings.CutPrefix(dir, strings.TrimSuffix(export.Path, "/"))
+		atBoundary := rest == "" || rest[0] == '/'
+		if !hasPrefix || !atBoundary {
 			continue
 		}
-		if !ok || len(e.Path) > len(best.Path) {
-			best, below, ok = e, strings.TrimPrefix(rest, "/"), true
+
+		if !ok || len(export.Path) > len(best.Path) {
+			best = export
+			below = strings.TrimPrefix(rest, "/")
+			ok = true
 		}
 	}
 	return best, below, ok
@@ -198,39 +211,53 @@ func Find(exports []schema.Export, dir string) (best schema.Export, below string
 
 // walk follows a path of directories from the root of an export. If it reaches a symbolic link, it
 // returns a nil inode and the path to try instead, which may be in another export.
-func walk(tx *volume.Tx, req *volume.Request, rule exportfs.Rule, export schema.Export, below string) (n *schema.Inode, instead string, st status) {
-	n, errno := tx.Inode(export.Root, 0)
+func walk(
+	tx *volume.Tx, req *volume.Request, rule exportfs.Rule, export schema.Export, below string,
+) (inode *schema.Inode, instead string, stat status) {
+	inode, errno := tx.Inode(export.Root, 0)
 	for rest := below; errno == nfsstatus.OK && rest != ""; {
 		passed := below[:len(below)-len(rest)]
 		var name string
 		name, rest, _ = strings.Cut(rest, "/")
-		switch n, errno = lookup(tx, req, rule, n, name); {
-		case errno != nfsstatus.OK, n.Type == schema.TypeDir:
-		case n.Type != schema.TypeSymlink:
+
+		inode, errno = lookup(tx, req, rule, inode, name)
+		if errno != nfsstatus.OK {
+			break
+		}
+
+		switch {
+		case inode.Type == schema.TypeDir:
+			continue
+		case inode.Type != schema.TypeSymlink:
 			errno = nfsstatus.ErrNotDir
-		case path.IsAbs(n.Target):
-			return nil, path.Join(n.Target, rest), stOK
+		case path.IsAbs(inode.Target):
+			return nil, path.Join(inode.Target, rest), stOK
 		default:
-			return nil, path.Join(export.Path, passed, n.Target, rest), stOK
+			return nil, path.Join(export.Path, passed, inode.Target, rest), stOK
 		}
 	}
-	return n, "", statusOf(errno)
+	return inode, "", statusOf(errno)
 }
 
 // lookup finds a name with no more rights than NFS would give the caller. Root on a client mounts
 // the private directories of its users, and without Kerberos it could claim to be their owner.
-func lookup(tx *volume.Tx, req *volume.Request, rule exportfs.Rule, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
-	n, errno := tx.Tree.Lookup(new(req.Cred(rule)), dir, name)
-	if a := &req.Call.Auth; errno != nfsstatus.ErrAccess || a.Principal != "" || (a.HasUser() && a.UID != 0) {
-		return n, errno
+func lookup(
+	tx *volume.Tx, req *volume.Request, rule exportfs.Rule, dir *schema.Inode, name string,
+) (*schema.Inode, nfsstatus.Status) {
+	inode, errno := tx.Tree.Lookup(new(req.Cred(rule)), dir, name)
+	auth := &req.Call.Auth
+	ordinaryUser := auth.HasUser() && auth.UID != 0
+	if errno != nfsstatus.ErrAccess || auth.Principal != "" || ordinaryUser {
+		return inode, errno
 	}
+
 	owner := volume.Request{Call: rpc.Call{Auth: rpc.Auth{Flavor: rpc.AuthSys, UID: dir.UID, GID: dir.GID}}}
 	return tx.Tree.Lookup(new(owner.Cred(rule)), dir, name)
 }
 
 // statusOf converts a volume error to a mountstat3.
-func statusOf(e nfsstatus.Status) status {
-	switch e {
+func statusOf(errno nfsstatus.Status) status {
+	switch errno {
 	case nfsstatus.OK:
 		return stOK
 	case nfsstatus.ErrNoEnt, nfsstatus.ErrStale:
@@ -252,14 +279,15 @@ func statusOf(e nfsstatus.Status) status {
 // exports is MOUNTPROC3_EXPORT (RFC 1813 section 5.2.5). The groups are informational, because
 // access is decided per request.
 func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) {
-	for _, e := range tx.Exports() {
-		if e.Traits.Referral.IsSet() || isHiddenNested(tx.Exports(), e, req) {
+	for _, export := range tx.Exports() {
+		if export.Traits.Referral.IsSet() || isHiddenNested(tx.Exports(), export, req) {
 			continue
 		}
+
 		reply.Bool(true)
-		reply.String(e.Path)
+		reply.String(export.Path)
 		if p.clients != nil {
-			groups := p.clients(e.Path)
+			groups := p.clients(export.Path)
 			if len(groups) == 0 {
 				groups = []string{"nobody"} // an empty list would mean everyone
 			}
@@ -268,9 +296,9 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 				reply.String(group[:min(len(group), maxGroupBytes)])
 			}
 		}
-		reply.Bool(false)
+		reply.Bool(false) // end of the groups
 	}
-	reply.Bool(false)
+	reply.Bool(false) // end of the exports
 }
 
 // isHiddenNested reports whether the client may not use inner but may use an export that contains
@@ -280,9 +308,11 @@ func isHiddenNested(exports []schema.Export, inner schema.Export, req *volume.Re
 	if _, open := req.Listed(inner.ID); open {
 		return false
 	}
+
+	comparePath := func(export schema.Export, dir string) int { return strings.Compare(export.Path, dir) }
 	for dir := inner.Path; dir != "/"; {
 		dir = path.Dir(dir)
-		if i, ok := slices.BinarySearchFunc(exports, dir, func(e schema.Export, dir string) int { return strings.Compare(e.Path, dir) }); ok {
+		if i, ok := slices.BinarySearchFunc(exports, dir, comparePath); ok {
 			if _, open := req.Listed(exports[i].ID); open {
 				return true
 			}

@@ -16,8 +16,8 @@ func (p *Program) Enters(req *volume.Request, exports []schema.Export, target sc
 		return false
 	}
 	dir := xdr.NewDecoder(req.Call.Args).String(maxPathBytes)
-	x, _, ok := Find(exports, path.Clean(dir))
-	return ok && x.ID == target.ID
+	export, _, ok := Find(exports, path.Clean(dir))
+	return ok && export.ID == target.ID
 }
 
 // Writes implements volume.Postponer.

@@ -15,19 +15,19 @@ const (
 
 // args are the arguments of any procedure that operates on a file. Byte slices alias the request.
 type args struct {
-	cookie    []byte
-	block     bool
-	exclusive bool
-	reclaim   bool
-	name      string // caller_name
-	handle    []byte
-	oh        []byte
-	svid      int32
-	offset    uint64
-	length    uint64
-	state     int32
-	mode      uint32 // deny mode of a share reservation
-	access    uint32
+	cookie      []byte
+	block       bool
+	exclusive   bool
+	reclaim     bool
+	name        string // caller_name
+	handle      []byte
+	ownerHandle []byte
+	svid        int32
+	offset      uint64
+	length      uint64
+	state       int32
+	deny        uint32 // deny mode of a share reservation
+	access      uint32
 }
 
 // decode reads the arguments of a procedure and reports whether they are well-formed. The
@@ -41,16 +41,23 @@ func (a *args) decode(proc uint32, b []byte) bool {
 	if proc != procUnlock && proc != procShare && proc != procUnshare {
 		a.exclusive = d.Bool()
 	}
+
 	a.name = d.String(maxStringBytes)
 	a.handle = d.Opaque(maxHandleBytes)
-	a.oh = d.Opaque(maxObjectBytes)
+	a.ownerHandle = d.Opaque(maxObjectBytes)
+
 	if proc == procShare || proc == procUnshare {
-		a.mode, a.access = d.Uint32(), d.Uint32()
-		a.reclaim = d.Remaining() > 0 && d.Bool()
+		a.deny = d.Uint32()
+		a.access = d.Uint32()
+		if d.Remaining() > 0 {
+			a.reclaim = d.Bool()
+		}
 		return d.Err() == nil
 	}
+
 	a.svid = int32(d.Uint32())
-	a.offset, a.length = d.Uint64(), d.Uint64()
+	a.offset = d.Uint64()
+	a.length = d.Uint64()
 	if proc == procLock || proc == procNMLock {
 		a.reclaim = d.Bool()
 		a.state = int32(d.Uint32())
@@ -61,13 +68,17 @@ func (a *args) decode(proc uint32, b []byte) bool {
 // lock returns the lock on ino that the arguments describe.
 func (a *args) lock(addr string, ino schema.Ino) locks.V3Lock {
 	return locks.V3Lock{
-		V3Owner: locks.V3Owner{Addr: addr, Name: a.name, Svid: a.svid}, Ino: ino, Write: a.exclusive, Offset: a.offset, Length: a.length,
+		V3Owner: locks.V3Owner{Addr: addr, Name: a.name, Svid: a.svid},
+		Ino:     ino,
+		Write:   a.exclusive,
+		Offset:  a.offset,
+		Length:  a.length,
 	}
 }
 
 // share returns the share reservation that the arguments describe.
 func (a *args) share(addr string, ino schema.Ino) *locks.V3Share {
-	return &locks.V3Share{Addr: addr, Name: a.name, Ino: ino, OH: a.oh, Access: a.access, Deny: a.mode}
+	return &locks.V3Share{Addr: addr, Name: a.name, Ino: ino, OH: a.ownerHandle, Access: a.access, Deny: a.deny}
 }
 
 // notice is a client's restart notification. NLM_FREE_ALL and SM_NOTIFY have the same arguments.
@@ -78,6 +89,7 @@ type notice struct {
 
 func decodeNotice(b []byte) (n notice, ok bool) {
 	d := xdr.NewDecoder(b)
-	n.name, n.state = d.String(maxStringBytes), int32(d.Uint32())
+	n.name = d.String(maxStringBytes)
+	n.state = int32(d.Uint32())
 	return n, d.Err() == nil
 }

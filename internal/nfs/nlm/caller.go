@@ -62,7 +62,7 @@ type CallerConfig struct {
 // Caller sends the leader's callbacks to NFSv3 clients.
 type Caller struct {
 	cfg          CallerConfig
-	p            *Program
+	program      *Program
 	newGrants    chan struct{}
 	messages     chan message
 	inFlight     chan struct{} // holds a token for each reply in flight
@@ -99,55 +99,68 @@ type peer struct {
 
 func (p *peer) release() { <-p.busy }
 
-// NewCaller returns a Caller for the clients of p's volume. The Caller is active while Run is
+// NewCaller returns a Caller for the clients of program's volume. The Caller is active while Run is
 // running. The node must already be the leader. Grants that exist at this point are delivered
 // again, although an earlier leader may already have delivered them.
-func NewCaller(p *Program, cfg CallerConfig) *Caller {
+func NewCaller(program *Program, cfg CallerConfig) *Caller {
 	cfg.MapperPort = cmp.Or(cfg.MapperPort, portmap.DefaultPort)
-	c := &Caller{
-		cfg: cfg, p: p, newGrants: make(chan struct{}, 1), messages: make(chan message, maxMessages),
-		inFlight: make(chan struct{}, maxMessages), calls: limit.NewSemaphores(maxCalls), answers: limit.NewSemaphores(maxAnswers),
-		grantTimeout: defaultGrantTimeout, inherited: make(map[uint64]bool), peers: make(map[route]*peer), missedGrants: make(map[request]time.Time),
+	caller := &Caller{
+		cfg:          cfg,
+		program:      program,
+		newGrants:    make(chan struct{}, 1),
+		messages:     make(chan message, maxMessages),
+		inFlight:     make(chan struct{}, maxMessages),
+		calls:        limit.NewSemaphores(maxCalls),
+		answers:      limit.NewSemaphores(maxAnswers),
+		grantTimeout: defaultGrantTimeout,
+		inherited:    make(map[uint64]bool),
+		peers:        make(map[route]*peer),
+		missedGrants: make(map[request]time.Time),
 	}
-	for _, g := range p.locks.GrantsV3(cfg.Volume) {
-		c.inherited[g.ID] = true
+
+	for _, grant := range program.locks.GrantsV3(cfg.Volume) {
+		caller.inherited[grant.ID] = true
 	}
-	return c
+	return caller
 }
 
 // signal reports that there are new grants to deliver.
 func (c *Caller) signal() { wait.Notify(c.newGrants) }
 
 // answer queues the results of a _MSG call, unless the queue is full.
-func (c *Caller) answer(m message) {
+func (c *Caller) answer(msg message) {
 	select {
-	case c.messages <- m:
+	case c.messages <- msg:
 	default:
 	}
 }
 
 // Run calls clients until ctx is done.
 func (c *Caller) Run(ctx context.Context) {
-	c.p.caller.Store(c)
-	defer c.p.caller.CompareAndSwap(c, nil)
+	c.program.caller.Store(c)
+	defer c.program.caller.CompareAndSwap(c, nil)
+
 	var work sync.WaitGroup
 	defer func() {
 		work.Wait()
 		c.closeIdle(time.Time{})
 		c.conns.Wait()
 	}()
+
 	known := make(map[uint64]bool)
 	idle := time.NewTicker(idleTimeout)
 	defer idle.Stop()
+
 	for {
 		before := known
 		known = make(map[uint64]bool)
-		for _, g := range c.p.locks.GrantsV3(c.cfg.Volume) {
-			known[g.ID] = true
-			if !before[g.ID] {
-				wait.Go(ctx, &work, func() { c.deliver(ctx, &g, c.inherited[g.ID]) })
+		for _, grant := range c.program.locks.GrantsV3(c.cfg.Volume) {
+			known[grant.ID] = true
+			if !before[grant.ID] {
+				wait.Go(ctx, &work, func() { c.deliver(ctx, &grant, c.inherited[grant.ID]) })
 			}
 		}
+
 		if !c.wait(ctx, &work, idle.C) {
 			return
 		}
@@ -165,20 +178,25 @@ func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan tim
 		case now := <-idle:
 			c.closeIdle(now.Add(-idleTimeout))
 			c.forgetRemoved(now)
-			c.mu.Lock()
-			maps.DeleteFunc(c.missedGrants, func(_ request, at time.Time) bool { return now.Sub(at) > c.grantTimeout })
-			c.mu.Unlock()
-		case m := <-c.messages:
-			c.sendAsync(ctx, work, &m)
+			c.forgetMissedGrants(now)
+		case msg := <-c.messages:
+			c.sendAsync(ctx, work, &msg)
 		}
 	}
+}
+
+// forgetMissedGrants forgets the requests that lost their grant more than grantTimeout ago.
+func (c *Caller) forgetMissedGrants(now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.missedGrants, func(_ request, at time.Time) bool { return now.Sub(at) > c.grantTimeout })
 }
 
 // forgetRemoved releases unlinked files that only NFSv3 locks have kept alive for removedFileTTL,
 // because their clients may be gone. Failures are retried on the next call.
 func (c *Caller) forgetRemoved(now time.Time) {
-	for _, ino := range c.p.locks.RemovedV3(c.cfg.Volume, now.Add(-removedFileTTL).UnixNano()) {
-		if c.cfg.Propose(encodeCommand(commandForget, uint64(ino))) != nil {
+	for _, ino := range c.program.locks.RemovedV3(c.cfg.Volume, now.Add(-removedFileTTL).UnixNano()) {
+		if err := c.cfg.Propose(encodeCommand(commandForget, uint64(ino))); err != nil {
 			return
 		}
 	}
@@ -186,19 +204,23 @@ func (c *Caller) forgetRemoved(now time.Time) {
 
 // sendAsync sends a reply in the background. If too many replies are in flight, it drops the reply
 // and the client retries.
-func (c *Caller) sendAsync(ctx context.Context, work *sync.WaitGroup, m *message) {
-	if !c.answers.TryAcquire(m.to, 1) {
+func (c *Caller) sendAsync(ctx context.Context, work *sync.WaitGroup, msg *message) {
+	if !c.answers.TryAcquire(msg.to, 1) {
 		return
 	}
 	select {
 	case c.inFlight <- struct{}{}:
 	default:
-		c.answers.Release(m.to, 1)
+		c.answers.Release(msg.to, 1)
 		return
 	}
+
 	wait.Go(ctx, work, func() {
-		defer func() { <-c.inFlight; c.answers.Release(m.to, 1) }()
-		c.send(ctx, m)
+		defer func() {
+			<-c.inFlight
+			c.answers.Release(msg.to, 1)
+		}()
+		c.send(ctx, msg)
 	})
 }
 
@@ -215,55 +237,81 @@ const (
 // deliver notifies a client of a grant, retrying until the notification arrives. If the client
 // cannot have received the notification and does not poll, it is considered gone, and the lock goes
 // to other clients. maybeDelivered is true if the client may have been notified earlier.
-func (c *Caller) deliver(ctx context.Context, g *locks.V3Grant, maybeDelivered bool) {
-	reach, stopTrying := context.WithTimeout(ctx, c.grantTimeout)
+func (c *Caller) deliver(ctx context.Context, grant *locks.V3Grant, maybeDelivered bool) {
+	reachCtx, stopTrying := context.WithTimeout(ctx, c.grantTimeout)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	defer stopTrying()
+
 	// An owner that retries after losing a grant is alive but unreachable, for example behind a
 	// firewall. Keep its grant until it polls; otherwise two such clients would starve each other.
-	r := request{g.Addr, g.OH, g.Handle}
+	waiter := request{addr: grant.Addr, owner: grant.OH, handle: grant.Handle}
 	c.mu.Lock()
-	_, polls := c.missedGrants[r]
-	delete(c.missedGrants, r)
+	_, polls := c.missedGrants[waiter]
+	delete(c.missedGrants, waiter)
 	c.mu.Unlock()
 	if !polls {
 		wait.Go(ctx, &watcher, func() {
-			wait.Pause(reach, contestedTimeout)
-			for reach.Err() == nil && !c.p.locks.ContestedV3(c.cfg.Volume, g.ID) {
-				wait.Pause(reach, contestedPoll)
-			}
+			c.waitUntilContested(reachCtx, grant)
 			stopTrying()
 		})
 	}
-	for pause := minBackoff; ctx.Err() == nil && c.p.locks.GrantedV3(c.cfg.Volume, g.ID); pause = min(2*pause, maxBackoff) {
-		until := reach
+
+	backoff := minBackoff
+	for ctx.Err() == nil && c.program.locks.GrantedV3(c.cfg.Volume, grant.ID) {
+		retryCtx := reachCtx
 		if maybeDelivered {
-			until = ctx // the client may be using the lock, so it is never revoked
+			// The client may be using the lock, so it is never revoked.
+			retryCtx = ctx
 		}
-		if until.Err() != nil {
-			c.cfg.Log.Warn("revoking a lock grant: the waiting client is unreachable", "client", g.Addr, "name", g.Name)
-			c.mu.Lock()
-			c.missedGrants[r] = time.Now()
-			c.mu.Unlock()
-			c.propose(ctx, commandRevokeGrant, g.ID)
+		if retryCtx.Err() != nil {
+			c.revoke(ctx, grant, waiter)
 			return
 		}
-		switch got := c.notifyGranted(ctx, until, g); {
-		case got == accepted, got == refused && maybeDelivered:
-			// A client that has already been notified refuses a second notification.
-			c.propose(ctx, commandAckGrant, g.ID)
+
+		// A client that has already been notified refuses a second notification.
+		result := c.notifyGranted(ctx, retryCtx, grant)
+		notifiedEarlier := result == refused && maybeDelivered
+		if result == accepted || notifiedEarlier {
+			c.propose(ctx, commandAckGrant, grant.ID)
 			return
-		case got == uncertain:
-			maybeDelivered, until = true, ctx
 		}
-		wait.Pause(until, pause)
+		if result == uncertain {
+			maybeDelivered = true
+			retryCtx = ctx
+		}
+
+		wait.Pause(retryCtx, backoff)
+		backoff = min(2*backoff, maxBackoff)
 	}
+}
+
+// waitUntilContested returns once contestedTimeout has passed and another request is waiting for
+// the granted lock, or when ctx is done.
+func (c *Caller) waitUntilContested(ctx context.Context, grant *locks.V3Grant) {
+	wait.Pause(ctx, contestedTimeout)
+	for ctx.Err() == nil && !c.program.locks.ContestedV3(c.cfg.Volume, grant.ID) {
+		wait.Pause(ctx, contestedPoll)
+	}
+}
+
+// revoke takes a grant back from an unreachable client, and remembers that waiter has missed it.
+func (c *Caller) revoke(ctx context.Context, grant *locks.V3Grant, waiter request) {
+	c.cfg.Log.Warn("revoking a lock grant: the waiting client is unreachable", "client", grant.Addr, "name", grant.Name)
+
+	c.mu.Lock()
+	c.missedGrants[waiter] = time.Now()
+	c.mu.Unlock()
+
+	c.propose(ctx, commandRevokeGrant, grant.ID)
 }
 
 // propose retries a command until the log accepts it.
 func (c *Caller) propose(ctx context.Context, kind byte, id uint64) {
-	for c.cfg.Propose(encodeCommand(kind, id)) != nil {
+	for {
+		if err := c.cfg.Propose(encodeCommand(kind, id)); err == nil {
+			return
+		}
 		if !wait.Pause(ctx, minBackoff) {
 			return
 		}
@@ -271,42 +319,50 @@ func (c *Caller) propose(ctx context.Context, kind byte, id uint64) {
 }
 
 // notifyGranted calls NLM_GRANTED from each server address that the client may have mounted. Once
-// the reach context is done, it stops trying to connect, but still waits for the reply to a call
-// that was already sent.
-func (c *Caller) notifyGranted(ctx, reach context.Context, g *locks.V3Grant) outcome {
-	to, err := netip.ParseAddr(g.Addr)
+// reachCtx is done, it stops trying to connect, but still waits for the reply to a call that was
+// already sent.
+func (c *Caller) notifyGranted(ctx, reachCtx context.Context, grant *locks.V3Grant) outcome {
+	to, err := netip.ParseAddr(grant.Addr)
 	if err != nil {
 		return undelivered
 	}
-	if !c.calls.Acquire(reach, to, 1) {
+
+	if !c.calls.Acquire(reachCtx, to, 1) {
 		return undelivered
 	}
 	defer c.calls.Release(to, 1)
-	if !c.p.locks.GrantedV3(c.cfg.Volume, g.ID) { // the client has polled in the meantime
+
+	// The client may have polled in the meantime.
+	if !c.program.locks.GrantedV3(c.cfg.Volume, grant.ID) {
 		return undelivered
 	}
+
 	var cookie [8]byte
 	e := xdr.NewEncoder(nil)
 	e.Opaque(cookie[:])
-	e.Bool(g.Write)
-	name, udp := strings.CutSuffix(g.Name, locks.UDPSuffix)
+	e.Bool(grant.Write)
+	name, udp := strings.CutSuffix(grant.Name, locks.UDPSuffix)
 	e.String(name)
-	e.String(c.cfg.Volume.ClientHandle(g.Handle))
-	e.String(g.OH)
-	e.Uint32(uint32(g.Svid))
-	e.Uint64(g.Offset)
-	e.Uint64(g.Length)
-	best, grant := undelivered, c.grant
+	e.String(c.cfg.Volume.ClientHandle(grant.Handle))
+	e.String(grant.OH)
+	e.Uint32(uint32(grant.Svid))
+	e.Uint64(grant.Offset)
+	e.Uint64(grant.Length)
+
+	notify := c.grant
 	if udp {
-		grant = c.grantUDP
+		notify = c.grantUDP
 	}
-	for _, from := range c.routes(to) {
-		got := grant(ctx, reach, from, e.Bytes())
-		if got == accepted {
-			return got
+
+	// The outcome closest to delivery counts: accepted, then uncertain, then refused.
+	best := undelivered
+	for _, via := range c.routes(to) {
+		result := notify(ctx, reachCtx, via, e.Bytes())
+		if result == accepted {
+			return result
 		}
-		if best != uncertain && got != undelivered {
-			best = got
+		if best != uncertain && result != undelivered {
+			best = result
 		}
 	}
 	return best
@@ -320,7 +376,7 @@ func routes(ours []netip.Addr, to netip.Addr) []route {
 	var out []route
 	for _, from := range ours {
 		if from.Is4() == to.Is4() {
-			out = append(out, route{from, to})
+			out = append(out, route{from: from, to: to})
 		}
 	}
 	if len(out) == 0 {
@@ -331,136 +387,156 @@ func routes(ours []netip.Addr, to netip.Addr) []route {
 
 // reach returns a connection on which the client has just answered a NULL call. Without that check,
 // a grant sent on an old connection to a dead client could never be revoked.
-func (c *Caller) reach(ctx context.Context, r route) (*rpc.Conn, error) {
+func (c *Caller) reach(ctx context.Context, via route) (*rpc.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	conn, err := c.connect(ctx, r)
+	conn, err := c.connect(ctx, via)
 	if err != nil {
 		return nil, err
 	}
-	var reply *rpc.ReplyError
-	if _, err := conn.Call(ctx, rpc.ProgNLM, Version, procNull, &rpc.Auth{}, nil); err != nil && !errors.As(err, &reply) {
-		c.drop(r, conn)
+
+	_, err = conn.Call(ctx, rpc.ProgNLM, Version, procNull, &rpc.Auth{}, nil)
+	if gotNoReply(err) {
+		c.drop(via, conn)
 		return nil, err
 	}
 	return conn, nil
 }
 
-func (c *Caller) grant(ctx, reach context.Context, r route, args []byte) outcome {
-	conn, err := c.reach(reach, r)
+// gotNoReply reports whether a call failed for a reason other than an error reply from the client.
+func gotNoReply(err error) bool {
+	_, answered := errors.AsType[*rpc.ReplyError](err)
+	return err != nil && !answered
+}
+
+// grant calls NLM_GRANTED on one route. It uses UDP if the client's lock manager has no TCP port.
+func (c *Caller) grant(ctx, reachCtx context.Context, via route, args []byte) outcome {
+	conn, err := c.reach(reachCtx, via)
 	if errors.Is(err, portmap.ErrNotRegistered) {
-		return c.grantUDP(ctx, reach, r, args)
+		return c.grantUDP(ctx, reachCtx, via, args)
 	}
 	if err != nil {
-		c.cfg.Log.Debug("failed to connect to client for lock callback", "client", r.to, "from", r.from, "err", err)
+		c.cfg.Log.Debug("failed to connect to client for lock callback", "client", via.to, "from", via.from, "err", err)
 		return undelivered
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	results, err := conn.Call(ctx, rpc.ProgNLM, Version, procGranted, &rpc.Auth{}, args)
-	if _, answered := errors.AsType[*rpc.ReplyError](err); err != nil && !answered {
-		c.drop(r, conn)
+	if gotNoReply(err) {
+		c.drop(via, conn)
 	}
 	return outcomeOf(results, err)
 }
 
 // outcomeOf interprets the results of NLM_GRANTED.
 func outcomeOf(results []byte, err error) outcome {
-	if _, answered := errors.AsType[*rpc.ReplyError](err); answered {
-		return refused
+	if gotNoReply(err) {
+		return uncertain
 	}
 	if err != nil {
-		return uncertain
+		return refused
 	}
+
 	d := xdr.NewDecoder(results)
-	d.Opaque(maxObjectBytes)
-	st := status(d.Uint32())
+	d.Opaque(maxObjectBytes) // cookie
+	stat := status(d.Uint32())
 	switch {
-	case d.Err() != nil, st == deniedGrace:
+	case d.Err() != nil || stat == deniedGrace:
 		return uncertain
-	case st == granted:
+	case stat == granted:
 		return accepted
+	default:
+		return refused
 	}
-	return refused
 }
 
 // send delivers the results of a _MSG call by making a one-way call to the client.
-func (c *Caller) send(ctx context.Context, m *message) {
+func (c *Caller) send(ctx context.Context, msg *message) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	r := c.routes(m.to)[0]
-	if m.udp {
-		c.sendUDP(ctx, r, m)
+	via := c.routes(msg.to)[0]
+	if msg.udp {
+		c.sendUDP(ctx, via, msg)
 		return
 	}
-	conn, err := c.connect(ctx, r)
+
+	conn, err := c.connect(ctx, via)
 	if errors.Is(err, portmap.ErrNotRegistered) {
-		c.sendUDP(ctx, r, m)
+		c.sendUDP(ctx, via, msg)
 		return
 	}
 	if err != nil {
-		c.cfg.Log.Debug("failed to send lock reply to client", "client", m.to, "err", err)
+		c.cfg.Log.Debug("failed to send lock reply to client", "client", msg.to, "err", err)
 		return
 	}
+
 	xid := conn.NextXID()
 	e := xdr.NewEncoder(nil)
-	rpc.AppendCall(e, xid, rpc.ProgNLM, Version, m.proc, &rpc.Auth{})
-	e.Raw(m.args)
+	rpc.AppendCall(e, xid, rpc.ProgNLM, Version, msg.proc, &rpc.Auth{})
+	e.Raw(msg.args)
+
 	call, err := conn.Start(xid, net.Buffers{e.Bytes()})
 	if err != nil {
-		c.drop(r, conn)
+		c.drop(via, conn)
 		return
 	}
 	call.Forget()
 }
 
 // acquire returns the peer of a route, which the caller must release.
-func (c *Caller) acquire(ctx context.Context, r route) (*peer, error) {
+func (c *Caller) acquire(ctx context.Context, via route) (*peer, error) {
 	c.mu.Lock()
-	p := c.peers[r]
-	if p == nil {
-		p = &peer{busy: make(chan struct{}, 1)}
-		c.peers[r] = p
+	client := c.peers[via]
+	if client == nil {
+		client = &peer{busy: make(chan struct{}, 1)}
+		c.peers[via] = client
 	}
 	c.mu.Unlock()
+
 	select {
-	case p.busy <- struct{}{}:
+	case client.busy <- struct{}{}:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	p.lastUsed = time.Now()
-	return p, nil
+	client.lastUsed = time.Now()
+	return client, nil
 }
 
 // connect returns a connection to a client's lock manager, whose port it gets from the client's
 // port mapper.
-func (c *Caller) connect(ctx context.Context, r route) (*rpc.Conn, error) {
-	p, err := c.acquire(ctx, r)
+func (c *Caller) connect(ctx context.Context, via route) (*rpc.Conn, error) {
+	client, err := c.acquire(ctx, via)
 	if err != nil {
 		return nil, err
 	}
-	defer p.release()
-	if p.conn != nil && p.conn.Err() == nil {
-		return p.conn, nil
+	defer client.release()
+
+	if client.conn != nil && client.conn.Err() == nil {
+		return client.conn, nil
 	}
-	port, err := portmap.Lookup(ctx, r.from, netip.AddrPortFrom(r.to, c.cfg.MapperPort), rpc.ProgNLM, Version)
+
+	port, err := portmap.Lookup(ctx, via.from, netip.AddrPortFrom(via.to, c.cfg.MapperPort), rpc.ProgNLM, Version)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := rpc.DialFrom(ctx, r.from, netip.AddrPortFrom(r.to, port).String(), rpc.ConnConfig{Log: c.cfg.Log})
+	conn, err := rpc.DialFrom(ctx, via.from, netip.AddrPortFrom(via.to, port).String(), rpc.ConnConfig{Log: c.cfg.Log})
 	if err != nil {
 		return nil, err
 	}
+
 	c.conns.Go(func() { _ = conn.Run() }) // the calls return the error
-	p.conn = conn
+	client.conn = conn
 	return conn, nil
 }
 
-func (c *Caller) drop(r route, conn *rpc.Conn) {
+// drop closes a failed connection, so that the next call on its route connects again.
+func (c *Caller) drop(via route, conn *rpc.Conn) {
 	conn.Close()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.peers, r)
+	delete(c.peers, via)
 }
 
 // closeIdle closes the connections that have not been used since the given time, or all connections
@@ -468,18 +544,19 @@ func (c *Caller) drop(r route, conn *rpc.Conn) {
 func (c *Caller) closeIdle(since time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for r, p := range c.peers {
+	for via, client := range c.peers {
 		select {
-		case p.busy <- struct{}{}:
+		case client.busy <- struct{}{}:
 		default:
 			continue // a call is connecting
 		}
-		if since.IsZero() || p.lastUsed.Before(since) {
-			if p.conn != nil {
-				p.conn.Close()
+
+		if since.IsZero() || client.lastUsed.Before(since) {
+			if client.conn != nil {
+				client.conn.Close()
 			}
-			delete(c.peers, r)
+			delete(c.peers, via)
 		}
-		<-p.busy
+		client.release()
 	}
 }

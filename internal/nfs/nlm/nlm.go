@@ -14,6 +14,7 @@ package nlm
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"sync/atomic"
 	"time"
@@ -55,7 +56,8 @@ const (
 
 // ProcedureNames holds the standard procedure names, indexed by number.
 var ProcedureNames = [...]string{
-	"NULL", "TEST", "LOCK", "CANCEL", "UNLOCK", "GRANTED", "TEST_MSG", "LOCK_MSG", "CANCEL_MSG", "UNLOCK_MSG", "GRANTED_MSG", "TEST_RES", "LOCK_RES", "CANCEL_RES",
+	"NULL", "TEST", "LOCK", "CANCEL", "UNLOCK", "GRANTED", "TEST_MSG", "LOCK_MSG", "CANCEL_MSG", "UNLOCK_MSG",
+	"GRANTED_MSG", "TEST_RES", "LOCK_RES", "CANCEL_RES",
 	"UNLOCK_RES", "GRANTED_RES", "", "", "", "", "SHARE", "UNSHARE", "NM_LOCK", "FREE_ALL",
 }
 
@@ -110,6 +112,9 @@ func syncProc(proc uint32) (uint32, bool) {
 	return proc, false
 }
 
+// isResult reports whether proc is a _RES procedure, which carries the results of a _MSG call.
+func isResult(proc uint32) bool { return proc >= procTestRes && proc <= procGrantedRes }
+
 // Mutates implements volume.Program.
 func (p *Program) Mutates(req *volume.Request) bool {
 	proc, _ := syncProc(req.Call.Proc)
@@ -121,18 +126,21 @@ func (p *Program) Mutates(req *volume.Request) bool {
 			return true
 		}
 	case procLock, procNMLock, procShare:
+		// These depend on the client's access, which is checked below.
 	default:
 		return false
 	}
+
 	// A client without access is refused regardless of the state.
-	var a args
-	if !a.decode(proc, req.Call.Args) {
+	var args args
+	if !args.decode(proc, req.Call.Args) {
 		return false
 	}
-	export, ok := schema.HandleExport(a.handle)
-	if ok {
-		_, ok = ruleFor(req, proc, export)
+	export, ok := schema.HandleExport(args.handle)
+	if !ok {
+		return false
 	}
+	_, ok = ruleFor(req, proc, export)
 	return ok
 }
 
@@ -156,97 +164,119 @@ func fromPrivilegedPort(req *volume.Request) bool {
 func fromRoot(req *volume.Request) bool { return fromPrivilegedPort(req) && !overUDP(req) }
 
 // Scope implements volume.Scoped.
-func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
-	var a args
+func (p *Program) Scope(req *volume.Request) (scope volume.Scope, ok bool) {
+	var args args
 	proc, _ := syncProc(req.Call.Proc)
-	if proc != procFreeAll && a.decode(proc, req.Call.Args) {
-		if export, ok := schema.HandleExport(a.handle); ok {
-			s.Add(export)
-		}
+	if proc == procFreeAll || !args.decode(proc, req.Call.Args) {
+		return scope, true
 	}
-	return s, true
+
+	if export, ok := schema.HandleExport(args.handle); ok {
+		scope.Add(export)
+	}
+	return scope, true
 }
 
 // EachHandle implements volume.Addressed.
 func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
-	var a args
-	if proc, _ := syncProc(req.Call.Proc); onFile(proc) && a.decode(proc, req.Call.Args) {
-		fn(a.handle)
+	proc, _ := syncProc(req.Call.Proc)
+	if !onFile(proc) {
+		return
+	}
+
+	var args args
+	if args.decode(proc, req.Call.Args) {
+		fn(args.handle)
 	}
 }
 
 // onFile reports whether a synchronous procedure has a file handle.
 func onFile(proc uint32) bool {
-	return (proc >= procTest && proc <= procUnlock) || (proc >= procShare && proc <= procNMLock)
+	switch proc {
+	case procTest, procLock, procCancel, procUnlock, procShare, procUnshare, procNMLock:
+		return true
+	}
+	return false
 }
 
 // Target implements volume.Targeted.
 func (p *Program) Target(req *volume.Request) volume.Target {
-	var a args
-	if proc, _ := syncProc(req.Call.Proc); proc == procFreeAll || !a.decode(proc, req.Call.Args) {
+	var args args
+	proc, _ := syncProc(req.Call.Proc)
+	if proc == procFreeAll || !args.decode(proc, req.Call.Args) {
 		return volume.Target{}
 	}
-	return volume.TargetOf(a.handle)
+	return volume.TargetOf(args.handle)
 }
 
 // Changes implements volume.Changer. A delegation must be returned before another client gets an
 // exclusive lock. If the server did not wait for that, Linux would retry only after 5 s.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
-	var a args
+	var args args
 	proc, _ := syncProc(req.Call.Proc)
-	if (proc != procLock && proc != procNMLock && proc != procShare) || !a.decode(proc, req.Call.Args) {
+	acquires := proc == procLock || proc == procNMLock || proc == procShare
+	if !acquires || !args.decode(proc, req.Call.Args) {
 		return
 	}
-	c := call{p: p, tx: tx, req: req, proc: proc, a: a}
-	writes := a.exclusive || a.access&locks.AccessWrite != 0 || a.mode&locks.DenyRead != 0
-	if n, st := c.file(); st == granted && writes {
-		fn(n)
+
+	c := call{program: p, tx: tx, req: req, proc: proc, args: args}
+	writes := args.exclusive || args.access&locks.AccessWrite != 0 || args.deny&locks.DenyRead != 0
+	if inode, stat := c.file(); stat == granted && writes {
+		fn(inode)
 	}
 }
 
 // Preview implements volume.Previewer.
-func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.Inode, denies bool)) {
-	c := call{p: p, tx: tx, req: req}
+func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(inode *schema.Inode, denies bool)) {
+	c := call{program: p, tx: tx, req: req}
 	c.proc, _ = syncProc(req.Call.Proc)
-	if c.proc != procShare || !c.a.decode(c.proc, req.Call.Args) {
+	if c.proc != procShare || !c.args.decode(c.proc, req.Call.Args) {
 		return
 	}
-	if n, st := c.file(); st == granted && c.a.mode != 0 && c.a.mode <= locks.DenyBoth {
-		fn(n, true)
+
+	inode, stat := c.file()
+	denies := c.args.deny != 0 && c.args.deny <= locks.DenyBoth
+	if stat == granted && denies {
+		fn(inode, denies)
 	}
 }
 
 // Execute implements volume.Program.
 func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
-	proc, message := syncProc(req.Call.Proc)
+	proc, async := syncProc(req.Call.Proc)
 	switch {
-	case proc == procNull, proc >= procTestRes && proc <= procGrantedRes: // no caller waits for the results of these
+	case proc == procNull || isResult(proc): // no caller waits for results
 		return rpc.Success
 	case proc == procFreeAll:
 		return p.freeAll(tx, req)
-	case (proc > procUnlock && proc < procShare) || proc > procNMLock:
+	case !onFile(proc):
 		return rpc.ProcUnavail
 	}
-	c := call{p: p, tx: tx, req: req, proc: proc, e: reply}
-	if !c.a.decode(proc, req.Call.Args) {
+
+	op := call{program: p, tx: tx, req: req, proc: proc, reply: reply}
+	if !op.args.decode(proc, req.Call.Args) {
 		return rpc.GarbageArgs
 	}
 	if overUDP(req) {
-		c.a.name += locks.UDPSuffix
+		op.args.name += locks.UDPSuffix
 	}
-	if message {
-		if overUDP(req) && !c.a.validHandle(tx) {
+
+	// The results of a _MSG call go into a call to the client instead of the reply.
+	if async {
+		if overUDP(req) && !op.args.validHandle(tx) {
 			return rpc.Success
 		}
-		c.e = xdr.NewEncoder(nil)
+		op.reply = xdr.NewEncoder(nil)
 	}
+
 	if p.Mutates(req) && !tx.ReadOnly() {
-		p.nfs3.Once(tx, req, c.e, c.run)
+		p.nfs3.Once(tx, req, op.reply, op.run)
 	} else {
-		c.run()
+		op.run()
 	}
-	if message && tx.Hold() {
-		p.answerMessage(req, proc, c.e.Bytes())
+
+	if async && tx.Hold() {
+		p.answerMessage(req, proc, op.reply.Bytes())
 	}
 	return rpc.Success
 }
@@ -254,24 +284,24 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 // freeAll is NLM_FREE_ALL, which reports that an unmonitored machine has restarted. It must come
 // from a privileged port.
 func (p *Program) freeAll(tx *volume.Tx, req *volume.Request) rpc.AcceptStat {
-	n, ok := decodeNotice(req.Call.Args)
+	restart, ok := decodeNotice(req.Call.Args)
 	if !ok {
 		return rpc.GarbageArgs
 	}
 	if fromPrivilegedPort(req) && !tx.ReadOnly() {
-		p.locks.RestartedV3(tx, address(req), n.name, 0)
+		p.locks.RestartedV3(tx, address(req), restart.name, 0)
 	}
 	return rpc.Success
 }
 
 // call is the state of a call on a file during execution.
 type call struct {
-	p    *Program
-	tx   *volume.Tx
-	req  *volume.Request
-	proc uint32
-	a    args
-	e    *xdr.Encoder
+	program *Program
+	tx      *volume.Tx
+	req     *volume.Request
+	proc    uint32
+	args    args
+	reply   *xdr.Encoder
 }
 
 // address returns the client's address in the form that the tables use.
@@ -281,19 +311,19 @@ func clientAddr(req *volume.Request) netip.Addr { return req.Client.Addr().Unmap
 
 // run executes the call and appends its results: the cookie, the status, and any further fields.
 func (c *call) run() rpc.AcceptStat {
-	c.e.Opaque(c.a.cookie)
+	c.reply.Opaque(c.args.cookie)
 	switch c.proc {
 	case procTest:
 		c.test()
 	case procLock, procNMLock:
-		c.e.Uint32(uint32(c.lock()))
+		c.reply.Uint32(uint32(c.lock()))
 	case procCancel:
-		c.e.Uint32(uint32(c.release(c.p.locks.CancelV3)))
+		c.reply.Uint32(uint32(c.release(c.program.locks.CancelV3)))
 	case procUnlock:
-		c.e.Uint32(uint32(c.release(c.p.locks.UnlockV3)))
+		c.reply.Uint32(uint32(c.release(c.program.locks.UnlockV3)))
 	case procShare, procUnshare:
-		c.e.Uint32(uint32(c.share()))
-		c.e.Uint32(0) // sequence, unused
+		c.reply.Uint32(uint32(c.share()))
+		c.reply.Uint32(0) // sequence, unused
 	}
 	return rpc.Success
 }
@@ -301,64 +331,87 @@ func (c *call) run() rpc.AcceptStat {
 // file finds the file for a lock, test or share reservation, and checks the caller's access as
 // NFSv4 would for the corresponding open.
 func (c *call) file() (*schema.Inode, status) {
-	h, errno := c.tx.Handles().Decode(c.a.handle)
+	handle, errno := c.tx.Handles().Decode(c.args.handle)
 	if errno != nfsstatus.OK {
 		return nil, staleHandle
 	}
-	rule, ok := ruleFor(c.req, c.proc, h.Export)
+	rule, ok := ruleFor(c.req, c.proc, handle.Export)
 	if !ok {
 		return nil, failed
 	}
+
 	var read, write bool
 	switch c.proc {
 	case procLock, procNMLock:
-		read, write = !c.a.exclusive, c.a.exclusive
+		read = !c.args.exclusive
+		write = c.args.exclusive
 	case procShare:
-		read = c.a.access&locks.AccessRead != 0
-		write = c.a.access&locks.AccessWrite != 0
-		if c.a.mode, ok = locks.PermittedDeny(c.a.mode, rule.ReadOnly); !ok {
+		read = c.args.access&locks.AccessRead != 0
+		write = c.args.access&locks.AccessWrite != 0
+		c.args.deny, ok = locks.PermittedDeny(c.args.deny, rule.ReadOnly)
+		if !ok {
 			return nil, readOnlyFS
 		}
 	}
+
 	cred := c.req.Cred(rule)
-	n, errno := c.tx.Resolve(h, rule)
+	inode, errno := c.tx.Resolve(handle, rule)
 	switch {
 	case errno == nfsstatus.ErrStale:
 		return nil, staleHandle
-	case errno != nfsstatus.OK || n.Type != schema.TypeFile:
+	case errno != nfsstatus.OK || inode.Type != schema.TypeFile:
 		return nil, failed
 	case rule.ReadOnly && write:
 		return nil, readOnlyFS
-	case c.tx.Tree.MayOpen(&cred, n, read, write) != nfsstatus.OK, !c.tx.Tree.MayOpenAtAll(&cred, n, rule):
-		return nil, failed // NLM has no status for EACCES; knfsd answers the same
 	}
-	return n, granted
+
+	mayOpen := c.tx.Tree.MayOpen(&cred, inode, read, write) == nfsstatus.OK
+	if !mayOpen || !c.tx.Tree.MayOpenAtAll(&cred, inode, rule) {
+		// NLM has no status for EACCES. knfsd answers the same.
+		return nil, failed
+	}
+	return inode, granted
 }
 
+// lock implements NLM_LOCK and NLM_NM_LOCK.
 func (c *call) lock() status {
-	n, st := c.file()
-	if st != granted || c.tx.ReadOnly() {
-		return max(st, denied)
+	inode, stat := c.file()
+	if stat != granted {
+		return stat
 	}
-	l := c.a.lock(address(c.req), n.Ino)
-	reclaims := c.reclaims(n)
-	if !reclaims && c.tx.Grace.DefersLock(n, l.Write) {
+	if c.tx.ReadOnly() {
+		return denied
+	}
+
+	lock := c.args.lock(address(c.req), inode.Ino)
+	reclaims := c.reclaims(inode)
+	if !reclaims && c.tx.Grace.DefersLock(inode, lock.Write) {
 		return deniedGrace
 	}
-	first := reclaims && !c.p.locks.Table.V3.HoldsV3(&l)
-	got := c.p.locks.LockV3(c.tx, &locks.V3Request{V3Lock: l, State: c.a.state, Wait: c.a.block, Handle: c.a.handle, OH: c.a.oh})
-	if got == nfsstatus.ErrDenied && c.a.block {
+	firstReclaim := reclaims && !c.program.locks.Table.V3.HoldsV3(&lock)
+
+	result := c.program.locks.LockV3(c.tx, &locks.V3Request{
+		V3Lock: lock,
+		State:  c.args.state,
+		Wait:   c.args.block,
+		Handle: c.args.handle,
+		OH:     c.args.ownerHandle,
+	})
+	if result == nfsstatus.ErrDenied && c.args.block {
 		return blocked
 	}
-	if got == nfsstatus.OK && first {
-		c.tx.Grace.Reclaimed(n, predecessor.Lock(n.Number(), clientAddr(c.req), l.Offset, l.Write))
+	if result == nfsstatus.OK && firstReclaim {
+		c.tx.Grace.Reclaimed(inode, predecessor.Lock(inode.Number(), clientAddr(c.req), lock.Offset, lock.Write))
 	}
-	return statusOf(got)
+	return statusOf(result)
 }
 
 // reclaims reports whether the call may go ahead of others in the grace period.
-func (c *call) reclaims(n *schema.Inode) bool {
-	return c.a.reclaim && c.tx.Grace.Covers(n) && c.tx.Predecessor().MayReclaim(&schema.Reclaimer{Addr: clientAddr(c.req), Version: "3"})
+func (c *call) reclaims(inode *schema.Inode) bool {
+	if !c.args.reclaim || !c.tx.Grace.Covers(inode) {
+		return false
+	}
+	return c.tx.Predecessor().MayReclaim(&schema.Reclaimer{Addr: clientAddr(c.req), Version: "3"})
 }
 
 // fileToRelease finds the file for a call that releases state. A client can always release its own
@@ -367,15 +420,16 @@ func (c *call) reclaims(n *schema.Inode) bool {
 // on the machine could have sent it. So does a datagram, which anyone could have sent.
 func (c *call) fileToRelease() (schema.Ino, status) {
 	if !fromRoot(c.req) {
-		h, errno := c.tx.Handles().Decode(c.a.handle)
+		handle, errno := c.tx.Handles().Decode(c.args.handle)
 		if errno != nfsstatus.OK {
 			return 0, staleHandle
 		}
-		if _, ok := c.req.Listed(h.Export); !ok {
+		if _, ok := c.req.Listed(handle.Export); !ok {
 			return 0, failed
 		}
 	}
-	ino, ok := schema.HandleInode(c.a.handle)
+
+	ino, ok := schema.HandleInode(c.args.handle)
 	if !ok || c.tx.ReadOnly() {
 		return 0, staleHandle
 	}
@@ -383,64 +437,77 @@ func (c *call) fileToRelease() (schema.Ino, status) {
 }
 
 // release implements NLM_UNLOCK and NLM_CANCEL.
-func (c *call) release(how func(*volume.Tx, *locks.V3Lock) nfsstatus.Status) status {
-	ino, st := c.fileToRelease()
-	if st != granted {
-		return st
+func (c *call) release(apply func(*volume.Tx, *locks.V3Lock) nfsstatus.Status) status {
+	ino, stat := c.fileToRelease()
+	if stat != granted {
+		return stat
 	}
-	l := c.a.lock(address(c.req), ino)
-	if c.proc == procUnlock && l.Length == 0 && c.tx.Grace.Active() && !c.p.locks.Table.V3.KnowsV3(&l.V3Owner) {
-		if n, errno := c.tx.Inode(ino, 0); errno == nfsstatus.OK && c.tx.Grace.Covers(n) && fromRoot(c.req) {
-			c.tx.Grace.Released(n, clientAddr(c.req), l.Offset)
+
+	lock := c.args.lock(address(c.req), ino)
+	unlocksToEnd := c.proc == procUnlock && lock.Length == 0
+
+	// An unknown owner that unlocks in the grace period gives up a lock that it has not reclaimed.
+	if unlocksToEnd && c.tx.Grace.Active() && !c.program.locks.Table.V3.KnowsV3(&lock.V3Owner) {
+		inode, errno := c.tx.Inode(ino, 0)
+		if errno == nfsstatus.OK && c.tx.Grace.Covers(inode) && fromRoot(c.req) {
+			c.tx.Grace.Released(inode, clientAddr(c.req), lock.Offset)
 		}
 	}
-	return statusOf(how(c.tx, &l))
+
+	return statusOf(apply(c.tx, &lock))
 }
 
 // test is NLM_TEST, whose results describe the conflicting lock. The owner handle is private to its
 // client and is omitted. The svid is included because fcntl(2) returns it.
 func (c *call) test() {
-	n, st := c.file()
-	if st == granted && c.tx.Grace.DefersLock(n, c.a.exclusive) {
-		st = deniedGrace
+	inode, stat := c.file()
+	if stat == granted && c.tx.Grace.DefersLock(inode, c.args.exclusive) {
+		stat = deniedGrace
 	}
-	if st != granted {
-		c.e.Uint32(uint32(st))
+	if stat != granted {
+		c.reply.Uint32(uint32(stat))
 		return
 	}
-	l := c.a.lock(address(c.req), n.Ino)
-	held, svid, got := c.p.locks.TestV3(&l)
-	c.e.Uint32(uint32(statusOf(got)))
-	if got != nfsstatus.ErrDenied {
+
+	lock := c.args.lock(address(c.req), inode.Ino)
+	held, svid, result := c.program.locks.TestV3(&lock)
+	c.reply.Uint32(uint32(statusOf(result)))
+	if result != nfsstatus.ErrDenied {
 		return
 	}
-	c.e.Bool(held.Type == locks.LockWrite)
-	c.e.Uint32(uint32(svid))
-	c.e.Opaque(nil)
-	c.e.Uint64(held.Offset)
-	if held.Length == ^uint64(0) {
-		held.Length = 0
+
+	c.reply.Bool(held.Type == locks.LockWrite)
+	c.reply.Uint32(uint32(svid))
+	c.reply.Opaque(nil)
+	c.reply.Uint64(held.Offset)
+	if held.Length == math.MaxUint64 {
+		held.Length = 0 // NLM's way to say "to the end of the file"
 	}
-	c.e.Uint64(held.Length)
+	c.reply.Uint64(held.Length)
 }
 
+// share implements NLM_SHARE and NLM_UNSHARE.
 func (c *call) share() status {
 	if c.proc == procUnshare {
-		ino, st := c.fileToRelease()
-		if st != granted {
-			return st
+		ino, stat := c.fileToRelease()
+		if stat != granted {
+			return stat
 		}
-		c.p.locks.UnshareV3(c.tx, c.a.share(address(c.req), ino))
+		c.program.locks.UnshareV3(c.tx, c.args.share(address(c.req), ino))
 		return granted
 	}
-	n, st := c.file()
-	if st != granted || c.tx.ReadOnly() {
-		return max(st, denied)
+
+	inode, stat := c.file()
+	if stat != granted {
+		return stat
 	}
-	if c.tx.Grace.Covers(n) && !c.reclaims(n) {
+	if c.tx.ReadOnly() {
+		return denied
+	}
+	if c.tx.Grace.Covers(inode) && !c.reclaims(inode) {
 		return deniedGrace
 	}
-	return statusOf(c.p.locks.ShareV3(c.tx, c.a.share(address(c.req), n.Ino)))
+	return statusOf(c.program.locks.ShareV3(c.tx, c.args.share(address(c.req), inode.Ino)))
 }
 
 // statusOf maps a status of the tables to an NLM status.
@@ -482,9 +549,11 @@ var errNoCommand = errors.New("nlm: invalid command")
 
 // Command implements volume.Program.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
-	if len(payload) != 9 {
+	const commandBytes = 1 + 8 // the kind and the number
+	if len(payload) != commandBytes {
 		return errNoCommand
 	}
+
 	number := xdr.NewDecoder(payload[1:]).Uint64()
 	switch payload[0] {
 	case commandAckGrant:
@@ -509,7 +578,8 @@ func (p *Program) InUse(schema.Ino) bool { return false }
 // answerMessage sends the results of a _MSG call if this node is the leader.
 func (p *Program) answerMessage(req *volume.Request, proc uint32, results []byte) {
 	if c := p.caller.Load(); c != nil {
-		c.answer(message{to: clientAddr(req), proc: proc + 2*messageStep, args: results, udp: overUDP(req)})
+		resultProc := proc + 2*messageStep
+		c.answer(message{to: clientAddr(req), proc: resultProc, args: results, udp: overUDP(req)})
 	}
 }
 

@@ -55,20 +55,21 @@ func (m *Monitor) Scope(*volume.Request) (volume.Scope, bool) { return volume.Sc
 
 // Execute implements volume.Program.
 func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rpc.AcceptStat {
-	switch req.Call.Proc {
-	case procNull:
+	if req.Call.Proc == procNull {
 		return rpc.Success
-	case procNotify:
-	default: // the other procedures are for a machine's local lock manager
+	}
+	if req.Call.Proc != procNotify {
+		// The other procedures are for a machine's local lock manager.
 		return rpc.ProcUnavail
 	}
-	n, ok := decodeNotice(req.Call.Args)
+
+	restart, ok := decodeNotice(req.Call.Args)
 	if !ok {
 		return rpc.GarbageArgs
 	}
 	if m.Mutates(req) && !tx.ReadOnly() {
-		m.locks.RestartedV3(tx, address(req), n.name, n.state)
-		m.record(address(req), n)
+		m.locks.RestartedV3(tx, address(req), restart.name, restart.state)
+		m.record(address(req), restart)
 	}
 	return rpc.Success
 }
@@ -77,37 +78,46 @@ func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rp
 // if the machine holds no locks, or if they are duplicates (clients send each notification twice).
 // Applying a duplicate would release share reservations made after the restart, because
 // reservations carry no state number.
-func (m *Monitor) NeedsLogging(v *volume.Volume, req *volume.Request) bool {
-	n, ok := decodeNotice(req.Call.Args)
-	if !ok || (req.Call.Proc != procNotify && req.Call.Proc != procFreeAll) {
+func (m *Monitor) NeedsLogging(vol *volume.Volume, req *volume.Request) bool {
+	restart, ok := decodeNotice(req.Call.Args)
+	reportsRestart := req.Call.Proc == procNotify || req.Call.Proc == procFreeAll
+	if !ok || !reportsRestart {
 		return false
 	}
+
+	addr := address(req)
 	if req.Call.Proc == procFreeAll {
-		locks, shares := m.locks.HeldV3(v, address(req), n.name, 0)
-		return locks || shares
+		hasLocks, hasShares := m.locks.HeldV3(vol, addr, restart.name, 0 /* state */)
+		return hasLocks || hasShares
 	}
-	locks, shares := m.locks.HeldV3(v, address(req), n.name, n.state)
-	if !locks && !shares {
-		m.record(address(req), n)
+
+	hasLocks, hasShares := m.locks.HeldV3(vol, addr, restart.name, restart.state)
+	switch {
+	case hasLocks:
+		return true
+	case hasShares:
+		return !m.isDuplicate(addr, restart)
+	default:
+		m.record(addr, restart)
+		return false
 	}
-	return locks || (shares && !m.isDuplicate(address(req), n))
 }
 
 // record remembers a notification that needs no further action.
-func (m *Monitor) record(addr string, n notice) {
+func (m *Monitor) record(addr string, restart notice) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.lastNotice) >= maxNotices {
 		clear(m.lastNotice)
 	}
-	m.lastNotice[addr] = n
+	m.lastNotice[addr] = restart
 }
 
-func (m *Monitor) isDuplicate(addr string, n notice) bool {
+func (m *Monitor) isDuplicate(addr string, restart notice) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	last, ok := m.lastNotice[addr]
-	return ok && last.state == n.state && locks.SameMachine(last.name, n.name)
+	return ok && last.state == restart.state && locks.SameMachine(last.name, restart.name)
 }
 
 // Command implements volume.Program.
@@ -124,19 +134,41 @@ func (m *Monitor) InUse(schema.Ino) bool { return false }
 // must be odd. from lists the server's addresses, and may be empty.
 func NotifyRestart(ctx context.Context, from []netip.Addr, client netip.Addr, names []string, state uint32) error {
 	var errs []error
-	for _, r := range routes(from, client) {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		port, err := portmap.LookupUDP(ctx, r.from, netip.AddrPortFrom(client, portmap.DefaultPort), rpc.ProgNSM, MonitorVersion)
-		for i := 0; i < len(names) && err == nil; i++ {
-			e := xdr.NewEncoder(nil)
-			e.String(names[i])
-			e.Uint32(state)
-			_, err = rpc.UDPCall{From: r.from, To: netip.AddrPortFrom(client, port), Prog: rpc.ProgNSM, Vers: MonitorVersion, Proc: procNotify, Args: e.Bytes()}.Do(ctx)
-		}
-		cancel()
-		if err != nil {
+	for _, via := range routes(from, client) {
+		if err := notifyRestartVia(ctx, via, names, state); err != nil {
 			errs = append(errs, fmt.Errorf("notify the status monitor of %s: %w", client, err))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// notifyRestartVia calls SM_NOTIFY on one route, once for each name.
+func notifyRestartVia(ctx context.Context, via route, names []string, state uint32) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+
+	mapper := netip.AddrPortFrom(via.to, portmap.DefaultPort)
+	port, err := portmap.LookupUDP(ctx, via.from, mapper, rpc.ProgNSM, MonitorVersion)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range names {
+		e := xdr.NewEncoder(nil)
+		e.String(name)
+		e.Uint32(state)
+
+		notify := rpc.UDPCall{
+			From: via.from,
+			To:   netip.AddrPortFrom(via.to, port),
+			Prog: rpc.ProgNSM,
+			Vers: MonitorVersion,
+			Proc: procNotify,
+			Args: e.Bytes(),
+		}
+		if _, err := notify.Do(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }

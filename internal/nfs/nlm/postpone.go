@@ -17,12 +17,17 @@ func (p *Program) Writes(*volume.Request) bool { return false }
 // Postpone implements volume.Postponer. The grace period status is the protocol's only way to
 // request a retry, and Linux gives up a reclaim that gets it.
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
-	var a args
-	proc, message := syncProc(req.Call.Proc)
-	if message || proc == procFreeAll || (proc >= procTestRes && proc <= procGrantedRes) || !a.decode(proc, req.Call.Args) || a.reclaim {
+	proc, async := syncProc(req.Call.Proc)
+	if async || proc == procFreeAll || isResult(proc) {
 		return false
 	}
-	reply.Opaque(a.cookie)
+
+	var args args
+	if !args.decode(proc, req.Call.Args) || args.reclaim {
+		return false
+	}
+
+	reply.Opaque(args.cookie)
 	reply.Uint32(uint32(deniedGrace))
 	if proc == procShare || proc == procUnshare {
 		reply.Uint32(0) // sequence

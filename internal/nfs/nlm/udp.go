@@ -2,7 +2,6 @@ package nlm
 
 import (
 	"context"
-	"errors"
 	"net/netip"
 	"time"
 
@@ -33,23 +32,31 @@ const (
 
 func overUDP(req *volume.Request) bool { return req.Transport == exportfs.TransportUDP }
 
-// HasValidHandle reports whether a call is an NLM call with a handle that v has issued or
+// HasValidHandle reports whether a call is an NLM call with a handle that vol has issued or
 // inherited. The file need not exist.
-func HasValidHandle(v *volume.Volume, c *rpc.Call) (valid bool) {
-	var a args
+func HasValidHandle(vol *volume.Volume, c *rpc.Call) (valid bool) {
 	proc, _ := syncProc(c.Proc)
-	if c.Prog != rpc.ProgNLM || c.Vers != Version || !onFile(proc) || !a.decode(proc, c.Args) {
+	if c.Prog != rpc.ProgNLM || c.Vers != Version || !onFile(proc) {
 		return false
 	}
-	v.View(func(tx *volume.Tx) { valid = a.validHandle(tx) })
-	if !valid && v.Predecessor() != nil {
-		own, _ := v.Translate(a.handle) // the client retransmits after an error
-		v.Peek(func(tx *volume.Tx) {    // the handle of an export's directory is too easy to guess
-			h, errno := tx.Handles().Decode(own)
-			n, _ := tx.Inode(h.Ino, h.Gen)
-			valid = errno == nfsstatus.OK && n != nil && n.Type == schema.TypeFile
-		})
+	var args args
+	if !args.decode(proc, c.Args) {
+		return false
 	}
+
+	vol.View(func(tx *volume.Tx) { valid = args.validHandle(tx) })
+	if valid || vol.Predecessor() == nil {
+		return valid
+	}
+
+	// An inherited handle must belong to a regular file, because the handle of an export's
+	// directory is too easy to guess.
+	translated, _ := vol.Translate(args.handle) // the client retransmits after an error
+	vol.Peek(func(tx *volume.Tx) {
+		handle, errno := tx.Handles().Decode(translated)
+		inode, _ := tx.Inode(handle.Ino, handle.Gen)
+		valid = errno == nfsstatus.OK && inode != nil && inode.Type == schema.TypeFile
+	})
 	return valid
 }
 
@@ -60,53 +67,69 @@ func (a *args) validHandle(tx *volume.Tx) bool {
 
 // ReportsRestart reports whether a call is SM_NOTIFY or NLM_FREE_ALL.
 func ReportsRestart(c *rpc.Call) bool {
-	return (c.Prog == rpc.ProgNSM && c.Proc == procNotify) || (c.Prog == rpc.ProgNLM && c.Proc == procFreeAll)
+	notify := c.Prog == rpc.ProgNSM && c.Proc == procNotify
+	freeAll := c.Prog == rpc.ProgNLM && c.Proc == procFreeAll
+	return notify || freeAll
 }
 
 // udpCall returns a call to the UDP port of a client's lock manager. The port and any failure to
 // find it are cached, so that a flood of datagrams causes few lookups.
-func (c *Caller) udpCall(ctx context.Context, r route, proc uint32, args []byte) (rpc.UDPCall, error) {
-	p, err := c.acquire(ctx, r)
+func (c *Caller) udpCall(ctx context.Context, via route, proc uint32, args []byte) (rpc.UDPCall, error) {
+	client, err := c.acquire(ctx, via)
 	if err != nil {
 		return rpc.UDPCall{}, err
 	}
-	defer p.release()
-	if time.Now().After(p.udpUntil) {
+	defer client.release()
+
+	if time.Now().After(client.udpUntil) {
 		probe, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
-		p.udpPort, p.udpErr = portmap.LookupUDP(probe, r.from, netip.AddrPortFrom(r.to, c.cfg.MapperPort), rpc.ProgNLM, Version)
-		p.udpUntil = time.Now().Add(portTTL)
-		if p.udpErr != nil {
-			p.udpUntil = time.Now().Add(probeTimeout)
+		mapper := netip.AddrPortFrom(via.to, c.cfg.MapperPort)
+		client.udpPort, client.udpErr = portmap.LookupUDP(probe, via.from, mapper, rpc.ProgNLM, Version)
+		client.udpUntil = time.Now().Add(portTTL)
+		if client.udpErr != nil {
+			client.udpUntil = time.Now().Add(probeTimeout)
 		}
 	}
-	return rpc.UDPCall{From: r.from, To: netip.AddrPortFrom(r.to, p.udpPort), Prog: rpc.ProgNLM, Vers: Version, Proc: proc, Args: args}, p.udpErr
+
+	call := rpc.UDPCall{
+		From: via.from,
+		To:   netip.AddrPortFrom(via.to, client.udpPort),
+		Prog: rpc.ProgNLM,
+		Vers: Version,
+		Proc: proc,
+		Args: args,
+	}
+	return call, client.udpErr
 }
 
-// sendUDP is like send.
-func (c *Caller) sendUDP(ctx context.Context, r route, m *message) {
-	call, err := c.udpCall(ctx, r, m.proc, m.args)
+// sendUDP delivers the results of a _MSG call in a datagram.
+func (c *Caller) sendUDP(ctx context.Context, via route, msg *message) {
+	call, err := c.udpCall(ctx, via, msg.proc, msg.args)
 	if err == nil {
 		err = call.Send(ctx)
 	}
 	if err != nil {
-		c.cfg.Log.Debug("failed to send lock reply to client over UDP", "client", m.to, "err", err)
+		c.cfg.Log.Debug("failed to send lock reply to client over UDP", "client", msg.to, "err", err)
 	}
 }
 
 // grantUDP is like grant. It sends NLM_GRANTED only once: a client refuses a repetition, and that
 // would look as if it had never taken the lock.
-func (c *Caller) grantUDP(ctx, reach context.Context, r route, args []byte) outcome {
-	call, err := c.udpCall(reach, r, procNull, nil)
+func (c *Caller) grantUDP(ctx, reachCtx context.Context, via route, args []byte) outcome {
+	// A NULL call comes first, because a grant that was sent to a dead client could not be revoked.
+	call, err := c.udpCall(reachCtx, via, procNull, nil)
 	if err == nil {
-		probe, cancel := context.WithTimeout(reach, probeTimeout)
+		probe, cancel := context.WithTimeout(reachCtx, probeTimeout)
 		defer cancel()
 		_, err = call.Do(probe)
 	}
-	if _, answered := errors.AsType[*rpc.ReplyError](err); err != nil && !answered {
-		c.cfg.Log.Debug("failed to reach client for lock callback over UDP", "client", r.to, "from", r.from, "err", err)
+	if gotNoReply(err) {
+		c.cfg.Log.Debug("failed to reach client for lock callback over UDP",
+			"client", via.to, "from", via.from, "err", err)
 		return undelivered
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	call.Proc = procGranted

@@ -40,8 +40,8 @@ const (
 
 // NotifyVerifier verifies SM_NOTIFY calls by asking the machine whether it has restarted.
 type NotifyVerifier struct {
-	cfg CallerConfig
-	m   *Monitor
+	cfg     CallerConfig
+	monitor *Monitor
 
 	mu          sync.Mutex
 	inFlight    int
@@ -53,100 +53,120 @@ type NotifyVerifier struct {
 // cfg.Propose.
 func NewNotifyVerifier(m *Monitor, cfg CallerConfig) *NotifyVerifier {
 	cfg.MapperPort = cmp.Or(cfg.MapperPort, portmap.DefaultPort)
-	return &NotifyVerifier{cfg: cfg, m: m, checkedAt: make(map[netip.Addr]time.Time)}
+	return &NotifyVerifier{cfg: cfg, monitor: m, checkedAt: make(map[netip.Addr]time.Time)}
 }
 
 // Check calls accept unless the machine named in the notification turns out not to have restarted.
 // It blocks until the check is complete, but returns immediately if the address was just checked or
 // is being checked.
-func (a *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept func()) {
-	n, ok := decodeNotice(req.Call.Args)
+func (v *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept func()) {
+	restart, ok := decodeNotice(req.Call.Args)
 	addr := clientAddr(req)
-	if !ok || !a.begin(addr) {
+	if !ok || !v.begin(addr) {
 		return
 	}
-	defer a.end(addr)
-	now, err := a.queryState(ctx, addr)
-	switch {
-	case ctx.Err() != nil || isLocalError(err):
+	defer v.end(addr)
+
+	current, err := v.queryState(ctx, addr)
+	if ctx.Err() != nil || isLocalError(err) {
 		return
-	case err == nil && (now != n.state || req.Call.Prog == rpc.ProgNLM): // NLM_FREE_ALL spares no state
+	}
+
+	// SM_NOTIFY spares the locks with the state number that it reports, so it is harmless if that
+	// is the current one. NLM_FREE_ALL spares nothing.
+	suspect := current != restart.state || req.Call.Prog == rpc.ProgNLM
+	if err == nil && suspect {
 		// Do not reject on the mismatch alone, because behind a NAT a different machine may have
 		// answered. Reject if the locks were acquired under the reported number, or if the client
 		// has only share reservations, which carry no state number.
-		if states := a.m.locks.StatesV3(a.cfg.Volume, addr.String(), n.name); len(states) == 0 || slices.Contains(states, now) {
-			a.warn(addr, n.name)
+		states := v.monitor.locks.StatesV3(v.cfg.Volume, addr.String(), restart.name)
+		if len(states) == 0 || slices.Contains(states, current) {
+			v.warn(addr, restart.name)
 			return
 		}
 	}
+
 	accept()
 }
 
 // isLocalError reports whether a query failed because this node ran out of a resource.
 func isLocalError(err error) bool {
-	return slices.ContainsFunc([]error{unix.EMFILE, unix.ENFILE, unix.ENOBUFS, unix.ENOMEM, unix.EADDRINUSE, unix.EADDRNOTAVAIL}, func(target error) bool {
-		return errors.Is(err, target)
-	})
+	shortages := []error{unix.EMFILE, unix.ENFILE, unix.ENOBUFS, unix.ENOMEM, unix.EADDRINUSE, unix.EADDRNOTAVAIL}
+	return slices.ContainsFunc(shortages, func(target error) bool { return errors.Is(err, target) })
 }
 
-func (a *NotifyVerifier) begin(addr netip.Addr) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	maps.DeleteFunc(a.checkedAt, func(_ netip.Addr, at time.Time) bool { return !at.IsZero() && time.Since(at) > recheckInterval })
-	if _, ok := a.checkedAt[addr]; ok || a.inFlight >= maxChecks {
+// begin reports whether addr may be queried now. If so, the caller must call end afterward.
+func (v *NotifyVerifier) begin(addr netip.Addr) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+
+	maps.DeleteFunc(v.checkedAt, func(_ netip.Addr, at time.Time) bool {
+		return !at.IsZero() && time.Since(at) > recheckInterval
+	})
+	if _, ok := v.checkedAt[addr]; ok || v.inFlight >= maxChecks {
 		return false
 	}
-	a.inFlight++
-	a.checkedAt[addr] = time.Time{}
+
+	v.inFlight++
+	v.checkedAt[addr] = time.Time{}
 	return true
 }
 
-func (a *NotifyVerifier) end(addr netip.Addr) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.inFlight--
-	a.checkedAt[addr] = time.Now()
+func (v *NotifyVerifier) end(addr netip.Addr) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.inFlight--
+	v.checkedAt[addr] = time.Now()
 }
 
-func (a *NotifyVerifier) warn(addr netip.Addr, name string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if time.Since(a.lastWarning) < warnEvery {
+func (v *NotifyVerifier) warn(addr netip.Addr, name string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if time.Since(v.lastWarning) < warnEvery {
 		return
 	}
-	a.lastWarning = time.Now()
-	a.cfg.Log.Warn("ignoring a restart notification with a forged source address: the client reports no restart, so its locks are kept", "client", addr, "name", name)
+
+	v.lastWarning = time.Now()
+	v.cfg.Log.Warn("ignoring a restart notification with a forged source address: the client reports no restart, "+
+		"so its locks are kept", "client", addr, "name", name)
 }
 
 // queryState returns a machine's current NSM state number.
-func (a *NotifyVerifier) queryState(ctx context.Context, addr netip.Addr) (number int32, err error) {
-	for _, r := range routes(a.cfg.From(), addr) {
-		if number, err = a.queryStateFrom(ctx, r); err == nil || isLocalError(err) {
+func (v *NotifyVerifier) queryState(ctx context.Context, addr netip.Addr) (number int32, err error) {
+	for _, via := range routes(v.cfg.From(), addr) {
+		number, err = v.queryStateFrom(ctx, via)
+		if err == nil || isLocalError(err) {
 			break
 		}
 	}
 	return number, err
 }
 
-func (a *NotifyVerifier) queryStateFrom(ctx context.Context, r route) (number int32, err error) {
+// queryStateFrom calls SM_STAT on one route.
+func (v *NotifyVerifier) queryStateFrom(ctx context.Context, via route) (number int32, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	port, err := portmap.Lookup(ctx, r.from, netip.AddrPortFrom(r.to, a.cfg.MapperPort), rpc.ProgNSM, MonitorVersion)
+
+	port, err := portmap.Lookup(ctx, via.from, netip.AddrPortFrom(via.to, v.cfg.MapperPort), rpc.ProgNSM,
+		MonitorVersion)
 	if err != nil {
 		return 0, err
 	}
-	conn, err := rpc.DialFrom(ctx, r.from, netip.AddrPortFrom(r.to, port).String(), rpc.ConnConfig{Log: a.cfg.Log})
+	conn, err := rpc.DialFrom(ctx, via.from, netip.AddrPortFrom(via.to, port).String(), rpc.ConnConfig{Log: v.cfg.Log})
 	if err != nil {
 		return 0, err
 	}
 	stop := conn.Go()
 	defer stop()
+
+	// The monitor resolves the name before it answers, which is instant for localhost.
 	e := xdr.NewEncoder(nil)
-	e.String("localhost") // the monitor resolves the name before it answers, which is instant for localhost
+	e.String("localhost")
 	results, err := conn.Call(ctx, rpc.ProgNSM, MonitorVersion, procStat, &rpc.Auth{}, e.Bytes())
 	if err != nil {
 		return 0, err
 	}
+
 	d := xdr.NewDecoder(results)
 	d.Uint32() // whether it would monitor the named host
 	number = int32(d.Uint32())

@@ -17,44 +17,57 @@ var ErrNotRegistered = errors.New("portmap: the program is not registered")
 
 // Lookup queries the port mapper at the given address for a program's TCP port. from is the local
 // source address; the zero value lets the kernel choose.
-func Lookup(ctx context.Context, from netip.Addr, at netip.AddrPort, prog, vers uint32) (uint16, error) {
-	c, err := rpc.DialFrom(ctx, from, at.String(), rpc.ConnConfig{MaxRecord: maxRecord})
+func Lookup(ctx context.Context, from netip.Addr, mapper netip.AddrPort, prog, vers uint32) (uint16, error) {
+	conn, err := rpc.DialFrom(ctx, from, mapper.String(), rpc.ConnConfig{MaxRecord: maxRecord})
 	if err != nil {
 		return 0, fmt.Errorf("connect to the port mapper: %w", err)
 	}
-	stop := c.Go()
+	stop := conn.Go()
 	defer stop()
-	return lookup(at.Addr(), prog, vers, protoTCP, func(by uint32, args []byte) ([]byte, error) {
-		return c.Call(ctx, rpc.ProgPortmap, by, procGet, &rpc.Auth{}, args)
+
+	return lookup(mapper.Addr(), prog, vers, protoTCP, func(mapperVers uint32, args []byte) ([]byte, error) {
+		return conn.Call(ctx, rpc.ProgPortmap, mapperVers, procGet, &rpc.Auth{}, args)
 	})
 }
 
 // LookupUDP is like Lookup for a program's UDP port. It sends a single datagram.
-func LookupUDP(ctx context.Context, from netip.Addr, at netip.AddrPort, prog, vers uint32) (uint16, error) {
-	return lookup(at.Addr(), prog, vers, protoUDP, func(by uint32, args []byte) ([]byte, error) {
-		return rpc.UDPCall{From: from, To: at, Prog: rpc.ProgPortmap, Vers: by, Proc: procGet, Args: args}.Do(ctx)
+func LookupUDP(ctx context.Context, from netip.Addr, mapper netip.AddrPort, prog, vers uint32) (uint16, error) {
+	return lookup(mapper.Addr(), prog, vers, protoUDP, func(mapperVers uint32, args []byte) ([]byte, error) {
+		return rpc.UDPCall{
+			From: from,
+			To:   mapper,
+			Prog: rpc.ProgPortmap,
+			Vers: mapperVers,
+			Proc: procGet,
+			Args: args,
+		}.Do(ctx)
 	})
 }
 
 // lookup asks for a port with call, which gets the port mapper's version and the arguments.
-func lookup(at netip.Addr, prog, vers, proto uint32, call func(by uint32, args []byte) ([]byte, error)) (uint16, error) {
+func lookup(
+	mapper netip.Addr, prog, vers, proto uint32, call func(mapperVers uint32, args []byte) ([]byte, error),
+) (uint16, error) {
 	e := xdr.NewEncoder(nil)
-	by := uint32(versPortmap)
-	if at.Is6() {
-		by = versRPCBind4
-		appendRPCB(e, prog, vers, netID(proto, at), "", "")
+	mapperVers := uint32(versPortmap)
+	if mapper.Is6() {
+		mapperVers = versRPCBind4
+		appendRPCB(e, prog, vers, netID(proto, mapper), "", "")
 	} else {
-		for _, v := range []uint32{prog, vers, proto, 0} {
-			e.Uint32(v)
-		}
+		e.Uint32(prog)
+		e.Uint32(vers)
+		e.Uint32(proto)
+		e.Uint32(0) // port, ignored
 	}
-	results, err := call(by, e.Bytes())
+
+	results, err := call(mapperVers, e.Bytes())
 	if err != nil {
 		return 0, fmt.Errorf("query the port mapper: %w", err)
 	}
+
 	d := xdr.NewDecoder(results)
 	var port uint16
-	if by == versPortmap {
+	if mapperVers == versPortmap {
 		port = uint16(d.Uint32())
 	} else {
 		port = portOf(d.String(maxString))
@@ -62,6 +75,7 @@ func lookup(at netip.Addr, prog, vers, proto uint32, call func(by uint32, args [
 	if d.Err() != nil {
 		return 0, fmt.Errorf("read the port mapper's reply: %w", d.Err())
 	}
+
 	if port == 0 {
 		return 0, ErrNotRegistered
 	}
@@ -74,9 +88,10 @@ func portOf(universal string) uint16 {
 	if len(parts) < 3 {
 		return 0
 	}
-	high, err1 := strconv.ParseUint(parts[len(parts)-2], 10, 8)
-	low, err2 := strconv.ParseUint(parts[len(parts)-1], 10, 8)
-	if err1 != nil || err2 != nil {
+
+	high, highErr := strconv.ParseUint(parts[len(parts)-2], 10, 8)
+	low, lowErr := strconv.ParseUint(parts[len(parts)-1], 10, 8)
+	if highErr != nil || lowErr != nil {
 		return 0
 	}
 	return uint16(high<<8 | low)

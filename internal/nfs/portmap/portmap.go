@@ -126,35 +126,42 @@ func New(cfg Config) *Server {
 	cfg.Port = cmp.Or(cfg.Port, DefaultPort)
 	cfg.Socket = cmp.Or(cfg.Socket, DefaultSocket)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
-	s := &Server{
-		cfg: cfg, log: cfg.Log, changed: make(chan struct{}, 1), endpoints: make(map[netip.Addr]*endpoint),
-		registrar: registrar{socket: cfg.Socket, port: cfg.Port, registered: make(map[registration]uint16)}, failing: make(map[string]bool),
+
+	server := &Server{
+		cfg:       cfg,
+		log:       cfg.Log,
+		changed:   make(chan struct{}, 1),
+		endpoints: make(map[netip.Addr]*endpoint),
+		registrar: registrar{socket: cfg.Socket, port: cfg.Port, registered: make(map[registration]uint16)},
+		failing:   make(map[string]bool),
 	}
-	s.rpc = rpc.NewServer(rpc.ServerConfig{
-		Conn:     rpc.ConnConfig{MaxRecord: maxRecord, MaxInflight: maxInflight, Handler: s, Log: cfg.Log},
+
+	server.rpc = rpc.NewServer(rpc.ServerConfig{
+		Conn:     rpc.ConnConfig{MaxRecord: maxRecord, MaxInflight: maxInflight, Handler: server, Log: cfg.Log},
 		MaxConns: maxConns, MaxInflightBytes: inflightBytes, MaxOutputBytes: inflightBytes, Log: cfg.Log,
 		Opened: func(c *rpc.Conn) { c.SetValue(time.AfterFunc(connLifetime, c.Close)) },
 		Closed: func(c *rpc.Conn, _ error) { c.Value().(*time.Timer).Stop() },
 	})
-	return s
+	return server
 }
 
 // Set replaces the mappings and returns immediately. The change takes effect immediately for
 // existing addresses, and for a new address as soon as its port can be bound.
 func (s *Server) Set(mappings []Mapping) {
-	set := make(map[netip.Addr][]Service)
-	for _, m := range mappings {
-		ip := m.Addr.Unmap().WithZone("")
-		if !ip.IsValid() || len(m.Services) == 0 {
+	byAddr := make(map[netip.Addr][]Service)
+	for _, mapping := range mappings {
+		ip := mapping.Addr.Unmap().WithZone("")
+		if !ip.IsValid() || len(mapping.Services) == 0 {
 			continue
 		}
-		set[ip] = append(set[ip], m.Services...)
+		byAddr[ip] = append(byAddr[ip], mapping.Services...)
 		if ip == netip.IPv6Unspecified() {
-			set[netip.IPv4Unspecified()] = append(set[netip.IPv4Unspecified()], m.Services...)
+			byAddr[netip.IPv4Unspecified()] = append(byAddr[netip.IPv4Unspecified()], mapping.Services...)
 		}
 	}
+
 	s.mu.Lock()
-	s.mappings = set
+	s.mappings = byAddr
 	s.mu.Unlock()
 	wait.Notify(s.changed)
 }
@@ -179,46 +186,53 @@ func (s *Server) Occupied() []uint32 {
 // Run answers queries until ctx is canceled, then removes its registrations and returns nil.
 func (s *Server) Run(ctx context.Context) error {
 	for {
-		again := checkEvery
+		interval := checkEvery
 		if !s.reconcile(ctx) {
-			again = retryEvery
+			interval = retryEvery
 		}
-		if !wait.AtMost(ctx, again, s.changed) {
-			for _, ep := range s.endpoints {
-				ep.close()
-			}
-			clear(s.endpoints)
-			if err := s.registrar.set(context.WithoutCancel(ctx), nil); err != nil {
-				s.log.Warn("failed to unregister this node's ports from rpcbind", "err", err)
-			}
-			return nil
+		if !wait.AtMost(ctx, interval, s.changed) {
+			break
 		}
 	}
+
+	for _, ep := range s.endpoints {
+		ep.close()
+	}
+	clear(s.endpoints)
+
+	if err := s.registrar.set(context.WithoutCancel(ctx), nil); err != nil {
+		s.log.Warn("failed to unregister this node's ports from rpcbind", "err", err)
+	}
+	return nil
 }
 
 // reconcile brings the endpoints and registrations in line with the mappings, and reports whether
 // it succeeded for all of them.
-func (s *Server) reconcile(ctx context.Context) (done bool) {
+func (s *Server) reconcile(ctx context.Context) bool {
 	s.mu.Lock()
 	mappings := s.mappings // never modified, only replaced
 	s.mu.Unlock()
+
 	for ip, ep := range s.endpoints {
 		if mappings[ip] == nil || coveredByWildcard(mappings, ip) {
 			ep.close()
 			delete(s.endpoints, ip)
 		}
 	}
-	done = true
+
+	listenFailed := false
 	status := make(map[netip.Addr]error)
 	taken := make(map[netip.Addr][]Service)
 	for _, ip := range slices.SortedFunc(maps.Keys(mappings), netip.Addr.Compare) {
-		if coveredByWildcard(mappings, ip) { // the wildcard sorts first, so it has been dealt with
+		if coveredByWildcard(mappings, ip) {
+			// The wildcard sorts first, so it has been dealt with.
 			status[ip] = status[unspecified(ip)]
 			if taken[unspecified(ip)] != nil {
 				taken[ip] = mappings[ip]
 			}
 			continue
 		}
+
 		var err error
 		if s.endpoints[ip] == nil {
 			err = s.open(ctx, ip)
@@ -228,14 +242,18 @@ func (s *Server) reconcile(ctx context.Context) (done bool) {
 			continue
 		}
 		if err != nil {
-			done, err = false, fmt.Errorf("listen for port mapper queries: %w", err)
+			listenFailed = true
+			err = fmt.Errorf("listen for port mapper queries: %w", err)
 		}
 		status[ip] = err
 		s.logTransition(ip.String(), err)
 	}
+
+	// Where the port is taken, the program that has it must answer for this node.
 	err := s.registrar.set(ctx, taken)
 	if err != nil {
-		err = fmt.Errorf("port %d is in use, and the services cannot be registered with the program that has it: %w", s.cfg.Port, err)
+		err = fmt.Errorf("port %d is in use, and the services cannot be registered with the program that has it: %w",
+			s.cfg.Port, err)
 	}
 	if ctx.Err() == nil {
 		s.logTransition("rpcbind", err)
@@ -243,11 +261,12 @@ func (s *Server) reconcile(ctx context.Context) (done bool) {
 	for ip := range taken {
 		status[ip] = err
 	}
+
 	s.mu.Lock()
 	s.status = status
 	s.occupied = s.registrar.occupied
 	s.mu.Unlock()
-	return done && err == nil
+	return !listenFailed && err == nil
 }
 
 // unspecified returns the unspecified address of ip's family.
@@ -278,28 +297,31 @@ func (s *Server) logTransition(subject string, err error) {
 // open starts listening on an address.
 func (s *Server) open(ctx context.Context, ip netip.Addr) error {
 	addr := netip.AddrPortFrom(ip, s.cfg.Port)
-	lc := net.ListenConfig{Control: address.ReuseAddr}
-	ln, err := platform.From(ctx).Listen(ctx, family("tcp", ip), addr.String(), lc)
+	listenConfig := net.ListenConfig{Control: address.ReuseAddr}
+	listener, err := platform.From(ctx).Listen(ctx, family("tcp", ip), addr.String(), listenConfig)
 	if err != nil {
 		return err
 	}
 	conn, err := ListenUDP(ctx, addr)
 	if err != nil {
-		return errors.Join(err, ln.Close())
+		return errors.Join(err, listener.Close())
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
-	ep := &endpoint{stop: cancel}
-	ep.work.Go(func() {
-		if err := s.rpc.Serve(ctx, ln); err != nil {
+	opened := &endpoint{stop: cancel}
+	opened.work.Go(func() {
+		if err := s.rpc.Serve(ctx, listener); err != nil {
 			s.log.Error("stopped answering port mapper queries over TCP", "address", addr, "err", err)
 		}
 	})
-	ep.work.Go(func() {
-		if err := inbound.ServeDatagrams(ctx, conn, maxDatagram, func(d inbound.Datagram) { s.answerUDP(conn, ip, d) }); err != nil {
+	opened.work.Go(func() {
+		handle := func(datagram inbound.Datagram) { s.answerUDP(conn, ip, datagram) }
+		if err := inbound.ServeDatagrams(ctx, conn, maxDatagram, handle); err != nil {
 			s.log.Error("stopped answering port mapper queries over UDP", "address", addr, "err", err)
 		}
 	})
-	s.endpoints[ip] = ep
+
+	s.endpoints[ip] = opened
 	return nil
 }
 
@@ -311,6 +333,7 @@ func (ep *endpoint) close() {
 // Handle answers a TCP request.
 func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer rec.Done()
+
 	local := c.LocalAddr().Addr()
 	reply, err := answer(&request{record: rec.Bytes(), local: local, proto: protoTCP, entries: s.entries(local)})
 	if err != nil {
@@ -330,16 +353,24 @@ func (s *Server) entries(local netip.Addr) []entry {
 		services = s.mappings[unspecified(local)]
 	}
 	s.mu.Unlock()
-	entries := make([]entry, 0, len(services)+6)
-	for _, x := range services {
-		entries = append(entries, entry{x.Prog, x.Vers, x.proto(), x.Port})
+
+	const ownEntries = 6 // three versions on two transports
+	entries := make([]entry, 0, len(services)+ownEntries)
+	for _, service := range services {
+		entries = append(entries, entry{
+			prog:  service.Prog,
+			vers:  service.Vers,
+			proto: service.proto(),
+			port:  service.Port,
+		})
 	}
+
 	for _, proto := range []uint32{protoTCP, protoUDP} {
 		for vers := uint32(versPortmap); vers <= versRPCBind4; vers++ {
 			if vers == versPortmap && local.Is6() {
 				continue
 			}
-			entries = append(entries, entry{rpc.ProgPortmap, vers, proto, s.cfg.Port})
+			entries = append(entries, entry{prog: rpc.ProgPortmap, vers: vers, proto: proto, port: s.cfg.Port})
 		}
 	}
 	return entries

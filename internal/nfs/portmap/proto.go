@@ -80,10 +80,10 @@ type request struct {
 
 // answer returns the reply to a call, or nil if no reply is due. An error means that the record is
 // not a call that can be answered.
-func answer(q *request) ([]byte, error) {
-	var c rpc.Call
+func answer(req *request) ([]byte, error) {
+	var call rpc.Call
 	e := xdr.NewEncoder(make([]byte, 0, 128))
-	if err := rpc.ParseCall(q.record, &c); err != nil {
+	if err := rpc.ParseCall(req.record, &call); err != nil {
 		var reject *rpc.RejectError
 		if !errors.As(err, &reject) {
 			return nil, err
@@ -91,43 +91,55 @@ func answer(q *request) ([]byte, error) {
 		rpc.AppendRejected(e, reject)
 		return e.Bytes(), nil
 	}
-	low := uint32(versPortmap)
-	if q.local.Is6() {
-		low = versRPCBind3
+
+	minVers := uint32(versPortmap)
+	if req.local.Is6() {
+		minVers = versRPCBind3
 	}
+	indirect := call.Vers == versRPCBind4 && call.Proc == procIndirect
+	forwards := call.Proc == procCallit || indirect
+
 	switch {
-	case c.Prog != rpc.ProgPortmap:
-		rpc.AppendAccepted(e, c.XID, rpc.ProgUnavail)
-	case c.Vers < low || c.Vers > versRPCBind4:
-		rpc.AppendAccepted(e, c.XID, rpc.ProgMismatch)
-		e.Uint32(low)
+	case call.Prog != rpc.ProgPortmap:
+		rpc.AppendAccepted(e, call.XID, rpc.ProgUnavail)
+	case call.Vers < minVers || call.Vers > versRPCBind4:
+		rpc.AppendAccepted(e, call.XID, rpc.ProgMismatch)
+		e.Uint32(minVers)
 		e.Uint32(versRPCBind4)
-	case q.proto == protoUDP && (c.Proc == procCallit || (c.Vers == versRPCBind4 && c.Proc == procIndirect)):
+	case req.proto == protoUDP && forwards:
 		return nil, nil // these procedures send no reply on error (RFC 1833 section 2.2.1)
 	default:
-		rpc.AppendAccepted(e, c.XID, rpc.Success)
-		header := e.Len()
-		stat := rpc.Success
-		if c.Vers == versPortmap {
-			stat = portmapper(e, q, &c)
-		} else {
-			stat = rpcbind(e, q, &c)
-		}
-		if q.proto == protoUDP && e.Len() > maxAmplification*len(q.record) {
-			stat = rpc.SystemErr
-		}
-		if stat != rpc.Success {
-			e.Truncate(header)
-			e.PutUint32(header-4, uint32(stat))
-		}
+		execute(e, req, &call)
 	}
 	return e.Bytes(), nil
 }
 
+// execute runs a call of a supported version and appends the whole reply.
+func execute(e *xdr.Encoder, req *request, call *rpc.Call) {
+	rpc.AppendAccepted(e, call.XID, rpc.Success)
+	headerLen := e.Len()
+
+	var stat rpc.AcceptStat
+	if call.Vers == versPortmap {
+		stat = portmapper(e, req, call)
+	} else {
+		stat = rpcbind(e, req, call)
+	}
+	if req.proto == protoUDP && e.Len() > maxAmplification*len(req.record) {
+		stat = rpc.SystemErr
+	}
+
+	// A failed call has no results. Its status is the last word of the header.
+	if stat != rpc.Success {
+		e.Truncate(headerLen)
+		e.PutUint32(headerLen-4, uint32(stat))
+	}
+}
+
 // portmapper executes a call of version 2.
-func portmapper(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
-	d := xdr.NewDecoder(c.Args)
-	switch c.Proc {
+func portmapper(e *xdr.Encoder, req *request, call *rpc.Call) rpc.AcceptStat {
+	d := xdr.NewDecoder(call.Args)
+	switch call.Proc {
 	case procNull:
 	case procSet, procUnset:
 		e.Bool(false)
@@ -139,15 +151,15 @@ func portmapper(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 		if d.Err() != nil {
 			return rpc.GarbageArgs
 		}
-		found, _ := find(q.entries, prog, vers, proto)
+		found, _ := find(req.entries, prog, vers, proto)
 		e.Uint32(uint32(found.port))
 	case procDump:
-		for _, x := range q.entries {
+		for _, service := range req.entries {
 			e.Bool(true)
-			e.Uint32(x.prog)
-			e.Uint32(x.vers)
-			e.Uint32(x.proto)
-			e.Uint32(uint32(x.port))
+			e.Uint32(service.prog)
+			e.Uint32(service.vers)
+			e.Uint32(service.proto)
+			e.Uint32(uint32(service.port))
 		}
 		e.Bool(false)
 	default:
@@ -157,29 +169,36 @@ func portmapper(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 }
 
 // rpcbind executes a call of version 3 or 4.
-func rpcbind(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
-	switch c.Proc {
+func rpcbind(e *xdr.Encoder, req *request, call *rpc.Call) rpc.AcceptStat {
+	switch call.Proc {
 	case procNull:
 		return rpc.Success
 	case procSet, procUnset:
 		e.Bool(false)
 		return rpc.Success
 	case procDump:
-		for _, x := range q.entries {
+		for _, service := range req.entries {
 			e.Bool(true)
-			appendRPCB(e, x.prog, x.vers, netID(x.proto, q.local), universalAddr(q.local, x.port), owner)
+			appendRPCB(e, service.prog, service.vers, netID(service.proto, req.local),
+				universalAddr(req.local, service.port), owner)
 		}
 		e.Bool(false)
 		return rpc.Success
 	case procGet:
+		return lookupAddr(e, req, call)
 	case procGetVersAddr, procGetAddrList:
-		if c.Vers != versRPCBind4 {
+		if call.Vers != versRPCBind4 {
 			return rpc.ProcUnavail
 		}
+		return lookupAddr(e, req, call)
 	default:
 		return rpc.ProcUnavail
 	}
-	d := xdr.NewDecoder(c.Args)
+}
+
+// lookupAddr executes GETADDR, GETVERSADDR or GETADDRLIST, which have the same arguments.
+func lookupAddr(e *xdr.Encoder, req *request, call *rpc.Call) rpc.AcceptStat {
+	d := xdr.NewDecoder(call.Args)
 	prog := d.Uint32()
 	vers := d.Uint32()
 	transport := d.String(maxString)
@@ -188,30 +207,33 @@ func rpcbind(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 	if d.Err() != nil {
 		return rpc.GarbageArgs
 	}
-	if c.Proc == procGetAddrList {
-		addrList(e, q, prog, vers)
+
+	if call.Proc == procGetAddrList {
+		addrList(e, req, prog, vers)
 		return rpc.Success
 	}
-	found, exact := find(q.entries, prog, vers, transportOf(transport, q))
-	if found.port == 0 || (c.Proc == procGetVersAddr && !exact) {
+
+	found, exact := find(req.entries, prog, vers, transportOf(transport, req))
+	wrongVersion := call.Proc == procGetVersAddr && !exact
+	if found.port == 0 || wrongVersion {
 		e.String("")
 		return rpc.Success
 	}
-	e.String(universalAddr(q.local, found.port))
+	e.String(universalAddr(req.local, found.port))
 	return rpc.Success
 }
 
 // transportOf returns the transport that a request asks about. If name is empty, that is the
 // transport over which the request arrived (RFC 1833 section 2.2.1). It returns 0, which matches
 // nothing, for a transport of another address family.
-func transportOf(name string, q *request) uint32 {
+func transportOf(name string, req *request) uint32 {
 	switch name {
-	case netID(protoTCP, q.local):
+	case netID(protoTCP, req.local):
 		return protoTCP
-	case netID(protoUDP, q.local):
+	case netID(protoUDP, req.local):
 		return protoUDP
 	case "":
-		return q.proto
+		return req.proto
 	}
 	return 0
 }
@@ -220,38 +242,39 @@ func transportOf(name string, q *request) uint32 {
 // entry for another version, so that the server on that port can tell the client which versions it
 // supports. The port of the result is 0 if the program has no entry.
 func find(entries []entry, prog, vers, proto uint32) (found entry, exact bool) {
-	for _, x := range entries {
-		if x.prog != prog || x.proto != proto {
+	for _, service := range entries {
+		if service.prog != prog || service.proto != proto {
 			continue
 		}
-		if x.vers == vers {
-			return x, true
+		if service.vers == vers {
+			return service, true
 		}
-		found = x
+		found = service
 	}
 	return found, false
 }
 
 // addrList appends an rpcb_entry_list (RFC 1833 section 2.1).
-func addrList(e *xdr.Encoder, q *request, prog, vers uint32) {
-	for _, x := range q.entries {
-		if x.prog != prog || x.vers != vers {
+func addrList(e *xdr.Encoder, req *request, prog, vers uint32) {
+	for _, service := range req.entries {
+		if service.prog != prog || service.vers != vers {
 			continue
 		}
+
 		e.Bool(true)
-		e.String(universalAddr(q.local, x.port))
-		e.String(netID(x.proto, q.local))
-		if x.proto == protoUDP {
+		e.String(universalAddr(req.local, service.port))
+		e.String(netID(service.proto, req.local))
+		if service.proto == protoUDP {
 			e.Uint32(semanticsDatagram)
 		} else {
 			e.Uint32(semanticsStream)
 		}
-		if q.local.Is6() {
+		if req.local.Is6() {
 			e.String("inet6")
 		} else {
 			e.String("inet")
 		}
-		e.String(netID(x.proto, netip.IPv4Unspecified())) // the protocol name has no "6" suffix
+		e.String(netID(service.proto, netip.IPv4Unspecified())) // the protocol name has no "6" suffix
 	}
 	e.Bool(false)
 }

@@ -48,6 +48,7 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 	if len(want) == 0 && len(r.registered) == 0 {
 		return wantErr
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, rpcbindTimeout)
 	defer cancel()
 	conn, err := r.dial(ctx)
@@ -59,6 +60,7 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 		return err
 	}
 	defer conn.close()
+
 	errs := []error{wantErr}
 	for _, reg := range slices.SortedFunc(maps.Keys(r.registered), compareRegistrations) {
 		if want[reg] == r.registered[reg] {
@@ -71,28 +73,43 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 		}
 		delete(r.registered, reg)
 	}
+
 	for _, reg := range slices.SortedFunc(maps.Keys(want), compareRegistrations) {
-		ok, err := conn.change(ctx, procSet, reg, want[reg])
-		switch {
-		case err != nil:
+		if err := r.register(ctx, conn, reg, want[reg]); err != nil {
 			errs = append(errs, err)
-		case !ok && (reg.prog == rpc.ProgNLM || reg.prog == rpc.ProgNSM):
-			delete(r.registered, reg)
-			if !slices.Contains(r.occupied, reg.prog) {
-				r.occupied = append(r.occupied, reg.prog)
-			}
-		case !ok && reg.prog == rpc.ProgRquota: // the host has its own rpc.rquotad; mounts work regardless
-			delete(r.registered, reg)
-		case !ok && reg.prog == rpc.ProgNFSACL: // clients use the port of NFS without asking
-			delete(r.registered, reg)
-		case !ok:
-			errs = append(errs, fmt.Errorf("rpcbind already has program %d version %d for %s on another port: stop that service, or remove its stale registration with \"rpcinfo -d %d %d\"",
-				reg.prog, reg.vers, reg.netID, reg.prog, reg.vers))
-		default:
-			r.registered[reg] = want[reg]
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// register makes or repeats one registration. If another service has it, that is an error only for
+// the programs that a client needs in order to mount.
+func (r *registrar) register(ctx context.Context, conn *bindConn, reg registration, port uint16) error {
+	accepted, err := conn.change(ctx, procSet, reg, port)
+	if err != nil {
+		return err
+	}
+	if accepted {
+		r.registered[reg] = port
+		return nil
+	}
+
+	switch reg.prog {
+	case rpc.ProgNLM, rpc.ProgNSM:
+		if !slices.Contains(r.occupied, reg.prog) {
+			r.occupied = append(r.occupied, reg.prog)
+		}
+	case rpc.ProgRquota:
+	// The host has its own rpc.rquotad. Mounts work regardless.
+	case rpc.ProgNFSACL:
+	// Clients use the port of NFS without asking.
+	default:
+		return fmt.Errorf("rpcbind already has program %d version %d for %s on another port: stop that service, "+
+			"or remove its stale registration with \"rpcinfo -d %d %d\"",
+			reg.prog, reg.vers, reg.netID, reg.prog, reg.vers)
+	}
+	delete(r.registered, reg)
+	return nil
 }
 
 func compareRegistrations(a, b registration) int {
@@ -105,14 +122,16 @@ func desiredRegistrations(services map[netip.Addr][]Service) (map[registration]u
 	want := make(map[registration]uint16)
 	var errs []error
 	for _, ip := range slices.SortedFunc(maps.Keys(services), netip.Addr.Compare) {
-		for _, x := range services[ip] {
-			reg := registration{x.Prog, x.Vers, netID(x.proto(), ip)}
-			if port, ok := want[reg]; ok && port != x.Port {
-				errs = append(errs, fmt.Errorf("program %d version %d uses port %d, but on %s it uses port %d, and rpcbind can report only one port: use the same port, or stop rpcbind",
-					x.Prog, x.Vers, port, ip, x.Port))
+		for _, service := range services[ip] {
+			reg := registration{prog: service.Prog, vers: service.Vers, netID: netID(service.proto(), ip)}
+			if port, ok := want[reg]; ok && port != service.Port {
+				errs = append(errs,
+					fmt.Errorf("program %d version %d uses port %d, but on %s it uses port %d, "+
+						"and rpcbind can report only one port: use the same port, or stop rpcbind",
+						service.Prog, service.Vers, port, ip, service.Port))
 				continue
 			}
-			want[reg] = x.Port
+			want[reg] = service.Port
 		}
 	}
 	return want, errors.Join(errs...)
@@ -128,15 +147,17 @@ type bindConn struct {
 // dial connects to rpcbind through its socket or, if there is no socket, over TCP from a privileged
 // port.
 func (r *registrar) dial(ctx context.Context) (*bindConn, error) {
-	nc, err := platform.Dial(ctx, "unix", r.socket)
-	old := err != nil
-	if old {
+	conn, err := platform.Dial(ctx, "unix", r.socket)
+	noSocket := err != nil
+	if noSocket {
 		var tcpErr error
-		if nc, tcpErr = dialReserved(ctx, r.port); tcpErr != nil {
+		conn, tcpErr = dialReserved(ctx, r.port)
+		if tcpErr != nil {
 			return nil, fmt.Errorf("connect to rpcbind: %w; and over TCP: %w", err, tcpErr)
 		}
 	}
-	c := &bindConn{rpc: rpc.NewConn(nc, rpc.ConnConfig{MaxRecord: maxRecord}), useV2: old}
+
+	c := &bindConn{rpc: rpc.NewConn(conn, rpc.ConnConfig{MaxRecord: maxRecord}), useV2: noSocket}
 	c.close = c.rpc.Go()
 	return c, nil
 }
@@ -145,12 +166,14 @@ func (r *registrar) dial(ctx context.Context) (*bindConn, error) {
 func dialReserved(ctx context.Context, port uint16) (net.Conn, error) {
 	loopback := netip.MustParseAddr("127.0.0.1")
 	const first, last = 665, 1023 // lower ports are assigned to services
+
 	var err error
 	for from := last; from >= first; from-- {
-		d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(loopback, uint16(from)))}
-		var nc net.Conn
-		if nc, err = platform.From(ctx).Dial(ctx, "tcp", netip.AddrPortFrom(loopback, port).String(), d); err == nil || !errors.Is(err, syscall.EADDRINUSE) {
-			return nc, err
+		dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(loopback, uint16(from)))}
+		var conn net.Conn
+		conn, err = platform.From(ctx).Dial(ctx, "tcp", netip.AddrPortFrom(loopback, port).String(), dialer)
+		if !errors.Is(err, syscall.EADDRINUSE) {
+			return conn, err
 		}
 	}
 	return nil, err
@@ -162,7 +185,8 @@ func (c *bindConn) change(ctx context.Context, proc uint32, reg registration, po
 	vers := uint32(versRPCBind4)
 	if c.useV2 {
 		if reg.netID != "tcp" && reg.netID != "udp" {
-			return false, fmt.Errorf("IPv6 services can be registered with rpcbind only through %s, which is missing", DefaultSocket)
+			return false, fmt.Errorf("IPv6 services can be registered with rpcbind only through %s, which is missing",
+				DefaultSocket)
 		}
 		vers = versPortmap
 		e.Uint32(reg.prog)
@@ -180,10 +204,12 @@ func (c *bindConn) change(ctx context.Context, proc uint32, reg registration, po
 		}
 		appendRPCB(e, reg.prog, reg.vers, reg.netID, universalAddr(everywhere, port), owner)
 	}
+
 	results, err := c.rpc.Call(ctx, rpc.ProgPortmap, vers, proc, &rpc.Auth{}, e.Bytes())
 	if err != nil {
 		return false, fmt.Errorf("update program %d version %d in rpcbind: %w", reg.prog, reg.vers, err)
 	}
+
 	d := xdr.NewDecoder(results)
 	ok := d.Bool()
 	if d.Err() != nil {

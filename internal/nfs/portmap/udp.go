@@ -25,23 +25,31 @@ const maxAmplification = 2
 // unspecified address, the socket reports each request's destination address. SO_REUSEADDR is not
 // set, because the socket would then steal requests from another program's socket.
 func ListenUDP(ctx context.Context, addr netip.AddrPort) (platform.UDPConn, error) {
-	lc := net.ListenConfig{Control: func(network, _ string, c syscall.RawConn) error {
-		var err error
-		ctlErr := c.Control(func(fd uintptr) {
-			if err = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
-				err = fmt.Errorf("set IP_FREEBIND on a %s socket: %w", network, err)
-				return
-			}
-			if addr.Addr() == netip.IPv4Unspecified() {
-				err = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_PKTINFO, 1)
-			}
-			if addr.Addr() == netip.IPv6Unspecified() {
-				err = unix.SetsockoptInt(int(fd), unix.SOL_IPV6, unix.IPV6_RECVPKTINFO, 1)
-			}
+	control := func(network, _ string, raw syscall.RawConn) error {
+		var optionErr error
+		controlErr := raw.Control(func(fd uintptr) {
+			optionErr = setUDPOptions(int(fd), network, addr.Addr())
 		})
-		return errors.Join(ctlErr, err)
-	}}
-	return platform.From(ctx).ListenUDP(ctx, family("udp", addr.Addr()), addr.String(), lc)
+		return errors.Join(controlErr, optionErr)
+	}
+
+	listenConfig := net.ListenConfig{Control: control}
+	return platform.From(ctx).ListenUDP(ctx, family("udp", addr.Addr()), addr.String(), listenConfig)
+}
+
+// setUDPOptions prepares a socket that ListenUDP is about to bind to ip.
+func setUDPOptions(fd int, network string, ip netip.Addr) error {
+	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
+		return fmt.Errorf("set IP_FREEBIND on a %s socket: %w", network, err)
+	}
+
+	switch ip {
+	case netip.IPv4Unspecified():
+		return unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_PKTINFO, 1)
+	case netip.IPv6Unspecified():
+		return unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_RECVPKTINFO, 1)
+	}
+	return nil
 }
 
 // family restricts a network name to one address family, so that the unspecified IPv6 address does
@@ -54,20 +62,22 @@ func family(network string, ip netip.Addr) string {
 }
 
 // answerUDP answers a request that arrived on conn, which is bound to the given address.
-func (s *Server) answerUDP(conn platform.UDPConn, bound netip.Addr, d inbound.Datagram) {
-	local, control := bound, []byte(nil)
+func (s *Server) answerUDP(conn platform.UDPConn, bound netip.Addr, datagram inbound.Datagram) {
+	local := bound
+	var control []byte
 	if bound.IsUnspecified() {
-		local, control = destinationAddress(d.Control)
+		local, control = destinationAddress(datagram.Control)
 		if !local.IsValid() {
 			return
 		}
 	}
-	reply, err := answer(&request{record: d.Data, local: local, proto: protoUDP, entries: s.entries(local)})
+
+	reply, err := answer(&request{record: datagram.Data, local: local, proto: protoUDP, entries: s.entries(local)})
 	if err != nil || reply == nil {
 		return
 	}
-	if _, _, err := conn.WriteMsgUDPAddrPort(reply, control, d.From); err != nil {
-		s.log.Debug("cannot reply to a port mapper query", "from", d.From, "err", err)
+	if _, _, err := conn.WriteMsgUDPAddrPort(reply, control, datagram.From); err != nil {
+		s.log.Debug("cannot reply to a port mapper query", "from", datagram.From, "err", err)
 	}
 }
 
@@ -78,14 +88,17 @@ func destinationAddress(oob []byte) (netip.Addr, []byte) {
 	if err != nil {
 		return netip.Addr{}, nil
 	}
-	for _, m := range messages {
+
+	for _, msg := range messages {
+		isInfo4 := msg.Header.Level == unix.SOL_IP && msg.Header.Type == unix.IP_PKTINFO
+		isInfo6 := msg.Header.Level == unix.SOL_IPV6 && msg.Header.Type == unix.IPV6_PKTINFO
 		switch {
-		case m.Header.Level == unix.SOL_IP && m.Header.Type == unix.IP_PKTINFO && len(m.Data) >= unix.SizeofInet4Pktinfo:
+		case isInfo4 && len(msg.Data) >= unix.SizeofInet4Pktinfo:
 			// struct in_pktinfo: index, local address, address in the header.
-			ip := [4]byte(m.Data[4:8])
+			ip := [4]byte(msg.Data[4:8])
 			return netip.AddrFrom4(ip), unix.PktInfo4(&unix.Inet4Pktinfo{Spec_dst: ip})
-		case m.Header.Level == unix.SOL_IPV6 && m.Header.Type == unix.IPV6_PKTINFO && len(m.Data) >= unix.SizeofInet6Pktinfo:
-			ip := [16]byte(m.Data[:16])
+		case isInfo6 && len(msg.Data) >= unix.SizeofInet6Pktinfo:
+			ip := [16]byte(msg.Data[:16])
 			return netip.AddrFrom16(ip), unix.PktInfo6(&unix.Inet6Pktinfo{Addr: ip})
 		}
 	}

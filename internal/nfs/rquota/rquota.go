@@ -45,7 +45,10 @@ const (
 )
 
 // The values of gqa_type.
-const typeUser, typeGroup = 0, 1
+const (
+	typeUser  = 0
+	typeGroup = 1
+)
 
 // maxPathBytes is RQ_PATHLEN.
 const maxPathBytes = 1024
@@ -87,10 +90,11 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 		if d.Err() != nil {
 			return rpc.GarbageArgs
 		}
-		u, status := get(tx, req, dir, kind, id)
+
+		usage, status := get(tx, req, dir, kind, id)
 		reply.Uint32(status)
 		if status == statusOK {
-			appendQuota(reply, u)
+			appendQuota(reply, usage)
 		}
 	case procSetQuota, procSetActiveQuota:
 		reply.Uint32(statusDenied)
@@ -101,56 +105,86 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 }
 
 // get returns a user's or group's figures if the caller may see them.
-func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (u schema.OwnerUsage, status uint32) {
-	x, ok := exportOf(tx.Exports(), dir)
-	listed, admitted := req.Listed(x.ID)
-	if !ok || !admitted || (kind != typeUser && kind != typeGroup) {
-		return u, statusNoQuota // as for a path that does not exist
+func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (_ schema.OwnerUsage, status uint32) {
+	export, ok := exportOf(tx.Exports(), dir)
+	listed, admitted := req.Listed(export.ID)
+	knownKind := kind == typeUser || kind == typeGroup
+	if !ok || !admitted || !knownKind {
+		return schema.OwnerUsage{}, statusNoQuota // as for a path that does not exist
 	}
 	rule, protected := req.Apply(listed)
 	if !protected {
-		return u, statusDenied
+		return schema.OwnerUsage{}, statusDenied
 	}
+
 	// Callers that ask about themselves get the figures of the identity that their files have.
 	cred := req.Cred(rule)
 	claimed := &req.Call.Auth
-	switch named := claimed.Flavor == rpc.AuthSys; {
-	case kind == typeUser && (id == cred.UID || (named && id == claimed.UID)):
-		return tx.OwnerUsage(x, schema.User, cred.UID), statusOK
-	case kind == typeGroup && named && id == claimed.GID:
-		return tx.OwnerUsage(x, schema.Group, cred.GID), statusOK
-	case kind == typeGroup && (cred.UID == 0 || cred.InGroup(id)):
-		return tx.OwnerUsage(x, schema.Group, id), statusOK
-	case cred.UID == 0:
-		return tx.OwnerUsage(x, schema.User, id), statusOK
-	case kind == typeGroup && slices.Contains(claimed.Groups, id):
-		return u, statusNoQuota // the group is squashed, which is no reason for an error message
+	isRoot := cred.UID == 0
+	if kind == typeUser {
+		claimsUser := claimed.Flavor == rpc.AuthSys && id == claimed.UID
+		switch {
+		case id == cred.UID || claimsUser:
+			return tx.OwnerUsage(export, schema.User, cred.UID), statusOK
+		case isRoot:
+			return tx.OwnerUsage(export, schema.User, id), statusOK
+		default:
+			return schema.OwnerUsage{}, statusDenied
+		}
 	}
-	return u, statusDenied
+
+	claimsGroup := claimed.Flavor == rpc.AuthSys && id == claimed.GID
+	switch {
+	case claimsGroup:
+		return tx.OwnerUsage(export, schema.Group, cred.GID), statusOK
+	case isRoot || cred.InGroup(id):
+		return tx.OwnerUsage(export, schema.Group, id), statusOK
+	case slices.Contains(claimed.Groups, id):
+		// The group is squashed, which is no reason for an error message.
+		return schema.OwnerUsage{}, statusNoQuota
+	default:
+		return schema.OwnerUsage{}, statusDenied
+	}
 }
 
 // exportOf returns the export that contains a mounted path. The paths of NFSv4 mounts start at the
 // NFSv4 root, and some clients omit their first slash.
 func exportOf(exports []schema.Export, dir string) (schema.Export, bool) {
 	if strings.HasPrefix(dir, "/") {
-		if x, _, ok := mount.Find(exports, path.Clean(dir)); ok && x.Path != "/" {
-			return x, true
+		if export, _, ok := mount.Find(exports, path.Clean(dir)); ok && export.Path != "/" {
+			return export, true
 		}
 	}
-	x, _, ok := mount.Find(exports, path.Join(schema.NFS4Root(exports), path.Clean("/"+dir)))
-	return x, ok
+
+	belowRoot := path.Join(schema.NFS4Root(exports), path.Clean("/"+dir))
+	export, _, ok := mount.Find(exports, belowRoot)
+	return export, ok
 }
 
 // appendQuota appends a struct rquota. Its counts have 32 bits, so large figures need large blocks.
 // There are no soft limits and no grace periods.
-func appendQuota(e *xdr.Encoder, u schema.OwnerUsage) {
+func appendQuota(e *xdr.Encoder, owner schema.OwnerUsage) {
+	const maxBlock = 1 << 30
+	largest := max(owner.Usage.Bytes, owner.Limit.Bytes)
 	block := uint64(1024)
-	for max(u.Usage.Bytes, u.Limit.Bytes)/block >= math.MaxUint32 && block < 1<<30 {
+	for largest/block >= math.MaxUint32 && block < maxBlock {
 		block *= 2
 	}
-	blocks := func(bytes uint64) uint64 { return bytes/block + min(bytes%block, 1) }
-	const active = 1
-	for _, n := range [...]uint64{block, active, blocks(u.Limit.Bytes), 0, blocks(u.Usage.Bytes), u.Limit.Files, 0, u.Usage.Files, 0, 0} {
+	blocksRoundedUp := func(bytes uint64) uint64 { return bytes/block + min(bytes%block, 1) }
+
+	fields := [...]uint64{
+		block,                              // rq_bsize
+		1,                                  // rq_active
+		blocksRoundedUp(owner.Limit.Bytes), // rq_bhardlimit
+		0,                                  // rq_bsoftlimit
+		blocksRoundedUp(owner.Usage.Bytes), // rq_curblocks
+		owner.Limit.Files,                  // rq_fhardlimit
+		0,                                  // rq_fsoftlimit
+		owner.Usage.Files,                  // rq_curfiles
+		0,                                  // rq_btimeleft
+		0,                                  // rq_ftimeleft
+	}
+	for _, n := range fields {
 		e.Uint32(uint32(min(n, math.MaxUint32)))
 	}
 }

@@ -65,8 +65,10 @@ var ErrUnknownOption = errors.New("unknown export option")
 
 // OptionNames lists every option that ParseOptions knows, for suggestions in messages.
 var OptionNames = func() []string {
-	names := []string{"ro", "rw", "root_squash", "no_root_squash", "all_squash", "no_all_squash", "anonuid=N", "anongid=N",
-		"sec=" + strings.Join(flavorNames[1:], ":"), "xprtsec=" + strings.Join(transportNames[:], ":")}
+	names := []string{
+		"ro", "rw", "root_squash", "no_root_squash", "all_squash", "no_all_squash", "anonuid=N", "anongid=N",
+		"sec=" + strings.Join(flavorNames[1:], ":"), "xprtsec=" + strings.Join(transportNames[:], ":"),
+	}
 	for _, s := range switches {
 		names = append(names, s.off, s.on)
 	}
@@ -109,8 +111,12 @@ func (o *Options) setSwitch(opt string) bool {
 // grantsLess reports whether a switch in o denies clients something that other allows.
 func (o Options) grantsLess(other Options) bool {
 	return slices.ContainsFunc(switches, func(s optionSwitch) bool {
-		mine, theirs := *s.field(&o), *s.field(&other)
-		return mine != theirs && ((s.grants == less && mine) || (s.grants == more && theirs))
+		mine := *s.field(&o)
+		theirs := *s.field(&other)
+		if s.grants == less {
+			return mine && !theirs
+		}
+		return theirs && !mine
 	})
 }
 
@@ -126,6 +132,7 @@ func ParseOptions(options []string) (Options, error) {
 			errs = append(errs, err)
 		}
 	}
+
 	p.SetGrants(p.grants)
 	return p.Options, errors.Join(errs...)
 }
@@ -137,6 +144,7 @@ type parser struct {
 	current []Flavor // those of the last sec=
 }
 
+// set applies one option.
 func (p *parser) set(opt string) error {
 	if _, ok := IsIgnored(opt); ok {
 		return nil
@@ -144,22 +152,30 @@ func (p *parser) set(opt string) error {
 	if err := checkSupported(opt); err != nil {
 		return err
 	}
-	switch name, value, _ := strings.Cut(opt, "="); {
-	case name == "anonuid":
+
+	name, value, _ := strings.Cut(opt, "=")
+	switch name {
+	case "anonuid":
 		return parseID(opt, value, &p.AnonUID)
-	case name == "anongid":
+	case "anongid":
 		return parseID(opt, value, &p.AnonGID)
-	case name == "sec":
+	case "sec":
 		return p.setFlavors(value)
-	case name == "xprtsec":
+	case "xprtsec":
 		return p.setTransports(value)
-	case setRights(opt, &p.ReadOnly, &p.Squash):
+	}
+
+	if applied := setRights(opt, &p.ReadOnly, &p.Squash); applied {
 		for i := range p.grants {
-			if g := &p.grants[i]; slices.Contains(p.current, g.Flavor) {
-				setRights(opt, &g.ReadOnly, &g.Squash)
+			grant := &p.grants[i]
+			if slices.Contains(p.current, grant.Flavor) {
+				setRights(opt, &grant.ReadOnly, &grant.Squash)
 			}
 		}
-	case !p.setSwitch(opt):
+		return nil
+	}
+
+	if applied := p.setSwitch(opt); !applied {
 		return fmt.Errorf("%w %q; valid options are %s", ErrUnknownOption, opt, strings.Join(OptionNames, ", "))
 	}
 	return nil
@@ -168,18 +184,25 @@ func (p *parser) set(opt string) error {
 // setRights applies opt if it is one of the options that can differ between flavors, and reports
 // whether it is.
 func setRights(opt string, readOnly *bool, squash *SquashMode) bool {
-	all := *squash == SquashAll
-	switch {
-	case opt == "ro", opt == "rw":
+	switch opt {
+	case "ro", "rw":
 		*readOnly = opt == "ro"
-	case opt == "all_squash":
+	case "all_squash":
 		*squash = SquashAll
-	case opt == "root_squash" && !all, opt == "no_all_squash" && all:
-		*squash = SquashRoot
-	case opt == "no_root_squash" && !all:
-		*squash = SquashNone
+	case "no_all_squash":
+		if *squash == SquashAll {
+			*squash = SquashRoot
+		}
+	case "root_squash":
+		if *squash != SquashAll {
+			*squash = SquashRoot
+		}
+	case "no_root_squash":
+		if *squash != SquashAll {
+			*squash = SquashNone
+		}
 	default:
-		return opt == "root_squash" || opt == "no_root_squash" || opt == "no_all_squash"
+		return false
 	}
 	return true
 }
@@ -195,37 +218,47 @@ func parseID(opt, value string, id *uint32) error {
 
 // Strings returns o in the form that ParseOptions accepts, omitting default anonymous IDs.
 func (o Options) Strings() []string {
-	s := o.securityStrings()
+	options := o.securityStrings()
 	if o.AnonUID != anonymousID {
-		s = append(s, fmt.Sprintf("anonuid=%d", o.AnonUID))
+		options = append(options, fmt.Sprintf("anonuid=%d", o.AnonUID))
 	}
 	if o.AnonGID != anonymousID {
-		s = append(s, fmt.Sprintf("anongid=%d", o.AnonGID))
+		options = append(options, fmt.Sprintf("anongid=%d", o.AnonGID))
 	}
 	for i := range switches {
 		if *switches[i].field(&o) {
-			s = append(s, switches[i].on)
+			options = append(options, switches[i].on)
 		}
 	}
-	return s
+	return options
 }
 
 // WithoutWrites returns o with read-only access for all flavors.
 func (o Options) WithoutWrites() Options {
 	o.ReadOnly = true
 	for i := range o.Security.Grants {
-		o.Security.Grants[i].ReadOnly = o.Security.Grants[i].Flavor != 0
+		grant := &o.Security.Grants[i]
+		grant.ReadOnly = grant.Flavor != 0 // unused elements stay zero
 	}
 	return o
 }
 
 // Rule converts o to a rule for an export.
 func (o Options) Rule(export uint32) Rule {
-	r := Rule{Export: export, ReadOnly: o.ReadOnly, Squash: o.Squash, AnonUID: o.AnonUID, AnonGID: o.AnonGID, NamedGroups: o.NamedGroups, NoSnapshotDir: o.NoSnapshotDir, Security: o.Security}
-	if slices.Equal(o.Security.Flavors(), []Flavor{FlavorNone}) {
-		r.Squash = SquashAll
+	rule := Rule{
+		Export:        export,
+		ReadOnly:      o.ReadOnly,
+		Squash:        o.Squash,
+		AnonUID:       o.AnonUID,
+		AnonGID:       o.AnonGID,
+		NamedGroups:   o.NamedGroups,
+		NoSnapshotDir: o.NoSnapshotDir,
+		Security:      o.Security,
 	}
-	return r
+	if slices.Equal(o.Security.Flavors(), []Flavor{FlavorNone}) {
+		rule.Squash = SquashAll
+	}
+	return rule
 }
 
 // String returns c in the syntax of exports(5).
@@ -242,21 +275,23 @@ const (
 	maxExports   = 16384 // of a volume
 )
 
-// CheckPath returns an error if p is not a valid export path.
-func CheckPath(p string) error {
+// CheckPath returns an error if dir is not a valid export path.
+func CheckPath(dir string) error {
 	switch {
-	case !path.IsAbs(p):
-		return fmt.Errorf("export path %q must start with a slash", p)
-	case path.Clean(p) != p:
-		return fmt.Errorf("export path %q must be written as %q", p, path.Clean(p))
-	case len(p) > maxPathBytes:
-		return fmt.Errorf("export path of %d bytes: NFSv3 clients can mount at most %d", len(p), maxPathBytes)
-	case strings.ContainsRune(p, 0):
-		return fmt.Errorf("export path %q contains a NUL", p)
+	case !path.IsAbs(dir):
+		return fmt.Errorf("export path %q must start with a slash", dir)
+	case path.Clean(dir) != dir:
+		return fmt.Errorf("export path %q must be written as %q", dir, path.Clean(dir))
+	case len(dir) > maxPathBytes:
+		return fmt.Errorf("export path of %d bytes: NFSv3 clients can mount at most %d", len(dir), maxPathBytes)
+	case strings.ContainsRune(dir, 0):
+		return fmt.Errorf("export path %q contains a NUL", dir)
 	}
-	for name := range strings.SplitSeq(p, "/") {
+
+	for name := range strings.SplitSeq(dir, "/") {
 		if len(name) > maxNameBytes {
-			return fmt.Errorf("export path has a component of %d bytes; at most %d are allowed", len(name), maxNameBytes)
+			return fmt.Errorf("export path has a component of %d bytes; at most %d are allowed",
+				len(name), maxNameBytes)
 		}
 	}
 	return nil
@@ -277,18 +312,21 @@ func CheckPaths(paths []string) error {
 	if len(paths) > maxExports {
 		return fmt.Errorf("%d exports, limit %d", len(paths), maxExports)
 	}
+
 	var errs []error
 	seen := make(map[uint32]string, len(paths))
-	for _, p := range paths {
-		switch other, err := seen[ID(p)], CheckPath(p); {
+	for _, dir := range paths {
+		other := seen[ID(dir)]
+		err := CheckPath(dir)
+		switch {
 		case err != nil:
 			errs = append(errs, err)
-		case other == p:
-			errs = append(errs, fmt.Errorf("export %s is listed twice", p))
+		case other == dir:
+			errs = append(errs, fmt.Errorf("export %s is listed twice", dir))
 		case other != "":
-			errs = append(errs, fmt.Errorf("%q and %q have the same ID; rename one of them", other, p))
+			errs = append(errs, fmt.Errorf("%q and %q have the same ID; rename one of them", other, dir))
 		}
-		seen[ID(p)] = p
+		seen[ID(dir)] = dir
 	}
 	return errors.Join(errs...)
 }
@@ -305,6 +343,6 @@ func IsBelow(path, dir string) bool {
 // on the path and is never 0.
 func ID(path string) uint32 {
 	h := fnv.New32a()
-	h.Write([]byte(path))
+	_, _ = h.Write([]byte(path)) // a hash never fails
 	return max(h.Sum32(), 1)
 }

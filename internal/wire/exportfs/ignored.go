@@ -67,7 +67,8 @@ func checkSupported(opt string) error {
 	name, value, _ := strings.Cut(opt, "=")
 	switch {
 	case name == "fsid" && isRoot(value):
-		return fmt.Errorf("%s: omit the option, and set the volume's nfs4_root (--nfs4-root) to the path of this export", opt)
+		return fmt.Errorf(
+			"%s: omit the option, and set the volume's nfs4_root (--nfs4-root) to the path of this export", opt)
 	case unsupportedOptions[name] != "":
 		return fmt.Errorf("%s: %s", opt, unsupportedOptions[name])
 	}

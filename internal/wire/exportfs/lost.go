@@ -20,12 +20,13 @@ func (o Options) LostIn(other Options) []string {
 		}
 	}
 
-	if refused := o.Security.Refused; refused&^other.Security.Refused != 0 {
-		switch {
-		case !refused.Has(TransportPlain): // it demands no protection
-		case refused.Has(TransportTLS):
+	refused := o.Security.Refused
+	refusesMoreTransports := refused&^other.Security.Refused != 0
+	demandsTLS := refused.Has(TransportPlain)
+	if refusesMoreTransports && demandsTLS {
+		if refused.Has(TransportTLS) {
 			lost = append(lost, "xprtsec=mtls")
-		default:
+		} else {
 			lost = append(lost, "xprtsec=tls")
 		}
 	}

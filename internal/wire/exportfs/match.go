@@ -32,31 +32,36 @@ type Match struct {
 }
 
 // errEmptyMatch is returned for an empty client specification.
-var errEmptyMatch = errors.New("a client must be an address, a network such as 10.0.0.0/24, a host name, or * for all clients")
+var errEmptyMatch = errors.New(
+	"a client must be an address, a network such as 10.0.0.0/24, a host name, or * for all clients")
 
 // ParseMatch parses a client specification in the syntax of exports(5): an address, a network
 // (10.0.0.0/24 or 10.0.0.0/255.255.255.0), a host name, a host name pattern (*.example.com; * also
 // matches dots), a netgroup (@name) or "*" for all clients.
-func ParseMatch(s string) (Match, error) {
+func ParseMatch(spec string) (Match, error) {
 	switch {
-	case s == "":
+	case spec == "":
 		return Match{}, errEmptyMatch
-	case s == "*":
+	case spec == "*":
 		return Match{Kind: MatchAnyone}, nil
-	case s[0] == '@':
-		return parseNetgroup(s)
-	case strings.ContainsRune(s, '/'):
-		return parseNetwork(s)
+	case spec[0] == '@':
+		return parseNetgroup(spec)
+	case strings.ContainsRune(spec, '/'):
+		return parseNetwork(spec)
 	}
-	if addr, err := netip.ParseAddr(s); err == nil {
-		if a := Canonical(addr); a.IsUnspecified() || a.IsMulticast() || a == netip.AddrFrom4([4]byte{255, 255, 255, 255}) {
-			return Match{}, errNoClient(s)
+
+	if addr, err := netip.ParseAddr(spec); err == nil {
+		addr = Canonical(addr)
+		broadcast := netip.AddrFrom4([4]byte{255, 255, 255, 255})
+		if addr.IsUnspecified() || addr.IsMulticast() || addr == broadcast {
+			return Match{}, errNoClient(spec)
 		}
-		return Match{Kind: MatchHost, Addr: Canonical(addr)}, nil
+		return Match{Kind: MatchHost, Addr: addr}, nil
 	}
-	name := strings.ToLower(strings.TrimSuffix(s, "."))
+
+	name := strings.ToLower(strings.TrimSuffix(spec, "."))
 	if name == "*" {
-		return Match{}, fmt.Errorf("%q: write * for all clients", s)
+		return Match{}, fmt.Errorf("%q: write * for all clients", spec)
 	}
 	if err := checkPattern(name); err != nil {
 		return Match{}, err
@@ -64,88 +69,119 @@ func ParseMatch(s string) (Match, error) {
 	if err := checkHostName(name); err != nil {
 		return Match{}, err
 	}
+
 	if strings.ContainsAny(name, "*?") {
 		return Match{Kind: MatchPattern, Name: name}, nil
 	}
 	return Match{Kind: MatchHost, Name: name}, nil
 }
 
-func parseNetwork(s string) (Match, error) {
-	host, bits, _ := strings.Cut(s, "/")
+// parseNetwork parses an address with a prefix length or an IPv4 netmask.
+func parseNetwork(spec string) (Match, error) {
+	host, bits, _ := strings.Cut(spec, "/")
 	if mask, err := netip.ParseAddr(bits); err == nil && mask.Is4() {
 		ones, size := net.IPMask(mask.AsSlice()).Size()
 		if size == 0 {
-			return Match{}, fmt.Errorf("%q: %s is not a valid netmask", s, bits)
+			return Match{}, fmt.Errorf("%q: %s is not a valid netmask", spec, bits)
 		}
-		s = fmt.Sprintf("%s/%d", host, ones)
+		spec = fmt.Sprintf("%s/%d", host, ones)
 	}
-	p, err := netip.ParsePrefix(s)
+
+	network, err := netip.ParsePrefix(spec)
 	if err != nil {
-		return Match{}, fmt.Errorf("%q is not a network such as 10.0.0.0/24", s)
+		return Match{}, fmt.Errorf("%q is not a network such as 10.0.0.0/24", spec)
 	}
-	if p.Addr().Is4In6() {
-		return Match{}, fmt.Errorf("%q: write an IPv4 network in IPv4 notation", s)
+	if network.Addr().Is4In6() {
+		return Match{}, fmt.Errorf("%q: write an IPv4 network in IPv4 notation", spec)
 	}
-	if p != p.Masked() {
-		return Match{}, fmt.Errorf("%q has bits set beyond its prefix; did you mean %s, or the host %s?", s, p.Masked(), p.Addr())
+	if network != network.Masked() {
+		return Match{}, fmt.Errorf("%q has bits set beyond its prefix; did you mean %s, or the host %s?",
+			spec, network.Masked(), network.Addr())
 	}
-	if multicast := p.Addr().IsMulticast() && (p.Addr().Is6() || p.Bits() >= 4); multicast || (p.IsSingleIP() && p.Addr().IsUnspecified()) {
-		return Match{}, errNoClient(s)
+
+	// An IPv4 network that is larger than 224.0.0.0/4 has other addresses too.
+	narrow := network.Addr().Is6() || network.Bits() >= 4
+	onlyMulticast := network.Addr().IsMulticast() && narrow
+	onlyUnspecified := network.IsSingleIP() && network.Addr().IsUnspecified()
+	if onlyMulticast || onlyUnspecified {
+		return Match{}, errNoClient(spec)
 	}
-	return Match{Kind: MatchNetwork, Network: p}, nil
+	return Match{Kind: MatchNetwork, Network: network}, nil
 }
 
 // NoClientError is returned by ParseMatch for an entry that is well formed but matches no client.
 type NoClientError struct{ error }
 
-func errNoClient(s string) error {
-	return NoClientError{fmt.Errorf("%q cannot be the address of a client: write a network such as 10.0.0.0/24, or * for all clients", s)}
+func errNoClient(spec string) error {
+	return NoClientError{
+		fmt.Errorf("%q cannot be the address of a client: write a network such as 10.0.0.0/24, or * for all clients",
+			spec),
+	}
 }
 
 // checkPattern rejects a pattern that looks like an address with wildcards. Patterns are compared
 // only with host names, so such a pattern would match no client.
 func checkPattern(name string) error {
-	if !strings.ContainsAny(name, "*?") {
+	if !strings.ContainsAny(name, "*?") || !resemblesAddress(name) {
 		return nil
 	}
+
+	err := fmt.Errorf("%q matches no client, because wildcards apply to host names, not to addresses: write %s",
+		name, suggestNetwork(name))
+	return NoClientError{err}
+}
+
+// resemblesAddress reports whether a pattern was probably meant to match IP addresses.
+func resemblesAddress(pattern string) bool {
 	const digits = "0123456789"
-	last := name[strings.LastIndexByte(name, '.')+1:]
-	numeric := strings.Trim(name, digits+".*?") == "" && strings.ContainsAny(name, digits) && strings.Contains(name, ".")
-	if !numeric && !strings.Contains(name, ":") && (last == "" || strings.Trim(last, digits) != "") {
-		return nil
-	}
-	remedy := "a network such as 10.0.0.0/24"
-	fixed := strings.TrimRight(name, ".*")
-	if n := strings.Count(fixed, ".") + 1; n < 4 && strings.HasPrefix(name, fixed+".*") {
-		if p, err := netip.ParsePrefix(fmt.Sprintf("%s%s/%d", fixed, strings.Repeat(".0", 4-n), 8*n)); err == nil {
-			remedy = p.String()
+	onlyAddressChars := strings.Trim(pattern, digits+".*?") == ""
+	likeIPv4 := onlyAddressChars && strings.ContainsAny(pattern, digits) && strings.Contains(pattern, ".")
+	likeIPv6 := strings.Contains(pattern, ":")
+
+	lastLabel := pattern[strings.LastIndexByte(pattern, '.')+1:]
+	endsInNumber := lastLabel != "" && strings.Trim(lastLabel, digits) == ""
+	return likeIPv4 || likeIPv6 || endsInNumber
+}
+
+// suggestNetwork returns what to write in place of a pattern, such as 10.1.0.0/16 for 10.1.*.
+func suggestNetwork(pattern string) string {
+	fixed := strings.TrimRight(pattern, ".*")
+	octets := strings.Count(fixed, ".") + 1
+	if octets < 4 && strings.HasPrefix(pattern, fixed+".*") {
+		cidr := fmt.Sprintf("%s%s/%d", fixed, strings.Repeat(".0", 4-octets), 8*octets)
+		if network, err := netip.ParsePrefix(cidr); err == nil {
+			return network.String()
 		}
 	}
-	return NoClientError{fmt.Errorf("%q matches no client, because wildcards apply to host names, not to addresses: write %s", name, remedy)}
+	return "a network such as 10.0.0.0/24"
 }
 
 // checkHostName rejects strings that cannot be a host name or pattern, so that a mistyped address
 // is not looked up forever.
 func checkHostName(name string) error {
-	if len(name) > 253 {
+	const maxHostBytes, maxLabelBytes = 253, 63
+	if len(name) > maxHostBytes {
 		return fmt.Errorf("host name of %d characters: at most 253 are allowed", len(name))
 	}
-	letters := false
+
+	hasLetter := false
 	for _, label := range strings.Split(name, ".") {
-		if label == "" || len(label) > 63 {
+		if label == "" || len(label) > maxLabelBytes {
 			return fmt.Errorf("%q is neither an address nor a host name", name)
 		}
 		for _, r := range label {
+			isLetter := r >= 'a' && r <= 'z'
+			isDigit := r >= '0' && r <= '9'
 			switch {
-			case r >= 'a' && r <= 'z', r == '*', r == '?':
-				letters = true
-			case r >= '0' && r <= '9', r == '-', r == '_':
-			default:
+			case isLetter || r == '*' || r == '?':
+				hasLetter = true
+			case !isDigit && r != '-' && r != '_':
 				return fmt.Errorf("%q is neither an address nor a host name: invalid character %q", name, r)
 			}
 		}
 	}
-	if !letters {
+
+	if !hasLetter {
 		return fmt.Errorf("%q is neither an address nor a host name", name)
 	}
 	return nil
@@ -170,34 +206,40 @@ func Canonical(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
 // MatchesPattern reports whether name matches a pattern in which * stands for any characters and ?
 // for one.
 func MatchesPattern(pattern, name string) bool {
-	star, retry := -1, 0
-	p, n := 0, 0
-	for n < len(name) {
+	var patternPos, namePos int
+	lastStar := -1 // the position of the latest * in pattern
+	starEnd := 0   // the position in name up to which that * matches
+
+	for namePos < len(name) {
+		inPattern := patternPos < len(pattern)
 		switch {
-		case p < len(pattern) && pattern[p] == '*':
-			star, retry = p, n
-			p++
-		case p < len(pattern) && (pattern[p] == '?' || pattern[p] == name[n]):
-			p++
-			n++
-		case star >= 0:
-			retry++
-			p, n = star+1, retry
+		case inPattern && pattern[patternPos] == '*':
+			lastStar = patternPos
+			starEnd = namePos
+			patternPos++
+		case inPattern && (pattern[patternPos] == '?' || pattern[patternPos] == name[namePos]):
+			patternPos++
+			namePos++
+		case lastStar >= 0:
+			// After a mismatch, the latest * takes one more character and the rest is tried again.
+			starEnd++
+			patternPos = lastStar + 1
+			namePos = starEnd
 		default:
 			return false
 		}
 	}
-	for p < len(pattern) && pattern[p] == '*' {
-		p++
-	}
-	return p == len(pattern)
+
+	// The name is used up, so only stars may remain.
+	return strings.TrimLeft(pattern[patternPos:], "*") == ""
 }
 
 var netgroupName = regexp.MustCompile(`^@\w[\w.+-]{0,253}$`)
 
-func parseNetgroup(s string) (Match, error) {
-	if !netgroupName.MatchString(s) {
-		return Match{}, fmt.Errorf("%q is not a netgroup such as @servers: use letters, digits and _.+- after the @", s)
+func parseNetgroup(spec string) (Match, error) {
+	if !netgroupName.MatchString(spec) {
+		return Match{}, fmt.Errorf("%q is not a netgroup such as @servers: use letters, digits and _.+- after the @",
+			spec)
 	}
-	return Match{Kind: MatchNetgroup, Name: s}, nil
+	return Match{Kind: MatchNetgroup, Name: spec}, nil
 }

@@ -7,14 +7,16 @@ import "maps"
 type Usage struct{ Bytes, Files uint64 }
 
 // Plus returns u + o.
-func (u Usage) Plus(o Usage) Usage { return Usage{u.Bytes + o.Bytes, u.Files + o.Files} }
+func (u Usage) Plus(o Usage) Usage { return Usage{Bytes: u.Bytes + o.Bytes, Files: u.Files + o.Files} }
 
 // Minus returns u - o.
-func (u Usage) Minus(o Usage) Usage { return Usage{u.Bytes - o.Bytes, u.Files - o.Files} }
+func (u Usage) Minus(o Usage) Usage { return Usage{Bytes: u.Bytes - o.Bytes, Files: u.Files - o.Files} }
 
 // Allows reports whether the limit u allows a change of usage. What does not grow is never refused.
 func (u Usage) Allows(from, to Usage) bool {
-	return (u.Bytes == 0 || to.Bytes <= max(u.Bytes, from.Bytes)) && (u.Files == 0 || to.Files <= max(u.Files, from.Files))
+	bytesFit := u.Bytes == 0 || to.Bytes <= max(u.Bytes, from.Bytes)
+	filesFit := u.Files == 0 || to.Files <= max(u.Files, from.Files)
+	return bytesFit && filesFit
 }
 
 // Quota holds the limits of an export. EachUser and EachGroup apply to the IDs other than 0 that
@@ -26,5 +28,8 @@ type Quota struct {
 
 // Equal reports whether two quotas have the same limits.
 func (q *Quota) Equal(o *Quota) bool {
-	return q.Total == o.Total && q.EachUser == o.EachUser && q.EachGroup == o.EachGroup && maps.Equal(q.Users, o.Users) && maps.Equal(q.Groups, o.Groups)
+	if q.Total != o.Total || q.EachUser != o.EachUser || q.EachGroup != o.EachGroup {
+		return false
+	}
+	return maps.Equal(q.Users, o.Users) && maps.Equal(q.Groups, o.Groups)
 }

@@ -43,7 +43,13 @@ const (
 )
 
 // flavorNumbers are from RFC 5531 section 8.2 and RFC 2623 section 4.2.
-var flavorNumbers = [...]uint32{FlavorNone: 0, FlavorSys: 1, FlavorKrb5: 390003, FlavorKrb5i: 390004, FlavorKrb5p: 390005}
+var flavorNumbers = [...]uint32{
+	FlavorNone:  0,
+	FlavorSys:   1,
+	FlavorKrb5:  390003,
+	FlavorKrb5i: 390004,
+	FlavorKrb5p: 390005,
+}
 
 // Number returns the RPC flavor or pseudo flavor.
 func (f Flavor) Number() uint32 { return flavorNumbers[f] }
@@ -92,11 +98,12 @@ type Security struct {
 // Flavors returns the accepted flavors, the preferred one first.
 func (s Security) Flavors() []Flavor {
 	var all []Flavor
-	for _, g := range s.Grants {
-		if g.Flavor != 0 {
-			all = append(all, g.Flavor)
+	for _, grant := range s.Grants {
+		if grant.Flavor != 0 {
+			all = append(all, grant.Flavor)
 		}
 	}
+
 	if all == nil {
 		return []Flavor{FlavorSys}
 	}
@@ -109,18 +116,22 @@ func (s Security) Flavors() []Flavor {
 func (r Rule) For(flavor uint32) (Rule, bool) {
 	unproved := flavor == FlavorSys.Number() || flavor == FlavorNone.Number()
 	if r.Security.Grants[0].Flavor == 0 {
-		return r, unproved
+		return r, unproved // no grants means sec=sys
 	}
+
 	found := false
-	for _, g := range r.Security.Grants {
-		exact := g.Flavor != 0 && g.Flavor.Number() == flavor
-		if !exact && !(unproved && (g.Flavor == FlavorSys || g.Flavor == FlavorNone)) {
+	for _, grant := range r.Security.Grants {
+		exact := grant.Flavor != 0 && grant.Flavor.Number() == flavor
+		grantUnproved := grant.Flavor == FlavorSys || grant.Flavor == FlavorNone
+		standsIn := unproved && grantUnproved
+		if !exact && !standsIn {
 			continue
 		}
-		r.ReadOnly = g.ReadOnly
-		r.Squash = g.Squash
+
+		r.ReadOnly = grant.ReadOnly
+		r.Squash = grant.Squash
 		found = true
-		if g.Flavor == FlavorNone {
+		if grant.Flavor == FlavorNone {
 			r.Squash = SquashAll
 		}
 		if exact {

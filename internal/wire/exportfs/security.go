@@ -22,35 +22,45 @@ func ParseFlavor(name string) (Flavor, bool) {
 	case "null":
 		return FlavorNone, true
 	}
+
+	// No flavor has the value 0.
 	i := slices.Index(flavorNames[1:], name)
 	return Flavor(i + 1), i >= 0
 }
 
+// setFlavors applies the value of sec=. A flavor that is new starts with the rights so far.
 func (p *parser) setFlavors(list string) error {
 	p.current = nil
 	for name := range strings.SplitSeq(list, ":") {
-		f, ok := ParseFlavor(name)
+		flavor, ok := ParseFlavor(name)
 		if !ok {
-			return fmt.Errorf("sec=%s: unknown flavor %q; the flavors are %s", list, name, strings.Join(flavorNames[1:], ", "))
+			return fmt.Errorf("sec=%s: unknown flavor %q; the flavors are %s",
+				list, name, strings.Join(flavorNames[1:], ", "))
 		}
-		p.current = append(p.current, f)
-		if !slices.ContainsFunc(p.grants, func(g Grant) bool { return g.Flavor == f }) {
-			p.grants = append(p.grants, Grant{Flavor: f, ReadOnly: p.ReadOnly, Squash: p.Squash})
+
+		p.current = append(p.current, flavor)
+		if !slices.ContainsFunc(p.grants, func(g Grant) bool { return g.Flavor == flavor }) {
+			p.grants = append(p.grants, Grant{Flavor: flavor, ReadOnly: p.ReadOnly, Squash: p.Squash})
 		}
 	}
 	return nil
 }
 
+// setTransports applies the value of xprtsec=.
 func (p *parser) setTransports(list string) error {
-	refused := TransportSet(1<<len(transportNames) - 1)
+	const allTransports TransportSet = 1<<len(transportNames) - 1
+	refused := allTransports
 	for name := range strings.SplitSeq(list, ":") {
-		t := slices.Index(transportNames[:], name)
-		if t < 0 {
-			return fmt.Errorf("xprtsec=%s: unknown value %q; the values are %s", list, name, strings.Join(transportNames[:], ", "))
+		transport := slices.Index(transportNames[:], name)
+		if transport < 0 {
+			return fmt.Errorf("xprtsec=%s: unknown value %q; the values are %s",
+				list, name, strings.Join(transportNames[:], ", "))
 		}
-		refused &^= 1 << t
+		refused &^= 1 << transport
 	}
-	if !refused.Has(TransportTLS) { // a certificate does no harm where none is needed
+
+	// A certificate does no harm where none is needed.
+	if !refused.Has(TransportTLS) {
 		refused &^= 1 << TransportMutualTLS
 	}
 	p.Security.Refused = refused
@@ -63,56 +73,76 @@ func (o *Options) SetGrants(grants []Grant) {
 	if len(grants) == 0 {
 		return
 	}
+
+	// ReadOnly and Squash become the most permissive values of any grant.
 	o.ReadOnly = true
 	o.Squash = SquashAll
 	o.Security.Grants = [Flavors]Grant{}
-	for _, g := range grants {
-		o.ReadOnly = o.ReadOnly && g.ReadOnly
-		if squashRank(g.Squash) < squashRank(o.Squash) {
-			o.Squash = g.Squash
+	for _, grant := range grants {
+		o.ReadOnly = o.ReadOnly && grant.ReadOnly
+		if squashRank(grant.Squash) < squashRank(o.Squash) {
+			o.Squash = grant.Squash
 		}
 	}
-	if len(grants) > 1 || grants[0].Flavor != FlavorSys { // the default has one form, so that options compare
+
+	// The default, sec=sys, is always stored as no grants, so that options can be compared.
+	if len(grants) > 1 || grants[0].Flavor != FlavorSys {
 		copy(o.Security.Grants[:], grants)
 	}
 }
 
 // securityStrings returns the options for flavors, their rights and transports.
-func (o Options) securityStrings() (s []string) {
-	rights := func(readOnly bool, squash SquashMode) []string {
-		return []string{map[bool]string{true: "ro", false: "rw"}[readOnly], squashNames[squash]}
-	}
-	var last Grant
-	list := 0 // the index of the last sec=
-	for _, g := range o.Security.Grants {
-		switch {
-		case g.Flavor == 0:
+func (o Options) securityStrings() []string {
+	var options []string
+	var previous Grant
+	secIndex := 0 // the index of the last sec= in options
+	for _, grant := range o.Security.Grants {
+		if grant.Flavor == 0 {
 			continue
-		case last.Flavor != 0 && g.ReadOnly == last.ReadOnly && g.Squash == last.Squash:
-			s[list] += ":" + flavorNames[g.Flavor]
-		default:
-			list = len(s)
-			s = append(s, "sec="+flavorNames[g.Flavor])
-			if last.Squash == SquashAll && g.Squash != SquashAll {
-				s = append(s, "no_all_squash")
-			}
-			s = append(s, rights(g.ReadOnly, g.Squash)...)
 		}
-		last = g
-	}
-	if s == nil {
-		s = rights(o.ReadOnly, o.Squash)
-	}
-	if refused := o.Security.Refused; refused != 0 {
-		var names []string
-		for t, name := range transportNames {
-			if implied := name == "mtls" && !refused.Has(TransportTLS); !refused.Has(Transport(t)) && !implied {
-				names = append(names, name)
+
+		// Adjacent flavors with the same rights share one sec=.
+		sameRights := grant.ReadOnly == previous.ReadOnly && grant.Squash == previous.Squash
+		if previous.Flavor != 0 && sameRights {
+			options[secIndex] += ":" + flavorNames[grant.Flavor]
+		} else {
+			secIndex = len(options)
+			options = append(options, "sec="+flavorNames[grant.Flavor])
+			if previous.Squash == SquashAll && grant.Squash != SquashAll {
+				options = append(options, "no_all_squash")
 			}
+			options = append(options, rightsStrings(grant.ReadOnly, grant.Squash)...)
 		}
-		s = append(s, "xprtsec="+strings.Join(names, ":"))
+		previous = grant
 	}
-	return s
+
+	if options == nil {
+		options = rightsStrings(o.ReadOnly, o.Squash)
+	}
+	if o.Security.Refused != 0 {
+		options = append(options, transportOption(o.Security.Refused))
+	}
+	return options
+}
+
+// rightsStrings returns the options for writing and squashing.
+func rightsStrings(readOnly bool, squash SquashMode) []string {
+	if readOnly {
+		return []string{"ro", squashNames[squash]}
+	}
+	return []string{"rw", squashNames[squash]}
+}
+
+// transportOption returns the option xprtsec= that accepts all transports but the refused ones.
+func transportOption(refused TransportSet) string {
+	var names []string
+	for transport, name := range transportNames {
+		impliedByTLS := name == "mtls" && !refused.Has(TransportTLS)
+		if !refused.Has(Transport(transport)) && !impliedByTLS {
+			names = append(names, name)
+		}
+	}
+	return "xprtsec=" + strings.Join(names, ":")
 }
 
 // Demands describes in the syntax of exports(5) what a rule demands of requests.
@@ -121,8 +151,12 @@ func Demands(r Rule) string {
 	for _, f := range r.Security.Flavors() {
 		flavors = append(flavors, flavorNames[f])
 	}
-	transports := Options{Security: Security{Refused: r.Security.Refused}}.securityStrings()[2:]
-	return strings.Join(append([]string{"sec=" + strings.Join(flavors, ":")}, transports...), ",")
+
+	demands := "sec=" + strings.Join(flavors, ":")
+	if r.Security.Refused != 0 {
+		demands += "," + transportOption(r.Security.Refused)
+	}
+	return demands
 }
 
 // Describe returns the mount options that result in an RPC flavor or pseudo flavor and a transport.
@@ -144,14 +178,16 @@ func (o Options) MountOptions() (options []string) {
 	if _, ok := o.Rule(0).For(FlavorSys.Number()); !ok {
 		options = append(options, "sec="+flavorNames[o.Security.Grants[0].Flavor])
 	}
-	switch refused := o.Security.Refused; {
+
+	refused := o.Security.Refused
+	switch {
 	case !refused.Has(TransportPlain):
+		return options
 	case !refused.Has(TransportTLS):
-		options = append(options, "xprtsec=tls")
+		return append(options, "xprtsec=tls")
 	default:
-		options = append(options, "xprtsec=mtls")
+		return append(options, "xprtsec=mtls")
 	}
-	return options
 }
 
 // NeedsKerberos reports whether o accepts any Kerberos flavor.

@@ -48,14 +48,18 @@ func ParseReferral(text string) (Referral, error) {
 	if at < 0 || len(text) > maxReferralBytes {
 		return Referral{}, fmt.Errorf("%.100q is not a location such as /home@nas.example.com", text)
 	}
-	r := Referral{Path: text[:at], Servers: strings.NewReplacer("[", "", "]", "").Replace(text[at+1:])}
-	for _, host := range r.Hosts() {
-		_, notAddr := netip.ParseAddr(host)
-		if m, err := ParseMatch(host); notAddr != nil && (err != nil || m.Kind != MatchHost) {
+
+	dropBrackets := strings.NewReplacer("[", "", "]", "")
+	referral := Referral{Path: text[:at], Servers: dropBrackets.Replace(text[at+1:])}
+	for _, host := range referral.Hosts() {
+		if _, err := netip.ParseAddr(host); err == nil {
+			continue
+		}
+		if match, err := ParseMatch(host); err != nil || match.Kind != MatchHost {
 			return Referral{}, fmt.Errorf("%.100q is neither a host name nor an IP address", host)
 		}
 	}
-	return r, CheckPath(r.Path)
+	return referral, CheckPath(referral.Path)
 }
 
 // Hosts returns the elements of Servers.

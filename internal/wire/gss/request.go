@@ -3,12 +3,16 @@ package gss
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/wire/krb5"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
+
+// seqBytes is the size of the sequence number that precedes protected arguments and results.
+const seqBytes = 4
 
 // Request is a verified call.
 type Request struct {
@@ -32,32 +36,40 @@ func (r *Request) unwrap(record []byte, start int) error {
 		r.End = len(record)
 		return nil
 	}
-	var n int
-	var err error
+
 	d := xdr.NewDecoder(record[start:])
-	body := d.Opaque(^uint32(0))
-	start += 4
+	body := d.Opaque(math.MaxUint32)
+	start += 4 // the length of the opaque
+
+	var plainBytes int
+	var err error
 	if r.service == serviceIntegrity {
-		n, err = len(body), r.context.VerifyMIC(d.Opaque(maxAuthBytes), body)
+		checksum := d.Opaque(maxAuthBytes)
+		plainBytes = len(body)
+		err = r.context.VerifyMIC(checksum, body)
 	} else {
-		n, err = r.context.Unseal(body)
+		plainBytes, err = r.context.Unseal(body)
 		start += krb5.SealOffset
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return ErrBadChecksum
-	case n < 4 || binary.BigEndian.Uint32(record[start:]) != r.seq:
+	}
+	if plainBytes < seqBytes || binary.BigEndian.Uint32(record[start:]) != r.seq {
 		return fmt.Errorf("%w: its arguments are those of another call", ErrReplay)
 	}
-	r.Call.Args = record[start+4 : start+n]
-	r.End = start + n
+
+	r.Call.Args = record[start+seqBytes : start+plainBytes]
+	r.End = start + plainBytes
 	return nil
 }
 
 // appendHeader appends the header of an accepted reply (RFC 2203 section 5.3.3.2).
 func (r *Request) appendHeader(b []byte, stat rpc.AcceptStat) []byte {
-	verifier := make([]byte, r.context.MICBytes(), r.context.MICBytes()+4)
-	r.context.PutMIC(verifier, binary.BigEndian.AppendUint32(verifier[len(verifier):], r.seq))
+	// The verifier is the checksum of the sequence number. One allocation holds both.
+	verifier := make([]byte, r.context.MICBytes(), r.context.MICBytes()+seqBytes)
+	seq := binary.BigEndian.AppendUint32(verifier[len(verifier):], r.seq)
+	r.context.PutMIC(verifier, seq)
+
 	e := xdr.NewEncoder(b)
 	rpc.AppendVerified(e, r.Call.XID, rpc.AuthGSS, verifier, stat)
 	return e.Bytes()
@@ -66,31 +78,37 @@ func (r *Request) appendHeader(b []byte, stat rpc.AcceptStat) []byte {
 // Protect returns the record to send for a reply record with an AUTH_NONE verifier. The result is
 // from buffers.Get, and does not alias reply.
 func (r *Request) Protect(reply []byte) []byte {
-	// That is enough for the verifier, and for a checksum or the overhead of a sealed token.
+	// The overhead is enough for the verifier, and for a checksum or what sealing adds.
 	const overhead = 128
 	out := buffers.Get(len(reply) + overhead)[:0]
+
 	d := xdr.NewDecoder(reply)
 	d.Uint64() // the XID and the message type
 	if denied := d.Bool(); denied {
 		return append(out, reply...)
 	}
 	d.Uint64() // the verifier
-	stat, results := rpc.AcceptStat(d.Uint32()), d.Rest()
-	e := xdr.NewEncoder(r.appendHeader(out, stat))
+	stat := rpc.AcceptStat(d.Uint32())
+	results := d.Rest()
+
 	// fill writes the sequence number and the results to b.
 	fill := func(b []byte) {
 		binary.BigEndian.PutUint32(b, r.seq)
-		copy(b[4:], results)
+		copy(b[seqBytes:], results)
 	}
-	switch n := 4 + len(results); {
+	plainBytes := seqBytes + len(results)
+
+	e := xdr.NewEncoder(r.appendHeader(out, stat))
+	switch {
 	case stat != rpc.Success || r.service == serviceNone:
 		e.Raw(results)
 	case r.service == serviceIntegrity:
-		body := extendOpaque(e, n)
+		body := extendOpaque(e, plainBytes)
 		fill(body)
-		r.context.PutMIC(extendOpaque(e, r.context.MICBytes()), body)
+		checksum := extendOpaque(e, r.context.MICBytes())
+		r.context.PutMIC(checksum, body)
 	default:
-		token := extendOpaque(e, r.context.SealedBytes(n))
+		token := extendOpaque(e, r.context.SealedBytes(plainBytes))
 		fill(token[krb5.SealOffset:])
 		r.context.Seal(token)
 	}

@@ -27,8 +27,14 @@ import (
 const (
 	version = 1
 
-	procData, procInit, procContinueInit, procDestroy = 0, 1, 2, 3
-	serviceNone, serviceIntegrity, servicePrivacy     = 1, 2, 3
+	procData         = 0
+	procInit         = 1
+	procContinueInit = 2
+	procDestroy      = 3
+
+	serviceNone      = 1
+	serviceIntegrity = 2
+	servicePrivacy   = 3
 
 	maxSeq = 0x80000000
 	// maxAuthBytes limits a credential and a verifier (RFC 5531 section 8.2).
@@ -90,10 +96,13 @@ type Server struct {
 }
 
 // SetKeytab replaces the keytab, which may be nil, and ends all contexts.
-func (s *Server) SetKeytab(k *krb5.Keytab) {
+func (s *Server) SetKeytab(keytab *krb5.Keytab) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.keytab, s.contexts, s.authenticators = k, map[handle]*context{}, map[[32]byte]bool{}
+
+	s.keytab = keytab
+	s.contexts = map[handle]*context{}
+	s.authenticators = map[[32]byte]bool{}
 }
 
 // ClientAhead returns how far the clock of the last client with a genuine ticket was ahead.
@@ -135,107 +144,146 @@ type message struct {
 	body           int // the offset of the arguments
 }
 
+// parse decodes the header of a call, and reports whether it is well-formed.
 func (m *message) parse(record []byte) (ok bool) {
 	d := xdr.NewDecoder(record)
-	m.record, m.call.XID = record, d.Uint32()
+	m.record = record
+	m.call.XID = d.Uint32()
 	d.Uint64() // the message type and the version of RPC
-	m.call.Prog, m.call.Vers, m.call.Proc = d.Uint32(), d.Uint32(), d.Uint32()
+	m.call.Prog = d.Uint32()
+	m.call.Vers = d.Uint32()
+	m.call.Proc = d.Uint32()
 	d.Uint32() // the flavor
 	cred := xdr.NewDecoder(d.Opaque(maxAuthBytes))
 	m.header = record[:d.Offset()]
-	m.verifierFlavor, m.verifier, m.body = d.Uint32(), d.Opaque(maxAuthBytes), d.Offset()
-	m.cred = credential{cred.Uint32(), cred.Uint32(), cred.Uint32(), cred.Uint32(), cred.Opaque(maxAuthBytes)}
-	return d.Err() == nil && cred.Err() == nil && cred.Remaining() == 0 && m.cred.version == version
+
+	m.verifierFlavor = d.Uint32()
+	m.verifier = d.Opaque(maxAuthBytes)
+	m.body = d.Offset()
+
+	m.cred.version = cred.Uint32()
+	m.cred.proc = cred.Uint32()
+	m.cred.seq = cred.Uint32()
+	m.cred.service = cred.Uint32()
+	m.cred.handle = cred.Opaque(maxAuthBytes)
+	validCred := cred.Err() == nil && cred.Remaining() == 0 && m.cred.version == version
+	return d.Err() == nil && validCred
 }
 
+// reject returns the outcome of a call that is denied with the given auth_stat.
 func (m *message) reject(stat uint32, why error) Outcome {
 	var e xdr.Encoder
 	rpc.AppendRejected(&e, &rpc.RejectError{XID: m.call.XID, AuthStat: stat})
-	return Outcome{Reply: e.Bytes(), Err: why, XID: m.call.XID, Stale: (stat == CredProblem || stat == ContextProblem) && why != ErrBadChecksum}
+
+	needsNewContext := stat == CredProblem || stat == ContextProblem
+	return Outcome{Reply: e.Bytes(), Err: why, XID: m.call.XID, Stale: needsNewContext && why != ErrBadChecksum}
 }
 
 // Open handles a call for which rpc.FlavorOf returns rpc.AuthGSS. It decrypts the record in place.
 func (s *Server) Open(record []byte, now time.Time) Outcome {
-	var m message
-	switch ok := m.parse(record); {
-	case !ok, m.cred.proc > procDestroy, m.cred.proc != procData && m.call.Proc != 0:
-		return m.reject(rpc.AuthBadCred, ErrBadRequest)
-	case m.cred.proc == procInit || m.cred.proc == procContinueInit:
-		return s.establish(&m, now)
-	case m.cred.service < serviceNone || m.cred.service > servicePrivacy:
-		return m.reject(rpc.AuthBadCred, ErrBadRequest)
+	var msg message
+	if ok := msg.parse(record); !ok {
+		return msg.reject(rpc.AuthBadCred, ErrBadRequest)
 	}
-	c := s.find(m.cred.handle)
+
+	// Control messages must be sent to the NULL procedure.
+	misdirected := msg.cred.proc != procData && msg.call.Proc != 0
 	switch {
-	case c == nil:
-		return m.reject(CredProblem, nil)
-	case m.verifierFlavor != rpc.AuthGSS || c.VerifyMIC(m.verifier, m.header) != nil:
-		return m.reject(CredProblem, ErrBadChecksum)
-	case now.After(c.Expires):
-		return m.reject(ContextProblem, fmt.Errorf("%w: that of %s", krb5.ErrExpired, c.Client))
-	case m.cred.seq >= maxSeq:
-		return m.reject(ContextProblem, nil)
-	case !c.window.admit(m.cred.seq):
+	case msg.cred.proc > procDestroy || misdirected:
+		return msg.reject(rpc.AuthBadCred, ErrBadRequest)
+	case msg.cred.proc == procInit || msg.cred.proc == procContinueInit:
+		return s.establish(&msg, now)
+	case msg.cred.service < serviceNone || msg.cred.service > servicePrivacy:
+		return msg.reject(rpc.AuthBadCred, ErrBadRequest)
+	}
+
+	secContext := s.find(msg.cred.handle)
+	switch {
+	case secContext == nil:
+		return msg.reject(CredProblem, nil)
+	case msg.verifierFlavor != rpc.AuthGSS || secContext.VerifyMIC(msg.verifier, msg.header) != nil:
+		return msg.reject(CredProblem, ErrBadChecksum)
+	case now.After(secContext.Expires):
+		return msg.reject(ContextProblem, fmt.Errorf("%w: that of %s", krb5.ErrExpired, secContext.Client))
+	case msg.cred.seq >= maxSeq:
+		return msg.reject(ContextProblem, nil)
+	}
+	if fresh := secContext.window.admit(msg.cred.seq); !fresh {
 		return Outcome{Err: ErrReplay}
 	}
-	c.lastUse.Store(now.Unix())
-	r := &Request{Call: m.call, Realm: c.Realm, context: c.Context, seq: m.cred.seq, service: m.cred.service}
-	r.Call.Auth = rpc.Auth{Flavor: rpc.AuthKrb5 + m.cred.service - serviceNone, UID: rpc.NoID, GID: rpc.NoID, Principal: c.Client}
-	if m.cred.proc == procDestroy {
+	secContext.lastUse.Store(now.Unix())
+
+	req := &Request{
+		Call:    msg.call,
+		Realm:   secContext.Realm,
+		context: secContext.Context,
+		seq:     msg.cred.seq,
+		service: msg.cred.service,
+	}
+	pseudoFlavor := rpc.AuthKrb5 + msg.cred.service - serviceNone
+	req.Call.Auth = rpc.Auth{Flavor: pseudoFlavor, UID: rpc.NoID, GID: rpc.NoID, Principal: secContext.Client}
+
+	if msg.cred.proc == procDestroy {
 		s.mu.Lock()
-		s.removeLocked(handle(m.cred.handle))
+		s.removeLocked(handle(msg.cred.handle))
 		s.mu.Unlock()
-		return Outcome{Reply: r.appendHeader(nil, rpc.Success)}
+		return Outcome{Reply: req.appendHeader(nil, rpc.Success)}
 	}
-	if err := r.unwrap(record, m.body); err != nil {
-		return Outcome{Reply: r.appendHeader(nil, rpc.GarbageArgs), Err: err}
+	if err := req.unwrap(record, msg.body); err != nil {
+		return Outcome{Reply: req.appendHeader(nil, rpc.GarbageArgs), Err: err}
 	}
-	return Outcome{Request: r}
+	return Outcome{Request: req}
 }
 
 func (s *Server) find(h []byte) *context {
 	if len(h) != len(handle{}) {
 		return nil
 	}
+
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.contexts[handle(h)]
 }
 
 // establish answers a context creation request (RFC 2203 section 5.2.3).
-func (s *Server) establish(m *message, now time.Time) Outcome {
+func (s *Server) establish(msg *message, now time.Time) Outcome {
 	s.mu.RLock()
 	keytab := s.keytab
 	s.mu.RUnlock()
 	if keytab == nil {
-		return m.reject(rpc.AuthRejected, ErrNoKeytab)
+		return msg.reject(rpc.AuthRejected, ErrNoKeytab)
 	}
-	if m.cred.proc == procContinueInit { // Kerberos needs only one request
-		return m.refuse(majorNoContext, ErrBadRequest)
+	if msg.cred.proc == procContinueInit { // Kerberos needs only one request
+		return msg.refuse(majorNoContext, ErrBadRequest)
 	}
-	session, err := keytab.Establish(xdr.NewDecoder(m.record[m.body:]).Opaque(maxTokenBytes), now)
-	switch skew, skewed := errors.AsType[*krb5.SkewError](err); {
+
+	token := xdr.NewDecoder(msg.record[msg.body:]).Opaque(maxTokenBytes)
+	session, err := keytab.Establish(token, now)
+	skew, skewed := errors.AsType[*krb5.SkewError](err)
+	switch {
 	case skewed:
 		s.mu.Lock()
 		s.clientAhead = skew.Ahead
 		s.mu.Unlock()
-		return m.refuse(majorFailure, err)
+		return msg.refuse(majorFailure, err)
 	case errors.Is(err, krb5.ErrNoKey):
-		return m.refuse(majorNoCred, err)
+		return msg.refuse(majorNoCred, err)
 	case errors.Is(err, krb5.ErrExpired):
-		return m.refuse(majorExpired, err)
+		return msg.refuse(majorExpired, err)
 	case err != nil:
-		return m.refuse(majorDefectiveToken, err)
+		return msg.refuse(majorDefectiveToken, err)
 	}
-	h, ok := s.add(keytab, session, now)
+
+	id, ok := s.add(keytab, session, now)
 	if !ok {
-		return m.refuse(majorFailure|majorDuplicateToken, errTokenReplays)
+		return msg.refuse(majorFailure|majorDuplicateToken, errTokenReplays)
 	}
+
 	verifier := make([]byte, session.MICBytes())
 	session.PutMIC(verifier, binary.BigEndian.AppendUint32(nil, windowSize))
 	var e xdr.Encoder
-	rpc.AppendVerified(&e, m.call.XID, rpc.AuthGSS, verifier, rpc.Success)
-	appendInitResult(&e, h[:], 0, session.Reply)
+	rpc.AppendVerified(&e, msg.call.XID, rpc.AuthGSS, verifier, rpc.Success)
+	appendInitResult(&e, id[:], 0 /* major */, session.Reply)
 	return Outcome{Reply: e.Bytes()}
 }
 
@@ -243,7 +291,7 @@ func (s *Server) establish(m *message, now time.Time) Outcome {
 func (m *message) refuse(major uint32, why error) Outcome {
 	var e xdr.Encoder
 	rpc.AppendAccepted(&e, m.call.XID, rpc.Success)
-	appendInitResult(&e, nil, major, nil)
+	appendInitResult(&e, nil /* handle */, major, nil /* token */)
 	return Outcome{Reply: e.Bytes(), Err: why}
 }
 
@@ -257,37 +305,47 @@ func appendInitResult(e *xdr.Encoder, handle []byte, major uint32, token []byte)
 }
 
 // add stores a context that keytab has accepted. It returns false if its token is a replay.
-func (s *Server) add(keytab *krb5.Keytab, session *krb5.Session, now time.Time) (h handle, ok bool) {
-	_, _ = rand.Read(h[:]) // never fails
-	c := &context{Session: session}
-	c.lastUse.Store(now.Unix())
+func (s *Server) add(keytab *krb5.Keytab, session *krb5.Session, now time.Time) (id handle, ok bool) {
+	_, _ = rand.Read(id[:]) // never fails
+	secContext := &context{Session: session}
+	secContext.lastUse.Store(now.Unix())
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.authenticators[session.Authenticator] {
-		return h, false
+		return id, false
 	}
-	if s.keytab == keytab { // otherwise the context has ended already
-		s.evictLocked(now)
-		s.contexts[h], s.authenticators[session.Authenticator], s.clientAhead = c, true, session.Ahead
+	if s.keytab != keytab {
+		// SetKeytab has ended all contexts in the meantime, which includes this one.
+		return id, true
 	}
-	return h, true
+
+	s.evictLocked(now)
+	s.contexts[id] = secContext
+	s.authenticators[session.Authenticator] = true
+	s.clientAhead = session.Ahead
+	return id, true
 }
 
 // evictLocked removes the expired contexts of a random sample, and makes room for another context.
 func (s *Server) evictLocked(now time.Time) {
 	var oldest handle
-	seen, oldestUse := 0, now.Unix()+1
-	for h, c := range s.contexts {
-		if use := c.lastUse.Load(); now.After(c.Expires) {
-			s.removeLocked(h)
-		} else if use < oldestUse || seen == 0 {
-			oldest, oldestUse = h, use
+	oldestUse := now.Unix() + 1
+	seen := 0
+	for id, secContext := range s.contexts {
+		lastUse := secContext.lastUse.Load()
+		if now.After(secContext.Expires) {
+			s.removeLocked(id)
+		} else if lastUse < oldestUse || seen == 0 {
+			oldest = id
+			oldestUse = lastUse
 		}
 		seen++
 		if seen == evictionSample {
 			break
 		}
 	}
+
 	if len(s.contexts) >= maxContexts {
 		s.removeLocked(oldest)
 	}

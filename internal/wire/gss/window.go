@@ -18,19 +18,28 @@ type window struct {
 func (w *window) admit(seq uint32) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if seq+windowSize < w.end {
 		return false
 	}
+
+	// Slide the window up to seq. Each number that enters it reuses the bit of one that leaves.
 	if seq >= w.end+windowSize {
 		w.end = seq
 		w.seen = [len(w.seen)]uint64{}
 	}
 	for ; w.end <= seq; w.end++ {
-		w.seen[w.end%windowSize/64] &^= 1 << (w.end % 64)
+		word, bit := w.bitOf(w.end)
+		*word &^= bit
 	}
-	word := &w.seen[seq%windowSize/64]
-	bit := uint64(1) << (seq % 64)
+
+	word, bit := w.bitOf(seq)
 	fresh := *word&bit == 0
 	*word |= bit
 	return fresh
+}
+
+// bitOf returns the word of seen and the bit in it that stand for seq.
+func (w *window) bitOf(seq uint32) (word *uint64, bit uint64) {
+	return &w.seen[seq%windowSize/64], 1 << (seq % 64)
 }

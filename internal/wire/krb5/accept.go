@@ -34,14 +34,18 @@ type SkewError struct {
 }
 
 func (e *SkewError) Error() string {
-	return fmt.Sprintf("the clocks of this node and of the client or its KDC differ by %v, and Kerberos allows %v", e.Ahead.Abs().Round(time.Second), MaxSkew)
+	return fmt.Sprintf("the clocks of this node and of the client or its KDC differ by %v, and Kerberos allows %v",
+		e.Ahead.Abs().Round(time.Second), MaxSkew)
 }
 
 // OID is the DER encoding of the mechanism's object identifier, 1.2.840.113554.1.2.2.
 const OID = "\x06\x09\x2a\x86\x48\x86\xf7\x12\x01\x02\x02"
 
 // What precedes the message in a context establishment token (RFC 4121 section 4.1).
-const requestPrefix, replyPrefix = OID + "\x01\x00", OID + "\x02\x00"
+const (
+	requestPrefix = OID + "\x01\x00"
+	replyPrefix   = OID + "\x02\x00"
+)
 
 // Session is an established security context.
 type Session struct {
@@ -68,78 +72,99 @@ func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
 	var outer asn1.RawValue
 	_, err := asn1.Unmarshal(token, &outer)
 	message, ok := bytes.CutPrefix(outer.Bytes, []byte(requestPrefix))
-	if err != nil || outer.Class != asn1.ClassApplication || outer.Tag != 0 || !ok {
+	framed := err == nil && outer.Class == asn1.ClassApplication && outer.Tag == 0
+	if !framed || !ok {
 		return nil, fmt.Errorf("%w: it is not a Kerberos 5 request", ErrDefective)
 	}
+
 	var req messages.APReq
-	if guarded(func() error { return req.Unmarshal(message) }) != nil {
+	err = guarded(func() error { return req.Unmarshal(message) })
+	if err != nil {
 		return nil, fmt.Errorf("%w: its request cannot be decoded", ErrDefective)
 	}
 	if err := k.decrypt(&req); err != nil {
 		return nil, err
 	}
+
 	ticket := &req.Ticket.DecryptedEncPart
 	auth := &req.Authenticator
-	s := &Session{
-		Client: principalName(ticket.CName, ticket.CRealm), Realm: req.Ticket.Realm, Expires: ticket.EndTime.Add(MaxSkew),
-		Ahead: auth.CTime.Sub(now), Authenticator: sha256.Sum256(req.EncryptedAuthenticator.Cipher),
+	session := &Session{
+		Client:        principalName(ticket.CName, ticket.CRealm),
+		Realm:         req.Ticket.Realm,
+		Expires:       ticket.EndTime.Add(MaxSkew),
+		Ahead:         auth.CTime.Sub(now),
+		Authenticator: sha256.Sum256(req.EncryptedAuthenticator.Cipher),
 	}
+
 	switch {
-	case len(s.Client) > MaxPrincipalBytes:
+	case len(session.Client) > MaxPrincipalBytes:
 		return nil, fmt.Errorf("%w: its principal has more than %d bytes", ErrDefective, MaxPrincipalBytes)
-	case principalName(auth.CName, auth.CRealm) != s.Client:
-		return nil, fmt.Errorf("%w: the authenticator is not that of %s", ErrDefective, s.Client)
-	case s.Ahead.Abs() > MaxSkew:
-		return nil, &SkewError{s.Ahead}
+	case principalName(auth.CName, auth.CRealm) != session.Client:
+		return nil, fmt.Errorf("%w: the authenticator is not that of %s", ErrDefective, session.Client)
+	case session.Ahead.Abs() > MaxSkew:
+		return nil, &SkewError{Ahead: session.Ahead}
 	case ticket.StartTime.Sub(now) > MaxSkew:
-		return nil, &SkewError{ticket.StartTime.Sub(now)}
-	case now.After(s.Expires):
-		return nil, fmt.Errorf("%w: that of %s ended at %s", ErrExpired, s.Client, ticket.EndTime.UTC().Format(time.RFC3339))
+		return nil, &SkewError{Ahead: ticket.StartTime.Sub(now)}
+	case now.After(session.Expires):
+		return nil, fmt.Errorf("%w: that of %s ended at %s",
+			ErrExpired, session.Client, ticket.EndTime.UTC().Format(time.RFC3339))
 	case ticket.Flags.At(flags.Invalid) != 0:
-		return nil, fmt.Errorf("%w: the ticket of %s has not been validated", ErrDefective, s.Client)
+		return nil, fmt.Errorf("%w: the ticket of %s has not been validated", ErrDefective, session.Client)
 	case len(ticket.Transited.Contents) > 0 && ticket.Flags.At(flags.TransitedPolicyChecked) == 0:
-		return nil, fmt.Errorf("%w: the KDC has not checked the realms that vouch for %s", ErrDefective, s.Client)
+		return nil, fmt.Errorf("%w: the KDC has not checked the realms that vouch for %s", ErrDefective, session.Client)
 	}
+
 	key := ticket.Key
-	seq := uint32(auth.SeqNumber)
 	if len(auth.SubKey.KeyValue) > 0 {
 		key = auth.SubKey
 	}
-	if s.Context, err = NewContext(Acceptor, key.KeyType, key.KeyValue, uint64(seq)); err != nil {
+	seq := uint32(auth.SeqNumber)
+	session.Context, err = NewContext(Acceptor, key.KeyType, key.KeyValue, uint64(seq))
+	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDefective, err)
 	}
+
 	if req.APOptions.At(flags.APOptionMutualRequired) != 0 {
-		if s.Reply, err = reply(&req, seq); err != nil {
+		session.Reply, err = reply(&req, seq)
+		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrDefective, err)
 		}
 	}
-	return s, nil
+	return session, nil
 }
 
 // decrypt decrypts the ticket and the authenticator of a request.
 func (k *Keytab) decrypt(req *messages.APReq) error {
-	t := &req.Ticket
-	for _, key := range k.candidates(t.SName.NameString, t.Realm, t.EncPart.EType) {
-		if guarded(func() error { return t.Decrypt(key) }) != nil {
+	ticket := &req.Ticket
+	for _, key := range k.candidates(ticket.SName.NameString, ticket.Realm, ticket.EncPart.EType) {
+		err := guarded(func() error { return ticket.Decrypt(key) })
+		if err != nil {
 			continue
 		}
-		if _, ok := enctypes[t.DecryptedEncPart.Key.KeyType]; !ok {
-			return fmt.Errorf("%w: its session key has the encryption type %d, which is not AES", ErrDefective, t.DecryptedEncPart.Key.KeyType)
+
+		sessionKey := ticket.DecryptedEncPart.Key
+		if _, ok := enctypes[sessionKey.KeyType]; !ok {
+			return fmt.Errorf("%w: its session key has the encryption type %d, which is not AES",
+				ErrDefective, sessionKey.KeyType)
 		}
-		if guarded(func() error { return req.DecryptAuthenticator(t.DecryptedEncPart.Key) }) != nil {
+		err = guarded(func() error { return req.DecryptAuthenticator(sessionKey) })
+		if err != nil {
 			return fmt.Errorf("%w: its authenticator cannot be decrypted", ErrDefective)
 		}
 		return nil
 	}
-	enctype := fmt.Sprint("encryption type ", t.EncPart.EType)
-	if known, ok := enctypes[t.EncPart.EType]; ok {
+
+	enctype := fmt.Sprint("encryption type ", ticket.EncPart.EType)
+	if known, ok := enctypes[ticket.EncPart.EType]; ok {
 		enctype = known.name
 	}
-	return fmt.Errorf("%w, which is for %.200s, version %d, %s", ErrNoKey, principalName(t.SName, t.Realm), t.EncPart.KVNO, enctype)
+	return fmt.Errorf("%w, which is for %.200s, version %d, %s",
+		ErrNoKey, principalName(ticket.SName, ticket.Realm), ticket.EncPart.KVNO, enctype)
 }
 
 var escaper = strings.NewReplacer(`\`, `\\`, "/", `\/`, "@", `\@`)
 
+// principalName formats a principal as described for Session.Client.
 func principalName(name types.PrincipalName, realm string) string {
 	parts := make([]string, len(name.NameString))
 	for i, part := range name.NameString {
@@ -151,13 +176,16 @@ func principalName(name types.PrincipalName, realm string) string {
 // reply returns the token with the KRB_AP_REP (RFC 4120 section 5.5.2).
 func reply(req *messages.APReq, seq uint32) ([]byte, error) {
 	auth := &req.Authenticator
-	rep, err := messages.NewAPRep(req.Ticket.DecryptedEncPart.Key, messages.EncAPRepPart{CTime: auth.CTime.UTC(), Cusec: auth.Cusec, SequenceNumber: int64(seq)})
+	part := messages.EncAPRepPart{CTime: auth.CTime.UTC(), Cusec: auth.Cusec, SequenceNumber: int64(seq)}
+	rep, err := messages.NewAPRep(req.Ticket.DecryptedEncPart.Key, part)
 	if err != nil {
 		return nil, fmt.Errorf("encrypt the reply: %w", err)
 	}
+
 	message, err := rep.Marshal()
 	if err != nil {
 		return nil, fmt.Errorf("encode the reply: %w", err)
 	}
-	return asn1.Marshal(asn1.RawValue{Class: asn1.ClassApplication, IsCompound: true, Bytes: append([]byte(replyPrefix), message...)})
+	body := append([]byte(replyPrefix), message...)
+	return asn1.Marshal(asn1.RawValue{Class: asn1.ClassApplication, IsCompound: true, Bytes: body})
 }

@@ -33,10 +33,22 @@ type enctype struct {
 }
 
 var enctypes = map[int32]*enctype{
-	etypeID.AES128_CTS_HMAC_SHA1_96:    {"aes128-cts-hmac-sha1-96", 16, 12, sha1.New, false},
-	etypeID.AES256_CTS_HMAC_SHA1_96:    {"aes256-cts-hmac-sha1-96", 32, 12, sha1.New, false},
-	etypeID.AES128_CTS_HMAC_SHA256_128: {"aes128-cts-hmac-sha256-128", 16, 16, sha256.New, true},
-	etypeID.AES256_CTS_HMAC_SHA384_192: {"aes256-cts-hmac-sha384-192", 32, 24, sha512.New384, true},
+	etypeID.AES128_CTS_HMAC_SHA1_96: {name: "aes128-cts-hmac-sha1-96", keyBytes: 16, macBytes: 12, hash: sha1.New},
+	etypeID.AES256_CTS_HMAC_SHA1_96: {name: "aes256-cts-hmac-sha1-96", keyBytes: 32, macBytes: 12, hash: sha1.New},
+	etypeID.AES128_CTS_HMAC_SHA256_128: {
+		name:            "aes128-cts-hmac-sha256-128",
+		keyBytes:        16,
+		macBytes:        16,
+		hash:            sha256.New,
+		macOfCiphertext: true,
+	},
+	etypeID.AES256_CTS_HMAC_SHA384_192: {
+		name:            "aes256-cts-hmac-sha384-192",
+		keyBytes:        32,
+		macBytes:        24,
+		hash:            sha512.New384,
+		macOfCiphertext: true,
+	},
 }
 
 // Role is one of the two ends of a context.
@@ -48,12 +60,24 @@ const (
 	Acceptor  Role = 1
 )
 
+// opposite returns the role of the other end.
+func (r Role) opposite() Role { return r ^ Acceptor }
+
+// The last byte of the constant from which a key is derived (RFC 3961 section 5.3).
+const (
+	purposeChecksum   = 0x99
+	purposeIntegrity  = 0x55
+	purposeEncryption = 0xaa
+)
+
 // The format of per-message tokens (RFC 4121 section 4.2.6).
 const (
 	headerBytes        = 16
 	flagSealed         = 2
 	flagAcceptorSubkey = 4
-	micID, wrapID      = 0x0404, 0x0504
+	micID              = 0x0404
+	wrapID             = 0x0504
+	fillerByte         = 0xff
 
 	// SealOffset is the offset of the message in a sealed token: the header and the confounder.
 	SealOffset = headerBytes + aes.BlockSize
@@ -91,12 +115,12 @@ type macState struct {
 
 // sum fills out with the beginning of the HMAC of first and second.
 func (m *mac) sum(out, first, second []byte) {
-	s := m.pool.Get().(*macState)
-	s.Reset()
-	s.Write(first)
-	s.Write(second)
-	copy(out, s.Sum(s.sum[:0]))
-	m.pool.Put(s)
+	state := m.pool.Get().(*macState)
+	state.Reset()
+	_, _ = state.Write(first) // a hash never fails
+	_, _ = state.Write(second)
+	copy(out, state.Sum(state.sum[:0]))
+	m.pool.Put(state)
 }
 
 // matches reports whether want is the beginning of the HMAC of first and second.
@@ -109,33 +133,40 @@ func (m *mac) matches(want, first, second []byte) bool {
 // NewContext returns one end of a context, given the number of the encryption type, the key, and
 // the sequence number of this end's first token.
 func NewContext(role Role, keyType int32, key []byte, seq uint64) (*Context, error) {
-	t := enctypes[keyType]
+	encType := enctypes[keyType]
 	library, err := crypto.GetEtype(keyType)
-	if err != nil || t == nil || len(key) != t.keyBytes {
+	if err != nil || encType == nil || len(key) != encType.keyBytes {
 		return nil, fmt.Errorf("a key of %d bytes with the encryption type %d is not an AES key", len(key), keyType)
 	}
-	c := &Context{enctype: t, role: role}
-	c.seq.Store(seq)
+
+	context := &Context{enctype: encType, role: role}
+	context.seq.Store(seq)
+
+	// The errors of all derivations are collected in err.
 	derive := func(usage uint32, purpose byte) []byte {
 		derived, deriveErr := library.DeriveKey(key, append(binary.BigEndian.AppendUint32(nil, usage), purpose))
 		err = errors.Join(err, deriveErr)
 		return derived
 	}
-	for sender, d := range map[Role]*direction{role: &c.own, role ^ Acceptor: &c.peer} {
+
+	bySender := map[Role]*direction{role: &context.own, role.opposite(): &context.peer}
+	for sender, keys := range bySender {
 		var seal, sign uint32 = keyusage.GSSAPI_INITIATOR_SEAL, keyusage.GSSAPI_INITIATOR_SIGN
 		if sender == Acceptor {
 			seal = keyusage.GSSAPI_ACCEPTOR_SEAL
 			sign = keyusage.GSSAPI_ACCEPTOR_SIGN
 		}
-		d.checksum.init(t.hash, derive(sign, 0x99))
-		d.integrity.init(t.hash, derive(seal, 0x55))
-		block, cipherErr := aes.NewCipher(derive(seal, 0xaa))
-		d.cipher, err = block, errors.Join(err, cipherErr)
+
+		keys.checksum.init(encType.hash, derive(sign, purposeChecksum))
+		keys.integrity.init(encType.hash, derive(seal, purposeIntegrity))
+		block, cipherErr := aes.NewCipher(derive(seal, purposeEncryption))
+		keys.cipher = block
+		err = errors.Join(err, cipherErr)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("derive the keys: %w", err)
 	}
-	return c, nil
+	return context, nil
 }
 
 // MICBytes returns the length of a MIC token.
@@ -143,20 +174,35 @@ func (c *Context) MICBytes() int { return headerBytes + c.macBytes }
 
 // PutMIC writes the MIC token of message to token, which must have MICBytes.
 func (c *Context) PutMIC(token, message []byte) {
-	binary.BigEndian.PutUint64(token, micID<<48|uint64(c.role)<<40|(1<<40-1))
-	binary.BigEndian.PutUint64(token[8:], c.seq.Add(1)-1)
+	c.putHeader(token, micID, 0 /* flags */, 0xffffffff)
 	c.own.checksum.sum(token[headerBytes:c.MICBytes()], message, token[:headerBytes])
+}
+
+// putHeader writes the header of this end's next token. extra is four more filler bytes in a MIC
+// token, and the counts of filler and of rotation in a Wrap token.
+func (c *Context) putHeader(token []byte, id uint16, flags byte, extra uint32) {
+	binary.BigEndian.PutUint16(token, id)
+	token[2] = byte(c.role) | flags
+	token[3] = fillerByte
+	binary.BigEndian.PutUint32(token[4:], extra)
+
+	seq := c.seq.Add(1) - 1
+	binary.BigEndian.PutUint64(token[8:], seq)
 }
 
 // fromPeer reports whether a token's header has the given ID and flags, and the peer as its sender.
 func (c *Context) fromPeer(token []byte, id uint16, flags byte) bool {
-	const known = byte(Acceptor) | flagSealed | flagAcceptorSubkey
-	return binary.BigEndian.Uint16(token) == id && token[2]&known == byte(c.role^Acceptor)|flags && token[3] == 0xff
+	const knownFlags = byte(Acceptor) | flagSealed | flagAcceptorSubkey
+	wantFlags := byte(c.role.opposite()) | flags
+	return binary.BigEndian.Uint16(token) == id && token[2]&knownFlags == wantFlags && token[3] == fillerByte
 }
 
 // VerifyMIC returns ErrBadToken unless token is the peer's MIC of message.
 func (c *Context) VerifyMIC(token, message []byte) error {
-	if len(token) != c.MICBytes() || !c.fromPeer(token, micID, 0) || !c.peer.checksum.matches(token[headerBytes:], message, token[:headerBytes]) {
+	if len(token) != c.MICBytes() || !c.fromPeer(token, micID, 0 /* flags */) {
+		return ErrBadToken
+	}
+	if !c.peer.checksum.matches(token[headerBytes:], message, token[:headerBytes]) {
 		return ErrBadToken
 	}
 	return nil
@@ -173,10 +219,12 @@ func (c *Context) Seal(token []byte) {
 	end := len(token) - c.macBytes
 	body := token[headerBytes:end]
 	sum := token[end:]
-	binary.BigEndian.PutUint64(token, wrapID<<48|uint64(c.role|flagSealed)<<40|0xff<<32)
-	binary.BigEndian.PutUint64(token[8:], c.seq.Add(1)-1)
+	c.putHeader(token, wrapID, flagSealed, 0 /* extra */)
+
+	// The body consists of a random confounder, the message and a copy of the header.
 	_, _ = rand.Read(body[:aes.BlockSize]) // never fails
 	copy(body[len(body)-headerBytes:], token[:headerBytes])
+
 	if !c.macOfCiphertext {
 		c.own.integrity.sum(sum, nil, body)
 	}
@@ -188,18 +236,25 @@ func (c *Context) Seal(token []byte) {
 
 // Unseal decrypts the peer's Wrap token in place, and returns the length of the message, which is
 // then at SealOffset. It returns ErrBadToken for a token without confidentiality.
-func (c *Context) Unseal(token []byte) (n int, err error) {
+func (c *Context) Unseal(token []byte) (messageBytes int, err error) {
 	if len(token) < c.SealedBytes(0) || !c.fromPeer(token, wrapID, flagSealed) {
 		return 0, ErrBadToken
 	}
+
 	header := token[:headerBytes]
 	rest := token[headerBytes:]
-	filler, rotation := int(binary.BigEndian.Uint16(header[4:])), int(binary.BigEndian.Uint16(header[6:]))%len(rest)
-	header[6], header[7] = 0, 0
-	if rotation > 0 { // Windows moves the trailer to the front
+	filler := int(binary.BigEndian.Uint16(header[4:]))
+	rotation := int(binary.BigEndian.Uint16(header[6:])) % len(rest)
+
+	// Windows rotates the trailer to the front. Undo that, in the header too, whose encrypted copy
+	// always has a rotation of 0.
+	binary.BigEndian.PutUint16(header[6:], 0)
+	if rotation > 0 {
 		front := slices.Clone(rest[:rotation])
-		copy(rest[copy(rest, rest[rotation:]):], front)
+		moved := copy(rest, rest[rotation:])
+		copy(rest[moved:], front)
 	}
+
 	body := rest[:len(rest)-c.macBytes]
 	sum := rest[len(rest)-c.macBytes:]
 	if c.macOfCiphertext && !c.peer.integrity.matches(sum, zeroIV[:], body) {
@@ -209,23 +264,28 @@ func (c *Context) Unseal(token []byte) (n int, err error) {
 	if !c.macOfCiphertext && !c.peer.integrity.matches(sum, nil, body) {
 		return 0, ErrBadToken
 	}
-	if n = len(token) - c.SealedBytes(0) - filler; n < 0 || !bytes.Equal(body[len(body)-headerBytes:], header) {
+
+	messageBytes = len(token) - c.SealedBytes(0) - filler
+	if messageBytes < 0 || !bytes.Equal(body[len(body)-headerBytes:], header) {
 		return 0, ErrBadToken
 	}
-	return n, nil
+	return messageBytes, nil
 }
 
 // splitCTS returns the blocks of b before the last one, the last of those, and the last block,
 // which may be partial. b must be longer than one block.
 func splitCTS(b []byte) (front, previous, last []byte) {
-	n := (len(b) - 1) &^ (aes.BlockSize - 1)
-	return b[:n], b[n-aes.BlockSize : n], b[n:]
+	lastStart := (len(b) - 1) / aes.BlockSize * aes.BlockSize
+	return b[:lastStart], b[lastStart-aes.BlockSize : lastStart], b[lastStart:]
 }
 
 // encryptCTS encrypts b in place, in CBC mode with ciphertext stealing (RFC 3962 section 5).
 func encryptCTS(block cipher.Block, b []byte) {
 	front, previous, last := splitCTS(b)
 	cipher.NewCBCEncrypter(block, zeroIV[:]).CryptBlocks(front, front)
+
+	// The last two blocks of the ciphertext change places, and the one that ends up last is cut to
+	// the length of the last block of the plaintext.
 	stolen := [aes.BlockSize]byte(previous)
 	subtle.XORBytes(previous, previous, last)
 	block.Encrypt(previous, previous)
@@ -237,7 +297,10 @@ func decryptCTS(block cipher.Block, b []byte) {
 	front, previous, last := splitCTS(b)
 	block.Decrypt(previous, previous)
 	for i := range last {
-		previous[i], last[i] = last[i], previous[i]^last[i]
+		stolen := last[i]
+		last[i] ^= previous[i]
+		previous[i] = stolen
 	}
+
 	cipher.NewCBCDecrypter(block, zeroIV[:]).CryptBlocks(front, front)
 }

@@ -39,32 +39,44 @@ func (k Key) Principal() string { return Service + "/" + k.Host + "@" + k.Realm 
 
 // ParseKeytab reads a keytab file in the format of MIT Kerberos. It keeps only the AES keys of NFS
 // principals, and fails if there are none.
-func ParseKeytab(b []byte) (*Keytab, error) {
-	if len(b) > MaxKeytabBytes {
-		return nil, fmt.Errorf("the keytab has %d bytes, and at most %d are allowed: remove the old keys with `k5srvutil delold`", len(b), MaxKeytabBytes)
+func ParseKeytab(file []byte) (*Keytab, error) {
+	if len(file) > MaxKeytabBytes {
+		return nil, fmt.Errorf(
+			"the keytab has %d bytes, and at most %d are allowed: remove the old keys with `k5srvutil delold`",
+			len(file), MaxKeytabBytes)
 	}
+
 	all := keytab.New()
-	if guarded(func() error { return all.Unmarshal(b) }) != nil { // its errors quote the keys
+	err := guarded(func() error { return all.Unmarshal(file) })
+	if err != nil {
+		// The library's error is left out, because it quotes the keys.
 		return nil, errors.New("the file is not a keytab: create one with `ktadd -k FILE nfs/HOST` in kadmin")
 	}
+
 	usable := keytab.New()
-	others := []string(nil)
-	for _, e := range all.Entries {
-		name := e.Principal.Components
+	var otherServices []string
+	for _, entry := range all.Entries {
+		name := entry.Principal.Components
 		if len(name) != 2 || !strings.EqualFold(name[0], Service) {
-			others = append(others, strings.Join(name, "/"))
-		} else if t, ok := enctypes[e.Key.KeyType]; ok && len(e.Key.KeyValue) == t.keyBytes {
-			usable.Entries = append(usable.Entries, e)
+			otherServices = append(otherServices, strings.Join(name, "/"))
+			continue
+		}
+		if encType, ok := enctypes[entry.Key.KeyType]; ok && len(entry.Key.KeyValue) == encType.keyBytes {
+			usable.Entries = append(usable.Entries, entry)
 		}
 	}
+
 	switch {
 	case len(usable.Entries) > 0:
-		return &Keytab{usable}, nil
-	case len(others) < len(all.Entries):
-		return nil, errors.New("the keytab has no AES key for nfs/HOST: create one with `ktadd -e aes256-cts -k FILE nfs/HOST` in kadmin")
+		return &Keytab{file: usable}, nil
+	case len(otherServices) < len(all.Entries):
+		return nil, errors.New(
+			"the keytab has no AES key for nfs/HOST: create one with `ktadd -e aes256-cts -k FILE nfs/HOST` in kadmin")
 	}
-	slices.Sort(others)
-	return nil, fmt.Errorf("the keytab has no principal nfs/HOST, where HOST is the name that clients mount, but only %q", slices.Compact(others))
+	slices.Sort(otherServices)
+	return nil, fmt.Errorf(
+		"the keytab has no principal nfs/HOST, where HOST is the name that clients mount, but only %q",
+		slices.Compact(otherServices))
 }
 
 // Marshal returns the keytab as a file.
@@ -77,8 +89,13 @@ func (k *Keytab) Marshal() ([]byte, error) {
 }
 
 func (k *Keytab) describe(i int) Key {
-	e := &k.file.Entries[i]
-	return Key{Host: e.Principal.Components[1], Realm: e.Principal.Realm, Version: e.KVNO, Type: enctypes[e.Key.KeyType].name}
+	entry := &k.file.Entries[i]
+	return Key{
+		Host:    entry.Principal.Components[1],
+		Realm:   entry.Principal.Realm,
+		Version: entry.KVNO,
+		Type:    enctypes[entry.Key.KeyType].name,
+	}
 }
 
 // Keys describes the keys, by principal and with the newest version first.
@@ -87,6 +104,7 @@ func (k *Keytab) Keys() []Key {
 	for i := range all {
 		all[i] = k.describe(i)
 	}
+
 	slices.SortStableFunc(all, func(a, b Key) int {
 		return cmp.Or(cmp.Compare(a.Principal(), b.Principal()), cmp.Compare(b.Version, a.Version))
 	})
@@ -96,32 +114,40 @@ func (k *Keytab) Keys() []Key {
 // Succeeding returns k and, for each of its principals, the version in old that precedes those in
 // k. Clients keep their tickets for that version until the tickets expire.
 func (k *Keytab) Succeeding(old *Keytab) *Keytab {
+	// Keys lists the newest version first, so the oldest one is what remains.
 	oldest := map[string]uint32{}
-	newest := map[string]uint32{}
 	for _, key := range k.Keys() {
 		oldest[key.Principal()] = key.Version
 	}
+
+	preceding := map[string]uint32{}
 	for _, key := range old.Keys() {
-		if p := key.Principal(); key.Version < oldest[p] {
-			newest[p] = max(newest[p], key.Version)
+		if principal := key.Principal(); key.Version < oldest[principal] {
+			preceding[principal] = max(preceding[principal], key.Version)
 		}
 	}
+
 	merged := keytab.New()
 	merged.Entries = slices.Clone(k.file.Entries)
-	for i, e := range old.file.Entries {
-		if key := old.describe(i); key.Version == newest[key.Principal()] && key.Version < oldest[key.Principal()] {
-			merged.Entries = append(merged.Entries, e)
+	for i, entry := range old.file.Entries {
+		key := old.describe(i)
+		principal := key.Principal()
+		if key.Version == preceding[principal] && key.Version < oldest[principal] {
+			merged.Entries = append(merged.Entries, entry)
 		}
 	}
-	return &Keytab{merged}
+	return &Keytab{file: merged}
 }
 
 // candidates returns the keys that may decrypt a ticket. Active Directory ignores the case of
 // names, and its version numbers are unreliable, so the decryption itself decides.
 func (k *Keytab) candidates(name []string, realm string, enctype int32) (keys []types.EncryptionKey) {
-	for _, e := range k.file.Entries {
-		if e.Key.KeyType == enctype && e.Principal.Realm == realm && slices.EqualFunc(e.Principal.Components, name, strings.EqualFold) {
-			keys = append(keys, e.Key)
+	for _, entry := range k.file.Entries {
+		if entry.Key.KeyType != enctype || entry.Principal.Realm != realm {
+			continue
+		}
+		if slices.EqualFunc(entry.Principal.Components, name, strings.EqualFold) {
+			keys = append(keys, entry.Key)
 		}
 	}
 	return keys

@@ -206,7 +206,9 @@ func ParseTarget(target string) (address, export string, err error) {
 	if at <= 0 {
 		return "", "", fmt.Errorf("nfsclient: %q is not HOST:/EXPORT or HOST:PORT:/EXPORT", target)
 	}
-	host, export := target[:at], target[at+1:]
+
+	host := target[:at]
+	export = target[at+1:]
 	if _, _, err := net.SplitHostPort(host); err == nil {
 		return host, export, nil
 	}

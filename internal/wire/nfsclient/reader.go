@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"slices"
@@ -22,18 +23,18 @@ type Reader interface {
 	// Top returns the handle that a client gets by mounting a path. With version 4, the path must
 	// be "/".
 	Top(ctx context.Context, path string) (Handle, error)
-	GetAttr(ctx context.Context, h Handle) (Attr, error)
+	GetAttr(ctx context.Context, handle Handle) (Attr, error)
 	Lookup(ctx context.Context, dir Handle, name string) (Handle, Attr, error)
 	// List is like Client.ReadDir with attributes. The names are not checked.
 	List(ctx context.Context, dir Handle, fn func(DirEntry) error) error
 	// ReadAt is like File.Read.
-	ReadAt(ctx context.Context, h Handle, p []byte, off uint64) (n int, err error)
-	ReadLink(ctx context.Context, h Handle) (string, error)
+	ReadAt(ctx context.Context, handle Handle, p []byte, off uint64) (n int, err error)
+	ReadLink(ctx context.Context, handle Handle) (string, error)
 	// NextData returns the end of the hole at off, which is off if there is none or the server
 	// cannot tell, and the largest number if the hole reaches the end of the file.
-	NextData(ctx context.Context, h Handle, off uint64) (uint64, error)
+	NextData(ctx context.Context, handle Handle, off uint64) (uint64, error)
 	// Extras returns a file's ACLs and, if requested, its extended attributes.
-	Extras(ctx context.Context, h Handle, xattrs bool) (Extras, error)
+	Extras(ctx context.Context, handle Handle, xattrs bool) (Extras, error)
 }
 
 // Extras holds the attributes of a file that Attr does not.
@@ -85,70 +86,105 @@ const probeTimeout = 3 * time.Second
 func Connect(ctx context.Context, cfg Config) (*Server, error) {
 	cfg.setDefaults()
 	var closers []func()
-	s := &Server{Close: func() {
-		for _, f := range closers {
-			f()
-		}
-	}}
-	var err error
-	_, s.Source, err = callAlone(ctx, &cfg, cfg.Address, rpc.ProgNFS, 3, 0, nil)
-	if err != nil && !isRefusal(err) {
-		return nil, err
-	}
-	if err == nil {
-		var mountd string
-		if mountd, err = findMountd(ctx, &cfg); err == nil {
-			v := &V3{transport: newTransport(ctx, cfg, cfg.Address), mountd: newTransport(ctx, cfg, mountd), slots: make(chan struct{}, cfg.Slots)}
-			s.V3 = &reader3{V3: v}
-			s.Versions = []string{"3"}
-			closers = append(closers, v.close, v.mountd.close)
-			const dump = 2
-			res, _, _ := callAlone(ctx, &cfg, mountd, rpc.ProgMount, mountVersion, dump, nil)
-			s.Mounts = slices.DeleteFunc(decodeMounts(xdr.NewDecoder(res)), func(a netip.Addr) bool { return a == s.Source })
+	server := &Server{}
+	server.Close = func() {
+		for _, closer := range closers {
+			closer()
 		}
 	}
+
+	_, source, err3 := callAlone(ctx, &cfg, cfg.Address, rpc.ProgNFS, 3, procNull, nil)
+	if err3 != nil && !isRefusal(err3) {
+		return nil, err3
+	}
+	server.Source = source
+	if err3 == nil {
+		var client *V3
+		client, err3 = server.connectV3(ctx, cfg)
+		if err3 == nil {
+			closers = append(closers, client.close, client.mountd.close)
+		}
+	}
+
 	cfg.Export = "/"
 	var refusal error
 	for _, minor := range []uint32{2, 1, 0} {
-		t := newTransport(ctx, cfg, cfg.Address)
-		v, err4 := mountV4(ctx, t, minor)
+		client, err4 := server.connectV4(ctx, cfg, minor)
 		if err4 == nil {
-			v.attrs = attrsCopy
-			s.V4 = &reader4{V4: v}
-			s.Scope = v.session.scope
-			s.Lease = v.lease
-			s.Versions = slices.Insert(s.Versions, 0, fmt.Sprint("4.", minor))
 			closers = append(closers, func() {
 				ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
 				defer cancel()
-				_ = v.Close(ctx) // the lease will expire
+				_ = client.Close(ctx) // the lease will expire
 			})
-			return s, nil
+			return server, nil
 		}
-		t.close()
+
 		if !isRefusal(err4) {
-			s.Close()
-			return nil, fmt.Errorf("NFSv4.%d: %w", minor, errors.Join(err4, err))
+			server.Close()
+			return nil, fmt.Errorf("NFSv4.%d: %w", minor, errors.Join(err4, err3))
 		}
 		if refusal == nil || errors.Is(refusal, nfsstatus.ErrMinorVersMismatch) {
 			refusal = fmt.Errorf("NFSv4.%d: %w", minor, err4)
 		}
 	}
-	s.Refusal4 = refusal
-	if s.V3 == nil {
-		return nil, errors.Join(refusal, err)
+
+	server.Refusal4 = refusal
+	if server.V3 == nil {
+		return nil, errors.Join(refusal, err3)
 	}
-	return s, nil
+	return server, nil
+}
+
+// connectV3 adds version 3 to s. The caller must close both transports of the result.
+func (s *Server) connectV3(ctx context.Context, cfg Config) (*V3, error) {
+	mountd, err := findMountd(ctx, &cfg)
+	if err != nil {
+		return nil, err
+	}
+
+	client := &V3{
+		transport: newTransport(ctx, cfg, cfg.Address),
+		mountd:    newTransport(ctx, cfg, mountd),
+		slots:     make(chan struct{}, cfg.Slots),
+	}
+	s.V3 = &reader3{V3: client}
+	s.Versions = []string{"3"}
+
+	// The list of mounts is only a hint, so it stays empty if the call fails.
+	const procDump = 2
+	reply, _, _ := callAlone(ctx, &cfg, mountd, rpc.ProgMount, mountVersion, procDump, nil)
+	mounts := decodeMounts(xdr.NewDecoder(reply))
+	s.Mounts = slices.DeleteFunc(mounts, func(addr netip.Addr) bool { return addr == s.Source })
+	return client, nil
+}
+
+// connectV4 adds a minor version of 4 to s. The caller must close the result.
+func (s *Server) connectV4(ctx context.Context, cfg Config, minor uint32) (*V4, error) {
+	t := newTransport(ctx, cfg, cfg.Address)
+	client, err := mountV4(ctx, t, minor)
+	if err != nil {
+		t.close()
+		return nil, err
+	}
+	client.attrs = attrsCopy
+
+	s.V4 = &reader4{V4: client}
+	s.Scope = client.session.scope
+	s.Lease = client.lease
+	s.Versions = slices.Insert(s.Versions, 0, fmt.Sprint("4.", minor))
+	return client, nil
 }
 
 // decodeMounts returns the addresses in a mountlist, each once.
 func decodeMounts(d *xdr.Decoder) (all []netip.Addr) {
 	for d.Bool() {
-		if addr, err := netip.ParseAddr(d.String(maxOpaqueLimit)); err == nil {
+		host := d.String(maxOpaqueLimit)
+		d.Opaque(maxOpaqueLimit) // directory
+		if addr, err := netip.ParseAddr(host); err == nil {
 			all = append(all, addr.Unmap())
 		}
-		d.Opaque(maxOpaqueLimit)
 	}
+
 	slices.SortFunc(all, netip.Addr.Compare)
 	return slices.Compact(all)
 }
@@ -156,22 +192,33 @@ func decodeMounts(d *xdr.Decoder) (all []netip.Addr) {
 // isRefusal reports whether the server has answered that it does not offer something to this
 // client.
 func isRefusal(err error) bool {
-	_, rejected := errors.AsType[*rpc.ReplyError](err)
+	if _, rejected := errors.AsType[*rpc.ReplyError](err); rejected {
+		return true
+	}
+
 	status, _ := errors.AsType[nfsstatus.Status](err)
-	return rejected || slices.Contains([]nfsstatus.Status{
-		nfsstatus.ErrMinorVersMismatch, nfsstatus.ErrNotSupp, nfsstatus.ErrOpIllegal, nfsstatus.ErrPerm, nfsstatus.ErrAccess, nfsstatus.ErrNoEnt, nfsstatus.ErrWrongSec,
-	}, status)
+	switch status {
+	case nfsstatus.ErrMinorVersMismatch, nfsstatus.ErrNotSupp, nfsstatus.ErrOpIllegal,
+		nfsstatus.ErrPerm, nfsstatus.ErrAccess, nfsstatus.ErrNoEnt, nfsstatus.ErrWrongSec:
+		return true
+	}
+	return false
 }
 
 // callAlone makes one attempt at a call, on a connection of its own.
-func callAlone(ctx context.Context, cfg *Config, address string, prog, vers, proc uint32, args []byte) (results []byte, source netip.Addr, err error) {
+func callAlone(
+	ctx context.Context, cfg *Config, address string, prog, vers, proc uint32, args []byte,
+) (results []byte, source netip.Addr, err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
 	conn, err := rpc.DialReserved(ctx, cfg.From, address, rpc.ConnConfig{Log: cfg.Log, MaxRecord: 4 << 20})
 	if err != nil {
 		return nil, source, err
 	}
-	defer conn.Go()()
+	stop := conn.Go()
+	defer stop()
+
 	results, err = conn.Call(ctx, prog, vers, proc, cfg.Auth, args)
 	return results, conn.LocalAddr().Addr().Unmap(), err
 }
@@ -180,26 +227,44 @@ func callAlone(ctx context.Context, cfg *Config, address string, prog, vers, pro
 // portmapper knows only one server of its machine.
 func findMountd(ctx context.Context, cfg *Config) (string, error) {
 	answers := func(address string) bool {
-		_, _, err := callAlone(ctx, cfg, address, rpc.ProgMount, mountVersion, 0, nil)
+		_, _, err := callAlone(ctx, cfg, address, rpc.ProgMount, mountVersion, procNull, nil)
 		return err == nil
 	}
 	if answers(cfg.Address) {
 		return cfg.Address, nil
 	}
+
 	host, _, _ := net.SplitHostPort(cfg.Address)
-	const getPort, tcp, usualPort = 3, 6, 20048
-	e := xdr.NewEncoder(nil)
-	for _, word := range [...]uint32{rpc.ProgMount, mountVersion, tcp, 0} {
-		e.Uint32(word)
-	}
-	port := uint32(usualPort)
-	if res, _, err := callAlone(ctx, cfg, net.JoinHostPort(host, "111"), rpc.ProgPortmap, 2, getPort, e.Bytes()); err == nil {
-		port = xdr.NewDecoder(res).Uint32()
-	}
-	if address := net.JoinHostPort(host, strconv.Itoa(int(port))); port != 0 && answers(address) {
+	port := mountdPort(ctx, cfg, host)
+	address := net.JoinHostPort(host, strconv.Itoa(int(port)))
+	if port != 0 && answers(address) {
 		return address, nil
 	}
 	return "", errors.New("the MOUNT program of NFSv3 cannot be reached")
+}
+
+// mountdPort asks the port mapper of host for the TCP port of the MOUNT program, which is 0 if the
+// program is not registered. If the call fails, it returns the usual port.
+func mountdPort(ctx context.Context, cfg *Config, host string) uint32 {
+	const (
+		portmapVersion = 2
+		procGetPort    = 3
+		protoTCP       = 6
+		usualPort      = 20048
+	)
+
+	e := xdr.NewEncoder(nil)
+	e.Uint32(rpc.ProgMount)
+	e.Uint32(mountVersion)
+	e.Uint32(protoTCP)
+	e.Uint32(0) // port, ignored
+
+	mapper := net.JoinHostPort(host, "111")
+	reply, _, err := callAlone(ctx, cfg, mapper, rpc.ProgPortmap, portmapVersion, procGetPort, e.Bytes())
+	if err != nil {
+		return usualPort
+	}
+	return xdr.NewDecoder(reply).Uint32()
 }
 
 // Limits of the replies to a Reader.
@@ -216,69 +281,97 @@ type reader3 struct {
 }
 
 // Top must not be called at the same time as other methods.
-func (v *reader3) Top(ctx context.Context, path string) (h Handle, err error) {
-	if h, err = v.mountd.mnt(ctx, path); err == nil && v.root == "" {
-		v.root = h
+func (v *reader3) Top(ctx context.Context, path string) (handle Handle, err error) {
+	handle, err = v.mountd.mnt(ctx, path)
+	if err != nil {
+		return handle, err
+	}
+
+	// The first export decides the sizes of READ and WRITE.
+	if v.root == "" {
+		v.root = handle
 		err = v.fsInfo(ctx)
 	}
-	return h, err
+	return handle, err
 }
 
 func (v *reader3) List(ctx context.Context, dir Handle, fn func(DirEntry) error) error {
-	err := v.ReadDir(ctx, dir, true, fn)
-	if isUnsupported(err) { // as with nordirplus
-		return v.ReadDir(ctx, dir, false, fn)
+	err := v.ReadDir(ctx, dir, true /* attrs */, fn)
+	if isUnsupported(err) {
+		// The server refuses READDIRPLUS, as it does with the export option nordirplus.
+		return v.ReadDir(ctx, dir, false /* attrs */, fn)
 	}
 	return err
 }
 
 // isUnsupported reports whether the server does not know a procedure or an operation.
 func isUnsupported(err error) bool {
-	reply, rejected := errors.AsType[*rpc.ReplyError](err)
-	return (rejected && !reply.Denied && slices.Contains([]rpc.AcceptStat{rpc.ProgUnavail, rpc.ProgMismatch, rpc.ProcUnavail}, reply.Stat)) ||
-		errors.Is(err, nfsstatus.ErrNotSupp) || errors.Is(err, nfsstatus.ErrOpIllegal)
+	if reply, rejected := errors.AsType[*rpc.ReplyError](err); rejected && !reply.Denied {
+		switch reply.Stat {
+		case rpc.ProgUnavail, rpc.ProgMismatch, rpc.ProcUnavail:
+			return true
+		}
+	}
+	return errors.Is(err, nfsstatus.ErrNotSupp) || errors.Is(err, nfsstatus.ErrOpIllegal)
 }
 
-func (v *reader3) ReadAt(ctx context.Context, h Handle, p []byte, off uint64) (int, error) {
-	n, _, err := (&v3File{v.V3, h}).Read(ctx, p, off)
+func (v *reader3) ReadAt(ctx context.Context, handle Handle, p []byte, off uint64) (int, error) {
+	file := &v3File{client: v.V3, handle: handle}
+	n, _, err := file.Read(ctx, p, off)
 	return n, err
 }
 
-func (v *reader3) ReadLink(ctx context.Context, h Handle) (target string, err error) {
-	err = v.call(ctx, proc3ReadLink, 0, func(e *xdr.Encoder) { e.String(string(h)) }, func(d *xdr.Decoder) {
+func (v *reader3) ReadLink(ctx context.Context, handle Handle) (target string, err error) {
+	args := func(e *xdr.Encoder) { e.String(string(handle)) }
+	parse := func(d *xdr.Decoder) {
 		decodePostAttr(d, new(Attr))
 		target = d.String(maxLinkBytes)
-	})
+	}
+	err = v.call(ctx, proc3ReadLink, noPayload, args, parse)
 	return target, err
 }
 
 func (v *reader3) NextData(_ context.Context, _ Handle, off uint64) (uint64, error) { return off, nil }
 
-func (v *reader3) Extras(ctx context.Context, h Handle, _ bool) (x Extras, err error) {
+func (v *reader3) Extras(ctx context.Context, handle Handle, _ bool) (extras Extras, err error) {
 	if v.noACL.Load() {
-		return x, nil
+		return extras, nil
 	}
-	err = v.call(ctx, procGetACL, 0, func(e *xdr.Encoder) {
-		e.String(string(h))
+
+	args := func(e *xdr.Encoder) {
+		e.String(string(handle))
 		e.Uint32(0xf) // the entries and counts of both ACLs
-	}, func(d *xdr.Decoder) {
+	}
+	parse := func(d *xdr.Decoder) {
 		decodePostAttr(d, new(Attr))
-		d.Uint32()
-		x = Extras{POSIX: decodePOSIXACL(d), Default: decodePOSIXACL(d)}
-		x.HasACL = x.POSIX != nil
-	})
+		d.Uint32() // mask
+		extras.POSIX = decodePOSIXACL(d)
+		extras.Default = decodePOSIXACL(d)
+		extras.HasACL = extras.POSIX != nil
+	}
+
+	err = v.call(ctx, procGetACL, noPayload, args, parse)
+
 	if isUnsupported(err) {
-		v.noACL.Store(!errors.Is(err, nfsstatus.ErrNotSupp)) // which is about one file system
+		// NOTSUPP is about one file system. The other errors mean that the server has no NFSACL.
+		v.noACL.Store(!errors.Is(err, nfsstatus.ErrNotSupp))
 		return Extras{}, nil
 	}
-	return x, err
+	return extras, err
 }
 
+// decodePOSIXACL reads one ACL of a GETACL reply.
 func decodePOSIXACL(d *xdr.Decoder) (entries []POSIXEntry) {
-	const defaultTag = 0x1000
-	d.Uint32()
-	for range d.Count(maxACLEntries, 12) {
-		entries = append(entries, POSIXEntry{d.Uint32() &^ defaultTag, d.Uint32(), d.Uint32()})
+	const defaultTag = 0x1000 // marks the entries of a default ACL
+	const entryBytes = 12
+
+	d.Uint32() // count, repeated in the array
+	for range d.Count(maxACLEntries, entryBytes) {
+		var entry POSIXEntry
+		entry.Tag = d.Uint32() &^ defaultTag
+		entry.ID = d.Uint32()
+		entry.Perm = d.Uint32()
+		entries = append(entries, entry)
 	}
 	return entries
 }
@@ -287,16 +380,21 @@ type reader4 struct{ *V4 }
 
 func (v *reader4) Top(context.Context, string) (Handle, error) { return v.root, nil }
 
-// on executes one operation on a file.
-func (v *reader4) on(ctx context.Context, h Handle, op uint32, args func(c *compound), parse func(d *xdr.Decoder)) error {
-	return v.session.do(ctx, request{build: func(c *compound) {
-		c.putFH(h)
-		c.op(op)
-		args(c)
-	}, parse: func(r *results) {
-		r.expect(opPutFH, op)
-		parse(r.Decoder)
-	}})
+// doOnFile executes one operation on a file.
+func (v *reader4) doOnFile(
+	ctx context.Context, handle Handle, op uint32, args func(c *compound), parse func(d *xdr.Decoder),
+) error {
+	return v.session.do(ctx, request{
+		build: func(c *compound) {
+			c.putFH(handle)
+			c.op(op)
+			args(c)
+		},
+		parse: func(r *results) {
+			r.expect(opPutFH, op)
+			parse(r.Decoder)
+		},
+	})
 }
 
 func (v *reader4) List(ctx context.Context, dir Handle, fn func(DirEntry) error) error {
@@ -306,112 +404,203 @@ func (v *reader4) List(ctx context.Context, dir Handle, fn func(DirEntry) error)
 	})
 }
 
-func (v *reader4) ReadAt(ctx context.Context, h Handle, p []byte, off uint64) (int, error) {
-	n, _, err := readAll(p, off, v.readSize, func(part []byte, off uint64) (n int, eof bool, err error) {
-		err = v.on(ctx, h, opRead, func(c *compound) {
+func (v *reader4) ReadAt(ctx context.Context, handle Handle, p []byte, off uint64) (int, error) {
+	total, _, err := readAll(p, off, v.readSize, func(part []byte, off uint64) (count int, eof bool, err error) {
+		args := func(c *compound) {
 			stateID{}.encode(c.Encoder) // the anonymous one
 			c.Uint64(off)
 			c.Uint32(uint32(len(part)))
-		}, func(d *xdr.Decoder) { eof, n = d.Bool(), copy(part, d.Opaque(uint32(len(part)))) })
-		return n, eof, err
+		}
+		parse := func(d *xdr.Decoder) {
+			eof = d.Bool()
+			count = copy(part, d.Opaque(uint32(len(part))))
+		}
+
+		err = v.doOnFile(ctx, handle, opRead, args, parse)
+		return count, eof, err
 	})
-	return n, err
+	return total, err
 }
 
-func (v *reader4) ReadLink(ctx context.Context, h Handle) (target string, err error) {
-	err = v.on(ctx, h, opReadLink, func(*compound) {}, func(d *xdr.Decoder) { target = d.String(maxLinkBytes) })
+func (v *reader4) ReadLink(ctx context.Context, handle Handle) (target string, err error) {
+	args := func(*compound) {}
+	parse := func(d *xdr.Decoder) { target = d.String(maxLinkBytes) }
+	err = v.doOnFile(ctx, handle, opReadLink, args, parse)
 	return target, err
 }
 
-func (v *reader4) NextData(ctx context.Context, h Handle, off uint64) (at uint64, err error) {
+func (v *reader4) NextData(ctx context.Context, handle Handle, off uint64) (dataStart uint64, err error) {
 	if v.session.minor < 2 {
 		return off, nil
 	}
-	err = v.on(ctx, h, opSeek, func(c *compound) {
+
+	args := func(c *compound) {
 		stateID{}.encode(c.Encoder)
 		c.Uint64(off)
 		c.Uint32(0) // NFS4_CONTENT_DATA
-	}, func(d *xdr.Decoder) {
+	}
+	parse := func(d *xdr.Decoder) {
 		d.Bool() // servers disagree on what the end of the file means here
-		at = d.Uint64()
-	})
-	switch _, refused := errors.AsType[*Error](err); {
-	case errors.Is(err, nfsstatus.ErrNXIO):
-		return 1<<64 - 1, nil
-	case refused: // READ will tell whether it matters
+		dataStart = d.Uint64()
+	}
+
+	err = v.doOnFile(ctx, handle, opSeek, args, parse)
+	if errors.Is(err, nfsstatus.ErrNXIO) {
+		return math.MaxUint64, nil
+	}
+	if _, refused := errors.AsType[*Error](err); refused {
+		// READ will tell whether the refusal matters.
 		return off, nil
 	}
-	return max(at, off), err
+	return max(dataStart, off), err
 }
 
-func (v *reader4) Extras(ctx context.Context, h Handle, xattrs bool) (x Extras, err error) {
-	var names []string
-	var cookie uint64
-	more, mask := xattrs && v.session.minor >= 2, makeBitmap(attrACL)
-	for first := true; err == nil && (first || more); first = false {
-		err = v.session.do(ctx, request{build: func(c *compound) {
-			c.putFH(h)
+func (v *reader4) Extras(ctx context.Context, handle Handle, xattrs bool) (extras Extras, err error) {
+	names, err := v.readACLAndXattrNames(ctx, handle, xattrs, &extras)
+	if err == nil {
+		err = v.readXattrs(ctx, handle, names, &extras)
+	}
+
+	// The ACL is of use even if the server refuses the extended attributes.
+	if isXattrError(err) {
+		extras.XattrsLost = !isUnsupported(err)
+		return extras, nil
+	}
+	return extras, err
+}
+
+// isXattrError reports whether err is the status of an operation on extended attributes.
+func isXattrError(err error) bool {
+	failed, ok := errors.AsType[*Error](err)
+	if !ok {
+		return false
+	}
+	return failed.Op == opNames[opListXattrs] || failed.Op == opNames[opGetXattr]
+}
+
+// readACLAndXattrNames reads a file's ACL into extras. If xattrs is set, the same calls list the
+// names of its extended attributes.
+func (v *reader4) readACLAndXattrNames(
+	ctx context.Context, handle Handle, xattrs bool, extras *Extras,
+) ([]string, error) {
+	list := xattrList{more: xattrs && v.session.minor >= 2}
+	mask := makeBitmap(attrACL)
+	req := request{
+		build: func(c *compound) {
+			c.putFH(handle)
 			c.getAttr(mask)
-			if more {
+			if list.more {
 				c.op(opListXattrs)
-				c.Uint64(cookie)
+				c.Uint64(list.cookie)
 				c.Uint32(xattrListBytes)
 			}
-		}, parse: func(r *results) {
+		},
+		parse: func(r *results) {
 			r.expect(opPutFH, opGetAttr)
-			got := decodeBitmap(r.Decoder)
-			values := xdr.NewDecoder(r.Opaque(1 << 20))
-			if len(got) > 0 && got[0] == 1<<attrACL {
-				x.ACEs = decodeACEs(values)
-				if values.Err() != nil {
-					r.Fail(values.Err())
-				}
-				x.HasACL = x.ACEs != nil
+			decodeACLAttr(r.Decoder, extras)
+			if list.more {
+				list.parsePage(r, extras)
 			}
-			if !more {
-				return
-			}
-			r.expect(opListXattrs)
-			if r.Err() == nil {
-				cookie = r.Uint64()
-				x.HasXattrs = true
-				count := r.Count(xattrListBytes, 4)
-				for range count {
-					names = append(names, r.String(maxOpaqueLimit))
-				}
-				more = !r.Bool()
-				if more && (count == 0 || len(names) > xattrListBytes) {
-					x.XattrsLost = true
-					more = false
-				}
-			}
-		}})
-		if errors.Is(err, nfsstatus.ErrAttrNotSupp) && mask != nil { // it should have omitted the ACL
-			mask, err = nil, nil
+		},
+	}
+
+	for {
+		err := v.session.do(ctx, req)
+		if errors.Is(err, nfsstatus.ErrAttrNotSupp) && mask != nil {
+			// The server should have omitted the ACL. Go on without asking for it.
+			mask = nil
+			err = nil
+		}
+		if err != nil || !list.more {
+			return list.names, err
 		}
 	}
+}
+
+// xattrList collects the names of a file's extended attributes.
+type xattrList struct {
+	names  []string
+	cookie uint64
+	more   bool // another LISTXATTRS is needed
+}
+
+// parsePage reads the result of one LISTXATTRS.
+func (l *xattrList) parsePage(reply *results, extras *Extras) {
+	reply.expect(opListXattrs)
+	if reply.Err() != nil {
+		return
+	}
+	extras.HasXattrs = true
+
+	const minNameBytes = 4
+	l.cookie = reply.Uint64()
+	count := reply.Count(xattrListBytes, minNameBytes)
+	for range count {
+		l.names = append(l.names, reply.String(maxOpaqueLimit))
+	}
+	eof := reply.Bool()
+	l.more = !eof
+
+	endless := count == 0 || len(l.names) > xattrListBytes
+	if l.more && endless {
+		extras.XattrsLost = true
+		l.more = false
+	}
+}
+
+// readXattrs reads the named extended attributes into extras, until they exceed maxXattrsBytes.
+func (v *reader4) readXattrs(ctx context.Context, handle Handle, names []string, extras *Extras) error {
 	size := 0
-	for i := 0; err == nil && i < len(names) && size <= maxXattrsBytes; i++ {
-		err = v.on(ctx, h, opGetXattr, func(c *compound) { c.String(names[i]) }, func(d *xdr.Decoder) {
-			if value := d.Opaque(maxXattrsBytes); d.Err() == nil {
-				if x.Xattrs == nil {
-					x.Xattrs = map[string][]byte{}
-				}
-				x.Xattrs[names[i]], size = slices.Clone(value), size+len(names[i])+len(value)+1
+	for _, name := range names {
+		args := func(c *compound) { c.String(name) }
+		parse := func(d *xdr.Decoder) {
+			value := d.Opaque(maxXattrsBytes)
+			if d.Err() != nil {
+				return
 			}
-		})
+			if extras.Xattrs == nil {
+				extras.Xattrs = map[string][]byte{}
+			}
+			extras.Xattrs[name] = slices.Clone(value)
+			size += len(name) + len(value) + 1
+		}
+
+		if err := v.doOnFile(ctx, handle, opGetXattr, args, parse); err != nil {
+			return err
+		}
+		if size > maxXattrsBytes {
+			extras.XattrsLost = true
+			break
+		}
 	}
-	x.XattrsLost = x.XattrsLost || size > maxXattrsBytes
-	if failed, ok := errors.AsType[*Error](err); ok && (failed.Op == opNames[opListXattrs] || failed.Op == opNames[opGetXattr]) {
-		x.XattrsLost = !isUnsupported(err)
-		err = nil
+	return nil
+}
+
+// decodeACLAttr reads a fattr4 that holds either the ACL or nothing.
+func decodeACLAttr(d *xdr.Decoder, extras *Extras) {
+	const maxACLBytes = 1 << 20
+	mask := decodeBitmap(d)
+	values := xdr.NewDecoder(d.Opaque(maxACLBytes))
+	if len(mask) == 0 || mask[0] != 1<<attrACL {
+		return
 	}
-	return x, err
+
+	extras.ACEs = decodeACEs(values)
+	if values.Err() != nil {
+		d.Fail(values.Err())
+	}
+	extras.HasACL = extras.ACEs != nil
 }
 
 func decodeACEs(d *xdr.Decoder) (aces []ACE) {
-	for range d.Count(maxACLEntries, 16) {
-		aces = append(aces, ACE{d.Uint32(), d.Uint32(), d.Uint32(), d.String(maxOpaqueLimit)})
+	const minACEBytes = 16
+	for range d.Count(maxACLEntries, minACEBytes) {
+		var ace ACE
+		ace.Type = d.Uint32()
+		ace.Flags = d.Uint32()
+		ace.Access = d.Uint32()
+		ace.Principal = d.String(maxOpaqueLimit)
+		aces = append(aces, ace)
 	}
 	return aces
 }

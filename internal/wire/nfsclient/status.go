@@ -6,7 +6,8 @@ import "holdfast/internal/wire/nfsstatus"
 // client has kept renewing its lease.
 func isLostState(s nfsstatus.Status) bool {
 	switch s {
-	case nfsstatus.ErrStale, nfsstatus.ErrExpired, nfsstatus.ErrStaleClientID, nfsstatus.ErrStaleStateID, nfsstatus.ErrBadStateID,
+	case nfsstatus.ErrStale, nfsstatus.ErrExpired, nfsstatus.ErrStaleClientID, nfsstatus.ErrStaleStateID,
+		nfsstatus.ErrBadStateID,
 		nfsstatus.ErrAdminRevoked, nfsstatus.ErrBadSession, nfsstatus.ErrDeadSession,
 		nfsstatus.ErrSeqMisordered, nfsstatus.ErrSeqFalseRetry, nfsstatus.ErrReclaimBad:
 		return true

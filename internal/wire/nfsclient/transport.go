@@ -72,6 +72,7 @@ func (t *transport) limit(ctx context.Context) (_ context.Context, done func(err
 	if t.cfg.CallTimeout == 0 {
 		return ctx, func(*error) {}
 	}
+
 	ctx, cancel := context.WithTimeoutCause(ctx, t.cfg.CallTimeout, ErrNoAnswer)
 	return ctx, func(err *error) {
 		if *err != nil && context.Cause(ctx) == ErrNoAnswer {
@@ -87,6 +88,7 @@ func (t *transport) close() {
 	t.closed = true
 	conn := t.conn
 	t.mu.Unlock()
+
 	if conn != nil {
 		conn.Close()
 	}
@@ -105,6 +107,8 @@ func (t *transport) connect(ctx context.Context) (*rpc.Conn, error) {
 			defer t.mu.Unlock()
 			return t.conn, nil
 		}
+
+		// Only one caller dials. The others wait for its attempt.
 		if dialing := t.dialing; dialing != nil {
 			t.mu.Unlock()
 			select {
@@ -114,34 +118,50 @@ func (t *transport) connect(ctx context.Context) (*rpc.Conn, error) {
 			}
 			continue
 		}
+
 		done := make(chan struct{})
 		t.dialing = done
 		delay := t.backoffLocked()
 		t.mu.Unlock()
 
 		err := t.dial(ctx, delay)
+
+		// Keep the previous error if ctx's deadline caused this one.
 		t.mu.Lock()
 		t.dialing = nil
-		if end, ends := ctx.Deadline(); ctx.Err() == nil && (!ends || time.Now().Before(end)) {
-			t.dialErr = err // keep the previous error if ctx's deadline caused this one; the dial may notice the deadline before ctx does
+		if !hasEnded(ctx) {
+			t.dialErr = err
 		}
 		err = t.dialErr
 		t.mu.Unlock()
 		close(done)
+
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("nfsclient: connecting to %s: %w (last error: %v)", t.address, ctx.Err(), err)
 		}
 	}
 }
 
+// hasEnded reports whether ctx is done or past its deadline. A dial may notice the deadline before
+// ctx does.
+func hasEnded(ctx context.Context) bool {
+	if ctx.Err() != nil {
+		return true
+	}
+	deadline, ok := ctx.Deadline()
+	return ok && !time.Now().Before(deadline)
+}
+
+// backoffLocked counts a connection attempt, and returns how long to wait before it.
 func (t *transport) backoffLocked() time.Duration {
-	n := t.dials
+	earlier := t.dials
 	t.dials++
-	if n == 0 {
+	if earlier == 0 {
 		return 0
 	}
+
 	// Doubling the delay would add as much to a planned move as the move takes.
-	return min(reconnectMin*time.Duration(n), reconnectMax)
+	return min(reconnectMin*time.Duration(earlier), reconnectMax)
 }
 
 // dial waits and then makes one connection attempt.
@@ -149,11 +169,21 @@ func (t *transport) dial(ctx context.Context, delay time.Duration) error {
 	if !wait.Pause(ctx, delay) {
 		return ctx.Err()
 	}
+
 	attempt, cancel := context.WithTimeout(platform.With(ctx, t.platform), t.cfg.DialTimeout)
 	defer cancel()
-	conn, err := rpc.DialReserved(attempt, t.cfg.From, t.address, rpc.ConnConfig{Alloc: buffers.Get, Free: buffers.Put, Log: t.cfg.Log, MaxRecord: t.cfg.IOBytes + 256<<10})
+
+	const replyOverhead = 256 << 10
+	connConfig := rpc.ConnConfig{
+		Alloc:     buffers.Get,
+		Free:      buffers.Put,
+		Log:       t.cfg.Log,
+		MaxRecord: t.cfg.IOBytes + replyOverhead,
+	}
+	conn, err := rpc.DialReserved(attempt, t.cfg.From, t.address, connConfig)
 	if err == nil && t.cfg.TLS != nil {
-		if err = conn.UseTLS(rpc.ProgNFS, 4, t.cfg.TLS, t.cfg.ReplyTimeout); err != nil {
+		err = conn.UseTLS(rpc.ProgNFS, 4, t.cfg.TLS, t.cfg.ReplyTimeout)
+		if err != nil {
 			conn.Close()
 		}
 	}
@@ -161,12 +191,14 @@ func (t *transport) dial(ctx context.Context, delay time.Duration) error {
 		t.cfg.Log.Debug("connecting", "addr", t.address, "err", err)
 		return err
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
 		conn.Close()
 		return ErrClosed
 	}
+
 	if t.conn != nil {
 		t.reconnects.Add(1)
 	}
@@ -188,16 +220,16 @@ func (t *transport) resetBackoff() {
 
 // inflightCall is a request in flight: its record and the connection on which it was last sent.
 type inflightCall struct {
-	t       *transport
-	xid     uint32
-	record  []byte
-	conn    *rpc.Conn
-	pending *rpc.PendingCall // nil: to be sent
-	sent    int
+	transport *transport
+	xid       uint32
+	record    []byte
+	conn      *rpc.Conn
+	pending   *rpc.PendingCall // nil: to be sent
+	sent      int
 }
 
 func (t *transport) newInflightCall(xid uint32, record []byte) *inflightCall {
-	return &inflightCall{t: t, xid: xid, record: record}
+	return &inflightCall{transport: t, xid: xid, record: record}
 }
 
 // await returns the results of the request, resending it until a reply arrives. It may be called
@@ -212,35 +244,41 @@ func (f *inflightCall) await(ctx context.Context) ([]byte, error) {
 				continue
 			}
 		}
-		limited, cancel := context.WithTimeout(ctx, f.t.cfg.ReplyTimeout)
-		results, err := f.pending.Wait(limited)
-		timedOut := limited.Err() != nil
+
+		replyCtx, cancel := context.WithTimeout(ctx, f.transport.cfg.ReplyTimeout)
+		results, err := f.pending.Wait(replyCtx)
+		timedOut := replyCtx.Err() != nil
 		cancel()
+
 		_, rejected := errors.AsType[*rpc.ReplyError](err)
 		switch {
-		case err == nil, rejected:
-			f.t.resetBackoff()
+		case err == nil || rejected:
+			f.transport.resetBackoff()
 			return results, err
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case timedOut:
-			f.t.cfg.Log.Warn("timed out waiting for a reply; closing the connection", "addr", f.t.address, "after", f.t.cfg.ReplyTimeout)
+			f.transport.cfg.Log.Warn("timed out waiting for a reply; closing the connection",
+				"addr", f.transport.address, "after", f.transport.cfg.ReplyTimeout)
 			f.conn.Close()
 		case f.conn.Err() == nil:
 			return nil, err
 		}
+
+		// The connection is lost, so the request must be sent again.
 		f.pending = nil
 	}
 }
 
 // send sends the request once. It leaves pending nil if the connection was lost during the send.
 func (f *inflightCall) send(ctx context.Context) error {
-	conn, err := f.t.connect(ctx)
+	conn, err := f.transport.connect(ctx)
 	if err != nil {
 		return err
 	}
+
 	if f.sent > 0 {
-		f.t.retries.Add(1)
+		f.transport.retries.Add(1)
 	}
 	f.sent++
 	f.conn = conn
@@ -256,6 +294,7 @@ func (f *inflightCall) done() {
 	if f.pending != nil {
 		f.pending.Free()
 	}
+
 	// If the request was resent, an earlier connection may still be reading the record, so its
 	// buffer cannot be reused.
 	if f.sent == 1 {

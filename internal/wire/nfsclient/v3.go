@@ -36,14 +36,17 @@ func MountV3(ctx context.Context, cfg Config) (*V3, error) {
 	return v, nil
 }
 
+// mount finds the root of the export and the sizes of READ and WRITE.
 func (v *V3) mount(ctx context.Context) error {
-	m := v.transport
+	mountd := v.transport
 	if v.cfg.MountAddress != v.cfg.Address {
-		m = newTransport(ctx, v.cfg, v.cfg.MountAddress)
-		defer m.close()
+		mountd = newTransport(ctx, v.cfg, v.cfg.MountAddress)
+		defer mountd.close()
 	}
+
 	var err error
-	if v.root, err = m.mnt(ctx, v.cfg.Export); err != nil {
+	v.root, err = mountd.mnt(ctx, v.cfg.Export)
+	if err != nil {
 		return err
 	}
 	return v.fsInfo(ctx)
@@ -53,52 +56,65 @@ func (v *V3) mount(ctx context.Context) error {
 func (t *transport) mnt(ctx context.Context, path string) (_ Handle, err error) {
 	ctx, done := t.limit(ctx)
 	defer done(&err)
+
 	xid := xids.Add(1)
 	e := xdr.NewEncoder(make([]byte, 0, 256))
 	rpc.AppendCall(e, xid, rpc.ProgMount, mountVersion, procMnt, t.cfg.Auth)
 	e.String(path)
-	res, err := t.newInflightCall(xid, e.Bytes()).await(ctx)
+	reply, err := t.newInflightCall(xid, e.Bytes()).await(ctx)
 	if err != nil {
 		return "", err
 	}
-	d := xdr.NewDecoder(res)
-	if status := nfsstatus.Status(d.Uint32()); d.Err() == nil && status != nfsstatus.OK {
+
+	d := xdr.NewDecoder(reply)
+	status := nfsstatus.Status(d.Uint32())
+	if d.Err() == nil && status != nfsstatus.OK {
 		return "", &Error{Op: "MNT", Status: status}
 	}
-	h := decodeHandle3(d)
+	handle := decodeHandle3(d)
 	if d.Err() != nil {
 		return "", fmt.Errorf("nfsclient: malformed reply to MNT: %w", d.Err())
 	}
-	return h, nil
+	return handle, nil
 }
 
 // fsInfo asks for the sizes of READ and WRITE.
 func (v *V3) fsInfo(ctx context.Context) error {
-	var rtmax, wtmax uint32
-	err := v.call(ctx, proc3FSInfo, 0, func(e *xdr.Encoder) { e.String(string(v.root)) }, func(d *xdr.Decoder) {
+	var maxRead, maxWrite uint32
+	args := func(e *xdr.Encoder) { e.String(string(v.root)) }
+	parse := func(d *xdr.Decoder) {
 		decodePostAttr(d, new(Attr))
-		rtmax = d.Uint32()
+		maxRead = d.Uint32()
 		d.Uint32() // preferred
 		d.Uint32() // multiple
-		wtmax = d.Uint32()
-	})
-	const noChannel = 1 << 30
-	v.readSize = ioSize(v.cfg.IOBytes, noChannel, uint64(rtmax))
-	v.writeSize = ioSize(v.cfg.IOBytes, noChannel, uint64(wtmax))
+		maxWrite = d.Uint32()
+	}
+
+	err := v.call(ctx, proc3FSInfo, noPayload, args, parse)
+
+	v.readSize = ioSize(v.cfg.IOBytes, noChannel, uint64(maxRead))
+	v.writeSize = ioSize(v.cfg.IOBytes, noChannel, uint64(maxWrite))
 	return err
 }
 
+// noPayload is the payload size of every procedure but WRITE.
+const noPayload = 0
+
 // call executes a procedure. args appends the arguments, and results decodes the data after an OK
 // status. bytes is the payload size, used to size the record.
-func (v *V3) call(ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder)) (err error) {
+func (v *V3) call(
+	ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder),
+) (err error) {
 	select {
 	case v.slots <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	defer func() { <-v.slots }()
+
 	ctx, done := v.limit(ctx)
 	defer done(&err)
+
 	for {
 		err := v.callOnce(ctx, proc, bytes, args, results)
 		switch {
@@ -110,31 +126,40 @@ func (v *V3) call(ctx context.Context, proc uint32, bytes int, args func(e *xdr.
 		default:
 			return err
 		}
+
 		if !wait.Pause(ctx, retryDelay) {
 			return ctx.Err()
 		}
 	}
 }
 
-func (v *V3) callOnce(ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder)) error {
+// callOnce is like call, but does not repeat a call that the server has answered with JUKEBOX.
+func (v *V3) callOnce(
+	ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder),
+) error {
+	// The high bits of proc hold the program, unless that is NFS. See procGetACL.
+	prog := cmp.Or(proc>>8, rpc.ProgNFS)
 	xid := xids.Add(1)
 	e := xdr.NewEncoder(buffers.Get(512 + bytes)[:0])
-	rpc.AppendCall(e, xid, cmp.Or(proc>>8, rpc.ProgNFS), 3, proc&0xff, v.cfg.Auth)
+	rpc.AppendCall(e, xid, prog, 3, proc&0xff, v.cfg.Auth)
 	args(e)
-	f := v.newInflightCall(xid, e.Bytes())
-	res, err := f.await(ctx)
+
+	call := v.newInflightCall(xid, e.Bytes())
+	reply, err := call.await(ctx)
 	if err != nil {
-		if f.pending != nil {
-			f.pending.Forget()
+		if call.pending != nil {
+			call.pending.Forget()
 		}
 		return err
 	}
-	defer f.done()
-	d := xdr.NewDecoder(res)
+	defer call.done()
+
+	d := xdr.NewDecoder(reply)
 	status := nfsstatus.Status(d.Uint32())
 	if d.Err() == nil && status != nfsstatus.OK {
 		return &Error{Op: procNames[proc], Status: status}
 	}
+
 	results(d)
 	if d.Err() != nil {
 		return fmt.Errorf("nfsclient: malformed reply to %s: %w", procNames[proc], d.Err())
@@ -154,7 +179,7 @@ func (v *V3) Close(context.Context) error {
 	return nil
 }
 
-// dirOp appends a diropargs3.
+// dirOp returns a function that appends a diropargs3.
 func dirOp(dir Handle, name string) func(e *xdr.Encoder) {
 	return func(e *xdr.Encoder) {
 		e.String(string(dir))
@@ -163,67 +188,79 @@ func dirOp(dir Handle, name string) func(e *xdr.Encoder) {
 }
 
 // GetAttr returns a file's attributes.
-func (v *V3) GetAttr(ctx context.Context, h Handle) (a Attr, err error) {
-	err = v.call(ctx, proc3GetAttr, 0, func(e *xdr.Encoder) { e.String(string(h)) }, func(d *xdr.Decoder) { decodeFattr3(d, &a) })
-	return a, err
+func (v *V3) GetAttr(ctx context.Context, handle Handle) (attr Attr, err error) {
+	args := func(e *xdr.Encoder) { e.String(string(handle)) }
+	parse := func(d *xdr.Decoder) { decodeFattr3(d, &attr) }
+	err = v.call(ctx, proc3GetAttr, noPayload, args, parse)
+	return attr, err
 }
 
 // SetAttr changes attributes.
-func (v *V3) SetAttr(ctx context.Context, h Handle, set SetAttr) error {
-	return v.call(ctx, proc3SetAttr, 0, func(e *xdr.Encoder) {
-		e.String(string(h))
+func (v *V3) SetAttr(ctx context.Context, handle Handle, set SetAttr) error {
+	args := func(e *xdr.Encoder) {
+		e.String(string(handle))
 		encodeSattr3(e, &set)
 		e.Bool(false) // no guard
-	}, skipWCC)
+	}
+	return v.call(ctx, proc3SetAttr, noPayload, args, skipWCC)
 }
 
 // Lookup finds a name in a directory.
-func (v *V3) Lookup(ctx context.Context, dir Handle, name string) (h Handle, a Attr, err error) {
+func (v *V3) Lookup(ctx context.Context, dir Handle, name string) (handle Handle, attr Attr, err error) {
 	present := false
-	err = v.call(ctx, proc3Lookup, 0, dirOp(dir, name), func(d *xdr.Decoder) {
-		h = decodeHandle3(d)
-		present = decodePostAttr(d, &a)
+	err = v.call(ctx, proc3Lookup, noPayload, dirOp(dir, name), func(d *xdr.Decoder) {
+		handle = decodeHandle3(d)
+		present = decodePostAttr(d, &attr)
 	})
+
+	// The attributes are optional in the reply.
 	if err == nil && !present {
-		a, err = v.GetAttr(ctx, h)
+		attr, err = v.GetAttr(ctx, handle)
 	}
-	return h, a, err
+	return handle, attr, err
 }
 
 // Open looks a file up or creates it.
-func (v *V3) Open(ctx context.Context, dir Handle, name string, o OpenOptions) (File, error) {
-	var h Handle
+func (v *V3) Open(ctx context.Context, dir Handle, name string, opts OpenOptions) (File, error) {
+	var handle Handle
 	var err error
-	if o.Create == NoCreate {
-		h, _, err = v.Lookup(ctx, dir, name)
+	if opts.Create == NoCreate {
+		handle, _, err = v.Lookup(ctx, dir, name)
 	} else {
-		h, err = v.createEntry(ctx, proc3Create, dir, name, func(e *xdr.Encoder) {
-			e.Bool(o.Create == Guarded) // UNCHECKED is 0, GUARDED is 1
-			encodeSattr3(e, o.attributes())
+		handle, err = v.createEntry(ctx, proc3Create, dir, name, func(e *xdr.Encoder) {
+			e.Bool(opts.Create == Guarded) // UNCHECKED is 0, GUARDED is 1
+			encodeSattr3(e, opts.attributes())
 		})
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &v3File{v: v, handle: h}, nil
+	return &v3File{client: v, handle: handle}, nil
 }
 
 // createEntry creates a file or directory. how encodes the arguments after the name.
-func (v *V3) createEntry(ctx context.Context, proc uint32, dir Handle, name string, how func(e *xdr.Encoder)) (h Handle, err error) {
-	err = v.call(ctx, proc, 0, func(e *xdr.Encoder) {
+func (v *V3) createEntry(
+	ctx context.Context, proc uint32, dir Handle, name string, how func(e *xdr.Encoder),
+) (handle Handle, err error) {
+	args := func(e *xdr.Encoder) {
 		dirOp(dir, name)(e)
 		how(e)
-	}, func(d *xdr.Decoder) {
+	}
+	parse := func(d *xdr.Decoder) {
 		if d.Bool() {
-			h = decodeHandle3(d)
+			handle = decodeHandle3(d)
 		}
 		decodePostAttr(d, new(Attr))
 		skipWCC(d)
-	})
-	if err == nil && h == "" {
-		h, _, err = v.Lookup(ctx, dir, name)
 	}
-	return h, err
+
+	err = v.call(ctx, proc, noPayload, args, parse)
+
+	// The handle is optional in the reply.
+	if err == nil && handle == "" {
+		handle, _, err = v.Lookup(ctx, dir, name)
+	}
+	return handle, err
 }
 
 // Mkdir creates a directory.
@@ -233,18 +270,21 @@ func (v *V3) Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (H
 
 // Remove removes a file.
 func (v *V3) Remove(ctx context.Context, dir Handle, name string) error {
-	return v.call(ctx, proc3Remove, 0, dirOp(dir, name), skipWCC)
+	return v.call(ctx, proc3Remove, noPayload, dirOp(dir, name), skipWCC)
 }
 
 // Rename renames an entry, replacing any existing target.
 func (v *V3) Rename(ctx context.Context, from Handle, oldName string, to Handle, newName string) error {
-	return v.call(ctx, proc3Rename, 0, func(e *xdr.Encoder) {
+	args := func(e *xdr.Encoder) {
 		dirOp(from, oldName)(e)
 		dirOp(to, newName)(e)
-	}, func(d *xdr.Decoder) {
+	}
+	parse := func(d *xdr.Decoder) {
 		skipWCC(d)
 		skipWCC(d)
-	})
+	}
+
+	return v.call(ctx, proc3Rename, noPayload, args, parse)
 }
 
 // ReadDir lists a directory.
@@ -255,45 +295,70 @@ func (v *V3) ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEnt
 	})
 }
 
-func (v *V3) readDirOnce(ctx context.Context, dir Handle, attrs bool, cookie uint64, verifier *[verifierBytes]byte) (batch []DirEntry, eof bool, err error) {
+// readDirOnce reads the entries after cookie that fit into one reply, and updates verifier.
+func (v *V3) readDirOnce(
+	ctx context.Context, dir Handle, attrs bool, cookie uint64, verifier *[verifierBytes]byte,
+) (batch []DirEntry, eof bool, err error) {
 	proc := uint32(proc3ReadDir)
 	if attrs {
 		proc = proc3ReadDirPlus
 	}
 	size := uint32(min(readDirBytes, v.readSize))
-	err = v.call(ctx, proc, 0, func(e *xdr.Encoder) {
+
+	args := func(e *xdr.Encoder) {
 		e.String(string(dir))
 		e.Uint64(cookie)
 		e.Fixed(verifier[:])
 		e.Uint32(size)
 		if attrs {
-			e.Uint32(size)
+			e.Uint32(size) // READDIRPLUS has two limits, dircount and maxcount
 		}
-	}, func(d *xdr.Decoder) {
+	}
+	parse := func(d *xdr.Decoder) {
 		decodePostAttr(d, new(Attr))
 		copy(verifier[:], d.Fixed(verifierBytes))
+
 		for d.Bool() {
-			e := DirEntry{FileID: d.Uint64(), Name: d.String(maxNameBytes), Cookie: d.Uint64()}
-			if attrs {
-				if present := decodePostAttr(d, &e.Attr); d.Bool() {
-					if h := decodeHandle3(d); present && v.mountd != nil {
-						e.Attr.Handle = h
-					}
-				}
-			}
+			entry := v.decodeEntry(d, attrs)
 			if d.Err() != nil {
 				return
 			}
-			batch = append(batch, e)
+			batch = append(batch, entry)
 		}
 		eof = d.Bool()
-	})
+	}
+
+	err = v.call(ctx, proc, noPayload, args, parse)
 	return batch, eof, err
+}
+
+// decodeEntry reads an entry3 or, if attrs is set, an entryplus3.
+func (v *V3) decodeEntry(d *xdr.Decoder, attrs bool) DirEntry {
+	var entry DirEntry
+	entry.FileID = d.Uint64()
+	entry.Name = d.String(maxNameBytes)
+	entry.Cookie = d.Uint64()
+	if !attrs {
+		return entry
+	}
+
+	hasAttrs := decodePostAttr(d, &entry.Attr)
+	hasHandle := d.Bool()
+	if !hasHandle {
+		return entry
+	}
+
+	handle := decodeHandle3(d)
+	isReader := v.mountd != nil
+	if hasAttrs && isReader {
+		entry.Attr.Handle = handle
+	}
+	return entry
 }
 
 // v3File is an NFSv3 File. It is only a handle, because version 3 has no open state.
 type v3File struct {
-	v      *V3
+	client *V3
 	handle Handle
 }
 
@@ -302,33 +367,39 @@ func (f *v3File) Handle() Handle { return f.handle }
 func (f *v3File) Close(context.Context) error { return nil }
 
 func (f *v3File) Read(ctx context.Context, p []byte, off uint64) (n int, eof bool, err error) {
-	return readAll(p, off, f.v.readSize, func(part []byte, off uint64) (n int, eof bool, err error) {
-		err = f.v.call(ctx, proc3Read, 0, func(e *xdr.Encoder) {
+	return readAll(p, off, f.client.readSize, func(part []byte, off uint64) (count int, eof bool, err error) {
+		args := func(e *xdr.Encoder) {
 			e.String(string(f.handle))
 			e.Uint64(off)
 			e.Uint32(uint32(len(part)))
-		}, func(d *xdr.Decoder) {
+		}
+		parse := func(d *xdr.Decoder) {
 			decodePostAttr(d, new(Attr))
 			d.Uint32() // count, repeated in the data
 			eof = d.Bool()
-			n = copy(part, d.Opaque(uint32(len(part))))
-		})
-		return n, eof, err
+			count = copy(part, d.Opaque(uint32(len(part))))
+		}
+
+		err = f.client.call(ctx, proc3Read, noPayload, args, parse)
+		return count, eof, err
 	})
 }
 
 func (f *v3File) Write(ctx context.Context, p []byte, off uint64) error {
-	return writeAll(p, off, f.v.writeSize, func(part []byte, off uint64) (w writeResult, err error) {
-		err = f.v.call(ctx, proc3Write, len(part), func(e *xdr.Encoder) {
+	return writeAll(p, off, f.client.writeSize, func(part []byte, off uint64) (result writeResult, err error) {
+		args := func(e *xdr.Encoder) {
 			e.String(string(f.handle))
 			e.Uint64(off)
 			e.Uint32(uint32(len(part)))
 			e.Uint32(fileSync)
 			e.Opaque(part)
-		}, func(d *xdr.Decoder) {
+		}
+		parse := func(d *xdr.Decoder) {
 			skipWCC(d)
-			w.decode(d)
-		})
-		return w, err
+			result.decode(d)
+		}
+
+		err = f.client.call(ctx, proc3Write, len(part), args, parse)
+		return result, err
 	})
 }

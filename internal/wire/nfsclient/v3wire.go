@@ -7,6 +7,7 @@ import (
 
 // Procedures of version 3 (RFC 1813 section 3) and of MOUNT version 3 (appendix I).
 const (
+	procNull         = 0 // of every program
 	proc3GetAttr     = 1
 	proc3SetAttr     = 2
 	proc3Lookup      = 3
@@ -28,9 +29,20 @@ const (
 )
 
 var procNames = map[uint32]string{
-	proc3GetAttr: "GETATTR", proc3SetAttr: "SETATTR", proc3Lookup: "LOOKUP", proc3Read: "READ", proc3Write: "WRITE", proc3Create: "CREATE",
-	proc3Mkdir: "MKDIR", proc3Remove: "REMOVE", proc3Rename: "RENAME", proc3ReadDir: "READDIR",
-	proc3ReadDirPlus: "READDIRPLUS", proc3FSInfo: "FSINFO", proc3ReadLink: "READLINK", procGetACL: "GETACL",
+	proc3GetAttr:     "GETATTR",
+	proc3SetAttr:     "SETATTR",
+	proc3Lookup:      "LOOKUP",
+	proc3Read:        "READ",
+	proc3Write:       "WRITE",
+	proc3Create:      "CREATE",
+	proc3Mkdir:       "MKDIR",
+	proc3Remove:      "REMOVE",
+	proc3Rename:      "RENAME",
+	proc3ReadDir:     "READDIR",
+	proc3ReadDirPlus: "READDIRPLUS",
+	proc3FSInfo:      "FSINFO",
+	proc3ReadLink:    "READLINK",
+	procGetACL:       "GETACL",
 }
 
 const maxHandle3 = 64
@@ -39,26 +51,34 @@ const maxHandle3 = 64
 func decodeHandle3(d *xdr.Decoder) Handle { return Handle(d.Opaque(maxHandle3)) }
 
 // decodeFattr3 reads a fattr3.
-func decodeFattr3(d *xdr.Decoder, a *Attr) {
-	a.Type = FileType(d.Uint32())
-	a.Mode = d.Uint32()
-	a.Nlink = d.Uint32()
-	a.UID, a.GID = d.Uint32(), d.Uint32()
-	a.Size, a.Used = d.Uint64(), d.Uint64()
-	a.Rdev, a.FSID[0] = d.Uint64(), d.Uint64()
-	a.FileID = d.Uint64()
-	a.Atime, a.Mtime, a.Ctime = decodeTime3(d), decodeTime3(d), decodeTime3(d)
+func decodeFattr3(d *xdr.Decoder, attr *Attr) {
+	attr.Type = FileType(d.Uint32())
+	attr.Mode = d.Uint32()
+	attr.Nlink = d.Uint32()
+	attr.UID = d.Uint32()
+	attr.GID = d.Uint32()
+	attr.Size = d.Uint64()
+	attr.Used = d.Uint64()
+	attr.Rdev = d.Uint64()
+	attr.FSID[0] = d.Uint64()
+	attr.FileID = d.Uint64()
+
+	attr.Atime = decodeTime3(d)
+	attr.Mtime = decodeTime3(d)
+	attr.Ctime = decodeTime3(d)
 }
 
 func decodeTime3(d *xdr.Decoder) int64 {
-	s := int64(d.Uint32())
-	return s*1e9 + int64(d.Uint32())
+	seconds := int64(d.Uint32())
+	nanos := int64(d.Uint32())
+	return seconds*1e9 + nanos
 }
 
 // decodePostAttr reads a post_op_attr.
-func decodePostAttr(d *xdr.Decoder, a *Attr) (present bool) {
-	if present = d.Bool(); present {
-		decodeFattr3(d, a)
+func decodePostAttr(d *xdr.Decoder, attr *Attr) (present bool) {
+	present = d.Bool()
+	if present {
+		decodeFattr3(d, attr)
 	}
 	return present
 }
@@ -66,23 +86,23 @@ func decodePostAttr(d *xdr.Decoder, a *Attr) (present bool) {
 // skipWCC skips a wcc_data.
 func skipWCC(d *xdr.Decoder) {
 	if d.Bool() {
-		d.Uint64()
-		d.Uint64()
-		d.Uint64()
+		d.Uint64() // size
+		d.Uint64() // mtime
+		d.Uint64() // ctime
 	}
 	decodePostAttr(d, new(Attr))
 }
 
 // encodeSattr3 appends a sattr3.
-func encodeSattr3(e *xdr.Encoder, s *SetAttr) {
-	e.Bool(s.Mode != nil)
-	if s.Mode != nil {
-		e.Uint32(*s.Mode)
+func encodeSattr3(e *xdr.Encoder, set *SetAttr) {
+	e.Bool(set.Mode != nil)
+	if set.Mode != nil {
+		e.Uint32(*set.Mode)
 	}
 	e.Uint64(0) // neither owner nor group
-	e.Bool(s.Size != nil)
-	if s.Size != nil {
-		e.Uint64(*s.Size)
+	e.Bool(set.Size != nil)
+	if set.Size != nil {
+		e.Uint64(*set.Size)
 	}
 	e.Uint64(0) // neither of the times
 }

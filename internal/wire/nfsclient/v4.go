@@ -34,7 +34,7 @@ var _ Client = (*V4)(nil)
 func MountV4(ctx context.Context, cfg Config) (*V4, error) {
 	cfg.setDefaults()
 	t := newTransport(ctx, cfg, cfg.Address)
-	v, err := mountV4(ctx, t, 1)
+	v, err := mountV4(ctx, t, 1 /* minor */)
 	if err != nil {
 		t.close()
 		return nil, fmt.Errorf("mounting %s:%s: %w", cfg.Address, cfg.Export, err)
@@ -42,69 +42,94 @@ func MountV4(ctx context.Context, cfg Config) (*V4, error) {
 	return v, nil
 }
 
+// mountV4 creates a session on t, looks the export up, and starts to renew the lease.
 func mountV4(ctx context.Context, t *transport, minor uint32) (*V4, error) {
-	s, ch, err := newSession(ctx, t, minor)
-	if err == nil && minor > 0 {
-		err = s.do(ctx, request{mutates: true, build: func(c *compound) {
-			c.mainOp(opReclaimComplete)
-			c.Bool(false)
-		}, parse: func(r *results) { r.expect(opReclaimComplete) }})
-	}
+	session, channel, err := newSession(ctx, t, minor)
 	if err != nil {
 		return nil, err
 	}
-	v := &V4{session: s, attrs: attrsFull}
+
+	if minor > 0 {
+		err = session.do(ctx, request{
+			mutates: true,
+			build: func(c *compound) {
+				c.mainOp(opReclaimComplete)
+				c.Bool(false) // for all file systems
+			},
+			parse: func(r *results) { r.expect(opReclaimComplete) },
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	client := &V4{session: session, attrs: attrsFull}
 	var limits serverLimits
-	if v.root, limits, err = v.walk(ctx, t.cfg.Export); err != nil {
+	client.root, limits, err = client.walk(ctx, t.cfg.Export)
+	if err != nil {
 		return nil, err
 	}
-	v.readSize = ioSize(t.cfg.IOBytes, ch.maxReplyBytes, limits.maxRead)
-	v.writeSize = ioSize(t.cfg.IOBytes, ch.maxRequestBytes, limits.maxWrite)
-	renewing, stop := context.WithCancel(context.WithoutCancel(ctx))
-	v.stop = stop
-	v.lease = time.Duration(max(limits.leaseSeconds, 1)) * time.Second
-	v.renewing.Go(func() { s.renew(renewing, v.lease) })
-	return v, nil
+	client.readSize = ioSize(t.cfg.IOBytes, channel.maxReplyBytes, limits.maxRead)
+	client.writeSize = ioSize(t.cfg.IOBytes, channel.maxRequestBytes, limits.maxWrite)
+
+	renewCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
+	client.stop = stop
+	client.lease = time.Duration(max(limits.leaseSeconds, 1)) * time.Second
+	client.renewing.Go(func() { session.renew(renewCtx, client.lease) })
+	return client, nil
 }
+
+// noChannel stands for the size limit of a session's channel where there is no session.
+const noChannel = 1 << 30
 
 // ioSize returns the largest payload that the client's configuration, the session and the server
 // all allow.
 func ioSize(want int, channel uint32, limit uint64) int {
-	n := min(want, int(channel)-1024)
-	if limit > 0 && limit < uint64(n) {
-		n = int(limit)
+	const headerBytes, minBytes = 1024, 512
+	size := min(want, int(channel)-headerBytes)
+	if limit > 0 && limit < uint64(size) {
+		size = int(limit)
 	}
-	return max(n, 512)
+	return max(size, minBytes)
 }
 
-// walk looks up a path from the pseudo-root.
-func (v *V4) walk(ctx context.Context, path string) (h Handle, limits serverLimits, err error) {
-	err = v.session.do(ctx, request{build: func(c *compound) {
-		c.op(opPutRootFH)
-		c.op(opGetFH)
-	}, parse: func(r *results) {
-		r.expect(opPutRootFH)
-		h = r.getFH()
-	}})
+// walk looks up a path from the pseudo-root, and asks for the server's limits there.
+func (v *V4) walk(ctx context.Context, path string) (handle Handle, limits serverLimits, err error) {
+	err = v.session.do(ctx, request{
+		build: func(c *compound) {
+			c.op(opPutRootFH)
+			c.op(opGetFH)
+		},
+		parse: func(r *results) {
+			r.expect(opPutRootFH)
+			handle = r.getFH()
+		},
+	})
 	if err != nil {
 		return "", limits, err
 	}
+
 	for name := range strings.SplitSeq(path, "/") {
 		if name == "" {
 			continue
 		}
-		if h, _, err = v.Lookup(ctx, h, name); err != nil {
+		handle, _, err = v.Lookup(ctx, handle, name)
+		if err != nil {
 			return "", limits, err
 		}
 	}
-	err = v.session.do(ctx, request{build: func(c *compound) {
-		c.putFH(h)
-		c.getAttr(attrsServer)
-	}, parse: func(r *results) {
-		r.expect(opPutFH, opGetAttr)
-		decodeAttr(r.Decoder, new(Attr), &limits)
-	}})
-	return h, limits, err
+
+	err = v.session.do(ctx, request{
+		build: func(c *compound) {
+			c.putFH(handle)
+			c.getAttr(attrsServer)
+		},
+		parse: func(r *results) {
+			r.expect(opPutFH, opGetAttr)
+			decodeAttr(r.Decoder, new(Attr), &limits)
+		},
+	})
+	return handle, limits, err
 }
 
 // Root returns the handle of the export.
@@ -123,93 +148,120 @@ func (v *V4) Close(ctx context.Context) error {
 }
 
 // GetAttr returns a file's attributes.
-func (v *V4) GetAttr(ctx context.Context, h Handle) (a Attr, err error) {
-	err = v.session.do(ctx, request{build: func(c *compound) {
-		c.putFH(h)
-		c.getAttr(v.attrs)
-	}, parse: func(r *results) {
-		r.expect(opPutFH)
-		r.getAttr(&a)
-	}})
-	return a, err
+func (v *V4) GetAttr(ctx context.Context, handle Handle) (attr Attr, err error) {
+	err = v.session.do(ctx, request{
+		build: func(c *compound) {
+			c.putFH(handle)
+			c.getAttr(v.attrs)
+		},
+		parse: func(r *results) {
+			r.expect(opPutFH)
+			r.getAttr(&attr)
+		},
+	})
+	return attr, err
 }
 
 // SetAttr changes attributes, without an open.
-func (v *V4) SetAttr(ctx context.Context, h Handle, set SetAttr) error {
-	return v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.putFH(h)
-		c.mainOp(opSetAttr)
-		stateID{}.encode(c.Encoder)
-		encodeSetAttr(c.Encoder, &set)
-	}, parse: func(r *results) { r.expect(opPutFH, opSetAttr) }})
+func (v *V4) SetAttr(ctx context.Context, handle Handle, set SetAttr) error {
+	return v.session.do(ctx, request{
+		mutates: true,
+		build: func(c *compound) {
+			c.putFH(handle)
+			c.mainOp(opSetAttr)
+			stateID{}.encode(c.Encoder)
+			encodeSetAttr(c.Encoder, &set)
+		},
+		parse: func(r *results) { r.expect(opPutFH, opSetAttr) },
+	})
 }
 
 // Do sends a mutating operation of NFSv4.2 for which there is no method, with the given saved and
 // current file handles. args encodes its arguments. Only the status of the result is decoded.
 func (v *V4) Do(ctx context.Context, saved, current Handle, op uint32, args func(e *xdr.Encoder)) error {
-	return v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.PutUint32(c.opsAt-4, 2) // the minor version
-		c.putFH(saved)
-		c.op(opSaveFH)
-		c.putFH(current)
-		c.mainOp(op)
-		args(c.Encoder)
-	}, parse: func(r *results) { r.expect(opPutFH, opSaveFH, opPutFH, op) }})
+	return v.session.do(ctx, request{
+		mutates: true,
+		build: func(c *compound) {
+			// Overwrite the minor version, which precedes the number of operations.
+			c.PutUint32(c.opsAt-4, 2)
+			c.putFH(saved)
+			c.op(opSaveFH)
+			c.putFH(current)
+			c.mainOp(op)
+			args(c.Encoder)
+		},
+		parse: func(r *results) { r.expect(opPutFH, opSaveFH, opPutFH, op) },
+	})
 }
 
 // Lookup finds a name in a directory.
-func (v *V4) Lookup(ctx context.Context, dir Handle, name string) (h Handle, a Attr, err error) {
-	err = v.session.do(ctx, request{build: func(c *compound) {
-		c.putFH(dir)
-		c.op(opLookup)
-		c.String(name)
-		c.op(opGetFH)
-		c.getAttr(v.attrs)
-	}, parse: func(r *results) {
-		r.expect(opPutFH, opLookup)
-		h = r.getFH()
-		r.getAttr(&a)
-	}})
-	return h, a, err
+func (v *V4) Lookup(ctx context.Context, dir Handle, name string) (handle Handle, attr Attr, err error) {
+	err = v.session.do(ctx, request{
+		build: func(c *compound) {
+			c.putFH(dir)
+			c.op(opLookup)
+			c.String(name)
+			c.op(opGetFH)
+			c.getAttr(v.attrs)
+		},
+		parse: func(r *results) {
+			r.expect(opPutFH, opLookup)
+			handle = r.getFH()
+			r.getAttr(&attr)
+		},
+	})
+	return handle, attr, err
 }
 
 // Mkdir creates a directory.
-func (v *V4) Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (h Handle, err error) {
-	err = v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.putFH(dir)
-		c.mainOp(opCreate)
-		c.Uint32(uint32(TypeDir))
-		c.String(name)
-		encodeSetAttr(c.Encoder, &SetAttr{Mode: &mode})
-		c.op(opGetFH)
-	}, parse: func(r *results) {
-		r.expect(opPutFH, opCreate)
-		r.changeInfo()
-		decodeBitmap(r.Decoder)
-		h = r.getFH()
-	}})
-	return h, err
+func (v *V4) Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (handle Handle, err error) {
+	err = v.session.do(ctx, request{
+		mutates: true,
+		build: func(c *compound) {
+			c.putFH(dir)
+			c.mainOp(opCreate)
+			c.Uint32(uint32(TypeDir))
+			c.String(name)
+			encodeSetAttr(c.Encoder, &SetAttr{Mode: &mode})
+			c.op(opGetFH)
+		},
+		parse: func(r *results) {
+			r.expect(opPutFH, opCreate)
+			r.skipChangeInfo()
+			decodeBitmap(r.Decoder) // the attributes that were set
+			handle = r.getFH()
+		},
+	})
+	return handle, err
 }
 
 // Remove removes a file or an empty directory. Version 4 has a single operation for both.
 func (v *V4) Remove(ctx context.Context, dir Handle, name string) error {
-	return v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.putFH(dir)
-		c.mainOp(opRemove)
-		c.String(name)
-	}, parse: func(r *results) { r.expect(opPutFH, opRemove) }})
+	return v.session.do(ctx, request{
+		mutates: true,
+		build: func(c *compound) {
+			c.putFH(dir)
+			c.mainOp(opRemove)
+			c.String(name)
+		},
+		parse: func(r *results) { r.expect(opPutFH, opRemove) },
+	})
 }
 
 // Rename renames an entry, replacing any existing target.
 func (v *V4) Rename(ctx context.Context, from Handle, oldName string, to Handle, newName string) error {
-	return v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.putFH(from)
-		c.op(opSaveFH)
-		c.putFH(to)
-		c.mainOp(opRename)
-		c.String(oldName)
-		c.String(newName)
-	}, parse: func(r *results) { r.expect(opPutFH, opSaveFH, opPutFH, opRename) }})
+	return v.session.do(ctx, request{
+		mutates: true,
+		build: func(c *compound) {
+			c.putFH(from)
+			c.op(opSaveFH)
+			c.putFH(to)
+			c.mainOp(opRename)
+			c.String(oldName)
+			c.String(newName)
+		},
+		parse: func(r *results) { r.expect(opPutFH, opSaveFH, opPutFH, opRename) },
+	})
 }
 
 // ReadDir lists a directory.
@@ -219,38 +271,53 @@ func (v *V4) ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEnt
 	if attrs {
 		mask = attrsList
 	}
-	return listAll(fn, func(cookie uint64) ([]DirEntry, bool, error) { return v.readDirOnce(ctx, dir, mask, cookie, &verifier) })
+
+	return listAll(fn, func(cookie uint64) ([]DirEntry, bool, error) {
+		return v.readDirOnce(ctx, dir, mask, cookie, &verifier)
+	})
 }
 
-func (v *V4) readDirOnce(ctx context.Context, dir Handle, mask bitmap, cookie uint64, verifier *[verifierBytes]byte) (batch []DirEntry, eof bool, err error) {
-	err = v.session.do(ctx, request{build: func(c *compound) {
-		size := uint32(min(readDirBytes, v.readSize))
-		c.putFH(dir)
-		c.op(opReadDir)
-		c.Uint64(cookie)
-		c.Fixed(verifier[:])
-		c.Uint32(size)
-		c.Uint32(size)
-		mask.encode(c.Encoder)
-	}, parse: func(r *results) {
-		r.expect(opPutFH, opReadDir)
-		if r.Err() == nil { // a retry needs the former verifier
-			copy(verifier[:], r.Fixed(verifierBytes))
-		}
-		batch, eof = decodeEntries(r.Decoder)
-	}})
+// readDirOnce reads the entries after cookie that fit into one reply, and updates verifier.
+func (v *V4) readDirOnce(
+	ctx context.Context, dir Handle, mask bitmap, cookie uint64, verifier *[verifierBytes]byte,
+) (batch []DirEntry, eof bool, err error) {
+	err = v.session.do(ctx, request{
+		build: func(c *compound) {
+			size := uint32(min(readDirBytes, v.readSize))
+			c.putFH(dir)
+			c.op(opReadDir)
+			c.Uint64(cookie)
+			c.Fixed(verifier[:])
+			c.Uint32(size) // dircount
+			c.Uint32(size) // maxcount
+			mask.encode(c.Encoder)
+		},
+		parse: func(r *results) {
+			r.expect(opPutFH, opReadDir)
+			if r.Err() == nil { // a retry needs the former verifier
+				copy(verifier[:], r.Fixed(verifierBytes))
+			}
+			batch, eof = decodeEntries(r.Decoder)
+		},
+	})
 	return batch, eof, err
 }
 
+// decodeEntries reads a dirlist4.
 func decodeEntries(d *xdr.Decoder) (batch []DirEntry, eof bool) {
 	for d.Bool() {
-		e := DirEntry{Cookie: d.Uint64(), Name: d.String(maxNameBytes)}
-		decodeAttr(d, &e.Attr, nil)
+		var entry DirEntry
+		entry.Cookie = d.Uint64()
+		entry.Name = d.String(maxNameBytes)
+		decodeAttr(d, &entry.Attr, nil)
 		if d.Err() != nil {
 			return nil, false
 		}
-		e.FileID = e.Attr.FileID
-		batch = append(batch, e)
+
+		entry.FileID = entry.Attr.FileID
+		batch = append(batch, entry)
 	}
-	return batch, d.Bool()
+
+	eof = d.Bool()
+	return batch, eof
 }

@@ -18,11 +18,15 @@ const (
 	claimNull    = 0
 	delegNone    = 0
 	delegNoneExt = 3
+
+	// The reasons for giving no delegation that are followed by a flag.
+	whyContention = 1
+	whyResource   = 2
 )
 
 // V4File is an open file of version 4.1.
 type V4File struct {
-	v      *V4
+	client *V4
 	handle Handle
 	open   stateID
 
@@ -34,39 +38,46 @@ var _ File = (*V4File)(nil)
 
 // Open opens or creates a file. Each open has its own open owner, so closing one does not affect
 // the others.
-func (v *V4) Open(ctx context.Context, dir Handle, name string, o OpenOptions) (File, error) {
-	f, err := v.OpenFile(ctx, dir, name, o)
+func (v *V4) Open(ctx context.Context, dir Handle, name string, opts OpenOptions) (File, error) {
+	file, err := v.OpenFile(ctx, dir, name, opts)
 	if err != nil {
 		return nil, err // a nil File, not a File holding a nil *V4File
 	}
-	return f, nil
+	return file, nil
 }
 
 // OpenFile is like Open, for callers that need locks.
-func (v *V4) OpenFile(ctx context.Context, dir Handle, name string, o OpenOptions) (*V4File, error) {
-	f := &V4File{v: v, locks: make(map[string]stateID)}
+func (v *V4) OpenFile(ctx context.Context, dir Handle, name string, opts OpenOptions) (*V4File, error) {
+	file := &V4File{client: v, locks: make(map[string]stateID)}
 	owner := binary.BigEndian.AppendUint64([]byte("open"), v.owners.Add(1))
-	err := v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.putFH(dir)
-		c.mainOp(opOpen)
-		c.Uint32(0) // seqid: unused in 4.1
-		c.Uint32(o.access() | wantNoDeleg)
-		c.Uint32(0) // deny nothing
-		c.Uint64(v.session.clientID)
-		c.Opaque(owner)
-		c.Bool(o.Create != NoCreate)
-		if o.Create != NoCreate {
-			c.Bool(o.Create == Guarded) // UNCHECKED4 is 0, GUARDED4 is 1
-			encodeSetAttr(c.Encoder, o.attributes())
-		}
-		c.Uint32(claimNull)
-		c.String(name)
-		c.op(opGetFH)
-	}, parse: f.parseOpen})
+
+	err := v.session.do(ctx, request{
+		mutates: true,
+		build: func(c *compound) {
+			c.putFH(dir)
+			c.mainOp(opOpen)
+			c.Uint32(0) // seqid: unused in 4.1
+			c.Uint32(opts.access() | wantNoDeleg)
+			c.Uint32(0) // deny nothing
+			c.Uint64(v.session.clientID)
+			c.Opaque(owner)
+
+			c.Bool(opts.Create != NoCreate)
+			if opts.Create != NoCreate {
+				c.Bool(opts.Create == Guarded) // UNCHECKED4 is 0, GUARDED4 is 1
+				encodeSetAttr(c.Encoder, opts.attributes())
+			}
+
+			c.Uint32(claimNull)
+			c.String(name)
+			c.op(opGetFH)
+		},
+		parse: file.parseOpen,
+	})
 	if err != nil {
 		return nil, err
 	}
-	return f, nil
+	return file, nil
 }
 
 func (o *OpenOptions) access() uint32 {
@@ -79,25 +90,31 @@ func (o *OpenOptions) access() uint32 {
 	return accessWrite
 }
 
-// attributes returns those of a new file.
-func (o *OpenOptions) attributes() *SetAttr { return &SetAttr{Mode: new(cmp.Or(o.Mode, 0o644))} }
+// attributes returns the attributes of a new file.
+func (o *OpenOptions) attributes() *SetAttr {
+	mode := cmp.Or(o.Mode, 0o644)
+	return &SetAttr{Mode: &mode}
+}
 
-func (f *V4File) parseOpen(r *results) {
-	r.expect(opPutFH, opOpen)
-	f.open = decodeStateID(r.Decoder)
-	r.changeInfo()
-	r.Uint32() // rflags
-	decodeBitmap(r.Decoder)
-	switch kind := r.Uint32(); kind {
+// parseOpen reads the results of OpenFile's compound into f.
+func (f *V4File) parseOpen(reply *results) {
+	reply.expect(opPutFH, opOpen)
+	f.open = decodeStateID(reply.Decoder)
+	reply.skipChangeInfo()
+	reply.Uint32()              // rflags
+	decodeBitmap(reply.Decoder) // the attributes that were set
+
+	switch kind := reply.Uint32(); kind {
 	case delegNone:
 	case delegNoneExt:
-		if why := r.Uint32(); why == 1 || why == 2 { // WND4_CONTENTION, WND4_RESOURCE
-			r.Bool()
+		if why := reply.Uint32(); why == whyContention || why == whyResource {
+			reply.Bool() // whether the server will offer a delegation later
 		}
 	default:
-		r.Fail(fmt.Errorf("OPEN granted an unwanted delegation (type %d)", kind))
+		reply.Fail(fmt.Errorf("OPEN granted an unwanted delegation (type %d)", kind))
 	}
-	f.handle = r.getFH()
+
+	f.handle = reply.getFH()
 }
 
 // Handle returns the file's handle.
@@ -105,47 +122,59 @@ func (f *V4File) Handle() Handle { return f.handle }
 
 // Close closes the file. The server releases any locks acquired through it.
 func (f *V4File) Close(ctx context.Context) error {
-	return f.v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.putFH(f.handle)
-		c.mainOp(opClose)
-		c.Uint32(0)
-		f.open.encode(c.Encoder)
-	}, parse: func(r *results) { r.expect(opPutFH, opClose) }})
+	return f.client.session.do(ctx, request{
+		mutates: true,
+		build: func(c *compound) {
+			c.putFH(f.handle)
+			c.mainOp(opClose)
+			c.Uint32(0) // seqid: unused in 4.1
+			f.open.encode(c.Encoder)
+		},
+		parse: func(r *results) { r.expect(opPutFH, opClose) },
+	})
 }
 
 // Read reads from the file.
 func (f *V4File) Read(ctx context.Context, p []byte, off uint64) (n int, eof bool, err error) {
-	return readAll(p, off, f.v.readSize, func(part []byte, off uint64) (n int, eof bool, err error) {
-		err = f.v.session.do(ctx, request{build: func(c *compound) {
-			c.putFH(f.handle)
-			c.op(opRead)
-			f.open.encode(c.Encoder)
-			c.Uint64(off)
-			c.Uint32(uint32(len(part)))
-		}, parse: func(r *results) {
-			r.expect(opPutFH, opRead)
-			eof = r.Bool()
-			n = copy(part, r.Opaque(uint32(len(part))))
-		}})
-		return n, eof, err
+	return readAll(p, off, f.client.readSize, func(part []byte, off uint64) (count int, eof bool, err error) {
+		err = f.client.session.do(ctx, request{
+			build: func(c *compound) {
+				c.putFH(f.handle)
+				c.op(opRead)
+				f.open.encode(c.Encoder)
+				c.Uint64(off)
+				c.Uint32(uint32(len(part)))
+			},
+			parse: func(r *results) {
+				r.expect(opPutFH, opRead)
+				eof = r.Bool()
+				count = copy(part, r.Opaque(uint32(len(part))))
+			},
+		})
+		return count, eof, err
 	})
 }
 
 // Write writes to the file.
 func (f *V4File) Write(ctx context.Context, p []byte, off uint64) error {
-	return writeAll(p, off, f.v.writeSize, func(part []byte, off uint64) (w writeResult, err error) {
-		err = f.v.session.do(ctx, request{mutates: true, bytes: len(part), build: func(c *compound) {
-			c.putFH(f.handle)
-			c.mainOp(opWrite)
-			f.open.encode(c.Encoder)
-			c.Uint64(off)
-			c.Uint32(fileSync)
-			c.Opaque(part)
-		}, parse: func(r *results) {
-			r.expect(opPutFH, opWrite)
-			w.decode(r.Decoder)
-		}})
-		return w, err
+	return writeAll(p, off, f.client.writeSize, func(part []byte, off uint64) (result writeResult, err error) {
+		err = f.client.session.do(ctx, request{
+			mutates: true,
+			bytes:   len(part),
+			build: func(c *compound) {
+				c.putFH(f.handle)
+				c.mainOp(opWrite)
+				f.open.encode(c.Encoder)
+				c.Uint64(off)
+				c.Uint32(fileSync)
+				c.Opaque(part)
+			},
+			parse: func(r *results) {
+				r.expect(opPutFH, opWrite)
+				result.decode(r.Decoder)
+			},
+		})
+		return result, err
 	})
 }
 
@@ -166,65 +195,83 @@ const ToEnd = math.MaxUint64
 func (f *V4File) Lock(ctx context.Context, owner string, typ LockType, off, length uint64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	held, known := f.locks[owner]
-	var got stateID
-	err := f.v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.putFH(f.handle)
-		c.mainOp(opLock)
-		c.Uint32(uint32(typ))
-		c.Bool(false) // no reclaim
-		c.Uint64(off)
-		c.Uint64(length)
-		c.Bool(!known)
-		if known {
-			held.encode(c.Encoder)
-			c.Uint32(0)
-			return
-		}
-		c.Uint32(0)
-		f.open.encode(c.Encoder)
-		c.Uint32(0)
-		c.Uint64(f.v.session.clientID)
-		c.String(owner)
-	}, parse: func(r *results) {
-		r.expect(opPutFH, opLock)
-		got = decodeStateID(r.Decoder)
-	}})
-	if err == nil {
-		f.locks[owner] = got
+	var granted stateID
+	err := f.client.session.do(ctx, request{
+		mutates: true,
+		build: func(c *compound) {
+			c.putFH(f.handle)
+			c.mainOp(opLock)
+			c.Uint32(uint32(typ))
+			c.Bool(false) // no reclaim
+			c.Uint64(off)
+			c.Uint64(length)
+
+			// An owner's first lock refers to the open, and its later ones to its lock state.
+			c.Bool(!known)
+			if known {
+				held.encode(c.Encoder)
+				c.Uint32(0) // lock seqid: unused in 4.1
+				return
+			}
+			c.Uint32(0) // open seqid
+			f.open.encode(c.Encoder)
+			c.Uint32(0) // lock seqid
+			c.Uint64(f.client.session.clientID)
+			c.String(owner)
+		},
+		parse: func(r *results) {
+			r.expect(opPutFH, opLock)
+			granted = decodeStateID(r.Decoder)
+		},
+	})
+	if err != nil {
+		return err
 	}
-	return err
+
+	f.locks[owner] = granted
+	return nil
 }
 
 // TestLock sends LOCKT. It returns nil if owner could take the lock, and ErrDenied if not. It
 // changes nothing.
 func (f *V4File) TestLock(ctx context.Context, owner string, typ LockType, off, length uint64) error {
-	return f.v.session.do(ctx, request{build: func(c *compound) {
-		c.putFH(f.handle)
-		c.op(opLockT)
-		c.Uint32(uint32(typ))
-		c.Uint64(off)
-		c.Uint64(length)
-		c.Uint64(f.v.session.clientID)
-		c.String(owner)
-	}, parse: func(r *results) { r.expect(opPutFH, opLockT) }})
+	return f.client.session.do(ctx, request{
+		build: func(c *compound) {
+			c.putFH(f.handle)
+			c.op(opLockT)
+			c.Uint32(uint32(typ))
+			c.Uint64(off)
+			c.Uint64(length)
+			c.Uint64(f.client.session.clientID)
+			c.String(owner)
+		},
+		parse: func(r *results) { r.expect(opPutFH, opLockT) },
+	})
 }
 
 // Unlock releases a range.
 func (f *V4File) Unlock(ctx context.Context, owner string, off, length uint64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	held, known := f.locks[owner]
 	if !known {
 		return fmt.Errorf("nfsclient: owner %q never locked this file", owner)
 	}
-	return f.v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-		c.putFH(f.handle)
-		c.mainOp(opLockU)
-		c.Uint32(uint32(WriteLock))
-		c.Uint32(0)
-		held.encode(c.Encoder)
-		c.Uint64(off)
-		c.Uint64(length)
-	}, parse: func(r *results) { r.expect(opPutFH, opLockU) }})
+
+	return f.client.session.do(ctx, request{
+		mutates: true,
+		build: func(c *compound) {
+			c.putFH(f.handle)
+			c.mainOp(opLockU)
+			c.Uint32(uint32(WriteLock)) // the type does not matter
+			c.Uint32(0)                 // seqid: unused in 4.1
+			held.encode(c.Encoder)
+			c.Uint64(off)
+			c.Uint64(length)
+		},
+		parse: func(r *results) { r.expect(opPutFH, opLockU) },
+	})
 }

@@ -27,6 +27,7 @@ const (
 )
 
 const (
+	procCompound = 1
 	// sessionOverhead is the size of a request or reply, excluding its payload.
 	sessionOverhead = 4 << 10
 	maxOperations   = 16
@@ -65,35 +66,48 @@ type slot struct {
 
 // newSession creates a client ID and a session.
 func newSession(ctx context.Context, t *transport, minor uint32) (*session, serverChannel, error) {
-	s := &session{transport: t, minor: minor}
-	var ch serverChannel
+	sess := &session{transport: t, minor: minor}
 	if minor == 0 {
-		return s, serverChannel{maxReplyBytes: 1 << 30}, nil
+		return sess, serverChannel{maxReplyBytes: noChannel}, nil
 	}
+
 	// An EXCHANGE_ID that was sent twice replaces its own client ID if the first copy arrives late
 	// (RFC 8881 section 18.35.4, case 4). The client must then start over.
-	var err error = nfsstatus.ErrStaleClientID
-	for try := 0; try < 3 && errors.Is(err, nfsstatus.ErrStaleClientID); try++ {
-		var seq uint32
-		if seq, err = s.exchangeID(ctx); err == nil {
-			ch, err = s.createSession(ctx, seq)
+	const maxTries = 3
+	var channel serverChannel
+	var err error
+	for range maxTries {
+		channel, err = sess.establish(ctx)
+		if !errors.Is(err, nfsstatus.ErrStaleClientID) {
+			break
 		}
 	}
 	if err != nil {
-		return nil, ch, err
+		return nil, channel, err
 	}
-	n := min(t.cfg.Slots, int(ch.maxRequests))
-	if n < 1 {
-		return nil, ch, fmt.Errorf("nfsclient: the server granted a session without slots")
+
+	slotCount := min(t.cfg.Slots, int(channel.maxRequests))
+	if slotCount < 1 {
+		return nil, channel, fmt.Errorf("nfsclient: the server granted a session without slots")
 	}
-	s.slots = make([]slot, n)
-	s.free = make(chan struct{}, n)
-	s.busy = make([]bool, n)
-	for i := range s.slots {
-		s.slots[i].id = uint32(i)
-		s.free <- struct{}{}
+
+	sess.slots = make([]slot, slotCount)
+	sess.free = make(chan struct{}, slotCount)
+	sess.busy = make([]bool, slotCount)
+	for i := range sess.slots {
+		sess.slots[i].id = uint32(i)
+		sess.free <- struct{}{}
 	}
-	return s, ch, nil
+	return sess, channel, nil
+}
+
+// establish makes one attempt to create a client ID and a session.
+func (s *session) establish(ctx context.Context) (serverChannel, error) {
+	seq, err := s.exchangeID(ctx)
+	if err != nil {
+		return serverChannel{}, err
+	}
+	return s.createSession(ctx, seq)
 }
 
 // serverChannel holds the limits that the server grants for the fore channel.
@@ -105,20 +119,24 @@ type serverChannel struct {
 func (s *session) doSessionless(ctx context.Context, build func(c *compound), parse func(r *results)) (err error) {
 	ctx, done := s.limit(ctx)
 	defer done(&err)
+
 	for {
 		xid := xids.Add(1)
 		e := xdr.NewEncoder(make([]byte, 0, 512))
-		rpc.AppendCall(e, xid, rpc.ProgNFS, 4, 1, s.cfg.Auth)
+		rpc.AppendCall(e, xid, rpc.ProgNFS, 4, procCompound, s.cfg.Auth)
 		build(newCompound(e, s.minor))
-		res, err := s.newInflightCall(xid, e.Bytes()).await(ctx)
+		body, err := s.newInflightCall(xid, e.Bytes()).await(ctx)
 		if err != nil {
 			return err
 		}
-		r := parseCompound(res)
-		parse(r)
-		if err = r.check(); !errors.Is(err, nfsstatus.ErrDelay) && !errors.Is(err, nfsstatus.ErrGrace) {
+
+		reply := parseCompound(body)
+		parse(reply)
+		err = reply.check()
+		if !errors.Is(err, nfsstatus.ErrDelay) && !errors.Is(err, nfsstatus.ErrGrace) {
 			return s.countLostState(err)
 		}
+
 		s.delays.Add(1)
 		if !wait.Pause(ctx, retryDelay) {
 			return ctx.Err()
@@ -126,6 +144,7 @@ func (s *session) doSessionless(ctx context.Context, build func(c *compound), pa
 	}
 }
 
+// exchangeID obtains a client ID, and returns the sequence number for CREATE_SESSION.
 func (s *session) exchangeID(ctx context.Context) (seq uint32, err error) {
 	var verifier [verifierBytes]byte
 	_, _ = rand.Read(verifier[:]) // never fails
@@ -134,60 +153,72 @@ func (s *session) exchangeID(ctx context.Context) (seq uint32, err error) {
 		host, _ := os.Hostname() // the name is unique even without it
 		name = fmt.Sprintf("holdfast-client %s %d %x", host, os.Getpid(), verifier)
 	}
-	err = s.doSessionless(ctx, func(c *compound) {
+
+	build := func(c *compound) {
 		c.op(opExchangeID)
 		c.Fixed(verifier[:])
 		c.String(name)
 		c.Uint32(exchangeNonPNFS)
 		c.Uint32(0) // SP4_NONE
 		c.Uint32(0) // no implementation id
-	}, func(r *results) {
+	}
+	parse := func(r *results) {
 		r.expect(opExchangeID)
 		s.clientID = r.Uint64()
 		seq = r.Uint32()
-		r.Uint32() // flags
-		r.Uint32() // SP4_NONE
-		r.Uint64() // the server owner's minor ID
-		r.Opaque(maxOpaqueLimit)
+		r.Uint32()               // flags
+		r.Uint32()               // SP4_NONE
+		r.Uint64()               // the server owner's minor ID
+		r.Opaque(maxOpaqueLimit) // its major ID
 		s.scope = slices.Clone(r.Opaque(maxOpaqueLimit))
-	})
+	}
+
+	err = s.doSessionless(ctx, build, parse)
 	return seq, err
 }
 
-func (s *session) createSession(ctx context.Context, seq uint32) (ch serverChannel, err error) {
+// createSession obtains a session ID, and returns the limits that the server grants.
+func (s *session) createSession(ctx context.Context, seq uint32) (channel serverChannel, err error) {
 	size := uint32(s.cfg.IOBytes + sessionOverhead)
-	err = s.doSessionless(ctx, func(c *compound) {
+	build := func(c *compound) {
 		c.op(opCreateSession)
 		c.Uint64(s.clientID)
 		c.Uint32(seq)
-		c.Uint32(0) // no flags: the session is not persistent, and needs no back channel because this client takes no delegations
-		encodeChannel(c.Encoder, size, uint32(s.cfg.Slots))
-		encodeChannel(c.Encoder, sessionOverhead, 1)
-		c.Uint32(0x40000000) // a callback program number, from the transient range
-		c.Uint32(1)
+		// No flags: the session is not persistent, and needs no back channel because this client
+		// takes no delegations.
+		c.Uint32(0)
+		encodeChannel(c.Encoder, size, uint32(s.cfg.Slots)) // the fore channel
+		encodeChannel(c.Encoder, sessionOverhead, 1)        // the back channel
+		c.Uint32(0x40000000)                                // a callback program number, from the transient range
+		c.Uint32(1)                                         // the number of callback flavors
 		c.Uint32(rpc.AuthNone)
-	}, func(r *results) {
+	}
+	parse := func(r *results) {
 		r.expect(opCreateSession)
 		copy(s.id[:], r.Fixed(sessionIDBytes))
 		r.Uint32() // sequence
 		r.Uint32() // flags
 		r.Uint32() // header padding
-		ch.maxRequestBytes, ch.maxReplyBytes = r.Uint32(), r.Uint32()
+		channel.maxRequestBytes = r.Uint32()
+		channel.maxReplyBytes = r.Uint32()
 		r.Uint32() // cached reply bytes
 		r.Uint32() // operations
-		ch.maxRequests = r.Uint32()
-	})
-	return ch, err
+		channel.maxRequests = r.Uint32()
+	}
+
+	err = s.doSessionless(ctx, build, parse)
+	return channel, err
 }
 
+// encodeChannel appends a channel_attrs4.
 func encodeChannel(e *xdr.Encoder, size, requests uint32) {
-	e.Uint32(0)
-	e.Uint32(size)
-	e.Uint32(size)
+	e.Uint32(0)    // header padding
+	e.Uint32(size) // of a request
+	e.Uint32(size) // of a reply
 	e.Uint32(cachedReplyBytes)
 	e.Uint32(maxOperations)
 	e.Uint32(requests)
-	e.Uint32(0)
+	e.Uint32(0) // no RDMA
 }
 
 // acquire waits for a slot. It takes the lowest free slot, so that the server caches fewer replies.
@@ -197,6 +228,7 @@ func (s *session) acquire(ctx context.Context) (*slot, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	i := slices.Index(s.busy, false)
@@ -204,9 +236,9 @@ func (s *session) acquire(ctx context.Context) (*slot, error) {
 	return &s.slots[i], nil
 }
 
-func (s *session) release(sl *slot) {
+func (s *session) release(slot *slot) {
 	s.mu.Lock()
-	s.busy[sl.id] = false
+	s.busy[slot.id] = false
 	s.mu.Unlock()
 	s.free <- struct{}{}
 }
@@ -224,18 +256,21 @@ func (s *session) do(ctx context.Context, req request) (err error) {
 	if s.minor == 0 {
 		return s.doSessionless(ctx, req.build, req.parse)
 	}
+
 	ctx, done := s.limit(ctx)
 	defer done(&err)
+
 	for {
-		sl, err := s.acquire(ctx)
+		slot, err := s.acquire(ctx)
 		if err != nil {
 			return err
 		}
-		again, err := s.doSlot(ctx, sl, &req)
-		s.release(sl)
+		again, err := s.doSlot(ctx, slot, &req)
+		s.release(slot)
 		if !again {
 			return s.countLostState(err)
 		}
+
 		if !wait.Pause(ctx, retryDelay) {
 			return ctx.Err()
 		}
@@ -251,38 +286,48 @@ func (s *session) countLostState(err error) error {
 }
 
 // doSlot executes a request once. again means that it was not executed and may be retried.
-func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again bool, err error) {
-	if err := s.resolve(ctx, sl); err != nil {
+func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again bool, err error) {
+	if err := s.resolve(ctx, slot); err != nil {
 		return false, err
 	}
+
 	xid := xids.Add(1)
 	e := xdr.NewEncoder(buffers.Get(512 + req.bytes)[:0])
-	rpc.AppendCall(e, xid, rpc.ProgNFS, 4, 1, s.cfg.Auth)
-	c := newCompound(e, s.minor)
-	c.op(opSequence)
-	c.Fixed(s.id[:])
-	c.Uint32(sl.seq + 1)
-	c.Uint32(sl.id)
-	c.Uint32(uint32(len(s.slots) - 1))
-	c.Bool(req.mutates)
-	req.build(c)
-	f := s.newInflightCall(xid, e.Bytes())
-	res, err := f.await(ctx)
+	rpc.AppendCall(e, xid, rpc.ProgNFS, 4, procCompound, s.cfg.Auth)
+	args := newCompound(e, s.minor)
+	args.op(opSequence)
+	args.Fixed(s.id[:])
+	args.Uint32(slot.seq + 1)
+	args.Uint32(slot.id)
+	args.Uint32(uint32(len(s.slots) - 1)) // the highest slot
+	args.Bool(req.mutates)                // whether to cache the reply
+	req.build(args)
+
+	call := s.newInflightCall(xid, e.Bytes())
+	body, err := call.await(ctx)
 	if err != nil {
-		if ctx.Err() != nil && f.sent > 0 {
-			sl.unresolved = f
+		if ctx.Err() != nil && call.sent > 0 {
+			slot.unresolved = call
 		}
 		return false, err
 	}
-	defer f.done()
-	r := parseCompound(res)
-	if again, err := s.parseSequence(sl, r, !req.mutates); err != nil || again {
+	defer call.done()
+
+	reply := parseCompound(body)
+	if again, err := s.parseSequence(slot, reply, !req.mutates); err != nil || again {
 		return again, err
 	}
-	req.parse(r)
-	err = r.check()
+	req.parse(reply)
+	err = reply.check()
 	failed, ok := errors.AsType[*Error](err)
-	if ok && (failed.Status == nfsstatus.ErrDelay || failed.Status == nfsstatus.ErrGrace) && (!req.mutates || failed.index <= c.main) {
+	if !ok {
+		return false, err
+	}
+
+	// A request must not be repeated once its change has been made.
+	postponed := failed.Status == nfsstatus.ErrDelay || failed.Status == nfsstatus.ErrGrace
+	changedNothing := !req.mutates || failed.index <= args.main
+	if postponed && changedNothing {
 		s.delays.Add(1)
 		return true, nil
 	}
@@ -291,30 +336,34 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 
 // parseSequence reads the result of SEQUENCE and advances the slot. again means that the request
 // was not executed, or that its reply was lost and it is safe to repeat.
-func (s *session) parseSequence(sl *slot, r *results, repeatable bool) (again bool, err error) {
-	r.expect(opSequence)
-	err = r.check()
+func (s *session) parseSequence(slot *slot, reply *results, repeatable bool) (again bool, err error) {
+	reply.expect(opSequence)
+	err = reply.check()
 	switch {
 	case errors.Is(err, nfsstatus.ErrDelay):
 		s.delays.Add(1)
 		return true, nil
 	case errors.Is(err, nfsstatus.ErrRetryUncachedRep) && repeatable:
-		sl.seq++
+		slot.seq++
 		return true, nil
 	case err != nil:
 		return false, err
 	}
-	sl.seq++
-	r.Fixed(sessionIDBytes)
-	seq, id := r.Uint32(), r.Uint32()
-	r.Uint32()
-	r.Uint32()
-	flags := r.Uint32()
-	if err := r.check(); err != nil {
+	slot.seq++
+
+	reply.Fixed(sessionIDBytes)
+	seq := reply.Uint32()
+	slotID := reply.Uint32()
+	reply.Uint32() // highest slot
+	reply.Uint32() // target highest slot
+	flags := reply.Uint32()
+	if err := reply.check(); err != nil {
 		return false, err
 	}
-	if seq != sl.seq || id != sl.id {
-		return false, fmt.Errorf("nfsclient: the reply to request %d of slot %d is for request %d of slot %d", sl.seq, sl.id, seq, id)
+
+	if seq != slot.seq || slotID != slot.id {
+		return false, fmt.Errorf("nfsclient: the reply to request %d of slot %d is for request %d of slot %d",
+			slot.seq, slot.id, seq, slotID)
 	}
 	if flags&seqLostState != 0 {
 		s.lostStateOnce.Do(func() { s.lostState.Add(1) })
@@ -324,27 +373,39 @@ func (s *session) parseSequence(sl *slot, r *results, repeatable bool) (again bo
 
 // resolve waits for the reply to an abandoned request, so that the slot's sequence number is known
 // again.
-func (s *session) resolve(ctx context.Context, sl *slot) error {
-	if sl.unresolved == nil {
+func (s *session) resolve(ctx context.Context, slot *slot) error {
+	if slot.unresolved == nil {
 		return nil
 	}
-	res, err := sl.unresolved.await(ctx)
+
+	body, err := slot.unresolved.await(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
-			sl.unresolved = nil
+			slot.unresolved = nil
 		}
 		return err
 	}
-	_, err = s.parseSequence(sl, parseCompound(res), true)
-	sl.unresolved.done()
-	sl.unresolved = nil
+
+	_, err = s.parseSequence(slot, parseCompound(body), true /* repeatable */)
+	slot.unresolved.done()
+	slot.unresolved = nil
 	return err
+}
+
+// ping sends a request that has no operations of its own.
+func (s *session) ping(ctx context.Context) error {
+	empty := request{
+		build: func(*compound) {},
+		parse: func(*results) {},
+	}
+	return s.do(ctx, empty)
 }
 
 // renew renews the lease of an idle client until ctx is done.
 func (s *session) renew(ctx context.Context, lease time.Duration) {
-	for wait.Pause(ctx, max(lease/3, 100*time.Millisecond)) {
-		err := s.do(ctx, request{build: func(*compound) {}, parse: func(*results) {}})
+	interval := max(lease/3, 100*time.Millisecond)
+	for wait.Pause(ctx, interval) {
+		err := s.ping(ctx)
 		if err != nil && ctx.Err() == nil {
 			s.cfg.Log.Error("failed to renew the lease", "err", err)
 		}
@@ -356,27 +417,37 @@ func (s *session) destroy(ctx context.Context) error {
 	if s.minor == 0 {
 		return nil
 	}
-	end := func() error {
-		return s.doSessionless(ctx, func(c *compound) {
-			c.op(opDestroySession)
-			c.Fixed(s.id[:])
-		}, func(r *results) { r.expect(opDestroySession) })
-	}
-	err := end()
-	if errors.Is(err, nfsstatus.ErrConnNotBound) { // the connection is new; any request with SEQUENCE binds it to the session
-		if err = s.do(ctx, request{build: func(*compound) {}, parse: func(*results) {}}); err == nil {
-			err = end()
+
+	err := s.destroySession(ctx)
+	if errors.Is(err, nfsstatus.ErrConnNotBound) {
+		// The connection is new. Any request with SEQUENCE binds it to the session.
+		if err := s.ping(ctx); err != nil {
+			return err
 		}
+		err = s.destroySession(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	err = s.doSessionless(ctx, func(c *compound) {
+
+	build := func(c *compound) {
 		c.op(opDestroyClientID)
 		c.Uint64(s.clientID)
-	}, func(r *results) { r.expect(opDestroyClientID) })
+	}
+	parse := func(r *results) { r.expect(opDestroyClientID) }
+	err = s.doSessionless(ctx, build, parse)
 	if errors.Is(err, nfsstatus.ErrClientIDBusy) {
 		return nil
 	}
 	return err
+}
+
+// destroySession sends DESTROY_SESSION.
+func (s *session) destroySession(ctx context.Context) error {
+	build := func(c *compound) {
+		c.op(opDestroySession)
+		c.Fixed(s.id[:])
+	}
+	parse := func(r *results) { r.expect(opDestroySession) }
+	return s.doSessionless(ctx, build, parse)
 }

@@ -43,11 +43,34 @@ const (
 )
 
 var opNames = map[uint32]string{
-	opClose: "CLOSE", opCreate: "CREATE", opGetAttr: "GETATTR", opGetFH: "GETFH", opLock: "LOCK", opLockT: "LOCKT",
-	opLockU: "LOCKU", opLookup: "LOOKUP", opOpen: "OPEN", opPutFH: "PUTFH", opPutRootFH: "PUTROOTFH", opRead: "READ", opReadDir: "READDIR",
-	opRemove: "REMOVE", opRename: "RENAME", opSaveFH: "SAVEFH", opSetAttr: "SETATTR", opWrite: "WRITE", opExchangeID: "EXCHANGE_ID",
-	opCreateSession: "CREATE_SESSION", opDestroySession: "DESTROY_SESSION", opSequence: "SEQUENCE", opDestroyClientID: "DESTROY_CLIENTID",
-	opReclaimComplete: "RECLAIM_COMPLETE", opReadLink: "READLINK", opSeek: "SEEK", opGetXattr: "GETXATTR", opListXattrs: "LISTXATTRS",
+	opClose:           "CLOSE",
+	opCreate:          "CREATE",
+	opGetAttr:         "GETATTR",
+	opGetFH:           "GETFH",
+	opLock:            "LOCK",
+	opLockT:           "LOCKT",
+	opLockU:           "LOCKU",
+	opLookup:          "LOOKUP",
+	opOpen:            "OPEN",
+	opPutFH:           "PUTFH",
+	opPutRootFH:       "PUTROOTFH",
+	opRead:            "READ",
+	opReadDir:         "READDIR",
+	opRemove:          "REMOVE",
+	opRename:          "RENAME",
+	opSaveFH:          "SAVEFH",
+	opSetAttr:         "SETATTR",
+	opWrite:           "WRITE",
+	opExchangeID:      "EXCHANGE_ID",
+	opCreateSession:   "CREATE_SESSION",
+	opDestroySession:  "DESTROY_SESSION",
+	opSequence:        "SEQUENCE",
+	opDestroyClientID: "DESTROY_CLIENTID",
+	opReclaimComplete: "RECLAIM_COMPLETE",
+	opReadLink:        "READLINK",
+	opSeek:            "SEEK",
+	opGetXattr:        "GETXATTR",
+	opListXattrs:      "LISTXATTRS",
 }
 
 // Sizes of RFC 8881 section 3.
@@ -64,7 +87,7 @@ const (
 // compound builds the arguments of a COMPOUND.
 type compound struct {
 	*xdr.Encoder
-	opsAt int
+	opsAt int // the offset at which ops is encoded
 	ops   uint32
 	// main is the index of the operation that must not be executed twice. After a DELAY at or
 	// before it, the whole compound can be repeated.
@@ -76,21 +99,21 @@ func newCompound(e *xdr.Encoder, minor uint32) *compound {
 	e.Uint32(0) // tag
 	e.Uint32(minor)
 	c := &compound{Encoder: e, opsAt: e.Len()}
-	e.Uint32(0)
+	e.Uint32(0) // the number of operations, which op updates
 	return c
 }
 
 // op starts an operation; its arguments are appended next.
-func (c *compound) op(n uint32) {
-	c.Uint32(n)
+func (c *compound) op(opcode uint32) {
+	c.Uint32(opcode)
 	c.ops++
 	c.PutUint32(c.opsAt, c.ops)
 }
 
 // mainOp is like op, for the compound's main operation.
-func (c *compound) mainOp(n uint32) {
+func (c *compound) mainOp(opcode uint32) {
 	c.main = int(c.ops)
-	c.op(n)
+	c.op(opcode)
 }
 
 func (c *compound) putFH(h Handle) {
@@ -114,40 +137,45 @@ type results struct {
 // parseCompound reads the header of a COMPOUND's results. The status matters only if there are
 // none, since it repeats that of the last operation.
 func parseCompound(b []byte) *results {
+	const maxResults, minResultBytes = 1000, 8
 	r := &results{Decoder: xdr.NewDecoder(b), index: -1}
 	r.status = nfsstatus.Status(r.Uint32())
-	r.Opaque(maxOpaqueLimit)
-	r.left = r.Count(1000, 8)
+	r.Opaque(maxOpaqueLimit) // tag
+	r.left = r.Count(maxResults, minResultBytes)
 	return r
 }
 
 // expect reads the opcodes and statuses of the next results, of which all but the last must be
 // empty. Any failure, including a status other than OK, stops the decoder; check reports it.
 func (r *results) expect(ops ...uint32) {
-	for _, n := range ops {
-		if r.left == 0 && r.index < 0 && r.status != nfsstatus.OK {
+	for _, want := range ops {
+		noResults := r.left == 0 && r.index < 0
+		if noResults && r.status != nfsstatus.OK {
 			r.Fail(&Error{Op: "COMPOUND", Status: r.status})
 		} else if r.left == 0 {
-			r.Fail(fmt.Errorf("it ends before %s", opNames[n]))
+			r.Fail(fmt.Errorf("it ends before %s", opNames[want]))
 		}
+
 		got := r.Uint32()
 		status := nfsstatus.Status(r.Uint32())
 		r.left--
 		r.index++
-		if got != n && status != nfsstatus.ErrOpIllegal {
-			r.Fail(fmt.Errorf("operation %d instead of %s", got, opNames[n]))
+
+		if got != want && status != nfsstatus.ErrOpIllegal {
+			r.Fail(fmt.Errorf("operation %d instead of %s", got, opNames[want]))
 		} else if status != nfsstatus.OK {
-			r.Fail(&Error{Op: opNames[n], Status: status, index: r.index})
+			r.Fail(&Error{Op: opNames[want], Status: status, index: r.index})
 		}
 	}
 }
 
 // check returns the first failure: an *Error, or what is wrong with the reply.
 func (r *results) check() error {
-	if _, failed := r.Err().(*Error); failed || r.Err() == nil {
-		return r.Err()
+	err := r.Err()
+	if _, isStatus := err.(*Error); isStatus || err == nil {
+		return err
 	}
-	return fmt.Errorf("nfsclient: malformed reply: %w", r.Err())
+	return fmt.Errorf("nfsclient: malformed reply: %w", err)
 }
 
 func (r *results) getFH() Handle {
@@ -155,16 +183,16 @@ func (r *results) getFH() Handle {
 	return Handle(r.Opaque(maxHandleBytes))
 }
 
-func (r *results) getAttr(a *Attr) {
+func (r *results) getAttr(attr *Attr) {
 	r.expect(opGetAttr)
-	decodeAttr(r.Decoder, a, nil)
+	decodeAttr(r.Decoder, attr, nil)
 }
 
-// changeInfo skips change_info4.
-func (r *results) changeInfo() {
-	r.Bool()
-	r.Uint64()
-	r.Uint64()
+// skipChangeInfo skips a change_info4.
+func (r *results) skipChangeInfo() {
+	r.Bool()   // atomic
+	r.Uint64() // before
+	r.Uint64() // after
 }
 
 // bitmap is bitmap4.
@@ -223,14 +251,17 @@ const (
 )
 
 var (
-	attrsFull   = makeBitmap(attrType, attrChange, attrSize, attrFileID, attrMode, attrNumLinks, attrOwner, attrGroup, attrSpaceUsed, attrAccess, attrMetadata, attrModify)
+	attrsFull = makeBitmap(attrType, attrChange, attrSize, attrFileID, attrMode, attrNumLinks, attrOwner, attrGroup,
+		attrSpaceUsed, attrAccess, attrMetadata, attrModify)
 	attrsServer = makeBitmap(attrLeaseTime, attrMaxRead, attrMaxWrite)
 	attrsName   = makeBitmap(attrRDError, attrFileID)
-	attrsList   = makeBitmap(attrType, attrChange, attrSize, attrRDError, attrFileID, attrMode, attrNumLinks, attrOwner, attrGroup, attrSpaceUsed, attrAccess,
+	attrsList   = makeBitmap(attrType, attrChange, attrSize, attrRDError, attrFileID, attrMode, attrNumLinks, attrOwner,
+		attrGroup, attrSpaceUsed, attrAccess,
 		attrMetadata, attrModify)
-	// Those of a Reader.
+	// copyBits are the attributes that a Reader always asks for.
 	copyBits = []uint32{
-		attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode, attrNumLinks, attrOwner, attrGroup, attrRawDev, attrSpaceUsed,
+		attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode, attrNumLinks, attrOwner, attrGroup, attrRawDev,
+		attrSpaceUsed,
 		attrAccess, attrCreate, attrMetadata, attrModify,
 	}
 	attrsCopy     = makeBitmap(append(copyBits, attrMountedOn)...)
@@ -245,76 +276,81 @@ type serverLimits struct {
 
 // decodeAttr decodes a fattr4. limits may be nil. An attribute that this client never requests puts
 // the decoder into its error state.
-func decodeAttr(d *xdr.Decoder, a *Attr, limits *serverLimits) {
+func decodeAttr(d *xdr.Decoder, attr *Attr, limits *serverLimits) {
 	if limits == nil {
 		limits = new(serverLimits)
 	}
+
+	const maxValuesBytes = 64 << 10
 	mask := decodeBitmap(d)
-	values := xdr.NewDecoder(d.Opaque(64 << 10))
+	values := xdr.NewDecoder(d.Opaque(maxValuesBytes))
 	for word, bits := range mask {
 		for bit := range uint32(32) {
 			if bits&(1<<bit) != 0 {
-				decodeOneAttr(values, uint32(word)*32+bit, a, limits)
+				decodeOneAttr(values, uint32(word)*32+bit, attr, limits)
 			}
 		}
 	}
+
 	if values.Err() != nil {
 		d.Fail(values.Err())
 	}
 }
 
-func decodeOneAttr(d *xdr.Decoder, bit uint32, a *Attr, limits *serverLimits) {
+// decodeOneAttr reads the value of the attribute with the number bit.
+func decodeOneAttr(d *xdr.Decoder, bit uint32, attr *Attr, limits *serverLimits) {
 	switch bit {
 	case attrType:
-		a.Type = FileType(d.Uint32())
+		attr.Type = FileType(d.Uint32())
 	case attrChange:
-		a.Change = d.Uint64()
+		attr.Change = d.Uint64()
 	case attrSize:
-		a.Size = d.Uint64()
+		attr.Size = d.Uint64()
 	case attrLeaseTime:
 		limits.leaseSeconds = d.Uint32()
 	case attrRDError:
 		d.Uint32()
 	case attrFileID:
-		a.FileID = d.Uint64()
+		attr.FileID = d.Uint64()
 	case attrMaxRead:
 		limits.maxRead = d.Uint64()
 	case attrMaxWrite:
 		limits.maxWrite = d.Uint64()
 	case attrMode:
-		a.Mode = d.Uint32()
+		attr.Mode = d.Uint32()
 	case attrNumLinks:
-		a.Nlink = d.Uint32()
+		attr.Nlink = d.Uint32()
 	case attrOwner:
-		a.UID, a.Owner = decodeOwner(d)
+		attr.UID, attr.Owner = decodeOwner(d)
 	case attrGroup:
-		a.GID, a.Group = decodeOwner(d)
+		attr.GID, attr.Group = decodeOwner(d)
 	case attrFSID:
-		a.FSID = [2]uint64{d.Uint64(), d.Uint64()}
+		attr.FSID = [2]uint64{d.Uint64(), d.Uint64()}
 	case attrHandle:
-		a.Handle = Handle(d.Opaque(maxHandleBytes))
+		attr.Handle = Handle(d.Opaque(maxHandleBytes))
 	case attrMountedOn:
-		a.MountedOn = d.Uint64()
+		attr.MountedOn = d.Uint64()
 	case attrRawDev:
-		a.Rdev = d.Uint64()
+		attr.Rdev = d.Uint64()
 	case attrCreate:
-		a.Btime = decodeTime(d)
+		attr.Btime = decodeTime(d)
 	case attrSpaceUsed:
-		a.Used = d.Uint64()
+		attr.Used = d.Uint64()
 	case attrAccess:
-		a.Atime = decodeTime(d)
+		attr.Atime = decodeTime(d)
 	case attrMetadata:
-		a.Ctime = decodeTime(d)
+		attr.Ctime = decodeTime(d)
 	case attrModify:
-		a.Mtime = decodeTime(d)
+		attr.Mtime = decodeTime(d)
 	default:
 		d.Fail(fmt.Errorf("attribute %d was not requested", bit))
 	}
 }
 
 func decodeTime(d *xdr.Decoder) int64 {
-	s := d.Int64()
-	return s*1e9 + int64(d.Uint32())
+	seconds := d.Int64()
+	nanos := int64(d.Uint32())
+	return seconds*1e9 + nanos
 }
 
 // UnknownID is the ID of an owner or a group that is given as a name other than root.
@@ -322,28 +358,31 @@ const UnknownID = 65534
 
 // decodeOwner reads an owner or group, given as a number or a name.
 func decodeOwner(d *xdr.Decoder) (id uint32, name string) {
-	s := d.String(maxOpaqueLimit)
-	if id, err := strconv.ParseUint(s, 10, 32); err == nil {
+	owner := d.String(maxOpaqueLimit)
+	if id, err := strconv.ParseUint(owner, 10, 32); err == nil {
 		return uint32(id), ""
 	}
-	if name, _, _ := strings.Cut(s, "@"); name == "root" {
+	if name, _, _ := strings.Cut(owner, "@"); name == "root" {
 		return 0, ""
 	}
-	return UnknownID, cmp.Or(s, "@")
+
+	// An empty name would tell the caller that the server has sent a number.
+	return UnknownID, cmp.Or(owner, "@")
 }
 
-// encodeSetAttr appends the fattr4 for the attributes specified in s.
-func encodeSetAttr(e *xdr.Encoder, s *SetAttr) {
+// encodeSetAttr appends the fattr4 for the attributes specified in set.
+func encodeSetAttr(e *xdr.Encoder, set *SetAttr) {
 	var bits []uint32
 	values := xdr.NewEncoder(make([]byte, 0, 64))
-	if s.Size != nil {
+	if set.Size != nil {
 		bits = append(bits, attrSize)
-		values.Uint64(*s.Size)
+		values.Uint64(*set.Size)
 	}
-	if s.Mode != nil {
+	if set.Mode != nil {
 		bits = append(bits, attrMode)
-		values.Uint32(*s.Mode)
+		values.Uint32(*set.Mode)
 	}
+
 	makeBitmap(bits...).encode(e)
 	e.Opaque(values.Bytes())
 }
@@ -354,12 +393,12 @@ func encodeSetAttr(e *xdr.Encoder, s *SetAttr) {
 type stateID [stateOtherBytes]byte
 
 func (s stateID) encode(e *xdr.Encoder) {
-	e.Uint32(0)
+	e.Uint32(0) // sequence number
 	e.Fixed(s[:])
 }
 
 func decodeStateID(d *xdr.Decoder) (s stateID) {
-	d.Uint32()
+	d.Uint32() // sequence number
 	copy(s[:], d.Fixed(stateOtherBytes))
 	return s
 }

@@ -112,10 +112,11 @@ type Claim struct {
 
 // Lock returns the Claim for a byte-range lock.
 func Lock(number uint64, client netip.Addr, offset uint64, write bool) Claim {
+	kind := ReadLock
 	if write {
-		return Claim{WriteLock, number, client, offset}
+		kind = WriteLock
 	}
-	return Claim{ReadLock, number, client, offset}
+	return Claim{Kind: kind, Number: number, Client: client, Offset: offset}
 }
 
 // Stage is how far a switch has got.
@@ -137,15 +138,20 @@ func (k ClaimKind) IsLock() bool { return k == ReadLock || k == WriteLock }
 func (s *Server) Check() error {
 	switch {
 	case len(s.Exports) > MaxExports || len(s.Clients) > MaxClients || len(s.Claims) > MaxClaims:
-		return fmt.Errorf("the old server may have at most %d exports, %d clients and %d locks", MaxExports, MaxClients, MaxClaims)
+		return fmt.Errorf("the old server may have at most %d exports, %d clients and %d locks",
+			MaxExports, MaxClients, MaxClaims)
 	case len(s.Scope) > maxOpaqueBytes || len(s.Name) > maxOpaqueBytes:
 		return errors.New("the old server's name or scope is too long")
 	case s.GraceSeconds > maxGrace:
 		return fmt.Errorf("the grace period may last at most %d seconds", maxGrace)
 	}
+
 	for i := range s.Exports {
-		if x := &s.Exports[i]; int(x.Parent) > len(s.Exports) || int(x.Parent) == i+1 || len(x.Handle) > MaxHandleBytes {
-			return fmt.Errorf("the old server's export %s has an invalid parent or handle", x.Path)
+		export := &s.Exports[i]
+		position := i + 1
+		badParent := int(export.Parent) > len(s.Exports) || int(export.Parent) == position
+		if badParent || len(export.Handle) > MaxHandleBytes {
+			return fmt.Errorf("the old server's export %s has an invalid parent or handle", export.Path)
 		}
 	}
 	return nil

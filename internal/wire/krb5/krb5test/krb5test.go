@@ -20,7 +20,10 @@ import (
 )
 
 // Realm and Server are the names of the service for which tickets are issued.
-const Realm, Server = "EXAMPLE.COM", "nfs/files.example.com"
+const (
+	Realm  = "EXAMPLE.COM"
+	Server = "nfs/files.example.com"
+)
 
 // KDC knows one key of the service.
 type KDC struct {
@@ -35,8 +38,9 @@ func New(t testing.TB) *KDC { return NewKey(t, Server, 1, etypeID.AES256_CTS_HMA
 
 // NewKey returns a KDC whose key depends only on the arguments.
 func NewKey(t testing.TB, principal string, version uint8, enctype int32) *KDC {
-	k := &KDC{t, keytab.New(), int(version), enctype}
-	k.must(k.keytab.AddEntry(principal, Realm, string(rune('a'+version)), time.Unix(1e9, 0), version, enctype))
+	k := &KDC{t: t, keytab: keytab.New(), version: int(version), enctype: enctype}
+	password := string(rune('a' + version))
+	k.must(k.keytab.AddEntry(principal, Realm, password, time.Unix(1e9, 0), version, enctype))
 	return k
 }
 
@@ -71,44 +75,56 @@ type Request struct {
 }
 
 // Token returns a client's first token, and the client's end of the context.
-func (k *KDC) Token(r Request) ([]byte, *krb5.Context) {
-	if r.Realm == "" {
-		r.Realm = Realm
+func (k *KDC) Token(spec Request) ([]byte, *krb5.Context) {
+	if spec.Realm == "" {
+		spec.Realm = Realm
 	}
-	r.Lifetime = cmp.Or(r.Lifetime, time.Hour)
+	spec.Lifetime = cmp.Or(spec.Lifetime, time.Hour)
+
 	now := time.Now().UTC()
-	client := types.NewPrincipalName(nametype.KRB_NT_PRINCIPAL, r.Client)
-	server := types.PrincipalName{NameType: nametype.KRB_NT_SRV_HST, NameString: k.keytab.Entries[0].Principal.Components}
-	ticket, key, err := messages.NewTicket(client, r.Realm, server, Realm, types.NewKrbFlags(), k.keytab, k.enctype, k.version, now, now, now.Add(r.Lifetime), now)
+	client := types.NewPrincipalName(nametype.KRB_NT_PRINCIPAL, spec.Client)
+	server := types.PrincipalName{
+		NameType:   nametype.KRB_NT_SRV_HST,
+		NameString: k.keytab.Entries[0].Principal.Components,
+	}
+	ticket, sessionKey, err := messages.NewTicket(client, spec.Realm, server, Realm, types.NewKrbFlags(), k.keytab,
+		k.enctype, k.version, now, now, now.Add(spec.Lifetime), now)
 	k.must(err)
-	auth, err := types.NewAuthenticator(r.Realm, client)
+
+	auth, err := types.NewAuthenticator(spec.Realm, client)
 	k.must(err)
 	library, err := crypto.GetEtype(k.enctype)
 	k.must(err)
 	k.must(auth.GenerateSeqNumberAndSubKey(k.enctype, library.GetKeyByteSize()))
-	auth.CTime = auth.CTime.Add(r.Ahead)
-	req, err := messages.NewAPReq(ticket, key, auth)
+	auth.CTime = auth.CTime.Add(spec.Ahead)
+
+	req, err := messages.NewAPReq(ticket, sessionKey, auth)
 	k.must(err)
-	if r.Edit != nil {
+	if spec.Edit != nil {
 		serviceKey := k.keytab.Entries[0].Key
 		plainTicket, err := crypto.DecryptEncPart(req.Ticket.EncPart, serviceKey, keyusage.KDC_REP_TICKET)
 		k.must(err)
 		plainAuth, err := auth.Marshal()
 		k.must(err)
-		r.Edit(&plainTicket, &plainAuth)
+
+		spec.Edit(&plainTicket, &plainAuth)
 		req.Ticket.EncPart, err = crypto.GetEncryptedData(plainTicket, serviceKey, keyusage.KDC_REP_TICKET, k.version)
 		k.must(err)
-		req.EncryptedAuthenticator, err = crypto.GetEncryptedData(plainAuth, key, keyusage.AP_REQ_AUTHENTICATOR, 0)
+		req.EncryptedAuthenticator, err = crypto.GetEncryptedData(plainAuth, sessionKey, keyusage.AP_REQ_AUTHENTICATOR,
+			0)
 		k.must(err)
 	}
-	if r.Mutual {
+	if spec.Mutual {
 		types.SetFlag(&req.APOptions, flags.APOptionMutualRequired)
 	}
+
 	message, err := req.Marshal()
 	k.must(err)
-	token, err := asn1.Marshal(asn1.RawValue{Class: asn1.ClassApplication, IsCompound: true, Bytes: append([]byte(krb5.OID+"\x01\x00"), message...)})
+	body := append([]byte(krb5.OID+"\x01\x00"), message...)
+	token, err := asn1.Marshal(asn1.RawValue{Class: asn1.ClassApplication, IsCompound: true, Bytes: body})
 	k.must(err)
-	c, err := krb5.NewContext(krb5.Initiator, k.enctype, auth.SubKey.KeyValue, uint64(auth.SeqNumber))
+
+	context, err := krb5.NewContext(krb5.Initiator, k.enctype, auth.SubKey.KeyValue, uint64(auth.SeqNumber))
 	k.must(err)
-	return token, c
+	return token, context
 }
