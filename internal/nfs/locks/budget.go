@@ -52,84 +52,90 @@ func (t *Budget) Usage() (limit, used uint64) { return uint64(t.limit), uint64(t
 
 // TakeLimit returns and clears the limit that caused the last request to be refused.
 func (t *Budget) TakeLimit() Limit {
-	l := t.limitHit
+	limit := t.limitHit
 	t.limitHit = ""
-	return l
+	return limit
 }
 
 // hostAddr returns addr without its port.
 func hostAddr(addr string) string {
-	if ap, err := netip.ParseAddrPort(addr); err == nil {
-		return ap.Addr().String()
+	if addrPort, err := netip.ParseAddrPort(addr); err == nil {
+		return addrPort.Addr().String()
 	}
 	return addr
 }
 
-// hostOf returns the entry for a client's address.
+// hostOf returns the entry for a client's address, creating it if needed.
 func (t *Budget) hostOf(addr string) *host {
 	addr = hostAddr(addr)
-	h := t.hosts[addr]
-	if h == nil {
-		h = &host{addr: addr}
-		t.hosts[addr] = h
+	entry := t.hosts[addr]
+	if entry == nil {
+		entry = &host{addr: addr}
+		t.hosts[addr] = entry
 	}
-	return h
+	return entry
 }
 
 // Charge adds n bytes to a client's usage. n may be negative.
-func (t *Budget) Charge(c *Client, n int) {
+func (t *Budget) Charge(client *Client, n int) {
 	t.bytes += n
-	c.bytes += n
-	c.host.bytes += n
+	client.bytes += n
+	client.host.bytes += n
 }
 
 // attachHost moves a client and its usage to the host for its address.
-func (t *Budget) attachHost(c *Client) {
-	t.detachHost(c)
-	addr := c.addr
-	if c.v3 != nil {
-		addr = budgetKey(addr, c.owner)
+func (t *Budget) attachHost(client *Client) {
+	t.detachHost(client)
+
+	addr := client.addr
+	if client.v3 != nil {
+		addr = budgetKey(addr, client.owner)
 	}
-	c.host = t.hostOf(addr)
-	c.host.clients++
-	c.host.bytes += c.bytes
+
+	client.host = t.hostOf(addr)
+	client.host.clients++
+	client.host.bytes += client.bytes
 }
 
 // detachHost removes a client from its host.
-func (t *Budget) detachHost(c *Client) {
-	h := c.host
-	if h == nil {
+func (t *Budget) detachHost(client *Client) {
+	host := client.host
+	if host == nil {
 		return
 	}
-	h.clients--
-	h.bytes -= c.bytes
-	c.host = nil
-	if h.clients == 0 {
-		delete(t.hosts, h.addr)
+
+	host.clients--
+	host.bytes -= client.bytes
+	client.host = nil
+	if host.clients == 0 {
+		delete(t.hosts, host.addr)
 	}
 }
 
 // HasSpace reports whether a client may use n more bytes. If not, it records which limit was hit.
-func (t *Budget) HasSpace(c *Client, n int) bool { return t.hasSpace(c.host, n) }
+func (t *Budget) HasSpace(client *Client, n int) bool { return t.hasSpace(client.host, n) }
 
-func (t *Budget) hasSpace(h *host, n int) bool {
-	l := t.exceededLimit(h, n)
-	return l == "" || t.RecordLimit(l)
+func (t *Budget) hasSpace(host *host, n int) bool {
+	if limit := t.exceededLimit(host, n); limit != "" {
+		t.RecordLimit(limit)
+		return false
+	}
+	return true
 }
 
 // exceededLimit returns the limit that n more bytes for an address would exceed, or "".
-func (t *Budget) exceededLimit(h *host, n int) Limit {
+func (t *Budget) exceededLimit(host *host, n int) Limit {
 	switch {
 	case t.bytes+n > t.limit:
 		return LimitBytes
-	case h.bytes+n > t.limit/hostShare:
+	case host.bytes+n > t.limit/hostShare:
 		return LimitHostBytes
 	}
 	return ""
 }
 
-// RecordLimit records which limit a request hit. It always returns false, for use in conditions.
-func (t *Budget) RecordLimit(l Limit) bool {
-	t.limitHit = l
+// RecordLimit records which limit a request hit. It always returns false.
+func (t *Budget) RecordLimit(limit Limit) bool {
+	t.limitHit = limit
 	return false
 }

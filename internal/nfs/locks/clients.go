@@ -32,8 +32,8 @@ func (c *Client) Lapsed() bool { return c.lapsedAt != 0 }
 // HoldsFiles reports whether the client has opens or delegations, other than those that it may not
 // know of and so cannot release.
 func (c *Client) HoldsFiles() bool {
-	for _, o := range c.opens {
-		if !o.is(doubtful) {
+	for _, open := range c.opens {
+		if !open.is(doubtful) {
 			return true
 		}
 	}
@@ -42,8 +42,8 @@ func (c *Client) HoldsFiles() bool {
 
 // IsLinux reports whether a client identifies itself as the Linux kernel client.
 func (t *Table) IsLinux(id ClientID) bool {
-	c := t.index.clients[id]
-	return c != nil && c.isLinux()
+	client := t.index.clients[id]
+	return client != nil && client.isLinux()
 }
 
 func (c *Client) isLinux() bool { return strings.HasPrefix(c.owner, "Linux NFSv4.") }
@@ -51,109 +51,118 @@ func (c *Client) isLinux() bool { return strings.HasPrefix(c.owner, "Linux NFSv4
 // LimitForNewClient returns the limit that would be exceeded by adding a client at addr with an
 // owner name of ownerBytes bytes, or "" if there is none. helps reports whether dropping a given
 // client would free capacity under that limit.
-func (t *Table) LimitForNewClient(addr string, ownerBytes int) (l Limit, helps func(*Client) bool) {
-	h := t.Budget.hosts[hostAddr(addr)]
-	if h == nil {
-		h = &host{}
+func (t *Table) LimitForNewClient(addr string, ownerBytes int) (limit Limit, helps func(*Client) bool) {
+	usage := t.Budget.hosts[hostAddr(addr)]
+	if usage == nil {
+		usage = &host{}
 	}
-	if h.clients >= t.limits.Clients/hostShare {
-		return LimitClients, func(c *Client) bool { return c.host == h }
+	if usage.clients >= t.limits.Clients/hostShare {
+		return LimitClients, func(client *Client) bool { return client.host == usage }
 	}
-	l = t.Budget.exceededLimit(h, clientBytes+ownerBytes)
+
+	anyClient := func(*Client) bool { return true }
 	if len(t.index.clients) >= t.limits.Clients {
-		l = LimitClients
+		return LimitClients, anyClient
 	}
-	return l, func(*Client) bool { return true }
+	return t.Budget.exceededLimit(usage, clientBytes+ownerBytes), anyClient
 }
 
 // AddClient registers a client of a protocol under an unused ID. The caller has checked
 // LimitForNewClient.
-func (t *Table) AddClient(kv KV, id ClientID, owner, addr string, p Protocol) *Client {
-	c := &Client{id: id, owner: owner, addr: addr, protocol: p}
-	t.addClient(c)
-	t.mirror.putClient(kv, c)
-	return c
+func (t *Table) AddClient(kv KV, id ClientID, owner, addr string, protocol Protocol) *Client {
+	client := &Client{id: id, owner: owner, addr: addr, protocol: protocol}
+	t.addClient(client)
+	t.mirror.putClient(kv, client)
+	return client
 }
 
-func (t *Table) addClient(c *Client) {
-	c.opens = make(map[openKey]*open)
-	c.lockOwners = make(map[string]*lockOwner)
-	t.Budget.attachHost(c)
-	t.Budget.Charge(c, clientBytes+len(c.owner))
-	t.index.clients[c.id] = c
+// addClient adds a client to the index and charges it to the budget.
+func (t *Table) addClient(client *Client) {
+	client.opens = make(map[openKey]*open)
+	client.lockOwners = make(map[string]*lockOwner)
+	t.Budget.attachHost(client)
+	t.Budget.Charge(client, clientBytes+len(client.owner))
+	t.index.clients[client.id] = client
 }
 
 // Adopt assigns a client to its protocol after Load, and returns it. It returns nil if there is no
 // such client.
-func (t *Table) Adopt(id ClientID, p Protocol) *Client {
-	c := t.index.clients[id]
-	if c != nil {
-		c.protocol = p
+func (t *Table) Adopt(id ClientID, protocol Protocol) *Client {
+	client := t.index.clients[id]
+	if client != nil {
+		client.protocol = protocol
 	}
-	return c
+	return client
 }
 
 // SetAddr moves a client, with its share of the budget, to another address.
-func (t *Table) SetAddr(kv KV, c *Client, addr string) {
-	c.addr = addr
-	t.Budget.attachHost(c)
-	t.mirror.putClient(kv, c)
+func (t *Table) SetAddr(kv KV, client *Client, addr string) {
+	client.addr = addr
+	t.Budget.attachHost(client)
+	t.mirror.putClient(kv, client)
 }
 
 // SetReady allows a client to open and lock files. It returns false if the client was already
 // ready.
-func (t *Table) SetReady(kv KV, c *Client) bool {
-	if c.ready {
+func (t *Table) SetReady(kv KV, client *Client) bool {
+	if client.ready {
 		return false
 	}
-	c.ready = true
-	t.mirror.putClient(kv, c)
+
+	client.ready = true
+	t.mirror.putClient(kv, client)
 	return true
 }
 
 // drop removes a lease-based client and all of its state.
-func (t *Table) drop(kv KV, c *Client) DropResult {
-	if c.lapsedAt != 0 && c.mayHoldLocks() {
-		t.index.recordRevocation(c, 0, RevokedAll)
+func (t *Table) drop(kv KV, client *Client) DropResult {
+	if client.Lapsed() && client.mayHoldLocks() {
+		t.index.recordRevocation(client, 0, RevokedAll)
 	}
-	if c.protocol != nil {
-		c.protocol.Forget(kv, c.id)
+	if client.protocol != nil {
+		client.protocol.Forget(kv, client.id)
 	}
-	d := t.Delegations.dropDelegations(kv, c)
-	opens := slices.SortedFunc(maps.Values(c.opens), func(a, b *open) int { return cmp.Compare(a.id, b.id) })
-	for _, o := range opens {
-		t.Opens.dropOpen(kv, o)
+
+	result := t.Delegations.dropDelegations(kv, client)
+	opens := slices.SortedFunc(maps.Values(client.opens), compareOpens)
+	for _, open := range opens {
+		t.Opens.dropOpen(kv, open)
 	}
-	told := make(map[*file]bool)
-	for _, o := range opens {
-		f := o.file
-		if told[f] {
+
+	// Waiters are woken once for each file, after all of the client's locks on it are gone.
+	visited := make(map[*file]bool)
+	for _, open := range opens {
+		file := open.file
+		if visited[file] {
 			continue
 		}
-		told[f] = true
-		if !t.index.inUse(f.ino) {
-			d.Closed = append(d.Closed, f.ino)
+		visited[file] = true
+
+		if !t.index.inUse(file.ino) {
+			result.Closed = append(result.Closed, file.ino)
 		}
-		d.Notify = append(d.Notify, t.Queue.wake(kv, f)...)
+		result.Notify = append(result.Notify, t.Queue.wake(kv, file)...)
 	}
-	slices.Sort(d.Closed)
-	t.Budget.Charge(c, -clientBytes-len(c.owner))
-	t.Budget.detachHost(c)
-	delete(t.index.clients, c.id)
-	delete(t.courtesy, c.id)
-	kv.Del(t.mirror.clientKey(c.id))
-	return d
+	slices.Sort(result.Closed)
+
+	t.Budget.Charge(client, -clientBytes-len(client.owner))
+	t.Budget.detachHost(client)
+	delete(t.index.clients, client.id)
+	delete(t.courtesy, client.id)
+	kv.Del(t.mirror.clientKey(client.id))
+	return result
 }
 
 // ExpireClient drops a client of any protocol with all its state. It reports false
 // if there is no such client.
 func (t *Table) ExpireClient(kv KV, id ClientID) (DropResult, bool) {
-	if c := t.index.clients[id]; c != nil {
-		return t.drop(kv, c), true
+	if client := t.index.clients[id]; client != nil {
+		return t.drop(kv, client), true
 	}
-	for _, c := range t.V3.clients {
-		if c.id == id {
-			return t.V3.dropV3(kv, c, allOwners), true
+
+	for _, client := range t.V3.clients {
+		if client.id == id {
+			return t.V3.dropV3(kv, client, allOwners), true
 		}
 	}
 	return DropResult{}, false
@@ -162,5 +171,7 @@ func (t *Table) ExpireClient(kv KV, id ClientID) (DropResult, bool) {
 func allOwners(*lockOwner) bool { return true }
 
 func (t *index) sortedClients() []*Client {
-	return slices.SortedFunc(maps.Values(t.clients), func(a, b *Client) int { return cmp.Compare(a.id, b.id) })
+	return slices.SortedFunc(maps.Values(t.clients), compareClients)
 }
+
+func compareClients(a, b *Client) int { return cmp.Compare(a.id, b.id) }

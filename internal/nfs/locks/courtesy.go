@@ -21,31 +21,37 @@ import (
 // Lapse makes a client whose lease has expired a courtesy client. now is the entry's Unix time in
 // nanoseconds.
 func (t *Table) Lapse(kv KV, id ClientID, now int64) {
-	if c := t.index.clients[id]; c != nil && c.lapsedAt == 0 {
-		t.setLapsed(c, max(now, 1))
-		t.mirror.putClient(kv, c)
+	client := t.index.clients[id]
+	if client == nil || client.Lapsed() {
+		return
 	}
+
+	// A time of 0 would mean that the lease has not expired.
+	t.setLapsed(client, max(now, 1))
+	t.mirror.putClient(kv, client)
 }
 
 // Reinstate makes a courtesy client an ordinary client again, and reports whether it was a courtesy
 // client.
 func (t *Table) Reinstate(kv KV, id ClientID) bool {
-	c := t.courtesy[id]
-	if c == nil {
+	client := t.courtesy[id]
+	if client == nil {
 		return false
 	}
-	t.setLapsed(c, 0)
-	t.Delegations.renewRecalls(kv, c)
-	t.mirror.putClient(kv, c)
+
+	t.setLapsed(client, 0)
+	t.Delegations.renewRecalls(kv, client)
+	t.mirror.putClient(kv, client)
 	return true
 }
 
-func (t *Table) setLapsed(c *Client, since int64) {
-	c.lapsedAt = since
+// setLapsed records when a client's lease expired. If since is 0, the lease is valid.
+func (t *Table) setLapsed(client *Client, since int64) {
+	client.lapsedAt = since
 	if since == 0 {
-		delete(t.courtesy, c.id)
+		delete(t.courtesy, client.id)
 	} else {
-		t.courtesy[c.id] = c
+		t.courtesy[client.id] = client
 	}
 }
 
@@ -55,131 +61,146 @@ func (t *Table) AnyCourtesy() bool { return len(t.courtesy) > 0 }
 // CourtesyClientIDs returns the IDs of the courtesy clients, in the order in which their leases
 // expired.
 func (t *Table) CourtesyClientIDs() []ClientID {
-	var out []ClientID
-	for _, c := range t.courtesyClients() {
-		out = append(out, c.id)
+	var ids []ClientID
+	for _, client := range t.courtesyClients() {
+		ids = append(ids, client.id)
 	}
-	return out
+	return ids
 }
 
 // courtesyClients returns the courtesy clients, in the order in which their leases expired.
 func (t *Table) courtesyClients() []*Client {
-	return slices.SortedFunc(maps.Values(t.courtesy), func(a, b *Client) int { return cmp.Or(cmp.Compare(a.lapsedAt, b.lapsedAt), cmp.Compare(a.id, b.id)) })
+	return slices.SortedFunc(maps.Values(t.courtesy), func(a, b *Client) int {
+		if a.lapsedAt != b.lapsedAt {
+			return cmp.Compare(a.lapsedAt, b.lapsedAt)
+		}
+		return compareClients(a, b)
+	})
 }
 
 // opensOf returns a client's opens of a file, sorted by ID.
-func (c *Client) opensOf(f *file) (all []*open) {
-	for _, o := range c.opens {
-		if o.file == f {
-			all = append(all, o)
+func (c *Client) opensOf(file *file) (opens []*open) {
+	for _, open := range c.opens {
+		if open.file == file {
+			opens = append(opens, open)
 		}
 	}
-	slices.SortFunc(all, func(a, b *open) int { return cmp.Compare(a.id, b.id) })
-	return all
+	slices.SortFunc(opens, compareOpens)
+	return opens
 }
 
-// courtesyOpens returns the opens that belong to courtesy clients and conflict with a. If a.Deny is
-// 0, a may describe a plain access to the file instead of an OPEN.
-func (t *Table) courtesyOpens(a *OpenArgs) (all []*open) {
-	f := t.index.files[a.Ino]
-	if f == nil {
+// courtesyOpens returns the opens that belong to courtesy clients and conflict with args. If
+// args.Deny is 0, args may describe a plain access to the file instead of an OPEN.
+func (t *Table) courtesyOpens(args *OpenArgs) (opens []*open) {
+	file := t.index.files[args.Ino]
+	if file == nil {
 		return nil
 	}
-	for _, c := range t.courtesyClients() {
-		if c.id == a.Client || t.index.users[clientOnFile{f, c}] == 0 {
+
+	for _, client := range t.courtesyClients() {
+		hasOpen := t.index.users[clientOnFile{file: file, client: client}] > 0
+		if client.id == args.Client || !hasOpen {
 			continue
 		}
-		for _, o := range c.opensOf(f) {
-			if o.deny&a.Access != 0 || o.access&a.Deny != 0 {
-				all = append(all, o)
+		for _, open := range client.opensOf(file) {
+			if open.deny&args.Access != 0 || open.access&args.Deny != 0 {
+				opens = append(opens, open)
 			}
 		}
 	}
-	return all
+	return opens
 }
 
 // OnlyCourtesyConflicts reports whether all share reservations that denied a request belong to
 // courtesy clients.
-func (t *Table) OnlyCourtesyConflicts(a *OpenArgs) bool {
-	opens := t.courtesyOpens(a)
+func (t *Table) OnlyCourtesyConflicts(args *OpenArgs) bool {
+	opens := t.courtesyOpens(args)
 	if len(opens) == 0 {
 		return false
 	}
-	f := t.index.files[a.Ino]
-	rest := file{access: f.access, deny: f.deny}
-	for _, o := range opens {
-		rest.count(o.access, o.deny, -1)
+
+	// The test is repeated on a copy of the file's counters from which those opens are subtracted.
+	current := t.index.files[args.Ino]
+	rest := file{access: current.access, deny: current.deny}
+	for _, open := range opens {
+		rest.count(open.access, open.deny, -1)
 	}
-	return !rest.denies(a.Access) && !rest.hasAccess(a.Deny)
+	return !rest.shareConflict(args.Access, args.Deny)
 }
 
 // RevokeOpens revokes the opens of courtesy clients that conflict with a request, along with their
 // locks, unless the request would still be denied. It reports whether the request should be
 // retried.
-func (t *Table) RevokeOpens(kv KV, a *OpenArgs) (d DropResult, revoked bool) {
-	if !t.OnlyCourtesyConflicts(a) {
-		return d, false
+func (t *Table) RevokeOpens(kv KV, args *OpenArgs) (result DropResult, revoked bool) {
+	if !t.OnlyCourtesyConflicts(args) {
+		return result, false
 	}
-	f := t.index.files[a.Ino]
-	for _, o := range t.courtesyOpens(a) {
-		t.index.recordRevocation(o.client, f.ino, RevokedOpen)
-		for _, l := range slices.SortedFunc(slices.Values(o.locks), func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }) {
-			t.Delegations.expire(kv, o.client, l.id)
+
+	file := t.index.files[args.Ino]
+	for _, open := range t.courtesyOpens(args) {
+		t.index.recordRevocation(open.client, file.ino, RevokedOpen)
+		for _, state := range slices.SortedFunc(slices.Values(open.locks), compareLockStates) {
+			t.Delegations.expire(kv, open.client, state.id)
 		}
-		t.Delegations.expire(kv, o.client, o.id)
-		t.Opens.dropOpen(kv, o)
+		t.Delegations.expire(kv, open.client, open.id)
+		t.Opens.dropOpen(kv, open)
 	}
-	if !t.index.inUse(f.ino) {
-		d.Closed = []schema.Ino{f.ino}
+
+	if !t.index.inUse(file.ino) {
+		result.Closed = []schema.Ino{file.ino}
 	}
-	d.Notify = t.Queue.wake(kv, f)
-	return d, true
+	result.Notify = t.Queue.wake(kv, file)
+	return result, true
 }
 
 // conflict returns a lock that conflicts with the request. It prefers a lock whose client has a
 // valid lease, so that a courtesy client does not lose its lock to a request that would be denied
 // anyway.
-func (f *file) conflict(owner *lockOwner, r rangelock.Range, write bool) (rangelock.Lock[*lockOwner], bool) {
-	first, ok := f.locks.Conflict(orNoOwner(owner), r, write)
-	if ok && first.Owner.client.lapsedAt != 0 {
-		for l := range f.locks.Conflicts(orNoOwner(owner), r, write) {
-			if l.Owner.client.lapsedAt == 0 {
-				return l, true
-			}
+func (f *file) conflict(owner *lockOwner, byteRange rangelock.Range, write bool) (rangelock.Lock[*lockOwner], bool) {
+	first, ok := f.locks.Conflict(orNoOwner(owner), byteRange, write)
+	if !ok || !first.Owner.client.Lapsed() {
+		return first, ok
+	}
+
+	for lock := range f.locks.Conflicts(orNoOwner(owner), byteRange, write) {
+		if !lock.Owner.client.Lapsed() {
+			return lock, true
 		}
 	}
-	return first, ok
+	return first, true
 }
 
 // RevokeLock revokes the lock stateid that caused a denial if it belongs to a courtesy client. It
 // reports whether the request should be retried.
-func (t *Table) RevokeLock(kv KV, ino schema.Ino, by *LockConflict) (d DropResult, revoked bool) {
-	c := t.courtesy[by.Client]
-	f := t.index.files[ino]
-	if c == nil || f == nil || by.offered {
-		return d, false
+func (t *Table) RevokeLock(kv KV, ino schema.Ino, conflict *LockConflict) (result DropResult, revoked bool) {
+	client := t.courtesy[conflict.Client]
+	file := t.index.files[ino]
+	if client == nil || file == nil || conflict.offered {
+		return result, false
 	}
-	owner := c.lockOwners[by.Owner]
-	for _, o := range c.opensOf(f) {
-		if l := t.Opens.lockOf[ownerOnOpen{o, owner}]; l != nil {
-			t.Delegations.expire(kv, c, l.id)
-			t.Opens.dropLockState(kv, l)
+
+	owner := client.lockOwners[conflict.Owner]
+	for _, open := range client.opensOf(file) {
+		if state := t.Opens.lockOf[ownerOnOpen{open: open, owner: owner}]; state != nil {
+			t.Delegations.expire(kv, client, state.id)
+			t.Opens.dropLockState(kv, state)
 			revoked = true
 		}
 	}
+
 	if revoked {
-		t.index.recordRevocation(c, ino, RevokedLock)
-		d.Notify = t.Queue.wake(kv, f)
+		t.index.recordRevocation(client, ino, RevokedLock)
+		result.Notify = t.Queue.wake(kv, file)
 	}
-	return d, revoked
+	return result, revoked
 }
 
 // expire keeps the stateid of a revoked open or lock until the client has learned of the loss (RFC
 // 8881 section 8.5). Revoked delegations work the same way, so the same record type is used.
-func (t *Delegations) expire(kv KV, c *Client, id uint64) {
-	d := &delegation{id: id, client: c, phase: expired}
-	t.addDelegation(d)
-	t.mirror.putDelegation(kv, d)
+func (t *Delegations) expire(kv KV, client *Client, id uint64) {
+	record := &delegation{id: id, client: client, phase: expired}
+	t.addDelegation(record)
+	t.mirror.putDelegation(kv, record)
 }
 
 // mayHoldLocks reports whether a client holds locks, or holds delegations under which it may have
@@ -190,39 +211,46 @@ func (c *Client) mayHoldLocks() bool { return c.ranges > 0 || c.delegationCount(
 // limit. It does nothing if that would not help, as with per-client limits. It prefers clients
 // without locks, and then the client whose lease expired first. It reports whether the request
 // should be retried.
-func (t *Table) EvictCourtesyClient(kv KV, addr netip.Addr) (d DropResult, dropped bool) {
+func (t *Table) EvictCourtesyClient(kv KV, addr netip.Addr) (result DropResult, dropped bool) {
 	var victim *Client
-	for _, c := range t.courtesyClients() {
-		if t.countsTowardLimit(c, addr.String()) && (victim == nil || (victim.mayHoldLocks() && !c.mayHoldLocks())) {
-			victim = c
+	for _, client := range t.courtesyClients() {
+		if !t.countsTowardLimit(client, addr.String()) {
+			continue
+		}
+		losesLess := victim != nil && victim.mayHoldLocks() && !client.mayHoldLocks()
+		if victim == nil || losesLess {
+			victim = client
 		}
 	}
 	if victim == nil {
-		return d, false
+		return result, false
 	}
+
 	return t.drop(kv, victim), true
 }
 
 // countsTowardLimit reports whether a client counts toward the limit that a request from addr has
 // just hit.
-func (t *Table) countsTowardLimit(c *Client, addr string) bool {
+func (t *Table) countsTowardLimit(client *Client, addr string) bool {
 	switch t.Budget.limitHit {
 	case LimitBytes:
 		return true
 	case LimitHostBytes:
-		return c.host.addr == addr
+		return client.host.addr == addr
 	case LimitClients:
-		h := t.Budget.hosts[addr]
-		if h != nil && h.clients >= t.limits.Clients/hostShare {
-			return c.host == h
+		host := t.Budget.hosts[addr]
+		if host != nil && host.clients >= t.limits.Clients/hostShare {
+			return client.host == host
 		}
 		return len(t.index.clients) >= t.limits.Clients
 	case LimitOpens:
-		return len(t.Opens.byID) >= t.limits.Opens && len(c.opens) > 0
+		return len(t.Opens.byID) >= t.limits.Opens && len(client.opens) > 0
 	case LimitLocks:
-		return (len(t.Opens.lockStates) >= t.limits.Locks || t.index.ranges+2 > t.limits.Locks) && c.lockStates > 0
+		statesFull := len(t.Opens.lockStates) >= t.limits.Locks
+		rangesFull := t.index.ranges+maxRangesPerLock > t.limits.Locks
+		return (statesFull || rangesFull) && client.lockStates > 0
 	}
-	return c.protocol != nil && c.protocol.CountsToward(c.id, t.Budget.limitHit)
+	return client.protocol != nil && client.protocol.CountsToward(client.id, t.Budget.limitHit)
 }
 
 // Revoked is the kind of state that the server took from a client.
@@ -246,8 +274,8 @@ type Revocation struct {
 	Ino schema.Ino
 }
 
-func (t *index) recordRevocation(c *Client, ino schema.Ino, what Revoked) {
-	t.revocations = append(t.revocations, Revocation{Owner: c.owner, Addr: c.addr, Kind: what, Ino: ino})
+func (t *index) recordRevocation(client *Client, ino schema.Ino, kind Revoked) {
+	t.revocations = append(t.revocations, Revocation{Owner: client.owner, Addr: client.addr, Kind: kind, Ino: ino})
 }
 
 // TakeRevocations returns the revocations since it was last called.

@@ -18,44 +18,54 @@ const maxSearch = 200
 
 // search is the state of a deadlock search for an owner that requests a lock.
 type search struct {
-	t    *Queue
-	from *lockOwner
+	queue *Queue
+	from  *lockOwner
 	// since is a counter value. An NFSv4 waiter is considered only if its last request came after
 	// it.
 	since uint64
-	left  int
+	left  int // the number of locks that may still be examined
 	seen  map[*lockOwner]bool
 	// path holds the NFSv4 waiters in the cycle, once it is found.
 	path []*Waiter
 }
 
-// deadlock reports whether waiting for a lock would deadlock an owner. asked is the counter value
-// at the owner's previous request for the lock, or 0 if there was none. If a deadlock is possible
-// but not certain, deadlock returns the waiters that must retry to confirm it.
-func (t *Queue) deadlock(f *file, o *lockOwner, r rangelock.Range, write bool, asked uint64) (certain bool, ask []Waiter) {
-	if o == nil { // the owner holds no locks, so no other owner can be waiting for it
+// deadlock reports whether waiting for a lock would deadlock an owner. lastRequest is the counter
+// value at the owner's previous request for the lock, or 0 if there was none. If a deadlock is
+// possible but not certain, deadlock returns the waiters that must retry to confirm it.
+func (t *Queue) deadlock(
+	file *file, owner *lockOwner, byteRange rangelock.Range, write bool, lastRequest uint64,
+) (certain bool, toNotify []Waiter) {
+	// An owner without a record holds no locks, so no other owner can be waiting for it.
+	if owner == nil {
 		return false, nil
 	}
-	for _, since := range []uint64{asked, 0} {
-		s := search{t: t, from: o, since: since, left: maxSearch, seen: make(map[*lockOwner]bool)}
-		if !s.blocked(f, o, r, write) {
+
+	// The first search follows only the NFSv4 waiters that have retried since lastRequest. The
+	// second follows all of them, including those that may have stopped waiting.
+	for _, since := range []uint64{lastRequest, 0} {
+		search := search{queue: t, from: owner, since: since, left: maxSearch, seen: make(map[*lockOwner]bool)}
+		if !search.blocked(file, owner, byteRange, write) {
 			continue
 		}
-		if since > 0 || len(s.path) == 0 {
+
+		allRetried := since > 0
+		onlyV3 := len(search.path) == 0
+		if allRetried || onlyV3 {
 			return true, nil
 		}
-		for _, w := range s.path {
-			ask = append(ask, *w)
+
+		for _, waiter := range search.path {
+			toNotify = append(toNotify, *waiter)
 		}
-		return false, ask
+		return false, toNotify
 	}
 	return false, nil
 }
 
-// blocked reports whether the holder of any lock that conflicts with o's request is waiting for
+// blocked reports whether the holder of any lock that conflicts with owner's request is waiting for
 // s.from.
-func (s *search) blocked(f *file, o *lockOwner, r rangelock.Range, write bool) bool {
-	for held := range f.locks.Conflicts(o, r, write) {
+func (s *search) blocked(file *file, owner *lockOwner, byteRange rangelock.Range, write bool) bool {
+	for held := range file.locks.Conflicts(owner, byteRange, write) {
 		if s.left == 0 {
 			return false
 		}
@@ -68,22 +78,35 @@ func (s *search) blocked(f *file, o *lockOwner, r rangelock.Range, write bool) b
 }
 
 // waits reports whether an owner is waiting for s.from, directly or indirectly.
-func (s *search) waits(o *lockOwner) bool {
-	if o == s.from {
+func (s *search) waits(owner *lockOwner) bool {
+	if owner == s.from {
 		return true
 	}
-	if s.seen[o] || o.client.lapsedAt != 0 { // a courtesy client's locks can be revoked
+
+	// A courtesy client cannot be part of a deadlock, because its locks can be revoked.
+	if s.seen[owner] || owner.client.Lapsed() {
 		return false
 	}
-	s.seen[o] = true
-	for _, w := range o.waits { // NFSv3 waits
-		if !w.granted && s.blocked(w.file, o, span(w.offset, w.length), w.write) {
+	s.seen[owner] = true
+
+	// An NFSv3 owner has its own list of waits.
+	for _, waiter := range owner.waits {
+		if waiter.granted {
+			continue
+		}
+		if s.blocked(waiter.file, owner, waiter.span(), waiter.write) {
 			return true
 		}
 	}
-	for _, w := range s.t.waits[waiterName{o.client.id, o.owner}] {
-		if w.lastRequest > s.since && s.blocked(s.t.index.files[w.Ino], o, w.byteRange, w.Type.write()) {
-			s.path = append(s.path, w)
+
+	// The waits of an NFSv4 owner are kept by name.
+	for _, waiter := range s.queue.waits[waiterName{client: owner.client.id, owner: owner.name}] {
+		if waiter.lastRequest <= s.since {
+			continue
+		}
+		file := s.queue.index.files[waiter.Ino]
+		if s.blocked(file, owner, waiter.byteRange, waiter.Type.write()) {
+			s.path = append(s.path, waiter)
 			return true
 		}
 	}

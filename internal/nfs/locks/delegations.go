@@ -2,7 +2,6 @@ package locks
 
 import (
 	"cmp"
-	"encoding/binary"
 	"maps"
 	"slices"
 	"time"
@@ -99,142 +98,178 @@ type Recall struct {
 // delegation is likely to last. handle is the file handle that the client used, and now is the
 // entry's time.
 func (t *Delegations) Delegate(kv KV, id ClientID, ino schema.Ino, handle []byte, now int64) (StateID, bool) {
-	if d := t.delegate(kv, id, t.index.files[ino], &delegation{handle: string(handle)}, now); d != nil {
-		return d.stateID(), true
+	candidate := &delegation{handle: string(handle)}
+	granted := t.delegate(kv, id, t.index.files[ino], candidate, now)
+	if granted == nil {
+		return StateID{}, false
 	}
-	return StateID{}, false
+	return granted.stateID(), true
 }
 
-// delegate completes d and adds it to the table. It returns nil if d is not likely to last.
-func (t *Delegations) delegate(kv KV, id ClientID, f *file, d *delegation, now int64) *delegation {
-	c := t.index.clients[id]
-	if c == nil || f == nil || !t.mayDelegate(c, f, len(d.handle)) || t.recentlyRecalled(kv, f.ino, now) || t.isOverdue(kv, c.host, now) {
+// delegate completes a delegation and adds it to the table. It returns nil if the delegation is not
+// likely to last.
+func (t *Delegations) delegate(kv KV, id ClientID, file *file, delegation *delegation, now int64) *delegation {
+	client := t.index.clients[id]
+	if client == nil || file == nil {
 		return nil
 	}
-	d.id = t.mirror.nextID()
-	d.client = c
-	d.file = f
+	if !t.mayDelegate(client, file, len(delegation.handle)) {
+		return nil
+	}
+	if t.recentlyRecalled(kv, file.ino, now) {
+		return nil
+	}
+	if t.isOverdue(kv, client.host, now) {
+		return nil
+	}
+
+	delegation.id = t.mirror.nextID()
+	delegation.client = client
+	delegation.file = file
+
 	t.mirror.putMeta(kv)
-	t.addDelegation(d)
-	t.mirror.putDelegation(kv, d)
-	return d
+	t.addDelegation(delegation)
+	t.mirror.putDelegation(kv, delegation)
+	return delegation
 }
 
 // delegable reports whether the use of a file allows a new delegation. Existing locks also prevent
 // it, because the holder will take locks locally.
 func (f *file) delegable() bool {
-	return f.access[1] == 0 && f.deny == [2]int{} && f.v3Refs == 0 && f.locks.Len() == 0 && f.recallCount == 0
+	onlyReaders := !f.hasAccess(AccessWrite) && !f.denies(AccessBoth)
+	locked := f.v3Refs != 0 || f.locks.Len() != 0
+	return onlyReaders && !locked && f.recallCount == 0
 }
 
-// mayDelegate reports whether a delegation can be granted. f is nil if the file is not in use.
-func (t *Delegations) mayDelegate(c *Client, f *file, handleBytes int) bool {
-	n := delegationBytes + handleBytes
-	switch {
-	case c.late || c.revokedCount+c.expiredCount > 0 || handleBytes > maxHandleBytes:
-		return false
-	case f != nil && (!f.delegable() || f.delegations[c] != nil):
-		return false
-	case len(c.delegations) >= t.limits.DelegationsPerClient || len(t.byID) >= t.limits.Delegations:
+// mayDelegate reports whether a delegation can be granted. file is nil if the file is not in use.
+func (t *Delegations) mayDelegate(client *Client, file *file, handleBytes int) bool {
+	lostState := client.revokedCount+client.expiredCount > 0
+	if client.ignoredRecall || lostState || handleBytes > maxHandleBytes {
 		return false
 	}
-	return t.budget.bytes+n <= t.budget.limit/delegationShare && c.host.bytes+n <= t.budget.limit/hostShare/delegationShare
+	if file != nil {
+		alreadyHeld := file.delegations[client] != nil
+		if alreadyHeld || !file.delegable() {
+			return false
+		}
+	}
+	if len(client.delegations) >= t.limits.DelegationsPerClient || len(t.byID) >= t.limits.Delegations {
+		return false
+	}
+
+	size := delegationBytes + handleBytes
+	fitsTotal := t.budget.bytes+size <= t.budget.limit/delegationShare
+	fitsHost := client.host.bytes+size <= t.budget.limit/hostShare/delegationShare
+	return fitsTotal && fitsHost
 }
 
-// BreakDelegations starts recalling a file's delegations, except the one held by the requesting
-// client (by), and reports whether the request must wait for them. It is called for a request that
+// BreakDelegations starts recalling a file's delegations, except the one held by the
+// requester, and reports whether the request must wait for them. It is called for a request that
 // changes the file or opens it for writing. Delegations that are overdue or belong to courtesy
 // clients are revoked.
-func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino schema.Ino, now int64) (out bool, d DropResult) {
-	f := t.index.files[ino]
-	if f == nil || len(f.delegations) == 0 {
-		return false, d
+func (t *Delegations) BreakDelegations(
+	kv KV, requester ClientID, ino schema.Ino, now int64,
+) (mustWait bool, result DropResult) {
+	file := t.index.files[ino]
+	if file == nil || len(file.delegations) == 0 {
+		return false, result
 	}
-	for _, del := range slices.SortedFunc(maps.Values(f.delegations), compareDelegations) {
+
+	for _, delegation := range slices.SortedFunc(maps.Values(file.delegations), compareDelegations) {
 		switch {
-		case del.client.id == by:
+		case delegation.client.id == requester:
 			continue
-		case del.client.lapsedAt != 0:
-			if del.phase == recalled {
-				t.penalizeHost(kv, del.client.host, now)
+		case delegation.client.Lapsed():
+			if delegation.phase == recalled {
+				t.penalizeHost(kv, delegation.client.host, now)
 			}
-			d.Add(t.revoke(kv, del))
-		case del.overdue:
+			effects := t.revoke(kv, delegation)
+			result.Add(effects)
+		case delegation.overdue:
 			// The holder is alive and ignores recalls. It must not delay other clients again.
-			del.client.late = true
-			t.mirror.putClient(kv, del.client)
-			t.penalizeHost(kv, del.client.host, now)
-			d.Add(t.revoke(kv, del))
+			delegation.client.ignoredRecall = true
+			t.mirror.putClient(kv, delegation.client)
+			t.penalizeHost(kv, delegation.client.host, now)
+			effects := t.revoke(kv, delegation)
+			result.Add(effects)
 		default:
-			out = true
-			t.Recall(kv, del.id)
+			mustWait = true
+			t.Recall(kv, delegation.id)
 		}
 		t.recordRecall(kv, ino, now)
 	}
-	return out, d
+	return mustWait, result
 }
 
 // ReturnDelegation is DELEGRETURN (RFC 8881 section 18.6).
 func (t *Delegations) ReturnDelegation(kv KV, id ClientID, ino schema.Ino, sid StateID) (DropResult, nfsstatus.Status) {
-	if st := t.CheckDelegation(id, ino, sid); st != nfsstatus.OK {
-		return DropResult{}, st
+	if status := t.CheckDelegation(id, ino, sid); status != nfsstatus.OK {
+		return DropResult{}, status
 	}
-	d, _ := t.findDelegation(id, sid)
-	return t.dropDelegation(kv, d), nfsstatus.OK
+
+	delegation, _ := t.findDelegation(id, sid)
+	return t.dropDelegation(kv, delegation), nfsstatus.OK
 }
 
 // CheckDelegation returns OK if sid is the client's delegation of the file.
 func (t *Delegations) CheckDelegation(id ClientID, ino schema.Ino, sid StateID) nfsstatus.Status {
-	d, st := t.findDelegation(id, sid)
-	if st == nfsstatus.OK && d.file.ino != ino {
+	delegation, status := t.findDelegation(id, sid)
+	if status == nfsstatus.OK && delegation.file.ino != ino {
 		return nfsstatus.ErrBadStateID
 	}
-	return st
+	return status
 }
 
 // Recall starts the recall of a delegation. A recall alone never leads to a revocation.
 func (t *Delegations) Recall(kv KV, id uint64) {
-	if d := t.byID[id]; d != nil && d.phase == held {
-		t.setPhase(d, recalled)
-		t.mirror.putDelegation(kv, d)
+	if delegation := t.byID[id]; delegation != nil && delegation.phase == held {
+		t.setPhase(delegation, recalled)
+		t.mirror.putDelegation(kv, delegation)
 	}
 }
 
 // MarkOverdue lets the next conflicting request revoke a delegation whose recall was not answered
 // in time. It does nothing if the delegation has since been returned.
 func (t *Delegations) MarkOverdue(kv KV, id uint64) {
-	if d := t.byID[id]; d != nil && d.phase == recalled && d.client.lapsedAt == 0 {
-		d.overdue = true
-		t.mirror.putDelegation(kv, d)
+	delegation := t.byID[id]
+	if delegation == nil || delegation.phase != recalled || delegation.client.Lapsed() {
+		return
 	}
+
+	delegation.overdue = true
+	t.mirror.putDelegation(kv, delegation)
 }
 
 // renewRecalls gives a client that is back after an outage the full time to answer its recalls.
-func (t *Delegations) renewRecalls(kv KV, c *Client) {
-	for _, d := range slices.SortedFunc(maps.Values(c.delegations), compareDelegations) {
-		t.recalling = t.recalling || d.phase == recalled
-		if d.overdue {
-			d.overdue = false
-			t.mirror.putDelegation(kv, d)
+func (t *Delegations) renewRecalls(kv KV, client *Client) {
+	for _, delegation := range slices.SortedFunc(maps.Values(client.delegations), compareDelegations) {
+		if delegation.phase == recalled {
+			t.recalling = true
+		}
+		if delegation.overdue {
+			delegation.overdue = false
+			t.mirror.putDelegation(kv, delegation)
 		}
 	}
 }
 
 // Held returns the sorted IDs of a client's delegations that have not been recalled. Client ID 0
 // selects all clients.
-func (t *Delegations) Held(id ClientID) (all []uint64) {
-	some := t.byID
-	if c := t.index.clients[id]; c != nil {
-		some = c.delegations
+func (t *Delegations) Held(id ClientID) (ids []uint64) {
+	candidates := t.byID
+	if client := t.index.clients[id]; client != nil {
+		candidates = client.delegations
 	} else if id != 0 {
 		return nil
 	}
-	for _, d := range some {
-		if d.phase == held {
-			all = append(all, d.id)
+
+	for _, delegation := range candidates {
+		if delegation.phase == held {
+			ids = append(ids, delegation.id)
 		}
 	}
-	slices.Sort(all)
-	return all
+	slices.Sort(ids)
+	return ids
 }
 
 // Export returns the export through which a delegation was granted.
@@ -243,16 +278,17 @@ func (t *Delegations) Export(id uint64) uint32 {
 	return export
 }
 
+// stale reports whether the handle with which the delegation was granted is no longer valid.
 func (d *delegation) stale(handles *schema.Handles) bool {
-	_, errno := handles.Decode([]byte(d.handle))
-	return errno != nfsstatus.OK
+	_, status := handles.Decode([]byte(d.handle))
+	return status != nfsstatus.OK
 }
 
 // allStale reports whether all delegations of a delegated file were granted with handles that are
 // stale now.
 func (t *Delegations) allStale(ino schema.Ino, handles *schema.Handles) bool {
-	for _, d := range t.index.files[ino].delegations {
-		if !d.stale(handles) {
+	for _, delegation := range t.index.files[ino].delegations {
+		if !delegation.stale(handles) {
 			return false
 		}
 	}
@@ -263,25 +299,32 @@ func (t *Delegations) allStale(ino schema.Ino, handles *schema.Handles) bool {
 // handles are stale, or their holders' addresses are no longer entitled to them. If handles is nil,
 // they are not checked.
 func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr string, export uint32) bool) (ids []uint64) {
+	// entitled is called only once for each client and export.
 	type holding struct {
 		client *Client
 		export uint32
 	}
 	answers := make(map[holding]bool)
-	for id, d := range t.byID {
-		if d.phase != held {
+
+	for id, delegation := range t.byID {
+		if delegation.phase != held {
 			continue
 		}
-		h := holding{d.client, t.Export(id)}
-		ok, known := answers[h]
+
+		key := holding{client: delegation.client, export: t.Export(id)}
+		isEntitled, known := answers[key]
 		if !known {
-			ok = entitled(d.client.addr, h.export)
-			answers[h] = ok
+			isEntitled = entitled(delegation.client.addr, key.export)
+			answers[key] = isEntitled
 		}
-		if !ok || (handles != nil && d.stale(handles)) {
+
+		if !isEntitled {
+			ids = append(ids, id)
+		} else if handles != nil && delegation.stale(handles) {
 			ids = append(ids, id)
 		}
 	}
+
 	slices.Sort(ids)
 	return ids
 }
@@ -289,15 +332,17 @@ func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr strin
 // RecallExports recalls all delegations of the exports through which a file is delegated, unless
 // the file's are being recalled already.
 func (t *Delegations) RecallExports(kv KV, ino schema.Ino) {
-	f := t.index.files[ino]
-	if f == nil || f.recallCount > 0 {
+	file := t.index.files[ino]
+	if file == nil || file.recallCount > 0 {
 		return
 	}
+
 	exports := make(map[uint32]bool)
-	for _, d := range f.delegations {
-		exports[t.Export(d.id)] = true
+	for _, delegation := range file.delegations {
+		exports[t.Export(delegation.id)] = true
 	}
-	for _, id := range t.Held(0) {
+
+	for _, id := range t.Held(0 /* all clients */) {
 		if exports[t.Export(id)] {
 			t.Recall(kv, id)
 		}
@@ -307,31 +352,40 @@ func (t *Delegations) RecallExports(kv KV, ino schema.Ino) {
 // penalizeHost recalls all delegations held by an address and grants it none for a while. Otherwise
 // a client could make writers wait for one file after another, and then start over under another
 // name.
-func (t *Delegations) penalizeHost(kv KV, h *host, now int64) {
-	if t.isOverdue(kv, h, now) {
+func (t *Delegations) penalizeHost(kv KV, host *host, now int64) {
+	if t.isOverdue(kv, host, now) {
 		return
 	}
+
 	if len(t.overdue) >= maxOverdue {
 		t.clearOverdue(kv, oldest(t.overdue))
 	}
-	t.overdue[h.addr] = now
+	t.overdue[host.addr] = now
 	t.mirror.resetValue().Int64(now)
-	kv.Put(t.mirror.overdueKey(h.addr), t.mirror.value.Bytes())
-	for _, id := range t.Held(0) {
-		if t.byID[id].client.host == h {
+	kv.Put(t.mirror.overdueKey(host.addr), t.mirror.value.Bytes())
+
+	for _, id := range t.Held(0 /* all clients */) {
+		if t.byID[id].client.host == host {
 			t.Recall(kv, id)
 		}
 	}
 }
 
-// isOverdue reports whether an address has recently failed to return a delegation in time.
-func (t *Delegations) isOverdue(kv KV, h *host, now int64) bool {
-	at, ok := t.overdue[h.addr]
-	if ok && (now-at >= overduePenalty || now < at) {
-		t.clearOverdue(kv, h.addr)
+// isOverdue reports whether an address has recently failed to return a delegation in time. It
+// deletes the record of a penalty that has ended.
+func (t *Delegations) isOverdue(kv KV, host *host, now int64) bool {
+	since, ok := t.overdue[host.addr]
+	if ok && periodOver(since, overduePenalty, now) {
+		t.clearOverdue(kv, host.addr)
 		return false
 	}
 	return ok
+}
+
+// periodOver reports whether a period of the given length has ended. It also ends if the clock goes
+// back to before its start.
+func periodOver(start, length, now int64) bool {
+	return now-start >= length || now < start
 }
 
 func (t *Delegations) clearOverdue(kv KV, addr string) {
@@ -342,36 +396,48 @@ func (t *Delegations) clearOverdue(kv KV, addr string) {
 // ForgetRevoked removes the record of a revoked delegation whose client has had time to learn of
 // the revocation.
 func (t *Delegations) ForgetRevoked(kv KV, id uint64) {
-	if d := t.byID[id]; d != nil && d.phase.lost() {
-		t.dropDelegation(kv, d)
+	if delegation := t.byID[id]; delegation != nil && delegation.phase.lost() {
+		t.dropDelegation(kv, delegation)
 	}
 }
 
 // Recalls returns the recalled and revoked delegations, sorted by ID.
 func (t *Delegations) Recalls() []Recall {
-	out := make([]Recall, 0, len(t.recalls))
-	for _, d := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
-		out = append(out, Recall{
-			ID: d.id, Client: d.client.id, StateID: d.stateID(), Handle: d.handle,
-			Revoked: d.phase.lost(), Courtesy: d.client.lapsedAt != 0, Overdue: d.overdue, Offered: d.offered,
-		})
-		if d.file != nil {
-			out[len(out)-1].Ino = d.file.ino
+	recalls := make([]Recall, 0, len(t.recalls))
+	for _, delegation := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
+		recall := Recall{
+			ID:       delegation.id,
+			Client:   delegation.client.id,
+			StateID:  delegation.stateID(),
+			Handle:   delegation.handle,
+			Revoked:  delegation.phase.lost(),
+			Courtesy: delegation.client.Lapsed(),
+			Overdue:  delegation.overdue,
+			Offered:  delegation.offered,
 		}
+		if delegation.file != nil {
+			recall.Ino = delegation.file.ino
+		}
+		recalls = append(recalls, recall)
 	}
-	return out
+	return recalls
 }
 
 // StatusFlags returns the SEQUENCE status flags that report a client's lost state.
 func (t *Delegations) StatusFlags(id ClientID) (flags uint32) {
-	c := t.index.clients[id]
-	if c != nil && c.revokedCount > 0 {
+	client := t.index.clients[id]
+	if client == nil {
+		return 0
+	}
+
+	if client.revokedCount > 0 {
 		flags |= StatusRevoked
 	}
+
 	// Linux reacts to this flag by marking all its locks on the server as lost, without testing
 	// them (nfs4_clear_open_state). Without the flag, it learns of a revoked stateid from
 	// NFS4ERR_EXPIRED at the next use, and abandons only that stateid.
-	if c != nil && c.expiredCount > 0 && !c.isLinux() {
+	if client.expiredCount > 0 && !client.isLinux() {
 		flags |= StatusExpired
 	}
 	return flags
@@ -380,59 +446,67 @@ func (t *Delegations) StatusFlags(id ClientID) (flags uint32) {
 // HasDelegations reports whether any client has a delegation.
 func (t *Delegations) HasDelegations() bool { return len(t.byID) > 0 }
 
-// DelegatedToOthers reports whether any client except the requesting client (by) has a delegation
+// DelegatedToOthers reports whether any client except the requester has a delegation
 // of the file, and whether all such delegations are being recalled. It ignores delegations that
 // BreakDelegations would revoke. Revocation is left to the request itself, which may still fail its
 // permission check.
-func (t *Delegations) DelegatedToOthers(by ClientID, ino schema.Ino) (others, all bool) {
-	f := t.index.files[ino]
-	if f == nil || len(f.delegations) == 0 {
+func (t *Delegations) DelegatedToOthers(requester ClientID, ino schema.Ino) (others, allRecalled bool) {
+	file := t.index.files[ino]
+	if file == nil || len(file.delegations) == 0 {
 		return false, false
 	}
-	all = true
-	for c, d := range f.delegations {
-		if c.id != by && c.lapsedAt == 0 && !d.overdue {
-			others = true
-			all = all && d.phase == recalled
+
+	allRecalled = true
+	for client, delegation := range file.delegations {
+		revocable := client.Lapsed() || delegation.overdue
+		if client.id == requester || revocable {
+			continue
+		}
+
+		others = true
+		if delegation.phase != recalled {
+			allRecalled = false
 		}
 	}
-	return others, all
+	return others, allRecalled
 }
 
 // AnyDelegated reports whether there are delegations of a file.
 func (t *Delegations) AnyDelegated(ino schema.Ino) bool {
-	f := t.index.files[ino]
-	return f != nil && len(f.delegations) > 0
+	file := t.index.files[ino]
+	return file != nil && len(file.delegations) > 0
 }
 
 // Delegated reports whether a client has a delegation of a file.
 func (t *Delegations) Delegated(id ClientID, ino schema.Ino) bool {
-	c := t.index.clients[id]
-	f := t.index.files[ino]
-	return c != nil && f != nil && f.delegations[c] != nil
+	client := t.index.clients[id]
+	file := t.index.files[ino]
+	return client != nil && file != nil && file.delegations[client] != nil
 }
 
-// findDelegation returns the delegation for a stateid.
+// findDelegation returns the delegation for a stateid. If the stateid was revoked or has the wrong
+// seqid, it returns both the record and an error status.
 func (t *Delegations) findDelegation(id ClientID, sid StateID) (*delegation, nfsstatus.Status) {
-	d := t.byID[sid.Counter()]
-	if d == nil || d.client.id != id || !sid.belongsTo(id) {
+	delegation := t.byID[sid.Counter()]
+	if delegation == nil || delegation.client.id != id || !sid.belongsTo(id) {
 		return nil, nfsstatus.ErrBadStateID
 	}
-	switch d.phase {
+
+	switch delegation.phase {
 	case revoked:
-		return d, nfsstatus.ErrDelegRevoked
+		return delegation, nfsstatus.ErrDelegRevoked
 	case expired:
-		return d, nfsstatus.ErrExpired
+		return delegation, nfsstatus.ErrExpired
 	}
-	return d, compareSeqid(sid.Seqid, 1)
+	return delegation, compareSeqid(sid.Seqid, 1)
 }
 
-// checkIO implements Opens.CheckIO for a delegation stateid. st is the result of looking up the
+// checkIO implements Opens.CheckIO for a delegation stateid. status is the result of looking up the
 // stateid.
-func (d *delegation) checkIO(ino schema.Ino, access uint32, st nfsstatus.Status) nfsstatus.Status {
+func (d *delegation) checkIO(ino schema.Ino, access uint32, status nfsstatus.Status) nfsstatus.Status {
 	switch {
-	case st != nfsstatus.OK:
-		return st
+	case status != nfsstatus.OK:
+		return status
 	case d.file.ino != ino:
 		return nfsstatus.ErrBadStateID
 	case access != AccessRead:
@@ -442,84 +516,98 @@ func (d *delegation) checkIO(ino schema.Ino, access uint32, st nfsstatus.Status)
 }
 
 // addDelegation adds a delegation to the indexes. A revoked delegation has no file.
-func (t *Delegations) addDelegation(d *delegation) {
-	if f := d.file; f != nil {
-		if f.delegations == nil {
-			f.delegations = make(map[*Client]*delegation)
+func (t *Delegations) addDelegation(record *delegation) {
+	if file := record.file; file != nil {
+		if file.delegations == nil {
+			file.delegations = make(map[*Client]*delegation)
 		}
-		f.delegations[d.client] = d
+		file.delegations[record.client] = record
 	}
-	if d.client.delegations == nil {
-		d.client.delegations = make(map[uint64]*delegation)
+
+	if record.client.delegations == nil {
+		record.client.delegations = make(map[uint64]*delegation)
 	}
-	d.client.delegations[d.id] = d
-	t.byID[d.id] = d
-	t.budget.Charge(d.client, delegationBytes+len(d.handle))
-	p := d.phase
-	d.phase = held
-	t.setPhase(d, p)
+	record.client.delegations[record.id] = record
+	t.byID[record.id] = record
+	t.budget.Charge(record.client, delegationBytes+len(record.handle))
+
+	// The delegation is in none of the counts yet, so it must enter its phase from held, which has
+	// no count.
+	initial := record.phase
+	record.phase = held
+	t.setPhase(record, initial)
 }
 
 // setPhase changes a delegation's phase and updates the counts.
-func (t *Delegations) setPhase(d *delegation, to phase) {
-	if d.phase == recalled && d.file != nil {
-		d.file.recallCount--
+func (t *Delegations) setPhase(delegation *delegation, to phase) {
+	if delegation.phase == recalled && delegation.file != nil {
+		delegation.file.recallCount--
 	}
-	d.phase = to
+
+	delegation.phase = to
 	switch to {
 	case recalled:
-		d.file.recallCount++
-		t.recalls[d.id], t.recalling = d, true
+		delegation.file.recallCount++
+		t.recalls[delegation.id] = delegation
+		t.recalling = true
 	case revoked:
-		d.client.revokedCount++
-		t.recalls[d.id] = d
+		delegation.client.revokedCount++
+		t.recalls[delegation.id] = delegation
 	case expired:
-		d.client.expiredCount++
-		t.recalls[d.id] = d
+		delegation.client.expiredCount++
+		t.recalls[delegation.id] = delegation
 	case held:
 	}
 }
 
 // revoke detaches a delegation from its file. The record remains until the client learns of the
 // revocation.
-func (t *Delegations) revoke(kv KV, d *delegation) DropResult {
-	f := d.file
-	t.index.recordRevocation(d.client, f.ino, RevokedDelegation)
-	t.setPhase(d, revoked)
-	delete(f.delegations, d.client)
-	d.file = nil
+func (t *Delegations) revoke(kv KV, delegation *delegation) DropResult {
+	file := delegation.file
+	t.index.recordRevocation(delegation.client, file.ino, RevokedDelegation)
+
+	t.setPhase(delegation, revoked)
+	delete(file.delegations, delegation.client)
+	delegation.file = nil
 	t.returned = true
-	t.mirror.putDelegation(kv, d)
-	return DropResult{Closed: t.index.releaseFile(f)}
+
+	t.mirror.putDelegation(kv, delegation)
+	closed := t.index.releaseFile(file)
+	return DropResult{Closed: closed}
 }
 
-func (t *Delegations) dropDelegation(kv KV, d *delegation) (out DropResult) {
-	switch d.phase {
+// dropDelegation removes the record of a delegation in any phase.
+func (t *Delegations) dropDelegation(kv KV, delegation *delegation) (result DropResult) {
+	switch delegation.phase {
 	case revoked:
-		d.client.revokedCount--
+		delegation.client.revokedCount--
 	case expired:
-		d.client.expiredCount--
+		delegation.client.expiredCount--
 	}
-	if f := d.file; f != nil {
-		t.setPhase(d, held)
-		delete(f.delegations, d.client)
+
+	if file := delegation.file; file != nil {
+		// This takes a recalled delegation out of the file's recallCount.
+		t.setPhase(delegation, held)
+		delete(file.delegations, delegation.client)
 		t.returned = true
-		out.Closed = t.index.releaseFile(f)
+		result.Closed = t.index.releaseFile(file)
 	}
-	delete(t.recalls, d.id)
-	delete(t.byID, d.id)
-	delete(d.client.delegations, d.id)
-	t.budget.Charge(d.client, -delegationBytes-len(d.handle))
-	kv.Del(t.mirror.numberKey(keyDelegation, d.id))
-	return out
+
+	delete(t.recalls, delegation.id)
+	delete(t.byID, delegation.id)
+	delete(delegation.client.delegations, delegation.id)
+	t.budget.Charge(delegation.client, -delegationBytes-len(delegation.handle))
+	kv.Del(t.mirror.numberKey(keyDelegation, delegation.id))
+	return result
 }
 
 // dropDelegations removes all of a client's delegations.
-func (t *Delegations) dropDelegations(kv KV, c *Client) (out DropResult) {
-	for _, d := range slices.SortedFunc(maps.Values(c.delegations), compareDelegations) {
-		out.Add(t.dropDelegation(kv, d))
+func (t *Delegations) dropDelegations(kv KV, client *Client) (result DropResult) {
+	for _, delegation := range slices.SortedFunc(maps.Values(client.delegations), compareDelegations) {
+		effects := t.dropDelegation(kv, delegation)
+		result.Add(effects)
 	}
-	return out
+	return result
 }
 
 // delegationCount returns the number of delegations that the client still holds.
@@ -527,8 +615,8 @@ func (c *Client) delegationCount() int { return len(c.delegations) - c.revokedCo
 
 // knownDelegations is like delegationCount, but leaves out those that are only offered.
 func (c *Client) knownDelegations() (n int) {
-	for _, d := range c.delegations {
-		if !d.offered && !d.phase.lost() {
+	for _, delegation := range c.delegations {
+		if !delegation.offered && !delegation.phase.lost() {
 			n++
 		}
 	}
@@ -554,30 +642,36 @@ func (t *Delegations) recordRecall(kv KV, ino schema.Ino, now int64) {
 	if t.recentRecalls[ino] == now {
 		return
 	}
+
 	if _, ok := t.recentRecalls[ino]; !ok && len(t.recentRecalls) >= maxRecentRecalls {
 		t.clearRecentRecall(kv, oldest(t.recentRecalls))
 	}
+
 	t.recentRecalls[ino] = now
 	t.mirror.resetValue().Int64(now)
 	kv.Put(t.mirror.numberKey(keyRecentRecall, uint64(ino)), t.mirror.value.Bytes())
 }
 
-// oldest returns the key with the earliest time.
+// oldest returns the key with the earliest time. The lower key wins a tie, so that the result does
+// not depend on map order.
 func oldest[K cmp.Ordered](times map[K]int64) (first K) {
 	found := false
-	for k, at := range times {
-		if !found || at < times[first] || (at == times[first] && k < first) {
-			found, first = true, k
+	for key, when := range times {
+		winsTie := when == times[first] && key < first
+		if !found || when < times[first] || winsTie {
+			found = true
+			first = key
 		}
 	}
 	return first
 }
 
 // recentlyRecalled reports whether a delegation of a file was recalled recently. A client that
-// shares a file with writers would lose each new delegation immediately.
+// shares a file with writers would lose each new delegation immediately. The record of an older
+// recall is deleted.
 func (t *Delegations) recentlyRecalled(kv KV, ino schema.Ino, now int64) bool {
-	at, ok := t.recentRecalls[ino]
-	if ok && (now-at >= t.limits.RecallBackoff || now < at) {
+	recalledAt, ok := t.recentRecalls[ino]
+	if ok && periodOver(recalledAt, t.limits.RecallBackoff, now) {
 		t.clearRecentRecall(kv, ino)
 		return false
 	}
@@ -595,41 +689,49 @@ const (
 	offeredBit = 1 << 30
 )
 
-func (t *mirror) putDelegation(kv KV, d *delegation) {
-	e := t.resetValue()
-	e.Uint64(uint64(d.client.id))
-	word := uint32(d.phase)
-	if d.overdue {
-		word |= overdueBit
+func (t *mirror) putDelegation(kv KV, delegation *delegation) {
+	phaseAndFlags := uint32(delegation.phase)
+	if delegation.overdue {
+		phaseAndFlags |= overdueBit
 	}
-	if d.offered {
-		word |= offeredBit
+	if delegation.offered {
+		phaseAndFlags |= offeredBit
 	}
-	e.Uint32(word)
+
 	ino := schema.Ino(0)
-	if d.file != nil {
-		ino = d.file.ino
+	if delegation.file != nil {
+		ino = delegation.file.ino
 	}
+
+	e := t.resetValue()
+	e.Uint64(uint64(delegation.client.id))
+	e.Uint32(phaseAndFlags)
 	e.Uint64(uint64(ino))
-	e.String(d.handle)
-	kv.Put(t.numberKey(keyDelegation, d.id), e.Bytes())
+	e.String(delegation.handle)
+	kv.Put(t.numberKey(keyDelegation, delegation.id), e.Bytes())
 }
 
 // delegation loads a delegation from the mirror.
 func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
-	c := l.t.index.clients[ClientID(d.Uint64())]
-	word := d.Uint32()
-	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(word &^ (overdueBit | offeredBit))}
-	del.overdue = word&overdueBit != 0
-	del.offered = word&offeredBit != 0
+	client := l.table.index.clients[ClientID(d.Uint64())]
+	phaseAndFlags := d.Uint32()
 	ino := schema.Ino(d.Uint64())
-	del.handle = d.String(MaxStoredBytes)
-	if c == nil || d.Err() != nil || del.phase > expired {
+	delegation := &delegation{
+		id:      keyNumber(key),
+		client:  client,
+		phase:   phase(phaseAndFlags &^ (overdueBit | offeredBit)),
+		overdue: phaseAndFlags&overdueBit != 0,
+		offered: phaseAndFlags&offeredBit != 0,
+		handle:  d.String(MaxStoredBytes),
+	}
+
+	if client == nil || d.Err() != nil || delegation.phase > expired {
 		return Corrupt(key, "client not found, or invalid value")
 	}
-	if !del.phase.lost() {
-		del.file = l.t.index.fileFor(ino)
+
+	if !delegation.phase.lost() {
+		delegation.file = l.table.index.fileFor(ino)
 	}
-	l.t.Delegations.addDelegation(del)
+	l.table.Delegations.addDelegation(delegation)
 	return nil
 }

@@ -74,7 +74,7 @@ func dump(t testing.TB, ts *Table) string {
 		for _, o := range c.lockOwners {
 			states += o.states
 			if o.states == 0 || o.client != c {
-				t.Errorf("client %x: lock owner %q is left over", c.id, o.owner)
+				t.Errorf("client %x: lock owner %q is left over", c.id, o.name)
 			}
 		}
 		if states != c.lockStates {
@@ -120,7 +120,7 @@ func dumpDelegations(t testing.TB, ts *Table, b *strings.Builder) {
 	}
 	for _, id := range slices.Sorted(maps.Keys(ts.index.clients)) {
 		c := ts.index.clients[id]
-		if c.late {
+		if c.ignoredRecall {
 			fmt.Fprintf(b, "client %x was late\n", c.id)
 		}
 		of += len(c.delegations)
@@ -158,19 +158,19 @@ func dumpV3(t testing.TB, ts *Table, b *strings.Builder) {
 	for _, c := range ts.V3.sortedV3() {
 		fmt.Fprintf(b, "v3 client %d %s %s\n", c.id, c.addr, c.owner)
 		for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
-			fmt.Fprintf(b, " owner %d %s state %d on %d files\n", o.id, o.owner, o.state, len(o.files))
+			fmt.Fprintf(b, " owner %d %s state %d on %d files\n", o.id, o.name, o.nsmState, len(o.files))
 			if len(o.files) == 0 {
 				t.Errorf("v3 owner %d is left over", o.id)
 			}
 			for _, w := range o.waits {
-				if w.owner != o || !slices.Contains(w.file.queue, w) {
+				if w.owner != o || !slices.Contains(w.file.v3Waiters, w) {
 					t.Errorf("v3 owner %d does not wait for %d", o.id, w.id)
 				}
 			}
 			waits += len(o.waits)
 		}
 		for _, s := range slices.SortedFunc(maps.Values(c.v3.shares), func(a, b *v3Share) int { return cmp.Compare(a.id, b.id) }) {
-			fmt.Fprintf(b, " share %d of %d by %q access %d deny %d\n", s.id, s.file.ino, s.oh, s.access, s.deny)
+			fmt.Fprintf(b, " share %d of %d by %q access %d deny %d\n", s.id, s.file.ino, s.ownerHandle, s.access, s.deny)
 		}
 		if len(c.lockOwners) == 0 && len(c.v3.shares) == 0 {
 			t.Errorf("v3 client %d is left over", c.id)
@@ -179,13 +179,13 @@ func dumpV3(t testing.TB, ts *Table, b *strings.Builder) {
 	for _, f := range ts.index.sortedFiles() {
 		held := map[*lockOwner]int{}
 		total := 0
-		for _, w := range f.queue {
-			fmt.Fprintf(b, " waiter %d for %d: owner %d write %v %d+%d %q %q granted %v held %v\n", w.id, f.ino, w.owner.id, w.write, w.offset, w.length, w.handle, w.oh, w.granted, w.held)
+		for _, w := range f.v3Waiters {
+			fmt.Fprintf(b, " waiter %d for %d: owner %d write %v %d+%d %q %q granted %v held %v\n", w.id, f.ino, w.owner.id, w.write, w.offset, w.length, w.handle, w.ownerHandle, w.granted, w.keepLock)
 			held[w.owner]++
 			total++
 			_, conflict := f.locks.Conflict(w.owner, span(w.offset, w.length), w.write)
 			var offers []*Waiter
-			for _, o := range f.waiters {
+			for _, o := range f.v4Waiters {
 				if o.offered && o.ID < w.id {
 					offers = append(offers, o)
 				}
@@ -244,8 +244,8 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 				t.Errorf("open %d is not in the indexes", o.id)
 			}
 			for _, l := range slices.SortedFunc(slices.Values(o.locks), func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }) {
-				fmt.Fprintf(b, "  lock state %d owner %d %q seqid %d\n", l.id, l.owner.id, l.owner.owner, l.seqid)
-				if ts.Opens.lockStates[l.id] != l || o.locks[l.at] != l || ts.Opens.lockOf[ownerOnOpen{o, l.owner}] != l || ts.Opens.holders[ownerOnFile{f, l.owner}] == 0 || l.open != o || l.owner.client != o.client || o.client.lockOwners[l.owner.owner] != l.owner {
+				fmt.Fprintf(b, "  lock state %d owner %d %q seqid %d\n", l.id, l.owner.id, l.owner.name, l.seqid)
+				if ts.Opens.lockStates[l.id] != l || o.locks[l.position] != l || ts.Opens.lockOf[ownerOnOpen{o, l.owner}] != l || ts.Opens.holders[ownerOnFile{f, l.owner}] == 0 || l.open != o || l.owner.client != o.client || o.client.lockOwners[l.owner.name] != l.owner {
 					t.Errorf("lock state %d is not in the indexes", l.id)
 				}
 			}
@@ -263,7 +263,7 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 		for l := range f.locks.All() {
 			fmt.Fprintf(b, " range %d %x-%x %v\n", l.Owner.id, l.Start, l.End, l.Write)
 			ranges[l.Owner.client.id]++
-			if l.Owner.client.lockOwners[l.Owner.owner] != l.Owner {
+			if l.Owner.client.lockOwners[l.Owner.name] != l.Owner {
 				t.Errorf("file %d: a range belongs to lock owner %d, which is gone", f.ino, l.Owner.id)
 			}
 		}
@@ -273,8 +273,8 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 	}
 	waiting, offers, total := 0, 0, 0
 	for _, f := range ts.index.sortedFiles() {
-		waiting += len(f.waiters)
-		for _, w := range f.waiters {
+		waiting += len(f.v4Waiters)
+		for _, w := range f.v4Waiters {
 			fmt.Fprintf(b, " waiter %+v\n", *w)
 			if (w.offered || w.Skipped) != (ts.Queue.offers[w.ID] == w) || (w.offered && w.Skipped) || ts.index.users[clientOnFile{f, ts.index.clients[w.Client]}] == 0 {
 				t.Errorf("waiter %d is in the wrong list, or left over", w.ID)
@@ -288,7 +288,7 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 	for name, waits := range ts.Queue.waits {
 		named += len(waits)
 		for _, w := range waits {
-			if name != (waiterName{w.Client, w.Owner}) || !slices.Contains(ts.index.files[w.Ino].waiters, w) {
+			if name != (waiterName{w.Client, w.Owner}) || !slices.Contains(ts.index.files[w.Ino].v4Waiters, w) {
 				t.Errorf("waiter %d is in the wrong list, or left over", w.ID)
 			}
 		}

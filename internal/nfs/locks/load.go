@@ -22,8 +22,9 @@ const MaxStoredBytes = 1 << 20
 // value, in key order; the slices need not outlive the call. After an error the tables are empty.
 func (t *Table) Load(scan func(fn func(key, value []byte) error) error) error {
 	*t = *NewTable(*t.limits)
-	l := loader{t: t, owners: make(map[uint64]*lockOwner), v3: make(map[ClientID]*Client)}
-	if err := scan(l.record); err != nil {
+
+	loader := loader{table: t, owners: make(map[uint64]*lockOwner), v3: make(map[ClientID]*Client)}
+	if err := scan(loader.record); err != nil {
 		*t = *NewTable(*t.limits)
 		return fmt.Errorf("load locks: %w", err)
 	}
@@ -32,7 +33,7 @@ func (t *Table) Load(scan func(fn func(key, value []byte) error) error) error {
 
 // loader holds Load's temporary state.
 type loader struct {
-	t      *Table
+	table  *Table
 	owners map[uint64]*lockOwner // by ID
 	v3     map[ClientID]*Client  // NFSv3 clients
 	last   []byte                // the previous key
@@ -42,8 +43,25 @@ type loader struct {
 func Corrupt(key []byte, why string) error { return fmt.Errorf("%w: key %x: %s", ErrCorrupt, key, why) }
 
 // keyBytes maps the first byte of a key to the key's length. Address keys vary in length.
-var keyBytes = map[byte]int{keyMeta: 1, keyUnlogged: 1, keyClient: 9, keyOpen: 9, keyLock: 9, keyRange: 25, keyBudget: 1, keyWaiter: 9,
-	keyV3Client: 9, keyV3Owner: 9, keyV3Share: 9, keyV3Waiter: 9, keyDelegation: 9, keyRecentRecall: 9}
+var keyBytes = map[byte]int{
+	keyMeta:         1,
+	keyUnlogged:     1,
+	keyBudget:       1,
+	keyClient:       1 + 8,
+	keyOpen:         1 + 8,
+	keyLock:         1 + 8,
+	keyWaiter:       1 + 8,
+	keyV3Client:     1 + 8,
+	keyV3Owner:      1 + 8,
+	keyV3Share:      1 + 8,
+	keyV3Waiter:     1 + 8,
+	keyDelegation:   1 + 8,
+	keyRecentRecall: 1 + 8,
+	keyRange:        1 + 8 + 8 + 8,
+}
+
+// keyNumber returns the number in a key that mirror.numberKey has built.
+func keyNumber(key []byte) uint64 { return binary.BigEndian.Uint64(key[1:]) }
 
 // record loads one key and value.
 func (l *loader) record(key, value []byte) error {
@@ -51,21 +69,24 @@ func (l *loader) record(key, value []byte) error {
 		return Corrupt(key, "out of order")
 	}
 	l.last = append(l.last[:0], key...)
+
 	if key[0] >= ProtocolKeys {
 		return nil
 	}
 	if want, ok := keyBytes[key[0]]; ok && len(key) != want {
 		return Corrupt(key, "wrong length")
 	}
+
 	d := xdr.NewDecoder(value)
 	var err error
 	switch key[0] {
 	case keyMeta:
-		l.t.mirror.next = d.Uint64()
+		l.table.mirror.next = d.Uint64()
 	case keyUnlogged:
-		l.t.Opens.unlogged, l.t.Opens.generation = d.Bool(), d.Uint32()
-		for i := range l.t.Opens.unfinished {
-			l.t.Opens.unfinished[i] = d.Bool()
+		l.table.Opens.unlogged = d.Bool()
+		l.table.Opens.generation = d.Uint32()
+		for i := range l.table.Opens.unfinished {
+			l.table.Opens.unfinished[i] = d.Bool()
 		}
 	case keyClient:
 		l.client(key, d)
@@ -88,14 +109,15 @@ func (l *loader) record(key, value []byte) error {
 	case keyDelegation:
 		err = l.delegation(key, d)
 	case keyRecentRecall:
-		l.t.Delegations.recentRecalls[schema.Ino(binary.BigEndian.Uint64(key[1:]))] = d.Int64()
+		l.table.Delegations.recentRecalls[schema.Ino(keyNumber(key))] = d.Int64()
 	case keyOverdue:
-		l.t.Delegations.overdue[string(key[1:])] = d.Int64()
+		l.table.Delegations.overdue[string(key[1:])] = d.Int64()
 	case keyBudget:
-		l.t.Budget.limit = int(d.Uint64())
+		l.table.Budget.limit = int(d.Uint64())
 	default:
 		return Corrupt(key, "unknown table")
 	}
+
 	if err != nil {
 		return err
 	}
@@ -109,63 +131,83 @@ func (l *loader) record(key, value []byte) error {
 }
 
 func (l *loader) client(key []byte, d *xdr.Decoder) {
-	c := &Client{id: ClientID(binary.BigEndian.Uint64(key[1:]))}
-	c.owner = d.String(MaxStoredBytes)
-	c.addr, c.ready = d.String(MaxStoredBytes), d.Bool()
-	l.t.addClient(c)
-	l.t.setLapsed(c, d.Int64())
-	c.late = d.Bool()
+	client := &Client{id: ClientID(keyNumber(key))}
+	client.owner = d.String(MaxStoredBytes)
+	client.addr = d.String(MaxStoredBytes)
+	client.ready = d.Bool()
+	lapsedAt := d.Int64()
+	client.ignoredRecall = d.Bool()
+
+	l.table.addClient(client)
+	l.table.setLapsed(client, lapsedAt)
 }
 
 func (l *loader) open(key []byte, d *xdr.Decoder) error {
-	c := l.t.index.clients[ClientID(d.Uint64())]
+	client := l.table.index.clients[ClientID(d.Uint64())]
 	ino := schema.Ino(d.Uint64())
-	o := &open{id: binary.BigEndian.Uint64(key[1:]), client: c, seqid: d.Uint32(), combos: uint16(d.Uint32())}
-	o.owner, o.adopted, o.certainty = d.String(MaxStoredBytes), d.Bool(), certainty(d.Uint32())
-	if c == nil || o.certainty > doubtful || d.Err() != nil {
+	open := &open{
+		id:        keyNumber(key),
+		client:    client,
+		seqid:     d.Uint32(),
+		combos:    uint16(d.Uint32()),
+		owner:     d.String(MaxStoredBytes),
+		adopted:   d.Bool(),
+		certainty: certainty(d.Uint32()),
+	}
+	if client == nil || open.certainty > doubtful || d.Err() != nil {
 		return Corrupt(key, "client not found, or invalid value")
 	}
-	l.t.Opens.addOpen(o, ino)
+
+	l.table.Opens.addOpen(open, ino)
 	return nil
 }
 
 func (l *loader) lock(key []byte, d *xdr.Decoder) error {
-	o := l.t.Opens.byID[d.Uint64()]
+	open := l.table.Opens.byID[d.Uint64()]
 	ownerID := d.Uint64()
-	ls := &lockState{id: binary.BigEndian.Uint64(key[1:]), open: o, seqid: d.Uint32()}
+	state := &lockState{id: keyNumber(key), open: open, seqid: d.Uint32()}
 	name := d.String(MaxStoredBytes)
-	if o == nil || d.Err() != nil {
+	if open == nil || d.Err() != nil {
 		return Corrupt(key, "open not found, or invalid value")
 	}
-	ls.owner = l.owners[ownerID]
-	if ls.owner == nil {
-		ls.owner = &lockOwner{id: ownerID, client: o.client, owner: name}
-		l.owners[ownerID] = ls.owner
+
+	// An NFSv4 lock owner has no record of its own. Its first lock state creates it.
+	state.owner = l.owners[ownerID]
+	if state.owner == nil {
+		state.owner = &lockOwner{id: ownerID, client: open.client, name: name}
+		l.owners[ownerID] = state.owner
 	}
-	l.t.Opens.addLockState(ls)
+	l.table.Opens.addLockState(state)
 	return nil
 }
 
+// lockRange loads a locked byte range. See mirror.rangeKey for the fields of its key.
 func (l *loader) lockRange(key []byte, d *xdr.Decoder) error {
-	f := l.t.index.files[schema.Ino(binary.BigEndian.Uint64(key[1:]))]
-	owner := l.owners[binary.BigEndian.Uint64(key[9:])]
-	r := rangelock.Range{Start: binary.BigEndian.Uint64(key[17:]), End: d.Uint64()}
+	ino := schema.Ino(keyNumber(key))
+	owner := l.owners[binary.BigEndian.Uint64(key[1+8:])]
+	byteRange := rangelock.Range{Start: binary.BigEndian.Uint64(key[1+8+8:]), End: d.Uint64()}
 	write := d.Bool()
-	if f == nil && owner != nil && owner.client.v3 != nil { // no client has the file open
-		f = l.t.index.fileFor(schema.Ino(binary.BigEndian.Uint64(key[1:])))
+
+	// An NFSv3 lock needs no open, so it may be the first record that refers to its file.
+	file := l.table.index.files[ino]
+	isV3 := owner != nil && owner.client.v3 != nil
+	if file == nil && isV3 {
+		file = l.table.index.fileFor(ino)
 	}
-	if f == nil || owner == nil || r.End < r.Start {
+	if file == nil || owner == nil || byteRange.End < byteRange.Start {
 		return Corrupt(key, "file or lock owner not found, or invalid range")
 	}
-	before := f.locks.Len()
-	held := f.locks.Held(owner)
-	f.locks.Lock(owner, r, write, nil)
-	if f.locks.Len() != before+1 {
+
+	before := file.locks.Len()
+	firstOnFile := !file.locks.Held(owner)
+	file.locks.Lock(owner, byteRange, write, nil /* changes */)
+	if file.locks.Len() != before+1 {
 		return Corrupt(key, "overlapping ranges")
 	}
-	if owner.client.v3 != nil && !held {
-		l.t.index.hold(owner, f, 1)
+
+	if isV3 && firstOnFile {
+		l.table.index.hold(owner, file, 1)
 	}
-	l.t.index.countRanges(owner.client, 1)
+	l.table.index.countRanges(owner.client, 1)
 	return nil
 }

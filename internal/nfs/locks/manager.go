@@ -54,82 +54,109 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Stat
 	if tx.ReadOnly() || !m.Table.Delegations.AnyDelegated(ino) {
 		return nfsstatus.OK
 	}
-	if tx.Internal() { // a rollback or a restore, which would otherwise wait for one file after another
-		m.Table.Delegations.RecallExports(&TxKV{tx}, ino)
-		// After a rollback the handles are stale. All readers would wait with it for a dead holder.
+
+	// An internal change is a rollback or a restore. It recalls whole exports at once, because it
+	// would otherwise wait for one file after another.
+	if tx.Internal() {
+		m.Table.Delegations.RecallExports(&TxKV{Tx: tx}, ino)
+
+		// After a rollback the handles are stale. The rollback does not wait for such delegations,
+		// because all readers would wait with it for a dead holder.
 		if m.Table.Delegations.allStale(ino, tx.Handles()) {
 			m.observer.DelegationsChanged()
 			return nfsstatus.OK
 		}
 	}
-	out, dropped := m.Table.Delegations.BreakDelegations(&TxKV{tx}, ClientID(tx.Client()), ino, tx.Now())
-	for _, ino := range dropped.Closed {
-		tx.Tree.ReleaseOrphan(ino)
+
+	mustWait, dropped := m.Table.Delegations.BreakDelegations(&TxKV{Tx: tx}, ClientID(tx.Client()), ino, tx.Now())
+	for _, closed := range dropped.Closed {
+		tx.Tree.ReleaseOrphan(closed)
 	}
 	m.observer.DelegationsChanged()
-	if out {
+	if mustWait {
 		return nfsstatus.ErrDelay
 	}
+
 	// An unlinked file is deleted with its last delegation.
-	_, errno := tx.Inode(ino, 0)
-	return errno
+	_, status := tx.Inode(ino, 0)
+	return status
 }
 
 // LockV3 acquires a lock or queues for it. The holder of a delegation may have locked the file
 // locally, so the delegation must be returned first. Until then LockV3 returns the grace period
 // status, which makes clients retry.
-func (m *Manager) LockV3(tx *volume.Tx, a *V3Request) nfsstatus.Status {
-	if a.Write && m.BreakDelegations(tx, a.Ino) != nfsstatus.OK {
-		return nfsstatus.ErrGrace
+func (m *Manager) LockV3(tx *volume.Tx, request *V3Request) nfsstatus.Status {
+	if request.Write {
+		if status := m.BreakDelegations(tx, request.Ino); status != nfsstatus.OK {
+			return nfsstatus.ErrGrace
+		}
 	}
-	return m.serveV3(tx, a.Addr, func(kv KV) (DropResult, nfsstatus.Status) {
-		var all DropResult
+
+	return m.serveV3(tx, request.Addr, func(kv KV) (DropResult, nfsstatus.Status) {
+		var result DropResult
 		for {
-			denied, d, st := m.Table.V3.LockV3(kv, a)
-			all.Add(d)
-			if st != nfsstatus.ErrDenied && st != nfsstatus.ErrNoSpace {
-				return all, st
+			conflict, effects, status := m.Table.V3.LockV3(kv, request)
+			result.Add(effects)
+			if status != nfsstatus.ErrDenied && status != nfsstatus.ErrNoSpace {
+				return result, status
 			}
-			d, dropped := m.Table.RevokeLock(kv, a.Ino, &denied)
-			all.Add(d)
-			if !dropped {
-				return all, st
+
+			// Both statuses come with a conflicting lock, which may belong to a courtesy client.
+			effects, revoked := m.Table.RevokeLock(kv, request.Ino, &conflict)
+			result.Add(effects)
+			if !revoked {
+				return result, status
 			}
 		}
 	})
 }
 
 // UnlockV3 releases a lock.
-func (m *Manager) UnlockV3(tx *volume.Tx, l *V3Lock) nfsstatus.Status {
-	return m.serveV3(tx, l.Addr, func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.UnlockV3(kv, l) })
+func (m *Manager) UnlockV3(tx *volume.Tx, lock *V3Lock) nfsstatus.Status {
+	return m.serveV3(tx, lock.Addr, func(kv KV) (DropResult, nfsstatus.Status) {
+		return m.Table.V3.UnlockV3(kv, lock)
+	})
 }
 
 // CancelV3 cancels the wait for a lock.
-func (m *Manager) CancelV3(tx *volume.Tx, l *V3Lock) nfsstatus.Status {
-	return m.serveV3(tx, l.Addr, func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.CancelV3(kv, l) })
+func (m *Manager) CancelV3(tx *volume.Tx, lock *V3Lock) nfsstatus.Status {
+	return m.serveV3(tx, lock.Addr, func(kv KV) (DropResult, nfsstatus.Status) {
+		return m.Table.V3.CancelV3(kv, lock)
+	})
 }
 
 // ShareV3 creates a share reservation.
-func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) nfsstatus.Status {
-	if a.Deny != 0 && !m.Table.Opens.Settled(tx, a.Ino) {
+func (m *Manager) ShareV3(tx *volume.Tx, share *V3Share) nfsstatus.Status {
+	// A deny mode can be checked only when the table has all opens of the file.
+	if share.Deny != 0 && !m.Table.Opens.Settled(tx, share.Ino) {
 		return nfsstatus.ErrGrace
 	}
-	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0) && m.BreakDelegations(tx, a.Ino) != nfsstatus.OK {
-		return nfsstatus.ErrGrace
-	}
-	return m.serveV3(tx, a.Addr, func(kv KV) (all DropResult, st nfsstatus.Status) {
-		st = m.Table.V3.ShareV3(kv, a)
-		if st != nfsstatus.ErrShareDenied {
-			return all, st
+
+	breaksDelegations := share.Access&AccessWrite != 0 || share.Deny&DenyRead != 0
+	if breaksDelegations {
+		if status := m.BreakDelegations(tx, share.Ino); status != nfsstatus.OK {
+			return nfsstatus.ErrGrace
 		}
-		all, _ = m.Table.RevokeOpens(kv, &OpenArgs{Ino: a.Ino, Access: a.Access, Deny: a.Deny})
-		return all, m.Table.V3.ShareV3(kv, a)
+	}
+
+	return m.serveV3(tx, share.Addr, func(kv KV) (result DropResult, status nfsstatus.Status) {
+		status = m.Table.V3.ShareV3(kv, share)
+		if status != nfsstatus.ErrShareDenied {
+			return result, status
+		}
+
+		// The conflicting opens may belong to courtesy clients.
+		result, _ = m.Table.RevokeOpens(kv, &OpenArgs{Ino: share.Ino, Access: share.Access, Deny: share.Deny})
+		status = m.Table.V3.ShareV3(kv, share)
+		return result, status
 	})
 }
 
 // UnshareV3 releases a share reservation.
-func (m *Manager) UnshareV3(tx *volume.Tx, a *V3Share) {
-	m.serveV3(tx, a.Addr, func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.UnshareV3(kv, a), nfsstatus.OK })
+func (m *Manager) UnshareV3(tx *volume.Tx, share *V3Share) {
+	m.serveV3(tx, share.Addr, func(kv KV) (DropResult, nfsstatus.Status) {
+		return m.Table.V3.UnshareV3(kv, share), nfsstatus.OK
+	})
 }
 
 // RestartedV3 releases the state that a client held before it restarted.
@@ -140,101 +167,113 @@ func (m *Manager) RestartedV3(tx *volume.Tx, addr, name string, nsmState int32) 
 }
 
 // AckGrantV3 records that a client has been notified of a granted lock.
-func (m *Manager) AckGrantV3(tx *volume.Tx, id uint64) { m.Table.Queue.AckGrant(&TxKV{tx}, id) }
+func (m *Manager) AckGrantV3(tx *volume.Tx, id uint64) { m.Table.Queue.AckGrant(&TxKV{Tx: tx}, id) }
 
 // RevokeGrantV3 revokes a granted lock whose notification cannot have reached the client.
 func (m *Manager) RevokeGrantV3(tx *volume.Tx, id uint64) {
-	m.serveV3(tx, "", func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.RevokeGrant(kv, id), nfsstatus.OK })
+	m.serveV3(tx, "" /* client */, func(kv KV) (DropResult, nfsstatus.Status) {
+		return m.Table.V3.RevokeGrant(kv, id), nfsstatus.OK
+	})
 }
 
 // RemovedV3 returns the unlinked files that are held only by NFSv3 clients and have not changed
 // since the given time.
-func (m *Manager) RemovedV3(v *volume.Volume, since int64) (out []schema.Ino) {
-	v.View(func(tx *volume.Tx) {
+func (m *Manager) RemovedV3(vol *volume.Volume, since int64) (files []schema.Ino) {
+	vol.View(func(tx *volume.Tx) {
 		for _, ino := range tx.Tree.Orphans() {
 			if m.removedV3(tx, ino, since) {
-				out = append(out, ino)
+				files = append(files, ino)
 			}
 		}
 	})
-	return out
+	return files
 }
 
+// removedV3 reports whether RemovedV3 includes a file.
 func (m *Manager) removedV3(tx *volume.Tx, ino schema.Ino, since int64) bool {
 	if !m.Table.V3.OnlyV3(ino) {
 		return false
 	}
-	n, errno := tx.Inode(ino, 0)
-	return errno == nfsstatus.OK && n.Nlink == 0 && n.Ctime < since
+	inode, status := tx.Inode(ino, 0)
+	return status == nfsstatus.OK && inode.Nlink == 0 && inode.Ctime < since
 }
 
 // ForgetRemovedV3 releases a file returned by RemovedV3.
 func (m *Manager) ForgetRemovedV3(tx *volume.Tx, ino schema.Ino, since int64) {
 	if m.removedV3(tx, ino, since) {
-		m.serveV3(tx, "", func(kv KV) (DropResult, nfsstatus.Status) { return m.Table.V3.ForgetFileV3(kv, ino), nfsstatus.OK })
+		m.serveV3(tx, "" /* client */, func(kv KV) (DropResult, nfsstatus.Status) {
+			return m.Table.V3.ForgetFileV3(kv, ino), nfsstatus.OK
+		})
 	}
 }
 
 // serveV3 calls fn to change the tables, then releases orphans and notifies waiters. If fn hits a
 // limit, serveV3 evicts courtesy clients and retries.
-func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (DropResult, nfsstatus.Status)) nfsstatus.Status {
-	kv := &TxKV{tx}
+func (m *Manager) serveV3(
+	tx *volume.Tx, client string, fn func(kv KV) (DropResult, nfsstatus.Status),
+) nfsstatus.Status {
+	kv := &TxKV{Tx: tx}
 	m.Table.SetTime(tx.Now())
-	addr, _ := netip.ParseAddr(client) // the zero value for a command
-	all, st := fn(kv)
-	for st == nfsstatus.ErrDelay {
-		d, dropped := m.Table.EvictCourtesyClient(kv, addr)
-		if !dropped {
+
+	// A command has no client, and gets the zero address.
+	addr, _ := netip.ParseAddr(client)
+
+	result, status := fn(kv)
+	for status == nfsstatus.ErrDelay {
+		effects, evicted := m.Table.EvictCourtesyClient(kv, addr)
+		if !evicted {
 			break
 		}
-		all.Add(d)
-		d, st = fn(kv)
-		all.Add(d)
+		result.Add(effects)
+
+		effects, status = fn(kv)
+		result.Add(effects)
 	}
-	for _, ino := range all.Closed {
+
+	for _, ino := range result.Closed {
 		tx.Tree.ReleaseOrphan(ino)
 	}
 	m.observer.LimitHit(addr, tx.Now())
-	m.observer.Offered(all.Notify)
+	m.observer.Offered(result.Notify)
 	m.Signal()
-	return st
+	return status
 }
 
 // TestV3 checks whether a lock is available. svid is the process that holds the conflicting lock,
 // if it belongs to an NFSv3 client.
-func (m *Manager) TestV3(l *V3Lock) (d LockConflict, svid int32, st nfsstatus.Status) {
-	return m.Table.V3.TestV3(l)
+func (m *Manager) TestV3(lock *V3Lock) (conflict LockConflict, svid int32, status nfsstatus.Status) {
+	return m.Table.V3.TestV3(lock)
 }
 
 // GrantsV3 returns the granted locks whose clients may not have been notified yet.
-func (m *Manager) GrantsV3(v *volume.Volume) (out []V3Grant) {
-	v.View(func(*volume.Tx) { out = m.Table.Queue.Grants() })
-	return out
+func (m *Manager) GrantsV3(vol *volume.Volume) (grants []V3Grant) {
+	vol.View(func(*volume.Tx) { grants = m.Table.Queue.Grants() })
+	return grants
 }
 
 // GrantedV3 reports whether GrantsV3 includes the grant with the given ID.
-func (m *Manager) GrantedV3(v *volume.Volume, id uint64) (found bool) {
-	v.View(func(*volume.Tx) { found = m.Table.Queue.Granted(id) })
+func (m *Manager) GrantedV3(vol *volume.Volume, id uint64) (found bool) {
+	vol.View(func(*volume.Tx) { found = m.Table.Queue.Granted(id) })
 	return found
 }
 
 // ContestedV3 reports whether another request is waiting for the lock granted as id.
-func (m *Manager) ContestedV3(v *volume.Volume, id uint64) (contested bool) {
-	v.View(func(*volume.Tx) { contested = m.Table.Queue.Contested(id) })
+func (m *Manager) ContestedV3(vol *volume.Volume, id uint64) (contested bool) {
+	vol.View(func(*volume.Tx) { contested = m.Table.Queue.Contested(id) })
 	return contested
 }
 
 // HeldV3 reports whether RestartedV3 would release any locks or waits (locks), and whether it would
 // release any share reservations (shares).
-func (m *Manager) HeldV3(v *volume.Volume, addr, name string, nsmState int32) (locks, shares bool) {
-	v.View(func(*volume.Tx) { locks, shares = m.Table.V3.HeldV3(addr, name, nsmState) })
+func (m *Manager) HeldV3(vol *volume.Volume, addr, name string, nsmState int32) (locks, shares bool) {
+	vol.View(func(*volume.Tx) { locks, shares = m.Table.V3.HeldV3(addr, name, nsmState) })
 	return locks, shares
 }
 
 // StatesV3 returns the NSM state numbers with which a client acquired its locks.
-func (m *Manager) StatesV3(v *volume.Volume, addr, name string) (all []int32) {
-	v.View(func(*volume.Tx) { all = m.Table.V3.StatesV3(addr, name) })
-	return all
+func (m *Manager) StatesV3(vol *volume.Volume, addr, name string) (states []int32) {
+	vol.View(func(*volume.Tx) { states = m.Table.V3.StatesV3(addr, name) })
+	return states
 }
 
 // OnGrant registers fn to be called whenever GrantsV3 has new grants. fn is called in apply and

@@ -32,12 +32,15 @@ func (t *mirror) metaKey() []byte {
 }
 
 func (t *mirror) overdueKey(addr string) []byte {
-	t.key = append(append(t.key[:0], keyOverdue), addr...)
+	t.key = append(t.key[:0], keyOverdue)
+	t.key = append(t.key, addr...)
 	return t.key
 }
 
+// numberKey returns a key with one field. Like all keys, it is valid until the next one is built.
 func (t *mirror) numberKey(table byte, n uint64) []byte {
-	t.key = binary.BigEndian.AppendUint64(append(t.key[:0], table), n)
+	t.key = append(t.key[:0], table)
+	t.key = binary.BigEndian.AppendUint64(t.key, n)
 	return t.key
 }
 
@@ -46,76 +49,73 @@ func (t *mirror) openKey(id uint64) []byte     { return t.numberKey(keyOpen, id)
 func (t *mirror) lockKey(id uint64) []byte     { return t.numberKey(keyLock, id) }
 
 func (t *mirror) rangeKey(ino schema.Ino, owner, start uint64) []byte {
-	t.numberKey(keyRange, uint64(ino))
+	t.key = t.numberKey(keyRange, uint64(ino))
 	t.key = binary.BigEndian.AppendUint64(t.key, owner)
 	t.key = binary.BigEndian.AppendUint64(t.key, start)
 	return t.key
 }
 
+// putMeta stores the counter behind nextID.
 func (t *mirror) putMeta(kv KV) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
+	e := t.resetValue()
 	e.Uint64(t.next)
 	kv.Put(t.metaKey(), e.Bytes())
 }
 
 func (t *Budget) putBudget(kv KV) {
-	t.mirror.value.Reset(t.mirror.value.Bytes()[:0])
-	t.mirror.value.Uint64(uint64(t.limit))
+	e := t.mirror.resetValue()
+	e.Uint64(uint64(t.limit))
+
 	t.mirror.key = append(t.mirror.key[:0], keyBudget)
-	kv.Put(t.mirror.key, t.mirror.value.Bytes())
+	kv.Put(t.mirror.key, e.Bytes())
 }
 
 func (t *mirror) putUnlogged(kv KV, opens *Opens) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
+	e := t.resetValue()
 	e.Bool(opens.unlogged)
 	e.Uint32(opens.generation)
 	for _, unfinished := range opens.unfinished {
 		e.Bool(unfinished)
 	}
+
 	t.key = append(t.key[:0], keyUnlogged)
 	kv.Put(t.key, e.Bytes())
 }
 
-func (t *mirror) putClient(kv KV, c *Client) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
-	e.String(c.owner)
-	e.String(c.addr)
-	e.Bool(c.ready)
-	e.Int64(c.lapsedAt)
-	e.Bool(c.late)
-	kv.Put(t.clientKey(c.id), e.Bytes())
+func (t *mirror) putClient(kv KV, client *Client) {
+	e := t.resetValue()
+	e.String(client.owner)
+	e.String(client.addr)
+	e.Bool(client.ready)
+	e.Int64(client.lapsedAt)
+	e.Bool(client.ignoredRecall)
+	kv.Put(t.clientKey(client.id), e.Bytes())
 }
 
-func (t *mirror) putOpen(kv KV, o *open) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
-	e.Uint64(uint64(o.client.id))
-	e.Uint64(uint64(o.file.ino))
-	e.Uint32(o.seqid)
-	e.Uint32(uint32(o.combos))
-	e.String(o.owner)
-	e.Bool(o.adopted)
-	e.Uint32(uint32(o.certainty))
-	kv.Put(t.openKey(o.id), e.Bytes())
+func (t *mirror) putOpen(kv KV, open *open) {
+	e := t.resetValue()
+	e.Uint64(uint64(open.client.id))
+	e.Uint64(uint64(open.file.ino))
+	e.Uint32(open.seqid)
+	e.Uint32(uint32(open.combos))
+	e.String(open.owner)
+	e.Bool(open.adopted)
+	e.Uint32(uint32(open.certainty))
+	kv.Put(t.openKey(open.id), e.Bytes())
 }
 
-func (t *mirror) putLockState(kv KV, l *lockState) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
-	e.Uint64(l.open.id)
-	e.Uint64(l.owner.id)
-	e.Uint32(l.seqid)
-	e.String(l.owner.owner)
-	kv.Put(t.lockKey(l.id), e.Bytes())
+func (t *mirror) putLockState(kv KV, state *lockState) {
+	e := t.resetValue()
+	e.Uint64(state.open.id)
+	e.Uint64(state.owner.id)
+	e.Uint32(state.seqid)
+	e.String(state.owner.name)
+	kv.Put(t.lockKey(state.id), e.Bytes())
 }
 
-func (t *mirror) putRange(kv KV, ino schema.Ino, l rangelock.Lock[*lockOwner]) {
-	e := &t.value
-	e.Reset(e.Bytes()[:0])
-	e.Uint64(l.End)
-	e.Bool(l.Write)
-	kv.Put(t.rangeKey(ino, l.Owner.id, l.Start), e.Bytes())
+func (t *mirror) putRange(kv KV, ino schema.Ino, lock rangelock.Lock[*lockOwner]) {
+	e := t.resetValue()
+	e.Uint64(lock.End)
+	e.Bool(lock.Write)
+	kv.Put(t.rangeKey(ino, lock.Owner.id, lock.Start), e.Bytes())
 }

@@ -13,45 +13,54 @@ import (
 
 // MayOffer reports whether Offer is likely to succeed.
 func (t *Delegations) MayOffer(id ClientID, ino schema.Ino) bool {
-	c := t.index.clients[id]
-	return c != nil && t.mayDelegate(c, t.index.files[ino], schema.HandleBytes)
+	client := t.index.clients[id]
+	return client != nil && t.mayDelegate(client, t.index.files[ino], schema.HandleBytes)
 }
 
 // Offer is like Delegate for a file that the client has not opened yet.
 func (t *Delegations) Offer(kv KV, id ClientID, ino schema.Ino, handle []byte, now int64) {
-	f := t.index.fileFor(ino)
-	if t.delegate(kv, id, f, &delegation{handle: string(handle), offered: true}, now) == nil {
-		t.index.releaseFile(f)
+	file := t.index.fileFor(ino)
+	offer := &delegation{handle: string(handle), offered: true}
+	if added := t.delegate(kv, id, file, offer, now); added == nil {
+		// The file's entry may have been created only for this offer.
+		t.index.releaseFile(file)
 	}
 }
 
 // offer returns a client's offered delegation of a file, or nil.
 func (t *Delegations) offer(id ClientID, ino schema.Ino) *delegation {
-	if f := t.index.files[ino]; f != nil {
-		if d := f.delegations[t.index.clients[id]]; d != nil && d.offered {
-			return d
-		}
+	file := t.index.files[ino]
+	if file == nil {
+		return nil
 	}
-	return nil
+
+	delegation := file.delegations[t.index.clients[id]]
+	if delegation == nil || !delegation.offered {
+		return nil
+	}
+	return delegation
 }
 
 // Offered returns the stateid of an offered delegation, if it can be granted to a client that has
 // opened the file with the given handle.
 func (t *Delegations) Offered(id ClientID, ino schema.Ino, handle []byte) (StateID, bool) {
-	d := t.offer(id, ino)
-	if d == nil || d.handle != string(handle) || !d.file.delegable() {
+	delegation := t.offer(id, ino)
+	if delegation == nil || delegation.handle != string(handle) || !delegation.file.delegable() {
 		return StateID{}, false
 	}
-	return d.stateID(), true
+	return delegation.stateID(), true
 }
 
 // AnyOffered reports whether a delegation of a file is offered.
 func (t *Delegations) AnyOffered(ino schema.Ino) bool {
-	if f := t.index.files[ino]; f != nil {
-		for _, d := range f.delegations {
-			if d.offered {
-				return true
-			}
+	file := t.index.files[ino]
+	if file == nil {
+		return false
+	}
+
+	for _, delegation := range file.delegations {
+		if delegation.offered {
+			return true
 		}
 	}
 	return false
@@ -59,14 +68,16 @@ func (t *Delegations) AnyOffered(ino schema.Ino) bool {
 
 // EndOffer makes an ordinary delegation of an offered one that was granted, and drops any other.
 func (t *Delegations) EndOffer(kv KV, id ClientID, ino schema.Ino, granted bool) DropResult {
-	switch d := t.offer(id, ino); {
-	case d == nil:
-	case granted:
-		d.offered = false
-		t.mirror.putDelegation(kv, d)
-	default:
-		return t.dropDelegation(kv, d)
+	delegation := t.offer(id, ino)
+	if delegation == nil {
+		return DropResult{}
 	}
+	if !granted {
+		return t.dropDelegation(kv, delegation)
+	}
+
+	delegation.offered = false
+	t.mirror.putDelegation(kv, delegation)
 	return DropResult{}
 }
 

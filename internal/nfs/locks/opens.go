@@ -5,15 +5,26 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
+// A pair of share access and deny modes has a number below comboCount, in which the deny mode takes
+// the lowest denyBits bits. open.combos is a set of such numbers, with one bit for each.
+const (
+	denyBits   = 2
+	comboCount = 16
+)
+
 // combo returns the bit that represents a pair of share access and deny modes in open.combos.
-func combo(access, deny uint32) uint16 { return 1 << (access<<2 | deny) }
+func combo(access, deny uint32) uint16 { return 1 << (access<<denyBits | deny) }
+
+// comboModes returns the pair of modes that has the given number.
+func comboModes(number uint32) (access, deny uint32) { return number >> denyBits, number & DenyBoth }
 
 // union returns the bitwise OR of the access modes and of the deny modes in combos.
 func union(combos uint16) (access, deny uint32) {
-	for i := uint32(0); i < 16; i++ {
+	for i := range uint32(comboCount) {
 		if combos&(1<<i) != 0 {
-			access |= i >> 2
-			deny |= i & 3
+			pairAccess, pairDeny := comboModes(i)
+			access |= pairAccess
+			deny |= pairDeny
 		}
 	}
 	return access, deny
@@ -21,14 +32,18 @@ func union(combos uint16) (access, deny uint32) {
 
 // within returns the pairs in combos whose modes are subsets of access and deny.
 func within(combos uint16, access, deny uint32) uint16 {
-	var out uint16
-	for i := uint32(0); i < 16; i++ {
-		if (i>>2)&^access == 0 && (i&3)&^deny == 0 {
-			out |= combos & (1 << i)
+	var allowed uint16
+	for i := range uint32(comboCount) {
+		pairAccess, pairDeny := comboModes(i)
+		if includes(access, pairAccess) && includes(deny, pairDeny) {
+			allowed |= 1 << i
 		}
 	}
-	return out
+	return combos & allowed
 }
+
+// includes reports whether an access or deny mode has all bits of part.
+func includes(mode, part uint32) bool { return part&^mode == 0 }
 
 func validShare(access, deny uint32) bool {
 	return access >= AccessRead && access <= AccessBoth && deny <= DenyBoth
@@ -53,93 +68,133 @@ func (f *file) denies(access uint32) bool { return anyCounted(f.deny, access) }
 // hasAccess reports whether any open or share reservation has access that deny forbids.
 func (f *file) hasAccess(deny uint32) bool { return anyCounted(f.access, deny) }
 
-func anyCounted(counts [2]int, bits uint32) bool {
-	return (bits&1 != 0 && counts[0] > 0) || (bits&2 != 0 && counts[1] > 0)
+// shareConflict reports whether any open or share reservation conflicts with a new one that has the
+// given modes.
+func (f *file) shareConflict(access, deny uint32) bool { return f.denies(access) || f.hasAccess(deny) }
+
+// anyCounted reports whether file.access or file.deny has a count for any bit of a mode.
+func anyCounted(counts [2]int, mode uint32) bool {
+	read := mode&AccessRead != 0 && counts[0] > 0
+	write := mode&AccessWrite != 0 && counts[1] > 0
+	return read || write
 }
 
 // CheckOpen performs the checks of Open without changing anything. It is used before an OPEN
 // truncates.
-func (t *Opens) CheckOpen(a *OpenArgs) nfsstatus.Status {
-	_, _, st := t.checkOpen(a)
-	return st
+func (t *Opens) CheckOpen(args *OpenArgs) nfsstatus.Status {
+	_, _, status := t.checkOpen(args)
+	return status
 }
 
 // checkOpen is like CheckOpen, but also returns the client and the existing open that the request
 // would upgrade, if any.
-func (t *Opens) checkOpen(a *OpenArgs) (*Client, *open, nfsstatus.Status) {
-	c := t.index.clients[a.Client]
-	if c == nil {
+func (t *Opens) checkOpen(args *OpenArgs) (*Client, *open, nfsstatus.Status) {
+	client := t.index.clients[args.Client]
+	if client == nil {
 		return nil, nil, nfsstatus.ErrStaleClientID
 	}
-	if !validShare(a.Access, a.Deny) || len(a.Owner) > t.limits.OwnerBytes {
+	if !validShare(args.Access, args.Deny) || len(args.Owner) > t.limits.OwnerBytes {
 		return nil, nil, nfsstatus.ErrInval
 	}
-	if st := c.mayLock(a.Reclaim); st != nfsstatus.OK {
-		return nil, nil, st
+	if status := client.mayLock(args.Reclaim); status != nfsstatus.OK {
+		return nil, nil, status
 	}
-	o := c.opens[openKey{owner: string(a.Owner), ino: a.Ino}]
-	if o == nil {
-		o = c.opens[openKey{ino: a.Ino, adopted: true, tag: TagOf(a.Owner)}]
-	}
-	if f := t.index.files[a.Ino]; f != nil && (f.denies(a.Access) || f.hasAccess(a.Deny)) {
+	if file := t.index.files[args.Ino]; file != nil && file.shareConflict(args.Access, args.Deny) {
 		return nil, nil, nfsstatus.ErrShareDenied
 	}
-	if o == nil && (len(c.opens) >= t.limits.OpensPerClient || len(t.byID) >= t.limits.Opens) {
+
+	existing := client.opens[openKey{owner: string(args.Owner), ino: args.Ino}]
+	if existing == nil {
+		existing = client.opens[openKey{ino: args.Ino, adopted: true, tag: TagOf(args.Owner)}]
+	}
+	if existing != nil {
+		return client, existing, nfsstatus.OK
+	}
+
+	// Only a new open counts toward the limits.
+	if len(client.opens) >= t.limits.OpensPerClient || len(t.byID) >= t.limits.Opens {
 		t.budget.RecordLimit(LimitOpens)
 		return nil, nil, nfsstatus.ErrNoSpace
 	}
-	if o == nil && !t.budget.hasSpace(c.host, openBytes+len(a.Owner)) {
+	if !t.budget.hasSpace(client.host, openBytes+len(args.Owner)) {
 		return nil, nil, nfsstatus.ErrNoSpace
 	}
-	return c, o, nfsstatus.OK
+	return client, nil, nfsstatus.OK
 }
 
 // Open adds an open, or upgrades the owner's existing open of the file (RFC 8881 section 18.16.3).
 // It can fail with NFS4ERR_SHARE_DENIED, NFS4ERR_GRACE (also before the client's RECLAIM_COMPLETE),
 // NFS4ERR_INVAL for bad share bits, or NFS4ERR_NOSPC at a limit.
-func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, nfsstatus.Status) {
-	c, o, st := t.checkOpen(a)
-	if st != nfsstatus.OK {
-		return StateID{}, st
+func (t *Opens) Open(kv KV, args *OpenArgs) (StateID, nfsstatus.Status) {
+	client, existing, status := t.checkOpen(args)
+	if status != nfsstatus.OK {
+		return StateID{}, status
 	}
-	// A client cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5
-	// s for a missing one. If the seqid of an adopted open is unknown, a new stateid replaces it.
-	// The same goes for an open that the client may have closed.
-	if old := o; o == nil || (o.seqid == 0 && len(o.locks) == 0) {
-		o = &open{id: t.mirror.nextID(), client: c, owner: string(a.Owner), seqid: 1, combos: combo(a.Access, a.Deny)}
-		if a.Provisional && a.Deny == 0 && t.unlogged {
-			o.certainty = provisional
-		}
-		t.addOpen(o, a.Ino)
-		t.mirror.putMeta(kv)
-		if old != nil {
-			o.reserve(o.combos | old.combos)
-			t.dropOpen(kv, old)
-		}
-	} else {
-		if o.is(doubtful) {
-			t.renumber(kv, o)
-		} else {
-			o.seqid = nextSeqid(max(o.seqid, 1))
-		}
-		t.setCertainty(o, confirmed)
-		o.reserve(o.combos | combo(a.Access, a.Deny))
+
+	open := existing
+	switch {
+	case existing == nil:
+		open = t.newOpen(kv, client, args)
+	case existing.seqid == 0 && len(existing.locks) == 0:
+		// The open was adopted and its seqid is unknown, so a new stateid replaces it. A client
+		// cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5 s for
+		// a missing one.
+		open = t.newOpen(kv, client, args)
+		open.reserve(open.combos | existing.combos)
+		t.dropOpen(kv, existing)
+	default:
+		t.upgrade(kv, existing, args)
 	}
-	t.mirror.putOpen(kv, o)
-	return o.stateID(), nfsstatus.OK
+
+	t.mirror.putOpen(kv, open)
+	return open.stateID(), nfsstatus.OK
 }
 
-// addOpen adds an open to the indexes. o.combos must be set.
-func (t *Opens) addOpen(o *open, ino schema.Ino) {
-	o.file = t.index.fileFor(ino)
-	o.file.opens++
-	t.index.users[clientOnFile{o.file, o.client}]++
-	o.client.opens[o.key(ino)] = o
-	t.tags[tagOnFile{o.client, ino, o.tag()}]++
-	t.byID[o.id] = o
-	t.setCertainty(o, o.certainty)
-	t.budget.Charge(o.client, openBytes+len(o.owner))
-	o.reserve(o.combos)
+// newOpen creates an open and adds it to the indexes. The caller mirrors it with putOpen.
+func (t *Opens) newOpen(kv KV, client *Client, args *OpenArgs) *open {
+	open := &open{
+		id:     t.mirror.nextID(),
+		client: client,
+		owner:  string(args.Owner),
+		seqid:  1,
+		combos: combo(args.Access, args.Deny),
+	}
+	if args.Provisional && args.Deny == 0 && t.unlogged {
+		open.certainty = provisional
+	}
+
+	t.addOpen(open, args.Ino)
+	t.mirror.putMeta(kv)
+	return open
+}
+
+// upgrade adds the modes of another OPEN to an open. The caller mirrors it with putOpen.
+func (t *Opens) upgrade(kv KV, open *open, args *OpenArgs) {
+	if open.is(doubtful) {
+		// The client may have closed the open, and would then not expect its next seqid.
+		t.renumber(kv, open)
+	} else {
+		// An adopted open has seqid 0 until the true one is known, which is at least 1.
+		open.seqid = nextSeqid(max(open.seqid, 1))
+	}
+
+	t.setCertainty(open, confirmed)
+	open.reserve(open.combos | combo(args.Access, args.Deny))
+}
+
+// addOpen adds an open to the indexes. open.combos must be set.
+func (t *Opens) addOpen(open *open, ino schema.Ino) {
+	open.file = t.index.fileFor(ino)
+	open.file.opens++
+
+	t.index.users[clientOnFile{file: open.file, client: open.client}]++
+	open.client.opens[open.key(ino)] = open
+	t.tags[tagOnFile{client: open.client, ino: ino, tag: open.tag()}]++
+	t.byID[open.id] = open
+	t.setCertainty(open, open.certainty) // updates t.provisional
+
+	t.budget.Charge(open.client, openBytes+len(open.owner))
+	open.reserve(open.combos)
 }
 
 // reserve replaces the open's share reservations with combos.
@@ -152,59 +207,67 @@ func (o *open) reserve(combos uint16) {
 
 // Downgrade is OPEN_DOWNGRADE. It returns NFS4ERR_INVAL unless access and deny are the union of
 // some of the opens in effect (RFC 8881 section 18.18.3). Opens that asked for more are removed.
-func (t *Opens) Downgrade(kv KV, client ClientID, ino schema.Ino, sid StateID, access, deny uint32) (StateID, nfsstatus.Status) {
-	o, l, st := t.resolve(client, ino, sid)
-	switch {
-	case st != nfsstatus.OK:
-		return StateID{}, st
-	case l != nil:
-		return StateID{}, nfsstatus.ErrBadStateID
-	case !validShare(access, deny):
+func (t *Opens) Downgrade(
+	kv KV, client ClientID, ino schema.Ino, sid StateID, access, deny uint32,
+) (StateID, nfsstatus.Status) {
+	open, status := t.resolveOpen(client, ino, sid)
+	if status != nfsstatus.OK {
+		return StateID{}, status
+	}
+	if !validShare(access, deny) {
 		return StateID{}, nfsstatus.ErrInval
 	}
-	left := within(o.combos, access, deny)
-	if a, d := union(left); a != access || d != deny {
+
+	remaining := within(open.combos, access, deny)
+	remainingAccess, remainingDeny := union(remaining)
+	if remainingAccess != access || remainingDeny != deny {
 		return StateID{}, nfsstatus.ErrInval
 	}
-	t.observe(kv, o, sid)
-	o.seqid = nextSeqid(o.seqid)
-	o.reserve(left)
-	t.mirror.putOpen(kv, o)
-	return o.stateID(), nfsstatus.OK
+
+	t.observe(kv, open, sid)
+	open.seqid = nextSeqid(open.seqid)
+	open.reserve(remaining)
+	t.mirror.putOpen(kv, open)
+	return open.stateID(), nfsstatus.OK
 }
 
 // Close is CLOSE (RFC 8881 section 18.2): it frees the open, its lock stateids and their locks.
 func (t *Opens) Close(kv KV, client ClientID, ino schema.Ino, sid StateID) (CloseResult, nfsstatus.Status) {
-	o, l, st := t.resolve(client, ino, sid)
-	switch {
-	case st != nfsstatus.OK:
-		return CloseResult{}, st
-	case l != nil:
-		return CloseResult{}, nfsstatus.ErrBadStateID
+	open, status := t.resolveOpen(client, ino, sid)
+	if status != nfsstatus.OK {
+		return CloseResult{}, status
 	}
-	t.dropOpen(kv, o)
-	return CloseResult{StateID: InvalidStateID, LastClose: !t.index.inUse(ino), Notify: t.queue.wake(kv, o.file)}, nfsstatus.OK
+
+	t.dropOpen(kv, open)
+	lastClose := !t.index.inUse(ino)
+	toNotify := t.queue.wake(kv, open.file)
+	return CloseResult{StateID: InvalidStateID, LastClose: lastClose, Notify: toNotify}, nfsstatus.OK
 }
 
 // dropOpen removes an open and its lock states. The caller must wake the file's waiters, but only
 // once, after dropping all opens.
-func (t *Opens) dropOpen(kv KV, o *open) {
-	f := o.file
-	for len(o.locks) > 0 {
-		t.dropLockState(kv, o.locks[len(o.locks)-1])
+func (t *Opens) dropOpen(kv KV, open *open) {
+	file := open.file
+	for len(open.locks) > 0 {
+		t.dropLockState(kv, open.locks[len(open.locks)-1])
 	}
-	f.count(o.access, o.deny, -1)
-	f.opens--
-	delete(o.client.opens, o.key(f.ino))
-	decrement(t.tags, tagOnFile{o.client, f.ino, o.tag()})
-	delete(t.byID, o.id)
-	delete(t.provisional, o.id)
-	t.budget.Charge(o.client, -openBytes-len(o.owner))
-	kv.Del(t.mirror.openKey(o.id))
-	if decrement(t.index.users, clientOnFile{f, o.client}) && len(f.waiters) > 0 {
-		t.queue.removeWaiters(kv, f, func(w *Waiter) bool { return w.Client == o.client.id })
+
+	file.count(open.access, open.deny, -1)
+	file.opens--
+	delete(open.client.opens, open.key(file.ino))
+	decrement(t.tags, tagOnFile{client: open.client, ino: file.ino, tag: open.tag()})
+	delete(t.byID, open.id)
+	delete(t.provisional, open.id)
+
+	t.budget.Charge(open.client, -openBytes-len(open.owner))
+	kv.Del(t.mirror.openKey(open.id))
+
+	// A client that no longer has the file open cannot lock it, so its waits end.
+	lastOfClient := decrement(t.index.users, clientOnFile{file: file, client: open.client})
+	if lastOfClient && len(file.v4Waiters) > 0 {
+		t.queue.removeWaiters(kv, file, func(w *Waiter) bool { return w.Client == open.client.id })
 	}
-	t.index.releaseFile(f)
+	t.index.releaseFile(file)
 }
 
 // PermittedDeny returns the deny mode that takes effect, or false if the request must be refused. A

@@ -1,8 +1,6 @@
 package locks
 
 import (
-	"encoding/binary"
-
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 )
@@ -18,25 +16,25 @@ type Owner struct {
 
 // OwnerOf returns the owner of an open or lock stateid, whatever its seqid is.
 func (t *Opens) OwnerOf(client ClientID, sid StateID) (Owner, nfsstatus.Status) {
-	sid.Seqid = 0
-	o, l, st := t.find(client, sid)
+	sid.Seqid = 0 // matches any current seqid
+	open, state, status := t.find(client, sid)
 	switch {
-	case st != nfsstatus.OK:
-		return Owner{}, st
-	case l != nil:
-		return Owner{Name: l.owner.owner, Lock: true}, nfsstatus.OK
+	case status != nfsstatus.OK:
+		return Owner{}, status
+	case state != nil:
+		return Owner{Name: state.owner.name, Lock: true}, nfsstatus.OK
 	}
-	return Owner{Name: o.owner}, nfsstatus.OK
+	return Owner{Name: open.owner}, nfsstatus.OK
 }
 
 // LockOwnersOf returns the owners that have a lock stateid under an open stateid.
-func (t *Opens) LockOwnersOf(sid StateID) (all []Owner) {
-	if o := t.byID[binary.BigEndian.Uint64(sid.Other[4:])]; o != nil {
-		for _, l := range o.locks {
-			all = append(all, Owner{Name: l.owner.owner, Lock: true})
+func (t *Opens) LockOwnersOf(sid StateID) (owners []Owner) {
+	if open := t.byID[sid.Counter()]; open != nil {
+		for _, state := range open.locks {
+			owners = append(owners, Owner{Name: state.owner.name, Lock: true})
 		}
 	}
-	return all
+	return owners
 }
 
 // HasLockOwner reports whether a lock-owner has any lock stateid.
@@ -44,8 +42,8 @@ func (c *Client) HasLockOwner(name string) bool { return c.lockOwners[name] != n
 
 // OpenOf returns the stateid with which an open-owner has a file open, or InvalidStateID.
 func (c *Client) OpenOf(owner string, ino schema.Ino) StateID {
-	if o := c.opens[openKey{owner: owner, ino: ino}]; o != nil {
-		return o.stateID()
+	if open := c.opens[openKey{owner: owner, ino: ino}]; open != nil {
+		return open.stateID()
 	}
 	return InvalidStateID
 }
@@ -58,30 +56,30 @@ func (c *Client) LostState() bool { return c.expiredCount > 0 }
 
 // Confirm advances the seqid of an open stateid, as OPEN_CONFIRM does (RFC 7530 section 16.18).
 func (t *Opens) Confirm(kv KV, client ClientID, ino schema.Ino, sid StateID) (StateID, nfsstatus.Status) {
-	o, l, st := t.resolve(client, ino, sid)
-	switch {
-	case st != nfsstatus.OK:
-		return StateID{}, st
-	case l != nil:
-		return StateID{}, nfsstatus.ErrBadStateID
+	open, status := t.resolveOpen(client, ino, sid)
+	if status != nfsstatus.OK {
+		return StateID{}, status
 	}
-	o.seqid = nextSeqid(o.seqid)
-	t.mirror.putOpen(kv, o)
-	return o.stateID(), nfsstatus.OK
+
+	open.seqid = nextSeqid(open.seqid)
+	t.mirror.putOpen(kv, open)
+	return open.stateID(), nfsstatus.OK
 }
 
 // ReleaseLockOwner frees all stateids of a lock-owner (RFC 7530 section 16.37). It returns
 // NFS4ERR_LOCKS_HELD, and frees none, if the owner has a lock.
-func (t *Opens) ReleaseLockOwner(kv KV, c *Client, name string) nfsstatus.Status {
-	owner := c.lockOwners[name]
+func (t *Opens) ReleaseLockOwner(kv KV, client *Client, name string) nfsstatus.Status {
+	owner := client.lockOwners[name]
 	if owner == nil {
 		return nfsstatus.OK
 	}
-	for l := owner.newest; l != nil; l = l.older {
-		if l.open.file.locks.Held(owner) {
+
+	for state := owner.newest; state != nil; state = state.older {
+		if state.open.file.locks.Held(owner) {
 			return nfsstatus.ErrLocksHeld
 		}
 	}
+
 	for owner.newest != nil {
 		t.dropLockState(kv, owner.newest)
 	}

@@ -25,24 +25,28 @@ const (
 )
 
 // is reports whether the open has the given certainty, and has not been upgraded or locked.
-func (o *open) is(c certainty) bool { return o.certainty == c && o.seqid == 1 && len(o.locks) == 0 }
+func (o *open) is(certainty certainty) bool {
+	return o.certainty == certainty && o.seqid == 1 && len(o.locks) == 0
+}
 
-func (t *Opens) setCertainty(o *open, c certainty) {
-	o.certainty = c
-	if c == provisional {
-		t.provisional[o.id] = o
+// setCertainty sets an open's certainty, and keeps the index of provisional opens in step.
+func (t *Opens) setCertainty(open *open, certainty certainty) {
+	open.certainty = certainty
+	if certainty == provisional {
+		t.provisional[open.id] = open
 	} else {
-		delete(t.provisional, o.id)
+		delete(t.provisional, open.id)
 	}
 }
 
 // endProvisional gives another certainty to the provisional opens with a counter below the given
 // one.
-func (t *Opens) endProvisional(kv KV, below uint64, c certainty) {
+func (t *Opens) endProvisional(kv KV, below uint64, certainty certainty) {
 	for _, id := range slices.Sorted(maps.Keys(t.provisional)) {
-		if o := t.provisional[id]; id < below {
-			t.setCertainty(o, c)
-			t.mirror.putOpen(kv, o)
+		if id < below {
+			open := t.provisional[id]
+			t.setCertainty(open, certainty)
+			t.mirror.putOpen(kv, open)
 		}
 	}
 }
@@ -55,11 +59,12 @@ func (t *Opens) Provisional(client ClientID, ino schema.Ino, sid StateID) (Tag, 
 	if t.provisional[sid.Counter()] == nil {
 		return 0, false
 	}
-	o, _, st := t.resolve(client, ino, sid)
-	if st != nfsstatus.OK || !o.is(provisional) {
+
+	open, _, status := t.resolve(client, ino, sid)
+	if status != nfsstatus.OK || !open.is(provisional) {
 		return 0, false
 	}
-	return o.tag(), true
+	return open.tag(), true
 }
 
 // IsProvisional reports whether the leader may have closed the open with a counter.
@@ -83,32 +88,34 @@ func (t *Opens) DoubtBelow(kv KV, below uint64) { t.endProvisional(kv, below, do
 
 // NoteUse ends the doubt about an open whose valid stateid a logged request has presented.
 func (t *Opens) NoteUse(kv KV, sid StateID) {
-	if o := t.byID[sid.Counter()]; o != nil && o.certainty == doubtful {
-		t.setCertainty(o, confirmed)
-		t.mirror.putOpen(kv, o)
+	if open := t.byID[sid.Counter()]; open != nil && open.certainty == doubtful {
+		t.setCertainty(open, confirmed)
+		t.mirror.putOpen(kv, open)
 	}
 }
 
 // LogClose removes a provisional open whose CLOSE the leader has answered. It does nothing if that
 // has been done, or if an OPEN that was already on its way has upgraded the open.
-func (t *Opens) LogClose(kv KV, counter uint64) (d DropResult) {
-	o := t.provisional[counter]
-	if o == nil {
-		return d
+func (t *Opens) LogClose(kv KV, counter uint64) (result DropResult) {
+	open := t.provisional[counter]
+	if open == nil {
+		return result
 	}
-	t.dropOpen(kv, o)
-	if !t.index.inUse(o.file.ino) {
-		d.Closed = []schema.Ino{o.file.ino}
+
+	t.dropOpen(kv, open)
+	if !t.index.inUse(open.file.ino) {
+		result.Closed = []schema.Ino{open.file.ino}
 	}
-	d.Notify = t.queue.wake(kv, o.file)
-	return d
+	result.Notify = t.queue.wake(kv, open.file)
+	return result
 }
 
 // renumber gives an open a new stateid.
-func (t *Opens) renumber(kv KV, o *open) {
-	delete(t.byID, o.id)
-	kv.Del(t.mirror.openKey(o.id))
-	o.id = t.mirror.nextID()
-	t.byID[o.id] = o
+func (t *Opens) renumber(kv KV, open *open) {
+	delete(t.byID, open.id)
+	kv.Del(t.mirror.openKey(open.id))
+
+	open.id = t.mirror.nextID()
+	t.byID[open.id] = open
 	t.mirror.putMeta(kv)
 }

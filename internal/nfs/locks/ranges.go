@@ -9,85 +9,129 @@ import (
 // maxHandleBytes is NFS4_FHSIZE.
 const maxHandleBytes = 128
 
+// maxRangesPerLock is the number of ranges that one lock request can add: the new range, and the
+// second half of a range that it splits.
+const maxRangesPerLock = 2
+
 // Lock is LOCK (RFC 8881 section 18.10). It can fail with NFS4ERR_DENIED and the conflicting lock,
 // NFS4ERR_DEADLOCK, NFS4ERR_INVAL for a bad type or range, NFS4ERR_OPENMODE, NFS4ERR_GRACE,
 // NFS4ERR_DELAY at a limit, or a stateid error.
-func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, nfsstatus.Status) {
-	r, ok := rangelock.FromOffset(a.Offset, a.Length)
-	if !ok || !a.Type.Valid() || (a.NewOwner && len(a.Owner) > t.limits.OwnerBytes) {
+func (t *Opens) Lock(kv KV, args *LockArgs) (LockResult, nfsstatus.Status) {
+	byteRange, ok := rangelock.FromOffset(args.Offset, args.Length)
+	ownerTooLong := args.NewOwner && len(args.Owner) > t.limits.OwnerBytes
+	if !ok || !args.Type.Valid() || ownerTooLong {
 		return LockResult{}, nfsstatus.ErrInval
 	}
-	o, l, st := t.resolve(a.Client, a.Ino, a.StateID)
-	if st != nfsstatus.OK {
-		return LockResult{}, st
+	open, state, status := t.checkLock(args)
+	if status != nfsstatus.OK {
+		return LockResult{}, status
 	}
-	if a.NewOwner != (l == nil) {
-		return LockResult{}, nfsstatus.ErrBadStateID // an open stateid instead of a lock stateid, or vice versa
-	}
-	if st := o.client.mayLock(a.Reclaim); st != nfsstatus.OK {
-		return LockResult{}, st
-	}
-	if need := requiredAccess(a.Type); need&^o.access != 0 {
-		return LockResult{}, nfsstatus.ErrOpenMode
-	}
-	if l == nil {
-		t.observe(kv, o, a.StateID)
-	}
+	client := open.client
+	file := open.file
+	write := args.Type.write()
+	blocking := args.Type.waits()
+
+	// owner and state remain nil if they do not exist yet. Only a granted lock creates them.
 	var owner *lockOwner
-	name := string(a.Owner)
-	if l != nil {
-		owner, name = l.owner, l.owner.owner
-	} else if owner = o.client.lockOwners[name]; owner != nil {
+	var name string
+	if args.NewOwner {
+		t.observe(kv, open, args.StateID)
+		name = string(args.Owner)
+		owner = client.lockOwners[name]
 		// The owner may already have a lock state on this open. RFC 8881 section 9.5 lets the
 		// client repeat new_lock_owner, which is harmless.
-		l = t.lockOf[ownerOnOpen{o, owner}]
-	}
-	waits := a.Type.waits()
-	var toNotify []Waiter
-	if waits {
-		toNotify = t.queue.skipIfLate(kv, o.file, o.client.id, name)
-	}
-	var conflicting LockConflict
-	held, ok := o.file.conflict(owner, r, a.Type.write())
-	if ok {
-		o.file.contest(held.Owner)
-		conflicting = conflictFrom(held)
-	} else if waits {
-		conflicting, ok = t.queue.conflictingOffer(o.file, o.client.id, name, r, a.Type.write())
-	}
-	if ok {
-		st := nfsstatus.ErrDenied
-		if waits {
-			var more []Waiter
-			more, st = t.queue.wait(kv, o.file, o.client, name, a)
-			toNotify = append(toNotify, more...)
-		}
-		return LockResult{LockConflict: conflicting, Notify: toNotify}, st
-	}
-	c := o.client
-	if l == nil && (c.lockStates >= t.limits.LocksPerClient || len(t.lockStates) >= t.limits.Locks) {
-		t.budget.RecordLimit(LimitLocks)
-		return LockResult{Notify: toNotify}, nfsstatus.ErrDelay
-	}
-	if !t.index.hasSpaceForRanges(c, 2) || (l == nil && !t.budget.hasSpace(c.host, lockStateBytes+lockOwnerBytes+len(name))) {
-		return LockResult{Notify: toNotify}, nfsstatus.ErrDelay
-	}
-	if l == nil {
-		l = t.newLockState(kv, o, owner, name)
+		state = t.lockOf[ownerOnOpen{open: open, owner: owner}]
 	} else {
-		l.seqid = nextSeqid(l.seqid)
+		owner = state.owner
+		name = owner.name
 	}
-	t.mirror.putLockState(kv, l)
-	repeated := a.Reclaim && o.file.locks.Covers(l.owner, r, a.Type.write())
+
+	var toNotify []Waiter
+	if blocking {
+		toNotify = t.queue.skipIfLate(kv, file, client.id, name)
+	}
+
+	// A held lock denies any request, but an offer to a waiter denies only a blocking one.
+	var conflict LockConflict
+	held, denied := file.conflict(owner, byteRange, write)
+	if denied {
+		file.contest(held.Owner)
+		conflict = conflictFrom(held)
+	} else if blocking {
+		conflict, denied = t.queue.conflictingOffer(file, client.id, name, byteRange, write)
+	}
+	if denied {
+		if !blocking {
+			return LockResult{LockConflict: conflict}, nfsstatus.ErrDenied
+		}
+		woken, status := t.queue.wait(kv, file, client, name, args)
+		return LockResult{LockConflict: conflict, Notify: append(toNotify, woken...)}, status
+	}
+
+	needsState := state == nil
+	if !t.hasSpaceForLock(client, name, needsState) {
+		return LockResult{Notify: toNotify}, nfsstatus.ErrDelay
+	}
+	if needsState {
+		state = t.newLockState(kv, open, owner, name)
+	} else {
+		state.seqid = nextSeqid(state.seqid)
+	}
+	t.mirror.putLockState(kv, state)
+
+	repeated := args.Reclaim && file.locks.Covers(state.owner, byteRange, write)
 	t.index.changes.Reset()
-	o.file.locks.Lock(l.owner, r, a.Type.write(), &t.index.changes)
+	file.locks.Lock(state.owner, byteRange, write, &t.index.changes)
 	shrunk := len(t.index.changes.Removed) > 0
-	t.index.mirrorRanges(kv, o.file, c)
-	offered := t.queue.removeWaiter(kv, o.file, c.id, name)
-	if shrunk || offered { // a downgrade, or the end of this owner's offer, may unblock other waiters
-		toNotify = append(toNotify, t.queue.wake(kv, o.file)...)
+	t.index.mirrorRanges(kv, file, client)
+
+	// A downgrade, or the end of this owner's offer, may unblock other waiters.
+	hadOffer := t.queue.removeWaiter(kv, file, client.id, name)
+	if shrunk || hadOffer {
+		toNotify = append(toNotify, t.queue.wake(kv, file)...)
 	}
-	return LockResult{StateID: l.stateID(), Notify: toNotify, Repeated: repeated}, nfsstatus.OK
+	return LockResult{StateID: state.stateID(), Notify: toNotify, Repeated: repeated}, nfsstatus.OK
+}
+
+// checkLock resolves the stateid of a LOCK and checks that it permits the request. The lock state
+// is nil if args.NewOwner is set.
+func (t *Opens) checkLock(args *LockArgs) (*open, *lockState, nfsstatus.Status) {
+	open, state, status := t.resolve(args.Client, args.Ino, args.StateID)
+	if status != nfsstatus.OK {
+		return nil, nil, status
+	}
+
+	// A new owner must present an open stateid, and any other owner its lock stateid.
+	isOpenStateID := state == nil
+	if args.NewOwner != isOpenStateID {
+		return nil, nil, nfsstatus.ErrBadStateID
+	}
+
+	if status := open.client.mayLock(args.Reclaim); status != nfsstatus.OK {
+		return nil, nil, status
+	}
+	if !includes(open.access, requiredAccess(args.Type)) {
+		return nil, nil, nfsstatus.ErrOpenMode
+	}
+	return open, state, nfsstatus.OK
+}
+
+// hasSpaceForLock reports whether the limits allow a client another lock and, if needsState is set,
+// a lock state for the named owner. If not, it records which limit was hit.
+func (t *Opens) hasSpaceForLock(client *Client, owner string, needsState bool) bool {
+	statesFull := client.lockStates >= t.limits.LocksPerClient || len(t.lockStates) >= t.limits.Locks
+	if needsState && statesFull {
+		t.budget.RecordLimit(LimitLocks)
+		return false
+	}
+
+	if !t.index.hasSpaceForRanges(client, maxRangesPerLock) {
+		return false
+	}
+	if needsState {
+		return t.budget.hasSpace(client.host, lockStateBytes+lockOwnerBytes+len(owner))
+	}
+	return true
 }
 
 // requiredAccess returns the share access that an open must have to acquire a lock of the given
@@ -99,37 +143,49 @@ func requiredAccess(typ LockType) uint32 {
 	return AccessRead
 }
 
-func orNoOwner(o *lockOwner) *lockOwner {
-	if o == nil {
+func orNoOwner(owner *lockOwner) *lockOwner {
+	if owner == nil {
 		return noOwner
 	}
-	return o
+	return owner
 }
 
-func conflictFrom(l rangelock.Lock[*lockOwner]) LockConflict {
+// conflictFrom describes a held lock to a request that it denies.
+func conflictFrom(lock rangelock.Lock[*lockOwner]) LockConflict {
 	typ := LockRead
-	if l.Write {
+	if lock.Write {
 		typ = LockWrite
 	}
-	return LockConflict{Offset: l.Start, Length: l.Length(), Type: typ, Client: l.Owner.client.id, Owner: l.Owner.owner}
+	return LockConflict{
+		Offset: lock.Start,
+		Length: lock.Length(),
+		Type:   typ,
+		Client: lock.Owner.client.id,
+		Owner:  lock.Owner.name,
+	}
 }
 
 // TestLock is LOCKT (RFC 8881 section 18.11). It returns ErrDenied and the conflicting lock, or OK.
 // A courtesy client's lock is ignored because LOCK would succeed, but the test does not revoke it.
-func (t *Opens) TestLock(client ClientID, ino schema.Ino, typ LockType, offset, length uint64, owner []byte) (LockConflict, nfsstatus.Status) {
-	r, ok := rangelock.FromOffset(offset, length)
+func (t *Opens) TestLock(
+	id ClientID, ino schema.Ino, typ LockType, offset, length uint64, owner []byte,
+) (LockConflict, nfsstatus.Status) {
+	byteRange, ok := rangelock.FromOffset(offset, length)
 	if !ok || !typ.Valid() || len(owner) > t.limits.OwnerBytes {
 		return LockConflict{}, nfsstatus.ErrInval
 	}
-	c := t.index.clients[client]
-	if c == nil {
+
+	client := t.index.clients[id]
+	if client == nil {
 		return LockConflict{}, nfsstatus.ErrStaleClientID
 	}
-	f := t.index.files[ino]
-	if f == nil {
+	file := t.index.files[ino]
+	if file == nil {
 		return LockConflict{}, nfsstatus.OK
 	}
-	if held, ok := f.conflict(c.lockOwners[string(owner)], r, typ.write()); ok && held.Owner.client.lapsedAt == 0 {
+
+	held, denied := file.conflict(client.lockOwners[string(owner)], byteRange, typ.write())
+	if denied && !held.Owner.client.Lapsed() {
 		return conflictFrom(held), nfsstatus.ErrDenied
 	}
 	return LockConflict{}, nfsstatus.OK
@@ -137,128 +193,156 @@ func (t *Opens) TestLock(client ClientID, ino schema.Ino, typ LockType, offset, 
 
 // Unlock is LOCKU (RFC 8881 section 18.12). Unlocking an unlocked range is not an error. It returns
 // NFS4ERR_DELAY if splitting a lock would exceed the limit.
-func (t *Opens) Unlock(kv KV, client ClientID, ino schema.Ino, sid StateID, offset, length uint64) (StateID, []Waiter, nfsstatus.Status) {
-	r, ok := rangelock.FromOffset(offset, length)
+func (t *Opens) Unlock(
+	kv KV, client ClientID, ino schema.Ino, sid StateID, offset, length uint64,
+) (StateID, []Waiter, nfsstatus.Status) {
+	byteRange, ok := rangelock.FromOffset(offset, length)
 	if !ok {
 		return StateID{}, nil, nfsstatus.ErrInval
 	}
-	o, l, st := t.resolve(client, ino, sid)
-	if st != nfsstatus.OK {
-		return StateID{}, nil, st
+
+	open, state, status := t.resolve(client, ino, sid)
+	if status != nfsstatus.OK {
+		return StateID{}, nil, status
 	}
-	if l == nil {
+	if state == nil {
 		return StateID{}, nil, nfsstatus.ErrBadStateID
 	}
-	if !t.index.hasSpaceForRanges(o.client, 1) && o.file.locks.Splits(l.owner, r) {
+	if !t.index.hasSpaceForRanges(open.client, 1) && open.file.locks.Splits(state.owner, byteRange) {
 		return StateID{}, nil, nfsstatus.ErrDelay
 	}
-	l.seqid = nextSeqid(l.seqid)
-	t.mirror.putLockState(kv, l)
+
+	state.seqid = nextSeqid(state.seqid)
+	t.mirror.putLockState(kv, state)
+
 	t.index.changes.Reset()
-	o.file.locks.Unlock(l.owner, r, &t.index.changes)
-	t.index.mirrorRanges(kv, o.file, o.client)
-	return l.stateID(), t.queue.wake(kv, o.file), nfsstatus.OK
+	open.file.locks.Unlock(state.owner, byteRange, &t.index.changes)
+	t.index.mirrorRanges(kv, open.file, open.client)
+
+	toNotify := t.queue.wake(kv, open.file)
+	return state.stateID(), toNotify, nfsstatus.OK
 }
 
 // newLockState creates a lock state, and its owner if owner is nil.
-func (t *Opens) newLockState(kv KV, o *open, owner *lockOwner, name string) *lockState {
+func (t *Opens) newLockState(kv KV, open *open, owner *lockOwner, name string) *lockState {
 	if owner == nil {
-		owner = &lockOwner{id: t.mirror.nextID(), client: o.client, owner: name}
+		owner = &lockOwner{id: t.mirror.nextID(), client: open.client, name: name}
 	}
-	l := &lockState{id: t.mirror.nextID(), open: o, owner: owner, seqid: 1}
-	t.addLockState(l)
+
+	state := &lockState{id: t.mirror.nextID(), open: open, owner: owner, seqid: 1}
+	t.addLockState(state)
 	t.mirror.putMeta(kv)
-	return l
+	return state
 }
 
 // addLockState adds a lock state and its owner to the indexes.
-func (t *Opens) addLockState(l *lockState) {
-	c := l.open.client
-	c.lockOwners[l.owner.owner] = l.owner
-	c.lockStates++
-	l.owner.states++
-	if l.owner.states == 1 {
-		t.budget.Charge(c, lockOwnerBytes+len(l.owner.owner))
+func (t *Opens) addLockState(state *lockState) {
+	client := state.open.client
+	client.lockOwners[state.owner.name] = state.owner
+	client.lockStates++
+	state.owner.states++
+	if state.owner.states == 1 {
+		t.budget.Charge(client, lockOwnerBytes+len(state.owner.name))
 	}
-	t.budget.Charge(c, lockStateBytes)
-	l.older, l.owner.newest = l.owner.newest, l
-	if l.older != nil {
-		l.older.newer = l
+	t.budget.Charge(client, lockStateBytes)
+
+	state.older = state.owner.newest
+	state.owner.newest = state
+	if state.older != nil {
+		state.older.newer = state
 	}
-	l.at = len(l.open.locks)
-	l.open.locks = append(l.open.locks, l)
-	t.lockStates[l.id] = l
-	t.lockOf[ownerOnOpen{l.open, l.owner}] = l
-	t.holders[ownerOnFile{l.open.file, l.owner}]++
+
+	state.position = len(state.open.locks)
+	state.open.locks = append(state.open.locks, state)
+	t.lockStates[state.id] = state
+	t.lockOf[ownerOnOpen{open: state.open, owner: state.owner}] = state
+	t.holders[ownerOnFile{file: state.open.file, owner: state.owner}]++
 }
 
 // dropLockState removes a lock state and the owner's locks on the file. If the owner has another
 // lock state on the same file through another open, the locks remain, because there is no record of
 // which open they were acquired through. A lock kept too long only blocks others, whereas a lock
 // lost too early corrupts data.
-func (t *Opens) dropLockState(kv KV, l *lockState) {
-	o := l.open
-	owner := l.owner
-	c := l.open.client
-	last := o.locks[len(o.locks)-1]
-	o.locks[l.at], last.at = last, l.at
-	o.locks[len(o.locks)-1] = nil
-	o.locks = o.locks[:len(o.locks)-1]
+func (t *Opens) dropLockState(kv KV, state *lockState) {
+	open := state.open
+	owner := state.owner
+	client := state.open.client
+
+	state.unlink()
+	owner.states--
+	client.lockStates--
+	delete(t.lockStates, state.id)
+	delete(t.lockOf, ownerOnOpen{open: open, owner: owner})
+	kv.Del(t.mirror.lockKey(state.id))
+
+	lastOnFile := decrement(t.holders, ownerOnFile{file: open.file, owner: owner})
+	if lastOnFile {
+		t.index.changes.Reset()
+		open.file.locks.Drop(owner, &t.index.changes)
+		t.index.mirrorRanges(kv, open.file, client)
+	}
+
+	t.budget.Charge(client, -lockStateBytes)
+	if owner.states == 0 {
+		t.budget.Charge(client, -lockOwnerBytes-len(owner.name))
+		delete(client.lockOwners, owner.name)
+	}
+}
+
+// unlink removes a lock state from the lists of its open and its owner, in constant time.
+func (l *lockState) unlink() {
+	// The open's list is unordered, so its last element can fill the gap.
+	states := l.open.locks
+	last := len(states) - 1
+	states[last].position = l.position
+	states[l.position] = states[last]
+	states[last] = nil
+	l.open.locks = states[:last]
+
 	if l.older != nil {
 		l.older.newer = l.newer
 	}
 	if l.newer != nil {
 		l.newer.older = l.older
 	} else {
-		owner.newest = l.older
-	}
-	owner.states--
-	c.lockStates--
-	delete(t.lockStates, l.id)
-	delete(t.lockOf, ownerOnOpen{o, owner})
-	kv.Del(t.mirror.lockKey(l.id))
-	if decrement(t.holders, ownerOnFile{o.file, owner}) {
-		t.index.changes.Reset()
-		o.file.locks.Drop(owner, &t.index.changes)
-		t.index.mirrorRanges(kv, o.file, c)
-	}
-	t.budget.Charge(c, -lockStateBytes)
-	if owner.states == 0 {
-		t.budget.Charge(c, -lockOwnerBytes-len(owner.owner))
-		delete(c.lockOwners, owner.owner)
+		l.owner.newest = l.older
 	}
 }
 
 // decrement subtracts one from a count and reports whether it reached zero.
-func decrement[K comparable](counts map[K]int32, k K) bool {
-	if counts[k] > 1 {
-		counts[k]--
+func decrement[K comparable](counts map[K]int32, key K) bool {
+	if counts[key] > 1 {
+		counts[key]--
 		return false
 	}
-	delete(counts, k)
+	delete(counts, key)
 	return true
 }
 
 // mirrorRanges writes t.changes, which all belong to one client, to the KV.
-func (t *index) mirrorRanges(kv KV, f *file, c *Client) {
-	for _, l := range t.changes.Removed {
-		kv.Del(t.mirror.rangeKey(f.ino, l.Owner.id, l.Start))
+func (t *index) mirrorRanges(kv KV, file *file, client *Client) {
+	for _, lock := range t.changes.Removed {
+		kv.Del(t.mirror.rangeKey(file.ino, lock.Owner.id, lock.Start))
 	}
-	for _, l := range t.changes.Added {
-		t.mirror.putRange(kv, f.ino, l)
+	for _, lock := range t.changes.Added {
+		t.mirror.putRange(kv, file.ino, lock)
 	}
-	t.countRanges(c, len(t.changes.Added)-len(t.changes.Removed))
+	t.countRanges(client, len(t.changes.Added)-len(t.changes.Removed))
 }
 
-func (t *index) countRanges(c *Client, n int) {
-	t.budget.Charge(c, n*rangeBytes)
-	c.ranges += n
+// countRanges accounts for n more locked ranges of a client. n may be negative.
+func (t *index) countRanges(client *Client, n int) {
+	t.budget.Charge(client, n*rangeBytes)
+	client.ranges += n
 	t.ranges += n
 }
 
-func (t *index) hasSpaceForRanges(c *Client, n int) bool {
-	if c.ranges+n > t.limits.LocksPerClient || t.ranges+n > t.limits.Locks {
-		return t.budget.RecordLimit(LimitLocks)
+// hasSpaceForRanges reports whether a client may lock n more ranges. If not, it records which limit
+// was hit.
+func (t *index) hasSpaceForRanges(client *Client, n int) bool {
+	if client.ranges+n > t.limits.LocksPerClient || t.ranges+n > t.limits.Locks {
+		t.budget.RecordLimit(LimitLocks)
+		return false
 	}
-	return t.budget.hasSpace(c.host, n*rangeBytes)
+	return t.budget.hasSpace(client.host, n*rangeBytes)
 }

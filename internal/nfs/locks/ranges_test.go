@@ -222,13 +222,13 @@ func TestWaiters(t *testing.T) {
 	_, st = w.lockNew(a, 7, oa, "holder", LockWrite, 0, 10)
 	w.want("Lock", st, nfsstatus.OK)
 	ask("asks twice", LockWriteW, 0, 5)
-	if len(w.index.files[7].waiters) != 1 {
-		t.Errorf("%d waiters, want 1", len(w.index.files[7].waiters))
+	if len(w.index.files[7].v4Waiters) != 1 {
+		t.Errorf("%d waiters, want 1", len(w.index.files[7].v4Waiters))
 	}
 	_, st = w.lockNew(b, 7, ob, "asks twice", LockWriteW, 60, 5)
 	w.want("Lock elsewhere", st, nfsstatus.OK)
-	if len(w.index.files[7].waiters) != 0 {
-		t.Errorf("%d waiters, want none", len(w.index.files[7].waiters))
+	if len(w.index.files[7].v4Waiters) != 0 {
+		t.Errorf("%d waiters, want none", len(w.index.files[7].v4Waiters))
 	}
 	w.check()
 	// A waiter whose client closes the file leaves the queue.
@@ -237,7 +237,7 @@ func TestWaiters(t *testing.T) {
 	ask("gone", LockWriteW, 0, 1)
 	_, st = w.Opens.Close(w.kv, b, 7, ob)
 	w.want("Close", st, nfsstatus.OK)
-	if n := len(w.index.files[7].waiters); n != 0 {
+	if n := len(w.index.files[7].v4Waiters); n != 0 {
 		t.Errorf("%d waiters left", n)
 	}
 	w.check()

@@ -1,7 +1,6 @@
 package locks
 
 import (
-	"cmp"
 	"encoding/binary"
 
 	"holdfast/internal/volume/schema"
@@ -9,9 +8,9 @@ import (
 )
 
 // stateID builds a stateid from the lower half of the client ID and the counter.
-func stateID(c *Client, id uint64, seqid uint32) StateID {
+func stateID(client *Client, id uint64, seqid uint32) StateID {
 	s := StateID{Seqid: seqid}
-	binary.BigEndian.PutUint32(s.Other[:], uint32(c.id))
+	binary.BigEndian.PutUint32(s.Other[:], uint32(client.id))
 	binary.BigEndian.PutUint64(s.Other[4:], id)
 	return s
 }
@@ -61,64 +60,91 @@ func compareSeqid(presented, current uint32) nfsstatus.Status {
 // delegation stateid, and for the special stateids. Callers that accept special stateids must
 // handle them first.
 func (t *Opens) resolve(id ClientID, ino schema.Ino, sid StateID) (*open, *lockState, nfsstatus.Status) {
-	o, l, st := t.find(id, sid)
-	if st == nfsstatus.OK && o.file.ino != ino {
+	open, state, status := t.find(id, sid)
+	if status == nfsstatus.OK && open.file.ino != ino {
 		return nil, nil, nfsstatus.ErrBadStateID
 	}
-	return o, l, st
+	return open, state, status
+}
+
+// resolveOpen is like resolve, but returns NFS4ERR_BAD_STATEID for a lock stateid too.
+func (t *Opens) resolveOpen(id ClientID, ino schema.Ino, sid StateID) (*open, nfsstatus.Status) {
+	open, state, status := t.resolve(id, ino, sid)
+	if status != nfsstatus.OK {
+		return nil, status
+	}
+	if state != nil {
+		return nil, nfsstatus.ErrBadStateID
+	}
+	return open, nfsstatus.OK
 }
 
 // find is like resolve but does not check the file.
-func (t *Opens) find(id ClientID, sid StateID) (o *open, l *lockState, st nfsstatus.Status) {
+func (t *Opens) find(id ClientID, sid StateID) (*open, *lockState, nfsstatus.Status) {
 	if !sid.belongsTo(id) {
 		return nil, nil, nfsstatus.ErrBadStateID
 	}
-	n := sid.Counter()
-	var seqid uint32
-	if o = t.byID[n]; o != nil {
-		seqid = o.seqid
-	} else if l = t.lockStates[n]; l != nil {
-		o, seqid = l.open, l.seqid
-	}
-	if d := t.delegations.byID[n]; d != nil && d.phase == expired && d.client.id == id {
+
+	// The stateid of a revoked open or lock is kept among the delegations; see Delegations.expire.
+	counter := sid.Counter()
+	record := t.delegations.byID[counter]
+	if record != nil && record.phase == expired && record.client.id == id {
 		return nil, nil, nfsstatus.ErrExpired
 	}
-	if o == nil || o.client.id != id {
+
+	if open := t.byID[counter]; open != nil {
+		if open.client.id != id {
+			return nil, nil, nfsstatus.ErrBadStateID
+		}
+		if status := compareOpenSeqid(sid.Seqid, open.seqid, open.adopted); status != nfsstatus.OK {
+			return nil, nil, status
+		}
+		return open, nil, nfsstatus.OK
+	}
+
+	state := t.lockStates[counter]
+	if state == nil || state.open.client.id != id {
 		return nil, nil, nfsstatus.ErrBadStateID
 	}
-	if st := compareOpenSeqid(sid.Seqid, seqid, l == nil && o.adopted); st != nfsstatus.OK {
-		return nil, nil, st
+	if status := compareSeqid(sid.Seqid, state.seqid); status != nfsstatus.OK {
+		return nil, nil, status
 	}
-	return o, l, nfsstatus.OK
+	return state.open, state, nfsstatus.OK
 }
 
 // TestStateID returns the status of one stateid for TEST_STATEID (RFC 8881 section 18.48).
 func (t *Opens) TestStateID(client ClientID, sid StateID) nfsstatus.Status {
-	_, _, st := t.find(client, sid)
-	if _, of := t.delegations.findDelegation(client, sid); st == nfsstatus.ErrBadStateID {
-		return of
+	_, _, status := t.find(client, sid)
+	if status == nfsstatus.ErrBadStateID {
+		_, status = t.delegations.findDelegation(client, sid)
 	}
-	return st
+	return status
 }
 
 // FreeStateID is FREE_STATEID (RFC 8881 section 18.38). It frees a lock stateid without locks or a
 // revoked stateid. For any other valid stateid it returns NFS4ERR_LOCKS_HELD.
 func (t *Opens) FreeStateID(kv KV, client ClientID, sid StateID) nfsstatus.Status {
-	if d, st := t.delegations.findDelegation(client, sid); d != nil {
-		if !d.phase.lost() {
-			return cmp.Or(st, nfsstatus.ErrLocksHeld)
+	if delegation, status := t.delegations.findDelegation(client, sid); delegation != nil {
+		if delegation.phase.lost() {
+			// The record no longer has a file, so dropping it has no effects to pass on.
+			t.delegations.dropDelegation(kv, delegation)
+			return nfsstatus.OK
 		}
-		t.delegations.dropDelegation(kv, d) // it no longer has a file
-		return nfsstatus.OK
-	}
-	o, l, st := t.find(client, sid)
-	if st != nfsstatus.OK {
-		return st
-	}
-	if l == nil || o.file.locks.Held(l.owner) {
+		if status != nfsstatus.OK {
+			return status
+		}
 		return nfsstatus.ErrLocksHeld
 	}
-	t.dropLockState(kv, l)
+
+	open, state, status := t.find(client, sid)
+	if status != nfsstatus.OK {
+		return status
+	}
+	if state == nil || open.file.locks.Held(state.owner) {
+		return nfsstatus.ErrLocksHeld
+	}
+
+	t.dropLockState(kv, state)
 	return nfsstatus.OK
 }
 
@@ -127,21 +153,23 @@ func (t *Opens) FreeStateID(kv KV, client ClientID, sid StateID) nfsstatus.Statu
 // NFS4ERR_BAD_STATEID, NFS4ERR_OLD_STATEID, or NFS4ERR_LOCKED if a share reservation denies access
 // with a special stateid. Byte-range locks are advisory and are ignored.
 func (t *Opens) CheckIO(client ClientID, ino schema.Ino, sid StateID, access uint32) nfsstatus.Status {
-	if !sid.Special() {
-		if d, st := t.delegations.findDelegation(client, sid); d != nil {
-			return d.checkIO(ino, access, st)
-		}
-		o, _, st := t.resolve(client, ino, sid)
-		if st == nfsstatus.OK && access&^o.access != 0 {
-			return nfsstatus.ErrOpenMode
-		}
-		return st
-	}
 	if sid == BypassStateID && access == AccessRead {
 		return nfsstatus.OK
 	}
-	if f := t.index.files[ino]; f != nil && f.denies(access) {
-		return nfsstatus.ErrLocked
+	if sid.Special() {
+		if file := t.index.files[ino]; file != nil && file.denies(access) {
+			return nfsstatus.ErrLocked
+		}
+		return nfsstatus.OK
 	}
-	return nfsstatus.OK
+
+	if delegation, status := t.delegations.findDelegation(client, sid); delegation != nil {
+		return delegation.checkIO(ino, access, status)
+	}
+
+	open, _, status := t.resolve(client, ino, sid)
+	if status == nfsstatus.OK && !includes(open.access, access) {
+		return nfsstatus.ErrOpenMode
+	}
+	return status
 }

@@ -120,26 +120,51 @@ type mirror struct {
 
 // NewTable returns an empty table.
 func NewTable(limits Limits) *Table {
-	m := &mirror{next: 1}
-	budget := &Budget{mirror: m, limit: DefaultBudget, hosts: make(map[string]*host)}
-	p := parts{limits: &limits, budget: budget, mirror: m, index: &index{
-		limits: &limits, budget: budget, mirror: m,
-		files: make(map[schema.Ino]*file), clients: make(map[ClientID]*Client), users: make(map[clientOnFile]int32),
-	}}
-	queue := &Queue{parts: p, offers: make(map[uint64]*Waiter), waits: make(map[waiterName][]*Waiter), grants: make(map[uint64]*v3Waiter)}
-	delegations := &Delegations{
-		parts: p, byID: make(map[uint64]*delegation), recalls: make(map[uint64]*delegation),
-		recentRecalls: make(map[schema.Ino]int64), overdue: make(map[string]int64),
+	mirror := &mirror{next: 1}
+	budget := &Budget{mirror: mirror, limit: DefaultBudget, hosts: make(map[string]*host)}
+	index := &index{
+		limits:  &limits,
+		budget:  budget,
+		mirror:  mirror,
+		files:   make(map[schema.Ino]*file),
+		clients: make(map[ClientID]*Client),
+		users:   make(map[clientOnFile]int32),
 	}
+	shared := parts{limits: &limits, budget: budget, mirror: mirror, index: index}
+
+	queue := &Queue{
+		parts:  shared,
+		offers: make(map[uint64]*Waiter),
+		waits:  make(map[waiterName][]*Waiter),
+		grants: make(map[uint64]*v3Waiter),
+	}
+	delegations := &Delegations{
+		parts:         shared,
+		byID:          make(map[uint64]*delegation),
+		recalls:       make(map[uint64]*delegation),
+		recentRecalls: make(map[schema.Ino]int64),
+		overdue:       make(map[string]int64),
+	}
+	opens := &Opens{
+		parts:       shared,
+		queue:       queue,
+		delegations: delegations,
+		byID:        make(map[uint64]*open),
+		provisional: make(map[uint64]*open),
+		lockStates:  make(map[uint64]*lockState),
+		lockOf:      make(map[ownerOnOpen]*lockState),
+		holders:     make(map[ownerOnFile]int32),
+		tags:        make(map[tagOnFile]int32),
+	}
+
 	return &Table{
-		V3: &V3{parts: p, queue: queue, clients: make(map[v3Name]*Client)},
-		Opens: &Opens{
-			parts: p, queue: queue, delegations: delegations,
-			byID: make(map[uint64]*open), provisional: make(map[uint64]*open), lockStates: make(map[uint64]*lockState),
-			lockOf: make(map[ownerOnOpen]*lockState), holders: make(map[ownerOnFile]int32), tags: make(map[tagOnFile]int32),
-		},
-		Delegations: delegations, Queue: queue, Budget: budget,
-		parts: p, courtesy: make(map[ClientID]*Client),
+		V3:          &V3{parts: shared, queue: queue, clients: make(map[v3Name]*Client)},
+		Opens:       opens,
+		Delegations: delegations,
+		Queue:       queue,
+		Budget:      budget,
+		parts:       shared,
+		courtesy:    make(map[ClientID]*Client),
 	}
 }
 
@@ -172,10 +197,10 @@ type Client struct {
 	bytes      int // total charged to the budget
 	v3         *v3Client
 
-	delegations  map[uint64]*delegation // nil until there are any
-	revokedCount int                    // number of revoked entries in delegations
-	expiredCount int                    // number of entries in delegations that stand for revoked opens and locks
-	late         bool                   // the client failed to return a delegation in time and is granted no more
+	delegations   map[uint64]*delegation // nil until there are any
+	revokedCount  int                    // number of revoked entries in delegations
+	expiredCount  int                    // number of entries in delegations that stand for revoked opens and locks
+	ignoredRecall bool                   // the client failed to return a delegation in time and is granted no more
 }
 
 type ownerOnOpen struct {
@@ -204,17 +229,17 @@ type openKey struct {
 // file is an inode that is open, delegated, or locked by an NFSv3 client. It is removed when none
 // of these applies.
 type file struct {
-	ino     schema.Ino
-	opens   int
-	access  [2]int // number of opens with read access and with write access
-	deny    [2]int // number of opens that deny reading and that deny writing
-	locks   *rangelock.Set[*lockOwner]
-	waiters []*Waiter // NFSv4 waiters, in arrival order
+	ino       schema.Ino
+	opens     int
+	access    [2]int // number of opens with read access and with write access
+	deny      [2]int // number of opens that deny reading and that deny writing
+	locks     *rangelock.Set[*lockOwner]
+	v4Waiters []*Waiter // NFSv4 waiters, in arrival order
 	// v3Refs is the number of NFSv3 references to the file (locks, waits and share reservations).
-	// queue holds the NFSv3 waiters, in arrival order.
-	v3Refs int
-	queue  []*v3Waiter
-	// delegations is nil until there are any. recalled counts the delegations being recalled.
+	// v3Waiters holds the NFSv3 waiters, in arrival order.
+	v3Refs    int
+	v3Waiters []*v3Waiter
+	// delegations is nil until there are any. recallCount counts the delegations being recalled.
 	delegations map[*Client]*delegation
 	recallCount int
 }
@@ -240,30 +265,31 @@ type open struct {
 type lockOwner struct {
 	id     uint64
 	client *Client
-	owner  string
+	name   string
 	states int        // number of lock states
 	newest *lockState // the start of their list
 	// For NFSv3 clients only: the NSM state, the files that the owner has locked or waits for, and
 	// its waits in arrival order.
-	state int32
-	files map[*file]int
-	waits []*v3Waiter
+	nsmState int32
+	files    map[*file]int
+	waits    []*v3Waiter
 }
 
 // lockState is the state behind a lock stateid: a lock owner on an open.
 type lockState struct {
-	id    uint64
-	open  *open
-	owner *lockOwner
-	seqid uint32
-	at    int // index in open.locks
+	id       uint64
+	open     *open
+	owner    *lockOwner
+	seqid    uint32
+	position int // index in open.locks
 	// older and newer link the owner's lock states.
 	older, newer *lockState
 }
 
 // HasOpen reports whether a client has the inode open.
 func (t *Opens) HasOpen(id ClientID, ino schema.Ino) bool {
-	return t.index.users[clientOnFile{t.index.files[ino], t.index.clients[id]}] > 0
+	key := clientOnFile{file: t.index.files[ino], client: t.index.clients[id]}
+	return t.index.users[key] > 0
 }
 
 // nextID returns the next counter value. The caller mirrors the counter with putMeta.
@@ -284,6 +310,10 @@ func (t *index) fileFor(ino schema.Ino) *file {
 }
 
 func compareLockOwners(a, b *lockOwner) int { return cmp.Compare(a.id, b.id) }
+
+func compareOpens(a, b *open) int { return cmp.Compare(a.id, b.id) }
+
+func compareLockStates(a, b *lockState) int { return cmp.Compare(a.id, b.id) }
 
 // noOwner stands in for a lock owner that holds no locks.
 var noOwner = &lockOwner{id: ^uint64(0)}

@@ -1,6 +1,8 @@
 package locks
 
 import (
+	"time"
+
 	"holdfast/internal/nfs/rangelock"
 	"holdfast/internal/volume/schema"
 )
@@ -29,8 +31,11 @@ type StateID struct {
 // calls the tables.
 var (
 	AnonymousStateID = StateID{}
-	BypassStateID    = StateID{Seqid: ^uint32(0), Other: [12]byte{255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255}}
-	CurrentStateID   = StateID{Seqid: 1}
+	BypassStateID    = StateID{
+		Seqid: ^uint32(0),
+		Other: [12]byte{255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255},
+	}
+	CurrentStateID = StateID{Seqid: 1}
 	// InvalidStateID is returned by CLOSE. No operation accepts it (RFC 8881 section 18.2.4).
 	InvalidStateID = StateID{Seqid: ^uint32(0)}
 )
@@ -73,10 +78,14 @@ func (t LockType) waits() bool { return t == LockReadW || t == LockWriteW }
 // Each limit results in an error that RFC 8881 section 15.2 allows for the operation and that a
 // Linux client can recover from.
 type Limits struct {
-	Clients              int   // client records; beyond it, EXCHANGE_ID drops the oldest unconfirmed record or returns NFS4ERR_DELAY
-	Opens                int   // open stateids in total; beyond it, OPEN returns NFS4ERR_NOSPC
-	OpensPerClient       int   // like Opens, per client
-	Locks                int   // lock stateids, and separately locked ranges; beyond it, LOCK and LOCKU return NFS4ERR_DELAY, because the RFC allows no better error
+	// client records; beyond it, EXCHANGE_ID drops the oldest unconfirmed record or returns
+	// NFS4ERR_DELAY
+	Clients        int
+	Opens          int // open stateids in total; beyond it, OPEN returns NFS4ERR_NOSPC
+	OpensPerClient int // like Opens, per client
+	// lock stateids, and separately locked ranges; beyond it, LOCK and LOCKU return NFS4ERR_DELAY,
+	// because the RFC allows no better error
+	Locks                int
 	LocksPerClient       int   // like Locks, per client
 	Waiters              int   // queued waiters; further waiters are not notified and must poll
 	WaitersPerFile       int   // like Waiters, per file
@@ -103,7 +112,7 @@ var DefaultLimits = Limits{
 	V3WaitsPerHost:       64,
 	Delegations:          1 << 16,
 	DelegationsPerClient: 4096,
-	RecallBackoff:        60e9,
+	RecallBackoff:        int64(time.Minute),
 	OwnerBytes:           1024,
 }
 
@@ -172,7 +181,7 @@ type LockArgs struct {
 	Owner    []byte
 }
 
-// LockResult is the outcome of a LOCK: StateID if it was granted, Denied if the status is
+// LockResult is the outcome of a LOCK: StateID if it was granted, LockConflict if the status is
 // ErrDenied.
 type LockResult struct {
 	StateID      StateID

@@ -35,7 +35,7 @@ type Tag uint32
 // TagOf returns the tag of an open-owner.
 func TagOf(owner []byte) Tag {
 	h := fnv.New64a()
-	h.Write(owner)
+	_, _ = h.Write(owner) // writing to a hash cannot fail
 	return Tag(mix(h.Sum64()) & tagMask)
 }
 
@@ -48,7 +48,11 @@ func mix(h uint64) uint64 {
 
 // NewOpenID returns the ID of an unlogged open. generation is that of Opens.Unlogged.
 func NewOpenID(access uint32, owner Tag, generation, serial uint32) OpenID {
-	return unloggedBit | OpenID(access)<<accessShift | OpenID(owner)<<tagShift | OpenID(generation&generationMask)<<generationShift | OpenID(serial)
+	return unloggedBit |
+		OpenID(access)<<accessShift |
+		OpenID(owner)<<tagShift |
+		OpenID(generation&generationMask)<<generationShift |
+		OpenID(serial)
 }
 
 // Access returns the access mode with which the file was opened.
@@ -57,14 +61,21 @@ func (id OpenID) Access() uint32 { return uint32(id>>accessShift) & AccessBoth }
 // Tag returns the tag of the open's owner.
 func (id OpenID) Tag() Tag { return Tag(id>>tagShift) & tagMask }
 
+// generation returns the lowest bits of the generation in which the open was granted.
+func (id OpenID) generation() uint32 { return uint32(id>>generationShift) & generationMask }
+
 // Within reports whether the ID may belong to one of the count generations from first on.
 func (id OpenID) Within(first, count uint32) bool {
-	return (uint32(id>>generationShift)-first)&generationMask < count
+	// The ID has only the lowest bits of its generation, so the distance wraps around.
+	distance := (id.generation() - first) & generationMask
+	return distance < count
 }
 
 // check binds an ID to a client or a file. It rejects mistakes, not forgeries: a stateid grants
 // nothing that the caller could not get with an OPEN, since every use checks the permissions.
-func (id OpenID) check(of uint64) uint16 { return uint16(mix(mix(uint64(id)) ^ of)) }
+func (id OpenID) check(clientOrFile uint64) uint16 {
+	return uint16(mix(mix(uint64(id)) ^ clientOrFile))
+}
 
 // StateID returns the open's stateid.
 func (id OpenID) StateID(client ClientID, ino schema.Ino, seqid uint32) StateID {
@@ -77,8 +88,13 @@ func (id OpenID) StateID(client ClientID, ino schema.Ino, seqid uint32) StateID 
 
 // OpenID returns the ID in s, if s has the form of a client's unlogged open.
 func (s StateID) OpenID(client ClientID) (OpenID, bool) {
-	id := OpenID(binary.BigEndian.Uint64(s.Other[4:]))
-	return id, id&unloggedBit != 0 && id.Access() != 0 && binary.BigEndian.Uint16(s.Other[:]) == id.check(uint64(client))
+	id := OpenID(s.Counter())
+	if id&unloggedBit == 0 || id.Access() == 0 {
+		return id, false
+	}
+
+	clientCheck := binary.BigEndian.Uint16(s.Other[:])
+	return id, clientCheck == id.check(uint64(client))
 }
 
 // OpenIDOf is like OpenID, but also requires s to name the file ino.
@@ -107,7 +123,7 @@ func (o *UnloggedOpen) StateID() StateID { return o.ID.StateID(o.Client, o.Ino, 
 // Upgrade records another OPEN by the same owner.
 func (o *UnloggedOpen) Upgrade(access uint32) {
 	o.Seqid = nextSeqid(o.Seqid)
-	o.Modes = o.Modes | 1<<access
+	o.Modes |= 1 << access
 }
 
 // CheckSeqid checks the seqid with which the client has presented the open's stateid.
@@ -117,11 +133,11 @@ func (o *UnloggedOpen) CheckSeqid(seqid uint32) nfsstatus.Status {
 
 // compareOpenSeqid is compareSeqid for an open. The true seqid of an adopted one may be higher.
 func compareOpenSeqid(presented, current uint32, adopted bool) nfsstatus.Status {
-	st := compareSeqid(presented, current)
-	if adopted && st == nfsstatus.ErrBadStateID {
+	status := compareSeqid(presented, current)
+	if adopted && status == nfsstatus.ErrBadStateID {
 		return nfsstatus.OK
 	}
-	return st
+	return status
 }
 
 // Unlogged reports whether unlogged opens may exist, and the generation of the newest ones.
@@ -130,6 +146,7 @@ func (t *Opens) Unlogged() (allowed bool, generation uint32) { return t.unlogged
 // BeginUnlogged starts a new generation of unlogged opens. Provisional opens become doubtful.
 func (t *Opens) BeginUnlogged(kv KV) {
 	t.DoubtBelow(kv, math.MaxUint64)
+
 	t.unlogged = true
 	t.generation++
 	t.unfinished[t.generation&generationMask] = true
@@ -147,22 +164,26 @@ func (t *Opens) EndUnlogged(kv KV, finished bool) {
 }
 
 // Unfinished reports whether an ID's generation may have left opens that were never logged.
-func (t *Opens) Unfinished(id OpenID) bool { return t.unfinished[id>>generationShift&generationMask] }
+func (t *Opens) Unfinished(id OpenID) bool { return t.unfinished[id.generation()] }
 
 // Settled reports whether the table has all opens of a file while the entry of tx is applied.
 func (t *Opens) Settled(tx *volume.Tx, ino schema.Ino) bool {
 	if !t.unlogged || ino.CreatedSince(tx.NextIno()) {
 		return true
 	}
+
 	var d xdr.Decoder
 	d.Reset(tx.Notes())
-	for list := CutSettled(&d); len(list) > 0; list = list[8:] {
+	for list := CutSettled(&d); len(list) > 0; list = list[inoBytes:] {
 		if schema.Ino(binary.BigEndian.Uint64(list)) == ino {
 			return true
 		}
 	}
 	return false
 }
+
+// inoBytes is the size of an element in the list of AppendSettled.
+const inoBytes = 8
 
 // AppendSettled appends the list with which the notes of any entry begin, unless they are empty:
 // the files that have no unlogged opens, and get none before the entry is applied.
@@ -179,7 +200,8 @@ func CutSettled(d *xdr.Decoder) []byte {
 	if d.Remaining() == 0 {
 		return nil
 	}
-	return d.Fixed(8 * int(d.Count(math.MaxInt32, 8)))
+	count := d.Count(math.MaxInt32, inoBytes)
+	return d.Fixed(inoBytes * int(count))
 }
 
 // Knows reports whether an ID belongs to an open in the table, or to one that was revoked.
@@ -189,38 +211,63 @@ func (t *Opens) Knows(id OpenID) bool {
 
 // HasOwner reports whether an owner with the given tag has the file open.
 func (t *Opens) HasOwner(client ClientID, ino schema.Ino, owner Tag) bool {
-	return t.tags[tagOnFile{t.index.clients[client], ino, owner}] > 0
+	return t.tags[tagOnFile{client: t.index.clients[client], ino: ino, tag: owner}] > 0
 }
 
 // Admits reports whether a client may have an unlogged open of a file, in addition to the given
 // number of them: nothing conflicts with it, and the table has space for all.
-func (t *Opens) Admits(client ClientID, ino schema.Ino, access uint32, ownerBytes, others int) bool {
-	c := t.index.clients[client]
-	if c == nil || !c.ready || ownerBytes > t.limits.OwnerBytes {
+func (t *Opens) Admits(id ClientID, ino schema.Ino, access uint32, ownerBytes, others int) bool {
+	client := t.index.clients[id]
+	if client == nil || !client.ready || ownerBytes > t.limits.OwnerBytes {
 		return false
 	}
-	if f := t.index.files[ino]; f != nil && (f.denies(access) || (access&AccessWrite != 0 && len(f.delegations) > 0)) {
+
+	if file := t.index.files[ino]; file != nil {
+		breaksDelegations := access&AccessWrite != 0 && len(file.delegations) > 0
+		if file.denies(access) || breaksDelegations {
+			return false
+		}
+	}
+
+	if len(client.opens)+others >= t.limits.OpensPerClient || len(t.byID)+others >= t.limits.Opens {
 		return false
 	}
-	return len(c.opens)+others < t.limits.OpensPerClient && len(t.byID)+others < t.limits.Opens &&
-		t.budget.exceededLimit(c.host, (others+1)*(openBytes+ownerBytes)) == ""
+	size := (others + 1) * (openBytes + ownerBytes)
+	return t.budget.exceededLimit(client.host, size) == ""
 }
 
 // Log enters an unlogged open into the table. The open has been granted, so limits do not apply. It
 // is dropped if its client is gone, or if its owner has since been given another stateid for the
 // file, which has replaced it.
-func (t *Opens) Log(kv KV, u *UnloggedOpen) {
-	o := &open{id: uint64(u.ID), client: t.index.clients[u.Client], owner: u.Owner, seqid: u.Seqid, adopted: u.Adopted}
-	if o.client == nil || t.Knows(u.ID) || o.client.opens[o.key(u.Ino)] != nil || (u.Adopted && t.HasOwner(u.Client, u.Ino, u.ID.Tag())) {
+func (t *Opens) Log(kv KV, unlogged *UnloggedOpen) {
+	client := t.index.clients[unlogged.Client]
+	if client == nil || t.Knows(unlogged.ID) {
 		return
 	}
+
+	open := &open{
+		id:      uint64(unlogged.ID),
+		client:  client,
+		owner:   unlogged.Owner,
+		seqid:   unlogged.Seqid,
+		adopted: unlogged.Adopted,
+	}
+	if client.opens[open.key(unlogged.Ino)] != nil {
+		return
+	}
+	// The owner of an adopted open is known only by its tag.
+	if unlogged.Adopted && t.HasOwner(unlogged.Client, unlogged.Ino, unlogged.ID.Tag()) {
+		return
+	}
+
 	for access := AccessRead; access <= AccessBoth; access++ {
-		if u.Modes&(1<<access) != 0 {
-			o.combos |= combo(access, 0)
+		if unlogged.Modes&(1<<access) != 0 {
+			open.combos |= combo(access, 0 /* deny */)
 		}
 	}
-	t.addOpen(o, u.Ino)
-	t.mirror.putOpen(kv, o)
+
+	t.addOpen(open, unlogged.Ino)
+	t.mirror.putOpen(kv, open)
 }
 
 // tagOnFile identifies the owners with one tag that have a file open.
@@ -246,9 +293,9 @@ func (o *open) key(ino schema.Ino) openKey {
 }
 
 // observe learns the seqid of an adopted open from a stateid that a logged request presents.
-func (t *Opens) observe(kv KV, o *open, sid StateID) {
-	if o.adopted && sid.Seqid > o.seqid {
-		o.seqid = sid.Seqid
-		t.mirror.putOpen(kv, o)
+func (t *Opens) observe(kv KV, open *open, sid StateID) {
+	if open.adopted && sid.Seqid > open.seqid {
+		open.seqid = sid.Seqid
+		t.mirror.putOpen(kv, open)
 	}
 }

@@ -72,23 +72,24 @@ type v3Client struct {
 // v3Waiter is an NFSv3 request that is waiting for a lock, or whose lock has been granted but whose
 // client may not have been notified yet.
 type v3Waiter struct {
-	id             uint64 // determines its position in the queue
-	owner          *lockOwner
-	file           *file
-	write          bool
-	offset, length uint64 // as requested
-	handle, oh     string
-	granted        bool
-	// held is true if the owner has other locks in the range, acquired before or after the grant.
-	held bool
+	id                  uint64 // determines its position in the queue
+	owner               *lockOwner
+	file                *file
+	write               bool
+	offset, length      uint64 // as requested
+	handle, ownerHandle string
+	granted             bool
+	// keepLock is true if the owner has other locks in the range, acquired before or after the
+	// grant.
+	keepLock bool
 	// contested is true if the grant has caused another request to be denied. It is a hint for the
 	// leader and is not replicated.
 	contested bool
 }
 
 type shareKey struct {
-	ino schema.Ino
-	oh  string
+	ino         schema.Ino
+	ownerHandle string
 }
 
 // v3Share is an NLM share reservation, as used by DOS programs.
@@ -96,7 +97,7 @@ type v3Share struct {
 	id           uint64
 	client       *Client
 	file         *file
-	oh           string
+	ownerHandle  string
 	access, deny uint32
 }
 
@@ -113,12 +114,20 @@ func overlap(a, b rangelock.Range) bool { return a.Start <= b.End && b.Start <= 
 
 func (l *V3Lock) span() rangelock.Range { return span(l.Offset, l.Length) }
 
+func (w *v3Waiter) span() rangelock.Range { return span(w.offset, w.length) }
+
+// wants reports whether the waiter has requested exactly this lock.
+func (w *v3Waiter) wants(byteRange rangelock.Range, write bool) bool {
+	return w.write == write && w.span() == byteRange
+}
+
+// svidName returns the name of the lock owner that stands for a process.
 func svidName(svid int32) string { return strconv.Itoa(int(svid)) }
 
-// findV3 returns the lock owner for o, or nil if o neither holds nor waits for a lock.
-func (t *V3) findV3(o *V3Owner) *lockOwner {
-	if c := t.clients[v3Name{o.Addr, o.Name}]; c != nil {
-		return c.lockOwners[svidName(o.Svid)]
+// findV3 returns the lock owner for a process, or nil if it neither holds nor waits for a lock.
+func (t *V3) findV3(process *V3Owner) *lockOwner {
+	if client := t.clients[v3Name{addr: process.Addr, name: process.Name}]; client != nil {
+		return client.lockOwners[svidName(process.Svid)]
 	}
 	return nil
 }
@@ -126,98 +135,115 @@ func (t *V3) findV3(o *V3Owner) *lockOwner {
 // LockV3 implements NLM_LOCK. It can fail with ErrDenied and the conflicting lock, ErrDeadlock, or
 // ErrDelay at a limit. A blocking request that is denied joins the file's queue, or keeps its
 // existing position. If the queue is full, LockV3 returns ErrNoSpace and the conflicting lock.
-func (t *V3) LockV3(kv KV, a *V3Request) (LockConflict, DropResult, nfsstatus.Status) {
-	d := t.dropStaleOwner(kv, a)
-	if f := t.index.files[a.Ino]; f != nil && a.Wait {
-		d.Notify = append(d.Notify, t.queue.skipIfLate(kv, f, 0, "")...)
+func (t *V3) LockV3(kv KV, request *V3Request) (LockConflict, DropResult, nfsstatus.Status) {
+	result := t.dropStaleOwner(kv, request)
+	if file := t.index.files[request.Ino]; file != nil && request.Wait {
+		skipped := t.queue.skipIfLate(kv, file, 0 /* client */, "" /* owner */)
+		result.Notify = append(result.Notify, skipped...)
 	}
-	conflicting, more, st := t.lockV3(kv, a)
-	d.Add(more)
-	return conflicting, d, st
+
+	conflict, effects, status := t.lockV3(kv, request)
+	result.Add(effects)
+	return conflict, result, status
 }
 
 // dropStaleOwner releases the locks of an earlier process that had the same svid before its machine
 // restarted. Clients reuse svids after a restart. If the two processes were treated as one, the
 // restart notification would release nothing and the old locks would remain forever.
-func (t *V3) dropStaleOwner(kv KV, a *V3Request) DropResult {
-	o := t.findV3(&a.V3Owner)
-	if o == nil || o.state == a.State {
+func (t *V3) dropStaleOwner(kv KV, request *V3Request) DropResult {
+	owner := t.findV3(&request.V3Owner)
+	if owner == nil || owner.nsmState == request.State {
 		return DropResult{}
 	}
+
 	files := make(map[*file]bool)
-	t.dropOwner(kv, o, files)
+	t.dropOwner(kv, owner, files)
 	return t.afterDrop(kv, files)
 }
 
-func (t *V3) lockV3(kv KV, a *V3Request) (LockConflict, DropResult, nfsstatus.Status) {
-	r := a.span()
-	if f := t.index.files[a.Ino]; f != nil {
-		var conflicting LockConflict
-		held, ok := f.conflict(t.findV3(&a.V3Owner), r, a.Write)
-		if ok {
-			f.contest(held.Owner)
-			conflicting = conflictFrom(held)
-		} else if a.Wait {
-			conflicting, ok = t.queue.conflictingOffer(f, 0, "", r, a.Write)
+// lockV3 grants, denies or queues a request, after LockV3 has cleared stale state out of its way.
+func (t *V3) lockV3(kv KV, request *V3Request) (LockConflict, DropResult, nfsstatus.Status) {
+	byteRange := request.span()
+	if file := t.index.files[request.Ino]; file != nil {
+		// A held lock denies any request, but an offer to a waiter denies only a blocking one.
+		var conflict LockConflict
+		held, denied := file.conflict(t.findV3(&request.V3Owner), byteRange, request.Write)
+		if denied {
+			file.contest(held.Owner)
+			conflict = conflictFrom(held)
+		} else if request.Wait {
+			conflict, denied = t.queue.conflictingOffer(file, 0 /* client */, "" /* owner */, byteRange, request.Write)
 		}
-		if ok {
-			d, st := DropResult{}, nfsstatus.ErrDenied
-			if a.Wait {
-				d, st = t.waitV3(kv, f, a)
+
+		if denied {
+			if !request.Wait {
+				return conflict, DropResult{}, nfsstatus.ErrDenied
 			}
-			return conflicting, d, st
+			result, status := t.waitV3(kv, file, request)
+			return conflict, result, status
 		}
 	}
-	o := t.ownerV3(kv, &a.V3Owner, 2*rangeBytes)
-	if o == nil {
+
+	owner := t.ownerV3(kv, &request.V3Owner, maxRangesPerLock*rangeBytes)
+	if owner == nil {
 		return LockConflict{}, DropResult{}, nfsstatus.ErrDelay
 	}
-	if !t.index.hasSpaceForRanges(o.client, 2) {
-		t.pruneOwner(kv, o)
+	if !t.index.hasSpaceForRanges(owner.client, maxRangesPerLock) {
+		t.pruneOwner(kv, owner)
 		return LockConflict{}, DropResult{}, nfsstatus.ErrDelay
 	}
-	if o.state != a.State {
-		o.state = a.State
-		t.mirror.putV3Owner(kv, o)
+	if owner.nsmState != request.State {
+		owner.nsmState = request.State
+		t.mirror.putV3Owner(kv, owner)
 	}
-	f := t.index.fileFor(a.Ino)
-	for _, w := range f.waitsOf(o) { // this reply notifies the client
-		if w.write == a.Write && span(w.offset, w.length) == r {
-			t.queue.dequeue(kv, w)
+
+	// A wait for this lock ends without a callback, because the reply notifies the client.
+	file := t.index.fileFor(request.Ino)
+	for _, waiter := range file.waitsOf(owner) {
+		if waiter.wants(byteRange, request.Write) {
+			t.queue.dequeue(kv, waiter)
 		}
 	}
-	t.queue.supersedeGrants(kv, f, o, r, a.Write)
-	var d DropResult
-	shrunk := t.index.changeV3(kv, f, o, func() { f.locks.Lock(o, r, a.Write, &t.index.changes) })
-	if shrunk { // a downgrade may unblock waiters
-		d.Notify = t.queue.wake(kv, f)
+	t.queue.supersedeGrants(kv, file, owner, byteRange, request.Write)
+
+	shrunk := t.index.changeV3(kv, file, owner, func() {
+		file.locks.Lock(owner, byteRange, request.Write, &t.index.changes)
+	})
+
+	// A downgrade may unblock waiters.
+	var result DropResult
+	if shrunk {
+		result.Notify = t.queue.wake(kv, file)
 	}
-	return LockConflict{}, d, nfsstatus.OK
+	return LockConflict{}, result, nfsstatus.OK
 }
 
 // KnowsV3 reports whether an owner holds or awaits any lock.
-func (t *V3) KnowsV3(o *V3Owner) bool { return t.findV3(o) != nil }
+func (t *V3) KnowsV3(process *V3Owner) bool { return t.findV3(process) != nil }
 
-// HoldsV3 reports whether the owner of l has that lock already.
-func (t *V3) HoldsV3(l *V3Lock) bool {
-	f, o := t.index.files[l.Ino], t.findV3(&l.V3Owner)
-	return f != nil && o != nil && f.locks.Covers(o, l.span(), l.Write)
+// HoldsV3 reports whether the owner of lock has that lock already.
+func (t *V3) HoldsV3(lock *V3Lock) bool {
+	file := t.index.files[lock.Ino]
+	owner := t.findV3(&lock.V3Owner)
+	return file != nil && owner != nil && file.locks.Covers(owner, lock.span(), lock.Write)
 }
 
 // TestV3 is NLM_TEST. It returns ErrDenied and the conflicting lock, or OK. svid is the holding
 // process if it belongs to an NFSv3 client, and 0 otherwise.
-func (t *V3) TestV3(l *V3Lock) (d LockConflict, svid int32, st nfsstatus.Status) {
-	f := t.index.files[l.Ino]
-	if f == nil {
-		return d, 0, nfsstatus.OK
+func (t *V3) TestV3(lock *V3Lock) (conflict LockConflict, svid int32, status nfsstatus.Status) {
+	file := t.index.files[lock.Ino]
+	if file == nil {
+		return LockConflict{}, 0, nfsstatus.OK
 	}
-	held, ok := f.conflict(t.findV3(&l.V3Owner), l.span(), l.Write)
-	if !ok || held.Owner.client.lapsedAt != 0 { // as in TestLock
-		return d, 0, nfsstatus.OK
+
+	// A courtesy client's lock is ignored, because a request for the lock would succeed.
+	held, denied := file.conflict(t.findV3(&lock.V3Owner), lock.span(), lock.Write)
+	if !denied || held.Owner.client.Lapsed() {
+		return LockConflict{}, 0, nfsstatus.OK
 	}
+
 	if held.Owner.client.v3 != nil {
-		n, _ := strconv.ParseInt(held.Owner.owner, 10, 32) // generated by svidName
-		svid = int32(n)
+		svid = held.Owner.v3Owner().Svid
 	}
 	return conflictFrom(held), svid, nfsstatus.ErrDenied
 }
@@ -226,37 +252,46 @@ func (t *V3) TestV3(l *V3Lock) (d LockConflict, svid int32, st nfsstatus.Status)
 // splitting a lock would exceed the limit. It cancels the owner's wait for exactly this range,
 // because clients also abandon waits this way. It also cancels the pending notification of any
 // grant that overlaps the range.
-func (t *V3) UnlockV3(kv KV, l *V3Lock) (DropResult, nfsstatus.Status) {
-	o, f, r := t.findV3(&l.V3Owner), t.index.files[l.Ino], l.span()
-	if o == nil || f == nil {
+func (t *V3) UnlockV3(kv KV, lock *V3Lock) (DropResult, nfsstatus.Status) {
+	owner := t.findV3(&lock.V3Owner)
+	file := t.index.files[lock.Ino]
+	if owner == nil || file == nil {
 		return DropResult{}, nfsstatus.OK
 	}
-	if f.locks.Splits(o, r) && !t.index.hasSpaceForRanges(o.client, 1) {
+
+	byteRange := lock.span()
+	if file.locks.Splits(owner, byteRange) && !t.index.hasSpaceForRanges(owner.client, 1) {
 		return DropResult{}, nfsstatus.ErrDelay
 	}
-	for _, w := range f.waitsOf(o) {
-		wants := span(w.offset, w.length)
-		if wants == r || (w.granted && overlap(wants, r)) {
-			t.queue.dequeue(kv, w)
+
+	for _, waiter := range file.waitsOf(owner) {
+		overlapsGrant := waiter.granted && overlap(waiter.span(), byteRange)
+		if waiter.span() == byteRange || overlapsGrant {
+			t.queue.dequeue(kv, waiter)
 		}
 	}
-	t.index.changeV3(kv, f, o, func() { f.locks.Unlock(o, r, &t.index.changes) })
-	return t.afterRelease(kv, o, f), nfsstatus.OK
+
+	t.index.changeV3(kv, file, owner, func() { file.locks.Unlock(owner, byteRange, &t.index.changes) })
+	return t.afterRelease(kv, owner, file), nfsstatus.OK
 }
 
 // CancelV3 is NLM_CANCEL: the caller stops waiting and does not get the lock. It returns ErrDenied
 // if the caller already has the lock and has been notified, in which case it can unlock it.
-func (t *V3) CancelV3(kv KV, l *V3Lock) (DropResult, nfsstatus.Status) {
-	o, f, r := t.findV3(&l.V3Owner), t.index.files[l.Ino], l.span()
-	if o == nil || f == nil {
+func (t *V3) CancelV3(kv KV, lock *V3Lock) (DropResult, nfsstatus.Status) {
+	owner := t.findV3(&lock.V3Owner)
+	file := t.index.files[lock.Ino]
+	if owner == nil || file == nil {
 		return DropResult{}, nfsstatus.OK
 	}
-	for _, w := range f.waitsOf(o) {
-		if w.write == l.Write && span(w.offset, w.length) == r {
-			return t.cancelWait(kv, w), nfsstatus.OK
+
+	byteRange := lock.span()
+	for _, waiter := range file.waitsOf(owner) {
+		if waiter.wants(byteRange, lock.Write) {
+			return t.cancelWait(kv, waiter), nfsstatus.OK
 		}
 	}
-	if f.locks.Covers(o, r, l.Write) {
+
+	if file.locks.Covers(owner, byteRange, lock.Write) {
 		return DropResult{}, nfsstatus.ErrDenied
 	}
 	return DropResult{}, nfsstatus.OK
@@ -264,15 +299,19 @@ func (t *V3) CancelV3(kv KV, l *V3Lock) (DropResult, nfsstatus.Status) {
 
 // Grants returns the granted locks whose clients may not have been notified yet, in request order.
 func (t *Queue) Grants() []V3Grant {
-	var out []V3Grant
+	var grants []V3Grant
 	for _, id := range slices.Sorted(maps.Keys(t.grants)) {
-		w := t.grants[id]
-		out = append(out, V3Grant{
-			ID: id, Handle: w.handle, OH: w.oh,
-			V3Lock: V3Lock{V3Owner: w.owner.v3Owner(), Ino: w.file.ino, Write: w.write, Offset: w.offset, Length: w.length},
-		})
+		waiter := t.grants[id]
+		lock := V3Lock{
+			V3Owner: waiter.owner.v3Owner(),
+			Ino:     waiter.file.ino,
+			Write:   waiter.write,
+			Offset:  waiter.offset,
+			Length:  waiter.length,
+		}
+		grants = append(grants, V3Grant{ID: id, V3Lock: lock, Handle: waiter.handle, OH: waiter.ownerHandle})
 	}
-	return out
+	return grants
 }
 
 // Granted reports whether Grants includes the grant with the given ID.
@@ -287,67 +326,93 @@ func (t *Queue) TakeGranted() bool {
 
 // AckGrant records that a client has been notified of a grant.
 func (t *Queue) AckGrant(kv KV, id uint64) {
-	if w := t.grants[id]; w != nil {
-		t.dequeue(kv, w)
+	if waiter := t.grants[id]; waiter != nil {
+		t.dequeue(kv, waiter)
 	}
 }
 
 // contest records that one of an owner's locks has caused a request to be denied.
-func (f *file) contest(o *lockOwner) {
-	for _, w := range o.waits {
-		w.contested = w.contested || (w.file == f && w.granted)
+func (f *file) contest(owner *lockOwner) {
+	for _, waiter := range owner.waits {
+		if waiter.file == f && waiter.granted {
+			waiter.contested = true
+		}
 	}
 }
 
 // Contested reports whether another request is waiting for, or was denied because of, the lock
 // granted as id (see Grants).
 func (t *Queue) Contested(id uint64) bool {
-	w := t.grants[id]
-	if w == nil {
+	grant := t.grants[id]
+	if grant == nil {
 		return false
 	}
-	r := span(w.offset, w.length)
-	return w.contested || anyConflicting(w.file.waiters, 0, "", r, w.write) || slices.ContainsFunc(w.file.queue, func(o *v3Waiter) bool {
-		return o.owner.client != w.owner.client && !o.granted && (o.write || w.write) && overlap(span(o.offset, o.length), r)
-	})
+	if grant.contested {
+		return true
+	}
+
+	byteRange := grant.span()
+	if anyConflicting(grant.file.v4Waiters, 0 /* client */, "" /* owner */, byteRange, grant.write) {
+		return true
+	}
+
+	for _, other := range grant.file.v3Waiters {
+		if other.granted || other.owner.client == grant.owner.client {
+			continue
+		}
+		exclusive := other.write || grant.write
+		if exclusive && overlap(other.span(), byteRange) {
+			return true
+		}
+	}
+	return false
 }
 
 // RevokeGrant revokes a granted lock whose notification cannot have reached the client. It also
 // cancels the client's other waits for the file, each of which would delay the queue in the same
 // way. A live client resends those requests.
 func (t *V3) RevokeGrant(kv KV, id uint64) DropResult {
-	w := t.queue.grants[id]
-	if w == nil {
+	waiter := t.queue.grants[id]
+	if waiter == nil {
 		return DropResult{}
 	}
-	for _, o := range slices.Clone(w.file.queue) {
-		if o.owner.client == w.owner.client && !o.granted {
-			t.queue.dequeue(kv, o)
-			t.pruneOwner(kv, o.owner)
+
+	for _, other := range slices.Clone(waiter.file.v3Waiters) {
+		if other.owner.client == waiter.owner.client && !other.granted {
+			t.queue.dequeue(kv, other)
+			t.pruneOwner(kv, other.owner)
 		}
 	}
-	return t.cancelWait(kv, w)
+
+	return t.cancelWait(kv, waiter)
 }
 
 // RestartedV3 releases the state that a client held before it restarted. state is the client's new
 // NSM state number. Locks acquired since the restart are kept, because clients may repeat
 // SM_NOTIFY. State 0 releases everything (NLM_FREE_ALL).
 func (t *V3) RestartedV3(kv KV, addr, name string, state int32) DropResult {
-	var d DropResult
-	for _, c := range t.clientsByName(addr, name) {
-		d.Add(t.dropV3(kv, c, func(o *lockOwner) bool { return state == 0 || o.state != state }))
+	predatesRestart := func(owner *lockOwner) bool { return state == 0 || owner.nsmState != state }
+
+	var result DropResult
+	for _, client := range t.clientsByName(addr, name) {
+		effects := t.dropV3(kv, client, predatesRestart)
+		result.Add(effects)
 	}
-	return d
+	return result
 }
 
 // HeldV3 reports whether RestartedV3 would release any locks or waits (locks), and whether it would
 // release any share reservations (shares).
 func (t *V3) HeldV3(addr, name string, state int32) (locks, shares bool) {
-	for _, c := range t.clientsByName(addr, name) {
-		for _, o := range c.lockOwners {
-			locks = locks || o.state != state
+	for _, client := range t.clientsByName(addr, name) {
+		for _, owner := range client.lockOwners {
+			if owner.nsmState != state {
+				locks = true
+			}
 		}
-		shares = shares || len(c.v3.shares) > 0
+		if len(client.v3.shares) > 0 {
+			shares = true
+		}
 	}
 	return locks, shares
 }
@@ -355,28 +420,33 @@ func (t *V3) HeldV3(addr, name string, state int32) (locks, shares bool) {
 // StatesV3 returns the NSM state numbers under which a machine acquired its locks. addr and name
 // identify the machine as in a restart notification.
 func (t *V3) StatesV3(addr, name string) []int32 {
-	var all []int32
-	for _, c := range t.clientsByName(addr, name) {
-		for _, o := range c.lockOwners {
-			all = append(all, o.state)
+	var states []int32
+	for _, client := range t.clientsByName(addr, name) {
+		for _, owner := range client.lockOwners {
+			states = append(states, owner.nsmState)
 		}
 	}
-	slices.Sort(all)
-	return slices.Compact(all)
+
+	slices.Sort(states)
+	return slices.Compact(states)
 }
 
 // clientsByName returns the clients that a restart notification refers to. A machine identifies
 // itself by its full name, short name or address. The source address alone is not enough, because
 // several machines may share it behind a NAT.
 func (t *V3) clientsByName(addr, name string) []*Client {
-	var out []*Client
-	for k, c := range t.clients {
-		if k.addr == addr && (name == addr || SameMachine(k.name, name)) {
-			out = append(out, c)
+	var clients []*Client
+	for key, client := range t.clients {
+		if key.addr != addr {
+			continue
+		}
+		if name == addr || SameMachine(key.name, name) {
+			clients = append(clients, client)
 		}
 	}
-	slices.SortFunc(out, func(a, b *Client) int { return cmp.Compare(a.id, b.id) })
-	return out
+
+	slices.SortFunc(clients, compareClients)
+	return clients
 }
 
 // UDPSuffix ends the names of NFSv3 clients that lock over UDP. It keeps their owners apart from
@@ -395,63 +465,74 @@ func budgetKey(addr, name string) string {
 // SameMachine reports whether two names can refer to the same machine. Either may omit the domain
 // or use the multicast DNS domain, as macOS does.
 func SameMachine(a, b string) bool {
-	a, b = strings.TrimSuffix(a, UDPSuffix), strings.TrimSuffix(b, UDPSuffix)
-	a, b = strings.TrimSuffix(a, ".local"), strings.TrimSuffix(b, ".local")
+	a = trimMachineName(a)
+	b = trimMachineName(b)
 	if strings.EqualFold(a, b) {
 		return true
 	}
-	short, _, dotted := strings.Cut(a, ".")
-	other, _, otherDotted := strings.Cut(b, ".")
-	return dotted != otherDotted && strings.EqualFold(short, other)
+
+	// Names that differ can match only if exactly one of them omits the domain.
+	hostA, _, hasDomainA := strings.Cut(a, ".")
+	hostB, _, hasDomainB := strings.Cut(b, ".")
+	return hasDomainA != hasDomainB && strings.EqualFold(hostA, hostB)
+}
+
+// trimMachineName removes the suffixes that do not help to tell machines apart.
+func trimMachineName(name string) string {
+	name = strings.TrimSuffix(name, UDPSuffix)
+	return strings.TrimSuffix(name, ".local")
 }
 
 // dropV3 removes a client's share reservations, and the locks and waits of each owner for which the
 // filter returns true.
-func (t *V3) dropV3(kv KV, c *Client, which func(*lockOwner) bool) DropResult {
+func (t *V3) dropV3(kv KV, client *Client, filter func(*lockOwner) bool) DropResult {
 	files := make(map[*file]bool)
-	for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
-		if which(o) {
-			t.dropOwner(kv, o, files)
+	for _, owner := range slices.SortedFunc(maps.Values(client.lockOwners), compareLockOwners) {
+		if filter(owner) {
+			t.dropOwner(kv, owner, files)
 		}
 	}
-	for _, s := range c.sharesByID() {
-		files[s.file] = true
-		t.dropShare(kv, s)
+
+	for _, share := range client.sharesByID() {
+		files[share.file] = true
+		t.dropShare(kv, share)
 	}
-	t.pruneClient(kv, c)
+
+	t.pruneClient(kv, client)
 	return t.afterDrop(kv, files)
 }
 
 // dropOwner removes an owner's locks and waits, and adds the affected files to files.
-func (t *V3) dropOwner(kv KV, o *lockOwner, files map[*file]bool) {
-	for _, f := range slices.SortedFunc(maps.Keys(o.files), compareFiles) {
-		files[f] = true
-		t.dropLocksV3(kv, o, f)
+func (t *V3) dropOwner(kv KV, owner *lockOwner, files map[*file]bool) {
+	for _, file := range slices.SortedFunc(maps.Keys(owner.files), compareFiles) {
+		files[file] = true
+		t.dropLocksV3(kv, owner, file)
 	}
-	t.pruneOwner(kv, o)
+	t.pruneOwner(kv, owner)
 }
 
 // afterDrop wakes the waiters of files from which state was removed, and releases unused files.
-func (t *V3) afterDrop(kv KV, files map[*file]bool) (d DropResult) {
-	for _, f := range slices.SortedFunc(maps.Keys(files), compareFiles) {
-		d.Notify = append(d.Notify, t.queue.wake(kv, f)...)
-		d.Closed = append(d.Closed, t.index.releaseFile(f)...)
+func (t *V3) afterDrop(kv KV, files map[*file]bool) (result DropResult) {
+	for _, file := range slices.SortedFunc(maps.Keys(files), compareFiles) {
+		result.Notify = append(result.Notify, t.queue.wake(kv, file)...)
+		closed := t.index.releaseFile(file)
+		result.Closed = append(result.Closed, closed...)
 	}
-	return d
+	return result
 }
 
 // dropLocksV3 removes an owner's locks and waits on a file.
-func (t *V3) dropLocksV3(kv KV, o *lockOwner, f *file) {
-	for _, w := range f.waitsOf(o) {
-		t.queue.dequeue(kv, w)
+func (t *V3) dropLocksV3(kv KV, owner *lockOwner, file *file) {
+	for _, waiter := range file.waitsOf(owner) {
+		t.queue.dequeue(kv, waiter)
 	}
-	t.index.changeV3(kv, f, o, func() { f.locks.Drop(o, &t.index.changes) })
+	t.index.changeV3(kv, file, owner, func() { file.locks.Drop(owner, &t.index.changes) })
 }
 
 // OnlyV3 reports whether a file is held by NFSv3 clients and no others.
 func (t *V3) OnlyV3(ino schema.Ino) bool {
-	f := t.index.files[ino]
-	return f != nil && f.opens == 0 && f.v3Refs > 0
+	file := t.index.files[ino]
+	return file != nil && file.opens == 0 && file.v3Refs > 0
 }
 
 // ForgetFileV3 removes all NFSv3 state on a file, unless other clients also hold the file.
@@ -459,22 +540,26 @@ func (t *V3) ForgetFileV3(kv KV, ino schema.Ino) DropResult {
 	if !t.OnlyV3(ino) {
 		return DropResult{}
 	}
-	f := t.index.files[ino]
-	for _, c := range t.sortedV3() {
-		for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
-			if o.files[f] > 0 {
-				t.dropLocksV3(kv, o, f)
-				t.pruneOwner(kv, o)
+
+	file := t.index.files[ino]
+	for _, client := range t.sortedV3() {
+		for _, owner := range slices.SortedFunc(maps.Values(client.lockOwners), compareLockOwners) {
+			if owner.files[file] > 0 {
+				t.dropLocksV3(kv, owner, file)
+				t.pruneOwner(kv, owner)
 			}
 		}
-		for _, s := range c.sharesByID() {
-			if s.file == f {
-				t.dropShare(kv, s)
+		for _, share := range client.sharesByID() {
+			if share.file == file {
+				t.dropShare(kv, share)
 			}
 		}
-		t.pruneClient(kv, c)
+		t.pruneClient(kv, client)
 	}
-	return DropResult{Notify: t.queue.wake(kv, f), Closed: t.index.releaseFile(f)}
+
+	toNotify := t.queue.wake(kv, file)
+	closed := t.index.releaseFile(file)
+	return DropResult{Notify: toNotify, Closed: closed}
 }
 
 func compareFiles(a, b *file) int { return cmp.Compare(a.ino, b.ino) }
@@ -486,19 +571,23 @@ func (d *DropResult) Add(more DropResult) {
 }
 
 // waitV3 queues a denied request unless waiting would deadlock.
-func (t *V3) waitV3(kv KV, f *file, a *V3Request) (DropResult, nfsstatus.Status) {
-	o, r := t.findV3(&a.V3Owner), a.span()
+func (t *V3) waitV3(kv KV, file *file, request *V3Request) (DropResult, nfsstatus.Status) {
+	owner := t.findV3(&request.V3Owner)
+	byteRange := request.span()
+
 	// A cycle that includes an NFSv4 waiter cannot be confirmed now, only when that waiter retries.
-	certain, toNotify := t.queue.deadlock(f, o, r, a.Write, 0)
-	switch {
-	case certain:
-		for _, w := range f.waitsOf(o) {
-			if w.write == a.Write && span(w.offset, w.length) == r {
-				return t.cancelWait(kv, w), nfsstatus.ErrDeadlock
+	deadlocked, toNotify := t.queue.deadlock(file, owner, byteRange, request.Write, 0 /* lastRequest */)
+	if deadlocked {
+		// If the request is a repetition, its earlier wait must end too.
+		for _, waiter := range file.waitsOf(owner) {
+			if waiter.wants(byteRange, request.Write) {
+				return t.cancelWait(kv, waiter), nfsstatus.ErrDeadlock
 			}
 		}
 		return DropResult{}, nfsstatus.ErrDeadlock
-	case !t.enqueue(kv, f, a):
+	}
+
+	if queued := t.enqueue(kv, file, request); !queued {
 		return DropResult{}, nfsstatus.ErrNoSpace
 	}
 	return DropResult{Notify: toNotify}, nfsstatus.ErrDenied
@@ -507,257 +596,309 @@ func (t *V3) waitV3(kv KV, f *file, a *V3Request) (DropResult, nfsstatus.Status)
 // enqueue adds a denied request to the queue unless it is already there. It reports false if the
 // queue is full. The queue is limited because each unlock scans all of the file's waiters while
 // blocking the volume.
-func (t *V3) enqueue(kv KV, f *file, a *V3Request) bool {
-	if o := t.findV3(&a.V3Owner); o != nil {
-		r := a.span()
-		if slices.ContainsFunc(f.queue, func(w *v3Waiter) bool {
-			return w.owner == o && w.write == a.Write && span(w.offset, w.length) == r
-		}) {
-			return true
+func (t *V3) enqueue(kv KV, file *file, request *V3Request) bool {
+	if owner := t.findV3(&request.V3Owner); owner != nil {
+		byteRange := request.span()
+		for _, waiter := range file.v3Waiters {
+			if waiter.owner == owner && waiter.wants(byteRange, request.Write) {
+				return true
+			}
 		}
 	}
-	if h := t.budget.hosts[budgetKey(a.Addr, a.Name)]; t.queue.v3Waits >= t.limits.V3Waits || (h != nil && h.waits >= t.limits.V3WaitsPerHost) {
-		return t.budget.RecordLimit(LimitWaits)
-	}
-	if len(a.Handle) > maxHandleBytes || len(a.OH) > t.limits.OwnerBytes {
+
+	host := t.budget.hosts[budgetKey(request.Addr, request.Name)]
+	hostFull := host != nil && host.waits >= t.limits.V3WaitsPerHost
+	if hostFull || t.queue.v3Waits >= t.limits.V3Waits {
+		t.budget.RecordLimit(LimitWaits)
 		return false
 	}
-	o := t.ownerV3(kv, &a.V3Owner, waiterBytes+len(a.Handle)+len(a.OH))
-	if o == nil {
+	if len(request.Handle) > maxHandleBytes || len(request.OH) > t.limits.OwnerBytes {
 		return false
 	}
-	if o.state != a.State {
-		o.state = a.State
-		t.mirror.putV3Owner(kv, o)
+
+	owner := t.ownerV3(kv, &request.V3Owner, waiterBytes+len(request.Handle)+len(request.OH))
+	if owner == nil {
+		return false
 	}
-	w := &v3Waiter{
-		id: t.mirror.nextID(), owner: o, file: f, write: a.Write, offset: a.Offset, length: a.Length,
-		handle: string(a.Handle), oh: string(a.OH),
+	if owner.nsmState != request.State {
+		owner.nsmState = request.State
+		t.mirror.putV3Owner(kv, owner)
 	}
+
+	waiter := &v3Waiter{
+		id:          t.mirror.nextID(),
+		owner:       owner,
+		file:        file,
+		write:       request.Write,
+		offset:      request.Offset,
+		length:      request.Length,
+		handle:      string(request.Handle),
+		ownerHandle: string(request.OH),
+	}
+
 	t.mirror.putMeta(kv)
-	t.queue.addWaiter(w)
-	t.mirror.putV3Waiter(kv, w)
+	t.queue.addV3Waiter(waiter)
+	t.mirror.putV3Waiter(kv, waiter)
 	return true
 }
 
-func (t *Queue) addWaiter(w *v3Waiter) {
-	w.file.queue = append(w.file.queue, w)
-	w.owner.waits = append(w.owner.waits, w)
-	if w.granted {
-		t.grants[w.id] = w
+// addV3Waiter adds an NFSv3 waiter to the indexes and charges it to the budget.
+func (t *Queue) addV3Waiter(waiter *v3Waiter) {
+	waiter.file.v3Waiters = append(waiter.file.v3Waiters, waiter)
+	waiter.owner.waits = append(waiter.owner.waits, waiter)
+	if waiter.granted {
+		t.grants[waiter.id] = waiter
 	}
-	t.countWait(w, 1)
+	t.countWait(waiter, 1)
 }
 
 // dequeue removes a waiter. A lock that was already granted remains held.
-func (t *Queue) dequeue(kv KV, w *v3Waiter) {
-	f := w.file
-	same := func(x *v3Waiter) bool { return x == w }
-	f.queue = slices.DeleteFunc(f.queue, same)
-	w.owner.waits = slices.DeleteFunc(w.owner.waits, same)
-	delete(t.grants, w.id)
-	t.countWait(w, -1)
-	kv.Del(t.mirror.numberKey(keyV3Waiter, w.id))
+func (t *Queue) dequeue(kv KV, waiter *v3Waiter) {
+	file := waiter.file
+	same := func(other *v3Waiter) bool { return other == waiter }
+	file.v3Waiters = slices.DeleteFunc(file.v3Waiters, same)
+	waiter.owner.waits = slices.DeleteFunc(waiter.owner.waits, same)
+	delete(t.grants, waiter.id)
+
+	t.countWait(waiter, -1)
+	kv.Del(t.mirror.numberKey(keyV3Waiter, waiter.id))
 }
 
 // countWait updates the counts for a waiter that is added (1) or removed (-1).
-func (t *Queue) countWait(w *v3Waiter, n int) {
-	c := w.owner.client
+func (t *Queue) countWait(waiter *v3Waiter, n int) {
+	client := waiter.owner.client
 	t.v3Waits += n
-	c.host.waits += n
-	t.index.hold(w.owner, w.file, n)
-	t.budget.Charge(c, n*(waiterBytes+len(w.handle)+len(w.oh)))
+	client.host.waits += n
+	t.index.hold(waiter.owner, waiter.file, n)
+	t.budget.Charge(client, n*(waiterBytes+len(waiter.handle)+len(waiter.ownerHandle)))
 }
 
 // cancelWait removes a waiter that no longer wants its lock. A granted lock is released, unless the
 // owner has other locks in the range, in which case it keeps everything. A lock kept too long only
 // blocks others, whereas a lock lost too early corrupts data.
-func (t *V3) cancelWait(kv KV, w *v3Waiter) DropResult {
-	o, f := w.owner, w.file
-	t.queue.dequeue(kv, w)
-	if w.granted && !w.held {
-		t.index.changeV3(kv, f, o, func() { f.locks.Unlock(o, span(w.offset, w.length), &t.index.changes) })
+func (t *V3) cancelWait(kv KV, waiter *v3Waiter) DropResult {
+	owner := waiter.owner
+	file := waiter.file
+
+	t.queue.dequeue(kv, waiter)
+	if waiter.granted && !waiter.keepLock {
+		t.index.changeV3(kv, file, owner, func() { file.locks.Unlock(owner, waiter.span(), &t.index.changes) })
 	}
-	return t.afterRelease(kv, o, f)
+	return t.afterRelease(kv, owner, file)
 }
 
-// supersedeGrants updates o's pending grants that overlap r when o acquires a lock on r. A grant is
-// pending if its client may not have been notified. The granted locks are then kept even if their
-// waits are canceled. If the new lock downgrades a grant, the grant's notification is dropped, and
-// the client retries if it is still waiting.
-func (t *Queue) supersedeGrants(kv KV, f *file, o *lockOwner, r rangelock.Range, write bool) {
-	for _, w := range f.waitsOf(o) {
-		switch {
-		case !w.granted || !overlap(span(w.offset, w.length), r):
-		case w.write && !write:
-			t.dequeue(kv, w)
-		case !w.held:
-			w.held = true
-			t.mirror.putV3Waiter(kv, w)
+// supersedeGrants updates owner's pending grants that overlap byteRange when owner acquires a lock
+// on byteRange. A grant is pending if its client may not have been notified. The granted locks are
+// then kept even if their waits are canceled. If the new lock downgrades a grant, the grant's
+// notification is dropped, and the client retries if it is still waiting.
+func (t *Queue) supersedeGrants(kv KV, file *file, owner *lockOwner, byteRange rangelock.Range, write bool) {
+	for _, waiter := range file.waitsOf(owner) {
+		if !waiter.granted || !overlap(waiter.span(), byteRange) {
+			continue
+		}
+
+		downgraded := waiter.write && !write
+		if downgraded {
+			t.dequeue(kv, waiter)
+		} else if !waiter.keepLock {
+			waiter.keepLock = true
+			t.mirror.putV3Waiter(kv, waiter)
 		}
 	}
 }
 
 // afterRelease wakes waiters after an owner has released a lock, and removes records that are now
 // empty.
-func (t *V3) afterRelease(kv KV, o *lockOwner, f *file) DropResult {
-	t.pruneOwner(kv, o)
-	notify := t.queue.wake(kv, f)
-	return DropResult{Notify: notify, Closed: t.index.releaseFile(f)}
+func (t *V3) afterRelease(kv KV, owner *lockOwner, file *file) DropResult {
+	t.pruneOwner(kv, owner)
+	toNotify := t.queue.wake(kv, file)
+	closed := t.index.releaseFile(file)
+	return DropResult{Notify: toNotify, Closed: closed}
 }
 
 // grant gives a waiter its lock if nothing conflicts with it. It reports whether that may unblock
 // other waiters, which happens if the grant downgrades a lock that the owner held.
-func (t *Queue) grant(kv KV, f *file, w *v3Waiter) bool {
-	c, r := w.owner.client, span(w.offset, w.length)
-	if w.granted || c.ranges+2 > t.limits.LocksPerClient || t.index.ranges+2 > t.limits.Locks {
+func (t *Queue) grant(kv KV, file *file, waiter *v3Waiter) bool {
+	clientFull := waiter.owner.client.ranges+maxRangesPerLock > t.limits.LocksPerClient
+	tableFull := t.index.ranges+maxRangesPerLock > t.limits.Locks
+	if waiter.granted || clientFull || tableFull {
 		return false
 	}
-	if _, ok := f.locks.Conflict(w.owner, r, w.write); ok {
+
+	byteRange := waiter.span()
+	if _, denied := file.locks.Conflict(waiter.owner, byteRange, waiter.write); denied {
 		return false
 	}
-	t.supersedeGrants(kv, f, w.owner, r, w.write)
-	w.granted, w.held = true, f.locks.Touches(w.owner, r)
-	shrunk := t.index.changeV3(kv, f, w.owner, func() { f.locks.Lock(w.owner, r, w.write, &t.index.changes) })
-	t.grants[w.id], t.granted = w, true
-	t.mirror.putV3Waiter(kv, w)
+
+	t.supersedeGrants(kv, file, waiter.owner, byteRange, waiter.write)
+	waiter.granted = true
+	waiter.keepLock = file.locks.Touches(waiter.owner, byteRange)
+	shrunk := t.index.changeV3(kv, file, waiter.owner, func() {
+		file.locks.Lock(waiter.owner, byteRange, waiter.write, &t.index.changes)
+	})
+
+	t.grants[waiter.id] = waiter
+	t.granted = true
+	t.mirror.putV3Waiter(kv, waiter)
 	return shrunk
 }
 
 // changeV3 calls fn to change an owner's locks on a file, and mirrors the changes. It reports
 // whether any lock was removed or reduced.
-func (t *index) changeV3(kv KV, f *file, o *lockOwner, fn func()) bool {
-	before := f.locks.Held(o)
+func (t *index) changeV3(kv KV, file *file, owner *lockOwner, fn func()) bool {
+	heldBefore := file.locks.Held(owner)
 	t.changes.Reset()
 	fn()
-	t.mirrorRanges(kv, f, o.client)
-	switch after := f.locks.Held(o); {
-	case after && !before:
-		t.hold(o, f, 1)
-	case before && !after:
-		t.hold(o, f, -1)
+	t.mirrorRanges(kv, file, owner.client)
+
+	// All of an owner's locks on a file count as one reference.
+	heldAfter := file.locks.Held(owner)
+	switch {
+	case heldAfter && !heldBefore:
+		t.hold(owner, file, 1)
+	case heldBefore && !heldAfter:
+		t.hold(owner, file, -1)
 	}
 	return len(t.changes.Removed) > 0
 }
 
-// waitsOf returns an owner's waits on the file, including granted ones.
-func (f *file) waitsOf(o *lockOwner) (out []*v3Waiter) {
-	for _, w := range o.waits {
-		if w.file == f {
-			out = append(out, w)
+// waitsOf returns an owner's waits on the file, including granted ones. The list is a copy, so the
+// caller may dequeue waiters while it iterates.
+func (f *file) waitsOf(owner *lockOwner) (waits []*v3Waiter) {
+	for _, waiter := range owner.waits {
+		if waiter.file == f {
+			waits = append(waits, waiter)
 		}
 	}
-	return out
+	return waits
 }
 
 // hold adjusts the reference counts that keep an owner and a file in the tables. The owner's locks
 // on the file count as one reference, and each wait as another.
-func (t *index) hold(o *lockOwner, f *file, n int) {
-	f.v3Refs += n
-	o.files[f] += n
-	if o.files[f] == 0 {
-		delete(o.files, f)
+func (t *index) hold(owner *lockOwner, file *file, n int) {
+	file.v3Refs += n
+	owner.files[file] += n
+	if owner.files[file] == 0 {
+		delete(owner.files, file)
 	}
 }
 
 // releaseFile removes a file that is no longer open, delegated or locked, and returns its inode if
 // it did.
-func (t *index) releaseFile(f *file) []schema.Ino {
-	if f.opens > 0 || f.v3Refs > 0 || len(f.delegations) > 0 || t.files[f.ino] != f {
+func (t *index) releaseFile(file *file) []schema.Ino {
+	inUse := file.opens > 0 || file.v3Refs > 0 || len(file.delegations) > 0
+	alreadyReleased := t.files[file.ino] != file
+	if inUse || alreadyReleased {
 		return nil
 	}
-	delete(t.files, f.ino)
-	return []schema.Ino{f.ino}
+
+	delete(t.files, file.ino)
+	return []schema.Ino{file.ino}
 }
 
 // ownerV3 finds or creates a lock owner and its client. It returns nil unless the budget has space
 // for both records and for another need bytes.
-func (t *V3) ownerV3(kv KV, v3Owner *V3Owner, need int) *lockOwner {
-	c := t.clientV3(kv, v3Owner, lockOwnerBytes+need)
-	if c == nil {
+func (t *V3) ownerV3(kv KV, process *V3Owner, need int) *lockOwner {
+	client := t.clientV3(kv, process, lockOwnerBytes+need)
+	if client == nil {
 		return nil
 	}
-	if o := c.lockOwners[svidName(v3Owner.Svid)]; o != nil {
-		return o
+	if owner := client.lockOwners[svidName(process.Svid)]; owner != nil {
+		return owner
 	}
-	o := &lockOwner{id: t.mirror.nextID(), client: c, owner: svidName(v3Owner.Svid)}
+
+	owner := &lockOwner{id: t.mirror.nextID(), client: client, name: svidName(process.Svid)}
 	t.mirror.putMeta(kv)
-	t.addV3Owner(o)
-	t.mirror.putV3Owner(kv, o)
-	return o
+	t.addV3Owner(owner)
+	t.mirror.putV3Owner(kv, owner)
+	return owner
 }
 
-func (t *V3) addV3Owner(o *lockOwner) {
-	o.files = make(map[*file]int)
-	o.client.lockOwners[o.owner] = o
-	t.budget.Charge(o.client, lockOwnerBytes+len(o.owner))
+func (t *V3) addV3Owner(owner *lockOwner) {
+	owner.files = make(map[*file]int)
+	owner.client.lockOwners[owner.name] = owner
+	t.budget.Charge(owner.client, lockOwnerBytes+len(owner.name))
 }
 
-// clientV3 finds or creates a client.
-func (t *V3) clientV3(kv KV, v3Owner *V3Owner, need int) *Client {
-	c := t.clients[v3Name{v3Owner.Addr, v3Owner.Name}]
-	if c != nil {
-		if !t.budget.hasSpace(c.host, need) {
+// clientV3 finds or creates a client. It returns nil unless the limits allow for the client and for
+// another need bytes.
+func (t *V3) clientV3(kv KV, process *V3Owner, need int) *Client {
+	client := t.clients[v3Name{addr: process.Addr, name: process.Name}]
+	if client != nil {
+		if !t.budget.hasSpace(client.host, need) {
 			return nil
 		}
-		return c
+		return client
 	}
-	h := t.budget.hosts[budgetKey(v3Owner.Addr, v3Owner.Name)]
-	if h == nil {
-		h = &host{}
+
+	usage := t.budget.hosts[budgetKey(process.Addr, process.Name)]
+	if usage == nil {
+		usage = &host{}
 	}
-	if len(t.clients) >= t.limits.Clients || h.clients >= t.limits.Clients/hostShare {
+	if len(t.clients) >= t.limits.Clients || usage.clients >= t.limits.Clients/hostShare {
 		t.budget.RecordLimit(LimitClients)
 		return nil
 	}
-	if len(v3Owner.Name) > t.limits.OwnerBytes || !t.budget.hasSpace(h, need+clientBytes+len(v3Owner.Name)) {
+	if len(process.Name) > t.limits.OwnerBytes {
 		return nil
 	}
-	c = &Client{id: ClientID(t.mirror.nextID()), owner: v3Owner.Name, addr: v3Owner.Addr}
+	if !t.budget.hasSpace(usage, need+clientBytes+len(process.Name)) {
+		return nil
+	}
+
+	client = &Client{id: ClientID(t.mirror.nextID()), owner: process.Name, addr: process.Addr}
 	t.mirror.putMeta(kv)
-	t.addV3Client(c)
-	t.mirror.putV3Client(kv, c)
-	return c
+	t.addV3Client(client)
+	t.mirror.putV3Client(kv, client)
+	return client
 }
 
-func (t *V3) addV3Client(c *Client) {
-	c.v3 = &v3Client{shares: make(map[shareKey]*v3Share)}
-	c.lockOwners = make(map[string]*lockOwner)
-	t.budget.attachHost(c)
-	t.budget.Charge(c, clientBytes+len(c.owner))
-	t.clients[v3Name{c.addr, c.owner}] = c
+func (t *V3) addV3Client(client *Client) {
+	client.v3 = &v3Client{shares: make(map[shareKey]*v3Share)}
+	client.lockOwners = make(map[string]*lockOwner)
+	t.budget.attachHost(client)
+	t.budget.Charge(client, clientBytes+len(client.owner))
+	t.clients[v3Name{addr: client.addr, name: client.owner}] = client
 }
 
 // pruneOwner removes an owner that has no locks or waits, and then its client if that is unused
 // too.
-func (t *V3) pruneOwner(kv KV, o *lockOwner) {
-	c := o.client
-	if len(o.files) > 0 || c.lockOwners[o.owner] != o {
+func (t *V3) pruneOwner(kv KV, owner *lockOwner) {
+	client := owner.client
+	alreadyPruned := client.lockOwners[owner.name] != owner
+	if len(owner.files) > 0 || alreadyPruned {
 		return
 	}
-	delete(c.lockOwners, o.owner)
-	t.budget.Charge(c, -lockOwnerBytes-len(o.owner))
-	kv.Del(t.mirror.numberKey(keyV3Owner, o.id))
-	t.pruneClient(kv, c)
+
+	delete(client.lockOwners, owner.name)
+	t.budget.Charge(client, -lockOwnerBytes-len(owner.name))
+	kv.Del(t.mirror.numberKey(keyV3Owner, owner.id))
+	t.pruneClient(kv, client)
 }
 
-func (t *V3) pruneClient(kv KV, c *Client) {
-	name := v3Name{c.addr, c.owner}
-	if len(c.lockOwners) > 0 || len(c.v3.shares) > 0 || t.clients[name] != c {
+// pruneClient removes a client that has no lock owners and no share reservations.
+func (t *V3) pruneClient(kv KV, client *Client) {
+	name := v3Name{addr: client.addr, name: client.owner}
+	inUse := len(client.lockOwners) > 0 || len(client.v3.shares) > 0
+	alreadyPruned := t.clients[name] != client
+	if inUse || alreadyPruned {
 		return
 	}
+
 	delete(t.clients, name)
-	t.budget.Charge(c, -clientBytes-len(c.owner))
-	t.budget.detachHost(c)
-	kv.Del(t.mirror.numberKey(keyV3Client, uint64(c.id)))
+	t.budget.Charge(client, -clientBytes-len(client.owner))
+	t.budget.detachHost(client)
+	kv.Del(t.mirror.numberKey(keyV3Client, uint64(client.id)))
 }
 
+// v3Owner returns the process that a lock owner of an NFSv3 client stands for.
 func (o *lockOwner) v3Owner() V3Owner {
-	n, _ := strconv.ParseInt(o.owner, 10, 32) // generated by svidName
-	return V3Owner{Addr: o.client.addr, Name: o.client.owner, Svid: int32(n)}
+	// The name comes from svidName, so it is a number.
+	svid, _ := strconv.ParseInt(o.name, 10, 32)
+	return V3Owner{Addr: o.client.addr, Name: o.client.owner, Svid: int32(svid)}
 }
 
 // sortedV3 returns the NFSv3 clients, sorted by ID.
 func (t *V3) sortedV3() []*Client {
-	return slices.SortedFunc(maps.Values(t.clients), func(a, b *Client) int { return cmp.Compare(a.id, b.id) })
+	return slices.SortedFunc(maps.Values(t.clients), compareClients)
 }

@@ -1,8 +1,6 @@
 package locks
 
 import (
-	"encoding/binary"
-
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
@@ -16,84 +14,111 @@ const (
 	keyV3Waiter = 'S' // counter
 )
 
+// resetValue empties the scratch encoder for the value of the next record, and returns it.
 func (t *mirror) resetValue() *xdr.Encoder {
 	t.value.Reset(t.value.Bytes()[:0])
 	return &t.value
 }
 
-func (t *mirror) putV3Client(kv KV, c *Client) {
+func (t *mirror) putV3Client(kv KV, client *Client) {
 	e := t.resetValue()
-	e.String(c.addr)
-	e.String(c.owner)
-	kv.Put(t.numberKey(keyV3Client, uint64(c.id)), e.Bytes())
+	e.String(client.addr)
+	e.String(client.owner)
+	kv.Put(t.numberKey(keyV3Client, uint64(client.id)), e.Bytes())
 }
 
-func (t *mirror) putV3Owner(kv KV, o *lockOwner) {
+func (t *mirror) putV3Owner(kv KV, owner *lockOwner) {
 	e := t.resetValue()
-	e.Uint64(uint64(o.client.id))
-	e.String(o.owner)
-	e.Uint32(uint32(o.state))
-	kv.Put(t.numberKey(keyV3Owner, o.id), e.Bytes())
+	e.Uint64(uint64(owner.client.id))
+	e.String(owner.name)
+	e.Uint32(uint32(owner.nsmState))
+	kv.Put(t.numberKey(keyV3Owner, owner.id), e.Bytes())
 }
 
-func (t *mirror) putShare(kv KV, s *v3Share) {
+func (t *mirror) putShare(kv KV, share *v3Share) {
 	e := t.resetValue()
-	e.Uint64(uint64(s.client.id))
-	e.Uint64(uint64(s.file.ino))
-	e.String(s.oh)
-	e.Uint32(s.access)
-	e.Uint32(s.deny)
-	kv.Put(t.numberKey(keyV3Share, s.id), e.Bytes())
+	e.Uint64(uint64(share.client.id))
+	e.Uint64(uint64(share.file.ino))
+	e.String(share.ownerHandle)
+	e.Uint32(share.access)
+	e.Uint32(share.deny)
+	kv.Put(t.numberKey(keyV3Share, share.id), e.Bytes())
 }
 
-func (t *mirror) putV3Waiter(kv KV, w *v3Waiter) {
+func (t *mirror) putV3Waiter(kv KV, waiter *v3Waiter) {
 	e := t.resetValue()
-	e.Uint64(w.owner.id)
-	e.Uint64(uint64(w.file.ino))
-	e.Bool(w.write)
-	e.Uint64(w.offset)
-	e.Uint64(w.length)
-	e.String(w.handle)
-	e.String(w.oh)
-	e.Bool(w.granted)
-	e.Bool(w.held)
-	kv.Put(t.numberKey(keyV3Waiter, w.id), e.Bytes())
+	e.Uint64(waiter.owner.id)
+	e.Uint64(uint64(waiter.file.ino))
+	e.Bool(waiter.write)
+	e.Uint64(waiter.offset)
+	e.Uint64(waiter.length)
+	e.String(waiter.handle)
+	e.String(waiter.ownerHandle)
+	e.Bool(waiter.granted)
+	e.Bool(waiter.keepLock)
+	kv.Put(t.numberKey(keyV3Waiter, waiter.id), e.Bytes())
 }
 
 func (l *loader) v3Client(key []byte, d *xdr.Decoder) {
-	c := &Client{id: ClientID(binary.BigEndian.Uint64(key[1:])), addr: d.String(MaxStoredBytes), owner: d.String(MaxStoredBytes)}
-	l.t.V3.addV3Client(c)
-	l.v3[c.id] = c
+	client := &Client{
+		id:    ClientID(keyNumber(key)),
+		addr:  d.String(MaxStoredBytes),
+		owner: d.String(MaxStoredBytes),
+	}
+	l.table.V3.addV3Client(client)
+	l.v3[client.id] = client
 }
 
 func (l *loader) v3Owner(key []byte, d *xdr.Decoder) error {
-	o := &lockOwner{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], owner: d.String(MaxStoredBytes), state: int32(d.Uint32())}
-	if o.client == nil {
+	owner := &lockOwner{
+		id:       keyNumber(key),
+		client:   l.v3[ClientID(d.Uint64())],
+		name:     d.String(MaxStoredBytes),
+		nsmState: int32(d.Uint32()),
+	}
+	if owner.client == nil {
 		return Corrupt(key, "client not found")
 	}
-	l.t.V3.addV3Owner(o)
-	l.owners[o.id] = o
+
+	l.table.V3.addV3Owner(owner)
+	l.owners[owner.id] = owner
 	return nil
 }
 
 func (l *loader) share(key []byte, d *xdr.Decoder) error {
-	s := &v3Share{id: binary.BigEndian.Uint64(key[1:]), client: l.v3[ClientID(d.Uint64())], file: l.t.index.fileFor(schema.Ino(d.Uint64()))}
-	s.oh, s.access, s.deny = d.String(MaxStoredBytes), d.Uint32(), d.Uint32()
-	if s.client == nil {
+	share := &v3Share{
+		id:          keyNumber(key),
+		client:      l.v3[ClientID(d.Uint64())],
+		file:        l.table.index.fileFor(schema.Ino(d.Uint64())),
+		ownerHandle: d.String(MaxStoredBytes),
+		access:      d.Uint32(),
+		deny:        d.Uint32(),
+	}
+	if share.client == nil {
 		return Corrupt(key, "client not found")
 	}
-	l.t.V3.addShare(s)
+
+	l.table.V3.addShare(share)
 	return nil
 }
 
 func (l *loader) v3Waiter(key []byte, d *xdr.Decoder) error {
-	w := &v3Waiter{id: binary.BigEndian.Uint64(key[1:]), owner: l.owners[d.Uint64()], file: l.t.index.fileFor(schema.Ino(d.Uint64()))}
-	w.write, w.offset, w.length = d.Bool(), d.Uint64(), d.Uint64()
-	w.handle, w.oh = d.String(MaxStoredBytes), d.String(MaxStoredBytes)
-	w.granted, w.held = d.Bool(), d.Bool()
-	if w.owner == nil {
+	waiter := &v3Waiter{
+		id:          keyNumber(key),
+		owner:       l.owners[d.Uint64()],
+		file:        l.table.index.fileFor(schema.Ino(d.Uint64())),
+		write:       d.Bool(),
+		offset:      d.Uint64(),
+		length:      d.Uint64(),
+		handle:      d.String(MaxStoredBytes),
+		ownerHandle: d.String(MaxStoredBytes),
+		granted:     d.Bool(),
+		keepLock:    d.Bool(),
+	}
+	if waiter.owner == nil {
 		return Corrupt(key, "lock owner not found")
 	}
-	l.t.Queue.addWaiter(w)
+
+	l.table.Queue.addV3Waiter(waiter)
 	return nil
 }

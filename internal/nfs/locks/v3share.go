@@ -21,57 +21,71 @@ type V3Share struct {
 // ShareV3 implements NLM_SHARE. It replaces the owner's previous reservation on the file. It
 // returns ErrShareDenied if another reservation or an NFSv4 open conflicts, ErrInval for invalid
 // arguments, and ErrDelay if a limit is reached.
-func (t *V3) ShareV3(kv KV, a *V3Share) nfsstatus.Status {
-	switch {
-	case a.Access > AccessBoth || a.Deny > DenyBoth || len(a.OH) > t.limits.OwnerBytes:
+func (t *V3) ShareV3(kv KV, args *V3Share) nfsstatus.Status {
+	if args.Access > AccessBoth || args.Deny > DenyBoth || len(args.OH) > t.limits.OwnerBytes {
 		return nfsstatus.ErrInval
 	}
-	c := t.clientV3(kv, &V3Owner{Addr: a.Addr, Name: a.Name}, shareBytes+len(a.OH))
-	if c == nil {
+
+	client := t.clientV3(kv, &V3Owner{Addr: args.Addr, Name: args.Name}, shareBytes+len(args.OH))
+	if client == nil {
 		return nfsstatus.ErrDelay
 	}
-	defer t.pruneClient(kv, c)
-	own := c.v3.shares[shareKey{a.Ino, string(a.OH)}]
-	if f := t.index.files[a.Ino]; f != nil {
-		if own != nil {
-			f.count(own.access, own.deny, -1)
+	// A client that was created for a request that is then denied must not remain.
+	defer t.pruneClient(kv, client)
+
+	previous := client.v3.shares[shareKey{ino: args.Ino, ownerHandle: string(args.OH)}]
+	if file := t.index.files[args.Ino]; file != nil {
+		// The reservation that is being replaced is left out of the test for conflicts.
+		if previous != nil {
+			file.count(previous.access, previous.deny, -1)
 		}
-		refused := f.denies(a.Access) || f.hasAccess(a.Deny)
-		if own != nil {
-			f.count(own.access, own.deny, 1)
+		refused := file.shareConflict(args.Access, args.Deny)
+		if previous != nil {
+			file.count(previous.access, previous.deny, 1)
 		}
 		if refused {
 			return nfsstatus.ErrShareDenied
 		}
 	}
-	if own != nil {
-		own.file.count(own.access, own.deny, -1)
-		own.access = a.Access
-		own.deny = a.Deny
-		own.file.count(own.access, own.deny, 1)
-		t.mirror.putShare(kv, own)
+
+	if previous != nil {
+		previous.file.count(previous.access, previous.deny, -1)
+		previous.access = args.Access
+		previous.deny = args.Deny
+		previous.file.count(previous.access, previous.deny, 1)
+		t.mirror.putShare(kv, previous)
 		return nfsstatus.OK
 	}
-	s := &v3Share{id: t.mirror.nextID(), client: c, file: t.index.fileFor(a.Ino), oh: string(a.OH), access: a.Access, deny: a.Deny}
+
+	share := &v3Share{
+		id:          t.mirror.nextID(),
+		client:      client,
+		file:        t.index.fileFor(args.Ino),
+		ownerHandle: string(args.OH),
+		access:      args.Access,
+		deny:        args.Deny,
+	}
 	t.mirror.putMeta(kv)
-	t.addShare(s)
-	t.mirror.putShare(kv, s)
+	t.addShare(share)
+	t.mirror.putShare(kv, share)
 	return nfsstatus.OK
 }
 
 // UnshareV3 is NLM_UNSHARE. It is not an error if the reservation does not exist.
-func (t *V3) UnshareV3(kv KV, a *V3Share) DropResult {
-	c := t.clients[v3Name{a.Addr, a.Name}]
-	if c == nil {
+func (t *V3) UnshareV3(kv KV, args *V3Share) DropResult {
+	client := t.clients[v3Name{addr: args.Addr, name: args.Name}]
+	if client == nil {
 		return DropResult{}
 	}
-	s := c.v3.shares[shareKey{a.Ino, string(a.OH)}]
-	if s == nil {
+	share := client.v3.shares[shareKey{ino: args.Ino, ownerHandle: string(args.OH)}]
+	if share == nil {
 		return DropResult{}
 	}
-	t.dropShare(kv, s)
-	t.pruneClient(kv, c)
-	return DropResult{Closed: t.index.releaseFile(s.file)}
+
+	t.dropShare(kv, share)
+	t.pruneClient(kv, client)
+	closed := t.index.releaseFile(share.file)
+	return DropResult{Closed: closed}
 }
 
 // sharesByID returns a client's share reservations, sorted by ID.
@@ -79,17 +93,17 @@ func (c *Client) sharesByID() []*v3Share {
 	return slices.SortedFunc(maps.Values(c.v3.shares), func(a, b *v3Share) int { return cmp.Compare(a.id, b.id) })
 }
 
-func (t *V3) addShare(s *v3Share) {
-	s.client.v3.shares[shareKey{s.file.ino, s.oh}] = s
-	s.file.v3Refs++
-	s.file.count(s.access, s.deny, 1)
-	t.budget.Charge(s.client, shareBytes+len(s.oh))
+func (t *V3) addShare(share *v3Share) {
+	share.client.v3.shares[shareKey{ino: share.file.ino, ownerHandle: share.ownerHandle}] = share
+	share.file.v3Refs++
+	share.file.count(share.access, share.deny, 1)
+	t.budget.Charge(share.client, shareBytes+len(share.ownerHandle))
 }
 
-func (t *V3) dropShare(kv KV, s *v3Share) {
-	delete(s.client.v3.shares, shareKey{s.file.ino, s.oh})
-	s.file.v3Refs--
-	s.file.count(s.access, s.deny, -1)
-	t.budget.Charge(s.client, -shareBytes-len(s.oh))
-	kv.Del(t.mirror.numberKey(keyV3Share, s.id))
+func (t *V3) dropShare(kv KV, share *v3Share) {
+	delete(share.client.v3.shares, shareKey{ino: share.file.ino, ownerHandle: share.ownerHandle})
+	share.file.v3Refs--
+	share.file.count(share.access, share.deny, -1)
+	t.budget.Charge(share.client, -shareBytes-len(share.ownerHandle))
+	kv.Del(t.mirror.numberKey(keyV3Share, share.id))
 }

@@ -26,14 +26,30 @@ type ClientView struct {
 
 // Clients returns all clients sorted by ID, with NFSv3 clients last.
 func (t *Table) Clients() []ClientView {
-	out := make([]ClientView, 0, len(t.index.clients))
-	for _, c := range t.index.sortedClients() {
-		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.opens), Locks: c.ranges, Delegations: c.knownDelegations(), Lapsed: c.lapsedAt})
+	views := make([]ClientView, 0, len(t.index.clients))
+	for _, client := range t.index.sortedClients() {
+		views = append(views, ClientView{
+			ID:          client.id,
+			Owner:       client.owner,
+			Addr:        client.addr,
+			Opens:       len(client.opens),
+			Locks:       client.ranges,
+			Delegations: client.knownDelegations(),
+			Lapsed:      client.lapsedAt,
+		})
 	}
-	for _, c := range t.V3.sortedV3() {
-		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.v3.shares), Locks: c.ranges, V3: true})
+
+	for _, client := range t.V3.sortedV3() {
+		views = append(views, ClientView{
+			ID:    client.id,
+			Owner: client.owner,
+			Addr:  client.addr,
+			Opens: len(client.v3.shares),
+			Locks: client.ranges,
+			V3:    true,
+		})
 	}
-	return out
+	return views
 }
 
 // Kind is the type of state that a LockView describes.
@@ -70,7 +86,7 @@ type LockView struct {
 }
 
 func (t *index) sortedFiles() []*file {
-	return slices.SortedFunc(maps.Values(t.files), func(a, b *file) int { return cmp.Compare(a.ino, b.ino) })
+	return slices.SortedFunc(maps.Values(t.files), compareFiles)
 }
 
 // Locks returns all locks, sorted by inode and offset. Each file's locks are followed by its
@@ -79,25 +95,35 @@ func (t *Table) Locks() []LockView { return t.selectLocks(everyView) }
 
 func everyView(LockView) bool { return true }
 
+// selectLocks returns the entries of Locks for which keep returns true.
 func (t *Table) selectLocks(keep func(LockView) bool) []LockView {
-	var out []LockView
-	add := func(v LockView) {
-		if keep(v) {
-			out = append(out, v)
+	var views []LockView
+	add := func(view LockView) {
+		if keep(view) {
+			views = append(views, view)
 		}
 	}
-	for _, f := range t.index.sortedFiles() {
-		first := len(out)
-		for l := range f.locks.All() {
-			d := conflictFrom(l)
-			add(LockView{Client: d.Client, Owner: d.Owner, Ino: f.ino, Type: d.Type, Offset: d.Offset, Length: d.Length})
+
+	for _, file := range t.index.sortedFiles() {
+		first := len(views)
+		for held := range file.locks.All() {
+			lock := conflictFrom(held)
+			add(LockView{
+				Client: lock.Client,
+				Owner:  lock.Owner,
+				Ino:    file.ino,
+				Type:   lock.Type,
+				Offset: lock.Offset,
+				Length: lock.Length,
+			})
 		}
-		slices.SortStableFunc(out[first:], func(a, b LockView) int { return cmp.Compare(a.Offset, b.Offset) })
-		for _, wait := range t.Queue.waitsFor(f) {
+		slices.SortStableFunc(views[first:], func(a, b LockView) int { return cmp.Compare(a.Offset, b.Offset) })
+
+		for _, wait := range t.Queue.waitsFor(file) {
 			add(wait)
 		}
 	}
-	return out
+	return views
 }
 
 // Overview returns Reservations and then Locks. Beyond limit, it omits entries of the clients
@@ -112,25 +138,26 @@ func (t *Table) Overview(limit int) []LockView {
 		return append(t.selectReservations(keep), t.selectLocks(keep)...)
 	}
 
+	// The first pass only counts the entries of each party, and keeps none.
 	total := map[party]int{}
-	selectAll(func(v LockView) bool {
-		total[party{v.Client, v.Waits}]++
+	selectAll(func(view LockView) bool {
+		total[party{client: view.Client, waits: view.Waits}]++
 		return false
 	})
 	share := fairShare(slices.Sorted(maps.Values(total)), limit)
 
 	seen := map[party]int{}
-	views := selectAll(func(v LockView) bool {
-		p := party{v.Client, v.Waits}
-		seen[p]++
-		return seen[p] <= share
+	views := selectAll(func(view LockView) bool {
+		key := party{client: view.Client, waits: view.Waits}
+		seen[key]++
+		return seen[key] <= share
 	})
 
 	// The last entry of each party counts the rest.
-	for i, v := range slices.Backward(views) {
-		p := party{v.Client, v.Waits}
-		views[i].Omitted = max(total[p]-share, 0)
-		delete(total, p)
+	for i, view := range slices.Backward(views) {
+		key := party{client: view.Client, waits: view.Waits}
+		views[i].Omitted = max(total[key]-share, 0)
+		delete(total, key)
 	}
 	return views
 }
@@ -153,69 +180,102 @@ func fairShare(demands []int, limit int) int {
 // first.
 func (t *Table) Reservations() []LockView { return t.selectReservations(everyView) }
 
+// selectReservations returns the entries of Reservations for which keep returns true.
 func (t *Table) selectReservations(keep func(LockView) bool) []LockView {
 	byID := make(map[uint64]LockView)
-	add := func(id uint64, v LockView) {
-		if keep(v) {
-			byID[id] = v
+	add := func(id uint64, view LockView) {
+		if keep(view) {
+			byID[id] = view
 		}
 	}
-	for _, o := range t.Opens.byID {
-		if o.deny != 0 {
-			add(o.id, LockView{Kind: KindShare, Client: o.client.id, Ino: o.file.ino, Access: o.access, Deny: o.deny})
+
+	for _, open := range t.Opens.byID {
+		if open.deny != 0 {
+			add(open.id, LockView{
+				Kind:   KindShare,
+				Client: open.client.id,
+				Ino:    open.file.ino,
+				Access: open.access,
+				Deny:   open.deny,
+			})
 		}
 	}
-	for _, c := range t.V3.clients {
-		for _, s := range c.v3.shares {
-			add(s.id, LockView{Kind: KindShare, Client: c.id, Ino: s.file.ino, Access: s.access, Deny: s.deny})
+	for _, client := range t.V3.clients {
+		for _, share := range client.v3.shares {
+			add(share.id, LockView{
+				Kind:   KindShare,
+				Client: client.id,
+				Ino:    share.file.ino,
+				Access: share.access,
+				Deny:   share.deny,
+			})
 		}
 	}
-	for _, d := range t.Delegations.byID {
-		if d.file == nil || (d.offered && d.phase == held) {
+	for _, delegation := range t.Delegations.byID {
+		onlyOffered := delegation.offered && delegation.phase == held
+		if delegation.file == nil || onlyOffered {
 			continue
 		}
-		add(d.id, LockView{Kind: KindDelegation, Client: d.client.id, Ino: d.file.ino, Type: LockRead, Recalled: d.phase == recalled})
+		add(delegation.id, LockView{
+			Kind:     KindDelegation,
+			Client:   delegation.client.id,
+			Ino:      delegation.file.ino,
+			Type:     LockRead,
+			Recalled: delegation.phase == recalled,
+		})
 	}
-	var out []LockView
+
+	var views []LockView
 	for _, id := range slices.Sorted(maps.Keys(byID)) {
-		out = append(out, byID[id])
+		views = append(views, byID[id])
 	}
-	slices.SortStableFunc(out, func(a, b LockView) int { return cmp.Compare(a.Ino, b.Ino) })
-	return out
+	slices.SortStableFunc(views, func(a, b LockView) int { return cmp.Compare(a.Ino, b.Ino) })
+	return views
 }
 
 // waitsFor returns a file's waiters, each with the client that blocks it.
-func (t *Queue) waitsFor(f *file) []LockView {
+func (t *Queue) waitsFor(file *file) []LockView {
 	type wait struct {
 		id uint64
 		LockView
 	}
 	var all []wait
-	add := func(id uint64, c *Client, owner string, l *lockOwner, r rangelock.Range, write bool) {
-		v := LockView{Client: c.id, Owner: owner, Ino: f.ino, Type: LockRead, Offset: r.Start, Length: r.Length(), Waits: true}
+	add := func(id uint64, client *Client, name string, owner *lockOwner, byteRange rangelock.Range, write bool) {
+		view := LockView{
+			Client: client.id,
+			Owner:  name,
+			Ino:    file.ino,
+			Type:   LockRead,
+			Offset: byteRange.Start,
+			Length: byteRange.Length(),
+			Waits:  true,
+		}
 		if write {
-			v.Type = LockWrite
+			view.Type = LockWrite
 		}
-		if held, ok := f.locks.Conflict(orNoOwner(l), r, write); ok {
-			v.For = held.Owner.client.id
-		} else if d, ok := t.conflictingOffer(f, c.id, owner, r, write); ok {
-			v.For = d.Client
+		if held, ok := file.locks.Conflict(orNoOwner(owner), byteRange, write); ok {
+			view.For = held.Owner.client.id
+		} else if offer, ok := t.conflictingOffer(file, client.id, name, byteRange, write); ok {
+			view.For = offer.Client
 		}
-		all = append(all, wait{id, v})
+		all = append(all, wait{id: id, LockView: view})
 	}
-	for _, w := range f.queue {
-		if !w.granted {
-			add(w.id, w.owner.client, w.owner.owner, w.owner, span(w.offset, w.length), w.write)
+
+	for _, waiter := range file.v3Waiters {
+		if !waiter.granted {
+			add(waiter.id, waiter.owner.client, waiter.owner.name, waiter.owner, waiter.span(), waiter.write)
 		}
 	}
-	for _, w := range f.waiters {
-		c := t.index.clients[w.Client]
-		add(w.ID, c, w.Owner, c.lockOwners[w.Owner], w.byteRange, w.Type.write())
+	for _, waiter := range file.v4Waiters {
+		client := t.index.clients[waiter.Client]
+		add(waiter.ID, client, waiter.Owner, client.lockOwners[waiter.Owner], waiter.byteRange, waiter.Type.write())
 	}
+
+	// The IDs of both protocols come from one counter, so they give the order of arrival.
 	slices.SortFunc(all, func(a, b wait) int { return cmp.Compare(a.id, b.id) })
-	var out []LockView
+	var views []LockView
 	for _, w := range all {
-		out = append(out, w.LockView)
+		views = append(views, w.LockView)
 	}
-	return out
+	return views
 }

@@ -1,7 +1,6 @@
 package locks
 
 import (
-	"encoding/binary"
 	"maps"
 	"slices"
 	"time"
@@ -44,275 +43,396 @@ type waiterName struct {
 	owner  string
 }
 
+// name returns the key of the waiter in Queue.waits.
+func (w *Waiter) name() waiterName { return waiterName{client: w.Client, owner: w.Owner} }
+
+// belongsTo reports whether the waiter is a request of the given lock owner. NFSv3 requests use
+// client 0, to which no NFSv4 waiter belongs.
+func (w *Waiter) belongsTo(client ClientID, owner string) bool {
+	return w.Client == client && w.Owner == owner
+}
+
 // conflictingOffer returns an offer to another waiter that conflicts with a blocking request. It
 // ignores offers if the queue is full, because requests that cannot join the queue would otherwise
 // starve.
-func (t *Queue) conflictingOffer(f *file, client ClientID, owner string, r rangelock.Range, write bool) (LockConflict, bool) {
-	if len(f.waiters) >= t.limits.WaitersPerFile {
+func (t *Queue) conflictingOffer(
+	file *file, client ClientID, owner string, byteRange rangelock.Range, write bool,
+) (LockConflict, bool) {
+	if len(file.v4Waiters) >= t.limits.WaitersPerFile {
 		return LockConflict{}, false
 	}
-	for _, w := range f.waiters {
-		if w.offered && !t.isLate(w) && conflicting(w, client, owner, r, write) {
-			typ := LockRead
-			if w.Type.write() {
-				typ = LockWrite
-			}
-			return LockConflict{Offset: w.byteRange.Start, Length: w.byteRange.Length(), Type: typ, Client: w.Client, Owner: w.Owner, offered: true}, true
+
+	for _, waiter := range file.v4Waiters {
+		validOffer := waiter.offered && !t.isLate(waiter)
+		if !validOffer || !conflicting(waiter, client, owner, byteRange, write) {
+			continue
 		}
+
+		conflict := LockConflict{
+			Offset:  waiter.byteRange.Start,
+			Length:  waiter.byteRange.Length(),
+			Type:    LockRead,
+			Client:  waiter.Client,
+			Owner:   waiter.Owner,
+			offered: true,
+		}
+		if waiter.Type.write() {
+			conflict.Type = LockWrite
+		}
+		return conflict, true
 	}
 	return LockConflict{}, false
 }
 
 // isLate reports whether a waiter has failed to claim its offer in time.
-func (t *Queue) isLate(w *Waiter) bool {
-	since := t.now - w.offeredAt
-	return w.offered && (since < 0 || since >= offerTimeout)
+func (t *Queue) isLate(waiter *Waiter) bool {
+	return waiter.offered && periodOver(waiter.offeredAt, offerTimeout, t.now)
 }
 
 // skipIfLate skips all of a file's waiters if an owner other than the requester has failed to claim
 // its offer in time. It is called for blocking requests and returns the waiters to notify.
-func (t *Queue) skipIfLate(kv KV, f *file, client ClientID, owner string) []Waiter {
-	if !slices.ContainsFunc(f.waiters, func(w *Waiter) bool { return t.isLate(w) && (w.Client != client || w.Owner != owner) }) {
-		return nil
+func (t *Queue) skipIfLate(kv KV, file *file, client ClientID, owner string) []Waiter {
+	for _, waiter := range file.v4Waiters {
+		if t.isLate(waiter) && !waiter.belongsTo(client, owner) {
+			return t.skipAll(kv, file)
+		}
 	}
-	return t.skipAll(kv, f)
+	return nil
 }
 
 // skipAll skips all of a file's NFSv4 waiters. It returns the waiters to notify, so that they retry
 // if they are still waiting.
-func (t *Queue) skipAll(kv KV, f *file) (toNotify []Waiter) {
-	for _, w := range f.waiters {
-		if !w.Skipped {
-			t.skip(kv, w)
-			toNotify = append(toNotify, *w)
+func (t *Queue) skipAll(kv KV, file *file) (toNotify []Waiter) {
+	for _, waiter := range file.v4Waiters {
+		if !waiter.Skipped {
+			t.skip(kv, waiter)
+			toNotify = append(toNotify, *waiter)
 		}
 	}
-	return append(toNotify, t.wake(kv, f)...)
+
+	woken := t.wake(kv, file)
+	return append(toNotify, woken...)
 }
 
-func (t *Queue) skip(kv KV, w *Waiter) {
-	w.offered = false
-	w.Skipped = true
-	t.offers[w.ID] = w
-	t.mirror.putWaiter(kv, w)
+// skip withdraws any offer to a waiter, and lets others overtake it until it retries.
+func (t *Queue) skip(kv KV, waiter *Waiter) {
+	waiter.offered = false
+	waiter.Skipped = true
+	t.offers[waiter.ID] = waiter
+	t.mirror.putWaiter(kv, waiter)
 }
 
 // wait adds a denied request to the queue, or keeps its existing position. A request that cannot be
 // queued is not notified and must poll. wait returns the waiters to notify, and ErrDeadlock if
 // waiting would deadlock.
-func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Waiter, nfsstatus.Status) {
-	r, _ := rangelock.FromOffset(a.Offset, a.Length)
-	var before *Waiter
-	asked := uint64(0)
-	for _, w := range f.waiters {
-		if w.Client == c.id && w.Owner == owner && w.Type == a.Type && w.byteRange == r {
-			before, asked = w, w.lastRequest
+func (t *Queue) wait(kv KV, file *file, client *Client, owner string, args *LockArgs) ([]Waiter, nfsstatus.Status) {
+	// Opens.Lock has checked the range.
+	byteRange, _ := rangelock.FromOffset(args.Offset, args.Length)
+
+	var existing *Waiter
+	var lastRequest uint64
+	for _, waiter := range file.v4Waiters {
+		sameLock := waiter.Type == args.Type && waiter.byteRange == byteRange
+		if sameLock && waiter.belongsTo(client.id, owner) {
+			existing = waiter
+			lastRequest = waiter.lastRequest
 		}
 	}
-	certain, toNotify := t.deadlock(f, c.lockOwners[owner], r, a.Type.write(), asked)
-	switch {
-	case certain:
-		if t.removeWaiter(kv, f, c.id, owner) {
-			toNotify = t.wake(kv, f)
+
+	deadlocked, toNotify := t.deadlock(file, client.lockOwners[owner], byteRange, args.Type.write(), lastRequest)
+	if deadlocked {
+		hadOffer := t.removeWaiter(kv, file, client.id, owner)
+		if hadOffer {
+			toNotify = t.wake(kv, file)
 		}
 		return toNotify, nfsstatus.ErrDeadlock
-	case before == nil:
-		offered := t.removeWaiter(kv, f, c.id, owner)
-		t.enqueueV4(kv, f, c, owner, a, r)
-		if offered {
-			toNotify = append(toNotify, t.wake(kv, f)...)
-		}
-		return toNotify, nfsstatus.ErrDenied
 	}
-	offered := before.offered
-	before.lastRequest = t.mirror.nextID()
-	before.offered = false
-	before.Skipped = false
-	delete(t.offers, before.ID)
-	t.mirror.putMeta(kv)
-	t.mirror.putWaiter(kv, before)
-	if offered { // another request took the lock first
-		toNotify = append(toNotify, t.wake(kv, f)...)
+
+	var hadOffer bool
+	if existing == nil {
+		// An owner has at most one wait per file, so this request replaces any other.
+		hadOffer = t.removeWaiter(kv, file, client.id, owner)
+		t.enqueueV4(kv, file, client, owner, args, byteRange)
+	} else {
+		// If the waiter had an offer, another request has taken the lock first.
+		hadOffer = existing.offered
+		t.renewWait(kv, existing)
+	}
+
+	// The end of an offer may unblock other waiters.
+	if hadOffer {
+		toNotify = append(toNotify, t.wake(kv, file)...)
 	}
 	return toNotify, nfsstatus.ErrDenied
 }
 
-func (t *Queue) enqueueV4(kv KV, f *file, c *Client, owner string, a *LockArgs, r rangelock.Range) {
-	if len(f.waiters) >= t.limits.WaitersPerFile || t.v4Waits >= t.limits.Waiters || len(a.Handle) > maxHandleBytes ||
-		len(t.waits[waiterName{c.id, owner}]) >= t.limits.WaitersPerOwner {
-		return
-	}
-	w := &Waiter{Client: c.id, Ino: f.ino, Handle: string(a.Handle), Owner: owner, Type: a.Type, byteRange: r}
-	if !t.budget.hasSpace(c.host, w.bytes()) {
-		t.budget.limitHit = "" // no request is refused because of this limit
-		return
-	}
-	w.ID = t.mirror.nextID()
-	w.lastRequest = w.ID
+// renewWait records that a waiter has retried and was denied again. It keeps its position.
+func (t *Queue) renewWait(kv KV, waiter *Waiter) {
+	waiter.lastRequest = t.mirror.nextID()
+	waiter.offered = false
+	waiter.Skipped = false
+	delete(t.offers, waiter.ID)
+
 	t.mirror.putMeta(kv)
-	t.addV4Waiter(f, w)
-	t.mirror.putWaiter(kv, w)
+	t.mirror.putWaiter(kv, waiter)
+}
+
+// enqueueV4 adds a request to the end of a file's queue, unless that would exceed a limit.
+func (t *Queue) enqueueV4(kv KV, file *file, client *Client, owner string, args *LockArgs, byteRange rangelock.Range) {
+	queueFull := len(file.v4Waiters) >= t.limits.WaitersPerFile || t.v4Waits >= t.limits.Waiters
+	ownerFull := len(t.waits[waiterName{client: client.id, owner: owner}]) >= t.limits.WaitersPerOwner
+	if queueFull || ownerFull || len(args.Handle) > maxHandleBytes {
+		return
+	}
+
+	waiter := &Waiter{
+		Client:    client.id,
+		Ino:       file.ino,
+		Handle:    string(args.Handle),
+		Owner:     owner,
+		Type:      args.Type,
+		byteRange: byteRange,
+	}
+	if !t.budget.hasSpace(client.host, waiter.bytes()) {
+		// No request is refused because of this limit, so it is not reported.
+		t.budget.limitHit = ""
+		return
+	}
+
+	waiter.ID = t.mirror.nextID()
+	waiter.lastRequest = waiter.ID
+	t.mirror.putMeta(kv)
+	t.addV4Waiter(file, waiter)
+	t.mirror.putWaiter(kv, waiter)
 }
 
 // bytes returns the number of bytes charged to the budget for w.
 func (w *Waiter) bytes() int { return waiterBytes + len(w.Handle) + len(w.Owner) }
 
-func (t *Queue) addV4Waiter(f *file, w *Waiter) {
-	f.waiters = append(f.waiters, w)
+// addV4Waiter adds a waiter to the indexes and charges it to the budget.
+func (t *Queue) addV4Waiter(file *file, waiter *Waiter) {
+	file.v4Waiters = append(file.v4Waiters, waiter)
 	t.v4Waits++
-	t.budget.Charge(t.index.clients[w.Client], w.bytes())
-	name := waiterName{w.Client, w.Owner}
-	t.waits[name] = append(t.waits[name], w)
-	if w.offered || w.Skipped {
-		t.offers[w.ID] = w
+	t.budget.Charge(t.index.clients[waiter.Client], waiter.bytes())
+
+	name := waiter.name()
+	t.waits[name] = append(t.waits[name], waiter)
+	if waiter.offered || waiter.Skipped {
+		t.offers[waiter.ID] = waiter
 	}
 }
 
 // removeWaiter removes a lock owner's waiting request, of which there is at most one per file. It
 // reports whether the owner had an offer, in which case other waiters may now be unblocked.
-func (t *Queue) removeWaiter(kv KV, f *file, id ClientID, owner string) bool {
-	return t.removeWaiters(kv, f, func(w *Waiter) bool { return w.Client == id && w.Owner == owner })
+func (t *Queue) removeWaiter(kv KV, file *file, id ClientID, owner string) bool {
+	return t.removeWaiters(kv, file, func(waiter *Waiter) bool { return waiter.belongsTo(id, owner) })
 }
 
 // removeWaiters removes the selected waiters of a file, and reports whether any of them had an
 // offer.
-func (t *Queue) removeWaiters(kv KV, f *file, which func(w *Waiter) bool) (offered bool) {
-	if len(f.waiters) == 0 {
+func (t *Queue) removeWaiters(kv KV, file *file, selected func(waiter *Waiter) bool) (hadOffer bool) {
+	if len(file.v4Waiters) == 0 {
 		return false
 	}
-	f.waiters = slices.DeleteFunc(f.waiters, func(w *Waiter) bool {
-		if !which(w) {
+
+	file.v4Waiters = slices.DeleteFunc(file.v4Waiters, func(waiter *Waiter) bool {
+		if !selected(waiter) {
 			return false
 		}
-		offered = offered || w.offered
-		delete(t.offers, w.ID)
-		name := waiterName{w.Client, w.Owner}
-		t.waits[name] = slices.DeleteFunc(t.waits[name], func(x *Waiter) bool { return x == w })
-		if len(t.waits[name]) == 0 {
-			delete(t.waits, name)
+		if waiter.offered {
+			hadOffer = true
 		}
-		t.v4Waits--
-		t.budget.Charge(t.index.clients[w.Client], -w.bytes())
-		kv.Del(t.mirror.numberKey(keyWaiter, w.ID))
+		t.forgetV4Waiter(kv, waiter)
 		return true
 	})
-	return offered
+	return hadOffer
+}
+
+// forgetV4Waiter deletes a waiter from everything but its file's queue.
+func (t *Queue) forgetV4Waiter(kv KV, waiter *Waiter) {
+	delete(t.offers, waiter.ID)
+	name := waiter.name()
+	t.waits[name] = slices.DeleteFunc(t.waits[name], func(other *Waiter) bool { return other == waiter })
+	if len(t.waits[name]) == 0 {
+		delete(t.waits, name)
+	}
+
+	t.v4Waits--
+	t.budget.Charge(t.index.clients[waiter.Client], -waiter.bytes())
+	kv.Del(t.mirror.numberKey(keyWaiter, waiter.ID))
 }
 
 // setOffered sets whether a waiter has an offer, and reports whether that is a change.
-func (t *Queue) setOffered(kv KV, w *Waiter, offered bool) bool {
-	if w.offered == offered {
+func (t *Queue) setOffered(kv KV, waiter *Waiter, offered bool) bool {
+	if waiter.offered == offered {
 		return false
 	}
-	w.offered = offered
+
+	waiter.offered = offered
 	if offered {
-		w.offeredAt = t.now
-		t.offers[w.ID] = w
+		waiter.offeredAt = t.now
+		t.offers[waiter.ID] = waiter
 	} else {
-		delete(t.offers, w.ID)
+		delete(t.offers, waiter.ID)
 	}
-	t.mirror.putWaiter(kv, w)
+	t.mirror.putWaiter(kv, waiter)
 	return true
 }
 
 // wake scans a file's queue after a lock was released. It grants locks to NFSv3 waiters, and
 // returns the NFSv4 waiters that have just received an offer.
-func (t *Queue) wake(kv KV, f *file) (woken []Waiter) {
-	for again := true; again; {
-		again = false
-		queue := slices.Clone(f.queue)
-		waiters := f.waiters
-		var offers []*Waiter // offers to earlier waiters
-		for len(queue) > 0 || len(waiters) > 0 {
-			if len(waiters) == 0 || (len(queue) > 0 && queue[0].id < waiters[0].ID) {
-				w := queue[0]
-				queue = queue[1:]
-				if !anyConflicting(offers, 0, "", span(w.offset, w.length), w.write) {
-					again = t.grant(kv, f, w) || again
-				}
-				continue
-			}
-			w := waiters[0]
-			waiters = waiters[1:]
-			if w.Skipped {
-				continue
-			}
-			_, locked := f.locks.Conflict(orNoOwner(t.index.clients[w.Client].lockOwners[w.Owner]), w.byteRange, w.Type.write())
-			offered := !locked && !anyConflicting(offers, w.Client, w.Owner, w.byteRange, w.Type.write())
-			if t.setOffered(kv, w, offered) && offered {
-				woken = append(woken, *w)
-			}
-			if offered {
-				offers = append(offers, w)
-			}
+func (t *Queue) wake(kv KV, file *file) []Waiter {
+	var woken []Waiter
+	for {
+		var downgraded bool
+		woken, downgraded = t.wakeOnce(kv, file, woken)
+		if !downgraded {
+			return woken
 		}
 	}
-	return woken
+}
+
+// wakeOnce visits the waiters of both protocols in arrival order, and appends those that receive an
+// offer to woken. It also reports whether a grant may have downgraded a lock, which can unblock
+// waiters that it has already passed.
+func (t *Queue) wakeOnce(kv KV, file *file, woken []Waiter) ([]Waiter, bool) {
+	// The NFSv3 queue is copied because a grant can remove waiters from it.
+	v3Waiters := slices.Clone(file.v3Waiters)
+	v4Waiters := file.v4Waiters
+	var earlierOffers []*Waiter
+	downgraded := false
+
+	for len(v3Waiters) > 0 || len(v4Waiters) > 0 {
+		if v3IsNext(v3Waiters, v4Waiters) {
+			waiter := v3Waiters[0]
+			v3Waiters = v3Waiters[1:]
+			if anyConflicting(earlierOffers, 0 /* client */, "" /* owner */, waiter.span(), waiter.write) {
+				continue
+			}
+			if shrunk := t.grant(kv, file, waiter); shrunk {
+				downgraded = true
+			}
+			continue
+		}
+
+		waiter := v4Waiters[0]
+		v4Waiters = v4Waiters[1:]
+		if waiter.Skipped {
+			continue
+		}
+
+		offered := t.mayOffer(file, waiter, earlierOffers)
+		changed := t.setOffered(kv, waiter, offered)
+		if offered && changed {
+			woken = append(woken, *waiter)
+		}
+		if offered {
+			earlierOffers = append(earlierOffers, waiter)
+		}
+	}
+	return woken, downgraded
+}
+
+// v3IsNext reports whether the earliest waiter of two queues is in the NFSv3 queue.
+func v3IsNext(v3Waiters []*v3Waiter, v4Waiters []*Waiter) bool {
+	if len(v3Waiters) == 0 {
+		return false
+	}
+	return len(v4Waiters) == 0 || v3Waiters[0].id < v4Waiters[0].ID
+}
+
+// mayOffer reports whether a waiter conflicts with neither a held lock nor an earlier offer.
+func (t *Queue) mayOffer(file *file, waiter *Waiter, earlierOffers []*Waiter) bool {
+	owner := t.index.clients[waiter.Client].lockOwners[waiter.Owner]
+	write := waiter.Type.write()
+	if _, locked := file.locks.Conflict(orNoOwner(owner), waiter.byteRange, write); locked {
+		return false
+	}
+	return !anyConflicting(earlierOffers, waiter.Client, waiter.Owner, waiter.byteRange, write)
 }
 
 // conflicting reports whether a waiter's request conflicts with another owner's request.
-func conflicting(w *Waiter, client ClientID, owner string, r rangelock.Range, write bool) bool {
-	return (write || w.Type.write()) && overlap(w.byteRange, r) && (w.Client != client || w.Owner != owner)
+func conflicting(waiter *Waiter, client ClientID, owner string, byteRange rangelock.Range, write bool) bool {
+	exclusive := write || waiter.Type.write()
+	return exclusive && overlap(waiter.byteRange, byteRange) && !waiter.belongsTo(client, owner)
 }
 
-func anyConflicting(offers []*Waiter, client ClientID, owner string, r rangelock.Range, write bool) bool {
-	return slices.ContainsFunc(offers, func(w *Waiter) bool { return conflicting(w, client, owner, r, write) })
+func anyConflicting(waiters []*Waiter, client ClientID, owner string, byteRange rangelock.Range, write bool) bool {
+	return slices.ContainsFunc(waiters, func(waiter *Waiter) bool {
+		return conflicting(waiter, client, owner, byteRange, write)
+	})
 }
 
 // Offers returns the NFSv4 waiters that are expected to retry, because they have an offer or were
 // skipped, in arrival order.
 func (t *Queue) Offers() []Waiter {
-	var out []Waiter
+	var offers []Waiter
 	for _, id := range slices.Sorted(maps.Keys(t.offers)) {
-		out = append(out, *t.offers[id])
+		offers = append(offers, *t.offers[id])
 	}
-	return out
+	return offers
 }
 
 // SkipWaiter skips a waiter that was expected to retry and has not. If told is true, the waiter's
 // client received the notification, and the waiter is removed from the queue.
-func (t *Queue) SkipWaiter(kv KV, id uint64, told bool) (d DropResult) {
-	w := t.offers[id]
-	if w == nil {
-		return d
+func (t *Queue) SkipWaiter(kv KV, id uint64, told bool) (result DropResult) {
+	waiter := t.offers[id]
+	if waiter == nil {
+		return result
 	}
-	f, late := t.index.files[w.Ino], !w.Skipped
+
+	file := t.index.files[waiter.Ino]
+	missedOffer := !waiter.Skipped
 	if told {
-		t.removeWaiters(kv, f, func(o *Waiter) bool { return o == w })
-	} else if late {
-		t.skip(kv, w)
+		t.removeWaiters(kv, file, func(other *Waiter) bool { return other == waiter })
+	} else if missedOffer {
+		t.skip(kv, waiter)
 	}
-	if late {
-		d.Notify = t.skipAll(kv, f)
+
+	// One unclaimed offer suggests that more of the queue is stale.
+	if missedOffer {
+		result.Notify = t.skipAll(kv, file)
 	}
-	return d
+	return result
 }
 
-func (t *mirror) putWaiter(kv KV, w *Waiter) {
+func (t *mirror) putWaiter(kv KV, waiter *Waiter) {
 	e := t.resetValue()
-	e.Uint64(uint64(w.Client))
-	e.Uint64(uint64(w.Ino))
-	e.String(w.Handle)
-	e.String(w.Owner)
-	e.Uint32(uint32(w.Type))
-	e.Uint64(w.byteRange.Start)
-	e.Uint64(w.byteRange.End)
-	e.Bool(w.offered)
-	e.Bool(w.Skipped)
-	e.Uint64(w.lastRequest)
-	e.Int64(w.offeredAt)
-	kv.Put(t.numberKey(keyWaiter, w.ID), e.Bytes())
+	e.Uint64(uint64(waiter.Client))
+	e.Uint64(uint64(waiter.Ino))
+	e.String(waiter.Handle)
+	e.String(waiter.Owner)
+	e.Uint32(uint32(waiter.Type))
+	e.Uint64(waiter.byteRange.Start)
+	e.Uint64(waiter.byteRange.End)
+	e.Bool(waiter.offered)
+	e.Bool(waiter.Skipped)
+	e.Uint64(waiter.lastRequest)
+	e.Int64(waiter.offeredAt)
+	kv.Put(t.numberKey(keyWaiter, waiter.ID), e.Bytes())
 }
 
 func (l *loader) waiter(key []byte, d *xdr.Decoder) error {
-	w := &Waiter{ID: binary.BigEndian.Uint64(key[1:]), Client: ClientID(d.Uint64()), Ino: schema.Ino(d.Uint64())}
-	w.Handle, w.Owner, w.Type = d.String(MaxStoredBytes), d.String(MaxStoredBytes), LockType(d.Uint32())
-	w.byteRange = rangelock.Range{Start: d.Uint64(), End: d.Uint64()}
-	w.offered, w.Skipped, w.lastRequest, w.offeredAt = d.Bool(), d.Bool(), d.Uint64(), d.Int64()
-	f := l.t.index.files[w.Ino]
-	if f == nil || l.t.index.clients[w.Client] == nil || !w.Type.Valid() || w.byteRange.End < w.byteRange.Start {
+	waiter := &Waiter{
+		ID:          keyNumber(key),
+		Client:      ClientID(d.Uint64()),
+		Ino:         schema.Ino(d.Uint64()),
+		Handle:      d.String(MaxStoredBytes),
+		Owner:       d.String(MaxStoredBytes),
+		Type:        LockType(d.Uint32()),
+		byteRange:   rangelock.Range{Start: d.Uint64(), End: d.Uint64()},
+		offered:     d.Bool(),
+		Skipped:     d.Bool(),
+		lastRequest: d.Uint64(),
+		offeredAt:   d.Int64(),
+	}
+
+	file := l.table.index.files[waiter.Ino]
+	validLock := waiter.Type.Valid() && waiter.byteRange.Start <= waiter.byteRange.End
+	if file == nil || l.table.index.clients[waiter.Client] == nil || !validLock {
 		return Corrupt(key, "file or client not found, or invalid lock")
 	}
-	l.t.Queue.addV4Waiter(f, w)
+
+	l.table.Queue.addV4Waiter(file, waiter)
 	return nil
 }

@@ -29,12 +29,12 @@ type Range struct {
 // range to the end of the file, and EOF is unambiguous.)
 func FromOffset(offset, length uint64) (Range, bool) {
 	if length == EOF {
-		return Range{offset, EOF}, true
+		return Range{Start: offset, End: EOF}, true
 	}
 	if length == 0 || length > EOF-offset {
 		return Range{}, false
 	}
-	return Range{offset, offset + length - 1}, true
+	return Range{Start: offset, End: offset + length - 1}, true
 }
 
 // Length returns the number of bytes, or all ones for a range to the end of file.
@@ -63,9 +63,22 @@ type Set[O comparable] struct {
 	count             int
 }
 
+// span is a lock without its owner.
 type span struct {
 	Range
 	write bool
+}
+
+// before returns the part of the span below an offset. The span must start below it.
+func (s span) before(offset uint64) span {
+	s.End = min(s.End, offset-1)
+	return s
+}
+
+// after returns the part of the span above an offset. The span must end above it.
+func (s span) after(offset uint64) span {
+	s.Start = max(s.Start, offset+1)
+	return s
 }
 
 // New returns an empty set. compare orders owners like cmp.Compare, and must be consistent with ==.
@@ -85,8 +98,8 @@ func (s *Set[O]) Held(owner O) bool {
 func (s *Set[O]) All() iter.Seq[Lock[O]] {
 	return func(yield func(Lock[O]) bool) {
 		for _, owner := range slices.SortedFunc(maps.Keys(s.owners), s.compare) {
-			for _, l := range s.owners[owner] {
-				if !yield(Lock[O]{owner, l.Range, l.write}) {
+			for _, held := range s.owners[owner] {
+				if !yield(Lock[O]{Owner: owner, Range: held.Range, Write: held.write}) {
 					return
 				}
 			}
@@ -95,32 +108,42 @@ func (s *Set[O]) All() iter.Seq[Lock[O]] {
 }
 
 // firstEndingAt returns the index of the first lock that ends at or after the given offset.
-func firstEndingAt(locks []span, at uint64) int {
-	return sort.Search(len(locks), func(i int) bool { return locks[i].End >= at })
+func firstEndingAt(locks []span, offset uint64) int {
+	return sort.Search(len(locks), func(i int) bool { return locks[i].End >= offset })
+}
+
+// overlapping returns the bounds for which locks[lo:hi] are the locks that overlap target.
+func overlapping(locks []span, target Range) (lo, hi int) {
+	lo = firstEndingAt(locks, target.Start)
+	hi = lo
+	for hi < len(locks) && locks[hi].Start <= target.End {
+		hi++
+	}
+	return lo, hi
 }
 
 // Conflict returns the first lock of another owner (by start, then owner) that prevents owner from
-// locking r. Its cost is logarithmic in the number of locks on the file.
-func (s *Set[O]) Conflict(owner O, r Range, write bool) (Lock[O], bool) {
-	first := s.exclusive.first(owner, r.Start)
+// locking target. Its cost is logarithmic in the number of locks on the file.
+func (s *Set[O]) Conflict(owner O, target Range, write bool) (Lock[O], bool) {
+	first := s.exclusive.first(owner, target.Start)
 	if write {
-		if l := s.shared.first(owner, r.Start); first == nil || (l != nil && s.shared.order(l.Start, l.Owner, first) < 0) {
-			first = l
-		}
+		first = s.shared.earlier(first, s.shared.first(owner, target.Start))
 	}
+
 	// Later locks start no earlier than this one.
-	if first == nil || first.Start > r.End {
+	if first == nil || first.Start > target.End {
 		return Lock[O]{}, false
 	}
 	return first.Lock, true
 }
 
-// Conflicts returns all locks that prevent owner from locking r: exclusive locks first, then shared
-// locks, each sorted by start and owner.
-func (s *Set[O]) Conflicts(owner O, r Range, write bool) iter.Seq[Lock[O]] {
+// Conflicts returns all locks that prevent owner from locking target: exclusive locks first, then
+// shared locks, each sorted by start and owner.
+func (s *Set[O]) Conflicts(owner O, target Range, write bool) iter.Seq[Lock[O]] {
 	return func(yield func(Lock[O]) bool) {
-		if s.exclusive.root.each(owner, r, yield) && write {
-			s.shared.root.each(owner, r, yield)
+		more := s.exclusive.root.each(owner, target, yield)
+		if more && write {
+			s.shared.root.each(owner, target, yield)
 		}
 	}
 }
@@ -139,128 +162,139 @@ func (c *Changes[O]) Reset() {
 	c.Added = c.Added[:0]
 }
 
-// Lock gives owner a lock on r, replacing the owner's existing locks in that range. The caller must
-// have checked that Conflict finds nothing. The number of locks grows by at most two. Changes are
-// appended to ch unless it is nil.
-func (s *Set[O]) Lock(owner O, r Range, write bool, ch *Changes[O]) {
+// Lock gives owner a lock on target, replacing the owner's existing locks in that range. The caller
+// must have checked that Conflict finds nothing. The number of locks grows by at most two. Changes
+// are appended to changes unless it is nil.
+func (s *Set[O]) Lock(owner O, target Range, write bool, changes *Changes[O]) {
+	// Adjacent locks are affected too, because they merge if they are of the same kind.
+	affected := target
+	if affected.Start > 0 {
+		affected.Start--
+	}
+	if affected.End < EOF {
+		affected.End++
+	}
 	locks := s.owners[owner]
-	// Include adjacent locks, which merge if they are of the same kind. The bounds cannot overflow
-	// at either end.
-	lo := firstEndingAt(locks, max(r.Start, 1)-1)
-	hi := lo
-	merged := span{r, write}
-	var put [3]span
-	n := 0
+	lo, hi := overlapping(locks, affected)
+
+	// A lock of the other kind keeps its parts outside the target. That leaves at most one part
+	// before the merged lock and one after it.
+	replacement := make([]span, 0, 3)
+	merged := span{Range: target, write: write}
 	var tail span
 	hasTail := false
-	for ; hi < len(locks) && (r.End == EOF || locks[hi].Start <= r.End+1); hi++ {
-		l := locks[hi]
-		if l.write == write {
-			merged.Start = min(merged.Start, l.Start)
-			merged.End = max(merged.End, l.End)
+	for _, held := range locks[lo:hi] {
+		if held.write == write {
+			merged.Start = min(merged.Start, held.Start)
+			merged.End = max(merged.End, held.End)
 			continue
 		}
-		if l.Start < r.Start {
-			put[n] = span{Range{l.Start, min(l.End, r.Start-1)}, l.write}
-			n++
+		if held.Start < target.Start {
+			replacement = append(replacement, held.before(target.Start))
 		}
-		if l.End > r.End {
-			tail = span{Range{max(l.Start, r.End+1), l.End}, l.write}
+		if held.End > target.End {
+			tail = held.after(target.End)
 			hasTail = true
 		}
 	}
-	put[n] = merged
-	n++
+
+	replacement = append(replacement, merged)
 	if hasTail {
-		put[n] = tail
-		n++
+		replacement = append(replacement, tail)
 	}
-	s.replace(owner, lo, hi, put[:n], ch)
+	s.replace(owner, lo, hi, replacement, changes)
 }
 
-// Unlock removes owner's locks on r, splitting locks that extend beyond it.
-func (s *Set[O]) Unlock(owner O, r Range, ch *Changes[O]) {
+// Unlock removes owner's locks on target, splitting locks that extend beyond it.
+func (s *Set[O]) Unlock(owner O, target Range, changes *Changes[O]) {
 	locks := s.owners[owner]
-	lo := firstEndingAt(locks, r.Start)
-	hi := lo
-	var put [2]span
-	n := 0
-	for ; hi < len(locks) && locks[hi].Start <= r.End; hi++ {
-		l := locks[hi]
-		if l.Start < r.Start {
-			put[n] = span{Range{l.Start, r.Start - 1}, l.write}
-			n++
+	lo, hi := overlapping(locks, target)
+
+	// At most one part remains on each side of the target.
+	remaining := make([]span, 0, 2)
+	for _, held := range locks[lo:hi] {
+		if held.Start < target.Start {
+			remaining = append(remaining, held.before(target.Start))
 		}
-		if l.End > r.End {
-			put[n] = span{Range{r.End + 1, l.End}, l.write}
-			n++
+		if held.End > target.End {
+			remaining = append(remaining, held.after(target.End))
 		}
 	}
-	s.replace(owner, lo, hi, put[:n], ch)
+	s.replace(owner, lo, hi, remaining, changes)
 }
 
-// Splits reports whether unlocking r would split one of owner's locks in two.
-func (s *Set[O]) Splits(owner O, r Range) bool {
+// Splits reports whether unlocking target would split one of owner's locks in two.
+func (s *Set[O]) Splits(owner O, target Range) bool {
 	locks := s.owners[owner]
-	k := firstEndingAt(locks, r.Start)
-	return k < len(locks) && locks[k].Start < r.Start && locks[k].End > r.End
+	i := firstEndingAt(locks, target.Start)
+	return i < len(locks) && locks[i].Start < target.Start && locks[i].End > target.End
 }
 
-// Touches reports whether owner has a lock on any part of r.
-func (s *Set[O]) Touches(owner O, r Range) bool {
+// Touches reports whether owner has a lock on any part of target.
+func (s *Set[O]) Touches(owner O, target Range) bool {
 	locks := s.owners[owner]
-	k := firstEndingAt(locks, r.Start)
-	return k < len(locks) && locks[k].Start <= r.End
+	i := firstEndingAt(locks, target.Start)
+	return i < len(locks) && locks[i].Start <= target.End
 }
 
-// Covers reports whether owner has all of r locked, exclusively if write is set.
-func (s *Set[O]) Covers(owner O, r Range, write bool) bool {
+// Covers reports whether owner has all of target locked, exclusively if write is set.
+func (s *Set[O]) Covers(owner O, target Range, write bool) bool {
 	locks := s.owners[owner]
-	for k := firstEndingAt(locks, r.Start); k < len(locks) && locks[k].Start <= r.Start; k++ {
-		if write && !locks[k].write {
+	next := target.Start // the first byte that is not known to be covered
+	for _, held := range locks[firstEndingAt(locks, next):] {
+		leavesGap := held.Start > next
+		tooWeak := write && !held.write
+		if leavesGap || tooWeak {
 			return false
 		}
-		if locks[k].End >= r.End {
+		if held.End >= target.End {
 			return true
 		}
-		r.Start = locks[k].End + 1
+		next = held.End + 1
 	}
 	return false
 }
 
 // Drop removes all of owner's locks.
-func (s *Set[O]) Drop(owner O, ch *Changes[O]) {
-	s.replace(owner, 0, len(s.owners[owner]), nil, ch)
+func (s *Set[O]) Drop(owner O, changes *Changes[O]) {
+	s.replace(owner, 0, len(s.owners[owner]), nil /* replacement */, changes)
 }
 
-// replace replaces an owner's locks from lo to hi with put, and records the net changes.
-func (s *Set[O]) replace(owner O, lo, hi int, put []span, ch *Changes[O]) {
+// replace substitutes replacement for an owner's locks from index lo up to hi, and records the net
+// changes.
+func (s *Set[O]) replace(owner O, lo, hi int, replacement []span, changes *Changes[O]) {
 	locks := s.owners[owner]
 	old := locks[lo:hi]
+
 	// Only the outermost spans can be unchanged: neighbors of the other kind, or a lock that
 	// already covered the request.
-	for len(old) > 0 && len(put) > 0 && old[0] == put[0] {
-		old, put, lo = old[1:], put[1:], lo+1
+	for len(old) > 0 && len(replacement) > 0 && old[0] == replacement[0] {
+		old = old[1:]
+		replacement = replacement[1:]
+		lo++
 	}
-	for len(old) > 0 && len(put) > 0 && old[len(old)-1] == put[len(put)-1] {
+	for len(old) > 0 && len(replacement) > 0 && old[len(old)-1] == replacement[len(replacement)-1] {
 		old = old[:len(old)-1]
-		put = put[:len(put)-1]
-		hi = hi - 1
+		replacement = replacement[:len(replacement)-1]
+		hi--
 	}
-	for _, l := range old {
-		s.treeFor(l.write).remove(l.Start, owner)
-		if ch != nil {
-			ch.Removed = append(ch.Removed, Lock[O]{owner, l.Range, l.write})
+
+	for _, held := range old {
+		s.treeFor(held.write).remove(held.Start, owner)
+		if changes != nil {
+			changes.Removed = append(changes.Removed, Lock[O]{Owner: owner, Range: held.Range, Write: held.write})
 		}
 	}
-	for _, l := range put {
-		s.treeFor(l.write).insert(Lock[O]{owner, l.Range, l.write})
-		if ch != nil {
-			ch.Added = append(ch.Added, Lock[O]{owner, l.Range, l.write})
+	for _, added := range replacement {
+		lock := Lock[O]{Owner: owner, Range: added.Range, Write: added.write}
+		s.treeFor(added.write).insert(lock)
+		if changes != nil {
+			changes.Added = append(changes.Added, lock)
 		}
 	}
-	s.count += len(put) - len(old)
-	locks = slices.Replace(locks, lo, hi, put...)
+
+	s.count += len(replacement) - len(old)
+	locks = slices.Replace(locks, lo, hi, replacement...)
 	if len(locks) == 0 {
 		delete(s.owners, owner)
 		return

@@ -12,10 +12,10 @@ type tree[O comparable] struct {
 type node[O comparable] struct {
 	Lock[O]
 	left, right *node[O]
-	// far is the lock with the highest End in this subtree. other is the lock with the highest End
-	// among those whose owner differs from far.Owner, or nil if there is none.
-	far, other *node[O]
-	height     int8
+	// farthest is the lock with the highest End in this subtree. farthestOther is the lock with the
+	// highest End among those whose owner differs from farthest.Owner, or nil if there is none.
+	farthest, farthestOther *node[O]
+	height                  int8
 }
 
 // order compares a key with a node's key.
@@ -29,55 +29,71 @@ func (t *tree[O]) order(start uint64, owner O, n *node[O]) int {
 	return t.compare(owner, n.Owner)
 }
 
-func (t *tree[O]) insert(l Lock[O]) { t.root = t.put(t.root, l) }
+// earlier returns the one of two nodes that sorts first. If either is nil, it returns the other.
+func (t *tree[O]) earlier(a, b *node[O]) *node[O] {
+	if a == nil {
+		return b
+	}
+	if b != nil && t.order(b.Start, b.Owner, a) < 0 {
+		return b
+	}
+	return a
+}
 
-func (t *tree[O]) put(n *node[O], l Lock[O]) *node[O] {
-	if n == nil {
-		n = &node[O]{Lock: l}
-		n.update()
-		return n
+func (t *tree[O]) insert(lock Lock[O]) { t.root = t.put(t.root, lock) }
+
+// put adds a lock to a subtree, and returns the subtree's new root.
+func (t *tree[O]) put(root *node[O], lock Lock[O]) *node[O] {
+	if root == nil {
+		root = &node[O]{Lock: lock}
+		root.update()
+		return root
 	}
-	if t.order(l.Start, l.Owner, n) < 0 {
-		n.left = t.put(n.left, l)
+
+	if t.order(lock.Start, lock.Owner, root) < 0 {
+		root.left = t.put(root.left, lock)
 	} else {
-		n.right = t.put(n.right, l)
+		root.right = t.put(root.right, lock)
 	}
-	return n.balance()
+	return root.balance()
 }
 
 // remove deletes the owner's lock that starts at start, which must exist.
 func (t *tree[O]) remove(start uint64, owner O) { t.root = t.cut(t.root, start, owner) }
 
-func (t *tree[O]) cut(n *node[O], start uint64, owner O) *node[O] {
-	switch c := t.order(start, owner, n); {
-	case c < 0:
-		n.left = t.cut(n.left, start, owner)
-	case c > 0:
-		n.right = t.cut(n.right, start, owner)
-	case n.left == nil:
-		return n.right
-	case n.right == nil:
-		return n.left
+// cut removes a lock from a subtree, and returns the subtree's new root.
+func (t *tree[O]) cut(root *node[O], start uint64, owner O) *node[O] {
+	order := t.order(start, owner, root)
+	switch {
+	case order < 0:
+		root.left = t.cut(root.left, start, owner)
+	case order > 0:
+		root.right = t.cut(root.right, start, owner)
+	case root.left == nil:
+		return root.right
+	case root.right == nil:
+		return root.left
 	default:
-		next := n.right
+		// The node has two children, so its successor takes its place.
+		next := root.right
 		for next.left != nil {
 			next = next.left
 		}
-		n.Lock = next.Lock
-		n.right = t.cut(n.right, next.Start, next.Owner)
+		root.Lock = next.Lock
+		root.right = t.cut(root.right, next.Start, next.Owner)
 	}
-	return n.balance()
+	return root.balance()
 }
 
-// first returns the first lock that is not owned by o and ends at or after the given offset, or nil
-// if there is none.
-func (t *tree[O]) first(o O, at uint64) *node[O] {
+// first returns the first lock that is not owned by owner and ends at or after the given offset, or
+// nil if there is none.
+func (t *tree[O]) first(owner O, offset uint64) *node[O] {
 	n := t.root
 	for n != nil {
 		switch {
-		case n.left != nil && n.left.reaches(o, at):
+		case n.left != nil && n.left.reaches(owner, offset):
 			n = n.left
-		case n.Owner != o && n.End >= at:
+		case n.Owner != owner && n.End >= offset:
 			return n
 		default:
 			n = n.right
@@ -86,31 +102,40 @@ func (t *tree[O]) first(o O, at uint64) *node[O] {
 	return nil
 }
 
-// each calls yield, in order, for the locks not owned by o that overlap r, until yield returns
-// false.
-func (n *node[O]) each(o O, r Range, yield func(Lock[O]) bool) bool {
-	if n == nil || !n.reaches(o, r.Start) {
+// each calls yield, in order, for the locks not owned by owner that overlap target, until yield
+// returns false. It returns false in that case only.
+func (n *node[O]) each(owner O, target Range, yield func(Lock[O]) bool) bool {
+	if n == nil || !n.reaches(owner, target.Start) {
 		return true
 	}
-	if !n.left.each(o, r, yield) {
+	if !n.left.each(owner, target, yield) {
 		return false
 	}
-	if n.Start > r.End {
+
+	// The locks in the right subtree start no earlier than this one.
+	if n.Start > target.End {
 		return true
 	}
-	return (n.Owner == o || n.End < r.Start || yield(n.Lock)) && n.right.each(o, r, yield)
-}
-
-// reaches reports whether n's subtree has a lock that is not owned by o and ends at or after the
-// given offset.
-func (n *node[O]) reaches(o O, at uint64) bool {
-	far := n.far
-	if far.Owner == o {
-		far = n.other
+	conflicts := n.Owner != owner && n.End >= target.Start
+	if conflicts {
+		if more := yield(n.Lock); !more {
+			return false
+		}
 	}
-	return far != nil && far.End >= at
+	return n.right.each(owner, target, yield)
 }
 
+// reaches reports whether n's subtree has a lock that is not owned by owner and ends at or after
+// the given offset.
+func (n *node[O]) reaches(owner O, offset uint64) bool {
+	farthest := n.farthest
+	if farthest.Owner == owner {
+		farthest = n.farthestOther
+	}
+	return farthest != nil && farthest.End >= offset
+}
+
+// level returns the height of a subtree, which may be nil.
 func (n *node[O]) level() int8 {
 	if n == nil {
 		return 0
@@ -118,38 +143,46 @@ func (n *node[O]) level() int8 {
 	return n.height
 }
 
-// update recomputes n's height, far and other from its children.
+// update recomputes n's height, farthest and farthestOther from its children.
 func (n *node[O]) update() {
 	n.height = 1 + max(n.left.level(), n.right.level())
-	n.far = n
-	n.other = nil
-	for _, side := range [...]*node[O]{n.left, n.right} {
-		if side != nil {
-			n.consider(side.far)
-			n.consider(side.other)
+
+	n.farthest = n
+	n.farthestOther = nil
+	for _, child := range [...]*node[O]{n.left, n.right} {
+		if child != nil {
+			n.consider(child.farthest)
+			n.consider(child.farthestOther)
 		}
 	}
 }
 
-// consider updates n.far and n.other with a lock from n's subtree.
-func (n *node[O]) consider(c *node[O]) {
+// consider updates n.farthest and n.farthestOther with a lock from n's subtree.
+func (n *node[O]) consider(candidate *node[O]) {
+	if candidate == nil {
+		return
+	}
+
 	switch {
-	case c == nil:
-	case c.Owner == n.far.Owner:
-		if c.End > n.far.End {
-			n.far = c
+	case candidate.Owner == n.farthest.Owner:
+		if candidate.End > n.farthest.End {
+			n.farthest = candidate
 		}
-	case c.End > n.far.End:
-		n.far, n.other = c, n.far
-	case n.other == nil || c.End > n.other.End:
-		n.other = c
+	case candidate.End > n.farthest.End:
+		n.farthestOther = n.farthest
+		n.farthest = candidate
+	case n.farthestOther == nil || candidate.End > n.farthestOther.End:
+		n.farthestOther = candidate
 	}
 }
 
 // balance brings the heights of both subtrees to within one of each other, and returns the new
 // root.
 func (n *node[O]) balance() *node[O] {
-	switch lean := n.left.level() - n.right.level(); {
+	// If the taller child leans inward, one rotation would only move the imbalance to the other
+	// side, so that child is rotated first.
+	lean := n.left.level() - n.right.level()
+	switch {
 	case lean > 1:
 		if n.left.left.level() < n.left.right.level() {
 			n.left = n.left.rotateLeft()
@@ -161,13 +194,16 @@ func (n *node[O]) balance() *node[O] {
 		}
 		return n.rotateLeft()
 	}
+
 	n.update()
 	return n
 }
 
 func (n *node[O]) rotateLeft() *node[O] {
 	top := n.right
-	n.right, top.left = top.left, n
+	n.right = top.left
+	top.left = n
+
 	n.update()
 	top.update()
 	return top
@@ -175,7 +211,8 @@ func (n *node[O]) rotateLeft() *node[O] {
 
 func (n *node[O]) rotateRight() *node[O] {
 	top := n.left
-	n.left, top.right = top.right, n
+	n.left = top.right
+	top.right = n
 	n.update()
 	top.update()
 	return top

@@ -17,218 +17,248 @@ func truncate(s string, n int) string { return s[:min(len(s), n)] }
 
 // ExchangeID creates, finds or updates a client record. The numbers in the comments refer to the
 // cases of RFC 8881 section 18.35.4.
-func (t *Tables) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, nfsstatus.Status) {
-	if len(a.Owner) == 0 || len(a.Owner) > t.limits.OwnerBytes {
+func (t *Tables) ExchangeID(kv locks.KV, args *ExchangeArgs) (ExchangeResult, nfsstatus.Status) {
+	if len(args.Owner) == 0 || len(args.Owner) > t.limits.OwnerBytes {
 		return ExchangeResult{}, nfsstatus.ErrInval
 	}
+
+	ownerRecords := t.owners[string(args.Owner)]
+	confirmed := ownerRecords.confirmed
+	if args.Update {
+		return t.updateClient(kv, confirmed, args)
+	}
+
 	var dropped locks.DropResult
-	recs := t.owners[string(a.Owner)]
-	conf := recs.confirmed
-	if a.Update {
-		if conf != nil && conf.v40 != nil {
-			conf = nil
-		}
-		return t.updateClient(kv, conf, a)
-	}
-	if conf != nil {
+	if confirmed != nil {
 		switch {
-		case conf.principal != a.Principal:
-			if conf.busy() && !conf.Lapsed() {
-				return ExchangeResult{}, nfsstatus.ErrClientInUse // 3. collision
+		case confirmed.principal != args.Principal:
+			// Case 3: a collision. A stateless or courtesy client gives way, which leads to case 1.
+			if confirmed.active() {
+				return ExchangeResult{}, nfsstatus.ErrClientInUse
 			}
-			dropped = t.drop(kv, conf) // 3. collision with a stateless or courtesy client: treated as case 1
-		case conf.verifier == a.Verifier && conf.v40 == nil:
-			return conf.exchangeResult(), nfsstatus.OK // 2. not an update: a retry, or trunking
+			dropped = t.drop(kv, confirmed)
+		case confirmed.verifier == args.Verifier && confirmed.v40 == nil:
+			// Case 2: a retry, or trunking.
+			return confirmed.exchangeResult(), nfsstatus.OK
+		default:
+			// Case 5: the client restarted. The confirmed record stays until the new one is
+			// confirmed.
 		}
-		// 5. the client restarted: the confirmed record stays until the new one is confirmed.
 	}
-	if recs.unconfirmed != nil {
-		t.drop(kv, recs.unconfirmed) // 4. replacement of an unconfirmed record
+
+	// Case 4: the new record replaces an unconfirmed one.
+	if ownerRecords.unconfirmed != nil {
+		t.drop(kv, ownerRecords.unconfirmed)
 	}
-	if st := t.evictForNewClient(kv, a); st != nfsstatus.OK {
-		return ExchangeResult{Dropped: dropped}, st
+
+	// Case 1: a new owner.
+	if status := t.evictForNewClient(kv, args); status != nfsstatus.OK {
+		return ExchangeResult{Dropped: dropped}, status
 	}
-	res := t.newClient(kv, a).exchangeResult() // 1. new owner
-	res.Dropped = dropped
-	return res, nfsstatus.OK
+	client := t.newClient(kv, args)
+	result := client.exchangeResult()
+	result.Dropped = dropped
+	return result, nfsstatus.OK
 }
 
 // updateClient is EXCHANGE_ID with EXCHGID4_FLAG_UPD_CONFIRMED_REC_A: cases 6 to 9 of RFC 8881
 // section 18.35.4.
-func (t *Tables) updateClient(kv locks.KV, conf *client, a *ExchangeArgs) (ExchangeResult, nfsstatus.Status) {
+func (t *Tables) updateClient(kv locks.KV, confirmed *client, args *ExchangeArgs) (ExchangeResult, nfsstatus.Status) {
 	switch {
-	case conf == nil:
-		return ExchangeResult{}, nfsstatus.ErrNoEnt // 7
-	case conf.verifier != a.Verifier:
-		return ExchangeResult{}, nfsstatus.ErrNotSame // 8
-	case conf.principal != a.Principal:
-		return ExchangeResult{}, nfsstatus.ErrPerm // 9
+	case confirmed == nil || confirmed.v40 != nil:
+		return ExchangeResult{}, nfsstatus.ErrNoEnt // case 7
+	case confirmed.verifier != args.Verifier:
+		return ExchangeResult{}, nfsstatus.ErrNotSame // case 8
+	case confirmed.principal != args.Principal:
+		return ExchangeResult{}, nfsstatus.ErrPerm // case 9
 	}
-	conf.impl = truncate(a.Impl, maxImplBytes) // 6
-	t.locks.SetAddr(kv, conf.Client, truncate(a.Addr, maxAddrBytes))
-	t.putClient(kv, conf)
-	return conf.exchangeResult(), nfsstatus.OK
+
+	// Case 6: a valid update.
+	confirmed.impl = truncate(args.Impl, maxImplBytes)
+	t.locks.SetAddr(kv, confirmed.Client, truncate(args.Addr, maxAddrBytes))
+	t.putClient(kv, confirmed)
+	return confirmed.exchangeResult(), nfsstatus.OK
 }
 
 func (c *client) exchangeResult() ExchangeResult {
 	return ExchangeResult{Client: c.ID(), Sequence: c.createSeq + 1, Confirmed: c.confirmed, Protected: c.protected}
 }
 
+func (c *client) machine() Machine { return Machine{Verifier: c.verifier, Addr: c.Addr()} }
+
 // ConflictingClient returns the client that would be replaced if a machine presented the given
 // owner and verifier (case 5 of RFC 8881 section 18.35.4). ok is false if there is no such client,
 // or if the client holds no state, is a courtesy client or is the same machine.
-func (t *Tables) ConflictingClient(owner string, verifier [8]byte) (id locks.ClientID, m Machine, ok bool) {
-	c := t.owners[owner].confirmed
-	if c == nil || !c.busy() || c.Lapsed() || c.verifier == verifier {
+func (t *Tables) ConflictingClient(owner string, verifier [8]byte) (id locks.ClientID, machine Machine, ok bool) {
+	client := t.owners[owner].confirmed
+	if client == nil || !client.active() || client.verifier == verifier {
 		return 0, Machine{}, false
 	}
-	return c.ID(), Machine{c.verifier, c.Addr()}, true
+	return client.ID(), client.machine(), true
 }
 
 // MachineCredential returns the principal of a client that has state protection (SP4_MACH_CRED).
-func (t *Tables) MachineCredential(id locks.ClientID) (p Principal, protected bool) {
-	if c := t.clients[id]; c != nil && c.protected {
-		return c.principal, true
+func (t *Tables) MachineCredential(id locks.ClientID) (principal Principal, protected bool) {
+	if client := t.clients[id]; client != nil && client.protected {
+		return client.principal, true
 	}
 	return Principal{}, false
 }
 
 // Unconfirmed returns the owner and machine of a client that has not created a session yet.
-func (t *Tables) Unconfirmed(id locks.ClientID) (owner string, m Machine, ok bool) {
-	c := t.clients[id]
-	if c == nil || c.confirmed {
+func (t *Tables) Unconfirmed(id locks.ClientID) (owner string, machine Machine, ok bool) {
+	client := t.clients[id]
+	if client == nil || client.confirmed {
 		return "", Machine{}, false
 	}
-	return c.Owner(), Machine{c.verifier, c.Addr()}, true
+	return client.Owner(), client.machine(), true
 }
 
 // confirm makes an unconfirmed record the owner's confirmed record. The caller has already dropped
 // the previous one.
-func (t *Tables) confirm(kv locks.KV, c *client) {
-	c.confirmed = true
-	t.owners[c.Owner()] = records{confirmed: c}
-	t.putClient(kv, c)
+func (t *Tables) confirm(kv locks.KV, client *client) {
+	client.confirmed = true
+	t.owners[client.Owner()] = records{confirmed: client}
+	t.putClient(kv, client)
 }
 
 // DestroyClientID implements RFC 8881 section 18.50. It returns NFS4ERR_CLIENTID_BUSY while the
 // client has sessions, opens or locks.
 func (t *Tables) DestroyClientID(kv locks.KV, id locks.ClientID) (locks.DropResult, nfsstatus.Status) {
-	c := t.clients[id]
-	if c == nil || c.v40 != nil {
+	client := t.clients[id]
+	if client == nil || client.v40 != nil {
 		return locks.DropResult{}, nfsstatus.ErrStaleClientID
 	}
-	if c.busy() {
+	if client.busy() {
 		return locks.DropResult{}, nfsstatus.ErrClientIDBusy
 	}
-	return t.drop(kv, c), nfsstatus.OK
+	return t.drop(kv, client), nfsstatus.OK
 }
 
 // busy reports whether the client has state in the sense of NFS4ERR_CLID_INUSE and
 // NFS4ERR_CLIENTID_BUSY.
 func (c *client) busy() bool { return len(c.sessions) > 0 || c.HoldsFiles() }
 
+// active reports whether the client has state and a valid lease.
+func (c *client) active() bool { return c.busy() && !c.Lapsed() }
+
 // evictForNewClient drops an unconfirmed record if that is needed to stay within the limits. The
 // evicted client can recreate its record with one EXCHANGE_ID. An address that has used up its
 // share of the records can evict only its own records.
-func (t *Tables) evictForNewClient(kv locks.KV, a *ExchangeArgs) nfsstatus.Status {
-	addr := truncate(a.Addr, maxAddrBytes)
-	limit, helps := t.locks.LimitForNewClient(addr, len(a.Owner))
+func (t *Tables) evictForNewClient(kv locks.KV, args *ExchangeArgs) nfsstatus.Status {
+	addr := truncate(args.Addr, maxAddrBytes)
+	limit, helps := t.locks.LimitForNewClient(addr, len(args.Owner))
 	if limit == "" {
 		return nfsstatus.OK
 	}
+
+	// The lowest ID is chosen, so that the result does not depend on map order.
 	var victim *client
-	for _, c := range t.clients {
-		if !c.confirmed && helps(c.Client) && (victim == nil || c.ID() < victim.ID()) {
-			victim = c
+	for _, candidate := range t.clients {
+		if candidate.confirmed || !helps(candidate.Client) {
+			continue
+		}
+		if victim == nil || candidate.ID() < victim.ID() {
+			victim = candidate
 		}
 	}
 	if victim == nil {
 		t.locks.Budget.RecordLimit(limit)
 		return nfsstatus.ErrDelay
 	}
+
 	t.drop(kv, victim)
 	return nfsstatus.OK
 }
 
-func (t *Tables) newClient(kv locks.KV, a *ExchangeArgs) *client {
-	id := locks.ClientID(a.Random)
+// newClient creates an unconfirmed record under the first unused ID from args.Random on.
+func (t *Tables) newClient(kv locks.KV, args *ExchangeArgs) *client {
+	id := locks.ClientID(args.Random)
 	for id == 0 || t.clients[id] != nil {
 		id++
 	}
-	return t.newClientWithID(kv, id, a)
+	return t.newClientWithID(kv, id, args)
 }
 
-func (t *Tables) newClientWithID(kv locks.KV, id locks.ClientID, a *ExchangeArgs) *client {
-	c := &client{verifier: a.Verifier, principal: a.Principal, protected: a.Protected, impl: truncate(a.Impl, maxImplBytes)}
-	c.Client = t.locks.AddClient(kv, id, string(a.Owner), truncate(a.Addr, maxAddrBytes), t)
-	t.addClient(c)
-	t.putClient(kv, c)
-	return c
+func (t *Tables) newClientWithID(kv locks.KV, id locks.ClientID, args *ExchangeArgs) *client {
+	client := &client{
+		verifier:  args.Verifier,
+		principal: args.Principal,
+		protected: args.Protected,
+		impl:      truncate(args.Impl, maxImplBytes),
+	}
+	client.Client = t.locks.AddClient(kv, id, string(args.Owner), truncate(args.Addr, maxAddrBytes), t)
+	t.addClient(client)
+	t.putClient(kv, client)
+	return client
 }
 
 // addClient adds a client to the indexes.
-func (t *Tables) addClient(c *client) {
-	t.clients[c.ID()] = c
-	recs := t.owners[c.Owner()]
-	if c.confirmed {
-		recs.confirmed = c
+func (t *Tables) addClient(client *client) {
+	t.clients[client.ID()] = client
+
+	ownerRecords := t.owners[client.Owner()]
+	if client.confirmed {
+		ownerRecords.confirmed = client
 	} else {
-		recs.unconfirmed = c
+		ownerRecords.unconfirmed = client
 	}
-	t.owners[c.Owner()] = recs
+	t.owners[client.Owner()] = ownerRecords
 }
 
 // drop removes a client record with its sessions, opens and locks.
-func (t *Tables) drop(kv locks.KV, c *client) locks.DropResult {
-	d, _ := t.locks.ExpireClient(kv, c.ID())
-	return d
+func (t *Tables) drop(kv locks.KV, client *client) locks.DropResult {
+	result, _ := t.locks.ExpireClient(kv, client.ID())
+	return result
 }
 
 // Forget implements locks.Protocol. It deletes a client's record and sessions.
 func (t *Tables) Forget(kv locks.KV, id locks.ClientID) {
-	c := t.clients[id]
-	for _, s := range slices.Clone(c.sessions) {
-		t.dropSession(kv, s)
+	client := t.clients[id]
+	for _, session := range slices.Clone(client.sessions) {
+		t.dropSession(kv, session)
 	}
-	if c.v40 != nil {
-		c.v40.forget(kv)
+	if client.v40 != nil {
+		client.v40.forget(kv)
 	}
-	recs := t.owners[c.Owner()]
-	if recs.confirmed == c {
-		recs.confirmed = nil
+
+	ownerRecords := t.owners[client.Owner()]
+	if ownerRecords.confirmed == client {
+		ownerRecords.confirmed = nil
 	}
-	if recs.unconfirmed == c {
-		recs.unconfirmed = nil
+	if ownerRecords.unconfirmed == client {
+		ownerRecords.unconfirmed = nil
 	}
-	if recs == (records{}) {
-		delete(t.owners, c.Owner())
+	if ownerRecords == (records{}) {
+		delete(t.owners, client.Owner())
 	} else {
-		t.owners[c.Owner()] = recs
+		t.owners[client.Owner()] = ownerRecords
 	}
+
 	delete(t.clients, id)
 	kv.Del(t.clientKey(id))
 }
 
 // CountsToward implements locks.Protocol.
-func (t *Tables) CountsToward(id locks.ClientID, l locks.Limit) bool {
-	return l == LimitSessions && len(t.sessions) >= t.limits.Sessions && len(t.clients[id].sessions) > 0
+func (t *Tables) CountsToward(id locks.ClientID, limit locks.Limit) bool {
+	return limit == LimitSessions && len(t.sessions) >= t.limits.Sessions && len(t.clients[id].sessions) > 0
 }
 
 // Reclaimer returns the client owner of a client, and whether it has sent RECLAIM_COMPLETE.
 func (t *Tables) Reclaimer(id locks.ClientID) (owner string, ready bool) {
-	if c := t.clients[id]; c != nil {
-		return c.Owner(), c.Ready()
+	if client := t.clients[id]; client != nil {
+		return client.Owner(), client.Ready()
 	}
 	return "", true
 }
 
 // ReclaimComplete implements RFC 8881 section 18.51 with rca_one_fs false.
 func (t *Tables) ReclaimComplete(kv locks.KV, id locks.ClientID) nfsstatus.Status {
-	c := t.clients[id]
-	if c == nil {
+	client := t.clients[id]
+	if client == nil {
 		return nfsstatus.ErrStaleClientID
 	}
-	if !t.locks.SetReady(kv, c.Client) {
+	if !t.locks.SetReady(kv, client.Client) {
 		return nfsstatus.ErrCompleteAlready
 	}
 	return nfsstatus.OK
@@ -238,9 +268,12 @@ func (t *Tables) ReclaimComplete(kv locks.KV, id locks.ClientID) nfsstatus.Statu
 // becomes a courtesy client. An unconfirmed record has no state to keep and is dropped. So is an
 // NFSv4.0 client without open files, which has no way to say that it has unmounted.
 func (t *Tables) Lapse(kv locks.KV, id locks.ClientID, now int64) {
-	if c := t.clients[id]; c != nil && (!c.confirmed || (c.v40 != nil && !c.busy())) {
-		t.drop(kv, c)
-		return
+	if client := t.clients[id]; client != nil {
+		idleV40 := client.v40 != nil && !client.busy()
+		if !client.confirmed || idleV40 {
+			t.drop(kv, client)
+			return
+		}
 	}
 	t.locks.Lapse(kv, id, now)
 }

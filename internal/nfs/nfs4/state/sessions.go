@@ -39,13 +39,13 @@ type session struct {
 // except NFS4ERR_DELAY, RecordCreateSession. The sequence number advances even if phase 3 or 4
 // fails, because the RFC does not consider the CREATE_SESSION slot part of the client record.
 func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []byte, nfsstatus.Status) {
-	c := t.clients[id]
+	client := t.clients[id]
 	switch {
-	case c == nil || c.v40 != nil:
+	case client == nil || client.v40 != nil:
 		return New, nil, nfsstatus.ErrStaleClientID
-	case seq == c.createSeq && c.createUsed:
-		return Replay, c.createResult, nfsstatus.OK
-	case seq == c.createSeq+1:
+	case seq == client.createSeq && client.createUsed:
+		return Replay, client.createResult, nfsstatus.OK
+	case seq == client.createSeq+1:
 		return New, nil, nfsstatus.OK
 	}
 	return New, nil, nfsstatus.ErrSeqMisordered
@@ -55,131 +55,160 @@ func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []b
 // dropping its previous incarnation, and creates the session. It fails with NFS4ERR_CLID_INUSE for
 // a different principal, NFS4ERR_TOOSMALL or NFS4ERR_INVAL for unusable channel attributes, and
 // NFS4ERR_NOSPC at the session limit. A failure changes nothing.
-func (t *Tables) CreateSession(kv locks.KV, a *CreateSessionArgs) (CreateSessionResult, nfsstatus.Status) {
-	c := t.clients[a.Client]
-	if c == nil {
+func (t *Tables) CreateSession(kv locks.KV, args *CreateSessionArgs) (CreateSessionResult, nfsstatus.Status) {
+	client := t.clients[args.Client]
+	if client == nil {
 		return CreateSessionResult{}, nfsstatus.ErrStaleClientID
 	}
-	if c.principal != a.Principal {
+	if client.principal != args.Principal {
 		return CreateSessionResult{}, nfsstatus.ErrClientInUse
 	}
-	flags := a.Flags & (SessionPersist | SessionBackChan)
-	fore, st := t.negotiateFore(a.Fore)
-	if st != nfsstatus.OK {
-		return CreateSessionResult{}, st
+
+	flags := args.Flags & (SessionPersist | SessionBackChan)
+	fore, status := t.negotiateFore(args.Fore)
+	if status != nfsstatus.OK {
+		return CreateSessionResult{}, status
 	}
-	back, st := t.negotiateBack(a.Back)
-	if st != nfsstatus.OK {
-		return CreateSessionResult{}, st
+	back, status := t.negotiateBack(args.Back)
+	if status != nfsstatus.OK {
+		return CreateSessionResult{}, status
 	}
-	if len(a.CBSec) > maxCBSecBytes {
+	if len(args.CBSec) > maxCBSecBytes {
 		return CreateSessionResult{}, nfsstatus.ErrInval
 	}
-	if len(c.sessions) >= t.limits.SessionsPerClient || len(t.sessions) >= t.limits.Sessions {
+
+	if len(client.sessions) >= t.limits.SessionsPerClient || len(t.sessions) >= t.limits.Sessions {
 		t.locks.Budget.RecordLimit(LimitSessions)
 		return CreateSessionResult{}, nfsstatus.ErrNoSpace
 	}
-	if !t.locks.Budget.HasSpace(c.Client, sessionBytes+slotBytes*int(fore.MaxRequests)) {
+	if !t.locks.Budget.HasSpace(client.Client, sessionBytes+slotBytes*int(fore.MaxRequests)) {
 		return CreateSessionResult{}, nfsstatus.ErrNoSpace
 	}
 
 	var dropped locks.DropResult
 	var replaced Replacement
-	if !c.confirmed {
-		if old := t.owners[c.Owner()].confirmed; old != nil {
-			replaced = Replacement{Owner: c.Owner(), Old: Machine{old.verifier, old.Addr()}, New: Machine{c.verifier, c.Addr()}}
+	if !client.confirmed {
+		if old := t.owners[client.Owner()].confirmed; old != nil {
+			replaced = Replacement{Owner: client.Owner(), Old: old.machine(), New: client.machine()}
 			dropped = t.drop(kv, old)
 		}
-		t.confirm(kv, c)
+		t.confirm(kv, client)
 	}
-	s := &session{client: c, flags: flags, fore: fore, back: back, cbProgram: a.CBProgram, cbSec: slices.Clone(a.CBSec)}
-	binary.BigEndian.PutUint64(s.id[:], uint64(c.ID()))
-	binary.BigEndian.PutUint64(s.id[8:], t.nextID(kv))
-	t.addSession(s)
-	t.putSession(kv, s)
-	return CreateSessionResult{Session: s.id, Flags: flags, Fore: fore, Back: back, Dropped: dropped, Replacement: replaced}, nfsstatus.OK
+
+	session := &session{
+		client:    client,
+		flags:     flags,
+		fore:      fore,
+		back:      back,
+		cbProgram: args.CBProgram,
+		cbSec:     slices.Clone(args.CBSec),
+	}
+	counter := t.nextID(kv)
+	binary.BigEndian.PutUint64(session.id[:], uint64(client.ID()))
+	binary.BigEndian.PutUint64(session.id[8:], counter)
+	t.addSession(session)
+	t.putSession(kv, session)
+
+	return CreateSessionResult{
+		Session:     session.id,
+		Flags:       flags,
+		Fore:        fore,
+		Back:        back,
+		Dropped:     dropped,
+		Replacement: replaced,
+	}, nfsstatus.OK
 }
 
 // negotiateFore reduces the fore channel's attributes to the server's limits (RFC 8881 section
 // 18.36.3).
-func (t *Tables) negotiateFore(a ChannelAttrs) (ChannelAttrs, nfsstatus.Status) {
-	if a.MaxRequest < minChannelBytes || a.MaxResponse < minChannelBytes {
-		return a, nfsstatus.ErrTooSmall
+func (t *Tables) negotiateFore(requested ChannelAttrs) (ChannelAttrs, nfsstatus.Status) {
+	if requested.MaxRequest < minChannelBytes || requested.MaxResponse < minChannelBytes {
+		return requested, nfsstatus.ErrTooSmall
 	}
-	if a.MaxRequests == 0 || a.MaxOps == 0 {
-		return a, nfsstatus.ErrInval
+	if requested.MaxRequests == 0 || requested.MaxOps == 0 {
+		return requested, nfsstatus.ErrInval
 	}
+
 	return ChannelAttrs{
-		MaxRequest:  min(a.MaxRequest, t.limits.MaxRequest),
-		MaxResponse: min(a.MaxResponse, t.limits.MaxResponse),
-		MaxCached:   min(a.MaxCached, t.limits.MaxCached),
-		MaxOps:      min(a.MaxOps, t.limits.MaxOps),
-		MaxRequests: min(a.MaxRequests, t.limits.Slots),
+		MaxRequest:  min(requested.MaxRequest, t.limits.MaxRequest),
+		MaxResponse: min(requested.MaxResponse, t.limits.MaxResponse),
+		MaxCached:   min(requested.MaxCached, t.limits.MaxCached),
+		MaxOps:      min(requested.MaxOps, t.limits.MaxOps),
+		MaxRequests: min(requested.MaxRequests, t.limits.Slots),
 	}, nfsstatus.OK
 }
 
 // negotiateBack reduces the back channel's attributes to the server's limits. The channel must
 // allow CB_SEQUENCE and one more operation. The attributes are checked even if the client has not
 // requested a back channel, because it may bind a connection later.
-func (t *Tables) negotiateBack(a ChannelAttrs) (ChannelAttrs, nfsstatus.Status) {
-	if a.MaxRequest < minChannelBytes || a.MaxResponse < minChannelBytes || a.MaxOps < 2 {
-		return a, nfsstatus.ErrTooSmall
+func (t *Tables) negotiateBack(requested ChannelAttrs) (ChannelAttrs, nfsstatus.Status) {
+	if requested.MaxRequest < minChannelBytes || requested.MaxResponse < minChannelBytes || requested.MaxOps < 2 {
+		return requested, nfsstatus.ErrTooSmall
 	}
-	if a.MaxRequests == 0 {
-		return a, nfsstatus.ErrInval
+	if requested.MaxRequests == 0 {
+		return requested, nfsstatus.ErrInval
 	}
+
 	return ChannelAttrs{
-		MaxRequest:  min(a.MaxRequest, t.limits.MaxBackRequest),
-		MaxResponse: min(a.MaxResponse, t.limits.MaxBackRequest),
-		MaxOps:      min(a.MaxOps, t.limits.MaxOps),
-		MaxRequests: min(a.MaxRequests, maxBackRequests),
+		MaxRequest:  min(requested.MaxRequest, t.limits.MaxBackRequest),
+		MaxResponse: min(requested.MaxResponse, t.limits.MaxBackRequest),
+		MaxOps:      min(requested.MaxOps, t.limits.MaxOps),
+		MaxRequests: min(requested.MaxRequests, maxBackRequests),
 	}, nfsstatus.OK
 }
 
-func (t *Tables) addSession(s *session) {
-	s.slots = make([]slot, s.fore.MaxRequests)
-	s.client.sessions = append(s.client.sessions, s)
-	t.locks.Budget.Charge(s.client.Client, sessionBytes+slotBytes*len(s.slots))
-	t.sessions[s.id] = s
+// addSession gives a session its slots, adds it to the indexes and charges it to the budget.
+func (t *Tables) addSession(session *session) {
+	session.slots = make([]slot, session.fore.MaxRequests)
+	session.client.sessions = append(session.client.sessions, session)
+	t.locks.Budget.Charge(session.client.Client, sessionBytes+slotBytes*len(session.slots))
+	t.sessions[session.id] = session
 }
 
 // RecordCreateSession stores a copy of the encoded result for retries and advances the sequence
 // number.
 func (t *Tables) RecordCreateSession(kv locks.KV, id locks.ClientID, seq uint32, result []byte) {
-	c := t.clients[id]
-	if c == nil {
+	client := t.clients[id]
+	if client == nil {
 		return
 	}
 	if len(result) > maxCreateResultBytes {
 		panic("state: CREATE_SESSION result is too long")
 	}
-	c.createSeq, c.createUsed, c.createResult = seq, true, slices.Clone(result)
-	t.putClient(kv, c)
+
+	client.createSeq = seq
+	client.createUsed = true
+	client.createResult = slices.Clone(result)
+	t.putClient(kv, client)
 }
 
 // DestroySession removes a session. The client and its opens and locks remain (RFC 8881 section
 // 18.37).
 func (t *Tables) DestroySession(kv locks.KV, id SessionID) nfsstatus.Status {
-	s := t.sessions[id]
-	if s == nil {
+	session := t.sessions[id]
+	if session == nil {
 		return nfsstatus.ErrBadSession
 	}
-	t.dropSession(kv, s)
+
+	t.dropSession(kv, session)
 	return nfsstatus.OK
 }
 
-func (t *Tables) dropSession(kv locks.KV, s *session) {
-	c := s.client
-	c.sessions = slices.DeleteFunc(c.sessions, func(o *session) bool { return o == s })
-	for i := range s.slots {
-		if s.slots[i].used() {
-			t.countReply(c, -len(s.slots[i].reply()))
-			kv.Del(t.slotKey(s.id, uint32(i)))
+// dropSession removes a session and the replies recorded in its slots.
+func (t *Tables) dropSession(kv locks.KV, dropped *session) {
+	client := dropped.client
+	client.sessions = slices.DeleteFunc(client.sessions, func(other *session) bool { return other == dropped })
+
+	for i, slot := range dropped.slots {
+		if slot.used() {
+			t.countReply(client, -len(slot.reply()))
+			kv.Del(t.slotKey(dropped.id, uint32(i)))
 		}
 	}
-	t.locks.Budget.Charge(c.Client, -sessionBytes-slotBytes*len(s.slots))
-	delete(t.sessions, s.id)
-	kv.Del(t.sessionKey(s.id))
+
+	t.locks.Budget.Charge(client.Client, -sessionBytes-slotBytes*len(dropped.slots))
+	delete(t.sessions, dropped.id)
+	kv.Del(t.sessionKey(dropped.id))
 }
 
 // SessionInfo describes a session for SEQUENCE.
@@ -196,33 +225,46 @@ type SessionInfo struct {
 
 // Session returns a session's description, or NFS4ERR_BADSESSION.
 func (t *Tables) Session(id SessionID) (SessionInfo, nfsstatus.Status) {
-	s := t.sessions[id]
-	if s == nil {
+	session := t.sessions[id]
+	if session == nil {
 		return SessionInfo{}, nfsstatus.ErrBadSession
 	}
-	return SessionInfo{s.client.ID(), s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.cbSeq, s.client.principal, s.client.protected}, nfsstatus.OK
+
+	return SessionInfo{
+		Client:    session.client.ID(),
+		Flags:     session.flags,
+		Fore:      session.fore,
+		Back:      session.back,
+		CBProgram: session.cbProgram,
+		CBSec:     session.cbSec,
+		CBSeq:     session.cbSeq,
+		Principal: session.client.principal,
+		Protected: session.client.protected,
+	}, nfsstatus.OK
 }
 
 // BackChannel replaces the callback program and security of a session (BACKCHANNEL_CTL, RFC 8881
 // section 18.33).
 func (t *Tables) BackChannel(kv locks.KV, id SessionID, program uint32, sec []byte) nfsstatus.Status {
-	s := t.sessions[id]
-	if s == nil {
+	session := t.sessions[id]
+	if session == nil {
 		return nfsstatus.ErrBadSession
 	}
 	if len(sec) > maxCBSecBytes {
 		return nfsstatus.ErrInval
 	}
-	s.cbProgram, s.cbSec = program, slices.Clone(sec)
-	t.putSession(kv, s)
+
+	session.cbProgram = program
+	session.cbSec = slices.Clone(sec)
+	t.putSession(kv, session)
 	return nfsstatus.OK
 }
 
 // SetCallbackSeq records a recent sequence number of the first slot of a session's back channel. A
 // new leader starts from this number when it searches for the current one.
 func (t *Tables) SetCallbackSeq(kv locks.KV, id SessionID, seq uint32) {
-	if s := t.sessions[id]; s != nil {
-		s.cbSeq = seq
-		t.putSession(kv, s)
+	if session := t.sessions[id]; session != nil {
+		session.cbSeq = seq
+		t.putSession(kv, session)
 	}
 }

@@ -18,6 +18,8 @@ const (
 	slotUncached = 1
 	// slotKeepBytes is the size up to which a slot's buffer is retained for later, longer replies.
 	slotKeepBytes = 1024
+	// slotSpareBytes avoids a new buffer whenever an attribute is slightly longer than last time.
+	slotSpareBytes = 16
 )
 
 func (s slot) used() bool          { return s != nil }
@@ -42,8 +44,8 @@ const lateWindow = 1 << 20
 // IsLateDuplicate reports whether seq is slightly below the recorded sequence number, in which case
 // its request must be a duplicate that newer requests have overtaken.
 func IsLateDuplicate(recorded, seq uint32) bool {
-	d := recorded - seq
-	return d > 0 && d <= lateWindow
+	lag := recorded - seq
+	return lag > 0 && lag <= lateWindow
 }
 
 // SlotInfo is the recorded part of a slot.
@@ -56,16 +58,17 @@ type SlotInfo struct {
 // Slot implements Recorder. It returns the recorded state of a slot, NFS4ERR_BADSESSION or
 // NFS4ERR_BADSLOT.
 func (t *Tables) Slot(id SessionID, slot uint32) (SlotInfo, nfsstatus.Status) {
-	s := t.sessions[id]
-	if s == nil {
+	session := t.sessions[id]
+	if session == nil {
 		return SlotInfo{}, nfsstatus.ErrBadSession
 	}
-	info := SlotInfo{Slots: uint32(len(s.slots))}
+
+	info := SlotInfo{Slots: uint32(len(session.slots))}
 	if slot >= info.Slots {
 		return info, nfsstatus.ErrBadSlot
 	}
-	if sl := s.slots[slot]; sl.used() {
-		info.Seq = sl.seq()
+	if recorded := session.slots[slot]; recorded.used() {
+		info.Seq = recorded.seq()
 		info.Used = true
 	}
 	return info, nfsstatus.OK
@@ -85,77 +88,95 @@ func (t *Tables) Slot(id SessionID, slot uint32) (SlotInfo, nfsstatus.Status) {
 // the server proposes the request. The client retries 5 on another connection, gets its reply, and
 // continues with 6. If the first copy of 5 is proposed only now, it follows 6 in the log, and
 // treating it as new would execute it twice.
-func (t *Tables) BeginMutating(id SessionID, slot, seq, fingerprint uint32) (v Verdict, reply []byte, st nfsstatus.Status) {
-	s := t.sessions[id]
-	if s == nil {
+func (t *Tables) BeginMutating(
+	id SessionID, slot, seq, fingerprint uint32,
+) (verdict Verdict, reply []byte, status nfsstatus.Status) {
+	session := t.sessions[id]
+	if session == nil {
 		return New, nil, nfsstatus.ErrBadSession
 	}
-	if uint64(slot) >= uint64(len(s.slots)) {
+	if uint64(slot) >= uint64(len(session.slots)) {
 		return New, nil, nfsstatus.ErrBadSlot
 	}
-	sl := s.slots[slot]
-	switch {
-	case !sl.used():
+
+	recorded := session.slots[slot]
+	if !recorded.used() {
 		return New, nil, nfsstatus.OK
-	case seq != sl.seq():
-		if IsLateDuplicate(sl.seq(), seq) {
-			return New, nil, nfsstatus.ErrSeqMisordered
-		}
+	}
+	if IsLateDuplicate(recorded.seq(), seq) {
+		return New, nil, nfsstatus.ErrSeqMisordered
+	}
+	if seq != recorded.seq() {
 		return New, nil, nfsstatus.OK
-	case fingerprint != 0 && sl.fingerprint() != 0 && fingerprint != sl.fingerprint():
+	}
+
+	// The request has the recorded number, so it claims to be a retry.
+	bothKnown := fingerprint != 0 && recorded.fingerprint() != 0
+	if bothKnown && fingerprint != recorded.fingerprint() {
 		return New, nil, nfsstatus.ErrSeqFalseRetry
-	case sl.flags()&slotUncached != 0:
+	}
+	if recorded.flags()&slotUncached != 0 {
 		return New, nil, nfsstatus.ErrRetryUncachedRep
 	}
-	return Replay, sl.reply(), nfsstatus.OK
+	return Replay, recorded.reply(), nfsstatus.OK
 }
 
 // Record stores a copy of the reply to a request that BeginMutating found to be new. It does
 // nothing if the request destroyed its own session. A reply that exceeds the limits is recorded as
 // too big, so that BeginMutating answers its retry with NFS4ERR_RETRY_UNCACHED_REP.
 func (t *Tables) Record(kv locks.KV, id SessionID, slot, seq, fingerprint uint32, reply []byte) {
-	t.record(kv, id, slot, seq, fingerprint, 0, reply)
+	t.record(kv, id, slot, seq, fingerprint, 0 /* flags */, reply)
 }
 
 // RecordUncached is like Record for a reply that must not be kept. A retry gets
 // NFS4ERR_RETRY_UNCACHED_REP, as it does for a reply that is too big.
 func (t *Tables) RecordUncached(kv locks.KV, id SessionID, slot, seq, fingerprint uint32) {
-	t.record(kv, id, slot, seq, fingerprint, slotUncached, nil)
+	t.record(kv, id, slot, seq, fingerprint, slotUncached, nil /* reply */)
 }
 
+// record overwrites a slot, in its existing buffer if that has a suitable size.
 func (t *Tables) record(kv locks.KV, id SessionID, slot, seq, fingerprint, flags uint32, reply []byte) {
-	s := t.sessions[id]
-	if s == nil || uint64(slot) >= uint64(len(s.slots)) {
+	session := t.sessions[id]
+	if session == nil || uint64(slot) >= uint64(len(session.slots)) {
 		return
 	}
-	c := s.client
-	sl := s.slots[slot]
-	t.countReply(c, -len(sl.reply()))
-	if len(reply) > int(t.limits.MaxCached) || !t.hasSpaceForReply(c, len(reply)) {
-		flags, reply = slotUncached, nil
+
+	// The previous reply is released first, so that the new one can use its space.
+	client := session.client
+	recorded := session.slots[slot]
+	t.countReply(client, -len(recorded.reply()))
+	if len(reply) > int(t.limits.MaxCached) || !t.hasSpaceForReply(client, len(reply)) {
+		flags = slotUncached
+		reply = nil
 	}
+
 	need := slotHeaderBytes + len(reply)
-	if cap(sl) < need || (cap(sl) > slotKeepBytes && cap(sl) > 2*need) {
-		// Sixteen spare bytes avoid a new buffer whenever an attribute is slightly longer than last
-		// time.
-		sl = make([]byte, 0, need+16)
+	oversized := cap(recorded) > slotKeepBytes && cap(recorded) > 2*need
+	if cap(recorded) < need || oversized {
+		recorded = make([]byte, 0, need+slotSpareBytes)
 	}
-	sl = binary.BigEndian.AppendUint32(sl[:0], seq)
-	sl = binary.BigEndian.AppendUint32(sl, fingerprint)
-	sl = binary.BigEndian.AppendUint32(sl, flags)
-	sl = append(sl, reply...)
-	s.slots[slot] = sl
-	t.countReply(c, len(reply))
-	kv.Put(t.slotKey(id, slot), sl)
+
+	recorded = binary.BigEndian.AppendUint32(recorded[:0], seq)
+	recorded = binary.BigEndian.AppendUint32(recorded, fingerprint)
+	recorded = binary.BigEndian.AppendUint32(recorded, flags)
+	recorded = append(recorded, reply...)
+
+	session.slots[slot] = recorded
+	t.countReply(client, len(reply))
+	kv.Put(t.slotKey(id, slot), recorded)
 }
 
 // hasSpaceForReply reports whether there is space to record a reply of n bytes.
-func (t *Tables) hasSpaceForReply(c *client, n int) bool {
-	return n <= smallReplyBytes || (c.replyBytes+n <= t.limits.ReplyPerClient && t.replyBytes+n <= t.limits.ReplyBytes)
+func (t *Tables) hasSpaceForReply(client *client, n int) bool {
+	if n <= smallReplyBytes {
+		return true
+	}
+	return client.replyBytes+n <= t.limits.ReplyPerClient && t.replyBytes+n <= t.limits.ReplyBytes
 }
 
-func (t *Tables) countReply(c *client, n int) {
-	t.locks.Budget.Charge(c.Client, n)
-	c.replyBytes += n
+// countReply accounts for n more bytes in a client's recorded replies. n may be negative.
+func (t *Tables) countReply(client *client, n int) {
+	t.locks.Budget.Charge(client.Client, n)
+	client.replyBytes += n
 	t.replyBytes += n
 }

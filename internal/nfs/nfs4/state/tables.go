@@ -97,22 +97,26 @@ type SessionView struct {
 }
 
 // Clients returns all clients with their sessions, in the order of locks.Table.Clients.
-func (t *Tables) Clients() (out []ClientView) {
+func (t *Tables) Clients() (views []ClientView) {
 	for _, holder := range t.locks.Clients() {
-		v := ClientView{ClientView: holder, Confirmed: true}
-		if c := t.clients[holder.ID]; c != nil && !holder.V3 {
-			v.Impl = c.impl
-			v.Principal = c.principal
-			v.Confirmed = c.confirmed
-			for _, s := range c.sessions {
-				sv := SessionView{ID: s.id, Slots: uint32(len(s.slots)), BackChan: s.flags&SessionBackChan != 0}
-				for _, sl := range s.slots {
-					sv.ReplyBytes += len(sl.reply())
-				}
-				v.Sessions = append(v.Sessions, sv)
+		view := ClientView{ClientView: holder, Confirmed: true}
+		if client := t.clients[holder.ID]; client != nil && !holder.V3 {
+			view.Impl = client.impl
+			view.Principal = client.principal
+			view.Confirmed = client.confirmed
+			for _, session := range client.sessions {
+				view.Sessions = append(view.Sessions, session.view())
 			}
 		}
-		out = append(out, v)
+		views = append(views, view)
 	}
-	return out
+	return views
+}
+
+func (s *session) view() SessionView {
+	view := SessionView{ID: s.id, Slots: uint32(len(s.slots)), BackChan: s.flags&SessionBackChan != 0}
+	for _, slot := range s.slots {
+		view.ReplyBytes += len(slot.reply())
+	}
+	return view
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/wire/nfsstatus"
@@ -25,10 +26,10 @@ type Recorder interface {
 }
 
 // DefaultLease is the lease_time attribute, in nanoseconds.
-const DefaultLease int64 = 60e9
+const DefaultLease = int64(time.Minute)
 
 // DefaultCourtesy is a day, in nanoseconds.
-const DefaultCourtesy int64 = 24 * 3600e9
+const DefaultCourtesy = int64(24 * time.Hour)
 
 // TrackerConfig sets the timers of a SessionTracker, in nanoseconds.
 type TrackerConfig struct {
@@ -87,15 +88,19 @@ const (
 	courtesy
 )
 
+// leaseWithMargin returns how long a client may be silent before its lease expires; see Expired.
+func (f *SessionTracker[C]) leaseWithMargin() int64 { return f.lease + f.lease/2 }
+
 // renew renews the lease unless it has expired. logged is true if the request goes through the log.
-func (f *SessionTracker[C]) renew(c *trackedClient, now int64, logged bool) nfsstatus.Status {
+func (f *SessionTracker[C]) renew(client *trackedClient, now int64, logged bool) nfsstatus.Status {
 	switch {
-	case c.phase == renewable:
-		c.renewedAt = now
-	case c.phase != courtesy || !logged:
-		return nfsstatus.ErrDelay
+	case client.phase == renewable:
+		client.renewedAt = now
+	case client.phase == courtesy && logged:
+		// Applying the request will reinstate the client, so Expired must not drop it meanwhile.
+		client.promisedUntil = now + f.leaseWithMargin()
 	default:
-		c.promisedUntil = now + f.lease + f.lease/2
+		return nfsstatus.ErrDelay
 	}
 	return nfsstatus.OK
 }
@@ -127,9 +132,8 @@ const maxBackConns = 16
 // Sessions with that counter or a higher one are new, so they are tracked from their first request.
 // now is monotonic time in nanoseconds. All leases restart.
 func NewSessionTracker[C comparable](cfg TrackerConfig, next uint64, now int64) *SessionTracker[C] {
-	cfg.Lease = cmp.Or(cfg.Lease, DefaultLease)
 	return &SessionTracker[C]{
-		lease:           cfg.Lease,
+		lease:           cmp.Or(cfg.Lease, DefaultLease),
 		courtesyTimeout: cmp.Or(cfg.Courtesy, DefaultCourtesy),
 		next:            next,
 		sessions:        make(map[SessionID]*trackedSession[C]),
@@ -160,95 +164,120 @@ func NewSessionTracker[C comparable](cfg TrackerConfig, next uint64, now int64) 
 //     Forward jumps are accepted from then on, because the adopted number may have come from a
 //     stale copy. A read with the recorded number is not treated as a false retry: it is a probe,
 //     or the number has wrapped. Running it is harmless, whereas rejecting it might not be.
-func (f *SessionTracker[C]) Admit(rec Recorder, a SequenceArgs, now int64, mutating, logged bool) nfsstatus.Status {
+func (f *SessionTracker[C]) Admit(
+	recorder Recorder, args SequenceArgs, now int64, mutating, logged bool,
+) nfsstatus.Status {
 	f.mu.Lock()
-	s := f.sessions[a.Session]
-	if s == nil || (uint64(a.Slot) < uint64(len(s.slots)) && s.slots[a.Slot].seen == seenNothing) || len(s.slots) == 0 {
+	session := f.sessions[args.Session]
+	if session == nil || session.needsRecord(args.Slot) {
 		f.mu.Unlock()
-		info, st := rec.Slot(a.Session, a.Slot)
-		if st != nfsstatus.OK {
-			return st
+		info, status := recorder.Slot(args.Session, args.Slot)
+		if status != nfsstatus.OK {
+			return status
 		}
+
+		// Another request may have used the slot while the mutex was released.
 		f.mu.Lock()
-		s = f.loadSession(a, info, now)
-		if sl := &s.slots[a.Slot]; sl.seen == seenNothing {
+		session = f.loadSession(args, info, now)
+		if slot := &session.slots[args.Slot]; slot.seen == seenNothing {
 			defer f.mu.Unlock()
-			if st := f.renew(s.client, now, logged); st != nfsstatus.OK {
-				return st
+			if status := f.renew(session.client, now, logged); status != nfsstatus.OK {
+				return status
 			}
-			return sl.adopt(a, info, mutating)
+			return slot.adopt(args, info, mutating)
 		}
 	}
-	if st := f.renew(s.client, now, logged); st != nfsstatus.OK {
+
+	if status := f.renew(session.client, now, logged); status != nfsstatus.OK {
 		f.mu.Unlock()
-		if _, gone := rec.Slot(a.Session, a.Slot); gone != nfsstatus.OK {
-			return gone
+		// There is no point in asking the client to retry if its session is gone.
+		if _, slotStatus := recorder.Slot(args.Session, args.Slot); slotStatus != nfsstatus.OK {
+			return slotStatus
 		}
-		return st
+		return status
 	}
-	st, checkRecord := s.checkSeq(a, mutating)
+
+	status, checkRecord := session.checkSeq(args, mutating)
 	f.mu.Unlock()
 	if !checkRecord {
-		return st
+		return status
 	}
+
 	// The last request seen was a read, and a mutating request now uses the same number. If that is
 	// the recorded number, the read was a probe that this leader admitted and this request is a
 	// late retry, which apply answers from the record.
-	if info, st := rec.Slot(a.Session, a.Slot); st == nfsstatus.OK && info.Used && info.Seq == a.Seq {
+	info, status := recorder.Slot(args.Session, args.Slot)
+	if status == nfsstatus.OK && info.Used && info.Seq == args.Seq {
 		return nfsstatus.OK
 	}
 	return nfsstatus.ErrSeqFalseRetry
 }
 
-// loadSession returns the session's entry, creating or completing it from the tables. f.mu is held.
-func (f *SessionTracker[C]) loadSession(a SequenceArgs, info SlotInfo, now int64) *trackedSession[C] {
-	s := f.session(a.Session, now)
+// needsRecord reports whether the Recorder must be consulted before a request on a slot is checked.
+func (s *trackedSession[C]) needsRecord(slot uint32) bool {
+	// Bind creates entries that have no slots yet.
 	if len(s.slots) == 0 {
-		s.slots = make([]trackedSlot, info.Slots)
-		if a.Session.counter() >= f.next {
-			for i := range s.slots {
-				s.slots[i].seen = seenNewSession
-			}
+		return true
+	}
+	return s.hasSlot(slot) && s.slots[slot].seen == seenNothing
+}
+
+func (s *trackedSession[C]) hasSlot(slot uint32) bool { return uint64(slot) < uint64(len(s.slots)) }
+
+// loadSession returns the session's entry, creating or completing it from the tables. f.mu is held.
+func (f *SessionTracker[C]) loadSession(args SequenceArgs, info SlotInfo, now int64) *trackedSession[C] {
+	session := f.session(args.Session, now)
+	if len(session.slots) > 0 {
+		return session
+	}
+
+	session.slots = make([]trackedSlot, info.Slots)
+	createdByThisLeader := args.Session.counter() >= f.next
+	if createdByThisLeader {
+		for i := range session.slots {
+			session.slots[i].seen = seenNewSession
 		}
 	}
-	return s
+	return session
 }
 
 // session returns the session's entry, creating an empty one if needed. f.mu is held.
 func (f *SessionTracker[C]) session(id SessionID, now int64) *trackedSession[C] {
-	s := f.sessions[id]
-	if s == nil {
-		c := f.client(id.Client(), now)
-		c.sessions = append(c.sessions, id)
-		s = &trackedSession[C]{client: c}
-		f.sessions[id] = s
+	session := f.sessions[id]
+	if session == nil {
+		client := f.client(id.Client(), now)
+		client.sessions = append(client.sessions, id)
+		session = &trackedSession[C]{client: client}
+		f.sessions[id] = session
 	}
-	return s
+	return session
 }
 
 // client returns the client's entry, creating one whose lease starts now if needed. f.mu is held.
 func (f *SessionTracker[C]) client(id locks.ClientID, now int64) *trackedClient {
-	c := f.clients[id]
-	if c == nil {
-		c = &trackedClient{renewedAt: now}
-		f.clients[id] = c
+	client := f.clients[id]
+	if client == nil {
+		client = &trackedClient{renewedAt: now}
+		f.clients[id] = client
 	}
-	return c
+	return client
 }
 
 // adopt accepts the first sequence number that this leader sees on a slot of an older session.
-func (sl *trackedSlot) adopt(a SequenceArgs, info SlotInfo, mutating bool) nfsstatus.Status {
-	if a.Highest >= info.Slots {
+func (sl *trackedSlot) adopt(args SequenceArgs, info SlotInfo, mutating bool) nfsstatus.Status {
+	if args.Highest >= info.Slots {
 		return nfsstatus.ErrBadHighSlot
 	}
-	if info.Used && IsLateDuplicate(info.Seq, a.Seq) {
+	if info.Used && IsLateDuplicate(info.Seq, args.Seq) {
 		return nfsstatus.ErrSeqMisordered
 	}
-	sl.see(a.Seq, mutating)
+
+	sl.see(args.Seq, mutating)
 	sl.adopted = true
 	return nfsstatus.OK
 }
 
+// see records the latest request on the slot.
 func (sl *trackedSlot) see(seq uint32, mutating bool) {
 	sl.last = seq
 	sl.seen = seenRead
@@ -259,24 +288,31 @@ func (sl *trackedSlot) see(seq uint32, mutating bool) {
 
 // checkSeq compares a sequence number with the last one seen. If checkRecord is true, the caller
 // must also check the recorded slot.
-func (s *trackedSession[C]) checkSeq(a SequenceArgs, mutating bool) (st nfsstatus.Status, checkRecord bool) {
-	if uint64(a.Slot) >= uint64(len(s.slots)) {
+func (s *trackedSession[C]) checkSeq(args SequenceArgs, mutating bool) (status nfsstatus.Status, checkRecord bool) {
+	if !s.hasSlot(args.Slot) {
 		return nfsstatus.ErrBadSlot, false
 	}
-	if uint64(a.Highest) >= uint64(len(s.slots)) {
+	if !s.hasSlot(args.Highest) {
 		return nfsstatus.ErrBadHighSlot, false
 	}
-	sl := &s.slots[a.Slot]
-	switch {
-	case a.Seq == sl.last+1, sl.adopted && int32(a.Seq-sl.last) > 0:
-		sl.see(a.Seq, mutating)
+
+	slot := &s.slots[args.Slot]
+	isNext := args.Seq == slot.last+1
+	permittedJump := slot.adopted && int32(args.Seq-slot.last) > 0
+	if isNext || permittedJump {
+		slot.see(args.Seq, mutating)
 		return nfsstatus.OK, false
-	case a.Seq != sl.last || sl.seen == seenNewSession:
+	}
+	if args.Seq != slot.last || slot.seen == seenNewSession {
 		return nfsstatus.ErrSeqMisordered, false
-	case sl.seen == seenMutating && !mutating:
+	}
+
+	// The number is repeated, which is a retry if the request is of the same kind as the last.
+	if slot.seen == seenMutating && !mutating {
 		return nfsstatus.ErrSeqFalseRetry, false
 	}
-	return nfsstatus.OK, sl.seen == seenRead && mutating
+	checkRecord = slot.seen == seenRead && mutating
+	return nfsstatus.OK, checkRecord
 }
 
 // Renew renews a client's lease for a request without a session. It returns NFS4ERR_DELAY as Admit
@@ -284,30 +320,38 @@ func (s *trackedSession[C]) checkSeq(a SequenceArgs, mutating bool) (st nfsstatu
 func (f *SessionTracker[C]) Renew(id locks.ClientID, now int64, logged bool) nfsstatus.Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.renew(f.client(id, now), now, logged)
+
+	client := f.client(id, now)
+	return f.renew(client, now, logged)
 }
 
 // contestPause is the longest pause within a series of calls to Contest, in nanoseconds.
-const contestPause int64 = 20e9
+const contestPause = int64(20 * time.Second)
 
 // Contest records that another machine wants to replace a client. It reports whether the client has
 // renewed its lease since that machine began to ask, which shows that both are running.
 func (f *SessionTracker[C]) Contest(id locks.ClientID, now int64) (running bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	c := f.client(id, now)
-	if c.contestedUntil == 0 || now > c.contestedUntil {
-		c.contestedSince = now
+
+	client := f.client(id, now)
+	startsSeries := client.contestedUntil == 0 || now > client.contestedUntil
+	if startsSeries {
+		client.contestedSince = now
 	}
-	c.contestedUntil = now + contestPause
-	return c.renewedAt > c.contestedSince
+	client.contestedUntil = now + contestPause
+	return client.renewedAt > client.contestedSince
 }
 
-// IsProposed reports whether the last request that was admitted on a slot is a mutating one with a
-// sequence number.
+// IsProposed reports whether the last request that was admitted on a slot is a mutating one with
+// the given sequence number.
 func (f *SessionTracker[C]) IsProposed(id SessionID, slot, seq uint32) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	s := f.sessions[id]
-	return s != nil && uint64(slot) < uint64(len(s.slots)) && s.slots[slot].seen == seenMutating && s.slots[slot].last == seq
+
+	session := f.sessions[id]
+	if session == nil || !session.hasSlot(slot) {
+		return false
+	}
+	return session.slots[slot].seen == seenMutating && session.slots[slot].last == seq
 }

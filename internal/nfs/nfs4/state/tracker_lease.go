@@ -35,52 +35,65 @@ type Expiry struct {
 //
 // Call Expired every few seconds. A gap of half a lease period or more means that this process was
 // suspended and clients could not reach it, so all leases restart.
-func (f *SessionTracker[C]) Expired(t *Tables, now int64) []Expiry {
+func (f *SessionTracker[C]) Expired(tables *Tables, now int64) []Expiry {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for id, s := range f.sessions {
-		if t.sessions[id] == nil {
-			f.forget(id, s)
+
+	f.prune(tables)
+	suspended := now-f.lastSweep >= f.lease/2
+	f.lastSweep = now
+
+	var expiries []Expiry
+	for id := range tables.clients {
+		client := f.client(id, now)
+		if suspended {
+			f.renew(client, now, false /* logged */)
+		}
+
+		silence := now - client.renewedAt
+		promised := now < client.promisedUntil
+		switch {
+		case client.phase == renewable && silence > f.leaseWithMargin():
+			f.setPhase(client, lapsing)
+		case client.phase == courtesy && silence > f.courtesyTimeout && !promised:
+			f.setPhase(client, ending)
+		}
+
+		if client.phase == lapsing || client.phase == ending {
+			expiries = append(expiries, Expiry{Client: id, Lapse: client.phase == lapsing})
 		}
 	}
-	for id, c := range f.clients {
-		if t.clients[id] == nil {
-			f.setPhase(c, renewable)
+
+	slices.SortFunc(expiries, func(a, b Expiry) int { return cmp.Compare(a.Client, b.Client) })
+	return expiries
+}
+
+// prune forgets the sessions and clients that are no longer in the tables. f.mu is held.
+func (f *SessionTracker[C]) prune(tables *Tables) {
+	for id, session := range f.sessions {
+		if tables.sessions[id] == nil {
+			f.forget(id, session)
+		}
+	}
+
+	for id, client := range f.clients {
+		if tables.clients[id] == nil {
+			// This takes a courtesy client out of courtesyCount.
+			f.setPhase(client, renewable)
 			delete(f.clients, id)
 		}
 	}
-	stopped := now-f.lastSweep >= f.lease/2
-	f.lastSweep = now
-	var out []Expiry
-	for id := range t.clients {
-		c := f.client(id, now)
-		if stopped {
-			f.renew(c, now, false)
-		}
-		silent := now - c.renewedAt
-		switch {
-		case c.phase == courtesy && now < c.promisedUntil:
-		case c.phase == renewable && silent > f.lease+f.lease/2:
-			f.setPhase(c, lapsing)
-		case c.phase == courtesy && silent > f.courtesyTimeout:
-			f.setPhase(c, ending)
-		}
-		if c.phase == lapsing || c.phase == ending {
-			out = append(out, Expiry{Client: id, Lapse: c.phase == lapsing})
-		}
-	}
-	slices.SortFunc(out, func(a, b Expiry) int { return cmp.Compare(a.Client, b.Client) })
-	return out
 }
 
-func (f *SessionTracker[C]) setPhase(c *trackedClient, to leasePhase) {
-	if c.phase == courtesy {
+// setPhase changes the phase of a client's lease and updates courtesyCount. f.mu is held.
+func (f *SessionTracker[C]) setPhase(client *trackedClient, to leasePhase) {
+	if client.phase == courtesy {
 		f.courtesyCount.Add(-1)
 	}
 	if to == courtesy {
 		f.courtesyCount.Add(1)
 	}
-	c.phase = to
+	client.phase = to
 }
 
 // MarkLapsed records that a client has become a courtesy client, or already was one when this
@@ -88,18 +101,20 @@ func (f *SessionTracker[C]) setPhase(c *trackedClient, to leasePhase) {
 func (f *SessionTracker[C]) MarkLapsed(id locks.ClientID, now int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	c := f.client(id, now)
-	f.setPhase(c, courtesy)
-	c.renewedAt = max(now, f.lastSweep)
+
+	client := f.client(id, now)
+	f.setPhase(client, courtesy)
+	client.renewedAt = max(now, f.lastSweep)
 }
 
 // MarkReinstated records that a courtesy client is an ordinary client again.
 func (f *SessionTracker[C]) MarkReinstated(id locks.ClientID) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if c := f.clients[id]; c != nil && c.phase == courtesy {
-		f.setPhase(c, renewable)
-		c.renewedAt = f.lastSweep
+
+	if client := f.clients[id]; client != nil && client.phase == courtesy {
+		f.setPhase(client, renewable)
+		client.renewedAt = f.lastSweep
 	}
 }
 
@@ -111,27 +126,30 @@ func (f *SessionTracker[C]) AnyCourtesy() bool { return f.courtesyCount.Load() !
 func (f *SessionTracker[C]) IsCourtesy(id locks.ClientID) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	c := f.clients[id]
-	return c != nil && c.phase == courtesy
+
+	client := f.clients[id]
+	return client != nil && client.phase == courtesy
 }
 
 // forget removes a session's entry. f.mu is held.
-func (f *SessionTracker[C]) forget(id SessionID, s *trackedSession[C]) {
-	for _, conn := range s.conns {
+func (f *SessionTracker[C]) forget(id SessionID, session *trackedSession[C]) {
+	for _, conn := range session.conns {
 		f.unlink(conn, id)
 	}
-	s.client.sessions = slices.DeleteFunc(s.client.sessions, func(x SessionID) bool { return x == id })
+	session.client.sessions = slices.DeleteFunc(session.client.sessions, func(other SessionID) bool {
+		return other == id
+	})
 	delete(f.sessions, id)
 }
 
 // unlink removes id from a connection's sessions. f.mu is held.
 func (f *SessionTracker[C]) unlink(conn C, id SessionID) {
-	left := slices.DeleteFunc(f.conns[conn], func(x SessionID) bool { return x == id })
-	if len(left) == 0 {
+	remaining := slices.DeleteFunc(f.conns[conn], func(other SessionID) bool { return other == id })
+	if len(remaining) == 0 {
 		delete(f.conns, conn)
 		return
 	}
-	f.conns[conn] = left
+	f.conns[conn] = remaining
 }
 
 // Bind records that conn also carries the session's back channel (CREATE_SESSION with
@@ -140,17 +158,22 @@ func (f *SessionTracker[C]) unlink(conn C, id SessionID) {
 func (f *SessionTracker[C]) Bind(id SessionID, conn C, now int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	s := f.session(id, now)
-	f.renew(s.client, now, false)
-	if i := slices.Index(s.conns, conn); i >= 0 {
-		s.conns = append(slices.Delete(s.conns, i, i+1), conn)
+
+	session := f.session(id, now)
+	f.renew(session.client, now, false /* logged */)
+
+	// A connection that is bound already becomes the most recent one.
+	if i := slices.Index(session.conns, conn); i >= 0 {
+		session.conns = slices.Delete(session.conns, i, i+1)
+		session.conns = append(session.conns, conn)
 		return
 	}
-	if len(s.conns) == maxBackConns {
-		f.unlink(s.conns[0], id)
-		s.conns = slices.Delete(s.conns, 0, 1)
+
+	if len(session.conns) == maxBackConns {
+		f.unlink(session.conns[0], id)
+		session.conns = slices.Delete(session.conns, 0, 1)
 	}
-	s.conns = append(s.conns, conn)
+	session.conns = append(session.conns, conn)
 	f.conns[conn] = append(f.conns[conn], id)
 }
 
@@ -158,9 +181,10 @@ func (f *SessionTracker[C]) Bind(id SessionID, conn C, now int64) {
 func (f *SessionTracker[C]) Unbind(conn C) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	for _, id := range f.conns[conn] {
-		if s := f.sessions[id]; s != nil {
-			s.conns = slices.DeleteFunc(s.conns, func(c C) bool { return c == conn })
+		if session := f.sessions[id]; session != nil {
+			session.conns = slices.DeleteFunc(session.conns, func(c C) bool { return c == conn })
 		}
 	}
 	delete(f.conns, conn)
@@ -169,8 +193,8 @@ func (f *SessionTracker[C]) Unbind(conn C) {
 // backChannel returns the connection most recently bound to the session's back channel. f.mu is
 // held.
 func (f *SessionTracker[C]) backChannel(id SessionID) (conn C, ok bool) {
-	if s := f.sessions[id]; s != nil && len(s.conns) > 0 {
-		return s.conns[len(s.conns)-1], true
+	if session := f.sessions[id]; session != nil && len(session.conns) > 0 {
+		return session.conns[len(session.conns)-1], true
 	}
 	return conn, false
 }
@@ -179,11 +203,15 @@ func (f *SessionTracker[C]) backChannel(id SessionID) (conn C, ok bool) {
 func (f *SessionTracker[C]) BackChannelOf(id locks.ClientID) (session SessionID, conn C, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if c := f.clients[id]; c != nil {
-		for _, session = range c.sessions {
-			if conn, ok = f.backChannel(session); ok {
-				return session, conn, true
-			}
+
+	client := f.clients[id]
+	if client == nil {
+		return SessionID{}, conn, false
+	}
+
+	for _, session := range client.sessions {
+		if conn, ok := f.backChannel(session); ok {
+			return session, conn, true
 		}
 	}
 	return SessionID{}, conn, false
@@ -197,13 +225,15 @@ func (f *SessionTracker[C]) StatusFlags(id SessionID, wantsBack bool) uint32 {
 	if !wantsBack {
 		return 0
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if _, ok := f.backChannel(id); ok {
 		return 0
 	}
-	if c := f.clients[id.Client()]; c != nil {
-		for _, other := range c.sessions {
+	if client := f.clients[id.Client()]; client != nil {
+		for _, other := range client.sessions {
 			if _, ok := f.backChannel(other); ok {
 				return StatusCBPathDownSession
 			}

@@ -12,7 +12,7 @@ import (
 // client owners (RFC 8881 section 2.4.1).
 type Client40 struct {
 	*locks.Client
-	t *Tables
+	tables *Tables
 	// confirm is the verifier that confirms the record, or has confirmed it. update is that of a
 	// later SETCLIENTID by the same incarnation, and otherwise equal to confirm.
 	confirm, update uint64
@@ -37,85 +37,118 @@ type SetClientIDArgs struct {
 
 // SetClientID records a client's wish for an ID, and returns the ID. Nothing that the client owner
 // holds is affected before ConfirmClientID.
-func (t *Tables) SetClientID(kv locks.KV, a *SetClientIDArgs) (locks.ClientID, nfsstatus.Status) {
-	if len(a.Owner) > t.limits.OwnerBytes {
+func (t *Tables) SetClientID(kv locks.KV, args *SetClientIDArgs) (locks.ClientID, nfsstatus.Status) {
+	if len(args.Owner) > t.limits.OwnerBytes {
 		return 0, nfsstatus.ErrInval
 	}
-	recs := t.owners[string(a.Owner)]
-	conf := recs.confirmed
-	if conf.refuses(a.Principal) {
+
+	ownerRecords := t.owners[string(args.Owner)]
+	confirmed := ownerRecords.confirmed
+	if confirmed.refuses(args.Principal) {
 		return 0, nfsstatus.ErrClientInUse
 	}
-	id := a.NewID()
+
+	id := args.NewID()
 	for id == 0 || t.clients[id] != nil {
-		id = a.NewID()
+		id = args.NewID()
 	}
-	if recs.unconfirmed != nil {
-		t.drop(kv, recs.unconfirmed)
+	if ownerRecords.unconfirmed != nil {
+		t.drop(kv, ownerRecords.unconfirmed)
 	}
-	// The ID of a client that has lost state ends with its next use, so it needs a new one.
-	if conf != nil && conf.v40 != nil && conf.verifier == a.Verifier && conf.principal == a.Principal && !conf.LostState() {
-		conf.v40.update = a.Confirm
-		conf.v40.put(kv)
-		return conf.ID(), nfsstatus.OK
+
+	// The same incarnation keeps its ID, unless it has lost state: that ID ends with its next use.
+	if confirmed.sameIncarnation40(args) && !confirmed.LostState() {
+		confirmed.v40.update = args.Confirm
+		confirmed.v40.put(kv)
+		return confirmed.ID(), nfsstatus.OK
 	}
-	record := ExchangeArgs{Owner: a.Owner, Verifier: a.Verifier, Principal: a.Principal, Addr: a.Addr}
-	if st := t.evictForNewClient(kv, &record); st != nfsstatus.OK {
-		return 0, st
+
+	record := ExchangeArgs{Owner: args.Owner, Verifier: args.Verifier, Principal: args.Principal, Addr: args.Addr}
+	if status := t.evictForNewClient(kv, &record); status != nfsstatus.OK {
+		return 0, status
 	}
-	t.addClient40(t.newClientWithID(kv, id, &record), a.Confirm, a.Confirm).put(kv)
+	client := t.newClientWithID(kv, id, &record)
+	client40 := t.addClient40(client, args.Confirm, args.Confirm /* update */)
+	client40.put(kv)
 	return id, nfsstatus.OK
+}
+
+// sameIncarnation40 reports whether c, which may be nil, is the NFSv4.0 client that has sent args,
+// and has not restarted.
+func (c *client) sameIncarnation40(args *SetClientIDArgs) bool {
+	if c == nil || c.v40 == nil {
+		return false
+	}
+	return c.verifier == args.Verifier && c.principal == args.Principal
 }
 
 // refuses reports whether c, which may be nil, has state that an NFSv4.0 client with the same
 // client owner and the given principal must not replace.
-func (c *client) refuses(p Principal) bool {
-	return c != nil && c.busy() && !c.Lapsed() && (c.principal != p || c.v40 == nil)
+func (c *client) refuses(principal Principal) bool {
+	if c == nil || !c.active() {
+		return false
+	}
+	return c.principal != principal || c.v40 == nil
 }
 
-func (t *Tables) addClient40(c *client, confirm, update uint64) *Client40 {
-	c.v40 = &Client40{
-		Client: c.Client, t: t, confirm: confirm, update: update,
-		owners: make(map[locks.Owner]*Owner), closed: make(map[[12]byte]*Owner),
+// addClient40 makes a client record that of an NFSv4.0 client.
+func (t *Tables) addClient40(client *client, confirm, update uint64) *Client40 {
+	client.v40 = &Client40{
+		Client:  client.Client,
+		tables:  t,
+		confirm: confirm,
+		update:  update,
+		owners:  make(map[locks.Owner]*Owner),
+		closed:  make(map[[12]byte]*Owner),
 	}
 	t.clients40++
-	return c.v40
+	return client.v40
 }
 
 // ConfirmClientID is SETCLIENTID_CONFIRM (RFC 7530 section 16.34). It drops the previous
 // incarnation of the client, if there is one, and describes it.
-func (t *Tables) ConfirmClientID(kv locks.KV, id locks.ClientID, confirm uint64, p Principal, addr string) (d locks.DropResult, r Replacement, st nfsstatus.Status) {
-	c := t.clients[id]
+func (t *Tables) ConfirmClientID(
+	kv locks.KV, id locks.ClientID, confirm uint64, principal Principal, addr string,
+) (dropped locks.DropResult, replaced Replacement, status nfsstatus.Status) {
+	client := t.clients[id]
 	switch {
-	case c == nil || c.v40 == nil:
-		return d, r, nfsstatus.ErrStaleClientID
-	case c.principal != p:
-		return d, r, nfsstatus.ErrClientInUse
-	case confirm != c.v40.confirm && confirm != c.v40.update:
-		return d, r, nfsstatus.ErrStaleClientID
-	case c.confirmed:
-		if confirm != c.v40.confirm {
-			c.v40.confirm = confirm
-			c.v40.put(kv)
-			t.locks.SetAddr(kv, c.Client, truncate(addr, maxAddrBytes))
+	case client == nil || client.v40 == nil:
+		return dropped, replaced, nfsstatus.ErrStaleClientID
+	case client.principal != principal:
+		return dropped, replaced, nfsstatus.ErrClientInUse
+	case confirm != client.v40.confirm && confirm != client.v40.update:
+		return dropped, replaced, nfsstatus.ErrStaleClientID
+	}
+
+	// For a confirmed client, the request is either a retry or confirms a later SETCLIENTID.
+	if client.confirmed {
+		if confirm != client.v40.confirm {
+			client.v40.confirm = confirm
+			client.v40.put(kv)
+			t.locks.SetAddr(kv, client.Client, truncate(addr, maxAddrBytes))
 		}
-		return d, r, nfsstatus.OK
+		return dropped, replaced, nfsstatus.OK
 	}
-	if old := t.owners[c.Owner()].confirmed; old.refuses(p) {
-		return d, r, nfsstatus.ErrClientInUse
-	} else if old != nil {
-		r = Replacement{Owner: c.Owner(), Old: Machine{old.verifier, old.Addr()}, New: Machine{c.verifier, c.Addr()}}
-		d = t.drop(kv, old)
+
+	old := t.owners[client.Owner()].confirmed
+	if old.refuses(principal) {
+		return dropped, replaced, nfsstatus.ErrClientInUse
 	}
-	t.confirm(kv, c)
-	t.locks.SetReady(kv, c.Client) // there is no RECLAIM_COMPLETE
-	return d, r, nfsstatus.OK
+	if old != nil {
+		replaced = Replacement{Owner: client.Owner(), Old: old.machine(), New: client.machine()}
+		dropped = t.drop(kv, old)
+	}
+
+	t.confirm(kv, client)
+	// NFSv4.0 has no RECLAIM_COMPLETE, so the client is ready at once.
+	t.locks.SetReady(kv, client.Client)
+	return dropped, replaced, nfsstatus.OK
 }
 
 // Client40 returns a confirmed NFSv4.0 client, or nil.
 func (t *Tables) Client40(id locks.ClientID) *Client40 {
-	if c := t.clients[id]; c != nil && c.confirmed {
-		return c.v40
+	if client := t.clients[id]; client != nil && client.confirmed {
+		return client.v40
 	}
 	return nil
 }
@@ -124,13 +157,13 @@ func (t *Tables) Client40(id locks.ClientID) *Client40 {
 func (t *Tables) AnySessionClient() bool { return len(t.clients) > t.clients40 }
 
 func (c *Client40) key(table byte) []byte {
-	c.t.key = binary.BigEndian.AppendUint64(append(c.t.key[:0], table), uint64(c.ID()))
-	return c.t.key
+	c.tables.key = append(c.tables.key[:0], table)
+	c.tables.key = binary.BigEndian.AppendUint64(c.tables.key, uint64(c.ID()))
+	return c.tables.key
 }
 
 func (c *Client40) put(kv locks.KV) {
-	e := &c.t.value
-	e.Reset(e.Bytes()[:0])
+	e := c.tables.resetValue()
 	e.Uint64(c.confirm)
 	e.Uint64(c.update)
 	kv.Put(c.key(keyClient40), e.Bytes())
@@ -138,18 +171,21 @@ func (c *Client40) put(kv locks.KV) {
 
 // forget deletes what the client has in addition to the record that all versions share.
 func (c *Client40) forget(kv locks.KV) {
-	for _, o := range c.sortedOwners() {
-		c.DropOwner(kv, o)
+	for _, owner := range c.sortedOwners() {
+		c.DropOwner(kv, owner)
 	}
-	c.t.clients40--
+	c.tables.clients40--
 	kv.Del(c.key(keyClient40))
 }
 
 func (t *Tables) loadClient40(key []byte, d *xdr.Decoder) error {
-	c := t.clients[locks.ClientID(binary.BigEndian.Uint64(key[1:]))]
-	if c == nil {
+	client := t.clients[clientOfKey(key)]
+	if client == nil {
 		return locks.Corrupt(key, "no client")
 	}
-	t.addClient40(c, d.Uint64(), d.Uint64())
+
+	confirm := d.Uint64()
+	update := d.Uint64()
+	t.addClient40(client, confirm, update)
 	return nil
 }

@@ -2,7 +2,6 @@ package state
 
 import (
 	"cmp"
-	"encoding/binary"
 	"maps"
 	"slices"
 
@@ -20,6 +19,12 @@ const (
 	maxIdleOwners = 64
 )
 
+// The kinds of owner, as they appear in keys.
+const (
+	kindOpenOwner = 0
+	kindLockOwner = 1
+)
+
 // Owner is an open-owner or a lock-owner of an NFSv4.0 client, with its last request (RFC 7530
 // section 9.1.7). A lock-owner exists for as long as it has a lock stateid. Only
 // Client40.PutOwner changes an Owner that the tables have.
@@ -27,7 +32,7 @@ type Owner struct {
 	locks.Owner
 	// Confirmed is false for an open-owner that awaits OPEN_CONFIRM.
 	Confirmed bool
-	// First is the file of an open-owner's first OPEN, which until then is its only one.
+	// First is the file of an open-owner's first OPEN, which is its only one until it is confirmed.
 	First schema.Ino
 	// Opens is the number of an open-owner's stateids.
 	Opens int
@@ -50,14 +55,18 @@ func (o *Owner) idle() bool { return !o.Lock && o.Opens == 0 }
 
 func (o *Owner) kind() byte {
 	if o.Lock {
-		return 1
+		return kindLockOwner
 	}
-	return 0
+	return kindOpenOwner
 }
 
 // compareOwners orders owners by their last use.
 func compareOwners(a, b *Owner) int {
-	return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.kind(), b.kind()), cmp.Compare(a.Name, b.Name))
+	return cmp.Or(
+		cmp.Compare(a.Index, b.Index),
+		cmp.Compare(a.kind(), b.kind()),
+		cmp.Compare(a.Name, b.Name),
+	)
 }
 
 // StateOwner returns one of the client's owners, or nil.
@@ -70,87 +79,101 @@ func (c *Client40) Closer(sid locks.StateID) *Owner { return c.closed[sid.Other]
 // which the budget was checked. If the client then has too many idle owners, the one that has been
 // idle longest is dropped. Once half of the budget is in use, a client keeps only one, so that idle
 // owners cannot displace opens.
-func (c *Client40) PutOwner(kv locks.KV, o Owner) {
-	if old := c.owners[o.Owner]; old != nil {
+func (c *Client40) PutOwner(kv locks.KV, owner Owner) {
+	if old := c.owners[owner.Owner]; old != nil {
 		c.unindex(old)
 	}
-	c.index(&o)
-	e := &c.t.value
-	e.Reset(e.Bytes()[:0])
-	e.Bool(o.Confirmed)
-	e.Uint64(uint64(o.First))
-	e.Uint32(uint32(o.Opens))
-	e.Uint32(o.Seqid)
-	e.Uint32(o.Fingerprint)
-	e.Uint64(o.Index)
-	e.Uint32(uint32(o.Status))
-	e.String(o.Result)
-	e.String(o.Handle)
-	e.Fixed(o.Closed[:])
-	kv.Put(c.ownerKey(&o), e.Bytes())
+	c.index(&owner)
+
+	e := c.tables.resetValue()
+	e.Bool(owner.Confirmed)
+	e.Uint64(uint64(owner.First))
+	e.Uint32(uint32(owner.Opens))
+	e.Uint32(owner.Seqid)
+	e.Uint32(owner.Fingerprint)
+	e.Uint64(owner.Index)
+	e.Uint32(uint32(owner.Status))
+	e.String(owner.Result)
+	e.String(owner.Handle)
+	e.Fixed(owner.Closed[:])
+	kv.Put(c.ownerKey(&owner), e.Bytes())
 
 	keep := maxIdleOwners
-	if limit, used := c.t.locks.Budget.Usage(); used > limit/2 {
+	if limit, used := c.tables.locks.Budget.Usage(); used > limit/2 {
 		keep = 1
 	}
 	for len(c.idle) > keep {
-		c.DropOwner(kv, slices.MinFunc(c.idle, compareOwners))
+		oldest := slices.MinFunc(c.idle, compareOwners)
+		c.DropOwner(kv, oldest)
 	}
 }
 
 // DropOwner removes an owner. The caller has freed its stateids.
-func (c *Client40) DropOwner(kv locks.KV, o *Owner) {
-	c.unindex(o)
-	kv.Del(c.ownerKey(o))
+func (c *Client40) DropOwner(kv locks.KV, owner *Owner) {
+	c.unindex(owner)
+	kv.Del(c.ownerKey(owner))
 }
 
 // PruneLockOwner removes a lock-owner if it has no lock stateid left.
 func (c *Client40) PruneLockOwner(kv locks.KV, name locks.Owner) {
-	if o := c.owners[name]; o != nil && !c.HasLockOwner(name.Name) {
-		c.DropOwner(kv, o)
+	if owner := c.owners[name]; owner != nil && !c.HasLockOwner(name.Name) {
+		c.DropOwner(kv, owner)
 	}
 }
 
-func (c *Client40) index(o *Owner) {
-	c.owners[o.Owner] = o
-	if o.Closed != [12]byte{} {
-		c.closed[o.Closed] = o
+// index adds an owner to the client's indexes and charges it to the budget.
+func (c *Client40) index(owner *Owner) {
+	c.owners[owner.Owner] = owner
+	if owner.Closed != [12]byte{} {
+		c.closed[owner.Closed] = owner
 	}
-	if o.idle() {
-		c.idle = append(c.idle, o)
+	if owner.idle() {
+		c.idle = append(c.idle, owner)
 	}
-	c.t.locks.Budget.Charge(c.Client, o.bytes())
+	c.tables.locks.Budget.Charge(c.Client, owner.bytes())
 }
 
-func (c *Client40) unindex(o *Owner) {
-	delete(c.owners, o.Owner)
-	delete(c.closed, o.Closed)
-	if o.idle() {
-		c.idle = slices.DeleteFunc(c.idle, func(x *Owner) bool { return x == o })
+// unindex undoes index.
+func (c *Client40) unindex(owner *Owner) {
+	delete(c.owners, owner.Owner)
+	delete(c.closed, owner.Closed)
+	if owner.idle() {
+		c.idle = slices.DeleteFunc(c.idle, func(other *Owner) bool { return other == owner })
 	}
-	c.t.locks.Budget.Charge(c.Client, -o.bytes())
+	c.tables.locks.Budget.Charge(c.Client, -owner.bytes())
 }
 
 func (c *Client40) sortedOwners() []*Owner {
 	return slices.SortedFunc(maps.Values(c.owners), compareOwners)
 }
 
-func (c *Client40) ownerKey(o *Owner) []byte {
-	c.t.key = append(append(c.key(keyOwner), o.kind()), o.Name...)
-	return c.t.key
+func (c *Client40) ownerKey(owner *Owner) []byte {
+	c.tables.key = append(c.key(keyOwner), owner.kind())
+	c.tables.key = append(c.tables.key, owner.Name...)
+	return c.tables.key
 }
 
 func (t *Tables) loadOwner(key []byte, d *xdr.Decoder) error {
-	c := t.Client40(locks.ClientID(binary.BigEndian.Uint64(key[1:])))
-	if c == nil || key[9] > 1 {
+	client := t.Client40(clientOfKey(key))
+	kind := key[clientKeyBytes]
+	if client == nil || kind > kindLockOwner {
 		return locks.Corrupt(key, "no client, or an unknown kind of owner")
 	}
-	o := &Owner{
-		Owner:     locks.Owner{Name: string(key[10:]), Lock: key[9] == 1},
-		Confirmed: d.Bool(), First: schema.Ino(d.Uint64()), Opens: int(d.Uint32()), Seqid: d.Uint32(), Fingerprint: d.Uint32(), Index: d.Uint64(),
-		Status: nfsstatus.Status(d.Uint32()), Result: d.String(locks.MaxStoredBytes), Handle: d.String(locks.MaxStoredBytes),
+
+	owner := &Owner{
+		Owner:       locks.Owner{Name: string(key[ownerKeyBytes:]), Lock: kind == kindLockOwner},
+		Confirmed:   d.Bool(),
+		First:       schema.Ino(d.Uint64()),
+		Opens:       int(d.Uint32()),
+		Seqid:       d.Uint32(),
+		Fingerprint: d.Uint32(),
+		Index:       d.Uint64(),
+		Status:      nfsstatus.Status(d.Uint32()),
+		Result:      d.String(locks.MaxStoredBytes),
+		Handle:      d.String(locks.MaxStoredBytes),
 	}
-	copy(o.Closed[:], d.Fixed(len(o.Closed)))
-	c.index(o)
+	copy(owner.Closed[:], d.Fixed(len(owner.Closed)))
+
+	client.index(owner)
 	return nil
 }
