@@ -22,18 +22,18 @@ const (
 func (w *World) usesACLs() bool { return w.cfg.Mutation == NoMutation || w.cfg.Mutation == MisreadACL }
 
 // acl reads or replaces the ACL of a file.
-func (p *process) acl(f *file, then func()) {
+func (p *clientProcess) acl(file *simFile, then func()) {
 	if p.rng.chance(0.5) {
-		p.getACL(f, then)
+		p.getACL(file, then)
 	} else {
-		p.setACL(f, then)
+		p.setACL(file, then)
 	}
 }
 
-func (p *process) setACL(f *file, then func()) {
-	o := &p.c.w.oracle
-	o.values++
-	names := []string{"OWNER@", strconv.FormatUint(aclUsers+o.values, 10), "GROUP@", "EVERYONE@"}
+func (p *clientProcess) setACL(file *simFile, then func()) {
+	oracle := &p.client.world.oracle
+	value := oracle.newValue()
+	names := []string{"OWNER@", strconv.FormatUint(aclUsers+value, 10), "GROUP@", "EVERYONE@"}
 	var aces xdr.Encoder
 	aces.Uint32(uint32(len(names)))
 	for _, name := range names {
@@ -41,42 +41,41 @@ func (p *process) setACL(f *file, then func()) {
 		aces.Uint32(aclReadWrite)
 		aces.String(name)
 	}
-	h := o.begin(p, "acl "+f.name, registerOp{write: true, value: o.values})
-	p.stateful(true, func(c *compound) {
-		c.putFH(f.fh).op(opSetAttr)
-		c.Fixed([]byte(anonymousStateID))
-		c.Uint32(1)
-		c.Uint32(1 << attrACL)
-		c.Opaque(aces.Bytes())
-	}, func(r *results) {
-		switch st := r.skip(opPutFH, opSetAttr); st {
+
+	pending := oracle.begin(p, "acl "+file.name, registerOp{write: true, value: value})
+	p.stateful(cacheReply, func(args *compound) {
+		args.putFH(file.fh).op(opSetAttr)
+		args.Fixed([]byte(anonymousStateID))
+		args.bitmap(attrACL)
+		args.Opaque(aces.Bytes())
+	}, func(reply *results) {
+		switch status := reply.skip(opPutFH, opSetAttr); status {
 		case stOK:
-			h.end(registerOp{})
+			pending.end(registerOp{})
 		case stLost:
-			h.lost()
+			pending.lost()
 		case stDelay: // a delegation is being recalled
-			h.drop()
+			pending.drop()
 		default:
-			p.unexpected("SETATTR of the ACL of "+f.name, st)
+			p.unexpected("SETATTR of the ACL of "+file.name, status)
 			return
 		}
+
 		then()
 	})
 }
 
-func (p *process) getACL(f *file, then func()) {
-	h := p.c.w.oracle.begin(p, "acl "+f.name, registerOp{})
-	p.compound(false, func(c *compound) {
-		c.putFH(f.fh).op(opGetAttr)
-		c.Uint32(1)
-		c.Uint32(1 << attrACL)
-	}, func(r *results) {
-		switch st := r.skip(opPutFH, opGetAttr); st {
+func (p *clientProcess) getACL(file *simFile, then func()) {
+	pending := p.client.world.oracle.begin(p, "acl "+file.name, registerOp{})
+	p.compound(noCache, func(args *compound) {
+		args.putFH(file.fh).op(opGetAttr)
+		args.bitmap(attrACL)
+	}, func(reply *results) {
+		switch status := reply.skip(opPutFH, opGetAttr); status {
 		case stOK:
-			for range r.Count(8, 4) {
-				r.Uint32()
-			}
-			d := xdr.NewDecoder(r.Opaque(maxOpaque))
+			reply.skipBitmap()
+
+			d := xdr.NewDecoder(reply.Opaque(maxOpaque))
 			value := uint64(0)
 			for range d.Count(acl.MaxACEs, 16) {
 				d.Fixed(12) // type, flags and mask
@@ -85,16 +84,18 @@ func (p *process) getACL(f *file, then func()) {
 				}
 			}
 			if d.Err() != nil {
-				p.c.w.fail("client %d read a malformed ACL of %s", p.c.num, f.name)
+				p.client.world.fail("client %d read a malformed ACL of %s", p.client.num, file.name)
 				return
 			}
-			h.end(registerOp{value: value})
+
+			pending.end(registerOp{value: value})
 		case stLost, stDelay:
-			h.drop()
+			pending.drop()
 		default:
-			p.unexpected("GETATTR of the ACL of "+f.name, st)
+			p.unexpected("GETATTR of the ACL of "+file.name, status)
 			return
 		}
+
 		then()
 	})
 }

@@ -17,28 +17,33 @@ func (w *World) auditLevel() exportfs.AuditLevel {
 
 // audited checks that a replica has the last record of the entry that it has just applied, and that
 // the record and its paths are those of the other replicas.
-func (o *oracle) audited(l *serverProcess, index uint64) {
-	seq, _ := l.volume.AuditPosition()
-	follows := l.audit.index == index-1 && index > 1
-	before := l.audit.seq
-	l.audit.index = index
-	l.audit.seq = seq
-	if !follows || seq == before || seq%(1<<40) == 0 {
+func (o *oracle) audited(server *serverProcess, index uint64) {
+	seq, _ := server.volume.AuditPosition()
+	follows := server.audit.index == index-1 && index > 1
+	before := server.audit.seq
+	server.audit.index = index
+	server.audit.seq = seq
+
+	// Each possible loss of entries starts a new range of numbers.
+	startsRange := seq%(1<<40) == 0
+	if !follows || seq == before || startsRange {
 		return
 	}
+
 	var records []locate.Audited
 	keep := func(r *locate.Audited) { records = append(records, *r) }
-	err := l.volume.AuditTrail(new(locate.Finder), seq-1, func() bool { return true }, keep)
+	err := server.volume.AuditTrail(new(locate.Finder), seq-1, func() bool { return true }, keep)
 	if err != nil {
 		return // a fault of the disk
 	}
 	if len(records) == 0 {
-		o.w.fail("node %d has applied entry %d without its record %d of the audit log", l.n.id, index, seq)
+		o.world.fail("node %d has applied entry %d without its record %d of the audit log", server.node.id, index, seq)
 		return
 	}
+
 	got := fmt.Sprint(records[0])
 	if want, known := o.records[index]; known && got != want {
-		o.w.fail("node %d records entry %d as %s, but others as %s", l.n.id, index, got, want)
+		o.world.fail("node %d records entry %d as %s, but others as %s", server.node.id, index, got, want)
 	}
 	o.records[index] = got
 }

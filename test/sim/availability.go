@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"holdfast/internal/nfs/serving"
-	"holdfast/internal/raft/durable"
 )
 
 // timeout is how long an outage may last while some node could serve.
@@ -17,7 +16,7 @@ const serviceInterval = 10 * msec
 type watch struct {
 	served int64 // last time at which a node was serving
 	// linked records the time since which each pair of nodes has been connected.
-	linked map[[2]*node]int64
+	linked map[[2]*simNode]int64
 	// stable is the time since which the membership has been unchanged.
 	stable int64
 }
@@ -25,10 +24,11 @@ type watch struct {
 // watchService periodically checks for an outage during which some node could have served
 // throughout.
 func (w *World) watchService() {
-	w.service = watch{served: w.now, linked: map[[2]*node]int64{}, stable: w.now}
-	for _, n := range w.all {
-		n.fineSince = w.now
+	w.service = watch{served: w.now, linked: map[[2]*simNode]int64{}, stable: w.now}
+	for _, node := range w.all {
+		node.fineSince = w.now
 	}
+
 	var look func()
 	look = func() {
 		if !w.chaos {
@@ -40,89 +40,118 @@ func (w *World) watchService() {
 	look()
 }
 
+// lookAtService updates the watch, and fails the run if an avoidable outage has lasted too long.
 func (w *World) lookAtService() {
-	s := &w.service
-	if l := w.leader(); (l != nil && l.n.responsive() && l.phase() == serving.Serving) || w.ruined != nil {
-		s.served = w.now
+	service := &w.service
+	server := w.leader()
+	served := server != nil && server.node.responsive() && server.phase() == serving.Serving
+	if served || w.ruined != nil {
+		service.served = w.now
 	}
-	if w.want != nil {
-		s.stable = w.now
+	if w.wantedMembers != nil {
+		service.stable = w.now
 	}
+
 	for i, a := range w.nodes {
 		if !a.fine() {
 			a.fineSince = w.now
 		}
 		for _, b := range w.nodes[:i] {
-			if w.net.blocked(station(a.id), station(b.id)) || w.net.blocked(station(b.id), station(a.id)) {
-				s.linked[[2]*node{a, b}] = w.now
+			if w.net.blockedEitherWay(station(a.id), station(b.id)) {
+				service.linked[[2]*simNode{a, b}] = w.now
 			}
 		}
 	}
-	if since := w.now - timeout; s.served < since && s.stable < since {
+
+	if since := w.now - timeout; service.served < since && service.stable < since {
 		if able := w.couldServe(since); able != nil {
-			w.fail("no node has served for %v, although nodes %v were able to: %s", time.Duration(w.now-s.served), able, w.describe())
+			w.fail("no node has served for %v, although nodes %v were able to: %s",
+				time.Duration(w.now-service.served), able, w.describe())
 		}
 	}
 }
 
 // responsive reports whether a node is currently processing requests. That includes a node whose
 // disk has corruption that has not been read yet.
-func (n *node) responsive() bool {
-	return n.up != nil && n.up.failed == nil && n.pausedUntil <= n.w.now && !n.hangs()
+func (n *simNode) responsive() bool {
+	return n.running() && n.pausedUntil <= n.world.now && !n.hangs()
 }
 
 // fine reports whether a node is currently able to participate.
-func (n *node) fine() bool {
-	return n.responsive() && !n.bad() && !n.marked && n.hasAll() && (n.shared == nil || !n.shared.tooSmall())
+func (n *simNode) fine() bool {
+	if !n.responsive() || n.bad() || n.marked {
+		return false
+	}
+	return n.hasAll() && (n.shared == nil || !n.shared.tooSmall())
 }
 
 // couldServe returns a majority of nodes that have been fine and connected since the given time and
 // that include a node with all the data, or nil if there is none. If a disk is very slow, the
 // timeout is doubled, because an election takes several writes.
 func (w *World) couldServe(since int64) []uint64 {
+	// Each bit of set selects one node, so the loop visits every subset.
 	for set := range 1 << len(w.nodes) {
-		var able []uint64
-		newest, data := [2]uint64{}, [2]uint64{}
-		whole := true
-		for i, n := range w.nodes {
-			if set>>i&1 == 0 {
-				continue
+		var subset []*simNode
+		for i, node := range w.nodes {
+			if set&(1<<i) != 0 {
+				subset = append(subset, node)
 			}
-			whole = whole && n.fineSince < since && (n.crawlUntil < since || w.service.served < since-timeout)
-			for j, o := range w.nodes[:i] {
-				whole = whole && (set>>j&1 == 0 || w.service.linked[[2]*node{n, o}] < since)
-			}
-			if !whole {
-				break
-			}
-			last := n.lastEntry()
-			newest = later(newest, last)
-			if !durable.IsWitness(n.id) {
-				data = later(data, last)
-			}
-			able = append(able, n.id)
 		}
-		if whole && 2*len(able) > len(w.nodes) && data == newest {
+
+		if able := w.ableMajority(subset, since); able != nil {
 			return able
 		}
 	}
 	return nil
 }
 
-// lastEntry returns the term and index of the last entry in the node's log.
-func (n *node) lastEntry() [2]uint64 {
+// ableMajority returns the IDs of nodes if they meet the conditions of couldServe, or else nil. The
+// nodes must be in the order of World.nodes.
+func (w *World) ableMajority(nodes []*simNode, since int64) []uint64 {
+	var able []uint64
+	var newest, newestWithData logPosition
+	for i, node := range nodes {
+		hadTime := node.crawlUntil < since || w.service.served < since-timeout
+		if node.fineSince >= since || !hadTime {
+			return nil
+		}
+		for _, other := range nodes[:i] {
+			if w.service.linked[[2]*simNode{node, other}] >= since {
+				return nil
+			}
+		}
+
+		last := node.lastEntry()
+		newest = later(newest, last)
+		if !node.witness() {
+			newestWithData = later(newestWithData, last)
+		}
+		able = append(able, node.id)
+	}
+
+	if 2*len(able) > len(w.nodes) && newestWithData == newest {
+		return able
+	}
+	return nil
+}
+
+// logPosition identifies an entry of the log.
+type logPosition struct{ term, index uint64 }
+
+// lastEntry returns the position of the last entry in the node's log.
+func (n *simNode) lastEntry() logPosition {
 	log := n.up.log
 	last := log.LastIndex()
 	term, err := log.Term(last)
 	if err != nil {
-		return [2]uint64{}
+		return logPosition{}
 	}
-	return [2]uint64{term, last}
+	return logPosition{term: term, index: last}
 }
 
 // later returns the more up-to-date of two log positions.
-func later(a, b [2]uint64) [2]uint64 {
-	if b[0] > a[0] || (b[0] == a[0] && b[1] > a[1]) {
+func later(a, b logPosition) logPosition {
+	if b.term > a.term || (b.term == a.term && b.index > a.index) {
 		return b
 	}
 	return a

@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // This file damages file data, on any number of replicas at once, and checks what becomes of it. A
@@ -29,23 +30,30 @@ const (
 
 // census returns the state of all blocks in a store. It needs no running volume, and is not
 // affected by the faults and mutations of simStore.
-func census(s store.Store) map[blockID]blockState {
+func census(from store.Store) map[blockID]blockState {
 	all := map[blockID]blockState{}
-	missing, _ := content.LoadMissing(s) // a store.Mem cannot fail
-	var t content.Txn
-	t.Begin(s, content.NoPacks{}, 0, missing)
+	missing, _ := content.LoadMissing(from) // a store.Mem cannot fail
+	var txn content.Txn
+	txn.Begin(from, content.NoPacks{}, 0, missing)
+
 	var buf []byte
-	_ = s.Scan([]byte{content.PrefixChunk}, []byte{content.PrefixChunk + 1}, func(key, value []byte) bool {
-		r, _ := content.DataOf(key, value, false)
-		size := int(r.Blocks() * content.BlockBytes)
+	_ = from.Scan([]byte{content.PrefixChunk}, []byte{content.PrefixChunk + 1}, func(key, value []byte) bool {
+		chunk, _ := content.DataOf(key, value, false)
+		size := int(chunk.Blocks() * content.BlockBytes)
 		buf = slices.Grow(buf[:0], size)[:size]
-		plan := t.Plan(r, true)
-		faults, _ := plan.Read(s, content.Disk, buf)
+
+		plan := txn.Plan(chunk, true)
+		faults, _ := plan.Read(from, content.Disk, buf)
 		stored := plan.Answer(buf, &content.Faults{})
 		read := plan.Answer(buf, &faults)
+
 		for i, version := range read.Versions {
-			switch id := (blockID{r.File, r.First + uint64(i), version}); {
-			case version == 0:
+			if version == 0 {
+				continue
+			}
+
+			id := blockID{file: chunk.File, number: chunk.First + uint64(i), version: version}
+			switch {
 			case read.Intact[i]:
 				all[id] = blockIntact
 			case stored.Intact[i]:
@@ -63,99 +71,124 @@ func census(s store.Store) map[blockID]blockState {
 func (st *simStore) scarred() bool { return st.scars > st.healed }
 
 // lacksData reports whether some of the node's blocks may be damaged or missing.
-func (n *node) lacksData() bool {
+func (n *simNode) lacksData() bool {
 	missing, _ := content.LoadMissing(n.store.Mem)
-	return n.store.scarred() || missing > 0 || interrupted(n.store) || (n.up != nil && n.up.manual != nil && n.up.installing())
+	if n.store.scarred() || missing > 0 || interrupted(n.store) {
+		return true
+	}
+	return n.hasReplica() && n.up.installing()
 }
 
-// othersHaveData reports whether no block depends on n alone.
-func (w *World) othersHaveData(n *node) bool {
-	return !slices.ContainsFunc(w.nodes, func(o *node) bool { return o != n && o.lacksData() })
+// othersHaveData reports whether no block depends on the node alone.
+func (w *World) othersHaveData(node *simNode) bool {
+	return !slices.ContainsFunc(w.nodes, func(other *simNode) bool { return other != node && other.lacksData() })
 }
 
 // keepsData reports whether the node's intact blocks can be relied on.
-func (n *node) keepsData() bool {
-	return !n.witness() && !n.bad() && n.up != nil && n.up.failed == nil && n.up.healer.Replayed() && !n.up.installing()
+func (n *simNode) keepsData() bool {
+	if n.witness() || n.bad() || !n.running() {
+		return false
+	}
+	return n.up.healer.Replayed() && !n.up.installing()
 }
 
-// damageData injects a fault into the file data of n, and often of all other replicas too.
-func (f *fault) damageData(n *node) {
-	w := f.w
-	if w.want != nil || w.ruined != nil {
+// damageData injects a fault into the file data of the node, and often of all other replicas too.
+func (f *fault) damageData(node *simNode) {
+	world := f.world
+	if world.wantedMembers != nil || world.ruined != nil {
 		return // the last copy could be on a node that is leaving
 	}
-	victims := []*node{n}
+
+	victims := []*simNode{node}
 	if f.rng.chance(0.5) {
-		victims = w.nodes
+		victims = world.nodes
 	}
-	for _, n := range victims {
-		if n.keepsData() {
-			f.damageStore(n)
+	for _, node := range victims {
+		if node.keepsData() {
+			f.damageStore(node)
 		}
 	}
 }
 
 // damageStore damages the objects of a node, unless that would take the last copy of a block.
-func (f *fault) damageStore(n *node) {
-	w, st := f.w, n.store
-	objects := objectsOf(st.Mem)
+func (f *fault) damageStore(node *simNode) {
+	world := f.world
+	storage := node.store
+	objects := objectsOf(storage.Mem)
 	if len(objects) == 0 {
 		return
 	}
-	damage := f.drawDamage(st, objects)
-	st.makeDurable() // Copy takes the durable state
-	trial := st.Copy()
+
+	// A trial on a copy shows which intact blocks the damage would take.
+	damage := f.drawDamage(storage, objects)
+	storage.makeDurable() // Copy takes the durable state
+	trial := storage.Copy()
 	damage(trial)
-	before := census(st.Mem)
+
+	before := census(storage.Mem)
 	needed := census(trial)
-	maps.DeleteFunc(needed, func(id blockID, s blockState) bool { return s != blockDamaged || before[id] != blockIntact })
-	var keepers []*node
-	for _, o := range w.nodes {
-		if len(needed) > 0 && o != n && o.keepsData() {
-			has := census(o.store.Mem)
+	maps.DeleteFunc(needed, func(id blockID, s blockState) bool {
+		return s != blockDamaged || before[id] != blockIntact
+	})
+
+	// Each of those blocks must be intact on another node.
+	var keepers []*simNode
+	for _, other := range world.nodes {
+		if len(needed) > 0 && other != node && other.keepsData() {
+			has := census(other.store.Mem)
 			maps.DeleteFunc(needed, func(id blockID, _ blockState) bool { return has[id] == blockIntact })
-			keepers = append(keepers, o)
+			keepers = append(keepers, other)
 		}
 	}
 	if len(needed) > 0 {
 		return
 	}
-	for _, o := range keepers {
-		o.store.makeDurable() // or a crash could undo a recent repair of the last copy
+
+	for _, other := range keepers {
+		other.store.makeDurable() // or a crash could undo a recent repair of the last copy
 	}
-	damage(st.Mem)
-	st.makeDurable()
-	st.measureAll()
-	st.scars++
-	w.damagedAt = w.now
-	w.stats.Faults[f.kind]++
-	w.note("damage", n.id)
+
+	damage(storage.Mem)
+	storage.makeDurable()
+	storage.measureAll()
+
+	storage.scars++
+	world.damagedAt = world.now
+	world.stats.Faults[f.kind]++
+	world.note("damage", node.id)
 }
 
+// makeDurable syncs the store, bypassing its faults. A store.Mem cannot fail.
 func (st *simStore) makeDurable() {
 	_ = st.Mem.SyncObjects(context.Background())
 	_ = st.Mem.FlushMeta(context.Background())
 }
 
 func objectsOf(m *store.Mem) (ids []uint64) {
-	_ = m.ListObjects(func(id uint64) bool { ids = append(ids, id); return true })
+	_ = m.ListObjects(func(id uint64) bool {
+		ids = append(ids, id)
+		return true
+	})
 	return ids
 }
 
 // drawDamage chooses a fault for a store that has objects.
-func (f *fault) drawDamage(st *simStore, objects []uint64) func(m *store.Mem) {
-	id := objects[f.rng.IntN(len(objects))]
-	length, _ := st.Mem.ObjectLength(id)
+func (f *fault) drawDamage(storage *simStore, objects []uint64) func(m *store.Mem) {
+	id := pick(f.rng, objects...)
+	length, _ := storage.Mem.ObjectLength(id)
 	off := f.rng.Int64N(length + 1)
-	if at, err := st.Mem.SeekObject(id, off, false); err == nil {
+	if at, err := storage.Mem.SeekObject(id, off, false); err == nil {
 		off = at
 	}
-	last, bit := st.lastWrite, uint(f.rng.IntN(8))
-	if now, _ := st.Mem.ObjectLength(last.object); now <= last.off {
+
+	last := storage.lastWrite
+	bit := uint(f.rng.IntN(8))
+	if now, _ := storage.Mem.ObjectLength(last.object); now <= last.off {
 		last.old = nil // losing the write would not bring a removed object back
 	}
+
 	switch kind := f.rng.IntN(6); {
-	case f.w.cfg.Mutation == SkipVerification:
+	case f.world.cfg.Mutation == SkipVerification:
 		return func(m *store.Mem) { flipUnnoticed(m, objects) }
 	case kind == 0:
 		return func(m *store.Mem) { _ = m.TruncateObject(id, off) }
@@ -165,7 +198,7 @@ func (f *fault) drawDamage(st *simStore, objects []uint64) func(m *store.Mem) {
 		return func(m *store.Mem) { _ = m.WriteObject(last.object, last.off, last.old) }
 	case kind == 3 && last.old != nil: // it went to another place
 		data := make([]byte, len(last.old))
-		_ = st.Mem.ReadObject(last.object, last.off, data)
+		_ = storage.Mem.ReadObject(last.object, last.off, data)
 		at := off - off%content.BlockBytes
 		data = data[:min(int64(len(data)), length-at)]
 		return func(m *store.Mem) {
@@ -191,14 +224,18 @@ func flipUnnoticed(m *store.Mem, objects []uint64) {
 	}
 }
 
-// lose judges blocks that n cannot deliver, and that every other replica has said it cannot deliver
-// either since the given time.
-func (w *World) lose(n *node, ranges []content.Range, since int64) {
-	if len(ranges) == 0 || w.ruined != nil || n.retired || w.err != nil {
+// lose judges blocks that the node cannot deliver, and that every other replica has said it cannot
+// deliver either since the given time.
+func (w *World) lose(node *simNode, ranges []content.Range, since int64) {
+	if len(ranges) == 0 || node.retired {
 		return
 	}
+	if w.ruined != nil || w.err != nil {
+		return
+	}
+
 	var id blockID
-	for b := range census(n.store.Mem) {
+	for b := range census(node.store.Mem) {
 		if b.file == ranges[0].File && b.number == ranges[0].First {
 			id = b
 		}
@@ -206,12 +243,14 @@ func (w *World) lose(n *node, ranges []content.Range, since int64) {
 	if id.version == 0 || w.damagedAt >= since {
 		return
 	}
-	for _, o := range w.dataNodes() {
-		if census(o.store.Mem)[id] == blockIntact {
-			w.fail("node %d gives up block %+v, which is intact on node %d", n.id, id, o.id)
+
+	for _, other := range w.dataNodes() {
+		if census(other.store.Mem)[id] == blockIntact {
+			w.fail("node %d gives up block %+v, which is intact on node %d", node.id, id, other.id)
 			return
 		}
 	}
+
 	if w.oracle.appends[id.version] {
 		w.stats.LostAppends++
 		w.void()
@@ -222,27 +261,31 @@ func (w *World) lose(n *node, ranges []content.Range, since int64) {
 
 // checkKept checks that a snapshot, however often it was interrupted, has left the replica the
 // blocks that it had before and that have not changed.
-func (n *node) checkKept() {
+func (n *simNode) checkKept() {
 	again := 0
 	for id, state := range census(n.store.Mem) {
 		if state == blockMissing && n.store.kept[id] == blockIntact {
 			again++
 		}
 	}
+
 	n.store.kept = nil
 	if again > 0 {
-		n.w.fail("node %d must fetch %d blocks again that it had before a snapshot", n.id, again)
+		n.world.fail("node %d must fetch %d blocks again that it had before a snapshot", n.id, again)
 	}
 }
 
 // checkData checks at the end of a run that a replica has all blocks intact, and keeps nothing
 // else.
-func (n *node) checkData() {
-	w, l, st := n.w, n.up, n.store
-	if _, err := l.volume.Checkpoint(context.Background()); err != nil {
+func (n *simNode) checkData() {
+	world := n.world
+	server := n.up
+	storage := n.store
+	if _, err := server.volume.Checkpoint(context.Background()); err != nil {
 		return // a fault that was still armed
 	}
-	used := &pageCounter{Store: st.Mem, bytes: map[uint64]int64{}}
+
+	used := &pageCounter{Store: storage.Mem, bytes: map[uint64]int64{}}
 	bad := 0
 	for _, state := range census(used) {
 		if state != blockIntact {
@@ -250,16 +293,23 @@ func (n *node) checkData() {
 		}
 	}
 	if bad > 0 {
-		w.fail("node %d is left with %d damaged or missing blocks", n.id, bad)
+		world.fail("node %d is left with %d damaged or missing blocks", n.id, bad)
 	}
-	for _, id := range objectsOf(st.Mem) {
-		size, _ := st.Mem.ObjectBytes(id)
-		if pack, ok := content.IsPack(id); !ok {
-			if _, err := st.Mem.Get(binary.BigEndian.AppendUint64([]byte{'i'}, id)); err != nil {
-				w.fail("node %d keeps %d bytes of the removed file %d", n.id, size, id)
+
+	for _, id := range objectsOf(storage.Mem) {
+		size, _ := storage.Mem.ObjectBytes(id)
+		pack, isPack := content.IsPack(id)
+		if !isPack {
+			inodeKey := binary.BigEndian.AppendUint64([]byte{schema.PrefixInode}, id)
+			if _, err := storage.Mem.Get(inodeKey); err != nil {
+				world.fail("node %d keeps %d bytes of the removed file %d", n.id, size, id)
 			}
-		} else if !l.log.Holds(pack) && (size > used.bytes[id] || used.bytes[id] == 0) {
-			w.fail("node %d keeps %d bytes of pack %x, of which files use %d", n.id, size, pack, used.bytes[id])
+			continue
+		}
+
+		wastesSpace := size > used.bytes[id] || used.bytes[id] == 0
+		if !server.log.Holds(pack) && wastesSpace {
+			world.fail("node %d keeps %d bytes of pack %x, of which files use %d", n.id, size, pack, used.bytes[id])
 		}
 	}
 }

@@ -10,11 +10,11 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// client is a machine that mounts the export, with its connection and outstanding calls. Like the
-// kernel's client with a hard mount, it retries forever, reconnecting from a new source port each
-// time.
-type client struct {
-	w     *World
+// simClient is a machine that mounts the export, with its connection and outstanding calls. Like
+// the kernel's client with a hard mount, it retries forever, reconnecting from a new source port
+// each time.
+type simClient struct {
+	world *World
 	num   int
 	v3    bool
 	v40   bool // see v40.go
@@ -22,20 +22,20 @@ type client struct {
 	rng   stream
 	port  uint16
 	xid   uint32
-	conn  *conn
+	conn  *simConn
 	calls []*call // outstanding, oldest first
 	// connecting is set while a connection attempt is in progress.
 	connecting bool
 	sleeping   bool
-	doomed     uint32   // the XID of a call whose reply is lost in a brief outage of the client
-	session    *session // version 4
-	vague      bool     // the last reply was sent without consulting a client that may have newer data
-	busy       int      // processes with an operation in progress
+	doomedXID  uint32         // the XID of a call whose reply is lost in a brief outage of the client
+	session    *clientSession // version 4
+	vague      bool           // the last reply was sent without consulting a client that may have newer data
+	busy       int            // processes with an operation in progress
 	// See delegations.go.
 	delegations map[string]*delegation // by file handle
 	writes      map[string]ownWrites   // by file handle
 	returns     []returned
-	returner    *process
+	returner    *clientProcess
 	returning   bool
 	binding     bool
 	// timeout is how long the client waits for a reply before it tries another connection.
@@ -61,33 +61,53 @@ const (
 	watchInterval = 100 * msec
 )
 
-func newClient(w *World, num int, v3 bool) *client {
-	c := &client{w: w, num: num, v3: v3, addr: netip.AddrFrom4([4]byte{192, 0, 2, byte(num + 1)}), port: 700, xid: uint32(num+1) << 24, rng: w.stream("client", uint64(num))}
-	c.v40 = !v3 && w.speaks40(num)
-	c.delegations = map[string]*delegation{}
-	c.writes = map[string]ownWrites{}
-	c.returner = &process{c: c, num: slotCount, slot: slotCount}
-	c.timeout = c.rng.between(minTimeout, maxTimeout)
-	c.watch()
-	return c
+func newClient(world *World, num int, v3 bool) *simClient {
+	client := &simClient{
+		world: world,
+		num:   num,
+		v3:    v3,
+		addr:  netip.AddrFrom4([4]byte{192, 0, 2, byte(num + 1)}),
+		port:  700,
+		xid:   uint32(num+1) << 24,
+		rng:   world.stream("client", uint64(num)),
+	}
+	client.v40 = !v3 && world.speaks40(num)
+	client.delegations = map[string]*delegation{}
+	client.writes = map[string]ownWrites{}
+	client.returner = &clientProcess{client: client, num: slotCount, slot: slotCount}
+
+	client.timeout = client.rng.between(minTimeout, maxTimeout)
+	client.watch()
+	return client
 }
 
-func (c *client) station() station { return clientStations + station(c.num) }
+func (c *simClient) station() station { return clientStations + station(c.num) }
+
+// hasSessions reports whether the client uses NFSv4.1 or later.
+func (c *simClient) hasSessions() bool { return !c.v3 && !c.v40 }
 
 // send makes a call and passes the results to done exactly once.
-func (c *client) send(prog, vers, proc uint32, args []byte, done func(results []byte)) {
+func (c *simClient) send(prog, vers, proc uint32, args []byte, done func(results []byte)) {
 	c.xid++
 	var e xdr.Encoder
 	auth := rpc.Auth{Flavor: rpc.AuthSys, Machine: "sim"}
 	rpc.AppendCall(&e, c.xid, prog, vers, proc, &auth)
 	e.Raw(args)
-	k := &call{xid: c.xid, record: e.Bytes(), sent: c.w.now, last: c.w.now, done: done}
-	c.calls = append(c.calls, k)
-	c.w.note("call", uint64(c.num), uint64(k.xid), digest(k.record))
-	c.transmit(k)
+
+	pending := &call{xid: c.xid, record: e.Bytes(), sent: c.world.now, last: c.world.now, done: done}
+	c.calls = append(c.calls, pending)
+	c.world.note("call", uint64(c.num), uint64(pending.xid), digest(pending.record))
+	c.transmit(pending)
 }
 
-func (c *client) transmit(k *call) {
+// sendCompound is send for an encoded COMPOUND.
+func (c *simClient) sendCompound(args []byte, done func(results []byte)) {
+	const version, procCompound = 4, 1
+	c.send(rpc.ProgNFS, version, procCompound, args, done)
+}
+
+// transmit puts a call on the connection. Without one, the call goes out once there is one.
+func (c *simClient) transmit(pending *call) {
 	if c.sleeping {
 		return
 	}
@@ -95,126 +115,142 @@ func (c *client) transmit(k *call) {
 		c.connect()
 		return
 	}
-	k.last = c.w.now
-	c.conn.up.put(k.record)
+
+	pending.last = c.world.now
+	c.conn.up.put(pending.record)
 }
 
 // connect connects to the node that appears to hold the address.
-func (c *client) connect() {
+func (c *simClient) connect() {
 	if c.connecting || c.conn != nil || c.sleeping {
 		return
 	}
 	c.connecting = true
-	w := c.w
-	n := w.addressHolder()
-	if n == nil || c.rng.chance(0.1) {
-		nodes := w.dataNodes()
-		n = nodes[c.rng.IntN(len(nodes))]
+
+	world := c.world
+	node := world.addressHolder()
+	if node == nil || c.rng.chance(0.1) {
+		nodes := world.dataNodes()
+		node = pick(c.rng, nodes...)
 	}
+
 	c.port++
-	k := &conn{w: w, client: c, addr: netip.AddrPortFrom(c.addr, 700+c.port%300)}
+	conn := &simConn{world: world, client: c, addr: netip.AddrPortFrom(c.addr, 700+c.port%300)}
 	again := func(d int64) {
-		w.after(d, func() {
+		world.after(d, func() {
 			c.connecting = false
 			if len(c.calls) > 0 {
 				c.connect()
 			}
 		})
 	}
-	w.after(w.net.delay(c.station(), station(n.id)), func() {
-		if w.net.blocked(c.station(), station(n.id)) || w.net.blocked(station(n.id), c.station()) || n.pausedUntil > w.now {
+
+	// The handshake takes two message delays.
+	world.after(world.net.delay(c.station(), station(node.id)), func() {
+		if world.net.blockedEitherWay(c.station(), station(node.id)) || node.pausedUntil > world.now {
 			again(c.rng.Int64N(dialTimeout))
 			return
 		}
-		if n.up == nil || n.up.failed != nil {
+		if !node.running() {
 			again(redialPause + c.rng.Int64N(redialPause))
 			return
 		}
-		l := n.up
-		w.after(w.net.delay(c.station(), station(n.id)), func() {
-			if l.ended || c.sleeping {
+
+		server := node.up
+		world.after(world.net.delay(c.station(), station(node.id)), func() {
+			if server.ended || c.sleeping {
 				again(redialPause)
 				return
 			}
+
 			c.connecting = false
-			c.conn = k
-			w.logf("client %d connects to node %d", c.num, n.id)
-			l.accept(k)
+			c.conn = conn
+			world.logf("client %d connects to node %d", c.num, node.id)
+			server.accept(conn)
 			c.resend()
 		})
 	})
 }
 
 // addressHolder returns the node that acquired the address most recently.
-func (w *World) addressHolder() *node {
-	var holder *node
+func (w *World) addressHolder() *simNode {
+	var holder *simNode
 	newest := int64(0)
-	for _, n := range w.nodes {
-		if n.up != nil && n.up.serve.address > newest {
-			holder, newest = n, n.up.serve.address
+	for _, node := range w.nodes {
+		if node.up != nil && node.up.serve.address > newest {
+			holder = node
+			newest = node.up.serve.address
 		}
 	}
 	return holder
 }
 
 // resend retransmits the outstanding calls on a new connection.
-func (c *client) resend() {
-	for _, k := range c.calls {
-		c.w.stats.Retries++
-		k.last = c.w.now
+func (c *simClient) resend() {
+	for _, pending := range c.calls {
+		c.world.stats.Retries++
+		pending.last = c.world.now
 		if c.conn == nil {
 			return
 		}
-		c.conn.up.put(k.record)
+		c.conn.up.put(pending.record)
 	}
 }
 
 // received handles a reply.
-func (c *client) received(from *conn, record []byte) {
+func (c *simClient) received(from *simConn, record []byte) {
 	if c.conn != from || c.sleeping {
 		return
 	}
+
 	xid, results, err := rpc.ParseReply(record)
 	if err != nil {
-		c.w.fail("client %d gets a reply that is none: %v", c.num, err)
+		c.world.fail("client %d gets a reply that is none: %v", c.num, err)
 		return
 	}
+
 	i := slices.IndexFunc(c.calls, func(k *call) bool { return k.xid == xid })
-	c.w.note("reply", uint64(c.num), uint64(xid), digest(record))
+	c.world.note("reply", uint64(c.num), uint64(xid), digest(record))
 	if i < 0 {
 		return // duplicate reply to a retransmitted call
 	}
-	if xid == c.doomed {
-		c.doomed = 0
+	if xid == c.doomedXID {
+		c.doomedXID = 0
 		c.sleep(c.rng.between(50*msec, 400*msec))
 		return
 	}
-	k := c.calls[i]
-	c.vague = c.w.vague[xid]
-	// Such a read fails, or ends before the block, which these clients would take for the end.
+
+	pending := c.calls[i]
+	c.vague = c.world.vague[xid]
+
+	// A read whose repair has given up fails, or ends before the block, which these clients would
+	// take for the end of the file.
 	unrepaired := slices.Contains(from.unrepaired, xid)
-	if unrepaired || (from.serverProcess.rot && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO) {
+	ioError := len(results) >= 4 && nfsStatus(binary.BigEndian.Uint32(results)) == stIO
+	if unrepaired || (from.serverProcess.rot && ioError) {
 		// Retry a request for unreadable data. It succeeds once this node's corruption is detected,
 		// or the replica with the intact block answers.
 		if unrepaired {
-			c.w.stats.Unrepaired++
+			c.world.stats.Unrepaired++
 		} else {
-			c.w.stats.Unreadable++
+			c.world.stats.Unreadable++
 		}
 		c.drop()
 		return
 	}
+
 	c.calls = slices.Delete(c.calls, i, i+1)
-	c.w.stats.Calls++
-	k.done(results)
+	c.world.stats.Calls++
+	pending.done(results)
 }
 
 // disconnected handles the server closing the connection.
-func (c *client) disconnected(from *conn) {
+func (c *simClient) disconnected(from *simConn) {
 	from.hungUp = true
 	if c.conn != from {
 		return
 	}
+
 	c.conn = nil
 	if len(c.calls) > 0 {
 		c.connect()
@@ -222,21 +258,27 @@ func (c *client) disconnected(from *conn) {
 }
 
 // drop closes the connection. Requests in flight may still reach the server.
-func (c *client) drop() {
-	k := c.conn
-	if k == nil {
+func (c *simClient) drop() {
+	conn := c.conn
+	if conn == nil {
 		return
 	}
+
 	c.conn = nil
-	k.hungUp = true
-	k.down.closed = true
-	d := c.w.net.delay(k.up.from, k.up.to)
+	conn.hungUp = true
+	conn.down.closed = true
+
+	delay := c.world.net.delay(conn.up.from, conn.up.to)
 	if c.rng.chance(0.5) {
-		k.up.closed = true
+		conn.up.closed = true
 	} else {
-		d += c.rng.Int64N(200 * msec)
+		delay += c.rng.Int64N(200 * msec)
 	}
-	c.w.after(d, func() { k.serverProcess.after(0, func() { k.serverProcess.closed(k) }) })
+	c.world.after(delay, func() {
+		server := conn.serverProcess
+		server.after(0, func() { server.closed(conn) })
+	})
+
 	if len(c.calls) > 0 {
 		c.connect()
 	}
@@ -244,27 +286,30 @@ func (c *client) drop() {
 
 // reboot restarts the client's machine, which forgets its outstanding calls, opens and locks. The
 // server learns of the restart from the new verifier (RFC 8881 section 2.4).
-func (c *client) reboot() {
-	ss := c.session
-	if c.v3 || ss.id == "" {
+func (c *simClient) reboot() {
+	session := c.session
+	if c.v3 || session.id == "" {
 		return // no state to forget, or about to register
 	}
-	c.w.stats.Faults[faultReboot]++
+
+	c.world.stats.Faults[faultReboot]++
 	calls := c.calls
 	c.calls = nil
 	c.drop()
-	ss.id, ss.verifier = "", c.rng.Uint64()
-	ss.generation++
-	for _, k := range calls {
-		k.done(nil)
+
+	session.id = ""
+	session.verifier = c.rng.Uint64()
+	session.generation++
+	for _, pending := range calls {
+		pending.done(nil)
 	}
 }
 
 // sleep makes the client silent.
-func (c *client) sleep(d int64) {
+func (c *simClient) sleep(d int64) {
 	c.sleeping = true
 	c.drop()
-	c.w.after(d, func() {
+	c.world.after(d, func() {
 		c.sleeping = false
 		if len(c.calls) > 0 {
 			c.connect()
@@ -273,8 +318,8 @@ func (c *client) sleep(d int64) {
 }
 
 // watch abandons connections on which no replies arrive.
-func (c *client) watch() {
-	c.w.after(watchInterval, func() {
+func (c *simClient) watch() {
+	c.world.after(watchInterval, func() {
 		c.watch()
 		if c.sleeping {
 			return
@@ -283,8 +328,9 @@ func (c *client) watch() {
 			c.connect()
 			return
 		}
-		for _, k := range c.calls {
-			if c.conn != nil && c.w.now-k.last > c.timeout {
+
+		for _, pending := range c.calls {
+			if c.conn != nil && c.world.now-pending.last > c.timeout {
 				c.drop()
 				return
 			}
@@ -294,11 +340,11 @@ func (c *client) watch() {
 
 // waitingCalls counts the outstanding calls.
 func (w *World) waitingCalls() int {
-	n := 0
-	for _, c := range w.clients {
-		n += len(c.calls)
+	count := 0
+	for _, client := range w.clients {
+		count += len(client.calls)
 	}
-	return n
+	return count
 }
 
 // minorVersionAt is the offset of the minor version in a COMPOUND with an empty tag.
@@ -307,7 +353,7 @@ const minorVersionAt = 4
 // compound builds a COMPOUND of version 4.1 (RFC 8881 section 16.2).
 type compound struct {
 	xdr.Encoder
-	client *client // nil if it sends no handles
+	client *simClient // nil if it sends no handles
 	opsAt  int
 	ops    uint32
 	// stateOp is its last operation that has a sequence number in NFSv4.0, or 0. stateIndex counts
@@ -317,24 +363,28 @@ type compound struct {
 }
 
 func newCompound() *compound {
-	c := &compound{}
-	c.Uint32(0) // tag
-	c.Uint32(1) // minor version
-	c.opsAt = c.Len()
-	c.Uint32(0)
-	return c
+	args := &compound{}
+	args.Uint32(0) // tag
+	args.Uint32(1) // minor version
+	args.opsAt = args.Len()
+	args.Uint32(0) // number of operations
+	return args
 }
 
 // minorVersion overrides the default minor version of 1.
 func (c *compound) minorVersion(v uint32) { c.PutUint32(minorVersionAt, v) }
 
-func (c *compound) op(n uint32) *compound {
-	c.Uint32(n)
+// op begins an operation. The caller appends its arguments.
+func (c *compound) op(opcode uint32) *compound {
+	c.Uint32(opcode)
 	c.ops++
 	c.PutUint32(c.opsAt, c.ops)
-	switch n {
+
+	switch opcode {
 	case opOpen, opOpenConfirm, opClose, opLock, opLockU:
-		c.stateOp, c.stateIndex, c.stateAt = n, c.ops, c.Len()
+		c.stateOp = opcode
+		c.stateIndex = c.ops
+		c.stateAt = c.Len()
 	}
 	return c
 }
@@ -368,37 +418,54 @@ const (
 	opRemoveXattr     = 75
 )
 
-// status is nfsstat4 or nfsstat3.
-type status uint32
+// nfsStatus is nfsstat4 or nfsstat3.
+type nfsStatus uint32
 
 // The status codes that the simulation handles.
 const (
-	stOK             status = 0
-	stNoEnt          status = 2
-	stIO             status = 5
-	stExist          status = 17
-	stNoSpace        status = 28
-	stStale          status = 70
-	stDelay          status = 10008
-	stDenied         status = 10010
-	stGrace          status = 10013
-	stBadSession     status = 10052
-	stStaleClientID  status = 10022
-	stSeqMisordered  status = 10063
-	stDeadSession    status = 10078
-	stOpIllegal      status = 10044
-	stNoXattr        status = 10095
-	stLost           status = 1 << 30 // simulation only: the session was lost and the outcome is unknown
-	stMalformed      status = 1<<30 + 1
-	statusBroken     status = 1<<30 + 2
-	maxOpaque               = 1 << 20
-	attrSize                = 4
-	attrFileHandle          = 19
-	stateIDBytes            = 16
-	sessionIDBytes          = 16
-	exchangeNonPNFS         = 0x10000
-	anonymousStateID        = "\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"
+	stOK             nfsStatus = 0
+	stNoEnt          nfsStatus = 2
+	stIO             nfsStatus = 5
+	stExist          nfsStatus = 17
+	stNoSpace        nfsStatus = 28
+	stStale          nfsStatus = 70
+	stDelay          nfsStatus = 10008
+	stDenied         nfsStatus = 10010
+	stGrace          nfsStatus = 10013
+	stBadSession     nfsStatus = 10052
+	stStaleClientID  nfsStatus = 10022
+	stSeqMisordered  nfsStatus = 10063
+	stDeadSession    nfsStatus = 10078
+	stOpIllegal      nfsStatus = 10044
+	stNoXattr        nfsStatus = 10095
+	stLost           nfsStatus = 1 << 30 // simulation only: the session was lost and the outcome is unknown
+	stMalformed      nfsStatus = 1<<30 + 1
+	statusBroken     nfsStatus = 1<<30 + 2
+	maxOpaque                  = 1 << 20
+	attrSize                   = 4
+	attrFileHandle             = 19
+	stateIDBytes               = 16
+	sessionIDBytes             = 16
+	exchangeNonPNFS            = 0x10000
+	anonymousStateID           = "\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"
 )
+
+// Values of arguments (RFC 8881 section 18).
+const (
+	shareRead         = 1
+	shareBoth         = 3
+	wantNoDelegation  = 0x400
+	writeLock         = 2
+	blockingWriteLock = 4
+	fileSync          = 2 // in NFSv3 too
+	callbackProgram   = 0x40000000
+)
+
+// bitmap appends a bitmap with one attribute, whose number is below 32.
+func (c *compound) bitmap(attr uint32) {
+	c.Uint32(1) // number of words
+	c.Uint32(1 << attr)
+}
 
 func (c *compound) putFH(fh string) *compound {
 	c.op(opPutFH)
@@ -406,6 +473,7 @@ func (c *compound) putFH(fh string) *compound {
 	return c
 }
 
+// named begins an operation whose first argument is a name.
 func (c *compound) named(op uint32, name string) *compound {
 	c.op(op)
 	c.String(name)
@@ -415,23 +483,23 @@ func (c *compound) named(op uint32, name string) *compound {
 // results iterates over a COMPOUND reply.
 type results struct {
 	*xdr.Decoder
-	all  status // of the whole compound
+	all  nfsStatus // of the whole compound
 	left int
-	last status
+	last nfsStatus
 	// delegation is the stateid of the delegation granted by an OPEN.
 	delegation string
 }
 
-func parseResults(b []byte) *results {
-	r := &results{Decoder: xdr.NewDecoder(b)}
-	r.all = status(r.Uint32())
-	r.Opaque(1024)
-	r.left = r.Count(1000, 8)
-	return r
+func parseResults(data []byte) *results {
+	reply := &results{Decoder: xdr.NewDecoder(data)}
+	reply.all = nfsStatus(reply.Uint32())
+	reply.Opaque(1024) // tag
+	reply.left = reply.Count(1000, 8)
+	return reply
 }
 
 // next reads the header of the next operation's result.
-func (r *results) next(op uint32) status {
+func (r *results) next(op uint32) nfsStatus {
 	if r.last != stOK {
 		return r.last
 	}
@@ -439,17 +507,19 @@ func (r *results) next(op uint32) status {
 		r.last = stMalformed
 		return r.last
 	}
+
 	r.left--
-	got, st := r.Uint32(), status(r.Uint32())
+	got := r.Uint32()
+	status := nfsStatus(r.Uint32())
 	if got != op || r.Err() != nil {
-		st = stMalformed
+		status = stMalformed
 	}
-	r.last = st
-	return st
+	r.last = status
+	return status
 }
 
 // skip reads results without a body.
-func (r *results) skip(ops ...uint32) status {
+func (r *results) skip(ops ...uint32) nfsStatus {
 	for _, op := range ops {
 		r.next(op)
 	}
@@ -464,22 +534,28 @@ func (r *results) getFH() string {
 }
 
 func (r *results) changeInfo() {
-	r.Bool()
-	r.Uint64()
-	r.Uint64()
+	r.Bool()   // atomic
+	r.Uint64() // before
+	r.Uint64() // after
+}
+
+func (r *results) skipBitmap() {
+	for range r.Count(8, 4) {
+		r.Uint32()
+	}
 }
 
 // check converts a decoding error to a status. A call whose session was lost has no reply.
-func (r *results) check() status {
+func (r *results) check() nfsStatus {
 	if r.last != stLost && r.Err() != nil {
 		return stMalformed
 	}
 	return r.last
 }
 
-// session is a client's session state. The session may not exist yet.
-type session struct {
-	c        *client
+// clientSession is a client's session state. The session may not exist yet.
+type clientSession struct {
+	client   *simClient
 	id       string // "" while there is none
 	clientID uint64
 	// generation counts sessions.
@@ -496,75 +572,101 @@ type session struct {
 // delegations.
 const slotCount = 3
 
+// withinLease reports whether the lease was renewed less than a lease period ago.
+func (ss *clientSession) withinLease() bool {
+	world := ss.client.world
+	return world.now-ss.renewed < int64(world.cfg.Lease)
+}
+
+// protects reports whether the client may rely on state that it got in the given generation.
+func (ss *clientSession) protects(generation int) bool {
+	return ss.generation == generation && ss.id != "" && ss.withinLease()
+}
+
 // ready calls fn once a session exists.
-func (ss *session) ready(fn func()) {
+func (ss *clientSession) ready(fn func()) {
 	if ss.id != "" {
 		fn()
 		return
 	}
+
 	ss.waiting = append(ss.waiting, fn)
 	ss.make()
 }
 
-func (ss *session) make() {
+// make starts to establish a session, unless that is under way.
+func (ss *clientSession) make() {
 	if ss.making {
 		return
 	}
+
 	ss.making = true
-	if ss.c.v40 {
+	if ss.client.v40 {
 		ss.setClientID()
 	} else {
 		ss.exchange()
 	}
 }
 
-func (ss *session) exchange() {
-	c := newCompound().op(opExchangeID)
-	c.Uint64(ss.verifier)
-	c.String(fmt.Sprintf("client %d", ss.c.num))
-	c.Uint32(exchangeNonPNFS)
-	c.Uint32(0)
-	c.Uint32(0)
-	ss.c.send(rpc.ProgNFS, 4, 1, c.Bytes(), func(b []byte) {
-		r := parseResults(b)
-		if st := r.next(opExchangeID); st != stOK {
-			ss.retry("EXCHANGE_ID", st, ss.exchange)
+// exchange gets a client ID, and continues with create.
+func (ss *clientSession) exchange() {
+	args := newCompound().op(opExchangeID)
+	args.Uint64(ss.verifier)
+	args.String(fmt.Sprintf("client %d", ss.client.num))
+	args.Uint32(exchangeNonPNFS)
+	args.Uint32(0) // SP4_NONE
+	args.Uint32(0) // no implementation ID
+
+	ss.client.sendCompound(args.Bytes(), func(data []byte) {
+		reply := parseResults(data)
+		if status := reply.next(opExchangeID); status != stOK {
+			ss.retry("EXCHANGE_ID", status, ss.exchange)
 			return
 		}
-		ss.clientID = r.Uint64()
-		seq := r.Uint32()
-		if st := r.check(); st != stOK {
-			ss.c.w.fail("client %d: EXCHANGE_ID: status %d", ss.c.num, st)
+
+		ss.clientID = reply.Uint64()
+		seq := reply.Uint32()
+		if status := reply.check(); status != stOK {
+			ss.client.world.fail("client %d: EXCHANGE_ID: status %d", ss.client.num, status)
 			return
 		}
 		ss.create(seq)
 	})
 }
 
-func (ss *session) create(seq uint32) {
-	c := newCompound().op(opCreateSession)
-	c.Uint64(ss.clientID)
-	c.Uint32(seq)
-	c.Uint32(2) // CREATE_SESSION4_FLAG_CONN_BACK_CHAN
-	for range 2 {
-		for _, v := range []uint32{0, 64 << 10, 64 << 10, 8 << 10, 16, slotCount + 1, 0} {
-			c.Uint32(v)
-		}
+// create creates the session, and continues with complete.
+func (ss *clientSession) create(seq uint32) {
+	args := newCompound().op(opCreateSession)
+	args.Uint64(ss.clientID)
+	args.Uint32(seq)
+	args.Uint32(2) // CREATE_SESSION4_FLAG_CONN_BACK_CHAN
+
+	for range 2 { // the fore channel and the back channel
+		args.Uint32(0)             // header padding
+		args.Uint32(64 << 10)      // largest request
+		args.Uint32(64 << 10)      // largest reply
+		args.Uint32(8 << 10)       // largest cached reply
+		args.Uint32(16)            // operations per request
+		args.Uint32(slotCount + 1) // slots
+		args.Uint32(0)             // no RDMA
 	}
-	c.Uint32(0x40000000)
-	c.Uint32(1)
-	c.Uint32(rpc.AuthNone)
-	ss.c.send(rpc.ProgNFS, 4, 1, c.Bytes(), func(b []byte) {
-		r := parseResults(b)
-		if st := r.next(opCreateSession); st != stOK {
+
+	args.Uint32(callbackProgram)
+	args.Uint32(1) // number of security flavors
+	args.Uint32(rpc.AuthNone)
+
+	ss.client.sendCompound(args.Bytes(), func(data []byte) {
+		reply := parseResults(data)
+		if status := reply.next(opCreateSession); status != stOK {
 			// The client ID may have expired, or a delayed duplicate EXCHANGE_ID may have replaced
 			// it.
-			ss.retry("CREATE_SESSION", st, ss.exchange)
+			ss.retry("CREATE_SESSION", status, ss.exchange)
 			return
 		}
-		id := string(r.Fixed(sessionIDBytes))
-		if st := r.check(); st != stOK {
-			ss.c.w.fail("client %d: CREATE_SESSION: status %d", ss.c.num, st)
+
+		id := string(reply.Fixed(sessionIDBytes))
+		if status := reply.check(); status != stOK {
+			ss.client.world.fail("client %d: CREATE_SESSION: status %d", ss.client.num, status)
 			return
 		}
 		ss.complete(id)
@@ -572,42 +674,48 @@ func (ss *session) create(seq uint32) {
 }
 
 // complete tells the server that nothing will be reclaimed, as the first request on slot 0.
-func (ss *session) complete(id string) {
-	c := newCompound().op(opSequence)
-	c.Fixed([]byte(id))
-	for _, v := range []uint32{1, 0, slotCount, 1} {
-		c.Uint32(v)
-	}
-	c.op(opReclaimComplete)
-	c.Bool(false)
-	began := ss.c.w.now
-	ss.c.send(rpc.ProgNFS, 4, 1, c.Bytes(), func(b []byte) {
-		r := parseResults(b)
-		r.next(opSequence)
-		if r.last == stBadSession || r.last == stDelay {
-			ss.c.w.after(20*msec, ss.exchange) // it has expired already, or is about to
+func (ss *clientSession) complete(id string) {
+	args := newCompound().op(opSequence)
+	args.Fixed([]byte(id))
+	args.Uint32(1)         // sequence number
+	args.Uint32(0)         // slot
+	args.Uint32(slotCount) // highest slot
+	args.Bool(cacheReply)
+
+	args.op(opReclaimComplete)
+	args.Bool(false) // for all file systems
+
+	began := ss.client.world.now
+	ss.client.sendCompound(args.Bytes(), func(data []byte) {
+		reply := parseResults(data)
+		reply.next(opSequence)
+		if reply.last == stBadSession || reply.last == stDelay {
+			ss.client.world.after(20*msec, ss.exchange) // it has expired already, or is about to
 			return
 		}
-		r.Fixed(sessionIDBytes)
-		for range 5 {
-			r.Uint32()
+
+		reply.Fixed(sessionIDBytes)
+		for range 5 { // the rest of SEQUENCE4resok
+			reply.Uint32()
 		}
-		r.next(opReclaimComplete)
-		if st := r.check(); st != stOK {
-			ss.c.w.fail("client %d: RECLAIM_COMPLETE: status %d", ss.c.num, st)
+		reply.next(opReclaimComplete)
+		if status := reply.check(); status != stOK {
+			ss.client.world.fail("client %d: RECLAIM_COMPLETE: status %d", ss.client.num, status)
 			return
 		}
+
 		ss.established(id, began)
 	})
 }
 
 // established resumes the processes that wait for a session. began is when its lease started.
-func (ss *session) established(id string, began int64) {
+func (ss *clientSession) established(id string, began int64) {
 	ss.id = id
 	ss.making = false
 	ss.renewed = began
 	ss.generation++
-	ss.c.w.oracle.begins(ss.c)
+	ss.client.world.oracle.begins(ss.client)
+
 	waiting := ss.waiting
 	ss.waiting = nil
 	for _, fn := range waiting {
@@ -615,37 +723,41 @@ func (ss *session) established(id string, began int64) {
 	}
 }
 
-func (ss *session) retry(what string, st status, fn func()) {
-	switch st {
+// retry schedules fn if the status is transient, and fails the run otherwise.
+func (ss *clientSession) retry(what string, status nfsStatus, fn func()) {
+	switch status {
 	case stDelay, stGrace, stStaleClientID, stSeqMisordered:
-		ss.c.w.after(20*msec, fn)
+		ss.client.world.after(20*msec, fn)
 	default:
-		ss.c.w.fail("client %d: %s: status %d", ss.c.num, what, st)
+		ss.client.world.fail("client %d: %s: status %d", ss.client.num, what, status)
 	}
 }
 
 // lost handles the server no longer recognizing the session. That is legitimate only after a full
 // lease period of silence.
-func (ss *session) lost(generation int, st status) {
-	w := ss.c.w
+func (ss *clientSession) lost(generation int, status nfsStatus) {
+	world := ss.client.world
 	if generation != ss.generation || ss.id == "" {
 		return
 	}
-	if w.now-ss.renewed < int64(w.cfg.Lease) {
-		w.fail("client %d loses its session (status %d) %d ms after it renewed its lease", ss.c.num, st, (w.now-ss.renewed)/msec)
+	if ss.withinLease() {
+		world.fail("client %d loses its session (status %d) %d ms after it renewed its lease",
+			ss.client.num, status, (world.now-ss.renewed)/msec)
 		return
 	}
-	w.note("session lost", uint64(ss.c.num))
-	w.stats.Expired++
+
+	world.note("session lost", uint64(ss.client.num))
+	world.stats.Expired++
 	ss.id = ""
 }
 
-// process is a thread on a client that makes one call at a time. It owns a slot of the session.
-type process struct {
-	c    *client
-	num  int
-	slot uint32
-	seq  uint32
+// clientProcess is a thread on a client that makes one call at a time. It owns a slot of the
+// session.
+type clientProcess struct {
+	client *simClient
+	num    int
+	slot   uint32
+	seq    uint32
 	// generation identifies the session to which seq and the state below belong.
 	generation int
 	opens      map[string]string // file handle -> stateid
@@ -657,17 +769,23 @@ type process struct {
 	rng        stream // for the current operation
 }
 
+// These say whether the server must keep the reply to a request for its retransmissions.
+const (
+	cacheReply = true
+	noCache    = false
+)
+
 // compound executes a COMPOUND exactly once. done receives the results after SEQUENCE, or results
 // with status stLost if the session was lost.
-func (p *process) compound(cache bool, build func(c *compound), done func(r *results)) {
-	p.c.session.ready(func() { p.inSession(cache, build, done) })
+func (p *clientProcess) compound(cache bool, build func(args *compound), done func(reply *results)) {
+	p.client.session.ready(func() { p.inSession(cache, build, done) })
 }
 
 // stateful is like compound, for requests that use the process's opens and locks. The request is
 // not sent if they were lost with the session.
-func (p *process) stateful(cache bool, build func(c *compound), done func(r *results)) {
-	p.c.session.ready(func() {
-		if p.renew() {
+func (p *clientProcess) stateful(cache bool, build func(args *compound), done func(reply *results)) {
+	p.client.session.ready(func() {
+		if stateLost := p.renew(); stateLost {
 			done(&results{last: stLost})
 			return
 		}
@@ -675,17 +793,19 @@ func (p *process) stateful(cache bool, build func(c *compound), done func(r *res
 	})
 }
 
-// renew resets the process if its client's session has changed.
-func (p *process) renew() bool {
-	ss := p.c.session
-	if p.generation == ss.generation {
+// renew resets the process if its client's session has changed, and reports whether it has.
+func (p *clientProcess) renew() bool {
+	session := p.client.session
+	if p.generation == session.generation {
 		return false
 	}
-	p.generation = ss.generation
+
+	p.generation = session.generation
 	p.seq = 0
 	if p.slot == 0 {
 		p.seq = 1 // RECLAIM_COMPLETE
 	}
+
 	p.opens = map[string]string{}
 	p.locks = map[string]string{}
 	p.owners = owners40{}
@@ -698,86 +818,107 @@ type request struct {
 	args       []byte
 	generation int // of the session
 	began      int64
-	build      func(c *compound)
+	build      func(args *compound)
 	cache      bool
-	done       func(r *results)
+	done       func(reply *results)
 }
 
-func (p *process) inSession(cache bool, build func(c *compound), done func(r *results)) {
-	if p.c.v40 {
+// inSession builds and sends a request on the process's slot. The session must exist.
+func (p *clientProcess) inSession(cache bool, build func(args *compound), done func(reply *results)) {
+	if p.client.v40 {
 		p.call40(cache, build, done)
 		return
 	}
-	ss := p.c.session
+
+	session := p.client.session
 	p.renew()
-	c := newCompound().op(opSequence)
-	c.client = p.c
-	c.Fixed([]byte(ss.id))
-	c.Uint32(p.seq + 1)
-	c.Uint32(p.slot)
-	c.Uint32(slotCount)
-	c.Bool(cache)
-	build(c)
-	p.c.w.logf("client %d slot %d seq %d cached %v: the next call", p.c.num, p.slot, p.seq+1, cache)
-	p.exchange(&request{args: c.Bytes(), generation: ss.generation, began: p.c.w.now, build: build, cache: cache, done: done})
+
+	args := newCompound().op(opSequence)
+	args.client = p.client
+	args.Fixed([]byte(session.id))
+	args.Uint32(p.seq + 1)
+	args.Uint32(p.slot)
+	args.Uint32(slotCount)
+	args.Bool(cache)
+	build(args)
+
+	p.client.world.logf("client %d slot %d seq %d cached %v: the next call", p.client.num, p.slot, p.seq+1, cache)
+	p.exchange(&request{
+		args:       args.Bytes(),
+		generation: session.generation,
+		began:      p.client.world.now,
+		build:      build,
+		cache:      cache,
+		done:       done,
+	})
 }
 
 // exchange sends a request until it has been executed or its session is lost.
-func (p *process) exchange(q *request) {
-	ss := p.c.session
-	ss.c.send(rpc.ProgNFS, 4, 1, q.args, func(b []byte) {
-		if q.generation != ss.generation {
-			q.done(&results{last: stLost})
+func (p *clientProcess) exchange(req *request) {
+	session := p.client.session
+	session.client.sendCompound(req.args, func(data []byte) {
+		if req.generation != session.generation {
+			req.done(&results{last: stLost})
 			return
 		}
-		r := parseResults(b)
-		switch st := r.next(opSequence); st {
+
+		reply := parseResults(data)
+		switch status := reply.next(opSequence); status {
 		case stOK:
 		case stDelay:
-			p.c.w.after(20*msec, func() { p.again(q) })
+			p.client.world.after(20*msec, func() { p.again(req) })
 			return
 		case stBadSession, stDeadSession:
-			ss.lost(q.generation, st)
-			q.done(&results{last: stLost})
+			session.lost(req.generation, status)
+			req.done(&results{last: stLost})
 			return
 		default:
-			p.c.w.fail("client %d slot %d: SEQUENCE %d: status %d", p.c.num, p.slot, p.seq+1, st)
+			p.client.world.fail("client %d slot %d: SEQUENCE %d: status %d", p.client.num, p.slot, p.seq+1, status)
 			return
 		}
-		id := string(r.Fixed(sessionIDBytes))
-		seq, slot := r.Uint32(), r.Uint32()
-		r.Uint32()
-		r.Uint32()
-		flags := r.Uint32()
+
+		id := string(reply.Fixed(sessionIDBytes))
+		seq := reply.Uint32()
+		slot := reply.Uint32()
+		reply.Uint32() // highest slot
+		reply.Uint32() // target highest slot
+		flags := reply.Uint32()
 		p.seq++
+
 		// Another process may have given the session up while this reply was on its way.
-		if (id != ss.id && ss.id != "") || seq != p.seq || slot != p.slot {
-			p.c.w.fail("client %d slot %d: the answer to request %d is for request %d of slot %d", p.c.num, p.slot, p.seq, seq, slot)
+		otherSession := id != session.id && session.id != ""
+		if otherSession || seq != p.seq || slot != p.slot {
+			p.client.world.fail("client %d slot %d: the answer to request %d is for request %d of slot %d",
+				p.client.num, p.slot, p.seq, seq, slot)
 			return
 		}
-		if flags&someStateExpired != 0 && ss.id != "" { // this client starts over rather than test its stateids
-			ss.verifier++
-			ss.lost(q.generation, stExpired)
-		}
+
 		if flags&someStateExpired != 0 {
-			q.done(&results{last: stLost})
+			// This client starts over rather than test its stateids.
+			if session.id != "" {
+				session.verifier++
+				session.lost(req.generation, stExpired)
+			}
+			req.done(&results{last: stLost})
 			return
 		}
-		ss.renewed = max(ss.renewed, q.began)
-		p.c.flagged(flags)
-		q.done(r)
+
+		session.renewed = max(session.renewed, req.began)
+		p.client.flagged(flags)
+		req.done(reply)
 	})
 }
 
 // again retries a request that the server was not ready for, unless the session has since been
 // lost.
-func (p *process) again(q *request) {
-	p.c.session.ready(func() {
-		if p.renew() {
-			q.done(&results{last: stLost})
+func (p *clientProcess) again(req *request) {
+	p.client.session.ready(func() {
+		if stateLost := p.renew(); stateLost {
+			req.done(&results{last: stLost})
 			return
 		}
-		q.began = p.c.w.now
-		p.exchange(q)
+
+		req.began = p.client.world.now
+		p.exchange(req)
 	})
 }

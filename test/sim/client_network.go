@@ -12,8 +12,8 @@ import (
 )
 
 // Clients use a separate network. A node can be cut off from it while still reaching the other
-// nodes, and another node must then lead. As in package node, package placement decides that from
-// the members' views of the client network.
+// nodes, and another node must then lead. As in package volumeserver, package placement decides
+// that from the members' views of the client network.
 
 // cable is the state of a node's link to the client network.
 type cable uint8
@@ -36,33 +36,36 @@ func (n *network) outside(a, b station) bool {
 	if (a < clientStations) == (b < clientStations) {
 		return false
 	}
+
 	if a < clientStations {
-		o := n.w.byID[uint64(a)]
-		return o != nil && !o.cable.sends()
+		sender := n.world.byID[uint64(a)]
+		return sender != nil && !sender.cable.sends()
 	}
-	o := n.w.byID[uint64(b)]
-	return o != nil && !o.cable.hears()
+	receiver := n.world.byID[uint64(b)]
+	return receiver != nil && !receiver.cable.hears()
 }
 
 // router is an address on the client network that always responds.
 var router = netip.AddrFrom4([4]byte{203, 0, 113, 254})
 
 // outer returns the node's own address on the client network.
-func (n *node) outer() netip.Addr { return netip.AddrFrom4([4]byte{203, 0, 113, byte(n.id)}) }
+func (n *simNode) outer() netip.Addr { return netip.AddrFrom4([4]byte{203, 0, 113, byte(n.id)}) }
 
 // reaches reports whether the node gets a response from an address on the client network.
-func (n *node) reaches(ip netip.Addr) bool {
+func (n *simNode) reaches(ip netip.Addr) bool {
 	if n.cable != plugged {
 		return false
 	}
-	for _, o := range n.w.nodes {
-		if o.outer() == ip {
-			return o.cable == plugged && o.up != nil
+
+	for _, other := range n.world.nodes {
+		if other.outer() == ip {
+			return other.cable == plugged && other.up != nil
 		}
 	}
-	for _, c := range n.w.clients {
-		if c.addr == ip {
-			return !c.sleeping && !n.w.net.blocked(station(n.id), c.station()) && !n.w.net.blocked(c.station(), station(n.id))
+
+	for _, client := range n.world.clients {
+		if client.addr == ip {
+			return !client.sleeping && !n.world.net.blockedEitherWay(station(n.id), client.station())
 		}
 	}
 	return ip == router
@@ -80,7 +83,7 @@ type clientPathState struct {
 	lowPriority bool
 }
 
-// These timings match package node.
+// These timings match package monitor.
 const (
 	settleTime    = 2 * sec        // how long other nodes take to report whether the address responds
 	evidenceTime  = 700 * msec     // how long clients have to prove their presence
@@ -90,25 +93,54 @@ const (
 
 // probeClientNetwork periodically probes the client network, reports the result, and transfers
 // leadership if another member has better connectivity.
-func (l *serverProcess) probeClientNetwork() {
-	l.after(int64(probeInterval), l.probeClientNetwork)
-	if l.gate == nil || l.failed != nil {
+func (sp *serverProcess) probeClientNetwork() {
+	sp.after(int64(probeInterval), sp.probeClientNetwork)
+	if sp.gate == nil || sp.failed != nil {
 		return
 	}
-	a, n := &l.clientPathState, l.n
-	if a.network == nil {
-		a.network = reach.NewNetwork()
+
+	state := &sp.clientPathState
+	node := sp.node
+	if state.network == nil {
+		state.network = reach.NewNetwork()
 	}
-	targets := l.targets()
-	a.network.Want(volumeID, targets)
-	for _, ip := range a.network.NextProbes() {
-		if n.reaches(ip) {
-			a.network.RecordReply(ip)
+
+	targets := sp.targets()
+	state.network.Want(volumeID, targets)
+	for _, ip := range state.network.NextProbes() {
+		if node.reaches(ip) {
+			state.network.RecordReply(ip)
 		}
 	}
-	self := reach.Leader{Up: n.cable != unplugged, Own: []reach.ID{reach.IDOf(n.outer())}}
+
+	self := sp.probeResults(targets)
+	sp.view = reach.View{Up: self.Up, Answer: sp.askAddress(), Own: self.Own, Reached: self.Reached}
+
+	state.obstacles = state.history.Obstacles(sp.monotonic())
+	if !self.Up {
+		state.obstacles |= placement.NoCarrier
+	} else if len(self.Reached)+len(self.Doubtful) == 0 {
+		state.obstacles |= placement.Isolated
+	}
+
+	lowPriority := state.obstacles != 0
+	sp.sendReport()
+	sp.turn(func(member *core.Core, _ int64) {
+		if lowPriority != state.lowPriority {
+			state.lowPriority = lowPriority
+			member.SetLowPriority(lowPriority || node.marked)
+		}
+	})
+
+	sp.observe(&self)
+	sp.place()
+}
+
+// probeResults sorts the targets by what their probes have shown.
+func (sp *serverProcess) probeResults(targets []netip.Addr) reach.Leader {
+	self := reach.Leader{Up: sp.node.cable != unplugged, Own: []reach.ID{reach.IDOf(sp.node.outer())}}
 	for _, ip := range targets {
-		switch a.network.State(ip) {
+		switch sp.clientPathState.network.State(ip) {
 		case reach.Reached:
 			self.Reached = append(self.Reached, reach.IDOf(ip))
 		case reach.Doubtful:
@@ -117,98 +149,92 @@ func (l *serverProcess) probeClientNetwork() {
 			self.Lost = append(self.Lost, reach.IDOf(ip))
 		}
 	}
-	l.view = reach.View{Up: self.Up, Answer: l.askAddress(), Own: self.Own, Reached: self.Reached}
-	a.obstacles = a.history.Obstacles(l.monotonic())
-	if !self.Up {
-		a.obstacles |= placement.NoCarrier
-	} else if len(self.Reached)+len(self.Doubtful) == 0 {
-		a.obstacles |= placement.Isolated
-	}
-	lowPriority := a.obstacles != 0
-	l.sendReport()
-	l.turn(func(member *core.Core, _ int64) {
-		if lowPriority != a.lowPriority {
-			a.lowPriority = lowPriority
-			member.SetLowPriority(lowPriority || n.marked)
-		}
-	})
-	l.observe(&self)
-	l.place()
+	return self
 }
 
 // sendReport sends the leader the process's view of the client network and of its disk.
-func (l *serverProcess) sendReport() {
-	r := l.fitness()
-	r.Space = l.diskShare.space
-	l.manual.Core.SetReport(r.Encode())
+func (sp *serverProcess) sendReport() {
+	report := sp.fitness()
+	report.Space = sp.diskShare.space
+	sp.manual.Core.SetReport(report.Encode())
 }
 
 // targets returns the addresses to probe to assess a node's connectivity.
-func (l *serverProcess) targets() []netip.Addr {
+func (sp *serverProcess) targets() []netip.Addr {
 	all := []netip.Addr{router}
-	for _, o := range l.w.nodes {
-		if o != l.n && !o.witness() {
-			all = append(all, o.outer())
+	for _, other := range sp.world.nodes {
+		if other != sp.node && !other.witness() {
+			all = append(all, other.outer())
 		}
 	}
-	for _, c := range l.w.clients[:min(maxTargets, len(l.w.clients))] {
-		all = append(all, c.addr)
+	for _, client := range sp.world.clients[:min(maxTargets, len(sp.world.clients))] {
+		all = append(all, client.addr)
 	}
 	return all
 }
 
 // askAddress probes the volume's address as a client would, unless this node holds it.
-func (l *serverProcess) askAddress() reach.Answer {
-	a, holder := &l.clientPathState, l.w.addressHolder()
-	if holder == nil || holder == l.n {
-		a.questions = reach.ProbeHistory{}
+func (sp *serverProcess) askAddress() reach.Answer {
+	state := &sp.clientPathState
+	holder := sp.world.addressHolder()
+	if holder == nil || holder == sp.node {
+		state.questions = reach.ProbeHistory{}
 		return reach.NotAsked
 	}
-	a.questions.Record(l.n.cable == plugged && holder.cable == plugged && holder.pausedUntil <= l.w.now)
-	return a.questions.Answer()
+
+	answered := sp.node.cable == plugged && holder.cable == plugged && holder.pausedUntil <= sp.world.now
+	state.questions.Record(answered)
+	return state.questions.Answer()
 }
 
 // observe adds leader-only information to the process's view of the client network.
-func (l *serverProcess) observe(self *reach.Leader) {
-	a := &l.clientPathState
-	if l.phase() != serving.Serving {
-		a.since = 0
-		a.doubtful = 0
-		a.observation = nil
+func (sp *serverProcess) observe(self *reach.Leader) {
+	state := &sp.clientPathState
+	if sp.phase() != serving.Serving {
+		state.since = 0
+		state.doubtful = 0
+		state.observation = nil
 		return
 	}
-	if a.since == 0 {
-		a.since = l.w.now
+
+	if state.since == 0 {
+		state.since = sp.world.now
 	}
-	self.Settled = l.w.now-a.since > settleTime
-	doubt := len(self.Lost)+len(self.Doubtful) > 0 || slices.ContainsFunc(l.manual.Core.Status(l.n.clock()).Peers, func(p core.PeerStatus) bool {
-		r, _ := peerreport.Decode(p.Report)
-		view, _ := reach.DecodeView([]byte(r.View))
-		return view.Answer == reach.Silent
-	})
-	self.Clients = l.evidence(doubt && self.Up)
-	a.observation = &reach.Observation{Leader: *self}
+	self.Settled = sp.world.now-state.since > settleTime
+
+	doubt := len(self.Lost)+len(self.Doubtful) > 0 || slices.ContainsFunc(sp.raftStatus().Peers, findsAddressSilent)
+	self.Clients = sp.evidence(doubt && self.Up)
+	state.observation = &reach.Observation{Leader: *self}
+}
+
+// findsAddressSilent reports whether a peer gets no response from the volume's address.
+func findsAddressSilent(peer core.PeerStatus) bool {
+	report, _ := peerreport.Decode(peer.Report)
+	view, _ := reach.DecodeView([]byte(report.View))
+	return view.Answer == reach.Silent
 }
 
 // evidence reports whether the connected clients are present.
-func (l *serverProcess) evidence(doubt bool) reach.Clients {
-	a := &l.clientPathState
+func (sp *serverProcess) evidence(doubt bool) reach.Clients {
+	state := &sp.clientPathState
 	if !doubt {
-		a.doubtful = 0
+		state.doubtful = 0
 		return reach.NoClients
 	}
-	if a.doubtful == 0 {
-		a.doubtful = l.w.now
+	if state.doubtful == 0 {
+		state.doubtful = sp.world.now
 	}
-	for _, c := range l.serve.conns {
-		if l.n.reaches(c.client.addr) {
+
+	for _, conn := range sp.serve.conns {
+		if sp.node.reaches(conn.client.addr) {
 			return reach.ClientsHeard
 		}
 	}
+
 	switch {
-	case len(l.serve.conns) == 0:
+	case len(sp.serve.conns) == 0:
 		return reach.NoClients
-	case l.w.now-a.doubtful < evidenceTime:
+	case sp.world.now-state.doubtful < evidenceTime:
 		return reach.ClientsAsked
 	}
 	return reach.ClientsSilent

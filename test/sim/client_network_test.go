@@ -12,7 +12,7 @@ func TestCutOffFromClients(t *testing.T) {
 	for c, limit := range map[cable]time.Duration{unplugged: 1500 * time.Millisecond, cut: 3 * time.Second, mute: 3 * time.Second, deaf: 3 * time.Second} {
 		t.Run([...]string{"plugged", "unplugged", "cut", "mute", "deaf"}[c], func(t *testing.T) {
 			w := New(Config{Seed: 1, Nodes: 3, Kind: Fixed, Faults: &Faults{Interval: time.Hour, RetainBytes: 64 << 10}, Duration: 20 * time.Second, Off: FaultNames()})
-			var cuts []*node
+			var cuts []*simNode
 			calls, at, longest := 0, int64(0), int64(0)
 			leaders := 0
 			var look func()
@@ -23,8 +23,8 @@ func TestCutOffFromClients(t *testing.T) {
 				case !w.chaos || l == nil || w.now < w.began+3*sec:
 				case len(cuts) == 3 || (at > 0 && w.stats.Calls < calls+20 && w.now < at+10*sec):
 				case len(cuts) < 2 || (len(cuts) == 2 && w.now > at+3*sec):
-					l.n.cable = c
-					cuts = append(cuts, l.n)
+					l.node.cable = c
+					cuts = append(cuts, l.node)
 					calls, at = w.stats.Calls, w.now
 				}
 				if len(cuts) == 3 && leaders == 0 {

@@ -11,7 +11,7 @@ import (
 // cuts lists files that are written in blocks, truncated, extended and hole-punched, and are read
 // whole. Removed data must not reappear. One file has blocks so small that the volume stores it
 // inline with the metadata until it grows.
-var cuts = []file{
+var cuts = []simFile{
 	{name: "short", blockBytes: 1500, blocks: cutBlocks},
 	{name: "long", blockBytes: 5000, blocks: cutBlocks},
 	{name: "wide", blockBytes: 9000, blocks: cutBlocks},
@@ -74,7 +74,8 @@ var cutModel = porcupine.Model{
 
 func (s *cutState) write(block int, value uint64) {
 	s.halves = max(s.halves, 2*(block+1))
-	s.values[block], s.half[block] = value, false
+	s.values[block] = value
+	s.half[block] = false
 }
 
 func (s *cutState) size(halves int) {
@@ -87,151 +88,155 @@ func (s *cutState) zero(halves, block int) {
 	for i := range block + 1 {
 		switch left := halves - 2*i; {
 		case left <= 0:
-			s.values[i], s.half[i] = 0, false
+			s.values[i] = 0
+			s.half[i] = false
 		case left == 1:
 			s.half[i] = s.values[i] != 0
 		}
 	}
 }
 
-// parseCut decodes the bytes of file f. It returns false if they are not a possible content of f.
-func parseCut(f *file, b []byte) (s cutState, ok bool) {
-	half := f.blockBytes / 2
-	if len(b)%half != 0 || len(b) > cutBlocks*f.blockBytes {
-		return s, false
+// parseCut decodes the bytes of a file. It returns false if they are not a possible content.
+func parseCut(file *simFile, data []byte) (state cutState, ok bool) {
+	half := file.blockBytes / 2
+	if len(data)%half != 0 || len(data) > cutBlocks*file.blockBytes {
+		return state, false
 	}
-	s.halves = len(b) / half
-	whole := make([]byte, cutBlocks*f.blockBytes)
-	copy(whole, b)
+	state.halves = len(data) / half
+
+	whole := make([]byte, cutBlocks*file.blockBytes)
+	copy(whole, data)
 	for i := range cutBlocks {
-		block := whole[i*f.blockBytes:][:f.blockBytes]
-		v, ok := valueOf(block, f.blockBytes)
+		block := whole[i*file.blockBytes:][:file.blockBytes]
+		value, ok := valueOf(block, file.blockBytes)
 		if !ok {
 			// The second half must then be zeros, since it is from a different block than the
 			// first.
 			var first uint64
 			if first, ok = valueOf(block[:half], half); !ok {
-				return s, false
+				return state, false
 			}
 			for _, c := range block[half:] {
 				if c != 0 {
-					return s, false
+					return state, false
 				}
 			}
-			v = first
-			s.half[i] = true
+
+			value = first
+			state.half[i] = true
 		}
-		s.values[i] = v
+		state.values[i] = value
 	}
-	return s, true
+	return state, true
 }
 
-func cutKey(f *file) string { return "cuts " + f.name }
+func cutKey(file *simFile) string { return "cuts " + file.name }
 
-// cut performs an operation on f.
-func (p *process) cut(f *file, then func()) {
-	o := &p.c.w.oracle
+// cut performs an operation on a file.
+func (p *clientProcess) cut(file *simFile, then func()) {
+	oracle := &p.client.world.oracle
 	var op cutOp
-	switch k := p.rng.IntN(10); {
-	case k < 4:
-		o.values++
-		op = cutOp{kind: cutWrite, block: p.rng.IntN(cutBlocks), value: o.values}
-	case k < 7:
+	switch roll := p.rng.IntN(10); {
+	case roll < 4:
+		op = cutOp{kind: cutWrite, block: p.rng.IntN(cutBlocks), value: oracle.newValue()}
+	case roll < 7:
 		op = cutOp{kind: cutSize, halves: p.rng.IntN(2*cutBlocks + 1)}
-	case k < 8 && !p.c.v3 && !p.c.v40:
+	case roll < 8 && p.client.hasSessions():
 		block := p.rng.IntN(cutBlocks)
 		op = cutOp{kind: cutPunch, block: block, halves: p.rng.IntN(2*block + 2)}
 	default:
-		p.readCut(f, then)
+		p.readCut(file, then)
 		return
 	}
-	p.stateFor(f, func(id string) {
+
+	p.stateFor(file, func(id string) {
 		if id == "" {
 			then() // nothing was sent
 			return
 		}
-		h := o.begin(p, cutKey(f), op)
-		done := p.changed(h, op.kind.String()+" "+f.name, cutOp{}, then)
-		at := uint64(op.halves * f.blockBytes / 2)
+
+		pending := oracle.begin(p, cutKey(file), op)
+		done := p.changed(pending, op.kind.String()+" "+file.name, cutOp{}, then)
+		at := uint64(op.halves * file.blockBytes / 2)
 		switch {
 		case op.kind == cutWrite:
-			p.write(f, id, op.block, contentOf(op.value, f.blockBytes), done)
-		case p.c.v3:
-			p.setSize3(f, at, done)
+			p.write(file, id, op.block, contentOf(op.value, file.blockBytes), done)
+		case p.client.v3:
+			p.setSize3(file, at, done)
 		case op.kind == cutPunch:
-			p.punch(f, id, at, uint64((op.block+1)*f.blockBytes)-at, done)
+			p.punch(file, id, at, uint64((op.block+1)*file.blockBytes)-at, done)
 		default:
-			p.setSize4(f, id, at, done)
+			p.setSize4(file, id, at, done)
 		}
 	})
 }
 
-// readCut reads the whole of f.
-func (p *process) readCut(f *file, then func()) {
-	h := p.c.w.oracle.begin(p, cutKey(f), cutOp{kind: cutRead})
-	p.read(f, 0, cutBlocks*f.blockBytes, func(b []byte, st status) {
+// readCut reads the whole of a file.
+func (p *clientProcess) readCut(file *simFile, then func()) {
+	pending := p.client.world.oracle.begin(p, cutKey(file), cutOp{kind: cutRead})
+	p.read(file, 0, cutBlocks*file.blockBytes, func(data []byte, status nfsStatus) {
 		switch {
-		case st == stLost:
-			h.drop()
+		case status == stLost:
+			pending.drop()
 			then()
 			return
-		case st != stOK:
-			p.unexpected("READ "+f.name, st)
+		case status != stOK:
+			p.unexpected("READ "+file.name, status)
 			return
 		}
-		s, ok := parseCut(f, b)
-		if p.garbled(ok, "from "+f.name) {
-			h.drop()
+
+		state, ok := parseCut(file, data)
+		if p.garbled(ok, "from "+file.name) {
+			pending.drop()
 			then()
 			return
 		}
-		h.end(cutOp{state: s})
+
+		pending.end(cutOp{state: state})
 		then()
 	})
 }
 
-func (p *process) setSize4(f *file, id string, size uint64, done func(st status)) {
-	p.stateful(true, func(c *compound) {
-		c.putFH(f.fh).op(opSetAttr)
-		c.Fixed([]byte(id))
-		c.Uint32(1)
-		c.Uint32(1 << attrSize)
+func (p *clientProcess) setSize4(file *simFile, id string, size uint64, done func(status nfsStatus)) {
+	p.stateful(cacheReply, func(args *compound) {
+		args.putFH(file.fh).op(opSetAttr)
+		args.Fixed([]byte(id))
+		args.bitmap(attrSize)
+
 		var e xdr.Encoder
 		e.Uint64(size)
-		c.Opaque(e.Bytes())
-	}, func(r *results) {
-		if r.skip(opPutFH, opSetAttr) == stOK {
-			for range r.Count(8, 4) {
-				r.Uint32()
-			}
+		args.Opaque(e.Bytes())
+	}, func(reply *results) {
+		if reply.skip(opPutFH, opSetAttr) == stOK {
+			reply.skipBitmap()
 		}
-		done(r.check())
+		done(reply.check())
 	})
 }
 
-func (p *process) setSize3(f *file, size uint64, done func(st status)) {
-	p.call3(2, func(e *xdr.Encoder) {
-		e.String(f.fh)
+func (p *clientProcess) setSize3(file *simFile, size uint64, done func(status nfsStatus)) {
+	p.call3(proc3SetAttr, func(e *xdr.Encoder) {
+		e.String(file.fh)
 		for range 3 { // mode, owner and group are unchanged
 			e.Uint32(0)
 		}
-		e.Bool(true)
+		e.Bool(true) // the size is set
 		e.Uint64(size)
 		for range 3 { // both times are unchanged, and there is no guard
 			e.Uint32(0)
 		}
-	}, func(st status, d *xdr.Decoder) { done(st) })
+	}, func(status nfsStatus, d *xdr.Decoder) { done(status) })
 }
 
-func (p *process) punch(f *file, id string, off, length uint64, done func(st status)) {
-	p.stateful(true, func(c *compound) {
-		c.minorVersion(2)
-		c.putFH(f.fh).op(opDeallocate)
-		c.Fixed([]byte(id))
-		c.Uint64(off)
-		c.Uint64(length)
-	}, func(r *results) {
-		r.skip(opPutFH, opDeallocate)
-		done(r.check())
+func (p *clientProcess) punch(file *simFile, id string, off, length uint64, done func(status nfsStatus)) {
+	p.stateful(cacheReply, func(args *compound) {
+		args.minorVersion(2)
+		args.putFH(file.fh).op(opDeallocate)
+		args.Fixed([]byte(id))
+		args.Uint64(off)
+		args.Uint64(length)
+	}, func(reply *results) {
+		reply.skip(opPutFH, opDeallocate)
+		done(reply.check())
 	})
 }

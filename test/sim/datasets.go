@@ -48,7 +48,7 @@ type listedFile struct {
 
 // administrator holds the model of the datasets.
 type administrator struct {
-	w      *World
+	world  *World
 	rng    stream
 	serial int
 	// snapshots holds what each snapshot must show, by path and name. clones holds what each clone
@@ -70,167 +70,216 @@ type administrator struct {
 
 // drawAdministrator decides whether the run has an administrator.
 func (w *World) drawAdministrator() {
-	a := &administrator{
-		w: w, rng: w.stream("administrator"), snapshots: map[string]map[string]listing{}, clones: map[string]listing{}, takenAt: map[string]uint64{},
-		batches: map[string][][]snapdiff.Change{}, results: map[string]listing{}, based: map[string]string{}, targets: map[string]string{}, locks: map[string]int64{},
+	admin := &administrator{
+		world:     w,
+		rng:       w.stream("administrator"),
+		snapshots: map[string]map[string]listing{},
+		clones:    map[string]listing{},
+		takenAt:   map[string]uint64{},
+		batches:   map[string][][]snapdiff.Change{},
+		results:   map[string]listing{},
+		based:     map[string]string{},
+		targets:   map[string]string{},
+		locks:     map[string]int64{},
 	}
-	switch m := w.cfg.Mutation; {
-	case m == ForgetVersions, m == SkipReclaim, m == MiscountUsage, w.administered && w.rack == nil && a.rng.chance(administerChance):
-		w.admin = a
+
+	needed := slices.Contains([]Mutation{ForgetVersions, SkipReclaim, MiscountUsage}, w.cfg.Mutation)
+	possible := w.administered && w.rack == nil
+	if needed || (possible && admin.rng.chance(administerChance)) {
+		w.admin = admin
 	}
 }
 
 // list reads a tree. It returns false if some of it cannot be read now. numbered holds the
 // files by inode number, which different files or versions must not share.
-func (a *administrator) list(v *volume.Volume, top string, numbered map[uint64]listedFile) (all listing, ok bool) {
+func (a *administrator) list(vol *volume.Volume, top string, numbered map[uint64]listedFile) (all listing, ok bool) {
 	all = listing{}
-	var walk func(tx *volume.Tx, p string, n *schema.Inode) bool
-	walk = func(tx *volume.Tx, p string, n *schema.Inode) bool {
-		f := listedFile{typ: n.Type, mode: n.Mode, size: n.Size, mtime: n.Mtime}
-		names, errno := tx.Tree.Xattrs(nil, n)
-		for _, name := range names {
-			value, failed := tx.Tree.Xattr(nil, n, name)
-			f.attr = f.attr + name + string(value)
-			errno = max(errno, failed)
+	var walk func(tx *volume.Tx, relative string, inode *schema.Inode) bool
+	walk = func(tx *volume.Tx, relative string, inode *schema.Inode) bool {
+		listed, entries, readable := listFile(tx, inode)
+		if !readable {
+			return false
 		}
-		var entries []schema.DirEntry
-		var failed nfsstatus.Status
-		if n.Type == schema.TypeDir {
-			_, failed = tx.Tree.ReadDir(n, 0, func(e schema.DirEntry) bool { entries = append(entries, e); return true })
-		} else {
-			buf := make([]byte, min(n.Size, 1<<20))
-			count := 0
-			count, _, failed = tx.Files.Read(n, 0, buf)
-			if count < len(buf) {
+
+		all[relative] = listed
+		if other, ok := numbered[inode.Number()]; ok && other != listed {
+			a.world.fail("%s%s has the inode number of a different file", top, relative)
+		}
+		numbered[inode.Number()] = listed
+
+		for _, entry := range entries {
+			child, status := tx.Inode(entry.Ino, entry.Gen)
+			if status != nfsstatus.OK || !walk(tx, relative+"/"+entry.Name, child) {
 				return false
 			}
-			f.data = string(buf)
 		}
-		all[p] = f
-		if errno == nfsstatus.OK && failed == nfsstatus.OK {
-			if other, ok := numbered[n.Number()]; ok && other != f {
-				a.w.fail("%s%s has the inode number of a different file", top, p)
-			}
-			numbered[n.Number()] = f
-		}
-		return errno == nfsstatus.OK && failed == nfsstatus.OK && !slices.ContainsFunc(entries, func(e schema.DirEntry) bool {
-			child, errno := tx.Inode(e.Ino, e.Gen)
-			return errno != nfsstatus.OK || !walk(tx, p+"/"+e.Name, child)
-		})
+		return true
 	}
-	v.View(func(tx *volume.Tx) {
-		n, errno := tx.Inode(schema.RootIno, 0)
+
+	vol.View(func(tx *volume.Tx) {
+		inode, status := tx.Inode(schema.RootIno, 0)
 		for name := range strings.SplitSeq(top[1:], "/") {
-			if errno == nfsstatus.OK {
-				n, errno = tx.Tree.Lookup(nil, n, name)
+			if status != nfsstatus.OK {
+				return
 			}
+			inode, status = tx.Tree.Lookup(nil, inode, name)
 		}
-		ok = errno == nfsstatus.OK && walk(tx, "", n)
+		ok = status == nfsstatus.OK && walk(tx, "", inode)
 	})
 	return all, ok
 }
 
+// listFile reads a file, or a directory and its entries. It reports whether all of it was readable.
+func listFile(tx *volume.Tx, inode *schema.Inode) (listedFile, []schema.DirEntry, bool) {
+	listed := listedFile{typ: inode.Type, mode: inode.Mode, size: inode.Size, mtime: inode.Mtime}
+
+	names, status := tx.Tree.Xattrs(nil, inode)
+	readable := status == nfsstatus.OK
+	for _, name := range names {
+		value, status := tx.Tree.Xattr(nil, inode, name)
+		listed.attr += name + string(value)
+		if status != nfsstatus.OK {
+			readable = false
+		}
+	}
+
+	if inode.Type == schema.TypeDir {
+		var entries []schema.DirEntry
+		_, status := tx.Tree.ReadDir(inode, 0, func(entry schema.DirEntry) bool {
+			entries = append(entries, entry)
+			return true
+		})
+		return listed, entries, readable && status == nfsstatus.OK
+	}
+
+	buf := make([]byte, min(inode.Size, 1<<20))
+	count, _, status := tx.Files.Read(inode, 0, buf)
+	if count < len(buf) {
+		return listed, nil, false
+	}
+	listed.data = string(buf)
+	return listed, nil, readable && status == nfsstatus.OK
+}
+
 // applied updates the model for an entry that the reference has just applied.
 func (a *administrator) applied(entry, reply []byte) {
-	var e volume.Entry
-	var c dataset.Command
-	if volume.DecodeEntry(entry, &e) != nil || e.Kind != volume.EntryDataset || volume.Outcome(reply) != nil || json.Unmarshal(e.Payload, &c) != nil {
+	var decoded volume.Entry
+	if volume.DecodeEntry(entry, &decoded) != nil || decoded.Kind != volume.EntryDataset {
 		return
 	}
-	note := func(p, name string, l listing) {
-		if a.snapshots[p] == nil {
-			a.snapshots[p] = map[string]listing{}
-		}
-		a.snapshots[p][name] = l
+
+	var command dataset.Command
+	if volume.Outcome(reply) != nil || json.Unmarshal(decoded.Payload, &command) != nil {
+		return
 	}
-	a.w.stats.Commands++
+
+	note := func(dir, name string, files listing) {
+		if a.snapshots[dir] == nil {
+			a.snapshots[dir] = map[string]listing{}
+		}
+		a.snapshots[dir][name] = files
+	}
+
+	a.world.stats.Commands++
 	switch {
-	case c.CreateSnapshot != nil:
-		p := c.CreateSnapshot.Paths[0]
-		l, ok := a.list(a.w.oracle.reference, p, map[uint64]listedFile{})
+	case command.CreateSnapshot != nil:
+		dir := command.CreateSnapshot.Paths[0]
+		files, ok := a.list(a.world.oracle.reference, dir, map[uint64]listedFile{})
 		if !ok {
-			a.w.fail("%s cannot be read after a snapshot", p)
+			a.world.fail("%s cannot be read after a snapshot", dir)
 		}
-		note(p, c.CreateSnapshot.Name, l)
-		a.takenAt[c.CreateSnapshot.Name] = a.w.oracle.reference.Applied()
-	case c.LockSnapshot != nil:
-		a.locks[c.LockSnapshot.Name] = c.LockSnapshot.Until
-	case c.Unlock != nil:
-		maps.DeleteFunc(a.locks, func(_ string, until int64) bool { return until <= c.Unlock.Now })
-	case c.DeleteSnapshot != nil:
-		if a.locks[c.DeleteSnapshot.Name] != 0 {
-			a.w.fail("the locked snapshot %s was deleted", c.DeleteSnapshot.Name)
+		note(dir, command.CreateSnapshot.Name, files)
+		a.takenAt[command.CreateSnapshot.Name] = a.world.oracle.reference.Applied()
+	case command.LockSnapshot != nil:
+		a.locks[command.LockSnapshot.Name] = command.LockSnapshot.Until
+	case command.Unlock != nil:
+		maps.DeleteFunc(a.locks, func(_ string, until int64) bool { return until <= command.Unlock.Now })
+	case command.DeleteSnapshot != nil:
+		if a.locks[command.DeleteSnapshot.Name] != 0 {
+			a.world.fail("the locked snapshot %s was deleted", command.DeleteSnapshot.Name)
 		}
-		delete(a.snapshots[c.DeleteSnapshot.Path], c.DeleteSnapshot.Name)
-	case c.Clone != nil:
-		a.clones[c.Clone.To] = a.snapshots[c.Clone.Path][c.Clone.Name]
-		if c.Clone.Path == exportPath {
-			a.based[c.Clone.To] = c.Clone.Name
+		delete(a.snapshots[command.DeleteSnapshot.Path], command.DeleteSnapshot.Name)
+	case command.Clone != nil:
+		a.clones[command.Clone.To] = a.snapshots[command.Clone.Path][command.Clone.Name]
+		if command.Clone.Path == exportPath {
+			a.based[command.Clone.To] = command.Clone.Name
 		}
-	case c.Rollback != nil:
-		a.w.stats.Rollbacks++
-		a.clones[c.Rollback.Path] = a.snapshots[c.Rollback.Path][c.Rollback.Name]
-		delete(a.based, c.Rollback.Path)
-	case c.FinishTransfer != nil && c.FinishTransfer.Path != exportPath: // not the copy of a predecessor
-		t := c.FinishTransfer
-		a.w.stats.Transfers++
-		a.clones[t.Path], a.based[t.Path] = a.results[t.ID], a.targets[t.ID]
-		note(t.Path, t.Snapshot.Name, a.results[t.ID])
-	case c.Destroy != nil:
-		delete(a.clones, c.Destroy.Path)
-		delete(a.snapshots, c.Destroy.Path)
+	case command.Rollback != nil:
+		a.world.stats.Rollbacks++
+		a.clones[command.Rollback.Path] = a.snapshots[command.Rollback.Path][command.Rollback.Name]
+		delete(a.based, command.Rollback.Path)
+	case command.FinishTransfer != nil && command.FinishTransfer.Path != exportPath: // not the copy of a predecessor
+		transfer := command.FinishTransfer
+		a.world.stats.Transfers++
+		a.clones[transfer.Path] = a.results[transfer.ID]
+		a.based[transfer.Path] = a.targets[transfer.ID]
+		note(transfer.Path, transfer.Snapshot.Name, a.results[transfer.ID])
+	case command.Destroy != nil:
+		delete(a.clones, command.Destroy.Path)
+		delete(a.snapshots, command.Destroy.Path)
 	}
 }
 
 // check compares the snapshots and clones of a replica with the model. Unless the replica is known
 // to be intact and up to date, it skips what cannot be read, and the clones.
-func (a *administrator) check(replica string, v *volume.Volume, intact bool) {
+func (a *administrator) check(replica string, vol *volume.Volume, intact bool) {
 	numbered := map[uint64]listedFile{}
-	compare := func(p string, want listing) {
-		got, ok := a.list(v, p, numbered)
+	compare := func(dir string, want listing) {
+		got, ok := a.list(vol, dir, numbered)
 		if ok {
-			a.w.stats.Compared++
+			a.world.stats.Compared++
 		}
-		if (ok && !maps.Equal(got, want)) || (!ok && intact) {
-			a.w.fail("%s has other files in %s than it should at index %d", replica, p, v.Applied())
+
+		differs := ok && !maps.Equal(got, want)
+		missing := !ok && intact
+		if differs || missing {
+			a.world.fail("%s has other files in %s than it should at index %d", replica, dir, vol.Applied())
 		}
 	}
-	for _, p := range slices.Sorted(maps.Keys(a.snapshots)) {
-		if d, err := v.Dataset(p); err != nil || d.Transfer != nil {
+
+	for _, dir := range slices.Sorted(maps.Keys(a.snapshots)) {
+		if info, err := vol.Dataset(dir); err != nil || info.Transfer != nil {
 			continue
 		}
-		for _, name := range slices.Sorted(maps.Keys(a.snapshots[p])) {
-			compare(path.Join(p, schema.SnapshotDir, name), a.snapshots[p][name])
+		for _, name := range slices.Sorted(maps.Keys(a.snapshots[dir])) {
+			compare(path.Join(dir, schema.SnapshotDir, name), a.snapshots[dir][name])
 		}
 	}
-	for _, p := range slices.Sorted(maps.Keys(a.clones)) {
-		if d, err := v.Dataset(p); intact && err == nil && d.Transfer == nil {
-			compare(p, a.clones[p])
+
+	for _, dir := range slices.Sorted(maps.Keys(a.clones)) {
+		if info, err := vol.Dataset(dir); intact && err == nil && info.Transfer == nil {
+			compare(dir, a.clones[dir])
 		}
 	}
+
 	if !intact {
 		return
 	}
-	if err := v.Audit(); err != nil {
-		a.w.fail("%s has inconsistent records: %v", replica, err)
+	if err := vol.Audit(); err != nil {
+		a.world.fail("%s has inconsistent records: %v", replica, err)
 	}
 }
 
 // tick does one thing, and schedules the next.
 func (a *administrator) tick() {
-	w := a.w
-	w.after(a.rng.between(5*msec, 60*msec), a.tick)
-	if n := w.nodes[a.rng.IntN(len(w.nodes))]; a.rng.chance(0.1) && w.ruined == nil && n.keepsData() {
-		a.check(fmt.Sprint("node ", n.id), n.up.volume, false)
+	world := a.world
+	world.after(a.rng.between(5*msec, 60*msec), a.tick)
+
+	node := pick(a.rng, world.nodes...)
+	if a.rng.chance(0.1) && world.ruined == nil && node.keepsData() {
+		a.check(fmt.Sprint("node ", node.id), node.up.volume, false /* intact */)
 	}
-	l := w.leader()
-	if l == nil || l.phase() != serving.Serving || (!w.working && !a.cleaning) {
+
+	server := world.leader()
+	active := world.working || a.cleaning
+	if server == nil || server.phase() != serving.Serving || !active {
 		return
 	}
-	all, _ := w.oracle.reference.Datasets() // its store cannot fail
-	d := all[a.rng.IntN(len(all))]
-	if kind, payload := a.next(&d, len(all)); payload != nil {
-		l.run(func() { _ = l.gate.Command(kind, netip.AddrPort{}, payload) }) // the next tick decides again
+
+	all, _ := world.oracle.reference.Datasets() // its store cannot fail
+	info := pick(a.rng, all...)
+	if kind, payload := a.next(&info, len(all)); payload != nil {
+		server.run(func() { _ = server.gate.Command(kind, netip.AddrPort{}, payload) }) // the next tick decides again
 	}
 }
 
@@ -245,206 +294,276 @@ func (a *administrator) spec() schema.SnapshotSpec {
 }
 
 // anySnapshot returns the name of a snapshot of a dataset, or "".
-func (a *administrator) anySnapshot(p string) string {
-	names := slices.Sorted(maps.Keys(a.snapshots[p]))
+func (a *administrator) anySnapshot(dir string) string {
+	names := slices.Sorted(maps.Keys(a.snapshots[dir]))
 	if len(names) == 0 {
 		return ""
 	}
-	return names[a.rng.IntN(len(names))]
+	return pick(a.rng, names...)
 }
 
 // next chooses an entry for a dataset.
-func (a *administrator) next(d *dataset.Info, datasets int) (volume.EntryKind, []byte) {
-	var c dataset.Command
-	some := a.anySnapshot(d.Path)
-	isClone := d.Path != exportPath
-	switch k, t := a.rng.IntN(100), d.Transfer; {
-	case isClone && (a.cleaning || k < 3):
-		c.Destroy = &dataset.Destroy{Path: d.Path}
-	case len(a.locks) > 0 && (a.cleaning || k == 98):
+func (a *administrator) next(info *dataset.Info, datasets int) (volume.EntryKind, []byte) {
+	var command dataset.Command
+	some := a.anySnapshot(info.Path)
+	isClone := info.Path != exportPath
+	hasSnapshot := some != ""
+	transfer := info.Transfer
+	receiving := transfer != nil && transfer.Kind == schema.TransferReceive && !transfer.Finishing
+	mayReceive := isClone && info.Matches != "" && transfer == nil
+	mayLock := !a.cleaning && !isClone && hasSnapshot
+	mayClone := hasSnapshot && datasets <= maxClones
+
+	switch roll := a.rng.IntN(100); {
+	case isClone && (a.cleaning || roll < 3):
+		command.Destroy = &dataset.Destroy{Path: info.Path}
+	case len(a.locks) > 0 && (a.cleaning || roll == 98):
 		a.serial++
-		c.Unlock = &dataset.Unlock{Paths: []string{exportPath}, Now: int64(a.serial)}
-	case !a.cleaning && !isClone && some != "" && k == 97:
-		c.LockSnapshot = &dataset.LockSnapshot{Path: d.Path, Name: some, Until: int64(a.serial + 2)}
+		command.Unlock = &dataset.Unlock{Paths: []string{exportPath}, Now: int64(a.serial)}
+	case mayLock && roll == 97:
+		command.LockSnapshot = &dataset.LockSnapshot{Path: info.Path, Name: some, Until: int64(a.serial + 2)}
 	case a.cleaning:
-		c.DeleteSnapshot = &dataset.DeleteSnapshot{Path: d.Path, Name: some}
-	case t != nil && t.Kind == schema.TransferReceive && !t.Finishing && k >= 6:
-		return a.continueTransfer(d)
-	case isClone && some != "" && k < 15:
-		c.Rollback = &dataset.Rollback{Path: d.Path, Name: some, Undo: schema.SnapshotSpec{ID: a.name("undo")}}
-	case isClone && !d.Mirror:
-		c.SetMirror = &dataset.SetMirror{Path: d.Path, Mirror: true}
-	case isClone && d.Matches != "" && t == nil && k < 70:
-		c.BeginTransfer = a.beginTransfer(d)
-	case some != "" && k < 80 && k >= 65 && datasets <= maxClones:
+		command.DeleteSnapshot = &dataset.DeleteSnapshot{Path: info.Path, Name: some}
+	case receiving && roll >= 6:
+		return a.continueTransfer(info)
+	case isClone && hasSnapshot && roll < 15:
+		command.Rollback = &dataset.Rollback{Path: info.Path, Name: some, Undo: schema.SnapshotSpec{ID: a.name("undo")}}
+	case isClone && !info.Mirror:
+		command.SetMirror = &dataset.SetMirror{Path: info.Path, Mirror: true}
+	case mayReceive && roll < 70:
+		command.BeginTransfer = a.beginTransfer(info)
+	case mayClone && roll >= 65 && roll < 80:
 		to := a.name("/clone")
-		c.Clone = &dataset.Clone{Path: d.Path, Name: some, To: to, ID: to}
-	case d.Snapshots < maxSnapshots && k%3 == 0, some == "":
-		c.CreateSnapshot = &dataset.CreateSnapshot{Paths: []string{d.Path}, SnapshotSpec: a.spec()}
-	case k%5 == 0:
-		c.DeleteSnapshot = &dataset.DeleteSnapshot{Path: d.Path, Name: some}
+		command.Clone = &dataset.Clone{Path: info.Path, Name: some, To: to, ID: to}
+	case !hasSnapshot || (info.Snapshots < maxSnapshots && roll%3 == 0):
+		command.CreateSnapshot = &dataset.CreateSnapshot{Paths: []string{info.Path}, SnapshotSpec: a.spec()}
+	case roll%5 == 0:
+		command.DeleteSnapshot = &dataset.DeleteSnapshot{Path: info.Path, Name: some}
 	default:
 		return 0, nil
 	}
-	return volume.EntryDataset, c.Encode()
+	return volume.EntryDataset, command.Encode()
 }
 
 // beginTransfer prepares the changes that take a clone to a snapshot of the export.
-func (a *administrator) beginTransfer(d *dataset.Info) *dataset.BeginTransfer {
-	id, base, target := a.name("transfer"), a.based[d.Path], a.anySnapshot(exportPath)
-	if a.snapshots[exportPath][base] == nil || !maps.Equal(a.snapshots[exportPath][base], a.snapshots[d.Path][d.Matches]) {
+func (a *administrator) beginTransfer(info *dataset.Info) *dataset.BeginTransfer {
+	id := a.name("transfer")
+	base := a.based[info.Path]
+	target := a.anySnapshot(exportPath)
+	baseFiles := a.snapshots[exportPath][base]
+	if baseFiles == nil || !maps.Equal(baseFiles, a.snapshots[info.Path][info.Matches]) {
 		return nil
 	}
+
 	batches := [][]snapdiff.Change{nil}
 	room := batchBytes
-	err := a.w.oracle.reference.Send(context.Background(), snapdiff.SendOptions{Path: exportPath, Base: base, Target: target}, func(changes []snapdiff.Change, _ []byte) error {
-		for _, c := range changes {
-			for data, first := slices.Clone(c.Data), true; first || len(data) > 0; first = false {
-				c.Data = data[:min(len(data), batchBytes/2)]
-				data = data[min(len(data), batchBytes/2):]
-				room -= len(c.Data) + 1024
-				if room < 0 {
-					batches = append(batches, nil)
-					room = batchBytes - len(c.Data)
-				}
-				batches[len(batches)-1] = append(batches[len(batches)-1], c)
-				c.Off += uint64(len(c.Data))
-			}
+	add := func(change snapdiff.Change) {
+		const overhead = 1024
+		room -= len(change.Data) + overhead
+		if room < 0 {
+			batches = append(batches, nil)
+			room = batchBytes - len(change.Data)
 		}
-		return nil
-	})
-	if err != nil {
-		a.w.fail("the changes between two snapshots cannot be read: %v", err)
+		batches[len(batches)-1] = append(batches[len(batches)-1], change)
 	}
-	a.batches[id], a.results[id], a.targets[id] = batches, a.snapshots[exportPath][target], target
-	return &dataset.BeginTransfer{Path: d.Path, ID: id, Base: d.Matches}
+
+	options := snapdiff.SendOptions{Path: exportPath, Base: base, Target: target}
+	err := a.world.oracle.reference.Send(context.Background(), options,
+		func(changes []snapdiff.Change, _ []byte) error {
+			for _, change := range changes {
+				splitChange(change, add)
+			}
+			return nil
+		})
+	if err != nil {
+		a.world.fail("the changes between two snapshots cannot be read: %v", err)
+	}
+
+	a.batches[id] = batches
+	a.results[id] = a.snapshots[exportPath][target]
+	a.targets[id] = target
+	return &dataset.BeginTransfer{Path: info.Path, ID: id, Base: info.Matches}
+}
+
+// splitChange passes a copy of a change to add, in parts of at most half a batch.
+func splitChange(change snapdiff.Change, add func(snapdiff.Change)) {
+	const partBytes = batchBytes / 2
+	rest := slices.Clone(change.Data)
+	for len(rest) > partBytes {
+		change.Data = rest[:partBytes]
+		add(change)
+		change.Off += partBytes
+		rest = rest[partBytes:]
+	}
+
+	change.Data = rest
+	add(change)
 }
 
 // continueTransfer returns the next entry of a transfer, whose cursor has one byte for each batch.
-func (a *administrator) continueTransfer(d *dataset.Info) (volume.EntryKind, []byte) {
-	t := d.Transfer
-	if batches := a.batches[t.ID]; len(t.Cursor) < len(batches) {
-		b := snapdiff.Batch{Path: d.Path, Transfer: t.ID, After: t.Cursor, Cursor: make([]byte, len(t.Cursor)+1), Changes: batches[len(t.Cursor)]}
-		return volume.EntryReceive, b.Encode()
+func (a *administrator) continueTransfer(info *dataset.Info) (volume.EntryKind, []byte) {
+	transfer := info.Transfer
+	if batches := a.batches[transfer.ID]; len(transfer.Cursor) < len(batches) {
+		batch := snapdiff.Batch{
+			Path:     info.Path,
+			Transfer: transfer.ID,
+			After:    transfer.Cursor,
+			Cursor:   make([]byte, len(transfer.Cursor)+1),
+			Changes:  batches[len(transfer.Cursor)],
+		}
+		return volume.EntryReceive, batch.Encode()
 	}
-	c := dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: d.Path, ID: t.ID, Cursor: t.Cursor, Snapshot: &schema.SnapshotSpec{Name: t.ID, ID: t.ID}}}
-	return volume.EntryDataset, c.Encode()
+
+	command := dataset.Command{
+		FinishTransfer: &dataset.FinishTransfer{
+			Path:     info.Path,
+			ID:       transfer.ID,
+			Cursor:   transfer.Cursor,
+			Snapshot: &schema.SnapshotSpec{Name: transfer.ID, ID: transfer.ID},
+		},
+	}
+	return volume.EntryDataset, command.Encode()
 }
 
-// work proposes the steps of background work, as package node does.
-func (l *serverProcess) work() {
-	l.after(l.healer.rng.between(5*msec, 40*msec), l.work)
-	if l.failed == nil && l.volume.HasWork() && l.phase() == serving.Serving {
-		_ = l.gate.Command(volume.EntryWork, netip.AddrPort{}, nil) // the next leader continues
+// work proposes the steps of background work, as package volumeserver does.
+func (sp *serverProcess) work() {
+	sp.after(sp.healer.rng.between(5*msec, 40*msec), sp.work)
+	if sp.failed == nil && sp.volume.HasWork() && sp.phase() == serving.Serving {
+		_ = sp.gate.Command(volume.EntryWork, netip.AddrPort{}, nil) // the next leader continues
 	}
 }
 
 // finish checks all replicas, deletes everything, and checks that nothing is left of it.
 func (a *administrator) finish() {
-	w, reference := a.w, a.w.oracle.reference
-	for _, last := range []bool{false, true} {
-		a.cleaning = last
-		settled := w.runUntil(settleBound, func() bool {
+	world := a.world
+	reference := a.world.oracle.reference
+	for _, clean := range []bool{false, true} {
+		a.cleaning = clean
+		settled := world.runUntil(settleBound, func() bool {
 			all, _ := reference.Datasets()
-			return !reference.HasWork() && (!last || (len(all) == 1 && all[0].Snapshots == 0))
+			allDeleted := len(all) == 1 && all[0].Snapshots == 0
+			return !reference.HasWork() && (!clean || allDeleted)
 		})
 		a.cleaning = false
-		if !settled || !w.runUntil(settleBound, w.converged) {
-			w.fail("background work was not done within %v: %s", time.Duration(settleBound), w.describe())
+		if !settled || !world.runUntil(settleBound, world.converged) {
+			world.fail("background work was not done within %v: %s", time.Duration(settleBound), world.describe())
 			return
 		}
-		for _, n := range w.dataNodes() {
-			a.check(fmt.Sprint("node ", n.id), n.up.volume, true)
+
+		for _, node := range world.dataNodes() {
+			a.check(fmt.Sprint("node ", node.id), node.up.volume, true /* intact */)
 		}
 	}
-	if d, _ := reference.Dataset(exportPath); d.SnapshotBytes > 0 {
-		w.fail("%d bytes are held although all snapshots are deleted", d.SnapshotBytes)
+
+	if info, _ := reference.Dataset(exportPath); info.SnapshotBytes > 0 {
+		world.fail("%d bytes are held although all snapshots are deleted", info.SnapshotBytes)
 	}
 }
 
 // useSnapshot reads a file of a snapshot as a client, or clones a block of it into the current
 // file.
-func (p *process) useSnapshot(then func()) {
-	w := p.c.w
-	name := w.admin.anySnapshot(exportPath)
-	f := &w.oracle.tree.files[p.rng.IntN(len(w.oracle.tree.files))]
-	want, block := w.admin.snapshots[exportPath][name]["/"+f.name].data, p.rng.IntN(f.blocks)
-	off := block * f.blockBytes
-	if off >= len(want) || w.admin.takenAt[name] > w.oracle.acked { // a follower may apply it before the leader
+func (p *clientProcess) useSnapshot(then func()) {
+	world := p.client.world
+	name := world.admin.anySnapshot(exportPath)
+	file := pickFile(p.rng, world.oracle.tree.files)
+	want := world.admin.snapshots[exportPath][name]["/"+file.name].data
+	block := p.rng.IntN(file.blocks)
+	off := block * file.blockBytes
+
+	// A follower may apply the snapshot's entry before the leader does.
+	tooNew := world.admin.takenAt[name] > world.oracle.acked
+	if off >= len(want) || tooNew {
 		then()
 		return
 	}
-	want = want[off:min(len(want), off+f.blockBytes)]
+	want = want[off:min(len(want), off+file.blockBytes)]
+
 	// gone reports whether the snapshot may have been deleted.
-	gone := func(st status) bool {
-		return st == stLost || ((st == stNoEnt || st == stStale) && w.admin.snapshots[exportPath][name] == nil)
+	gone := func(status nfsStatus) bool {
+		notFound := status == stNoEnt || status == stStale
+		deleted := world.admin.snapshots[exportPath][name] == nil
+		return status == stLost || (notFound && deleted)
 	}
-	p.lookupPath(w.oracle.tree.root, []string{schema.SnapshotDir, name, f.name}, func(st status, fh string) {
-		switch {
-		case gone(st):
-			then()
-		case st != stOK:
-			p.unexpected("LOOKUP in a snapshot", st)
-		case !p.c.v3 && !p.c.v40 && p.slot != slotCount-1 && f.blockBytes%filedata.CloneBlockBytes == 0:
-			p.cloneBlock(fh, f, block, want, gone, then)
-		default:
-			p.readAnonymously(fh, uint64(off), len(want), func(b []byte, st status) {
-				w.stats.SnapshotReads++
-				if !gone(st) && (st != stOK || len(b) == 0 || !strings.HasPrefix(want, string(b))) {
-					w.fail("client %d read other data from %s in a snapshot than it had (status %d)", p.c.num, f.name, st)
-				}
+
+	p.lookupPath(world.oracle.tree.root, []string{schema.SnapshotDir, name, file.name},
+		func(status nfsStatus, fh string) {
+			switch {
+			case gone(status):
 				then()
-			})
-		}
-	})
+			case status != stOK:
+				p.unexpected("LOOKUP in a snapshot", status)
+			case p.client.hasSessions() && !p.onlyReads() && file.blockBytes%filedata.CloneBlockBytes == 0:
+				p.cloneBlock(fh, file, block, want, gone, then)
+			default:
+				p.readAnonymously(fh, uint64(off), len(want), func(data []byte, status nfsStatus) {
+					world.stats.SnapshotReads++
+					correct := status == stOK && len(data) > 0 && strings.HasPrefix(want, string(data))
+					if !correct && !gone(status) {
+						world.fail("client %d read other data from %s in a snapshot than it had (status %d)",
+							p.client.num, file.name, status)
+					}
+					then()
+				})
+			}
+		})
 }
 
 // lookupPath looks up names one after another.
-func (p *process) lookupPath(dir string, names []string, done func(st status, fh string)) {
-	next := func(st status, fh string) {
-		if st != stOK || len(names) == 1 {
-			done(st, fh)
+func (p *clientProcess) lookupPath(dir string, names []string, done func(status nfsStatus, fh string)) {
+	next := func(status nfsStatus, fh string) {
+		if status != stOK || len(names) == 1 {
+			done(status, fh)
 		} else {
 			p.lookupPath(fh, names[1:], done)
 		}
 	}
-	if p.c.v3 {
-		p.call3(3, func(e *xdr.Encoder) { e.String(dir); e.String(names[0]) }, func(st status, d *xdr.Decoder) { next(st, d.String(64)) })
+
+	if p.client.v3 {
+		p.call3(proc3Lookup, nameArgs3(dir, names[0]), func(status nfsStatus, d *xdr.Decoder) {
+			next(status, d.String(maxHandle3))
+		})
 		return
 	}
-	p.compound(false, func(c *compound) { c.putFH(dir).named(opLookup, names[0]).op(opGetFH) }, func(r *results) {
-		r.skip(opPutFH, opLookup)
-		fh := r.getFH()
-		next(r.check(), fh)
-	})
+
+	p.compound(noCache, func(args *compound) { args.putFH(dir).named(opLookup, names[0]).op(opGetFH) },
+		func(reply *results) {
+			reply.skip(opPutFH, opLookup)
+			fh := reply.getFH()
+			next(reply.check(), fh)
+		})
 }
 
-func (p *process) readAnonymously(fh string, off uint64, count int, got func(b []byte, st status)) {
-	if p.c.v3 {
-		p.read3(&file{fh: fh}, off, count, got)
+func (p *clientProcess) readAnonymously(fh string, off uint64, count int, got func(data []byte, status nfsStatus)) {
+	if p.client.v3 {
+		p.read3(&simFile{fh: fh}, off, count, got)
 	} else {
 		p.read4(fh, anonymousStateID, off, count, got)
 	}
 }
 
 // cloneBlock writes a register by cloning its block from a snapshot.
-func (p *process) cloneBlock(from string, f *file, block int, data string, gone func(st status) bool, then func()) {
-	value, _ := valueOf([]byte(data), f.blockBytes)
-	h := p.c.w.oracle.begin(p, registerKey(f, block), registerOp{write: true, value: value})
-	p.compound(true, func(c *compound) {
-		c.minorVersion(2)
-		c.putFH(from).op(opSaveFH).putFH(f.fh).op(opClone)
-		c.Fixed([]byte(anonymousStateID + anonymousStateID))
-		for _, n := range [...]int{block, block, 1} {
-			c.Uint64(uint64(n * f.blockBytes))
-		}
-	}, func(r *results) {
-		if st := r.skip(opPutFH, opSaveFH, opPutFH, opClone); st != stLost && gone(st) {
-			h.drop()
+func (p *clientProcess) cloneBlock(
+	from string, file *simFile, block int, data string, gone func(status nfsStatus) bool, then func(),
+) {
+	value, _ := valueOf([]byte(data), file.blockBytes)
+	pending := p.client.world.oracle.begin(p, registerKey(file, block), registerOp{write: true, value: value})
+	p.compound(cacheReply, func(args *compound) {
+		args.minorVersion(2)
+		args.putFH(from).op(opSaveFH).putFH(file.fh).op(opClone)
+		args.Fixed([]byte(anonymousStateID + anonymousStateID))
+		args.Uint64(uint64(block * file.blockBytes)) // source offset
+		args.Uint64(uint64(block * file.blockBytes)) // destination offset
+		args.Uint64(uint64(file.blockBytes))
+	}, func(reply *results) {
+		status := reply.skip(opPutFH, opSaveFH, opPutFH, opClone)
+		if status != stLost && gone(status) {
+			pending.drop()
 			then()
-		} else {
-			p.c.w.stats.Clones++
-			p.changed(h, "CLONE "+f.name, registerOp{}, then)(st)
+			return
 		}
+
+		p.client.world.stats.Clones++
+		done := p.changed(pending, "CLONE "+file.name, registerOp{}, then)
+		done(status)
 	})
 }

@@ -12,22 +12,21 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
-	"holdfast/internal/wire/rpc"
 )
 
 // shared lists the files that NFSv4 clients read under delegations. While a client holds a
 // delegation, it serves reads from its cache. The file's history treats these like any other reads,
 // so no write of another value may have been acknowledged in the meantime.
-var shared = []file{{name: "shared0", blockBytes: 700, blocks: 1}, {name: "shared1", blockBytes: 6000, blocks: 1}}
+var shared = []simFile{{name: "shared0", blockBytes: 700, blocks: 1}, {name: "shared1", blockBytes: 6000, blocks: 1}}
 
 // neighborhood is nfs4.Config.Neighborhood. As many unused files lie on each side of the shared
 // ones, so that only the writers of those have to wait for delegations.
 const neighborhood = 2
 
-// spares returns such files.
-func spares(side string) (all []*file) {
+// spares returns the unused files for one side of the shared ones.
+func spares(side string) (all []*simFile) {
 	for i := range neighborhood {
-		all = append(all, &file{name: fmt.Sprint(side, i)})
+		all = append(all, &simFile{name: fmt.Sprint(side, i)})
 	}
 	return all
 }
@@ -60,94 +59,98 @@ type delegation struct {
 type ownWrites struct{ underWay, begun int }
 
 // delegated returns the client's delegation of a file if it may rely on it.
-func (c *client) delegated(f *file) *delegation {
-	d, ss := c.delegations[f.fh], c.session
-	if d == nil || d.generation != ss.generation || ss.id == "" || c.w.now-ss.renewed >= int64(c.w.cfg.Lease) {
+func (c *simClient) delegated(file *simFile) *delegation {
+	held := c.delegations[file.fh]
+	if held == nil || !c.session.protects(held.generation) {
 		return nil
 	}
-	return d
+	return held
 }
 
 // readShared reads a shared file, from the cache if the client knows its content.
-func (p *process) readShared(f *file, then func()) {
-	o := &p.c.w.oracle
-	if d := p.c.delegated(f); d != nil && d.known {
-		o.begin(p, registerKey(f, 0), registerOp{}).end(registerOp{value: d.value})
-		p.c.w.stats.Cached++
+func (p *clientProcess) readShared(file *simFile, then func()) {
+	oracle := &p.client.world.oracle
+	if held := p.client.delegated(file); held != nil && held.known {
+		oracle.begin(p, registerKey(file, 0), registerOp{}).end(registerOp{value: held.value})
+		p.client.world.stats.Cached++
 		then()
 		return
 	}
-	access := uint32(1) // for reading; a delegation is accepted
-	if !p.c.v40 && p.rng.chance(0.2) {
+
+	access := uint32(shareRead) // a delegation is accepted
+	if !p.client.v40 && p.rng.chance(0.2) {
 		access |= wantRead
 	}
-	p.compound(true, func(c *compound) {
-		c.putFH(o.tree.root).op(opOpen)
-		c.Uint32(0)
-		c.Uint32(access)
-		c.Uint32(0)
-		c.Uint64(p.c.session.clientID)
-		c.String(p.owner())
-		c.Uint32(0) // no create
-		c.Uint32(0) // CLAIM_NULL
-		c.String(f.name)
-		c.op(opGetFH)
-	}, func(r *results) {
-		r.next(opPutFH)
-		id := r.openResult()
-		switch st := r.check(); st {
+
+	p.compound(cacheReply, func(args *compound) {
+		args.putFH(oracle.tree.root)
+		args.open(p, access, 0 /* deny */)
+		args.existingFile(file.name)
+		args.op(opGetFH)
+	}, func(reply *results) {
+		reply.next(opPutFH)
+		id := reply.openResult()
+		switch status := reply.check(); status {
 		case stOK:
 		case stLost:
 			then()
 			return
 		default:
-			p.unexpected("OPEN "+f.name, st)
+			p.unexpected("OPEN "+file.name, status)
 			return
 		}
-		if r.delegation != "" {
-			p.c.delegations[f.fh] = &delegation{id: r.delegation, generation: p.generation}
-			if access&wantRead == 0 && id[8]&0x80 != 0 {
-				p.c.w.stats.Offered++
+
+		if reply.delegation != "" {
+			p.client.delegations[file.fh] = &delegation{id: reply.delegation, generation: p.generation}
+			if access&wantRead == 0 && isUnlogged(id) {
+				p.client.world.stats.Offered++
 			}
 		}
-		p.opens[f.fh] = id
-		p.readOpened(f, id, func() { p.close(f, then) })
+
+		p.opens[file.fh] = id
+		p.readOpened(file, id, func() { p.close(file, then) })
 	})
 }
 
 // readOpened reads an open shared file and caches the result under a delegation.
-func (p *process) readOpened(f *file, id string, then func()) {
-	h := p.c.w.oracle.begin(p, registerKey(f, 0), registerOp{})
-	d := p.c.delegated(f)
-	before := p.c.writes[f.fh]
-	p.stateful(false, func(c *compound) {
-		c.putFH(f.fh).op(opRead)
-		c.Fixed([]byte(id))
-		c.Uint64(0)
-		c.Uint32(uint32(f.blockBytes))
-	}, func(r *results) {
-		r.skip(opPutFH, opRead)
-		if r.last == stLost {
-			h.drop()
+func (p *clientProcess) readOpened(file *simFile, id string, then func()) {
+	pending := p.client.world.oracle.begin(p, registerKey(file, 0), registerOp{})
+	held := p.client.delegated(file)
+	before := p.client.writes[file.fh]
+
+	p.stateful(noCache, func(args *compound) {
+		args.putFH(file.fh).op(opRead)
+		args.Fixed([]byte(id))
+		args.Uint64(0) // offset
+		args.Uint32(uint32(file.blockBytes))
+	}, func(reply *results) {
+		reply.skip(opPutFH, opRead)
+		if reply.last == stLost {
+			pending.drop()
 			then()
 			return
 		}
-		r.Bool()
-		b := r.Opaque(maxOpaque)
-		if st := r.check(); st != stOK {
-			p.unexpected("READ "+f.name, st)
+
+		reply.Bool() // end of file
+		data := reply.Opaque(maxOpaque)
+		if status := reply.check(); status != stOK {
+			p.unexpected("READ "+file.name, status)
 			return
 		}
-		v, ok := valueOf(b, f.blockBytes)
-		if p.garbled(ok, "from "+f.name) {
-			h.drop()
+
+		value, ok := valueOf(data, file.blockBytes)
+		if p.garbled(ok, "from "+file.name) {
+			pending.drop()
 			then()
 			return
 		}
-		h.end(registerOp{value: v})
-		if d != nil && p.c.delegations[f.fh] == d && before.underWay == 0 && p.c.writes[f.fh] == before {
-			d.value = v
-			d.known = true
+
+		pending.end(registerOp{value: value})
+		stillHeld := held != nil && p.client.delegations[file.fh] == held
+		unwritten := before.underWay == 0 && p.client.writes[file.fh] == before
+		if stillHeld && unwritten {
+			held.value = value
+			held.known = true
 		}
 		then()
 	})
@@ -155,29 +158,30 @@ func (p *process) readOpened(f *file, id string, then func()) {
 
 // writeShared writes a shared file over any NFS version. The server tells it to retry while other
 // clients hold delegations.
-func (p *process) writeShared(f *file, then func()) {
-	o := &p.c.w.oracle
-	o.values++
-	value := o.values
-	h := o.begin(p, registerKey(f, 0), registerOp{write: true, value: value})
-	if d := p.c.delegations[f.fh]; d != nil {
-		d.known = false
+func (p *clientProcess) writeShared(file *simFile, then func()) {
+	oracle := &p.client.world.oracle
+	value := oracle.newValue()
+	pending := oracle.begin(p, registerKey(file, 0), registerOp{write: true, value: value})
+	if held := p.client.delegations[file.fh]; held != nil {
+		held.known = false
 	}
-	own := p.c.writes[f.fh]
-	p.c.writes[f.fh] = ownWrites{own.underWay + 1, own.begun + 1}
-	done := p.changed(h, "WRITE "+f.name, registerOp{}, func() {
-		own := p.c.writes[f.fh]
-		p.c.writes[f.fh] = ownWrites{own.underWay - 1, own.begun}
+
+	own := p.client.writes[file.fh]
+	p.client.writes[file.fh] = ownWrites{underWay: own.underWay + 1, begun: own.begun + 1}
+	done := p.changed(pending, "WRITE "+file.name, registerOp{}, func() {
+		own := p.client.writes[file.fh]
+		p.client.writes[file.fh] = ownWrites{underWay: own.underWay - 1, begun: own.begun}
 		then()
 	})
+
 	var try func()
 	try = func() {
-		p.write(f, anonymousStateID, 0, contentOf(value, f.blockBytes), func(st status) {
-			if st == stDelay {
-				p.c.w.after(20*msec, try)
+		p.write(file, anonymousStateID, 0, contentOf(value, file.blockBytes), func(status nfsStatus) {
+			if status == stDelay {
+				p.client.world.after(20*msec, try)
 				return
 			}
-			done(st)
+			done(status)
 		})
 	}
 	try()
@@ -185,11 +189,11 @@ func (p *process) writeShared(f *file, then func()) {
 
 // recalled handles a delegation recall. If the client does not know the delegation yet, the server
 // will recall it again, and the result is false.
-func (c *client) recalled(id string) (known bool) {
-	for _, f := range c.w.oracle.tree.shared {
-		if d := c.delegations[f.fh]; d != nil && d.id == id {
-			delete(c.delegations, f.fh)
-			c.returns = append(c.returns, returned{f.fh, id, opDelegReturn})
+func (c *simClient) recalled(id string) (known bool) {
+	for _, file := range c.world.oracle.tree.shared {
+		if held := c.delegations[file.fh]; held != nil && held.id == id {
+			delete(c.delegations, file.fh)
+			c.returns = append(c.returns, returned{fh: file.fh, id: id, op: opDelegReturn})
 			c.giveBack()
 			known = true
 		}
@@ -204,89 +208,104 @@ type returned struct {
 }
 
 // giveBack returns delegations one at a time, using a dedicated slot.
-func (c *client) giveBack() {
+func (c *simClient) giveBack() {
 	if c.returning || len(c.returns) == 0 {
 		return
 	}
+
 	c.returning = true
-	one := c.returns[0]
+	next := c.returns[0]
 	c.returns = c.returns[1:]
+
 	c.returner.renew() // or its first call in a new session would be dropped as lost
-	c.returner.stateful(true, func(b *compound) {
-		if one.op == opDelegReturn {
-			b.putFH(one.fh)
+	c.returner.stateful(cacheReply, func(args *compound) {
+		if next.op == opDelegReturn {
+			args.putFH(next.fh)
 		}
-		b.op(one.op)
-		b.Fixed([]byte(one.id))
-	}, func(r *results) {
-		if one.op == opDelegReturn {
-			r.next(opPutFH)
+		args.op(next.op)
+		args.Fixed([]byte(next.id))
+	}, func(reply *results) {
+		if next.op == opDelegReturn {
+			reply.next(opPutFH)
 		}
-		switch st := r.next(one.op); st {
+		switch status := reply.next(next.op); status {
 		case stOK, stLost, stBadStateID, stDelegRevoked:
 		default:
-			c.returner.unexpected("DELEGRETURN", st)
+			c.returner.unexpected("DELEGRETURN", status)
 		}
+
 		c.returning = false
 		c.giveBack()
 	})
 }
 
 // flagged handles the status flags of a SEQUENCE reply.
-func (c *client) flagged(flags uint32) {
+func (c *simClient) flagged(flags uint32) {
 	if flags&delegsRevoked != 0 {
-		for _, f := range c.w.oracle.tree.shared {
-			if d := c.delegations[f.fh]; d != nil {
-				delete(c.delegations, f.fh) // it does not matter which delegation was revoked
-				c.returns = append(c.returns, returned{f.fh, d.id, opDelegReturn}, returned{f.fh, d.id, opFreeStateID})
+		for _, file := range c.world.oracle.tree.shared {
+			if held := c.delegations[file.fh]; held != nil {
+				delete(c.delegations, file.fh) // it does not matter which delegation was revoked
+				c.returns = append(c.returns,
+					returned{fh: file.fh, id: held.id, op: opDelegReturn},
+					returned{fh: file.fh, id: held.id, op: opFreeStateID})
 			}
 		}
 		c.giveBack()
 	}
+
 	if flags&cbPathDown == 0 || c.binding {
 		return
 	}
+
 	c.binding = true
-	b := newCompound().op(opBindConn)
-	b.Fixed([]byte(c.session.id))
-	b.Uint32(3) // CDFC4_FORE_OR_BOTH
-	b.Bool(false)
-	c.send(rpc.ProgNFS, 4, 1, b.Bytes(), func([]byte) { c.binding = false })
+	args := newCompound().op(opBindConn)
+	args.Fixed([]byte(c.session.id))
+	args.Uint32(3)   // CDFC4_FORE_OR_BOTH
+	args.Bool(false) // no RDMA
+	c.sendCompound(args.Bytes(), func([]byte) { c.binding = false })
 }
 
 // recall tells clients which delegations to return, in place of nfs4.Leader.Run. If again is set,
 // it repeats earlier recalls.
-func (l *serverProcess) recall(again bool) {
-	front := l.serve.front
-	if front == nil || l.phase() != serving.Serving {
+func (sp *serverProcess) recall(again bool) {
+	front := sp.serve.front
+	if front == nil || sp.phase() != serving.Serving {
 		return
 	}
-	for _, r := range front.Recalls() {
-		if slices.Contains(l.serve.recalled, r.ID) && !again {
+
+	for _, recall := range front.Recalls() {
+		if slices.Contains(sp.serve.recalled, recall.ID) && !again {
 			continue
 		}
-		l.serve.recalled = append(l.serve.recalled, r.ID)
-		l.callBack(&r)
+		sp.serve.recalled = append(sp.serve.recalled, recall.ID)
+		sp.callBack(&recall)
 	}
 }
 
-func (l *serverProcess) callBack(r *locks.Recall) {
-	w := l.w
-	from := station(l.n.id)
-	front := l.serve.front
-	if r.Offered && w.cfg.Mutation == DisownOffers {
-		front.Disowned(r)
+// callBack delivers a recall, and tells the leader if the client does not have the delegation.
+func (sp *serverProcess) callBack(recall *locks.Recall) {
+	world := sp.world
+	from := station(sp.node.id)
+	front := sp.serve.front
+	if recall.Offered && world.cfg.Mutation == DisownOffers {
+		front.Disowned(recall)
 		return
 	}
-	id := string(binary.BigEndian.AppendUint32(nil, r.StateID.Seqid)) + string(r.StateID.Other[:])
-	for _, c := range w.clients {
-		if c.session.clientID != uint64(r.Client) || w.net.blocked(from, c.station()) {
+
+	id := string(binary.BigEndian.AppendUint32(nil, recall.StateID.Seqid)) + string(recall.StateID.Other[:])
+	for _, client := range world.clients {
+		if client.session.clientID != uint64(recall.Client) || world.net.blocked(from, client.station()) {
 			continue
 		}
-		w.after(w.net.delay(from, c.station()), func() {
+		world.after(world.net.delay(from, client.station()), func() {
+			if client.sleeping {
+				return
+			}
+			known := client.recalled(id)
+
 			// A client that is connected to this leader gets no more replies from an earlier one.
-			if !c.sleeping && !c.recalled(id) && c.conn != nil && c.conn.serverProcess == l {
-				l.after(w.net.delay(c.station(), from), func() { front.Disowned(r) })
+			if !known && client.conn != nil && client.conn.serverProcess == sp {
+				sp.after(world.net.delay(client.station(), from), func() { front.Disowned(recall) })
 			}
 		})
 	}
@@ -301,7 +320,7 @@ func (noConflicts) Conflict(*gateway.Request) *nfs4.Conflict { return nil }
 // some entries after a takeover (ForgetDelegations).
 type delegationMutant struct {
 	volume.Program
-	w *World
+	world *World
 	volume.Guard
 }
 
@@ -310,8 +329,9 @@ const forgetfulEntries = 200
 
 func (h delegationMutant) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Status {
 	forgets := func(since uint64) bool { return tx.Index() > since && tx.Index() <= since+forgetfulEntries }
-	m := h.w.cfg.Mutation
-	if m == IgnoreDelegations || (m == ForgetDelegations && slices.ContainsFunc(h.w.takeovers, forgets)) {
+	mutation := h.world.cfg.Mutation
+	if mutation == IgnoreDelegations ||
+		(mutation == ForgetDelegations && slices.ContainsFunc(h.world.takeovers, forgets)) {
 		return nfsstatus.OK
 	}
 	return h.Guard.BreakDelegations(tx, ino)

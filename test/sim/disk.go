@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // errStoreFault is returned by a store that was told to fail.
@@ -24,8 +25,8 @@ var errNoFiles = fmt.Errorf("sim: make an object: %w", syscall.ENOSPC)
 // simStore is a store.Mem that fails on demand and returns wrong results under a mutation.
 type simStore struct {
 	*store.Mem
-	w   *World
-	rng stream
+	world *World
+	rng   stream
 	// left counts down the changes until the store fails permanently. Zero means that it does not
 	// fail.
 	left   int
@@ -62,7 +63,9 @@ type pastWrite struct {
 	old           []byte
 }
 
-func newStore(w *World, rng stream) *simStore { return &simStore{Mem: store.NewMem(), w: w, rng: rng} }
+func newStore(world *World, rng stream) *simStore {
+	return &simStore{Mem: store.NewMem(), world: world, rng: rng}
+}
 
 // Crash wraps Mem.Crash.
 func (st *simStore) Crash(rnd *rand.Rand) {
@@ -72,13 +75,13 @@ func (st *simStore) Crash(rnd *rand.Rand) {
 
 // forgetReplies deletes the replies that are recorded for retries (mutation).
 func (st *simStore) forgetReplies() {
-	var b store.Batch
-	for _, prefix := range [][]byte{{'p', 4, 'e'}, {'p', 3}} {
+	var batch store.Batch
+	for _, prefix := range [][]byte{{schema.PrefixProgram, 4, 'e'}, {schema.PrefixProgram, 3}} {
 		end := append([]byte(nil), prefix...)
 		end[len(end)-1]++
-		b.DeleteRange(prefix, end)
+		batch.DeleteRange(prefix, end)
 	}
-	_ = st.Mem.Commit(&b)
+	_ = st.Mem.Commit(&batch)
 }
 
 // stopAfter makes the nth change from now, and all later changes, fail.
@@ -94,6 +97,7 @@ func (st *simStore) restart() {
 	st.cutting = false
 }
 
+// change counts a change of the store, and returns an error if it must fail; see stopAfter.
 func (st *simStore) change() error {
 	if st.left > 0 {
 		st.left--
@@ -105,65 +109,78 @@ func (st *simStore) change() error {
 	return nil
 }
 
-func (st *simStore) Commit(b *store.Batch) error {
+func (st *simStore) Commit(batch *store.Batch) error {
 	if err := st.change(); err != nil {
 		return err
 	}
-	if m := st.w.cfg.Mutation; slices.ContainsFunc(b.Ops, m.loses) {
-		b = &store.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), m.loses)}
+
+	if mutation := st.world.cfg.Mutation; slices.ContainsFunc(batch.Ops, mutation.loses) {
+		batch = &store.Batch{Ops: slices.DeleteFunc(slices.Clone(batch.Ops), mutation.loses)}
 	}
-	return st.Mem.Commit(b)
+	return st.Mem.Commit(batch)
 }
 
 // checkReleased checks that an object may be changed. On a real disk, a pack is the very file that
 // the log reads its entries from.
 func (st *simStore) checkReleased(id uint64) {
-	if pack, ok := content.IsPack(id); ok && !st.repairing && st.log != nil && st.log.Holds(pack) {
-		st.w.fail("pack %x is changed while the log holds it", pack)
+	pack, isPack := content.IsPack(id)
+	if !isPack || st.repairing {
+		return
+	}
+	if st.log != nil && st.log.Holds(pack) {
+		st.world.fail("pack %x is changed while the log holds it", pack)
 	}
 }
 
 // leaks reports whether an object's space is not to be freed (mutation).
 func (st *simStore) leaks(id uint64) bool {
 	_, pack := content.IsPack(id)
-	return pack && st.w.cfg.Mutation == SkipSweep
+	return pack && st.world.cfg.Mutation == SkipSweep
 }
 
 func (st *simStore) WriteObject(id uint64, off int64, data []byte) error {
-	if at := (objectOffset{id, off}); st.repairs[at] {
+	at := objectOffset{id: id, off: off}
+	if st.repairs[at] {
 		delete(st.repairs, at)
 	} else {
 		st.checkReleased(id)
 	}
+
 	// Only an append begins within a block. Other writes put zeros before their data.
 	last := &st.lastWrite
 	continues := last.index == st.applying && last.object == id && last.off+int64(len(last.old)) == off
 	if st.applying != 0 && off%content.BlockBytes != 0 && !continues {
-		st.w.oracle.appends[st.applying] = true
+		st.world.oracle.appends[st.applying] = true
 	}
+
 	return st.write(id, off, data)
 }
 
 func (st *simStore) ShareObject(id uint64, off int64, data []byte, _ string) error {
-	st.w.stats.Packed++
+	st.world.stats.Packed++
 	return st.write(id, off, data)
 }
 
+// write writes to an object, subject to the faults. It saves the old bytes for drawDamage.
 func (st *simStore) write(id uint64, off int64, data []byte) error {
 	if err := st.change(); err != nil {
 		return err
 	}
 	if st.noFiles > 0 && !st.exists(id) {
-		if st.w.cfg.Mutation == LoseFile {
+		if st.world.cfg.Mutation == LoseFile {
 			return nil
 		}
 		return errNoFiles
 	}
-	if st.w.cfg.Mutation == ApplyTwice && st.w.chaos {
+
+	if st.world.cfg.Mutation == ApplyTwice && st.world.chaos {
 		st.repeat(id, off, data)
 	}
-	st.lastWrite = pastWrite{st.applying, id, off, slices.Grow(st.lastWrite.old[:0], len(data))[:len(data)]}
+
+	old := slices.Grow(st.lastWrite.old[:0], len(data))[:len(data)]
+	st.lastWrite = pastWrite{index: st.applying, object: id, off: off, old: old}
 	_ = st.Mem.ReadObject(id, off, st.lastWrite.old)
+
 	defer st.measure(id)
 	return st.Mem.WriteObject(id, off, data)
 }
@@ -180,6 +197,7 @@ func (st *simStore) repeat(id uint64, off int64, data []byte) {
 		_ = st.stale()
 		st.stale = nil
 	}
+
 	if st.stale == nil {
 		data = append([]byte(nil), data...)
 		st.stale = func() error { return st.Mem.WriteObject(id, off, data) }
@@ -191,6 +209,7 @@ func (st *simStore) TruncateObject(id uint64, size int64) error {
 	if err := st.change(); err != nil || st.leaks(id) {
 		return err
 	}
+
 	defer st.measure(id)
 	return st.Mem.TruncateObject(id, size)
 }
@@ -200,6 +219,7 @@ func (st *simStore) PunchObject(id uint64, off, length int64) error {
 	if err := st.change(); err != nil || st.leaks(id) {
 		return err
 	}
+
 	defer st.measure(id)
 	return st.Mem.PunchObject(id, off, length)
 }
@@ -211,6 +231,7 @@ func (st *simStore) RemoveObject(id uint64) error {
 	if err := st.change(); err != nil || st.leaks(id) {
 		return err
 	}
+
 	defer st.measure(id)
 	return st.Mem.RemoveObject(id)
 }
@@ -219,7 +240,7 @@ func (st *simStore) SyncObjects(ctx context.Context) error {
 	if err := st.change(); err != nil {
 		return err
 	}
-	if m := st.w.cfg.Mutation; m == SkipObjectSync || (m == SettleWithoutSync && st.settling) {
+	if mutation := st.world.cfg.Mutation; mutation == SkipObjectSync || (mutation == SettleWithoutSync && st.settling) {
 		return nil
 	}
 	return st.Mem.SyncObjects(ctx)
@@ -235,14 +256,14 @@ func (st *simStore) FlushMeta(ctx context.Context) error {
 // simFS is a simdisk.Disk that skips syncs under a mutation.
 type simFS struct {
 	*simdisk.Disk
-	w *World
+	world *World
 }
 
 func (fs simFS) wrap(f vfs.File, err error) (vfs.File, error) {
-	if err != nil || fs.w.cfg.Mutation != SkipLogSync {
+	if err != nil || fs.world.cfg.Mutation != SkipLogSync {
 		return f, err
 	}
-	return &lazyFile{File: f, w: fs.w}, nil
+	return &lazyFile{File: f, world: fs.world}, nil
 }
 
 func (fs simFS) Open(name string) (vfs.File, error)   { return fs.wrap(fs.Disk.Open(name)) }
@@ -251,13 +272,13 @@ func (fs simFS) Create(name string) (vfs.File, error) { return fs.wrap(fs.Disk.C
 // lazyFile skips every other Sync.
 type lazyFile struct {
 	vfs.File
-	w     *World
+	world *World
 	syncs int
 }
 
 func (f *lazyFile) skips() bool {
 	f.syncs++
-	return f.syncs%2 == 0 && f.w.chaos
+	return f.syncs%2 == 0 && f.world.chaos
 }
 
 func (f *lazyFile) Sync() error {

@@ -17,15 +17,19 @@ const endureBound = 5 * sec
 // because a comparison waits for writing clients, or if a log has damage that has not been read
 // yet.
 func (w *World) endure() {
-	if w.oracle.reference != nil || w.cfg.Operations > 0 || (w.cfg.Processes != nil && len(w.cfg.Processes) == 0) {
+	noProcesses := w.cfg.Processes != nil && len(w.cfg.Processes) == 0
+	if w.oracle.reference != nil || w.cfg.Operations > 0 || noProcesses {
 		return
 	}
+
 	for range w.cfg.Endure {
-		if slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged }) {
+		if slices.ContainsFunc(w.nodes, func(node *simNode) bool { return node.damaged }) {
 			return
 		}
+
 		rng := w.stream("endure", uint64(w.stats.Endured))
-		until := w.now + rng.Int64N([]int64{1, 20 * msec, sec}[rng.IntN(3)])
+		longestPause := pick(rng, 1, 20*msec, sec)
+		until := w.now + rng.Int64N(longestPause)
 		if !w.runUntil(settleBound, func() bool { return w.now >= until && w.toleratesLoss() }) {
 			w.fail("the nodes did not come together within %v: %s", time.Duration(settleBound), w.describe())
 			return
@@ -33,34 +37,38 @@ func (w *World) endure() {
 		if len(w.nodes) < 3 {
 			return // the membership has changed in the meantime
 		}
-		n := w.nodes[rng.IntN(len(w.nodes))]
-		if l := w.leader(); l != nil && rng.chance(0.5) {
-			n = l.n
+
+		node := pick(rng, w.nodes...)
+		if server := w.leader(); server != nil && rng.chance(0.5) {
+			node = server.node
 		}
+
 		w.stats.Endured++
-		w.note("endure", n.id)
+		w.note("endure", node.id)
 		if rng.chance(0.5) {
-			n.crash()
+			node.crash()
 		} else {
-			n.stop()
+			node.stop()
 		}
-		gone := w.oracle.highest
-		if !w.runUntil(endureBound, func() bool { return w.oracle.acked > gone+3 }) {
-			w.fail("no call was executed within %v without node %d: %s", time.Duration(endureBound), n.id, w.describe())
+
+		highestAtStop := w.oracle.highest
+		if !w.runUntil(endureBound, func() bool { return w.oracle.acked > highestAtStop+3 }) {
+			w.fail("no call was executed within %v without node %d: %s",
+				time.Duration(endureBound), node.id, w.describe())
 			return
 		}
-		n.start()
+		node.start()
 	}
 }
 
 // toleratesLoss reports whether the cluster can tolerate the loss of any one node.
 func (w *World) toleratesLoss() bool {
-	l := w.leader()
-	if l == nil || w.want != nil || (w.cfg.Kind == Witnessed && !l.manual.Core.Status(l.n.clock()).InSync) {
+	if w.steadyLeader() == nil {
 		return false
 	}
-	for _, n := range w.nodes {
-		if n.up == nil || n.up.failed != nil || n.bad() || !n.hasAll() {
+
+	for _, node := range w.nodes {
+		if !node.running() || node.bad() || !node.hasAll() {
 			return false
 		}
 	}

@@ -1,8 +1,8 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -51,8 +51,12 @@ const (
 )
 
 func (k faultKind) String() string {
-	return [...]string{"kill", "crash", "crash-all", "pause", "isolation", "one-way", "bridge", "split", "cut-clients", "heal", "noise",
-		"slow-disk", "sync-error", "write-error", "full-disk", "store-error", "log-rot", "replace", "transfer", "wall-clock", "reconnect", "sleep", "members", "object-rot", "meta-rot", "ruin", "old-disk", "reboot", "hung-disk", "crawling-disk", "flutter", "cable", "set-back", "no-inodes"}[k]
+	return [...]string{
+		"kill", "crash", "crash-all", "pause", "isolation", "one-way", "bridge", "split", "cut-clients", "heal",
+		"noise", "slow-disk", "sync-error", "write-error", "full-disk", "store-error", "log-rot", "replace",
+		"transfer", "wall-clock", "reconnect", "sleep", "members", "object-rot", "meta-rot", "ruin", "old-disk",
+		"reboot", "hung-disk", "crawling-disk", "flutter", "cable", "set-back", "no-inodes",
+	}[k]
 }
 
 // FaultNames returns the names of the kinds of fault, in the order of Stats.Faults.
@@ -105,32 +109,38 @@ type Faults struct {
 
 // randomFaults draws a mix of faults in which some kinds are frequent and others are absent.
 func randomFaults(rng stream) Faults {
-	f := Faults{
-		Interval:    time.Duration([]int64{60, 120, 250, 500}[rng.IntN(4)]) * time.Millisecond,
-		Drift:       []float64{0, 0.5, 1, 1}[rng.IntN(4)],
-		SlowApply:   []float64{0, 0.001, 0.01}[rng.IntN(3)],
-		RetainBytes: []int64{4 << 10, 16 << 10, 64 << 10}[rng.IntN(3)],
+	mix := Faults{
+		Interval:    pick[time.Duration](rng, 60, 120, 250, 500) * time.Millisecond,
+		Drift:       pick[float64](rng, 0, 0.5, 1, 1),
+		SlowApply:   pick[float64](rng, 0, 0.001, 0.01),
+		RetainBytes: pick[int64](rng, 4<<10, 16<<10, 64<<10),
 	}
+
 	for k := range faultMembers {
-		f.Weights[k] = []int{0, 1, 1, 2, 6}[rng.IntN(5)]
+		mix.Weights[k] = pick(rng, 0, 1, 1, 2, 6)
 	}
-	f.Weights[faultHeal] = 4 + rng.IntN(8)
-	f.Weights[faultCrashAll] = min(f.Weights[faultCrashAll], 1)
-	f.Weights[faultClientSleep] = min(f.Weights[faultClientSleep], 1)
+	mix.Weights[faultHeal] = 4 + rng.IntN(8)
+	mix.Weights[faultCrashAll] = min(mix.Weights[faultCrashAll], 1)
+	mix.Weights[faultClientSleep] = min(mix.Weights[faultClientSleep], 1)
+
 	// These kinds are drawn last so that they do not affect the other draws.
 	if rng.chance(0.3) {
-		f.Weights[faultObjectRot], f.Weights[faultMetaRot] = 1+rng.IntN(4), 1+rng.IntN(3)
+		mix.Weights[faultObjectRot] = 1 + rng.IntN(4)
+		mix.Weights[faultMetaRot] = 1 + rng.IntN(3)
 	}
-	f.Weights[faultReboot] = []int{0, 0, 1, 2}[rng.IntN(4)]
+	mix.Weights[faultReboot] = pick(rng, 0, 0, 1, 2)
 	if rng.chance(0.4) {
-		f.Weights[faultHang], f.Weights[faultCrawl], f.Weights[faultFlutter] = 1+rng.IntN(4), rng.IntN(3), rng.IntN(3)
+		mix.Weights[faultHang] = 1 + rng.IntN(4)
+		mix.Weights[faultCrawl] = rng.IntN(3)
+		mix.Weights[faultFlutter] = rng.IntN(3)
 	}
-	f.Weights[faultCable] = []int{0, 1, 2, 6}[rng.IntN(4)]
-	f.Weights[faultInodes] = []int{0, 0, 1, 4}[rng.IntN(4)]
-	f.BreakSnapshots = []float64{0, 0.1}[rng.IntN(2)]
-	f.RebuildPause = []time.Duration{0, 50, 500}[rng.IntN(3)] * time.Millisecond
-	f.EagerCheckpoints = rng.chance(0.25)
-	return f
+	mix.Weights[faultCable] = pick(rng, 0, 1, 2, 6)
+	mix.Weights[faultInodes] = pick(rng, 0, 0, 1, 4)
+
+	mix.BreakSnapshots = pick[float64](rng, 0, 0.1)
+	mix.RebuildPause = pick[time.Duration](rng, 0, 50, 500) * time.Millisecond
+	mix.EagerCheckpoints = rng.chance(0.25)
+	return mix
 }
 
 // adaptTo adapts the mix to a kind of cluster.
@@ -138,19 +148,21 @@ func (f *Faults) adaptTo(kind Kind, rng stream) {
 	if kind == Fixed {
 		return
 	}
-	f.Weights[faultMembers] = []int{1, 2, 6}[rng.IntN(3)]
+
+	f.Weights[faultMembers] = pick(rng, 1, 2, 6)
 	if kind == Witnessed {
 		// Damage appears at the node's next start, when the other replica may be behind, which
 		// amounts to a second failure. With two replicas, it is also impossible to tell which is
 		// corrupt.
-		f.Weights[faultRot], f.Weights[faultMetaRot] = 0, 0
+		f.Weights[faultRot] = 0
+		f.Weights[faultMetaRot] = 0
 	}
 }
 
 // fault is one injected fault. It has its own random source, so its number and the seed determine
 // it, provided that the cluster is in the same state.
 type fault struct {
-	w       *World
+	world   *World
 	ordinal int
 	kind    faultKind
 	rng     stream
@@ -178,179 +190,200 @@ func (w *World) strike() {
 		w.after(left, w.strike)
 		return
 	}
+
 	w.ordinal++
-	f := &fault{w: w, ordinal: w.ordinal, rng: w.stream("fault", uint64(w.ordinal))}
-	next := int64(f.rng.ExpFloat64() * float64(w.faults.Interval))
-	total := 0
-	for _, weight := range w.faults.Weights {
-		total += weight
-	}
-	if total > 0 {
-		at := f.rng.IntN(total)
-		for k, weight := range w.faults.Weights {
-			at -= weight
-			if at < 0 {
-				f.kind = faultKind(k)
-				break
-			}
-		}
-		if w.cfg.strikes(f) {
-			w.inflict(f)
+	fault := &fault{world: w, ordinal: w.ordinal, rng: w.stream("fault", uint64(w.ordinal))}
+	next := int64(fault.rng.ExpFloat64() * float64(w.faults.Interval))
+
+	if kind, ok := w.faults.drawKind(fault.rng); ok {
+		fault.kind = kind
+		if w.cfg.strikes(fault) {
+			w.inflict(fault)
 		}
 	}
 	w.after(next, w.strike)
 }
 
-// inflict injects a fault into a random node, with a bias toward the leader.
-func (w *World) inflict(f *fault) {
-	n := w.nodes[f.rng.IntN(len(w.nodes))]
-	atLeader := f.rng.chance(or(w.faults.AtLeader, 0.3))
-	if l := w.leader(); l != nil && atLeader {
-		n = l.n
+// drawKind draws a kind of fault by the weights. It returns false if all weights are zero.
+func (f *Faults) drawKind(rng stream) (faultKind, bool) {
+	total := 0
+	for _, weight := range f.Weights {
+		total += weight
 	}
-	w.strikes = append(w.strikes, Strike{f.ordinal, f.kind.String(), time.Duration(w.now)})
-	w.note("fault "+f.kind.String(), uint64(f.ordinal), n.id)
-	if !slices.Contains([]faultKind{faultReplace, faultRot, faultMembers, faultObjectRot, faultMetaRot, faultReboot}, f.kind) {
-		w.stats.Faults[f.kind]++
+	if total <= 0 {
+		return 0, false
 	}
-	switch f.kind {
-	case faultKill, faultCrash, faultCrashAll:
-		f.down(n)
-	case faultPause:
-		d := f.rng.between(20*msec, 300*msec)
-		if f.rng.chance(or(w.faults.Long, 0.3)) {
-			d = f.rng.between(300*msec, 3*sec)
-		}
-		n.pausedUntil = max(n.pausedUntil, w.now+d)
-	case faultIsolate, faultOneWay, faultBridge, faultSplit, faultClients, faultHeal, faultNoise:
-		f.partition(n)
-	case faultCable:
-		n.cable = cable(f.rng.IntN(int(cables)))
-	case faultTransfer:
-		f.transfer()
-	case faultHang, faultCrawl, faultFlutter:
-		f.stall(n)
-	case faultMembers:
-		f.changeMembers(n)
-	case faultWallClock:
-		n.wallStep = f.wallStep()
-	case faultClientDrop, faultClientSleep, faultReboot:
-		f.injectClientFault()
-	default:
-		f.injectStorageFault(n)
+
+	kind := faultKind(0)
+	for left := rng.IntN(total); left >= f.Weights[kind]; kind++ {
+		left -= f.Weights[kind]
 	}
+	return kind, true
 }
 
-// or returns v, or otherwise if v is 0.
-func or(v, otherwise float64) float64 {
-	if v == 0 {
-		return otherwise
+// inflict injects a fault into a random node, with a bias toward the leader.
+func (w *World) inflict(fault *fault) {
+	node := pick(fault.rng, w.nodes...)
+	atLeader := fault.rng.chance(cmp.Or(w.faults.AtLeader, 0.3))
+	if server := w.leader(); server != nil && atLeader {
+		node = server.node
 	}
-	return v
+
+	w.strikes = append(w.strikes, Strike{Ordinal: fault.ordinal, Kind: fault.kind.String(), At: time.Duration(w.now)})
+	w.note("fault "+fault.kind.String(), uint64(fault.ordinal), node.id)
+	switch fault.kind {
+	case faultReplace, faultRot, faultMembers, faultObjectRot, faultMetaRot, faultReboot:
+	// These are not always possible, and are counted where they take effect.
+	default:
+		w.stats.Faults[fault.kind]++
+	}
+
+	switch fault.kind {
+	case faultKill, faultCrash, faultCrashAll:
+		fault.down(node)
+	case faultPause:
+		pause := fault.rng.between(20*msec, 300*msec)
+		if fault.rng.chance(cmp.Or(w.faults.Long, 0.3)) {
+			pause = fault.rng.between(300*msec, 3*sec)
+		}
+		node.pausedUntil = max(node.pausedUntil, w.now+pause)
+	case faultIsolate, faultOneWay, faultBridge, faultSplit, faultClients, faultHeal, faultNoise:
+		fault.partition(node)
+	case faultCable:
+		node.cable = cable(fault.rng.IntN(int(cables)))
+	case faultTransfer:
+		fault.transfer()
+	case faultHang, faultCrawl, faultFlutter:
+		fault.stall(node)
+	case faultMembers:
+		fault.changeMembers(node)
+	case faultWallClock:
+		node.wallStep = fault.wallStep()
+	case faultClientDrop, faultClientSleep, faultReboot:
+		fault.injectClientFault()
+	default:
+		fault.injectStorageFault(node)
+	}
 }
 
 // down stops processes.
-func (f *fault) down(n *node) {
-	w := f.w
-	nodes := []*node{n}
+func (f *fault) down(node *simNode) {
+	world := f.world
+	nodes := []*simNode{node}
 	if f.kind == faultCrashAll {
-		nodes = w.nodes
+		nodes = world.nodes
 	}
-	if w.faults.Memory && f.kind == faultCrash && f.rng.chance(0.7) && f.worstCasePowerLoss(n) {
-		return
+
+	if world.faults.Memory && f.kind == faultCrash && f.rng.chance(0.7) {
+		if arranged := f.worstCasePowerLoss(node); arranged {
+			return
+		}
 	}
-	for _, n := range nodes {
-		if f.kind == faultKill || (w.faults.Memory && f.kind == faultCrashAll) || !w.mayLosePower(n) {
-			if n.up != nil {
-				n.stop()
+
+	keepsPower := f.kind == faultKill || (world.faults.Memory && f.kind == faultCrashAll)
+	for _, node := range nodes {
+		if keepsPower || !world.mayLosePower(node) {
+			if node.up != nil {
+				node.stop()
 			}
 		} else {
-			n.crash()
+			node.crash()
 		}
-		d := f.rng.between(5*msec, 300*msec)
-		if f.rng.chance(or(w.faults.Long, 0.3)) {
-			d = f.rng.between(300*msec, 2*sec)
+
+		downtime := f.rng.between(5*msec, 300*msec)
+		if f.rng.chance(cmp.Or(world.faults.Long, 0.3)) {
+			downtime = f.rng.between(300*msec, 2*sec)
 		}
-		w.after(d, n.start)
+		world.after(downtime, node.start)
 	}
 }
 
 // partition changes the network's connectivity.
-func (f *fault) partition(n *node) {
-	w, net := f.w, &f.w.net
-	me := station(n.id)
-	both := func(a, b station) { net.sever(a, b); net.sever(b, a) }
-	other := w.nodes[f.rng.IntN(len(w.nodes))]
+func (f *fault) partition(node *simNode) {
+	world := f.world
+	net := &f.world.net
+	victim := station(node.id)
+	severBoth := func(a, b station) {
+		net.sever(a, b)
+		net.sever(b, a)
+	}
+	other := pick(f.rng, world.nodes...)
+
 	switch f.kind {
 	case faultIsolate:
-		for _, o := range w.nodes {
-			both(me, station(o.id))
+		for _, other := range world.nodes {
+			severBoth(victim, station(other.id))
 		}
-		some := []float64{0, 0.5, 1}[f.rng.IntN(3)]
-		if w.faults.KeepClients {
-			some = 0
+
+		clientShare := pick[float64](f.rng, 0, 0.5, 1)
+		if world.faults.KeepClients {
+			clientShare = 0
 		}
-		for _, c := range w.clients {
-			if f.rng.chance(some) {
-				both(me, c.station())
+		for _, client := range world.clients {
+			if f.rng.chance(clientShare) {
+				severBoth(victim, client.station())
 			}
 		}
 	case faultOneWay:
-		for _, o := range w.nodes {
+		for _, other := range world.nodes {
 			if f.rng.chance(0.6) {
-				net.sever(me, station(o.id))
+				net.sever(victim, station(other.id))
 			} else if f.rng.chance(0.2) {
-				net.sever(station(o.id), me)
+				net.sever(station(other.id), victim)
 			}
 		}
 	case faultBridge:
-		both(me, station(other.id))
+		severBoth(victim, station(other.id))
 	case faultSplit:
-		side := make([]bool, len(w.nodes))
+		side := make([]bool, len(world.nodes))
 		for i := range side {
 			side[i] = f.rng.chance(0.5)
 		}
-		for i, a := range w.nodes {
-			for j, b := range w.nodes {
+		for i, a := range world.nodes {
+			for j, b := range world.nodes {
 				if side[i] != side[j] {
 					net.sever(station(a.id), station(b.id))
 				}
 			}
 		}
 	case faultClients:
-		for _, c := range w.clients {
+		for _, client := range world.clients {
 			if f.rng.chance(0.5) {
-				net.sever(c.station(), me)
+				net.sever(client.station(), victim)
 			}
 			if f.rng.chance(0.5) {
-				net.sever(me, c.station())
+				net.sever(victim, client.station())
 			}
 		}
 	case faultHeal:
 		net.heal()
 	case faultNoise:
-		net.drop, net.dup, net.slow = 0.1*f.rng.Float64(), 0.05*f.rng.Float64(), 0.02*f.rng.Float64()
-		net.jitter = []int64{0, 400 * usec, 3 * msec, 20 * msec}[f.rng.IntN(4)]
+		net.drop = 0.1 * f.rng.Float64()
+		net.dup = 0.05 * f.rng.Float64()
+		net.slow = 0.02 * f.rng.Float64()
+		net.jitter = pick(f.rng, 0, 400*usec, 3*msec, 20*msec)
 	}
 }
 
 // transfer tells the leader to hand over, sometimes at a bad moment.
 func (f *fault) transfer() {
-	w := f.w
-	l := w.leader()
-	if l == nil {
+	world := f.world
+	server := world.leader()
+	if server == nil {
 		return
 	}
+
 	to := uint64(0)
-	if k := f.rng.IntN(len(w.nodes) + 1); k > 0 {
-		to = w.nodes[k-1].id
+	if roll := f.rng.IntN(len(world.nodes) + 1); roll > 0 {
+		to = world.nodes[roll-1].id
 	}
-	l.turn(func(member *core.Core, now int64) { _, _ = member.TransferLeader(now, to, "") })
+	server.turn(func(member *core.Core, now int64) { _, _ = member.TransferLeader(now, to, "") })
+
 	if f.rng.chance(0.3) {
-		w.after(f.rng.Int64N(60*msec), func() {
-			if w.chaos {
+		world.after(f.rng.Int64N(60*msec), func() {
+			if world.chaos {
 				f.kind = faultIsolate
-				f.partition(l.n)
+				f.partition(server.node)
 			}
 		})
 	}
@@ -358,71 +391,79 @@ func (f *fault) transfer() {
 
 // injectClientFault injects a fault into a client.
 func (f *fault) injectClientFault() {
-	w := f.w
-	if len(w.clients) == 0 {
+	world := f.world
+	if len(world.clients) == 0 {
 		return
 	}
-	c := w.clients[f.rng.IntN(len(w.clients))]
+
+	client := pick(f.rng, world.clients...)
 	switch f.kind {
 	case faultClientDrop:
-		c.drop()
+		client.drop()
 	case faultReboot:
-		c.reboot()
+		client.reboot()
 	default:
-		c.sleep(f.rng.between(sec, 9*sec))
+		client.sleep(f.rng.between(sec, 9*sec))
 	}
 }
 
 // wallStep returns a wall clock error, typical either of synchronized clocks or of unsynchronized
 // clocks.
 func (f *fault) wallStep() int64 {
-	most := []int64{2 * sec, 100 * sec, 3600 * sec, 30 * 365 * 24 * 3600 * sec}[f.rng.IntN(4)]
+	most := pick(f.rng, 2*sec, 100*sec, 3600*sec, 30*365*24*3600*sec)
 	return f.rng.between(-most, most)
 }
 
 // heal ends all faults.
 func (w *World) heal() {
 	w.net.heal()
-	for _, n := range w.nodes {
-		n.pausedUntil = 0
-		n.slowDisk = 0
-		n.wallStep = 0
-		n.hungUntil = 0
-		n.crawlUntil = 0
-		if n.shared != nil {
-			n.shared.relieve()
+	for _, node := range w.nodes {
+		node.pausedUntil = 0
+		node.slowDisk = 0
+		node.wallStep = 0
+		node.hungUntil = 0
+		node.crawlUntil = 0
+
+		if node.shared != nil {
+			node.shared.relieve()
 		} else {
-			n.disk.SetFree(-1)
+			node.disk.SetFree(-1)
 		}
-		n.store.restart()
-		w.after(n.rng.between(0, 100*msec), n.start)
+
+		node.store.restart()
+		w.after(node.rng.between(0, 100*msec), node.start)
 	}
-	for _, c := range w.clients {
-		c.sleeping = false
+
+	for _, client := range w.clients {
+		client.sleeping = false
 	}
 }
 
 // describe summarizes the state of the nodes.
 func (w *World) describe() string {
-	var b strings.Builder
-	for _, n := range w.nodes {
-		if n.up == nil {
-			fmt.Fprintf(&b, "node %d is down; ", n.id)
+	var text strings.Builder
+	for _, node := range w.nodes {
+		if node.up == nil {
+			fmt.Fprintf(&text, "node %d is down; ", node.id)
 			continue
 		}
-		st := n.up.manual.Core.Status(n.clock())
-		fmt.Fprintf(&b, "node %d: %v term %d leader %d last %d commit %d applied %d serving %v needs snapshot %v recovering %v installing %v phase %v voters %v",
-			n.id, st.Role, st.Term, st.Leader, st.Last, st.Commit, st.Applied, st.Serving, st.NeedsSnapshot, st.Recovering, st.Installing, n.up.phase(), st.Voters)
-		if n.lacksData() {
-			fmt.Fprintf(&b, " incomplete %v scarred %v", n.up.incomplete(), n.store.scarred())
+
+		status := node.up.raftStatus()
+		fmt.Fprintf(&text, "node %d: %v term %d leader %d last %d commit %d applied %d serving %v needs snapshot %v "+
+			"recovering %v installing %v phase %v voters %v",
+			node.id, status.Role, status.Term, status.Leader, status.Last, status.Commit, status.Applied,
+			status.Serving, status.NeedsSnapshot, status.Recovering, status.Installing, node.up.phase(), status.Voters)
+
+		if node.lacksData() {
+			fmt.Fprintf(&text, " incomplete %v scarred %v", node.up.incomplete(), node.store.scarred())
 		}
-		if st.Joint {
-			fmt.Fprintf(&b, " outgoing %v", st.Outgoing)
+		if status.Joint {
+			fmt.Fprintf(&text, " outgoing %v", status.Outgoing)
 		}
-		if n.shared != nil {
-			b.WriteString(n.shared.describe())
+		if node.shared != nil {
+			text.WriteString(node.shared.describe())
 		}
-		b.WriteString("; ")
+		text.WriteString("; ")
 	}
-	return b.String()
+	return text.String()
 }

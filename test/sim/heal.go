@@ -34,9 +34,9 @@ const (
 // healer is the heal.Healer of a process, and its heal.Owner.
 type healer struct {
 	*heal.Healer
-	l     *serverProcess
-	rng   stream
-	tasks tasks
+	server *serverProcess
+	rng    stream
+	tasks  tasks
 	// openedLast is the last index that the log had when it was opened.
 	openedLast uint64
 	scrubAt    int64 // when the next pass is due
@@ -52,21 +52,34 @@ type fetchState struct {
 	inconclusive bool
 }
 
-func newHealer(l *serverProcess) *healer {
-	h := &healer{l: l, rng: l.w.stream("healer", l.n.id, uint64(l.n.starts)), tasks: tasks{l: l}, openedLast: l.log.LastIndex()}
-	h.scrubAt = l.w.now + h.rng.Int64N(scrubInterval)
-	if l.n.store.healFiles == nil {
-		l.n.store.healFiles = simdisk.New(0)
+func newHealer(server *serverProcess) *healer {
+	healer := &healer{
+		server:     server,
+		rng:        server.world.stream("healer", server.node.id, uint64(server.node.starts)),
+		tasks:      tasks{server: server},
+		openedLast: server.log.LastIndex(),
 	}
-	h.Healer = heal.New(heal.Config{
-		Volume: l.volume, Blocks: healedBlocks{l.volume.Blocks, h}, Owner: h, FS: l.n.store.healFiles, File: "scrub.json", Log: quiet,
-		Scheduler: &h.tasks, ScrubInterval: time.Duration(scarredInterval * taskSpeed), OnLost: h.lost,
+	healer.scrubAt = server.world.now + healer.rng.Int64N(scrubInterval)
+	if server.node.store.healFiles == nil {
+		server.node.store.healFiles = simdisk.New(0)
+	}
+
+	healer.Healer = heal.New(heal.Config{
+		Volume:        server.volume,
+		Blocks:        healedBlocks{server.volume.Blocks, healer},
+		Owner:         healer,
+		FS:            server.node.store.healFiles,
+		File:          "scrub.json",
+		Log:           quiet,
+		Scheduler:     &healer.tasks,
+		ScrubInterval: time.Duration(scarredInterval * taskSpeed),
+		OnLost:        healer.lost,
 	})
-	return h
+	return healer
 }
 
 func (h *healer) start() {
-	h.l.stops = append(h.l.stops, h.tasks.stop)
+	h.server.stops = append(h.server.stops, h.tasks.stop)
 	for _, work := range h.Workers(context.Background()) {
 		h.tasks.start(work)
 	}
@@ -74,170 +87,202 @@ func (h *healer) start() {
 }
 
 func (h *healer) tick() {
-	h.l.after(h.rng.between(healInterval/2, healInterval*3/2), h.tick)
-	if h.l.failed == nil && !h.l.n.retired {
+	h.server.after(h.rng.between(healInterval/2, healInterval*3/2), h.tick)
+	if h.server.failed == nil && !h.server.node.retired {
 		h.Tick()
 		h.tasks.poll()
 	}
 }
 
 // incomplete reports whether the replica lacks blocks, even if the healer has given them up.
-func (l *serverProcess) incomplete() bool { return l.volume != nil && l.volume.Blocks.Missing() > 0 }
+func (sp *serverProcess) incomplete() bool { return sp.volume != nil && sp.volume.Blocks.Missing() > 0 }
 
 // rebuilding implements replica.Config.Incomplete.
-func (l *serverProcess) rebuilding() bool { return l.healer != nil && l.healer.Incomplete() }
+func (sp *serverProcess) rebuilding() bool { return sp.healer != nil && sp.healer.Incomplete() }
 
-func (h *healer) IsServing() bool { return h.l.isServing() }
+func (h *healer) IsServing() bool { return h.server.isServing() }
 func (h *healer) Changed()        {}
 func (h *healer) Event(string)    {}
-func (h *healer) Fail(err error)  { h.l.fatal(err) }
+func (h *healer) Fail(err error)  { h.server.fatal(err) }
 
 func (h *healer) Replayed() bool {
-	return h.l.volume.Valid() && h.l.volume.Applied() >= min(h.openedLast, h.l.log.LastIndex())
+	return h.server.volume.Valid() && h.server.volume.Applied() >= min(h.openedLast, h.server.log.LastIndex())
 }
 
 func (h *healer) Rates() (scrub, rebuild uint64) {
-	if h.l.w.now >= h.scrubAt || h.l.n.store.scarred() {
+	if h.server.world.now >= h.scrubAt || h.server.node.store.scarred() {
 		scrub = 1 << 30
 	}
 	return scrub, 0
 }
 
 func (h *healer) HasSpace() bool {
-	d, size := h.l.n.shared, min(h.l.volume.Blocks.Missing(), 3*rebuildBlocks*content.BlockBytes) // with those in flight
-	return d == nil || d.room(size, size/content.BlockBytes)
+	// The size includes the blocks that are in flight.
+	size := min(h.server.volume.Blocks.Missing(), 3*rebuildBlocks*content.BlockBytes)
+	disk := h.server.node.shared
+	return disk == nil || disk.room(size, size/content.BlockBytes)
 }
 
 // Propose divides an entry of folds, each of which stands alone, because the simulated log takes
 // only small entries. No other kind occurs without adopted files.
 func (h *healer) Propose(kind volume.EntryKind, payload []byte) error {
 	for part := range slices.Chunk(payload, 4*foldBytes) {
-		if err := h.l.gate.Command(kind, netip.AddrPort{}, part); err != nil {
+		if err := h.server.gate.Command(kind, netip.AddrPort{}, part); err != nil {
 			return err
 		}
-		h.l.w.stats.Folds += len(part) / foldBytes
+		h.server.world.stats.Folds += len(part) / foldBytes
 	}
 	return nil
 }
 
+// Sources begins a round of requests, and returns the other replicas in random order.
 func (h *healer) Sources() (all []heal.Source) {
-	w, state := h.l.w, &h.tasks.current.fetch
-	*state = fetchState{began: w.now}
-	for _, n := range w.dataNodes() {
-		if n != h.l.n && w.cfg.Mutation != SkipRepair {
-			all = append(all, heal.Source{Node: n.id, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
-				answer, whole := h.ask(ctx, n, request)
-				state.inconclusive = state.inconclusive || !whole
-				return io.NopCloser(bytes.NewReader(answer)), nil
-			})})
+	world := h.server.world
+	state := &h.tasks.current.fetch
+	*state = fetchState{began: world.now}
+
+	for _, node := range world.dataNodes() {
+		if node == h.server.node || world.cfg.Mutation == SkipRepair {
+			continue
 		}
+
+		fetch := func(ctx context.Context, request []byte) (io.ReadCloser, error) {
+			answer, whole := h.ask(ctx, node, request)
+			if !whole {
+				state.inconclusive = true
+			}
+			return io.NopCloser(bytes.NewReader(answer)), nil
+		}
+		all = append(all, heal.Source{Node: node.id, Fetch: heal.Remote(fetch)})
 	}
+
 	h.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	return all
 }
 
 // ask sends a request for blocks, and waits for as much of the answer as arrives.
-func (h *healer) ask(ctx context.Context, source *node, request []byte) (answer []byte, whole bool) {
-	l, w, over := h.l, h.l.w, false
-	finish := func() { over = true; h.tasks.poll() }
-	a, b := station(l.n.id), station(source.id)
+func (h *healer) ask(ctx context.Context, source *simNode, request []byte) (answer []byte, whole bool) {
+	server := h.server
+	world := h.server.world
+	over := false
+	finish := func() {
+		over = true
+		h.tasks.poll()
+	}
+
+	// hop runs fn after one message delay, or lets the request time out if the link is cut.
+	here := station(server.node.id)
+	there := station(source.id)
 	hop := func(fn func()) {
-		w.after(w.net.delay(a, b), func() {
-			if w.net.blocked(a, b) || w.net.blocked(b, a) {
-				l.after(linkTimeout, finish)
+		world.after(world.net.delay(here, there), func() {
+			if world.net.blockedEitherWay(here, there) {
+				server.after(linkTimeout, finish)
 			} else {
 				fn()
 			}
 		})
 	}
+
 	hop(func() {
 		from := source.up
 		if from == nil {
 			hop(finish)
 			return
 		}
+
 		from.onDisk(h.rng.Int64N(2*msec), func() {
 			defer from.catch()
 			var out bytes.Buffer
 			ok := from.failed == nil && from.healer.Supply(request, &out) == nil
-			hop(func() { answer, whole = out.Bytes(), ok; finish() })
+			hop(func() {
+				answer = out.Bytes()
+				whole = ok
+				finish()
+			})
 		})
 	})
+
 	h.tasks.until(func() bool { return over || ctx.Err() != nil })
 	return answer, whole
 }
 
 // found checks that a fault explains the damaged blocks that the replica has met.
 func (h *healer) found(damaged []content.Range) {
-	if l := h.l; len(damaged) > 0 && h.Replayed() && !l.n.store.scarred() {
-		l.w.fail("node %d has damaged blocks although its disk is whole: %v", l.n.id, damaged)
+	server := h.server
+	if len(damaged) > 0 && h.Replayed() && !server.node.store.scarred() {
+		server.world.fail("node %d has damaged blocks although its disk is whole: %v", server.node.id, damaged)
 	}
 }
 
 // lost judges the blocks that the healer gives up after all replicas have answered.
 func (h *healer) lost(ranges []content.Range) {
 	state := h.tasks.current.fetch
-	h.l.w.logf("node %d gives up %v: %+v", h.l.n.id, ranges, state)
+	h.server.world.logf("node %d gives up %v: %+v", h.server.node.id, ranges, state)
 	if state.inconclusive {
 		return
 	}
+
 	for _, r := range ranges {
-		if faults, err := h.l.volume.Blocks.Verify(r, content.Disk); err == nil {
-			h.l.w.lose(h.l.n, slices.Concat(faults.Damaged, faults.Missing), state.began)
+		if faults, err := h.server.volume.Blocks.Verify(r, content.Disk); err == nil {
+			h.server.world.lose(h.server.node, slices.Concat(faults.Damaged, faults.Missing), state.began)
 		}
 	}
 }
 
 // useDisk suspends the current task while the disk does work that takes at most the given time.
 func (h *healer) useDisk(most int64) {
-	h.tasks.sleep(context.Background(), h.l.onDisk, h.rng.Int64N(most))
+	h.tasks.sleep(context.Background(), h.server.onDisk, h.rng.Int64N(most))
 }
 
 // healedBlocks delays and observes a healer's calls of its volume.
 type healedBlocks struct {
 	*filedata.Blocks
-	h *healer
+	healer *healer
 }
 
 func (v healedBlocks) NextMissing(after content.Range) ([]content.Range, error) {
 	most := msec
 	if after != (content.Range{}) {
-		most += int64(v.h.l.w.faults.RebuildPause)
+		most += int64(v.healer.server.world.faults.RebuildPause)
 	}
-	v.h.useDisk(most)
+	v.healer.useDisk(most)
 	ranges, err := v.Blocks.NextMissing(after)
 	return firstBlocks(ranges, rebuildBlocks), err
 }
 
-// firstBlocks shortens ranges to at most n blocks.
-func firstBlocks(ranges []content.Range, n uint64) []content.Range {
+// firstBlocks shortens ranges to at most limit blocks.
+func firstBlocks(ranges []content.Range, limit uint64) []content.Range {
 	for i, r := range ranges {
-		if r.Blocks() >= n {
-			ranges[i].End = r.First + n
+		if r.Blocks() >= limit {
+			ranges[i].End = r.First + limit
 			return ranges[:i+1]
 		}
-		n -= r.Blocks()
+		limit -= r.Blocks()
 	}
 	return ranges
 }
 
 func (v healedBlocks) Supply(ranges []content.Range, yield func(*content.Blocks) error) ([]content.Range, error) {
 	damaged, err := v.Blocks.Supply(ranges, yield)
-	v.h.found(damaged)
+	v.healer.found(damaged)
 	return damaged, err
 }
 
-func (v healedBlocks) Take(b *content.Blocks) (content.Outcome, error) {
-	h, l, state := v.h, v.h.l, &v.h.tasks.current.fetch
-	h.useDisk(msec / 4)
-	l.n.store.repairing = true
-	defer func() { l.n.store.repairing = false }()
-	out, err := v.Blocks.Take(b)
-	h.unsynced = h.unsynced || len(out.Written) > 0
-	state.inconclusive = state.inconclusive || len(out.Other) > 0
-	l.w.stats.Fetched += int(content.Bytes(out.Written) / content.BlockBytes)
-	l.w.note("accept", l.n.id, b.File, b.First, b.End, content.Bytes(out.Written))
-	return out, err
+func (v healedBlocks) Take(blocks *content.Blocks) (content.Outcome, error) {
+	healer := v.healer
+	server := v.healer.server
+	state := &v.healer.tasks.current.fetch
+	healer.useDisk(msec / 4)
+
+	server.node.store.repairing = true
+	defer func() { server.node.store.repairing = false }()
+	outcome, err := v.Blocks.Take(blocks)
+
+	healer.unsynced = healer.unsynced || len(outcome.Written) > 0
+	state.inconclusive = state.inconclusive || len(outcome.Other) > 0
+	server.world.stats.Fetched += int(content.Bytes(outcome.Written) / content.BlockBytes)
+	server.world.note("accept", server.node.id, blocks.File, blocks.First, blocks.End, content.Bytes(outcome.Written))
+	return outcome, err
 }
 
 func (v healedBlocks) Settle(ctx context.Context) error { return v.sync(ctx, v.Blocks.Settle) }
@@ -246,38 +291,44 @@ func (v healedBlocks) SaveProgress(ctx context.Context) error {
 }
 
 func (v healedBlocks) sync(ctx context.Context, settle func(context.Context) error) error {
-	l := v.h.l
-	v.h.useDisk(5 * msec)
-	l.n.store.settling = true
+	server := v.healer.server
+	v.healer.useDisk(5 * msec)
+
+	server.node.store.settling = true
 	err := settle(ctx)
-	l.n.store.settling = false
-	v.h.unsynced = err != nil
-	l.w.note("settle blocks", l.n.id, v.Blocks.Missing())
+	server.node.store.settling = false
+
+	v.healer.unsynced = err != nil
+	server.world.note("settle blocks", server.node.id, v.Blocks.Missing())
 	return err
 }
 
 func (v healedBlocks) Folds(after content.Patch) (filedata.Folding, error) {
-	f, err := v.Blocks.Folds(after)
-	v.h.useDisk(30 * msec) // the patches may change before the folds are proposed
-	return f, err
+	folding, err := v.Blocks.Folds(after)
+	v.healer.useDisk(30 * msec) // the patches may change before the folds are proposed
+	return folding, err
 }
 
 // Scrub counts the store as healed when a whole pass has found no damage, and the repairs are
 // durable.
 func (v healedBlocks) Scrub(from []byte) (filedata.ScrubStep, error) {
-	h, st := v.h, v.h.l.n.store
-	h.useDisk(20 * msec)
+	healer := v.healer
+	storage := v.healer.server.node.store
+	healer.useDisk(20 * msec)
 	if from == nil {
-		h.cleared = st.scars
+		healer.cleared = storage.scars
 	}
+
 	step, err := v.Blocks.Scrub(from)
-	h.found(step.Damaged)
+	healer.found(step.Damaged)
+
+	repairsAtRisk := healer.unsynced && storage.scarred()
 	switch {
-	case err != nil || len(step.Damaged) > 0 || (h.unsynced && st.scarred()):
-		h.cleared = 0
+	case err != nil || len(step.Damaged) > 0 || repairsAtRisk:
+		healer.cleared = 0
 	case step.Next == nil:
-		st.healed = max(st.healed, h.cleared)
-		h.scrubAt = h.l.w.now + scrubInterval
+		storage.healed = max(storage.healed, healer.cleared)
+		healer.scrubAt = healer.server.world.now + scrubInterval
 	}
 	return step, err
 }

@@ -15,7 +15,7 @@ import (
 
 // record is an operation of a client in the history of one object.
 type record struct {
-	o         *oracle
+	oracle    *oracle
 	process   int
 	call, ret int64 // in the oracle's logical time, so that no two are equal
 	at, until int64 // true time of the call and of its answer
@@ -33,23 +33,24 @@ const (
 )
 
 // begin adds an operation to the history of an object.
-func (o *oracle) begin(p *process, key string, in any) *record {
+func (o *oracle) begin(process *clientProcess, key string, in any) *record {
 	o.stamp++
-	r := &record{o: o, process: p.id, call: o.stamp, at: o.w.now, in: in}
+	recorded := &record{oracle: o, process: process.id, call: o.stamp, at: o.world.now, in: in}
+
 	if _, ok := o.histories[key]; !ok {
 		o.keys = append(o.keys, key)
 	}
-	o.histories[key] = append(o.histories[key], r)
-	return r
+	o.histories[key] = append(o.histories[key], recorded)
+	return recorded
 }
 
 // end records the operation's reply.
 func (r *record) end(out any) {
-	r.o.stamp++
-	r.ret = r.o.stamp
+	r.oracle.stamp++
+	r.ret = r.oracle.stamp
 	r.out = out
 	r.state = recordDone
-	r.until = r.o.w.now
+	r.until = r.oracle.world.now
 }
 
 // lost records that the operation may have taken effect, or may still do so.
@@ -58,8 +59,10 @@ func (r *record) lost() { r.state = recordUnknown }
 // drop forgets an operation that changes nothing.
 func (r *record) drop() { r.state = recordDropped }
 
-func registerKey(f *file, block int) string { return fmt.Sprintf("register %s/%d", f.name, block) }
-func spaceKey(space int) string             { return fmt.Sprintf("namespace %d", space) }
+func registerKey(file *simFile, block int) string {
+	return fmt.Sprintf("register %s/%d", file.name, block)
+}
+func spaceKey(space int) string { return fmt.Sprintf("namespace %d", space) }
 
 // registerOp is a read or a write of a block.
 type registerOp struct {
@@ -87,24 +90,25 @@ type nameState [spaceDirs * names]string
 const unreportedPrefix = "untold "
 
 // unknown reports whether a file's handle is not known.
-func unknown(file string) bool { return strings.HasPrefix(file, unreportedPrefix) }
+func unknown(handle string) bool { return strings.HasPrefix(handle, unreportedPrefix) }
 
 var nameModel = porcupine.Model{
 	Init: func() any { return nameState{} },
 	Step: func(state, in, out any) (bool, any) {
 		next := state.(nameState)
 		op := in.(nameOp)
-		st, id := next.do(op, out)
+		status, id := next.do(op, out)
 		if out == nil {
 			return true, next
 		}
+
 		got := out.(nameOp)
-		ok := got.st == st
-		if op.kind == nameLookup && st == stOK {
+		ok := got.status == status
+		if op.kind == nameLookup && status == stOK {
 			ok = ok && (got.id == id || unknown(id))
 		}
 		if op.kind == nameList {
-			ok = ok && next.shows(op.a, got.list)
+			ok = ok && next.shows(op.source, got.list)
 		}
 		return ok, next
 	},
@@ -112,46 +116,48 @@ var nameModel = porcupine.Model{
 }
 
 // do executes an operation and returns its expected reply.
-func (s *nameState) do(op nameOp, out any) (st status, id string) {
+func (s *nameState) do(op nameOp, out any) (status nfsStatus, id string) {
 	switch op.kind {
 	case nameLookup:
-		if s[op.a] == "" {
+		if s[op.source] == "" {
 			return stNoEnt, ""
 		}
-		return stOK, s[op.a]
+		return stOK, s[op.source]
 	case nameList:
 		return stOK, ""
 	case nameCreate:
-		if s[op.a] != "" {
+		if s[op.source] != "" {
 			return stExist, ""
 		}
-		s[op.a] = unreportedPrefix + strconv.FormatInt(op.serial, 10)
-		if out != nil && out.(nameOp).st == stOK && out.(nameOp).id != "" {
-			s[op.a] = out.(nameOp).id
+		s[op.source] = unreportedPrefix + strconv.FormatInt(op.serial, 10)
+		if out != nil && out.(nameOp).status == stOK && out.(nameOp).id != "" {
+			s[op.source] = out.(nameOp).id
 		}
-		return stOK, s[op.a]
+		return stOK, s[op.source]
 	case nameRemove:
-		if s[op.a] == "" {
+		if s[op.source] == "" {
 			return stNoEnt, ""
 		}
-		s[op.a] = ""
+		s[op.source] = ""
 		return stOK, ""
 	case nameRename:
-		if s[op.a] == "" {
+		if s[op.source] == "" {
 			return stNoEnt, ""
 		}
-		if s[op.a] != s[op.b] { // renaming between two names of one file keeps both (RFC 8881 section 18.26.3)
-			s[op.a], s[op.b] = "", s[op.a]
+		// Renaming between two names of one file keeps both (RFC 8881 section 18.26.3).
+		if s[op.source] != s[op.target] {
+			s[op.target] = s[op.source]
+			s[op.source] = ""
 		}
 		return stOK, ""
 	case nameLink:
 		switch {
-		case s[op.a] == "":
+		case s[op.source] == "":
 			return stNoEnt, ""
-		case s[op.b] != "":
+		case s[op.target] != "":
 			return stExist, ""
 		}
-		s[op.b] = s[op.a]
+		s[op.target] = s[op.source]
 		return stOK, ""
 	}
 	return statusBroken, ""
@@ -160,7 +166,9 @@ func (s *nameState) do(op nameOp, out any) (st status, id string) {
 // shows reports whether a listing matches the directory's contents.
 func (s *nameState) shows(dir int, list [names]string) bool {
 	for i, got := range list {
-		if want := s[dir*names+i]; got != want && (!unknown(want) || got == "") {
+		want := s[dir*names+i]
+		matches := got == want || (unknown(want) && got != "")
+		if !matches {
 			return false
 		}
 	}
@@ -181,31 +189,44 @@ func (o *oracle) judge() {
 		case strings.HasPrefix(key, "cuts"):
 			model = cutModel
 		}
+
 		ops := o.operations(key, math.MaxInt64-1)
-		o.w.stats.Histories++
-		o.w.stats.Operations += len(ops)
+		o.world.stats.Histories++
+		o.world.stats.Operations += len(ops)
+
 		switch porcupine.CheckOperationsTimeout(model, ops, judgeTimeout) {
 		case porcupine.Illegal:
 			wrong := o.culprit(key, model)
 			o.describeHistory(key, wrong)
-			o.w.fail("%s is not linearizable: nothing explains the answer to process %d at %.6f s: %s -> %s", key, wrong.process, float64(wrong.until)/1e9, brief(wrong.in), brief(wrong.out))
+			o.world.fail("%s is not linearizable: nothing explains the answer to process %d at %.6f s: %s -> %s",
+				key, wrong.process, float64(wrong.until)/1e9, brief(wrong.in), brief(wrong.out))
 			return
 		case porcupine.Unknown:
-			o.w.stats.Unknown++
+			o.world.stats.Unknown++
 		}
 	}
 }
 
 // operations returns an object's history as of the given logical time. Operations that were
 // answered later are still open.
-func (o *oracle) operations(key string, count int64) (ops []porcupine.Operation) {
-	for _, r := range o.histories[key] {
-		op := porcupine.Operation{ClientId: r.process, Input: r.in, Call: r.call, Output: r.out, Return: r.ret}
-		open := r.state != recordDone || r.ret > count
-		switch {
-		case r.state == recordDropped || r.call > count || (open && readsOnly(r.in)):
+func (o *oracle) operations(key string, asOf int64) (ops []porcupine.Operation) {
+	for _, recorded := range o.histories[key] {
+		if recorded.state == recordDropped || recorded.call > asOf {
 			continue
-		case open:
+		}
+		open := recorded.state != recordDone || recorded.ret > asOf
+		if open && readsOnly(recorded.in) {
+			continue
+		}
+
+		op := porcupine.Operation{
+			ClientId: recorded.process,
+			Input:    recorded.in,
+			Call:     recorded.call,
+			Output:   recorded.out,
+			Return:   recorded.ret,
+		}
+		if open {
 			op.Output = nil
 			op.Return = math.MaxInt64
 		}
@@ -232,14 +253,16 @@ func readsOnly(in any) bool {
 // check fails once that reply and all earlier replies are known.
 func (o *oracle) culprit(key string, model porcupine.Model) *record {
 	var done []*record
-	for _, r := range o.histories[key] {
-		if r.state == recordDone {
-			done = append(done, r)
+	for _, recorded := range o.histories[key] {
+		if recorded.state == recordDone {
+			done = append(done, recorded)
 		}
 	}
+
 	slices.SortFunc(done, func(a, b *record) int { return cmp.Compare(a.ret, b.ret) })
 	i := sort.Search(len(done)-1, func(i int) bool {
-		return porcupine.CheckOperationsTimeout(model, o.operations(key, done[i].ret), judgeTimeout) == porcupine.Illegal
+		ops := o.operations(key, done[i].ret)
+		return porcupine.CheckOperationsTimeout(model, ops, judgeTimeout) == porcupine.Illegal
 	})
 	return done[i]
 }
@@ -249,26 +272,29 @@ const historyLines = 24
 
 // describeHistory logs the end of a history, up to the offending operation.
 func (o *oracle) describeHistory(key string, wrong *record) {
-	if o.w.cfg.Log == nil {
+	if o.world.cfg.Log == nil {
 		return
 	}
+
 	all := slices.Clone(o.histories[key])
-	all = slices.DeleteFunc(all, func(r *record) bool { return r.call > wrong.ret })
+	all = slices.DeleteFunc(all, func(recorded *record) bool { return recorded.call > wrong.ret })
 	slices.SortStableFunc(all, func(a, b *record) int { return cmp.Compare(a.call, b.call) })
 	if skip := len(all) - historyLines; skip > 0 {
 		all = all[skip:]
 	}
-	fmt.Fprintf(o.w.cfg.Log, "history of %s:\n", key)
-	for _, r := range all {
+
+	fmt.Fprintf(o.world.cfg.Log, "history of %s:\n", key)
+	for _, recorded := range all {
 		mark := " "
-		if r == wrong {
+		if recorded == wrong {
 			mark = "*"
 		}
 		until := "-"
-		if r.until != 0 {
-			until = fmt.Sprintf("%.6f", float64(r.until)/1e9)
+		if recorded.until != 0 {
+			until = fmt.Sprintf("%.6f", float64(recorded.until)/1e9)
 		}
-		fmt.Fprintf(o.w.cfg.Log, " %s %10.6f..%-10s process %d: %s -> %s\n", mark, float64(r.at)/1e9, until, r.process, brief(r.in), brief(r.out))
+		fmt.Fprintf(o.world.cfg.Log, " %s %10.6f..%-10s process %d: %s -> %s\n",
+			mark, float64(recorded.at)/1e9, until, recorded.process, brief(recorded.in), brief(recorded.out))
 	}
 }
 
@@ -276,7 +302,8 @@ func (o *oracle) describeHistory(key string, wrong *record) {
 func brief(v any) string {
 	if op, ok := v.(nameOp); ok {
 		short := func(id string) string { return fmt.Sprintf("%x", digest([]byte(id))&0xffff) }
-		return fmt.Sprintf("%v %d %d status %d file %s list %s %s %s %s", op.kind, op.a, op.b, op.st, short(op.id),
+		return fmt.Sprintf("%v %d %d status %d file %s list %s %s %s %s",
+			op.kind, op.source, op.target, op.status, short(op.id),
 			short(op.list[0]), short(op.list[1]), short(op.list[2]), short(op.list[3]))
 	}
 	return fmt.Sprintf("%+v", v)

@@ -11,10 +11,10 @@ import (
 // keep writing new files, even after out-of-space errors. All hoarders overwrite, read and remove
 // their own files, which must keep working however much space the others use.
 type hoarder struct {
-	p      *process
-	greedy bool
-	files  []*hoard
-	made   int // total files created
+	process *clientProcess
+	greedy  bool
+	files   []*hoard
+	made    int // total files created
 }
 
 // hoard is a file that only its hoarder modifies.
@@ -37,25 +37,29 @@ const (
 
 // Procedures of NFSv3.
 const (
-	proc3Read   = 6
-	proc3Write  = 7
-	proc3Create = 8
-	proc3Remove = 12
+	proc3SetAttr = 2
+	proc3Lookup  = 3
+	proc3Read    = 6
+	proc3Write   = 7
+	proc3Create  = 8
+	proc3Remove  = 12
+	proc3Rename  = 14
 )
 
 // startHoarders starts the hoarders.
 func (w *World) startHoarders() {
-	w.rack.manned++
-	for _, c := range w.clients {
+	w.rack.started++
+	for _, client := range w.clients {
 		for slot := range slotCount {
-			p := c.process(slot)
-			if !w.cfg.works(p.id) {
+			process := client.process(slot)
+			if !w.cfg.works(process.id) {
 				continue
 			}
-			p.c.busy++
+
+			process.client.busy++
 			w.rack.hoarders++
-			h := &hoarder{p: p, greedy: slot > 0}
-			w.after(p.rng.Int64N(50*msec), h.begin)
+			h := &hoarder{process: process, greedy: slot > 0}
+			w.after(process.rng.Int64N(50*msec), h.begin)
 		}
 	}
 }
@@ -63,68 +67,76 @@ func (w *World) startHoarders() {
 // begin creates the initial files.
 func (h *hoarder) begin() {
 	if len(h.files) < hoardFirst {
-		h.grow(func(st status) {
-			if st != stOK {
-				h.p.unexpected("growth on a disk with room", st)
+		h.grow(func(status nfsStatus) {
+			if status != stOK {
+				h.process.unexpected("growth on a disk with room", status)
 				return
 			}
 			h.begin()
 		})
 		return
 	}
-	h.p.c.w.rack.ready++
+
+	h.process.client.world.rack.ready++
 	h.act()
 }
 
 // act performs operations one after another.
 func (h *hoarder) act() {
-	p, w := h.p, h.p.c.w
-	if !w.working {
+	process := h.process
+	world := h.process.client.world
+	if !world.working {
 		h.clean()
 		return
 	}
-	w.after(p.rng.Int64N(hoardPause), func() {
-		then := func(status) { h.act() }
-		greedy := h.greedy && w.rack.settled()
-		switch k := p.rng.IntN(20); {
-		case greedy && k < 12:
+
+	world.after(process.rng.Int64N(hoardPause), func() {
+		then := func(nfsStatus) { h.act() }
+		greedy := h.greedy && world.rack.settled()
+		switch roll := process.rng.IntN(20); {
+		case greedy && roll < 12:
 			h.grow(then)
-		case k < 13 && len(h.files) > hoardFirst:
-			h.remove(p.rng.IntN(len(h.files)), then)
-		case k < 17:
-			h.write(h.files[p.rng.IntN(len(h.files))], then)
+		case roll < 13 && len(h.files) > hoardFirst:
+			h.remove(process.rng.IntN(len(h.files)), then)
+		case roll < 17:
+			h.write(pick(process.rng, h.files...), then)
 		default:
-			h.read(h.files[p.rng.IntN(len(h.files))], then)
+			h.read(pick(process.rng, h.files...), then)
 		}
 	})
 }
 
 // clean removes all files and then checks that space is available again.
 func (h *hoarder) clean() {
-	w := h.p.c.w
+	world := h.process.client.world
 	if len(h.files) > 0 {
-		h.remove(0, func(status) { h.clean() })
+		h.remove(0, func(nfsStatus) { h.clean() })
 		return
 	}
-	w.rack.cleaned++
+
+	world.rack.cleaned++
+
+	// The check begins once all hoarders have removed their files.
 	began := int64(0)
 	var again func()
 	again = func() {
-		if w.rack.cleaned < w.rack.hoarders {
-			w.after(50*msec, again)
+		if world.rack.cleaned < world.rack.hoarders {
+			world.after(50*msec, again)
 			return
 		}
 		if began == 0 {
-			began = w.now
+			began = world.now
 		}
-		h.grow(func(st status) {
+
+		h.grow(func(status nfsStatus) {
 			switch {
-			case st == stOK:
-				h.p.c.busy--
-			case w.now-began > hoardTimeout:
-				w.fail("client %d finds no room %d s after everything was removed", h.p.c.num, (w.now-began)/sec)
+			case status == stOK:
+				h.process.client.busy--
+			case world.now-began > hoardTimeout:
+				world.fail("client %d finds no room %d s after everything was removed",
+					h.process.client.num, (world.now-began)/sec)
 			default:
-				w.after(100*msec, again)
+				world.after(100*msec, again)
 			}
 		})
 	}
@@ -133,19 +145,22 @@ func (h *hoarder) clean() {
 
 // mustSucceed makes a call that needs no space and therefore must succeed.
 func (h *hoarder) mustSucceed(what string, proc uint32, args func(e *xdr.Encoder), done func(d *xdr.Decoder)) {
-	w := h.p.c.w
-	began := w.now
-	h.p.call3(proc, args, func(st status, d *xdr.Decoder) {
-		if st == stNoSpace && proc == proc3Write && slices.ContainsFunc(w.first, func(id uint64) bool { return w.rack.disks[id].outgrown }) {
-			w.after(100*msec, func() { h.mustSucceed(what, proc, args, done) }) // the majority may need that disk
+	world := h.process.client.world
+	outgrown := func(id uint64) bool { return world.rack.disks[id].outgrown }
+
+	began := world.now
+	h.process.call3(proc, args, func(status nfsStatus, d *xdr.Decoder) {
+		if status == stNoSpace && proc == proc3Write && slices.ContainsFunc(world.first, outgrown) {
+			world.after(100*msec, func() { h.mustSucceed(what, proc, args, done) }) // the majority may need that disk
 			return
 		}
-		if st != stOK {
-			h.p.unexpected(what, st)
+
+		if status != stOK {
+			h.process.unexpected(what, status)
 			return
 		}
-		if took := w.now - began; took > hoardTimeout {
-			w.fail("client %d waits for %d ms with %s: %s", h.p.c.num, took/msec, what, w.describe())
+		if took := world.now - began; took > hoardTimeout {
+			world.fail("client %d waits for %d ms with %s: %s", h.process.client.num, took/msec, what, world.describe())
 			return
 		}
 		done(d)
@@ -153,86 +168,91 @@ func (h *hoarder) mustSucceed(what string, proc uint32, args func(e *xdr.Encoder
 }
 
 // grow creates and writes a file. done receives stNoSpace if there was no space for it.
-func (h *hoarder) grow(done func(status)) {
-	p, w := h.p, h.p.c.w
+func (h *hoarder) grow(done func(nfsStatus)) {
+	process := h.process
+	world := h.process.client.world
 	h.made++
-	f := &hoard{name: fmt.Sprintf("hoard%d-%d", p.id, h.made)}
-	p.call3(proc3Create, func(e *xdr.Encoder) {
-		e.String(w.oracle.tree.root)
-		e.String(f.name)
+	own := &hoard{name: fmt.Sprintf("hoard%d-%d", process.id, h.made)}
+
+	process.call3(proc3Create, func(e *xdr.Encoder) {
+		e.String(world.oracle.tree.root)
+		e.String(own.name)
 		e.Uint32(1) // GUARDED
 		for range 6 {
 			e.Uint32(0) // no attributes
 		}
-	}, func(st status, d *xdr.Decoder) {
-		if st == stNoSpace {
-			w.stats.Refused++
-			done(st)
+	}, func(status nfsStatus, d *xdr.Decoder) {
+		if status == stNoSpace {
+			world.stats.Refused++
+			done(status)
 			return
 		}
-		if st == stOK && d.Bool() {
-			f.fh = d.String(maxOpaque)
+
+		if status == stOK && d.Bool() {
+			own.fh = d.String(maxOpaque)
 		}
-		if st != stOK || d.Err() != nil || f.fh == "" {
-			p.unexpected("CREATE "+f.name, st)
+		if status != stOK || d.Err() != nil || own.fh == "" {
+			process.unexpected("CREATE "+own.name, status)
 			return
 		}
-		h.files = append(h.files, f)
-		value := h.value()
-		p.write3(&file{fh: f.fh}, 0, contentOf(value, hoardBytes), func(st status) {
-			switch st {
+
+		h.files = append(h.files, own)
+		value := world.oracle.newValue()
+		process.write3(&simFile{fh: own.fh}, 0, contentOf(value, hoardBytes), func(status nfsStatus) {
+			switch status {
 			case stOK:
-				f.value = value
+				own.value = value
 			case stNoSpace:
-				w.stats.Refused++
+				world.stats.Refused++
 			default:
-				p.unexpected("WRITE "+f.name, st)
+				process.unexpected("WRITE "+own.name, status)
 				return
 			}
-			done(st)
+			done(status)
 		})
 	})
 }
 
-func (h *hoarder) value() uint64 {
-	o := &h.p.c.w.oracle
-	o.values++
-	return o.values
-}
-
 // write overwrites a file.
-func (h *hoarder) write(f *hoard, done func(status)) {
-	if f.value == 0 {
-		h.read(f, done)
+func (h *hoarder) write(own *hoard, done func(nfsStatus)) {
+	if own.value == 0 {
+		h.read(own, done)
 		return
 	}
-	value := h.value()
-	h.mustSucceed("WRITE over "+f.name, proc3Write, func(e *xdr.Encoder) {
-		e.String(f.fh)
-		e.Uint64(0)
+
+	value := h.process.client.world.oracle.newValue()
+	h.mustSucceed("WRITE over "+own.name, proc3Write, func(e *xdr.Encoder) {
+		e.String(own.fh)
+		e.Uint64(0) // offset
 		e.Uint32(hoardBytes)
-		e.Uint32(2)
+		e.Uint32(fileSync)
 		e.Opaque(contentOf(value, hoardBytes))
 	}, func(*xdr.Decoder) {
-		f.value = value
+		own.value = value
 		done(stOK)
 	})
 }
 
 // read checks that a file holds the last value written.
-func (h *hoarder) read(f *hoard, done func(status)) {
-	h.mustSucceed("READ "+f.name, proc3Read, func(e *xdr.Encoder) {
-		e.String(f.fh)
-		e.Uint64(0)
+func (h *hoarder) read(own *hoard, done func(nfsStatus)) {
+	h.mustSucceed("READ "+own.name, proc3Read, func(e *xdr.Encoder) {
+		e.String(own.fh)
+		e.Uint64(0) // offset
 		e.Uint32(hoardBytes)
 	}, func(d *xdr.Decoder) {
 		skipAttr3(d)
-		d.Uint32()
-		d.Bool()
-		b := d.Opaque(maxOpaque)
-		got, whole := valueOf(b, hoardBytes)
-		if d.Err() != nil || (f.value == 0 && len(b) > 0) || (f.value != 0 && (!whole || got != f.value)) {
-			h.p.c.w.fail("client %d reads %d in %s, where it has written %d", h.p.c.num, got, f.name, f.value)
+		d.Uint32() // count
+		d.Bool()   // end of file
+		data := d.Opaque(maxOpaque)
+
+		got, whole := valueOf(data, hoardBytes)
+		correct := whole && got == own.value
+		if own.value == 0 {
+			correct = len(data) == 0
+		}
+		if d.Err() != nil || !correct {
+			h.process.client.world.fail("client %d reads %d in %s, where it has written %d",
+				h.process.client.num, got, own.name, own.value)
 			return
 		}
 		done(stOK)
@@ -240,11 +260,11 @@ func (h *hoarder) read(f *hoard, done func(status)) {
 }
 
 // remove removes a file.
-func (h *hoarder) remove(i int, done func(status)) {
-	f := h.files[i]
-	h.mustSucceed("REMOVE "+f.name, proc3Remove, func(e *xdr.Encoder) {
-		e.String(h.p.c.w.oracle.tree.root)
-		e.String(f.name)
+func (h *hoarder) remove(i int, done func(nfsStatus)) {
+	own := h.files[i]
+	h.mustSucceed("REMOVE "+own.name, proc3Remove, func(e *xdr.Encoder) {
+		e.String(h.process.client.world.oracle.tree.root)
+		e.String(own.name)
 	}, func(*xdr.Decoder) {
 		h.files = slices.Delete(h.files, i, i+1)
 		done(stOK)

@@ -25,26 +25,32 @@ func (w *World) rulesOf(rules []exportfs.Rule) func(netip.AddrPort) []exportfs.R
 }
 
 // overhear occasionally makes an intruder replay the request that a client has just sent.
-func (l *serverProcess) overhear(c *conn, record []byte) {
-	rng := &l.n.w.intruder
+func (sp *serverProcess) overhear(conn *simConn, record []byte) {
+	rng := &sp.node.world.intruder
 	if !rng.chance(0.02) {
 		return
 	}
+
 	record = slices.Clone(record)
 	if rng.chance(0.5) {
-		record[rng.IntN(len(record))] ^= 1 << rng.IntN(8)
+		at := rng.IntN(len(record))
+		record[at] ^= 1 << rng.IntN(8)
 	}
-	from := &conn{w: c.w, client: c.client, serverProcess: l, addr: netip.AddrPortFrom(intruders.Addr().Next(), c.addr.Port())}
+
+	addr := netip.AddrPortFrom(intruders.Addr().Next(), conn.addr.Port())
+	from := &simConn{world: conn.world, client: conn.client, serverProcess: sp, addr: addr}
 	var req gateway.Request
-	reply, err := l.gate.Decode(from, record, &req)
+	reply, err := sp.gate.Decode(from, record, &req)
 	if err != nil || req.Call.Proc == 0 || req.Call.Prog == rpc.ProgMount {
 		return // it is no longer a valid call, or any machine may make it
 	}
+
 	var denied *rpc.ReplyError
 	if reply != nil {
 		_, _, err = rpc.ParseReply(reply)
 	}
 	if reply == nil || !errors.As(err, &denied) || !denied.Denied {
-		l.w.fail("an unlisted client's call to procedure %d of program %d was accepted", req.Call.Proc, req.Call.Prog)
+		sp.world.fail("an unlisted client's call to procedure %d of program %d was accepted",
+			req.Call.Proc, req.Call.Prog)
 	}
 }

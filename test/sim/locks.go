@@ -8,161 +8,183 @@ import (
 
 // holder is the holder of a counter's lock, according to the replies that clients received.
 type holder struct {
-	p          *process
+	process    *clientProcess
 	generation int
 	value      uint64          // the highest value that was acknowledged
 	written    map[uint64]bool // all of them
 }
 
 // increment locks a counter, reads it, increments it, and unlocks it.
-func (p *process) increment(f *file, then func()) {
-	p.openFile(f, func(id string) {
+func (p *clientProcess) increment(file *simFile, then func()) {
+	p.openFile(file, func(id string) {
 		if id == "" {
 			then()
 			return
 		}
-		p.lock(f, id, p.rng.chance(0.5), 0, then)
+		p.lock(file, id, p.rng.chance(0.5), 0, then)
 	})
 }
 
 // lockTries bounds a process's attempts to take a contended lock.
 const lockTries = 40
 
-func (p *process) lock(f *file, open string, wait bool, tries int, then func()) {
-	w := p.c.w
+// lock is the first step of increment. It requests the lock until it is granted or the process
+// gives up. open is the stateid of the counter's open.
+func (p *clientProcess) lock(file *simFile, open string, wait bool, tries int, then func()) {
+	world := p.client.world
+	retry := func() {
+		if p.generation != p.client.session.generation || p.client.session.id == "" {
+			then()
+			return
+		}
+		p.lock(file, open, wait, tries+1, then)
+	}
+
 	var sent int64
 	var seq uint32
-	p.stateful(true, func(c *compound) {
-		if seq != p.seq+1 { // otherwise the request is a retransmission and gets its original reply
-			seq, sent = p.seq+1, w.now
+	p.stateful(cacheReply, func(args *compound) {
+		// A retransmission gets its original reply, so it keeps its original time.
+		if seq != p.seq+1 {
+			seq = p.seq + 1
+			sent = world.now
 		}
-		w.oracle.claims(p, f)
-		c.putFH(f.fh).op(opLock)
-		if wait {
-			c.Uint32(4) // WRITEW_LT
-		} else {
-			c.Uint32(2) // WRITE_LT
-		}
-		c.Bool(false)
-		c.Uint64(0)
-		c.Uint64(counterBytes)
-		if lock := p.locks[f.fh]; lock != "" {
-			c.Bool(false)
-			c.Fixed([]byte(lock))
-			c.Uint32(0)
-			return
-		}
-		c.Bool(true)
-		c.Uint32(0)
-		c.Fixed([]byte(open))
-		c.Uint32(0)
-		c.Uint64(p.c.session.clientID)
-		c.String(fmt.Sprintf("locker %d", p.num))
-	}, func(r *results) {
-		r.skip(opPutFH, opLock)
-		switch r.last {
+		world.oracle.claims(p, file)
+		p.appendLock(args, file, open, wait)
+	}, func(reply *results) {
+		reply.skip(opPutFH, opLock)
+		switch reply.last {
 		case stOK:
-			id := string(r.Fixed(stateIDBytes))
-			if st := r.check(); st != stOK {
-				p.unexpected("LOCK", st)
+			id := string(reply.Fixed(stateIDBytes))
+			if status := reply.check(); status != stOK {
+				p.unexpected("LOCK", status)
 				return
 			}
-			p.locks[f.fh] = id
-			w.oracle.locked(p, f)
-			if w.err == nil {
-				p.readCounter(f, then)
+
+			p.locks[file.fh] = id
+			world.oracle.locked(p, file)
+			if world.err == nil {
+				p.readCounter(file, then)
 			}
 		case stDenied, stGrace:
-			if r.last == stGrace {
-				w.oracle.deferred(p, f)
-			} else if wait {
-				w.oracle.held(p, f, sent) // the lock may be granted before the process asks again
-			} else {
-				w.oracle.denied(p, f, sent)
+			switch {
+			case reply.last == stGrace:
+				world.oracle.deferred(p, file)
+			case wait:
+				world.oracle.held(p, file, sent) // the lock may be granted before the process asks again
+			default:
+				world.oracle.denied(p, file, sent)
 			}
+
 			// At the end, no active client holds the lock. It becomes free when an absent holder's
 			// lease expires.
-			if !w.oracle.last && (tries == lockTries || !w.working) {
-				if wait {
-					w.oracle.released(p, f)
-					w.oracle.deserted[f.fh] = true
-				}
-				then()
+			mayGiveUp := tries == lockTries || !world.working
+			if world.oracle.readingBack || !mayGiveUp {
+				world.after(p.rng.between(2*msec, 60*msec), retry)
 				return
 			}
-			w.after(p.rng.between(2*msec, 60*msec), func() {
-				if p.generation != p.c.session.generation || p.c.session.id == "" {
-					then()
-					return
-				}
-				p.lock(f, open, wait, tries+1, then)
-			})
+
+			if wait {
+				world.oracle.released(p, file)
+				world.oracle.deserted[file.fh] = true
+			}
+			then()
 		case stLost:
 			then()
 		default:
-			p.unexpected("LOCK", r.last)
+			p.unexpected("LOCK", reply.last)
 		}
 	})
 }
 
-func (p *process) readCounter(f *file, then func()) {
-	p.stateful(false, func(c *compound) {
-		c.putFH(f.fh).op(opRead)
-		c.Fixed([]byte(p.locks[f.fh]))
-		c.Uint64(0)
-		c.Uint32(counterBytes)
-	}, func(r *results) {
-		r.skip(opPutFH, opRead)
-		if r.last == stLost {
+// appendLock appends PUTFH and LOCK for a counter.
+func (p *clientProcess) appendLock(args *compound, file *simFile, open string, wait bool) {
+	args.putFH(file.fh).op(opLock)
+	if wait {
+		args.Uint32(blockingWriteLock)
+	} else {
+		args.Uint32(writeLock)
+	}
+	args.Bool(false) // no reclaim
+	args.Uint64(0)   // offset
+	args.Uint64(counterBytes)
+
+	if lock := p.locks[file.fh]; lock != "" {
+		args.Bool(false) // an existing lock-owner
+		args.Fixed([]byte(lock))
+		args.Uint32(0) // seqid
+		return
+	}
+
+	args.Bool(true) // a new lock-owner
+	args.Uint32(0)  // seqid of the open-owner
+	args.Fixed([]byte(open))
+	args.Uint32(0) // seqid of the lock-owner
+	args.Uint64(p.client.session.clientID)
+	args.String(fmt.Sprintf("locker %d", p.num))
+}
+
+// readCounter reads a locked counter, and continues with writeCounter.
+func (p *clientProcess) readCounter(file *simFile, then func()) {
+	p.stateful(noCache, func(args *compound) {
+		args.putFH(file.fh).op(opRead)
+		args.Fixed([]byte(p.locks[file.fh]))
+		args.Uint64(0) // offset
+		args.Uint32(counterBytes)
+	}, func(reply *results) {
+		reply.skip(opPutFH, opRead)
+		if reply.last == stLost {
 			then()
 			return
 		}
-		r.Bool()
-		b := r.Opaque(counterBytes)
-		if st := r.check(); st != stOK {
-			p.unexpected("READ under a lock", st)
+
+		reply.Bool() // end of file
+		data := reply.Opaque(counterBytes)
+		if status := reply.check(); status != stOK {
+			p.unexpected("READ under a lock", status)
 			return
 		}
+
 		var whole [counterBytes]byte
-		copy(whole[:], b)
-		p.writeCounter(f, binary.BigEndian.Uint64(whole[:])+1, then)
+		copy(whole[:], data)
+		p.writeCounter(file, binary.BigEndian.Uint64(whole[:])+1, then)
 	})
 }
 
-func (p *process) writeCounter(f *file, value uint64, then func()) {
-	raised := p.c.w.oracle.raising(p, f, value)
-	p.write4(f.fh, p.locks[f.fh], 0, binary.BigEndian.AppendUint64(nil, value), func(st status) {
-		switch st {
+// writeCounter writes a locked counter, and then unlocks it.
+func (p *clientProcess) writeCounter(file *simFile, value uint64, then func()) {
+	raised := p.client.world.oracle.raising(p, file, value)
+	p.write4(file.fh, p.locks[file.fh], 0, binary.BigEndian.AppendUint64(nil, value), func(status nfsStatus) {
+		switch status {
 		case stOK:
 			if raised() {
-				p.unlock(f, then)
+				p.unlock(file, then)
 			}
 		case stLost:
 			then()
 		default:
-			p.unexpected("WRITE under a lock", st)
+			p.unexpected("WRITE under a lock", status)
 		}
 	})
 }
 
-func (p *process) unlock(f *file, then func()) {
-	p.c.w.oracle.unlocking(p, f)
-	p.stateful(true, func(c *compound) {
-		c.putFH(f.fh).op(opLockU)
-		c.Uint32(2)
-		c.Uint32(0)
-		c.Fixed([]byte(p.locks[f.fh]))
-		c.Uint64(0)
-		c.Uint64(counterBytes)
-	}, func(r *results) {
-		r.skip(opPutFH, opLockU)
-		switch r.last {
+func (p *clientProcess) unlock(file *simFile, then func()) {
+	p.client.world.oracle.unlocking(p, file)
+	p.stateful(cacheReply, func(args *compound) {
+		args.putFH(file.fh).op(opLockU)
+		args.Uint32(writeLock)
+		args.Uint32(0) // seqid
+		args.Fixed([]byte(p.locks[file.fh]))
+		args.Uint64(0) // offset
+		args.Uint64(counterBytes)
+	}, func(reply *results) {
+		reply.skip(opPutFH, opLockU)
+		switch reply.last {
 		case stOK:
-			p.locks[f.fh] = string(r.Fixed(stateIDBytes))
-			p.c.w.oracle.released(p, f)
+			p.locks[file.fh] = string(reply.Fixed(stateIDBytes))
+			p.client.world.oracle.released(p, file)
 		case stLost:
 		default:
-			p.unexpected("LOCKU", r.last)
+			p.unexpected("LOCKU", reply.last)
 			return
 		}
 		then()
@@ -171,41 +193,47 @@ func (p *process) unlock(f *file, then func()) {
 
 // locked records that a client was granted the lock. No other client that can still rely on its
 // lease may hold it. NFSv3 clients have no lease and keep their locks.
-func (o *oracle) locked(p *process, f *file) {
-	h := o.holders[f.fh]
-	if h == nil {
-		h = &holder{written: map[uint64]bool{}}
-		o.holders[f.fh] = h
+func (o *oracle) locked(process *clientProcess, file *simFile) {
+	current := o.holders[file.fh]
+	if current == nil {
+		current = &holder{written: map[uint64]bool{}}
+		o.holders[file.fh] = current
 	}
-	if h.p != nil && h.p != p {
-		ss := h.p.c.session
-		if h.p.c.v3 || (ss.generation == h.generation && ss.id != "" && o.w.now-ss.renewed < int64(o.w.cfg.Lease)) {
-			o.w.fail("client %d gets the lock of %s while client %d holds it", p.c.num, f.name, h.p.c.num)
+
+	if current.process != nil && current.process != process {
+		owner := current.process.client
+		if owner.v3 || owner.session.protects(current.generation) {
+			o.world.fail("client %d gets the lock of %s while client %d holds it",
+				process.client.num, file.name, current.process.client.num)
 		}
 	}
-	h.p, h.generation = p, p.generation
+
+	current.process = process
+	current.generation = process.generation
 }
 
 // raising is called before a client writes a counter under the lock, and raised when the write is
 // acknowledged. raised reports whether the value is unique, and higher than all that had been
 // acknowledged before the write. Higher ones may precede its reply, if that outlasts the lease.
-func (o *oracle) raising(p *process, f *file, value uint64) (raised func() bool) {
-	h := o.holders[f.fh]
-	before := h.value
+func (o *oracle) raising(process *clientProcess, file *simFile, value uint64) (raised func() bool) {
+	current := o.holders[file.fh]
+	before := current.value
 	return func() bool {
-		if value <= before || h.written[value] {
-			o.w.fail("client %d writes %d to %s under the lock; %d was written before", p.c.num, value, f.name, max(before, value))
+		if value <= before || current.written[value] {
+			o.world.fail("client %d writes %d to %s under the lock; %d was written before",
+				process.client.num, value, file.name, max(before, value))
 			return false
 		}
-		h.value, h.written[value] = max(h.value, value), true
+		current.value = max(current.value, value)
+		current.written[value] = true
 		return true
 	}
 }
 
 // unlocking records that a client is about to release the lock.
-func (o *oracle) unlocking(p *process, f *file) {
-	if h := o.holders[f.fh]; h != nil && h.p == p {
-		h.p = nil
+func (o *oracle) unlocking(process *clientProcess, file *simFile) {
+	if current := o.holders[file.fh]; current != nil && current.process == process {
+		current.process = nil
 	}
 }
 
@@ -216,22 +244,24 @@ func (o *oracle) unlocking(p *process, f *file) {
 const stillClaimed = math.MaxInt64
 
 // claims records that a process is requesting the lock.
-func (o *oracle) claims(p *process, f *file) {
-	if o.claimed[f.fh] == nil {
-		o.claimed[f.fh] = map[*process]int64{}
+func (o *oracle) claims(process *clientProcess, file *simFile) {
+	if o.claimed[file.fh] == nil {
+		o.claimed[file.fh] = map[*clientProcess]int64{}
 	}
-	o.claimed[f.fh][p] = stillClaimed
+	o.claimed[file.fh][process] = stillClaimed
 }
 
 // released records that a process knows that it does not hold the lock.
-func (o *oracle) released(p *process, f *file) { o.claimed[f.fh][p] = o.w.now }
+func (o *oracle) released(process *clientProcess, file *simFile) {
+	o.claimed[file.fh][process] = o.world.now
+}
 
 // begins records that a client has a new session and that its previous state is gone.
-func (o *oracle) begins(c *client) {
+func (o *oracle) begins(client *simClient) {
 	for _, claimed := range o.claimed {
-		for p, until := range claimed {
-			if p.c == c && until == stillClaimed {
-				claimed[p] = o.w.now
+		for process, until := range claimed {
+			if process.client == client && until == stillClaimed {
+				claimed[process] = o.world.now
 			}
 		}
 	}
@@ -239,34 +269,34 @@ func (o *oracle) begins(c *client) {
 
 // denied records that a request sent at the given time was denied because another process holds the
 // lock.
-func (o *oracle) denied(p *process, f *file, sent int64) {
-	o.released(p, f)
-	o.needsHolder(p, f, sent)
+func (o *oracle) denied(process *clientProcess, file *simFile, sent int64) {
+	o.released(process, file)
+	o.needsHolder(process, file, sent)
 }
 
 // deferred records that a request was told to wait for the end of the grace period, which only the
 // inherited lock justifies.
-func (o *oracle) deferred(p *process, f *file) {
-	o.released(p, f)
-	if !o.w.inherits || f != &o.tree.counters[0] {
-		o.w.fail("client %d has to wait for a grace period to lock %s", p.c.num, f.name)
+func (o *oracle) deferred(process *clientProcess, file *simFile) {
+	o.released(process, file)
+	if !o.world.inherits || file != &o.tree.counters[0] {
+		o.world.fail("client %d has to wait for a grace period to lock %s", process.client.num, file.name)
 	}
 }
 
 // held is like denied, for a process that may wait for the lock. NFSv4 clients do not report when
 // they stop waiting, so they may still be granted the lock.
-func (o *oracle) held(p *process, f *file, sent int64) {
-	if !o.deserted[f.fh] {
-		o.needsHolder(p, f, sent)
+func (o *oracle) held(process *clientProcess, file *simFile, sent int64) {
+	if !o.deserted[file.fh] {
+		o.needsHolder(process, file, sent)
 	}
 }
 
 // needsHolder fails the run unless another process may have held the lock since the given time.
-func (o *oracle) needsHolder(p *process, f *file, sent int64) {
-	for other, until := range o.claimed[f.fh] {
-		if other != p && until >= sent {
+func (o *oracle) needsHolder(process *clientProcess, file *simFile, sent int64) {
+	for other, until := range o.claimed[file.fh] {
+		if other != process && until >= sent {
 			return
 		}
 	}
-	o.w.fail("client %d was denied the lock on %s, which no process can be holding", p.c.num, f.name)
+	o.world.fail("client %d was denied the lock on %s, which no process can be holding", process.client.num, file.name)
 }

@@ -27,117 +27,128 @@ const (
 )
 
 // callLocker makes a lock manager call for a counter's lock.
-func (p *process) callLocker(proc uint32, f *file, wait bool, done func(st uint32)) {
+func (p *clientProcess) callLocker(proc uint32, file *simFile, wait bool, done func(code uint32)) {
 	var e xdr.Encoder
 	e.String("cookie")
 	if proc != nlmUnlock {
 		e.Bool(wait)
 		e.Bool(true) // exclusive
 	}
-	e.String(fmt.Sprintf("client %d", p.c.num))
-	e.String(f.fh)
+
+	e.String(fmt.Sprintf("client %d", p.client.num))
+	e.String(file.fh)
 	e.String("owner")
 	e.Uint32(uint32(p.num))
-	e.Uint64(0)
+	e.Uint64(0) // offset
 	e.Uint64(counterBytes)
 	if proc == nlmLock {
 		e.Bool(p.reclaiming)
-		e.Uint32(1)
+		e.Uint32(1) // state of the client's status monitor
 	}
-	p.c.send(rpc.ProgNLM, 4, proc, e.Bytes(), func(b []byte) {
-		d := xdr.NewDecoder(b)
-		d.String(maxOpaque)
-		st := d.Uint32()
-		switch {
-		case d.Err() != nil:
+
+	p.client.send(rpc.ProgNLM, 4, proc, e.Bytes(), func(data []byte) {
+		d := xdr.NewDecoder(data)
+		d.String(maxOpaque) // cookie
+		code := d.Uint32()
+		if d.Err() != nil {
 			p.unexpected("a call about a lock", stMalformed)
-		default:
-			done(st)
+			return
 		}
+		done(code)
 	})
 }
 
 // increment3 is increment over NFSv3.
-func (p *process) increment3(f *file, then func()) { p.lock3(f, p.rng.chance(0.7), 0, then) }
+func (p *clientProcess) increment3(file *simFile, then func()) {
+	p.lock3(file, p.rng.chance(0.7), 0, then)
+}
 
-func (p *process) lock3(f *file, wait bool, tries int, then func()) {
-	w := p.c.w
-	sent := w.now
-	w.oracle.claims(p, f)
-	p.callLocker(nlmLock, f, wait, func(st uint32) {
-		switch st {
+// lock3 requests the lock until the process gives up, or gets it and continues with raise3.
+func (p *clientProcess) lock3(file *simFile, wait bool, tries int, then func()) {
+	world := p.client.world
+	sent := world.now
+	world.oracle.claims(p, file)
+
+	p.callLocker(nlmLock, file, wait, func(code uint32) {
+		switch code {
 		case nlmGranted:
-			w.oracle.locked(p, f)
-			if w.err == nil {
-				p.raise3(f, then)
+			world.oracle.locked(p, file)
+			if world.err == nil {
+				p.raise3(file, then)
 			}
 			return
 		case nlmNoLocks: // the cluster version has not been raised yet
-			w.oracle.released(p, f)
+			world.oracle.released(p, file)
 			then()
 			return
 		case nlmDenied:
-			w.oracle.denied(p, f, sent)
+			world.oracle.denied(p, file, sent)
 		case nlmBlocked:
-			w.oracle.held(p, f, sent)
+			world.oracle.held(p, file, sent)
 		case nlmGrace:
-			w.oracle.deferred(p, f)
+			world.oracle.deferred(p, file)
 		default:
-			p.unexpected("NLM_LOCK", status(st))
+			p.unexpected("NLM_LOCK", nfsStatus(code))
 			return
 		}
-		w.after(p.rng.between(2*msec, 60*msec), func() {
-			if tries == lockTries || !w.working {
-				p.cancel3(f, then)
+
+		world.after(p.rng.between(2*msec, 60*msec), func() {
+			if tries == lockTries || !world.working {
+				p.cancel3(file, then)
 				return
 			}
-			p.lock3(f, wait, tries+1, then)
+			p.lock3(file, wait, tries+1, then)
 		})
 	})
 }
 
 // cancel3 stops waiting for a lock, which may have been granted in the meantime.
-func (p *process) cancel3(f *file, then func()) {
-	p.callLocker(nlmCancel, f, true, func(st uint32) {
-		if st != nlmGranted {
-			p.unlock3(f, then)
+func (p *clientProcess) cancel3(file *simFile, then func()) {
+	p.callLocker(nlmCancel, file, true /* wait */, func(code uint32) {
+		if code != nlmGranted {
+			p.unlock3(file, then)
 			return
 		}
-		p.c.w.oracle.released(p, f)
+
+		p.client.world.oracle.released(p, file)
 		then()
 	})
 }
 
-func (p *process) raise3(f *file, then func()) {
-	p.read3(f, 0, counterBytes, func(b []byte, st status) {
-		if st != stOK {
-			p.unexpected("READ under a lock", st)
+// raise3 increments a locked counter, and then unlocks it.
+func (p *clientProcess) raise3(file *simFile, then func()) {
+	p.read3(file, 0, counterBytes, func(data []byte, status nfsStatus) {
+		if status != stOK {
+			p.unexpected("READ under a lock", status)
 			return
 		}
+
 		var whole [counterBytes]byte
-		copy(whole[:], b)
+		copy(whole[:], data)
 		value := binary.BigEndian.Uint64(whole[:]) + 1
-		raised := p.c.w.oracle.raising(p, f, value)
-		p.write3(f, 0, binary.BigEndian.AppendUint64(nil, value), func(st status) {
-			if st != stOK {
-				p.unexpected("WRITE under a lock", st)
+
+		raised := p.client.world.oracle.raising(p, file, value)
+		p.write3(file, 0, binary.BigEndian.AppendUint64(nil, value), func(status nfsStatus) {
+			if status != stOK {
+				p.unexpected("WRITE under a lock", status)
 				return
 			}
 			if raised() {
-				p.unlock3(f, then)
+				p.unlock3(file, then)
 			}
 		})
 	})
 }
 
-func (p *process) unlock3(f *file, then func()) {
-	p.c.w.oracle.unlocking(p, f)
-	p.callLocker(nlmUnlock, f, false, func(st uint32) {
-		if st != nlmGranted {
-			p.unexpected("NLM_UNLOCK", status(st))
+func (p *clientProcess) unlock3(file *simFile, then func()) {
+	p.client.world.oracle.unlocking(p, file)
+	p.callLocker(nlmUnlock, file, false /* wait */, func(code uint32) {
+		if code != nlmGranted {
+			p.unexpected("NLM_UNLOCK", nfsStatus(code))
 			return
 		}
-		p.c.w.oracle.released(p, f)
+
+		p.client.world.oracle.released(p, file)
 		then()
 	})
 }

@@ -45,11 +45,12 @@ const maxMembers = 5
 // so that it does not affect the seed's other draws.
 func (w *World) drawKind() stream {
 	rng := w.stream("kind")
-	drawn := []Kind{Fixed, Fixed, Elastic, Witnessed}[rng.IntN(4)]
+	drawn := pick(rng, Fixed, Fixed, Elastic, Witnessed)
 	switch {
 	case w.cfg.Mutation == WitnessAhead:
 		w.cfg.Kind = Witnessed
 	case w.cfg.Kind != AnyKind:
+		// The configuration has chosen.
 	case w.cfg.Nodes != 0 || w.cfg.Mutation != NoMutation:
 		w.cfg.Kind = Fixed
 	default:
@@ -63,12 +64,14 @@ func (w *World) populate() {
 	if w.cfg.Kind == Witnessed {
 		w.cfg.Nodes = 2
 	}
+
 	for range w.cfg.Nodes {
-		w.first = append(w.first, w.newNumber(false))
+		w.first = append(w.first, w.newNumber(false /* witness */))
 	}
 	if w.cfg.Kind == Witnessed {
-		w.first = append(w.first, w.newNumber(true))
+		w.first = append(w.first, w.newNumber(true /* witness */))
 	}
+
 	for _, id := range w.first {
 		w.addNode(id)
 	}
@@ -83,149 +86,164 @@ func (w *World) newNumber(witness bool) uint64 {
 	return w.numbers
 }
 
-func (w *World) addNode(id uint64) *node {
-	n := newNode(w, id)
-	n.fresh = true
-	w.nodes = append(w.nodes, n)
-	w.byID[id] = n
-	w.all = append(w.all, n)
-	return n
+func (w *World) addNode(id uint64) *simNode {
+	node := newNode(w, id)
+	node.fresh = true
+	w.nodes = append(w.nodes, node)
+	w.byID[id] = node
+	w.all = append(w.all, node)
+	return node
 }
 
 // dataNodes returns the nodes that clients connect to.
-func (w *World) dataNodes() []*node {
-	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.witness() })
+func (w *World) dataNodes() []*simNode {
+	return slices.DeleteFunc(slices.Clone(w.nodes), func(node *simNode) bool { return node.witness() })
 }
 
-func (n *node) witness() bool { return durable.IsWitness(n.id) }
+// otherNodes returns all members except the given one.
+func (w *World) otherNodes(node *simNode) []*simNode {
+	return slices.DeleteFunc(slices.Clone(w.nodes), func(other *simNode) bool { return other == node })
+}
+
+func (n *simNode) witness() bool { return durable.IsWitness(n.id) }
 
 // wantMembers starts a membership change that removes gone and adds fresh.
-func (w *World) wantMembers(gone *node, fresh ...*node) {
-	w.want = nil
-	for _, n := range w.nodes {
-		if n != gone {
-			w.want = append(w.want, n.id)
+func (w *World) wantMembers(gone *simNode, fresh ...*simNode) {
+	w.wantedMembers = nil
+	for _, node := range w.nodes {
+		if node != gone {
+			w.wantedMembers = append(w.wantedMembers, node.id)
 		}
 	}
-	slices.Sort(w.want)
-	w.note("members", w.want...)
-	for _, n := range fresh {
-		w.after(n.rng.between(0, 500*msec), n.start)
+	slices.Sort(w.wantedMembers)
+	w.note("members", w.wantedMembers...)
+
+	for _, node := range fresh {
+		w.after(node.rng.between(0, 500*msec), node.start)
 	}
 }
 
 // settled reports whether no change is in progress and no disk is damaged, so that another member
 // may be removed.
 func (w *World) settled() bool {
-	return w.want == nil && !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.bad() })
+	return w.wantedMembers == nil && !slices.ContainsFunc(w.nodes, func(node *simNode) bool { return node.bad() })
 }
 
-// minority reports whether n and the other bad nodes make up fewer than half of the members.
-func (w *World) minority(n *node, bad func(o *node) bool) bool {
+// minority reports whether the node and the other bad nodes make up fewer than half of the members.
+func (w *World) minority(node *simNode, bad func(other *simNode) bool) bool {
 	count := 1
-	for _, o := range w.nodes {
-		if o != n && bad(o) {
+	for _, other := range w.nodes {
+		if other != node && bad(other) {
 			count++
 		}
 	}
 	return count <= (len(w.nodes)-1)/2
 }
 
-// mayGo reports whether the cluster can permanently lose n's data, because a majority of the other
-// nodes has it. With two replicas, the other replica must be complete.
-func (w *World) mayGo(n *node) bool {
-	if !w.settled() && !(n.bad() && w.want == nil && w.minority(n, (*node).bad)) {
+// mayGo reports whether the cluster can permanently lose the node's data, because a majority of the
+// other nodes has it. With two replicas, the other replica must be complete.
+func (w *World) mayGo(node *simNode) bool {
+	inBadMinority := node.bad() && w.wantedMembers == nil && w.minority(node, (*simNode).bad)
+	if !w.settled() && !inBadMinority {
 		return false
 	}
+
 	if w.cfg.Kind != Witnessed {
 		return len(w.nodes) >= 3
 	}
-	l := w.leader()
-	return n.witness() || (l != nil && l.manual.Core.Status(l.n.clock()).InSync)
+
+	server := w.leader()
+	return node.witness() || (server != nil && server.raftStatus().InSync)
 }
 
 // replace replaces a permanently lost node with a new node.
-func (w *World) replace(n *node) {
-	n.stop()
-	w.note("replace", n.id)
+func (w *World) replace(node *simNode) {
+	node.stop()
+	w.note("replace", node.id)
 	w.stats.Faults[faultReplace]++
-	w.retire(n)
-	w.wantMembers(nil, w.addNode(w.newNumber(n.witness())))
+	w.retire(node)
+	w.wantMembers(nil /* gone */, w.addNode(w.newNumber(node.witness())))
 }
 
 // retire removes a node permanently.
-func (w *World) retire(n *node) {
-	w.nodes = slices.DeleteFunc(w.nodes, func(o *node) bool { return o == n })
-	n.retired = true
+func (w *World) retire(node *simNode) {
+	w.nodes = slices.DeleteFunc(w.nodes, func(other *simNode) bool { return other == node })
+	node.retired = true
 }
 
 // changeMembers chooses a new membership while the cluster is healthy.
-func (f *fault) changeMembers(n *node) {
-	w := f.w
-	if !w.settled() || w.now < sec || slices.ContainsFunc(w.nodes, func(n *node) bool { return n.store.scarred() }) {
+func (f *fault) changeMembers(node *simNode) {
+	world := f.world
+	scarred := slices.ContainsFunc(world.nodes, func(node *simNode) bool { return node.store.scarred() })
+	if !world.settled() || world.now < sec || scarred {
 		return
 	}
-	w.stats.Faults[faultMembers]++
-	grow := len(w.nodes) < maxMembers
-	shrink := len(w.nodes) > 1
-	switch k := f.rng.IntN(3); {
-	case w.cfg.Kind == Witnessed || k == 0 || !grow || !shrink:
-		w.wantMembers(n, w.addNode(w.newNumber(n.witness())))
-	case k == 1:
-		w.wantMembers(nil, w.addNode(w.newNumber(false)))
+
+	world.stats.Faults[faultMembers]++
+	mayResize := world.cfg.Kind != Witnessed && len(world.nodes) > 1 && len(world.nodes) < maxMembers
+	switch roll := f.rng.IntN(3); {
+	case roll == 0 || !mayResize:
+		world.wantMembers(node, world.addNode(world.newNumber(node.witness())))
+	case roll == 1:
+		world.wantMembers(nil /* gone */, world.addNode(world.newNumber(false /* witness */)))
 	default:
-		w.wantMembers(n)
+		world.wantMembers(node)
 	}
 }
 
 // changeMembers advances the membership change if this process is the leader.
-func (l *serverProcess) changeMembers() {
-	w := l.w
-	if w.want == nil || l.ended || l.failed != nil {
-		l.change = nil
+func (sp *serverProcess) changeMembers() {
+	world := sp.world
+	if world.wantedMembers == nil || sp.ended || sp.failed != nil {
+		sp.change = nil
 		return
 	}
-	l.turn(func(member *core.Core, now int64) {
-		if l.change == nil || !slices.Equal(l.changeTo, w.want) {
-			l.changeTo = w.want
+
+	sp.turn(func(member *core.Core, now int64) {
+		if sp.change == nil || !slices.Equal(sp.changeTo, world.wantedMembers) {
+			sp.changeTo = world.wantedMembers
 			var err error
-			if l.change, err = member.NewMemberChange(w.want); err != nil {
+			if sp.change, err = member.NewMemberChange(world.wantedMembers); err != nil {
 				if !errors.Is(err, core.ErrNotLeader) {
-					w.fail("node %d cannot change the members to %v: %v", l.n.id, w.want, err)
+					world.fail("node %d cannot change the members to %v: %v", sp.node.id, world.wantedMembers, err)
 				}
 				return
 			}
 		}
-		state, err := l.change.Advance(now)
+
+		state, err := sp.change.Advance(now)
 		switch {
 		case err != nil:
-			l.change = nil // another node is or will be the leader
+			sp.change = nil // another node is or will be the leader
 		case state.HandTo != 0:
 			_, _ = member.TransferLeader(now, state.HandTo, "")
 		case state.Done:
-			w.changed(durable.NodesOf(member.Status(now).Voters))
+			world.changed(durable.NodesOf(member.Status(now).Voters))
 		}
 	})
 }
 
 // changed completes a membership change. Removed nodes are either switched off or left running.
 func (w *World) changed(voters []uint64) {
-	if !slices.Equal(voters, w.want) {
-		w.fail("the members are %v, wanted were %v", voters, w.want)
+	if !slices.Equal(voters, w.wantedMembers) {
+		w.fail("the members are %v, wanted were %v", voters, w.wantedMembers)
 	}
+
 	w.note("members changed", voters...)
-	w.want = nil
-	for _, n := range slices.Clone(w.nodes) {
-		if slices.Contains(voters, n.id) {
+	w.wantedMembers = nil
+
+	for _, node := range slices.Clone(w.nodes) {
+		if slices.Contains(voters, node.id) {
 			continue
 		}
-		w.retire(n)
-		if n.rng.chance(0.5) {
-			w.after(0, n.stop)
+		w.retire(node)
+		if node.rng.chance(0.5) {
+			w.after(0, node.stop)
 		}
 	}
+
 	if w.regrow {
 		w.regrow = false
-		w.wantMembers(nil, w.addNode(w.newNumber(false)))
+		w.wantMembers(nil /* gone */, w.addNode(w.newNumber(false /* witness */)))
 	}
 }

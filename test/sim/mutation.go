@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"path"
@@ -11,6 +12,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
@@ -140,13 +142,20 @@ const (
 )
 
 func (m Mutation) String() string {
-	names := [...]string{"none", "ack-before-majority", "skip-log-sync", "skip-object-sync", "serve-after-lease", "forget-reply", "apply-twice", "cut-snapshot", "ignore-damage", "witness-ahead", "begin-anew", "forget-incarnation", "lead-without-disk", "keep-front", "forget-acks", "locks-apart", "lose-file", "admit-unlisted-clients", "ignore-delegations", "forget-delegations", "endless-logs", "grow-on-full-disk", "no-ballast",
-		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot",
+	names := [...]string{
+		"none", "ack-before-majority", "skip-log-sync", "skip-object-sync", "serve-after-lease", "forget-reply",
+		"apply-twice", "cut-snapshot", "ignore-damage", "witness-ahead", "begin-anew", "forget-incarnation",
+		"lead-without-disk", "keep-front", "forget-acks", "locks-apart", "lose-file", "admit-unlisted-clients",
+		"ignore-delegations", "forget-delegations", "endless-logs", "grow-on-full-disk", "no-ballast",
+		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing",
+		"fold-stale-patch", "skip-sweep", "restart-snapshot",
 		"forget-versions", "skip-reclaim", "miscount-usage",
-		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens",
+		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies",
+		"keep-orphans", "never-log-opens",
 		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl",
 		"lose-closes", "forget-close-replies", "close-doubtful", "drop-granted-offers", "disown-offers",
-		"skip-grace", "forget-old-handles", "forget-audit"}
+		"skip-grace", "forget-old-handles", "forget-audit",
+	}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -156,51 +165,80 @@ func (m Mutation) String() string {
 // Mutations returns all mutations except NoMutation.
 func Mutations() []Mutation {
 	var all []Mutation
-	for m := NoMutation + 1; m < mutations; m++ {
-		all = append(all, m)
+	for mutation := NoMutation + 1; mutation < mutations; mutation++ {
+		all = append(all, mutation)
 	}
 	return all
 }
 
 // ParseMutation returns the mutation with the given name.
 func ParseMutation(name string) (Mutation, bool) {
-	i := slices.IndexFunc(append([]Mutation{NoMutation}, Mutations()...), func(m Mutation) bool { return m.String() == name })
-	return Mutation(max(i, 0)), i >= 0
+	for mutation := range mutations {
+		if mutation.String() == name {
+			return mutation, true
+		}
+	}
+	return NoMutation, false
 }
 
 // forgeAck forges a follower's acknowledgment of entries that it has not received
 // (AckBeforeMajority).
-func forgeAck(m raftpb.Message) (raftpb.Message, bool) {
-	if m.Type != raftpb.MsgApp || len(m.Entries) == 0 {
-		return m, false
+func forgeAck(msg raftpb.Message) (raftpb.Message, bool) {
+	if msg.Type != raftpb.MsgApp || len(msg.Entries) == 0 {
+		return msg, false
 	}
-	return raftpb.Message{Type: raftpb.MsgAppResp, From: m.To, To: m.From, Term: m.Term, Index: m.Entries[len(m.Entries)-1].Index}, true
+	return raftpb.Message{
+		Type:  raftpb.MsgAppResp,
+		From:  msg.To,
+		To:    msg.From,
+		Term:  msg.Term,
+		Index: msg.Entries[len(msg.Entries)-1].Index,
+	}, true
 }
 
 // cutLog truncates the log at a damaged record and reports whether it did (IgnoreDamage).
-func (n *node) cutLog(err error) bool {
+func (n *simNode) cutLog(err error) bool {
 	var damage *wal.CorruptError
-	if n.w.cfg.Mutation != IgnoreDamage || !errors.As(err, &damage) {
+	if n.world.cfg.Mutation != IgnoreDamage || !errors.As(err, &damage) {
 		return false
 	}
-	f, err := n.disk.Open(damage.File)
+
+	segment, err := n.disk.Open(damage.File)
 	if err != nil {
 		return false
 	}
-	defer f.Close()
-	size, err := f.Size()
-	if err != nil || f.Truncate(damage.Offset) != nil || f.Truncate(size) != nil || f.Sync() != nil {
+	defer segment.Close()
+
+	if err := zeroFrom(segment, damage.Offset); err != nil {
 		return false
 	}
+
 	names, _ := n.disk.List(path.Dir(damage.File))
 	for _, name := range names {
 		if path.Ext(name) == ".seg" && name > path.Base(damage.File) {
 			_ = n.disk.Remove(path.Join(path.Dir(damage.File), name))
 		}
 	}
-	n.store = newStore(n.w, n.rng) // it may be ahead of the log now
+
+	n.store = newStore(n.world, n.rng) // it may be ahead of the log now
 	n.damaged = false
 	return true
+}
+
+// zeroFrom durably replaces the rest of a segment with zeros.
+func zeroFrom(segment vfs.File, offset int64) error {
+	size, err := segment.Size()
+	if err != nil {
+		return err
+	}
+
+	if err := segment.Truncate(offset); err != nil {
+		return err
+	}
+	if err := segment.Truncate(size); err != nil {
+		return err
+	}
+	return segment.Sync()
 }
 
 // releasedPacks denies that the log holds any pack (OverwriteHeldPack).
@@ -208,23 +246,26 @@ type releasedPacks struct{ content.Packs }
 
 func (releasedPacks) Holds(uint64) bool { return false }
 
-// loses reports whether a mutation loses a change of the metadata. See the keys in package volume.
+// loses reports whether a mutation loses a change of the metadata. See the keys in packages schema
+// and content.
 func (m Mutation) loses(op store.Op) bool {
-	switch prefix := op.Key[0]; m {
+	prefix := op.Key[0]
+	switch m {
 	case ForgetMissing:
-		return prefix == 'r' || prefix == 'u'
+		const missingExtents, missingCount = 'r', 'u'
+		return prefix == missingExtents || prefix == missingCount
 	case ForgetVersions:
-		return prefix == 'v' && len(op.Key) > 17 && op.Key[17] == 1
+		return prefix == schema.PrefixVersion && len(op.Key) > 17 && op.Key[17] == 1
 	case ForgetOwners:
-		return len(op.Key) > 2 && prefix == 'p' && op.Key[1] == 4 && op.Key[2] == locks.ProtocolKeys+5
+		return bytes.HasPrefix(op.Key, []byte{schema.PrefixProgram, 4, locks.ProtocolKeys + 5})
 	case ForgetOldHandles:
-		return prefix == 'H' && op.Key[3] != '/' // the setup needs the root
+		return prefix == schema.PrefixFormer && op.Key[3] != '/' // the setup needs the root
 	case ForgetAudit:
 		return prefix == 'x' && op.Key[1] == '#'
 	case SkipReclaim:
-		return prefix == 'w'
+		return prefix == schema.PrefixChanged
 	case MiscountUsage:
-		return prefix == 'y' && len(op.Key) > 9 && op.Key[9] == byte(schema.User)
+		return prefix == schema.PrefixCounter && len(op.Key) > 9 && op.Key[9] == byte(schema.User)
 	}
 	return false
 }
@@ -233,116 +274,144 @@ func (m Mutation) loses(op store.Op) bool {
 type cutSnapshot struct{ store.MetaSnapshot }
 
 func (s cutSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	return s.MetaSnapshot.Scan(lo, hi, func(key, value []byte) bool { return key[0] == content.PrefixChunk || fn(key, value) })
+	return s.MetaSnapshot.Scan(lo, hi, func(key, value []byte) bool {
+		return key[0] == content.PrefixChunk || fn(key, value)
+	})
 }
 
 // renewFolds makes the folds in an entry name the current versions of their patches
 // (FoldStalePatch).
 func (st *simStore) renewFolds(entry []byte) {
-	var e volume.Entry
-	if volume.DecodeEntry(entry, &e) != nil || e.Kind != volume.EntryFold {
+	var decoded volume.Entry
+	if volume.DecodeEntry(entry, &decoded) != nil || decoded.Kind != volume.EntryFold {
 		return
 	}
-	for fold := range slices.Chunk(e.Payload, foldBytes) {
-		key := content.Key(content.PrefixPatch, binary.BigEndian.Uint64(fold), binary.BigEndian.Uint64(fold[8:]))
+
+	for fold := range slices.Chunk(decoded.Payload, foldBytes) {
+		fileID := binary.BigEndian.Uint64(fold)
+		block := binary.BigEndian.Uint64(fold[8:])
+		version := fold[16:24]
+
+		key := content.Key(content.PrefixPatch, fileID, block)
 		if patch, err := st.Mem.Get(key); err == nil {
-			copy(fold[16:24], patch)
+			copy(version, patch)
 		}
 	}
 }
 
 // faults returns a mix of faults that exposes the mutation quickly, or nil if any mix will do.
 func (m Mutation) faults() *Faults {
-	f := &Faults{RetainBytes: 64 << 10}
+	mix := &Faults{RetainBytes: 64 << 10}
 	switch m {
 	case WitnessAhead:
 		// Crash the only replica after the other is permanently lost, with disks slower than the
 		// network.
-		f.Interval = 60 * time.Millisecond
-		f.Noticed = 1
-		f.Weights[faultSlowDisk], f.Weights[faultCrash], f.Weights[faultReplace], f.Weights[faultHeal] = 4, 4, 4, 1
+		mix.Interval = 60 * time.Millisecond
+		mix.Noticed = 1
+		mix.Weights[faultSlowDisk] = 4
+		mix.Weights[faultCrash] = 4
+		mix.Weights[faultReplace] = 4
+		mix.Weights[faultHeal] = 1
 	case ServeAfterLease:
 		// Keep leaders unaware of their successors, and keep clients connected to them.
-		f.Interval = 250 * time.Millisecond
-		f.AtLeader = 1
-		f.KeepClients = true
-		f.Weights[faultIsolate], f.Weights[faultHeal], f.Weights[faultClientDrop] = 2, 1, 1
+		mix.Interval = 250 * time.Millisecond
+		mix.AtLeader = 1
+		mix.KeepClients = true
+		mix.Weights[faultIsolate] = 2
+		mix.Weights[faultHeal] = 1
+		mix.Weights[faultClientDrop] = 1
 	case IgnoreDamage:
 		// Cause damage that shows up soon, while other nodes are down.
-		f.Interval = 60 * time.Millisecond
-		f.Weights[faultRot], f.Weights[faultKill], f.Weights[faultIsolate], f.Weights[faultHeal] = 4, 6, 3, 3
+		mix.Interval = 60 * time.Millisecond
+		mix.Weights[faultRot] = 4
+		mix.Weights[faultKill] = 6
+		mix.Weights[faultIsolate] = 3
+		mix.Weights[faultHeal] = 3
 	case KeepFront:
 		// Make nodes lose and regain leadership.
-		f.Interval = 100 * time.Millisecond
-		f.AtLeader = 0.9
-		f.Weights[faultTransfer], f.Weights[faultIsolate], f.Weights[faultPause], f.Weights[faultHeal] = 6, 2, 2, 4
+		mix.Interval = 100 * time.Millisecond
+		mix.AtLeader = 0.9
+		mix.Weights[faultTransfer] = 6
+		mix.Weights[faultIsolate] = 2
+		mix.Weights[faultPause] = 2
+		mix.Weights[faultHeal] = 4
 	case ForgetIncarnation:
 		// Lose and restore disks while other nodes are down.
-		f.Interval = 250 * time.Millisecond
-		f.AtLeader = 0.8
-		f.Weights[faultReplace], f.Weights[faultIsolate], f.Weights[faultKill], f.Weights[faultHeal] = 2, 2, 2, 6
+		mix.Interval = 250 * time.Millisecond
+		mix.AtLeader = 0.8
+		mix.Weights[faultReplace] = 2
+		mix.Weights[faultIsolate] = 2
+		mix.Weights[faultKill] = 2
+		mix.Weights[faultHeal] = 6
 	case ForgetAcks:
 		// Roll back nodes while leadership changes.
-		f.Interval = 150 * time.Millisecond
-		f.AtLeader = 0.7
-		f.Rollback = 0.5
-		f.Weights[faultKill], f.Weights[faultIsolate], f.Weights[faultHeal] = 4, 3, 5
+		mix.Interval = 150 * time.Millisecond
+		mix.AtLeader = 0.7
+		mix.Rollback = 0.5
+		mix.Weights[faultKill] = 4
+		mix.Weights[faultIsolate] = 3
+		mix.Weights[faultHeal] = 5
 	case ForgetDelegations, DisownOffers:
-		f.Interval = 250 * time.Millisecond
-		f.AtLeader = 1
-		f.Weights[faultTransfer], f.Weights[faultCrash], f.Weights[faultHeal] = 6, 2, 4
+		mix.Interval = 250 * time.Millisecond
+		mix.AtLeader = 1
+		mix.Weights[faultTransfer] = 6
+		mix.Weights[faultCrash] = 2
+		mix.Weights[faultHeal] = 4
 	case SkipVerification, SkipRepair:
-		f.Interval = 300 * time.Millisecond
-		f.Weights[faultObjectRot] = 1
+		mix.Interval = 300 * time.Millisecond
+		mix.Weights[faultObjectRot] = 1
 	case CutSnapshot, SettleWithoutSync, ForgetMissing, RestartSnapshot:
 		// Make nodes fall behind the log, and interrupt them while they catch up.
-		f.Interval = 250 * time.Millisecond
-		f.RetainBytes = 4 << 10
-		f.AtLeader = 0.01
-		f.Long = 0.4
-		f.Weights[faultCrash], f.Weights[faultTransfer], f.BreakSnapshots = 4, 1, 0.1
-		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
+		mix.Interval = 250 * time.Millisecond
+		mix.RetainBytes = 4 << 10
+		mix.AtLeader = 0.01
+		mix.Long = 0.4
+		mix.Weights[faultCrash] = 4
+		mix.Weights[faultTransfer] = 1
+		mix.BreakSnapshots = 0.1
+		mix.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
 	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL, SkipGrace, ForgetOldHandles, ForgetAudit:
-		f.Interval = time.Second // they need no faults
+		mix.Interval = time.Second // they need no faults
 	case FreeUnsettled, DenyUnsettled, TrustPredecessor, CloseDoubtful:
-		f.Interval = 150 * time.Millisecond
-		f.AtLeader = 1
-		f.Weights[faultTransfer] = 1
+		mix.Interval = 150 * time.Millisecond
+		mix.AtLeader = 1
+		mix.Weights[faultTransfer] = 1
 	case ForgetOwners:
-		f.Interval = 250 * time.Millisecond
-		f.AtLeader = 1
-		f.EagerCheckpoints = true
-		f.Weights[faultCrash] = 1
+		mix.Interval = 250 * time.Millisecond
+		mix.AtLeader = 1
+		mix.EagerCheckpoints = true
+		mix.Weights[faultCrash] = 1
 	case ForgetXIDs:
-		f.Interval = 250 * time.Millisecond
-		f.Weights[faultClientDrop] = 1
+		mix.Interval = 250 * time.Millisecond
+		mix.Weights[faultClientDrop] = 1
 	case ForgetOpenReplies, ForgetCloseReplies:
 		// Lose replies, and change the leader before the clients retry.
-		f.Interval = 50 * time.Millisecond
-		f.AtLeader = 1
-		f.Weights[faultTransfer], f.Weights[faultClientDrop] = 1, 1
+		mix.Interval = 50 * time.Millisecond
+		mix.AtLeader = 1
+		mix.Weights[faultTransfer] = 1
+		mix.Weights[faultClientDrop] = 1
 	case LoseOpens, KeepOrphans, NeverLogOpens, LoseCloses, DropGrantedOffers:
-		f.Interval = time.Second // they need no faults
+		mix.Interval = time.Second // they need no faults
 	case ForgetPowerLoss:
-		f.Interval = 400 * time.Millisecond
-		f.AtLeader = 0.01
-		f.Memory = true
-		f.Weights[faultCrash] = 1
+		mix.Interval = 400 * time.Millisecond
+		mix.AtLeader = 0.01
+		mix.Memory = true
+		mix.Weights[faultCrash] = 1
 	case StoreAheadOfLog, HideLoss:
-		f.Interval = time.Second
-		f.Memory = true
-		f.Blackout = true
+		mix.Interval = time.Second
+		mix.Memory = true
+		mix.Blackout = true
 	case LoseFile:
-		f.Interval = 100 * time.Millisecond
-		f.Weights[faultInodes] = 1
+		mix.Interval = 100 * time.Millisecond
+		mix.Weights[faultInodes] = 1
 	case LeadWithoutDisk:
-		f.Interval = 3 * time.Second
-		f.AtLeader = 1
-		f.Weights[faultHang] = 1
+		mix.Interval = 3 * time.Second
+		mix.AtLeader = 1
+		mix.Weights[faultHang] = 1
 	default:
 		return nil
 	}
-	return f
+	return mix
 }
 
 // diskTimeout returns Config.DiskTimeout for all replicas.

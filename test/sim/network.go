@@ -15,7 +15,7 @@ const clientStations = 100
 
 // network carries messages between stations. Each cut affects one direction.
 type network struct {
-	w     *World
+	world *World
 	links map[[2]station]stream
 	cut   map[[2]station]bool
 	// Probabilities that a message between nodes is lost, duplicated or delayed.
@@ -24,8 +24,8 @@ type network struct {
 	lag, jitter int64
 }
 
-func (n *network) init(w *World) {
-	*n = network{w: w, links: n.links, cut: map[[2]station]bool{}, jitter: 400 * usec}
+func (n *network) init(world *World) {
+	*n = network{world: world, links: n.links, cut: map[[2]station]bool{}, jitter: 400 * usec}
 	if n.links == nil {
 		n.links = map[[2]station]stream{}
 	}
@@ -33,14 +33,17 @@ func (n *network) init(w *World) {
 
 // heal removes all network faults.
 func (n *network) heal() {
-	n.init(n.w)
-	for _, o := range n.w.all {
-		o.cable = plugged
+	n.init(n.world)
+	for _, other := range n.world.all {
+		other.cable = plugged
 	}
 }
 
 // blocked reports whether traffic from a to b is blocked.
 func (n *network) blocked(a, b station) bool { return n.cut[[2]station{a, b}] || n.outside(a, b) }
+
+// blockedEitherWay reports whether traffic between a and b is blocked in at least one direction.
+func (n *network) blockedEitherWay(a, b station) bool { return n.blocked(a, b) || n.blocked(b, a) }
 
 // sever cuts the link from a to b.
 func (n *network) sever(a, b station) {
@@ -51,12 +54,12 @@ func (n *network) sever(a, b station) {
 
 // link returns the random source for traffic from a to b.
 func (n *network) link(a, b station) stream {
-	s, ok := n.links[[2]station{a, b}]
+	rng, ok := n.links[[2]station{a, b}]
 	if !ok {
-		s = n.w.stream("link", uint64(a), uint64(b))
-		n.links[[2]station{a, b}] = s
+		rng = n.world.stream("link", uint64(a), uint64(b))
+		n.links[[2]station{a, b}] = rng
 	}
-	return s
+	return rng
 }
 
 // delay draws how long a message from a to b takes.
@@ -65,38 +68,43 @@ func (n *network) delay(a, b station) int64 {
 }
 
 // send sends a Raft message.
-func (n *network) send(m raftpb.Message) {
-	w := n.w
-	w.note("send", m.From, m.To, uint64(m.Type), m.Term, m.Index, m.Commit)
-	if ack, ok := forgeAck(m); ok && w.cfg.Mutation == AckBeforeMajority && w.chaos {
-		w.after(0, func() {
-			w.byID[m.From].input(func(l *serverProcess) { l.turn(func(member *core.Core, now int64) { member.Step(now, ack) }) })
+func (n *network) send(msg raftpb.Message) {
+	world := n.world
+	world.note("send", msg.From, msg.To, uint64(msg.Type), msg.Term, msg.Index, msg.Commit)
+	if ack, ok := forgeAck(msg); ok && world.cfg.Mutation == AckBeforeMajority && world.chaos {
+		world.after(0, func() {
+			world.byID[msg.From].input(func(server *serverProcess) {
+				server.turn(func(member *core.Core, now int64) { member.Step(now, ack) })
+			})
 		})
 	}
-	a, b := station(m.From), station(m.To)
-	link := n.link(a, b)
-	if n.blocked(a, b) || link.chance(n.drop) {
+
+	from := station(msg.From)
+	to := station(msg.To)
+	link := n.link(from, to)
+	if n.blocked(from, to) || link.chance(n.drop) {
 		return
 	}
+
 	copies := 1
 	if link.chance(n.dup) {
 		copies = 2
 	}
 	for range copies {
-		d := n.delay(a, b)
+		delay := n.delay(from, to)
 		if link.chance(n.slow) {
-			d += link.Int64N(500 * msec)
+			delay += link.Int64N(500 * msec)
 		}
-		w.after(d, func() {
-			if n.blocked(a, b) {
+		world.after(delay, func() {
+			if n.blocked(from, to) {
 				return
 			}
-			to := w.byID[m.To]
-			to.input(func(l *serverProcess) {
-				c := m
-				c.Context = slices.Clone(m.Context)
-				c.Entries = slices.Clone(m.Entries)
-				l.turn(func(member *core.Core, now int64) { member.Step(now, c) })
+
+			world.byID[msg.To].input(func(server *serverProcess) {
+				received := msg
+				received.Context = slices.Clone(msg.Context)
+				received.Entries = slices.Clone(msg.Entries)
+				server.turn(func(member *core.Core, now int64) { member.Step(now, received) })
 			})
 		})
 	}
@@ -104,7 +112,7 @@ func (n *network) send(m raftpb.Message) {
 
 // pipe is one direction of a stream connection. Data arrives in order or not at all.
 type pipe struct {
-	w        *World
+	world    *World
 	from, to station
 	queue    [][]byte
 	moving   bool
@@ -123,26 +131,30 @@ func (p *pipe) put(record []byte) {
 	p.move()
 }
 
+// move sends the first record of the queue on its way, unless one is in transit.
 func (p *pipe) move() {
 	if p.moving || p.closed || len(p.queue) == 0 {
 		return
 	}
+
 	p.moving = true
-	d := p.w.net.delay(p.from, p.to)
-	if p.w.net.link(p.from, p.to).chance(p.w.net.drop) {
-		d += stallRetry
+	delay := p.world.net.delay(p.from, p.to)
+	if p.world.net.link(p.from, p.to).chance(p.world.net.drop) {
+		delay += stallRetry
 	}
-	p.w.after(d, p.arrive)
+	p.world.after(delay, p.arrive)
 }
 
+// arrive delivers the record in transit as soon as the link allows.
 func (p *pipe) arrive() {
 	if p.closed {
 		return
 	}
-	if p.w.net.blocked(p.from, p.to) {
-		p.w.after(stallRetry, p.arrive)
+	if p.world.net.blocked(p.from, p.to) {
+		p.world.after(stallRetry, p.arrive)
 		return
 	}
+
 	record := p.queue[0]
 	p.queue = p.queue[1:]
 	p.moving = false

@@ -41,9 +41,9 @@ const (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// node is a machine, with the state that outlives its process.
-type node struct {
-	w     *World
+// simNode is a machine, with the state that outlives its process.
+type simNode struct {
+	world *World
 	id    uint64
 	rng   stream
 	disks uint64 // number of disks that it has had
@@ -53,7 +53,7 @@ type node struct {
 	// shared is the disk, if other volumes share it.
 	shared *sharedDisk
 	up     *serverProcess // the running process, or nil
-	// starting is set while a start is scheduled.
+	// starts counts the attempts to start the server.
 	starts      int
 	pausedUntil int64
 	// The clock reads offset + rate × true time. wallStep is the wall clock's error.
@@ -98,28 +98,30 @@ type node struct {
 	cable cable
 }
 
-func newNode(w *World, id uint64) *node {
-	n := &node{w: w, id: id, rng: w.stream("node", id)}
-	n.offset = n.rng.Int64N(1e15)
+func newNode(world *World, id uint64) *simNode {
+	node := &simNode{world: world, id: id, rng: world.stream("node", id)}
+	node.offset = node.rng.Int64N(1e15)
 	// Two clocks may drift apart by 1/16, so each stays within half of that.
-	n.rate = 1 + w.faults.Drift*(2*n.rng.Float64()-1)/32
-	n.newDisk()
-	return n
+	node.rate = 1 + world.faults.Drift*(2*node.rng.Float64()-1)/32
+	node.newDisk()
+	return node
 }
 
 // newDisk installs an empty disk.
-func (n *node) newDisk() {
+func (n *simNode) newDisk() {
 	n.disks++
-	if n.w.rack != nil {
-		n.shared = n.w.rack.disk(n.id)
+	if n.world.rack != nil {
+		n.shared = n.world.rack.disk(n.id)
 		n.disk = n.shared.Disk
 	} else {
-		n.disk = simdisk.New(n.w.stream("disk", n.id, n.disks).Uint64())
+		n.disk = simdisk.New(n.world.stream("disk", n.id, n.disks).Uint64())
 		n.disk.SetTornSectors(false)
 	}
-	n.fresh = n.disks > 1 && n.w.cfg.Mutation == BeginAnew
-	n.store = newStore(n.w, n.rng)
+
+	n.fresh = n.disks > 1 && n.world.cfg.Mutation == BeginAnew
+	n.store = newStore(n.world, n.rng)
 	n.store.share(n.shared)
+
 	n.outdated = false
 	n.newer = disk{}
 	n.hungUntil = 0
@@ -127,24 +129,30 @@ func (n *node) newDisk() {
 }
 
 // clock reads the node's monotonic clock.
-func (n *node) clock() int64 { return n.offset + int64(float64(n.w.now)*n.rate) }
+func (n *simNode) clock() int64 { return n.offset + int64(float64(n.world.now)*n.rate) }
 
 // wall reads the node's wall clock.
-func (n *node) wall() int64 { return 1_750_000_000*sec + n.w.now + n.wallStep }
+func (n *simNode) wall() int64 { return 1_750_000_000*sec + n.world.now + n.wallStep }
+
+// running reports whether the node has a process that has not failed.
+func (n *simNode) running() bool { return n.up != nil && n.up.failed == nil }
+
+// hasReplica reports whether the node has a process that has created its replica.
+func (n *simNode) hasReplica() bool { return n.up != nil && n.up.manual != nil }
 
 // input delivers external input to the running process, immediately or when its pause ends.
-func (n *node) input(fn func(l *serverProcess)) {
-	l := n.up
-	if l == nil {
+func (n *simNode) input(fn func(server *serverProcess)) {
+	server := n.up
+	if server == nil {
 		return
 	}
-	l.after(0, func() { fn(l) })
+	server.after(0, func() { fn(server) })
 }
 
 // serverProcess is one run of the server on a node.
 type serverProcess struct {
-	n               *node
-	w               *World
+	node            *simNode
+	world           *World
 	started         int64
 	manual          *replica.Manual
 	log             *wal.Log
@@ -184,167 +192,227 @@ type serverProcess struct {
 	audit struct{ index, seq uint64 }
 }
 
-func (n *node) dir() string { return fmt.Sprintf("/volume%d", n.w.number) }
+// raftStatus returns the current status of the process's replica.
+func (sp *serverProcess) raftStatus() core.Status { return sp.manual.Core.Status(sp.node.clock()) }
+
+func (n *simNode) dir() string { return fmt.Sprintf("/volume%d", n.world.number) }
 
 // start starts the server unless it is running.
-func (n *node) start() {
-	if n.up != nil || n.w.err != nil || n.retired {
+func (n *simNode) start() {
+	if n.up != nil || n.world.err != nil || n.retired {
 		return
 	}
 	if n.hangs() {
-		n.w.after(hangPoll, n.start) // it would block on the first file
+		n.world.after(hangPoll, n.start) // it would block on the first file
 		return
 	}
 	if n.shared != nil && !n.shared.admits(n) {
 		return
 	}
+
 	n.starts++
-	n.w.note("start", n.id)
+	n.world.note("start", n.id)
 	n.store.restart()
-	l := &serverProcess{n: n, w: n.w, started: n.w.now, turns: core.FairQueue{Sender: volume.Sender}, rng: n.w.stream("life", n.id, uint64(n.starts)), late: n.w.stream("late", n.id, uint64(n.starts)), rot: n.rotten}
-	n.up = l
-	l.share()
-	if err := l.begin(); err != nil {
-		n.w.logf("node %d cannot start: %v", n.id, err)
+	server := &serverProcess{
+		node:    n,
+		world:   n.world,
+		started: n.world.now,
+		turns:   core.FairQueue{Sender: volume.Sender},
+		rng:     n.world.stream("life", n.id, uint64(n.starts)),
+		late:    n.world.stream("late", n.id, uint64(n.starts)),
+		rot:     n.rotten,
+	}
+	n.up = server
+	server.share()
+
+	if err := server.begin(); err != nil {
+		n.world.logf("node %d cannot start: %v", n.id, err)
 		n.stop()
 		if n.shared != nil && capacity.IsFull(err) {
-			n.w.after(sec, n.start)
+			n.world.after(sec, n.start)
 			return
 		}
 		n.refused(err)
 		return
 	}
+
 	if n.shared != nil {
-		l.diskShare.waiter.Begin()
+		server.diskShare.waiter.Begin()
 	}
 	n.started()
 	if !n.bad() && n.armed == 0 {
 		n.faulty = false
 	}
 	n.snapshotDisk()
-	l.turn(func(*core.Core, int64) {})
-	l.tick()
-	l.after(l.rng.between(300*msec, 900*msec), l.checkpoint)
-	l.after(500*msec, l.serviceTick)
-	l.after(int64(probeInterval), l.probeClientNetwork)
-	l.after(int64(serving.WatchInterval), l.watchRequests)
-	if l.healer != nil {
-		l.after(0, l.healer.start)
-		if l.w.admin != nil || n.w.inherits {
-			l.after(0, l.work)
+
+	server.startWorkers()
+}
+
+// startWorkers runs the replica's first turn and schedules the process's periodic work.
+func (sp *serverProcess) startWorkers() {
+	sp.turn(func(*core.Core, int64) {})
+	sp.tick()
+	sp.after(sp.rng.between(300*msec, 900*msec), sp.checkpoint)
+	sp.after(500*msec, sp.serviceTick)
+	sp.after(int64(probeInterval), sp.probeClientNetwork)
+	sp.after(int64(serving.WatchInterval), sp.watchRequests)
+
+	if sp.healer != nil {
+		sp.after(0, sp.healer.start)
+		if sp.world.admin != nil || sp.world.inherits {
+			sp.after(0, sp.work)
 		}
 	}
 }
 
 // refused handles a server that failed to start. That is legitimate if its disk is damaged, in
 // which case the disk is replaced.
-func (n *node) refused(err error) {
-	w := n.w
+func (n *simNode) refused(err error) {
+	world := n.world
 	if !n.faulty {
-		w.fail("node %d does not start although its disk is whole: %v", n.id, err)
+		world.fail("node %d does not start although its disk is whole: %v", n.id, err)
 		return
 	}
-	w.note("refused", n.id)
+
+	world.note("refused", n.id)
+	restored := n.refusedOld(err)
 	switch {
-	case n.refusedOld(err):
-	case n.bad() && w.hopeless():
-		w.void()
+	case restored:
+		// The node starts again with its newer disk.
+	case n.bad() && world.hopeless():
+		world.void()
 		return
-	case n.bad() && w.cfg.Kind != Fixed && w.mayGo(n):
-		w.replace(n)
+	case n.bad() && world.cfg.Kind != Fixed && world.mayGo(n):
+		world.replace(n)
 		return
-	case n.bad() && w.cfg.Kind == Fixed && w.mayLoseDisk(n):
+	case n.bad() && world.cfg.Kind == Fixed && world.mayLoseDisk(n):
 		n.replaceDisk()
 	case n.bad():
 		// Another node is being rebuilt, so this node must wait.
-		w.after(200*msec, n.start)
+		world.after(200*msec, n.start)
 		return
 	}
-	w.after(n.rng.between(50*msec, 400*msec), n.start)
+	world.after(n.rng.between(50*msec, 400*msec), n.start)
 }
 
-// begin opens everything, as package node does.
-func (l *serverProcess) begin() (err error) {
+// begin opens everything, as package volumeserver does.
+func (sp *serverProcess) begin() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
 		}
 	}()
-	n := l.n
-	if n.w.cfg.Mutation == ForgetReply && n.starts > 1 {
-		n.store.forgetReplies()
+
+	node := sp.node
+	if node.world.cfg.Mutation == ForgetReply && node.starts > 1 {
+		node.store.forgetReplies()
 	}
-	fsys := simFS{n.disk, n.w}
-	if l.log, err = l.openLog(fsys); err != nil {
+
+	fsys := simFS{Disk: node.disk, world: node.world}
+	if sp.log, err = sp.openLog(fsys); err != nil {
 		return err
 	}
-	if n.witness() {
-		return l.join(fsys, nil)
+	if node.witness() {
+		return sp.join(fsys, nil)
 	}
-	p4, programs := n.w.programs()
-	l.nfs4 = p4
-	n.store.MayFlush = nil
-	if err := n.w.format(n.store); err != nil {
+
+	nfs4Program, programs := node.world.programs()
+	sp.nfs4 = nfs4Program
+	node.store.MayFlush = nil
+	if err := node.world.format(node.store); err != nil {
 		return err
 	}
-	n.store.log = l.log
-	var packs content.Packs = l.log
-	if n.w.cfg.Mutation == OverwriteHeldPack {
+
+	node.store.log = sp.log
+	var packs content.Packs = sp.log
+	if node.world.cfg.Mutation == OverwriteHeldPack {
 		packs = releasedPacks{packs}
 	}
-	l.volume, err = volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: l.writeAhead(), Packs: packs, Programs: n.w.mutate(programs), OnDamage: l.metDamage})
+	sp.volume, err = volume.Open(volume.Config{
+		ID:       volumeID,
+		Name:     "sim",
+		Store:    sp.writeAhead(),
+		Packs:    packs,
+		Programs: node.world.mutate(programs),
+		OnDamage: sp.metDamage,
+	})
 	if err != nil {
 		return err
 	}
-	l.healer = newHealer(l)
-	if err := l.join(fsys, machine{l.volume, n}); err != nil {
+
+	sp.healer = newHealer(sp)
+	if err := sp.join(fsys, machine{Volume: sp.volume, node: node}); err != nil {
 		return err
 	}
-	if n.marked {
-		l.after(0, l.stepAside)
+	if node.marked {
+		sp.after(0, sp.stepAside)
 	}
-	rules := []exportfs.Rule{{Export: exportfs.ID(exportPath), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534}}
-	l.gate = gateway.New(gateway.Config{
-		Volume: l.volume, Raft: raft{l}, NFS4: p4, Programs: programs, Clock: processClock{l}, Node: n.id,
-		Rules: n.w.rulesOf(rules), MinPackBytes: n.w.minPackBytes(),
-		Budget: func() gateway.Budget { return l.diskShare.budget },
+
+	sp.openGateway(programs)
+	return nil
+}
+
+// openGateway creates the gateway and the server that steps its requests.
+func (sp *serverProcess) openGateway(programs []volume.Program) {
+	node := sp.node
+	rules := []exportfs.Rule{
+		{Export: exportfs.ID(exportPath), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534},
+	}
+	sp.gate = gateway.New(gateway.Config{
+		Volume: sp.volume, Raft: raft{sp}, NFS4: sp.nfs4, Programs: programs, Clock: processClock{sp}, Node: node.id,
+		Rules: node.world.rulesOf(rules), MinPackBytes: node.world.minPackBytes(),
+		Budget: func() gateway.Budget { return sp.diskShare.budget },
 	})
-	var gate serving.Gateway = l.gate
-	if m := n.w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations {
+
+	var gate serving.Gateway = sp.gate
+	if mutation := node.world.cfg.Mutation; mutation == IgnoreDelegations || mutation == ForgetDelegations {
 		gate = noConflicts{gate}
 	}
-	l.serve.Server = serving.New(gate, host{l}, 1)
-	return nil
+	sp.serve.Server = serving.New(gate, host{sp}, 1)
 }
 
 func (w *World) nfs4Server(replies nfs4.ReplyCache) *nfs4.Program {
 	if w.cfg.Mutation == ForgetXIDs {
 		replies = noReplies{}
 	}
+
 	limits := state.DefaultLimits
 	limits.RecallBackoff = 50 * msec // a run lasts only seconds
-	return nfs4.New(nfs4.Config{Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits, Replies: replies, Neighborhood: neighborhood})
+	return nfs4.New(nfs4.Config{
+		Lease:        w.cfg.Lease,
+		Courtesy:     w.courtesy(),
+		Limits:       limits,
+		Replies:      replies,
+		Neighborhood: neighborhood,
+	})
 }
 
+// programs returns the NFSv4 program of a new replica, and all its programs with that one first.
 func (w *World) programs() (*nfs4.Program, []volume.Program) {
-	p3 := nfs3.New()
-	p4 := w.nfs4Server(p3)
-	locks := p4
+	nfs3Program := nfs3.New()
+	nfs4Program := w.nfs4Server(nfs3Program)
+	locks := nfs4Program
 	if w.cfg.Mutation == LocksApart {
-		locks = w.nfs4Server(p3)
+		locks = w.nfs4Server(nfs3Program)
 	}
-	all := []volume.Program{p4, p3, p3.ACL(), mount.New(nil), nlm.New(p3, locks.LockManager())}
-	if m := w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations {
-		all = append(all, delegationMutant{nfs3.New(), w, p4}) // the last program that guards files takes effect
+
+	all := []volume.Program{
+		nfs4Program, nfs3Program, nfs3Program.ACL(), mount.New(nil), nlm.New(nfs3Program, locks.LockManager()),
 	}
-	return p4, all
+	if mutation := w.cfg.Mutation; mutation == IgnoreDelegations || mutation == ForgetDelegations {
+		// The last program that guards files takes effect.
+		all = append(all, delegationMutant{Program: nfs3.New(), world: w, Guard: nfs4Program})
+	}
+	return nfs4Program, all
 }
 
 // mutate returns the programs that a volume executes, given those that the gateway sees.
 func (w *World) mutate(programs []volume.Program) []volume.Program {
 	switch w.cfg.Mutation {
-	case FreeUnsettled, DenyUnsettled, LoseOpens, ForgetOpenReplies, KeepOrphans, LoseCloses, ForgetCloseReplies, CloseDoubtful, DropGrantedOffers:
-		return append([]volume.Program{opensMutant{programs[0].(*nfs4.Program), w}}, programs[1:]...)
+	case FreeUnsettled, DenyUnsettled, LoseOpens, ForgetOpenReplies, KeepOrphans, LoseCloses, ForgetCloseReplies,
+		CloseDoubtful, DropGrantedOffers:
+		mutant := opensMutant{Program: programs[0].(*nfs4.Program), world: w}
+		return append([]volume.Program{mutant}, programs[1:]...)
 	}
 	return programs
 }
@@ -360,200 +428,246 @@ func (l lender) Apply(index uint64, entry []byte) ([]byte, error) {
 }
 
 // join creates the replica.
-func (l *serverProcess) join(fsys simFS, sm durable.StateMachine) (err error) {
-	n := l.n
-	retain := n.w.faults.RetainBytes
-	if n.witness() {
+func (sp *serverProcess) join(fsys simFS, stateMachine durable.StateMachine) (err error) {
+	node := sp.node
+	retain := node.world.faults.RetainBytes
+	if node.witness() {
 		retain = 4 << 10
 	} else {
-		sm = lender{sm}
+		stateMachine = lender{stateMachine}
 	}
-	log, meta := l.waiting(durable.MetaFile{FS: fsys, Name: n.dir() + "/replica.json"})
-	l.manual, err = replica.NewManual(n.clock(), replica.Config{
-		ID: transport.MemberID(n.id), Peers: durable.MemberIDs(n.w.first), Fresh: n.fresh, Incarnations: incarnations{n}, Log: log, Meta: meta, StateMachine: sm,
-		Transport: noTransport{}, Clock: processClock{l}, Applied: l.applied, Fatal: l.fatal, Logger: quiet, Incomplete: l.rebuilding,
-		MayBuffer: volume.MayBuffer, LossEntry: l.lossEntry, Boot: n.boot(),
-		CheckpointBytes: 64 << 10, RetainBytes: retain, RetainMaxBytes: 2 * retain, MaxEntryBytes: 30 << 10,
-		MessageBytes: 16 << 10, InflightBytes: 128 << 10, ApplyBytes: 64 << 10, DiskTimeout: n.w.cfg.Mutation.diskTimeout(),
-	}, l.rng.Uint64())
+
+	log, meta := sp.waiting(durable.MetaFile{FS: fsys, Name: node.dir() + "/replica.json"})
+	sp.manual, err = replica.NewManual(node.clock(), replica.Config{
+		ID:              transport.MemberID(node.id),
+		Peers:           durable.MemberIDs(node.world.first),
+		Fresh:           node.fresh,
+		Incarnations:    incarnations{node},
+		Log:             log,
+		Meta:            meta,
+		StateMachine:    stateMachine,
+		Transport:       noTransport{},
+		Clock:           processClock{sp},
+		Applied:         sp.applied,
+		Fatal:           sp.fatal,
+		Logger:          quiet,
+		Incomplete:      sp.rebuilding,
+		MayBuffer:       volume.MayBuffer,
+		LossEntry:       sp.lossEntry,
+		Boot:            node.boot(),
+		CheckpointBytes: 64 << 10,
+		RetainBytes:     retain,
+		RetainMaxBytes:  2 * retain,
+		MaxEntryBytes:   30 << 10,
+		MessageBytes:    16 << 10,
+		InflightBytes:   128 << 10,
+		ApplyBytes:      64 << 10,
+		DiskTimeout:     node.world.cfg.Mutation.diskTimeout(),
+	}, sp.rng.Uint64())
 	if err != nil {
 		return err
 	}
-	n.fresh = false // package node records this durably before the replica runs
-	l.manual.Core.SetBuffering(n.clock(), n.w.faults.Memory)
-	if n.w.cfg.Mutation == WitnessAhead {
-		l.manual.Core.LetWitnessesRunAhead()
+
+	node.fresh = false // package node records this durably before the replica runs
+	sp.manual.Core.SetBuffering(node.clock(), node.world.faults.Memory)
+	if node.world.cfg.Mutation == WitnessAhead {
+		sp.manual.Core.LetWitnessesRunAhead()
 	}
-	if n.w.cfg.Mutation == ForgetAcks {
-		l.manual.Core.ForgetAcks()
+	if node.world.cfg.Mutation == ForgetAcks {
+		sp.manual.Core.ForgetAcks()
 	}
 	return nil
 }
 
 // appliedIndex returns the index up to which the process has applied the log.
-func (l *serverProcess) appliedIndex() uint64 {
-	if l.volume == nil {
-		return l.manual.Core.Status(l.n.clock()).Applied
+func (sp *serverProcess) appliedIndex() uint64 {
+	if sp.volume == nil {
+		return sp.raftStatus().Applied
 	}
-	return l.volume.Applied()
+	return sp.volume.Applied()
 }
 
-func (l *serverProcess) openLog(fsys simFS) (*wal.Log, error) {
+func (sp *serverProcess) openLog(fsys simFS) (*wal.Log, error) {
 	opt := wal.Options{
-		SegmentBytes: 32 << 10, CacheBytes: 32 << 10, Spares: 3, SyncPrepare: true, Rand: l.rng.Uint64, Bulk: volume.BulkIn,
-		Now: func() time.Time { return time.Unix(0, l.n.clock()) },
+		SegmentBytes: 32 << 10,
+		CacheBytes:   32 << 10,
+		Spares:       3,
+		SyncPrepare:  true,
+		Rand:         sp.rng.Uint64,
+		Bulk:         volume.BulkIn,
+		Now:          func() time.Time { return time.Unix(0, sp.node.clock()) },
 	}
-	if l.w.faults.Blackout {
+	if sp.world.faults.Blackout {
 		opt.SegmentBytes *= 16 // the end of a segment syncs the log
 	}
-	log, err := wal.Open(fsys, l.n.dir()+"/log", opt)
-	for tries := 0; err != nil && tries < 20 && l.n.cutLog(err); tries++ {
-		log, err = wal.Open(fsys, l.n.dir()+"/log", opt)
+
+	log, err := wal.Open(fsys, sp.node.dir()+"/log", opt)
+	for tries := 0; err != nil && tries < 20; tries++ {
+		if truncated := sp.node.cutLog(err); !truncated {
+			break
+		}
+		log, err = wal.Open(fsys, sp.node.dir()+"/log", opt)
 	}
 	return log, err
 }
 
 // after schedules fn in the process. fn is delayed while the process is paused, and dropped if the
 // process has exited.
-func (l *serverProcess) after(d int64, fn func()) {
-	l.w.after(d, func() { l.run(fn) })
+func (sp *serverProcess) after(d int64, fn func()) {
+	sp.world.after(d, func() { sp.run(fn) })
 }
 
-func (l *serverProcess) run(fn func()) {
-	if l.ended {
+// run is like after, but calls fn at once if the process is not paused.
+func (sp *serverProcess) run(fn func()) {
+	if sp.ended {
 		return
 	}
-	if wait := l.n.pausedUntil - l.w.now; wait > 0 {
+	if wait := sp.node.pausedUntil - sp.world.now; wait > 0 {
 		// A process that resumes handles its pending work in arbitrary order.
-		l.after(wait+l.rng.Int64N(2*msec), fn)
+		sp.after(wait+sp.rng.Int64N(2*msec), fn)
 		return
 	}
 	fn()
 }
 
 // turn runs one iteration of the replica's run loop. A panic terminates the process.
-func (l *serverProcess) turn(fn func(member *core.Core, now int64)) {
-	if l.ended || l.failed != nil {
+func (sp *serverProcess) turn(fn func(member *core.Core, now int64)) {
+	if sp.ended || sp.failed != nil {
 		return
 	}
-	defer l.catch()
-	fn(l.manual.Core, l.n.clock())
-	l.offer()
-	l.dispatch()
+
+	defer sp.catch()
+	fn(sp.manual.Core, sp.node.clock())
+	sp.offer()
+	sp.dispatch()
 }
 
 // catch converts a panic into a process exit, as the run loop does.
-func (l *serverProcess) catch() {
+func (sp *serverProcess) catch() {
 	if p := recover(); p != nil {
-		l.fatal(fmt.Errorf("panic: %v\n%s", p, debug.Stack()))
+		sp.fatal(fmt.Errorf("panic: %v\n%s", p, debug.Stack()))
 	}
 }
 
 // fatal terminates the process after a storage failure or a broken invariant.
-func (l *serverProcess) fatal(err error) {
-	if l.failed != nil || l.ended {
+func (sp *serverProcess) fatal(err error) {
+	if sp.failed != nil || sp.ended {
 		return
 	}
-	l.failed = err
-	n := l.n
-	l.w.logf("node %d: fatal: %v", n.id, err)
-	l.w.note("fatal", n.id)
-	if !n.faulty {
-		l.w.fail("node %d gives up although its storage works: %v", n.id, err)
+
+	sp.failed = err
+	node := sp.node
+	sp.world.logf("node %d: fatal: %v", node.id, err)
+	sp.world.note("fatal", node.id)
+	if !node.faulty {
+		sp.world.fail("node %d gives up although its storage works: %v", node.id, err)
 		return
 	}
-	l.w.after(0, func() {
-		if !l.ended {
-			n.stop()
-			if _, payload := errors.AsType[*wal.PayloadError](err); payload || errors.Is(err, errMetaRot) {
-				n.refused(err)
-				return
-			}
-			l.w.after(l.rng.between(20*msec, 500*msec), n.start)
+
+	sp.world.after(0, func() {
+		if sp.ended {
+			return
 		}
+		node.stop()
+
+		_, damagedPayload := errors.AsType[*wal.PayloadError](err)
+		if damagedPayload || errors.Is(err, errMetaRot) {
+			node.refused(err)
+			return
+		}
+		sp.world.after(sp.rng.between(20*msec, 500*msec), node.start)
 	})
 }
 
 // offer passes Raft as many proposals as it accepts.
-func (l *serverProcess) offer() {
-	if len(l.pending) > 0 || l.turns.Len() > 0 {
-		l.turns.Propose(l.manual.Core, l.n.clock(), l.pending)
-		l.pending = nil
+func (sp *serverProcess) offer() {
+	if len(sp.pending) > 0 || sp.turns.Len() > 0 {
+		sp.turns.Propose(sp.manual.Core, sp.node.clock(), sp.pending)
+		sp.pending = nil
 	}
 }
 
 // dispatch mirrors Replica.dispatch.
-func (l *serverProcess) dispatch() {
-	out := l.manual.Core.Take()
-	for _, e := range out.Events {
-		switch e.Kind {
+func (sp *serverProcess) dispatch() {
+	out := sp.manual.Core.Take()
+	for _, event := range out.Events {
+		switch event.Kind {
 		case core.LeaderReady:
-			l.open = true
-			l.w.oracle.leads(l.n.id, e.Term)
+			sp.open = true
+			sp.world.oracle.leads(sp.node.id, event.Term)
 		case core.MayHaveLost:
-			l.mayHaveLost()
+			sp.mayHaveLost()
 		case core.LeaderLost:
-			l.open = false
-			l.pending = nil
-			l.turns.Drop()
-			l.stale = l.w.cfg.Mutation == ServeAfterLease && l.w.chaos
+			sp.open = false
+			sp.pending = nil
+			sp.turns.Drop()
+			sp.stale = sp.world.cfg.Mutation == ServeAfterLease && sp.world.chaos
 		}
-		l.w.note("event", l.n.id, uint64(e.Kind), e.Term, e.Leader.Node())
+		sp.world.note("event", sp.node.id, uint64(event.Kind), event.Term, event.Leader.Node())
 	}
-	l.events = append(l.events, out.Events...)
-	l.handleEvents()
-	l.appends = append(l.appends, out.Appends...)
-	l.applies = append(l.applies, out.Applies...)
-	for _, m := range out.Messages {
-		if ok, err := l.manual.Complete(&m); err != nil {
-			l.fatal(err)
+
+	sp.events = append(sp.events, out.Events...)
+	sp.handleEvents()
+
+	sp.appends = append(sp.appends, out.Appends...)
+	sp.applies = append(sp.applies, out.Applies...)
+	for _, msg := range out.Messages {
+		ok, err := sp.manual.Complete(&msg)
+		if err != nil {
+			sp.fatal(err)
 			return
-		} else if ok {
-			l.w.net.send(m)
+		}
+		if ok {
+			sp.world.net.send(msg)
 		}
 	}
-	for _, w := range out.Snapshots {
-		l.sendSnapshot(w)
+
+	for _, work := range out.Snapshots {
+		sp.sendSnapshot(work)
 	}
 	if out.Flush {
-		l.flush()
+		sp.flush()
 	}
 	if out.StopInstall {
-		l.w.after(0, l.stopInstall)
+		sp.world.after(0, sp.stopInstall)
 	}
-	l.writeNext()
-	l.applyNext()
-	waiting := l.waiters
-	l.waiters = nil
+
+	sp.writeNext()
+	sp.applyNext()
+
+	waiting := sp.waiters
+	sp.waiters = nil
 	for _, done := range waiting {
 		if !done() {
-			l.waiters = append(l.waiters, done)
+			sp.waiters = append(sp.waiters, done)
 		}
 	}
 }
 
 // tick ticks forever.
-func (l *serverProcess) tick() {
-	d := int64(float64(20*msec) / l.n.rate)
-	l.after(d+l.rng.Int64N(msec), func() {
-		l.turn(func(member *core.Core, now int64) { member.Tick(now) })
-		l.changeMembers()
-		l.tick()
+func (sp *serverProcess) tick() {
+	interval := int64(float64(20*msec) / sp.node.rate)
+	sp.after(interval+sp.rng.Int64N(msec), func() {
+		sp.turn(func(member *core.Core, now int64) { member.Tick(now) })
+		sp.changeMembers()
+		sp.tick()
 	})
 }
 
 // stop stops the process without a power failure.
-func (n *node) stop() {
-	l := n.up
-	if l == nil {
+func (n *simNode) stop() {
+	server := n.up
+	if server == nil {
 		return
 	}
-	l.ended = true
+
+	server.ended = true
 	n.up = nil
-	for _, stop := range l.stops {
+	for _, stop := range server.stops {
 		stop()
 	}
-	l.serve.resetConns()
+	server.serve.resetConns()
+
 	// The host keeps the object writes, but unflushed metadata is lost with the process.
 	_ = n.store.Mem.SyncObjects(context.Background())
 	n.store.Crash(n.rng.Rand)
@@ -561,76 +675,84 @@ func (n *node) stop() {
 }
 
 // tellPeers lets some peers detect the process's exit from its closed connections.
-func (n *node) tellPeers() {
-	for _, o := range n.w.nodes {
-		if o != n && n.rng.chance(0.6) {
-			n.w.after(n.rng.Int64N(20*msec), func() {
-				if n.up != nil || n.w.net.blocked(station(n.id), station(o.id)) {
-					return
-				}
-				o.input(func(l *serverProcess) {
-					if n.up == nil {
-						l.turn(func(member *core.Core, now int64) { member.PeerGone(now, n.id) })
-					}
-				})
-			})
+func (n *simNode) tellPeers() {
+	for _, other := range n.world.nodes {
+		if other == n || !n.rng.chance(0.6) {
+			continue
 		}
+
+		n.world.after(n.rng.Int64N(20*msec), func() {
+			if n.up != nil || n.world.net.blocked(station(n.id), station(other.id)) {
+				return
+			}
+			other.input(func(server *serverProcess) {
+				if n.up == nil {
+					server.turn(func(member *core.Core, now int64) { member.PeerGone(now, n.id) })
+				}
+			})
+		})
 	}
 }
 
 // crash cuts the power. Some in-flight operations complete partially.
-func (n *node) crash() {
-	l := n.up
-	if l != nil {
-		l.ended = true
+func (n *simNode) crash() {
+	server := n.up
+	if server != nil {
+		server.ended = true
 		n.up = nil
-		for _, stop := range l.stops {
+		for _, stop := range server.stops {
 			stop()
 		}
-		l.serve.resetConns()
-		n.interrupt(l)
+		server.serve.resetConns()
+		n.interrupt(server)
 	}
-	n.w.note("crash", n.id)
+
+	n.world.note("crash", n.id)
 	n.boots++
 	n.disk.Crash()
 	n.store.Crash(n.rng.Rand)
 	n.pausedUntil = 0
-	if l != nil {
+	if server != nil {
 		n.tellPeers()
 	}
 }
 
 // interrupt partially completes the process's in-flight operations when the power fails.
-func (n *node) interrupt(l *serverProcess) {
+func (n *simNode) interrupt(server *serverProcess) {
 	defer func() {
 		if p := recover(); p != nil {
-			n.w.fail("node %d panics when the power goes: %v\n%s", n.id, p, debug.Stack())
+			n.world.fail("node %d panics when the power goes: %v\n%s", n.id, p, debug.Stack())
 		}
 	}()
-	if l.manual == nil || l.failed != nil {
+
+	if server.manual == nil || server.failed != nil {
 		return
 	}
-	l.failed = errors.New("power cut")
-	if len(l.writing) > 0 && n.rng.chance(0.7) {
+
+	// The storage stops after a few operations, so errors are expected.
+	server.failed = errors.New("power cut")
+	if len(server.writing) > 0 && n.rng.chance(0.7) {
 		n.disk.StopAfter(1 + n.rng.IntN(4))
-		_ = l.manual.Append(l.writing)
-	} else if n.rng.chance(0.3) && !l.installing() {
+		_ = server.manual.Append(server.writing)
+	} else if n.rng.chance(0.3) && !server.installing() {
 		n.store.stopAfter(1 + n.rng.IntN(6))
 		n.disk.StopAfter(1 + n.rng.IntN(8))
-		_ = l.manual.Checkpoint(context.Background(), n.clock())
+		_ = server.manual.Checkpoint(context.Background(), n.clock())
 	}
 }
 
 // bad reports whether any of the node's stored data may be lost.
-func (n *node) bad() bool { return n.damaged || n.rotten || n.empty || n.outdated }
+func (n *simNode) bad() bool { return n.damaged || n.rotten || n.empty || n.outdated }
 
 // replaceDisk replaces the disk with an empty disk.
-func (n *node) replaceDisk() {
+func (n *simNode) replaceDisk() {
 	n.stop()
-	n.w.note("replace", n.id)
-	n.w.stats.Faults[faultReplace]++
+	n.world.note("replace", n.id)
+	n.world.stats.Faults[faultReplace]++
+
 	n.keepOld()
 	n.newDisk()
+
 	n.damaged = false
 	n.rotten = false
 	n.marked = false
@@ -639,38 +761,41 @@ func (n *node) replaceDisk() {
 }
 
 // whole reports whether the node has everything that it had before its disk was replaced.
-func (n *node) whole() bool {
-	if !n.lost || n.w.cfg.Kind != Fixed {
+func (n *simNode) whole() bool {
+	if !n.lost || n.world.cfg.Kind != Fixed {
 		return true
 	}
-	if n.up == nil || n.up.manual == nil || !n.hasAll() || n.up.incomplete() {
+	if !n.hasReplica() || !n.hasAll() || n.up.incomplete() {
 		return false
 	}
+
 	n.lost = false
 	return true
 }
 
 // hasAll reports whether a running member has everything that it had before its disk was lost.
-func (n *node) hasAll() bool {
-	st := n.up.manual.Core.Status(n.clock())
-	return st.Role != core.RoleBlank && !st.NeedsSnapshot && !st.Recovering && st.Last >= n.had
+func (n *simNode) hasAll() bool {
+	status := n.up.raftStatus()
+	catchingUp := status.Role == core.RoleBlank || status.NeedsSnapshot || status.Recovering
+	return !catchingUp && status.Last >= n.had
 }
 
 // machine adapts the volume to the Raft group's state machine interface.
 type machine struct {
 	*volume.Volume
-	n *node
+	node *simNode
 }
 
 // Apply implements durable.StateMachine.
 func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
-	st := m.n.store
-	st.applying = index
-	defer func() { st.applying = 0 }()
-	if m.n.w.cfg.Mutation == FoldStalePatch {
-		st.renewFolds(entry)
+	storage := m.node.store
+	storage.applying = index
+	defer func() { storage.applying = 0 }()
+
+	if m.node.world.cfg.Mutation == FoldStalePatch {
+		storage.renewFolds(entry)
 	}
-	if m.n.w.cfg.Mutation == MisreadACL {
+	if m.node.world.cfg.Mutation == MisreadACL {
 		entry = misreadACL(entry)
 	}
 	return m.Volume.Apply(index, entry)
@@ -679,18 +804,20 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 // Install implements durable.StateMachine.
 func (m machine) Install(r io.Reader) error {
 	if m.Valid() {
-		m.n.store.kept = census(m.n.store.Mem)
+		m.node.store.kept = census(m.node.store.Mem)
 	}
-	h := m.n.up.healer
-	h.Installing()
-	err := m.Volume.Install(r)
-	if err == nil {
-		m.n.checkKept()
-		h.unsynced = false
-		h.Tick()
-		h.tasks.poll()
+
+	healer := m.node.up.healer
+	healer.Installing()
+	if err := m.Volume.Install(r); err != nil {
+		return err
 	}
-	return err
+
+	m.node.checkKept()
+	healer.unsynced = false
+	healer.Tick()
+	healer.tasks.poll()
+	return nil
 }
 
 func (m machine) Snapshot(since uint64) (durable.Snapshot, error) {
@@ -706,58 +833,63 @@ func (noTransport) OpenSnapshot(context.Context, transport.MemberID) (transport.
 }
 
 // processClock is a gateway.Clock and a replica.Clock.
-type processClock struct{ l *serverProcess }
+type processClock struct{ server *serverProcess }
 
-func (c processClock) WallNS() int64      { return c.l.n.wall() }
-func (c processClock) MonotonicNS() int64 { return c.l.n.clock() }
-func (c processClock) Random() uint64     { return c.l.rng.Uint64() }
+func (c processClock) WallNS() int64      { return c.server.node.wall() }
+func (c processClock) MonotonicNS() int64 { return c.server.node.clock() }
+func (c processClock) Random() uint64     { return c.server.rng.Uint64() }
 
 // raft is the gateway's view of the Raft group.
-type raft struct{ l *serverProcess }
+type raft struct{ server *serverProcess }
 
 func (r raft) ServingTerm() uint64 {
-	l := r.l
+	server := r.server
+	if server.ended || server.failed != nil {
+		return 0
+	}
+
 	switch {
-	case l.ended || l.failed != nil:
-	case l.w.cfg.Mutation == ServeAfterLease && l.w.chaos:
-		if l.open || l.stale {
-			return l.serve.Term()
+	case server.world.cfg.Mutation == ServeAfterLease && server.world.chaos:
+		if server.open || server.stale {
+			return server.serve.Term()
 		}
-	case l.manual.Core.Serving(l.n.clock()):
-		return l.manual.Core.Term()
+	case server.manual.Core.Serving(server.node.clock()):
+		return server.manual.Core.Term()
 	}
 	return 0
 }
 
 func (r raft) Propose(entry []byte) error {
-	l := r.l
-	if !l.open || l.ended || l.failed != nil {
+	server := r.server
+	if !server.open || server.ended || server.failed != nil {
 		return core.ErrNotLeader
 	}
-	l.pending = append(l.pending, entry)
-	l.after(0, func() { l.turn(func(*core.Core, int64) {}) })
+
+	server.pending = append(server.pending, entry)
+	server.after(0, func() { server.turn(func(*core.Core, int64) {}) })
 	return nil
 }
 
 // interrupted reports whether a store holds an unfinished installation.
-func interrupted(st *simStore) bool {
-	valid, err := st.Mem.Get([]byte("xvalid"))
+func interrupted(storage *simStore) bool {
+	valid, err := storage.Mem.Get([]byte("xvalid"))
 	return err == nil && len(valid) == 1 && valid[0] == 0
 }
 
 // format gives an empty store the secret that a leader would propose before it serves a new volume,
 // so that the file handles are known from the start.
-func (w *World) format(st *simStore) error {
-	if interrupted(st) {
+func (w *World) format(storage *simStore) error {
+	if interrupted(storage) {
 		return nil
 	}
-	if _, err := st.Mem.Get([]byte("msecret")); err == nil {
+	if _, err := storage.Mem.Get([]byte("msecret")); err == nil {
 		return nil
 	}
+
 	var batch store.Batch
 	batch.Set([]byte("msecret"), make([]byte, len(schema.Secret{})))
-	if err := st.Mem.Commit(&batch); err != nil {
+	if err := storage.Mem.Commit(&batch); err != nil {
 		return fmt.Errorf("format: %w", err)
 	}
-	return st.Mem.FlushMeta(context.Background())
+	return storage.Mem.FlushMeta(context.Background())
 }

@@ -24,55 +24,65 @@ type disk struct {
 
 // keepOld saves the disk that the node is about to lose and, if its contents are intact, brings it
 // back later.
-func (n *node) keepOld() {
-	w := n.w
-	rng := w.stream("old disk", n.id, n.disks)
-	chance, latest := oldDiskChance, 2500*msec
-	if w.cfg.Mutation == ForgetIncarnation {
-		chance, latest = 1, sec
+func (n *simNode) keepOld() {
+	world := n.world
+	rng := world.stream("old disk", n.id, n.disks)
+	chance := oldDiskChance
+	latest := 2500 * msec
+	if world.cfg.Mutation == ForgetIncarnation {
+		chance = 1
+		latest = sec
 	}
-	if n.bad() || n.marked || !rng.chance(chance) || slices.Contains(w.cfg.Off, faultOldDisk.String()) {
+
+	intact := !n.bad() && !n.marked
+	if !intact || !rng.chance(chance) || slices.Contains(world.cfg.Off, faultOldDisk.String()) {
 		return
 	}
-	old := disk{n.disk, n.store}
+
+	old := disk{files: n.disk, store: n.store}
 	incarnation := n.incarnation
 	number := n.disks + 1
 	n.disk.Crash()
+
 	var try func()
 	try = func() {
-		switch {
-		case !w.chaos || n.retired || n.disks != number || w.ruined != nil:
-		case w.mayLoseDisk(n):
-			n.bringBack(old, incarnation)
-		default:
-			w.after(20*msec, try)
+		superseded := n.retired || n.disks != number
+		if superseded || !world.chaos || world.ruined != nil {
+			return
 		}
+		if !world.mayLoseDisk(n) {
+			world.after(20*msec, try)
+			return
+		}
+		n.bringBack(old, incarnation)
 	}
-	w.after(rng.between(10*msec, latest), try)
+	world.after(rng.between(10*msec, latest), try)
 }
 
 // bringBack reinstalls a disk that the node used in the given incarnation.
-func (n *node) bringBack(old disk, incarnation uint64) {
-	w := n.w
-	w.note("old disk", n.id, n.incarnation-incarnation)
-	w.stats.Faults[faultOldDisk]++
+func (n *simNode) bringBack(old disk, incarnation uint64) {
+	world := n.world
+	world.note("old disk", n.id, n.incarnation-incarnation)
+	world.stats.Faults[faultOldDisk]++
+
 	n.crash()
-	n.newer = disk{n.disk, n.store}
+	n.newer = disk{files: n.disk, store: n.store}
 	n.disk = old.files
 	n.store = old.store
 	n.disks++
+
 	n.outdated = n.incarnation > incarnation
 	n.faulty = true // otherwise refusing to start would be a violation
 	if !n.outdated {
 		n.empty = false
 	}
-	w.after(n.rng.between(10*msec, 300*msec), n.start)
+	world.after(n.rng.between(10*msec, 300*msec), n.start)
 }
 
 // started checks that the node started with the files that it must continue with.
-func (n *node) started() {
-	if n.outdated && n.w.cfg.Mutation != ForgetIncarnation {
-		n.w.fail("node %d starts with files that it went on without", n.id)
+func (n *simNode) started() {
+	if n.outdated && n.world.cfg.Mutation != ForgetIncarnation {
+		n.world.fail("node %d starts with files that it went on without", n.id)
 	}
 	n.outdated = false
 	n.newer = disk{}
@@ -80,15 +90,17 @@ func (n *node) started() {
 
 // refusedOld handles a node that refused to start because of an old disk. Usually the newer disk is
 // then found and restored, and the result reports whether it was.
-func (n *node) refusedOld(err error) bool {
+func (n *simNode) refusedOld(err error) bool {
 	if !n.outdated || !errors.Is(err, durable.ErrOldFiles) {
 		return false
 	}
-	n.w.stats.Outdated++
+
+	n.world.stats.Outdated++
 	if !n.rng.chance(0.6) {
 		return false
 	}
-	n.w.note("newer disk", n.id)
+
+	n.world.note("newer disk", n.id)
 	n.disk = n.newer.files
 	n.store = n.newer.store
 	n.disks++
@@ -97,18 +109,18 @@ func (n *node) refusedOld(err error) bool {
 	return true
 }
 
-// incarnations mirrors package node's record, which is stored apart from the disk that the node
+// incarnations mirrors ledger.Incarnations, which is stored apart from the disk that the node
 // loses.
-type incarnations struct{ n *node }
+type incarnations struct{ node *simNode }
 
 func (i incarnations) Incarnation() uint64 {
-	if i.n.w.cfg.Mutation == ForgetIncarnation {
+	if i.node.world.cfg.Mutation == ForgetIncarnation {
 		return 0
 	}
-	return i.n.incarnation
+	return i.node.incarnation
 }
 
-func (i incarnations) SetIncarnation(n uint64) error {
-	i.n.incarnation = n
+func (i incarnations) SetIncarnation(incarnation uint64) error {
+	i.node.incarnation = incarnation
 	return nil
 }

@@ -37,18 +37,24 @@ type notes struct {
 	share   float64 // of all operations
 }
 
-func newNotes(w *World) notes {
-	rng, m := w.stream("notes"), w.cfg.Mutation
-	ns := notes{values: map[string]uint64{}, denying: m == DenyUnsettled || (m == NoMutation && rng.chance(0.3)), share: 0.1}
-	if (m >= FreeUnsettled && m <= NeverLogOpens) || (m >= LoseCloses && m <= CloseDoubtful) || (m == NoMutation && w.cfg.Faults == nil && rng.chance(0.15)) {
-		ns.share = 0.9
+func newNotes(world *World) notes {
+	rng := world.stream("notes")
+	mutation := world.cfg.Mutation
+	denying := mutation == DenyUnsettled || (mutation == NoMutation && rng.chance(0.3))
+	known := notes{values: map[string]uint64{}, denying: denying, share: 0.1}
+
+	breaksOpens := mutation >= FreeUnsettled && mutation <= NeverLogOpens
+	breaksCloses := mutation >= LoseCloses && mutation <= CloseDoubtful
+	drawn := world.drawsFaults() && rng.chance(0.15)
+	if breaksOpens || breaksCloses || drawn {
+		known.share = 0.9
 	}
-	return ns
+	return known
 }
 
 // noteOpen is an open of a note, from the reply to its OPEN until its CLOSE is sent.
 type noteOpen struct {
-	p             *process
+	process       *clientProcess
 	generation    int // of the session
 	fh, id        string
 	access, deny  uint32
@@ -66,49 +72,58 @@ type noteOpen struct {
 // and the leader that granted it may have been gone for a lease period. The margin is for clock
 // drift.
 func (o *noteOpen) atRisk() bool {
-	w := o.p.c.w
-	return !o.logged && w.stats.Leaders > o.leaders && w.now-o.sent > int64(w.cfg.Lease)*9/10
+	world := o.process.client.world
+	return !o.logged && world.stats.Leaders > o.leaders && world.now-o.sent > int64(world.cfg.Lease)*9/10
 }
 
 // held reports whether the open's client can rely on it.
 func (o *noteOpen) held() bool {
-	w, ss := o.p.c.w, o.p.c.session
-	return ss.generation == o.generation && ss.id != "" && w.now-ss.renewed < int64(w.cfg.Lease) && !o.atRisk()
+	return o.process.client.session.protects(o.generation) && !o.atRisk()
 }
+
+// isUnlogged reports whether a stateid is that of an open which the leader granted without the log.
+func isUnlogged(stateid string) bool { return stateid[8]&0x80 != 0 }
+
+// seqidOf returns the sequence number of a stateid.
+func seqidOf(stateid string) uint32 { return binary.BigEndian.Uint32([]byte(stateid[:4])) }
 
 // applied notes the opens that a command brings into the log. A leader logs an open that it has
 // adopted too late as well, which no longer protects anything.
 func (ns *notes) applied(entry []byte) {
-	for _, o := range ns.closing {
-		o.closeLogged = o.closeLogged || (!o.closed && bytes.Contains(entry, []byte("\x00\x00\x00\x04\x00\x00\x00\x00"+o.id)))
+	const closeHeader = "\x00\x00\x00\x04\x00\x00\x00\x00" // opClose and a seqid of 0
+	for _, open := range ns.closing {
+		if !open.closeLogged && !open.closed {
+			open.closeLogged = bytes.Contains(entry, []byte(closeHeader+open.id))
+		}
 	}
+
 	if len(entry) == 0 || volume.EntryKind(entry[0]) != volume.EntryCommand {
 		return
 	}
-	for _, o := range ns.open {
+	for _, open := range ns.open {
 		// The ID alone also occurs in a slot's reply, which may be logged with another open.
-		record := binary.BigEndian.AppendUint64([]byte(o.id[8:]), o.p.c.session.clientID)
-		if !o.atRisk() && bytes.Contains(entry, record) {
-			o.logged = true
+		record := binary.BigEndian.AppendUint64([]byte(open.id[8:]), open.process.client.session.clientID)
+		if !open.atRisk() && bytes.Contains(entry, record) {
+			open.logged = true
 		}
 	}
 }
 
 // useNote performs one operation on a note.
-func (p *process) useNote(then func()) {
+func (p *clientProcess) useNote(then func()) {
 	name := fmt.Sprintf("note%d", p.rng.IntN(noteNames))
 	switch {
-	case p.c.v3 && p.rng.chance(0.3):
-		p.call3(12, func(e *xdr.Encoder) { e.String(p.c.w.oracle.tree.root); e.String(name) }, func(st status, _ *xdr.Decoder) {
-			if st != stOK && st != stNoEnt {
-				p.unexpected("REMOVE "+name, st)
+	case p.client.v3 && p.rng.chance(0.3):
+		p.call3(proc3Remove, nameArgs3(p.client.world.oracle.tree.root, name), func(status nfsStatus, _ *xdr.Decoder) {
+			if status != stOK && status != stNoEnt {
+				p.unexpected("REMOVE "+name, status)
 				return
 			}
 			then()
 		})
-	case p.c.v3:
+	case p.client.v3:
 		then()
-	case p.slot != slotCount-1 && p.rng.chance(0.5):
+	case !p.onlyReads() && p.rng.chance(0.5):
 		p.replaceNote(name, then)
 	default:
 		p.openNote(name, then)
@@ -117,185 +132,239 @@ func (p *process) useNote(then func()) {
 
 // replaceNote writes a new file and renames it to name. It closes the file before that, or some
 // time afterward.
-func (p *process) replaceNote(name string, then func()) {
-	w := p.c.w
-	o := &w.oracle
-	o.values++
-	value, root := o.values, o.tree.root
+func (p *clientProcess) replaceNote(name string, then func()) {
+	world := p.client.world
+	oracle := &world.oracle
+	value := oracle.newValue()
+	root := oracle.tree.root
 	draft := fmt.Sprintf("draft%d", value)
-	next := func(what string, st status) bool {
-		if st == stLost {
+
+	// succeeded ends the whole operation if a step has failed.
+	succeeded := func(what string, status nfsStatus) bool {
+		if status == stLost {
 			then()
-		} else if st != stOK {
-			p.unexpected(what+" "+draft, st)
+		} else if status != stOK {
+			p.unexpected(what+" "+draft, status)
 		}
-		return st == stOK
+		return status == stOK
 	}
+
 	rename := func(then func()) {
-		carried := o.notes.answeredCloses(p.c)
-		p.compound(true, func(c *compound) {
-			c.putFH(root).op(opSaveFH).named(opRename, draft)
-			c.String(name)
-		}, func(r *results) {
-			if next("RENAME", r.skip(opPutFH, opSaveFH, opRename)) {
-				o.notes.closing = slices.DeleteFunc(o.notes.closing, func(x *noteOpen) bool { return !x.mayBeLeft() && slices.Contains(carried, x) })
+		carried := oracle.notes.answeredCloses(p.client)
+		p.compound(cacheReply, func(args *compound) {
+			args.putFH(root).op(opSaveFH).named(opRename, draft)
+			args.String(name)
+		}, func(reply *results) {
+			if succeeded("RENAME", reply.skip(opPutFH, opSaveFH, opRename)) {
+				oracle.notes.closing = slices.DeleteFunc(oracle.notes.closing, func(other *noteOpen) bool {
+					return !other.mayBeLeft() && slices.Contains(carried, other)
+				})
 				then()
 			}
 		})
 	}
-	p.createOpen(root, draft, func(st status, fh, id string) {
-		if !next("OPEN", st) {
+
+	p.createOpen(root, draft, func(status nfsStatus, fh, id string) {
+		if !succeeded("OPEN", status) {
 			return
 		}
-		o.notes.values[fh] = value
-		n := &noteOpen{p: p, generation: p.generation, fh: fh, id: id, access: 3, logged: true, created: true}
-		p.write4(fh, id, 0, contentOf(value, noteBytes), func(st status) {
-			switch {
-			case !next("WRITE", st):
-			case p.rng.chance(0.7):
-				p.closeNote(n, func() { rename(then) })
-			default:
-				o.notes.open = append(o.notes.open, n)
-				rename(func() { p.readNote(n, p.rng.IntN(3), then) })
+
+		oracle.notes.values[fh] = value
+		open := &noteOpen{
+			process:    p,
+			generation: p.generation,
+			fh:         fh,
+			id:         id,
+			access:     shareBoth,
+			logged:     true,
+			created:    true,
+		}
+		p.write4(fh, id, 0, contentOf(value, noteBytes), func(status nfsStatus) {
+			if !succeeded("WRITE", status) {
+				return
+			}
+
+			if p.rng.chance(0.7) {
+				p.closeNote(open, func() { rename(then) })
+			} else {
+				oracle.notes.open = append(oracle.notes.open, open)
+				rename(func() { p.readNote(open, p.rng.IntN(3), then) })
 			}
 		})
 	})
 }
 
 // answeredCloses returns the CLOSEs that the next entry of a client must bring into the log.
-func (ns *notes) answeredCloses(c *client) []*noteOpen {
-	return slices.DeleteFunc(slices.Clone(ns.closing), func(o *noteOpen) bool { return o.p.c != c || !o.closed })
+func (ns *notes) answeredCloses(client *simClient) []*noteOpen {
+	return slices.DeleteFunc(slices.Clone(ns.closing), func(open *noteOpen) bool {
+		return open.process.client != client || !open.closed
+	})
 }
 
 // mayBeLeft reports whether the CLOSE of a new note may have been lost with its leader.
-func (o *noteOpen) mayBeLeft() bool { return !o.closeLogged && o.closedUnder != o.p.c.w.stats.Leaders }
+func (o *noteOpen) mayBeLeft() bool {
+	return !o.closeLogged && o.closedUnder != o.process.client.world.stats.Leaders
+}
 
 // mayLoseReply sometimes makes the client lose its connection with the next request.
-func (p *process) mayLoseReply() {
-	if w := p.c.w; w.chaos && w.faults.Weights[faultClientDrop] > 0 && p.rng.chance(0.03) {
-		p.c.doomed = p.c.xid + 1
+func (p *clientProcess) mayLoseReply() {
+	if world := p.client.world; world.chaos && world.faults.Weights[faultClientDrop] > 0 && p.rng.chance(0.03) {
+		p.client.doomedXID = p.client.xid + 1
 	}
 }
 
 // openNote opens a note, reads it a few times, and closes it.
-func (p *process) openNote(name string, then func()) {
-	w := p.c.w
-	ns := &w.oracle.notes
-	o := &noteOpen{p: p, access: 1 + 2*uint32(p.rng.IntN(2)), sent: w.now, leaders: w.stats.Leaders}
+func (p *clientProcess) openNote(name string, then func()) {
+	world := p.client.world
+	known := &world.oracle.notes
+	access := pick[uint32](p.rng, shareRead, shareBoth)
+	open := &noteOpen{process: p, access: access, sent: world.now, leaders: world.stats.Leaders}
+
 	// The first share reservation makes a leader log all opens, so most leaders see few.
-	if ns.denying && p.rng.chance([]float64{0.3, 0.002, 0.002}[w.stats.Leaders%3]) {
-		o.deny = 1 + uint32(p.rng.IntN(3))
+	denyChance := 0.002
+	if world.stats.Leaders%3 == 0 {
+		denyChance = 0.3
 	}
-	p.compound(true, func(c *compound) {
+	if known.denying && p.rng.chance(denyChance) {
+		open.deny = 1 + uint32(p.rng.IntN(3))
+	}
+
+	p.compound(cacheReply, func(args *compound) {
 		p.mayLoseReply()
-		c.putFH(w.oracle.tree.root).op(opOpen)
-		c.Uint32(0)
-		c.Uint32(o.access | 0x400) // no delegation
-		c.Uint32(o.deny)
-		c.Uint64(p.c.session.clientID)
-		c.String(p.owner())
-		c.Uint32(0) // no create
-		c.Uint32(0) // CLAIM_NULL
-		c.String(name)
-		c.op(opGetFH)
-	}, func(r *results) {
-		r.next(opPutFH)
-		o.id = r.openResult()
-		o.generation = p.generation
-		o.fh = r.getFH()
-		switch st := r.check(); {
-		case st == stLost, st == stNoEnt, st == stShareDenied && ns.denying, st == stDelay && o.deny != 0:
+		args.putFH(world.oracle.tree.root)
+		args.open(p, open.access|wantNoDelegation, open.deny)
+		args.existingFile(name)
+		args.op(opGetFH)
+	}, func(reply *results) {
+		reply.next(opPutFH)
+		open.id = reply.openResult()
+		open.generation = p.generation
+		open.fh = reply.getFH()
+
+		status := reply.check()
+		denied := status == stShareDenied && known.denying
+		delayed := status == stDelay && open.deny != 0
+		switch {
+		case status == stLost || status == stNoEnt:
 			then()
-		case st != stOK:
-			p.unexpected("OPEN "+name, st)
-		case o.id[:4] != "\x00\x00\x00\x01" && (o.id != p.owners.confirmed || o.id[:4] != "\x00\x00\x00\x02"):
-			w.fail("client %d: the first OPEN of %s has taken effect twice", p.c.num, name)
+		case denied || delayed:
+			then()
+		case status != stOK:
+			p.unexpected("OPEN "+name, status)
+		case !p.openedOnce(open.id):
+			world.fail("client %d: the first OPEN of %s has taken effect twice", p.client.num, name)
 		default:
-			ns.opened(o)
-			p.readNote(o, p.rng.IntN(3), then)
+			known.opened(open)
+			p.readNote(open, p.rng.IntN(3), then)
 		}
 	})
 }
 
+// openedOnce reports whether a stateid results from a single OPEN. An OPEN_CONFIRM also advances
+// its sequence number.
+func (p *clientProcess) openedOnce(stateid string) bool {
+	confirmed := stateid == p.owners.confirmed
+	return seqidOf(stateid) == 1 || (confirmed && seqidOf(stateid) == 2)
+}
+
 // opened checks a new open against the share reservations of the others.
-func (ns *notes) opened(o *noteOpen) {
-	w := o.p.c.w
-	o.logged = o.p.c.v40 || o.id[8]&0x80 == 0
-	if !o.logged {
-		w.stats.Unlogged++
+func (ns *notes) opened(open *noteOpen) {
+	world := open.process.client.world
+	open.logged = open.process.client.v40 || !isUnlogged(open.id)
+	if !open.logged {
+		world.stats.Unlogged++
 	}
+
 	for _, other := range ns.open {
-		if other.fh == o.fh && (other.deny&o.access != 0 || other.access&o.deny != 0) && other.held() && o.held() {
-			w.fail("clients %d and %d have a note open with conflicting share reservations", other.p.c.num, o.p.c.num)
+		if other.fh != open.fh {
+			continue
+		}
+		conflict := other.deny&open.access != 0 || other.access&open.deny != 0
+		if conflict && other.held() && open.held() {
+			world.fail("clients %d and %d have a note open with conflicting share reservations",
+				other.process.client.num, open.process.client.num)
 		}
 	}
-	o.granted = w.now
-	ns.open = append(ns.open, o)
+
+	open.granted = world.now
+	ns.open = append(ns.open, open)
 }
 
 // readNote reads an open note the given number of times, with pauses, and then closes it.
-func (p *process) readNote(o *noteOpen, times int, then func()) {
-	w := p.c.w
+func (p *clientProcess) readNote(open *noteOpen, times int, then func()) {
+	world := p.client.world
 	pause := p.rng.Int64N(30 * msec)
 	if p.rng.chance(0.2) {
 		pause = p.rng.Int64N(600 * msec)
 	}
-	w.after(pause, func() {
+
+	world.after(pause, func() {
 		if times == 0 {
-			p.closeNote(o, then)
+			p.closeNote(open, then)
 			return
 		}
-		id := o.id
-		if p.c.num%2 == 0 && !p.c.v40 { // as Linux does
+
+		id := open.id
+		// Some clients send a sequence number of 0, as Linux does.
+		if p.client.num%2 == 0 && !p.client.v40 {
 			id = "\x00\x00\x00\x00" + id[4:]
 		}
-		p.read4(o.fh, id, 0, noteBytes, func(b []byte, st status) {
+		p.read4(open.fh, id, 0, noteBytes, func(data []byte, status nfsStatus) {
 			switch {
-			case st == stLost:
-				w.oracle.notes.closed(o)
+			case status == stLost:
+				world.oracle.notes.closed(open)
 				then()
-			case st != stOK && !o.atRisk():
-				p.unexpected("READ of an open note", st)
-			case st == stOK && !bytes.Equal(b, contentOf(w.oracle.notes.values[o.fh], noteBytes)):
-				w.fail("client %d reads a note that no client wrote", p.c.num)
+			case status != stOK && !open.atRisk():
+				p.unexpected("READ of an open note", status)
+			case status == stOK && !bytes.Equal(data, contentOf(world.oracle.notes.values[open.fh], noteBytes)):
+				world.fail("client %d reads a note that no client wrote", p.client.num)
 			default:
-				p.readNote(o, times-1, then)
+				p.readNote(open, times-1, then)
 			}
 		})
 	})
 }
 
-func (ns *notes) closed(o *noteOpen) {
-	ns.open = slices.DeleteFunc(ns.open, func(x *noteOpen) bool { return x == o })
+func (ns *notes) closed(open *noteOpen) {
+	ns.open = slices.DeleteFunc(ns.open, func(other *noteOpen) bool { return other == open })
 }
 
-func (p *process) closeNote(o *noteOpen, then func()) {
-	w := p.c.w
-	w.oracle.notes.closed(o)
-	calm := w.cfg.Faults != nil && w.faults.Weights == Faults{}.Weights && !w.dark && w.stats.Faults[faultRollback] == 0
-	if calm && !o.logged && w.now-o.granted > 400*msec {
-		w.fail("client %d has had a note open for %d ms, and the log does not know it", p.c.num, (w.now-o.granted)/msec)
+// closeNote closes a note. In a run without faults, it checks that an old open has reached the log.
+func (p *clientProcess) closeNote(open *noteOpen, then func()) {
+	world := p.client.world
+	world.oracle.notes.closed(open)
+
+	noFaults := world.cfg.Faults != nil && world.faults.Weights == Faults{}.Weights
+	calm := noFaults && !world.blackedOut && world.stats.Faults[faultRollback] == 0
+	if calm && !open.logged && world.now-open.granted > 400*msec {
+		world.fail("client %d has had a note open for %d ms, and the log does not know it",
+			p.client.num, (world.now-open.granted)/msec)
 	}
-	if o.created {
-		o.closedUnder = w.stats.Leaders
-		w.oracle.notes.closing = append(w.oracle.notes.closing, o)
+
+	if open.created {
+		open.closedUnder = world.stats.Leaders
+		world.oracle.notes.closing = append(world.oracle.notes.closing, open)
 	}
-	p.stateful(true, func(c *compound) {
-		if o.created {
+
+	p.stateful(cacheReply, func(args *compound) {
+		if open.created {
 			p.mayLoseReply()
 		}
-		c.putFH(o.fh).op(opClose)
-		c.Uint32(0)
-		c.Fixed([]byte(o.id))
-	}, func(r *results) {
+		args.putFH(open.fh).op(opClose)
+		args.Uint32(0) // seqid
+		args.Fixed([]byte(open.id))
+	}, func(reply *results) {
 		// A retry finds a removed file gone if the first attempt was not logged.
-		if st := r.skip(opPutFH, opClose); st != stOK && st != stLost && st != stStale && !o.atRisk() {
-			p.unexpected("CLOSE of a note", st)
+		status := reply.skip(opPutFH, opClose)
+		expected := status == stOK || status == stLost || status == stStale
+		if !expected && !open.atRisk() {
+			p.unexpected("CLOSE of a note", status)
 			return
 		}
-		o.closed = true
-		if o.created && !o.closeLogged && r.last == stOK {
-			w.stats.Closes++
+
+		open.closed = true
+		if open.created && !open.closeLogged && reply.last == stOK {
+			world.stats.Closes++
 		}
 		then()
 	})
@@ -304,51 +373,61 @@ func (p *process) closeNote(o *noteOpen, then func()) {
 // checkNotesReleased checks, once the clients are idle, that no note is still open and that those
 // which were removed get freed. It excuses those whose CLOSE may have been lost in a failover.
 func (w *World) checkNotesReleased() {
-	for _, c := range w.clients {
-		if !c.v3 { // a client that has restarted leaves its opens behind until it registers again
-			c.session.ready(func() {})
+	for _, client := range w.clients {
+		if !client.v3 { // a client that has restarted leaves its opens behind until it registers again
+			client.session.ready(func() {})
 		}
 	}
-	left := func(match func(p4 *nfs4.Program, tx *volume.Tx, ino schema.Ino) bool) (n int) {
+
+	// countNotes returns -1 until there is a leader and the clients are idle.
+	countNotes := func(match func(program *nfs4.Program, tx *volume.Tx, ino schema.Ino) bool) (count int) {
 		lead := w.leader()
 		if lead == nil || !w.clientsIdle() {
 			return -1
 		}
+
 		lead.volume.View(func(tx *volume.Tx) {
 			for fh := range maps.Keys(w.oracle.notes.values) {
-				excused := func(o *noteOpen) bool { return o.fh == fh && o.mayBeLeft() }
-				if ino, _ := schema.HandleInode([]byte(fh)); match(lead.nfs4, tx, ino) && !slices.ContainsFunc(w.oracle.notes.closing, excused) {
-					n++
+				excused := func(open *noteOpen) bool { return open.fh == fh && open.mayBeLeft() }
+				ino, _ := schema.HandleInode([]byte(fh))
+				if match(lead.nfs4, tx, ino) && !slices.ContainsFunc(w.oracle.notes.closing, excused) {
+					count++
 				}
 			}
 		})
-		return n
+		return count
 	}
-	open := func(p4 *nfs4.Program, _ *volume.Tx, ino schema.Ino) bool { return p4.InUse(ino) }
+
+	open := func(program *nfs4.Program, _ *volume.Tx, ino schema.Ino) bool { return program.InUse(ino) }
 	orphan := func(_ *nfs4.Program, tx *volume.Tx, ino schema.Ino) bool {
-		n, errno := tx.Inode(ino, 0)
-		return errno == nfsstatus.OK && n.Nlink == 0
+		inode, status := tx.Inode(ino, 0)
+		return status == nfsstatus.OK && inode.Nlink == 0
 	}
+
 	w.runFor(200 * msec) // an open that only the leader knows is logged meanwhile
-	if w.runUntil(settleBound, func() bool { return left(open) >= 0 }) && left(open) > 0 {
-		w.fail("%d notes are open although every client has closed them", left(open))
+	countable := w.runUntil(settleBound, func() bool { return countNotes(open) >= 0 })
+	if countable && countNotes(open) > 0 {
+		w.fail("%d notes are open although every client has closed them", countNotes(open))
 	}
-	for deadline := w.now + 3*int64(w.cfg.Lease) + 2*sec; w.err == nil && left(orphan) != 0; w.runFor(100 * msec) {
+
+	deadline := w.now + 3*int64(w.cfg.Lease) + 2*sec
+	for w.err == nil && countNotes(orphan) != 0 {
 		if w.now > deadline {
-			w.fail("%d removed notes are not freed", left(orphan))
+			w.fail("%d removed notes are not freed", countNotes(orphan))
 		}
+		w.runFor(100 * msec)
 	}
 }
 
 // opensMutant is an NFSv4 program that breaks one rule of unlogged opens.
 type opensMutant struct {
 	*nfs4.Program
-	w *World
+	world *World
 }
 
 // Retains implements volume.Guard.
 func (m opensMutant) Retains(tx *volume.Tx, ino schema.Ino) bool {
-	return m.w.cfg.Mutation != FreeUnsettled && m.Program.Retains(tx, ino)
+	return m.world.cfg.Mutation != FreeUnsettled && m.Program.Retains(tx, ino)
 }
 
 // Command implements volume.Program. It leaves parts out of the command that logs opens; see
@@ -358,12 +437,20 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 	if payload[0] != commandSettle {
 		return m.Program.Command(tx, payload)
 	}
+
 	d := xdr.NewDecoder(payload[1:])
 	e := xdr.NewEncoder([]byte{commandSettle})
-	m.copyList(e, d, LoseOpens, func() { d.Fixed(24); d.Opaque(maxOpaque); d.Fixed(12) })
-	m.copyList(e, d, ForgetOpenReplies, func() { d.Fixed(28); d.Opaque(maxOpaque) })
+	m.copyList(e, d, LoseOpens, func() {
+		d.Fixed(24)         // ID, client and inode
+		d.Opaque(maxOpaque) // owner
+		d.Fixed(12)         // seqid, modes and whether it was adopted
+	})
+	m.copyList(e, d, ForgetOpenReplies, func() { skipSlotReply(d) })
 	m.copyList(e, d, KeepOrphans, func() { d.Uint64() })
-	if begins := payload[len(payload)-9] != 0; begins && m.w.cfg.Mutation == CloseDoubtful {
+
+	// The command ends with three booleans of four bytes each: begin, end and finished.
+	begins := payload[len(payload)-9] != 0
+	if begins && m.world.cfg.Mutation == CloseDoubtful {
 		const guesses = 1000
 		e.Uint32(guesses)
 		for counter := range uint64(guesses) {
@@ -373,16 +460,18 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 	} else {
 		m.copyCloses(e, d)
 	}
-	if m.w.cfg.Mutation == DropGrantedOffers {
-		e.Uint64(d.Uint64())
+
+	if m.world.cfg.Mutation == DropGrantedOffers {
+		e.Uint64(d.Uint64()) // confirmBelow
 		m.copyList(e, d, NoMutation, func() { d.Fixed(24) })
 		ended := d.Uint32()
 		e.Uint32(ended)
 		for range ended {
 			e.Raw(d.Fixed(20)[:16])
-			e.Bool(false)
+			e.Bool(false) // not granted
 		}
 	}
+
 	e.Raw(d.Rest())
 	return m.Program.Command(tx, e.Bytes())
 }
@@ -393,7 +482,8 @@ func (m opensMutant) copyList(e *xdr.Encoder, d *xdr.Decoder, lostBy Mutation, s
 	for range d.Uint32() {
 		skip()
 	}
-	if m.w.cfg.Mutation == lostBy {
+
+	if m.world.cfg.Mutation == lostBy {
 		e.Uint32(0)
 	} else {
 		e.Raw(from[:len(from)-d.Remaining()])
@@ -403,11 +493,18 @@ func (m opensMutant) copyList(e *xdr.Encoder, d *xdr.Decoder, lostBy Mutation, s
 // copyCloses copies a closeList of package nfs4.
 func (m opensMutant) copyCloses(e *xdr.Encoder, d *xdr.Decoder) {
 	m.copyList(e, d, LoseCloses, func() { d.Uint64() })
-	m.copyList(e, d, ForgetCloseReplies, func() { d.Fixed(28); d.Opaque(maxOpaque) })
-	e.Uint64(d.Uint64())
+	m.copyList(e, d, ForgetCloseReplies, func() { skipSlotReply(d) })
+	e.Uint64(d.Uint64()) // doubtBelow
 }
 
-// Execute implements volume.Program.
+// skipSlotReply skips one element of what encodeReplies in package nfs4 writes.
+func skipSlotReply(d *xdr.Decoder) {
+	d.Fixed(28)
+	d.Opaque(maxOpaque)
+}
+
+// Execute implements volume.Program. It alters what the leader has attached to a request: the
+// unlogged CLOSEs, and for DenyUnsettled the list of files that have no unlogged opens.
 func (m opensMutant) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
 	if notes := tx.Notes(); len(notes) > 0 {
 		d := xdr.NewDecoder(notes)
@@ -418,13 +515,15 @@ func (m opensMutant) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Enco
 		m.copyCloses(e, d)
 		tx.SetNotes(append(e.Bytes(), d.Rest()...))
 	}
+
 	var sum nfs4.Summary
 	sum.Decode(new(*req))
-	if m.w.cfg.Mutation == DenyUnsettled && sum.Operation == opOpen && !tx.ReadOnly() {
+	if m.world.cfg.Mutation == DenyUnsettled && sum.Operation == opOpen && !tx.ReadOnly() {
 		var all []schema.Ino
 		for ino := range tx.NextIno() {
 			all = append(all, ino)
 		}
+
 		d := xdr.NewDecoder(tx.Notes())
 		locks.CutSettled(d)
 		tx.SetNotes(append(locks.AppendSettled(nil, all), d.Rest()...))

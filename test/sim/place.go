@@ -11,60 +11,69 @@ import (
 )
 
 // monotonic reads the node's monotonic clock for package placement.
-func (l *serverProcess) monotonic() time.Time { return time.Unix(0, l.n.clock()) }
+func (sp *serverProcess) monotonic() time.Time { return time.Unix(0, sp.node.clock()) }
 
 // fitness returns the part of the process's report that says whether it could lead.
-func (l *serverProcess) fitness() peerreport.Report {
-	r := peerreport.Report{View: string(l.view.Encode()), Damaged: l.n.marked, Obstacles: uint64(l.clientPathState.obstacles)}
-	if l.rebuilding() {
-		r.Missing = l.volume.Blocks.Missing()
+func (sp *serverProcess) fitness() peerreport.Report {
+	report := peerreport.Report{
+		View:      string(sp.view.Encode()),
+		Damaged:   sp.node.marked,
+		Obstacles: uint64(sp.clientPathState.obstacles),
 	}
-	return r
+	if sp.rebuilding() {
+		report.Missing = sp.volume.Blocks.Missing()
+	}
+	return report
 }
 
 // decide asks package placement whether leadership should move, as the placer of a volume's server
 // does. The simulated cluster has no standby and no preferences.
-func (l *serverProcess) decide() placement.Decision {
-	st := l.manual.Core.Status(l.n.clock())
-	if st.Role != core.RoleLeader {
+func (sp *serverProcess) decide() placement.Decision {
+	status := sp.raftStatus()
+	if status.Role != core.RoleLeader {
 		return placement.Decision{}
 	}
+
 	state := &cluster.State{}
-	v := &cluster.Volume{}
-	for _, n := range l.w.nodes {
-		state.Nodes = append(state.Nodes, cluster.Node{Number: n.id})
-		v.Members = append(v.Members, n.id)
+	vol := &cluster.Volume{}
+	for _, node := range sp.world.nodes {
+		state.Nodes = append(state.Nodes, cluster.Node{Number: node.id})
+		vol.Members = append(vol.Members, node.id)
 	}
-	own := l.fitness()
-	f := placement.Gather(l.monotonic(), state, v, &own, &st)
-	if l.phase() == serving.Serving {
-		f.Network = l.clientPathState.observation
-		f.Stall = l.serve.stall
+
+	own := sp.fitness()
+	facts := placement.Gather(sp.monotonic(), state, vol, &own, &status)
+	if sp.phase() == serving.Serving {
+		facts.Network = sp.clientPathState.observation
+		facts.Stall = sp.serve.stall
 	}
-	l.clientPathState.history.Observe(f)
-	return placement.Decide(f, &l.clientPathState.history)
+
+	sp.clientPathState.history.Observe(facts)
+	return placement.Decide(facts, &sp.clientPathState.history)
 }
 
 // place transfers leadership if package placement says so.
-func (l *serverProcess) place() {
-	d := l.decide()
-	if d.To == 0 {
+func (sp *serverProcess) place() {
+	decision := sp.decide()
+	if decision.To == 0 {
 		return
 	}
-	l.turn(func(member *core.Core, now int64) {
+
+	sp.turn(func(member *core.Core, now int64) {
 		transfer := member.TransferLeader
-		count := &l.w.stats.Moved
-		switch d.Cause {
+		count := &sp.world.stats.Moved
+		switch decision.Cause {
 		case placement.Frozen, placement.Slow:
 			transfer = member.Resign
-			count = &l.w.stats.Stalled
+			count = &sp.world.stats.Stalled
 		case placement.Unsound:
-			count = &l.w.stats.Aside
+			count = &sp.world.stats.Aside
 		}
-		if _, err := transfer(now, d.To, ""); err == nil {
+
+		if _, err := transfer(now, decision.To, ""); err == nil {
 			*count++
-			l.w.note("placed", l.n.id, d.To, uint64(d.Cause))
-			l.clientPathState.history.Moved(l.monotonic(), d)
+			sp.world.note("placed", sp.node.id, decision.To, uint64(decision.Cause))
+			sp.clientPathState.history.Moved(sp.monotonic(), decision)
 		}
 	})
 }

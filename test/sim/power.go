@@ -26,13 +26,16 @@ const memoryChance = 0.15
 
 // drawMemory decides whether the run has Faults.Memory. Such a run has no other data loss.
 func (w *World) drawMemory() {
-	if w.cfg.Faults == nil && w.cfg.Mutation == NoMutation && w.ruinAfter == 0 && w.stream("memory").chance(memoryChance) {
+	if w.drawsFaults() && w.ruinAfter == 0 && w.stream("memory").chance(memoryChance) {
 		w.faults.Memory = true
 	}
 	if !w.faults.Memory {
 		return
 	}
-	for _, k := range []faultKind{faultRot, faultReplace, faultObjectRot, faultMetaRot, faultSyncError, faultWriteError} {
+
+	for _, k := range []faultKind{
+		faultRot, faultReplace, faultObjectRot, faultMetaRot, faultSyncError, faultWriteError,
+	} {
 		w.faults.Weights[k] = 0
 	}
 }
@@ -47,40 +50,52 @@ func (w *World) minPackBytes() uint32 {
 }
 
 // boot identifies the machine's current boot.
-func (n *node) boot() string {
-	if n.w.cfg.Mutation == ForgetPowerLoss {
+func (n *simNode) boot() string {
+	if n.world.cfg.Mutation == ForgetPowerLoss {
 		return "the same"
 	}
 	return strconv.Itoa(n.boots)
 }
 
 // suspect reports whether the node may have lost buffered entries, and has not caught up since.
-func (n *node) suspect() bool {
-	if l := n.up; l != nil && l.manual != nil {
-		return l.manual.Core.Status(n.clock()).Recovering
+func (n *simNode) suspect() bool {
+	if server := n.up; server != nil && server.manual != nil {
+		return server.raftStatus().Recovering
 	}
+
 	meta, err := durable.MetaFile{FS: n.disk, Name: n.dir() + "/replica.json"}.Load()
-	return err != nil || (meta != nil && ((meta.Buffering != "" && meta.Buffering != strconv.Itoa(n.boots)) || meta.Recover != 0))
+	if err != nil {
+		return true
+	}
+	if meta == nil {
+		return false
+	}
+
+	lostBuffers := meta.Buffering != "" && meta.Buffering != strconv.Itoa(n.boots)
+	return lostBuffers || meta.Recover != 0
 }
 
 // mayLosePower reports whether the node can lose power without a risk to acknowledged entries.
-func (w *World) mayLosePower(n *node) bool {
-	return !w.faults.Memory || !slices.ContainsFunc(w.all, func(o *node) bool { return o != n && !o.retired && o.suspect() })
+func (w *World) mayLosePower(node *simNode) bool {
+	otherSuspect := func(other *simNode) bool { return other != node && !other.retired && other.suspect() }
+	return !w.faults.Memory || !slices.ContainsFunc(w.all, otherSuspect)
 }
 
 // writeAhead returns the store as the volume uses it.
-func (l *serverProcess) writeAhead() store.Store {
-	st := l.n.store
-	st.MayFlush = func() bool {
-		written, synced := l.log.Backlog()
+func (sp *serverProcess) writeAhead() store.Store {
+	storage := sp.node.store
+	storage.MayFlush = func() bool {
+		written, synced := sp.log.Backlog()
 		return written == synced
 	}
-	l.ahead = store.NewWriteAhead(st, l.log)
-	if l.w.cfg.Mutation == StoreAheadOfLog {
-		return st
+
+	sp.ahead = store.NewWriteAhead(storage, sp.log)
+	if sp.world.cfg.Mutation == StoreAheadOfLog {
+		return storage
 	}
-	st.repairs = map[objectOffset]bool{}
-	return repairNoter{l.ahead, st}
+
+	storage.repairs = map[objectOffset]bool{}
+	return repairNoter{Store: sp.ahead, below: storage}
 }
 
 type objectOffset struct {
@@ -96,155 +111,189 @@ type repairNoter struct {
 
 func (n repairNoter) WriteObject(id uint64, off int64, data []byte) error {
 	if n.below.repairing {
-		n.below.repairs[objectOffset{id, off}] = true
+		n.below.repairs[objectOffset{id: id, off: off}] = true
 	}
 	return n.Store.WriteObject(id, off, data)
 }
 
 // flush mirrors the replica's flush worker.
-func (l *serverProcess) flush() {
-	d := l.rng.between(40*usec, 90*msec) // slow, so that there is something to lose
-	if l.w.faults.Blackout && !l.w.chaos {
-		d = 90 * msec // and on all nodes at once
+func (sp *serverProcess) flush() {
+	delay := sp.rng.between(40*usec, 90*msec) // slow, so that there is something to lose
+	if sp.world.faults.Blackout && !sp.world.chaos {
+		delay = 90 * msec // and on all nodes at once
 	}
-	if l.n.slowDisk > 0 {
-		d += l.rng.Int64N(l.n.slowDisk)
+	if sp.node.slowDisk > 0 {
+		delay += sp.rng.Int64N(sp.node.slowDisk)
 	}
-	l.onDisk(d, func() {
-		if l.failed != nil {
+
+	sp.onDisk(delay, func() {
+		if sp.failed != nil {
 			return
 		}
-		err := l.manual.Flush()
-		if err == nil {
-			err = l.ahead.Drain()
-		}
-		if err != nil {
-			l.fatal(err)
+
+		if err := sp.manual.Flush(); err != nil {
+			sp.fatal(err)
 			return
 		}
-		l.w.stats.Flushes++
-		l.turn((*core.Core).FlushDone)
+		if err := sp.ahead.Drain(); err != nil {
+			sp.fatal(err)
+			return
+		}
+
+		sp.world.stats.Flushes++
+		sp.turn((*core.Core).FlushDone)
 	})
 }
 
 // lossEntry is replica.Config.LossEntry.
-func (l *serverProcess) lossEntry() []byte {
-	if l.w.cfg.Mutation == HideLoss {
+func (sp *serverProcess) lossEntry() []byte {
+	if sp.world.cfg.Mutation == HideLoss {
 		return nil
 	}
-	e := volume.Entry{Kind: volume.EntryLoss, Time: l.n.wall()}
+	e := volume.Entry{Kind: volume.EntryLoss, Time: sp.node.wall()}
 	return e.Encode()
 }
 
 // mayHaveLost forgets the entries beyond the log of a new leader that has reported a possible loss.
-func (l *serverProcess) mayHaveLost() {
-	w, o, last := l.w, &l.w.oracle, l.log.LastIndex()
-	if !w.dark {
-		w.fail("node %d reports a loss, although only a minority lost power", l.n.id)
+func (sp *serverProcess) mayHaveLost() {
+	world := sp.world
+	oracle := &sp.world.oracle
+	last := sp.log.LastIndex()
+	if !world.blackedOut {
+		world.fail("node %d reports a loss, although only a minority lost power", sp.node.id)
 	}
-	if o.acked > last {
-		w.stats.Lost++
-		o.acked = last
+
+	if oracle.acked > last {
+		world.stats.Lost++
+		oracle.acked = last
 	}
-	for index := last + 1; index <= o.highest; index++ {
-		delete(o.truth, index)
-		delete(o.records, index)
+
+	for index := last + 1; index <= oracle.highest; index++ {
+		delete(oracle.truth, index)
+		delete(oracle.records, index)
 	}
 }
 
 // checkUndamaged checks that lost entries have left no trace in the objects, before the other
 // replicas can repair any.
-func (l *serverProcess) checkUndamaged() {
+func (sp *serverProcess) checkUndamaged() {
 	damaged := 0
-	for _, state := range census(l.ahead) {
+	for _, state := range census(sp.ahead) {
 		if state == blockDamaged {
 			damaged++
 		}
 	}
+
 	if damaged > 0 {
-		l.w.fail("node %d has %d damaged blocks after a blackout", l.n.id, damaged)
+		sp.world.fail("node %d has %d damaged blocks after a blackout", sp.node.id, damaged)
 	}
 }
 
 // blackout cuts the power of a majority while clients work, and checks what becomes of the volume.
 func (w *World) blackout() {
-	buffers := func() bool {
-		return w.want == nil && !slices.ContainsFunc(w.dataNodes(), func(n *node) bool {
-			if n.up == nil {
+	allHaveBacklog := func() bool {
+		return w.wantedMembers == nil && !slices.ContainsFunc(w.dataNodes(), func(node *simNode) bool {
+			if node.up == nil {
 				return true
 			}
-			written, synced := n.up.log.Backlog()
+			written, synced := node.up.log.Backlog()
 			return written-synced < 64<<10
 		})
 	}
+
 	w.chaos = false
 	w.heal()
-	w.runUntil(2*sec, buffers)
+	w.runUntil(2*sec, allHaveBacklog)
+
 	w.note("blackout")
-	w.dark = true
+	w.blackedOut = true
 	w.working = false
-	for _, c := range w.clients {
-		c.sleep(int64(time.Hour)) // their models know of no loss
+	for _, client := range w.clients {
+		client.sleep(int64(time.Hour)) // their models know of no loss
 	}
+
 	rng := w.stream("blackout")
 	harsh := rng.chance(0.75) // otherwise some node usually keeps everything
-	for _, i := range rng.Perm(len(w.nodes))[rng.IntN(4)/3*(len(w.nodes)-1)/2:] {
-		n := w.nodes[i]
-		n.disk.SetHarsh(harsh)
-		if harsh && n.up != nil {
-			n.up.failed = errors.New("power cut") // so that nothing more reaches the disk
-		}
-		n.crash()
-		w.after(rng.between(10*msec, sec), n.start)
+	order := rng.Perm(len(w.nodes))
+	spared := 0
+	if rng.IntN(4) == 3 {
+		spared = (len(w.nodes) - 1) / 2 // the largest minority
 	}
+
+	for _, i := range order[spared:] {
+		node := w.nodes[i]
+		node.disk.SetHarsh(harsh)
+		if harsh && node.up != nil {
+			node.up.failed = errors.New("power cut") // so that nothing more reaches the disk
+		}
+		node.crash()
+		w.after(rng.between(10*msec, sec), node.start)
+	}
+
 	w.runFor(sec)
+	w.checkAfterBlackout()
+}
+
+// checkAfterBlackout checks that the replicas become equal and intact, and have recorded any loss.
+func (w *World) checkAfterBlackout() {
 	if !w.runUntil(settleBound, w.converged) {
-		w.fail("the replicas did not come together within %v of a blackout: %s", time.Duration(settleBound), w.describe())
+		w.fail("the replicas did not come together within %v of a blackout: %s",
+			time.Duration(settleBound), w.describe())
 		return
 	}
+
 	lead := w.leader()
 	if w.stats.Lost > 0 && lead.volume.Losses() == 0 {
 		w.fail("acknowledged entries were lost, and the volume continues as if they were not")
 	}
+
 	_, want, _ := lead.volume.Checksum(context.Background())
-	for _, n := range w.dataNodes() {
-		if _, sum, err := n.up.volume.Checksum(context.Background()); err != nil || sum != want {
-			w.fail("replicas %d and %d differ after a blackout: %v", lead.n.id, n.id, err)
+	for _, node := range w.dataNodes() {
+		if _, sum, err := node.up.volume.Checksum(context.Background()); err != nil || sum != want {
+			w.fail("replicas %d and %d differ after a blackout: %v", lead.node.id, node.id, err)
 		}
-		n.checkData()
+		node.checkData()
 	}
 }
 
 // memoryFaults returns a mix in which nodes lose power while others lag or are down.
 func memoryFaults() *Faults {
-	f := &Faults{Interval: 150 * time.Millisecond, RetainBytes: 16 << 10, AtLeader: 0.5, Memory: true}
-	f.Weights[faultCrash], f.Weights[faultKill], f.Weights[faultCrashAll], f.Weights[faultHeal] = 4, 1, 1, 6
-	f.Weights[faultIsolate], f.Weights[faultSlowDisk], f.Weights[faultTransfer] = 1, 1, 1
-	return f
+	mix := &Faults{Interval: 150 * time.Millisecond, RetainBytes: 16 << 10, AtLeader: 0.5, Memory: true}
+	mix.Weights[faultCrash] = 4
+	mix.Weights[faultKill] = 1
+	mix.Weights[faultCrashAll] = 1
+	mix.Weights[faultHeal] = 6
+	mix.Weights[faultIsolate] = 1
+	mix.Weights[faultSlowDisk] = 1
+	mix.Weights[faultTransfer] = 1
+	return mix
 }
 
-// worstCasePowerLoss lets only the leader and n get some entries. Then n loses power, and the
-// leader is killed and stays down for longer. It reports whether the cluster is in a state for
-// that.
-func (f *fault) worstCasePowerLoss(n *node) bool {
-	w, l := f.w, f.w.leader()
-	if l == nil || l.n == n || n.witness() {
+// worstCasePowerLoss lets only the leader and the node get some entries. Then the node loses power,
+// and the leader is killed and stays down for longer. It reports whether the cluster is in a state
+// for that.
+func (f *fault) worstCasePowerLoss(node *simNode) bool {
+	world := f.world
+	server := f.world.leader()
+	if server == nil || server.node == node || node.witness() {
 		return false
 	}
-	for _, o := range w.nodes {
-		if o != n {
-			w.net.sever(station(l.n.id), station(o.id))
+
+	for _, other := range world.nodes {
+		if other != node {
+			world.net.sever(station(server.node.id), station(other.id))
 		}
 	}
-	w.after(f.rng.between(5*msec, 30*msec), func() {
-		if w.chaos && w.mayLosePower(n) {
-			n.disk.SetHarsh(true)
-			n.crash()
-			n.disk.SetHarsh(false)
-			l.n.stop()
-			w.net.heal()
-			w.after(f.rng.between(5*msec, 100*msec), n.start)
-			w.after(f.rng.between(500*msec, sec), l.n.start)
+
+	world.after(f.rng.between(5*msec, 30*msec), func() {
+		if world.chaos && world.mayLosePower(node) {
+			node.disk.SetHarsh(true)
+			node.crash()
+			node.disk.SetHarsh(false)
+			server.node.stop()
+			world.net.heal()
+			world.after(f.rng.between(5*msec, 100*msec), node.start)
+			world.after(f.rng.between(500*msec, sec), server.node.start)
 		}
 	})
 	return true

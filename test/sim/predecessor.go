@@ -29,90 +29,119 @@ func (w *World) drawPredecessor() bool {
 	case SkipGrace, ForgetOldHandles:
 		return true
 	}
-	return w.administered && w.rack == nil && w.cfg.works(holderID) && w.stream("predecessor").chance(inheritChance)
+	possible := w.administered && w.rack == nil && w.cfg.works(holderID)
+	return possible && w.stream("predecessor").chance(inheritChance)
 }
 
 // oldHandle returns the handle that a file had on the predecessor. Their lengths vary.
 func oldHandle(name string) string { return "\x01" + name + strings.Repeat("-", len(name)%3*16) }
 
 // copyFrom makes the next step of the copy, until the grace period has begun.
-func (st *setup) copyFrom(files []*file) {
-	w := st.w
-	if l := w.leader(); l != nil && l.phase() == serving.Serving && len(l.volume.Exports()) > 0 {
-		if l.volume.Predecessor().In(predecessor.Grace) {
+func (st *setup) copyFrom(files []*simFile) {
+	world := st.world
+	if server := world.leader(); server != nil && server.phase() == serving.Serving &&
+		len(server.volume.Exports()) > 0 {
+		if server.volume.Predecessor().In(predecessor.Grace) {
 			st.make(len(files))
 			return
 		}
-		kind, payload := st.nextOfCopy(l.volume, files)
-		l.run(func() { _ = l.gate.Command(kind, netip.AddrPort{}, payload) }) // the next step decides again
+
+		kind, payload := st.nextOfCopy(server.volume, files)
+		server.run(func() { _ = server.gate.Command(kind, netip.AddrPort{}, payload) }) // the next step decides again
 	}
-	w.after(50*msec, func() { st.copyFrom(files) })
+	world.after(50*msec, func() { st.copyFrom(files) })
 }
 
-func (st *setup) nextOfCopy(v *volume.Volume, files []*file) (volume.EntryKind, []byte) {
+// nextOfCopy returns the entry that advances the copy from the volume's current state. It also
+// gives the files of the tree their old handles.
+func (st *setup) nextOfCopy(vol *volume.Volume, files []*simFile) (volume.EntryKind, []byte) {
 	const id = "copy"
-	t := st.w.oracle.tree
-	owner := st.w.clients[holderID/slotCount]
-	server := predecessor.Server{Name: "old", Exports: []predecessor.Export{{Path: exportPath, FSID: [2]uint64{7, 7}, FSID3: 7}}}
+	tree := st.world.oracle.tree
+	owner := st.world.clients[holderID/slotCount]
+	server := predecessor.Server{
+		Name:    "old",
+		Exports: []predecessor.Export{{Path: exportPath, FSID: [2]uint64{7, 7}, FSID3: 7}},
+	}
 	server.Clients = []predecessor.Client{{Addr: owner.addr, Version: "3"}}
 	server.ClientsKnown = true
 	server.ClaimsKnown = true
+
 	former := func(i int, name string) snapdiff.Change {
-		f := schema.FormerFile{Number: uint64(1000 - i), Handles: []schema.FormerHandle{{Via: 1, Export: exportfs.ID(exportPath), Bytes: oldHandle(name)}}}
-		return snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: schema.FileID(i), Attr: snapdiff.FileAttr{Former: f.Encode()}}
-	}
-	batch := snapdiff.Batch{Path: exportPath, Transfer: id, Cursor: []byte{1}, Changes: []snapdiff.Change{former(int(schema.RootID), "/")}}
-	t.root = oldHandle("/")
-	for i, f := range files {
-		c := former(i+2, f.name)
-		batch.Changes = append(batch.Changes,
-			snapdiff.Change{Kind: snapdiff.ChangeInode, ID: c.ID, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o666}},
-			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: f.name, Child: c.ID}, c)
-		f.fh = oldHandle(f.name)
-		if f == &t.counters[0] && st.w.cfg.Mutation != SkipGrace {
-			server.Claims = append(server.Claims, predecessor.Lock(c.Attr.Former.Number(), owner.addr, 0, true))
+		handle := schema.FormerHandle{Via: 1, Export: exportfs.ID(exportPath), Bytes: oldHandle(name)}
+		old := schema.FormerFile{Number: uint64(1000 - i), Handles: []schema.FormerHandle{handle}}
+		return snapdiff.Change{
+			Kind: snapdiff.ChangeFormer,
+			ID:   schema.FileID(i),
+			Attr: snapdiff.FileAttr{Former: old.Encode()},
 		}
 	}
-	var c dataset.Command
-	switch d, _ := v.Dataset(exportPath); {
-	case v.Predecessor() == nil, d.Transfer == nil && v.Inherited() > 0:
-		c.SetPredecessor = &dataset.SetPredecessor{Server: server, Switch: v.Inherited() > 0}
-	case d.Transfer == nil:
-		c.BeginTransfer = &dataset.BeginTransfer{Path: exportPath, ID: id}
-	case len(d.Transfer.Cursor) == 0:
+
+	batch := snapdiff.Batch{
+		Path:     exportPath,
+		Transfer: id,
+		Cursor:   []byte{1},
+		Changes:  []snapdiff.Change{former(int(schema.RootID), "/")},
+	}
+	tree.root = oldHandle("/")
+	for i, file := range files {
+		change := former(i+2, file.name)
+		batch.Changes = append(batch.Changes,
+			snapdiff.Change{
+				Kind: snapdiff.ChangeInode,
+				ID:   change.ID,
+				Attr: snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o666},
+			},
+			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: file.name, Child: change.ID}, change)
+		file.fh = oldHandle(file.name)
+		if file == &tree.counters[0] && st.world.cfg.Mutation != SkipGrace {
+			server.Claims = append(server.Claims, predecessor.Lock(change.Attr.Former.Number(), owner.addr, 0, true))
+		}
+	}
+
+	var command dataset.Command
+	info, _ := vol.Dataset(exportPath)
+	switch {
+	case vol.Predecessor() == nil || (info.Transfer == nil && vol.Inherited() > 0):
+		command.SetPredecessor = &dataset.SetPredecessor{Server: server, Switch: vol.Inherited() > 0}
+	case info.Transfer == nil:
+		command.BeginTransfer = &dataset.BeginTransfer{Path: exportPath, ID: id}
+	case len(info.Transfer.Cursor) == 0:
 		return volume.EntryReceive, batch.Encode()
 	default:
-		c.FinishTransfer = &dataset.FinishTransfer{Path: exportPath, ID: id, Cursor: batch.Cursor}
+		command.FinishTransfer = &dataset.FinishTransfer{Path: exportPath, ID: id, Cursor: batch.Cursor}
 	}
-	return volume.EntryDataset, c.Encode()
+	return volume.EntryDataset, command.Encode()
 }
 
-// reclaim makes p the holder of the inherited lock. It reclaims the lock later, and uses it.
-func (p *process) reclaim(then func()) {
-	w := p.c.w
-	f := &w.oracle.tree.counters[0]
-	w.oracle.claims(p, f)
-	w.oracle.locked(p, f)
-	w.after(p.rng.Int64N(int64(w.cfg.Duration)), func() {
+// reclaim makes the process the holder of the inherited lock. It reclaims the lock later, and uses
+// it.
+func (p *clientProcess) reclaim(then func()) {
+	world := p.client.world
+	file := &world.oracle.tree.counters[0]
+	world.oracle.claims(p, file)
+	world.oracle.locked(p, file)
+
+	world.after(p.rng.Int64N(int64(world.cfg.Duration)), func() {
 		p.reclaiming = true
-		p.callLocker(nlmLock, f, false, func(st uint32) {
+		p.callLocker(nlmLock, file, false /* wait */, func(st uint32) {
 			p.reclaiming = false
 			if st != nlmGranted {
-				p.unexpected("a reclaim", status(st))
+				p.unexpected("a reclaim", nfsStatus(st))
 				return
 			}
-			p.raise3(f, then)
+			p.raise3(file, then)
 		})
 	})
-	w.endGrace()
+	world.endGrace()
 }
 
 // endGrace ends the grace period once nothing is left to reclaim, as package volumeserver does.
 func (w *World) endGrace() {
-	if l := w.leader(); l != nil && l.phase() == serving.Serving && w.working {
-		if p := l.volume.Predecessor(); p.In(predecessor.Grace) && p.Settled() {
-			c := dataset.Command{SetStage: predecessor.Switched}
-			l.run(func() { _ = l.gate.Command(volume.EntryDataset, netip.AddrPort{}, c.Encode()) }) // the next call tries again
+	if server := w.leader(); server != nil && server.phase() == serving.Serving && w.working {
+		if former := server.volume.Predecessor(); former.In(predecessor.Grace) && former.Settled() {
+			command := dataset.Command{SetStage: predecessor.Switched}
+			// If the command fails, the next call tries again.
+			server.run(func() { _ = server.gate.Command(volume.EntryDataset, netip.AddrPort{}, command.Encode()) })
 		}
 	}
 	w.after(500*msec, w.endGrace)

@@ -16,8 +16,8 @@ import (
 // serverRequest is a request that a process has received, and its serving.Driver.
 type serverRequest struct {
 	serving.Request
-	l        *serverProcess
-	conn     *conn
+	server   *serverProcess
+	conn     *simConn
 	buf      []byte
 	inReader bool
 	watched  uint32 // its slot in serving.Watch
@@ -25,9 +25,9 @@ type serverRequest struct {
 
 func (r *serverRequest) Conn() serving.Conn { return r.conn }
 func (r *serverRequest) Buffer() []byte     { return r.buf }
-func (r *serverRequest) IsServing() bool    { return r.l.isServing() }
-func (r *serverRequest) Begin()             { r.watched = r.l.serve.watch.Begin() }
-func (r *serverRequest) Done([]byte)        { r.l.serve.watch.End(r.watched) }
+func (r *serverRequest) IsServing() bool    { return r.server.isServing() }
+func (r *serverRequest) Begin()             { r.watched = r.server.serve.watch.Begin() }
+func (r *serverRequest) Done([]byte)        { r.server.serve.watch.End(r.watched) }
 
 func (r *serverRequest) Answer(reply []byte, release func([]byte)) {
 	r.conn.send(slices.Clone(reply))
@@ -35,22 +35,29 @@ func (r *serverRequest) Answer(reply []byte, release func([]byte)) {
 }
 
 // read handles the records that have arrived, until a request blocks the reader.
-func (c *conn) read() {
-	l := c.serverProcess
-	defer l.catch()
-	for len(c.unread) > 0 && !c.blocked && !c.gone && l.failed == nil {
+func (c *simConn) read() {
+	server := c.serverProcess
+	defer server.catch()
+
+	for len(c.unread) > 0 {
+		if c.blocked || c.gone || server.failed != nil {
+			return
+		}
+
 		record := c.unread[0]
 		c.unread = c.unread[1:]
-		l.overhear(c, record)
+		server.overhear(c, record)
+
 		headroom := volume.HeadroomBytes(1)
-		r := &serverRequest{l: l, conn: c, buf: append(make([]byte, headroom), record...), inReader: true}
-		switch reply, err := l.gate.Decode(c, r.buf[headroom:], &r.Request.Request); {
+		req := &serverRequest{server: server, conn: c, buf: append(make([]byte, headroom), record...), inReader: true}
+		reply, err := server.gate.Decode(c, req.buf[headroom:], &req.Request.Request)
+		switch {
 		case err != nil:
-			l.w.fail("the gateway refuses a call: %v", err)
+			server.world.fail("the gateway refuses a call: %v", err)
 		case reply != nil:
 			c.Reply(reply)
 		default:
-			r.run()
+			req.run()
 		}
 	}
 }
@@ -60,20 +67,22 @@ const slowReads = 0.05
 
 // run steps the request until it is finished or has to wait.
 func (r *serverRequest) run() {
-	sv := &r.l.serve
+	serve := &r.server.serve
 	for {
-		next := sv.Step(&r.Request, r)
-		slow := next == gateway.AwaitSlots && r.l.rng.chance(slowReads)
+		next := serve.Step(&r.Request, r)
+		slow := next == gateway.AwaitSlots && r.server.rng.chance(slowReads)
 		if r.inReader {
-			r.inReader = next != gateway.Finished && !slow && !sv.LeavesReader(&r.Request, next)
+			r.inReader = next != gateway.Finished && !slow && !serve.LeavesReader(&r.Request, next)
 			r.conn.blocked = r.inReader
 		}
+
 		switch {
 		case next == gateway.Finished:
 			return
 		case next == gateway.Proceed:
+			continue
 		case next == gateway.AwaitSlots && r.inReader:
-			sv.AcquireSlots(context.Background(), &r.Request)
+			serve.AcquireSlots(context.Background(), &r.Request)
 		default:
 			r.await(next)
 			return
@@ -83,8 +92,8 @@ func (r *serverRequest) run() {
 
 // resume continues after a wait.
 func (r *serverRequest) resume() {
-	if r.l.failed == nil {
-		defer r.l.catch()
+	if r.server.failed == nil {
+		defer r.server.catch()
 		r.run()
 		r.conn.read()
 	}
@@ -92,61 +101,63 @@ func (r *serverRequest) resume() {
 
 // resumeWhen resumes the request after the first turn of the replica at which ready returns true.
 func (r *serverRequest) resumeWhen(ready func() bool) {
-	r.l.waiters = append(r.l.waiters, func() bool {
+	r.server.waiters = append(r.server.waiters, func() bool {
 		if !ready() {
 			return false
 		}
-		r.l.after(0, r.resume)
+		r.server.after(0, r.resume)
 		return true
 	})
 }
 
 // await arranges for the request to be resumed when its wait is over.
 func (r *serverRequest) await(next gateway.Wait) {
-	l, w := r.l, r.l.w
-	w.logf("node %d: call %d has wait %d", l.n.id, r.Call.XID, next)
+	server := r.server
+	world := r.server.world
+	world.logf("node %d: call %d has wait %d", server.node.id, r.Call.XID, next)
+
 	switch next {
 	case gateway.AwaitDelegations:
-		w.stats.RecallWaits++
-		deadline := w.now + int64(nfs4.MaxConflictWait)
-		r.resumeWhen(func() bool { return w.now >= deadline || (!l.installing() && !r.Conflict.Remains()) })
+		world.stats.RecallWaits++
+		deadline := world.now + int64(nfs4.MaxConflictWait)
+		r.resumeWhen(func() bool { return world.now >= deadline || (!server.installing() && !r.Conflict.Remains()) })
 	case gateway.AwaitOpens:
 		r.resumeWhen(func() bool { return tryReceive(r.OpensLogged) })
 	case gateway.AwaitSlots:
-		if !l.serve.SlotsFree(&r.Request) {
-			l.after(msec, func() { r.await(next) })
+		if !server.serve.SlotsFree(&r.Request) {
+			server.after(msec, func() { r.await(next) })
 			return
 		}
-		l.serve.AcquireSlots(context.Background(), &r.Request)
-		l.after(l.rng.Int64N(2*msec), r.resume)
+		server.serve.AcquireSlots(context.Background(), &r.Request)
+		server.after(server.rng.Int64N(2*msec), r.resume)
 	case gateway.AwaitRepair:
-		w.stats.ReadRepairs++
-		l.healer.found(r.FaultyBlocks().Damaged)
-		l.healer.tasks.start(func() {
-			r.RepairErr = l.healer.Repair(context.Background(), r.FaultyBlocks())
+		world.stats.ReadRepairs++
+		server.healer.found(r.FaultyBlocks().Damaged)
+		server.healer.tasks.start(func() {
+			r.RepairErr = server.healer.Repair(context.Background(), r.FaultyBlocks())
 			if errors.Is(r.RepairErr, filedata.ErrBlockLost) { // healer.lost has judged that
 				r.conn.unrepaired = append(r.conn.unrepaired, r.Call.XID)
 			}
-			l.after(0, r.resume)
+			server.after(0, r.resume)
 		})
 	case gateway.AwaitSource:
-		l.after(int64(serving.SourcePause)/taskSpeed, r.resume)
+		server.after(int64(serving.SourcePause)/taskSpeed, r.resume)
 	case gateway.AwaitSuccessor:
 		if r.FaultyBlocks() != nil {
-			w.fail("node %d repairs blocks for one read again and again: %v", l.n.id, r.Damage)
+			world.fail("node %d repairs blocks for one read again and again: %v", server.node.id, r.Damage)
 		}
-		r.Stranded = l.successor() == 0
-		l.after(0, r.resume)
+		r.Stranded = server.successor() == 0
+		server.after(0, r.resume)
 	case gateway.AwaitRetry:
-		l.after(int64(serving.RetryPause), r.resume)
+		server.after(int64(serving.RetryPause), r.resume)
 	case gateway.AwaitLog:
-		l.after(int64(10*time.Millisecond), func() { // stands for the wait for the next report
-			l.decideSpace()
+		server.after(int64(10*time.Millisecond), func() { // stands for the wait for the next report
+			server.decideSpace()
 			r.resume()
 		})
 	case gateway.AwaitLease:
-		l.serve.waiting = append(l.serve.waiting, r.resume)
+		server.serve.waiting = append(server.serve.waiting, r.resume)
 	default:
-		w.fail("wait %d is not simulated", next)
+		world.fail("wait %d is not simulated", next)
 	}
 }

@@ -19,7 +19,8 @@ import (
 // names the corrupt one, and it is rebuilt.
 
 // errMetaRot simulates a Pebble block checksum failure.
-var errMetaRot = fmt.Errorf("sim: a block of the metadata has another checksum than when it was written: %w", store.ErrUnreadable)
+var errMetaRot = fmt.Errorf("sim: a block of the metadata has another checksum than when it was written: %w",
+	store.ErrUnreadable)
 
 // errVoid ends a run in which corruption has spread so far that no guarantees apply.
 var errVoid = errors.New("sim: half of the copies or more are rotten")
@@ -28,29 +29,36 @@ var errVoid = errors.New("sim: half of the copies or more are rotten")
 const metaBlock = 8
 
 // rotMeta makes a block of the metadata unreadable.
-func (f *fault) rotMeta(n *node) {
+func (f *fault) rotMeta(node *simNode) {
 	var keys [][]byte
-	_ = n.store.Mem.Scan([]byte{0}, []byte{0xff}, func(key, _ []byte) bool { keys = append(keys, bytes.Clone(key)); return true })
+	_ = node.store.Mem.Scan([]byte{0}, []byte{0xff}, func(key, _ []byte) bool {
+		keys = append(keys, bytes.Clone(key))
+		return true
+	})
 	if len(keys) == 0 {
 		return
 	}
+
 	at := f.rng.IntN(len(keys))
-	n.store.rotten = [2][]byte{keys[at], append(keys[min(at+metaBlock, len(keys))-1], 0)}
-	f.w.logf("metadata of node %d rot from %x to %x", n.id, n.store.rotten[0], n.store.rotten[1])
-	f.rots(n)
+	lastKey := keys[min(at+metaBlock, len(keys))-1]
+	node.store.rotten = [2][]byte{keys[at], append(lastKey, 0)}
+	f.world.logf("metadata of node %d rot from %x to %x", node.id, node.store.rotten[0], node.store.rotten[1])
+	f.rots(node)
 }
 
 // rots records that a node's store is corrupt and schedules a comparison of the replicas.
-func (f *fault) rots(n *node) {
-	w := f.w
-	w.stats.Faults[f.kind]++
-	n.rotten = true
-	n.rottenAt = w.now
-	n.faulty = true
-	if n.up != nil {
-		n.up.rot = true
+func (f *fault) rots(node *simNode) {
+	world := f.world
+	world.stats.Faults[f.kind]++
+
+	node.rotten = true
+	node.rottenAt = world.now
+	node.faulty = true
+	if node.up != nil {
+		node.up.rot = true
 	}
-	w.after(f.rng.between(10*msec, sec), w.check)
+
+	world.after(f.rng.between(10*msec, sec), world.check)
 }
 
 // unreadable reports whether [lo, hi) overlaps the unreadable range.
@@ -69,10 +77,13 @@ func (st *simStore) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	return st.scan(st.Mem, lo, hi, fn)
 }
 
-// scan scans until it reaches the unreadable range.
-func (st *simStore) scan(from interface {
+// scanner is a store or a snapshot of its metadata.
+type scanner interface {
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
-}, lo, hi []byte, fn func(key, value []byte) bool) error {
+}
+
+// scan scans until it reaches the unreadable range.
+func (st *simStore) scan(from scanner, lo, hi []byte, fn func(key, value []byte) bool) error {
 	var failed error
 	err := from.Scan(lo, hi, func(key, value []byte) bool {
 		if st.unreadable(key, append(bytes.Clone(key), 0)) {
@@ -86,57 +97,63 @@ func (st *simStore) scan(from interface {
 
 func (st *simStore) SnapshotMeta() (store.MetaSnapshot, error) {
 	snap, err := st.Mem.SnapshotMeta()
-	if err == nil && st.cutting {
-		snap = cutSnapshot{snap}
-	}
-	if err != nil || st.rotten[0] == nil {
+	if err != nil {
 		return snap, err
 	}
-	return rottenSnapshot{snap, st}, nil
+
+	if st.cutting {
+		snap = cutSnapshot{snap}
+	}
+	if st.rotten[0] != nil {
+		snap = rottenSnapshot{MetaSnapshot: snap, store: st}
+	}
+	return snap, nil
 }
 
 // rottenSnapshot is a snapshot of a store with corrupt metadata.
 type rottenSnapshot struct {
 	store.MetaSnapshot
-	st *simStore
+	store *simStore
 }
 
 func (s rottenSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	return s.st.scan(s.MetaSnapshot, lo, hi, fn)
+	return s.store.scan(s.MetaSnapshot, lo, hi, fn)
 }
 
-// metDamage mirrors package node's handling of the discovery that the replica is damaged.
-func (l *serverProcess) metDamage(_ error, stops bool) {
-	if stops || l.n.marked {
+// metDamage mirrors package volumeserver's handling of the discovery that the replica is damaged.
+func (sp *serverProcess) metDamage(_ error, stops bool) {
+	if stops || sp.node.marked {
 		return
 	}
-	l.n.marked = true
-	l.w.note("damaged", l.n.id)
-	l.after(l.rng.between(0, msec), l.stepAside)
+
+	sp.node.marked = true
+	sp.world.note("damaged", sp.node.id)
+	sp.after(sp.rng.between(0, msec), sp.stepAside)
 }
 
 // mark sets whether the process's replica is known to be damaged, which lowers its election
 // priority.
-func (l *serverProcess) mark(damaged bool) {
-	l.n.marked = damaged
-	l.turn(func(member *core.Core, _ int64) { member.SetLowPriority(damaged || l.clientPathState.lowPriority) })
+func (sp *serverProcess) mark(damaged bool) {
+	sp.node.marked = damaged
+	sp.turn(func(member *core.Core, _ int64) { member.SetLowPriority(damaged || sp.clientPathState.lowPriority) })
 }
 
 // asideRetry is how long a leader with a damaged replica waits before it retries the transfer.
 const asideRetry = 50 * msec
 
 // stepAside transfers leadership while the replica is damaged and another node could lead.
-func (l *serverProcess) stepAside() {
-	if !l.n.marked || l.failed != nil {
+func (sp *serverProcess) stepAside() {
+	if !sp.node.marked || sp.failed != nil {
 		return
 	}
-	l.mark(true)
-	l.place()
-	l.after(asideRetry, l.stepAside)
+
+	sp.mark(true /* damaged */)
+	sp.place()
+	sp.after(asideRetry, sp.stepAside)
 }
 
 // successor returns the node that should lead instead of this process, or 0 if there is none.
-func (l *serverProcess) successor() uint64 { return l.decide().To }
+func (sp *serverProcess) successor() uint64 { return sp.decide().To }
 
 // checks is the state of `holdfast volume check --repair`.
 type checks struct {
@@ -160,32 +177,33 @@ func isMark(entry []byte) bool {
 	return len(entry) > 0 && volume.DecodeEntry(entry, &e) == nil && e.Kind == volume.EntryMark
 }
 
-// digestMark digests the state at a mark, as package node does.
-func (l *serverProcess) digestMark(index uint64) {
-	d := &digested{index: index, began: l.w.now}
-	image, err := l.volume.Image(0)
+// digestMark digests the state at a mark, as package volumeserver does.
+func (sp *serverProcess) digestMark(index uint64) {
+	result := &digested{index: index, began: sp.world.now}
+	image, err := sp.volume.Image(0)
 	if err != nil {
-		d.err = err
-		l.digest = d
+		result.err = err
+		sp.digest = result
 		return
 	}
-	l.after([]int64{0, msec, 20 * msec}[l.rng.IntN(3)], func() {
+
+	sp.after(pick(sp.rng, 0, msec, 20*msec), func() {
 		defer image.Close()
-		d.sum, d.err = image.Digest(context.Background())
-		l.digest = d
-		if d.err == nil && l.n.marked {
-			l.mark(false)
+		result.sum, result.err = image.Digest(context.Background())
+		sp.digest = result
+		if result.err == nil && sp.node.marked {
+			sp.mark(false /* damaged */)
 		}
 	})
 }
 
 // sound reports whether all replicas are known to be intact. If not, it starts a comparison.
 func (w *World) sound() bool {
-	if slices.ContainsFunc(w.nodes, func(n *node) bool { return n.rotten }) {
+	if slices.ContainsFunc(w.nodes, func(node *simNode) bool { return node.rotten }) {
 		w.check()
 		return false
 	}
-	return !slices.ContainsFunc(w.nodes, (*node).lacksData)
+	return !slices.ContainsFunc(w.nodes, (*simNode).lacksData)
 }
 
 // checkRetry is the delay before retrying a check that could not run.
@@ -201,16 +219,22 @@ func (w *World) check() {
 
 // mark starts a comparison.
 func (w *World) mark() {
-	l := w.leader()
-	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.rotten }) {
+	server := w.leader()
+	if !slices.ContainsFunc(w.nodes, func(node *simNode) bool { return node.rotten }) {
 		w.checks.running = false
 		return
 	}
-	if l == nil || l.gate.Command(volume.EntryMark, netip.AddrPort{}, nil) != nil {
+
+	if server == nil {
 		w.after(checkRetry, w.mark)
 		return
 	}
-	w.checks.floor = l.volume.Applied()
+	if err := server.gate.Command(volume.EntryMark, netip.AddrPort{}, nil); err != nil {
+		w.after(checkRetry, w.mark)
+		return
+	}
+
+	w.checks.floor = server.volume.Applied()
 	w.checks.until = w.now + sec
 	w.checks.unsent = nil
 	w.after(20*msec, w.collect)
@@ -219,39 +243,54 @@ func (w *World) mark() {
 // collect waits for the digests.
 func (w *World) collect() {
 	var all []*digested
-	nodes, l := w.dataNodes(), w.leader()
-	for _, n := range nodes {
-		if n.up != nil && n.up.digest != nil && n.up.digest.index > w.checks.floor {
-			all = append(all, n.up.digest)
+	nodes := w.dataNodes()
+	server := w.leader()
+	for _, node := range nodes {
+		if node.up != nil && node.up.digest != nil && node.up.digest.index > w.checks.floor {
+			all = append(all, node.up.digest)
 		}
 	}
-	busy := slices.ContainsFunc(all, func(d *digested) bool { return d.index != all[0].index })
+
+	incomplete := len(all) < len(nodes)
+	mixedMarks := slices.ContainsFunc(all, func(result *digested) bool { return result.index != all[0].index })
 	switch {
-	case len(all) < len(nodes) && w.now < w.checks.until:
+	case incomplete && w.now < w.checks.until:
 		w.after(20*msec, w.collect)
-	case len(all) < len(nodes) && w.hopeless():
+	case incomplete && (w.hopeless() || w.stranded(server)):
 		w.void()
-	case len(all) < len(nodes) && !w.chaos && l != nil && l == w.checks.unsent && l.successor() == 0 && !w.othersSuffice(l.n):
-		w.void()
-	case len(all) < len(nodes) || busy || w.want != nil:
+	case incomplete || mixedMarks || w.wantedMembers != nil:
 		w.after(checkRetry, w.mark)
 	default:
 		w.compare(nodes, all)
 	}
 }
 
-// othersSuffice reports whether the other nodes can arrive at the state of the corrupt node n, by
-// applying the log of one to the state of another. If not, no intact copy of that state exists.
-func (w *World) othersSuffice(n *node) bool {
-	others := slices.DeleteFunc(slices.Clone(w.dataNodes()), func(o *node) bool { return o == n || o.bad() || o.up == nil })
-	suffice := false
+// stranded reports whether, after the faults have stopped, the latest state exists only on a leader
+// that is too corrupt to send a snapshot. leader may be nil.
+func (w *World) stranded(leader *serverProcess) bool {
+	if w.chaos || leader == nil || leader != w.checks.unsent {
+		return false
+	}
+	return leader.successor() == 0 && !w.othersSuffice(leader.node)
+}
+
+// othersSuffice reports whether the other nodes can arrive at the state of a corrupt node,
+// by applying the log of one to the state of another. If not, no intact copy of that state exists.
+func (w *World) othersSuffice(node *simNode) bool {
+	unusable := func(other *simNode) bool { return other == node || other.bad() || other.up == nil }
+	others := slices.DeleteFunc(w.dataNodes(), unusable)
+
 	for _, base := range others {
-		for _, o := range others {
-			log, state := o.up.log, base.up.volume
-			suffice = suffice || (state.Valid() && log.FirstIndex() <= state.Applied()+1 && log.LastIndex() >= n.up.volume.Applied())
+		for _, other := range others {
+			log := other.up.log
+			state := base.up.volume
+			continues := state.Valid() && log.FirstIndex() <= state.Applied()+1
+			if continues && log.LastIndex() >= node.up.volume.Applied() {
+				return true
+			}
 		}
 	}
-	return suffice
+	return false
 }
 
 // hopeless reports whether at least half of the replicas are bad and this prevents a comparison.
@@ -262,20 +301,23 @@ func (w *World) hopeless() bool {
 	marked := 0
 	bad := 0
 	down := false
-	for _, n := range nodes {
-		if n.marked {
+	for _, node := range nodes {
+		if node.marked {
 			marked++
 		}
-		if n.rotten || (n.damaged && !w.chaos) {
+		if node.rotten || (node.damaged && !w.chaos) {
 			bad++
-			down = down || n.up == nil
+			down = down || node.up == nil
 		}
 	}
+
 	if down && 2*bad >= len(nodes) {
 		return true
 	}
-	l := w.leader()
-	return l != nil && l.n.marked && l.successor() == 0 && 2*marked >= len(nodes)
+
+	server := w.leader()
+	leaderStuck := server != nil && server.node.marked && server.successor() == 0
+	return leaderStuck && 2*marked >= len(nodes)
 }
 
 // void ends a run to which no guarantees apply anymore.
@@ -286,49 +328,62 @@ func (w *World) void() {
 
 // compare handles the digests as `holdfast volume check --repair` does, by rebuilding any replica
 // that differs from the majority. Those replicas must be the corrupt ones.
-func (w *World) compare(nodes []*node, all []*digested) {
+func (w *World) compare(nodes []*simNode, all []*digested) {
 	w.stats.Checks++
 	right := w.oracle.marks[all[0].index]
 	count := map[volume.Digest]int{}
-	for _, d := range all {
-		if d.err == nil {
-			count[d.sum]++
+	for _, result := range all {
+		if result.err == nil {
+			count[result.sum]++
 		}
 	}
-	var named, wrong []*node
-	for i, n := range nodes {
+
+	var outvoted, wrong []*simNode
+	for i, node := range nodes {
 		if all[i].err != nil || 2*count[all[i].sum] <= len(all) {
-			named = append(named, n)
+			outvoted = append(outvoted, node)
 		}
 		if all[i].err != nil || all[i].sum != right {
-			wrong = append(wrong, n)
-			if !n.rotten {
-				w.fail("replica %d differs at index %d although its disk is whole: %v", n.id, all[i].index, all[i].err)
+			wrong = append(wrong, node)
+			if !node.rotten {
+				w.fail("replica %d differs at index %d although its disk is whole: %v",
+					node.id, all[i].index, all[i].err)
 				return
 			}
 		}
 	}
+
 	w.note("check", all[0].index, uint64(len(wrong)))
 	if 2*len(wrong) >= len(nodes) {
 		w.void()
 		return
 	}
-	if !slices.Equal(named, wrong) {
-		w.fail("a check at index %d names %d of the %d rotten copies, or others", all[0].index, len(named), len(wrong))
+	if !slices.Equal(outvoted, wrong) {
+		w.fail("a check at index %d names %d of the %d rotten copies, or others",
+			all[0].index, len(outvoted), len(wrong))
 		return
 	}
-	for i, n := range nodes {
-		n.rotten = n.rotten && (slices.Contains(wrong, n) || n.rottenAt >= all[i].began)
+
+	// A correct digest clears a replica, unless it was corrupted after the digest began.
+	for i, node := range nodes {
+		if !slices.Contains(wrong, node) && node.rottenAt < all[i].began {
+			node.rotten = false
+		}
 	}
+
 	rebuilt := false
-	for _, n := range wrong {
-		if rebuilt = w.mayLoseDisk(n); rebuilt {
-			w.rebuild(n)
+	for _, node := range wrong {
+		if w.mayLoseDisk(node) {
+			w.rebuild(node)
+			rebuilt = true
 			break // rebuild the next replica once this replica is complete
 		}
 	}
+
 	// Another log may have damage that has not been read yet.
-	if bad := slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return !n.bad() }); len(wrong) > 0 && !rebuilt && !w.chaos && 2*len(bad) >= len(nodes) {
+	bad := slices.DeleteFunc(slices.Clone(nodes), func(node *simNode) bool { return !node.bad() })
+	stuck := len(wrong) > 0 && !rebuilt && !w.chaos
+	if stuck && 2*len(bad) >= len(nodes) {
 		w.void()
 		return
 	}
@@ -336,30 +391,32 @@ func (w *World) compare(nodes []*node, all []*digested) {
 }
 
 // rebuild rebuilds a replica from the other replicas.
-func (w *World) rebuild(n *node) {
+func (w *World) rebuild(node *simNode) {
 	if w.cfg.Kind == Fixed {
-		n.replaceDisk()
-		w.after(n.rng.between(10*msec, 500*msec), n.start)
+		node.replaceDisk()
+		w.after(node.rng.between(10*msec, 500*msec), node.start)
 		return
 	}
-	w.note("rebuild", n.id)
+	w.note("rebuild", node.id)
 	w.regrow = true
-	w.wantMembers(n)
+	w.wantMembers(node)
 }
 
 // beginReference creates the reference replica.
 func (o *oracle) beginReference() {
-	st := newStore(o.w, o.w.stream("reference"))
-	err := o.w.format(st)
+	storage := newStore(o.world, o.world.stream("reference"))
+	err := o.world.format(storage)
 	if err != nil {
 		panic(fmt.Sprintf("sim: format the reference: %v", err))
 	}
-	_, programs := o.w.programs()
-	v, err := volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: st, Programs: programs})
+
+	_, programs := o.world.programs()
+	vol, err := volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: storage, Programs: programs})
 	if err != nil {
 		panic(fmt.Sprintf("sim: the reference does not start: %v", err)) // an empty in-memory store cannot fail
 	}
-	o.reference = v
+
+	o.reference = vol
 	o.marks = map[uint64]volume.Digest{}
 }
 
@@ -368,15 +425,17 @@ func (o *oracle) refer(index uint64, entry, reply []byte) {
 	if o.reference == nil || index <= o.reference.Applied() {
 		return
 	}
+
 	o.advance(index - 1)
 	got, err := o.reference.Apply(index, entry)
 	if err != nil {
-		o.w.fail("the reference does not apply entry %d: %v", index, err)
+		o.world.fail("the reference does not apply entry %d: %v", index, err)
 	} else if !bytes.Equal(got, reply) && !readsFile(entry) {
-		o.w.fail("the reference replies otherwise to entry %d than the nodes did", index)
+		o.world.fail("the reference replies otherwise to entry %d than the nodes did", index)
 	}
-	if o.w.admin != nil {
-		o.w.admin.applied(entry, got)
+
+	if o.world.admin != nil {
+		o.world.admin.applied(entry, got)
 	}
 	if isMark(entry) {
 		o.marks[index] = o.referTo(index)
@@ -386,7 +445,7 @@ func (o *oracle) refer(index uint64, entry, reply []byte) {
 // advance skips the entries that do not belong to the volume.
 func (o *oracle) advance(index uint64) {
 	if err := o.reference.AdvanceTo(index); err != nil {
-		o.w.fail("the reference does not go on to %d: %v", index, err)
+		o.world.fail("the reference does not go on to %d: %v", index, err)
 	}
 }
 
@@ -395,7 +454,7 @@ func (o *oracle) referTo(index uint64) volume.Digest {
 	o.advance(index)
 	_, sum, err := o.reference.Checksum(context.Background())
 	if err != nil {
-		o.w.fail("the reference cannot be digested: %v", err)
+		o.world.fail("the reference cannot be digested: %v", err)
 	}
 	return sum
 }

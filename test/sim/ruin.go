@@ -22,10 +22,12 @@ const ruinBound = 10 * sec
 // drawRuin chooses whether and when the run has a ruin. Such a run has no other data loss.
 func (w *World) drawRuin() {
 	rng := w.stream("ruin")
-	drawn := rng.chance(ruinChance) && w.cfg.Mutation == NoMutation && w.cfg.Faults == nil
-	if (!drawn && !w.cfg.Ruin && w.cfg.Mutation != BeginAnew) || slices.Contains(w.cfg.Off, faultRuin.String()) {
+	drawn := rng.chance(ruinChance) && w.drawsFaults()
+	wanted := drawn || w.cfg.Ruin || w.cfg.Mutation == BeginAnew
+	if !wanted || slices.Contains(w.cfg.Off, faultRuin.String()) {
 		return
 	}
+
 	w.ruinAfter = rng.between(0, int64(w.cfg.Duration)*9/10)
 	for _, k := range []faultKind{faultRot, faultReplace, faultObjectRot, faultMetaRot} {
 		w.faults.Weights[k] = 0
@@ -40,30 +42,39 @@ func (w *World) ruin() {
 	if !w.chaos {
 		return
 	}
-	if w.want != nil { // a membership change is in progress
+	if w.wantedMembers != nil { // a membership change is in progress
 		w.after(50*msec, w.ruin)
 		return
 	}
+
 	rng := w.stream("ruined")
 	gone := len(w.nodes)/2 + 1
 	gone += rng.IntN(len(w.nodes) - gone + 1)
-	w.ruined = map[*node]bool{}
+
+	w.ruined = map[*simNode]bool{}
 	w.stats.Faults[faultRuin]++
 	w.faults.Weights[faultMembers] = 0
-	for _, n := range w.nodes {
-		n.crash()
+	for _, node := range w.nodes {
+		node.crash()
 	}
+
 	for _, i := range rng.Perm(len(w.nodes))[:gone] {
-		n := w.nodes[i]
-		w.note("ruin", n.id)
-		if !rng.chance(ruinedLogs) || w.cfg.Mutation != NoMutation || !n.damageLog(rng) {
-			n.newDisk()
+		node := w.nodes[i]
+		w.note("ruin", node.id)
+
+		logDamaged := false
+		if rng.chance(ruinedLogs) && w.cfg.Mutation == NoMutation {
+			logDamaged = node.damageLog(rng)
 		}
-		n.faulty = true // otherwise refusing to start would be a violation
-		w.ruined[n] = true
+		if !logDamaged {
+			node.newDisk()
+		}
+		node.faulty = true // otherwise refusing to start would be a violation
+		w.ruined[node] = true
 	}
-	for _, n := range w.nodes {
-		w.after(n.rng.between(10*msec, 500*msec), n.start)
+
+	for _, node := range w.nodes {
+		w.after(node.rng.between(10*msec, 500*msec), node.start)
 	}
 }
 
@@ -76,19 +87,24 @@ const (
 
 // damageLog flips a bit in the first frame of some sealed log segments, where the damage cannot go
 // unnoticed. It reports whether there are any sealed segments.
-func (n *node) damageLog(rng stream) bool {
+func (n *simNode) damageLog(rng stream) bool {
 	sealed := n.sealed()
 	if len(sealed) < 2 {
 		return false
 	}
+
 	sealed = sealed[:len(sealed)-1] // the last may be the active segment, with a preallocated segment after it
-	for _, i := range rng.Perm(len(sealed))[:1+rng.IntN(len(sealed))] {
-		if err := n.disk.FlipBit(sealed[i], segmentPage+rng.Int64N(frameHeader), uint(rng.IntN(8))); err != nil {
-			n.w.fail("damage a log: %v", err)
+	order := rng.Perm(len(sealed))
+	count := 1 + rng.IntN(len(sealed))
+	for _, i := range order[:count] {
+		offset := segmentPage + rng.Int64N(frameHeader)
+		bit := uint(rng.IntN(8))
+		if err := n.disk.FlipBit(sealed[i], offset, bit); err != nil {
+			n.world.fail("damage a log: %v", err)
 		}
-		n.w.logf("%s is damaged", sealed[i])
+		n.world.logf("%s is damaged", sealed[i])
 	}
-	n.w.stats.Faults[faultRot]++
+	n.world.stats.Faults[faultRot]++
 	return true
 }
 
@@ -103,9 +119,10 @@ func (w *World) settleRuined() {
 	if w.err != nil {
 		return
 	}
-	for _, n := range w.nodes {
-		if w.ruined[n] && !n.reportsLoss() {
-			w.fail("node %d has lost its disk and takes part as if it had not", n.id)
+
+	for _, node := range w.nodes {
+		if w.ruined[node] && !node.reportsLoss() {
+			w.fail("node %d has lost its disk and takes part as if it had not", node.id)
 			return
 		}
 	}
@@ -114,23 +131,26 @@ func (w *World) settleRuined() {
 
 // reportsLoss reports whether an administrator can see that the node has lost its disk, because its
 // server does not start or its status says so.
-func (n *node) reportsLoss() bool {
+func (n *simNode) reportsLoss() bool {
 	if n.up == nil {
 		return true // it refuses to start, and all other faults have ended
 	}
-	st := n.up.manual.Core.Status(n.clock())
-	return st.Role == core.RoleBlank || st.Recovering
+	status := n.up.raftStatus()
+	return status.Role == core.RoleBlank || status.Recovering
 }
 
 // checkNotServing checks that a ruined cluster does not serve.
 func (w *World) checkNotServing() {
-	if l := w.leader(); l != nil && w.ruined != nil {
-		var ids []string
-		for _, n := range w.nodes {
-			if w.ruined[n] {
-				ids = append(ids, fmt.Sprint(n.id))
-			}
-		}
-		w.fail("node %d may serve although nodes %s lost their disks", l.n.id, strings.Join(ids, ", "))
+	server := w.leader()
+	if server == nil || w.ruined == nil {
+		return
 	}
+
+	var ids []string
+	for _, node := range w.nodes {
+		if w.ruined[node] {
+			ids = append(ids, fmt.Sprint(node.id))
+		}
+	}
+	w.fail("node %d may serve although nodes %s lost their disks", server.node.id, strings.Join(ids, ", "))
 }

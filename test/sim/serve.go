@@ -15,11 +15,12 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// service holds the client connections, the address and the waiting requests, as in package node.
+// service holds the client connections, the address and the waiting requests, as in package
+// volumeserver.
 type service struct {
 	*serving.Server
 	address int64 // when this node acquired the address; 0 if it does not hold it
-	conns   []*conn
+	conns   []*simConn
 	waiting []func() // requests waiting for another phase
 	front   *nfs4.Leader
 	// recalled lists, in no particular order, the delegations whose recall was sent to clients.
@@ -31,65 +32,81 @@ type service struct {
 	applying uint64
 }
 
-// handleEvents mirrors the replica's event worker. Package node receives events in order, after a
-// short delay.
-func (l *serverProcess) handleEvents() {
-	if l.handling || len(l.events) == 0 {
+// handleEvents mirrors the replica's event worker. Package volumeserver receives events in order,
+// after a short delay.
+func (sp *serverProcess) handleEvents() {
+	if sp.handling || len(sp.events) == 0 {
 		return
 	}
-	l.handling = true
-	d := l.rng.between(0, 300*usec)
-	if l.rng.chance(0.02) {
-		d += l.rng.Int64N(30 * msec)
+	sp.handling = true
+
+	delay := sp.rng.between(0, 300*usec)
+	if sp.rng.chance(0.02) {
+		delay += sp.rng.Int64N(30 * msec)
 	}
-	if l.late.chance(0.01) {
-		d += l.late.Int64N(sec) // acquiring the address or publishing exports is slow, and leadership may change meanwhile
+	if sp.late.chance(0.01) {
+		// Acquiring the address or publishing exports is slow, and leadership may change meanwhile.
+		delay += sp.late.Int64N(sec)
 	}
-	l.after(d, func() {
-		l.handling = false
-		e := l.events[0]
-		l.events = l.events[1:]
-		l.event(e)
-		l.handleEvents()
+
+	sp.after(delay, func() {
+		sp.handling = false
+		event := sp.events[0]
+		sp.events = sp.events[1:]
+		sp.event(event)
+		sp.handleEvents()
 	})
 }
 
-// event forwards an event as package node does, or withholds a loss of leadership (mutation).
-func (l *serverProcess) event(e core.Event) {
-	if l.gate == nil {
+// event forwards an event as package volumeserver does, or withholds a loss of leadership
+// (mutation).
+func (sp *serverProcess) event(event core.Event) {
+	if sp.gate == nil {
 		return // a witness
 	}
-	if l.stale {
-		other := e.Kind == core.LeaderChanged && e.Leader != 0 && e.Leader.Node() != l.n.id
-		if other || e.Kind == core.LeaderReady {
-			l.stale = false
-			l.serve.Event(core.Event{Kind: core.LeaderLost, Term: l.serve.Term()})
-		} else if e.Kind == core.LeaderLost {
+
+	if sp.stale {
+		other := event.Kind == core.LeaderChanged && event.Leader != 0 && event.Leader.Node() != sp.node.id
+		if other || event.Kind == core.LeaderReady {
+			sp.stale = false
+			sp.serve.Event(core.Event{Kind: core.LeaderLost, Term: sp.serve.Term()})
+		} else if event.Kind == core.LeaderLost {
 			return
 		}
 	}
-	l.serve.Event(e)
+	sp.serve.Event(event)
 }
 
 // host carries out the decisions of package serving.
-type host struct{ l *serverProcess }
+type host struct{ server *serverProcess }
 
 // Prepare implements serving.Host. It publishes the export table before clients can request it.
 func (h host) Prepare(term uint64) {
-	l, proposed := h.l, false
+	server := h.server
+	proposed := false
+
 	var look func()
 	look = func() {
-		switch {
-		case l.serve.Term() != term:
-		case len(l.volume.Exports()) > 0:
-			l.serve.Prepared(term, l.newFront())
-		default:
-			if !proposed {
-				spec := []schema.ExportSpec{{Path: exportPath, Mode: 0o777, NFS4Root: l.w.exportIsRoot(), Traits: exportfs.Traits{Audit: l.w.auditLevel()}}}
-				proposed = l.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(spec)) == nil
-			}
-			l.after(msec, look)
+		if server.serve.Term() != term {
+			return
 		}
+		if len(server.volume.Exports()) > 0 {
+			server.serve.Prepared(term, server.newFront())
+			return
+		}
+
+		if !proposed {
+			spec := schema.ExportSpec{
+				Path:     exportPath,
+				Mode:     0o777,
+				NFS4Root: server.world.exportIsRoot(),
+				Traits:   exportfs.Traits{Audit: server.world.auditLevel()},
+			}
+			payload := schema.EncodeExports([]schema.ExportSpec{spec})
+			err := server.gate.Command(volume.EntryExports, netip.AddrPort{}, payload)
+			proposed = err == nil
+		}
+		server.after(msec, look)
 	}
 	look()
 }
@@ -99,35 +116,35 @@ func (h host) Prepare(term uint64) {
 func (w *World) exportIsRoot() bool { return w.cfg.Seed%2 == 1 }
 
 // newFront creates the front for a new term of leadership, or reuses the previous front (mutation).
-func (l *serverProcess) newFront() *nfs4.Leader {
-	if l.serve.front == nil || l.w.cfg.Mutation != KeepFront {
-		l.serve.front = l.gate.NewLeader()
-		l.serve.recalled = nil
+func (sp *serverProcess) newFront() *nfs4.Leader {
+	if sp.serve.front == nil || sp.world.cfg.Mutation != KeepFront {
+		sp.serve.front = sp.gate.NewLeader()
+		sp.serve.recalled = nil
 	}
-	if l.w.cfg.Mutation == TrustPredecessor {
-		l.serve.front = nfs4.NewLeader(l.nfs4, l.volume, processClock{l}.MonotonicNS()-int64(l.w.cfg.Lease))
+	if sp.world.cfg.Mutation == TrustPredecessor {
+		sp.serve.front = nfs4.NewLeader(sp.nfs4, sp.volume, processClock{sp}.MonotonicNS()-int64(sp.world.cfg.Lease))
 	}
-	return l.serve.front
+	return sp.serve.front
 }
 
 // Lead implements serving.Host.
 func (h host) Lead(term uint64) {
-	h.l.settle(term)
-	h.l.w.stats.Leaders++
-	if h.l.w.stats.Leaders > 1 {
-		h.l.w.takeovers = append(h.l.w.takeovers, h.l.appliedIndex())
+	h.server.settle(term)
+	h.server.world.stats.Leaders++
+	if h.server.world.stats.Leaders > 1 {
+		h.server.world.takeovers = append(h.server.world.takeovers, h.server.appliedIndex())
 	}
 }
 
 // settle mirrors nfs4.Leader.RunSettle for as long as the process leads in term.
-func (l *serverProcess) settle(term uint64) {
-	l.after(int64(nfs4.SettleInterval), func() {
-		if l.w.cfg.Mutation == NeverLogOpens && l.w.working {
+func (sp *serverProcess) settle(term uint64) {
+	sp.after(int64(nfs4.SettleInterval), func() {
+		if sp.world.cfg.Mutation == NeverLogOpens && sp.world.working {
 			return
 		}
-		if l.serve.Term() == term && l.failed == nil {
-			l.gate.Settle()
-			l.settle(term)
+		if sp.serve.Term() == term && sp.failed == nil {
+			sp.gate.Settle()
+			sp.settle(term)
 		}
 	})
 }
@@ -136,21 +153,21 @@ func (l *serverProcess) settle(term uint64) {
 func (h host) StopLeading() {}
 
 // TakeAddress implements serving.Host.
-func (h host) TakeAddress() { h.l.serve.address = h.l.w.now }
+func (h host) TakeAddress() { h.server.serve.address = h.server.world.now }
 
 // ReleaseAddress implements serving.Host.
-func (h host) ReleaseAddress() { h.l.serve.address = 0 }
+func (h host) ReleaseAddress() { h.server.serve.address = 0 }
 
 // ResetConns implements serving.Host.
-func (h host) ResetConns() { h.l.serve.resetConns() }
+func (h host) ResetConns() { h.server.serve.resetConns() }
 
 // PhaseChanged implements serving.Host.
 func (h host) PhaseChanged(serving.Phase) {
-	l := h.l
-	waiting := l.serve.waiting
-	l.serve.waiting = nil
+	server := h.server
+	waiting := server.serve.waiting
+	server.serve.waiting = nil
 	for _, try := range waiting {
-		l.after(0, try)
+		server.after(0, try)
 	}
 }
 
@@ -159,25 +176,25 @@ func (h host) PhaseChanged(serving.Phase) {
 func (sv *service) resetConns() {
 	conns := sv.conns
 	sv.conns = nil
-	for _, c := range conns {
-		c.Reset()
+	for _, conn := range conns {
+		conn.Reset()
 	}
 }
 
-// serviceTick mirrors package node's periodic work. It runs more often if leases are so short that
-// a one-second gap would look like a paused process.
-func (l *serverProcess) serviceTick() {
-	l.after(min(sec, int64(l.w.cfg.Lease)/4), l.serviceTick)
-	if l.gate != nil {
-		l.gate.Tick()
-		l.recall(true)
+// serviceTick mirrors package volumeserver's periodic work. It runs more often if leases are so
+// short that a one-second gap would look like a paused process.
+func (sp *serverProcess) serviceTick() {
+	sp.after(min(sec, int64(sp.world.cfg.Lease)/4), sp.serviceTick)
+	if sp.gate != nil {
+		sp.gate.Tick()
+		sp.recall(true /* again */)
 	}
 }
 
-// conn is a client's connection to a process.
-type conn struct {
-	w             *World
-	client        *client
+// simConn is a client's connection to a process.
+type simConn struct {
+	world         *World
+	client        *simClient
 	serverProcess *serverProcess
 	addr          netip.AddrPort
 	up            pipe // to the server
@@ -191,44 +208,46 @@ type conn struct {
 }
 
 // Ended implements serving.Conn.
-func (c *conn) Ended() bool { return c.gone }
+func (c *simConn) Ended() bool { return c.gone }
 
 // RemoteAddr implements gateway.Conn.
-func (c *conn) RemoteAddr() netip.AddrPort { return c.addr }
+func (c *simConn) RemoteAddr() netip.AddrPort { return c.addr }
 
 // Call implements nfs4.BackChannel. The simulated clients have no back channel.
-func (c *conn) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []byte) ([]byte, error) {
+func (c *simConn) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []byte) ([]byte, error) {
 	return nil, errors.New("sim: no back channel")
 }
 
 // Reply implements gateway.Conn.
-func (c *conn) Reply(record []byte) {
+func (c *simConn) Reply(record []byte) {
 	if index := c.serverProcess.serve.applying; index != 0 {
-		c.w.oracle.acknowledged(index)
+		c.world.oracle.acknowledged(index)
 	}
 	c.send(record)
 }
 
-func (c *conn) send(record []byte) {
+func (c *simConn) send(record []byte) {
 	if !c.gone {
 		c.down.put(record)
 	}
 }
 
 // Reset closes the server's end of the connection. The client is notified if the network allows.
-func (c *conn) Reset() {
+func (c *simConn) Reset() {
 	if c.gone {
 		return
 	}
 	c.gone = true
 	c.up.closed = true
-	w := c.w
-	d := w.net.delay(c.down.from, c.down.to)
-	if w.net.link(c.down.from, c.down.to).chance(0.1) {
+
+	world := c.world
+	delay := world.net.delay(c.down.from, c.down.to)
+	if world.net.link(c.down.from, c.down.to).chance(0.1) {
 		c.down.closed = true // data in flight is lost
 	}
-	w.after(d, func() {
-		if !w.net.blocked(c.down.from, c.down.to) {
+
+	world.after(delay, func() {
+		if !world.net.blocked(c.down.from, c.down.to) {
 			c.down.closed = true
 			c.client.disconnected(c)
 		}
@@ -236,58 +255,62 @@ func (c *conn) Reset() {
 }
 
 // accept accepts a connection on a node. A node that is not the leader closes it immediately.
-func (l *serverProcess) accept(c *conn) {
-	c.serverProcess = l
-	c.up = pipe{w: l.w, from: c.client.station(), to: station(l.n.id)}
-	c.up.deliver = func(record []byte) {
-		l.run(func() {
-			c.unread = append(c.unread, record)
-			c.read()
+func (sp *serverProcess) accept(conn *simConn) {
+	conn.serverProcess = sp
+	conn.up = pipe{world: sp.world, from: conn.client.station(), to: station(sp.node.id)}
+	conn.up.deliver = func(record []byte) {
+		sp.run(func() {
+			conn.unread = append(conn.unread, record)
+			conn.read()
 		})
 	}
-	c.down = pipe{w: l.w, from: station(l.n.id), to: c.client.station()}
-	c.down.deliver = func(record []byte) { c.client.received(c, record) }
-	if l.phase() == serving.Following {
-		c.Reset()
+
+	conn.down = pipe{world: sp.world, from: station(sp.node.id), to: conn.client.station()}
+	conn.down.deliver = func(record []byte) { conn.client.received(conn, record) }
+
+	if sp.phase() == serving.Following {
+		conn.Reset()
 		return
 	}
-	l.serve.conns = append(l.serve.conns, c)
+	sp.serve.conns = append(sp.serve.conns, conn)
 }
 
 // closed handles the server reading EOF after the client has closed the connection.
-func (l *serverProcess) closed(c *conn) {
-	if i := slices.Index(l.serve.conns, c); i >= 0 {
-		l.serve.conns = slices.Delete(l.serve.conns, i, i+1)
+func (sp *serverProcess) closed(conn *simConn) {
+	if i := slices.Index(sp.serve.conns, conn); i >= 0 {
+		sp.serve.conns = slices.Delete(sp.serve.conns, i, i+1)
 	}
-	if !c.gone {
-		c.gone = true
-		c.up.closed = true
-		l.serve.Closed(c)
+	if !conn.gone {
+		conn.gone = true
+		conn.up.closed = true
+		sp.serve.Closed(conn)
 	}
 }
 
 // watchRequests steps down if clients are stalled on this process, as package node does.
-func (l *serverProcess) watchRequests() {
-	l.after(int64(serving.WatchInterval), l.watchRequests)
-	if l.gate == nil || l.failed != nil || l.w.cfg.Mutation == LeadWithoutDisk {
+func (sp *serverProcess) watchRequests() {
+	sp.after(int64(serving.WatchInterval), sp.watchRequests)
+	if sp.gate == nil || sp.failed != nil || sp.world.cfg.Mutation == LeadWithoutDisk {
 		return
 	}
-	sv, now := &l.serve, l.n.clock()
-	sv.stall = sv.watch.Sample(now, l.isServing(), l.turns.Len() > 0)
-	if sv.stall.StalledFor() > 0 {
-		l.place()
+
+	serve := &sp.serve
+	now := sp.node.clock()
+	serve.stall = serve.watch.Sample(now, sp.isServing(), sp.turns.Len() > 0)
+	if serve.stall.StalledFor() > 0 {
+		sp.place()
 	}
 }
 
 // isServing reports whether the process can answer clients at this instant.
-func (l *serverProcess) isServing() bool {
-	return l.phase() == serving.Serving && l.manual.Core.Serving(l.n.clock())
+func (sp *serverProcess) isServing() bool {
+	return sp.phase() == serving.Serving && sp.manual.Core.Serving(sp.node.clock())
 }
 
 // phase returns the serving phase that clients see on this node.
-func (l *serverProcess) phase() serving.Phase {
-	if l.gate == nil {
+func (sp *serverProcess) phase() serving.Phase {
+	if sp.gate == nil {
 		return serving.Following // a witness
 	}
-	return l.serve.Phase()
+	return sp.serve.Phase()
 }

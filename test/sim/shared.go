@@ -76,21 +76,27 @@ type sharedDisk struct {
 }
 
 func newSharedDisk(r *rack, node uint64, inodes uint64) *sharedDisk {
-	d := &sharedDisk{Disk: simdisk.New(r.worlds[0].stream("disk", node).Uint64()), rack: r, node: node, inodes: inodes}
-	d.SetTornSectors(false)
-	d.SetCapacity(sharedBytes)
-	d.capacity = capacity.Disk{
-		Data: "/node", Log: quiet, FS: scaledFS{d.Disk}, Pause: d.wait,
+	disk := &sharedDisk{
+		Disk:   simdisk.New(r.worlds[0].stream("disk", node).Uint64()),
+		rack:   r,
+		node:   node,
+		inodes: inodes,
+	}
+	disk.SetTornSectors(false)
+	disk.SetCapacity(sharedBytes)
+
+	disk.capacity = capacity.Disk{
+		Data: "/node", Log: quiet, FS: scaledFS{disk.Disk}, Pause: disk.wait,
 		MeasureSpace: func(string) (free, total uint64, err error) {
-			free, total, err = d.Space("/")
+			free, total, err = disk.Space("/")
 			return free * diskScale, total * diskScale, err
 		},
 		MeasureInodes: func(string) (free, total uint64) {
-			used := d.Files() + d.objects + d.crowd.files
-			return d.inodes - min(used, d.inodes), d.inodes
+			used := disk.Files() + disk.objects + disk.crowd.files
+			return disk.inodes - min(used, disk.inodes), disk.inodes
 		},
 	}
-	return d
+	return disk
 }
 
 // scaledFS preallocates less space than requested.
@@ -113,9 +119,9 @@ func (f scaledFile) Preallocate(off, length int64) error {
 // processes returns the volumes' processes on the machine, which are one process in reality.
 func (d *sharedDisk) processes() []*serverProcess {
 	var all []*serverProcess
-	for _, w := range d.rack.worlds {
-		if l := w.byID[d.node].up; l != nil && l.log != nil && l.manual != nil {
-			all = append(all, l)
+	for _, world := range d.rack.worlds {
+		if server := world.byID[d.node].up; server != nil && server.log != nil && server.manual != nil {
+			all = append(all, server)
 		}
 	}
 	return all
@@ -131,9 +137,10 @@ func (d *sharedDisk) tooSmall() bool {
 	if room >= sharedReserve/4 {
 		return false
 	}
-	for _, l := range d.processes() {
-		st := l.log.Stats()
-		room += max(st.DiskBytes()-leastLog, 0)
+
+	for _, server := range d.processes() {
+		stats := server.log.Stats()
+		room += max(stats.DiskBytes()-leastLog, 0)
 	}
 	return room < sharedReserve && d.smaller()
 }
@@ -147,85 +154,97 @@ func (d *sharedDisk) smaller() bool {
 
 // describe summarizes the disk's usage.
 func (d *sharedDisk) describe() string {
-	var b strings.Builder
+	var text strings.Builder
 	free, total, _ := d.Space("/") // cannot fail
 	files, _ := d.capacity.MeasureInodes("")
-	fmt.Fprintf(&b, " disk of %d KiB with %d free, %d inodes free, %d taken by others", total>>10, free>>10, files, d.stolen>>10)
-	for _, l := range d.processes() {
-		st, objects := l.log.Stats(), int64(0)
-		for _, bytes := range l.n.store.account.objects {
+	fmt.Fprintf(&text, " disk of %d KiB with %d free, %d inodes free, %d taken by others",
+		total>>10, free>>10, files, d.stolen>>10)
+
+	for _, server := range d.processes() {
+		stats := server.log.Stats()
+		objects := int64(0)
+		for _, bytes := range server.node.store.account.objects {
 			objects += bytes
 		}
-		fmt.Fprintf(&b, ", volume %d: %d segments and %d spares of %d KiB, entries %d to %d, files of %d KiB", l.w.number, st.Segments, st.Spares, st.SegmentBytes/int64(st.Segments)>>10, st.FirstIndex, st.LastIndex, objects>>10)
+		fmt.Fprintf(&text, ", volume %d: %d segments and %d spares of %d KiB, entries %d to %d, files of %d KiB",
+			server.world.number, stats.Segments, stats.Spares, stats.SegmentBytes/int64(stats.Segments)>>10,
+			stats.FirstIndex, stats.LastIndex, objects>>10)
 	}
-	return b.String()
+	return text.String()
 }
 
 // wait implements capacity.Disk.Pause.
-func (d *sharedDisk) wait(ctx context.Context, t time.Duration) {
+func (d *sharedDisk) wait(ctx context.Context, duration time.Duration) {
 	if pause := d.pause; pause != nil && ctx.Err() == nil {
-		pause(t)
+		pause(duration)
 		d.pause = pause // other workers have run in the meantime
 	}
 }
 
 // admits reports whether a volume's replica may start on the machine. If not, the start is retried.
-func (d *sharedDisk) admits(n *node) bool {
-	w := n.w
-	if w.now < d.awayUntil {
-		w.after(d.awayUntil-w.now, n.start)
+func (d *sharedDisk) admits(node *simNode) bool {
+	world := node.world
+	if world.now < d.awayUntil {
+		world.after(d.awayUntil-world.now, node.start)
 		return false
 	}
+
 	if !d.started {
 		if err := d.makeSpace(); err != nil {
-			w.fail("node %d does not start: %v", n.id, err)
+			world.fail("node %d does not start: %v", node.id, err)
 			return false
 		}
+
 		d.started = true
 		if _, err := d.capacity.SpaceToOpen(); err != nil && d.prepared {
-			w.fail("node %d does not start on a full disk, although there was room to keep some free for it: %v", n.id, err)
+			world.fail("node %d does not start on a full disk, although there was room to keep some free for it: %v",
+				node.id, err)
 			return false
 		}
 		d.prepared = false
 	}
+
 	if _, err := d.capacity.SpaceToOpen(); err != nil {
-		w.note("no space to open", n.id)
-		w.after(sec, n.start)
+		world.note("no space to open", node.id)
+		world.after(sec, node.start)
 		return false
 	}
 	return true
 }
 
-// makeSpace mirrors the function in package node.
+// makeSpace frees space for a start on a full disk, as package node does.
 func (d *sharedDisk) makeSpace() error {
 	if err := d.MkdirAll(d.capacity.Data); err != nil {
 		return err
 	}
+
 	full, err := d.capacity.PrepareStart()
 	if err != nil || !full {
 		return err
 	}
+
 	d.rack.worlds[0].stats.FullStarts++
-	for _, w := range d.rack.worlds {
-		err = errors.Join(err, wal.RemoveSpares(d, w.byID[d.node].dir()+"/log"))
+	for _, world := range d.rack.worlds {
+		err = errors.Join(err, wal.RemoveSpares(d, world.byID[d.node].dir()+"/log"))
 	}
 	return err
 }
 
 // down stops the machine or its process for a while, along with all its volumes.
-func (d *sharedDisk) down(now, away int64, power bool) {
+func (d *sharedDisk) down(now, away int64, losesPower bool) {
 	d.awayUntil = now + away
 	d.started = false
-	for _, w := range d.rack.worlds {
-		w.now = max(w.now, now)
-		n := w.byID[d.node]
-		if power {
-			n.crash()
+	for _, world := range d.rack.worlds {
+		world.now = max(world.now, now)
+		node := world.byID[d.node]
+		if losesPower {
+			node.crash()
 		} else {
-			n.stop()
+			node.stop()
 		}
-		w.after(away, n.start)
+		world.after(away, node.start)
 	}
+
 	// Recently removed files may reappear. File systems reuse their space only once the removal is
 	// durable.
 	if over := d.Excess(); over > 0 {
@@ -240,6 +259,7 @@ func (d *sharedDisk) crowded(rng stream) {
 		d.crowd.files = crowdedInodes
 		return
 	}
+
 	d.crowd.bytes = rng.between(sharedBytes/16*8, mostCrowded)
 	if d.rack.worlds[0].cfg.Mutation == GrowOnFullDisk {
 		d.crowd.bytes = mostCrowded
@@ -249,7 +269,7 @@ func (d *sharedDisk) crowded(rng stream) {
 
 // relieve makes the other programs release their space.
 func (d *sharedDisk) relieve() {
-	d.steal(false)
+	d.steal(false /* all */)
 	d.Take(-d.crowd.bytes)
 	d.crowd.files = 0
 	d.crowd.bytes = 0
@@ -279,74 +299,85 @@ type diskShare struct {
 }
 
 // share registers the process as a user of the shared disk.
-func (l *serverProcess) share() {
-	d := l.n.shared
-	if d == nil {
+func (sp *serverProcess) share() {
+	disk := sp.node.shared
+	if disk == nil {
 		return
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
-	l.stops = append(l.stops, cancel)
-	l.diskShare = diskShare{ctx: ctx, waiter: capacity.NewWaiter(ctx, &d.capacity, l.fatal), account: d.capacity.NewAccount(sharedReplica{l})}
-	l.stops = append(l.stops, l.diskShare.account.Close)
-	l.after(0, l.spaceTick)
+	sp.stops = append(sp.stops, cancel)
+	sp.diskShare = diskShare{
+		ctx:     ctx,
+		waiter:  capacity.NewWaiter(ctx, &disk.capacity, sp.fatal),
+		account: disk.capacity.NewAccount(sharedReplica{sp}),
+	}
+	sp.stops = append(sp.stops, sp.diskShare.account.Close)
+	sp.after(0, sp.spaceTick)
 }
 
 // waiting returns the log and the metadata store, wrapped for a disk that may be full.
-func (l *serverProcess) waiting(meta durable.MetaStore) (durable.Log, durable.MetaStore) {
-	if l.n.shared == nil {
-		return l.log, meta
+func (sp *serverProcess) waiting(meta durable.MetaStore) (durable.Log, durable.MetaStore) {
+	if sp.node.shared == nil {
+		return sp.log, meta
 	}
-	return l.diskShare.waiter.Log(l.log), sharedMeta{l.diskShare.waiter.Meta(meta), l}
+	return sp.diskShare.waiter.Log(sp.log), sharedMeta{Meta: sp.diskShare.waiter.Meta(meta), server: sp}
 }
 
 // sharedMeta records which worker is writing.
 type sharedMeta struct {
 	capacity.Meta
-	l *serverProcess
+	server *serverProcess
 }
 
 func (m sharedMeta) Save(meta *durable.Meta) error {
-	t := &m.l.diskShare
-	t.saving = t.worker
-	defer func() { t.saving = 0 }()
+	share := &m.server.diskShare
+	share.saving = share.worker
+	defer func() { share.saving = 0 }()
 	return m.Meta.Save(meta)
 }
 
 // runDiskWork runs fn on the disk and then calls done. On a shared disk, fn may have to wait for
 // space while everything else continues.
-func (l *serverProcess) runDiskWork(fn func() error, done func(error)) {
-	d, t := l.n.shared, &l.diskShare
-	if d == nil {
+func (sp *serverProcess) runDiskWork(fn func() error, done func(error)) {
+	disk := sp.node.shared
+	share := &sp.diskShare
+	if disk == nil {
 		done(fn())
 		return
 	}
-	t.workers++
-	me := t.workers
+
+	// fn runs as a coroutine, which yields whenever it has to wait for space.
+	share.workers++
+	worker := share.workers
 	var err error
 	next, stop := iter.Pull(func(yield func(time.Duration) bool) {
-		d.pause = yield
+		disk.pause = yield
 		err = fn()
 	})
+
 	waited := false
 	var step func()
 	step = func() {
-		if l.mustWaitFor(me) {
-			l.after(10*msec, step)
+		if sp.mustWaitFor(worker) {
+			sp.after(10*msec, step)
 			return
 		}
-		t.worker = me
+
+		share.worker = worker
 		pause, waits := next()
-		l.clearWorker()
+		sp.clearWorker()
 		if !waits {
 			done(err)
 			return
 		}
-		l.w.stats.FullWaits++
+
+		sp.world.stats.FullWaits++
 		if !waited {
 			waited = true
-			l.stops = append(l.stops, stop)
+			sp.stops = append(sp.stops, stop)
 		}
-		l.after(int64(pause), step)
+		sp.after(int64(pause), step)
 	}
 	step()
 }
@@ -356,33 +387,35 @@ const installer = -1
 
 // mustWaitFor reports whether a worker must wait for another worker that is writing the replica's
 // Meta.
-func (l *serverProcess) mustWaitFor(me int) bool {
-	return l.diskShare.saving != 0 && l.diskShare.saving != me
+func (sp *serverProcess) mustWaitFor(worker int) bool {
+	return sp.diskShare.saving != 0 && sp.diskShare.saving != worker
 }
 
 // clearWorker records that no worker is using the disk.
-func (l *serverProcess) clearWorker() {
-	l.diskShare.worker = 0
-	if d := l.n.shared; d != nil {
-		d.pause = nil
+func (sp *serverProcess) clearWorker() {
+	sp.diskShare.worker = 0
+	if disk := sp.node.shared; disk != nil {
+		disk.pause = nil
 	}
 }
 
 // waitIn makes a snapshot installation, which is a coroutine, wait for space in the same way. The
 // returned function ends an installation that is aborted while it waits.
-func (l *serverProcess) waitIn(yield func(struct{}) bool) (end func()) {
-	d := l.n.shared
-	if d == nil {
+func (sp *serverProcess) waitIn(yield func(struct{}) bool) (end func()) {
+	disk := sp.node.shared
+	if disk == nil {
 		return func() {}
 	}
-	l.diskShare.worker = installer
-	d.pause = func(time.Duration) bool {
+
+	sp.diskShare.worker = installer
+	disk.pause = func(time.Duration) bool {
 		if !yield(struct{}{}) {
 			panic(errTransferCut)
 		}
-		l.diskShare.worker = installer
+		sp.diskShare.worker = installer
 		return true
 	}
+
 	return func() {
 		if p := recover(); p != nil && p != errTransferCut {
 			panic(p)
@@ -391,107 +424,123 @@ func (l *serverProcess) waitIn(yield func(struct{}) bool) (end func()) {
 }
 
 // sharedReplica is the process's replica, as package capacity sees it.
-type sharedReplica struct{ l *serverProcess }
+type sharedReplica struct{ server *serverProcess }
 
 // Load implements capacity.Replica.
 func (s sharedReplica) Load() capacity.Load {
-	l := capacity.Load{Log: s.l.log.Stats()}
-	if s.l.volume != nil {
-		l.Footprint = s.l.volume.Footprint()
+	load := capacity.Load{Log: s.server.log.Stats()}
+	if s.server.volume != nil {
+		load.Footprint = s.server.volume.Footprint()
 	}
-	for _, n := range [...]*int64{&l.Log.SegmentBytes, &l.Log.PackBytes, &l.Log.SpareBytes, &l.Log.FirstBytes} {
-		*n *= diskScale
+
+	for _, size := range [...]*int64{
+		&load.Log.SegmentBytes, &load.Log.PackBytes, &load.Log.SpareBytes, &load.Log.FirstBytes,
+	} {
+		*size *= diskScale
 	}
-	for _, n := range [...]*uint64{&l.Used, &l.Logged, &l.Checkpointed} {
-		*n *= diskScale
+	for _, size := range [...]*uint64{&load.Used, &load.Logged, &load.Checkpointed} {
+		*size *= diskScale
 	}
-	return l
+	return load
 }
 
 // LimitLog implements capacity.Replica.
 func (s sharedReplica) LimitLog(entries, files int64) {
-	if s.l.w.cfg.Mutation == EndlessLogs {
+	if s.server.world.cfg.Mutation == EndlessLogs {
 		return
 	}
-	s.l.manual.LimitLog(entries / diskScale)
-	if err := s.l.log.LimitBytes(files / diskScale); err != nil {
-		s.l.w.logf("node %d: segments cannot be removed: %v", s.l.n.id, err)
+	s.server.manual.LimitLog(entries / diskScale)
+	if err := s.server.log.LimitBytes(files / diskScale); err != nil {
+		s.server.world.logf("node %d: segments cannot be removed: %v", s.server.node.id, err)
 	}
 }
 
 // Checkpoint implements capacity.Replica.
 func (s sharedReplica) Checkpoint(trim bool) {
 	if trim {
-		s.l.manual.TrimLog()
+		s.server.manual.TrimLog()
 	}
-	s.l.after(0, s.l.checkpointNow)
+	s.server.after(0, s.server.checkpointNow)
 }
 
 // spaceTick checks the disk periodically, as volumeserver.Server.tick does.
-func (l *serverProcess) spaceTick() {
-	l.after(sec, l.spaceTick)
-	l.watchSpace()
+func (sp *serverProcess) spaceTick() {
+	sp.after(sec, sp.spaceTick)
+	sp.watchSpace()
 }
 
 // watchSpace mirrors space.check in package volumeserver.
-func (l *serverProcess) watchSpace() {
-	if l.n.shared == nil || l.failed != nil {
+func (sp *serverProcess) watchSpace() {
+	if sp.node.shared == nil || sp.failed != nil {
 		return
 	}
-	err := l.diskShare.account.Check(time.Unix(0, l.w.now), sharedReserve*diskScale, func(s peerreport.Space) {
-		d := l.n.shared
-		changed := s.Exhausted != l.diskShare.space.Exhausted
-		if s.Exhausted && d.awayUntil > 0 && d.stolen == 0 {
-			// A disk that another program has exhausted may stay so after that has freed its space.
-			d.outgrown = d.outgrown || (changed && d.smaller()) || d.tooSmall()
-		}
-		if changed {
-			l.w.logf("node %d: exhausted %v:%s", l.n.id, s.Exhausted, d.describe())
-		}
-		l.diskShare.space = s
-		l.sendReport()
-		l.decideSpace()
-	})
+
+	err := sp.diskShare.account.Check(time.Unix(0, sp.world.now), sharedReserve*diskScale,
+		func(space peerreport.Space) {
+			disk := sp.node.shared
+			changed := space.Exhausted != sp.diskShare.space.Exhausted
+			if space.Exhausted && disk.awayUntil > 0 && disk.stolen == 0 {
+				// A disk that another program has exhausted may stay so after that has freed its
+				// space.
+				fillsFirst := changed && disk.smaller()
+				disk.outgrown = disk.outgrown || fillsFirst || disk.tooSmall()
+			}
+			if changed {
+				sp.world.logf("node %d: exhausted %v:%s", sp.node.id, space.Exhausted, disk.describe())
+			}
+
+			sp.diskShare.space = space
+			sp.sendReport()
+			sp.decideSpace()
+		})
 	if err != nil {
-		l.w.fail("the space of node %d: %v", l.n.id, err)
+		sp.world.fail("the space of node %d: %v", sp.node.id, err)
 	}
 }
 
 // decideSpace mirrors space.decide in package volumeserver.
-func (l *serverProcess) decideSpace() {
-	st := l.manual.Core.Status(l.n.clock())
-	if !st.Serving || l.w.cfg.Mutation == GrowOnFullDisk {
+func (sp *serverProcess) decideSpace() {
+	status := sp.raftStatus()
+	if !status.Serving || sp.world.cfg.Mutation == GrowOnFullDisk {
 		return
 	}
-	b := &l.diskShare.budget
-	*b = capacity.Decide(capacity.NodeSpace{Node: l.n.id, Space: l.diskShare.space}, sharedReplica{l}.Load().Footprint, &st).Budget
-	for _, n := range [...]*uint64{&b.Ceiling, &b.Brim, &b.Share, &b.LogEnd} {
-		*n = (*n + diskScale - 1) / diskScale
+
+	budget := &sp.diskShare.budget
+	own := capacity.NodeSpace{Node: sp.node.id, Space: sp.diskShare.space}
+	footprint := sharedReplica{sp}.Load().Footprint
+	*budget = capacity.Decide(own, footprint, &status).Budget
+
+	// Package capacity sees sizes that are diskScale times the actual ones.
+	for _, size := range [...]*uint64{&budget.Ceiling, &budget.Brim, &budget.Share, &budget.LogEnd} {
+		*size = (*size + diskScale - 1) / diskScale
 	}
 }
 
 // awaitSpace waits until the disk can hold the worst-case growth from the entries. On a real disk,
 // each write of an entry waits individually.
-func (l *serverProcess) awaitSpace(entries []raftpb.Entry) error {
-	d := l.n.shared
-	if d == nil {
+func (sp *serverProcess) awaitSpace(entries []raftpb.Entry) error {
+	disk := sp.node.shared
+	if disk == nil {
 		return nil
 	}
+
 	var bytes, files uint64
-	for _, e := range entries {
-		if len(e.Data) > simPage {
-			bytes += uint64(len(e.Data) + 2*simPage)
+	for _, entry := range entries {
+		if len(entry.Data) > simPage {
+			bytes += uint64(len(entry.Data) + 2*simPage)
 			files++
 		}
-		l.diskShare.account.Applied(len(e.Data)*diskScale, 0)
+		sp.diskShare.account.Applied(len(entry.Data)*diskScale, 0)
 	}
+
 	select {
-	case <-l.diskShare.account.Due:
-		l.after(0, l.watchSpace)
+	case <-sp.diskShare.account.Due:
+		sp.after(0, sp.watchSpace)
 	default:
 	}
-	for !d.room(bytes, files) {
-		if err := l.diskShare.waiter.HandleRefusal(errFull); err != nil {
+
+	for !disk.room(bytes, files) {
+		if err := sp.diskShare.waiter.HandleRefusal(errFull); err != nil {
 			return err
 		}
 	}
@@ -501,10 +550,12 @@ func (l *serverProcess) awaitSpace(entries []raftpb.Entry) error {
 // simPage is the unit of allocation.
 const simPage = 4096
 
+// room reports whether the disk has the given number of bytes and inodes free.
 func (d *sharedDisk) room(bytes, files uint64) bool {
 	if bytes == 0 && files == 0 {
 		return true
 	}
+
 	free, _, err := d.Space("/")
 	left, _ := d.capacity.MeasureInodes("")
 	return err == nil && free >= bytes && left >= files
@@ -518,23 +569,25 @@ type account struct {
 
 // measure records an object's current size.
 func (st *simStore) measure(id uint64) {
-	a := &st.account
-	if a.disk == nil {
+	usage := &st.account
+	if usage.disk == nil {
 		return
 	}
-	was, had := a.objects[id]
+
+	was, had := usage.objects[id]
 	now, has := st.Mem.ObjectBytes(id)
-	a.disk.Take(now - was)
+	usage.disk.Take(now - was)
 	switch {
 	case has && !had:
-		a.disk.objects++
+		usage.disk.objects++
 	case had && !has:
-		a.disk.objects--
+		usage.disk.objects--
 	}
+
 	if has {
-		a.objects[id] = now
+		usage.objects[id] = now
 	} else {
-		delete(a.objects, id)
+		delete(usage.objects, id)
 	}
 }
 
@@ -543,20 +596,25 @@ func (st *simStore) measureAll() {
 	if st.account.disk == nil {
 		return
 	}
+
 	ids := map[uint64]bool{}
 	for id := range st.account.objects {
 		ids[id] = true
 	}
-	_ = st.Mem.ListObjects(func(id uint64) bool { ids[id] = true; return true })
+	_ = st.Mem.ListObjects(func(id uint64) bool {
+		ids[id] = true
+		return true
+	})
+
 	for id := range ids {
 		st.measure(id)
 	}
 }
 
-func (st *simStore) share(d *sharedDisk) {
-	if d != nil {
-		st.account = account{disk: d, objects: map[uint64]int64{}}
+func (st *simStore) share(disk *sharedDisk) {
+	if disk != nil {
+		st.account = account{disk: disk, objects: map[uint64]int64{}}
 	}
 }
 
-func (l *serverProcess) checkpointed() uint64 { return sharedReplica{l}.Load().Checkpointed }
+func (sp *serverProcess) checkpointed() uint64 { return sharedReplica{sp}.Load().Checkpointed }

@@ -31,7 +31,8 @@ type Size struct {
 }
 
 func (s Size) String() string {
-	return fmt.Sprintf("%d faults, %d processes, %d events, %v", s.Faults, s.Processes, s.Events, s.Simulated.Round(time.Millisecond))
+	return fmt.Sprintf("%d faults, %d processes, %d events, %v",
+		s.Faults, s.Processes, s.Events, s.Simulated.Round(time.Millisecond))
 }
 
 // shrinker holds the smallest run found so far that fails like the original.
@@ -48,26 +49,39 @@ type shrinker struct {
 // nil if cfg does not fail.
 func Shrink(ctx context.Context, cfg Config) *Shrunk {
 	cfg.Log = nil
-	w := New(cfg)
-	if w.Run() == nil {
+	world := New(cfg)
+	if world.Run() == nil {
 		return nil
 	}
-	s := &shrinker{ctx: ctx, class: w.class, runs: 1}
-	before := w.size()
-	s.keep(w)
+
+	search := &shrinker{ctx: ctx, class: world.class, runs: 1}
+	before := world.size()
+	search.keep(world)
 	for more := true; more && ctx.Err() == nil; {
-		more = s.round()
+		more = search.round()
 	}
-	if len(s.best.Processes) == w.faults.clients()*slotCount {
-		s.best.Processes = nil
+	if len(search.best.Processes) == world.faults.clients()*slotCount {
+		search.best.Processes = nil
 	}
-	out := &Shrunk{Config: s.best, Err: s.world.err, Before: before, After: s.world.size(), Runs: s.runs}
-	out.Events = story(s.best)
+
+	out := &Shrunk{
+		Config: search.best,
+		Err:    search.world.err,
+		Before: before,
+		After:  search.world.size(),
+		Runs:   search.runs,
+	}
+	out.Events = story(search.best)
 	return out
 }
 
 func (w *World) size() Size {
-	return Size{Faults: len(w.strikes), Processes: len(w.processes()), Events: w.stats.Events, Simulated: time.Duration(w.now)}
+	return Size{
+		Faults:    len(w.strikes),
+		Processes: len(w.processes()),
+		Events:    w.stats.Events,
+		Simulated: time.Duration(w.now),
+	}
 }
 
 // processes returns the numbers of the enabled processes.
@@ -83,21 +97,23 @@ func (w *World) processes() []int {
 
 // keep records a failing run as the best so far. It makes the seed's choices explicit and drops
 // everything after the failure.
-func (s *shrinker) keep(w *World) {
-	cfg := w.cfg
-	if w.chaos {
-		cfg.Duration = min(cfg.Duration, time.Duration(w.now-w.began+msec))
+func (s *shrinker) keep(world *World) {
+	cfg := world.cfg
+	if world.chaos {
+		cfg.Duration = min(cfg.Duration, time.Duration(world.now-world.began+msec))
 	}
+
 	cfg.Only = []int{}
-	for _, f := range w.strikes {
-		cfg.Only = append(cfg.Only, f.Ordinal)
+	for _, strike := range world.strikes {
+		cfg.Only = append(cfg.Only, strike.Ordinal)
 	}
 	if cfg.Mutation.faults() != nil {
 		cfg.Faults = nil // follows from the mutation
 	}
-	cfg.Processes = w.processes()
+	cfg.Processes = world.processes()
+
 	s.best = cfg
-	s.world = w
+	s.world = world
 }
 
 // try keeps a smaller run if it fails in the same way after no more events.
@@ -105,13 +121,15 @@ func (s *shrinker) try(cfg Config) bool {
 	if s.ctx.Err() != nil {
 		return false
 	}
+
 	s.runs++
-	w := New(cfg)
-	w.limit = s.world.stats.Events
-	if w.Run() == nil || w.class != s.class {
+	world := New(cfg)
+	world.limit = s.world.stats.Events
+	if world.Run() == nil || world.class != s.class {
 		return false
 	}
-	s.keep(w)
+
+	s.keep(world)
 	return true
 }
 
@@ -133,11 +151,12 @@ func (s *shrinker) round() bool {
 func (s *shrinker) kinds() {
 	for _, name := range FaultNames() {
 		var without []int
-		for _, f := range s.world.strikes {
-			if f.Kind != name {
-				without = append(without, f.Ordinal)
+		for _, strike := range s.world.strikes {
+			if strike.Kind != name {
+				without = append(without, strike.Ordinal)
 			}
 		}
+
 		if len(without) < len(s.world.strikes) {
 			cfg := s.best
 			cfg.Only = append([]int{}, without...)
@@ -147,12 +166,12 @@ func (s *shrinker) kinds() {
 }
 
 // list tries removing elements from a list, first in halves and then in ever smaller parts.
-func (s *shrinker) list(of func(*Config) *[]int) {
-	for part := (len(*of(&s.best)) + 1) / 2; part > 0 && s.ctx.Err() == nil; part /= 2 {
-		for at := 0; at < len(*of(&s.best)); {
+func (s *shrinker) list(field func(*Config) *[]int) {
+	for part := (len(*field(&s.best)) + 1) / 2; part > 0 && s.ctx.Err() == nil; part /= 2 {
+		for at := 0; at < len(*field(&s.best)); {
 			cfg := s.best
-			all := *of(&cfg)
-			*of(&cfg) = slices.Concat([]int{}, all[:at], all[min(at+part, len(all)):])
+			all := *field(&cfg)
+			*field(&cfg) = slices.Concat([]int{}, all[:at], all[min(at+part, len(all)):])
 			if !s.try(cfg) {
 				at += part
 			}
@@ -161,14 +180,15 @@ func (s *shrinker) list(of func(*Config) *[]int) {
 }
 
 // number tries lowering a number below high by bisection. Zero means unlimited.
-func (s *shrinker) number(of func(*Config) *int, low, high int) {
-	if n := *of(&s.best); n != 0 {
+func (s *shrinker) number(field func(*Config) *int, low, high int) {
+	if n := *field(&s.best); n != 0 {
 		high = n
 	}
+
 	for low < high && s.ctx.Err() == nil {
 		cfg := s.best
 		middle := (low + high) / 2
-		*of(&cfg) = middle
+		*field(&cfg) = middle
 		if s.try(cfg) {
 			high = middle
 		} else {
@@ -196,8 +216,8 @@ func (s *shrinker) time() {
 // of its error without the numbers.
 func classOf(format string, args []any) string {
 	class := format
-	for _, a := range args {
-		if err, ok := a.(error); ok {
+	for _, arg := range args {
+		if err, ok := arg.(error); ok {
 			text, _, _ := strings.Cut(err.Error(), "\n")
 			class += "|" + strings.Map(func(r rune) rune {
 				if r >= '0' && r <= '9' {
@@ -218,15 +238,16 @@ const storyLines = 60
 func story(cfg Config) []string {
 	var log bytes.Buffer
 	cfg.Log = &log
-	w := New(cfg)
-	_ = w.Run()
-	if w.err == nil {
+	world := New(cfg)
+	_ = world.Run()
+	if world.err == nil {
 		return nil
 	}
+
 	var lines []string
 	for line := range strings.Lines(log.String()) {
 		line = strings.TrimRight(line, "\n")
-		if w.concerns(line) {
+		if world.concerns(line) {
 			lines = append(lines, line)
 		}
 	}
@@ -235,33 +256,47 @@ func story(cfg Config) []string {
 
 // concerns reports whether a log line relates to the failure.
 func (w *World) concerns(line string) bool {
+	// An event's line starts with its time in 12 columns, and a space.
 	if len(line) < 14 || (line[0] == ' ' && line[12] != ' ') {
 		return true // part of a history
 	}
+
 	what := line[13:]
-	name, args := what, []uint64(nil)
-	if at := strings.LastIndex(what, " ["); at > 0 {
-		name = what[:at]
-		for field := range strings.FieldsSeq(strings.Trim(what[at:], " []")) {
-			var n uint64
-			if _, err := fmt.Sscan(field, &n); err == nil {
-				args = append(args, n)
-			}
-		}
-	}
+	name, args := parseNote(what)
 	switch name {
 	case "send", "checkpoint":
 		return false
 	case "call", "reply":
 		return len(args) > 0 && w.names("client", args[0])
 	case "applied":
-		return len(args) > 1 && (w.names("index", args[1]) || w.names("entry", args[1]) || w.names("but", args[1]))
+		if len(args) < 2 {
+			return false
+		}
+		index := args[1]
+		return w.names("index", index) || w.names("entry", index) || w.names("but", index)
 	}
+
 	var client uint64 = math.MaxUint64
 	if n, _ := fmt.Sscanf(what, "client %d ", &client); n == 1 {
 		return w.names("client", client)
 	}
 	return true
+}
+
+// parseNote splits text that World.note has logged into the event's name and its numbers.
+func parseNote(text string) (name string, args []uint64) {
+	bracket := strings.LastIndex(text, " [")
+	if bracket <= 0 {
+		return text, nil
+	}
+
+	for field := range strings.FieldsSeq(strings.Trim(text[bracket:], " []")) {
+		var number uint64
+		if _, err := fmt.Sscan(field, &number); err == nil {
+			args = append(args, number)
+		}
+	}
+	return text[:bracket], args
 }
 
 // names reports whether the failure mentions the given item.

@@ -17,7 +17,7 @@ var errTransferCut = errors.New("sim: the snapshot's connection is gone")
 // fullCopy is a snapshot in transit between two processes. Sending and installing are coroutines,
 // so that both nodes keep applying entries, as they do in reality.
 type fullCopy struct {
-	w        *World
+	world    *World
 	from, to *serverProcess
 	work     core.SnapshotWork
 	begun    bool // the receiver's core has been notified
@@ -56,6 +56,7 @@ func (s smallFrames) WriteTo(w io.Writer) (int64, error) {
 	if _, err := s.Image.WriteTo(&whole); err != nil {
 		return 0, err
 	}
+
 	out := store.NewStreamWriter(w)
 	err := store.ReadStream(&whole, func(key, value []byte) error {
 		out.Add(key, value)
@@ -72,24 +73,23 @@ func (s smallFrames) WriteTo(w io.Writer) (int64, error) {
 const snapshotChunk = 1 << 10
 
 // sendSnapshot executes a SnapshotWork.
-func (l *serverProcess) sendSnapshot(work core.SnapshotWork) {
-	t := &fullCopy{w: l.w, from: l, work: work}
-	l.w.note("snapshot", l.n.id, work.To, work.Index)
-	l.stops = append(l.stops, t.fromEnded)
-	t.hop(func() { t.arriveOffer() })
+func (sp *serverProcess) sendSnapshot(work core.SnapshotWork) {
+	transfer := &fullCopy{world: sp.world, from: sp, work: work}
+	sp.world.note("snapshot", sp.node.id, work.To, work.Index)
+	sp.stops = append(sp.stops, transfer.fromEnded)
+	transfer.hop(func() { transfer.arriveOffer() })
 }
 
 // hop runs fn after one message delay if both ends are still running and connected.
-func (t *fullCopy) hop(fn func()) {
-	a := station(t.from.n.id)
-	b := station(t.work.To)
-	t.w.after(t.w.net.delay(a, b), func() {
-		if t.ended {
+func (fc *fullCopy) hop(fn func()) {
+	a := station(fc.from.node.id)
+	b := station(fc.work.To)
+	fc.world.after(fc.world.net.delay(a, b), func() {
+		if fc.ended {
 			return
 		}
-		net := &t.w.net
-		if net.blocked(a, b) || net.blocked(b, a) {
-			t.abort()
+		if fc.world.net.blockedEitherWay(a, b) {
+			fc.abort()
 			return
 		}
 		fn()
@@ -97,110 +97,127 @@ func (t *fullCopy) hop(fn func()) {
 }
 
 // arriveOffer starts the transfer on the receiver.
-func (t *fullCopy) arriveOffer() {
-	to := t.w.byID[t.work.To].up
+func (fc *fullCopy) arriveOffer() {
+	to := fc.world.byID[fc.work.To].up
 	if to == nil || to.failed != nil {
-		t.abort()
+		fc.abort()
 		return
 	}
-	t.to = to
-	to.stops = append(to.stops, t.toEnded)
+
+	fc.to = to
+	to.stops = append(to.stops, fc.toEnded)
 	to.run(func() {
-		if t.ended {
+		if fc.ended {
 			return // while the receiver was paused
 		}
 		to.turn(func(member *core.Core, now int64) {
-			if err := member.BeginInstall(now, t.from.n.id, t.work.Term, t.work.Index); err != nil {
-				t.failed(err)
-				t.w.after(0, t.abort)
+			if err := member.BeginInstall(now, fc.from.node.id, fc.work.Term, fc.work.Index); err != nil {
+				fc.failed(err)
+				fc.world.after(0, fc.abort)
 				return
 			}
-			t.begun = true
-			to.stopInstall = t.abort
-			to.waiters = append(to.waiters, func() bool {
-				if t.ended {
-					return true
-				}
-				if !member.Installable() {
-					return false
-				}
-				t.since = to.appliedIndex()
-				if to.volume != nil && t.w.cfg.Mutation != RestartSnapshot {
-					t.point = to.volume.ResumePoint()
-				}
-				t.hop(t.accepted)
-				return true
-			})
+
+			fc.begun = true
+			to.stopInstall = fc.abort
+			to.waiters = append(to.waiters, fc.acceptIfReady)
 		})
 	})
+}
+
+// acceptIfReady accepts the offer once the receiver can install a snapshot. It reports whether the
+// wait is over.
+func (fc *fullCopy) acceptIfReady() bool {
+	if fc.ended {
+		return true
+	}
+	if !fc.to.manual.Core.Installable() {
+		return false
+	}
+
+	fc.since = fc.to.appliedIndex()
+	if fc.to.volume != nil && fc.world.cfg.Mutation != RestartSnapshot {
+		fc.point = fc.to.volume.ResumePoint()
+	}
+	fc.hop(fc.accepted)
+	return true
 }
 
 // accepted makes the sender take the snapshot.
-func (t *fullCopy) accepted() {
-	t.from.run(func() {
-		if t.ended {
+func (fc *fullCopy) accepted() {
+	fc.from.run(func() {
+		if fc.ended {
 			return
 		}
-		index, err := t.capture()
+
+		index, err := fc.capture()
 		if err != nil {
-			t.failed(err)
-			t.abort()
+			fc.failed(err)
+			fc.abort()
 			return
 		}
-		t.from.waiters = append(t.from.waiters, func() bool {
-			if t.ended {
-				return true
-			}
-			member := t.from.manual.Core
-			if member.Status(t.from.n.clock()).Applied < index {
-				return false
-			}
-			meta, err := member.SnapshotMeta(index)
-			if err != nil {
-				t.failed(err)
-				t.w.after(0, t.abort)
-				return true
-			}
-			t.offer = meta
-			t.next, t.stopSend = iter.Pull(t.chunks())
-			t.w.after(0, func() { t.hop(t.install) })
-			return true
-		})
-		t.from.turn(func(*core.Core, int64) {})
+
+		fc.from.waiters = append(fc.from.waiters, func() bool { return fc.sendIfReady(index) })
+		fc.from.turn(func(*core.Core, int64) {})
 	})
 }
 
-// capture takes the snapshot and returns its index.
-func (t *fullCopy) capture() (uint64, error) {
-	if durable.IsWitness(t.work.To) {
-		t.snap = durable.SnapshotForWitness(t.work.Index)
-		return t.work.Index, nil
+// sendIfReady starts to send once the sender's core knows that the snapshot's index is applied. It
+// reports whether the wait is over.
+func (fc *fullCopy) sendIfReady(index uint64) bool {
+	if fc.ended {
+		return true
 	}
-	t.from.n.store.cutting = t.w.cfg.Mutation == CutSnapshot
-	defer func() { t.from.n.store.cutting = false }()
+	if fc.from.raftStatus().Applied < index {
+		return false
+	}
+
+	meta, err := fc.from.manual.Core.SnapshotMeta(index)
+	if err != nil {
+		fc.failed(err)
+		fc.world.after(0, fc.abort)
+		return true
+	}
+
+	fc.offer = meta
+	fc.next, fc.stopSend = iter.Pull(fc.chunks())
+	fc.world.after(0, func() { fc.hop(fc.install) })
+	return true
+}
+
+// capture takes the snapshot and returns its index.
+func (fc *fullCopy) capture() (uint64, error) {
+	if durable.IsWitness(fc.work.To) {
+		fc.snap = durable.SnapshotForWitness(fc.work.Index)
+		return fc.work.Index, nil
+	}
+
+	fc.from.node.store.cutting = fc.world.cfg.Mutation == CutSnapshot
+	defer func() { fc.from.node.store.cutting = false }()
+
 	var snap *volume.Image
 	var err error
-	if t.point != nil {
-		t.w.stats.Resumed++
-		snap, err = t.from.volume.ResumeImage(t.point)
+	if fc.point != nil {
+		fc.world.stats.Resumed++
+		snap, err = fc.from.volume.ResumeImage(fc.point)
 	} else {
-		snap, err = t.from.volume.Image(t.since)
+		snap, err = fc.from.volume.Image(fc.since)
 	}
 	if err != nil {
 		return 0, err
 	}
-	t.snap = smallFrames{snap}
+
+	fc.snap = smallFrames{snap}
 	return snap.Index, nil
 }
 
 // chunks streams the snapshot. The sender keeps applying entries between chunks.
-func (t *fullCopy) chunks() iter.Seq[[]byte] {
+func (fc *fullCopy) chunks() iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		w := &chunkWriter{yield: yield}
-		_, err := t.snap.WriteTo(w)
-		t.unread = err != nil
-		if t.unread {
-			t.failed(err)
+		_, err := fc.snap.WriteTo(w)
+		fc.unread = err != nil
+		if fc.unread {
+			fc.failed(err)
 		} else if len(w.buf) > 0 {
 			yield(w.buf)
 		}
@@ -224,163 +241,180 @@ func (c *chunkWriter) Write(p []byte) (int, error) {
 }
 
 // install starts the installation on the receiver.
-func (t *fullCopy) install() {
-	t.resume, t.stopTake = iter.Pull(func(yield func(struct{}) bool) {
-		defer t.to.catch()
-		defer t.to.waitIn(yield)()
-		whole := func() bool { return !t.cut }
-		meta, err := t.to.manual.Install(t.offer, t.since, &chunkReader{t: t, yield: yield}, whole)
+func (fc *fullCopy) install() {
+	fc.resume, fc.stopTake = iter.Pull(func(yield func(struct{}) bool) {
+		defer fc.to.catch()
+		end := fc.to.waitIn(yield)
+		defer end()
+
+		whole := func() bool { return !fc.cut }
+		meta, err := fc.to.manual.Install(fc.offer, fc.since, &chunkReader{transfer: fc, yield: yield}, whole)
 		if err != nil {
-			t.failed(err)
+			fc.failed(err)
 			return
 		}
-		t.meta = meta
+		fc.meta = meta
 	})
-	t.take()
+	fc.take()
 }
 
 // chunkReader is the receiver's input.
 type chunkReader struct {
-	t     *fullCopy
-	yield func(struct{}) bool
+	transfer *fullCopy
+	yield    func(struct{}) bool
 }
 
-func (r *chunkReader) Read(p []byte) (int, error) {
-	for len(r.t.buffer) == 0 {
+func (r *chunkReader) Read(buf []byte) (int, error) {
+	for len(r.transfer.buffer) == 0 {
 		switch {
-		case r.t.cut:
+		case r.transfer.cut:
 			return 0, errTransferCut
-		case r.t.whole:
+		case r.transfer.whole:
 			return 0, io.EOF
 		}
 		if !r.yield(struct{}{}) {
-			r.t.cut = true
+			r.transfer.cut = true
 		}
-		r.t.to.waitIn(r.yield)
+		r.transfer.to.waitIn(r.yield)
 	}
-	n := copy(p, r.t.buffer)
-	r.t.buffer = r.t.buffer[n:]
+
+	n := copy(buf, r.transfer.buffer)
+	r.transfer.buffer = r.transfer.buffer[n:]
 	return n, nil
 }
 
 // take lets the receiver install the data that has arrived, and requests more.
-func (t *fullCopy) take() {
-	t.to.onDisk(0, func() {
-		if t.ended {
+func (fc *fullCopy) take() {
+	fc.to.onDisk(0, func() {
+		if fc.ended {
 			return
 		}
-		if t.to.mustWaitFor(installer) {
-			t.hop(t.take)
+		if fc.to.mustWaitFor(installer) {
+			fc.hop(fc.take)
 			return
 		}
-		t.to.manual.Core.InstallProgressed(t.to.n.clock())
-		_, more := t.resume()
-		t.to.clearWorker()
+
+		fc.to.manual.Core.InstallProgressed(fc.to.node.clock())
+		_, more := fc.resume()
+		fc.to.clearWorker()
 		if more {
-			t.hop(t.sendChunk)
+			fc.hop(fc.sendChunk)
 			return
 		}
-		t.done(t.meta != nil)
+		fc.done(fc.meta != nil)
 	})
 }
 
 // sendChunk performs the sender's next step.
-func (t *fullCopy) sendChunk() {
-	t.from.onDisk(0, func() {
-		if t.ended {
+func (fc *fullCopy) sendChunk() {
+	fc.from.onDisk(0, func() {
+		if fc.ended {
 			return
 		}
-		chunk, more := t.next()
-		if t.unread {
-			t.abort()
+
+		chunk, more := fc.next()
+		if fc.unread {
+			fc.abort()
 			return
 		}
-		t.hop(func() {
-			if t.w.chaos && t.to.late.chance(t.w.faults.BreakSnapshots) {
-				t.interrupt()
+
+		fc.hop(func() {
+			if fc.world.chaos && fc.to.late.chance(fc.world.faults.BreakSnapshots) {
+				fc.interrupt()
 				return
 			}
-			t.buffer = append(t.buffer, chunk...)
-			t.whole = !more
-			t.take()
+
+			fc.buffer = append(fc.buffer, chunk...)
+			fc.whole = !more
+			fc.take()
 		})
 	})
 }
 
 // interrupt breaks the connection, and sometimes cuts the receiver's power too.
-func (t *fullCopy) interrupt() {
-	if n := t.to.n; n.rng.chance(0.3) {
-		n.crash()
-		t.w.after(n.rng.between(5*msec, 100*msec), n.start)
+func (fc *fullCopy) interrupt() {
+	if node := fc.to.node; node.rng.chance(0.3) {
+		node.crash()
+		fc.world.after(node.rng.between(5*msec, 100*msec), node.start)
 	}
-	t.abort()
+	fc.abort()
 }
 
 // failed logs why a transfer cannot continue.
-func (t *fullCopy) failed(err error) {
-	t.w.logf("snapshot from %d to %d: %v", t.from.n.id, t.work.To, err)
+func (fc *fullCopy) failed(err error) {
+	fc.world.logf("snapshot from %d to %d: %v", fc.from.node.id, fc.work.To, err)
 	if errors.Is(err, errMetaRot) {
-		t.w.checks.unsent = t.from
-		t.rotten = true
+		fc.world.checks.unsent = fc.from
+		fc.rotten = true
 	}
 }
 
 // abort ends a transfer that cannot continue.
-func (t *fullCopy) abort() { t.done(false) }
+func (fc *fullCopy) abort() { fc.done(false) }
 
 // done ends the transfer and notifies both cores.
-func (t *fullCopy) done(ok bool) {
-	if t.ended {
+func (fc *fullCopy) done(ok bool) {
+	if fc.ended {
 		return
 	}
-	t.ended = true
-	t.breakOff()
-	t.w.note("snapshot done", t.from.n.id, t.work.To, uint64(len(t.buffer)), boolean(ok))
+	fc.ended = true
+	fc.breakOff()
+
+	fc.world.note("snapshot done", fc.from.node.id, fc.work.To, uint64(len(fc.buffer)), boolean(ok))
 	if ok {
-		t.w.stats.Snapshots++
+		fc.world.stats.Snapshots++
 	}
-	t.tellReceiver()
-	if !t.from.ended {
-		from := t.from
-		from.after(t.w.net.delay(station(t.work.To), station(from.n.id)), func() {
-			from.turn(func(member *core.Core, now int64) {
-				if t.rotten {
-					member.SnapshotUnreadable(now, t.work.To)
-				}
-				member.SnapshotDone(now, t.work.To, ok)
-			})
-		})
-	}
+
+	fc.tellReceiver()
+	fc.tellSender(ok)
 }
 
-func (t *fullCopy) tellReceiver() {
-	if t.begun && !t.to.ended {
-		to, meta := t.to, t.meta
+func (fc *fullCopy) tellSender(ok bool) {
+	from := fc.from
+	if from.ended {
+		return
+	}
+
+	delay := fc.world.net.delay(station(fc.work.To), station(from.node.id))
+	from.after(delay, func() {
+		from.turn(func(member *core.Core, now int64) {
+			if fc.rotten {
+				member.SnapshotUnreadable(now, fc.work.To)
+			}
+			member.SnapshotDone(now, fc.work.To, ok)
+		})
+	})
+}
+
+func (fc *fullCopy) tellReceiver() {
+	if fc.begun && !fc.to.ended {
+		to := fc.to
+		meta := fc.meta
 		to.after(0, func() {
-			to.turn(func(_ *core.Core, now int64) { to.manual.EndInstall(now, t.from.n.id, meta) })
+			to.turn(func(_ *core.Core, now int64) { to.manual.EndInstall(now, fc.from.node.id, meta) })
 		})
 	}
 }
 
 // breakOff stops the coroutines.
-func (t *fullCopy) breakOff() {
-	if t.stopTake != nil {
-		t.cut = true
-		t.stopTake()
+func (fc *fullCopy) breakOff() {
+	if fc.stopTake != nil {
+		fc.cut = true
+		fc.stopTake()
 	}
-	if t.stopSend != nil {
-		t.stopSend()
+	if fc.stopSend != nil {
+		fc.stopSend()
 	}
-	if t.snap != nil {
-		_ = t.snap.Close()
+	if fc.snap != nil {
+		_ = fc.snap.Close()
 	}
 }
 
 // fromEnded handles the exit of the sender's process.
-func (t *fullCopy) fromEnded() { t.done(false) }
+func (fc *fullCopy) fromEnded() { fc.abort() }
 
 // toEnded handles the exit of the receiver's process and aborts its pending write.
-func (t *fullCopy) toEnded() { t.done(false) }
+func (fc *fullCopy) toEnded() { fc.abort() }
 
 func boolean(b bool) uint64 {
 	if b {

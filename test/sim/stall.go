@@ -7,46 +7,48 @@ package sim
 const hangPoll = 20 * msec
 
 // stall makes a disk hang or slow down, or makes a process pause repeatedly.
-func (f *fault) stall(n *node) {
-	w := f.w
-	d := f.rng.between(300*msec, 5*sec)
+func (f *fault) stall(node *simNode) {
+	world := f.world
+	duration := f.rng.between(300*msec, 5*sec)
 	switch f.kind {
 	case faultHang:
 		if f.rng.chance(0.2) {
-			d = 1000 * sec // permanently, until everything is healed
+			duration = 1000 * sec // permanently, until everything is healed
 		}
-		n.hungUntil = max(n.hungUntil, w.now+d)
+		node.hungUntil = max(node.hungUntil, world.now+duration)
 	case faultCrawl:
-		n.crawlUntil = max(n.crawlUntil, w.now+d)
+		node.crawlUntil = max(node.crawlUntil, world.now+duration)
 	case faultFlutter:
-		f.flutter(n, w.now+d)
+		f.flutter(node, world.now+duration)
 	}
 }
 
 // flutter pauses a process briefly and repeatedly until the given time.
-func (f *fault) flutter(n *node, until int64) {
-	w := f.w
-	if !w.chaos || w.now >= until {
+func (f *fault) flutter(node *simNode, until int64) {
+	world := f.world
+	if !world.chaos || world.now >= until {
 		return
 	}
-	n.pausedUntil = max(n.pausedUntil, w.now+f.rng.between(20*msec, 600*msec))
-	w.after(f.rng.between(50*msec, 900*msec), func() { f.flutter(n, until) })
+
+	node.pausedUntil = max(node.pausedUntil, world.now+f.rng.between(20*msec, 600*msec))
+	world.after(f.rng.between(50*msec, 900*msec), func() { f.flutter(node, until) })
 }
 
 // hangs reports whether the disk is hung.
-func (n *node) hangs() bool { return n.hungUntil > n.w.now }
+func (n *simNode) hangs() bool { return n.hungUntil > n.world.now }
 
 // onDisk runs fn in the process once the disk has completed work that takes d.
-func (l *serverProcess) onDisk(d int64, fn func()) {
-	if l.n.crawlUntil > l.w.now {
-		d += l.rng.between(20*msec, 300*msec)
+func (sp *serverProcess) onDisk(d int64, fn func()) {
+	if sp.node.crawlUntil > sp.world.now {
+		d += sp.rng.between(20*msec, 300*msec)
 	}
-	l.after(d, func() { l.whenMoving(fn) })
+	sp.after(d, func() { sp.whenMoving(fn) })
 }
 
-func (l *serverProcess) whenMoving(fn func()) {
-	if l.n.hangs() {
-		l.after(hangPoll, func() { l.whenMoving(fn) })
+// whenMoving runs fn as soon as the disk does not hang.
+func (sp *serverProcess) whenMoving(fn func()) {
+	if sp.node.hangs() {
+		sp.after(hangPoll, func() { sp.whenMoving(fn) })
 		return
 	}
 	fn()

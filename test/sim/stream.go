@@ -15,17 +15,18 @@ type stream struct{ *rand.Rand }
 
 // stream returns the random source derived from the given name, the numbers and the seed.
 func (w *World) stream(name string, numbers ...uint64) stream {
-	h := fnv.New64a()
-	io.WriteString(h, name)
-	var b [8]byte
-	for _, n := range numbers {
-		binary.BigEndian.PutUint64(b[:], n)
-		h.Write(b[:])
+	hash := fnv.New64a()
+	_, _ = io.WriteString(hash, name) // a hash cannot fail
+	var buf [8]byte
+	for _, number := range numbers {
+		binary.BigEndian.PutUint64(buf[:], number)
+		hash.Write(buf[:])
 	}
 	if w.number > 0 {
-		io.WriteString(h, fmt.Sprintf("volume %d", w.number))
+		fmt.Fprintf(hash, "volume %d", w.number)
 	}
-	return stream{rand.New(rand.NewPCG(w.cfg.Seed, h.Sum64()))}
+
+	return stream{rand.New(rand.NewPCG(w.cfg.Seed, hash.Sum64()))}
 }
 
 // between draws a duration.
@@ -33,3 +34,9 @@ func (s stream) between(lo, hi int64) int64 { return lo + s.Int64N(hi-lo+1) }
 
 // chance draws true with probability p.
 func (s stream) chance(p float64) bool { return p > 0 && s.Float64() < p }
+
+// pick draws one of the choices.
+func pick[T any](rng stream, choices ...T) T { return choices[rng.IntN(len(choices))] }
+
+// pickFile draws one of the files.
+func pickFile(rng stream, files []simFile) *simFile { return &files[rng.IntN(len(files))] }

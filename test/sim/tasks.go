@@ -18,7 +18,7 @@ const taskSpeed = 10
 // tasks runs blocking product code as coroutines of a process, one at a time and in the order of
 // the world's events. It implements heal.Scheduler.
 type tasks struct {
-	l       *serverProcess
+	server  *serverProcess
 	all     []*task
 	current *task
 }
@@ -40,20 +40,23 @@ func (ts *tasks) start(fn func()) {
 	t.next, t.stop = iter.Pull(func(yield func(struct{}) bool) {
 		defer func() {
 			if p := recover(); p != nil && p != errTaskStopped {
-				ts.l.fatal(fmt.Errorf("panic: %v\n%s", p, debug.Stack()))
+				ts.server.fatal(fmt.Errorf("panic: %v\n%s", p, debug.Stack()))
 			}
 		}()
 		t.yield = yield
 		fn()
 	})
+
 	ts.all = append(ts.all, t)
-	ts.l.after(0, func() { ts.resume(t) })
+	ts.server.after(0, func() { ts.resume(t) })
 }
 
+// resume runs a task until it waits or ends.
 func (ts *tasks) resume(t *task) {
-	if ts.l.failed != nil {
+	if ts.server.failed != nil {
 		return
 	}
+
 	ts.current = t
 	if _, waits := t.next(); !waits {
 		ts.all = slices.DeleteFunc(ts.all, func(o *task) bool { return o == t })
@@ -67,7 +70,7 @@ func (ts *tasks) poll() {
 	for _, t := range ts.all {
 		if t.ready != nil && t.ready() {
 			t.ready = nil
-			ts.l.after(0, func() { ts.resume(t) })
+			ts.server.after(0, func() { ts.resume(t) })
 		}
 	}
 }
@@ -81,25 +84,31 @@ func (ts *tasks) stop() {
 
 // until suspends the current task until a poll finds ready true.
 func (ts *tasks) until(ready func() bool) {
-	if t := ts.current; !ready() {
-		t.ready = ready
-		if !t.yield(struct{}{}) {
-			panic(errTaskStopped)
-		}
+	current := ts.current
+	if ready() {
+		return
+	}
+
+	current.ready = ready
+	if !current.yield(struct{}{}) {
+		panic(errTaskStopped)
 	}
 }
 
 // sleep suspends the current task until schedule calls back, or ctx is done.
 func (ts *tasks) sleep(ctx context.Context, schedule func(d int64, fn func()), d int64) {
 	over := false
-	schedule(d, func() { over = true; ts.poll() })
+	schedule(d, func() {
+		over = true
+		ts.poll()
+	})
 	ts.until(func() bool { return over || ctx.Err() != nil })
 }
 
-func (ts *tasks) Now() time.Time { return time.Unix(0, ts.l.n.clock()*taskSpeed) }
+func (ts *tasks) Now() time.Time { return time.Unix(0, ts.server.node.clock()*taskSpeed) }
 
 func (ts *tasks) Pause(ctx context.Context, d time.Duration) {
-	ts.sleep(ctx, ts.l.after, int64(d)/taskSpeed)
+	ts.sleep(ctx, ts.server.after, int64(d)/taskSpeed)
 }
 
 func (ts *tasks) Receive(ctx context.Context, c <-chan struct{}) bool {
@@ -118,7 +127,10 @@ func tryReceive(c <-chan struct{}) bool {
 
 func (ts *tasks) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	ts.l.after(int64(d)/taskSpeed, func() { cancel(); ts.poll() })
+	ts.server.after(int64(d)/taskSpeed, func() {
+		cancel()
+		ts.poll()
+	})
 	return ctx, cancel
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"holdfast/internal/volume"
-	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -31,42 +30,45 @@ const (
 // speaks40 reports whether a client that does not use NFSv3 uses NFSv4.0. The first one makes the
 // tree, and never does.
 func (w *World) speaks40(num int) bool {
-	switch m := w.cfg.Mutation; {
+	switch mutation := w.cfg.Mutation; {
 	case num == 0 || w.rack != nil:
 		return false
-	case m == ForgetXIDs || m == ForgetOwners:
+	case mutation == ForgetXIDs || mutation == ForgetOwners:
 		return true
-	case m != NoMutation:
+	case mutation != NoMutation:
 		return false
 	}
 	return w.stream("minor 0").chance(0.5) && w.stream("minor 0", uint64(num)).chance(0.6)
 }
 
 // setClientID establishes the client ID.
-func (ss *session) setClientID() {
-	c := newCompound().op(opSetClientID)
-	c.minorVersion(0)
-	c.Uint64(ss.verifier)
-	c.String(fmt.Sprintf("client %d", ss.c.num))
-	c.Uint32(0x40000000)
-	c.String("tcp")
-	c.String("0.0.0.0.0.0")
-	c.Uint32(0)
-	ss.c.send(rpc.ProgNFS, 4, 1, c.Bytes(), func(b []byte) {
-		r := parseResults(b)
-		if st := r.next(opSetClientID); st != stOK {
-			ss.retry("SETCLIENTID", st, ss.setClientID)
+func (ss *clientSession) setClientID() {
+	args := newCompound().op(opSetClientID)
+	args.minorVersion(0)
+	args.Uint64(ss.verifier)
+	args.String(fmt.Sprintf("client %d", ss.client.num))
+	args.Uint32(callbackProgram)
+	args.String("tcp")
+	args.String("0.0.0.0.0.0")
+	args.Uint32(0) // callback identifier
+
+	ss.client.sendCompound(args.Bytes(), func(data []byte) {
+		reply := parseResults(data)
+		if status := reply.next(opSetClientID); status != stOK {
+			ss.retry("SETCLIENTID", status, ss.setClientID)
 			return
 		}
-		ss.clientID = r.Uint64()
-		c := newCompound().op(opSetClientIDConfirm)
-		c.minorVersion(0)
-		c.Uint64(ss.clientID)
-		c.Uint64(r.Uint64())
-		began := ss.c.w.now
-		ss.c.send(rpc.ProgNFS, 4, 1, c.Bytes(), func(b []byte) {
-			if st := parseResults(b).next(opSetClientIDConfirm); st != stOK {
-				ss.retry("SETCLIENTID_CONFIRM", st, ss.setClientID) // the record may have expired
+
+		ss.clientID = reply.Uint64()
+		args := newCompound().op(opSetClientIDConfirm)
+		args.minorVersion(0)
+		args.Uint64(ss.clientID)
+		args.Uint64(reply.Uint64()) // the server's verifier
+
+		began := ss.client.world.now
+		ss.client.sendCompound(args.Bytes(), func(data []byte) {
+			if status := parseResults(data).next(opSetClientIDConfirm); status != stOK {
+				ss.retry("SETCLIENTID_CONFIRM", status, ss.setClientID) // the record may have expired
 				return
 			}
 			ss.established(fmt.Sprint(ss.clientID), began)
@@ -90,133 +92,152 @@ type request40 struct {
 }
 
 // call40 is inSession for NFSv4.0.
-func (p *process) call40(changes bool, build func(c *compound), done func(r *results)) {
-	w, ss := p.c.w, p.c.session
+func (p *clientProcess) call40(changes bool, build func(args *compound), done func(reply *results)) {
+	world := p.client.world
+	session := p.client.session
 	p.renew()
-	q := &request40{compound: newCompound(), generation: ss.generation}
-	q.client = p.c
-	q.minorVersion(0)
-	q.renews = w.now-ss.renewed > int64(w.cfg.Lease)*2/3
-	if q.renews {
-		q.op(opRenew).Uint64(ss.clientID)
+
+	req := &request40{compound: newCompound(), generation: session.generation}
+	req.client = p.client
+	req.minorVersion(0)
+	req.renews = world.now-session.renewed > int64(world.cfg.Lease)*2/3
+	if req.renews {
+		req.op(opRenew).Uint64(session.clientID)
 	}
-	build(q.compound)
-	p.number(q)
-	if changes && q.stateOp == 0 && w.chaos && w.faults.Weights[faultClientDrop] > 0 && p.rng.chance(0.05) {
-		p.c.doomed = p.c.xid + 1 // only the XID identifies its retransmission
+
+	build(req.compound)
+	p.number(req)
+
+	dropsReplies := world.chaos && world.faults.Weights[faultClientDrop] > 0
+	unsequenced := changes && req.stateOp == 0
+	if unsequenced && dropsReplies && p.rng.chance(0.05) {
+		p.client.doomedXID = p.client.xid + 1 // only the XID identifies its retransmission
 	}
-	p.exchange40(q, func(reply []byte, r *results) {
-		if r.last == stLost || len(q.advance) == 0 {
-			done(r)
+
+	p.exchange40(req, func(raw []byte, reply *results) {
+		if reply.last == stLost || len(req.advance) == 0 {
+			done(reply)
 			return
 		}
+
 		// An owner is recorded from its first successful OPEN on. A delayed request runs again.
-		if recorded := r.all == stOK || p.owners.confirmed != ""; recorded && p.rng.chance(0.1) && r.all != stDelay {
-			p.repeat40(q, reply, func() { p.confirm40(q, r, done) }, done)
+		recorded := reply.all == stOK || p.owners.confirmed != ""
+		if recorded && p.rng.chance(0.1) && reply.all != stDelay {
+			p.repeat40(req, raw, func() { p.confirm40(req, reply, done) }, done)
 		} else {
-			p.confirm40(q, r, done)
+			p.confirm40(req, reply, done)
 		}
 	})
 }
 
 // number fills in the sequence numbers, which the workload leaves zero.
-func (p *process) number(q *request40) {
+func (p *clientProcess) number(req *request40) {
 	use := func(seqid *uint32, at int) {
-		q.PutUint32(q.stateAt+at, *seqid)
-		q.advance = append(q.advance, seqid)
+		req.PutUint32(req.stateAt+at, *seqid)
+		req.advance = append(req.advance, seqid)
 	}
-	word := func(at int) uint32 { return binary.BigEndian.Uint32(q.Bytes()[q.stateAt+at:]) }
-	switch o := &p.owners; q.stateOp {
+	word := func(at int) uint32 { return binary.BigEndian.Uint32(req.Bytes()[req.stateAt+at:]) }
+
+	owners := &p.owners
+	switch req.stateOp {
 	case opOpen:
-		q.PutUint32(q.stateAt+4, word(4)&3) // there are no wishes about delegations
-		use(&o.open, 0)
+		// NFSv4.0 has no wishes about delegations.
+		const accessAt = 4
+		req.PutUint32(req.stateAt+accessAt, word(accessAt)&shareBoth)
+		use(&owners.open, 0)
 	case opClose:
-		use(&o.open, 0)
+		use(&owners.open, 0)
 	case opOpenConfirm:
-		use(&o.open, stateIDBytes)
+		use(&owners.open, stateIDBytes)
 	case opLockU:
-		use(&o.lock, unlockSeqAt)
+		use(&owners.lock, unlockSeqAt)
 	case opLock:
 		if newOwner := word(lockerAt) != 0; newOwner {
-			use(&o.open, lockerAt+4)
-			use(&o.lock, lockerAt+8+stateIDBytes)
+			use(&owners.open, lockerAt+4)
+			use(&owners.lock, lockerAt+8+stateIDBytes)
 		} else {
-			use(&o.lock, lockerAt+4+stateIDBytes)
+			use(&owners.lock, lockerAt+4+stateIDBytes)
 		}
 	}
 }
 
 // exchange40 sends a request until it has been executed or the client ID is lost.
-func (p *process) exchange40(q *request40, done func(reply []byte, r *results)) {
-	w, ss := p.c.w, p.c.session
-	began := w.now
-	ss.send40(q, func(b []byte) {
-		r := parseResults(b)
-		answered := r.left
+func (p *clientProcess) exchange40(req *request40, done func(raw []byte, reply *results)) {
+	world := p.client.world
+	session := p.client.session
+	began := world.now
+	session.send40(req, func(raw []byte) {
+		reply := parseResults(raw)
+		answered := reply.left
 		switch {
-		case q.generation != ss.generation:
-			r = &results{last: stLost}
-		case r.all == stExpired:
-			ss.lost(q.generation, r.all)
-			r = &results{last: stLost}
-		case r.all == stDelay && answered == 1:
-			w.after(20*msec, func() { p.exchange40(q, done) })
+		case req.generation != session.generation:
+			reply = &results{last: stLost}
+		case reply.all == stExpired:
+			session.lost(req.generation, reply.all)
+			reply = &results{last: stLost}
+		case reply.all == stDelay && answered == 1:
+			world.after(20*msec, func() { p.exchange40(req, done) })
 			return
-		case q.renews:
-			r.next(opRenew)
+		case req.renews:
+			reply.next(opRenew)
 		}
-		reached := r.last != stLost && q.stateOp != 0 && answered >= int(q.stateIndex)
-		if reached || (q.renews && r.last == stOK) {
-			ss.renewed = max(ss.renewed, began)
+
+		// Sequence numbers advance only if the server got as far as the operation that has them.
+		reached := reply.last != stLost && req.stateOp != 0 && answered >= int(req.stateIndex)
+		if reached || (req.renews && reply.last == stOK) {
+			session.renewed = max(session.renewed, began)
 		}
+
 		if !reached {
-			q.advance = nil
+			req.advance = nil
 		}
-		for _, seqid := range q.advance {
+		for _, seqid := range req.advance {
 			*seqid++ // the errors that would not advance it fail the run
 		}
-		done(b, r)
+		done(raw, reply)
 	})
 }
 
 // send40 sends a request. The end of a lease frees the removed files that the client had open, and
 // PUTFH then fails before any operation can report the expiry. So a client whose lease may have
 // ended follows NFS4ERR_STALE with RENEW, and takes that reply instead if it reports the expiry.
-func (ss *session) send40(q *request40, done func(reply []byte)) {
-	w := ss.c.w
-	ss.c.send(rpc.ProgNFS, 4, 1, q.Bytes(), func(reply []byte) {
-		if parseResults(reply).all != stStale || w.now-ss.renewed < int64(w.cfg.Lease) {
-			done(reply)
+func (ss *clientSession) send40(req *request40, done func(reply []byte)) {
+	ss.client.sendCompound(req.Bytes(), func(raw []byte) {
+		if parseResults(raw).all != stStale || ss.withinLease() {
+			done(raw)
 			return
 		}
-		c := newCompound().op(opRenew)
-		c.minorVersion(0)
-		c.Uint64(ss.clientID)
-		ss.c.send(rpc.ProgNFS, 4, 1, c.Bytes(), func(renewal []byte) {
+
+		args := newCompound().op(opRenew)
+		args.minorVersion(0)
+		args.Uint64(ss.clientID)
+		ss.client.sendCompound(args.Bytes(), func(renewal []byte) {
 			if parseResults(renewal).all == stExpired {
-				reply = renewal
+				raw = renewal
 			}
-			done(reply)
+			done(raw)
 		})
 	})
 }
 
 // repeat40 sends an owner's last request again under a new XID, perhaps to another leader. The
 // owner's record must supply the same reply.
-func (p *process) repeat40(q *request40, first []byte, then func(), lost func(r *results)) {
-	w := p.c.w
-	again := *q
+func (p *clientProcess) repeat40(req *request40, first []byte, then func(), lost func(reply *results)) {
+	world := p.client.world
+	again := *req
 	again.advance = nil
-	w.after(p.rng.Int64N(200*msec), func() {
-		p.exchange40(&again, func(second []byte, r *results) {
-			w.stats.Repeated++
+
+	world.after(p.rng.Int64N(200*msec), func() {
+		p.exchange40(&again, func(second []byte, reply *results) {
+			world.stats.Repeated++
 			switch {
-			case r.last == stLost:
-				lost(r)
-			case bytes.Equal(first, second), r.all == stStale: // a CLOSE may free its file
+			case reply.last == stLost:
+				lost(reply)
+			case bytes.Equal(first, second) || reply.all == stStale: // a CLOSE may free its file
 				then()
 			default:
-				w.fail("client %d: operation %d gets another reply when it is repeated:\n%x\n%x", p.c.num, q.stateOp, first, second)
+				world.fail("client %d: operation %d gets another reply when it is repeated:\n%x\n%x",
+					p.client.num, req.stateOp, first, second)
 			}
 		})
 	})
@@ -224,33 +245,37 @@ func (p *process) repeat40(q *request40, first []byte, then func(), lost func(r 
 
 // confirm40 sends OPEN_CONFIRM if the reply to an OPEN asks for it, and puts the confirmed stateid
 // into that reply.
-func (p *process) confirm40(q *request40, r *results, done func(r *results)) {
-	if q.stateOp != opOpen || r.all != stOK {
-		done(r)
+func (p *clientProcess) confirm40(req *request40, reply *results, done func(reply *results)) {
+	if req.stateOp != opOpen || reply.all != stOK {
+		done(reply)
 		return
 	}
-	ahead := results{Decoder: xdr.NewDecoder(r.Rest()), left: r.left}
+
+	// A second decoder leaves the reply unread for done.
+	ahead := results{Decoder: xdr.NewDecoder(reply.Rest()), left: reply.left}
 	ahead.next(opPutFH)
-	result := ahead.Rest()[8:]
+	result := ahead.Rest()[8:] // after the operation's number and status
 	if binary.BigEndian.Uint32(result[openFlagsAt:])&openNeedsConfirm == 0 {
-		done(r)
+		done(reply)
 		return
 	}
-	id, fh := ahead.openResult(), ahead.getFH()
-	p.stateful(true, func(c *compound) {
-		c.putFH(fh).op(opOpenConfirm)
-		c.Fixed([]byte(id))
-		c.Uint32(0)
+
+	id := ahead.openResult()
+	fh := ahead.getFH()
+	p.stateful(cacheReply, func(args *compound) {
+		args.putFH(fh).op(opOpenConfirm)
+		args.Fixed([]byte(id))
+		args.Uint32(0) // seqid
 	}, func(confirmed *results) {
-		switch st := confirmed.skip(opPutFH, opOpenConfirm); st {
+		switch status := confirmed.skip(opPutFH, opOpenConfirm); status {
 		case stOK:
 			p.owners.confirmed = string(confirmed.Fixed(stateIDBytes))
-			r.Decoder = xdr.NewDecoder(bytes.Replace(r.Rest(), []byte(id), []byte(p.owners.confirmed), 1))
-			done(r)
+			reply.Decoder = xdr.NewDecoder(bytes.Replace(reply.Rest(), []byte(id), []byte(p.owners.confirmed), 1))
+			done(reply)
 		case stLost:
 			done(confirmed)
 		default:
-			p.unexpected("OPEN_CONFIRM", st)
+			p.unexpected("OPEN_CONFIRM", status)
 		}
 	})
 }

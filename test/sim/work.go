@@ -12,28 +12,33 @@ import (
 
 // writeNext mirrors the replica's append worker. All queued work goes into one write, which takes
 // simulated time.
-func (l *serverProcess) writeNext() {
-	if len(l.writing) > 0 || len(l.appends) == 0 {
+func (sp *serverProcess) writeNext() {
+	if len(sp.writing) > 0 || len(sp.appends) == 0 {
 		return
 	}
-	l.writing = l.appends
-	l.appends = nil
-	d := l.rng.between(40*usec, 600*usec)
-	if l.n.slowDisk > 0 {
-		d += l.rng.Int64N(l.n.slowDisk)
+
+	sp.writing = sp.appends
+	sp.appends = nil
+
+	delay := sp.rng.between(40*usec, 600*usec)
+	if sp.node.slowDisk > 0 {
+		delay += sp.rng.Int64N(sp.node.slowDisk)
 	}
-	l.onDisk(d, func() {
-		if l.failed != nil {
+
+	sp.onDisk(delay, func() {
+		if sp.failed != nil {
 			return
 		}
-		works := l.writing
-		l.runDiskWork(func() error { return l.store(works) }, func(err error) {
+
+		works := sp.writing
+		sp.runDiskWork(func() error { return sp.store(works) }, func(err error) {
 			if err != nil {
-				l.fatal(err)
+				sp.fatal(err)
 				return
 			}
-			l.writing = nil
-			l.turn(func(member *core.Core, now int64) {
+
+			sp.writing = nil
+			sp.turn(func(member *core.Core, now int64) {
 				for i := range works {
 					member.AppendDone(now, &works[i])
 				}
@@ -42,95 +47,105 @@ func (l *serverProcess) writeNext() {
 	})
 }
 
-func (l *serverProcess) store(works []core.AppendWork) (err error) {
-	defer l.catch()
-	if i := slices.IndexFunc(works, func(w core.AppendWork) bool { return len(w.Entries) > 0 }); i >= 0 {
-		l.proven = works[i].Entries[0].Index - 1
+// store writes to the log, and records where the write begins; see provenPacks.
+func (sp *serverProcess) store(works []core.AppendWork) (err error) {
+	defer sp.catch()
+
+	hasEntries := func(work core.AppendWork) bool { return len(work.Entries) > 0 }
+	if i := slices.IndexFunc(works, hasEntries); i >= 0 {
+		sp.proven = works[i].Entries[0].Index - 1
 	}
-	return l.manual.Append(works)
+	return sp.manual.Append(works)
 }
 
 // applyNext mirrors the replica's apply worker.
-func (l *serverProcess) applyNext() {
-	if l.applying || len(l.applies) == 0 {
+func (sp *serverProcess) applyNext() {
+	if sp.applying || len(sp.applies) == 0 {
 		return
 	}
-	l.applying = true
-	d := l.rng.between(5*usec, 200*usec)
-	if l.rng.chance(l.w.faults.SlowApply) {
-		d += l.rng.Int64N(100 * msec)
+	sp.applying = true
+
+	delay := sp.rng.between(5*usec, 200*usec)
+	if sp.rng.chance(sp.world.faults.SlowApply) {
+		delay += sp.rng.Int64N(100 * msec)
 	}
-	l.onDisk(d, func() {
-		if l.failed != nil {
+
+	sp.onDisk(delay, func() {
+		if sp.failed != nil {
 			return
 		}
-		work := l.applies[0]
-		l.applies = slices.Delete(l.applies, 0, 1)
-		l.runDiskWork(func() error { return l.apply(work.Entries) }, func(err error) {
-			l.applying = false
+
+		work := sp.applies[0]
+		sp.applies = slices.Delete(sp.applies, 0, 1)
+		sp.runDiskWork(func() error { return sp.apply(work.Entries) }, func(err error) {
+			sp.applying = false
 			if err != nil {
-				l.fatal(err)
+				sp.fatal(err)
 				return
 			}
-			l.turn(func(member *core.Core, now int64) { member.ApplyDone(now, &work) })
+			sp.turn(func(member *core.Core, now int64) { member.ApplyDone(now, &work) })
 		})
 	})
 }
 
-func (l *serverProcess) apply(entries []raftpb.Entry) (err error) {
-	defer l.catch()
-	if err := l.awaitSpace(entries); err != nil {
+func (sp *serverProcess) apply(entries []raftpb.Entry) (err error) {
+	defer sp.catch()
+	if err := sp.awaitSpace(entries); err != nil {
 		return err
 	}
-	return l.manual.Apply(entries)
+	return sp.manual.Apply(entries)
 }
 
 // applied is called with each applied entry and its reply.
-func (l *serverProcess) applied(index uint64, entry, reply []byte, more bool) {
-	l.w.oracle.applied(l, index, entry, reply)
-	l.serve.applying = index
-	l.gate.Applied(entry, reply, more)
-	l.serve.applying = 0
-	l.recall(false)
+func (sp *serverProcess) applied(index uint64, entry, reply []byte, more bool) {
+	sp.world.oracle.applied(sp, index, entry, reply)
+
+	sp.serve.applying = index
+	sp.gate.Applied(entry, reply, more)
+	sp.serve.applying = 0
+
+	sp.recall(false /* again */)
 	if volume.EntryKind(entry[0]) == volume.EntryLoss {
-		l.checkUndamaged()
+		sp.checkUndamaged()
 	}
 	if isMark(entry) {
-		l.digestMark(index)
+		sp.digestMark(index)
 	}
 }
 
 // checkpoint mirrors the replica's checkpoint worker.
-func (l *serverProcess) checkpoint() {
-	d := l.rng.between(200*msec, 2*sec)
-	if l.w.faults.EagerCheckpoints {
-		d /= 10
+func (sp *serverProcess) checkpoint() {
+	delay := sp.rng.between(200*msec, 2*sec)
+	if sp.world.faults.EagerCheckpoints {
+		delay /= 10
 	}
-	l.after(d, l.checkpoint)
-	l.checkpointNow()
+	sp.after(delay, sp.checkpoint)
+	sp.checkpointNow()
 }
 
-func (l *serverProcess) checkpointNow() {
-	if l.failed != nil || l.n.hangs() || l.installing() || l.manual.Core.Status(l.n.clock()).Role == core.RoleBlank {
+// checkpointNow starts a checkpoint if the replica is able to and none is in progress.
+func (sp *serverProcess) checkpointNow() {
+	if sp.failed != nil || sp.node.hangs() || sp.installing() {
 		return
 	}
-	if l.diskShare.checkpointing {
+	if sp.raftStatus().Role == core.RoleBlank || sp.diskShare.checkpointing {
 		return
 	}
-	l.w.note("checkpoint", l.n.id)
-	l.diskShare.checkpointing = true
-	was := l.checkpointed()
-	l.runDiskWork(func() (err error) {
-		defer l.catch()
-		return l.manual.Checkpoint(context.Background(), l.n.clock())
+
+	sp.world.note("checkpoint", sp.node.id)
+	sp.diskShare.checkpointing = true
+	was := sp.checkpointed()
+	sp.runDiskWork(func() (err error) {
+		defer sp.catch()
+		return sp.manual.Checkpoint(context.Background(), sp.node.clock())
 	}, func(err error) {
-		l.diskShare.checkpointing = false
+		sp.diskShare.checkpointing = false
 		if err != nil {
-			l.fatal(err)
-		} else if l.n.shared != nil && l.checkpointed() != was {
-			l.after(msec, l.watchSpace)
+			sp.fatal(err)
+		} else if sp.node.shared != nil && sp.checkpointed() != was {
+			sp.after(msec, sp.watchSpace)
 		}
 	})
 }
 
-func (l *serverProcess) installing() bool { return l.manual.Core.Status(l.n.clock()).Installing }
+func (sp *serverProcess) installing() bool { return sp.manual.Core.Status(sp.node.clock()).Installing }

@@ -12,7 +12,7 @@ import (
 // The export holds files of blocks, where each block is a register that is written and read whole.
 // It also holds files that are truncated (see cuts), counters that are incremented under a lock,
 // and directories, which form namespaces in pairs.
-type file struct {
+type simFile struct {
 	name       string
 	fh         string
 	blockBytes int
@@ -21,7 +21,7 @@ type file struct {
 
 // layout lists the files that setup creates. Some are small enough for the volume to store inline
 // with the metadata, and others have blocks that are not page aligned.
-var layout = []file{
+var layout = []simFile{
 	{name: "small", blockBytes: 40, blocks: 2},
 	{name: "large", blockBytes: 5000, blocks: 3},
 	{name: "growing", blockBytes: 1500, blocks: 5},
@@ -42,107 +42,124 @@ const (
 // tree holds the files created from the layout.
 type tree struct {
 	root     string
-	files    []file
-	cuts     []file
-	counters []file
-	heap     file // see pile
+	files    []simFile
+	cuts     []simFile
+	counters []simFile
+	heap     simFile // see pile
 	journal  journal
-	shared   []file
+	shared   []simFile
 	dirs     [spaces * spaceDirs]string
 }
 
 // contentOf returns a block's content for a value. Every byte depends on the value, so that a mix
 // of two values is detected. The value 0 is a block that was never written.
 func contentOf(value uint64, size int) []byte {
-	b := make([]byte, size)
+	data := make([]byte, size)
 	if value == 0 {
-		return b
+		return data
 	}
-	binary.BigEndian.PutUint64(b, value)
-	x := value
+
+	binary.BigEndian.PutUint64(data, value)
+
+	// The rest comes from a linear congruential generator.
+	state := value
 	for i := 8; i < size; i++ {
-		x = x*6364136223846793005 + 1442695040888963407
-		b[i] = byte(x >> 56)
+		state = state*6364136223846793005 + 1442695040888963407
+		data[i] = byte(state >> 56)
 	}
-	return b
+	return data
 }
 
 // valueOf is the inverse of contentOf. A block is short if the file ends in it.
-func valueOf(b []byte, size int) (uint64, bool) {
+func valueOf(data []byte, size int) (uint64, bool) {
 	whole := make([]byte, size)
-	copy(whole, b)
-	v := binary.BigEndian.Uint64(whole)
-	return v, string(contentOf(v, size)) == string(whole)
+	copy(whole, data)
+	value := binary.BigEndian.Uint64(whole)
+	return value, string(contentOf(value, size)) == string(whole)
 }
 
 // setup creates the tree as the first client, before any faults.
 type setup struct {
-	w    *World
-	p    *process
-	done bool
+	world   *World
+	process *clientProcess
+	done    bool
 }
 
-func newSetup(w *World) *setup {
-	for i := range w.faults.clients() {
-		c := newClient(w, i, i%3 == 2)
-		w.clients = append(w.clients, c)
-		c.session = &session{c: c, verifier: c.rng.Uint64()}
+func newSetup(world *World) *setup {
+	for i := range world.faults.clients() {
+		v3 := i%3 == 2
+		client := newClient(world, i, v3)
+		world.clients = append(world.clients, client)
+		client.session = &clientSession{client: client, verifier: client.rng.Uint64()}
 	}
-	st := &setup{w: w}
-	w.oracle.tree = &tree{files: slices.Clone(layout), cuts: slices.Clone(cuts), heap: file{name: "heap"}, shared: slices.Clone(shared)}
-	w.oracle.tree.journal.name = "journal"
+
+	initial := &setup{world: world}
+	world.oracle.tree = &tree{
+		files:  slices.Clone(layout),
+		cuts:   slices.Clone(cuts),
+		heap:   simFile{name: "heap"},
+		shared: slices.Clone(shared),
+	}
+	world.oracle.tree.journal.name = "journal"
 	for i := range counters {
-		w.oracle.tree.counters = append(w.oracle.tree.counters, file{name: fmt.Sprintf("counter%d", i)})
+		world.oracle.tree.counters = append(world.oracle.tree.counters, simFile{name: fmt.Sprintf("counter%d", i)})
 	}
-	st.p = w.clients[0].process(0)
-	w.oracle.setup = st.p
-	if w.inherits {
-		st.copyFrom(w.oracle.tree.regular())
+
+	initial.process = world.clients[0].process(0)
+	world.oracle.setup = initial.process
+	if world.inherits {
+		initial.copyFrom(world.oracle.tree.regular())
 	} else {
-		w.after(500*msec, st.root)
+		world.after(500*msec, initial.root)
 	}
-	return st
+	return initial
 }
 
-func (st *setup) ready() bool { return st.done && st.w.clientsIdle() }
+func (st *setup) ready() bool { return st.done && st.world.clientsIdle() }
 
+// root looks up the export's handle, and continues with make.
 func (st *setup) root() {
-	var fh string
-	st.p.compound(false, func(c *compound) {
-		if st.w.exportIsRoot() {
-			c.op(opPutRootFH).op(opGetFH)
+	st.process.compound(noCache, func(args *compound) {
+		if st.world.exportIsRoot() {
+			args.op(opPutRootFH).op(opGetFH)
 		} else {
-			c.op(opPutRootFH).named(opLookup, exportPath[1:]).op(opGetFH)
+			args.op(opPutRootFH).named(opLookup, exportPath[1:]).op(opGetFH)
 		}
-	}, func(r *results) {
-		r.skip(opPutRootFH)
-		if !st.w.exportIsRoot() {
-			r.skip(opLookup)
+	}, func(reply *results) {
+		reply.skip(opPutRootFH)
+		if !st.world.exportIsRoot() {
+			reply.skip(opLookup)
 		}
-		fh = r.getFH()
-		if r.check() != stOK {
-			st.w.after(100*msec, st.root) // the exports do not exist yet
+
+		fh := reply.getFH()
+		if reply.check() != stOK {
+			st.world.after(100*msec, st.root) // the exports do not exist yet
 			return
 		}
-		t := st.w.oracle.tree
-		t.root = fh
+
+		tree := st.world.oracle.tree
+		tree.root = fh
 		st.make(0)
 	})
 }
 
 // regular returns the regular files, in the order in which they are created.
-func (t *tree) regular() []*file {
-	return append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), spares("before"), pointers(t.shared), spares("after")), &t.heap, &t.journal.file)
+func (t *tree) regular() []*simFile {
+	return slices.Concat(
+		pointers(t.files), pointers(t.cuts), pointers(t.counters),
+		spares("before"), pointers(t.shared), spares("after"),
+		[]*simFile{&t.heap, &t.journal.simFile},
+	)
 }
 
-// make creates item i of the tree.
+// make creates the items of the tree from item i on: first the regular files, then the directories.
 func (st *setup) make(i int) {
-	t := st.w.oracle.tree
-	all := t.regular()
+	tree := st.world.oracle.tree
+	all := tree.regular()
 	if i < len(all) {
-		st.p.create(t.root, all[i].name, func(s status, fh string) {
-			if s != stOK {
-				st.w.fail("setup: create %s: status %d", all[i].name, s)
+		st.process.create(tree.root, all[i].name, func(status nfsStatus, fh string) {
+			if status != stOK {
+				st.world.fail("setup: create %s: status %d", all[i].name, status)
 				return
 			}
 			all[i].fh = fh
@@ -150,38 +167,39 @@ func (st *setup) make(i int) {
 		})
 		return
 	}
-	d := i - len(all)
-	if d == len(t.dirs) {
+
+	dir := i - len(all)
+	if dir == len(tree.dirs) {
 		st.done = true
 		return
 	}
-	st.p.compound(true, func(c *compound) {
-		c.putFH(t.root).op(opCreate)
-		c.Uint32(2) // NF4DIR
-		c.String(fmt.Sprintf("dir%d", d))
-		c.attrMode(0o777)
-		c.op(opGetFH)
-	}, func(r *results) {
-		r.next(opPutFH)
-		if r.next(opCreate) == stOK {
-			r.changeInfo()
-			for range r.Count(8, 4) {
-				r.Uint32()
-			}
+
+	st.process.compound(cacheReply, func(args *compound) {
+		args.putFH(tree.root).op(opCreate)
+		args.Uint32(2) // NF4DIR
+		args.String(fmt.Sprintf("dir%d", dir))
+		args.attrMode(0o777)
+		args.op(opGetFH)
+	}, func(reply *results) {
+		reply.next(opPutFH)
+		if reply.next(opCreate) == stOK {
+			reply.changeInfo()
+			reply.skipBitmap()
 		}
-		t.dirs[d] = r.getFH()
-		if s := r.check(); s != stOK {
-			st.w.fail("setup: create dir%d: status %d", d, s)
+
+		tree.dirs[dir] = reply.getFH()
+		if status := reply.check(); status != stOK {
+			st.world.fail("setup: create dir%d: status %d", dir, status)
 			return
 		}
 		st.make(i + 1)
 	})
 }
 
-func pointers(f []file) []*file {
-	var all []*file
-	for i := range f {
-		all = append(all, &f[i])
+func pointers(files []simFile) []*simFile {
+	var all []*simFile
+	for i := range files {
+		all = append(all, &files[i])
 	}
 	return all
 }
@@ -189,10 +207,17 @@ func pointers(f []file) []*file {
 func (f *Faults) clients() int { return 5 }
 
 // process returns a new process of the client.
-func (c *client) process(slot int) *process {
-	p := &process{c: c, num: slot, slot: uint32(slot), id: c.num*slotCount + slot, opens: map[string]string{}, locks: map[string]string{}}
-	p.rng = c.w.stream("process", uint64(p.id), 0)
-	return p
+func (c *simClient) process(slot int) *clientProcess {
+	process := &clientProcess{
+		client: c,
+		num:    slot,
+		slot:   uint32(slot),
+		id:     c.num*slotCount + slot,
+		opens:  map[string]string{},
+		locks:  map[string]string{},
+	}
+	process.rng = c.world.stream("process", uint64(process.id), 0)
+	return process
 }
 
 // startClients starts the client processes.
@@ -201,18 +226,20 @@ func (w *World) startClients() {
 		w.startHoarders()
 		return
 	}
-	for _, c := range w.clients {
+
+	for _, client := range w.clients {
 		for slot := range slotCount {
-			p := w.oracle.setup // continues in its slot
-			if c.num > 0 || slot > 0 {
-				p = c.process(slot)
+			process := w.oracle.setup // continues in its slot
+			if client.num > 0 || slot > 0 {
+				process = client.process(slot)
 			}
-			if w.inherits && p.id == holderID {
-				p.c.busy++
-				p.reclaim(p.think)
-			} else if w.cfg.works(p.id) {
-				p.c.busy++
-				p.think()
+
+			if w.inherits && process.id == holderID {
+				process.client.busy++
+				process.reclaim(process.think)
+			} else if w.cfg.works(process.id) {
+				process.client.busy++
+				process.think()
 			}
 		}
 	}
@@ -220,8 +247,8 @@ func (w *World) startClients() {
 
 // clientsIdle reports whether no call is in flight and no process is busy.
 func (w *World) clientsIdle() bool {
-	for _, c := range w.clients {
-		if len(c.calls) > 0 || c.busy > 0 || c.session.making {
+	for _, client := range w.clients {
+		if len(client.calls) > 0 || client.busy > 0 || client.session.making {
 			return false
 		}
 	}
@@ -229,96 +256,111 @@ func (w *World) clientsIdle() bool {
 }
 
 // think pauses the process before its next operation.
-func (p *process) think() {
-	w := p.c.w
-	if limit := w.cfg.Operations; !w.working || (limit > 0 && p.operations == limit) {
-		p.c.busy--
+func (p *clientProcess) think() {
+	world := p.client.world
+	atLimit := world.cfg.Operations > 0 && p.operations == world.cfg.Operations
+	if !world.working || atLimit {
+		p.client.busy--
 		return
 	}
+
 	p.operations++
-	p.rng = w.stream("process", uint64(p.id), uint64(p.operations))
+	p.rng = world.stream("process", uint64(p.id), uint64(p.operations))
+
 	d := p.rng.Int64N(20 * msec)
 	if p.rng.chance(0.03) {
 		d += p.rng.Int64N(2 * sec)
 	}
-	w.after(d, p.proceed)
+	world.after(d, p.proceed)
 }
 
 // proceed runs the next operation, unless the workload has ended or is in an idle period.
-func (p *process) proceed() {
-	w := p.c.w
-	switch left := w.idleRemaining(idleClients); {
-	case !w.working:
-		p.c.busy--
+func (p *clientProcess) proceed() {
+	world := p.client.world
+	switch left := world.idleRemaining(idleClients); {
+	case !world.working:
+		p.client.busy--
 	case left > 0:
-		w.after(left, p.proceed)
+		world.after(left, p.proceed)
 	default:
 		p.act()
 	}
 }
 
+// onlyReads reports whether this is its client's reading process, which continues while the writers
+// have to wait.
+func (p *clientProcess) onlyReads() bool { return p.slot == slotCount-1 }
+
 // act performs one random operation and then calls think.
-func (p *process) act() {
-	w := p.c.w
-	t := w.oracle.tree
-	// One process per client only reads, so that it continues while the writers have to wait.
-	reads := p.slot == slotCount-1
-	switch k := p.rng.IntN(20); {
-	case w.admin != nil && p.rng.chance(0.1):
+func (p *clientProcess) act() {
+	world := p.client.world
+	tree := world.oracle.tree
+	reads := p.onlyReads()
+
+	roll := p.rng.IntN(20)
+	usesShared := roll == 6 || roll == 7
+	if reads {
+		usesShared = roll >= 12 && !p.client.v3
+	}
+
+	switch {
+	case world.admin != nil && p.rng.chance(0.1):
 		p.useSnapshot(p.think)
-	case p.rng.chance(w.oracle.notes.share):
+	case p.rng.chance(world.oracle.notes.share):
 		p.useNote(p.think)
-	case reads && k < 6:
+	case reads && roll < 6:
 		p.lookup(p.rng.IntN(spaces), p.rng.IntN(spaceDirs*names), p.think)
-	case reads && k >= 12 && !p.c.v3, !reads && (k == 6 || k == 7):
-		f := &t.shared[p.rng.IntN(len(t.shared))]
-		if p.c.v3 || (p.c.v40 && !reads) || p.rng.chance(0.1) {
-			p.writeShared(f, p.think)
+	case usesShared:
+		file := pickFile(p.rng, tree.shared)
+		alwaysWrites := p.client.v3 || (p.client.v40 && !reads)
+		if alwaysWrites || p.rng.chance(0.1) {
+			p.writeShared(file, p.think)
 		} else {
-			p.readShared(f, p.think)
+			p.readShared(file, p.think)
 		}
-	case reads && k < 8:
-		p.readCut(&t.cuts[p.rng.IntN(len(t.cuts))], p.think)
-	case reads || k < 6:
-		f := &t.files[p.rng.IntN(len(t.files))]
-		block := p.rng.IntN(f.blocks)
+	case reads && roll < 8:
+		p.readCut(pickFile(p.rng, tree.cuts), p.think)
+	case reads || roll < 6:
+		file := pickFile(p.rng, tree.files)
+		block := p.rng.IntN(file.blocks)
 		if !reads && p.rng.chance(0.6) {
-			p.writeBlock(f, block, p.think)
+			p.writeBlock(file, block, p.think)
 		} else {
-			p.readBlock(f, block, p.think)
+			p.readBlock(file, block, p.think)
 		}
-	case k < 9:
-		p.cut(&t.cuts[p.rng.IntN(len(t.cuts))], p.think)
-	case p.c.v3 && k < 14:
-		p.useJournal(&t.journal, p.think)
-	case k < 16:
+	case roll < 9:
+		p.cut(pickFile(p.rng, tree.cuts), p.think)
+	case p.client.v3 && roll < 14:
+		p.useJournal(&tree.journal, p.think)
+	case roll < 16:
 		p.namespace(p.rng.IntN(spaces), p.think)
-	case p.c.v3 && k < 19:
-		p.increment3(&t.counters[p.rng.IntN(counters)], p.think)
-	case p.c.v3:
-		p.pile(&t.heap, p.think)
-	case k < 19:
-		p.increment(&t.counters[p.rng.IntN(counters)], p.think)
-	case p.c.w.usesACLs() && p.rng.chance(0.4):
-		p.acl(&t.files[p.rng.IntN(len(t.files))], p.think)
-	case !p.c.v40 && p.rng.chance(0.7):
-		p.xattr(&t.files[p.rng.IntN(len(t.files))], p.think)
+	case p.client.v3 && roll < 19:
+		p.increment3(&tree.counters[p.rng.IntN(counters)], p.think)
+	case p.client.v3:
+		p.pile(&tree.heap, p.think)
+	case roll < 19:
+		p.increment(&tree.counters[p.rng.IntN(counters)], p.think)
+	case p.client.world.usesACLs() && p.rng.chance(0.4):
+		p.acl(pickFile(p.rng, tree.files), p.think)
+	case !p.client.v40 && p.rng.chance(0.7):
+		p.xattr(pickFile(p.rng, tree.files), p.think)
 	default:
-		p.close(&t.files[p.rng.IntN(len(t.files))], p.think)
+		p.close(pickFile(p.rng, tree.files), p.think)
 	}
 }
 
 // pile issues many large writes concurrently, as a greedy client does. They exceed the amount that
 // Raft accepts at a time, which exercises fair queuing for other clients. The file's final content
 // is unspecified, but must be the same on all replicas.
-func (p *process) pile(f *file, then func()) {
+func (p *clientProcess) pile(file *simFile, then func()) {
 	left := 4 + p.rng.IntN(12)
 	for i := range left {
-		p.write3(f, uint64(i*pileBytes), contentOf(uint64(p.operations), pileBytes), func(st status) {
-			if st != stOK {
-				p.unexpected("WRITE "+f.name, st)
+		p.write3(file, uint64(i*pileBytes), contentOf(uint64(p.operations), pileBytes), func(status nfsStatus) {
+			if status != stOK {
+				p.unexpected("WRITE "+file.name, status)
 				return
 			}
+
 			left--
 			if left == 0 {
 				then()
@@ -329,37 +371,41 @@ func (p *process) pile(f *file, then func()) {
 
 // readBack reads everything, as the first client.
 func (w *World) readBack() {
-	t := w.oracle.tree
-	p := w.oracle.setup
-	w.oracle.last = true
-	p.c.busy++
+	tree := w.oracle.tree
+	process := w.oracle.setup
+	w.oracle.readingBack = true
+	process.client.busy++
+
 	var steps []func(then func())
-	for i := range t.files {
-		f := &t.files[i]
-		for b := range f.blocks {
-			steps = append(steps, func(then func()) { p.readBlock(f, b, then) })
+	for i := range tree.files {
+		file := &tree.files[i]
+		for block := range file.blocks {
+			steps = append(steps, func(then func()) { process.readBlock(file, block, then) })
 		}
 	}
-	for i := range t.cuts {
-		steps = append(steps, func(then func()) { p.readCut(&t.cuts[i], then) })
+	for i := range tree.cuts {
+		steps = append(steps, func(then func()) { process.readCut(&tree.cuts[i], then) })
 	}
+
 	for space := range spaces {
 		for name := range spaceDirs * names {
-			steps = append(steps, func(then func()) { p.lookup(space, name, then) })
+			steps = append(steps, func(then func()) { process.lookup(space, name, then) })
 		}
 	}
+
 	if w.rack == nil { // hoarders have files of their own
-		for i := range t.shared {
-			steps = append(steps, func(then func()) { p.readShared(&t.shared[i], then) })
+		for i := range tree.shared {
+			steps = append(steps, func(then func()) { process.readShared(&tree.shared[i], then) })
 		}
-		for i := range t.counters {
-			steps = append(steps, func(then func()) { p.increment(&t.counters[i], then) })
+		for i := range tree.counters {
+			steps = append(steps, func(then func()) { process.increment(&tree.counters[i], then) })
 		}
 	}
+
 	var run func(i int)
 	run = func(i int) {
 		if i == len(steps) {
-			p.c.busy--
+			process.client.busy--
 			return
 		}
 		steps[i](func() { run(i + 1) })
@@ -369,169 +415,173 @@ func (w *World) readBack() {
 
 // Files.
 
-// stateFor calls fn with a stateid for I/O on f. It is an open stateid, the anonymous stateid (also
-// used as a placeholder in NFSv3), or "" if the session was lost.
-func (p *process) stateFor(f *file, fn func(stateid string)) {
-	if p.c.v3 || p.c.num%2 == 1 {
+// stateFor calls fn with a stateid for I/O on a file. It is an open stateid, the anonymous stateid
+// (also used as a placeholder in NFSv3), or "" if the session was lost.
+func (p *clientProcess) stateFor(file *simFile, fn func(stateid string)) {
+	if p.client.v3 || p.client.num%2 == 1 {
 		fn(anonymousStateID)
 		return
 	}
-	p.openFile(f, fn)
+	p.openFile(file, fn)
 }
 
-// openFile opens f unless it is already open, and calls fn with the stateid, or "" if the session
-// was lost.
-func (p *process) openFile(f *file, fn func(stateid string)) {
-	ss := p.c.session
-	if id := p.opens[f.fh]; id != "" && p.generation == ss.generation && ss.id != "" {
+// openFile opens a file unless it is already open, and calls fn with the stateid, or "" if the
+// session was lost.
+func (p *clientProcess) openFile(file *simFile, fn func(stateid string)) {
+	session := p.client.session
+	if id := p.opens[file.fh]; id != "" && p.generation == session.generation && session.id != "" {
 		fn(id)
 		return
 	}
-	var clientID uint64
-	p.compound(true, func(c *compound) {
-		clientID = ss.clientID
-		c.putFH(p.c.w.oracle.tree.root)
-		c.open(clientID, p.owner(), 3)
-		c.Uint32(0) // no create
-		c.Uint32(0) // CLAIM_NULL
-		c.String(f.name)
-		c.op(opGetFH)
-	}, func(r *results) {
-		r.next(opPutFH)
-		id := r.openResult()
-		fh := r.getFH()
-		switch st := r.check(); st {
+
+	p.compound(cacheReply, func(args *compound) {
+		args.putFH(p.client.world.oracle.tree.root)
+		args.open(p, shareBoth|wantNoDelegation, 0 /* deny */)
+		args.existingFile(file.name)
+		args.op(opGetFH)
+	}, func(reply *results) {
+		reply.next(opPutFH)
+		id := reply.openResult()
+		fh := reply.getFH()
+
+		switch status := reply.check(); status {
 		case stOK:
-			if fh != f.fh {
-				p.c.w.fail("client %d: OPEN %s: another handle than before", p.c.num, f.name)
+			if fh != file.fh {
+				p.client.world.fail("client %d: OPEN %s: another handle than before", p.client.num, file.name)
 				return
 			}
-			p.opens[f.fh] = id
+			p.opens[file.fh] = id
 			fn(id)
 		case stLost:
 			fn("")
 		default:
-			p.unexpected("OPEN "+f.name, st)
+			p.unexpected("OPEN "+file.name, status)
 		}
 	})
 }
 
-func (p *process) owner() string { return fmt.Sprintf("process %d", p.num) }
+func (p *clientProcess) owner() string { return fmt.Sprintf("process %d", p.num) }
 
-func (p *process) unexpected(what string, st status) {
-	p.c.w.fail("client %d process %d: %s: status %d", p.c.num, p.num, what, st)
+func (p *clientProcess) unexpected(what string, status nfsStatus) {
+	p.client.world.fail("client %d process %d: %s: status %d", p.client.num, p.num, what, status)
 }
 
-// close closes f if it is open.
-func (p *process) close(f *file, then func()) {
-	id := p.opens[f.fh]
-	if id == "" || p.c.v3 || p.generation != p.c.session.generation {
+// close closes a file if it is open.
+func (p *clientProcess) close(file *simFile, then func()) {
+	id := p.opens[file.fh]
+	if id == "" || p.client.v3 || p.generation != p.client.session.generation {
 		then()
 		return
 	}
-	p.stateful(true, func(c *compound) {
-		c.putFH(f.fh).op(opClose)
-		c.Uint32(0)
-		c.Fixed([]byte(id))
-	}, func(r *results) {
-		r.next(opPutFH)
-		r.next(opClose)
-		delete(p.opens, f.fh)
-		if st := r.last; st != stOK && st != stLost {
-			p.unexpected("CLOSE "+f.name, st)
+
+	p.stateful(cacheReply, func(args *compound) {
+		args.putFH(file.fh).op(opClose)
+		args.Uint32(0) // seqid
+		args.Fixed([]byte(id))
+	}, func(reply *results) {
+		reply.next(opPutFH)
+		reply.next(opClose)
+		delete(p.opens, file.fh)
+		if status := reply.last; status != stOK && status != stLost {
+			p.unexpected("CLOSE "+file.name, status)
 			return
 		}
 		then()
 	})
 }
 
-func (p *process) readBlock(f *file, block int, then func()) {
-	h := p.c.w.oracle.begin(p, registerKey(f, block), registerOp{})
-	p.read(f, uint64(block*f.blockBytes), f.blockBytes, func(b []byte, st status) {
+func (p *clientProcess) readBlock(file *simFile, block int, then func()) {
+	pending := p.client.world.oracle.begin(p, registerKey(file, block), registerOp{})
+	p.read(file, uint64(block*file.blockBytes), file.blockBytes, func(data []byte, status nfsStatus) {
 		switch {
-		case st == stLost:
-			h.drop()
+		case status == stLost:
+			pending.drop()
 			then()
 			return
-		case st != stOK:
-			p.unexpected("READ "+f.name, st)
+		case status != stOK:
+			p.unexpected("READ "+file.name, status)
 			return
 		}
-		v, ok := valueOf(b, f.blockBytes)
-		if p.garbled(ok, fmt.Sprintf("from block %d of %s", block, f.name)) {
-			h.drop()
+
+		value, ok := valueOf(data, file.blockBytes)
+		if p.garbled(ok, fmt.Sprintf("from block %d of %s", block, file.name)) {
+			pending.drop()
 			then()
 			return
 		}
-		h.end(registerOp{value: v})
+
+		pending.end(registerOp{value: value})
 		then()
 	})
 }
 
 // garbled reports whether a read returned data that no client wrote, which is a violation.
-func (p *process) garbled(ok bool, where string) bool {
+func (p *clientProcess) garbled(ok bool, where string) bool {
 	if !ok {
-		p.c.w.fail("client %d reads a mixture of values %s", p.c.num, where)
+		p.client.world.fail("client %d reads a mixture of values %s", p.client.num, where)
 	}
 	return !ok
 }
 
 // read reads count bytes from off, fewer at the end of the file.
-func (p *process) read(f *file, off uint64, count int, got func(b []byte, st status)) {
-	if p.c.v3 {
-		p.read3(f, off, count, got)
+func (p *clientProcess) read(file *simFile, off uint64, count int, got func(data []byte, status nfsStatus)) {
+	if p.client.v3 {
+		p.read3(file, off, count, got)
 		return
 	}
-	p.stateFor(f, func(id string) {
+
+	p.stateFor(file, func(id string) {
 		if id == "" {
 			got(nil, stLost)
 			return
 		}
-		p.read4(f.fh, id, off, count, got)
+		p.read4(file.fh, id, off, count, got)
 	})
 }
 
-func (p *process) read4(fh, id string, off uint64, count int, got func(b []byte, st status)) {
-	p.stateful(false, func(c *compound) {
-		c.putFH(fh).op(opRead)
-		c.Fixed([]byte(id))
-		c.Uint64(off)
-		c.Uint32(uint32(count))
-	}, func(r *results) {
-		if st := r.skip(opPutFH, opRead); st != stOK {
-			got(nil, st)
+func (p *clientProcess) read4(fh, id string, off uint64, count int, got func(data []byte, status nfsStatus)) {
+	p.stateful(noCache, func(args *compound) {
+		args.putFH(fh).op(opRead)
+		args.Fixed([]byte(id))
+		args.Uint64(off)
+		args.Uint32(uint32(count))
+	}, func(reply *results) {
+		if status := reply.skip(opPutFH, opRead); status != stOK {
+			got(nil, status)
 			return
 		}
-		r.Bool()
-		b := r.Opaque(maxOpaque)
-		got(b, r.check())
+
+		reply.Bool() // end of file
+		data := reply.Opaque(maxOpaque)
+		got(data, reply.check())
 	})
 }
 
-func (p *process) writeBlock(f *file, block int, then func()) {
-	o := &p.c.w.oracle
-	o.values++
-	value := o.values
-	p.stateFor(f, func(id string) {
+func (p *clientProcess) writeBlock(file *simFile, block int, then func()) {
+	oracle := &p.client.world.oracle
+	value := oracle.newValue()
+	p.stateFor(file, func(id string) {
 		if id == "" {
 			then() // nothing was written
 			return
 		}
-		h := o.begin(p, registerKey(f, block), registerOp{write: true, value: value})
-		p.write(f, id, block, contentOf(value, f.blockBytes), p.changed(h, "WRITE "+f.name, registerOp{}, then))
+
+		pending := oracle.begin(p, registerKey(file, block), registerOp{write: true, value: value})
+		done := p.changed(pending, "WRITE "+file.name, registerOp{}, then)
+		p.write(file, id, block, contentOf(value, file.blockBytes), done)
 	})
 }
 
 // changed handles the reply to an operation that modifies a file. out is the result on success.
-func (p *process) changed(h *record, what string, out any, then func()) func(st status) {
-	return func(st status) {
-		switch st {
+func (p *clientProcess) changed(pending *record, what string, out any, then func()) func(status nfsStatus) {
+	return func(status nfsStatus) {
+		switch status {
 		case stOK:
-			h.end(out)
+			pending.end(out)
 		case stLost:
-			h.lost()
+			pending.lost()
 		default:
-			p.unexpected(what, st)
+			p.unexpected(what, status)
 			return
 		}
 		then()
@@ -539,50 +589,56 @@ func (p *process) changed(h *record, what string, out any, then func()) func(st 
 }
 
 // write writes a block.
-func (p *process) write(f *file, id string, block int, data []byte, done func(st status)) {
-	off := uint64(block * f.blockBytes)
-	if p.c.v3 {
-		p.write3(f, off, data, done)
+func (p *clientProcess) write(file *simFile, id string, block int, data []byte, done func(status nfsStatus)) {
+	off := uint64(block * file.blockBytes)
+	if p.client.v3 {
+		p.write3(file, off, data, done)
 		return
 	}
-	p.write4(f.fh, id, off, data, done)
+	p.write4(file.fh, id, off, data, done)
 }
 
-func (p *process) write4(fh, id string, off uint64, data []byte, done func(st status)) {
-	p.stateful(true, func(c *compound) {
-		c.putFH(fh).op(opWrite)
-		c.Fixed([]byte(id))
-		c.Uint64(off)
-		c.Uint32(2) // FILE_SYNC
-		c.Opaque(data)
-	}, func(r *results) {
-		r.skip(opPutFH, opWrite)
-		if r.last != stOK {
-			done(r.last)
+func (p *clientProcess) write4(fh, id string, off uint64, data []byte, done func(status nfsStatus)) {
+	p.stateful(cacheReply, func(args *compound) {
+		args.putFH(fh).op(opWrite)
+		args.Fixed([]byte(id))
+		args.Uint64(off)
+		args.Uint32(fileSync)
+		args.Opaque(data)
+	}, func(reply *results) {
+		reply.skip(opPutFH, opWrite)
+		if reply.last != stOK {
+			done(reply.last)
 			return
 		}
-		if count, stable := r.Uint32(), r.Uint32(); r.check() == stOK && (count != uint32(len(data)) || stable != 2) {
-			p.c.w.fail("client %d: WRITE of %d bytes answers %d, stable %d", p.c.num, len(data), count, stable)
+
+		count := reply.Uint32()
+		stable := reply.Uint32()
+		complete := count == uint32(len(data)) && stable == fileSync
+		if reply.check() == stOK && !complete {
+			p.client.world.fail("client %d: WRITE of %d bytes answers %d, stable %d",
+				p.client.num, len(data), count, stable)
 			return
 		}
-		done(r.check())
+		done(reply.check())
 	})
 }
 
 // create creates a file and closes it. With GUARDED, the name must not exist.
-func (p *process) create(dir, name string, done func(st status, fh string)) {
-	p.createOpen(dir, name, func(st status, fh, id string) {
-		if st != stOK {
-			done(st, "")
+func (p *clientProcess) create(dir, name string, done func(status nfsStatus, fh string)) {
+	p.createOpen(dir, name, func(status nfsStatus, fh, id string) {
+		if status != stOK {
+			done(status, "")
 			return
 		}
-		p.stateful(true, func(c *compound) {
-			c.putFH(fh).op(opClose)
-			c.Uint32(0)
-			c.Fixed([]byte(id))
-		}, func(r *results) {
-			if st := r.skip(opPutFH, opClose); st != stOK && st != stLost && st != stStale {
-				p.unexpected("CLOSE "+name, st)
+
+		p.stateful(cacheReply, func(args *compound) {
+			args.putFH(fh).op(opClose)
+			args.Uint32(0) // seqid
+			args.Fixed([]byte(id))
+		}, func(reply *results) {
+			if status := reply.skip(opPutFH, opClose); status != stOK && status != stLost && status != stStale {
+				p.unexpected("CLOSE "+name, status)
 				return
 			}
 			done(stOK, fh)
@@ -591,66 +647,79 @@ func (p *process) create(dir, name string, done func(st status, fh string)) {
 }
 
 // createOpen is like create, but leaves the file open.
-func (p *process) createOpen(dir, name string, done func(st status, fh, id string)) {
-	var clientID uint64
-	p.compound(true, func(c *compound) {
-		clientID = p.c.session.clientID
-		c.putFH(dir)
-		c.open(clientID, p.owner(), 3)
-		c.Uint32(1)
-		if p.c.num%2 == 0 || p.c.v40 {
-			c.Uint32(1) // GUARDED4
+func (p *clientProcess) createOpen(dir, name string, done func(status nfsStatus, fh, id string)) {
+	p.compound(cacheReply, func(args *compound) {
+		args.putFH(dir)
+		args.open(p, shareBoth|wantNoDelegation, 0 /* deny */)
+
+		args.Uint32(1) // OPEN4_CREATE
+		if p.client.num%2 == 0 || p.client.v40 {
+			args.Uint32(1) // GUARDED4
 		} else {
-			c.Uint32(3) // EXCLUSIVE4_1
-			c.Uint64(p.rng.Uint64())
+			args.Uint32(3) // EXCLUSIVE4_1
+			args.Uint64(p.rng.Uint64())
 		}
-		c.attrMode(0o666)
-		c.Uint32(0)
-		c.String(name)
-		c.op(opGetFH)
-	}, func(r *results) {
-		r.next(opPutFH)
-		id := r.openResult()
-		fh := r.getFH()
-		done(r.check(), fh, id)
+		args.attrMode(0o666)
+
+		args.Uint32(0) // CLAIM_NULL
+		args.String(name)
+		args.op(opGetFH)
+	}, func(reply *results) {
+		reply.next(opPutFH)
+		id := reply.openResult()
+		fh := reply.getFH()
+		done(reply.check(), fh, id)
 	})
 }
 
-func (c *compound) open(clientID uint64, owner string, access uint32) {
+// open begins an OPEN. The caller appends whether to create the file, and its name.
+func (c *compound) open(process *clientProcess, access, deny uint32) {
 	c.op(opOpen)
-	c.Uint32(0)
-	c.Uint32(access | 0x400) // no delegation
-	c.Uint32(0)
-	c.Uint64(clientID)
-	c.String(owner)
+	c.Uint32(0) // seqid
+	c.Uint32(access)
+	c.Uint32(deny)
+	c.Uint64(process.client.session.clientID)
+	c.String(process.owner())
 }
 
+// existingFile completes an OPEN that does not create its file.
+func (c *compound) existingFile(name string) {
+	c.Uint32(0) // OPEN4_NOCREATE
+	c.Uint32(0) // CLAIM_NULL
+	c.String(name)
+}
+
+// attrMode appends attributes that consist of a mode.
 func (c *compound) attrMode(mode uint32) {
-	c.Uint32(2)
+	const modeAttribute = 33
+	c.Uint32(2) // number of words in the bitmap
 	c.Uint32(0)
-	c.Uint32(1 << (33 - 32))
+	c.Uint32(1 << (modeAttribute - 32))
+
 	var e xdr.Encoder
 	e.Uint32(mode)
 	c.Opaque(e.Bytes())
 }
 
+// openResult reads the result of an OPEN, and returns its stateid, or "" if it has failed.
 func (r *results) openResult() (id string) {
 	if r.next(opOpen) != stOK {
 		return ""
 	}
+
 	id = string(r.Fixed(stateIDBytes))
 	r.changeInfo()
-	r.Uint32()
-	for range r.Count(8, 4) {
-		r.Uint32()
-	}
+	r.Uint32() // flags
+	r.skipBitmap()
+
 	switch r.Uint32() {
 	case 1: // a read delegation, with its ACE
 		r.delegation = string(r.Fixed(stateIDBytes))
 		r.Fixed(4 * 4)
 		r.String(100)
-	case 3:
-		if why := r.Uint32(); why == 1 || why == 2 {
+	case 3: // no delegation, with a reason
+		const contention, resource = 1, 2
+		if why := r.Uint32(); why == contention || why == resource {
 			r.Bool()
 		}
 	}
@@ -659,22 +728,33 @@ func (r *results) openResult() (id string) {
 
 // Version 3.
 
-func (p *process) call3(proc uint32, args func(e *xdr.Encoder), done func(st status, d *xdr.Decoder)) {
+// call3 makes an NFSv3 call, and repeats it for as long as the server asks for a delay.
+func (p *clientProcess) call3(proc uint32, args func(e *xdr.Encoder), done func(status nfsStatus, d *xdr.Decoder)) {
 	var e xdr.Encoder
 	args(&e)
-	p.c.send(rpc.ProgNFS, 3, proc, e.Bytes(), func(b []byte) {
-		d := xdr.NewDecoder(b)
-		st := status(d.Uint32())
-		if st == stDelay {
-			p.c.w.after(20*msec, func() { p.call3(proc, args, done) })
+
+	p.client.send(rpc.ProgNFS, 3, proc, e.Bytes(), func(data []byte) {
+		d := xdr.NewDecoder(data)
+		status := nfsStatus(d.Uint32())
+		if status == stDelay {
+			p.client.world.after(20*msec, func() { p.call3(proc, args, done) })
 			return
 		}
-		done(st, d)
+		done(status, d)
 	})
+}
+
+// nameArgs3 returns the encoder of arguments that consist of a directory and a name.
+func nameArgs3(dir, name string) func(e *xdr.Encoder) {
+	return func(e *xdr.Encoder) {
+		e.String(dir)
+		e.String(name)
+	}
 }
 
 const (
 	attr3Bytes = 84
+	maxHandle3 = 64
 )
 
 func skipAttr3(d *xdr.Decoder) {
@@ -683,33 +763,34 @@ func skipAttr3(d *xdr.Decoder) {
 	}
 }
 
-func (p *process) read3(f *file, off uint64, count int, done func(b []byte, st status)) {
-	p.call3(6, func(e *xdr.Encoder) {
-		e.String(f.fh)
+func (p *clientProcess) read3(file *simFile, off uint64, count int, done func(data []byte, status nfsStatus)) {
+	p.call3(proc3Read, func(e *xdr.Encoder) {
+		e.String(file.fh)
 		e.Uint64(off)
 		e.Uint32(uint32(count))
-	}, func(st status, d *xdr.Decoder) {
+	}, func(status nfsStatus, d *xdr.Decoder) {
 		skipAttr3(d)
-		if st != stOK {
-			done(nil, st)
+		if status != stOK {
+			done(nil, status)
 			return
 		}
-		d.Uint32()
-		d.Bool()
-		b := d.Opaque(maxOpaque)
+
+		d.Uint32() // count
+		d.Bool()   // end of file
+		data := d.Opaque(maxOpaque)
 		if d.Err() != nil {
-			st = stMalformed
+			status = stMalformed
 		}
-		done(b, st)
+		done(data, status)
 	})
 }
 
-func (p *process) write3(f *file, off uint64, data []byte, done func(st status)) {
-	p.call3(7, func(e *xdr.Encoder) {
-		e.String(f.fh)
+func (p *clientProcess) write3(file *simFile, off uint64, data []byte, done func(status nfsStatus)) {
+	p.call3(proc3Write, func(e *xdr.Encoder) {
+		e.String(file.fh)
 		e.Uint64(off)
 		e.Uint32(uint32(len(data)))
-		e.Uint32(2)
+		e.Uint32(fileSync)
 		e.Opaque(data)
-	}, func(st status, d *xdr.Decoder) { done(st) })
+	}, func(status nfsStatus, d *xdr.Decoder) { done(status) })
 }

@@ -122,29 +122,29 @@ type World struct {
 	takeovers []uint64        // applied index at which each leader after the first took over
 	vague     map[uint32]bool // calls whose replies give a file's size without consulting the delegation holder
 
-	nodes       []*node // members, including those about to join or leave
-	all         []*node // every node that has ever existed
-	byID        map[uint64]*node
-	first       []uint64 // members of the first configuration
-	numbers     uint64   // the last node ID assigned
-	want        []uint64 // the target membership; nil if no change is wanted
-	net         network
-	clients     []*client
-	oracle      oracle
-	chaos       bool // faults are being injected
-	working     bool // clients are starting new calls
-	began       int64
-	ordinal     int  // of the last fault
-	idlePeriods bool // see idleRemaining
-	strikes     []Strike
+	nodes         []*simNode // members, including those about to join or leave
+	all           []*simNode // every node that has ever existed
+	byID          map[uint64]*simNode
+	first         []uint64 // members of the first configuration
+	numbers       uint64   // the last node ID assigned
+	wantedMembers []uint64 // the target membership; nil if no change is wanted
+	net           network
+	clients       []*simClient
+	oracle        oracle
+	chaos         bool // faults are being injected
+	working       bool // clients are starting new calls
+	began         int64
+	ordinal       int  // of the last fault
+	idlePeriods   bool // see idleRemaining
+	strikes       []Strike
 	// ruinAfter is when most disks are lost, in ns after the clients started, or 0 for never.
 	// ruined lists the nodes that lost their disks, and is nil until then.
-	ruinAfter int64
-	ruined    map[*node]bool
-	dark      bool // a blackout has begun
-	service   watch
-	damagedAt int64  // when a fault last damaged file data
-	intruder  stream // random source for intruders
+	ruinAfter  int64
+	ruined     map[*simNode]bool
+	blackedOut bool // a blackout has begun
+	service    watch
+	damagedAt  int64  // when a fault last damaged file data
+	intruder   stream // random source for intruders
 	// admin is nil unless the run has snapshots, which it can only if administered is set.
 	admin        *administrator
 	administered bool
@@ -167,7 +167,10 @@ type eventQueue []event
 
 func (q eventQueue) Len() int { return len(q) }
 func (q eventQueue) Less(i, j int) bool {
-	return q[i].at < q[j].at || (q[i].at == q[j].at && q[i].seq < q[j].seq)
+	if q[i].at != q[j].at {
+		return q[i].at < q[j].at
+	}
+	return q[i].seq < q[j].seq
 }
 func (q eventQueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
 func (q *eventQueue) Push(x any)   { *q = append(*q, x.(event)) }
@@ -185,27 +188,32 @@ func New(cfg Config) *World {
 	if cfg.Volumes > 1 {
 		return newRack(cfg)
 	}
-	w := &World{cfg: cfg}
-	w.init()
-	return w
+
+	world := &World{cfg: cfg}
+	world.init()
+	return world
 }
 
+// init draws everything that the configuration leaves to the seed, and creates the nodes.
 func (w *World) init() {
 	cfg := w.cfg
 	if w.cfg.Duration == 0 {
 		w.cfg.Duration = 6 * time.Second
-		if f := cfg.Mutation.faults(); f != nil && f.Blackout {
+		if mix := cfg.Mutation.faults(); mix != nil && mix.Blackout {
 			w.cfg.Duration = time.Second // only the end matters
 		}
 	}
-	w.idlePeriods = cfg.Mutation == 0 && cfg.Faults == nil && w.stream("lulls").chance(idleChance)
-	w.administered = cfg.Mutation == 0 && cfg.Faults == nil
-	w.byID = map[uint64]*node{}
+
+	w.idlePeriods = w.drawsFaults() && w.stream("lulls").chance(idleChance)
+	w.administered = w.drawsFaults()
+	w.byID = map[uint64]*simNode{}
 	w.vague = map[uint32]bool{}
-	kind := w.drawKind() // depends on whether the number of nodes was specified
+
+	kindRNG := w.drawKind() // depends on whether the number of nodes was specified
 	if w.cfg.Nodes == 0 {
-		w.cfg.Nodes = []int{3, 3, 3, 3, 2, 5, 1, 3}[w.stream("nodes").IntN(8)]
+		w.cfg.Nodes = pick(w.stream("nodes"), 3, 3, 3, 3, 2, 5, 1, 3)
 	}
+
 	if w.cfg.Faults == nil {
 		w.cfg.Faults = cfg.Mutation.faults()
 	}
@@ -213,8 +221,9 @@ func (w *World) init() {
 		w.faults = *w.cfg.Faults
 	} else {
 		w.faults = randomFaults(w.stream("faults"))
-		w.faults.adaptTo(w.cfg.Kind, kind)
+		w.faults.adaptTo(w.cfg.Kind, kindRNG)
 	}
+
 	w.oracle.init(w)
 	w.drawRuin()
 	w.drawMemory()
@@ -224,10 +233,14 @@ func (w *World) init() {
 		w.oracle.beginReference()
 	}
 	w.inherits = w.drawPredecessor()
+
 	w.net.init(w)
 	w.intruder = w.stream("intruder")
 	w.populate()
 }
+
+// drawsFaults reports whether the run has neither a mutation nor a prescribed mix of faults.
+func (w *World) drawsFaults() bool { return w.cfg.Mutation == NoMutation && w.cfg.Faults == nil }
 
 // Err returns the first violation of a guarantee, or nil.
 func (w *World) Err() error {
@@ -242,15 +255,15 @@ func (w *World) Digest() uint64 { return w.digest }
 
 // Stats returns the run's statistics.
 func (w *World) Stats() Stats {
-	st := w.stats
-	st.Simulated = time.Duration(w.now)
-	return st
+	stats := w.stats
+	stats.Simulated = time.Duration(w.now)
+	return stats
 }
 
 // after schedules fn.
 func (w *World) after(d int64, fn func()) {
 	w.seq++
-	heap.Push(&w.queue, event{w.now + max(d, 0), w.seq, fn})
+	heap.Push(&w.queue, event{at: w.now + max(d, 0), seq: w.seq, fn: fn})
 }
 
 // fail records a violation and ends the run.
@@ -258,6 +271,7 @@ func (w *World) fail(format string, args ...any) {
 	if w.err != nil {
 		return
 	}
+
 	w.class = classOf(format, args)
 	w.err = fmt.Errorf("seed %d at %v: %w", w.cfg.Seed, time.Duration(w.now), fmt.Errorf(format, args...))
 	if w.cfg.Log != nil {
@@ -267,16 +281,21 @@ func (w *World) fail(format string, args ...any) {
 
 // note adds an event to the digest and the log.
 func (w *World) note(what string, args ...uint64) {
-	h := fnv.New64a()
-	var b [8]byte
-	put := func(v uint64) { binary.BigEndian.PutUint64(b[:], v); h.Write(b[:]) }
+	hash := fnv.New64a()
+	var buf [8]byte
+	put := func(v uint64) {
+		binary.BigEndian.PutUint64(buf[:], v)
+		hash.Write(buf[:])
+	}
+
 	put(w.digest)
 	put(uint64(w.now))
-	io.WriteString(h, what)
-	for _, a := range args {
-		put(a)
+	_, _ = io.WriteString(hash, what) // a hash cannot fail
+	for _, arg := range args {
+		put(arg)
 	}
-	w.digest = h.Sum64()
+	w.digest = hash.Sum64()
+
 	if w.cfg.Log != nil {
 		fmt.Fprintf(w.cfg.Log, "%12.6f %s %d\n", float64(w.now)/1e9, what, args)
 	}
@@ -297,14 +316,16 @@ func (w *World) step(end int64) bool {
 	if w.turn != nil && !w.turn() {
 		return false
 	}
-	e := heap.Pop(&w.queue).(event)
-	w.now = e.at
+
+	next := heap.Pop(&w.queue).(event)
+	w.now = next.at
 	w.stats.Events++
 	if w.limit > 0 && w.stats.Events > w.limit {
 		w.fail("the run has more events than it may have")
 		return false
 	}
-	e.fn()
+
+	next.fn()
 	w.oracle.always()
 	w.checkNotServing()
 	return true
@@ -357,7 +378,7 @@ func (w *World) drawLease() {
 		return
 	}
 	w.cfg.Lease = longLease
-	if w.cfg.Mutation == NoMutation && w.cfg.Faults == nil && w.stream("lease").chance(1.0/3) {
+	if w.drawsFaults() && w.stream("lease").chance(1.0/3) {
 		w.cfg.Lease = shortLease
 	}
 }
@@ -368,7 +389,7 @@ func (w *World) courtesy() time.Duration {
 	if w.stream("courtesy").chance(1.0 / 3) {
 		return 0 // the default, a day
 	}
-	return 1
+	return time.Nanosecond
 }
 
 // Run runs to completion and returns Err. A panic is treated as a violation and is reproducible.
@@ -386,15 +407,17 @@ func (w *World) release() {
 	if w.rack != nil {
 		worlds = w.rack.worlds
 	}
-	for _, w := range worlds {
-		for _, n := range w.all {
-			if n.up != nil && n.up.healer != nil {
-				n.up.healer.tasks.stop()
+
+	for _, world := range worlds {
+		for _, node := range world.all {
+			if node.up != nil && node.up.healer != nil {
+				node.up.healer.tasks.stop()
 			}
 		}
 	}
 }
 
+// runAlone runs this volume, and turns a panic into a violation.
 func (w *World) runAlone() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -402,19 +425,22 @@ func (w *World) runAlone() (err error) {
 		}
 		err = w.Err()
 	}()
+
 	w.run()
 	return nil
 }
 
+// run goes through the phases of a run: the setup, the work under faults, and the final checks.
 func (w *World) run() {
-	for _, n := range w.nodes {
-		w.after(n.rng.between(0, 50*msec), n.start)
+	for _, node := range w.nodes {
+		w.after(node.rng.between(0, 50*msec), node.start)
 	}
 	setup := newSetup(w)
 	if !w.runUntil(setupBound, setup.ready) {
 		w.fail("the cluster was not ready within %v", time.Duration(setupBound))
 		return
 	}
+
 	w.chaos = true
 	w.working = true
 	w.startClients()
@@ -427,6 +453,7 @@ func (w *World) run() {
 	if w.ruinAfter > 0 {
 		w.after(w.ruinAfter, w.ruin)
 	}
+
 	w.runFor(int64(w.cfg.Duration))
 	w.settle()
 	w.stats.Entries = w.oracle.highest
@@ -446,6 +473,7 @@ func (w *World) settle() {
 		w.blackout()
 		return
 	}
+
 	w.note("settle")
 	w.chaos = false
 	w.heal()
@@ -453,25 +481,30 @@ func (w *World) settle() {
 	if w.err != nil {
 		return
 	}
+
 	w.working = false
 	if !w.runUntil(settleBound, w.clientsIdle) {
-		w.fail("%d calls were not answered within %v after the last fault: %s", w.waitingCalls(), time.Duration(settleBound), w.describe())
+		w.fail("%d calls were not answered within %v after the last fault: %s",
+			w.waitingCalls(), time.Duration(settleBound), w.describe())
 		return
 	}
 	if !w.runUntil(settleBound, w.sound) {
 		w.fail("rotten copies were not found and replaced within %v: %s", time.Duration(settleBound), w.describe())
 		return
 	}
+
 	w.readBack()
 	if !w.runUntil(settleBound, w.clientsIdle) {
 		w.fail("the last reads were not answered within %v: %s", time.Duration(settleBound), w.describe())
 		return
 	}
+
 	w.checkNotesReleased()
 	if !w.runUntil(settleBound, w.converged) {
 		w.fail("the replicas did not come together within %v: %s", time.Duration(settleBound), w.describe())
 		return
 	}
+
 	if w.admin != nil {
 		w.admin.finish()
 	}

@@ -11,88 +11,91 @@ const (
 	xattrBytes = 300
 )
 
-func xattrKey(f *file, name string) string { return fmt.Sprintf("xattr %s/%s", f.name, name) }
+func xattrKey(file *simFile, name string) string { return fmt.Sprintf("xattr %s/%s", file.name, name) }
 
 // xattr performs an operation on an extended attribute. Clusters on the older version do not
 // support them.
-func (p *process) xattr(f *file, then func()) {
+func (p *clientProcess) xattr(file *simFile, then func()) {
 	name := string(rune('a' + p.rng.IntN(xattrNames)))
-	switch k := p.rng.IntN(5); {
-	case k < 2:
-		p.getXattr(f, name, then)
-	case k < 4:
-		p.setXattr(f, name, then)
+	switch roll := p.rng.IntN(5); {
+	case roll < 2:
+		p.getXattr(file, name, then)
+	case roll < 4:
+		p.setXattr(file, name, then)
 	default:
-		p.removeXattr(f, name, then)
+		p.removeXattr(file, name, then)
 	}
 }
 
-func (p *process) getXattr(f *file, name string, then func()) {
-	h := p.c.w.oracle.begin(p, xattrKey(f, name), registerOp{})
-	p.compound(false, func(c *compound) {
-		c.minorVersion(2)
-		c.putFH(f.fh).named(opGetXattr, name)
-	}, func(r *results) {
+func (p *clientProcess) getXattr(file *simFile, name string, then func()) {
+	pending := p.client.world.oracle.begin(p, xattrKey(file, name), registerOp{})
+	p.compound(noCache, func(args *compound) {
+		args.minorVersion(2)
+		args.putFH(file.fh).named(opGetXattr, name)
+	}, func(reply *results) {
 		value := uint64(0)
-		switch st := r.xattr(opGetXattr); st {
+		switch status := reply.xattr(opGetXattr); status {
 		case stOK:
 			var ok bool
-			value, ok = valueOf(r.Opaque(maxOpaque), xattrBytes)
-			if st := r.check(); st != stOK || !ok || value == 0 {
-				p.c.w.fail("client %d read an extended attribute of %s that was never written (status %d)", p.c.num, f.name, st)
+			value, ok = valueOf(reply.Opaque(maxOpaque), xattrBytes)
+			if status := reply.check(); status != stOK || !ok || value == 0 {
+				p.client.world.fail("client %d read an extended attribute of %s that was never written (status %d)",
+					p.client.num, file.name, status)
 				return
 			}
 		case stNoXattr:
+			// The value 0 stands for a missing attribute.
 		case stLost, stOpIllegal:
-			h.drop()
+			pending.drop()
 			then()
 			return
 		default:
-			p.unexpected("GETXATTR "+f.name, st)
+			p.unexpected("GETXATTR "+file.name, status)
 			return
 		}
-		h.end(registerOp{value: value})
+
+		pending.end(registerOp{value: value})
 		then()
 	})
 }
 
-func (p *process) setXattr(f *file, name string, then func()) {
-	o := &p.c.w.oracle
-	o.values++
-	value := o.values
-	h := o.begin(p, xattrKey(f, name), registerOp{write: true, value: value})
-	p.compound(true, func(c *compound) {
-		c.minorVersion(2)
-		c.putFH(f.fh).op(opSetXattr)
-		c.Uint32(0) // create or replace
-		c.String(name)
-		c.Opaque(contentOf(value, xattrBytes))
-	}, p.xattrChanged(h, opSetXattr, f, then))
+func (p *clientProcess) setXattr(file *simFile, name string, then func()) {
+	oracle := &p.client.world.oracle
+	value := oracle.newValue()
+	pending := oracle.begin(p, xattrKey(file, name), registerOp{write: true, value: value})
+
+	p.compound(cacheReply, func(args *compound) {
+		args.minorVersion(2)
+		args.putFH(file.fh).op(opSetXattr)
+		args.Uint32(0) // create or replace
+		args.String(name)
+		args.Opaque(contentOf(value, xattrBytes))
+	}, p.xattrChanged(pending, opSetXattr, file, then))
 }
 
-func (p *process) removeXattr(f *file, name string, then func()) {
-	h := p.c.w.oracle.begin(p, xattrKey(f, name), registerOp{write: true})
-	p.compound(true, func(c *compound) {
-		c.minorVersion(2)
-		c.putFH(f.fh).named(opRemoveXattr, name)
-	}, p.xattrChanged(h, opRemoveXattr, f, then))
+func (p *clientProcess) removeXattr(file *simFile, name string, then func()) {
+	pending := p.client.world.oracle.begin(p, xattrKey(file, name), registerOp{write: true})
+	p.compound(cacheReply, func(args *compound) {
+		args.minorVersion(2)
+		args.putFH(file.fh).named(opRemoveXattr, name)
+	}, p.xattrChanged(pending, opRemoveXattr, file, then))
 }
 
 // xattrChanged handles the reply to an operation that modifies an extended attribute.
-func (p *process) xattrChanged(h *record, op uint32, f *file, then func()) func(r *results) {
-	return func(r *results) {
-		switch st := r.xattr(op); {
-		case st == stOK:
-			h.end(registerOp{})
-		case st == stNoXattr && op == opRemoveXattr:
-			h.in = registerOp{} // the reply shows that the attribute does not exist
-			h.end(registerOp{})
-		case st == stLost:
-			h.lost()
-		case st == stOpIllegal:
-			h.drop()
+func (p *clientProcess) xattrChanged(pending *record, op uint32, file *simFile, then func()) func(reply *results) {
+	return func(reply *results) {
+		switch status := reply.xattr(op); {
+		case status == stOK:
+			pending.end(registerOp{})
+		case status == stNoXattr && op == opRemoveXattr:
+			pending.in = registerOp{} // the reply shows that the attribute does not exist
+			pending.end(registerOp{})
+		case status == stLost:
+			pending.lost()
+		case status == stOpIllegal:
+			pending.drop()
 		default:
-			p.unexpected(fmt.Sprintf("operation %d on %s", op, f.name), st)
+			p.unexpected(fmt.Sprintf("operation %d on %s", op, file.name), status)
 			return
 		}
 		then()
@@ -101,7 +104,7 @@ func (p *process) xattrChanged(h *record, op uint32, f *file, then func()) func(
 
 // xattr reads the header of the result after PUTFH. A server answers an unknown operation with a
 // different operation code.
-func (r *results) xattr(op uint32) status {
+func (r *results) xattr(op uint32) nfsStatus {
 	if r.all == stOpIllegal {
 		return stOpIllegal
 	}
